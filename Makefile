@@ -227,7 +227,7 @@ lab-bugs: ## run the fault lab with each deliberate bug until a checker finds it
 
 .PHONY: sdk-test
 sdk-test: ## test a real cluster with the published SDKs; ARGS=--short, --long or --release for a group, ARGS="python/calm" for a part, TLS=tls or TLS=mtls to connect over TLS
-	@$(MAKE) --no-print-directory deps DEBIAN="node=nodejs npm=npm python3=python3-venv"
+	@$(MAKE) --no-print-directory deps $(if $(filter --short,$(ARGS)),,probes) DEBIAN="node=nodejs npm=npm python3=python3-venv"
 	$(TLS:%=LIMPET_DEV_TLS=%) scripts/sdk-test.sh $(ARGS)
 
 # Installs the SDK, the compiler and the linter of the TypeScript library, in the versions of its lock file.
@@ -239,6 +239,11 @@ $(TYPESCRIPT_TOOLS): sdk/typescript/package-lock.json
 .PHONY: typescript-library
 typescript-library: $(TYPESCRIPT_TOOLS)
 	@npm run --prefix sdk/typescript --silent build -- --noCheck
+
+# Builds what the probes of tests/contract need.
+.PHONY: probes
+probes: typescript-library
+	@go build -o $(CACHE)/probe ./tests/contract/probe
 
 .PHONY: typescript-test
 typescript-test: build typescript-library ## test the TypeScript library, also with a real cluster; ARGS="--test-name-pattern SIGTERM" for some tests
@@ -324,7 +329,7 @@ upgrade: build ## upgrade a cluster of an older build node by node under load, w
 	bin/limpet lab run --scenario upgrade --bin $(CACHE)/limpet-older --newer $(CURDIR)/bin/limpet --dir $(CACHE)/upgrade $(ARGS)
 
 .PHONY: older-libraries
-older-libraries: build ## test the Python and TypeScript libraries of the last release with a cluster of this build; UPGRADE_FROM=COMMIT for others
+older-libraries: build probes ## test the Python and TypeScript libraries, nodes and agent of the last release together with this build; UPGRADE_FROM=COMMIT for others
 	@$(REQUIRE_RELEASE)
 	$(MAKE) --no-print-directory deps DEBIAN="node=nodejs npm=npm python3=python3-venv"
 	scripts/older-libraries.sh $(call commit-of,$(UPGRADE_FROM))
@@ -482,6 +487,7 @@ generate: $(TOOLS)/protoc-gen-go@$(PROTOC_GEN_GO) $(TOOLS)/protoc-gen-go-grpc@$(
 		--go-grpc_out=$(GENERATE_INTO)/api --go-grpc_opt=paths=source_relative $(PROTOS)
 	protoc -I api --plugin=web/node_modules/.bin/protoc-gen-ts_proto \
 		--ts_proto_out=$(GENERATE_INTO)/$(TS_TYPES) --ts_proto_opt=$(TS_OPTIONS) limpet/v1/admin.proto
+	go run ./internal/libraryproto $(GENERATE_INTO)
 
 .PHONY: check-generated
 check-generated: ## check that the committed generated code is up to date

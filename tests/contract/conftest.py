@@ -3,7 +3,6 @@
 import contextlib
 
 import pytest
-from differences import FAULTS
 from driver import LANGUAGES, Bed
 from limpet.testing import DevCluster
 
@@ -14,6 +13,7 @@ def pytest_addoption(parser):
 
 def pytest_configure(config):
     config.addinivalue_line("markers", "slow: a scenario that waits for long, and belongs to the tests of a release")
+    config.addinivalue_line("markers", "last_release: a scenario that needs the programs of the last release")
 
 
 def pytest_generate_tests(metafunc):
@@ -24,16 +24,6 @@ def pytest_generate_tests(metafunc):
         metafunc.parametrize(("language", "other"), pairs)
     elif "language" in metafunc.fixturenames:
         metafunc.parametrize("language", languages)
-
-
-@pytest.hookimpl(wrapper=True)
-def pytest_pyfunc_call(pyfuncitem):
-    """A scenario with a known fault must fail."""
-    if pyfuncitem.name not in FAULTS:
-        return (yield)
-    with pytest.raises(Exception):  # noqa: B017
-        yield
-    return True
 
 
 @pytest.fixture(scope="session")

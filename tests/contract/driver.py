@@ -104,11 +104,11 @@ class Failure(Exception):
 class Caller:
     """The caller of a probe. Its requests run concurrently."""
 
-    def __init__(self, language, env):
-        self.language = language
+    def __init__(self, language, env, *, command=None, cwd=None):
         self._ids, self._answers = itertools.count(), {}
-        command = [*probe(language), "caller"]
-        self.process = subprocess.Popen(command, env=env, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
+        command = [*(command or probe(language)), "caller"]
+        pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
+        self.process = subprocess.Popen(command, env=env, cwd=cwd, text=True, **pipes)
         threading.Thread(target=self._read, daemon=True).start()
 
     def send(self, op, request=None, **more):
@@ -161,9 +161,9 @@ class Bed:
             self._callers[language] = self.new_caller(language)
         return self._callers[language]
 
-    def new_caller(self, language, env=None):
+    def new_caller(self, language, env=None, **options):
         variables = {"PATH": os.environ["PATH"], **self.env, **(self.cluster.env if env is None else env)}
-        caller = Caller(language, variables)
+        caller = Caller(language, variables, **options)
         self._cleanup.callback(caller.close)
         return caller
 

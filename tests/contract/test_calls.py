@@ -132,7 +132,7 @@ def test_circle_of_waiting_calls_is_refused(one_caller, key, inner, how):
     back = step("call", call=key.request("run", add("back")))
     reason = one_caller.failure("call", key.request("run", step(how, call=inner.request("run", back)))).reason
     assert f"{inner.cls}/{inner.key}" in reason and f"{key.cls}/{key.key}" in reason
-    assert one_caller.lines(key, "run") == []
+    assert "back" not in one_caller.lines(key, "run") or how == "start-wait"  # a started call may go on
 
 
 def test_circle_of_two_separate_calls_is_refused(one_caller, key, inner):
@@ -232,9 +232,24 @@ MESSAGE = "first line: no\nTraceback (most recent call last):\n    at the end\\"
 def test_error_has_its_type_and_whole_message(bed, language, caller, key):
     steps = add("kept"), step("fail", MESSAGE)
     failure = caller.failure("call", key.request("run", *steps))
-    assert (failure.kind, failure.reason) == ("call", ERROR_TYPE[language] + MESSAGE)
-    assert bed.post(key, "run", json.dumps(steps))[1]["error"] == failure.reason
+    assert (failure.code, failure.reason) == ("limpet.crash", ERROR_TYPE[language] + MESSAGE)
+    answer = bed.post(key, "run", json.dumps(steps))[1]
+    assert (answer["code"], answer["error"]) == (failure.code, failure.reason)
     assert caller.lines(key, "run") == ["kept", "kept"]
+
+
+def test_app_error_has_its_code_and_is_not_retried(bed, caller, key):
+    steps = add("once"), step("refuse", "TIMED_OUT: é\nsecond line")
+    failure = caller.failure("call", key.request("retried", *steps))
+    assert (failure.code, failure.reason) == ("sold_out", steps[1]["text"])
+    assert caller.lines(key, "run") == ["once"]
+    status, answer = bed.post(key, "retried", json.dumps(steps))
+    assert (status, answer["code"], answer["error"]) == (422, failure.code, failure.reason)
+
+
+def test_app_error_of_an_inner_call_is_a_crash_of_the_outer_one(bed, next_language, one_caller, key):
+    inner = bed.key(next_language).request("run", step("refuse", "no"))
+    assert one_caller.failure("call", key.request("run", step("call", call=inner))).code == "limpet.crash"
 
 
 def test_error_without_a_message_has_no_stack(one_caller, key):
@@ -242,13 +257,13 @@ def test_error_without_a_message_has_no_stack(one_caller, key):
 
 
 def test_bad_argument_fails_without_load(caller, key):
-    assert caller.failure("call", key.request("number") | {"argument": "seven"}).kind == "call"
+    assert caller.failure("call", key.request("number") | {"argument": "seven"}).code == "limpet.bad_argument"
     assert key.events() == []
 
 
 def test_next_call_waits_for_a_method_that_has_timed_out(one_caller, key):
-    reason = one_caller.failure("call", key.request("short", step("stall", "go"))).reason
-    assert "TIMED_OUT" in reason and "MiB" not in reason
+    failure = one_caller.failure("call", key.request("short", step("stall", "go")))
+    assert failure.code == "limpet.timeout" and "MiB" not in failure.reason
     waiting = one_caller.ask("start", key.request("run", add("next")))
     key.file("go").touch()
     assert one_caller.ask("result", run=waiting)["lines"] == ["stalled", "next"]
@@ -274,3 +289,40 @@ def test_unknown_class_is_refused(bed, language):
 def test_request_id_in_the_metadata_starts_one_run(caller, key):
     metadata = {"limpet.request_id": "0190a5c2-7b1e-7c3a-9d4e-" + key.key}
     assert [caller.lines(key, "run", add("1"), metadata=metadata) for _ in range(2)] == [["1"], ["1"]]
+
+
+# What backends need
+
+
+def test_idempotency_key_starts_one_run_in_all_ways_to_call(bed, language, caller, key):
+    steps = [add("1")]
+    assert caller.lines(key, "run", *steps, idempotency_key="é 1") == ["1"]
+    assert bed.caller(language).lines(key, "run", *steps, idempotency_key="é 1") == ["1"]
+    assert caller.lines(key, "run", *steps, idempotency_key="2") == ["1", "1"]
+    assert bed.post(key, "run", json.dumps(steps), {"Idempotency-Key": "2"})[1]["output"]["lines"] == ["1", "1"]
+    assert "another input" in caller.failure("call", key.request("run"), idempotency_key="2").reason
+    assert caller.lines(bed.key(language), "run", add("other key"), idempotency_key="2") == ["other key"]
+
+
+def test_cancel_ends_a_running_and_a_waiting_call(bed, caller, key):
+    running = caller.ask("start", key.request("run", step("mark", "in"), step("wait", "never"), add("running")))
+    waiting = caller.ask("start", key.request("run", add("waiting")))
+    key.wait_for("in")
+    status, answer = bed.http("DELETE", f"calls/{waiting}")
+    assert (status, answer["status"], answer["code"]) == (200, "CANCELLED", "limpet.cancelled")
+    caller.ask("cancel", run=running)
+    assert [caller.failure("result", run=run).code for run in (running, waiting)] == ["limpet.cancelled"] * 2
+    ended = caller.ask("start", key.request("run"))
+    assert caller.ask("result", run=ended)["lines"] == []
+    caller.ask("cancel", run=ended)
+    assert bed.http("DELETE", f"calls/{ended}")[1]["status"] == "COMPLETED"
+
+
+def test_another_process_attaches_to_a_call_of_the_same_key_and_method(bed, language, caller, key):
+    run = bed.caller(language).ask("start", key.request("run", step("stream", "text"), step("wait", "read"), add("1")))
+    for wrong in bed.key(language).request("run"), key.request("saved"):
+        assert "no call of" in caller.failure("attach", wrong, run=run).reason
+    assert caller.failure("attach", key.request("run"), run=run[:-12] + "0" * 12).kind == "other"
+    assert caller.ask("attach", key.request("run"), run=run) == run
+    assert caller.ask("stream", run=run) == ["text"]
+    assert caller.ask("result", run=run)["lines"] == ["1"]

@@ -23,6 +23,7 @@ def test_sigterm_finishes_the_running_call_and_hands_over(bed, language, next_la
         key.file("go").touch()
         assert first.process.wait(45) == 0
         assert key.events() == ["load", "save", "close"]
+        assert language == "go" or "waiting for tasks" in first.output()  # Go logs only to a given logger
         assert "hatchet" not in first.output().lower() and "🪓" not in first.output()
     with bed.worker(next_language, key.cls):
         assert [one_caller.ask("result", run=run)["lines"] for run in (running, waiting)] == [["1"], ["1", "2"]]

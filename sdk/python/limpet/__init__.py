@@ -1,31 +1,38 @@
 """Stateful classes for Limpet: one instance for each key, in the memory of a worker.
 
-`_declare` checks a class and describes it. On a worker, `_worker` turns each method into a workflow, whose task
-`_instances` executes. A caller goes from `_call` through `_transport`. `testing` replaces the transport, and uses the
-same `_instances`.
+`_declare` checks a class and describes it. A call goes from `_call` through `_caller` and `_wire` to the cluster. On a
+`_worker`, `_executor` passes it to `_instances`. `testing` replaces `_caller`, and uses the same `_instances`. Only
+`_hatchet` knows the published SDK.
 """
 
-# This import raises a clear error if Python or the SDK is too old, so it must come first.
+# This import raises a clear error if Python is too old, so it must come first.
 from limpet import _requirements as _requirements
 
 # isort: split
+from limpet import blocking as blocking
 from limpet._app import App
-from limpet._call import Call, Chunk, start
+from limpet._call import Call, attach, start
 from limpet._declare import method
-from limpet._errors import CallError, ClusterError, HookError
+from limpet._errors import AppError, CallError, ClusterError, HookError, NonRetryableError, RetryAfterError
 from limpet._stateful import Stateful
+from limpet._task import Chunk
 from limpet._threads import to_thread
-from limpet._worker import Worker
+from limpet._worker import Worker, WorkerLabel
 
 __all__ = [
     "App",
+    "AppError",
     "Call",
     "CallError",
     "Chunk",
     "ClusterError",
     "HookError",
+    "NonRetryableError",
+    "RetryAfterError",
     "Stateful",
     "Worker",
+    "WorkerLabel",
+    "attach",
     "method",
     "start",
     "to_thread",

@@ -1,44 +1,67 @@
 """The app, which collects stateful classes."""
 
 import os
+import sys
 from collections.abc import Callable, Sequence
-from typing import Any, TypeVar, cast, overload
+from typing import TYPE_CHECKING, Any, TypeVar, cast, overload
 
-from hatchet_sdk import Hatchet, WorkerLabel
-from hatchet_sdk.runnables.workflow import BaseWorkflow
-
-from limpet import _options
+from limpet import _options, _sdk
 from limpet._call import Declaration, Transport, declaration_of
+from limpet._caller import ClusterTransport
 from limpet._declare import Class, find_methods
-from limpet._errors import ClusterError
+from limpet._settings import Settings, read_environment
 from limpet._stateful import Stateful
-from limpet._transport import ClusterTransport
-from limpet._worker import Lifespan, Worker
+from limpet._worker import Label, Lifespan, Worker
+
+if TYPE_CHECKING:
+    from hatchet_sdk import Hatchet
+    from hatchet_sdk.runnables.workflow import BaseWorkflow
 
 T = TypeVar("T")
 
 
-class App:
-    """A set of stateful classes. It needs no cluster and no token until it makes a call or creates a worker."""
+class Target:
+    """The cluster of an app. Its parts are created on first use."""
 
-    def __init__(self, hatchet: Hatchet | None = None) -> None:
+    def __init__(self, settings: Settings | None = None, hatchet: "Hatchet | None" = None) -> None:
+        self._settings = settings
         self._hatchet = hatchet
+        self._transports: list[Transport] = []
+
+    def settings(self) -> Settings:
+        if self._settings is None and self._hatchet is not None:
+            self._settings = _sdk.adapter().settings_of(self._hatchet, is_under_agent="LIMPET_AGENT" in os.environ)
+        self._settings = self._settings or read_environment()
+        return self._settings
+
+    def hatchet(self) -> "Hatchet":
+        if self._hatchet is None:
+            self._hatchet = cast("Hatchet", _sdk.adapter().create_client(self.settings()))
+        return self._hatchet
+
+    def transport(self) -> Transport:
+        if not self._transports:  # if threads race, all of them use the first
+            self._transports.append(ClusterTransport(self.settings(), self.hatchet))
+        return self._transports[0]
+
+
+class App:
+    """A set of stateful classes. It needs no cluster and no token until it makes a call or creates a worker.
+
+    It finds its cluster in the environment, or uses the settings of a given client of the published SDK.
+    """
+
+    def __init__(self, hatchet: "Hatchet | None" = None) -> None:
+        self._target = Target(hatchet=hatchet)
         self._classes: dict[str, Class] = {}
-        self._transport: Transport | None = None
+        self._fake: Transport | None = None
 
     @property
-    def hatchet(self) -> Hatchet:
-        """The client of the SDK. Unless the app was given one, it is created from the environment on first use."""
-        if self._hatchet is None:
-            try:
-                self._hatchet = Hatchet()
-            except ValueError:
-                if "HATCHET_CLIENT_TOKEN" in os.environ:
-                    raise
-                raise ClusterError(
-                    "HATCHET_CLIENT_TOKEN is not set. For `limpet dev`, run: set -a; . ./.limpet-dev/env; set +a"
-                ) from None
-        return self._hatchet
+    def hatchet(self) -> "Hatchet":
+        """A client of the published SDK, for ordinary workflows: the given one, or one that is created on first use."""
+        client = self._target.hatchet()
+        _sdk.adapter().enter_current_scope()
+        return client
 
     @overload
     def stateful(self, decorated: type[T], /) -> type[T]: ...
@@ -83,7 +106,8 @@ class App:
                 None if age is None else _options.duration(f"age of {title}", age, 365),
                 find_methods(owner, Stateful),
             )
-            if cls.name in self._classes:
+            # A notebook defines a class again when its cell runs again.
+            if (earlier := self._classes.get(cls.name)) and not _is_redefinition(earlier.type, owner):
                 raise ValueError(f"name of {title} is {cls.name!r}: must differ from the other classes of the app")
             self._classes[cls.name] = cls
             owner._limpet_declaration = Declaration(cls, self._get_transport)
@@ -98,19 +122,21 @@ class App:
         name: str,
         *,
         classes: Sequence[type[Any]] | None = None,
-        workflows: Sequence[BaseWorkflow[Any]] = (),
+        workflows: Sequence["BaseWorkflow[Any]"] = (),
         slots: int | None = None,
         durable_slots: int | None = None,
-        labels: Sequence[WorkerLabel] = (),
+        labels: Sequence[Label] = (),
         lifespan: Lifespan | None = None,
         drain_timeout: _options.Duration = "30s",
     ) -> Worker:
         """Returns a worker for `classes`, by default all classes of the app, and for ordinary `workflows`.
 
-        `drain_timeout` limits the hand-over of the keys after SIGTERM. The other options are passed to the SDK.
+        `drain_timeout` limits the hand-over of the keys after SIGTERM. `slots` limits the calls that run at once,
+        100 by default. `lifespan` is an async generator that runs before and after the worker.
         """
         return Worker(
-            self.hatchet,
+            self._target.settings(),
+            self._target.hatchet,
             name,
             classes=list(self._classes.values()) if classes is None else [declaration_of(c).cls for c in classes],
             workflows=workflows,
@@ -122,6 +148,9 @@ class App:
         )
 
     def _get_transport(self) -> Transport:
-        if self._transport is None:
-            self._transport = ClusterTransport(self.hatchet.config)
-        return self._transport
+        return self._fake or self._target.transport()
+
+
+def _is_redefinition(old: type[Any], new: type[Any]) -> bool:
+    is_interactive = new.__module__ == "__main__" or not hasattr(sys.modules.get(new.__module__), "__file__")
+    return is_interactive and (old.__module__, old.__qualname__) == (new.__module__, new.__qualname__)

@@ -1,43 +1,45 @@
-"""The side of the caller: `Chat.key("k").say(...)` and `limpet.start`."""
+"""The side of the caller: `Chat.key("k").say(...)`, `limpet.start` and `limpet.attach`."""
 
+import asyncio
 from collections.abc import AsyncGenerator, Callable, Coroutine, Mapping
 from dataclasses import dataclass
 from typing import Any, Generic, ParamSpec, Protocol, TypeVar, cast
 
 from limpet import _options
 from limpet._declare import Class, Method
-from limpet._instances import holds_key
+from limpet._task import Chunk, holds_key
 
 P = ParamSpec("P")
 R = TypeVar("R")
 
 
 @dataclass(frozen=True)
-class Chunk:
-    """Streamed text. If `restart` is true, the method has started again: discard the earlier text."""
-
-    text: str
-    restart: bool = False
-
-
-@dataclass(frozen=True)
 class Request:
     cls: Class
     method: Method
-    input: dict[str, Any]
+    input: dict[str, Any]  # the key, and the envelope of the argument
     metadata: dict[str, str]
+    idempotency_key: str | None = None
 
 
 class Transport(Protocol):
-    """Carries calls to a cluster. Outputs are JSON values."""
+    """Carries calls to a cluster. Outputs are the envelopes of results."""
 
-    async def call(self, request: Request) -> Any:
+    def loop(self) -> asyncio.AbstractEventLoop:
+        """Returns a running loop of another thread, in which the blocking forms can await the other methods."""
+
+    async def call(self, request: Request) -> dict[str, Any]:
         """Starts a run, and returns its output. Unlike `start` and `output`, this lets a durable task be evicted."""
 
     async def start(self, request: Request) -> str:
         """Starts a run, and returns its ID."""
 
-    async def output(self, run_id: str) -> Any: ...
+    async def check_run(self, run_id: str, request: Request) -> None:
+        """Raises `ClusterError` unless the run is a call of the request's key and method."""
+
+    async def output(self, run_id: str) -> dict[str, Any]: ...
+
+    async def cancel(self, run_id: str) -> None: ...
 
     def chunks(self, run_id: str) -> AsyncGenerator[Chunk, None]: ...
 
@@ -60,12 +62,22 @@ def declaration_of(owner: type[Any]) -> Declaration:
 class Proxy:
     """The result of `Chat.key("k")`. Type checkers take it for a `Chat`."""
 
-    def __init__(self, owner: type[Any], key: str | int, release: bool, metadata: Mapping[str, str]) -> None:
+    def __init__(
+        self,
+        owner: type[Any],
+        key: str | int,
+        /,
+        *,
+        release: bool = False,
+        metadata: Mapping[str, str] | None = None,
+        idempotency_key: str | None = None,
+    ) -> None:
         self._declaration = declaration_of(owner)
         self._key = _options.key(key)
-        self._metadata = {**metadata, "limpet.release": "true"} if release else dict(metadata)
+        self._metadata = {**(metadata or {}), **({"limpet.release": "true"} if release else {})}
+        self._idempotency_key = _options.idempotency_key(idempotency_key)
 
-    def __getattr__(self, name: str) -> "_RemoteMethod":
+    def __getattr__(self, name: str) -> "RemoteMethod":
         if name.startswith("_"):  # copy and pickle look up such names before __init__ has run
             raise AttributeError(f"{name} is private, and can't be called from outside")
         cls = self._declaration.cls
@@ -73,23 +85,25 @@ class Proxy:
             raise AttributeError(
                 f"{cls.type.__name__}.{name} can't be called from outside; the methods are {', '.join(cls.methods)}"
             )
-        return _RemoteMethod(self._declaration, cls.methods[name], self._key, self._metadata)
+        return RemoteMethod(self._declaration, cls.methods[name], self._key, self._metadata, self._idempotency_key)
 
 
 @dataclass(frozen=True)
-class _RemoteMethod:
+class RemoteMethod:
     declaration: Declaration
     method: Method
     key: str
     metadata: dict[str, str]
+    idempotency_key: str | None
 
     async def __call__(self, /, *args: Any, **kwargs: Any) -> Any:
         self.refuse_own_key()
-        return self.method.decode_result(await self.declaration.transport().call(self.request(args, kwargs)))
+        request = self.request(self.method.encode_argument(args, kwargs))
+        return self.method.decode_result(await self.declaration.transport().call(request))
 
-    def request(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Request:
-        run_input = {"key": self.key, **self.method.encode_argument(args, kwargs)}
-        return Request(self.declaration.cls, self.method, run_input, self.metadata)
+    def request(self, envelope: dict[str, Any]) -> Request:
+        run_input = {"key": self.key, **envelope}
+        return Request(self.declaration.cls, self.method, run_input, self.metadata, self.idempotency_key)
 
     def refuse_own_key(self) -> None:
         if holds_key(self.declaration.cls, self.key):
@@ -99,10 +113,16 @@ class _RemoteMethod:
             )
 
 
+def as_remote(method: object) -> RemoteMethod:
+    if not isinstance(method, RemoteMethod):
+        raise TypeError(f'method is {method!r}: must be the method of a key, such as Chat.key("k").say')
+    return method
+
+
 class Call(Generic[R]):
     """A call that has started. `async for chunk in call` yields its streamed text until the run ends."""
 
-    def __init__(self, remote: _RemoteMethod, transport: Transport, run_id: str) -> None:
+    def __init__(self, remote: RemoteMethod, transport: Transport, run_id: str) -> None:
         self.run_id = run_id
         self._remote = remote
         self._transport = transport
@@ -116,10 +136,25 @@ class Call(Generic[R]):
         self._remote.refuse_own_key()
         return cast(R, self._remote.method.decode_result(await self._transport.output(self.run_id)))
 
+    async def cancel(self) -> None:
+        """Cancels the call, unless it has ended."""
+        await self._transport.cancel(self.run_id)
+
 
 async def start(method: Callable[P, Coroutine[Any, Any, R]], /, *args: P.args, **kwargs: P.kwargs) -> Call[R]:
     """Starts a call, and returns when the cluster has stored it: `await limpet.start(Chat.key("k").say, message)`."""
-    if not isinstance(method, _RemoteMethod):
-        raise TypeError(f'method is {method!r}: must be the method of a key, such as Chat.key("k").say')
-    transport = method.declaration.transport()
-    return Call(method, transport, await transport.start(method.request(args, kwargs)))
+    remote = as_remote(method)
+    request = remote.request(remote.method.encode_argument(args, kwargs))
+    transport = remote.declaration.transport()
+    return Call(remote, transport, await transport.start(request))
+
+
+async def attach(method: Callable[..., Coroutine[Any, Any, R]], run_id: str, /) -> Call[R]:
+    """Returns a call that any process has started: `await limpet.attach(Chat.key("k").say, run_id)`.
+
+    It raises `ClusterError` unless the run is a call of this key and method. So the ID can come from a user.
+    """
+    remote, run_id = as_remote(method), _options.run_id(run_id)
+    transport = remote.declaration.transport()
+    await transport.check_run(run_id, remote.request({}))
+    return Call(remote, transport, run_id)

@@ -1,17 +1,20 @@
 """Checks a stateful class, and describes its methods and their JSON."""
 
+import functools
 import inspect
-import json
+import sys
+import types
 import typing
-from collections.abc import Callable, Coroutine
-from dataclasses import dataclass, field
+from collections.abc import Callable, Coroutine, Sequence
+from dataclasses import dataclass, field, replace
 from datetime import timedelta
 from typing import Any, TypeVar
 
-from hatchet_sdk import NonRetryableError, remove_null_unicode_character
-from pydantic import PydanticUserError, TypeAdapter, ValidationError
+from pydantic import PydanticUserError, ValidationError
 
 from limpet import _options
+from limpet._errors import BadArgumentError, NonRetryableError
+from limpet._values import ChangedValueError, Codec, Encoded, explain
 
 F = TypeVar("F", bound=Callable[..., Coroutine[Any, Any, Any]])
 
@@ -23,19 +26,33 @@ _RESERVED = ("key", "fence", "run_id", "context", "stream", "last_call")
 class MethodOptions:
     retries: int = 0
     timeout: timedelta = timedelta(seconds=60)
-    save: bool = False
+    save: bool | None = None  # None if the method doesn't set it
 
 
-def method(*, retries: int = 0, timeout: _options.Duration = "60s", save: bool = False) -> Callable[[F], F]:
+class _Inherited:
+    """The default of `save`: False, unless the overridden method has True."""
+
+    def __repr__(self) -> str:
+        return "False"
+
+
+_INHERITED: Any = _Inherited()
+
+
+def method(*, retries: int = 0, timeout: _options.Duration = "60s", save: bool = _INHERITED) -> Callable[[F], F]:
     """Sets the options of a method.
 
     `timeout` limits each attempt, including `load` and `save`. With `save`, the instance is saved before the caller
     gets the result, and a repeated attempt gets the stored result.
+
+    An overriding method without this decorator keeps all options. With it, the method keeps `save` unless it sets it.
     """
-    if not isinstance(save, bool):
+    if not isinstance(save, bool | _Inherited):
         raise ValueError(f"save is {save!r}: must be True or False")
     options = MethodOptions(
-        _options.whole_number("retries", retries, 0, 1000), _options.duration("timeout", timeout, 365), save
+        _options.whole_number("retries", retries, 0, 1000),
+        _options.duration("timeout", timeout, 365),
+        None if save is _INHERITED else save,
     )
 
     def decorate(function: F) -> F:
@@ -48,83 +65,117 @@ def method(*, retries: int = 0, timeout: _options.Duration = "60s", save: bool =
 
 
 class Method:
-    """A method that can be called from outside."""
+    """A method that callers can call. Its values travel in envelopes, with "input" or "output" and "hints"."""
 
-    def __init__(self, title: str, function: Any) -> None:
+    def __init__(self, title: str, function: Any, options: MethodOptions) -> None:
         self.title = title  # such as Chat.say
         self.name = title.rpartition(".")[2]
-        self.options: MethodOptions = getattr(function, "_limpet_options", MethodOptions())
+        self.options = options
         self.description = inspect.getdoc(function)
+        self._function = function
         _options.name(f"the name of {title} in lower case", self.name.lower())
         if not inspect.iscoroutinefunction(function):
             raise TypeError(
                 f"{title} must be an async def without yield; use self.stream to stream text, "
                 "and begin the name of a helper with _"
             )
-        signature = inspect.signature(function)
+        signature = _signature_of(function)
         parameters = list(signature.parameters.values())
         if len(parameters) not in (1, 2) or any(p.kind in (p.VAR_POSITIONAL, p.VAR_KEYWORD) for p in parameters):
             raise TypeError(f"{title} has the parameters {signature}: must have self, and at most one argument")
         self._signature = signature.replace(parameters=parameters[1:])
         self._parameter = parameters[1] if len(parameters) == 2 else None
         try:
-            hints = typing.get_type_hints(function, include_extras=True)
-            self._argument = TypeAdapter[Any](hints.get(self._parameter.name, Any) if self._parameter else None)
-            self._result = TypeAdapter[Any](hints.get("return", Any))
+            self.check_types()
+        except TypeError as error:
+            if not isinstance(error.__cause__, NameError):  # the module may define the name later
+                raise
+
+    def check_types(self) -> None:
+        """Raises `TypeError` if the annotations can't be used."""
+        self._codecs  # noqa: B018
+
+    @functools.cached_property
+    def _codecs(self) -> tuple[Codec, Codec]:
+        signature = _signature_of(self._function)
+        argument = signature.parameters[self._parameter.name].annotation if self._parameter else None
+        annotations = [argument, signature.return_annotation]
+        # Only these two are evaluated, so that the annotation of self can be anything.
+        named = {str(place): Any if given is signature.empty else given for place, given in enumerate(annotations)}
+        try:
+            names = getattr(inspect.unwrap(self._function), "__globals__", {})
+            hints = typing.get_type_hints(types.SimpleNamespace(__annotations__=named), names, include_extras=True)
+            return Codec(hints["0"], "input"), Codec(hints["1"], "output")
         except (NameError, PydanticUserError) as error:
             raise TypeError(
-                f"the types of {title} must be defined before the class, and pydantic must support them: {error}"
+                f"the types of {self.title} must be defined in its module, and pydantic must support them: {error}"
             ) from error
 
     def encode_argument(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> dict[str, Any]:
-        """Returns the entry "input" of a run's input, or no entry if the caller has passed no argument."""
+        """Returns the envelope of an argument. It is empty if the caller has passed none."""
         try:
-            given = self._signature.bind(*args, **kwargs).arguments
+            given = list(self._signature.bind(*args, **kwargs).arguments.values())
         except TypeError as error:
             raise TypeError(f"{self.title}: {error}") from None
-        return {"input": json.loads(_dump(self._argument, *given.values()))} if given else {}
+        try:  # the worker judges the type, because the caller's class may only be a stub
+            return _envelope("input", self._codecs[0].encode(given[0], must_be_valid=False)) if given else {}
+        except ChangedValueError as error:
+            raise ValueError(f"can't send the argument of {self.title}: {error}") from None
 
-    def decode_argument(self, run_input: dict[str, Any]) -> Callable[[object], Coroutine[Any, Any, Any]]:
-        """Returns a function that calls the method of an instance with the argument in a run's input."""
-        value, parameter = run_input.get("input"), self._parameter
+    def decode_argument(self, envelope: dict[str, Any]) -> Callable[[object], Coroutine[Any, Any, Any]]:
+        """Returns a function that calls the method of an instance with the argument in an envelope."""
+        value, parameter = envelope.get("input"), self._parameter
         arguments = self._signature.bind_partial()
         if parameter is None:
             if value not in (None, {}):  # many HTTP clients send {} if they have no data
-                raise NonRetryableError(f"input is {value!r:.100}: must be absent, as {self.title} has no argument")
-        elif "input" in run_input or parameter.default is parameter.empty:
+                raise BadArgumentError(f"input is {value!r:.100}: must be absent, as {self.title} has no argument")
+        elif "input" in envelope or parameter.default is parameter.empty:
+            codec = self._codecs[0]
             try:
-                arguments.arguments[parameter.name] = self._argument.validate_json(json.dumps(value))
-            except ValidationError as error:
+                arguments.arguments[parameter.name] = codec.decode(value, envelope.get("hints") or {})
+            except (ValueError, TypeError, LookupError, AttributeError, RecursionError) as error:
                 if value is not None or parameter.default is parameter.empty:
-                    raise NonRetryableError(f"invalid argument of {self.title}: {_explain('input', error)}") from None
+                    raise BadArgumentError(f"invalid argument of {self.title}: {_describe('input', error)}") from None
         return lambda instance: getattr(instance, self.name)(*arguments.args, **arguments.kwargs)
 
-    def encode_result(self, result: Any) -> Any:
-        """Returns a result as JSON values. It raises now for a result that would fail later, after `save`."""
-        output = json.loads(_dump(self._result, result))
-        self.decode_result(output)
-        if remove_null_unicode_character([output]) != [output]:
-            raise ValueError(f"the result of {self.title} contains the character NUL, which the SDK can't send")
-        return output
-
-    def decode_result(self, output: Any) -> Any:
+    def encode_result(self, result: Any) -> dict[str, Any]:
+        """Returns the envelope of a result. It raises now for a result that would fail later, after `save`."""
         try:
-            return self._result.validate_json(json.dumps(output))
+            return _envelope("output", self._codecs[1].encode(result, must_be_valid=True))
+        except ChangedValueError as error:
+            raise NonRetryableError(f"can't send the result of {self.title}: {error}") from None
         except ValidationError as error:
-            raise TypeError(f"invalid result of {self.title}: {_explain('output', error)}") from None
+            raise TypeError(f"invalid result of {self.title}: {explain('output', error)}") from None
+
+    def decode_result(self, envelope: dict[str, Any]) -> Any:
+        try:
+            return self._codecs[1].decode(envelope.get("output"), envelope.get("hints") or {})
+        except ValueError as error:
+            raise TypeError(f"invalid result of {self.title}: {_describe('output', error)}") from None
 
 
-def _dump(adapter: TypeAdapter[Any], value: Any) -> bytes:
-    return adapter.dump_json(value, by_alias=True, round_trip=True, warnings=False)
+def _envelope(name: str, encoded: Encoded) -> dict[str, Any]:
+    return {name: encoded.json, "hints": encoded.hints} if encoded.hints else {name: encoded.json}
 
 
-def _explain(root: str, error: ValidationError) -> str:
-    problems = []
-    for problem in error.errors()[:5]:
-        path = ".".join([root, *map(str, problem["loc"])])
-        value = "missing" if problem["type"] == "missing" else f"{problem['input']!r:.100}"
-        problems.append(f"{path} is {value}: {problem['msg']}")
-    return "; ".join(problems)
+def _describe(root: str, error: Exception) -> str:
+    return explain(root, error) if isinstance(error, ValidationError) else f"{root}: {error}"
+
+
+def _signature_of(function: Callable[..., Any]) -> inspect.Signature:
+    """Like `inspect.signature`, but an annotation can name a class that doesn't exist yet."""
+    if sys.version_info >= (3, 14):
+        from annotationlib import Format
+
+        return inspect.signature(function, annotation_format=Format.FORWARDREF)
+    return inspect.signature(function)
+
+
+def _inherit_options(classes: Sequence[type[Any]], name: str) -> MethodOptions:
+    """Returns the options of the nearest definition of a method that has some."""
+    found = [options for cls in classes if (options := getattr(vars(cls).get(name), "_limpet_options", None))]
+    save = next((options.save for options in found if options.save is not None), False)
+    return replace(found[0] if found else MethodOptions(), save=save)
 
 
 @dataclass(frozen=True, eq=False)
@@ -158,7 +209,7 @@ def find_methods(cls: type[Any], base: type[Any]) -> dict[str, Method]:
         function = inspect.getattr_static(cls, name)
         if name.startswith("_") or name in HOOKS + _RESERVED or not inspect.isfunction(function):
             continue
-        found = Method(f"{cls.__name__}.{name}", function)
+        found = Method(f"{cls.__name__}.{name}", function, _inherit_options(cls.__mro__, name))
         if twin := next((other for other in methods if other.lower() == name.lower()), None):
             raise TypeError(f"{found.title} and {twin} differ only in case: rename one of them")
         if found.options.save and cls.save is base.save:
@@ -171,7 +222,7 @@ def find_methods(cls: type[Any], base: type[Any]) -> dict[str, Method]:
 
 def _accepts_only_self(function: Callable[..., Any]) -> bool:
     try:
-        inspect.signature(function).bind(None)
+        _signature_of(function).bind(None)
     except TypeError:
         return False
     return True

@@ -1,19 +1,32 @@
-"""The exceptions of the library."""
+"""The exceptions of the library, and the text with which an error travels through the cluster."""
 
+import json
+import re
+from collections.abc import Sequence
+from datetime import timedelta
 from typing import Literal
+
+BAD_ARGUMENT = "limpet.bad_argument"
+CANCELLED = "limpet.cancelled"
+CIRCLE = "limpet.circle"
+CRASH = "limpet.crash"
+NOT_STARTED = "limpet.not_started"
+TIMEOUT = "limpet.timeout"
 
 
 class CallError(Exception):
     """The run of a call has failed or was cancelled. `reason` is the error of its last attempt.
 
+    `code` is the code of the method's `AppError`, or one that begins with "limpet.", such as "limpet.timeout".
     If a durable task awaits a method directly, `run_id` is empty, because the SDK doesn't reveal it.
     """
 
-    def __init__(self, run_id: str, status: Literal["FAILED", "CANCELLED"], reason: str) -> None:
+    def __init__(self, run_id: str, status: Literal["FAILED", "CANCELLED"], reason: str, code: str = "") -> None:
         super().__init__(run_id, status, reason)
         self.run_id = run_id
         self.status = status
         self.reason = reason
+        self.code = code or (CANCELLED if status == "CANCELLED" else CRASH)
 
     def __str__(self) -> str:
         run = f"run {self.run_id}" if self.run_id else "the run"
@@ -26,3 +39,93 @@ class ClusterError(Exception):
 
 class HookError(Exception):
     """`load` or `save` has raised the exception in `__cause__`."""
+
+
+class NonRetryableError(Exception):
+    """Fails a call without further attempts."""
+
+
+class RetryAfterError(Exception):
+    """Fails an attempt, and delays the next one. It uses one of the method's retries."""
+
+    def __init__(self, message: str = "", *, after: timedelta) -> None:
+        if not isinstance(after, timedelta):
+            raise TypeError(f"after is {after!r}: must be a timedelta")
+        super().__init__(message)
+        self.after = after
+
+
+class AppError(NonRetryableError):
+    """An expected failure of a method. Callers get its code and its message, and the call isn't retried."""
+
+    def __init__(self, code: str, message: str) -> None:
+        if not isinstance(code, str) or not re.fullmatch(r"(?!limpet\.)[\w.-]{1,64}", code, re.ASCII):
+            raise ValueError(
+                f"code is {code!r}: must have 1 to 64 of the characters a-z, A-Z, 0-9, _, . and -, "
+                'and not begin with "limpet."'
+            )
+        super().__init__(code, message)
+        self.code = code
+        self.message = message
+
+    def __str__(self) -> str:
+        return str(self.message)
+
+
+class BadArgumentError(NonRetryableError):
+    """The argument of a call doesn't fit its method."""
+
+
+class CircleError(CallError, NonRetryableError):
+    """A method has stopped waiting for a call, because that call could never have begun."""
+
+    def __init__(self, run_id: str, keys: Sequence[str]) -> None:
+        reason = (
+            f"these keys wait for each other: {' -> '.join(keys)}; "
+            "the calls of a key run one at a time, so start one of the calls without waiting for its result"
+        )
+        super().__init__(run_id, "FAILED", reason, CIRCLE)
+        self.args = run_id, list(keys)
+
+
+def describe_too_large(size: int, limit: str) -> str:
+    return f"the result of {size} bytes is too large ({limit}); store large data elsewhere, and return a reference"
+
+
+# Package internal/taskerror of the node describes this format.
+_MARK = "\n    at limpet: code={} bytes={}"
+_MARK_PATTERN = re.compile(r"\n    at limpet: code=([\w.-]{1,64}) bytes=(\d{1,9})\Z")
+# Nodes cut off a longer error, and its mark with it.
+_MAX_MESSAGE_BYTES = 256 << 10
+_MAX_STACK_BYTES = 32 << 10
+
+
+def mark_error(message: str, code: str = CRASH, stack: str = "") -> str:
+    """Returns the text that reports an error to the cluster."""
+
+    def clean(text: str, limit: int) -> str:
+        data = text.replace("\0", "\\0").encode(errors="backslashreplace")
+        return data[:limit].decode(errors="ignore") + (" (cut off)" if len(data) > limit else "")
+
+    message = clean(message, _MAX_MESSAGE_BYTES)
+    return message + (stack and "\n" + clean(stack, _MAX_STACK_BYTES)) + _MARK.format(code, len(message.encode()))
+
+
+def read_marked_error(run_id: str, text: str) -> CallError | None:
+    """Returns the error in a text from `mark_error`, or None for any other text."""
+    mark = _MARK_PATTERN.search(text)
+    return mark and CallError(run_id, "FAILED", text.encode()[: int(mark[2])].decode(errors="replace"), mark[1])
+
+
+def guess_error(run_id: str, text: str) -> CallError:
+    """Returns the error in the text of a failed run, for the cases in which no node can describe it."""
+    if error := read_marked_error(run_id, text):
+        return error
+    if not text:
+        return CallError(run_id, "CANCELLED", "")
+    try:  # a TypeScript worker of release 0.1.0 reports JSON
+        message = str(json.loads(text)["message"])
+    except (ValueError, LookupError, TypeError):
+        message = re.split(r"\n(?:Traceback \(|goroutine \d+ \[)", text)[0].replace("\\\n", "\n")
+    code = {"TIMED_OUT": TIMEOUT, "SCHEDULE_TIMEOUT": NOT_STARTED}.get(text.partition(":")[0], CRASH)
+    return CallError(run_id, "FAILED", message, code)

@@ -15,25 +15,24 @@ waits for such a task.
 import asyncio
 import contextlib
 import json
-import logging
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
-from contextvars import ContextVar
 from dataclasses import dataclass, field
 from typing import Any
 
-from hatchet_sdk import NonRetryableError
-
+from limpet import _failure, _log
 from limpet._declare import Class, Method
-from limpet._errors import ClusterError, HookError
-from limpet._task import Task
+from limpet._errors import AppError, ClusterError, HookError, NonRetryableError
+from limpet._stateful import Stateful
+from limpet._task import Task, open_scope
 from limpet._threads import finish
-
-# A child of the SDK's logger, so that it has the same format and destination.
-logger = logging.getLogger("hatchet.limpet")
 
 FREE_RETRIES = 3
 _DEFAULT_IDLE_SECONDS = 15 * 60
+# How long a load can go on after its call has ended, so that the next call finds the instance.
+_LATE_LOAD_SECONDS = 10 * 60
+# How long a requested release waits for a method whose call has ended.
+_STALLED_SECONDS = 20
 
 # Accepts fences by key, and returns the keys that are no longer bound to this worker with this fence.
 FindStale = Callable[[dict[str, int]], Awaitable[list[str]]]
@@ -44,16 +43,8 @@ class _Entry:
     lock: asyncio.Lock = field(default_factory=asyncio.Lock)
     users: int = 0  # tasks that hold the lock or wait for it
     instance: Any = None
+    loading: asyncio.Task[None] | None = None
     last_used: float = 0
-
-
-# The list is emptied when the lock is released, because background tasks of a method inherit the variable.
-_held_key: ContextVar[list[tuple[Class, str]] | None] = ContextVar("limpet_held_key", default=None)
-
-
-def holds_key(cls: Class, key: str) -> bool:
-    """Reports whether the current code runs in a method or hook of this key."""
-    return (cls, key) in (_held_key.get() or [])
 
 
 class Instances:
@@ -64,12 +55,20 @@ class Instances:
         self._entries: dict[str, _Entry] = {}
         self._sweeping = asyncio.Lock()
 
+    @property
+    def is_empty(self) -> bool:
+        return not self._entries
+
+    @property
+    def has_save(self) -> bool:
+        return self._class.type.save is not Stateful.save
+
     def loaded(self) -> dict[str, Any]:
         """Returns the instances by key."""
         return {key: entry.instance for key, entry in self._entries.items() if entry.instance is not None}
 
-    async def call(self, method: Method, run_input: dict[str, Any], task: Task) -> Any:
-        """Executes one attempt of a call, and returns the result as JSON values."""
+    async def call(self, method: Method, run_input: dict[str, Any], task: Task) -> dict[str, Any]:
+        """Executes one attempt of a call, and returns the envelope of the result."""
         invoke = method.decode_argument(run_input)
         async with self._lock(task.key) as entry:
             _raise_if_cancelled(task)
@@ -82,28 +81,35 @@ class Instances:
                 await self._close(entry, task)
             if entry.instance is None:
                 await self._load(entry, task)
+            _raise_if_cancelled(task)
             instance = entry.instance
             instance._limpet_task = task
             if not method.options.save:
-                with _unexpected_cancellation_as_error():
+                with self._user_code(task.key, task, is_hook=False):
                     return method.encode_result(await invoke(instance))
 
             try:
                 last_call = self._read_last_call(instance)
                 if last_call.get("run_id") == task.run_id:
-                    return last_call.get("output")
-                with _unexpected_cancellation_as_error():
+                    return {"output": None} | {name: item for name, item in last_call.items() if name != "run_id"}
+                with self._user_code(task.key, task, is_hook=False):
                     output = method.encode_result(await invoke(instance))
+                await task.check_completion(output)
                 _raise_if_cancelled(task)
-                instance.last_call = json.dumps({"run_id": task.run_id, "output": output})
+                instance.last_call = json.dumps({"run_id": task.run_id, **output})
                 await self._run_hook("save", instance.save, task)
             except BaseException:
                 await self._close(entry, task)
                 raise
             return output
 
-    async def free(self, task: Task) -> None:
+    async def free(self, task: Task, *, is_requested: bool = False) -> None:
         """Executes one attempt of a free run. After a failed `save`, it keeps the instance if an attempt follows."""
+        if busy := self._entries.get(task.key):
+            if busy.loading and busy.instance is not None and busy.instance.fence <= task.fence:
+                busy.loading.cancel()
+            if is_requested:
+                await self._drop_if_stalled(busy, task)
         async with self._lock(task.key) as entry:
             instance = entry.instance
             if instance is None or instance.fence > task.fence:  # a late free run must not drop newer state
@@ -113,8 +119,8 @@ class Instances:
                     instance._limpet_task = task
                     await self._run_hook("save", instance.save, task)
             except BaseException as error:
-                if task.is_last_attempt or isinstance(error, NonRetryableError):
-                    logger.error("%s leaves this worker without being saved", self._title(task.key))
+                if task.is_last_attempt or _failure.describe(error).is_final:
+                    _log.error(f"{self._title(task.key)} leaves this worker without being saved")
                     await self._close(entry, task)
                 raise
             await self._close(entry, task)
@@ -123,30 +129,49 @@ class Instances:
         """Closes the instances that are unused for longer than `idle`, if their keys have left this worker."""
         await self._sweep(self._class.idle.total_seconds() if self._class.idle else _DEFAULT_IDLE_SECONDS)
 
+    def interrupt_loads(self) -> None:
+        for entry in self._entries.values():
+            if entry.loading:
+                entry.loading.cancel()
+
     async def close_all(self) -> None:
-        """Closes all instances without `save`."""
-        for key in list(self._entries):
+        """Closes each instance without `save`, as soon as its method has returned."""
+
+        async def close(key: str) -> None:
             async with self._lock(key) as entry:
                 await self._close(entry)
+
+        self.interrupt_loads()
+        await asyncio.gather(*map(close, list(self._entries)))
 
     @contextlib.asynccontextmanager
     async def _lock(self, key: str) -> AsyncIterator[_Entry]:
         entry = self._entries.setdefault(key, _Entry())
         entry.users += 1
-        held = [(self._class, key)]
-        token = _held_key.set(held)
         try:
             async with entry.lock:
                 yield entry
         finally:
-            held.clear()
-            _held_key.reset(token)
             entry.users -= 1
             entry.last_used = self._clock()
-            if entry.users == 0 and entry.instance is None:
+            if entry.users == 0 and entry.instance is None and self._entries.get(key) is entry:
                 del self._entries[key]
 
+    async def _drop_if_stalled(self, entry: _Entry, task: Task) -> None:
+        """Gives up an instance whose method doesn't return. A thread may be changing it, so it can't be saved."""
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(_STALLED_SECONDS), entry.lock:
+                return
+        instance = entry.instance
+        if instance is not None and instance.fence <= task.fence and self._entries.get(task.key) is entry:
+            del self._entries[task.key]
+            message = f"{self._title(task.key)} leaves this worker without being saved: its method doesn't return"
+            _log.error(message)
+            await self._close(entry, task)
+            raise NonRetryableError(message)
+
     async def _load(self, entry: _Entry, task: Task) -> None:
+        """Loads an instance. If the call ends meanwhile, the load goes on, so that the next call can succeed."""
         if self._class.max_keys is not None and len(self._entries) > self._class.max_keys:
             await self._sweep(0, task)
 
@@ -157,20 +182,36 @@ class Instances:
             entry.instance = instance
             await instance.load()
 
+        async def load() -> None:
+            try:
+                await self._run_hook("load", create, task)
+            except BaseException:
+                await self._close(entry, task)
+                raise
+            finally:
+                entry.loading = None
+
+        entry.loading = loading = asyncio.create_task(load())
         try:
-            await self._run_hook("load", create, task)
-        except BaseException:
-            await self._close(entry, task)
+            await asyncio.wait([loading])
+        except asyncio.CancelledError:
+            limit = asyncio.get_running_loop().call_later(_LATE_LOAD_SECONDS, loading.cancel)
+            with contextlib.suppress(Exception, asyncio.CancelledError):  # _run_hook has logged the error
+                await finish(loading)
+            limit.cancel()
             raise
+        loading.result()
 
     async def _run_hook(self, name: str, hook: Callable[[], Awaitable[None]], task: Task) -> None:
         try:
-            with task.hook_scope(), _unexpected_cancellation_as_error():
+            with self._user_code(task.key, task, is_hook=True):
                 await hook()
+        except AppError:
+            raise
         except Exception as error:
-            message = f"{name} of {self._title(task.key)} failed: {type(error).__name__}: {error}"
-            logger.error("%s", message)
-            raise (NonRetryableError if isinstance(error, NonRetryableError) else HookError)(message) from error
+            message = f"{name} of {self._title(task.key)} failed: {_failure.reason_of(error)}"
+            _log.error(message)
+            raise (NonRetryableError if _failure.describe(error).is_final else HookError)(message) from error
 
     async def _close(self, entry: _Entry, task: Task | None = None) -> None:
         instance, entry.instance = entry.instance, None
@@ -179,12 +220,28 @@ class Instances:
 
         async def close() -> None:
             try:
-                with task.hook_scope() if task else contextlib.nullcontext(), _unexpected_cancellation_as_error():
+                with self._user_code(instance.key, task, is_hook=True):
                     await instance.close()
-            except Exception:
-                logger.exception("close of %s failed", self._title(instance.key))
+            except Exception as error:
+                _log.error(f"close of {self._title(instance.key)} failed\n{_failure.stack_of(error)}")
 
         await finish(close())
+
+    @contextlib.contextmanager
+    def _user_code(self, key: str, task: Task | None, *, is_hook: bool) -> Iterator[None]:
+        """Opens the scope of a method or hook, and turns exceptions that would end the worker into ordinary errors."""
+        try:
+            with open_scope(self._class, key, task, is_hook=is_hook):
+                yield
+        except asyncio.CancelledError as error:
+            current = asyncio.current_task()
+            if current and current.cancelling():
+                raise
+            raise RuntimeError("an awaited task or future was cancelled; catch its asyncio.CancelledError") from error
+        except (SystemExit, BaseExceptionGroup) as error:
+            if isinstance(error, Exception):
+                raise
+            raise RuntimeError(f"the code has tried to end the process: {_failure.reason_of(error)}") from error
 
     async def _sweep(self, unused_seconds: float, task: Task | None = None) -> None:
         """Closes leftovers. A worker that was lost and has returned isn't told which keys have left it."""
@@ -194,7 +251,7 @@ class Instances:
             try:
                 stale = await self._find_stale(fences) if fences else []
             except ClusterError as error:
-                logger.warning("can't check which keys of %s have left this worker: %s", self._class.name, error)
+                _log.warning(f"can't check which keys of {self._class.name} have left this worker: {error}")
                 return
             for key in stale:
                 entry = self._entries.get(key)
@@ -215,23 +272,7 @@ class Instances:
         return f"{self._class.type.__name__} {key!r}"
 
 
-@contextlib.contextmanager
-def _unexpected_cancellation_as_error() -> Iterator[None]:
-    """Replaces a `CancelledError` with an ordinary error, unless the current task is being cancelled.
-
-    User code raises it by awaiting a cancelled background task. The SDK would report neither a result nor a failure,
-    so the key would be blocked until the timeout.
-    """
-    try:
-        yield
-    except asyncio.CancelledError as error:
-        current = asyncio.current_task()
-        if current and current.cancelling():
-            raise
-        raise RuntimeError("an awaited task or future was cancelled; catch its asyncio.CancelledError") from error
-
-
 def _raise_if_cancelled(task: Task) -> None:
-    # The SDK marks a task as cancelled one second before it interrupts the task.
+    # A task is marked as cancelled before it is interrupted, and a method can ignore the interruption.
     if task.is_cancelled:
         raise asyncio.CancelledError

@@ -9,7 +9,7 @@ _SECONDS = {"s": 1, "m": 60, "h": 3600, "d": 86400}
 
 
 def duration(field: str, value: Duration, max_days: int) -> timedelta:
-    """Returns a duration such as "1h30m". The SDK drops fractions of a second, so they are refused."""
+    """Returns a duration such as "1h30m"."""
     seconds = 0.0
     if isinstance(value, timedelta):
         seconds = value.total_seconds()
@@ -42,3 +42,15 @@ def key(value: str | int) -> str:
     if not isinstance(text, str) or not 1 <= len(text.encode()) <= 256 or "\0" in text:
         raise ValueError(f"key is {value!r}: must be a whole number, or a text of 1 to 256 bytes without NUL")
     return text
+
+
+def idempotency_key(value: str | None) -> str | None:
+    if value is not None and (not isinstance(value, str) or not 1 <= len(value.encode()) <= 255 or "\0" in value):
+        raise ValueError(f"idempotency_key is {value!r:.300}: must be a text of 1 to 255 bytes without NUL")
+    return value
+
+
+def run_id(value: object) -> str:
+    if not re.fullmatch(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}", str(value).lower()):
+        raise ValueError(f"run_id is {value!r:.100}: must be the ID of a run, which is a UUID")
+    return str(value).lower()

@@ -1,22 +1,34 @@
 """The base class of stateful classes."""
 
+import functools
 from collections.abc import Mapping
-from typing import Any, Protocol, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Protocol, TypeVar, cast, overload
 
-from hatchet_sdk import Context
-
+from limpet import _log
 from limpet._call import Proxy
-from limpet._task import Task
+from limpet._task import Task, current_scope
+
+if TYPE_CHECKING:
+    from hatchet_sdk import Context
 
 T = TypeVar("T")
 T_co = TypeVar("T_co", covariant=True)
 
 
 class _Select(Protocol[T_co]):
-    def __call__(self, key: str | int, /, *, release: bool = False, metadata: Mapping[str, str] | None = None) -> T_co:
+    def __call__(
+        self,
+        key: str | int,
+        /,
+        *,
+        release: bool = False,
+        metadata: Mapping[str, str] | None = None,
+        idempotency_key: str | None = None,
+    ) -> T_co:
         """Returns an object whose methods call the instance of this key, on whichever worker it is.
 
         With `release`, the key is saved and freed after each such call. The runs of the calls get `metadata`.
+        Within an hour, calls of one method with the same `idempotency_key` share one run.
         """
 
 
@@ -33,7 +45,7 @@ class _Key:
         # The key of an instance is in its __dict__, which takes precedence over this descriptor.
         if instance is not None:
             raise AttributeError(f"this {owner.__name__} has no key, because no worker has created it")
-        return lambda key, /, *, release=False, metadata=None: Proxy(owner, key, release, metadata or {})
+        return functools.partial(Proxy, owner)
 
 
 class Stateful:
@@ -58,15 +70,22 @@ class Stateful:
         return self._limpet_task.run_id
 
     @property
-    def context(self) -> Context:
-        """The SDK's context of the current call."""
-        return self._limpet_task.context
+    def context(self) -> "Context":
+        """The published SDK's context of the current call."""
+        return cast("Context", self._limpet_task.context)
 
     async def stream(self, text: str) -> None:
-        """Sends text to the callers that stream the current call."""
+        """Sends text to the callers that stream the current call. The call ends only after all text has been sent."""
         if not isinstance(text, str):
             raise TypeError(f"text is {text!r}: must be a str")
-        if text:
+        try:
+            text.encode()
+        except UnicodeEncodeError as error:
+            raise ValueError(f"text has the lone surrogate {text[error.start]!r}: must be Unicode text") from None
+        scope = current_scope()
+        if scope and not scope.is_open:
+            _log.warn_once(f"{type(self).__name__} streams text from a task that has outlived its call; nobody gets it")
+        elif text:
             await self._limpet_task.stream(text)
 
     async def load(self) -> None:

@@ -1,9 +1,28 @@
-"""The interface between instances and the SDK, which `limpet.testing` implements too."""
+"""The attempt that the user's code belongs to. Workers and `limpet.testing` implement `Task`."""
 
-from contextlib import AbstractContextManager
-from typing import Protocol
+import contextlib
+import itertools
+import os
+import random
+from collections.abc import Callable, Iterator
+from contextvars import ContextVar
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Any, Protocol
 
-from hatchet_sdk import Context
+if TYPE_CHECKING:
+    from limpet._declare import Class
+
+
+@dataclass(frozen=True)
+class Chunk:
+    """Streamed text. If `restart` is true, the method has started again: discard the earlier text.
+
+    `missing` is the number of chunks before this one that were lost. Only workers of release 0.1.0 lose chunks.
+    """
+
+    text: str
+    restart: bool = False
+    missing: int = field(default=0, repr=False)
 
 
 class Task(Protocol):
@@ -18,9 +37,62 @@ class Task(Protocol):
     def is_cancelled(self) -> bool: ...
 
     @property
-    def context(self) -> Context: ...
+    def context(self) -> Any:
+        """The SDK's context."""
 
     async def stream(self, text: str) -> None: ...
 
-    def hook_scope(self) -> AbstractContextManager[None]:
-        """Returns the context manager in which hooks run."""
+    async def check_completion(self, output: dict[str, Any]) -> None:
+        """Raises an error if the cluster would fail the call after all, because of its output or its text."""
+
+    def enter(self, scope: "Scope") -> None:
+        """Is called at the start of each method and hook, in its context."""
+
+
+@dataclass(eq=False)
+class Scope:
+    """One execution of a method or hook. Tasks and threads that it starts inherit the scope, and can outlive it."""
+
+    cls: "Class"
+    key: str
+    task: Task | None  # None while close runs outside of a call
+    is_hook: bool
+    next_child_index: Callable[[], int]
+    # The adapter for the published SDK sets these two.
+    sdk_action: str = ""
+    on_end: Callable[[], object] | None = None
+    _pid: int | None = field(default_factory=os.getpid)
+
+    @property
+    def is_open(self) -> bool:
+        """False after the method or hook has returned, and in a process that it has forked."""
+        return self._pid == os.getpid()
+
+
+_scope: ContextVar[Scope | None] = ContextVar("limpet_scope", default=None)
+current_scope = _scope.get
+
+
+@contextlib.contextmanager
+def open_scope(cls: "Class", key: str, task: Task | None, *, is_hook: bool) -> Iterator[None]:
+    # The cluster recognizes a child run by its number, and only some attempts run a hook. With shared numbers, the
+    # method would get the children of load in the next attempt.
+    first_index = random.SystemRandom().randrange(2**20, 2**30) if is_hook else 0
+    scope = Scope(cls, key, task, is_hook, itertools.count(first_index).__next__)
+    token = _scope.set(scope)
+    try:
+        if task:
+            task.enter(scope)
+        yield
+    finally:
+        scope._pid = None
+        with contextlib.suppress(ValueError):  # the garbage collector ends an abandoned method in another context
+            _scope.reset(token)
+        if scope.on_end:
+            scope.on_end()
+
+
+def holds_key(cls: "Class", key: str) -> bool:
+    """Reports whether the current code runs in a method or hook of this key."""
+    scope = current_scope()
+    return scope is not None and scope.is_open and scope.cls is cls and scope.key == key

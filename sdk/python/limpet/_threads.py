@@ -2,7 +2,11 @@
 
 import asyncio
 import contextlib
+import contextvars
+import functools
+import os
 from collections.abc import Awaitable, Callable
+from concurrent.futures import ThreadPoolExecutor
 from typing import ParamSpec, TypeVar
 
 P = ParamSpec("P")
@@ -18,13 +22,22 @@ async def finish(work: Awaitable[R]) -> R:
         while not task.done():
             with contextlib.suppress(asyncio.CancelledError):
                 await asyncio.wait([task])
+        if not task.cancelled():
+            task.exception()  # otherwise, asyncio logs it
         raise
 
 
+@functools.cache
+def _threads(process: int) -> ThreadPoolExecutor:
+    """Returns the threads of a process. Their number has no real limit, so that keys don't wait for each other."""
+    return ThreadPoolExecutor(max_workers=100_000, thread_name_prefix="limpet.to_thread")
+
+
 async def to_thread(function: Callable[P, R], /, *args: P.args, **kwargs: P.kwargs) -> R:
-    """Runs a blocking function in a thread, like `asyncio.to_thread`.
+    """Runs a blocking function in a thread, like `asyncio.to_thread`, but never waits for a free thread.
 
     If the call is cancelled or times out, this function still waits for the thread. So the thread can't change the
     instance during the next call or `save`.
     """
-    return await finish(asyncio.to_thread(function, *args, **kwargs))
+    work = functools.partial(contextvars.copy_context().run, function, *args, **kwargs)
+    return await finish(asyncio.get_running_loop().run_in_executor(_threads(os.getpid()), work))

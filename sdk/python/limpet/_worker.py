@@ -1,170 +1,332 @@
-"""The worker of an app: the SDK's worker, with a hand-over of the keys before it stops.
-
-On SIGTERM, the SDK stops taking tasks at once, so no free run could save a key. This worker therefore replaces the
-SDK's signal handler, drains itself, and only then calls the SDK's handler. The SDK's listener process ignores SIGTERM
-and SIGINT, so the signal can also go to the whole process group.
-"""
+"""The life of a worker: it registers, executes calls, hands its keys over, and leaves."""
 
 import asyncio
 import contextlib
 import functools
-import math
 import os
-import queue
-import signal
-import time
-from collections.abc import AsyncGenerator, Callable, Sequence
+import sys
+import threading
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Sequence
+from dataclasses import dataclass
 from datetime import timedelta
-from types import FrameType
-from typing import Any
+from typing import Any, Protocol, Self
 
-from hatchet_sdk import Hatchet, WorkerLabel
-from hatchet_sdk.runnables.workflow import BaseWorkflow
-
-from limpet import _workflows
+from limpet import _definitions, _log, _options, _sdk
 from limpet._declare import Class
-from limpet._http import Api, UnavailableError
-from limpet._instances import Instances, logger
+from limpet._errors import ClusterError
+from limpet._executor import Executor, Target
+from limpet._instances import Instances
+from limpet._settings import Settings
+from limpet._signals import stop_on_signal
+from limpet._wire import thread
+from limpet._wire.link import Link, Offer
 
 Lifespan = Callable[[], AsyncGenerator[Any, Any]]
 
+_DEFAULT_SLOTS = 100
 _SWEEP_SECONDS = 60
-_POLL_SECONDS = 0.2
-# Wrappers such as `timeout` and `uv run` pass on a signal that the process group has received too.
-_SAME_SIGNAL_SECONDS = 0.5
+# After the drain, the worker waits this long for its methods, and this long for `close`. A method may never return.
+_GRACE_SECONDS = 5
+
+
+class Label(Protocol):
+    @property
+    def key(self) -> str: ...
+
+    @property
+    def value(self) -> str | int: ...
+
+
+@dataclass(frozen=True)
+class WorkerLabel:
+    """A label of a worker. Tasks can select workers by their labels."""
+
+    key: str
+    value: str | int
 
 
 class Worker:
-    """Serves stateful classes and ordinary workflows. `App.worker` creates it."""
+    """Serves stateful classes and ordinary workflows. `App.worker` creates it, and it can run once.
+
+    `start` gives it the whole process. `async with worker` runs it in the current event loop, without handling signals.
+    """
 
     def __init__(
         self,
-        hatchet: Hatchet,
+        settings: Settings,
+        sdk_client: Callable[[], Any],
         name: str,
         *,
         classes: Sequence[Class],
-        workflows: Sequence[BaseWorkflow[Any]],
+        workflows: Sequence[Any],
         slots: int | None,
         durable_slots: int | None,
-        labels: Sequence[WorkerLabel],
+        labels: Sequence[Label],
         lifespan: Lifespan | None,
         drain_timeout: timedelta,
     ) -> None:
-        if hatchet.config.terminate_worker_after_num_tasks and classes:
+        if not isinstance(name, str) or not name.strip():
+            raise ValueError(f"name is {name!r}: must be a text that is not empty")
+        if not classes and not workflows:
+            raise ValueError("the worker has no classes and no workflows: declare a class with @app.stateful first")
+        if settings.max_tasks and classes:
             raise ValueError(
-                f"terminate_worker_after_num_tasks is {hatchet.config.terminate_worker_after_num_tasks}: "
-                "must not be set, because the SDK would stop without saving the keys"
+                f"terminate_worker_after_num_tasks is {settings.max_tasks}: must not be set for a worker with classes"
             )
-        self._api = Api(hatchet.config)
-        self._user_lifespan = lifespan
-        self._drain_timeout = drain_timeout
-        self._instances: list[Instances] = []
-        self._id: str | None = None
-        self._loop: asyncio.AbstractEventLoop | None = None  # set when the worker can get tasks
-        self._stop_requested = asyncio.Event()
-        self._signalled_at: float | None = None
-        self._unsaved_keys = 0
+        for field, number in [("slots", slots), ("durable_slots", durable_slots)]:
+            if number is not None:
+                _options.whole_number(field, number, 1, 1_000_000)
+        self._settings = settings
+        self._sdk_client = sdk_client
+        self._name = settings.qualify(name)
+        self._classes = {settings.qualify(cls.name): cls for cls in classes}
+        self._workflows = list(workflows)
+        self._slots = {"default": slots or _DEFAULT_SLOTS, **({"durable": durable_slots} if durable_slots else {})}
+        if workflows:
+            self._slots = _sdk.adapter().slots_for(
+                self._workflows, slots, durable_slots, self._slots if classes else {}
+            )
+        self._labels = _read_labels(labels) | dict(settings.labels)
+        for space, cls in self._classes.items():
+            for method in cls.methods.values():
+                method.check_types()
+            label, value = _definitions.label(space, cls)
+            if self._labels.setdefault(label, value) is not value:
+                raise ValueError(f"labels contains {label!r}: set max_keys, idle and age in @app.stateful instead")
+        self._lifespan = lifespan
+        self._drain_seconds = drain_timeout.total_seconds()
+        self._link: Link | None = None
+        self._running: asyncio.Task[int] | None = None
+        self._is_registering = False  # true from the end of the lifespan's start
+        self._is_ready = asyncio.Event()
+        self._must_stop = asyncio.Event()
+        self._has_stalled = False
 
-        all_workflows, all_labels = list(workflows), list(labels)
-        for cls in classes:
-            instances = Instances(cls, functools.partial(self._find_stale, _workflows.key_space(hatchet, cls)))
-            self._instances.append(instances)
-            all_workflows += [_workflows.method_workflow(hatchet, cls, m, instances) for m in cls.methods.values()]
-            all_workflows.append(_workflows.free_workflow(hatchet, cls, instances))
-            label = _workflows.label(hatchet, cls)
-            if any(given.key == label.key for given in labels):
-                raise ValueError(f"labels contains {label.key!r}: set max_keys, idle and age in @app.stateful instead")
-            all_labels.append(label)
-        # The SDK installs its signal handlers when it creates a worker, so that must wait until start.
-        self._create_sdk_worker = functools.partial(
-            hatchet.worker,
-            name,
-            slots=slots,
-            durable_slots=durable_slots,
-            labels=all_labels,
-            workflows=all_workflows,
-            lifespan=self._lifespan,
-        )
+    @property
+    def id(self) -> str | None:
+        """The worker's ID in the cluster, or None until it has registered."""
+        return (self._link and self._link.worker_id) or None
 
     def start(self) -> None:
         """Runs the worker in the main thread until SIGTERM or SIGINT. It exits with 1 if keys were not saved."""
-        self._sdk_worker = self._create_sdk_worker()
-        self._sdk_signal_handler: Any = signal.signal(signal.SIGTERM, self._on_signal)
-        signal.signal(signal.SIGINT, self._on_signal)
-        self._sdk_worker.start()
-        if self._unsaved_keys:
-            logger.error("keys that were not saved: %d", self._unsaved_keys)
-            raise SystemExit(1)
+        if asyncio._get_running_loop() or threading.current_thread() is not threading.main_thread():
+            raise RuntimeError("start needs the main thread without an event loop; elsewhere, use `async with worker`")
+        loop = asyncio.new_event_loop()
+        asyncio.set_event_loop(loop)
 
-    async def _lifespan(self) -> AsyncGenerator[Any, Any]:
-        """Runs inside the user's lifespan, so that `close` can still use its resources."""
-        user = self._user_lifespan() if self._user_lifespan else None
-        value = await anext(user, None) if user else None
-        background = [asyncio.create_task(self._sweep()), asyncio.create_task(self._stop_on_request())]
-        self._loop = asyncio.get_running_loop()
-        if hasattr(signal, "pthread_sigmask"):  # not on Windows
-            # The SDK spawns its listener next, which ignores signals only after its imports. It inherits this mask.
-            mask = signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM, signal.SIGINT])
-            self._loop.call_soon(signal.pthread_sigmask, signal.SIG_SETMASK, mask)
-        yield value
-        for task in background:
-            task.cancel()
-        for instances in self._instances:
-            await instances.close_all()
-        if user:
-            await anext(user, None)
-
-    def _on_signal(self, number: int, frame: FrameType | None) -> None:
-        if self._signalled_at is None:
-            self._signalled_at = time.monotonic()
-            if self._loop is None:
+        def stop() -> None:
+            if not self._is_registering:  # the lifespan may block the loop for long, and there are no keys yet
                 raise SystemExit(0)
-            self._loop.call_soon_threadsafe(self._stop_requested.set)
-        # An agent passes on its own signal after its drain, and kills the program itself after a second one.
-        elif time.monotonic() - self._signalled_at > _SAME_SIGNAL_SECONDS and not os.environ.get("LIMPET_AGENT"):
-            os.write(2, b"limpet: second signal; stopping without saving the remaining keys\n")
-            os._exit(1)  # the listener process notices this, and ends too
+            loop.call_soon_threadsafe(self._must_stop.set)
 
-    async def _stop_on_request(self) -> None:
-        await self._stop_requested.wait()
-        logger.info("handing over the keys; a second signal stops at once")
+        running = self._begin(loop)
+        with stop_on_signal(stop):
+            while not running.done():
+                try:
+                    loop.run_until_complete(running)
+                except SystemExit:  # asyncio lets it escape from any task, and also passes it to the task's waiter
+                    if running.done() or not self._is_registering:
+                        raise
+                    _log.error("a task has called sys.exit; the worker goes on, because it has other keys")
+        status = 1 if running.result() else 0
+        if self._has_stalled:  # Python would wait for the method's thread for ever
+            deadline = threading.Timer(_GRACE_SECONDS, os._exit, [status])
+            deadline.daemon = True
+            deadline.start()
+            with contextlib.suppress(OSError):
+                sys.stdout.flush()
+        if status:
+            raise SystemExit(status)
+
+    async def __aenter__(self) -> Self:
+        """Returns when the worker can get calls."""
+        running = self._begin(asyncio.get_running_loop())
         try:
-            self._unsaved_keys = await self._hand_over()
-        except Exception as error:
-            logger.error("can't hand over the keys: %s", error)
-            self._unsaved_keys = sum(len(instances.loaded()) for instances in self._instances)
-        self._sdk_signal_handler(signal.SIGTERM, None)
+            await _first(running, self._is_ready.wait())
+        except asyncio.CancelledError:
+            running.cancel()
+            raise
+        if running.done():
+            running.result()
+        return self
 
-    async def _hand_over(self) -> int:
-        """Drains this worker, and returns the number of keys that were not saved."""
-        deadline = time.monotonic() + self._drain_timeout.total_seconds()
-        while True:
-            left = deadline - time.monotonic()
-            try:
-                drain = await self._api.hand_over(self._worker_id(), max(1, math.ceil(left)))
-                if drain["drained"] or left <= 0:
-                    return int(drain.get("unsavedKeys", 0) + drain.get("stickyKeys", 0))
-            except UnavailableError:
-                if left <= 0:
-                    raise
-            await asyncio.sleep(_POLL_SECONDS)
+    async def __aexit__(self, *error: object) -> None:
+        """Hands the keys over. It raises `RuntimeError` if keys were not saved."""
+        self._must_stop.set()
+        await self.wait()
 
-    async def _sweep(self) -> None:
-        while True:
-            await asyncio.sleep(_SWEEP_SECONDS)
-            for instances in self._instances:
-                await instances.sweep_idle()
+    async def wait(self) -> None:
+        """Waits until a running worker has stopped. It raises `ClusterError` if the cluster has refused the worker."""
+        if self._running is None:
+            raise RuntimeError("the worker isn't running: use wait inside `async with worker`")
+        if unsaved := await asyncio.shield(self._running):
+            raise RuntimeError(f"the worker {self._name} has stopped; keys that were not saved: {unsaved}")
 
-    async def _find_stale(self, space: str, fences: dict[str, int]) -> list[str]:
-        return await self._api.stale_keys(self._worker_id(), space, fences)
+    def _begin(self, loop: asyncio.AbstractEventLoop) -> asyncio.Task[int]:
+        if self._running:
+            raise RuntimeError("a worker can run only once: create another with app.worker")
+        self._running = loop.create_task(self._run())
+        return self._running
 
-    def _worker_id(self) -> str:
-        # The SDK has no public way to get the ID outside a task. Its listener process puts the ID into this queue.
-        ids = self._sdk_worker._worker_id_queue
-        if self._id is None:
-            with contextlib.suppress(queue.Empty):
-                self._id = ids.get_nowait()
-                ids.put(self._id)  # the SDK reads it when it stops
-        if self._id is None:
-            raise UnavailableError("the worker has not registered yet")
-        return self._id
+    async def _run(self) -> int:
+        """Returns the number of keys that were not saved."""
+        link = self._link = Link(self._settings)
+
+        async def find_stale(space: str, fences: dict[str, int]) -> list[str]:
+            return await thread.on_wire(link.find_stale(space, fences))
+
+        instances = {
+            space: Instances(cls, functools.partial(find_stale, space)) for space, cls in self._classes.items()
+        }
+        targets = [
+            Target(space, instances[space], method)
+            for space, cls in self._classes.items()
+            for method in [*cls.methods.values(), None]
+        ]
+        workflows = [
+            _definitions.method_workflow(t.space, t.method) if t.method else _definitions.free_workflow(t.space)
+            for t in targets
+        ]
+        async with contextlib.AsyncExitStack() as cleanup:
+            cleanup.callback(link.post, link.nodes.close)
+            # The lifespan ends last, so that close can still use its resources.
+            value = await cleanup.enter_async_context(_open_lifespan(self._lifespan))
+            bridge = functools.cache(
+                lambda: _sdk.adapter().Bridge(self._sdk_client(), link, self._labels, value, self._slots)
+            )
+            by_action = {workflow.tasks[0].action: t for workflow, t in zip(workflows, targets, strict=True)}
+            executor = Executor(link, by_action, bridge)
+            definitions = [workflow.SerializeToString() for workflow in workflows]
+            actions = list(by_action)
+            if _sdk.adapter_if_used():
+                definitions += bridge().add_workflows(self._workflows, actions, self._count_task)
+            if self._settings.captured_logger:
+                cleanup.enter_context(_log.capture(self._settings.captured_logger, executor.find_log_sink))
+            if self._settings.health:
+                from limpet._health import serve_health
+
+                await cleanup.enter_async_context(serve_health(self._settings.health, lambda: self._inspect(executor)))
+            offer = Offer(self._name, actions, self._slots, self._labels)
+            return await self._serve(executor, list(instances.values()), definitions, offer)
+
+    async def _serve(
+        self, executor: Executor, instances: list[Instances], definitions: list[bytes], offer: Offer
+    ) -> int:
+        link, loop = executor.link, asyncio.get_running_loop()
+
+        def opened() -> None:
+            thread.spawn(executor.cancel_ended_attempts())
+            loop.call_soon_threadsafe(self._announce)
+
+        async def serve() -> None:
+            await link.put_workflows(definitions)
+            await link.serve(offer, opened, executor.receive)
+
+        self._is_registering = True
+        serving, sweeping = asyncio.create_task(thread.on_wire(serve())), asyncio.create_task(_sweep(instances))
+        unsaved: int | None = None
+        try:
+            await _first(serving, self._must_stop.wait())
+            if not serving.done() and link.worker_id:
+                unsaved = await self._hand_over(executor, instances, serving)
+        finally:
+            left_over = sum(len(one.loaded()) for one in instances if one.has_save)
+            sweeping.cancel()
+            await self._end_work(executor, instances)
+            await thread.on_wire(link.leave(is_reachable=unsaved is not None))
+            has_failed = not serving.cancel()
+        if has_failed and unsaved is None:
+            _log.error(f"the worker stops, because the cluster refuses it: {serving.exception()}")
+            raise ClusterError(f"the cluster refuses the worker {self._name}: {serving.exception()}")
+        if has_failed:
+            serving.exception()  # the stream of a worker that has left can end with an error
+        unsaved = left_over if unsaved is None else unsaved * any(one.has_save for one in instances)
+        if unsaved:
+            _log.error(f"keys that were not saved: {unsaved}")
+        return unsaved
+
+    async def _hand_over(
+        self, executor: Executor, instances: list[Instances], serving: asyncio.Task[None]
+    ) -> int | None:
+        """Drains this worker. It returns the number of keys that were not saved, or None if no node has told it."""
+        _log.info(f"handing over the keys, for up to {self._drain_seconds:.0f} s")
+
+        def has_nothing_to_lose() -> bool:
+            return not self._workflows and not executor.tasks and all(one.is_empty for one in instances)
+
+        draining = asyncio.create_task(thread.on_wire(executor.link.drain(self._drain_seconds, has_nothing_to_lose)))
+        while not draining.done() and not serving.done():
+            await asyncio.wait([draining, serving], timeout=0.5, return_when=asyncio.FIRST_COMPLETED)
+            if self._workflows:
+                await self._wait_briefly("evicting the durable tasks", executor.bridge().evict_waiting_tasks())
+        if draining.cancel():
+            return None
+        if error := draining.exception():
+            _log.error(f"can't hand over the keys: {error}")
+            return None
+        return draining.result()
+
+    async def _end_work(self, executor: Executor, instances: list[Instances]) -> None:
+        await thread.on_wire(executor.cancel_all())
+        await self._wait_briefly("closing the instances", asyncio.gather(*(one.close_all() for one in instances)))
+        if _sdk.adapter_if_used():
+            await self._wait_briefly("stopping the tasks", executor.bridge().stop())
+
+    async def _wait_briefly(self, step: str, work: Awaitable[Any]) -> None:
+        done, pending = await asyncio.wait([asyncio.ensure_future(work)], timeout=_GRACE_SECONDS)
+        if pending:
+            self._has_stalled = True
+            _log.warning(f"{step}: not finished after {_GRACE_SECONDS} s")
+        elif error := done.pop().exception():
+            _log.warning(f"{step}: {error!r}")
+
+    def _announce(self) -> None:
+        if not self._is_ready.is_set():
+            self._is_ready.set()
+            _log.info(f"the worker {self._name} ({self.id}) is waiting for tasks")
+
+    def _count_task(self, count: int) -> None:
+        if self._settings.max_tasks and count >= self._settings.max_tasks:
+            self._must_stop.set()
+
+    def _inspect(self, executor: Executor) -> tuple[str, dict[str, dict[str, int]]]:
+        used = executor.bridge().used_slots() if self._workflows else {}
+        used["default"] = used.get("default", 0) + len(executor.tasks)
+        status = "HEALTHY" if executor.link.is_listening else "UNHEALTHY" if self._is_ready.is_set() else "STARTING"
+        return status, {pool: {"used": used.get(pool, 0), "limit": limit} for pool, limit in self._slots.items()}
+
+
+def _read_labels(labels: Sequence[Label]) -> dict[str, str | int]:
+    for label in labels:
+        key, value = getattr(label, "key", None), getattr(label, "value", None)
+        if not isinstance(key, str) or not (isinstance(value, str) or (isinstance(value, int) and abs(value) < 2**31)):
+            raise TypeError(f"labels contains {label!r}: must be a WorkerLabel with a text or a number of 32 bits")
+    return {label.key: label.value for label in labels}
+
+
+@contextlib.asynccontextmanager
+async def _open_lifespan(lifespan: Lifespan | None) -> AsyncIterator[Any]:
+    """Unlike `asynccontextmanager`, it also runs the end of the lifespan after an error."""
+    steps = lifespan() if lifespan else None
+    value = await anext(steps, None) if steps else None
+    try:
+        yield value
+    finally:
+        if steps:
+            await anext(steps, None)
+
+
+async def _first(task: asyncio.Task[Any], other: Awaitable[Any]) -> None:
+    """Waits until a task or some other work has ended. Only the other work is cancelled."""
+    waiting = asyncio.ensure_future(other)
+    try:
+        await asyncio.wait([task, waiting], return_when=asyncio.FIRST_COMPLETED)
+    finally:
+        waiting.cancel()
+
+
+async def _sweep(instances: list[Instances]) -> None:
+    while True:
+        await asyncio.sleep(_SWEEP_SECONDS)
+        for one in instances:
+            await one.sweep_idle()

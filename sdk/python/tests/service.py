@@ -1,9 +1,8 @@
-"""The worker of test_cluster.py. Its store is the directory in the variable STORE, where files also cause failures."""
+"""The worker of test_cluster.py. Its store is the directory in the variable STORE."""
 
 import asyncio
 import json
 import os
-import sys
 from collections.abc import AsyncGenerator
 from pathlib import Path
 from typing import Any
@@ -34,9 +33,6 @@ class Notes(limpet.Stateful):
     async def save(self) -> None:
         self._step("save")
         path(f"{self.key}.json").write_text(json.dumps([self.lines, self.last_call]))
-        if path(f"{self.key}.hang").exists():
-            path(f"{self.key}.hang").rename(path(f"{self.key}.hanging"))
-            await asyncio.Event().wait()
 
     async def close(self) -> None:
         self._step("close")
@@ -45,31 +41,9 @@ class Notes(limpet.Stateful):
         self.lines.append(line)
         return self.lines
 
-    @limpet.method(save=True)
-    async def add_once(self, line: str) -> list[str]:
-        self._step("add")
-        return await self.add(line)
-
-    @limpet.method(retries=1)
-    async def recite(self) -> int:
-        await self.stream(f"attempt {self.context.attempt_number}\n")
-        await wait_for_file(f"{self.key}.read-{self.context.attempt_number}")
-        if self.context.attempt_number == 1:
-            raise OSError("first attempt")
-        return self.context.attempt_number
-
-    @limpet.method(timeout="1s")
-    async def overrun(self) -> None:
-        try:
-            await asyncio.Event().wait()
-        finally:
-            self.lines.append("overrun has ended")
-
     def _step(self, name: str) -> None:
         with path(f"{self.key}.events").open("a") as events:
             events.write(name + "\n")
-        if path(f"{self.key}.fail-{name}").exists():
-            raise OSError("the store is down")
 
 
 @app.stateful(name="front-desk")
@@ -118,7 +92,7 @@ def workflows(hatchet: Hatchet) -> list[Standalone[dict[str, Any], dict[str, Any
         try:
             return {"lines": await Notes.key(run_input["key"]).add(run_input["line"])}
         except limpet.CallError as error:
-            return {"error": error.reason}
+            return {"error": error.reason, "code": error.code}
 
     return [ordinary, durable]
 
@@ -129,4 +103,4 @@ async def lifespan() -> AsyncGenerator[str, None]:
 
 
 if __name__ == "__main__":
-    app.worker("service", workflows=workflows(app.hatchet), lifespan=lifespan, drain_timeout=sys.argv[1]).start()
+    app.worker("service", workflows=workflows(app.hatchet), lifespan=lifespan).start()

@@ -259,7 +259,7 @@ async def test_cancelled_call_with_save_leaves_nothing_in_memory() -> None:
         assert await Notes.key("a").add("2") == ["2"]
 
 
-@pytest.mark.parametrize("result", [17, "a\0"])
+@pytest.mark.parametrize("result", [17, "\ud83d"])
 async def test_result_that_cannot_be_sent_is_not_saved(result: Any) -> None:
     async with FakeCluster(app):
         await fails(Notes.key("a").give(result), "Notes.give")

@@ -54,7 +54,7 @@ def test_wrong_option_of_a_method(option: str, value: Any) -> None:
 @pytest.mark.parametrize(
     ("name", "member"),
     [
-        *[("talk", f) for f in (two_arguments, many_arguments, unknown_type, no_json, blocking, generator, saved)],
+        *[("talk", f) for f in (two_arguments, many_arguments, no_json, blocking, generator, saved)],
         *[(name, plain) for name in ("key", "fence", "run_id", "context", "stream", "last_call")],
         ("load", blocking),
         ("close", two_arguments),

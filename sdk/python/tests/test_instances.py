@@ -1,18 +1,13 @@
 """Tasks that a cluster sends only after faults: other fences, late tasks, and keys that have left."""
 
 import asyncio
-import contextlib
-from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Any
-from unittest.mock import AsyncMock, Mock
 
 import limpet
 import pytest
-from hatchet_sdk import NonRetryableError
 from limpet._call import declaration_of
 from limpet._instances import Instances
-from limpet._workflows import SdkTask
 
 
 @dataclass
@@ -22,7 +17,10 @@ class Task:
     run_id: str = "run"
     is_last_attempt: bool = False
     is_cancelled: bool = False
-    hook_scope = contextlib.nullcontext
+
+    def enter(self, scope: object) -> None: ...
+
+    async def check_completion(self, output: object) -> None: ...
 
 
 class Worker:
@@ -66,7 +64,7 @@ class Worker:
         return [key for key in fences if key in self.stale]
 
     async def call(self, task: Task, method: str = "touch", **run_input: Any) -> Any:
-        return await self.instances.call(self.cls.methods[method], run_input, task)
+        return (await self.instances.call(self.cls.methods[method], run_input, task))["output"]
 
 
 async def test_newer_fence_replaces_the_instance_without_save() -> None:
@@ -107,16 +105,11 @@ async def test_leftover_is_closed_in_the_scope_of_a_hook() -> None:
     worker = Worker()
     worker.stale = ["a"]
 
-    @contextlib.contextmanager
-    def hook_scope() -> Iterator[None]:
-        worker.events.append("scope")
-        yield
-
     last = Task("c", 3)
-    last.hook_scope = hook_scope
+    last.enter = lambda scope: worker.events.append("scope" if scope.is_hook else "method")
     for task in [Task("a", 1), Task("b", 2), last]:
         await worker.call(task)
-    assert worker.events == ["load a1", "load b2", "scope", "close a1", "scope", "load c3"]
+    assert worker.events == ["load a1", "load b2", "scope", "close a1", "scope", "load c3", "method"]
 
 
 async def test_load_goes_on_if_the_cluster_cannot_be_asked() -> None:
@@ -160,15 +153,6 @@ async def test_task_that_is_marked_as_cancelled_does_not_start_or_save() -> None
     assert worker.events == ["load a1", "close a1"]
 
 
-async def test_cancelled_attempt_streams_no_text_into_the_next_attempt() -> None:
-    context = Mock(attempt_number=1, max_attempts=2, is_cancelled=False, _event_client=AsyncMock())
-    task = SdkTask(context, "a", "1")
-    await task.stream("in time")
-    context.is_cancelled = True
-    await task.stream("late")
-    assert [call.kwargs["data"] for call in context._event_client._aio_stream.await_args_list] == ["in time"]
-
-
 async def test_cancellation_does_not_interrupt_close() -> None:
     worker = Worker()
     await worker.call(Task("a", 1))
@@ -190,5 +174,5 @@ async def test_input_of_callers_in_other_languages() -> None:
     worker = Worker()
     assert await worker.call(Task("a", 1), "touch", input=None) is None
     assert await worker.call(Task("a", 1), "count", input=None) == 5
-    with pytest.raises(NonRetryableError, match="input is 3"):
+    with pytest.raises(limpet.NonRetryableError, match="input is 3"):
         await worker.call(Task("a", 1), "touch", input=3)

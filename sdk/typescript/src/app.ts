@@ -1,10 +1,9 @@
-import { HatchetClient } from '@hatchet-dev/typescript-sdk/v1';
 import { type Backend, type Caller, type CallOptions, createCaller } from './caller.js';
-import { ClusterBackend } from './cluster-backend.js';
 import { type ClassOptions, type Definition, define } from './definition.js';
 import { invalid } from './options.js';
+import type { HatchetClient } from './sdk-types.js';
 import type { Stateful } from './stateful.js';
-import { messageOf } from './values.js';
+import { Target } from './target.js';
 import { Worker, type WorkerOptions } from './worker.js';
 
 /** StatefulClass is a class that an app has declared. */
@@ -19,22 +18,21 @@ export class App {
   /** @internal */
   readonly definitions: Definition[] = [];
   /** @internal */
-  client: HatchetClient | undefined;
-  /** @internal */
-  backend: Backend | undefined;
+  target: Target;
+  /** @internal The backend of a test without a cluster. */
+  fake: Backend | undefined;
 
-  /** Without a client, the app creates one from the SDK's environment variables. */
+  /** The app finds its cluster in the environment, or uses the settings of a given client of the published SDK. */
   constructor(hatchet?: HatchetClient) {
     if (hatchet !== undefined && typeof hatchet?.worker !== 'function') {
       throw invalid('App', 'the argument', Object.prototype.toString.call(hatchet), 'a HatchetClient');
     }
-    this.client = hatchet;
+    this.target = new Target({ client: hatchet });
   }
 
-  /** The SDK's client, for ordinary workflows. */
+  /** A client of the published SDK, for ordinary workflows. Unless the app was given one, it is created on first use. */
   get hatchet(): HatchetClient {
-    this.client ??= createClient();
-    return this.client;
+    return this.target.client;
   }
 
   /** Declares a class. Throws a TypeError if an option, a name or a signature is wrong. */
@@ -45,10 +43,7 @@ export class App {
       throw new TypeError(`${type.name}: the app already has a class with the name ${name}; set the option name`);
     }
     this.definitions.push(definition);
-    const backend = () => {
-      this.backend ??= new ClusterBackend(this.hatchet);
-      return this.backend;
-    };
+    const backend = () => this.fake ?? this.target.backend;
     return { name, key: (key, callOptions = {}) => createCaller(definition, key, callOptions, backend) };
   }
 
@@ -62,15 +57,5 @@ export class App {
     const definition = this.definitions.find(({ name }) => name === declared?.name);
     if (!definition) throw invalid('App', 'the class', declared, "a result of this app's method stateful");
     return definition;
-  }
-}
-
-/** createClient returns a client with the SDK's settings. Without a token, the SDK would suggest another server. */
-function createClient(): HatchetClient {
-  try {
-    return HatchetClient.init();
-  } catch (error) {
-    if (!messageOf(error).includes('token is required')) throw error;
-    throw new Error('HATCHET_CLIENT_TOKEN is not set; for `limpet dev`, run `set -a; . ./.limpet-dev/env; set +a`');
   }
 }

@@ -1,7 +1,7 @@
 import type { Definition, Method, MethodName } from './definition.js';
-import { isInsideKey } from './instances.js';
 import { aBoolean, checkOptions, invalid, isObject, type Rule, show } from './options.js';
-import { copyAsJson } from './values.js';
+import { isInsideKey } from './scope.js';
+import { encodeValue } from './values.js';
 
 export interface CallOptions {
   /** Ends the session: after the call, the instance is saved and closed. */
@@ -10,6 +10,8 @@ export interface CallOptions {
   metadata?: Record<string, string>;
   /** Stops waiting for the call. The call itself continues; `Call.cancel` cancels it. */
   signal?: AbortSignal;
+  /** Within an hour, calls of one method and key with the same text share one run. */
+  idempotencyKey?: string;
 }
 
 /** Chunk is a piece of streamed text, or the mark of a new attempt. */
@@ -17,6 +19,8 @@ export interface Chunk {
   readonly text: string;
   /** True if the method starts again: discard the earlier text. The text of this chunk is empty. */
   readonly restart: boolean;
+  /** The number of chunks before this one that were lost, if any. Only workers of release 0.1.0 lose chunks. */
+  readonly missing?: number;
 }
 
 /** Call is a call that has been started. Iterating it yields its text from the beginning, and throws if it fails. */
@@ -24,26 +28,18 @@ export interface Call<Result> extends AsyncIterable<Chunk> {
   readonly runId: string;
   /** Waits for the result. Throws a CallError if the call has failed or was cancelled. */
   result(): Promise<Result>;
+  /** Cancels the call, unless it has ended. */
   cancel(): Promise<void>;
 }
 
-/** CallError reports that a call has failed or was cancelled. */
-export class CallError extends Error {
-  override readonly name = 'CallError';
-
-  constructor(
-    /** Undefined for calls from a durable task, because the SDK doesn't report the ID there. */
-    readonly runId: string | undefined,
-    readonly status: 'FAILED' | 'CANCELLED',
-    /** The error of the last attempt. */
-    readonly reason: string,
-  ) {
-    super(`${runId ? `run ${runId}` : 'the run'} ${status === 'FAILED' ? `failed: ${reason}` : 'was cancelled'}`);
-  }
-}
-
 /** AsJson is the type that a value has after it was sent as JSON. For example, a Date becomes a string. */
-type AsJson<T> = T extends { toJSON(): infer J } ? J : T extends object ? { [K in keyof T]: AsJson<T[K]> } : T;
+type AsJson<T> = T extends Uint8Array
+  ? T
+  : T extends { toJSON(): infer J }
+    ? J
+    : T extends object
+      ? { [K in keyof T]: AsJson<T[K]> }
+      : T;
 
 // biome-ignore lint/suspicious/noConfusingVoidType: methods without a result return void
 type Result<T> = unknown extends T ? T : T extends undefined | void ? null : AsJson<T>;
@@ -51,15 +47,26 @@ type Result<T> = unknown extends T ? T : T extends undefined | void ? null : AsJ
 /** Caller has the methods of the class T. `method(argument)` waits for the result, and `method.start` doesn't. */
 export type Caller<T> = {
   readonly [K in MethodName<T>]: T[K] extends (...args: infer A) => infer R
-    ? ((...args: A) => Promise<Result<Awaited<R>>>) & { start(...args: A): Promise<Call<Result<Awaited<R>>>> }
+    ? ((...args: A) => Promise<Result<Awaited<R>>>) & {
+        start(...args: A): Promise<Call<Result<Awaited<R>>>>;
+        /** Returns a call that any process has started. It rejects unless the run is a call of this key and method. */
+        attach(runId: string): Promise<Call<Result<Awaited<R>>>>;
+      }
     : never;
 };
 
-/** Request is a call whose key, argument and options have been checked. */
-export interface Request extends CallOptions {
+/** Address is a method of a key, with the checked options of its calls. */
+export interface Address {
   readonly definition: Definition;
   readonly method: Method;
   readonly key: string;
+  readonly metadata: Readonly<Record<string, string>>;
+  readonly signal: AbortSignal | undefined;
+  readonly idempotencyKey: string | undefined;
+}
+
+/** Request is a call, with its argument as JSON values. */
+export interface Request extends Address {
   readonly input: unknown;
 }
 
@@ -67,6 +74,7 @@ export interface Request extends CallOptions {
 export interface Backend {
   start(request: Request): Promise<Call<unknown>>;
   call(request: Request): Promise<unknown>;
+  attach(runId: string, address: Address): Promise<Call<unknown>>;
 }
 
 const callRules: Record<keyof CallOptions, Rule> = {
@@ -76,13 +84,17 @@ const callRules: Record<keyof CallOptions, Rule> = {
     accepts: (value) => isObject(value) && Object.values(value).every((item) => typeof item === 'string'),
   },
   signal: { allowed: 'an AbortSignal', accepts: (value) => value instanceof AbortSignal },
+  idempotencyKey: { allowed: 'a text of 1 to 255 bytes without NUL', accepts: (value) => isText(value, 255) },
 };
+
+function isText(value: unknown, maxBytes: number): value is string {
+  return typeof value === 'string' && /^[^\p{Cs}\0]+$/u.test(value) && Buffer.byteLength(value) <= maxBytes;
+}
 
 /** checkKey returns a key as text. It throws a TypeError for a key that the cluster would refuse. */
 export function checkKey(definition: Definition, key: unknown): string {
   const text = Number.isSafeInteger(key) ? String(key) : key;
-  if (typeof text === 'string' && /^\P{Cs}+$/u.test(text) && !text.includes('\0') && Buffer.byteLength(text) <= 256)
-    return text;
+  if (isText(text, 256)) return text;
   throw invalid(definition.title, 'key', key, 'a whole number, or a text of 1 to 256 bytes without NUL');
 }
 
@@ -95,8 +107,11 @@ export function createCaller<T>(
 ): Caller<T> {
   const key = checkKey(definition, givenKey);
   checkOptions(definition.title, options, callRules);
+  const { signal, idempotencyKey, release } = options;
+  const metadata = { ...options.metadata, ...(release && { 'limpet.release': 'true' }) };
 
   const entries = definition.methods.map((method) => {
+    const address: Address = { definition, method, key, metadata, signal, idempotencyKey };
     const refuseOwnKey = () => {
       if (!isInsideKey(definition, key)) return;
       throw new Error(
@@ -106,31 +121,36 @@ export function createCaller<T>(
     };
     const request = ([argument, ...more]: unknown[]): Request => {
       if (more.length > 0) throw new TypeError(`${method.title} accepts one argument, but got ${more.length + 1}`);
-      options.signal?.throwIfAborted();
-      const input = argument === undefined ? undefined : copyAsJson(argument, `the argument of ${method.title}`);
-      return { ...options, definition, method, key, input };
+      signal?.throwIfAborted();
+      const input =
+        argument === undefined ? undefined : encodeValue(argument, 'input', `the argument of ${method.title}`);
+      return { ...address, input };
     };
     const call = async (...args: unknown[]) => {
       refuseOwnKey();
       return backend().call(request(args));
     };
     // A method may start a call of its own key, as long as it doesn't wait for it.
-    const start = async (...args: unknown[]): Promise<Call<unknown>> => {
-      const started = await backend().start(request(args));
-      return {
-        runId: started.runId,
-        cancel: () => started.cancel(),
-        async result() {
-          refuseOwnKey();
-          return started.result();
-        },
-        async *[Symbol.asyncIterator]() {
-          refuseOwnKey();
-          yield* started;
-        },
-      };
+    const guard = (started: Call<unknown>): Call<unknown> => ({
+      runId: started.runId,
+      cancel: () => started.cancel(),
+      async result() {
+        refuseOwnKey();
+        return started.result();
+      },
+      async *[Symbol.asyncIterator]() {
+        refuseOwnKey();
+        yield* started;
+      },
+    });
+    const start = async (...args: unknown[]) => guard(await backend().start(request(args)));
+    const attach = async (runId: unknown) => {
+      if (typeof runId !== 'string' || !/^[\da-f]{8}(-[\da-f]{4}){3}-[\da-f]{12}$/i.test(runId)) {
+        throw invalid(method.title, 'runId', runId, 'the ID of a run, which is a UUID');
+      }
+      return guard(await backend().attach(runId.toLowerCase(), address));
     };
-    return [method.name, Object.assign(call, { start })];
+    return [method.name, Object.assign(call, { start, attach })];
   });
   return Object.fromEntries(entries);
 }

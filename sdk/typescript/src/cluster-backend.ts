@@ -1,127 +1,280 @@
 import { createHash, randomUUID } from 'node:crypto';
-import HatchetError from '@hatchet-dev/typescript-sdk/util/errors/hatchet-error';
-import { type RetrierConfig, retrier } from '@hatchet-dev/typescript-sdk/util/retrier';
-import type { HatchetClient } from '@hatchet-dev/typescript-sdk/v1';
-import { parentRunContextManager } from '@hatchet-dev/typescript-sdk/v1/parent-run-context-vars';
-import { Api, ClusterError } from './api.js';
-import { type Backend, type Call, CallError, type Request } from './caller.js';
-import { RunFollower } from './follow-run.js';
-import { isInsideHook } from './instances.js';
+import type { Address, Backend, Call, Chunk, Request } from './caller.js';
+import { CallError, CircleError, ClusterError, guessError, messageOf, readMarkedError } from './errors.js';
+import { Attempt } from './executor.js';
 import { KeyQueue } from './key-queue.js';
-import { methodWorkflowName } from './workflows.js';
+import type { Log } from './log.js';
+import { currentScope } from './scope.js';
+import { adapterIfUsed } from './sdk.js';
+import { qualify, type Settings } from './settings.js';
+import { traceMetadata } from './tracing.js';
+import { decodeValue, type Envelope, parseJson } from './values.js';
+import { kinds } from './wire/call-stream.js';
+import { decodeResponse, encodeRequest, hasCode, RpcError } from './wire/connection.js';
+import type { WorkflowRunEvent } from './wire/generated.js';
+import { Nodes } from './wire/nodes.js';
+import { cannotWait, patienceMs, Results, TextReader } from './wire/results.js';
+import { keepAlive, pause, untilAborted } from './wire/waiting.js';
+import { workflowName } from './workflows.js';
 
-/** ClusterBackend starts calls through the SDK. Inside a task, a call is a child run, to which the task lends slots. */
+/** A web request should fail soon if the cluster is down. A task can wait, but nodes forget request IDs after 2 minutes. */
+const startMs = 15_000;
+const childStartMs = 90_000;
+const smallTriggerBytes = 4 << 20;
+
+/** Parent is the task whose child a call is. */
+export interface Parent {
+  readonly runId: string;
+  readonly taskRunId: string;
+  /** Stays the same during one execution of the task, method or hook. */
+  readonly execution: object;
+  readonly isHook: boolean;
+  readonly signal: AbortSignal | undefined;
+  takeChildIndex(): number;
+}
+
+interface Trigger {
+  readonly request: Request;
+  readonly encoded: Buffer;
+  readonly deadline: number;
+  readonly signals: readonly AbortSignal[];
+}
+
+/** ClusterBackend carries calls to a real cluster. Inside a task, a call is a child run, to which the task lends slots. */
 export class ClusterBackend implements Backend {
-  readonly #api: Api;
-  readonly #admin: HatchetClient['admin'];
-  // Concurrent triggers could overtake each other, so each one waits for the previous trigger of its key.
-  readonly #triggers = new KeyQueue();
+  readonly #nodes: Nodes;
+  readonly #results: Results;
+  /** Concurrent triggers could overtake each other, so each one waits for the previous trigger of its key. */
+  readonly #lines = new KeyQueue();
+  #acceptedAt = Number.NEGATIVE_INFINITY;
 
-  constructor(private readonly hatchet: HatchetClient) {
-    this.#api = new Api(hatchet);
-    // The SDK repeats even a refused trigger for 13 seconds. This view of its client makes one attempt, and logs nothing.
-    this.#admin = Object.assign(Object.create(hatchet.admin), {
-      config: { ...hatchet.config, retrier: { maxAttempts: 1 } },
-      logger: { error() {} },
-    });
-  }
-
-  async start(request: Request): Promise<Call<unknown>> {
-    const { definition, method, key, input } = request;
-    const name = methodWorkflowName(this.hatchet, definition, method);
-    const parent = parentRunContextManager.getContext();
-    const options = {
-      additionalMetadata: { ...metadataOf(request), 'limpet.request_id': randomUUID() },
-      ...(parent && {
-        parentId: parent.parentId,
-        parentTaskRunExternalId: parent.parentTaskRunExternalId,
-        childIndex: parent.childIndex,
-        childKey: isInsideHook() ? randomUUID() : nextChildKey(parent, request),
-      }),
-    };
-    parentRunContextManager.incrementChildIndex(1);
-    const run = await this.#triggers.run(`${definition.name}/${key}`, () => {
-      request.signal?.throwIfAborted();
-      parent?.signal?.throwIfAborted();
-      const trigger = () => this.#admin.runWorkflow(name, { key, input }, options);
-      const retries = {
-        ...(this.hatchet.config.retrier as RetrierConfig),
-        shouldRetry: (error: unknown) => !isRefusal(error),
-      };
-      return retrier(trigger, this.hatchet.admin.logger, retries).catch((error) => {
-        throw error instanceof HatchetError ? new ClusterError(`can't call ${method.title}: ${error.message}`) : error;
-      });
-    });
-    const runId = await run.runId;
-    const signals = [request.signal, parent?.signal].filter((signal) => signal !== undefined);
-    const signal = signals.length > 1 ? AbortSignal.any(signals) : signals[0];
-    const follower = new RunFollower(this.#api, runId, signal);
-    return {
-      runId,
-      result: () => follower.result(),
-      cancel: async () => {
-        const path = `/api/v1/stable/tenants/${this.hatchet.tenantId}/tasks/cancel`;
-        await this.#api.json({ path, body: { externalIds: [runId] }, timeoutMs: 30_000 });
-      },
-      [Symbol.asyncIterator]: () => follower.chunks(),
-    };
+  constructor(
+    private readonly settings: Settings,
+    log: Log,
+  ) {
+    this.#nodes = new Nodes(settings, log);
+    this.#results = new Results(this.#nodes);
   }
 
   async call(request: Request): Promise<unknown> {
-    const durable = parentRunContextManager.getContext()?.durableContext;
-    if (!durable) return (await this.start(request)).result();
-
-    // In a durable task, the call is a step. Each attempt must send the same request, so it has no random ID.
-    const { definition, method, key, input } = request;
-    if (request.signal) {
-      throw new TypeError(`${method.title}: the option signal can't stop a step of a durable task; remove it`);
-    }
-    const name = methodWorkflowName(this.hatchet, definition, method);
+    const step = currentScope() ? undefined : adapterIfUsed()?.callAsStep(this.#workflowOf(request), request);
+    if (step) return decodeResult(await step, request);
+    const [runId, result] = await this.#start(request, true);
     try {
-      const options = { additionalMetadata: metadataOf(request) };
-      const result = await durable.spawnChild(name, { key, input } as never, options);
-      return (result as { output?: unknown }).output ?? null;
+      return await this.#result(runId, request, result);
     } catch (error) {
-      // Other errors, such as an eviction, are meant for the SDK.
-      throw error?.constructor === HatchetError
-        ? new CallError(undefined, 'FAILED', reasonOf((error as Error).message))
-        : error;
+      if (error instanceof CircleError) await this.#cancel(runId); // the call must not run after its caller has failed
+      throw error;
     }
   }
-}
 
-/** isRefusal reports whether repeating a trigger is pointless. The SDK keeps the gRPC status only in the message. */
-function isRefusal(error: unknown): boolean {
-  if (!(error instanceof HatchetError)) return true;
-  return /^\S+ (INVALID_ARGUMENT|NOT_FOUND|PERMISSION_DENIED|UNAUTHENTICATED):/.test(error.message);
-}
+  async start(request: Request): Promise<Call<unknown>> {
+    return this.#callOf((await this.#start(request, false))[0], request);
+  }
 
-/** reasonOf returns the message of a failed step. The SDKs add the stack: TypeScript in JSON, and Python as text. */
-export function reasonOf(error: string): string {
-  try {
-    const { message } = JSON.parse(error);
-    return typeof message === 'string' ? message : error;
-  } catch {
-    return error.split('\nTraceback (most recent call last):')[0] ?? error;
+  async attach(runId: string, address: Address): Promise<Call<unknown>> {
+    const asking = this.#nodes.call('GetCall', { runId }, { patienceMs: startMs });
+    const run = await publicly(`can't attach to the run ${runId}`, untilAborted(asking, signalsOf(address)));
+    if (run.workflow !== this.#workflowOf(address) || run.key !== address.key) {
+      throw new ClusterError(`the run ${runId} is no call of ${address.method.title} for this key`, 404);
+    }
+    return this.#callOf(runId, address);
+  }
+
+  #callOf(runId: string, address: Address): Call<unknown> {
+    return {
+      runId,
+      result: () => this.#result(runId, address),
+      cancel: () => this.#cancel(runId),
+      [Symbol.asyncIterator]: () => this.#chunks(runId, address),
+    };
+  }
+
+  #workflowOf({ definition, method }: Address): string {
+    return workflowName(qualify(this.settings, definition.name), method);
+  }
+
+  /** start returns the ID of the run. If the caller awaits a short run, it also returns its encoded result. */
+  #start(request: Request, isAwaited: boolean): Promise<[string, (Uint8Array | undefined)?]> {
+    const { definition, method, key, input } = request;
+    const parent = currentParent();
+    // The ID is in the metadata and not in a header, because an agent gives each try a header of its own.
+    const metadata = { 'limpet.request_id': randomUUID(), ...traceMetadata(), ...request.metadata };
+    const encoded = encodeRequest('TriggerWorkflow', {
+      name: this.#workflowOf(request),
+      input: JSON.stringify({ key, input }),
+      additionalMetadata: JSON.stringify(metadata),
+      parentId: parent?.runId,
+      parentTaskRunExternalId: parent?.taskRunId,
+      childIndex: parent?.takeChildIndex(),
+      childKey: parent && (parent.isHook ? randomUUID() : nextChildKey(parent.execution, request)),
+    });
+    const deadline = performance.now() + (parent ? childStartMs : startMs);
+    const trigger = { request, encoded, deadline, signals: signalsOf(request) };
+    const line = `${definition.name}/${key}`;
+    // The answer to triggerAndWait can come late, which would delay the next trigger of the key.
+    const sending = this.#lines.run(line, (isLast) => this.#send(trigger, isAwaited && isLast));
+    return publicly(`can't call ${method.title}`, untilAborted(sending, trigger.signals));
+  }
+
+  async #send(
+    { request, encoded, signals, ...trigger }: Trigger,
+    waits: boolean,
+  ): Promise<[string, (Uint8Array | undefined)?]> {
+    // In a long line, the time counts from the latest trigger that the cluster has accepted.
+    const deadline = Math.max(trigger.deadline, this.#acceptedAt + startMs);
+    const { idempotencyKey } = request;
+    this.#results.keepOpen();
+    for (let pauseMs = 100; ; pauseMs = Math.min(2 * pauseMs, 2000)) {
+      for (const signal of signals) signal.throwIfAborted();
+      const tries = { patienceMs: deadline - performance.now(), signal: signals[0] };
+      if (tries.patienceMs <= 0) {
+        throw new ClusterError(`the cluster has accepted no call for ${startMs / 1000} s; this one was not sent`);
+      }
+      try {
+        const [run, result] = idempotencyKey
+          ? [
+              {
+                workflowRunId: (await this.#nodes.call('StartCall', { trigger: encoded, idempotencyKey }, tries)).runId,
+              },
+            ]
+          : await this.#nodes.callQuickly(
+              'TriggerWorkflow',
+              waits ? kinds.triggerAndWait : kinds.trigger,
+              encoded,
+              tries,
+            );
+        this.#acceptedAt = performance.now();
+        return [run.workflowRunId, result];
+      } catch (error) {
+        if (hasCode(error, 'UNAVAILABLE')) throw new ClusterError(`${messageOf(error)}; the call may have started`);
+        const isOverload = hasCode(error, 'RESOURCE_EXHAUSTED') && encoded.length < smallTriggerBytes;
+        if (!isOverload || performance.now() + pauseMs > deadline) throw error;
+      }
+      await pause(pauseMs);
+    }
+  }
+
+  async #result(runId: string, address: Address, encoded?: Uint8Array): Promise<unknown> {
+    const event: WorkflowRunEvent = encoded?.length
+      ? decodeResponse('SubscribeToWorkflowRuns', encoded)
+      : await keepAlive(watch(runId, address, (signals) => this.#results.wait(runId, signals)));
+    const { error, output } = event.results[0] ?? {};
+    if (error !== undefined) throw readMarkedError(runId, error) ?? (await this.#describeFailure(runId, error));
+    return decodeResult(parseJson(output || '{}'), address);
+  }
+
+  async #describeFailure(runId: string, text: string): Promise<Error> {
+    try {
+      const { status, error, code } = await keepAlive(this.#nodes.call('GetCall', { runId }, { patienceMs: 0 }));
+      // Otherwise, the run has been retried, or its result is too large for the stream.
+      if (status === 'FAILED' || status === 'CANCELLED') return new CallError(runId, status, error, code);
+    } catch (error) {
+      if (hasCode(error, 'NOT_FOUND')) return cannotWait(runId, error);
+    }
+    return guessError(runId, text);
+  }
+
+  async #cancel(runId: string): Promise<void> {
+    const cancelling = this.#nodes.call('CancelTasks', { externalIds: [runId] }, { patienceMs: startMs });
+    await publicly(`can't cancel the run ${runId}`, cancelling);
+  }
+
+  async *#chunks(runId: string, address: Address): AsyncGenerator<Chunk> {
+    const received: Chunk[] = [];
+    let wake = () => {};
+    const reader = new TextReader(runId, (chunk) => {
+      received.push(chunk);
+      wake();
+    });
+    const stop = new AbortController();
+    const { signal } = stop;
+    const read = () => this.#nodes.retry((connection) => reader.readFrom(connection, signal), { patienceMs, signal });
+    let hasEnded = false;
+    const reading = watch(runId, address, (signals) => untilAborted(read(), signals));
+    const end = () => {
+      hasEnded = true;
+      wake();
+    };
+    void reading.then(end, end);
+    try {
+      while (!hasEnded || received.length > 0) {
+        if (received.length === 0) await keepAlive(new Promise<void>((resolve) => (wake = resolve)));
+        yield* received.splice(0);
+      }
+      await reading.catch((error) => Promise.reject(error instanceof RpcError ? cannotWait(runId, error) : error));
+    } finally {
+      stop.abort();
+    }
+    await this.#result(runId, address); // throws if the call has failed
   }
 }
 
-function metadataOf({ metadata, release }: Request): Record<string, string> {
-  return { ...metadata, ...(release && { 'limpet.release': 'true' }) };
+/** publicly awaits a request of the program, and turns a gRPC error into an error that says what has failed. */
+async function publicly<T>(what: string, work: Promise<T>): Promise<T> {
+  try {
+    return await keepAlive(work);
+  } catch (error) {
+    if (!(error instanceof ClusterError)) throw error;
+    const isTooOld = hasCode(error, 'UNIMPLEMENTED');
+    const advice = isTooOld ? 'the cluster is too old for this feature; upgrade its nodes: ' : '';
+    throw new ClusterError(`${what}: ${advice}${error.message}`, error.status);
+  }
+}
+
+function decodeResult(envelope: Envelope, { method }: Address): unknown {
+  try {
+    return decodeValue(envelope, 'output') ?? null;
+  } catch (error) {
+    throw new TypeError(`invalid result of ${method.title}: ${messageOf(error)}`);
+  }
+}
+
+/** currentAttempt returns the attempt whose method or hook is running. Work that has outlived them is an ordinary caller. */
+function currentAttempt(): Attempt | undefined {
+  const scope = currentScope();
+  if (!scope || scope.hasEnded || !(scope.task instanceof Attempt)) return undefined;
+  return scope.isHook && scope.task.signal.aborted ? undefined : scope.task;
+}
+
+function currentParent(): Parent | undefined {
+  const [scope, attempt] = [currentScope(), currentAttempt()];
+  if (!scope) return adapterIfUsed()?.currentParent();
+  return (
+    attempt && {
+      runId: attempt.runId,
+      taskRunId: attempt.action.taskRunExternalId,
+      execution: scope,
+      isHook: scope.isHook,
+      signal: scope.isHook ? undefined : attempt.signal, // a load goes on after its call has ended
+      takeChildIndex: () => scope.takeChildIndex(),
+    }
+  );
+}
+
+/** signalsOf returns the signals that stop the waiting for a call. */
+function signalsOf({ signal }: Address): AbortSignal[] {
+  return [signal, currentParent()?.signal].filter((one) => one !== undefined);
+}
+
+/** watch awaits the end of a run, on behalf of the current method if there is one. */
+function watch<T>(runId: string, address: Address, work: (signals: AbortSignal[]) => Promise<T>): Promise<T> {
+  const signals = signalsOf(address);
+  return currentAttempt()?.watch(runId, (circle) => work([...signals, circle])) ?? work(signals);
 }
 
 const callCounts = new WeakMap<object, Map<string, number>>();
 
 /**
  * nextChildKey identifies a call among the children of a task, so that a retry of the task gets the same run for the
- * same call. The SDK's default, the position of the call, would confuse calls, as only some attempts run `load`.
+ * same call. The key must stay the same in all releases, because an attempt can be repeated after an upgrade.
  * Calls in hooks don't use it: each `load` must read the store again, and each `save` must write again.
  */
-function nextChildKey(parent: object, { definition, method, key, input }: Request): string {
+function nextChildKey(execution: object, { definition, method, key, input }: Request): string {
   const call = JSON.stringify([definition.name, method.name, key, input]);
   const hash = createHash('sha256').update(call).digest('base64url');
-  const counts = callCounts.get(parent) ?? new Map<string, number>();
+  const counts = callCounts.get(execution) ?? new Map<string, number>();
   const count = (counts.get(hash) ?? 0) + 1;
-  callCounts.set(parent, counts.set(hash, count));
+  callCounts.set(execution, counts.set(hash, count));
   return `${hash}-${count}`;
 }

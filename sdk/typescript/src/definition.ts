@@ -45,7 +45,7 @@ export interface ClassOptions<T> {
   idle?: string;
   /** The time after which even a busy key is saved and freed. By default, there is no limit. */
   age?: string;
-  /** Options of single methods. Methods that aren't listed have the defaults. */
+  /** Options of single methods. The others have the defaults, or `retries`, `timeout` and `save` of a declared base class. */
   methods?: {
     [K in MethodName<T>]?: T[K] extends (...args: infer A) => unknown ? MethodOptions<A[0]> : never;
   };
@@ -107,7 +107,14 @@ export function define<T extends Stateful>(type: new () => T, options: ClassOpti
   checkOptions(where, options, classRules);
   const name = options.name ?? type.name.toLowerCase();
   if (!aName.accepts(name)) throw invalid(where, 'name', name, `${aName.allowed}; set the option name`);
+  if (options.name === undefined && type.name.length <= 2) {
+    const advice =
+      'if a minifier has renamed the class, other builds and HTTP callers will not find it; set the option name';
+    process.emitWarning(`the class ${type.name} gets the name "${name}": ${advice}`, { code: 'LIMPET_SHORT_NAME' });
+  }
   if (type.length > 0) throw new TypeError(`${where}: the constructor must have no parameters`);
+  const methods = defineMethods(where, membersOf(type), options.methods ?? {}, inheritedMethods(type));
+  declaredMethods.set(type, methods);
   return {
     type,
     title: where,
@@ -115,8 +122,16 @@ export function define<T extends Stateful>(type: new () => T, options: ClassOpti
     maxKeys: options.maxKeys,
     idleSeconds: options.idle === undefined ? undefined : toSeconds(options.idle),
     ageSeconds: options.age === undefined ? undefined : toSeconds(options.age),
-    methods: defineMethods(where, membersOf(type), options.methods ?? {}),
+    methods,
   };
+}
+
+const declaredMethods = new WeakMap<object, readonly Method[]>();
+
+/** inheritedMethods returns the methods of the nearest base class that has been declared. */
+function inheritedMethods(type: object): readonly Method[] {
+  const base: object | null = Object.getPrototypeOf(type);
+  return base ? (declaredMethods.get(base) ?? inheritedMethods(base)) : [];
 }
 
 /** membersOf returns the methods and accessors of a class, including those of its base classes below Stateful. */
@@ -130,7 +145,12 @@ function membersOf(type: new () => Stateful): Map<string, unknown> {
   return members;
 }
 
-function defineMethods(where: string, members: Map<string, unknown>, options: Record<string, unknown>): Method[] {
+function defineMethods(
+  where: string,
+  members: Map<string, unknown>,
+  options: Record<string, unknown>,
+  inherited: readonly Method[],
+): Method[] {
   const methods: Method[] = [];
   for (const [name, fn] of members) {
     if (reservedNames.includes(name)) throw new TypeError(`${where}.${name}: this name is reserved; choose another`);
@@ -144,6 +164,7 @@ function defineMethods(where: string, members: Map<string, unknown>, options: Re
       name,
       fn as Method['fn'],
       new Map(Object.entries(options)).get(name),
+      inherited.find((other) => other.name === name),
     );
     if (method.save && !members.has('save')) {
       throw new TypeError(`${where}.${name}: save is true, but the class has no save hook`);
@@ -162,7 +183,7 @@ function defineMethods(where: string, members: Map<string, unknown>, options: Re
   return methods;
 }
 
-function defineMethod(where: string, name: string, fn: Method['fn'], given: unknown = {}): Method {
+function defineMethod(where: string, name: string, fn: Method['fn'], given: unknown = {}, base?: Method): Method {
   const ifPrivate = 'if it is private, start its name with # or _';
   if (!aName.accepts(name.toLowerCase())) {
     throw invalid(where, 'the name in lower case', name.toLowerCase(), `${aName.allowed}; ${ifPrivate}`);
@@ -174,7 +195,12 @@ function defineMethod(where: string, name: string, fn: Method['fn'], given: unkn
     throw new TypeError(`${where} is a generator; send text with this.stream, or, ${ifPrivate}`);
   }
   checkOptions(where, given, methodRules);
-  const { retries = 0, timeout = '60s', save = false, input } = given as MethodOptions;
+  const {
+    retries = base?.retries ?? 0,
+    timeout = `${base?.timeoutSeconds ?? 60}s`,
+    save = base?.save ?? false,
+    input,
+  } = given as MethodOptions;
   // fn.length doesn't count a parameter with a default value, so only the source shows that there is no parameter.
   const hasParameter = !/^[\w\s]*\(\s*\)/.test(String(fn)) || /\barguments\b|\[native code\]/.test(String(fn));
   if (input && !hasParameter) throw new TypeError(`${where} has the option input, but no parameter`);

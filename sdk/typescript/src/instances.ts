@@ -1,20 +1,20 @@
-import { AsyncLocalStorage } from 'node:async_hooks';
-import { randomInt } from 'node:crypto';
-import { NonRetryableError } from '@hatchet-dev/typescript-sdk/v1';
-import { parentRunContextManager } from '@hatchet-dev/typescript-sdk/v1/parent-run-context-vars';
 import type { Definition, Method } from './definition.js';
+import { AppError, messageOf, NonRetryableError, reasonOf, stackOf } from './errors.js';
+import { describeFailure } from './failure.js';
 import { KeyQueue } from './key-queue.js';
+import { type Log, warnOnce } from './log.js';
 import { isObject, show } from './options.js';
-import { type Binding, construct, type Stateful, type Task } from './stateful.js';
-import { copyAsJson, messageOf, parseArgument } from './values.js';
+import { Scope, type Task } from './scope.js';
+import { type Binding, construct, type Stateful } from './stateful.js';
+import { type Envelope, encodeValue, parseArgument } from './values.js';
 
 /** freeRetries is how often a failed free run is tried again. */
 export const freeRetries = 3;
 
-export interface Log {
-  warn(message: string): unknown;
-  error(message: string): unknown;
-}
+/** A task waits at least this long for code whose own task has ended. Then the instance is replaced. */
+const stalledSeconds = 20;
+/** A call waits this long for a hook. A load goes on after its call has ended, so that the next call finds the instance. */
+const stalledHookSeconds = 10 * 60;
 
 export interface FencedKey {
   readonly key: string;
@@ -28,19 +28,17 @@ interface Entry extends Binding {
   /** Undefined until the constructor has returned. */
   instance: Stateful | undefined;
   lastUsed: number;
+  running: Running | undefined;
+  /** True if a method never returned. It may still use the instance, so the next call needs a new one. */
+  isGivenUp: boolean;
 }
 
-const running = new AsyncLocalStorage<{ definition: Definition; key: string; isHook: boolean; hasEnded: boolean }>();
-
-/** isInsideKey reports whether the calling code is part of an unfinished method or hook of this key. */
-export function isInsideKey(definition: Definition, key: string): boolean {
-  const store = running.getStore();
-  return store?.definition === definition && store.key === key && !store.hasEnded;
-}
-
-/** isInsideHook reports whether the calling code is part of a hook. */
-export function isInsideHook(): boolean {
-  return running.getStore()?.isHook ?? false;
+/** Running is the method or hook that is using an instance. */
+interface Running {
+  /** How long a call waits for it after its task has ended. */
+  readonly patienceSeconds: number;
+  stalledSince?: number;
+  giveUp(error: Error): void;
 }
 
 /**
@@ -58,7 +56,7 @@ export class Instances {
 
   constructor(
     readonly definition: Definition,
-    private readonly log: Log,
+    private readonly log: Pick<Log, 'warn' | 'error'>,
     private readonly findStale: FindStale,
   ) {}
 
@@ -70,27 +68,28 @@ export class Instances {
     return this.#entries.get(key)?.instance;
   }
 
-  /** call runs a method, after loading the instance if necessary, and returns the result as a JSON value. */
-  call(method: Method, input: unknown, task: Task): Promise<unknown> {
-    return this.#queue.run(task.key, async () => {
+  /** call runs a method, after loading the instance if necessary, and returns the envelope of the result. */
+  call(method: Method, input: Envelope, task: Task): Promise<Envelope> {
+    return this.#inTurn(task, 'call', async () => {
       task.signal.throwIfAborted();
       const argument = await parseArgument(method, input);
       const entry = await this.#entryFor(task);
       const instance = entry.instance ?? (await this.#load(entry, task));
       task.signal.throwIfAborted();
       const invoke = async () => {
-        const result = await this.#during(entry, task, 'method', () => method.fn.call(instance, argument));
-        return copyAsJson(result, `the result of ${method.title}`);
+        const result = await this.#during(entry, task, method, () => method.fn.call(instance, argument));
+        return encodeValue(result, 'output', `the result of ${method.title}`);
       };
-      if (!method.save) return invoke();
+      if (!method.save) return { output: await invoke() };
       try {
-        const last = parseLastCall(instance.lastCall);
-        if (last?.run_id === task.runId) return last.output;
+        const { run_id: runId, ...recorded } = parseLastCall(instance.lastCall) ?? {};
+        if (runId === task.runId) return { output: null, ...recorded };
         const output = await invoke();
+        await task.checkCompletion?.(output);
         task.signal.throwIfAborted();
         instance.lastCall = JSON.stringify({ run_id: task.runId, output });
         await this.#save(entry, task);
-        return output;
+        return { output };
       } catch (error) {
         await this.#close(entry);
         throw error;
@@ -100,14 +99,14 @@ export class Instances {
 
   /** free saves and closes the instance of a key. If the save fails, the instance stays for the next attempt. */
   free(task: Task, isLastAttempt: boolean): Promise<void> {
-    return this.#queue.run(task.key, async () => {
+    return this.#inTurn(task, 'free', async () => {
       task.signal.throwIfAborted();
       const entry = this.#entries.get(task.key);
       if (!entry || entry.fence > task.fence) return;
       try {
         if (entry.fence === task.fence) await this.#save(entry, task);
       } catch (error) {
-        if (isLastAttempt || error instanceof NonRetryableError) {
+        if (isLastAttempt || describeFailure(error).isFinal) {
           this.log.error(`${this.#name(task.key)} leaves this worker without being saved`);
           await this.#close(entry);
         }
@@ -136,10 +135,38 @@ export class Instances {
     await Promise.all([...this.#entries.values()].map((entry) => this.#queue.run(entry.key, () => this.#close(entry))));
   }
 
+  /** inTurn runs fn in the queue of the task's key. While it waits, it gives up code that doesn't return. */
+  #inTurn<T>(task: Task, kind: 'call' | 'free', fn: () => Promise<T>): Promise<T> {
+    if (!this.#queue.isBusy(task.key)) return this.#queue.run(task.key, fn);
+    const check = () => {
+      const entry = this.#entries.get(task.key);
+      if (task.signal.aborted) clearInterval(timer);
+      if (!entry?.running || !entry.task?.signal.aborted) return;
+      entry.running.stalledSince ??= Date.now();
+      const seconds = Math.max(stalledSeconds, kind === 'call' ? entry.running.patienceSeconds : 0);
+      if (Date.now() - entry.running.stalledSince < seconds * 1000) return;
+      const error = new Error(
+        `${this.#name(task.key)} is replaced, because its code doesn't return after its call has ended`,
+      );
+      this.log.error(`${error.message}; pass this.signal to slow work`);
+      entry.isGivenUp = true;
+      entry.running.giveUp(error);
+    };
+    const timer = setInterval(check, 1000).unref();
+    return this.#queue.run(task.key, () => {
+      clearInterval(timer);
+      return fn();
+    });
+  }
+
   /** entryFor returns the entry with the task's fence. A new entry has no instance yet. */
-  async #entryFor({ key, fence }: Task): Promise<Entry> {
+  async #entryFor(task: Task): Promise<Entry> {
+    const { key, fence } = task;
     const old = this.#entries.get(key);
-    if (old?.fence === fence) return old;
+    if (old?.fence === fence) {
+      if (!old.isGivenUp) return old;
+      await this.#save(old, task);
+    }
     if (old && old.fence > fence) {
       throw new Error(
         `${this.#name(key)} has the fence ${old.fence}, so this attempt with the fence ${fence} is outdated`,
@@ -147,7 +174,10 @@ export class Instances {
     }
     if (old) await this.#close(old);
     if (this.size >= (this.definition.maxKeys ?? Number.POSITIVE_INFINITY)) await this.closeLeftovers();
-    const entry: Entry = { key, fence, task: undefined, instance: undefined, lastUsed: Date.now() };
+    const dropText = () =>
+      warnOnce(this.log, `${this.definition.title} streams text outside of its call; nobody gets it`);
+    const unused = { task: undefined, instance: undefined, running: undefined, isGivenUp: false };
+    const entry: Entry = { key, fence, lastUsed: Date.now(), dropText, ...unused };
     this.#entries.set(key, entry);
     return entry;
   }
@@ -187,39 +217,33 @@ export class Instances {
   }
 
   /** during runs the user's code, with the task available through the instance. */
-  async #during<T>(entry: Entry, task: Task | undefined, kind: 'method' | 'hook', fn: () => T): Promise<Awaited<T>> {
-    const store = { definition: this.definition, key: entry.key, isHook: kind === 'hook', hasEnded: false };
+  async #during<T>(entry: Entry, task: Task | undefined, code: Method | 'hook', fn: () => T): Promise<Awaited<T>> {
+    const scope = new Scope(this.definition, entry.key, task, code === 'hook');
     entry.task = task;
     try {
-      return await running.run(store, () => (store.isHook ? withOwnChildNumbers(fn) : fn()));
+      return await new Promise<Awaited<T>>((resolve, giveUp) => {
+        entry.running = { patienceSeconds: code === 'hook' ? stalledHookSeconds : code.timeoutSeconds, giveUp };
+        Promise.resolve(scope.run(fn)).then(resolve, giveUp);
+      });
     } finally {
-      store.hasEnded = true;
+      scope.end();
       entry.task = undefined;
+      entry.running = undefined;
       entry.lastUsed = Date.now();
     }
   }
 
   /** reportFailure logs the failure of a hook, and returns the error for the task. */
   #reportFailure(hook: string, entry: Entry, cause: unknown): Error {
-    const failed = `${hook} of ${this.#name(entry.key)} failed`;
-    this.log.error(`${failed}: ${(cause instanceof Error && cause.stack) || messageOf(cause)}`);
-    const message = `${failed}: ${messageOf(cause)}`;
-    return cause instanceof NonRetryableError ? new NonRetryableError(message) : new Error(message, { cause });
+    if (cause instanceof AppError && hook !== 'close') return cause;
+    const message = `${hook} of ${this.#name(entry.key)} failed: ${reasonOf(cause)}`;
+    this.log.error(`${message}\n${stackOf(cause)}`.trimEnd());
+    return new (describeFailure(cause).isFinal ? NonRetryableError : Error)(message, { cause });
   }
 
   #name(key: string): string {
     return `${this.definition.title} ${show(key)}`;
   }
-}
-
-/**
- * withOwnChildNumbers calls a hook. The cluster recognizes a child run by its number, and only some attempts run a hook.
- * With shared numbers, the method would get the children of `load` in the next attempt.
- */
-function withOwnChildNumbers<T>(hook: () => T): T {
-  const parent = parentRunContextManager.getContext();
-  if (!parent) return hook();
-  return parentRunContextManager.runWithContext({ ...parent, childIndex: randomInt(2 ** 20, 2 ** 30) }, hook);
 }
 
 /** parseLastCall decodes an instance's lastCall. It returns undefined if the user's store had none. */
@@ -231,5 +255,5 @@ function parseLastCall(text: unknown): Record<string, unknown> | undefined {
   } catch {
     // The error below says more than the parser's error.
   }
-  throw new TypeError(`lastCall is ${show(text)}: load must set it to the text that save has stored, or to null`);
+  throw new Error(`lastCall is ${show(text)}: load must set it to the text that save has stored, or to null`);
 }

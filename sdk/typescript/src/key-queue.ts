@@ -11,9 +11,10 @@ export class KeyQueue {
     while (this.#tails.size > 0) await Promise.all(this.#tails.values());
   }
 
-  async run<T>(key: string, fn: () => Promise<T>): Promise<T> {
-    const result = Promise.resolve(this.#tails.get(key)).then(fn);
-    const tail = result.catch(() => {});
+  /** run tells fn whether it is the last function that waits for the key. */
+  async run<T>(key: string, fn: (isLast: boolean) => Promise<T>): Promise<T> {
+    const result = Promise.resolve(this.#tails.get(key)).then(() => fn(this.#tails.get(key) === tail));
+    const tail: Promise<unknown> = result.catch(() => {});
     this.#tails.set(key, tail);
     try {
       return await result;

@@ -1,11 +1,25 @@
+import { reasonOf, stackOf } from './errors.js';
+import type { Log } from './log.js';
+import { show } from './options.js';
+import { currentScope } from './scope.js';
+
+// This file handles the events that end a process, so that its workers can hand their keys over first.
+
 const stopSignals = ['SIGTERM', 'SIGINT'] as const;
 
 /** Wrappers such as npx pass on a signal that the whole process group has received, so it can arrive twice. */
 const duplicateMs = 1000;
 
-/** The stop functions of all workers in this process. A function rejects if its worker could not save all keys. */
-const stops = new Set<() => Promise<void>>();
+export interface Stoppable {
+  readonly handlesSignals: boolean;
+  readonly log: Log;
+  /** Rejects if the worker could not save all keys. */
+  stop(): Promise<void>;
+}
+
+const workers = new Set<Stoppable>();
 let firstSignalAt: number | undefined;
+let hasCrashed = false;
 
 /**
  * withoutSignalListeners calls fn, and removes the listeners that fn has added synchronously. The SDK has no option to
@@ -24,14 +38,37 @@ export function withoutSignalListeners<T>(fn: () => T): T {
   }
 }
 
-/** stopOnSignal calls stop on SIGTERM or SIGINT, and exits when all workers have stopped. Its result undoes this. */
-export function stopOnSignal(stop: () => Promise<void>): () => void {
-  if (stops.size === 0) for (const signal of stopSignals) process.on(signal, handleSignal);
-  stops.add(stop);
-  return () => {
-    stops.delete(stop);
-    if (stops.size === 0) for (const signal of stopSignals) process.off(signal, handleSignal);
+/** guardProcess stops a worker before a signal or an uncaught error ends the process. Its result undoes this. */
+export function guardProcess(worker: Stoppable): () => void {
+  const update = () => {
+    process.off('uncaughtException', handleUncaught);
+    if (workers.size > 0) process.on('uncaughtException', handleUncaught);
+    for (const signal of stopSignals) {
+      const isWanted = [...workers].some(({ handlesSignals }) => handlesSignals);
+      if (isWanted !== process.listeners(signal).includes(handleSignal))
+        process[isWanted ? 'on' : 'off'](signal, handleSignal);
+    }
   };
+  workers.add(worker);
+  update();
+  return () => {
+    workers.delete(worker);
+    update();
+  };
+}
+
+/** handleUncaught also gets the rejections that nobody handles. It runs in the context of the code that has failed. */
+async function handleUncaught(error: unknown): Promise<void> {
+  const [scope, [worker]] = [currentScope(), workers];
+  const text = `${reasonOf(error)}\n${stackOf(error)}`.trimEnd();
+  if (scope) {
+    worker?.log.error(`nobody has handled an error of ${scope.definition.title} ${show(scope.key)}: ${text}`);
+  } else if (process.listenerCount('uncaughtException') === 1 && !hasCrashed) {
+    hasCrashed = true;
+    console.error(`limpet: the process ends after the hand-over, because of an uncaught error: ${text}`);
+    await Promise.allSettled([...workers].map((one) => one.stop()));
+    process.exit(1);
+  }
 }
 
 async function handleSignal(): Promise<void> {
@@ -42,11 +79,13 @@ async function handleSignal(): Promise<void> {
     process.exit(1);
   }
   firstSignalAt = Date.now();
-  const results = await Promise.allSettled([...stops].map((stop) => stop()));
+  const results = await Promise.allSettled(
+    [...workers].filter(({ handlesSignals }) => handlesSignals).map((one) => one.stop()),
+  );
   process.exit(results.some((result) => result.status === 'rejected') ? 1 : 0);
 }
 
-/** isExiting reports whether the process will exit because of a signal. */
+/** isExiting reports whether the process will exit because of a signal or an uncaught error. */
 export function isExiting(): boolean {
-  return firstSignalAt !== undefined;
+  return firstSignalAt !== undefined || hasCrashed;
 }

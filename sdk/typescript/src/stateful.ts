@@ -1,21 +1,13 @@
-import type { Context } from '@hatchet-dev/typescript-sdk/v1';
-
-/** Task is one attempt of a call or of a free run. */
-export interface Task {
-  readonly key: string;
-  readonly fence: number;
-  readonly runId: string;
-  readonly signal: AbortSignal;
-  /** The SDK's context. It is missing in tests without a cluster. */
-  readonly context?: Context<unknown> | undefined;
-  stream(text: string): Promise<void>;
-}
+import { currentScope, type Task } from './scope.js';
+import type { Context } from './sdk-types.js';
 
 /** Binding connects an instance to its key, and to the task that is using the instance. */
 export interface Binding {
   readonly key: string;
   readonly fence: number;
   task: Task | undefined;
+  /** Is called instead of sending text that belongs to no running call. */
+  dropText(): void;
 }
 
 // A variable passes the binding to the constructor, so that subclasses need no constructor of their own.
@@ -77,7 +69,7 @@ export abstract class Stateful {
     return this.#task('signal').signal;
   }
 
-  /** The SDK's context of the current call. */
+  /** The published SDK's context of the current call. */
   get context(): Context<unknown> {
     const { context } = this.#task('context');
     if (!context) throw new Error('context is missing: pass a mock in the option context of FakeCluster');
@@ -88,7 +80,11 @@ export abstract class Stateful {
   stream(text: string): Promise<void> {
     if (typeof text !== 'string')
       throw new TypeError(`stream accepts a string, but got a value of type ${typeof text}`);
-    return this.#task('stream').stream(text);
+    const { task, dropText } = this.#binding;
+    if (!task || currentScope()?.hasEnded) return Promise.resolve(dropText());
+    const sending = task.stream(text);
+    sending.catch(() => {}); // the error also fails the call, so a method needn't await this promise
+    return sending;
   }
 
   #task(member: string): Task {

@@ -1,39 +1,134 @@
-import { NonRetryableError } from '@hatchet-dev/typescript-sdk/v1';
+import { types } from 'node:util';
 import type { Method } from './definition.js';
+import { BadArgumentError, messageOf, NonRetryableError } from './errors.js';
 import { isObject, show } from './options.js';
 
-/** copyAsJson returns a value as its receiver gets it. `what` names the value in errors. */
-export function copyAsJson(value: unknown, what: string): unknown {
-  const refuseCollections = (field: string, item: unknown) => {
-    if (!(item instanceof Map || item instanceof Set)) return item;
-    throw new TypeError(`${field || 'it'} is a ${item.constructor.name}, whose entries would be lost`);
-  };
+// A value arrives equal, or an error names its field. What has a method toJSON, such as a Date, arrives as its JSON.
+//
+// A Uint8Array travels as {"$limpet.bytes": BASE64}. Go's bytes are Base64 strings, and the hints beside the value have
+// their paths.
+
+/** Envelope is the input or the output of a method's run. */
+export interface Envelope {
+  readonly input?: unknown;
+  readonly output?: unknown;
+  readonly hints?: { readonly base64?: readonly (readonly (string | number)[])[] } | undefined;
+}
+
+const bytesKey = '$limpet.bytes';
+const bufferKey = '$limpet.buffer';
+
+/** Digits stands for a whole number of the JSON text that a number can't hold. */
+class Digits {
+  constructor(readonly text: string) {}
+}
+
+/** encodeValue returns the JSON values for an argument or a result. `root` begins the names of fields in errors. */
+export function encodeValue(value: unknown, root: string, what: string): unknown {
+  const paths = new Map<unknown, string>();
+  function replace(this: Record<string, unknown>, field: string, item: unknown): unknown {
+    if (typeof item === 'string' || typeof item === 'boolean' || Number.isFinite(item)) return item;
+    const original = this[field];
+    const path = paths.has(this) ? `${paths.get(this)}.${field}` : root;
+    if (types.isUint8Array(original)) {
+      const data = Buffer.from(original.buffer, original.byteOffset, original.length).toString('base64');
+      return { [bytesKey]: data, ...(Buffer.isBuffer(original) && { [bufferKey]: true }) };
+    }
+    const problem = findProblem(item, original);
+    if (problem) throw new TypeError(`${path} ${problem}`);
+    paths.set(item, path);
+    return item;
+  }
   try {
-    return JSON.parse(JSON.stringify(value, refuseCollections) ?? 'null');
+    return JSON.parse(JSON.stringify(value, replace) ?? 'null');
   } catch (cause) {
     throw new NonRetryableError(`${what} can't be sent as JSON: ${messageOf(cause)}`);
   }
 }
 
+/** findProblem says why a value would change. `item` is the result of its method toJSON, if it has one. */
+function findProblem(item: unknown, original: unknown): string | undefined {
+  if (typeof item === 'number') return `is ${item}: must be a finite number`;
+  if (typeof item === 'bigint') return 'is a BigInt: send it as a string';
+  if (typeof item === 'function' || typeof item === 'symbol') return `is a ${typeof item}, which JSON doesn't have`;
+  if (item === null) return types.isDate(original) ? 'is an invalid Date' : undefined;
+  if (!isObject(item) || types.isBoxedPrimitive(item)) return undefined;
+  if (bytesKey in item) return `has the key ${bytesKey}, and would arrive as bytes`;
+  const type = Object.prototype.toString.call(item).slice('[object '.length, -1);
+  const hasHiddenContent = type !== 'Object' && Object.keys(item).length === 0;
+  if (ArrayBuffer.isView(item) || types.isAnyArrayBuffer(item)) return `is a ${type}: binary data must be a Uint8Array`;
+  return hasHiddenContent || types.isNativeError(item) ? `is a ${type}, whose entries would be lost` : undefined;
+}
+
+/** parseJson is like JSON.parse, but keeps the digits of large whole numbers, so that decodeValue can refuse them. */
+export function parseJson<T>(text: string): T {
+  if (!/\d{16}/.test(text)) return JSON.parse(text);
+  const mark = `digits ${Math.random()} `;
+  const marked = text.replace(/"[^"\\]*(?:\\.[^"\\]*)*"|-?\d[\d.eE+-]*/g, (token) =>
+    /^-?\d{16,}$/.test(token) && String(Number(token)) !== token ? `"${mark}${token}"` : token,
+  );
+  if (marked.length === text.length) return JSON.parse(text);
+  return JSON.parse(marked, (_, item) =>
+    typeof item === 'string' && item.startsWith(mark) ? new Digits(item.slice(mark.length)) : item,
+  );
+}
+
+/** decodeValue returns the argument or the result in an envelope. It throws a TypeError if it would change. */
+export function decodeValue(envelope: Envelope, root: 'input' | 'output'): unknown {
+  const base64 = new Set(envelope.hints?.base64?.map((path) => JSON.stringify(path.map(String))));
+  const path: string[] = [];
+  const decode = (value: unknown): unknown => {
+    if (typeof value === 'string' && base64.size > 0 && base64.has(JSON.stringify(path))) return toBytes(value);
+    if (typeof value !== 'object' || value === null) return value;
+    const where = () => [root, ...path].join('.');
+    if (value instanceof Digits) {
+      throw new TypeError(`${where()} is ${value.text}: must be at most 2^53 for JavaScript; send it as a string`);
+    }
+    const enter = (item: unknown, field: string | number) => {
+      path.push(String(field));
+      const decoded = decode(item);
+      path.pop();
+      return decoded;
+    };
+    if (Array.isArray(value)) return value.map(enter);
+    if (!(bytesKey in value))
+      return Object.fromEntries(Object.entries(value).map(([field, item]) => [field, enter(item, field)]));
+    const text = value[bytesKey];
+    if (typeof text !== 'string' || text.length % 4 !== 0 || !/^[A-Za-z0-9+/]*={0,2}$/.test(text)) {
+      throw new TypeError(`${where()}.${bytesKey} is ${show(text)}: must be Base64`);
+    }
+    return bufferKey in value ? Buffer.from(text, 'base64') : toBytes(text);
+  };
+  return decode(envelope[root]);
+}
+
+function toBytes(base64: string): Uint8Array {
+  return new Uint8Array(Buffer.from(base64, 'base64'));
+}
+
 /** parseArgument returns the argument for a method. It throws if the input doesn't match the method's schema. */
-export async function parseArgument(method: Method, input: unknown): Promise<unknown> {
+export async function parseArgument(method: Method, envelope: Envelope): Promise<unknown> {
+  let input: unknown;
+  try {
+    input = decodeValue(envelope, 'input');
+  } catch (error) {
+    throw new BadArgumentError(`invalid argument of ${method.title}: ${messageOf(error)}`);
+  }
   if (!method.hasParameter && input !== undefined && input !== null) {
     if (isObject(input) && Object.keys(input).length === 0) return undefined; // HTTP clients often send {}
-    throw new NonRetryableError(`input is ${show(input)}: must be absent, as ${method.title} has no argument`);
+    throw new BadArgumentError(`input is ${show(input)}: must be absent, as ${method.title} has no argument`);
   }
   // Callers can send null for a missing argument, but default values of parameters and schemas apply only to undefined.
   if (!method.input) return input === null && method.fn.length === 0 ? undefined : input;
   const schema = method.input['~standard'];
   let result = await schema.validate(input);
   if (result.issues && input === null) result = await schema.validate(undefined);
+  // The schema may expect Go's bytes as Base64.
+  if (result.issues && envelope.hints?.base64) return parseArgument(method, { input: envelope.input });
   if (!result.issues) return result.value;
   const problems = result.issues.slice(0, 5).map(({ path = [], message }) => {
     const field = ['input', ...path.map((part) => String(typeof part === 'object' ? part.key : part))].join('.');
     return `${field}: ${message}`;
   });
-  throw new NonRetryableError(`invalid argument of ${method.title}: ${problems.join('; ')}`);
-}
-
-export function messageOf(error: unknown): string {
-  return error instanceof Error ? error.message : String(error);
+  throw new BadArgumentError(`invalid argument of ${method.title}: ${problems.join('; ')}`);
 }

@@ -1,16 +1,28 @@
-import { setTimeout as sleep } from 'node:timers/promises';
-import type { CreateWorkerOpts, HatchetClient, Worker as SdkWorker } from '@hatchet-dev/typescript-sdk/v1';
-import { Api } from './api.js';
 import type { App, StatefulClass } from './app.js';
-import { Instances, type Log } from './instances.js';
-import { aBoolean, aDuration, anArray, anObject, aWholeNumber, checkOptions, invalid, toSeconds } from './options.js';
-import { isExiting, stopOnSignal, withoutSignalListeners } from './signals.js';
+import { ClusterError, messageOf } from './errors.js';
+import { Executor, type Handler } from './executor.js';
+import type { Bridge } from './hatchet.js';
+import { Instances } from './instances.js';
+import type { Log } from './log.js';
+import { aBoolean, aDuration, anArray, aWholeNumber, checkOptions, invalid, isObject, toSeconds } from './options.js';
+import { adapter, adapterIfUsed } from './sdk.js';
+import type { CreateWorkerOpts } from './sdk-types.js';
+import { qualify } from './settings.js';
+import { guardProcess, isExiting } from './signals.js';
 import type { Stateful } from './stateful.js';
-import { messageOf } from './values.js';
-import { findStaleKeys, handOver } from './worker-routes.js';
-import { labelOf, spaceOf, workflowsOf } from './workflows.js';
+import type { Target } from './target.js';
+import { Link, type Offer } from './wire/link.js';
+import { keepAlive, within } from './wire/waiting.js';
+import { actionName, labelOf, workflowOf } from './workflows.js';
 
-export interface WorkerOptions extends Pick<CreateWorkerOpts, 'workflows' | 'slots' | 'durableSlots' | 'labels'> {
+export interface WorkerOptions {
+  /** Ordinary workflows of the published SDK. */
+  workflows?: NonNullable<CreateWorkerOpts['workflows']>;
+  /** The number of calls and tasks that run at once. The default is 100. */
+  slots?: number;
+  /** The same for durable tasks. */
+  durableSlots?: number;
+  labels?: Record<string, string | number | undefined>;
   /** The classes that the worker serves. The default is all classes that the app has so far. */
   classes?: StatefulClass<Stateful>[];
   /** How long a stopping worker waits for its calls to end and its keys to be saved. The default is '30s'. */
@@ -24,36 +36,51 @@ const workerRules = {
   workflows: anArray,
   slots: aWholeNumber(1, 1e6),
   durableSlots: aWholeNumber(1, 1e6),
-  labels: anObject,
+  labels: {
+    allowed: 'an object with texts and whole numbers of 32 bits',
+    accepts: (labels: unknown) =>
+      isObject(labels) &&
+      Object.values(labels).every(
+        (value) => value === undefined || typeof value === 'string' || value === (Number(value) | 0),
+      ),
+  },
   drainTimeout: aDuration,
   handleSignals: aBoolean,
 };
 
+const defaultSlots = 100;
 const leftoverCheckMs = 60_000;
 const defaultIdleSeconds = 15 * 60;
 
-/** After the drain, the worker waits this long for the SDK, and this long for `close`. A method may never return. */
+/** After the drain, the worker waits this long for its methods and for `close`. A method may never return. */
 const graceMs = 5000;
 
 /** Worker executes the classes of an app, and ordinary workflows. It can be started once. */
 export class Worker {
-  readonly #hatchet: HatchetClient;
-  readonly #api: Api;
-  readonly #log: Log & { info(message: string): unknown };
-  readonly #classes: Instances[];
-  readonly #sdkOptions: CreateWorkerOpts;
+  readonly #target: Target;
+  readonly #log: Log;
+  readonly #link: Link;
+  readonly #executor: Executor;
+  readonly #classes: Instances[] = [];
+  /** By action. */
+  readonly #handlers = new Map<string, Handler>();
+  readonly #sdkOptions: CreateWorkerOpts | undefined;
   readonly #drainSeconds: number;
-  readonly #handleSignals: boolean;
-  #sdk: SdkWorker | undefined;
+  readonly #handlesSignals: boolean;
+  #offer: Offer;
+  #bridge: Bridge | undefined;
+  #stopHealthServer: (() => Promise<void>) | undefined;
+  #isReady = false;
+  #markReady = () => {};
+  readonly #ready = new Promise<void>((resolve) => {
+    this.#markReady = resolve;
+  });
+  #isRefused = false;
   #running: Promise<void> | undefined;
   #stopping: Promise<void> | undefined;
 
   /** @internal */
-  constructor(
-    app: App,
-    private readonly name: string,
-    options: WorkerOptions,
-  ) {
+  constructor(app: App, name: string, options: WorkerOptions) {
     if (typeof name !== 'string' || name === '') throw invalid('worker', 'name', name, 'a string that is not empty');
     checkOptions('worker', options, workerRules);
     const { classes, drainTimeout = '30s', handleSignals = true, workflows = [], labels = {}, ...slots } = options;
@@ -61,69 +88,119 @@ export class Worker {
     if (definitions.length + workflows.length === 0) {
       throw new TypeError('worker: it has no classes and no workflows');
     }
-    const { hatchet } = app;
-    const keyLabels = definitions.map((definition) => labelOf(hatchet, definition));
-    for (const [label] of keyLabels) {
-      if (label in labels) throw new TypeError(`worker: remove the label ${label}; the options of its class set it`);
-    }
-    this.#hatchet = hatchet;
-    this.#api = new Api(hatchet);
-    this.#log = hatchet.config.logger(`Limpet/${name}`, hatchet.config.log_level);
+    const { settings } = app.target;
+    this.#target = app.target;
+    this.#log = app.target.createLog(`Limpet/${name}`);
+    this.#link = new Link(settings, this.#log);
     this.#drainSeconds = toSeconds(drainTimeout);
-    this.#handleSignals = handleSignals;
-    this.#classes = definitions.map((definition) => {
-      const space = spaceOf(hatchet, definition);
-      return new Instances(definition, this.#log, (keys) => findStaleKeys(this.#api, this.id ?? '', space, keys));
-    });
-    this.#sdkOptions = {
-      ...slots,
-      workflows: [...this.#classes.flatMap((instances) => workflowsOf(hatchet, instances)), ...workflows],
-      labels: { ...labels, ...Object.fromEntries(keyLabels) },
+    this.#handlesSignals = handleSignals;
+    this.#sdkOptions = workflows.length > 0 ? { ...slots, workflows } : undefined;
+    const allLabels = { ...labels };
+    for (const definition of definitions) {
+      const space = qualify(settings, definition.name);
+      const [label, value] = labelOf(space, definition);
+      if (label in labels) throw new TypeError(`worker: remove the label ${label}; the options of its class set it`);
+      allLabels[label] = value;
+      const instances = new Instances(definition, this.#log, (keys) => this.#link.findStale(space, keys));
+      this.#classes.push(instances);
+      for (const method of [...definition.methods, undefined]) {
+        this.#handlers.set(actionName(space, method), { space, instances, method });
+      }
+    }
+    this.#offer = {
+      name: qualify(settings, name),
+      actions: [...this.#handlers.keys()],
+      slots: {
+        ...(definitions.length > 0 && { default: slots.slots ?? defaultSlots }),
+        ...(slots.durableSlots && { durable: slots.durableSlots }),
+      },
+      labels: allLabels,
     };
+    const hasMiddleware = () => !!this.#target.usedClient?.config.middleware;
+    this.#executor = new Executor(this.#link, this.#handlers, this.#log, () => this.#getBridge(), hasMiddleware);
   }
 
   /** The worker's ID in the cluster, or undefined until it has registered. */
   get id(): string | undefined {
-    return this.#sdk?._internal.workerId;
+    return this.#link.workerId || undefined;
   }
 
   /** Runs the worker until it is stopped. After SIGTERM or SIGINT, it saves all keys, and the process exits. */
   start(): Promise<void> {
     if (this.#running || this.#stopping) return Promise.reject(new Error('a worker can be started only once'));
-    this.#running = this.#run();
+    this.#running = keepAlive(this.#run());
     return this.#running;
   }
 
-  /** Waits until the started worker has registered. Rejects if it stops before that. */
+  /** Waits until the started worker can get calls. Rejects if it stops before that. */
   async waitUntilReady(): Promise<void> {
     if (!this.#running) throw new Error('call start before waitUntilReady');
-    const stopped = this.#running.then(() => true);
-    while (!this.id) {
-      if (await Promise.race([stopped, sleep(20)])) throw new Error(`the worker ${this.name} has stopped`);
-    }
+    await Promise.race([this.#ready, this.#running]);
+    if (!this.#isReady) throw new Error(`the worker ${this.#offer.name} has stopped`);
   }
 
   /** Saves all keys, hands them over to other workers, and stops. Rejects if keys were not saved. */
   stop(): Promise<void> {
-    this.#stopping ??= this.#stop();
+    this.#stopping ??= keepAlive(this.#stop());
     return this.#stopping;
   }
 
   async #run(): Promise<void> {
-    const ignoreSignals = this.#handleSignals ? stopOnSignal(() => this.stop()) : undefined;
+    const unguard = guardProcess({ handlesSignals: this.#handlesSignals, log: this.#log, stop: () => this.stop() });
     const timer = setInterval(() => this.#closeLeftovers(), leftoverCheckMs).unref();
     try {
-      this.#sdk = await withoutSignalListeners(() => this.#hatchet.worker(this.name, this.#sdkOptions));
-      if (!this.#stopping) await this.#sdk.start();
+      await this.#serve();
+    } catch (error) {
+      this.#isRefused = true; // no free run can arrive any more
+      if (this.#stopping) return;
+      if (!(error instanceof ClusterError)) throw error;
+      throw new ClusterError(`the cluster refuses the worker ${this.#offer.name}: ${error.message}`, error.status);
     } finally {
       clearInterval(timer);
-      // Without a call of stop, the SDK has given up on the cluster, and no free run can arrive.
-      this.#stopping ??= this.#shutDown();
-      await this.#stopping.catch(() => {}); // the caller of stop gets the error
+      await this.stop().catch(() => {}); // the caller of stop gets the error
       // The program's next statement could exit with another status, or before other workers have saved their keys.
       if (isExiting()) await new Promise(() => {});
-      ignoreSignals?.();
+      unguard();
     }
+  }
+
+  async #serve(): Promise<never> {
+    adapterIfUsed(); // fails now if the SDK doesn't fit
+    await this.#link.putWorkflows([...this.#handlers.values()].map(({ space, method }) => workflowOf(space, method)));
+    if (this.#sdkOptions) {
+      this.#bridge = await adapter().Bridge.withWorkflows(
+        this.#target.client,
+        this.#link,
+        this.#offer,
+        this.#sdkOptions,
+      );
+      const { actions, slots } = this.#offer;
+      const twice = this.#bridge.actions.find((action) => actions.includes(action));
+      if (twice) throw new TypeError(`worker: a class and a workflow have the action ${twice}; rename one of them`);
+      this.#offer = {
+        ...this.#offer,
+        actions: [...actions, ...this.#bridge.actions],
+        slots: { ...slots, ...this.#bridge.slots },
+      };
+    }
+    if (this.#target.settings.hasHealthServer && !this.#stopping) {
+      const status = () => (this.#link.isListening ? 'HEALTHY' : this.#isReady ? 'UNHEALTHY' : 'STARTING');
+      const inspect = () => ({ status: status(), running: this.#executor.running });
+      this.#stopHealthServer = await this.#getBridge().serveHealth(this.#offer, inspect);
+    }
+    const onOpen = () => {
+      void this.#executor.cancelEndedAttempts();
+      if (!this.#isReady)
+        this.#log.info(`the worker ${this.#offer.name} (${this.id}) is listening for actions, and waiting for tasks`);
+      this.#isReady = true;
+      this.#markReady();
+    };
+    return this.#link.serve(this.#offer, { onOpen, onAction: (action) => this.#executor.receive(action) });
+  }
+
+  #getBridge(): Bridge {
+    this.#bridge ??= new (adapter().Bridge)(this.#target.client, this.#link, this.#offer);
+    return this.#bridge;
   }
 
   #closeLeftovers(): void {
@@ -133,36 +210,42 @@ export class Worker {
   }
 
   async #stop(): Promise<void> {
-    // The SDK can't stop a worker that is in the middle of its registration.
-    for (const end = Date.now() + graceMs; this.#sdk && !this.id && Date.now() < end; ) await sleep(20);
-    const unsaved = this.id ? await this.#handOver(this.id) : 0;
+    const reported = this.id && !this.#isRefused ? await this.#handOver() : undefined;
+    const withSave = this.#classes.filter(({ definition }) => 'save' in definition.type.prototype);
+    const unsaved = withSave.length === 0 ? 0 : (reported ?? withSave.reduce((sum, { size }) => sum + size, 0));
     const message = `keys that were not saved: ${unsaved}`;
     if (unsaved > 0) this.#log.error(message);
-    await this.#shutDown();
-    if (unsaved > 0) throw new Error(`the worker ${this.name} has stopped; ${message}`);
-  }
-
-  /** handOver returns the number of keys that were not saved. */
-  async #handOver(id: string): Promise<number> {
-    this.#log.info(`handing over the keys, for up to ${this.#drainSeconds}s`);
-    const { drain, error } = await handOver(this.#api, id, this.#drainSeconds);
-    if (!error) return (drain?.unsavedKeys ?? 0) + (drain?.stickyKeys ?? 0);
-    this.#log.error(`can't hand over the keys: ${messageOf(error)}`);
-    return this.#classes.reduce((sum, instances) => sum + instances.size, drain?.unsavedKeys ?? 0);
-  }
-
-  async #shutDown(): Promise<void> {
-    await this.#waitFor('stopping the SDK', this.#sdk?.stop());
+    this.#executor.cancelAll();
     await this.#waitFor('closing the instances', Promise.all(this.#classes.map((instances) => instances.closeAll())));
+    await this.#waitFor('stopping the tasks', Promise.all([this.#bridge?.stop(), this.#stopHealthServer?.()]));
+    if (reported !== undefined) await this.#link.leave();
+    this.#link.nodes.close();
+    if (unsaved > 0) throw new Error(`the worker ${this.#offer.name} has stopped; ${message}`);
+  }
+
+  /** handOver returns the number of keys that were not saved, or undefined if no node has told it. */
+  async #handOver(): Promise<number | undefined> {
+    this.#log.info(`handing over the keys, for up to ${this.#drainSeconds} s`);
+    const hasNothingToLose = () =>
+      !this.#sdkOptions && this.#executor.running === 0 && this.#classes.every(({ size }) => size === 0);
+    const draining = this.#link.drain(this.#drainSeconds, () => this.#isRefused || hasNothingToLose());
+    try {
+      while (!(await within(500, draining))) {
+        await this.#waitFor('evicting the durable tasks', Promise.resolve(this.#bridge?.evictWaitingTasks()));
+      }
+      return await draining;
+    } catch (error) {
+      this.#log.error(`can't hand over the keys: ${messageOf(error)}`);
+      return undefined;
+    }
   }
 
   /** waitFor waits for a step of the shutdown, and logs if the step fails or takes too long. */
-  async #waitFor(step: string, done: Promise<unknown> | undefined): Promise<void> {
-    let timer: NodeJS.Timeout | undefined;
-    const timeout = new Promise((_, reject) => {
-      timer = setTimeout(reject, graceMs, new Error(`not finished after ${graceMs / 1000}s`));
-    });
-    await Promise.race([done, timeout]).catch((error) => this.#log.warn(`${step}: ${messageOf(error)}`));
-    clearTimeout(timer);
+  async #waitFor(step: string, done: Promise<unknown>): Promise<void> {
+    try {
+      if (!(await within(graceMs, done))) this.#log.warn(`${step}: not finished after ${graceMs / 1000} s`);
+    } catch (error) {
+      this.#log.warn(`${step}: ${messageOf(error)}`);
+    }
   }
 }

@@ -2,15 +2,15 @@
 import assert from 'node:assert/strict';
 import { spawn } from 'node:child_process';
 import { once } from 'node:events';
-import { mkdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
+import { mkdirSync, readFileSync, rmSync } from 'node:fs';
 import { dirname, join } from 'node:path';
 import { after, before, describe, type TestContext, test } from 'node:test';
 import { fileURLToPath } from 'node:url';
 import { HatchetClient } from '@hatchet-dev/typescript-sdk/v1/index.js';
-import { App, Stateful, type WorkerOptions } from 'limpet';
+import { App, RetryAfterError, Stateful, type WorkerOptions } from 'limpet';
 import { DevCluster } from 'limpet/testing';
 import { z } from 'zod';
-import { Gate, textsOf, waitFor } from './support.mjs';
+import { textsOf, waitFor } from './support.mjs';
 
 const program = process.env.LIMPET_BIN ?? fileURLToPath(new URL('../../../bin/limpet', import.meta.url));
 const tallyProgram = fileURLToPath(new URL('programs/tally.cjs', import.meta.url));
@@ -42,9 +42,6 @@ function setUpTally(t: TestContext) {
     add(n: number) {
       return n;
     }
-    addOnce(n: number) {
-      return n;
-    }
   }
   const app = newApp();
   const namespace = app.hatchet.config.namespace ?? '';
@@ -67,15 +64,15 @@ function setUpTally(t: TestContext) {
     });
     return started;
   };
-  const startWorker = async (extraEnv: Record<string, string> = {}, wrapper: string[] = []) => {
+  const startWorker = async (extraEnv: Record<string, string> = {}) => {
     const env = { HATCHET_CLIENT_TOKEN: workerToken, ...extraEnv };
-    const worker = start([...wrapper, process.execPath, tallyProgram], env);
+    const worker = start([process.execPath, tallyProgram], env);
     await waitFor('the worker', () => /^ready$/m.test(worker.output) || worker.child.exitCode !== null);
     assert.equal(worker.child.exitCode, null, worker.output);
     return worker;
   };
   const stored = (key: string) => JSON.parse(readFileSync(join(store, key), 'utf8')).total;
-  return { tallies: app.stateful(Tally), store, stored, start, startWorker };
+  return { tallies: app.stateful(Tally), stored, start, startWorker };
 }
 
 describe('with a cluster', { concurrency: 4, timeout: 200_000 }, () => {
@@ -104,88 +101,46 @@ describe('with a cluster', { concurrency: 4, timeout: 200_000 }, () => {
     await waitFor('the close', () => frozen.output.includes('closed a'));
   });
 
-  test('with save, a call counts once although its worker is killed before it answers', async (t) => {
-    const { tallies, store, stored, startWorker } = setUpTally(t);
-    const first = await startWorker();
-    assert.equal(await tallies.key('a').addOnce(1), 1);
-    writeFileSync(join(store, 'a.kill'), '');
-    const results = Promise.all([tallies.key('a').addOnce(10), tallies.key('a').addOnce(100)]);
-    assert.equal(await first.status, 'SIGKILL');
-    await startWorker();
-    assert.deepEqual([await results, stored('a')], [[11, 111], 111]);
-  });
-
-  test('a later second signal stops at once', async (t) => {
-    const { tallies, startWorker } = setUpTally(t);
+  test('a program with only classes loads nothing of the SDK, and a caller exits by itself', async (t) => {
+    const { stored, start, startWorker } = setUpTally(t);
     const worker = await startWorker();
-    await tallies.key('stuck').add(1);
-    await waitFor('the exit', () => !worker.child.kill('SIGTERM'));
-    assert.equal(await worker.status, 1);
-    assert.match(worker.output, /second signal/);
-  });
-
-  test('the drain timeout ends a save that hangs', async (t) => {
-    const { tallies, startWorker } = setUpTally(t);
-    const worker = await startWorker({ DRAIN_TIMEOUT: '1s' });
-    await tallies.key('stuck').add(1);
-    worker.child.kill('SIGTERM');
-    assert.equal(await worker.status, 1, worker.output);
-    assert.match(worker.output, /not saved: 1\b/);
-  });
-
-  test('a worker that can not save a key says so, closes it, and exits with 1', async (t) => {
-    const { tallies, stored, startWorker } = setUpTally(t);
-    const worker = await startWorker();
-    await Promise.all([tallies.key('a').add(1), tallies.key('broken').add(1)]);
-    worker.child.kill('SIGINT');
-    assert.equal(await worker.status, 1, worker.output);
-    assert.match(worker.output, /not saved: 1\b/);
-    assert.match(worker.output, /closed broken/);
-    assert.equal(stored('a'), 1);
-  });
-
-  test('SIGTERM saves all keys, also if it arrives twice, and a caller without a worker exits', async (t) => {
-    const { tallies, stored, start, startWorker } = setUpTally(t);
-    const worker = await startWorker();
-    await tallies.key('a').add(5);
-    const caller = start([process.execPath, tallyProgram, 'b']);
+    const caller = start([process.execPath, tallyProgram, 'k']);
     assert.deepEqual([await caller.status, caller.output], [0, '1\n']);
     worker.child.kill('SIGTERM');
-    worker.child.kill('SIGINT');
-    assert.equal(await worker.status, 0, worker.output);
-    assert.deepEqual([stored('a'), stored('b')], [5, 1]);
+    assert.deepEqual([await worker.status, stored('k')], [0, 1]);
+    assert.match(worker.output, /modules of the SDK: 0/);
   });
 
-  test('an agent with its default settings lets the worker save its keys', async (t) => {
-    const { tallies, store, stored, startWorker } = setUpTally(t);
-    const agent = [program, 'agent', '--no-gossip', '--drain-timeout=80s', '--data-dir', join(store, '.agent'), '--'];
-    const worker = await startWorker({ LIMPET_TOKEN: workerToken }, agent);
-    await tallies.key('a').add(5);
-    worker.child.kill('SIGTERM');
-    assert.equal(await worker.status, 0, worker.output);
-    assert.equal(stored('a'), 5);
+  test('an uncaught error outside of the classes ends the process after the hand-over', async (t) => {
+    const { tallies, stored, startWorker } = setUpTally(t);
+    const worker = await startWorker();
+    await tallies.key('k').add(2);
+    worker.child.kill('SIGUSR2');
+    assert.deepEqual([await worker.status, stored('k')], [1, 2]);
+    assert.match(worker.output, /a fault outside of the classes/);
   });
 
-  test('calls of a key run in the order in which they were made, whatever their method is', async (t) => {
-    class List extends Stateful {
-      items: unknown[] = [];
-      push(item: unknown) {
-        return this.items.push(item);
-      }
-      getAll() {
-        return this.items;
+  test('middleware wraps a method, the context shares its text, and RetryAfterError delays the retry', async (t) => {
+    const starts: number[] = [];
+    class Doubler extends Stateful {
+      async double(n: number) {
+        if (starts.push(performance.now()) === 1) throw new RetryAfterError('later', { after: '1s' });
+        await this.stream('own');
+        await this.context.putStream('sdk');
+        return 2 * n;
       }
     }
     const app = newApp();
-    const list = app.stateful(List).key('a/b é');
+    app.hatchet.withMiddleware({
+      before: ({ input }: { input?: number }) => ({ input: input && input + 1 }),
+      after: ({ output }: { output?: number }) => ({ output: output && -output }),
+    });
+    const doublers = app.stateful(Doubler, { methods: { double: { retries: 1 } } });
     await startWorker(t, app);
-    const items = [0, false, '', null, [1], { a: 1 }, ...Array.from({ length: 14 }, (_, i) => i)];
-    const lengths = Promise.all(items.map((item) => list.push(item)));
-    assert.deepEqual(await list.getAll(), items);
-    assert.deepEqual(
-      await lengths,
-      items.map((_, i) => i + 1),
-    );
+    const call = await doublers.key('k').double.start(1);
+    assert.equal(await call.result(), -4);
+    assert.equal((await textsOf(call))[0], 'own');
+    assert.ok((starts[1] ?? 0) - (starts[0] ?? 0) >= 990);
   });
 
   test('eviction, release and idle time save and close a key', async (t) => {
@@ -217,33 +172,6 @@ describe('with a cluster', { concurrency: 4, timeout: 200_000 }, () => {
     );
   });
 
-  test('all streamed text arrives in order, and a new attempt is marked', async (t) => {
-    const words = Array.from({ length: 100 }, (_, i) => `${i} `);
-    const hasRead = new Gate();
-    class Writer extends Stateful {
-      async write() {
-        if (this.context.retryCount() === 0) {
-          await this.stream('draft');
-          await hasRead.opened;
-          throw new Error('again');
-        }
-        for (const word of words) void this.stream(word);
-        return this.context.additionalMetadata().user;
-      }
-    }
-    const app = newApp();
-    const writers = app.stateful(Writer, { methods: { write: { retries: 1 } } });
-    await startWorker(t, app);
-    const call = await writers.key('k', { metadata: { user: 'ada' } }).write.start();
-    const texts = [];
-    for await (const { text, restart } of call) {
-      texts.push(restart ? '<restart>' : text);
-      hasRead.open();
-    }
-    assert.deepEqual(texts, ['draft', '<restart>', ...words]);
-    assert.equal(await call.result(), 'ada');
-  });
-
   test('failures of input, load and save reach the caller or are retried', async (t) => {
     const steps: string[] = [];
     class Fragile extends Stateful {
@@ -267,36 +195,6 @@ describe('with a cluster', { concurrency: 4, timeout: 200_000 }, () => {
     await fragiles.key('k', { release: true }).touch({ n: 1 });
     await fragiles.key('k').touch({ n: 1 });
     assert.deepEqual(steps, ['load', 'close', 'load', 'save', 'save', 'save', 'save', 'close', 'load']);
-  });
-
-  test('the call after a cancelled one waits until the method has returned', async (t) => {
-    const steps: string[] = [];
-    const mayReturn = new Gate();
-    class Slow extends Stateful {
-      async hang() {
-        steps.push('started');
-        await once(this.signal, 'abort');
-        steps.push('aborted');
-        await mayReturn.opened;
-        steps.push('returned');
-      }
-      next() {
-        steps.push('next');
-      }
-    }
-    const app = newApp();
-    const slow = app.stateful(Slow).key('k');
-    await startWorker(t, app);
-    const call = await slow.hang.start();
-    await waitFor('the method', () => steps.includes('started'));
-    await call.cancel();
-    await assert.rejects(textsOf(call), { status: 'CANCELLED', runId: call.runId });
-    const next = await slow.next.start();
-    await waitFor('the next call', async () => (await app.hatchet.runs.get_status(next.runId)) === 'RUNNING');
-    await waitFor('the signal', () => steps.includes('aborted'));
-    mayReturn.open();
-    await next.result();
-    assert.deepEqual(steps, ['started', 'aborted', 'returned', 'next']);
   });
 
   test('classes, workflows and durable tasks share one slot, and a retry does not repeat their calls', async (t) => {
@@ -406,21 +304,6 @@ describe('with a cluster', { concurrency: 4, timeout: 200_000 }, () => {
     await waitFor('the method', () => hasStarted);
     await first.cancel();
     await assert.rejects(cache.get(), { status: 'FAILED', reason: /another task was cancelled/ });
-  });
-
-  test('a call of a method that no worker has registered is not repeated', async () => {
-    const logged: string[] = [];
-    const logger = () => ({ ...silent, error: (message: string) => void logged.push(message) });
-    const missing = new App(HatchetClient.init({ ...cluster.hatchet.config, logger })).stateful(
-      class Missing extends Stateful {
-        visit() {}
-      },
-    );
-    await assert.rejects(missing.key('k').visit(), {
-      name: 'ClusterError',
-      message: /Missing\.visit: .*missing\.visit/,
-    });
-    assert.deepEqual(logged, []);
   });
 
   test('a worker refuses wrong options', () => {

@@ -85,7 +85,7 @@ test('without a token, the error says where limpet dev has one', (t) => {
   t.after(() => {
     process.env = env;
   });
-  assert.throws(() => new App().hatchet, /HATCHET_CLIENT_TOKEN is not set.*\.limpet-dev\/env/);
+  assert.throws(() => new App().hatchet, /LIMPET_TOKEN is not set.*\.limpet-dev\/env/);
 });
 
 test('only a worker creates instances', () => {

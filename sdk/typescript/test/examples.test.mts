@@ -21,7 +21,7 @@ test('the example prints what the page shows, also with client certificates', as
   worker.stdout.on('data', (data) => {
     output += data;
   });
-  await waitFor('the worker', () => output.includes('listening for actions'));
+  await waitFor('the worker', () => output.includes('waiting for tasks'));
   const { stdout } = await promisify(execFile)(process.execPath, ['--import', 'tsx', 'client.mts'], options);
   const page = readFileSync(join(cwd, '../../../docs/classes-typescript.md'), 'utf8');
   assert.equal(stdout, /^```text\n(.*?)^```/ms.exec(page)?.[1]);

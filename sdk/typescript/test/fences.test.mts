@@ -32,7 +32,7 @@ function setUp(findStale: FindStale = async () => []) {
     return { key, fence, runId: 'run', signal, stream: async () => {} };
   };
   const call = (key: string, fence: number, { wait = false, signal = new AbortController().signal } = {}) =>
-    instances.call(definition.methods[0] ?? assert.fail(), wait, task(key, fence, signal));
+    instances.call(definition.methods[0] ?? assert.fail(), { input: wait }, task(key, fence, signal));
   const free = (key: string, fence: number) => instances.free(task(key, fence), false);
   return { steps, logged, gate, instances, call, free };
 }

@@ -43,6 +43,9 @@ func (r request) options() []limpet.RunOption {
 	if r.Release {
 		options = append(options, limpet.WithRunRelease())
 	}
+	if r.IdempotencyKey != "" {
+		options = append(options, limpet.WithIdempotencyKey(r.IdempotencyKey))
+	}
 	return options
 }
 
@@ -66,15 +69,24 @@ func (c *caller) answer(ctx context.Context, r request) (any, error) {
 		return limpet.NewCaller[result, any](c.client, r.Class, r.Method).Call(ctx, r.Key, result{Ratio: math.NaN()})
 	case "result":
 		return call.Result(ctx)
+	case "cancel":
+		return nil, call.Cancel(ctx)
 	case "stream":
 		return readChunks(ctx, call)
 	}
-	started, err := c.method(r).Start(ctx, r.Key, r.Argument, r.options()...)
+	started, err := c.startOrAttach(ctx, r)
 	if err != nil {
 		return nil, err
 	}
 	c.calls.Store(started.RunID(), startedCall{started, r.Key})
 	return started.RunID(), nil
+}
+
+func (c *caller) startOrAttach(ctx context.Context, r request) (*limpet.Call[json.RawMessage], error) {
+	if r.Op == "attach" {
+		return c.method(r).Attach(ctx, r.Key, r.Run)
+	}
+	return c.method(r).Start(ctx, r.Key, r.Argument, r.options()...)
 }
 
 // many starts all calls before it waits for a result. Goroutines have no order.
@@ -110,7 +122,7 @@ func readChunks(ctx context.Context, call startedCall) ([]any, error) {
 
 func describe(err error) map[string]string {
 	if failed, ok := errors.AsType[*limpet.RunError](err); ok {
-		return map[string]string{"kind": "call", "reason": failed.Message}
+		return map[string]string{"kind": "call", "reason": failed.Message, "code": failed.Code}
 	}
 	return map[string]string{"kind": "other", "reason": err.Error()}
 }

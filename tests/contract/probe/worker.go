@@ -5,6 +5,7 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"log"
 	"math"
 	"os"
@@ -151,6 +152,8 @@ func (p *probe) do(ctx limpet.Context, s step, out *result) error {
 		if !p.has("failed") {
 			return errors.Join(errors.New("first attempt"), mark(p.Key, "failed"))
 		}
+	case "refuse":
+		return fmt.Errorf("wrapped: %w", &limpet.AppError{Code: "sold_out", Message: s.Text})
 	case "exit":
 		panic("exit")
 	case "nan":

@@ -14,11 +14,13 @@ from sdks import CACHE, GO, PYTHON, PYTHON_1, TYPESCRIPT
 SHORT = ["python/leader-kill", "typescript/leader-kill", "failover/python-1", "failover/typescript"]
 LONG = [
     "programs/python",
+    "contract/typescript",
+    "contract/python",
     "conformance/typescript",
     "conformance/python",
     "library/python",
     "features/contracts",
-    "library/python-hand-over",
+    "contract/go",
     "keys/python",
     "mtls/python",
     "check/typescript",
@@ -64,8 +66,15 @@ def all_steps() -> list[Step]:
         *steps,
         Step("features/contracts", commands.contracts),
         Step("features/topics", commands.topics),
-        Step("library/python", partial(commands.pytest, ["sdk/python/tests", "-k", "not hand_over"])),
-        Step("library/python-hand-over", partial(commands.pytest, ["sdk/python/tests", "-k", "hand_over"])),
+        Step("library/python", partial(commands.pytest, ["sdk/python/tests"])),
+        *(
+            Step(
+                f"contract/{language}{suffix}",
+                partial(commands.pytest, ["tests/contract", "--worker", language, "-m", marks]),
+            )
+            for language in ("python", "typescript", "go")
+            for suffix, marks in [("", "not slow and not last_release"), ("-slow", "slow")]
+        ),
         Step("check/examples", partial(commands.check_types, "examples/typescript")),
         Step("check/typescript", partial(commands.check_types, "tests/sdk/typescript")),
         Step("check/python", partial(commands.pytest, ["tests/sdk/driver", "tests/conformance"])),

@@ -17,13 +17,14 @@ import time
 import urllib.request
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
-from typing import Any, Literal, Self
+from typing import TYPE_CHECKING, Literal, Self
 
-from hatchet_sdk import ClientConfig, ClientTLSConfig, Hatchet
-from hatchet_sdk.token import extract_claims_from_jwt
-
-from limpet._app import App
+from limpet import _settings
+from limpet._app import App, Target
 from limpet._errors import ClusterError
+
+if TYPE_CHECKING:
+    from hatchet_sdk import Hatchet
 
 _WAIT_SECONDS = 120
 _PORTS_PER_NODE = 10
@@ -127,30 +128,19 @@ class DevCluster:
     def __exit__(self, *error: object) -> None:
         self._cleanup.close()
 
-    def client(self) -> Hatchet:
-        """Returns a client of the SDK for this cluster."""
-        tls: dict[str, Any] = {
-            name: self.env.get(f"HATCHET_CLIENT_TLS_{name.upper()}")
-            for name in ("strategy", "root_ca_file", "cert_file", "key_file")
-        }
-        config = ClientConfig(
-            token=self.token,
-            tenant_id=self.env["HATCHET_CLIENT_TENANT_ID"],
-            host_port=self.env["HATCHET_CLIENT_HOST_PORT"],
-            server_url=self.url,
-            tls_config=ClientTLSConfig(**tls, server_name=self.env.get("HATCHET_CLIENT_TLS_SERVER_NAME", "")),
-        )
-        return Hatchet(config)
+    def client(self) -> "Hatchet":
+        """Returns a client of the published SDK for this cluster."""
+        return self._target().hatchet()
 
     @contextlib.contextmanager
     def connect(self, app: App) -> Iterator[None]:
         """Sends the calls of an app's classes to this cluster while a `with` block lasts."""
-        previous = app._hatchet, app._transport
-        app._hatchet, app._transport = self.client(), None
+        previous = app._target, app._fake
+        app._target, app._fake = self._target(), None
         try:
             yield
         finally:
-            app._hatchet, app._transport = previous
+            app._target, app._fake = previous
 
     @contextlib.contextmanager
     def worker(
@@ -188,18 +178,21 @@ class DevCluster:
             raise ClusterError(f"limpet {shlex.join(arguments)} ended with {done.returncode}: {done.stderr.strip()}")
         return done.stdout
 
+    def _target(self) -> Target:
+        namespace = {name: value for name, value in _settings.all_variables().items() if name.endswith("_NAMESPACE")}
+        return Target(_settings.read_variables(namespace | self.env))
+
     def _ready_workers(self) -> set[str]:
         workers = json.loads(self.run("worker", "list", "-o", "json"))
         return {worker["id"] for worker in workers if worker.get("session")}
 
     def _read_env(self) -> None:
-        words = shlex.split((self.data_dir / "env").read_text(), comments=True)
-        self.env = {name: value for name, _, value in (word.partition("=") for word in words) if value}
+        self.env = _settings.parse_dev_file((self.data_dir / "env").read_text())
         self.token = self.env["HATCHET_CLIENT_TOKEN"]
-        claims = extract_claims_from_jwt(self.token)
-        self.url = claims.server_url
-        # The SDK also reads .env files, which may name another cluster.
-        self.env |= {"HATCHET_CLIENT_SERVER_URL": self.url, "HATCHET_CLIENT_TENANT_ID": claims.sub}
+        claims = _settings.read_claims(self.token)
+        self.url = claims["server_url"]
+        # The library and the SDK also read .env files, which may name another cluster.
+        self.env |= {"HATCHET_CLIENT_SERVER_URL": self.url, "HATCHET_CLIENT_TENANT_ID": claims["sub"]}
 
     def _is_ready(self, port: int) -> bool:
         context = ssl.create_default_context(cafile=self.env["HATCHET_CLIENT_TLS_ROOT_CA_FILE"]) if self._tls else None

@@ -9,16 +9,18 @@ from collections import defaultdict
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Any, Self, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Self, TypeVar, cast
 
-from hatchet_sdk import Context, NonRetryableError
-
-from limpet import _options
+from limpet import _failure, _options
 from limpet._app import App
-from limpet._call import Call, Chunk, Request, declaration_of
+from limpet._call import Call, Request, declaration_of
 from limpet._declare import Class
-from limpet._errors import CallError
+from limpet._errors import TIMEOUT, CallError, ClusterError
 from limpet._instances import FREE_RETRIES, Instances
+from limpet._task import Chunk, Scope
+
+if TYPE_CHECKING:
+    from hatchet_sdk import Context
 
 T = TypeVar("T")
 
@@ -44,6 +46,10 @@ class _Run:
         self.chunks.append(chunk)
         self.changed.set()
 
+    def restart(self) -> None:
+        if self.chunks and not self.chunks[-1].restart:
+            self.add(Chunk("", restart=True))
+
 
 @dataclass
 class _Attempt:
@@ -54,11 +60,11 @@ class _Attempt:
     fence: int
     run_id: str
     is_last_attempt: bool
-    given_context: Context | None
+    given_context: Any
     is_cancelled: bool = False
 
     @property
-    def context(self) -> Context:
+    def context(self) -> Any:
         if self.given_context is None:
             raise RuntimeError("a FakeCluster has no context of the SDK: pass a mock as FakeCluster(app, context=...)")
         return self.given_context
@@ -67,8 +73,11 @@ class _Attempt:
         if not self.is_cancelled:
             self.run.add(Chunk(text))
 
-    def hook_scope(self) -> contextlib.AbstractContextManager[None]:
-        return contextlib.nullcontext()
+    async def check_completion(self, output: dict[str, Any]) -> None:
+        pass
+
+    def enter(self, scope: Scope) -> None:
+        pass
 
 
 class FakeCluster:
@@ -79,7 +88,7 @@ class FakeCluster:
     `release`. At the end of the block, unfinished calls are cancelled, and all keys are saved.
     """
 
-    def __init__(self, app: App, *, context: Context | None = None) -> None:
+    def __init__(self, app: App, *, context: "Context | None" = None) -> None:
         self._app = app
         self._context = context
         self._instances: dict[Class, Instances] = {}
@@ -90,7 +99,7 @@ class FakeCluster:
         self._attempts: set[asyncio.Future[Any]] = set()
 
     async def __aenter__(self) -> Self:
-        self._previous, self._app._transport = self._app._transport, _Transport(self)
+        self._previous, self._app._fake = self._app._fake, _Transport(self)
         return self
 
     async def __aexit__(self, error_type: object, error: BaseException | None, traceback: object) -> None:
@@ -104,7 +113,7 @@ class FakeCluster:
         finally:
             for instances in list(self._instances.values()):
                 await instances.close_all()
-            self._app._transport = self._previous
+            self._app._fake = self._previous
 
     def instance(self, cls: type[T], key: str | int) -> T:
         """Returns the instance of a key. It raises `KeyError` if the key has no instance in memory."""
@@ -118,7 +127,9 @@ class FakeCluster:
 
     async def kill_worker(self) -> None:
         """Drops all instances without `save`. Running methods are cancelled, and start again with new instances."""
-        self._instances = {}
+        killed, self._instances = self._instances, {}
+        for instances in killed.values():
+            instances.interrupt_loads()
         self._fences.clear()
         attempts = list(self._attempts)
         for attempt in attempts:
@@ -130,7 +141,7 @@ class FakeCluster:
         await call.result()
         await self.kill_worker()
         request, run, _ = self._runs[call.run_id]
-        run.add(Chunk("", restart=True))
+        run.restart()
         self._start(request, run)
         return await call.result()
 
@@ -190,10 +201,12 @@ class FakeCluster:
                 error = TimeoutError("timed out") if attempt.is_cancelled or task.cancelled() else task.exception()
                 if error is None:
                     return task.result()
-                if retries == 0 or isinstance(error, NonRetryableError):
-                    raise CallError(run.id, "FAILED", f"{type(error).__name__}: {error}") from error
+                failure = _failure.describe(error)
+                if retries == 0 or failure.is_final:
+                    code = TIMEOUT if attempt.is_cancelled else failure.code
+                    raise CallError(run.id, "FAILED", failure.reason, code) from error
                 retries -= 1
-            run.add(Chunk("", restart=True))
+            run.restart()
 
     async def _bind(self, cls: Class, key: str) -> int:
         """Returns the fence of a key. To make room for a new key, it evicts the key that has been idle longest."""
@@ -226,24 +239,45 @@ class FakeCluster:
 
 
 class _Transport:
+    """Works in the loop that has entered the cluster. Other threads can use `limpet.blocking`."""
+
     def __init__(self, cluster: FakeCluster) -> None:
         self._cluster = cluster
+        self._loop = asyncio.get_running_loop()
+        self._idempotent: dict[tuple[str, str, str], str] = {}  # run IDs by method, key and idempotency key
 
-    async def call(self, request: Request) -> Any:
+    def loop(self) -> asyncio.AbstractEventLoop:
+        return self._loop
+
+    async def call(self, request: Request) -> dict[str, Any]:
         return await self.output(await self.start(request))
 
     async def start(self, request: Request) -> str:
         run = _Run()
+        if request.idempotency_key:
+            scope = request.cls.workflow_name(request.method), request.input["key"], request.idempotency_key
+            if (earlier := self._idempotent.setdefault(scope, run.id)) != run.id:
+                if self._cluster._runs[earlier][0].input.get("input") != request.input.get("input"):
+                    raise ClusterError(f"an earlier call with the idempotency_key {scope[2]!r} had another input")
+                return earlier
         self._cluster._start(request, run)
         await asyncio.sleep(0)  # lets the run take its place in the queue of its key
         return run.id
 
-    async def output(self, run_id: str) -> Any:
+    async def check_run(self, run_id: str, request: Request) -> None:
+        known = self._cluster._runs.get(run_id)
+        if not known or (known[0].method, known[0].input["key"]) != (request.method, request.input["key"]):
+            raise ClusterError(f"the run {run_id} is no call of {request.method.title} for this key")
+
+    async def output(self, run_id: str) -> dict[str, Any]:
         _, _, task = self._cluster._runs[run_id]
         await asyncio.wait([task])
         if task.cancelled():
             raise CallError(run_id, "CANCELLED", "")
-        return task.result()
+        return dict(task.result())
+
+    async def cancel(self, run_id: str) -> None:
+        self._cluster._runs[run_id][2].cancel()
 
     async def chunks(self, run_id: str) -> AsyncGenerator[Chunk, None]:
         _, run, task = self._cluster._runs[run_id]

@@ -4,8 +4,10 @@ import importlib
 import os
 import sys
 
+from limpet._app import Target
+
 if __name__ == "__main__":
     modules = [importlib.import_module(name) for name in sys.argv[2:]]
     app = getattr(modules[0], sys.argv[1])
-    app._hatchet = app._transport = None  # the app may have a client for another cluster
+    app._target = Target()  # the app may have a client for another cluster
     app.worker(f"test-{os.getpid()}").start()

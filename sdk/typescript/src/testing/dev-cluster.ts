@@ -1,11 +1,12 @@
 import { execFile } from 'node:child_process';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { promisify } from 'node:util';
-import { HatchetClient } from '@hatchet-dev/typescript-sdk/v1';
-import { createAgent } from '../api.js';
 import type { App } from '../app.js';
+import { messageOf } from '../errors.js';
 import { checkOptions, type Rule } from '../options.js';
-import { messageOf } from '../values.js';
+import type { HatchetClient } from '../sdk-types.js';
+import { getOverHttp, readClaims, readVariables } from '../settings.js';
+import { Target } from '../target.js';
 import type { Worker, WorkerOptions } from '../worker.js';
 import { type DevProcess, startDevProcess, startTimeoutMs } from './dev-process.js';
 
@@ -38,10 +39,9 @@ export class DevCluster {
   readonly token: string;
   /** The environment variables that connect other processes with an SDK. */
   readonly env: Readonly<Record<string, string>>;
-  /** A client that is connected to this cluster. */
-  readonly hatchet: HatchetClient;
   /** The data directory. It is deleted at the end. */
   readonly dataDir: string;
+  readonly #target: Target;
   readonly #workers: Worker[] = [];
   readonly #undoConnections: (() => void)[] = [];
 
@@ -51,7 +51,7 @@ export class DevCluster {
     const { nodes = 1, tls, program } = options;
     const dev = await startDevProcess([`--nodes=${nodes}`, ...(tls ? [`--tls=${tls}`] : [])], program);
     try {
-      const cluster = new DevCluster(dev, tls ?? 'none');
+      const cluster = new DevCluster(dev);
       for (let node = 0; node < nodes; node++) await cluster.#waitForNode(node);
       return cluster;
     } catch (error) {
@@ -60,27 +60,21 @@ export class DevCluster {
     }
   }
 
-  private constructor(
-    private readonly nodes: DevProcess,
-    strategy: 'none' | 'tls' | 'mtls',
-  ) {
+  private constructor(private readonly nodes: DevProcess) {
     const { env } = nodes;
     this.dataDir = nodes.dataDir;
     this.token = env.HATCHET_CLIENT_TOKEN ?? '';
-    this.url = JSON.parse(Buffer.from(this.token.split('.')[1] ?? '', 'base64url').toString()).server_url;
+    this.url = readClaims(this.token).server_url ?? '';
     // All addresses are explicit, so that other environment variables can't lead a test to another cluster.
     this.env = { ...env, HATCHET_CLIENT_API_URL: this.url, HATCHET_CLIENT_SERVER_URL: this.url };
-    const tls = {
-      tls_strategy: strategy,
-      ca_file: env.HATCHET_CLIENT_TLS_ROOT_CA_FILE,
-      cert_file: env.HATCHET_CLIENT_TLS_CERT_FILE,
-      key_file: env.HATCHET_CLIENT_TLS_KEY_FILE,
-      server_name: env.HATCHET_CLIENT_TLS_SERVER_NAME,
-    };
-    const addresses = { api_url: this.url, host_port: env.HATCHET_CLIENT_HOST_PORT ?? '' };
     // The SDK prints lower levels to stdout, where their emoji can break the test runner of Node.js 20.
-    const config = { token: this.token, ...addresses, tls_config: tls, log_level: 'WARN' } as const;
-    this.hatchet = HatchetClient.init(config, {}, { httpsAgent: createAgent(tls), proxy: false });
+    const own = { HATCHET_CLIENT_NAMESPACE: process.env.HATCHET_CLIENT_NAMESPACE, HATCHET_CLIENT_LOG_LEVEL: 'WARN' };
+    this.#target = new Target({ settings: readVariables({ ...this.env, ...own }) });
+  }
+
+  /** A client of the published SDK that is connected to this cluster. */
+  get hatchet(): HatchetClient {
+    return this.#target.client;
   }
 
   /** waitForNode is necessary because `limpet dev` can print "Ready" shortly before a node accepts streams. */
@@ -89,7 +83,7 @@ export class DevCluster {
     url.port = String(this.nodes.basePort + node * portsPerNode + httpPortOffset);
     for (const end = Date.now() + startTimeoutMs; ; await sleep(25)) {
       try {
-        await this.hatchet.api.instance.get(url.href, { timeout: 5000 });
+        await getOverHttp(url.href, this.#target.settings);
         return;
       } catch (error) {
         if (Date.now() > end) throw new Error(`node-${node + 1} is not ready: ${messageOf(error)}`);
@@ -106,10 +100,10 @@ export class DevCluster {
 
   /** Sends the calls of an app's classes to this cluster, until it stops. */
   connect(app: App): void {
-    const { client, backend } = app;
-    if (client === this.hatchet) return;
-    this.#undoConnections.unshift(() => Object.assign(app, { client, backend }));
-    Object.assign(app, { client: this.hatchet, backend: undefined });
+    const { target, fake } = app;
+    if (target === this.#target) return;
+    this.#undoConnections.unshift(() => Object.assign(app, { target, fake }));
+    Object.assign(app, { target: this.#target, fake: undefined });
   }
 
   /** Connects an app, starts a worker for it in this process, and waits until the worker has registered. */

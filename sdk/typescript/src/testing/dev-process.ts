@@ -4,8 +4,9 @@ import { existsSync } from 'node:fs';
 import { mkdtemp, readFile, rm } from 'node:fs/promises';
 import { tmpdir } from 'node:os';
 import { delimiter, join } from 'node:path';
+import { messageOf } from '../errors.js';
 import { findProgram } from '../program.js';
-import { messageOf } from '../values.js';
+import { parseDevFile } from '../settings.js';
 import { reservePorts } from './ports.js';
 
 /** DevProcess is a `limpet dev` that has printed "Ready". */
@@ -42,7 +43,7 @@ export async function startDevProcess(flags: string[], program = defaultProgram(
   };
   try {
     await waitForReadyLine(child);
-    return { program, dataDir, basePort, env: parseEnv(await readFile(join(dataDir, 'env'), 'utf8')), stop };
+    return { program, dataDir, basePort, env: parseDevFile(await readFile(join(dataDir, 'env'), 'utf8')), stop };
   } catch (error) {
     await stop();
     throw new Error(`can't start ${program} dev: ${messageOf(error)}`, { cause: error });
@@ -75,10 +76,4 @@ function waitForReadyLine(child: ChildProcess): Promise<void> {
     child.on('close', () => reject(new Error(`it has exited:\n${output}`)));
     setTimeout(() => reject(new Error(`it is not ready in time:\n${output}`)), startTimeoutMs).unref();
   });
-}
-
-/** parseEnv reads lines of the form NAME=VALUE, in which the value can be in a shell's single quotes. */
-function parseEnv(text: string): Record<string, string> {
-  const lines = [...text.matchAll(/^(\w+)='?(.*?)'?$/gm)];
-  return Object.fromEntries(lines.map(([, name, value]) => [name, value?.replaceAll("'\\''", "'")]));
 }

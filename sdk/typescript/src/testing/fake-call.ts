@@ -1,12 +1,14 @@
 import { randomUUID } from 'node:crypto';
 import { EventEmitter, once } from 'node:events';
-import { type Call, CallError, type Chunk, type Request } from '../caller.js';
+import type { Call, Chunk, Request } from '../caller.js';
+import { CallError } from '../errors.js';
+import { decodeValue, type Envelope } from '../values.js';
 
 /** FakeCall is a call in a test without a cluster. It keeps the streamed text and the outcome, as a cluster does. */
 export class FakeCall implements Call<unknown> {
   readonly #chunks: Chunk[] = [];
   readonly #changes = new EventEmitter().setMaxListeners(0);
-  #outcome: { output: unknown } | CallError | undefined;
+  #outcome: Envelope | CallError | undefined;
   #attempt: AbortController | undefined;
 
   constructor(
@@ -35,7 +37,7 @@ export class FakeCall implements Call<unknown> {
   }
 
   /** end sets the outcome, unless the call has ended before. */
-  end(outcome: { output: unknown } | CallError): void {
+  end(outcome: Envelope | CallError): void {
     this.#outcome ??= outcome;
     this.#attempt = undefined;
     this.#changes.emit('change');
@@ -50,7 +52,7 @@ export class FakeCall implements Call<unknown> {
   async result(): Promise<unknown> {
     while (!this.#outcome) await this.#nextChange();
     if (this.#outcome instanceof CallError) throw this.#outcome;
-    return this.#outcome.output;
+    return decodeValue(this.#outcome, 'output');
   }
 
   async *[Symbol.asyncIterator](): AsyncGenerator<Chunk> {

@@ -1,13 +1,16 @@
 import { randomUUID } from 'node:crypto';
-import { type Context, NonRetryableError } from '@hatchet-dev/typescript-sdk/v1';
+import { isDeepStrictEqual } from 'node:util';
 import { App, type StatefulClass } from '../app.js';
-import { type Backend, type Call, CallError, checkKey } from '../caller.js';
+import { type Address, type Backend, type Call, checkKey, type Request } from '../caller.js';
 import type { Definition } from '../definition.js';
+import { CallError, ClusterError, codes } from '../errors.js';
+import { describeFailure } from '../failure.js';
 import { freeRetries, Instances } from '../instances.js';
 import { KeyQueue } from '../key-queue.js';
-import { anObject, checkOptions, invalid } from '../options.js';
+import { anObject, checkOptions, invalid, show } from '../options.js';
+import type { Context } from '../sdk-types.js';
 import type { Stateful } from '../stateful.js';
-import { messageOf } from '../values.js';
+import type { Envelope } from '../values.js';
 import { FakeCall } from './fake-call.js';
 
 /** Space has the instances of a class, and the fences of the keys on the worker, least recently used first. */
@@ -15,6 +18,8 @@ interface Space {
   readonly instances: Instances;
   readonly fences: Map<string, number>;
 }
+
+class TimeoutError extends Error {}
 
 const workerKilled = new Error('the worker was killed');
 
@@ -42,10 +47,11 @@ export class FakeCluster {
     if (!(app instanceof App)) throw invalid('FakeCluster', 'app', app, 'an App');
     checkOptions('FakeCluster', options, { context: anObject });
     this.#context = options.context as Context<unknown> | undefined;
-    this.#previousBackend = app.backend;
-    app.backend = {
-      start: async (request) => this.#start(new FakeCall(request)),
-      call: (request) => this.#start(new FakeCall(request)).result(),
+    this.#previousBackend = app.fake;
+    app.fake = {
+      start: async (request) => this.#startOnce(request),
+      call: (request) => this.#startOnce(request).result(),
+      attach: async (runId, address) => this.#find(runId, address),
     };
   }
 
@@ -88,12 +94,31 @@ export class FakeCluster {
         }
       }
     } while ([...this.#spaces.values()].some(({ fences }) => fences.size > 0));
-    this.app.backend = this.#previousBackend;
+    this.app.fake = this.#previousBackend;
     if (failures.length > 0) throw failures[0];
   }
 
+  /** startOnce starts a call, or returns the earlier call with the same idempotency key. */
+  #startOnce(request: Request): FakeCall {
+    const { method, key, idempotencyKey } = request;
+    const isSame = ({ request: other }: FakeCall) =>
+      other.idempotencyKey === idempotencyKey && other.method === method && other.key === key;
+    const earlier = idempotencyKey ? [...this.#calls.values()].find(isSame) : undefined;
+    if (earlier && !isDeepStrictEqual(earlier.request.input, request.input)) {
+      throw new ClusterError(`an earlier call with the idempotencyKey ${show(idempotencyKey)} had another input`, 409);
+    }
+    return earlier ?? this.#start(new FakeCall(request));
+  }
+
+  #find(runId: string, { method, key }: Address): FakeCall {
+    const call = this.#calls.get(runId);
+    if (call?.request.method === method && call.request.key === key) return call;
+    throw new ClusterError(`the run ${runId} is no call of ${method.title} for this key`, 404);
+  }
+
   #start(call: FakeCall): FakeCall {
-    const { definition, key, release } = call.request;
+    const { definition, key, metadata } = call.request;
+    const release = metadata['limpet.release'] === 'true';
     this.#calls.set(call.runId, call);
     void this.#queue.run(`${definition.name}/${key}`, async () => {
       await this.#makeRoom(definition, key);
@@ -114,15 +139,22 @@ export class FakeCluster {
     if (oldest) await this.#enqueueFree(definition, oldest).catch(() => {}); // the error is in this.errors
   }
 
-  async #execute(call: FakeCall): Promise<{ output: unknown } | CallError> {
+  async #execute(call: FakeCall): Promise<Envelope | CallError> {
     let retries = call.request.method.retries;
     while (!call.hasEnded) {
       try {
-        return { output: await this.#attempt(call) };
+        return await this.#attempt(call);
       } catch (error) {
         if (error === workerKilled) continue; // this doesn't use a retry
-        if (error instanceof NonRetryableError || retries-- === 0) {
-          return Object.assign(new CallError(call.runId, 'FAILED', messageOf(error)), { cause: error });
+        const { code, reason, isFinal } = describeFailure(error);
+        if (isFinal || retries-- === 0) {
+          const failure = new CallError(
+            call.runId,
+            'FAILED',
+            reason,
+            error instanceof TimeoutError ? codes.timeout : code,
+          );
+          return Object.assign(failure, { cause: error });
         }
       }
     }
@@ -130,7 +162,7 @@ export class FakeCluster {
   }
 
   /** attempt rejects as soon as the attempt is aborted, even if the method continues. */
-  #attempt(call: FakeCall): Promise<unknown> {
+  #attempt(call: FakeCall): Promise<Envelope> {
     const { definition, method, key, input } = call.request;
     const { instances, fences } = this.#spaceOf(definition);
     const fence = fences.get(key) ?? ++FakeCluster.#lastFence;
@@ -141,12 +173,13 @@ export class FakeCluster {
     const stream = async (text: string) => {
       if (!signal.aborted) call.add({ text, restart: false });
     };
-    const timeOut = () => controller.abort(new Error(`${method.title} timed out after ${method.timeoutSeconds}s`));
+    const timeOut = () =>
+      controller.abort(new TimeoutError(`${method.title} timed out after ${method.timeoutSeconds}s`));
     const timer = setTimeout(timeOut, method.timeoutSeconds * 1000);
-    return new Promise((resolve, reject) => {
+    return new Promise<Envelope>((resolve, reject) => {
       signal.addEventListener('abort', () => reject(signal.reason));
       const task = { key, fence, runId: call.runId, signal, stream, context: this.#context };
-      instances.call(method, structuredClone(input), task).then(resolve, reject);
+      instances.call(method, { input }, task).then(resolve, reject);
     }).finally(() => clearTimeout(timer));
   }
 
@@ -171,7 +204,7 @@ export class FakeCluster {
       try {
         return await instances.free(task, retries === 0);
       } catch (error) {
-        if (retries === 0 || error instanceof NonRetryableError) throw error;
+        if (retries === 0 || describeFailure(error).isFinal) throw error;
       }
     }
   }

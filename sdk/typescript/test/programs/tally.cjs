@@ -2,7 +2,7 @@
 //
 //   node tally.cjs        runs a worker
 //   node tally.cjs KEY    adds 1 to a key, prints the result, and must then exit by itself
-const { existsSync, readFileSync, rmSync, writeFileSync } = require('node:fs');
+const { existsSync, readFileSync, writeFileSync } = require('node:fs');
 const { join } = require('node:path');
 const { App, Stateful } = require('limpet');
 
@@ -14,17 +14,8 @@ class Tally extends Stateful {
     if (existsSync(this.file)) Object.assign(this, JSON.parse(readFileSync(this.file, 'utf8')));
   }
 
-  async save() {
-    if (this.key === 'broken') throw new Error('the store is broken');
-    if (this.key === 'stuck') {
-      console.log('save is stuck');
-      await new Promise(() => {});
-    }
+  save() {
     writeFileSync(this.file, JSON.stringify({ total: this.total, lastCall: this.lastCall }));
-    if (existsSync(`${this.file}.kill`)) {
-      rmSync(`${this.file}.kill`);
-      process.kill(process.pid, 'SIGKILL');
-    }
   }
 
   close() {
@@ -35,22 +26,21 @@ class Tally extends Stateful {
     this.total += n;
     return this.total;
   }
-
-  addOnce(n) {
-    return this.add(n);
-  }
 }
 
 const app = new App();
 const tallies = app.stateful(Tally, {
   maxKeys: Number(process.env.MAX_KEYS ?? 10),
-  methods: { addOnce: { save: true } },
 });
 
 if (process.argv[2]) {
   tallies.key(process.argv[2]).add(1).then(console.log);
 } else {
-  const worker = app.worker('tally', { drainTimeout: process.env.DRAIN_TIMEOUT ?? '80s' });
+  const worker = app.worker('tally', { drainTimeout: '80s' });
   worker.start().then(() => process.exit(99)); // after a signal, the library sets the status
   worker.waitUntilReady().then(() => console.log('ready'));
+  process.on('SIGUSR2', () => Promise.reject(new Error('a fault outside of the classes')));
+  process.on('exit', () =>
+    console.log(`modules of the SDK: ${Object.keys(require.cache).filter((file) => /hatchet/.test(file)).length}`),
+  );
 }

@@ -1,0 +1,40 @@
+"""Turns a class into the workflows and the label that the cluster needs. All libraries use the same names and JSON."""
+
+from typing import Any
+
+from limpet._declare import Class, Method
+from limpet._instances import FREE_RETRIES
+from limpet._wire.messages import Message, rpc
+
+_GROUP_ROUND_ROBIN = 3
+
+
+def label(space: str, cls: Class) -> tuple[str, str]:
+    options = [f"max={cls.max_keys}"] if cls.max_keys else []
+    options += [f"{name}={d.total_seconds():.0f}s" for name, d in [("idle", cls.idle), ("age", cls.age)] if d]
+    return f"limpet.key.{space}", " ".join([*options, f"free={space}-free", "state=memory"])
+
+
+def method_workflow(space: str, method: Method) -> Message:
+    name = method.name.lower()
+    timeout = f"{method.options.timeout.total_seconds():.0f}s"
+    workflow = _workflow(f"{space}.{name}", name, retries=method.options.retries, timeout=timeout)
+    workflow.description = method.description or ""
+    workflow.concurrency_arr.add(
+        name=f"limpet.key.{space}",
+        is_tenant_scoped=True,
+        expression="input.key",
+        max_runs=1,
+        limit_strategy=_GROUP_ROUND_ROBIN,
+    )
+    return workflow
+
+
+def free_workflow(space: str) -> Message:
+    # The factor 1 puts one second between attempts.
+    options = {"retries": FREE_RETRIES, "backoff_factor": 1, "timeout": "600s", "schedule_timeout": "86400s"}
+    return _workflow(f"{space}-free", "free", **options)
+
+
+def _workflow(name: str, task: str, **options: Any) -> Message:
+    return rpc("PutWorkflow").request(name=name, tasks=[{"readable_id": task, "action": f"{name}:{task}", **options}])

@@ -1,0 +1,245 @@
+"""Executes the attempts that a worker gets, in the event loop of the user's code.
+
+    node --> listener's thread --> Executor.receive --> mailbox --> Executor._execute --> Instances
+    node <-- Assignment <-- mailbox <--------------------------------'
+
+`receive` and `Assignment` belong to the thread of the connections, so the cluster learns of a start even while a method
+blocks the user's loop.
+"""
+
+import asyncio
+import contextlib
+import contextvars
+import functools
+import json
+import weakref
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
+from typing import Any, TypeVar
+
+from limpet import _failure, _log, _sdk, _tracing
+from limpet._declare import Method
+from limpet._errors import CRASH, BadArgumentError, ClusterError, NonRetryableError, describe_too_large, mark_error
+from limpet._instances import FREE_RETRIES, Instances
+from limpet._task import Scope, current_scope
+from limpet._wire import thread
+from limpet._wire.assignment import Assignment
+from limpet._wire.link import CANCEL, COMPLETED, FAILED, START, STARTED, Link
+from limpet._wire.messages import Message
+
+T = TypeVar("T")
+
+# `stream` waits for the cluster after this much text. Each chunk counts as at least a thousandth of it.
+_UNCONFIRMED_CHARACTERS = 1 << 20
+# With the published SDK, a method can poll its context, and gets this time to return before it is interrupted.
+_SDK_GRACE_SECONDS = 1
+
+_worker_loops: weakref.WeakSet[asyncio.AbstractEventLoop] = weakref.WeakSet()
+
+
+def is_in_worker_loop() -> bool:
+    return asyncio._get_running_loop() in _worker_loops
+
+
+@dataclass(frozen=True)
+class Target:
+    """What an action executes: a method, or else the free run of the class."""
+
+    space: str
+    instances: Instances
+    method: Method | None
+
+    @property
+    def workflow(self) -> str:
+        return f"{self.space}.{self.method.name.lower()}" if self.method else f"{self.space}-free"
+
+    @property
+    def retries(self) -> int:
+        return self.method.options.retries if self.method else FREE_RETRIES
+
+
+class Attempt:
+    """Implements `Task`."""
+
+    key = ""
+    fence = 0
+
+    def __init__(self, executor: "Executor", assignment: Assignment, target: Target) -> None:
+        action = assignment.action
+        self.executor = executor
+        self.assignment = assignment
+        self.target = target
+        self.run_id: str = action.workflow_run_id
+        self.task_run_id: str = action.task_run_external_id
+        self.is_last_attempt: bool = action.retry_count >= target.retries
+        self.sdk_context: Any = None
+        self.task: asyncio.Task[None] | None = None
+        self.has_ended = False
+        self._unconfirmed = 0
+
+    @property
+    def is_cancelled(self) -> bool:
+        return self.assignment.is_cancelled or (self.sdk_context is not None and self.sdk_context.is_cancelled)
+
+    @property
+    def context(self) -> Any:
+        _sdk.adapter()
+        if (scope := current_scope()) and scope.is_open and scope.task is self:
+            self.enter(scope)  # the program may have imported the SDK only now
+        return self.executor.bridge().context_of(self)
+
+    def enter(self, scope: Scope) -> None:
+        if _sdk.adapter_if_used():
+            self.executor.bridge().enter(self, scope)
+
+    async def stream(self, text: str) -> None:
+        if self.is_cancelled or self.has_ended:
+            return
+        self.assignment.add_text(text)
+        self._unconfirmed += max(len(text), _UNCONFIRMED_CHARACTERS // 1000)
+        if self._unconfirmed >= _UNCONFIRMED_CHARACTERS or self.assignment.text_error:
+            await self._confirm_text()
+        else:
+            await asyncio.sleep(0)  # a loop that only streams must not starve the other keys
+
+    async def check_completion(self, output: dict[str, Any]) -> None:
+        self.encode_output(output)
+        await self._confirm_text()
+
+    def encode_output(self, output: dict[str, Any]) -> str:
+        nodes = self.executor.link.nodes
+        if not nodes.accepts_hints:
+            output = {"output": output["output"]}
+        text = json.dumps(output, ensure_ascii=False, separators=(",", ":"))
+        if (size := len(text.encode())) > nodes.max_message:
+            raise NonRetryableError(describe_too_large(size, f"max-message is {nodes.max_message}"))
+        return text
+
+    def watch(self, run_id: str, work: Awaitable[T]) -> Awaitable[T]:
+        return self.executor.link.waits.watch(self.task_run_id, f"{self.target.space}/{self.key}", run_id, work)
+
+    def interrupt(self) -> None:
+        if self.task and self.sdk_context is not None:
+            self.executor.bridge().mark_cancelled(self)
+            asyncio.get_running_loop().call_later(_SDK_GRACE_SECONDS, self.task.cancel)
+        elif self.task:
+            asyncio.get_running_loop().call_soon(self.task.cancel)  # a task that never starts wouldn't clean up
+
+    async def _confirm_text(self) -> None:
+        if self._unconfirmed:
+            self._unconfirmed = 0
+            await thread.on_wire(self.assignment.flush())
+        if self.assignment.text_error:
+            raise NonRetryableError(self.assignment.text_error)
+
+
+class Executor:
+    def __init__(self, link: Link, targets: dict[str, Target], bridge: Callable[[], Any]) -> None:
+        self.link = link
+        self.bridge = bridge  # returns the adapter's `Bridge`
+        self.tasks: set[asyncio.Task[None]] = set()
+        self._targets = targets
+        self._mailbox = thread.Mailbox(asyncio.get_running_loop())
+        self._latest: dict[str, Attempt] = {}  # by task run; it belongs to the thread of the connections
+        self._has_stopped = False
+        _worker_loops.add(asyncio.get_running_loop())
+
+    def receive(self, action: Message) -> None:
+        """Handles an action, in the thread of the connections."""
+        earlier = self._latest.get(action.task_run_external_id)
+        is_cancellation = action.action_type == CANCEL
+        if earlier and (not is_cancellation or earlier.assignment.action.retry_count == action.retry_count):
+            self._cancel(earlier)
+        target = self._targets.get(action.action_id.lower())
+        if self._has_stopped or (is_cancellation and (target or earlier)):
+            return
+        if target is None:
+            if action.action_type == START:
+                self.link.send_later(self.link.report(action, STARTED))
+            self._mailbox.post(lambda: self.bridge().execute(action))
+            return
+        attempt = self._latest[action.task_run_external_id] = Attempt(self, Assignment(self.link, action), target)
+        self._mailbox.post(self._start, attempt)
+
+    async def cancel_ended_attempts(self) -> None:
+        """Asks about the running attempts, because a node doesn't repeat a cancellation that was lost."""
+        with contextlib.suppress(ClusterError):
+            for attempt in list(self._latest.values()):
+                run = await self.link.nodes.call("GetCall", patience=0, run_id=attempt.run_id)
+                if run.status in ("FAILED", "CANCELLED"):
+                    self._cancel(attempt)
+
+    async def cancel_all(self) -> None:
+        """Cancels all attempts, and accepts no more. It runs in the thread of the connections."""
+        self._has_stopped = True
+        for attempt in self._latest.values():
+            self._cancel(attempt)
+
+    def find_log_sink(self) -> _log.Sink | None:
+        if scope := current_scope():
+            task = scope.task
+            if scope.is_open and isinstance(task, Attempt) and task.executor is self:
+                return functools.partial(self.link.log, task.task_run_id, task.assignment.action.retry_count)
+        elif (sdk := _sdk.adapter_if_used()) and (found := sdk.current_attempt(self.link.worker_id)):
+            return functools.partial(self.link.log, *found)
+        return None
+
+    def _cancel(self, attempt: Attempt) -> None:
+        if not attempt.assignment.is_cancelled:
+            attempt.assignment.is_cancelled = True
+            self._mailbox.post(attempt.interrupt)
+
+    def _forget(self, attempt: Attempt) -> None:
+        if self._latest.get(attempt.task_run_id) is attempt:
+            del self._latest[attempt.task_run_id]
+
+    def _start(self, attempt: Attempt) -> None:
+        attempt.task = asyncio.get_running_loop().create_task(self._execute(attempt), context=contextvars.Context())
+        self.tasks.add(attempt.task)
+        attempt.task.add_done_callback(self.tasks.discard)
+
+    async def _execute(self, attempt: Attempt) -> None:
+        try:
+            attempt.assignment.finish(COMPLETED, await self._run(attempt))
+        except GeneratorExit:
+            raise
+        except BaseException as error:
+            if attempt.is_cancelled:
+                attempt.assignment.finish(None)
+            else:
+                self._report_failure(attempt, error)
+        attempt.has_ended, attempt.task = True, None
+        self.link.post(self._forget, attempt)
+
+    async def _run(self, attempt: Attempt) -> str:
+        action, target = attempt.assignment.action, attempt.target
+        try:
+            run_input = json.loads(action.action_payload)["input"]
+        except (ValueError, RecursionError) as error:
+            raise BadArgumentError(f"can't read the input of {target.workflow}: {error}") from None
+        metadata = json.loads(action.additional_metadata or "{}")
+        key, fence = (
+            (metadata.get("limpet.pin.key"), metadata.get("limpet.pin.fence"))
+            if target.method
+            else (run_input.get("key"), run_input.get("fence"))
+        )
+        if key is None or fence is None:
+            raise NonRetryableError("the task has no fence: a class needs a Limpet cluster, and the key strategy HARD")
+        attempt.key, attempt.fence = key, int(fence)
+        with _tracing.span(target.workflow, metadata, {"limpet.run_id": attempt.run_id, "limpet.key": key}):
+            if target.method:
+                return attempt.encode_output(await target.instances.call(target.method, run_input, attempt))
+            await target.instances.free(attempt, is_requested=run_input.get("reason") in ("released", "moved"))
+            return "{}"
+
+    def _report_failure(self, attempt: Attempt, error: BaseException) -> None:
+        failure = _failure.describe(error)
+        stack = _failure.stack_of(error) if failure.code == CRASH else ""
+        if stack:
+            _log.warning(
+                f"{attempt.target.workflow} has failed for the key {attempt.key!r}, in run {attempt.run_id}\n{stack}"
+            )
+        fields: dict[str, Any] = {"should_not_retry": failure.is_final}
+        if failure.retry_after is not None:
+            fields["retry_after_ms"] = max(0, round(failure.retry_after.total_seconds() * 1000))
+        attempt.assignment.finish(FAILED, mark_error(failure.reason, failure.code, stack), **fields)

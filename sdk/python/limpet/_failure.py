@@ -1,0 +1,43 @@
+"""Decides what an exception of a method means for its call."""
+
+import traceback
+from datetime import timedelta
+from typing import NamedTuple
+
+from limpet import _sdk
+from limpet._errors import BAD_ARGUMENT, CRASH, AppError, BadArgumentError, NonRetryableError, RetryAfterError
+
+
+class Failure(NamedTuple):
+    code: str
+    reason: str
+    is_final: bool
+    retry_after: timedelta | None = None
+
+
+def describe(error: BaseException) -> Failure:
+    if isinstance(error, AppError):
+        return Failure(error.code, str(error), is_final=True)
+    if isinstance(error, BadArgumentError):
+        return Failure(BAD_ARGUMENT, str(error), is_final=True)
+    sdk = _sdk.adapter_if_used()
+    is_final = isinstance(error, (NonRetryableError, sdk.NonRetryableError) if sdk else NonRetryableError)
+    has_delay = isinstance(error, (RetryAfterError, sdk.RetryAfterError) if sdk else RetryAfterError)
+    return Failure(CRASH, reason_of(error), is_final, getattr(error, "after", None) if has_delay else None)
+
+
+def reason_of(error: BaseException) -> str:
+    """Returns the type and the whole message. For a group of exceptions, it adds the reasons of the members."""
+    try:
+        message = str(error)
+    except Exception:
+        message = ""
+    if isinstance(error, BaseExceptionGroup):
+        message += ": " + "; ".join(map(reason_of, error.exceptions))
+    return f"{type(error).__name__}: {message}" if message else type(error).__name__
+
+
+def stack_of(error: BaseException) -> str:
+    """Returns the traceback. It always begins with the word by which nodes of release 0.1.0 recognize one."""
+    text = "".join(traceback.format_exception(error)).rstrip()
+    return text if text.startswith("Traceback (") else f"Traceback (most recent call last):\n{text}"

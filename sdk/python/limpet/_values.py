@@ -1,0 +1,289 @@
+"""Turns arguments and results into JSON and back. A value arrives equal, or its sender gets an error with the field.
+
+The sender decodes its own JSON, and compares the outcome with the value. Two kinds of changes are allowed, because the
+annotation asks for them: a value such as a date can arrive as its JSON, and JSON such as a dict can arrive as a model.
+
+Bytes that aren't UTF-8 become {"$limpet.bytes": BASE64}. Hints beside the value add facts that JSON can't express:
+
+    utf8     the paths of strings that are bytes
+    base64   the paths of strings that are Go's bytes
+    unset    for the path of each model, the fields that have their default because nobody has set them
+"""
+
+import base64
+import contextlib
+import copy
+import dataclasses
+import json
+import math
+import uuid
+from collections import deque
+from collections.abc import Callable, Iterator, Mapping
+from datetime import datetime
+from typing import Any, NamedTuple
+
+from pydantic import BaseModel, TypeAdapter, ValidationError
+
+Hints = dict[str, Any]
+
+_BYTES = "$limpet.bytes"
+_SCALARS = (str, int, bool, type(None))
+_SEQUENCES = (list, tuple, deque)
+_UNKNOWN: Any = object()  # stands for the arrival of a value that only the receiver can judge
+
+
+class ChangedValueError(ValueError):
+    pass
+
+
+class Encoded(NamedTuple):
+    json: Any
+    hints: Hints
+
+
+class Codec:
+    """Encodes the values of one annotation. `root` begins the names of fields in errors."""
+
+    def __init__(self, annotation: Any, root: str) -> None:
+        self._adapter = TypeAdapter[Any](annotation)
+        self._root = root
+
+    def encode(self, value: Any, *, must_be_valid: bool) -> Encoded:
+        """Raises `ChangedValueError`, or `ValidationError` if the value must be valid and isn't."""
+        errors: list[Exception] = []
+        for encoded in self._forms(value):
+            try:
+                return self._check(value, encoded, self.decode(*encoded))
+            except (ValueError, TypeError) as error:
+                errors.append(error)
+        first = self._check(value, next(self._forms(value)), _UNKNOWN)
+        if must_be_valid or isinstance(errors[0], ChangedValueError):
+            raise errors[0]
+        return first
+
+    def decode(self, data: Any, hints: Hints) -> Any:
+        text = json.dumps(data)
+        if f'"{_BYTES}"' in text:  # pydantic's JSON has no way to arbitrary bytes
+            value = self._adapter.validate_python(json.loads(text, object_hook=_read_bytes), strict=False)
+        else:
+            value = self._adapter.validate_json(text)
+        if paths := hints.get("base64"):
+            decoded = {text.encode(): base64.b64decode(text) for text in (_find(data, path) for path in paths)}
+            value = _map_bytes(value, lambda found: decoded.get(bytes(found), found))
+        if unset := hints.get("unset"):
+            _mark_unset(value, "", unset)
+        return value
+
+    def _forms(self, value: Any) -> Iterator[Encoded]:
+        """Yields the usual JSON, and then forms for models that can't read the aliases that they write."""
+        yield (by_alias := self._dump(value, by_alias=True))
+        if (by_name := self._dump(value, by_alias=False)).json != by_alias.json:
+            yield Encoded(_merge(by_name.json, by_alias.json), by_alias.hints)
+            yield by_name
+
+    def _dump(self, value: Any, *, by_alias: bool) -> Encoded:
+        def dump(given: Any) -> Any:
+            return json.loads(self._adapter.dump_json(given, by_alias=by_alias, round_trip=True, warnings=False))
+
+        # Placeholders show where the bytes are in the JSON, whatever the aliases are.
+        hidden: dict[str, bytes] = {}
+
+        def hide(data: bytes) -> bytes:
+            hidden[name := uuid.uuid4().hex] = bytes(data)
+            return name.encode()
+
+        try:
+            masked = _map_bytes(value, hide)
+            if hidden:
+                with contextlib.suppress(ValueError):
+                    paths: list[list[str | int]] = []
+                    data = _restore_bytes(dump(masked), [], hidden, paths)
+                    if not hidden:  # otherwise, the type has its own form for bytes
+                        return Encoded(data, {"utf8": paths} if paths else {})
+            return Encoded(dump(value), {})
+        except RecursionError:
+            raise ChangedValueError(f"{self._root} contains itself, or is nested too deeply") from None
+        except ValueError as error:
+            raise ChangedValueError(f"{_find_unsendable(value, self._root)} can't be sent as JSON: {error}") from None
+
+    def _check(self, value: Any, encoded: Encoded, arrived: Any) -> Encoded:
+        comparison = _Comparison(self._root)
+        comparison.compare(value, arrived, "", is_validated=False)
+        return Encoded(encoded.json, {**encoded.hints, "unset": comparison.unset}) if comparison.unset else encoded
+
+
+def explain(root: str, error: ValidationError) -> str:
+    problems = []
+    for problem in error.errors()[:5]:
+        path = ".".join([root, *map(str, problem["loc"])])
+        value = "missing" if problem["type"] == "missing" else f"{problem['input']!r:.100}"
+        problems.append(f"{path} is {value}: {problem['msg']}")
+    return "; ".join(problems)
+
+
+def _fields(value: Any) -> dict[str, Any] | None:
+    """Returns the fields of a model or a dataclass that are meant to be sent, or None for other values."""
+    if isinstance(value, BaseModel):
+        known = type(value).model_fields
+        sent = {name: item for name, item in vars(value).items() if name in known and not known[name].exclude}
+        return sent | (value.model_extra or {})
+    if dataclasses.is_dataclass(value) and not isinstance(value, type):
+        return {field.name: getattr(value, field.name, None) for field in dataclasses.fields(value)}
+    return None
+
+
+def _parts(value: Any) -> list[tuple[Any, Any]]:
+    if isinstance(value, (*_SEQUENCES, set, frozenset)):
+        return list(enumerate(value))
+    return list((value if isinstance(value, Mapping) else _fields(value) or {}).items())
+
+
+class _Comparison:
+    def __init__(self, root: str) -> None:
+        self.unset: dict[str, list[str]] = {}
+        self._root = root
+
+    def compare(self, sent: Any, got: Any, path: str, *, is_validated: bool) -> None:
+        """Outside of models, the receiver's validators see a value first, so they may change it."""
+        if type(sent) in _SCALARS or (type(sent) is float and math.isfinite(sent)):
+            if is_validated and got != sent and type(got) in (*_SCALARS, float):
+                raise self._changed(path, f"is {sent!r:.100}, but would arrive as {got!r:.100}")
+        elif isinstance(sent, float) and not math.isfinite(sent):
+            if str(got) != str(float(sent)):
+                raise self._changed(path, f"is {sent}: must be a finite number, because JSON has no others")
+        elif hasattr(type(sent), "get_secret_value"):
+            if not hasattr(got, "get_secret_value") or got.get_secret_value() != sent.get_secret_value():
+                raise self._changed(
+                    path, "is a secret, and would arrive as asterisks: send a str, which runs will show"
+                )
+        elif (fields := _fields(sent)) is not None:
+            self._compare_fields(sent, fields, got, path)
+        elif isinstance(sent, (Mapping, *_SEQUENCES, set, frozenset)):
+            self._compare_items(sent, got, path, is_validated=is_validated)
+        elif got is not _UNKNOWN and type(got) not in (*_SCALARS, float, list, dict) and not _is_equal(sent, got):
+            raise self._changed(path, f"is {sent!r:.100}, but would arrive as {got!r:.100}")
+
+    def _compare_fields(self, sent: Any, fields: dict[str, Any], got: Any, path: str) -> None:
+        arrived = _fields(got)
+        if arrived is not None and _class_name(got) != _class_name(sent):
+            raise self._changed(
+                path,
+                f"is a {type(sent).__name__}, but would arrive as a {type(got).__name__}: "
+                "annotate its own class, and give the classes of a union a field that tells them apart",
+            )
+        if arrived is not None and isinstance(sent, BaseModel) and (unset := fields.keys() - sent.model_fields_set):
+            self.unset[path] = sorted(unset)
+        for name, item in fields.items():
+            self.compare(item, (arrived or {}).get(name, _UNKNOWN), f"{path}.{name}", is_validated=True)
+
+    def _compare_items(self, sent: Any, got: Any, path: str, *, is_validated: bool) -> None:
+        if isinstance(sent, Mapping) and _BYTES in sent:
+            raise self._changed(path, f"has the key {_BYTES}, and would arrive as bytes")
+        parts = _parts(sent)
+        arrived = [_UNKNOWN] * len(parts)
+        if isinstance(sent, Mapping) and isinstance(got, Mapping):
+            keys = list(got)
+            if lost := len(keys) != len(parts) and [name for name in sent if name not in got][:1]:
+                raise self._changed(f"{path}.{lost[0]}", "would be lost")
+            if len(keys) == len(parts):  # keys such as numbers can arrive as text
+                arrived = [got[name if name in got else key] for (name, _), key in zip(parts, keys, strict=True)]
+        elif isinstance(sent, _SEQUENCES) and isinstance(got, _SEQUENCES) and len(got) == len(parts):
+            arrived = list(got)
+        for (name, item), other in zip(parts, arrived, strict=True):
+            if type(item) not in _SCALARS or is_validated:
+                self.compare(item, other, f"{path}.{name}", is_validated=is_validated)
+
+    def _changed(self, path: str, problem: str) -> ChangedValueError:
+        return ChangedValueError(f"{self._root}{path} {problem}")
+
+
+def _class_name(value: Any) -> tuple[str, str]:
+    """Ignores the parameters of a generic model, and that a notebook has defined a class again."""
+    return type(value).__module__, type(value).__name__.partition("[")[0]
+
+
+def _is_equal(sent: Any, got: Any) -> bool:
+    if type(sent) is type(got) and type(sent).__hash__ is object.__hash__:
+        return True  # the type has no idea of equality
+    if isinstance(sent, datetime) and isinstance(got, datetime) and sent.tzinfo and got.tzinfo:
+        return sent.timestamp() == got.timestamp()  # in the hour that a time zone repeats, == is always false
+    try:
+        return bool(sent == got) or str(sent) == str(got)
+    except (TypeError, ValueError):  # for example, arrays
+        return True
+
+
+def _mark_unset(value: Any, path: str, unset: dict[str, list[str]]) -> None:
+    if isinstance(value, BaseModel):
+        value.model_fields_set.difference_update(unset.get(path, ()))
+    for name, item in _parts(value):
+        if type(item) not in _SCALARS:
+            _mark_unset(item, f"{path}.{name}", unset)
+
+
+def _find_unsendable(value: Any, path: str) -> str:
+    """Returns the path of the innermost part that pydantic can't encode without knowing its annotation."""
+    for name, item in _parts(value):
+        try:
+            TypeAdapter(Any).dump_json(_map_bytes(item, lambda _: b""))
+        except ValueError:
+            return _find_unsendable(item, f"{path}.{name}")
+    return path
+
+
+def _map_bytes(value: Any, change: Callable[[bytes], bytes]) -> Any:
+    """Returns a value with other bytes. It copies only the parts that contain bytes."""
+    if type(value) in _SCALARS or type(value) is float:
+        return value
+    if isinstance(value, bytes | bytearray):
+        return change(bytes(value))
+    parts = _parts(value)
+    changed = {name: new for name, item in parts if (new := _map_bytes(item, change)) is not item}
+    if not changed:
+        return value
+    if isinstance(value, Mapping):
+        return {**value, **changed}
+    if _fields(value) is None:
+        return getattr(value, "_make", type(value))(changed.get(index, item) for index, item in parts)
+    duplicate = copy.copy(value)
+    for name, item in changed.items():
+        if name in (extra := getattr(duplicate, "model_extra", None) or {}):
+            extra[name] = item
+        else:
+            object.__setattr__(duplicate, name, item)
+    return duplicate
+
+
+def _restore_bytes(data: Any, path: list[str | int], hidden: dict[str, bytes], utf8: list[list[str | int]]) -> Any:
+    """Replaces the placeholders in JSON values, and removes them from `hidden`."""
+    if isinstance(data, dict):
+        return {name: _restore_bytes(item, [*path, name], hidden, utf8) for name, item in data.items()}
+    if isinstance(data, list):
+        return [_restore_bytes(item, [*path, index], hidden, utf8) for index, item in enumerate(data)]
+    if not isinstance(data, str) or data not in hidden:
+        return data
+    original = hidden.pop(data)
+    try:
+        text = original.decode()
+    except UnicodeDecodeError:
+        return {_BYTES: base64.b64encode(original).decode()}
+    utf8.append(path)
+    return text
+
+
+def _read_bytes(found: dict[str, Any]) -> Any:
+    return base64.b64decode(found[_BYTES], validate=True) if _BYTES in found else found
+
+
+def _find(data: Any, path: list[str | int]) -> Any:
+    for part in path:
+        data = data[part]
+    return data
+
+
+def _merge(first: Any, second: Any) -> Any:
+    if isinstance(first, dict) and isinstance(second, dict):
+        return first | {name: _merge(first.get(name), item) for name, item in second.items()}
+    if isinstance(first, list) and isinstance(second, list) and len(first) == len(second):
+        return list(map(_merge, first, second))
+    return second

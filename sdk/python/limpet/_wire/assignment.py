@@ -1,0 +1,106 @@
+"""Everything that a worker sends about one attempt of a method: its start, its text and its end."""
+
+import asyncio
+import itertools
+import math
+from collections import deque
+from typing import Any
+
+from limpet._errors import ClusterError, mark_error
+from limpet._wire.call_stream import Kind
+from limpet._wire.connection import Code, RpcError
+from limpet._wire.link import COMPLETED, FAILED, STARTED, Link
+from limpet._wire.messages import Message, rpc
+from limpet._wire.thread import spawn
+
+# Nodes accept a completion without a start, so most attempts need only one report.
+_START_DELAY_SECONDS = 0.02
+_BATCH_BYTES = 12_000
+_CHUNK_BYTES = 12  # without the text
+_BATCH_CHUNKS = 1000
+
+
+class Assignment:
+    """The thread of the connections creates it. `add_text` and `finish` are for the thread of the method."""
+
+    def __init__(self, link: Link, action: Message) -> None:
+        self.action = action
+        self.is_cancelled = False
+        self.text_error = ""  # why the cluster has refused text
+        self.next_index = itertools.count().__next__
+        self._link = link
+        self._start_timer: asyncio.TimerHandle | None
+        self._start_timer = asyncio.get_running_loop().call_later(_START_DELAY_SECONDS, self._report_start)
+        self._unsent: deque[tuple[int, str]] = deque()
+        self._sender: asyncio.Task[None] | None = None
+        self._has_batches = True  # nodes of release 0.1.0 accept only single chunks
+
+    def add_text(self, text: str) -> None:
+        self._unsent.append((self.next_index(), text))
+        self._link.post(self._start_sender)
+
+    async def flush(self) -> None:
+        """Waits until the cluster has accepted or refused all text."""
+        self._start_sender()
+        if self._sender:
+            await asyncio.wait([self._sender])
+
+    def finish(self, kind: int | None, payload: str = "", **fields: Any) -> None:
+        """Reports the end after all text. Without a kind, the attempt has been cancelled, and needs no report."""
+        self._link.post(lambda: self._link.send_later(self._report_end(kind, payload, fields)))
+
+    def _report_start(self, *, is_needed: bool = True) -> None:
+        if self._start_timer:
+            self._start_timer.cancel()
+            self._start_timer = None
+            if is_needed:
+                self._link.send_later(self._link.report(self.action, STARTED))
+
+    async def _report_end(self, kind: int | None, payload: str, fields: dict[str, Any]) -> None:
+        self._report_start(is_needed=kind == FAILED)
+        await self.flush()
+        if kind == COMPLETED and self.text_error:
+            kind, payload, fields = FAILED, mark_error(self.text_error), {"should_not_retry": True}
+        if kind is not None:
+            await self._link.report(self.action, kind, payload, **fields)
+
+    def _start_sender(self) -> None:
+        if self._unsent and self._sender is None:
+            self._report_start()
+            self._sender = spawn(self._send_text())
+
+    async def _send_text(self) -> None:
+        try:
+            while self._unsent and not self.is_cancelled and not self.text_error:
+                batch = [self._unsent.popleft()]
+                size = len(batch[0][1].encode())
+                while self._unsent and len(batch) < _BATCH_CHUNKS:
+                    if (size := size + len(self._unsent[0][1].encode()) + _CHUNK_BYTES) > _BATCH_BYTES:
+                        break
+                    batch.append(self._unsent.popleft())
+                await self._send_batch(batch)
+        except ClusterError as error:
+            self.text_error = f"the cluster has refused streamed text: {error}"
+        finally:
+            self._sender = None
+
+    async def _send_batch(self, batch: list[tuple[int, str]]) -> None:
+        link, task_run_id = self._link, self.action.task_run_external_id
+        if self._has_batches:
+            chunks = [{"index": index, "text": text} for index, text in batch]
+            request = rpc("PutText").request(task_run_id=task_run_id, attempt=self.action.retry_count, chunks=chunks)
+            try:
+                await link.nodes.call_quickly("PutText", Kind.TEXT, request.SerializeToString(), patience=math.inf)
+                return
+            except RpcError as error:
+                if error.code != Code.UNIMPLEMENTED:
+                    raise
+                self._has_batches = False
+        for index, text in batch:
+            if not self.is_cancelled:
+                fields: dict[str, Any] = {
+                    "task_run_external_id": task_run_id,
+                    "event_index": index,
+                    "message": text.encode(),
+                }
+                await link.nodes.call("PutStreamEvent", patience=math.inf, **fields)

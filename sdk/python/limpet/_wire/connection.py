@@ -1,0 +1,285 @@
+"""One gRPC connection to one node."""
+
+import asyncio
+import enum
+import ssl
+import time
+from collections import deque
+from collections.abc import Sequence
+from typing import Any, NamedTuple, cast
+from urllib.parse import unquote
+
+import h2.config
+import h2.connection
+import h2.errors
+import h2.events
+import h2.exceptions
+import h2.settings
+
+from limpet._errors import ClusterError
+
+Headers = Sequence[tuple[str, str]]
+
+_WINDOW_BYTES = 16 << 20
+_DEFAULT_WINDOW_BYTES = 65535
+_PREFIX_BYTES = 5  # before each message: a flag for compression, and the length
+
+
+class Code(enum.IntEnum):
+    OK = 0
+    CANCELLED = 1
+    UNKNOWN = 2
+    INVALID_ARGUMENT = 3
+    DEADLINE_EXCEEDED = 4
+    NOT_FOUND = 5
+    ALREADY_EXISTS = 6
+    PERMISSION_DENIED = 7
+    RESOURCE_EXHAUSTED = 8
+    FAILED_PRECONDITION = 9
+    ABORTED = 10
+    OUT_OF_RANGE = 11
+    UNIMPLEMENTED = 12
+    INTERNAL = 13
+    UNAVAILABLE = 14
+    DATA_LOSS = 15
+    UNAUTHENTICATED = 16
+
+
+class RpcError(ClusterError):
+    def __init__(self, code: int, detail: str) -> None:
+        super().__init__(code, detail)
+        self.code = Code(code) if 0 <= code < len(Code) else Code.UNKNOWN
+        self.detail = detail
+
+    def __str__(self) -> str:
+        return f"{self.code.name}: {self.detail}"
+
+
+class StreamEndedError(RpcError):
+    """A stream has ended early, although its connection works. Proxies end long streams."""
+
+    def __init__(self, detail: str = "the stream has ended") -> None:
+        super().__init__(Code.UNAVAILABLE, detail)
+
+
+class Endpoint(NamedTuple):
+    """An address of a node as host:port, and one of the IP addresses of its host."""
+
+    address: str
+    host: str
+    ip: str
+    port: int
+
+
+class Stream:
+    """One gRPC call. Its owner must close it."""
+
+    def __init__(self, connection: "Connection", stream_id: int) -> None:
+        self.id = stream_id
+        self.unsent = bytearray()
+        self.must_end = False  # true while the end of the requests is unsent
+        self.warnings: list[str] = []
+        self._connection = connection
+        self._incomplete = bytearray()
+        self._messages: deque[bytes] = deque()
+        self._has_ended = False
+        self._error: RpcError | None = None
+        self._changed = asyncio.Event()
+
+    def send(self, message: bytes, *, is_last: bool = False) -> None:
+        if not self._has_ended:
+            self.unsent += b"\0" + len(message).to_bytes(4, "big") + message
+            self.must_end = is_last
+            self._connection.send_unsent(self)
+
+    async def receive(self) -> bytes:
+        """Returns the next message. It raises `RpcError` if the call has ended."""
+        while not self._messages:
+            if self._has_ended:
+                raise self._error or StreamEndedError()
+            self._changed.clear()
+            await self._changed.wait()
+        return self._messages.popleft()
+
+    def close(self) -> None:
+        self._connection.remove(self)
+
+    def add_data(self, data: bytes) -> None:
+        buffer = self._incomplete
+        buffer += data
+        while len(buffer) >= (end := _PREFIX_BYTES + int.from_bytes(buffer[1:_PREFIX_BYTES], "big")):
+            self._messages.append(bytes(buffer[_PREFIX_BYTES:end]))
+            del buffer[:end]
+        self._changed.set()
+
+    def add_headers(self, headers: Sequence[tuple[bytes, bytes]]) -> None:
+        self.warnings += [value.decode(errors="replace") for name, value in headers if name == b"limpet-warning"]
+        found = dict(headers)
+        if (code := found.get(b"grpc-status", b"")).isdigit():
+            self.end(RpcError(int(code), unquote(found.get(b"grpc-message", b""))) if int(code) else None)
+        elif (status := found.get(b":status", b"200")) != b"200":
+            by_status = {b"400": Code.INVALID_ARGUMENT, b"401": Code.UNAUTHENTICATED, b"403": Code.PERMISSION_DENIED}
+            by_status |= {b"404": Code.UNIMPLEMENTED, b"413": Code.RESOURCE_EXHAUSTED}
+            detail = f"{self._connection.endpoint.address} has answered with HTTP {status.decode()}, and not with gRPC"
+            self.end(RpcError(by_status.get(status, Code.UNAVAILABLE), detail))
+
+    def end(self, error: RpcError | None) -> None:
+        if not self._has_ended:
+            self._has_ended, self._error = True, error
+            self._changed.set()
+
+
+class Connection(asyncio.Protocol):
+    """When the connection ends, all its calls fail with UNAVAILABLE."""
+
+    def __init__(self, endpoint: Endpoint, headers: Headers) -> None:
+        self.endpoint = endpoint
+        self.last_read = time.monotonic()
+        self.closed = asyncio.Event()
+        self._headers = headers
+        self._reason = ""
+        # We write all headers ourselves, and the checks of h2 take longer than the rest of a call.
+        config = h2.config.H2Configuration(
+            validate_outbound_headers=False,
+            normalize_outbound_headers=False,
+            validate_inbound_headers=False,
+            normalize_inbound_headers=False,
+        )
+        self._h2 = h2.connection.H2Connection(config)
+        self._streams: dict[int, Stream] = {}
+        self._blocked: set[Stream] = set()  # streams that wait for the node's window
+        self._is_greeted = False
+        self._changed = asyncio.Event()  # set when the node greets, and when a stream or the connection ends
+        self._is_write_planned = False
+
+    @classmethod
+    async def open(cls, endpoint: Endpoint, token: str, tls: ssl.SSLContext | None, server_name: str) -> "Connection":
+        """Returns when the node has greeted, because the port of a frozen process still accepts connections."""
+        headers = [
+            (":method", "POST"),
+            (":scheme", "https" if tls else "http"),
+            (":authority", server_name if tls and server_name else endpoint.address),
+            ("content-type", "application/grpc"),
+            ("te", "trailers"),
+            ("user-agent", "limpet-python"),
+            ("authorization", f"bearer {token}"),
+        ]
+        connection = cls(endpoint, headers)
+        name = (server_name or endpoint.host) if tls else None
+        loop = asyncio.get_running_loop()
+        await loop.create_connection(lambda: connection, endpoint.ip, endpoint.port, ssl=tls, server_hostname=name)
+        try:
+            await connection._changed.wait()
+        finally:
+            if not connection._is_greeted:
+                connection.close("no greeting")
+        if connection.closed.is_set():
+            raise ConnectionError("the port doesn't speak gRPC" + ("" if tls else " without TLS"))
+        return connection
+
+    async def start(self, path: str, headers: Headers = ()) -> Stream:
+        while not self.closed.is_set() and len(self._streams) >= self._h2.remote_settings.max_concurrent_streams:
+            self._changed.clear()
+            await self._changed.wait()
+        try:
+            stream = Stream(self, self._h2.get_next_available_stream_id())
+            if not self.closed.is_set():
+                self._h2.send_headers(stream.id, [(":path", path), *self._headers, *headers])
+        except h2.exceptions.ProtocolError as error:
+            self.close(str(error) or type(error).__name__)
+        if self.closed.is_set():
+            raise self.error()
+        self._streams[stream.id] = stream
+        self._plan_write()
+        return stream
+
+    def send_unsent(self, stream: Stream) -> None:
+        """Sends as much of a stream's data as the node's window allows."""
+        self._blocked.discard(stream)
+        while stream.unsent and stream.id in self._streams:
+            window = self._h2.local_flow_control_window(stream.id)
+            if (size := min(len(stream.unsent), window, self._h2.max_outbound_frame_size)) <= 0:
+                self._blocked.add(stream)
+                break
+            is_last = stream.must_end and size == len(stream.unsent)
+            self._h2.send_data(stream.id, bytes(stream.unsent[:size]), end_stream=is_last)
+            del stream.unsent[:size]
+        self._plan_write()
+
+    def remove(self, stream: Stream) -> None:
+        stream.end(StreamEndedError())
+        self._blocked.discard(stream)
+        if self._streams.pop(stream.id, None):
+            self._changed.set()
+            if (known := self._h2.streams.get(stream.id)) and not known.closed and not self.closed.is_set():
+                self._h2.reset_stream(stream.id, h2.errors.ErrorCodes.CANCEL)
+                self._plan_write()
+
+    def ping(self) -> None:
+        if not self.closed.is_set():
+            self._h2.ping(bytes(8))
+            self._plan_write()
+
+    def error(self) -> RpcError:
+        """Returns the error for the calls of a closed connection."""
+        return RpcError(Code.UNAVAILABLE, f"{self.endpoint.address}: {self._reason}")
+
+    def close(self, reason: str) -> None:
+        if not self.closed.is_set():
+            self._reason = reason
+            self.closed.set()
+            self._changed.set()
+            self._transport.abort()
+            for stream in list(self._streams.values()):
+                stream.end(self.error())
+                self.remove(stream)
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self._transport = cast(asyncio.Transport, transport)
+        self._h2.initiate_connection()
+        self._h2.update_settings({h2.settings.SettingCodes.INITIAL_WINDOW_SIZE: _WINDOW_BYTES})
+        self._h2.increment_flow_control_window(_WINDOW_BYTES - _DEFAULT_WINDOW_BYTES)
+        self._plan_write()
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        self.close(f"the connection has ended: {exc}" if exc else "the connection has ended")
+
+    def data_received(self, data: bytes) -> None:
+        self.last_read = time.monotonic()
+        try:
+            events = self._h2.receive_data(data)
+            for event in events:
+                self._handle(event)
+            for stream in list(self._blocked):
+                self.send_unsent(stream)
+        except h2.exceptions.ProtocolError as error:
+            self.close(f"the connection has ended: {error}")
+        self._plan_write()
+
+    def _handle(self, event: Any) -> None:
+        stream = self._streams.get(getattr(event, "stream_id", 0))
+        if isinstance(event, h2.events.DataReceived):
+            self._h2.acknowledge_received_data(event.flow_controlled_length, event.stream_id)
+            if stream:
+                stream.add_data(event.data)
+        elif isinstance(event, h2.events.ResponseReceived | h2.events.TrailersReceived):
+            if stream:
+                stream.add_headers(event.headers)
+        elif isinstance(event, h2.events.StreamEnded | h2.events.StreamReset):
+            if stream:
+                self.remove(stream)
+        elif isinstance(event, h2.events.RemoteSettingsChanged):
+            self._is_greeted = True
+            self._changed.set()
+        elif isinstance(event, h2.events.ConnectionTerminated):
+            self.close("the node is closing the connection")
+
+    def _plan_write(self) -> None:
+        if not self._is_write_planned:
+            self._is_write_planned = True
+            asyncio.get_running_loop().call_soon(self._write)
+
+    def _write(self) -> None:
+        self._is_write_planned = False
+        if not self.closed.is_set() and (data := self._h2.data_to_send()):
+            self._transport.write(data)

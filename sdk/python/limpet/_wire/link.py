@@ -1,0 +1,243 @@
+"""The link between a worker and its cluster: registration, assignments, heartbeats, reports and the drain."""
+
+import asyncio
+import contextlib
+import math
+import platform
+import time
+import uuid
+from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any
+
+from limpet import _log
+from limpet._errors import ClusterError, describe_too_large, mark_error
+from limpet._settings import Settings
+from limpet._wire.call_stream import Kind
+from limpet._wire.connection import Code, Connection, RpcError
+from limpet._wire.listener import listen
+from limpet._wire.messages import Message, rpc
+from limpet._wire.nodes import Nodes
+from limpet._wire.thread import Mailbox, spawn, wire_loop
+from limpet._wire.waits import Waits
+
+START, CANCEL = 0, 1  # types of actions
+STARTED, COMPLETED, FAILED = 1, 2, 3  # types of reports
+
+_PYTHON = 2
+# Nodes take a version that begins with 0 or 1 for the published SDK 1, and "limpet" for the Go SDK.
+_SDK_VERSION = "limpet-library"
+_REGISTER_SECONDS = 28  # a node holds a registration until the worker's identity is free
+_HEARTBEAT_SECONDS = 4
+_DRAIN_POLL_SECONDS = 0.1
+_LEAVE_SECONDS = 5
+_REMEMBERED_ASSIGNMENTS = 10_000
+_KEYS_PER_REQUEST = 1000
+_MAX_UNSENT_LOGS = 1000
+# Every node reads a message of this size, whatever its limit is.
+_ALWAYS_ACCEPTED_BYTES = 64 << 10
+
+
+@dataclass(frozen=True)
+class Offer:
+    """What a worker registers."""
+
+    name: str
+    actions: Sequence[str]
+    slots: Mapping[str, int]
+    labels: Mapping[str, str | int]
+
+
+class Link:
+    """Other threads use `post`, or await the coroutines through `on_wire`."""
+
+    def __init__(self, settings: Settings) -> None:
+        self.nodes = Nodes(settings)
+        self.worker_id = ""
+        self.incarnation = str(uuid.uuid4())
+        self.is_listening = False
+        self.post = Mailbox(wire_loop()).post
+        self.waits = Waits(lambda waits: self.call("ReportWaits", 0, waits=waits))
+        self._settings = settings
+        self._seen: tuple[set[object], set[object]] = set(), set()  # the newer and the older assignments
+        self._unsent: set[asyncio.Task[Any]] = set()  # reports and log lines
+        self._log_lock = asyncio.Lock()
+        self._unsent_logs = 0
+
+    async def call(self, name: str, patience: float, **fields: Any) -> Message:
+        """Calls a method that concerns this worker."""
+        fields["worker_id"] = self.worker_id
+        return await self.nodes.call(name, patience=patience, incarnation=self.incarnation, **fields)
+
+    async def put_workflows(self, definitions: Sequence[bytes]) -> None:
+        async def put(definition: bytes) -> None:
+            await self.nodes.retry(
+                lambda connection: self.nodes.call_separately(connection, "PutWorkflow", definition),
+                patience=math.inf,
+                try_seconds=_REGISTER_SECONDS,
+            )
+
+        await asyncio.gather(*map(put, definitions))
+
+    async def serve(self, offer: Offer, on_open: Callable[[], object], on_action: Callable[[Message], object]) -> None:
+        """Registers the worker, and receives its assignments. It returns only by raising the cluster's refusal."""
+
+        def opened() -> None:
+            self.is_listening = True
+            on_open()
+
+        def received(action: Message) -> None:
+            if action.action_type == CANCEL or self._is_new(action):
+                on_action(action)
+
+        async def listen_at(connection: Connection) -> None:
+            heartbeats = spawn(self._send_heartbeats(connection))
+            try:
+                await listen(connection, self._settings, (self.worker_id, self.incarnation), opened, received)
+            finally:
+                self.is_listening = False
+                heartbeats.cancel()
+
+        while True:
+            await self._register(offer)
+            await self.nodes.describe()
+            try:
+                await self.nodes.retry(listen_at, patience=math.inf)
+            except RpcError as error:
+                if error.code != Code.NOT_FOUND:
+                    raise
+                _log.warning("the cluster doesn't know this worker any more; registering again")
+                await asyncio.sleep(0.1)
+
+    def send_later(self, work: Coroutine[Any, Any, None]) -> None:
+        """Starts work that the worker waits for before it leaves."""
+        self._unsent.add(task := spawn(work))
+        task.add_done_callback(self._unsent.discard)
+
+    async def report(self, action: Message, kind: int, payload: str = "", **fields: Any) -> None:
+        """Repeats a report until a node accepts or refuses it."""
+        event = rpc("SendStepActionEvent").request(
+            worker_id=self.worker_id,
+            job_run_id=action.job_run_id,
+            task_run_external_id=action.task_run_external_id,
+            retry_count=action.retry_count,
+            event_type=kind,
+            event_payload=payload,
+            **fields,
+        )
+        request = event.SerializeToString()
+        try:
+            await self.nodes.call_quickly("SendStepActionEvent", Kind.REPORT, request, patience=math.inf)
+        except ClusterError as error:
+            if len(request) <= _ALWAYS_ACCEPTED_BYTES:
+                _log.warning(f"the cluster has refused a report about the run {action.workflow_run_id}: {error}")
+            elif kind == COMPLETED:  # without a report, the attempt would last until its timeout
+                reason = mark_error(describe_too_large(len(request), str(error)))
+                await self.report(action, FAILED, reason, should_not_retry=True)
+            else:
+                await self.report(action, kind, payload[: _ALWAYS_ACCEPTED_BYTES // 8] + " (cut off)", **fields)
+
+    def log(self, task_run_id: str, attempt: int, level: str, line: str) -> None:
+        """Stores a log line with a task run. It can be called from any thread, and doesn't wait."""
+        line = line[: _ALWAYS_ACCEPTED_BYTES // 4].encode(errors="replace").decode()
+        fields = {"task_run_external_id": task_run_id, "task_retry_count": attempt, "level": level, "message": line}
+        seconds, nanos = divmod(time.time_ns(), 10**9)
+        self.post(self._queue_log, {**fields, "created_at": {"seconds": seconds, "nanos": nanos}})
+
+    async def drain(self, seconds: float, may_give_up: Callable[[], bool]) -> int:
+        """Lets the cluster free all keys, and returns how many were not saved. It raises `ClusterError` without a node.
+
+        While no node answers, it calls `may_give_up` to learn whether there is anything left to wait for.
+        """
+        deadline = time.monotonic() + seconds
+        while True:
+            is_last = time.monotonic() >= deadline
+            try:
+                left_ms = max(1000, round((deadline - time.monotonic()) * 1000))
+                answer = await self.call("DrainWorker", 1, deadline_ms=left_ms, reason="the worker is stopping")
+                if answer.drain.drained or is_last:
+                    return int(answer.drain.unsaved_keys + answer.drain.keys)
+            except RpcError as error:
+                if error.code != Code.UNAVAILABLE or time.monotonic() >= deadline or may_give_up():
+                    raise
+            await asyncio.sleep(_DRAIN_POLL_SECONDS)
+
+    async def find_stale(self, space: str, fences: dict[str, int]) -> list[str]:
+        """Returns the keys that are no longer bound to this worker with the given fence."""
+        keys = [{"space": space, "key": key, "fence": fence} for key, fence in fences.items()]
+        stale: list[str] = []
+        for first in range(0, len(keys), _KEYS_PER_REQUEST):
+            answer = await self.call("FindStaleKeys", 3, keys=keys[first : first + _KEYS_PER_REQUEST])
+            stale += [item.key for item in answer.keys]
+        return stale
+
+    async def leave(self, *, is_reachable: bool) -> None:
+        """Sends the last reports, removes the worker from the cluster, and closes the connection."""
+        if is_reachable and self.worker_id:
+            if self._unsent:
+                await asyncio.wait(self._unsent, timeout=_LEAVE_SECONDS)
+            with contextlib.suppress(ClusterError, TimeoutError):  # then the lease expires
+                async with asyncio.timeout(_LEAVE_SECONDS):
+                    await self.call("Unsubscribe", _LEAVE_SECONDS)
+        for task in self._unsent:
+            task.cancel()
+
+    async def _register(self, offer: Offer) -> None:
+        answer = await self.nodes.call(
+            "Register",
+            patience=math.inf,
+            try_seconds=_REGISTER_SECONDS,
+            incarnation=self.incarnation,
+            worker_name=offer.name,
+            actions=offer.actions,
+            slot_config=offer.slots,
+            labels=dict(_encode_labels(offer.labels)),
+            runtime_info={
+                "sdk_version": _SDK_VERSION,
+                "language": _PYTHON,
+                "language_version": platform.python_version(),
+                "os": platform.system().lower(),
+            },
+        )
+        self.worker_id = answer.worker_id
+
+    async def _send_heartbeats(self, connection: Connection) -> None:
+        """The lease needs them while no stream opens during an election, and behind proxies that answer pings."""
+        request = rpc("Heartbeat").request(worker_id=self.worker_id).SerializeToString()
+        while True:
+            with contextlib.suppress(RpcError, TimeoutError):  # the stream of assignments gets the same error
+                async with asyncio.timeout(_HEARTBEAT_SECONDS):
+                    await self.nodes.call_separately(connection, "Heartbeat", request, self.incarnation)
+            await asyncio.sleep(_HEARTBEAT_SECONDS)
+
+    def _is_new(self, action: Message) -> bool:
+        """A node repeats the assignments whose start it doesn't know of. After a restore, only the proof differs."""
+        proof = action.job_run_id or action.job_id
+        key = action.task_run_external_id, action.retry_count, action.durable_task_invocation_count, proof
+        if key in self._seen[0] or key in self._seen[1]:
+            return False
+        if len(self._seen[0]) >= _REMEMBERED_ASSIGNMENTS:
+            self._seen = set(), self._seen[0]
+        self._seen[0].add(key)
+        return True
+
+    def _queue_log(self, fields: dict[str, Any]) -> None:
+        if self._unsent_logs >= _MAX_UNSENT_LOGS:
+            _log.warn_once("the program logs faster than the cluster stores the lines; runs will lack some of them")
+            return
+        self._unsent_logs += 1
+        self.send_later(self._send_log(fields))
+
+    async def _send_log(self, fields: dict[str, Any]) -> None:
+        try:
+            async with self._log_lock:
+                await self.nodes.call("PutLog", patience=_LEAVE_SECONDS, incarnation=self.incarnation, **fields)
+        except RpcError as error:
+            _log.warn_once(f"can't store log lines in the cluster: {error.code.name}")
+        finally:
+            self._unsent_logs -= 1
+
+
+def _encode_labels(labels: Mapping[str, str | int]) -> Iterator[tuple[str, dict[str, str | int]]]:
+    for name, value in labels.items():
+        yield name, {"str_value" if isinstance(value, str) else "int_value": value}

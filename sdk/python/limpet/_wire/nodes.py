@@ -1,0 +1,210 @@
+"""Makes calls at whichever node answers."""
+
+import asyncio
+import contextlib
+import math
+import random
+import time
+import uuid
+from collections.abc import Awaitable, Callable
+from typing import Any, TypeVar
+
+from limpet import _log
+from limpet._errors import ClusterError
+from limpet._settings import Settings
+from limpet._wire.addresses import Addresses
+from limpet._wire.call_stream import CallStream, Kind
+from limpet._wire.connection import Code, Connection, Headers, RpcError, StreamEndedError
+from limpet._wire.messages import Message, rpc
+from limpet._wire.thread import spawn
+
+T = TypeVar("T")
+
+# During an election, a node holds a call for up to 8 s, and a node of an older release for up to 10 s.
+_TRY_SECONDS = 12
+_RETRYABLE = (Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED, Code.ABORTED, Code.CANCELLED)
+_MAX_PAUSE_SECONDS = 0.5
+_WARN_AFTER_SECONDS = 3
+_LASTING_STREAM_SECONDS = 5
+
+# Nodes close a connection that pings more than once a second.
+_PING_AFTER_SECONDS = 1.1
+_PONG_SECONDS = 0.7
+_DEAD_AFTER_SECONDS = 20
+_CLOSE_IDLE_SECONDS = 30
+_DESCRIBE_SECONDS = 30
+
+
+class Nodes:
+    """All calls use one connection. If its node fails, the connection is closed, and the calls repeat at another node.
+
+    A frozen or cut-off node doesn't close its connection. So while calls are open and no data arrives, the connection
+    gets a ping. Without an answer, it is replaced, but only if a new connection works. Otherwise, the client's own
+    network or load may be the cause, and a worker would lose its lease sooner by leaving.
+    """
+
+    def __init__(self, settings: Settings) -> None:
+        self.max_message = math.inf  # until a node has named its limit
+        self.accepts_hints = False
+        self._addresses = Addresses(settings)
+        self._current: Connection | None = None
+        self._calls: dict[Connection, CallStream] = {}
+        self._connecting: asyncio.Task[None] | None = None
+        self._users = 0
+        self._last_use = 0.0
+        self._has_warned_of_outage = False
+
+    async def call(
+        self, name: str, *, patience: float, incarnation: str = "", try_seconds: float = _TRY_SECONDS, **fields: Any
+    ) -> Message:
+        """Calls a gRPC method with the given fields, so that it takes effect once. It returns the response."""
+        headers = [("limpet-request-id", str(uuid.uuid4()))] if name in ("Register", "PutLog") else []
+        request = rpc(name).request(**fields).SerializeToString()
+
+        async def attempt(connection: Connection) -> Message:
+            return await self.call_separately(connection, name, request, incarnation, headers)
+
+        return await self.retry(attempt, patience=patience, try_seconds=try_seconds)
+
+    async def call_quickly(
+        self, name: str, kind: Kind, request: bytes, *, patience: float, incarnation: str = ""
+    ) -> tuple[Message, bytes]:
+        """Like `call`, but in the call stream if possible. It also returns the result of TRIGGER_AND_WAIT, if any."""
+
+        async def attempt(connection: Connection) -> tuple[Message, bytes]:
+            if (calls := self._calls.get(connection)) and calls.accepts(kind, request):
+                answer = await calls.call(kind, request, incarnation)
+                for warning in answer.warnings:
+                    _log.warn_once(warning)
+                return rpc(name).response.FromString(answer.response), answer.result
+            return await self.call_separately(connection, name, request, incarnation), b""
+
+        return await self.retry(attempt, patience=patience, try_seconds=_TRY_SECONDS)
+
+    async def call_separately(
+        self, connection: Connection, name: str, request: bytes, incarnation: str = "", headers: Headers = ()
+    ) -> Message:
+        if incarnation:
+            headers = [*headers, ("limpet-incarnation", incarnation)]
+        stream = await connection.start(rpc(name).path, headers)
+        with contextlib.closing(stream):
+            stream.send(request, is_last=True)
+            response = await stream.receive()
+        for warning in stream.warnings:
+            _log.warn_once(warning)
+        return rpc(name).response.FromString(response)
+
+    async def retry(
+        self, attempt: Callable[[Connection], Awaitable[T]], *, patience: float, try_seconds: float | None = None
+    ) -> T:
+        """Repeats an attempt until a node answers. It raises `RpcError` for a refusal, or after `patience` seconds.
+
+        Without `try_seconds`, the attempt is a stream, and `patience` counts from the end of the last one that worked.
+        """
+        failing_since, pause = time.monotonic(), 0.01
+        self._users += 1
+        try:
+            while True:
+                connection, began = self._current, time.monotonic()
+                try:
+                    if connection is None or connection.closed.is_set():
+                        connection = None
+                        connection = await self._connect()
+                        began = time.monotonic()
+                    async with asyncio.timeout(try_seconds):
+                        return await attempt(connection)
+                except TimeoutError:
+                    error = RpcError(Code.DEADLINE_EXCEEDED, f"no answer within {try_seconds} s")
+                except RpcError as raised:
+                    error = raised
+                now = time.monotonic()
+                if connection and try_seconds is None and now - began > _LASTING_STREAM_SECONDS:
+                    failing_since, pause = connection.last_read, 0.01
+                self._handle_failure(connection, error, now - failing_since)
+                if now - failing_since >= patience:
+                    detail = f"no node has answered for {now - failing_since:.0f} s: {error.detail}"
+                    raise RpcError(Code.UNAVAILABLE, detail)
+                pause = min(2 * pause, _MAX_PAUSE_SECONDS)
+                await asyncio.sleep(random.uniform(pause / 2, pause))
+        finally:
+            self._users -= 1
+            self._last_use = time.monotonic()
+
+    async def describe(self) -> None:
+        """Asks for the addresses and limits of the cluster. An error changes nothing."""
+        for name in ("DescribeCluster", "GetNodes"):  # nodes of release 0.1.0 have only the second
+            try:
+                if connection := self._current:
+                    async with asyncio.timeout(_TRY_SECONDS):
+                        answer = await self.call_separately(connection, name, b"")
+                    self._addresses.learn(node.grpc for node in answer.nodes)
+                    self.max_message, self.accepts_hints = answer.max_message or math.inf, answer.accepts_hints
+                return
+            except (RpcError, TimeoutError) as error:
+                if getattr(error, "code", None) != Code.UNIMPLEMENTED:
+                    return
+
+    def leave(self, connection: Connection, reason: str) -> None:
+        """Closes the connection to a node that has failed."""
+        self._addresses.mark_failed(connection.endpoint)
+        connection.close(reason)
+
+    def close(self) -> None:
+        if self._connecting:
+            self._connecting.cancel()
+        if self._current:
+            self._current.close("the client has stopped")
+
+    def _handle_failure(self, connection: Connection | None, error: RpcError, outage_seconds: float) -> None:
+        """Raises the error if another try is pointless."""
+        # An address that the cluster has named, such as 127.0.0.1, can lead to another cluster from here.
+        is_stranger = connection and error.code == Code.UNAUTHENTICATED and self._addresses.forget(connection.endpoint)
+        if error.code not in _RETRYABLE and not is_stranger:
+            raise error
+        if connection and not isinstance(error, StreamEndedError):
+            self.leave(connection, error.detail)
+        if connection is None and outage_seconds > _WARN_AFTER_SECONDS and not self._has_warned_of_outage:
+            self._has_warned_of_outage = True
+            _log.warning(f"no node answers, trying again: {error.detail}")
+
+    async def _connect(self) -> Connection:
+        if self._connecting is None or self._connecting.done():
+            self._connecting = spawn(self._replace_connection())
+            self._connecting.add_done_callback(lambda task: task.cancelled() or task.exception())  # waiters may be gone
+        await asyncio.shield(self._connecting)
+        assert self._current
+        return self._current
+
+    async def _replace_connection(self) -> None:
+        old = self._current
+        last_read = old.last_read if old else 0
+        new = await self._addresses.connect()
+        if old and not old.closed.is_set() and old.last_read != last_read:
+            new.close("the old connection works again")
+            return
+        self._current, self._calls[new], self._has_warned_of_outage = new, CallStream(new), False
+        if old:
+            old.close("the node doesn't answer")
+        spawn(self._watch(new))
+
+    async def _watch(self, connection: Connection) -> None:
+        described_at = pinged_at = -math.inf
+        while not connection.closed.is_set():
+            now = time.monotonic()
+            if not self._users and now - self._last_use > _CLOSE_IDLE_SECONDS:
+                connection.close("the connection was idle")
+            elif pinged_at > connection.last_read:  # the ping has no answer yet
+                if now - pinged_at > _DEAD_AFTER_SECONDS:
+                    self.leave(connection, "the node doesn't answer")
+                elif now - pinged_at > _PONG_SECONDS:
+                    self._addresses.mark_failed(connection.endpoint)
+                    with contextlib.suppress(ClusterError):
+                        await self._connect()
+            elif self._users and now - connection.last_read > _PING_AFTER_SECONDS:
+                pinged_at = now
+                connection.ping()
+            elif now - described_at > _DESCRIBE_SECONDS:
+                described_at = now
+                spawn(self.describe())
+            await asyncio.sleep(0.1)
+        del self._calls[connection]

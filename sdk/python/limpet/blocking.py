@@ -1,0 +1,67 @@
+"""Calls for code without `async`: `limpet.blocking.call(Chat.key("k").say, message)`."""
+
+import asyncio
+from collections.abc import Callable, Coroutine, Iterator
+from typing import Any, Generic, ParamSpec, TypeVar, cast
+
+from limpet import _call
+from limpet._executor import is_in_worker_loop
+from limpet._task import Chunk
+
+__all__ = ["Call", "attach", "call", "start"]
+
+P = ParamSpec("P")
+R = TypeVar("R")
+
+
+def _wait(transport: _call.Transport, work: Coroutine[Any, Any, R]) -> R:
+    loop = transport.loop()
+    if is_in_worker_loop() or loop is asyncio._get_running_loop():
+        work.close()
+        raise RuntimeError("limpet.blocking would stop the event loop that executes the calls: use await instead")
+    future = asyncio.run_coroutine_threadsafe(work, loop)
+    try:
+        return future.result()
+    finally:
+        future.cancel()  # after Ctrl-C
+
+
+class Call(Generic[R]):
+    """Like `limpet.Call`. `for chunk in call` yields the streamed text."""
+
+    def __init__(self, started: _call.Call[R]) -> None:
+        self.run_id = started.run_id
+        self._call = started
+
+    def __iter__(self) -> Iterator[Chunk]:
+        transport, chunks = self._call._transport, self._call.__aiter__()
+
+        async def next_chunk() -> Chunk | None:
+            return await anext(chunks, None)
+
+        while chunk := _wait(transport, next_chunk()):
+            yield chunk
+
+    def result(self) -> R:
+        """Waits for the result. It raises `CallError` if the run has failed or was cancelled."""
+        return _wait(self._call._transport, self._call.result())
+
+    def cancel(self) -> None:
+        """Cancels the call, unless it has ended."""
+        _wait(self._call._transport, self._call.cancel())
+
+
+def call(method: Callable[P, Coroutine[Any, Any, R]], /, *args: P.args, **kwargs: P.kwargs) -> R:
+    """Calls the method of a key, and returns its result."""
+    remote = _call.as_remote(method)
+    return cast(R, _wait(remote.declaration.transport(), remote(*args, **kwargs)))
+
+
+def start(method: Callable[P, Coroutine[Any, Any, R]], /, *args: P.args, **kwargs: P.kwargs) -> Call[R]:
+    """Like `limpet.start`."""
+    return Call(_wait(_call.as_remote(method).declaration.transport(), _call.start(method, *args, **kwargs)))
+
+
+def attach(method: Callable[..., Coroutine[Any, Any, R]], run_id: str, /) -> Call[R]:
+    """Like `limpet.attach`."""
+    return Call(_wait(_call.as_remote(method).declaration.transport(), _call.attach(method, run_id)))

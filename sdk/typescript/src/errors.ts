@@ -1,0 +1,166 @@
+import { inspect, types } from 'node:util';
+import { aDuration, invalid, isObject, toSeconds } from './options.js';
+
+// The errors of the library, and the text with which an error travels through the cluster.
+
+export const codes = {
+  badArgument: 'limpet.bad_argument',
+  cancelled: 'limpet.cancelled',
+  circle: 'limpet.circle',
+  crash: 'limpet.crash',
+  notStarted: 'limpet.not_started',
+  timeout: 'limpet.timeout',
+} as const;
+
+/** CallError reports that a call has failed or was cancelled. */
+export class CallError extends Error {
+  override readonly name = 'CallError';
+
+  constructor(
+    /** Undefined for calls from a durable task, because the SDK doesn't report the ID there. */
+    readonly runId: string | undefined,
+    readonly status: 'FAILED' | 'CANCELLED',
+    /** The error of the last attempt. */
+    readonly reason: string,
+    /** The code of the method's AppError, or one that begins with "limpet.", such as "limpet.timeout". */
+    readonly code: string = status === 'CANCELLED' ? codes.cancelled : codes.crash,
+  ) {
+    super(`${runId ? `run ${runId}` : 'the run'} ${status === 'FAILED' ? `failed: ${reason}` : 'was cancelled'}`);
+  }
+}
+
+/** ClusterError reports that the cluster has refused a request, or can't be reached. */
+export class ClusterError extends Error {
+  override readonly name = 'ClusterError';
+
+  constructor(
+    message: string,
+    /** The HTTP status that matches the refusal, if a node has answered. */
+    readonly status?: number,
+  ) {
+    super(message);
+  }
+}
+
+/** NonRetryableError fails a call without further attempts. */
+export class NonRetryableError extends Error {
+  override name = 'NonRetryableError';
+}
+
+/** RetryAfterError fails an attempt, and delays the next one. It uses one of the method's retries. */
+export class RetryAfterError extends Error {
+  override name = 'RetryAfterError';
+  /** @internal */
+  readonly afterMs: number;
+
+  /** `after` is a duration such as '30s'. */
+  constructor(message: string, options: { after: string } & ErrorOptions) {
+    super(message, options);
+    if (!aDuration.accepts(options?.after))
+      throw invalid('RetryAfterError', 'after', options?.after, aDuration.allowed);
+    this.afterMs = toSeconds(options.after) * 1000;
+  }
+}
+
+/** AppError is an expected failure of a method. Callers get its code and its message, and the call isn't retried. */
+export class AppError extends NonRetryableError {
+  override name = 'AppError';
+
+  constructor(
+    readonly code: string,
+    message: string,
+  ) {
+    super(message);
+    if (typeof code !== 'string' || !/^(?!limpet\.)[\w.-]{1,64}$/.test(code)) {
+      const allowed = '1 to 64 of the characters a-z, A-Z, 0-9, _, . and -, and not begin with "limpet."';
+      throw invalid('AppError', 'code', code, allowed);
+    }
+  }
+}
+
+/** BadArgumentError reports that the argument of a call doesn't fit its method. */
+export class BadArgumentError extends NonRetryableError {}
+
+/** CircleError reports that a method has stopped waiting for a call, because that call could never have begun. */
+export class CircleError extends CallError {
+  constructor(runId: string, keys: readonly string[]) {
+    const advice = 'the calls of a key run one at a time, so start one of the calls without waiting for its result';
+    super(runId, 'FAILED', `these keys wait for each other: ${keys.join(' -> ')}; ${advice}`, codes.circle);
+  }
+}
+
+function isError(value: unknown): value is Error {
+  return value instanceof Error || types.isNativeError(value);
+}
+
+export function messageOf(error: unknown): string {
+  return isError(error)
+    ? String(error.message)
+    : typeof error === 'string'
+      ? error
+      : inspect(error, { breakLength: 1e9 });
+}
+
+/** reasonOf returns the type and the whole message of an error. It leaves out the types that say nothing. */
+export function reasonOf(error: unknown): string {
+  if (!isError(error)) return messageOf(error);
+  const type = error.name === 'Error' ? error.constructor.name || 'Error' : error.name;
+  const members = error instanceof AggregateError ? [...error.errors].map(reasonOf).join('; ') : '';
+  const message = [messageOf(error), members].filter(Boolean).join(': ');
+  return message && ['Error', 'NonRetryableError'].includes(type)
+    ? message
+    : [type, message].filter(Boolean).join(': ');
+}
+
+/** stackOf returns the lines of a stack trace, without the message that begins it. */
+export function stackOf(error: unknown): string {
+  const stack = isError(error) ? String(error.stack ?? '') : '';
+  const first = stack.indexOf('\n    at ', stack.indexOf(messageOf(error)) + messageOf(error).length);
+  return first < 0 ? '' : stack.slice(first + 1);
+}
+
+export function describeTooLarge(size: number, limit: string): string {
+  return `the result of ${size} bytes is too large (${limit}); store large data elsewhere, and return a reference`;
+}
+
+// Package internal/taskerror of the node describes the mark. Nodes cut off a longer error, and its mark with it.
+const markPattern = /\n {4}at limpet: code=([\w.-]{1,64}) bytes=(\d{1,9})$/;
+const maxMessageBytes = 256 << 10;
+const maxStackBytes = 32 << 10;
+
+/** markError returns the text that reports an error to the cluster. */
+export function markError(message: string, code: string = codes.crash, stack = ''): string {
+  const clean = (text: string, limit: number) => {
+    const data = Buffer.from(text.replaceAll('\0', '\\0'));
+    return data.toString('utf8', 0, limit) + (data.length > limit ? ' (cut off)' : '');
+  };
+  const said = clean(message, maxMessageBytes);
+  return `${said}${stack && `\n${clean(stack, maxStackBytes)}`}\n    at limpet: code=${code} bytes=${Buffer.byteLength(said)}`;
+}
+
+/** readMarkedError returns the error in a text from markError, or undefined for any other text. */
+export function readMarkedError(runId: string | undefined, text: string): CallError | undefined {
+  const [, code, length] = markPattern.exec(text) ?? [];
+  return code ? new CallError(runId, 'FAILED', Buffer.from(text).toString('utf8', 0, Number(length)), code) : undefined;
+}
+
+/** guessError returns the error in the text of a failed run, for the cases in which no node can describe it. */
+export function guessError(runId: string | undefined, text: string): CallError {
+  if (!text) return new CallError(runId, 'CANCELLED', '');
+  const code = text.startsWith('TIMED_OUT:')
+    ? codes.timeout
+    : text.startsWith('SCHEDULE_TIMEOUT:')
+      ? codes.notStarted
+      : codes.crash;
+  return readMarkedError(runId, text) ?? new CallError(runId, 'FAILED', withoutStack(text), code);
+}
+
+/** withoutStack reads the error of a worker of release 0.1.0, which is JSON in TypeScript, and text in Python and Go. */
+function withoutStack(text: string): string {
+  try {
+    const error: unknown = JSON.parse(text);
+    return isObject(error) && typeof error.message === 'string' ? error.message : text;
+  } catch {
+    return (text.split(/\n(?:Traceback \(|goroutine \d+ \[)/)[0] ?? text).replaceAll('\\\n', '\n');
+  }
+}

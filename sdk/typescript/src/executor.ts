@@ -1,0 +1,205 @@
+import { setImmediate as yieldToLoop } from 'node:timers/promises';
+import type { Method } from './definition.js';
+import { codes, describeTooLarge, markError, NonRetryableError, stackOf } from './errors.js';
+import { describeFailure } from './failure.js';
+import type { Bridge } from './hatchet.js';
+import { freeRetries, type Instances } from './instances.js';
+import type { Log } from './log.js';
+import { show } from './options.js';
+import { outsideOfScopes, type Scope, type Task } from './scope.js';
+import { adapterIfUsed } from './sdk.js';
+import type { Context } from './sdk-types.js';
+import { withSpan } from './tracing.js';
+import { type Envelope, parseJson } from './values.js';
+import { Assignment } from './wire/assignment.js';
+import type { AssignedAction } from './wire/generated.js';
+import { actionTypes, type Link, reportTypes } from './wire/link.js';
+import { workflowName } from './workflows.js';
+
+/** `stream` waits for the cluster after this much text. Each chunk counts as at least a thousandth of it. */
+const maxUnconfirmedLength = 1 << 20;
+
+/** Handler is what an action executes: a method, or else the free run of the class. */
+export interface Handler {
+  readonly space: string;
+  readonly instances: Instances;
+  readonly method: Method | undefined;
+}
+
+/** Attempt is the Task of a real worker. */
+export class Attempt implements Task {
+  key = '';
+  fence = 0;
+  readonly runId: string;
+  readonly controller = new AbortController();
+  readonly signal = this.controller.signal;
+  readonly assignment: Assignment;
+  #context: Context<unknown> | undefined;
+  #unconfirmed = 0;
+  /** The first half of a character, with which the latest text has ended. */
+  #half = '';
+
+  constructor(
+    private readonly executor: Executor,
+    readonly action: AssignedAction,
+    readonly handler: Handler,
+  ) {
+    this.runId = action.workflowRunId;
+    this.assignment = new Assignment(executor.link, action, this.signal);
+  }
+
+  get context(): Context<unknown> {
+    this.#context ??= this.executor.bridge().createContext(this);
+    return this.#context;
+  }
+
+  enter<T>(scope: Scope, fn: () => T): T {
+    const sdk = adapterIfUsed();
+    return sdk ? sdk.asParent(this, scope, this.executor.link.workerId, fn) : fn();
+  }
+
+  async stream(text: string): Promise<void> {
+    if (this.signal.aborted) return;
+    const joined = this.#half + text;
+    this.#half = /[\ud800-\udbff]/.test(joined.slice(-1)) ? joined.slice(-1) : '';
+    const whole = this.#half ? joined.slice(0, -1) : joined;
+    if (/\p{Cs}/u.test(whole)) this.assignment.textError ||= halfCharacter;
+    else if (whole) this.assignment.addText(whole);
+    this.#unconfirmed += Math.max(whole.length, maxUnconfirmedLength / 1000);
+    // The text leaves only when the event loop runs, and a loop that only streams must not starve the other keys.
+    await (this.#unconfirmed >= maxUnconfirmedLength || this.assignment.textError
+      ? this.#confirmText()
+      : yieldToLoop());
+  }
+
+  async checkCompletion(output: unknown): Promise<void> {
+    this.encodeOutput({ output });
+    await this.#confirmText();
+  }
+
+  encodeOutput(envelope: unknown): string {
+    if (this.#half) throw new NonRetryableError(halfCharacter);
+    const text = JSON.stringify(envelope);
+    const [size, limit] = [Buffer.byteLength(text), this.executor.link.nodes.maxMessage];
+    if (size > limit) throw new NonRetryableError(describeTooLarge(size, `max-message is ${limit}`));
+    return text;
+  }
+
+  /** watch waits for a run on behalf of this attempt's key. */
+  watch<T>(runId: string, work: (signal: AbortSignal) => Promise<T>): Promise<T> {
+    const wait = { taskRunId: this.action.taskRunExternalId, key: `${this.handler.space}/${this.key}`, runId };
+    return this.executor.link.waits.watch(wait, work);
+  }
+
+  async #confirmText(): Promise<void> {
+    this.#unconfirmed = 0;
+    await this.assignment.flush();
+    if (this.assignment.textError) throw new NonRetryableError(this.assignment.textError);
+  }
+}
+
+const halfCharacter = 'the streamed text has half of a character, and the next chunk has not completed it';
+
+/** Executor executes the attempts that a worker gets. It passes those of ordinary workflows to the adapter. */
+export class Executor {
+  /** The number of attempts whose code is running. */
+  running = 0;
+  /** The latest attempt of each task run. */
+  readonly #latest = new Map<string, Attempt>();
+  #hasStopped = false;
+
+  constructor(
+    readonly link: Link,
+    private readonly handlers: ReadonlyMap<string, Handler>,
+    private readonly log: Log,
+    /** Returns the adapter's side of this worker, and creates it if necessary. */
+    readonly bridge: () => Bridge,
+    private readonly hasMiddleware: () => boolean,
+  ) {}
+
+  receive(action: AssignedAction): void {
+    const earlier = this.#latest.get(action.taskRunExternalId);
+    const isCancellation = action.actionType === actionTypes.cancel;
+    if (earlier && (!isCancellation || earlier.action.retryCount === action.retryCount)) cancel(earlier);
+    const handler = this.handlers.get(action.actionId.toLowerCase());
+    if (this.#hasStopped || (isCancellation && (handler || earlier))) return;
+    outsideOfScopes(() => {
+      if (handler) void this.#execute(new Attempt(this, action, handler));
+      else this.bridge().execute(action);
+    });
+  }
+
+  /** cancelEndedAttempts asks about the running attempts, because a node doesn't repeat a cancellation that was lost. */
+  async cancelEndedAttempts(): Promise<void> {
+    try {
+      for (const attempt of [...this.#latest.values()]) {
+        const { status } = await this.link.nodes.call('GetCall', { runId: attempt.runId }, { patienceMs: 0 });
+        if (status === 'FAILED' || status === 'CANCELLED') cancel(attempt);
+      }
+    } catch {
+      // The next stream asks again.
+    }
+  }
+
+  /** cancelAll cancels all attempts, and accepts no more. */
+  cancelAll(): void {
+    this.#hasStopped = true;
+    for (const attempt of this.#latest.values()) cancel(attempt);
+  }
+
+  async #execute(attempt: Attempt): Promise<void> {
+    const { action, assignment } = attempt;
+    this.#latest.set(action.taskRunExternalId, attempt);
+    this.running++;
+    try {
+      const eventPayload = attempt.encodeOutput(await this.#run(attempt));
+      assignment.finish(attempt.signal.aborted ? undefined : { eventType: reportTypes.completed, eventPayload });
+    } catch (error) {
+      if (attempt.signal.aborted) assignment.finish();
+      else this.#reportFailure(attempt, cancellations.has(error as object) ? new Error(staleCancellation) : error);
+    }
+    this.running--;
+    if (this.#latest.get(action.taskRunExternalId) === attempt) this.#latest.delete(action.taskRunExternalId);
+  }
+
+  #run(attempt: Attempt): Promise<unknown> {
+    const { action, runId, handler } = attempt;
+    const { space, instances, method } = handler;
+    const { input } = parseJson<{ input: Envelope & { key?: string; fence?: string } }>(action.actionPayload);
+    const metadata: Record<string, string> = JSON.parse(action.additionalMetadata || '{}');
+    const [key, fence] = method ? [metadata['limpet.pin.key'], metadata['limpet.pin.fence']] : [input.key, input.fence];
+    if (!key || !(Number(fence) > 0)) {
+      throw new NonRetryableError('the task has no fence: a class needs a Limpet cluster, and the key strategy HARD');
+    }
+    Object.assign(attempt, { key, fence: Number(fence) });
+    const execute = async (envelope: Envelope) =>
+      method
+        ? instances.call(method, envelope, attempt)
+        : instances.free(attempt, action.retryCount >= freeRetries).then(() => ({}));
+    return withSpan(workflowName(space, method), metadata, { 'limpet.run_id': runId, 'limpet.key': key }, () =>
+      this.hasMiddleware() ? this.bridge().withMiddleware(attempt.context, input, execute) : execute(input),
+    );
+  }
+
+  #reportFailure({ assignment, handler, key, runId }: Attempt, error: unknown): void {
+    const { code, reason, isFinal, retryAfterMs } = describeFailure(error);
+    const stack = code === codes.crash ? stackOf(error) : '';
+    if (code === codes.crash) {
+      const what = `${workflowName(handler.space, handler.method)} has failed for the key ${show(key)}, in run ${runId}`;
+      this.log.warn(`${what}\n${reason}\n${stack}`.trimEnd());
+    }
+    const eventPayload = markError(reason, code, stack);
+    assignment.finish({ eventType: reportTypes.failed, eventPayload, shouldNotRetry: isFinal, retryAfterMs });
+  }
+}
+
+/** The reasons with which attempts were aborted. A later call can await a promise that has failed with one of them. */
+const cancellations = new WeakSet<object>();
+const staleCancellation = 'the method has awaited a promise that failed when another task was cancelled';
+
+function cancel(attempt: Attempt): void {
+  const reason =
+    adapterIfUsed()?.cancellation() ?? new DOMException('the call was cancelled, or has timed out', 'AbortError');
+  cancellations.add(reason);
+  attempt.controller.abort(reason);
+}

@@ -1,0 +1,66 @@
+import { AsyncLocalStorage } from 'node:async_hooks';
+import { randomInt } from 'node:crypto';
+import type { Definition } from './definition.js';
+import type { Context } from './sdk-types.js';
+
+/** Task is one attempt of a call or of a free run. Workers and tests without a cluster implement it. */
+export interface Task {
+  readonly key: string;
+  readonly fence: number;
+  readonly runId: string;
+  readonly signal: AbortSignal;
+  /** The SDK's context. It is missing in tests without a cluster. */
+  readonly context?: Context<unknown> | undefined;
+  stream(text: string): Promise<void>;
+  /** Throws if the cluster would fail the call after all, because of its output or its text. */
+  checkCompletion?(output: unknown): Promise<void>;
+  /** Wraps each method and hook. */
+  enter?<T>(scope: Scope, fn: () => T): T;
+}
+
+/** Scope is one execution of a method or hook. Promises and timers that it starts inherit the scope, and can outlive it. */
+export class Scope {
+  hasEnded = false;
+  /** The adapter for the published SDK replaces these two. */
+  takeChildIndex: () => number;
+  onEnd: () => void = () => {};
+
+  constructor(
+    readonly definition: Definition,
+    readonly key: string,
+    /** Undefined during close. */
+    readonly task: Task | undefined,
+    readonly isHook: boolean,
+  ) {
+    // The cluster recognizes a child run by its number, and only some attempts run a hook. With shared numbers, the
+    // method would get the children of load in the next attempt.
+    let next = isHook ? randomInt(2 ** 20, 2 ** 30) : 0;
+    this.takeChildIndex = () => next++;
+  }
+
+  run<T>(fn: () => T): T {
+    return storage.run(this, () => (this.task?.enter ? this.task.enter(this, fn) : fn()));
+  }
+
+  end(): void {
+    this.hasEnded = true;
+    this.onEnd();
+  }
+}
+
+const storage = new AsyncLocalStorage<Scope>();
+
+export function currentScope(): Scope | undefined {
+  return storage.getStore();
+}
+
+/** outsideOfScopes calls fn as if no method had started it. */
+export function outsideOfScopes<T>(fn: () => T): T {
+  return storage.run(undefined as never, fn);
+}
+
+/** isInsideKey reports whether the calling code is part of an unfinished method or hook of this key. */
+export function isInsideKey(definition: Definition, key: string): boolean {
+  const scope = currentScope();
+  return scope?.definition === definition && scope.key === key && !scope.hasEnded;
+}

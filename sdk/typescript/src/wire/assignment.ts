@@ -1,0 +1,111 @@
+import { markError, messageOf } from '../errors.js';
+import { kinds } from './call-stream.js';
+import { encodeRequest, hasCode } from './connection.js';
+import type { AssignedAction, StepActionEvent, TextChunk } from './generated.js';
+import { forever, type Link, reportTypes } from './link.js';
+import type { Init } from './protobuf.js';
+
+/** Nodes accept a completion without a start, so most attempts need only one report. */
+const startDelayMs = 20;
+const batchBytes = 12_000;
+const chunkBytes = 12; // without the text
+
+export function reportOf(action: AssignedAction, fields: Init<StepActionEvent>): Init<StepActionEvent> {
+  const { jobRunId, taskRunExternalId, retryCount } = action;
+  return { jobRunId, taskRunExternalId, retryCount, ...fields };
+}
+
+/** Assignment sends everything about one attempt of a method: its start, its text and its end. */
+export class Assignment {
+  /** Why the cluster has refused text, or empty. */
+  textError = '';
+  #startTimer: NodeJS.Timeout | undefined = setTimeout(() => this.#reportStart(true), startDelayMs).unref();
+  #nextIndex = 0;
+  readonly #unsent: TextChunk[] = [];
+  #sending: Promise<void> | undefined;
+  /** Nodes of release 0.1.0 accept only single chunks. */
+  #hasBatches = true;
+
+  constructor(
+    private readonly link: Link,
+    readonly action: AssignedAction,
+    private readonly signal: AbortSignal,
+  ) {}
+
+  takeIndex(): number {
+    return this.#nextIndex++;
+  }
+
+  addText(text: string): void {
+    this.#reportStart(true);
+    this.#unsent.push({ index: this.takeIndex(), text });
+    if (!this.signal.aborted && !this.textError) this.#sending ??= this.#sendText();
+  }
+
+  /** flush waits until the cluster has accepted or refused all text. */
+  async flush(): Promise<void> {
+    while (this.#sending) await this.#sending;
+  }
+
+  /** finish reports the end after all text. Without fields, the attempt has been cancelled, and needs no report. */
+  finish(fields?: Init<StepActionEvent>): void {
+    this.#reportStart(fields?.eventType === reportTypes.failed);
+    if (fields) this.link.sendLater(this.#reportEnd(fields));
+  }
+
+  #reportStart(isNeeded: boolean): void {
+    if (!this.#startTimer) return;
+    clearTimeout(this.#startTimer);
+    this.#startTimer = undefined;
+    if (isNeeded) this.link.sendLater(this.link.report(reportOf(this.action, { eventType: reportTypes.started })));
+  }
+
+  async #reportEnd(fields: Init<StepActionEvent>): Promise<void> {
+    await this.flush();
+    const isRefused = this.textError && fields.eventType === reportTypes.completed;
+    const refusal = isRefused && {
+      eventType: reportTypes.failed,
+      eventPayload: markError(this.textError),
+      shouldNotRetry: true,
+    };
+    await this.link.report(reportOf(this.action, refusal || fields));
+  }
+
+  async #sendText(): Promise<void> {
+    try {
+      while (this.#unsent.length > 0 && !this.signal.aborted && !this.textError) {
+        let size = 0;
+        const end = this.#unsent.findIndex(({ text }) => {
+          size += Buffer.byteLength(text) + chunkBytes;
+          return size > batchBytes;
+        });
+        await this.#sendBatch(this.#unsent.splice(0, end < 0 ? this.#unsent.length : Math.max(end, 1)));
+      }
+    } catch (error) {
+      this.textError = `the cluster has refused streamed text: ${messageOf(error)}`;
+    }
+    this.#sending = undefined;
+  }
+
+  async #sendBatch(chunks: TextChunk[]): Promise<void> {
+    const { taskRunExternalId, retryCount: attempt } = this.action;
+    if (this.#hasBatches) {
+      try {
+        const request = encodeRequest('PutText', { taskRunId: taskRunExternalId, attempt, chunks });
+        await this.link.nodes.callQuickly('PutText', kinds.text, request, forever);
+        return;
+      } catch (error) {
+        if (!hasCode(error, 'UNIMPLEMENTED')) throw error;
+        this.#hasBatches = false;
+      }
+    }
+    for (const { index: eventIndex, text } of chunks) {
+      if (this.signal.aborted) return;
+      await this.link.nodes.call(
+        'PutStreamEvent',
+        { taskRunExternalId, eventIndex, message: Buffer.from(text) },
+        forever,
+      );
+    }
+  }
+}

@@ -1,0 +1,269 @@
+import { type ClientHttp2Session, connect, constants, type IncomingHttpHeaders } from 'node:http2';
+import { connect as connectTcp, isIP, type Socket } from 'node:net';
+import { type ConnectionOptions, checkServerIdentity, connect as connectTls } from 'node:tls';
+import { ClusterError } from '../errors.js';
+import { type Methods, methods } from './generated.js';
+import { decode, encode, type Init } from './protobuf.js';
+
+export type Name = keyof Methods;
+export type Request<N extends Name> = Init<Methods[N][0]>;
+export type Response<N extends Name> = Methods[N][1];
+export type Headers = Record<string, string>;
+
+/** The names of gRPC's codes in the order of their numbers, with the matching HTTP statuses. */
+const httpStatuses = {
+  OK: 200,
+  CANCELLED: undefined,
+  UNKNOWN: 500,
+  INVALID_ARGUMENT: 400,
+  DEADLINE_EXCEEDED: undefined,
+  NOT_FOUND: 404,
+  ALREADY_EXISTS: 409,
+  PERMISSION_DENIED: 403,
+  RESOURCE_EXHAUSTED: 429,
+  FAILED_PRECONDITION: 409,
+  ABORTED: 409,
+  OUT_OF_RANGE: 400,
+  UNIMPLEMENTED: 501,
+  INTERNAL: 500,
+  UNAVAILABLE: undefined,
+  DATA_LOSS: 500,
+  UNAUTHENTICATED: 401,
+};
+export type Code = keyof typeof httpStatuses;
+const codes = Object.keys(httpStatuses) as Code[];
+
+/** The codes for the HTTP statuses with which a proxy can refuse a call. All others mean UNAVAILABLE. */
+const proxyCodes: Record<number, Code> = {
+  400: 'INVALID_ARGUMENT',
+  401: 'UNAUTHENTICATED',
+  403: 'PERMISSION_DENIED',
+  404: 'UNIMPLEMENTED',
+  413: 'RESOURCE_EXHAUSTED',
+};
+
+export class RpcError extends ClusterError {
+  readonly code: Code;
+
+  constructor(
+    code: Code | number,
+    readonly detail: string,
+  ) {
+    const name = typeof code === 'number' ? (codes[code] ?? 'UNKNOWN') : code;
+    super(`${name}: ${detail}`, httpStatuses[name]);
+    this.code = name;
+  }
+}
+
+/** StreamEndedError reports that a stream has ended early, although its connection works. Proxies end long streams. */
+export class StreamEndedError extends RpcError {
+  constructor(detail = 'the stream has ended') {
+    super('UNAVAILABLE', detail);
+  }
+}
+
+export function hasCode(error: unknown, code: Code): boolean {
+  return error instanceof RpcError && error.code === code;
+}
+
+/** Endpoint is an address of a node as host:port, and one of the IP addresses of its host. */
+export interface Endpoint {
+  readonly address: string;
+  readonly host: string;
+  readonly ip: string;
+  readonly port: number;
+}
+
+/** Dial has all that a connection needs. It can be sent to another thread. */
+export interface Dial {
+  readonly endpoint: Endpoint;
+  readonly token: string;
+  readonly tls: (Pick<ConnectionOptions, 'ca' | 'cert' | 'key'> & { readonly serverName: string }) | undefined;
+}
+
+export interface Stream<N extends Name> {
+  send(request: Request<N>): void;
+  /** Sends the only request, or its encoding. */
+  sendLast(request: Request<N> | Buffer): void;
+  unsentBytes(): number;
+  close(): void;
+  /** Resolves with the reason of the end, also if the node has ended the stream without an error. */
+  readonly ended: Promise<RpcError>;
+}
+
+export interface StreamOptions<N extends Name> {
+  headers?: Headers | undefined;
+  onOpen?(headers: IncomingHttpHeaders): void;
+  onMessage(response: Response<N>): void;
+}
+
+const windowBytes = 16 << 20;
+const prefixBytes = 5; // before each message: a flag for compression, and the length
+
+export function encodeRequest<N extends Name>(name: N, request: Request<N>): Buffer {
+  return encode(methods[name][1], request as object);
+}
+
+export function decodeResponse<N extends Name>(name: N, data: Uint8Array): Response<N> {
+  return decode(methods[name][2], data);
+}
+
+export function withPrefix(message: Buffer): Buffer {
+  const prefix = Buffer.alloc(prefixBytes);
+  prefix.writeUInt32BE(message.length, 1);
+  return Buffer.concat([prefix, message]);
+}
+
+/** Connection is one gRPC connection. When it ends, all its calls end with UNAVAILABLE. It keeps no process alive. */
+export class Connection {
+  /** Resolves when the node has greeted, because the port of a frozen process still accepts connections. */
+  readonly ready: Promise<void>;
+  readonly #socket: Socket;
+  readonly #session: ClientHttp2Session;
+  readonly #enders = new Set<(error: RpcError) => void>();
+  #error: RpcError | undefined;
+
+  constructor(readonly dial: Dial) {
+    const { ip, port, host, address } = dial.endpoint;
+    const name = dial.tls?.serverName || host;
+    this.#socket = dial.tls
+      ? connectTls({
+          ...dial.tls,
+          host: ip,
+          port,
+          ALPNProtocols: ['h2'],
+          ...(!isIP(name) && { servername: name }),
+          checkServerIdentity: (_, certificate) => checkServerIdentity(name, certificate),
+        })
+      : connectTcp({ host: ip, port });
+    this.#socket.setNoDelay(true).unref();
+    const url = dial.tls ? `https://${dial.tls.serverName || address}` : `http://${address}`;
+    const options = { settings: { initialWindowSize: windowBytes }, maxSessionMemory: 1024 };
+    this.#session = connect(url, { ...options, createConnection: () => this.#socket });
+    this.#session.on('error', (error) => this.close(describeFailure(error, dial)));
+    this.#session.on('goaway', () => this.close('the node is closing the connection'));
+    this.#session.on('close', () => this.close('the connection has ended'));
+    this.ready = new Promise((resolve, reject) => {
+      this.#enders.add(reject);
+      this.#session.once('remoteSettings', () => {
+        if (!this.isClosed) this.#session.setLocalWindowSize(windowBytes);
+        resolve();
+      });
+    });
+  }
+
+  get isClosed(): boolean {
+    return this.#error !== undefined;
+  }
+
+  get bytesRead(): number {
+    return this.#socket.bytesRead;
+  }
+
+  ping(): void {
+    if (!this.#session.destroyed) this.#session.ping(() => {});
+  }
+
+  close(reason: string): void {
+    if (this.#error) return;
+    this.#error = new RpcError('UNAVAILABLE', `${this.dial.endpoint.address}: ${reason}`);
+    for (const end of this.#enders) end(this.#error);
+    this.#session.destroy();
+    this.#socket.destroy();
+  }
+
+  /** start begins a call. It throws if the connection has ended. */
+  start<N extends Name>(name: N, { headers, onOpen, onMessage }: StreamOptions<N>): Stream<N> {
+    if (this.#session.destroyed || this.#session.closed) this.close('the connection has ended');
+    if (this.#error) throw this.#error;
+    const stream = this.#session.request({ ...callHeaders(name, this.dial.token), ...headers });
+    let end: (error: RpcError) => void = () => {};
+    const ended = new Promise<RpcError>((resolve) => {
+      end = (error) => {
+        this.#enders.delete(end);
+        resolve(error);
+        if (!stream.closed) stream.close(constants.NGHTTP2_CANCEL);
+      };
+    });
+    this.#enders.add(end);
+    const read = splitMessages((data) => this.#enders.has(end) && onMessage(decodeResponse(name, data)));
+    let status: RpcError | undefined;
+    stream.on('response', (found) => {
+      status = statusOf(found, this.dial.endpoint.address);
+      if (status) end(status);
+      else onOpen?.(found);
+    });
+    stream.on('data', read);
+    stream.on('trailers', (found) => {
+      status = statusOf(found, this.dial.endpoint.address);
+    });
+    stream.on('end', () => end(status ?? finished));
+    stream.on('error', () => {}); // close follows
+    stream.on('close', () => this.#enders.has(end) && end(status ?? new StreamEndedError()));
+    const frame = (request: Request<N> | Buffer) =>
+      withPrefix(Buffer.isBuffer(request) ? request : encodeRequest(name, request));
+    return {
+      send: (request) => stream.writable && stream.write(frame(request)),
+      sendLast: (request) => stream.end(frame(request)),
+      unsentBytes: () => stream.writableLength,
+      close: () => end(finished),
+      ended,
+    };
+  }
+}
+
+/** finished is the reason for a stream that has ended without an error. Creating an error for each call would be slow. */
+const finished = new StreamEndedError();
+
+export function callHeaders(name: Name, token: string): Headers {
+  return {
+    ':method': 'POST',
+    ':path': methods[name][0],
+    'content-type': 'application/grpc',
+    te: 'trailers',
+    'user-agent': 'limpet-node',
+    authorization: `bearer ${token}`,
+  };
+}
+
+function statusOf(
+  headers: IncomingHttpHeaders & { ':status'?: number | undefined },
+  address: string,
+): RpcError | undefined {
+  const { 'grpc-status': code, 'grpc-message': message = '', ':status': status = 200 } = headers;
+  if (code === undefined) {
+    const detail = `${address} has answered with HTTP ${status}, and not with gRPC`;
+    return status === 200 ? undefined : new RpcError(proxyCodes[status] ?? 'UNAVAILABLE', detail);
+  }
+  const escapes = /(%[0-9A-F]{2})+/gi;
+  const detail = String(message).replace(escapes, (bytes) => Buffer.from(bytes.replaceAll('%', ''), 'hex').toString());
+  return code === '0' ? finished : new RpcError(Number(code), detail);
+}
+
+/** splitMessages returns a function that accepts the data of a stream, and calls onMessage for each complete message. */
+function splitMessages(onMessage: (message: Buffer) => void): (data: Buffer) => void {
+  let pieces: Buffer[] = [];
+  let size = 0;
+  let needed = prefixBytes;
+  return (data) => {
+    pieces.push(data);
+    size += data.length;
+    if (size < needed) return;
+    let rest = pieces.length === 1 ? data : Buffer.concat(pieces);
+    for (;;) {
+      needed = prefixBytes + (rest.length < prefixBytes ? 0 : rest.readUInt32BE(1));
+      if (rest.length < needed) break;
+      onMessage(rest.subarray(prefixBytes, needed));
+      rest = rest.subarray(needed);
+    }
+    pieces = rest.length > 0 ? [rest] : [];
+    size = rest.length;
+  };
+}
+
+function describeFailure(error: NodeJS.ErrnoException, dial: Dial): string {
+  if (error.code === 'ECONNREFUSED') return 'connection refused';
+  if (error.code === 'ERR_HTTP2_ERROR') return `the port doesn't speak gRPC${dial.tls ? '' : ' without TLS'}`;
+  const isTls = /SSL|TLS|CERT|SIGNATURE/.test(error.code ?? '');
+  return `${error.message.trim()}${isTls ? '; check LIMPET_TLS, LIMPET_TLS_CA and LIMPET_TLS_SERVER_NAME' : ''}`;
+}

@@ -1,0 +1,72 @@
+import { Worker } from 'node:worker_threads';
+import { messageOf } from '../errors.js';
+import type { Log } from '../log.js';
+import { type Connection, callHeaders, encodeRequest, type Headers, withPrefix } from './connection.js';
+import type { Nodes } from './nodes.js';
+
+const intervalMs = 4000;
+
+// The program of the thread is text, because a bundler would not copy a file for it. It sends a heartbeat whenever the
+// main thread has missed one.
+const threadProgram = `
+const { parentPort, workerData: sent } = require('node:worker_threads');
+let target, seen;
+parentPort.on('message', (message) => { target = message; });
+setInterval(() => {
+  const isBlocked = seen === (seen = Atomics.load(sent, 0));
+  if (!isBlocked || !target) return;
+  const { dial: { endpoint: { ip, port, host, address }, tls }, headers, body } = target;
+  const name = tls?.serverName || host;
+  const { connect, checkServerIdentity } = require('node:tls');
+  const options = { ...tls, host: ip, port, ALPNProtocols: ['h2'], checkServerIdentity: (_, c) => checkServerIdentity(name, c) };
+  if (!require('node:net').isIP(name)) options.servername = name;
+  const createConnection = () => (tls ? connect(options) : require('node:net').connect(port, ip));
+  const url = tls ? 'https://' + (tls.serverName || address) : 'http://' + address;
+  const session = require('node:http2').connect(url, { createConnection }).on('error', () => {});
+  session.request(headers).on('error', () => {}).on('close', () => session.close()).resume().end(body);
+  setTimeout(() => session.destroy(), ${intervalMs});
+}, ${intervalMs});
+`;
+
+/** Heartbeats keeps the lease of a worker, also while a method blocks the event loop. */
+export class Heartbeats {
+  /** The number of heartbeats that the main thread has sent. */
+  readonly #sent = new Int32Array(new SharedArrayBuffer(4));
+  readonly #thread: Worker | undefined;
+
+  constructor(
+    private readonly nodes: Nodes,
+    log: Log,
+  ) {
+    const warn = (error: unknown) => log.warn(`a blocked event loop will lose the lease: ${messageOf(error)}`);
+    try {
+      this.#thread = new Worker(threadProgram, { eval: true, workerData: this.#sent, execArgv: [], env: {} });
+      this.#thread.on('error', warn).unref();
+    } catch (error) {
+      warn(error);
+    }
+  }
+
+  /** sendTo sends heartbeats to the node of a connection, until its result is called. */
+  sendTo(connection: Connection, workerId: string, headers: Headers): () => void {
+    const { dial } = connection;
+    const request = encodeRequest('Heartbeat', { workerId });
+    const all = { ...callHeaders('Heartbeat', dial.token), ...headers };
+    this.#thread?.postMessage({ dial, headers: all, body: Uint8Array.from(withPrefix(request)) });
+    const send = () => {
+      Atomics.add(this.#sent, 0, 1);
+      // The stream of assignments gets the same error.
+      this.nodes.callSeparately(connection, 'Heartbeat', request, headers).catch(() => {});
+    };
+    send();
+    const timer = setInterval(send, intervalMs).unref();
+    return () => {
+      clearInterval(timer);
+      this.#thread?.postMessage(undefined);
+    };
+  }
+
+  close(): void {
+    void this.#thread?.terminate();
+  }
+}

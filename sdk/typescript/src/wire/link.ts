@@ -1,0 +1,197 @@
+import { randomUUID } from 'node:crypto';
+import { describeTooLarge, markError, messageOf } from '../errors.js';
+import type { FencedKey } from '../instances.js';
+import type { Log } from '../log.js';
+import type { Settings } from '../settings.js';
+import { kinds } from './call-stream.js';
+import { type Connection, encodeRequest, hasCode, type Name, type Request, type Response } from './connection.js';
+import type { AssignedAction, StepActionEvent } from './generated.js';
+import { Heartbeats } from './heartbeats.js';
+import { Nodes } from './nodes.js';
+import type { Init } from './protobuf.js';
+import { pause, within } from './waiting.js';
+import { Waits } from './waits.js';
+
+export const actionTypes = { start: 0, cancel: 1 } as const;
+export const reportTypes = { started: 1, completed: 2, failed: 3 } as const;
+export const forever = { patienceMs: Number.POSITIVE_INFINITY };
+
+const typeScript = 3;
+/** Nodes take the version "limpet" for the Go SDK, whose durable tasks have another protocol. */
+const sdkVersion = 'limpet-library';
+/** A node holds a registration until the worker's identity is free. */
+const registerMs = 28_000;
+const drainPollMs = 100;
+const leaveMs = 5000;
+const rememberedAssignments = 10_000;
+const keysPerRequest = 1000;
+/** Every node reads a message of this size, whatever its limit is. */
+const alwaysAcceptedBytes = 64 << 10;
+
+/** Offer is what a worker registers. */
+export interface Offer {
+  readonly name: string;
+  readonly actions: readonly string[];
+  readonly slots: Readonly<Record<string, number>>;
+  readonly labels: Readonly<Record<string, string | number | undefined>>;
+}
+
+export interface Listener {
+  onOpen(): void;
+  onAction(action: AssignedAction): void;
+}
+
+/** Link connects a worker with its cluster: registration, assignments, heartbeats, reports and the drain. */
+export class Link {
+  readonly nodes: Nodes;
+  readonly waits = new Waits((waits) => this.#call('ReportWaits', { waits }, 0));
+  workerId = '';
+  isListening = false;
+  readonly #headers = { 'limpet-incarnation': randomUUID() };
+  /** The newer and the older assignments. */
+  #seen: [Set<string>, Set<string>] = [new Set(), new Set()];
+  readonly #unsent = new Set<Promise<unknown>>();
+
+  constructor(
+    settings: Settings,
+    private readonly log: Log,
+  ) {
+    this.nodes = new Nodes(settings, log);
+  }
+
+  async putWorkflows(definitions: readonly Request<'PutWorkflow'>[]): Promise<void> {
+    await Promise.all(definitions.map((definition) => this.nodes.call('PutWorkflow', definition, forever)));
+  }
+
+  /** serve registers the worker, and receives its assignments. It throws if the cluster refuses it, or after close. */
+  async serve(offer: Offer, listener: Listener): Promise<never> {
+    const heartbeats = new Heartbeats(this.nodes, this.log);
+    try {
+      for (;;) {
+        await this.#register(offer);
+        await within(1000, this.nodes.describe());
+        try {
+          await this.nodes.retry((connection) => this.#listen(connection, heartbeats, listener), forever);
+        } catch (error) {
+          if (!hasCode(error, 'NOT_FOUND')) throw error;
+          this.log.warn("the cluster doesn't know this worker any more; registering again");
+          await pause(100);
+        }
+      }
+    } finally {
+      heartbeats.close();
+    }
+  }
+
+  /** sendLater makes the worker wait for some work before it leaves. The work must not reject. */
+  sendLater(work: Promise<unknown>): void {
+    const tracked: Promise<unknown> = work.then(() => this.#unsent.delete(tracked));
+    this.#unsent.add(tracked);
+  }
+
+  /** report repeats a report until a node accepts or refuses it. It never rejects. */
+  async report(event: Init<StepActionEvent>): Promise<void> {
+    const request = encodeRequest('SendStepActionEvent', event);
+    try {
+      await this.nodes.callQuickly('SendStepActionEvent', kinds.report, request, forever);
+    } catch (error) {
+      if (hasCode(error, 'UNAVAILABLE')) return; // the worker has stopped
+      if (request.length <= alwaysAcceptedBytes) {
+        this.log.warn(
+          `the cluster has refused a report about the task run ${event.taskRunExternalId}: ${messageOf(error)}`,
+        );
+      } else if (event.eventType === reportTypes.completed) {
+        // Without a report, the attempt would last until its timeout.
+        const eventPayload = markError(describeTooLarge(request.length, messageOf(error)));
+        await this.report({ ...event, eventType: reportTypes.failed, eventPayload, shouldNotRetry: true });
+      } else {
+        await this.report({
+          ...event,
+          eventPayload: `${event.eventPayload?.slice(0, alwaysAcceptedBytes / 8)} (cut off)`,
+        });
+      }
+    }
+  }
+
+  /**
+   * drain lets the cluster free all keys, and returns how many were not saved. While no node answers, it calls mayGiveUp to
+   * learn whether there is anything left to wait for. If not, or when the time is over, it throws.
+   */
+  async drain(seconds: number, mayGiveUp: () => boolean): Promise<number> {
+    const deadline = performance.now() + seconds * 1000;
+    for (; ; await pause(drainPollMs)) {
+      const leftMs = Math.round(deadline - performance.now());
+      try {
+        const request = { deadlineMs: Math.max(1000, leftMs), reason: 'the worker is stopping' };
+        const { drain } = await this.#call('DrainWorker', request, 1000);
+        if (drain && (drain.drained || leftMs <= 0)) return drain.unsavedKeys + drain.keys;
+      } catch (error) {
+        if (!hasCode(error, 'UNAVAILABLE') || performance.now() >= deadline || mayGiveUp()) throw error;
+      }
+    }
+  }
+
+  /** findStale returns the given keys that aren't bound to this worker with their fence any more. */
+  async findStale(space: string, fenced: readonly FencedKey[]): Promise<FencedKey[]> {
+    const stale: FencedKey[] = [];
+    for (let first = 0; first < fenced.length; first += keysPerRequest) {
+      const keys = fenced.slice(first, first + keysPerRequest).map(({ key, fence }) => ({ space, key, fence }));
+      stale.push(...(await this.#call('FindStaleKeys', { keys }, 3000)).keys);
+    }
+    return stale;
+  }
+
+  /** leave sends the last reports, and removes the worker from the cluster. If that fails, its lease expires. */
+  async leave(): Promise<void> {
+    await within(leaveMs, Promise.all(this.#unsent));
+    const leaving = this.#call('Unsubscribe', {}, leaveMs).catch(() => {});
+    await within(leaveMs, leaving);
+  }
+
+  #call<N extends Name>(name: N, request: Request<N>, patienceMs: number): Promise<Response<N>> {
+    const own = { ...(request as object), workerId: this.workerId } as Request<N>;
+    return this.nodes.call(name, own, { patienceMs }, this.#headers);
+  }
+
+  async #register({ name, actions, slots, labels }: Offer): Promise<void> {
+    const encodedLabels = Object.entries(labels)
+      .filter(([, value]) => value !== undefined)
+      .map(([label, value]) => [label, typeof value === 'number' ? { intValue: value } : { strValue: value }]);
+    const request = {
+      workerName: name,
+      actions,
+      slotConfig: slots,
+      labels: Object.fromEntries(encodedLabels),
+      runtimeInfo: { sdkVersion, language: typeScript, languageVersion: process.version, os: process.platform },
+    };
+    const tries = { ...forever, tryMs: registerMs };
+    ({ workerId: this.workerId } = await this.nodes.call('Register', request, tries, this.#headers));
+  }
+
+  async #listen(connection: Connection, heartbeats: Heartbeats, listener: Listener): Promise<never> {
+    const stream = connection.start('ListenV2', {
+      headers: { ...this.#headers, 'limpet-filters-repeats': 'true' },
+      onOpen: () => {
+        this.isListening = true;
+        listener.onOpen();
+      },
+      onMessage: (action) =>
+        (action.actionType === actionTypes.cancel || this.#isNew(action)) && listener.onAction(action),
+    });
+    stream.sendLast({ workerId: this.workerId });
+    const stopHeartbeats = heartbeats.sendTo(connection, this.workerId, this.#headers);
+    const reason = await stream.ended;
+    stopHeartbeats();
+    this.isListening = false;
+    throw reason;
+  }
+
+  /** A node repeats the assignments whose start it doesn't know of. After a restore, only the proof differs. */
+  #isNew({ taskRunExternalId, retryCount, durableTaskInvocationCount, jobRunId, jobId }: AssignedAction): boolean {
+    const key = [taskRunExternalId, retryCount, durableTaskInvocationCount, jobRunId || jobId].join(' ');
+    if (this.#seen.some((keys) => keys.has(key))) return false;
+    if (this.#seen[0].size >= rememberedAssignments) this.#seen = [new Set(), this.#seen[0]];
+    this.#seen[0].add(key);
+    return true;
+  }
+}

@@ -1,0 +1,90 @@
+"""Scenarios with the last release. scripts/older-libraries.sh runs them, and puts that release into LIMPET_RELEASE."""
+
+import os
+from pathlib import Path
+
+import pytest
+from driver import probe, step, unique_class
+
+pytestmark = pytest.mark.last_release
+
+
+@pytest.fixture
+def release():
+    return Path(os.environ["LIMPET_RELEASE"])
+
+
+@pytest.fixture
+def old_probe(language, release):
+    """Go has none, because its probe doesn't compile with the old SDK. Python's takes its place."""
+    return probe("python" if language == "go" else language, release / "sdk")
+
+
+def test_old_and_new_workers_serve_one_class_through_a_deploy_and_back(bed, language, old_probe):
+    key = bed.key_of(unique_class())
+    callers = bed.caller(language), bed.new_caller(language, command=old_probe)
+    want = []
+
+    def use():
+        for caller in callers:
+            want.append(str(len(want)))
+            run = caller.ask("start", key.request("saved", step("add", want[-1]), step("count", "3")))
+            assert caller.ask("stream", run=run) == ["0", "1", "2"]
+            assert caller.ask("result", run=run)["lines"] == want
+            assert caller.failure("call", key.request("run", step("fail", "no"))).reason.endswith("no")
+
+    with bed.worker(language, key.cls, command=old_probe) as old:
+        use()
+        with bed.worker(language, key.cls) as new:
+            use()
+            assert old.stop() == 0
+            use()
+            with bed.worker(language, key.cls, command=old_probe):
+                assert new.stop() == 0
+                use()
+    assert key.events().count("load") == 3
+
+
+def test_retry_after_an_upgrade_gets_the_call_of_the_old_worker(bed, language, old_probe):
+    if language == "go":  # its keys for children are unchanged code, and differ from Python's
+        old_probe = probe("go")
+    key, inner, caller = bed.key_of(unique_class()), bed.key(language), bed.caller(language)
+    call = step("call", call=inner.request("run", step("add", "é")))
+    with bed.worker(language, key.cls, command=old_probe) as old:
+        run = caller.ask("start", key.request("run", call, call, step("mark", "in"), step("wait", "go")))
+        key.wait_for("in")
+        old.kill()
+    key.file("go").touch()
+    with bed.worker(language, key.cls):
+        caller.ask("result", run=run)
+    assert caller.lines(inner, "run") == ["é", "é"]
+
+
+def test_old_worker_does_not_misread_binary_data(bed, language, old_probe):
+    key = bed.key_of(unique_class())
+    with bed.worker(language, key.cls, command=old_probe):
+        assert bed.caller("typescript").failure("reverse", key.request("reverse") | {"argument": "00ff"}).kind == "call"
+
+
+@pytest.mark.parametrize("agent", ["none", "old", "new"])
+def test_new_library_works_with_old_nodes_and_agents(new_bed, language, release, agent, monkeypatch, tmp_path):
+    programs = {"new": os.environ["LIMPET_BIN"], "old": str(release / "limpet")}
+    monkeypatch.setenv("LIMPET_BIN", programs["old"])
+    prefix = [programs[agent], "agent", "--data-dir", str(tmp_path), "--no-gossip", "--"] if agent != "none" else []
+    with new_bed() as bed, bed.worker(language, "both", command=[*prefix, *probe(language)]) as worker:
+        key, inner, caller = bed.key_of("both"), bed.key_of("both", "/"), bed.caller(language)
+        call = step("call", call=inner.request("run", step("block", "1"), step("add", "inner")))
+        run = caller.ask("start", key.request("saved", step("add", "1"), step("count", "50"), call))
+        assert caller.ask("stream", run=run) == [str(number) for number in range(50)]
+        assert caller.ask("result", run=run)["inner"] == ["inner"]
+        assert len(bed.ask("run", "list", "--parent", run)) == 1
+        assert caller.ask("reverse", key.request("reverse") | {"argument": "00ff"}) == "ff00"
+        assert isinstance(bed.post(key, "reverse", '{"data": "abcd"}')[1]["output"].get("data"), str | dict)
+        failure = caller.failure("call", key.request("run", step("refuse", "no")))
+        assert (failure.code, failure.reason) == ("sold_out", "no")
+        assert bed.post(key, "run", '[{"do": "refuse", "text": "no"}]')[1]["error"] == "no"
+        assert caller.failure("call", key.request("short", step("wait", "never"))).code == "limpet.timeout"
+        assert "bytes" in caller.failure("call", key.request("run", step("large"))).reason
+        assert "too old" in caller.failure("call", key.request("run"), idempotency_key="1").reason
+        assert worker.stop() == 0
+        assert inner.stored() == ["inner"]
