@@ -1,14 +1,17 @@
 package limpet
 
 import (
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
 	"reflect"
 	"regexp"
+	"slices"
 	"time"
 
 	"github.com/limpet-dev/limpet/api/compat/v1"
+	"github.com/limpet-dev/limpet/internal/naming"
 )
 
 // The limits of the cluster for the options of a class.
@@ -175,10 +178,10 @@ func NewMethod[T Stateful, In, Out any](c *Class[T], name string, fn func(T, Con
 	m.task = addTask(m.workflow, name, func(ctx Context, call callInput) (callOutput, error) {
 		in, err := decodeArgument[In](call)
 		if err != nil {
-			return callOutput{}, markMethodError(badArgumentError{fmt.Errorf("invalid argument of %s.%s: %w", c.name, name, err)})
+			return callOutput{}, badArgumentError{fmt.Errorf("invalid argument of %s.%s: %w", c.name, name, err)}
 		}
 		w := ctx.Worker().worker
-		out, err := w.instances[c.name].call(ctx, m.save, func(ctx Context, instance Stateful) (callOutput, error) {
+		return w.instances[c.name].call(ctx, m.save, func(ctx Context, instance Stateful) (callOutput, error) {
 			out, err := fn(instance.(T), ctx, in) //nolint:forcetypeassert // the class has created the instance
 			if err != nil {
 				return callOutput{}, err
@@ -186,7 +189,6 @@ func NewMethod[T Stateful, In, Out any](c *Class[T], name string, fn func(T, Con
 			// The result can point into the state, so it is encoded before the key's next call starts.
 			return w.encodeResult(c.name+"."+name, out)
 		})
-		return out, markMethodError(err)
 	})
 	m.task.Timeout = defaultMethodTimeout.String()
 	for _, o := range opts {
@@ -219,7 +221,12 @@ func (w *Worker) encodeResult(method string, result any) (out callOutput, err er
 	if !cluster.GetAcceptsHints() {
 		out.Hints = nil
 	}
-	if size, limit := int64(len(out.Output)+len(`{"output":}`)), cluster.GetMaxMessage(); limit > 0 && size > limit {
+	size := int64(len(out.Output) + len(`{"output":}`))
+	if out.Hints != nil {
+		hints, _ := json.Marshal(out.Hints) // they have only texts and numbers
+		size += int64(len(hints) + len(`,"hints":`))
+	}
+	if limit := cluster.GetMaxMessage(); limit > 0 && size > limit {
 		return out, NonRetryable(fmt.Errorf("the result of %d bytes is too large (max-message is %d); store large data elsewhere, and return a reference", size, limit))
 	}
 	return out, nil
@@ -234,6 +241,14 @@ func WithClasses(list ...AnyClass) WorkerOption {
 			w.definitions = append(w.definitions, c.untyped().methods...)
 		}
 	}
+}
+
+// isClassAction reports whether an action is a method or the free run of one of the worker's classes.
+func (w *Worker) isClassAction(action string) bool {
+	name := w.workflowByAction[naming.Fold(action)]
+	return slices.ContainsFunc(w.classes, func(c *class) bool {
+		return name == c.name+"-free" || slices.ContainsFunc(c.methods, func(m *workflow) bool { return m.request.GetName() == name })
+	})
 }
 
 // addClasses checks the classes of the worker, and adds a key space and a set of instances for each.

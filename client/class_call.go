@@ -47,7 +47,7 @@ func (m *Method[In, Out]) Call(ctx context.Context, key string, in In, opts ...R
 		return none, err
 	}
 	out, err := call.Result(ctx)
-	if failed, ok := errors.AsType[*RunError](err); ok && failed.Code == CodeCircle {
+	if failed, ok := errors.AsType[*RunError](err); ok && failed.Code == CodeCircle && failed.RunID == call.RunID() {
 		err = errors.Join(err, call.Cancel(ctx)) // the call must not run after its caller has failed
 	}
 	return out, err
@@ -82,7 +82,7 @@ func (m *Method[In, Out]) Attach(ctx context.Context, key, runID string) (*Call[
 	name := m.workflow.request.GetName()
 	run, err := m.workflow.client.getCall(ctx, runID)
 	if err == nil && (run.GetWorkflow() != name || run.GetKey() != key) {
-		err = fmt.Errorf("it is no call of %s for this key", name)
+		err = fmt.Errorf("the run is not a call of %s with the key %q", name, key)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("limpet: attach to run %.100q: %w", runID, err)
@@ -107,7 +107,11 @@ func (m *Method[In, Out]) Start(ctx context.Context, key string, in In, opts ...
 	if parent := parentOf(ctx); parent != nil && parent.durable != nil {
 		hints = nil // a step must have the same input in every attempt, also after an upgrade
 	} else if parent != nil {
-		childKey := parent.classCalls.nextKey(m.workflow.request.GetName(), key, argument)
+		identity := argument
+		if text := applyRunOptions(opts).idempotencyKey; text != nil {
+			identity = fmt.Appendf(nil, "%s %q", argument, *text)
+		}
+		childKey := parent.classCalls.nextKey(m.workflow.request.GetName(), key, identity)
 		opts = append([]RunOption{WithRunKey(childKey)}, opts...) // the caller's own key replaces it
 	}
 	run, err := m.workflow.start(ctx, callInput{Key: key, Input: argument, Hints: hints}, opts)
@@ -153,7 +157,7 @@ func (c *Call[Out]) Result(ctx context.Context) (out Out, err error) {
 	wait, done := watchWait(ctx, c.run.id)
 	defer done()
 	res, err := c.run.Result(wait)
-	if failed, ok := errors.AsType[*RunError](err); ok && failed.Code == "" {
+	if failed, ok := errors.AsType[*RunError](err); ok && failed.Code == "" && failed.RunID == c.run.id { // the cause of ctx can be another run's error
 		return out, c.run.client.describeFailure(ctx, failed)
 	}
 	if err != nil {
@@ -177,7 +181,7 @@ type Chunk struct {
 	Text string
 	// NewAttempt is true if the method starts again, for example after a lost worker. Discard the text so far. Text is empty.
 	NewAttempt bool
-	// Missing is the number of chunks before this one that were lost. Only workers of release 0.1.0 lose chunks.
+	// Missing is the number of chunks before this one that were lost.
 	Missing int64
 }
 

@@ -60,43 +60,38 @@ type panicError struct {
 // Error returns the value of the panic, and the stack trace.
 func (p panicError) Error() string { return fmt.Sprintf("panic: %v\n%s", p.value, p.stack) }
 
-// markedError is the error of a method, with the text that tells callers its code and its message.
-type markedError struct {
-	error
-	text string
+// isFinalMethodError reports whether the error of a method or hook prevents further attempts.
+func isFinalMethodError(err error) bool {
+	_, isPermanent := errors.AsType[permanentError](err)
+	_, isApp := errors.AsType[*AppError](err)
+	_, isBadArgument := errors.AsType[badArgumentError](err)
+	inner, isInner := errors.AsType[*RunError](err)
+	return isPermanent || isApp || isBadArgument || isInner && inner.Code == CodeCircle // a retry would get the cancelled call
 }
 
-// Unwrap returns the error of the method.
-func (m markedError) Unwrap() error { return m.error }
-
-// markMethodError prepares the error of a method or hook for its report.
-func markMethodError(err error) error {
-	if err == nil {
-		return nil
-	}
+// methodErrorText returns the text that tells callers the code and the message of the error of a method or hook.
+func methodErrorText(err error) string {
 	code, message, stack := CodeCrash, err.Error(), ""
 	if p, ok := errors.AsType[panicError](err); ok {
-		message, _, _ = strings.Cut(message, "\n"+string(p.stack))
-		stack = "\n" + string(p.stack)
+		if before, _, found := strings.Cut(message, "\n"+string(p.stack)); found {
+			message, stack = before, "\n"+string(p.stack)
+		}
 	}
 	if app, ok := errors.AsType[*AppError](err); ok {
-		if err = NonRetryable(err); appCodePattern.MatchString(app.Code) && !strings.HasPrefix(app.Code, taskerror.OwnPrefix) {
+		if appCodePattern.MatchString(app.Code) && !strings.HasPrefix(app.Code, taskerror.OwnPrefix) {
 			code, message = app.Code, app.Message
 		} else {
 			message = fmt.Sprintf(`AppError.Code is %.100q: must have 1 to 64 of the characters a-z, A-Z, 0-9, _, . and -, and not begin with "limpet."; its message is: %s`, app.Code, app.Message)
 		}
 	}
 	if _, ok := errors.AsType[badArgumentError](err); ok {
-		code, err = CodeBadArgument, NonRetryable(err)
-	}
-	if inner, ok := errors.AsType[*RunError](err); ok && inner.Code == CodeCircle { // a retry would get the cancelled call
-		err = NonRetryable(err)
+		code = CodeBadArgument
 	}
 	message, stack = input.Cut(input.Clean(message), maxMarkedBytes), input.Cut(input.Clean(stack), maxMarkedBytes)
 	if guessed := guessFailure(message + stack); message != "" && guessed.Code == code && guessed.Message == message {
-		return markedError{err, message + stack} // callers of release 0.1.0 would show the mark
+		return message + stack // Go's callers of release 0.1.0 show the whole text, so it has a mark only if it needs one
 	}
-	return markedError{err, taskerror.Mark(code, message, stack)}
+	return taskerror.Mark(code, message, stack)
 }
 
 // guessFailure returns the code and the message in the error of a call, for the cases in which no node can describe it.

@@ -65,6 +65,8 @@ type instanceEntry struct {
 	// The lock protects instance and fence. While users is 0, the mutex of the set does.
 	instance Stateful
 	fence    int64
+	// callFence is the fence of the latest call that has got the lock.
+	callFence atomic.Int64
 }
 
 // lastCall is the content of [Instance.LastCall], in all languages.
@@ -96,6 +98,7 @@ func (s *instanceSet) call(ctx Context, save bool, method func(Context, Stateful
 		if e.instance != nil && e.fence > key.Fence {
 			return fmt.Errorf("%s has the fence %d, so this attempt with the fence %d is outdated", s.title(e), e.fence, key.Fence)
 		}
+		e.callFence.Store(key.Fence)
 		if e.fence != key.Fence {
 			s.close(e)
 		}
@@ -174,10 +177,10 @@ func (s *instanceSet) openScope(task *taskContext, e *instanceEntry) *taskContex
 func (s *instanceSet) free(ctx context.Context, key FreedKey) error {
 	if key.Reason == "released" || key.Reason == "moved" {
 		if err := s.dropIfStalled(ctx, key); err != nil {
-			return markMethodError(err)
+			return err
 		}
 	}
-	return markMethodError(s.withLock(ctx, key.Key, func(task *taskContext, e *instanceEntry) (err error) {
+	return s.withLock(ctx, key.Key, func(task *taskContext, e *instanceEntry) (err error) {
 		if e.instance == nil || e.fence > key.Fence { // a late free run must not drop newer state
 			return nil
 		}
@@ -185,14 +188,14 @@ func (s *instanceSet) free(ctx context.Context, key FreedKey) error {
 			err = s.save(task, e)
 		}
 		if err != nil {
-			if _, isFinal := errors.AsType[permanentError](markMethodError(err)); !isFinal && task.RetryCount() < cleanupRetries {
+			if !isFinalMethodError(err) && task.RetryCount() < cleanupRetries {
 				return err
 			}
 			s.log.Error("limpet: a key leaves this worker without being saved", "key", e.key)
 		}
 		s.close(e)
 		return err
-	}))
+	})
 }
 
 // dropIfStalled gives up the instance of a key if its method doesn't return in time. The method may be changing the
@@ -206,7 +209,7 @@ func (s *instanceSet) dropIfStalled(ctx context.Context, key FreedKey) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	e := s.entries[key.Key]
-	if e == nil || e.users == 0 {
+	if e == nil || e.users == 0 || e.callFence.Load() > key.Fence { // a late free run must not drop newer state
 		return nil
 	}
 	delete(s.entries, key.Key)

@@ -132,9 +132,9 @@ func (s *sentValue) walkParts(v reflect.Value, path valuePath) (err error) {
 	case kind == reflect.Map:
 		// The paths are sorted, because a repeated call must have the same input.
 		keys := v.MapKeys()
-		slices.SortFunc(keys, func(a, b reflect.Value) int { return cmp.Compare(fmt.Sprint(a), fmt.Sprint(b)) })
+		slices.SortFunc(keys, func(a, b reflect.Value) int { return cmp.Compare(memberName(a), memberName(b)) })
 		for _, key := range keys {
-			if err = cmp.Or(s.walk(key, path), s.walk(v.MapIndex(key), append(path, fmt.Sprint(key)))); err != nil {
+			if err = cmp.Or(s.walk(key, path), s.walk(v.MapIndex(key), append(path, memberName(key)))); err != nil {
 				break
 			}
 		}
@@ -146,6 +146,18 @@ func (s *sentValue) walkParts(v reflect.Value, path valuePath) (err error) {
 		}
 	}
 	return err
+}
+
+// memberName returns the name that encoding/json gives to the key of a map.
+func memberName(key reflect.Value) string {
+	if key.Kind() == reflect.String {
+		return key.String()
+	}
+	if marshaler, ok := reflect.TypeAssert[encoding.TextMarshaler](key); ok && (key.Kind() != reflect.Pointer || !key.IsNil()) {
+		text, _ := marshaler.MarshalText() // json.Marshal reports the error
+		return string(text)
+	}
+	return fmt.Sprintf("%d", key.Interface())
 }
 
 func implements[I any](t reflect.Type) bool {
@@ -244,8 +256,8 @@ func (r *receivedValue) adapt(value any, t reflect.Type, path valuePath) any {
 	}
 	switch v := value.(type) {
 	case json.Number:
-		if f, _ := v.Float64(); t.Kind() == reflect.Interface && !strings.ContainsAny(v.String(), ".eE") && strconv.FormatFloat(f, 'f', -1, 64) != v.String() {
-			r.err = cmp.Or(r.err, fmt.Errorf("%s is %s: must be at most 2^53 for the type any; send it as a string, or use an int64", path.name(r.root), v))
+		if f, _ := v.Float64(); (t.Kind() == reflect.Interface || t.Kind() == reflect.Float64) && !strings.ContainsAny(v.String(), ".eE") && strconv.FormatFloat(f, 'f', -1, 64) != v.String() {
+			r.err = cmp.Or(r.err, fmt.Errorf("%s is %s: must be at most 2^53 for the types any and float64; send it as a string, or use an int64", path.name(r.root), v))
 		}
 	case string:
 		if isBytes(t) && r.utf8[fmt.Sprintf("%q", path.parts())] {
@@ -259,6 +271,9 @@ func (r *receivedValue) adapt(value any, t reflect.Type, path valuePath) any {
 	case map[string]any:
 		if text, ok := v[bytesMember]; ok && isBytes(t) {
 			r.hasChanged = true
+			if text == true { // a Buffer of Node.js, with a list of numbers
+				return v["data"]
+			}
 			return text
 		}
 		for name := range v {

@@ -26,8 +26,13 @@ const (
 // other. Its goroutine runs only while there are waits.
 type waitReporter struct {
 	mu          sync.Mutex
-	waits       map[*limpetv1.CallWait]context.CancelCauseFunc
+	waits       map[*limpetv1.CallWait]*waiter
 	isReporting bool
+}
+
+type waiter struct {
+	scope *classScope
+	end   context.CancelCauseFunc
 }
 
 // watchWait returns the context for a wait for a run. If ctx belongs to a method, and the wait closes a circle, the context
@@ -42,9 +47,10 @@ func watchWait(ctx context.Context, run string) (_ context.Context, done func())
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.waits == nil {
-		r.waits = map[*limpetv1.CallWait]context.CancelCauseFunc{}
+		r.waits = map[*limpetv1.CallWait]*waiter{}
 	}
-	if r.waits[wait] = cancel; !r.isReporting {
+	r.waits[wait] = &waiter{task.scope, cancel}
+	if !r.isReporting {
 		r.isReporting = true
 		go r.reportRegularly(task.worker)
 	}
@@ -57,7 +63,7 @@ func watchWait(ctx context.Context, run string) (_ context.Context, done func())
 }
 
 func (r *waitReporter) reportRegularly(w *Worker) {
-	var earlier, reported map[*limpetv1.CallWait]context.CancelCauseFunc
+	var earlier, reported map[*limpetv1.CallWait]*waiter
 	var reportedAt time.Time
 	for pause := time.Duration(0); ; {
 		select {
@@ -67,14 +73,15 @@ func (r *waitReporter) reportRegularly(w *Worker) {
 		}
 		pause = waitTick
 		r.mu.Lock()
+		maps.DeleteFunc(r.waits, func(_ *limpetv1.CallWait, w *waiter) bool { return w.scope.hasEnded.Load() })
 		lasting := earlier
-		maps.DeleteFunc(lasting, func(wait *limpetv1.CallWait, _ context.CancelCauseFunc) bool { return r.waits[wait] == nil })
+		maps.DeleteFunc(lasting, func(wait *limpetv1.CallWait, _ *waiter) bool { return r.waits[wait] == nil })
 		earlier, r.isReporting = maps.Clone(r.waits), len(r.waits)+len(reported) > 0
 		r.mu.Unlock()
 		if len(earlier)+len(reported) == 0 {
 			return
 		}
-		isSame := maps.EqualFunc(lasting, reported, func(_, _ context.CancelCauseFunc) bool { return true })
+		isSame := maps.EqualFunc(lasting, reported, func(_, _ *waiter) bool { return true })
 		if isSame && (len(lasting) == 0 || time.Since(reportedAt) < repeatWaitsAfter) {
 			continue
 		}
@@ -86,7 +93,7 @@ func (r *waitReporter) reportRegularly(w *Worker) {
 }
 
 // reportWaits makes one try to report the waits, and ends those that close a circle.
-func reportWaits(w *Worker, waits map[*limpetv1.CallWait]context.CancelCauseFunc) error {
+func reportWaits(w *Worker, waits map[*limpetv1.CallWait]*waiter) error {
 	conn, err := w.client.nodes.Get()
 	if err != nil {
 		return err
@@ -99,7 +106,7 @@ func reportWaits(w *Worker, waits map[*limpetv1.CallWait]context.CancelCauseFunc
 	for _, circle := range res.GetCircles() {
 		for _, wait := range list {
 			if wait.GetTaskRunId() == circle.GetWait().GetTaskRunId() && wait.GetRunId() == circle.GetWait().GetRunId() {
-				waits[wait](&RunError{RunID: wait.GetRunId(), Code: CodeCircle, Message: "these keys wait for each other: " + strings.Join(circle.GetKeys(), " -> ") +
+				waits[wait].end(&RunError{RunID: wait.GetRunId(), Code: CodeCircle, Message: "these keys wait for each other: " + strings.Join(circle.GetKeys(), " -> ") +
 					"; the calls of a key run one at a time, so start one of the calls without waiting for its result"})
 			}
 		}

@@ -117,8 +117,10 @@ func (w *Worker) execute(ctx context.Context, a *compat.AssignedAction, durable 
 	default:
 		w.log.Warn("task failed", "task", a.GetActionId(), "task_run", a.GetTaskRunExternalId(), "attempt", a.GetRetryCount(), "error", err)
 		text := err.Error()
-		if marked, ok := errors.AsType[markedError](err); ok {
-			text = marked.text
+		if w.isClassAction(a.GetActionId()) {
+			if text = methodErrorText(err); isFinalMethodError(err) {
+				err = NonRetryable(err)
+			}
 		}
 		w.report(a, compat.StepActionEventType_STEP_EVENT_TYPE_FAILED, text, err)
 	}

@@ -34,6 +34,7 @@ type Finder struct {
 	mu        sync.Mutex
 	reports   map[state.WorkerID]report
 	edges     map[state.KeyID][]*edge // by the key of the waiting method
+	waits     map[state.RunID]int     // the number of edges, by the run of the waiting method
 	lastSweep time.Time
 }
 
@@ -55,7 +56,7 @@ func (f *Finder) Report(view state.View, r *limpetv1.ReportWaitsRequest) *limpet
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if f.reports == nil {
-		f.reports, f.edges = map[state.WorkerID]report{}, map[state.KeyID][]*edge{}
+		f.reports, f.edges, f.waits = map[state.WorkerID]report{}, map[state.KeyID][]*edge{}, map[state.RunID]int{}
 	}
 	if time.Since(f.lastSweep) >= time.Second {
 		f.lastSweep = time.Now()
@@ -71,11 +72,12 @@ func (f *Finder) Report(view state.View, r *limpetv1.ReportWaitsRequest) *limpet
 	for _, wait := range r.GetWaits() {
 		if e := newEdge(view, worker, wait); e != nil {
 			own.edges, f.edges[e.from] = append(own.edges, e), append(f.edges[e.from], e)
+			f.waits[e.waiter]++
 		}
 	}
 	f.reports[worker] = own
 
-	out, s := &limpetv1.ReportWaitsResponse{}, search{edges: f.edges, view: view}
+	out, s := &limpetv1.ReportWaitsResponse{}, search{Finder: f, view: view}
 	for _, e := range own.edges {
 		if keys := s.circleClosedBy(e); keys != nil {
 			out.Circles = append(out.Circles, &limpetv1.Circle{Wait: e.wait, Keys: keys})
@@ -88,6 +90,9 @@ func (f *Finder) remove(worker state.WorkerID) {
 	for _, e := range f.reports[worker].edges {
 		if f.edges[e.from] = slices.DeleteFunc(f.edges[e.from], func(x *edge) bool { return x.worker == worker }); len(f.edges[e.from]) == 0 {
 			delete(f.edges, e.from)
+		}
+		if f.waits[e.waiter]--; f.waits[e.waiter] == 0 {
+			delete(f.waits, e.waiter)
 		}
 	}
 	delete(f.reports, worker)
@@ -115,19 +120,24 @@ func (e *edge) lasts(view state.View) bool {
 }
 
 type search struct {
-	edges map[state.KeyID][]*edge
+	*Finder
+
 	view  state.View
 	steps int
 }
 
-// isBlocked reports whether the awaited run waits for its turn. Otherwise, its own method is the next waiter.
-func (s *search) isBlocked(e *edge) bool {
-	return !slices.ContainsFunc(s.edges[e.to], func(next *edge) bool { return next.waiter == e.awaited })
+// comesAfter reports whether e rather than other must end, if both are in a circle. A wait for a run that hasn't begun comes
+// after a wait for a run that waits itself. Otherwise, the newer run decides: IDs begin with the time of their creation.
+func (s *search) comesAfter(e, other *edge) bool {
+	if isBlocked := s.waits[e.awaited] == 0; isBlocked != (s.waits[other.awaited] == 0) {
+		return isBlocked
+	}
+	return e.awaited > other.awaited
 }
 
-// circleClosedBy returns the keys of a circle in which last is the newest wait for a blocked run, or nil.
+// circleClosedBy returns the keys of a circle in which no wait comes after last, or nil.
 func (s *search) circleClosedBy(last *edge) []string {
-	if len(s.edges[last.to]) == 0 || !s.isBlocked(last) {
+	if len(s.edges[last.to]) == 0 {
 		return nil
 	}
 	seen := map[state.KeyID]bool{}
@@ -141,7 +151,7 @@ func (s *search) circleClosedBy(last *edge) []string {
 			if s.steps++; s.steps > maxSteps {
 				return nil
 			}
-			if seen[e.to] || !e.lasts(s.view) || e.awaited > last.awaited && s.isBlocked(e) { // IDs begin with the time of their creation
+			if seen[e.to] || !e.lasts(s.view) || s.comesAfter(e, last) {
 				continue
 			}
 			if circle := walk(path, e.to); circle != nil {

@@ -20,18 +20,18 @@ const (
 	Crash = OwnPrefix + "crash"
 )
 
-// The libraries for classes report an error as its message, its stack trace, and a last line with the code and the length
-// of the message:
+// The libraries for classes report an error as its message, its stack trace, and a last line with the code and the lengths
+// of both:
 //
 //	ValueError: no such item
 //	Traceback (most recent call last): ...
-//	    at limpet: code=limpet.crash bytes=24
+//	    at limpet: code=limpet.crash bytes=24+39
 //
-// The length is necessary because a message can quote a stack trace. The line looks like a part of a stack trace, so that
-// nodes and callers of release 0.1.0 hide it.
+// The first length is necessary because a message can quote a stack trace, and the second because another error can quote
+// the whole text. The line looks like a part of a stack trace, so that nodes of release 0.1.0 hide it from HTTP callers.
 const markStart = "\n    at limpet: "
 
-var markFields = regexp.MustCompile(`^code=([\w.-]{1,64}) bytes=(\d{1,9})$`)
+var markFields = regexp.MustCompile(`^code=([\w.-]{1,64}) bytes=(\d{1,9})\+(\d{1,9})$`)
 
 type marked struct{ code, message, stack string }
 
@@ -45,7 +45,7 @@ func cutMark(text string) (marked, bool) {
 		return marked{}, false
 	}
 	length, _ := strconv.Atoi(fields[2]) // the pattern allows only small numbers
-	if length > at {
+	if stack, _ := strconv.Atoi(fields[3]); length+stack != at {
 		return marked{}, false
 	}
 	return marked{code: fields[1], message: text[:length], stack: text[length:at]}, true
@@ -67,5 +67,5 @@ func IsMarked(text string) bool {
 
 // Mark returns the text that reports an error. The stack trace is empty, or begins with a line break.
 func Mark(code, message, stack string) string {
-	return fmt.Sprintf("%s%s%scode=%s bytes=%d", message, stack, markStart, code, len(message))
+	return fmt.Sprintf("%s%s%scode=%s bytes=%d+%d", message, stack, markStart, code, len(message), len(stack))
 }

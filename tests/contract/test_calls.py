@@ -321,7 +321,7 @@ def test_cancel_ends_a_running_and_a_waiting_call(bed, caller, key):
 def test_another_process_attaches_to_a_call_of_the_same_key_and_method(bed, language, caller, key):
     run = bed.caller(language).ask("start", key.request("run", step("stream", "text"), step("wait", "read"), add("1")))
     for wrong in bed.key(language).request("run"), key.request("saved"):
-        assert "no call of" in caller.failure("attach", wrong, run=run).reason
+        assert "not a call of" in caller.failure("attach", wrong, run=run).reason
     assert caller.failure("attach", key.request("run"), run=run[:-12] + "0" * 12).kind == "other"
     assert caller.ask("attach", key.request("run"), run=run) == run
     assert caller.ask("stream", run=run) == ["text"]

@@ -17,7 +17,7 @@ import (
 	"github.com/limpet-dev/limpet/transport/runfilter"
 )
 
-// waitsTimeout limits the way of a worker's waits to the leader. The worker reports them again anyway.
+// waitsTimeout limits the time for forwarding a worker's waits to the leader. The worker reports them again anyway.
 const waitsTimeout = time.Second
 
 // StartCall starts a call of a method, unless an earlier call had the same idempotency key.

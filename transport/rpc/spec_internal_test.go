@@ -12,6 +12,8 @@ import (
 	"github.com/limpet-dev/limpet/api/compat"
 	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/fsm"
+	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/clusterapi"
 )
 
@@ -54,6 +56,10 @@ func TestConvertRegistration(t *testing.T) {
 	}
 }
 
+type emptyBackend struct{ clusterapi.Backend }
+
+func (emptyBackend) View() state.View { return fsm.NewMachine().View() }
+
 func TestGetNodes(t *testing.T) {
 	for name, c := range map[string]struct {
 		known func() clusterapi.Membership
@@ -68,7 +74,7 @@ func TestGetNodes(t *testing.T) {
 			{Name: "a", Grpc: "a:1", Http: "a:2", Gossip: "a:3", Alive: true}, {Name: "b"},
 		}}},
 	} {
-		got, err := (&memberService{Services: &Services{cfg: Config{Membership: c.known}}}).GetNodes(context.Background(), nil)
+		got, err := (&memberService{Services: &Services{cfg: Config{Backend: emptyBackend{}, Membership: c.known}}}).GetNodes(context.Background(), nil)
 		if diff := cmp.Diff(c.want, got, protocmp.Transform()); err != nil || diff != "" {
 			t.Errorf("%s: %v %s", name, err, diff)
 		}

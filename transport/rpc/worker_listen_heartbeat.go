@@ -59,7 +59,8 @@ func (d *dispatcherService) listen(r *compat.WorkerListenRequest, stream grpc.Se
 	var isAlive func() bool
 	if vouches {
 		isAlive = func() bool { return true }
-		if request.Header(ctx, limpetv1.HeaderPings) != "" {
+		// An agent passes the header on, but not the pings.
+		if request.Header(ctx, limpetv1.HeaderPings) != "" && request.Header(ctx, limpetv1.HeaderUserAgent) == "" {
 			isAlive = netlimit.ConnOfCall(ctx).WatchReads()
 		}
 	}

@@ -48,19 +48,19 @@ var layers = []layer{
 	{dir: "cluster/member", allowedDirs: []string{"api", "fsm", "cluster/awake", "cluster/levels", "cluster/configcheck", "cluster/workergossip", "internal"}, deniedLibs: []string{grpcLib, metricsLib}},
 	{dir: "cluster/propose", allowedDirs: []string{"api", "fsm", "cluster/clustertest", "cluster/forward", "cluster/compress", "internal/clusterapi"}, deniedLibs: []string{raftLib, memberlistLib, grpcLib, metricsLib}},
 	{dir: "cluster/raftnet", allowedDirs: []string{"cluster/quorum", "internal/clusterapi"}, deniedLibs: []string{memberlistLib, grpcLib, metricsLib}},
-	// The external tests of transport need the explanations of the scheduler.
-	{dir: "transport", allowedDirs: []string{"api", "fsm", "web", "docs", "internal", "transport/metrics"}, deniedLibs: []string{raftLib, memberlistLib, metricsLib}, testOnlyDirs: []string{"scheduler"}},
+	// The external tests of transport need the explanations of the scheduler, and the leader's search for circles.
+	{dir: "transport", allowedDirs: []string{"api", "fsm", "web", "docs", "internal", "transport/metrics"}, deniedLibs: []string{raftLib, memberlistLib, metricsLib}, testOnlyDirs: []string{"scheduler", "cluster/circles"}},
 	// All other packages of transport import transport/metrics, so it can't import them.
 	// Its external tests create runs and workers through the API.
 	{dir: "transport/metrics", allowedDirs: []string{"api", "fsm", "internal"}, deniedLibs: []string{raftLib, memberlistLib}, testOnlyDirs: []string{"transport/auth", "transport/transporttest"}},
 	// The client checks values with the same rules as a node, before it sends them. Some of its tests use the real services.
-	{dir: "client", allowedDirs: []string{"api", "internal/files", "internal/frozennode", "internal/gossipnet", "internal/input", "internal/naming", "internal/netlimit", "internal/outbox", "internal/tlsfiles"}, deniedLibs: []string{raftLib, metricsLib}, testOnlyDirs: []string{"transport/transporttest"}},
+	{dir: "client", allowedDirs: []string{"api", "internal/devenv", "internal/files", "internal/frozennode", "internal/gossipnet", "internal/input", "internal/naming", "internal/netlimit", "internal/outbox", "internal/taskerror", "internal/tlsfiles"}, deniedLibs: []string{raftLib, metricsLib}, testOnlyDirs: []string{"transport/transporttest"}},
 	{dir: "web"},
 	{dir: "docs"},
 	{dir: "examples", allowedDirs: []string{"api", "client"}, deniedLibs: []string{raftLib}},
 	{dir: "internal", allowedDirs: []string{"api"}, deniedLibs: []string{raftLib, metricsLib}},
 	// This package runs the program limpet and uses its API.
-	{dir: "internal/devcluster", allowedDirs: []string{"api", "internal/files", "internal/textfile", "internal/tlsfiles", "internal/shell"}, deniedLibs: []string{raftLib, memberlistLib}},
+	{dir: "internal/devcluster", allowedDirs: []string{"api", "internal/devenv", "internal/files", "internal/textfile", "internal/tlsfiles", "internal/shell"}, deniedLibs: []string{raftLib, memberlistLib}},
 	{dir: "internal/invariant"},
 	{dir: testTools, allowedDirs: []string{"api"}, deniedLibs: []string{raftLib, metricsLib}},
 	// The packages cluster and transport both import internal/clusterapi, which uses the types of the state.

@@ -16,6 +16,7 @@ from limpet._executor import Attempt
 from limpet._settings import Settings
 from limpet._task import Chunk, current_scope
 from limpet._wire import thread
+from limpet._wire.addresses import Addresses
 from limpet._wire.call_stream import Kind
 from limpet._wire.connection import Code, RpcError
 from limpet._wire.messages import Message, rpc
@@ -28,6 +29,8 @@ T = TypeVar("T")
 _START_SECONDS = 15
 _CHILD_START_SECONDS = 90
 _SMALL_TRIGGER_BYTES = 4 << 20
+# The streams of text on one connection. Proxies allow about 100 streams, and calls need some too.
+_READERS = 80
 
 # Awaits the end of a run on behalf of the current method, if there is one.
 Watch = Callable[[str, Awaitable[Any]], Awaitable[Any]]
@@ -75,7 +78,7 @@ class ClusterTransport:
     async def check_run(self, run_id: str, request: Request) -> None:
         run = await thread.on_wire(self._client().ask("GetCall", run_id=run_id))
         if (run.workflow, run.key) != (self._workflow_of(request), request.input["key"]):
-            raise ClusterError(f"the run {run_id} is no call of {request.method.title} for this key")
+            raise ClusterError(f"the run {run_id} is not a call of {request.method.title} for this key")
 
     async def output(self, run_id: str) -> dict[str, Any]:
         return await thread.on_wire(self._client().output(run_id, b"", _current_watch()))
@@ -157,6 +160,7 @@ def _child_key(parent: Parent, request: Request) -> str:
     if parent.is_hook:  # only some attempts run a hook, so its calls are always new
         return str(uuid.uuid4())
     text = json.dumps({name: value for name, value in request.input.items() if name != "hints"}, sort_keys=True)
+    text += request.idempotency_key or ""
     return f"{parent.child_index}-{hashlib.sha256(text.encode()).hexdigest()[:32]}"
 
 
@@ -164,7 +168,9 @@ class _Client:
     """The state of a caller in the thread of the connections."""
 
     def __init__(self, settings: Settings) -> None:
-        self._nodes = Nodes(settings)
+        self._addresses = Addresses(settings)
+        self._nodes = Nodes(self._addresses)
+        self._readers = {self._nodes: 0}  # the open streams of text, by connection
         self._results = Results(self._nodes)
         # The newest unanswered trigger of each key. Concurrent triggers could overtake each other.
         self._lines: dict[tuple[str, str], asyncio.Task[tuple[str, bytes]]] = {}
@@ -211,10 +217,14 @@ class _Client:
         return dict(json.loads(task.output or "{}"))
 
     async def read_text(self, run_id: str, reader: TextReader, watch: Watch) -> None:
+        nodes = next((one for one, count in self._readers.items() if count < _READERS), None) or Nodes(self._addresses)
+        self._readers[nodes] = self._readers.get(nodes, 0) + 1
         try:
-            await watch(run_id, self._nodes.retry(reader.read_from, patience=PATIENCE_SECONDS))
+            await watch(run_id, nodes.retry(reader.read_from, patience=PATIENCE_SECONDS))
         except ClusterError as error:
             raise cannot_wait(run_id, error) from None
+        finally:
+            self._readers[nodes] -= 1
 
     async def ask(self, name: str, **fields: Any) -> Message:
         return await _plain_errors(self._nodes.call(name, patience=_START_SECONDS, **fields))

@@ -93,8 +93,8 @@ def describe_too_large(size: int, limit: str) -> str:
 
 
 # Package internal/taskerror of the node describes this format.
-_MARK = "\n    at limpet: code={} bytes={}"
-_MARK_PATTERN = re.compile(r"\n    at limpet: code=([\w.-]{1,64}) bytes=(\d{1,9})\Z")
+_MARK = "\n    at limpet: code={} bytes={}+{}"
+_MARK_PATTERN = re.compile(r"\n    at limpet: code=([\w.-]{1,64}) bytes=(\d{1,9})\+(\d{1,9})\Z")
 # Nodes cut off a longer error, and its mark with it.
 _MAX_MESSAGE_BYTES = 256 << 10
 _MAX_STACK_BYTES = 32 << 10
@@ -107,14 +107,16 @@ def mark_error(message: str, code: str = CRASH, stack: str = "") -> str:
         data = text.replace("\0", "\\0").encode(errors="backslashreplace")
         return data[:limit].decode(errors="ignore") + (" (cut off)" if len(data) > limit else "")
 
-    message = clean(message, _MAX_MESSAGE_BYTES)
-    return message + (stack and "\n" + clean(stack, _MAX_STACK_BYTES)) + _MARK.format(code, len(message.encode()))
+    message, stack = clean(message, _MAX_MESSAGE_BYTES), stack and "\n" + clean(stack, _MAX_STACK_BYTES)
+    return message + stack + _MARK.format(code, len(message.encode()), len(stack.encode()))
 
 
 def read_marked_error(run_id: str, text: str) -> CallError | None:
     """Returns the error in a text from `mark_error`, or None for any other text."""
     mark = _MARK_PATTERN.search(text)
-    return mark and CallError(run_id, "FAILED", text.encode()[: int(mark[2])].decode(errors="replace"), mark[1])
+    if not mark or len(data := text[: mark.start()].encode()) != int(mark[2]) + int(mark[3]):
+        return None
+    return CallError(run_id, "FAILED", data[: int(mark[2])].decode(errors="replace"), mark[1])
 
 
 def guess_error(run_id: str, text: str) -> CallError:

@@ -75,6 +75,7 @@ class Attempt:
         self.sdk_context: Any = None
         self.task: asyncio.Task[None] | None = None
         self.has_ended = False
+        self.has_discarded_text = False
         self._unconfirmed = 0
 
     @property
@@ -94,6 +95,7 @@ class Attempt:
 
     async def stream(self, text: str) -> None:
         if self.is_cancelled or self.has_ended:
+            self.has_discarded_text = True
             return
         self.assignment.add_text(text)
         self._unconfirmed += max(len(text), _UNCONFIRMED_CHARACTERS // 1000)
@@ -142,6 +144,7 @@ class Executor:
         self._mailbox = thread.Mailbox(asyncio.get_running_loop())
         self._latest: dict[str, Attempt] = {}  # by task run; it belongs to the thread of the connections
         self._has_stopped = False
+        self._context = contextvars.copy_context()  # what the program and its lifespan have set
         _worker_loops.add(asyncio.get_running_loop())
 
     def receive(self, action: Message) -> None:
@@ -156,7 +159,7 @@ class Executor:
         if target is None:
             if action.action_type == START:
                 self.link.send_later(self.link.report(action, STARTED))
-            self._mailbox.post(lambda: self.bridge().execute(action))
+            self._mailbox.post(self._context.copy().run, lambda: self.bridge().execute(action))
             return
         attempt = self._latest[action.task_run_external_id] = Attempt(self, Assignment(self.link, action), target)
         self._mailbox.post(self._start, attempt)
@@ -194,13 +197,14 @@ class Executor:
             del self._latest[attempt.task_run_id]
 
     def _start(self, attempt: Attempt) -> None:
-        attempt.task = asyncio.get_running_loop().create_task(self._execute(attempt), context=contextvars.Context())
+        attempt.task = asyncio.get_running_loop().create_task(self._execute(attempt), context=self._context.copy())
         self.tasks.add(attempt.task)
         attempt.task.add_done_callback(self.tasks.discard)
 
     async def _execute(self, attempt: Attempt) -> None:
         try:
-            attempt.assignment.finish(COMPLETED, await self._run(attempt))
+            output = await self._run(attempt)
+            attempt.assignment.finish(None if attempt.has_discarded_text else COMPLETED, output)
         except GeneratorExit:
             raise
         except BaseException as error:

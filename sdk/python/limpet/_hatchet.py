@@ -9,6 +9,7 @@ import contextlib
 import inspect
 import json
 import uuid
+import weakref
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from importlib import metadata
 from typing import TYPE_CHECKING, Any
@@ -309,7 +310,8 @@ class Bridge:
             scope.sdk_action = action = f"limpet/{uuid.uuid4()}"
             variables.workflow_spawn_indices[action] = scope.next_child_index()
             scope.next_child_index = lambda: _take_position(action)
-            scope.on_end = lambda: variables.workflow_spawn_indices.pop(action, None)
+            # Background work keeps the scope. If its numbers began again, it would get the children of the method.
+            weakref.finalize(scope, variables.workflow_spawn_indices.pop, action, None)
         variables.ctx_action_key.set(scope.sdk_action)
         variables.ctx_hatchet_context.set(context)
         variables.ctx_workflow_run_id.set(attempt.run_id)

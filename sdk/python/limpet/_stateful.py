@@ -83,8 +83,10 @@ class Stateful:
         except UnicodeEncodeError as error:
             raise ValueError(f"text has the lone surrogate {text[error.start]!r}: must be Unicode text") from None
         scope = current_scope()
-        if scope and not scope.is_open:
-            _log.warn_once(f"{type(self).__name__} streams text from a task that has outlived its call; nobody gets it")
+        if scope and not scope.is_open and scope.key == self.key and isinstance(self, scope.cls.type):
+            _log.warn_once(
+                f"{type(self).__name__} streams from a task that has outlived its call; the text is discarded"
+            )
         elif text:
             await self._limpet_task.stream(text)
 

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 class Chunk:
     """Streamed text. If `restart` is true, the method has started again: discard the earlier text.
 
-    `missing` is the number of chunks before this one that were lost. Only workers of release 0.1.0 lose chunks.
+    `missing` is the number of chunks before this one that were lost.
     """
 
     text: str
@@ -58,9 +58,7 @@ class Scope:
     task: Task | None  # None while close runs outside of a call
     is_hook: bool
     next_child_index: Callable[[], int]
-    # The adapter for the published SDK sets these two.
-    sdk_action: str = ""
-    on_end: Callable[[], object] | None = None
+    sdk_action: str = ""  # the adapter for the published SDK sets it
     _pid: int | None = field(default_factory=os.getpid)
 
     @property
@@ -88,8 +86,6 @@ def open_scope(cls: "Class", key: str, task: Task | None, *, is_hook: bool) -> I
         scope._pid = None
         with contextlib.suppress(ValueError):  # the garbage collector ends an abandoned method in another context
             _scope.reset(token)
-        if scope.on_end:
-            scope.on_end()
 
 
 def holds_key(cls: "Class", key: str) -> bool:

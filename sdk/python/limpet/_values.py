@@ -20,15 +20,18 @@ import uuid
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping
 from datetime import datetime
+from enum import Enum
 from typing import Any, NamedTuple
 
 from pydantic import BaseModel, TypeAdapter, ValidationError
+from pydantic_core import to_jsonable_python
 
 Hints = dict[str, Any]
 
 _BYTES = "$limpet.bytes"
 _SCALARS = (str, int, bool, type(None))
 _SEQUENCES = (list, tuple, deque)
+_CONTAINERS = (Mapping, *_SEQUENCES, set, frozenset)
 _UNKNOWN: Any = object()  # stands for the arrival of a value that only the receiver can judge
 
 
@@ -63,8 +66,9 @@ class Codec:
 
     def decode(self, data: Any, hints: Hints) -> Any:
         text = json.dumps(data)
-        if f'"{_BYTES}"' in text:  # pydantic's JSON has no way to arbitrary bytes
-            value = self._adapter.validate_python(json.loads(text, object_hook=_read_bytes), strict=False)
+        # pydantic's JSON can't express arbitrary bytes.
+        if f'"{_BYTES}"' in text and (with_bytes := json.loads(text, object_hook=_read_bytes)) != data:
+            value = self._adapter.validate_python(with_bytes, strict=False)
         else:
             value = self._adapter.validate_json(text)
         if paths := hints.get("base64"):
@@ -108,8 +112,16 @@ class Codec:
 
     def _check(self, value: Any, encoded: Encoded, arrived: Any) -> Encoded:
         comparison = _Comparison(self._root)
-        comparison.compare(value, arrived, "", is_validated=False)
+        is_same = type(value) in _SCALARS and type(arrived) is type(value) and arrived == value
+        comparison.compare(value, arrived, "", is_validated=not is_same and self._accepts_unchanged(value))
         return Encoded(encoded.json, {**encoded.hints, "unset": comparison.unset}) if comparison.unset else encoded
+
+    def _accepts_unchanged(self, value: Any) -> bool:
+        """Reports whether the value has the annotated type, so that the annotation asks for no change."""
+        try:
+            return isinstance(value, BaseModel) or bool(self._adapter.validate_python(value, strict=True) == value)
+        except (ValueError, TypeError):
+            return False
 
 
 def explain(root: str, error: ValidationError) -> str:
@@ -144,37 +156,39 @@ class _Comparison:
         self._root = root
 
     def compare(self, sent: Any, got: Any, path: str, *, is_validated: bool) -> None:
-        """Outside of models, the receiver's validators see a value first, so they may change it."""
+        """If the value isn't validated yet, the receiver's annotation may convert it."""
+        must_match = is_validated and got is not _UNKNOWN
         if type(sent) in _SCALARS or (type(sent) is float and math.isfinite(sent)):
-            if is_validated and got != sent and type(got) in (*_SCALARS, float):
-                raise self._changed(path, f"is {sent!r:.100}, but would arrive as {got!r:.100}")
+            if must_match and got != sent:
+                raise self._differs(path, sent, got)
         elif isinstance(sent, float) and not math.isfinite(sent):
-            if str(got) != str(float(sent)):
-                raise self._changed(path, f"is {sent}: must be a finite number, because JSON has no others")
+            raise self._changed(path, f"is {sent}: must be a finite number, because JSON has no others")
         elif hasattr(type(sent), "get_secret_value"):
             if not hasattr(got, "get_secret_value") or got.get_secret_value() != sent.get_secret_value():
                 raise self._changed(
                     path, "is a secret, and would arrive as asterisks: send a str, which runs will show"
                 )
-        elif (fields := _fields(sent)) is not None:
-            self._compare_fields(sent, fields, got, path)
-        elif isinstance(sent, (Mapping, *_SEQUENCES, set, frozenset)):
-            self._compare_items(sent, got, path, is_validated=is_validated)
-        elif got is not _UNKNOWN and type(got) not in (*_SCALARS, float, list, dict) and not _is_equal(sent, got):
-            raise self._changed(path, f"is {sent!r:.100}, but would arrive as {got!r:.100}")
-
-    def _compare_fields(self, sent: Any, fields: dict[str, Any], got: Any, path: str) -> None:
-        arrived = _fields(got)
-        if arrived is not None and _class_name(got) != _class_name(sent):
+        elif _has_named_class(sent) and _has_named_class(got) and _class_name(got) != _class_name(sent):
             raise self._changed(
                 path,
                 f"is a {type(sent).__name__}, but would arrive as a {type(got).__name__}: "
                 "annotate its own class, and give the classes of a union a field that tells them apart",
             )
+        elif must_match and not _has_same_shape(sent, got):
+            raise self._differs(path, sent, got)
+        elif (fields := _fields(sent)) is not None:
+            self._compare_fields(sent, fields, got, path)
+        elif isinstance(sent, _CONTAINERS):
+            self._compare_items(sent, got, path, is_validated=is_validated)
+        elif (must_match or type(got) is type(sent)) and not _is_equal(sent, got):
+            raise self._differs(path, sent, got)
+
+    def _compare_fields(self, sent: Any, fields: dict[str, Any], got: Any, path: str) -> None:
+        arrived, is_validated = _fields(got), hasattr(sent, "__pydantic_validator__")
         if arrived is not None and isinstance(sent, BaseModel) and (unset := fields.keys() - sent.model_fields_set):
             self.unset[path] = sorted(unset)
         for name, item in fields.items():
-            self.compare(item, (arrived or {}).get(name, _UNKNOWN), f"{path}.{name}", is_validated=True)
+            self.compare(item, (arrived or {}).get(name, _UNKNOWN), f"{path}.{name}", is_validated=is_validated)
 
     def _compare_items(self, sent: Any, got: Any, path: str, *, is_validated: bool) -> None:
         if isinstance(sent, Mapping) and _BYTES in sent:
@@ -193,8 +207,26 @@ class _Comparison:
             if type(item) not in _SCALARS or is_validated:
                 self.compare(item, other, f"{path}.{name}", is_validated=is_validated)
 
+    def _differs(self, path: str, sent: Any, got: Any) -> ChangedValueError:
+        return self._changed(path, f"is {sent!r:.100}, but would arrive as {got!r:.100}")
+
     def _changed(self, path: str, problem: str) -> ChangedValueError:
         return ChangedValueError(f"{self._root}{path} {problem}")
+
+
+def _has_named_class(value: Any) -> bool:
+    return isinstance(value, BaseModel | Enum) or dataclasses.is_dataclass(value) or hasattr(value, "_asdict")
+
+
+def _has_same_shape(sent: Any, got: Any) -> bool:
+    """Compares what the comparison of single fields and items would miss."""
+    if isinstance(sent, set | frozenset) and isinstance(got, set | frozenset):
+        return sent == got
+    if isinstance(sent, _CONTAINERS):
+        return isinstance(got, _CONTAINERS) and (
+            len(got) == len(sent) or (isinstance(got, Mapping) and len(got) < len(sent))
+        )
+    return _fields(sent) is None or got is not None
 
 
 def _class_name(value: Any) -> tuple[str, str]:
@@ -203,6 +235,13 @@ def _class_name(value: Any) -> tuple[str, str]:
 
 
 def _is_equal(sent: Any, got: Any) -> bool:
+    if isinstance(sent, Iterator):
+        return True
+    if type(got) in (*_SCALARS, float, list, dict):  # it has arrived as its JSON, unless a default has replaced it
+        try:
+            return bool(got == to_jsonable_python(sent))
+        except ValueError:  # only its annotation knows how to encode it
+            return got is not None
     if type(sent) is type(got) and type(sent).__hash__ is object.__hash__:
         return True  # the type has no idea of equality
     if isinstance(sent, datetime) and isinstance(got, datetime) and sent.tzinfo and got.tzinfo:
@@ -272,6 +311,8 @@ def _restore_bytes(data: Any, path: list[str | int], hidden: dict[str, bytes], u
 
 
 def _read_bytes(found: dict[str, Any]) -> Any:
+    if found.get(_BYTES) is True and isinstance(found.get("data"), list):  # a Buffer of Node.js
+        return bytes(found["data"])
     return base64.b64decode(found[_BYTES], validate=True) if _BYTES in found else found
 
 

@@ -223,10 +223,13 @@ class Worker:
             await link.serve(offer, opened, executor.receive)
 
         self._is_registering = True
-        serving, sweeping = asyncio.create_task(thread.on_wire(serve())), asyncio.create_task(_sweep(instances))
+        # It is no task, so it goes on when asyncio.run cancels all tasks, for example after sys.exit.
+        serving = asyncio.wrap_future(thread.submit(serve()))
+        sweeping = asyncio.create_task(_sweep(instances))
         unsaved: int | None = None
         try:
-            await _first(serving, self._must_stop.wait())
+            with contextlib.suppress(asyncio.CancelledError):  # it is one more reason for the hand-over
+                await _first(serving, self._must_stop.wait())
             if not serving.done() and link.worker_id:
                 unsaved = await self._hand_over(executor, instances, serving)
         finally:
@@ -246,9 +249,9 @@ class Worker:
         return unsaved
 
     async def _hand_over(
-        self, executor: Executor, instances: list[Instances], serving: asyncio.Task[None]
+        self, executor: Executor, instances: list[Instances], serving: asyncio.Future[None]
     ) -> int | None:
-        """Drains this worker. It returns the number of keys that were not saved, or None if no node has told it."""
+        """Drains this worker. It returns the number of keys that were not saved, or None if no node has answered."""
         _log.info(f"handing over the keys, for up to {self._drain_seconds:.0f} s")
 
         def has_nothing_to_lose() -> bool:
@@ -316,7 +319,7 @@ async def _open_lifespan(lifespan: Lifespan | None) -> AsyncIterator[Any]:
             await anext(steps, None)
 
 
-async def _first(task: asyncio.Task[Any], other: Awaitable[Any]) -> None:
+async def _first(task: asyncio.Future[Any], other: Awaitable[Any]) -> None:
     """Waits until a task or some other work has ended. Only the other work is cancelled."""
     waiting = asyncio.ensure_future(other)
     try:

@@ -44,7 +44,9 @@ class Call(Generic[R]):
 
     def result(self) -> R:
         """Waits for the result. It raises `CallError` if the run has failed or was cancelled."""
-        return _wait(self._call._transport, self._call.result())
+        remote, transport = self._call._remote, self._call._transport
+        remote.refuse_own_key()
+        return cast(R, remote.method.decode_result(_wait(transport, transport.output(self.run_id))))
 
     def cancel(self) -> None:
         """Cancels the call, unless it has ended."""
@@ -54,12 +56,17 @@ class Call(Generic[R]):
 def call(method: Callable[P, Coroutine[Any, Any, R]], /, *args: P.args, **kwargs: P.kwargs) -> R:
     """Calls the method of a key, and returns its result."""
     remote = _call.as_remote(method)
-    return cast(R, _wait(remote.declaration.transport(), remote(*args, **kwargs)))
+    remote.refuse_own_key()
+    # The user's validators must run in this thread, and not in the one that has the connections.
+    request, transport = remote.request(remote.method.encode_argument(args, kwargs)), remote.declaration.transport()
+    return cast(R, remote.method.decode_result(_wait(transport, transport.call(request))))
 
 
 def start(method: Callable[P, Coroutine[Any, Any, R]], /, *args: P.args, **kwargs: P.kwargs) -> Call[R]:
     """Like `limpet.start`."""
-    return Call(_wait(_call.as_remote(method).declaration.transport(), _call.start(method, *args, **kwargs)))
+    remote = _call.as_remote(method)
+    request, transport = remote.request(remote.method.encode_argument(args, kwargs)), remote.declaration.transport()
+    return Call(_call.Call(remote, transport, _wait(transport, transport.start(request))))
 
 
 def attach(method: Callable[..., Coroutine[Any, Any, R]], run_id: str, /) -> Call[R]:

@@ -99,7 +99,7 @@ class Notes(limpet.Stateful):
 
     @limpet.method(save=True)
     async def give(self, value: Any) -> str:
-        return value
+        return "\ud83d" if value == "half of a character" else value
 
     async def forward(self, key: str) -> list[str]:
         return await Notes.key(key).add("forwarded")
@@ -259,7 +259,7 @@ async def test_cancelled_call_with_save_leaves_nothing_in_memory() -> None:
         assert await Notes.key("a").add("2") == ["2"]
 
 
-@pytest.mark.parametrize("result", [17, "\ud83d"])
+@pytest.mark.parametrize("result", [17, "half of a character"])
 async def test_result_that_cannot_be_sent_is_not_saved(result: Any) -> None:
     async with FakeCluster(app):
         await fails(Notes.key("a").give(result), "Notes.give")
@@ -334,3 +334,41 @@ async def test_cancelled_error_of_a_background_task_is_an_ordinary_failure() -> 
         world.failures["close"] = [asyncio.CancelledError()]
         await cluster.release(Notes, "a")
     assert world.events == ["load a", "close a", "load a", "add a", "save a", "save a", "close a"]
+
+
+async def test_idempotency_key_attach_and_cancel() -> None:
+    async with FakeCluster(app):
+        add = Notes.key("a", idempotency_key="1").add
+        first, second = await limpet.start(add, "wait"), await limpet.start(add, "wait")
+        with pytest.raises(limpet.ClusterError, match="had another input"):
+            await add("other")
+        with pytest.raises(limpet.ClusterError, match="not a call of Notes.add for this key"):
+            await limpet.attach(Notes.key("b").add, first.run_id)
+        await world.entered.wait()
+        await (await limpet.attach(add, second.run_id)).cancel()
+        with pytest.raises(limpet.CallError) as failure:
+            await first.result()
+        assert failure.value.code == "limpet.cancelled"
+        assert await Notes.key("a").add("next") == ["wait", "next"]
+
+
+@pytest.mark.parametrize(
+    ("error", "code", "reason"),
+    [
+        (limpet.AppError("sold_out", "no seats\nare left"), "sold_out", "no seats\nare left"),
+        (ValueError("two\nlines"), "limpet.crash", "ValueError: two\nlines"),
+        (SystemExit(2), "limpet.crash", "RuntimeError: the code has tried to end the process: SystemExit: 2"),
+    ],
+)
+async def test_code_and_reason(error: BaseException, code: str, reason: str) -> None:
+    world.failures["add"] = [error]
+    async with FakeCluster(app):
+        with pytest.raises(limpet.CallError) as failure:
+            await Notes.key("a").add("1")
+    assert (failure.value.code, failure.value.reason) == (code, reason)
+
+
+@pytest.mark.parametrize("code", ["", "two words", "limpet.timeout", "x" * 65, 7])
+def test_wrong_code(code: Any) -> None:
+    with pytest.raises(ValueError, match="must have 1 to 64 of the characters"):
+        limpet.AppError(code, "text")

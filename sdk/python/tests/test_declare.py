@@ -138,3 +138,41 @@ def test_missing_token_names_the_file_of_variables(monkeypatch: pytest.MonkeyPat
     monkeypatch.delenv("HATCHET_CLIENT_TOKEN", raising=False)
     with pytest.raises(limpet.ClusterError, match=re.escape(".limpet-dev/env")):
         limpet.App().worker("chat-1")
+
+
+async def test_method_that_overrides_another_keeps_its_options() -> None:
+    app, saves = limpet.App(), []
+
+    class Base(limpet.Stateful):
+        async def save(self) -> None:
+            saves.append(self.key)
+
+        @limpet.method(save=True)
+        async def add(self) -> None: ...
+
+    @app.stateful()
+    class Child(Base):
+        async def add(self) -> None: ...
+
+    async with FakeCluster(app):
+        await Child.key("k").add()
+        assert saves == ["k"]
+
+
+NOTEBOOK_CELL = """
+@app.stateful()
+class Cell(limpet.Stateful):
+    async def get(self, later: "Later") -> int:
+        return later.number + {}
+
+@dataclasses.dataclass
+class Later:
+    number: int
+"""
+
+
+async def test_notebook_runs_a_cell_again_whose_annotation_is_defined_later() -> None:
+    names: dict[str, Any] = {"__name__": "__main__", "app": limpet.App(), "limpet": limpet}
+    exec("import dataclasses" + NOTEBOOK_CELL.format(1) + NOTEBOOK_CELL.format(2), names)
+    async with FakeCluster(names["app"]):
+        assert await names["Cell"].key("k").get(names["Later"](10)) == 12

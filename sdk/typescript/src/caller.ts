@@ -19,7 +19,7 @@ export interface Chunk {
   readonly text: string;
   /** True if the method starts again: discard the earlier text. The text of this chunk is empty. */
   readonly restart: boolean;
-  /** The number of chunks before this one that were lost, if any. Only workers of release 0.1.0 lose chunks. */
+  /** The number of chunks before this one that were lost, if any. */
   readonly missing?: number;
 }
 

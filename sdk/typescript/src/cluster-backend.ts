@@ -9,6 +9,7 @@ import { adapterIfUsed } from './sdk.js';
 import { qualify, type Settings } from './settings.js';
 import { traceMetadata } from './tracing.js';
 import { decodeValue, type Envelope, parseJson } from './values.js';
+import { Addresses } from './wire/addresses.js';
 import { kinds } from './wire/call-stream.js';
 import { decodeResponse, encodeRequest, hasCode, RpcError } from './wire/connection.js';
 import type { WorkflowRunEvent } from './wire/generated.js';
@@ -21,6 +22,8 @@ import { workflowName } from './workflows.js';
 const startMs = 15_000;
 const childStartMs = 90_000;
 const smallTriggerBytes = 4 << 20;
+/** The streams of text on one connection. Proxies allow about 100 streams, and calls need some too. */
+const maxReaders = 80;
 
 /** Parent is the task whose child a call is. */
 export interface Parent {
@@ -36,13 +39,18 @@ export interface Parent {
 interface Trigger {
   readonly request: Request;
   readonly encoded: Buffer;
-  readonly deadline: number;
+  /** Undefined if no earlier trigger of the key delays this one. Then its time begins when it is sent. */
+  readonly waitsSince: number | undefined;
+  readonly patienceMs: number;
   readonly signals: readonly AbortSignal[];
 }
 
 /** ClusterBackend carries calls to a real cluster. Inside a task, a call is a child run, to which the task lends slots. */
 export class ClusterBackend implements Backend {
+  readonly #addresses: Addresses;
   readonly #nodes: Nodes;
+  /** The open streams of text on each connection. */
+  readonly #readers: { readonly nodes: Nodes; count: number }[];
   readonly #results: Results;
   /** Concurrent triggers could overtake each other, so each one waits for the previous trigger of its key. */
   readonly #lines = new KeyQueue();
@@ -50,9 +58,11 @@ export class ClusterBackend implements Backend {
 
   constructor(
     private readonly settings: Settings,
-    log: Log,
+    private readonly log: Log,
   ) {
-    this.#nodes = new Nodes(settings, log);
+    this.#addresses = new Addresses(settings);
+    this.#nodes = new Nodes(this.#addresses, log);
+    this.#readers = [{ nodes: this.#nodes, count: 0 }];
     this.#results = new Results(this.#nodes);
   }
 
@@ -76,7 +86,7 @@ export class ClusterBackend implements Backend {
     const asking = this.#nodes.call('GetCall', { runId }, { patienceMs: startMs });
     const run = await publicly(`can't attach to the run ${runId}`, untilAborted(asking, signalsOf(address)));
     if (run.workflow !== this.#workflowOf(address) || run.key !== address.key) {
-      throw new ClusterError(`the run ${runId} is no call of ${address.method.title} for this key`, 404);
+      throw new ClusterError(`the run ${runId} is not a call of ${address.method.title} for this key`, 404);
     }
     return this.#callOf(runId, address);
   }
@@ -109,9 +119,15 @@ export class ClusterBackend implements Backend {
       childIndex: parent?.takeChildIndex(),
       childKey: parent && (parent.isHook ? randomUUID() : nextChildKey(parent.execution, request)),
     });
-    const deadline = performance.now() + (parent ? childStartMs : startMs);
-    const trigger = { request, encoded, deadline, signals: signalsOf(request) };
     const line = `${definition.name}/${key}`;
+    const waitsSince = this.#lines.isBusy(line) ? performance.now() : undefined;
+    const trigger = {
+      request,
+      encoded,
+      waitsSince,
+      patienceMs: parent ? childStartMs : startMs,
+      signals: signalsOf(request),
+    };
     // The answer to triggerAndWait can come late, which would delay the next trigger of the key.
     const sending = this.#lines.run(line, (isLast) => this.#send(trigger, isAwaited && isLast));
     return publicly(`can't call ${method.title}`, untilAborted(sending, trigger.signals));
@@ -122,7 +138,10 @@ export class ClusterBackend implements Backend {
     waits: boolean,
   ): Promise<[string, (Uint8Array | undefined)?]> {
     // In a long line, the time counts from the latest trigger that the cluster has accepted.
-    const deadline = Math.max(trigger.deadline, this.#acceptedAt + startMs);
+    const deadline = Math.max(
+      (trigger.waitsSince ?? performance.now()) + trigger.patienceMs,
+      this.#acceptedAt + startMs,
+    );
     const { idempotencyKey } = request;
     this.#results.keepOpen();
     for (let pauseMs = 100; ; pauseMs = Math.min(2 * pauseMs, 2000)) {
@@ -189,11 +208,18 @@ export class ClusterBackend implements Backend {
     });
     const stop = new AbortController();
     const { signal } = stop;
-    const read = () => this.#nodes.retry((connection) => reader.readFrom(connection, signal), { patienceMs, signal });
+    const group = this.#readers.find(({ count }) => count < maxReaders) ?? {
+      nodes: new Nodes(this.#addresses, this.log),
+      count: 0,
+    };
+    if (!this.#readers.includes(group)) this.#readers.push(group);
+    group.count++;
+    const read = () => group.nodes.retry((connection) => reader.readFrom(connection, signal), { patienceMs, signal });
     let hasEnded = false;
     const reading = watch(runId, address, (signals) => untilAborted(read(), signals));
     const end = () => {
       hasEnded = true;
+      group.count--;
       wake();
     };
     void reading.then(end, end);
@@ -270,8 +296,8 @@ const callCounts = new WeakMap<object, Map<string, number>>();
  * same call. The key must stay the same in all releases, because an attempt can be repeated after an upgrade.
  * Calls in hooks don't use it: each `load` must read the store again, and each `save` must write again.
  */
-function nextChildKey(execution: object, { definition, method, key, input }: Request): string {
-  const call = JSON.stringify([definition.name, method.name, key, input]);
+function nextChildKey(execution: object, { definition, method, key, input, idempotencyKey }: Request): string {
+  const call = JSON.stringify([definition.name, method.name, key, input]) + (idempotencyKey ?? '');
   const hash = createHash('sha256').update(call).digest('base64url');
   const counts = callCounts.get(execution) ?? new Map<string, number>();
   const count = (counts.get(hash) ?? 0) + 1;

@@ -84,7 +84,8 @@ export class BadArgumentError extends NonRetryableError {}
 /** CircleError reports that a method has stopped waiting for a call, because that call could never have begun. */
 export class CircleError extends CallError {
   constructor(runId: string, keys: readonly string[]) {
-    const advice = 'the calls of a key run one at a time, so start one of the calls without waiting for its result';
+    const advice =
+      "the calls of a key run one at a time, so make one of the calls with .start(), and don't ask for its result";
     super(runId, 'FAILED', `these keys wait for each other: ${keys.join(' -> ')}; ${advice}`, codes.circle);
   }
 }
@@ -124,7 +125,7 @@ export function describeTooLarge(size: number, limit: string): string {
 }
 
 // Package internal/taskerror of the node describes the mark. Nodes cut off a longer error, and its mark with it.
-const markPattern = /\n {4}at limpet: code=([\w.-]{1,64}) bytes=(\d{1,9})$/;
+const markPattern = /\n {4}at limpet: code=([\w.-]{1,64}) bytes=(\d{1,9})\+(\d{1,9})$/;
 const maxMessageBytes = 256 << 10;
 const maxStackBytes = 32 << 10;
 
@@ -134,14 +135,16 @@ export function markError(message: string, code: string = codes.crash, stack = '
     const data = Buffer.from(text.replaceAll('\0', '\\0'));
     return data.toString('utf8', 0, limit) + (data.length > limit ? ' (cut off)' : '');
   };
-  const said = clean(message, maxMessageBytes);
-  return `${said}${stack && `\n${clean(stack, maxStackBytes)}`}\n    at limpet: code=${code} bytes=${Buffer.byteLength(said)}`;
+  const [said, trace] = [clean(message, maxMessageBytes), stack && `\n${clean(stack, maxStackBytes)}`];
+  return `${said}${trace}\n    at limpet: code=${code} bytes=${Buffer.byteLength(said)}+${Buffer.byteLength(trace)}`;
 }
 
 /** readMarkedError returns the error in a text from markError, or undefined for any other text. */
 export function readMarkedError(runId: string | undefined, text: string): CallError | undefined {
-  const [, code, length] = markPattern.exec(text) ?? [];
-  return code ? new CallError(runId, 'FAILED', Buffer.from(text).toString('utf8', 0, Number(length)), code) : undefined;
+  const mark = markPattern.exec(text);
+  const data = Buffer.from(text.slice(0, mark?.index));
+  if (!mark || data.length !== Number(mark[2]) + Number(mark[3])) return undefined;
+  return new CallError(runId, 'FAILED', data.toString('utf8', 0, Number(mark[2])), mark[1]);
 }
 
 /** guessError returns the error in the text of a failed run, for the cases in which no node can describe it. */

@@ -19,7 +19,7 @@ import { workflowName } from './workflows.js';
 /** `stream` waits for the cluster after this much text. Each chunk counts as at least a thousandth of it. */
 const maxUnconfirmedLength = 1 << 20;
 
-/** Handler is what an action executes: a method, or else the free run of the class. */
+/** Handler maps an action to a method, or to the free run of the class. */
 export interface Handler {
   readonly space: string;
   readonly instances: Instances;

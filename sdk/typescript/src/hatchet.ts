@@ -11,7 +11,7 @@ import type * as Workers from '@hatchet-dev/typescript-sdk/v1/client/worker/work
 import type * as Parents from '@hatchet-dev/typescript-sdk/v1/parent-run-context-vars';
 import type { Request } from './caller.js';
 import type { Parent } from './cluster-backend.js';
-import { guessError, messageOf } from './errors.js';
+import { guessError, messageOf, NonRetryableError } from './errors.js';
 import type { Attempt } from './executor.js';
 import { invalid } from './options.js';
 import type { Scope } from './scope.js';
@@ -191,6 +191,19 @@ export class Bridge {
   ) {
     this.#executor = executor ?? withoutSignalListeners(() => new sdk.workers.InternalWorker(client, { name }));
     requireMembers('InternalWorker', this.#executor, ['action_registry', 'slotConfig', 'futures', 'labels', 'client']);
+    const actions = this.#executor.action_registry;
+    for (const [name, task] of Object.entries(actions)) {
+      actions[name] = async (...args: unknown[]) => {
+        try {
+          return await task(...args);
+        } catch (error) {
+          // The executor knows only the SDK's class.
+          throw error instanceof NonRetryableError
+            ? Object.assign(new sdk.NonRetryableError(error.message), { cause: error })
+            : error;
+        }
+      };
+    }
     const sendStepActionEvent = (event: Protocol.StepActionEvent) => {
       const sending = link.report({ ...event, eventTimestamp: undefined });
       link.sendLater(sending);

@@ -11,7 +11,7 @@ import { type Envelope, encodeValue, parseArgument } from './values.js';
 /** freeRetries is how often a failed free run is tried again. */
 export const freeRetries = 3;
 
-/** A task waits at least this long for code whose own task has ended. Then the instance is replaced. */
+/** A task waits at least this long for code whose own task has ended. Then the instance is replaced. It also limits close. */
 const stalledSeconds = 20;
 /** A call waits this long for a hook. A load goes on after its call has ended, so that the next call finds the instance. */
 const stalledHookSeconds = 10 * 60;
@@ -146,7 +146,7 @@ export class Instances {
       const seconds = Math.max(stalledSeconds, kind === 'call' ? entry.running.patienceSeconds : 0);
       if (Date.now() - entry.running.stalledSince < seconds * 1000) return;
       const error = new Error(
-        `${this.#name(task.key)} is replaced, because its code doesn't return after its call has ended`,
+        `${this.#name(task.key)} is replaced: a method or hook is still running ${seconds} s after its call has ended`,
       );
       this.log.error(`${error.message}; pass this.signal to slow work`);
       entry.isGivenUp = true;
@@ -175,7 +175,7 @@ export class Instances {
     if (old) await this.#close(old);
     if (this.size >= (this.definition.maxKeys ?? Number.POSITIVE_INFINITY)) await this.closeLeftovers();
     const dropText = () =>
-      warnOnce(this.log, `${this.definition.title} streams text outside of its call; nobody gets it`);
+      warnOnce(this.log, `${this.definition.title} streams outside of its call; the text is discarded`);
     const unused = { task: undefined, instance: undefined, running: undefined, isGivenUp: false };
     const entry: Entry = { key, fence, lastUsed: Date.now(), dropText, ...unused };
     this.#entries.set(key, entry);
@@ -208,11 +208,14 @@ export class Instances {
 
   async #close(entry: Entry): Promise<void> {
     if (this.#entries.get(entry.key) !== entry) return;
+    const giveUp = () => entry.running?.giveUp(new Error(`it hasn't returned within ${stalledSeconds} s`));
+    const timer = setTimeout(giveUp, stalledSeconds * 1000).unref();
     try {
       await this.#during(entry, undefined, 'hook', () => entry.instance?.close?.());
     } catch (cause) {
       this.#reportFailure('close', entry, cause);
     }
+    clearTimeout(timer);
     this.#entries.delete(entry.key);
   }
 

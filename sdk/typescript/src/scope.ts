@@ -1,4 +1,4 @@
-import { AsyncLocalStorage } from 'node:async_hooks';
+import { AsyncLocalStorage, executionAsyncId, executionAsyncResource } from 'node:async_hooks';
 import { randomInt } from 'node:crypto';
 import type { Definition } from './definition.js';
 import type { Context } from './sdk-types.js';
@@ -57,6 +57,18 @@ export function currentScope(): Scope | undefined {
 /** outsideOfScopes calls fn as if no method had started it. */
 export function outsideOfScopes<T>(fn: () => T): T {
   return storage.run(undefined as never, fn);
+}
+
+/**
+ * isLateWork reports whether the calling code is a timer or a promise of a method or hook of this key that has returned.
+ * A callback of a socket or a process doesn't count: it has the scope that opened its source, whoever has registered it.
+ */
+export function isLateWork(instance: object, key: string): boolean {
+  const scope = currentScope();
+  if (!scope?.hasEnded || scope.key !== key || !(instance instanceof scope.definition.type)) return false;
+  return (
+    executionAsyncId() === 0 || ['Promise', 'Timeout', 'Immediate'].includes(executionAsyncResource().constructor?.name)
+  );
 }
 
 /** isInsideKey reports whether the calling code is part of an unfinished method or hook of this key. */

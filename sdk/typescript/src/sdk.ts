@@ -3,10 +3,17 @@ import type * as Hatchet from './hatchet.js';
 // This file loads the adapter for the published SDK, so that a program with only classes never loads that SDK.
 
 let loaded: typeof Hatchet | undefined;
+let failure: unknown;
 
 /** adapter returns the adapter. It throws if the SDK is missing, or doesn't fit. */
 export function adapter(): typeof Hatchet {
-  loaded ??= require('./hatchet.js') as typeof Hatchet;
+  if (failure) throw failure; // in some bundles, a second require would return a half-loaded module
+  try {
+    loaded ??= require('./hatchet.js') as typeof Hatchet;
+  } catch (error) {
+    failure = error;
+    throw error;
+  }
   return loaded;
 }
 

@@ -1,4 +1,4 @@
-import { currentScope, type Task } from './scope.js';
+import { isLateWork, type Task } from './scope.js';
 import type { Context } from './sdk-types.js';
 
 /** Binding connects an instance to its key, and to the task that is using the instance. */
@@ -81,7 +81,7 @@ export abstract class Stateful {
     if (typeof text !== 'string')
       throw new TypeError(`stream accepts a string, but got a value of type ${typeof text}`);
     const { task, dropText } = this.#binding;
-    if (!task || currentScope()?.hasEnded) return Promise.resolve(dropText());
+    if (!task || isLateWork(this, this.key)) return Promise.resolve(dropText());
     const sending = task.stream(text);
     sending.catch(() => {}); // the error also fails the call, so a method needn't await this promise
     return sending;

@@ -5,8 +5,8 @@ import { isObject, show } from './options.js';
 
 // A value arrives equal, or an error names its field. What has a method toJSON, such as a Date, arrives as its JSON.
 //
-// A Uint8Array travels as {"$limpet.bytes": BASE64}. Go's bytes are Base64 strings, and the hints beside the value have
-// their paths.
+// A Uint8Array travels as {"$limpet.bytes": BASE64}. A Buffer keeps its usual JSON, which programs of release 0.1.0 read,
+// and gets the member "$limpet.bytes": true. Go's bytes are Base64 strings, and the hints beside the value have their paths.
 
 /** Envelope is the input or the output of a method's run. */
 export interface Envelope {
@@ -16,7 +16,8 @@ export interface Envelope {
 }
 
 const bytesKey = '$limpet.bytes';
-const bufferKey = '$limpet.buffer';
+/** A longer Buffer would not fit into a message as a list of numbers. */
+const maxListedBytes = 1_000_000;
 
 /** Digits stands for a whole number of the JSON text that a number can't hold. */
 class Digits {
@@ -30,11 +31,14 @@ export function encodeValue(value: unknown, root: string, what: string): unknown
     if (typeof item === 'string' || typeof item === 'boolean' || Number.isFinite(item)) return item;
     const original = this[field];
     const path = paths.has(this) ? `${paths.get(this)}.${field}` : root;
+    if (Buffer.isBuffer(original) && original.length <= maxListedBytes)
+      return { ...(item as object), [bytesKey]: true };
     if (types.isUint8Array(original)) {
       const data = Buffer.from(original.buffer, original.byteOffset, original.length).toString('base64');
-      return { [bytesKey]: data, ...(Buffer.isBuffer(original) && { [bufferKey]: true }) };
+      return { [bytesKey]: data, ...(Buffer.isBuffer(original) && { type: 'Buffer' }) };
     }
-    const problem = findProblem(item, original);
+    const isGap = item === undefined && Array.isArray(this);
+    const problem = isGap ? 'is undefined, and would arrive as null' : findProblem(item, original);
     if (problem) throw new TypeError(`${path} ${problem}`);
     paths.set(item, path);
     return item;
@@ -52,12 +56,18 @@ function findProblem(item: unknown, original: unknown): string | undefined {
   if (typeof item === 'bigint') return 'is a BigInt: send it as a string';
   if (typeof item === 'function' || typeof item === 'symbol') return `is a ${typeof item}, which JSON doesn't have`;
   if (item === null) return types.isDate(original) ? 'is an invalid Date' : undefined;
+  if (types.isNumberObject(item) && !Number.isFinite(+item)) return findProblem(+item, item);
   if (!isObject(item) || types.isBoxedPrimitive(item)) return undefined;
   if (bytesKey in item) return `has the key ${bytesKey}, and would arrive as bytes`;
   const type = Object.prototype.toString.call(item).slice('[object '.length, -1);
-  const hasHiddenContent = type !== 'Object' && Object.keys(item).length === 0;
+  const hasHiddenContent = Object.keys(item).length === 0 && (type !== 'Object' || hasGetters(item));
   if (ArrayBuffer.isView(item) || types.isAnyArrayBuffer(item)) return `is a ${type}: binary data must be a Uint8Array`;
   return hasHiddenContent || types.isNativeError(item) ? `is a ${type}, whose entries would be lost` : undefined;
+}
+
+function hasGetters(item: object): boolean {
+  const members = Object.getOwnPropertyDescriptors(Object.getPrototypeOf(item) ?? {});
+  return Object.entries(members).some(([name, { get }]) => get && name !== '__proto__');
 }
 
 /** parseJson is like JSON.parse, but keeps the digits of large whole numbers, so that decodeValue can refuse them. */
@@ -94,10 +104,11 @@ export function decodeValue(envelope: Envelope, root: 'input' | 'output'): unkno
     if (!(bytesKey in value))
       return Object.fromEntries(Object.entries(value).map(([field, item]) => [field, enter(item, field)]));
     const text = value[bytesKey];
+    if (text === true && 'data' in value && Array.isArray(value.data)) return Buffer.from(value.data);
     if (typeof text !== 'string' || text.length % 4 !== 0 || !/^[A-Za-z0-9+/]*={0,2}$/.test(text)) {
       throw new TypeError(`${where()}.${bytesKey} is ${show(text)}: must be Base64`);
     }
-    return bufferKey in value ? Buffer.from(text, 'base64') : toBytes(text);
+    return 'type' in value ? Buffer.from(text, 'base64') : toBytes(text);
   };
   return decode(envelope[root]);
 }

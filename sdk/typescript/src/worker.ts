@@ -223,7 +223,7 @@ export class Worker {
     if (unsaved > 0) throw new Error(`the worker ${this.#offer.name} has stopped; ${message}`);
   }
 
-  /** handOver returns the number of keys that were not saved, or undefined if no node has told it. */
+  /** handOver returns the number of keys that were not saved, or undefined if no node has answered. */
   async #handOver(): Promise<number | undefined> {
     this.#log.info(`handing over the keys, for up to ${this.#drainSeconds} s`);
     const hasNothingToLose = () =>

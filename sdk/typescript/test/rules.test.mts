@@ -1,8 +1,9 @@
 import assert from 'node:assert/strict';
+import { type ChildProcessWithoutNullStreams, spawn } from 'node:child_process';
 import { type TestContext, test } from 'node:test';
 import { setImmediate as settle } from 'node:timers/promises';
 import { NonRetryableError } from '@hatchet-dev/typescript-sdk/v1/index.js';
-import { App, type ClassOptions, Stateful } from 'limpet';
+import { App, AppError, type ClassOptions, Stateful } from 'limpet';
 import { FakeCluster } from 'limpet/testing';
 import { z } from 'zod';
 import { Gate, textsOf } from './support.mjs';
@@ -292,4 +293,78 @@ test('a signal stops the waiting, but not the call', async (t) => {
   await assert.rejects(result, /gone/);
   gate.open();
   assert.equal(await counter.read(), 1);
+});
+
+test('binary data arrives equal, and a Buffer keeps its class', async (t) => {
+  const { counter } = setUp(t);
+  const value = {
+    small: Buffer.from([0, 255]),
+    large: Buffer.alloc(1_000_001, 1),
+    view: Uint8Array.of(1, 2).subarray(1),
+  };
+  assert.deepEqual(await counter.echo(value), value);
+});
+
+for (const [value, problem] of [
+  [{ a: [Number.NaN] }, 'input.a.0 is NaN'],
+  [[1, undefined], 'input.1 is undefined'],
+  [{ when: new Date('never') }, 'input.when is an invalid Date'],
+  [{ samples: Float32Array.of(1) }, 'input.samples is a Float32Array'],
+  [{ pattern: /a/ }, 'input.pattern is a RegExp'],
+  [{ '$limpet.bytes': '' }, 'input has the key $limpet.bytes'],
+] as const) {
+  test(`the sender refuses a value that would change: ${problem}`, async (t) => {
+    const { counter, steps } = setUp(t);
+    await assert.rejects(counter.echo(value), (error: Error) => error.message.includes(problem));
+    assert.deepEqual(steps, []);
+  });
+}
+
+test('an AppError has its code, and is not retried', async (t) => {
+  const { counter, actions, steps } = setUp(t, { methods: { add: { retries: 2 } } });
+  actions.add.push(() => Promise.reject(new AppError('sold_out', 'no seats')));
+  await assert.rejects(counter.add(1), { code: 'sold_out', reason: 'no seats' });
+  assert.deepEqual(steps, ['load', 'add']);
+  assert.throws(() => new AppError('limpet.timeout', ''), /code is 'limpet.timeout'|code is "limpet.timeout"/);
+});
+
+test('an idempotency key starts one run, to which a caller of the same key can attach', async (t) => {
+  const { counters, counter } = setUp(t);
+  const once = counters.key('k', { idempotencyKey: '1' });
+  const { runId } = await once.add.start(1);
+  assert.deepEqual([await once.add(1), await (await counter.add.attach(runId)).result()], [1, 1]);
+  await assert.rejects(once.add(2), /another input/);
+  await assert.rejects(counters.key('other').add.attach(runId), /is not a call of/);
+});
+
+test('a method can stream from a process that load has started, but a timer of load can not stream', async (t) => {
+  const { counter, actions } = setUp(t);
+  let child!: ChildProcessWithoutNullStreams;
+  let ticked = new Gate();
+  actions.load.push((self) => {
+    child = spawn('cat');
+    const timer = setInterval(() => self.stream('late').then(() => ticked.open()), 1);
+    t.after(() => [child.kill(), clearInterval(timer)]);
+  });
+  actions.add.push(async (self) => {
+    child.stdin.write('echo');
+    await new Promise((resolve) => child.stdout.once('data', (data) => resolve(self.stream(String(data)))));
+    ticked = new Gate();
+    await ticked.opened;
+  });
+  assert.deepEqual(await textsOf(await counter.add.start(1)), ['echo']);
+});
+
+test('a close that never returns delays its key by 20 seconds', async (t) => {
+  t.mock.timers.enable({ apis: ['setTimeout'] });
+  const { counters, counter, actions, cluster, steps } = setUp(t);
+  actions.close.push(() => new Gate().opened);
+  await counter.add(1);
+  const later = Promise.all([cluster.release(counters, 'k'), settle().then(() => counter.add(1))]);
+  await settle();
+  t.mock.timers.tick(19_999);
+  await settle();
+  assert.deepEqual(steps, ['load', 'add', 'save', 'close']);
+  t.mock.timers.tick(1);
+  assert.equal((await later)[1], 2);
 });

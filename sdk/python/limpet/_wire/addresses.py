@@ -11,8 +11,10 @@ import urllib.request
 from collections.abc import Iterable
 from http.client import HTTPException
 
+from limpet._errors import ClusterError
 from limpet._settings import Settings, split_address
 from limpet._wire.connection import Code, Connection, Endpoint, RpcError
+from limpet._wire.thread import in_thread
 
 # The next address is tried after this time, while the earlier tries go on.
 _STAGGER_SECONDS = 0.2
@@ -27,6 +29,7 @@ class Addresses:
         self._given = random.sample(settings.addresses, len(settings.addresses))  # so that clients use different nodes
         self._learned: list[str] = []
         self._failed_at: dict[Endpoint, float] = {}
+        self._tls: ssl.SSLContext | None = None
 
     def learn(self, addresses: Iterable[str]) -> None:
         """Sets the addresses that the cluster has named. They come last, because they may be unreachable from here."""
@@ -47,7 +50,7 @@ class Addresses:
     async def connect(self) -> Connection:
         """Returns a connection to the first node that answers. It raises `RpcError` if there is none."""
         errors: dict[str, str] = {}
-        tls = self._settings.tls.context(http2=True) if self._settings.tls else None  # reads renewed files
+        tls = self._read_tls()
         endpoints = await self._resolve([*self._given, *self._learned], errors)
         endpoints.sort(key=lambda endpoint: self._failed_at.get(endpoint, 0))
         tries: set[asyncio.Task[Connection | None]] = set()
@@ -70,6 +73,15 @@ class Addresses:
                     spare.close("another node was faster")
         raise RpcError(Code.UNAVAILABLE, "; ".join(f"{address}: {error}" for address, error in errors.items()))
 
+    def _read_tls(self) -> ssl.SSLContext | None:
+        """Reads renewed files. While they are half written, the earlier ones apply."""
+        try:
+            self._tls = self._settings.tls.context(http2=True) if self._settings.tls else None
+        except ClusterError:
+            if self._tls is None:
+                raise
+        return self._tls
+
     async def _open(self, endpoint: Endpoint, tls: ssl.SSLContext | None, errors: dict[str, str]) -> Connection | None:
         server_name = self._settings.tls.server_name if self._settings.tls else ""
         try:
@@ -89,7 +101,7 @@ class Addresses:
             try:
                 host, port = split_address(address)
                 async with asyncio.timeout(_CONNECT_SECONDS):
-                    found = await asyncio.get_running_loop().getaddrinfo(host, port, type=socket.SOCK_STREAM)
+                    found = await in_thread(lambda: socket.getaddrinfo(host, port, type=socket.SOCK_STREAM))
             except (OSError, ValueError) as error:
                 errors[address] = str(error) or "no answer from DNS"
                 return []
@@ -101,8 +113,8 @@ class Addresses:
         """Adds the endpoints of nodes that only the HTTP address knows. A token names a single node."""
         known = {*self._given, *self._learned}
         if self._settings.url and not self._settings.is_under_agent:
-            with contextlib.suppress(OSError, HTTPException, ValueError, LookupError, TypeError):
-                self.learn(await asyncio.to_thread(self._read_node_list))
+            with contextlib.suppress(OSError, ClusterError, HTTPException, ValueError, LookupError, TypeError):
+                self.learn(await in_thread(self._read_node_list))
         endpoints += await self._resolve([address for address in self._learned if address not in known], errors)
 
     def _read_node_list(self) -> list[str]:

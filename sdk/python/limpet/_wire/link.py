@@ -13,6 +13,7 @@ from typing import Any
 from limpet import _log
 from limpet._errors import ClusterError, describe_too_large, mark_error
 from limpet._settings import Settings
+from limpet._wire.addresses import Addresses
 from limpet._wire.call_stream import Kind
 from limpet._wire.connection import Code, Connection, RpcError
 from limpet._wire.listener import listen
@@ -28,6 +29,13 @@ _PYTHON = 2
 # Nodes take a version that begins with 0 or 1 for the published SDK 1, and "limpet" for the Go SDK.
 _SDK_VERSION = "limpet-library"
 _REGISTER_SECONDS = 28  # a node holds a registration until the worker's identity is free
+_REFUSALS = (
+    Code.FAILED_PRECONDITION,
+    Code.UNAUTHENTICATED,
+    Code.PERMISSION_DENIED,
+    Code.INVALID_ARGUMENT,
+    Code.UNIMPLEMENTED,
+)
 _HEARTBEAT_SECONDS = 4
 _DRAIN_POLL_SECONDS = 0.1
 _LEAVE_SECONDS = 5
@@ -40,7 +48,7 @@ _ALWAYS_ACCEPTED_BYTES = 64 << 10
 
 @dataclass(frozen=True)
 class Offer:
-    """What a worker registers."""
+    """The name, actions, slots and labels with which a worker registers."""
 
     name: str
     actions: Sequence[str]
@@ -52,7 +60,7 @@ class Link:
     """Other threads use `post`, or await the coroutines through `on_wire`."""
 
     def __init__(self, settings: Settings) -> None:
-        self.nodes = Nodes(settings)
+        self.nodes = Nodes(Addresses(settings))
         self.worker_id = ""
         self.incarnation = str(uuid.uuid4())
         self.is_listening = False
@@ -104,10 +112,10 @@ class Link:
             try:
                 await self.nodes.retry(listen_at, patience=math.inf)
             except RpcError as error:
-                if error.code != Code.NOT_FOUND:
+                if error.code in _REFUSALS:
                     raise
-                _log.warning("the cluster doesn't know this worker any more; registering again")
-                await asyncio.sleep(0.1)
+                _log.warning(f"the stream of tasks has ended, so the worker registers again: {error}")
+                await asyncio.sleep(1)
 
     def send_later(self, work: Coroutine[Any, Any, None]) -> None:
         """Starts work that the worker waits for before it leaves."""
@@ -211,7 +219,7 @@ class Link:
             await asyncio.sleep(_HEARTBEAT_SECONDS)
 
     def _is_new(self, action: Message) -> bool:
-        """A node repeats the assignments whose start it doesn't know of. After a restore, only the proof differs."""
+        """A node repeats an assignment until its start is reported. After a restore, a new one has another job ID."""
         proof = action.job_run_id or action.job_id
         key = action.task_run_external_id, action.retry_count, action.durable_task_invocation_count, proof
         if key in self._seen[0] or key in self._seen[1]:

@@ -82,6 +82,9 @@ def _open_channel(endpoint: Endpoint, tls: Tls | None) -> grpc.Channel:
     if tls is None:
         return grpc.insecure_channel(target, [*_OPTIONS, ("grpc.default_authority", endpoint.address)])
     files = tls.ca_file or ssl.get_default_verify_paths().cafile, tls.key_file, tls.cert_file
-    credentials = grpc.ssl_channel_credentials(*(Path(file).read_bytes() if file else None for file in files))
+    try:
+        credentials = grpc.ssl_channel_credentials(*(Path(file).read_bytes() if file else None for file in files))
+    except OSError as error:  # the files are being renewed
+        raise StreamEndedError(str(error)) from None
     name = ("grpc.ssl_target_name_override", tls.server_name or endpoint.host)
     return grpc.secure_channel(target, credentials, [*_OPTIONS, name])

@@ -11,7 +11,6 @@ from typing import Any, TypeVar
 
 from limpet import _log
 from limpet._errors import ClusterError
-from limpet._settings import Settings
 from limpet._wire.addresses import Addresses
 from limpet._wire.call_stream import CallStream, Kind
 from limpet._wire.connection import Code, Connection, Headers, RpcError, StreamEndedError
@@ -43,10 +42,10 @@ class Nodes:
     network or load may be the cause, and a worker would lose its lease sooner by leaving.
     """
 
-    def __init__(self, settings: Settings) -> None:
+    def __init__(self, addresses: Addresses) -> None:
         self.max_message = math.inf  # until a node has named its limit
         self.accepts_hints = False
-        self._addresses = Addresses(settings)
+        self._addresses = addresses
         self._current: Connection | None = None
         self._calls: dict[Connection, CallStream] = {}
         self._connecting: asyncio.Task[None] | None = None

@@ -59,6 +59,24 @@ def spawn(work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
     return task
 
 
+async def in_thread(function: Callable[[], T]) -> T:
+    """Unlike `asyncio.to_thread`, it still works after the program's main thread has returned."""
+    outcome: concurrent.futures.Future[T] = concurrent.futures.Future()
+    outcome.set_running_or_notify_cancel()
+
+    def run() -> None:
+        try:
+            outcome.set_result(function())
+        except Exception as error:
+            outcome.set_exception(error)
+
+    try:
+        threading.Thread(target=run, daemon=True).start()
+    except RuntimeError:  # Python is exiting
+        run()
+    return await asyncio.wrap_future(outcome)
+
+
 class Mailbox:
     """Calls functions in the loop of another thread, in order, and wakes that loop only once for many calls."""
 

@@ -267,7 +267,7 @@ class _Transport:
     async def check_run(self, run_id: str, request: Request) -> None:
         known = self._cluster._runs.get(run_id)
         if not known or (known[0].method, known[0].input["key"]) != (request.method, request.input["key"]):
-            raise ClusterError(f"the run {run_id} is no call of {request.method.title} for this key")
+            raise ClusterError(f"the run {run_id} is not a call of {request.method.title} for this key")
 
     async def output(self, run_id: str) -> dict[str, Any]:
         _, _, task = self._cluster._runs[run_id]

@@ -113,7 +113,7 @@ export class FakeCluster {
   #find(runId: string, { method, key }: Address): FakeCall {
     const call = this.#calls.get(runId);
     if (call?.request.method === method && call.request.key === key) return call;
-    throw new ClusterError(`the run ${runId} is no call of ${method.title} for this key`, 404);
+    throw new ClusterError(`the run ${runId} is not a call of ${method.title} for this key`, 404);
   }
 
   #start(call: FakeCall): FakeCall {

@@ -15,6 +15,7 @@ export class Addresses {
   readonly #given: string[];
   #learned: string[] = [];
   readonly #failedAt = new Map<string, number>();
+  #tls: ReturnType<typeof readTls> | undefined;
 
   constructor(private readonly settings: Settings) {
     this.#given = shuffled(settings.addresses); // so that clients use different nodes
@@ -38,10 +39,20 @@ export class Addresses {
     this.#failedAt.set(keyOf(endpoint), now);
   }
 
+  /** readTls reads renewed files. While they are half written, the earlier ones apply. */
+  #readTls(): ReturnType<typeof readTls> | undefined {
+    try {
+      this.#tls = this.settings.tls && readTls(this.settings.tls);
+    } catch (error) {
+      if (!this.#tls) throw error;
+    }
+    return this.#tls;
+  }
+
   /** connect returns a connection to the first node that answers. It throws an RpcError if there is none. */
   async connect(): Promise<Connection> {
     const errors = new Set<string>();
-    const tls = this.settings.tls && readTls(this.settings.tls); // reads renewed files
+    const tls = this.#readTls();
     const endpoints = await this.#resolve([...this.#given, ...this.#learned], errors);
     endpoints.sort((a, b) => (this.#failedAt.get(keyOf(a)) ?? 0) - (this.#failedAt.get(keyOf(b)) ?? 0));
     const tries = new Set<Promise<unknown>>();

@@ -3,8 +3,17 @@ import { describeTooLarge, markError, messageOf } from '../errors.js';
 import type { FencedKey } from '../instances.js';
 import type { Log } from '../log.js';
 import type { Settings } from '../settings.js';
+import { Addresses } from './addresses.js';
 import { kinds } from './call-stream.js';
-import { type Connection, encodeRequest, hasCode, type Name, type Request, type Response } from './connection.js';
+import {
+  type Connection,
+  encodeRequest,
+  hasCode,
+  type Name,
+  type Request,
+  type Response,
+  RpcError,
+} from './connection.js';
 import type { AssignedAction, StepActionEvent } from './generated.js';
 import { Heartbeats } from './heartbeats.js';
 import { Nodes } from './nodes.js';
@@ -41,6 +50,16 @@ export interface Listener {
   onAction(action: AssignedAction): void;
 }
 
+/** The cluster refuses the worker, or with UNAVAILABLE, the worker has stopped. */
+const finalCodes = [
+  'FAILED_PRECONDITION',
+  'UNAUTHENTICATED',
+  'PERMISSION_DENIED',
+  'INVALID_ARGUMENT',
+  'UNIMPLEMENTED',
+  'UNAVAILABLE',
+];
+
 /** Link connects a worker with its cluster: registration, assignments, heartbeats, reports and the drain. */
 export class Link {
   readonly nodes: Nodes;
@@ -56,7 +75,7 @@ export class Link {
     settings: Settings,
     private readonly log: Log,
   ) {
-    this.nodes = new Nodes(settings, log);
+    this.nodes = new Nodes(new Addresses(settings), log);
   }
 
   async putWorkflows(definitions: readonly Request<'PutWorkflow'>[]): Promise<void> {
@@ -73,9 +92,9 @@ export class Link {
         try {
           await this.nodes.retry((connection) => this.#listen(connection, heartbeats, listener), forever);
         } catch (error) {
-          if (!hasCode(error, 'NOT_FOUND')) throw error;
-          this.log.warn("the cluster doesn't know this worker any more; registering again");
-          await pause(100);
+          if (!(error instanceof RpcError) || finalCodes.includes(error.code)) throw error;
+          this.log.warn(`the stream of tasks has ended, so the worker registers again: ${error.message}`);
+          await pause(1000);
         }
       }
     } finally {
@@ -186,7 +205,7 @@ export class Link {
     throw reason;
   }
 
-  /** A node repeats the assignments whose start it doesn't know of. After a restore, only the proof differs. */
+  /** A node repeats an assignment until its start is reported. After a restore, a new one has another job ID. */
   #isNew({ taskRunExternalId, retryCount, durableTaskInvocationCount, jobRunId, jobId }: AssignedAction): boolean {
     const key = [taskRunExternalId, retryCount, durableTaskInvocationCount, jobRunId || jobId].join(' ');
     if (this.#seen.some((keys) => keys.has(key))) return false;

@@ -1,7 +1,6 @@
 import { randomUUID } from 'node:crypto';
 import { type Log, warnOnce } from '../log.js';
-import type { Settings } from '../settings.js';
-import { Addresses } from './addresses.js';
+import type { Addresses } from './addresses.js';
 import { CallStream, type Kind } from './call-stream.js';
 import {
   type Connection,
@@ -65,10 +64,10 @@ export class Nodes {
   #isClosed = false;
 
   constructor(
-    settings: Settings,
+    addresses: Addresses,
     private readonly log: Log,
   ) {
-    this.#addresses = new Addresses(settings);
+    this.#addresses = addresses;
   }
 
   /** call calls a gRPC method, so that it takes effect once. */

@@ -10,7 +10,7 @@ const maxWaits = 1000;
 
 /** Waits reports which calls the methods of a worker wait for, so that the cluster can find keys that wait for each other. */
 export class Waits {
-  /** The values end the waits. */
+  /** Each wait has the controller that aborts it. */
   readonly #waits = new Map<CallWait, AbortController>();
   #isReporting = false;
 

@@ -318,7 +318,7 @@ export interface Member {
    * the same as in the HTTP header Idempotency-Key.
    */
   StartCall(request: StartCallRequest): Promise<StartCallResponse>;
-  /** Returns what a run is a call of, and why it has failed. It doesn't wait. */
+  /** Returns the workflow, the key, the status and the error of a run. It doesn't wait. */
   GetCall(request: GetCallRequest): Promise<GetCallResponse>;
   /** Adds chunks to the text of an attempt. It does nothing if a later attempt has begun. */
   PutText(request: PutTextRequest): Promise<PutTextResponse>;

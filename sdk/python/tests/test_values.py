@@ -1,0 +1,181 @@
+"""A value arrives equal, or its sender gets an error that names the field."""
+
+import enum
+import math
+from dataclasses import dataclass
+from datetime import UTC, date, datetime, timedelta
+from decimal import Decimal
+from typing import Annotated, Any, Literal
+from uuid import UUID
+
+import limpet
+import pytest
+from limpet.testing import FakeCluster
+from pydantic import AfterValidator, BaseModel, Field, SecretStr
+
+
+class Deposit(BaseModel):
+    amount: int
+
+
+class Withdraw(BaseModel):
+    amount: int
+
+
+class Tagged(BaseModel):
+    kind: Literal["tagged"] = "tagged"
+    amount: int
+
+
+class Limits(BaseModel):
+    max_tokens: int = Field(16, serialization_alias="maxTokens")
+
+
+class Optional(BaseModel):
+    day: date | None = Field(None, serialization_alias="D")
+    items: list[int] = Field([1], serialization_alias="I")
+    inner: Deposit | None = Field(None, serialization_alias="N")
+
+
+class Loose(BaseModel, ser_json_inf_nan="constants"):
+    x: float
+
+
+class Scaled(BaseModel):
+    x: float = 1.0
+
+
+class Patch(BaseModel):
+    name: str | None = None
+    age: int | None = None
+
+
+class Login(BaseModel):
+    password: SecretStr
+
+
+class Upload(BaseModel):
+    data: bytes = Field(alias="theData")
+    day: date
+
+
+class Loan(Deposit):
+    rate: int
+
+
+@dataclass
+class Point:
+    x: int
+    raw: bytes = b""
+
+
+class Colour(enum.Enum):
+    RED = "red"
+
+
+class Light(enum.Enum):
+    RED = "red"
+
+
+def echo_class(annotation, make=None):
+    app, received = limpet.App(), []
+
+    @app.stateful()
+    class Echo(limpet.Stateful):
+        async def take(self, value: annotation) -> None:
+            received.append(value)
+
+        async def give(self) -> annotation:
+            return make
+
+    return app, Echo, received
+
+
+@pytest.mark.parametrize(
+    ("annotation", "value"),
+    [
+        (Deposit | Withdraw, Deposit(amount=5)),
+        (Deposit | Tagged, Tagged(amount=5)),
+        (Limits, Limits(max_tokens=500)),
+        (Optional, Optional(day=date(2030, 1, 2))),
+        (Optional, Optional(items=[1, 2])),
+        (Optional, Optional(inner=Deposit(amount=1))),
+        (Patch, Patch(name=None)),
+        (list[Patch], [Patch(age=3), Patch()]),
+        (bytes, b"text"),
+        (bytes, b"\x00\xff"),
+        (Any, {"data": [b"\xff"]}),
+        (Upload, Upload(theData=b"\x89PNG", day=date(2030, 1, 2))),
+        (Point, Point(1, b"\xfe")),
+        (dict[int, set[str]], {1: {"a"}}),
+        (tuple[int, str], (2**70, "\x00é😀")),
+        (datetime, datetime(2030, 1, 2, 3, 4, 5, 6, UTC)),
+        (timedelta, timedelta(days=1, microseconds=1)),
+        (Decimal, Decimal("0.10")),
+        (UUID, UUID(int=7)),
+        (Colour, Colour.RED),
+    ],
+    ids=repr,
+)
+async def test_value_arrives_equal(annotation, value):
+    app, echo, received = echo_class(annotation, value)
+    async with FakeCluster(app):
+        await echo.key("k").take(value)
+        received.append(await echo.key("k").give())
+    assert received == [value, value]
+    assert [type(item) for item in received] == [type(value)] * 2
+
+
+@pytest.mark.parametrize(
+    ("annotation", "value", "want"),
+    [
+        (Any, {"day": date(2030, 1, 2), 1: (b"text", Colour.RED)}, {"day": "2030-01-02", "1": ["text", "red"]}),
+        (Any, [Deposit(amount=1), timedelta(days=1), {2}], [{"amount": 1}, "P1D", [2]]),
+        (Deposit, {"amount": 1}, Deposit(amount=1)),
+        (date, "2030-01-02", date(2030, 1, 2)),
+        (datetime, date(2030, 1, 2), datetime.fromisoformat("2030-01-02")),
+        (Annotated[str, AfterValidator(str.upper)], "a", "A"),
+    ],
+)
+async def test_annotation_can_ask_for_a_change(annotation, value, want):
+    app, echo, received = echo_class(annotation)
+    async with FakeCluster(app):
+        await echo.key("k").take(value)
+    assert received == [want]
+
+
+async def test_fields_that_nobody_has_set_stay_unset():
+    app, echo, received = echo_class(list[Patch], [Patch(name=None), Patch(age=3)])
+    async with FakeCluster(app):
+        await echo.key("k").take(await echo.key("k").give())
+    assert [patch.model_dump(exclude_unset=True) for patch in received[0]] == [{"name": None}, {"age": 3}]
+
+
+@pytest.mark.parametrize(
+    ("annotation", "value", "problem"),
+    [
+        (Deposit | Withdraw, Withdraw(amount=5), " is a Withdraw, but would arrive as a Deposit"),
+        (Deposit, Loan(amount=5, rate=2), " is a Loan, but would arrive as a Deposit"),
+        (Colour | Light, Light.RED, " is a Light, but would arrive as a Colour"),
+        (date | str, "2030-01-02", " is '2030-01-02', but would arrive as datetime.date(2030, 1, 2)"),
+        (Loose, Loose(x=math.inf), ".x is inf: must be a finite number"),
+        (Login, Login(password="hunter2"), ".password is a secret"),
+        (Scaled, Scaled(x=math.inf), ".x is inf: must be a finite number"),
+        (Any, {"a": [math.nan]}, ".a.0 is nan"),
+        (Any, {"a": object()}, ".a can't be sent as JSON"),
+        (Any, {"$limpet.bytes": "AA=="}, " has the key $limpet.bytes"),
+        (Any, {1: "number", "1": "text"}, ".1 would be lost"),
+    ],
+    ids=lambda item: item if isinstance(item, str) else "",
+)
+async def test_value_that_would_change_is_refused(annotation, value, problem):
+    app, echo, received = echo_class(annotation, value)
+    async with FakeCluster(app):
+        with pytest.raises(ValueError) as refusal:
+            await echo.key("k").take(value)
+        with pytest.raises(limpet.CallError) as failure:
+            await echo.key("k").give()
+    assert f"input{problem}" in str(refusal.value)
+    assert f"output{problem}" in failure.value.reason
+    assert "hunter2" not in f"{refusal.value} {failure.value}"
+    assert received == []

@@ -1,0 +1,39 @@
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import { AssignedAction, StepActionEvent } from '@hatchet-dev/typescript-sdk/protoc/dispatcher/index.js';
+import { readVariables } from '../dist/settings.js';
+import { decode, encode } from '../dist/wire/protobuf.js';
+
+test("the protobuf encoding agrees with that of the SDK's generated code", () => {
+  for (const retryCount of [0, 127, 128, 2 ** 31 - 1, -1]) {
+    const event = { eventPayload: 'é😀'.repeat(1000), retryCount, shouldNotRetry: false, eventType: 2 };
+    const { eventPayload, shouldNotRetry, eventType, ...read } = StepActionEvent.decode(
+      encode('StepActionEvent', event),
+    );
+    assert.deepEqual({ eventPayload, retryCount: read.retryCount, shouldNotRetry, eventType }, event);
+
+    const sent = AssignedAction.encode(AssignedAction.fromPartial({ actionPayload: 'é', retryCount })).finish();
+    const withUnknownField = Buffer.concat([sent, Buffer.from([0xfa, 0x7f, 1, 0])]);
+    const action = decode<AssignedAction>('AssignedAction', withUnknownField);
+    assert.deepEqual([action.actionPayload, action.retryCount, action.actionId], ['é', retryCount, '']);
+    assert.throws(() => decode('AssignedAction', withUnknownField.subarray(0, -1)), RangeError);
+  }
+});
+
+const token = (address: string) =>
+  `e30.${Buffer.from(JSON.stringify({ grpc_broadcast_address: address })).toString('base64url')}.c2ln`;
+const own = { LIMPET_TOKEN: token('own:1') };
+
+test('the variables of the SDK come first, and its token turns TLS on', () => {
+  const { addresses, tls } = readVariables({ ...own, HATCHET_CLIENT_TOKEN: token('ipv4:10.0.0.1:1,10.0.0.2:1') });
+  assert.deepEqual([addresses, !!tls], [['10.0.0.1:1', '10.0.0.2:1'], true]);
+  assert.equal(readVariables(own).tls, undefined);
+  assert.ok(readVariables({ ...own, LIMPET_URL: 'https://node' }).tls);
+});
+
+test('a wrong variable is refused with its name', () => {
+  assert.throws(() => readVariables({ LIMPET_TOKEN: 'secret' }), /^ClusterError: LIMPET_TOKEN is malformed: must be/);
+  assert.throws(() => readVariables({ ...own, LIMPET_URL: 'node:8888' }), /LIMPET_URL is .node:8888.: must begin/);
+  assert.throws(() => readVariables({ ...own, LIMPET_ADDR: 'node:99999' }), /must be host:port/);
+  assert.throws(() => readVariables({ ...own, LIMPET_TLS: 'perhaps' }), /must be true or false/);
+});

@@ -1,0 +1,167 @@
+package rpc_test
+
+import (
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/limpet-dev/limpet/api/compat"
+	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/cluster/circles"
+	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/testtools/testkit"
+	"github.com/limpet-dev/limpet/transport/transporttest"
+)
+
+// classFixture has a worker for the method chat.say, which has one retry.
+type classFixture struct {
+	*fixture
+
+	t      *testing.T
+	member limpetv1.MemberClient
+	worker *transporttest.Stream
+}
+
+func newClassFixture(t *testing.T) *classFixture {
+	t.Helper()
+	f := newFixture(t, &compatv1.CreateWorkflowVersionRequest{
+		Name: "chat.say", Tasks: []*compatv1.CreateTaskOpts{{ReadableId: "call", Action: "chat.say:call", Timeout: "60s", Retries: 1}},
+		Concurrency: &compatv1.Concurrency{
+			Name: new("limpet.key.chat"), IsTenantScoped: new(true), Expression: "input.key", MaxRuns: new(int32(1)),
+			LimitStrategy: new(compatv1.ConcurrencyLimitStrategy_GROUP_ROUND_ROBIN),
+		},
+	})
+	return &classFixture{f, t, limpetv1.NewMemberClient(f.client.Conn), f.client.Listen(t, f.client.Register(t, workerRequest("chat.say:call")))}
+}
+
+func (f *classFixture) queue(key string) string {
+	return string(f.client.Trigger(f.t, triggerRequest("chat.say", `{"key":"`+key+`"}`)))
+}
+
+func (f *classFixture) begin(key string) *compat.AssignedAction {
+	f.queue(key)
+	task := f.worker.Next(f.t)
+	f.worker.Started(f.t, task)
+	return task
+}
+
+func TestStartCallStartsOneRunForEachIdempotencyKeyAndStickyKey(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		f := newClassFixture(t)
+		start := func(input, key string) (string, error) {
+			trigger, _ := proto.Marshal(triggerRequest("chat.say", input))
+			res, err := f.member.StartCall(transporttest.Context(t), &limpetv1.StartCallRequest{Trigger: trigger, IdempotencyKey: key})
+			return res.GetRunId(), err
+		}
+		first, _ := start(`{"key":"a","input":1}`, "k")
+		again, _ := start(`{"key":"a","input":1}`, "k")
+		other, err := start(`{"key":"b","input":1}`, "k")
+		if err != nil || first != again || first == other {
+			t.Errorf("got the runs %s, %s and %s, and the error %v", first, again, other, err)
+		}
+		run, err := f.member.GetCall(transporttest.Context(t), &limpetv1.GetCallRequest{RunId: other})
+		if run.GetWorkflow() != "chat.say" || run.GetKey() != "b" || run.GetCode() != "" {
+			t.Errorf("got the call %v and the error %v", run, err)
+		}
+		for _, c := range [][3]string{
+			{`{"key":"a","input":2}`, "k", "another input"},
+			{`{"input":1}`, "k", "trigger.input"},
+			{`{"key":"a"}`, "", "idempotency_key"},
+			{`{"key":"a"}`, strings.Repeat("k", 256), "255"},
+		} {
+			if _, err := start(c[0], c[1]); !strings.Contains(status.Convert(err).Message(), c[2]) {
+				t.Errorf("%s with the key %.9q: got %v, want an error with %q", c[0], c[1], err, c[2])
+			}
+		}
+	})
+}
+
+func TestPutTextIgnoresRepetitionsAndEarlierAttempts(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		f := newClassFixture(t)
+		task := f.begin("a")
+		f.worker.Failed(t, task, "once")
+		f.worker.Next(t)
+		put := func(attempt int32, texts ...string) error {
+			r := &limpetv1.PutTextRequest{TaskRunId: task.GetTaskRunExternalId(), Attempt: attempt}
+			for i, text := range texts {
+				r.Chunks = append(r.Chunks, &limpetv1.TextChunk{Index: int64(i), Text: text})
+			}
+			_, err := f.member.PutText(transporttest.Context(t), r)
+			return err
+		}
+		for _, err := range []error{put(0, "late"), put(1, "x"), put(1, "x", "y")} {
+			if err != nil {
+				t.Fatal(err)
+			}
+		}
+		for i, want := range []string{"x", "y"} {
+			if c, ok := f.cluster.View().Chunk(state.TaskRunID(task.GetTaskRunExternalId()), 1, int64(i)); !ok || string(c.Message) != want {
+				t.Errorf("chunk %d is %v, want %q", i, c, want)
+			}
+		}
+		if err := put(1, make([]string, limpetv1.MaxChunksPerCall+1)...); status.Code(err) != codes.InvalidArgument {
+			t.Errorf("got %v for too many chunks", err)
+		}
+	})
+}
+
+func TestListenWithPingsCountsAsHeartbeatOnlyWhileDataArrives(t *testing.T) {
+	for name, c := range map[string]struct {
+		headers     []string
+		isWantAlive bool
+	}{
+		"silent worker":   {[]string{limpetv1.HeaderPings, "true"}, false},
+		"behind an agent": {[]string{limpetv1.HeaderPings, "true", limpetv1.HeaderUserAgent, "grpc-python"}, true},
+	} {
+		testkit.Within(t, 9*time.Second, func(t *testing.T) {
+			f := newFixture(t, oneTaskWorkflow("w"))
+			id := f.client.Register(t, workerRequest("w:w"))
+			if _, err := f.client.Dispatcher.Listen(metadata.AppendToOutgoingContext(t.Context(), c.headers...), &compat.WorkerListenRequest{WorkerId: string(id)}); err != nil {
+				t.Fatal(err)
+			}
+			time.Sleep(5 * time.Second)
+			before := f.node.HeartbeatCount(id)
+			time.Sleep(4 * time.Second)
+			if isAlive := f.node.HeartbeatCount(id) > before; isAlive != c.isWantAlive {
+				t.Errorf("%s: counts as alive: %v", name, isAlive)
+			}
+		})
+	}
+}
+
+func TestOneWaitOfACircleEnds(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		f := newClassFixture(t)
+		a, b, c := f.begin("a"), f.begin("b"), f.begin("c")
+		worker, _ := f.cluster.View().TaskRun(state.TaskRunID(a.GetTaskRunExternalId()))
+		wait := func(task *compat.AssignedAction, key, run string) *limpetv1.CallWait {
+			return &limpetv1.CallWait{TaskRunId: task.GetTaskRunExternalId(), Key: "chat/" + key, RunId: run}
+		}
+		var finder circles.Finder
+		want := func(want []string, waits ...*limpetv1.CallWait) {
+			t.Helper()
+			var got []string
+			for _, circle := range finder.Report(f.cluster.View(), &limpetv1.ReportWaitsRequest{WorkerId: string(worker.Worker), Waits: waits}).GetCircles() {
+				got = append(got, strings.Join(circle.GetKeys(), " "))
+			}
+			if !slices.Equal(got, want) {
+				t.Errorf("got the circles %q, want %q", got, want)
+			}
+		}
+		nextOfA, nextOfB := f.queue("a"), f.queue("b")
+		want(nil, wait(a, "a", b.GetWorkflowRunId()), wait(b, "b", c.GetWorkflowRunId()))
+		want([]string{"chat/c chat/a chat/b chat/c"}, wait(a, "a", b.GetWorkflowRunId()), wait(b, "b", c.GetWorkflowRunId()), wait(c, "c", nextOfA))
+		want([]string{"chat/a chat/b chat/a"}, wait(a, "a", nextOfB), wait(b, "b", nextOfA))
+		want([]string{"chat/a chat/b chat/a"}, wait(a, "a", b.GetWorkflowRunId()), wait(b, "b", a.GetWorkflowRunId()))
+		f.worker.Completed(t, b, "{}")
+		want(nil, wait(a, "a", nextOfB), wait(b, "b", nextOfA))
+	})
+}
