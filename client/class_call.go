@@ -66,7 +66,7 @@ func (c *Client) startOnce(ctx context.Context, trigger *compatv1.TriggerWorkflo
 		return nil, err
 	}
 	var res *limpetv1.StartCallResponse
-	err = c.call(ctx, fmt.Sprintf("call %s", trigger.GetName()), func(ctx context.Context, conn grpc.ClientConnInterface) (err error) {
+	err = c.call(ctx, "call "+trigger.GetName(), func(ctx context.Context, conn grpc.ClientConnInterface) (err error) {
 		res, err = limpetv1.NewMemberClient(warningConn{conn, c}).StartCall(withParentIncarnation(ctx), &limpetv1.StartCallRequest{Trigger: encoded, IdempotencyKey: key})
 		return err
 	})
@@ -230,7 +230,7 @@ func (r *chunkReader) read(ctx context.Context) error {
 			return err
 		}
 		if ctx.Err() == nil {
-			r.client.nodes.MarkFailed(conn)
+			r.client.nodes.Abandon(conn)
 		}
 		if !b.wait(ctx) {
 			return context.Cause(ctx)

@@ -124,12 +124,12 @@ func (s *sentValue) walk(v reflect.Value, path valuePath) error {
 }
 
 func (s *sentValue) walkParts(v reflect.Value, path valuePath) (err error) {
-	switch kind := v.Kind(); {
-	case kind == reflect.Slice || kind == reflect.Array:
+	switch v.Kind() {
+	case reflect.Slice, reflect.Array:
 		for i := 0; i < v.Len() && err == nil; i++ {
 			err = s.walk(v.Index(i), append(path, i))
 		}
-	case kind == reflect.Map:
+	case reflect.Map:
 		// The paths are sorted, because a repeated call must have the same input.
 		keys := v.MapKeys()
 		slices.SortFunc(keys, func(a, b reflect.Value) int { return cmp.Compare(memberName(a), memberName(b)) })
@@ -138,7 +138,7 @@ func (s *sentValue) walkParts(v reflect.Value, path valuePath) (err error) {
 				break
 			}
 		}
-	case kind == reflect.Struct:
+	case reflect.Struct:
 		for _, f := range jsonFields(v.Type()) {
 			if field, nilEmbedded := v.FieldByIndexErr(f.Index); nilEmbedded == nil && err == nil {
 				err = s.walk(field, append(path, f.Name))
@@ -285,12 +285,12 @@ func (r *receivedValue) adapt(value any, t reflect.Type, path valuePath) any {
 
 // partType returns the type of a member or an item. If t has none, it returns a type that adapt leaves alone.
 func partType(t reflect.Type, member string) reflect.Type {
-	switch kind := t.Kind(); {
-	case kind == reflect.Interface:
+	switch t.Kind() {
+	case reflect.Interface:
 		return t
-	case kind == reflect.Slice || kind == reflect.Array || kind == reflect.Map:
+	case reflect.Slice, reflect.Array, reflect.Map:
 		return t.Elem()
-	case kind == reflect.Struct:
+	case reflect.Struct:
 		for _, f := range jsonFields(t) {
 			if strings.EqualFold(f.Name, member) {
 				return f.Type

@@ -81,7 +81,7 @@ func (c *Client) callWithTryTimeout(ctx context.Context, action string, limit ti
 		if err != nil {
 			return fmt.Errorf("%s: %w", action, err)
 		}
-		err = tryNode(ctx, conn, limit, do)
+		err = conn.Try(ctx, limit, do)
 		if err == nil {
 			return nil
 		}
@@ -107,10 +107,4 @@ func (c *Client) callWithTryTimeout(ctx context.Context, action string, limit ti
 // without a logger too.
 func (c *Client) warnOfOutage(action string, err error) {
 	c.cfg.warningLogger().Warn("limpet: no node answers, retrying", "doing", action, "nodes", strings.Join(c.cfg.endpoints, ","), "error", err)
-}
-
-func tryNode(ctx context.Context, conn *nodes.Conn, limit time.Duration, do func(context.Context, grpc.ClientConnInterface) error) error {
-	ctx, cancel := context.WithTimeout(ctx, limit)
-	defer cancel()
-	return do(ctx, conn.ClientConn)
 }

@@ -89,6 +89,6 @@ def test_text_and_result_survive_an_outage_of_the_whole_cluster(new_bed, languag
 def test_worker_stops_if_its_token_is_revoked(bed, language, tmp_path):
     token = bed.ask("token", "create", "--role", "worker", "--out", str(tmp_path / "token"))
     with bed.worker(language, "revoked", env={"HATCHET_CLIENT_TOKEN": (tmp_path / "token").read_text()}) as worker:
-        bed.cluster.run("token", "revoke", token["id"])
+        bed.cluster.run("token", "revoke", token["id"], "--yes")
         wait_until(lambda: worker.process.poll() is not None, "the worker stopped")
         assert worker.process.returncode == 1 and "revoked" in worker.output()

@@ -98,6 +98,7 @@ def test_frozen_worker_loses_its_keys_and_never_saves_them(bed, language, next_l
         one_caller.lines(key, "run", step("add", "lost"))
         frozen.send_signal(signal.SIGSTOP)
         with bed.worker(next_language, key.cls):
-            assert one_caller.lines(key, "saved", step("add", "new")) == ["new"]
+            # The frozen worker gets this call too, and may execute it later. Only a fence could refuse its save=True.
+            assert one_caller.lines(key, "run", step("add", "new")) == ["new"]
             frozen.send_signal(signal.SIGCONT)
         assert one_caller.lines(key, "run") == key.stored() == ["new"]

@@ -3,6 +3,7 @@
 package nodes
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"math/rand/v2"
@@ -12,7 +13,9 @@ import (
 	"time"
 
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials"
+	"google.golang.org/grpc/status"
 
 	"github.com/limpet-dev/limpet/internal/frozennode"
 )
@@ -39,6 +42,29 @@ type Conn struct {
 	*grpc.ClientConn
 	// Addr is the host:port of the node.
 	Addr string
+
+	mu sync.Mutex
+	// tries ends when the running tries are abandoned. Then it is nil until the next try.
+	tries   context.Context //nolint:containedctx // it belongs to the connection
+	abandon context.CancelFunc
+}
+
+// Try calls do with a context that ends if the node is abandoned. It then fails with Unavailable.
+func (c *Conn) Try(ctx context.Context, limit time.Duration, do func(context.Context, grpc.ClientConnInterface) error) error {
+	c.mu.Lock()
+	if c.tries == nil {
+		c.tries, c.abandon = context.WithCancel(context.Background())
+	}
+	tries := c.tries
+	c.mu.Unlock()
+	ctx, cancel := context.WithTimeout(ctx, limit)
+	defer cancel()
+	defer context.AfterFunc(tries, cancel)() //nolint:contextcheck // tries belongs to the connection
+	err := do(ctx, c.ClientConn)
+	if tries.Err() != nil && status.Code(err) == codes.Canceled {
+		return status.Errorf(codes.Unavailable, "the node %s has ended a stream", c.Addr)
+	}
+	return err
 }
 
 // ErrClosed is returned by Get after Close.
@@ -136,6 +162,21 @@ func (s *Set) MarkFailed(c *Conn) {
 	// When all nodes have failed, this node is called again. Without the reset, gRPC might still
 	// wait before it connects to the node.
 	c.ResetConnectBackoff()
+}
+
+// Abandon is like MarkFailed, for a node that has ended a stream. If there is another node, it also ends the running tries:
+// a node that is cut off from the others ends its streams at once, but holds calls while it waits for a leader.
+func (s *Set) Abandon(c *Conn) {
+	s.MarkFailed(c)
+	if s.Count() == 1 {
+		return
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.tries != nil {
+		c.abandon()
+		c.tries = nil
+	}
 }
 
 // Configured returns the connections to the addresses that were passed to New. It returns none after Close.

@@ -135,3 +135,22 @@ func TestFrozenNodeIsReplacedByOneThatAnswers(t *testing.T) {
 		}
 	})
 }
+
+func TestAbandonEndsRunningTriesIfThereIsAnotherNode(t *testing.T) {
+	for want, addrs := range map[codes.Code][]string{codes.Unavailable: {"a:1", "b:1"}, codes.DeadlineExceeded: {"a:1"}} {
+		synctest.Test(t, func(t *testing.T) {
+			s := open(t, addrs...)
+			conn := get(t, s)
+			try := func() codes.Code {
+				return status.Code(conn.Try(t.Context(), time.Minute, func(ctx context.Context, _ grpc.ClientConnInterface) error {
+					<-ctx.Done()
+					return status.FromContextError(ctx.Err()).Err()
+				}))
+			}
+			time.AfterFunc(time.Second, func() { s.Abandon(conn) })
+			if running, later := try(), try(); running != want || later != codes.DeadlineExceeded {
+				t.Errorf("%v: the running try has ended with %v, and a later one with %v", addrs, running, later)
+			}
+		})
+	}
+}

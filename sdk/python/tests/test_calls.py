@@ -342,7 +342,7 @@ async def test_idempotency_key_attach_and_cancel() -> None:
         first, second = await limpet.start(add, "wait"), await limpet.start(add, "wait")
         with pytest.raises(limpet.ClusterError, match="had another input"):
             await add("other")
-        with pytest.raises(limpet.ClusterError, match="not a call of Notes.add for this key"):
+        with pytest.raises(limpet.ClusterError, match=r"not a call of Notes\.add for this key"):
             await limpet.attach(Notes.key("b").add, first.run_id)
         await world.entered.wait()
         await (await limpet.attach(add, second.run_id)).cancel()

@@ -174,7 +174,7 @@ class Connection(asyncio.Protocol):
             if not connection._is_greeted:
                 connection.close("no greeting")
         if connection.closed.is_set():
-            raise ConnectionError("the port doesn't speak gRPC" + ("" if tls else " without TLS"))
+            raise ConnectionError("this isn't a node's gRPC port" + ("" if tls else ", or the node needs TLS"))
         return connection
 
     async def start(self, path: str, headers: Headers = ()) -> Stream:

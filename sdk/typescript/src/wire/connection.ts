@@ -263,7 +263,8 @@ function splitMessages(onMessage: (message: Buffer) => void): (data: Buffer) => 
 
 function describeFailure(error: NodeJS.ErrnoException, dial: Dial): string {
   if (error.code === 'ECONNREFUSED') return 'connection refused';
-  if (error.code === 'ERR_HTTP2_ERROR') return `the port doesn't speak gRPC${dial.tls ? '' : ' without TLS'}`;
+  if (error.code === 'ERR_HTTP2_ERROR')
+    return `this isn't a node's gRPC port${dial.tls ? '' : ', or the node needs TLS'}`;
   const isTls = /SSL|TLS|CERT|SIGNATURE/.test(error.code ?? '');
   return `${error.message.trim()}${isTls ? '; check LIMPET_TLS, LIMPET_TLS_CA and LIMPET_TLS_SERVER_NAME' : ''}`;
 }
