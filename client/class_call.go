@@ -230,7 +230,7 @@ func (r *chunkReader) read(ctx context.Context) error {
 			return err
 		}
 		if ctx.Err() == nil {
-			r.client.nodes.Abandon(conn)
+			r.client.nodes.Abandon(conn, err)
 		}
 		if !b.wait(ctx) {
 			return context.Cause(ctx)

@@ -158,7 +158,7 @@ func (r *resultReceiver) run() {
 				return
 			}
 			r.client.cfg.log.Debug("result stream failed, connecting to another node", "node", conn.Addr, "error", err)
-			r.client.nodes.Abandon(conn)
+			r.client.nodes.Abandon(conn, err)
 			b.wait(r.ctx)
 		}
 	}

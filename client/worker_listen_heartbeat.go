@@ -43,7 +43,7 @@ func (w *Worker) listen(ctx context.Context) error {
 			return fmt.Errorf("listen for assignments: %w", err)
 		}
 		w.log.Debug("assignment stream failed, connecting to another node", "node", conn.Addr, "error", err)
-		w.client.nodes.Abandon(conn)
+		w.client.nodes.Abandon(conn, err)
 		if status.Code(err) == codes.Unavailable && b.shouldReportOutage() {
 			w.client.warnOfOutage("listen for assignments", err)
 		}

@@ -11,7 +11,7 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
 logs=.cache/examples
 versions=tests/examples/requirements.txt
-part=examples selection="not model" requirements=(examples/browser/requirements.txt)
+part=examples selection="not model" requirements=(pyproject.toml examples/browser/requirements.txt)
 if [ "${1:-}" = --model ] || [ "${1:-}" = --trial ]; then
 	part=examples-model selection=model requirements+=(examples/chat/requirements.txt)
 fi

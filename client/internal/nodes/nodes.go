@@ -164,11 +164,12 @@ func (s *Set) MarkFailed(c *Conn) {
 	c.ResetConnectBackoff()
 }
 
-// Abandon is like MarkFailed, for a node that has ended a stream. If there is another node, it also ends the running tries:
-// a node that is cut off from the others ends its streams at once, but holds calls while it waits for a leader.
-func (s *Set) Abandon(c *Conn) {
+// Abandon is like MarkFailed, for a stream that has ended with err. If the node is unavailable and there is another one, it
+// also ends the running tries: a node that is cut off from the others ends its streams at once, but holds calls while it
+// waits for a leader.
+func (s *Set) Abandon(c *Conn, err error) {
 	s.MarkFailed(c)
-	if s.Count() == 1 {
+	if s.Count() == 1 || status.Code(err) != codes.Unavailable {
 		return
 	}
 	c.mu.Lock()

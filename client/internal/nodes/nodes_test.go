@@ -147,7 +147,7 @@ func TestAbandonEndsRunningTriesIfThereIsAnotherNode(t *testing.T) {
 					return status.FromContextError(ctx.Err()).Err()
 				}))
 			}
-			time.AfterFunc(time.Second, func() { s.Abandon(conn) })
+			time.AfterFunc(time.Second, func() { s.Abandon(conn, status.Error(codes.Unavailable, "no leader")) })
 			if running, later := try(), try(); running != want || later != codes.DeadlineExceeded {
 				t.Errorf("%v: the running try has ended with %v, and a later one with %v", addrs, running, later)
 			}

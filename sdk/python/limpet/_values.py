@@ -8,12 +8,14 @@ Bytes that aren't UTF-8 become {"$limpet.bytes": BASE64}. Hints beside the value
     utf8     the paths of strings that are bytes
     base64   the paths of strings that are Go's bytes
     unset    for the path of each model, the fields that have their default because nobody has set them
+    plain    true if strings must stay strings in a union such as Path | str
 """
 
 import base64
 import contextlib
 import copy
 import dataclasses
+import functools
 import json
 import math
 import uuid
@@ -55,6 +57,8 @@ class Codec:
         """Raises `ChangedValueError`, or `ValidationError` if the value must be valid and isn't."""
         errors: list[Exception] = []
         for encoded in self._forms(value):
+            if encoded.hints.get("plain") and not isinstance(errors[0], ChangedValueError):
+                break  # this form would let an invalid value pass a strict type
             try:
                 return self._check(value, encoded, self.decode(*encoded))
             except (ValueError, TypeError) as error:
@@ -69,6 +73,8 @@ class Codec:
         # pydantic's JSON can't express arbitrary bytes.
         if f'"{_BYTES}"' in text and (with_bytes := json.loads(text, object_hook=_read_bytes)) != data:
             value = self._adapter.validate_python(with_bytes, strict=False)
+        elif hints.get("plain"):
+            value = self._adapter.validate_python(json.loads(text), strict=False)
         else:
             value = self._adapter.validate_json(text)
         if paths := hints.get("base64"):
@@ -79,15 +85,17 @@ class Codec:
         return value
 
     def _forms(self, value: Any) -> Iterator[Encoded]:
-        """Yields the usual JSON, and then forms for models that can't read the aliases that they write."""
+        """Yields the usual JSON, and then other forms, such as those for models that can't read their own aliases."""
         yield (by_alias := self._dump(value, by_alias=True))
         if (by_name := self._dump(value, by_alias=False)).json != by_alias.json:
             yield Encoded(_merge(by_name.json, by_alias.json), by_alias.hints)
             yield by_name
+        yield Encoded(by_alias.json, {**by_alias.hints, "plain": True})
 
     def _dump(self, value: Any, *, by_alias: bool) -> Encoded:
         def dump(given: Any) -> Any:
-            return json.loads(self._adapter.dump_json(given, by_alias=by_alias, round_trip=True, warnings=False))
+            text = self._adapter.dump_json(given, by_alias=by_alias, round_trip=True, warnings=False)
+            return json.loads(text, parse_constant=lambda _: None)  # nodes refuse Infinity and NaN
 
         # Placeholders show where the bytes are in the JSON, whatever the aliases are.
         hidden: dict[str, bytes] = {}
@@ -112,16 +120,8 @@ class Codec:
 
     def _check(self, value: Any, encoded: Encoded, arrived: Any) -> Encoded:
         comparison = _Comparison(self._root)
-        is_same = type(value) in _SCALARS and type(arrived) is type(value) and arrived == value
-        comparison.compare(value, arrived, "", is_validated=not is_same and self._accepts_unchanged(value))
+        comparison.compare_typed(value, arrived, "", lambda: self._adapter)
         return Encoded(encoded.json, {**encoded.hints, "unset": comparison.unset}) if comparison.unset else encoded
-
-    def _accepts_unchanged(self, value: Any) -> bool:
-        """Reports whether the value has the annotated type, so that the annotation asks for no change."""
-        try:
-            return isinstance(value, BaseModel) or bool(self._adapter.validate_python(value, strict=True) == value)
-        except (ValueError, TypeError):
-            return False
 
 
 def explain(root: str, error: ValidationError) -> str:
@@ -155,6 +155,15 @@ class _Comparison:
         self.unset: dict[str, list[str]] = {}
         self._root = root
 
+    def compare_typed(self, sent: Any, got: Any, path: str, adapter: Callable[[], TypeAdapter[Any]]) -> None:
+        """Compares a value that has an annotation. It may only be converted if it doesn't have the annotated type."""
+        try:
+            self.compare(sent, got, path, is_validated=True)
+        except ChangedValueError:
+            if _has_type(sent, adapter):
+                raise
+            self.compare(sent, got, path, is_validated=False)
+
     def compare(self, sent: Any, got: Any, path: str, *, is_validated: bool) -> None:
         """If the value isn't validated yet, the receiver's annotation may convert it."""
         must_match = is_validated and got is not _UNKNOWN
@@ -162,7 +171,8 @@ class _Comparison:
             if must_match and got != sent:
                 raise self._differs(path, sent, got)
         elif isinstance(sent, float) and not math.isfinite(sent):
-            raise self._changed(path, f"is {sent}: must be a finite number, because JSON has no others")
+            if str(got) != str(float(sent)):
+                raise self._changed(path, f"is {sent}: must be a finite number, because JSON has no others")
         elif hasattr(type(sent), "get_secret_value"):
             if not hasattr(got, "get_secret_value") or got.get_secret_value() != sent.get_secret_value():
                 raise self._changed(
@@ -184,11 +194,12 @@ class _Comparison:
             raise self._differs(path, sent, got)
 
     def _compare_fields(self, sent: Any, fields: dict[str, Any], got: Any, path: str) -> None:
-        arrived, is_validated = _fields(got), hasattr(sent, "__pydantic_validator__")
+        arrived = _fields(got)
         if arrived is not None and isinstance(sent, BaseModel) and (unset := fields.keys() - sent.model_fields_set):
             self.unset[path] = sorted(unset)
-        for name, item in fields.items():
-            self.compare(item, (arrived or {}).get(name, _UNKNOWN), f"{path}.{name}", is_validated=is_validated)
+        for name, item in fields.items():  # pydantic validates neither defaults nor assignments
+            adapter = functools.partial(_field_adapter, sent, name)
+            self.compare_typed(item, (arrived or {}).get(name, _UNKNOWN), f"{path}.{name}", adapter)
 
     def _compare_items(self, sent: Any, got: Any, path: str, *, is_validated: bool) -> None:
         if isinstance(sent, Mapping) and _BYTES in sent:
@@ -212,6 +223,18 @@ class _Comparison:
 
     def _changed(self, path: str, problem: str) -> ChangedValueError:
         return ChangedValueError(f"{self._root}{path} {problem}")
+
+
+def _has_type(value: Any, adapter: Callable[[], TypeAdapter[Any]]) -> bool:
+    try:  # the user's validators may expect JSON, and may change their input
+        return bool(adapter().validate_python(copy.deepcopy(value), strict=True) == value)
+    except Exception:
+        return False
+
+
+def _field_adapter(model: Any, name: str) -> TypeAdapter[Any]:
+    field = (getattr(type(model), "model_fields", None) or model.__pydantic_fields__).get(name)
+    return TypeAdapter(field.annotation if field else Any)
 
 
 def _has_named_class(value: Any) -> bool:
@@ -239,10 +262,10 @@ def _is_equal(sent: Any, got: Any) -> bool:
         return True
     if type(got) in (*_SCALARS, float, list, dict):  # it has arrived as its JSON, unless a default has replaced it
         try:
-            return bool(got == to_jsonable_python(sent))
+            return bool(got in (sent, to_jsonable_python(sent)))
         except ValueError:  # only its annotation knows how to encode it
             return got is not None
-    if type(sent) is type(got) and type(sent).__hash__ is object.__hash__:
+    if type(sent) is type(got) and "__eq__" not in {name for base in type(sent).__mro__[:-1] for name in vars(base)}:
         return True  # the type has no idea of equality
     if isinstance(sent, datetime) and isinstance(got, datetime) and sent.tzinfo and got.tzinfo:
         return sent.timestamp() == got.timestamp()  # in the hour that a time zone repeats, == is always false

@@ -235,9 +235,11 @@ class Worker:
         finally:
             left_over = sum(len(one.loaded()) for one in instances if one.has_save)
             sweeping.cancel()
-            await self._end_work(executor, instances)
-            await thread.on_wire(link.leave(is_reachable=unsaved is not None))
-            has_failed = not serving.cancel()
+            try:
+                await self._end_work(executor, instances)
+                await thread.on_wire(link.leave(is_reachable=unsaved is not None))
+            finally:
+                has_failed = not serving.cancel()
         if has_failed and unsaved is None:
             _log.error(f"the worker stops, because the cluster refuses it: {serving.exception()}")
             raise ClusterError(f"the cluster refuses the worker {self._name}: {serving.exception()}")
@@ -257,11 +259,13 @@ class Worker:
         def has_nothing_to_lose() -> bool:
             return not self._workflows and not executor.tasks and all(one.is_empty for one in instances)
 
-        draining = asyncio.create_task(thread.on_wire(executor.link.drain(self._drain_seconds, has_nothing_to_lose)))
+        draining = asyncio.wrap_future(thread.submit(executor.link.drain(self._drain_seconds, has_nothing_to_lose)))
         while not draining.done() and not serving.done():
-            await asyncio.wait([draining, serving], timeout=0.5, return_when=asyncio.FIRST_COMPLETED)
-            if self._workflows:
-                await self._wait_briefly("evicting the durable tasks", executor.bridge().evict_waiting_tasks())
+            with contextlib.suppress(asyncio.CancelledError):  # only the drain timeout ends a hand-over
+                both: list[asyncio.Future[Any]] = [draining, serving]
+                await asyncio.wait(both, timeout=0.5, return_when=asyncio.FIRST_COMPLETED)
+                if self._workflows:
+                    await self._wait_briefly("evicting the durable tasks", executor.bridge().evict_waiting_tasks())
         if draining.cancel():
             return None
         if error := draining.exception():

@@ -5,13 +5,14 @@ import math
 from dataclasses import dataclass
 from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
+from pathlib import Path
 from typing import Annotated, Any, Literal
 from uuid import UUID
 
 import limpet
 import pytest
 from limpet.testing import FakeCluster
-from pydantic import AfterValidator, BaseModel, Field, SecretStr
+from pydantic import AfterValidator, BaseModel, BeforeValidator, Field, PlainSerializer, SecretStr
 
 
 class Deposit(BaseModel):
@@ -39,6 +40,11 @@ class Optional(BaseModel):
 
 class Loose(BaseModel, ser_json_inf_nan="constants"):
     x: float
+
+
+class History(BaseModel):
+    folder: Path = "/chats"
+    deposits: list[Deposit] = []
 
 
 class Scaled(BaseModel):
@@ -114,6 +120,8 @@ def echo_class(annotation, make=None):
         (Decimal, Decimal("0.10")),
         (UUID, UUID(int=7)),
         (Colour, Colour.RED),
+        (date | str, "2030-01-02"),
+        (Path | str, "a/b"),
     ],
     ids=repr,
 )
@@ -132,6 +140,12 @@ async def test_value_arrives_equal(annotation, value):
         (Any, {"day": date(2030, 1, 2), 1: (b"text", Colour.RED)}, {"day": "2030-01-02", "1": ["text", "red"]}),
         (Any, [Deposit(amount=1), timedelta(days=1), {2}], [{"amount": 1}, "P1D", [2]]),
         (Deposit, {"amount": 1}, Deposit(amount=1)),
+        (
+            History,
+            History.model_construct(deposits=[{"amount": 1}]),
+            History(folder="/chats", deposits=[{"amount": 1}]),
+        ),
+        (Annotated[list[str], BeforeValidator(str.split), PlainSerializer(" ".join)], ["a", "b"], ["a", "b"]),
         (date, "2030-01-02", date(2030, 1, 2)),
         (datetime, date(2030, 1, 2), datetime.fromisoformat("2030-01-02")),
         (Annotated[str, AfterValidator(str.upper)], "a", "A"),
@@ -157,7 +171,6 @@ async def test_fields_that_nobody_has_set_stay_unset():
         (Deposit | Withdraw, Withdraw(amount=5), " is a Withdraw, but would arrive as a Deposit"),
         (Deposit, Loan(amount=5, rate=2), " is a Loan, but would arrive as a Deposit"),
         (Colour | Light, Light.RED, " is a Light, but would arrive as a Colour"),
-        (date | str, "2030-01-02", " is '2030-01-02', but would arrive as datetime.date(2030, 1, 2)"),
         (Loose, Loose(x=math.inf), ".x is inf: must be a finite number"),
         (Login, Login(password="hunter2"), ".password is a secret"),
         (Scaled, Scaled(x=math.inf), ".x is inf: must be a finite number"),

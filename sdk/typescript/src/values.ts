@@ -62,12 +62,15 @@ function findProblem(item: unknown, original: unknown): string | undefined {
   const type = Object.prototype.toString.call(item).slice('[object '.length, -1);
   const hasHiddenContent = Object.keys(item).length === 0 && (type !== 'Object' || hasGetters(item));
   if (ArrayBuffer.isView(item) || types.isAnyArrayBuffer(item)) return `is a ${type}: binary data must be a Uint8Array`;
-  return hasHiddenContent || types.isNativeError(item) ? `is a ${type}, whose entries would be lost` : undefined;
+  return hasHiddenContent || types.isNativeError(item)
+    ? `is a ${type === 'Object' ? item.constructor.name : type}, whose entries would be lost`
+    : undefined;
 }
 
 function hasGetters(item: object): boolean {
-  const members = Object.getOwnPropertyDescriptors(Object.getPrototypeOf(item) ?? {});
-  return Object.entries(members).some(([name, { get }]) => get && name !== '__proto__');
+  const parent: object | null = Object.getPrototypeOf(item);
+  if (!parent || !Object.getPrototypeOf(parent)) return false;
+  return Object.values(Object.getOwnPropertyDescriptors(parent)).some(({ get }) => get) || hasGetters(parent);
 }
 
 /** parseJson is like JSON.parse, but keeps the digits of large whole numbers, so that decodeValue can refuse them. */
