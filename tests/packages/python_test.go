@@ -46,14 +46,14 @@ func testPip(t *testing.T, b builtPackages) {
 			PYTHONPATH=site $sdk2 -c 'import limpet.testing; print(limpet.App)'`,
 			[]string{"limpet._app.App"},
 		},
-		// pip must keep the SDK 1, and the plugin must not disturb other tests.
+		// pip must keep the SDK 1, with which only the library's workflows fail.
 		{
 			"wheel beside the SDK 1", `
 			$sdk1 -m pip install --no-index --dry-run $WHEEL
 			install $WHEEL
-			echo 'def test_other(): pass' >> test_user.py
+			echo 'def test_workflows(limpet_cluster): limpet_cluster.client()' >> test_user.py
 			! run_test $sdk1`,
-			[]string{"Would install limpet-", "needs hatchet-sdk 2", "1 passed", "1 error"},
+			[]string{"Would install limpet-", "needs hatchet-sdk 2", "1 passed", "1 failed"},
 		},
 		{
 			"git URL", `

@@ -20,7 +20,6 @@ LONG = [
     "conformance/python",
     "library/python",
     "features/contracts",
-    "contract/go",
     "keys/python",
     "mtls/python",
     "check/typescript",
