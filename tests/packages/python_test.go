@@ -48,9 +48,9 @@ func testPip(t *testing.T, b builtPackages) {
 		},
 		// pip must keep the SDK 1, with which only the library's workflows fail.
 		{
-			"wheel beside the SDK 1", `
+			"beside the SDK 1", `
 			$sdk1 -m pip install --no-index --dry-run $WHEEL
-			install $WHEEL
+			install "git+file://$CHECKOUT"
 			echo 'def test_workflows(limpet_cluster): limpet_cluster.client()' >> test_user.py
 			! run_test $sdk1`,
 			[]string{"Would install limpet-", "needs hatchet-sdk 2", "1 passed", "1 failed"},
