@@ -181,7 +181,7 @@ type Chunk struct {
 	Text string
 	// NewAttempt is true if the method starts again, for example after a lost worker. Discard the text so far. Text is empty.
 	NewAttempt bool
-	// Missing is the number of chunks before this one that were lost.
+	// Missing counts the lost chunks between the previous chunk and this one.
 	Missing int64
 }
 

@@ -198,8 +198,8 @@ func (s *instanceSet) free(ctx context.Context, key FreedKey) error {
 	})
 }
 
-// dropIfStalled gives up the instance of a key if its method doesn't return in time. The method may be changing the
-// instance, so it can't be saved, and it is closed only if the method returns after all.
+// dropIfStalled drops the instance of a key if its method is still running after stalledAfter. It doesn't call Save, because
+// the method may be changing the state. Close runs if the method ever returns.
 func (s *instanceSet) dropIfStalled(ctx context.Context, key FreedKey) error {
 	wait, cancel := context.WithTimeout(ctx, stalledAfter)
 	defer cancel()

@@ -147,8 +147,8 @@ func (c *config) setDefaultsAndCheck() error {
 	return c.configureTLS(getenv)
 }
 
-// chooseEnvironment returns the variables of a `limpet dev` in the current folder if nothing else names a cluster, and
-// otherwise those of the process.
+// chooseEnvironment normally returns os.Getenv. If no option or variable names a cluster, it reads the variables of a
+// `limpet dev` in the current folder instead.
 func (c *config) chooseEnvironment() (getenv func(string) string) {
 	isSet := func(name string) bool { return os.Getenv(name) != "" }
 	if c.token != "" || len(c.endpoints) > 0 || slices.ContainsFunc([]string{"LIMPET_TOKEN", "LIMPET_ADDR", "HATCHET_CLIENT_TOKEN", "HATCHET_CLIENT_HOST_PORT"}, isSet) {

@@ -223,7 +223,7 @@ func (c *taskContext) Log(format string, args ...any) {
 
 func (c *taskContext) Stream(chunk []byte) error {
 	if c.scope != nil && c.scope.hasEnded.Load() {
-		return errors.New("limpet: the method or hook of this context has returned, so nobody gets the chunk")
+		return errors.New("limpet: the method or hook of this context has returned, so the chunk is discarded")
 	}
 	index, chunk, err := c.streamed.add(chunk, c.scope != nil)
 	if err != nil || c.scope != nil && len(chunk) == 0 {

@@ -51,7 +51,7 @@ func cutMark(text string) (marked, bool) {
 	return marked{code: fields[1], message: text[:length], stack: text[length:at]}, true
 }
 
-// Code returns the code in the error of a task, or Crash if there is none.
+// Code returns the code from the mark of an error. For an error without a mark, it returns Crash.
 func Code(text string) string {
 	if m, ok := cutMark(text); ok {
 		return m.code

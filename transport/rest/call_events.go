@@ -46,7 +46,7 @@ type runEvent struct {
 type chunkEvent struct {
 	Task string `json:"task"`
 	Text string `json:"text"`
-	// Missing is the number of chunks before this one that the cluster hasn't received in time.
+	// Missing counts the gap between the previous chunk and this one. Those chunks didn't reach the cluster in time.
 	Missing int64 `json:"missing,omitempty"`
 }
 

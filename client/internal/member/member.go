@@ -67,7 +67,7 @@ type Member struct {
 	tokenRejected bool
 }
 
-// Cluster returns the latest answer of a node about the cluster, or nil if there is none. The caller must not change it.
+// Cluster returns the latest response to GetNodes, or nil before the first one. The caller must not change it.
 func (m *Member) Cluster() *limpetv1.GetNodesResponse {
 	m.mu.Lock()
 	defer m.mu.Unlock()

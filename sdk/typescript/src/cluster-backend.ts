@@ -13,7 +13,7 @@ import { Addresses } from './wire/addresses.js';
 import { kinds } from './wire/call-stream.js';
 import { decodeResponse, encodeRequest, hasCode, RpcError } from './wire/connection.js';
 import type { WorkflowRunEvent } from './wire/generated.js';
-import { Nodes } from './wire/nodes.js';
+import { Nodes, type Tries } from './wire/nodes.js';
 import { cannotWait, patienceMs, Results, TextReader } from './wire/results.js';
 import { keepAlive, pause, untilAborted } from './wire/waiting.js';
 import { workflowName } from './workflows.js';
@@ -35,6 +35,9 @@ export interface Parent {
   readonly signal: AbortSignal | undefined;
   takeChildIndex(): number;
 }
+
+/** Started has the ID of a run. If the caller awaits a short run, it also has the encoded result. */
+type Started = [runId: string, result?: Uint8Array | undefined];
 
 interface Trigger {
   readonly request: Request;
@@ -104,8 +107,7 @@ export class ClusterBackend implements Backend {
     return workflowName(qualify(this.settings, definition.name), method);
   }
 
-  /** start returns the ID of the run. If the caller awaits a short run, it also returns its encoded result. */
-  #start(request: Request, isAwaited: boolean): Promise<[string, (Uint8Array | undefined)?]> {
+  #start(request: Request, isAwaited: boolean): Promise<Started> {
     const { definition, method, key, input } = request;
     const parent = currentParent();
     // The ID is in the metadata and not in a header, because an agent gives each try a header of its own.
@@ -133,16 +135,12 @@ export class ClusterBackend implements Backend {
     return publicly(`can't call ${method.title}`, untilAborted(sending, trigger.signals));
   }
 
-  async #send(
-    { request, encoded, signals, ...trigger }: Trigger,
-    waits: boolean,
-  ): Promise<[string, (Uint8Array | undefined)?]> {
+  async #send({ request, encoded, signals, ...trigger }: Trigger, waits: boolean): Promise<Started> {
     // In a long line, the time counts from the latest trigger that the cluster has accepted.
     const deadline = Math.max(
       (trigger.waitsSince ?? performance.now()) + trigger.patienceMs,
       this.#acceptedAt + startMs,
     );
-    const { idempotencyKey } = request;
     this.#results.keepOpen();
     for (let pauseMs = 100; ; pauseMs = Math.min(2 * pauseMs, 2000)) {
       for (const signal of signals) signal.throwIfAborted();
@@ -151,20 +149,9 @@ export class ClusterBackend implements Backend {
         throw new ClusterError(`the cluster has accepted no call for ${startMs / 1000} s; this one was not sent`);
       }
       try {
-        const [run, result] = idempotencyKey
-          ? [
-              {
-                workflowRunId: (await this.#nodes.call('StartCall', { trigger: encoded, idempotencyKey }, tries)).runId,
-              },
-            ]
-          : await this.#nodes.callQuickly(
-              'TriggerWorkflow',
-              waits ? kinds.triggerAndWait : kinds.trigger,
-              encoded,
-              tries,
-            );
+        const started = await this.#trigger(encoded, request.idempotencyKey, waits, tries);
         this.#acceptedAt = performance.now();
-        return [run.workflowRunId, result];
+        return started;
       } catch (error) {
         if (hasCode(error, 'UNAVAILABLE')) throw new ClusterError(`${messageOf(error)}; the call may have started`);
         const isOverload = hasCode(error, 'RESOURCE_EXHAUSTED') && encoded.length < smallTriggerBytes;
@@ -172,6 +159,14 @@ export class ClusterBackend implements Backend {
       }
       await pause(pauseMs);
     }
+  }
+
+  async #trigger(encoded: Buffer, idempotencyKey: string | undefined, waits: boolean, tries: Tries): Promise<Started> {
+    if (idempotencyKey)
+      return [(await this.#nodes.call('StartCall', { trigger: encoded, idempotencyKey }, tries)).runId];
+    const kind = waits ? kinds.triggerAndWait : kinds.trigger;
+    const [run, result] = await this.#nodes.callQuickly('TriggerWorkflow', kind, encoded, tries);
+    return [run.workflowRunId, result];
   }
 
   async #result(runId: string, address: Address, encoded?: Uint8Array): Promise<unknown> {

@@ -3,10 +3,14 @@ import type { Method } from './definition.js';
 import { BadArgumentError, messageOf, NonRetryableError } from './errors.js';
 import { isObject, show } from './options.js';
 
-// A value arrives equal, or an error names its field. What has a method toJSON, such as a Date, arrives as its JSON.
+// A value arrives equal, or an error names its field. The exception is an object with toJSON: a Date arrives as a string.
 //
-// A Uint8Array travels as {"$limpet.bytes": BASE64}. A Buffer keeps its usual JSON, which programs of release 0.1.0 read,
-// and gets the member "$limpet.bytes": true. Go's bytes are Base64 strings, and the hints beside the value have their paths.
+// Binary data has these forms:
+//
+//   Uint8Array     {"$limpet.bytes": BASE64}
+//   Buffer         {"type": "Buffer", "data": [0, 255], "$limpet.bytes": true}, which programs of release 0.1.0 can read
+//   long Buffer    {"type": "Buffer", "$limpet.bytes": BASE64}
+//   Go's []byte    a Base64 string, whose path is in the hints of the envelope
 
 /** Envelope is the input or the output of a method's run. */
 export interface Envelope {
