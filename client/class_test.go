@@ -785,3 +785,25 @@ func TestInvalidClassesAreRejected(t *testing.T) {
 		}
 	})
 }
+
+func TestReleaseDropsStalledInstanceUnlessItIsNewer(t *testing.T) {
+	for fence, want := range map[int]string{4: "close a", 2: ""} {
+		testkit.Within(t, time.Minute, func(t *testing.T) {
+			s := newCounterService(t)
+			w := newFakeCluster(t)
+			stream, stop := w.startWorker(t, s.declare(w.client, limpet.ClassOptions{}))
+			proceed := make(chan struct{})
+			s.on("add", blockUntil(proceed))
+			stream.send(counterTask(addAction, "a", 4))
+			s.wantSteps("load a, add a")
+			release := counterTask(freeAction, "a", fence)
+			release.ActionPayload = strings.Replace(release.GetActionPayload(), `"key"`, `"reason":"released","key"`, 1)
+			stream.send(release)
+			time.Sleep(21 * time.Second)
+			s.wantSteps("")
+			close(proceed)
+			s.wantSteps(want)
+			wantNoError(t, stop())
+		})
+	}
+}
