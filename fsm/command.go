@@ -169,6 +169,7 @@ var commandTable = []commandInfo{ //nolint:gochecknoglobals // a table that is n
 	newCommandInfo[*limpetv1.Command_KeepToken](Traits{Needs: feature.TokenRecords, Remembered: true}, Command.GetKeepToken, (*Machine).keepToken),
 	newCommandInfo[*limpetv1.Command_ReleaseStickyKey](Traits{Needs: feature.StickyKeys, Remembered: true}, Command.GetReleaseStickyKey, (*Machine).releaseStickyKey),
 	newCommandInfo[*limpetv1.Command_EvictStickyKey](Traits{Needs: feature.StickyKeys}, Command.GetEvictStickyKey, (*Machine).evictStickyKey),
+	newCommandInfo[*limpetv1.Command_RenewFence](Traits{Needs: feature.FenceRenewal}, Command.GetRenewFence, (*Machine).renewFence),
 	newCommandInfo[*limpetv1.Command_UploadPayload](Traits{Needs: feature.Topics, Output: true}, Command.GetUploadPayload, (*Machine).uploadPayload),
 	newCommandInfo[*limpetv1.Command_ResetTopic](Traits{Needs: feature.Topics, Remembered: true}, Command.GetResetTopic, (*Machine).resetTopic),
 	newCommandInfo[*limpetv1.Command_DeleteTopic](Traits{Needs: feature.Topics, Remembered: true}, Command.GetDeleteTopic, (*Machine).deleteTopic),

@@ -52,7 +52,8 @@ import (
 //   - A closing key has no Ready run, and its free run starts after its last Started run. So the state is saved before
 //     any task of the key starts on another worker.
 //   - Closing keys count towards the worker's max, so a worker never has more keys than that.
-//   - Each binding, each process of its worker and each era has a higher fence than the one before.
+//   - Each binding, each process of its worker and each era has a higher fence than the one before. A worker can also
+//     ask for a higher one; see renewFence.
 
 const (
 	// maxReadyRuns limits the runs of one key that wait for a worker, and not for each other.
@@ -275,6 +276,34 @@ func (m *Machine) useKey(r *state.Run, t *state.TaskRun, w *state.Worker) (hasBo
 	}
 	m.countKeyAssignment(id, t.KeyState)
 	return !isBound
+}
+
+// renewFence gives a key a higher fence on the same worker. The result has the key's current fence, so a repetition gets the
+// same answer.
+func (m *Machine) renewFence(c *limpetv1.RenewFence) (Result, *Refusal) {
+	s := m.st
+	t, refusal := m.findHeldTask(c.GetTenantId(), c.GetTaskRunId(), newCaller(c))
+	if refusal != nil {
+		return Result{}, refusal
+	}
+	var b *state.Binding
+	if r := s.MustRun(t.Run); r.UsesKey() && t.Fence != 0 {
+		b, _ = s.Binding(r.Sticky.ID)
+	}
+	switch {
+	case b == nil || b.Worker != t.Worker:
+		return Result{}, refuse(CodeConflict, "task_run_id", string(t.ID), cause.TaskWithoutFence)
+	case c.GetFence() <= 0 || c.GetFence() > b.Fence:
+		return Result{}, refuse(CodeInvalid, "fence", itoa(c.GetFence()), cause.FenceUnknown, itoa(b.Fence))
+	case c.GetFence() < b.Fence:
+		return Result{IDs: []string{itoa(b.Fence)}, Ignored: true}, nil
+	}
+	renewed, task := *b, *t
+	renewed.Fence = s.NextFence()
+	task.Fence = renewed.Fence
+	s.SetBinding(&renewed)
+	s.SetTaskRun(&task)
+	return Result{IDs: []string{itoa(renewed.Fence)}}, nil
 }
 
 // pinReadyRuns pins the runs of a key that has just been bound, the oldest first.

@@ -120,6 +120,7 @@ func TestReserveOfEachCommand(t *testing.T) {
 		{"", &limpetv1.Command{Kind: &limpetv1.Command_ReleaseKey{}}, reserveNone, reserveNone},
 		{"", &limpetv1.Command{Kind: &limpetv1.Command_ReleaseStickyKey{}}, reserveNone, reserveNone},
 		{"", &limpetv1.Command{Kind: &limpetv1.Command_EvictStickyKey{}}, reserveNone, reserveNone},
+		{"", &limpetv1.Command{Kind: &limpetv1.Command_RenewFence{}}, reserveNone, reserveNone},
 		{"", &limpetv1.Command{Kind: &limpetv1.Command_PauseWorkflow{}}, reserveNone, reserveNone},
 		{"", &limpetv1.Command{Kind: &limpetv1.Command_PublishMessages{}}, reserveSmall, reserveSmall},
 		{"", &limpetv1.Command{Kind: &limpetv1.Command_UploadPayload{}}, reserveSmall, reserveSmall},

@@ -397,6 +397,8 @@ const (
 	StickyKeyNotText      Code = "STICKY_KEY_NOT_TEXT"
 	StickyKeyUnbound      Code = "STICKY_KEY_UNKNOWN"
 	StickyKeyInUse        Code = "STICKY_KEY_IN_USE"
+	TaskWithoutFence      Code = "TASK_WITHOUT_FENCE"
+	FenceUnknown          Code = "FENCE_UNKNOWN"
 	StickyKeyInCode       Code = "STICKY_KEY_IS_DECLARED"
 	StickyKeyOfBatch      Code = "STICKY_KEY_OF_BATCH"
 	StickyKeyDecides      Code = "STICKY_KEY_DECIDES"

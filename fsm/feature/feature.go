@@ -193,6 +193,8 @@ var (
 
 	// ValueHints lets the output of a method describe its values, because all nodes hide that member from HTTP callers.
 	ValueHints = Feature{8, "hints in the results of methods"}
+	// FenceRenewal lets a worker ask for a higher fence for a key that it keeps.
+	FenceRenewal = Feature{8, "new fences after a failed save"}
 
 	// Unsupported stands for options of workflows that no level of this build has.
 	Unsupported = Feature{math.MaxInt, "unsupported options"}

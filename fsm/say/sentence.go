@@ -61,6 +61,8 @@ var sentences = map[cause.Code]sentence{ //nolint:gochecknoglobals // a table th
 	cause.StickyKeyNotText:      {"gives the run a sticky key that is not text", "a key must be valid UTF-8 without NUL characters"},
 	cause.StickyKeyUnbound:      {"is a sticky key that no worker holds", "see `limpet key list`"},
 	cause.StickyKeyInUse:        {text: "is a sticky key that is in use or already closing"},
+	cause.TaskWithoutFence:      {text: "has no sticky key that is bound to its worker"},
+	cause.FenceUnknown:          {"must be from 1 to {1}, the current fence of the key", "send the fence that a task of the key has received"},
 	cause.StickyKeyInCode:       {"can't be set, because the code of the workflow declares the key {1q} in the space {2q}", "change the code of the workflow"},
 	cause.StickyKeyOfBatch:      {"can't have a sticky key, because its task {1q} handles batches, which mix the runs of several keys", "remove the key or the batch"},
 	cause.StickyKeyDecides:      {"is not possible, because the run belongs to the sticky key {1q}, which decides its worker", "`limpet key release` lets the key go to another worker"},

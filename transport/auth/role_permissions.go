@@ -150,6 +150,7 @@ var policy = map[string]callRule{ //nolint:gochecknoglobals // a table that is n
 	"/limpet.v1.Member/GetPlace":        {work, Cheap},
 	"/limpet.v1.Member/FindStaleKeys":   {work, Sized},
 	"/limpet.v1.Member/PutText":         {work, Sized},
+	"/limpet.v1.Member/RenewFence":      {work, Cheap},
 	"/limpet.v1.Member/ReportWaits":     {work, Sized},
 	"/limpet.v1.Member/DescribeCluster": {run, Cheap},
 	"/limpet.v1.Member/StartCall":       {run, Sized},

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
+	"strconv"
 	"time"
 
 	"google.golang.org/protobuf/proto"
@@ -14,6 +15,7 @@ import (
 	"github.com/limpet-dev/limpet/internal/input"
 	"github.com/limpet-dev/limpet/internal/taskerror"
 	"github.com/limpet-dev/limpet/transport/call"
+	"github.com/limpet-dev/limpet/transport/request"
 	"github.com/limpet-dev/limpet/transport/runfilter"
 )
 
@@ -78,6 +80,28 @@ func (m *memberService) GetCall(ctx context.Context, r *limpetv1.GetCallRequest)
 		out.Code, out.Error = call.ErrorCode(task), input.Clean(taskerror.Message(call.ErrorText(task)))
 	}
 	return out, nil
+}
+
+// RenewFence gives the sticky key of a task run of the calling worker a higher fence.
+func (m *memberService) RenewFence(ctx context.Context, r *limpetv1.RenewFenceRequest) (*limpetv1.RenewFenceResponse, error) {
+	worker, workerErr := input.ID("worker_id", r.GetWorkerId())
+	task, taskErr := input.ID("task_run_id", r.GetTaskRunId())
+	if err := cmp.Or(workerErr, taskErr); err != nil {
+		return nil, err
+	}
+	w, err := m.ownWorker(ctx, state.WorkerID(worker))
+	if err != nil {
+		return nil, err
+	}
+	by := request.Caller(ctx)
+	res, err := m.cluster.Propose(ctx, "renew the fence of task run "+task, &limpetv1.Command{Kind: &limpetv1.Command_RenewFence{
+		RenewFence: &limpetv1.RenewFence{TenantId: string(w.Tenant), TaskRunId: task, Fence: r.GetFence(), Token: by.Token, Incarnation: by.Incarnation},
+	}})
+	if err != nil {
+		return nil, err
+	}
+	fence, err := strconv.ParseInt(res.IDs[0], 10, 64)
+	return &limpetv1.RenewFenceResponse{Fence: fence}, err
 }
 
 // ReportWaits returns the waits of the calling worker that close a circle.

@@ -221,6 +221,7 @@ func TestInvalidFieldIsNamed(t *testing.T) {
 			limpetv1.Member_GetPlace_FullMethodName:              {"worker_id": &limpetv1.GetPlaceRequest{WorkerId: "x"}},
 			limpetv1.Member_ReportExit_FullMethodName:            {"worker_id": &limpetv1.ReportExitRequest{WorkerId: "x", Incarnation: "p1"}},
 			limpetv1.Member_FindStaleKeys_FullMethodName:         {"keys[0].fence": &limpetv1.FindStaleKeysRequest{WorkerId: noSuchID, Keys: []*limpetv1.FencedKey{{Space: "chat", Key: "1"}}}},
+			limpetv1.Member_RenewFence_FullMethodName:            {"task_run_id": &limpetv1.RenewFenceRequest{WorkerId: noSuchID, TaskRunId: "x"}},
 			limpetv1.Member_DrainWorker_FullMethodName:           {"deadline_ms": &limpetv1.DrainWorkerRequest{WorkerId: noSuchID, DeadlineMs: -1}},
 		} {
 			for field, r := range cases {

@@ -979,6 +979,7 @@ type Command struct {
 	//	*Command_MovePin
 	//	*Command_ReleaseStickyKey
 	//	*Command_EvictStickyKey
+	//	*Command_RenewFence
 	//	*Command_PublishMessages
 	//	*Command_UploadPayload
 	//	*Command_ResetTopic
@@ -1579,6 +1580,15 @@ func (x *Command) GetEvictStickyKey() *EvictStickyKey {
 	return nil
 }
 
+func (x *Command) GetRenewFence() *RenewFence {
+	if x != nil {
+		if x, ok := x.Kind.(*Command_RenewFence); ok {
+			return x.RenewFence
+		}
+	}
+	return nil
+}
+
 func (x *Command) GetPublishMessages() *PublishMessages {
 	if x != nil {
 		if x, ok := x.Kind.(*Command_PublishMessages); ok {
@@ -1859,6 +1869,10 @@ type Command_EvictStickyKey struct {
 	EvictStickyKey *EvictStickyKey `protobuf:"bytes,611,opt,name=evict_sticky_key,json=evictStickyKey,proto3,oneof"`
 }
 
+type Command_RenewFence struct {
+	RenewFence *RenewFence `protobuf:"bytes,612,opt,name=renew_fence,json=renewFence,proto3,oneof"`
+}
+
 type Command_PublishMessages struct {
 	PublishMessages *PublishMessages `protobuf:"bytes,700,opt,name=publish_messages,json=publishMessages,proto3,oneof"`
 }
@@ -1994,6 +2008,8 @@ func (*Command_MovePin) isCommand_Kind() {}
 func (*Command_ReleaseStickyKey) isCommand_Kind() {}
 
 func (*Command_EvictStickyKey) isCommand_Kind() {}
+
+func (*Command_RenewFence) isCommand_Kind() {}
 
 func (*Command_PublishMessages) isCommand_Kind() {}
 
@@ -9454,6 +9470,84 @@ func (x *EvictStickyKey) GetKey() string {
 	return ""
 }
 
+// RenewFence gives the sticky key of a task run a higher fence, if the key still has the given one. Since level 8.
+type RenewFence struct {
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	TenantId  string                 `protobuf:"bytes,1,opt,name=tenant_id,json=tenantId,proto3" json:"tenant_id,omitempty"`
+	TaskRunId string                 `protobuf:"bytes,2,opt,name=task_run_id,json=taskRunId,proto3" json:"task_run_id,omitempty"`
+	Fence     int64                  `protobuf:"varint,3,opt,name=fence,proto3" json:"fence,omitempty"`
+	// ID of the caller's token, and incarnation of the calling process.
+	Token         string `protobuf:"bytes,4,opt,name=token,proto3" json:"token,omitempty"`
+	Incarnation   string `protobuf:"bytes,5,opt,name=incarnation,proto3" json:"incarnation,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RenewFence) Reset() {
+	*x = RenewFence{}
+	mi := &file_limpet_v1_command_proto_msgTypes[89]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RenewFence) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RenewFence) ProtoMessage() {}
+
+func (x *RenewFence) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_command_proto_msgTypes[89]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RenewFence.ProtoReflect.Descriptor instead.
+func (*RenewFence) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{89}
+}
+
+func (x *RenewFence) GetTenantId() string {
+	if x != nil {
+		return x.TenantId
+	}
+	return ""
+}
+
+func (x *RenewFence) GetTaskRunId() string {
+	if x != nil {
+		return x.TaskRunId
+	}
+	return ""
+}
+
+func (x *RenewFence) GetFence() int64 {
+	if x != nil {
+		return x.Fence
+	}
+	return 0
+}
+
+func (x *RenewFence) GetToken() string {
+	if x != nil {
+		return x.Token
+	}
+	return ""
+}
+
+func (x *RenewFence) GetIncarnation() string {
+	if x != nil {
+		return x.Incarnation
+	}
+	return ""
+}
+
 // PublishMessages appends messages to a topic, and creates the topic if necessary.
 type PublishMessages struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
@@ -9471,7 +9565,7 @@ type PublishMessages struct {
 
 func (x *PublishMessages) Reset() {
 	*x = PublishMessages{}
-	mi := &file_limpet_v1_command_proto_msgTypes[89]
+	mi := &file_limpet_v1_command_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9483,7 +9577,7 @@ func (x *PublishMessages) String() string {
 func (*PublishMessages) ProtoMessage() {}
 
 func (x *PublishMessages) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[89]
+	mi := &file_limpet_v1_command_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9496,7 +9590,7 @@ func (x *PublishMessages) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PublishMessages.ProtoReflect.Descriptor instead.
 func (*PublishMessages) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{89}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *PublishMessages) GetTenantId() string {
@@ -9552,7 +9646,7 @@ type TopicMessage struct {
 
 func (x *TopicMessage) Reset() {
 	*x = TopicMessage{}
-	mi := &file_limpet_v1_command_proto_msgTypes[90]
+	mi := &file_limpet_v1_command_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9564,7 +9658,7 @@ func (x *TopicMessage) String() string {
 func (*TopicMessage) ProtoMessage() {}
 
 func (x *TopicMessage) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[90]
+	mi := &file_limpet_v1_command_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9577,7 +9671,7 @@ func (x *TopicMessage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicMessage.ProtoReflect.Descriptor instead.
 func (*TopicMessage) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{90}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *TopicMessage) GetPayload() []byte {
@@ -9611,7 +9705,7 @@ type UploadPayload struct {
 
 func (x *UploadPayload) Reset() {
 	*x = UploadPayload{}
-	mi := &file_limpet_v1_command_proto_msgTypes[91]
+	mi := &file_limpet_v1_command_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9623,7 +9717,7 @@ func (x *UploadPayload) String() string {
 func (*UploadPayload) ProtoMessage() {}
 
 func (x *UploadPayload) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[91]
+	mi := &file_limpet_v1_command_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9636,7 +9730,7 @@ func (x *UploadPayload) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UploadPayload.ProtoReflect.Descriptor instead.
 func (*UploadPayload) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{91}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *UploadPayload) GetTenantId() string {
@@ -9690,7 +9784,7 @@ type ResetTopic struct {
 
 func (x *ResetTopic) Reset() {
 	*x = ResetTopic{}
-	mi := &file_limpet_v1_command_proto_msgTypes[92]
+	mi := &file_limpet_v1_command_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9702,7 +9796,7 @@ func (x *ResetTopic) String() string {
 func (*ResetTopic) ProtoMessage() {}
 
 func (x *ResetTopic) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[92]
+	mi := &file_limpet_v1_command_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9715,7 +9809,7 @@ func (x *ResetTopic) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResetTopic.ProtoReflect.Descriptor instead.
 func (*ResetTopic) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{92}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *ResetTopic) GetTenantId() string {
@@ -9766,7 +9860,7 @@ type DeleteTopic struct {
 
 func (x *DeleteTopic) Reset() {
 	*x = DeleteTopic{}
-	mi := &file_limpet_v1_command_proto_msgTypes[93]
+	mi := &file_limpet_v1_command_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9778,7 +9872,7 @@ func (x *DeleteTopic) String() string {
 func (*DeleteTopic) ProtoMessage() {}
 
 func (x *DeleteTopic) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[93]
+	mi := &file_limpet_v1_command_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9791,7 +9885,7 @@ func (x *DeleteTopic) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTopic.ProtoReflect.Descriptor instead.
 func (*DeleteTopic) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{93}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *DeleteTopic) GetTenantId() string {
@@ -9831,7 +9925,7 @@ const file_limpet_v1_command_proto_rawDesc = "" +
 	"\x06format\x18\x01 \x01(\rR\x06format\x12\x18\n" +
 	"\ainstant\x18\x02 \x01(\x03R\ainstant\x12\x12\n" +
 	"\x04wall\x18\x03 \x01(\x03R\x04wall\x12.\n" +
-	"\bcommands\x18\x04 \x03(\v2\x12.limpet.v1.CommandR\bcommands\"\x8e \n" +
+	"\bcommands\x18\x04 \x03(\v2\x12.limpet.v1.CommandR\bcommands\"\xc9 \n" +
 	"\aCommand\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\fR\trequestId\x12\x1a\n" +
@@ -9909,7 +10003,9 @@ const file_limpet_v1_command_proto_rawDesc = "" +
 	"releasePin\x120\n" +
 	"\bmove_pin\x18\xd9\x04 \x01(\v2\x12.limpet.v1.MovePinH\x00R\amovePin\x12L\n" +
 	"\x12release_sticky_key\x18\xe2\x04 \x01(\v2\x1b.limpet.v1.ReleaseStickyKeyH\x00R\x10releaseStickyKey\x12F\n" +
-	"\x10evict_sticky_key\x18\xe3\x04 \x01(\v2\x19.limpet.v1.EvictStickyKeyH\x00R\x0eevictStickyKey\x12H\n" +
+	"\x10evict_sticky_key\x18\xe3\x04 \x01(\v2\x19.limpet.v1.EvictStickyKeyH\x00R\x0eevictStickyKey\x129\n" +
+	"\vrenew_fence\x18\xe4\x04 \x01(\v2\x15.limpet.v1.RenewFenceH\x00R\n" +
+	"renewFence\x12H\n" +
 	"\x10publish_messages\x18\xbc\x05 \x01(\v2\x1a.limpet.v1.PublishMessagesH\x00R\x0fpublishMessages\x12B\n" +
 	"\x0eupload_payload\x18\xbd\x05 \x01(\v2\x18.limpet.v1.UploadPayloadH\x00R\ruploadPayload\x129\n" +
 	"\vreset_topic\x18\xbe\x05 \x01(\v2\x15.limpet.v1.ResetTopicH\x00R\n" +
@@ -10606,7 +10702,14 @@ const file_limpet_v1_command_proto_rawDesc = "" +
 	"\x05actor\x18\x05 \x01(\tR\x05actor\"B\n" +
 	"\x0eEvictStickyKey\x12\x1e\n" +
 	"\vtask_run_id\x18\x01 \x01(\tR\ttaskRunId\x12\x10\n" +
-	"\x03key\x18\x02 \x01(\tR\x03key\"\xc9\x01\n" +
+	"\x03key\x18\x02 \x01(\tR\x03key\"\x97\x01\n" +
+	"\n" +
+	"RenewFence\x12\x1b\n" +
+	"\ttenant_id\x18\x01 \x01(\tR\btenantId\x12\x1e\n" +
+	"\vtask_run_id\x18\x02 \x01(\tR\ttaskRunId\x12\x14\n" +
+	"\x05fence\x18\x03 \x01(\x03R\x05fence\x12\x14\n" +
+	"\x05token\x18\x04 \x01(\tR\x05token\x12 \n" +
+	"\vincarnation\x18\x05 \x01(\tR\vincarnation\"\xc9\x01\n" +
 	"\x0fPublishMessages\x12\x1b\n" +
 	"\ttenant_id\x18\x01 \x01(\tR\btenantId\x12\x1c\n" +
 	"\tnamespace\x18\x02 \x01(\tR\tnamespace\x12\x14\n" +
@@ -10727,7 +10830,7 @@ func file_limpet_v1_command_proto_rawDescGZIP() []byte {
 }
 
 var file_limpet_v1_command_proto_enumTypes = make([]protoimpl.EnumInfo, 15)
-var file_limpet_v1_command_proto_msgTypes = make([]protoimpl.MessageInfo, 94)
+var file_limpet_v1_command_proto_msgTypes = make([]protoimpl.MessageInfo, 95)
 var file_limpet_v1_command_proto_goTypes = []any{
 	(Strategy)(0),                // 0: limpet.v1.Strategy
 	(ConditionKind)(0),           // 1: limpet.v1.ConditionKind
@@ -10833,11 +10936,12 @@ var file_limpet_v1_command_proto_goTypes = []any{
 	(*MovePin)(nil),              // 101: limpet.v1.MovePin
 	(*ReleaseStickyKey)(nil),     // 102: limpet.v1.ReleaseStickyKey
 	(*EvictStickyKey)(nil),       // 103: limpet.v1.EvictStickyKey
-	(*PublishMessages)(nil),      // 104: limpet.v1.PublishMessages
-	(*TopicMessage)(nil),         // 105: limpet.v1.TopicMessage
-	(*UploadPayload)(nil),        // 106: limpet.v1.UploadPayload
-	(*ResetTopic)(nil),           // 107: limpet.v1.ResetTopic
-	(*DeleteTopic)(nil),          // 108: limpet.v1.DeleteTopic
+	(*RenewFence)(nil),           // 104: limpet.v1.RenewFence
+	(*PublishMessages)(nil),      // 105: limpet.v1.PublishMessages
+	(*TopicMessage)(nil),         // 106: limpet.v1.TopicMessage
+	(*UploadPayload)(nil),        // 107: limpet.v1.UploadPayload
+	(*ResetTopic)(nil),           // 108: limpet.v1.ResetTopic
+	(*DeleteTopic)(nil),          // 109: limpet.v1.DeleteTopic
 }
 var file_limpet_v1_command_proto_depIdxs = []int32{
 	16,  // 0: limpet.v1.Entry.commands:type_name -> limpet.v1.Command
@@ -10901,76 +11005,77 @@ var file_limpet_v1_command_proto_depIdxs = []int32{
 	101, // 58: limpet.v1.Command.move_pin:type_name -> limpet.v1.MovePin
 	102, // 59: limpet.v1.Command.release_sticky_key:type_name -> limpet.v1.ReleaseStickyKey
 	103, // 60: limpet.v1.Command.evict_sticky_key:type_name -> limpet.v1.EvictStickyKey
-	104, // 61: limpet.v1.Command.publish_messages:type_name -> limpet.v1.PublishMessages
-	106, // 62: limpet.v1.Command.upload_payload:type_name -> limpet.v1.UploadPayload
-	107, // 63: limpet.v1.Command.reset_topic:type_name -> limpet.v1.ResetTopic
-	108, // 64: limpet.v1.Command.delete_topic:type_name -> limpet.v1.DeleteTopic
-	27,  // 65: limpet.v1.Bootstrap.settings:type_name -> limpet.v1.Settings
-	21,  // 66: limpet.v1.PutTenant.limits:type_name -> limpet.v1.TenantLimits
-	27,  // 67: limpet.v1.PutSettings.settings:type_name -> limpet.v1.Settings
-	31,  // 68: limpet.v1.WorkflowDefinition.tasks:type_name -> limpet.v1.TaskDefinition
-	31,  // 69: limpet.v1.WorkflowDefinition.on_failure:type_name -> limpet.v1.TaskDefinition
-	0,   // 70: limpet.v1.WorkflowDefinition.sticky:type_name -> limpet.v1.Strategy
-	45,  // 71: limpet.v1.WorkflowDefinition.concurrency:type_name -> limpet.v1.Concurrency
-	48,  // 72: limpet.v1.WorkflowDefinition.default_filters:type_name -> limpet.v1.DefaultFilter
-	49,  // 73: limpet.v1.WorkflowDefinition.idempotency:type_name -> limpet.v1.Idempotency
-	30,  // 74: limpet.v1.WorkflowDefinition.sticky_key:type_name -> limpet.v1.StickyKeyDeclaration
-	42,  // 75: limpet.v1.TaskDefinition.slots:type_name -> limpet.v1.SlotRequest
-	44,  // 76: limpet.v1.TaskDefinition.labels:type_name -> limpet.v1.LabelWish
-	46,  // 77: limpet.v1.TaskDefinition.rate_limits:type_name -> limpet.v1.RateLimit
-	45,  // 78: limpet.v1.TaskDefinition.concurrency:type_name -> limpet.v1.Concurrency
-	47,  // 79: limpet.v1.TaskDefinition.batch:type_name -> limpet.v1.Batch
-	32,  // 80: limpet.v1.TaskDefinition.conditions:type_name -> limpet.v1.Condition
-	1,   // 81: limpet.v1.Condition.kind:type_name -> limpet.v1.ConditionKind
-	2,   // 82: limpet.v1.Condition.action:type_name -> limpet.v1.ConditionAction
-	3,   // 83: limpet.v1.SetWorkflow.on_lost:type_name -> limpet.v1.OnLost
-	4,   // 84: limpet.v1.SetWorkflow.cancelled:type_name -> limpet.v1.Cancelled
-	34,  // 85: limpet.v1.SetWorkflow.sticky_key:type_name -> limpet.v1.StickyKeySettings
-	0,   // 86: limpet.v1.StickyKeySettings.strategy:type_name -> limpet.v1.Strategy
-	5,   // 87: limpet.v1.PutWebhook.source:type_name -> limpet.v1.WebhookSource
-	41,  // 88: limpet.v1.PutWebhook.auth:type_name -> limpet.v1.WebhookAuth
-	6,   // 89: limpet.v1.WebhookAuth.type:type_name -> limpet.v1.WebhookAuthType
-	7,   // 90: limpet.v1.WebhookAuth.algorithm:type_name -> limpet.v1.WebhookAlgorithm
-	8,   // 91: limpet.v1.WebhookAuth.encoding:type_name -> limpet.v1.WebhookEncoding
-	43,  // 92: limpet.v1.LabelWish.label:type_name -> limpet.v1.Label
-	9,   // 93: limpet.v1.LabelWish.comparator:type_name -> limpet.v1.Comparator
-	42,  // 94: limpet.v1.RegisterWorker.slots:type_name -> limpet.v1.SlotRequest
-	43,  // 95: limpet.v1.RegisterWorker.labels:type_name -> limpet.v1.Label
-	53,  // 96: limpet.v1.DetachSession.why:type_name -> limpet.v1.Why
-	53,  // 97: limpet.v1.Why.of:type_name -> limpet.v1.Why
-	53,  // 98: limpet.v1.SuspectSessions.why:type_name -> limpet.v1.Why
-	10,  // 99: limpet.v1.LoseLease.cause:type_name -> limpet.v1.LeaseCause
-	53,  // 100: limpet.v1.LoseLease.why:type_name -> limpet.v1.Why
-	43,  // 101: limpet.v1.PutWorkerLabels.labels:type_name -> limpet.v1.Label
-	11,  // 102: limpet.v1.SetWorkerMode.mode:type_name -> limpet.v1.WorkerMode
-	12,  // 103: limpet.v1.SetWorkerMode.keys:type_name -> limpet.v1.DrainKeys
-	61,  // 104: limpet.v1.TriggerRuns.runs:type_name -> limpet.v1.RunSpec
-	44,  // 105: limpet.v1.RunSpec.labels:type_name -> limpet.v1.LabelWish
-	3,   // 106: limpet.v1.RunSpec.on_lost:type_name -> limpet.v1.OnLost
-	62,  // 107: limpet.v1.RunSpec.verdict:type_name -> limpet.v1.Verdict
-	63,  // 108: limpet.v1.Verdict.sticky_key:type_name -> limpet.v1.StickyKeyVerdict
-	66,  // 109: limpet.v1.ReplayTasks.past:type_name -> limpet.v1.PastRuns
-	13,  // 110: limpet.v1.ReplayTasks.if_state_gone:type_name -> limpet.v1.IfStateGone
-	3,   // 111: limpet.v1.Event.on_lost:type_name -> limpet.v1.OnLost
-	62,  // 112: limpet.v1.Event.verdicts:type_name -> limpet.v1.Verdict
-	67,  // 113: limpet.v1.PushEvents.events:type_name -> limpet.v1.Event
-	14,  // 114: limpet.v1.JudgeCondition.fault:type_name -> limpet.v1.JudgementFault
-	71,  // 115: limpet.v1.PutSchedules.schedules:type_name -> limpet.v1.ScheduleSpec
-	73,  // 116: limpet.v1.SetSchedules.changes:type_name -> limpet.v1.ScheduleChange
-	3,   // 117: limpet.v1.FireSchedule.on_lost:type_name -> limpet.v1.OnLost
-	62,  // 118: limpet.v1.FireSchedule.verdict:type_name -> limpet.v1.Verdict
-	88,  // 119: limpet.v1.PutLogs.lines:type_name -> limpet.v1.LogLine
-	90,  // 120: limpet.v1.PutChunks.chunks:type_name -> limpet.v1.Chunk
-	93,  // 121: limpet.v1.AddWait.conditions:type_name -> limpet.v1.StepCondition
-	61,  // 122: limpet.v1.AddChildren.runs:type_name -> limpet.v1.RunSpec
-	53,  // 123: limpet.v1.EvictTask.hold:type_name -> limpet.v1.Why
-	66,  // 124: limpet.v1.BranchTask.past:type_name -> limpet.v1.PastRuns
-	105, // 125: limpet.v1.PublishMessages.messages:type_name -> limpet.v1.TopicMessage
-	126, // [126:126] is the sub-list for method output_type
-	126, // [126:126] is the sub-list for method input_type
-	126, // [126:126] is the sub-list for extension type_name
-	126, // [126:126] is the sub-list for extension extendee
-	0,   // [0:126] is the sub-list for field type_name
+	104, // 61: limpet.v1.Command.renew_fence:type_name -> limpet.v1.RenewFence
+	105, // 62: limpet.v1.Command.publish_messages:type_name -> limpet.v1.PublishMessages
+	107, // 63: limpet.v1.Command.upload_payload:type_name -> limpet.v1.UploadPayload
+	108, // 64: limpet.v1.Command.reset_topic:type_name -> limpet.v1.ResetTopic
+	109, // 65: limpet.v1.Command.delete_topic:type_name -> limpet.v1.DeleteTopic
+	27,  // 66: limpet.v1.Bootstrap.settings:type_name -> limpet.v1.Settings
+	21,  // 67: limpet.v1.PutTenant.limits:type_name -> limpet.v1.TenantLimits
+	27,  // 68: limpet.v1.PutSettings.settings:type_name -> limpet.v1.Settings
+	31,  // 69: limpet.v1.WorkflowDefinition.tasks:type_name -> limpet.v1.TaskDefinition
+	31,  // 70: limpet.v1.WorkflowDefinition.on_failure:type_name -> limpet.v1.TaskDefinition
+	0,   // 71: limpet.v1.WorkflowDefinition.sticky:type_name -> limpet.v1.Strategy
+	45,  // 72: limpet.v1.WorkflowDefinition.concurrency:type_name -> limpet.v1.Concurrency
+	48,  // 73: limpet.v1.WorkflowDefinition.default_filters:type_name -> limpet.v1.DefaultFilter
+	49,  // 74: limpet.v1.WorkflowDefinition.idempotency:type_name -> limpet.v1.Idempotency
+	30,  // 75: limpet.v1.WorkflowDefinition.sticky_key:type_name -> limpet.v1.StickyKeyDeclaration
+	42,  // 76: limpet.v1.TaskDefinition.slots:type_name -> limpet.v1.SlotRequest
+	44,  // 77: limpet.v1.TaskDefinition.labels:type_name -> limpet.v1.LabelWish
+	46,  // 78: limpet.v1.TaskDefinition.rate_limits:type_name -> limpet.v1.RateLimit
+	45,  // 79: limpet.v1.TaskDefinition.concurrency:type_name -> limpet.v1.Concurrency
+	47,  // 80: limpet.v1.TaskDefinition.batch:type_name -> limpet.v1.Batch
+	32,  // 81: limpet.v1.TaskDefinition.conditions:type_name -> limpet.v1.Condition
+	1,   // 82: limpet.v1.Condition.kind:type_name -> limpet.v1.ConditionKind
+	2,   // 83: limpet.v1.Condition.action:type_name -> limpet.v1.ConditionAction
+	3,   // 84: limpet.v1.SetWorkflow.on_lost:type_name -> limpet.v1.OnLost
+	4,   // 85: limpet.v1.SetWorkflow.cancelled:type_name -> limpet.v1.Cancelled
+	34,  // 86: limpet.v1.SetWorkflow.sticky_key:type_name -> limpet.v1.StickyKeySettings
+	0,   // 87: limpet.v1.StickyKeySettings.strategy:type_name -> limpet.v1.Strategy
+	5,   // 88: limpet.v1.PutWebhook.source:type_name -> limpet.v1.WebhookSource
+	41,  // 89: limpet.v1.PutWebhook.auth:type_name -> limpet.v1.WebhookAuth
+	6,   // 90: limpet.v1.WebhookAuth.type:type_name -> limpet.v1.WebhookAuthType
+	7,   // 91: limpet.v1.WebhookAuth.algorithm:type_name -> limpet.v1.WebhookAlgorithm
+	8,   // 92: limpet.v1.WebhookAuth.encoding:type_name -> limpet.v1.WebhookEncoding
+	43,  // 93: limpet.v1.LabelWish.label:type_name -> limpet.v1.Label
+	9,   // 94: limpet.v1.LabelWish.comparator:type_name -> limpet.v1.Comparator
+	42,  // 95: limpet.v1.RegisterWorker.slots:type_name -> limpet.v1.SlotRequest
+	43,  // 96: limpet.v1.RegisterWorker.labels:type_name -> limpet.v1.Label
+	53,  // 97: limpet.v1.DetachSession.why:type_name -> limpet.v1.Why
+	53,  // 98: limpet.v1.Why.of:type_name -> limpet.v1.Why
+	53,  // 99: limpet.v1.SuspectSessions.why:type_name -> limpet.v1.Why
+	10,  // 100: limpet.v1.LoseLease.cause:type_name -> limpet.v1.LeaseCause
+	53,  // 101: limpet.v1.LoseLease.why:type_name -> limpet.v1.Why
+	43,  // 102: limpet.v1.PutWorkerLabels.labels:type_name -> limpet.v1.Label
+	11,  // 103: limpet.v1.SetWorkerMode.mode:type_name -> limpet.v1.WorkerMode
+	12,  // 104: limpet.v1.SetWorkerMode.keys:type_name -> limpet.v1.DrainKeys
+	61,  // 105: limpet.v1.TriggerRuns.runs:type_name -> limpet.v1.RunSpec
+	44,  // 106: limpet.v1.RunSpec.labels:type_name -> limpet.v1.LabelWish
+	3,   // 107: limpet.v1.RunSpec.on_lost:type_name -> limpet.v1.OnLost
+	62,  // 108: limpet.v1.RunSpec.verdict:type_name -> limpet.v1.Verdict
+	63,  // 109: limpet.v1.Verdict.sticky_key:type_name -> limpet.v1.StickyKeyVerdict
+	66,  // 110: limpet.v1.ReplayTasks.past:type_name -> limpet.v1.PastRuns
+	13,  // 111: limpet.v1.ReplayTasks.if_state_gone:type_name -> limpet.v1.IfStateGone
+	3,   // 112: limpet.v1.Event.on_lost:type_name -> limpet.v1.OnLost
+	62,  // 113: limpet.v1.Event.verdicts:type_name -> limpet.v1.Verdict
+	67,  // 114: limpet.v1.PushEvents.events:type_name -> limpet.v1.Event
+	14,  // 115: limpet.v1.JudgeCondition.fault:type_name -> limpet.v1.JudgementFault
+	71,  // 116: limpet.v1.PutSchedules.schedules:type_name -> limpet.v1.ScheduleSpec
+	73,  // 117: limpet.v1.SetSchedules.changes:type_name -> limpet.v1.ScheduleChange
+	3,   // 118: limpet.v1.FireSchedule.on_lost:type_name -> limpet.v1.OnLost
+	62,  // 119: limpet.v1.FireSchedule.verdict:type_name -> limpet.v1.Verdict
+	88,  // 120: limpet.v1.PutLogs.lines:type_name -> limpet.v1.LogLine
+	90,  // 121: limpet.v1.PutChunks.chunks:type_name -> limpet.v1.Chunk
+	93,  // 122: limpet.v1.AddWait.conditions:type_name -> limpet.v1.StepCondition
+	61,  // 123: limpet.v1.AddChildren.runs:type_name -> limpet.v1.RunSpec
+	53,  // 124: limpet.v1.EvictTask.hold:type_name -> limpet.v1.Why
+	66,  // 125: limpet.v1.BranchTask.past:type_name -> limpet.v1.PastRuns
+	106, // 126: limpet.v1.PublishMessages.messages:type_name -> limpet.v1.TopicMessage
+	127, // [127:127] is the sub-list for method output_type
+	127, // [127:127] is the sub-list for method input_type
+	127, // [127:127] is the sub-list for extension type_name
+	127, // [127:127] is the sub-list for extension extendee
+	0,   // [0:127] is the sub-list for field type_name
 }
 
 func init() { file_limpet_v1_command_proto_init() }
@@ -11039,6 +11144,7 @@ func file_limpet_v1_command_proto_init() {
 		(*Command_MovePin)(nil),
 		(*Command_ReleaseStickyKey)(nil),
 		(*Command_EvictStickyKey)(nil),
+		(*Command_RenewFence)(nil),
 		(*Command_PublishMessages)(nil),
 		(*Command_UploadPayload)(nil),
 		(*Command_ResetTopic)(nil),
@@ -11060,7 +11166,7 @@ func file_limpet_v1_command_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_limpet_v1_command_proto_rawDesc), len(file_limpet_v1_command_proto_rawDesc)),
 			NumEnums:      15,
-			NumMessages:   94,
+			NumMessages:   95,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -84,7 +84,7 @@ func (x StreamedCall_Kind) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use StreamedCall_Kind.Descriptor instead.
 func (StreamedCall_Kind) EnumDescriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{16, 0}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{18, 0}
 }
 
 type GetNodesRequest struct {
@@ -957,6 +957,113 @@ func (x *FindStaleKeysResponse) GetKeys() []*FencedKey {
 	return nil
 }
 
+type RenewFenceRequest struct {
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	WorkerId string                 `protobuf:"bytes,1,opt,name=worker_id,json=workerId,proto3" json:"worker_id,omitempty"`
+	// A task run that the worker holds, and that has the key.
+	TaskRunId string `protobuf:"bytes,2,opt,name=task_run_id,json=taskRunId,proto3" json:"task_run_id,omitempty"`
+	// The fence that must no longer be used.
+	Fence         int64 `protobuf:"varint,3,opt,name=fence,proto3" json:"fence,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RenewFenceRequest) Reset() {
+	*x = RenewFenceRequest{}
+	mi := &file_limpet_v1_member_proto_msgTypes[13]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RenewFenceRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RenewFenceRequest) ProtoMessage() {}
+
+func (x *RenewFenceRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_member_proto_msgTypes[13]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RenewFenceRequest.ProtoReflect.Descriptor instead.
+func (*RenewFenceRequest) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{13}
+}
+
+func (x *RenewFenceRequest) GetWorkerId() string {
+	if x != nil {
+		return x.WorkerId
+	}
+	return ""
+}
+
+func (x *RenewFenceRequest) GetTaskRunId() string {
+	if x != nil {
+		return x.TaskRunId
+	}
+	return ""
+}
+
+func (x *RenewFenceRequest) GetFence() int64 {
+	if x != nil {
+		return x.Fence
+	}
+	return 0
+}
+
+type RenewFenceResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The current fence of the key. Later tasks and the free run receive it.
+	Fence         int64 `protobuf:"varint,1,opt,name=fence,proto3" json:"fence,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RenewFenceResponse) Reset() {
+	*x = RenewFenceResponse{}
+	mi := &file_limpet_v1_member_proto_msgTypes[14]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RenewFenceResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RenewFenceResponse) ProtoMessage() {}
+
+func (x *RenewFenceResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_member_proto_msgTypes[14]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RenewFenceResponse.ProtoReflect.Descriptor instead.
+func (*RenewFenceResponse) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{14}
+}
+
+func (x *RenewFenceResponse) GetFence() int64 {
+	if x != nil {
+		return x.Fence
+	}
+	return 0
+}
+
 // GetPlaceRequest contains either the identity or the ID of a worker.
 type GetPlaceRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -969,7 +1076,7 @@ type GetPlaceRequest struct {
 
 func (x *GetPlaceRequest) Reset() {
 	*x = GetPlaceRequest{}
-	mi := &file_limpet_v1_member_proto_msgTypes[13]
+	mi := &file_limpet_v1_member_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -981,7 +1088,7 @@ func (x *GetPlaceRequest) String() string {
 func (*GetPlaceRequest) ProtoMessage() {}
 
 func (x *GetPlaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[13]
+	mi := &file_limpet_v1_member_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -994,7 +1101,7 @@ func (x *GetPlaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPlaceRequest.ProtoReflect.Descriptor instead.
 func (*GetPlaceRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{13}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *GetPlaceRequest) GetIdentity() string {
@@ -1029,7 +1136,7 @@ type GetPlaceResponse struct {
 
 func (x *GetPlaceResponse) Reset() {
 	*x = GetPlaceResponse{}
-	mi := &file_limpet_v1_member_proto_msgTypes[14]
+	mi := &file_limpet_v1_member_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1041,7 +1148,7 @@ func (x *GetPlaceResponse) String() string {
 func (*GetPlaceResponse) ProtoMessage() {}
 
 func (x *GetPlaceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[14]
+	mi := &file_limpet_v1_member_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1054,7 +1161,7 @@ func (x *GetPlaceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPlaceResponse.ProtoReflect.Descriptor instead.
 func (*GetPlaceResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{14}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *GetPlaceResponse) GetHeld() bool {
@@ -1116,7 +1223,7 @@ type StreamCallsRequest struct {
 
 func (x *StreamCallsRequest) Reset() {
 	*x = StreamCallsRequest{}
-	mi := &file_limpet_v1_member_proto_msgTypes[15]
+	mi := &file_limpet_v1_member_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1128,7 +1235,7 @@ func (x *StreamCallsRequest) String() string {
 func (*StreamCallsRequest) ProtoMessage() {}
 
 func (x *StreamCallsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[15]
+	mi := &file_limpet_v1_member_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1141,7 +1248,7 @@ func (x *StreamCallsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamCallsRequest.ProtoReflect.Descriptor instead.
 func (*StreamCallsRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{15}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *StreamCallsRequest) GetCalls() []*StreamedCall {
@@ -1168,7 +1275,7 @@ type StreamedCall struct {
 
 func (x *StreamedCall) Reset() {
 	*x = StreamedCall{}
-	mi := &file_limpet_v1_member_proto_msgTypes[16]
+	mi := &file_limpet_v1_member_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1180,7 +1287,7 @@ func (x *StreamedCall) String() string {
 func (*StreamedCall) ProtoMessage() {}
 
 func (x *StreamedCall) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[16]
+	mi := &file_limpet_v1_member_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1193,7 +1300,7 @@ func (x *StreamedCall) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamedCall.ProtoReflect.Descriptor instead.
 func (*StreamedCall) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{16}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *StreamedCall) GetId() uint64 {
@@ -1244,7 +1351,7 @@ type StreamCallsResponse struct {
 
 func (x *StreamCallsResponse) Reset() {
 	*x = StreamCallsResponse{}
-	mi := &file_limpet_v1_member_proto_msgTypes[17]
+	mi := &file_limpet_v1_member_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1256,7 +1363,7 @@ func (x *StreamCallsResponse) String() string {
 func (*StreamCallsResponse) ProtoMessage() {}
 
 func (x *StreamCallsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[17]
+	mi := &file_limpet_v1_member_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1269,7 +1376,7 @@ func (x *StreamCallsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamCallsResponse.ProtoReflect.Descriptor instead.
 func (*StreamCallsResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{17}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *StreamCallsResponse) GetAnswers() []*StreamedAnswer {
@@ -1311,7 +1418,7 @@ type StreamedAnswer struct {
 
 func (x *StreamedAnswer) Reset() {
 	*x = StreamedAnswer{}
-	mi := &file_limpet_v1_member_proto_msgTypes[18]
+	mi := &file_limpet_v1_member_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1323,7 +1430,7 @@ func (x *StreamedAnswer) String() string {
 func (*StreamedAnswer) ProtoMessage() {}
 
 func (x *StreamedAnswer) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[18]
+	mi := &file_limpet_v1_member_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1336,7 +1443,7 @@ func (x *StreamedAnswer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamedAnswer.ProtoReflect.Descriptor instead.
 func (*StreamedAnswer) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{18}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *StreamedAnswer) GetId() uint64 {
@@ -1386,7 +1493,7 @@ type StartCallRequest struct {
 
 func (x *StartCallRequest) Reset() {
 	*x = StartCallRequest{}
-	mi := &file_limpet_v1_member_proto_msgTypes[19]
+	mi := &file_limpet_v1_member_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1398,7 +1505,7 @@ func (x *StartCallRequest) String() string {
 func (*StartCallRequest) ProtoMessage() {}
 
 func (x *StartCallRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[19]
+	mi := &file_limpet_v1_member_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1411,7 +1518,7 @@ func (x *StartCallRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartCallRequest.ProtoReflect.Descriptor instead.
 func (*StartCallRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{19}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *StartCallRequest) GetTrigger() []byte {
@@ -1437,7 +1544,7 @@ type StartCallResponse struct {
 
 func (x *StartCallResponse) Reset() {
 	*x = StartCallResponse{}
-	mi := &file_limpet_v1_member_proto_msgTypes[20]
+	mi := &file_limpet_v1_member_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1449,7 +1556,7 @@ func (x *StartCallResponse) String() string {
 func (*StartCallResponse) ProtoMessage() {}
 
 func (x *StartCallResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[20]
+	mi := &file_limpet_v1_member_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1462,7 +1569,7 @@ func (x *StartCallResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartCallResponse.ProtoReflect.Descriptor instead.
 func (*StartCallResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{20}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *StartCallResponse) GetRunId() string {
@@ -1481,7 +1588,7 @@ type GetCallRequest struct {
 
 func (x *GetCallRequest) Reset() {
 	*x = GetCallRequest{}
-	mi := &file_limpet_v1_member_proto_msgTypes[21]
+	mi := &file_limpet_v1_member_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1493,7 +1600,7 @@ func (x *GetCallRequest) String() string {
 func (*GetCallRequest) ProtoMessage() {}
 
 func (x *GetCallRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[21]
+	mi := &file_limpet_v1_member_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1506,7 +1613,7 @@ func (x *GetCallRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetCallRequest.ProtoReflect.Descriptor instead.
 func (*GetCallRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{21}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *GetCallRequest) GetRunId() string {
@@ -1532,7 +1639,7 @@ type GetCallResponse struct {
 
 func (x *GetCallResponse) Reset() {
 	*x = GetCallResponse{}
-	mi := &file_limpet_v1_member_proto_msgTypes[22]
+	mi := &file_limpet_v1_member_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1544,7 +1651,7 @@ func (x *GetCallResponse) String() string {
 func (*GetCallResponse) ProtoMessage() {}
 
 func (x *GetCallResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[22]
+	mi := &file_limpet_v1_member_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1557,7 +1664,7 @@ func (x *GetCallResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetCallResponse.ProtoReflect.Descriptor instead.
 func (*GetCallResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{22}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *GetCallResponse) GetWorkflow() string {
@@ -1607,7 +1714,7 @@ type PutTextRequest struct {
 
 func (x *PutTextRequest) Reset() {
 	*x = PutTextRequest{}
-	mi := &file_limpet_v1_member_proto_msgTypes[23]
+	mi := &file_limpet_v1_member_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1619,7 +1726,7 @@ func (x *PutTextRequest) String() string {
 func (*PutTextRequest) ProtoMessage() {}
 
 func (x *PutTextRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[23]
+	mi := &file_limpet_v1_member_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1632,7 +1739,7 @@ func (x *PutTextRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutTextRequest.ProtoReflect.Descriptor instead.
 func (*PutTextRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{23}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *PutTextRequest) GetTaskRunId() string {
@@ -1667,7 +1774,7 @@ type TextChunk struct {
 
 func (x *TextChunk) Reset() {
 	*x = TextChunk{}
-	mi := &file_limpet_v1_member_proto_msgTypes[24]
+	mi := &file_limpet_v1_member_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1679,7 +1786,7 @@ func (x *TextChunk) String() string {
 func (*TextChunk) ProtoMessage() {}
 
 func (x *TextChunk) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[24]
+	mi := &file_limpet_v1_member_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1692,7 +1799,7 @@ func (x *TextChunk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TextChunk.ProtoReflect.Descriptor instead.
 func (*TextChunk) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{24}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *TextChunk) GetIndex() int64 {
@@ -1717,7 +1824,7 @@ type PutTextResponse struct {
 
 func (x *PutTextResponse) Reset() {
 	*x = PutTextResponse{}
-	mi := &file_limpet_v1_member_proto_msgTypes[25]
+	mi := &file_limpet_v1_member_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1729,7 +1836,7 @@ func (x *PutTextResponse) String() string {
 func (*PutTextResponse) ProtoMessage() {}
 
 func (x *PutTextResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[25]
+	mi := &file_limpet_v1_member_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1742,7 +1849,7 @@ func (x *PutTextResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutTextResponse.ProtoReflect.Descriptor instead.
 func (*PutTextResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{25}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{27}
 }
 
 type ReportWaitsRequest struct {
@@ -1756,7 +1863,7 @@ type ReportWaitsRequest struct {
 
 func (x *ReportWaitsRequest) Reset() {
 	*x = ReportWaitsRequest{}
-	mi := &file_limpet_v1_member_proto_msgTypes[26]
+	mi := &file_limpet_v1_member_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1768,7 +1875,7 @@ func (x *ReportWaitsRequest) String() string {
 func (*ReportWaitsRequest) ProtoMessage() {}
 
 func (x *ReportWaitsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[26]
+	mi := &file_limpet_v1_member_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1781,7 +1888,7 @@ func (x *ReportWaitsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportWaitsRequest.ProtoReflect.Descriptor instead.
 func (*ReportWaitsRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{26}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *ReportWaitsRequest) GetWorkerId() string {
@@ -1812,7 +1919,7 @@ type CallWait struct {
 
 func (x *CallWait) Reset() {
 	*x = CallWait{}
-	mi := &file_limpet_v1_member_proto_msgTypes[27]
+	mi := &file_limpet_v1_member_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1824,7 +1931,7 @@ func (x *CallWait) String() string {
 func (*CallWait) ProtoMessage() {}
 
 func (x *CallWait) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[27]
+	mi := &file_limpet_v1_member_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1837,7 +1944,7 @@ func (x *CallWait) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CallWait.ProtoReflect.Descriptor instead.
 func (*CallWait) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{27}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *CallWait) GetTaskRunId() string {
@@ -1870,7 +1977,7 @@ type ReportWaitsResponse struct {
 
 func (x *ReportWaitsResponse) Reset() {
 	*x = ReportWaitsResponse{}
-	mi := &file_limpet_v1_member_proto_msgTypes[28]
+	mi := &file_limpet_v1_member_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1882,7 +1989,7 @@ func (x *ReportWaitsResponse) String() string {
 func (*ReportWaitsResponse) ProtoMessage() {}
 
 func (x *ReportWaitsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[28]
+	mi := &file_limpet_v1_member_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1895,7 +2002,7 @@ func (x *ReportWaitsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportWaitsResponse.ProtoReflect.Descriptor instead.
 func (*ReportWaitsResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{28}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *ReportWaitsResponse) GetCircles() []*Circle {
@@ -1917,7 +2024,7 @@ type Circle struct {
 
 func (x *Circle) Reset() {
 	*x = Circle{}
-	mi := &file_limpet_v1_member_proto_msgTypes[29]
+	mi := &file_limpet_v1_member_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1929,7 +2036,7 @@ func (x *Circle) String() string {
 func (*Circle) ProtoMessage() {}
 
 func (x *Circle) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[29]
+	mi := &file_limpet_v1_member_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1942,7 +2049,7 @@ func (x *Circle) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Circle.ProtoReflect.Descriptor instead.
 func (*Circle) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{29}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *Circle) GetWait() *CallWait {
@@ -2030,7 +2137,13 @@ const file_limpet_v1_member_proto_rawDesc = "" +
 	"\tworker_id\x18\x01 \x01(\tR\bworkerId\x12(\n" +
 	"\x04keys\x18\x02 \x03(\v2\x14.limpet.v1.FencedKeyR\x04keys\"A\n" +
 	"\x15FindStaleKeysResponse\x12(\n" +
-	"\x04keys\x18\x01 \x03(\v2\x14.limpet.v1.FencedKeyR\x04keys\"J\n" +
+	"\x04keys\x18\x01 \x03(\v2\x14.limpet.v1.FencedKeyR\x04keys\"f\n" +
+	"\x11RenewFenceRequest\x12\x1b\n" +
+	"\tworker_id\x18\x01 \x01(\tR\bworkerId\x12\x1e\n" +
+	"\vtask_run_id\x18\x02 \x01(\tR\ttaskRunId\x12\x14\n" +
+	"\x05fence\x18\x03 \x01(\x03R\x05fence\"*\n" +
+	"\x12RenewFenceResponse\x12\x14\n" +
+	"\x05fence\x18\x01 \x01(\x03R\x05fence\"J\n" +
 	"\x0fGetPlaceRequest\x12\x1a\n" +
 	"\bidentity\x18\x01 \x01(\tR\bidentity\x12\x1b\n" +
 	"\tworker_id\x18\x02 \x01(\tR\bworkerId\"\xcf\x01\n" +
@@ -2103,13 +2216,15 @@ const file_limpet_v1_member_proto_rawDesc = "" +
 	"\acircles\x18\x01 \x03(\v2\x11.limpet.v1.CircleR\acircles\"E\n" +
 	"\x06Circle\x12'\n" +
 	"\x04wait\x18\x01 \x01(\v2\x13.limpet.v1.CallWaitR\x04wait\x12\x12\n" +
-	"\x04keys\x18\x02 \x03(\tR\x04keys2\xb7\x06\n" +
+	"\x04keys\x18\x02 \x03(\tR\x04keys2\x82\a\n" +
 	"\x06Member\x12C\n" +
 	"\bGetNodes\x12\x1a.limpet.v1.GetNodesRequest\x1a\x1b.limpet.v1.GetNodesResponse\x12I\n" +
 	"\n" +
 	"ReportExit\x12\x1c.limpet.v1.ReportExitRequest\x1a\x1d.limpet.v1.ReportExitResponse\x12L\n" +
 	"\vDrainWorker\x12\x1d.limpet.v1.DrainWorkerRequest\x1a\x1e.limpet.v1.DrainWorkerResponse\x12R\n" +
-	"\rFindStaleKeys\x12\x1f.limpet.v1.FindStaleKeysRequest\x1a .limpet.v1.FindStaleKeysResponse\x12C\n" +
+	"\rFindStaleKeys\x12\x1f.limpet.v1.FindStaleKeysRequest\x1a .limpet.v1.FindStaleKeysResponse\x12I\n" +
+	"\n" +
+	"RenewFence\x12\x1c.limpet.v1.RenewFenceRequest\x1a\x1d.limpet.v1.RenewFenceResponse\x12C\n" +
 	"\bGetPlace\x12\x1a.limpet.v1.GetPlaceRequest\x1a\x1b.limpet.v1.GetPlaceResponse\x12P\n" +
 	"\vStreamCalls\x12\x1d.limpet.v1.StreamCallsRequest\x1a\x1e.limpet.v1.StreamCallsResponse(\x010\x01\x12J\n" +
 	"\x0fDescribeCluster\x12\x1a.limpet.v1.GetNodesRequest\x1a\x1b.limpet.v1.GetNodesResponse\x12F\n" +
@@ -2131,7 +2246,7 @@ func file_limpet_v1_member_proto_rawDescGZIP() []byte {
 }
 
 var file_limpet_v1_member_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_limpet_v1_member_proto_msgTypes = make([]protoimpl.MessageInfo, 30)
+var file_limpet_v1_member_proto_msgTypes = make([]protoimpl.MessageInfo, 32)
 var file_limpet_v1_member_proto_goTypes = []any{
 	(StreamedCall_Kind)(0),        // 0: limpet.v1.StreamedCall.Kind
 	(*GetNodesRequest)(nil),       // 1: limpet.v1.GetNodesRequest
@@ -2147,65 +2262,69 @@ var file_limpet_v1_member_proto_goTypes = []any{
 	(*FencedKey)(nil),             // 11: limpet.v1.FencedKey
 	(*FindStaleKeysRequest)(nil),  // 12: limpet.v1.FindStaleKeysRequest
 	(*FindStaleKeysResponse)(nil), // 13: limpet.v1.FindStaleKeysResponse
-	(*GetPlaceRequest)(nil),       // 14: limpet.v1.GetPlaceRequest
-	(*GetPlaceResponse)(nil),      // 15: limpet.v1.GetPlaceResponse
-	(*StreamCallsRequest)(nil),    // 16: limpet.v1.StreamCallsRequest
-	(*StreamedCall)(nil),          // 17: limpet.v1.StreamedCall
-	(*StreamCallsResponse)(nil),   // 18: limpet.v1.StreamCallsResponse
-	(*StreamedAnswer)(nil),        // 19: limpet.v1.StreamedAnswer
-	(*StartCallRequest)(nil),      // 20: limpet.v1.StartCallRequest
-	(*StartCallResponse)(nil),     // 21: limpet.v1.StartCallResponse
-	(*GetCallRequest)(nil),        // 22: limpet.v1.GetCallRequest
-	(*GetCallResponse)(nil),       // 23: limpet.v1.GetCallResponse
-	(*PutTextRequest)(nil),        // 24: limpet.v1.PutTextRequest
-	(*TextChunk)(nil),             // 25: limpet.v1.TextChunk
-	(*PutTextResponse)(nil),       // 26: limpet.v1.PutTextResponse
-	(*ReportWaitsRequest)(nil),    // 27: limpet.v1.ReportWaitsRequest
-	(*CallWait)(nil),              // 28: limpet.v1.CallWait
-	(*ReportWaitsResponse)(nil),   // 29: limpet.v1.ReportWaitsResponse
-	(*Circle)(nil),                // 30: limpet.v1.Circle
-	(DrainKeys)(0),                // 31: limpet.v1.DrainKeys
+	(*RenewFenceRequest)(nil),     // 14: limpet.v1.RenewFenceRequest
+	(*RenewFenceResponse)(nil),    // 15: limpet.v1.RenewFenceResponse
+	(*GetPlaceRequest)(nil),       // 16: limpet.v1.GetPlaceRequest
+	(*GetPlaceResponse)(nil),      // 17: limpet.v1.GetPlaceResponse
+	(*StreamCallsRequest)(nil),    // 18: limpet.v1.StreamCallsRequest
+	(*StreamedCall)(nil),          // 19: limpet.v1.StreamedCall
+	(*StreamCallsResponse)(nil),   // 20: limpet.v1.StreamCallsResponse
+	(*StreamedAnswer)(nil),        // 21: limpet.v1.StreamedAnswer
+	(*StartCallRequest)(nil),      // 22: limpet.v1.StartCallRequest
+	(*StartCallResponse)(nil),     // 23: limpet.v1.StartCallResponse
+	(*GetCallRequest)(nil),        // 24: limpet.v1.GetCallRequest
+	(*GetCallResponse)(nil),       // 25: limpet.v1.GetCallResponse
+	(*PutTextRequest)(nil),        // 26: limpet.v1.PutTextRequest
+	(*TextChunk)(nil),             // 27: limpet.v1.TextChunk
+	(*PutTextResponse)(nil),       // 28: limpet.v1.PutTextResponse
+	(*ReportWaitsRequest)(nil),    // 29: limpet.v1.ReportWaitsRequest
+	(*CallWait)(nil),              // 30: limpet.v1.CallWait
+	(*ReportWaitsResponse)(nil),   // 31: limpet.v1.ReportWaitsResponse
+	(*Circle)(nil),                // 32: limpet.v1.Circle
+	(DrainKeys)(0),                // 33: limpet.v1.DrainKeys
 }
 var file_limpet_v1_member_proto_depIdxs = []int32{
 	3,  // 0: limpet.v1.GetNodesResponse.nodes:type_name -> limpet.v1.MemberNode
-	31, // 1: limpet.v1.DrainWorkerRequest.keys:type_name -> limpet.v1.DrainKeys
+	33, // 1: limpet.v1.DrainWorkerRequest.keys:type_name -> limpet.v1.DrainKeys
 	8,  // 2: limpet.v1.DrainWorkerResponse.drain:type_name -> limpet.v1.DrainInfo
 	10, // 3: limpet.v1.DrainInfo.blockers:type_name -> limpet.v1.DrainBlocker
 	9,  // 4: limpet.v1.DrainInfo.key_blockers:type_name -> limpet.v1.DrainKey
-	31, // 5: limpet.v1.DrainInfo.key_mode:type_name -> limpet.v1.DrainKeys
+	33, // 5: limpet.v1.DrainInfo.key_mode:type_name -> limpet.v1.DrainKeys
 	11, // 6: limpet.v1.FindStaleKeysRequest.keys:type_name -> limpet.v1.FencedKey
 	11, // 7: limpet.v1.FindStaleKeysResponse.keys:type_name -> limpet.v1.FencedKey
-	17, // 8: limpet.v1.StreamCallsRequest.calls:type_name -> limpet.v1.StreamedCall
+	19, // 8: limpet.v1.StreamCallsRequest.calls:type_name -> limpet.v1.StreamedCall
 	0,  // 9: limpet.v1.StreamedCall.kind:type_name -> limpet.v1.StreamedCall.Kind
-	19, // 10: limpet.v1.StreamCallsResponse.answers:type_name -> limpet.v1.StreamedAnswer
-	25, // 11: limpet.v1.PutTextRequest.chunks:type_name -> limpet.v1.TextChunk
-	28, // 12: limpet.v1.ReportWaitsRequest.waits:type_name -> limpet.v1.CallWait
-	30, // 13: limpet.v1.ReportWaitsResponse.circles:type_name -> limpet.v1.Circle
-	28, // 14: limpet.v1.Circle.wait:type_name -> limpet.v1.CallWait
+	21, // 10: limpet.v1.StreamCallsResponse.answers:type_name -> limpet.v1.StreamedAnswer
+	27, // 11: limpet.v1.PutTextRequest.chunks:type_name -> limpet.v1.TextChunk
+	30, // 12: limpet.v1.ReportWaitsRequest.waits:type_name -> limpet.v1.CallWait
+	32, // 13: limpet.v1.ReportWaitsResponse.circles:type_name -> limpet.v1.Circle
+	30, // 14: limpet.v1.Circle.wait:type_name -> limpet.v1.CallWait
 	1,  // 15: limpet.v1.Member.GetNodes:input_type -> limpet.v1.GetNodesRequest
 	4,  // 16: limpet.v1.Member.ReportExit:input_type -> limpet.v1.ReportExitRequest
 	6,  // 17: limpet.v1.Member.DrainWorker:input_type -> limpet.v1.DrainWorkerRequest
 	12, // 18: limpet.v1.Member.FindStaleKeys:input_type -> limpet.v1.FindStaleKeysRequest
-	14, // 19: limpet.v1.Member.GetPlace:input_type -> limpet.v1.GetPlaceRequest
-	16, // 20: limpet.v1.Member.StreamCalls:input_type -> limpet.v1.StreamCallsRequest
-	1,  // 21: limpet.v1.Member.DescribeCluster:input_type -> limpet.v1.GetNodesRequest
-	20, // 22: limpet.v1.Member.StartCall:input_type -> limpet.v1.StartCallRequest
-	22, // 23: limpet.v1.Member.GetCall:input_type -> limpet.v1.GetCallRequest
-	24, // 24: limpet.v1.Member.PutText:input_type -> limpet.v1.PutTextRequest
-	27, // 25: limpet.v1.Member.ReportWaits:input_type -> limpet.v1.ReportWaitsRequest
-	2,  // 26: limpet.v1.Member.GetNodes:output_type -> limpet.v1.GetNodesResponse
-	5,  // 27: limpet.v1.Member.ReportExit:output_type -> limpet.v1.ReportExitResponse
-	7,  // 28: limpet.v1.Member.DrainWorker:output_type -> limpet.v1.DrainWorkerResponse
-	13, // 29: limpet.v1.Member.FindStaleKeys:output_type -> limpet.v1.FindStaleKeysResponse
-	15, // 30: limpet.v1.Member.GetPlace:output_type -> limpet.v1.GetPlaceResponse
-	18, // 31: limpet.v1.Member.StreamCalls:output_type -> limpet.v1.StreamCallsResponse
-	2,  // 32: limpet.v1.Member.DescribeCluster:output_type -> limpet.v1.GetNodesResponse
-	21, // 33: limpet.v1.Member.StartCall:output_type -> limpet.v1.StartCallResponse
-	23, // 34: limpet.v1.Member.GetCall:output_type -> limpet.v1.GetCallResponse
-	26, // 35: limpet.v1.Member.PutText:output_type -> limpet.v1.PutTextResponse
-	29, // 36: limpet.v1.Member.ReportWaits:output_type -> limpet.v1.ReportWaitsResponse
-	26, // [26:37] is the sub-list for method output_type
-	15, // [15:26] is the sub-list for method input_type
+	14, // 19: limpet.v1.Member.RenewFence:input_type -> limpet.v1.RenewFenceRequest
+	16, // 20: limpet.v1.Member.GetPlace:input_type -> limpet.v1.GetPlaceRequest
+	18, // 21: limpet.v1.Member.StreamCalls:input_type -> limpet.v1.StreamCallsRequest
+	1,  // 22: limpet.v1.Member.DescribeCluster:input_type -> limpet.v1.GetNodesRequest
+	22, // 23: limpet.v1.Member.StartCall:input_type -> limpet.v1.StartCallRequest
+	24, // 24: limpet.v1.Member.GetCall:input_type -> limpet.v1.GetCallRequest
+	26, // 25: limpet.v1.Member.PutText:input_type -> limpet.v1.PutTextRequest
+	29, // 26: limpet.v1.Member.ReportWaits:input_type -> limpet.v1.ReportWaitsRequest
+	2,  // 27: limpet.v1.Member.GetNodes:output_type -> limpet.v1.GetNodesResponse
+	5,  // 28: limpet.v1.Member.ReportExit:output_type -> limpet.v1.ReportExitResponse
+	7,  // 29: limpet.v1.Member.DrainWorker:output_type -> limpet.v1.DrainWorkerResponse
+	13, // 30: limpet.v1.Member.FindStaleKeys:output_type -> limpet.v1.FindStaleKeysResponse
+	15, // 31: limpet.v1.Member.RenewFence:output_type -> limpet.v1.RenewFenceResponse
+	17, // 32: limpet.v1.Member.GetPlace:output_type -> limpet.v1.GetPlaceResponse
+	20, // 33: limpet.v1.Member.StreamCalls:output_type -> limpet.v1.StreamCallsResponse
+	2,  // 34: limpet.v1.Member.DescribeCluster:output_type -> limpet.v1.GetNodesResponse
+	23, // 35: limpet.v1.Member.StartCall:output_type -> limpet.v1.StartCallResponse
+	25, // 36: limpet.v1.Member.GetCall:output_type -> limpet.v1.GetCallResponse
+	28, // 37: limpet.v1.Member.PutText:output_type -> limpet.v1.PutTextResponse
+	31, // 38: limpet.v1.Member.ReportWaits:output_type -> limpet.v1.ReportWaitsResponse
+	27, // [27:39] is the sub-list for method output_type
+	15, // [15:27] is the sub-list for method input_type
 	15, // [15:15] is the sub-list for extension type_name
 	15, // [15:15] is the sub-list for extension extendee
 	0,  // [0:15] is the sub-list for field type_name
@@ -2223,7 +2342,7 @@ func file_limpet_v1_member_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_limpet_v1_member_proto_rawDesc), len(file_limpet_v1_member_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   30,
+			NumMessages:   32,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -26,6 +26,7 @@ const (
 	Member_ReportExit_FullMethodName      = "/limpet.v1.Member/ReportExit"
 	Member_DrainWorker_FullMethodName     = "/limpet.v1.Member/DrainWorker"
 	Member_FindStaleKeys_FullMethodName   = "/limpet.v1.Member/FindStaleKeys"
+	Member_RenewFence_FullMethodName      = "/limpet.v1.Member/RenewFence"
 	Member_GetPlace_FullMethodName        = "/limpet.v1.Member/GetPlace"
 	Member_StreamCalls_FullMethodName     = "/limpet.v1.Member/StreamCalls"
 	Member_DescribeCluster_FullMethodName = "/limpet.v1.Member/DescribeCluster"
@@ -49,6 +50,9 @@ type MemberClient interface {
 	// Returns the sticky keys of the request that the worker no longer has with the given fence. A worker that was lost
 	// gets no free runs, so it uses this call to find the state that it can drop.
 	FindStaleKeys(ctx context.Context, in *FindStaleKeysRequest, opts ...grpc.CallOption) (*FindStaleKeysResponse, error)
+	// Gives the sticky key of a running task a higher fence. A worker calls it after a write to its store has failed, and
+	// before it loads the state again, so that the store refuses this write if it arrives late. A repeated call is safe.
+	RenewFence(ctx context.Context, in *RenewFenceRequest, opts ...grpc.CallOption) (*RenewFenceResponse, error)
 	// Returns which worker has an identity. A process that wants to use the identity calls this before it waits for it.
 	GetPlace(ctx context.Context, in *GetPlaceRequest, opts ...grpc.CallOption) (*GetPlaceResponse, error)
 	// Carries many triggers and reports in one stream. Every token can open it, and each call needs the role of its
@@ -110,6 +114,16 @@ func (c *memberClient) FindStaleKeys(ctx context.Context, in *FindStaleKeysReque
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(FindStaleKeysResponse)
 	err := c.cc.Invoke(ctx, Member_FindStaleKeys_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *memberClient) RenewFence(ctx context.Context, in *RenewFenceRequest, opts ...grpc.CallOption) (*RenewFenceResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(RenewFenceResponse)
+	err := c.cc.Invoke(ctx, Member_RenewFence_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -203,6 +217,9 @@ type MemberServer interface {
 	// Returns the sticky keys of the request that the worker no longer has with the given fence. A worker that was lost
 	// gets no free runs, so it uses this call to find the state that it can drop.
 	FindStaleKeys(context.Context, *FindStaleKeysRequest) (*FindStaleKeysResponse, error)
+	// Gives the sticky key of a running task a higher fence. A worker calls it after a write to its store has failed, and
+	// before it loads the state again, so that the store refuses this write if it arrives late. A repeated call is safe.
+	RenewFence(context.Context, *RenewFenceRequest) (*RenewFenceResponse, error)
 	// Returns which worker has an identity. A process that wants to use the identity calls this before it waits for it.
 	GetPlace(context.Context, *GetPlaceRequest) (*GetPlaceResponse, error)
 	// Carries many triggers and reports in one stream. Every token can open it, and each call needs the role of its
@@ -241,6 +258,9 @@ func (UnimplementedMemberServer) DrainWorker(context.Context, *DrainWorkerReques
 }
 func (UnimplementedMemberServer) FindStaleKeys(context.Context, *FindStaleKeysRequest) (*FindStaleKeysResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method FindStaleKeys not implemented")
+}
+func (UnimplementedMemberServer) RenewFence(context.Context, *RenewFenceRequest) (*RenewFenceResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method RenewFence not implemented")
 }
 func (UnimplementedMemberServer) GetPlace(context.Context, *GetPlaceRequest) (*GetPlaceResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method GetPlace not implemented")
@@ -352,6 +372,24 @@ func _Member_FindStaleKeys_Handler(srv interface{}, ctx context.Context, dec fun
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(MemberServer).FindStaleKeys(ctx, req.(*FindStaleKeysRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Member_RenewFence_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(RenewFenceRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(MemberServer).RenewFence(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Member_RenewFence_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(MemberServer).RenewFence(ctx, req.(*RenewFenceRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -493,6 +531,10 @@ var Member_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "FindStaleKeys",
 			Handler:    _Member_FindStaleKeys_Handler,
+		},
+		{
+			MethodName: "RenewFence",
+			Handler:    _Member_RenewFence_Handler,
 		},
 		{
 			MethodName: "GetPlace",

@@ -365,6 +365,7 @@ export interface Command {
   movePin?: MovePin | undefined;
   releaseStickyKey?: ReleaseStickyKey | undefined;
   evictStickyKey?: EvictStickyKey | undefined;
+  renewFence?: RenewFence | undefined;
   publishMessages?: PublishMessages | undefined;
   uploadPayload?: UploadPayload | undefined;
   resetTopic?: ResetTopic | undefined;
@@ -1612,6 +1613,16 @@ export interface EvictStickyKey {
   taskRunId: string;
   /** The key is in the space of the task run's key. */
   key: string;
+}
+
+/** RenewFence gives the sticky key of a task run a higher fence, if the key still has the given one. Since level 8. */
+export interface RenewFence {
+  tenantId: string;
+  taskRunId: string;
+  fence: string;
+  /** ID of the caller's token, and incarnation of the calling process. */
+  token: string;
+  incarnation: string;
 }
 
 /** PublishMessages appends messages to a topic, and creates the topic if necessary. */

@@ -134,6 +134,19 @@ export interface FindStaleKeysResponse {
   keys: FencedKey[];
 }
 
+export interface RenewFenceRequest {
+  workerId: string;
+  /** A task run that the worker holds, and that has the key. */
+  taskRunId: string;
+  /** The fence that must no longer be used. */
+  fence: string;
+}
+
+export interface RenewFenceResponse {
+  /** The current fence of the key. Later tasks and the free run receive it. */
+  fence: string;
+}
+
 /** GetPlaceRequest contains either the identity or the ID of a worker. */
 export interface GetPlaceRequest {
   /** Value of the label limpet.identity. */
@@ -304,6 +317,11 @@ export interface Member {
    * gets no free runs, so it uses this call to find the state that it can drop.
    */
   FindStaleKeys(request: FindStaleKeysRequest): Promise<FindStaleKeysResponse>;
+  /**
+   * Gives the sticky key of a running task a higher fence. A worker calls it after a write to its store has failed, and
+   * before it loads the state again, so that the store refuses this write if it arrives late. A repeated call is safe.
+   */
+  RenewFence(request: RenewFenceRequest): Promise<RenewFenceResponse>;
   /** Returns which worker has an identity. A process that wants to use the identity calls this before it waits for it. */
   GetPlace(request: GetPlaceRequest): Promise<GetPlaceResponse>;
   /**
