@@ -68,6 +68,9 @@ type ClassOptions struct {
 	Idle time.Duration
 	// Age is the time after which even a busy key leaves its worker, from one second to 365 days.
 	Age time.Duration
+	// Fenced declares that the store refuses a Save after a Load with a higher [Instance.Fence]. A stopping worker then saves
+	// its instances even if it can't reach the cluster. The [Context] of such a Save belongs to no run.
+	Fenced bool
 }
 
 // Class is a service that has one instance of T for each key, in the memory of a worker. All calls of a key go to this
@@ -165,6 +168,8 @@ func (saveOption) applyToMethod(m *methodSettings) { m.save = true }
 // WithSave makes each call of a method take effect once, even if the worker is killed. After the method has returned, the
 // worker sets [Instance.LastCall] and calls Save, and only then the caller gets the result. If the call is executed again,
 // it gets the result from LastCall. If the method or Save fails, the instance is closed, and the next call loads a new one.
+//
+// If other methods have run since the last Save, the worker also calls Save before the method, so that their changes stay.
 func WithSave() MethodOption { return saveOption{} }
 
 // NewMethod adds a method to a class. fn is usually a method expression, such as (*Chat).Say. The name follows the rules

@@ -41,9 +41,12 @@ func NewCaller[In, Out any](c *Client, class, method string) *Method[In, Out] {
 // Call calls the method on the instance of a key, and waits for the result. It returns the errors of [Method.Start] and
 // [Call.Result].
 func (m *Method[In, Out]) Call(ctx context.Context, key string, in In, opts ...RunOption) (Out, error) {
+	var none Out
+	if err := refuseOwnKey(ctx, m.class, key); err != nil {
+		return none, fmt.Errorf("limpet: call %s: %w", m.workflow.request.GetName(), err)
+	}
 	call, err := m.Start(ctx, key, in, withAwaitedResult(opts)...)
 	if err != nil {
-		var none Out
 		return none, err
 	}
 	out, err := call.Result(ctx)
@@ -51,6 +54,14 @@ func (m *Method[In, Out]) Call(ctx context.Context, key string, in In, opts ...R
 		err = errors.Join(err, call.Cancel(ctx)) // the call must not run after its caller has failed
 	}
 	return out, err
+}
+
+// refuseOwnKey returns [ErrOwnKey] if ctx belongs to a running method or hook of the key.
+func refuseOwnKey(ctx context.Context, class, key string) error {
+	if parent := parentOf(ctx); parent != nil && parent.scope != nil && parent.scope.class == class && parent.scope.key == key {
+		return NonRetryable(ErrOwnKey)
+	}
+	return nil
 }
 
 // WithIdempotencyKey makes the call of a method safe to repeat. Within an hour, calls of one method and key with the same
@@ -87,19 +98,17 @@ func (m *Method[In, Out]) Attach(ctx context.Context, key, runID string) (*Call[
 	if err != nil {
 		return nil, fmt.Errorf("limpet: attach to run %.100q: %w", runID, err)
 	}
-	return &Call[Out]{&RunRef{client: m.workflow.client, id: strings.ToLower(runID)}}, nil
+	return &Call[Out]{&RunRef{client: m.workflow.client, id: strings.ToLower(runID)}, m.class, key}, nil
 }
 
 // Start starts a call, and returns when the cluster has stored it. The key has 1 to 256 bytes. In a task or a method, pass
 // its [Context], so that the call is a child run. If the task is retried, its calls with the same key and argument get the
-// runs of the earlier attempt. A method or hook that calls its own key gets [ErrOwnKey].
+// runs of the earlier attempt. A method or hook can start a call of its own key, which runs after the key's waiting calls. If
+// it waits for that call, it gets [ErrOwnKey].
 func (m *Method[In, Out]) Start(ctx context.Context, key string, in In, opts ...RunOption) (*Call[Out], error) {
 	argument, hints, err := encodeValue("input", in)
 	if key == "" || len(key) > maxKeyBytes || !utf8.ValidString(key) {
 		err = fmt.Errorf("the key is %.100q: must be UTF-8 text of 1 to %d bytes", key, maxKeyBytes)
-	}
-	if parent := parentOf(ctx); parent != nil && parent.scope != nil && parent.scope.class == m.class && parent.scope.key == key {
-		err = NonRetryable(ErrOwnKey)
 	}
 	if err := errors.Join(m.problem, err); err != nil {
 		return nil, fmt.Errorf("limpet: call %s: %w", m.workflow.request.GetName(), err)
@@ -118,7 +127,7 @@ func (m *Method[In, Out]) Start(ctx context.Context, key string, in In, opts ...
 	if err != nil {
 		return nil, err
 	}
-	return &Call[Out]{run}, nil
+	return &Call[Out]{run, m.class, key}, nil
 }
 
 // callCounter creates the child keys for the calls of one attempt, so that a retry gets the same run for the same call. By
@@ -143,7 +152,10 @@ func (c *callCounter) nextKey(workflow, key string, argument []byte) string {
 }
 
 // Call is a call of a method that was started.
-type Call[Out any] struct{ run *RunRef }
+type Call[Out any] struct {
+	run        *RunRef
+	class, key string
+}
 
 // RunID returns the id of the call's run, for example for [Method.Attach].
 func (c *Call[Out]) RunID() string { return c.run.id }
@@ -154,6 +166,9 @@ func (c *Call[Out]) Cancel(ctx context.Context) error { return c.run.client.Canc
 // Result waits until the call has ended, and returns the result of the method. It returns a [*RunError] if the call has
 // failed or was cancelled. If ctx ends first, the call continues.
 func (c *Call[Out]) Result(ctx context.Context) (out Out, err error) {
+	if err := refuseOwnKey(ctx, c.class, c.key); err != nil {
+		return out, fmt.Errorf("limpet: wait for run %s: %w", c.run.id, err)
+	}
 	wait, done := watchWait(ctx, c.run.id)
 	defer done()
 	res, err := c.run.Result(wait)
@@ -191,6 +206,10 @@ type Chunk struct {
 // Take the final answer from [Call.Result], because an attempt that finds its result in [Instance.LastCall] sends no text.
 func (c *Call[Out]) Stream(ctx context.Context) iter.Seq2[Chunk, error] {
 	return func(yield func(Chunk, error) bool) {
+		if err := refuseOwnKey(ctx, c.class, c.key); err != nil {
+			yield(Chunk{}, fmt.Errorf("limpet: stream run %s: %w", c.run.id, err))
+			return
+		}
 		ctx, done := watchWait(ctx, c.run.id)
 		defer done()
 		r := &chunkReader{client: c.run.client, run: c.run.id, yield: func(chunk Chunk) bool { return yield(chunk, nil) }}

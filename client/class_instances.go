@@ -32,6 +32,14 @@ const (
 	stalledAfter = 20 * time.Second
 	// defaultKeyIdle is the cluster's default for [ClassOptions.Idle].
 	defaultKeyIdle = 15 * time.Minute
+	// freeRunPriority is the priority that the cluster gives to free runs.
+	freeRunPriority = 3
+)
+
+// Reasons for closing an instance without Save.
+const (
+	reasonHigherFence = "its key has a higher fence, because it has moved or the cluster was restored"
+	reasonStopped     = "the worker has stopped before a free run could save it"
 )
 
 // instanceSet contains the instances of one class in one worker.
@@ -42,13 +50,20 @@ const (
 // a lock, and all methods and hooks run under it.
 //
 // An instance is closed without Save if the store may be newer: a task has a higher fence, or a sweep finds that the key has
-// left while the worker was lost. It is also closed if it may contain a part of a call with [WithSave].
+// left while the worker was lost. It is also closed if it may contain a part of a call with [WithSave]. If a
+// method has run since its last Save, that is logged and counted.
 type instanceSet struct {
 	worker *Worker
 	class  *class
 	log    *slog.Logger
 	// sweeping is locked during a sweep. The holder of a key's lock can wait for it, because a sweep only takes unused keys.
-	sweeping chan struct{}
+	sweeping    chan struct{}
+	rescueSlots chan struct{}
+	renewals    fenceRenewals
+	// unsaved counts the instances that were dropped with changes, and unsavedInStop only the drops during the stop. An agent
+	// drains the worker before it passes a signal on, so the time while isDrained is true counts as a part of the stop.
+	unsaved, unsavedInStop atomic.Int64
+	isStopping, isDrained  atomic.Bool
 
 	mu      sync.Mutex // never held while waiting for another lock
 	entries map[string]*instanceEntry
@@ -67,6 +82,10 @@ type instanceEntry struct {
 	fence    int64
 	// callFence is the fence of the latest call that has got the lock.
 	callFence atomic.Int64
+	// hasChanges is true if a method has started since the last Load or Save.
+	hasChanges atomic.Bool
+	// needsRescue is false during a method; see class_stop.go.
+	needsRescue, isBeingRescued atomic.Bool
 }
 
 // lastCall is the content of [Instance.LastCall], in all languages.
@@ -85,6 +104,7 @@ func newInstanceSet(w *Worker, c *class) *instanceSet {
 	return &instanceSet{
 		worker: w, class: c, log: w.client.cfg.warningLogger().With("worker", w.name, "class", c.name),
 		sweeping: make(chan struct{}, 1), entries: map[string]*instanceEntry{},
+		rescueSlots: make(chan struct{}, rescuesAtOnce), renewals: fenceRenewals{byKey: map[string]fenceRenewal{}},
 	}
 }
 
@@ -95,15 +115,21 @@ func (s *instanceSet) call(ctx Context, save bool, method func(Context, Stateful
 		return out, NonRetryable(errors.New("the task has no fence: a class needs a Limpet cluster, and the key strategy HARD"))
 	}
 	err = s.withLock(ctx, key.Key, func(task *taskContext, e *instanceEntry) error {
-		if e.instance != nil && e.fence > key.Fence {
+		fence := s.renewals.find(key.Key, key.Fence).current
+		if e.instance != nil && e.fence > fence {
 			return fmt.Errorf("%s has the fence %d, so this attempt with the fence %d is outdated", s.title(e), e.fence, key.Fence)
 		}
-		e.callFence.Store(key.Fence)
-		if e.fence != key.Fence {
-			s.close(e)
+		e.callFence.Store(fence)
+		if e.fence != fence {
+			s.drop(e, reasonHigherFence)
+		}
+		if save && e.instance != nil {
+			if err := s.saveEarlierChanges(task, e); err != nil {
+				return err
+			}
 		}
 		if e.instance == nil {
-			if err := s.load(task, e, key.Fence); err != nil {
+			if err := s.load(task, e, fence); err != nil {
 				return err
 			}
 		}
@@ -120,11 +146,26 @@ func (s *instanceSet) call(ctx Context, save bool, method func(Context, Stateful
 	return out, err
 }
 
+// saveEarlierChanges prepares an instance for a method with [WithSave], whose failure must not lose the changes of earlier
+// calls. It closes the saved instance if the key needs a new fence.
+func (s *instanceSet) saveEarlierChanges(task *taskContext, e *instanceEntry) error {
+	if e.hasChanges.Load() {
+		if err := s.save(task, e); err != nil {
+			return err
+		}
+	}
+	if s.renewals.find(e.key, e.fence).isNeeded {
+		s.close(e)
+	}
+	return nil
+}
+
 // callAndSave calls a method with [WithSave], unless the instance has the result of this run.
 func (s *instanceSet) callAndSave(task *taskContext, e *instanceEntry, method func(Context, Stateful) (callOutput, error)) (none callOutput, _ error) {
 	matchesStore := false
 	defer func() { // also after a panic
 		if !matchesStore {
+			s.reportUnsaved(e, slog.LevelWarn, "a call with WithSave has failed")
 			s.close(e)
 		}
 	}()
@@ -157,10 +198,15 @@ func (s *instanceSet) callAndSave(task *taskContext, e *instanceEntry, method fu
 func (s *instanceSet) runMethod(task *taskContext, e *instanceEntry, method func(Context, Stateful) (callOutput, error)) (out callOutput, err error) {
 	scope := s.openScope(task, e)
 	defer scope.scope.hasEnded.Store(true)
+	e.hasChanges.Store(true)
+	e.needsRescue.Store(false)
 	err = recovered(func() (err error) {
 		out, err = method(scope, e.instance)
 		return err
 	})
+	// A method that the stop has interrupted has done half of its work, and starts again on another worker.
+	wasInterrupted := s.isStopping.Load() && task.Err() != nil
+	e.needsRescue.Store(!wasInterrupted)
 	if err == nil && task.streamed.endsInsideCharacter() {
 		err = NonRetryable(errors.New("the streamed text ends inside a character"))
 	}
@@ -170,30 +216,38 @@ func (s *instanceSet) runMethod(task *taskContext, e *instanceEntry, method func
 func (s *instanceSet) openScope(task *taskContext, e *instanceEntry) *taskContext {
 	scope := task.withContext(task.Context)
 	scope.scope = &classScope{class: s.class.name, key: e.key}
+	scope.scope.hasEnded.Store(task.TaskRunID() == "") // without a task, a hook can't stream, and its calls have no parent
 	return scope
 }
 
 // free executes one attempt of a free run. After a failed Save, it keeps the instance if another attempt follows.
 func (s *instanceSet) free(ctx context.Context, key FreedKey) error {
+	// Nodes of release 0.1.0 let clients trigger the free workflow. Only the priority and the input mark a free run.
+	if parentOf(ctx).action.GetPriority() != freeRunPriority || key.Space != s.class.name || key.Reason == "" {
+		return NonRetryable(fmt.Errorf("only the cluster can start %s-free: use `limpet key release` instead", s.class.name))
+	}
+	key.Fence = s.renewals.find(key.Key, key.Fence).current
+	if key.Reason == "drained" {
+		s.isDrained.Store(true)
+	}
 	if key.Reason == "released" || key.Reason == "moved" {
 		if err := s.dropIfStalled(ctx, key); err != nil {
 			return err
 		}
 	}
 	return s.withLock(ctx, key.Key, func(task *taskContext, e *instanceEntry) (err error) {
-		if e.instance == nil || e.fence > key.Fence { // a late free run must not drop newer state
+		if e.instance != nil && e.fence > key.Fence { // a late free run must not drop newer state
 			return nil
 		}
-		if e.fence == key.Fence {
-			err = s.save(task, e)
+		reason := reasonHigherFence
+		if e.instance != nil && e.fence == key.Fence {
+			reason, err = "Save has failed", s.save(task, e) // a saved instance has no changes to report
 		}
-		if err != nil {
-			if !isFinalMethodError(err) && task.RetryCount() < cleanupRetries {
-				return err
-			}
-			s.log.Error("limpet: a key leaves this worker without being saved", "key", e.key)
+		if err != nil && !isFinalMethodError(err) && task.RetryCount() < cleanupRetries {
+			return err
 		}
-		s.close(e)
+		s.renewals.forget(key.Key, key.Fence)
+		s.drop(e, reason)
 		return err
 	})
 }
@@ -213,7 +267,7 @@ func (s *instanceSet) dropIfStalled(ctx context.Context, key FreedKey) error {
 		return nil
 	}
 	delete(s.entries, key.Key)
-	s.log.Error("limpet: a key leaves this worker without being saved, because its method doesn't return", "key", key.Key)
+	s.reportUnsaved(e, slog.LevelError, "its method doesn't return")
 	return NonRetryable(fmt.Errorf("%s leaves this worker without being saved: its method doesn't return", s.title(e)))
 }
 
@@ -252,7 +306,7 @@ func (s *instanceSet) leave(e *instanceEntry) {
 	}
 	s.mu.Unlock()
 	if isRemoved {
-		s.close(e)
+		s.drop(e, reasonStopped)
 	}
 }
 
@@ -263,7 +317,14 @@ func (s *instanceSet) load(task *taskContext, e *instanceEntry, fence int64) err
 	if isFull {
 		s.sweep(task, 0)
 	}
-	err := s.runHook(task, e, "Load", func(ctx Context) error {
+	fence, err := s.fenceForLoad(task, e.key, fence)
+	if err != nil {
+		return err
+	}
+	if !s.isStopping.Load() && s.isDrained.Swap(false) { // the drain was called off
+		s.unsavedInStop.Store(0)
+	}
+	err = s.runHook(task, e, "Load", func(ctx Context) error {
 		instance := s.class.newInstance()
 		instance.instance().Key, instance.instance().Fence = e.key, fence
 		e.instance, e.fence = instance, fence
@@ -272,6 +333,7 @@ func (s *instanceSet) load(task *taskContext, e *instanceEntry, fence int64) err
 		}
 		return nil
 	})
+	e.needsRescue.Store(err == nil)
 	if err != nil {
 		s.close(e)
 	}
@@ -280,8 +342,12 @@ func (s *instanceSet) load(task *taskContext, e *instanceEntry, fence int64) err
 
 func (s *instanceSet) save(task *taskContext, e *instanceEntry) error {
 	if saver, ok := e.instance.(Saver); ok {
-		return s.runHook(task, e, "Save", saver.Save)
+		if err := s.runHook(task, e, "Save", saver.Save); err != nil {
+			s.renewals.noteFailedSave(e.key, e.fence)
+			return err
+		}
 	}
+	e.hasChanges.Store(false)
 	return nil
 }
 
@@ -303,10 +369,29 @@ func (s *instanceSet) runHook(task *taskContext, e *instanceEntry, name string, 
 	return nil
 }
 
+// drop closes an instance that may have changes.
+func (s *instanceSet) drop(e *instanceEntry, reason string) {
+	s.reportUnsaved(e, slog.LevelError, reason)
+	s.close(e)
+}
+
+// reportUnsaved logs and counts an instance once, if it has changes. It doesn't need the lock of the key.
+func (s *instanceSet) reportUnsaved(e *instanceEntry, level slog.Level, reason string) {
+	if !e.hasChanges.Swap(false) || !s.class.hasSave {
+		return
+	}
+	s.unsaved.Add(1)
+	if s.isStopping.Load() || s.isDrained.Load() {
+		s.unsavedInStop.Add(1)
+	}
+	s.log.Log(context.Background(), level, "limpet: a key leaves this worker without being saved", "key", e.key, "reason", reason)
+}
+
 // close removes the instance of an entry, if there is one, and calls its Close method.
 func (s *instanceSet) close(e *instanceEntry) {
 	closer, ok := e.instance.(io.Closer)
 	e.instance = nil
+	e.needsRescue.Store(false)
 	if !ok {
 		return
 	}
@@ -352,7 +437,7 @@ func (s *instanceSet) sweep(ctx context.Context, unusedFor time.Duration) {
 	case <-ctx.Done():
 		return
 	}
-	for keys := range slices.Chunk(s.unusedKeys(unusedFor), maxKeysPerSweepCall) {
+	for keys := range slices.Chunk(append(s.unusedKeys(unusedFor), s.renewals.list(s.class.name)...), maxKeysPerSweepCall) {
 		stale, err := s.findStaleKeys(ctx, keys)
 		if err != nil {
 			if ctx.Err() == nil {
@@ -389,10 +474,13 @@ func (s *instanceSet) findStaleKeys(ctx context.Context, keys []*limpetv1.Fenced
 	return stale, err
 }
 
-// closeIfUnused closes the instance of a key, unless a task uses it, or it has another fence by now.
+// closeIfUnused closes the instance of a key that has left, unless a task uses it, or it has another fence by now.
 func (s *instanceSet) closeIfUnused(key *limpetv1.FencedKey) {
 	s.mu.Lock()
 	e := s.entries[key.GetKey()]
+	if e == nil || e.users == 0 {
+		s.renewals.forget(key.GetKey(), key.GetFence())
+	}
 	if e == nil || e.users > 0 || e.fence != key.GetFence() {
 		s.mu.Unlock()
 		return
@@ -400,40 +488,7 @@ func (s *instanceSet) closeIfUnused(key *limpetv1.FencedKey) {
 	e.users++
 	e.lock <- struct{}{} // doesn't block, because the entry had no users
 	s.mu.Unlock()
-	s.close(e)
+	s.drop(e, "its key has moved without a free run, or the cluster was restored")
 	<-e.lock
 	s.leave(e)
-}
-
-// stop closes all instances without Save, and returns how many of them have a Save method. An instance whose method is still
-// running is closed when the method returns.
-func (s *instanceSet) stop() (unsaved int64) {
-	s.mu.Lock()
-	s.stopped = true
-	if s.class.hasSave {
-		unsaved = int64(len(s.entries))
-	}
-	s.mu.Unlock()
-	for _, key := range s.unusedKeys(0) {
-		s.closeIfUnused(key)
-	}
-	return unsaved
-}
-
-// stopClasses closes the remaining instances of the worker. It returns an error if the drain has not saved all keys.
-func (w *Worker) stopClasses() error {
-	var unsaved int64
-	hasSave := false
-	for _, set := range w.instances {
-		unsaved += set.stop()
-		hasSave = hasSave || set.class.hasSave
-	}
-	if w.lastDrain != nil {
-		// The cluster's number is better: it includes failed free runs, and no instances whose keys had left before.
-		unsaved = w.lastDrain.GetKeys() + w.lastDrain.GetUnsavedKeys()
-	}
-	if !hasSave || unsaved == 0 {
-		return nil
-	}
-	return fmt.Errorf("%w: %d on worker %q", ErrUnsavedKeys, unsaved, w.name)
 }

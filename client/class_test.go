@@ -22,7 +22,10 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	limpet "github.com/limpet-dev/limpet/client"
 	"github.com/limpet-dev/limpet/client/limpettest"
+	"github.com/limpet-dev/limpet/fsm/feature"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 	"github.com/limpet-dev/limpet/internal/testtools/testkit"
+	"github.com/limpet-dev/limpet/transport/apierror"
 )
 
 var errInjected = errors.New("injected failure")
@@ -44,6 +47,7 @@ type counterService struct {
 type storedCounter struct {
 	total    int
 	lastCall string
+	fence    int64
 }
 
 type amount struct {
@@ -71,7 +75,7 @@ func (c *counter) Save(ctx limpet.Context) error {
 	}
 	c.service.mu.Lock()
 	defer c.service.mu.Unlock()
-	c.service.stored[c.Key] = storedCounter{c.total, c.LastCall}
+	c.service.stored[c.Key] = storedCounter{c.total, c.LastCall, c.Fence}
 	return nil
 }
 
@@ -359,7 +363,7 @@ func TestNextCallAndSaveWaitForTimedOutMethod(t *testing.T) {
 	})
 }
 
-func TestMethodCannotCallItsOwnKey(t *testing.T) {
+func TestMethodCannotWaitForItsOwnKey(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
 		s, _ := startCounters(t)
 		var kept context.Context
@@ -546,7 +550,8 @@ func counterTask(action, key string, fence int) *compat.AssignedAction {
 	a := newAssignment(action, 0)
 	a.TaskRunExternalId = fmt.Sprint(action, key, fence)
 	if action == freeAction {
-		a.ActionPayload = fmt.Sprintf(`{"input":{"space":"counter","key":%q,"fence":"%d"}}`, key, fence)
+		a.ActionPayload = fmt.Sprintf(`{"input":{"space":"counter","key":%q,"fence":"%d","reason":"idle"}}`, key, fence)
+		a.Priority = 3
 		return a
 	}
 	a.ActionPayload = fmt.Sprintf(`{"input":{"key":%q,"input":{"n":1}}}`, key)
@@ -620,7 +625,7 @@ func TestLeftoversAreClosedWithoutSave(t *testing.T) {
 		stream.send(counterTask(addAction, "d", 5))
 		time.Sleep(6 * time.Second)
 		s.wantSteps("load c, add c, load d, add d")
-		wantNoError(t, stop())
+		wantText(t, fmt.Sprint(stop()), "not saved: 3 ") // the sweeps before the stop don't count
 	})
 }
 
@@ -629,8 +634,9 @@ func TestStoppedWorkerClosesAndCountsUnsavedKeys(t *testing.T) {
 		drain *limpetv1.DrainInfo // nil if no node answers
 		want  string
 	}{
-		"keys are left":  {&limpetv1.DrainInfo{Keys: 2, UnsavedKeys: 3}, ": 5 "},
-		"no node answer": {nil, ": 2 "},
+		"keys are left":      {&limpetv1.DrainInfo{Keys: 2, UnsavedKeys: 3}, ": 2 "},
+		"a restored cluster": {&limpetv1.DrainInfo{Drained: true}, ": 2 "},
+		"no node answer":     {nil, ": 2 "},
 	} {
 		t.Run(name, func(t *testing.T) {
 			testkit.Within(t, time.Minute, func(t *testing.T) {
@@ -697,6 +703,7 @@ func TestClassOnTheWire(t *testing.T) {
 		if !slices.EqualFunc(triggers, want, func(a, b *compatv1.TriggerWorkflowRequest) bool { return proto.Equal(a, b) }) {
 			t.Errorf("got the triggers %v, want %v", triggers, want)
 		}
+		stream.send(counterTask(freeAction, "a", 1))
 		wantNoError(t, stop())
 	})
 }
@@ -797,12 +804,115 @@ func TestReleaseDropsStalledInstanceUnlessItIsNewer(t *testing.T) {
 			stream.send(counterTask(addAction, "a", 4))
 			s.wantSteps("load a, add a")
 			release := counterTask(freeAction, "a", fence)
-			release.ActionPayload = strings.Replace(release.GetActionPayload(), `"key"`, `"reason":"released","key"`, 1)
+			release.ActionPayload = strings.Replace(release.GetActionPayload(), `"idle"`, `"released"`, 1)
 			stream.send(release)
 			time.Sleep(21 * time.Second)
 			s.wantSteps("")
 			close(proceed)
 			s.wantSteps(want)
+			if err := stop(); errors.Is(err, limpet.ErrUnsavedKeys) != (want == "") {
+				t.Errorf("the stop returned %v, want an error only if the instance was left", err)
+			}
+		})
+	}
+}
+
+func TestMethodCanStartCallOfItsOwnKey(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		s, _ := startCounters(t)
+		s.on("add", func(ctx limpet.Context) error {
+			call, err := s.add.Start(ctx, "a", amount{10})
+			if err != nil {
+				return err
+			}
+			_, resultErr := call.Result(ctx)
+			if _, streamErr := streamText(ctx, call); !errors.Is(resultErr, limpet.ErrOwnKey) || !errors.Is(streamErr, limpet.ErrOwnKey) {
+				t.Errorf("got %v and %v, want ErrOwnKey", resultErr, streamErr)
+			}
+			return nil
+		})
+		s.wantTotal(s.add, 1)
+		s.wantTotal(s.add, 12)
+	})
+}
+
+func TestSaveCanCallAnotherKeyWhileWorkerStops(t *testing.T) {
+	testkit.Within(t, time.Second, func(t *testing.T) {
+		s, cluster := startCounters(t)
+		s.wantTotal(s.add, 1)
+		s.on("save", func(ctx limpet.Context) error {
+			_, err := s.add.Call(ctx, "b", amount{7})
+			return err
+		})
+		if err := cluster.RestartWorker(); err != nil || s.stored["a"].total != 1 || s.stored["b"].total != 7 {
+			t.Errorf("got the error %v and the store %v", err, s.stored)
+		}
+	})
+}
+
+func TestKilledWorkerDoesNotSaveFencedClass(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		s := newCounterService(t)
+		cluster := limpettest.New(t, s.logOption())
+		cluster.StartWorker(s.declare(cluster.Client(), limpet.ClassOptions{Fenced: true}))
+		s.wantTotal(s.add, 1)
+		cluster.KillWorker()
+		s.wantSteps("load a, add a, close a")
+	})
+}
+
+func TestFencedClassIsSavedAgainAfterFailureWithoutFreeRun(t *testing.T) {
+	testkit.Within(t, 5*time.Second, func(t *testing.T) {
+		s, w := newCounterService(t), newFakeCluster(t) // it ends a drain without free runs, like a restored cluster
+		stream, stop := w.startWorker(t, s.declare(w.client, limpet.ClassOptions{Fenced: true}))
+		stream.send(counterTask(addAction, "a", 1))
+		s.on("save", func(ctx limpet.Context) error {
+			ctx.Log("the context has no run")
+			return ctx.Stream([]byte("so this fails"))
+		})
+		wantNoError(t, stop())
+		s.wantSteps("load a, add a, save a, save a, close a")
+	})
+}
+
+func TestFenceIsRenewedAfterFailedSave(t *testing.T) {
+	const served = "load a, add a, add a, save a, close a"
+	// The libraries of all languages recognize this refusal by its code and by the name of its field.
+	upgrading := apierror.Status(clusterapi.RefuseFeature(feature.FenceRenewal, 7, nil))
+	for _, want := range []struct {
+		answer error
+		steps  string
+		fence  int64
+	}{
+		{nil, served, 5},
+		{status.Error(codes.Unimplemented, "unknown method"), served, 1},
+		{upgrading, served, 1},
+		{status.Error(codes.FailedPrecondition, "the task run has ended"), "", 0},
+	} {
+		testkit.AtOnce(t, func(t *testing.T) {
+			s, w := newCounterService(t), newFakeCluster(t)
+			w.answer = func(_ fakeCall, reply any) error {
+				r, ok := reply.(*limpetv1.RenewFenceResponse)
+				if !ok {
+					return nil
+				}
+				r.Fence = want.fence
+				return want.answer
+			}
+			stream, stop := w.startWorker(t, s.declare(w.client, limpet.ClassOptions{}))
+			s.on("save", failStep)
+			stream.send(counterTask("counter.add_once:add_once", "a", 1))
+			s.wantSteps("load a, add a, save a, close a")
+			for attempt := range int32(2) { // both were assigned before the renewal
+				task := counterTask(addAction, "a", 1)
+				task.RetryCount = attempt
+				stream.send(task)
+			}
+			stream.send(counterTask(freeAction, "a", int(want.fence)))
+			s.wantSteps(want.steps)
+			if got := s.stored["a"].fence; got != want.fence {
+				t.Errorf("%v: the store has the fence %d, want %d", want.answer, got, want.fence)
+			}
 			wantNoError(t, stop())
 		})
 	}

@@ -29,8 +29,8 @@ var (
 	// ErrUnsavedKeys means that a worker has stopped without saving all its sticky keys, because Save has failed or the
 	// drain timeout was over. [Worker.Run] returns it together with their number.
 	ErrUnsavedKeys = errors.New("limpet: keys were not saved")
-	// ErrOwnKey means that a method or hook has called its own key. That call would wait for its caller.
-	ErrOwnKey = errors.New("a method or hook can't call its own key: call the Go method of the instance directly")
+	// ErrOwnKey means that a method or hook waits for a call of its own key. That call would wait for its caller.
+	ErrOwnKey = errors.New("a method or hook can't wait for its own key: call the Go method of the instance directly, or use Start without waiting for the result")
 )
 
 // RunError is the error of a run that has failed. If a run or a task was cancelled on purpose, for example with

@@ -204,6 +204,10 @@ func decodeMetadata(text string) map[string]json.RawMessage {
 }
 
 func (c *taskContext) Log(format string, args ...any) {
+	if c.TaskRunID() == "" { // a Save without a free run
+		c.worker.log.Info(fmt.Sprintf(format, args...))
+		return
+	}
 	line := &compat.PutLogRequest{
 		TaskRunExternalId: c.TaskRunID(), CreatedAt: timestamppb.Now(), Message: input.Clean(fmt.Sprintf(format, args...)), Level: new("INFO"),
 		Metadata: "{}", TaskRetryCount: new(c.RetryCount()),

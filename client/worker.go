@@ -11,6 +11,7 @@ import (
 	"runtime"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/google/uuid"
@@ -60,8 +61,8 @@ type Worker struct {
 	member         *member.Member
 	waits          waitReporter
 	steps          *stepStream // for the steps of durable tasks
-	// lastDrain is the latest progress of the drain, or nil if no node has reported any. Run reads it after the drain.
-	lastDrain *limpetv1.DrainInfo
+	// drainAnsweredAt is the time at which a node has last reported the progress of the drain, or at which the drain began.
+	drainAnsweredAt atomic.Pointer[time.Time]
 
 	mu              sync.Mutex
 	id              string
@@ -205,7 +206,7 @@ func (w *Worker) Stop() { w.stopOnce.Do(func() { close(w.stopping) }) }
 // Run registers the workflows and the worker, and executes tasks until ctx ends or [Worker.Stop] is
 // called. Then it drains the worker: the worker finishes its tasks and frees its sticky keys within
 // the drain timeout, cancels the remaining tasks, and leaves the cluster. Run returns nil after that, or
-// [ErrUnsavedKeys] if it has a [Class] with a Save method and could not save all keys.
+// [ErrUnsavedKeys] if it has dropped an instance of a [Class] with changes that were not saved.
 //
 // Run returns an error if the cluster rejects a workflow or the worker, or [ErrFenced] if a newer
 // process with the same identity has replaced this one. A worker can run only once.
@@ -251,14 +252,19 @@ func (w *Worker) Run(ctx context.Context) error {
 		loops.Go(func() { set.sweepRegularly(workerCtx) })
 	}
 	var err error
+	isRejected := false
 	select {
 	case err = <-ended:
+		isRejected = true
 	case <-ctx.Done():
-		err = w.drainUntil(workerCtx, ended)
 	case <-w.stopping:
-		err = w.drainUntil(workerCtx, ended)
+	}
+	classes := w.beginClassStop(workerCtx)
+	if !isRejected {
+		err = w.drainUntil(workerCtx, ended, classes)
 	}
 	w.abortTasks(err)
+	classes.finishRescues(err)
 	if err == nil {
 		w.leaveCluster() //nolint:contextcheck // The worker must leave the cluster after ctx has ended.
 	} else {
@@ -266,7 +272,7 @@ func (w *Worker) Run(ctx context.Context) error {
 	}
 	end(nil)
 	loops.Wait()
-	return cmp.Or(err, w.stopClasses())
+	return cmp.Or(err, classes.closeInstances())
 }
 
 func (w *Worker) registerWithWorkflows(ctx context.Context) error {

@@ -3,6 +3,7 @@ package limpet
 import (
 	"context"
 	"errors"
+	"sync"
 	"time"
 
 	"google.golang.org/grpc"
@@ -27,13 +28,22 @@ const (
 
 // drainUntil drains the worker. If the cluster rejects the worker in the meantime, for example because a newer process
 // has replaced it, the channel ended receives the error. Then drainUntil stops the drain and returns this error.
-func (w *Worker) drainUntil(ctx context.Context, ended <-chan error) (err error) {
+func (w *Worker) drainUntil(ctx context.Context, ended <-chan error, classes *classStop) (err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
+		var watch sync.WaitGroup
+		if len(w.instances) > 0 {
+			watch.Go(func() {
+				classes.watchDrain(ctx)
+				cancel()
+			})
+		}
 		w.drain(ctx)
+		cancel()
+		watch.Wait()
 	}()
 	select {
 	case err = <-ended:
@@ -66,7 +76,9 @@ func (w *Worker) drain(ctx context.Context) {
 		}
 		select {
 		case <-ctx.Done():
-			w.log.Warn("drain timed out; unfinished tasks move to other workers, or wait for this one")
+			if errors.Is(ctx.Err(), context.DeadlineExceeded) {
+				w.log.Warn("drain timed out; unfinished tasks move to other workers, or wait for this one")
+			}
 			return
 		case <-tick.C:
 		}
@@ -109,7 +121,7 @@ func (w *Worker) isDrained(ctx context.Context) bool {
 		return err
 	})
 	if err == nil {
-		w.lastDrain = d
+		w.drainAnsweredAt.Store(new(time.Now()))
 	}
 	if errors.Is(err, nodes.ErrClosed) {
 		return true // the client was closed before its worker, so no node can be asked

@@ -28,6 +28,7 @@ import (
 	"google.golang.org/grpc/test/bufconn"
 
 	limpet "github.com/limpet-dev/limpet/client"
+	"github.com/limpet-dev/limpet/client/internal/member"
 )
 
 // Cluster is a fake cluster with one worker. Call its methods from the goroutine of the test.
@@ -100,7 +101,7 @@ func (c *Cluster) runWorker(ctx context.Context) error {
 			return err
 		}
 		err = worker.Run(ctx)
-		if !errors.Is(err, errKilled) || ctx.Err() != nil || c.node.read(func() bool { return c.node.isShutDown }) {
+		if !errors.Is(err, member.ErrKilledByTest) || ctx.Err() != nil || c.node.read(func() bool { return c.node.isShutDown }) {
 			return err
 		}
 	}

@@ -18,6 +18,9 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 )
 
+// freeRunPriority is the priority by which a worker recognizes a free run.
+const freeRunPriority = 3
+
 // node is the state of the fake cluster. Its other methods must be called inside update, read or await.
 type node struct {
 	mu      sync.Mutex
@@ -55,6 +58,7 @@ type run struct {
 	metadata map[string]any
 	key      keyName // zero if the run has no key
 	freesKey bool
+	parent   *run // nil if no task has started the run
 
 	attempt, failures int32
 	timeout           *time.Timer             // set while the worker executes an attempt
@@ -140,7 +144,8 @@ func (n *node) assign() {
 		isBusy[r.key] = isBusy[r.key] || r.timeout != nil
 	}
 	for _, r := range n.unfinished {
-		canStart := n.isListening && r.timeout == nil && (r.freesKey || !n.isDraining)
+		isAwaited := r.parent != nil && r.parent.timeout != nil && r.parent.key != r.key // the drain may depend on it
+		canStart := n.isListening && r.timeout == nil && (r.freesKey || !n.isDraining || isAwaited)
 		if canStart && (r.key == keyName{} || !isBusy[r.key]) {
 			isBusy[r.key] = true
 			n.start(r)
@@ -148,19 +153,27 @@ func (n *node) assign() {
 	}
 }
 
+func (n *node) raiseFence(key keyName) {
+	n.lastFence = max(n.lastFence+1, time.Now().UnixMicro()) // like a cluster's fences, so that a store can outlive a test
+	n.fences[key] = n.lastFence
+}
+
 func (n *node) start(r *run) {
 	metadata := maps.Clone(r.metadata)
 	if r.key != (keyName{}) && !r.freesKey {
 		state := "warm"
 		if n.fences[r.key] == 0 {
-			n.lastFence = max(n.lastFence+1, time.Now().UnixMicro()) // like a cluster's fences, so that a store can outlive a test
-			n.fences[r.key], state = n.lastFence, "cold"
+			n.raiseFence(r.key)
+			state = "cold"
 		}
 		metadata[limpetv1.MetadataPinKey], metadata[limpetv1.MetadataPinState] = r.key.key, state
 		metadata[limpetv1.MetadataPinFence] = strconv.FormatInt(n.fences[r.key], 10)
 	}
 	a := r.action(compat.ActionType_START_STEP_RUN)
 	a.ActionPayload, a.AdditionalMetadata = string(encode(map[string]any{"input": r.input})), new(string(encode(metadata)))
+	if r.freesKey {
+		a.Priority = freeRunPriority
+	}
 	n.outbox = append(n.outbox, a)
 	r.events = append(r.events, &compat.WorkflowEvent{EventType: compat.ResourceEventType_RESOURCE_EVENT_TYPE_STARTED, RetryCount: new(r.attempt)})
 

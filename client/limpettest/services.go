@@ -17,12 +17,10 @@ import (
 	"github.com/limpet-dev/limpet/api/compat"
 	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/client/internal/member"
 )
 
 // This file translates the gRPC calls of the client into changes of the node.
-
-// errKilled ends the stream of a killed worker. Its code makes the worker stop without a drain.
-var errKilled = status.Error(codes.PermissionDenied, "limpettest: the worker was killed")
 
 func (n *node) newServer() *grpc.Server {
 	s := grpc.NewServer(grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: 1, PermitWithoutStream: true}))
@@ -97,7 +95,7 @@ func (s workflowService) TriggerWorkflow(_ context.Context, request *compatv1.Tr
 			r.key = keyName{space, input.Key}
 		}
 		if child.parent != "" {
-			s.children[child] = r
+			s.children[child], r.parent = r, s.runs[child.parent]
 		}
 		s.unfinished = append(s.unfinished, r)
 	})
@@ -158,7 +156,7 @@ func (s dispatcherService) ListenV2(request *compat.WorkerListenRequest, stream 
 			return !isCurrent() || len(actions) > 0
 		})
 		if len(actions) == 0 {
-			return cmp.Or(err, errKilled)
+			return cmp.Or(err, member.ErrKilledByTest)
 		}
 		for _, a := range actions {
 			if err := stream.Send(a); err != nil {
@@ -265,6 +263,21 @@ func (s memberService) DrainWorker(context.Context, *limpetv1.DrainWorkerRequest
 		}
 		res.Drain = &limpetv1.DrainInfo{Drained: len(s.fences) == 0, Keys: int64(len(s.fences)), UnsavedKeys: s.unsavedKeys}
 	})
+	return res, nil
+}
+
+func (s memberService) RenewFence(_ context.Context, request *limpetv1.RenewFenceRequest) (res *limpetv1.RenewFenceResponse, _ error) {
+	s.update(func() {
+		if r := s.runs[request.GetTaskRunId()]; r != nil && r.timeout != nil {
+			if s.fences[r.key] == request.GetFence() {
+				s.raiseFence(r.key)
+			}
+			res = &limpetv1.RenewFenceResponse{Fence: s.fences[r.key]}
+		}
+	})
+	if res == nil {
+		return nil, status.Errorf(codes.FailedPrecondition, "limpettest: the task run %q isn't running", request.GetTaskRunId())
+	}
 	return res, nil
 }
 

@@ -20,7 +20,7 @@ class Answer(BaseModel):
     cached_tokens: int  # the part of the conversation that the model didn't have to read again
 
 
-@app.stateful(max_keys=20, idle="30m")
+@app.stateful(max_keys=20, idle="30m", fenced=True)
 class Chat(limpet.Stateful):
     async def load(self) -> None:
         self.messages, self.last_call = await limpet.to_thread(store.load, self.key, self.fence)

@@ -29,7 +29,9 @@ def save(key: str, fence: int, messages: list[dict[str, str]], last_call: str | 
 def fenced(statement: str, values: dict[str, Any]) -> Any:
     """Commits a statement, and returns its row. It raises an error if the fence has excluded the row."""
     with closing(sqlite3.connect("chats.db", timeout=30)) as db, db:
-        db.execute("CREATE TABLE IF NOT EXISTS chats (key TEXT PRIMARY KEY, fence INT, messages TEXT, last_call TEXT)")
+        db.execute(
+            "CREATE TABLE IF NOT EXISTS chats (key TEXT PRIMARY KEY, fence BIGINT, messages TEXT, last_call TEXT)"
+        )
         rows = db.execute(statement, values).fetchall()
     if not rows:
         raise RuntimeError(f"chats.db has a higher fence than {values['fence']} for this conversation")

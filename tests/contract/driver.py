@@ -6,7 +6,10 @@ A probe is one small program with two modes:
     probe caller                       reads one request from each line of its input, and prints one answer for each
 
 The store of the class is the directory in STORE. Each hook appends its name to KEY.events. The file KEY.fail-HOOK makes
-a hook fail, and the hook waits while KEY.hold-HOOK exists.
+a hook fail, and the hook waits while KEY.hold-HOOK exists. The next save executes the steps in KEY.save-steps.
+
+A class whose name begins with "fenced" has that option, and its store checks the fence in KEY.fence. If KEY.late-save
+exists, the next save fails, and its write reaches the store when KEY.deliver exists. Then it creates KEY.delivered.
 """
 
 import itertools
@@ -204,5 +207,11 @@ class Bed:
         return self.http("POST", f"call/{key.cls}/{quote(key.key)}/{method}", body, headers)
 
 
-def unique_class():
-    return f"c{uuid.uuid4().hex[:8]}"
+def unique_class(prefix="c"):
+    return f"{prefix}{uuid.uuid4().hex[:8]}"
+
+
+def unsaved_line(worker, key):
+    """Returns the only line in which a worker has logged that it dropped a key unsaved."""
+    [line] = [line for line in worker.output().splitlines() if key.key in line and "without being saved" in line]
+    return line

@@ -29,13 +29,24 @@ class Probe(limpet.Stateful):
     async def load(self) -> None:
         self._record("load")
         await self._hold("load")
+        if self._is_fenced and self._passes_fence():
+            self._file("fence").write_text(str(self.fence))
         stored = json.loads(self._file("json").read_text()) if self._file("json").exists() else {"lines": []}
         self.lines, self.last_call = stored["lines"], stored.get("last_call")
 
     async def save(self) -> None:
         self._record("save")
-        self._file("new").write_text(json.dumps({"lines": self.lines, "last_call": self.last_call}))
-        self._file("new").rename(self._file("json"))
+        if self._file("save-steps").exists():
+            steps = json.loads(self._file("save-steps").read_text())
+            self._file("save-steps").unlink()
+            await self.run(steps)
+        text = json.dumps({"lines": self.lines, "last_call": self.last_call})
+        if self._file("late-save").exists():
+            self._file("late-save").unlink()
+            spawn(self._write_late(text))
+            raise TimeoutError("the store has not answered")
+        if not self._write(text):
+            raise limpet.NonRetryableError("the store has a higher fence")
         await self._hold("save")
 
     async def close(self) -> None:
@@ -108,6 +119,24 @@ class Probe(limpet.Stateful):
             case "later":
                 spawn(self._later(text, call))
 
+    @property
+    def _is_fenced(self):
+        return type(self).__name__.startswith("fenced")
+
+    def _passes_fence(self):
+        return not self._file("fence").exists() or int(self._file("fence").read_text()) <= self.fence
+
+    def _write(self, text):
+        if is_accepted := self._passes_fence():
+            self._file("new").write_text(text)
+            self._file("new").rename(self._file("json"))
+        return is_accepted
+
+    async def _write_late(self, text):
+        await self._wait("deliver")
+        self._write(text)
+        self._file("delivered").touch()
+
     async def _exit(self):
         sys.exit(2)
 
@@ -142,7 +171,8 @@ class Probe(limpet.Stateful):
 
 @functools.cache
 def declare(name):
-    return app.stateful(name=name, max_keys=3)(type(name, (Probe,), {}))
+    options = {"fenced": True} if name.startswith("fenced") else {}  # the last release lacks the option
+    return app.stateful(name=name, max_keys=3, **options)(type(name, (Probe,), {}))
 
 
 def method_of(request):

@@ -97,6 +97,16 @@ def test_failed_call_with_save_leaves_nothing_in_memory(one_caller, key, failing
     assert one_caller.lines(key, "run") == ["1"]
 
 
+def test_failed_call_with_save_keeps_the_changes_of_earlier_calls(bed, language, one_caller, key):
+    one_caller.lines(key, "run", add("item"))
+    one_caller.failure("call", key.request("saved", add("coupon"), step("refuse", "unknown coupon")))
+    assert one_caller.lines(key, "saved", add("1")) == ["item", "1"]
+    one_caller.lines(key, "saved")
+    assert key.events() == ["load", "save", "close", "load", "save", "save"]
+    [line] = [line for line in bed.shared_worker(language).output().splitlines() if key.key in line]
+    assert "without being saved" in line and "has failed" in line
+
+
 def test_result_that_is_too_large_fails_at_once_and_is_not_saved(one_caller, key):
     one_caller.lines(key, "saved", add("1"))
     assert "bytes" in one_caller.failure("call", key.request("saved", add("2"), step("large"))).reason
@@ -123,8 +133,9 @@ def test_call_of_a_method_is_a_child(bed, one_caller, key, inner):
     assert [child["workflow"] for child in bed.ask("run", "list", "--parent", run)] == [f"{inner.cls}.run"]
 
 
-def test_waiting_for_the_own_key_is_refused(one_caller, key):
-    assert "own" in one_caller.failure("call", key.request("run", step("call", call=key.request("run")))).reason
+@pytest.mark.parametrize("how", ["call", "start-wait"])
+def test_waiting_for_the_own_key_is_refused(one_caller, key, how):
+    assert "own" in one_caller.failure("call", key.request("run", step(how, call=key.request("run")))).reason
 
 
 @pytest.mark.parametrize("how", ["call", "start-wait"])

@@ -4,7 +4,7 @@ import signal
 import time
 
 import pytest
-from driver import probe, step, unique_class, wait_until
+from driver import probe, step, unique_class, unsaved_line, wait_until
 
 
 @pytest.fixture
@@ -36,6 +36,7 @@ def test_key_that_cannot_be_saved_makes_the_exit_status_1(bed, language, one_cal
         assert worker.stop() == 1
         assert key.events() == ["load", "save", "save", "save", "save", "close"]
         assert "not saved: 1" in worker.output()
+        assert "has failed" in unsaved_line(worker, key)
 
 
 def test_drain_timeout_ends_a_save_that_hangs(bed, language, one_caller, key):
@@ -54,6 +55,7 @@ def test_later_second_signal_stops_at_once(bed, language, one_caller, key):
             worker.send_signal(signal.SIGINT)
             time.sleep(0.1)
         assert worker.process.returncode == 1
+        assert language == "go" or unsaved_line(worker, key)  # Go's program handles the signals
 
 
 def test_call_with_save_counts_once_although_its_worker_is_killed(bed, language, next_language, one_caller, key):

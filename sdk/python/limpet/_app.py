@@ -75,6 +75,7 @@ class App:
         max_keys: int | None = None,
         idle: _options.Duration | None = None,
         age: _options.Duration | None = None,
+        fenced: bool = False,
     ) -> Callable[[type[T]], type[T]]: ...
 
     def stateful(
@@ -86,11 +87,15 @@ class App:
         max_keys: int | None = None,
         idle: _options.Duration | None = None,
         age: _options.Duration | None = None,
+        fenced: bool = False,
     ) -> type[T] | Callable[[type[T]], type[T]]:
         """Declares a class that has one instance for each key.
 
         `name` defaults to the name of the class in lower case. A worker holds up to `max_keys` instances. A key is
         saved and freed after `idle` without a call (15 minutes by default), and after `age` even if it is busy.
+
+        `fenced` declares that the store refuses a `save` after a `load` with a higher fence. A stopping worker then
+        saves its instances even if it can't reach the cluster.
         """
 
         def declare(given: type[Any]) -> type[T]:
@@ -104,6 +109,7 @@ class App:
                 None if max_keys is None else _options.whole_number(f"max_keys of {title}", max_keys, 1, 1_000_000),
                 None if idle is None else _options.duration(f"idle of {title}", idle, 7),
                 None if age is None else _options.duration(f"age of {title}", age, 365),
+                _options.boolean(f"fenced of {title}", fenced),
                 find_methods(owner, Stateful),
             )
             # A notebook defines a class again when its cell runs again.

@@ -187,6 +187,7 @@ class Class:
     max_keys: int | None
     idle: timedelta | None
     age: timedelta | None
+    is_fenced: bool
     methods: dict[str, Method] = field(repr=False)
 
     def workflow_name(self, method: Method) -> str:

@@ -33,6 +33,7 @@ T = TypeVar("T")
 _UNCONFIRMED_CHARACTERS = 1 << 20
 # With the published SDK, a method can poll its context, and gets this time to return before it is interrupted.
 _SDK_GRACE_SECONDS = 1
+_FREE_RUN_PRIORITY = 3
 
 _worker_loops: weakref.WeakSet[asyncio.AbstractEventLoop] = weakref.WeakSet()
 
@@ -107,6 +108,9 @@ class Attempt:
     async def check_completion(self, output: dict[str, Any]) -> None:
         self.encode_output(output)
         await self._confirm_text()
+
+    async def renew_fence(self, fence: int) -> int:
+        return await thread.on_wire(self.executor.link.renew_fence(self.task_run_id, fence))
 
     def encode_output(self, output: dict[str, Any]) -> str:
         nodes = self.executor.link.nodes
@@ -222,6 +226,8 @@ class Executor:
         except (ValueError, RecursionError) as error:
             raise BadArgumentError(f"can't read the input of {target.workflow}: {error}") from None
         metadata = json.loads(action.additional_metadata or "{}")
+        if not target.method and not _is_free_run(action, run_input, target.space):
+            raise NonRetryableError(f"only the cluster can start {target.workflow}: use `limpet key release` instead")
         key, fence = (
             (metadata.get("limpet.pin.key"), metadata.get("limpet.pin.fence"))
             if target.method
@@ -233,7 +239,7 @@ class Executor:
         with _tracing.span(target.workflow, metadata, {"limpet.run_id": attempt.run_id, "limpet.key": key}):
             if target.method:
                 return attempt.encode_output(await target.instances.call(target.method, run_input, attempt))
-            await target.instances.free(attempt, is_requested=run_input.get("reason") in ("released", "moved"))
+            await target.instances.free(attempt, run_input["reason"])
             return "{}"
 
     def _report_failure(self, attempt: Attempt, error: BaseException) -> None:
@@ -247,3 +253,13 @@ class Executor:
         if failure.retry_after is not None:
             fields["retry_after_ms"] = max(0, round(failure.retry_after.total_seconds() * 1000))
         attempt.assignment.finish(FAILED, mark_error(failure.reason, failure.code, stack), **fields)
+
+
+def _is_free_run(action: Message, run_input: Any, space: str) -> bool:
+    """Nodes of release 0.1.0 let clients trigger the free workflow. Only the priority and the input mark a free run."""
+    return (
+        action.priority == _FREE_RUN_PRIORITY
+        and isinstance(run_input, dict)
+        and run_input.get("space") == space
+        and all(isinstance(run_input.get(name), str) for name in ("key", "fence", "reason"))
+    )

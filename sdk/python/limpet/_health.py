@@ -14,8 +14,9 @@ from limpet._settings import Health
 
 _TICK_SECONDS = 0.5
 
-# Returns STARTING, HEALTHY or UNHEALTHY, and the numbers "used" and "limit" for each type of slots.
-Inspect = Callable[[], tuple[str, Mapping[str, Mapping[str, int]]]]
+# Returns STARTING, HEALTHY or UNHEALTHY, the numbers "used" and "limit" for each type of slots, and the number of
+# instances that were dropped unsaved.
+Inspect = Callable[[], tuple[str, Mapping[str, Mapping[str, int]], int]]
 
 
 @contextlib.asynccontextmanager
@@ -33,7 +34,7 @@ async def serve_health(settings: Health, inspect: Inspect) -> AsyncIterator[None
         timeout = 10
 
         def do_GET(self) -> None:
-            status, slots = inspect()
+            status, slots, unsaved = inspect()
             lag = max(0, time.monotonic() - last_tick - _TICK_SECONDS)
             status = "UNHEALTHY" if lag > settings.max_blocked_seconds else status
             match self.path.partition("?")[0]:
@@ -41,7 +42,7 @@ async def serve_health(settings: Health, inspect: Inspect) -> AsyncIterator[None
                     body = json.dumps({"status": status, "slots": slots}).encode()
                     self._answer(200 if status == "HEALTHY" else 503, "application/json", body)
                 case "/metrics":
-                    self._answer(200, "text/plain", _metrics(status == "HEALTHY", lag, slots))
+                    self._answer(200, "text/plain", _metrics(status == "HEALTHY", lag, slots, unsaved))
                 case _:
                     self.send_error(404)
 
@@ -67,7 +68,7 @@ async def serve_health(settings: Health, inspect: Inspect) -> AsyncIterator[None
         yield
 
 
-def _metrics(is_healthy: bool, lag: float, slots: Mapping[str, Mapping[str, int]]) -> bytes:
+def _metrics(is_healthy: bool, lag: float, slots: Mapping[str, Mapping[str, int]], unsaved: int) -> bytes:
     from prometheus_client import generate_latest
 
     lines = []
@@ -79,4 +80,6 @@ def _metrics(is_healthy: bool, lag: float, slots: Mapping[str, Mapping[str, int]
     }.items():
         lines.append(f"# TYPE hatchet_worker_{name} gauge\n")
         lines += [f"hatchet_worker_{name}{labels} {value}\n" for labels, value in values.items()]
+    lines.append("# TYPE limpet_worker_unsaved_instances_total counter\n")
+    lines.append(f"limpet_worker_unsaved_instances_total {unsaved}\n")
     return generate_latest() + "".join(lines).encode()

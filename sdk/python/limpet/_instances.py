@@ -6,7 +6,10 @@ every method and hook runs under it:
     no instance --call: load--> loaded --free run: save, close--> no instance
 
 An instance is closed without `save` if the store may be newer (another fence, or a key that has left), or if its memory
-may contain a part of a call with `save=True`.
+may contain a part of a call with `save=True`. If a method has run since its last `save`, that is logged and counted.
+
+A stopping worker that gets no free runs *rescues* the instances of a class with `fenced=True`: it saves them, and keeps
+them in case the cluster returns. The key may have moved meanwhile, so only the store's check makes this safe.
 
 A task that holds the lock of its key can take `_sweeping`. A sweep takes only the locks of unused keys, so it never
 waits for such a task.
@@ -23,6 +26,7 @@ from typing import Any
 from limpet import _failure, _log
 from limpet._declare import Class, Method
 from limpet._errors import AppError, ClusterError, HookError, NonRetryableError
+from limpet._fences import Fences
 from limpet._stateful import Stateful
 from limpet._task import Task, open_scope
 from limpet._threads import finish
@@ -33,6 +37,11 @@ _DEFAULT_IDLE_SECONDS = 15 * 60
 _LATE_LOAD_SECONDS = 10 * 60
 # How long a requested release waits for a method whose call has ended.
 _STALLED_SECONDS = 20
+_RESCUES_AT_ONCE = 100
+_RESCUE_PAUSE_SECONDS = 1
+
+_HIGHER_FENCE = "its key has a higher fence, because it has moved or the cluster was restored"
+_STOPPED = "the worker has stopped before a free run could save it"
 
 # Accepts fences by key, and returns the keys that are no longer bound to this worker with this fence.
 FindStale = Callable[[dict[str, int]], Awaitable[list[str]]]
@@ -45,6 +54,8 @@ class _Entry:
     instance: Any = None
     loading: asyncio.Task[None] | None = None
     last_used: float = 0
+    has_changes: bool = False  # a method has started since the last load or save
+    needs_rescue: bool = False  # false during a method
 
 
 class Instances:
@@ -54,10 +65,24 @@ class Instances:
         self._clock = clock
         self._entries: dict[str, _Entry] = {}
         self._sweeping = asyncio.Lock()
+        self._fences = Fences()
+        self._rescues: dict[str, asyncio.Task[None]] = {}
+        self._rescue_slots = asyncio.Semaphore(_RESCUES_AT_ONCE)
+        self.is_stopping = False
+        self.unsaved = 0  # instances that were dropped with changes
+        self.unsaved_in_stop = 0
+        # An agent drains the worker before it passes a signal on. So such a drain counts as a part of the stop.
+        self._is_drained = False
 
     @property
-    def is_empty(self) -> bool:
-        return not self._entries
+    def has_nothing_to_lose(self) -> bool:
+        """True if there are no instances, or all were rescued. Other threads can read it."""
+        entries = list(self._entries.values())
+        return all(self._can_rescue and not (e.users or e.has_changes or e.needs_rescue) for e in entries)
+
+    @property
+    def _can_rescue(self) -> bool:
+        return self._class.is_fenced and self.has_save
 
     @property
     def has_save(self) -> bool:
@@ -72,62 +97,87 @@ class Instances:
         invoke = method.decode_argument(run_input)
         async with self._lock(task.key) as entry:
             _raise_if_cancelled(task)
-            if entry.instance is not None and entry.instance.fence > task.fence:
+            fence = self._fences.of_task(task)
+            if entry.instance is not None and entry.instance.fence > fence:
                 raise RuntimeError(
                     f"{self._title(task.key)} has the fence {entry.instance.fence}, "
                     f"so this attempt with the fence {task.fence} is outdated"
                 )
-            if entry.instance is not None and entry.instance.fence < task.fence:
-                await self._close(entry, task)
+            if entry.instance is not None and entry.instance.fence < fence:
+                await self._drop(entry, task, _HIGHER_FENCE)
+            if entry.instance is not None and method.options.save:
+                if entry.has_changes:  # a failure of this call must not lose the changes of earlier calls
+                    await self._save(entry, task)
+                if self._fences.needs_renewal(task):
+                    await self._close(entry, task)
             if entry.instance is None:
                 await self._load(entry, task)
             _raise_if_cancelled(task)
             instance = entry.instance
             instance._limpet_task = task
             if not method.options.save:
-                with self._user_code(task.key, task, is_hook=False):
+                with self._method_code(entry, task):
                     return method.encode_result(await invoke(instance))
 
             try:
                 last_call = self._read_last_call(instance)
                 if last_call.get("run_id") == task.run_id:
                     return {"output": None} | {name: item for name, item in last_call.items() if name != "run_id"}
-                with self._user_code(task.key, task, is_hook=False):
+                with self._method_code(entry, task):
                     output = method.encode_result(await invoke(instance))
                 await task.check_completion(output)
                 _raise_if_cancelled(task)
                 instance.last_call = json.dumps({"run_id": task.run_id, **output})
-                await self._run_hook("save", instance.save, task)
+                await self._save(entry, task)
             except BaseException:
-                await self._close(entry, task)
+                await self._drop(entry, task, f"a call of {method.name} with save=True has failed", _log.warning)
                 raise
             return output
 
-    async def free(self, task: Task, *, is_requested: bool = False) -> None:
+    async def free(self, task: Task, reason: str = "") -> None:
         """Executes one attempt of a free run. After a failed `save`, it keeps the instance if an attempt follows."""
+        fence = self._fences.of_task(task)
+        self._is_drained |= reason == "drained"
         if busy := self._entries.get(task.key):
-            if busy.loading and busy.instance is not None and busy.instance.fence <= task.fence:
+            if busy.loading and busy.instance is not None and busy.instance.fence <= fence:
                 busy.loading.cancel()
-            if is_requested:
-                await self._drop_if_stalled(busy, task)
+            if reason in ("released", "moved"):
+                await self._drop_if_stalled(busy, task, fence)
         async with self._lock(task.key) as entry:
             instance = entry.instance
-            if instance is None or instance.fence > task.fence:  # a late free run must not drop newer state
+            if instance is not None and instance.fence > fence:  # a late free run must not drop newer state
                 return
             try:
-                if instance.fence == task.fence:
-                    instance._limpet_task = task
-                    await self._run_hook("save", instance.save, task)
+                if instance is not None and instance.fence == fence:
+                    await self._save(entry, task)
             except BaseException as error:
                 if task.is_last_attempt or _failure.describe(error).is_final:
-                    _log.error(f"{self._title(task.key)} leaves this worker without being saved")
-                    await self._close(entry, task)
+                    self._fences.forget(task.key, fence)
+                    await self._drop(entry, task, "save has failed")
                 raise
-            await self._close(entry, task)
+            self._fences.forget(task.key, fence)
+            await self._drop(entry, task, _HIGHER_FENCE)  # a saved instance has no changes to report
 
     async def sweep_idle(self) -> None:
         """Closes the instances that are unused for longer than `idle`, if their keys have left this worker."""
         await self._sweep(self._class.idle.total_seconds() if self._class.idle else _DEFAULT_IDLE_SECONDS)
+        fences = {key: fence for key, fence in self._fences.by_key().items() if key not in self._entries}
+        for key in await self._ask_for_stale(fences):
+            if key not in self._entries:
+                self._fences.forget(key, fences[key])
+
+    def start_rescues(self) -> list[asyncio.Task[None]]:
+        """Starts to save the instances that run no method, if the class is fenced. Returns the unfinished rescues."""
+        if self._can_rescue:
+            for key, entry in sorted(self._entries.items(), key=lambda item: not item[1].has_changes):
+                if entry.needs_rescue and key not in self._rescues:
+                    self._rescues[key] = asyncio.create_task(self._rescue(key))
+        return list(self._rescues.values())
+
+    def report_remaining(self, log: Callable[[str], object]) -> None:
+        """Logs and counts the instances that still have changes when the worker ends."""
+        for entry in list(self._entries.values()):
+            self._report_unsaved(entry, _STOPPED, log)
 
     def interrupt_loads(self) -> None:
         for entry in self._entries.values():
@@ -139,9 +189,11 @@ class Instances:
 
         async def close(key: str) -> None:
             async with self._lock(key) as entry:
-                await self._close(entry)
+                await self._drop(entry, None, _STOPPED)
 
         self.interrupt_loads()
+        for rescue in self._rescues.values():
+            rescue.cancel()
         await asyncio.gather(*map(close, list(self._entries)))
 
     @contextlib.asynccontextmanager
@@ -157,34 +209,54 @@ class Instances:
             if entry.users == 0 and entry.instance is None and self._entries.get(key) is entry:
                 del self._entries[key]
 
-    async def _drop_if_stalled(self, entry: _Entry, task: Task) -> None:
+    async def _drop_if_stalled(self, entry: _Entry, task: Task, fence: int) -> None:
         """Gives up an instance whose method doesn't return. A thread may be changing it, so it can't be saved."""
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(_STALLED_SECONDS), entry.lock:
                 return
         instance = entry.instance
-        if instance is not None and instance.fence <= task.fence and self._entries.get(task.key) is entry:
+        if instance is not None and instance.fence <= fence and self._entries.get(task.key) is entry:
             del self._entries[task.key]
-            message = f"{self._title(task.key)} leaves this worker without being saved: its method doesn't return"
-            _log.error(message)
-            await self._close(entry, task)
-            raise NonRetryableError(message)
+            reason = "its method doesn't return"
+            await self._drop(entry, task, reason)
+            raise NonRetryableError(self._describe_unsaved(task.key, reason))
+
+    async def _rescue(self, key: str) -> None:
+        try:
+            for retries_left in range(FREE_RETRIES, -1, -1):
+                async with self._lock(key) as entry, self._rescue_slots:
+                    if not entry.needs_rescue:
+                        return
+                    try:
+                        await self._save(entry, None)
+                        entry.needs_rescue = False
+                    except Exception as error:  # _run_hook has logged it
+                        entry.needs_rescue = retries_left > 0 and not _failure.describe(error).is_final
+                    if not entry.needs_rescue:
+                        return
+                await asyncio.sleep(_RESCUE_PAUSE_SECONDS)
+        finally:
+            del self._rescues[key]
 
     async def _load(self, entry: _Entry, task: Task) -> None:
         """Loads an instance. If the call ends meanwhile, the load goes on, so that the next call can succeed."""
         if self._class.max_keys is not None and len(self._entries) > self._class.max_keys:
             await self._sweep(0, task)
+        fence = await self._fences.for_load(task)
+        if self._is_drained and not self.is_stopping:  # the drain was called off
+            self._is_drained, self.unsaved_in_stop = False, 0
 
         async def create() -> None:
             instance = object.__new__(self._class.type)
-            vars(instance).update(key=task.key, fence=task.fence, _limpet_task=task)
+            vars(instance).update(key=task.key, fence=fence, _limpet_task=task)
             instance.__init__()
             entry.instance = instance
             await instance.load()
 
         async def load() -> None:
             try:
-                await self._run_hook("load", create, task)
+                await self._run_hook("load", create, task.key, task)
+                entry.needs_rescue = True
             except BaseException:
                 await self._close(entry, task)
                 raise
@@ -202,19 +274,46 @@ class Instances:
             raise
         loading.result()
 
-    async def _run_hook(self, name: str, hook: Callable[[], Awaitable[None]], task: Task) -> None:
+    async def _save(self, entry: _Entry, task: Task | None) -> None:
+        instance = entry.instance
+        instance._limpet_task = task or instance._limpet_task
         try:
-            with self._user_code(task.key, task, is_hook=True):
+            await self._run_hook("save", instance.save, instance.key, task)
+        except BaseException:
+            self._fences.note_failed_save(instance.key, instance.fence)
+            raise
+        entry.has_changes = False
+
+    async def _run_hook(self, name: str, hook: Callable[[], Awaitable[None]], key: str, task: Task | None) -> None:
+        try:
+            with self._user_code(key, task, is_hook=True):
                 await hook()
         except AppError:
             raise
         except Exception as error:
-            message = f"{name} of {self._title(task.key)} failed: {_failure.reason_of(error)}"
+            message = f"{name} of {self._title(key)} failed: {_failure.reason_of(error)}"
             _log.error(message)
             raise (NonRetryableError if _failure.describe(error).is_final else HookError)(message) from error
 
-    async def _close(self, entry: _Entry, task: Task | None = None) -> None:
-        instance, entry.instance = entry.instance, None
+    async def _drop(
+        self, entry: _Entry, task: Task | None, reason: str, log: Callable[[str], object] = _log.error
+    ) -> None:
+        """Closes an instance that may have changes."""
+        self._report_unsaved(entry, reason, log)
+        await self._close(entry, task)
+
+    def _report_unsaved(self, entry: _Entry, reason: str, log: Callable[[str], object]) -> None:
+        if entry.has_changes and self.has_save:
+            self.unsaved += 1
+            self.unsaved_in_stop += self.is_stopping or self._is_drained
+            log(self._describe_unsaved(entry.instance.key, reason))
+        entry.has_changes = False
+
+    def _describe_unsaved(self, key: str, reason: str) -> str:
+        return f"{self._title(key)} leaves this worker without being saved: {reason}"
+
+    async def _close(self, entry: _Entry, task: Task | None) -> None:
+        instance, entry.instance, entry.needs_rescue = entry.instance, None, False
         if instance is None:
             return
 
@@ -226,6 +325,16 @@ class Instances:
                 _log.error(f"close of {self._title(instance.key)} failed\n{_failure.stack_of(error)}")
 
         await finish(close())
+
+    @contextlib.contextmanager
+    def _method_code(self, entry: _Entry, task: Task) -> Iterator[None]:
+        entry.has_changes, entry.needs_rescue = True, False
+        try:
+            with self._user_code(task.key, task, is_hook=False):
+                yield
+        finally:
+            # A method that the stop has interrupted has done half of its work, and starts again on another worker.
+            entry.needs_rescue = entry.instance is not None and not (self.is_stopping and task.is_cancelled)
 
     @contextlib.contextmanager
     def _user_code(self, key: str, task: Task | None, *, is_hook: bool) -> Iterator[None]:
@@ -248,16 +357,20 @@ class Instances:
         async with self._sweeping:
             limit = self._clock() - unused_seconds
             fences = {k: e.instance.fence for k, e in self._entries.items() if e.users == 0 and e.last_used <= limit}
-            try:
-                stale = await self._find_stale(fences) if fences else []
-            except ClusterError as error:
-                _log.warning(f"can't check which keys of {self._class.name} have left this worker: {error}")
-                return
-            for key in stale:
+            for key in await self._ask_for_stale(fences):
                 entry = self._entries.get(key)
                 if entry and entry.users == 0 and entry.instance.fence == fences[key]:
                     async with self._lock(key):
-                        await self._close(entry, task)
+                        await self._drop(
+                            entry, task, "its key has moved without a free run, or the cluster was restored"
+                        )
+
+    async def _ask_for_stale(self, fences: dict[str, int]) -> list[str]:
+        try:
+            return await self._find_stale(fences) if fences else []
+        except ClusterError as error:
+            _log.warning(f"can't check which keys of {self._class.name} have left this worker: {error}")
+            return []
 
     def _read_last_call(self, instance: Any) -> dict[str, Any]:
         with contextlib.suppress(TypeError, ValueError):

@@ -29,6 +29,12 @@ def whole_number(field: str, value: int, low: int, high: int) -> int:
     return value
 
 
+def boolean(field: str, value: bool) -> bool:
+    if not isinstance(value, bool):
+        raise ValueError(f"{field} is {value!r}: must be True or False")
+    return value
+
+
 def name(field: str, value: str) -> str:
     if not isinstance(value, str) or not re.fullmatch(r"[a-z0-9][a-z0-9_-]{0,99}", value):
         raise ValueError(

@@ -12,7 +12,14 @@ from typing import Any
 # Wrappers such as `timeout` and `uv run` pass on a signal that the process group has received too.
 _SAME_SIGNAL_SECONDS = 1
 
+Log = Callable[[str], object]
+
 _previous: dict[int, Any] = {}
+
+
+def _write_error(message: str) -> None:
+    """Unlike `logging` and `sys.stderr`, it also works if the signal has interrupted a write."""
+    os.write(2, f"limpet: {message}\n".encode(errors="replace"))
 
 
 def _restore() -> None:
@@ -29,8 +36,8 @@ def _restore_in_children() -> None:
 
 
 @contextlib.contextmanager
-def stop_on_signal(stop: Callable[[], object]) -> Iterator[None]:
-    """Calls `stop` in the handler of the first signal. A later one ends the process."""
+def stop_on_signal(stop: Callable[[], object], report_losses: Callable[[Log], object]) -> Iterator[None]:
+    """Calls `stop` in the handler of the first signal. A later one calls `report_losses`, and ends the process."""
     process, first_at = os.getpid(), None
 
     def handle(number: int, frame: FrameType | None) -> None:
@@ -43,8 +50,11 @@ def stop_on_signal(stop: Callable[[], object]) -> Iterator[None]:
             stop()
         # An agent passes on its own signal after its drain, and kills the program itself after a second one.
         elif time.monotonic() - first_at > _SAME_SIGNAL_SECONDS and not os.environ.get("LIMPET_AGENT"):
-            os.write(2, b"limpet: second signal; stopping without saving the remaining keys\n")
-            os._exit(1)
+            try:
+                _write_error("second signal; stopping without saving the remaining keys")
+                report_losses(_write_error)
+            finally:
+                os._exit(1)
 
     _restore_in_children()
     for number in (signal.SIGTERM, signal.SIGINT):

@@ -94,7 +94,7 @@ class Stateful:
         """Runs before the first call, when the key has arrived at this worker."""
 
     async def save(self) -> None:
-        """Runs before the key leaves this worker, and after each call of a method with `save=True`."""
+        """Runs before the key leaves, after each call with `save=True`, and before it if other methods have run."""
 
     async def close(self) -> None:
         """Runs last and once whenever the instance leaves memory, also without `save` and after a failed `load`."""

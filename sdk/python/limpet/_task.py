@@ -45,6 +45,9 @@ class Task(Protocol):
     async def check_completion(self, output: dict[str, Any]) -> None:
         """Raises an error if the cluster would fail the call after all, because of its output or its text."""
 
+    async def renew_fence(self, fence: int) -> int:
+        """Returns a higher fence for the key, or the given one if the cluster is too old to renew fences."""
+
     def enter(self, scope: "Scope") -> None:
         """Is called at the start of each method and hook, in its context."""
 
@@ -55,7 +58,7 @@ class Scope:
 
     cls: "Class"
     key: str
-    task: Task | None  # None while close runs outside of a call
+    task: Task | None  # None while save or close runs outside of a task
     is_hook: bool
     next_child_index: Callable[[], int]
     sdk_action: str = ""  # the adapter for the published SDK sets it

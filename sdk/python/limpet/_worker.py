@@ -6,6 +6,7 @@ import functools
 import os
 import sys
 import threading
+import time
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from datetime import timedelta
@@ -17,7 +18,7 @@ from limpet._errors import ClusterError
 from limpet._executor import Executor, Target
 from limpet._instances import Instances
 from limpet._settings import Settings
-from limpet._signals import stop_on_signal
+from limpet._signals import Log, stop_on_signal
 from limpet._wire import thread
 from limpet._wire.link import Link, Offer
 
@@ -27,6 +28,11 @@ _DEFAULT_SLOTS = 100
 _SWEEP_SECONDS = 60
 # After the drain, the worker waits this long for its methods, and this long for `close`. A method may never return.
 _GRACE_SECONDS = 5
+# Rescues begin when the cluster has been silent for this time, or when only this part of the drain timeout is left.
+_SILENCE_SECONDS = 3
+_RESCUE_PART = 1 / 3
+_RESCUE_POLL_SECONDS = 0.1
+_MIN_RESCUE_SECONDS = 1
 
 
 class Label(Protocol):
@@ -96,6 +102,7 @@ class Worker:
         self._lifespan = lifespan
         self._drain_seconds = drain_timeout.total_seconds()
         self._link: Link | None = None
+        self._instances: list[Instances] = []
         self._running: asyncio.Task[int] | None = None
         self._is_registering = False  # true from the end of the lifespan's start
         self._is_ready = asyncio.Event()
@@ -120,7 +127,7 @@ class Worker:
             loop.call_soon_threadsafe(self._must_stop.set)
 
         running = self._begin(loop)
-        with stop_on_signal(stop):
+        with stop_on_signal(stop, self._report_remaining):
             while not running.done():
                 try:
                     loop.run_until_complete(running)
@@ -178,6 +185,7 @@ class Worker:
         instances = {
             space: Instances(cls, functools.partial(find_stale, space)) for space, cls in self._classes.items()
         }
+        self._instances = list(instances.values())
         targets = [
             Target(space, instances[space], method)
             for space, cls in self._classes.items()
@@ -207,11 +215,9 @@ class Worker:
 
                 await cleanup.enter_async_context(serve_health(self._settings.health, lambda: self._inspect(executor)))
             offer = Offer(self._name, actions, self._slots, self._labels)
-            return await self._serve(executor, list(instances.values()), definitions, offer)
+            return await self._serve(executor, definitions, offer)
 
-    async def _serve(
-        self, executor: Executor, instances: list[Instances], definitions: list[bytes], offer: Offer
-    ) -> int:
+    async def _serve(self, executor: Executor, definitions: list[bytes], offer: Offer) -> int:
         link, loop = executor.link, asyncio.get_running_loop()
 
         def opened() -> None:
@@ -225,59 +231,77 @@ class Worker:
         self._is_registering = True
         # It is no task, so it goes on when asyncio.run cancels all tasks, for example after sys.exit.
         serving = asyncio.wrap_future(thread.submit(serve()))
-        sweeping = asyncio.create_task(_sweep(instances))
-        unsaved: int | None = None
+        sweeping = asyncio.create_task(_sweep(self._instances))
+        with contextlib.suppress(asyncio.CancelledError):  # it is one more reason for the hand-over
+            await _first(serving, self._must_stop.wait())
+        deadline = time.monotonic() + self._drain_seconds
+        for one in self._instances:
+            one.is_stopping = True
+        is_reachable = False
         try:
-            with contextlib.suppress(asyncio.CancelledError):  # it is one more reason for the hand-over
-                await _first(serving, self._must_stop.wait())
             if not serving.done() and link.worker_id:
-                unsaved = await self._hand_over(executor, instances, serving)
+                is_reachable = await self._hand_over(executor, serving, deadline)
         finally:
-            left_over = sum(len(one.loaded()) for one in instances if one.has_save)
             sweeping.cancel()
             try:
-                await self._end_work(executor, instances)
-                await thread.on_wire(link.leave(is_reachable=unsaved is not None))
+                await self._end_work(executor, deadline)
+                await thread.on_wire(link.leave(is_reachable=is_reachable))
             finally:
                 has_failed = not serving.cancel()
-        if has_failed and unsaved is None:
+        if unsaved := sum(one.unsaved_in_stop for one in self._instances):
+            _log.error(f"keys that were not saved: {unsaved}")
+        if has_failed and not is_reachable:
             _log.error(f"the worker stops, because the cluster refuses it: {serving.exception()}")
             raise ClusterError(f"the cluster refuses the worker {self._name}: {serving.exception()}")
         if has_failed:
             serving.exception()  # the stream of a worker that has left can end with an error
-        unsaved = left_over if unsaved is None else unsaved * any(one.has_save for one in instances)
-        if unsaved:
-            _log.error(f"keys that were not saved: {unsaved}")
         return unsaved
 
-    async def _hand_over(
-        self, executor: Executor, instances: list[Instances], serving: asyncio.Future[None]
-    ) -> int | None:
-        """Drains this worker. It returns the number of keys that were not saved, or None if no node has answered."""
+    async def _hand_over(self, executor: Executor, serving: asyncio.Future[None], deadline: float) -> bool:
+        """Drains this worker. It returns False if no node has answered in the end."""
         _log.info(f"handing over the keys, for up to {self._drain_seconds:.0f} s")
+        link, began = executor.link, time.monotonic()
 
         def has_nothing_to_lose() -> bool:
-            return not self._workflows and not executor.tasks and all(one.is_empty for one in instances)
+            return not self._workflows and not executor.tasks and all(i.has_nothing_to_lose for i in self._instances)
 
-        draining = asyncio.wrap_future(thread.submit(executor.link.drain(self._drain_seconds, has_nothing_to_lose)))
+        def rescue_if_needed() -> None:
+            if draining.done():
+                return
+            asyncio.get_running_loop().call_later(_RESCUE_POLL_SECONDS, rescue_if_needed)
+            now = time.monotonic()
+            is_silent = now - max(began, link.drain_answered_at) >= _SILENCE_SECONDS
+            if is_silent or deadline - now <= self._drain_seconds * _RESCUE_PART:
+                self._start_rescues()
+
+        draining = asyncio.wrap_future(thread.submit(link.drain(self._drain_seconds, has_nothing_to_lose)))
+        rescue_if_needed()
         while not draining.done() and not serving.done():
             with contextlib.suppress(asyncio.CancelledError):  # only the drain timeout ends a hand-over
-                both: list[asyncio.Future[Any]] = [draining, serving]
-                await asyncio.wait(both, timeout=0.5, return_when=asyncio.FIRST_COMPLETED)
+                await asyncio.wait([draining, serving], timeout=0.5, return_when=asyncio.FIRST_COMPLETED)
                 if self._workflows:
                     await self._wait_briefly("evicting the durable tasks", executor.bridge().evict_waiting_tasks())
         if draining.cancel():
-            return None
+            return False
         if error := draining.exception():
             _log.error(f"can't hand over the keys: {error}")
-            return None
-        return draining.result()
+        return error is None
 
-    async def _end_work(self, executor: Executor, instances: list[Instances]) -> None:
+    async def _end_work(self, executor: Executor, deadline: float) -> None:
         await thread.on_wire(executor.cancel_all())
-        await self._wait_briefly("closing the instances", asyncio.gather(*(one.close_all() for one in instances)))
+        if rescues := self._start_rescues():
+            await asyncio.wait(rescues, timeout=max(deadline - time.monotonic(), _MIN_RESCUE_SECONDS))
+        await self._wait_briefly("closing the instances", asyncio.gather(*(one.close_all() for one in self._instances)))
+        self._report_remaining(_log.error)
         if _sdk.adapter_if_used():
             await self._wait_briefly("stopping the tasks", executor.bridge().stop())
+
+    def _start_rescues(self) -> list[asyncio.Task[None]]:
+        return [rescue for one in self._instances for rescue in one.start_rescues()]
+
+    def _report_remaining(self, log: Log) -> None:
+        for one in self._instances:
+            one.report_remaining(log)
 
     async def _wait_briefly(self, step: str, work: Awaitable[Any]) -> None:
         done, pending = await asyncio.wait([asyncio.ensure_future(work)], timeout=_GRACE_SECONDS)
@@ -296,11 +320,12 @@ class Worker:
         if self._settings.max_tasks and count >= self._settings.max_tasks:
             self._must_stop.set()
 
-    def _inspect(self, executor: Executor) -> tuple[str, dict[str, dict[str, int]]]:
+    def _inspect(self, executor: Executor) -> tuple[str, dict[str, dict[str, int]], int]:
         used = executor.bridge().used_slots() if self._workflows else {}
         used["default"] = used.get("default", 0) + len(executor.tasks)
         status = "HEALTHY" if executor.link.is_listening else "UNHEALTHY" if self._is_ready.is_set() else "STARTING"
-        return status, {pool: {"used": used.get(pool, 0), "limit": limit} for pool, limit in self._slots.items()}
+        slots = {pool: {"used": used.get(pool, 0), "limit": limit} for pool, limit in self._slots.items()}
+        return status, slots, sum(one.unsaved for one in self._instances)
 
 
 def _read_labels(labels: Sequence[Label]) -> dict[str, str | int]:

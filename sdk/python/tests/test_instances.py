@@ -22,6 +22,9 @@ class Task:
 
     async def check_completion(self, output: object) -> None: ...
 
+    async def renew_fence(self, fence: int) -> int:
+        return fence + 10
+
 
 class Worker:
     def __init__(self) -> None:
@@ -29,22 +32,26 @@ class Worker:
         self.questions: list[dict[str, int]] = []
         self.stale: list[str] | None = []  # None stands for a cluster that can't be reached
         self.now = 0.0
-        self.while_asking = self.while_closing = lambda: asyncio.sleep(0)
+        self.while_asking = self.while_closing = self.while_saving = lambda: asyncio.sleep(0)
         worker = self
 
-        @limpet.App().stateful(max_keys=2, idle="1m")
+        @limpet.App().stateful(max_keys=2, idle="1m", fenced=True)
         class Thing(limpet.Stateful):
             async def load(self) -> None:
                 worker.events.append(f"load {self.key}{self.fence}")
 
             async def save(self) -> None:
                 worker.events.append(f"save {self.key}{self.fence}")
+                await worker.while_saving()
 
             async def close(self) -> None:
                 await worker.while_closing()
                 worker.events.append(f"close {self.key}{self.fence}")
 
             async def touch(self) -> None: ...
+
+            @limpet.method(save=True)
+            async def commit(self) -> None: ...
 
             async def count(self, number: int = 5) -> int:
                 return number
@@ -176,3 +183,63 @@ async def test_input_of_callers_in_other_languages() -> None:
     assert await worker.call(Task("a", 1), "count", input=None) == 5
     with pytest.raises(limpet.NonRetryableError, match="input is 3"):
         await worker.call(Task("a", 1), "touch", input=3)
+
+
+async def test_stale_instances_are_logged_and_counted_if_they_have_changes(caplog: pytest.LogCaptureFixture) -> None:
+    worker = Worker()
+    await worker.call(Task("a", 1))
+    await worker.call(Task("a", 2), "commit")
+    await worker.call(Task("a", 3))  # replaces an instance without changes
+    worker.instances.is_stopping, worker.stale, worker.now = True, ["a"], 61
+    await worker.instances.sweep_idle()
+    assert (worker.instances.unsaved, worker.instances.unsaved_in_stop) == (2, 1)
+    first, second = caplog.messages
+    assert "Thing 'a'" in first and "higher fence" in first and "without a free run" in second
+
+
+async def cancel_during_save(worker: Worker, task: Task) -> None:
+    call = asyncio.create_task(worker.call(task, "commit"))
+
+    async def cancel() -> None:
+        worker.while_saving = lambda: asyncio.sleep(0)
+        call.cancel()
+        await asyncio.sleep(0)
+
+    worker.while_saving = cancel
+    await asyncio.wait([call])
+
+
+async def test_tasks_with_the_fence_before_a_renewal_use_the_new_one() -> None:
+    worker = Worker()
+    await cancel_during_save(worker, Task("a", 1))
+    for fence in 1, 1, 11:
+        await worker.call(Task("a", fence))
+    await worker.instances.free(Task("a", 11))
+    assert worker.events == ["load a1", "save a1", "close a1", "load a11", "save a11", "close a11"]
+    assert not worker.instances._fences.by_key()
+
+
+async def test_refused_renewal_fails_the_attempt_and_the_sweep_forgets_the_key() -> None:
+    async def refuse(fence: int) -> int:
+        raise limpet.ClusterError("refused")
+
+    worker, task = Worker(), Task("a", 1)
+    await cancel_during_save(worker, task)
+    task.renew_fence = refuse
+    with pytest.raises(limpet.ClusterError):
+        await worker.call(task)
+    assert worker.events == ["load a1", "save a1", "close a1"]
+    for worker.stale, remaining in [([], {"a": 1}), (["a"], {})]:
+        await worker.instances.sweep_idle()
+        assert worker.instances._fences.by_key() == remaining
+
+
+async def test_rescued_instance_stays_and_is_saved_again_after_a_call() -> None:
+    worker = Worker()
+    for _ in range(2):
+        await worker.call(Task("a", 1))
+        assert not worker.instances.has_nothing_to_lose
+        await asyncio.wait(worker.instances.start_rescues())
+        assert worker.instances.has_nothing_to_lose and not worker.instances.start_rescues()
+    await worker.instances.close_all()
+    assert (worker.events, worker.instances.unsaved) == (["load a1", "save a1", "save a1", "close a1"], 0)

@@ -45,6 +45,11 @@ export interface ClassOptions<T> {
   idle?: string;
   /** The time after which even a busy key is saved and freed. By default, there is no limit. */
   age?: string;
+  /**
+   * Declares that the store refuses a `save` after a `load` with a higher fence. A stopping worker then saves its instances
+   * even if it can't reach the cluster.
+   */
+  fenced?: boolean;
   /** Options of single methods. The others have the defaults, or `retries`, `timeout` and `save` of a declared base class. */
   methods?: {
     [K in MethodName<T>]?: T[K] extends (...args: infer A) => unknown ? MethodOptions<A[0]> : never;
@@ -73,6 +78,7 @@ export interface Definition {
   readonly maxKeys: number | undefined;
   readonly idleSeconds: number | undefined;
   readonly ageSeconds: number | undefined;
+  readonly isFenced: boolean;
   readonly methods: readonly Method[];
 }
 
@@ -86,7 +92,14 @@ const aName: Rule = {
   accepts: (value) => typeof value === 'string' && /^[a-z0-9][a-z0-9_-]{0,99}$/.test(value),
 };
 
-const classRules = { name: aName, maxKeys: aWholeNumber(1, 1e6), idle: aDuration, age: aDuration, methods: anObject };
+const classRules = {
+  name: aName,
+  maxKeys: aWholeNumber(1, 1e6),
+  idle: aDuration,
+  age: aDuration,
+  fenced: aBoolean,
+  methods: anObject,
+};
 
 const methodRules: Record<keyof MethodOptions, Rule> = {
   retries: aWholeNumber(0, 1000),
@@ -122,6 +135,7 @@ export function define<T extends Stateful>(type: new () => T, options: ClassOpti
     maxKeys: options.maxKeys,
     idleSeconds: options.idle === undefined ? undefined : toSeconds(options.idle),
     ageSeconds: options.age === undefined ? undefined : toSeconds(options.age),
+    isFenced: options.fenced ?? false,
     methods,
   };
 }

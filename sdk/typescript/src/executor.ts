@@ -14,10 +14,12 @@ import { type Envelope, parseJson } from './values.js';
 import { Assignment } from './wire/assignment.js';
 import type { AssignedAction } from './wire/generated.js';
 import { actionTypes, type Link, reportTypes } from './wire/link.js';
+import { untilAborted } from './wire/waiting.js';
 import { workflowName } from './workflows.js';
 
 /** `stream` waits for the cluster after this much text. Each chunk counts as at least a thousandth of it. */
 const maxUnconfirmedLength = 1 << 20;
+const freeRunPriority = 3;
 
 /** Handler maps an action to a method, or to the free run of the class. */
 export interface Handler {
@@ -75,6 +77,10 @@ export class Attempt implements Task {
   async checkCompletion(output: unknown): Promise<void> {
     this.encodeOutput({ output });
     await this.#confirmText();
+  }
+
+  renewFence(fence: number): Promise<number> {
+    return untilAborted(this.executor.link.renewFence(this.action.taskRunExternalId, fence), [this.signal]);
   }
 
   encodeOutput(envelope: unknown): string {
@@ -165,8 +171,11 @@ export class Executor {
   #run(attempt: Attempt): Promise<unknown> {
     const { action, runId, handler } = attempt;
     const { space, instances, method } = handler;
-    const { input } = parseJson<{ input: Envelope & { key?: string; fence?: string } }>(action.actionPayload);
+    const { input } = parseJson<{ input: Envelope & FreeInput }>(action.actionPayload);
     const metadata: Record<string, string> = JSON.parse(action.additionalMetadata || '{}');
+    if (!method && !isFreeRun(action, input, space)) {
+      throw new NonRetryableError(`only the cluster can start ${space}-free: use \`limpet key release\` instead`);
+    }
     const [key, fence] = method ? [metadata['limpet.pin.key'], metadata['limpet.pin.fence']] : [input.key, input.fence];
     if (!key || !(Number(fence) > 0)) {
       throw new NonRetryableError('the task has no fence: a class needs a Limpet cluster, and the key strategy HARD');
@@ -175,7 +184,7 @@ export class Executor {
     const execute = async (envelope: Envelope) =>
       method
         ? instances.call(method, envelope, attempt)
-        : instances.free(attempt, action.retryCount >= freeRetries).then(() => ({}));
+        : instances.free(attempt, action.retryCount >= freeRetries, input.reason).then(() => ({}));
     return withSpan(workflowName(space, method), metadata, { 'limpet.run_id': runId, 'limpet.key': key }, () =>
       this.hasMiddleware() ? this.bridge().withMiddleware(attempt.context, input, execute) : execute(input),
     );
@@ -191,6 +200,14 @@ export class Executor {
     const eventPayload = markError(reason, code, stack);
     assignment.finish({ eventType: reportTypes.failed, eventPayload, shouldNotRetry: isFinal, retryAfterMs });
   }
+}
+
+type FreeInput = Partial<Record<'space' | 'key' | 'fence' | 'reason', string>>;
+
+/** Nodes of release 0.1.0 let clients trigger the free workflow. Only the priority and the input mark a free run. */
+function isFreeRun({ priority }: AssignedAction, input: FreeInput | null, space: string): boolean {
+  const hasTexts = [input?.key, input?.fence, input?.reason].every((value) => typeof value === 'string');
+  return priority === freeRunPriority && input?.space === space && hasTexts;
 }
 
 /** The reasons with which attempts were aborted. A later call can await a promise that has failed with one of them. */

@@ -269,7 +269,10 @@ export class Bridge {
   }
 
   /** serveHealth starts the SDK's health server, and returns a function that stops it. */
-  async serveHealth(offer: Offer, inspect: () => { status: string; running: number }): Promise<() => Promise<void>> {
+  async serveHealth(
+    offer: Offer,
+    inspect: () => { status: string; running: number; unsaved: number },
+  ): Promise<() => Promise<void>> {
     const total = Object.values(offer.slots).reduce((sum, slots) => sum + slots, 0);
     const server = new sdk.health.HealthServer(
       this.client.config.healthcheck?.port ?? 8001,
@@ -280,6 +283,11 @@ export class Bridge {
       () => offer.labels as Record<string, string | number>,
       this.#executor.logger,
     );
+    const { register } = server as unknown as { register?: { metrics(): Promise<string> } | null }; // needs prom-client
+    if (register) {
+      const [name, metrics] = ['limpet_worker_unsaved_instances_total', register.metrics.bind(register)];
+      register.metrics = async () => `${await metrics()}# TYPE ${name} counter\n${name} ${inspect().unsaved}\n`;
+    }
     await server.start();
     return () => server.stop();
   }

@@ -1,12 +1,16 @@
+import { randomUUID } from 'node:crypto';
+import { setMaxListeners } from 'node:events';
 import type { Definition, Method } from './definition.js';
 import { AppError, messageOf, NonRetryableError, reasonOf, stackOf } from './errors.js';
 import { describeFailure } from './failure.js';
-import { KeyQueue } from './key-queue.js';
+import { type FencedKey, Fences } from './fences.js';
+import { KeyQueue, Slots } from './key-queue.js';
 import { type Log, warnOnce } from './log.js';
 import { isObject, show } from './options.js';
 import { Scope, type Task } from './scope.js';
 import { type Binding, construct, type Stateful } from './stateful.js';
 import { type Envelope, encodeValue, parseArgument } from './values.js';
+import { pause } from './wire/waiting.js';
 
 /** freeRetries is how often a failed free run is tried again. */
 export const freeRetries = 3;
@@ -16,10 +20,11 @@ const stalledSeconds = 20;
 /** A call waits this long for a hook. A load goes on after its call has ended, so that the next call finds the instance. */
 const stalledHookSeconds = 10 * 60;
 
-export interface FencedKey {
-  readonly key: string;
-  readonly fence: number;
-}
+const rescuesAtOnce = 100;
+const rescuePauseMs = 1000;
+
+const higherFence = 'its key has a higher fence, because it has moved or the cluster was restored';
+const stopped = 'the worker has stopped before a free run could save it';
 
 /** FindStale returns the given keys that certainly aren't bound to this worker with their fence any more. */
 export type FindStale = (keys: readonly FencedKey[]) => Promise<FencedKey[]>;
@@ -31,6 +36,10 @@ interface Entry extends Binding {
   running: Running | undefined;
   /** True if a method never returned. It may still use the instance, so the next call needs a new one. */
   isGivenUp: boolean;
+  /** True if a method has started since the last load or save. */
+  hasChanges: boolean;
+  /** False during a method. */
+  needsRescue: boolean;
 }
 
 /** Running is the method or hook that is using an instance. */
@@ -48,11 +57,25 @@ interface Running {
  * that uses or removes an instance runs in the queue of its key. An instance serves only tasks with its own fence: a
  * higher fence means that another worker may have changed the state, and a lower fence belongs to an outdated task.
  *
- * An instance is closed without a save whenever its state may differ from the state that the next load must see.
+ * An instance is closed without a save whenever its state may differ from the state that the next load must see. If a
+ * method has run since its last save, that is logged and counted.
+ *
+ * A stopping worker that gets no free runs rescues the instances of a class with the option `fenced`: it saves them, and
+ * keeps them in case the cluster returns. The key may have moved meanwhile, so only the store's check makes this safe.
  */
 export class Instances {
   readonly #entries = new Map<string, Entry>();
   readonly #queue = new KeyQueue();
+  readonly #fences = new Fences();
+  readonly #rescues = new Map<string, Promise<void>>();
+  readonly #rescueSlots = new Slots(rescuesAtOnce);
+  readonly #closing = new AbortController();
+  isStopping = false;
+  /** The number of instances that were dropped with changes. */
+  unsaved = 0;
+  unsavedInStop = 0;
+  /** An agent drains the worker before it passes a signal on. So such a drain counts as a part of the stop. */
+  #isDrained = false;
 
   constructor(
     readonly definition: Definition,
@@ -64,6 +87,21 @@ export class Instances {
     return this.#entries.size;
   }
 
+  /** True if there are no instances, or all were rescued. */
+  get hasNothingToLose(): boolean {
+    const isRescued = ({ key, hasChanges, needsRescue }: Entry) =>
+      this.#canRescue && !hasChanges && !needsRescue && !this.#queue.isBusy(key);
+    return [...this.#entries.values()].every(isRescued);
+  }
+
+  get #hasSave(): boolean {
+    return 'save' in this.definition.type.prototype;
+  }
+
+  get #canRescue(): boolean {
+    return this.definition.isFenced && this.#hasSave;
+  }
+
   get(key: string): Stateful | undefined {
     return this.#entries.get(key)?.instance;
   }
@@ -73,12 +111,19 @@ export class Instances {
     return this.#inTurn(task, 'call', async () => {
       task.signal.throwIfAborted();
       const argument = await parseArgument(method, input);
-      const entry = await this.#entryFor(task);
+      const entry = await this.#entryFor(task, method);
       const instance = entry.instance ?? (await this.#load(entry, task));
       task.signal.throwIfAborted();
       const invoke = async () => {
-        const result = await this.#during(entry, task, method, () => method.fn.call(instance, argument));
-        return encodeValue(result, 'output', `the result of ${method.title}`);
+        entry.hasChanges = true;
+        entry.needsRescue = false;
+        try {
+          const result = await this.#during(entry, task, method, () => method.fn.call(instance, argument));
+          return encodeValue(result, 'output', `the result of ${method.title}`);
+        } finally {
+          // A method that the stop has interrupted has done half of its work, and starts again on another worker.
+          entry.needsRescue = !entry.isGivenUp && !(this.isStopping && task.signal.aborted);
+        }
       };
       if (!method.save) return { output: await invoke() };
       try {
@@ -91,48 +136,71 @@ export class Instances {
         await this.#save(entry, task);
         return { output };
       } catch (error) {
-        await this.#close(entry);
+        await this.#drop(entry, `a call of ${method.name} with the option save has failed`, 'warn');
         throw error;
       }
     });
   }
 
   /** free saves and closes the instance of a key. If the save fails, the instance stays for the next attempt. */
-  free(task: Task, isLastAttempt: boolean): Promise<void> {
+  free(task: Task, isLastAttempt: boolean, reason = ''): Promise<void> {
+    this.#isDrained ||= reason === 'drained';
     return this.#inTurn(task, 'free', async () => {
       task.signal.throwIfAborted();
-      const entry = this.#entries.get(task.key);
-      if (!entry || entry.fence > task.fence) return;
+      const [entry, fence] = [this.#entries.get(task.key), this.#fences.ofTask(task)];
+      if (entry && entry.fence > fence) return;
+      const leave = async (why: string) => {
+        this.#fences.forget({ key: task.key, fence });
+        if (entry) await this.#drop(entry, why);
+      };
       try {
-        if (entry.fence === task.fence) await this.#save(entry, task);
+        if (entry?.fence === fence) await this.#save(entry, task);
       } catch (error) {
-        if (isLastAttempt || describeFailure(error).isFinal) {
-          this.log.error(`${this.#name(task.key)} leaves this worker without being saved`);
-          await this.#close(entry);
-        }
+        if (isLastAttempt || describeFailure(error).isFinal) await leave('save has failed');
         throw error;
       }
-      await this.#close(entry);
+      await leave(higherFence); // a saved instance has no changes to report
     });
   }
 
   /** closeLeftovers closes instances whose keys have left without a free run, if they were last used before a time. */
   async closeLeftovers(usedBefore = Number.POSITIVE_INFINITY): Promise<void> {
     const candidates = [...this.#entries.values()].filter((entry) => entry.lastUsed < usedBefore);
+    const onlyFences = this.#fences.list().filter(({ key }) => !this.#entries.has(key));
     try {
-      for (const { key, fence } of await this.findStale(candidates)) {
-        const entry = this.#entries.get(key);
+      for (const { key, fence } of await this.findStale([...candidates, ...onlyFences])) {
         // A load that waited for a busy key could wait for itself, or for a function that never returns.
-        if (entry?.fence === fence && !this.#queue.isBusy(key)) await this.#queue.run(key, () => this.#close(entry));
+        if (this.#queue.isBusy(key)) continue;
+        this.#fences.forget({ key, fence });
+        const entry = this.#entries.get(key);
+        const reason = 'its key has moved without a free run, or the cluster was restored';
+        if (entry?.fence === fence) await this.#queue.run(key, () => this.#drop(entry, reason));
       }
     } catch (error) {
       this.log.warn(`can't check which keys of ${this.definition.name} have left this worker: ${messageOf(error)}`);
     }
   }
 
+  /** startRescues starts to save the instances that run no method, if the class is fenced. It returns all unfinished rescues. */
+  startRescues(): Promise<void>[] {
+    const due = this.#canRescue ? [...this.#entries.values()].filter((entry) => entry.needsRescue) : [];
+    for (const entry of due.sort((a, b) => Number(b.hasChanges) - Number(a.hasChanges))) {
+      if (this.#rescues.has(entry.key) || this.#closing.signal.aborted) continue;
+      this.#rescues.set(entry.key, this.#rescue(entry));
+    }
+    return [...this.#rescues.values()];
+  }
+
   /** closeAll closes each instance without a save, as soon as its running call has returned. */
   async closeAll(): Promise<void> {
-    await Promise.all([...this.#entries.values()].map((entry) => this.#queue.run(entry.key, () => this.#close(entry))));
+    this.#closing.abort();
+    const close = (entry: Entry) => this.#queue.run(entry.key, () => this.#drop(entry, stopped));
+    await Promise.all([...this.#entries.values()].map(close));
+  }
+
+  /** reportRemaining logs and counts the instances that still have changes when the worker ends. */
+  reportRemaining(): void {
+    for (const entry of this.#entries.values()) this.#reportUnsaved(entry, stopped, 'error');
   }
 
   /** inTurn runs fn in the queue of the task's key. While it waits, it gives up code that doesn't return. */
@@ -160,24 +228,31 @@ export class Instances {
   }
 
   /** entryFor returns the entry with the task's fence. A new entry has no instance yet. */
-  async #entryFor(task: Task): Promise<Entry> {
-    const { key, fence } = task;
-    const old = this.#entries.get(key);
-    if (old?.fence === fence) {
-      if (!old.isGivenUp) return old;
-      await this.#save(old, task);
+  async #entryFor(task: Task, method: Method): Promise<Entry> {
+    const { key } = task;
+    const [old, taskFence] = [this.#entries.get(key), this.#fences.ofTask(task)];
+    if (old?.fence === taskFence) {
+      // A failure of a method with the option save must not lose the changes of earlier calls.
+      if (old.isGivenUp || (method.save && old.hasChanges)) await this.#save(old, task);
+      if (!old.isGivenUp && !(method.save && this.#fences.needsRenewal(task))) return old;
     }
-    if (old && old.fence > fence) {
+    if (old && old.fence > taskFence) {
       throw new Error(
-        `${this.#name(key)} has the fence ${old.fence}, so this attempt with the fence ${fence} is outdated`,
+        `${this.#name(key)} has the fence ${old.fence}, so this attempt with the fence ${task.fence} is outdated`,
       );
     }
-    if (old) await this.#close(old);
+    if (old) await this.#drop(old, higherFence); // a saved instance has no changes to report
     if (this.size >= (this.definition.maxKeys ?? Number.POSITIVE_INFINITY)) await this.closeLeftovers();
+    const fence = await this.#fences.forLoad(task);
+    if (this.#isDrained && !this.isStopping) {
+      this.#isDrained = false; // the drain was called off
+      this.unsavedInStop = 0;
+    }
     const dropText = () =>
       warnOnce(this.log, `${this.definition.title} streams outside of its call; the text is discarded`);
-    const unused = { task: undefined, instance: undefined, running: undefined, isGivenUp: false };
-    const entry: Entry = { key, fence, lastUsed: Date.now(), dropText, ...unused };
+    const unused = { task: undefined, instance: undefined, running: undefined };
+    const flags = { isGivenUp: false, hasChanges: false, needsRescue: false };
+    const entry: Entry = { key, fence, lastUsed: Date.now(), dropText, ...unused, ...flags };
     this.#entries.set(key, entry);
     return entry;
   }
@@ -189,6 +264,7 @@ export class Instances {
         entry.instance = instance;
         await instance.load?.();
         parseLastCall(instance.lastCall);
+        entry.needsRescue = true;
         return instance;
       });
     } catch (cause) {
@@ -201,9 +277,48 @@ export class Instances {
   async #save(entry: Entry, task: Task): Promise<void> {
     try {
       await this.#during(entry, task, 'hook', () => entry.instance?.save?.());
+      entry.hasChanges = false;
     } catch (cause) {
+      this.#fences.noteFailedSave(entry);
       throw this.#reportFailure('save', entry, cause);
     }
+  }
+
+  /** rescue saves an instance outside of a task, with as many attempts as a free run has. */
+  async #rescue(entry: Entry): Promise<void> {
+    const { key, fence } = entry;
+    const { signal } = this.#closing;
+    setMaxListeners(0, signal); // all rescues share it
+    const task = { key, fence, runId: randomUUID(), signal, stream: async () => {} };
+    for (let retriesLeft = freeRetries; ; retriesLeft--) {
+      const attempt = async () => {
+        if (!entry.needsRescue || signal.aborted || this.#entries.get(key) !== entry) return false;
+        entry.needsRescue = await this.#save(entry, task).then(
+          () => false,
+          (error) => retriesLeft > 0 && !describeFailure(error).isFinal, // #save has logged it
+        );
+        return entry.needsRescue;
+      };
+      const mustRetry = await this.#queue.run(key, () => this.#rescueSlots.run(attempt));
+      if (!mustRetry) break;
+      await pause(rescuePauseMs);
+    }
+    this.#rescues.delete(key);
+  }
+
+  /** drop closes an instance that may have changes. */
+  #drop(entry: Entry, reason: string, level: 'warn' | 'error' = 'error'): Promise<void> {
+    this.#reportUnsaved(entry, reason, level);
+    return this.#close(entry);
+  }
+
+  #reportUnsaved(entry: Entry, reason: string, level: 'warn' | 'error'): void {
+    if (entry.hasChanges && this.#hasSave) {
+      this.unsaved++;
+      if (this.isStopping || this.#isDrained) this.unsavedInStop++;
+      this.log[level](`${this.#name(entry.key)} leaves this worker without being saved: ${reason}`);
+    }
+    entry.hasChanges = false;
   }
 
   async #close(entry: Entry): Promise<void> {

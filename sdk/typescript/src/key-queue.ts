@@ -23,3 +23,20 @@ export class KeyQueue {
     }
   }
 }
+
+/** Slots limits how many functions run at once. The others wait, in order. */
+export class Slots {
+  readonly #waiting: (() => void)[] = [];
+
+  constructor(private free: number) {}
+
+  async run<T>(fn: () => Promise<T>): Promise<T> {
+    if (this.free-- <= 0) await new Promise<void>((resolve) => this.#waiting.push(resolve));
+    try {
+      return await fn();
+    } finally {
+      this.free++;
+      this.#waiting.shift()?.();
+    }
+  }
+}

@@ -9,11 +9,13 @@ export interface Task {
   readonly fence: number;
   readonly runId: string;
   readonly signal: AbortSignal;
-  /** The SDK's context. It is missing in tests without a cluster. */
+  /** The SDK's context. It is missing in tests without a cluster, and in a save without a free run. */
   readonly context?: Context<unknown> | undefined;
   stream(text: string): Promise<void>;
   /** Throws if the cluster would fail the call after all, because of its output or its text. */
   checkCompletion?(output: unknown): Promise<void>;
+  /** Returns a higher fence for the key, or the given one if the cluster is too old. Only calls need it. */
+  renewFence?(fence: number): Promise<number>;
   /** Wraps each method and hook. */
   enter?<T>(scope: Scope, fn: () => T): T;
 }

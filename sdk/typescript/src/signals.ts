@@ -15,6 +15,8 @@ export interface Stoppable {
   readonly log: Log;
   /** Rejects if the worker could not save all keys. */
   stop(): Promise<void>;
+  /** Logs the instances whose changes end with the process. */
+  reportRemaining(): void;
 }
 
 const workers = new Set<Stoppable>();
@@ -43,6 +45,8 @@ export function guardProcess(worker: Stoppable): () => void {
   const update = () => {
     process.off('uncaughtException', handleUncaught);
     if (workers.size > 0) process.on('uncaughtException', handleUncaught);
+    process.off('exit', reportRemaining);
+    if (workers.size > 0) process.on('exit', reportRemaining);
     for (const signal of stopSignals) {
       const isWanted = [...workers].some(({ handlesSignals }) => handlesSignals);
       if (isWanted !== process.listeners(signal).includes(handleSignal))
@@ -55,6 +59,10 @@ export function guardProcess(worker: Stoppable): () => void {
     workers.delete(worker);
     update();
   };
+}
+
+function reportRemaining(): void {
+  for (const worker of workers) worker.reportRemaining();
 }
 
 /** handleUncaught also gets the rejections that nobody handles. It runs in the context of the code that has failed. */

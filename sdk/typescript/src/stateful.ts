@@ -44,7 +44,7 @@ export abstract class Stateful {
   /** Runs before the first call, when the key arrives at the worker. */
   load?(): unknown;
 
-  /** Runs before the key leaves the worker, and after each call of a method with the option `save`. */
+  /** Runs before the key leaves, after each call with the option `save`, and before it if other methods have run. */
   save?(): unknown;
 
   /** Runs once whenever the instance leaves memory, with or without a save, and also if `load` has failed. */
@@ -72,7 +72,10 @@ export abstract class Stateful {
   /** The published SDK's context of the current call. */
   get context(): Context<unknown> {
     const { context } = this.#task('context');
-    if (!context) throw new Error('context is missing: pass a mock in the option context of FakeCluster');
+    if (!context)
+      throw new Error(
+        'context is missing in a save without a free run; in a test, pass a mock in the option context of FakeCluster',
+      );
     return context;
   }
 

@@ -54,6 +54,11 @@ const defaultIdleSeconds = 15 * 60;
 
 /** After the drain, the worker waits this long for its methods and for `close`. A method may never return. */
 const graceMs = 5000;
+/** Rescues begin when the cluster has been silent for this time, or when only this part of the drain timeout is left. */
+const silenceMs = 3000;
+const rescuePart = 1 / 3;
+const rescuePollMs = 100;
+const minRescueMs = 1000;
 
 /** Worker executes the classes of an app, and ordinary workflows. It can be started once. */
 export class Worker {
@@ -146,7 +151,12 @@ export class Worker {
   }
 
   async #run(): Promise<void> {
-    const unguard = guardProcess({ handlesSignals: this.#handlesSignals, log: this.#log, stop: () => this.stop() });
+    const unguard = guardProcess({
+      handlesSignals: this.#handlesSignals,
+      log: this.#log,
+      stop: () => this.stop(),
+      reportRemaining: () => this.#reportRemaining(),
+    });
     const timer = setInterval(() => this.#closeLeftovers(), leftoverCheckMs).unref();
     try {
       await this.#serve();
@@ -185,7 +195,8 @@ export class Worker {
     }
     if (this.#target.settings.hasHealthServer && !this.#stopping) {
       const status = () => (this.#link.isListening ? 'HEALTHY' : this.#isReady ? 'UNHEALTHY' : 'STARTING');
-      const inspect = () => ({ status: status(), running: this.#executor.running });
+      const unsaved = () => this.#classes.reduce((sum, instances) => sum + instances.unsaved, 0);
+      const inspect = () => ({ status: status(), running: this.#executor.running, unsaved: unsaved() });
       this.#stopHealthServer = await this.#getBridge().serveHealth(this.#offer, inspect);
     }
     const onOpen = () => {
@@ -210,34 +221,53 @@ export class Worker {
   }
 
   async #stop(): Promise<void> {
-    const reported = this.id && !this.#isRefused ? await this.#handOver() : undefined;
-    const withSave = this.#classes.filter(({ definition }) => 'save' in definition.type.prototype);
-    const unsaved = withSave.length === 0 ? 0 : (reported ?? withSave.reduce((sum, { size }) => sum + size, 0));
+    const deadline = performance.now() + this.#drainSeconds * 1000;
+    for (const instances of this.#classes) instances.isStopping = true;
+    const isReachable = !!this.id && !this.#isRefused && (await this.#handOver(deadline));
+    this.#executor.cancelAll();
+    await within(Math.max(deadline - performance.now(), minRescueMs), Promise.all(this.#startRescues()));
+    await this.#waitFor('closing the instances', Promise.all(this.#classes.map((instances) => instances.closeAll())));
+    this.#reportRemaining();
+    const unsaved = this.#classes.reduce((sum, { unsavedInStop }) => sum + unsavedInStop, 0);
     const message = `keys that were not saved: ${unsaved}`;
     if (unsaved > 0) this.#log.error(message);
-    this.#executor.cancelAll();
-    await this.#waitFor('closing the instances', Promise.all(this.#classes.map((instances) => instances.closeAll())));
     await this.#waitFor('stopping the tasks', Promise.all([this.#bridge?.stop(), this.#stopHealthServer?.()]));
-    if (reported !== undefined) await this.#link.leave();
+    if (isReachable) await this.#link.leave();
     this.#link.nodes.close();
     if (unsaved > 0) throw new Error(`the worker ${this.#offer.name} has stopped; ${message}`);
   }
 
-  /** handOver returns the number of keys that were not saved, or undefined if no node has answered. */
-  async #handOver(): Promise<number | undefined> {
+  /** handOver drains the worker. It returns false if no node has answered in the end. */
+  async #handOver(deadline: number): Promise<boolean> {
     this.#log.info(`handing over the keys, for up to ${this.#drainSeconds} s`);
     const hasNothingToLose = () =>
-      !this.#sdkOptions && this.#executor.running === 0 && this.#classes.every(({ size }) => size === 0);
+      !this.#sdkOptions && this.#executor.running === 0 && this.#classes.every((one) => one.hasNothingToLose);
+    const began = performance.now();
+    const timer = setInterval(() => {
+      const now = performance.now();
+      const isSilent = now - Math.max(began, this.#link.drainAnsweredAt) >= silenceMs;
+      if (isSilent || deadline - now <= this.#drainSeconds * 1000 * rescuePart) this.#startRescues();
+    }, rescuePollMs);
     const draining = this.#link.drain(this.#drainSeconds, () => this.#isRefused || hasNothingToLose());
     try {
       while (!(await within(500, draining))) {
         await this.#waitFor('evicting the durable tasks', Promise.resolve(this.#bridge?.evictWaitingTasks()));
       }
-      return await draining;
+      return true;
     } catch (error) {
       this.#log.error(`can't hand over the keys: ${messageOf(error)}`);
-      return undefined;
+      return false;
+    } finally {
+      clearInterval(timer);
     }
+  }
+
+  #startRescues(): Promise<void>[] {
+    return this.#classes.flatMap((instances) => instances.startRescues());
+  }
+
+  #reportRemaining(): void {
+    for (const instances of this.#classes) instances.reportRemaining();
   }
 
   /** waitFor waits for a step of the shutdown, and logs if the step fails or takes too long. */

@@ -11,12 +11,14 @@ function setUp(findStale: FindStale = async () => []) {
   const steps: string[] = [];
   const logged: string[] = [];
   const gate = new Gate();
+  const store = { isDown: false };
   class Room extends Stateful {
     override load() {
       steps.push(`load ${this.key}${this.fence}`);
     }
     override save() {
       steps.push(`save ${this.key}${this.fence}`);
+      if (store.isDown) throw new Error('down');
     }
     override close() {
       steps.push(`close ${this.key}${this.fence}`);
@@ -24,17 +26,20 @@ function setUp(findStale: FindStale = async () => []) {
     async visit(wait: boolean) {
       if (wait) await gate.opened;
     }
+    commit() {}
   }
-  const definition = define(Room, { maxKeys: 2 });
+  const definition = define(Room, { maxKeys: 2, fenced: true, methods: { commit: { save: true } } });
   const log = (message: string) => logged.push(message);
   const instances = new Instances(definition, { warn: log, error: log }, findStale);
   const task = (key: string, fence: number, signal = new AbortController().signal) => {
-    return { key, fence, runId: 'run', signal, stream: async () => {} };
+    return { key, fence, runId: 'run', signal, stream: async () => {}, renewFence: async (old: number) => old + 10 };
   };
   const call = (key: string, fence: number, { wait = false, signal = new AbortController().signal } = {}) =>
     instances.call(definition.methods[0] ?? assert.fail(), { input: wait }, task(key, fence, signal));
   const free = (key: string, fence: number) => instances.free(task(key, fence), false);
-  return { steps, logged, gate, instances, call, free };
+  const commit = (key: string, fence: number) =>
+    instances.call(definition.methods[1] ?? assert.fail(), {}, task(key, fence));
+  return { steps, logged, gate, store, instances, call, commit, free };
 }
 
 test('a higher fence replaces the instance without a save', async () => {
@@ -114,4 +119,46 @@ test('closeAll waits for a running method, and closes each instance once', async
   gate.open();
   await Promise.all(pending);
   assert.deepEqual(steps, ['load a1', 'save a1', 'close a1']);
+});
+
+test('stale instances are logged and counted if they have changes', async () => {
+  const { logged, instances, call, commit } = setUp(async (keys) => [...keys]);
+  await call('a', 1);
+  await commit('a', 2);
+  await call('a', 3); // replaces an instance without changes
+  instances.isStopping = true;
+  await instances.closeLeftovers();
+  assert.deepEqual([instances.unsaved, instances.unsavedInStop], [2, 1]);
+  assert.match(logged.join('\n'), /^Room 'a' .*higher fence.*\nRoom 'a' .*without a free run.*$/);
+});
+
+test('tasks with the fence before a renewal use the new one, and a key that has left is forgotten', async () => {
+  const asked: string[] = [];
+  const { steps, store, instances, call, commit, free } = setUp(async (keys) => {
+    asked.push(keys.map(({ key }) => key).join());
+    return [...keys];
+  });
+  store.isDown = true;
+  await assert.rejects(commit('a', 1), /down/);
+  await assert.rejects(commit('b', 1), /down/);
+  store.isDown = false;
+  steps.length = 0;
+  for (const fence of [1, 1, 11]) await call('a', fence);
+  await free('a', 11);
+  assert.deepEqual(steps, ['load a11', 'save a11', 'close a11']);
+  await instances.closeLeftovers();
+  await instances.closeLeftovers();
+  assert.deepEqual(asked, ['b', '']);
+});
+
+test('a rescued instance stays, and is saved again after a call', async () => {
+  const { steps, instances, call } = setUp();
+  for (let round = 0; round < 2; round++) {
+    await call('a', 1);
+    assert.equal(instances.hasNothingToLose, false);
+    await Promise.all(instances.startRescues());
+    assert.deepEqual([instances.hasNothingToLose, instances.startRescues()], [true, []]);
+  }
+  await instances.closeAll();
+  assert.deepEqual([steps, instances.unsaved], [['load a1', 'save a1', 'save a1', 'close a1'], 0]);
 });

@@ -48,8 +48,9 @@ type stored struct {
 type probe struct {
 	limpet.Instance
 
-	client *limpet.Client
-	lines  []string
+	client   *limpet.Client
+	isFenced bool
+	lines    []string
 }
 
 func fileOf(key, name string) string {
@@ -93,6 +94,11 @@ func (p *probe) Load(limpet.Context) error {
 		return err
 	}
 	p.hold("load")
+	if p.isFenced && p.passesFence() {
+		if err := p.replace("fence", strconv.AppendInt(nil, p.Fence, 10)); err != nil {
+			return err
+		}
+	}
 	state := stored{Lines: []string{}}
 	text, err := os.ReadFile(fileOf(p.Key, "json"))
 	if err == nil {
@@ -104,12 +110,43 @@ func (p *probe) Load(limpet.Context) error {
 	return err
 }
 
-func (p *probe) Save(limpet.Context) error {
-	text, err := json.Marshal(stored{p.lines, p.LastCall})
-	if err := errors.Join(err, p.record("save")); err != nil {
+func (p *probe) Save(ctx limpet.Context) error {
+	if err := p.record("save"); err != nil {
 		return err
 	}
+	if text, err := os.ReadFile(fileOf(p.Key, "save-steps")); err == nil {
+		var steps []step
+		if err := errors.Join(json.Unmarshal(text, &steps), os.Remove(fileOf(p.Key, "save-steps"))); err != nil {
+			return err
+		}
+		if _, err := p.run(ctx, steps); err != nil {
+			return err
+		}
+	}
+	text, err := json.Marshal(stored{p.lines, p.LastCall})
+	if err != nil {
+		return err
+	}
+	if os.Remove(fileOf(p.Key, "late-save")) == nil {
+		go func() {
+			log.Println("a late write:", p.wait(context.WithoutCancel(ctx), "deliver"), p.write(text), mark(p.Key, "delivered"))
+		}()
+		return errors.New("the store has not answered")
+	}
 	defer p.hold("save")
+	return p.write(text)
+}
+
+func (p *probe) passesFence() bool {
+	text, _ := os.ReadFile(fileOf(p.Key, "fence"))
+	fence, _ := strconv.ParseInt(string(text), 10, 64) // 0 without the file
+	return fence <= p.Fence
+}
+
+func (p *probe) write(text []byte) error {
+	if !p.passesFence() {
+		return limpet.NonRetryable(errors.New("the store has a higher fence"))
+	}
 	return p.replace("json", text)
 }
 
@@ -207,7 +244,8 @@ func (p *probe) later(ended limpet.Context, s step) {
 }
 
 func serveClass(c *limpet.Client, name, drainSeconds string) error {
-	class := limpet.NewClass(c, name, func() *probe { return &probe{client: c} }, limpet.ClassOptions{MaxKeys: 3})
+	options := limpet.ClassOptions{MaxKeys: 3, Fenced: strings.HasPrefix(name, "fenced")}
+	class := limpet.NewClass(c, name, func() *probe { return &probe{client: c, isFenced: options.Fenced} }, options)
 	limpet.NewMethod(class, "run", (*probe).run)
 	limpet.NewMethod(class, "saved", (*probe).run, limpet.WithSave())
 	limpet.NewMethod(class, "retried", (*probe).run, limpet.WithRetries(1))

@@ -39,6 +39,7 @@ _REFUSALS = (
 _HEARTBEAT_SECONDS = 4
 _DRAIN_POLL_SECONDS = 0.1
 _LEAVE_SECONDS = 5
+_RENEW_SECONDS = 15
 _REMEMBERED_ASSIGNMENTS = 10_000
 _KEYS_PER_REQUEST = 1000
 _MAX_UNSENT_LOGS = 1000
@@ -64,6 +65,7 @@ class Link:
         self.worker_id = ""
         self.incarnation = str(uuid.uuid4())
         self.is_listening = False
+        self.drain_answered_at = 0.0  # by time.monotonic
         self.post = Mailbox(wire_loop()).post
         self.waits = Waits(lambda waits: self.call("ReportWaits", 0, waits=waits))
         self._settings = settings
@@ -152,8 +154,8 @@ class Link:
         seconds, nanos = divmod(time.time_ns(), 10**9)
         self.post(self._queue_log, {**fields, "created_at": {"seconds": seconds, "nanos": nanos}})
 
-    async def drain(self, seconds: float, may_give_up: Callable[[], bool]) -> int:
-        """Lets the cluster free all keys, and returns how many were not saved. It raises `ClusterError` without a node.
+    async def drain(self, seconds: float, may_give_up: Callable[[], bool]) -> None:
+        """Lets the cluster free all keys. It raises `ClusterError` if no node answers.
 
         While no node answers, it calls `may_give_up` to learn whether there is anything left to wait for.
         """
@@ -163,12 +165,27 @@ class Link:
             try:
                 left_ms = max(1000, round((deadline - time.monotonic()) * 1000))
                 answer = await self.call("DrainWorker", 1, deadline_ms=left_ms, reason="the worker is stopping")
+                self.drain_answered_at = time.monotonic()
                 if answer.drain.drained or is_last:
-                    return int(answer.drain.unsaved_keys + answer.drain.keys)
+                    return
             except RpcError as error:
                 if error.code != Code.UNAVAILABLE or time.monotonic() >= deadline or may_give_up():
                     raise
             await asyncio.sleep(_DRAIN_POLL_SECONDS)
+
+    async def renew_fence(self, task_run_id: str, fence: int) -> int:
+        """Returns a higher fence for the key of a task run, or the given one if the cluster is too old."""
+        try:
+            return int((await self.call("RenewFence", _RENEW_SECONDS, task_run_id=task_run_id, fence=fence)).fence)
+        except RpcError as error:
+            is_upgrading = error.code == Code.FAILED_PRECONDITION and "cluster level" in error.detail  # the field
+            if error.code != Code.UNIMPLEMENTED and not is_upgrading:
+                raise ClusterError(f"can't get a new fence after a failed save: {error}") from None
+            _log.warning(
+                "the cluster is too old to renew a fence, so the write of a failed save can still arrive and erase "
+                "later calls; upgrade its nodes"
+            )
+            return fence
 
     async def find_stale(self, space: str, fences: dict[str, int]) -> list[str]:
         """Returns the keys that are no longer bound to this worker with the given fence."""

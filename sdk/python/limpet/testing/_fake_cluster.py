@@ -61,6 +61,7 @@ class _Attempt:
     run_id: str
     is_last_attempt: bool
     given_context: Any
+    bound: dict[str, int]  # the fences of the class's keys
     is_cancelled: bool = False
 
     @property
@@ -75,6 +76,11 @@ class _Attempt:
 
     async def check_completion(self, output: dict[str, Any]) -> None:
         pass
+
+    async def renew_fence(self, fence: int) -> int:
+        if self.bound[self.key] == fence:
+            self.bound[self.key] = next(_fences)
+        return self.bound[self.key]
 
     def enter(self, scope: Scope) -> None:
         pass
@@ -188,7 +194,8 @@ class FakeCluster:
         timeout: float | None,
     ) -> Any:
         while True:
-            attempt = _Attempt(run, key, await self._bind(cls, key), run.id, retries == 0, self._context)
+            fence = await self._bind(cls, key)
+            attempt = _Attempt(run, key, fence, run.id, retries == 0, self._context, self._fences[cls])
             instances = self._instances_of(cls)
             task = asyncio.ensure_future(function(instances, attempt))
             self._attempts.add(task)

@@ -178,7 +178,11 @@ export class FakeCluster {
     const timer = setTimeout(timeOut, method.timeoutSeconds * 1000);
     return new Promise<Envelope>((resolve, reject) => {
       signal.addEventListener('abort', () => reject(signal.reason));
-      const task = { key, fence, runId: call.runId, signal, stream, context: this.#context };
+      const renewFence = async () => {
+        fences.set(key, ++FakeCluster.#lastFence);
+        return FakeCluster.#lastFence;
+      };
+      const task = { key, fence, runId: call.runId, signal, stream, renewFence, context: this.#context };
       instances.call(method, { input }, task).then(resolve, reject);
     }).finally(() => clearTimeout(timer));
   }
@@ -212,7 +216,7 @@ export class FakeCluster {
   #spaceOf(definition: Definition): Space {
     const record = (message: string) => this.errors.push(message);
     const space = this.#spaces.get(definition) ?? {
-      instances: new Instances(definition, { warn: record, error: record }, async () => []),
+      instances: new Instances(definition, { warn: () => {}, error: record }, async () => []),
       fences: new Map(),
     };
     this.#spaces.set(definition, space);

@@ -465,6 +465,16 @@ export interface TextChunk {
 export interface PutTextResponse {
 }
 
+export interface RenewFenceRequest {
+  workerId: string;
+  taskRunId: string;
+  fence: number;
+}
+
+export interface RenewFenceResponse {
+  fence: number;
+}
+
 export interface ReportWaitsRequest {
   workerId: string;
   waits: CallWait[];
@@ -542,6 +552,7 @@ export interface Methods {
   GetCall: [GetCallRequest, GetCallResponse];
   GetNodes: [GetNodesRequest, GetNodesResponse];
   PutText: [PutTextRequest, PutTextResponse];
+  RenewFence: [RenewFenceRequest, RenewFenceResponse];
   ReportWaits: [ReportWaitsRequest, ReportWaitsResponse];
   StartCall: [StartCallRequest, StartCallResponse];
   StreamCalls: [StreamCallsRequest, StreamCallsResponse];
@@ -569,6 +580,7 @@ export const methods = {
   GetCall: ['/limpet.v1.Member/GetCall', 'GetCallRequest', 'GetCallResponse'],
   GetNodes: ['/limpet.v1.Member/GetNodes', 'GetNodesRequest', 'GetNodesResponse'],
   PutText: ['/limpet.v1.Member/PutText', 'PutTextRequest', 'PutTextResponse'],
+  RenewFence: ['/limpet.v1.Member/RenewFence', 'RenewFenceRequest', 'RenewFenceResponse'],
   ReportWaits: ['/limpet.v1.Member/ReportWaits', 'ReportWaitsRequest', 'ReportWaitsResponse'],
   StartCall: ['/limpet.v1.Member/StartCall', 'StartCallRequest', 'StartCallResponse'],
   StreamCalls: ['/limpet.v1.Member/StreamCalls', 'StreamCallsRequest', 'StreamCallsResponse'],
@@ -995,6 +1007,14 @@ export const fields: Record<string, [number: number, name: string, kind: string,
     [2, 'text', 'string', 'single'],
   ],
   PutTextResponse: [
+  ],
+  RenewFenceRequest: [
+    [1, 'workerId', 'string', 'single'],
+    [2, 'taskRunId', 'string', 'single'],
+    [3, 'fence', 'int', 'single'],
+  ],
+  RenewFenceResponse: [
+    [1, 'fence', 'int', 'single'],
   ],
   ReportWaitsRequest: [
     [1, 'workerId', 'string', 'single'],

@@ -1,6 +1,6 @@
 import { randomUUID } from 'node:crypto';
 import { describeTooLarge, markError, messageOf } from '../errors.js';
-import type { FencedKey } from '../instances.js';
+import type { FencedKey } from '../fences.js';
 import type { Log } from '../log.js';
 import type { Settings } from '../settings.js';
 import { Addresses } from './addresses.js';
@@ -32,6 +32,7 @@ const sdkVersion = 'limpet-library';
 const registerMs = 28_000;
 const drainPollMs = 100;
 const leaveMs = 5000;
+const renewMs = 15_000;
 const rememberedAssignments = 10_000;
 const keysPerRequest = 1000;
 /** Every node reads a message of this size, whatever its limit is. */
@@ -66,6 +67,8 @@ export class Link {
   readonly waits = new Waits((waits) => this.#call('ReportWaits', { waits }, 0));
   workerId = '';
   isListening = false;
+  /** By performance.now. */
+  drainAnsweredAt = 0;
   readonly #headers = { 'limpet-incarnation': randomUUID() };
   /** The newer and the older assignments. */
   #seen: [Set<string>, Set<string>] = [new Set(), new Set()];
@@ -133,20 +136,38 @@ export class Link {
   }
 
   /**
-   * drain lets the cluster free all keys, and returns how many were not saved. While no node answers, it calls mayGiveUp to
-   * learn whether there is anything left to wait for. If not, or when the time is over, it throws.
+   * drain lets the cluster free all keys. While no node answers, it calls mayGiveUp to learn whether there is anything
+   * left to wait for. If not, or when the time is over, it throws.
    */
-  async drain(seconds: number, mayGiveUp: () => boolean): Promise<number> {
+  async drain(seconds: number, mayGiveUp: () => boolean): Promise<void> {
     const deadline = performance.now() + seconds * 1000;
     for (; ; await pause(drainPollMs)) {
       const leftMs = Math.round(deadline - performance.now());
       try {
         const request = { deadlineMs: Math.max(1000, leftMs), reason: 'the worker is stopping' };
         const { drain } = await this.#call('DrainWorker', request, 1000);
-        if (drain && (drain.drained || leftMs <= 0)) return drain.unsavedKeys + drain.keys;
+        this.drainAnsweredAt = performance.now();
+        if (drain?.drained || leftMs <= 0) return;
       } catch (error) {
         if (!hasCode(error, 'UNAVAILABLE') || performance.now() >= deadline || mayGiveUp()) throw error;
       }
+    }
+  }
+
+  /** renewFence returns a higher fence for the key of a task run, or the given one if the cluster is too old. */
+  async renewFence(taskRunId: string, fence: number): Promise<number> {
+    try {
+      return (await this.#call('RenewFence', { taskRunId, fence }, renewMs)).fence;
+    } catch (error) {
+      const isUpgrading = hasCode(error, 'FAILED_PRECONDITION') && messageOf(error).includes('cluster level'); // the field
+      if (!hasCode(error, 'UNIMPLEMENTED') && !isUpgrading) {
+        throw new Error(`can't get a new fence after a failed save: ${messageOf(error)}`);
+      }
+      this.log.warn(
+        'the cluster is too old to renew a fence, so the write of a failed save can still arrive and erase later calls; ' +
+          'upgrade its nodes',
+      );
+      return fence;
     }
   }
 

@@ -1,5 +1,5 @@
 // The probe of the TypeScript library. tests/contract/driver.py describes its modes and steps.
-import { appendFileSync, existsSync, readFileSync, renameSync, writeFileSync } from 'node:fs';
+import { appendFileSync, existsSync, readFileSync, renameSync, rmSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { createInterface } from 'node:readline';
 import { setTimeout as sleep } from 'node:timers/promises';
@@ -7,6 +7,7 @@ import * as limpet from 'limpet';
 
 const app = new limpet.App();
 const fileOf = (key, name) => join(process.env.STORE, `${key.replaceAll('/', '_')}.${name}`);
+const isFenced = (name) => name.startsWith('fenced');
 
 // Python's bytes arrive as a string if they are UTF-8.
 const bytesOf = (data) => Buffer.from(typeof data === 'string' || data instanceof Uint8Array ? data : undefined);
@@ -17,14 +18,25 @@ class Probe extends limpet.Stateful {
   async load() {
     this.#record('load');
     while (this.#has('hold-load')) await sleep(10);
+    if (isFenced(name) && this.#passesFence()) writeFileSync(this.#file('fence'), String(this.fence));
     if (!this.#has('json')) return;
     ({ lines: this.lines, last_call: this.lastCall } = JSON.parse(readFileSync(this.#file('json'), 'utf8')));
   }
 
   async save() {
     this.#record('save');
-    writeFileSync(this.#file('new'), JSON.stringify({ lines: this.lines, last_call: this.lastCall }));
-    renameSync(this.#file('new'), this.#file('json'));
+    if (this.#has('save-steps')) {
+      const steps = JSON.parse(readFileSync(this.#file('save-steps'), 'utf8'));
+      rmSync(this.#file('save-steps'));
+      await this.run(steps);
+    }
+    const text = JSON.stringify({ lines: this.lines, last_call: this.lastCall });
+    if (this.#has('late-save')) {
+      rmSync(this.#file('late-save'));
+      void this.#writeLate(text);
+      throw new Error('the store has not answered');
+    }
+    if (!this.#write(text)) throw new limpet.NonRetryableError('the store has a higher fence');
     while (this.#has('hold-save')) await sleep(10);
   }
 
@@ -87,6 +99,20 @@ class Probe extends limpet.Stateful {
     later: (name, call) => void this.#later(name, call),
   };
 
+  #passesFence() {
+    return !this.#has('fence') || Number(readFileSync(this.#file('fence'), 'utf8')) <= this.fence;
+  }
+  #write(text) {
+    if (!this.#passesFence()) return false;
+    writeFileSync(this.#file('new'), text);
+    renameSync(this.#file('new'), this.#file('json'));
+    return true;
+  }
+  async #writeLate(text) {
+    await this.#wait('deliver');
+    this.#write(text);
+    this.#steps.mark('delivered');
+  }
   async #later(name, call) {
     await this.#wait(name);
     await this.stream('late');
@@ -121,7 +147,8 @@ const methods = {
 const classes = new Map();
 
 function declare(name) {
-  if (!classes.has(name)) classes.set(name, app.stateful(Probe, { name, maxKeys: 3, methods }));
+  const options = { name, maxKeys: 3, methods, ...(isFenced(name) && { fenced: true }) }; // the last release lacks it
+  if (!classes.has(name)) classes.set(name, app.stateful(Probe, options));
   return classes.get(name);
 }
 

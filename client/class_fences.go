@@ -1,0 +1,95 @@
+package limpet
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"sync"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+)
+
+// fenceRenewals keeps the write of a failed Save from erasing later calls. Such a write can still reach the store, and passes
+// its check as long as the key has the same fence. So the worker asks the cluster for a higher fence before it loads the key
+// again. A key has a record from a failed Save until it leaves.
+type fenceRenewals struct {
+	mu    sync.Mutex
+	byKey map[string]fenceRenewal
+}
+
+type fenceRenewal struct {
+	// Tasks that were assigned before a renewal have a fence from first to current.
+	first, current int64
+	isNeeded       bool
+}
+
+// find returns the record that applies to a task with this fence. Without a record, the task's own fence is the current one.
+func (f *fenceRenewals) find(key string, fence int64) fenceRenewal {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if r, ok := f.byKey[key]; ok && r.first <= fence && fence <= r.current {
+		return r
+	}
+	return fenceRenewal{first: fence, current: fence}
+}
+
+// store sets the record of a key, unless the key has a record with a higher fence.
+func (f *fenceRenewals) store(key string, r fenceRenewal) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if f.byKey[key].current <= r.current {
+		f.byKey[key] = r
+	}
+}
+
+func (f *fenceRenewals) noteFailedSave(key string, fence int64) {
+	r := f.find(key, fence)
+	r.isNeeded = true
+	f.store(key, r)
+}
+
+// forget removes the record of a key that has left with this fence.
+func (f *fenceRenewals) forget(key string, fence int64) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if f.byKey[key].current <= fence {
+		delete(f.byKey, key)
+	}
+}
+
+func (f *fenceRenewals) list(space string) (keys []*limpetv1.FencedKey) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	for key, r := range f.byKey {
+		keys = append(keys, &limpetv1.FencedKey{Space: space, Key: key, Fence: r.current})
+	}
+	return keys
+}
+
+// fenceForLoad returns the fence for a new instance. After a failed Save, it renews the fence first.
+func (s *instanceSet) fenceForLoad(task *taskContext, key string, fence int64) (int64, error) {
+	r := s.renewals.find(key, fence)
+	if !r.isNeeded {
+		return r.current, nil
+	}
+	w := s.worker
+	err := w.client.call(task, "get a new fence after a failed Save", func(ctx context.Context, conn grpc.ClientConnInterface) error {
+		request := &limpetv1.RenewFenceRequest{WorkerId: w.ID(), TaskRunId: task.TaskRunID(), Fence: r.current}
+		res, err := limpetv1.NewMemberClient(conn).RenewFence(w.withIncarnation(ctx), request)
+		r.current = max(r.current, res.GetFence())
+		return err
+	})
+	isUpgrading := status.Code(err) == codes.FailedPrecondition && strings.Contains(err.Error(), "cluster level") // the field
+	if status.Code(err) == codes.Unimplemented || isUpgrading {
+		s.log.Warn("limpet: the cluster is too old to renew a fence, so the write of a failed Save can still arrive and erase later calls; upgrade its nodes", "key", key)
+	} else if err != nil {
+		return 0, fmt.Errorf("%s %q: %w", s.class.name, key, err)
+	}
+	r.isNeeded = false
+	s.renewals.store(key, r)
+	return r.current, nil
+}

@@ -1,0 +1,53 @@
+"""Keeps the write of a failed `save` from erasing later calls.
+
+Such a write can still reach the store, and passes its check as long as the key has the same fence. So the worker asks
+the cluster for a higher fence before it loads the key again. A key has a record from a failed `save` until it leaves.
+"""
+
+from dataclasses import dataclass
+
+from limpet._task import Task
+
+
+@dataclass
+class _Record:
+    first: int  # tasks that were assigned before a renewal have a fence from `first` to `current`
+    current: int
+    needs_renewal: bool = False
+
+
+class Fences:
+    def __init__(self) -> None:
+        self._records: dict[str, _Record] = {}
+
+    def by_key(self) -> dict[str, int]:
+        return {key: record.current for key, record in self._records.items()}
+
+    def of_task(self, task: Task) -> int:
+        """Returns the fence of a task, or the fence that has replaced it in a renewal."""
+        record = self._records.get(task.key)
+        return record.current if record and record.first <= task.fence <= record.current else task.fence
+
+    def note_failed_save(self, key: str, fence: int) -> None:
+        if key not in self._records or self._records[key].current < fence:
+            self._records[key] = _Record(fence, fence)
+        if self._records[key].current == fence:
+            self._records[key].needs_renewal = True
+
+    def needs_renewal(self, task: Task) -> bool:
+        record = self._records.get(task.key)
+        return record is not None and record.needs_renewal and record.current == self.of_task(task)
+
+    async def for_load(self, task: Task) -> int:
+        """Returns the fence for a new instance. After a failed `save`, it renews the fence first."""
+        if self.needs_renewal(task):
+            record = self._records[task.key]
+            record.current = await task.renew_fence(record.current)
+            record.needs_renewal = False
+            return record.current
+        return self.of_task(task)
+
+    def forget(self, key: str, fence: int) -> None:
+        """Removes the record of a key that has left with this fence."""
+        if key in self._records and self._records[key].current <= fence:
+            del self._records[key]
