@@ -114,7 +114,7 @@ long-test: build deps $(TOOLS)/gotestsum@$(GOTESTSUM) ## run the other tests of 
 	results
 
 .PHONY: release-test
-release-test: build deps package-tools $(TOOLS)/gotestsum@$(GOTESTSUM) ## run the slow tests that rarely fail: conformance, packages, the language model, all bugs, races and screens
+release-test: build deps lab-libraries package-tools $(TOOLS)/gotestsum@$(GOTESTSUM) ## run the slow tests that rarely fail: conformance, packages, the language model, all bugs, races and screens
 	@$(PARTS)
 	rm -rf $(CACHE)/counts $(CACHE)/skipped
 	in_background() { part bugs; }
@@ -212,8 +212,18 @@ mutate: ## change the code in small ways, one at a time, and list the changes th
 	@go run ./internal/testtools/mutate $(ARGS) $(MUTATE)
 
 .PHONY: lab
-lab: ## run all scenarios of the fault lab that check invariants (root; about 15 min)
-	LIMPET_LAB=all go test -count=1 -timeout 40m -v -run TestScenarios ./faults/lab
+lab: lab-libraries ## run all scenarios of the fault lab that check invariants or classes (root; about 20 min)
+	LIMPET_LAB=all go test -count=1 -timeout 50m -v -run 'TestScenarios|TestClasses' ./faults/lab
+
+.PHONY: lab-classes
+lab-classes: lab-libraries ## call classes under random faults, and check the answers with Porcupine (root; 2 min); ARGS="--languages go,python --duration 10m --seed 7"
+	go test -count=1 -timeout 0 -v -run TestClasses_Release ./faults/lab -classes-dir $(abspath $(CACHE))/lab-classes -classes-args="$(ARGS)"
+
+# Prepares the workers of the lab's scenario for classes.
+.PHONY: lab-libraries
+lab-libraries: typescript-library
+	@$(MAKE) --no-print-directory deps DEBIAN="python3=python3-venv ip=iproute2"
+	@scripts/install-sdks.sh
 
 # Only the nodes are built with the bugs, and the lab itself without them.
 .PHONY: lab-bugs
@@ -283,7 +293,7 @@ proxy-test: build ## test durable tasks behind HAProxy and nginx while nodes res
 	scripts/conformance.sh haproxy nginx
 
 .PHONY: liveness
-liveness: build ## run all scenarios of the fault lab that measure delays (about 1 h); ARGS="--only kill --times 5" for a part
+liveness: build lab-libraries ## run all scenarios of the fault lab that measure delays (about 1 h); ARGS="--only kill --times 5" for a part
 	@$(MAKE) --no-print-directory deps DEBIAN="$(DEBIAN) ip=iproute2"
 	scripts/sdk-test.sh --set-up >/dev/null # installs the SDKs
 	go build -o $(CACHE)/bin/liveness ./tests/liveness

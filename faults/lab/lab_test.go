@@ -131,6 +131,10 @@ func TestValidate(t *testing.T) {
 		{"duration", func(c *lab.Config) { c.Duration = 1 }, "--duration is 1ns: must be 1s or more"},
 		{"times", func(c *lab.Config) { c.Times = -1 }, "--times is -1: must be 1 or more"},
 		{"newer", func(c *lab.Config) { c.Newer = "missing" }, `--newer is "missing"`},
+		{"languages without classes", func(c *lab.Config) { c.Languages = []string{"go"} }, "must be classes with --class or --languages"},
+		{"language", func(c *lab.Config) { c.Scenario, c.Languages = "classes", []string{"ruby"} }, `--languages contains "ruby"`},
+		{"language twice", func(c *lab.Config) { c.Scenario, c.Languages = "classes", []string{"go", "go"} }, `--languages contains "go"`},
+		{"class", func(c *lab.Config) { c.Scenario, c.Class = "classes", "none" }, `--class is "none": must be one of saved, no-fence, no-last-call`},
 		{"dir", func(c *lab.Config) { c.Dir = "" }, "--dir is empty"},
 	} {
 		bad := good

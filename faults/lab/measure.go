@@ -25,14 +25,16 @@ func (l *Lab) runMeasured(ctx context.Context) (*Report, error) {
 	l.loadClients.clients = append(l.loadClients.clients, client)
 	figures, broken := l.scenario.measure(ctx, l, client)
 	now := time.Now()
-	l.history.AddAt(now, history.Event{Kind: history.FaultsEnded})
+	if !slices.ContainsFunc(l.history.History(), func(e history.Event) bool { return e.Kind == history.FaultsEnded }) {
+		l.history.AddAt(now, history.Event{Kind: history.FaultsEnded})
+	}
 	l.history.AddAt(now, history.Event{Kind: history.TestEnded})
 	started := l.recordedTasks.addTo(l.history)
 	l.readNodeLogs()
 	h := l.history.History()
 	h.Sort()
-	r := l.newReport(l.scenario, h, nil)
-	r.Figures, r.StartedTasks, r.Late = figures, started, l.lateness()
+	r := l.newReport(l.scenario, h, l.violations)
+	r.Figures, r.Classes, r.StartedTasks, r.Late = figures, l.classResults, started, l.lateness()
 	if broken != nil {
 		r.Errors = []string{broken.Error()}
 	}

@@ -14,6 +14,8 @@ type network interface {
 	join(host string) (addr string, err error)
 	// command returns the command line that executes args on a host.
 	command(host string, args []string) []string
+	// labAddr returns the IP address at which the other hosts reach this process.
+	labAddr() string
 	close()
 }
 
@@ -22,6 +24,7 @@ type loopback struct{}
 
 func (loopback) join(string) (string, error)              { return "127.0.0.1", nil }
 func (loopback) command(_ string, args []string) []string { return args }
+func (loopback) labAddr() string                          { return "127.0.0.1" }
 func (loopback) close()                                   {}
 
 // link is a connection between two hosts in one direction.

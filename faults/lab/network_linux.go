@@ -213,6 +213,8 @@ func (e *ethernet) command(host string, args []string) []string {
 	return append([]string{"ip", "netns", "exec", host}, args...)
 }
 
+func (*ethernet) labAddr() string { return subnet + "1" }
+
 func (e *ethernet) close() {
 	e.mu.Lock()
 	defer e.mu.Unlock()

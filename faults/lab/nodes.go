@@ -77,7 +77,7 @@ func (l *Lab) addNodes() error {
 	for i := range l.cfg.Nodes {
 		name := l.cluster.Name(i)
 		n := &node{name: name, number: i, dir: l.cluster.Path(name), grpc: l.cluster.GRPC(i)}
-		if l.links != nil {
+		if l.links != nil && l.scenario.measure == nil { // measured scenarios fill no disks
 			if err := mountSmallDisk(n.dir, diskMiB); err != nil {
 				return err
 			}

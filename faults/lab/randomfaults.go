@@ -110,11 +110,11 @@ const (
 	minPause, pauseRange = 1500 * time.Millisecond, 3 * time.Second
 )
 
-// injectRandomFaults injects random faults until ctx ends, and returns when all of them have ended.
-func (l *Lab) injectRandomFaults(ctx context.Context) {
+// injectRandomFaults injects random faults of these kinds until ctx ends, and returns when all of them have ended.
+func (l *Lab) injectRandomFaults(ctx context.Context, kinds []faultKind) {
 	m := &injector{lab: l, rand: rand.New(rand.NewPCG(l.cfg.Seed, 7)), hostsWithFault: map[string]bool{}} //nolint:gosec // repeatable on purpose
 	l.injector = m
-	kinds := slices.DeleteFunc(l.faultKinds(), func(k faultKind) bool { return k.needsNetwork && l.links == nil })
+	kinds = slices.DeleteFunc(kinds, func(k faultKind) bool { return k.needsNetwork && l.links == nil })
 	total := 0
 	for _, k := range kinds {
 		total += k.weight

@@ -53,6 +53,8 @@ type Report struct {
 
 	// Figures contains the delays of a measured scenario.
 	Figures string `json:"figures,omitempty"`
+	// Classes contains the results of the scenario "classes" for each language.
+	Classes []ClassResult `json:"classes,omitempty"`
 
 	Violations []check.Violation `json:"violations"`
 	// Errors contains errors of the scenario and of the lab.
@@ -71,7 +73,7 @@ func (l *Lab) newReport(s Scenario, h history.History, violations []check.Violat
 		HasNamespaces: l.links != nil, LeftOut: l.leftOut, Finals: map[string]int{}, Calls: map[string]int{}, State: map[string]int{},
 		Faults: faultCounts(h), Violations: violations,
 	}
-	if s.withoutClients || s.measure != nil {
+	if s.withoutClients || s.measure != nil && s.Name != classesScenario {
 		r.Clients = 0
 	}
 	if r.Violations == nil {

@@ -18,6 +18,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/limpet-dev/limpet/faults/check"
 	"github.com/limpet-dev/limpet/faults/history"
 	"github.com/limpet-dev/limpet/internal/devcluster"
 	"github.com/limpet-dev/limpet/internal/files"
@@ -35,6 +36,10 @@ type Config struct {
 	// Workers is the number of workers. If it is 0, the lab uses [DefaultWorkers] or the number of the scenario.
 	Workers int
 	Clients int
+	// Languages and Class select the workers and the kind of class in the scenario "classes". By default, it uses all
+	// [Languages], and a class that saves as the manual teaches. There, Workers and Clients count for each language.
+	Languages []string
+	Class     string
 	// Times is how often a measured scenario repeats its faults. If it is 0, the scenario uses its own number.
 	Times int
 	// If IgnoreDelayLimits is set, measured scenarios report their delays, but don't compare them with their limits.
@@ -94,7 +99,7 @@ func (c *Config) Validate() error {
 			return fmt.Errorf("--%s is %q: must be an executable program: %w", p.flag, p.program, err)
 		}
 	}
-	return nil
+	return c.validateClasses()
 }
 
 // scenario returns the configured scenario. If none is configured, it returns a scenario with random faults.
@@ -107,7 +112,7 @@ func (c *Config) scenario() Scenario {
 	return Scenario{Name: "random", run: func(ctx context.Context, l *Lab) error {
 		ctx, cancel := context.WithTimeout(ctx, cmp.Or(l.cfg.Duration, DefaultDuration))
 		defer cancel()
-		l.injectRandomFaults(ctx)
+		l.injectRandomFaults(ctx, l.faultKinds())
 		return nil
 	}}
 }
@@ -135,6 +140,10 @@ type Lab struct {
 	leftOut       []string        // faults that the lab can't inject, because it has no namespaces
 	popularWorker string          // id of a worker for which clients start many runs
 
+	// A measured scenario that calls a checker itself stores the results here, for the report.
+	violations   []check.Violation
+	classResults []ClassResult
+
 	mu sync.Mutex // protects workerProcesses and writes to the log
 }
 
@@ -154,7 +163,7 @@ func Run(ctx context.Context, cfg Config) (*Report, error) {
 		return nil, fmt.Errorf("scenario %q %w: don't use --loopback", scenario.Name, ErrNoNamespaces)
 	case cfg.Loopback:
 		why = errors.New("--loopback was used")
-	case scenario.measure != nil && !scenario.needsNetwork:
+	case scenario.measure != nil && !scenario.needsNetwork && !scenario.prefersNetwork:
 		why = errors.New("the network of the lab would change the delays")
 	}
 	inside := os.Getenv(insideNamespacesVariable) != ""
@@ -250,7 +259,7 @@ func (l *Lab) prepare(useLoopback error) error {
 		}
 	}
 	old, _ := filepath.Glob(filepath.Join(dir, "*.log"))
-	for _, f := range old {
+	for _, f := range append(old, filepath.Join(dir, CallsFile)) {
 		_ = os.Remove(f)
 	}
 	l.history = history.NewRecorder()

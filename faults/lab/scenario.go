@@ -25,6 +25,7 @@ type Scenario struct {
 	Short bool
 
 	needsNetwork   bool // needs network namespaces
+	prefersNetwork bool // a measured scenario that uses network namespaces if the lab can create them
 	withoutClients bool // the clients of the lab start no runs
 	run            func(ctx context.Context, l *Lab) error
 	// checkEvents checks the recorded events for further errors. It may be nil.
@@ -67,6 +68,7 @@ func Scenarios() []Scenario {
 		{Name: "elections", Times: 50, Workers: 200, measure: killLeaders, About: "Kills the leader while a worker connects and another one drains. No live worker loses its lease."},
 		{Name: "rolling", Times: 5, measure: restartAll, About: "Restarts all nodes and then all agents under load. No run fails or changes its worker."},
 		{Name: "keys", Times: 100, measure: countWhileWorkersAreReplaced, About: "Counts runs by sticky key in the memory of workers, which are replaced while leaders die. No count is lost."},
+		{Name: classesScenario, Times: 1, Workers: 2, prefersNetwork: true, measure: callClassesUnderFaults, About: "Calls classes in three languages under random faults. No call is lost, repeated or reordered. Needs the repository, except for Go."},
 		{Name: "idle-keys", Times: 100, measure: killLeadersWithIdleKeys, About: "Measures how fast a new leader serves a warm key, while a million sticky keys are idle."},
 		{Name: "outage", Times: 2, measure: killAllNodesForLong, About: "Kills all nodes for 30 s. The program under an agent continues, and so do its HARD runs."},
 		{Name: "restore", Times: 2, measure: loseAndRestoreCluster, About: "Saves a backup under load, deletes all disks, and restores the backup. All saved runs end."},

@@ -35,6 +35,8 @@ type WorkerConfig struct {
 	Basic bool
 	// If Fragile is set, a basic worker exits after its first failed call.
 	Fragile bool
+	// If Class is set, the process contains one worker, which serves this kind of [listClass]. Store is the URL of its store.
+	Class, Store string
 }
 
 // Bind adds the flags of `limpet lab worker` to a flag set.
@@ -49,6 +51,8 @@ func (c *WorkerConfig) Bind(f *pflag.FlagSet) {
 	f.DurationVar(&c.Pause, "pause", 0, "time between the starts of two workers")
 	f.BoolVar(&c.Basic, "basic", false, "use only the calls of the published SDKs")
 	f.BoolVar(&c.Fragile, "fragile", false, "with --basic, exit after the first call that fails")
+	f.StringVar(&c.Class, "class", "", "serve only this kind of class")
+	f.StringVar(&c.Store, "store", "", "with --class, URL of the store")
 }
 
 // args returns the flags that pass this configuration to `limpet lab worker`.
@@ -73,6 +77,9 @@ func (c *WorkerConfig) args() []string {
 
 // WorkerMain runs the workers of a process until ctx ends.
 func WorkerMain(ctx context.Context, cfg *WorkerConfig) error {
+	if cfg.Class != "" {
+		return runListWorker(ctx, cfg)
+	}
 	notes, err := newTaskRecorder(cfg.Evidence, cfg.Name, cfg.Slots)
 	if err != nil {
 		return err

@@ -1,0 +1,66 @@
+package check_test
+
+import (
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/limpet-dev/limpet/faults/check"
+	"github.com/limpet-dev/limpet/faults/history"
+)
+
+func TestListsNamesEachAnomalyOnce(t *testing.T) {
+	type calls = []history.ListCall
+	// completed appends a value, or reads if the value is 0.
+	completed := func(value int, began, ended time.Duration, list ...int) history.ListCall {
+		return history.ListCall{Value: value, Began: began, Ended: ended, OK: true, List: list}
+	}
+	failed := func(value int, began, ended time.Duration) history.ListCall {
+		return history.ListCall{Value: value, Began: began, Ended: ended}
+	}
+	accepted := func(at time.Duration, c history.ListCall) history.ListCall {
+		c.Accepted = at
+		return c
+	}
+	childOf := func(parent int, c history.ListCall) history.ListCall {
+		c.Parent = parent
+		return c
+	}
+	for _, c := range []struct {
+		name  string
+		calls calls
+		want  string
+	}{
+		{"calls in turn", calls{completed(1, 1, 2, 1), completed(2, 3, 4, 1, 2), completed(0, 5, 6, 1, 2)}, ""},
+		{"concurrent calls in any order", calls{completed(1, 1, 4, 2, 1), completed(2, 2, 5, 2), completed(0, 3, 6)}, ""},
+		{"failed call without effect", calls{failed(1, 1, 2), completed(0, 3, 4)}, ""},
+		{"failed call with a late effect", calls{failed(1, 1, 2), completed(2, 3, 4, 2), completed(0, 5, 6, 2, 1)}, ""},
+		{"child of a failed call", calls{failed(1, 1, 2), childOf(1, failed(2, 1, 2)), completed(0, 3, 4, 2)}, ""},
+		{"other keys", calls{completed(1, 1, 2, 1), {Key: "other", Began: 3, Ended: 4, OK: true}, {Class: "other", Began: 3, Ended: 4, OK: true}}, ""},
+
+		{"completed append is missing", calls{completed(1, 1, 2, 1), completed(2, 3, 4, 2), completed(0, 5, 6, 2)}, check.Lost},
+		{"failed append is seen and then missing", calls{failed(1, 1, 2), completed(0, 3, 4, 1), completed(0, 5, 6)}, check.Lost},
+		{"stale read", calls{completed(1, 1, 2, 1), completed(0, 3, 4), completed(0, 5, 6, 1)}, check.Lost},
+		{"completed append twice", calls{completed(1, 1, 2, 1, 1), completed(0, 3, 4, 1, 1)}, check.Repeated},
+		{"failed append twice", calls{failed(1, 1, 2), completed(2, 3, 4, 1, 2), completed(0, 5, 6, 1, 2, 1)}, check.Repeated},
+		{"values change places", calls{completed(1, 1, 2, 1), completed(2, 3, 4, 1, 2), completed(0, 5, 6, 2, 1)}, check.Reordered},
+		{"accepted call is overtaken", calls{accepted(2, completed(1, 1, 6, 2, 1)), completed(2, 3, 5, 2)}, check.Reordered},
+		{"child before its parent", calls{completed(1, 1, 5, 2, 1), childOf(1, completed(2, 2, 6, 2))}, check.Reordered},
+		{"value appears before a known one", calls{failed(1, 1, 2), completed(2, 3, 4, 2), completed(0, 5, 6, 1, 2)}, check.Reordered},
+		{"value of no call", calls{completed(0, 1, 2, 7), completed(0, 3, 4, 7)}, check.WrongResult},
+		{"value of a later call", calls{completed(0, 1, 2, 1), failed(1, 3, 4)}, check.WrongResult},
+		{"append without its value", calls{completed(1, 1, 2)}, check.WrongResult},
+	} {
+		var got, want []string
+		violations := check.Lists(c.calls)
+		for _, v := range violations {
+			got = append(got, v.Invariant)
+		}
+		if c.want != "" {
+			want = []string{c.want}
+		}
+		if !slices.Equal(got, want) {
+			t.Errorf("%s: got %v, want %v", c.name, violations, want)
+		}
+	}
+}

@@ -1,0 +1,40 @@
+package history
+
+import "time"
+
+// ListCall is a call that appends to the list of one key or reads it, as a client saw it. A request that makes a method
+// call another method has a ListCall for each of the two.
+type ListCall struct {
+	Class  string `json:"class"`
+	Key    string `json:"key"`
+	Method string `json:"method"`
+	// Value is the number that the call appends, or 0 for a read. No other call of the key appends the same number.
+	Value int `json:"value,omitempty"`
+	// Parent is the value of the call that starts this call on the same key, or 0.
+	Parent int `json:"parent,omitempty"`
+	// Began is the earliest time at which the cluster can have received the call. Accepted is the time at which the
+	// client knew that the cluster had received it, or 0. Ended is the time at which the client stopped waiting.
+	Began    time.Duration `json:"began"`
+	Accepted time.Duration `json:"accepted,omitempty"`
+	Ended    time.Duration `json:"ended"`
+	// If OK is true, the call has completed, and List is the whole list after it. Otherwise, the call has failed or got
+	// no answer, so it may take effect at any later time or never.
+	OK    bool   `json:"ok"`
+	List  []int  `json:"list,omitempty"`
+	Run   string `json:"run,omitempty"`
+	Error string `json:"error,omitempty"`
+}
+
+// ByKey groups calls by their class and key, in the order of each key's first call.
+func ByKey(calls []ListCall) (groups [][]ListCall) {
+	index := map[[2]string]int{}
+	for _, c := range calls {
+		key := [2]string{c.Class, c.Key}
+		if _, exists := index[key]; !exists {
+			index[key] = len(groups)
+			groups = append(groups, nil)
+		}
+		groups[index[key]] = append(groups[index[key]], c)
+	}
+	return groups
+}

@@ -1,0 +1,129 @@
+package lab
+
+import (
+	"cmp"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"maps"
+	"math"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/limpet-dev/limpet/faults/check"
+	"github.com/limpet-dev/limpet/faults/history"
+)
+
+// ClassResult contains the results of the scenario "classes" for one language.
+type ClassResult struct {
+	Language string `json:"language"`
+	Kind     string `json:"kind"`
+	Keys     int    `json:"keys"`
+	// Calls includes the calls that methods have made. Uncertain is the number of calls that failed or got no answer.
+	Calls     int `json:"calls"`
+	Uncertain int `json:"uncertain"`
+	// Faults counts all faults, except for faults that hit only the workers of other languages.
+	Faults int `json:"faults"`
+	// Anomalies counts the violations by their kind, such as [check.Lost].
+	Anomalies map[string]int `json:"anomalies"`
+	// LongestWait is the longest time in which a key had a call, and completed none. SlowestKey is this key, and
+	// WaitBegan the beginning of this time.
+	LongestWait time.Duration `json:"longest_wait"`
+	SlowestKey  string        `json:"slowest_key"`
+	WaitBegan   time.Duration `json:"wait_began"`
+}
+
+// String returns the results in one line.
+func (c *ClassResult) String() string {
+	var anomalies []string
+	for _, kind := range keysByCount(c.Anomalies) {
+		anomalies = append(anomalies, fmt.Sprintf("%d %s", c.Anomalies[kind], kind))
+	}
+	return fmt.Sprintf("%s (%s): %d calls of %d keys, %d of them failed or unanswered; %d faults; anomalies: %s; longest wait %.1f s (key %s, from %.1f s).",
+		c.Language, c.Kind, c.Calls, c.Keys, c.Uncertain, c.Faults, cmp.Or(strings.Join(anomalies, ", "), "none"),
+		c.LongestWait.Seconds(), c.SlowestKey, c.WaitBegan.Seconds())
+}
+
+// judge stores the anomalies and the results of each language for the report, and returns the results as text. It
+// returns an error if a method has never completed, because calls that all fail cause no anomalies.
+func (r *classRun) judge(all []history.ListCall) (figures string, err error) {
+	l := r.lab
+	var lines []string
+	for _, class := range r.languages {
+		calls := slices.DeleteFunc(slices.Clone(all), func(c history.ListCall) bool { return c.Class != class })
+		result := ClassResult{Language: class, Kind: r.kind.name, Calls: len(calls), Faults: countFaultsOf(class, l.history.History()), Anomalies: map[string]int{}}
+		for _, v := range check.Lists(calls) {
+			l.violations = append(l.violations, v)
+			result.Anomalies[v.Invariant]++
+		}
+		for _, ofKey := range history.ByKey(calls) {
+			result.Keys++
+			if began, wait := longestWait(ofKey); wait > result.LongestWait {
+				result.LongestWait, result.SlowestKey, result.WaitBegan = wait, ofKey[0].Key, began
+			}
+		}
+		hasCompleted, lastError := map[string]bool{}, map[string]string{}
+		for _, c := range calls {
+			if c.OK {
+				hasCompleted[c.Method] = true
+			} else {
+				result.Uncertain++
+				lastError[c.Method] = c.Error
+			}
+		}
+		for _, method := range slices.Sorted(maps.Keys(lastError)) {
+			if !hasCompleted[method] {
+				err = errors.Join(err, fmt.Errorf("%s: no call of %s has completed: %s", class, method, lastError[method]))
+			}
+		}
+		l.classResults = append(l.classResults, result)
+		lines = append(lines, result.String())
+	}
+	return strings.Join(lines, "\n    "), err
+}
+
+// countFaultsOf returns the number of faults whose target contains a node, a worker of the language, or no worker.
+func countFaultsOf(language string, h history.History) (n int) {
+	for _, e := range h {
+		hits := func(prefix string) bool { return strings.Contains(e.Detail, prefix+"-") }
+		if e.Kind == history.FaultBegin && (hits(language) || hits("node") || !slices.ContainsFunc(Languages(), hits)) {
+			n++
+		}
+	}
+	return n
+}
+
+// longestWait returns the longest time in which a key had calls, and completed none. A wait continues after a failed
+// call if a client makes another call after its usual pause.
+func longestWait(ofKey []history.ListCall) (began, longest time.Duration) {
+	calls := slices.SortedFunc(slices.Values(ofKey), func(a, b history.ListCall) int { return cmp.Compare(a.Began, b.Began) })
+	for i, first := range calls {
+		until, completed := first.Ended, time.Duration(math.MaxInt64)
+		for _, c := range calls[i:] {
+			if c.Began <= until+2*maxClientPause {
+				until = max(until, c.Ended)
+			}
+		}
+		for _, c := range calls {
+			if c.OK && c.Ended >= first.Began {
+				completed = min(completed, c.Ended)
+			}
+		}
+		if wait := min(until, completed) - first.Began; wait > longest {
+			began, longest = first.Began, wait
+		}
+	}
+	return began, longest
+}
+
+func writeCalls(file string, calls []history.ListCall) error {
+	var lines strings.Builder
+	encoder := json.NewEncoder(&lines)
+	for _, c := range calls {
+		if err := encoder.Encode(c); err != nil {
+			return fmt.Errorf("write %s: %w", file, err)
+		}
+	}
+	return writeFile(file, lines.String())
+}

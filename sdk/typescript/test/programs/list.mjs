@@ -1,0 +1,62 @@
+// The TypeScript worker of the lab's scenario "classes": list.mjs NAME KIND STORE_URL
+// faults/lab/classes_worker.go describes the methods, and faults/lab/classes_store.go the store.
+
+import { setTimeout as sleep } from 'node:timers/promises';
+import { App, Stateful } from 'limpet';
+
+const [name, kind, store] = process.argv.slice(2);
+
+class List extends Stateful {
+  values = [];
+
+  async load() {
+    const stored = await this.#post('/load');
+    this.values = stored.list;
+    if (kind !== 'no-last-call' && stored.last_call) this.lastCall = stored.last_call;
+  }
+
+  async save() {
+    await this.#post('/save', { list: this.values, last_call: this.lastCall });
+  }
+
+  async #post(path, state) {
+    const body = JSON.stringify({ worker: name, class: 'typescript', key: this.key, fence: this.fence, ...state });
+    const response = await fetch(store + path, { method: 'POST', body, signal: AbortSignal.timeout(4000) });
+    const text = await response.text();
+    if (!response.ok) throw new Error(`the store has answered ${response.status}`);
+    return JSON.parse(text);
+  }
+
+  async read() {
+    return { list: this.values };
+  }
+
+  async append({ value }) {
+    this.values.push(value);
+    return { list: this.values };
+  }
+
+  async relay({ value, to }) {
+    this.values.push(value);
+    const other = await lists.key(to).append({ value });
+    return { list: this.values, other: other.list };
+  }
+
+  async follow({ value, next, pause_ms }) {
+    this.values.push(value);
+    await sleep(pause_ms);
+    const call = await lists.key(this.key).append.start({ value: next });
+    return { list: this.values, run: call.runId };
+  }
+}
+
+const app = new App();
+const read = { timeout: '3s', retries: 2 };
+const saved = { ...read, save: true };
+const lists = app.stateful(List, {
+  name: 'typescript',
+  idle: '10s',
+  methods: { read, append: saved, relay: saved, follow: saved },
+});
+
+await app.worker(name, { drainTimeout: '10s' }).start();
