@@ -38,6 +38,8 @@ type classStop struct {
 	ctx     context.Context //nolint:containedctx // rescues outlive the drain that has started them
 	cancel  context.CancelFunc
 	rescues sync.WaitGroup
+	// hasGivenUp is true if the drain has ended early, because the cluster is silent.
+	hasGivenUp bool
 }
 
 func (w *Worker) beginClassStop(ctx context.Context) *classStop {
@@ -60,6 +62,8 @@ func (c *classStop) watchDrain(ctx context.Context) {
 			c.startRescues()
 		}
 		if isSilent && w.isRescued() {
+			c.hasGivenUp = true
+			w.stopReporting()
 			return
 		}
 	}

@@ -22,10 +22,7 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	limpet "github.com/limpet-dev/limpet/client"
 	"github.com/limpet-dev/limpet/client/limpettest"
-	"github.com/limpet-dev/limpet/fsm/feature"
-	"github.com/limpet-dev/limpet/internal/clusterapi"
 	"github.com/limpet-dev/limpet/internal/testtools/testkit"
-	"github.com/limpet-dev/limpet/transport/apierror"
 )
 
 var errInjected = errors.New("injected failure")
@@ -877,8 +874,6 @@ func TestFencedClassIsSavedAgainAfterFailureWithoutFreeRun(t *testing.T) {
 
 func TestFenceIsRenewedAfterFailedSave(t *testing.T) {
 	const served = "load a, add a, add a, save a, close a"
-	// The libraries of all languages recognize this refusal by its code and by the name of its field.
-	upgrading := apierror.Status(clusterapi.RefuseFeature(feature.FenceRenewal, 7, nil))
 	for _, want := range []struct {
 		answer error
 		steps  string
@@ -886,7 +881,7 @@ func TestFenceIsRenewedAfterFailedSave(t *testing.T) {
 	}{
 		{nil, served, 5},
 		{status.Error(codes.Unimplemented, "unknown method"), served, 1},
-		{upgrading, served, 1},
+		{status.Error(codes.FailedPrecondition, `cluster level "7": must be at least 8`), served, 1},
 		{status.Error(codes.FailedPrecondition, "the task run has ended"), "", 0},
 	} {
 		testkit.AtOnce(t, func(t *testing.T) {

@@ -265,7 +265,7 @@ func (w *Worker) Run(ctx context.Context) error {
 	}
 	w.abortTasks(err)
 	classes.finishRescues(err)
-	if err == nil {
+	if err == nil && !classes.hasGivenUp {
 		w.leaveCluster() //nolint:contextcheck // The worker must leave the cluster after ctx has ended.
 	} else {
 		w.member.Close()
