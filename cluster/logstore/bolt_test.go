@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"testing"
 
+	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
 	"go.etcd.io/bbolt"
 )
@@ -172,7 +173,7 @@ func BenchmarkWrite(b *testing.B) {
 	for _, target := range []string{"log", "file"} {
 		for _, size := range []int{300, 4000, 100_000} {
 			b.Run(fmt.Sprintf("%s/bytes=%d", target, size), func(b *testing.B) {
-				s, err := openLog(filepath.Join(b.TempDir(), logFile))
+				s, err := openLog(filepath.Join(b.TempDir(), logFile), hclog.NewNullLogger())
 				if err != nil {
 					b.Fatal(err)
 				}

@@ -32,6 +32,8 @@ type DiskConfig struct {
 	// Failures is the number of successive failures, over at least WriteDeadline, after which the node stops with
 	// ErrDisk. It also stops after a single EIO, and if a write takes longer than Failures times WriteDeadline.
 	Failures int
+	// WriteTime receives the duration of each write when it ends, also of a failed one. It may be nil.
+	WriteTime clusterapi.Observer
 	// Fault is called before every write. It can delay the write, or make it fail by returning an error. It is for
 	// tests, and may be nil.
 	Fault func() error
@@ -250,6 +252,7 @@ func (g *writeGuard) runWrite(w *writeOperation) error {
 	g.health.Slowest = max(g.health.Slowest, took)
 	g.health.Spent += took
 	g.mu.Unlock()
+	g.cfg.WriteTime.Observe(took)
 	<-g.runningWrite
 	return err
 }

@@ -1,6 +1,7 @@
 package logstore
 
 import (
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"testing/synctest"
@@ -13,6 +14,8 @@ import (
 func TestDiskHealthCountsWrites(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g, _, disk, _ := newTestGuard(t)
+		var observed atomic.Int64
+		g.cfg.WriteTime = func(took time.Duration) { observed.Add(int64(took)) }
 		for i, c := range []struct {
 			takes time.Duration
 			fails error
@@ -32,6 +35,9 @@ func TestDiskHealthCountsWrites(t *testing.T) {
 			synctest.Wait()
 			if got := g.diskHealth(); got != c.want {
 				t.Errorf("after write %d got %+v, want %+v", i+1, got, c.want)
+			}
+			if got := time.Duration(observed.Swap(0)); got != c.takes {
+				t.Errorf("write %d: WriteTime got %v, want %v", i+1, got, c.takes)
 			}
 		}
 	})

@@ -201,7 +201,7 @@ func openComplete(cfg *Config) (*Store, error) {
 	if err := checkLogFile(cfg.Dir, cfg.MemberFile); err != nil {
 		return nil, err
 	}
-	s, err := openLog(filepath.Join(cfg.Dir, logFile))
+	s, err := openLog(filepath.Join(cfg.Dir, logFile), cfg.Log)
 	if err != nil {
 		return nil, err
 	}
@@ -221,7 +221,7 @@ func openComplete(cfg *Config) (*Store, error) {
 }
 
 // openLog opens the log store and the journal in front of it. It does not open the snapshots.
-func openLog(path string) (*Store, error) {
+func openLog(path string, log hclog.Logger) (*Store, error) {
 	// The free list is rebuilt when the file is opened. If it were written on every commit, a file that was large once
 	// would stay slow.
 	bolt, err := openChecked(path, &bbolt.Options{Timeout: time.Second, NoFreelistSync: true, FreelistType: bbolt.FreelistMapType})
@@ -235,6 +235,10 @@ func openLog(path string) (*Store, error) {
 	before, err := journal.Open(filepath.Dir(path), failStop)
 	if err != nil {
 		return nil, errors.Join(fmt.Errorf("open the journal of log %q: %w", path, err), bolt.Close())
+	}
+	if file, offset, ok := before.DroppedWrite(); ok {
+		log.Warn("dropped the last write to the journal, which is incomplete or damaged; this is harmless after a crash "+
+			"during the write, and otherwise means that the disk has lost data", "file", file, "offset", offset)
 	}
 	return &Store{
 		Stores: Stores{Logs: before, Stable: failStop}, failStop: failStop, disk: bolt,

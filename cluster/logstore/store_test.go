@@ -264,3 +264,60 @@ func TestLogIsTrimmedAfterARestart(t *testing.T) {
 		}
 	})
 }
+
+func TestDroppedLastWriteIsLogged(t *testing.T) {
+	const lastFrame = 2 * 4096 // after the header and the first frame
+	dir := t.TempDir()
+	s, err := Open(newConfig(dir, "node-1"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer s.Close()
+	if err := errors.Join(s.Logs.StoreLogs(entriesFrom(1, 1, 10)), s.Logs.StoreLogs(entriesFrom(2, 1, 10))); err != nil {
+		t.Fatal(err)
+	}
+	for name, c := range map[string]struct {
+		offset    int
+		isDropped bool
+	}{
+		"checksum":    {lastFrame, true},
+		"length":      {lastFrame + 8, true},
+		"generation":  {lastFrame + 23, true},
+		"entry":       {lastFrame + 32, true},
+		"padding":     {lastFrame + 4000, false},
+		"unused page": {lastFrame + 4096, false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			// A copy of the open store's files is the state after a crash.
+			cfg := newConfig(t.TempDir(), "node-1")
+			for _, file := range []string{logFile, "raft.journal.0", "raft.journal.1"} {
+				content, err := os.ReadFile(filepath.Join(dir, file))
+				if err != nil {
+					t.Fatal(err)
+				}
+				if file == "raft.journal.0" {
+					content[c.offset] ^= 1
+				}
+				if err := os.WriteFile(filepath.Join(cfg.Dir, file), content, 0o600); err != nil {
+					t.Fatal(err)
+				}
+			}
+			// The second start finds the same bytes, but they are old content by then.
+			for start, wantsWarning := range []bool{c.isDropped, false} {
+				var log strings.Builder
+				cfg.Log = hclog.New(&hclog.LoggerOptions{Output: &log, Level: hclog.Warn})
+				again, err := Open(cfg)
+				if err != nil {
+					t.Fatal(err)
+				}
+				last, err := again.Logs.LastIndex()
+				if err := errors.Join(err, again.Close()); err != nil || (last == 1) != c.isDropped {
+					t.Errorf("start %d: got the last index %d, %v", start, last, err)
+				}
+				if strings.Contains(log.String(), fmt.Sprint("offset=", lastFrame)) != wantsWarning {
+					t.Errorf("start %d: got the log %q; want a warning: %t", start, log.String(), wantsWarning)
+				}
+			}
+		})
+	}
+}

@@ -187,6 +187,7 @@ func newProgram(s *settings, labOptions *labFlags, tail *logs.Tail, log hclog.Lo
 		p.metrics.CountKeyNews(at, news)
 	}
 	cfg.CommitTime, cfg.ApplyTime = p.metrics.CommitTime, p.metrics.ApplyTime
+	cfg.Disk.WriteTime = p.metrics.DiskWriteTime
 	if err := labOptions.apply(&cfg); err != nil {
 		return nil, &exitError{code: exitUsage, err: err}
 	}

@@ -39,6 +39,16 @@ groups:
         annotations:
           summary: "Writes of the log fail, or come late, at {{ $labels.instance }}"
           runbook_url: https://github.com/limpet-dev/limpet/blob/main/docs/operations.md#limpetdiskfails
+      - alert: LimpetDiskSlow
+        # A slow follower delays no commit while the other nodes are healthy, so LimpetSlowCommits doesn't show it.
+        expr: >-
+          histogram_quantile(0.9, rate(limpet_disk_write_duration_seconds_bucket[5m])) > 0.1
+          or histogram_quantile(0.9, rate(limpet_disk_write_duration_seconds[5m])) > 0.1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "One write of the log in ten takes {{ $value | humanizeDuration }} or more at {{ $labels.instance }}"
+          runbook_url: https://github.com/limpet-dev/limpet/blob/main/docs/operations.md#limpetdiskslow
       - alert: LimpetDiskLow
         expr: limpet_disk_free_bytes / limpet_disk_size_bytes < 0.2
         for: 5m

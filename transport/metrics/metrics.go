@@ -47,6 +47,8 @@ type Metrics struct {
 	// CommitTime and ApplyTime measure how long it takes to commit a log entry and to apply it. DispatchTime measures
 	// the time from the assignment of a task run until the node has sent it to the worker.
 	CommitTime, ApplyTime, DispatchTime clusterapi.Observer
+	// DiskWriteTime measures how long this node takes for a write to its Raft log.
+	DiskWriteTime clusterapi.Observer
 
 	refusals      [fsm.CodeExpired + 1]prometheus.Counter
 	eventStarts   [cause.NoWorker + 1]prometheus.Counter
@@ -108,6 +110,8 @@ func New(version string) *Metrics {
 	m.stateObserver, m.keys = m.newStateObserver(), m.newKeyCounters()
 
 	m.CommitTime = m.newDurationHistogram("limpet_commit_duration_seconds", "Time until most nodes have stored a log entry and the leader has applied it, measured on the leader.",
+		.0005, .001, .0025, .005, .01, .025, .05, .1, .25, .5, 1, 2.5, 10)
+	m.DiskWriteTime = m.newDurationHistogram("limpet_disk_write_duration_seconds", "Duration of this node's writes to the Raft log, including the sync.",
 		.0005, .001, .0025, .005, .01, .025, .05, .1, .25, .5, 1, 2.5, 10)
 	applyTime := m.newDurationHistogram("limpet_apply_duration_seconds", "Time to apply a log entry; it is shorter on the leader, which computes the new state before.",
 		.00001, .00005, .0001, .0005, .001, .005, .01, .05, .1, .5, 1)

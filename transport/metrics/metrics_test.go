@@ -314,6 +314,7 @@ func TestEachEventIsCountedInItsSeries(t *testing.T) {
 		{func() { call.Ended(codes.Unauthenticated, 0) }, []string{"calls_total Unauthenticated " + testMethod, "call_duration_seconds Unauthenticated other"}},
 		{func() { routes.Answered(testRoute, http.StatusBadRequest, 0) }, []string{"request_duration_seconds 400 " + testRoute}},
 		{func() { m.CommitTime.Observe(0) }, []string{"commit_duration_seconds"}},
+		{func() { m.DiskWriteTime.Observe(0) }, []string{"disk_write_duration_seconds"}},
 		{func() { m.DispatchTime.Observe(0) }, []string{"dispatch_duration_seconds"}},
 	} {
 		want := values()

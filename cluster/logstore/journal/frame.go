@@ -3,6 +3,7 @@ package journal
 import (
 	"encoding/binary"
 	"errors"
+	"slices"
 	"time"
 
 	"github.com/cespare/xxhash/v2"
@@ -95,6 +96,22 @@ func readFrame(b []byte, gen, seed uint64) (frame, int, error) {
 		return frame{}, 0, errUndecodableFrame
 	}
 	return f, int(n+pageSize-1) / pageSize * pageSize, nil
+}
+
+// beginsFrame reports whether b, which is not a valid frame, begins with the remains of a frame of this generation.
+// Otherwise b is old content of the file.
+func beginsFrame(b []byte, gen, seed uint64) bool {
+	if len(b) < pageSize {
+		return false
+	}
+	if binary.BigEndian.Uint64(b[offsetGen:]) == gen {
+		return true
+	}
+	// The damage may be in the generation itself.
+	repaired := slices.Clone(b)
+	binary.BigEndian.PutUint64(repaired[offsetGen:], gen)
+	_, n, _ := readFrame(repaired, gen, seed)
+	return n > 0
 }
 
 // decoder reads the fields of entries. After an error, invalid is true and all methods return zero values.

@@ -137,6 +137,17 @@ func New(open [Files]File, size int64, backend raft.LogStore) (*Store, error) {
 	return s, nil
 }
 
+// DroppedWrite returns the file and the offset of the last write before this start, if the write was incomplete or
+// damaged and its entries were dropped. Otherwise ok is false.
+func (s *Store) DroppedWrite() (file string, offset int, ok bool) {
+	for _, g := range s.segments {
+		if g.droppedAt > 0 {
+			return g.file.Name(), g.droppedAt, true
+		}
+	}
+	return "", 0, false
+}
+
 // flushAll moves all entries to the backend and invalidates both files, so that a restart doesn't read their entries
 // again. The caller must hold writeLock.
 func (s *Store) flushAll() error {

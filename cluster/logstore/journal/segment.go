@@ -44,6 +44,8 @@ type segment struct {
 	// isWritable is true if a frame may be written. It is false while the entries are moved to the backend, and after a
 	// failed write, whose effect is unknown.
 	isWritable bool
+	// droppedAt is the offset of the invalid last frame that readFrames has ignored, or 0.
+	droppedAt int
 }
 
 // openFile opens a file of the journal. At the first start it creates the file with its header and its full size, so
@@ -147,6 +149,9 @@ func (g *segment) readFrames() ([]frame, error) {
 		if _, n, err := readFrame(raw[later:], g.generation, g.seed); n > 0 || err != nil {
 			return nil, g.damagedErrorAt(at)
 		}
+	}
+	if beginsFrame(raw[at:], g.generation, g.seed) {
+		g.droppedAt = at
 	}
 	return out, nil
 }

@@ -105,6 +105,12 @@ func disk(free, size string) string {
 	return `limpet_disk_free_bytes{job="l",instance="a"} ` + free + "x20\n" + `limpet_disk_size_bytes{job="l",instance="a"} ` + size + "x20"
 }
 
+// diskWrites returns the histogram of a node that makes 100 writes a minute. fast counts the writes of up to 0.1 s.
+func diskWrites(fast string) string {
+	const bucket = `limpet_disk_write_duration_seconds_bucket{job="l",instance="a",le=`
+	return bucket + `"0.1"} ` + fast + "\n" + bucket + `"0.25"} 0+100x20` + "\n" + bucket + `"+Inf"} 0+100x20`
+}
+
 // keyTraffic returns the starts and evictions of a space of sticky keys, as two nodes report them.
 func keyTraffic(warm, evicted string) (series string) {
 	for _, instance := range []string{"a", "b"} {
@@ -140,6 +146,9 @@ func TestAlertsFireWhenTheyShould(t *testing.T) {
 		"the disk fills up":             {disk("19", "100"), []string{"LimpetDiskLow"}},
 		"the disk is almost full":       {disk("4", "100"), []string{"LimpetDiskLow", "LimpetDiskNearlyFull"}},
 		"the size of a disk is unknown": {disk("0", "0"), nil},
+		"a few writes are slow":         {diskWrites("0+95x20"), nil},
+		"the disk is slow":              {diskWrites("0+50x20"), []string{"LimpetDiskSlow"}},
+		"the disk is slow for a moment": {diskWrites("0+100x18 1800 1800"), nil},
 		"calls are refused all along":   {refusals + "0+10x20", []string{"LimpetWorkRefused"}},
 		"a burst of calls is refused":   {refusals + "0x18 500 500", nil},
 		"there are many elections":      {elections + "50+1x20", []string{"LimpetManyElections"}},
