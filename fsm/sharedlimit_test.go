@@ -288,6 +288,28 @@ func TestChangeStrategyOfSharedLimit(t *testing.T) {
 	verifyReplay(t, b)
 }
 
+// A run and a child are admitted at once, and wait in the same queue of the scheduler. Another workflow takes the shared
+// place, so the run must wait again. The child behind it can still use the place of its parent.
+func TestChildStartsWhenRunBeforeItIsHeldBack(t *testing.T) {
+	b := newTestCluster(t)
+	for name, own := range map[string]int32{"w": 1, "v": 2} {
+		f := oneLimitWorkflow(true, sharedConcurrency(definition.GroupRoundRobin, 2, "'all'"))
+		f.name, f.taskLimits[0] = name, append(f.taskLimits[0], concurrencyLimit(definition.GroupRoundRobin, own, "'all'"))
+		b.registerWorkflowWithLimits(f)
+	}
+	b.registerNamedWorker("one", 10, nil, "w:t0", "v:t0")
+	b.attach("one", "n1")
+	b.triggerWithInput("first", "w", "")
+	b.triggerWithInput("parent", "v", "")
+	b.triggerWithInput("older", "v", "")
+	b.triggerWithInput("newer", "w", "")
+	parent := b.task("parent")
+	b.trigger(&limpetv1.RunSpec{RunId: b.id("child"), Workflow: "w", ParentRunId: string(parent.Run), ParentTaskRunId: string(parent.ID)})
+	b.expectRunStates("WAITS WAITS WAITS", "older", "newer", "child")
+	b.reportTaskRun("completed", "first", -1, "")
+	b.expectRunStates("ASSIGNED WAITS ASSIGNED", "older", "newer", "child")
+}
+
 // For each key, a shared limit never has more assigned runs than it allows. All runs that a worker can run must end at
 // last, even if other runs have no suitable worker.
 func TestSharedLimitInvariants(t *testing.T) {

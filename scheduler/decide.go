@@ -100,12 +100,12 @@ func assignUntilDone(draft *fsm.Draft, shouldStop func() bool) {
 // # Invariants
 //
 //   - A pass is a function of the state and the cursor. It uses no clock, no random numbers and no order of a Go map.
-//   - A zero cursor as the result means that nothing else can be assigned. The pass can miss one case: an assignment
-//     admits a task run at a limit, and holds back others. The next log entry then assigns this task run.
+//   - A zero cursor as the result means that nothing else can be assigned. The pass can miss one case: its assignments
+//     queue one task run, and make a limit hold back another. The next log entry then assigns the queued task run.
 //   - A search that stops at a limit can continue there. Task runs that can't start never hide a task run that can.
 //     Only the searches for loans to other runs than a parent's own children have fixed limits; see break_deadlock.go.
-//   - Workers only get fuller during a pass. The caches below rely on that, so they last for one pass. The exception
-//     is a child that leaves some of its parent's slots free; borrowSlots then asks for another pass.
+//   - Workers only get fuller during a pass. The caches rely on that, so they last for one pass. The exception is a
+//     child that leaves some of its parent's slots free; borrowSlots then clears them, and asks for another pass.
 //
 // A decider belongs to one goroutine and needs no locks.
 type decider struct {
@@ -113,6 +113,16 @@ type decider struct {
 	view          state.View // the state after the commands of the draft
 	addedCommands int
 	budget
+	caches
+	// abandonedRuns contains each run with a task run that found no worker in this call of Decide. The other task runs
+	// with the same requirements were skipped then; see abandonClass.
+	abandonedRuns map[state.RunID]bool
+	// usedWorkers lists the workers to which this call of Decide has tried to assign something.
+	usedWorkers []state.WorkerID
+}
+
+// caches contains the results of searches for workers, which stay valid while workers only get fuller.
+type caches struct {
 	// candidatesByAction caches the groups of equal workers in which a worker has free slots, by tenant and action.
 	// A group without free slots is not checked again. Otherwise, many waiting task runs and many groups of workers
 	// would delay every log entry.
@@ -132,11 +142,6 @@ type decider struct {
 	// missingSlots records, for each group of equal workers, the latest request for slots that none of its workers had
 	// room for. Workers with several types of slots usually have some free ones, so each search would visit them all.
 	missingSlots map[*state.Profile][]definition.Slots
-	// abandonedRuns contains each run with a task run that found no worker in this call of Decide. The other task runs
-	// with the same requirements were skipped then; see abandonClass.
-	abandonedRuns map[state.RunID]bool
-	// usedWorkers lists the workers to which this call of Decide has tried to assign something.
-	usedWorkers []state.WorkerID
 }
 
 // candidatesKey is the key of candidatesByAction. Task runs with the same key can run on the same workers, apart from
@@ -257,8 +262,9 @@ func (d *decider) assignClasses(classes classQueue) {
 			heap.Pop(&classes)
 			continue
 		}
-		// The task runs of a pinned run wait for its worker, and are not part of a class.
-		if _, isPinned := d.view.Pin(t.Run); !isPinned {
+		// An earlier assignment may have removed the task run from its class: by pinning its run, or by taking the last
+		// place at its limit. That says nothing about the rest of the class.
+		if _, isPinned := d.view.Pin(t.Run); !isPinned && t.IsAssignable() {
 			if !d.assignUnpinned(t) {
 				heap.Pop(&classes)
 				d.abandonClass(t)

@@ -173,7 +173,11 @@ func (d *decider) borrowSlots(child, parent *state.TaskRun) bool {
 		return false
 	}
 	if !slices.Equal(d.view.Task(child).Slots, d.view.Task(parent).Slots) {
-		d.incomplete = true // other task runs can use the slots that the child leaves free
+		// Other task runs can use the slots that the child leaves free. They must get them in the usual order, although
+		// this pass has found the worker full for some of them.
+		d.incomplete, d.caches = true, caches{}
+		d.assignParked(w.ID, true, 0)
+		d.assignParked(w.ID, false, 0)
 	}
 	d.assignSiblings(child)
 	return true

@@ -250,3 +250,36 @@ func BenchmarkFullWorkers(b *testing.B) {
 		}
 	}
 }
+
+// A child that needs fewer slots than its parent frees the rest in the middle of a pass, after the pass has found the
+// worker full.
+func TestSlotsThatALoanFreesFollowTheOrder(t *testing.T) {
+	const before = `
+		flow parent NONE t*2
+		flow plain NONE t
+		flow soft SOFT t
+		flow hard HARD t
+		worker other 1 zone=north soft
+		worker one 2 parent plain soft hard
+		run busy soft on=other
+		run p parent
+		settle`
+	checkPlacements(t, before, []placementCase{
+		{
+			"a HARD run before a new run",
+			"run new plain priority=3\nrun h hard on=one\nrun c soft on=one child=p.t",
+			"c.t on one PINNED borrowed, h.t on one PINNED",
+		},
+		{
+			"a SOFT run before a new run",
+			"run new plain priority=3\nrun s soft on=one\nrun c hard on=one child=p.t",
+			"c.t on one PINNED borrowed, s.t on one PINNED",
+		},
+		{
+			"a high priority before a low one",
+			// s looks for another worker before the loan, and finds none. It has the same action as high.
+			"run s soft on=other need=zone:north\nsleep 5s\nrun low plain\nrun high soft priority=3\nrun c hard on=one child=p.t",
+			"c.t on one PINNED borrowed, high.t on one LEAST_LOADED",
+		},
+	})
+}
