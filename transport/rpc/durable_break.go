@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"maps"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -14,6 +15,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 	"github.com/limpet-dev/limpet/transport/request"
 	"github.com/limpet-dev/limpet/transport/session"
 )
@@ -34,6 +36,9 @@ const (
 	waitingPatience = 5 * time.Minute
 	// probeDelay is the time after which the worker has received a frame, so that its status frames show the effect.
 	probeDelay = 500 * time.Millisecond
+	// probePatience is the time in which a worker lists a function again that still waits. Python sends its list every
+	// five seconds, and TypeScript every second.
+	probePatience = 7 * time.Second
 
 	lostStepReason = "its stream of steps broke, and a step may be lost"
 	lostMemoReason = "its stream of steps broke, and the value of a memo may be lost"
@@ -54,6 +59,11 @@ const (
 // A restart is an eviction after which the task is queued at once, so it uses no retry. The next step of an attempt ends
 // the doubt, because these SDKs send a step only when the previous one has its answer. An error frame would end the wait
 // for a lost step sooner, but the task could catch the error and continue with a wrong result.
+//
+// If the worker had asked for the eviction, the unasked answer stops the function without a word. Then the worker no longer
+// lists its waits. A result would remove a wait from the list too, and the function could be computing. So on a worker that
+// is likely to have asked, the attempt gets no result until it is listed again, and is restarted soon otherwise. On other
+// workers, results don't wait for the next list, and the rare stopped function is restarted after silentPatience.
 type streamLife struct {
 	// recording is held while the stream is recorded in the state, which can wait for the cluster. It protects the next
 	// four fields, and is taken before mu.
@@ -81,6 +91,8 @@ type doubt struct {
 	quiet, left time.Duration
 	probed      time.Time // when the worker got the unasked answer to an eviction, or zero
 	waits       bool      // the worker has still listed the attempt as waiting after that answer
+	// isEvictionLikely is true if the worker holds a task that was evicted before, which suggests short ttls or full slots.
+	isEvictionLikely bool
 	// openMemos contains the memos of the attempt whose values have not arrived.
 	openMemos  map[stepPosition]bool
 	restarting bool
@@ -94,6 +106,8 @@ func (d *doubt) restartAt() time.Time {
 	switch {
 	case d.waits:
 		patience = waitingPatience
+	case d.awaitsList():
+		patience = d.probed.Sub(d.since) + probePatience
 	case !d.probed.IsZero():
 		// If the worker had asked for the eviction, it has stopped the function without a word.
 		patience = silentPatience
@@ -103,6 +117,9 @@ func (d *doubt) restartAt() time.Time {
 	}
 	return d.since.Add(patience)
 }
+
+// awaitsList reports whether the attempt's results wait until the worker lists the attempt again.
+func (d *doubt) awaitsList() bool { return d.isEvictionLikely && !d.probed.IsZero() && !d.waits }
 
 // sendKeepAlive repeats the answer to the registration, which all SDKs ignore.
 func (s *durableStream) sendKeepAlive() {
@@ -152,10 +169,16 @@ func (s *durableStream) record() {
 		return
 	}
 	view = s.cfg.Backend.View()
+	wasEvicted := func(id state.TaskRunID) bool {
+		log, ok := view.DurableLog(id)
+		return ok && log.Evictions > 0
+	}
+	isEvictionLikely := slices.ContainsFunc(slices.Collect(maps.Keys(held)), wasEvicted)
 	doubts := map[state.TaskRunID]*doubt{}
 	for id, attempt := range held {
 		if t, ok := view.TaskRun(id); ok {
 			doubts[id] = newDoubt(view, t, attempt)
+			doubts[id].isEvictionLikely = isEvictionLikely
 		}
 	}
 	l.mu.Lock()
@@ -290,20 +313,56 @@ func (s *durableStream) noteStatus(status *compatv1.DurableTaskWorkerStatusReque
 			if !isFirst || answered[task] || !s.isAttemptOver(view, task, count-1) {
 				continue
 			}
+		case !isWaitOrChild(view, e):
+			continue
 		case d.probed.IsZero():
 			d.probed = time.Now()
 		default:
-			// SDKs also list memos, although the task doesn't wait for them.
-			step, ok := view.DurableStep(task, e.GetBranchId(), e.GetNodeId())
-			if ok && step.Kind != state.StepMemo && time.Since(d.probed) >= probeDelay {
-				d.waits = true
-			}
+			d.waits = d.waits || time.Since(d.probed) >= probeDelay
 			continue
 		}
 		answered[task] = true
 		acks = append(acks, &compatv1.DurableTaskEvictionAckResponse{DurableTaskExternalId: string(task), InvocationCount: count})
 	}
 	return acks
+}
+
+// isWaitOrChild reports whether a listed step makes its task wait. SDKs also list memos.
+func isWaitOrChild(view state.View, e *compatv1.DurableTaskAwaitedCompletedEntry) bool {
+	step, ok := view.DurableStep(state.TaskRunID(e.GetDurableTaskExternalId()), e.GetBranchId(), e.GetNodeId())
+	return ok && step.Kind != state.StepMemo
+}
+
+// delaysResults reports whether an attempt gets no results now, because its function may have been stopped.
+func (l *streamLife) delaysResults(i *invocation) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	d := l.doubts[i.task]
+	return d != nil && d.attempt == i.attempt && d.awaitsList()
+}
+
+// recordDeadStepStream is called before the failure of a task run is proposed. When a node dies, SDKs fail the steps
+// without an answer, and report that to another node long before the leader considers the node dead. So if the node of the
+// worker's stream of steps doesn't answer, this node records the end of the stream, and the failure uses no retry. If the
+// stream is still open, its node repairs the record.
+func (d *dispatcherService) recordDeadStepStream(ctx context.Context, id state.TaskRunID) {
+	view := d.cfg.Backend.View()
+	t, ok := view.TaskRun(id)
+	if !ok || !t.Status.Held() || !view.Task(t).Durable {
+		return
+	}
+	w, ok := view.Worker(t.Worker)
+	if !ok || !w.Steps.IsOpenAt(w.Steps.Node) || w.Steps.Node == d.cfg.Backend.Name() {
+		return
+	}
+	status, err := d.cluster.ClusterStatus(ctx, clusterapi.WithoutHashes)
+	isDead := func(n clusterapi.NodeStatus) bool { return n.Name == w.Steps.Node && n.Error != "" }
+	if err != nil || !slices.ContainsFunc(status.Nodes, isDead) {
+		return
+	}
+	detach := &limpetv1.DetachSession{WorkerId: string(w.ID), Session: string(w.Steps.Session), Steps: true}
+	// After an error, the report is still proposed, and gets its own answer.
+	_, _ = d.cluster.Propose(ctx, "record the end of a stream of steps", &limpetv1.Command{Kind: &limpetv1.Command_DetachSession{DetachSession: detach}})
 }
 
 // isAttemptOver reports whether this node knows that an attempt has ended.

@@ -129,6 +129,27 @@ func TestFailureUsesNoRetryWhileStreamOfStepsIsClosed(t *testing.T) {
 	})
 }
 
+// The report arrives at another node, before the leader has noticed that the node of the stream is dead.
+func TestFailureUsesNoRetryIfNodeOfStreamIsDead(t *testing.T) {
+	for name, isDead := range map[string]bool{"a dead node": true, "a live node": false} {
+		t.Run(name, func(t *testing.T) {
+			testkit.AtOnce(t, func(t *testing.T) {
+				w := newDurableWorkerIn(t, transporttest.New(t, transporttest.Config{Nodes: 2}), compat.SDKS_PYTHON)
+				w.breakSteps()
+				w.connectTo(1)
+				a := w.runningTask()
+				w.cluster.Nodes[1].IsUnreachable.Store(isDead)
+				w.tasks.Failed(t, a, "disconnected") // the stream of assignments leads to the first node
+				if isDead {
+					w.wantAttempt(a, 1, state.Queued)
+				} else if got := w.cluster.View().MustTaskRun(state.TaskRunID(a.GetTaskRunExternalId())).Status; got != state.Failed {
+					t.Errorf("the task is %s after a failure with an open stream, want it to fail", got)
+				}
+			})
+		})
+	}
+}
+
 func TestExcusedFailureCountsAsReassignment(t *testing.T) {
 	testkit.Within(t, time.Second, func(t *testing.T) {
 		w := newDurableWorker(t, compat.SDKS_PYTHON)
@@ -263,6 +284,43 @@ func TestLostEvictionIsAnswered(t *testing.T) {
 				}
 				w.wantFrameAfter(c.restart, "evicted 1")
 				w.wantAttempt(a, 1, state.Assigned)
+			})
+		})
+	}
+}
+
+// The wait has ended during the break, so only the worker's next list shows whether the function still exists.
+func TestResultWaitsUntilFunctionIsListedAfterUnaskedEviction(t *testing.T) {
+	for name, stillWaits := range map[string]bool{"the worker had asked": false, "the worker had not asked": true} {
+		t.Run(name, func(t *testing.T) {
+			testkit.Within(t, time.Minute, func(t *testing.T) {
+				w := newDurableWorker(t, compat.SDKS_PYTHON)
+				// The worker holds a task that was evicted before.
+				resumed := w.runningTask()
+				w.sleep(resumed, "1s")
+				w.send(evictFrame(resumed))
+				w.wantFrames("evicted 1")
+				w.cluster.Advance(time.Second)
+				resumed = w.tasks.Next(t)
+				a := w.runningTask()
+				step := w.sleep(a, "2s")
+				w.breakSteps()
+				w.cluster.Advance(3 * time.Second)
+				w.connect()
+				synctest.Wait()
+				w.tasks.Completed(t, resumed, "{}")
+				w.askForResult(step)
+				w.wantFrames("evicted 1")
+				time.Sleep(5 * time.Second)
+				if !stillWaits {
+					w.wantFrameAfter(2*time.Second, "evicted 1")
+					w.wantAttempt(a, 1, state.Assigned)
+					return
+				}
+				w.askForResult(step)
+				w.wantFrames("result 1")
+				time.Sleep(45 * time.Second) // the function computes
+				w.wantAttempt(a, 0, state.Running)
 			})
 		})
 	}

@@ -378,6 +378,9 @@ func (s *durableStream) sendResults(id state.TaskRunID) {
 		// Any caller can name a task in a frame, but only its worker may see its results.
 		return
 	}
+	if s.life.delaysResults(i) {
+		return
+	}
 	due := s.dueResults(view, l, i, w)
 	for k, step := range due {
 		if failure := s.sendResult(i, step, w); failure != "" {

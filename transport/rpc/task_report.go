@@ -226,6 +226,9 @@ func (d *dispatcherService) proposeReport(ctx context.Context, t state.TenantID,
 	if cmd == nil {
 		return nil
 	}
+	if failure := cmd.GetReportFailed(); failure != nil && !failure.GetNoRetry() && failure.RetryAfter == nil {
+		d.recordDeadStepStream(ctx, rep.taskRun)
+	}
 	_, err := d.cluster.Propose(ctx, "report "+rep.kind.String()+" on task run "+string(rep.taskRun), cmd)
 	var refusal *fsm.Refusal
 	if !errors.As(err, &refusal) {

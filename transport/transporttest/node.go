@@ -39,6 +39,8 @@ type Node struct {
 	Connections *netlimit.Pool
 	// CatchUpWaits counts the calls that a real node would delay after its start, until its state has caught up.
 	CatchUpWaits atomic.Int64
+	// IsUnreachable makes the status of the cluster show that this node doesn't answer.
+	IsUnreachable atomic.Bool
 
 	cluster     *Cluster
 	name        state.NodeID
@@ -308,6 +310,9 @@ func (n *Node) ClusterStatus(_ context.Context, detail clusterapi.StatusDetail) 
 			Name: node.name, State: state, Voter: true, Gossip: "alive", Version: "test", Term: 1, Seq: view.Seq(),
 			Workers: len(node.Hub.Sessions()),
 		})
+		if node.IsUnreachable.Load() {
+			out.Nodes[i].State, out.Nodes[i].Error = "unreachable", "connection refused"
+		}
 		if detail == clusterapi.WithHashes {
 			out.Nodes[i].StateHash = fmt.Sprintf("%016x", view.Hash())
 		}
