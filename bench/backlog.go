@@ -3,11 +3,15 @@ package bench
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 
 	"github.com/limpet-dev/limpet/api/compat"
 	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
@@ -286,13 +290,32 @@ func (s *targetSession) startWaitingRunBatch(ctx context.Context, node int, run 
 	for k := from; k < to; k++ {
 		req.Workflows = append(req.Workflows, run(k))
 	}
-	for {
+	return repeatWhileTemporary(ctx, func() error {
 		_, err := s.conns.workflowClient(node).BulkTriggerWorkflow(ctx, req)
+		return err
+	})
+}
+
+var errStillRefused = errors.New("the target refused new runs until the time was over")
+
+// repeatWhileTemporary repeats a trigger until it has no temporary error. If ctx ends after the target has refused the
+// trigger for lack of room, the error wraps errStillRefused and the latest refusal, which names the limit.
+func repeatWhileTemporary(ctx context.Context, trigger func() error) error {
+	var refusal error
+	for {
+		err := trigger()
 		if err == nil || !isTemporary(err) {
 			return err
 		}
-		if !pause(ctx, reportPause) {
-			return ctx.Err()
+		if status.Code(err) == codes.ResourceExhausted {
+			refusal = err
 		}
+		if pause(ctx, reportPause) {
+			continue
+		}
+		if refusal != nil && errors.Is(ctx.Err(), context.DeadlineExceeded) {
+			return fmt.Errorf("%w: %w", errStillRefused, refusal)
+		}
+		return ctx.Err()
 	}
 }

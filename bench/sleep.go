@@ -2,6 +2,7 @@ package bench
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strconv"
@@ -63,8 +64,8 @@ func Sleep(ctx context.Context, o *Options, c Cluster, p SleepPlan) (*Result, er
 	defer cancel()
 	if err := s.startWaitingRuns(starting, 0, p.Tasks, func(k int) *compatv1.TriggerWorkflowRequest {
 		return &compatv1.TriggerWorkflowRequest{Name: flow.name, Input: input(wake.Add(p.Spread / time.Duration(p.Tasks) * time.Duration(k)))}
-	}); err != nil && time.Now().Before(asleepBy) {
-		return nil, fmt.Errorf("start the sleeping tasks: %w", err)
+	}); err != nil && (time.Now().Before(asleepBy) || errors.Is(err, errStillRefused)) {
+		return nil, fmt.Errorf("start the sleeping tasks, of which %d of %d are asleep: %w", z.evicted.Load(), p.Tasks, err)
 	}
 	if !s.awaitCount(ctx, &z.evicted, p.Tasks, asleepBy, "tasks sleep") {
 		return nil, fmt.Errorf("only %d of %d tasks were asleep in time: use a longer --sleep", z.evicted.Load(), p.Tasks)
@@ -158,6 +159,7 @@ func findLeaderBefore(ctx context.Context, c Cluster, at time.Time) (int, error)
 type sleepers struct {
 	streams   map[*worker]*stepStream // doesn't change after connect
 	durations sync.Map                // task run -> duration of its sleep, which must be the same in each attempt
+	running   sync.Map                // contains the attemptKey of each running call of execute
 	delays    Histogram
 
 	evicted, punctual, completed atomic.Int64
@@ -182,6 +184,12 @@ func (z *sleepers) connect(ctx context.Context, pool *workerPool) {
 func (z *sleepers) execute(ctx context.Context, w *worker, a *compat.AssignedAction) bool {
 	nanos, _ := strconv.ParseInt(textAfter(a.GetActionPayload(), `"due":`), 10, 64) // Sleep has written the number
 	id, count, due, s := a.GetTaskRunExternalId(), a.GetDurableTaskInvocationCount(), time.Unix(0, nanos), z.streams[w]
+	// After a broken stream, a node sends an attempt again if it has no report of the start. A second call would take the
+	// answers of the first one, which would then occupy its goroutine forever.
+	if _, isRunning := z.running.LoadOrStore(attemptKey(id, count), nil); isRunning {
+		return false
+	}
+	defer z.running.Delete(attemptKey(id, count))
 	duration, _ := z.durations.LoadOrStore(id, fmt.Sprintf("%dms", max(0, time.Until(due).Milliseconds()+1)))
 	wait := &compatv1.DurableTaskRequest{Message: &compatv1.DurableTaskRequest_WaitFor{WaitFor: &compatv1.DurableTaskWaitForRequest{
 		DurableTaskExternalId: id, InvocationCount: count, WaitForConditions: &compatv1.DurableEventListenerConditions{
