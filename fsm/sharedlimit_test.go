@@ -310,6 +310,58 @@ func TestChildStartsWhenRunBeforeItIsHeldBack(t *testing.T) {
 	b.expectRunStates("ASSIGNED WAITS ASSIGNED", "older", "newer", "child")
 }
 
+// The first run has no place when its grandchild is created. When it has taken the place again, it waits for the grandchild.
+func TestGrandchildGetsExtraPlaceOfAncestorBetweenAttempts(t *testing.T) {
+	b := newTestCluster(t)
+	for _, name := range []string{"w", "v"} {
+		f := oneLimitWorkflow(true, concurrencyLimit(definition.GroupRoundRobin, 1, "'all'"))
+		f.name, f.retries = name, 1
+		b.registerWorkflowWithLimits(f)
+		b.registerNamedWorker("for-"+name, 10, nil, name+":t0")
+		b.attach("for-"+name, "n1")
+	}
+	startChild := func(name, workflow, of string) {
+		parent := b.task(of)
+		b.trigger(&limpetv1.RunSpec{RunId: b.id(name), Workflow: workflow, ParentRunId: string(parent.Run), ParentTaskRunId: string(parent.ID)})
+	}
+	b.triggerWithInput("first", "w", "")
+	startChild("child", "v", "first")
+	b.loseWorker("for-w")
+	startChild("grandchild", "w", "child")
+	b.attach("for-w", "n1")
+	b.expectRunStates("ASSIGNED ASSIGNED ASSIGNED", "first", "child", "grandchild")
+	verifyReplay(t, b)
+}
+
+// limitsFormCycle reports whether parents block each other's children at several limits, like threads that take two locks
+// in opposite orders. No child could start then without exceeding a limit. It returns false if a child waits only because
+// of its own ancestors. held contains the assigned task runs, which all wait for children.
+func limitsFormCycle(v state.View, held []*state.TaskRun) (hasCycle bool) {
+	for child := range v.Runs(false) {
+		t := v.MustTaskRun(child.Tasks[0])
+		if parent, ok := v.TaskRun(child.ParentTaskRun); !ok || !parent.Status.Held() || t.Status != state.Queued {
+			continue
+		}
+		isAncestor := map[state.TaskRunID]bool{}
+		for p, ok := v.TaskRun(child.ParentTaskRun); ok && !p.Status.Final(); p, ok = v.TaskRun(v.MustRun(p.Run).ParentTaskRun) {
+			isAncestor[p.ID] = true
+		}
+		hasOwnLimit := slices.ContainsFunc(v.Task(t).Limits, func(l definition.Limit) bool { return l.Name == "" })
+		hasRival := hasOwnLimit && slices.ContainsFunc(held, func(o *state.TaskRun) bool { return o.Version == t.Version && !isAncestor[o.ID] })
+		siblingHasPlace := false
+		for o := range v.Runs(false) {
+			c, ok := v.Claim(limitstate.RunClaim(o.ID))
+			hasPlace := ok && c.Stage == limitstate.Holding || v.MustTaskRun(o.Tasks[0]).Status.Held()
+			siblingHasPlace = siblingHasPlace || o.ID != child.ID && o.ParentTaskRun == child.ParentTaskRun && hasPlace
+		}
+		if !hasRival && !siblingHasPlace {
+			return false
+		}
+		hasCycle = hasCycle || hasRival
+	}
+	return hasCycle
+}
+
 // For each key, a shared limit never has more assigned runs than it allows. All runs that a worker can run must end at
 // last, even if other runs have no suitable worker.
 func TestSharedLimitInvariants(t *testing.T) {
@@ -388,11 +440,14 @@ func TestSharedLimitInvariants(t *testing.T) {
 			for x := range b.m.Peek().Runs(true) {
 				waits[x.ParentTaskRun] = waits[x.ParentTaskRun] || !x.Status.Final()
 			}
-			held = slices.DeleteFunc(held, func(t *state.TaskRun) bool { return waits[t.ID] })
-			if len(held) == 0 {
-				r.Fatal("all assigned runs wait for children that wait for a place")
+			ending := slices.DeleteFunc(slices.Clone(held), func(t *state.TaskRun) bool { return waits[t.ID] })
+			if len(ending) == 0 {
+				if !limitsFormCycle(b.m.Peek(), held) {
+					r.Fatal("all assigned runs wait for children that wait for a place")
+				}
+				ending = held[:1] // only a timeout ends such a cycle
 			}
-			for _, x := range held {
+			for _, x := range ending {
 				b.apply(reportCommand("completed", string(x.ID), -1, ""))
 			}
 		}

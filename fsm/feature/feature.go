@@ -191,6 +191,8 @@ var (
 
 	// Level 8. No release has it, so new rows belong here.
 
+	// ReturningAncestors lets a new child use the extra place at a limit of an ancestor that is between two attempts.
+	ReturningAncestors = Feature{8, "extra places below ancestors that wait for another attempt"}
 	// ValueHints lets the output of a method describe its values, because all nodes hide that member from HTTP callers.
 	ValueHints = Feature{8, "hints in the results of methods"}
 	// FenceRenewal lets a worker ask for a higher fence for a key that it keeps.

@@ -202,31 +202,44 @@ func (l *Limiter) sortKeys(r *state.Run, c *limitstate.Claim) {
 		if k.Strategy != definition.GroupRoundRobin {
 			continue
 		}
-		if ancestor := l.findAncestorHolder(r, k.Key); ancestor != "" {
+		if ancestor := l.findAncestorHolder(r, k); ancestor != "" {
 			c.Keys[i].Key = limitstate.ChildKey(k.Key, string(ancestor))
 		}
 	}
 	c.SortKeys(func(k limitstate.Key) bool {
-		return k.Strategy != definition.GroupRoundRobin && l.findAncestorHolder(r, k.Key) != ""
+		return k.Strategy != definition.GroupRoundRobin && l.findAncestorHolder(r, k) != ""
 	})
 	l.separateOversizedRequests(c)
 }
 
 // findAncestorHolder returns the claim with which an ancestor of run r holds a place at key while it waits for the end
 // of r. It returns an empty ID if there is no such ancestor.
-func (l *Limiter) findAncestorHolder(r *state.Run, key string) limitstate.ClaimID {
-	s := l.st
+//
+// At a limit that queues runs, an ancestor between two attempts counts too, because it will take its place again. The extra
+// place exists only while the ancestor has one; see [state.View.MaxHolders].
+func (l *Limiter) findAncestorHolder(r *state.Run, at limitstate.Key) limitstate.ClaimID {
+	s, key := l.st, at.Key
+	countsLaterAttempts := at.Strategy == definition.GroupRoundRobin && s.Has(feature.ReturningAncestors)
+	mayWait := func(t *state.TaskRun) bool {
+		return t.Status.Held() || t.Status == state.Evicted || countsLaterAttempts && !t.Status.Final()
+	}
+	hasPlace := func(c *limitstate.Claim) bool {
+		keys := c.Keys[:c.Held]
+		if countsLaterAttempts {
+			keys = c.Keys
+		}
+		return slices.ContainsFunc(keys, func(k limitstate.Key) bool { return limitstate.BaseKey(k.Key) == limitstate.BaseKey(key) })
+	}
 	if r.ParentTaskRun == "" || limitstate.IsRateKey(key) {
 		return ""
 	}
-	isSameLimit := func(k limitstate.Key) bool { return limitstate.BaseKey(k.Key) == limitstate.BaseKey(key) }
 	for range maxAncestors {
 		parent, ok := s.TaskRun(r.ParentTaskRun)
-		if !ok || !parent.Status.Held() && parent.Status != state.Evicted || parent.Tenant != r.Tenant {
+		if !ok || !mayWait(parent) || parent.Tenant != r.Tenant {
 			return ""
 		}
 		for _, id := range []limitstate.ClaimID{limitstate.RunClaim(parent.Run), limitstate.TaskRunClaim(parent.ID)} {
-			if c, ok := s.Claim(id); ok && slices.ContainsFunc(c.Keys[:c.Held], isSameLimit) {
+			if c, ok := s.Claim(id); ok && hasPlace(c) {
 				return id
 			}
 		}
