@@ -1,6 +1,8 @@
 package fsm
 
 import (
+	"slices"
+
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/state"
@@ -28,6 +30,10 @@ func (m *Machine) cancelTasks(c *limpetv1.CancelTasks, why cause.End) (Result, *
 			return Result{}, refuse(CodeNotFound, "external_ids["+itoa(i)+"]", id, cause.CancelledUnknown)
 		}
 		todo = append(todo, t)
+	}
+	// Programs cancel the IDs from a list of runs, so a free run among them is no error.
+	if !c.GetDiscardState() {
+		todo = slices.DeleteFunc(todo, func(t *state.TaskRun) bool { return s.IsGuarded(s.MustRun(t.Run)) })
 	}
 	res := Result{IDs: m.cancelTaskRuns(todo, c.GetChildren(), m.newEndReasonWithText(why, c.GetReason()))}
 	res.Ignored = len(res.IDs) == 0

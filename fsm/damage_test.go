@@ -298,6 +298,7 @@ func damages() []damage {
 		{"revocationsOfTenants", "revocations that lapse"},
 		{"workersOfTenants", "workers of tenants"},
 		{"workersByName", "names of workers"},
+		{"workersByFreeWorkflow", "free workflows of workers"},
 		{"pausedTasks", "paused task runs"},
 		{"bindingsOfWorkers", "bindings of workers"},
 		{"runsOfKeys", "runs with keys"},

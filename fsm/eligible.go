@@ -90,7 +90,7 @@ func checkLease(c candidate) objection {
 }
 
 // checkMode returns an objection if the worker is paused or draining. A draining worker still accepts the tasks of runs
-// that are pinned HARD to it, or whose sticky key it has.
+// that are pinned HARD to it, or whose sticky key it has. drain_children.go has a third case.
 func checkMode(c candidate) objection {
 	switch w := c.worker; {
 	case w.Drained:
@@ -98,7 +98,9 @@ func checkMode(c candidate) objection {
 	case w.Mode == state.ModePaused:
 		return objection{code: cause.WorkerPaused}
 	case w.Mode == state.ModeDraining:
-		if p, ok := c.view.Pin(c.run.ID); !ok || p.Worker != w.ID || p.Strategy != definition.StrategyHard && c.run.Sticky == nil {
+		p, isPinned := c.view.Pin(c.run.ID)
+		belongsHere := isPinned && p.Worker == w.ID && (p.Strategy == definition.StrategyHard || c.run.Sticky != nil)
+		if !belongsHere && !c.isNeededForDrain() {
 			return objection{code: cause.WorkerDraining}
 		}
 	}

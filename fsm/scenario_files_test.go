@@ -192,6 +192,7 @@ func (p *scenarioPlayer) play(verb string, args []string) {
 	case "cancel":
 		p.apply(&limpetv1.Command{Kind: &limpetv1.Command_CancelTasks{CancelTasks: &limpetv1.CancelTasks{
 			TenantId: testTenant, Ids: []string{p.idOf(args[0])}, Children: slices.Contains(args, "children"),
+			DiscardState: slices.Contains(args, "discard-state"),
 		}}})
 	case "release":
 		p.apply(&limpetv1.Command{Kind: &limpetv1.Command_ReleasePin{ReleasePin: &limpetv1.ReleasePin{TenantId: testTenant, RunId: p.id(args[0]), Reason: "test"}}})

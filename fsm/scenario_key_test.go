@@ -16,6 +16,7 @@ import (
 //	set-key WORKFLOW [key=EXPRESSION] [space=S] [strategy=SOFT] [ttl=1m]
 //	release-key SPACE/KEY | drain-keys WORKER UNTIL_IDLE|KEEP | hand-over WORKER | max-keys N
 //	free SPACE/KEY [started|failed]   report about the free run of a key; by default, that it has completed
+//	name-free SPACE/KEY   gives the free run of a key the name "free" | renew-fence RUN.TASK FENCE
 //	? key SPACE/KEY | ? keys WORKER | ? frees | ? gets RUN.TASK
 func (p *scenarioPlayer) playStickyKey(verb string, args []string) bool {
 	p.t.Helper()
@@ -54,13 +55,19 @@ func (p *scenarioPlayer) playStickyKey(verb string, args []string) bool {
 		p.apply(&limpetv1.Command{Kind: &limpetv1.Command_PutTenant{PutTenant: &limpetv1.PutTenant{
 			TenantId: testTenant, Limits: &limpetv1.TenantLimits{StickyKeys: new(int64(atoi(p.t, args[0])))},
 		}}})
-	case "free":
+	case "renew-fence":
+		p.apply(&limpetv1.Command{Kind: &limpetv1.Command_RenewFence{RenewFence: &limpetv1.RenewFence{
+			TenantId: testTenant, TaskRunId: string(p.task(args[0]).ID), Fence: int64(atoi(p.t, args[1])),
+		}}})
+	case "free", "name-free":
 		b, ok := p.m.Peek().Binding(testKeyID(args[0]))
 		if !ok || b.FreeRun == "" {
 			p.t.Fatalf("the key %s has no free run", args[0])
 		}
 		p.names["free"] = string(b.FreeRun)
-		p.apply(reportCommand(append(args[1:], "completed")[0], string(b.FreeRun), -1, ""))
+		if verb == "free" {
+			p.apply(reportCommand(append(args[1:], "completed")[0], string(b.FreeRun), -1, ""))
+		}
 	default:
 		return false
 	}

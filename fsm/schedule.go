@@ -87,6 +87,9 @@ func (m *Machine) planSchedule(tenant state.TenantID, spec *limpetv1.ScheduleSpe
 	if !ok {
 		return nil, refuse(CodeNotFound, "workflow", spec.GetWorkflow(), cause.TriggerUnknown)
 	}
+	if isOnlyForFreeRuns(s.View, w) {
+		return nil, refuse(CodeInvalid, "workflow", spec.GetWorkflow(), cause.FreeWorkflowStarted)
+	}
 	if p := spec.GetPriority(); p < 0 || p > 3 {
 		return nil, refuse(CodeInvalid, "priority", itoa(p), cause.PriorityUnknown)
 	}
@@ -258,7 +261,7 @@ func (m *Machine) startScheduledRun(x *state.Schedule, c *limpetv1.FireSchedule)
 		return "", cause.Unserved, nil
 	}
 	v := s.MustVersion(w.Latest)
-	if len(s.Unserved(v)) > 0 {
+	if len(s.Unserved(v)) > 0 || isOnlyForFreeRuns(s.View, w) {
 		return "", cause.Unserved, nil
 	}
 	if w.Pause.Drops(x) {
@@ -307,6 +310,9 @@ func CheckScheduledRun(s state.View, w *state.Workflow, c *limpetv1.FireSchedule
 	v, given := s.MustVersion(w.Latest), c.GetVerdict()
 	if missing := s.Unserved(v); len(missing) > 0 {
 		return cause.Unserved, refuse(CodeUnsupported, "workflow", v.Name, cause.WorkflowNotServed, strings.Join(missing, ", "))
+	}
+	if isOnlyForFreeRuns(s, w) {
+		return cause.Unserved, refuse(CodeInvalid, "workflow", v.Name, cause.FreeWorkflowStarted)
 	}
 	reader := Machine{st: &state.State{View: s}} // these checks change nothing
 	if _, refusal := reader.idempotencyKey(v, given); refusal != nil && refusal.Code != CodeBusy {

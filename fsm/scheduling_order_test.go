@@ -104,7 +104,7 @@ func TestWorkersWithUsableParkedRuns(t *testing.T) {
 		{"HARD, suspect", "trigger r h desired=one\ndetach one", ""},
 		{"HARD, paused", "trigger r h desired=one\npause one", ""},
 		{"HARD, draining", "trigger r h desired=one\ndrain one", "one"},
-		{"HARD, draining without room", "assign f.a one\ntrigger r h desired=one\ndrain one", ""},
+		{"HARD, draining without room, because its tasks may start children", "assign f.a one\ntrigger r h desired=one\ndrain one", "one"},
 		{"HARD, lost", "trigger r h desired=one\nlose one", ""},
 		{"SOFT, with room", "trigger r s desired=one", "one"},
 		{"SOFT, without room", "assign f.a one\ntrigger r s desired=one", ""},

@@ -10,7 +10,8 @@ import (
 )
 
 // All runs with the same sticky key go to the worker that has the state of the key. A binding ([state.Binding]) names
-// this worker. A run of a bound key has an ordinary pin, so queues, limits and slot loans need no rules for keys.
+// this worker. A run of a bound key has an ordinary pin, so it waits in the queue of this worker like any pinned run.
+// Limits and slot loans have rules of their own for keys: see findAncestorHolder in package limits, and slotloan.go.
 //
 // This file has the life of a binding. sticky_key_trigger.go gives new runs their key, sticky_key_hold.go holds and
 // admits runs, sticky_key_free.go frees keys, and sticky_key_loss.go handles lost workers.
@@ -55,6 +56,7 @@ import (
 //   - Each binding, each process of its worker and each era has a higher fence than the one before. A worker can also
 //     ask for a higher one; see renewFence.
 
+// These constants are part of the log's meaning, so a change needs a new level.
 const (
 	// maxReadyRuns limits the runs of one key that wait for a worker, and not for each other.
 	maxReadyRuns = 1000

@@ -8,6 +8,7 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/definition"
+	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/ids"
 	"github.com/limpet-dev/limpet/fsm/state"
 )
@@ -217,6 +218,28 @@ func freeVersion(s state.View, w *state.Worker, name string) (*state.Version, *R
 		return nil, refuse(CodeInvalid, "free", name, cause.FreeWorkflowUnfit)
 	}
 	return v, nil
+}
+
+// isOnlyForFreeRuns reports whether only the cluster may start runs of a workflow. A worker would take any other run for a
+// free run too, and drop the state of a key that stays. A workflow that declares triggers is written for such runs.
+func isOnlyForFreeRuns(s state.View, flow *state.Workflow) bool {
+	if !s.IsFreeWorkflow(flow) || !s.Has(feature.GuardedFreeRuns) {
+		return false
+	}
+	v := s.MustVersion(flow.Latest)
+	return len(v.EventTriggers)+len(v.Crons) == 0
+}
+
+// checkNoKeysNeed refuses the deletion of a workflow if a worker frees its keys with it, and has keys or can get some.
+func checkNoKeysNeed(s state.View, flow *state.Workflow) *Refusal {
+	w := s.FindWorkerFreeingWith(flow, func(w *state.Worker) bool {
+		host := keyHostOf(w)
+		return !host.isLost || !host.isGone && s.HasBindings(w.ID)
+	})
+	if w == nil || !s.Has(feature.GuardedFreeRuns) {
+		return nil
+	}
+	return refuse(CodeConflict, "workflow", flow.Name, cause.FreeWorkflowNeeded, truncate(w.Name, maxQuotedValue))
 }
 
 // freeRunInput returns the input of a free run as JSON. The fence is a string, as in the metadata of tasks.

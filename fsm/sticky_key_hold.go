@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/limpet-dev/limpet/fsm/definition"
+	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/limitstate"
 	"github.com/limpet-dev/limpet/fsm/state"
 )
@@ -14,15 +15,16 @@ import (
 // While a key is closing or its worker restarts, these runs are held. A run stays with the binding instead, as if it had
 // started, if holding it could block something for ever:
 //
-//   - A started run of the same key waits for it.
-//   - A run waits for it that delays another closing key or a restart; see mayCloseCycle.
+//   - A started run of the same key waits for it. A method never waits for a call of its own key.
+//   - A run waits for it that delays another closing key, a restart or a drain; see mayCloseCycle.
 //   - It has kept its place at a limit through the loss of a worker, and a started run may need this place for a child.
 //   - Only this worker may be able to run it, because a deploy has removed one of its tasks. The older runs of the key
 //     stay too, so that the order is kept.
 //
 // Children don't take older runs along. These could call other closing keys, and keep them open without end.
 
-// maxKeyAncestors limits how many ancestors of a run are checked for their keys and workers.
+// maxKeyAncestors limits how many ancestors of a run are checked for their keys and workers. It is part of the log's
+// meaning, so a change needs a new level.
 const maxKeyAncestors = 16
 
 // joinKey sets the stage of a new or replayed run, which the caller owns and must store. It returns the worker to which
@@ -77,7 +79,13 @@ func isHeldByKey(r *state.Run) bool { return r.Sticky != nil && r.Sticky.Stage =
 
 // waitingAncestors iterates over the unfinished task runs that may wait for the run r, and their runs, the parent first.
 func waitingAncestors(s state.View, r *state.Run) iter.Seq2[*state.TaskRun, *state.Run] {
-	return taskRunAndAncestors(s, r.ParentTaskRun, r.Sticky.ID.Tenant())
+	return func(yield func(*state.TaskRun, *state.Run) bool) {
+		for t, above := range taskRunAndAncestors(s, r.ParentTaskRun, r.Sticky.ID.Tenant()) {
+			if s.CannotWaitFor(t, r) || !yield(t, above) {
+				return
+			}
+		}
+	}
 }
 
 // taskRunAndAncestors iterates over a task run and its ancestors, and their runs, while they are unfinished and belong to
@@ -120,16 +128,19 @@ func mayCloseCycle(s state.View, r *state.Run, b *state.Binding) bool {
 	}
 	waitsForRuns := s.OldestKeyRun(b.ID, state.KeyStarted) != nil || host.restarts && reopensForRuns(b, host)
 	for parent, above := range waitingAncestors(s, r) {
-		if above.FreesKey() && b.FreeRun == "" || waitsForRuns && delaysKeyOrRestart(s, parent, above) {
+		if above.FreesKey() && b.FreeRun == "" || waitsForRuns && delaysKeyOrDrain(s, parent, above) {
 			return true
 		}
 	}
 	return false
 }
 
-// delaysKeyOrRestart reports whether a closing key or a restart waits for the task run t of the run r.
-func delaysKeyOrRestart(s state.View, t *state.TaskRun, r *state.Run) bool {
+// delaysKeyOrDrain reports whether a closing key, a restart or a drain waits for the task run t of the run r.
+func delaysKeyOrDrain(s state.View, t *state.TaskRun, r *state.Run) bool {
 	if w, known := s.Worker(t.Worker); known && keyHostOf(w).restarts || r.FreesKey() {
+		return true
+	}
+	if s.Has(feature.ChildrenInDrain) && isOnDrainingWorker(s, t) {
 		return true
 	}
 	if r.Sticky == nil || r.Sticky.Stage != state.KeyStarted {

@@ -29,7 +29,9 @@ func (m *Machine) planStickyKey(p *runPlan, given *limpetv1.StickyKeyVerdict) *R
 	if b, isBound := s.Binding(p.stickyKey.ID); isBound {
 		p.stickyKey.ID = b.ID // equal texts that share their memory are compared faster
 		w, _ := s.Worker(b.Worker)
-		r := &state.Run{Labels: label.Wishes(p.spec.GetLabels()), Sticky: p.stickyKey, ParentTaskRun: state.TaskRunID(p.spec.GetParentTaskRunId())}
+		r := &state.Run{
+			Version: p.version.ID, Labels: label.Wishes(p.spec.GetLabels()), Sticky: p.stickyKey, ParentTaskRun: state.TaskRunID(p.spec.GetParentTaskRunId()),
+		}
 		if host := keyHostOf(w); !host.isLost && (reopensForRuns(b, host) && host.admitsRuns() || hasStartedAncestor(s.View, r) || mayCloseCycle(s.View, r, b)) {
 			p.version = versionForWorker(s.View, flow, w, r)
 		}

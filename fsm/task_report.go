@@ -105,7 +105,7 @@ func (m *Machine) reportCancelled(c *limpetv1.ReportCancelled) (Result, *Refusal
 	begun.MarkStarted(m.st.Wall())
 	m.st.SetTaskRun(&begun)
 	m.markRunStarted(t.Run)
-	cancel := &limpetv1.CancelTasks{TenantId: c.GetTenantId(), Ids: []string{c.GetTaskRunId()}}
+	cancel := &limpetv1.CancelTasks{TenantId: c.GetTenantId(), Ids: []string{c.GetTaskRunId()}, DiscardState: true}
 	return m.cancelTasks(cancel, cause.CancelledByWorker)
 }
 

@@ -24,9 +24,14 @@ func (m *Machine) handleTaskDeadline(t *state.TaskRun) {
 			return
 		}
 		if now < t.ScheduleBy {
-			if t.Batch != nil && !t.HeldByLimit {
+			switch {
+			case t.Batch != nil && !t.HeldByLimit:
 				m.limits.BatchTimerFired(t)
-			} else {
+			case isDelayedInDrain(t) && s.MustRun(t.Run).ParentTaskRun != "" && s.Has(feature.ChildrenInDrain):
+				next := *t
+				next.Deadline = m.nextDeadline(t)
+				s.SetTaskRun(&next)
+			default:
 				m.endWaitForPinnedWorker(t)
 			}
 			return
@@ -69,9 +74,12 @@ func (m *Machine) extendScheduleTimeout(t *state.TaskRun) {
 
 // nextDeadline returns the next time at which something must happen to a queued task run. This is its schedule timeout,
 // or, if it is earlier, the end of the wait for its batch or for the pinned worker of its SOFT run. The wait for the
-// worker starts when all limits allow the task run to start.
+// worker starts when all limits allow the task run to start. The short delay of drain_children.go comes first.
 func (m *Machine) nextDeadline(t *state.TaskRun) state.Instant {
 	s, deadline := m.st, t.ScheduleBy
+	if until := drainDelayOf(s.View, t); until != 0 {
+		return until
+	}
 	if t.HeldByLimit || t.HeldByKey {
 		return deadline
 	}

@@ -237,6 +237,11 @@ func (b *testCluster) registerWorkflow(name string, sticky limpetv1.Strategy, ta
 		if v := t.opts["key"]; v != "" {
 			def.StickyKey = &limpetv1.StickyKeyDeclaration{Space: "c", Expression: v}
 		}
+		if t.opts["turns"] != "" { // the runs of a key take turns with those of other workflows
+			limit := concurrencyLimit(definition.GroupRoundRobin, 1, "string("+t.opts["key"]+")")
+			limit.Name, limit.TenantScoped = limpetv1.StickyKeyPrefix+"c", true
+			def.Concurrency = []*limpetv1.Concurrency{limit}
+		}
 		if v := t.opts["rate"]; v != "" {
 			td.RateLimits = []*limpetv1.RateLimit{{Key: v, Units: 1}}
 		}

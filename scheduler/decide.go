@@ -77,6 +77,7 @@ func assignUntilDone(draft *fsm.Draft, shouldStop func() bool) {
 //  1. evaluateConditions evaluates cheap expressions, because their results can queue more task runs.
 //  2. assignPinned visits the workers that have parked task runs. These come first, so that new runs can't take the
 //     slots that started runs need. This phase also decides that a SOFT task overflows, or that its pin moves.
+//     It visits draining workers too, for the children of their tasks (drain.go).
 //  3. selectClasses reads the first task run of as many classes as the pass can afford.
 //  4. assignClasses serves these classes in the order of the queue. chooseWorker picks the worker for each task run.
 //     If an assignment pins a run, the other queued task runs of the run are parked, and are tried at once.
@@ -103,7 +104,7 @@ func assignUntilDone(draft *fsm.Draft, shouldStop func() bool) {
 //   - A zero cursor as the result means that nothing else can be assigned. The pass can miss one case: its assignments
 //     queue one task run, and make a limit hold back another. The next log entry then assigns the queued task run.
 //   - A search that stops at a limit can continue there. Task runs that can't start never hide a task run that can.
-//     Only the searches for loans to other runs than a parent's own children have fixed limits; see break_deadlock.go.
+//     Only the searches in break_deadlock.go and drain.go have fixed limits.
 //   - Workers only get fuller during a pass. The caches rely on that, so they last for one pass. The exception is a
 //     child that leaves some of its parent's slots free; borrowSlots then clears them, and asks for another pass.
 //

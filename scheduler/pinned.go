@@ -45,6 +45,7 @@ func (d *decider) assignPinned(at state.CursorPosition) (next state.CursorPositi
 // all is false, and next is the position for the next call.
 func (d *decider) visitWorker(id state.WorkerID, at state.VisitPosition) (next state.VisitPosition, all bool) {
 	d.assignParked(id, true, 0)
+	d.assignChildrenInDrain(id)
 	for ; at.Stage <= stageLenders; at = (state.VisitPosition{Stage: at.Stage + 1}) {
 		switch at.Stage {
 		case stageHardGroups, stageSoftGroups:

@@ -60,20 +60,24 @@ func newRun(c *client) *cobra.Command {
 }
 
 func newCancelRun(c *client) *cobra.Command {
-	var children bool
+	var children, discardsState bool
 	all := &runSelection{}
 	cmd := &cobra.Command{
 		Use: "cancel RUN", Short: "Cancel a run, or all runs that match a filter",
 		Annotations: map[string]string{"id": "RUN"},
 		Example:     "  limpet run cancel 01978f\n  limpet run cancel --workflow train --since 1h",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			if len(args) == 0 {
-				return c.cancelRuns(cmd.Context(), all, children)
+			switch {
+			case len(args) > 0:
+				return c.cancelRun(cmd.Context(), &limpetv1.CancelRunRequest{Id: args[0], Children: children, DiscardState: discardsState})
+			case discardsState:
+				return &exitError{code: exitUsage, err: errors.New("--discard-state needs a RUN, because a filter never selects free runs")}
 			}
-			return c.cancelRun(cmd.Context(), args[0], children)
+			return c.cancelRuns(cmd.Context(), all, children)
 		},
 	}
 	cmd.Flags().BoolVar(&children, "children", false, "also cancel runs that its tasks started (default: setting cancel-children)")
+	cmd.Flags().BoolVar(&discardsState, "discard-state", false, "cancel a free run, so that its sticky key leaves the worker unsaved")
 	all.bind(cmd)
 	return cmd
 }
@@ -348,14 +352,14 @@ func (c *client) warnAboutPin(ctx context.Context, a limpetv1.AdminClient, run s
 	}
 }
 
-func (c *client) cancelRun(ctx context.Context, id string, children bool) error {
+func (c *client) cancelRun(ctx context.Context, req *limpetv1.CancelRunRequest) error {
 	return c.do(ctx, c.timeout, func(ctx context.Context, a limpetv1.AdminClient) error {
-		res, err := a.CancelRun(ctx, &limpetv1.CancelRunRequest{Id: id, Children: children})
+		res, err := a.CancelRun(ctx, req)
 		if err != nil {
 			return err
 		}
 		if len(res.GetTaskRuns()) == 0 && !c.isForPrograms() {
-			return c.printResult(nil, "nothing to cancel: the run has already ended; to see its result, use `%s`", commandWithValue("limpet run get {}", id))
+			return c.printResult(nil, "nothing to cancel: the run has already ended; to see its result, use `%s`", commandWithValue("limpet run get {}", req.GetId()))
 		}
 		return c.printResult(map[string]any{"cancelled": res.GetTaskRuns()}, "cancelled %d task run(s)", len(res.GetTaskRuns()))
 	})

@@ -58,8 +58,7 @@ func cancellableStatuses() []string { return []string{"queued", "running"} }
 // all statuses in one call: with one call for each status, a run that changes its status in between would be returned twice.
 func (b *runSelection) selectUnfinishedRuns(ctx context.Context, a limpetv1.AdminClient) (runs []*limpetv1.RunInfo, more bool, err error) {
 	f := b.runFilter
-	// Cancelling a free run would lose the state of the key whose runs the user means.
-	f.withoutFreeRuns = f.key != ""
+	f.withoutFreeRuns = true // the keys would leave their workers unsaved
 	if f.status == "" {
 		f.status = strings.Join(cancellableStatuses(), ",")
 	}

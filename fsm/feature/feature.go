@@ -197,6 +197,13 @@ var (
 	ValueHints = Feature{8, "hints in the results of methods"}
 	// FenceRenewal lets a worker ask for a higher fence for a key that it keeps.
 	FenceRenewal = Feature{8, "new fences after a failed save"}
+	// GuardedFreeRuns keeps cancellations, pauses and deletions of workflows from reaching free runs by accident, and refuses
+	// other runs of free workflows.
+	GuardedFreeRuns = Feature{8, "guarded free runs"}
+	// OwnCallsInOrder puts a call at the end of its key's line if a method of the same key has started it.
+	OwnCallsInOrder = Feature{8, "the order of calls that a key starts for itself"}
+	// ChildrenInDrain lets a draining worker accept the children of its own tasks, if no other worker can run them.
+	ChildrenInDrain = Feature{8, "child runs on draining workers"}
 
 	// Unsupported stands for options of workflows that no level of this build has.
 	Unsupported = Feature{math.MaxInt, "unsupported options"}

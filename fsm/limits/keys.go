@@ -233,9 +233,10 @@ func (l *Limiter) findAncestorHolder(r *state.Run, at limitstate.Key) limitstate
 	if r.ParentTaskRun == "" || limitstate.IsRateKey(key) {
 		return ""
 	}
+	child := r
 	for range maxAncestors {
-		parent, ok := s.TaskRun(r.ParentTaskRun)
-		if !ok || !mayWait(parent) || parent.Tenant != r.Tenant {
+		parent, ok := s.TaskRun(child.ParentTaskRun)
+		if !ok || !mayWait(parent) || parent.Tenant != r.Tenant || s.CannotWaitFor(parent, r) {
 			return ""
 		}
 		for _, id := range []limitstate.ClaimID{limitstate.RunClaim(parent.Run), limitstate.TaskRunClaim(parent.ID)} {
@@ -243,7 +244,7 @@ func (l *Limiter) findAncestorHolder(r *state.Run, at limitstate.Key) limitstate
 				return id
 			}
 		}
-		r = s.MustRun(parent.Run)
+		child = s.MustRun(parent.Run)
 	}
 	return ""
 }

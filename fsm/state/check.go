@@ -170,7 +170,7 @@ func (c *checker) checkTenants() {
 		used[v.Tenant] = used[v.Tenant].plus(Usage{DefinitionBytes: v.Cost()})
 		return true
 	})
-	workers := 0
+	workers, freeWorkflows := 0, 0
 	tablesOf(s).workers.Scan(func(id WorkerID, w *Worker) bool {
 		u := used[w.Tenant]
 		u.Workers, u.WorkerBytes = u.Workers+1, u.WorkerBytes+w.tenantCost()
@@ -178,8 +178,15 @@ func (c *checker) checkTenants() {
 		workers++
 		checkWorkerIndexed(c, w, "workersOfTenants", tablesOf(s).workersOfTenants, tenantWorkerKey{w.Tenant, id})
 		checkWorkerIndexed(c, w, "workersByName", tablesOf(s).workersByName, w.nameKey())
+		for _, k := range w.freeWorkflowKeys() {
+			freeWorkflows++
+			checkWorkerIndexed(c, w, "workersByFreeWorkflow", tablesOf(s).workersByFreeWorkflow, k)
+		}
 		return true
 	})
+	if freeWorkflows != tablesOf(s).workersByFreeWorkflow.Len() {
+		c.addProblem("indexes: free workflows of workers %d/%d (true/indexed)", freeWorkflows, tablesOf(s).workersByFreeWorkflow.Len())
+	}
 	if workers != tablesOf(s).workersByName.Len() {
 		c.addProblem("indexes: names of workers %d/%d (true/indexed)", workers, tablesOf(s).workersByName.Len())
 	}

@@ -82,6 +82,18 @@ func (v View) CountChildRuns(parent TaskRunID) (n int) {
 	return n
 }
 
+// NewestChildRuns returns up to limit runs that a task run has started. They are ordered by ID, the highest first, and an ID
+// begins with its time.
+func (v View) NewestChildRuns(parent TaskRunID, limit int) (out []*Run) {
+	tablesOf(v).childRuns.Descend(childRunKey{parent: parent + "\x00"}, func(k childRunKey) bool {
+		if k.parent == parent {
+			out = append(out, v.MustRun(k.run))
+		}
+		return k.parent == parent && len(out) < limit
+	})
+	return out
+}
+
 // SpawnedTaskRuns returns the task runs of all runs that a task run has spawned.
 func (v View) SpawnedTaskRuns(parent TaskRunID) []*TaskRun {
 	var out []*TaskRun

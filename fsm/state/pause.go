@@ -48,11 +48,15 @@ func (p *Pause) Drops(x *Schedule) bool {
 	return x.Cron != "" && p.DropCrons || x.Cron == "" && p.DropScheduled
 }
 
-// PauseOf returns the pause of the workflow that a task run belongs to, or nil if the workflow is not paused.
+// PauseOf returns the pause of the workflow that a task run belongs to, or nil if the workflow is not paused. A pause
+// doesn't apply to free runs, because a drain would end without them.
 //
 //go:noinline
 func (v View) PauseOf(t *TaskRun) *Pause {
 	if tablesOf(v).pausedWorkflows == 0 {
+		return nil
+	}
+	if r, ok := v.Run(t.Run); ok && v.IsGuarded(r) {
 		return nil
 	}
 	if version, ok := v.Version(t.Version); ok {

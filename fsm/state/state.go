@@ -74,52 +74,54 @@ type tables struct {
 	timers               table.Index[Timer]
 	workersByIdentity    table.Map[string, WorkerID]
 	workersOfTenants     table.Index[tenantWorkerKey] // workers by tenant
-	workersByName        table.Index[workerNameKey]
-	heldTasks            table.Index[heldTaskKey]
-	pinnedRuns           table.Index[pinKey]
-	waiting              table.Index[classQueueKey]
-	servedHeads          table.Index[classQueueKey]  // the first task run of each class that a connected worker may be able to run
-	unservedHeads        table.Index[classQueueKey]  // the first task run of each other class
-	unservedClasses      table.Index[actionClassKey] // these other classes, by action
-	parked               table.Index[parkedTaskKey]
-	parkedGroups         table.Index[parkedGroupKey] // only for workers with a long queue
-	affectedByLoss       table.Index[parkedTaskKey]  // task runs of HARD runs that fail or lose their pin if the pinned worker is lost
-	parkedCounts         table.Map[WorkerID, parkedTaskCounts]
-	workersToVisit       table.Map[WorkerID, struct{}]
-	profiles             table.Map[profileKey, *Profile]
-	profilesByAction     table.Index[profileActionKey]
-	freeWorkers          table.Index[freeWorkerKey]
-	slotBorrowers        table.Index[slotBorrowerKey]
-	lenders              table.Index[heldTaskKey] // see lender.go
-	keyBorrowerCounts    table.Map[WorkerID, int] // number of entries in slotBorrowers whose runs use a sticky key
-	eventConditions      table.Index[eventConditionKey]
-	stepEvents           table.Index[stepEventKey] // events that durable tasks wait for
-	stepsOfChildren      table.Index[childStepKey] // steps of durable tasks that wait for the end of a run
-	endedSteps           table.Index[endedStepKey] // waits and child runs of durable tasks, in the order in which they ended
-	mailboxWaits         table.Index[waitKey]      // open waits that read a mailbox
-	receipts             table.Index[receiptKey]   // events that waits have received
-	eventsOfGroups       table.Index[groupMember]  // events with a scope, by tenant, by key and by scope
-	eventGroups          table.Index[groupSize]    // sizes of these groups
-	eventGroupsBySize    table.Index[groupSize]
-	unscopedEvents       table.Index[tenantEventKey] // events without a scope, by tenant
-	eventAge             table.Map[Seq, string]
-	eventsOfTenants      table.Index[tenantEventKey] // events by tenant
-	outputBytesOfRuns    table.Map[RunID, int]       // total size of a run's log lines and streamed output
-	runsOfVersions       table.Map[VersionID, int]
-	usage                table.Map[TenantID, Usage]
-	idleVersions         table.Index[timedObjectKey] // unused versions, oldest first
-	versionsByDefinition table.Index[definitionKey]
-	eventTriggers        table.Index[eventTriggerKey]
-	sharedLimits         table.Index[sharedLimitKey]
-	dueSchedules         table.Index[dueScheduleKey]      // schedules that will fire
-	schedulesOfWorkflows table.Index[workflowScheduleKey] // schedules by workflow
-	firedSchedules       table.Index[firedScheduleKey]
-	expiringKeyHolds     table.Index[timedObjectKey]          // idempotency keys, by expiry
-	claimEntries         table.Index[claimIndexEntry]         // requests of runs for places at limits, by limit, queue or worker
-	claimCounts          table.Map[string, limitstate.Counts] // number of runs and task runs at each key of a limit
-	filtersOfWorkflows   table.Index[filterKey]               // filters by workflow
-	pausedTasks          table.Index[pausedKey]               // task runs that wait for the end of a pause
-	batches              *limitstate.Batches                  // nil if no task run waits for a batch or is in one
+	// workersByFreeWorkflow has the folded name of a workflow in place of the worker's name.
+	workersByFreeWorkflow table.Index[workerNameKey]
+	workersByName         table.Index[workerNameKey]
+	heldTasks             table.Index[heldTaskKey]
+	pinnedRuns            table.Index[pinKey]
+	waiting               table.Index[classQueueKey]
+	servedHeads           table.Index[classQueueKey]  // the first task run of each class that a connected worker may be able to run
+	unservedHeads         table.Index[classQueueKey]  // the first task run of each other class
+	unservedClasses       table.Index[actionClassKey] // these other classes, by action
+	parked                table.Index[parkedTaskKey]
+	parkedGroups          table.Index[parkedGroupKey] // only for workers with a long queue
+	affectedByLoss        table.Index[parkedTaskKey]  // task runs of HARD runs that fail or lose their pin if the pinned worker is lost
+	parkedCounts          table.Map[WorkerID, parkedTaskCounts]
+	workersToVisit        table.Map[WorkerID, struct{}]
+	profiles              table.Map[profileKey, *Profile]
+	profilesByAction      table.Index[profileActionKey]
+	freeWorkers           table.Index[freeWorkerKey]
+	slotBorrowers         table.Index[slotBorrowerKey]
+	lenders               table.Index[heldTaskKey] // see lender.go
+	keyBorrowerCounts     table.Map[WorkerID, int] // number of entries in slotBorrowers whose runs use a sticky key
+	eventConditions       table.Index[eventConditionKey]
+	stepEvents            table.Index[stepEventKey] // events that durable tasks wait for
+	stepsOfChildren       table.Index[childStepKey] // steps of durable tasks that wait for the end of a run
+	endedSteps            table.Index[endedStepKey] // waits and child runs of durable tasks, in the order in which they ended
+	mailboxWaits          table.Index[waitKey]      // open waits that read a mailbox
+	receipts              table.Index[receiptKey]   // events that waits have received
+	eventsOfGroups        table.Index[groupMember]  // events with a scope, by tenant, by key and by scope
+	eventGroups           table.Index[groupSize]    // sizes of these groups
+	eventGroupsBySize     table.Index[groupSize]
+	unscopedEvents        table.Index[tenantEventKey] // events without a scope, by tenant
+	eventAge              table.Map[Seq, string]
+	eventsOfTenants       table.Index[tenantEventKey] // events by tenant
+	outputBytesOfRuns     table.Map[RunID, int]       // total size of a run's log lines and streamed output
+	runsOfVersions        table.Map[VersionID, int]
+	usage                 table.Map[TenantID, Usage]
+	idleVersions          table.Index[timedObjectKey] // unused versions, oldest first
+	versionsByDefinition  table.Index[definitionKey]
+	eventTriggers         table.Index[eventTriggerKey]
+	sharedLimits          table.Index[sharedLimitKey]
+	dueSchedules          table.Index[dueScheduleKey]      // schedules that will fire
+	schedulesOfWorkflows  table.Index[workflowScheduleKey] // schedules by workflow
+	firedSchedules        table.Index[firedScheduleKey]
+	expiringKeyHolds      table.Index[timedObjectKey]          // idempotency keys, by expiry
+	claimEntries          table.Index[claimIndexEntry]         // requests of runs for places at limits, by limit, queue or worker
+	claimCounts           table.Map[string, limitstate.Counts] // number of runs and task runs at each key of a limit
+	filtersOfWorkflows    table.Index[filterKey]               // filters by workflow
+	pausedTasks           table.Index[pausedKey]               // task runs that wait for the end of a pause
+	batches               *limitstate.Batches                  // nil if no task run waits for a batch or is in one
 	// These are total sizes in bytes. payloadBytes is for the data of all runs, liveBytes for the data of unfinished
 	// runs, and outputBytes for log lines and streamed output.
 	eventBytes, payloadBytes, liveBytes, outputBytes, definitionBytes, workerBytes, scheduleBytes, holdBytes, filterBytes int

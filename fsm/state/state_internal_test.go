@@ -19,7 +19,7 @@ func TestWorkersThatNeedAttention(t *testing.T) {
 	}{
 		{LeaseLive, ModeActive, false, "++++", "--++"},
 		{LeaseLive, ModePaused, false, "-++-", "-++-"},
-		{LeaseLive, ModeDraining, false, "++++", "-+++"},
+		{LeaseLive, ModeDraining, false, "++++", "++++"},
 		{LeaseLive, ModeDraining, true, "-+++", "-+++"},
 		{LeaseSuspect, ModeActive, false, "----", "----"},
 		{LeaseSuspect, ModePaused, false, "-++-", "-++-"},

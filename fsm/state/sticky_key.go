@@ -9,7 +9,9 @@ import (
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/definition"
+	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/state/codec"
+	"github.com/limpet-dev/limpet/internal/naming"
 )
 
 // This file contains the sticky keys of runs, and binding.go their workers. fsm/sticky_key.go explains the rules.
@@ -180,6 +182,55 @@ func (w *Worker) HasStateInMemory() bool {
 		return isForKeys && w.KeyOptions(space).InMemory
 	})
 }
+
+// freeWorkflows returns the names of the workflows that free the worker's sticky keys.
+func (w *Worker) freeWorkflows() (names []string) {
+	for i := range w.Labels {
+		if space, isForKeys := strings.CutPrefix(w.Labels[i].Key, limpetv1.StickyKeyPrefix); isForKeys && w.KeyOptions(space).Free != "" {
+			names = append(names, w.KeyOptions(space).Free)
+		}
+	}
+	return names
+}
+
+// freeWorkflowKeys returns the worker's entries in the index workersByFreeWorkflow.
+func (w *Worker) freeWorkflowKeys() (keys []workerNameKey) {
+	for _, name := range w.freeWorkflows() {
+		if k := (workerNameKey{w.Tenant, naming.Fold(name), w.ID}); !slices.Contains(keys, k) {
+			keys = append(keys, k)
+		}
+	}
+	return keys
+}
+
+// FindWorkerFreeingWith returns a worker, perhaps a lost one, that frees sticky keys with a workflow, and for which matches is
+// true. It returns nil if there is none.
+//
+//go:noinline
+func (v View) FindWorkerFreeingWith(flow *Workflow, matches func(*Worker) bool) *Worker {
+	isFlow := func(name string) bool {
+		named, ok := v.Workflow(flow.Tenant, name)
+		return ok && named.ID == flow.ID
+	}
+	for at := (workerNameKey{tenant: flow.Tenant, name: naming.Fold(flow.Name)}); ; {
+		k, ok := tablesOf(v).workersByFreeWorkflow.First(at)
+		if !ok || k.tenant != at.tenant || k.name != at.name {
+			return nil
+		}
+		if w := v.MustWorker(k.worker); matches(w) && slices.ContainsFunc(w.freeWorkflows(), isFlow) {
+			return w
+		}
+		at.worker = k.worker + "\x00"
+	}
+}
+
+// IsFreeWorkflow reports whether any worker frees sticky keys with a workflow.
+func (v View) IsFreeWorkflow(flow *Workflow) bool {
+	return v.FindWorkerFreeingWith(flow, func(*Worker) bool { return true }) != nil
+}
+
+// IsGuarded reports whether r is a free run that pauses and ordinary cancellations don't reach.
+func (v View) IsGuarded(r *Run) bool { return r.FreesKey() && v.Has(feature.GuardedFreeRuns) }
 
 // keyRunEntry orders unfinished runs by their key, by their stage, and then the oldest first.
 type keyRunEntry struct {

@@ -432,6 +432,9 @@ func (s *State) indexWorker(w *Worker) {
 	if w.Lease.State == LeaseLost && !s.HasPins(w.ID, definition.StrategySoft) {
 		tablesOf(s.View).lostWorkers.Set(timedObjectKey{w.deleteAt(), string(w.ID)})
 	}
+	for _, k := range w.freeWorkflowKeys() {
+		tablesOf(s.View).workersByFreeWorkflow.Set(k)
+	}
 	s.setTimer(WorkerTimer, w.nextTimer(), string(w.ID))
 	s.updateSchedulerAttention(w)
 }
@@ -440,6 +443,9 @@ func (s *State) unindexWorker(w *Worker) {
 	tablesOf(s.View).freeWorkers.Delete(w.freeKey())
 	if w.Lease.State == LeaseLost {
 		tablesOf(s.View).lostWorkers.Delete(timedObjectKey{w.deleteAt(), string(w.ID)})
+	}
+	for _, k := range w.freeWorkflowKeys() {
+		tablesOf(s.View).workersByFreeWorkflow.Delete(k)
 	}
 	s.stopTimer(WorkerTimer, w.nextTimer(), string(w.ID))
 }
@@ -455,6 +461,9 @@ func (s *State) updateSchedulerAttention(w *Worker) {
 }
 
 func (v View) needsSchedulerAttention(w *Worker) bool {
+	if w.Mode == ModeDraining && w.Lease.State == LeaseLive && !w.Drained {
+		return true // its tasks may start children that only this worker can run
+	}
 	if tablesOf(v).parkedCounts.Len()+tablesOf(v).slotBorrowers.Len() == 0 {
 		return false
 	}
@@ -467,7 +476,7 @@ func (v View) needsSchedulerAttention(w *Worker) bool {
 	switch soft := n.byQueue[parkSoft] + n.byQueue[parkOverflow]; {
 	case n.total() == 0:
 	case w.Unavailable():
-		look = soft > 0 || (n.byQueue[parkHard] > 0 && w.Lease.State == LeaseLive && w.Mode == ModeDraining && !w.Drained && w.mayFitParked(n))
+		look = soft > 0
 	case w.Lease.State == LeaseLive:
 		look = w.mayFitParked(n) || n.byQueue[parkOverflow] > 0
 	}

@@ -8,7 +8,9 @@ import (
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
+	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/ids"
+	"github.com/limpet-dev/limpet/fsm/refusal"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/clusterapi"
 	"github.com/limpet-dev/limpet/internal/cpubudget"
@@ -237,8 +239,12 @@ func (s *Service) CancelRun(ctx context.Context, r *limpetv1.CancelRunRequest) (
 	if err != nil {
 		return nil, err
 	}
+	if run.FreesKey() && !run.Status.Final() && !r.GetDiscardState() {
+		return nil, refusal.New(fsm.CodeConflict, "id", string(run.ID), cause.Because(cause.FreeRunNotCancelled, run.Sticky.ID.Name()))
+	}
 	res, err := s.calls.Propose(ctx, "cancel the run", &limpetv1.Command{Kind: &limpetv1.Command_CancelTasks{CancelTasks: &limpetv1.CancelTasks{
 		TenantId: string(tenant), Ids: []string{string(run.ID)}, Reason: "cancelled by an operator", Actor: call.CallerActor(ctx), Children: r.GetChildren(),
+		DiscardState: r.GetDiscardState(),
 	}}})
 	if err != nil {
 		return nil, err

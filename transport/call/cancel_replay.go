@@ -39,6 +39,7 @@ func (d *Cluster) CancelTasks(ctx context.Context, t state.TenantID, actor strin
 		}
 		ids = append(ids, more...)
 	}
+	defer d.warnAboutFreeRuns(ctx, t, ids)
 	out := []string{}
 	for at, batch := range splitIntoBatches(d.Backend.View(), ids) {
 		res, err := d.Propose(request.WithPart(ctx, batch), "cancel", &limpetv1.Command{Kind: &limpetv1.Command_CancelTasks{CancelTasks: &limpetv1.CancelTasks{
@@ -50,6 +51,21 @@ func (d *Cluster) CancelTasks(ctx context.Context, t state.TenantID, actor strin
 		out = append(out, res.IDs...)
 	}
 	return out, nil
+}
+
+// warnAboutFreeRuns warns if a cancellation has left out free runs.
+func (d *Cluster) warnAboutFreeRuns(ctx context.Context, t state.TenantID, ids []string) {
+	view := d.Backend.View()
+	for _, id := range ids {
+		run := state.RunID(id)
+		if task, ok := view.TaskRun(state.TaskRunID(id)); ok {
+			run = task.Run
+		}
+		if r, ok := view.Run(run); ok && r.Tenant == t && view.IsGuarded(r) && !r.Status.Final() {
+			d.Warn(ctx, fmt.Sprintf("free runs were not cancelled, because they save the state of sticky keys; for example, run %s saves %q", r.ID, r.Sticky.ID.Name()))
+			return
+		}
+	}
 }
 
 // maxPastRunsPerReplay limits how many runs the filter of one call can select in the history. The call doesn't pace them.

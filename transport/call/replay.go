@@ -26,6 +26,7 @@ const (
 	NoteNewVersion      = "NEW_VERSION"
 	NoteRestarted       = "RESTARTED"
 	NoteChildrenUnknown = "CHILDREN_UNKNOWN"
+	NoteCallRepeated    = "CALL_REPEATED"
 	NoteChildRun        = "CHILD_RUN"
 )
 
@@ -289,6 +290,9 @@ func (r *Replay) addRun(b *replayBatch, p *fsm.ReplayPlan) {
 		addNote(&out.Notes, NoteRestarted, id, say.Reason(*p.StateGone)+", so it starts from the first task")
 	case p.StateGone != nil:
 		addNote(&out.Notes, p.StateGone.Code.Name(), id, say.Reason(*p.StateGone)+"; it continues without this state")
+	}
+	if b.view.MustVersion(run.Version).IsMethod() && run.StartedWall != 0 {
+		addNote(&out.Notes, NoteCallRepeated, id, "the call has started before, and may have had an effect; it takes effect again unless it is the key's last_call")
 	}
 	if p.MayRepeatChildren {
 		addNote(&out.Notes, NoteChildrenUnknown, id, "an earlier release has stored the run without its child runs; if a failed task has started any, it starts new ones")

@@ -2,11 +2,13 @@ package call
 
 import (
 	"context"
+	"fmt"
 	"strings"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/cause"
+	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/refusal"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/input"
@@ -42,12 +44,15 @@ func (d *Cluster) PauseWorkflow(ctx context.Context, t state.TenantID, c *limpet
 	if err != nil {
 		return nil, err
 	}
-	_, w, ok, err := Find(ctx, d, func(v state.View) (*state.Workflow, bool) { return v.WorkflowByID(state.WorkflowID(res.IDs[0])) })
+	view, w, ok, err := Find(ctx, d, func(v state.View) (*state.Workflow, bool) { return v.WorkflowByID(state.WorkflowID(res.IDs[0])) })
 	if err == nil && !ok { // the workflow was deleted in the meantime
 		err = refusal.New(fsm.CodeNotFound, "workflow", c.GetWorkflow(), cause.Because(cause.WorkflowUnknown))
 	}
 	if err != nil {
 		return nil, err
+	}
+	if c.GetPaused() && view.IsFreeWorkflow(w) && view.Has(feature.GuardedFreeRuns) {
+		d.Warn(ctx, fmt.Sprintf("the pause doesn't stop the free runs of workflow %q, because they save the state of sticky keys", w.Name))
 	}
 	return w, nil
 }

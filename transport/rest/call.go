@@ -36,9 +36,7 @@ const (
 	idempotencyHeader = "Idempotency-Key"
 	maxIdempotencyTTL = 7 * 24 * time.Hour
 
-	// methodKeyExpression is the expression for the sticky key of every method.
-	methodKeyExpression = "input.key"
-	callRoutesHint      = "use POST /api/v1/call/CLASS/KEY/METHOD with an escaped key, POST /api/v1/call/WORKFLOW, or GET /api/v1/calls/RUN"
+	callRoutesHint = "use POST /api/v1/call/CLASS/KEY/METHOD with an escaped key, POST /api/v1/call/WORKFLOW, or GET /api/v1/calls/RUN"
 	// maxNamesInHint limits how many methods an error lists.
 	maxNamesInHint = 20
 )
@@ -154,7 +152,7 @@ func (s *server) listNodeAddresses(*http.Request, state.TenantID) (any, error) {
 
 // isMethod reports whether a version of a workflow is a method of a stateful class.
 func isMethod(v *state.Version) bool {
-	return v.KeyExpression == methodKeyExpression && len(v.Tasks) == 1 && strings.HasPrefix(strings.ToLower(v.Name), strings.ToLower(v.KeySpace)+".")
+	return v.KeyExpression == state.MethodKeyExpression && len(v.Tasks) == 1 && strings.HasPrefix(strings.ToLower(v.Name), strings.ToLower(v.KeySpace)+".")
 }
 
 // methodInput returns the input of the run for a call of a method. An empty body means that there is no argument, so

@@ -19,7 +19,8 @@ import (
 )
 
 // The published SDKs have no option for sticky keys, so a workflow declares its key with a shared concurrency limit
-// named limpet.key.SPACE. The state machine must not read this name, because older builds apply the same log.
+// named limpet.key.SPACE. The node turns this limit into the field sticky_key, from which the state machine takes the key.
+// The limit stays in the definition, and lets the runs of a key take turns.
 
 func isKeyLimit(l *limpetv1.Concurrency) bool {
 	return strings.HasPrefix(l.GetName(), limpetv1.StickyKeyPrefix)

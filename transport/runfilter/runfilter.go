@@ -291,7 +291,7 @@ func (f *Filter) TaskRuns(ctx context.Context, v state.View) iter.Seq2[*state.Ru
 
 // ToCancel returns the ids of the matching runs that have not ended, newest first.
 func (f *Filter) ToCancel(ctx context.Context, v state.View) ([]string, error) {
-	return f.matchingIDs(ctx, v, func(r *state.Run) bool { return !r.Status.Final() })
+	return f.matchingIDs(ctx, v, func(r *state.Run) bool { return !r.Status.Final() && !r.FreesKey() })
 }
 
 // ToReplay returns the ids of the matching runs that have ended, newest first. If the filter contains statuses, it also

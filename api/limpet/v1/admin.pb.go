@@ -4452,7 +4452,9 @@ type CancelRunRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Id    string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
 	// Also cancel the runs that its tasks have started, regardless of the setting cancel-children.
-	Children      bool `protobuf:"varint,2,opt,name=children,proto3" json:"children,omitempty"`
+	Children bool `protobuf:"varint,2,opt,name=children,proto3" json:"children,omitempty"`
+	// Needed for the free run of a sticky key. The key then leaves its worker without being saved.
+	DiscardState  bool `protobuf:"varint,3,opt,name=discard_state,json=discardState,proto3" json:"discard_state,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4497,6 +4499,13 @@ func (x *CancelRunRequest) GetId() string {
 func (x *CancelRunRequest) GetChildren() bool {
 	if x != nil {
 		return x.Children
+	}
+	return false
+}
+
+func (x *CancelRunRequest) GetDiscardState() bool {
+	if x != nil {
+		return x.DiscardState
 	}
 	return false
 }
@@ -10857,10 +10866,11 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\bpriority\x18\x04 \x01(\x05R\bpriority\x12%\n" +
 	"\x0edesired_worker\x18\x05 \x01(\tR\rdesiredWorker\"$\n" +
 	"\x12TriggerRunResponse\x12\x0e\n" +
-	"\x02id\x18\x01 \x01(\tR\x02id\">\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\"c\n" +
 	"\x10CancelRunRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1a\n" +
-	"\bchildren\x18\x02 \x01(\bR\bchildren\"0\n" +
+	"\bchildren\x18\x02 \x01(\bR\bchildren\x12#\n" +
+	"\rdiscard_state\x18\x03 \x01(\bR\fdiscardState\"0\n" +
 	"\x11CancelRunResponse\x12\x1b\n" +
 	"\ttask_runs\x18\x01 \x03(\tR\btaskRuns\"S\n" +
 	"\x10ReplayRunRequest\x12\x0e\n" +

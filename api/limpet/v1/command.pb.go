@@ -6228,7 +6228,9 @@ type CancelTasks struct {
 	// Operator who did it, for the audit log; empty if it was not an operator.
 	Actor string `protobuf:"bytes,4,opt,name=actor,proto3" json:"actor,omitempty"`
 	// Also cancel the runs that the tasks have started, regardless of the setting cancel-children.
-	Children      bool `protobuf:"varint,5,opt,name=children,proto3" json:"children,omitempty"`
+	Children bool `protobuf:"varint,5,opt,name=children,proto3" json:"children,omitempty"`
+	// Also cancel free runs, whose keys then leave their workers unsaved. Since level 8; earlier levels always do.
+	DiscardState  bool `protobuf:"varint,6,opt,name=discard_state,json=discardState,proto3" json:"discard_state,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6294,6 +6296,13 @@ func (x *CancelTasks) GetActor() string {
 func (x *CancelTasks) GetChildren() bool {
 	if x != nil {
 		return x.Children
+	}
+	return false
+}
+
+func (x *CancelTasks) GetDiscardState() bool {
+	if x != nil {
+		return x.DiscardState
 	}
 	return false
 }
@@ -10432,13 +10441,14 @@ const file_limpet_v1_command_proto_rawDesc = "" +
 	"\x05space\x18\x02 \x01(\tR\x05space\x12\x10\n" +
 	"\x03key\x18\x03 \x01(\tR\x03key\x12\x14\n" +
 	"\x05fault\x18\x04 \x01(\tR\x05fault\x12\x18\n" +
-	"\arelease\x18\x05 \x01(\bR\arelease\"\x86\x01\n" +
+	"\arelease\x18\x05 \x01(\bR\arelease\"\xab\x01\n" +
 	"\vCancelTasks\x12\x1b\n" +
 	"\ttenant_id\x18\x01 \x01(\tR\btenantId\x12\x10\n" +
 	"\x03ids\x18\x02 \x03(\tR\x03ids\x12\x16\n" +
 	"\x06reason\x18\x03 \x01(\tR\x06reason\x12\x14\n" +
 	"\x05actor\x18\x04 \x01(\tR\x05actor\x12\x1a\n" +
-	"\bchildren\x18\x05 \x01(\bR\bchildren\"\xe9\x02\n" +
+	"\bchildren\x18\x05 \x01(\bR\bchildren\x12#\n" +
+	"\rdiscard_state\x18\x06 \x01(\bR\fdiscardState\"\xe9\x02\n" +
 	"\vReplayTasks\x12\x1b\n" +
 	"\ttenant_id\x18\x01 \x01(\tR\btenantId\x12\x10\n" +
 	"\x03ids\x18\x02 \x03(\tR\x03ids\x12\x14\n" +

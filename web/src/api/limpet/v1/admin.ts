@@ -782,6 +782,8 @@ export interface CancelRunRequest {
   id: string;
   /** Also cancel the runs that its tasks have started, regardless of the setting cancel-children. */
   children: boolean;
+  /** Needed for the free run of a sticky key. The key then leaves its worker without being saved. */
+  discardState: boolean;
 }
 
 export interface CancelRunResponse {

@@ -1102,6 +1102,8 @@ export interface CancelTasks {
   actor: string;
   /** Also cancel the runs that the tasks have started, regardless of the setting cancel-children. */
   children: boolean;
+  /** Also cancel free runs, whose keys then leave their workers unsaved. Since level 8; earlier levels always do. */
+  discardState: boolean;
 }
 
 /** ReplayTasks executes runs again, or task runs and all tasks that depend on them. */

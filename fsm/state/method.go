@@ -1,0 +1,32 @@
+package state
+
+import "github.com/limpet-dev/limpet/fsm/feature"
+
+// The libraries of all releases register a method of a class in the same way, and the cluster recognizes it by this shape.
+// So the shape is part of the log's meaning, and must never change.
+
+// MethodKeyExpression is the expression for the sticky key of every method.
+const MethodKeyExpression = "input.key"
+
+// IsMethod reports whether the version has the shape of a method: the name CLASS.METHOD, one task named METHOD, and the
+// key of its input in the space CLASS.
+func (v *Version) IsMethod() bool {
+	return v.KeyExpression == MethodKeyExpression && len(v.Tasks) == 1 && !v.Tasks[0].Durable && v.Name == v.KeySpace+"."+v.Tasks[0].Name
+}
+
+// servesClass reports whether the worker has the label that the libraries set for a class.
+func (w *Worker) servesClass(name string) bool {
+	options := w.KeyOptions(name)
+	return options.InMemory && options.Free == name+"-free"
+}
+
+// CannotWaitFor reports whether the task run t is a method, and r is a call of the same key. The libraries execute one call of a
+// key at a time, so r can start only after t has ended.
+func (v View) CannotWaitFor(t *TaskRun, r *Run) bool {
+	own := v.MustRun(t.Run)
+	if !own.UsesKey() || r.Sticky == nil || own.Sticky.ID != r.Sticky.ID || !v.Has(feature.OwnCallsInOrder) {
+		return false
+	}
+	w, isKnown := v.Worker(t.Worker)
+	return isKnown && v.MustVersion(t.Version).IsMethod() && v.MustVersion(r.Version).IsMethod() && w.servesClass(r.Sticky.ID.Space())
+}

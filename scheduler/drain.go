@@ -1,0 +1,55 @@
+package scheduler
+
+import (
+	"slices"
+
+	"github.com/limpet-dev/limpet/fsm"
+	"github.com/limpet-dev/limpet/fsm/feature"
+	"github.com/limpet-dev/limpet/fsm/state"
+)
+
+// maxChildrenInDrain limits the child runs that one visit of a draining worker examines. The search has no cursor.
+const maxChildrenInDrain = 2048
+
+// assignChildrenInDrain gives a draining worker the children of its own tasks that no other worker can run;
+// fsm/drain_children.go has the rule. Such a child is in a class that the pass doesn't see.
+func (d *decider) assignChildrenInDrain(id state.WorkerID) {
+	if d.view.MustWorker(id).Mode != state.ModeDraining || d.view.Counts().Queued == 0 || !d.view.Has(feature.ChildrenInDrain) {
+		return
+	}
+	parents := slices.Collect(d.view.Assignments(id))
+	d.spend(len(parents))
+	for _, parent := range parents {
+		// Each parent gets its share, so that one with many children doesn't hide the others.
+		for _, child := range d.view.NewestChildRuns(parent.ID, max(maxExaminedCalls, maxChildrenInDrain/len(parents))) {
+			if d.spend(1); d.hasUsedTwoBudgets() || d.reachedMaxAssignments() {
+				return
+			}
+			if _, isPinned := d.view.Pin(child.ID); !isPinned && !child.Status.Final() {
+				d.assignChildInDrain(child, id)
+			}
+		}
+	}
+}
+
+// assignChildInDrain assigns the queued task runs of a child run that has no pin, or a run that comes before it at its key.
+func (d *decider) assignChildInDrain(child *state.Run, id state.WorkerID) {
+	tasks := d.queuedTaskRuns(child)
+	if child.UsesKey() {
+		if _, isBound := d.view.Binding(child.Sticky.ID); isBound {
+			return
+		}
+		tasks = append(d.firstTaskRunsOfKey(child.Sticky.ID), tasks...)
+	}
+	for _, queued := range tasks {
+		// An assignment can change the other task runs and the worker.
+		t, w := d.view.MustTaskRun(queued.ID), d.view.MustWorker(id)
+		if _, isPinned := d.view.Pin(t.Run); isPinned || !t.IsAssignable() {
+			continue
+		}
+		d.spend(taskRunCost)
+		if fsm.RejectReason(d.view, w, t) == "" && d.assign(t, w, ReasonParent) {
+			d.incomplete = true // the binding or the pin can park other task runs at this worker
+		}
+	}
+}
