@@ -132,7 +132,7 @@ func runListWorker(ctx context.Context, cfg *WorkerConfig) error {
 	store := &http.Client{Transport: &http.Transport{}, Timeout: storeTimeout}
 	appends := limpet.NewCaller[listArgument, listResult](c, goClassName, methodAppend)
 	newList := func() *listClass { return &listClass{cfg: cfg, store: store, appends: appends} }
-	class := limpet.NewClass(c, goClassName, newList, limpet.ClassOptions{Idle: listIdle})
+	class := limpet.NewClass(c, goClassName, newList, limpet.ClassOptions{Idle: listIdle, Fenced: true})
 	timeout, retries := limpet.WithExecutionTimeout(methodTimeout), limpet.WithRetries(methodRetries)
 	limpet.NewMethod(class, methodRead, (*listClass).read, timeout, retries)
 	limpet.NewMethod(class, methodAppend, (*listClass).append, timeout, retries, limpet.WithSave())

@@ -32,7 +32,7 @@ async def post(path: str, request: Fields) -> Fields:
     return dict(json.loads(answer))
 
 
-@app.stateful(name="python", idle="10s")
+@app.stateful(name="python", idle="10s", fenced=True)
 class List(limpet.Stateful):
     async def load(self) -> None:
         stored = await post("/load", self._row())

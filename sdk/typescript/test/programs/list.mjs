@@ -56,6 +56,7 @@ const saved = { ...read, save: true };
 const lists = app.stateful(List, {
   name: 'typescript',
   idle: '10s',
+  fenced: true,
   methods: { read, append: saved, relay: saved, follow: saved },
 });
 
