@@ -19,6 +19,9 @@ TWINE := 6.2.0
 RUFF := 0.17.8
 MYPY := 2.5.0
 UV := 0.13.15
+KUBERNETES := 1.34.3
+HELM := 4.2.0
+ETCD := 3.4.16
 
 TOOLS := $(CURDIR)/.tools
 BIN := $(TOOLS)/bin
@@ -350,8 +353,8 @@ model: ## check the formal model of pins and leases, and its broken variants (ab
 	scripts/model.sh $(ARGS)
 
 .PHONY: deploy-test
-deploy-test: $(TOOLS)/gotestsum@$(GOTESTSUM) ## check the files in deploy with the libraries of the programs that read them
-	@scripts/go-test.sh --module deploy/check
+deploy-test: $(TOOLS)/gotestsum@$(GOTESTSUM) $(TOOLS)/kubernetes@$(KUBERNETES)-$(HELM)-$(ETCD) ## check the files in deploy with the libraries that read them, and the chart with a Kubernetes API server; needs micromamba
+	@KUBERNETES_BIN=$(TOOLS)/kubernetes/bin scripts/go-test.sh --module deploy/check
 	scripts/go-test.sh --module deploy/prometheus/check
 
 .PHONY: packages
@@ -538,6 +541,14 @@ $(TOOLS)/protoc-gen-go-grpc@%:
 
 $(TOOLS)/nfpm@%:
 	$(call install,github.com/goreleaser/nfpm/v2/cmd/nfpm)
+
+$(TOOLS)/kubernetes@%:
+	@echo "installing $(@F)"
+	command -v micromamba >/dev/null || { echo "micromamba is missing: it installs Kubernetes, Helm and etcd from conda-forge" >&2 && exit 1; }
+	rm -rf $(TOOLS)/kubernetes $(TOOLS)/kubernetes@*
+	micromamba create --quiet --yes --prefix $(TOOLS)/kubernetes --override-channels --channel conda-forge \
+		kubernetes-server=$(KUBERNETES) kubernetes-client=$(KUBERNETES) kubernetes-helm=$(HELM) etcd=$(ETCD)
+	touch $@
 
 # Each Python tool gets its own virtual environment.
 define install-python

@@ -1,9 +1,14 @@
 package check
 
 import (
+	"bytes"
+	"cmp"
+	"encoding/json"
+	"errors"
 	"fmt"
 	"maps"
 	"path/filepath"
+	"reflect"
 	"slices"
 	"strings"
 	"testing"
@@ -21,6 +26,7 @@ import (
 	policyv1 "k8s.io/api/policy/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/runtime"
+	"k8s.io/apimachinery/pkg/runtime/schema"
 	"k8s.io/apimachinery/pkg/util/intstr"
 	"k8s.io/apimachinery/pkg/util/validation"
 	"k8s.io/client-go/dynamic"
@@ -64,11 +70,13 @@ func render(t *testing.T, values string) (objects, string, error) {
 type kubernetes struct {
 	version  string
 	existing []runtime.Object
+	name     string // of the release and of its namespace; the defaults are limpet and work
 }
 
-// GetClientFor implements engine.ClientProvider for the chart's only lookup, which reads its StatefulSet.
-func (k kubernetes) GetClientFor(string, string) (dynamic.NamespaceableResourceInterface, bool, error) {
-	return fake.NewSimpleDynamicClient(scheme.Scheme, k.existing...).Resource(appsv1.SchemeGroupVersion.WithResource("statefulsets")), true, nil
+// GetClientFor implements engine.ClientProvider for the chart's lookups.
+func (k kubernetes) GetClientFor(apiVersion, kind string) (dynamic.NamespaceableResourceInterface, bool, error) {
+	resource := schema.FromAPIVersionAndKind(apiVersion, kind).GroupVersion().WithResource(strings.ToLower(kind) + "s")
+	return fake.NewSimpleDynamicClient(scheme.Scheme, k.existing...).Resource(resource), true, nil
 }
 
 func (k kubernetes) render(t *testing.T, c *chart.Chart, values string) (objects, string, error) {
@@ -79,7 +87,7 @@ func (k kubernetes) render(t *testing.T, c *chart.Chart, values string) (objects
 	if err != nil {
 		t.Fatal(err)
 	}
-	all, err := chartutil.ToRenderValues(c, given, chartutil.ReleaseOptions{Name: "limpet", Namespace: "work", IsInstall: true}, capabilities)
+	all, err := chartutil.ToRenderValues(c, given, chartutil.ReleaseOptions{Name: cmp.Or(k.name, "limpet"), Namespace: cmp.Or(k.name, "work"), IsInstall: true}, capabilities)
 	if err != nil {
 		return nil, "", fmt.Errorf("values: %w", err)
 	}
@@ -105,7 +113,7 @@ func (k kubernetes) render(t *testing.T, c *chart.Chart, values string) (objects
 	return out, notes, nil
 }
 
-// add decodes an object and adds it. Like the API server, it returns an error if the object has an unknown field.
+// add decodes an object and adds it. Like the API server, it returns an error for an unknown field or a wrong type.
 func (o objects) add(document string) error {
 	var head struct {
 		Kind       string                `json:"kind"`
@@ -133,7 +141,14 @@ func (o objects) add(document string) error {
 		return fmt.Errorf("%s exists twice", name)
 	}
 	o[name] = to
-	return yaml.UnmarshalStrict([]byte(document), to)
+	// yaml.UnmarshalStrict would accept a number or a boolean for a string.
+	text, err := yaml.YAMLToJSONStrict([]byte(document))
+	if err != nil {
+		return err
+	}
+	decoder := json.NewDecoder(bytes.NewReader(text))
+	decoder.DisallowUnknownFields()
+	return decoder.Decode(to)
 }
 
 func TestChartRendersValidObjects(t *testing.T) {
@@ -278,4 +293,87 @@ func TestInvalidValuesAreRefused(t *testing.T) {
 			t.Errorf("%s: got the error %v, want one that names the value", values, err)
 		}
 	}
+}
+
+func TestSettingsKeepTheirValues(t *testing.T) {
+	const given = `{http-without-cert: false, server-url: "", max-live-bytes: 0, http-hosts: [], log-format: text,
+		history-bytes: 10737418240, max-live-runs: 3000000, oidc-groups-claim: "123"}`
+	all, _, err := render(t, "tls: {clientCertificates: true}\nsettings: "+strings.ReplaceAll(given, "\t", " "))
+	if err != nil {
+		t.Fatal(err)
+	}
+	text := get[*corev1.ConfigMap](t, all, "ConfigMap/limpet").Data["limpet.yaml"]
+	var got, want map[string]any
+	if err := errors.Join(yaml.Unmarshal([]byte(text), &got), yaml.Unmarshal([]byte(given), &want)); err != nil {
+		t.Fatal(err)
+	}
+	for name, value := range want {
+		if !reflect.DeepEqual(got[name], value) {
+			t.Errorf("%s is %#v, want %#v", name, got[name], value)
+		}
+	}
+	checkSettings(t, text)
+	node := get[*appsv1.StatefulSet](t, all, "StatefulSet/limpet").Spec.Template.Spec.Containers[0]
+	for _, probe := range []*corev1.Probe{node.StartupProbe, node.LivenessProbe, node.ReadinessProbe} {
+		if probe.HTTPGet != nil {
+			t.Errorf("a probe requests %s, but the kubelet has no client certificate", probe.HTTPGet.Path)
+		}
+	}
+}
+
+// ambiguousNames are valid names of a release. Without quotes, YAML doesn't read them as strings, or a service can't
+// start with them.
+var ambiguousNames = []string{"123", "007", "1e3", "0x1f", "1.5", "true", "no", "y", "null", "2026-12-30", "1limpet", "a.b", strings.Repeat("1", 53)}
+
+func TestNamesStayStrings(t *testing.T) {
+	for _, name := range ambiguousNames {
+		values := strings.ReplaceAll(`
+image: {repository: "NAME", tag: "NAME", pullSecrets: ["NAME"]}
+clusterKey: {secret: "NAME"}
+tls: {secret: "NAME"}
+storage: {className: "NAME"}
+priorityClassName: "NAME"
+podLabels: {"NAME": "NAME"}
+podAnnotations: {"NAME": "NAME"}
+nodeSelector: {"NAME": "NAME"}`, "NAME", name)
+		all, _, err := kubernetes{version: "v1.34.0", name: name}.render(t, load(t), values)
+		if err != nil {
+			t.Fatalf("%s: %v", name, err)
+		}
+		for key, object := range all {
+			switch o := object.(type) {
+			case *corev1.Service:
+				if problems := validation.IsDNS1035Label(o.Name); len(problems) > 0 {
+					t.Errorf("%s: %s: %s", name, key, problems)
+				}
+			case *appsv1.StatefulSet:
+				pod, spec := o.Spec.Template, o.Spec.Template.Spec
+				got := []string{
+					pod.Labels["app.kubernetes.io/instance"], pod.Labels[name], pod.Annotations[name], spec.NodeSelector[name], spec.PriorityClassName,
+					spec.ImagePullSecrets[0].Name, spec.Volumes[1].Secret.SecretName, spec.Volumes[2].Secret.SecretName,
+					*o.Spec.VolumeClaimTemplates[0].Spec.StorageClassName,
+				}
+				if slices.ContainsFunc(got, func(s string) bool { return s != name }) {
+					t.Errorf("%s has become %q", name, got)
+				}
+			}
+		}
+	}
+}
+
+// Newer versions of Kubernetes accept a service whose name starts with a digit. A new name would lose the volumes.
+func TestInstalledReleaseKeepsItsName(t *testing.T) {
+	service := &corev1.Service{ObjectMeta: metav1.ObjectMeta{Name: "1a-limpet", Namespace: "1a"}}
+	all, _, err := kubernetes{version: "v1.36.0", existing: []runtime.Object{service}, name: "1a"}.render(t, load(t), "")
+	if err != nil {
+		t.Fatal(err)
+	}
+	get[*appsv1.StatefulSet](t, all, "StatefulSet/1a-limpet")
+}
+
+// livenessProbe returns the liveness probe of the chart with its default values.
+func livenessProbe(t *testing.T) *corev1.Probe {
+	t.Helper()
+	_, set := install(t, "", 0)
+	return set.Spec.Template.Spec.Containers[0].LivenessProbe
 }

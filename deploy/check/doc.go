@@ -1,3 +1,3 @@
-// Package check tests the files in deploy with the libraries of Helm, Kubernetes and Docker Compose. It is a separate
-// module, because these libraries are large and Limpet itself doesn't need them.
+// Package check tests the files in deploy with the libraries of Helm, Kubernetes and Docker Compose, and the chart also
+// with a real API server. It is a separate module, because these libraries are large and Limpet doesn't need them.
 package check

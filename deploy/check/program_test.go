@@ -48,8 +48,14 @@ func run(t *testing.T, env []string, args ...string) string {
 // secrets creates the certificate and the cluster key that the settings refer to, and returns their directory.
 func secrets(t *testing.T) string {
 	t.Helper()
+	return secretsFor(t, "localhost")
+}
+
+// secretsFor is like [secrets], with a certificate for host.
+func secretsFor(t *testing.T, host string) string {
+	t.Helper()
 	dir := t.TempDir()
-	run(t, nil, "tls", "init", "node=localhost", "--dir", dir)
+	run(t, nil, "tls", "init", "node="+host, "--dir", dir)
 	for from, to := range map[string]string{"node.crt": "tls.crt", "node.key": "tls.key"} {
 		if err := os.Link(filepath.Join(dir, from), filepath.Join(dir, to)); err != nil {
 			t.Fatal(err)

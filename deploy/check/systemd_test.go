@@ -43,3 +43,15 @@ func TestSystemdUnits(t *testing.T) {
 		})
 	}
 }
+
+// Programs such as npm and pip write to HOME. With ProtectSystem=strict, only the state directory is writable.
+func TestWorkerCanWriteToItsHome(t *testing.T) {
+	text, err := os.ReadFile("../systemd/limpet-agent@.service")
+	if err != nil {
+		t.Fatal(err)
+	}
+	state := regexp.MustCompile(`(?m)^StateDirectory=(.+)$`).FindSubmatch(text)
+	if state == nil || !strings.Contains(string(text), "\nEnvironment=HOME=%S/"+string(state[1])+"\n") {
+		t.Error("HOME is not the state directory")
+	}
+}

@@ -1,6 +1,7 @@
 package check
 
 import (
+	"fmt"
 	"reflect"
 	"strings"
 	"testing"
@@ -40,6 +41,20 @@ func podOf(set *appsv1.StatefulSet, ready corev1.ConditionStatus) *corev1.Pod {
 		pod.Status.Conditions = []corev1.PodCondition{{Type: corev1.PodScheduled, Status: corev1.ConditionTrue}, {Type: corev1.PodReady, Status: ready}}
 	}
 	return pod
+}
+
+// withPods returns a StatefulSet and its pods, of which as many are ready as its status says.
+func withPods(set *appsv1.StatefulSet) []runtime.Object {
+	all := []runtime.Object{set}
+	for i := range *set.Spec.Replicas {
+		pod := podOf(set, corev1.ConditionFalse)
+		if i < set.Status.ReadyReplicas {
+			pod = podOf(set, corev1.ConditionTrue)
+		}
+		pod.Name, pod.Namespace = fmt.Sprintf("%s-%d", set.Name, i), set.Namespace
+		all = append(all, pod)
+	}
+	return all
 }
 
 // mayDelete evaluates the expressions of the policy as the API server does, and reports whether user may delete pod.
@@ -166,7 +181,7 @@ func TestUpgradeWithoutAnActivePolicyChecksThePods(t *testing.T) {
 		{"no guard", "v1.30.0", "", "upgradeGuard: none", 2, false, false},
 	} {
 		_, set := install(t, c.before, c.readyPods)
-		all, _, err := kubernetes{c.version, []runtime.Object{set}}.render(t, load(t), c.after)
+		all, _, err := kubernetes{version: c.version, existing: withPods(set)}.render(t, load(t), c.after)
 		if (err != nil) != c.isRefused || err != nil && !strings.Contains(err.Error(), "upgradeGuard=none") {
 			t.Errorf("%s: got the error %v, want a refusal: %t", c.name, err, c.isRefused)
 		}
@@ -197,7 +212,7 @@ func TestUpgradeFromTheReleasedChart(t *testing.T) {
 	released.Annotations = nil
 	c := load(t)
 	delete(c.Values, "upgradeGuard") // as with --reuse-values
-	all, _, err := kubernetes{"v1.34.0", []runtime.Object{released}}.render(t, c, "")
+	all, _, err := kubernetes{version: "v1.34.0", existing: withPods(released)}.render(t, c, "")
 	if err != nil || all[policyKey] == nil {
 		t.Fatalf("got no policy; error %v", err)
 	}

@@ -1,4 +1,5 @@
 # Number of nodes: 1, 3 or 5. A cluster of three nodes survives the failure of one node, and a cluster of five the failure of two.
+# Nodes must leave the cluster before you lower this number: see docs/kubernetes.md.
 replicas: 3
 
 image:
@@ -19,7 +20,8 @@ clusterKey:
 tls:
   enabled: true
   secret: limpet-tls
-  # If true, the gRPC port only accepts clients with a certificate that is signed by ca.crt of the secret.
+  # If true, the gRPC port only accepts clients with a certificate that is signed by ca.crt of the secret. To require one for
+  # HTTP too, add the setting http-without-cert: false. The readiness probe then uses tls.crt, which must be such a client certificate.
   clientCertificates: false
 
 # The address of the cluster that new tokens contain. The default is the name of the service.
@@ -55,6 +57,7 @@ priorityClassName: ""
 # Before Kubernetes 1.30, this is the same as check.
 # check: `helm upgrade` fails if a pod is down when it begins. It doesn't notice pods that fail later.
 # none: the upgrade doesn't wait for other pods.
+# `helm upgrade` always refuses to remove the pod of a node that has not left the cluster. With policy, Kubernetes refuses it too.
 upgradeGuard: policy
 
 # Whether to create a network policy. It allows connections to port 7078, which only nodes use, only from other pods of this release. The

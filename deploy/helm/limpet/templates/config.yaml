@@ -18,6 +18,8 @@
 {{- else }}
 {{- $_ := set $settings "insecure" true }}
 {{- end }}
+{{- /* The function merge would ignore the values false, 0 and "". */}}
+{{- range $key, $value := .Values.settings }}{{ $_ := set $settings $key $value }}{{ end }}
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -25,4 +27,4 @@ metadata:
   labels: {{- include "limpet.labels" . | nindent 4 }}
 data:
   limpet.yaml: |
-    {{- toYaml (merge (deepCopy .Values.settings) $settings) | nindent 4 }}
+    {{- toYaml $settings | nindent 4 }}

@@ -1,5 +1,10 @@
 {{- $name := include "limpet.name" . }}
 {{- $scheme := ternary "HTTPS" "HTTP" .Values.tls.enabled }}
+{{- /* The kubelet has no client certificate, so it can't use the HTTP port if the settings require one there. */}}
+{{- $httpWithoutCert := dig "http-without-cert" true (.Values.settings | default dict) | toString | lower }}
+{{- $httpNeedsCert := and .Values.tls.enabled .Values.tls.clientCertificates (not (has $httpWithoutCert (list "true" "t" "1"))) }}
+{{- $liveness := printf "httpGet: {path: /livez, port: http, scheme: %s}" $scheme }}
+{{- if $httpNeedsCert }}{{ $liveness = "tcpSocket: {port: http}" }}{{ end }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -29,12 +34,12 @@ spec:
       enableServiceLinks: false
       terminationGracePeriodSeconds: 30
       {{- with .Values.priorityClassName }}
-      priorityClassName: {{ . }}
+      priorityClassName: {{ quote . }}
       {{- end }}
       {{- with .Values.image.pullSecrets }}
       imagePullSecrets:
         {{- range . }}
-        - name: {{ . }}
+        - name: {{ quote . }}
         {{- end }}
       {{- end }}
       securityContext:
@@ -92,16 +97,21 @@ spec:
             - {name: http, containerPort: 8888}
           # A node with a long log needs up to ten minutes to start.
           startupProbe:
-            httpGet: {path: /livez, port: http, scheme: {{ $scheme }}}
+            {{ $liveness }}
             periodSeconds: 2
             failureThreshold: 300
           livenessProbe:
-            httpGet: {path: /livez, port: http, scheme: {{ $scheme }}}
+            {{ $liveness }}
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
           readinessProbe:
+            {{- if $httpNeedsCert }}
+            exec:
+              command: {{ printf "limpet check --node --addr 127.0.0.1:7077%s" (include "limpet.tlsFlags" .) | splitList " " | toJson }}
+            {{- else }}
             httpGet: {path: /readyz, port: http, scheme: {{ $scheme }}}
+            {{- end }}
             periodSeconds: 2
             timeoutSeconds: 2
             failureThreshold: 2
@@ -124,12 +134,12 @@ spec:
             name: {{ $name }}
         - name: cluster-key
           secret:
-            secretName: {{ .Values.clusterKey.secret }}
+            secretName: {{ quote .Values.clusterKey.secret }}
             defaultMode: 0440
         {{- if .Values.tls.enabled }}
         - name: tls
           secret:
-            secretName: {{ .Values.tls.secret }}
+            secretName: {{ quote .Values.tls.secret }}
             defaultMode: 0440
         {{- end }}
   volumeClaimTemplates:
@@ -139,7 +149,7 @@ spec:
       spec:
         accessModes: [ReadWriteOnce]
         {{- with .Values.storage.className }}
-        storageClassName: {{ . }}
+        storageClassName: {{ quote . }}
         {{- end }}
         resources:
           requests:

@@ -10,10 +10,17 @@ check the pods before the upgrade begins. This includes the upgrade that adds th
 {{- $guard := include "limpet.upgradeGuard" . }}
 {{- $live := lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
 {{- $hasPolicy := and (eq $guard "policy") (eq (dig "metadata" "annotations" "limpet.dev/upgrade-guard" "" $live) "policy") }}
-{{- $wanted := dig "spec" "replicas" 0 $live | int }}
-{{- $ready := dig "status" "readyReplicas" 0 $live | int }}
-{{- if and (ne $guard "none") (not $hasPolicy) (gt $ready 0) (lt $ready $wanted) }}
+{{- if and (ne $guard "none") (not $hasPolicy) }}
+{{- /* Count the pods that stay. The status of the StatefulSet counts a terminating pod as ready. */}}
+{{- $wanted := dig "spec" "replicas" 0 $live | min .Values.replicas | int }}
+{{- $ready := 0 }}
+{{- range until $wanted }}
+{{- $pod := lookup "v1" "Pod" $.Release.Namespace (printf "%s-%d" $name .) }}
+{{- if and (include "limpet.isReady" $pod) (not (dig "metadata" "deletionTimestamp" "" $pod)) }}{{ $ready = add1 $ready }}{{ end }}
+{{- end }}
+{{- if and (gt $ready 0) (lt $ready $wanted) }}
 {{- fail (printf "only %d of %d pods of the StatefulSet %s are ready, and an upgrade could stop another one. Repair the pods first, or upgrade without this check with --set upgradeGuard=none" $ready $wanted $name) }}
+{{- end }}
 {{- end }}
 {{- if eq $guard "policy" }}
 {{- $policy := printf "%s.%s.limpet.dev" $name .Release.Namespace }}
@@ -29,18 +36,7 @@ metadata:
 spec:
   failurePolicy: Fail
   paramKind: {apiVersion: apps/v1, kind: StatefulSet}
-  matchConstraints:
-    namespaceSelector:
-      matchLabels: {kubernetes.io/metadata.name: {{ .Release.Namespace | quote }}}
-    objectSelector:
-      matchLabels: {{- include "limpet.selector" . | nindent 8 }}
-    resourceRules:
-      - {apiGroups: [""], apiVersions: [v1], resources: [pods], operations: [DELETE]}
-  matchConditions:
-    # The controller has the second name if the controller manager doesn't use service accounts.
-    - name: deleted-by-the-controller
-      expression: >-
-        request.userInfo.username in ['system:serviceaccount:kube-system:statefulset-controller', 'system:kube-controller-manager']
+  {{- include "limpet.deletionsByController" . | nindent 2 }}
   variables:
     # The UID differs if the API server still sees the StatefulSet of an earlier release.
     - name: isGuarded
@@ -69,4 +65,40 @@ spec:
     name: {{ $name }}
     namespace: {{ .Release.Namespace | quote }}
     parameterNotFoundAction: Allow
+---
+# The status of the StatefulSet lags behind, and counts a terminating pod as ready. So a second policy is evaluated once for each pod. It
+# can't replace the first one, which notices missing pods. Helm may delete this policy, because the API server always watches pods.
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: pods.{{ $policy }}
+  labels: {{- include "limpet.labels" . | nindent 4 }}
+spec:
+  failurePolicy: Fail
+  paramKind: {apiVersion: v1, kind: Pod}
+  {{- include "limpet.deletionsByController" . | nindent 2 }}
+  variables:
+    - name: otherIsNode
+      expression: params.metadata.name.matches('^{{ $name }}-[0-9]+$')
+    - name: otherIsReady
+      expression: >-
+        !has(params.metadata.deletionTimestamp) && params.status.?conditions.orValue([]).exists(c, c.type == 'Ready' && c.status == 'True')
+    - name: isReady
+      expression: >-
+        !has(oldObject.metadata.deletionTimestamp) && oldObject.status.?conditions.orValue([]).exists(c, c.type == 'Ready' && c.status == 'True')
+  validations:
+    - expression: "!variables.isReady || !variables.otherIsNode || variables.otherIsReady"
+      reason: Forbidden
+      messageExpression: >-
+        'the node ' + params.metadata.name + ' of Limpet is terminating or not ready; the upgrade continues when all nodes are ready'
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: pods.{{ $policy }}
+  labels: {{- include "limpet.labels" . | nindent 4 }}
+spec:
+  policyName: pods.{{ $policy }}
+  validationActions: [Deny]
+  paramRef: {{- include "limpet.podsAsParameters" . | nindent 4 }}
 {{- end }}
