@@ -1,9 +1,10 @@
-# Lets KEDA start workers when task runs wait for them. Replace the name of the workflow and the address of Prometheus. The workers run in
-# a StatefulSet with the name gpu-worker.
+# Lets KEDA start workers when task runs wait for them. Replace the address of Prometheus, and "train" by a regular expression for
+# the names of your workflows. The workers run in a StatefulSet with the name gpu-worker.
 #
-# Runs are pinned to their worker, so a worker must not stop before its runs have finished. KEDA doesn't know which pods have runs.
-# Therefore, it only adds workers while there is work, and stops all of them ten minutes after the last run has finished. Start the workers
-# with `limpet agent`: it drains the worker before it stops, and gives a restarted pod the same worker identity.
+# Runs and sticky keys stay with their worker, so a worker must not stop while it has any. KEDA doesn't know which pods have them.
+# Therefore, it only adds workers while there is work, and stops all of them ten minutes after the last run has finished and the last idle
+# key was freed. Start the workers with `limpet agent`: it drains the worker before it stops, and gives a restarted pod the same worker
+# identity.
 #
 # To remove a worker earlier, drain the worker of the last pod. When `limpet worker get` shows that it is drained, scale the StatefulSet
 # down by one.
@@ -30,13 +31,18 @@ spec:
     - type: prometheus
       metadata:
         serverAddress: http://prometheus.monitoring.svc:9090
-        # Queued task runs that another worker could take, and busy slots. Pinned runs add 1, so that their workers stay while the runs wait. The last
-        # line leaves the query without a result if no node answers.
+        # The parts of the query are:
+        # 1. Queued task runs that another worker could take.
+        # 2. While a key finds no room, all slots and a fifth more: the workers are full although slots are idle, and Kubernetes ignores
+        #    changes of up to a tenth. Otherwise, the busy slots.
+        # 3. 1 while runs are pinned or workers hold keys, so that these workers stay.
+        # 4. No result if no node answers.
         query: >-
           (
-          (sum(max by (reason) (limpet_queue_depth{workflow="train",reason=~"SLOTS_FULL|NO_WORKER_REGISTERED|NO_WORKER_ALIVE"})) or vector(0))
-          + (sum(max by (type) (limpet_slots_used)) or vector(0))
-          + (sum(max by (strategy, worker) (limpet_pinned_runs{worker!="unknown"})) > bool 0 or vector(0))
+          (sum(max by (workflow, reason) (limpet_queue_depth{workflow=~"train",reason=~"SLOTS_FULL|NO_ROOM_FOR_KEY|NO_WORKER_REGISTERED|NO_WORKER_ALIVE"})) or vector(0))
+          + ((1.2 * sum(max by (type) (limpet_slots)) and on () max(limpet_queue_depth{workflow=~"train",reason="NO_ROOM_FOR_KEY"}) > 0)
+          or sum(max by (type) (limpet_slots_used)) or vector(0))
+          + (max(limpet_pinned_runs{worker!="unknown"} or limpet_sticky_keys) > bool 0 or vector(0))
           ) and on () (max(limpet_ready) == 1)
         threshold: "10" # slots of each worker
         activationThreshold: "0"

@@ -5,16 +5,19 @@ import (
 	"fmt"
 	"io/fs"
 	"log/slog"
+	"math"
 	"os"
 	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/prometheus/common/model"
 	"github.com/prometheus/prometheus/model/labels"
 	"github.com/prometheus/prometheus/model/rulefmt"
+	"github.com/prometheus/prometheus/promql"
 	"github.com/prometheus/prometheus/promql/parser"
 	"go.yaml.in/yaml/v3"
 )
@@ -180,7 +183,7 @@ func TestDashboardsUseExportedMetrics(t *testing.T) {
 	}
 }
 
-func TestKEDAUsesExportedMetrics(t *testing.T) {
+func TestKEDAAsksForTheRightNumberOfWorkers(t *testing.T) {
 	raw, err := os.ReadFile("../../keda/workers.yaml")
 	if err != nil {
 		t.Fatal(err)
@@ -212,5 +215,39 @@ func TestKEDAUsesExportedMetrics(t *testing.T) {
 		for _, text := range check(exported(t), trigger.Metadata.Query) {
 			t.Errorf("%s: %s", trigger.Metadata.Query, text)
 		}
+	}
+	checkWantedWorkers(t, o.Spec.Triggers[0].Metadata.Query)
+}
+
+// checkWantedWorkers checks how many workers with ten slots the query of KEDA asks for.
+func checkWantedWorkers(t *testing.T, query string) {
+	t.Helper()
+	const noRoom, full = `limpet_queue_depth{workflow="train",reason="NO_ROOM_FOR_KEY",`, `limpet_queue_depth{workflow="train",reason="SLOTS_FULL",`
+	const slots, used, keys = `limpet_slots{type="default",`, `limpet_slots_used{type="default",`, `limpet_sticky_keys{space="chat",`
+	for name, c := range map[string]struct {
+		values map[string]int
+		want   float64
+	}{
+		"nothing to do":          {map[string]int{slots: 20, used: 0, keys: 0, noRoom: 0}, 0},
+		"all slots are busy":     {map[string]int{slots: 20, used: 20, full: 5, noRoom: 0}, 3},
+		"a run is pinned":        {map[string]int{slots: 20, `limpet_pinned_runs{strategy="hard",worker="active",`: 1}, 1},
+		"workers hold keys":      {map[string]int{slots: 20, used: 0, keys: 30}, 1},
+		"a key finds no room":    {map[string]int{slots: 20, used: 2, keys: 2, noRoom: 1}, 3},
+		"no room in ten workers": {map[string]int{slots: 100, used: 10, keys: 10, noRoom: 1}, 13},
+	} {
+		var series strings.Builder
+		c.values["limpet_ready{"] = 1
+		for metric, value := range c.values {
+			fmt.Fprintf(&series, "%sinstance=\"a\"} %d\n%[1]sinstance=\"b\"} %[2]d\n", metric, value)
+		}
+		engine := promql.NewEngine(promql.EngineOpts{MaxSamples: 1000, Timeout: time.Minute})
+		q, err := engine.NewInstantQuery(t.Context(), loadSeries(t, series.String()), nil, query, time.Unix(0, 0))
+		if err != nil {
+			t.Fatal(err)
+		}
+		if got, err := q.Exec(t.Context()).Vector(); err != nil || len(got) != 1 || math.Ceil(got[0].F/10) != c.want {
+			t.Errorf("%s: got %v slots (error: %v), want %v workers", name, got, err, c.want)
+		}
+		q.Close()
 	}
 }
