@@ -83,6 +83,7 @@ func unknownReason(r cause.Reason) string {
 //	{1 worker is|workers are} the same with both forms of the noun
 //	{*; }                 the reasons behind this one, separated by "; "
 //	{code}                the code of the first of these reasons
+//	{advice}              nothing; the rest of the text is left out if the reason stands behind another one
 //
 // Arguments are inserted unchanged, even if they contain braces. In commands, which are between backticks, arguments
 // are quoted for the shell.
@@ -92,10 +93,21 @@ func fillPlaceholders(text string, r cause.Reason) string {
 		if i%2 == 1 && len(parts)%2 == 1 {
 			parts[i] = fillCommand(parts[i], r)
 		} else {
-			parts[i] = replacePlaceholders(parts[i], r, Reason)
+			parts[i] = replacePlaceholders(parts[i], r, reasonWithoutAdvice)
 		}
 	}
 	return strings.Join(parts, "`")
+}
+
+// reasonWithoutAdvice returns the text of a reason that explains another one. For example, a lost worker explains why a
+// task has failed. The advice for a task that waits for this worker would be wrong then.
+func reasonWithoutAdvice(r cause.Reason) string {
+	s, ok := sentences[r.Code]
+	if !ok {
+		return unknownReason(r)
+	}
+	facts, _, _ := strings.Cut(s.text, "{advice}")
+	return fillPlaceholders(facts, r)
 }
 
 // fillCommand replaces the placeholders in a command line, and quotes the arguments for the shell.
@@ -126,6 +138,9 @@ func placeholderValue(place string, r cause.Reason, reason func(cause.Reason) st
 			of[i] = reason(r.Causes[i])
 		}
 		return strings.Join(of, between)
+	}
+	if place == "advice" {
+		return ""
 	}
 	if place == "code" {
 		if len(r.Causes) == 0 {

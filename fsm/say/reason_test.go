@@ -133,13 +133,35 @@ func TestReasonTexts(t *testing.T) {
 		{
 			cause.ScheduleTimeout.Because("t", "5s").From(cause.Because(cause.PinPlaceEmpty, "HARD", "w", "id", "run", "3s", "box").From(cause.Silent.Because())),
 			`SCHEDULE_TIMEOUT: no worker took the task "t" within its schedule timeout of 5s; PIN_WORKER_LOST: the run is pinned HARD to worker "w" (id), ` +
-				"which was lost 3s ago (it sent no heartbeat); restart the worker with the identity \"box\", or run `limpet pin release run --reason ...`",
+				"which was lost 3s ago (it sent no heartbeat)",
 		},
 		{cause.ScheduleTimeout.Because("t", "5s"), `SCHEDULE_TIMEOUT: no worker took the task "t" within its schedule timeout of 5s; : `},
 	} {
 		if got := say.Reason(c.why); got != c.want {
 			t.Errorf("%s: got\n%s\nwant\n%s", c.why.Code, got, c.want)
 		}
+	}
+}
+
+// The commands for pins refuse a run that has failed, or that has lost its pin already.
+func TestEndedWaitHasNoAdviceAboutThePin(t *testing.T) {
+	advised := 0
+	for _, code := range declaredCodes(t) {
+		wait := cause.Because(code, "HARD", "w", "id", "run", "3s", "box").From(cause.Silent.Because())
+		if !strings.Contains(say.Reason(wait), "`limpet pin ") {
+			continue
+		}
+		advised++
+		for _, end := range []cause.Reason{
+			cause.PinLost.Because("t"), cause.ScheduleTimeout.Because("t", "5s"), cause.Because(cause.RepinnedWhenLost), cause.Because(cause.RestartedWhenLost),
+		} {
+			if got := say.Reason(end.From(wait)); strings.Contains(got, "`") || !strings.Contains(got, `worker "w"`) {
+				t.Errorf("%s: got %q, want the worker and no command", code, got)
+			}
+		}
+	}
+	if advised == 0 {
+		t.Error("no waiting task gets advice about its pin")
 	}
 }
 
