@@ -81,10 +81,11 @@ func (n *Nodes) fillStatuses(list []clusterapi.NodeStatus, answers []nodeAnswer)
 	return list
 }
 
-// knownNodes returns the nodes from Raft's configuration and from gossip, sorted by name.
+// knownNodes returns the nodes from Raft's configuration and from gossip, sorted by name. It leaves out removed nodes,
+// which gossip never forgets.
 func (n *Nodes) knownNodes() []clusterapi.NodeStatus {
-	byName := map[string]*clusterapi.NodeStatus{}
-	for _, s := range n.Servers() {
+	byName, servers := map[string]*clusterapi.NodeStatus{}, n.Servers()
+	for _, s := range servers {
 		byName[string(s.ID)] = &clusterapi.NodeStatus{
 			Name: state.NodeID(s.ID), Voter: s.Suffrage == raft.Voter, PeerAddr: n.PeerAddrOf(s), Gossip: "unknown",
 		}
@@ -92,7 +93,9 @@ func (n *Nodes) knownNodes() []clusterapi.NodeStatus {
 	for _, m := range n.Members() {
 		s := byName[m.Name]
 		if s == nil {
-			if m.State == Left {
+			// Gossip needs seconds to notice that a removed node is dead. But only a node that was added knows the cluster's ID.
+			waitsToJoin := m.State == Alive && m.Meta.GetClusterId() == ""
+			if m.State == Left || len(servers) > 0 && !waitsToJoin && m.Name != n.cfg.Name {
 				continue
 			}
 			s = &clusterapi.NodeStatus{Name: state.NodeID(m.Name)}

@@ -47,6 +47,27 @@ func TestStatusListsEveryNode(t *testing.T) {
 	})
 }
 
+func TestStatusOmitsRemovedNode(t *testing.T) {
+	for _, downFor := range []time.Duration{0, time.Minute} { // before and after gossip has noticed the death
+		synctest.Test(t, func(t *testing.T) {
+			b := newTestCluster(t)
+			defer b.close()
+			nodes := b.startCluster(3, state.NewestLevel)
+			time.Sleep(5 * time.Second)
+			nodes[2].kill()
+			time.Sleep(downFor)
+			if err := nodes[0].Remove(t.Context(), "node-3", false); err != nil {
+				t.Fatal(err)
+			}
+			for _, asked := range nodes[:2] {
+				if list := asked.QuickStatus(t.Context(), asked.status); len(list) != 2 {
+					t.Errorf("node-3 was down for %v and is removed: got %+v, want the other two nodes", downFor, list)
+				}
+			}
+		})
+	}
+}
+
 // Hashes can be compared only if they are from the same log position.
 func TestStatusReturnsHashesOfSameLogPosition(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
