@@ -6,6 +6,7 @@ import (
 	"io"
 	"net/http"
 	"testing"
+	"time"
 
 	"github.com/limpet-dev/limpet/internal/devcluster"
 	"github.com/limpet-dev/limpet/internal/testtools/testkit"
@@ -87,4 +88,26 @@ func TestTokenAddressWorksWithoutAnyOneNode(t *testing.T) {
 		t.Errorf("%s is frozen: %v", d.Name(0), err)
 	}
 	act(d.Thaw(t.Context(), d.Name(0)))
+}
+
+// A node without a leader refuses streams after two seconds. `limpet dev` must not report the cluster as ready before
+// all nodes accept them again.
+func TestFormedClusterIsReadyAfterASlowStart_Release(t *testing.T) {
+	d := prepareTestCluster(t, &devcluster.Cluster{Nodes: 3})
+	for n := range d.Nodes {
+		if n == d.Nodes-1 {
+			time.Sleep(3 * time.Second)
+		}
+		if err := d.StartNode(n); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if _, err := d.AwaitFormed(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	for n := range d.Nodes {
+		if code, out, _ := runCLI(t, "check", "--node", "--addr", d.GRPC(n)); code != exitOK {
+			t.Errorf("%s: %s", d.Name(n), out)
+		}
+	}
 }

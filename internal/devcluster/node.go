@@ -134,7 +134,7 @@ func (d *Cluster) httpClient() (*http.Client, error) {
 // Formed describes a cluster whose nodes have found each other: an admin token and the name of the leader.
 type Formed struct{ Token, Leader string }
 
-// AwaitFormed waits up to a minute until every node answers and knows the leader.
+// AwaitFormed waits up to a minute until every node is ready and knows the leader.
 func (d *Cluster) AwaitFormed(ctx context.Context) (Formed, error) {
 	const patience, poll = 60 * time.Second, 25 * time.Millisecond
 	called := ctx
@@ -170,11 +170,26 @@ func (d *Cluster) checkFormed(ctx context.Context) (Formed, bool) {
 	}
 	leader := ""
 	for n := range d.Nodes {
-		if leader = d.leaderKnownTo(ctx, n, token); leader == "" {
+		// A node that has waited long for its first leader knows the leader a moment before it accepts streams.
+		if leader = d.leaderKnownTo(ctx, n, token); leader == "" || !d.isReady(ctx, n) {
 			return Formed{}, false
 		}
 	}
 	return Formed{token, leader}, true
+}
+
+// isReady reports whether node n answers within two seconds that it is ready.
+func (d *Cluster) isReady(ctx context.Context, n int) bool {
+	client, err := d.httpClient()
+	if err != nil {
+		return false
+	}
+	defer client.CloseIdleConnections()
+	const patience = 2 * time.Second
+	ctx, cancel := context.WithTimeout(ctx, patience)
+	defer cancel()
+	serves, _ := d.readyz(ctx, client, n)
+	return serves
 }
 
 // Leader returns the name of the leader. During an election, it waits up to 20 seconds.
