@@ -3,6 +3,7 @@ package main
 import (
 	"bytes"
 	"context"
+	"encoding/json"
 	"fmt"
 	"io"
 	"os"
@@ -31,8 +32,8 @@ func newStaleClientFinder(logs []string) *staleClientFinder {
 	return s
 }
 
-// watch searches new lines of the logs every second, until ctx is done. It prints one warning about workers of an
-// earlier cluster, and one about programs with the token of another cluster.
+// watch reads the field [logs.StaleField] in new lines of the logs every second, until ctx is done. It prints one warning
+// about workers of an earlier cluster, and one about programs with the token of another cluster.
 func (s *staleClientFinder) watch(ctx context.Context, out io.Writer) {
 	tick := time.NewTicker(time.Second)
 	defer tick.Stop()
@@ -63,19 +64,27 @@ func (s *staleClientFinder) warnAboutNewLines(i int, out io.Writer) {
 	text = text[:bytes.LastIndexByte(text, '\n')+1]
 	s.bytesRead[i] += int64(len(text))
 	for line := range strings.Lines(string(text)) {
-		for message, advice := range map[string]string{
-			logs.UnknownWorker: "a worker of an earlier cluster still tries to connect%s; restart its program",
-			logs.UnknownToken:  "a program with the token of another cluster tries to connect%s; set its HATCHET_CLIENT_* variables again, and restart it",
-		} {
-			if !strings.Contains(line, message) || s.printedWarnings[message] {
-				continue
-			}
-			s.printedWarnings[message] = true
-			from := ""
-			if _, rest, ok := strings.Cut(line, "from="); ok {
-				from = " from " + strings.Fields(rest)[0]
-			}
-			_, _ = fmt.Fprintf(out, "warning: "+advice+"\n", from)
+		stale := logField(line, logs.StaleField)
+		advice := map[string]string{
+			logs.StaleWorkerID: "a worker of an earlier cluster still tries to connect from %s; restart its program",
+			logs.StaleToken:    "a program with the token of another cluster tries to connect from %s; set its HATCHET_CLIENT_* variables again, and restart it",
+		}[stale]
+		if advice != "" && !s.printedWarnings[stale] {
+			s.printedWarnings[stale] = true
+			_, _ = fmt.Fprintf(out, "warning: "+advice+"\n", logField(line, "from"))
 		}
 	}
+}
+
+// logField returns the value of a field in a line of a log in text or JSON, or "" if the line has no such field. The
+// value must not contain spaces.
+func logField(line, name string) string {
+	var fields map[string]any
+	if json.Unmarshal([]byte(line), &fields) == nil {
+		value, _ := fields[name].(string)
+		return value
+	}
+	_, rest, _ := strings.Cut(line, " "+name+"=")
+	value, _, _ := strings.Cut(rest, " ")
+	return strings.Trim(value, "\"\r\n")
 }

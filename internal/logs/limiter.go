@@ -29,11 +29,18 @@ const (
 	EventWithoutRun = "an event started no run of a workflow that it triggers"
 	// IgnoredInRequest is the message about a part of a request that has no effect. Each warning has its own limit.
 	IgnoredInRequest = "part of a request was ignored"
-	// UnknownWorker is the message about a worker of another cluster. `limpet dev` looks for it in the logs of its
-	// nodes.
+	// UnknownWorker is the message about a worker of another cluster.
 	UnknownWorker = "a worker that is not registered tries to connect; restart its program"
-	// UnknownToken is the message about a program with the token of another cluster. `limpet dev` looks for it too.
+	// UnknownToken is the message about a program with the token of another cluster.
 	UnknownToken = "a program uses the token of another cluster"
+)
+
+// StaleField is the name of a field in the lines about a client of another cluster. Its value says what the client still
+// uses: StaleWorkerID or StaleToken. `limpet dev` reads this field in the logs of its nodes.
+const (
+	StaleField    = "stale"
+	StaleWorkerID = "worker_id"
+	StaleToken    = "token"
 )
 
 // Limiter decides which lines are written. It is safe for use by multiple goroutines.

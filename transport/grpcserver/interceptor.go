@@ -329,7 +329,7 @@ func (i *interceptor) authenticate(ctx context.Context, method string, need auth
 		if e, ok := errors.AsType[*auth.Error](err); !ok || e.Kind != auth.NotReady {
 			netlimit.ConnOfCall(ctx).CountRefusal()
 			if ok && e.Flaw == auth.KeyUnknown {
-				i.log.Warn(logs.UnknownToken, "from", callerAddr(ctx))
+				i.log.Warn(logs.UnknownToken, logs.StaleField, logs.StaleToken, "from", callerAddr(ctx))
 			}
 		}
 		return ctx, err
@@ -370,7 +370,7 @@ func (i *interceptor) countRefusal(ctx context.Context, method string, err error
 	if refusal, ok := apierror.RefusalOf(err); ok {
 		i.metrics.Refused(refusal.Code)
 		if refusal.Why.Code == cause.WorkerNotHere && strings.HasPrefix(method, "/Dispatcher/") {
-			i.log.Warn(logs.UnknownWorker, "from", callerAddr(ctx))
+			i.log.Warn(logs.UnknownWorker, logs.StaleField, logs.StaleWorkerID, "from", callerAddr(ctx))
 		}
 		return err
 	}
