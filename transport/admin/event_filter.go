@@ -10,6 +10,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/input"
 	"github.com/limpet-dev/limpet/transport/call"
+	"github.com/limpet-dev/limpet/transport/request"
 )
 
 // ListFilters returns the event filters of the tenant, newest first. An event filter decides which events start runs of
@@ -21,6 +22,7 @@ func (s *Service) ListFilters(ctx context.Context, r *limpetv1.ListFiltersReques
 	}
 	limit := rowLimit(r.GetLimit(), defaultLimit)
 	v := s.view()
+	request.WarnOfUnknownWorkflow(ctx, v, tenant, r.GetWorkflow())
 	all := v.Filters(tenant)
 	slices.SortFunc(all, func(a, b *state.Filter) int { return -cmp.Or(cmp.Compare(a.Seq, b.Seq), cmp.Compare(a.ID, b.ID)) })
 	out := &limpetv1.ListFiltersResponse{}

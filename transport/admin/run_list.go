@@ -3,7 +3,6 @@ package admin
 import (
 	"cmp"
 	"context"
-	"fmt"
 	"math"
 	"slices"
 	"strconv"
@@ -30,7 +29,7 @@ const (
 // runFilter converts the conditions of a request to a filter. It ignores the statuses in the request, because each call
 // allows others. since_seconds counts back from now.
 func runFilter(ctx context.Context, v state.View, tenant state.TenantID, r *limpetv1.ListRunsRequest, now time.Time) (*runfilter.Filter, error) {
-	warnOfUnknownWorkflow(ctx, v, tenant, r.GetWorkflow())
+	request.WarnOfUnknownWorkflow(ctx, v, tenant, r.GetWorkflow())
 	f := runfilter.New(tenant)
 	f.ByEnd = r.GetByEnd()
 	f.WorkflowName, f.IDPrefix, f.Parent = r.GetWorkflow(), strings.ToLower(r.GetIdPrefix()), r.GetParent()
@@ -55,22 +54,6 @@ func runFilter(ctx context.Context, v state.View, tenant state.TenantID, r *limp
 		f.Search.Pairs = []runfilter.Pair{{Key: key, Value: value}}
 	}
 	return f, cmp.Or(setTimeRange(f, r, now), input.OptionalName("parent", f.Parent), f.SetError("error", r.GetError()), f.SetGroup("group", r.GetGroup()))
-}
-
-// warnOfUnknownWorkflow warns if a filter names a workflow that isn't registered. An empty list would look like good news.
-func warnOfUnknownWorkflow(ctx context.Context, v state.View, tenant state.TenantID, name string) {
-	if _, isKnown := v.Workflow(tenant, name); isKnown || name == "" {
-		return
-	}
-	var names []string
-	for w := range v.Workflows(tenant) {
-		names = append(names, w.Name)
-	}
-	text := fmt.Sprintf("no workflow %q is registered", input.Shorten(name))
-	if near := input.Closest(input.Cut(name, input.MaxName), names); near != "" {
-		text += fmt.Sprintf("; did you mean %q?", near)
-	}
-	request.Warn(ctx, nil, text)
 }
 
 // setTimeRange sets the times of a filter from a request.

@@ -25,6 +25,7 @@ func (s *Service) ListSchedules(ctx context.Context, r *limpetv1.ListSchedulesRe
 	}
 	limit := rowLimit(r.GetLimit(), defaultLimit)
 	v := s.view()
+	request.WarnOfUnknownWorkflow(ctx, v, tenant, r.GetWorkflow())
 	all := v.Schedules(tenant)
 	slices.SortFunc(all, func(a, b *state.Schedule) int {
 		return -cmp.Or(cmp.Compare(a.Seq, b.Seq), cmp.Compare(a.ID, b.ID))

@@ -33,6 +33,7 @@ func (d *Cluster) CancelTasks(ctx context.Context, t state.TenantID, actor strin
 		if err := d.WaitUpToDate(ctx); err != nil {
 			return nil, err
 		}
+		request.WarnOfUnknownWorkflowIDs(ctx, d.Backend.View(), f.Tenant, f.Workflows...)
 		more, err := f.ToCancel(ctx, d.Backend.View())
 		if err != nil {
 			return nil, err
@@ -81,6 +82,7 @@ func (r *Replay) ReplaySelection(ctx context.Context, ids []string, f *runfilter
 		if err != nil {
 			return err
 		}
+		request.WarnOfUnknownWorkflowIDs(ctx, r.cluster.Backend.View(), f.Tenant, f.Workflows...)
 		ids, r.Options.Selection = append(ids, more...), f.Describe(r.cluster.Backend.View())
 	}
 	done, err := r.Apply(ctx, ids)

@@ -12,6 +12,7 @@ import (
 	"strings"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/input"
 	"github.com/limpet-dev/limpet/transport/request"
 )
@@ -86,6 +87,19 @@ func (s *server) warnOfIgnoredParameters(r *http.Request, q *query) {
 		}
 	}
 	s.warn(r, texts...)
+}
+
+// warnOfUnknownWorkflows warns if the handler has read a parameter that selects a workflow which isn't registered.
+func (s *server) warnOfUnknownWorkflows(r *http.Request, q *query, tenant state.TenantID) {
+	for _, name := range []string{"workflow_ids", "workflowIds", "workflowId", "workflows"} {
+		if _, wasRead := q.isList[name]; wasRead {
+			ids, _ := input.IDs[state.WorkflowID](name, q.list(name)) // the handler has checked the IDs that it uses
+			request.WarnOfUnknownWorkflowIDs(r.Context(), s.Backend.View(), tenant, ids...)
+		}
+	}
+	if _, wasRead := q.isList["workflowName"]; wasRead {
+		request.WarnOfUnknownWorkflow(r.Context(), s.Backend.View(), tenant, q.text("workflowName"))
+	}
 }
 
 // addWarnings returns an answer with the warnings from the headers as its member "warnings", because most tools show

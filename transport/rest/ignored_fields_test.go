@@ -46,6 +46,7 @@ func TestPartsOfRequestsWithoutEffectCauseWarnings(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
 		b := newClusterWithHardWorkflow(t)
 		trigger, runs, tenant := b.tenantPath("workflow-runs/trigger"), b.tenantPath("workflow-runs"), "/api/v1/tenants/"+string(b.cluster.Tenant)
+		const noWorkflow = "00000000-0000-4000-8000-000000000bad"
 		for _, c := range []struct {
 			path, body string
 			want       []string
@@ -62,6 +63,15 @@ func TestPartsOfRequestsWithoutEffectCauseWarnings(t *testing.T) {
 			{runs + "?status=FAILED", "", []string{"statuses"}},
 			{runs + "?limit=1&limit=2", "", []string{`"limit"`}},
 			{runs + "?additional_metadata_operator=XOR", "", []string{"additional_metadata_operator"}},
+			{runs + "?workflow_ids=" + noWorkflow, "", []string{noWorkflow}},
+			{b.tenantPath("filters") + "?workflowIds=" + noWorkflow, "", []string{noWorkflow}},
+			{b.tenantPath("events") + "?workflowIds=" + noWorkflow, "", []string{noWorkflow}},
+			{b.tenantPath("tasks/cancel"), `{"filter":{"workflowIds":["` + noWorkflow + `"]}}`, []string{noWorkflow}},
+			{b.tenantPath("tasks/replay"), `{"filter":{"workflowIds":["` + noWorkflow + `"]}}`, []string{noWorkflow}},
+			{tenant + "/workflows/scheduled?workflowId=" + noWorkflow, "", []string{noWorkflow}},
+			{tenant + "/workflows/scheduled/bulk-delete", `{"filter":{"workflowId":"` + noWorkflow + `"}}`, []string{noWorkflow}},
+			{tenant + "/workflows/crons?workflowName=typo", "", []string{`"typo"`}},
+			{tenant + "/workflows/crons?workflowName=w", "", nil},
 			{tenant + "/worker?tags=a:b", "", []string{`"tags"`}},
 			{tenant + "/worker?statuses=idle", "", []string{`"idle"`}},
 		} {

@@ -11,6 +11,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/input"
 	"github.com/limpet-dev/limpet/transport/apierror"
+	"github.com/limpet-dev/limpet/transport/request"
 	"github.com/limpet-dev/limpet/transport/runfilter"
 )
 
@@ -114,6 +115,7 @@ func (s *server) matchingScheduleIDs(ctx context.Context, tenant state.TenantID,
 	if err = s.calls.WaitUpToDate(ctx); err != nil {
 		return nil, err
 	}
+	request.WarnOfUnknownWorkflowIDs(ctx, s.Backend.View(), tenant, f.workflow)
 	matches, err := f.selectAll(ctx, s.Backend.View(), tenant, false)
 	for _, x := range matches {
 		ids = append(ids, string(x.ID))

@@ -304,6 +304,7 @@ func (s *server) callHandler(ctx context.Context, w http.ResponseWriter, r *http
 	out, err := h(r, tenant)
 	if err == nil {
 		s.warnOfIgnoredParameters(r, q)
+		s.warnOfUnknownWorkflows(r, q, tenant)
 	}
 	return out, err
 }
