@@ -50,8 +50,9 @@ func testOtherTools(t *testing.T, b builtPackages) {
 			dpkg-deb --extract $DIST/*_amd64.deb .
 			has_notices usr/share/doc/limpet/THIRD-PARTY-NOTICES
 			dpkg-deb --contents $DIST/*_amd64.deb | grep '^drwxr-xr-x root/root .* ./etc/limpet/$'`},
-		{"rpm", "rpm rpm2archive tar", `
+		{"rpm", "rpm rpm2archive rpm2cpio tar", `
 			rpm --dbpath $PWD/db --checksig --nosignature $DIST/*.rpm
+			rpm2cpio $DIST/*.x86_64.rpm >payload.cpio # fails if the header has a wrong size of the payload
 			rpm2archive - <$DIST/*.x86_64.rpm | tar -xz
 			has_notices usr/share/doc/limpet/THIRD-PARTY-NOTICES`},
 		{"image", "tar", `
