@@ -35,8 +35,8 @@ const (
 	UnknownToken = "a program uses the token of another cluster"
 )
 
-// StaleField is the name of a field in the lines about a client of another cluster. Its value says what the client still
-// uses: StaleWorkerID or StaleToken. `limpet dev` reads this field in the logs of its nodes.
+// StaleField is the name of a field in the lines about a client of another cluster. Its value names the outdated item:
+// StaleWorkerID or StaleToken. `limpet dev` reads this field in the logs of its nodes.
 const (
 	StaleField    = "stale"
 	StaleWorkerID = "worker_id"
