@@ -34,6 +34,8 @@ func followBindings(h history.History, onEvent, afterEntry func(*bindingTracker,
 		case e.Kind == history.KeyUnbound:
 			delete(k.bound, e.Key)
 			change = e
+		case e.Kind == history.FenceRenewed:
+			change = e
 		case e.Kind == history.Assigned && e.Key != "":
 			k.held[e.TaskRun], change = *e, e
 		case e.Kind == history.Ended:

@@ -65,6 +65,8 @@ func All() []Checker {
 		{"I30", "No HARD task of a sticky key runs beside its free run, and the key moves only after that run.", FreeRuns},
 		{"I31", "A worker never gets more sticky keys than it has room for.", KeyRoom},
 		{"I32", "A sticky key is warm only if a task has completed under its present binding.", WarmKeys},
+		{"I33", "A sticky key leaves a live worker only after a free run, unless a deadline has passed or an operator has asked for it.", SavedKeys},
+		{"I34", "The calls of one key start in order, except for calls that an ordinary task, a closing key or a draining worker waits for.", CallOrder},
 		{"fit", "A task goes only to a worker that may take it.", Eligibility},
 		{"reads", "A run that somebody was told of is found by every later read, at any node.", Reads},
 	}

@@ -8,6 +8,7 @@ import "github.com/limpet-dev/limpet/faults/history"
 func Bindings(h history.History) []Violation {
 	f := violationList{invariant: "I28"}
 	assigned, fences := map[attempt]history.Event{}, map[string]int64{}
+	isRenewed := map[int64]bool{} // a task that is sent after a renewal can have the new fence
 	followBindings(h, func(k *bindingTracker, e history.Event) {
 		switch e.Kind {
 		case history.KeyBound:
@@ -22,8 +23,10 @@ func Bindings(h history.History) []Violation {
 				e.Fence = fences[e.Key]
 			}
 			assigned[attemptOf(e)] = e
+		case history.FenceRenewed:
+			fences[e.Key], isRenewed[e.Fence] = max(fences[e.Key], e.Fence), true
 		case history.TaskBegin:
-			if a, ok := assigned[attemptOf(e)]; ok && (a.Key != e.Key || a.KeyState != e.KeyState || a.Fence != e.Fence) {
+			if a, ok := assigned[attemptOf(e)]; ok && (a.Key != e.Key || a.KeyState != e.KeyState || a.Fence != e.Fence && !isRenewed[e.Fence]) {
 				f.add(e, "task run %s was assigned with key %s, %s, fence %d, and received %s, %s, %d", e.TaskRun, a.Key, a.KeyState, a.Fence, e.Key, e.KeyState, e.Fence)
 			}
 		}

@@ -55,6 +55,20 @@ func plantedKeyHistories() []plantedHistory {
 		follows  = ev{Kind: history.Unpinned, Run: "r", Worker: "a", Key: "k", Cause: history.FollowsKey, Strategy: history.Hard}
 		repinned = ev{Kind: history.Unpinned, Run: "r", Worker: "a", Key: "k", Cause: history.FollowsKey, Strategy: history.Hard, Mode: history.OnLost}
 	)
+	ending := func(status string) history.History {
+		return inLastEntry(inEntries(onA, created, unbound), ev{Kind: history.RunFinal, Run: "f", Status: status})
+	}
+	call := func(run string, order int64, key, parent string) ev {
+		return ev{Kind: history.RunCreated, Run: run, Order: order, Key: key, Parent: parent, TaskRun: parent, Mode: history.Method}
+	}
+	start := func(run string) ev {
+		return ev{Kind: history.Assigned, Run: run, TaskRun: run, Worker: "a", Key: "k", Fence: 5}
+	}
+	var (
+		first, second, child3 = call("1", 1, "k", ""), call("2", 2, "k", ""), call("3", 3, "k", "1")
+		ordinary              = ev{Kind: history.RunCreated, Run: "1", Order: 1, Key: "k"}
+		otherKey              = call("1", 1, "l", "")
+	)
 	borrows := func(task, lender string) ev {
 		return ev{Kind: history.Assigned, Worker: "a", TaskRun: task, Lender: lender}
 	}
@@ -79,6 +93,10 @@ func plantedKeyHistories() []plantedHistory {
 		{"a draining worker serves its key", "fit", "", inEntries(onA, draining, cold)},
 		{"a draining worker gets a new key", "fit", "which is draining", inLastEntry(inEntries(draining, onA), cold)},
 
+		{"a draining worker gets the key of its task's child", "fit", "", inLastEntry(inEntries(start("1"), draining, child3, onA), start("2"))},
+		{"a draining worker gets the child of an ended task", "fit", "which is draining",
+			inLastEntry(inEntries(start("1"), draining, child3, ev{Kind: history.Ended, TaskRun: "1"}, onA), start("3"))},
+
 		{"a key moves", "I28", "", inEntries(onA, cold, began, ended, unbound, onB)},
 		{"a SOFT task is away", "I28", "", inEntries(onA, away)},
 		{"two bindings", "I28", "bound to the workers a and b", inEntries(onA, onB)},
@@ -95,6 +113,10 @@ func plantedKeyHistories() []plantedHistory {
 		{"a fence falls", "I29", "needs at least 5", inEntries(onA, cold, keyedEvent(history.Assigned, "u", "a", history.Cold, 4))},
 		{"two processes with one fence", "I29", "both received", inEntries(began, keyedEvent(history.TaskBegin, "u", "a", history.Warm, 5))},
 		{"a fence for a task that is away", "I29", "is away", inEntries(keyedEvent(history.Assigned, "t", "b", history.Away, 5))},
+
+		{"a new fence", "I29", "", inEntries(onA, cold, ev{Kind: history.FenceReceived, Key: "k", KeyState: history.Cold, Order: 5, Fence: 6})},
+		{"a new fence that is the old one", "I29", "has received 5", inEntries(onA, cold, ev{Kind: history.FenceReceived, Key: "k", Order: 5, Fence: 5})},
+		{"the old fence after a new one", "I29", "needs at least 6", inEntries(onA, cold, ev{Kind: history.FenceRenewed, Key: "k", Fence: 6}, warm)},
 
 		{"a hand-over", "I30", "", inLastEntry(inEntries(onA, cold, ended, created, freeing, unbound), freed)},
 		{"a key stays before its free run was assigned", "I30", "", inEntries(onA, created, freed, warm)},
@@ -115,5 +137,22 @@ func plantedKeyHistories() []plantedHistory {
 		{"warm from an earlier binding", "I32", "is warm", inEntries(onA, cold, reported, ended, unbound, onA, warm)},
 		{"warm from a task that was away", "I32", "is warm", inEntries(onA, away, reported, ended, warm)},
 		{"cold after a completion", "I32", "is cold", inEntries(onA, cold, reported, ended, cold)},
+
+		{"a free run completes", "I33", "", ending(history.Completed)},
+		{"a free run fails", "I33", "", ending(history.Failed)},
+		{"a free run is cancelled", "I33", "unsaved", ending(history.Cancelled)},
+		{"an operator discards the state", "I33", "", append(history.History{{Kind: history.Invoke, Op: history.OpDiscardState, Run: "f"}}, ending(history.Cancelled)...)},
+		{"a key leaves a lost worker", "I33", "", inEntries(onA, lost, unbound)},
+		{"a drain ends before the free run", "I33", "unsaved", inLastEntry(inEntries(onA, drained), unbound)},
+
+		{"calls start in order", "I34", "", inEntries(first, second, start("1"), start("2"))},
+		{"a call overtakes", "I34", "before the earlier call 1", inEntries(first, second, start("2"))},
+		{"the earlier call was cancelled", "I34", "", inEntries(first, second, ev{Kind: history.RunFinal, Run: "1"}, start("2"))},
+		{"a method's own call overtakes", "I34", "before the earlier call 2", inEntries(first, start("1"), second, child3, start("3"))},
+		{"a method's own call overtakes in a drain", "I34", "before the earlier call 2", inEntries(first, start("1"), draining, second, child3, start("3"))},
+		{"an ordinary task waits for the call", "I34", "", inEntries(ordinary, start("1"), second, child3, start("3"))},
+		{"the call of another key overtakes", "I34", "before the earlier call 2", inEntries(otherKey, start("1"), second, child3, start("3"))},
+		{"a closing key waits for the call", "I34", "", inEntries(otherKey, start("1"), ev{Kind: history.KeyClosing, Key: "l"}, second, child3, start("3"))},
+		{"a draining worker waits for the call", "I34", "", inEntries(otherKey, start("1"), draining, second, child3, start("3"))},
 	}
 }

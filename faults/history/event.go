@@ -74,6 +74,8 @@ const (
 	// a message on this stream that the attempt didn't wait for. Detail describes the message.
 	AttemptStopped Kind = "worker.attempt-stopped"
 	StrayMessage   Kind = "worker.stray-message"
+	// FenceReceived records that a task of Key has asked for a higher fence than Order, and has received Fence.
+	FenceReceived Kind = "worker.fence-received"
 	// Heartbeat records that Node acknowledged a heartbeat of the worker.
 	Heartbeat Kind = "worker.heartbeat"
 
@@ -192,6 +194,14 @@ const (
 	// log entry, all KeyUnbound events come first.
 	KeyBound   Kind = "state.key-bound"
 	KeyUnbound Kind = "state.key-unbound"
+	// KeyClosing records that the binding of Key has begun to close, and KeyOpened that it stays after all.
+	KeyClosing Kind = "state.key-closing"
+	KeyOpened  Kind = "state.key-opened"
+	// FenceRenewed records that the worker of Key has asked for a new fence, and that the key now has Fence.
+	FenceRenewed Kind = "state.fence-renewed"
+	// RunCreated records a new Run with the sticky key Key, which the task run TaskRun of the run Parent has started. Either may
+	// be empty. Order is the number of the run. Mode is Method for the call of a class, and KeyState is Freeing for a free run.
+	RunCreated Kind = "state.run-created"
 	// FreeRunCreated records that Run is a new run that frees the state of Key.
 	FreeRunCreated Kind = "state.free-run-created"
 	// InFinalState records an object of the final state, at the end of the history: either Run with its Status and Output,
@@ -248,6 +258,8 @@ const (
 	OpDeleteTopic      = "delete-topic"
 	OpReleaseKey       = "release-key"
 	OpReleaseStickyKey = "release-sticky-key"
+	OpDiscardState     = "discard-state" // cancel the free run Run
+	OpRenewFence       = "renew-fence"
 	OpRestoreTask      = "restore-task"   // queue a durable task that has left its worker
 	OpApprove          = "approve"        // push the event that a durable task has asked for
 	OpPauseWorkflow    = "pause-workflow" // pause or unpause a workflow
@@ -270,9 +282,10 @@ const (
 	OpSteps   = "steps"   // steps of durable tasks
 
 	// Calls with which a worker process or its agent reports changes of the process.
-	OpLeave = "leave"
-	OpLabel = "label"
-	OpExit  = "exit"
+	OpLeave    = "leave"
+	OpHandOver = "hand-over"
+	OpLabel    = "label"
+	OpExit     = "exit"
 
 	// Calls that a task makes about its own attempt.
 	OpCancelled          = "cancelled"
@@ -296,6 +309,9 @@ const (
 	Away    = "away"
 	Freeing = "freeing" // the task belongs to a free run
 )
+
+// Method is the Mode of a RunCreated event if the run is the call of a class.
+const Method = "method"
 
 // IgnoresCancellation is the Detail of a WorkerStart event if the worker's SDK can't cancel running tasks.
 const IgnoresCancellation = "ignores cancellation"

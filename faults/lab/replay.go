@@ -125,6 +125,9 @@ func (r *replayer) recordRun(v state.View, run *state.Run) {
 	if !known {
 		r.recordCall(run)
 	}
+	if !known && run.ParentTaskRun != "" {
+		r.add(history.Event{Kind: history.RunCreated, Run: string(run.ID), Parent: string(run.ParentRun), TaskRun: string(run.ParentTaskRun)})
+	}
 	if known && before.Final() && !run.Status.Final() {
 		r.add(history.Event{Kind: history.Replayed, Run: string(run.ID)})
 	}

@@ -51,6 +51,7 @@ func (d *entryDiff) recordBindings() {
 		b, ok := d.view.Binding(id)
 		if ok && b.Worker == old.Worker && b.Since == old.Since {
 			d.recordKeyDeadline(old, b)
+			d.recordBindingChange(old, b)
 			continue
 		}
 		d.bindings = append(d.bindings, history.Event{Kind: history.KeyUnbound, Key: id.Name(), Worker: string(old.Worker), Cause: old.End.String()})
@@ -60,8 +61,23 @@ func (d *entryDiff) recordBindings() {
 		if d.previous.bindings[b.ID] == nil {
 			o := keyOptionsOf(d.view, b.Worker)
 			d.bindings = append(d.bindings, history.Event{Kind: history.KeyBound, Key: b.ID.Name(), Worker: string(b.Worker), Slots: o.max, Task: o.free})
+			d.recordBindingChange(&state.Binding{Fence: b.Fence}, b)
 		}
 		d.previous.bindings[b.ID] = b
+	}
+}
+
+// recordBindingChange records that a key begins or ceases to close, or that its worker has got a new fence.
+func (d *entryDiff) recordBindingChange(old, b *state.Binding) {
+	e := history.Event{Kind: history.KeyClosing, Key: b.ID.Name(), Worker: string(b.Worker), Fence: b.Fence}
+	if b.End == 0 {
+		e.Kind = history.KeyOpened
+	}
+	if (old.End == 0) != (b.End == 0) {
+		d.bindings = append(d.bindings, e)
+	}
+	if e.Kind = history.FenceRenewed; b.Fence != old.Fence && b.Process == old.Process {
+		d.bindings = append(d.bindings, e)
 	}
 }
 
@@ -78,10 +94,21 @@ func (d *entryDiff) recordKeyDeadline(old, b *state.Binding) {
 	}
 }
 
-// recordFreeRun records a new run if it frees a sticky key.
-func (d *entryDiff) recordFreeRun(r *state.Run) {
-	if r.Sticky != nil && !r.UsesKey() {
-		d.ends = append(d.ends, history.Event{Kind: history.FreeRunCreated, Run: string(r.ID), Key: r.Sticky.ID.Name()})
+// recordNewRun records a new run if it has a sticky key or a parent.
+func (d *entryDiff) recordNewRun(r *state.Run) {
+	e := history.Event{Kind: history.RunCreated, Run: string(r.ID), Parent: string(r.ParentRun), TaskRun: string(r.ParentTaskRun), Order: int64(r.Seq)}
+	if r.Sticky != nil {
+		e.Key = r.Sticky.ID.Name()
+	}
+	if isMethod(d.view.MustVersion(r.Version).Name) {
+		e.Mode = history.Method
+	}
+	if r.FreesKey() {
+		e.KeyState = history.Freeing
+		d.ends = append(d.ends, history.Event{Kind: history.FreeRunCreated, Run: e.Run, Key: e.Key})
+	}
+	if e.Key != "" || e.TaskRun != "" {
+		d.ends = append(d.ends, e)
 	}
 }
 
@@ -118,13 +145,13 @@ func (d *entryDiff) withKeyOfPin(e history.Event) history.Event {
 }
 
 // keyLimitName returns the name of the concurrency limit of a run's sticky key. It returns "" for a child that has the key
-// of an ancestor, because such a child uses the ancestor's place.
+// of an ancestor, because such a child uses the ancestor's place. A call never uses the place of a method.
 func keyLimitName(v state.View, r *state.Run) string {
 	if !r.UsesKey() {
 		return ""
 	}
 	for above, ok := v.Run(r.ParentRun); ok; above, ok = v.Run(above.ParentRun) {
-		if above.UsesKey() && above.Sticky.ID == r.Sticky.ID {
+		if above.UsesKey() && above.Sticky.ID == r.Sticky.ID && !(isMethod(v.MustVersion(above.Version).Name) && isMethod(v.MustVersion(r.Version).Name)) {
 			return ""
 		}
 	}

@@ -7,6 +7,7 @@ import (
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/faults/history"
+	"github.com/limpet-dev/limpet/fsm/state"
 )
 
 // pushEvent pushes an event with the given key. Half of the events have a scope.
@@ -44,8 +45,19 @@ func (c *clients) cancelRun(ctx context.Context, host, run string) {
 	})
 }
 
-// replayRun replays a run or some of its tasks.
+// retryRun continues a run at its failed and cancelled tasks. The cluster refuses that for other runs.
+func (c *clients) retryRun(ctx context.Context, host, run string) {
+	c.propose(ctx, host, history.Event{Op: history.OpReplay, Run: run, Mode: "retry"}, func() *limpetv1.Command {
+		return &limpetv1.Command{Kind: &limpetv1.Command_ReplayTasks{ReplayTasks: &limpetv1.ReplayTasks{TenantId: tenant, Ids: []string{run}, KeepCompleted: true}}}
+	})
+}
+
+// replayRun replays a run or some of its tasks. A run that has failed or was cancelled is often retried instead.
 func (c *clients) replayRun(ctx context.Context, host, run string) {
+	if r, ok := c.world.observer.latest().view.Run(state.RunID(run)); ok && r.Status.Final() && r.Status != state.Completed && c.world.chance(0.5) {
+		c.retryRun(ctx, host, run)
+		return
+	}
 	ids := c.randomRunOrTasks(run)
 	c.propose(ctx, host, history.Event{Op: history.OpReplay, Run: run}, func() *limpetv1.Command {
 		return &limpetv1.Command{Kind: &limpetv1.Command_ReplayTasks{ReplayTasks: &limpetv1.ReplayTasks{TenantId: tenant, Ids: ids}}}

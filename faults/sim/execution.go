@@ -42,6 +42,9 @@ func (b *execution) execute() {
 	if err == nil && f.child != "" && s.name == "a" && b.waitThawed() {
 		w.clients.triggerChild(b.ctx, b, f)
 	}
+	if err == nil && b.waitThawed() {
+		b.runClassCode(f)
+	}
 	outcome := stepDone
 	if err == nil && s.durable {
 		outcome = b.runDurableFunction()

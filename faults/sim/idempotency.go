@@ -45,8 +45,12 @@ func (w *world) triggerRepeatedly(host, workflow string) {
 	}
 }
 
-// recordKey records a new run if its workflow uses idempotency keys.
+// recordKey records a new run if its caller or its workflow uses idempotency keys.
 func (d *entryDiff) recordKey(r *state.Run) {
+	var call classInput
+	if json.Unmarshal(r.Input, &call) == nil && call.Once != "" {
+		d.begins = append(d.begins, history.Event{Kind: history.KeyAcquired, Run: string(r.ID), Call: call.Once, Since: time.Duration(r.CreatedAt), Limit: callerKeyTTL})
+	}
 	v, ok := d.view.Version(r.Version)
 	if !ok || v.Idempotency == nil {
 		return

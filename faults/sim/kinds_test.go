@@ -2,6 +2,7 @@ package sim_test
 
 import (
 	"fmt"
+	"slices"
 	"testing"
 	"time"
 
@@ -69,7 +70,7 @@ func requiredOperations() []string {
 	return []string{
 		history.OpTrigger, history.OpCancel, history.OpCancelAll, history.OpCancelTasks, history.OpReplay, history.OpEvent, history.OpRead, history.OpDrain, history.OpResume,
 		history.OpRelease, history.OpMove, history.OpSetWorkflow, history.OpSettings, history.OpPutKey, history.OpAudit, history.OpRevokeToken, history.OpIssueToken, history.OpBackup, history.OpPutFilter, history.OpDeleteFilter, history.OpPutWebhook, history.OpDeleteWebhook, history.OpCallWebhook, history.OpPutSchedule, history.OpToggleSchedule, history.OpDeleteSchedule, history.OpPutRateLimit, history.OpDeleteRateLimit, history.OpPauseRateLimit, history.OpResumeRateLimit, history.OpReleaseKey, history.OpReleaseStickyKey, history.OpRestoreTask, history.OpPauseWorkflow, history.OpCreateTenant, history.OpSecondTenant, history.OpDeleteTenant, history.OpDeleteWorkflow, history.OpRegisterWorkflow,
-		history.OpLeave, history.OpLabel, history.OpExit, history.OpPublish, history.OpUpload, history.OpResetTopic, history.OpDeleteTopic,
+		history.OpHandOver, history.OpRenewFence, history.OpLeave, history.OpLabel, history.OpExit, history.OpPublish, history.OpUpload, history.OpResetTopic, history.OpDeleteTopic,
 		history.OpStarted, history.OpCompleted, history.OpFailed, history.OpFailedWithoutRetry, history.OpCancelled, history.OpExtend, history.OpReleaseSlots, history.OpLog, history.OpStream,
 	}
 }
@@ -129,6 +130,11 @@ func planWithAllOperations(seed uint64) *sim.Plan {
 		sim.Step{At: 11 * s, For: 7 * s, Operation: sim.WorkerCrash, Targets: []string{"w3"}}, sim.Step{At: 14 * s, For: 3 * s, Operation: sim.Crash, Targets: []string{"n1"}},
 		sim.Step{At: 18 * s, For: 3 * s, Operation: sim.Crash, Targets: []string{"n2"}}, sim.Step{At: 18 * s, For: 3 * s, Operation: sim.Crash, Targets: []string{"n3"}},
 	)
+	if seed%4 == 1 { // the class has the same keys as the other workflows
+		p.Steps = slices.DeleteFunc(p.Steps, func(x sim.Step) bool { return x.Operation == sim.UseStickyKeys })
+		p.Steps = append(p.Steps, sim.Step{At: s, For: 16 * s, Operation: sim.UseClasses}, sim.Step{At: 13 * s, Operation: sim.WorkerHandOver, Targets: []string{"w2"}})
+		p.ServeClass()
+	}
 	// Freeze the workers, so that they don't connect to another node before the leader has noticed that their node is
 	// gone.
 	for _, host := range []string{"w1", "w2", "w3"} {

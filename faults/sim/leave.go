@@ -38,6 +38,26 @@ func (k *worker) leaveGracefully() {
 	in.stop()
 }
 
+// handOverDeadline limits a hand-over, like the drain_timeout of the libraries.
+const handOverDeadline = 6 * time.Second
+
+// handOver stops the worker program as the libraries do: the process drains its worker, and ends when its keys have left.
+func (k *worker) handOver() {
+	in := k.world.currentProcess(k.host)
+	if in == nil {
+		return
+	}
+	end := time.Now().Add(handOverDeadline)
+	set := &limpetv1.SetWorkerMode{Mode: limpetv1.WorkerMode_WORKER_MODE_DRAINING, Stopping: true, Deadline: int64(handOverDeadline)}
+	for isDraining := in.setOwnMode(history.OpHandOver, set); isDraining && time.Now().Before(end) && sleep(in.ctx, 200*time.Millisecond) == nil; {
+		w, ok := k.world.observer.latest().view.Worker(state.WorkerID(in.workerID()))
+		isDraining = ok && !w.Drained
+	}
+	if in.ctx.Err() == nil {
+		in.endProcess()
+	}
+}
+
 func (in *workerProcess) isLeaving() bool {
 	in.mu.Lock()
 	defer in.mu.Unlock()
@@ -88,22 +108,28 @@ func (in *workerProcess) unsubscribe() {
 }
 
 // pause tells the cluster to assign no new tasks to the worker. An SDK then evicts its waiting durable tasks.
-// The simulated nodes don't serve the REST API that SDKs use for the pause, so pause proposes the command itself.
 func (in *workerProcess) pause() {
-	id := in.workerID()
-	if id == "" || !in.waitThawed() {
-		return
-	}
-	set := &limpetv1.SetWorkerMode{TenantId: in.tenant, WorkerId: id, Mode: limpetv1.WorkerMode_WORKER_MODE_PAUSED, ByWorker: true, Incarnation: in.name}
-	if w, ok := in.world.observer.latest().view.Worker(state.WorkerID(id)); ok && in.sdk != nil {
-		set.Token, set.Incarnation = w.Token, ""
-	}
-	_, ok := in.world.clients.propose(in.ctx, in.host, history.Event{Op: history.OpDrain, Worker: id, Incarnation: in.name}, func() *limpetv1.Command {
-		return &limpetv1.Command{Kind: &limpetv1.Command_SetWorkerMode{SetWorkerMode: set}}
-	})
+	ok := in.setOwnMode(history.OpDrain, &limpetv1.SetWorkerMode{Mode: limpetv1.WorkerMode_WORKER_MODE_PAUSED})
 	in.mu.Lock()
 	defer in.mu.Unlock()
 	in.stopping = ok && in.sdk != nil
+}
+
+// setOwnMode adds the worker and the caller to set, sends it, and reports whether it was accepted. The simulated nodes don't
+// serve the REST API that SDKs use for this, so setOwnMode proposes the command itself.
+func (in *workerProcess) setOwnMode(op string, set *limpetv1.SetWorkerMode) bool {
+	id := in.workerID()
+	if id == "" || !in.waitThawed() {
+		return false
+	}
+	set.TenantId, set.WorkerId, set.ByWorker, set.Incarnation = in.tenant, id, true, in.name
+	if w, ok := in.world.observer.latest().view.Worker(state.WorkerID(id)); ok && in.sdk != nil {
+		set.Token, set.Incarnation = w.Token, ""
+	}
+	_, ok := in.world.clients.propose(in.ctx, in.host, history.Event{Op: op, Worker: id, Incarnation: in.name}, func() *limpetv1.Command {
+		return &limpetv1.Command{Kind: &limpetv1.Command_SetWorkerMode{SetWorkerMode: set}}
+	})
+	return ok
 }
 
 // relabel changes the labels of the worker while it is connected.

@@ -93,6 +93,13 @@ func NamedPlans() []Named {
 			{At: 11 * s, For: 8 * s, Operation: WorkerReplaced, Targets: []string{"w2"}},
 			{At: 14 * s, For: 9 * s, Operation: WorkerFreeze, Targets: []string{"w3"}},
 		}},
+		{"class-during-hand-overs", []Step{
+			{At: s, For: 22 * s, Operation: UseClasses},
+			{At: 5 * s, For: s, Operation: WorkerHandOver, Targets: []string{"w1"}},
+			{At: 5200 * time.Millisecond, For: 2 * s, Operation: CrashLeader},
+			{At: 13 * s, For: s, Operation: WorkerCrash, Targets: []string{"w2"}},
+			{At: 16 * s, For: s, Operation: WorkerHandOver, Targets: []string{"w3"}},
+		}},
 		{"half-a-minute-without-quorum", []Step{{At: 5 * s, For: 30 * s, Operation: Crash, Targets: []string{"n1", "n2"}}}},
 	})
 }
@@ -117,7 +124,12 @@ func rareCasePlans() []Named {
 	for i := range 30 {
 		cancelsAndReplays = append(cancelsAndReplays, Step{At: 2150*ms + time.Duration(i)*10*ms, Operation: []Operation{Cancel, Replay}[i%2]})
 	}
+	allDrain := []Step{{At: s, For: 6 * s, Operation: UseClasses}}
+	for _, worker := range []string{"w1", "w2", "w3"} {
+		allDrain = append(allDrain, Step{At: 4 * s, For: 14 * s, Operation: Drain, Targets: []string{worker}, Amount: 13 * s})
+	}
 	return []Named{
+		{"class-while-all-workers-drain", allDrain},
 		{"cancel-and-replay-in-one-entry", cancelsAndReplays},
 		{"leader-keeps-one-of-four-followers", minorities},
 		{"assignments-lost-with-their-stream", append(lostMessages, triggers("plain", 4, 2100*ms, 100*ms)...)},
@@ -178,7 +190,7 @@ func diskPlans() []Named {
 
 // Plan returns a plan with the steps of the named scenario. The seed determines the other calls, the workers and the
 // timings of Raft. The cluster has three nodes, or five if a step names n5. If a step is UseBranches, the first two
-// workers use SDKs.
+// workers use SDKs. If a step is UseClasses, there are three workers, which serve the class.
 func (n Named) Plan(seed uint64) *Plan {
 	p := NewPlan(seed)
 	p.Nodes = 3
@@ -194,10 +206,20 @@ func (n Named) Plan(seed uint64) *Plan {
 		if slices.Contains(s.Targets, "n5") {
 			p.Nodes = 5
 		}
+		if s.Operation == UseClasses {
+			p.useOnlyThreeWorkers()
+			p.ServeClass()
+		}
 		if s.Operation == UseBranches { // only workers with an SDK execute them
 			p.Workers[0].SDK, p.Workers[1].SDK = "python", "typescript"
 		}
 	}
 	p.Sort()
 	return p
+}
+
+// useOnlyThreeWorkers removes the other workers and the steps that name them. It also makes the nodes begin with the new build.
+func (p *Plan) useOnlyThreeWorkers() {
+	p.Workers, p.OldLevel = p.Workers[:3], 0
+	p.Steps = slices.DeleteFunc(p.Steps, func(s Step) bool { return slices.Contains(s.Targets, "w4") || slices.Contains(s.Targets, "w5") })
 }

@@ -252,7 +252,7 @@ func (d *entryDiff) recordChanges() {
 			if old == nil {
 				d.recordKey(r)
 				d.recordEventRun(r)
-				d.recordFreeRun(r)
+				d.recordNewRun(r)
 				d.checkNamedWorker(r, p)
 			} else if r.Restarts > old.Restarts {
 				d.pins = append(d.pins, history.Event{Kind: history.Restarted, Run: string(r.ID)})
@@ -471,7 +471,7 @@ func (d *entryDiff) concurrencyLimits(t *state.TaskRun) map[string]int {
 			most = computedLimitMax
 		}
 		name := "runs of " + v.Name + " with " + l.Expression
-		if l.Expression == stickyKeyExpression {
+		if l.Expression == stickyKeyExpression || l.Expression == classKeyExpression {
 			name = keyLimitName(d.view, d.view.MustRun(t.Run))
 		}
 		if name != "" {

@@ -8,6 +8,7 @@ import (
 	"github.com/limpet-dev/limpet/faults/history"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/definition"
+	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/state"
 )
 
@@ -136,6 +137,28 @@ func assignableTasks(v state.View) iter.Seq2[*state.TaskRun, state.WorkerID] {
 	}
 }
 
+// drainingWorkerFor returns the draining worker of a task run's parent, if it could execute the task run now, and all other
+// connected workers are draining too. Otherwise, it returns "".
+func drainingWorkerFor(v state.View, t *state.TaskRun) state.WorkerID {
+	r := v.MustRun(t.Run)
+	parent, ok := v.TaskRun(r.ParentTaskRun)
+	if !ok || !parent.Status.Held() || !v.Has(feature.ChildrenInDrain) || v.Task(t).Durable {
+		return ""
+	}
+	for w := range v.Workers() {
+		if w.Tenant == t.Tenant && w.Lease.State == state.LeaseLive && w.Mode == state.ModeActive {
+			return ""
+		}
+	}
+	w := v.MustWorker(parent.Worker)
+	most := keyOptionsOf(v, w.ID).max
+	hasRoom := !r.UsesKey() || most == 0 || v.CountKeysOn(w.ID, keySpace) < most
+	if w.Mode != state.ModeDraining || w.Lease.State != state.LeaseLive || !hasRoom || !w.Fits(v.Task(t).Slots) || !fsm.CanRunAll(v, w, t) {
+		return ""
+	}
+	return w.ID
+}
+
 // assignableWorker returns a worker that could execute the task run now, or "". The parameter alone is true if no other
 // task run of the same run is queued. Otherwise, a SOFT run that has no worker yet may wait for a worker with enough
 // slots for all of its queued tasks.
@@ -143,6 +166,9 @@ func assignableWorker(v state.View, t *state.TaskRun, alone bool) state.WorkerID
 	pin, pinned := v.Pin(t.Run)
 	r := v.MustRun(t.Run)
 	strategy := v.StrategyOf(r)
+	if w := drainingWorkerFor(v, t); w != "" && !pinned {
+		return w
+	}
 	if r.UsesKey() && !pinned && (strategy == definition.StrategyHard || alone || t.Overflow) {
 		return workerForNewKey(v, t)
 	}

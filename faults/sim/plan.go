@@ -120,6 +120,7 @@ const (
 	UseBranches     Operation = "use-branches"      // start durable tasks with parallel branches; needs workers with an SDK
 	UseTopics       Operation = "use-topics"        // publish to a topic for the time For, and check its messages
 	UseStickyKeys   Operation = "use-sticky-keys"   // start runs with sticky keys and release keys for the time For
+	UseClasses      Operation = "use-classes"       // call a class for the time For; the workers need the label of ServeClass
 	Backup          Operation = "backup"            // create a backup and read it
 )
 
@@ -150,6 +151,7 @@ const (
 
 	WorkerCrash         Operation = "worker-crash"          // crash Targets[0] and start it again
 	WorkerLeave         Operation = "worker-leave"          // stop Targets[0] gracefully and start it again
+	WorkerHandOver      Operation = "worker-hand-over"      // stop Targets[0] after it has handed over its keys, and start it again
 	WorkerFreeze        Operation = "worker-freeze"         // freeze Targets[0]
 	WorkerReplaced      Operation = "worker-replaced"       // freeze Targets[0] and start a second process with the same identity
 	WorkerCut           Operation = "worker-cut"            // cut Targets[0] from the nodes in Targets[1:]
@@ -227,6 +229,7 @@ func NewPlan(seed uint64) *Plan {
 	randomizer{rand.New(rand.NewPCG(seed, 4))}.addUpgrades(p)   //nolint:gosec // repeatable on purpose
 	randomizer{rand.New(rand.NewPCG(seed, 6))}.addStickyKeys(p) //nolint:gosec // repeatable on purpose
 	randomizer{rand.New(rand.NewPCG(seed, 7))}.addTopics(p)     //nolint:gosec // repeatable on purpose
+	randomizer{rand.New(rand.NewPCG(seed, 8))}.addClasses(p)    //nolint:gosec // repeatable on purpose
 	p.Sort()
 	return p
 }

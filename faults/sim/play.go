@@ -279,6 +279,8 @@ func (w *world) workerFault(s Step) (begin, end func()) {
 			return k.crash, k.start
 		case WorkerLeave:
 			return k.leaveGracefully, k.start
+		case WorkerHandOver:
+			return k.handOver, k.start
 		case WorkerFreeze:
 			return func() { k.setFrozen(true) }, func() { k.setFrozen(false) }
 		case WorkerReplaced:

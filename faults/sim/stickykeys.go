@@ -195,9 +195,9 @@ func (w *world) replayRunWithKey(host string) {
 	}
 }
 
-// registerKeyedWorkflows registers keyedWorkflows, and reports whether all calls have succeeded.
-func (w *world) registerKeyedWorkflows(host string) bool {
-	for _, f := range keyedWorkflows() {
+// registerWorkflows registers workflows, and reports whether all calls have succeeded.
+func (w *world) registerWorkflows(host string, list []workflow) bool {
+	for _, f := range list {
 		put, err := w.putWorkflow(f)
 		if err != nil {
 			w.fail("%v", err)
@@ -206,6 +206,14 @@ func (w *world) registerKeyedWorkflows(host string) bool {
 		if _, ok := w.proposeForOperator(host, history.OpRegisterWorkflow, put); !ok {
 			return false
 		}
+	}
+	return true
+}
+
+// registerKeyedWorkflows registers keyedWorkflows and their settings, and reports whether all calls have succeeded.
+func (w *world) registerKeyedWorkflows(host string) bool {
+	if !w.registerWorkflows(host, keyedWorkflows()) {
+		return false
 	}
 	_, ok := w.proposeForOperator(host, history.OpSetWorkflow, &limpetv1.Command{Kind: &limpetv1.Command_SetWorkflow{SetWorkflow: &limpetv1.SetWorkflow{
 		TenantId: tenant, Workflow: operatorKeyFlow, Actor: "sim",

@@ -27,6 +27,7 @@ type workflow struct {
 	onFailure       bool
 	hasNoRuns       bool // clients start no runs of the workflow
 	declaresKey     bool // the definition gives each run a sticky key
+	hasKeyInInput   bool // like declaresKey, but as in a class
 	idempotency     *limpetv1.Idempotency
 	limits          []*limpetv1.Concurrency
 	filters         []*limpetv1.DefaultFilter // for the events that start runs
@@ -158,7 +159,7 @@ func workflowsWithRuns() []workflow {
 
 // taskOf returns the workflow and the task for an action.
 func taskOf(action string) (workflow, task) {
-	for _, f := range slices.Concat(workflows(), parallelWorkflows(), keyedWorkflows()) {
+	for _, f := range slices.Concat(workflows(), parallelWorkflows(), keyedWorkflows(), classWorkflows()) {
 		for _, s := range f.tasks {
 			if f.name+":"+s.name == action {
 				return f, s
@@ -186,6 +187,9 @@ func (f workflow) definition() *limpetv1.WorkflowDefinition {
 	d := &limpetv1.WorkflowDefinition{Name: f.name, Sticky: f.sticky, Idempotency: f.idempotency, Concurrency: f.limits, DefaultFilters: f.filters}
 	if f.declaresKey {
 		d.StickyKey = &limpetv1.StickyKeyDeclaration{Space: keySpace, Expression: stickyKeyExpression}
+	}
+	if f.hasKeyInInput {
+		d.StickyKey = &limpetv1.StickyKeyDeclaration{Space: keySpace, Expression: classKeyExpression}
 	}
 	if f.event != "" {
 		d.EventTriggers = []string{f.event}
@@ -249,7 +253,7 @@ const newestAction = "upgraded:c"
 // newestAction and newestKeyedAction.
 func actions(old bool) []string {
 	var out []string
-	for _, f := range append(workflows(), keyedWorkflows()...) {
+	for _, f := range slices.Concat(workflows(), keyedWorkflows(), classWorkflows()) {
 		for _, s := range f.tasks {
 			out = append(out, f.name+":"+s.name)
 		}
