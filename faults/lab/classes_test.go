@@ -93,6 +93,12 @@ func expectNoAnomalies(t *testing.T, report *lab.Report, verdicts map[string]key
 	}
 }
 
+// This run ends before the first random fault, so it has only the aimed faults of writes.
+func TestClassesInGo_Long(t *testing.T) {
+	report, verdicts := runClasses(t, "", "--languages", "go", "--duration", "1s")
+	expectNoAnomalies(t, report, verdicts)
+}
+
 func TestClasses_Release(t *testing.T) {
 	report, verdicts := runClasses(t, *classesDir, strings.Fields(*classesArgs)...)
 	expectNoAnomalies(t, report, verdicts)
