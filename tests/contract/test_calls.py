@@ -138,6 +138,20 @@ def test_waiting_for_the_own_key_is_refused(one_caller, key, how):
     assert "own" in one_caller.failure("call", key.request("run", step(how, call=key.request("run")))).reason
 
 
+@pytest.mark.parametrize("starter", ["method", "save"])
+def test_started_calls_of_the_own_key_join_the_end_of_its_line(one_caller, key, starter):
+    starts = [step("start", call=key.request("saved", add(line))) for line in "AB"]
+    steps = [step("mark", "in"), step("wait", "go"), *starts, step("block", "1"), add("first")]
+    if starter == "save":
+        key.file("save-steps").write_text(json.dumps(steps))
+    first = one_caller.ask("start", key.request("saved", *(steps if starter == "method" else [])))
+    key.wait_for("in")
+    one_caller.ask("start", key.request("run", add("waiting")))
+    key.file("go").touch()
+    one_caller.ask("result", run=first)
+    assert one_caller.lines(key, "run") == ["first", "waiting", "A", "B"]
+
+
 @pytest.mark.parametrize("how", ["call", "start-wait"])
 def test_circle_of_waiting_calls_is_refused(one_caller, key, inner, how):
     back = step("call", call=key.request("run", add("back")))

@@ -89,7 +89,7 @@ def test_new_library_works_with_old_nodes_and_agents(new_bed, language, release,
         assert "too old" in caller.failure("call", key.request("run"), idempotency_key="1").reason
         key.file("late-save").touch()
         caller.failure("call", key.request("saved"))
-        assert caller.lines(key, "run") == ["1"] and "too old to renew a fence" in worker.output()
+        assert caller.lines(key, "saved") == ["1"] and "too old to renew a fence" in worker.output()
         # These nodes let a client start the free workflow.
         free = {"space": inner.cls, "key": inner.key, "fence": str(2**53 - 1), "reason": "idle"}
         assert "only the cluster" in bed.http("POST", "call/both-free", json.dumps(free))[1]["error"]

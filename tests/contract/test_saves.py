@@ -1,6 +1,10 @@
 """Scenarios in which a save fails, or a key can't leave through a free run."""
 
+import contextlib
+import http.client
+import json
 import signal
+import socket
 
 import pytest
 from driver import probe, step, unique_class, unsaved_line
@@ -87,3 +91,52 @@ def test_method_that_the_stop_interrupts_is_not_saved(bed, language, one_caller,
         assert worker.stop() == 1
         assert "save" not in key.events() and unsaved_line(worker, key)
     one_caller.ask("cancel", run=run)
+
+
+@pytest.mark.parametrize("calling", ["method", "save"])
+def test_only_worker_serves_the_calls_of_its_own_keys_while_it_stops(bed, language, one_caller, calling):
+    cls = unique_class()
+    key, known, new = (bed.key_of(cls) for _ in range(3))
+    calls = [step("call", call=inner.request("run", add("inner"))) for inner in (known, new)]
+    steps = [step("mark", "in"), step("wait", "go"), *calls, add("2")]
+    with bed.worker(language, cls) as worker:
+        one_caller.lines(known, "run", add("1"))
+        one_caller.lines(key, "run", add("1"))
+        if calling == "method":
+            one_caller.ask("start", key.request("run", *steps))
+            key.wait_for("in")
+        else:
+            key.file("save-steps").write_text(json.dumps(steps))
+        worker.send_signal(signal.SIGTERM)
+        known.wait_for_event("close")
+        key.file("go").touch()
+        assert worker.process.wait(45) == 0
+        assert [one.stored() for one in (key, known, new)] == [["1", "2"], ["1", "inner"], ["inner"]]
+
+
+def test_restore_leaves_instances_that_are_logged_or_rescued(new_bed, language, tmp_path):
+    with new_bed() as bed:
+        caller, cls = bed.caller(language), unique_class()
+        replaced, stale, clean, fenced = *(bed.key_of(cls) for _ in range(3)), bed.key_of(unique_class("fenced"))
+        with bed.worker(language, cls) as worker, bed.worker(language, fenced.cls) as fenced_worker:
+            bed.cluster.run("snapshot", "save", str(tmp_path / "backup"))
+            for key in replaced, stale, clean, fenced:
+                caller.lines(key, "saved" if key is clean else "run", add("1"))
+            bed.cluster.run("snapshot", "restore", str(tmp_path / "backup"), "--yes")
+            assert caller.lines(replaced, "run") == []
+            assert "higher fence" in unsaved_line(worker, replaced)
+            assert (worker.stop(), fenced_worker.stop()) == (1, 0)
+            assert unsaved_line(worker, stale) and "not saved: 1" in worker.output()
+            assert fenced.stored() == ["1"]
+
+
+def test_metrics_of_a_python_worker_count_unsaved_instances(bed, key):
+    """Go has no health server, and TypeScript's metrics need a package that the tests don't install."""
+    with socket.create_server(("127.0.0.1", 0)) as unused:
+        port = unused.getsockname()[1]
+    health = {"ENABLED": "true", "BIND_ADDRESS": "127.0.0.1", "PORT": str(port)}
+    with bed.worker("python", key.cls, env={f"HATCHET_CLIENT_WORKER_HEALTHCHECK_{k}": v for k, v in health.items()}):
+        bed.caller("python").failure("call", key.request("saved", step("fail")))
+        with contextlib.closing(http.client.HTTPConnection("127.0.0.1", port)) as connection:
+            connection.request("GET", "/metrics")
+            assert b"\nlimpet_worker_unsaved_instances_total 1\n" in connection.getresponse().read()
