@@ -21,7 +21,8 @@ const (
 	// slot, or for the return of a worker with an identity. The timeout is long, because the state would otherwise stay
 	// in the worker.
 	minCleanupScheduleTimeout = 24 * time.Hour
-	// cleanupPriority is the priority of cleanup runs. It is the highest, because they free memory.
+	// cleanupPriority is the priority of cleanup runs. It is the highest, because they free memory. The libraries for
+	// classes refuse a free run with another priority.
 	cleanupPriority = 3
 	// cleanupReasonMoved tells a cleanup run that the run whose state it frees continues on another worker. If that run has
 	// ended instead, the reason is its final status.
