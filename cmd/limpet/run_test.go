@@ -119,6 +119,21 @@ func TestAFilterSelectsAllRunsUnlessThereIsALimit(t *testing.T) {
 	}
 }
 
+// freeRunClient lists an ordinary run and a free run.
+type freeRunClient struct{ limpetv1.AdminClient }
+
+func (freeRunClient) ListRuns(context.Context, *limpetv1.ListRunsRequest, ...grpc.CallOption) (*limpetv1.ListRunsResponse, error) {
+	return &limpetv1.ListRunsResponse{Runs: []*limpetv1.RunInfo{{Id: "free", FreesKey: true}, {Id: "call"}}}, nil
+}
+
+// Nodes of earlier releases would cancel the free run.
+func TestAFilterNeverSelectsFreeRunsToCancel(t *testing.T) {
+	b := &runSelection{runFilter: runFilter{status: "queued", limit: 10}}
+	if got, _, err := b.selectUnfinishedRuns(t.Context(), freeRunClient{}); len(got) != 1 || got[0].GetId() != "call" || err != nil {
+		t.Errorf("got %v, %v; want only the call", got, err)
+	}
+}
+
 func TestWorkerFilter(t *testing.T) {
 	w := &limpetv1.WorkerInfo{Lease: "live", Mode: "active", Node: "node-1", Labels: []string{"gpu=a100", "zone=x"}}
 	for _, c := range []struct {

@@ -2,6 +2,7 @@ package rpc_test
 
 import (
 	"slices"
+	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -17,6 +18,7 @@ import (
 	"github.com/limpet-dev/limpet/cluster/circles"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/testtools/testkit"
+	"github.com/limpet-dev/limpet/transport/auth"
 	"github.com/limpet-dev/limpet/transport/transporttest"
 )
 
@@ -163,5 +165,25 @@ func TestOneWaitOfACircleEnds(t *testing.T) {
 		want([]string{"chat/a chat/b chat/a"}, wait(a, "a", b.GetWorkflowRunId()), wait(b, "b", a.GetWorkflowRunId()))
 		f.worker.Completed(t, b, "{}")
 		want(nil, wait(a, "a", nextOfB), wait(b, "b", nextOfA))
+	})
+}
+
+func TestLaterCallsGetRenewedFence(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		f := newClassFixture(t)
+		call := f.begin("a")
+		task, _ := f.cluster.View().TaskRun(state.TaskRunID(call.GetTaskRunExternalId()))
+		r := &limpetv1.RenewFenceRequest{WorkerId: string(task.Worker), TaskRunId: string(task.ID), Fence: task.Fence}
+		_, err := limpetv1.NewMemberClient(f.node.Dial(t, f.node.Token(t, auth.RoleSDK))).RenewFence(transporttest.Context(t), r)
+		transporttest.WantError(t, err, transporttest.Error{Code: codes.PermissionDenied})
+		first, err := f.member.RenewFence(transporttest.Context(t), r)
+		again, _ := f.member.RenewFence(transporttest.Context(t), r)
+		if err != nil || first.GetFence() <= task.Fence || again.GetFence() != first.GetFence() {
+			t.Fatalf("got the fences %d and %d, and %v; want one fence above %d", first.GetFence(), again.GetFence(), err, task.Fence)
+		}
+		f.worker.Completed(t, call, "{}")
+		if got := f.begin("a").GetAdditionalMetadata(); !strings.Contains(got, strconv.FormatInt(first.GetFence(), 10)) {
+			t.Errorf("the next call has the metadata %s, want the fence %d", got, first.GetFence())
+		}
 	})
 }
