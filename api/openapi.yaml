@@ -63,11 +63,12 @@ paths:
         content: {application/json: {schema: {type: object, additionalProperties: true}}}
       responses:
         "200":
-          description: The run has completed. If Accept names text/event-stream, the status is 200 for every run.
+          description: The run has completed. If Accept prefers text/event-stream, the status is 200 for every run.
           content:
             application/json: {schema: {$ref: "#/components/schemas/Call"}}
             text/event-stream: {schema: {$ref: "#/components/schemas/CallEvents"}}
         "202": {$ref: "#/components/responses/UnfinishedCall"}
+        "204": {$ref: "#/components/responses/EndedStream"}
         "422": {$ref: "#/components/responses/FailedCall"}
         default: {$ref: "#/components/responses/Error"}
 
@@ -91,11 +92,12 @@ paths:
         content: {application/json: {schema: {}}}
       responses:
         "200":
-          description: The run has completed. If Accept names text/event-stream, the status is 200 for every run.
+          description: The run has completed. If Accept prefers text/event-stream, the status is 200 for every run.
           content:
             application/json: {schema: {$ref: "#/components/schemas/Call"}}
             text/event-stream: {schema: {$ref: "#/components/schemas/CallEvents"}}
         "202": {$ref: "#/components/responses/UnfinishedCall"}
+        "204": {$ref: "#/components/responses/EndedStream"}
         "422": {$ref: "#/components/responses/FailedCall"}
         default: {$ref: "#/components/responses/Error"}
 
@@ -110,11 +112,12 @@ paths:
         - {$ref: "#/components/parameters/lastEventID"}
       responses:
         "200":
-          description: The run has completed. If Accept names text/event-stream, the status is 200 for every run.
+          description: The run has completed. If Accept prefers text/event-stream, the status is 200 for every run.
           content:
             application/json: {schema: {$ref: "#/components/schemas/Call"}}
             text/event-stream: {schema: {$ref: "#/components/schemas/CallEvents"}}
         "202": {$ref: "#/components/responses/UnfinishedCall"}
+        "204": {$ref: "#/components/responses/EndedStream"}
         "422": {$ref: "#/components/responses/FailedCall"}
         default: {$ref: "#/components/responses/Error"}
     delete:
@@ -1369,7 +1372,7 @@ paths:
       summary: Makes an event of a call from outside.
       description: >-
         Needs no token, but the proof that the webhook asks for: a name and a password, a key, or a signature of the body. A call without
-        the right one is answered with 403; an unknown tenant like an unknown name, with 404. The payload has 4 MiB at most.
+        the right one is answered with 403; an unknown tenant like an unknown name, with 404. The setting max-message limits the payload.
       security: []
       requestBody:
         required: true
@@ -1587,7 +1590,8 @@ components:
       name: wait
       in: query
       description: How long to wait for the end of the run, from 0s to 1h. The default is 50s, and no limit for a stream.
-      schema: {type: string, example: 10s}
+      example: 10s
+      schema: {type: string}
     callMetadata:
       name: metadata
       in: query
@@ -1596,8 +1600,8 @@ components:
     idempotencyKey:
       name: Idempotency-Key
       in: header
-      description: A later call with the same path and key starts no run, and gets the result of the first call. With another body, it gets 409.
-      schema: {type: string, minLength: 1, maxLength: 255}
+      description: A later call with the same path and key starts no run, and gets the result of the first call. With another body, it gets 409. The key has up to 255 bytes, and can be a quoted string as in RFC 8941.
+      schema: {type: string, minLength: 1}
     idempotencyTTL:
       name: idempotency_ttl
       in: query
@@ -1674,6 +1678,8 @@ components:
       description: The run has not ended. Get its result from the address in url, at any node.
       headers: {Location: {description: The same address as in url., schema: {type: string}}}
       content: {application/json: {schema: {$ref: "#/components/schemas/Call"}}}
+    EndedStream:
+      description: Last-Event-ID names the last event of a finished run, so an EventSource stops.
     FailedCall:
       description: The run has failed or was cancelled. If the body has "errors" instead, the cluster doesn't support the workflow, and no run exists.
       content: {application/json: {schema: {$ref: "#/components/schemas/Call"}}}
@@ -1695,7 +1701,6 @@ components:
         run_id: {$ref: "#/components/schemas/ID"}
         status: {$ref: "#/components/schemas/Status"}
         output:
-          nullable: true
           description: >-
             Null unless the run has completed. Then it is the result of a method, the output of a standalone task,
             or an object with the outputs of a workflow's completed tasks by their names.
@@ -2204,7 +2209,7 @@ components:
       type: object
       description: 'Contains `pause` or `isPaused`, `onLost`, or both.'
       properties:
-        isPaused: {type: boolean, description: Pauses the workflow without further settings, or unpauses it.}
+        isPaused: {type: boolean, description: "Pauses the workflow without further settings, or unpauses it."}
         pause: {$ref: "#/components/schemas/PauseWorkflow"}
         onLost: {type: string, enum: [wait, fail, repin, restart]}
     PauseWorkflow:
@@ -2226,7 +2231,7 @@ components:
         isPaused: {type: boolean}
         pausedWorkflowCronRunQueueBehavior: {$ref: "#/components/schemas/PauseBehavior"}
         pausedWorkflowScheduledRunQueueBehavior: {$ref: "#/components/schemas/PauseBehavior"}
-        pausedWorkflowQueueTTL: {type: string, description: During the pause, tasks that have been queued for longer are cancelled.}
+        pausedWorkflowQueueTTL: {type: string, description: "During the pause, tasks that have been queued for longer are cancelled."}
         tenantId: {$ref: "#/components/schemas/ID"}
         onLost:
           type: string
@@ -2366,7 +2371,7 @@ components:
         tenantId: {$ref: "#/components/schemas/ID"}
         jobId: {$ref: "#/components/schemas/ID"}
         action: {type: string}
-        timeout: {type: string, description: How long an attempt may take, if the definition says.}
+        timeout: {type: string, description: "How long an attempt may take, if the definition says."}
         isDurable: {type: boolean}
         slotRequests:
           type: object

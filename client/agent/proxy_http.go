@@ -15,6 +15,7 @@ import (
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/client/internal/member"
+	"github.com/limpet-dev/limpet/internal/input"
 	"github.com/limpet-dev/limpet/internal/netlimit"
 	"github.com/limpet-dev/limpet/internal/tlsfiles"
 )
@@ -28,6 +29,7 @@ func restServer(m *member.Member, token string, incarnation func() string, confi
 		Handler: requireToken(token, &httputil.ReverseProxy{
 			Rewrite: func(r *httputil.ProxyRequest) {
 				r.Out.URL.Scheme, r.Out.URL.Host = tlsfiles.Scheme(config), "a-node" // nodeTransport replaces the host
+				r.Out.URL.RawPath = input.EscapedPath(r.In.URL)
 				r.Out.Header.Set(limpetv1.HeaderIncarnation, incarnation())
 			},
 			Transport: &nodeTransport{nodes: m.Nodes, next: tlsfiles.Transport(config)},

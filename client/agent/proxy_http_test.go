@@ -134,7 +134,7 @@ func TestTheProgramReachesTheNodesOverHTTP(t *testing.T) {
 		_, _ = io.WriteString(w, r.Header.Get(limpetv1.HeaderIncarnation)+" asks for "+r.URL.String())
 	}))
 	defer web.Close()
-	for addr, want := range map[string]string{web.Listener.Addr().String(): "life-1 asks for /api/v1/x?y=1", "": "HTTP address"} {
+	for addr, want := range map[string]string{web.Listener.Addr().String(): "life-1 asks for /api/v1/x%7C%2F..?y=1", "": "HTTP address"} {
 		node := nodetest.StartOnPort(t)
 		node.SetHTTP(addr)
 		set, err := newNodeSet([]string{node.Addr}, nil)
@@ -147,7 +147,7 @@ func TestTheProgramReachesTheNodesOverHTTP(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer m.Close()
-		r, w := httptest.NewRequestWithContext(t.Context(), http.MethodGet, "/api/v1/x?y=1", http.NoBody), httptest.NewRecorder()
+		r, w := httptest.NewRequestWithContext(t.Context(), http.MethodGet, "/api/v1/x|%2F..?y=1", http.NoBody), httptest.NewRecorder()
 		r.Header.Set("Authorization", "Bearer t")
 		restServer(m, "t", func() string { return "life-1" }, nil, discardLogger()).Handler.ServeHTTP(w, r)
 		if (w.Code == http.StatusOK) != (addr != "") || !strings.Contains(w.Body.String(), want) {

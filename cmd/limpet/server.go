@@ -248,7 +248,7 @@ func (p *program) createServers() {
 	p.grpc.RegisterHealth(p.node.Ready)
 	p.ui = p.newDashboard(verifier)
 	p.http = netlimit.NewHTTP(rest.New(rest.Config{
-		Budget: p.budget, Hub: p.hub, Dashboard: p.ui, Explain: operators.Explain, Keys: p.keys, Membership: p.node.Membership,
+		Budget: p.budget, Hub: p.hub, Dashboard: p.ui, Explain: operators.Explain, Keys: p.keys, Membership: p.node.Membership, MaxMessage: p.settings.MaxMessage,
 		Hosts: p.settings.HTTPHosts, MetricsNames: metrics.VisibleNames(p.settings.MetricsNames), LastLines: p.logTail.Lines, Settings: func() []byte { return p.settings.formatSettings(true) },
 		Backend: b, Verifier: verifier, Metrics: p.metrics, Ready: p.node.Ready, Checks: p.node.Checks, Outside: p.node.Outside, CaughtUp: p.node.CaughtUp, Version: version(), Logger: p.log.Named("http"),
 	}), p.log.Named("http"))

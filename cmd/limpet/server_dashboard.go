@@ -14,6 +14,7 @@ import (
 	"github.com/limpet-dev/limpet/transport/auth"
 	"github.com/limpet-dev/limpet/transport/call"
 	"github.com/limpet-dev/limpet/transport/dashboard"
+	"github.com/limpet-dev/limpet/transport/rest"
 	"github.com/limpet-dev/limpet/web"
 )
 
@@ -21,7 +22,7 @@ import (
 func (p *program) newDashboard(verifier *auth.Verifier) *dashboard.Dashboard {
 	cfg := dashboard.Config{
 		Node: p.node, Calls: p.grpc, Verifier: verifier, Keys: p.keys, Now: p.wallClock, Files: web.Dist(), URL: p.settings.ServerURL, Version: version(), OldestWait: p.timeline.OldestWait,
-		OIDC: p.oidc, Cluster: &call.Cluster{Backend: p.node}, Logger: p.log.Named("dashboard"),
+		OIDC: p.oidc, Cluster: &call.Cluster{Backend: p.node}, Logger: p.log.Named("dashboard"), MaxBodySize: rest.MaxBodySize(p.settings.MaxMessage),
 	}
 	if p.devClusterDir != "" {
 		cfg.Lab = &devLab{dir: p.devClusterDir, self: p.settings.Name}

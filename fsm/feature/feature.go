@@ -195,6 +195,8 @@ var (
 	ReturningAncestors = Feature{8, "extra places below ancestors that wait for another attempt"}
 	// ValueHints lets the output of a method describe its values, because all nodes hide that member from HTTP callers.
 	ValueHints = Feature{8, "hints in the results of methods"}
+	// QuotedCallerKeys stores the header Idempotency-Key without its quotes, because all nodes look for that form.
+	QuotedCallerKeys = Feature{8, "quoted values of the header Idempotency-Key"}
 	// FenceRenewal lets a worker ask for a higher fence for a key that it keeps.
 	FenceRenewal = Feature{8, "new fences after a failed save"}
 	// GuardedFreeRuns keeps cancellations, pauses and deletions of workflows from reaching free runs by accident, and refuses

@@ -8,10 +8,12 @@ import (
 	"errors"
 	"fmt"
 	"reflect"
+	"slices"
 	"time"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
+	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/input"
 	"github.com/limpet-dev/limpet/transport/apierror"
@@ -28,6 +30,9 @@ const (
 type IdempotencyKey struct {
 	// Field names the header or field in errors, and Text is its value.
 	Field, Text string
+	// Spellings lists header values that mean Text, first the one that the caller has sent. Release 0.1.0 stores and
+	// compares such values unchanged.
+	Spellings []string
 	// StickyKey is empty unless a method is called. It belongs to the scope of the key, like the workflow, so that two
 	// conversations can number their messages independently.
 	StickyKey string
@@ -44,9 +49,18 @@ func (d *Cluster) StartOnce(ctx context.Context, t state.TenantID, spec *limpetv
 		return "", err
 	}
 	scope := sha256.Sum256([]byte(spec.GetWorkflow() + "\x00" + key.StickyKey))
-	spec.CallerKey, spec.CallerKeyTtl = fmt.Sprintf("call/%x/%s", scope[:12], key.Text), int64(key.TTL)
+	prefix := fmt.Sprintf("call/%x/", scope[:12])
+	var storedForms []string
+	for _, text := range append(slices.Clip(key.Spellings), key.Text) {
+		storedForms = append(storedForms, prefix+text)
+	}
+	storedForms = slices.Compact(storedForms)
+	spec.CallerKey, spec.CallerKeyTtl = prefix+key.Text, int64(key.TTL)
+	if !d.Backend.View().Has(feature.QuotedCallerKeys) && len(storedForms[0]) <= fsm.MaxKey {
+		spec.CallerKey = storedForms[0] // the caller may repeat the call at a node of release 0.1.0
+	}
 	// A repeated call needs no log entry, so it also succeeds while the cluster refuses new runs.
-	holder, err := d.findKeyHolder(ctx, t, spec.GetCallerKey())
+	holder, err := d.findKeyHolder(ctx, t, storedForms)
 	if err != nil {
 		return "", err
 	}
@@ -64,18 +78,24 @@ func (d *Cluster) StartOnce(ctx context.Context, t state.TenantID, spec *limpetv
 	return state.RunID(id), err
 }
 
-// findKeyHolder returns the run that holds an idempotency key. It returns "" if this node knows of none.
-func (d *Cluster) findKeyHolder(ctx context.Context, t state.TenantID, key string) (state.RunID, error) {
-	if _, ok := d.Backend.View().KeyHold(t, key); !ok {
+// findKeyHolder returns the run that holds the first of keys that is in use. It returns "" if this node knows of none.
+func (d *Cluster) findKeyHolder(ctx context.Context, t state.TenantID, keys []string) (state.RunID, error) {
+	find := func() state.RunID {
+		view := d.Backend.View()
+		for _, key := range keys {
+			if x, ok := view.KeyHold(t, key); ok {
+				return x.Run
+			}
+		}
+		return ""
+	}
+	if find() == "" {
 		return "", nil
 	}
 	if err := d.WaitUpToDate(ctx); err != nil { // the key may have been released through another node
 		return "", err
 	}
-	if x, ok := d.Backend.View().KeyHold(t, key); ok {
-		return x.Run, nil
-	}
-	return "", nil
+	return find(), nil
 }
 
 // checkRepeatedCall returns an error unless the run that holds the key has the given input.

@@ -1,6 +1,7 @@
 package dashboard
 
 import (
+	"cmp"
 	"context"
 	"io"
 	"net/http"
@@ -19,8 +20,8 @@ import (
 )
 
 const (
-	maxRequestSize = 1 << 20 // size of a request, in bytes
-	callTimeout    = 15 * time.Second
+	defaultMaxBodySize = 1 << 20 // bytes
+	callTimeout        = 15 * time.Second
 )
 
 // adminServicePath is the path of the admin service. The dashboard's page in the browser can call only this service, so
@@ -34,7 +35,7 @@ func (d *Dashboard) serveCall(w http.ResponseWriter, r *http.Request) {
 		d.writeError(w, r, err)
 		return
 	}
-	text, err := io.ReadAll(http.MaxBytesReader(w, r.Body, maxRequestSize))
+	text, err := io.ReadAll(http.MaxBytesReader(w, r.Body, cmp.Or(d.cfg.MaxBodySize, defaultMaxBodySize)))
 	if err != nil {
 		d.writeError(w, r, err)
 		return

@@ -49,6 +49,8 @@ type Config struct {
 	// replaces that header.
 	URL     string
 	Version string
+	// MaxBodySize limits the body of a call, in bytes. 0 means 1 MiB.
+	MaxBodySize int64
 	// OldestWait returns how long the oldest queued task run has waited for a worker. nil means that this is unknown.
 	OldestWait func() time.Duration
 	// Lab controls the processes of a cluster that `limpet dev` has started. It is nil on all other nodes.

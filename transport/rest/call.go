@@ -25,8 +25,9 @@ import (
 // A call starts a run, and answers with its result. It is for programs without an SDK.
 //
 // This file starts the run, or finds the run of a repeated call. call_wait.go waits for it, call_events.go streams its
-// output, and call_answer.go describes its result. A waiting caller has no state in the cluster, so after an error it can
-// continue at any node: with the run's address, with its Idempotency-Key, or with the ID of its last event.
+// output, call_answer.go describes its result, and call_headers.go parses headers. A waiting caller has no state in the
+// cluster, so after an error it can continue at any node: with the run's address, with its Idempotency-Key, or with the ID
+// of its last event.
 //
 // A method of a stateful class is an ordinary workflow with the name CLASS.METHOD, whose sticky key is input.key in the
 // space CLASS. Its input is {"key": KEY, "input": ARGUMENT}, and its output is {"output": RESULT}. Both can have the member
@@ -55,7 +56,7 @@ func (s *server) callWorkflow(r *http.Request, tenant state.TenantID) (any, erro
 		if err := input.Name("workflow", name); err != nil {
 			return "", err
 		}
-		body, err := s.readOptionalBody(r, maxPayloadSize)
+		body, err := s.readOptionalBody(r, int64(s.MaxMessage))
 		if err != nil {
 			return "", err
 		}
@@ -84,7 +85,7 @@ func (s *server) callMethod(r *http.Request, tenant state.TenantID) (any, error)
 				return "", err
 			}
 		}
-		body, err := s.readOptionalBody(r, maxPayloadSize)
+		body, err := s.readOptionalBody(r, int64(s.MaxMessage))
 		if err != nil {
 			return "", err
 		}
@@ -233,7 +234,9 @@ func (s *server) startCall(r *http.Request, tenant state.TenantID, c callRequest
 	case len(keys) > 1:
 		return "", input.Invalid(idempotencyHeader, strings.Join(keys, ", "), "must be sent only once", "")
 	case len(keys) == 1:
-		return s.calls.StartOnce(r.Context(), tenant, spec, call.IdempotencyKey{Field: idempotencyHeader, Text: keys[0], StickyKey: c.stickyKey, TTL: ttl})
+		key := parseIdempotencyKey(keys[0])
+		key.StickyKey, key.TTL = c.stickyKey, ttl
+		return s.calls.StartOnce(r.Context(), tenant, spec, key)
 	case q.text("idempotency_ttl") != "":
 		return "", input.Invalid("idempotency_ttl", q.text("idempotency_ttl"), "needs the header "+idempotencyHeader, "")
 	}
@@ -249,7 +252,7 @@ func (q *query) runMetadata() ([]byte, limpetv1.OnLost) {
 		if _, isRepeated := entries[key]; !hasColon || key == "" || isRepeated {
 			q.addError(input.Invalid("metadata", entry, "must be KEY:VALUE, with each key only once", "for example metadata=user:ada"))
 		}
-		q.addError(input.Text("metadata", entry, maxBodySize))
+		q.addError(input.Text("metadata", entry, http.DefaultMaxHeaderBytes))
 		entries[key] = value
 	}
 	if len(entries) == 0 {

@@ -5,10 +5,8 @@ import (
 	"encoding/json"
 	"fmt"
 	"maps"
-	"mime"
 	"net/http"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
 
@@ -21,16 +19,20 @@ import (
 const (
 	eventStreamType = "text/event-stream"
 	lastEventHeader = "Last-Event-ID"
+	// endMark ends the ID of the last event of a finished run.
+	endMark = "_end"
 )
 
 // eventStream sends the output of a run as server-sent events. The data of each event is JSON on one line, so the text
 // of a task can't form events of its own.
 //
 // The ID of an event contains the whole position of the reader, so any node can continue the stream: the ID of the run,
-// and "_TASK.ATTEMPT.NEXT.ADDEDBY" for each task that has streamed; see [call.OutputCursor].
+// and "_TASK.ATTEMPT.NEXT.ADDEDBY" for each task that has streamed; see [call.OutputCursor]. An EventSource
+// reconnects after every end of a stream, until it gets status 204. So the ID also shows whether the reader has the result.
 type eventStream struct {
 	resumedRun state.RunID               // the run in Last-Event-ID, or empty
 	cursors    map[int]call.OutputCursor // by the position of the task in its run
+	isAtEnd    bool                      // the position is the last event of a finished run
 
 	run     state.RunID
 	writer  http.ResponseWriter
@@ -56,17 +58,6 @@ type attemptEvent struct {
 	Attempt int32  `json:"attempt"`
 }
 
-// acceptsEvents reports whether the header Accept of a request names server-sent events.
-func acceptsEvents(r *http.Request) bool {
-	for accepted := range strings.SplitSeq(strings.Join(r.Header.Values("Accept"), ","), ",") {
-		if name, parameters, err := mime.ParseMediaType(accepted); err == nil && name == eventStreamType {
-			quality, err := strconv.ParseFloat(parameters["q"], 64)
-			return err != nil || quality > 0
-		}
-	}
-	return false
-}
-
 // newEventStream returns a stream that begins after the request's Last-Event-ID, or at the start without this header.
 func newEventStream(r *http.Request) (*eventStream, error) {
 	e := &eventStream{cursors: map[int]call.OutputCursor{}}
@@ -74,7 +65,8 @@ func newEventStream(r *http.Request) (*eventStream, error) {
 	if id == "" {
 		return e, nil
 	}
-	parts := strings.Split(id, "_")
+	e.isAtEnd = strings.HasSuffix(id, endMark)
+	parts := strings.Split(strings.TrimSuffix(id, endMark), "_")
 	run, err := input.ID("run", parts[0])
 	e.run, e.resumedRun = state.RunID(run), state.RunID(run)
 	isValid := err == nil
@@ -100,6 +92,9 @@ func (e *eventStream) position() string {
 	for _, task := range slices.Sorted(maps.Keys(e.cursors)) {
 		c := e.cursors[task]
 		id = fmt.Appendf(id, "_%d.%d.%d.%d", task, c.Attempt, c.Next, c.AddedBy)
+	}
+	if e.isAtEnd {
+		id = append(id, endMark...)
 	}
 	return string(id)
 }

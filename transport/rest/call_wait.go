@@ -53,7 +53,7 @@ func (s *server) waitFor(r *http.Request, tenant state.TenantID, start func() (s
 	c := &waitingCall{server: s, limit: defaultWait, evicted: make(chan struct{})}
 	c.claims, _ = auth.FromContext(r.Context()) // handlers are never called without claims
 	var err error
-	if acceptsEvents(r) {
+	if prefersEvents(r) {
 		c.limit = noWaitLimit
 		if c.events, err = newEventStream(r); err != nil {
 			return nil, err
@@ -66,18 +66,22 @@ func (s *server) waitFor(r *http.Request, tenant state.TenantID, start func() (s
 	if c.limit = q.duration("wait", c.limit, 0, maxWait); q.err != nil {
 		return nil, q.err
 	}
-	switch err = c.reservePlace(); {
+	hasResult := c.events != nil && c.events.isAtEnd
+	if !hasResult {
+		err = c.reservePlace()
+	}
+	switch {
 	case err != nil:
 	case c.run == "":
 		c.run, err = start()
 	default:
 		// The repeated body isn't needed, but many clients read the answer only after they have sent all of it.
-		_, err = s.readOptionalBody(r, maxPayloadSize)
+		_, err = s.readOptionalBody(r, s.maxPayloadSize())
 	}
 	if err == nil {
 		err = c.checkRun(r, tenant)
 	}
-	if err != nil {
+	if err != nil || hasResult { // no answer and no error means status 204
 		c.leavePlace()
 		return nil, err
 	}
@@ -159,6 +163,7 @@ func (c *waitingCall) serveEvents(w http.ResponseWriter, r *http.Request) {
 	if err != nil || isInterrupted {
 		return
 	}
+	c.events.isAtEnd = run.Status.Final()
 	answer, err := describeCall(ctx, view, run)
 	if err != nil {
 		c.events.send("error", errorAnswer{[]errorItem{{Description: err.Error()}}})

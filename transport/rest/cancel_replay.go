@@ -50,7 +50,7 @@ func (s *server) replayTasks(r *http.Request, tenant state.TenantID) (any, error
 // requests without a filter may have them. In a request with a filter they are refused: if a misspelt condition was
 // ignored, the filter would select far more runs than the caller meant, up to all runs of the tenant.
 func (s *server) decodeCancelOrReplay(r *http.Request) (*cancelOrReplayRequest, error) {
-	body, err := s.readBody(r, maxBodySize)
+	body, err := s.readBody(r, s.maxBodySize())
 	if err != nil {
 		return nil, err
 	}

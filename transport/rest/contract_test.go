@@ -19,6 +19,7 @@ import (
 	"github.com/google/uuid"
 	"go.yaml.in/yaml/v3"
 
+	"github.com/limpet-dev/limpet/api"
 	"github.com/limpet-dev/limpet/transport/rest"
 )
 
@@ -54,7 +55,6 @@ type schema struct {
 	Ref        string `yaml:"$ref"`
 	Type       string
 	Format     string
-	Nullable   bool
 	Enum       []string
 	Minimum    *float64
 	Required   []string
@@ -160,7 +160,7 @@ func (c *apiContract) schemaMismatches(at string, want *schema, got any) (out []
 		name := strings.TrimPrefix(want.Ref, "#/components/schemas/")
 		return c.schemaMismatches(at, c.Components.Schemas[name], got)
 	}
-	if want.Type == "" && want.Nullable { // any value
+	if want.Type == "" { // any value
 		return nil
 	}
 	wrong := []string{fmt.Sprintf("%s is %.60v, want %s %s", at, got, want.Type, want.Format)}
@@ -302,6 +302,38 @@ func TestContractSchemasAreConsistent(t *testing.T) {
 			}
 		}
 	}
+}
+
+// Strict validators refuse unknown keywords. In YAML's braces, an unquoted text with a comma also makes one, without a value.
+func TestContractHasOnlyKeywordsOfJSONSchema(t *testing.T) {
+	var contract map[string]any
+	if err := yaml.Unmarshal([]byte(api.OpenAPI), &contract); err != nil {
+		t.Fatal(err)
+	}
+	typeOfKeyword := map[string]string{ // "" if the keyword needs no type
+		"$ref": "", "type": "", "description": "", "enum": "", "default": "", "format": "", "oneOf": "", "anyOf": "", "allOf": "",
+		"properties": "object", "required": "object", "additionalProperties": "object", "minProperties": "object", "maxProperties": "object",
+		"items": "array", "minItems": "array", "maxItems": "array", "minLength": "string", "maxLength": "string", "pattern": "string",
+		"minimum": "integer number", "maximum": "integer number", "nullable": "object array string integer number boolean",
+	}
+	var visit func(at string, value any, isSchema bool)
+	visit = func(at string, value any, isSchema bool) {
+		list, _ := value.([]any)
+		for _, item := range list {
+			visit(at, item, isSchema)
+		}
+		members, _ := value.(map[string]any)
+		for name, member := range members {
+			types, isKnown := typeOfKeyword[name]
+			ownType, _ := members["type"].(string)
+			if member == nil || isSchema && (!isKnown || types != "" && !slices.Contains(strings.Fields(types), ownType)) {
+				t.Errorf("%s has the keyword %q, which is unknown, has no value, or needs another type", at, name)
+			}
+			hasSchemas := at == "/components/schemas" || !isSchema && strings.HasSuffix(at, "/properties")
+			visit(at+"/"+name, member, hasSchemas || name == "schema" || isSchema && name != "properties" && name != "default")
+		}
+	}
+	visit("", contract, false)
 }
 
 func TestContractCheckFindsFaults(t *testing.T) {

@@ -96,7 +96,7 @@ func operatorName(r *http.Request) string {
 // drainWorker stops the assignment of new runs to a worker. The worker finishes the runs that it already has.
 func (s *server) drainWorker(r *http.Request, tenant state.TenantID) (any, error) {
 	var in drainRequest
-	if err := s.decodeUpTo(r, maxBodySize, &in); err != nil {
+	if err := s.decodeUpTo(r, s.maxBodySize(), &in); err != nil {
 		return nil, err
 	}
 	deadline, err := parseDrainDeadline(in.Deadline)
@@ -126,7 +126,7 @@ func (s *server) resumeWorker(r *http.Request, tenant state.TenantID) (any, erro
 	var in struct {
 		Reason string `json:"reason"`
 	}
-	if err := s.decodeUpTo(r, maxBodySize, &in); err != nil {
+	if err := s.decodeUpTo(r, s.maxBodySize(), &in); err != nil {
 		return nil, err
 	}
 	return s.setWorkerMode(r, tenant, &limpetv1.SetWorkerMode{Mode: limpetv1.WorkerMode_WORKER_MODE_ACTIVE, Reason: request.CleanReason(in.Reason), Actor: callerName(r)})
@@ -210,7 +210,7 @@ func (s *server) movePin(r *http.Request, tenant state.TenantID) (any, error) {
 }
 
 func (s *server) readPinRequest(r *http.Request, tenant state.TenantID) (in pinRequest, run *state.Run, err error) {
-	if err = s.decodeUpTo(r, maxBodySize, &in); err != nil {
+	if err = s.decodeUpTo(r, s.maxBodySize(), &in); err != nil {
 		return in, nil, err
 	}
 	in.actor = callerName(r)

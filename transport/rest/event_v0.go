@@ -15,7 +15,6 @@ import (
 	"github.com/limpet-dev/limpet/internal/input"
 	"github.com/limpet-dev/limpet/transport/apierror"
 	"github.com/limpet-dev/limpet/transport/call"
-	"github.com/limpet-dev/limpet/transport/grpcserver"
 )
 
 // This file serves the event routes from the first version of the API, which SDKs still call. They show the same events
@@ -117,7 +116,7 @@ func (s *server) pushEventsV0(r *http.Request, tenant state.TenantID, fieldForma
 
 func (s *server) createEventV0(r *http.Request, tenant state.TenantID) (any, error) {
 	var in eventRequestV0
-	if err := s.decodeUpTo(r, maxPayloadSize, &in); err != nil {
+	if err := s.decodeUpTo(r, s.maxPayloadSize(), &in); err != nil {
 		return nil, err
 	}
 	out, err := s.pushEventsV0(r, tenant, "", in.request())
@@ -131,7 +130,7 @@ func (s *server) createEventsV0(r *http.Request, tenant state.TenantID) (any, er
 	var in struct {
 		Events []eventRequestV0 `json:"events"`
 	}
-	if err := s.decodeUpTo(r, maxPayloadSize, &in); err != nil {
+	if err := s.decodeUpTo(r, s.maxPayloadSize(), &in); err != nil {
 		return nil, err
 	}
 	if err := checkCount("events", len(in.Events)); err != nil {
@@ -197,7 +196,7 @@ func (s *server) replayEventsV0(r *http.Request, tenant state.TenantID) (any, er
 		requests[i] = call.RepeatedEventRequest(e)
 		size += len(e.Payload)
 	}
-	if err = input.Size("payloads of eventIds", size, 2*grpcserver.DefaultMaxMessage); err != nil {
+	if err = input.Size("payloads of eventIds", size, 2*s.MaxMessage); err != nil {
 		return nil, err
 	}
 	out, err := s.pushEventsV0(r, tenant, "events[%d].", requests...)

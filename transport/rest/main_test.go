@@ -53,7 +53,7 @@ func newTestClusterWith(tb testing.TB, cfg transporttest.Config, i int, ready fu
 	synctest.Wait() // a server must not be stopped before it has started
 	node, budget := cluster.Nodes[i], cpubudget.New(cpubudget.Config{})
 	return &testCluster{tb: tb, cluster: cluster, node: node, token: cluster.Token, budget: budget, contract: readContract(tb), handler: rest.New(rest.Config{
-		Backend: node, Hub: node.Hub, Verifier: node.Verifier, Metrics: node.Metrics, Ready: ready, Budget: budget, Version: "v1.2.3",
+		Backend: node, Hub: node.Hub, Verifier: node.Verifier, Metrics: node.Metrics, Ready: ready, Budget: budget, Version: "v1.2.3", MaxMessage: cfg.MaxMessage,
 		Explain: admin.New(admin.Config{Backend: node, Hub: node.Hub, Now: cluster.Wall, Explainer: scheduler.Explainer{}}).Explain,
 	})}
 }

@@ -19,20 +19,32 @@ import (
 	"github.com/limpet-dev/limpet/internal/input"
 	"github.com/limpet-dev/limpet/internal/textfile"
 	"github.com/limpet-dev/limpet/transport/auth"
-	"github.com/limpet-dev/limpet/transport/grpcserver"
 )
 
-const (
-	// maxBodySize limits the body of a request, in bytes. maxPayloadSize is the limit for requests with the input of a run. It
-	// allows the same input as gRPC, and the JSON around it.
-	maxBodySize    = 1 << 20
-	maxPayloadSize = grpcserver.DefaultMaxMessage + 1<<16
-)
+// envelopeSize is the room for the JSON or the form around a payload, in bytes.
+const envelopeSize = 1 << 16
+
+// maxPayloadSize limits the body of a request with the input of a run or an event, in bytes. It allows the same input as gRPC.
+func (s *server) maxPayloadSize() int64 { return int64(s.MaxMessage) + envelopeSize }
+
+// MaxBodySize returns the limit for the body of other requests, in bytes: a quarter of maxMessage, but less than 1 MiB only
+// if maxMessage is less.
+func MaxBodySize(maxMessage int) int64 { return int64(max(maxMessage/4, min(maxMessage, 1<<20))) }
+
+func (s *server) maxBodySize() int64 { return MaxBodySize(s.MaxMessage) }
+
+// checkInput checks the input of a run in a JSON body, and returns it.
+func (s *server) checkInput(text []byte) ([]byte, error) {
+	if err := input.Size("input", len(text), s.MaxMessage); err != nil {
+		return nil, err
+	}
+	return input.Payload("input", text)
+}
 
 // decodeStrict decodes the JSON object in a request's body and rejects unknown members. If a misspelt condition were
 // ignored, a filter would match far more than the caller meant.
 func (s *server) decodeStrict(r *http.Request, into any) error {
-	body, err := s.readBody(r, maxBodySize)
+	body, err := s.readBody(r, s.maxBodySize())
 	if err != nil {
 		return err
 	}

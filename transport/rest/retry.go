@@ -39,7 +39,7 @@ type retryNote struct {
 // retryRuns continues the runs with the given IDs, and those that match the filter, at their failed tasks. A filter without
 // statuses selects failed runs.
 func (s *server) retryRuns(r *http.Request, tenant state.TenantID) (any, error) {
-	body, err := s.readBody(r, maxBodySize)
+	body, err := s.readBody(r, s.maxBodySize())
 	if err != nil {
 		return nil, err
 	}

@@ -148,7 +148,7 @@ type scheduleRequest struct {
 
 // scheduleSpec reads the description of a scheduled run from a request. The caller must set the time in the result.
 func (s *server) scheduleSpec(r *http.Request, in *scheduleRequest) (*limpetv1.ScheduleSpec, error) {
-	err := s.decodeUpTo(r, maxPayloadSize, in)
+	err := s.decodeUpTo(r, s.maxPayloadSize(), in)
 	if err != nil {
 		return nil, err
 	}
@@ -156,7 +156,7 @@ func (s *server) scheduleSpec(r *http.Request, in *scheduleRequest) (*limpetv1.S
 	if err = input.Name("workflow", spec.GetWorkflow()); err != nil {
 		return nil, err
 	}
-	if spec.Input, err = input.Payload("input", in.Input); err != nil {
+	if spec.Input, err = s.checkInput(in.Input); err != nil {
 		return nil, err
 	}
 	if spec.Metadata, err = input.Object("additionalMetadata", in.Extra); err != nil {

@@ -49,7 +49,9 @@ type Config struct {
 	Membership func() clusterapi.Membership
 	// MaxWaitingCalls limits the callers that wait for runs. 0 means [DefaultMaxWaitingCalls].
 	MaxWaitingCalls int
-	Metrics         *metrics.Metrics
+	// MaxMessage is the setting max-message in bytes, which the limits of bodies follow. 0 means [grpcserver.DefaultMaxMessage].
+	MaxMessage int
+	Metrics    *metrics.Metrics
 	// MetricsNames selects the names of workflows and slot types that /metrics shows to callers whose token may not
 	// read the state of the whole cluster. Empty means [metrics.NamesFounding]: only the names that the first tenant
 	// uses.
@@ -121,13 +123,15 @@ func New(cfg Config) http.Handler {
 	if cfg.Logger == nil {
 		cfg.Logger = hclog.NewNullLogger()
 	}
-	s := &server{Config: cfg, calls: &call.Cluster{Backend: cfg.Backend, Logger: cfg.Logger}, clusterStatus: newStatusCache(cfg.Backend), webhookLimits: webhooks.NewRateLimiter(), webhookLookups: rate.NewLimiter(maxWebhookLookups, maxWebhookLookups), unverifiedBodies: semaphore.NewWeighted(maxUnverifiedBytes)}
+	s := &server{Config: cfg, calls: &call.Cluster{Backend: cfg.Backend, Logger: cfg.Logger}, clusterStatus: newStatusCache(cfg.Backend), webhookLimits: webhooks.NewRateLimiter(), webhookLookups: rate.NewLimiter(maxWebhookLookups, maxWebhookLookups)}
+	s.MaxMessage = cmp.Or(s.MaxMessage, grpcserver.DefaultMaxMessage)
+	s.unverifiedBodies = semaphore.NewWeighted(max(maxUnverifiedBytes, 2*s.maxWebhookBodySize()))
 	s.MaxWaitingCalls = cmp.Or(s.MaxWaitingCalls, DefaultMaxWaitingCalls)
 	s.waitingCalls = fairshare.New(s.MaxWaitingCalls)
 	mux := http.NewServeMux()
 	patterns := s.registerRoutes(mux.HandleFunc)
 	mux.HandleFunc("/", s.notFound)
-	return s.limitRequests(s.recordRequests(s.Metrics.Routes(patterns...), s.checkHost(mux)))
+	return s.limitRequests(s.recordRequests(s.Metrics.Routes(patterns...), s.checkHost(s.keepPath(mux))))
 }
 
 // registerRoutes calls register for each route with its handler, and returns the patterns of all routes.
@@ -164,7 +168,7 @@ func (s *server) registerRoutes(register func(pattern string, h func(http.Respon
 // without a valid token have to wait if there are many of them, so that they can't keep the processors busy.
 func (s *server) limitRequests(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		limit := int64(maxWebhookBodySize) // most calls have a lower limit of their own
+		limit := s.maxWebhookBodySize() // most calls have a lower limit of their own
 		if strings.HasSuffix(r.URL.Path, payloadsPath) {
 			limit = maxUploadBodySize
 		}
@@ -172,7 +176,7 @@ func (s *server) limitRequests(next http.Handler) http.Handler {
 		w.Header().Set("X-Content-Type-Options", "nosniff")
 		w.Header().Set("Cache-Control", "no-store")
 		conn := netlimit.FromContext(r.Context())
-		if !strings.HasPrefix(r.URL.Path, "/api/v1/") { // most of these routes need no token, so their requests may have to wait
+		if !strings.HasPrefix(r.URL.Path, apiPrefix) { // most of these routes need no token, so their requests may have to wait
 			conn.WaitTurn()
 			began := time.Now()
 			next.ServeHTTP(w, r)

@@ -16,7 +16,7 @@ const (
 	// payloadsPath is the end of the path for the payloads of large messages.
 	payloadsPath = "/streams/payloads"
 	// maxUploadBodySize allows the largest payload and the form around it.
-	maxUploadBodySize = fsm.MaxUploadBytes + 1<<16
+	maxUploadBodySize = fsm.MaxUploadBytes + envelopeSize
 )
 
 type topicItem struct {

@@ -25,7 +25,7 @@ type triggerRequest struct {
 // trigger starts a run without a parent, and describes it.
 func (s *server) trigger(r *http.Request, tenant state.TenantID) (any, error) {
 	var in triggerRequest
-	err := s.decodeUpTo(r, maxPayloadSize, &in)
+	err := s.decodeUpTo(r, s.maxPayloadSize(), &in)
 	if err != nil {
 		return nil, err
 	}
@@ -33,7 +33,7 @@ func (s *server) trigger(r *http.Request, tenant state.TenantID) (any, error) {
 	if err = input.Name("workflowName", in.Workflow); err != nil {
 		return nil, err
 	}
-	if spec.Input, err = input.Payload("input", in.Input); err != nil {
+	if spec.Input, err = s.checkInput(in.Input); err != nil {
 		return nil, err
 	}
 	if spec.Metadata, err = input.Object("additionalMetadata", in.Extra); err != nil {

@@ -21,7 +21,6 @@ import (
 	"github.com/limpet-dev/limpet/transport/apierror"
 	"github.com/limpet-dev/limpet/transport/auth"
 	"github.com/limpet-dev/limpet/transport/call"
-	"github.com/limpet-dev/limpet/transport/grpcserver"
 	"github.com/limpet-dev/limpet/transport/request"
 	"github.com/limpet-dev/limpet/transport/webhooks"
 )
@@ -112,9 +111,10 @@ func (s *server) findCalledWebhook(r *http.Request, tenant state.TenantID, name 
 
 // maxWebhookBodySize limits the body of a request to a webhook, in bytes. If the payload is encoded as a form, the body can
 // be three times as large as the payload.
-const maxWebhookBodySize = 3*grpcserver.DefaultMaxMessage + 1<<16
+func (s *server) maxWebhookBodySize() int64 { return 3*int64(s.MaxMessage) + envelopeSize }
 
-// maxUnverifiedBytes limits the total size, in bytes, of the request bodies whose origin is not verified yet.
+// maxUnverifiedBytes limits the total size, in bytes, of the request bodies whose origin is not verified yet. With
+// a large max-message, the limit is two of the largest bodies instead.
 const maxUnverifiedBytes = 64 << 20
 
 // handleKnownWebhook handles a request to an existing webhook.
@@ -171,7 +171,7 @@ func (s *server) readUnverifiedBody(r *http.Request) (body []byte, release func(
 		next = min(n, step)
 	}
 	release = func() { s.unverifiedBodies.Release(reserved) }
-	from := http.MaxBytesReader(nil, r.Body, maxWebhookBodySize)
+	from := http.MaxBytesReader(nil, r.Body, s.maxWebhookBodySize())
 	var all bytes.Buffer
 	for {
 		if !s.unverifiedBodies.TryAcquire(next) {
@@ -181,7 +181,7 @@ func (s *server) readUnverifiedBody(r *http.Request) (body []byte, release func(
 		_, err := io.CopyN(&all, from, reserved-int64(all.Len())+1) // one more byte shows whether the body goes on
 		if _, ok := errors.AsType[*http.MaxBytesError](err); ok {
 			s.Metrics.Oversized.Inc()
-			return nil, release, newTooLargeRefusal("body", maxWebhookBodySize)
+			return nil, release, newTooLargeRefusal("body", s.maxWebhookBodySize())
 		}
 		if errors.Is(err, io.EOF) {
 			return all.Bytes(), release, nil
@@ -195,15 +195,15 @@ func (s *server) readUnverifiedBody(r *http.Request) (body []byte, release func(
 	}
 }
 
-func newTooLargeRefusal(what string, most int) *webhooks.Refusal {
-	return &webhooks.Refusal{Reason: webhooks.TooLarge, Err: &httpError{http.StatusRequestEntityTooLarge, fmt.Sprintf("the %s is larger than %d MiB; send less", what, most>>20)}}
+func newTooLargeRefusal(what string, limit int64) *webhooks.Refusal {
+	return &webhooks.Refusal{Reason: webhooks.TooLarge, Err: &httpError{http.StatusRequestEntityTooLarge, fmt.Sprintf("the %s is larger than %d bytes; send less", what, limit)}}
 }
 
 // pushWebhookEvent pushes the event of a request to the cluster. If the sender repeats a message, pushWebhookEvent finds the
 // first event and creates no second one.
 func (s *server) pushWebhookEvent(r *http.Request, tenant state.TenantID, x *trigger.Webhook, e *webhooks.Event, now time.Time) (*webhookAnswer, *webhooks.Refusal, error) {
-	if len(e.Payload) > grpcserver.DefaultMaxMessage {
-		return nil, newTooLargeRefusal("payload", grpcserver.DefaultMaxMessage), nil
+	if len(e.Payload) > s.MaxMessage {
+		return nil, newTooLargeRefusal("payload", int64(s.MaxMessage)), nil
 	}
 	view := s.Backend.View()
 	kept := func(id string) bool { _, ok := view.Event(id); return ok }
@@ -229,5 +229,5 @@ func (s *server) pushWebhookEvent(r *http.Request, tenant state.TenantID, x *tri
 }
 
 func (s *server) eventPusher() *call.EventPusher {
-	return &call.EventPusher{Cluster: s.calls, Metrics: s.Metrics, Logger: s.Logger, MaxMessage: grpcserver.DefaultMaxMessage}
+	return &call.EventPusher{Cluster: s.calls, Metrics: s.Metrics, Logger: s.Logger, MaxMessage: s.MaxMessage}
 }

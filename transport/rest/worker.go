@@ -158,7 +158,7 @@ func registeredWorkflows(ctx context.Context, view state.View, w *state.Worker) 
 // patchWorker pauses or resumes a worker. SDKs pause their own worker when they stop.
 func (s *server) patchWorker(r *http.Request, tenant state.TenantID) (any, error) {
 	var patch workerPatch
-	if err := s.decodeUpTo(r, maxBodySize, &patch); err != nil {
+	if err := s.decodeUpTo(r, s.maxBodySize(), &patch); err != nil {
 		return nil, err
 	}
 	if patch.Paused == nil {

@@ -210,7 +210,7 @@ func (p *pausePatch) command() (c *limpetv1.PauseWorkflow, err error) {
 // both.
 func (s *server) patchWorkflow(r *http.Request, tenant state.TenantID) (any, error) {
 	var patch workflowPatch
-	body, err := s.readBody(r, maxBodySize)
+	body, err := s.readBody(r, s.maxBodySize())
 	if err != nil {
 		return nil, err
 	}
