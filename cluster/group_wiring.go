@@ -39,7 +39,7 @@ func (n *Node) openGroup() (err error) {
 		Decide: n.cfg.Decide, MaxWaiting: n.cfg.MaxWaiting, CommitTime: n.cfg.CommitTime, CheckSpeculation: n.cfg.CheckSpeculation, Sink: n.cfg.Sink,
 		Host: group.Host{
 			Answer: n.forwarder.Answer, Restored: n.forwarder.ResendAll,
-			Restoring: n.history.NoteGap, Forgotten: n.history.Add, Flush: n.flushHistory,
+			Restoring: n.history.NoteGap, Forgotten: n.history.AddUnexpired, Flush: n.flushHistory,
 			Changed: func(effects []fsm.Effect) {
 				if l := n.leader.Load(); l != nil {
 					l.leaseWatch.HandleEffects(effects)

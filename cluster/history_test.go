@@ -24,7 +24,7 @@ import (
 func newArchivedRun(n int) *state.Archived {
 	id := fmt.Sprintf("00000000-0000-7000-8000-%012d", n)
 	return &state.Archived{
-		Run:   &state.Run{ID: state.RunID(id), Status: state.Completed, Tasks: []state.TaskRunID{state.TaskRunID(id)}, FinishedAt: state.Instant(n)},
+		Run:   &state.Run{ID: state.RunID(id), Status: state.Completed, Tasks: []state.TaskRunID{state.TaskRunID(id)}, FinishedAt: state.Instant(n), FinishedWall: time.Now().UnixNano()},
 		Tasks: []*state.TaskRun{{ID: state.TaskRunID(id), Run: state.RunID(id), Status: state.Completed, Output: []byte(`{"n":1}`)}},
 	}
 }
@@ -166,6 +166,21 @@ func TestRunIsAlwaysInStateOrHistory(t *testing.T) {
 			if err := h.Close(); err != nil {
 				t.Error(err)
 			}
+		}
+	})
+}
+
+// A node that restarts applies old entries again, and can't tell their age.
+func TestRestartedNodeOfIdleClusterKnowsTheTime(t *testing.T) {
+	testkit.Within(t, 4*time.Minute, func(t *testing.T) {
+		b := startTestCluster(t, 1, nil)
+		time.Sleep(3 * time.Minute)
+		b.kill("node-1")
+		b.start("node-1")
+		n := b.nodes["node-1"]
+		b.await(maxWait, func() error { return n.Barrier(t.Context()) })
+		if behind := time.Since(n.Wall()); behind > time.Second {
+			t.Errorf("the node's estimate of the time is %v behind", behind)
 		}
 	})
 }

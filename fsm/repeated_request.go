@@ -56,12 +56,17 @@ func (m *Machine) removeOldResults() {
 	s := m.st
 	for range removalLimit(s.CountStoredResults() - maxStoredResults) {
 		r, ok := s.OldestStoredResult()
-		if !ok {
-			return
-		}
-		if age := s.Now().Sub(r.At); age < minStoredResultAge || age < maxStoredResultAge && s.CountStoredResults() <= maxStoredResults {
+		if !ok || s.Now().Sub(r.At) < storedResultAge(s.View) {
 			return
 		}
 		s.DeleteStoredResult(r)
 	}
+}
+
+// storedResultAge returns how long the oldest stored result is kept.
+func storedResultAge(v state.View) time.Duration {
+	if v.CountStoredResults() > maxStoredResults {
+		return minStoredResultAge
+	}
+	return maxStoredResultAge
 }

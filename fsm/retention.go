@@ -26,11 +26,7 @@ func (m *Machine) removeOldObjects() []*state.Archived {
 	most := int(s.Settings().RetentionRuns)
 	for range removalLimit(s.CountFinished() - most) {
 		r, ok := s.OldestFinished()
-		if !ok {
-			break
-		}
-		age := s.Now().Sub(r.FinishedAt)
-		if age < minRunRetention || (age < s.Settings().RetentionAge && s.CountFinished() <= most && !isMemoryLow(s.View)) {
+		if !ok || s.Now().Sub(r.FinishedAt) < runRetention(s.View) {
 			break
 		}
 		gone = append(gone, s.DeleteRun(r))
@@ -44,6 +40,46 @@ func (m *Machine) removeOldObjects() []*state.Archived {
 	removeUnusedVersions(s)
 	return gone
 }
+
+// NextRemoval returns the earliest cluster time at which an entry would remove an old object from the state v. The time
+// is not after v.Now if the latest entry has left such objects. No rule calls NextRemoval: it tells an idle leader when
+// to write an entry, so it needs a case for each step of removeOldObjects.
+func NextRemoval(v state.View) (at state.Instant, ok bool) {
+	at, ok = v.NextExpiry()
+	consider := func(t state.Instant) {
+		if !ok || t < at {
+			at, ok = t, true
+		}
+	}
+	if r, found := v.OldestStoredResult(); found {
+		consider(r.At.Add(storedResultAge(v)))
+	}
+	if r, found := v.OldestFinished(); found {
+		consider(r.FinishedAt.Add(runRetention(v)))
+	}
+	looked := 0
+	for w, deleteAt := range v.LostWorkers() {
+		consider(deleteAt)
+		if looked++; !hasManyRegistrations(v) || looked > minRemovedPerEntry {
+			break
+		}
+		consider(w.Lease.Since.Add(minWorkerRetention))
+	}
+	if excessVersion(v) != nil {
+		consider(v.Now())
+	}
+	return at, ok
+}
+
+// runRetention returns how long the oldest finished run stays in the state.
+func runRetention(v state.View) time.Duration {
+	if v.CountFinished() > int(v.Settings().RetentionRuns) || isMemoryLow(v) {
+		return minRunRetention
+	}
+	return max(minRunRetention, v.Settings().RetentionAge)
+}
+
+func hasManyRegistrations(v state.View) bool { return v.Counts().Registrations > MaxRegistrations/2 }
 
 // isMemoryLow reports whether finished runs should be removed early to save memory. This is the case when three
 // quarters of a limit are used. Otherwise, commands would soon be refused, and log lines dropped. With several tenants,
@@ -68,7 +104,7 @@ func (m *Machine) removeLostWorkers() {
 	looked := 0
 	for w, at := range s.LostWorkers() {
 		looked++
-		if at > s.Now() && s.Counts().Registrations <= MaxRegistrations/2 || looked > minRemovedPerEntry {
+		if at > s.Now() && !hasManyRegistrations(s.View) || looked > minRemovedPerEntry {
 			break
 		}
 		if at > s.Now() && s.Now().Sub(w.Lease.Since) < minWorkerRetention {
@@ -81,14 +117,22 @@ func (m *Machine) removeLostWorkers() {
 	}
 }
 
-// removeUnusedVersions removes the oldest unused versions if there are too many, or if definitions take too much
-// memory.
 func removeUnusedVersions(s *state.State) {
 	for range minRemovedPerEntry {
-		v, idle := s.OldestIdleVersion()
-		if v == nil || s.Counts().Definitions <= MaxDefinitions/2 && idle <= maxUnusedVersions {
+		v := excessVersion(s.View)
+		if v == nil {
 			return
 		}
 		s.DeleteVersion(v)
 	}
+}
+
+// excessVersion returns the oldest unused version if there are too many, or if definitions take too much memory.
+// Otherwise it returns nil.
+func excessVersion(s state.View) *state.Version {
+	v, idle := s.OldestIdleVersion()
+	if s.Counts().Definitions <= MaxDefinitions/2 && idle <= maxUnusedVersions {
+		return nil
+	}
+	return v
 }

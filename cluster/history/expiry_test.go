@@ -3,6 +3,7 @@ package history_test
 import (
 	"fmt"
 	"math/rand/v2"
+	"os"
 	"slices"
 	"testing"
 	"testing/synctest"
@@ -130,5 +131,26 @@ func checkListPage(t *testing.T, s *history.Store, all []*state.Archived, rng *r
 	}
 	for _, a := range all[max(0, len(all)-3):] {
 		checkSameRun(t, get(t, s, string(a.Run.ID)), a)
+	}
+}
+
+func TestIdleStoreDeletesItsLastRuns(t *testing.T) {
+	for _, dir := range []string{t.TempDir(), ""} {
+		synctest.Test(t, func(t *testing.T) {
+			s := open(t, history.Config{Dir: dir, Bounds: history.Bounds{MaxAge: time.Minute}})
+			first := newRunEndingAt(1, time.Now())
+			s.Add([]*state.Archived{first})
+			time.Sleep(time.Minute)
+			checkSameRun(t, get(t, s, string(first.Run.ID)), first)
+			time.Sleep(2 * time.Second)
+			if files, _ := os.ReadDir(dir); len(files) > 0 || s.Has(string(first.Run.ID)) {
+				t.Errorf("directory %q: the run is too old, but the store has it, or the files %v", dir, files)
+			}
+			s.AddUnexpired([]*state.Archived{first, newRunEndingAt(2, time.Now())}) // as after a restart
+			flush(t, s)
+			if got := listRunNumbers(t, s); !slices.Equal(got, []int{2}) {
+				t.Errorf("directory %q: got the runs %v, want only the new one", dir, got)
+			}
+		})
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/limpet-dev/limpet/cluster/configcheck"
+	"github.com/limpet-dev/limpet/fsm/state"
 )
 
 // Bounds limit the age and the size of a store. A file is deleted when all its runs are older than MaxAge, or when it
@@ -27,12 +28,35 @@ func (b Bounds) Validate() error {
 	return nil
 }
 
-// Expire deletes files whose runs are all too old. The store also does this regularly.
+// oldestWall returns the earliest end of a run that is not too old, in Unix nanoseconds.
+func (b Bounds) oldestWall(now time.Time) int64 { return now.Add(-b.MaxAge).UnixNano() }
+
+// AddUnexpired is like [Store.Add], but ignores runs that are too old. After a restart, the log can deliver runs that the
+// store has deleted. In a new file, they would stay for another MaxAge.
+func (s *Store) AddUnexpired(runs []*state.Archived) {
+	oldestWall := s.cfg.oldestWall(time.Now())
+	s.Add(slices.DeleteFunc(slices.Clone(runs), func(a *state.Archived) bool {
+		if a.Run.FinishedWall >= oldestWall {
+			return false
+		}
+		s.coverage.keepFrom(a.Run.FinishedAt + 1)
+		return true
+	}))
+}
+
+// Expire deletes files whose runs are all too old, or such runs if the store has no directory. The store also does this
+// regularly.
 func (s *Store) Expire(now time.Time) {
+	s.flushMu.Lock()
+	defer s.flushMu.Unlock()
 	if s.disk != nil {
-		s.flushMu.Lock()
-		defer s.flushMu.Unlock()
 		s.disk.deleteExpiredFiles(now)
+		return
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for len(s.unwrittenRuns) > 0 && s.unwrittenRuns[0].Run.FinishedWall < s.cfg.oldestWall(now) {
+		s.removeFirstInMemory()
 	}
 }
 
@@ -40,12 +64,16 @@ func (s *Store) Expire(now time.Time) {
 // hold mu.
 func (s *Store) removeOldestInMemory() {
 	for s.unwrittenBytes > s.maxBytesInMemory() && len(s.unwrittenRuns) > 0 {
-		s.coverage.keepFrom(s.unwrittenRuns[0].Run.FinishedAt + 1)
-		s.updateIndex(s.unwrittenRuns[0], -1)
-		s.unwrittenRuns[0] = nil
-		s.unwrittenRuns = s.unwrittenRuns[1:]
+		s.removeFirstInMemory()
 	}
 	s.spaceFreed.Broadcast()
+}
+
+func (s *Store) removeFirstInMemory() {
+	s.coverage.keepFrom(s.unwrittenRuns[0].Run.FinishedAt + 1)
+	s.updateIndex(s.unwrittenRuns[0], -1)
+	s.unwrittenRuns[0] = nil
+	s.unwrittenRuns = s.unwrittenRuns[1:]
 }
 
 func (s *Store) maxBytesInMemory() int { return int(min(s.cfg.MaxBytes, maxWaitingBytes/2)) }
@@ -54,42 +82,40 @@ func (s *Store) maxBytesInMemory() int { return int(min(s.cfg.MaxBytes, maxWaiti
 func (d *databaseFiles) deleteExcessFiles() {
 	_, total := d.size()
 	for total > d.cfg.MaxBytes {
-		size, ok := d.deleteOldestIf(func(*historyFile) bool { return true })
-		if !ok {
+		oldest := d.oldestFiles()
+		if len(oldest) == 0 {
 			return
 		}
-		total -= size
+		total -= oldest[0].content().bytes
+		d.deleteFile(oldest[0])
 	}
 }
 
-// deleteExpiredFiles deletes the files whose runs are all too old.
+// deleteExpiredFiles deletes the files whose runs are all too old, also the newest one.
 func (d *databaseFiles) deleteExpiredFiles(now time.Time) {
-	before := now.Add(-d.cfg.MaxAge).UnixNano()
 	for {
-		if _, ok := d.deleteOldestIf(func(f *historyFile) bool { return f.content().latestWall < before }); !ok {
+		candidates := d.oldestFiles()
+		if files := d.list(); len(files) > 0 && !slices.ContainsFunc(files[:len(files)-1], func(f *historyFile) bool { return !f.isForCopies() }) {
+			candidates = append(candidates, files[len(files)-1])
+		}
+		i := slices.IndexFunc(candidates, func(f *historyFile) bool { return f.content().latestWall < d.cfg.oldestWall(now) })
+		if i < 0 {
 			return
 		}
+		d.deleteFile(candidates[i])
 	}
 }
 
-// deleteOldestIf deletes the first of the oldest files for which condition returns true.
-func (d *databaseFiles) deleteOldestIf(condition func(*historyFile) bool) (size int64, ok bool) {
-	oldest := d.oldestFiles()
-	i := slices.IndexFunc(oldest, condition)
-	if i < 0 {
-		return 0, false
-	}
-	f := oldest[i]
+func (d *databaseFiles) deleteFile(f *historyFile) {
 	d.coverage.keepFrom(f.content().last.At + 1)
 	d.removeFromList(f)
 	if err := errors.Join(f.close(), os.Remove(f.path)); err != nil {
 		d.log.Warn("failed to remove old history file", "file", f.path, "error", err)
 	}
-	return f.content().bytes, true
 }
 
 // oldestFiles returns the files that may be deleted next, ordered by their last records: all files for copies, and the
-// first of the other files. The file for new runs always stays, and so does an only file.
+// first of the other files. It omits the file for new runs, and an only file.
 func (d *databaseFiles) oldestFiles() (oldest []*historyFile) {
 	files := d.list()
 	for _, f := range files[:max(0, len(files)-1)] {

@@ -46,7 +46,7 @@ func TestFindAsksAllNodes(t *testing.T) {
 	has := openStoreInMemory(t)
 	defer func() { _ = has.Close() }()
 	const id = "00000000-0000-7000-8000-000000000001"
-	has.Add([]*state.Archived{{Run: &state.Run{ID: id, Status: state.Completed, FinishedAt: 1}}})
+	has.Add([]*state.Archived{{Run: &state.Run{ID: id, Status: state.Completed, FinishedAt: 1, FinishedWall: testRunsEnd}}})
 	say := func(a *limpetv1.HistoryAnswer, err error) func(context.Context) (*limpetv1.HistoryAnswer, error) {
 		return func(context.Context) (*limpetv1.HistoryAnswer, error) { return a, err }
 	}

@@ -85,8 +85,8 @@ func TestFileCanExpireWhileItIsVisited(t *testing.T) {
 		if err != nil || len(got) < 201 || len(got) == len(all) || !slices.Equal(got, numbersDescending(all)[:len(got)]) {
 			t.Errorf("got %v, %v; want the runs from 800 to 402, and some of the older ones", got, err)
 		}
-		if files := s.Stats().Files; files != 1 {
-			t.Errorf("got %d files, want 1", files)
+		if files := s.Stats().Files; files != 0 {
+			t.Errorf("got %d files, want none", files)
 		}
 	})
 }

@@ -230,8 +230,7 @@ func (p *Proposer) refuseForMemory(o *forward.Offer, acceptedBytes int) *cluster
 		}
 	}
 	if err != nil && p.memory.allowEmptyEntry(now) {
-		p.emptyEntryRequested.Store(true)
-		signal(p.queue.wake)
+		p.requestEmptyEntry()
 	}
 	return err
 }

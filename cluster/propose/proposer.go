@@ -97,8 +97,8 @@ type Config struct {
 //
 //  1. Enqueue refuses work for which a node has no memory ([memoryGuard]), and new runs beyond the budget of a
 //     saturated leader ([loadControl]). It puts the other commands into the queue.
-//  2. Run waits until there is work: a queued command, a due timer, an unfinished pass of the scheduler, or a request
-//     for an empty entry. Then it waits for the right moment; see waitBeforeNextEntry and [pacer].
+//  2. Run waits until there is work: a queued command, an unfinished pass of the scheduler, or a reason for an empty
+//     entry (idle_entries.go). Then it waits for the right moment; see waitBeforeNextEntry and [pacer].
 //  3. Run takes a batch from the queue and applies it to the head. Config.Decide adds the commands that follow from the
 //     new state, such as assignments.
 //  4. Run passes the result to Config.Speculated, so that this node needn't execute the entry a second time. It appends
@@ -139,11 +139,11 @@ type Proposer struct {
 
 	inFlightSlots chan struct{} // contains one element for each entry in flight
 	slotFreed     chan struct{} // capacity 1; signals that an entry is no longer in flight
-	// emptyEntryRequested requests an empty entry. Finished runs are removed from the state only when an entry is
-	// applied, and there may be no other entry while the leader refuses all new work.
+	// emptyEntryRequested requests an entry even without commands.
 	emptyEntryRequested atomic.Bool
 	inFlight            chan proposal // the entries in flight, in the order of the log
 	newestInstant       atomic.Int64  // instant of the newest proposed entry
+	newestWall          atomic.Int64  // its wall-clock time, in Unix nanoseconds
 }
 
 // proposal is a log entry that was proposed and is not committed yet.
@@ -174,6 +174,7 @@ func New(cfg Config) *Proposer {
 	p.memory.ownMemory = cfg.Memory
 	p.loadControl = newLoadControl(&p.cfg, p.view.Counts(), time.Now())
 	p.newestInstant.Store(int64(cfg.Head.Stamp().Instant))
+	p.newestWall.Store(cfg.Head.Stamp().Wall)
 	return p
 }
 
@@ -186,8 +187,7 @@ func (p *Proposer) Propose(cmd fsm.Command) {
 	p.queue.put([]forward.Offer{{Command: cmd}})
 }
 
-// Newest returns the instant of the newest proposed entry. An instant is a cluster time that identifies one entry. A
-// linearizable read must wait until this entry is applied.
+// Newest returns the instant of the newest proposed entry. An instant is a cluster time that identifies one entry.
 func (p *Proposer) Newest() state.Instant { return state.Instant(p.newestInstant.Load()) }
 
 // Run proposes entries until ctx ends or an entry cannot be encoded.
@@ -211,13 +211,13 @@ func (p *Proposer) Run(ctx context.Context) error {
 	}
 }
 
-// awaitWork blocks until a command is queued, a timer of the state is due, or an empty entry is requested.
+// awaitWork blocks until a command is queued, the state needs an entry (see nextIdleEntry), or an empty entry is requested.
 func (p *Proposer) awaitWork(ctx context.Context) error {
 	if !p.queue.empty() {
 		return nil
 	}
 	var timerDue <-chan time.Time
-	if next, ok := p.view.NextTimer(); ok {
+	if next, ok := nextIdleEntry(p.view); ok {
 		timer := time.NewTimer(next.Sub(p.cfg.Clock.Now()))
 		defer timer.Stop()
 		timerDue = timer.C
@@ -284,7 +284,7 @@ func (p *Proposer) awaitMoreCommands(ctx context.Context) error {
 func (p *Proposer) proposeNext(undecided bool) (more bool, err error) {
 	batch := p.queue.takeBatch()
 	emptyEntryWanted := p.emptyEntryRequested.Swap(false)
-	if len(batch.cmds) == 0 && !emptyEntryWanted && !p.isTimerDue() && (!undecided || !p.hasDecision()) {
+	if len(batch.cmds) == 0 && !emptyEntryWanted && !p.isIdleEntryDue() && (!undecided || !p.hasDecision()) {
 		<-p.inFlightSlots
 		return p.cursor != state.Cursor{}, nil
 	}
@@ -307,6 +307,7 @@ func (p *Proposer) proposeNext(undecided bool) (more bool, err error) {
 		p.cfg.Speculated(Speculation{Data: data, From: from, View: p.head.View(), Outcome: outcome})
 	}
 	p.newestInstant.Store(int64(stamp.Instant))
+	p.newestWall.Store(stamp.Wall)
 	pending := p.cfg.Log.Append(data)
 	p.inFlight <- proposal{Pending: pending, batch: batch, lastSeq: outcome.LastSeq(), proposedAt: time.Now()}
 	return p.cursor != state.Cursor{}, nil
@@ -380,12 +381,6 @@ func (p *Proposer) hasDecision() bool {
 	}
 	p.cursor = next
 	return false
-}
-
-// isTimerDue reports whether a timer in the replicated state has expired, for example the timeout of a task.
-func (p *Proposer) isTimerDue() bool {
-	next, ok := p.view.NextTimer()
-	return ok && next <= p.cfg.Clock.Now()
 }
 
 // Collect waits for the entries in flight, in order, until ctx ends or an entry fails. An error ends the leadership.

@@ -22,7 +22,7 @@ import (
 func TestRecoveryKeepsWholeHistory(t *testing.T) {
 	s := &StoppedNode{Dir: t.TempDir()}
 	ids := []string{"00000000-0000-7000-8000-000000000001", "00000000-0000-7000-8000-000000000002"}
-	for _, id := range ids { // each run needs its own file, because the newest file is never deleted
+	for _, id := range ids {
 		short := history.Bounds{MaxAge: 1, MaxBytes: 1 << 30}
 		past, err := history.Open(history.Config{Dir: filepath.Join(s.Dir, history.Folder), Bounds: short})
 		if err != nil {

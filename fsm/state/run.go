@@ -208,8 +208,8 @@ func (v View) NextRunSeq() Seq {
 func (v View) CountFinished() int { return tablesOf(v).finishedRuns.Len() }
 
 // OldestFinished returns the run in memory that ended first.
-func (s *State) OldestFinished() (*Run, bool) {
-	_, r, ok := first(tablesOf(s.View).finishedRuns, func(k timedObjectKey) (*Run, bool) { return s.Run(RunID(k.id)) })
+func (v View) OldestFinished() (*Run, bool) {
+	_, r, ok := first(tablesOf(v).finishedRuns, func(k timedObjectKey) (*Run, bool) { return v.Run(RunID(k.id)) })
 	return r, ok
 }
 

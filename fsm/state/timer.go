@@ -1,5 +1,7 @@
 package state
 
+import "github.com/limpet-dev/limpet/fsm/table"
+
 // TimerKind is the kind of object that a timer belongs to.
 type TimerKind uint8
 
@@ -71,6 +73,20 @@ func (v View) NextTimer() (at Instant, ok bool) {
 	for t, found := v.firstTimerFrom(TaskTimer); found; t, found = v.firstTimerFrom(t.Kind + 1) {
 		if !ok || t.At < at {
 			at, ok = t.At, true
+		}
+	}
+	return at, ok
+}
+
+// NextExpiry returns the earliest time at which an idempotency key, a token record or a revocation expires. These objects
+// have no timers.
+//
+//go:noinline
+func (v View) NextExpiry() (at Instant, ok bool) {
+	t := tablesOf(v)
+	for _, index := range [...]*table.Index[timedObjectKey]{&t.expiringKeyHolds, &t.expiringTokens, &t.expiringRevocations} {
+		if k, found := index.Min(); found && (!ok || k.at < at) {
+			at, ok = k.at, true
 		}
 	}
 	return at, ok

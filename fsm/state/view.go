@@ -2,6 +2,7 @@ package state
 
 import (
 	"iter"
+	"time"
 
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/settings"
@@ -54,6 +55,14 @@ func (v View) At(now Instant) View {
 		s.stamp.Instant, s.stamp.Wall = now, s.stamp.Wall+int64(later)
 	}
 	return viewOf(s)
+}
+
+// AtWall is like [View.At] for a time of the leader's wall clock. It returns v if that time is not after the latest entry.
+func (v View) AtWall(now time.Time) View {
+	if idle := now.Sub(time.Unix(0, v.Wall())); idle > 0 && v.Wall() > 0 {
+		return v.At(v.Now().Add(idle))
+	}
+	return v
 }
 
 // ClusterID returns the ID of the cluster, or "" before the cluster is bootstrapped.

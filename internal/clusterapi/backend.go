@@ -19,7 +19,10 @@ type Backend interface {
 	Incarnation() string
 
 	// View returns the current state of this node, which contains all changes that the node has applied.
+	// Its time is the time of the latest log entry; see [ViewNow].
 	View() state.View
+	// Wall returns the present time of the leader's wall clock, as this node estimates it.
+	Wall() time.Time
 
 	// ProposeWithin sends a command to the leader, and waits until this node has applied it. So the caller can read its
 	// own change. If the command has no request id, ProposeWithin sets one.
@@ -71,6 +74,10 @@ type Backend interface {
 	// TransferLeadership makes another node the leader.
 	TransferLeadership(ctx context.Context) error
 }
+
+// ViewNow returns the state of a node at the present time. Use it to read an expiry, an age or a remaining time, because
+// the latest entry of an idle cluster can be old. Its time is an estimate, which must not get into a command.
+func ViewNow(b Backend) state.View { return b.View().AtWall(b.Wall()) }
 
 // Snapshot describes a backup of the state.
 type Snapshot struct {

@@ -72,10 +72,4 @@ func New(cfg Config) *Service {
 
 // view returns the current state with the current time. The clock in the state itself stands still between two changes,
 // so ages and remaining times would be wrong.
-func (s *Service) view() state.View {
-	v := s.cfg.Backend.View()
-	if idle := s.cfg.Now().UnixNano() - v.Wall(); idle > 0 && v.Wall() > 0 {
-		return v.At(v.Now().Add(time.Duration(idle)))
-	}
-	return v
-}
+func (s *Service) view() state.View { return s.cfg.Backend.View().AtWall(s.cfg.Now()) }

@@ -31,7 +31,7 @@ func (s *Service) GetClusterStatus(ctx context.Context, r *limpetv1.GetClusterSt
 		LiveRuns: int64(n.LiveRuns), Queued: int64(n.Queued), Parked: int64(n.Parked), Held: int64(n.Held),
 		Workers: int64(n.Workers), Pins: int64(n.Pins),
 	}
-	v := s.cfg.Backend.View()
+	v := s.view()
 	limits := append(fsm.ClusterLimits(v), fsm.TenantLimits(v, s.cfg.Now().UnixNano(), v.Tenants()...)...)
 	for _, x := range st.Nodes {
 		limits = append(limits, x.Limits...)

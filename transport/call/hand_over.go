@@ -11,6 +11,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/refusal"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 	"github.com/limpet-dev/limpet/internal/input"
 )
 
@@ -37,7 +38,7 @@ func (d *Cluster) currentWorker(ctx context.Context, p WorkerProcess) (state.Vie
 }
 
 func (d *Cluster) ownWorker(p WorkerProcess) (state.View, *state.Worker, error) {
-	view := d.Backend.View()
+	view := clusterapi.ViewNow(d.Backend)
 	w, ok := view.Worker(p.ID)
 	if !ok || w.Tenant != p.Tenant {
 		return view, nil, workerNotFound(p.Field, p.ID)

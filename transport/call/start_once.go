@@ -15,6 +15,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 	"github.com/limpet-dev/limpet/internal/input"
 	"github.com/limpet-dev/limpet/transport/apierror"
 )
@@ -80,8 +81,7 @@ func (d *Cluster) StartOnce(ctx context.Context, t state.TenantID, spec *limpetv
 
 // findKeyHolder returns the run that holds the first of keys that is in use. It returns "" if this node knows of none.
 func (d *Cluster) findKeyHolder(ctx context.Context, t state.TenantID, keys []string) (state.RunID, error) {
-	find := func() state.RunID {
-		view := d.Backend.View()
+	find := func(view state.View) state.RunID {
 		for _, key := range keys {
 			if x, ok := view.KeyHold(t, key); ok {
 				return x.Run
@@ -89,13 +89,13 @@ func (d *Cluster) findKeyHolder(ctx context.Context, t state.TenantID, keys []st
 		}
 		return ""
 	}
-	if find() == "" {
+	if find(d.Backend.View()) == "" {
 		return "", nil
 	}
 	if err := d.WaitUpToDate(ctx); err != nil { // the key may have been released through another node
 		return "", err
 	}
-	return find(), nil
+	return find(clusterapi.ViewNow(d.Backend)), nil
 }
 
 // checkRepeatedCall returns an error unless the run that holds the key has the given input.

@@ -6,6 +6,7 @@ import (
 	"net/http"
 	"strings"
 	"testing"
+	"time"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/state"
@@ -189,4 +190,18 @@ func TestLimitsOfBodiesFollowMaxMessage(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestIdempotencyKeyExpiresWithoutALogEntry(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := callClusterWith(t, transporttest.Config{})
+		start := func() state.RunID { return b.startedRun("/api/v1/call/w?idempotency_ttl=1s", "Idempotency-Key: k").ID }
+		first := start()
+		if b.cluster.Idle(999 * time.Millisecond); start() != first {
+			t.Error("the key has expired too early")
+		}
+		if b.cluster.Idle(time.Millisecond); start() == first {
+			t.Error("the key still holds after its time")
+		}
+	})
 }

@@ -7,6 +7,7 @@ import (
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 	"github.com/limpet-dev/limpet/internal/input"
 	"github.com/limpet-dev/limpet/transport/auth"
 	"github.com/limpet-dev/limpet/transport/call"
@@ -154,7 +155,7 @@ func (s *server) getDrainState(r *http.Request, tenant state.TenantID) (any, err
 	if w.Mode != state.ModeDraining {
 		return drainAnswer{Worker: string(w.ID), Mode: w.Mode.String(), Blockers: []drainBlockerItem{}}, nil
 	}
-	return describeDrain(w.ID, w.Mode, call.DrainInfo(s.Backend.View(), w, maxBlockers)), nil
+	return describeDrain(w.ID, w.Mode, call.DrainInfo(clusterapi.ViewNow(s.Backend), w, maxBlockers)), nil
 }
 
 func describeDrain(id state.WorkerID, mode state.Mode, d *limpetv1.DrainInfo) drainAnswer {

@@ -7,6 +7,7 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 	"github.com/limpet-dev/limpet/internal/input"
 	"github.com/limpet-dev/limpet/transport/call"
 	"github.com/limpet-dev/limpet/transport/grpcserver"
@@ -125,7 +126,7 @@ func (m *memberService) DrainWorker(ctx context.Context, r *limpetv1.DrainWorker
 			return nil, err
 		}
 	}
-	return &limpetv1.DrainWorkerResponse{Drain: call.DrainInfo(m.cfg.Backend.View(), w, maxBlockers)}, nil
+	return &limpetv1.DrainWorkerResponse{Drain: call.DrainInfo(clusterapi.ViewNow(m.cfg.Backend), w, maxBlockers)}, nil
 }
 
 // FindStaleKeys returns the sticky keys of the request that the calling worker no longer has.

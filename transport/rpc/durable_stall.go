@@ -11,6 +11,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm/definition"
 	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 	"github.com/limpet-dev/limpet/internal/cpubudget"
 	"github.com/limpet-dev/limpet/internal/input"
 )
@@ -80,7 +81,7 @@ func (s *durableStream) submitWhenRoom(i *invocation, r *compatv1.DurableTaskReq
 
 // patienceForRoom returns how long a step can wait for room without a risk of the execution timeout.
 func (s *durableStream) patienceForRoom(i *invocation) time.Duration {
-	view := s.cfg.Backend.View()
+	view := clusterapi.ViewNow(s.cfg.Backend)
 	if t, ok := view.TaskRun(i.task); ok && t.ExecuteBy != 0 {
 		return min(roomPatience, t.ExecuteBy.Sub(view.Now())/2)
 	}

@@ -9,6 +9,7 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 	"github.com/limpet-dev/limpet/internal/input"
 	"github.com/limpet-dev/limpet/transport/call"
 )
@@ -39,7 +40,7 @@ func (m *memberService) GetPlace(ctx context.Context, r *limpetv1.GetPlaceReques
 	if err := m.cluster.WaitUpToDate(ctx); err != nil {
 		return nil, err
 	}
-	v := m.cfg.Backend.View()
+	v := clusterapi.ViewNow(m.cfg.Backend)
 	w, known := v.Worker(state.WorkerID(id))
 	if !byID {
 		w, known = v.WorkerWithIdentity(t, r.GetIdentity())

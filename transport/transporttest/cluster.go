@@ -175,6 +175,13 @@ func (c *Cluster) Advance(d time.Duration) {
 	c.Notify(effects...)
 }
 
+// Idle moves the clocks of the cluster forward without a log entry.
+func (c *Cluster) Idle(d time.Duration) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.instant, c.wall = c.instant.Add(d), c.wall.Add(d)
+}
+
 // SetLeader sets whether the cluster has a leader. While it has none, proposals and barriers wait.
 func (c *Cluster) SetLeader(has bool) {
 	c.mu.Lock()
