@@ -172,9 +172,9 @@ func TestRunIsAlwaysInStateOrHistory(t *testing.T) {
 
 // A node that restarts applies old entries again, and can't tell their age.
 func TestRestartedNodeOfIdleClusterKnowsTheTime(t *testing.T) {
-	testkit.Within(t, 4*time.Minute, func(t *testing.T) {
+	testkit.Within(t, 5*time.Minute, func(t *testing.T) {
 		b := startTestCluster(t, 1, nil)
-		time.Sleep(3 * time.Minute)
+		time.Sleep(4 * time.Minute) // the latest entry, which removes stored results, is then more than a minute old
 		b.kill("node-1")
 		b.start("node-1")
 		n := b.nodes["node-1"]

@@ -37,7 +37,7 @@ func newPlayerWithAllIndexes(t *testing.T) *scenarioPlayer {
 	p.registerWorkflowForEvent("started", "event")
 	p.apply(pushEvents(&limpetv1.Event{Id: p.nextID(), Key: "nobody listens"}))
 	p.apply(putLogs(), revokeToken(testTenant, p.nextID(), time.Hour), keepToken(p.nextID(), "kept", time.Hour), putSchedules(&limpetv1.ScheduleSpec{Id: p.nextID(), Workflow: "free", Cron: "@daily"}))
-	p.trigger(p.runSpecWithKey(p.registerWorkflowWithKeys("keyed", time.Hour, 0), "k"))
+	p.trigger(p.runSpecWithCallerKey(p.registerWorkflowWithKeys("keyed", time.Hour, 0), "k", time.Hour))
 	p.registerWorkflowWithLimits(oneLimitWorkflow(true, sharedConcurrency(definition.GroupRoundRobin, 1, "'all'")))
 	p.applyAll(publishAs("producer", 0, "chat", "hello"))
 	once := p.nextID()

@@ -25,6 +25,8 @@ const (
 	// in memory. A tenant can use at most half of what the other tenants leave free.
 	maxIdempotencyKeys     = 1_000_000
 	maxIdempotencyKeyBytes = 512 << 20
+	// maxCallerKeys is the limit for the compact keys of callers, which take about as many bytes then.
+	maxCallerKeys = 12_000_000
 )
 
 // hasCurrentIdempotencyKey reports whether the idempotency key in given was computed with the expression that version v
@@ -147,23 +149,36 @@ func (m *Machine) releaseKey(c *limpetv1.ReleaseKey) (Result, *Refusal) {
 
 // checkRoomForIdempotencyKeys refuses runs if their idempotency keys would leave too little room for other tenants.
 func checkRoomForIdempotencyKeys(s state.View, tenant state.TenantID, plans []runPlan) *Refusal {
-	more, bytes := 0, 0
-	for i := range plans {
-		p := &plans[i]
-		for _, key := range [...]string{p.idempotencyKey, p.callerKey} {
-			if p.existingRun == "" && key != "" {
-				more++
-				bytes += (&state.KeyHold{Key: key}).Cost()
-			}
+	more, bytes, moreCompact := 0, 0, 0
+	add := func(key string) {
+		if key != "" {
+			more++
+			bytes += (&state.KeyHold{Key: key}).Cost()
 		}
 	}
-	if more == 0 {
+	for i := range plans {
+		p := &plans[i]
+		if p.existingRun != "" {
+			continue
+		}
+		add(p.idempotencyKey)
+		if p.callerKey != "" && s.Has(feature.CompactCallerKeys) {
+			moreCompact++
+		} else {
+			add(p.callerKey)
+		}
+	}
+	if more+moreCompact == 0 {
 		return nil
 	}
-	n, size := s.CountKeyHolds()
 	used := s.UsageOf(tenant)
-	if exceedsFairShare(s, tenant, sharedResource{n, used.Keys, more, maxIdempotencyKeys}, sharedResource{size, used.KeyBytes, bytes, maxIdempotencyKeyBytes}) {
+	n, size := s.CountKeyHolds()
+	if more > 0 && exceedsFairShare(s, tenant, sharedResource{n, used.Keys, more, maxIdempotencyKeys}, sharedResource{size, used.KeyBytes, bytes, maxIdempotencyKeyBytes}) {
 		return refuse(CodeExhausted, "runs", itoa(more), cause.NoRoomForKey, itoa(n), itoa(size))
+	}
+	n, size = s.CountCallerKeys()
+	if moreCompact > 0 && exceedsFairShare(s, tenant, sharedResource{n, used.CallerKeys, moreCompact, maxCallerKeys}) {
+		return refuse(CodeExhausted, "runs", itoa(moreCompact), cause.NoRoomForKey, itoa(n), itoa(size))
 	}
 	return nil
 }
@@ -171,8 +186,12 @@ func checkRoomForIdempotencyKeys(s state.View, tenant state.TenantID, plans []ru
 // reserveIdempotencyKeys reserves the idempotency keys of a new run.
 func (m *Machine) reserveIdempotencyKeys(r *state.Run, p *runPlan) {
 	s := m.st
-	if p.callerKey != "" {
-		s.SetKeyHold(&state.KeyHold{Tenant: r.Tenant, Key: p.callerKey, Run: r.ID, Until: s.Now().Add(time.Duration(p.spec.GetCallerKeyTtl()))})
+	switch until := s.Now().Add(time.Duration(p.spec.GetCallerKeyTtl())); {
+	case p.callerKey == "":
+	case s.Has(feature.CompactCallerKeys):
+		s.SetCallerKey(r.Tenant, p.callerKey, r.ID, until)
+	default:
+		s.SetKeyHold(&state.KeyHold{Tenant: r.Tenant, Key: p.callerKey, Run: r.ID, Until: until})
 	}
 	if rule := p.version.Idempotency; p.idempotencyKey != "" {
 		s.SetKeyHold(&state.KeyHold{Tenant: r.Tenant, Key: p.idempotencyKey, Run: r.ID, Until: s.Now().Add(rule.TTL), WhileLive: rule.WhileLive})

@@ -276,8 +276,8 @@ func TestCallerChoosesAnIdempotencyKey(t *testing.T) {
 	if !slices.Equal(res.Taken, []int{1, 3, 4}) || res.IDs[1] != res.IDs[0] || res.IDs[3] != res.IDs[2] || res.IDs[4] != res.IDs[2] {
 		t.Errorf("got %+v, want two runs", res)
 	}
-	if n, _ := b.m.Peek().CountKeyHolds(); n != 3 {
-		t.Errorf("the runs hold %d keys, want a, b and k", n)
+	if used := b.m.Peek().UsageOf(testTenant); used.Keys != 1 || used.CallerKeys != 2 {
+		t.Errorf("the runs hold %d and %d keys, want k, and a and b", used.Keys, used.CallerKeys)
 	}
 	b.advance(time.Minute - 1)
 	if res := b.trigger(spec(plain, "", "a")); len(res.Taken) != 1 {
@@ -288,4 +288,78 @@ func TestCallerChoosesAnIdempotencyKey(t *testing.T) {
 		t.Errorf("got %+v, want that only the workflow's key is still taken", res)
 	}
 	verifyReplay(t, b)
+}
+
+// runSpecWithCallerKey returns a request for a run with a key of its caller.
+func (b *testCluster) runSpecWithCallerKey(v *state.Version, key string, ttl time.Duration) *limpetv1.RunSpec {
+	spec := b.runSpecWithKey(v, "own "+key)
+	spec.CallerKey, spec.CallerKeyTtl = key, int64(ttl)
+	return spec
+}
+
+func TestCallersKeysWorkBeforeAndAfterTheUpgrade(t *testing.T) {
+	b := newTestClusterAt(t, 7)
+	v := b.registerVersion(newDefinition("w", "a"))
+	start := func(key string) string { return b.trigger(b.runSpecWithCallerKey(v, key, time.Hour)).IDs[0] }
+	runs := map[string]string{"old": start("old")}
+	b.apply(&limpetv1.Command{Kind: &limpetv1.Command_RaiseLevel{RaiseLevel: &limpetv1.RaiseLevel{Level: state.NewestLevel}}})
+	runs["new"] = start("new")
+	if used := b.m.Peek().UsageOf(testTenant); used.Keys != 1 || used.CallerKeys != 1 {
+		t.Errorf("got %+v, want a key in each form", used)
+	}
+	for _, key := range []string{"old", "new"} {
+		if start(key) != runs[key] {
+			t.Errorf("the key %s has started a second run", key)
+		}
+		if res := b.apply(releaseKey(key, runs[key])); res.Refusal != nil || start(key) == runs[key] {
+			t.Errorf("the key %s is not free after its release: %v", key, res.Refusal)
+		}
+	}
+	verifyReplay(t, b)
+}
+
+func TestCallersKeysHaveTheirOwnLimit(t *testing.T) {
+	b := newTestCluster(t)
+	v := b.registerVersion(newDefinition("w", "a"))
+	b.skipsInvariantChecks = true
+	*fsm.TableOf[int](b.m.Peek(), "callerKeys") = 12_000_000 - 1
+	b.trigger(b.runSpecWithCallerKey(v, "last", time.Second))
+	if res := b.apply(triggerCommand(b.runSpecWithCallerKey(v, "more", time.Second))); res.Refusal == nil || res.Refusal.Why.Code != cause.NoRoomForKey {
+		t.Errorf("got %+v, want no room for another key", res)
+	}
+	b.advance(time.Second)
+	if res := b.apply(triggerCommand(b.runSpecWithCallerKey(v, "more", time.Second))); res.Refusal != nil {
+		t.Errorf("after a key has expired, got %v", res.Refusal)
+	}
+}
+
+// An idle leader writes an entry at the time that NextRemoval returns. If that entry removed nothing, it would write
+// entries for ever.
+func TestNextRemovalIsTheFirstMomentAtWhichAnEntryRemovesSomething(t *testing.T) {
+	b := newTestCluster(t)
+	v := b.registerWorkflowWithKeys("w", 3*time.Hour, 0)
+	request := triggerCommand(b.runSpecWithCallerKey(v, "chosen", 2*time.Hour))
+	request.RequestId, request.Remember = []byte("request"), true
+	b.apply(request)
+	b.apply(keepToken(b.nextID(), "t", 4*time.Hour), revokeToken(testTenant, b.nextID(), 5*time.Hour))
+	count := func() int {
+		s := b.m.Peek()
+		used := s.UsageOf(testTenant)
+		return s.CountStoredResults() + used.Runs + used.Keys + used.CallerKeys + used.Tokens + used.Revocations
+	}
+	for left := 6; left > 0; left-- {
+		at, ok := fsm.NextRemoval(b.m.Peek())
+		if timer, isSet := b.m.Peek().NextTimer(); isSet && timer < at { // the run fails
+			b.advance(timer.Sub(b.now))
+			at, ok = fsm.NextRemoval(b.m.Peek())
+		}
+		b.advance(at.Sub(b.now) - 1)
+		before := count()
+		if b.advance(1); !ok || before != left || count() != left-1 {
+			t.Fatalf("at %v, %d objects became %d, want %d and %d", time.Duration(at), before, count(), left, left-1)
+		}
+	}
+	if at, ok := fsm.NextRemoval(b.m.Peek()); ok {
+		t.Errorf("got a removal at %d without any object", at)
+	}
 }

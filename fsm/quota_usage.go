@@ -75,6 +75,7 @@ type sharedLimit struct {
 func sharedLimits(v state.View) []sharedLimit {
 	counts := v.Counts()
 	keys, keyBytes := v.CountKeyHolds()
+	callerKeys, _ := v.CountCallerKeys()
 	filters, filterBytes := v.CountFilters()
 	schedules, scheduleBytes := v.CountSchedules()
 	return []sharedLimit{
@@ -82,6 +83,7 @@ func sharedLimits(v state.View) []sharedLimit {
 		{"workflow-bytes", counts.Definitions, MaxDefinitions, func(u state.Usage) int { return u.DefinitionBytes }},
 		{"idempotency-keys", keys, maxIdempotencyKeys, func(u state.Usage) int { return u.Keys }},
 		{"idempotency-key-bytes", keyBytes, maxIdempotencyKeyBytes, func(u state.Usage) int { return u.KeyBytes }},
+		{"caller-keys", callerKeys, maxCallerKeys, func(u state.Usage) int { return u.CallerKeys }},
 		{"filters", filters, maxAllFilters, func(u state.Usage) int { return u.Filters }},
 		{"filter-bytes", filterBytes, maxFilterBytes, func(u state.Usage) int { return u.FilterBytes }},
 		{"schedules", schedules, maxSchedules, func(u state.Usage) int { return u.Schedules }},

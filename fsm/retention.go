@@ -37,6 +37,8 @@ func (m *Machine) removeOldObjects() []*state.Archived {
 	s.DeleteExpiredTokens(minRemovedPerEntry)
 	keys, _ := s.CountKeyHolds()
 	s.DeleteExpiredKeyHolds(removalLimit(keys))
+	keys, _ = s.CountCallerKeys()
+	s.DeleteExpiredCallerKeys(removalLimit(keys))
 	removeUnusedVersions(s)
 	return gone
 }

@@ -120,6 +120,7 @@ func TestTenantDeletionRemovesEverything(t *testing.T) {
 	b.addTenantWorker(a, "theirs")
 	for _, c := range []fsm.Command{
 		triggerCommand(&limpetv1.RunSpec{RunId: b.nextID(), Workflow: "w", Verdict: &limpetv1.Verdict{StickyKey: &limpetv1.StickyKeyVerdict{Space: "c", Key: "1"}}}),
+		triggerCommand(b.runSpecWithCallerKey(v, "chosen", long)),
 		triggerCommand(b.runSpecWithKey(v, "k")), putSchedules(&limpetv1.ScheduleSpec{Id: b.nextID(), Workflow: "w", Cron: "@daily"}, &limpetv1.ScheduleSpec{Id: once, Workflow: "w", Due: 1}),
 		putFilter(b.nextID(), "w", "eu", "true", ""), putRateLimitCommand("mails", 5, long), keepToken(b.nextID(), "t", long), revokeToken(a, b.nextID(), long), revokeToken(a, b.nextID(), 0), pushEvents(&limpetv1.Event{Id: b.nextID(), Key: "k"}),
 		uploadPart(once, 1, "large"), publishAs("p", 0, "chat", "small", "@"+once),

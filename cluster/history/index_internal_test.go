@@ -138,9 +138,11 @@ func TestReplacedRecordIsNotReturnedAfterItsSuccessorIsDeleted(t *testing.T) {
 		must(t, addAndFlush(s, slices.Concat(runsEachSecond(1, 2), runsEachSecond(9, 10))))
 		_, err := s.addCopies(copiesOf(endedRun(1, 0, 5*time.Second, state.Failed)))
 		must(t, err)
-		if _, ok := s.disk.deleteOldestIf((*historyFile).isForCopies); !ok {
-			t.Fatal("the file with the copy was not deleted")
+		oldest := s.disk.oldestFiles()[0]
+		if !oldest.isForCopies() {
+			t.Fatal("the file with the copy is not the next to be deleted")
 		}
+		s.disk.deleteFile(oldest)
 		if a, _, err := s.Get(string(newTestRun(1).Run.ID)); a != nil || err != nil {
 			t.Errorf("got %+v, %v; want no record", a, err)
 		}

@@ -31,7 +31,7 @@ func commandsForRuns(t *testing.T, n int, timeout time.Duration) []fsm.Command {
 		{RequestId: forward.NewRequestID(), Kind: &limpetv1.Command_PutWorkflow{PutWorkflow: &limpetv1.PutWorkflow{
 			TenantId: tenant, WorkflowId: "00000000-0000-7000-8000-000000000001", VersionId: "00000000-0000-7000-8000-000000000002", Definition: definition,
 		}}},
-		{RequestId: forward.NewRequestID(), Kind: &limpetv1.Command_TriggerRuns{TriggerRuns: trigger}},
+		{RequestId: forward.NewRequestID(), Remember: true, Kind: &limpetv1.Command_TriggerRuns{TriggerRuns: trigger}},
 	}
 }
 

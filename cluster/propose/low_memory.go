@@ -95,7 +95,9 @@ func hasDefinition(v state.View, c *limpetv1.PutWorkflow) bool {
 func StateBytes(v state.View) int {
 	const taskRun = 1100 // average bytes of a task run, including its part of the run
 	c := v.Counts()
-	return v.PayloadBytes() + v.OutputBytes() + v.TopicBytes() + c.Definitions + c.Registrations + taskRun*c.TaskRuns
+	_, keys := v.CountKeyHolds()
+	_, callerKeys := v.CountCallerKeys()
+	return v.PayloadBytes() + v.OutputBytes() + v.TopicBytes() + keys + callerKeys + c.Definitions + c.Registrations + taskRun*c.TaskRuns
 }
 
 // memoryGuard refuses work while a node is short of memory. All nodes apply the same log, so the node with the least

@@ -57,7 +57,7 @@ func limitAdvice(u *limpetv1.LimitUse) string {
 		return "register fewer workers, or fewer actions and labels"
 	case "open-conditions":
 		return "let fewer tasks wait for the same event, or use cheaper expressions"
-	case "idempotency-keys", "idempotency-key-bytes":
+	case "idempotency-keys", "idempotency-key-bytes", "caller-keys":
 		return "let idempotency keys expire earlier"
 	case "tokens":
 		return "revoke tokens that are not needed"

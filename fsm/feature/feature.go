@@ -197,6 +197,8 @@ var (
 	ValueHints = Feature{8, "hints in the results of methods"}
 	// QuotedCallerKeys stores the header Idempotency-Key without its quotes, because all nodes look for that form.
 	QuotedCallerKeys = Feature{8, "quoted values of the header Idempotency-Key"}
+	// CompactCallerKeys stores only a hash of the idempotency keys that callers choose, with a higher limit of their own.
+	CompactCallerKeys = Feature{8, "compact idempotency keys of callers"}
 	// FenceRenewal lets a worker ask for a higher fence for a key that it keeps.
 	FenceRenewal = Feature{8, "new fences after a failed save"}
 	// GuardedFreeRuns keeps cancellations, pauses and deletions of workflows from reaching free runs by accident, and refuses

@@ -196,6 +196,7 @@ func (c *checker) checkTenants() {
 	c.checkTokens(used)
 	c.checkSchedules(used)
 	c.checkKeyHolds(used)
+	c.checkCallerKeys(used)
 	c.checkBindings(used)
 	c.checkFilters(used)
 	c.checkRateLimits(used)

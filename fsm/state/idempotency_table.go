@@ -7,7 +7,7 @@ import (
 )
 
 // KeyHold records that a run has an idempotency key. As long as this record exists, no other run of the tenant starts
-// with the same key.
+// with the same key. Since level 8, the keys that callers choose are stored in a smaller form; see callerKeyPage.
 type KeyHold struct {
 	Tenant TenantID
 	Key    string
@@ -41,11 +41,13 @@ func (x *KeyHold) Cost() int {
 //
 //go:noinline
 func (v View) KeyHold(t TenantID, key string) (*KeyHold, bool) {
-	x, ok := tablesOf(v).idempotencyKeys.Get(keyHoldKey(t, key))
-	return x, ok && x.Until > v.Now()
+	if x, ok := tablesOf(v).idempotencyKeys.Get(keyHoldKey(t, key)); ok && x.Until > v.Now() {
+		return x, true
+	}
+	return v.callerKeyHold(t, key)
 }
 
-// CountKeyHolds returns the number of stored idempotency keys, and their approximate size in bytes.
+// CountKeyHolds returns the number of keys that [State.SetKeyHold] has stored, and their approximate size in bytes.
 //
 //go:noinline
 func (v View) CountKeyHolds() (n, bytes int) {
@@ -63,10 +65,16 @@ func (s *State) SetKeyHold(x *KeyHold) {
 	s.indexKeyHold(x)
 }
 
-// DeleteKeyHold frees an idempotency key.
+// DeleteKeyHold frees an idempotency key. x must be a result of [View.KeyHold].
 //
 //go:noinline
 func (s *State) DeleteKeyHold(x *KeyHold) {
+	if stored, _ := tablesOf(s.View).idempotencyKeys.Get(x.key()); stored != x {
+		if p, i := s.findCallerKey(x.Tenant, x.Key); p != nil {
+			s.replacePage(p, p.splice(i, i+1, nil))
+		}
+		return
+	}
 	tablesOf(s.View).idempotencyKeys.Delete(x.key())
 	tablesOf(s.View).expiringKeyHolds.Delete(timedObjectKey{x.Until, x.key()})
 	s.addKeyHoldSize(x, -1)

@@ -57,6 +57,7 @@ const (
 	kindBinding
 	kindTopic
 	kindProducer
+	kindCallerKeyPage
 )
 
 type snapshotHeader struct {

@@ -189,6 +189,7 @@ func (s *State) rebuildSmallTables() {
 		s.indexKeyHold(x)
 		return true
 	})
+	s.rebuildCallerKeys()
 	tablesOf(s.View).filters.Scan(func(_ FilterID, x *Filter) bool {
 		s.indexFilter(x)
 		return true

@@ -40,6 +40,7 @@ type tables struct {
 	tokens          table.Map[string, *Token]
 	schedules       table.Map[ScheduleID, *Schedule]
 	idempotencyKeys table.Map[string, *KeyHold] // idempotency keys
+	callerKeyPages  table.Map[string, *callerKeyPage]
 	claims          table.CachedMap[limitstate.ClaimID, *limitstate.Claim]
 	filters         table.Map[FilterID, *Filter]
 	rateLimits      table.Map[string, *RateLimit]
@@ -117,6 +118,7 @@ type tables struct {
 	schedulesOfWorkflows  table.Index[workflowScheduleKey] // schedules by workflow
 	firedSchedules        table.Index[firedScheduleKey]
 	expiringKeyHolds      table.Index[timedObjectKey]          // idempotency keys, by expiry
+	expiringCallerKeys    table.Index[timedObjectKey]          // pages of callers' keys, by their first expiry
 	claimEntries          table.Index[claimIndexEntry]         // requests of runs for places at limits, by limit, queue or worker
 	claimCounts           table.Map[string, limitstate.Counts] // number of runs and task runs at each key of a limit
 	filtersOfWorkflows    table.Index[filterKey]               // filters by workflow
@@ -127,6 +129,8 @@ type tables struct {
 	eventBytes, payloadBytes, liveBytes, outputBytes, definitionBytes, workerBytes, scheduleBytes, holdBytes, filterBytes int
 
 	scopedEventBytes int // the part of eventBytes that belongs to events with a scope
+
+	callerKeys int // number of keys in callerKeyPages
 
 	pausedWorkflows int // number of paused workflows
 

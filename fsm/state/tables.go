@@ -65,6 +65,7 @@ var tableInfos = []tableInfo{ //nolint:gochecknoglobals // a table that is never
 	cachedTableInfo(kindBinding, func(t *tables) *table.CachedMap[KeyID, *Binding] { return &t.bindings }, func(b *Binding) KeyID { return b.ID }),
 	objectTableInfo(kindTopic, func(t *tables) *table.Map[TopicID, *Topic] { return &t.topics }, func(x *Topic) TopicID { return x.ID }),
 	objectTableInfo(kindProducer, func(t *tables) *table.Map[string, *Producer] { return &t.producers }, (*Producer).key),
+	objectTableInfo(kindCallerKeyPage, func(t *tables) *table.Map[string, *callerKeyPage] { return &t.callerKeyPages }, (*callerKeyPage).key),
 
 	mapTableInfo(func(t *tables) *table.Map[string, WorkflowID] { return &t.workflowsByName }),
 	mapTableInfo(func(t *tables) *table.Map[string, WorkflowID] { return &t.workflowsBySpelling }),
@@ -116,6 +117,7 @@ var tableInfos = []tableInfo{ //nolint:gochecknoglobals // a table that is never
 	setTableInfo(func(t *tables) *table.Index[workflowScheduleKey] { return &t.schedulesOfWorkflows }, lessWorkflowSchedule),
 	setTableInfo(func(t *tables) *table.Index[firedScheduleKey] { return &t.firedSchedules }, lessFiredSchedule),
 	setTableInfo(func(t *tables) *table.Index[timedObjectKey] { return &t.expiringKeyHolds }, lessTimedObject),
+	setTableInfo(func(t *tables) *table.Index[timedObjectKey] { return &t.expiringCallerKeys }, lessTimedObject),
 	setTableInfo(func(t *tables) *table.Index[claimIndexEntry] { return &t.claimEntries }, lessClaimEntry),
 	setTableInfo(func(t *tables) *table.Index[filterKey] { return &t.filtersOfWorkflows }, lessFilter),
 	setTableInfo(func(t *tables) *table.Index[tenantEventKey] { return &t.eventsOfTenants }, lessTenantEvent),

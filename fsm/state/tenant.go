@@ -180,8 +180,8 @@ type Usage struct {
 	Tokens, Revocations, Endless int
 	// Fired counts one-time schedules that have fired.
 	Schedules, ScheduleBytes, Fired int
-	// Keys counts idempotency keys.
-	Keys, KeyBytes int
+	// Keys counts idempotency keys, except for the compact ones of callers, which CallerKeys counts.
+	Keys, KeyBytes, CallerKeys int
 	// Filters counts event filters.
 	Filters, FilterBytes int
 	// Rates counts rate limits.
@@ -201,7 +201,7 @@ func (u Usage) plus(more Usage) Usage {
 		u.Workers + more.Workers, u.WorkerBytes + more.WorkerBytes, u.DefinitionBytes + more.DefinitionBytes,
 		u.Tokens + more.Tokens, u.Revocations + more.Revocations, u.Endless + more.Endless,
 		u.Schedules + more.Schedules, u.ScheduleBytes + more.ScheduleBytes, u.Fired + more.Fired,
-		u.Keys + more.Keys, u.KeyBytes + more.KeyBytes,
+		u.Keys + more.Keys, u.KeyBytes + more.KeyBytes, u.CallerKeys + more.CallerKeys,
 		u.Filters + more.Filters, u.FilterBytes + more.FilterBytes, u.Rates + more.Rates,
 		u.Events + more.Events, u.EventBytes + more.EventBytes, u.StickyKeys + more.StickyKeys,
 		u.TopicBytes + more.TopicBytes,

@@ -68,8 +68,7 @@ func (v View) Delivery(t TenantID, event string) (earlier string, ok bool) {
 	}
 	for kept := v.withoutOldDeliveries(d.Entries); len(kept) > 0; kept = kept[deliveryEntrySize:] {
 		if bytes.Equal(kept[deliveryMessageOffset:deliveryEntrySize], id[deliveryMessageOffset-deliveryIDOffset:]) {
-			h := hex.EncodeToString(kept[deliveryIDOffset:deliveryEntrySize])
-			return h[:8] + "-" + h[8:12] + "-" + h[12:16] + "-" + h[16:20] + "-" + h[20:], true
+			return formatUUID(kept[deliveryIDOffset:deliveryEntrySize]), true
 		}
 	}
 	return "", false

@@ -21,7 +21,7 @@ import (
 )
 
 const (
-	// DefaultIdempotencyTTL is short, because all keys are in the memory of every node.
+	// DefaultIdempotencyTTL is only an hour, because all keys are in the memory of every node.
 	DefaultIdempotencyTTL = time.Hour
 	maxIdempotencyKey     = 255 // bytes
 	maxKeyInError         = 200 // bytes
@@ -31,7 +31,7 @@ const (
 type IdempotencyKey struct {
 	// Field names the header or field in errors, and Text is its value.
 	Field, Text string
-	// Spellings lists header values that mean Text, first the one that the caller has sent. Release 0.1.0 stores and
+	// Spellings lists header values that mean Text, beginning with the caller's value. Release 0.1.0 stores and
 	// compares such values unchanged.
 	Spellings []string
 	// StickyKey is empty unless a method is called. It belongs to the scope of the key, like the workflow, so that two
