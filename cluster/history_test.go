@@ -174,11 +174,16 @@ func TestRunIsAlwaysInStateOrHistory(t *testing.T) {
 func TestRestartedNodeOfIdleClusterKnowsTheTime(t *testing.T) {
 	testkit.Within(t, 5*time.Minute, func(t *testing.T) {
 		b := startTestCluster(t, 1, nil)
-		time.Sleep(4 * time.Minute) // the latest entry, which removes stored results, is then more than a minute old
+		time.Sleep(150 * time.Second) // stored results have expired
+		latest := b.nodes["node-1"].View().Now()
+		if time.Sleep(2 * time.Minute); b.nodes["node-1"].View().Now() != latest {
+			t.Error("a cluster without deadlines writes entries")
+		}
 		b.kill("node-1")
 		b.start("node-1")
 		n := b.nodes["node-1"]
 		b.await(maxWait, func() error { return n.Barrier(t.Context()) })
+		time.Sleep(time.Second)
 		if behind := time.Since(n.Wall()); behind > time.Second {
 			t.Errorf("the node's estimate of the time is %v behind", behind)
 		}

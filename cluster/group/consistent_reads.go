@@ -88,7 +88,7 @@ func (g *Group) ReadIndex(ctx context.Context) (state.Instant, error) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, readTimeout)
 	defer cancel()
-	instant := l.proposer.ReadInstant()
+	instant := l.proposer.Newest()
 	select {
 	case <-l.readConfirmations.awaitNext():
 		return instant, nil

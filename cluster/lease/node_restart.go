@@ -29,16 +29,28 @@ type RestartedNode interface {
 // oldSessionsCheckInterval is the pause between two checks for worker sessions from before this node's restart.
 const oldSessionsCheckInterval = 2 * time.Second
 
+// maxEntryAgeAtStart is the age of the latest entry from which a node that has started asks for a new one.
+const maxEntryAgeAtStart = 5 * time.Second
+
 // SuspectOldSessions records that the worker sessions from before this node's restart have ended. It checks for such
 // sessions until ctx ends. The workers are probably still running, so their leases become suspect and aren't lost yet.
+//
+// If the latest entry is old, the first check proposes its command even without such sessions. A node that has restarted
+// can't tell the age of an entry, so it needs a new one to know the leader's time.
 func SuspectOldSessions(ctx context.Context, node RestartedNode, log hclog.Logger) {
+	isFirstCheck := true
 	for pause := time.Duration(0); ; pause = oldSessionsCheckInterval {
 		select {
 		case <-ctx.Done():
 			return
 		case <-time.After(pause):
 		}
-		if err := node.Barrier(ctx); err != nil || !hasOldSession(node) {
+		if node.Barrier(ctx) != nil {
+			continue
+		}
+		wall := node.View().Wall()
+		needsEntry := isFirstCheck && wall > 0 && time.Since(time.Unix(0, wall)) > maxEntryAgeAtStart
+		if isFirstCheck = false; !needsEntry && !hasOldSession(node) {
 			continue
 		}
 		cmd := fsm.ForLevel(node.View(), newSuspectSessionsCommand(node.Name(), cause.NodeRestarted, node.Incarnation()))

@@ -11,10 +11,9 @@ import (
 //
 //   - when a timer is due;
 //   - when an object is due for removal, such as a finished run or an expired idempotency key;
-//   - now and then on the way to such a deadline, because a restart loses the cluster time since the latest entry;
-//   - for a consistent read if the latest entry is old, because a node that has restarted can't tell the age of an entry.
+//   - now and then on the way to such a deadline, because a restart loses the cluster time since the latest entry.
 //
-// Without deadlines and readers, it writes nothing. Between two entries, nodes estimate the time; see [state.View.AtWall].
+// Without deadlines, it writes nothing. Between two entries, nodes estimate the time; see [state.View.AtWall].
 
 const (
 	// removalInterval is the minimum age of the latest entry before an entry that only removes objects.
@@ -48,20 +47,4 @@ func nextIdleEntry(v state.View) (at state.Instant, ok bool) {
 func (p *Proposer) isIdleEntryDue() bool {
 	next, ok := nextIdleEntry(p.view)
 	return ok && next <= p.cfg.Clock.Now()
-}
-
-// ReadInstant returns the cluster time that a node must have applied before a linearizable read. Usually, this is
-// [Proposer.Newest]. If that entry is old, ReadInstant requests another one, and returns a time that only it reaches.
-func (p *Proposer) ReadInstant() state.Instant {
-	instant, wall := p.Newest(), p.newestWall.Load()
-	if wall == 0 || p.cfg.Clock.wall().Sub(time.Unix(0, wall)) <= maxUnrecordedTime {
-		return instant
-	}
-	p.requestEmptyEntry()
-	return instant + 1
-}
-
-func (p *Proposer) requestEmptyEntry() {
-	p.emptyEntryRequested.Store(true)
-	signal(p.queue.wake)
 }

@@ -54,13 +54,6 @@ func TestIdleLeaderRemovesOldObjectsAndThenWritesNothing(t *testing.T) {
 		if later, _ := l.countProposed(); later != entries {
 			t.Errorf("got %d entries without any deadline", later-entries)
 		}
-
-		before := p.Newest()
-		instant := p.ReadInstant()
-		time.Sleep(time.Second)
-		if instant <= before || l.state().Now() < instant || l.state().Now().Sub(before) < 24*time.Hour || p.ReadInstant() != p.Newest() {
-			t.Errorf("a read after %d waits for %d, and the state is at %d; want one entry with the present time", before, instant, l.state().Now())
-		}
 	})
 }
 

@@ -232,7 +232,8 @@ func (p *Proposer) refuseForMemory(o *forward.Offer, acceptedBytes int) *cluster
 		}
 	}
 	if err != nil && p.memory.allowEmptyEntry(now) {
-		p.requestEmptyEntry()
+		p.emptyEntryRequested.Store(true)
+		signal(p.queue.wake)
 	}
 	return err
 }

@@ -143,7 +143,6 @@ type Proposer struct {
 	emptyEntryRequested atomic.Bool
 	inFlight            chan proposal // the entries in flight, in the order of the log
 	newestInstant       atomic.Int64  // instant of the newest proposed entry
-	newestWall          atomic.Int64  // its wall-clock time, in Unix nanoseconds
 }
 
 // proposal is a log entry that was proposed and is not committed yet.
@@ -174,7 +173,6 @@ func New(cfg Config) *Proposer {
 	p.memory.ownMemory = cfg.Memory
 	p.loadControl = newLoadControl(&p.cfg, p.view.Counts(), time.Now())
 	p.newestInstant.Store(int64(cfg.Head.Stamp().Instant))
-	p.newestWall.Store(cfg.Head.Stamp().Wall)
 	return p
 }
 
@@ -187,7 +185,8 @@ func (p *Proposer) Propose(cmd fsm.Command) {
 	p.queue.put([]forward.Offer{{Command: cmd}})
 }
 
-// Newest returns the instant of the newest proposed entry. An instant is a cluster time that identifies one entry.
+// Newest returns the instant of the newest proposed entry. An instant is a cluster time that identifies one entry. A
+// linearizable read must wait until this entry is applied.
 func (p *Proposer) Newest() state.Instant { return state.Instant(p.newestInstant.Load()) }
 
 // Run proposes entries until ctx ends or an entry cannot be encoded.
@@ -307,7 +306,6 @@ func (p *Proposer) proposeNext(undecided bool) (more bool, err error) {
 		p.cfg.Speculated(Speculation{Data: data, From: from, View: p.head.View(), Outcome: outcome})
 	}
 	p.newestInstant.Store(int64(stamp.Instant))
-	p.newestWall.Store(stamp.Wall)
 	pending := p.cfg.Log.Append(data)
 	p.inFlight <- proposal{Pending: pending, batch: batch, lastSeq: outcome.LastSeq(), proposedAt: time.Now()}
 	return p.cursor != state.Cursor{}, nil
