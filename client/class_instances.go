@@ -165,7 +165,7 @@ func (s *instanceSet) callAndSave(task *taskContext, e *instanceEntry, method fu
 	matchesStore := false
 	defer func() { // also after a panic
 		if !matchesStore {
-			s.reportUnsaved(e, slog.LevelWarn, "a call with WithSave has failed")
+			s.reportUnsaved(e, s.log.Warn, "a call with WithSave has failed")
 			s.close(e)
 		}
 	}()
@@ -267,7 +267,7 @@ func (s *instanceSet) dropIfStalled(ctx context.Context, key FreedKey) error {
 		return nil
 	}
 	delete(s.entries, key.Key)
-	s.reportUnsaved(e, slog.LevelError, "its method doesn't return")
+	s.reportUnsaved(e, s.log.Error, "its method doesn't return")
 	return NonRetryable(fmt.Errorf("%s leaves this worker without being saved: its method doesn't return", s.title(e)))
 }
 
@@ -371,12 +371,12 @@ func (s *instanceSet) runHook(task *taskContext, e *instanceEntry, name string, 
 
 // drop closes an instance that may have changes.
 func (s *instanceSet) drop(e *instanceEntry, reason string) {
-	s.reportUnsaved(e, slog.LevelError, reason)
+	s.reportUnsaved(e, s.log.Error, reason)
 	s.close(e)
 }
 
 // reportUnsaved logs and counts an instance once, if it has changes. It doesn't need the lock of the key.
-func (s *instanceSet) reportUnsaved(e *instanceEntry, level slog.Level, reason string) {
+func (s *instanceSet) reportUnsaved(e *instanceEntry, log func(string, ...any), reason string) {
 	if !e.hasChanges.Swap(false) || !s.class.hasSave {
 		return
 	}
@@ -384,7 +384,7 @@ func (s *instanceSet) reportUnsaved(e *instanceEntry, level slog.Level, reason s
 	if s.isStopping.Load() || s.isDrained.Load() {
 		s.unsavedInStop.Add(1)
 	}
-	s.log.Log(context.Background(), level, "limpet: a key leaves this worker without being saved", "key", e.key, "reason", reason)
+	log("limpet: a key leaves this worker without being saved", "key", e.key, "reason", reason)
 }
 
 // close removes the instance of an entry, if there is one, and calls its Close method.

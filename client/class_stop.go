@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"log/slog"
 	"maps"
 	"slices"
 	"sync"
@@ -131,6 +130,7 @@ func (s *instanceSet) rescue(ctx context.Context, key string) {
 	noTask := &taskContext{worker: s.worker, action: &compat.AssignedAction{}, childCount: new(atomic.Int32), streamed: new(streamedText)}
 	for retriesLeft := cleanupRetries; ; retriesLeft-- {
 		mustRetry := false
+		//nolint:contextcheck // withContext wraps ctx
 		_ = s.withLock(noTask.withContext(ctx), key, func(task *taskContext, e *instanceEntry) error { // fails only if ctx has ended
 			select {
 			case s.rescueSlots <- struct{}{}:
@@ -189,7 +189,7 @@ func (s *instanceSet) stop() {
 	entries := slices.Collect(maps.Values(s.entries))
 	s.mu.Unlock()
 	for _, e := range entries {
-		s.reportUnsaved(e, slog.LevelError, reasonStopped)
+		s.reportUnsaved(e, s.log.Error, reasonStopped)
 	}
 	for _, key := range s.unusedKeys(0) {
 		s.closeIfUnused(key)
