@@ -297,7 +297,7 @@ func compareKeysAndMessages(t *testing.T, n *Node, want savedCluster) {
 	for name, saved := range want.StickyKeys {
 		space, key, _ := strings.Cut(name, "/")
 		id := state.NewKeyID(tenant.ID, space, key)
-		got := savedKey{Waiting: view.CountKeyRuns(id, state.KeyReady) + view.CountKeyRuns(id, state.KeyHeld)}
+		got := savedKey{Waiting: view.CountKeyRuns(id, state.KeyReady) + view.CountKeyRuns(id, state.KeyDeferred)}
 		if b, ok := view.Binding(id); ok {
 			got.Worker, got.Fence, got.Warm = string(b.Worker), b.Fence, b.Warm
 		}

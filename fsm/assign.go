@@ -35,8 +35,8 @@ func (m *Machine) assign(c *limpetv1.Assign) (Result, *Refusal) {
 	if t.Paused || s.PauseOf(t) != nil {
 		return Result{}, refuse(CodeStale, "task_run_id", c.GetTaskRunId(), cause.WorkflowPaused, s.MustVersion(t.Version).Name)
 	}
-	if t.HeldByKey {
-		return Result{}, refuseWithReason(CodeStale, "task_run_id", c.GetTaskRunId(), heldByKeyReason(s.View, s.MustRun(t.Run).Sticky.ID))
+	if t.WaitsForKey {
+		return Result{}, refuseWithReason(CodeStale, "task_run_id", c.GetTaskRunId(), deferralReason(s.View, s.MustRun(t.Run).Sticky.ID))
 	}
 	w, ok := s.Worker(state.WorkerID(c.GetWorkerId()))
 	if !ok || w.Lease.State != state.LeaseLive || w.Lease.Epoch != c.GetEpoch() || w.Tenant != t.Tenant {

@@ -84,7 +84,7 @@ func (b *testCluster) runStates(names ...string) string {
 		for _, id := range r.Tasks {
 			if t, _ := b.m.Peek().TaskRun(id); !r.Status.Final() && !t.Status.Final() {
 				s = t.Status.String()
-				if t.HeldByLimit {
+				if t.WaitsForLimit {
 					s = "WAITS"
 				}
 				break
@@ -209,7 +209,7 @@ func TestRunReleasesPlaceWhileWorkerIsAway(t *testing.T) {
 	b.loseWorker(away) // the second task of run a holds the place; it now waits for the lost worker, and gives the place back
 	b.reportTaskRun("completed", "b.t0", -1, "")
 	if w := b.task("b.t1"); w.Status != state.Assigned {
-		t.Errorf("the second task of run b is %s, held back by its limit: %t; want it assigned", w.Status, w.HeldByLimit)
+		t.Errorf("the second task of run b is %s, held back by its limit: %t; want it assigned", w.Status, w.WaitsForLimit)
 	}
 	b.reportTaskRun("completed", "b.t1", -1, "")
 	b.attach(away, "n1")
@@ -411,7 +411,7 @@ func TestConcurrencyLimitInvariants(t *testing.T) {
 					for x := range b.m.Peek().TaskRuns() {
 						if !x.Status.Final() {
 							c, _ := b.m.Peek().Claim(limitstate.RunClaim(x.Run))
-							r.Errorf("task run %s is %s, held back by its limit: %t, and waits because of %+v; its run claims %+v; want it to end", x.ID, x.Status, x.HeldByLimit, fsm.WaitReason(b.m.Peek(), x), c)
+							r.Errorf("task run %s is %s, held back by its limit: %t, and waits because of %+v; its run claims %+v; want it to end", x.ID, x.Status, x.WaitsForLimit, fsm.WaitReason(b.m.Peek(), x), c)
 						}
 					}
 					r.Fatalf("%d runs never end", b.m.Peek().Counts().LiveRuns)
@@ -591,7 +591,7 @@ func TestRunningTaskKeepsPlaceWhileAnotherTaskIsQueued(t *testing.T) {
 	}
 	b.trigger(&limpetv1.RunSpec{RunId: b.id("b"), Workflow: "w", Input: []byte(`{}`), DesiredWorker: b.id("two")})
 	b.changeWorkerMode("one", limpetv1.WorkerMode_WORKER_MODE_PAUSED)
-	if x := b.task("b.t0"); !x.HeldByLimit {
+	if x := b.task("b.t0"); !x.WaitsForLimit {
 		t.Errorf("the first task of run b is %s, want it to wait for the place of run a", x.Status)
 	}
 	verifyReplay(t, b)

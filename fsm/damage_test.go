@@ -236,7 +236,7 @@ func damages() []damage {
 		{"a window without an end", "indexes: rate limit", func(v state.View) {
 			fsm.TableOf[table.Map[string, *state.RateLimit]](v, "rateLimits").Set("x", &state.RateLimit{WindowStart: 1})
 		}},
-		{"a task run that waits at no limit", "I15: task run", damageTaskRun(isQueued, func(t *state.TaskRun) { t.HeldByLimit = true })},
+		{"a task run that waits at no limit", "I15: task run", damageTaskRun(isQueued, func(t *state.TaskRun) { t.WaitsForLimit = true })},
 		{"claimEntries: one too many", "#claims to places", indexDamages("claimEntries", "")[0].damageState},
 		{"a step without a log", "steps without a log 1", func(v state.View) {
 			fsm.TableOf[table.Map[string, *state.DurableStep]](v, "durableSteps").Set("x", &state.DurableStep{Task: "x"})

@@ -14,7 +14,7 @@ import (
 // accepts the child itself. The child's sticky key is bound there, closes at once, and leaves through its free run.
 //
 // A child can wait at the limit of its key behind older runs. Then the worker accepts the first of them. This binds the key,
-// and the child stays with the closing key, while the other runs are held; see sticky_key_hold.go.
+// and the child stays with the closing key, while the other runs are deferred; see sticky_key_defer.go.
 //
 // The cluster doesn't know whether a parent really waits. If each task starts a child and ends, the drain would never end.
 // So once an ancestor has ended, a child must first wait for childDelayInDrain. A parent that doesn't wait has usually ended

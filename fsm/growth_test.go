@@ -116,7 +116,7 @@ func reconnectWithRunsAtLimit(tb testing.TB, n int) func() {
 	for range 1 + n {
 		last = b.leadRun(&limpetv1.RunSpec{Workflow: "w", DesiredWorker: worker})
 	}
-	if !b.m.Peek().MustTaskRun(state.TaskRunID(last)).HeldByLimit {
+	if !b.m.Peek().MustTaskRun(state.TaskRunID(last)).WaitsForLimit {
 		tb.Fatal("the last run doesn't wait at the limit")
 	}
 	return func() {
@@ -152,7 +152,7 @@ func TestTakenUnitsReachOtherQueues(t *testing.T) {
 	}
 	expectWaits := func(left int32) {
 		for _, units := range needs {
-			if waits := b.task(fmt.Sprint("needs-", units)).HeldByLimit; waits != (units > left) {
+			if waits := b.task(fmt.Sprint("needs-", units)).WaitsForLimit; waits != (units > left) {
 				t.Errorf("with %d units left, the task run that needs %d waits: %t", left, units, waits)
 			}
 		}

@@ -153,7 +153,7 @@ func (m *Machine) applyOnLostPolicies() {
 		idle = r.ID
 		waits := *t
 		// WaitReason must name the lost worker, even if the task run also waits for a limit, a pause or its batch.
-		waits.HeldByLimit, waits.Paused, waits.Batch = false, false, nil
+		waits.WaitsForLimit, waits.Paused, waits.Batch = false, false, nil
 		why := WaitReason(m.st.View, &waits)
 		switch m.st.OnLost(r) {
 		case definition.OnLostFail:

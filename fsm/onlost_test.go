@@ -107,7 +107,7 @@ func TestNewPolicyAppliesToWaitingRuns(t *testing.T) {
 
 // A run may wait for its worker, and at the same time for a place at a limit or for its batch. If the worker is lost,
 // the on-lost rule of its workflow applies.
-func TestOnLostPolicyOfRunsHeldByLimits(t *testing.T) {
+func TestOnLostPolicyOfRunsThatWaitForLimits(t *testing.T) {
 	policy := &limpetv1.Command{Kind: &limpetv1.Command_SetWorkflow{SetWorkflow: &limpetv1.SetWorkflow{TenantId: testTenant, Workflow: "w", OnLost: limpetv1.OnLost_ON_LOST_FAIL}}}
 	for name, f := range map[string]batchWorkflow{
 		"limit": {limits: []*limpetv1.Concurrency{concurrencyLimit(definition.GroupRoundRobin, 1, "'all'")}},

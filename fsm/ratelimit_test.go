@@ -499,7 +499,7 @@ func TestRateLimitInvariants(t *testing.T) {
 				for x := range b.m.Peek().TaskRuns() {
 					if !x.Status.Final() {
 						c, _ := b.m.Peek().Claim(limitstate.TaskRunClaim(x.ID))
-						r.Errorf("task run %s is %s, held back by its limit: %t, and waits because of %+v; it claims %+v; want it to end", x.ID, x.Status, x.HeldByLimit, fsm.WaitReason(b.m.Peek(), x), c)
+						r.Errorf("task run %s is %s, held back by its limit: %t, and waits because of %+v; it claims %+v; want it to end", x.ID, x.Status, x.WaitsForLimit, fsm.WaitReason(b.m.Peek(), x), c)
 					}
 				}
 				r.Fatalf("%d runs never end", b.m.Peek().Counts().LiveRuns)

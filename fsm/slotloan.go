@@ -77,7 +77,7 @@ func WouldOvertake(v state.View, t *state.TaskRun) bool {
 	if !r.UsesKey() || r.Sticky.Stage != state.KeyReady || len(v.MustVersion(r.Version).Limits) == 0 {
 		return false
 	}
-	return v.OldestKeyRun(r.Sticky.ID, state.KeyReady).ID != r.ID && !hasStartedAncestor(v, r)
+	return v.OldestKeyRun(r.Sticky.ID, state.KeyReady).ID != r.ID && !hasStayingAncestor(v, r)
 }
 
 // FindAwaitedFreeRun returns a queued task run of a free run that can take over the slots of parent, and for which a child

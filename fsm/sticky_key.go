@@ -13,7 +13,7 @@ import (
 // this worker. A run of a bound key has an ordinary pin, so it waits in the queue of this worker like any pinned run.
 // Limits and slot loans have rules of their own for keys: see findAncestorHolder in package limits, and slotloan.go.
 //
-// This file has the life of a binding. sticky_key_trigger.go gives new runs their key, sticky_key_hold.go holds and
+// This file has the life of a binding. sticky_key_trigger.go gives new runs their key, sticky_key_defer.go defers and
 // admits runs, sticky_key_free.go frees keys, and sticky_key_loss.go handles lost workers.
 //
 // # A binding
@@ -22,7 +22,7 @@ import (
 //	no binding -------------------> Busy <------> Idle
 //	    ^                            |             |    idle, evicted, aged, drained, released or moved
 //	    |                            v             |
-//	    |                        Finishing         |    started runs continue; all others are held
+//	    |                        Finishing         |    staying runs continue; all others are deferred
 //	    |                            |             |
 //	    |                            v             |
 //	    |                           Due <----------+    the worker has as many free runs as slots
@@ -35,10 +35,11 @@ import (
 //
 // # A run
 //
-//	Held <------> Ready ------> Started         see [state.KeyStage]
+//	Deferred <------> Ready ------> Staying     see [state.KeyStage]
 //
-// A run is Held while its key is closing or its worker restarts. It is also Held behind maxReadyRuns older runs, so no
-// change of a binding has to pin or hold more runs than that.
+// A run is Deferred while its key is closing or its worker restarts. It is also Deferred behind maxReadyRuns older runs, so no
+// change of a binding has to pin or defer more runs than that. A run is Staying from its first assignment on, or earlier if
+// deferring it could block something for ever.
 //
 // # Settling
 //
@@ -48,9 +49,9 @@ import (
 //
 // # Invariants
 //
-//   - The Ready and Started runs of a bound key are pinned to its worker, and no other unfinished run of a key has a
+//   - The Ready and Staying runs of a bound key are pinned to its worker, and no other unfinished run of a key has a
 //     pin. The first assignment binds the key and pins its runs in one command.
-//   - A closing key has no Ready run, and its free run starts after its last Started run. So the state is saved before
+//   - A closing key has no Ready run, and its free run starts after its last Staying run. So the state is saved before
 //     any task of the key starts on another worker.
 //   - Closing keys count towards the worker's max, so a worker never has more keys than that.
 //   - Each binding, each process of its worker and each era has a higher fence than the one before. A worker can also
@@ -147,7 +148,7 @@ func hostOfBinding(s state.View, b *state.Binding) keyHost {
 	return keyHostOf(w)
 }
 
-// admitsRuns reports whether new runs of an open key are pinned to the worker, and not held.
+// admitsRuns reports whether new runs of an open key are pinned to the worker, and not deferred.
 func (h keyHost) admitsRuns() bool { return !h.isGone && !h.handsOver && !h.restarts }
 
 // settleKey takes all steps that are due for a key.
@@ -155,7 +156,7 @@ func (m *Machine) settleKey(id state.KeyID) {
 	s := m.st
 	stored, isBound := s.Binding(id)
 	if !isBound {
-		m.admitHeldRuns(id, nil)
+		m.admitDeferredRuns(id, nil)
 		return
 	}
 	b := *stored
@@ -172,9 +173,9 @@ func (m *Machine) settleKey(id state.KeyID) {
 	if b.End != 0 || host.restarts {
 		closed := new(b) // these rare steps would otherwise move b to the heap in each call
 		m.admitAwaitedRuns(closed)
-		m.holdReadyRuns(closed)
+		m.deferReadyRuns(closed)
 	} else {
-		m.admitHeldRuns(id, &b)
+		m.admitDeferredRuns(id, &b)
 	}
 	switch {
 	case b.End == 0:
@@ -254,8 +255,8 @@ func (m *Machine) updateOpenBinding(b *state.Binding, w *state.Worker, options d
 // caller owns, the fence and the state. It returns true if the caller must pin the other runs of the key.
 func (m *Machine) useKey(r *state.Run, t *state.TaskRun, w *state.Worker) (hasBound bool) {
 	s, id := m.st, r.Sticky.ID
-	if r.Sticky.Stage != state.KeyStarted {
-		m.setKeyStage(r.ID, state.KeyStarted)
+	if r.Sticky.Stage != state.KeyStaying {
+		m.setKeyStage(r.ID, state.KeyStaying)
 		m.noteKey(id)
 	}
 	b := state.Binding{ID: id, Worker: w.ID, Phase: state.BindingBusy, Since: s.Now()}
@@ -333,7 +334,7 @@ func (m *Machine) leaveKey(r *state.Run) {
 	m.noteKey(r.Sticky.ID)
 }
 
-// deleteBinding deletes the binding of a key that has no Ready or Started runs. Its held runs then start like first runs.
+// deleteBinding deletes the binding of a key that has no Ready or Staying runs. Its deferred runs then start like first runs.
 func (m *Machine) deleteBinding(b *state.Binding, hasFreeFailed bool) {
 	m.st.DeleteBinding(b.ID)
 	if w, ok := m.st.Worker(b.Worker); ok && hasFreeFailed && w.Mode == state.ModeDraining {
@@ -354,8 +355,8 @@ func (c candidate) checkKey() objection {
 	return objection{}
 }
 
-// heldByKeyReason returns why the key of a run holds its task runs back.
-func heldByKeyReason(v state.View, id state.KeyID) cause.Reason {
+// deferralReason returns why the key of a run defers it.
+func deferralReason(v state.View, id state.KeyID) cause.Reason {
 	if b, isBound := v.Binding(id); isBound {
 		w, known := v.Worker(b.Worker)
 		switch {

@@ -73,7 +73,7 @@ func MustMoveKey(v state.View, t *state.TaskRun) bool {
 		return false
 	}
 	b, isBound := v.Binding(r.Sticky.ID)
-	if !isBound || v.OldestKeyRun(b.ID, state.KeyStarted) != nil || v.OldestKeyRun(b.ID, state.KeyReady).ID != r.ID {
+	if !isBound || v.OldestKeyRun(b.ID, state.KeyStaying) != nil || v.OldestKeyRun(b.ID, state.KeyReady).ID != r.ID {
 		return false
 	}
 	w, known := v.Worker(b.Worker)
@@ -107,7 +107,7 @@ func (m *Machine) continueClosing(b *state.Binding, options definition.KeyOption
 			m.deleteBinding(b, free.Status != state.Completed)
 			return false
 		}
-	case s.OldestKeyRun(b.ID, state.KeyStarted) != nil:
+	case s.OldestKeyRun(b.ID, state.KeyStaying) != nil:
 		b.Phase = state.BindingFinishing
 	case options.Free == "":
 		m.deleteBinding(b, false)

@@ -28,9 +28,9 @@ func (m *Machine) deleteBindingIfLost(b *state.Binding, w *state.Worker, host ke
 		m.deleteLostBinding(b)
 		return true
 	}
-	stages := []state.KeyStage{state.KeyStarted, state.KeyReady}
+	stages := []state.KeyStage{state.KeyStaying, state.KeyReady}
 	if host.restarts {
-		stages = stages[:1] // the others are held until the worker is back
+		stages = stages[:1] // the others are deferred until the worker is back
 	}
 	var failing []*state.TaskRun
 	for _, stage := range stages {
@@ -60,12 +60,12 @@ func (m *Machine) deleteLostBinding(b *state.Binding) {
 	if b.FreeRun != "" {
 		m.cancelFreeRun(b, cause.Because(cause.KeyWorkerLost, b.ID.Name()))
 	}
-	started := slices.Collect(s.KeyRuns(b.ID, state.KeyStarted))
+	staying := slices.Collect(s.KeyRuns(b.ID, state.KeyStaying))
 	// The limiter handles the latest change of a pin first, and the oldest run must get the first free place.
 	for _, r := range slices.Backward(slices.Collect(s.KeyRuns(b.ID, state.KeyReady))) {
 		m.dropKeyPin(r.ID)
 	}
-	for _, r := range started {
+	for _, r := range staying {
 		// The end of a run can end its children.
 		if !s.MustRun(r.ID).Status.Final() {
 			m.leaveLostWorker(m.setKeyStage(r.ID, state.KeyReady))
@@ -95,7 +95,7 @@ func countUnsavedKeys(v state.View, w *state.Worker) int {
 	return n
 }
 
-// leaveLostWorker applies the on_lost policy to a started run whose key has lost its binding. The run can never return
+// leaveLostWorker applies the on_lost policy to a staying run whose key has lost its binding. The run can never return
 // to its worker, so even the policy "wait" lets it follow the key, or fail if that would lose finished work.
 func (m *Machine) leaveLostWorker(r *state.Run) {
 	s := m.st

@@ -79,7 +79,7 @@ func (j *keyJudge) judgeOrder(r *state.Run, t *state.TaskRun) {
 	if v.MustVersion(r.Version).Name != "turn" || t.Attempt > 0 || r.ParentTaskRun != "" || j.replayed[r.ID] {
 		return
 	}
-	for _, stage := range []state.KeyStage{state.KeyHeld, state.KeyReady, state.KeyStarted} {
+	for _, stage := range []state.KeyStage{state.KeyDeferred, state.KeyReady, state.KeyStaying} {
 		for older := range v.KeyRuns(r.Sticky.ID, stage) {
 			if older.Version == r.Version && older.Seq < r.Seq && !j.replayed[older.ID] {
 				j.t.Fatalf("%s overtakes %s", j.nameOf(string(r.ID)), j.nameOf(string(older.ID)))

@@ -25,7 +25,7 @@ func (m *Machine) handleTaskDeadline(t *state.TaskRun) {
 		}
 		if now < t.ScheduleBy {
 			switch {
-			case t.Batch != nil && !t.HeldByLimit:
+			case t.Batch != nil && !t.WaitsForLimit:
 				m.limits.BatchTimerFired(t)
 			case isDelayedInDrain(t) && s.MustRun(t.Run).ParentTaskRun != "" && s.Has(feature.ChildrenInDrain):
 				next := *t
@@ -80,7 +80,7 @@ func (m *Machine) nextDeadline(t *state.TaskRun) state.Instant {
 	if until := drainDelayOf(s.View, t); until != 0 {
 		return until
 	}
-	if t.HeldByLimit || t.HeldByKey {
+	if t.WaitsForLimit || t.WaitsForKey {
 		return deadline
 	}
 	if t.Batch != nil && t.Batch.WaitsUntil != 0 {
@@ -143,7 +143,7 @@ func (m *Machine) scheduleTimeoutReason(t *state.TaskRun) endReason {
 	pin, pinned := s.Pin(t.Run)
 	fewWorkers := workers <= maxExplainedWorkers && workers*len(v.Tasks) <= 10*maxExplainedWorkers
 	switch {
-	case fewWorkers || t.HeldByLimit || t.HeldByKey:
+	case fewWorkers || t.WaitsForLimit || t.WaitsForKey:
 		why = WaitReasons(s.View, t)
 	case !pinned:
 	case s.Has(feature.ShortTimeoutReasons) && pin.Strategy == definition.StrategySoft &&

@@ -37,13 +37,13 @@ import (
 //	any of these states ---> Completed, Failed, Cancelled or Skipped
 //
 // A task run that is being queued stays or becomes Blocked while the leader evaluates the keys of its limits. A queued
-// task run can also wait for a limit (HeldByLimit), for its sticky key (HeldByKey) or for the end of a pause (Paused).
+// task run can also wait for a limit (WaitsForLimit), for its sticky key (WaitsForKey) or for the end of a pause (Paused).
 //
 //	transition          follow-ups, in order
 //	-----------------   ----------------------------------------------------------------------------------------
 //	enqueue             request places; set the deadline; mark for on_lost
 //	pauseRun            leave the queue; mark for on_lost; give up places
-//	holdRun             leave the queue; give up places; dropKeyPin
+//	deferRun            leave the queue; give up places; dropKeyPin
 //	admitRun            pinRun if the key is bound; request places; mark for on_lost
 //	assignTaskRun       take places; fill the batch; a later attempt forgets its failed children; borrow the
 //	                    parent's slots; bind the sticky key; pinRun, or count an overflow in the pin; pin the other
@@ -143,8 +143,8 @@ func (m *Machine) createTaskRuns(r *state.Run, v *state.Version, verdict *limpet
 func (m *Machine) enqueue(t *state.TaskRun) {
 	s := m.st
 	def, pause, r := s.Task(t), s.PauseOf(t), s.MustRun(t.Run)
-	t.HeldByKey = false
-	if def.Limited() && !m.limits.RequestPlaces(t, def, pause != nil || isHeldByKey(r)) {
+	t.WaitsForKey = false
+	if def.Limited() && !m.limits.RequestPlaces(t, def, pause != nil || isDeferred(r)) {
 		return
 	}
 	t.Status, t.Overflow, t.ExecuteBy, t.Timeout = state.Queued, false, 0, 0
@@ -164,8 +164,8 @@ func (m *Machine) enqueue(t *state.TaskRun) {
 
 // storeQueued stores a queued task run of the run r, after its requests for places. t must be a copy that the caller owns.
 func (m *Machine) storeQueued(t *state.TaskRun, def *definition.Task, r *state.Run) {
-	if t.HeldByKey = isHeldByKey(r); t.HeldByKey {
-		t.HeldByLimit, t.Overflow = false, false
+	if t.WaitsForKey = isDeferred(r); t.WaitsForKey {
+		t.WaitsForLimit, t.Overflow = false, false
 	} else {
 		m.limits.TaskQueued(t, def)
 	}
@@ -174,10 +174,10 @@ func (m *Machine) storeQueued(t *state.TaskRun, def *definition.Task, r *state.R
 	m.markForOnLostPolicy(t)
 }
 
-// holdRun makes a run that has not started wait for its sticky key. Its schedule timeouts continue.
-func (m *Machine) holdRun(id state.RunID) {
+// deferRun makes a run that has not started wait for its sticky key. Its schedule timeouts continue.
+func (m *Machine) deferRun(id state.RunID) {
 	s := m.st
-	r := m.setKeyStage(id, state.KeyHeld)
+	r := m.setKeyStage(id, state.KeyDeferred)
 	for _, t := range taskRunsWhere(s.View, r, (*state.TaskRun).WantsWorker) {
 		m.storeQueued(new(*t), s.Task(t), r)
 		m.limits.TaskPaused(t)
@@ -196,9 +196,9 @@ func (m *Machine) admitRun(id state.RunID, b *state.Binding) {
 	}
 	for _, task := range r.Tasks {
 		// Read each task run just before its turn, because a limit can cancel it together with an earlier one.
-		if t := s.MustTaskRun(task); t.HeldByKey {
+		if t := s.MustTaskRun(task); t.WaitsForKey {
 			next, def := *t, s.Task(t)
-			if next.HeldByKey = false; !def.Limited() || m.limits.RequestPlaces(&next, def, false) {
+			if next.WaitsForKey = false; !def.Limited() || m.limits.RequestPlaces(&next, def, false) {
 				m.storeQueued(&next, def, r)
 			}
 		}
@@ -236,7 +236,7 @@ func (m *Machine) pauseRun(r *state.Run, p *state.Pause) {
 // pauseTask changes a queued task run so that it waits outside the queue until its workflow is unpaused. t must be a
 // copy that the caller owns.
 func (m *Machine) pauseTask(t *state.TaskRun, p *state.Pause) {
-	t.Paused, t.HeldByLimit, t.HeldByKey, t.Overflow, t.Batch = true, false, false, false, nil
+	t.Paused, t.WaitsForLimit, t.WaitsForKey, t.Overflow, t.Batch = true, false, false, false, nil
 	t.Deadline = p.Until(t.QueuedAt)
 	t.ScheduleBy = t.Deadline
 	m.storeTaskRun(t)
@@ -503,7 +503,7 @@ func (m *Machine) endTaskRunWithOutput(t *state.TaskRun, status state.Status, wh
 			final.Output = output
 		}
 		final.Status, final.Cause, final.Error, final.Why = end.status, end.why.cause, end.why.text, end.why.detail
-		final.Deadline, final.FinishedWall, final.Paused, final.HeldByKey = 0, s.Wall(), false, false
+		final.Deadline, final.FinishedWall, final.Paused, final.WaitsForKey = 0, s.Wall(), false, false
 		if final.Status == state.Completed {
 			final.MarkStarted(s.Wall())
 		}

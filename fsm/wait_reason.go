@@ -24,8 +24,8 @@ func WaitReasons(v state.View, t *state.TaskRun) []cause.Reason { return WaitRea
 // WaitReasonsAmong is like [WaitReasons], for callers that explain many task runs of one tenant. To save time, they
 // group the workers of the tenant once with [GroupWorkers], and pass the groups in workers.
 func WaitReasonsAmong(v state.View, t *state.TaskRun, workers []WorkerGroup) []cause.Reason {
-	if t.HeldByKey {
-		return []cause.Reason{heldByKeyReason(v, v.MustRun(t.Run).Sticky.ID)}
+	if t.WaitsForKey {
+		return []cause.Reason{deferralReason(v, v.MustRun(t.Run).Sticky.ID)}
 	}
 	if why, ok := limits.WaitReason(v, t); ok {
 		return []cause.Reason{why}

@@ -123,9 +123,9 @@ func (d *decider) awaitedTaskRuns(child *state.TaskRun, w *state.Worker, isStall
 	return out
 }
 
-// firstTaskRunsOfKey returns the queued task runs of the oldest runs that use a key and aren't held.
+// firstTaskRunsOfKey returns the queued task runs of the oldest runs that use a key and aren't deferred.
 func (d *decider) firstTaskRunsOfKey(key state.KeyID) (out []*state.TaskRun) {
-	for _, stage := range []state.KeyStage{state.KeyStarted, state.KeyReady} {
+	for _, stage := range []state.KeyStage{state.KeyStaying, state.KeyReady} {
 		examined := 0
 		for r := range d.view.KeyRuns(key, stage) {
 			out = append(out, d.queuedTaskRuns(r)...)

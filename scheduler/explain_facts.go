@@ -19,8 +19,8 @@ import (
 // parents or the workers without a required label.
 func factsForReason(v *tenantWorkers, t *state.TaskRun, why cause.Reason) []string {
 	if r, ok := v.Run(t.Run); ok && r.UsesKey() {
-		if t.HeldByKey {
-			return heldKeyFacts(v.View, r.Sticky.ID)
+		if t.WaitsForKey {
+			return deferralFacts(v.View, r.Sticky.ID)
 		}
 		if why.Code == cause.WorkersAtMax {
 			return fullWorkerFacts(v, t, r.Sticky.ID.Space())

@@ -16,7 +16,7 @@ import (
 func (x Explainer) Key(v state.View, id state.KeyID) *limpetv1.Explanation {
 	e := &limpetv1.Explanation{Kind: kindKey, Id: id.Name(), Name: id.Name()}
 	setStateAge(e, unknownDuration)
-	runs := []*state.Run{v.OldestKeyRun(id, state.KeyStarted), v.OldestKeyRun(id, state.KeyReady), v.OldestKeyRun(id, state.KeyHeld)}
+	runs := []*state.Run{v.OldestKeyRun(id, state.KeyStaying), v.OldestKeyRun(id, state.KeyReady), v.OldestKeyRun(id, state.KeyDeferred)}
 	if b, ok := v.Binding(id); ok {
 		if e.Facts = x.bindingFacts(v, b); b.Phase == state.BindingIdle {
 			setStateAge(e, v.Now().Sub(b.IdleSince))
@@ -28,7 +28,7 @@ func (x Explainer) Key(v state.View, id state.KeyID) *limpetv1.Explanation {
 		e.Facts = facts("worker", "none yet; the worker that gets its next task holds the key")
 	}
 	if v.KeyHasRuns(id) {
-		e.Facts = append(e.Facts, facts("runs", fmt.Sprintf("%d started, %d not started", v.CountKeyRuns(id, state.KeyStarted), countWaitingRuns(v, id)))...)
+		e.Facts = append(e.Facts, facts("runs", fmt.Sprintf("%d started, %d not started", v.CountKeyRuns(id, state.KeyStaying), countWaitingRuns(v, id)))...)
 	}
 	for _, r := range runs {
 		if r == nil {
@@ -51,7 +51,7 @@ func facts(topic string, texts ...string) (out []*limpetv1.ExplainedFact) {
 }
 
 func countWaitingRuns(v state.View, id state.KeyID) int {
-	return v.CountKeyRuns(id, state.KeyReady) + v.CountKeyRuns(id, state.KeyHeld)
+	return v.CountKeyRuns(id, state.KeyReady) + v.CountKeyRuns(id, state.KeyDeferred)
 }
 
 // bindingFacts describes the worker of a key, when the key leaves it, and whether its state is saved then.
@@ -65,7 +65,7 @@ func (x Explainer) bindingFacts(v state.View, b *state.Binding) []*limpetv1.Expl
 	var leaves []string
 	switch {
 	case b.End != 0:
-		leaves = append([]string{fmt.Sprintf("now, for the reason %q", b.End)}, heldKeyFacts(v, b.ID)...)
+		leaves = append([]string{fmt.Sprintf("now, for the reason %q", b.End)}, deferralFacts(v, b.ID)...)
 	case w.Lease.State == state.LeaseLost || w.Drained:
 		leaves = []string{"when the worker has been away for " + idle + ", or earlier if a run can't wait for the worker"}
 	case w.Mode == state.ModeDraining && w.DrainKeys == limpetv1.DrainKeys_DRAIN_KEYS_HAND_OVER:
@@ -146,7 +146,7 @@ func keysOfWorkerFacts(v state.View, w *state.Worker) []*limpetv1.ExplainedFact 
 func keysInUseFacts(v state.View, w *state.Worker) []string {
 	return firstFacts(func(yield func(string) bool) {
 		for b := range v.BindingsOn(w.ID, state.BindingBusy) {
-			text := fmt.Sprintf("key %q has %d started and %d waiting run(s)", b.ID.Name(), v.CountKeyRuns(b.ID, state.KeyStarted), countWaitingRuns(v, b.ID))
+			text := fmt.Sprintf("key %q has %d started and %d waiting run(s)", b.ID.Name(), v.CountKeyRuns(b.ID, state.KeyStaying), countWaitingRuns(v, b.ID))
 			if r, ok := v.Run(b.FreeRun); ok {
 				text += fmt.Sprintf("; its free run %s is %s", r.ID, r.Status)
 			}
@@ -238,17 +238,17 @@ func releaseLetsRunGo(v state.View, r *state.Run) bool {
 		return false
 	}
 	w, ok := v.Worker(b.Worker)
-	return !ok || w.Lease.State == state.LeaseLost || r.Sticky.Stage != state.KeyStarted
+	return !ok || w.Lease.State == state.LeaseLost || r.Sticky.Stage != state.KeyStaying
 }
 
-// heldKeyFacts returns what the key of a held run waits for.
-func heldKeyFacts(v state.View, id state.KeyID) (out []string) {
+// deferralFacts returns what the key of a deferred run waits for.
+func deferralFacts(v state.View, id state.KeyID) (out []string) {
 	b, ok := v.Binding(id)
 	if !ok {
 		return nil
 	}
-	if r := v.OldestKeyRun(id, state.KeyStarted); r != nil {
-		out = append(out, fmt.Sprintf("%d started run(s) of the key are unfinished; the oldest is %s", v.CountKeyRuns(id, state.KeyStarted), r.ID))
+	if r := v.OldestKeyRun(id, state.KeyStaying); r != nil {
+		out = append(out, fmt.Sprintf("%d started run(s) of the key are unfinished; the oldest is %s", v.CountKeyRuns(id, state.KeyStaying), r.ID))
 	}
 	if r, ok := v.Run(b.FreeRun); ok {
 		out = append(out, fmt.Sprintf("the free run %s is %s", r.ID, r.Status))

@@ -22,7 +22,7 @@ const (
 // same worker. For an unpinned run, it counts the pinned task runs that wait for any worker that could run t. They are
 // not part of the position, because t may get a worker that they don't wait for.
 func queuePosition(v *tenantWorkers, t *state.TaskRun) *limpetv1.QueuePlace {
-	if t.HeldByLimit {
+	if t.WaitsForLimit {
 		n := v.CountLimitQueue(t)
 		out := &limpetv1.QueuePlace{Of: fsm.WaitReason(v.View, t).Code.Name(), AheadByPriority: int64(n.HigherPriority), AheadByAge: int64(n.Older)}
 		out.Position = 1 + out.GetAheadByPriority() + out.GetAheadByAge()

@@ -106,7 +106,7 @@ func predictDrain(v state.View, w *state.Worker, r *state.Run, known map[string]
 	if r.Sticky != nil && !r.UsesKey() {
 		return end(outcomeFinishes, fmt.Sprintf("the run frees the sticky key %q on this worker", stickyKeyName(r)))
 	}
-	followsKey := r.UsesKey() && r.Sticky.Stage != state.KeyStarted
+	followsKey := r.UsesKey() && r.Sticky.Stage != state.KeyStaying
 	if b, ok := bindingOf(v, r); ok && b.Worker == w.ID && !followsKey {
 		return end(outcomeFinishes, fmt.Sprintf("the run has started, so its sticky key %q stays until the run has ended", stickyKeyName(r)))
 	}

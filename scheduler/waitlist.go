@@ -172,9 +172,9 @@ func (l *waitlist) addTaskRunsOfPausedWorkflows() {
 	}
 }
 
-// addTaskRunsHeldByKeys adds the task runs that are in no queue because their sticky key holds them back, for example
+// addDeferredTaskRuns adds the task runs that are in no queue because their sticky key holds them back, for example
 // while it is closing. Their groups are named after the space of the key.
-func (l *waitlist) addTaskRunsHeldByKeys(workers *tenantWorkers) {
+func (l *waitlist) addDeferredTaskRuns(workers *tenantWorkers) {
 	firstGroup, looks, examined := len(l.groups), 0, 0
 	for id := range l.view.KeysWithRuns(l.tenant, "") {
 		if looks++; looks > maxExaminedKeys || examined > maxExaminedParked {
@@ -184,8 +184,8 @@ func (l *waitlist) addTaskRunsHeldByKeys(workers *tenantWorkers) {
 			return
 		}
 		var g *waitGroup // the held task runs of one key wait for the same reason
-		left := l.view.CountKeyRuns(id, state.KeyHeld)
-		for r := range l.view.KeyRuns(id, state.KeyHeld) {
+		left := l.view.CountKeyRuns(id, state.KeyDeferred)
+		for r := range l.view.KeyRuns(id, state.KeyDeferred) {
 			if examined++; examined > maxExaminedParked {
 				if g != nil {
 					g.taskRunCount, g.countIsMinimum = g.taskRunCount+left, true
@@ -194,7 +194,7 @@ func (l *waitlist) addTaskRunsHeldByKeys(workers *tenantWorkers) {
 			}
 			left--
 			for _, task := range r.Tasks {
-				if t, ok := l.view.TaskRun(task); ok && t.HeldByKey {
+				if t, ok := l.view.TaskRun(task); ok && t.WaitsForKey {
 					if g == nil {
 						g = l.groupFor(waitGroupKey{cause.Code(workers.waitReasons(t)[0].Code.Name()), id.Space()})
 					}
@@ -311,7 +311,7 @@ func (Explainer) Waiting(v state.View, tenant state.TenantID, code string, limit
 	l.addUnpinnedTaskRuns(workers)
 	l.addWaitingForLimits()
 	l.addTaskRunsOfPausedWorkflows()
-	l.addTaskRunsHeldByKeys(workers)
+	l.addDeferredTaskRuns(workers)
 	workers.visitWorkersWithParked(func(id state.WorkerID, w *state.Worker, waiting int) {
 		if w != nil {
 			l.addPinnedTaskRuns(w, waiting)

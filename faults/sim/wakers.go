@@ -106,9 +106,9 @@ func queueWaker(t *state.TaskRun) waker {
 	switch {
 	case t.Paused:
 		return waker{what: "the end of the workflow's pause", codes: []cause.Code{cause.WorkflowPaused, cause.PausedUntil}}
-	case t.HeldByKey:
+	case t.WaitsForKey:
 		return waker{what: "its sticky key", codes: []cause.Code{cause.KeyClosing, cause.KeyWorkerAway, cause.KeyLineFull}}
-	case t.HeldByLimit:
+	case t.WaitsForLimit:
 		return waker{what: "a limit"}
 	}
 	return waker{what: "a worker"}

@@ -362,7 +362,7 @@ const (
 // Codes for problems with idempotency keys, and with other expressions that a node evaluates before a run starts.
 const (
 	VerdictOld   Code = "VERDICT_OLD"
-	KeyHeld      Code = "IDEMPOTENCY_KEY_TAKEN"
+	KeyDeferred  Code = "IDEMPOTENCY_KEY_TAKEN"
 	KeyOfAnother Code = "IDEMPOTENCY_KEY_TAKEN/RELEASE"
 	KeyTwice     Code = "IDEMPOTENCY_KEY_TAKEN/SAME_STEP"
 	KeyFree      Code = "IDEMPOTENCY_KEY_FREE"

@@ -17,8 +17,8 @@ import (
 // that cancel runs. advance returns false if a limit has cancelled the run or task run.
 func (l *Limiter) advance(c *limitstate.Claim, queued bool) bool {
 	s, claim := l.st, *c
-	for ; int(claim.Held) < claim.CountNeeded(); claim.Held++ {
-		k := claim.Keys[claim.Held]
+	for ; int(claim.Taken) < claim.CountNeeded(); claim.Taken++ {
+		k := claim.Keys[claim.Taken]
 		switch k.Strategy {
 		case definition.CancelInProgress:
 			if !l.displaceOldestHolders(claim, k.Key) {
@@ -86,7 +86,7 @@ func (l *Limiter) joinQueue(c limitstate.Claim) {
 // until the limit is no longer exceeded. It returns false if the claim itself is cancelled.
 func (l *Limiter) displaceOldestHolders(c limitstate.Claim, key string) bool {
 	s := l.st
-	c.Held++
+	c.Taken++
 	s.SetClaim(&c)
 	for s.CountsAt(key).Holding > s.DeclaredMax(key) {
 		oldest, winner := s.OldestHolder(key, ""), c.Run
@@ -142,7 +142,7 @@ func (l *Limiter) cancel(c *limitstate.Claim, end cause.End, winner state.RunID,
 func (l *Limiter) fail(c *limitstate.Claim, end cause.End, why cause.Reason) {
 	tasks := l.taskRunsToEnd(c, false)
 	l.st.DeleteClaim(c.ID()) // otherwise, the limit could block the on-failure task
-	l.updateHeldByLimit(c)
+	l.updateWaitsForLimit(c)
 	l.host.EndTaskRuns(tasks, state.Failed, end, why)
 }
 
@@ -183,7 +183,7 @@ func (l *Limiter) admitWaitingClaims(key string) {
 		}
 		if excess != nil {
 			l.setStage(*excess, limitstate.Waiting)
-			l.updateHeldByLimit(excess)
+			l.updateWaitsForLimit(excess)
 			continue
 		}
 		next := s.NextToAdmit(key)
@@ -203,7 +203,7 @@ func (l *Limiter) admit(c limitstate.Claim) {
 		return
 	}
 	if isAtCancellingLimit(&c) {
-		c.Held++
+		c.Taken++
 		if !l.advance(&c, l.hasQueuedTask(&c)) {
 			return
 		}
@@ -211,14 +211,14 @@ func (l *Limiter) admit(c limitstate.Claim) {
 		c.Stage = limitstate.Admitted
 		l.st.SetClaim(&c)
 	}
-	l.updateHeldByLimit(&c)
+	l.updateWaitsForLimit(&c)
 }
 
 // hold takes the remaining places and the units of an admitted claim.
 func (l *Limiter) hold(c limitstate.Claim) {
 	c.Borrows = slices.ContainsFunc(c.NextKeys(), func(k limitstate.Key) bool { return limitstate.ClaimAbove(k.Key) != "" && l.isFull(k.Key) })
 	l.takeUnits(&c)
-	c.Stage, c.Held = limitstate.Holding, int32(c.CountNeeded())
+	c.Stage, c.Taken = limitstate.Holding, int32(c.CountNeeded())
 	l.st.SetClaim(&c)
 }
 
@@ -249,7 +249,7 @@ func (l *Limiter) requestAgain(c *limitstate.Claim, queued bool) bool {
 		return l.advance(c, queued)
 	}
 	idle := c.Keep(limitstate.KeepForRun)
-	idle.Readmitted = c.Readmitted || idle.Held < c.Held
+	idle.Readmitted = c.Readmitted || idle.Taken < c.Taken
 	idle.Stage = limitstate.Idle
 	l.st.SetClaim(idle)
 	return true
@@ -270,13 +270,13 @@ func (l *Limiter) handlePinChange(id limitstate.ClaimID) {
 	}
 	keepsPlaces := c.Stage == limitstate.Holding && (c.Task == "" || !l.isPinnedWorkerAway(c))
 	if !keepsPlaces && l.hasQueuedTask(c) && l.requestAgain(c, true) {
-		l.updateHeldByLimit(c)
+		l.updateWaitsForLimit(c)
 	}
 }
 
-// updateHeldByLimit updates the field HeldByLimit of the queued task runs of a claim, after the claim has changed. It
+// updateWaitsForLimit updates the field WaitsForLimit of the queued task runs of a claim, after the claim has changed. It
 // reads only the IDs in c, so c may be outdated.
-func (l *Limiter) updateHeldByLimit(c *limitstate.Claim) {
+func (l *Limiter) updateWaitsForLimit(c *limitstate.Claim) {
 	s := l.st
 	runBlocked := l.isRunBlocked(c.Run)
 	for _, id := range l.taskRunIDs(c) {
@@ -290,9 +290,9 @@ func (l *Limiter) updateHeldByLimit(c *limitstate.Claim) {
 			continue // a limit has cancelled the task run
 		}
 		t = s.MustTaskRun(id)
-		if held := s.BlockingClaim(t) != nil; held != t.HeldByLimit {
+		if waits := s.BlockingClaim(t) != nil; waits != t.WaitsForLimit {
 			task := *t
-			task.HeldByLimit, task.Overflow = held, false
+			task.WaitsForLimit, task.Overflow = waits, false
 			task.Batch = l.newBatchMember(t, s.Task(t)) // the wait for a batch begins when the limits allow the task run to start
 			task.Deadline = l.host.NextDeadline(&task)
 			s.SetTaskRun(&task)

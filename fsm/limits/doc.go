@@ -27,7 +27,7 @@
 //	  |                                              v
 //	  +---------- waits for a retry --------------- Holding
 //
-// The task runs of a waiting claim have HeldByLimit set, and the scheduler ignores them. An admitted claim has no place
+// The task runs of a waiting claim have WaitsForLimit set, and the scheduler ignores them. An admitted claim has no place
 // yet: its task runs may be assigned, and the assignment takes all places and units in one step. So a waiting claim
 // holds nothing that others need, two runs never wait for each other, and a task run without a suitable worker doesn't
 // block the others. A claim is deleted when its run or task run ends.

@@ -189,7 +189,7 @@ func (l *Limiter) startWithKeys(r *state.Run, c *limitstate.Claim) {
 	} else if t, ok := s.TaskRun(c.Task); ok && t.Status == state.Blocked {
 		l.host.Enqueue(t)
 	}
-	l.updateHeldByLimit(c) // a replayed run may already have a queued task run: its on-failure task
+	l.updateWaitsForLimit(c) // a replayed run may already have a queued task run: its on-failure task
 }
 
 // sortKeys puts the keys of a claim into the order in which it takes its places, and chooses its queues.
@@ -224,7 +224,7 @@ func (l *Limiter) findAncestorHolder(r *state.Run, at limitstate.Key) limitstate
 		return t.Status.Held() || t.Status == state.Evicted || countsLaterAttempts && !t.Status.Final()
 	}
 	hasPlace := func(c *limitstate.Claim) bool {
-		keys := c.Keys[:c.Held]
+		keys := c.Keys[:c.Taken]
 		if countsLaterAttempts {
 			keys = c.Keys
 		}

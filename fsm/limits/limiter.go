@@ -94,9 +94,9 @@ func (l *Limiter) RequestPlaces(t *state.TaskRun, def *definition.Task, paused b
 	return true
 }
 
-// TaskQueued sets the fields HeldByLimit and Batch of a task run that the caller is about to store as queued.
+// TaskQueued sets the fields WaitsForLimit and Batch of a task run that the caller is about to store as queued.
 func (l *Limiter) TaskQueued(t *state.TaskRun, def *definition.Task) {
-	t.HeldByLimit = def.Limited() && l.st.BlockingClaim(t) != nil
+	t.WaitsForLimit = def.Limited() && l.st.BlockingClaim(t) != nil
 	t.Batch = l.newBatchMember(t, def)
 }
 

@@ -19,7 +19,7 @@ func WaitReason(v state.View, t *state.TaskRun) (cause.Reason, bool) {
 			return cause.Because(cause.KeyPending), true
 		}
 	case t.Status != state.Queued || t.Paused:
-	case t.HeldByLimit:
+	case t.WaitsForLimit:
 		return limitReason(v, v.BlockingClaim(t)), true
 	case t.Batch != nil && !t.Batch.Leads:
 		return batchReason(v, t)

@@ -56,9 +56,9 @@ type Claim struct {
 	// Keys lists the limits in the order in which the run takes its places; see [Claim.SortKeys].
 	Keys  []Key
 	Stage Stage
-	// The run has places at the first Held keys. The first Shared of these places belong to an ancestor of the run. The
+	// The run has places at the first Taken keys. The first Shared of these places belong to an ancestor of the run. The
 	// run may use them too, because the ancestor waits for it.
-	Held, Shared int32
+	Taken, Shared int32
 	// Readmitted means that the run has given back a place and requests it again. Limits that cancel new runs don't
 	// cancel it, because it isn't new.
 	Readmitted bool
@@ -118,7 +118,7 @@ func (c *Claim) Fields(x *codec.Codec) {
 	codec.Num(x, 4, &c.Priority)
 	codec.Subs(x, 5, &c.Keys)
 	codec.Num(x, 6, &c.Stage)
-	codec.Num(x, 7, &c.Held)
+	codec.Num(x, 7, &c.Taken)
 	codec.Num(x, 8, &c.Shared)
 	codec.Flag(x, 9, &c.Readmitted)
 	codec.Name(x, 10, &c.Worker)
@@ -142,7 +142,7 @@ func (c *Claim) ID() ClaimID {
 // the group key of a batch task, which isn't a limit, to BatchGroup.
 func (c *Claim) SortKeys(shared func(Key) bool) {
 	if len(c.Keys) == 1 && c.Keys[0].Strategy != definition.BatchGroupKey && !shared(c.Keys[0]) {
-		c.Shared, c.Held = 0, 0
+		c.Shared, c.Taken = 0, 0
 		return
 	}
 	slices.SortFunc(c.Keys, compareKeys)
@@ -168,14 +168,14 @@ func (c *Claim) SortKeys(shared func(Key) bool) {
 			own = append(own, k)
 		}
 	}
-	c.Shared, c.Held = int32(len(with)), int32(len(with))
+	c.Shared, c.Taken = int32(len(with)), int32(len(with))
 	c.Keys = append(with, own...)
 }
 
 // BorrowedKeys returns the keys at which the claim has an extra place beyond the limit; see Borrows. An ancestor that
 // holds a place allows only one extra place at a time.
 func (c *Claim) BorrowedKeys() (out []Key) {
-	for _, k := range c.Keys[:c.Held] {
+	for _, k := range c.Keys[:c.Taken] {
 		if c.Borrows && ClaimAbove(k.Key) != "" {
 			out = append(out, k)
 		}
@@ -222,7 +222,7 @@ const (
 // copy keeps all places that it shares with an ancestor of its run.
 func (c *Claim) Keep(order int) *Claim {
 	n := *c
-	for n.Held = c.Shared; n.Held < c.Held && acquisitionStep(c.Keys[n.Held].Strategy) < order; n.Held++ {
+	for n.Taken = c.Shared; n.Taken < c.Taken && acquisitionStep(c.Keys[n.Taken].Strategy) < order; n.Taken++ {
 	}
 	return &n
 }
@@ -240,7 +240,7 @@ func (c *Claim) CountNeeded() int {
 // NextKeys returns the keys that the claim has to take next: a single key, or all remaining ones, which it takes
 // together.
 func (c *Claim) NextKeys() []Key {
-	rest := c.Keys[c.Held:c.CountNeeded()]
+	rest := c.Keys[c.Taken:c.CountNeeded()]
 	if len(rest) > 0 && rest[0].TakenWithoutWorker() {
 		return rest[:1]
 	}

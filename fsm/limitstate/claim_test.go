@@ -33,8 +33,8 @@ func joinKeys(list []limitstate.Key) string {
 func TestKeysAreSortedAndMerged(t *testing.T) {
 	c := claimWithAllKeys()
 	c.SortKeys(func(k limitstate.Key) bool { return k.Key == "waits b" })
-	if got := joinKeys(c.Keys); got != "waits b, at once, in turn, waits a, %units" || c.BatchGroup != "group" || c.Shared != 1 || c.Held != 1 {
-		t.Errorf("got keys %q with %d shared and %d held, and group %q; want the order of SortKeys, one shared place, and the group key outside of the keys", got, c.Shared, c.Held, c.BatchGroup)
+	if got := joinKeys(c.Keys); got != "waits b, at once, in turn, waits a, %units" || c.BatchGroup != "group" || c.Shared != 1 || c.Taken != 1 {
+		t.Errorf("got keys %q with %d shared and %d held, and group %q; want the order of SortKeys, one shared place, and the group key outside of the keys", got, c.Shared, c.Taken, c.BatchGroup)
 	}
 	if units := c.KeyAt("%units").Units; units != 5 {
 		t.Errorf("got %d units for two needs of one rate limit, want 5", units)
@@ -53,7 +53,7 @@ func TestNextKeys(t *testing.T) {
 	c := claimWithAllKeys()
 	c.SortKeys(func(limitstate.Key) bool { return false })
 	for held, want := range []string{"at once", "in turn", "waits a\nwaits b\n%units", "waits b\n%units", "%units"} {
-		c.Held = int32(held)
+		c.Taken = int32(held)
 		if got := c.Queue(); got != want {
 			t.Errorf("with %d places: got queue %q, want %q", held, got, want)
 		}
@@ -61,13 +61,13 @@ func TestNextKeys(t *testing.T) {
 	if c.UnitsTakenAt = 1; c.CountNeeded() != 4 || len(c.NextKeys()) != 0 {
 		t.Errorf("with its units taken: got %d needed keys, and %q next; want 4 and none", c.CountNeeded(), joinKeys(c.NextKeys()))
 	}
-	c.Held = 4
+	c.Taken = 4
 	for _, x := range []struct {
 		most, shared, held int32
 	}{{limitstate.KeepForRun, 0, 1}, {limitstate.KeepForPause, 0, 2}, {limitstate.KeepForRun, 3, 3}} {
 		c.Shared = x.shared
-		if n := c.Keep(int(x.most)); n.Held != x.held || c.Held != 4 {
-			t.Errorf("of 4 places, %d shared: got %d, want %d", x.shared, n.Held, x.held)
+		if n := c.Keep(int(x.most)); n.Taken != x.held || c.Taken != 4 {
+			t.Errorf("of 4 places, %d shared: got %d, want %d", x.shared, n.Taken, x.held)
 		}
 	}
 }

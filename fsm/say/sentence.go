@@ -249,7 +249,7 @@ var sentences = map[cause.Code]sentence{ //nolint:gochecknoglobals // a table th
 	cause.MustBePositive:    {text: "must be at least 1"},
 	cause.MustBeLonger:      {"must be longer than 0", "for example {1}"},
 	cause.VerdictOld:        {"the expressions of the workflow changed during the call", "repeat the call"},
-	cause.KeyHeld:           {"run {1} has the same idempotency key", "use that run, send an input with another key, or release the key with `limpet run release-key {1}`"},
+	cause.KeyDeferred:       {"run {1} has the same idempotency key", "use that run, send an input with another key, or release the key with `limpet run release-key {1}`"},
 	cause.KeyTwice:          {"two child runs in this call have the idempotency key {1q}, so none was started", "start only one child run for each key"},
 	cause.KeyFree:           {"no run holds this idempotency key", "it is free: start a run"},
 	cause.KeyOfAnother:      {"run {2} holds the idempotency key {1q} now", "to release it, name that run"},

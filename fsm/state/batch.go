@@ -9,7 +9,7 @@ import (
 // IsAssignable reports whether the scheduler looks for a worker for a queued task run. It doesn't while a limit, a key or
 // a pause holds the task run back. In a batch, it looks only for a worker for the leader, which the others follow.
 func (t *TaskRun) IsAssignable() bool {
-	return !t.HeldByLimit && !t.Paused && !t.HeldByKey && (t.Batch == nil || t.Batch.Leads)
+	return !t.WaitsForLimit && !t.Paused && !t.WaitsForKey && (t.Batch == nil || t.Batch.Leads)
 }
 
 // BatchQueueOf returns the queue in which a task run waits for a batch.

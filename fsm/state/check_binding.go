@@ -66,7 +66,7 @@ func (c *checker) checkBinding(b *Binding) {
 	free, hasFreeRun := c.v.Run(b.FreeRun)
 	switch {
 	case b.Phase == BindingIdle && (b.WakeAt == 0 || c.v.KeyHasRuns(b.ID)), b.Phase == BindingBusy && !c.v.KeyHasRuns(b.ID),
-		b.Phase == BindingFinishing && c.v.OldestKeyRun(b.ID, KeyStarted) == nil,
+		b.Phase == BindingFinishing && c.v.OldestKeyRun(b.ID, KeyStaying) == nil,
 		b.Phase == BindingFreeing && (!hasFreeRun || free.Status.Final()):
 		c.addProblem("I7: key %q is in phase %d, and waits for nothing", b.ID, b.Phase)
 	}
@@ -78,21 +78,21 @@ func (c *checker) checkKeyRun(r *Run, k keyRunEntry) {
 	}
 	var want, got WorkerID
 	b, isBound := c.v.Binding(k.key)
-	if isBound && k.stage != KeyHeld {
+	if isBound && k.stage != KeyDeferred {
 		want = b.Worker
 	}
 	if p, ok := c.v.Pin(r.ID); ok {
 		got = p.Worker
 	}
-	if got != want || !isBound && k.stage == KeyStarted || isBound && b.End != 0 && k.stage == KeyReady {
+	if got != want || !isBound && k.stage == KeyStaying || isBound && b.End != 0 && k.stage == KeyReady {
 		c.addBreach("I28", "run %s in stage %d is pinned to %q, but its key is bound to %q", r.ID, k.stage, got, want)
 	}
-	if !isBound && k.stage == KeyHeld && c.v.OldestKeyRun(k.key, KeyReady) == nil {
-		c.addBreach("I7", "run %s is held, although its key is free", r.ID)
+	if !isBound && k.stage == KeyDeferred && c.v.OldestKeyRun(k.key, KeyReady) == nil {
+		c.addBreach("I7", "run %s is deferred, although its key is free", r.ID)
 	}
 	for _, id := range r.Tasks {
-		if t, ok := c.v.TaskRun(id); ok && t.HeldByKey != (t.Status == Queued && !t.Paused && k.stage == KeyHeld) {
-			c.addBreach("I7", "task run %s is held by its key: %t, but its run is in stage %d", id, t.HeldByKey, k.stage)
+		if t, ok := c.v.TaskRun(id); ok && t.WaitsForKey != (t.Status == Queued && !t.Paused && k.stage == KeyDeferred) {
+			c.addBreach("I7", "task run %s waits for its key: %t, but its run is in stage %d", id, t.WaitsForKey, k.stage)
 		}
 	}
 }

@@ -19,12 +19,12 @@ func (c *checker) checkClaims() {
 		entries += len(x.KeysWithComputedSize()) + len(x.BorrowedKeys())
 		for i, k := range x.Keys[:x.CountNeeded()] {
 			key := k.Key
-			if i < int(x.Held) {
+			if i < int(x.Taken) {
 				key = limitstate.BaseKey(key)
 			}
 			n := at[key]
 			switch {
-			case i < int(x.Held):
+			case i < int(x.Taken):
 				n.Holding++
 			case x.Stage == limitstate.Admitted && x.Worker != "":
 				n.AdmittedPinned++
@@ -36,7 +36,7 @@ func (c *checker) checkClaims() {
 			n.Units += k.Units
 			at[key] = n
 			entries++
-			if k.Units > 1 && i >= int(x.Held) {
+			if k.Units > 1 && i >= int(x.Taken) {
 				entries++
 			}
 		}
@@ -72,8 +72,8 @@ func (c *checker) checkClaims() {
 		c.addProblem("indexes: %d keys, workers and claims were not looked at", len(s.pendingChanges))
 	}
 	s.tasks.Scan(func(id TaskRunID, t *TaskRun) bool {
-		if t.WantsWorker() && t.HeldByLimit != (c.v.BlockingClaim(t) != nil) {
-			c.addProblem("I15: task run %s may not go to a worker: %t, and its claims say %t", id, t.HeldByLimit, !t.HeldByLimit)
+		if t.WantsWorker() && t.WaitsForLimit != (c.v.BlockingClaim(t) != nil) {
+			c.addProblem("I15: task run %s may not go to a worker: %t, and its claims say %t", id, t.WaitsForLimit, !t.WaitsForLimit)
 		}
 		return true
 	})
@@ -86,7 +86,7 @@ func (c *checker) checkBatches() {
 	tablesOf(c.v).tasks.Scan(func(_ TaskRunID, t *TaskRun) bool {
 		switch {
 		case t.Batch == nil:
-		case t.Status == Queued && !t.HeldByLimit:
+		case t.Status == Queued && !t.WaitsForLimit:
 			again.indexBatchWaiter(t, 1)
 		case t.Status.Held():
 			again.indexBatchMember(t, 1)

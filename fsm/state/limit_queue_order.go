@@ -252,7 +252,7 @@ func (v View) MaxHolders(key string) int {
 	}
 	place := limitstate.BaseKey(key)
 	c, ok := tablesOf(v).claims.Get(limitstate.ClaimID(above))
-	holds := ok && slices.ContainsFunc(c.Keys[:c.Held], func(k limitstate.Key) bool { return limitstate.BaseKey(k.Key) == place })
+	holds := ok && slices.ContainsFunc(c.Keys[:c.Taken], func(k limitstate.Key) bool { return limitstate.BaseKey(k.Key) == place })
 	if holds && v.firstClaim(extraPlaceKey(key), holdingRole) == nil {
 		return max(most, v.CountsAt(key).Holding) + 1
 	}
@@ -324,7 +324,7 @@ func (s *State) indexHardClaim(c *limitstate.Claim, sign int) {
 // indexClaim adds a claim, which is the request of a run or task run for places at limits, to the indexes if sign is 1.
 // It removes the claim if sign is -1.
 func (s *State) indexClaim(c *limitstate.Claim, sign int) {
-	for i := range int(c.Held) {
+	for i := range int(c.Taken) {
 		s.indexClaimAtKey(c, i, holdingRole, sign)
 	}
 	for _, k := range c.BorrowedKeys() {
@@ -336,7 +336,7 @@ func (s *State) indexClaim(c *limitstate.Claim, sign int) {
 		if c.Worker != "" {
 			as = admittedPinnedRole
 		}
-		for i := int(c.Held); i < c.CountNeeded(); i++ {
+		for i := int(c.Taken); i < c.CountNeeded(); i++ {
 			s.indexClaimAtKey(c, i, as, sign)
 		}
 	case limitstate.Waiting:

@@ -56,7 +56,7 @@ func (w *randomState) addLimitsAndBatches() (claims []*limitstate.Claim) {
 				}
 				c.Keys = append(c.Keys, k)
 			}
-			n.HeldByLimit = true
+			n.WaitsForLimit = true
 			w.SetClaim(c)
 			claims = append(claims, c)
 		}
@@ -98,7 +98,7 @@ func TestCountLimitQueue(t *testing.T) {
 			}
 		}
 		for _, x := range w.tasks {
-			if got := w.CountLimitQueue(x); !x.HeldByLimit && got != (state.QueueCounts{}) {
+			if got := w.CountLimitQueue(x); !x.WaitsForLimit && got != (state.QueueCounts{}) {
 				t.Errorf("got counts %+v for %s, which waits for no limit", got, x.ID)
 			}
 		}

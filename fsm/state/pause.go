@@ -69,7 +69,7 @@ func (v View) PauseOf(t *TaskRun) *Pause {
 
 // WantsWorker reports whether the task run is queued, and neither a pause nor its key holds it back. It may still have to
 // wait for a limit before it can get a worker.
-func (t *TaskRun) WantsWorker() bool { return t.Status == Queued && !t.Paused && !t.HeldByKey }
+func (t *TaskRun) WantsWorker() bool { return t.Status == Queued && !t.Paused && !t.WaitsForKey }
 
 // FailsIn returns the time until a queued task run exceeds its schedule timeout, or 0 if it has none.
 func (t *TaskRun) FailsIn(now Instant) time.Duration {

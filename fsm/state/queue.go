@@ -63,7 +63,7 @@ func (s *State) indexTask(t *TaskRun) {
 // the queue of its class, which contains the task runs with the same requirements for a worker. Task runs that must not
 // be assigned yet are in neither queue; see [TaskRun.IsAssignable].
 func (s *State) enterQueue(t *TaskRun) {
-	if t.Batch != nil && !t.HeldByLimit {
+	if t.Batch != nil && !t.WaitsForLimit {
 		s.indexBatchWaiter(t, 1)
 	}
 	if t.Paused {
@@ -88,7 +88,7 @@ func (s *State) enterQueue(t *TaskRun) {
 }
 
 func (s *State) leaveQueue(t *TaskRun) {
-	if t.Batch != nil && !t.HeldByLimit {
+	if t.Batch != nil && !t.WaitsForLimit {
 		s.indexBatchWaiter(t, -1)
 	}
 	if t.Paused {
@@ -278,7 +278,7 @@ func (v View) eachHardTaskWaitingForLimit(w WorkflowID, yield func(*TaskRun) boo
 			return true
 		}
 		for _, id := range r.Tasks {
-			if t, _ := v.TaskRun(id); t.Status == Queued && t.HeldByLimit && v.BlockingClaim(t) == c && !yield(t) {
+			if t, _ := v.TaskRun(id); t.Status == Queued && t.WaitsForLimit && v.BlockingClaim(t) == c && !yield(t) {
 				return false
 			}
 		}

@@ -83,13 +83,13 @@ type KeyStage uint8
 
 // The stages of a run.
 const (
-	// KeyHeld means that the run must not start yet, for example because its key is closing. It has no pin.
-	KeyHeld KeyStage = iota + 1
+	// KeyDeferred means that the run must not start yet, for example because its key is closing. It has no pin.
+	KeyDeferred KeyStage = iota + 1
 	// KeyReady means that the run may start. If the key is bound, the run is pinned to its worker.
 	KeyReady
-	// KeyStarted means that the run stays with the present binding, because it has had a task assigned, or because such a
-	// run waits for it.
-	KeyStarted
+	// KeyStaying means that the run stays with the present binding, because it has had a task assigned, or because
+	// something may wait for it. So it need not have started.
+	KeyStaying
 	// KeyFreeing means that the run doesn't use the key, but frees its state.
 	KeyFreeing
 )

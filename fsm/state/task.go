@@ -27,12 +27,12 @@ type TaskRun struct {
 	Overflow bool
 	// Released is true if the task has given back its slots with ReleaseSlot and continues to run on its worker.
 	Released bool
-	// HeldByLimit is true if the task run is queued but must not be assigned, because a limit has no room for it.
-	HeldByLimit bool
+	// WaitsForLimit is true if the task run is queued but must not be assigned, because a limit has no room for it.
+	WaitsForLimit bool
 	// Paused is true if the task run is queued but must not be assigned, because its workflow is paused.
 	Paused bool
-	// HeldByKey is true if the task run is queued but must not be assigned, because its run has the stage [KeyHeld].
-	HeldByKey bool
+	// WaitsForKey is true if the task run is queued but must not be assigned, because its run has the stage [KeyDeferred].
+	WaitsForKey bool
 	// KeyState tells the latest attempt whether its worker has the state of the sticky key. It is 0 without a key.
 	KeyState KeyState
 	// Cause is the reason why the task run has failed, or was cancelled or skipped.
@@ -148,11 +148,11 @@ func (t *TaskRun) Fields(c *codec.Codec) {
 	codec.Num(c, 30, &t.Cause)
 	codec.Subs(c, 31, (*[]taskevent.Event)(&t.Past))
 	codec.Opt(c, 32, &t.Why)
-	codec.Flag(c, 33, &t.HeldByLimit)
+	codec.Flag(c, 33, &t.WaitsForLimit)
 	codec.Opt(c, 34, &t.Batch)
 	codec.Flag(c, 35, &t.Paused)
 	codec.Num(c, 36, &t.Timeout)
-	codec.Flag(c, 37, &t.HeldByKey)
+	codec.Flag(c, 37, &t.WaitsForKey)
 	codec.Num(c, 38, &t.KeyState)
 	codec.Num(c, 39, &t.Fence)
 	codec.Num(c, 40, &t.Reassignments)

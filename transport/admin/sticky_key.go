@@ -33,12 +33,12 @@ func keyState(v state.View, id state.KeyID) string {
 
 func stickyKeyInfo(v state.View, id state.KeyID, reasons *waitReasonCache) *limpetv1.StickyKeyInfo {
 	out := &limpetv1.StickyKeyInfo{
-		Name: id.Name(), Space: id.Space(), Key: id.Key(), State: unboundKey, StartedRuns: int64(v.CountKeyRuns(id, state.KeyStarted)),
-		WaitingRuns: int64(v.CountKeyRuns(id, state.KeyReady) + v.CountKeyRuns(id, state.KeyHeld)),
+		Name: id.Name(), Space: id.Space(), Key: id.Key(), State: unboundKey, StartedRuns: int64(v.CountKeyRuns(id, state.KeyStaying)),
+		WaitingRuns: int64(v.CountKeyRuns(id, state.KeyReady) + v.CountKeyRuns(id, state.KeyDeferred)),
 	}
 	b, ok := v.Binding(id)
 	if !ok {
-		if r := cmp.Or(v.OldestKeyRun(id, state.KeyReady), v.OldestKeyRun(id, state.KeyHeld)); r != nil {
+		if r := cmp.Or(v.OldestKeyRun(id, state.KeyReady), v.OldestKeyRun(id, state.KeyDeferred)); r != nil {
 			out.WaitsFor = reasons.reasonFor(v, r).code
 		}
 		return out
@@ -103,7 +103,7 @@ func stickyKeyDetails(v state.View, id state.KeyID) *limpetv1.GetStickyKeyRespon
 			addRun(r)
 		}
 	}
-	for _, stage := range []state.KeyStage{state.KeyStarted, state.KeyReady, state.KeyHeld} {
+	for _, stage := range []state.KeyStage{state.KeyStaying, state.KeyReady, state.KeyDeferred} {
 		for r := range v.KeyRuns(id, stage) {
 			if len(out.GetRuns()) == maxListedKeyRuns {
 				out.MoreRuns = true

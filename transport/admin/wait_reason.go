@@ -69,7 +69,7 @@ func (s *waitReasonCache) reasonFor(v state.View, r *state.Run) (why waitReason)
 	switch {
 	case first == nil:
 		return why
-	case first.Status != state.Queued || first.HeldByLimit || first.HeldByKey || first.Paused:
+	case first.Status != state.Queued || first.WaitsForLimit || first.WaitsForKey || first.Paused:
 		return newWaitReason(fsm.WaitReason(v, first))
 	}
 	kind := workerNeeds{workerClass: v.ClassOf(first), overflow: first.Overflow, joinsBatch: first.Batch != nil && !first.Batch.Leads}

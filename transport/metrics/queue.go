@@ -91,7 +91,7 @@ func (c *workloadStatsCache) get(v state.View) *workloadStats {
 func collectWorkloadStats(v state.View, tenant state.TenantID) *workloadStats {
 	c := &workloadStats{onlyTenant: tenant, countedAt: time.Now(), queued: map[queueKey]*queuedTasks{}, slots: map[string]*slotCounts{defaultSlotType: {}}, pins: map[pinKey]int{}}
 	c.countQueue(v)
-	c.countHeldByKeys(v)
+	c.countDeferred(v)
 	c.countSlots(v)
 	c.countKeys(v)
 	few := max(minReadsPerLine, maxObjectReads/max(1, v.Counts().Workers))
@@ -179,9 +179,9 @@ func (c *workloadStats) includesTenant(t state.TenantID) bool {
 	return c.onlyTenant == "" || c.onlyTenant == t
 }
 
-// countHeldByKeys counts the queued task runs that their sticky keys hold back. It reads up to maxObjectReads keys and
+// countDeferred counts the queued task runs that their sticky keys hold back. It reads up to maxObjectReads keys and
 // runs. Each further run of a key that it has begun to read counts as one task run.
-func (c *workloadStats) countHeldByKeys(v state.View) {
+func (c *workloadStats) countDeferred(v state.View) {
 	reads := 0
 	for _, tenant := range v.Tenants() {
 		if !c.includesTenant(tenant.ID) {
@@ -191,14 +191,14 @@ func (c *workloadStats) countHeldByKeys(v state.View) {
 			if reads++; reads > maxObjectReads {
 				return
 			}
-			line, seen := state.QueueSummary{Count: v.CountKeyRuns(id, state.KeyHeld)}, map[queueKey]*queuedTasks{}
-			for r := range v.KeyRuns(id, state.KeyHeld) {
+			line, seen := state.QueueSummary{Count: v.CountKeyRuns(id, state.KeyDeferred)}, map[queueKey]*queuedTasks{}
+			for r := range v.KeyRuns(id, state.KeyDeferred) {
 				if reads++; reads > maxObjectReads {
 					break
 				}
 				line.Count--
 				for _, task := range r.Tasks {
-					if t := v.MustTaskRun(task); t.HeldByKey {
+					if t := v.MustTaskRun(task); t.WaitsForKey {
 						line.Count, line.First = line.Count+1, append(line.First, t)
 						addQueued(seen, queueKey{workflowName(v, t), fsm.WaitReason(v, t).Code.Name()}, queuedTasks{1, t.QueuedWall})
 					}

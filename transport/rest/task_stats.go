@@ -66,7 +66,7 @@ func (s *taskStatusCounts) add(v state.View, t *state.TaskRun) {
 		if !ok {
 			continue
 		}
-		keys := c.Keys[:c.Held]
+		keys := c.Keys[:c.Taken]
 		if t.Status == state.Queued {
 			if keys = nil; c.Stage == limitstate.Waiting {
 				keys = c.NextKeys()

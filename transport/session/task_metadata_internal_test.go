@@ -14,8 +14,8 @@ func TestTaskMetadataOfStickyKey(t *testing.T) {
 		metadata string
 		want     string
 	}{
-		{"warm", state.KeyStarted, state.KeyWarm, `{"limpet.key":"chat/17"}`, `{"limpet.pin.fence":"5","limpet.pin.key":"17","limpet.pin.state":"warm"}`},
-		{"away", state.KeyStarted, state.KeyAway, `{"limpet.pin.fence":"9"}`, `{"limpet.pin.key":"17","limpet.pin.state":"away"}`},
+		{"warm", state.KeyStaying, state.KeyWarm, `{"limpet.key":"chat/17"}`, `{"limpet.pin.fence":"5","limpet.pin.key":"17","limpet.pin.state":"warm"}`},
+		{"away", state.KeyStaying, state.KeyAway, `{"limpet.pin.fence":"9"}`, `{"limpet.pin.key":"17","limpet.pin.state":"away"}`},
 		{"free run", state.KeyFreeing, state.KeyWarm, "", ""},
 	} {
 		run := &state.Run{Metadata: []byte(c.metadata), Sticky: &state.RunKey{ID: state.NewKeyID("t", "chat", "17"), Stage: c.stage}}

@@ -326,7 +326,7 @@ func FirstFit(view state.View, _ state.Instant) []fsm.Command {
 		}
 		for i, id := range run.Tasks {
 			t, ok := view.TaskRun(id)
-			if !ok || t.Status != state.Queued || t.HeldByKey {
+			if !ok || t.Status != state.Queued || t.WaitsForKey {
 				continue
 			}
 			if w := firstSuitableWorker(view, workers, run, t, &version.Tasks[i]); w != nil {

@@ -10,12 +10,12 @@ import (
 	"github.com/limpet-dev/limpet/fsm/state"
 )
 
-// This file holds and admits the runs of a sticky key that have not started. sticky_key.go has the overview.
+// This file defers and admits the runs of a sticky key that have not started. sticky_key.go has the overview.
 //
-// While a key is closing or its worker restarts, these runs are held. A run stays with the binding instead, as if it had
-// started, if holding it could block something for ever:
+// While a key is closing or its worker restarts, these runs are deferred. A run stays with the binding instead, as if it had
+// started, if deferring it could block something for ever:
 //
-//   - A started run of the same key waits for it. A method never waits for a call of its own key.
+//   - A staying run of the same key waits for it. A method never waits for a call of its own key.
 //   - A run waits for it that delays another closing key, a restart or a drain; see mayCloseCycle.
 //   - It has kept its place at a limit through the loss of a worker, and a started run may need this place for a child.
 //   - Only this worker may be able to run it, because a deploy has removed one of its tasks. The older runs of the key
@@ -33,7 +33,7 @@ func (m *Machine) joinKey(r *state.Run) state.WorkerID {
 	s, id := m.st, r.Sticky.ID
 	m.noteKey(id)
 	mustWait := s.KeyHasRuns(id) &&
-		(s.OldestKeyRun(id, state.KeyHeld) != nil || s.CountKeyRuns(id, state.KeyReady) >= maxReadyRuns)
+		(s.OldestKeyRun(id, state.KeyDeferred) != nil || s.CountKeyRuns(id, state.KeyReady) >= maxReadyRuns)
 	var worker state.WorkerID
 	b, isBound := s.Binding(id)
 	if isBound {
@@ -42,18 +42,18 @@ func (m *Machine) joinKey(r *state.Run) state.WorkerID {
 	stage := state.KeyReady
 	switch {
 	case !mustWait:
-	case hasStartedAncestor(s.View, r):
-		stage = state.KeyStarted
+	case hasStayingAncestor(s.View, r):
+		stage = state.KeyStaying
 	case isBound && mayCloseCycle(s.View, r, b) && canStay(s.View, r, b):
-		// The parent may have sent runs that were held before its own key began to close. They must stay first.
+		// The parent may have sent runs that were deferred before its own key began to close. They must stay first.
 		if !slices.Contains(m.keysWithAwaitedRuns, id) {
 			m.keysWithAwaitedRuns = append(m.keysWithAwaitedRuns, id)
 		}
-		if stage = state.KeyStarted; b.FreeRun != "" { // the end of the command withdraws the free run, and admits r
-			stage, worker = state.KeyHeld, ""
+		if stage = state.KeyStaying; b.FreeRun != "" { // the end of the command withdraws the free run, and admits r
+			stage, worker = state.KeyDeferred, ""
 		}
 	default:
-		stage, worker = state.KeyHeld, ""
+		stage, worker = state.KeyDeferred, ""
 	}
 	r.Sticky = keyInStage(r, stage)
 	return worker
@@ -74,8 +74,8 @@ func (m *Machine) setKeyStage(id state.RunID, stage state.KeyStage) *state.Run {
 	return &next
 }
 
-// isHeldByKey reports whether the task runs of a run must not get a worker because of its key.
-func isHeldByKey(r *state.Run) bool { return r.Sticky != nil && r.Sticky.Stage == state.KeyHeld }
+// isDeferred reports whether the task runs of a run must not get a worker because of its key.
+func isDeferred(r *state.Run) bool { return r.Sticky != nil && r.Sticky.Stage == state.KeyDeferred }
 
 // waitingAncestors iterates over the unfinished task runs that may wait for the run r, and their runs, the parent first.
 func waitingAncestors(s state.View, r *state.Run) iter.Seq2[*state.TaskRun, *state.Run] {
@@ -107,18 +107,18 @@ func taskRunAndAncestors(s state.View, first state.TaskRunID, tenant state.Tenan
 	}
 }
 
-// hasStartedAncestor reports whether a started run of the same key may wait for the run r. Then r must not wait for it.
-func hasStartedAncestor(s state.View, r *state.Run) bool {
+// hasStayingAncestor reports whether a staying run of the same key may wait for the run r. Then r must not wait for it.
+func hasStayingAncestor(s state.View, r *state.Run) bool {
 	for _, above := range waitingAncestors(s, r) {
-		if above.Sticky != nil && above.Sticky.ID == r.Sticky.ID && above.Sticky.Stage == state.KeyStarted {
+		if above.Sticky != nil && above.Sticky.ID == r.Sticky.ID && above.Sticky.Stage == state.KeyStaying {
 			return true
 		}
 	}
 	return false
 }
 
-// mayCloseCycle reports whether the run r might wait for itself if its key, which has the binding b, held it. Such a key
-// waits for its started runs, for the tasks of its restarting worker, or for other free runs. These can wait for children
+// mayCloseCycle reports whether the run r might wait for itself if its key, which has the binding b, deferred it. Such a key
+// waits for its staying runs, for the tasks of its restarting worker, or for other free runs. These can wait for children
 // with other keys. So a cycle needs an ancestor of r for which a closing key or a restart waits. The result is false if r
 // can't stay, because the state may be gone.
 func mayCloseCycle(s state.View, r *state.Run, b *state.Binding) bool {
@@ -126,7 +126,7 @@ func mayCloseCycle(s state.View, r *state.Run, b *state.Binding) bool {
 	if r.ParentTaskRun == "" || host.isLost || !canWithdrawFreeRun(s, b) {
 		return false
 	}
-	waitsForRuns := s.OldestKeyRun(b.ID, state.KeyStarted) != nil || host.restarts && reopensForRuns(b, host)
+	waitsForRuns := s.OldestKeyRun(b.ID, state.KeyStaying) != nil || host.restarts && reopensForRuns(b, host)
 	for parent, above := range waitingAncestors(s, r) {
 		if above.FreesKey() && b.FreeRun == "" || waitsForRuns && delaysKeyOrDrain(s, parent, above) {
 			return true
@@ -143,7 +143,7 @@ func delaysKeyOrDrain(s state.View, t *state.TaskRun, r *state.Run) bool {
 	if s.Has(feature.ChildrenInDrain) && isOnDrainingWorker(s, t) {
 		return true
 	}
-	if r.Sticky == nil || r.Sticky.Stage != state.KeyStarted {
+	if r.Sticky == nil || r.Sticky.Stage != state.KeyStaying {
 		return false
 	}
 	b, isBound := s.Binding(r.Sticky.ID)
@@ -174,8 +174,8 @@ func hasRemovedTask(s state.View, v *state.Version) bool {
 	return slices.ContainsFunc(v.Tasks, func(t definition.Task) bool { return !actions[t.Action] })
 }
 
-// holdReadyRuns holds the runs of a key that have not started, unless they must stay with its binding b.
-func (m *Machine) holdReadyRuns(b *state.Binding) {
+// deferReadyRuns defers the runs of a key that have not started, unless they must stay with its binding b.
+func (m *Machine) deferReadyRuns(b *state.Binding) {
 	s := m.st
 	ready := slices.Collect(s.KeyRuns(b.ID, state.KeyReady))
 	// A paused run would keep the key open until the end of the pause.
@@ -187,18 +187,18 @@ func (m *Machine) holdReadyRuns(b *state.Binding) {
 			break
 		}
 	}
-	hasStartedRuns := s.OldestKeyRun(b.ID, state.KeyStarted) != nil
+	hasStayingRuns := s.OldestKeyRun(b.ID, state.KeyStaying) != nil
 	for i, r := range ready {
-		isAwaited := mayCloseCycle(s.View, r, b) || hasStartedRuns && keepsPlaceFromLostWorker(s.View, r)
-		if hasStartedAncestor(s.View, r) || isAwaited && canStay(s.View, r, b) || i <= lastOutdated && canFinish(r) {
-			m.setKeyStage(r.ID, state.KeyStarted)
+		isAwaited := mayCloseCycle(s.View, r, b) || hasStayingRuns && keepsPlaceFromLostWorker(s.View, r)
+		if hasStayingAncestor(s.View, r) || isAwaited && canStay(s.View, r, b) || i <= lastOutdated && canFinish(r) {
+			m.setKeyStage(r.ID, state.KeyStaying)
 		} else {
-			m.holdRun(r.ID)
+			m.deferRun(r.ID)
 		}
 	}
 }
 
-// admitAwaitedRuns checks the oldest held runs of a key again, if joinKey has asked for it. A run stays with the binding b
+// admitAwaitedRuns checks the oldest deferred runs of a key again, if joinKey has asked for it. A run stays with the binding b
 // if mayCloseCycle has become true for it.
 func (m *Machine) admitAwaitedRuns(b *state.Binding) {
 	s, i := m.st, slices.Index(m.keysWithAwaitedRuns, b.ID)
@@ -208,7 +208,7 @@ func (m *Machine) admitAwaitedRuns(b *state.Binding) {
 	m.keysWithAwaitedRuns = slices.Delete(m.keysWithAwaitedRuns, i, i+1)
 	var awaited []state.RunID
 	examined := 0
-	for r := range s.KeyRuns(b.ID, state.KeyHeld) {
+	for r := range s.KeyRuns(b.ID, state.KeyDeferred) {
 		if mayCloseCycle(s.View, r, b) && canStay(s.View, r, b) {
 			awaited = append(awaited, r.ID)
 		}
@@ -220,19 +220,19 @@ func (m *Machine) admitAwaitedRuns(b *state.Binding) {
 		// A limit can cancel a run when it admits another one.
 		if !s.MustRun(id).Status.Final() {
 			m.admitRun(id, b)
-			m.setKeyStage(id, state.KeyStarted)
+			m.setKeyStage(id, state.KeyStaying)
 		}
 	}
 }
 
-// admitHeldRuns lets the oldest held runs of a key look for a worker. b is the binding of the key, or nil.
-func (m *Machine) admitHeldRuns(id state.KeyID, b *state.Binding) {
+// admitDeferredRuns lets the oldest deferred runs of a key look for a worker. b is the binding of the key, or nil.
+func (m *Machine) admitDeferredRuns(id state.KeyID, b *state.Binding) {
 	s := m.st
-	if s.OldestKeyRun(id, state.KeyHeld) == nil {
+	if s.OldestKeyRun(id, state.KeyDeferred) == nil {
 		return
 	}
 	for range maxReadyRuns - s.CountKeyRuns(id, state.KeyReady) {
-		r := s.OldestKeyRun(id, state.KeyHeld)
+		r := s.OldestKeyRun(id, state.KeyDeferred)
 		if r == nil {
 			return
 		}
