@@ -3,7 +3,6 @@ package limpet
 import (
 	"context"
 	"fmt"
-	"strings"
 	"sync"
 
 	"google.golang.org/grpc"
@@ -76,15 +75,14 @@ func (s *instanceSet) fenceForLoad(task *taskContext, key string, fence int64) (
 	if !r.isNeeded {
 		return r.current, nil
 	}
-	w := s.worker
+	w, old := s.worker, r.current
 	err := w.client.call(task, "get a new fence after a failed Save", func(ctx context.Context, conn grpc.ClientConnInterface) error {
 		request := &limpetv1.RenewFenceRequest{WorkerId: w.ID(), TaskRunId: task.TaskRunID(), Fence: r.current}
 		res, err := limpetv1.NewMemberClient(conn).RenewFence(w.withIncarnation(ctx), request)
 		r.current = max(r.current, res.GetFence())
 		return err
 	})
-	isUpgrading := status.Code(err) == codes.FailedPrecondition && strings.Contains(err.Error(), "cluster level") // the field
-	if status.Code(err) == codes.Unimplemented || isUpgrading {
+	if status.Code(err) == codes.Unimplemented || err == nil && r.current == old {
 		s.log.Warn("limpet: the cluster is too old to renew a fence, so the write of a failed Save can still arrive and erase later calls; upgrade its nodes", "key", key)
 	} else if err != nil {
 		return 0, fmt.Errorf("%s %q: %w", s.class.name, key, err)

@@ -165,7 +165,8 @@ func (s *instanceSet) callAndSave(task *taskContext, e *instanceEntry, method fu
 	matchesStore := false
 	defer func() { // also after a panic
 		if !matchesStore {
-			s.reportUnsaved(e, s.log.Warn, "a call with WithSave has failed")
+			// The caller learns of the failure, and earlier changes are saved. So the stop fails only after an interruption.
+			s.reportUnsaved(e, s.log.Warn, "a call with WithSave has failed", task.Err() != nil)
 			s.close(e)
 		}
 	}()
@@ -267,7 +268,7 @@ func (s *instanceSet) dropIfStalled(ctx context.Context, key FreedKey) error {
 		return nil
 	}
 	delete(s.entries, key.Key)
-	s.reportUnsaved(e, s.log.Error, "its method doesn't return")
+	s.reportUnsaved(e, s.log.Error, "its method doesn't return", true)
 	return NonRetryable(fmt.Errorf("%s leaves this worker without being saved: its method doesn't return", s.title(e)))
 }
 
@@ -371,17 +372,17 @@ func (s *instanceSet) runHook(task *taskContext, e *instanceEntry, name string, 
 
 // drop closes an instance that may have changes.
 func (s *instanceSet) drop(e *instanceEntry, reason string) {
-	s.reportUnsaved(e, s.log.Error, reason)
+	s.reportUnsaved(e, s.log.Error, reason, true)
 	s.close(e)
 }
 
 // reportUnsaved logs and counts an instance once, if it has changes. It doesn't need the lock of the key.
-func (s *instanceSet) reportUnsaved(e *instanceEntry, log func(string, ...any), reason string) {
+func (s *instanceSet) reportUnsaved(e *instanceEntry, log func(string, ...any), reason string, failsStop bool) {
 	if !e.hasChanges.Swap(false) || !s.class.hasSave {
 		return
 	}
 	s.unsaved.Add(1)
-	if s.isStopping.Load() || s.isDrained.Load() {
+	if failsStop && (s.isStopping.Load() || s.isDrained.Load()) {
 		s.unsavedInStop.Add(1)
 	}
 	log("limpet: a key leaves this worker without being saved", "key", e.key, "reason", reason)

@@ -189,7 +189,7 @@ func (s *instanceSet) stop() {
 	entries := slices.Collect(maps.Values(s.entries))
 	s.mu.Unlock()
 	for _, e := range entries {
-		s.reportUnsaved(e, s.log.Error, reasonStopped)
+		s.reportUnsaved(e, s.log.Error, reasonStopped, true)
 	}
 	for _, key := range s.unusedKeys(0) {
 		s.closeIfUnused(key)

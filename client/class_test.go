@@ -881,7 +881,7 @@ func TestFenceIsRenewedAfterFailedSave(t *testing.T) {
 	}{
 		{nil, served, 5},
 		{status.Error(codes.Unimplemented, "unknown method"), served, 1},
-		{status.Error(codes.FailedPrecondition, `cluster level "7": must be at least 8`), served, 1},
+		{nil, served, 1}, // during an upgrade
 		{status.Error(codes.FailedPrecondition, "the task run has ended"), "", 0},
 	} {
 		testkit.AtOnce(t, func(t *testing.T) {

@@ -80,6 +80,14 @@ func TestFreeRunIsNotReachedByAccident(t *testing.T) {
 			label one limpet.key.c=max=1
 			trigger r c-free
 			? refusal => none`},
+		{"by a trigger with a key, if it belongs to a class", `
+			worker one 1` + classWorker + `
+			trigger r c-free sticky=c/1
+			? refusal => ...FREE_WORKFLOW_NOT_STARTED`},
+		{"but another workflow can both use and free keys", `
+			worker one 1 plain keys.c=free=plain
+			trigger r plain sticky=c/1
+			? gets r.a => one cold 1`},
 	})
 }
 

@@ -1,6 +1,7 @@
 package fsm
 
 import (
+	"bytes"
 	"cmp"
 	"slices"
 	"strings"
@@ -87,8 +88,9 @@ func (m *Machine) planSchedule(tenant state.TenantID, spec *limpetv1.ScheduleSpe
 	if !ok {
 		return nil, refuse(CodeNotFound, "workflow", spec.GetWorkflow(), cause.TriggerUnknown)
 	}
-	if isOnlyForFreeRuns(s.View, w) {
-		return nil, refuse(CodeInvalid, "workflow", spec.GetWorkflow(), cause.FreeWorkflowStarted)
+	// The key of a run is known only when the schedule fires. It can come from the workflow or from the metadata.
+	if refusal := checkNotFreeWorkflow(s.View, w, "workflow", w.Key.Expression != "" || bytes.Contains(spec.GetMetadata(), []byte(limpetv1.MetadataKey))); refusal != nil {
+		return nil, refusal
 	}
 	if p := spec.GetPriority(); p < 0 || p > 3 {
 		return nil, refuse(CodeInvalid, "priority", itoa(p), cause.PriorityUnknown)
@@ -261,7 +263,7 @@ func (m *Machine) startScheduledRun(x *state.Schedule, c *limpetv1.FireSchedule)
 		return "", cause.Unserved, nil
 	}
 	v := s.MustVersion(w.Latest)
-	if len(s.Unserved(v)) > 0 || isOnlyForFreeRuns(s.View, w) {
+	if len(s.Unserved(v)) > 0 || checkNotFreeWorkflow(s.View, w, "workflow", c.GetVerdict().GetStickyKey() != nil) != nil {
 		return "", cause.Unserved, nil
 	}
 	if w.Pause.Drops(x) {
@@ -311,8 +313,8 @@ func CheckScheduledRun(s state.View, w *state.Workflow, c *limpetv1.FireSchedule
 	if missing := s.Unserved(v); len(missing) > 0 {
 		return cause.Unserved, refuse(CodeUnsupported, "workflow", v.Name, cause.WorkflowNotServed, strings.Join(missing, ", "))
 	}
-	if isOnlyForFreeRuns(s, w) {
-		return cause.Unserved, refuse(CodeInvalid, "workflow", v.Name, cause.FreeWorkflowStarted)
+	if refusal := checkNotFreeWorkflow(s, w, "workflow", given.GetStickyKey() != nil); refusal != nil {
+		return cause.Unserved, refusal
 	}
 	reader := Machine{st: &state.State{View: s}} // these checks change nothing
 	if _, refusal := reader.idempotencyKey(v, given); refusal != nil && refusal.Code != CodeBusy {

@@ -220,14 +220,17 @@ func freeVersion(s state.View, w *state.Worker, name string) (*state.Version, *R
 	return v, nil
 }
 
-// isOnlyForFreeRuns reports whether only the cluster may start runs of a workflow. A worker would take any other run for a
-// free run too, and drop the state of a key that stays. A workflow that declares triggers is written for such runs.
-func isOnlyForFreeRuns(s state.View, flow *state.Workflow) bool {
-	if !s.IsFreeWorkflow(flow) || !s.Has(feature.GuardedFreeRuns) {
-		return false
+// checkNotFreeWorkflow refuses a new run if a worker would take it for a free run, and drop the state of a key that stays.
+// Outside classes, a free workflow can also be written for other runs: if it declares triggers, or if these runs have a key.
+func checkNotFreeWorkflow(s state.View, flow *state.Workflow, field string, mayHaveKey bool) *Refusal {
+	w := s.FindWorkerFreeingWith(flow, func(w *state.Worker) bool {
+		v := s.MustVersion(flow.Latest)
+		return !mayHaveKey && len(v.EventTriggers)+len(v.Crons) == 0 || w.FreesClassWith(flow)
+	})
+	if w == nil || !s.Has(feature.GuardedFreeRuns) {
+		return nil
 	}
-	v := s.MustVersion(flow.Latest)
-	return len(v.EventTriggers)+len(v.Crons) == 0
+	return refuse(CodeInvalid, field, flow.Name, cause.FreeWorkflowStarted)
 }
 
 // checkNoKeysNeed refuses the deletion of a workflow if a worker frees its keys with it, and has keys or can get some.

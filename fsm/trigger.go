@@ -127,8 +127,8 @@ func (m *Machine) planRun(tenant state.TenantID, spec *limpetv1.RunSpec) (runPla
 	if missing := s.Unserved(p.version); len(missing) > 0 {
 		return p, refuse(CodeUnsupported, "name", spec.GetWorkflow(), cause.WorkflowNotServed, strings.Join(missing, ", "))
 	}
-	if isOnlyForFreeRuns(s.View, w) {
-		return p, refuse(CodeInvalid, "name", spec.GetWorkflow(), cause.FreeWorkflowStarted)
+	if refusal := checkNotFreeWorkflow(s.View, w, "name", spec.GetVerdict().GetStickyKey() != nil); refusal != nil {
+		return p, refusal
 	}
 	if pr := spec.GetPriority(); pr < 0 || pr > 3 {
 		return p, refuse(CodeInvalid, "priority", itoa(pr), cause.PriorityUnknown)

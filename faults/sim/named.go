@@ -192,7 +192,7 @@ func diskPlans() []Named {
 // timings of Raft. The cluster has three nodes, or five if a step names n5. If a step is UseBranches, the first two
 // workers use SDKs. If a step is UseClasses, there are three workers, which serve the class.
 func (n Named) Plan(seed uint64) *Plan {
-	p := NewPlan(seed)
+	p := newPlanWithoutClasses(seed)
 	p.Nodes = 3
 	steps := p.Steps[:0]
 	for _, s := range p.Steps {

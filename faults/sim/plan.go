@@ -209,6 +209,13 @@ func (p *Plan) configureRaft(r *cluster.RaftConfig) {
 
 // NewPlan returns the plan for a seed.
 func NewPlan(seed uint64) *Plan {
+	p := newPlanWithoutClasses(seed)
+	randomizer{rand.New(rand.NewPCG(seed, 8))}.addClasses(p) //nolint:gosec // repeatable on purpose
+	p.Sort()
+	return p
+}
+
+func newPlanWithoutClasses(seed uint64) *Plan {
 	d := randomizer{rand.New(rand.NewPCG(seed, 0))} //nolint:gosec // repeatable on purpose
 	p := &Plan{Seed: seed, Nodes: 3, FastRaft: d.chance(0.3), Length: d.randomDuration(18*time.Second, 32*time.Second)}
 	if d.chance(0.08) {
@@ -229,7 +236,6 @@ func NewPlan(seed uint64) *Plan {
 	randomizer{rand.New(rand.NewPCG(seed, 4))}.addUpgrades(p)   //nolint:gosec // repeatable on purpose
 	randomizer{rand.New(rand.NewPCG(seed, 6))}.addStickyKeys(p) //nolint:gosec // repeatable on purpose
 	randomizer{rand.New(rand.NewPCG(seed, 7))}.addTopics(p)     //nolint:gosec // repeatable on purpose
-	randomizer{rand.New(rand.NewPCG(seed, 8))}.addClasses(p)    //nolint:gosec // repeatable on purpose
 	p.Sort()
 	return p
 }

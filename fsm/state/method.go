@@ -1,12 +1,19 @@
 package state
 
-import "github.com/limpet-dev/limpet/fsm/feature"
+import (
+	"strings"
+
+	"github.com/limpet-dev/limpet/fsm/feature"
+)
 
 // The libraries of all releases register a method of a class in the same way, and the cluster recognizes it by this shape.
 // So the shape is part of the log's meaning, and must never change.
 
 // MethodKeyExpression is the expression for the sticky key of every method.
 const MethodKeyExpression = "input.key"
+
+// freeSuffix follows the name of a class in the name of its free workflow.
+const freeSuffix = "-free"
 
 // IsMethod reports whether the version has the shape of a method: the name CLASS.METHOD, one task named METHOD, and the
 // key of its input in the space CLASS.
@@ -17,7 +24,13 @@ func (v *Version) IsMethod() bool {
 // servesClass reports whether the worker has the label that the libraries set for a class.
 func (w *Worker) servesClass(name string) bool {
 	options := w.KeyOptions(name)
-	return options.InMemory && options.Free == name+"-free"
+	return options.InMemory && options.Free == name+freeSuffix
+}
+
+// FreesClassWith reports whether a workflow frees the keys of one of the worker's classes.
+func (w *Worker) FreesClassWith(flow *Workflow) bool {
+	name, hasSuffix := strings.CutSuffix(flow.Name, freeSuffix)
+	return hasSuffix && w.servesClass(name)
 }
 
 // CannotWaitFor reports whether the task run t is a method, and r is a call of the same key. The libraries execute one call of a

@@ -60,6 +60,19 @@ def test_instance_without_changes_raises_no_alarm(bed, language, one_caller, key
         assert key.events()[:3] == ["load", "save", "save"] and "without being saved" not in worker.output()
 
 
+def test_saved_call_that_fails_during_the_stop_loses_nothing(bed, language, one_caller, key):
+    idle = bed.key_of(key.cls)
+    with bed.worker(language, key.cls) as worker:
+        for one in key, idle:
+            one_caller.lines(one, "run", add("1"))
+        one_caller.ask("start", key.request("saved", add("2"), step("mark", "in"), step("wait", "go"), step("fail")))
+        key.wait_for("in")
+        worker.send_signal(signal.SIGTERM)
+        idle.wait_for_event("close")
+        key.file("go").touch()
+        assert (worker.process.wait(45), key.stored()) == (0, ["1"])
+
+
 def test_fenced_class_is_saved_if_the_cluster_is_gone(new_bed, language):
     with new_bed() as bed:
         caller, cls = bed.caller(language), unique_class("fenced")

@@ -11,6 +11,7 @@ import (
 
 	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/input"
 	"github.com/limpet-dev/limpet/internal/taskerror"
@@ -92,6 +93,9 @@ func (m *memberService) RenewFence(ctx context.Context, r *limpetv1.RenewFenceRe
 	w, err := m.ownWorker(ctx, state.WorkerID(worker))
 	if err != nil {
 		return nil, err
+	}
+	if !m.cfg.Backend.View().Has(feature.FenceRenewal) { // a refusal would fail each call of the key until the upgrade ends
+		return &limpetv1.RenewFenceResponse{Fence: r.GetFence()}, nil
 	}
 	by := request.Caller(ctx)
 	res, err := m.cluster.Propose(ctx, "renew the fence of task run "+task, &limpetv1.Command{Kind: &limpetv1.Command_RenewFence{

@@ -1021,7 +1021,7 @@ func (x *RenewFenceRequest) GetFence() int64 {
 
 type RenewFenceResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The current fence of the key. Later tasks and the free run receive it.
+	// The current fence of the key. Later tasks and the free run receive it. Below level 8, it is the fence of the request.
 	Fence         int64 `protobuf:"varint,1,opt,name=fence,proto3" json:"fence,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

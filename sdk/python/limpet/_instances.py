@@ -130,7 +130,10 @@ class Instances:
                 instance.last_call = json.dumps({"run_id": task.run_id, **output})
                 await self._save(entry, task)
             except BaseException:
-                await self._drop(entry, task, f"a call of {method.name} with save=True has failed", _log.warning)
+                # The caller learns of the failure, and earlier changes are saved. So only an interruption fails a stop.
+                reason = f"a call of {method.name} with save=True has failed"
+                self._report_unsaved(entry, reason, _log.warning, fails_stop=task.is_cancelled)
+                await self._close(entry, task)
                 raise
             return output
 
@@ -295,17 +298,15 @@ class Instances:
             _log.error(message)
             raise (NonRetryableError if _failure.describe(error).is_final else HookError)(message) from error
 
-    async def _drop(
-        self, entry: _Entry, task: Task | None, reason: str, log: Callable[[str], object] = _log.error
-    ) -> None:
+    async def _drop(self, entry: _Entry, task: Task | None, reason: str) -> None:
         """Closes an instance that may have changes."""
-        self._report_unsaved(entry, reason, log)
+        self._report_unsaved(entry, reason, _log.error)
         await self._close(entry, task)
 
-    def _report_unsaved(self, entry: _Entry, reason: str, log: Callable[[str], object]) -> None:
+    def _report_unsaved(self, entry: _Entry, reason: str, log: Callable[[str], object], fails_stop: bool = True) -> None:
         if entry.has_changes and self.has_save:
             self.unsaved += 1
-            self.unsaved_in_stop += self.is_stopping or self._is_drained
+            self.unsaved_in_stop += fails_stop and (self.is_stopping or self._is_drained)
             log(self._describe_unsaved(entry.instance.key, reason))
         entry.has_changes = False
 

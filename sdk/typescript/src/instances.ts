@@ -136,7 +136,10 @@ export class Instances {
         await this.#save(entry, task);
         return { output };
       } catch (error) {
-        await this.#drop(entry, `a call of ${method.name} with the option save has failed`, 'warn');
+        // The caller learns of the failure, and earlier changes are saved. So only an interruption fails a stop.
+        const reason = `a call of ${method.name} with the option save has failed`;
+        this.#reportUnsaved(entry, reason, 'warn', task.signal.aborted);
+        await this.#close(entry);
         throw error;
       }
     });
@@ -307,15 +310,15 @@ export class Instances {
   }
 
   /** drop closes an instance that may have changes. */
-  #drop(entry: Entry, reason: string, level: 'warn' | 'error' = 'error'): Promise<void> {
-    this.#reportUnsaved(entry, reason, level);
+  #drop(entry: Entry, reason: string): Promise<void> {
+    this.#reportUnsaved(entry, reason, 'error');
     return this.#close(entry);
   }
 
-  #reportUnsaved(entry: Entry, reason: string, level: 'warn' | 'error'): void {
+  #reportUnsaved(entry: Entry, reason: string, level: 'warn' | 'error', failsStop = true): void {
     if (entry.hasChanges && this.#hasSave) {
       this.unsaved++;
-      if (this.isStopping || this.#isDrained) this.unsavedInStop++;
+      if (failsStop && (this.isStopping || this.#isDrained)) this.unsavedInStop++;
       this.log[level](`${this.#name(entry.key)} leaves this worker without being saved: ${reason}`);
     }
     entry.hasChanges = false;

@@ -176,16 +176,17 @@ class Link:
     async def renew_fence(self, task_run_id: str, fence: int) -> int:
         """Returns a higher fence for the key of a task run, or the given one if the cluster is too old."""
         try:
-            return int((await self.call("RenewFence", _RENEW_SECONDS, task_run_id=task_run_id, fence=fence)).fence)
+            renewed = int((await self.call("RenewFence", _RENEW_SECONDS, task_run_id=task_run_id, fence=fence)).fence)
         except RpcError as error:
-            is_upgrading = error.code == Code.FAILED_PRECONDITION and "cluster level" in error.detail  # the field
-            if error.code != Code.UNIMPLEMENTED and not is_upgrading:
+            if error.code != Code.UNIMPLEMENTED:
                 raise ClusterError(f"can't get a new fence after a failed save: {error}") from None
+            renewed = fence
+        if renewed == fence:
             _log.warning(
                 "the cluster is too old to renew a fence, so the write of a failed save can still arrive and erase "
                 "later calls; upgrade its nodes"
             )
-            return fence
+        return renewed
 
     async def find_stale(self, space: str, fences: dict[str, int]) -> list[str]:
         """Returns the keys that are no longer bound to this worker with the given fence."""

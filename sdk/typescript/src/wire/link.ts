@@ -156,19 +156,17 @@ export class Link {
 
   /** renewFence returns a higher fence for the key of a task run, or the given one if the cluster is too old. */
   async renewFence(taskRunId: string, fence: number): Promise<number> {
-    try {
-      return (await this.#call('RenewFence', { taskRunId, fence }, renewMs)).fence;
-    } catch (error) {
-      const isUpgrading = hasCode(error, 'FAILED_PRECONDITION') && messageOf(error).includes('cluster level'); // the field
-      if (!hasCode(error, 'UNIMPLEMENTED') && !isUpgrading) {
-        throw new Error(`can't get a new fence after a failed save: ${messageOf(error)}`);
-      }
+    const renewed = await this.#call('RenewFence', { taskRunId, fence }, renewMs).catch((error: unknown) => {
+      if (hasCode(error, 'UNIMPLEMENTED')) return { fence };
+      throw new Error(`can't get a new fence after a failed save: ${messageOf(error)}`);
+    });
+    if (renewed.fence === fence) {
       this.log.warn(
         'the cluster is too old to renew a fence, so the write of a failed save can still arrive and erase later calls; ' +
           'upgrade its nodes',
       );
-      return fence;
     }
+    return renewed.fence;
   }
 
   /** findStale returns the given keys that aren't bound to this worker with their fence any more. */

@@ -143,7 +143,7 @@ export interface RenewFenceRequest {
 }
 
 export interface RenewFenceResponse {
-  /** The current fence of the key. Later tasks and the free run receive it. */
+  /** The current fence of the key. Later tasks and the free run receive it. Below level 8, it is the fence of the request. */
   fence: string;
 }
 
