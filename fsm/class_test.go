@@ -73,6 +73,13 @@ func TestFreeRunIsNotReachedByAccident(t *testing.T) {
 			sleep 15m
 			delete c-free
 			? refusal => none`},
+		{"by a new version that can't free keys", `
+			worker one 1` + classWorker + `
+			trigger r1 c.a sticky=c/1
+			complete r1.a
+			workflow c-free HARD other:key=input.key
+			release-key c/1
+			? frees => c/1:1:released:QUEUED`},
 		{"by a trigger", `
 			worker one 1 c.a c-free keys.c=free=C-Free
 			trigger r c-free
@@ -183,13 +190,16 @@ func TestDrainingWorkerTakesChildrenOfItsTasks(t *testing.T) {
 			hand-over one
 			complete busy.a
 			? child.a => ASSIGNED attempt=0 on one PARENT_WORKER`},
-		{"a child whose other worker begins to drain", draining + `
+		{"a child whose slot an older run takes at the other worker", draining + `
+			trigger older plain
+			no-scheduler
 			worker two 1` + classWorker + `
-			trigger busy plain
-			trigger child c.a sticky=c/2 parent=parent.a
-			? child.a => QUEUED attempt=0
-			hand-over two
-			? gets child.a => one cold 2`},
+			trigger child plain parent=parent.a
+			assign child.a one
+			? refusal => ...WORKER_DRAINING...
+			assign older.a two
+			assign child.a one
+			? refusal => none`},
 		{"a call from a free run, with its slot", `
 			worker one 1` + classWorker + `
 			trigger r c.a sticky=c/1
@@ -227,6 +237,60 @@ func TestDrainingWorkerTakesChildrenOfItsTasks(t *testing.T) {
 			? next.a => QUEUED attempt=0
 			sleep 1ms
 			? gets next.a => one cold 750000`},
+		{"after a longer delay later in the drain", "sleep 1s" + draining + `
+			trigger child c.a sticky=c/2 parent=parent.a
+			complete parent.a
+			sleep 10s
+			trigger next plain parent=child.a
+			free c/1
+			sleep 4999ms
+			? next.a => QUEUED attempt=0
+			sleep 1ms
+			? next.a => ASSIGNED attempt=0 on one PARENT_WORKER`},
+		{"at once, if the parent is older than the drain", `
+			worker one 2` + classWorker + `
+			trigger first plain
+			trigger parent c.a sticky=c/1 parent=first.a
+			complete first.a
+			sleep 1s
+			hand-over one
+			sleep 10s
+			trigger child plain parent=parent.a
+			? child.a => ASSIGNED attempt=0 on one PARENT_WORKER`},
+		{"a child for which the other worker has no slot", draining + `
+			worker two 1` + classWorker + `
+			trigger caller plain
+			trigger call c.a sticky=c/1 parent=caller.a
+			trigger child plain parent=parent.a
+			? child.a => ASSIGNED attempt=0 on one PARENT_WORKER`},
+		{"a child for whose key the other worker has no room", draining + `
+			worker two 5` + classWorker + `,max=1
+			trigger caller c.a sticky=c/3
+			trigger call c.a sticky=c/1 parent=caller.a
+			trigger child c.a sticky=c/2 parent=parent.a
+			? gets child.a => one cold 3`},
+		{"a call from a free run that needs the room of an idle key", `
+			worker one 1` + classWorker + ` keys.d=max=1,free=c-free
+			trigger r1 c.a sticky=c/1
+			complete r1.a
+			trigger r2 plain sticky=d/1
+			complete r2.a
+			hand-over one
+			name-free c/1
+			trigger child plain sticky=d/2 parent=free.a
+			free d/1
+			? gets child.a => one cold 3`},
+		{"but no call before older ones, once its parent has ended", `
+			worker one 5` + classWorker + `
+			trigger busy c.a sticky=c/2
+			trigger older c.a sticky=c/2
+			trigger parent c.a sticky=c/1
+			hand-over one
+			trigger child c.a sticky=c/2 parent=parent.a
+			complete parent.a
+			complete busy.a
+			? child.a => QUEUED attempt=0
+			? key c/2 => one freeing drained`},
 		{"but no chain of calls that nobody waits for", draining + `
 			trigger child c.a sticky=c/2 parent=parent.a
 			complete parent.a
@@ -239,11 +303,7 @@ func TestDrainingWorkerTakesChildrenOfItsTasks(t *testing.T) {
 			? worker one => lost epoch=1 draining drained`},
 		{"but not if another worker can run it", draining + `
 			worker two 1` + classWorker + `
-			trigger busy plain
 			trigger child c.a sticky=c/2 parent=parent.a
-			assign child.a one
-			? refusal => ...WORKER_DRAINING...
-			complete busy.a
 			? gets child.a => two cold 2`},
 		{"but not the children of other workers", `
 			worker two 1 plain

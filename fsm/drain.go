@@ -40,6 +40,9 @@ func (m *Machine) setWorkerMode(c *limpetv1.SetWorkerMode) (Result, *Refusal) {
 	if changesMode {
 		next.DrainBy, next.Drained, next.DrainKeys, next.UnsavedKeys = 0, false, 0, 0
 	}
+	if changesMode && mode == state.ModeDraining && m.st.Has(feature.ChildrenInDrain) {
+		next.DrainSince = m.st.Now()
+	}
 	// A worker doesn't change what the drain of an operator does with its keys.
 	decidesKeys := changesMode || w.OwnMode || !c.GetByWorker()
 	// A second drain often only adds a deadline, or waits for the end. It must not free state that can't be saved.

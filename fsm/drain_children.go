@@ -9,20 +9,21 @@ import (
 	"github.com/limpet-dev/limpet/fsm/state"
 )
 
-// A drain waits for the tasks of its worker, and these may wait for child runs. If no other worker can run such a child,
-// the drain would end only at its deadline, and the state of the parent's key would be lost. So the draining worker
-// accepts the child itself. The child's sticky key is bound there, closes at once, and leaves through its free run.
+// A drain waits for the tasks of its worker, and these may wait for child runs. If no other worker can take such a child,
+// the drain might end only at its deadline, and the state of the parent's key would be lost. A full worker doesn't count,
+// because its tasks may wait for the drain. So the draining worker accepts the child itself. The child's sticky key is bound
+// there, closes at once, and leaves through its free run.
 //
 // A child can wait at the limit of its key behind older runs. Then the worker accepts the first of them. This binds the key,
 // and the child stays with the closing key, while the other runs are deferred; see sticky_key_defer.go.
 //
 // The cluster doesn't know whether a parent really waits. If each task starts a child and ends, the drain would never end.
-// So once an ancestor has ended, a child must first wait for childDelayInDrain. A parent that doesn't wait has usually ended
-// by then.
+// So if an ancestor has ended during the drain, a child must first wait for half as long as the drain has lasted. As this
+// delay grows, a parent that doesn't wait ends before it is over, while a parent that waits always gets its child.
 
 // These constants are part of the log's meaning, so a change needs a new level.
 const (
-	childDelayInDrain = 750 * time.Millisecond
+	minDelayInDrain = 750 * time.Millisecond
 	// maxParentsInDrain and maxChildrenInDrain limit the search for a child that waits behind another run of its key.
 	maxParentsInDrain  = 256
 	maxChildrenInDrain = 16
@@ -43,7 +44,7 @@ func isChildOnWorker(s state.View, r *state.Run, w state.WorkerID) bool {
 	if !ok || !parent.Status.Held() || parent.Worker != w || s.CannotWaitFor(parent, r) {
 		return false
 	}
-	return !slices.ContainsFunc(r.Tasks, func(id state.TaskRunID) bool { return isDelayedInDrain(s.MustTaskRun(id)) })
+	return !slices.ContainsFunc(r.Tasks, func(id state.TaskRunID) bool { return s.Now() < s.MustTaskRun(id).DelayedUntil })
 }
 
 // blocksChildOfWorker reports whether the run is next at a key without a binding, and a child of the worker waits behind it.
@@ -66,44 +67,55 @@ func (c candidate) blocksChildOfWorker() bool {
 	return false
 }
 
-// hasOtherWorker reports whether a connected and active worker could run the task if it were idle.
+// hasOtherWorker reports whether an active worker could take the task now, or after it has freed a key without runs.
 func (c candidate) hasOtherWorker() bool {
 	s := c.view
 	isHard := s.StrategyOf(c.run) == definition.StrategyHard
 	for p := range s.Profiles(c.run.Tenant, c.task.Action) {
-		if p.Serving == 0 {
+		if permanentObjection(s, p.Worker(), c.task, c.run).code != "" {
 			continue
 		}
-		w := p.Worker()
-		if permanentObjection(s, w, c.task, c.run).code == "" && (!isHard || len(runObjections(s, w, s.MustVersion(c.run.Version), c.run, 1)) == 0) {
-			return true
+		for _, quiet := range []bool{false, true} {
+			for w := range s.FreeWorkers(p, quiet) {
+				other := candidate{view: s, worker: w, task: c.task, run: c.run}
+				canStart := permanentObjection(s, w, c.task, c.run).code == "" && checkStepStream(other).code == "" && w.Fits(c.task.Slots)
+				if canStart && other.canMakeRoom() && (!isHard || len(runObjections(s, w, s.MustVersion(c.run.Version), c.run, 1)) == 0) {
+					return true
+				}
+			}
 		}
 	}
 	return false
 }
 
-// drainDelayOf returns the time until which the draining worker of its parent doesn't accept a queued task run, or 0.
-func drainDelayOf(s state.View, t *state.TaskRun) state.Instant {
-	r, until := s.MustRun(t.Run), t.QueuedAt.Add(childDelayInDrain)
-	if r.ParentTaskRun == "" || s.Now() >= until || t.ScheduleBy <= until || !s.Has(feature.ChildrenInDrain) || s.Task(t).Batch != nil {
-		return 0
+// canMakeRoom reports whether the worker has room for the key of the run, or a key that it could evict.
+func (c candidate) canMakeRoom() bool {
+	if c.checkKey().code == "" {
+		return true
 	}
-	root := r
-	for ancestor, above := range taskRunAndAncestors(s, r.ParentTaskRun, r.Tenant) {
-		if root == r && !isOnDrainingWorker(s, ancestor) {
-			return 0
-		}
-		root = above
-	}
-	if root == r || root.ParentTaskRun == "" {
-		return 0
-	}
-	return until
+	return slices.ContainsFunc([]state.BindingPhase{state.BindingIdle, state.BindingDue, state.BindingFreeing}, func(phase state.BindingPhase) bool {
+		return c.view.OldestBinding(c.worker.ID, phase, c.run.Sticky.ID.Space()) != nil
+	})
 }
 
-// isDelayedInDrain reports whether the deadline of a task run comes from drainDelayOf.
-func isDelayedInDrain(t *state.TaskRun) bool {
-	return t.Status == state.Queued && !t.Paused && t.Deadline == t.QueuedAt.Add(childDelayInDrain) && t.Deadline < t.ScheduleBy
+// drainDelayOf returns the time until which the draining worker of its parent doesn't accept a task run of r that is being
+// queued, or 0.
+func drainDelayOf(s state.View, r *state.Run) state.Instant {
+	parent, ok := s.TaskRun(r.ParentTaskRun)
+	if !ok || !s.Has(feature.ChildrenInDrain) || !isOnDrainingWorker(s, parent) {
+		return 0
+	}
+	root, since := r, s.MustWorker(parent.Worker).DrainSince
+	for _, above := range taskRunAndAncestors(s, parent.ID, r.Tenant) {
+		root = above
+	}
+	if root.ParentTaskRun == "" || root.CreatedAt < since {
+		return 0
+	}
+	if since == 0 { // the drain has begun before level 8
+		return s.Now().Add(minDelayInDrain)
+	}
+	return s.Now().Add(max(minDelayInDrain, s.Now().Sub(since)/2))
 }
 
 // isOnDrainingWorker reports whether a draining worker holds a task run.

@@ -172,6 +172,7 @@ func (m *Machine) settleKey(id state.KeyID) {
 	m.openOrClose(&b, options, host)
 	if b.End != 0 || host.restarts {
 		closed := new(b) // these rare steps would otherwise move b to the heap in each call
+		m.deferAbandonedCalls(id)
 		m.admitAwaitedRuns(closed)
 		m.deferReadyRuns(closed)
 	} else {

@@ -198,6 +198,24 @@ func (m *Machine) deferReadyRuns(b *state.Binding) {
 	}
 }
 
+// deferAbandonedCalls defers the next calls that stay with a closing key only for a parent that has ended since. Otherwise,
+// they would start before older calls, although nobody waits for them.
+func (m *Machine) deferAbandonedCalls(id state.KeyID) {
+	s := m.st
+	var abandoned []state.RunID
+	for r := range s.KeyRuns(id, state.KeyStaying) {
+		parent, ok := s.TaskRun(r.ParentTaskRun)
+		hasEndedParent := r.ParentTaskRun != "" && (!ok || parent.Status.Final())
+		if !hasEndedParent || !s.Has(feature.OwnCallsInOrder) || !s.MustVersion(r.Version).IsMethod() || wasAssigned(s.View, r) {
+			break
+		}
+		abandoned = append(abandoned, r.ID)
+	}
+	for _, run := range abandoned {
+		m.deferRun(run)
+	}
+}
+
 // admitAwaitedRuns checks the oldest deferred runs of a key again, if joinKey has asked for it. A run stays with the binding b
 // if mayCloseCycle has become true for it.
 func (m *Machine) admitAwaitedRuns(b *state.Binding) {

@@ -1,6 +1,7 @@
 package fsm
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -155,17 +156,26 @@ func (m *Machine) nextDueKey(id state.WorkerID, w *state.Worker, host keyHost) *
 	if host.isLost {
 		return nil
 	}
-	b := s.OldestBinding(id, state.BindingDueWithRuns, "")
-	if b == nil {
-		b = s.OldestBinding(id, state.BindingDue, "")
+	nextIn := func(space string) *state.Binding {
+		b := cmp.Or(s.OldestBinding(id, state.BindingDueWithRuns, space), s.OldestBinding(id, state.BindingDue, space))
+		if b == nil && host.handsOver {
+			b = s.OldestBinding(id, state.BindingIdle, space)
+		}
+		return b
 	}
-	if b == nil && host.handsOver {
-		b = s.OldestBinding(id, state.BindingIdle, "")
+	if b := nextIn(""); b == nil || s.CountInPhase(id, state.BindingFreeing, "") < maxFreeRuns(w) {
+		return b
 	}
-	if b == nil || s.CountInPhase(id, state.BindingFreeing, "") >= maxFreeRuns(w) {
+	if !s.Has(feature.ChildrenInDrain) {
 		return nil
 	}
-	return b
+	// The other free runs may wait for calls that need room in another space.
+	for _, space := range s.SpacesOn(id) {
+		if b := nextIn(space.Space); b != nil && s.OldestBinding(id, state.BindingFreeing, space.Space) == nil {
+			return b
+		}
+	}
+	return nil
 }
 
 // maxFreeRuns returns how many unfinished free runs a worker may have.
@@ -210,14 +220,30 @@ func freeVersion(s state.View, w *state.Worker, name string) (*state.Version, *R
 		return nil, refuse(CodeNotFound, "free", name, cause.TriggerUnknown)
 	}
 	v := versionForWorker(s, flow, w, &state.Run{})
+	refusal := checkFreeVersion(s, w, v, name)
+	if refusal == nil {
+		return v, nil
+	}
+	if s.Has(feature.GuardedFreeRuns) { // another program may have registered an unfit version since this worker has started
+		for _, earlier := range newestVersionsFirst(s, flow) {
+			if checkFreeVersion(s, w, earlier, name) == nil {
+				return earlier, nil
+			}
+		}
+	}
+	return nil, refusal
+}
+
+// checkFreeVersion returns a refusal if a worker can't free keys with a version of the workflow called name.
+func checkFreeVersion(s state.View, w *state.Worker, v *state.Version, name string) *Refusal {
 	if gaps := runObjections(s, w, v, &state.Run{}, 1); len(gaps) > 0 {
-		return nil, refuseWithReason(CodeInvalid, "free", name, cause.Because(cause.FreeWorkflowNotRun).From(gaps[0].reason()))
+		return refuseWithReason(CodeInvalid, "free", name, cause.Because(cause.FreeWorkflowNotRun).From(gaps[0].reason()))
 	}
 	// A key in the code is also a limit, at which the free run would wait. A key from an operator just doesn't apply to it.
 	if v.KeyExpression != "" || batchTaskOf(v) != "" || len(s.Unserved(v)) > 0 {
-		return nil, refuse(CodeInvalid, "free", name, cause.FreeWorkflowUnfit)
+		return refuse(CodeInvalid, "free", name, cause.FreeWorkflowUnfit)
 	}
-	return v, nil
+	return nil
 }
 
 // checkNotFreeWorkflow refuses a new run if a worker would take it for a free run, and drop the state of a key that stays.

@@ -237,8 +237,7 @@ func playCallsBetweenKeys(t *testing.T, seed uint64, isNested bool) {
 			t.Log("complete", p.nameOf(string(task.Run)))
 			p.apply(reportCommand("completed", string(task.ID), task.Attempt, ""))
 		default:
-			// The third worker always takes new keys.
-			play(pick("release-key "+key, "release-key "+key, "drain "+pick(disturbedWorkers[:2]...), "drain-keys "+pick(disturbedWorkers[:2]...)+" KEEP"))
+			play(pick("release-key "+key, "release-key "+key, "drain "+pick(disturbedWorkers...), "drain-keys "+pick(disturbedWorkers...)+" KEEP"))
 		}
 		if random.IntN(5) == 0 {
 			restartDrainedWorkers()

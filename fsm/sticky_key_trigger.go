@@ -83,9 +83,7 @@ func versionForWorker(s state.View, flow *state.Workflow, w *state.Worker, r *st
 	if !s.Has(feature.WorkerVersions) || fits(latest) {
 		return latest
 	}
-	versions, _ := s.VersionsOf(flow.ID)
-	slices.SortFunc(versions, func(a, b *state.Version) int { return cmp.Compare(b.Order, a.Order) })
-	for _, v := range versions {
+	for _, v := range newestVersionsFirst(s, flow) {
 		isAlike := v.Sticky == latest.Sticky && (v.Idempotency == nil) == (latest.Idempotency == nil) && batchTaskOf(v) == batchTaskOf(latest)
 		hasSameKey := v.KeySpace == latest.KeySpace && v.KeyExpression == latest.KeyExpression
 		if isAlike && hasSameKey && len(s.Unserved(v)) == 0 && fits(v) {
@@ -93,6 +91,12 @@ func versionForWorker(s state.View, flow *state.Workflow, w *state.Worker, r *st
 		}
 	}
 	return latest
+}
+
+func newestVersionsFirst(s state.View, flow *state.Workflow) []*state.Version {
+	versions, _ := s.VersionsOf(flow.ID)
+	slices.SortFunc(versions, func(a, b *state.Version) int { return cmp.Compare(b.Order, a.Order) })
+	return versions
 }
 
 // checkDesiredWorkerOfKey refuses a trigger if its desired worker doesn't have the sticky key of the run.

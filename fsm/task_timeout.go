@@ -25,12 +25,12 @@ func (m *Machine) handleTaskDeadline(t *state.TaskRun) {
 		}
 		if now < t.ScheduleBy {
 			switch {
-			case t.Batch != nil && !t.WaitsForLimit:
-				m.limits.BatchTimerFired(t)
-			case isDelayedInDrain(t) && s.MustRun(t.Run).ParentTaskRun != "" && s.Has(feature.ChildrenInDrain):
+			case t.Deadline == t.DelayedUntil:
 				next := *t
 				next.Deadline = m.nextDeadline(t)
 				s.SetTaskRun(&next)
+			case t.Batch != nil && !t.WaitsForLimit:
+				m.limits.BatchTimerFired(t)
 			default:
 				m.endWaitForPinnedWorker(t)
 			}
@@ -74,11 +74,11 @@ func (m *Machine) extendScheduleTimeout(t *state.TaskRun) {
 
 // nextDeadline returns the next time at which something must happen to a queued task run. This is its schedule timeout,
 // or, if it is earlier, the end of the wait for its batch or for the pinned worker of its SOFT run. The wait for the
-// worker starts when all limits allow the task run to start. The short delay of drain_children.go comes first.
+// worker starts when all limits allow the task run to start. The delay of drain_children.go also needs a timer.
 func (m *Machine) nextDeadline(t *state.TaskRun) state.Instant {
 	s, deadline := m.st, t.ScheduleBy
-	if until := drainDelayOf(s.View, t); until != 0 {
-		return until
+	if s.Now() < t.DelayedUntil {
+		deadline = min(deadline, t.DelayedUntil)
 	}
 	if t.WaitsForLimit || t.WaitsForKey {
 		return deadline
@@ -116,6 +116,9 @@ func (m *Machine) endWaitForPinnedWorker(t *state.TaskRun) {
 			n.Overflow = false
 			n.Deadline = min(t.ScheduleBy, s.Now().Add(s.Settings().SoftPatience))
 		}
+	}
+	if s.Now() < t.DelayedUntil {
+		n.Deadline = min(n.Deadline, t.DelayedUntil)
 	}
 	s.SetTaskRun(&n)
 }

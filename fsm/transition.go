@@ -159,6 +159,9 @@ func (m *Machine) enqueue(t *state.TaskRun) {
 		timeout = max(timeout, minCleanupScheduleTimeout)
 	}
 	t.ScheduleBy = s.Now().Add(timeout)
+	if t.DelayedUntil = 0; r.ParentTaskRun != "" && def.Batch == nil {
+		t.DelayedUntil = drainDelayOf(s.View, r)
+	}
 	m.storeQueued(t, def, r)
 }
 
@@ -225,12 +228,14 @@ func (m *Machine) pauseRun(r *state.Run, p *state.Pause) {
 	for _, id := range r.Tasks {
 		t := m.st.MustTaskRun(id)
 		hasThisPause := t.Paused && t.Deadline == p.Until(t.QueuedAt)
-		if t.Status == state.Queued && !hasThisPause {
+		if t.Status == state.Queued && !hasThisPause && (t.Paused || !m.st.IsGuarded(r)) {
 			m.pauseTask(new(*t), p)
 			m.limits.TaskPaused(t)
 		}
 	}
-	m.limits.RunPaused(r.ID)
+	if !m.st.IsGuarded(r) {
+		m.limits.RunPaused(r.ID)
+	}
 }
 
 // pauseTask changes a queued task run so that it waits outside the queue until its workflow is unpaused. t must be a

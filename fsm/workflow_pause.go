@@ -62,7 +62,7 @@ func (m *Machine) continueWorkflowPause(w *state.Workflow) {
 	var more bool
 	if w.Pause != nil {
 		var runs []*state.Run
-		runs, n.Swept, more = s.NextLiveRuns(func(r *state.Run) bool { return r.Workflow == w.ID && !s.IsGuarded(r) }, w.Swept, maxTasksPerPauseStep, maxRunsPerPauseStep)
+		runs, n.Swept, more = s.NextLiveRuns(func(r *state.Run) bool { return r.Workflow == w.ID }, w.Swept, maxTasksPerPauseStep, maxRunsPerPauseStep)
 		for _, r := range runs {
 			m.pauseRun(r, w.Pause)
 		}

@@ -77,12 +77,11 @@ func assignUntilDone(draft *fsm.Draft, shouldStop func() bool) {
 //  1. evaluateConditions evaluates cheap expressions, because their results can queue more task runs.
 //  2. assignPinned visits the workers that have parked task runs. These come first, so that new runs can't take the
 //     slots that started runs need. This phase also decides that a SOFT task overflows, or that its pin moves.
-//     It visits draining workers too, for the children of their tasks (drain.go).
 //  3. selectClasses reads the first task run of as many classes as the pass can afford.
 //  4. assignClasses serves these classes in the order of the queue. chooseWorker picks the worker for each task run.
 //     If an assignment pins a run, the other queued task runs of the run are parked, and are tried at once.
 //  5. lendSlotsOnUsedWorkers lets child runs use the slots of their waiting parents on the workers that phases 2 and 4
-//     have chosen.
+//     have chosen. Draining workers also get the children of their tasks that found no other worker (drain.go).
 //
 // Each choice is a command, which the draft applies at once or refuses. So later choices see the earlier ones, and the
 // scheduler can't break a rule of the state machine. fsm/eligible.go and fsm/pin.go decide which workers can run a task
@@ -194,6 +193,7 @@ func decide(draft *fsm.Draft, from state.Cursor, steps int, questions []state.Qu
 func (d *decider) lendSlotsOnUsedWorkers() {
 	slices.Sort(d.usedWorkers)
 	for _, id := range slices.Compact(d.usedWorkers) {
+		d.assignChildrenInDrain(id)
 		_, finished := d.lendSlots(id, state.VisitPosition{})
 		if !finished && d.addedCommands > 0 {
 			d.incomplete = true

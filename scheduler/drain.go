@@ -8,21 +8,16 @@ import (
 	"github.com/limpet-dev/limpet/fsm/state"
 )
 
-// maxChildrenInDrain limits the child runs that one visit of a draining worker examines. The search has no cursor.
-const maxChildrenInDrain = 2048
-
-// assignChildrenInDrain gives a draining worker the children of its own tasks that no other worker can run;
-// fsm/drain_children.go has the rule. Such a child is in a class that the pass doesn't see.
+// assignChildrenInDrain gives a draining worker the children of its own tasks that no other worker can take;
+// fsm/drain_children.go has the rule. Such a child can be in a class that the pass doesn't see. The search has no cursor.
 func (d *decider) assignChildrenInDrain(id state.WorkerID) {
-	if d.view.MustWorker(id).Mode != state.ModeDraining || d.view.Counts().Queued == 0 || !d.view.Has(feature.ChildrenInDrain) {
+	if w := d.view.MustWorker(id); w.Mode != state.ModeDraining || !w.HasFree() || d.view.Counts().Queued == 0 || !d.view.Has(feature.ChildrenInDrain) {
 		return
 	}
-	parents := slices.Collect(d.view.Assignments(id))
-	d.spend(len(parents))
-	for _, parent := range parents {
-		// Each parent gets its share, so that one with many children doesn't hide the others.
-		for _, child := range d.view.NewestChildRuns(parent.ID, max(maxExaminedCalls, maxChildrenInDrain/len(parents))) {
-			if d.spend(1); d.hasUsedTwoBudgets() || d.reachedMaxAssignments() {
+	for _, parent := range slices.Collect(d.view.Assignments(id)) {
+		d.spend(1)
+		for child := d.view.NextChildRun(parent.ID, ""); child != nil; child = d.view.NextChildRun(parent.ID, child.ID) {
+			if d.spend(4); d.hasUsedTwoBudgets() || d.reachedMaxAssignments() {
 				return
 			}
 			if _, isPinned := d.view.Pin(child.ID); !isPinned && !child.Status.Final() {

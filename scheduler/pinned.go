@@ -45,7 +45,9 @@ func (d *decider) assignPinned(at state.CursorPosition) (next state.CursorPositi
 // all is false, and next is the position for the next call.
 func (d *decider) visitWorker(id state.WorkerID, at state.VisitPosition) (next state.VisitPosition, all bool) {
 	d.assignParked(id, true, 0)
-	d.assignChildrenInDrain(id)
+	if d.view.MustWorker(id).Mode == state.ModeDraining {
+		d.usedWorkers = append(d.usedWorkers, id) // the end of the pass shows which children no other worker takes
+	}
 	for ; at.Stage <= stageLenders; at = (state.VisitPosition{Stage: at.Stage + 1}) {
 		switch at.Stage {
 		case stageHardGroups, stageSoftGroups:

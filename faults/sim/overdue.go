@@ -109,12 +109,12 @@ func storedDeadlines(v state.View) iter.Seq2[string, state.Instant] {
 }
 
 // allowedWait returns how long a task run may stay queued although a worker, the parameter on, could execute it. A task
-// of a SOFT run first waits for the worker of its run.
+// of a SOFT run first waits for the worker of its run, and a child can be delayed in a drain.
 func allowedWait(v state.View, t *state.TaskRun, on state.WorkerID) time.Duration {
 	if pin, ok := v.Pin(t.Run); ok && pin.Worker != on {
 		return v.Settings().SoftPatience
 	}
-	return 0
+	return max(0, t.DelayedUntil.Sub(t.QueuedAt))
 }
 
 // assignableTasks returns the queued task runs that could be executed now, each with a worker that could execute it.

@@ -82,16 +82,13 @@ func (v View) CountChildRuns(parent TaskRunID) (n int) {
 	return n
 }
 
-// NewestChildRuns returns up to limit runs that a task run has started. They are ordered by ID, the highest first, and an ID
-// begins with its time.
-func (v View) NewestChildRuns(parent TaskRunID, limit int) (out []*Run) {
-	tablesOf(v).childRuns.Descend(childRunKey{parent: parent + "\x00"}, func(k childRunKey) bool {
-		if k.parent == parent {
-			out = append(out, v.MustRun(k.run))
-		}
-		return k.parent == parent && len(out) < limit
-	})
-	return out
+// NextChildRun returns the child run of a task run whose ID follows after, or nil.
+func (v View) NextChildRun(parent TaskRunID, after RunID) *Run {
+	k, ok := tablesOf(v).childRuns.First(childRunKey{parent, after + "\x00"})
+	if !ok || k.parent != parent {
+		return nil
+	}
+	return v.MustRun(k.run)
 }
 
 // SpawnedTaskRuns returns the task runs of all runs that a task run has spawned.

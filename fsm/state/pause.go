@@ -49,14 +49,14 @@ func (p *Pause) Drops(x *Schedule) bool {
 }
 
 // PauseOf returns the pause of the workflow that a task run belongs to, or nil if the workflow is not paused. A pause
-// doesn't apply to free runs, because a drain would end without them.
+// doesn't apply to free runs, because a drain would end without them, unless it has paused them before level 8.
 //
 //go:noinline
 func (v View) PauseOf(t *TaskRun) *Pause {
 	if tablesOf(v).pausedWorkflows == 0 {
 		return nil
 	}
-	if r, ok := v.Run(t.Run); ok && v.IsGuarded(r) {
+	if r, ok := v.Run(t.Run); ok && v.IsGuarded(r) && !t.Paused {
 		return nil
 	}
 	if version, ok := v.Version(t.Version); ok {

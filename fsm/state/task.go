@@ -65,6 +65,8 @@ type TaskRun struct {
 	Deadline Instant
 	// ScheduleBy is the time by which the task run must be assigned.
 	ScheduleBy Instant
+	// DelayedUntil is the time until which the draining worker of its parent doesn't accept the queued task run, or 0.
+	DelayedUntil Instant
 	// ExecuteBy is the time by which the attempt must end.
 	ExecuteBy Instant
 	// Timeout is the execution timeout of the attempt, with all extensions. It is 0 until the attempt starts, and below
@@ -156,6 +158,7 @@ func (t *TaskRun) Fields(c *codec.Codec) {
 	codec.Num(c, 38, &t.KeyState)
 	codec.Num(c, 39, &t.Fence)
 	codec.Num(c, 40, &t.Reassignments)
+	codec.Num(c, 41, &t.DelayedUntil)
 }
 
 // Task returns the definition of the task that a task run executes.

@@ -90,6 +90,8 @@ type Worker struct {
 	// DrainBy is the time at which a draining worker loses its lease even if it still holds task runs. It is 0 if the
 	// drain has no deadline.
 	DrainBy Instant
+	// DrainSince is the time at which the latest drain has begun. It is 0 below level 8.
+	DrainSince Instant
 	// Drained is true if the drain has ended, because nothing was left or because DrainBy has passed.
 	Drained bool
 	// DrainKeys is what the drain does with the sticky keys of the worker.
@@ -172,6 +174,7 @@ func (w *Worker) Fields(c *codec.Codec) {
 	codec.Num(c, 35, &w.DrainKeys)
 	codec.Num(c, 36, &w.Process)
 	codec.Num(c, 37, &w.UnsavedKeys)
+	codec.Num(c, 38, &w.DrainSince)
 }
 
 // EndOwnMode ends a mode that the worker's process has set itself, or a drain that is over. If an operator had paused
