@@ -11,6 +11,7 @@ import (
 	"math/rand/v2"
 	"runtime/debug"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -80,6 +81,8 @@ type instanceEntry struct {
 	// The lock protects instance and fence. While users is 0, the mutex of the set does.
 	instance Stateful
 	fence    int64
+	// latestCall is the content for LastCall, if the latest method has returned without Save. The lock protects it.
+	latestCall *lastCall
 	// callFence is the fence of the latest call that has got the lock.
 	callFence atomic.Int64
 	// hasChanges is true if a method has started since the last Load or Save.
@@ -123,8 +126,8 @@ func (s *instanceSet) call(ctx Context, save bool, method func(Context, Stateful
 		if e.fence != fence {
 			s.drop(e, reasonHigherFence)
 		}
-		if save && e.instance != nil {
-			if err := s.saveEarlierChanges(task, e); err != nil {
+		if e.instance != nil {
+			if err := s.saveEarlierChanges(task, e, save); err != nil {
 				return err
 			}
 		}
@@ -139,25 +142,43 @@ func (s *instanceSet) call(ctx Context, save bool, method func(Context, Stateful
 		if save {
 			out, err = s.callAndSave(task, e, method)
 		} else {
-			out, err = s.runMethod(task, e, method)
+			out, err = s.callWithoutSave(task, e, method)
 		}
 		return err
 	})
 	return out, err
 }
 
-// saveEarlierChanges prepares an instance for a method with [WithSave], whose failure must not lose the changes of earlier
-// calls. It closes the saved instance if the key needs a new fence.
-func (s *instanceSet) saveEarlierChanges(task *taskContext, e *instanceEntry) error {
-	if e.hasChanges.Load() {
+// saveEarlierChanges saves an instance before a method with [WithSave], whose failure must not lose the changes of earlier
+// calls. After a failed Save, it saves and closes the instance before any method, because the late write of that Save would
+// erase all changes with this fence.
+func (s *instanceSet) saveEarlierChanges(task *taskContext, e *instanceEntry, withSave bool) error {
+	needsRenewal := s.renewals.find(e.key, e.fence).isNeeded
+	if e.hasChanges.Load() && (withSave || needsRenewal) {
 		if err := s.save(task, e); err != nil {
 			return err
 		}
 	}
-	if s.renewals.find(e.key, e.fence).isNeeded {
+	if needsRenewal {
 		s.close(e)
 	}
 	return nil
+}
+
+// callWithoutSave calls a method without [WithSave], unless a rescue has saved the result of this run.
+func (s *instanceSet) callWithoutSave(task *taskContext, e *instanceEntry, method func(Context, Stateful) (callOutput, error)) (callOutput, error) {
+	if !s.canRescue() {
+		return s.runMethod(task, e, method)
+	}
+	var last lastCall
+	if text := e.instance.instance().LastCall; strings.Contains(text, task.RunID()) && json.Unmarshal([]byte(text), &last) == nil && last.RunID == task.RunID() {
+		return last.callOutput, nil
+	}
+	out, err := s.runMethod(task, e, method)
+	if err == nil {
+		e.latestCall = &lastCall{RunID: task.RunID(), callOutput: out}
+	}
+	return out, err
 }
 
 // callAndSave calls a method with [WithSave], unless the instance has the result of this run.
@@ -199,6 +220,7 @@ func (s *instanceSet) callAndSave(task *taskContext, e *instanceEntry, method fu
 func (s *instanceSet) runMethod(task *taskContext, e *instanceEntry, method func(Context, Stateful) (callOutput, error)) (out callOutput, err error) {
 	scope := s.openScope(task, e)
 	defer scope.scope.hasEnded.Store(true)
+	e.latestCall = nil
 	e.hasChanges.Store(true)
 	e.needsRescue.Store(false)
 	err = recovered(func() (err error) {
@@ -322,9 +344,7 @@ func (s *instanceSet) load(task *taskContext, e *instanceEntry, fence int64) err
 	if err != nil {
 		return err
 	}
-	if !s.isStopping.Load() && s.isDrained.Swap(false) { // the drain was called off
-		s.unsavedInStop.Store(0)
-	}
+	s.isDrained.Store(false) // if the drain goes on, the free run of this key says so
 	err = s.runHook(task, e, "Load", func(ctx Context) error {
 		instance := s.class.newInstance()
 		instance.instance().Key, instance.instance().Fence = e.key, fence
@@ -391,7 +411,7 @@ func (s *instanceSet) reportUnsaved(e *instanceEntry, log func(string, ...any), 
 // close removes the instance of an entry, if there is one, and calls its Close method.
 func (s *instanceSet) close(e *instanceEntry) {
 	closer, ok := e.instance.(io.Closer)
-	e.instance = nil
+	e.instance, e.latestCall = nil, nil
 	e.needsRescue.Store(false)
 	if !ok {
 		return

@@ -2,6 +2,7 @@ package limpet
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"maps"
@@ -138,6 +139,9 @@ func (s *instanceSet) rescue(ctx context.Context, key string) {
 			case <-ctx.Done():
 			}
 			if e.needsRescue.Load() && ctx.Err() == nil {
+				if text, err := json.Marshal(e.latestCall); err == nil && e.latestCall != nil {
+					e.instance.instance().LastCall = string(text) // if its report is lost, the cluster sends this call again
+				}
 				err := s.save(task, e) // logs its error
 				mustRetry = err != nil && retriesLeft > 0 && !isFinalMethodError(err)
 				e.needsRescue.Store(mustRetry)

@@ -1,5 +1,6 @@
-# Lets KEDA start workers when task runs wait for them. Replace the address of Prometheus, and "train" by a regular expression for
-# the names of your workflows. The workers run in a StatefulSet with the name gpu-worker.
+# Lets KEDA start workers when task runs wait for them. Replace the address of Prometheus, "train" by a regular expression for
+# the names of your workflows and the spaces of their keys, and "default" by their slot type. The query counts all slots of this type, so
+# other workers of the cluster should use another one. The workers run in a StatefulSet with the name gpu-worker.
 #
 # Runs and sticky keys stay with their worker, so a worker must not stop while it has any. KEDA doesn't know which pods have them.
 # Therefore, it only adds workers while there is work, and stops all of them ten minutes after the last run has finished and the last idle
@@ -40,9 +41,9 @@ spec:
         query: >-
           (
           (sum(max by (workflow, reason) (limpet_queue_depth{workflow=~"train",reason=~"SLOTS_FULL|NO_ROOM_FOR_KEY|NO_WORKER_REGISTERED|NO_WORKER_ALIVE"})) or vector(0))
-          + ((1.2 * sum(max by (type) (limpet_slots)) and on () max(limpet_queue_depth{workflow=~"train",reason="NO_ROOM_FOR_KEY"}) > 0)
-          or sum(max by (type) (limpet_slots_used)) or vector(0))
-          + (max(limpet_pinned_runs{worker!="unknown"} or limpet_sticky_keys) > bool 0 or vector(0))
+          + ((1.2 * sum(max by (type) (limpet_slots{type="default"})) and on () max(limpet_queue_depth{workflow=~"train",reason="NO_ROOM_FOR_KEY"}) > 0)
+          or sum(max by (type) (limpet_slots_used{type="default"})) or vector(0))
+          + (max(limpet_pinned_runs{worker!="unknown"} or limpet_sticky_keys{space=~"train"}) > bool 0 or vector(0))
           ) and on () (max(limpet_ready) == 1)
         threshold: "10" # slots of each worker
         activationThreshold: "0"

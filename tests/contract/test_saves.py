@@ -44,11 +44,12 @@ def test_failed_save_of_earlier_changes_keeps_the_instance(bed, language, one_ca
         first = one_caller.ask("call", key.request("run", add("1")))
         key.file("late-save").touch()
         assert "not answered" in one_caller.failure("call", key.request("saved", add("never"))).reason
-        assert one_caller.ask("call", key.request("run", add("2"))) == first | {"lines": ["1", "2"]}
-        assert int(one_caller.ask("call", key.request("saved", add("3")))["fence"]) > int(first["fence"])
+        second = one_caller.ask("call", key.request("run", add("2")))
+        assert second["lines"] == ["1", "2"] and int(second["fence"]) > int(first["fence"])
+        one_caller.lines(key, "saved", add("3"))
         deliver_late_write(key)
         assert key.stored() == ["1", "2", "3"]
-        assert key.events() == ["load", "save", "save", "close", "load", "save"]
+        assert key.events() == ["load", "save", "save", "close", "load", "save", "save"]
         assert "without being saved" not in worker.output()
 
 
@@ -83,7 +84,7 @@ def test_fenced_class_is_saved_if_the_cluster_is_gone(new_bed, language):
         ):
             for key in idle, other:
                 caller.lines(key, "run", add("1"))
-            caller.ask("start", busy.request("run", add("1"), step("mark", "in"), step("wait", "go"), add("2")))
+            run = caller.ask("start", busy.request("run", add("1"), step("mark", "in"), step("wait", "go"), add("2")))
             busy.wait_for("in")
             bed.cluster.run("lab", "kill", "node-1")
             for worker in fenced, unfenced:
@@ -95,6 +96,23 @@ def test_fenced_class_is_saved_if_the_cluster_is_gone(new_bed, language):
             assert (idle.stored(), busy.stored()) == (["1"], ["1", "2"])
             assert idle.events() == busy.events() == ["load", "save", "close"]
             assert other.events() == ["load", "close"] and "stopped" in unsaved_line(unfenced, other)
+            assert run in json.loads(busy.file("json").read_text())["last_call"]
+
+
+@pytest.mark.slow
+def test_rescued_call_takes_effect_once(new_bed, language):
+    with new_bed() as bed:
+        key = bed.key_of(unique_class("fenced"))
+        with bed.worker(language, key.cls) as worker:
+            bed.caller(language).ask("start", key.request("run", step("mark", "in"), step("wait", "go"), add("1")))
+            key.wait_for("in")
+            bed.cluster.run("lab", "kill", "node-1")
+            worker.send_signal(signal.SIGTERM)
+            key.file("go").touch()
+            assert worker.process.wait(45) == 0
+        bed.cluster.run("lab", "restart", "node-1")
+        with bed.worker(language, key.cls):  # the cluster has got no report of the call, and sends it again
+            assert bed.caller(language).lines(key, "run") == ["1"]
 
 
 def test_method_that_the_stop_interrupts_is_not_saved(bed, language, one_caller, key):

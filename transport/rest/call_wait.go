@@ -163,8 +163,9 @@ func (c *waitingCall) serveEvents(w http.ResponseWriter, r *http.Request) {
 	if err != nil || isInterrupted {
 		return
 	}
-	c.events.isAtEnd = run.Status.Final()
 	answer, err := describeCall(ctx, view, run)
+	// After an error that only this node or moment has, the caller must be able to ask again.
+	c.events.isAtEnd = run.Status.Final() && err == nil
 	if err != nil {
 		c.events.send("error", errorAnswer{[]errorItem{{Description: err.Error()}}})
 	} else {

@@ -223,7 +223,7 @@ func TestKEDAAsksForTheRightNumberOfWorkers(t *testing.T) {
 func checkWantedWorkers(t *testing.T, query string) {
 	t.Helper()
 	const noRoom, full = `limpet_queue_depth{workflow="train",reason="NO_ROOM_FOR_KEY",`, `limpet_queue_depth{workflow="train",reason="SLOTS_FULL",`
-	const slots, used, keys = `limpet_slots{type="default",`, `limpet_slots_used{type="default",`, `limpet_sticky_keys{space="chat",`
+	const slots, used, keys = `limpet_slots{type="default",`, `limpet_slots_used{type="default",`, `limpet_sticky_keys{space="train",`
 	for name, c := range map[string]struct {
 		values map[string]int
 		want   float64
@@ -232,6 +232,8 @@ func checkWantedWorkers(t *testing.T, query string) {
 		"all slots are busy":     {map[string]int{slots: 20, used: 20, full: 5, noRoom: 0}, 3},
 		"a run is pinned":        {map[string]int{slots: 20, `limpet_pinned_runs{strategy="hard",worker="active",`: 1}, 1},
 		"workers hold keys":      {map[string]int{slots: 20, used: 0, keys: 30}, 1},
+		"keys of other workers":  {map[string]int{slots: 20, used: 0, `limpet_sticky_keys{space="chat",`: 30}, 0},
+		"slots of other workers": {map[string]int{slots: 20, used: 2, keys: 2, noRoom: 1, `limpet_slots{type="durable",`: 1000}, 3},
 		"a key finds no room":    {map[string]int{slots: 20, used: 2, keys: 2, noRoom: 1}, 3},
 		"no room in ten workers": {map[string]int{slots: 100, used: 10, keys: 10, noRoom: 1}, 13},
 	} {

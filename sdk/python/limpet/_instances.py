@@ -56,6 +56,7 @@ class _Entry:
     last_used: float = 0
     has_changes: bool = False  # a method has started since the last load or save
     needs_rescue: bool = False  # false during a method
+    latest_call: dict[str, Any] | None = None  # for `last_call`, if the latest method has returned without a save
 
 
 class Instances:
@@ -105,24 +106,30 @@ class Instances:
                 )
             if entry.instance is not None and entry.instance.fence < fence:
                 await self._drop(entry, task, _HIGHER_FENCE)
-            if entry.instance is not None and method.options.save:
-                if entry.has_changes:  # a failure of this call must not lose the changes of earlier calls
-                    await self._save(entry, task)
-                if self._fences.needs_renewal(task):
-                    await self._close(entry, task)
+            # After a failed save, its write can still arrive. It would erase the changes of any method with this fence.
+            needs_renewal = self._fences.needs_renewal(task)
+            if entry.has_changes and (method.options.save or needs_renewal):
+                await self._save(entry, task)  # so a failure of this call can't lose the changes of earlier calls
+            if needs_renewal:
+                await self._close(entry, task)
             if entry.instance is None:
                 await self._load(entry, task)
             _raise_if_cancelled(task)
             instance = entry.instance
             instance._limpet_task = task
             if not method.options.save:
+                may_be_rescued = self._can_rescue and task.run_id in str(instance.last_call)
+                if may_be_rescued and (recorded := self._find_recorded(instance, task)) is not None:
+                    return recorded
                 with self._method_code(entry, task):
-                    return method.encode_result(await invoke(instance))
+                    output = method.encode_result(await invoke(instance))
+                if self._can_rescue:
+                    entry.latest_call = {"run_id": task.run_id, **output}
+                return output
 
             try:
-                last_call = self._read_last_call(instance)
-                if last_call.get("run_id") == task.run_id:
-                    return {"output": None} | {name: item for name, item in last_call.items() if name != "run_id"}
+                if (recorded := self._find_recorded(instance, task)) is not None:
+                    return recorded
                 with self._method_code(entry, task):
                     output = method.encode_result(await invoke(instance))
                 await task.check_completion(output)
@@ -231,6 +238,8 @@ class Instances:
                     if not entry.needs_rescue:
                         return
                     try:
+                        if entry.latest_call:  # if its report is lost, the cluster sends this call again
+                            entry.instance.last_call = json.dumps(entry.latest_call)
                         await self._save(entry, None)
                         entry.needs_rescue = False
                     except Exception as error:  # _run_hook has logged it
@@ -246,8 +255,7 @@ class Instances:
         if self._class.max_keys is not None and len(self._entries) > self._class.max_keys:
             await self._sweep(0, task)
         fence = await self._fences.for_load(task)
-        if self._is_drained and not self.is_stopping:  # the drain was called off
-            self._is_drained, self.unsaved_in_stop = False, 0
+        self._is_drained = False  # if the drain goes on, the free run of this key says so
 
         async def create() -> None:
             instance = object.__new__(self._class.type)
@@ -303,7 +311,9 @@ class Instances:
         self._report_unsaved(entry, reason, _log.error)
         await self._close(entry, task)
 
-    def _report_unsaved(self, entry: _Entry, reason: str, log: Callable[[str], object], fails_stop: bool = True) -> None:
+    def _report_unsaved(
+        self, entry: _Entry, reason: str, log: Callable[[str], object], fails_stop: bool = True
+    ) -> None:
         if entry.has_changes and self.has_save:
             self.unsaved += 1
             self.unsaved_in_stop += fails_stop and (self.is_stopping or self._is_drained)
@@ -315,6 +325,7 @@ class Instances:
 
     async def _close(self, entry: _Entry, task: Task | None) -> None:
         instance, entry.instance, entry.needs_rescue = entry.instance, None, False
+        entry.latest_call = None
         if instance is None:
             return
 
@@ -329,7 +340,7 @@ class Instances:
 
     @contextlib.contextmanager
     def _method_code(self, entry: _Entry, task: Task) -> Iterator[None]:
-        entry.has_changes, entry.needs_rescue = True, False
+        entry.has_changes, entry.needs_rescue, entry.latest_call = True, False, None
         try:
             with self._user_code(task.key, task, is_hook=False):
                 yield
@@ -373,10 +384,11 @@ class Instances:
             _log.warning(f"can't check which keys of {self._class.name} have left this worker: {error}")
             return []
 
-    def _read_last_call(self, instance: Any) -> dict[str, Any]:
+    def _find_recorded(self, instance: Any, task: Task) -> dict[str, Any] | None:
+        """Returns the envelope of the result if `last_call` has the task's run."""
         with contextlib.suppress(TypeError, ValueError):
             if isinstance(last_call := json.loads(instance.last_call or "{}"), dict):
-                return last_call
+                return {"output": None} | last_call if last_call.pop("run_id", None) == task.run_id else None
         raise NonRetryableError(
             f"last_call of {self._title(instance.key)} is {instance.last_call!r:.100}: "
             "load must set it to the text that save has stored, or to None"

@@ -40,6 +40,8 @@ interface Entry extends Binding {
   hasChanges: boolean;
   /** False during a method. */
   needsRescue: boolean;
+  /** The content for lastCall, if the latest method has returned without a save. */
+  latestCall?: Record<string, unknown> | undefined;
 }
 
 /** Running is the method or hook that is using an instance. */
@@ -117,6 +119,7 @@ export class Instances {
       const invoke = async () => {
         entry.hasChanges = true;
         entry.needsRescue = false;
+        entry.latestCall = undefined;
         try {
           const result = await this.#during(entry, task, method, () => method.fn.call(instance, argument));
           return encodeValue(result, 'output', `the result of ${method.title}`);
@@ -125,10 +128,20 @@ export class Instances {
           entry.needsRescue = !entry.isGivenUp && !(this.isStopping && task.signal.aborted);
         }
       };
-      if (!method.save) return { output: await invoke() };
-      try {
+      const findRecorded = () => {
         const { run_id: runId, ...recorded } = parseLastCall(instance.lastCall) ?? {};
-        if (runId === task.runId) return { output: null, ...recorded };
+        return runId === task.runId ? { output: null, ...recorded } : undefined;
+      };
+      if (!method.save) {
+        const rescued = this.#canRescue && String(instance.lastCall).includes(task.runId) && findRecorded();
+        if (rescued) return rescued;
+        const output = await invoke();
+        if (this.#canRescue) entry.latestCall = { run_id: task.runId, output };
+        return { output };
+      }
+      try {
+        const recorded = findRecorded();
+        if (recorded) return recorded;
         const output = await invoke();
         await task.checkCompletion?.(output);
         task.signal.throwIfAborted();
@@ -235,9 +248,11 @@ export class Instances {
     const { key } = task;
     const [old, taskFence] = [this.#entries.get(key), this.#fences.ofTask(task)];
     if (old?.fence === taskFence) {
+      // After a failed save, its write can still arrive. It would erase the changes of any method with this fence.
+      const needsRenewal = this.#fences.needsRenewal(task);
       // A failure of a method with the option save must not lose the changes of earlier calls.
-      if (old.isGivenUp || (method.save && old.hasChanges)) await this.#save(old, task);
-      if (!old.isGivenUp && !(method.save && this.#fences.needsRenewal(task))) return old;
+      if (old.isGivenUp || ((method.save || needsRenewal) && old.hasChanges)) await this.#save(old, task);
+      if (!old.isGivenUp && !needsRenewal) return old;
     }
     if (old && old.fence > taskFence) {
       throw new Error(
@@ -247,10 +262,7 @@ export class Instances {
     if (old) await this.#drop(old, higherFence); // a saved instance has no changes to report
     if (this.size >= (this.definition.maxKeys ?? Number.POSITIVE_INFINITY)) await this.closeLeftovers();
     const fence = await this.#fences.forLoad(task);
-    if (this.#isDrained && !this.isStopping) {
-      this.#isDrained = false; // the drain was called off
-      this.unsavedInStop = 0;
-    }
+    this.#isDrained = false; // if the drain goes on, the free run of this key says so
     const dropText = () =>
       warnOnce(this.log, `${this.definition.title} streams outside of its call; the text is discarded`);
     const unused = { task: undefined, instance: undefined, running: undefined };
@@ -296,6 +308,8 @@ export class Instances {
     for (let retriesLeft = freeRetries; ; retriesLeft--) {
       const attempt = async () => {
         if (!entry.needsRescue || signal.aborted || this.#entries.get(key) !== entry) return false;
+        // If the report of this call is lost, the cluster sends the call again.
+        if (entry.latestCall && entry.instance) entry.instance.lastCall = JSON.stringify(entry.latestCall);
         entry.needsRescue = await this.#save(entry, task).then(
           () => false,
           (error) => retriesLeft > 0 && !describeFailure(error).isFinal, // #save has logged it
