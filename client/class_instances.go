@@ -155,8 +155,11 @@ func (s *instanceSet) call(ctx Context, save bool, method func(Context, Stateful
 func (s *instanceSet) saveEarlierChanges(task *taskContext, e *instanceEntry, withSave bool) error {
 	needsRenewal := s.renewals.find(e.key, e.fence).isNeeded
 	if e.hasChanges.Load() && (withSave || needsRenewal) {
-		if err := s.save(task, e); err != nil {
+		switch err := s.save(task, e); {
+		case err != nil && withSave:
 			return err
+		case err != nil:
+			return nil //nolint:nilerr // save has logged it, and this method may repair what can't be saved
 		}
 	}
 	if needsRenewal {
@@ -187,7 +190,7 @@ func (s *instanceSet) callAndSave(task *taskContext, e *instanceEntry, method fu
 	defer func() { // also after a panic
 		if !matchesStore {
 			// The caller learns of the failure, and earlier changes are saved. So the stop fails only after an interruption.
-			s.reportUnsaved(e, s.log.Warn, "a call with WithSave has failed", task.Err() != nil)
+			s.reportUnsaved(e, s.log.Warn, "a call with WithSave has failed; earlier calls are saved", task.Err() != nil)
 			s.close(e)
 		}
 	}()
@@ -291,7 +294,7 @@ func (s *instanceSet) dropIfStalled(ctx context.Context, key FreedKey) error {
 	}
 	delete(s.entries, key.Key)
 	s.reportUnsaved(e, s.log.Error, "its method doesn't return", true)
-	return NonRetryable(fmt.Errorf("%s leaves this worker without being saved: its method doesn't return", s.title(e)))
+	return NonRetryable(fmt.Errorf("%s is dropped without being saved: its method doesn't return", s.title(e)))
 }
 
 // withLock calls do while it holds the lock of a key, unless ctx ends first. ctx must belong to a task.
@@ -405,7 +408,7 @@ func (s *instanceSet) reportUnsaved(e *instanceEntry, log func(string, ...any), 
 	if failsStop && (s.isStopping.Load() || s.isDrained.Load()) {
 		s.unsavedInStop.Add(1)
 	}
-	log("limpet: a key leaves this worker without being saved", "key", e.key, "reason", reason)
+	log("limpet: an instance is dropped without being saved", "key", e.key, "reason", reason)
 }
 
 // close removes the instance of an entry, if there is one, and calls its Close method.

@@ -238,9 +238,10 @@ func TestDrainingWorkerTakesChildrenOfItsTasks(t *testing.T) {
 			sleep 1ms
 			? gets next.a => one cold 750000`},
 		{"after a longer delay later in the drain", "sleep 1s" + draining + `
+			sleep 10s
 			trigger child c.a sticky=c/2 parent=parent.a
 			complete parent.a
-			sleep 10s
+			sleep 4s
 			trigger next plain parent=child.a
 			free c/1
 			sleep 4999ms
@@ -267,6 +268,12 @@ func TestDrainingWorkerTakesChildrenOfItsTasks(t *testing.T) {
 			worker two 5` + classWorker + `,max=1
 			trigger caller c.a sticky=c/3
 			trigger call c.a sticky=c/1 parent=caller.a
+			trigger child c.a sticky=c/2 parent=parent.a
+			? gets child.a => one cold 3`},
+		{"a child that the other worker could take only after a free run", draining + `
+			worker two 5` + classWorker + `,max=1
+			trigger r c.a sticky=c/3 release
+			complete r.a
 			trigger child c.a sticky=c/2 parent=parent.a
 			? gets child.a => one cold 3`},
 		{"a call from a free run that needs the room of an idle key", `

@@ -18,8 +18,9 @@ import (
 // and the child stays with the closing key, while the other runs are deferred; see sticky_key_defer.go.
 //
 // The cluster doesn't know whether a parent really waits. If each task starts a child and ends, the drain would never end.
-// So if an ancestor has ended during the drain, a child must first wait for half as long as the drain has lasted. As this
-// delay grows, a parent that doesn't wait ends before it is over, while a parent that waits always gets its child.
+// So the children of a run that was created during the drain, and whose parent has ended, must first wait. The later that run
+// was created, the longer they wait. In the end, a parent that doesn't wait is gone before the delay is over, while a parent
+// that waits still gets its child.
 
 // These constants are part of the log's meaning, so a change needs a new level.
 const (
@@ -44,7 +45,10 @@ func isChildOnWorker(s state.View, r *state.Run, w state.WorkerID) bool {
 	if !ok || !parent.Status.Held() || parent.Worker != w || s.CannotWaitFor(parent, r) {
 		return false
 	}
-	return !slices.ContainsFunc(r.Tasks, func(id state.TaskRunID) bool { return s.Now() < s.MustTaskRun(id).DelayedUntil })
+	return !slices.ContainsFunc(r.Tasks, func(id state.TaskRunID) bool {
+		t := s.MustTaskRun(id)
+		return t.Status == state.Queued && s.Now() < t.DelayedUntil
+	})
 }
 
 // blocksChildOfWorker reports whether the run is next at a key without a binding, and a child of the worker waits behind it.
@@ -67,7 +71,7 @@ func (c candidate) blocksChildOfWorker() bool {
 	return false
 }
 
-// hasOtherWorker reports whether an active worker could take the task now, or after it has freed a key without runs.
+// hasOtherWorker reports whether an active worker could take the task now, or after it has freed an idle key.
 func (c candidate) hasOtherWorker() bool {
 	s := c.view
 	isHard := s.StrategyOf(c.run) == definition.StrategyHard
@@ -88,19 +92,15 @@ func (c candidate) hasOtherWorker() bool {
 	return false
 }
 
-// canMakeRoom reports whether the worker has room for the key of the run, or a key that it could evict.
+// canMakeRoom reports whether the worker has room for the key of the run, or a key that it could evict. A key that is
+// being freed doesn't count, because its free run may wait for the drain.
 func (c candidate) canMakeRoom() bool {
-	if c.checkKey().code == "" {
-		return true
-	}
-	return slices.ContainsFunc([]state.BindingPhase{state.BindingIdle, state.BindingDue, state.BindingFreeing}, func(phase state.BindingPhase) bool {
-		return c.view.OldestBinding(c.worker.ID, phase, c.run.Sticky.ID.Space()) != nil
-	})
+	return c.checkKey().code == "" || c.view.OldestBinding(c.worker.ID, state.BindingIdle, c.run.Sticky.ID.Space()) != nil
 }
 
 // drainDelayOf returns the time until which the draining worker of its parent doesn't accept a task run of r that is being
-// queued, or 0.
-func drainDelayOf(s state.View, r *state.Run) state.Instant {
+// queued with a schedule timeout, or 0.
+func drainDelayOf(s state.View, r *state.Run, timeout time.Duration) state.Instant {
 	parent, ok := s.TaskRun(r.ParentTaskRun)
 	if !ok || !s.Has(feature.ChildrenInDrain) || !isOnDrainingWorker(s, parent) {
 		return 0
@@ -112,10 +112,11 @@ func drainDelayOf(s state.View, r *state.Run) state.Instant {
 	if root.ParentTaskRun == "" || root.CreatedAt < since {
 		return 0
 	}
-	if since == 0 { // the drain has begun before level 8
-		return s.Now().Add(minDelayInDrain)
+	delay := minDelayInDrain
+	if since != 0 { // otherwise, the drain has begun before level 8
+		delay = max(delay, root.CreatedAt.Sub(since)/2)
 	}
-	return s.Now().Add(max(minDelayInDrain, s.Now().Sub(since)/2))
+	return s.Now().Add(min(delay, timeout/2))
 }
 
 // isOnDrainingWorker reports whether a draining worker holds a task run.

@@ -264,7 +264,7 @@ func (m *Machine) startScheduledRun(x *state.Schedule, c *limpetv1.FireSchedule)
 	}
 	v := s.MustVersion(w.Latest)
 	if len(s.Unserved(v)) > 0 || checkNotFreeWorkflow(s.View, w, "workflow", c.GetVerdict().GetStickyKey() != nil) != nil {
-		return "", cause.Unserved, nil
+		return "", cause.Unserved, nil //nolint:nilerr // the tick is done, and CheckScheduledRun tells users why
 	}
 	if w.Pause.Drops(x) {
 		return "", cause.Dropped, nil

@@ -160,7 +160,7 @@ func (m *Machine) enqueue(t *state.TaskRun) {
 	}
 	t.ScheduleBy = s.Now().Add(timeout)
 	if t.DelayedUntil = 0; r.ParentTaskRun != "" && def.Batch == nil {
-		t.DelayedUntil = drainDelayOf(s.View, r)
+		t.DelayedUntil = drainDelayOf(s.View, r, timeout)
 	}
 	m.storeQueued(t, def, r)
 }

@@ -272,7 +272,7 @@ func TestDroppedLastWriteIsLogged(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer s.Close()
+	defer func() { _ = s.Close() }()
 	if err := errors.Join(s.Logs.StoreLogs(entriesFrom(1, 1, 10)), s.Logs.StoreLogs(entriesFrom(2, 1, 10))); err != nil {
 		t.Fatal(err)
 	}

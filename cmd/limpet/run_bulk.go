@@ -58,11 +58,13 @@ func cancellableStatuses() []string { return []string{"queued", "running"} }
 // all statuses in one call: with one call for each status, a run that changes its status in between would be returned twice.
 func (b *runSelection) selectUnfinishedRuns(ctx context.Context, a limpetv1.AdminClient) (runs []*limpetv1.RunInfo, more bool, err error) {
 	f := b.runFilter
-	f.withoutFreeRuns = true // the keys would leave their workers unsaved
+	f.withoutFreeRuns, f.omittedFreeRuns = true, 0 // the keys would leave their workers unsaved
 	if f.status == "" {
 		f.status = strings.Join(cancellableStatuses(), ",")
 	}
-	return f.list(ctx, a)
+	runs, more, err = f.list(ctx, a)
+	b.omittedFreeRuns = f.omittedFreeRuns
+	return runs, more, err
 }
 
 // cancelRuns cancels all runs that match a filter. If children is true, it also cancels the runs that they have started.
@@ -83,6 +85,9 @@ func (c *client) cancelRuns(ctx context.Context, b *runSelection, children bool)
 	})
 	if err != nil {
 		return err
+	}
+	if b.omittedFreeRuns > 0 {
+		c.warn(fmt.Sprintf("%d free run(s) are not cancelled, because they save the state of sticky keys", b.omittedFreeRuns))
 	}
 	var workflows []*limpetv1.WorkflowRuns
 	for _, r := range runs {

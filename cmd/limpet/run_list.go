@@ -26,6 +26,7 @@ type runFilter struct {
 	since, until                                                      timeFlag
 	byEnd                                                             bool
 	limit                                                             int32
+	omittedFreeRuns                                                   int // counted by list
 	withoutFreeRuns                                                   bool
 }
 
@@ -150,7 +151,13 @@ func (f *runFilter) list(ctx context.Context, a limpetv1.AdminClient) (out []*li
 		if f.key != "" && slices.ContainsFunc(res.GetRuns(), func(r *limpetv1.RunInfo) bool { return r.GetStickyKey() == "" }) {
 			return nil, false, errors.New("the node can't select runs by --key, because its version has no sticky keys; upgrade it")
 		}
-		out = append(out, slices.DeleteFunc(res.GetRuns(), func(r *limpetv1.RunInfo) bool { return f.withoutFreeRuns && r.GetFreesKey() })...)
+		for _, r := range res.GetRuns() {
+			if f.withoutFreeRuns && r.GetFreesKey() {
+				f.omittedFreeRuns++
+			} else {
+				out = append(out, r)
+			}
+		}
 		if len(out) >= int(f.limit) || res.GetNext() == "" || res.GetNext() == req.GetCursor() {
 			return out, res.GetMore(), nil
 		}

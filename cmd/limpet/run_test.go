@@ -129,7 +129,7 @@ func (freeRunClient) ListRuns(context.Context, *limpetv1.ListRunsRequest, ...grp
 // Nodes of earlier releases would cancel the free run.
 func TestAFilterNeverSelectsFreeRunsToCancel(t *testing.T) {
 	b := &runSelection{runFilter: runFilter{status: "queued", limit: 10}}
-	if got, _, err := b.selectUnfinishedRuns(t.Context(), freeRunClient{}); len(got) != 1 || got[0].GetId() != "call" || err != nil {
+	if got, _, err := b.selectUnfinishedRuns(t.Context(), freeRunClient{}); len(got) != 1 || got[0].GetId() != "call" || b.omittedFreeRuns != 1 || err != nil {
 		t.Errorf("got %v, %v; want only the call", got, err)
 	}
 }

@@ -94,8 +94,10 @@ func plantedKeyHistories() []plantedHistory {
 		{"a draining worker gets a new key", "fit", "which is draining", inLastEntry(inEntries(draining, onA), cold)},
 
 		{"a draining worker gets the key of its task's child", "fit", "", inLastEntry(inEntries(start("1"), draining, child3, onA), start("2"))},
-		{"a draining worker gets the child of an ended task", "fit", "which is draining",
-			inLastEntry(inEntries(start("1"), draining, child3, ev{Kind: history.Ended, TaskRun: "1"}, onA), start("3"))},
+		{
+			"a draining worker gets the child of an ended task", "fit", "which is draining",
+			inLastEntry(inEntries(start("1"), draining, child3, ev{Kind: history.Ended, TaskRun: "1"}, onA), start("3")),
+		},
 
 		{"a key moves", "I28", "", inEntries(onA, cold, began, ended, unbound, onB)},
 		{"a SOFT task is away", "I28", "", inEntries(onA, away)},

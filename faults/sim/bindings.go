@@ -151,7 +151,7 @@ func keyLimitName(v state.View, r *state.Run) string {
 		return ""
 	}
 	for above, ok := v.Run(r.ParentRun); ok; above, ok = v.Run(above.ParentRun) {
-		if above.UsesKey() && above.Sticky.ID == r.Sticky.ID && !(isMethod(v.MustVersion(above.Version).Name) && isMethod(v.MustVersion(r.Version).Name)) {
+		if above.UsesKey() && above.Sticky.ID == r.Sticky.ID && (!isMethod(v.MustVersion(above.Version).Name) || !isMethod(v.MustVersion(r.Version).Name)) {
 			return ""
 		}
 	}

@@ -53,6 +53,16 @@ def test_failed_save_of_earlier_changes_keeps_the_instance(bed, language, one_ca
         assert "without being saved" not in worker.output()
 
 
+def test_method_without_save_runs_while_the_store_fails(bed, language, one_caller, key):
+    with bed.worker(language, key.cls) as worker:
+        one_caller.lines(key, "run", add("1"))
+        key.file("fail-save").touch()
+        one_caller.failure("call", key.request("saved", add("never")))
+        assert one_caller.lines(key, "run", add("2")) == ["1", "2"]
+        key.file("fail-save").unlink()
+        assert (worker.stop(), key.stored()) == (0, ["1", "2"])
+
+
 def test_instance_without_changes_raises_no_alarm(bed, language, one_caller, key):
     with bed.worker(language, key.cls, drain_seconds=1) as worker:
         one_caller.lines(key, "saved", add("1"))

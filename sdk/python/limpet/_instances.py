@@ -106,12 +106,7 @@ class Instances:
                 )
             if entry.instance is not None and entry.instance.fence < fence:
                 await self._drop(entry, task, _HIGHER_FENCE)
-            # After a failed save, its write can still arrive. It would erase the changes of any method with this fence.
-            needs_renewal = self._fences.needs_renewal(task)
-            if entry.has_changes and (method.options.save or needs_renewal):
-                await self._save(entry, task)  # so a failure of this call can't lose the changes of earlier calls
-            if needs_renewal:
-                await self._close(entry, task)
+            await self._save_earlier_changes(entry, method, task)
             if entry.instance is None:
                 await self._load(entry, task)
             _raise_if_cancelled(task)
@@ -138,11 +133,28 @@ class Instances:
                 await self._save(entry, task)
             except BaseException:
                 # The caller learns of the failure, and earlier changes are saved. So only an interruption fails a stop.
-                reason = f"a call of {method.name} with save=True has failed"
+                reason = f"a call of {method.name} with save=True has failed; earlier calls are saved"
                 self._report_unsaved(entry, reason, _log.warning, fails_stop=task.is_cancelled)
                 await self._close(entry, task)
                 raise
             return output
+
+    async def _save_earlier_changes(self, entry: _Entry, method: Method, task: Task) -> None:
+        """Saves before a method with `save=True`, whose failure must not lose the changes of earlier calls.
+
+        After a failed save, it saves and closes the instance before any method, because the late write of that save
+        would erase all changes with this fence.
+        """
+        needs_renewal = self._fences.needs_renewal(task)
+        if entry.has_changes and (method.options.save or needs_renewal):
+            try:
+                await self._save(entry, task)
+            except Exception:
+                if method.options.save:
+                    raise
+                return  # this method may repair what can't be saved
+        if needs_renewal:
+            await self._close(entry, task)
 
     async def free(self, task: Task, reason: str = "") -> None:
         """Executes one attempt of a free run. After a failed `save`, it keeps the instance if an attempt follows."""
@@ -321,7 +333,7 @@ class Instances:
         entry.has_changes = False
 
     def _describe_unsaved(self, key: str, reason: str) -> str:
-        return f"{self._title(key)} leaves this worker without being saved: {reason}"
+        return f"{self._title(key)} is dropped without being saved: {reason}"
 
     async def _close(self, entry: _Entry, task: Task | None) -> None:
         instance, entry.instance, entry.needs_rescue = entry.instance, None, False

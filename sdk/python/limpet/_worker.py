@@ -284,7 +284,9 @@ class Worker:
         if draining.cancel():
             return False
         if error := draining.exception():
-            _log.error(f"can't hand over the keys: {error}")
+            is_safe = all(one.has_nothing_to_lose for one in self._instances)
+            outcome = "no instance has unsaved changes, but " if is_safe else ""
+            (_log.warning if is_safe else _log.error)(f"{outcome}the keys can't be handed over: {error}")
         return error is None
 
     async def _end_work(self, executor: Executor, deadline: float) -> None:

@@ -150,7 +150,7 @@ export class Instances {
         return { output };
       } catch (error) {
         // The caller learns of the failure, and earlier changes are saved. So only an interruption fails a stop.
-        const reason = `a call of ${method.name} with the option save has failed`;
+        const reason = `a call of ${method.name} with the option save has failed; earlier calls are saved`;
         this.#reportUnsaved(entry, reason, 'warn', task.signal.aborted);
         await this.#close(entry);
         throw error;
@@ -251,7 +251,12 @@ export class Instances {
       // After a failed save, its write can still arrive. It would erase the changes of any method with this fence.
       const needsRenewal = this.#fences.needsRenewal(task);
       // A failure of a method with the option save must not lose the changes of earlier calls.
-      if (old.isGivenUp || ((method.save || needsRenewal) && old.hasChanges)) await this.#save(old, task);
+      try {
+        if (old.isGivenUp || ((method.save || needsRenewal) && old.hasChanges)) await this.#save(old, task);
+      } catch (error) {
+        if (method.save || old.isGivenUp) throw error;
+        return old; // this method may repair what can't be saved
+      }
       if (!old.isGivenUp && !needsRenewal) return old;
     }
     if (old && old.fence > taskFence) {
@@ -333,7 +338,7 @@ export class Instances {
     if (entry.hasChanges && this.#hasSave) {
       this.unsaved++;
       if (failsStop && (this.isStopping || this.#isDrained)) this.unsavedInStop++;
-      this.log[level](`${this.#name(entry.key)} leaves this worker without being saved: ${reason}`);
+      this.log[level](`${this.#name(entry.key)} is dropped without being saved: ${reason}`);
     }
     entry.hasChanges = false;
   }

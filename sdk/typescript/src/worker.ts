@@ -255,7 +255,9 @@ export class Worker {
       }
       return true;
     } catch (error) {
-      this.#log.error(`can't hand over the keys: ${messageOf(error)}`);
+      const text = `the keys can't be handed over: ${messageOf(error)}`;
+      if (this.#classes.some((instances) => !instances.hasNothingToLose)) this.#log.error(text);
+      else this.#log.warn(`no instance has unsaved changes, but ${text}`);
       return false;
     } finally {
       clearInterval(timer);
