@@ -118,7 +118,7 @@ func checkIdempotencyKeysAreFree(plans []runPlan) *Refusal {
 	for i := range plans {
 		p := &plans[i]
 		if p.keyTaken {
-			return refuse(CodeConflict, "name", p.spec.GetWorkflow(), cause.KeyDeferred, string(p.existingRun))
+			return refuse(CodeConflict, "name", p.spec.GetWorkflow(), cause.IdempotencyKeyTaken, string(p.existingRun))
 		}
 		if p.idempotencyKey == "" {
 			continue

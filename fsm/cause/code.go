@@ -361,17 +361,17 @@ const (
 
 // Codes for problems with idempotency keys, and with other expressions that a node evaluates before a run starts.
 const (
-	VerdictOld   Code = "VERDICT_OLD"
-	KeyDeferred  Code = "IDEMPOTENCY_KEY_TAKEN"
-	KeyOfAnother Code = "IDEMPOTENCY_KEY_TAKEN/RELEASE"
-	KeyTwice     Code = "IDEMPOTENCY_KEY_TAKEN/SAME_STEP"
-	KeyFree      Code = "IDEMPOTENCY_KEY_FREE"
-	KeyBroken    Code = "IDEMPOTENCY_KEY_FAILED"
-	KeyEmpty     Code = "MUST_NOT_BE_EMPTY/IDEMPOTENCY_KEY"
-	KeyTooLong   Code = "TOO_LARGE/IDEMPOTENCY_KEY"
-	NoRoomForKey Code = "NO_ROOM/IDEMPOTENCY_KEYS"
-	TTLMissing   Code = "MUST_BE_POSITIVE/IDEMPOTENCY_TTL"
-	MethodIsNone Code = "IDEMPOTENCY_METHOD_UNKNOWN"
+	VerdictOld          Code = "VERDICT_OLD"
+	IdempotencyKeyTaken Code = "IDEMPOTENCY_KEY_TAKEN"
+	KeyOfAnother        Code = "IDEMPOTENCY_KEY_TAKEN/RELEASE"
+	KeyTwice            Code = "IDEMPOTENCY_KEY_TAKEN/SAME_STEP"
+	KeyFree             Code = "IDEMPOTENCY_KEY_FREE"
+	KeyBroken           Code = "IDEMPOTENCY_KEY_FAILED"
+	KeyEmpty            Code = "MUST_NOT_BE_EMPTY/IDEMPOTENCY_KEY"
+	KeyTooLong          Code = "TOO_LARGE/IDEMPOTENCY_KEY"
+	NoRoomForKey        Code = "NO_ROOM/IDEMPOTENCY_KEYS"
+	TTLMissing          Code = "MUST_BE_POSITIVE/IDEMPOTENCY_TTL"
+	MethodIsNone        Code = "IDEMPOTENCY_METHOD_UNKNOWN"
 )
 
 // Reasons why a task run with a sticky key waits.

@@ -150,7 +150,7 @@ func TestStatusDetailsDescribeCollisions(t *testing.T) {
 		if diff := cmp.Diff([]any{want}, got.Details(), protocmp.Transform()); diff != "" || got.Code() != codes.AlreadyExists {
 			t.Errorf("bulk call %t: got %s; the details differ (-want +got):\n%s", isBulk, got.Code(), diff)
 		}
-		if no, ok := apierror.RefusalOf(err); !ok || no.Why.Code != cause.KeyDeferred || no.Got != "w" {
+		if no, ok := apierror.RefusalOf(err); !ok || no.Why.Code != cause.IdempotencyKeyTaken || no.Got != "w" {
 			t.Errorf("bulk call %t: got the refusal %+v, want one because the key is held", isBulk, no)
 		}
 	}

@@ -33,7 +33,7 @@ func (e *CollisionError) Error() string { return e.refusal().Error() }
 func (e *CollisionError) Unwrap() error { return e.refusal() }
 
 func (e *CollisionError) refusal() *fsm.Refusal {
-	return refusal.New(fsm.CodeConflict, "name", e.Workflow, cause.Because(cause.KeyDeferred, e.Collisions[0].HolderRunID))
+	return refusal.New(fsm.CodeConflict, "name", e.Workflow, cause.Because(cause.IdempotencyKeyTaken, e.Collisions[0].HolderRunID))
 }
 
 // GRPCStatus implements the interface with which gRPC finds the status of an error. SDKs read the ids from the details.
