@@ -339,6 +339,7 @@ func stateFeatures() []stateFeature {
 			do(publish("chat", "more")),
 		},
 		{"a long queue of a worker", (*scenarioPlayer).fillLongQueue, nil},
+		{"idempotency keys of callers", triggerWithCallerKey, triggerWithCallerKey},
 		{"remembered requests", do(once), do(once)},
 		{"workflows whose names differ only in case", func(p *scenarioPlayer) {
 			p.applyAll(putDefinition(p.testCluster, newDefinition("Chat", "a")), putDefinition(p.testCluster, newDefinition("chat", "b")))
@@ -658,4 +659,9 @@ func (p *scenarioPlayer) useConcurrencyLimits(workflow string) {
 			return
 		}
 	}
+}
+
+func triggerWithCallerKey(p *scenarioPlayer) {
+	p.playLines("workflow w NONE a")
+	p.trigger(&limpetv1.RunSpec{RunId: p.nextID(), Workflow: "w", CallerKey: "k", CallerKeyTtl: int64(time.Hour)})
 }

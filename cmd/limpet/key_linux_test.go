@@ -33,7 +33,7 @@ func TestKeysCanBeCopiedFromTheListIntoAShell(t *testing.T) {
 func TestBulkActionsLeaveFreeRunsAlone(t *testing.T) {
 	hideClusters(t)
 	t.Setenv("LIMPET_TOKEN", "x")
-	for line, wantChange := range map[string]bool{"run cancel --key chat/17": false, "run cancel --workflow forget": true} {
+	for _, line := range []string{"run cancel --key chat/17", "run cancel --workflow forget", "run cancel --status queued"} {
 		var calls []string
 		n := &fakeNode{onCall: func(method string, _ proto.Message) { calls = append(calls, method) }}
 		n.value = func(f protoreflect.FieldDescriptor) any {
@@ -43,7 +43,7 @@ func TestBulkActionsLeaveFreeRunsAlone(t *testing.T) {
 			return uniqueValue(f)
 		}
 		runSuccessfully(t, append(strings.Fields(line), "--yes", "--addr", n.start(t))...)
-		if changed := slices.Contains(calls, "CancelRun"); changed != wantChange {
+		if slices.Contains(calls, "CancelRun") {
 			t.Errorf("%s makes the calls %s", line, calls)
 		}
 	}

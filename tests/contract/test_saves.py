@@ -24,7 +24,7 @@ def deliver_late_write(key):
     key.wait_for("delivered")
 
 
-@pytest.mark.parametrize("has_agent", [False, True], ids=["direct", "agent"])
+@pytest.mark.parametrize("has_agent", [False, pytest.param(True, marks=pytest.mark.slow)], ids=["direct", "agent"])
 def test_late_write_of_a_failed_save_erases_nothing(bed, language, one_caller, key, has_agent, tmp_path):
     agent = [bed.cluster.program, "agent", "--data-dir", str(tmp_path), "--no-gossip", "--"] if has_agent else []
     with bed.worker(language, key.cls, command=[*agent, *probe(language)]) as worker:
@@ -155,6 +155,7 @@ def test_only_worker_serves_the_calls_of_its_own_keys_while_it_stops(bed, langua
         assert [one.stored() for one in (key, known, new)] == [["1", "2"], ["1", "inner"], ["inner"]]
 
 
+@pytest.mark.slow
 def test_restore_leaves_instances_that_are_logged_or_rescued(new_bed, language, tmp_path):
     with new_bed() as bed:
         caller, cls = bed.caller(language), unique_class()

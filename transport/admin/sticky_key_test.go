@@ -208,6 +208,9 @@ func TestDrainAndItsPlanNameKeys(t *testing.T) {
 		options, saved := c.options, c.options == "free=forget" && c.isWorkflowThere
 		testkit.AtOnce(t, func(t *testing.T) {
 			k := newKeyCluster(t)
+			if !c.isWorkflowThere {
+				k.call("DeleteWorkflow", "workflow=forget")
+			}
 			_, worker := k.addWorker("a", options)
 			k.warmUp(worker, "chat/idle")
 			started := k.say("chat/busy")
@@ -215,9 +218,6 @@ func TestDrainAndItsPlanNameKeys(t *testing.T) {
 			k.call("SetMode", "worker=a&mode=WORKER_MODE_PAUSED")
 			queued := k.say("chat/busy")
 			k.addWorker("b", options)
-			if !c.isWorkflowThere {
-				k.call("DeleteWorkflow", "workflow=forget&force=true")
-			}
 
 			plan, err := k.admin.PlanDrain(k.ctx, &limpetv1.PlanDrainRequest{Worker: "a"})
 			must(t)(plan, err)

@@ -212,7 +212,10 @@ func TestHandOverUnderAgent(t *testing.T) {
 	t.Run("while the agent waits for a task", func(t *testing.T) {
 		testkit.AtOnce(t, func(t *testing.T) {
 			w := newKeyWorker(t, "free=w")
-			w.node.Client(t).Trigger(t, runRequest())
+			other, run := oneTaskWorkflow(), runRequest()
+			other.Name, run.Name = "other", "other"
+			w.client.PutWorkflow(t, other)
+			w.node.Client(t).Trigger(t, run)
 			task := w.stream.Next(t)
 			w.drainLikeAgent()
 			w.wantHandOver(handOverState{Mode: "draining", StickyKeys: 1})

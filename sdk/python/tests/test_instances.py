@@ -236,10 +236,11 @@ async def test_refused_renewal_fails_the_attempt_and_the_sweep_forgets_the_key()
 
 async def test_rescued_instance_stays_and_is_saved_again_after_a_call() -> None:
     worker = Worker()
-    for _ in range(2):
-        await worker.call(Task("a", 1))
+    for run_id in "first", "second":
+        await worker.call(Task("a", 1, run_id=run_id))
         assert not worker.instances.has_nothing_to_lose
         await asyncio.wait(worker.instances.start_rescues())
+        await worker.call(Task("a", 1, run_id=run_id))  # a repeated call doesn't run again
         assert worker.instances.has_nothing_to_lose and not worker.instances.start_rescues()
     await worker.instances.close_all()
     assert (worker.events, worker.instances.unsaved) == (["load a1", "save a1", "save a1", "close a1"], 0)

@@ -34,8 +34,11 @@ function setUp(findStale: FindStale = async () => []) {
   const task = (key: string, fence: number, signal = new AbortController().signal) => {
     return { key, fence, runId: 'run', signal, stream: async () => {}, renewFence: async (old: number) => old + 10 };
   };
-  const call = (key: string, fence: number, { wait = false, signal = new AbortController().signal } = {}) =>
-    instances.call(definition.methods[0] ?? assert.fail(), { input: wait }, task(key, fence, signal));
+  const call = (
+    key: string,
+    fence: number,
+    { wait = false, runId = 'run', signal = new AbortController().signal } = {},
+  ) => instances.call(definition.methods[0] ?? assert.fail(), { input: wait }, { ...task(key, fence, signal), runId });
   const free = (key: string, fence: number) => instances.free(task(key, fence), false);
   const commit = (key: string, fence: number) =>
     instances.call(definition.methods[1] ?? assert.fail(), {}, task(key, fence));
@@ -153,10 +156,11 @@ test('tasks with the fence before a renewal use the new one, and a key that has 
 
 test('a rescued instance stays, and is saved again after a call', async () => {
   const { steps, instances, call } = setUp();
-  for (let round = 0; round < 2; round++) {
-    await call('a', 1);
+  for (const runId of ['first', 'second']) {
+    await call('a', 1, { runId });
     assert.equal(instances.hasNothingToLose, false);
     await Promise.all(instances.startRescues());
+    await call('a', 1, { runId }); // a repeated call doesn't run again
     assert.deepEqual([instances.hasNothingToLose, instances.startRescues()], [true, []]);
   }
   await instances.closeAll();
