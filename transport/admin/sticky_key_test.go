@@ -15,6 +15,7 @@ import (
 	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/cause"
+	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 	"github.com/limpet-dev/limpet/transport/auth"
@@ -30,7 +31,12 @@ type keyCluster struct {
 
 func newKeyCluster(t *testing.T) *keyCluster {
 	t.Helper()
-	b := newTestCluster(t)
+	return newKeyClusterAt(t, 0)
+}
+
+func newKeyClusterAt(t *testing.T, level int) *keyCluster {
+	t.Helper()
+	b := newTestClusterAt(t, int32(level))
 	s := &sampleCluster{testCluster: b, t: t, conn: b.node.Dial(t, b.node.Token(t, auth.RoleAdmin))}
 	return s.withKeysOf(b.cluster.Tenant)
 }
@@ -207,10 +213,11 @@ func TestDrainAndItsPlanNameKeys(t *testing.T) {
 	}{{"free=forget", true}, {"free=forget", false}, {"max=9", true}} {
 		options, saved := c.options, c.options == "free=forget" && c.isWorkflowThere
 		testkit.AtOnce(t, func(t *testing.T) {
-			k := newKeyCluster(t)
-			if !c.isWorkflowThere {
-				k.call("DeleteWorkflow", "workflow=forget")
+			level := state.NewestLevel
+			if !c.isWorkflowThere { // later levels refuse the deletion
+				level = feature.StickyKeys.Level()
 			}
+			k := newKeyClusterAt(t, level)
 			_, worker := k.addWorker("a", options)
 			k.warmUp(worker, "chat/idle")
 			started := k.say("chat/busy")
@@ -218,6 +225,9 @@ func TestDrainAndItsPlanNameKeys(t *testing.T) {
 			k.call("SetMode", "worker=a&mode=WORKER_MODE_PAUSED")
 			queued := k.say("chat/busy")
 			k.addWorker("b", options)
+			if !c.isWorkflowThere {
+				k.call("DeleteWorkflow", "workflow=forget&force=true")
+			}
 
 			plan, err := k.admin.PlanDrain(k.ctx, &limpetv1.PlanDrainRequest{Worker: "a"})
 			must(t)(plan, err)
