@@ -1,5 +1,7 @@
 import assert from 'node:assert/strict';
+import { execFileSync } from 'node:child_process';
 import { test } from 'node:test';
+import { fileURLToPath } from 'node:url';
 import { AssignedAction, StepActionEvent } from '@hatchet-dev/typescript-sdk/protoc/dispatcher/index.js';
 import { readVariables } from '../dist/settings.js';
 import { decode, encode } from '../dist/wire/protobuf.js';
@@ -18,6 +20,12 @@ test("the protobuf encoding agrees with that of the SDK's generated code", () =>
     assert.deepEqual([action.actionPayload, action.retryCount, action.actionId], ['é', retryCount, '']);
     assert.throws(() => decode('AssignedAction', withUnknownField.subarray(0, -1)), RangeError);
   }
+});
+
+test('a connection that closes in the middle of a read leaves the memory of Node.js intact', () => {
+  const program = fileURLToPath(new URL('programs/close-during-read.mjs', import.meta.url));
+  const env = { ...process.env, MALLOC_PERTURB_: '165' }; // glibc overwrites freed memory, so that its use crashes
+  assert.equal(execFileSync(process.execPath, [program], { env, encoding: 'utf8', timeout: 60_000 }), '800\n');
 });
 
 const token = (address: string) =>

@@ -114,6 +114,15 @@ export function withPrefix(message: Buffer): Buffer {
   return Buffer.concat([prefix, message]);
 }
 
+/**
+ * afterReading runs a function when node:http2 isn't reading a connection. Its events, and the promises that they resolve,
+ * run in the middle of a read. In some versions of Node.js, closing a stream or a session there frees memory that the read
+ * still uses, and the process can crash.
+ */
+function afterReading(close: () => void): void {
+  setImmediate(close);
+}
+
 /** Connection is one gRPC connection. When it ends, all its calls end with UNAVAILABLE. It keeps no process alive. */
 export class Connection {
   /** Resolves when the node has greeted, because the port of a frozen process still accepts connections. */
@@ -168,8 +177,10 @@ export class Connection {
     if (this.#error) return;
     this.#error = new RpcError('UNAVAILABLE', `${this.dial.endpoint.address}: ${reason}`);
     for (const end of this.#enders) end(this.#error);
-    this.#session.destroy();
-    this.#socket.destroy();
+    afterReading(() => {
+      this.#session.destroy();
+      this.#socket.destroy();
+    });
   }
 
   /** start begins a call. It throws if the connection has ended. */
@@ -182,7 +193,7 @@ export class Connection {
       end = (error) => {
         this.#enders.delete(end);
         resolve(error);
-        if (!stream.closed) stream.close(constants.NGHTTP2_CANCEL);
+        if (!stream.closed) afterReading(() => stream.close(constants.NGHTTP2_CANCEL));
       };
     });
     this.#enders.add(end);

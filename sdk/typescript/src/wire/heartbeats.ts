@@ -23,7 +23,7 @@ setInterval(() => {
   const createConnection = () => (tls ? connect(options) : require('node:net').connect(port, ip));
   const url = tls ? 'https://' + (tls.serverName || address) : 'http://' + address;
   const session = require('node:http2').connect(url, { createConnection }).on('error', () => {});
-  session.request(headers).on('error', () => {}).on('close', () => session.close()).resume().end(body);
+  session.request(headers).on('error', () => {}).on('close', () => setImmediate(() => session.close())).resume().end(body);
   setTimeout(() => session.destroy(), ${intervalMs});
 }, ${intervalMs});
 `;
