@@ -123,7 +123,7 @@ func (k *keyLists) checkNothingLost(c history.ListCall) {
 
 // checkOrder finds values that stand behind the value of a call that began after the cluster had received their call.
 func (k *keyLists) checkOrder(c history.ListCall) {
-	var latest history.ListCall // the call that began last, among the values so far
+	var latest history.ListCall // the call that began last, among the values so far that must keep their place
 	seen := map[int]bool{}
 	for i, value := range c.List {
 		sender, wasSent := k.appends[value]
@@ -139,7 +139,7 @@ func (k *keyLists) checkOrder(c history.ListCall) {
 		if sender.Parent != 0 && !seen[sender.Parent] && slices.Contains(c.List[i:], sender.Parent) && k.isNew(Reordered, value) {
 			k.add(Reordered, c, "%d has overtaken %d, whose method has started it", value, sender.Parent)
 		}
-		if sender.Began > latest.Began {
+		if sender.Began > latest.Began && !sender.MayOvertake {
 			latest = sender
 		}
 	}

@@ -26,6 +26,10 @@ func TestListsNamesEachAnomalyOnce(t *testing.T) {
 		c.Parent = parent
 		return c
 	}
+	inDrain := func(c history.ListCall) history.ListCall {
+		c.MayOvertake = true
+		return c
+	}
 	for _, c := range []struct {
 		name  string
 		calls calls
@@ -36,6 +40,7 @@ func TestListsNamesEachAnomalyOnce(t *testing.T) {
 		{"failed call without effect", calls{failed(1, 1, 2), completed(0, 3, 4)}, ""},
 		{"failed call with a late effect", calls{failed(1, 1, 2), completed(2, 3, 4, 2), completed(0, 5, 6, 2, 1)}, ""},
 		{"child of a failed call", calls{failed(1, 1, 2), childOf(1, failed(2, 1, 2)), completed(0, 3, 4, 2)}, ""},
+		{"call of a draining worker overtakes", calls{accepted(2, completed(1, 1, 6, 2, 1)), inDrain(completed(2, 3, 5, 2))}, ""},
 		{"other keys", calls{completed(1, 1, 2, 1), {Key: "other", Began: 3, Ended: 4, OK: true}, {Class: "other", Began: 3, Ended: 4, OK: true}}, ""},
 
 		{"completed append is missing", calls{completed(1, 1, 2, 1), completed(2, 3, 4, 2), completed(0, 5, 6, 2)}, check.Lost},
@@ -45,6 +50,7 @@ func TestListsNamesEachAnomalyOnce(t *testing.T) {
 		{"failed append twice", calls{failed(1, 1, 2), completed(2, 3, 4, 1, 2), completed(0, 5, 6, 1, 2, 1)}, check.Repeated},
 		{"values change places", calls{completed(1, 1, 2, 1), completed(2, 3, 4, 1, 2), completed(0, 5, 6, 2, 1)}, check.Reordered},
 		{"accepted call is overtaken", calls{accepted(2, completed(1, 1, 6, 2, 1)), completed(2, 3, 5, 2)}, check.Reordered},
+		{"call of a draining worker is overtaken", calls{inDrain(accepted(2, completed(1, 1, 6, 2, 1))), completed(2, 3, 5, 2)}, check.Reordered},
 		{"child before its parent", calls{completed(1, 1, 5, 2, 1), childOf(1, completed(2, 2, 6, 2))}, check.Reordered},
 		{"value appears before a known one", calls{failed(1, 1, 2), completed(2, 3, 4, 2), completed(0, 5, 6, 1, 2)}, check.Reordered},
 		{"value of no call", calls{completed(0, 1, 2, 7), completed(0, 3, 4, 7)}, check.WrongResult},

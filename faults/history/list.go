@@ -12,6 +12,8 @@ type ListCall struct {
 	Value int `json:"value,omitempty"`
 	// Parent is the value of the call that starts this call on the same key, or 0.
 	Parent int `json:"parent,omitempty"`
+	// MayOvertake is true if a draining worker may have waited for the call, so that it could start before older calls.
+	MayOvertake bool `json:"may_overtake,omitempty"`
 	// Began is the earliest time at which the cluster can have received the call. Accepted is the time at which the
 	// client knew that the cluster had received it, or 0. Ended is the time at which the client stopped waiting.
 	Began    time.Duration `json:"began"`

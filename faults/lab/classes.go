@@ -124,6 +124,7 @@ func callClassesUnderFaults(ctx context.Context, l *Lab, _ *client) (string, err
 	played := r.play(ctx)
 	cancel()
 	calls, problems := r.clients.results()
+	markCallsInDrains(calls, l.history.History())
 	figures, judged := r.judge(calls)
 	return figures, errors.Join(played, <-exits, problems, judged, writeCalls(filepath.Join(l.dir, CallsFile), calls))
 }

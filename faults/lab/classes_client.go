@@ -28,6 +28,8 @@ const (
 	followPause, provenPause = 100 * time.Millisecond, 90 * time.Millisecond
 	// requestTimeout limits one HTTP request. Nodes answer after requestWait at the latest.
 	requestWait, requestTimeout = time.Second, 2 * time.Second
+	// relayedAppend is the name in the history for the call that methodRelay makes.
+	relayedAppend = "append from " + methodRelay
 )
 
 // listClients contains the clients of the scenario "classes", and records their calls.
@@ -146,7 +148,7 @@ func (c *listClient) append(ctx context.Context, key string) bool {
 
 func (c *listClient) relay(ctx context.Context, key, to string) {
 	inner, result := c.call(ctx, key, methodRelay, listArgument{Value: c.newNumber(), To: to})
-	inner.Key, inner.Method, inner.Accepted, inner.List = to, "append from "+methodRelay, 0, result.Other
+	inner.Key, inner.Method, inner.Accepted, inner.List = to, relayedAppend, 0, result.Other
 	c.record(inner)
 }
 

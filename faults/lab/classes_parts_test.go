@@ -35,6 +35,32 @@ func TestALateWriteErasesLaterOnesUnlessTheFenceStopsIt(t *testing.T) {
 	}
 }
 
+func TestOnlyAwaitedCallsDuringADrainOfTheirClassMayOvertake(t *testing.T) {
+	for _, c := range []struct {
+		name, fault, class, method string
+		began, ended               time.Duration
+		want                       bool
+	}{
+		{"drain", workerDrain, "go", relayedAppend, 12, 13, true},
+		{"stop", workersRestart, "go", relayedAppend, 12, 13, true},
+		{"around the drain", workerDrain, "go", relayedAppend, 5, 25, true},
+		{"kill", workersKill, "go", relayedAppend, 12, 13, false},
+		{"other class", workerDrain, "python", relayedAppend, 12, 13, false},
+		{"call of a client", workerDrain, "go", methodAppend, 12, 13, false},
+		{"before the drain", workerDrain, "go", relayedAppend, 5, 9, false},
+		{"after the drain", workerDrain, "go", relayedAppend, 21, 25, false},
+	} {
+		calls := []history.ListCall{{Class: c.class, Method: c.method, Began: c.began, Ended: c.ended}}
+		markCallsInDrains(calls, history.History{
+			{Kind: history.FaultBegin, Op: c.fault, Call: "f1", Detail: "go-1", Since: 10, At: 15},
+			{Kind: history.FaultEnd, Op: c.fault, Call: "f1", Detail: "go-1", At: 20},
+		})
+		if calls[0].MayOvertake != c.want {
+			t.Errorf("%s: got %t, want %t", c.name, calls[0].MayOvertake, c.want)
+		}
+	}
+}
+
 func TestLongestWaitOfAKey(t *testing.T) {
 	const s = time.Second
 	call := func(began, ended time.Duration, ok bool) history.ListCall {

@@ -83,6 +83,24 @@ func (r *classRun) judge(all []history.ListCall) (figures string, err error) {
 	return strings.Join(lines, "\n    "), err
 }
 
+// markCallsInDrains sets MayOvertake for each call that a method has waited for while a worker of its class was draining.
+func markCallsInDrains(calls []history.ListCall, h history.History) {
+	began := map[string]time.Duration{} // by the ID of the fault
+	for _, e := range h {
+		switch {
+		case e.Op != workersRestart && e.Op != workerDrain:
+		case e.Kind == history.FaultBegin:
+			began[e.Call] = e.Since
+		case e.Kind == history.FaultEnd:
+			for i, c := range calls {
+				if c.Method == relayedAppend && strings.HasPrefix(e.Detail, c.Class+"-") && c.Began <= e.At && c.Ended >= began[e.Call] {
+					calls[i].MayOvertake = true
+				}
+			}
+		}
+	}
+}
+
 // countFaultsOf returns the number of faults whose target contains a node, a worker of the language, or no worker.
 func countFaultsOf(language string, h history.History) (n int) {
 	for _, e := range h {
