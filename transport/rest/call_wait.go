@@ -2,6 +2,7 @@ package rest
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"net/http"
 	"time"
@@ -165,7 +166,8 @@ func (c *waitingCall) serveEvents(w http.ResponseWriter, r *http.Request) {
 	}
 	answer, err := describeCall(ctx, view, run)
 	// After an error that only this node or moment has, the caller must be able to ask again.
-	c.events.isAtEnd = run.Status.Final() && err == nil
+	_, isTooLarge := errors.AsType[*input.Error](err)
+	c.events.isAtEnd = run.Status.Final() && (err == nil || isTooLarge)
 	if err != nil {
 		c.events.send("error", errorAnswer{[]errorItem{{Description: err.Error()}}})
 	} else {
