@@ -1,6 +1,7 @@
 package fsm_test
 
 import (
+	"fmt"
 	"testing"
 
 	"github.com/limpet-dev/limpet/fsm/feature"
@@ -276,6 +277,25 @@ func TestDrainingWorkerTakesChildrenOfItsTasks(t *testing.T) {
 			complete r.a
 			trigger child c.a sticky=c/2 parent=parent.a
 			? gets child.a => one cold 3`},
+		{"a child for which the other worker evicts no key, because a free run is making room", draining + `
+			worker two 5` + classWorker + `,max=2
+			trigger idle c.a sticky=c/4
+			complete idle.a
+			trigger r c.a sticky=c/3 release
+			complete r.a
+			name-free c/3
+			trigger call c.a sticky=c/1 parent=free.a
+			trigger child c.a sticky=c/2 parent=parent.a
+			? gets child.a => one cold 4`},
+		{"a child for which one worker has only room, and another only a slot", draining + `
+			worker three 5 c.a c-free keys.c=free=c-free,state=memory,max=1
+			trigger idle c.a sticky=c/4
+			complete idle.a
+			worker two 1` + classWorker + `
+			trigger caller plain
+			trigger call c.a sticky=c/1 parent=caller.a
+			trigger child c.a sticky=c/2 parent=parent.a
+			? gets child.a => one cold 3`},
 		{"a call from a free run that needs the room of an idle key", `
 			worker one 1` + classWorker + ` keys.d=max=1,free=c-free
 			trigger r1 c.a sticky=c/1
@@ -298,6 +318,19 @@ func TestDrainingWorkerTakesChildrenOfItsTasks(t *testing.T) {
 			complete busy.a
 			? child.a => QUEUED attempt=0
 			? key c/2 => one freeing drained`},
+		{"but no call before older ones, if its parent ends just before its turn", `
+			worker one 2` + classWorker + `
+			trigger busy c.a sticky=c/2
+			trigger older c.a sticky=c/2
+			trigger parent plain
+			hand-over one
+			trigger child c.a sticky=c/2 parent=parent.a
+			no-scheduler
+			complete busy.a
+			complete parent.a
+			? key c/2 => one freeing drained
+			assign child.a one
+			? child.a => QUEUED attempt=0`},
 		{"but no chain of calls that nobody waits for", draining + `
 			trigger child c.a sticky=c/2 parent=parent.a
 			complete parent.a
@@ -318,6 +351,27 @@ func TestDrainingWorkerTakesChildrenOfItsTasks(t *testing.T) {
 			trigger child c.a sticky=c/2 parent=other.a
 			? child.a => QUEUED attempt=0`},
 	})
+}
+
+func TestParentWithManyChildrenDoesNotHideOthersInADrain(t *testing.T) {
+	for _, parents := range [][2]string{{"p1.a", "p2.a"}, {"p2.a", "p1.a"}} {
+		p := &scenarioPlayer{testCluster: newTestCluster(t)}
+		p.playText(classWorkflows + `
+			workflow gpu NONE a:timeout=1h
+			workflow large NONE a:slots=2
+			worker one 4 large` + classWorker + `
+			trigger p1 plain
+			trigger p2 plain
+			hand-over one`)
+		p.skipsInvariantChecks, p.withoutScheduler = true, true
+		for i := range 5000 {
+			p.playLines(fmt.Sprintf("trigger g%d gpu key=%[1]d parent=%s", i, parents[0]))
+		}
+		p.withoutScheduler = false
+		p.playText(`
+			trigger child large parent=` + parents[1] + `
+			? child.a => ASSIGNED attempt=0 on one PARENT_WORKER`)
+	}
 }
 
 func TestWorkerRenewsFenceOfItsKey(t *testing.T) {

@@ -20,7 +20,8 @@ import (
 // The cluster doesn't know whether a parent really waits. If each task starts a child and ends, the drain would never end.
 // So the children of a run that was created during the drain, and whose parent has ended, must first wait. The later that run
 // was created, the longer they wait. In the end, a parent that doesn't wait is gone before the delay is over, while a parent
-// that waits still gets its child.
+// that waits still gets its child. For this, the delay is at most half of the child's schedule timeout. So only the deadline of
+// the drain ends a chain of tasks that each run for longer.
 
 // These constants are part of the log's meaning, so a change needs a new level.
 const (
@@ -71,7 +72,8 @@ func (c candidate) blocksChildOfWorker() bool {
 	return false
 }
 
-// hasOtherWorker reports whether an active worker could take the task now, or after it has freed an idle key.
+// hasOtherWorker reports whether an active worker could take the task now. Room that an eviction or a free run could make
+// doesn't count: the scheduler may evict nothing, and a free run may wait for the drain.
 func (c candidate) hasOtherWorker() bool {
 	s := c.view
 	isHard := s.StrategyOf(c.run) == definition.StrategyHard
@@ -83,19 +85,13 @@ func (c candidate) hasOtherWorker() bool {
 			for w := range s.FreeWorkers(p, quiet) {
 				other := candidate{view: s, worker: w, task: c.task, run: c.run}
 				canStart := permanentObjection(s, w, c.task, c.run).code == "" && checkStepStream(other).code == "" && w.Fits(c.task.Slots)
-				if canStart && other.canMakeRoom() && (!isHard || len(runObjections(s, w, s.MustVersion(c.run.Version), c.run, 1)) == 0) {
+				if canStart && other.checkKey().code == "" && (!isHard || len(runObjections(s, w, s.MustVersion(c.run.Version), c.run, 1)) == 0) {
 					return true
 				}
 			}
 		}
 	}
 	return false
-}
-
-// canMakeRoom reports whether the worker has room for the key of the run, or a key that it could evict. A key that is
-// being freed doesn't count, because its free run may wait for the drain.
-func (c candidate) canMakeRoom() bool {
-	return c.checkKey().code == "" || c.view.OldestBinding(c.worker.ID, state.BindingIdle, c.run.Sticky.ID.Space()) != nil
 }
 
 // drainDelayOf returns the time until which the draining worker of its parent doesn't accept a task run of r that is being

@@ -198,6 +198,19 @@ func (m *Machine) deferReadyRuns(b *state.Binding) {
 	}
 }
 
+// noteKeysOfAbandonedCalls is called when a task run has ended. It notes the keys for deferAbandonedCalls.
+func (m *Machine) noteKeysOfAbandonedCalls(parent state.TaskRunID) {
+	s := m.st
+	if s.CountBindings() == 0 || !s.Has(feature.OwnCallsInOrder) {
+		return
+	}
+	for r := s.NextChildRun(parent, ""); r != nil; r = s.NextChildRun(parent, r.ID) {
+		if r.UsesKey() && r.Sticky.Stage == state.KeyStaying && !r.Status.Final() && !wasAssigned(s.View, r) {
+			m.noteKey(r.Sticky.ID)
+		}
+	}
+}
+
 // deferAbandonedCalls defers the next calls that stay with a closing key only for a parent that has ended since. Otherwise,
 // they would start before older calls, although nobody waits for them.
 func (m *Machine) deferAbandonedCalls(id state.KeyID) {

@@ -54,7 +54,8 @@ import (
 //	returnToQueue       a durable task keeps its hold; endAttempt
 //	evictTaskRun        endAttempt
 //	resetTaskRun        forget open expressions and children, or the last failed steps; endAttempt
-//	endTaskRun          endAttempt; endRun after the last task run; queue or end dependent and on-failure tasks
+//	endTaskRun          endAttempt; note the sticky keys of waiting children; endRun after the last task run;
+//	                    queue or end dependent and on-failure tasks
 //
 // These two steps are shared:
 //
@@ -513,6 +514,7 @@ func (m *Machine) endTaskRunWithOutput(t *state.TaskRun, status state.Status, wh
 			final.MarkStarted(s.Wall())
 		}
 		m.endAttempt(end.task, &final, attemptFinal)
+		m.noteKeysOfAbandonedCalls(final.ID)
 		m.countEndedTask(final.Run)
 		for _, dependent := range m.dependentTaskRuns(&final) {
 			if planned := m.countEndedParent(dependent); planned.task != "" {

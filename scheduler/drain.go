@@ -1,8 +1,6 @@
 package scheduler
 
 import (
-	"slices"
-
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/state"
@@ -14,9 +12,16 @@ func (d *decider) assignChildrenInDrain(id state.WorkerID) {
 	if w := d.view.MustWorker(id); w.Mode != state.ModeDraining || !w.HasFree() || d.view.Counts().Queued == 0 || !d.view.Has(feature.ChildrenInDrain) {
 		return
 	}
-	for _, parent := range slices.Collect(d.view.Assignments(id)) {
-		d.spend(1)
-		for child := d.view.NextChildRun(parent.ID, ""); child != nil; child = d.view.NextChildRun(parent.ID, child.ID) {
+	var parents []state.TaskRunID
+	for t := range d.view.Assignments(id) {
+		if d.spend(1); d.view.NextChildRun(t.ID, "") != nil {
+			parents = append(parents, t.ID)
+		}
+	}
+	for i, parent := range parents {
+		// Each parent gets a share of the remaining steps, so that one with many children doesn't hide the others.
+		stopAt := d.remainingSteps - (d.remainingSteps+maxDecideSteps)/(len(parents)-i)
+		for child := d.view.NextChildRun(parent, ""); child != nil && d.remainingSteps >= stopAt; child = d.view.NextChildRun(parent, child.ID) {
 			if d.spend(4); d.hasUsedTwoBudgets() || d.reachedMaxAssignments() {
 				return
 			}
