@@ -202,7 +202,7 @@ export class Connection {
     stream.on('response', (found) => {
       status = statusOf(found, this.dial.endpoint.address);
       if (status) end(status);
-      else onOpen?.(found);
+      else if (this.#enders.has(end)) onOpen?.(found);
     });
     stream.on('data', read);
     stream.on('trailers', (found) => {
