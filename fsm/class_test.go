@@ -353,8 +353,11 @@ func TestDrainingWorkerTakesChildrenOfItsTasks(t *testing.T) {
 	})
 }
 
-func TestParentWithManyChildrenDoesNotHideOthersInADrain(t *testing.T) {
-	for _, parents := range [][2]string{{"p1.a", "p2.a"}, {"p2.a", "p1.a"}} {
+func TestDrainFindsAChildBehindManyThatNoWorkerCanRun(t *testing.T) {
+	for _, c := range []struct {
+		parent string
+		others int
+	}{{"p2.a", 5000}, {"p1.a", 3000}} {
 		p := &scenarioPlayer{testCluster: newTestCluster(t)}
 		p.playText(classWorkflows + `
 			workflow gpu NONE a:timeout=1h
@@ -364,12 +367,13 @@ func TestParentWithManyChildrenDoesNotHideOthersInADrain(t *testing.T) {
 			trigger p2 plain
 			hand-over one`)
 		p.skipsInvariantChecks, p.withoutScheduler = true, true
-		for i := range 5000 {
-			p.playLines(fmt.Sprintf("trigger g%d gpu key=%[1]d parent=%s", i, parents[0]))
+		for i := range c.others {
+			p.playLines(fmt.Sprintf("trigger g%d gpu key=%[1]d parent=p1.a", i))
 		}
 		p.withoutScheduler = false
 		p.playText(`
-			trigger child large parent=` + parents[1] + `
+			trigger other gpu parent=p2.a
+			trigger child large key=child parent=` + c.parent + `
 			? child.a => ASSIGNED attempt=0 on one PARENT_WORKER`)
 	}
 }

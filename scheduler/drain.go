@@ -12,24 +12,31 @@ func (d *decider) assignChildrenInDrain(id state.WorkerID) {
 	if w := d.view.MustWorker(id); w.Mode != state.ModeDraining || !w.HasFree() || d.view.Counts().Queued == 0 || !d.view.Has(feature.ChildrenInDrain) {
 		return
 	}
-	var parents []state.TaskRunID
-	for t := range d.view.Assignments(id) {
-		if d.spend(1); d.view.NextChildRun(t.ID, "") != nil {
-			parents = append(parents, t.ID)
+	// The parents take turns, so that one with many children doesn't hide the others.
+	var turns []childPosition
+	for parent := range d.view.Assignments(id) {
+		turns = append(turns, childPosition{parent: parent.ID})
+	}
+	for len(turns) > 0 && !d.hasUsedTwoBudgets() && !d.reachedMaxAssignments() {
+		at := turns[0]
+		turns = turns[1:]
+		d.spend(1)
+		child := d.view.NextChildRun(at.parent, at.after)
+		if child == nil {
+			continue
+		}
+		d.spend(3)
+		turns = append(turns, childPosition{at.parent, child.ID})
+		if _, isPinned := d.view.Pin(child.ID); !isPinned && !child.Status.Final() {
+			d.assignChildInDrain(child, id)
 		}
 	}
-	for i, parent := range parents {
-		// Each parent gets a share of the remaining steps, so that one with many children doesn't hide the others.
-		stopAt := d.remainingSteps - (d.remainingSteps+maxDecideSteps)/(len(parents)-i)
-		for child := d.view.NextChildRun(parent, ""); child != nil && d.remainingSteps >= stopAt; child = d.view.NextChildRun(parent, child.ID) {
-			if d.spend(4); d.hasUsedTwoBudgets() || d.reachedMaxAssignments() {
-				return
-			}
-			if _, isPinned := d.view.Pin(child.ID); !isPinned && !child.Status.Final() {
-				d.assignChildInDrain(child, id)
-			}
-		}
-	}
+}
+
+// childPosition is the place of a search among the children of one parent.
+type childPosition struct {
+	parent state.TaskRunID
+	after  state.RunID
 }
 
 // assignChildInDrain assigns the queued task runs of a child run that has no pin, or a run that comes before it at its key.
