@@ -69,16 +69,6 @@ func (c *classStop) watchDrain(ctx context.Context) {
 	}
 }
 
-// sleep waits for a duration. It returns false if ctx ends first.
-func sleep(ctx context.Context, d time.Duration) bool {
-	select {
-	case <-ctx.Done():
-		return false
-	case <-time.After(d):
-		return true
-	}
-}
-
 // isRescued reports whether the worker has only classes, and no instance that is in use or waits for a Save.
 func (w *Worker) isRescued() bool {
 	for action := range w.handlers {
@@ -162,15 +152,7 @@ func (c *classStop) finishRescues(listenErr error) {
 		return
 	}
 	c.startRescues()
-	done := make(chan struct{})
-	go func() {
-		c.rescues.Wait()
-		close(done)
-	}()
-	select {
-	case <-done:
-	case <-time.After(max(time.Until(c.deadline), minRescueTime)):
-	}
+	waitAtMost(&c.rescues, max(time.Until(c.deadline), minRescueTime))
 }
 
 // closeInstances closes the remaining instances without Save. It returns an error if the stop has lost changes.

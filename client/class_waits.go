@@ -65,12 +65,7 @@ func watchWait(ctx context.Context, run string) (_ context.Context, done func())
 func (r *waitReporter) reportRegularly(w *Worker) {
 	var earlier, reported map[*limpetv1.CallWait]*waiter
 	var reportedAt time.Time
-	for pause := time.Duration(0); ; {
-		select {
-		case <-w.reportContext.Done():
-			return
-		case <-time.After(pause):
-		}
+	for pause := time.Duration(0); sleep(w.reportContext, pause); {
 		pause = waitTick
 		r.mu.Lock()
 		maps.DeleteFunc(r.waits, func(_ *limpetv1.CallWait, w *waiter) bool { return w.scope.hasEnded.Load() })

@@ -95,10 +95,8 @@ func (w *Worker) evictWaitingTasks(ctx context.Context) {
 		w.isDrained(ctx)
 	}
 	for w.steps.evictWaiting() {
-		select {
-		case <-ctx.Done():
+		if !sleep(ctx, drainPollInterval) {
 			return
-		case <-time.After(drainPollInterval):
 		}
 	}
 }
@@ -152,16 +150,31 @@ func (w *Worker) abortTasks(listenErr error) {
 		e.cancel(cause)
 	}
 	w.mu.Unlock()
+	waitAtMost(&w.backgroundWork, shutdownTimeout)
+	w.stopReporting()
+}
+
+// waitAtMost waits until the goroutines of a group have ended, or until the timeout is over.
+func waitAtMost(group *sync.WaitGroup, timeout time.Duration) {
 	done := make(chan struct{})
 	go func() {
-		w.backgroundWork.Wait()
+		group.Wait()
 		close(done)
 	}()
 	select {
 	case <-done:
-	case <-time.After(shutdownTimeout):
+	case <-time.After(timeout):
 	}
-	w.stopReporting()
+}
+
+// sleep waits for a duration. It returns false if ctx ends first.
+func sleep(ctx context.Context, d time.Duration) bool {
+	select {
+	case <-ctx.Done():
+		return false
+	case <-time.After(d):
+		return true
+	}
 }
 
 // leaveCluster removes the worker from the cluster and from gossip.

@@ -34,6 +34,7 @@ const (
 // isNeededForDrain reports whether the candidate, a draining worker, must accept the task because one of its own tasks may
 // wait for it.
 func (c candidate) isNeededForDrain() bool {
+	// UnavailableReasons passes an empty run.
 	if !c.view.Has(feature.ChildrenInDrain) || len(c.run.Tasks) == 0 {
 		return false
 	}

@@ -215,11 +215,14 @@ func (m *Machine) noteKeysOfAbandonedCalls(parent state.TaskRunID) {
 // they would start before older calls, although nobody waits for them.
 func (m *Machine) deferAbandonedCalls(id state.KeyID) {
 	s := m.st
+	if !s.Has(feature.OwnCallsInOrder) {
+		return
+	}
 	var abandoned []state.RunID
 	for r := range s.KeyRuns(id, state.KeyStaying) {
 		parent, ok := s.TaskRun(r.ParentTaskRun)
 		hasEndedParent := r.ParentTaskRun != "" && (!ok || parent.Status.Final())
-		if !hasEndedParent || !s.Has(feature.OwnCallsInOrder) || !s.MustVersion(r.Version).IsMethod() || wasAssigned(s.View, r) {
+		if !hasEndedParent || !s.MustVersion(r.Version).IsMethod() || wasAssigned(s.View, r) {
 			break
 		}
 		abandoned = append(abandoned, r.ID)

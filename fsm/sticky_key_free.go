@@ -259,8 +259,8 @@ func checkNotFreeWorkflow(s state.View, flow *state.Workflow, field string, mayH
 	return refuse(CodeInvalid, field, flow.Name, cause.FreeWorkflowStarted)
 }
 
-// checkNoKeysNeed refuses the deletion of a workflow if a worker frees its keys with it, and has keys or can get some.
-func checkNoKeysNeed(s state.View, flow *state.Workflow) *Refusal {
+// checkFreeWorkflowUnused refuses the deletion of a workflow if a worker frees its keys with it, and has keys or can get some.
+func checkFreeWorkflowUnused(s state.View, flow *state.Workflow) *Refusal {
 	w := s.FindWorkerFreeingWith(flow, func(w *state.Worker) bool {
 		host := keyHostOf(w)
 		return !host.isLost || !host.isGone && s.HasBindings(w.ID)

@@ -29,7 +29,7 @@ func (m *Machine) deleteWorkflow(c *limpetv1.DeleteWorkflow) (Result, *Refusal) 
 	if live := findServingWorker(s.View, w); live != "" && !c.GetForce() {
 		return Result{}, refuse(CodeConflict, "workflow", c.GetWorkflow(), cause.WorkflowServed, live)
 	}
-	if refusal := checkNoKeysNeed(s.View, w); refusal != nil {
+	if refusal := checkFreeWorkflowUnused(s.View, w); refusal != nil {
 		return Result{}, refusal
 	}
 	for _, x := range going {

@@ -6,8 +6,9 @@ import (
 	"github.com/limpet-dev/limpet/fsm/state"
 )
 
-// assignChildrenInDrain gives a draining worker the children of its own tasks that no other worker can take;
-// fsm/drain_children.go has the rule. Such a child can be in a class that the pass doesn't see. The search has no cursor.
+// assignChildrenInDrain assigns child runs to the draining worker of their parent, if no other worker can run them; see
+// fsm/drain_children.go. The rest of the pass skips task runs that no active worker can run, so this search begins at the
+// parents. It starts again in each pass, and ends when the budget is used up.
 func (d *decider) assignChildrenInDrain(id state.WorkerID) {
 	if w := d.view.MustWorker(id); w.Mode != state.ModeDraining || !w.HasFree() || d.view.Counts().Queued == 0 || !d.view.Has(feature.ChildrenInDrain) {
 		return

@@ -183,7 +183,7 @@ func (l *waitlist) addDeferredTaskRuns(workers *tenantWorkers) {
 			}
 			return
 		}
-		var g *waitGroup // the held task runs of one key wait for the same reason
+		var g *waitGroup // the deferred task runs of one key wait for the same reason
 		left := l.view.CountKeyRuns(id, state.KeyDeferred)
 		for r := range l.view.KeyRuns(id, state.KeyDeferred) {
 			if examined++; examined > maxExaminedParked {

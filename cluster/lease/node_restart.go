@@ -50,7 +50,8 @@ func SuspectOldSessions(ctx context.Context, node RestartedNode, log hclog.Logge
 		}
 		wall := node.View().Wall()
 		needsEntry := isFirstCheck && wall > 0 && time.Since(time.Unix(0, wall)) > maxEntryAgeAtStart
-		if isFirstCheck = false; !needsEntry && !hasOldSession(node) {
+		isFirstCheck = false
+		if !needsEntry && !hasOldSession(node) {
 			continue
 		}
 		cmd := fsm.ForLevel(node.View(), newSuspectSessionsCommand(node.Name(), cause.NodeRestarted, node.Incarnation()))

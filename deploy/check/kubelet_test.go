@@ -19,9 +19,9 @@ import (
 	"k8s.io/apimachinery/pkg/types"
 )
 
-// kubelet stands in for the scheduler, the kubelet and DNS. It runs each pod of the chart as a real node of Limpet, with
-// the pod's arguments, variables, settings and readiness probe, but without a container. Each pod gets a new loopback
-// address, and each volume claim a directory. The paths and ports of the container are replaced by those of the test.
+// kubelet replaces the scheduler, the kubelet and DNS of Kubernetes. It runs each pod of the chart as a process of Limpet,
+// without a container. The process uses the pod's arguments, variables, settings and readiness probe, with the test's paths
+// and ports. Each pod gets a new loopback address, and each volume claim gets a directory.
 type kubelet struct {
 	*controlPlane
 

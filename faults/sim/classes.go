@@ -69,7 +69,8 @@ func (d randomizer) addClasses(p *Plan) {
 	}
 }
 
-// ServeClass gives all workers the label of the class. They keep their room for keys and their times.
+// ServeClass adds the class's free workflow and state=memory to the key label of each worker. The options max, idle and age
+// stay unchanged.
 func (p *Plan) ServeClass() {
 	for i := range p.Workers {
 		words := slices.DeleteFunc(strings.Fields(p.Workers[i].Keys), func(word string) bool {
@@ -152,7 +153,7 @@ func (w *world) startCall(ctx context.Context, host string, spec *limpetv1.RunSp
 	return res.IDs[0]
 }
 
-// disturbClass makes one call of an operator. Only the last one may cost a key its free run.
+// disturbClass makes a random call of an operator. Only a cancellation with DiscardState may end a free run.
 func (w *world) disturbClass(host string) {
 	view := w.observer.latest().view
 	runsWhere := func(matches func(*state.Run) bool) (ids []string) {
@@ -227,7 +228,7 @@ func (b *execution) runClassCode(f workflow) {
 	_ = w.clients.waitForResult(ctx, b.host, run)
 }
 
-// renewFence asks for a higher fence than the one that the task has received.
+// renewFence requests a new fence for the task's key, and records the answer for the checker of I29.
 func (b *execution) renewFence() {
 	old := b.beginEvent()
 	res, ok := b.world.clients.propose(b.ctx, b.host, history.Event{Op: history.OpRenewFence}, func() *limpetv1.Command {

@@ -243,10 +243,7 @@ func (s *State) DeleteCallerKeysOf(t TenantID, limit int) bool {
 		gone = append(gone, p)
 		return true
 	})
-	for _, p := range gone {
-		s.replacePage(p, p.splice(0, p.len(), nil))
-	}
-	return len(gone) > 0
+	return deleteUpTo(gone, limit, func(p *callerKeyPage) { s.replacePage(p, p.splice(0, p.len(), nil)) })
 }
 
 // checkCallerKeys checks the index and the number of the keys in pages.

@@ -186,8 +186,12 @@ func (w *Worker) HasStateInMemory() bool {
 // freeWorkflows returns the names of the workflows that free the worker's sticky keys.
 func (w *Worker) freeWorkflows() (names []string) {
 	for i := range w.Labels {
-		if space, isForKeys := strings.CutPrefix(w.Labels[i].Key, limpetv1.StickyKeyPrefix); isForKeys && w.KeyOptions(space).Free != "" {
-			names = append(names, w.KeyOptions(space).Free)
+		space, isForKeys := strings.CutPrefix(w.Labels[i].Key, limpetv1.StickyKeyPrefix)
+		if !isForKeys {
+			continue
+		}
+		if name := w.KeyOptions(space).Free; name != "" {
+			names = append(names, name)
 		}
 	}
 	return names
@@ -203,8 +207,8 @@ func (w *Worker) freeWorkflowKeys() (keys []workerNameKey) {
 	return keys
 }
 
-// FindWorkerFreeingWith returns a worker, perhaps a lost one, that frees sticky keys with a workflow, and for which matches is
-// true. It returns nil if there is none.
+// FindWorkerFreeingWith searches the workers whose free workflow is flow, including lost workers. It returns the first
+// worker that passes the test matches, or nil.
 //
 //go:noinline
 func (v View) FindWorkerFreeingWith(flow *Workflow, matches func(*Worker) bool) *Worker {

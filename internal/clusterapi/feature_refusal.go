@@ -35,6 +35,5 @@ func RefuseFeature(f feature.Feature, level int, old []OldNode) *fsm.Refusal {
 	if len(old) > 0 {
 		why = cause.Because(cause.NodesTooOld, needed, f.String(), strings.Join(names, ", "))
 	}
-	// The libraries for classes recognize this refusal by its code and its field.
 	return &fsm.Refusal{Code: fsm.CodeConflict, Field: "cluster level", Got: strconv.Itoa(level), Why: why}
 }

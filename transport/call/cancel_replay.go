@@ -58,11 +58,7 @@ func (d *Cluster) CancelTasks(ctx context.Context, t state.TenantID, actor strin
 func (d *Cluster) warnAboutFreeRuns(ctx context.Context, t state.TenantID, ids []string) {
 	view := d.Backend.View()
 	for _, id := range ids {
-		run := state.RunID(id)
-		if task, ok := view.TaskRun(state.TaskRunID(id)); ok {
-			run = task.Run
-		}
-		if r, ok := view.Run(run); ok && r.Tenant == t && view.IsGuarded(r) && !r.Status.Final() {
+		if r := fsm.RunOfID(view, t, id); r != nil && view.IsGuarded(r) && !r.Status.Final() {
 			d.Warn(ctx, fmt.Sprintf("free runs were not cancelled, because they save the state of sticky keys; for example, run %s saves %q", r.ID, r.Sticky.ID.Name()))
 			return
 		}

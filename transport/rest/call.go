@@ -151,7 +151,8 @@ func (s *server) listNodeAddresses(*http.Request, state.TenantID) (any, error) {
 	return map[string][]string{"grpc": addresses}, nil
 }
 
-// isMethod reports whether a version of a workflow is a method of a stateful class.
+// isMethod reports whether a version of a workflow is a method of a stateful class. Unlike
+// [state.Version.IsMethod], it ignores case and the name of the task, so callers also reach workflows that were written by hand.
 func isMethod(v *state.Version) bool {
 	return v.KeyExpression == state.MethodKeyExpression && len(v.Tasks) == 1 && strings.HasPrefix(strings.ToLower(v.Name), strings.ToLower(v.KeySpace)+".")
 }
