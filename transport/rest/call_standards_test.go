@@ -4,10 +4,12 @@ import (
 	"encoding/json"
 	"fmt"
 	"net/http"
+	"strconv"
 	"strings"
 	"testing"
 	"time"
 
+	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/testtools/testkit"
@@ -94,6 +96,33 @@ func TestEventSourceStopsAfterTheResultOfAFinishedRun(t *testing.T) {
 		}
 		wantError(t, b.post("/api/v1/call/chat/18/say", "", wantEvents, header), invalid("Last-Event-ID"))
 		b.worker.WantNothing(t)
+	})
+}
+
+func TestEventSourceStopsAfterAnAnswerThatIsTooLarge(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newCallCluster(t)
+		large := &compatv1.CreateWorkflowVersionRequest{Name: "large"}
+		for i := range 17 {
+			large.Tasks = append(large.Tasks, &compatv1.CreateTaskOpts{ReadableId: "t" + strconv.Itoa(i), Action: "large:t" + strconv.Itoa(i), Timeout: "60s"})
+		}
+		b.client.PutWorkflow(t, large)
+		var actions []string
+		for _, task := range large.GetTasks() {
+			actions = append(actions, task.GetAction())
+		}
+		b.worker = b.client.Listen(t, b.client.Register(t, workerRequest("large", actions...)))
+		events := b.open(http.MethodPost, "/api/v1/call/large")
+		output := `{"text":"` + strings.Repeat("x", 4_000_000) + `"}`
+		for range actions {
+			b.worker.Completed(t, b.nextTask(), output)
+		}
+		events.want("run", "error", "end")
+
+		again := b.request(http.MethodPost, "/api/v1/call/large", "", wantEvents, "Last-Event-ID: "+events.lastID)
+		if w := b.serve(again); w.Code != http.StatusNoContent {
+			t.Errorf("got %d %s, want 204", w.Code, w.Body)
+		}
 	})
 }
 

@@ -1,9 +1,13 @@
 import assert from 'node:assert/strict';
 import { execFileSync } from 'node:child_process';
+import { once } from 'node:events';
+import { createServer } from 'node:http2';
+import type { AddressInfo } from 'node:net';
 import { test } from 'node:test';
 import { fileURLToPath } from 'node:url';
 import { AssignedAction, StepActionEvent } from '@hatchet-dev/typescript-sdk/protoc/dispatcher/index.js';
 import { readVariables } from '../dist/settings.js';
+import { Connection } from '../dist/wire/connection.js';
 import { decode, encode } from '../dist/wire/protobuf.js';
 
 test("the protobuf encoding agrees with that of the SDK's generated code", () => {
@@ -20,6 +24,28 @@ test("the protobuf encoding agrees with that of the SDK's generated code", () =>
     assert.deepEqual([action.actionPayload, action.retryCount, action.actionId], ['é', retryCount, '']);
     assert.throws(() => decode('AssignedAction', withUnknownField.subarray(0, -1)), RangeError);
   }
+});
+
+test('a call that has ended ignores headers that arrive later', async (t) => {
+  const server = createServer().on('stream', (stream) => stream.on('error', () => {}).respond({ ':status': 200 }));
+  await once(server.listen(0, '127.0.0.1'), 'listening');
+  const { port } = server.address() as AddressInfo;
+  const connection = new Connection({
+    endpoint: { address: 'node', host: 'node', ip: '127.0.0.1', port },
+    token: 't',
+    tls: undefined,
+  });
+  t.after(() => {
+    t.mock.timers.reset();
+    connection.close('the test is over');
+    server.close();
+  });
+  await connection.ready;
+  t.mock.timers.enable({ apis: ['setImmediate'] }); // so the stream of the first call stays open
+  const opened: string[] = [];
+  connection.start('Heartbeat', { onOpen: () => opened.push('ended'), onMessage() {} }).close();
+  await new Promise((onOpen) => connection.start('Heartbeat', { onOpen, onMessage() {} }));
+  assert.deepEqual(opened, []);
 });
 
 test('a connection that closes in the middle of a read leaves the memory of Node.js intact', () => {
