@@ -1,6 +1,8 @@
 package devcluster
 
 import (
+	"context"
+	"errors"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -69,5 +71,35 @@ func TestEndedProcessNeverCountsAsRunning(t *testing.T) {
 		if err := <-removed; err != nil {
 			t.Fatal(err)
 		}
+	}
+}
+
+const endMainThreadVariable = "DEVCLUSTER_TEST_END_MAIN_THREAD"
+
+// With the variable, the test program looks like a killed node of which one thread still waits for the disk.
+func init() { //nolint:gochecknoinits // only init is sure to run on the main thread
+	if os.Getenv(endMainThreadVariable) != "" {
+		_, _, _ = syscall.Syscall(syscall.SYS_EXIT, 0, 0, 0)
+	}
+}
+
+func TestAwaitEndWaitsForAllThreads(t *testing.T) {
+	d := &Cluster{Dir: t.TempDir()}
+	c := Command{Name: "child", Args: []string{os.Args[0]}, Env: []string{endMainThreadVariable + "=1"}, Log: d.Path("log")}
+	spec := processSpec{name: c.Name, command: c, commandMark: os.Args[0]}
+	p, err := d.spawn(spec, false)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer p.Kill()
+	testkit.WaitFor(t, "the end of the main thread", func() bool { return statFields(p.PID())[0] == "Z" })
+	cancelled, cancel := context.WithCancel(t.Context())
+	cancel()
+	if err := d.awaitEnd(cancelled, spec); !errors.Is(err, context.Canceled) {
+		t.Errorf("with threads left, awaitEnd returns %v, want it to wait", err)
+	}
+	p.Kill()
+	if err := d.awaitEnd(cancelled, spec); err != nil {
+		t.Errorf("after the end of the process, awaitEnd returns %v, want nil", err)
 	}
 }

@@ -263,12 +263,28 @@ func isRunningWith(pid int, mark string) bool {
 
 // isStopped reports whether the process is stopped by a signal. It returns false on systems without /proc.
 func isStopped(pid int) bool {
-	stat, err := os.ReadFile(filepath.Join("/proc", strconv.Itoa(pid), "stat"))
-	if err != nil {
+	fields := statFields(pid)
+	return len(fields) > 0 && fields[0] == "T"
+}
+
+// isExiting reports whether the process has begun to exit, and may still hold locks and ports. Its command line is
+// already gone then. A thread that waits for the disk can prolong this. It returns false on systems without /proc.
+func isExiting(pid int) bool {
+	const flagsField, threadsField, exitingFlag = 6, 17, 0x4 // see proc_pid_stat(5)
+	fields := statFields(pid)
+	if len(fields) <= threadsField {
 		return false
 	}
+	flags, _ := strconv.ParseUint(fields[flagsField], 10, 64)
+	hasEnded := fields[0] == "Z" && fields[threadsField] == "1"
+	return flags&exitingFlag != 0 && !hasEnded
+}
+
+// statFields returns the fields of /proc/PID/stat, beginning with the state, or nothing if the file can't be read.
+func statFields(pid int) []string {
+	stat, _ := os.ReadFile(filepath.Join("/proc", strconv.Itoa(pid), "stat"))
 	_, after, _ := strings.Cut(string(stat), ") ") // skip the program's name, which is in parentheses and can contain spaces
-	return strings.HasPrefix(after, "T")
+	return strings.Fields(after)
 }
 
 // signal sends a signal to a node or worker. It returns an [Error] if the process is not running.
@@ -290,7 +306,8 @@ func (d *Cluster) awaitEnd(ctx context.Context, m processSpec) error {
 	defer cancel()
 	tick := time.NewTicker(poll)
 	defer tick.Stop()
-	for d.pid(m) != 0 {
+	pid, _ := strconv.Atoi(readValue(d.pidFile(m.name)))
+	for d.pid(m) != 0 || isExiting(pid) {
 		select {
 		case <-ctx.Done():
 			return fmt.Errorf("%s did not exit: %w", m.name, ctx.Err())
