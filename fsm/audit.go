@@ -2,6 +2,7 @@ package fsm
 
 import (
 	"cmp"
+	"strings"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/cause"
@@ -35,6 +36,28 @@ func (m *Machine) addBatchAuditRecord(tenant, actor, action string, ids []string
 		target += " and " + itoa(more) + " more"
 	}
 	m.addAuditRecord(&state.Audit{Tenant: state.TenantID(tenant), Actor: actor, Action: action, Target: target, Reason: reason})
+}
+
+// addToOperation records that a command has changed count objects, of which first is the first. If an earlier command of the
+// same operation has a record like a, that record counts them. Otherwise, a is added.
+func (m *Machine) addToOperation(a *state.Audit, first string, count int) {
+	var earlier *state.Audit
+	if a.Operation != "" {
+		earlier = m.st.AuditOfOperation(a.Tenant, a.Operation)
+	}
+	continuesEarlier := earlier != nil && earlier.Action == a.Action && earlier.Actor == a.Actor && earlier.Reason == truncate(a.Reason, maxTextBytes)
+	if continuesEarlier {
+		a = new(*earlier)
+		first = strings.TrimSuffix(a.Target, " and "+itoa(a.Runs-1)+" more")
+	}
+	if a.Runs += int64(count); a.Runs > 1 {
+		first += " and " + itoa(a.Runs-1) + " more"
+	}
+	if a.Target = first; continuesEarlier {
+		m.st.ReplaceAudit(a)
+	} else {
+		m.addAuditRecord(a)
+	}
 }
 
 // recordAct adds an audit record for an operator's action that doesn't change the replicated state.

@@ -170,6 +170,8 @@ var commandTable = []commandInfo{ //nolint:gochecknoglobals // a table that is n
 	newCommandInfo[*limpetv1.Command_ReleaseStickyKey](Traits{Needs: feature.StickyKeys, Remembered: true}, Command.GetReleaseStickyKey, (*Machine).releaseStickyKey),
 	newCommandInfo[*limpetv1.Command_EvictStickyKey](Traits{Needs: feature.StickyKeys}, Command.GetEvictStickyKey, (*Machine).evictStickyKey),
 	newCommandInfo[*limpetv1.Command_RenewFence](Traits{Needs: feature.FenceRenewal}, Command.GetRenewFence, (*Machine).renewFence),
+	newCommandInfo[*limpetv1.Command_ImportStoredKeys](Traits{Needs: feature.StoredClasses, Remembered: true}, Command.GetImportStoredKeys, (*Machine).importStoredKeys),
+	newCommandInfo[*limpetv1.Command_DeleteStoredKeys](Traits{Needs: feature.StoredClasses, Remembered: true}, Command.GetDeleteStoredKeys, (*Machine).deleteStoredKeys),
 	newCommandInfo[*limpetv1.Command_UploadPayload](Traits{Needs: feature.Topics, Output: true}, Command.GetUploadPayload, (*Machine).uploadPayload),
 	newCommandInfo[*limpetv1.Command_ResetTopic](Traits{Needs: feature.Topics, Remembered: true}, Command.GetResetTopic, (*Machine).resetTopic),
 	newCommandInfo[*limpetv1.Command_DeleteTopic](Traits{Needs: feature.Topics, Remembered: true}, Command.GetDeleteTopic, (*Machine).deleteTopic),
@@ -223,6 +225,9 @@ func RunSpecsOf(c Command) (state.TenantID, []*limpetv1.RunSpec) {
 // FeatureOf returns the feature that a command and the values of its fields need, or the zero Feature if all builds
 // support them. While the cluster lacks the feature, a node must not propose the command.
 func FeatureOf(c Command) feature.Feature {
+	if l := c.GetPutTenant().GetLimits(); c.GetReportCompleted().GetCommit() != nil || l != nil && l.StoredBytes != nil {
+		return feature.StoredClasses
+	}
 	if usesStickyKeys(c) {
 		return feature.StickyKeys
 	}

@@ -88,7 +88,7 @@ func (m *Machine) copyLog(t *state.TaskRun) *state.DurableLog {
 func (m *Machine) checkRoomForStep(l *state.DurableLog, x *state.DurableStep, ahead int) *Refusal {
 	const field = "durable_task_external_id"
 	s, task := m.st, string(x.Task)
-	switch most := s.MaxLiveBytes(); {
+	switch most := s.MaxPayloadBytes(); {
 	case int(l.Steps)+ahead >= maxSteps:
 		return refuse(CodeExhausted, field, task, cause.StepsTooMany, itoa(maxSteps))
 	case int(l.Open)+ahead >= maxOpenSteps && x.Kind != state.StepMemo && !s.Has(feature.RoomForChildren):

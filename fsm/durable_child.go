@@ -201,7 +201,7 @@ func (m *Machine) checkRoomForChildren(t *state.TaskRun, plans []runPlan) *Refus
 		refusal.Why.Code != cause.NoRoomForRuns && refusal.Why.Code != cause.NoRoomForPayloads {
 		return refusal
 	}
-	runs, bytes, spec := s.MaxLiveRuns(), s.MaxLiveBytes(), plans[0].spec
+	runs, bytes, spec := s.MaxLiveRuns(), s.MaxPayloadBytes(), plans[0].spec
 	if s.Counts().LiveRuns > runs+m.childReserve(t) || s.Counts().TaskRuns >= maxTaskRuns(s.View) ||
 		s.PayloadBytes()+len(spec.GetInput())+len(spec.GetMetadata()) > bytes+bytes/awaitedEventMemoryDivisor {
 		return refusal

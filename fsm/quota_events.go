@@ -93,7 +93,7 @@ func (m *Machine) checkRoomForEvents(tenant state.TenantID, events []*limpetv1.E
 	if cases := s.Counts().Cases; reached > 0 && cases+reached > maxPendingEvaluations {
 		return false, refuse(CodeExhausted, "events", itoa(len(events)), cause.NoRoomForConditions, itoa(cases), itoa(maxPendingEvaluations))
 	}
-	if beyond := s.MaxLiveBytes() / awaitedEventMemoryDivisor; heard > 0 && s.PayloadBytes()+heard > s.MaxLiveBytes()+beyond {
+	if beyond := s.MaxPayloadBytes() / awaitedEventMemoryDivisor; heard > 0 && s.PayloadBytes()+heard > s.MaxPayloadBytes()+beyond {
 		return false, refuse(CodeExhausted, "events", itoa(heard)+" bytes", cause.NoRoomForEvents)
 	}
 	refusal = m.checkRoomForStarts(tenant, starts, tasks, size+heard)
@@ -112,7 +112,7 @@ const awaitedEventMemoryDivisor = 8
 // runs and waiting tasks would store.
 func (m *Machine) checkRoomForStarts(tenant state.TenantID, starts, tasks, size int) *Refusal {
 	switch s := m.st; {
-	case size > 0 && s.PayloadBytes()+size > s.MaxLiveBytes():
+	case size > 0 && s.PayloadBytes()+size > s.MaxPayloadBytes():
 		return refuse(CodeExhausted, "events", itoa(size)+" bytes", cause.NoRoomForEvents)
 	case starts == 0:
 		return nil

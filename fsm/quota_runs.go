@@ -57,8 +57,8 @@ func (m *Machine) checkRoomForRuns(tenant state.TenantID, plans []runPlan) *Refu
 		return refuse(CodeInvalid, "workflows", itoa(fresh), cause.RunsTooMany, itoa(tasks), itoa(maxTaskRunsPerCommand))
 	case !hasRoomForRuns(s.View, fresh, tasks):
 		return noRoomForRuns(s.View, "runs", fresh)
-	case s.PayloadBytes()+size > s.MaxLiveBytes():
-		return refuse(CodeExhausted, "input", itoa(size)+" bytes", cause.NoRoomForPayloads, itoa(s.PayloadBytes()), itoa(s.MaxLiveBytes()))
+	case s.PayloadBytes()+size > s.MaxPayloadBytes():
+		return refuse(CodeExhausted, "input", itoa(size)+" bytes", cause.NoRoomForPayloads, itoa(s.PayloadBytes()), itoa(s.MaxPayloadBytes()))
 	}
 	if refusal := checkRoomForIdempotencyKeys(s.View, tenant, plans); refusal != nil {
 		return refusal

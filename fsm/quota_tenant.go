@@ -54,7 +54,7 @@ func checkFairShare(s state.View, t *state.Tenant, used state.Usage, more reques
 	if free := s.MaxLiveRuns() - s.Counts().LiveRuns; t.Limits.LiveRuns == 0 && used.Live+more.runs > free {
 		return refuse(CodeExhausted, more.field, itoa(more.runs), cause.TenantShareOfRuns, itoa(used.Live), t.Name)
 	}
-	if free := s.MaxLiveBytes() - s.LiveBytes(); t.Limits.LiveBytes == 0 && used.Bytes+more.bytes > free {
+	if free := s.MaxPayloadBytes() - s.LiveBytes(); t.Limits.LiveBytes == 0 && used.Bytes+more.bytes > free {
 		return refuse(CodeExhausted, more.field, itoa(more.bytes)+" bytes", cause.TenantShareOfBytes, itoa(used.Bytes), t.Name)
 	}
 	return nil

@@ -96,13 +96,14 @@ func ClusterLimits(v state.View) []LimitUse {
 	counts := v.Counts()
 	out := []LimitUse{
 		{Name: "max-live-runs", Used: counts.LiveRuns, Max: v.MaxLiveRuns()},
-		{Name: "max-live-bytes", Used: v.PayloadBytes(), Max: v.MaxLiveBytes()},
+		{Name: "max-live-bytes", Used: v.PayloadBytes(), Max: v.MaxPayloadBytes()},
 		{Name: "output-bytes", Used: v.OutputBytes(), Max: state.MaxAllLineBytes},
 		{Name: "worker-bytes", Used: counts.Registrations, Max: MaxRegistrations},
 		{Name: "open-conditions", Used: counts.Cases, Max: maxPendingEvaluations},
 		{Name: "sticky-keys", Used: v.CountStickyKeys(), Max: definition.MaxStickyKeys},
 		{Name: "tenants", Used: v.CountTenants(), Max: maxTenants},
 		{Name: "topic-bytes", Used: v.TopicBytes(), Max: maxTopicBytes(v)},
+		{Name: "stored-bytes", Used: v.StoredTotal().Bytes, Max: maxStoredBytes(v)},
 	}
 	for _, l := range sharedLimits(v) {
 		out = append(out, LimitUse{Name: l.name, Used: l.used, Max: l.max})
@@ -137,7 +138,7 @@ func TenantLimits(v state.View, wall int64, tenants ...*state.Tenant) (out []Lim
 		if t.Limits.LiveBytes > 0 {
 			add("live-bytes", used.Bytes, int(t.Limits.LiveBytes))
 		} else {
-			addShare("live-bytes", used.Bytes, v.LiveBytes(), v.MaxLiveBytes())
+			addShare("live-bytes", used.Bytes, v.LiveBytes(), v.MaxPayloadBytes())
 		}
 		if t.Limits.NewRuns > 0 {
 			if rates == nil {
@@ -154,6 +155,11 @@ func TenantLimits(v state.View, wall int64, tenants ...*state.Tenant) (out []Lim
 			add("topic-bytes", used.TopicBytes, int(t.Limits.TopicBytes))
 		} else {
 			addShare("topic-bytes", used.TopicBytes, v.TopicBytes(), maxTopicBytes(v))
+		}
+		if t.Limits.StoredBytes > 0 {
+			add("stored-bytes", used.StoredBytes, int(t.Limits.StoredBytes))
+		} else {
+			addShare("stored-bytes", used.StoredBytes, v.StoredTotal().Bytes, maxStoredBytes(v))
 		}
 		for _, l := range shared {
 			addShare(l.name, l.ofTenant(used), l.used, l.max)
@@ -208,7 +214,7 @@ func newRunsPerSecond(v state.View, wall int64) map[state.TenantID]int {
 func OwnLimits(v state.View, wall int64, t *state.Tenant) []LimitUse {
 	own := map[string]int64{
 		"live-runs": t.Limits.LiveRuns, "live-bytes": t.Limits.LiveBytes, "new-runs": t.Limits.NewRuns,
-		"sticky-keys": t.Limits.StickyKeys, "topic-bytes": t.Limits.TopicBytes,
+		"sticky-keys": t.Limits.StickyKeys, "topic-bytes": t.Limits.TopicBytes, "stored-bytes": t.Limits.StoredBytes,
 	}
 	return slices.DeleteFunc(TenantLimits(v, wall, t), func(u LimitUse) bool { return own[u.Name] == 0 })
 }

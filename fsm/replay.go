@@ -1,9 +1,7 @@
 package fsm
 
 import (
-	"cmp"
 	"slices"
-	"strings"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/cause"
@@ -140,8 +138,8 @@ func (m *Machine) checkRoomForReplays(tenant state.TenantID, plans []*ReplayPlan
 	case returned == 0:
 	case !hasRoomForRuns(s.View, returned, more.tasks):
 		return noRoomForRuns(s.View, more.field, returned)
-	case s.PayloadBytes()+payload > s.MaxLiveBytes():
-		return refuse(CodeExhausted, more.field, itoa(payload)+" bytes", cause.NoRoomForPayloads, itoa(s.PayloadBytes()), itoa(s.MaxLiveBytes()))
+	case s.PayloadBytes()+payload > s.MaxPayloadBytes():
+		return refuse(CodeExhausted, more.field, itoa(payload)+" bytes", cause.NoRoomForPayloads, itoa(s.PayloadBytes()), itoa(s.MaxPayloadBytes()))
 	case s.OutputBytes()+output > state.MaxAllLineBytes:
 		return refuse(CodeExhausted, more.field, itoa(output)+" bytes", cause.NoRoomForReturnedOutput)
 	}
@@ -183,22 +181,8 @@ func (m *Machine) addReplayToAudit(c *limpetv1.ReplayTasks, plans []*ReplayPlan,
 		m.addBatchAuditRecord(c.GetTenantId(), c.GetActor(), action, c.GetIds(), "", res)
 		return
 	}
-	tenant := state.TenantID(c.GetTenantId())
-	a := &state.Audit{Tenant: tenant, Actor: c.GetActor(), Action: action, Reason: c.GetSelection(), Operation: c.GetOperation()}
-	earlier := m.st.AuditOfOperation(tenant, a.Operation)
-	continuesEarlier := earlier != nil && earlier.Action == action && earlier.Actor == a.Actor && earlier.Reason == truncate(a.Reason, maxTextBytes)
-	if continuesEarlier {
-		a = new(*earlier)
-	}
-	first, _, _ := strings.Cut(cmp.Or(a.Target, string(plans[0].Record.Run.ID)), " ")
-	if a.Runs += int64(len(plans)); a.Runs > 1 {
-		first += " and " + itoa(a.Runs-1) + " more"
-	}
-	if a.Target = first; continuesEarlier {
-		m.st.ReplaceAudit(a)
-	} else {
-		m.addAuditRecord(a)
-	}
+	a := &state.Audit{Tenant: state.TenantID(c.GetTenantId()), Actor: c.GetActor(), Action: action, Reason: c.GetSelection(), Operation: c.GetOperation()}
+	m.addToOperation(a, string(plans[0].Record.Run.ID), len(plans))
 }
 
 // usesRunRetries reports whether a command has a field that belongs to [feature.RunRetries].

@@ -55,6 +55,12 @@ func PlanReplay(s state.View, a *state.Archived, chosen []int, c *limpetv1.Repla
 	switch endedBy := state.Instant(c.GetEndedBy()); {
 	case r.FreesKey():
 		return reject(cause.Because(cause.FreeRunNotRepeated, r.Sticky.ID.Name()))
+	case r.Unrecorded:
+		return reject(cause.Because(cause.RunNotRecorded))
+	case r.Status == state.Completed && a.Tasks[0].Commits:
+		return reject(cause.Because(cause.CommitNotRepeated))
+	case r.IsTimerCall():
+		return reject(cause.Because(cause.TimerNotRepeated, r.Sticky.Timer))
 	case !r.Status.Final() && (isRetry || endedBy != 0):
 		return reject(cause.Because(cause.RunNotEnded))
 	case isRetry && r.Status == state.Completed:
@@ -68,6 +74,9 @@ func PlanReplay(s state.View, a *state.Archived, chosen []int, c *limpetv1.Repla
 		return reject(*why)
 	}
 	own := s.Past(p.Record)
+	if refusal := checkMethodIsStored(s, own.MustVersion(p.Record.Run.Version)); refusal != nil && !s.IsStoredMethod(r.Workflow) {
+		return reject(refusal.Why)
+	}
 	if isRetry {
 		if why := p.chooseFailedTasks(own, s, c.GetIfStateGone()); why != nil {
 			return reject(*why)

@@ -29,7 +29,7 @@ func (m *Machine) removeOldObjects() []*state.Archived {
 		if !ok || s.Now().Sub(r.FinishedAt) < runRetention(s.View) {
 			break
 		}
-		gone = append(gone, s.DeleteRun(r))
+		gone = append(gone, recordForHistory(s.DeleteRun(r)))
 		m.deleteRetiredWorkflow(r.Workflow)
 	}
 	m.removeLostWorkers()
@@ -91,7 +91,7 @@ func isMemoryLow(s state.View) bool {
 	if s.CountTenants() > 1 {
 		tasks /= 2
 	}
-	return s.Counts().TaskRuns > tasks || s.PayloadBytes() > s.MaxLiveBytes()/4*3 || s.OutputBytes() > state.MaxAllLineBytes/4*3
+	return s.Counts().TaskRuns > tasks || s.PayloadBytes() > s.MaxPayloadBytes()/4*3 || s.OutputBytes() > state.MaxAllLineBytes/4*3
 }
 
 // removalLimit returns how many objects one entry may remove. excess is the number of objects above the limit.

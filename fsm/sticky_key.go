@@ -265,7 +265,7 @@ func (m *Machine) useKey(r *state.Run, t *state.TaskRun, w *state.Worker) (hasBo
 	if isBound {
 		b = *stored
 	}
-	t.KeyState, t.Fence = state.KeyAway, 0
+	t.KeyState, t.Fence, t.Commits = state.KeyAway, 0, mustCommit(s.View, r, w)
 	if b.Worker == w.ID {
 		if b.Era != s.Era() || b.Process != w.Process {
 			b.Warm = s.IsWarm(&b)
@@ -332,6 +332,7 @@ func (m *Machine) leaveKey(r *state.Run) {
 	if b, isBound := m.st.Binding(r.Sticky.ID); isBound && r.Sticky.Release {
 		m.closeBinding(b, state.KeyReleased)
 	}
+	m.leaveStoredKey(r)
 	m.noteKey(r.Sticky.ID)
 }
 

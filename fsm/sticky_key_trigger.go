@@ -26,6 +26,9 @@ func (m *Machine) planStickyKey(p *runPlan, given *limpetv1.StickyKeyVerdict) *R
 	if p.stickyKey, refusal = m.stickyKey(flow, p.version, given); p.stickyKey == nil {
 		return refusal
 	}
+	if refusal := checkMethodIsStored(s.View, p.version); refusal != nil {
+		return refusal
+	}
 	if b, isBound := s.Binding(p.stickyKey.ID); isBound {
 		p.stickyKey.ID = b.ID // equal texts that share their memory are compared faster
 		w, _ := s.Worker(b.Worker)
@@ -85,7 +88,7 @@ func versionForWorker(s state.View, flow *state.Workflow, w *state.Worker, r *st
 	}
 	for _, v := range newestVersionsFirst(s, flow) {
 		isAlike := v.Sticky == latest.Sticky && (v.Idempotency == nil) == (latest.Idempotency == nil) && batchTaskOf(v) == batchTaskOf(latest)
-		hasSameKey := v.KeySpace == latest.KeySpace && v.KeyExpression == latest.KeyExpression
+		hasSameKey := v.KeySpace == latest.KeySpace && v.KeyExpression == latest.KeyExpression && v.Stored == latest.Stored
 		if isAlike && hasSameKey && len(s.Unserved(v)) == 0 && fits(v) {
 			return v
 		}

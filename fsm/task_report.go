@@ -3,6 +3,7 @@ package fsm
 import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/cause"
+	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/state"
 )
 
@@ -68,11 +69,19 @@ func (m *Machine) reportCompleted(c *limpetv1.ReportCompleted) (Result, *Refusal
 		return Result{IDs: []string{string(t.ID)}}, nil
 	}
 	m.markRunStarted(t.Run)
+	if t.Commits || c.GetCommit() != nil && m.st.Has(feature.StoredClasses) {
+		m.commitCall(t, c)
+	} else {
+		m.completeTaskRun(t, c.GetOutput())
+	}
+	return Result{IDs: []string{string(t.ID)}}, nil
+}
+
+func (m *Machine) completeTaskRun(t *state.TaskRun, output []byte) {
 	if t.Fence != 0 {
 		m.markKeyWarm(t)
 	}
-	m.endTaskRunWithOutput(t, state.Completed, endReason{}, c.GetOutput())
-	return Result{IDs: []string{string(t.ID)}}, nil
+	m.endTaskRunWithOutput(t, state.Completed, endReason{}, output)
 }
 
 func (m *Machine) reportFailed(c *limpetv1.ReportFailed) (Result, *Refusal) {

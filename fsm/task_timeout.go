@@ -36,7 +36,7 @@ func (m *Machine) handleTaskDeadline(t *state.TaskRun) {
 			}
 			return
 		}
-		if s.HoldOf(t) != nil {
+		if s.HoldOf(t) != nil || s.MustRun(t.Run).IsTimerCall() {
 			m.extendScheduleTimeout(t)
 			return
 		}

@@ -102,6 +102,7 @@ func setTenantLimits(t *state.Tenant, l *limpetv1.TenantLimits) *Refusal {
 		{"sticky_keys", l.StickyKeys, &t.Limits.StickyKeys},
 		{"topic_bytes", l.TopicBytes, &t.Limits.TopicBytes},
 		{"topic_seconds", l.TopicSeconds, &t.Limits.TopicSeconds},
+		{"stored_bytes", l.StoredBytes, &t.Limits.StoredBytes},
 	} {
 		switch {
 		case x.got == nil:
@@ -130,6 +131,7 @@ func formatTenant(t *state.Tenant) string {
 		{"sticky-keys", t.Limits.StickyKeys},
 		{"topic-bytes", t.Limits.TopicBytes},
 		{"topic-seconds", t.Limits.TopicSeconds},
+		{"stored-bytes", t.Limits.StoredBytes},
 	} {
 		if x.is != 0 {
 			out = append(out, x.name+"="+itoa(x.is))
@@ -164,13 +166,13 @@ func (m *Machine) deleteTenant(c *limpetv1.DeleteTenant) (Result, *Refusal) {
 
 // continueTenantDeletion executes one step of the deletion of a tenant. The steps are small, and one entry contains
 // only one, because the other tenants wait for the entry. First, the runs are cancelled, the leases of the workers
-// end, and the topics are deleted. Finished runs are removed after the usual time. Finally, all other objects and the
+// end, and the topics and stored keys are deleted. Finished runs are removed after the usual time. Finally, all other objects and the
 // tenant itself are deleted.
 func (m *Machine) continueTenantDeletion(t *state.Tenant) {
 	s, n := m.st, *t
 	n.SweepAt = max(s.Now(), 1)
 	switch {
-	case m.cancelNextRuns(&n), m.endNextLeases(&n), m.deleteNextTopics(t.ID):
+	case m.cancelNextRuns(&n), m.endNextLeases(&n), m.deleteNextTopics(t.ID), s.DeleteStoredKeysOf(t.ID, maxObjectsPerDeletionStep):
 	case s.UsageOf(t.ID).Runs > 0:
 		n.SweepAt, n.SweptWorker = s.Now().Add(tenantDeletionInterval), ""
 	case !m.deleteNextObjects(t.ID):

@@ -31,6 +31,11 @@ func (m *Machine) fireTimer(t state.Timer) bool {
 			m.noteKey(state.KeyID(t.ID))
 			return true
 		}
+	case state.StoredKeyTimer, state.KeyDateTimer:
+		if k, ok := m.st.StoredKey(state.KeyID(t.ID)); ok {
+			m.wakeStoredKey(k)
+			return true
+		}
 	case state.WorkflowTimer:
 		if w, ok := m.st.WorkflowEvenIfDeleted(state.WorkflowID(t.ID)); ok {
 			m.continueWorkflowPause(w)

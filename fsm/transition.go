@@ -76,7 +76,8 @@ import (
 //
 //	createTaskRuns      enqueue the task runs without parents, or wait for the keys of the workflow's limits
 //	endRun              free the idempotency key; end the steps of a durable parent; give up places;
-//	                    note the sticky key; schedule the cleanup run; check the drain of the pinned worker
+//	                    pause the timer that has started the run; note the sticky key; schedule the cleanup
+//	                    run; check the drain of the pinned worker
 //	returnRun           none: the run comes back from the history as it has ended, and reopenRun follows
 //	reopenRun           clearPin if the worker is lost, or else cancel the cleanup run there; follow the sticky
 //	                    key; request places again

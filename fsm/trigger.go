@@ -240,6 +240,7 @@ func (m *Machine) startRun(tenant state.TenantID, p *runPlan) {
 		Open: int32(len(v.Tasks)), CreatedAt: s.Now(), CreatedWall: s.Wall(),
 	}
 	r.Key, r.Cleanup, r.Sticky = cmp.Or(p.idempotencyKey, p.callerKey), p.isCleanup, p.stickyKey
+	r.Unrecorded = r.Sticky != nil && isUnrecorded(s.View, v)
 	if p.event != nil {
 		r.EventID, r.EventKey = p.event.ID, p.event.Key
 	}

@@ -15,7 +15,7 @@ import (
 )
 
 // putWorkflow registers a workflow, or a new version of it. If the workflow had the same definition before, the old
-// version becomes the latest version again.
+// version becomes the latest version again. But a method of a stored class stays stored; see staysStored.
 func (m *Machine) putWorkflow(c *limpetv1.PutWorkflow) (Result, *Refusal) {
 	s, tenant := m.st, state.TenantID(c.GetTenantId())
 	if _, ok := s.LiveTenant(tenant); !ok {
@@ -73,6 +73,12 @@ func (m *Machine) putWorkflow(c *limpetv1.PutWorkflow) (Result, *Refusal) {
 		s.SetVersion(v)
 	}
 	before, _ := s.Version(w.Latest)
+	if before != nil && !v.Stored && staysStored(s.View, w, before) {
+		w.Declared = old.Declared
+		s.SetWorkflow(w)
+		s.MarkVersionUnused(v)
+		return Result{IDs: []string{string(v.ID), string(w.ID)}}, nil
+	}
 	w.Latest = v.ID
 	s.SetWorkflow(w)
 	m.declareCrons(w, v, before)
@@ -121,6 +127,9 @@ func CheckDefinition(definition []byte) *Refusal {
 		return refuse(CodeInvalid, "definition", err.Error(), cause.DefinitionUnreadable)
 	}
 	if refusal := checkSharedLimits(&d); refusal != nil {
+		return refusal
+	}
+	if refusal := checkStoredVersion(v); refusal != nil {
 		return refusal
 	}
 	return checkTaskNames(v)

@@ -64,6 +64,10 @@ func reserveFor(cmd fsm.Command, size int, view func() state.View) memoryReserve
 			return reserveSmall
 		}
 		return reserveNone // the command sets the next time of a schedule, and starts no run
+	case cmd.GetImportStoredKeys() != nil:
+		return reserveLarge
+	case cmd.GetReportCompleted().GetCommit() != nil && fsm.GrowsStoredState(view(), cmd.GetReportCompleted()):
+		return reserveSmall // the node then reports a failure instead
 	case size < largeCommandBytes:
 		return reserveNone
 	}
@@ -97,7 +101,7 @@ func StateBytes(v state.View) int {
 	c := v.Counts()
 	_, keys := v.CountKeyHolds()
 	_, callerKeys := v.CountCallerKeys()
-	return v.PayloadBytes() + v.OutputBytes() + v.TopicBytes() + keys + callerKeys + c.Definitions + c.Registrations + taskRun*c.TaskRuns
+	return v.PayloadBytes() + v.OutputBytes() + v.TopicBytes() + v.StoredTotal().Bytes + keys + callerKeys + c.Definitions + c.Registrations + taskRun*c.TaskRuns
 }
 
 // memoryGuard refuses work while a node is short of memory. All nodes apply the same log, so the node with the least
@@ -109,10 +113,10 @@ func StateBytes(v state.View) int {
 // commands. The result for each node decides which commands are accepted:
 //
 //   - Up to 70 % of the limit: new runs, replays, events and schedules that start runs, and new workflow definitions,
-//     schedules, filters and webhooks of 64 KiB or more.
+//     schedules, filters and webhooks of 64 KiB or more. Also imports of stored keys.
 //   - Up to 80 %: commands that running work needs to finish. These are children of a running task, events that tasks
-//     may wait for, log lines, chunks of streams, messages of topics, and workers.
-//   - Always: reports, cancellations, registrations that the state contains already, and all other commands.
+//     may wait for, log lines, chunks of streams, messages of topics, workers, and commits that grow a stored key.
+//   - Always: other reports, cancellations, registrations that the state contains already, and all other commands.
 //
 // Finished runs are removed from the state only when an entry is applied. So while the leader refuses work, it makes an
 // entry without commands every 250 ms. Otherwise, memory would never become free.
@@ -215,7 +219,7 @@ func (p *Proposer) refuseForMemory(o *forward.Offer, acceptedBytes int) *cluster
 	// full means that a large input would exceed the limit on the data of unfinished runs. The state machine refuses
 	// such inputs too, but only after they are in the log of every node.
 	full := p.memory.ownMemory != nil && len(o.Data) >= largeCommandBytes && !hasIdempotencyKey(o.Command) &&
-		view.PayloadBytes()+addedBytes > view.MaxLiveBytes()
+		view.PayloadBytes()+addedBytes > view.MaxPayloadBytes()
 	// A resent command may be committed already, so it isn't refused here.
 	if o.Resent || !full && p.memory.checkFreeMemory(reserveLarge, addedBytes, stateBytes, now) == nil {
 		return nil
@@ -228,7 +232,7 @@ func (p *Proposer) refuseForMemory(o *forward.Offer, acceptedBytes int) *cluster
 	if err == nil && full && keep == reserveLarge && o.Command.GetTriggerRuns() != nil {
 		err = &clusterapi.MemoryError{
 			Memory: p.memory.smallestMemory(), After: memoryRetryAfter,
-			Payloads: uint64(view.PayloadBytes()), MaxPayloads: uint64(view.MaxLiveBytes()),
+			Payloads: uint64(view.PayloadBytes()), MaxPayloads: uint64(view.MaxPayloadBytes()),
 		}
 	}
 	if err != nil && p.memory.allowEmptyEntry(now) {

@@ -106,13 +106,17 @@ const (
 	QueueTTLOver
 	// WorkflowDeleted means that the workflow was deleted while it was paused.
 	WorkflowDeleted
+	// StateLimit means that the commit of a call would have exceeded a limit on stored state.
+	StateLimit
+	// StateChanged means that the stored state or the worker of a key changed while its call was running.
+	StateChanged
 )
 
 var endCauseNames = [...]string{ //nolint:gochecknoglobals // a table that is never changed
 	"NONE", "TASK_FAILED", "EXECUTION_TIMEOUT", "SCHEDULE_TIMEOUT", "NOT_STARTED", "LEASE_LOST", "REQUEUES", "PIN_LOST",
 	"CONDITION_BROKEN", "CONDITION_TOO_COSTLY", "CANCEL_REQUESTED", "CANCELLED_BY_WORKER", "CANCEL_CONDITION", "CONDITION_UNMET",
 	"PARENT_ENDED", "SKIP_CONDITION", "PARENTS_SKIPPED", "NOT_NEEDED", "LIMIT_KEY_BROKEN", "LIMIT_REACHED", "DISPLACED_BY_LIMIT",
-	"RATE_LIMIT_BROKEN", "QUEUE_TTL", "WORKFLOW_DELETED",
+	"RATE_LIMIT_BROKEN", "QUEUE_TTL", "WORKFLOW_DELETED", "STATE_LIMIT", "STATE_CHANGED",
 }
 
 // String returns the name in capitals, such as "TASK_FAILED".

@@ -417,6 +417,27 @@ const (
 	TenantStickyKeysLimit Code = "TENANT_LIMIT/STICKY_KEYS"
 )
 
+// Codes for stored classes and their timers.
+const (
+	StoredKeyTooLarge   Code = "TOO_LARGE/STORED_KEY"
+	StoredFieldsTooMany Code = "TOO_LARGE/STORED_FIELDS"
+	KeyTimersTooMany    Code = "TOO_LARGE/KEY_TIMERS"
+	NoRoomForState      Code = "NO_ROOM/STORED_STATE"
+	TenantStoredBytes   Code = "TENANT_LIMIT/STORED_BYTES"
+	CommitMissing       Code = "COMMIT_UNFIT/MISSING"
+	CommitUnexpected    Code = "COMMIT_UNFIT/UNEXPECTED"
+	AppendWithoutList   Code = "COMMIT_UNFIT/APPEND"
+	StoredKeyExists     Code = "STORED_KEY_EXISTS"
+	StoredKeyTwice      Code = "STORED_KEY_EXISTS/TWICE"
+	MethodNotStored     Code = "METHOD_NOT_STORED"
+	StoredWorkflowUnfit Code = "STORED_WORKFLOW_UNFIT"
+	ResultNotRecorded   Code = "RESULT_NOT_RECORDED"
+	TimerRemoved        Code = "TIMER_REMOVED"
+	CommitNotRepeated   Code = "CALL_NOT_REPEATED/COMMITTED"
+	TimerNotRepeated    Code = "CALL_NOT_REPEATED/TIMER"
+	RunNotRecorded      Code = "CALL_NOT_REPEATED/UNRECORDED"
+)
+
 // Codes for problems with event filters.
 const (
 	FilterScopeMissing Code = "MUST_NOT_BE_EMPTY/FILTER_SCOPE"

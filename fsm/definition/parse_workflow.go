@@ -32,6 +32,8 @@ type Spec struct {
 	Idempotency *Idempotency
 	// KeySpace and KeyExpression give runs their sticky key. They are empty if the code of the workflow declares none.
 	KeySpace, KeyExpression string
+	// Stored is true for a method of a stored class. If Unrecorded is true, the history keeps no contents of the runs.
+	Stored, Unrecorded bool
 	// GatedFeatures lists the features of the definition that clusters support only from a certain level of their rules
 	// on. [GatedFeature] returns the feature for a name.
 	GatedFeatures []string
@@ -53,6 +55,7 @@ func (s *Spec) Read(d *limpetv1.WorkflowDefinition) *refusal.Refusal {
 		s.CronInput = []byte(d.GetCronInput())
 	}
 	s.KeySpace, s.KeyExpression = d.GetStickyKey().GetSpace(), d.GetStickyKey().GetExpression()
+	s.Stored, s.Unrecorded = d.GetClassOptions().GetStored(), d.GetClassOptions().GetUnrecorded()
 	s.Idempotency = nil
 	if x := d.GetIdempotency(); x != nil {
 		s.Idempotency = &Idempotency{Expression: x.GetExpression(), TTL: time.Duration(x.GetTtl()), WhileLive: x.GetMethod() == IdempotencyStatus}

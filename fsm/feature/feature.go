@@ -208,6 +208,10 @@ var (
 	OwnCallsInOrder = Feature{8, "the order of calls that a key starts for itself"}
 	// ChildrenInDrain lets a draining worker accept the children of its own tasks, if no other worker can run them.
 	ChildrenInDrain = Feature{8, "child runs on draining workers"}
+	// StoredClasses commit the state and the timers of a key together with the result of each call.
+	StoredClasses = Feature{8, "stored classes"}
+	// UnrecordedRuns leave only their status and a hash of their input in the history.
+	UnrecordedRuns = Feature{8, "classes whose calls are not recorded"}
 
 	// Unsupported stands for options of workflows that no level of this build has.
 	Unsupported = Feature{math.MaxInt, "unsupported options"}

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/state/codec"
 	"github.com/limpet-dev/limpet/fsm/state/frame"
 	"github.com/limpet-dev/limpet/fsm/table"
@@ -55,6 +56,23 @@ func (v View) Archive(r *Run) *Archived {
 	}
 	return a
 }
+
+// WithoutContents returns the record of an unrecorded run for the history. It has no metadata, outputs, errors, log lines or
+// streamed text, and its input is replaced. Each task run has the reason [cause.ResultNotRecorded].
+func (a *Archived) WithoutContents(input []byte) *Archived {
+	r := *a.Run
+	r.Input, r.Metadata, r.Labels, r.Key, r.ChildKey, r.FilterPayload = input, nil, nil, "", "", nil
+	out := &Archived{Run: &r, Pin: a.Pin}
+	for _, whole := range a.Tasks {
+		t := *whole
+		t.Output, t.Error, t.Why, t.Past, t.Conds = nil, "", new(cause.Because(cause.ResultNotRecorded)), nil, nil
+		out.Tasks = append(out.Tasks, &t)
+	}
+	return out
+}
+
+// LacksContents reports whether the task run comes from a record of [Archived.WithoutContents].
+func (t *TaskRun) LacksContents() bool { return t.Why != nil && t.Why.Code == cause.ResultNotRecorded }
 
 // Size returns the approximate size of the record in bytes, in memory or encoded.
 func (a *Archived) Size() int {

@@ -23,7 +23,7 @@ type Audit struct {
 	Reason string
 	// Why is the reason if the cluster acted by itself.
 	Why *cause.Reason
-	// Operation is the ID of a request whose commands share this entry, and Runs is the number of runs that they have changed.
+	// Operation is the ID of a request whose commands share this entry, and Runs is the number of runs or keys that they have changed.
 	Operation string
 	Runs      int64
 }

@@ -202,6 +202,7 @@ func (c *checker) checkTenants() {
 	c.checkRateLimits(used)
 	c.checkEvents(used)
 	c.checkTopics(used)
+	c.checkStoredKeys(used)
 	c.durableBytes = c.checkDurable(used)
 	bytes := 0
 	tablesOf(s).usage.Scan(func(id TenantID, got Usage) bool {

@@ -21,6 +21,12 @@ func (v *Version) IsMethod() bool {
 	return v.KeyExpression == MethodKeyExpression && len(v.Tasks) == 1 && !v.Tasks[0].Durable && v.Name == v.KeySpace+"."+v.Tasks[0].Name
 }
 
+// IsStoredMethod reports whether the latest version of a workflow is a method of a stored class.
+func (v View) IsStoredMethod(id WorkflowID) bool {
+	flow, ok := v.WorkflowByID(id)
+	return ok && v.MustVersion(flow.Latest).Stored
+}
+
 // servesClass reports whether the worker has the label that the libraries set for a class.
 func (w *Worker) servesClass(name string) bool {
 	options := w.KeyOptions(name)

@@ -116,6 +116,8 @@ type Run struct {
 	RestartWhy *cause.Reason
 	// Cleanup is true if the run frees the state that a worker has kept for the run ParentRun.
 	Cleanup bool
+	// Unrecorded is true if the history keeps no contents of the run; see [Archived.WithoutContents].
+	Unrecorded bool
 	// CleanupRun is the latest run that frees the state of this run, or empty.
 	CleanupRun RunID
 	// ReleasedFrom is the worker that may have state of the run although the pin was removed. It is empty after the
@@ -185,6 +187,7 @@ func (r *Run) Fields(c *codec.Codec) {
 	codec.Name(c, 81, &r.NamedWorker)
 	codec.Num(c, 82, &r.ReplayedWall)
 	codec.Num(c, 83, &r.EarlierEnd)
+	codec.Flag(c, 84, &r.Unrecorded)
 }
 
 // RequirementsKey returns two texts that are equal for runs with the same requirements. A worker that can run all

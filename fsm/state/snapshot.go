@@ -58,6 +58,7 @@ const (
 	kindTopic
 	kindProducer
 	kindCallerKeyPage
+	kindStoredKey
 )
 
 type snapshotHeader struct {

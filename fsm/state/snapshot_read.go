@@ -140,6 +140,7 @@ func (s *State) rebuild() {
 		return true
 	})
 	s.rebuildTopics()
+	s.rebuildStoredKeys()
 	tablesOf(s.View).pins.Scan(func(id RunID, p *Pin) bool {
 		if r, ok := tablesOf(s.View).runs.Get(id); ok && !r.Status.Final() {
 			tablesOf(s.View).pinnedRuns.Set(pinKey{p.Worker, id})

@@ -61,6 +61,9 @@ type tables struct {
 	runsOfKeys        table.Index[keyRunEntry] // unfinished runs with a sticky key
 	stickyKeys        int                      // number of keys that are bound or have unfinished runs
 
+	storedKeys  table.Map[KeyID, *StoredKey]
+	storedTotal StoredTotal
+
 	workflowsByName      table.Map[string, WorkflowID]
 	workflowsBySpelling  table.Map[string, WorkflowID] // workflows that are only found by the exact spelling, because another name differs only in case
 	runOrder             table.Map[Seq, RunID]

@@ -102,6 +102,8 @@ type RunKey struct {
 	// Release is true if the end of the run frees the key.
 	Release bool
 	TTL     time.Duration // see [KeyRule]
+	// Timer is the name of the key's timer that has started the run, or empty.
+	Timer string
 }
 
 // Fields implements codec.Object.
@@ -111,10 +113,14 @@ func (k *RunKey) Fields(c *codec.Codec) {
 	codec.Num(c, 3, &k.Stage)
 	codec.Flag(c, 4, &k.Release)
 	codec.Num(c, 5, &k.TTL)
+	codec.Str(c, 6, &k.Timer)
 }
 
 // UsesKey reports whether the run has a sticky key, and is not a free run.
 func (r *Run) UsesKey() bool { return r.Sticky != nil && r.Sticky.Stage != KeyFreeing }
+
+// IsTimerCall reports whether a timer of a stored key has started the run.
+func (r *Run) IsTimerCall() bool { return r.Sticky != nil && r.Sticky.Timer != "" }
 
 // FreesKey reports whether the run is the free run of a sticky key.
 func (r *Run) FreesKey() bool { return r.Sticky != nil && r.Sticky.Stage == KeyFreeing }

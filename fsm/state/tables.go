@@ -66,6 +66,7 @@ var tableInfos = []tableInfo{ //nolint:gochecknoglobals // a table that is never
 	objectTableInfo(kindTopic, func(t *tables) *table.Map[TopicID, *Topic] { return &t.topics }, func(x *Topic) TopicID { return x.ID }),
 	objectTableInfo(kindProducer, func(t *tables) *table.Map[string, *Producer] { return &t.producers }, (*Producer).key),
 	objectTableInfo(kindCallerKeyPage, func(t *tables) *table.Map[string, *callerKeyPage] { return &t.callerKeyPages }, (*callerKeyPage).key),
+	objectTableInfo(kindStoredKey, func(t *tables) *table.Map[KeyID, *StoredKey] { return &t.storedKeys }, func(k *StoredKey) KeyID { return k.ID }),
 
 	mapTableInfo(func(t *tables) *table.Map[string, WorkflowID] { return &t.workflowsByName }),
 	mapTableInfo(func(t *tables) *table.Map[string, WorkflowID] { return &t.workflowsBySpelling }),

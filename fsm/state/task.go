@@ -33,6 +33,8 @@ type TaskRun struct {
 	Paused bool
 	// WaitsForKey is true if the task run is queued but must not be assigned, because its run has the stage [KeyDeferred].
 	WaitsForKey bool
+	// Commits is true if the latest attempt is a call of a stored class, so that its completion needs a commit.
+	Commits bool
 	// KeyState tells the latest attempt whether its worker has the state of the sticky key. It is 0 without a key.
 	KeyState KeyState
 	// Cause is the reason why the task run has failed, or was cancelled or skipped.
@@ -159,6 +161,7 @@ func (t *TaskRun) Fields(c *codec.Codec) {
 	codec.Num(c, 39, &t.Fence)
 	codec.Num(c, 40, &t.Reassignments)
 	codec.Num(c, 41, &t.DelayedUntil)
+	codec.Flag(c, 42, &t.Commits)
 }
 
 // Task returns the definition of the task that a task run executes.

@@ -48,6 +48,8 @@ type TenantLimits struct {
 	TopicBytes int64
 	// TopicSeconds is how long messages of topics are stored. 0 means [DefaultTopicAge].
 	TopicSeconds int64
+	// StoredBytes is the maximum size of the state and the timers of all stored keys, in bytes.
+	StoredBytes int64
 }
 
 // Fields implements codec.Object.
@@ -68,6 +70,7 @@ func (t *Tenant) Fields(c *codec.Codec) {
 	codec.Num(c, 14, &t.Limits.StickyKeys)
 	codec.Num(c, 15, &t.Limits.TopicBytes)
 	codec.Num(c, 16, &t.Limits.TopicSeconds)
+	codec.Num(c, 17, &t.Limits.StoredBytes)
 }
 
 // First reports whether the tenant was created with the cluster.
@@ -192,6 +195,8 @@ type Usage struct {
 	StickyKeys int
 	// TopicBytes is the size of the tenant's topics, uploads and producers.
 	TopicBytes int
+	// StoredKeys counts the keys with stored state or timers, and StoredBytes is their size in memory.
+	StoredKeys, StoredBytes int
 }
 
 // plus returns a Usage in which each field is the sum of this field in u and more.
@@ -204,7 +209,7 @@ func (u Usage) plus(more Usage) Usage {
 		u.Keys + more.Keys, u.KeyBytes + more.KeyBytes, u.CallerKeys + more.CallerKeys,
 		u.Filters + more.Filters, u.FilterBytes + more.FilterBytes, u.Rates + more.Rates,
 		u.Events + more.Events, u.EventBytes + more.EventBytes, u.StickyKeys + more.StickyKeys,
-		u.TopicBytes + more.TopicBytes,
+		u.TopicBytes + more.TopicBytes, u.StoredKeys + more.StoredKeys, u.StoredBytes + more.StoredBytes,
 	}
 }
 

@@ -1,6 +1,10 @@
 package state
 
-import "github.com/limpet-dev/limpet/fsm/table"
+import (
+	"time"
+
+	"github.com/limpet-dev/limpet/fsm/table"
+)
 
 // TimerKind is the kind of object that a timer belongs to.
 type TimerKind uint8
@@ -20,6 +24,10 @@ const (
 	BindingTimer
 	// ProducerTimer is the time at which the record of an idle producer of a topic is deleted.
 	ProducerTimer
+	// StoredKeyTimer is the time at which a stored key expires, or at which the delay or the pause of one of its timers ends.
+	StoredKeyTimer
+	// KeyDateTimer is the date for which a timer of a stored key was set. Only this kind follows the leader's wall clock.
+	KeyDateTimer
 	// WorkflowTimer is the next step in moving task runs out of their queues because their workflow is paused, or back
 	// after the pause.
 	WorkflowTimer
@@ -34,7 +42,7 @@ const (
 // Timer is a point in cluster time at which the machine must do something with an object.
 type Timer struct {
 	Kind TimerKind
-	At   Instant
+	At   Instant // Unix nanoseconds for KeyDateTimer
 	ID   string
 }
 
@@ -68,11 +76,19 @@ func (v View) firstTimerFrom(k TimerKind) (Timer, bool) {
 	return tablesOf(v).timers.First(Timer{Kind: k})
 }
 
+// dueTime returns the cluster time at which a timer is due, if the wall clock doesn't jump.
+func (v View) dueTime(t Timer) Instant {
+	if t.Kind == KeyDateTimer {
+		return v.Now().Add(time.Duration(max(0, int64(t.At)-v.Wall())))
+	}
+	return t.At
+}
+
 // NextTimer returns the time of the earliest timer.
 func (v View) NextTimer() (at Instant, ok bool) {
 	for t, found := v.firstTimerFrom(TaskTimer); found; t, found = v.firstTimerFrom(t.Kind + 1) {
-		if !ok || t.At < at {
-			at, ok = t.At, true
+		if due := v.dueTime(t); !ok || due < at {
+			at, ok = due, true
 		}
 	}
 	return at, ok
@@ -95,7 +111,7 @@ func (v View) NextExpiry() (at Instant, ok bool) {
 // Due returns a timer that is due. If there are several, the order is by kind, then by time.
 func (v View) Due() (Timer, bool) {
 	for t, found := v.firstTimerFrom(TaskTimer); found; t, found = v.firstTimerFrom(t.Kind + 1) {
-		if t.At <= tablesOf(v).stamp.Instant {
+		if v.dueTime(t) <= tablesOf(v).stamp.Instant {
 			return t, true
 		}
 	}

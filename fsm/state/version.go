@@ -26,6 +26,9 @@ func (s *State) retireVersion(w *Workflow, v *Version) {
 	s.indexIdleVersion(v)
 }
 
+// MarkVersionUnused must be called for a new version that doesn't become the latest version of its workflow.
+func (s *State) MarkVersionUnused(v *Version) { s.indexIdleVersion(v) }
+
 // indexIdleVersion adds a version to the index of unused versions, if it has no runs and is not the latest version of
 // its workflow.
 func (s *State) indexIdleVersion(v *Version) {

@@ -14,6 +14,11 @@ const (
 	Timeout     = OwnPrefix + "timeout"
 	NotStarted  = OwnPrefix + "not_started"
 	Cancelled   = OwnPrefix + "cancelled"
+	// BadState means that the state doesn't fit its type or can't be stored exactly, and StateLimit that it is too large.
+	BadState   = OwnPrefix + "bad_state"
+	StateLimit = OwnPrefix + "state_limit"
+	// NotRecorded stands for the result or the error of a run that has reached the history without them.
+	NotRecorded = OwnPrefix + "not_recorded"
 	// Circle is the code of a wait that the caller's library has ended. No run has it.
 	Circle = OwnPrefix + "circle"
 	// Crash is the code of all other errors.

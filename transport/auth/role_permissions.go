@@ -157,6 +157,14 @@ var policy = map[string]callRule{ //nolint:gochecknoglobals // a table that is n
 	"/limpet.v1.Member/GetCall":         {inspect, Sized},
 	"/limpet.v1.Member/StreamCalls":     {AnyToken, Cheap}, // the row of its method applies to each call in the stream
 
+	// Stored state needs the permission run, so a token that only monitors the cluster can't read it. A worker can read only
+	// the keys whose calls it executes.
+	"/limpet.v1.Member/PutClassWorkflow": {work, Expensive},
+	"/limpet.v1.Member/CommitCall":       {work, Sized},
+	"/limpet.v1.Member/LoadState":        {work, Sized},
+	"/limpet.v1.Member/GetState":         {run, Sized},
+	"/limpet.v1.Member/ListStates":       {run, Expensive},
+
 	// Most of these calls are expensive, because they search all runs or workers, even to find one by its name or by the
 	// beginning of its ID.
 	"/limpet.v1.Admin/GetClusterStatus":   {inspect, Expensive}, // expensive, because each node computes the hash of its state

@@ -12,9 +12,13 @@ import (
 )
 
 // ErrorText returns why a task run failed or was cancelled, or "" if it did neither. The text of a failed or cancelled
-// task run is never empty, because SDKs treat an empty text as success.
+// task run is never empty, because SDKs treat an empty text as success. A completed task run whose result was not recorded
+// has a text too.
 func ErrorText(t *state.TaskRun) string {
 	text := say.End(t.Cause, t.Error, t.Why)
+	if t.LacksContents() {
+		return text
+	}
 	switch t.Status {
 	case state.Failed:
 		return cmp.Or(text, "the task failed without an error text")
@@ -28,6 +32,10 @@ func ErrorText(t *state.TaskRun) string {
 // ErrorCode returns the code of a task run that has failed or was cancelled; see package taskerror.
 func ErrorCode(t *state.TaskRun) string {
 	switch {
+	case t.LacksContents():
+		return taskerror.NotRecorded
+	case t.Cause == cause.StateLimit:
+		return taskerror.StateLimit
 	case t.Status == state.Cancelled:
 		return taskerror.Cancelled
 	case t.Cause == cause.ExecutionTimeout:
@@ -38,7 +46,8 @@ func ErrorCode(t *state.TaskRun) string {
 	return taskerror.Code(ErrorText(t))
 }
 
-// CauseOfEnd returns the task run that explains best why a run has failed or was cancelled. It returns nil for other runs.
+// CauseOfEnd returns the task run that explains best why a run has failed or was cancelled, or that its result was not
+// recorded. It returns nil for other runs.
 func CauseOfEnd(view state.View, run *state.Run) (found *state.TaskRun) {
 	if !run.Status.Final() {
 		return nil
@@ -47,7 +56,7 @@ func CauseOfEnd(view state.View, run *state.Run) (found *state.TaskRun) {
 		t, ok := view.TaskRun(id)
 		switch {
 		case !ok:
-		case t.Status == state.Failed:
+		case t.Status == state.Failed, t.LacksContents():
 			return t
 		case t.Status == state.Cancelled && (found == nil || found.Cause == cause.ParentEnded):
 			found = t

@@ -1,13 +1,10 @@
 package call
 
 import (
-	"bytes"
 	"context"
 	"crypto/sha256"
-	"encoding/json"
 	"errors"
 	"fmt"
-	"reflect"
 	"slices"
 	"time"
 
@@ -15,6 +12,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/callinput"
 	"github.com/limpet-dev/limpet/internal/clusterapi"
 	"github.com/limpet-dev/limpet/internal/input"
 	"github.com/limpet-dev/limpet/transport/apierror"
@@ -103,28 +101,19 @@ func (d *Cluster) checkRepeatedCall(ctx context.Context, t state.TenantID, key I
 	conflict := func(want, hint string) error {
 		return &fsm.Refusal{Code: fsm.CodeConflict, Field: key.Field, Got: input.Clean(input.Cut(key.Text, maxKeyInError)), Want: want, Hint: hint}
 	}
-	_, run, err := d.Run(ctx, t, "run", holder)
+	view, run, err := d.Run(ctx, t, "run", holder)
 	if no, ok := apierror.RefusalOf(err); ok && no.Code == fsm.CodeNotFound {
 		return conflict("an earlier call with this key has started run "+string(holder)+", but no node that answers has its result",
 			"use a new key only if the call should run again")
 	}
-	if err == nil && !isSameInput(run.Input, in, key.StickyKey != "") {
+	if err != nil {
+		return err
+	}
+	if view.MustTaskRun(run.Tasks[0]).LacksContents() {
+		in = callinput.Digest(string(run.ID), in)
+	}
+	if !callinput.Equal(run.Input, in, key.StickyKey != "") {
 		return conflict("an earlier call with this key had another input, and has started run "+string(holder), "use a new key for each new call")
 	}
-	return err
-}
-
-// isSameInput reports whether two inputs differ only in white space, escapes and the order of members. For a method, it
-// also ignores the hints, which HTTP callers don't send.
-func isSameInput(a, b []byte, isMethod bool) bool {
-	parse := func(text []byte) (value map[string]any) {
-		in := json.NewDecoder(bytes.NewReader(text))
-		in.UseNumber()
-		_ = in.Decode(&value) // callers have checked that the text is an object
-		if isMethod {
-			delete(value, "hints")
-		}
-		return value
-	}
-	return bytes.Equal(a, b) || reflect.DeepEqual(parse(a), parse(b))
+	return nil
 }

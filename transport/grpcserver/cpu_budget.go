@@ -21,6 +21,10 @@ var essentialCalls = map[string]bool{ //nolint:gochecknoglobals // a table that 
 	"/Dispatcher/SendBatchActionEvent": true,
 	"/WorkflowService/PutWorkflow":     true,
 	"/v1.AdminService/PutWorkflow":     true,
+
+	"/limpet.v1.Member/PutClassWorkflow": true,
+	"/limpet.v1.Member/CommitCall":       true,
+	"/limpet.v1.Member/LoadState":        true,
 }
 
 // BudgetCaller returns the tenant and the token to which the budget charges the processor time of a call.

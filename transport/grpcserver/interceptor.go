@@ -28,10 +28,13 @@ import (
 	"github.com/limpet-dev/limpet/transport/request"
 )
 
-// reportMethod receives the reports of workers on their task runs. If a report exceeds the size limit, but gRPC can
+// reportMethod and commitMethod receive the reports of workers on their task runs. If a report exceeds the size limit, but gRPC can
 // still read it, the node accepts the report and ends the attempt with an error. If the node refused the report, the
 // attempt would continue until its timeout.
-const reportMethod = "/Dispatcher/SendStepActionEvent"
+const (
+	reportMethod = "/Dispatcher/SendStepActionEvent"
+	commitMethod = "/limpet.v1.Member/CommitCall"
+)
 
 // errConnClosed ends a call whose connection the node has closed. No client receives it.
 var errConnClosed = status.Error(codes.Unavailable, "the node has closed the connection")
@@ -125,7 +128,7 @@ func (i *interceptor) wrapUnary(
 ) grpc.MethodHandler {
 	method, cost := methodMetrics.Name, auth.CostOf(methodMetrics.Name)
 	essential, maxSize := essentialCalls[method], i.maxMessage
-	if method == reportMethod {
+	if method == reportMethod || method == commitMethod {
 		maxSize *= readLimitFactor
 	}
 	// Cheap calls, such as heartbeats, must not wait behind large requests. Expensive calls have their permit before

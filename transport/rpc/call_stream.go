@@ -198,13 +198,15 @@ func (s *callStream) checkCall(c *limpetv1.StreamedCall) (method string, err err
 	switch c.GetKind() {
 	case limpetv1.StreamedCall_REPORT:
 		return compat.Dispatcher_SendStepActionEvent_FullMethodName, nil
+	case limpetv1.StreamedCall_COMMIT:
+		return limpetv1.Member_CommitCall_FullMethodName, nil
 	case limpetv1.StreamedCall_TEXT:
 		return limpetv1.Member_PutText_FullMethodName, nil
 	case limpetv1.StreamedCall_TRIGGER, limpetv1.StreamedCall_TRIGGER_AND_WAIT:
 		return compat.WorkflowService_TriggerWorkflow_FullMethodName, nil
 	case limpetv1.StreamedCall_KIND_UNSPECIFIED, limpetv1.StreamedCall_CANCEL:
 	}
-	return "", input.Invalid("calls.kind", c.GetKind().String(), "must be TRIGGER, TRIGGER_AND_WAIT, REPORT, TEXT or CANCEL", "")
+	return "", input.Invalid("calls.kind", c.GetKind().String(), "must be TRIGGER, TRIGGER_AND_WAIT, REPORT, TEXT, COMMIT or CANCEL", "")
 }
 
 // awaitResult returns the encoded result of a run that this node has started. It returns nil if the run doesn't end

@@ -82,6 +82,10 @@ func workflowWarnings(view state.View, d *limpetv1.WorkflowDefinition, version s
 	if v, ok := view.Version(version); ok && len(view.Unserved(v)) > 0 {
 		out = append(out, "no run can start, because "+call.DescribeUnserved(view, v))
 	}
+	if v, ok := view.Version(version); ok && !v.Stored && view.IsStoredMethod(v.Workflow) {
+		out = append(out, "this worker gets no new calls, because other workers have declared the class as stored; to go back, "+
+			"stop those workers, delete the stored keys with `limpet key delete`, and start this worker again")
+	}
 	switch r := original.(type) {
 	case *compatv1.CreateWorkflowVersionRequest:
 		out = append(out, ignoredOptions(r)...)

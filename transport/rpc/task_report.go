@@ -40,6 +40,7 @@ type report struct {
 	noRetry bool
 	// retryAfter is the delay before the next attempt in milliseconds, or nil if the task didn't choose one.
 	retryAfter *int64
+	commit     *limpetv1.Commit // nil unless a call of a stored class has completed
 }
 
 // SendStepActionEvent accepts a worker's report about an attempt. The task run id and the retry count identify the
@@ -281,7 +282,7 @@ func (d *dispatcherService) completionCommand(t state.TenantID, rep report) fsm.
 		return failureCommand(t, rep, "the task completed, but its output cannot be used: "+err.Error(), true)
 	}
 	return &limpetv1.Command{Kind: &limpetv1.Command_ReportCompleted{ReportCompleted: &limpetv1.ReportCompleted{
-		TenantId: string(t), TaskRunId: string(rep.taskRun), Attempt: rep.attempt, Output: output, Era: rep.era,
+		TenantId: string(t), TaskRunId: string(rep.taskRun), Attempt: rep.attempt, Output: output, Era: rep.era, Commit: rep.commit,
 	}}}
 }
 

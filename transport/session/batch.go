@@ -29,7 +29,7 @@ func newBatchMessage(view state.View, members []*state.TaskRun, proof string) *c
 	if !ok {
 		return nil
 	}
-	a := setBatchID(newTaskMessage(run, task, first), first.Batch.Batch)
+	a := setBatchID(newTaskMessage(view, run, task, first), first.Batch.Batch)
 	a.JobId, a.JobRunId, a.TaskId, a.TaskRunExternalId = proof, proof, "", ""
 	a.ActionType = compat.ActionType_START_BATCH
 	why := startedByInterval

@@ -30,7 +30,7 @@ func newStartMessage(view state.View, t *state.TaskRun, proof string) *compat.As
 	if !ok {
 		return nil
 	}
-	a := newTaskMessage(run, task, t)
+	a := newTaskMessage(view, run, task, t)
 	a.JobId, a.JobRunId = proof, proof
 	a.ActionType = compat.ActionType_START_STEP_RUN
 	setAttemptNumber(a, view, task, t, t.Attempt)
@@ -72,7 +72,7 @@ func newCancelMessage(view state.View, t *state.TaskRun, attempt int32) *compat.
 	if !ok {
 		return nil
 	}
-	a := newTaskMessage(run, task, t)
+	a := newTaskMessage(view, run, task, t)
 	a.ActionType = compat.ActionType_CANCEL_STEP_RUN
 	setAttemptNumber(a, view, task, t, attempt)
 	return a
@@ -92,7 +92,7 @@ func findTask(view state.View, t *state.TaskRun) (*state.Run, *definition.Task, 
 
 // newTaskMessage returns a message to a worker, with the fields that all such messages have. SDKs use the ids of the job, the
 // job run and the task only to send them back in their reports.
-func newTaskMessage(run *state.Run, task *definition.Task, t *state.TaskRun) *compat.AssignedAction {
+func newTaskMessage(view state.View, run *state.Run, task *definition.Task, t *state.TaskRun) *compat.AssignedAction {
 	id := string(t.ID)
 	a := &compat.AssignedAction{
 		TenantId:          string(t.Tenant),
@@ -110,7 +110,7 @@ func newTaskMessage(run *state.Run, task *definition.Task, t *state.TaskRun) *co
 		TaskInsertedAt:    timestamppb.New(time.Unix(0, run.CreatedWall)),
 	}
 	// One SDK ignores the whole message unless this field is missing or an object with at least one entry.
-	if metadata := taskMetadata(run, t); len(metadata) > 0 && string(metadata) != "{}" {
+	if metadata := taskMetadata(view, run, t); len(metadata) > 0 && string(metadata) != "{}" {
 		a.AdditionalMetadata = new(string(metadata))
 	}
 	if run.ParentRun != "" {
@@ -127,14 +127,17 @@ func newTaskMessage(run *state.Run, task *definition.Task, t *state.TaskRun) *co
 	return a
 }
 
-// taskMetadata returns the metadata of the run, with the sticky key, its state and its fence. It leaves out limpet.key,
+// taskMetadata returns the metadata of the run, with the sticky key, its state, its fence and its stored version. It leaves out limpet.key,
 // limpet.release and limpet.worker, because some SDKs copy the metadata to the children of the task.
-func taskMetadata(run *state.Run, t *state.TaskRun) []byte {
+func taskMetadata(view state.View, run *state.Run, t *state.TaskRun) []byte {
 	var pin map[string]string
 	if run.UsesKey() && t.KeyState != 0 {
 		pin = map[string]string{limpetv1.MetadataPinKey: run.Sticky.ID.Key(), limpetv1.MetadataPinState: t.KeyState.String()}
 		if t.KeyState != state.KeyAway {
 			pin[limpetv1.MetadataPinFence] = strconv.FormatInt(t.Fence, 10)
+		}
+		if t.Commits {
+			pin[limpetv1.MetadataPinVersion] = view.StoredVersion(run.Sticky.ID)
 		}
 	}
 	if pin == nil && !keymeta.MayHaveEntry(run.Metadata) {

@@ -19,7 +19,7 @@ func TestTaskMetadataOfStickyKey(t *testing.T) {
 		{"free run", state.KeyFreeing, state.KeyWarm, "", ""},
 	} {
 		run := &state.Run{Metadata: []byte(c.metadata), Sticky: &state.RunKey{ID: state.NewKeyID("t", "chat", "17"), Stage: c.stage}}
-		if got := string(taskMetadata(run, &state.TaskRun{KeyState: c.state, Fence: 5})); got != c.want {
+		if got := string(taskMetadata(state.New().View, run, &state.TaskRun{KeyState: c.state, Fence: 5})); got != c.want {
 			t.Errorf("%s: got %s, want %s", c.name, got, c.want)
 		}
 	}

@@ -980,6 +980,8 @@ type Command struct {
 	//	*Command_ReleaseStickyKey
 	//	*Command_EvictStickyKey
 	//	*Command_RenewFence
+	//	*Command_ImportStoredKeys
+	//	*Command_DeleteStoredKeys
 	//	*Command_PublishMessages
 	//	*Command_UploadPayload
 	//	*Command_ResetTopic
@@ -1589,6 +1591,24 @@ func (x *Command) GetRenewFence() *RenewFence {
 	return nil
 }
 
+func (x *Command) GetImportStoredKeys() *ImportStoredKeys {
+	if x != nil {
+		if x, ok := x.Kind.(*Command_ImportStoredKeys); ok {
+			return x.ImportStoredKeys
+		}
+	}
+	return nil
+}
+
+func (x *Command) GetDeleteStoredKeys() *DeleteStoredKeys {
+	if x != nil {
+		if x, ok := x.Kind.(*Command_DeleteStoredKeys); ok {
+			return x.DeleteStoredKeys
+		}
+	}
+	return nil
+}
+
 func (x *Command) GetPublishMessages() *PublishMessages {
 	if x != nil {
 		if x, ok := x.Kind.(*Command_PublishMessages); ok {
@@ -1873,6 +1893,14 @@ type Command_RenewFence struct {
 	RenewFence *RenewFence `protobuf:"bytes,612,opt,name=renew_fence,json=renewFence,proto3,oneof"`
 }
 
+type Command_ImportStoredKeys struct {
+	ImportStoredKeys *ImportStoredKeys `protobuf:"bytes,620,opt,name=import_stored_keys,json=importStoredKeys,proto3,oneof"`
+}
+
+type Command_DeleteStoredKeys struct {
+	DeleteStoredKeys *DeleteStoredKeys `protobuf:"bytes,621,opt,name=delete_stored_keys,json=deleteStoredKeys,proto3,oneof"`
+}
+
 type Command_PublishMessages struct {
 	PublishMessages *PublishMessages `protobuf:"bytes,700,opt,name=publish_messages,json=publishMessages,proto3,oneof"`
 }
@@ -2010,6 +2038,10 @@ func (*Command_ReleaseStickyKey) isCommand_Kind() {}
 func (*Command_EvictStickyKey) isCommand_Kind() {}
 
 func (*Command_RenewFence) isCommand_Kind() {}
+
+func (*Command_ImportStoredKeys) isCommand_Kind() {}
+
+func (*Command_DeleteStoredKeys) isCommand_Kind() {}
 
 func (*Command_PublishMessages) isCommand_Kind() {}
 
@@ -2360,7 +2392,9 @@ type TenantLimits struct {
 	// Maximum size of all topics, in bytes. Since level 7.
 	TopicBytes *int64 `protobuf:"varint,5,opt,name=topic_bytes,json=topicBytes,proto3,oneof" json:"topic_bytes,omitempty"`
 	// How long messages of topics are stored, in seconds. 0 means one day. Since level 7.
-	TopicSeconds  *int64 `protobuf:"varint,6,opt,name=topic_seconds,json=topicSeconds,proto3,oneof" json:"topic_seconds,omitempty"`
+	TopicSeconds *int64 `protobuf:"varint,6,opt,name=topic_seconds,json=topicSeconds,proto3,oneof" json:"topic_seconds,omitempty"`
+	// Maximum size of the state and the timers of all stored keys, in bytes. Since level 8.
+	StoredBytes   *int64 `protobuf:"varint,7,opt,name=stored_bytes,json=storedBytes,proto3,oneof" json:"stored_bytes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2433,6 +2467,13 @@ func (x *TenantLimits) GetTopicBytes() int64 {
 func (x *TenantLimits) GetTopicSeconds() int64 {
 	if x != nil && x.TopicSeconds != nil {
 		return *x.TopicSeconds
+	}
+	return 0
+}
+
+func (x *TenantLimits) GetStoredBytes() int64 {
+	if x != nil && x.StoredBytes != nil {
+		return *x.StoredBytes
 	}
 	return 0
 }
@@ -3023,7 +3064,9 @@ type WorkflowDefinition struct {
 	ScheduledTriggers []int64                `protobuf:"varint,15,rep,packed,name=scheduled_triggers,json=scheduledTriggers,proto3" json:"scheduled_triggers,omitempty"`
 	Kind              int32                  `protobuf:"varint,16,opt,name=kind,proto3" json:"kind,omitempty"`
 	// Sticky key that the code of the workflow declares. Since level 7.
-	StickyKey     *StickyKeyDeclaration `protobuf:"bytes,17,opt,name=sticky_key,json=stickyKey,proto3" json:"sticky_key,omitempty"`
+	StickyKey *StickyKeyDeclaration `protobuf:"bytes,17,opt,name=sticky_key,json=stickyKey,proto3" json:"sticky_key,omitempty"`
+	// Unset unless the workflow belongs to a class that has one of these options. Since level 8.
+	ClassOptions  *ClassOptions `protobuf:"bytes,18,opt,name=class_options,json=classOptions,proto3" json:"class_options,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3173,6 +3216,13 @@ func (x *WorkflowDefinition) GetKind() int32 {
 func (x *WorkflowDefinition) GetStickyKey() *StickyKeyDeclaration {
 	if x != nil {
 		return x.StickyKey
+	}
+	return nil
+}
+
+func (x *WorkflowDefinition) GetClassOptions() *ClassOptions {
+	if x != nil {
+		return x.ClassOptions
 	}
 	return nil
 }
@@ -7828,12 +7878,14 @@ func (x *ReportStarted) GetEra() int64 {
 }
 
 type ReportCompleted struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	TenantId      string                 `protobuf:"bytes,1,opt,name=tenant_id,json=tenantId,proto3" json:"tenant_id,omitempty"`
-	TaskRunId     string                 `protobuf:"bytes,2,opt,name=task_run_id,json=taskRunId,proto3" json:"task_run_id,omitempty"`
-	Attempt       int32                  `protobuf:"varint,3,opt,name=attempt,proto3" json:"attempt,omitempty"`
-	Output        []byte                 `protobuf:"bytes,4,opt,name=output,proto3" json:"output,omitempty"`
-	Era           int64                  `protobuf:"varint,5,opt,name=era,proto3" json:"era,omitempty"`
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	TenantId  string                 `protobuf:"bytes,1,opt,name=tenant_id,json=tenantId,proto3" json:"tenant_id,omitempty"`
+	TaskRunId string                 `protobuf:"bytes,2,opt,name=task_run_id,json=taskRunId,proto3" json:"task_run_id,omitempty"`
+	Attempt   int32                  `protobuf:"varint,3,opt,name=attempt,proto3" json:"attempt,omitempty"`
+	Output    []byte                 `protobuf:"bytes,4,opt,name=output,proto3" json:"output,omitempty"`
+	Era       int64                  `protobuf:"varint,5,opt,name=era,proto3" json:"era,omitempty"`
+	// Set for the calls of stored classes. Since level 8.
+	Commit        *Commit `protobuf:"bytes,6,opt,name=commit,proto3" json:"commit,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -7901,6 +7953,13 @@ func (x *ReportCompleted) GetEra() int64 {
 		return x.Era
 	}
 	return 0
+}
+
+func (x *ReportCompleted) GetCommit() *Commit {
+	if x != nil {
+		return x.Commit
+	}
+	return nil
 }
 
 type ReportFailed struct {
@@ -9557,6 +9616,163 @@ func (x *RenewFence) GetIncarnation() string {
 	return ""
 }
 
+// ImportStoredKeys stores all of its keys, or none.
+type ImportStoredKeys struct {
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	TenantId string                 `protobuf:"bytes,1,opt,name=tenant_id,json=tenantId,proto3" json:"tenant_id,omitempty"`
+	Keys     []*ImportedKey         `protobuf:"bytes,2,rep,name=keys,proto3" json:"keys,omitempty"`
+	// If false, the command is refused if one of the keys has stored data.
+	Replace bool   `protobuf:"varint,3,opt,name=replace,proto3" json:"replace,omitempty"`
+	Actor   string `protobuf:"bytes,4,opt,name=actor,proto3" json:"actor,omitempty"`
+	// Commands with the same ID share a record in the audit log. It can be empty.
+	Operation     string `protobuf:"bytes,5,opt,name=operation,proto3" json:"operation,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ImportStoredKeys) Reset() {
+	*x = ImportStoredKeys{}
+	mi := &file_limpet_v1_command_proto_msgTypes[90]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ImportStoredKeys) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ImportStoredKeys) ProtoMessage() {}
+
+func (x *ImportStoredKeys) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_command_proto_msgTypes[90]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ImportStoredKeys.ProtoReflect.Descriptor instead.
+func (*ImportStoredKeys) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{90}
+}
+
+func (x *ImportStoredKeys) GetTenantId() string {
+	if x != nil {
+		return x.TenantId
+	}
+	return ""
+}
+
+func (x *ImportStoredKeys) GetKeys() []*ImportedKey {
+	if x != nil {
+		return x.Keys
+	}
+	return nil
+}
+
+func (x *ImportStoredKeys) GetReplace() bool {
+	if x != nil {
+		return x.Replace
+	}
+	return false
+}
+
+func (x *ImportStoredKeys) GetActor() string {
+	if x != nil {
+		return x.Actor
+	}
+	return ""
+}
+
+func (x *ImportStoredKeys) GetOperation() string {
+	if x != nil {
+		return x.Operation
+	}
+	return ""
+}
+
+// DeleteStoredKeys deletes the state and the timers of keys. It skips keys without stored data.
+type DeleteStoredKeys struct {
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	TenantId string                 `protobuf:"bytes,1,opt,name=tenant_id,json=tenantId,proto3" json:"tenant_id,omitempty"`
+	Space    string                 `protobuf:"bytes,2,opt,name=space,proto3" json:"space,omitempty"`
+	Keys     []string               `protobuf:"bytes,3,rep,name=keys,proto3" json:"keys,omitempty"`
+	Actor    string                 `protobuf:"bytes,4,opt,name=actor,proto3" json:"actor,omitempty"`
+	// As in ImportStoredKeys.
+	Operation     string `protobuf:"bytes,5,opt,name=operation,proto3" json:"operation,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DeleteStoredKeys) Reset() {
+	*x = DeleteStoredKeys{}
+	mi := &file_limpet_v1_command_proto_msgTypes[91]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DeleteStoredKeys) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DeleteStoredKeys) ProtoMessage() {}
+
+func (x *DeleteStoredKeys) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_command_proto_msgTypes[91]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DeleteStoredKeys.ProtoReflect.Descriptor instead.
+func (*DeleteStoredKeys) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{91}
+}
+
+func (x *DeleteStoredKeys) GetTenantId() string {
+	if x != nil {
+		return x.TenantId
+	}
+	return ""
+}
+
+func (x *DeleteStoredKeys) GetSpace() string {
+	if x != nil {
+		return x.Space
+	}
+	return ""
+}
+
+func (x *DeleteStoredKeys) GetKeys() []string {
+	if x != nil {
+		return x.Keys
+	}
+	return nil
+}
+
+func (x *DeleteStoredKeys) GetActor() string {
+	if x != nil {
+		return x.Actor
+	}
+	return ""
+}
+
+func (x *DeleteStoredKeys) GetOperation() string {
+	if x != nil {
+		return x.Operation
+	}
+	return ""
+}
+
 // PublishMessages appends messages to a topic, and creates the topic if necessary.
 type PublishMessages struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
@@ -9574,7 +9790,7 @@ type PublishMessages struct {
 
 func (x *PublishMessages) Reset() {
 	*x = PublishMessages{}
-	mi := &file_limpet_v1_command_proto_msgTypes[90]
+	mi := &file_limpet_v1_command_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9586,7 +9802,7 @@ func (x *PublishMessages) String() string {
 func (*PublishMessages) ProtoMessage() {}
 
 func (x *PublishMessages) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[90]
+	mi := &file_limpet_v1_command_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9599,7 +9815,7 @@ func (x *PublishMessages) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PublishMessages.ProtoReflect.Descriptor instead.
 func (*PublishMessages) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{90}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *PublishMessages) GetTenantId() string {
@@ -9655,7 +9871,7 @@ type TopicMessage struct {
 
 func (x *TopicMessage) Reset() {
 	*x = TopicMessage{}
-	mi := &file_limpet_v1_command_proto_msgTypes[91]
+	mi := &file_limpet_v1_command_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9667,7 +9883,7 @@ func (x *TopicMessage) String() string {
 func (*TopicMessage) ProtoMessage() {}
 
 func (x *TopicMessage) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[91]
+	mi := &file_limpet_v1_command_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9680,7 +9896,7 @@ func (x *TopicMessage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicMessage.ProtoReflect.Descriptor instead.
 func (*TopicMessage) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{91}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *TopicMessage) GetPayload() []byte {
@@ -9714,7 +9930,7 @@ type UploadPayload struct {
 
 func (x *UploadPayload) Reset() {
 	*x = UploadPayload{}
-	mi := &file_limpet_v1_command_proto_msgTypes[92]
+	mi := &file_limpet_v1_command_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9726,7 +9942,7 @@ func (x *UploadPayload) String() string {
 func (*UploadPayload) ProtoMessage() {}
 
 func (x *UploadPayload) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[92]
+	mi := &file_limpet_v1_command_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9739,7 +9955,7 @@ func (x *UploadPayload) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UploadPayload.ProtoReflect.Descriptor instead.
 func (*UploadPayload) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{92}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *UploadPayload) GetTenantId() string {
@@ -9793,7 +10009,7 @@ type ResetTopic struct {
 
 func (x *ResetTopic) Reset() {
 	*x = ResetTopic{}
-	mi := &file_limpet_v1_command_proto_msgTypes[93]
+	mi := &file_limpet_v1_command_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9805,7 +10021,7 @@ func (x *ResetTopic) String() string {
 func (*ResetTopic) ProtoMessage() {}
 
 func (x *ResetTopic) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[93]
+	mi := &file_limpet_v1_command_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9818,7 +10034,7 @@ func (x *ResetTopic) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResetTopic.ProtoReflect.Descriptor instead.
 func (*ResetTopic) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{93}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *ResetTopic) GetTenantId() string {
@@ -9869,7 +10085,7 @@ type DeleteTopic struct {
 
 func (x *DeleteTopic) Reset() {
 	*x = DeleteTopic{}
-	mi := &file_limpet_v1_command_proto_msgTypes[94]
+	mi := &file_limpet_v1_command_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9881,7 +10097,7 @@ func (x *DeleteTopic) String() string {
 func (*DeleteTopic) ProtoMessage() {}
 
 func (x *DeleteTopic) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[94]
+	mi := &file_limpet_v1_command_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9894,7 +10110,7 @@ func (x *DeleteTopic) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTopic.ProtoReflect.Descriptor instead.
 func (*DeleteTopic) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{94}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *DeleteTopic) GetTenantId() string {
@@ -9929,12 +10145,12 @@ var File_limpet_v1_command_proto protoreflect.FileDescriptor
 
 const file_limpet_v1_command_proto_rawDesc = "" +
 	"\n" +
-	"\x17limpet/v1/command.proto\x12\tlimpet.v1\"}\n" +
+	"\x17limpet/v1/command.proto\x12\tlimpet.v1\x1a\x16limpet/v1/stored.proto\"}\n" +
 	"\x05Entry\x12\x16\n" +
 	"\x06format\x18\x01 \x01(\rR\x06format\x12\x18\n" +
 	"\ainstant\x18\x02 \x01(\x03R\ainstant\x12\x12\n" +
 	"\x04wall\x18\x03 \x01(\x03R\x04wall\x12.\n" +
-	"\bcommands\x18\x04 \x03(\v2\x12.limpet.v1.CommandR\bcommands\"\xc9 \n" +
+	"\bcommands\x18\x04 \x03(\v2\x12.limpet.v1.CommandR\bcommands\"\xe5!\n" +
 	"\aCommand\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\fR\trequestId\x12\x1a\n" +
@@ -10014,7 +10230,9 @@ const file_limpet_v1_command_proto_rawDesc = "" +
 	"\x12release_sticky_key\x18\xe2\x04 \x01(\v2\x1b.limpet.v1.ReleaseStickyKeyH\x00R\x10releaseStickyKey\x12F\n" +
 	"\x10evict_sticky_key\x18\xe3\x04 \x01(\v2\x19.limpet.v1.EvictStickyKeyH\x00R\x0eevictStickyKey\x129\n" +
 	"\vrenew_fence\x18\xe4\x04 \x01(\v2\x15.limpet.v1.RenewFenceH\x00R\n" +
-	"renewFence\x12H\n" +
+	"renewFence\x12L\n" +
+	"\x12import_stored_keys\x18\xec\x04 \x01(\v2\x1b.limpet.v1.ImportStoredKeysH\x00R\x10importStoredKeys\x12L\n" +
+	"\x12delete_stored_keys\x18\xed\x04 \x01(\v2\x1b.limpet.v1.DeleteStoredKeysH\x00R\x10deleteStoredKeys\x12H\n" +
 	"\x10publish_messages\x18\xbc\x05 \x01(\v2\x1a.limpet.v1.PublishMessagesH\x00R\x0fpublishMessages\x12B\n" +
 	"\x0eupload_payload\x18\xbd\x05 \x01(\v2\x18.limpet.v1.UploadPayloadH\x00R\ruploadPayload\x129\n" +
 	"\vreset_topic\x18\xbe\x05 \x01(\v2\x15.limpet.v1.ResetTopicH\x00R\n" +
@@ -10049,7 +10267,7 @@ const file_limpet_v1_command_proto_rawDesc = "" +
 	"\x06limits\x18\x03 \x01(\v2\x17.limpet.v1.TenantLimitsR\x06limits\x12\x16\n" +
 	"\x06create\x18\x04 \x01(\bR\x06create\x12&\n" +
 	"\x0factor_tenant_id\x18\x05 \x01(\tR\ractorTenantId\x12\x14\n" +
-	"\x05actor\x18\x06 \x01(\tR\x05actor\"\xc6\x02\n" +
+	"\x05actor\x18\x06 \x01(\tR\x05actor\"\xff\x02\n" +
 	"\fTenantLimits\x12 \n" +
 	"\tlive_runs\x18\x01 \x01(\x03H\x00R\bliveRuns\x88\x01\x01\x12\"\n" +
 	"\n" +
@@ -10059,14 +10277,16 @@ const file_limpet_v1_command_proto_rawDesc = "" +
 	"stickyKeys\x88\x01\x01\x12$\n" +
 	"\vtopic_bytes\x18\x05 \x01(\x03H\x04R\n" +
 	"topicBytes\x88\x01\x01\x12(\n" +
-	"\rtopic_seconds\x18\x06 \x01(\x03H\x05R\ftopicSeconds\x88\x01\x01B\f\n" +
+	"\rtopic_seconds\x18\x06 \x01(\x03H\x05R\ftopicSeconds\x88\x01\x01\x12&\n" +
+	"\fstored_bytes\x18\a \x01(\x03H\x06R\vstoredBytes\x88\x01\x01B\f\n" +
 	"\n" +
 	"_live_runsB\r\n" +
 	"\v_live_bytesB\v\n" +
 	"\t_new_runsB\x0e\n" +
 	"\f_sticky_keysB\x0e\n" +
 	"\f_topic_bytesB\x10\n" +
-	"\x0e_topic_seconds\"\x8a\x01\n" +
+	"\x0e_topic_secondsB\x0f\n" +
+	"\r_stored_bytes\"\x8a\x01\n" +
 	"\fDeleteTenant\x12\x1b\n" +
 	"\ttenant_id\x18\x01 \x01(\tR\btenantId\x12\x1f\n" +
 	"\vcancel_runs\x18\x02 \x01(\bR\n" +
@@ -10115,7 +10335,7 @@ const file_limpet_v1_command_proto_rawDesc = "" +
 	"version_id\x18\x03 \x01(\tR\tversionId\x12\x1e\n" +
 	"\n" +
 	"definition\x18\x04 \x01(\fR\n" +
-	"definition\"\xf8\x05\n" +
+	"definition\"\xb6\x06\n" +
 	"\x12WorkflowDefinition\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12 \n" +
 	"\vdescription\x18\x02 \x01(\tR\vdescription\x12\x18\n" +
@@ -10137,7 +10357,8 @@ const file_limpet_v1_command_proto_rawDesc = "" +
 	"\x12scheduled_triggers\x18\x0f \x03(\x03R\x11scheduledTriggers\x12\x12\n" +
 	"\x04kind\x18\x10 \x01(\x05R\x04kind\x12>\n" +
 	"\n" +
-	"sticky_key\x18\x11 \x01(\v2\x1f.limpet.v1.StickyKeyDeclarationR\tstickyKey\"L\n" +
+	"sticky_key\x18\x11 \x01(\v2\x1f.limpet.v1.StickyKeyDeclarationR\tstickyKey\x12<\n" +
+	"\rclass_options\x18\x12 \x01(\v2\x17.limpet.v1.ClassOptionsR\fclassOptions\"L\n" +
 	"\x14StickyKeyDeclaration\x12\x14\n" +
 	"\x05space\x18\x01 \x01(\tR\x05space\x12\x1e\n" +
 	"\n" +
@@ -10573,13 +10794,14 @@ const file_limpet_v1_command_proto_rawDesc = "" +
 	"\ttenant_id\x18\x01 \x01(\tR\btenantId\x12\x1e\n" +
 	"\vtask_run_id\x18\x02 \x01(\tR\ttaskRunId\x12\x18\n" +
 	"\aattempt\x18\x03 \x01(\x05R\aattempt\x12\x10\n" +
-	"\x03era\x18\x04 \x01(\x03R\x03era\"\x92\x01\n" +
+	"\x03era\x18\x04 \x01(\x03R\x03era\"\xbd\x01\n" +
 	"\x0fReportCompleted\x12\x1b\n" +
 	"\ttenant_id\x18\x01 \x01(\tR\btenantId\x12\x1e\n" +
 	"\vtask_run_id\x18\x02 \x01(\tR\ttaskRunId\x12\x18\n" +
 	"\aattempt\x18\x03 \x01(\x05R\aattempt\x12\x16\n" +
 	"\x06output\x18\x04 \x01(\fR\x06output\x12\x10\n" +
-	"\x03era\x18\x05 \x01(\x03R\x03era\"\xde\x01\n" +
+	"\x03era\x18\x05 \x01(\x03R\x03era\x12)\n" +
+	"\x06commit\x18\x06 \x01(\v2\x11.limpet.v1.CommitR\x06commit\"\xde\x01\n" +
 	"\fReportFailed\x12\x1b\n" +
 	"\ttenant_id\x18\x01 \x01(\tR\btenantId\x12\x1e\n" +
 	"\vtask_run_id\x18\x02 \x01(\tR\ttaskRunId\x12\x18\n" +
@@ -10719,7 +10941,19 @@ const file_limpet_v1_command_proto_rawDesc = "" +
 	"\vtask_run_id\x18\x02 \x01(\tR\ttaskRunId\x12\x14\n" +
 	"\x05fence\x18\x03 \x01(\x03R\x05fence\x12\x14\n" +
 	"\x05token\x18\x04 \x01(\tR\x05token\x12 \n" +
-	"\vincarnation\x18\x05 \x01(\tR\vincarnation\"\xc9\x01\n" +
+	"\vincarnation\x18\x05 \x01(\tR\vincarnation\"\xa9\x01\n" +
+	"\x10ImportStoredKeys\x12\x1b\n" +
+	"\ttenant_id\x18\x01 \x01(\tR\btenantId\x12*\n" +
+	"\x04keys\x18\x02 \x03(\v2\x16.limpet.v1.ImportedKeyR\x04keys\x12\x18\n" +
+	"\areplace\x18\x03 \x01(\bR\areplace\x12\x14\n" +
+	"\x05actor\x18\x04 \x01(\tR\x05actor\x12\x1c\n" +
+	"\toperation\x18\x05 \x01(\tR\toperation\"\x8d\x01\n" +
+	"\x10DeleteStoredKeys\x12\x1b\n" +
+	"\ttenant_id\x18\x01 \x01(\tR\btenantId\x12\x14\n" +
+	"\x05space\x18\x02 \x01(\tR\x05space\x12\x12\n" +
+	"\x04keys\x18\x03 \x03(\tR\x04keys\x12\x14\n" +
+	"\x05actor\x18\x04 \x01(\tR\x05actor\x12\x1c\n" +
+	"\toperation\x18\x05 \x01(\tR\toperation\"\xc9\x01\n" +
 	"\x0fPublishMessages\x12\x1b\n" +
 	"\ttenant_id\x18\x01 \x01(\tR\btenantId\x12\x1c\n" +
 	"\tnamespace\x18\x02 \x01(\tR\tnamespace\x12\x14\n" +
@@ -10840,7 +11074,7 @@ func file_limpet_v1_command_proto_rawDescGZIP() []byte {
 }
 
 var file_limpet_v1_command_proto_enumTypes = make([]protoimpl.EnumInfo, 15)
-var file_limpet_v1_command_proto_msgTypes = make([]protoimpl.MessageInfo, 95)
+var file_limpet_v1_command_proto_msgTypes = make([]protoimpl.MessageInfo, 97)
 var file_limpet_v1_command_proto_goTypes = []any{
 	(Strategy)(0),                // 0: limpet.v1.Strategy
 	(ConditionKind)(0),           // 1: limpet.v1.ConditionKind
@@ -10947,11 +11181,16 @@ var file_limpet_v1_command_proto_goTypes = []any{
 	(*ReleaseStickyKey)(nil),     // 102: limpet.v1.ReleaseStickyKey
 	(*EvictStickyKey)(nil),       // 103: limpet.v1.EvictStickyKey
 	(*RenewFence)(nil),           // 104: limpet.v1.RenewFence
-	(*PublishMessages)(nil),      // 105: limpet.v1.PublishMessages
-	(*TopicMessage)(nil),         // 106: limpet.v1.TopicMessage
-	(*UploadPayload)(nil),        // 107: limpet.v1.UploadPayload
-	(*ResetTopic)(nil),           // 108: limpet.v1.ResetTopic
-	(*DeleteTopic)(nil),          // 109: limpet.v1.DeleteTopic
+	(*ImportStoredKeys)(nil),     // 105: limpet.v1.ImportStoredKeys
+	(*DeleteStoredKeys)(nil),     // 106: limpet.v1.DeleteStoredKeys
+	(*PublishMessages)(nil),      // 107: limpet.v1.PublishMessages
+	(*TopicMessage)(nil),         // 108: limpet.v1.TopicMessage
+	(*UploadPayload)(nil),        // 109: limpet.v1.UploadPayload
+	(*ResetTopic)(nil),           // 110: limpet.v1.ResetTopic
+	(*DeleteTopic)(nil),          // 111: limpet.v1.DeleteTopic
+	(*ClassOptions)(nil),         // 112: limpet.v1.ClassOptions
+	(*Commit)(nil),               // 113: limpet.v1.Commit
+	(*ImportedKey)(nil),          // 114: limpet.v1.ImportedKey
 }
 var file_limpet_v1_command_proto_depIdxs = []int32{
 	16,  // 0: limpet.v1.Entry.commands:type_name -> limpet.v1.Command
@@ -11016,76 +11255,81 @@ var file_limpet_v1_command_proto_depIdxs = []int32{
 	102, // 59: limpet.v1.Command.release_sticky_key:type_name -> limpet.v1.ReleaseStickyKey
 	103, // 60: limpet.v1.Command.evict_sticky_key:type_name -> limpet.v1.EvictStickyKey
 	104, // 61: limpet.v1.Command.renew_fence:type_name -> limpet.v1.RenewFence
-	105, // 62: limpet.v1.Command.publish_messages:type_name -> limpet.v1.PublishMessages
-	107, // 63: limpet.v1.Command.upload_payload:type_name -> limpet.v1.UploadPayload
-	108, // 64: limpet.v1.Command.reset_topic:type_name -> limpet.v1.ResetTopic
-	109, // 65: limpet.v1.Command.delete_topic:type_name -> limpet.v1.DeleteTopic
-	27,  // 66: limpet.v1.Bootstrap.settings:type_name -> limpet.v1.Settings
-	21,  // 67: limpet.v1.PutTenant.limits:type_name -> limpet.v1.TenantLimits
-	27,  // 68: limpet.v1.PutSettings.settings:type_name -> limpet.v1.Settings
-	31,  // 69: limpet.v1.WorkflowDefinition.tasks:type_name -> limpet.v1.TaskDefinition
-	31,  // 70: limpet.v1.WorkflowDefinition.on_failure:type_name -> limpet.v1.TaskDefinition
-	0,   // 71: limpet.v1.WorkflowDefinition.sticky:type_name -> limpet.v1.Strategy
-	45,  // 72: limpet.v1.WorkflowDefinition.concurrency:type_name -> limpet.v1.Concurrency
-	48,  // 73: limpet.v1.WorkflowDefinition.default_filters:type_name -> limpet.v1.DefaultFilter
-	49,  // 74: limpet.v1.WorkflowDefinition.idempotency:type_name -> limpet.v1.Idempotency
-	30,  // 75: limpet.v1.WorkflowDefinition.sticky_key:type_name -> limpet.v1.StickyKeyDeclaration
-	42,  // 76: limpet.v1.TaskDefinition.slots:type_name -> limpet.v1.SlotRequest
-	44,  // 77: limpet.v1.TaskDefinition.labels:type_name -> limpet.v1.LabelWish
-	46,  // 78: limpet.v1.TaskDefinition.rate_limits:type_name -> limpet.v1.RateLimit
-	45,  // 79: limpet.v1.TaskDefinition.concurrency:type_name -> limpet.v1.Concurrency
-	47,  // 80: limpet.v1.TaskDefinition.batch:type_name -> limpet.v1.Batch
-	32,  // 81: limpet.v1.TaskDefinition.conditions:type_name -> limpet.v1.Condition
-	1,   // 82: limpet.v1.Condition.kind:type_name -> limpet.v1.ConditionKind
-	2,   // 83: limpet.v1.Condition.action:type_name -> limpet.v1.ConditionAction
-	3,   // 84: limpet.v1.SetWorkflow.on_lost:type_name -> limpet.v1.OnLost
-	4,   // 85: limpet.v1.SetWorkflow.cancelled:type_name -> limpet.v1.Cancelled
-	34,  // 86: limpet.v1.SetWorkflow.sticky_key:type_name -> limpet.v1.StickyKeySettings
-	0,   // 87: limpet.v1.StickyKeySettings.strategy:type_name -> limpet.v1.Strategy
-	5,   // 88: limpet.v1.PutWebhook.source:type_name -> limpet.v1.WebhookSource
-	41,  // 89: limpet.v1.PutWebhook.auth:type_name -> limpet.v1.WebhookAuth
-	6,   // 90: limpet.v1.WebhookAuth.type:type_name -> limpet.v1.WebhookAuthType
-	7,   // 91: limpet.v1.WebhookAuth.algorithm:type_name -> limpet.v1.WebhookAlgorithm
-	8,   // 92: limpet.v1.WebhookAuth.encoding:type_name -> limpet.v1.WebhookEncoding
-	43,  // 93: limpet.v1.LabelWish.label:type_name -> limpet.v1.Label
-	9,   // 94: limpet.v1.LabelWish.comparator:type_name -> limpet.v1.Comparator
-	42,  // 95: limpet.v1.RegisterWorker.slots:type_name -> limpet.v1.SlotRequest
-	43,  // 96: limpet.v1.RegisterWorker.labels:type_name -> limpet.v1.Label
-	53,  // 97: limpet.v1.DetachSession.why:type_name -> limpet.v1.Why
-	53,  // 98: limpet.v1.Why.of:type_name -> limpet.v1.Why
-	53,  // 99: limpet.v1.SuspectSessions.why:type_name -> limpet.v1.Why
-	10,  // 100: limpet.v1.LoseLease.cause:type_name -> limpet.v1.LeaseCause
-	53,  // 101: limpet.v1.LoseLease.why:type_name -> limpet.v1.Why
-	43,  // 102: limpet.v1.PutWorkerLabels.labels:type_name -> limpet.v1.Label
-	11,  // 103: limpet.v1.SetWorkerMode.mode:type_name -> limpet.v1.WorkerMode
-	12,  // 104: limpet.v1.SetWorkerMode.keys:type_name -> limpet.v1.DrainKeys
-	61,  // 105: limpet.v1.TriggerRuns.runs:type_name -> limpet.v1.RunSpec
-	44,  // 106: limpet.v1.RunSpec.labels:type_name -> limpet.v1.LabelWish
-	3,   // 107: limpet.v1.RunSpec.on_lost:type_name -> limpet.v1.OnLost
-	62,  // 108: limpet.v1.RunSpec.verdict:type_name -> limpet.v1.Verdict
-	63,  // 109: limpet.v1.Verdict.sticky_key:type_name -> limpet.v1.StickyKeyVerdict
-	66,  // 110: limpet.v1.ReplayTasks.past:type_name -> limpet.v1.PastRuns
-	13,  // 111: limpet.v1.ReplayTasks.if_state_gone:type_name -> limpet.v1.IfStateGone
-	3,   // 112: limpet.v1.Event.on_lost:type_name -> limpet.v1.OnLost
-	62,  // 113: limpet.v1.Event.verdicts:type_name -> limpet.v1.Verdict
-	67,  // 114: limpet.v1.PushEvents.events:type_name -> limpet.v1.Event
-	14,  // 115: limpet.v1.JudgeCondition.fault:type_name -> limpet.v1.JudgementFault
-	71,  // 116: limpet.v1.PutSchedules.schedules:type_name -> limpet.v1.ScheduleSpec
-	73,  // 117: limpet.v1.SetSchedules.changes:type_name -> limpet.v1.ScheduleChange
-	3,   // 118: limpet.v1.FireSchedule.on_lost:type_name -> limpet.v1.OnLost
-	62,  // 119: limpet.v1.FireSchedule.verdict:type_name -> limpet.v1.Verdict
-	88,  // 120: limpet.v1.PutLogs.lines:type_name -> limpet.v1.LogLine
-	90,  // 121: limpet.v1.PutChunks.chunks:type_name -> limpet.v1.Chunk
-	93,  // 122: limpet.v1.AddWait.conditions:type_name -> limpet.v1.StepCondition
-	61,  // 123: limpet.v1.AddChildren.runs:type_name -> limpet.v1.RunSpec
-	53,  // 124: limpet.v1.EvictTask.hold:type_name -> limpet.v1.Why
-	66,  // 125: limpet.v1.BranchTask.past:type_name -> limpet.v1.PastRuns
-	106, // 126: limpet.v1.PublishMessages.messages:type_name -> limpet.v1.TopicMessage
-	127, // [127:127] is the sub-list for method output_type
-	127, // [127:127] is the sub-list for method input_type
-	127, // [127:127] is the sub-list for extension type_name
-	127, // [127:127] is the sub-list for extension extendee
-	0,   // [0:127] is the sub-list for field type_name
+	105, // 62: limpet.v1.Command.import_stored_keys:type_name -> limpet.v1.ImportStoredKeys
+	106, // 63: limpet.v1.Command.delete_stored_keys:type_name -> limpet.v1.DeleteStoredKeys
+	107, // 64: limpet.v1.Command.publish_messages:type_name -> limpet.v1.PublishMessages
+	109, // 65: limpet.v1.Command.upload_payload:type_name -> limpet.v1.UploadPayload
+	110, // 66: limpet.v1.Command.reset_topic:type_name -> limpet.v1.ResetTopic
+	111, // 67: limpet.v1.Command.delete_topic:type_name -> limpet.v1.DeleteTopic
+	27,  // 68: limpet.v1.Bootstrap.settings:type_name -> limpet.v1.Settings
+	21,  // 69: limpet.v1.PutTenant.limits:type_name -> limpet.v1.TenantLimits
+	27,  // 70: limpet.v1.PutSettings.settings:type_name -> limpet.v1.Settings
+	31,  // 71: limpet.v1.WorkflowDefinition.tasks:type_name -> limpet.v1.TaskDefinition
+	31,  // 72: limpet.v1.WorkflowDefinition.on_failure:type_name -> limpet.v1.TaskDefinition
+	0,   // 73: limpet.v1.WorkflowDefinition.sticky:type_name -> limpet.v1.Strategy
+	45,  // 74: limpet.v1.WorkflowDefinition.concurrency:type_name -> limpet.v1.Concurrency
+	48,  // 75: limpet.v1.WorkflowDefinition.default_filters:type_name -> limpet.v1.DefaultFilter
+	49,  // 76: limpet.v1.WorkflowDefinition.idempotency:type_name -> limpet.v1.Idempotency
+	30,  // 77: limpet.v1.WorkflowDefinition.sticky_key:type_name -> limpet.v1.StickyKeyDeclaration
+	112, // 78: limpet.v1.WorkflowDefinition.class_options:type_name -> limpet.v1.ClassOptions
+	42,  // 79: limpet.v1.TaskDefinition.slots:type_name -> limpet.v1.SlotRequest
+	44,  // 80: limpet.v1.TaskDefinition.labels:type_name -> limpet.v1.LabelWish
+	46,  // 81: limpet.v1.TaskDefinition.rate_limits:type_name -> limpet.v1.RateLimit
+	45,  // 82: limpet.v1.TaskDefinition.concurrency:type_name -> limpet.v1.Concurrency
+	47,  // 83: limpet.v1.TaskDefinition.batch:type_name -> limpet.v1.Batch
+	32,  // 84: limpet.v1.TaskDefinition.conditions:type_name -> limpet.v1.Condition
+	1,   // 85: limpet.v1.Condition.kind:type_name -> limpet.v1.ConditionKind
+	2,   // 86: limpet.v1.Condition.action:type_name -> limpet.v1.ConditionAction
+	3,   // 87: limpet.v1.SetWorkflow.on_lost:type_name -> limpet.v1.OnLost
+	4,   // 88: limpet.v1.SetWorkflow.cancelled:type_name -> limpet.v1.Cancelled
+	34,  // 89: limpet.v1.SetWorkflow.sticky_key:type_name -> limpet.v1.StickyKeySettings
+	0,   // 90: limpet.v1.StickyKeySettings.strategy:type_name -> limpet.v1.Strategy
+	5,   // 91: limpet.v1.PutWebhook.source:type_name -> limpet.v1.WebhookSource
+	41,  // 92: limpet.v1.PutWebhook.auth:type_name -> limpet.v1.WebhookAuth
+	6,   // 93: limpet.v1.WebhookAuth.type:type_name -> limpet.v1.WebhookAuthType
+	7,   // 94: limpet.v1.WebhookAuth.algorithm:type_name -> limpet.v1.WebhookAlgorithm
+	8,   // 95: limpet.v1.WebhookAuth.encoding:type_name -> limpet.v1.WebhookEncoding
+	43,  // 96: limpet.v1.LabelWish.label:type_name -> limpet.v1.Label
+	9,   // 97: limpet.v1.LabelWish.comparator:type_name -> limpet.v1.Comparator
+	42,  // 98: limpet.v1.RegisterWorker.slots:type_name -> limpet.v1.SlotRequest
+	43,  // 99: limpet.v1.RegisterWorker.labels:type_name -> limpet.v1.Label
+	53,  // 100: limpet.v1.DetachSession.why:type_name -> limpet.v1.Why
+	53,  // 101: limpet.v1.Why.of:type_name -> limpet.v1.Why
+	53,  // 102: limpet.v1.SuspectSessions.why:type_name -> limpet.v1.Why
+	10,  // 103: limpet.v1.LoseLease.cause:type_name -> limpet.v1.LeaseCause
+	53,  // 104: limpet.v1.LoseLease.why:type_name -> limpet.v1.Why
+	43,  // 105: limpet.v1.PutWorkerLabels.labels:type_name -> limpet.v1.Label
+	11,  // 106: limpet.v1.SetWorkerMode.mode:type_name -> limpet.v1.WorkerMode
+	12,  // 107: limpet.v1.SetWorkerMode.keys:type_name -> limpet.v1.DrainKeys
+	61,  // 108: limpet.v1.TriggerRuns.runs:type_name -> limpet.v1.RunSpec
+	44,  // 109: limpet.v1.RunSpec.labels:type_name -> limpet.v1.LabelWish
+	3,   // 110: limpet.v1.RunSpec.on_lost:type_name -> limpet.v1.OnLost
+	62,  // 111: limpet.v1.RunSpec.verdict:type_name -> limpet.v1.Verdict
+	63,  // 112: limpet.v1.Verdict.sticky_key:type_name -> limpet.v1.StickyKeyVerdict
+	66,  // 113: limpet.v1.ReplayTasks.past:type_name -> limpet.v1.PastRuns
+	13,  // 114: limpet.v1.ReplayTasks.if_state_gone:type_name -> limpet.v1.IfStateGone
+	3,   // 115: limpet.v1.Event.on_lost:type_name -> limpet.v1.OnLost
+	62,  // 116: limpet.v1.Event.verdicts:type_name -> limpet.v1.Verdict
+	67,  // 117: limpet.v1.PushEvents.events:type_name -> limpet.v1.Event
+	14,  // 118: limpet.v1.JudgeCondition.fault:type_name -> limpet.v1.JudgementFault
+	71,  // 119: limpet.v1.PutSchedules.schedules:type_name -> limpet.v1.ScheduleSpec
+	73,  // 120: limpet.v1.SetSchedules.changes:type_name -> limpet.v1.ScheduleChange
+	3,   // 121: limpet.v1.FireSchedule.on_lost:type_name -> limpet.v1.OnLost
+	62,  // 122: limpet.v1.FireSchedule.verdict:type_name -> limpet.v1.Verdict
+	113, // 123: limpet.v1.ReportCompleted.commit:type_name -> limpet.v1.Commit
+	88,  // 124: limpet.v1.PutLogs.lines:type_name -> limpet.v1.LogLine
+	90,  // 125: limpet.v1.PutChunks.chunks:type_name -> limpet.v1.Chunk
+	93,  // 126: limpet.v1.AddWait.conditions:type_name -> limpet.v1.StepCondition
+	61,  // 127: limpet.v1.AddChildren.runs:type_name -> limpet.v1.RunSpec
+	53,  // 128: limpet.v1.EvictTask.hold:type_name -> limpet.v1.Why
+	66,  // 129: limpet.v1.BranchTask.past:type_name -> limpet.v1.PastRuns
+	114, // 130: limpet.v1.ImportStoredKeys.keys:type_name -> limpet.v1.ImportedKey
+	108, // 131: limpet.v1.PublishMessages.messages:type_name -> limpet.v1.TopicMessage
+	132, // [132:132] is the sub-list for method output_type
+	132, // [132:132] is the sub-list for method input_type
+	132, // [132:132] is the sub-list for extension type_name
+	132, // [132:132] is the sub-list for extension extendee
+	0,   // [0:132] is the sub-list for field type_name
 }
 
 func init() { file_limpet_v1_command_proto_init() }
@@ -11093,6 +11337,7 @@ func file_limpet_v1_command_proto_init() {
 	if File_limpet_v1_command_proto != nil {
 		return
 	}
+	file_limpet_v1_stored_proto_init()
 	file_limpet_v1_command_proto_msgTypes[1].OneofWrappers = []any{
 		(*Command_Bootstrap)(nil),
 		(*Command_PutSettings)(nil),
@@ -11155,6 +11400,8 @@ func file_limpet_v1_command_proto_init() {
 		(*Command_ReleaseStickyKey)(nil),
 		(*Command_EvictStickyKey)(nil),
 		(*Command_RenewFence)(nil),
+		(*Command_ImportStoredKeys)(nil),
+		(*Command_DeleteStoredKeys)(nil),
 		(*Command_PublishMessages)(nil),
 		(*Command_UploadPayload)(nil),
 		(*Command_ResetTopic)(nil),
@@ -11176,7 +11423,7 @@ func file_limpet_v1_command_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_limpet_v1_command_proto_rawDesc), len(file_limpet_v1_command_proto_rawDesc)),
 			NumEnums:      15,
-			NumMessages:   95,
+			NumMessages:   97,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -95,6 +95,24 @@ const (
 	MetadataPinState = "limpet.pin.state"
 	// MetadataPinFence is a number that grows whenever another process gets the key. It is missing for "away".
 	MetadataPinFence = "limpet.pin.fence"
+	// MetadataPinVersion is the version of the key's stored state, or empty if it has none. Only the calls of stored classes
+	// have this entry.
+	MetadataPinVersion = "limpet.pin.version"
+)
+
+// StoredActionSuffix follows the action of a method in a stored class; see [ClassOptions].
+const StoredActionSuffix = ":stored"
+
+// Limits of a key of a stored class. They are part of the log's meaning.
+const (
+	// MaxStoredKeyBytes limits the names and values of the fields together with the names and arguments of the timers.
+	MaxStoredKeyBytes = 1 << 20
+	MaxStoredFields   = 1000
+	MaxKeyTimers      = 16
+	// MaxStoredNameBytes limits the name of a field or a timer.
+	MaxStoredNameBytes = 256
+	// MaxStoredDays limits the delay of a timer, and the time for which a key is kept.
+	MaxStoredDays = 3650
 )
 
 // OwnSDKVersion is the SDK version with which workers of Limpet's Go SDK register.

@@ -38,6 +38,8 @@ const (
 	StreamedCall_CANCEL StreamedCall_Kind = 4
 	// Member.PutText.
 	StreamedCall_TEXT StreamedCall_Kind = 5
+	// Member.CommitCall. Every node of a cluster with stored classes knows this kind.
+	StreamedCall_COMMIT StreamedCall_Kind = 6
 )
 
 // Enum value maps for StreamedCall_Kind.
@@ -49,6 +51,7 @@ var (
 		3: "REPORT",
 		4: "CANCEL",
 		5: "TEXT",
+		6: "COMMIT",
 	}
 	StreamedCall_Kind_value = map[string]int32{
 		"KIND_UNSPECIFIED": 0,
@@ -57,6 +60,7 @@ var (
 		"REPORT":           3,
 		"CANCEL":           4,
 		"TEXT":             5,
+		"COMMIT":           6,
 	}
 )
 
@@ -1630,7 +1634,8 @@ type GetCallResponse struct {
 	Key string `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`
 	// QUEUED, RUNNING, COMPLETED, FAILED or CANCELLED.
 	Status string `protobuf:"bytes,3,opt,name=status,proto3" json:"status,omitempty"`
-	// For a run that has failed or was cancelled: the code for programs, and the message without a stack trace.
+	// For a run that has failed or was cancelled, or whose result was not recorded: the code for programs, and the message
+	// without a stack trace.
 	Code          string `protobuf:"bytes,4,opt,name=code,proto3" json:"code,omitempty"`
 	Error         string `protobuf:"bytes,5,opt,name=error,proto3" json:"error,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -2066,11 +2071,550 @@ func (x *Circle) GetKeys() []string {
 	return nil
 }
 
+type PutClassWorkflowRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The encoded request of v1.AdminService.PutWorkflow.
+	Workflow      []byte        `protobuf:"bytes,1,opt,name=workflow,proto3" json:"workflow,omitempty"`
+	Options       *ClassOptions `protobuf:"bytes,2,opt,name=options,proto3" json:"options,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PutClassWorkflowRequest) Reset() {
+	*x = PutClassWorkflowRequest{}
+	mi := &file_limpet_v1_member_proto_msgTypes[32]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PutClassWorkflowRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PutClassWorkflowRequest) ProtoMessage() {}
+
+func (x *PutClassWorkflowRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_member_proto_msgTypes[32]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PutClassWorkflowRequest.ProtoReflect.Descriptor instead.
+func (*PutClassWorkflowRequest) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{32}
+}
+
+func (x *PutClassWorkflowRequest) GetWorkflow() []byte {
+	if x != nil {
+		return x.Workflow
+	}
+	return nil
+}
+
+func (x *PutClassWorkflowRequest) GetOptions() *ClassOptions {
+	if x != nil {
+		return x.Options
+	}
+	return nil
+}
+
+type PutClassWorkflowResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PutClassWorkflowResponse) Reset() {
+	*x = PutClassWorkflowResponse{}
+	mi := &file_limpet_v1_member_proto_msgTypes[33]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PutClassWorkflowResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PutClassWorkflowResponse) ProtoMessage() {}
+
+func (x *PutClassWorkflowResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_member_proto_msgTypes[33]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PutClassWorkflowResponse.ProtoReflect.Descriptor instead.
+func (*PutClassWorkflowResponse) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{33}
+}
+
+type CommitCallRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// These fields are task_run_external_id, retry_count and job_run_id of the assignment.
+	TaskRunId string `protobuf:"bytes,1,opt,name=task_run_id,json=taskRunId,proto3" json:"task_run_id,omitempty"`
+	Attempt   int32  `protobuf:"varint,2,opt,name=attempt,proto3" json:"attempt,omitempty"`
+	Proof     string `protobuf:"bytes,3,opt,name=proof,proto3" json:"proof,omitempty"`
+	// The output of the task, as JSON.
+	Output        string  `protobuf:"bytes,4,opt,name=output,proto3" json:"output,omitempty"`
+	Commit        *Commit `protobuf:"bytes,5,opt,name=commit,proto3" json:"commit,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CommitCallRequest) Reset() {
+	*x = CommitCallRequest{}
+	mi := &file_limpet_v1_member_proto_msgTypes[34]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CommitCallRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CommitCallRequest) ProtoMessage() {}
+
+func (x *CommitCallRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_member_proto_msgTypes[34]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CommitCallRequest.ProtoReflect.Descriptor instead.
+func (*CommitCallRequest) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{34}
+}
+
+func (x *CommitCallRequest) GetTaskRunId() string {
+	if x != nil {
+		return x.TaskRunId
+	}
+	return ""
+}
+
+func (x *CommitCallRequest) GetAttempt() int32 {
+	if x != nil {
+		return x.Attempt
+	}
+	return 0
+}
+
+func (x *CommitCallRequest) GetProof() string {
+	if x != nil {
+		return x.Proof
+	}
+	return ""
+}
+
+func (x *CommitCallRequest) GetOutput() string {
+	if x != nil {
+		return x.Output
+	}
+	return ""
+}
+
+func (x *CommitCallRequest) GetCommit() *Commit {
+	if x != nil {
+		return x.Commit
+	}
+	return nil
+}
+
+type CommitCallResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CommitCallResponse) Reset() {
+	*x = CommitCallResponse{}
+	mi := &file_limpet_v1_member_proto_msgTypes[35]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CommitCallResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CommitCallResponse) ProtoMessage() {}
+
+func (x *CommitCallResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_member_proto_msgTypes[35]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CommitCallResponse.ProtoReflect.Descriptor instead.
+func (*CommitCallResponse) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{35}
+}
+
+type LoadStateRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	WorkerId      string                 `protobuf:"bytes,1,opt,name=worker_id,json=workerId,proto3" json:"worker_id,omitempty"`
+	TaskRunId     string                 `protobuf:"bytes,2,opt,name=task_run_id,json=taskRunId,proto3" json:"task_run_id,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LoadStateRequest) Reset() {
+	*x = LoadStateRequest{}
+	mi := &file_limpet_v1_member_proto_msgTypes[36]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LoadStateRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LoadStateRequest) ProtoMessage() {}
+
+func (x *LoadStateRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_member_proto_msgTypes[36]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LoadStateRequest.ProtoReflect.Descriptor instead.
+func (*LoadStateRequest) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{36}
+}
+
+func (x *LoadStateRequest) GetWorkerId() string {
+	if x != nil {
+		return x.WorkerId
+	}
+	return ""
+}
+
+func (x *LoadStateRequest) GetTaskRunId() string {
+	if x != nil {
+		return x.TaskRunId
+	}
+	return ""
+}
+
+type LoadStateResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Both are empty if the key has no state.
+	Version       string        `protobuf:"bytes,1,opt,name=version,proto3" json:"version,omitempty"`
+	Fields        []*StateField `protobuf:"bytes,2,rep,name=fields,proto3" json:"fields,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LoadStateResponse) Reset() {
+	*x = LoadStateResponse{}
+	mi := &file_limpet_v1_member_proto_msgTypes[37]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LoadStateResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LoadStateResponse) ProtoMessage() {}
+
+func (x *LoadStateResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_member_proto_msgTypes[37]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LoadStateResponse.ProtoReflect.Descriptor instead.
+func (*LoadStateResponse) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{37}
+}
+
+func (x *LoadStateResponse) GetVersion() string {
+	if x != nil {
+		return x.Version
+	}
+	return ""
+}
+
+func (x *LoadStateResponse) GetFields() []*StateField {
+	if x != nil {
+		return x.Fields
+	}
+	return nil
+}
+
+type GetStateRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The name of the class, with its namespace.
+	Space         string `protobuf:"bytes,1,opt,name=space,proto3" json:"space,omitempty"`
+	Key           string `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetStateRequest) Reset() {
+	*x = GetStateRequest{}
+	mi := &file_limpet_v1_member_proto_msgTypes[38]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetStateRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetStateRequest) ProtoMessage() {}
+
+func (x *GetStateRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_member_proto_msgTypes[38]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetStateRequest.ProtoReflect.Descriptor instead.
+func (*GetStateRequest) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{38}
+}
+
+func (x *GetStateRequest) GetSpace() string {
+	if x != nil {
+		return x.Space
+	}
+	return ""
+}
+
+func (x *GetStateRequest) GetKey() string {
+	if x != nil {
+		return x.Key
+	}
+	return ""
+}
+
+type GetStateResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Unset if the key has no stored data.
+	Stored        *StoredKeyInfo `protobuf:"bytes,1,opt,name=stored,proto3" json:"stored,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetStateResponse) Reset() {
+	*x = GetStateResponse{}
+	mi := &file_limpet_v1_member_proto_msgTypes[39]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetStateResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetStateResponse) ProtoMessage() {}
+
+func (x *GetStateResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_member_proto_msgTypes[39]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetStateResponse.ProtoReflect.Descriptor instead.
+func (*GetStateResponse) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{39}
+}
+
+func (x *GetStateResponse) GetStored() *StoredKeyInfo {
+	if x != nil {
+		return x.Stored
+	}
+	return nil
+}
+
+type ListStatesRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Space string                 `protobuf:"bytes,1,opt,name=space,proto3" json:"space,omitempty"`
+	// Only keys that begin with this text.
+	Prefix string `protobuf:"bytes,2,opt,name=prefix,proto3" json:"prefix,omitempty"`
+	// Only keys after this one: the field next of the previous page.
+	After string `protobuf:"bytes,3,opt,name=after,proto3" json:"after,omitempty"`
+	// Up to 1,000; 0 means 100. A page also ends after about 2 MiB.
+	Limit int32 `protobuf:"varint,4,opt,name=limit,proto3" json:"limit,omitempty"`
+	// True to include the fields, and the arguments of timers.
+	WithValues    bool `protobuf:"varint,5,opt,name=with_values,json=withValues,proto3" json:"with_values,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListStatesRequest) Reset() {
+	*x = ListStatesRequest{}
+	mi := &file_limpet_v1_member_proto_msgTypes[40]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListStatesRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListStatesRequest) ProtoMessage() {}
+
+func (x *ListStatesRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_member_proto_msgTypes[40]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListStatesRequest.ProtoReflect.Descriptor instead.
+func (*ListStatesRequest) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{40}
+}
+
+func (x *ListStatesRequest) GetSpace() string {
+	if x != nil {
+		return x.Space
+	}
+	return ""
+}
+
+func (x *ListStatesRequest) GetPrefix() string {
+	if x != nil {
+		return x.Prefix
+	}
+	return ""
+}
+
+func (x *ListStatesRequest) GetAfter() string {
+	if x != nil {
+		return x.After
+	}
+	return ""
+}
+
+func (x *ListStatesRequest) GetLimit() int32 {
+	if x != nil {
+		return x.Limit
+	}
+	return 0
+}
+
+func (x *ListStatesRequest) GetWithValues() bool {
+	if x != nil {
+		return x.WithValues
+	}
+	return false
+}
+
+type ListStatesResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Keys  []*StoredKeyInfo       `protobuf:"bytes,1,rep,name=keys,proto3" json:"keys,omitempty"`
+	// Empty on the last page.
+	Next          string `protobuf:"bytes,2,opt,name=next,proto3" json:"next,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListStatesResponse) Reset() {
+	*x = ListStatesResponse{}
+	mi := &file_limpet_v1_member_proto_msgTypes[41]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListStatesResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListStatesResponse) ProtoMessage() {}
+
+func (x *ListStatesResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_member_proto_msgTypes[41]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListStatesResponse.ProtoReflect.Descriptor instead.
+func (*ListStatesResponse) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{41}
+}
+
+func (x *ListStatesResponse) GetKeys() []*StoredKeyInfo {
+	if x != nil {
+		return x.Keys
+	}
+	return nil
+}
+
+func (x *ListStatesResponse) GetNext() string {
+	if x != nil {
+		return x.Next
+	}
+	return ""
+}
+
 var File_limpet_v1_member_proto protoreflect.FileDescriptor
 
 const file_limpet_v1_member_proto_rawDesc = "" +
 	"\n" +
-	"\x16limpet/v1/member.proto\x12\tlimpet.v1\x1a\x17limpet/v1/command.proto\"\x11\n" +
+	"\x16limpet/v1/member.proto\x12\tlimpet.v1\x1a\x17limpet/v1/command.proto\x1a\x16limpet/v1/stored.proto\"\x11\n" +
 	"\x0fGetNodesRequest\"\x8a\x02\n" +
 	"\x10GetNodesResponse\x12\x1d\n" +
 	"\n" +
@@ -2157,14 +2701,14 @@ const file_limpet_v1_member_proto_rawDesc = "" +
 	"\rlease_seconds\x18\x06 \x01(\x01R\fleaseSeconds\x12\x12\n" +
 	"\x04node\x18\a \x01(\tR\x04node\"C\n" +
 	"\x12StreamCallsRequest\x12-\n" +
-	"\x05calls\x18\x01 \x03(\v2\x17.limpet.v1.StreamedCallR\x05calls\"\x8e\x02\n" +
+	"\x05calls\x18\x01 \x03(\v2\x17.limpet.v1.StreamedCallR\x05calls\"\x9a\x02\n" +
 	"\fStreamedCall\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x120\n" +
 	"\x04kind\x18\x02 \x01(\x0e2\x1c.limpet.v1.StreamedCall.KindR\x04kind\x12\x18\n" +
 	"\arequest\x18\x03 \x01(\fR\arequest\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x04 \x01(\tR\trequestId\x12 \n" +
-	"\vincarnation\x18\x05 \x01(\tR\vincarnation\"a\n" +
+	"\vincarnation\x18\x05 \x01(\tR\vincarnation\"m\n" +
 	"\x04Kind\x12\x14\n" +
 	"\x10KIND_UNSPECIFIED\x10\x00\x12\v\n" +
 	"\aTRIGGER\x10\x01\x12\x14\n" +
@@ -2173,7 +2717,9 @@ const file_limpet_v1_member_proto_rawDesc = "" +
 	"\x06REPORT\x10\x03\x12\n" +
 	"\n" +
 	"\x06CANCEL\x10\x04\x12\b\n" +
-	"\x04TEXT\x10\x05\"\x8a\x01\n" +
+	"\x04TEXT\x10\x05\x12\n" +
+	"\n" +
+	"\x06COMMIT\x10\x06\"\x8a\x01\n" +
 	"\x13StreamCallsResponse\x123\n" +
 	"\aanswers\x18\x01 \x03(\v2\x19.limpet.v1.StreamedAnswerR\aanswers\x12\x1b\n" +
 	"\tis_leader\x18\x02 \x01(\bR\bisLeader\x12!\n" +
@@ -2216,7 +2762,40 @@ const file_limpet_v1_member_proto_rawDesc = "" +
 	"\acircles\x18\x01 \x03(\v2\x11.limpet.v1.CircleR\acircles\"E\n" +
 	"\x06Circle\x12'\n" +
 	"\x04wait\x18\x01 \x01(\v2\x13.limpet.v1.CallWaitR\x04wait\x12\x12\n" +
-	"\x04keys\x18\x02 \x03(\tR\x04keys2\x82\a\n" +
+	"\x04keys\x18\x02 \x03(\tR\x04keys\"h\n" +
+	"\x17PutClassWorkflowRequest\x12\x1a\n" +
+	"\bworkflow\x18\x01 \x01(\fR\bworkflow\x121\n" +
+	"\aoptions\x18\x02 \x01(\v2\x17.limpet.v1.ClassOptionsR\aoptions\"\x1a\n" +
+	"\x18PutClassWorkflowResponse\"\xa6\x01\n" +
+	"\x11CommitCallRequest\x12\x1e\n" +
+	"\vtask_run_id\x18\x01 \x01(\tR\ttaskRunId\x12\x18\n" +
+	"\aattempt\x18\x02 \x01(\x05R\aattempt\x12\x14\n" +
+	"\x05proof\x18\x03 \x01(\tR\x05proof\x12\x16\n" +
+	"\x06output\x18\x04 \x01(\tR\x06output\x12)\n" +
+	"\x06commit\x18\x05 \x01(\v2\x11.limpet.v1.CommitR\x06commit\"\x14\n" +
+	"\x12CommitCallResponse\"O\n" +
+	"\x10LoadStateRequest\x12\x1b\n" +
+	"\tworker_id\x18\x01 \x01(\tR\bworkerId\x12\x1e\n" +
+	"\vtask_run_id\x18\x02 \x01(\tR\ttaskRunId\"\\\n" +
+	"\x11LoadStateResponse\x12\x18\n" +
+	"\aversion\x18\x01 \x01(\tR\aversion\x12-\n" +
+	"\x06fields\x18\x02 \x03(\v2\x15.limpet.v1.StateFieldR\x06fields\"9\n" +
+	"\x0fGetStateRequest\x12\x14\n" +
+	"\x05space\x18\x01 \x01(\tR\x05space\x12\x10\n" +
+	"\x03key\x18\x02 \x01(\tR\x03key\"D\n" +
+	"\x10GetStateResponse\x120\n" +
+	"\x06stored\x18\x01 \x01(\v2\x18.limpet.v1.StoredKeyInfoR\x06stored\"\x8e\x01\n" +
+	"\x11ListStatesRequest\x12\x14\n" +
+	"\x05space\x18\x01 \x01(\tR\x05space\x12\x16\n" +
+	"\x06prefix\x18\x02 \x01(\tR\x06prefix\x12\x14\n" +
+	"\x05after\x18\x03 \x01(\tR\x05after\x12\x14\n" +
+	"\x05limit\x18\x04 \x01(\x05R\x05limit\x12\x1f\n" +
+	"\vwith_values\x18\x05 \x01(\bR\n" +
+	"withValues\"V\n" +
+	"\x12ListStatesResponse\x12,\n" +
+	"\x04keys\x18\x01 \x03(\v2\x18.limpet.v1.StoredKeyInfoR\x04keys\x12\x12\n" +
+	"\x04next\x18\x02 \x01(\tR\x04next2\x82\n" +
+	"\n" +
 	"\x06Member\x12C\n" +
 	"\bGetNodes\x12\x1a.limpet.v1.GetNodesRequest\x1a\x1b.limpet.v1.GetNodesResponse\x12I\n" +
 	"\n" +
@@ -2231,7 +2810,14 @@ const file_limpet_v1_member_proto_rawDesc = "" +
 	"\tStartCall\x12\x1b.limpet.v1.StartCallRequest\x1a\x1c.limpet.v1.StartCallResponse\x12@\n" +
 	"\aGetCall\x12\x19.limpet.v1.GetCallRequest\x1a\x1a.limpet.v1.GetCallResponse\x12@\n" +
 	"\aPutText\x12\x19.limpet.v1.PutTextRequest\x1a\x1a.limpet.v1.PutTextResponse\x12L\n" +
-	"\vReportWaits\x12\x1d.limpet.v1.ReportWaitsRequest\x1a\x1e.limpet.v1.ReportWaitsResponseB5Z3github.com/limpet-dev/limpet/api/limpet/v1;limpetv1b\x06proto3"
+	"\vReportWaits\x12\x1d.limpet.v1.ReportWaitsRequest\x1a\x1e.limpet.v1.ReportWaitsResponse\x12[\n" +
+	"\x10PutClassWorkflow\x12\".limpet.v1.PutClassWorkflowRequest\x1a#.limpet.v1.PutClassWorkflowResponse\x12I\n" +
+	"\n" +
+	"CommitCall\x12\x1c.limpet.v1.CommitCallRequest\x1a\x1d.limpet.v1.CommitCallResponse\x12F\n" +
+	"\tLoadState\x12\x1b.limpet.v1.LoadStateRequest\x1a\x1c.limpet.v1.LoadStateResponse\x12C\n" +
+	"\bGetState\x12\x1a.limpet.v1.GetStateRequest\x1a\x1b.limpet.v1.GetStateResponse\x12I\n" +
+	"\n" +
+	"ListStates\x12\x1c.limpet.v1.ListStatesRequest\x1a\x1d.limpet.v1.ListStatesResponseB5Z3github.com/limpet-dev/limpet/api/limpet/v1;limpetv1b\x06proto3"
 
 var (
 	file_limpet_v1_member_proto_rawDescOnce sync.Once
@@ -2246,50 +2832,64 @@ func file_limpet_v1_member_proto_rawDescGZIP() []byte {
 }
 
 var file_limpet_v1_member_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_limpet_v1_member_proto_msgTypes = make([]protoimpl.MessageInfo, 32)
+var file_limpet_v1_member_proto_msgTypes = make([]protoimpl.MessageInfo, 42)
 var file_limpet_v1_member_proto_goTypes = []any{
-	(StreamedCall_Kind)(0),        // 0: limpet.v1.StreamedCall.Kind
-	(*GetNodesRequest)(nil),       // 1: limpet.v1.GetNodesRequest
-	(*GetNodesResponse)(nil),      // 2: limpet.v1.GetNodesResponse
-	(*MemberNode)(nil),            // 3: limpet.v1.MemberNode
-	(*ReportExitRequest)(nil),     // 4: limpet.v1.ReportExitRequest
-	(*ReportExitResponse)(nil),    // 5: limpet.v1.ReportExitResponse
-	(*DrainWorkerRequest)(nil),    // 6: limpet.v1.DrainWorkerRequest
-	(*DrainWorkerResponse)(nil),   // 7: limpet.v1.DrainWorkerResponse
-	(*DrainInfo)(nil),             // 8: limpet.v1.DrainInfo
-	(*DrainKey)(nil),              // 9: limpet.v1.DrainKey
-	(*DrainBlocker)(nil),          // 10: limpet.v1.DrainBlocker
-	(*FencedKey)(nil),             // 11: limpet.v1.FencedKey
-	(*FindStaleKeysRequest)(nil),  // 12: limpet.v1.FindStaleKeysRequest
-	(*FindStaleKeysResponse)(nil), // 13: limpet.v1.FindStaleKeysResponse
-	(*RenewFenceRequest)(nil),     // 14: limpet.v1.RenewFenceRequest
-	(*RenewFenceResponse)(nil),    // 15: limpet.v1.RenewFenceResponse
-	(*GetPlaceRequest)(nil),       // 16: limpet.v1.GetPlaceRequest
-	(*GetPlaceResponse)(nil),      // 17: limpet.v1.GetPlaceResponse
-	(*StreamCallsRequest)(nil),    // 18: limpet.v1.StreamCallsRequest
-	(*StreamedCall)(nil),          // 19: limpet.v1.StreamedCall
-	(*StreamCallsResponse)(nil),   // 20: limpet.v1.StreamCallsResponse
-	(*StreamedAnswer)(nil),        // 21: limpet.v1.StreamedAnswer
-	(*StartCallRequest)(nil),      // 22: limpet.v1.StartCallRequest
-	(*StartCallResponse)(nil),     // 23: limpet.v1.StartCallResponse
-	(*GetCallRequest)(nil),        // 24: limpet.v1.GetCallRequest
-	(*GetCallResponse)(nil),       // 25: limpet.v1.GetCallResponse
-	(*PutTextRequest)(nil),        // 26: limpet.v1.PutTextRequest
-	(*TextChunk)(nil),             // 27: limpet.v1.TextChunk
-	(*PutTextResponse)(nil),       // 28: limpet.v1.PutTextResponse
-	(*ReportWaitsRequest)(nil),    // 29: limpet.v1.ReportWaitsRequest
-	(*CallWait)(nil),              // 30: limpet.v1.CallWait
-	(*ReportWaitsResponse)(nil),   // 31: limpet.v1.ReportWaitsResponse
-	(*Circle)(nil),                // 32: limpet.v1.Circle
-	(DrainKeys)(0),                // 33: limpet.v1.DrainKeys
+	(StreamedCall_Kind)(0),           // 0: limpet.v1.StreamedCall.Kind
+	(*GetNodesRequest)(nil),          // 1: limpet.v1.GetNodesRequest
+	(*GetNodesResponse)(nil),         // 2: limpet.v1.GetNodesResponse
+	(*MemberNode)(nil),               // 3: limpet.v1.MemberNode
+	(*ReportExitRequest)(nil),        // 4: limpet.v1.ReportExitRequest
+	(*ReportExitResponse)(nil),       // 5: limpet.v1.ReportExitResponse
+	(*DrainWorkerRequest)(nil),       // 6: limpet.v1.DrainWorkerRequest
+	(*DrainWorkerResponse)(nil),      // 7: limpet.v1.DrainWorkerResponse
+	(*DrainInfo)(nil),                // 8: limpet.v1.DrainInfo
+	(*DrainKey)(nil),                 // 9: limpet.v1.DrainKey
+	(*DrainBlocker)(nil),             // 10: limpet.v1.DrainBlocker
+	(*FencedKey)(nil),                // 11: limpet.v1.FencedKey
+	(*FindStaleKeysRequest)(nil),     // 12: limpet.v1.FindStaleKeysRequest
+	(*FindStaleKeysResponse)(nil),    // 13: limpet.v1.FindStaleKeysResponse
+	(*RenewFenceRequest)(nil),        // 14: limpet.v1.RenewFenceRequest
+	(*RenewFenceResponse)(nil),       // 15: limpet.v1.RenewFenceResponse
+	(*GetPlaceRequest)(nil),          // 16: limpet.v1.GetPlaceRequest
+	(*GetPlaceResponse)(nil),         // 17: limpet.v1.GetPlaceResponse
+	(*StreamCallsRequest)(nil),       // 18: limpet.v1.StreamCallsRequest
+	(*StreamedCall)(nil),             // 19: limpet.v1.StreamedCall
+	(*StreamCallsResponse)(nil),      // 20: limpet.v1.StreamCallsResponse
+	(*StreamedAnswer)(nil),           // 21: limpet.v1.StreamedAnswer
+	(*StartCallRequest)(nil),         // 22: limpet.v1.StartCallRequest
+	(*StartCallResponse)(nil),        // 23: limpet.v1.StartCallResponse
+	(*GetCallRequest)(nil),           // 24: limpet.v1.GetCallRequest
+	(*GetCallResponse)(nil),          // 25: limpet.v1.GetCallResponse
+	(*PutTextRequest)(nil),           // 26: limpet.v1.PutTextRequest
+	(*TextChunk)(nil),                // 27: limpet.v1.TextChunk
+	(*PutTextResponse)(nil),          // 28: limpet.v1.PutTextResponse
+	(*ReportWaitsRequest)(nil),       // 29: limpet.v1.ReportWaitsRequest
+	(*CallWait)(nil),                 // 30: limpet.v1.CallWait
+	(*ReportWaitsResponse)(nil),      // 31: limpet.v1.ReportWaitsResponse
+	(*Circle)(nil),                   // 32: limpet.v1.Circle
+	(*PutClassWorkflowRequest)(nil),  // 33: limpet.v1.PutClassWorkflowRequest
+	(*PutClassWorkflowResponse)(nil), // 34: limpet.v1.PutClassWorkflowResponse
+	(*CommitCallRequest)(nil),        // 35: limpet.v1.CommitCallRequest
+	(*CommitCallResponse)(nil),       // 36: limpet.v1.CommitCallResponse
+	(*LoadStateRequest)(nil),         // 37: limpet.v1.LoadStateRequest
+	(*LoadStateResponse)(nil),        // 38: limpet.v1.LoadStateResponse
+	(*GetStateRequest)(nil),          // 39: limpet.v1.GetStateRequest
+	(*GetStateResponse)(nil),         // 40: limpet.v1.GetStateResponse
+	(*ListStatesRequest)(nil),        // 41: limpet.v1.ListStatesRequest
+	(*ListStatesResponse)(nil),       // 42: limpet.v1.ListStatesResponse
+	(DrainKeys)(0),                   // 43: limpet.v1.DrainKeys
+	(*ClassOptions)(nil),             // 44: limpet.v1.ClassOptions
+	(*Commit)(nil),                   // 45: limpet.v1.Commit
+	(*StateField)(nil),               // 46: limpet.v1.StateField
+	(*StoredKeyInfo)(nil),            // 47: limpet.v1.StoredKeyInfo
 }
 var file_limpet_v1_member_proto_depIdxs = []int32{
 	3,  // 0: limpet.v1.GetNodesResponse.nodes:type_name -> limpet.v1.MemberNode
-	33, // 1: limpet.v1.DrainWorkerRequest.keys:type_name -> limpet.v1.DrainKeys
+	43, // 1: limpet.v1.DrainWorkerRequest.keys:type_name -> limpet.v1.DrainKeys
 	8,  // 2: limpet.v1.DrainWorkerResponse.drain:type_name -> limpet.v1.DrainInfo
 	10, // 3: limpet.v1.DrainInfo.blockers:type_name -> limpet.v1.DrainBlocker
 	9,  // 4: limpet.v1.DrainInfo.key_blockers:type_name -> limpet.v1.DrainKey
-	33, // 5: limpet.v1.DrainInfo.key_mode:type_name -> limpet.v1.DrainKeys
+	43, // 5: limpet.v1.DrainInfo.key_mode:type_name -> limpet.v1.DrainKeys
 	11, // 6: limpet.v1.FindStaleKeysRequest.keys:type_name -> limpet.v1.FencedKey
 	11, // 7: limpet.v1.FindStaleKeysResponse.keys:type_name -> limpet.v1.FencedKey
 	19, // 8: limpet.v1.StreamCallsRequest.calls:type_name -> limpet.v1.StreamedCall
@@ -2299,35 +2899,50 @@ var file_limpet_v1_member_proto_depIdxs = []int32{
 	30, // 12: limpet.v1.ReportWaitsRequest.waits:type_name -> limpet.v1.CallWait
 	32, // 13: limpet.v1.ReportWaitsResponse.circles:type_name -> limpet.v1.Circle
 	30, // 14: limpet.v1.Circle.wait:type_name -> limpet.v1.CallWait
-	1,  // 15: limpet.v1.Member.GetNodes:input_type -> limpet.v1.GetNodesRequest
-	4,  // 16: limpet.v1.Member.ReportExit:input_type -> limpet.v1.ReportExitRequest
-	6,  // 17: limpet.v1.Member.DrainWorker:input_type -> limpet.v1.DrainWorkerRequest
-	12, // 18: limpet.v1.Member.FindStaleKeys:input_type -> limpet.v1.FindStaleKeysRequest
-	14, // 19: limpet.v1.Member.RenewFence:input_type -> limpet.v1.RenewFenceRequest
-	16, // 20: limpet.v1.Member.GetPlace:input_type -> limpet.v1.GetPlaceRequest
-	18, // 21: limpet.v1.Member.StreamCalls:input_type -> limpet.v1.StreamCallsRequest
-	1,  // 22: limpet.v1.Member.DescribeCluster:input_type -> limpet.v1.GetNodesRequest
-	22, // 23: limpet.v1.Member.StartCall:input_type -> limpet.v1.StartCallRequest
-	24, // 24: limpet.v1.Member.GetCall:input_type -> limpet.v1.GetCallRequest
-	26, // 25: limpet.v1.Member.PutText:input_type -> limpet.v1.PutTextRequest
-	29, // 26: limpet.v1.Member.ReportWaits:input_type -> limpet.v1.ReportWaitsRequest
-	2,  // 27: limpet.v1.Member.GetNodes:output_type -> limpet.v1.GetNodesResponse
-	5,  // 28: limpet.v1.Member.ReportExit:output_type -> limpet.v1.ReportExitResponse
-	7,  // 29: limpet.v1.Member.DrainWorker:output_type -> limpet.v1.DrainWorkerResponse
-	13, // 30: limpet.v1.Member.FindStaleKeys:output_type -> limpet.v1.FindStaleKeysResponse
-	15, // 31: limpet.v1.Member.RenewFence:output_type -> limpet.v1.RenewFenceResponse
-	17, // 32: limpet.v1.Member.GetPlace:output_type -> limpet.v1.GetPlaceResponse
-	20, // 33: limpet.v1.Member.StreamCalls:output_type -> limpet.v1.StreamCallsResponse
-	2,  // 34: limpet.v1.Member.DescribeCluster:output_type -> limpet.v1.GetNodesResponse
-	23, // 35: limpet.v1.Member.StartCall:output_type -> limpet.v1.StartCallResponse
-	25, // 36: limpet.v1.Member.GetCall:output_type -> limpet.v1.GetCallResponse
-	28, // 37: limpet.v1.Member.PutText:output_type -> limpet.v1.PutTextResponse
-	31, // 38: limpet.v1.Member.ReportWaits:output_type -> limpet.v1.ReportWaitsResponse
-	27, // [27:39] is the sub-list for method output_type
-	15, // [15:27] is the sub-list for method input_type
-	15, // [15:15] is the sub-list for extension type_name
-	15, // [15:15] is the sub-list for extension extendee
-	0,  // [0:15] is the sub-list for field type_name
+	44, // 15: limpet.v1.PutClassWorkflowRequest.options:type_name -> limpet.v1.ClassOptions
+	45, // 16: limpet.v1.CommitCallRequest.commit:type_name -> limpet.v1.Commit
+	46, // 17: limpet.v1.LoadStateResponse.fields:type_name -> limpet.v1.StateField
+	47, // 18: limpet.v1.GetStateResponse.stored:type_name -> limpet.v1.StoredKeyInfo
+	47, // 19: limpet.v1.ListStatesResponse.keys:type_name -> limpet.v1.StoredKeyInfo
+	1,  // 20: limpet.v1.Member.GetNodes:input_type -> limpet.v1.GetNodesRequest
+	4,  // 21: limpet.v1.Member.ReportExit:input_type -> limpet.v1.ReportExitRequest
+	6,  // 22: limpet.v1.Member.DrainWorker:input_type -> limpet.v1.DrainWorkerRequest
+	12, // 23: limpet.v1.Member.FindStaleKeys:input_type -> limpet.v1.FindStaleKeysRequest
+	14, // 24: limpet.v1.Member.RenewFence:input_type -> limpet.v1.RenewFenceRequest
+	16, // 25: limpet.v1.Member.GetPlace:input_type -> limpet.v1.GetPlaceRequest
+	18, // 26: limpet.v1.Member.StreamCalls:input_type -> limpet.v1.StreamCallsRequest
+	1,  // 27: limpet.v1.Member.DescribeCluster:input_type -> limpet.v1.GetNodesRequest
+	22, // 28: limpet.v1.Member.StartCall:input_type -> limpet.v1.StartCallRequest
+	24, // 29: limpet.v1.Member.GetCall:input_type -> limpet.v1.GetCallRequest
+	26, // 30: limpet.v1.Member.PutText:input_type -> limpet.v1.PutTextRequest
+	29, // 31: limpet.v1.Member.ReportWaits:input_type -> limpet.v1.ReportWaitsRequest
+	33, // 32: limpet.v1.Member.PutClassWorkflow:input_type -> limpet.v1.PutClassWorkflowRequest
+	35, // 33: limpet.v1.Member.CommitCall:input_type -> limpet.v1.CommitCallRequest
+	37, // 34: limpet.v1.Member.LoadState:input_type -> limpet.v1.LoadStateRequest
+	39, // 35: limpet.v1.Member.GetState:input_type -> limpet.v1.GetStateRequest
+	41, // 36: limpet.v1.Member.ListStates:input_type -> limpet.v1.ListStatesRequest
+	2,  // 37: limpet.v1.Member.GetNodes:output_type -> limpet.v1.GetNodesResponse
+	5,  // 38: limpet.v1.Member.ReportExit:output_type -> limpet.v1.ReportExitResponse
+	7,  // 39: limpet.v1.Member.DrainWorker:output_type -> limpet.v1.DrainWorkerResponse
+	13, // 40: limpet.v1.Member.FindStaleKeys:output_type -> limpet.v1.FindStaleKeysResponse
+	15, // 41: limpet.v1.Member.RenewFence:output_type -> limpet.v1.RenewFenceResponse
+	17, // 42: limpet.v1.Member.GetPlace:output_type -> limpet.v1.GetPlaceResponse
+	20, // 43: limpet.v1.Member.StreamCalls:output_type -> limpet.v1.StreamCallsResponse
+	2,  // 44: limpet.v1.Member.DescribeCluster:output_type -> limpet.v1.GetNodesResponse
+	23, // 45: limpet.v1.Member.StartCall:output_type -> limpet.v1.StartCallResponse
+	25, // 46: limpet.v1.Member.GetCall:output_type -> limpet.v1.GetCallResponse
+	28, // 47: limpet.v1.Member.PutText:output_type -> limpet.v1.PutTextResponse
+	31, // 48: limpet.v1.Member.ReportWaits:output_type -> limpet.v1.ReportWaitsResponse
+	34, // 49: limpet.v1.Member.PutClassWorkflow:output_type -> limpet.v1.PutClassWorkflowResponse
+	36, // 50: limpet.v1.Member.CommitCall:output_type -> limpet.v1.CommitCallResponse
+	38, // 51: limpet.v1.Member.LoadState:output_type -> limpet.v1.LoadStateResponse
+	40, // 52: limpet.v1.Member.GetState:output_type -> limpet.v1.GetStateResponse
+	42, // 53: limpet.v1.Member.ListStates:output_type -> limpet.v1.ListStatesResponse
+	37, // [37:54] is the sub-list for method output_type
+	20, // [20:37] is the sub-list for method input_type
+	20, // [20:20] is the sub-list for extension type_name
+	20, // [20:20] is the sub-list for extension extendee
+	0,  // [0:20] is the sub-list for field type_name
 }
 
 func init() { file_limpet_v1_member_proto_init() }
@@ -2336,13 +2951,14 @@ func file_limpet_v1_member_proto_init() {
 		return
 	}
 	file_limpet_v1_command_proto_init()
+	file_limpet_v1_stored_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_limpet_v1_member_proto_rawDesc), len(file_limpet_v1_member_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   32,
+			NumMessages:   42,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

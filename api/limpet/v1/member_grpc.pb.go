@@ -22,18 +22,23 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	Member_GetNodes_FullMethodName        = "/limpet.v1.Member/GetNodes"
-	Member_ReportExit_FullMethodName      = "/limpet.v1.Member/ReportExit"
-	Member_DrainWorker_FullMethodName     = "/limpet.v1.Member/DrainWorker"
-	Member_FindStaleKeys_FullMethodName   = "/limpet.v1.Member/FindStaleKeys"
-	Member_RenewFence_FullMethodName      = "/limpet.v1.Member/RenewFence"
-	Member_GetPlace_FullMethodName        = "/limpet.v1.Member/GetPlace"
-	Member_StreamCalls_FullMethodName     = "/limpet.v1.Member/StreamCalls"
-	Member_DescribeCluster_FullMethodName = "/limpet.v1.Member/DescribeCluster"
-	Member_StartCall_FullMethodName       = "/limpet.v1.Member/StartCall"
-	Member_GetCall_FullMethodName         = "/limpet.v1.Member/GetCall"
-	Member_PutText_FullMethodName         = "/limpet.v1.Member/PutText"
-	Member_ReportWaits_FullMethodName     = "/limpet.v1.Member/ReportWaits"
+	Member_GetNodes_FullMethodName         = "/limpet.v1.Member/GetNodes"
+	Member_ReportExit_FullMethodName       = "/limpet.v1.Member/ReportExit"
+	Member_DrainWorker_FullMethodName      = "/limpet.v1.Member/DrainWorker"
+	Member_FindStaleKeys_FullMethodName    = "/limpet.v1.Member/FindStaleKeys"
+	Member_RenewFence_FullMethodName       = "/limpet.v1.Member/RenewFence"
+	Member_GetPlace_FullMethodName         = "/limpet.v1.Member/GetPlace"
+	Member_StreamCalls_FullMethodName      = "/limpet.v1.Member/StreamCalls"
+	Member_DescribeCluster_FullMethodName  = "/limpet.v1.Member/DescribeCluster"
+	Member_StartCall_FullMethodName        = "/limpet.v1.Member/StartCall"
+	Member_GetCall_FullMethodName          = "/limpet.v1.Member/GetCall"
+	Member_PutText_FullMethodName          = "/limpet.v1.Member/PutText"
+	Member_ReportWaits_FullMethodName      = "/limpet.v1.Member/ReportWaits"
+	Member_PutClassWorkflow_FullMethodName = "/limpet.v1.Member/PutClassWorkflow"
+	Member_CommitCall_FullMethodName       = "/limpet.v1.Member/CommitCall"
+	Member_LoadState_FullMethodName        = "/limpet.v1.Member/LoadState"
+	Member_GetState_FullMethodName         = "/limpet.v1.Member/GetState"
+	Member_ListStates_FullMethodName       = "/limpet.v1.Member/ListStates"
 )
 
 // MemberClient is the client API for Member service.
@@ -70,6 +75,17 @@ type MemberClient interface {
 	// Reports all calls that the methods and hooks of a worker wait for, and returns the waits that can never end. The
 	// report counts for three seconds, or until the next one.
 	ReportWaits(ctx context.Context, in *ReportWaitsRequest, opts ...grpc.CallOption) (*ReportWaitsResponse, error)
+	// Registers a workflow of a class that has options. It is refused until all nodes know them.
+	PutClassWorkflow(ctx context.Context, in *PutClassWorkflowRequest, opts ...grpc.CallOption) (*PutClassWorkflowResponse, error)
+	// Reports that a call of a stored class has completed, with its changes. Success doesn't mean that they have taken
+	// effect: the attempt may be over, and a commit that can't be applied fails the attempt. A repeated call is safe.
+	CommitCall(ctx context.Context, in *CommitCallRequest, opts ...grpc.CallOption) (*CommitCallResponse, error)
+	// Returns the state of the key of a task run that the calling worker holds. It includes all earlier commits.
+	LoadState(ctx context.Context, in *LoadStateRequest, opts ...grpc.CallOption) (*LoadStateResponse, error)
+	// Returns the stored data of a key. It includes all earlier commits, and needs no worker.
+	GetState(ctx context.Context, in *GetStateRequest, opts ...grpc.CallOption) (*GetStateResponse, error)
+	// Returns one page of the stored keys of a class, ordered by the bytes of their keys.
+	ListStates(ctx context.Context, in *ListStatesRequest, opts ...grpc.CallOption) (*ListStatesResponse, error)
 }
 
 type memberClient struct {
@@ -203,6 +219,56 @@ func (c *memberClient) ReportWaits(ctx context.Context, in *ReportWaitsRequest, 
 	return out, nil
 }
 
+func (c *memberClient) PutClassWorkflow(ctx context.Context, in *PutClassWorkflowRequest, opts ...grpc.CallOption) (*PutClassWorkflowResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(PutClassWorkflowResponse)
+	err := c.cc.Invoke(ctx, Member_PutClassWorkflow_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *memberClient) CommitCall(ctx context.Context, in *CommitCallRequest, opts ...grpc.CallOption) (*CommitCallResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(CommitCallResponse)
+	err := c.cc.Invoke(ctx, Member_CommitCall_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *memberClient) LoadState(ctx context.Context, in *LoadStateRequest, opts ...grpc.CallOption) (*LoadStateResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(LoadStateResponse)
+	err := c.cc.Invoke(ctx, Member_LoadState_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *memberClient) GetState(ctx context.Context, in *GetStateRequest, opts ...grpc.CallOption) (*GetStateResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(GetStateResponse)
+	err := c.cc.Invoke(ctx, Member_GetState_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *memberClient) ListStates(ctx context.Context, in *ListStatesRequest, opts ...grpc.CallOption) (*ListStatesResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ListStatesResponse)
+	err := c.cc.Invoke(ctx, Member_ListStates_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // MemberServer is the server API for Member service.
 // All implementations must embed UnimplementedMemberServer
 // for forward compatibility.
@@ -237,6 +303,17 @@ type MemberServer interface {
 	// Reports all calls that the methods and hooks of a worker wait for, and returns the waits that can never end. The
 	// report counts for three seconds, or until the next one.
 	ReportWaits(context.Context, *ReportWaitsRequest) (*ReportWaitsResponse, error)
+	// Registers a workflow of a class that has options. It is refused until all nodes know them.
+	PutClassWorkflow(context.Context, *PutClassWorkflowRequest) (*PutClassWorkflowResponse, error)
+	// Reports that a call of a stored class has completed, with its changes. Success doesn't mean that they have taken
+	// effect: the attempt may be over, and a commit that can't be applied fails the attempt. A repeated call is safe.
+	CommitCall(context.Context, *CommitCallRequest) (*CommitCallResponse, error)
+	// Returns the state of the key of a task run that the calling worker holds. It includes all earlier commits.
+	LoadState(context.Context, *LoadStateRequest) (*LoadStateResponse, error)
+	// Returns the stored data of a key. It includes all earlier commits, and needs no worker.
+	GetState(context.Context, *GetStateRequest) (*GetStateResponse, error)
+	// Returns one page of the stored keys of a class, ordered by the bytes of their keys.
+	ListStates(context.Context, *ListStatesRequest) (*ListStatesResponse, error)
 	mustEmbedUnimplementedMemberServer()
 }
 
@@ -282,6 +359,21 @@ func (UnimplementedMemberServer) PutText(context.Context, *PutTextRequest) (*Put
 }
 func (UnimplementedMemberServer) ReportWaits(context.Context, *ReportWaitsRequest) (*ReportWaitsResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ReportWaits not implemented")
+}
+func (UnimplementedMemberServer) PutClassWorkflow(context.Context, *PutClassWorkflowRequest) (*PutClassWorkflowResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method PutClassWorkflow not implemented")
+}
+func (UnimplementedMemberServer) CommitCall(context.Context, *CommitCallRequest) (*CommitCallResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method CommitCall not implemented")
+}
+func (UnimplementedMemberServer) LoadState(context.Context, *LoadStateRequest) (*LoadStateResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method LoadState not implemented")
+}
+func (UnimplementedMemberServer) GetState(context.Context, *GetStateRequest) (*GetStateResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method GetState not implemented")
+}
+func (UnimplementedMemberServer) ListStates(context.Context, *ListStatesRequest) (*ListStatesResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ListStates not implemented")
 }
 func (UnimplementedMemberServer) mustEmbedUnimplementedMemberServer() {}
 func (UnimplementedMemberServer) testEmbeddedByValue()                {}
@@ -509,6 +601,96 @@ func _Member_ReportWaits_Handler(srv interface{}, ctx context.Context, dec func(
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Member_PutClassWorkflow_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(PutClassWorkflowRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(MemberServer).PutClassWorkflow(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Member_PutClassWorkflow_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(MemberServer).PutClassWorkflow(ctx, req.(*PutClassWorkflowRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Member_CommitCall_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(CommitCallRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(MemberServer).CommitCall(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Member_CommitCall_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(MemberServer).CommitCall(ctx, req.(*CommitCallRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Member_LoadState_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(LoadStateRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(MemberServer).LoadState(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Member_LoadState_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(MemberServer).LoadState(ctx, req.(*LoadStateRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Member_GetState_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(GetStateRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(MemberServer).GetState(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Member_GetState_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(MemberServer).GetState(ctx, req.(*GetStateRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Member_ListStates_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ListStatesRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(MemberServer).ListStates(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Member_ListStates_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(MemberServer).ListStates(ctx, req.(*ListStatesRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // Member_ServiceDesc is the grpc.ServiceDesc for Member service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -559,6 +741,26 @@ var Member_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "ReportWaits",
 			Handler:    _Member_ReportWaits_Handler,
+		},
+		{
+			MethodName: "PutClassWorkflow",
+			Handler:    _Member_PutClassWorkflow_Handler,
+		},
+		{
+			MethodName: "CommitCall",
+			Handler:    _Member_CommitCall_Handler,
+		},
+		{
+			MethodName: "LoadState",
+			Handler:    _Member_LoadState_Handler,
+		},
+		{
+			MethodName: "GetState",
+			Handler:    _Member_GetState_Handler,
+		},
+		{
+			MethodName: "ListStates",
+			Handler:    _Member_ListStates_Handler,
 		},
 	},
 	Streams: []grpc.StreamDesc{

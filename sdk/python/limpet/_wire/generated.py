@@ -127,6 +127,31 @@ METHODS = {
         "StreamCallsRequest",
         "StreamCallsResponse",
     ),
+    "PutClassWorkflow": (
+        "/limpet.v1.Member/PutClassWorkflow",
+        "PutClassWorkflowRequest",
+        "PutClassWorkflowResponse",
+    ),
+    "CommitCall": (
+        "/limpet.v1.Member/CommitCall",
+        "CommitCallRequest",
+        "CommitCallResponse",
+    ),
+    "LoadState": (
+        "/limpet.v1.Member/LoadState",
+        "LoadStateRequest",
+        "LoadStateResponse",
+    ),
+    "GetState": (
+        "/limpet.v1.Member/GetState",
+        "GetStateRequest",
+        "GetStateResponse",
+    ),
+    "ListStates": (
+        "/limpet.v1.Member/ListStates",
+        "ListStatesRequest",
+        "ListStatesResponse",
+    ),
 }
 
 # A FileDescriptorProto with the messages, in Base64.
@@ -260,5 +285,23 @@ DESCRIPTOR = (
     "CgVjYWxscxgBIAMoCzINLlN0cmVhbWVkQ2FsbCJiCgxTdHJlYW1lZENhbGwSCgoCaWQYASABKAQSDAoEa2luZBgCIAEoBRIPCgdyZXF1ZXN0GAMg"
     "ASgMEhIKCnJlcXVlc3RfaWQYBCABKAkSEwoLaW5jYXJuYXRpb24YBSABKAkiYAoTU3RyZWFtQ2FsbHNSZXNwb25zZRIgCgdhbnN3ZXJzGAEgAygL"
     "Mg8uU3RyZWFtZWRBbnN3ZXISEQoJaXNfbGVhZGVyGAIgASgIEhQKDGFjY2VwdHNfdGV4dBgDIAEoCCJgCg5TdHJlYW1lZEFuc3dlchIKCgJpZBgB"
-    "IAEoBBIQCghyZXNwb25zZRgCIAEoDBIOCgZzdGF0dXMYAyABKAwSEAoId2FybmluZ3MYBCADKAkSDgoGcmVzdWx0GAUgASgMYgZwcm90bzM="
+    "IAEoBBIQCghyZXNwb25zZRgCIAEoDBIOCgZzdGF0dXMYAyABKAwSEAoId2FybmluZ3MYBCADKAkSDgoGcmVzdWx0GAUgASgMIksKF1B1dENsYXNz"
+    "V29ya2Zsb3dSZXF1ZXN0EhAKCHdvcmtmbG93GAEgASgMEh4KB29wdGlvbnMYAiABKAsyDS5DbGFzc09wdGlvbnMiMgoMQ2xhc3NPcHRpb25zEg4K"
+    "BnN0b3JlZBgBIAEoCBISCgp1bnJlY29yZGVkGAIgASgIIhoKGFB1dENsYXNzV29ya2Zsb3dSZXNwb25zZSJxChFDb21taXRDYWxsUmVxdWVzdBIT"
+    "Cgt0YXNrX3J1bl9pZBgBIAEoCRIPCgdhdHRlbXB0GAIgASgFEg0KBXByb29mGAMgASgJEg4KBm91dHB1dBgEIAEoCRIXCgZjb21taXQYBSABKAsy"
+    "By5Db21taXQiqQEKBkNvbW1pdBIUCgxiYXNlX3ZlcnNpb24YASABKAkSDwoHdmVyc2lvbhgCIAEoCRIPCgdkZXN0cm95GAMgASgIEh0KB2NoYW5n"
+    "ZXMYBCADKAsyDC5GaWVsZENoYW5nZRIdCgZ0aW1lcnMYBSADKAsyDS5UaW1lclNldHRpbmcSGAoQY2FuY2VsbGVkX3RpbWVycxgGIAMoCRIPCgdr"
+    "ZWVwX21zGAcgASgDIj0KC0ZpZWxkQ2hhbmdlEgwKBG5hbWUYASABKAkSEQoJb3BlcmF0aW9uGAIgASgFEg0KBXZhbHVlGAMgASgJInMKDFRpbWVy"
+    "U2V0dGluZxIMCgRuYW1lGAEgASgJEg4KBm1ldGhvZBgCIAEoCRIQCghhcmd1bWVudBgDIAEoCRINCgVoaW50cxgEIAEoCRIQCghhZnRlcl9tcxgF"
+    "IAEoAxISCgphdF91bml4X21zGAYgASgDIhQKEkNvbW1pdENhbGxSZXNwb25zZSI6ChBMb2FkU3RhdGVSZXF1ZXN0EhEKCXdvcmtlcl9pZBgBIAEo"
+    "CRITCgt0YXNrX3J1bl9pZBgCIAEoCSJBChFMb2FkU3RhdGVSZXNwb25zZRIPCgd2ZXJzaW9uGAEgASgJEhsKBmZpZWxkcxgCIAMoCzILLlN0YXRl"
+    "RmllbGQiKQoKU3RhdGVGaWVsZBIMCgRuYW1lGAEgASgJEg0KBXZhbHVlGAIgASgJIi0KD0dldFN0YXRlUmVxdWVzdBINCgVzcGFjZRgBIAEoCRIL"
+    "CgNrZXkYAiABKAkiMgoQR2V0U3RhdGVSZXNwb25zZRIeCgZzdG9yZWQYASABKAsyDi5TdG9yZWRLZXlJbmZvIrYBCg1TdG9yZWRLZXlJbmZvEg0K"
+    "BXNwYWNlGAEgASgJEgsKA2tleRgCIAEoCRIPCgd2ZXJzaW9uGAMgASgJEhsKBmZpZWxkcxgEIAMoCzILLlN0YXRlRmllbGQSGgoGdGltZXJzGAUg"
+    "AygLMgouVGltZXJJbmZvEg0KBWJ5dGVzGAYgASgDEhcKD3VwZGF0ZWRfdW5peF9tcxgHIAEoAxIXCg9leHBpcmVzX3VuaXhfbXMYCCABKAMivQEK"
+    "CVRpbWVySW5mbxIMCgRuYW1lGAEgASgJEg4KBm1ldGhvZBgCIAEoCRIQCghhcmd1bWVudBgDIAEoCRINCgVoaW50cxgEIAEoCRITCgtkdWVfdW5p"
+    "eF9tcxgFIAEoAxIOCgZydW5faWQYBiABKAkSEgoKaXNfcnVubmluZxgHIAEoCBIQCghmYWlsdXJlcxgIIAEoBRIVCg1yZXRyeV91bml4X21zGAkg"
+    "ASgDEg8KB3Byb2JsZW0YCiABKAkiZQoRTGlzdFN0YXRlc1JlcXVlc3QSDQoFc3BhY2UYASABKAkSDgoGcHJlZml4GAIgASgJEg0KBWFmdGVyGAMg"
+    "ASgJEg0KBWxpbWl0GAQgASgFEhMKC3dpdGhfdmFsdWVzGAUgASgIIkAKEkxpc3RTdGF0ZXNSZXNwb25zZRIcCgRrZXlzGAEgAygLMg4uU3RvcmVk"
+    "S2V5SW5mbxIMCgRuZXh0GAIgASgJYgZwcm90bzM="
 )

@@ -530,6 +530,116 @@ export interface StreamedAnswer {
   result: Uint8Array;
 }
 
+export interface PutClassWorkflowRequest {
+  workflow: Uint8Array;
+  options?: ClassOptions;
+}
+
+export interface ClassOptions {
+  stored: boolean;
+  unrecorded: boolean;
+}
+
+export interface PutClassWorkflowResponse {
+}
+
+export interface CommitCallRequest {
+  taskRunId: string;
+  attempt: number;
+  proof: string;
+  output: string;
+  commit?: Commit;
+}
+
+export interface Commit {
+  baseVersion: string;
+  version: string;
+  destroy: boolean;
+  changes: FieldChange[];
+  timers: TimerSetting[];
+  cancelledTimers: string[];
+  keepMs: number;
+}
+
+export interface FieldChange {
+  name: string;
+  operation: number;
+  value: string;
+}
+
+export interface TimerSetting {
+  name: string;
+  method: string;
+  argument: string;
+  hints: string;
+  afterMs: number;
+  atUnixMs: number;
+}
+
+export interface CommitCallResponse {
+}
+
+export interface LoadStateRequest {
+  workerId: string;
+  taskRunId: string;
+}
+
+export interface LoadStateResponse {
+  version: string;
+  fields: StateField[];
+}
+
+export interface StateField {
+  name: string;
+  value: string;
+}
+
+export interface GetStateRequest {
+  space: string;
+  key: string;
+}
+
+export interface GetStateResponse {
+  stored?: StoredKeyInfo;
+}
+
+export interface StoredKeyInfo {
+  space: string;
+  key: string;
+  version: string;
+  fields: StateField[];
+  timers: TimerInfo[];
+  bytes: number;
+  updatedUnixMs: number;
+  expiresUnixMs: number;
+}
+
+export interface TimerInfo {
+  name: string;
+  method: string;
+  argument: string;
+  hints: string;
+  dueUnixMs: number;
+  runId: string;
+  isRunning: boolean;
+  failures: number;
+  retryUnixMs: number;
+  problem: string;
+}
+
+export interface ListStatesRequest {
+  space: string;
+  prefix: string;
+  after: string;
+  limit: number;
+  withValues: boolean;
+}
+
+export interface ListStatesResponse {
+  keys: StoredKeyInfo[];
+  next: string;
+}
+
 export interface Methods {
   Heartbeat: [HeartbeatRequest, HeartbeatResponse];
   Listen: [WorkerListenRequest, AssignedAction];
@@ -556,6 +666,11 @@ export interface Methods {
   ReportWaits: [ReportWaitsRequest, ReportWaitsResponse];
   StartCall: [StartCallRequest, StartCallResponse];
   StreamCalls: [StreamCallsRequest, StreamCallsResponse];
+  PutClassWorkflow: [PutClassWorkflowRequest, PutClassWorkflowResponse];
+  CommitCall: [CommitCallRequest, CommitCallResponse];
+  LoadState: [LoadStateRequest, LoadStateResponse];
+  GetState: [GetStateRequest, GetStateResponse];
+  ListStates: [ListStatesRequest, ListStatesResponse];
 }
 
 export const methods = {
@@ -584,6 +699,11 @@ export const methods = {
   ReportWaits: ['/limpet.v1.Member/ReportWaits', 'ReportWaitsRequest', 'ReportWaitsResponse'],
   StartCall: ['/limpet.v1.Member/StartCall', 'StartCallRequest', 'StartCallResponse'],
   StreamCalls: ['/limpet.v1.Member/StreamCalls', 'StreamCallsRequest', 'StreamCallsResponse'],
+  PutClassWorkflow: ['/limpet.v1.Member/PutClassWorkflow', 'PutClassWorkflowRequest', 'PutClassWorkflowResponse'],
+  CommitCall: ['/limpet.v1.Member/CommitCall', 'CommitCallRequest', 'CommitCallResponse'],
+  LoadState: ['/limpet.v1.Member/LoadState', 'LoadStateRequest', 'LoadStateResponse'],
+  GetState: ['/limpet.v1.Member/GetState', 'GetStateRequest', 'GetStateResponse'],
+  ListStates: ['/limpet.v1.Member/ListStates', 'ListStatesRequest', 'ListStatesResponse'],
 } as const;
 
 export const fields: Record<string, [number: number, name: string, kind: string, label: string][]> = {
@@ -1060,5 +1180,98 @@ export const fields: Record<string, [number: number, name: string, kind: string,
     [3, 'status', 'bytes', 'single'],
     [4, 'warnings', 'string', 'repeated'],
     [5, 'result', 'bytes', 'single'],
+  ],
+  PutClassWorkflowRequest: [
+    [1, 'workflow', 'bytes', 'single'],
+    [2, 'options', 'ClassOptions', 'optional'],
+  ],
+  ClassOptions: [
+    [1, 'stored', 'bool', 'single'],
+    [2, 'unrecorded', 'bool', 'single'],
+  ],
+  PutClassWorkflowResponse: [
+  ],
+  CommitCallRequest: [
+    [1, 'taskRunId', 'string', 'single'],
+    [2, 'attempt', 'int', 'single'],
+    [3, 'proof', 'string', 'single'],
+    [4, 'output', 'string', 'single'],
+    [5, 'commit', 'Commit', 'optional'],
+  ],
+  Commit: [
+    [1, 'baseVersion', 'string', 'single'],
+    [2, 'version', 'string', 'single'],
+    [3, 'destroy', 'bool', 'single'],
+    [4, 'changes', 'FieldChange', 'repeated'],
+    [5, 'timers', 'TimerSetting', 'repeated'],
+    [6, 'cancelledTimers', 'string', 'repeated'],
+    [7, 'keepMs', 'int', 'single'],
+  ],
+  FieldChange: [
+    [1, 'name', 'string', 'single'],
+    [2, 'operation', 'int', 'single'],
+    [3, 'value', 'string', 'single'],
+  ],
+  TimerSetting: [
+    [1, 'name', 'string', 'single'],
+    [2, 'method', 'string', 'single'],
+    [3, 'argument', 'string', 'single'],
+    [4, 'hints', 'string', 'single'],
+    [5, 'afterMs', 'int', 'single'],
+    [6, 'atUnixMs', 'int', 'single'],
+  ],
+  CommitCallResponse: [
+  ],
+  LoadStateRequest: [
+    [1, 'workerId', 'string', 'single'],
+    [2, 'taskRunId', 'string', 'single'],
+  ],
+  LoadStateResponse: [
+    [1, 'version', 'string', 'single'],
+    [2, 'fields', 'StateField', 'repeated'],
+  ],
+  StateField: [
+    [1, 'name', 'string', 'single'],
+    [2, 'value', 'string', 'single'],
+  ],
+  GetStateRequest: [
+    [1, 'space', 'string', 'single'],
+    [2, 'key', 'string', 'single'],
+  ],
+  GetStateResponse: [
+    [1, 'stored', 'StoredKeyInfo', 'optional'],
+  ],
+  StoredKeyInfo: [
+    [1, 'space', 'string', 'single'],
+    [2, 'key', 'string', 'single'],
+    [3, 'version', 'string', 'single'],
+    [4, 'fields', 'StateField', 'repeated'],
+    [5, 'timers', 'TimerInfo', 'repeated'],
+    [6, 'bytes', 'int', 'single'],
+    [7, 'updatedUnixMs', 'int', 'single'],
+    [8, 'expiresUnixMs', 'int', 'single'],
+  ],
+  TimerInfo: [
+    [1, 'name', 'string', 'single'],
+    [2, 'method', 'string', 'single'],
+    [3, 'argument', 'string', 'single'],
+    [4, 'hints', 'string', 'single'],
+    [5, 'dueUnixMs', 'int', 'single'],
+    [6, 'runId', 'string', 'single'],
+    [7, 'isRunning', 'bool', 'single'],
+    [8, 'failures', 'int', 'single'],
+    [9, 'retryUnixMs', 'int', 'single'],
+    [10, 'problem', 'string', 'single'],
+  ],
+  ListStatesRequest: [
+    [1, 'space', 'string', 'single'],
+    [2, 'prefix', 'string', 'single'],
+    [3, 'after', 'string', 'single'],
+    [4, 'limit', 'int', 'single'],
+    [5, 'withValues', 'bool', 'single'],
+  ],
+  ListStatesResponse: [
+    [1, 'keys', 'StoredKeyInfo', 'repeated'],
+    [2, 'next', 'string', 'single'],
   ],
 };

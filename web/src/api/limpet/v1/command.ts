@@ -2,6 +2,7 @@
 // source: limpet/v1/command.proto
 
 /* eslint-disable */
+import type { ClassOptions, Commit, ImportedKey } from "./stored";
 
 /**
  * The commands in Limpet's replicated log.
@@ -366,6 +367,8 @@ export interface Command {
   releaseStickyKey?: ReleaseStickyKey | undefined;
   evictStickyKey?: EvictStickyKey | undefined;
   renewFence?: RenewFence | undefined;
+  importStoredKeys?: ImportStoredKeys | undefined;
+  deleteStoredKeys?: DeleteStoredKeys | undefined;
   publishMessages?: PublishMessages | undefined;
   uploadPayload?: UploadPayload | undefined;
   resetTopic?: ResetTopic | undefined;
@@ -449,7 +452,11 @@ export interface TenantLimits {
     | string
     | undefined;
   /** How long messages of topics are stored, in seconds. 0 means one day. Since level 7. */
-  topicSeconds?: string | undefined;
+  topicSeconds?:
+    | string
+    | undefined;
+  /** Maximum size of the state and the timers of all stored keys, in bytes. Since level 8. */
+  storedBytes?: string | undefined;
 }
 
 /**
@@ -566,7 +573,11 @@ export interface WorkflowDefinition {
   scheduledTriggers: string[];
   kind: number;
   /** Sticky key that the code of the workflow declares. Since level 7. */
-  stickyKey?: StickyKeyDeclaration | undefined;
+  stickyKey?:
+    | StickyKeyDeclaration
+    | undefined;
+  /** Unset unless the workflow belongs to a class that has one of these options. Since level 8. */
+  classOptions?: ClassOptions | undefined;
 }
 
 /** StickyKeyDeclaration says how the runs of a workflow get their sticky key. */
@@ -1379,6 +1390,8 @@ export interface ReportCompleted {
   attempt: number;
   output: Uint8Array;
   era: string;
+  /** Set for the calls of stored classes. Since level 8. */
+  commit?: Commit | undefined;
 }
 
 export interface ReportFailed {
@@ -1625,6 +1638,27 @@ export interface RenewFence {
   /** ID of the caller's token, and incarnation of the calling process. */
   token: string;
   incarnation: string;
+}
+
+/** ImportStoredKeys stores all of its keys, or none. */
+export interface ImportStoredKeys {
+  tenantId: string;
+  keys: ImportedKey[];
+  /** If false, the command is refused if one of the keys has stored data. */
+  replace: boolean;
+  actor: string;
+  /** Commands with the same ID share a record in the audit log. It can be empty. */
+  operation: string;
+}
+
+/** DeleteStoredKeys deletes the state and the timers of keys. It skips keys without stored data. */
+export interface DeleteStoredKeys {
+  tenantId: string;
+  space: string;
+  keys: string[];
+  actor: string;
+  /** As in ImportStoredKeys. */
+  operation: string;
 }
 
 /** PublishMessages appends messages to a topic, and creates the topic if necessary. */

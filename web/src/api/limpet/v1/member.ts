@@ -3,6 +3,7 @@
 
 /* eslint-disable */
 import type { DrainKeys } from "./command";
+import type { ClassOptions, Commit, StateField, StoredKeyInfo } from "./stored";
 
 /**
  * The API for agents and for Limpet's own libraries. It contains calls that the protocol of the published SDKs doesn't
@@ -196,6 +197,8 @@ export const StreamedCall_Kind = {
   CANCEL: "CANCEL",
   /** TEXT - Member.PutText. */
   TEXT: "TEXT",
+  /** COMMIT - Member.CommitCall. Every node of a cluster with stored classes knows this kind. */
+  COMMIT: "COMMIT",
 } as const;
 
 export type StreamedCall_Kind = typeof StreamedCall_Kind[keyof typeof StreamedCall_Kind];
@@ -207,6 +210,7 @@ export namespace StreamedCall_Kind {
   export type REPORT = typeof StreamedCall_Kind.REPORT;
   export type CANCEL = typeof StreamedCall_Kind.CANCEL;
   export type TEXT = typeof StreamedCall_Kind.TEXT;
+  export type COMMIT = typeof StreamedCall_Kind.COMMIT;
 }
 
 export interface StreamCallsResponse {
@@ -253,7 +257,10 @@ export interface GetCallResponse {
   key: string;
   /** QUEUED, RUNNING, COMPLETED, FAILED or CANCELLED. */
   status: string;
-  /** For a run that has failed or was cancelled: the code for programs, and the message without a stack trace. */
+  /**
+   * For a run that has failed or was cancelled, or whose result was not recorded: the code for programs, and the message
+   * without a stack trace.
+   */
   code: string;
   error: string;
 }
@@ -302,6 +309,68 @@ export interface Circle {
   keys: string[];
 }
 
+export interface PutClassWorkflowRequest {
+  /** The encoded request of v1.AdminService.PutWorkflow. */
+  workflow: Uint8Array;
+  options?: ClassOptions | undefined;
+}
+
+export interface PutClassWorkflowResponse {
+}
+
+export interface CommitCallRequest {
+  /** These fields are task_run_external_id, retry_count and job_run_id of the assignment. */
+  taskRunId: string;
+  attempt: number;
+  proof: string;
+  /** The output of the task, as JSON. */
+  output: string;
+  commit?: Commit | undefined;
+}
+
+export interface CommitCallResponse {
+}
+
+export interface LoadStateRequest {
+  workerId: string;
+  taskRunId: string;
+}
+
+export interface LoadStateResponse {
+  /** Both are empty if the key has no state. */
+  version: string;
+  fields: StateField[];
+}
+
+export interface GetStateRequest {
+  /** The name of the class, with its namespace. */
+  space: string;
+  key: string;
+}
+
+export interface GetStateResponse {
+  /** Unset if the key has no stored data. */
+  stored?: StoredKeyInfo | undefined;
+}
+
+export interface ListStatesRequest {
+  space: string;
+  /** Only keys that begin with this text. */
+  prefix: string;
+  /** Only keys after this one: the field next of the previous page. */
+  after: string;
+  /** Up to 1,000; 0 means 100. A page also ends after about 2 MiB. */
+  limit: number;
+  /** True to include the fields, and the arguments of timers. */
+  withValues: boolean;
+}
+
+export interface ListStatesResponse {
+  keys: StoredKeyInfo[];
+  /** Empty on the last page. */
+  next: string;
+}
+
 export interface Member {
   /** Returns the addresses of the nodes, and the keys for gossip. */
   GetNodes(request: GetNodesRequest): Promise<GetNodesResponse>;
@@ -345,4 +414,17 @@ export interface Member {
    * report counts for three seconds, or until the next one.
    */
   ReportWaits(request: ReportWaitsRequest): Promise<ReportWaitsResponse>;
+  /** Registers a workflow of a class that has options. It is refused until all nodes know them. */
+  PutClassWorkflow(request: PutClassWorkflowRequest): Promise<PutClassWorkflowResponse>;
+  /**
+   * Reports that a call of a stored class has completed, with its changes. Success doesn't mean that they have taken
+   * effect: the attempt may be over, and a commit that can't be applied fails the attempt. A repeated call is safe.
+   */
+  CommitCall(request: CommitCallRequest): Promise<CommitCallResponse>;
+  /** Returns the state of the key of a task run that the calling worker holds. It includes all earlier commits. */
+  LoadState(request: LoadStateRequest): Promise<LoadStateResponse>;
+  /** Returns the stored data of a key. It includes all earlier commits, and needs no worker. */
+  GetState(request: GetStateRequest): Promise<GetStateResponse>;
+  /** Returns one page of the stored keys of a class, ordered by the bytes of their keys. */
+  ListStates(request: ListStatesRequest): Promise<ListStatesResponse>;
 }

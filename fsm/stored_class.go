@@ -1,0 +1,64 @@
+package fsm
+
+import (
+	"strings"
+
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/fsm/cause"
+	"github.com/limpet-dev/limpet/fsm/feature"
+	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/callinput"
+)
+
+// This file applies the options of a class to its runs. stored_commit.go has the overview.
+//
+// In a deploy that makes a class stored, old workers would complete calls without storing them. So a stored method has an
+// action of its own, which only new workers register. They register the old action too, for the calls that wait already. An
+// old worker that starts again doesn't change the class back.
+
+// checkStoredVersion refuses a stored version unless it has the shape that the rules for timers and commits need.
+func checkStoredVersion(v *state.Version) *Refusal {
+	if v.Stored && (!v.IsMethod() || len(v.Limits) != 1 || v.Idempotency != nil || !strings.HasSuffix(v.Tasks[0].Action, limpetv1.StoredActionSuffix)) {
+		return refuse(CodeInvalid, "name", v.Name, cause.StoredWorkflowUnfit, limpetv1.StoredActionSuffix)
+	}
+	return nil
+}
+
+// mustCommit reports whether the run r, which uses a key, is a call of a stored class when w runs it.
+func mustCommit(s state.View, r *state.Run, w *state.Worker) bool {
+	v := s.MustVersion(r.Version)
+	return s.Has(feature.StoredClasses) && (v.Stored || v.IsMethod() && hasStoredAction(w, v.Tasks[0].Action))
+}
+
+// hasStoredAction is like HasAction for the stored form of an action. It doesn't allocate, because each call needs it.
+func hasStoredAction(w *state.Worker, action string) bool {
+	var buffer [256]byte
+	return w.HasAction(string(append(append(buffer[:0], action...), limpetv1.StoredActionSuffix...)))
+}
+
+// staysStored reports whether the latest version of a workflow is stored, and must not be replaced by a version that isn't.
+func staysStored(s state.View, flow *state.Workflow, latest *state.Version) bool {
+	return latest.Stored && s.Has(feature.StoredClasses) && (s.HasStoredKeys(flow.Tenant, latest.KeySpace) || findServingWorker(s, flow) != "")
+}
+
+// checkMethodIsStored refuses a run of a method that would ignore the stored keys of its class.
+func checkMethodIsStored(s state.View, v *state.Version) *Refusal {
+	if !v.Stored && v.IsMethod() && s.HasStoredKeys(v.Tenant, v.KeySpace) {
+		return refuse(CodeConflict, "name", v.Name, cause.MethodNotStored, v.KeySpace)
+	}
+	return nil
+}
+
+// isUnrecorded reports whether a new run of the version v must not be recorded. During a deploy, old workers can get runs of an
+// earlier version, so the latest version counts too.
+func isUnrecorded(s state.View, v *state.Version) bool {
+	return s.Has(feature.UnrecordedRuns) && (v.Unrecorded || s.MustVersion(s.MustWorkflow(v.Workflow).Latest).Unrecorded)
+}
+
+// recordForHistory returns what the history keeps of a run that has left the state.
+func recordForHistory(a *state.Archived) *state.Archived {
+	if !a.Run.Unrecorded {
+		return a
+	}
+	return a.WithoutContents(callinput.Digest(string(a.Run.ID), a.Run.Input))
+}

@@ -1,0 +1,153 @@
+package call
+
+import (
+	"bytes"
+	"cmp"
+	"encoding/json"
+	"fmt"
+	"regexp"
+	"strings"
+	"time"
+
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/internal/input"
+)
+
+const (
+	maxStoredMillis = limpetv1.MaxStoredDays * int64(24*time.Hour/time.Millisecond)
+	// maxListLength limits the work for one commit, in which all old fields can give way to new ones. The state machine checks
+	// the limits for a key.
+	maxListLength = 2 * limpetv1.MaxStoredFields
+)
+
+var (
+	versionPattern = regexp.MustCompile(`^[0-9A-Za-z]{1,64}$`)
+	methodPattern  = regexp.MustCompile(`^[a-z0-9][a-z0-9_-]{0,99}$`)
+)
+
+// CheckCommit returns an error unless the commit of a call or an import is well formed. It removes the white space from its JSON.
+// The state machine depends on these checks, and adds those that need the stored data.
+func CheckCommit(c *limpetv1.Commit) error {
+	if c == nil {
+		return input.Invalid("commit", "", "must not be missing", "")
+	}
+	err := cmp.Or(
+		input.Range("commit.changes", len(c.GetChanges()), 0, maxListLength),
+		input.Range("commit.timers", len(c.GetTimers()), 0, maxListLength),
+		input.Range("commit.cancelled_timers", len(c.GetCancelledTimers()), 0, maxListLength),
+		input.Range("commit.keep_ms", c.GetKeepMs(), 0, maxStoredMillis),
+		checkVersions(c),
+	)
+	if err != nil {
+		return err
+	}
+	fields, timers := nameSet{}, nameSet{}
+	for _, change := range c.GetChanges() {
+		if err := cmp.Or(fields.add("state", change.GetName()), checkFieldChange(change)); err != nil {
+			return err
+		}
+	}
+	for _, name := range c.GetCancelledTimers() {
+		if err := timers.add("timers", name); err != nil {
+			return err
+		}
+	}
+	for _, t := range c.GetTimers() {
+		if err := cmp.Or(timers.add("timers", t.GetName()), checkTimer(t)); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// AddedBytes returns a lower bound for the size of the key after a commit.
+func AddedBytes(c *limpetv1.Commit) (n int) {
+	for _, change := range c.GetChanges() {
+		n += len(change.GetValue())
+	}
+	for _, t := range c.GetTimers() {
+		n += len(t.GetArgument()) + len(t.GetHints())
+	}
+	return n
+}
+
+func checkVersions(c *limpetv1.Commit) error {
+	switch version, base := c.GetVersion(), c.GetBaseVersion(); {
+	case base != "" && !versionPattern.MatchString(base):
+		return input.Invalid("commit.base_version", base, "must be the version from the assignment", "")
+	case len(c.GetChanges()) == 0 && version != "":
+		return input.Invalid("commit.version", version, "must be empty, because no field changes", "")
+	case len(c.GetChanges()) > 0 && (!versionPattern.MatchString(version) || version == base):
+		return input.Invalid("commit.version", version, "must be a new text of 1 to 64 letters and digits", "")
+	}
+	return nil
+}
+
+// nameSet contains the names of the fields or of the timers in a commit.
+type nameSet map[string]bool
+
+func (s nameSet) add(field, name string) error {
+	switch {
+	case name == "":
+		return input.Invalid(field, name, "must not have an empty name", "")
+	case s[name]:
+		return input.Invalid(field, name, "must have each name only once", "")
+	}
+	s[name] = true
+	return input.Text(field, name, limpetv1.MaxStoredNameBytes)
+}
+
+func checkFieldChange(c *limpetv1.FieldChange) (err error) {
+	field := "state." + c.GetName()
+	switch c.GetOperation() {
+	case limpetv1.FieldChange_REMOVE:
+		if c.GetValue() != "" {
+			return input.Invalid(field, c.GetValue(), "must have no value, because it is removed", "")
+		}
+		return nil
+	case limpetv1.FieldChange_SET, limpetv1.FieldChange_APPEND:
+		if c.Value, err = compactJSON(field, c.GetValue()); err != nil {
+			return err
+		}
+		if c.GetValue() == "" {
+			return input.Invalid(field, "", "must have a value", "")
+		}
+		if c.GetOperation() == limpetv1.FieldChange_APPEND && !strings.HasPrefix(c.GetValue(), "[") {
+			return input.Invalid(field, c.GetValue(), "must be a list of the items to append", "")
+		}
+		return nil
+	case limpetv1.FieldChange_OPERATION_UNSPECIFIED:
+	}
+	return input.Invalid(field+".operation", c.GetOperation().String(), "must be SET, APPEND or REMOVE", "")
+}
+
+func checkTimer(t *limpetv1.TimerSetting) error {
+	field := "timers." + t.GetName() + "."
+	var argumentErr, hintsErr error
+	t.Argument, argumentErr = compactJSON(field+"argument", t.GetArgument())
+	t.Hints, hintsErr = compactJSON(field+"hints", t.GetHints())
+	switch at := t.GetAtUnixMs(); {
+	case !methodPattern.MatchString(t.GetMethod()):
+		return input.Invalid(field+"method", t.GetMethod(), "must be the name of a method in lower case", "")
+	case at != 0 && t.GetAfterMs() != 0:
+		return input.Invalid(field+"after_ms", fmt.Sprint(t.GetAfterMs()), "must be 0, because the timer has a date", "")
+	case at < 0 || at > time.Now().UnixMilli()+maxStoredMillis:
+		want := fmt.Sprintf("must be after 1970, and at most %d days from now", limpetv1.MaxStoredDays)
+		return input.Invalid(field+"at", time.UnixMilli(at).UTC().Format(time.RFC3339), want, "")
+	}
+	return cmp.Or(argumentErr, hintsErr, input.Range(field+"after_ms", t.GetAfterMs(), 0, maxStoredMillis))
+}
+
+// compactJSON checks a JSON text, and removes the white space between its tokens. An empty text stays empty.
+func compactJSON(field, text string) (string, error) {
+	if strings.TrimSpace(text) == "" {
+		return "", nil
+	}
+	checked, err := input.JSON(field, []byte(text))
+	if err != nil {
+		return "", err
+	}
+	var out bytes.Buffer
+	err = json.Compact(&out, checked)
+	return out.String(), err
+}
