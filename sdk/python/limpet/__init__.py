@@ -2,7 +2,7 @@
 
 `_declare` checks a class and describes it. A call goes from `_call` through `_caller` and `_wire` to the cluster. On a
 `_worker`, `_executor` passes it to `_instances`. `testing` replaces `_caller`, and uses the same `_instances`. Only
-`_hatchet` knows the published SDK.
+`_hatchet` knows the published SDK. For a `_stored` class, `_key_state` turns the changes of a method into a commit.
 """
 
 # This import raises a clear error if Python is too old, so it must come first.
@@ -13,8 +13,9 @@ from limpet import blocking as blocking
 from limpet._app import App
 from limpet._call import Call, attach, start
 from limpet._declare import method
-from limpet._errors import AppError, CallError, ClusterError, HookError, NonRetryableError, RetryAfterError
+from limpet._errors import AppError, CallError, ClusterError, HookError, NonRetryableError, RetryAfterError, StateError
 from limpet._stateful import Stateful
+from limpet._stored import Stored, list_keys, read_state
 from limpet._task import Chunk
 from limpet._threads import to_thread
 from limpet._worker import Worker, WorkerLabel
@@ -29,11 +30,15 @@ __all__ = [
     "HookError",
     "NonRetryableError",
     "RetryAfterError",
+    "StateError",
     "Stateful",
+    "Stored",
     "Worker",
     "WorkerLabel",
     "attach",
+    "list_keys",
     "method",
+    "read_state",
     "start",
     "to_thread",
 ]

@@ -10,7 +10,9 @@ from limpet._call import Declaration, Transport, declaration_of
 from limpet._caller import ClusterTransport
 from limpet._declare import Class, find_methods
 from limpet._settings import Settings, read_environment
+from limpet._state_type import StateType
 from limpet._stateful import Stateful
+from limpet._stored import Stored, find_state_annotation
 from limpet._worker import Label, Lifespan, Worker
 
 if TYPE_CHECKING:
@@ -76,6 +78,8 @@ class App:
         idle: _options.Duration | None = None,
         age: _options.Duration | None = None,
         fenced: bool = False,
+        keep: _options.Duration | None = None,
+        record: bool = True,
     ) -> Callable[[type[T]], type[T]]: ...
 
     def stateful(
@@ -88,6 +92,8 @@ class App:
         idle: _options.Duration | None = None,
         age: _options.Duration | None = None,
         fenced: bool = False,
+        keep: _options.Duration | None = None,
+        record: bool = True,
     ) -> type[T] | Callable[[type[T]], type[T]]:
         """Declares a class that has one instance for each key.
 
@@ -96,6 +102,9 @@ class App:
 
         `fenced` declares that the store refuses a `save` after a `load` with a higher fence. A stopping worker then
         saves its instances even if it can't reach the cluster.
+
+        `keep` is for a `Stored` class: a key is deleted this long after its latest completed call, by default never.
+        With `record=False`, the history of runs keeps no arguments, results, errors, text and logs of the calls.
         """
 
         def declare(given: type[Any]) -> type[T]:
@@ -103,6 +112,13 @@ class App:
             if not issubclass(given, Stateful):
                 names = {"__module__": given.__module__, "__qualname__": given.__qualname__, "__doc__": given.__doc__}
                 owner = type(title, (given, Stateful), names)
+            is_stored = issubclass(owner, Stored)
+            if keep is not None and not is_stored:
+                raise ValueError(
+                    f"keep of {title} is {keep!r}, but the class stores nothing: inherit from limpet.Stored"
+                )
+            if fenced is True and is_stored:
+                raise ValueError(f"fenced of {title} is True: remove it, because the cluster stores the class's state")
             cls = Class(
                 owner,
                 _options.name(f"name of {title}", title.lower() if name is None else name),
@@ -110,7 +126,10 @@ class App:
                 None if idle is None else _options.duration(f"idle of {title}", idle, 7),
                 None if age is None else _options.duration(f"age of {title}", age, 365),
                 _options.boolean(f"fenced of {title}", fenced),
-                find_methods(owner, Stateful),
+                find_methods(owner, Stored if is_stored else Stateful),
+                StateType(title, find_state_annotation(owner)) if is_stored else None,
+                None if keep is None else _options.duration(f"keep of {title}", keep, _options.MAX_STORED_DAYS),
+                _options.boolean(f"record of {title}", record),
             )
             # A notebook defines a class again when its cell runs again.
             if (earlier := self._classes.get(cls.name)) and not _is_redefinition(earlier.type, owner):

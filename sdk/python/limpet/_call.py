@@ -43,6 +43,11 @@ class Transport(Protocol):
 
     def chunks(self, run_id: str) -> AsyncGenerator[Chunk, None]: ...
 
+    async def read_state(self, cls: Class, key: str) -> dict[str, bytes] | None:
+        """Returns the stored fields of a key, or None if it has neither state nor timers."""
+
+    async def list_keys(self, cls: Class, prefix: str, after: str, limit: int) -> list[str]: ...
+
 
 @dataclass(frozen=True)
 class Declaration:

@@ -11,6 +11,7 @@ from typing import Any, TypeVar
 
 from limpet import _sdk, _tracing
 from limpet._call import Request
+from limpet._declare import Class
 from limpet._errors import CallError, CircleError, ClusterError, guess_error, read_marked_error
 from limpet._executor import Attempt
 from limpet._settings import Settings
@@ -98,6 +99,19 @@ class ClusterTransport:
             reading.result()
         finally:
             reading.cancel()
+
+    async def read_state(self, cls: Class, key: str) -> dict[str, bytes] | None:
+        answer = await thread.on_wire(self._client().ask("GetState", space=self._settings.qualify(cls.name), key=key))
+        return {one.name: one.value.encode() for one in answer.stored.fields} if answer.HasField("stored") else None
+
+    async def list_keys(self, cls: Class, prefix: str, after: str, limit: int) -> list[str]:
+        keys: list[str] = []
+        while True:  # a node can end a page early
+            fields = {"space": self._settings.qualify(cls.name), "prefix": prefix, "after": after}
+            page = await thread.on_wire(self._client().ask("ListStates", limit=limit - len(keys), **fields))
+            keys += [one.key for one in page.keys]
+            if not (after := page.next) or len(keys) == limit:
+                return keys
 
     def _client(self) -> "_Client":
         loop = thread.wire_loop()
@@ -265,7 +279,7 @@ class _Client:
             run = await self._nodes.call("GetCall", patience=0, run_id=run_id)
         except RpcError as error:
             return ClusterError(str(error)) if error.code == Code.NOT_FOUND else guess_error(run_id, text)
-        if run.status not in ("FAILED", "CANCELLED"):  # it has been retried, or its result is too large for the stream
+        if not run.code:  # it has been retried, or its result is too large for the stream
             return guess_error(run_id, text)
         return CallError(run_id, run.status, run.error, run.code)
 

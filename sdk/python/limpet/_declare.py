@@ -14,12 +14,14 @@ from pydantic import PydanticUserError, ValidationError
 
 from limpet import _options
 from limpet._errors import BadArgumentError, NonRetryableError
+from limpet._state_type import StateType
 from limpet._values import ChangedValueError, Codec, Encoded, explain
 
 F = TypeVar("F", bound=Callable[..., Coroutine[Any, Any, Any]])
 
 HOOKS = ("load", "save", "close")
 _RESERVED = ("key", "fence", "run_id", "context", "stream", "last_call")
+_RESERVED_IN_STORED = ("state", "timer", "cancel_timer", "destroy")
 
 
 @dataclass(frozen=True)
@@ -27,6 +29,8 @@ class MethodOptions:
     retries: int = 0
     timeout: timedelta = timedelta(seconds=60)
     save: bool | None = None  # None if the method doesn't set it
+    backoff: timedelta | None = None
+    start_timeout: timedelta | None = None
 
 
 class _Inherited:
@@ -39,11 +43,21 @@ class _Inherited:
 _INHERITED: Any = _Inherited()
 
 
-def method(*, retries: int = 0, timeout: _options.Duration = "60s", save: bool = _INHERITED) -> Callable[[F], F]:
+def method(
+    *,
+    retries: int = 0,
+    timeout: _options.Duration = "60s",
+    save: bool = _INHERITED,
+    backoff: _options.Duration | None = None,
+    start_timeout: _options.Duration | None = None,
+) -> Callable[[F], F]:
     """Sets the options of a method.
 
     `timeout` limits each attempt, including `load` and `save`. With `save`, the instance is saved before the caller
     gets the result, and a repeated attempt gets the stored result.
+
+    With `backoff`, the pause between attempts doubles from 2 seconds up to this time. `start_timeout` limits how long
+    each attempt waits for its start, by default for 5 minutes.
 
     An overriding method without this decorator keeps all options. With it, the method keeps `save` unless it sets it.
     """
@@ -53,7 +67,11 @@ def method(*, retries: int = 0, timeout: _options.Duration = "60s", save: bool =
         _options.whole_number("retries", retries, 0, 1000),
         _options.duration("timeout", timeout, 365),
         None if save is _INHERITED else save,
+        None if backoff is None else _options.duration("backoff", backoff, 1),
+        None if start_timeout is None else _options.duration("start_timeout", start_timeout, 365),
     )
+    if options.backoff and not options.retries:
+        raise ValueError(f"backoff is {backoff!r}, but the method has no retries: set retries too")
 
     def decorate(function: F) -> F:
         if function.__name__.startswith("_") or function.__name__ in HOOKS:
@@ -189,17 +207,24 @@ class Class:
     age: timedelta | None
     is_fenced: bool
     methods: dict[str, Method] = field(repr=False)
+    state_type: StateType | None = None  # None unless the class is stored
+    keep: timedelta | None = None
+    is_recorded: bool = True
 
     def workflow_name(self, method: Method) -> str:
         return f"{self.name}.{method.name.lower()}"
 
 
 def find_methods(cls: type[Any], base: type[Any]) -> dict[str, Method]:
-    """Checks a subclass of base, which is Stateful, and returns its public methods by name."""
-    for name in _RESERVED:
-        if inspect.getattr_static(cls, name, None) is not vars(base).get(name):
-            raise TypeError(f"{cls.__name__}.{name} needs another name: limpet uses {', '.join(_RESERVED)}")
-    for name in HOOKS:
+    """Checks a subclass of base, which is Stateful or Stored, and returns its public methods by name."""
+    is_stored = hasattr(base, "rollback")
+    hooks, reserved = ((*HOOKS, "rollback"), _RESERVED + _RESERVED_IN_STORED) if is_stored else (HOOKS, _RESERVED)
+    for name in reserved:
+        if inspect.getattr_static(cls, name, None) is not inspect.getattr_static(base, name, None):
+            raise TypeError(f"{cls.__name__}.{name} needs another name: limpet uses {', '.join(reserved)}")
+    for name in hooks:
+        if hasattr(getattr(cls, name), "_limpet_options"):
+            raise TypeError(f"{cls.__name__}.{name} can't have options: it is a hook")
         if not inspect.iscoroutinefunction(getattr(cls, name)) or not _accepts_only_self(getattr(cls, name)):
             raise TypeError(f"{cls.__name__}.{name} must be declared as async def {name}(self)")
     if not _accepts_only_self(cls.__init__):
@@ -208,11 +233,13 @@ def find_methods(cls: type[Any], base: type[Any]) -> dict[str, Method]:
     methods: dict[str, Method] = {}
     for name in dir(cls):
         function = inspect.getattr_static(cls, name)
-        if name.startswith("_") or name in HOOKS + _RESERVED or not inspect.isfunction(function):
+        if name.startswith("_") or name in hooks + reserved or not inspect.isfunction(function):
             continue
         found = Method(f"{cls.__name__}.{name}", function, _inherit_options(cls.__mro__, name))
         if twin := next((other for other in methods if other.lower() == name.lower()), None):
             raise TypeError(f"{found.title} and {twin} differ only in case: rename one of them")
+        if found.options.save and is_stored:
+            raise TypeError(f"{found.title} has save=True: remove it, because each call of a stored class commits")
         if found.options.save and cls.save is base.save:
             raise TypeError(f"{found.title} has save=True, but the class has no hook: add async def save(self)")
         methods[name] = found

@@ -4,9 +4,11 @@ from typing import Any
 
 from limpet._declare import Class, Method
 from limpet._instances import FREE_RETRIES
+from limpet._wire.link import Registration
 from limpet._wire.messages import Message, rpc
 
 _GROUP_ROUND_ROBIN = 3
+_STORED_SUFFIX = ":stored"
 
 
 def label(space: str, cls: Class) -> tuple[str, str]:
@@ -19,6 +21,11 @@ def method_workflow(space: str, method: Method) -> Message:
     name = method.name.lower()
     timeout = f"{method.options.timeout.total_seconds():.0f}s"
     workflow = _workflow(f"{space}.{name}", name, retries=method.options.retries, timeout=timeout)
+    task = workflow.tasks[0]
+    if backoff := method.options.backoff:
+        task.backoff_factor, task.backoff_max_seconds = 2, int(backoff.total_seconds())
+    if start_timeout := method.options.start_timeout:
+        task.schedule_timeout = f"{start_timeout.total_seconds():.0f}s"
     workflow.description = method.description or ""
     workflow.concurrency_arr.add(
         name=f"limpet.key.{space}",
@@ -34,6 +41,20 @@ def free_workflow(space: str) -> Message:
     # The factor 1 puts one second between attempts.
     options = {"retries": FREE_RETRIES, "backoff_factor": 1, "timeout": "600s", "schedule_timeout": "86400s"}
     return _workflow(f"{space}-free", "free", **options)
+
+
+def register(cls: Class, workflow: Message, *, is_method: bool) -> tuple[Registration, list[str]]:
+    """Returns the request that registers a workflow of a class, and the actions that its worker must offer."""
+    actions = [workflow.tasks[0].action]
+    options = {"stored": is_method and cls.state_type is not None, "unrecorded": not cls.is_recorded}
+    if options["stored"]:  # the plain action serves calls from before the class was stored
+        workflow.tasks[0].action += _STORED_SUFFIX
+        actions.append(workflow.tasks[0].action)
+    encoded = workflow.SerializeToString()
+    if not any(options.values()):  # nodes of release 0.1.0 know only this method
+        return Registration("PutWorkflow", encoded), actions
+    request = rpc("PutClassWorkflow").request(workflow=encoded, options=options)
+    return Registration("PutClassWorkflow", request.SerializeToString()), actions
 
 
 def _workflow(name: str, task: str, **options: Any) -> Message:

@@ -7,10 +7,12 @@ from datetime import timedelta
 from typing import Literal
 
 BAD_ARGUMENT = "limpet.bad_argument"
+BAD_STATE = "limpet.bad_state"
 CANCELLED = "limpet.cancelled"
 CIRCLE = "limpet.circle"
 CRASH = "limpet.crash"
 NOT_STARTED = "limpet.not_started"
+STATE_LIMIT = "limpet.state_limit"
 TIMEOUT = "limpet.timeout"
 
 
@@ -19,9 +21,12 @@ class CallError(Exception):
 
     `code` is the code of the method's `AppError`, or one that begins with "limpet.", such as "limpet.timeout".
     If a durable task awaits a method directly, `run_id` is empty, because the SDK doesn't reveal it.
+    `status` is "COMPLETED" only with the code "limpet.not_recorded", if the result is no longer known.
     """
 
-    def __init__(self, run_id: str, status: Literal["FAILED", "CANCELLED"], reason: str, code: str = "") -> None:
+    def __init__(
+        self, run_id: str, status: Literal["FAILED", "CANCELLED", "COMPLETED"], reason: str, code: str = ""
+    ) -> None:
         super().__init__(run_id, status, reason)
         self.run_id = run_id
         self.status = status
@@ -30,6 +35,8 @@ class CallError(Exception):
 
     def __str__(self) -> str:
         run = f"run {self.run_id}" if self.run_id else "the run"
+        if self.status == "COMPLETED":
+            return f"{run} has completed: {self.reason}"
         return f"{run} was cancelled" if self.status == "CANCELLED" else f"{run} failed: {self.reason}"
 
 
@@ -74,6 +81,14 @@ class AppError(NonRetryableError):
 
 class BadArgumentError(NonRetryableError):
     """The argument of a call doesn't fit its method."""
+
+
+class StateError(NonRetryableError):
+    """The stored state of a key doesn't fit its type, or a method has left a state that can't be stored."""
+
+    def __init__(self, message: str, code: str = BAD_STATE) -> None:
+        super().__init__(message)
+        self.code = code
 
 
 class CircleError(CallError, NonRetryableError):

@@ -21,6 +21,7 @@ from limpet import _failure, _log, _sdk, _tracing
 from limpet._declare import Method
 from limpet._errors import CRASH, BadArgumentError, ClusterError, NonRetryableError, describe_too_large, mark_error
 from limpet._instances import FREE_RETRIES, Instances
+from limpet._key_state import Commit
 from limpet._task import Scope, current_scope
 from limpet._wire import thread
 from limpet._wire.assignment import Assignment
@@ -64,6 +65,8 @@ class Attempt:
 
     key = ""
     fence = 0
+    stored_version: str | None = None
+    commit: dict[str, Any] | None = None
 
     def __init__(self, executor: "Executor", assignment: Assignment, target: Target) -> None:
         action = assignment.action
@@ -111,6 +114,13 @@ class Attempt:
 
     async def renew_fence(self, fence: int) -> int:
         return await thread.on_wire(self.executor.link.renew_fence(self.task_run_id, fence))
+
+    async def load_state(self) -> tuple[str, dict[str, bytes]]:
+        return await thread.on_wire(self.executor.link.load_state(self.task_run_id))
+
+    def attach_commit(self, commit: Commit) -> Callable[[], Awaitable[object]]:
+        self.commit, wait = commit.as_message(), self.assignment.report_waiter()
+        return lambda: thread.on_wire(wait())
 
     def encode_output(self, output: dict[str, Any]) -> str:
         nodes = self.executor.link.nodes
@@ -208,7 +218,7 @@ class Executor:
     async def _execute(self, attempt: Attempt) -> None:
         try:
             output = await self._run(attempt)
-            attempt.assignment.finish(None if attempt.has_discarded_text else COMPLETED, output)
+            attempt.assignment.finish(None if attempt.has_discarded_text else COMPLETED, output, attempt.commit)
         except GeneratorExit:
             raise
         except BaseException as error:
@@ -216,7 +226,7 @@ class Executor:
                 attempt.assignment.finish(None)
             else:
                 self._report_failure(attempt, error)
-        attempt.has_ended, attempt.task = True, None
+        attempt.has_ended, attempt.task, attempt.commit = True, None, None
         self.link.post(self._forget, attempt)
 
     async def _run(self, attempt: Attempt) -> str:
@@ -236,6 +246,7 @@ class Executor:
         if key is None or fence is None:
             raise NonRetryableError("the task has no fence: a class needs a Limpet cluster, and the key strategy HARD")
         attempt.key, attempt.fence = key, int(fence)
+        attempt.stored_version = metadata.get("limpet.pin.version")
         with _tracing.span(target.workflow, metadata, {"limpet.run_id": attempt.run_id, "limpet.key": key}):
             if target.method:
                 return attempt.encode_output(await target.instances.call(target.method, run_input, attempt))

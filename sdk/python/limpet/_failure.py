@@ -5,7 +5,15 @@ from datetime import timedelta
 from typing import NamedTuple
 
 from limpet import _sdk
-from limpet._errors import BAD_ARGUMENT, CRASH, AppError, BadArgumentError, NonRetryableError, RetryAfterError
+from limpet._errors import (
+    BAD_ARGUMENT,
+    CRASH,
+    AppError,
+    BadArgumentError,
+    NonRetryableError,
+    RetryAfterError,
+    StateError,
+)
 
 
 class Failure(NamedTuple):
@@ -16,7 +24,7 @@ class Failure(NamedTuple):
 
 
 def describe(error: BaseException) -> Failure:
-    if isinstance(error, AppError):
+    if isinstance(error, AppError | StateError):
         return Failure(error.code, str(error), is_final=True)
     if isinstance(error, BadArgumentError):
         return Failure(BAD_ARGUMENT, str(error), is_final=True)

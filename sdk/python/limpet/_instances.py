@@ -11,6 +11,9 @@ may contain a part of a call with `save=True`. If a method has run since its las
 A stopping worker that gets no free runs *rescues* the instances of a class with `fenced=True`: it saves them, and keeps
 them in case the cluster returns. The key may have moved meanwhile, so only the store's check makes this safe.
 
+The instance of a stored class also has a `KeyState`, which follows the version that each call names. If it can't, the
+instance is closed and loaded again.
+
 A task that holds the lock of its key can take `_sweeping`. A sweep takes only the locks of unused keys, so it never
 waits for such a task.
 """
@@ -25,9 +28,11 @@ from typing import Any
 
 from limpet import _failure, _log
 from limpet._declare import Class, Method
-from limpet._errors import AppError, ClusterError, HookError, NonRetryableError
+from limpet._errors import AppError, ClusterError, HookError, NonRetryableError, StateError
 from limpet._fences import Fences
+from limpet._key_state import KeyState
 from limpet._stateful import Stateful
+from limpet._stored import Stored
 from limpet._task import Task, open_scope
 from limpet._threads import finish
 
@@ -52,6 +57,7 @@ class _Entry:
     lock: asyncio.Lock = field(default_factory=asyncio.Lock)
     users: int = 0  # tasks that hold the lock or wait for it
     instance: Any = None
+    state: KeyState | None = None  # set while the instance of a stored class exists
     loading: asyncio.Task[None] | None = None
     last_used: float = 0
     has_changes: bool = False  # a method has started since the last load or save
@@ -77,8 +83,10 @@ class Instances:
 
     @property
     def has_nothing_to_lose(self) -> bool:
-        """True if there are no instances, or all were rescued. Other threads can read it."""
+        """True if there are no instances, or all were rescued or are stored. Other threads can read it."""
         entries = list(self._entries.values())
+        if self._class.state_type and not self.has_save:
+            return not any(entry.users for entry in entries)
         return all(self._can_rescue and not (e.users or e.has_changes or e.needs_rescue) for e in entries)
 
     @property
@@ -96,6 +104,8 @@ class Instances:
     async def call(self, method: Method, run_input: dict[str, Any], task: Task) -> dict[str, Any]:
         """Executes one attempt of a call, and returns the envelope of the result."""
         invoke = method.decode_argument(run_input)
+        if self._class.state_type and task.stored_version is None:
+            raise NonRetryableError(f"{method.title} is stored, but the task has no version: upgrade the nodes")
         async with self._lock(task.key) as entry:
             _raise_if_cancelled(task)
             fence = self._fences.of_task(task)
@@ -107,11 +117,14 @@ class Instances:
             if entry.instance is not None and entry.instance.fence < fence:
                 await self._drop(entry, task, _HIGHER_FENCE)
             await self._save_earlier_changes(entry, method, task)
+            state = await self._follow_stored_state(entry, task)
             if entry.instance is None:
-                await self._load(entry, task)
+                await self._load(entry, task, state)
             _raise_if_cancelled(task)
             instance = entry.instance
             instance._limpet_task = task
+            if entry.state:
+                return await self._call_stored(entry, entry.state, task, method, invoke)
             if not method.options.save:
                 may_be_rescued = self._can_rescue and task.run_id in str(instance.last_call)
                 if may_be_rescued and (recorded := self._find_recorded(instance, task)) is not None:
@@ -138,6 +151,62 @@ class Instances:
                 await self._close(entry, task)
                 raise
             return output
+
+    async def _call_stored(
+        self, entry: _Entry, state: KeyState, task: Task, method: Method, invoke: Callable[[object], Awaitable[Any]]
+    ) -> dict[str, Any]:
+        self._discard_stray_change(entry, "a hook or a background task")
+        state.begin_call()
+        try:
+            with self._method_code(entry, task):
+                output = method.encode_result(await invoke(entry.instance))
+            _raise_if_cancelled(task)
+            state.wait_for_report = task.attach_commit(state.end_call(self._class.keep))
+        except GeneratorExit:
+            raise
+        except BaseException:
+            await self._roll_back(entry, state, task)
+            raise
+        return output
+
+    async def _follow_stored_state(self, entry: _Entry, task: Task) -> KeyState | None:
+        """Brings an instance to the stored version, or closes it. Returns the state for a new instance, if needed."""
+        if (state_type := self._class.state_type) is None:
+            return None
+        state, version = entry.state, task.stored_version or ""
+        if state and state.adopt(version):
+            return None
+        fields: dict[str, bytes] = {}
+        if state or version:
+            # A call can be assigned while an earlier one runs, if another key has made it. Then its version is old.
+            if state and state.wait_for_report:
+                await state.wait_for_report()
+            version, fields = await task.load_state()
+        if state and state.adopt(version):
+            return None
+        if state and state.can_return_to(version):
+            await self._roll_back(entry, state, task)
+            if entry.instance is not None:
+                return None
+        await self._drop(entry, task, "its stored state was replaced or deleted")
+        return KeyState(state_type, self._title(task.key), version, fields)
+
+    async def _roll_back(self, entry: _Entry, state: KeyState, task: Task) -> None:
+        """Returns to the committed state, and lets the instance follow. If that fails, it closes the instance."""
+        if (instance := entry.instance) is None:  # a release has given up a method that didn't return
+            return
+        try:
+            state.roll_back()
+            if type(instance).rollback is not Stored.rollback:
+                instance._limpet_task = task
+                await finish(self._run_hook("rollback", instance.rollback, task.key, task))
+        except Exception:
+            await self._drop(entry, task, "rollback has failed")
+        self._discard_stray_change(entry, "rollback")
+
+    def _discard_stray_change(self, entry: _Entry, culprit: str) -> None:
+        if entry.state and (problem := entry.state.discard_stray_change(culprit)):
+            _log.error(problem)
 
     async def _save_earlier_changes(self, entry: _Entry, method: Method, task: Task) -> None:
         """Saves before a method with `save=True`, whose failure must not lose the changes of earlier calls.
@@ -262,7 +331,7 @@ class Instances:
         finally:
             del self._rescues[key]
 
-    async def _load(self, entry: _Entry, task: Task) -> None:
+    async def _load(self, entry: _Entry, task: Task, state: KeyState | None) -> None:
         """Loads an instance. If the call ends meanwhile, the load goes on, so that the next call can succeed."""
         if self._class.max_keys is not None and len(self._entries) > self._class.max_keys:
             await self._sweep(0, task)
@@ -272,13 +341,17 @@ class Instances:
         async def create() -> None:
             instance = object.__new__(self._class.type)
             vars(instance).update(key=task.key, fence=fence, _limpet_task=task)
+            if state:
+                instance._limpet_state = state
             instance.__init__()
-            entry.instance = instance
+            entry.instance, entry.state = instance, state
             await instance.load()
 
         async def load() -> None:
             try:
                 await self._run_hook("load", create, task.key, task)
+                if state and (problem := state.discard_stray_change("load")):
+                    raise StateError(problem)
                 entry.needs_rescue = True
             except BaseException:
                 await self._close(entry, task)
@@ -337,7 +410,7 @@ class Instances:
 
     async def _close(self, entry: _Entry, task: Task | None) -> None:
         instance, entry.instance, entry.needs_rescue = entry.instance, None, False
-        entry.latest_call = None
+        state, entry.state, entry.latest_call = entry.state, None, None
         if instance is None:
             return
 
@@ -347,6 +420,8 @@ class Instances:
                     await instance.close()
             except Exception as error:
                 _log.error(f"close of {self._title(instance.key)} failed\n{_failure.stack_of(error)}")
+            if state and (problem := state.discard_stray_change("a hook or a background task")):
+                _log.error(problem)
 
         await finish(close())
 

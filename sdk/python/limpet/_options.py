@@ -1,9 +1,11 @@
 """Checks the values of options and keys, with the limits of the cluster."""
 
 import re
-from datetime import timedelta
+from datetime import UTC, datetime, timedelta
 
 Duration = str | timedelta
+
+MAX_STORED_DAYS = 3650
 
 _SECONDS = {"s": 1, "m": 60, "h": 3600, "d": 86400}
 
@@ -21,6 +23,36 @@ def duration(field: str, value: Duration, max_days: int) -> timedelta:
             'as a timedelta or a text such as "90s" or "1h30m"'
         )
     return timedelta(seconds=seconds)
+
+
+def delay(field: str, value: Duration) -> timedelta:
+    """Like `duration`, but it also accepts 0 and parts of a second, as in "500ms"."""
+    given = value
+    if isinstance(value, str) and re.fullmatch(r"(\d{1,9}(ms|[smhd]))+", value):
+        units = _SECONDS | {"ms": 0.001}
+        seconds = sum(int(number) * units[unit] for number, unit in re.findall(r"(\d+)(\D+)", value))
+        given = timedelta(seconds=min(seconds, (MAX_STORED_DAYS + 1) * _SECONDS["d"]))
+    if not isinstance(given, timedelta) or not timedelta() <= given <= timedelta(days=MAX_STORED_DAYS):
+        raise ValueError(
+            f"{field} is {value!r}: must be from 0s to {MAX_STORED_DAYS}d, "
+            'as a timedelta or a text such as "500ms" or "1h30m"'
+        )
+    return given
+
+
+def date(field: str, value: datetime) -> datetime:
+    if not isinstance(value, datetime) or value.utcoffset() is None:
+        raise ValueError(f"{field} is {value!r}: must be a datetime with a time zone")
+    if value - datetime.now(UTC) > timedelta(days=MAX_STORED_DAYS):
+        raise ValueError(f"{field} is {value.isoformat()}: must be at most {MAX_STORED_DAYS} days from now")
+    return value
+
+
+def text(field: str, value: str, min_bytes: int = 1) -> str:
+    """Checks the name of a timer, or a part of a key."""
+    if not isinstance(value, str) or not min_bytes <= len(value.encode()) <= 256 or "\0" in value:
+        raise ValueError(f"{field} is {value!r:.300}: must be a text of {min_bytes} to 256 bytes without NUL")
+    return value
 
 
 def whole_number(field: str, value: int, low: int, high: int) -> int:

@@ -4,13 +4,14 @@ import contextlib
 import itertools
 import os
 import random
-from collections.abc import Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Protocol
 
 if TYPE_CHECKING:
     from limpet._declare import Class
+    from limpet._key_state import Commit
 
 
 @dataclass(frozen=True)
@@ -32,6 +33,7 @@ class Task(Protocol):
     fence: int
     run_id: str
     is_last_attempt: bool
+    stored_version: str | None  # of the key's state when the task was assigned; None unless the class is stored
 
     @property
     def is_cancelled(self) -> bool: ...
@@ -47,6 +49,12 @@ class Task(Protocol):
 
     async def renew_fence(self, fence: int) -> int:
         """Returns a higher fence for the key, or the given one if the cluster is too old to renew fences."""
+
+    async def load_state(self) -> tuple[str, dict[str, bytes]]:
+        """Returns the current version and the fields of the key's state."""
+
+    def attach_commit(self, commit: "Commit") -> Callable[[], Awaitable[object]]:
+        """Adds a commit to the completion. The result waits until the cluster has applied or ignored it."""
 
     def enter(self, scope: "Scope") -> None:
         """Is called at the start of each method and hook, in its context."""

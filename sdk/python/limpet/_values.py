@@ -30,7 +30,7 @@ from pydantic_core import to_jsonable_python
 
 Hints = dict[str, Any]
 
-_BYTES = "$limpet.bytes"
+BYTES_MEMBER = "$limpet.bytes"
 _SCALARS = (str, int, bool, type(None))
 _SEQUENCES = (list, tuple, deque)
 _CONTAINERS = (Mapping, *_SEQUENCES, set, frozenset)
@@ -71,7 +71,7 @@ class Codec:
     def decode(self, data: Any, hints: Hints) -> Any:
         text = json.dumps(data)
         # pydantic's JSON can't express arbitrary bytes.
-        if f'"{_BYTES}"' in text and (with_bytes := json.loads(text, object_hook=_read_bytes)) != data:
+        if f'"{BYTES_MEMBER}"' in text and (with_bytes := json.loads(text, object_hook=_read_bytes)) != data:
             value = self._adapter.validate_python(with_bytes, strict=False)
         elif hints.get("plain"):
             value = self._adapter.validate_python(json.loads(text), strict=False)
@@ -131,6 +131,24 @@ def explain(root: str, error: ValidationError) -> str:
         value = "missing" if problem["type"] == "missing" else f"{problem['input']!r:.100}"
         problems.append(f"{path} is {value}: {problem['msg']}")
     return "; ".join(problems)
+
+
+def find_difference(sent: Any, got: Any, path: str) -> str | None:
+    """Describes the innermost part of a value that differs after its way through JSON. It allows no conversions."""
+    with contextlib.suppress(TypeError, ValueError):  # for example, arrays
+        if sent == got:
+            return None
+    is_alike = type(sent) is type(got) or (isinstance(sent, dict) and isinstance(got, dict))
+    ours, theirs = dict(_parts(sent)), dict(_parts(got))
+    if is_alike and isinstance(sent, BaseModel):  # these members aren't sent
+        ours, theirs = (
+            {**vars(one), **(one.__pydantic_private__ or {}), **parts} for one, parts in [(sent, ours), (got, theirs)]
+        )
+    if is_alike and ours and ours.keys() == theirs.keys() and not isinstance(sent, set | frozenset):
+        return next(filter(None, (find_difference(ours[name], theirs[name], f"{path}.{name}") for name in ours)), None)
+    if is_alike and not ours and not theirs and not hasattr(sent, "get_secret_value") and _is_equal(sent, got):
+        return None
+    return f"{path} is {sent!r:.100}, but would be read as {got!r:.100}"
 
 
 def _fields(value: Any) -> dict[str, Any] | None:
@@ -202,8 +220,8 @@ class _Comparison:
             self.compare_typed(item, (arrived or {}).get(name, _UNKNOWN), f"{path}.{name}", adapter)
 
     def _compare_items(self, sent: Any, got: Any, path: str, *, is_validated: bool) -> None:
-        if isinstance(sent, Mapping) and _BYTES in sent:
-            raise self._changed(path, f"has the key {_BYTES}, and would arrive as bytes")
+        if isinstance(sent, Mapping) and BYTES_MEMBER in sent:
+            raise self._changed(path, f"has the key {BYTES_MEMBER}, and would arrive as bytes")
         parts = _parts(sent)
         arrived = [_UNKNOWN] * len(parts)
         if isinstance(sent, Mapping) and isinstance(got, Mapping):
@@ -328,15 +346,15 @@ def _restore_bytes(data: Any, path: list[str | int], hidden: dict[str, bytes], u
     try:
         text = original.decode()
     except UnicodeDecodeError:
-        return {_BYTES: base64.b64encode(original).decode()}
+        return {BYTES_MEMBER: base64.b64encode(original).decode()}
     utf8.append(path)
     return text
 
 
 def _read_bytes(found: dict[str, Any]) -> Any:
-    if found.get(_BYTES) is True and isinstance(found.get("data"), list):  # a Buffer of Node.js
+    if found.get(BYTES_MEMBER) is True and isinstance(found.get("data"), list):  # a Buffer of Node.js
         return bytes(found["data"])
-    return base64.b64decode(found[_BYTES], validate=True) if _BYTES in found else found
+    return base64.b64decode(found[BYTES_MEMBER], validate=True) if BYTES_MEMBER in found else found
 
 
 def _find(data: Any, path: list[str | int]) -> Any:

@@ -20,7 +20,7 @@ from limpet._instances import Instances
 from limpet._settings import Settings
 from limpet._signals import Log, stop_on_signal
 from limpet._wire import thread
-from limpet._wire.link import Link, Offer
+from limpet._wire.link import Link, Offer, Registration
 
 Lifespan = Callable[[], AsyncGenerator[Any, Any]]
 
@@ -186,15 +186,14 @@ class Worker:
             space: Instances(cls, functools.partial(find_stale, space)) for space, cls in self._classes.items()
         }
         self._instances = list(instances.values())
-        targets = [
-            Target(space, instances[space], method)
-            for space, cls in self._classes.items()
-            for method in [*cls.methods.values(), None]
-        ]
-        workflows = [
-            _definitions.method_workflow(t.space, t.method) if t.method else _definitions.free_workflow(t.space)
-            for t in targets
-        ]
+        definitions: list[Registration] = []
+        by_action: dict[str, Target] = {}
+        for space, cls in self._classes.items():
+            for method in [*cls.methods.values(), None]:
+                workflow = _definitions.method_workflow(space, method) if method else _definitions.free_workflow(space)
+                registration, actions = _definitions.register(cls, workflow, is_method=method is not None)
+                definitions.append(registration)
+                by_action |= dict.fromkeys(actions, Target(space, instances[space], method))
         async with contextlib.AsyncExitStack() as cleanup:
             cleanup.callback(link.post, link.nodes.close)
             # The lifespan ends last, so that close can still use its resources.
@@ -202,12 +201,11 @@ class Worker:
             bridge = functools.cache(
                 lambda: _sdk.adapter().Bridge(self._sdk_client(), link, self._labels, value, self._slots)
             )
-            by_action = {workflow.tasks[0].action: t for workflow, t in zip(workflows, targets, strict=True)}
             executor = Executor(link, by_action, bridge)
-            definitions = [workflow.SerializeToString() for workflow in workflows]
             actions = list(by_action)
             if _sdk.adapter_if_used():
-                definitions += bridge().add_workflows(self._workflows, actions, self._count_task)
+                workflows = bridge().add_workflows(self._workflows, actions, self._count_task)
+                definitions += [Registration("PutWorkflow", workflow) for workflow in workflows]
             if self._settings.captured_logger:
                 cleanup.enter_context(_log.capture(self._settings.captured_logger, executor.find_log_sink))
             if self._settings.health:
@@ -217,7 +215,7 @@ class Worker:
             offer = Offer(self._name, actions, self._slots, self._labels)
             return await self._serve(executor, definitions, offer)
 
-    async def _serve(self, executor: Executor, definitions: list[bytes], offer: Offer) -> int:
+    async def _serve(self, executor: Executor, definitions: list[Registration], offer: Offer) -> int:
         link, loop = executor.link, asyncio.get_running_loop()
 
         def opened() -> None:

@@ -4,11 +4,11 @@ import asyncio
 from collections.abc import Callable, Coroutine, Iterator
 from typing import Any, Generic, ParamSpec, TypeVar, cast
 
-from limpet import _call
+from limpet import _call, _stored
 from limpet._executor import is_in_worker_loop
 from limpet._task import Chunk
 
-__all__ = ["Call", "attach", "call", "start"]
+__all__ = ["Call", "attach", "call", "list_keys", "read_state", "start"]
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -72,3 +72,15 @@ def start(method: Callable[P, Coroutine[Any, Any, R]], /, *args: P.args, **kwarg
 def attach(method: Callable[..., Coroutine[Any, Any, R]], run_id: str, /) -> Call[R]:
     """Like `limpet.attach`."""
     return Call(_wait(_call.as_remote(method).declaration.transport(), _call.attach(method, run_id)))
+
+
+def read_state(cls: type[_stored.Stored[R]], key: str | int, /) -> R | None:
+    """Like `limpet.read_state`."""
+    transport, reading, decode = _stored.prepare_read(cls, key)
+    return cast(R | None, decode(_wait(transport, reading)))
+
+
+def list_keys(cls: type[_stored.Stored[Any]], /, *, prefix: str = "", after: str = "", limit: int = 100) -> list[str]:
+    """Like `limpet.list_keys`."""
+    transport = _call.declaration_of(cls).transport()
+    return _wait(transport, _stored.list_keys(cls, prefix=prefix, after=after, limit=limit))

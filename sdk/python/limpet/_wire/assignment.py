@@ -4,6 +4,7 @@ import asyncio
 import itertools
 import math
 from collections import deque
+from collections.abc import Callable, Coroutine
 from typing import Any
 
 from limpet._errors import ClusterError, mark_error
@@ -33,6 +34,7 @@ class Assignment:
         self._start_timer = asyncio.get_running_loop().call_later(_START_DELAY_SECONDS, self._report_start)
         self._unsent: deque[tuple[int, str]] = deque()
         self._sender: asyncio.Task[None] | None = None
+        self._has_reported = asyncio.Event()
         self._has_batches = True  # nodes of release 0.1.0 accept only single chunks
 
     def add_text(self, text: str) -> None:
@@ -45,9 +47,13 @@ class Assignment:
         if self._sender:
             await asyncio.wait([self._sender])
 
-    def finish(self, kind: int | None, payload: str = "", **fields: Any) -> None:
+    def finish(self, kind: int | None, payload: str = "", commit: dict[str, Any] | None = None, **fields: Any) -> None:
         """Reports the end after all text. Without a kind, the attempt has been cancelled, and needs no report."""
-        self._link.post(lambda: self._link.send_later(self._report_end(kind, payload, fields)))
+        self._link.post(lambda: self._link.send_later(self._report_end(kind, payload, commit, fields)))
+
+    def report_waiter(self) -> Callable[[], Coroutine[Any, Any, Any]]:
+        """Returns a function that waits until a node has answered the report of the end. It keeps no input alive."""
+        return self._has_reported.wait
 
     def _report_start(self, *, is_needed: bool = True) -> None:
         if self._start_timer:
@@ -56,13 +62,18 @@ class Assignment:
             if is_needed:
                 self._link.send_later(self._link.report(self.action, STARTED))
 
-    async def _report_end(self, kind: int | None, payload: str, fields: dict[str, Any]) -> None:
+    async def _report_end(
+        self, kind: int | None, payload: str, commit: dict[str, Any] | None, fields: dict[str, Any]
+    ) -> None:
         self._report_start(is_needed=kind == FAILED)
         await self.flush()
         if kind == COMPLETED and self.text_error:
             kind, payload, fields = FAILED, mark_error(self.text_error), {"should_not_retry": True}
-        if kind is not None:
+        if kind == COMPLETED and commit is not None:
+            await self._link.commit(self.action, payload, commit)
+        elif kind is not None:
             await self._link.report(self.action, kind, payload, **fields)
+        self._has_reported.set()
 
     def _start_sender(self) -> None:
         if self._unsent and self._sender is None:

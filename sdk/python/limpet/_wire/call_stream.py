@@ -23,6 +23,7 @@ class Kind(enum.IntEnum):
     TRIGGER_AND_WAIT = 2
     REPORT = 3
     TEXT = 5
+    COMMIT = 6
 
 
 class CallStream:

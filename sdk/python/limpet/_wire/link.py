@@ -8,7 +8,7 @@ import time
 import uuid
 from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, NamedTuple
 
 from limpet import _log
 from limpet._errors import ClusterError, describe_too_large, mark_error
@@ -57,6 +57,13 @@ class Offer:
     labels: Mapping[str, str | int]
 
 
+class Registration(NamedTuple):
+    """The gRPC method and the encoded request that register a workflow."""
+
+    method: str
+    request: bytes
+
+
 class Link:
     """Other threads use `post`, or await the coroutines through `on_wire`."""
 
@@ -79,15 +86,20 @@ class Link:
         fields["worker_id"] = self.worker_id
         return await self.nodes.call(name, patience=patience, incarnation=self.incarnation, **fields)
 
-    async def put_workflows(self, definitions: Sequence[bytes]) -> None:
-        async def put(definition: bytes) -> None:
+    async def put_workflows(self, definitions: Sequence[Registration]) -> None:
+        async def put(definition: Registration) -> None:
             await self.nodes.retry(
-                lambda connection: self.nodes.call_separately(connection, "PutWorkflow", definition),
+                lambda connection: self.nodes.call_separately(connection, *definition),
                 patience=math.inf,
                 try_seconds=_REGISTER_SECONDS,
             )
 
-        await asyncio.gather(*map(put, definitions))
+        try:
+            await asyncio.gather(*map(put, definitions))
+        except RpcError as error:
+            if error.code != Code.UNIMPLEMENTED or all(one.method == "PutWorkflow" for one in definitions):
+                raise
+            raise RpcError(error.code, f"stored classes and record=False need newer nodes: {error.detail}") from None
 
     async def serve(self, offer: Offer, on_open: Callable[[], object], on_action: Callable[[Message], object]) -> None:
         """Registers the worker, and receives its assignments. It returns only by raising the cluster's refusal."""
@@ -146,6 +158,25 @@ class Link:
                 await self.report(action, FAILED, reason, should_not_retry=True)
             else:
                 await self.report(action, kind, payload[: _ALWAYS_ACCEPTED_BYTES // 8] + " (cut off)", **fields)
+
+    async def commit(self, action: Message, output: str, commit: dict[str, Any]) -> None:
+        """Like `report`, for the completion of a call of a stored class."""
+        request = rpc("CommitCall").request(
+            task_run_id=action.task_run_external_id,
+            attempt=action.retry_count,
+            proof=action.job_run_id,
+            output=output,
+            commit=commit,
+        )
+        try:
+            await self.nodes.call_quickly("CommitCall", Kind.COMMIT, request.SerializeToString(), patience=math.inf)
+        except ClusterError as error:  # without a report, the attempt would last until its timeout
+            await self.report(action, FAILED, mark_error(f"the cluster has refused the commit: {error}"))
+
+    async def load_state(self, task_run_id: str) -> tuple[str, dict[str, bytes]]:
+        """Returns the version and the fields of the state of a task run's key."""
+        answer = await self.call("LoadState", math.inf, task_run_id=task_run_id)  # the call's timeout ends the wait
+        return answer.version, {field.name: field.value.encode() for field in answer.fields}
 
     def log(self, task_run_id: str, attempt: int, level: str, line: str) -> None:
         """Stores a log line with a task run. It can be called from any thread, and doesn't wait."""

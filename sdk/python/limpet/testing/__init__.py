@@ -2,5 +2,6 @@
 
 from limpet.testing._dev_cluster import DevCluster, WorkerProcess
 from limpet.testing._fake_cluster import FakeCluster
+from limpet.testing._fake_store import FakeTimer
 
-__all__ = ["DevCluster", "FakeCluster", "WorkerProcess"]
+__all__ = ["DevCluster", "FakeCluster", "FakeTimer", "WorkerProcess"]

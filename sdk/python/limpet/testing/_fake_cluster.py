@@ -8,6 +8,7 @@ import uuid
 from collections import defaultdict
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator
 from dataclasses import dataclass, field
+from datetime import datetime
 from functools import partial
 from typing import TYPE_CHECKING, Any, Self, TypeVar, cast
 
@@ -15,14 +16,20 @@ from limpet import _failure, _options
 from limpet._app import App
 from limpet._call import Call, Request, declaration_of
 from limpet._declare import Class
-from limpet._errors import TIMEOUT, CallError, ClusterError
+from limpet._errors import TIMEOUT, CallError, ClusterError, StateError
 from limpet._instances import FREE_RETRIES, Instances
+from limpet._key_state import Commit
+from limpet._state_type import Fields
 from limpet._task import Chunk, Scope
+from limpet.testing._fake_store import FakeStore, FakeTimer, Row
 
 if TYPE_CHECKING:
     from hatchet_sdk import Context
 
 T = TypeVar("T")
+
+# `advance` gives up after this many rounds of timers at one moment.
+_MAX_ROUNDS = 10_000
 
 
 def _grow_fences() -> Iterator[int]:
@@ -41,6 +48,7 @@ class _Run:
     id: str = field(default_factory=lambda: str(uuid.uuid4()))
     chunks: list[Chunk] = field(default_factory=list)
     changed: asyncio.Event = field(default_factory=asyncio.Event)
+    has_destroyed: bool = False
 
     def add(self, chunk: Chunk) -> None:
         self.chunks.append(chunk)
@@ -62,6 +70,9 @@ class _Attempt:
     is_last_attempt: bool
     given_context: Any
     bound: dict[str, int]  # the fences of the class's keys
+    read_row: Callable[[], Row]
+    stored_version: str | None
+    commit: Commit | None = None
     is_cancelled: bool = False
 
     @property
@@ -82,6 +93,13 @@ class _Attempt:
             self.bound[self.key] = next(_fences)
         return self.bound[self.key]
 
+    async def load_state(self) -> tuple[str, Fields]:
+        return self.read_row().version, self.read_row().fields
+
+    def attach_commit(self, commit: Commit) -> Callable[[], Awaitable[object]]:
+        self.commit = commit
+        return lambda: asyncio.sleep(0)  # the next call of the key begins only after the commit
+
     def enter(self, scope: Scope) -> None:
         pass
 
@@ -92,6 +110,9 @@ class FakeCluster:
     Inside `async with FakeCluster(app)`, `Chat.key("k").say(...)` and `limpet.start` need no cluster. Arguments and
     results pass through JSON, and order, `retries`, `timeout` and `max_keys` apply. `idle` and `age` don't: call
     `release`. At the end of the block, unfinished calls are cancelled, and all keys are saved.
+
+    Stored classes have their state, timers and `keep`, and `limpet.read_state` works. The clock of these stands still
+    until `advance` moves it.
     """
 
     def __init__(self, app: App, *, context: "Context | None" = None) -> None:
@@ -103,12 +124,17 @@ class FakeCluster:
         self._turn_ended = asyncio.Event()
         self._runs: dict[str, tuple[Request, _Run, asyncio.Task[Any]]] = {}
         self._attempts: set[asyncio.Future[Any]] = set()
+        self._store = FakeStore()
+        self._timer_calls: set[asyncio.Task[Any]] = set()
+        self._is_closing = False
 
     async def __aenter__(self) -> Self:
+        self._is_closing = False
         self._previous, self._app._fake = self._app._fake, _Transport(self)
         return self
 
     async def __aexit__(self, error_type: object, error: BaseException | None, traceback: object) -> None:
+        self._is_closing = True
         try:
             tasks = [task for _, _, task in self._runs.values()]
             for task in tasks:
@@ -124,6 +150,45 @@ class FakeCluster:
     def instance(self, cls: type[T], key: str | int) -> T:
         """Returns the instance of a key. It raises `KeyError` if the key has no instance in memory."""
         return cast(T, self._instances_of(declaration_of(cls).cls).loaded()[_options.key(key)])
+
+    @property
+    def now(self) -> datetime:
+        """The time for timers and `keep`. It begins with the real time."""
+        return self._store.now
+
+    async def advance(self, duration: _options.Duration) -> None:
+        """Moves the clock. At each time at which timers are due, it waits until their calls have ended.
+
+        A timer whose call fails is tried again after a pause, as in a real cluster. `timers` shows its error.
+        """
+        store = self._store
+        end, rounds = store.now + _options.delay("duration", duration), 0
+        while True:
+            self._start_due_timers()
+            if self._timer_calls:
+                if (rounds := rounds + 1) > _MAX_ROUNDS:
+                    raise RuntimeError("timers that are due at once set each other without end; compare at= with now")
+                await asyncio.wait(self._timer_calls)
+                continue
+            expiries = {key: at for key, at in store.expiries().items() if not self._turns[key].locked()}
+            if expired := next((key for key, at in expiries.items() if at <= store.now), None):
+                await self.delete(expired[0].type, expired[1])
+            elif store.now == end:
+                return
+            else:
+                store.now, rounds = min([end, *expiries.values(), *(t.due for _, t in store.waiting_timers())]), 0
+
+    def timers(self, cls: type[Any], key: str | int) -> dict[str, FakeTimer]:
+        """Returns the timers of a key by name."""
+        return self._store.timers_of(_stored_key(cls, key))
+
+    async def set_state(self, cls: type[Any], key: str | int, fields: dict[str, Any]) -> None:
+        """Replaces the state of a key with JSON values, such as those of older code, and removes its timers."""
+        await self._leave_replaced(cls, key, self._store.import_fields(_stored_key(cls, key), fields))
+
+    async def delete(self, cls: type[Any], key: str | int) -> None:
+        """Deletes the state and the timers of a key, like `limpet key delete`."""
+        await self._leave_replaced(cls, key, self._store.replace(_stored_key(cls, key), Row()))
 
     async def release(self, cls: type[Any], key: str | int) -> None:
         """Lets a key leave after its unfinished calls: `save`, then `close`. It raises `CallError` if `save` fails."""
@@ -147,6 +212,8 @@ class FakeCluster:
         await call.result()
         await self.kill_worker()
         request, run, _ = self._runs[call.run_id]
+        if request.cls.state_type:  # the result and the commit reach the cluster together, so the call stays completed
+            return await call.result()
         run.restart()
         self._start(request, run)
         return await call.result()
@@ -155,10 +222,46 @@ class FakeCluster:
         """Cancels the run of a call."""
         self._runs[call.run_id][2].cancel()
 
-    def _start(self, request: Request, run: _Run) -> None:
+    def _start(self, request: Request, run: _Run) -> asyncio.Task[Any]:
         task = asyncio.create_task(self._execute(request, run))
         task.add_done_callback(lambda _: run.changed.set())
         self._runs[run.id] = request, run, task
+        return task
+
+    def _start_due_timers(self) -> None:
+        for (cls, key), timer in self._store.waiting_timers():
+            if timer.due > self._store.now or self._is_closing:
+                return
+            method = next(one for one in cls.methods.values() if one.name.lower() == timer.method)
+            request, run = Request(cls, method, {"key": key, **timer._envelope}, {}), _Run()
+            timer._run_id = run.id
+            self._timer_calls.add(task := self._start(request, run))
+            task.add_done_callback(partial(self._end_timer_call, timer))
+
+    def _end_timer_call(self, timer: FakeTimer, task: asyncio.Task[Any]) -> None:
+        self._timer_calls.discard(task)
+        if task.cancelled() or task.exception():
+            self._store.pause(timer, None if task.cancelled() else task.exception())
+
+    async def _leave_replaced(self, cls: type[Any], key: str | int, timer_runs: list[str]) -> None:
+        for run_id in timer_runs:
+            self._runs[run_id][2].cancel()
+        await self.release(cls, key)
+
+    def _commit(self, cls: Class, key: str, run: _Run, commit: Commit) -> bool:
+        """Returns False if the call must start again, because the state was replaced meanwhile."""
+        if commit.base_version != self._store.get((cls, key)).version:
+            return False
+        try:
+            timer_runs = self._store.commit((cls, key), commit, run.id)
+        except StateError as error:
+            raise CallError(run.id, "FAILED", str(error), error.code) from error
+        for run_id in timer_runs:
+            self._runs[run_id][2].cancel()
+        run.has_destroyed = commit.destroys
+        if commit.timers:
+            self._start_due_timers()
+        return True
 
     async def _execute(self, request: Request, run: _Run) -> Any:
         cls, method, key = request.cls, request.method, request.input["key"]
@@ -173,7 +276,7 @@ class FakeCluster:
                     method.options.timeout.total_seconds(),
                 )
             finally:
-                if request.metadata.get("limpet.release") == "true":
+                if run.has_destroyed or request.metadata.get("limpet.release") == "true":
                     with contextlib.suppress(CallError):  # a failed save is logged, and doesn't fail the call
                         await self._free(cls, key)
 
@@ -195,7 +298,11 @@ class FakeCluster:
     ) -> Any:
         while True:
             fence = await self._bind(cls, key)
-            attempt = _Attempt(run, key, fence, run.id, retries == 0, self._context, self._fences[cls])
+            read_row = partial(self._store.get, (cls, key))
+            version = read_row().version if cls.state_type else None
+            attempt = _Attempt(
+                run, key, fence, run.id, retries == 0, self._context, self._fences[cls], read_row, version
+            )
             instances = self._instances_of(cls)
             task = asyncio.ensure_future(function(instances, attempt))
             self._attempts.add(task)
@@ -206,8 +313,11 @@ class FakeCluster:
                 attempt.is_cancelled = task.cancel()
             if instances is self._instances.get(cls):  # a killed worker uses up no retry
                 error = TimeoutError("timed out") if attempt.is_cancelled or task.cancelled() else task.exception()
-                if error is None:
+                if error is None and (attempt.commit is None or self._commit(cls, key, run, attempt.commit)):
                     return task.result()
+                if error is None:
+                    run.restart()
+                    continue
                 failure = _failure.describe(error)
                 if retries == 0 or failure.is_final:
                     code = TIMEOUT if attempt.is_cancelled else failure.code
@@ -243,6 +353,12 @@ class FakeCluster:
 
     async def _find_stale(self, cls: Class, fences: dict[str, int]) -> list[str]:
         return [key for key, fence in fences.items() if self._fences[cls].get(key) != fence]
+
+
+def _stored_key(cls: type[Any], key: str | int) -> tuple[Class, str]:
+    if (declared := declaration_of(cls).cls).state_type is None:
+        raise TypeError(f"{cls.__name__} has no stored state: inherit from limpet.Stored")
+    return declared, _options.key(key)
 
 
 class _Transport:
@@ -285,6 +401,14 @@ class _Transport:
 
     async def cancel(self, run_id: str) -> None:
         self._cluster._runs[run_id][2].cancel()
+
+    async def read_state(self, cls: Class, key: str) -> Fields | None:
+        row = self._cluster._store.rows.get((cls, key))
+        return row.fields if row else None
+
+    async def list_keys(self, cls: Class, prefix: str, after: str, limit: int) -> list[str]:
+        keys = (key for owner, key in self._cluster._store.rows if owner is cls)
+        return sorted(key for key in keys if key.startswith(prefix) and key > after)[:limit]
 
     async def chunks(self, run_id: str) -> AsyncGenerator[Chunk, None]:
         _, run, task = self._cluster._runs[run_id]

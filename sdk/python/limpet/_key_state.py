@@ -1,0 +1,264 @@
+"""The state of one instance of a stored class, and the commits that its methods make.
+
+A worker doesn't learn whether its commit has counted, so it keeps two snapshots until the next call names the version:
+
+    committed --a method returns--> committed and pending --the pending version is named--> adopt
+                                                          --the committed one is named----> roll back
+                                                          --another one is named----------> load again
+
+Methods and hooks run one at a time, and share one object. All other code gets a copy, so that a background task can't
+change the state in the middle of a method. Both are compared with the latest snapshot, so no change goes unnoticed.
+"""
+
+import contextlib
+import dataclasses
+import json
+import math
+import os
+from collections import deque
+from collections.abc import Awaitable, Callable
+from datetime import datetime, timedelta
+from typing import Any, NamedTuple
+
+from pydantic import BaseModel
+from pydantic_core import to_json
+
+from limpet._errors import STATE_LIMIT, StateError
+from limpet._state_type import Fields, StateType, keep_unknown_members
+
+SET, APPEND, REMOVE = 1, 2, 3
+MAX_KEY_BYTES = 1 << 20
+
+
+class Change(NamedTuple):
+    name: str
+    operation: int
+    value: bytes = b""
+
+
+class Timer(NamedTuple):
+    """`method` is None until the code has chosen one. `envelope` has the argument."""
+
+    when: timedelta | datetime
+    method: str | None = None
+    envelope: dict[str, Any] = {}  # noqa: RUF012
+
+
+class Commit(NamedTuple):
+    base_version: str
+    version: str
+    destroys: bool
+    changes: list[Change]
+    timers: dict[str, Timer | None]  # None cancels a timer
+    keep: timedelta | None
+
+    def as_message(self) -> dict[str, Any]:
+        return {
+            "base_version": self.base_version,
+            "version": self.version,
+            "destroy": self.destroys,
+            "changes": [change._asdict() for change in self.changes],
+            "timers": [_timer_message(name, timer) for name, timer in self.timers.items() if timer],
+            "cancelled_timers": [name for name, timer in self.timers.items() if timer is None],
+            "keep_ms": self.keep // timedelta(milliseconds=1) if self.keep else 0,
+        }
+
+
+def _timer_message(name: str, timer: Timer) -> dict[str, Any]:
+    message: dict[str, Any] = {"name": name, "method": timer.method}
+    for field, member in [("argument", "input"), ("hints", "hints")]:
+        if member in timer.envelope:
+            message[field] = to_json(timer.envelope[member])
+    if isinstance(timer.when, datetime):
+        return message | {"at_unix_ms": max(1, math.ceil(timer.when.timestamp() * 1000))}
+    return message | {"after_ms": math.ceil(timer.when / timedelta(milliseconds=1))}
+
+
+def apply_changes(fields: Fields, changes: list[Change]) -> Fields:
+    """Returns the fields that the cluster has after the changes."""
+    result = dict(fields)
+    for name, operation, value in changes:
+        if operation == REMOVE:
+            del result[name]
+        else:
+            result[name] = b"%b,%b" % (result[name][:-1], value[1:]) if operation == APPEND else value
+    return result
+
+
+class _Snapshot(NamedTuple):
+    version: str
+    stored: Fields  # as the cluster has them, including fields that this code doesn't know
+    seen: Fields  # as this code encodes the state that it has read from them
+
+
+class KeyState:
+    def __init__(self, state_type: StateType, title: str, version: str, fields: Fields) -> None:
+        self._type = state_type
+        self._title = title
+        try:
+            self.value = state_type.decode(fields)
+            self._committed = self._snapshot(version, fields)
+        except StateError as error:
+            raise StateError(f"the stored state of {title} doesn't fit its type: {error}") from error.__cause__
+        self._pending: _Snapshot | None = None
+        self._cleared: _Snapshot | None = None  # set from a call of destroy until its outcome is known
+        self._copy: tuple[Any, Fields] | None = None  # for code outside of methods and hooks, with its first content
+        self._originals = self.value, _members(self.value)
+        self.timers: dict[str, Timer | None] = {}
+        self.wait_for_report: Callable[[], Awaitable[object]] | None = None
+
+    def copy(self) -> Any:
+        """Returns the state after the latest method that has returned."""
+        if self._copy is None:
+            value = self._type.decode((self._pending or self._committed).stored)
+            self._copy = value, self._type.encode(value)
+        return self._copy[0]
+
+    def adopt(self, version: str) -> bool:
+        """Continues with the state in memory if it has this version. After `destroy`, the instance must go instead."""
+        latest = self._pending or self._committed
+        if latest.version != version or self._cleared:
+            return False
+        self._committed, self._pending = latest, None
+        return True
+
+    def can_return_to(self, version: str) -> bool:
+        """Reports whether the version shows that the pending commit hasn't counted."""
+        return version == self._committed.version and (self._pending is None or version != self._pending.version)
+
+    def roll_back(self) -> None:
+        self._restore(self._committed)
+        self._pending, self._cleared, self._copy = None, None, None
+        self._committed = self._snapshot(self._committed.version, self._committed.stored)
+
+    def discard_stray_change(self, culprit: str) -> str | None:
+        """Undoes a change that no method has made, and describes it."""
+        name = self._find_change_in_copy()
+        latest = self._pending or self._committed
+        if own := self._find_change(self.value, latest.seen):
+            self._restore(latest)
+            latest.seen.clear()  # a default such as the current time can differ now
+            latest.seen.update(self._type.encode(self.value))
+        if own or name:
+            return f"{culprit} has changed {own or name} of {self._title}; this is discarded, as only methods can"
+        return None
+
+    def begin_call(self) -> None:
+        self.timers = {}
+        self._originals = self.value, _members(self.value)
+
+    def destroy(self) -> None:
+        self.value, self.timers = self._type.decode({}), {}
+        self._cleared = self._snapshot("", {})
+
+    def end_call(self, keep: timedelta | None) -> Commit:
+        """Returns the commit for a method that has returned. After a `StateError`, the caller must roll back."""
+        if name := self._find_change_in_copy():
+            raise StateError(
+                f"code outside of the method has changed {name} of {self._title}; nothing is stored, "
+                "because only methods can change the state. For a thread, use limpet.to_thread"
+            )
+        if name := next((name for name, timer in self.timers.items() if timer and not timer.method), None):
+            raise StateError(f"the timer {name!r} has no method: write self.timer({name!r}, ...).METHOD(argument)")
+        base = self._cleared or self._committed
+        try:
+            seen = self._type.encode(self.value)
+            changes, stored = self._find_changes(base, seen)
+        except StateError as error:
+            raise StateError(f"the state of {self._title} can't be stored exactly: {error}") from error.__cause__
+        if (size := sum(len(name.encode()) + len(value) for name, value in stored.items())) > MAX_KEY_BYTES:
+            message = f"the state of {self._title} would have {size} bytes, but the limit is {MAX_KEY_BYTES}"
+            raise StateError(f"{message}; keep larger data in a store of your own", STATE_LIMIT)
+        version = os.urandom(12).hex() if changes else ""
+        if changes or self._cleared:
+            self._pending, self._copy = _Snapshot(version, stored, _share(seen, stored)), None
+        return Commit(self._committed.version, version, self._cleared is not None, changes, self.timers, keep)
+
+    def _find_changes(self, base: _Snapshot, seen: Fields) -> tuple[list[Change], Fields]:
+        """Returns the changes, and the fields after them."""
+        if base is self._cleared and seen == base.seen:
+            return [], {}
+        removals = [Change(name, REMOVE) for name in base.stored if name in base.seen and name not in seen]
+        changes: list[Change] = []
+        if seen != base.seen:  # missing fields are stored too, so that readers without the class see the defaults
+            names = [name for name in seen if seen[name] != base.seen.get(name) or name not in base.stored]
+            changes = [_change_of(name, base, seen[name]) for name in names] + removals
+        with contextlib.suppress(StateError):
+            self._type.check_exact(self.value, stored := apply_changes(base.stored, changes))
+            return changes, stored
+        # A validator may convert an old shape, or a default may differ each time. Then fields are stored as seen.
+        changes = [
+            Change(name, SET, value) for name, value in seen.items() if value != base.stored.get(name)
+        ] + removals
+        self._type.check_exact(self.value, stored := apply_changes(base.stored, changes))
+        return changes, stored
+
+    def _snapshot(self, version: str, stored: Fields) -> _Snapshot:
+        return _Snapshot(version, stored, _share(self._type.encode(self.value), stored))
+
+    def _find_change_in_copy(self) -> str | None:
+        if self._copy and (name := self._find_change(*self._copy)):
+            self._copy = None
+            return name
+        return None
+
+    def _find_change(self, value: Any, before: Fields) -> str | None:
+        try:
+            now = self._type.encode(value)
+        except StateError:
+            return "state"
+        return next((f"state.{name}" for name in now | before if now.get(name) != before.get(name)), None)
+
+    def _restore(self, snapshot: _Snapshot) -> None:
+        """Refills the objects from before the call, so that a reference like `self.lines = self.state.lines` holds."""
+        fresh = self._type.decode(snapshot.stored)
+        root, originals = self._originals if snapshot is self._committed else (self.value, _members(self.value))
+        for name, member in _members(fresh).items():
+            if _refill(originals.get(name), member):
+                _set_member(fresh, name, originals[name])
+        self.value = root if _refill(root, fresh) else fresh
+
+
+def _change_of(name: str, base: _Snapshot, value: bytes) -> Change:
+    stored, seen = base.stored.get(name, b""), base.seen.get(name, b"")
+    is_list = stored.startswith(b"[") and stored != b"[]" and seen.startswith(b"[")
+    if is_list and value.startswith(b",", len(seen) - 1) and value.startswith(memoryview(seen)[:-1]):
+        return Change(name, APPEND, b"[" + value[len(seen) :])
+    if stored and seen and stored != seen:
+        value = to_json(keep_unknown_members(json.loads(stored), json.loads(seen), json.loads(value)))
+    return Change(name, SET, value)
+
+
+def _share(seen: Fields, stored: Fields) -> Fields:
+    """Saves the memory of a second copy."""
+    return {name: stored[name] if stored.get(name) == value else value for name, value in seen.items()}
+
+
+def _members(value: Any) -> dict[str, Any]:
+    if dataclasses.is_dataclass(value):
+        return {field.name: getattr(value, field.name, None) for field in dataclasses.fields(value)}
+    return dict(value if isinstance(value, dict) else getattr(value, "__dict__", {}))
+
+
+def _set_member(value: Any, name: str, member: Any) -> None:
+    if isinstance(value, dict):
+        value[name] = member
+    else:
+        object.__setattr__(value, name, member)
+
+
+def _refill(old: Any, new: Any) -> bool:
+    """Gives a container or a model the content of another. It returns False for other values."""
+    if type(old) is not type(new):
+        return False
+    if isinstance(old, list | deque | dict | set):
+        old.clear()
+        (old.extend if isinstance(old, list | deque) else old.update)(new)
+    elif isinstance(old, BaseModel):
+        old.__setstate__(new.__getstate__())
+    elif dataclasses.is_dataclass(old):
+        for name, member in _members(new).items():
+            _set_member(old, name, member)
+    else:
+        return False
+    return True

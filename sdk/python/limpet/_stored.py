@@ -1,0 +1,164 @@
+"""The base class of stored classes, and the functions that read their keys without a worker."""
+
+import typing
+from collections.abc import Awaitable, Callable, Coroutine, Generator
+from datetime import datetime, timedelta
+from typing import Any, Generic, TypeVar, cast
+
+from limpet import _options
+from limpet._call import Transport, declaration_of
+from limpet._errors import BadArgumentError, StateError
+from limpet._key_state import KeyState, Timer
+from limpet._state_type import Fields
+from limpet._stateful import Stateful
+from limpet._task import Scope, current_scope
+
+S = TypeVar("S")
+
+
+class _Done:
+    """The result of a change that has only been noted. Most members of a class need `await`, so these allow it."""
+
+    def __await__(self) -> Generator[Any, None, None]:
+        yield from ()
+
+
+class Stored(Stateful, Generic[S]):
+    """A stateful class whose `state` and timers the cluster stores: `class Chat(limpet.Stored[Memory])`.
+
+    The changes of a call take effect together with its result, or not at all. The type of the state is a pydantic
+    model, a dataclass or a dict, and each field needs a default.
+    """
+
+    _limpet_state: KeyState
+
+    @property
+    def state(self) -> S:
+        """The state of this key. Only methods can change it. Background tasks get a copy."""
+        return cast(S, self._limpet_state.value if _own_scope(self) else self._limpet_state.copy())
+
+    @state.setter
+    def state(self, value: S) -> None:
+        _state_in_method(self, "replace the state").value = value
+
+    def timer(self, name: str, *, after: _options.Duration | None = None, at: datetime | None = None) -> Any:
+        """Sets a timer that calls a method of this key: `self.timer("nudge", after="10m").remind(text)`.
+
+        It replaces a timer with the same name. Without `after` and `at`, it is due as soon as this call has completed.
+        """
+        state, name = _state_in_method(self, "set a timer"), _options.text("the name of the timer", name)
+        if after is not None and at is not None:
+            raise ValueError(f"the timer {name!r} has both after and at: pass only one")
+        when = (
+            _options.date("at", at)
+            if at is not None
+            else _options.delay("after", timedelta() if after is None else after)
+        )
+        state.timers.pop(name, None)  # timers that are due together start in the order in which they were set
+        state.timers[name] = Timer(when)
+        return _TimerTarget(self, name, when)
+
+    def cancel_timer(self, name: str) -> Awaitable[None]:
+        """Removes a timer if it exists, also if it is due and its call waits."""
+        _state_in_method(self, "cancel a timer").timers[_options.text("the name of the timer", name)] = None
+        return _Done()
+
+    def destroy(self) -> Awaitable[None]:
+        """Deletes the state and the timers of this key. `state` has its defaults at once. The instance is closed."""
+        _state_in_method(self, "destroy the key").destroy()
+        return _Done()
+
+    async def rollback(self) -> None:
+        """Runs after `state` has lost the changes of a call that hasn't completed, so that the instance can follow."""
+
+
+def _own_scope(instance: Stored[Any]) -> Scope | None:
+    """Returns the scope if the current code runs in a method or hook of the instance."""
+    scope = current_scope()
+    return scope if scope and scope.is_open and scope.key == instance.key and scope.cls.type is type(instance) else None
+
+
+def _state_in_method(instance: Stored[Any], action: str) -> KeyState:
+    if (scope := _own_scope(instance)) is None or scope.is_hook:
+        raise RuntimeError(f"only a method of {type(instance).__name__} can {action}, and no hook or background task")
+    return instance._limpet_state
+
+
+class _TimerTarget:
+    """The result of `Stored.timer`."""
+
+    def __init__(self, instance: Stored[Any], name: str, when: timedelta | datetime) -> None:
+        self._instance = instance
+        self._name = name
+        self._when = when
+
+    def __getattr__(self, name: str) -> Callable[..., Awaitable[None]]:
+        cls = declaration_of(type(self._instance)).cls
+        if (method := cls.methods.get(name)) is None:
+            raise AttributeError(
+                f"a timer can't call {cls.type.__name__}.{name}; the methods are {', '.join(cls.methods)}"
+            )
+
+        def choose(*args: Any, **kwargs: Any) -> Awaitable[None]:
+            envelope = method.encode_argument(args, kwargs)
+            try:  # otherwise, the timer would fail for ever
+                method.decode_argument(envelope)
+            except BadArgumentError as error:
+                raise TypeError(f"the timer {self._name!r} has an {error}") from None
+            state = _state_in_method(self._instance, "set a timer")
+            state.timers[self._name] = Timer(self._when, name.lower(), envelope)
+            return _Done()
+
+        return choose
+
+
+def find_state_annotation(cls: type[Any]) -> Any:
+    """Returns the type argument of Stored, also through generic base classes. Without one, the state is a dict."""
+
+    def resolve(owner: type[Any]) -> Any:
+        if owner is Stored:
+            return S
+        for base in vars(owner).get("__orig_bases__", owner.__bases__):
+            origin = typing.get_origin(base) or base
+            if isinstance(origin, type) and issubclass(origin, Stored):
+                found = resolve(origin)
+                arguments = dict(zip(getattr(origin, "__parameters__", ()), typing.get_args(base), strict=False))
+                return arguments.get(found, found) if isinstance(found, TypeVar) else found
+        return S
+
+    found = resolve(cls)
+    return dict[str, Any] if isinstance(found, TypeVar) else found
+
+
+def prepare_read(
+    owner: type[Any], key: str | int
+) -> tuple[Transport, Coroutine[Any, Any, Fields | None], Callable[[Fields | None], Any]]:
+    """Returns the steps of `read_state`. The user's validators must run in the caller's thread."""
+    declaration, key = declaration_of(owner), _options.key(key)
+    if (state_type := declaration.cls.state_type) is None:
+        raise TypeError(f"{owner.__name__} has no stored state: inherit from limpet.Stored")
+
+    def decode(fields: Fields | None) -> Any:
+        try:
+            return None if fields is None else state_type.decode(fields)
+        except StateError as error:
+            raise StateError(f"the stored state of {owner.__name__} {key!r} doesn't fit its type: {error}") from None
+
+    transport = declaration.transport()
+    return transport, transport.read_state(declaration.cls, key), decode
+
+
+async def read_state(cls: type[Stored[S]], key: str | int, /) -> S | None:
+    """Returns the state after all completed calls of a key, or None if it has neither state nor timers."""
+    _, reading, decode = prepare_read(cls, key)
+    return cast(S | None, decode(await reading))
+
+
+async def list_keys(cls: type[Stored[Any]], /, *, prefix: str = "", after: str = "", limit: int = 100) -> list[str]:
+    """Returns up to `limit` stored keys in order. For the next page, pass the last key as `after`."""
+    declaration = declaration_of(cls)
+    if declaration.cls.state_type is None:
+        raise TypeError(f"{cls.__name__} has no stored keys: inherit from limpet.Stored")
+    prefix, after = _options.text("prefix", prefix, 0), _options.text("after", after, 0)
+    limit = _options.whole_number("limit", limit, 1, 1000)
+    return await declaration.transport().list_keys(declaration.cls, prefix, after, limit)

@@ -1,0 +1,109 @@
+"""The stored keys and the clock of a `FakeCluster`, with the rules and limits of a real cluster."""
+
+import dataclasses
+import uuid
+from dataclasses import dataclass, field
+from datetime import UTC, datetime, timedelta
+from typing import Any
+
+from pydantic_core import to_json
+
+from limpet._declare import Class
+from limpet._errors import STATE_LIMIT, StateError
+from limpet._key_state import MAX_KEY_BYTES, Commit, apply_changes
+from limpet._state_type import Fields
+
+Key = tuple[Class, str]
+
+_MAX_FIELDS = 1000
+_MAX_TIMERS = 16
+_MAX_PAUSE_SECONDS = 600
+
+
+@dataclass(eq=False)
+class FakeTimer:
+    """A timer whose call hasn't completed. `due` is the time of its next try, and `error` that of its latest one."""
+
+    method: str
+    due: datetime
+    failures: int = 0
+    error: BaseException | None = None
+    _envelope: dict[str, Any] = field(default_factory=dict, repr=False)
+    _run_id: str | None = field(default=None, repr=False)  # set while its call is unfinished
+
+    @property
+    def argument(self) -> Any:
+        """The argument of the method, as JSON values."""
+        return self._envelope.get("input")
+
+
+@dataclass(frozen=True)
+class Row:
+    version: str = ""
+    fields: Fields = field(default_factory=dict)
+    timers: dict[str, FakeTimer] = field(default_factory=dict)
+    expires: datetime | None = None
+
+
+class FakeStore:
+    def __init__(self) -> None:
+        self.now = datetime.now(UTC)
+        self.rows: dict[Key, Row] = {}
+
+    def get(self, key: Key) -> Row:
+        return self.rows.get(key) or Row()
+
+    def commit(self, key: Key, commit: Commit, run_id: str) -> list[str]:
+        """Applies a commit, or raises `StateError` at a limit. Returns the runs of other timers that it has removed."""
+        old = Row() if commit.destroys else self.get(key)
+        timers = {name: t for name, t in old.timers.items() if t._run_id != run_id and name not in commit.timers}
+        for name, timer in commit.timers.items():
+            if timer and timer.method:
+                due = timer.when if isinstance(timer.when, datetime) else self.now + timer.when
+                timers[name] = FakeTimer(timer.method, due, _envelope=timer.envelope)
+        expires = self.now + commit.keep if commit.keep else None
+        row = Row(commit.version or old.version, apply_changes(old.fields, commit.changes), timers, expires)
+        _check_limits(key[1], row)
+        return [other for other in self.replace(key, row) if other != run_id]
+
+    def replace(self, key: Key, row: Row) -> list[str]:
+        """Stores a row, or deletes an empty one. It returns the unfinished runs of the removed timers."""
+        old = self.rows.pop(key, Row())
+        if row.version or row.timers:
+            self.rows[key] = row
+        return [t._run_id for t in old.timers.values() if t._run_id and t not in row.timers.values()]
+
+    def import_fields(self, key: Key, fields: dict[str, Any]) -> list[str]:
+        row = Row(uuid.uuid4().hex, {name: to_json(value) for name, value in fields.items()})
+        _check_limits(key[1], row)
+        return self.replace(key, row)
+
+    def waiting_timers(self) -> list[tuple[Key, FakeTimer]]:
+        """Returns the timers without an unfinished call, the earliest first."""
+        timers = [(key, timer) for key, row in self.rows.items() for timer in row.timers.values() if not timer._run_id]
+        return sorted(timers, key=lambda item: item[1].due)
+
+    def expiries(self) -> dict[Key, datetime]:
+        return {key: row.expires for key, row in self.rows.items() if row.expires and not row.timers}
+
+    def pause(self, timer: FakeTimer, error: BaseException | None) -> None:
+        """Counts a call of a timer that has ended without a commit."""
+        timer._run_id, timer.error, timer.failures = None, error, timer.failures + 1
+        timer.due = self.now + timedelta(seconds=min(2**timer.failures, _MAX_PAUSE_SECONDS))
+
+    def timers_of(self, key: Key) -> dict[str, FakeTimer]:
+        return {name: dataclasses.replace(timer) for name, timer in self.get(key).timers.items()}
+
+
+def _check_limits(key: str, row: Row) -> None:
+    size = sum(len(name.encode()) + len(value) for name, value in row.fields.items())
+    size += sum(
+        len(name.encode()) + sum(len(to_json(v)) for v in t._envelope.values()) for name, t in row.timers.items()
+    )
+    for count, limit, unit in [
+        (size, MAX_KEY_BYTES, "bytes of state and timers"),
+        (len(row.fields), _MAX_FIELDS, "top-level fields"),
+        (len(row.timers), _MAX_TIMERS, "timers"),
+    ]:
+        if count > limit:
+            raise StateError(f"the key {key!r} would have {count} {unit}, but the limit is {limit}", STATE_LIMIT)
