@@ -3,6 +3,7 @@ package fsm
 import (
 	"slices"
 
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/definition"
 	"github.com/limpet-dev/limpet/fsm/state"
@@ -121,6 +122,12 @@ func checkAction(c candidate) objection {
 		return objection{}
 	}
 	return objection{cause.ActionMissing, c.task.Action}
+}
+
+// hasStoredAction is like HasAction for the stored form of an action. It doesn't allocate, because each call needs it.
+func hasStoredAction(w *state.Worker, action string) bool {
+	var buffer [256]byte
+	return w.HasAction(string(append(append(buffer[:0], action...), limpetv1.StoredActionSuffix...)))
 }
 
 func checkLabels(c candidate) objection {

@@ -30,12 +30,6 @@ func mustCommit(s state.View, r *state.Run, w *state.Worker) bool {
 	return s.Has(feature.StoredClasses) && (v.Stored || v.IsMethod() && hasStoredAction(w, v.Tasks[0].Action))
 }
 
-// hasStoredAction is like HasAction for the stored form of an action. It doesn't allocate, because each call needs it.
-func hasStoredAction(w *state.Worker, action string) bool {
-	var buffer [256]byte
-	return w.HasAction(string(append(append(buffer[:0], action...), limpetv1.StoredActionSuffix...)))
-}
-
 // staysStored reports whether the latest version of a workflow is stored, and must not be replaced by a version that isn't.
 func staysStored(s state.View, flow *state.Workflow, latest *state.Version) bool {
 	return latest.Stored && s.Has(feature.StoredClasses) && (s.HasStoredKeys(flow.Tenant, latest.KeySpace) || findServingWorker(s, flow) != "")
