@@ -2,6 +2,7 @@ package fsm
 
 import (
 	"slices"
+	"time"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/cause"
@@ -87,6 +88,9 @@ func (m *Machine) importStoredKeys(c *limpetv1.ImportStoredKeys) (Result, *Refus
 			return Result{}, refuse(CodeConflict, "key", id.Name(), cause.StoredKeyExists)
 		case why != nil:
 			return Result{}, refuseWithReason(CodeInvalid, "key", id.Name(), *why)
+		}
+		if at := x.GetExpiresUnixMs(); at != 0 && next != nil {
+			next.ExpiresAt = max(1, s.Now().Add(max(0, time.Duration(at)*time.Millisecond-time.Duration(s.Wall()))))
 		}
 		keys, planned, more = append(keys, id), append(planned, next), more+next.Cost()-old.Cost()
 	}

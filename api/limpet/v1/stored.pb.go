@@ -667,12 +667,15 @@ func (x *TimerInfo) GetProblem() string {
 	return ""
 }
 
-// ImportedKey contains the whole data of a key. The commit has no base version, and only sets fields and timers.
+// ImportedKey contains the whole data of a key. The commit has no base version, and only sets fields and timers. For a
+// state without fields, it removes any field.
 type ImportedKey struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Space         string                 `protobuf:"bytes,1,opt,name=space,proto3" json:"space,omitempty"`
-	Key           string                 `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`
-	Commit        *Commit                `protobuf:"bytes,3,opt,name=commit,proto3" json:"commit,omitempty"`
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Space  string                 `protobuf:"bytes,1,opt,name=space,proto3" json:"space,omitempty"`
+	Key    string                 `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`
+	Commit *Commit                `protobuf:"bytes,3,opt,name=commit,proto3" json:"commit,omitempty"`
+	// If it isn't 0, it replaces the commit's keep_ms. It can be in the past.
+	ExpiresUnixMs int64 `protobuf:"varint,4,opt,name=expires_unix_ms,json=expiresUnixMs,proto3" json:"expires_unix_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -726,6 +729,13 @@ func (x *ImportedKey) GetCommit() *Commit {
 		return x.Commit
 	}
 	return nil
+}
+
+func (x *ImportedKey) GetExpiresUnixMs() int64 {
+	if x != nil {
+		return x.ExpiresUnixMs
+	}
+	return 0
 }
 
 var File_limpet_v1_stored_proto protoreflect.FileDescriptor
@@ -790,11 +800,12 @@ const file_limpet_v1_stored_proto_rawDesc = "" +
 	"\bfailures\x18\b \x01(\x05R\bfailures\x12\"\n" +
 	"\rretry_unix_ms\x18\t \x01(\x03R\vretryUnixMs\x12\x18\n" +
 	"\aproblem\x18\n" +
-	" \x01(\tR\aproblem\"`\n" +
+	" \x01(\tR\aproblem\"\x88\x01\n" +
 	"\vImportedKey\x12\x14\n" +
 	"\x05space\x18\x01 \x01(\tR\x05space\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\tR\x03key\x12)\n" +
-	"\x06commit\x18\x03 \x01(\v2\x11.limpet.v1.CommitR\x06commitB5Z3github.com/limpet-dev/limpet/api/limpet/v1;limpetv1b\x06proto3"
+	"\x06commit\x18\x03 \x01(\v2\x11.limpet.v1.CommitR\x06commit\x12&\n" +
+	"\x0fexpires_unix_ms\x18\x04 \x01(\x03R\rexpiresUnixMsB5Z3github.com/limpet-dev/limpet/api/limpet/v1;limpetv1b\x06proto3"
 
 var (
 	file_limpet_v1_stored_proto_rawDescOnce sync.Once

@@ -118,9 +118,16 @@ export interface TimerInfo {
   problem: string;
 }
 
-/** ImportedKey contains the whole data of a key. The commit has no base version, and only sets fields and timers. */
+/**
+ * ImportedKey contains the whole data of a key. The commit has no base version, and only sets fields and timers. For a
+ * state without fields, it removes any field.
+ */
 export interface ImportedKey {
   space: string;
   key: string;
-  commit?: Commit | undefined;
+  commit?:
+    | Commit
+    | undefined;
+  /** If it isn't 0, it replaces the commit's keep_ms. It can be in the past. */
+  expiresUnixMs: string;
 }
