@@ -130,6 +130,41 @@ paths:
           content: {application/json: {schema: {$ref: "#/components/schemas/Call"}}}
         default: {$ref: "#/components/responses/Error"}
 
+  /api/v1/state/{class}/{key}:
+    parameters:
+      - {name: class, in: path, required: true, description: "The name of a stored class, with its namespace.", schema: {type: string}}
+      - {name: key, in: path, required: true, description: "The key, with up to 256 bytes.", schema: {type: string}}
+    get:
+      operationId: getState
+      tags: [calls]
+      summary: Reads the state and the timers of a key, without a worker. The status is 404 if nothing is stored.
+      responses:
+        "200":
+          description: The data of the key, with all earlier commits.
+          content: {application/json: {schema: {$ref: "#/components/schemas/StoredKey"}}}
+        default: {$ref: "#/components/responses/Error"}
+
+  /api/v1/state/{class}:
+    parameters:
+      - {name: class, in: path, required: true, description: "The name of a stored class, with its namespace.", schema: {type: string}}
+    get:
+      operationId: listStates
+      tags: [calls]
+      summary: Lists the stored keys of a class, ordered by their bytes, or reads one key.
+      parameters:
+        - {name: prefix, in: query, description: Only keys that begin with this text., schema: {type: string}}
+        - {name: after, in: query, description: The member next of the previous page., schema: {type: string}}
+        - {name: limit, in: query, description: A page also ends after about 2 MiB., schema: {type: integer, minimum: 1, maximum: 1000, default: 100}}
+        - {name: values, in: query, description: Include the states and the arguments of timers., schema: {type: boolean, default: false}}
+        - {name: key, in: query, description: 'Answer as getState does. A path can''t have the keys ".", ".." and "/".', schema: {type: string}}
+      responses:
+        "200":
+          description: A page, or the key in the parameter key.
+          content:
+            application/json:
+              schema: {oneOf: [{$ref: "#/components/schemas/StoredKeyList"}, {$ref: "#/components/schemas/StoredKey"}]}
+        default: {$ref: "#/components/responses/Error"}
+
   /api/v1/nodes:
     get:
       operationId: listNodeAddresses
@@ -1712,6 +1747,37 @@ components:
         error: {type: string, description: "Why the run has failed or was cancelled, without a stack trace."}
         failed_task: {type: string, description: The task that has this error.}
         url: {type: string, description: "The path at which any node serves this answer, or the stream."}
+    StoredKeyList:
+      type: object
+      required: [rows]
+      properties:
+        rows: {type: array, items: {$ref: "#/components/schemas/StoredKey"}}
+        next: {type: string, description: The parameter after for the next page. The last page lacks it.}
+    StoredKey:
+      type: object
+      required: [class, key, timers, bytes, updated]
+      properties:
+        class: {type: string}
+        key: {type: string}
+        state: {type: object, additionalProperties: true, description: The stored fields. The class has defaults for the others.}
+        timers: {type: array, items: {$ref: "#/components/schemas/KeyTimer"}, description: The earliest first.}
+        bytes: {type: integer, description: The size that counts towards the limit for one key.}
+        updated: {type: string, format: date-time, description: The latest commit or import.}
+        expires: {type: string, format: date-time, description: Missing if the key is kept for ever.}
+    KeyTimer:
+      type: object
+      required: [name, method, due, running, failures]
+      properties:
+        name: {type: string}
+        method: {type: string}
+        argument: {description: The argument of the method.}
+        hints: {description: Data with which the libraries decode the argument.}
+        due: {type: string, format: date-time}
+        run_id: {$ref: "#/components/schemas/ID"}
+        running: {type: boolean, description: True while the run is unfinished.}
+        failures: {type: integer, description: "How often its run has failed, was cancelled, or could not start."}
+        retry: {type: string, format: date-time, description: The next try after a failure.}
+        problem: {type: string, description: Why the latest try could not start a run.}
     CallEvents:
       type: string
       description: >-

@@ -8,23 +8,31 @@ import (
 	"time"
 
 	"github.com/spf13/cobra"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/cmd/limpet/internal/output"
 	"github.com/limpet-dev/limpet/fsm/say"
 	"github.com/limpet-dev/limpet/internal/choice"
+	"github.com/limpet-dev/limpet/internal/storedjson"
 	"github.com/limpet-dev/limpet/transport/admin"
 )
 
 func newKey(c *client) *cobra.Command {
-	cmd := &cobra.Command{Use: "key", Short: "List, inspect and release sticky keys, which send runs to the worker with their state"}
+	cmd := &cobra.Command{Use: "key", Short: "Manage sticky keys, which send runs to the worker with their state, and the stored keys of classes"}
 	cmd.AddCommand(newListKeys(c), c.addWatchFlag(&cobra.Command{
-		Use: "get SPACE/KEY", Short: "Show a sticky key: its worker, its fence and its unfinished runs", Args: cobra.ExactArgs(1),
+		Use: "get SPACE/KEY", Short: "Show a sticky key: its worker, its fence, its unfinished runs and its stored data", Args: cobra.ExactArgs(1),
+		Long: `Show a sticky key: its worker, its fence and its unfinished runs.
+
+For a key of a stored class, SPACE is the class. The command also shows the state and the timers of such a key, even if no
+worker holds it. This needs a token of the role client or operate. In JSON, the member "stored" has them.`,
 		Annotations: map[string]string{"name": "SPACE/KEY"},
 		Example:     "  limpet key get chat/17",
 		RunE:        func(cmd *cobra.Command, args []string) error { return c.getKey(cmd.Context(), args[0]) },
-	}), newReleaseKey(c))
+	}), newReleaseKey(c), newDeleteKeys(c), newExportKeys(c), newImportKeys(c))
 	return cmd
 }
 
@@ -36,8 +44,10 @@ func newListKeys(c *client) *cobra.Command {
 
 A key is busy while it has unfinished runs, and idle otherwise. A closing key is leaving its worker. An unbound key waits for
 a worker. REASON says why a key is closing or unbound. A key is warm if one of its tasks has completed on this worker. STARTED
-and WAITING count its unfinished runs. Names are quoted for the shell if necessary.`,
-		example: "  limpet key list --space chat --worker gpu-1\n  limpet key list --state unbound",
+and WAITING count its unfinished runs. Names are quoted for the shell if necessary.
+
+With --stored, list the keys of a stored class that have state or timers instead, also if no worker holds them.`,
+		example: "  limpet key list --space chat --worker gpu-1\n  limpet key list --state unbound\n  limpet key list --stored chat/user-",
 		fetch: func(ctx context.Context, a limpetv1.AdminClient) ([]*limpetv1.StickyKeyInfo, string, error) {
 			return listKeys(ctx, a, req)
 		},
@@ -45,7 +55,10 @@ and WAITING count its unfinished runs. Names are quoted for the shell if necessa
 		header:    "KEY STATE WORKER LEASE WARM STARTED WAITING AGE IDLE +FENCE +WORKER-ID +FREE-RUN REASON",
 		row:       keyRow,
 	}
+	stored := &storedKeyList{client: c, limit: &req.Limit}
+	l.printInstead = stored.printIfChosen
 	cmd := l.command(c)
+	stored.bind(cmd.Flags())
 	cmd.Flags().StringVar(&req.Space, "space", "", "list only keys of this space")
 	cmd.Flags().StringVar(&req.Worker, "worker", "", "list only keys of this worker: name, ID or the start of an ID")
 	cmd.Flags().StringVar(&req.State, "state", "", "list only keys that are "+choice.Or(admin.KeyStates()))
@@ -104,15 +117,33 @@ func warmOrCold(k *limpetv1.StickyKeyInfo) string {
 }
 
 func (c *client) getKey(ctx context.Context, name string) error {
-	return c.do(ctx, c.timeout, func(ctx context.Context, a limpetv1.AdminClient) error {
-		res, err := a.GetStickyKey(ctx, &limpetv1.GetStickyKeyRequest{Name: name})
-		if err != nil {
+	return c.call(ctx, c.timeout, func(ctx context.Context, conn grpc.ClientConnInterface) error {
+		res, err := limpetv1.NewAdminClient(conn).GetStickyKey(ctx, &limpetv1.GetStickyKeyRequest{Name: name})
+		if err != nil && status.Code(err) != codes.NotFound {
 			return err
 		}
-		if c.isForPrograms() {
-			return c.printValue(messageToMap(res))
+		stored := c.readStoredKey(ctx, conn, name)
+		switch {
+		case err != nil && stored == nil:
+			return err
+		case err != nil:
+			key := &limpetv1.StickyKeyInfo{Name: stored.GetSpace() + "/" + stored.GetKey(), Space: stored.GetSpace(), Key: stored.GetKey(), State: admin.UnboundKey}
+			// The user may have written the class in another case.
+			if res, err = limpetv1.NewAdminClient(conn).GetStickyKey(ctx, &limpetv1.GetStickyKeyRequest{Name: key.GetName()}); err != nil {
+				res = &limpetv1.GetStickyKeyResponse{Key: key}
+			}
 		}
-		return c.showKey(res)
+		if c.isForPrograms() {
+			facts := messageToMap(res)
+			if stored != nil {
+				facts["stored"] = storedjson.Describe(stored, true)
+			}
+			return c.printValue(facts)
+		}
+		if err := c.showKey(res); err != nil || stored == nil {
+			return err
+		}
+		return c.showStoredKey(stored)
 	})
 }
 

@@ -24,13 +24,22 @@ type list[T proto.Message] struct {
 	// header contains the names of the columns, as for [client.printTable], and row returns the cells of one object.
 	header string
 	row    func(T) []string
+	// printInstead prints a list of another kind if a flag has chosen it, and reports whether it has. It can be nil.
+	printInstead func(*cobra.Command) (bool, error)
 }
 
 // command returns the declared command. The caller can add flags for values that fetch uses.
 func (l *list[T]) command(c *client) *cobra.Command {
 	cmd := c.addWatchFlag(&cobra.Command{
 		Use: "list", Short: l.short, Long: l.long, Example: l.example, Args: cobra.NoArgs,
-		RunE: func(cmd *cobra.Command, _ []string) error { return l.print(cmd.Context(), c) },
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			if l.printInstead != nil {
+				if isChosen, err := l.printInstead(cmd); isChosen || err != nil {
+					return err
+				}
+			}
+			return l.print(cmd.Context(), c)
+		},
 	})
 	if l.limit != nil {
 		cmd.Flags().Int32Var(l.limit, "limit", *l.limit, "maximum number of results")
@@ -54,26 +63,30 @@ func (l *list[T]) print(ctx context.Context, c *client) error {
 		if err != nil {
 			return err
 		}
-		if c.isForPrograms() {
-			out := make([]map[string]any, len(objects))
-			for i, x := range objects {
-				out[i] = messageToMap(x)
-			}
-			return c.printValue(out)
-		}
-		if len(objects) == 0 {
-			note = cmp.Or(note, l.emptyText)
-		}
-		if len(objects) > 0 || note == "" {
-			if err := c.printTable(l.header, rows(objects, l.row)); err != nil {
-				return err
-			}
-		}
-		if note != "" {
-			return c.printNote("%s", note)
-		}
-		return nil
+		return l.show(c, objects, note)
 	})
+}
+
+func (l *list[T]) show(c *client, objects []T, note string) error {
+	if c.isForPrograms() {
+		out := make([]map[string]any, len(objects))
+		for i, x := range objects {
+			out[i] = messageToMap(x)
+		}
+		return c.printValue(out)
+	}
+	if len(objects) == 0 {
+		note = cmp.Or(note, l.emptyText)
+	}
+	if len(objects) > 0 || note == "" {
+		if err := c.printTable(l.header, rows(objects, l.row)); err != nil {
+			return err
+		}
+	}
+	if note != "" {
+		return c.printNote("%s", note)
+	}
+	return nil
 }
 
 func rows[T any](objects []T, row func(T) []string) [][]string {

@@ -5,9 +5,11 @@
 package textfile
 
 import (
+	"bufio"
 	"bytes"
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
 	"os"
 	"strings"
@@ -58,15 +60,7 @@ func Decode(raw []byte) (string, error) { return checkUTF8(Convert(raw)) }
 // Convert returns Windows text as UTF-8 text with LF line ends, without white space at the end. It would damage binary
 // data.
 func Convert(raw []byte) []byte {
-	decoder := unicode.BOMOverride(transform.Nop)
-	if len(raw) > 1 && (raw[0] == 0) != (raw[1] == 0) { // UTF-16 without a byte order mark
-		order := unicode.LittleEndian
-		if raw[0] == 0 {
-			order = unicode.BigEndian
-		}
-		decoder = unicode.UTF16(order, unicode.IgnoreBOM).NewDecoder()
-	}
-	if text, _, err := transform.Bytes(decoder, raw); err == nil {
+	if text, _, err := transform.Bytes(decoderFor(raw), raw); err == nil {
 		raw = text
 	}
 	raw = bytes.ReplaceAll(bytes.TrimRight(raw, " \t\r\n"), []byte("\r\n"), []byte("\n"))
@@ -74,11 +68,74 @@ func Convert(raw []byte) []byte {
 	return bytes.ReplaceAll(raw, []byte("\n"+byteOrderMark), []byte("\n")) // joined files can contain byte order marks in the middle
 }
 
+// decoderFor returns the conversion to UTF-8 for a text that begins with start.
+func decoderFor(start []byte) transform.Transformer {
+	if len(start) < 2 || (start[0] == 0) == (start[1] == 0) {
+		return unicode.BOMOverride(transform.Nop)
+	}
+	order := unicode.LittleEndian // UTF-16 without a byte order mark
+	if start[0] == 0 {
+		order = unicode.BigEndian
+	}
+	return unicode.UTF16(order, unicode.IgnoreBOM).NewDecoder()
+}
+
+// ReadLines calls visit for each line that isn't blank, until visit returns an error. It is for files that may not fit into
+// memory. Lines count from 1, and have no white space around them. visit must not keep the text. A line that isn't UTF-8 text,
+// or has more than maxBytes, is an error.
+func ReadLines(from io.Reader, maxBytes int, visit func(number int, text []byte) error) error {
+	const bufferSize = 256 << 10
+	in := bufio.NewReaderSize(from, bufferSize)
+	start, _ := in.Peek(2) // the scanner reports errors
+	lines := bufio.NewScanner(transform.NewReader(in, decoderFor(start)))
+	lines.Buffer(make([]byte, min(bufferSize, maxBytes)), maxBytes)
+	lines.Split(splitLine)
+	number := 1
+	for ; lines.Scan(); number++ {
+		text := bytes.TrimSpace(bytes.TrimPrefix(lines.Bytes(), []byte(byteOrderMark)))
+		if err := checkLine(number, text); err != nil {
+			return err
+		}
+		if len(text) == 0 {
+			continue
+		}
+		if err := visit(number, text); err != nil {
+			return err
+		}
+	}
+	if errors.Is(lines.Err(), bufio.ErrTooLong) {
+		return fmt.Errorf("line %d has more than %d bytes", number, maxBytes)
+	}
+	return lines.Err()
+}
+
+// splitLine is a [bufio.SplitFunc] for lines that end with LF, CRLF or CR.
+func splitLine(data []byte, atEOF bool) (advance int, line []byte, err error) {
+	advance, line, err = bufio.ScanLines(data, atEOF)
+	if advance == 0 && len(data) > 0 {
+		line = data[:len(data)-1] // a final CR may be the first half of CRLF
+	}
+	switch i := bytes.IndexByte(line, '\r'); {
+	case i >= 0:
+		return i + 1, line[:i], nil
+	case advance == 0:
+		return 0, nil, nil
+	}
+	return advance, line, err
+}
+
+func checkLine(number int, line []byte) error {
+	if !utf8.Valid(line) || bytes.Contains(line, []byte{0}) {
+		return fmt.Errorf("line %d is not UTF-8 text; save the file as UTF-8", number)
+	}
+	return nil
+}
+
 // checkUTF8 returns an error with the first line that is not UTF-8 text.
 func checkUTF8(raw []byte) (string, error) {
 	for i, line := range bytes.Split(raw, []byte("\n")) {
-		if !utf8.Valid(line) || bytes.Contains(line, []byte{0}) {
-			return "", fmt.Errorf("line %d is not UTF-8 text; save the file as UTF-8", i+1)
+		if err := checkLine(i+1, line); err != nil {
+			return "", err
 		}
 	}
 	return string(raw), nil

@@ -14,8 +14,8 @@ import (
 // maxListedKeyRuns limits the unfinished runs that are listed for one sticky key.
 const maxListedKeyRuns = 100
 
-// unboundKey is the state of a sticky key that no worker holds.
-const unboundKey = "unbound"
+// UnboundKey is the state of a sticky key that no worker holds.
+const UnboundKey = "unbound"
 
 const earlierRunsOfKeyHint = "see `limpet key list`, or the earlier runs of a key with `limpet run list --key`"
 
@@ -28,12 +28,12 @@ func keyState(v state.View, id state.KeyID) string {
 	if b, ok := v.Binding(id); ok {
 		return call.BindingState(b)
 	}
-	return unboundKey
+	return UnboundKey
 }
 
 func stickyKeyInfo(v state.View, id state.KeyID, reasons *waitReasonCache) *limpetv1.StickyKeyInfo {
 	out := &limpetv1.StickyKeyInfo{
-		Name: id.Name(), Space: id.Space(), Key: id.Key(), State: unboundKey, StartedRuns: int64(v.CountKeyRuns(id, state.KeyStaying)),
+		Name: id.Name(), Space: id.Space(), Key: id.Key(), State: UnboundKey, StartedRuns: int64(v.CountKeyRuns(id, state.KeyStaying)),
 		WaitingRuns: int64(v.CountKeyRuns(id, state.KeyReady) + v.CountKeyRuns(id, state.KeyDeferred)),
 	}
 	b, ok := v.Binding(id)

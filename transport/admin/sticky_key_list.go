@@ -28,7 +28,7 @@ const (
 )
 
 // KeyStates returns the states of sticky keys.
-func KeyStates() []string { return []string{"idle", "busy", "closing", unboundKey} }
+func KeyStates() []string { return []string{"idle", "busy", "closing", UnboundKey} }
 
 // keyFilter selects sticky keys of a tenant. Other empty fields select all keys.
 type keyFilter struct {
@@ -139,9 +139,9 @@ func (f keyFilter) candidates(v state.View, from string, hasUnbound bool) iter.S
 		}
 	}
 	switch {
-	case f.state == unboundKey && (!hasUnbound || f.worker != nil):
+	case f.state == UnboundKey && (!hasUnbound || f.worker != nil):
 		return slices.Values([]state.KeyID(nil))
-	case f.state == unboundKey:
+	case f.state == UnboundKey:
 		return v.KeysWithRuns(f.tenant, from)
 	case f.worker != nil && countKeysOn(v, f.worker.ID) <= maxSortedKeys:
 		var ids []state.KeyID

@@ -223,6 +223,8 @@ var policy = map[string]callRule{ //nolint:gochecknoglobals // a table that is n
 	"/limpet.v1.Admin/ReleaseRunPin":      {operate, Expensive},
 	"/limpet.v1.Admin/MoveRunPin":         {operate, Expensive},
 	"/limpet.v1.Admin/ReleaseStickyKey":   {operate, Cheap},
+	"/limpet.v1.Admin/ImportStoredKeys":   {operate, Sized},
+	"/limpet.v1.Admin/DeleteStoredKeys":   {operate, Sized},
 	"/limpet.v1.Admin/ListAudit":          {operate, Expensive},
 	"/limpet.v1.Admin/GetCaller":          {AnyToken, Cheap},
 	"/limpet.v1.Admin/CreateToken":        {administer, Cheap},
@@ -290,6 +292,8 @@ var policy = map[string]callRule{ //nolint:gochecknoglobals // a table that is n
 	"POST /api/v1/call/{class}/{key}/{method}": {run, Sized},
 	"GET /api/v1/calls/{run}":                  {inspect, Sized},
 	"DELETE /api/v1/calls/{run}":               {run, Sized},
+	"GET /api/v1/state/{class}/{key}":          {run, Sized},
+	"GET /api/v1/state/{class}":                {run, Expensive},
 	"GET /api/v1/nodes":                        {run, Cheap},
 
 	"GET /api/v1/tenants/{tenant}/worker":  {inspect, Expensive},

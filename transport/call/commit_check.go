@@ -31,12 +31,15 @@ func CheckCommit(c *limpetv1.Commit) error {
 	if c == nil {
 		return input.Invalid("commit", "", "must not be missing", "")
 	}
+	return cmp.Or(checkVersions(c), checkContents(c))
+}
+
+func checkContents(c *limpetv1.Commit) error {
 	err := cmp.Or(
 		input.Range("commit.changes", len(c.GetChanges()), 0, maxListLength),
 		input.Range("commit.timers", len(c.GetTimers()), 0, maxListLength),
 		input.Range("commit.cancelled_timers", len(c.GetCancelledTimers()), 0, maxListLength),
 		input.Range("commit.keep_ms", c.GetKeepMs(), 0, maxStoredMillis),
-		checkVersions(c),
 	)
 	if err != nil {
 		return err
@@ -56,6 +59,48 @@ func CheckCommit(c *limpetv1.Commit) error {
 		if err := cmp.Or(timers.add("timers", t.GetName()), checkTimer(t)); err != nil {
 			return err
 		}
+	}
+	return nil
+}
+
+// CheckImportedKey is like [CheckCommit] for a key of an import, whose commit has no version yet. It also checks the limits
+// for one key, so that a client can check all its keys before it sends the first.
+func CheckImportedKey(x *limpetv1.ImportedKey) error {
+	c := x.GetCommit()
+	if c.GetBaseVersion()+c.GetVersion() != "" || c.GetDestroy() || len(c.GetCancelledTimers()) > 0 || len(c.GetChanges())+len(c.GetTimers()) == 0 {
+		return input.Invalid("commit", x.GetKey(), "must set fields or timers, and have no versions, destroy or cancelled_timers", "")
+	}
+	err := cmp.Or(
+		CheckStoredKey(x.GetSpace(), x.GetKey()),
+		checkCount("state", len(c.GetChanges()), "fields", limpetv1.MaxStoredFields),
+		checkCount("timers", len(c.GetTimers()), "timers", limpetv1.MaxKeyTimers),
+		checkDate("expires", x.GetExpiresUnixMs()),
+	)
+	if err := cmp.Or(err, checkContents(c)); err != nil {
+		return err
+	}
+	size := AddedBytes(c)
+	for _, change := range c.GetChanges() {
+		size += len(change.GetName())
+	}
+	for _, t := range c.GetTimers() {
+		size += len(t.GetName())
+	}
+	return checkCount("state", size, "bytes", limpetv1.MaxStoredKeyBytes)
+}
+
+func checkCount(field string, count int, unit string, limit int) error {
+	if count > limit {
+		return input.Invalid(field, fmt.Sprint(count, " ", unit), fmt.Sprintf("exceeds the limit of %d %s for one key", limit, unit), "")
+	}
+	return nil
+}
+
+// checkDate checks a time in Unix milliseconds, which is 0 if it is unset.
+func checkDate(field string, at int64) error {
+	if at < 0 || at > time.Now().UnixMilli()+maxStoredMillis {
+		want := fmt.Sprintf("must be after 1970, and at most %d days from now", limpetv1.MaxStoredDays)
+		return input.Invalid(field, time.UnixMilli(at).UTC().Format(time.RFC3339), want, "")
 	}
 	return nil
 }
@@ -131,11 +176,8 @@ func checkTimer(t *limpetv1.TimerSetting) error {
 		return input.Invalid(field+"method", t.GetMethod(), "must be the name of a method in lower case", "")
 	case at != 0 && t.GetAfterMs() != 0:
 		return input.Invalid(field+"after_ms", fmt.Sprint(t.GetAfterMs()), "must be 0, because the timer has a date", "")
-	case at < 0 || at > time.Now().UnixMilli()+maxStoredMillis:
-		want := fmt.Sprintf("must be after 1970, and at most %d days from now", limpetv1.MaxStoredDays)
-		return input.Invalid(field+"at", time.UnixMilli(at).UTC().Format(time.RFC3339), want, "")
 	}
-	return cmp.Or(argumentErr, hintsErr, input.Range(field+"after_ms", t.GetAfterMs(), 0, maxStoredMillis))
+	return cmp.Or(checkDate(field+"due", t.GetAtUnixMs()), argumentErr, hintsErr, input.Range(field+"after_ms", t.GetAfterMs(), 0, maxStoredMillis))
 }
 
 // compactJSON checks a JSON text, and removes the white space between its tokens. An empty text stays empty.

@@ -3,6 +3,7 @@ package call
 import (
 	"cmp"
 	"context"
+	"strings"
 	"time"
 
 	"google.golang.org/protobuf/proto"
@@ -18,30 +19,40 @@ import (
 )
 
 const (
+	// MaxStoredKeysPerCall limits the keys in a page, an import and a deletion.
+	MaxStoredKeysPerCall     = 1000
 	defaultStoredKeysPerPage = 100
-	maxStoredKeysPerPage     = 1000
 	// maxPageBytes ends a page early. With one more key, the page still fits into a gRPC message of 4 MiB.
 	maxPageBytes = 2 << 20
 )
 
-// CheckStoredKey returns the ID of the key of a class, or an error if one of the two names is invalid.
-func CheckStoredKey(t state.TenantID, space, key string) (state.KeyID, error) {
+// CheckStoredKey returns an error if the name of a class or its key is invalid.
+func CheckStoredKey(space, key string) error {
 	if key == "" {
-		return "", input.Invalid("key", key, "must not be empty", "")
+		return input.Invalid("key", key, "must not be empty", "")
 	}
-	return checkKeyPrefix(t, space, "key", key)
+	return checkKeyPrefix(space, "key", key)
 }
 
-func checkKeyPrefix(t state.TenantID, space, field, prefix string) (state.KeyID, error) {
+func checkKeyPrefix(space, field, prefix string) error {
 	if why := definition.CheckKeySpace(space); why != nil {
-		return "", refusal.New(fsm.CodeInvalid, "class", space, *why)
+		return refusal.New(fsm.CodeInvalid, "class", space, *why)
 	}
-	return state.NewKeyID(t, space, prefix), input.Text(field, prefix, definition.MaxStickyKeyBytes)
+	return input.Text(field, prefix, definition.MaxStickyKeyBytes)
+}
+
+// StoredClassName returns the name under which the keys of a class are stored. Users may write Chat, as in their code, but
+// the libraries register chat.
+func StoredClassName(view state.View, t state.TenantID, name string) string {
+	if lower := strings.ToLower(name); lower != name && !view.HasStoredKeys(t, name) {
+		return lower
+	}
+	return name
 }
 
 // StoredKey returns the stored data of a key, or nil if it has none. It includes all commits from before the call.
 func (d *Cluster) StoredKey(ctx context.Context, t state.TenantID, space, key string) (*limpetv1.StoredKeyInfo, error) {
-	id, err := CheckStoredKey(t, space, key)
+	err := CheckStoredKey(space, key)
 	if err == nil {
 		err = d.WaitUpToDate(ctx)
 	}
@@ -50,7 +61,7 @@ func (d *Cluster) StoredKey(ctx context.Context, t state.TenantID, space, key st
 	}
 	view := clusterapi.ViewNow(d.Backend)
 	var out *limpetv1.StoredKeyInfo
-	if k, ok := view.StoredKey(id); ok {
+	if k, ok := view.StoredKey(state.NewKeyID(t, StoredClassName(view, t, space), key)); ok {
 		out = DescribeStoredKey(view, k, true)
 	}
 	return out, nil
@@ -58,9 +69,8 @@ func (d *Cluster) StoredKey(ctx context.Context, t state.TenantID, space, key st
 
 // ListStoredKeys returns a page of the stored keys of a class. It includes all commits from before the call.
 func (d *Cluster) ListStoredKeys(ctx context.Context, t state.TenantID, r *limpetv1.ListStatesRequest) (*limpetv1.ListStatesResponse, error) {
-	prefix, prefixErr := checkKeyPrefix(t, r.GetSpace(), "prefix", r.GetPrefix())
-	after, afterErr := checkKeyPrefix(t, r.GetSpace(), "after", r.GetAfter())
-	if err := cmp.Or(prefixErr, afterErr, input.Range("limit", r.GetLimit(), 0, maxStoredKeysPerPage)); err != nil {
+	prefixErr, afterErr := checkKeyPrefix(r.GetSpace(), "prefix", r.GetPrefix()), checkKeyPrefix(r.GetSpace(), "after", r.GetAfter())
+	if err := cmp.Or(prefixErr, afterErr, input.Range("limit", r.GetLimit(), 0, MaxStoredKeysPerCall)); err != nil {
 		return nil, err
 	}
 	if err := d.WaitUpToDate(ctx); err != nil {
@@ -68,7 +78,8 @@ func (d *Cluster) ListStoredKeys(ctx context.Context, t state.TenantID, r *limpe
 	}
 	view, limit := clusterapi.ViewNow(d.Backend), int(cmp.Or(r.GetLimit(), defaultStoredKeysPerPage))
 	out, bytes := &limpetv1.ListStatesResponse{}, 0
-	for k := range view.StoredKeys(prefix, after+"\x00") {
+	space := StoredClassName(view, t, r.GetSpace())
+	for k := range view.StoredKeys(state.NewKeyID(t, space, r.GetPrefix()), state.NewKeyID(t, space, r.GetAfter()+"\x00")) {
 		if n := len(out.GetKeys()); n == limit || bytes >= maxPageBytes {
 			out.Next = out.GetKeys()[n-1].GetKey()
 			break
@@ -81,7 +92,9 @@ func (d *Cluster) ListStoredKeys(ctx context.Context, t state.TenantID, r *limpe
 
 // DescribeStoredKey converts the data of a key. The result has fields and the arguments of timers only if withValues is true.
 func DescribeStoredKey(view state.View, k *state.StoredKey, withValues bool) *limpetv1.StoredKeyInfo {
-	unixMillis := func(at state.Instant) int64 { return time.Unix(0, view.Wall()).Add(at.Sub(view.Now())).UnixMilli() }
+	unixMillis := func(at state.Instant) int64 {
+		return time.Unix(0, view.Wall()).Add(at.Sub(view.Now())).Round(time.Millisecond).UnixMilli()
+	}
 	out := &limpetv1.StoredKeyInfo{
 		Space: k.ID.Space(), Key: k.ID.Key(), Version: k.Version, Bytes: int64(k.Size()), UpdatedUnixMs: time.Unix(0, k.UpdatedWall).UnixMilli(),
 	}

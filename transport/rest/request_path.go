@@ -23,7 +23,11 @@ func (s *server) keepPath(next http.Handler) http.Handler {
 			switch {
 			case !strings.HasPrefix(joined, apiPrefix) && !strings.HasPrefix(cleaned, apiPrefix):
 			case strings.TrimSuffix(joined, "/") != cleaned:
-				s.sendError(w, r, input.Invalid("path", escaped, `must not have an empty segment, "." or ".."`, "escape each name and key as a part of a URL, such as a%2Fb for a/b"))
+				hint := "escape each name and key as a part of a URL, such as a%2Fb for a/b"
+				if strings.HasPrefix(joined, statePath) {
+					hint = stateRoutesHint
+				}
+				s.sendError(w, r, input.Invalid("path", escaped, `must not have an empty segment, "." or ".."`, hint))
 				return
 			default:
 				escaped = joined

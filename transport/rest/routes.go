@@ -29,6 +29,8 @@ func (s *server) routes() []route {
 		{"POST /api/v1/call/{class}/{key}/{method}", s.callMethod},
 		{"GET " + callsPath + "{run}", s.getCall},
 		{"DELETE " + callsPath + "{run}", s.cancelCall},
+		{"GET " + statePath + "{class}/{key}", s.getState},
+		{"GET " + statePath + "{class}", s.listStates},
 		{"GET /api/v1/nodes", s.listNodeAddresses},
 
 		{"GET " + tenant + "/worker", s.listWorkers},

@@ -323,6 +323,8 @@ func (s *server) notFound(w http.ResponseWriter, r *http.Request) {
 	text := "no such route: " + r.Method + " " + input.Shorten(r.URL.Path)
 	if strings.HasPrefix(r.URL.Path, "/api/v1/call") {
 		text += "; " + callRoutesHint
+	} else if strings.HasPrefix(r.URL.Path+"/", statePath) {
+		text += "; " + stateRoutesHint
 	}
 	s.sendError(w, r, &httpError{http.StatusNotFound, text})
 }

@@ -108,7 +108,11 @@ type GetClusterStatusResponse struct {
 	// Up to ten workflows that have a problem; only with with_problems.
 	Problems []*WorkflowProblem `protobuf:"bytes,15,rep,name=problems,proto3" json:"problems,omitempty"`
 	// True if more workflows have a problem.
-	MoreProblems  bool `protobuf:"varint,16,opt,name=more_problems,json=moreProblems,proto3" json:"more_problems,omitempty"`
+	MoreProblems bool `protobuf:"varint,16,opt,name=more_problems,json=moreProblems,proto3" json:"more_problems,omitempty"`
+	// Keys of stored classes that have state or timers.
+	StoredKeys int64 `protobuf:"varint,17,opt,name=stored_keys,json=storedKeys,proto3" json:"stored_keys,omitempty"`
+	// Time of the latest backup in a node's backup-dir or in the audit log; 0 if there is none. Only with with_problems.
+	BackupMs      int64 `protobuf:"varint,18,opt,name=backup_ms,json=backupMs,proto3" json:"backup_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -248,6 +252,20 @@ func (x *GetClusterStatusResponse) GetMoreProblems() bool {
 	return false
 }
 
+func (x *GetClusterStatusResponse) GetStoredKeys() int64 {
+	if x != nil {
+		return x.StoredKeys
+	}
+	return 0
+}
+
+func (x *GetClusterStatusResponse) GetBackupMs() int64 {
+	if x != nil {
+		return x.BackupMs
+	}
+	return 0
+}
+
 // WorkflowProblem is a fault of a workflow that no caller notices.
 type WorkflowProblem struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -256,8 +274,9 @@ type WorkflowProblem struct {
 	Workflow string `protobuf:"bytes,2,opt,name=workflow,proto3" json:"workflow,omitempty"`
 	// UNSERVED, NO_KEY, NO_STICKY_KEY or NO_WORKER if a schedule can't start its next run; see ScheduleInfo.last_result.
 	// PLAIN_KEY_LIMIT if a node of an older release has stored the workflow's sticky key as a plain concurrency limit.
+	// TIMER_FAILS if a timer that calls this method has failed three times or more.
 	Code string `protobuf:"bytes,3,opt,name=code,proto3" json:"code,omitempty"`
-	// ID of such a schedule; empty for PLAIN_KEY_LIMIT.
+	// ID of such a schedule; empty for the other codes.
 	Schedule      string `protobuf:"bytes,4,opt,name=schedule,proto3" json:"schedule,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -6505,6 +6524,213 @@ func (x *ReleaseStickyKeyResponse) GetNotSaved() string {
 	return ""
 }
 
+type ImportStoredKeysRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// 1 to 1,000 keys, with up to 2 MiB together. Their commits have no versions, because the node chooses them.
+	Keys []*ImportedKey `protobuf:"bytes,1,rep,name=keys,proto3" json:"keys,omitempty"`
+	// If false, the call is refused if one of the keys has stored data.
+	Replace bool `protobuf:"varint,2,opt,name=replace,proto3" json:"replace,omitempty"`
+	// A UUID, or empty. Calls with the same value share a record in the audit log.
+	Operation     string `protobuf:"bytes,3,opt,name=operation,proto3" json:"operation,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ImportStoredKeysRequest) Reset() {
+	*x = ImportStoredKeysRequest{}
+	mi := &file_limpet_v1_admin_proto_msgTypes[79]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ImportStoredKeysRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ImportStoredKeysRequest) ProtoMessage() {}
+
+func (x *ImportStoredKeysRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_admin_proto_msgTypes[79]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ImportStoredKeysRequest.ProtoReflect.Descriptor instead.
+func (*ImportStoredKeysRequest) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{79}
+}
+
+func (x *ImportStoredKeysRequest) GetKeys() []*ImportedKey {
+	if x != nil {
+		return x.Keys
+	}
+	return nil
+}
+
+func (x *ImportStoredKeysRequest) GetReplace() bool {
+	if x != nil {
+		return x.Replace
+	}
+	return false
+}
+
+func (x *ImportStoredKeysRequest) GetOperation() string {
+	if x != nil {
+		return x.Operation
+	}
+	return ""
+}
+
+type ImportStoredKeysResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ImportStoredKeysResponse) Reset() {
+	*x = ImportStoredKeysResponse{}
+	mi := &file_limpet_v1_admin_proto_msgTypes[80]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ImportStoredKeysResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ImportStoredKeysResponse) ProtoMessage() {}
+
+func (x *ImportStoredKeysResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_admin_proto_msgTypes[80]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ImportStoredKeysResponse.ProtoReflect.Descriptor instead.
+func (*ImportStoredKeysResponse) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{80}
+}
+
+type DeleteStoredKeysRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The name of the class, with its namespace.
+	Space string `protobuf:"bytes,1,opt,name=space,proto3" json:"space,omitempty"`
+	// 1 to 1,000 keys.
+	Keys []string `protobuf:"bytes,2,rep,name=keys,proto3" json:"keys,omitempty"`
+	// As in ImportStoredKeysRequest.
+	Operation     string `protobuf:"bytes,3,opt,name=operation,proto3" json:"operation,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DeleteStoredKeysRequest) Reset() {
+	*x = DeleteStoredKeysRequest{}
+	mi := &file_limpet_v1_admin_proto_msgTypes[81]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DeleteStoredKeysRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DeleteStoredKeysRequest) ProtoMessage() {}
+
+func (x *DeleteStoredKeysRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_admin_proto_msgTypes[81]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DeleteStoredKeysRequest.ProtoReflect.Descriptor instead.
+func (*DeleteStoredKeysRequest) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{81}
+}
+
+func (x *DeleteStoredKeysRequest) GetSpace() string {
+	if x != nil {
+		return x.Space
+	}
+	return ""
+}
+
+func (x *DeleteStoredKeysRequest) GetKeys() []string {
+	if x != nil {
+		return x.Keys
+	}
+	return nil
+}
+
+func (x *DeleteStoredKeysRequest) GetOperation() string {
+	if x != nil {
+		return x.Operation
+	}
+	return ""
+}
+
+type DeleteStoredKeysResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The keys that had stored data.
+	Deleted       []string `protobuf:"bytes,1,rep,name=deleted,proto3" json:"deleted,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DeleteStoredKeysResponse) Reset() {
+	*x = DeleteStoredKeysResponse{}
+	mi := &file_limpet_v1_admin_proto_msgTypes[82]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DeleteStoredKeysResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DeleteStoredKeysResponse) ProtoMessage() {}
+
+func (x *DeleteStoredKeysResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_admin_proto_msgTypes[82]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DeleteStoredKeysResponse.ProtoReflect.Descriptor instead.
+func (*DeleteStoredKeysResponse) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{82}
+}
+
+func (x *DeleteStoredKeysResponse) GetDeleted() []string {
+	if x != nil {
+		return x.Deleted
+	}
+	return nil
+}
+
 type ListFiltersRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Return only filters of this workflow; name, ignoring case.
@@ -6519,7 +6745,7 @@ type ListFiltersRequest struct {
 
 func (x *ListFiltersRequest) Reset() {
 	*x = ListFiltersRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[79]
+	mi := &file_limpet_v1_admin_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6531,7 +6757,7 @@ func (x *ListFiltersRequest) String() string {
 func (*ListFiltersRequest) ProtoMessage() {}
 
 func (x *ListFiltersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[79]
+	mi := &file_limpet_v1_admin_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6544,7 +6770,7 @@ func (x *ListFiltersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListFiltersRequest.ProtoReflect.Descriptor instead.
 func (*ListFiltersRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{79}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *ListFiltersRequest) GetWorkflow() string {
@@ -6579,7 +6805,7 @@ type ListFiltersResponse struct {
 
 func (x *ListFiltersResponse) Reset() {
 	*x = ListFiltersResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[80]
+	mi := &file_limpet_v1_admin_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6591,7 +6817,7 @@ func (x *ListFiltersResponse) String() string {
 func (*ListFiltersResponse) ProtoMessage() {}
 
 func (x *ListFiltersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[80]
+	mi := &file_limpet_v1_admin_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6604,7 +6830,7 @@ func (x *ListFiltersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListFiltersResponse.ProtoReflect.Descriptor instead.
 func (*ListFiltersResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{80}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *ListFiltersResponse) GetFilters() []*FilterInfo {
@@ -6640,7 +6866,7 @@ type FilterInfo struct {
 
 func (x *FilterInfo) Reset() {
 	*x = FilterInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[81]
+	mi := &file_limpet_v1_admin_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6652,7 +6878,7 @@ func (x *FilterInfo) String() string {
 func (*FilterInfo) ProtoMessage() {}
 
 func (x *FilterInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[81]
+	mi := &file_limpet_v1_admin_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6665,7 +6891,7 @@ func (x *FilterInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FilterInfo.ProtoReflect.Descriptor instead.
 func (*FilterInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{81}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *FilterInfo) GetId() string {
@@ -6723,7 +6949,7 @@ type CreateFilterRequest struct {
 
 func (x *CreateFilterRequest) Reset() {
 	*x = CreateFilterRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[82]
+	mi := &file_limpet_v1_admin_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6735,7 +6961,7 @@ func (x *CreateFilterRequest) String() string {
 func (*CreateFilterRequest) ProtoMessage() {}
 
 func (x *CreateFilterRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[82]
+	mi := &file_limpet_v1_admin_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6748,7 +6974,7 @@ func (x *CreateFilterRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateFilterRequest.ProtoReflect.Descriptor instead.
 func (*CreateFilterRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{82}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *CreateFilterRequest) GetWorkflow() string {
@@ -6788,7 +7014,7 @@ type CreateFilterResponse struct {
 
 func (x *CreateFilterResponse) Reset() {
 	*x = CreateFilterResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[83]
+	mi := &file_limpet_v1_admin_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6800,7 +7026,7 @@ func (x *CreateFilterResponse) String() string {
 func (*CreateFilterResponse) ProtoMessage() {}
 
 func (x *CreateFilterResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[83]
+	mi := &file_limpet_v1_admin_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6813,7 +7039,7 @@ func (x *CreateFilterResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateFilterResponse.ProtoReflect.Descriptor instead.
 func (*CreateFilterResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{83}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *CreateFilterResponse) GetFilter() *FilterInfo {
@@ -6833,7 +7059,7 @@ type DeleteFilterRequest struct {
 
 func (x *DeleteFilterRequest) Reset() {
 	*x = DeleteFilterRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[84]
+	mi := &file_limpet_v1_admin_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6845,7 +7071,7 @@ func (x *DeleteFilterRequest) String() string {
 func (*DeleteFilterRequest) ProtoMessage() {}
 
 func (x *DeleteFilterRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[84]
+	mi := &file_limpet_v1_admin_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6858,7 +7084,7 @@ func (x *DeleteFilterRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteFilterRequest.ProtoReflect.Descriptor instead.
 func (*DeleteFilterRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{84}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *DeleteFilterRequest) GetFilter() string {
@@ -6878,7 +7104,7 @@ type DeleteFilterResponse struct {
 
 func (x *DeleteFilterResponse) Reset() {
 	*x = DeleteFilterResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[85]
+	mi := &file_limpet_v1_admin_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6890,7 +7116,7 @@ func (x *DeleteFilterResponse) String() string {
 func (*DeleteFilterResponse) ProtoMessage() {}
 
 func (x *DeleteFilterResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[85]
+	mi := &file_limpet_v1_admin_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6903,7 +7129,7 @@ func (x *DeleteFilterResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteFilterResponse.ProtoReflect.Descriptor instead.
 func (*DeleteFilterResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{85}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *DeleteFilterResponse) GetFilter() *FilterInfo {
@@ -6923,7 +7149,7 @@ type ListWebhooksRequest struct {
 
 func (x *ListWebhooksRequest) Reset() {
 	*x = ListWebhooksRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[86]
+	mi := &file_limpet_v1_admin_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6935,7 +7161,7 @@ func (x *ListWebhooksRequest) String() string {
 func (*ListWebhooksRequest) ProtoMessage() {}
 
 func (x *ListWebhooksRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[86]
+	mi := &file_limpet_v1_admin_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6948,7 +7174,7 @@ func (x *ListWebhooksRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListWebhooksRequest.ProtoReflect.Descriptor instead.
 func (*ListWebhooksRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{86}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *ListWebhooksRequest) GetLimit() int32 {
@@ -6969,7 +7195,7 @@ type ListWebhooksResponse struct {
 
 func (x *ListWebhooksResponse) Reset() {
 	*x = ListWebhooksResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[87]
+	mi := &file_limpet_v1_admin_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6981,7 +7207,7 @@ func (x *ListWebhooksResponse) String() string {
 func (*ListWebhooksResponse) ProtoMessage() {}
 
 func (x *ListWebhooksResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[87]
+	mi := &file_limpet_v1_admin_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6994,7 +7220,7 @@ func (x *ListWebhooksResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListWebhooksResponse.ProtoReflect.Descriptor instead.
 func (*ListWebhooksResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{87}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *ListWebhooksResponse) GetWebhooks() []*WebhookInfo {
@@ -7034,7 +7260,7 @@ type WebhookInfo struct {
 
 func (x *WebhookInfo) Reset() {
 	*x = WebhookInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[88]
+	mi := &file_limpet_v1_admin_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7046,7 +7272,7 @@ func (x *WebhookInfo) String() string {
 func (*WebhookInfo) ProtoMessage() {}
 
 func (x *WebhookInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[88]
+	mi := &file_limpet_v1_admin_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7059,7 +7285,7 @@ func (x *WebhookInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WebhookInfo.ProtoReflect.Descriptor instead.
 func (*WebhookInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{88}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *WebhookInfo) GetName() string {
@@ -7142,7 +7368,7 @@ type CreateWebhookRequest struct {
 
 func (x *CreateWebhookRequest) Reset() {
 	*x = CreateWebhookRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[89]
+	mi := &file_limpet_v1_admin_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7154,7 +7380,7 @@ func (x *CreateWebhookRequest) String() string {
 func (*CreateWebhookRequest) ProtoMessage() {}
 
 func (x *CreateWebhookRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[89]
+	mi := &file_limpet_v1_admin_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7167,7 +7393,7 @@ func (x *CreateWebhookRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateWebhookRequest.ProtoReflect.Descriptor instead.
 func (*CreateWebhookRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{89}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *CreateWebhookRequest) GetName() string {
@@ -7263,7 +7489,7 @@ type CreateWebhookResponse struct {
 
 func (x *CreateWebhookResponse) Reset() {
 	*x = CreateWebhookResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[90]
+	mi := &file_limpet_v1_admin_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7275,7 +7501,7 @@ func (x *CreateWebhookResponse) String() string {
 func (*CreateWebhookResponse) ProtoMessage() {}
 
 func (x *CreateWebhookResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[90]
+	mi := &file_limpet_v1_admin_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7288,7 +7514,7 @@ func (x *CreateWebhookResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateWebhookResponse.ProtoReflect.Descriptor instead.
 func (*CreateWebhookResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{90}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *CreateWebhookResponse) GetWebhook() *WebhookInfo {
@@ -7307,7 +7533,7 @@ type DeleteWebhookRequest struct {
 
 func (x *DeleteWebhookRequest) Reset() {
 	*x = DeleteWebhookRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[91]
+	mi := &file_limpet_v1_admin_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7319,7 +7545,7 @@ func (x *DeleteWebhookRequest) String() string {
 func (*DeleteWebhookRequest) ProtoMessage() {}
 
 func (x *DeleteWebhookRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[91]
+	mi := &file_limpet_v1_admin_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7332,7 +7558,7 @@ func (x *DeleteWebhookRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteWebhookRequest.ProtoReflect.Descriptor instead.
 func (*DeleteWebhookRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{91}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *DeleteWebhookRequest) GetName() string {
@@ -7352,7 +7578,7 @@ type DeleteWebhookResponse struct {
 
 func (x *DeleteWebhookResponse) Reset() {
 	*x = DeleteWebhookResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[92]
+	mi := &file_limpet_v1_admin_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7364,7 +7590,7 @@ func (x *DeleteWebhookResponse) String() string {
 func (*DeleteWebhookResponse) ProtoMessage() {}
 
 func (x *DeleteWebhookResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[92]
+	mi := &file_limpet_v1_admin_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7377,7 +7603,7 @@ func (x *DeleteWebhookResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteWebhookResponse.ProtoReflect.Descriptor instead.
 func (*DeleteWebhookResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{92}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *DeleteWebhookResponse) GetWebhook() *WebhookInfo {
@@ -7401,7 +7627,7 @@ type ListSchedulesRequest struct {
 
 func (x *ListSchedulesRequest) Reset() {
 	*x = ListSchedulesRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[93]
+	mi := &file_limpet_v1_admin_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7413,7 +7639,7 @@ func (x *ListSchedulesRequest) String() string {
 func (*ListSchedulesRequest) ProtoMessage() {}
 
 func (x *ListSchedulesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[93]
+	mi := &file_limpet_v1_admin_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7426,7 +7652,7 @@ func (x *ListSchedulesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSchedulesRequest.ProtoReflect.Descriptor instead.
 func (*ListSchedulesRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{93}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *ListSchedulesRequest) GetKind() string {
@@ -7461,7 +7687,7 @@ type ListSchedulesResponse struct {
 
 func (x *ListSchedulesResponse) Reset() {
 	*x = ListSchedulesResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[94]
+	mi := &file_limpet_v1_admin_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7473,7 +7699,7 @@ func (x *ListSchedulesResponse) String() string {
 func (*ListSchedulesResponse) ProtoMessage() {}
 
 func (x *ListSchedulesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[94]
+	mi := &file_limpet_v1_admin_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7486,7 +7712,7 @@ func (x *ListSchedulesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSchedulesResponse.ProtoReflect.Descriptor instead.
 func (*ListSchedulesResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{94}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *ListSchedulesResponse) GetSchedules() []*ScheduleInfo {
@@ -7534,7 +7760,7 @@ type ScheduleInfo struct {
 
 func (x *ScheduleInfo) Reset() {
 	*x = ScheduleInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[95]
+	mi := &file_limpet_v1_admin_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7546,7 +7772,7 @@ func (x *ScheduleInfo) String() string {
 func (*ScheduleInfo) ProtoMessage() {}
 
 func (x *ScheduleInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[95]
+	mi := &file_limpet_v1_admin_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7559,7 +7785,7 @@ func (x *ScheduleInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScheduleInfo.ProtoReflect.Descriptor instead.
 func (*ScheduleInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{95}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *ScheduleInfo) GetId() string {
@@ -7664,7 +7890,7 @@ type CreateScheduleRequest struct {
 
 func (x *CreateScheduleRequest) Reset() {
 	*x = CreateScheduleRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[96]
+	mi := &file_limpet_v1_admin_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7676,7 +7902,7 @@ func (x *CreateScheduleRequest) String() string {
 func (*CreateScheduleRequest) ProtoMessage() {}
 
 func (x *CreateScheduleRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[96]
+	mi := &file_limpet_v1_admin_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7689,7 +7915,7 @@ func (x *CreateScheduleRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateScheduleRequest.ProtoReflect.Descriptor instead.
 func (*CreateScheduleRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{96}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *CreateScheduleRequest) GetWorkflow() string {
@@ -7750,7 +7976,7 @@ type CreateScheduleResponse struct {
 
 func (x *CreateScheduleResponse) Reset() {
 	*x = CreateScheduleResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[97]
+	mi := &file_limpet_v1_admin_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7762,7 +7988,7 @@ func (x *CreateScheduleResponse) String() string {
 func (*CreateScheduleResponse) ProtoMessage() {}
 
 func (x *CreateScheduleResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[97]
+	mi := &file_limpet_v1_admin_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7775,7 +8001,7 @@ func (x *CreateScheduleResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateScheduleResponse.ProtoReflect.Descriptor instead.
 func (*CreateScheduleResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{97}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *CreateScheduleResponse) GetSchedule() *ScheduleInfo {
@@ -7797,7 +8023,7 @@ type SetScheduleRequest struct {
 
 func (x *SetScheduleRequest) Reset() {
 	*x = SetScheduleRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[98]
+	mi := &file_limpet_v1_admin_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7809,7 +8035,7 @@ func (x *SetScheduleRequest) String() string {
 func (*SetScheduleRequest) ProtoMessage() {}
 
 func (x *SetScheduleRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[98]
+	mi := &file_limpet_v1_admin_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7822,7 +8048,7 @@ func (x *SetScheduleRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetScheduleRequest.ProtoReflect.Descriptor instead.
 func (*SetScheduleRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{98}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{102}
 }
 
 func (x *SetScheduleRequest) GetSchedule() string {
@@ -7855,7 +8081,7 @@ type SetScheduleResponse struct {
 
 func (x *SetScheduleResponse) Reset() {
 	*x = SetScheduleResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[99]
+	mi := &file_limpet_v1_admin_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7867,7 +8093,7 @@ func (x *SetScheduleResponse) String() string {
 func (*SetScheduleResponse) ProtoMessage() {}
 
 func (x *SetScheduleResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[99]
+	mi := &file_limpet_v1_admin_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7880,7 +8106,7 @@ func (x *SetScheduleResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetScheduleResponse.ProtoReflect.Descriptor instead.
 func (*SetScheduleResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{99}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{103}
 }
 
 func (x *SetScheduleResponse) GetSchedule() *ScheduleInfo {
@@ -7900,7 +8126,7 @@ type DeleteScheduleRequest struct {
 
 func (x *DeleteScheduleRequest) Reset() {
 	*x = DeleteScheduleRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[100]
+	mi := &file_limpet_v1_admin_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7912,7 +8138,7 @@ func (x *DeleteScheduleRequest) String() string {
 func (*DeleteScheduleRequest) ProtoMessage() {}
 
 func (x *DeleteScheduleRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[100]
+	mi := &file_limpet_v1_admin_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7925,7 +8151,7 @@ func (x *DeleteScheduleRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteScheduleRequest.ProtoReflect.Descriptor instead.
 func (*DeleteScheduleRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{100}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{104}
 }
 
 func (x *DeleteScheduleRequest) GetSchedule() string {
@@ -7945,7 +8171,7 @@ type DeleteScheduleResponse struct {
 
 func (x *DeleteScheduleResponse) Reset() {
 	*x = DeleteScheduleResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[101]
+	mi := &file_limpet_v1_admin_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7957,7 +8183,7 @@ func (x *DeleteScheduleResponse) String() string {
 func (*DeleteScheduleResponse) ProtoMessage() {}
 
 func (x *DeleteScheduleResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[101]
+	mi := &file_limpet_v1_admin_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7970,7 +8196,7 @@ func (x *DeleteScheduleResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteScheduleResponse.ProtoReflect.Descriptor instead.
 func (*DeleteScheduleResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{101}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{105}
 }
 
 func (x *DeleteScheduleResponse) GetSchedule() *ScheduleInfo {
@@ -7992,7 +8218,7 @@ type ListTopicsRequest struct {
 
 func (x *ListTopicsRequest) Reset() {
 	*x = ListTopicsRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[102]
+	mi := &file_limpet_v1_admin_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8004,7 +8230,7 @@ func (x *ListTopicsRequest) String() string {
 func (*ListTopicsRequest) ProtoMessage() {}
 
 func (x *ListTopicsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[102]
+	mi := &file_limpet_v1_admin_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8017,7 +8243,7 @@ func (x *ListTopicsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTopicsRequest.ProtoReflect.Descriptor instead.
 func (*ListTopicsRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{102}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{106}
 }
 
 func (x *ListTopicsRequest) GetSearch() string {
@@ -8045,7 +8271,7 @@ type ListTopicsResponse struct {
 
 func (x *ListTopicsResponse) Reset() {
 	*x = ListTopicsResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[103]
+	mi := &file_limpet_v1_admin_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8057,7 +8283,7 @@ func (x *ListTopicsResponse) String() string {
 func (*ListTopicsResponse) ProtoMessage() {}
 
 func (x *ListTopicsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[103]
+	mi := &file_limpet_v1_admin_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8070,7 +8296,7 @@ func (x *ListTopicsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTopicsResponse.ProtoReflect.Descriptor instead.
 func (*ListTopicsResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{103}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{107}
 }
 
 func (x *ListTopicsResponse) GetTopics() []*TopicInfo {
@@ -8105,7 +8331,7 @@ type TopicInfo struct {
 
 func (x *TopicInfo) Reset() {
 	*x = TopicInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[104]
+	mi := &file_limpet_v1_admin_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8117,7 +8343,7 @@ func (x *TopicInfo) String() string {
 func (*TopicInfo) ProtoMessage() {}
 
 func (x *TopicInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[104]
+	mi := &file_limpet_v1_admin_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8130,7 +8356,7 @@ func (x *TopicInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicInfo.ProtoReflect.Descriptor instead.
 func (*TopicInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{104}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{108}
 }
 
 func (x *TopicInfo) GetNamespace() string {
@@ -8185,7 +8411,7 @@ type DeleteTopicRequest struct {
 
 func (x *DeleteTopicRequest) Reset() {
 	*x = DeleteTopicRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[105]
+	mi := &file_limpet_v1_admin_proto_msgTypes[109]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8197,7 +8423,7 @@ func (x *DeleteTopicRequest) String() string {
 func (*DeleteTopicRequest) ProtoMessage() {}
 
 func (x *DeleteTopicRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[105]
+	mi := &file_limpet_v1_admin_proto_msgTypes[109]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8210,7 +8436,7 @@ func (x *DeleteTopicRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTopicRequest.ProtoReflect.Descriptor instead.
 func (*DeleteTopicRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{105}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{109}
 }
 
 func (x *DeleteTopicRequest) GetNamespace() string {
@@ -8237,7 +8463,7 @@ type DeleteTopicResponse struct {
 
 func (x *DeleteTopicResponse) Reset() {
 	*x = DeleteTopicResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[106]
+	mi := &file_limpet_v1_admin_proto_msgTypes[110]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8249,7 +8475,7 @@ func (x *DeleteTopicResponse) String() string {
 func (*DeleteTopicResponse) ProtoMessage() {}
 
 func (x *DeleteTopicResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[106]
+	mi := &file_limpet_v1_admin_proto_msgTypes[110]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8262,7 +8488,7 @@ func (x *DeleteTopicResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTopicResponse.ProtoReflect.Descriptor instead.
 func (*DeleteTopicResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{106}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{110}
 }
 
 func (x *DeleteTopicResponse) GetTopic() *TopicInfo {
@@ -8284,7 +8510,7 @@ type ListRateLimitsRequest struct {
 
 func (x *ListRateLimitsRequest) Reset() {
 	*x = ListRateLimitsRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[107]
+	mi := &file_limpet_v1_admin_proto_msgTypes[111]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8296,7 +8522,7 @@ func (x *ListRateLimitsRequest) String() string {
 func (*ListRateLimitsRequest) ProtoMessage() {}
 
 func (x *ListRateLimitsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[107]
+	mi := &file_limpet_v1_admin_proto_msgTypes[111]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8309,7 +8535,7 @@ func (x *ListRateLimitsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRateLimitsRequest.ProtoReflect.Descriptor instead.
 func (*ListRateLimitsRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{107}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{111}
 }
 
 func (x *ListRateLimitsRequest) GetSearch() string {
@@ -8337,7 +8563,7 @@ type ListRateLimitsResponse struct {
 
 func (x *ListRateLimitsResponse) Reset() {
 	*x = ListRateLimitsResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[108]
+	mi := &file_limpet_v1_admin_proto_msgTypes[112]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8349,7 +8575,7 @@ func (x *ListRateLimitsResponse) String() string {
 func (*ListRateLimitsResponse) ProtoMessage() {}
 
 func (x *ListRateLimitsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[108]
+	mi := &file_limpet_v1_admin_proto_msgTypes[112]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8362,7 +8588,7 @@ func (x *ListRateLimitsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRateLimitsResponse.ProtoReflect.Descriptor instead.
 func (*ListRateLimitsResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{108}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{112}
 }
 
 func (x *ListRateLimitsResponse) GetRateLimits() []*RateLimitInfo {
@@ -8401,7 +8627,7 @@ type RateLimitInfo struct {
 
 func (x *RateLimitInfo) Reset() {
 	*x = RateLimitInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[109]
+	mi := &file_limpet_v1_admin_proto_msgTypes[113]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8413,7 +8639,7 @@ func (x *RateLimitInfo) String() string {
 func (*RateLimitInfo) ProtoMessage() {}
 
 func (x *RateLimitInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[109]
+	mi := &file_limpet_v1_admin_proto_msgTypes[113]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8426,7 +8652,7 @@ func (x *RateLimitInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RateLimitInfo.ProtoReflect.Descriptor instead.
 func (*RateLimitInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{109}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{113}
 }
 
 func (x *RateLimitInfo) GetKey() string {
@@ -8497,7 +8723,7 @@ type PutRateLimitRequest struct {
 
 func (x *PutRateLimitRequest) Reset() {
 	*x = PutRateLimitRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[110]
+	mi := &file_limpet_v1_admin_proto_msgTypes[114]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8509,7 +8735,7 @@ func (x *PutRateLimitRequest) String() string {
 func (*PutRateLimitRequest) ProtoMessage() {}
 
 func (x *PutRateLimitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[110]
+	mi := &file_limpet_v1_admin_proto_msgTypes[114]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8522,7 +8748,7 @@ func (x *PutRateLimitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutRateLimitRequest.ProtoReflect.Descriptor instead.
 func (*PutRateLimitRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{110}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{114}
 }
 
 func (x *PutRateLimitRequest) GetKey() string {
@@ -8555,7 +8781,7 @@ type PutRateLimitResponse struct {
 
 func (x *PutRateLimitResponse) Reset() {
 	*x = PutRateLimitResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[111]
+	mi := &file_limpet_v1_admin_proto_msgTypes[115]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8567,7 +8793,7 @@ func (x *PutRateLimitResponse) String() string {
 func (*PutRateLimitResponse) ProtoMessage() {}
 
 func (x *PutRateLimitResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[111]
+	mi := &file_limpet_v1_admin_proto_msgTypes[115]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8580,7 +8806,7 @@ func (x *PutRateLimitResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutRateLimitResponse.ProtoReflect.Descriptor instead.
 func (*PutRateLimitResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{111}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{115}
 }
 
 func (x *PutRateLimitResponse) GetRateLimit() *RateLimitInfo {
@@ -8599,7 +8825,7 @@ type DeleteRateLimitRequest struct {
 
 func (x *DeleteRateLimitRequest) Reset() {
 	*x = DeleteRateLimitRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[112]
+	mi := &file_limpet_v1_admin_proto_msgTypes[116]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8611,7 +8837,7 @@ func (x *DeleteRateLimitRequest) String() string {
 func (*DeleteRateLimitRequest) ProtoMessage() {}
 
 func (x *DeleteRateLimitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[112]
+	mi := &file_limpet_v1_admin_proto_msgTypes[116]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8624,7 +8850,7 @@ func (x *DeleteRateLimitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteRateLimitRequest.ProtoReflect.Descriptor instead.
 func (*DeleteRateLimitRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{112}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{116}
 }
 
 func (x *DeleteRateLimitRequest) GetKey() string {
@@ -8644,7 +8870,7 @@ type DeleteRateLimitResponse struct {
 
 func (x *DeleteRateLimitResponse) Reset() {
 	*x = DeleteRateLimitResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[113]
+	mi := &file_limpet_v1_admin_proto_msgTypes[117]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8656,7 +8882,7 @@ func (x *DeleteRateLimitResponse) String() string {
 func (*DeleteRateLimitResponse) ProtoMessage() {}
 
 func (x *DeleteRateLimitResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[113]
+	mi := &file_limpet_v1_admin_proto_msgTypes[117]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8669,7 +8895,7 @@ func (x *DeleteRateLimitResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteRateLimitResponse.ProtoReflect.Descriptor instead.
 func (*DeleteRateLimitResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{113}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{117}
 }
 
 func (x *DeleteRateLimitResponse) GetRateLimit() *RateLimitInfo {
@@ -8690,7 +8916,7 @@ type PauseRateLimitRequest struct {
 
 func (x *PauseRateLimitRequest) Reset() {
 	*x = PauseRateLimitRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[114]
+	mi := &file_limpet_v1_admin_proto_msgTypes[118]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8702,7 +8928,7 @@ func (x *PauseRateLimitRequest) String() string {
 func (*PauseRateLimitRequest) ProtoMessage() {}
 
 func (x *PauseRateLimitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[114]
+	mi := &file_limpet_v1_admin_proto_msgTypes[118]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8715,7 +8941,7 @@ func (x *PauseRateLimitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PauseRateLimitRequest.ProtoReflect.Descriptor instead.
 func (*PauseRateLimitRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{114}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{118}
 }
 
 func (x *PauseRateLimitRequest) GetKey() string {
@@ -8741,7 +8967,7 @@ type PauseRateLimitResponse struct {
 
 func (x *PauseRateLimitResponse) Reset() {
 	*x = PauseRateLimitResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[115]
+	mi := &file_limpet_v1_admin_proto_msgTypes[119]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8753,7 +8979,7 @@ func (x *PauseRateLimitResponse) String() string {
 func (*PauseRateLimitResponse) ProtoMessage() {}
 
 func (x *PauseRateLimitResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[115]
+	mi := &file_limpet_v1_admin_proto_msgTypes[119]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8766,7 +8992,7 @@ func (x *PauseRateLimitResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PauseRateLimitResponse.ProtoReflect.Descriptor instead.
 func (*PauseRateLimitResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{115}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{119}
 }
 
 func (x *PauseRateLimitResponse) GetRateLimit() *RateLimitInfo {
@@ -8786,7 +9012,7 @@ type ListAuditRequest struct {
 
 func (x *ListAuditRequest) Reset() {
 	*x = ListAuditRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[116]
+	mi := &file_limpet_v1_admin_proto_msgTypes[120]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8798,7 +9024,7 @@ func (x *ListAuditRequest) String() string {
 func (*ListAuditRequest) ProtoMessage() {}
 
 func (x *ListAuditRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[116]
+	mi := &file_limpet_v1_admin_proto_msgTypes[120]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8811,7 +9037,7 @@ func (x *ListAuditRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAuditRequest.ProtoReflect.Descriptor instead.
 func (*ListAuditRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{116}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{120}
 }
 
 func (x *ListAuditRequest) GetLimit() int32 {
@@ -8830,7 +9056,7 @@ type ListAuditResponse struct {
 
 func (x *ListAuditResponse) Reset() {
 	*x = ListAuditResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[117]
+	mi := &file_limpet_v1_admin_proto_msgTypes[121]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8842,7 +9068,7 @@ func (x *ListAuditResponse) String() string {
 func (*ListAuditResponse) ProtoMessage() {}
 
 func (x *ListAuditResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[117]
+	mi := &file_limpet_v1_admin_proto_msgTypes[121]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8855,7 +9081,7 @@ func (x *ListAuditResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAuditResponse.ProtoReflect.Descriptor instead.
 func (*ListAuditResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{117}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{121}
 }
 
 func (x *ListAuditResponse) GetActs() []*AuditInfo {
@@ -8886,7 +9112,7 @@ type AuditInfo struct {
 
 func (x *AuditInfo) Reset() {
 	*x = AuditInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[118]
+	mi := &file_limpet_v1_admin_proto_msgTypes[122]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8898,7 +9124,7 @@ func (x *AuditInfo) String() string {
 func (*AuditInfo) ProtoMessage() {}
 
 func (x *AuditInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[118]
+	mi := &file_limpet_v1_admin_proto_msgTypes[122]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8911,7 +9137,7 @@ func (x *AuditInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditInfo.ProtoReflect.Descriptor instead.
 func (*AuditInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{118}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{122}
 }
 
 func (x *AuditInfo) GetSeq() uint64 {
@@ -8987,7 +9213,7 @@ type CreateTokenRequest struct {
 
 func (x *CreateTokenRequest) Reset() {
 	*x = CreateTokenRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[119]
+	mi := &file_limpet_v1_admin_proto_msgTypes[123]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8999,7 +9225,7 @@ func (x *CreateTokenRequest) String() string {
 func (*CreateTokenRequest) ProtoMessage() {}
 
 func (x *CreateTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[119]
+	mi := &file_limpet_v1_admin_proto_msgTypes[123]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9012,7 +9238,7 @@ func (x *CreateTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateTokenRequest.ProtoReflect.Descriptor instead.
 func (*CreateTokenRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{119}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{123}
 }
 
 func (x *CreateTokenRequest) GetRole() string {
@@ -9061,7 +9287,7 @@ type CreateTokenResponse struct {
 
 func (x *CreateTokenResponse) Reset() {
 	*x = CreateTokenResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[120]
+	mi := &file_limpet_v1_admin_proto_msgTypes[124]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9073,7 +9299,7 @@ func (x *CreateTokenResponse) String() string {
 func (*CreateTokenResponse) ProtoMessage() {}
 
 func (x *CreateTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[120]
+	mi := &file_limpet_v1_admin_proto_msgTypes[124]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9086,7 +9312,7 @@ func (x *CreateTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateTokenResponse.ProtoReflect.Descriptor instead.
 func (*CreateTokenResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{120}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{124}
 }
 
 func (x *CreateTokenResponse) GetToken() string {
@@ -9120,7 +9346,7 @@ type RevokeTokenRequest struct {
 
 func (x *RevokeTokenRequest) Reset() {
 	*x = RevokeTokenRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[121]
+	mi := &file_limpet_v1_admin_proto_msgTypes[125]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9132,7 +9358,7 @@ func (x *RevokeTokenRequest) String() string {
 func (*RevokeTokenRequest) ProtoMessage() {}
 
 func (x *RevokeTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[121]
+	mi := &file_limpet_v1_admin_proto_msgTypes[125]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9145,7 +9371,7 @@ func (x *RevokeTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeTokenRequest.ProtoReflect.Descriptor instead.
 func (*RevokeTokenRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{121}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{125}
 }
 
 func (x *RevokeTokenRequest) GetToken() string {
@@ -9197,7 +9423,7 @@ type RevokeTokenResponse struct {
 
 func (x *RevokeTokenResponse) Reset() {
 	*x = RevokeTokenResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[122]
+	mi := &file_limpet_v1_admin_proto_msgTypes[126]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9209,7 +9435,7 @@ func (x *RevokeTokenResponse) String() string {
 func (*RevokeTokenResponse) ProtoMessage() {}
 
 func (x *RevokeTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[122]
+	mi := &file_limpet_v1_admin_proto_msgTypes[126]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9222,7 +9448,7 @@ func (x *RevokeTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeTokenResponse.ProtoReflect.Descriptor instead.
 func (*RevokeTokenResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{122}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{126}
 }
 
 func (x *RevokeTokenResponse) GetId() string {
@@ -9256,7 +9482,7 @@ type ListTokensRequest struct {
 
 func (x *ListTokensRequest) Reset() {
 	*x = ListTokensRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[123]
+	mi := &file_limpet_v1_admin_proto_msgTypes[127]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9268,7 +9494,7 @@ func (x *ListTokensRequest) String() string {
 func (*ListTokensRequest) ProtoMessage() {}
 
 func (x *ListTokensRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[123]
+	mi := &file_limpet_v1_admin_proto_msgTypes[127]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9281,7 +9507,7 @@ func (x *ListTokensRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTokensRequest.ProtoReflect.Descriptor instead.
 func (*ListTokensRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{123}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{127}
 }
 
 func (x *ListTokensRequest) GetTenant() string {
@@ -9300,7 +9526,7 @@ type ListTokensResponse struct {
 
 func (x *ListTokensResponse) Reset() {
 	*x = ListTokensResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[124]
+	mi := &file_limpet_v1_admin_proto_msgTypes[128]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9312,7 +9538,7 @@ func (x *ListTokensResponse) String() string {
 func (*ListTokensResponse) ProtoMessage() {}
 
 func (x *ListTokensResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[124]
+	mi := &file_limpet_v1_admin_proto_msgTypes[128]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9325,7 +9551,7 @@ func (x *ListTokensResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTokensResponse.ProtoReflect.Descriptor instead.
 func (*ListTokensResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{124}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{128}
 }
 
 func (x *ListTokensResponse) GetTokens() []*TokenInfo {
@@ -9357,7 +9583,7 @@ type TokenInfo struct {
 
 func (x *TokenInfo) Reset() {
 	*x = TokenInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[125]
+	mi := &file_limpet_v1_admin_proto_msgTypes[129]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9369,7 +9595,7 @@ func (x *TokenInfo) String() string {
 func (*TokenInfo) ProtoMessage() {}
 
 func (x *TokenInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[125]
+	mi := &file_limpet_v1_admin_proto_msgTypes[129]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9382,7 +9608,7 @@ func (x *TokenInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TokenInfo.ProtoReflect.Descriptor instead.
 func (*TokenInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{125}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{129}
 }
 
 func (x *TokenInfo) GetId() string {
@@ -9463,7 +9689,7 @@ type GetCallerRequest struct {
 
 func (x *GetCallerRequest) Reset() {
 	*x = GetCallerRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[126]
+	mi := &file_limpet_v1_admin_proto_msgTypes[130]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9475,7 +9701,7 @@ func (x *GetCallerRequest) String() string {
 func (*GetCallerRequest) ProtoMessage() {}
 
 func (x *GetCallerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[126]
+	mi := &file_limpet_v1_admin_proto_msgTypes[130]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9488,7 +9714,7 @@ func (x *GetCallerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetCallerRequest.ProtoReflect.Descriptor instead.
 func (*GetCallerRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{126}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{130}
 }
 
 type GetCallerResponse struct {
@@ -9503,7 +9729,7 @@ type GetCallerResponse struct {
 
 func (x *GetCallerResponse) Reset() {
 	*x = GetCallerResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[127]
+	mi := &file_limpet_v1_admin_proto_msgTypes[131]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9515,7 +9741,7 @@ func (x *GetCallerResponse) String() string {
 func (*GetCallerResponse) ProtoMessage() {}
 
 func (x *GetCallerResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[127]
+	mi := &file_limpet_v1_admin_proto_msgTypes[131]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9528,7 +9754,7 @@ func (x *GetCallerResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetCallerResponse.ProtoReflect.Descriptor instead.
 func (*GetCallerResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{127}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{131}
 }
 
 func (x *GetCallerResponse) GetToken() *TokenInfo {
@@ -9560,7 +9786,7 @@ type ListTenantsRequest struct {
 
 func (x *ListTenantsRequest) Reset() {
 	*x = ListTenantsRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[128]
+	mi := &file_limpet_v1_admin_proto_msgTypes[132]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9572,7 +9798,7 @@ func (x *ListTenantsRequest) String() string {
 func (*ListTenantsRequest) ProtoMessage() {}
 
 func (x *ListTenantsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[128]
+	mi := &file_limpet_v1_admin_proto_msgTypes[132]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9585,7 +9811,7 @@ func (x *ListTenantsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTenantsRequest.ProtoReflect.Descriptor instead.
 func (*ListTenantsRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{128}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{132}
 }
 
 type ListTenantsResponse struct {
@@ -9598,7 +9824,7 @@ type ListTenantsResponse struct {
 
 func (x *ListTenantsResponse) Reset() {
 	*x = ListTenantsResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[129]
+	mi := &file_limpet_v1_admin_proto_msgTypes[133]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9610,7 +9836,7 @@ func (x *ListTenantsResponse) String() string {
 func (*ListTenantsResponse) ProtoMessage() {}
 
 func (x *ListTenantsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[129]
+	mi := &file_limpet_v1_admin_proto_msgTypes[133]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9623,7 +9849,7 @@ func (x *ListTenantsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTenantsResponse.ProtoReflect.Descriptor instead.
 func (*ListTenantsResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{129}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{133}
 }
 
 func (x *ListTenantsResponse) GetTenants() []*TenantInfo {
@@ -9654,14 +9880,17 @@ type TenantInfo struct {
 	// Sticky keys that a worker holds, or that have unfinished runs.
 	StickyKeys int64 `protobuf:"varint,11,opt,name=sticky_keys,json=stickyKeys,proto3" json:"sticky_keys,omitempty"`
 	// Size of all topics, in bytes.
-	TopicBytes    int64 `protobuf:"varint,12,opt,name=topic_bytes,json=topicBytes,proto3" json:"topic_bytes,omitempty"`
+	TopicBytes int64 `protobuf:"varint,12,opt,name=topic_bytes,json=topicBytes,proto3" json:"topic_bytes,omitempty"`
+	// Keys of stored classes that have state or timers, and their size in memory, in bytes.
+	StoredKeys    int64 `protobuf:"varint,13,opt,name=stored_keys,json=storedKeys,proto3" json:"stored_keys,omitempty"`
+	StoredBytes   int64 `protobuf:"varint,14,opt,name=stored_bytes,json=storedBytes,proto3" json:"stored_bytes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *TenantInfo) Reset() {
 	*x = TenantInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[130]
+	mi := &file_limpet_v1_admin_proto_msgTypes[134]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9673,7 +9902,7 @@ func (x *TenantInfo) String() string {
 func (*TenantInfo) ProtoMessage() {}
 
 func (x *TenantInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[130]
+	mi := &file_limpet_v1_admin_proto_msgTypes[134]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9686,7 +9915,7 @@ func (x *TenantInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TenantInfo.ProtoReflect.Descriptor instead.
 func (*TenantInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{130}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{134}
 }
 
 func (x *TenantInfo) GetId() string {
@@ -9773,6 +10002,20 @@ func (x *TenantInfo) GetTopicBytes() int64 {
 	return 0
 }
 
+func (x *TenantInfo) GetStoredKeys() int64 {
+	if x != nil {
+		return x.StoredKeys
+	}
+	return 0
+}
+
+func (x *TenantInfo) GetStoredBytes() int64 {
+	if x != nil {
+		return x.StoredBytes
+	}
+	return 0
+}
+
 type CreateTenantRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -9783,7 +10026,7 @@ type CreateTenantRequest struct {
 
 func (x *CreateTenantRequest) Reset() {
 	*x = CreateTenantRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[131]
+	mi := &file_limpet_v1_admin_proto_msgTypes[135]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9795,7 +10038,7 @@ func (x *CreateTenantRequest) String() string {
 func (*CreateTenantRequest) ProtoMessage() {}
 
 func (x *CreateTenantRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[131]
+	mi := &file_limpet_v1_admin_proto_msgTypes[135]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9808,7 +10051,7 @@ func (x *CreateTenantRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateTenantRequest.ProtoReflect.Descriptor instead.
 func (*CreateTenantRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{131}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{135}
 }
 
 func (x *CreateTenantRequest) GetName() string {
@@ -9834,7 +10077,7 @@ type CreateTenantResponse struct {
 
 func (x *CreateTenantResponse) Reset() {
 	*x = CreateTenantResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[132]
+	mi := &file_limpet_v1_admin_proto_msgTypes[136]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9846,7 +10089,7 @@ func (x *CreateTenantResponse) String() string {
 func (*CreateTenantResponse) ProtoMessage() {}
 
 func (x *CreateTenantResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[132]
+	mi := &file_limpet_v1_admin_proto_msgTypes[136]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9859,7 +10102,7 @@ func (x *CreateTenantResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateTenantResponse.ProtoReflect.Descriptor instead.
 func (*CreateTenantResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{132}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{136}
 }
 
 func (x *CreateTenantResponse) GetTenant() *TenantInfo {
@@ -9883,7 +10126,7 @@ type SetTenantRequest struct {
 
 func (x *SetTenantRequest) Reset() {
 	*x = SetTenantRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[133]
+	mi := &file_limpet_v1_admin_proto_msgTypes[137]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9895,7 +10138,7 @@ func (x *SetTenantRequest) String() string {
 func (*SetTenantRequest) ProtoMessage() {}
 
 func (x *SetTenantRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[133]
+	mi := &file_limpet_v1_admin_proto_msgTypes[137]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9908,7 +10151,7 @@ func (x *SetTenantRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetTenantRequest.ProtoReflect.Descriptor instead.
 func (*SetTenantRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{133}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{137}
 }
 
 func (x *SetTenantRequest) GetTenant() string {
@@ -9941,7 +10184,7 @@ type SetTenantResponse struct {
 
 func (x *SetTenantResponse) Reset() {
 	*x = SetTenantResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[134]
+	mi := &file_limpet_v1_admin_proto_msgTypes[138]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9953,7 +10196,7 @@ func (x *SetTenantResponse) String() string {
 func (*SetTenantResponse) ProtoMessage() {}
 
 func (x *SetTenantResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[134]
+	mi := &file_limpet_v1_admin_proto_msgTypes[138]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9966,7 +10209,7 @@ func (x *SetTenantResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetTenantResponse.ProtoReflect.Descriptor instead.
 func (*SetTenantResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{134}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{138}
 }
 
 func (x *SetTenantResponse) GetTenant() *TenantInfo {
@@ -9988,7 +10231,7 @@ type DeleteTenantRequest struct {
 
 func (x *DeleteTenantRequest) Reset() {
 	*x = DeleteTenantRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[135]
+	mi := &file_limpet_v1_admin_proto_msgTypes[139]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10000,7 +10243,7 @@ func (x *DeleteTenantRequest) String() string {
 func (*DeleteTenantRequest) ProtoMessage() {}
 
 func (x *DeleteTenantRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[135]
+	mi := &file_limpet_v1_admin_proto_msgTypes[139]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10013,7 +10256,7 @@ func (x *DeleteTenantRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTenantRequest.ProtoReflect.Descriptor instead.
 func (*DeleteTenantRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{135}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{139}
 }
 
 func (x *DeleteTenantRequest) GetTenant() string {
@@ -10040,7 +10283,7 @@ type DeleteTenantResponse struct {
 
 func (x *DeleteTenantResponse) Reset() {
 	*x = DeleteTenantResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[136]
+	mi := &file_limpet_v1_admin_proto_msgTypes[140]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10052,7 +10295,7 @@ func (x *DeleteTenantResponse) String() string {
 func (*DeleteTenantResponse) ProtoMessage() {}
 
 func (x *DeleteTenantResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[136]
+	mi := &file_limpet_v1_admin_proto_msgTypes[140]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10065,7 +10308,7 @@ func (x *DeleteTenantResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTenantResponse.ProtoReflect.Descriptor instead.
 func (*DeleteTenantResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{136}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{140}
 }
 
 func (x *DeleteTenantResponse) GetTenant() *TenantInfo {
@@ -10083,7 +10326,7 @@ type SaveSnapshotRequest struct {
 
 func (x *SaveSnapshotRequest) Reset() {
 	*x = SaveSnapshotRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[137]
+	mi := &file_limpet_v1_admin_proto_msgTypes[141]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10095,7 +10338,7 @@ func (x *SaveSnapshotRequest) String() string {
 func (*SaveSnapshotRequest) ProtoMessage() {}
 
 func (x *SaveSnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[137]
+	mi := &file_limpet_v1_admin_proto_msgTypes[141]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10108,7 +10351,7 @@ func (x *SaveSnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SaveSnapshotRequest.ProtoReflect.Descriptor instead.
 func (*SaveSnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{137}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{141}
 }
 
 type SaveSnapshotResponse struct {
@@ -10122,7 +10365,7 @@ type SaveSnapshotResponse struct {
 
 func (x *SaveSnapshotResponse) Reset() {
 	*x = SaveSnapshotResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[138]
+	mi := &file_limpet_v1_admin_proto_msgTypes[142]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10134,7 +10377,7 @@ func (x *SaveSnapshotResponse) String() string {
 func (*SaveSnapshotResponse) ProtoMessage() {}
 
 func (x *SaveSnapshotResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[138]
+	mi := &file_limpet_v1_admin_proto_msgTypes[142]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10147,7 +10390,7 @@ func (x *SaveSnapshotResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SaveSnapshotResponse.ProtoReflect.Descriptor instead.
 func (*SaveSnapshotResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{138}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{142}
 }
 
 func (x *SaveSnapshotResponse) GetPiece() []byte {
@@ -10179,7 +10422,7 @@ type SnapshotInfo struct {
 
 func (x *SnapshotInfo) Reset() {
 	*x = SnapshotInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[139]
+	mi := &file_limpet_v1_admin_proto_msgTypes[143]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10191,7 +10434,7 @@ func (x *SnapshotInfo) String() string {
 func (*SnapshotInfo) ProtoMessage() {}
 
 func (x *SnapshotInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[139]
+	mi := &file_limpet_v1_admin_proto_msgTypes[143]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10204,7 +10447,7 @@ func (x *SnapshotInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotInfo.ProtoReflect.Descriptor instead.
 func (*SnapshotInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{139}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{143}
 }
 
 func (x *SnapshotInfo) GetLevel() int32 {
@@ -10258,7 +10501,7 @@ type UploadSnapshotRequest struct {
 
 func (x *UploadSnapshotRequest) Reset() {
 	*x = UploadSnapshotRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[140]
+	mi := &file_limpet_v1_admin_proto_msgTypes[144]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10270,7 +10513,7 @@ func (x *UploadSnapshotRequest) String() string {
 func (*UploadSnapshotRequest) ProtoMessage() {}
 
 func (x *UploadSnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[140]
+	mi := &file_limpet_v1_admin_proto_msgTypes[144]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10283,7 +10526,7 @@ func (x *UploadSnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UploadSnapshotRequest.ProtoReflect.Descriptor instead.
 func (*UploadSnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{140}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{144}
 }
 
 func (x *UploadSnapshotRequest) GetPiece() []byte {
@@ -10302,7 +10545,7 @@ type UploadSnapshotResponse struct {
 
 func (x *UploadSnapshotResponse) Reset() {
 	*x = UploadSnapshotResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[141]
+	mi := &file_limpet_v1_admin_proto_msgTypes[145]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10314,7 +10557,7 @@ func (x *UploadSnapshotResponse) String() string {
 func (*UploadSnapshotResponse) ProtoMessage() {}
 
 func (x *UploadSnapshotResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[141]
+	mi := &file_limpet_v1_admin_proto_msgTypes[145]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10327,7 +10570,7 @@ func (x *UploadSnapshotResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UploadSnapshotResponse.ProtoReflect.Descriptor instead.
 func (*UploadSnapshotResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{141}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{145}
 }
 
 func (x *UploadSnapshotResponse) GetInfo() *SnapshotInfo {
@@ -10351,7 +10594,7 @@ type RestoreSnapshotRequest struct {
 
 func (x *RestoreSnapshotRequest) Reset() {
 	*x = RestoreSnapshotRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[142]
+	mi := &file_limpet_v1_admin_proto_msgTypes[146]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10363,7 +10606,7 @@ func (x *RestoreSnapshotRequest) String() string {
 func (*RestoreSnapshotRequest) ProtoMessage() {}
 
 func (x *RestoreSnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[142]
+	mi := &file_limpet_v1_admin_proto_msgTypes[146]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10376,7 +10619,7 @@ func (x *RestoreSnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreSnapshotRequest.ProtoReflect.Descriptor instead.
 func (*RestoreSnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{142}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{146}
 }
 
 func (x *RestoreSnapshotRequest) GetSha256() []byte {
@@ -10413,7 +10656,7 @@ type RestoreSnapshotResponse struct {
 
 func (x *RestoreSnapshotResponse) Reset() {
 	*x = RestoreSnapshotResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[143]
+	mi := &file_limpet_v1_admin_proto_msgTypes[147]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10425,7 +10668,7 @@ func (x *RestoreSnapshotResponse) String() string {
 func (*RestoreSnapshotResponse) ProtoMessage() {}
 
 func (x *RestoreSnapshotResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[143]
+	mi := &file_limpet_v1_admin_proto_msgTypes[147]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10438,7 +10681,7 @@ func (x *RestoreSnapshotResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreSnapshotResponse.ProtoReflect.Descriptor instead.
 func (*RestoreSnapshotResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{143}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{147}
 }
 
 func (x *RestoreSnapshotResponse) GetLiveRuns() int64 {
@@ -10473,10 +10716,10 @@ var File_limpet_v1_admin_proto protoreflect.FileDescriptor
 
 const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\n" +
-	"\x15limpet/v1/admin.proto\x12\tlimpet.v1\x1a\x17limpet/v1/command.proto\x1a\x17limpet/v1/explain.proto\x1a\x16limpet/v1/member.proto\x1a\x18limpet/v1/overview.proto\x1a\x18limpet/v1/settings.proto\"e\n" +
+	"\x15limpet/v1/admin.proto\x12\tlimpet.v1\x1a\x17limpet/v1/command.proto\x1a\x17limpet/v1/explain.proto\x1a\x16limpet/v1/member.proto\x1a\x18limpet/v1/overview.proto\x1a\x18limpet/v1/settings.proto\x1a\x16limpet/v1/stored.proto\"e\n" +
 	"\x17GetClusterStatusRequest\x12%\n" +
 	"\x0ewithout_hashes\x18\x01 \x01(\bR\rwithoutHashes\x12#\n" +
-	"\rwith_problems\x18\x02 \x01(\bR\fwithProblems\"\xea\x03\n" +
+	"\rwith_problems\x18\x02 \x01(\bR\fwithProblems\"\xa8\x04\n" +
 	"\x18GetClusterStatusResponse\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x16\n" +
@@ -10495,7 +10738,10 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\x05level\x18\r \x01(\x05R\x05level\x12+\n" +
 	"\x06limits\x18\x0e \x03(\v2\x13.limpet.v1.LimitUseR\x06limits\x126\n" +
 	"\bproblems\x18\x0f \x03(\v2\x1a.limpet.v1.WorkflowProblemR\bproblems\x12#\n" +
-	"\rmore_problems\x18\x10 \x01(\bR\fmoreProblems\"u\n" +
+	"\rmore_problems\x18\x10 \x01(\bR\fmoreProblems\x12\x1f\n" +
+	"\vstored_keys\x18\x11 \x01(\x03R\n" +
+	"storedKeys\x12\x1b\n" +
+	"\tbackup_ms\x18\x12 \x01(\x03R\bbackupMs\"u\n" +
 	"\x0fWorkflowProblem\x12\x16\n" +
 	"\x06tenant\x18\x01 \x01(\tR\x06tenant\x12\x1a\n" +
 	"\bworkflow\x18\x02 \x01(\tR\bworkflow\x12\x12\n" +
@@ -11026,7 +11272,18 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\x18ReleaseStickyKeyResponse\x12*\n" +
 	"\x03key\x18\x01 \x01(\v2\x18.limpet.v1.StickyKeyInfoR\x03key\x12\x18\n" +
 	"\aalready\x18\x02 \x01(\bR\aalready\x12\x1b\n" +
-	"\tnot_saved\x18\x03 \x01(\tR\bnotSaved\"\\\n" +
+	"\tnot_saved\x18\x03 \x01(\tR\bnotSaved\"}\n" +
+	"\x17ImportStoredKeysRequest\x12*\n" +
+	"\x04keys\x18\x01 \x03(\v2\x16.limpet.v1.ImportedKeyR\x04keys\x12\x18\n" +
+	"\areplace\x18\x02 \x01(\bR\areplace\x12\x1c\n" +
+	"\toperation\x18\x03 \x01(\tR\toperation\"\x1a\n" +
+	"\x18ImportStoredKeysResponse\"a\n" +
+	"\x17DeleteStoredKeysRequest\x12\x14\n" +
+	"\x05space\x18\x01 \x01(\tR\x05space\x12\x12\n" +
+	"\x04keys\x18\x02 \x03(\tR\x04keys\x12\x1c\n" +
+	"\toperation\x18\x03 \x01(\tR\toperation\"4\n" +
+	"\x18DeleteStoredKeysResponse\x12\x18\n" +
+	"\adeleted\x18\x01 \x03(\tR\adeleted\"\\\n" +
 	"\x12ListFiltersRequest\x12\x1a\n" +
 	"\bworkflow\x18\x01 \x01(\tR\bworkflow\x12\x14\n" +
 	"\x05scope\x18\x02 \x01(\tR\x05scope\x12\x14\n" +
@@ -11250,7 +11507,7 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\x04node\x18\x03 \x01(\tR\x04node\"\x14\n" +
 	"\x12ListTenantsRequest\"F\n" +
 	"\x13ListTenantsResponse\x12/\n" +
-	"\atenants\x18\x01 \x03(\v2\x15.limpet.v1.TenantInfoR\atenants\"\xec\x02\n" +
+	"\atenants\x18\x01 \x03(\v2\x15.limpet.v1.TenantInfoR\atenants\"\xb0\x03\n" +
 	"\n" +
 	"TenantInfo\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
@@ -11269,7 +11526,10 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\vsticky_keys\x18\v \x01(\x03R\n" +
 	"stickyKeys\x12\x1f\n" +
 	"\vtopic_bytes\x18\f \x01(\x03R\n" +
-	"topicBytes\"Z\n" +
+	"topicBytes\x12\x1f\n" +
+	"\vstored_keys\x18\r \x01(\x03R\n" +
+	"storedKeys\x12!\n" +
+	"\fstored_bytes\x18\x0e \x01(\x03R\vstoredBytes\"Z\n" +
 	"\x13CreateTenantRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12/\n" +
 	"\x06limits\x18\x02 \x01(\v2\x17.limpet.v1.TenantLimitsR\x06limits\"E\n" +
@@ -11311,7 +11571,7 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\tlive_runs\x18\x01 \x01(\x03R\bliveRuns\x12\x12\n" +
 	"\x04pins\x18\x02 \x01(\x03R\x04pins\x12\x18\n" +
 	"\aworkers\x18\x03 \x01(\x03R\aworkers\x12\x10\n" +
-	"\x03seq\x18\x04 \x01(\x04R\x03seq2\x80*\n" +
+	"\x03seq\x18\x04 \x01(\x04R\x03seq2\xba+\n" +
 	"\x05Admin\x12[\n" +
 	"\x10GetClusterStatus\x12\".limpet.v1.GetClusterStatusRequest\x1a#.limpet.v1.GetClusterStatusResponse\x12I\n" +
 	"\n" +
@@ -11354,7 +11614,9 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"MoveRunPin\x12\x1c.limpet.v1.MoveRunPinRequest\x1a\x1d.limpet.v1.MoveRunPinResponse\x12U\n" +
 	"\x0eListStickyKeys\x12 .limpet.v1.ListStickyKeysRequest\x1a!.limpet.v1.ListStickyKeysResponse\x12O\n" +
 	"\fGetStickyKey\x12\x1e.limpet.v1.GetStickyKeyRequest\x1a\x1f.limpet.v1.GetStickyKeyResponse\x12[\n" +
-	"\x10ReleaseStickyKey\x12\".limpet.v1.ReleaseStickyKeyRequest\x1a#.limpet.v1.ReleaseStickyKeyResponse\x12<\n" +
+	"\x10ReleaseStickyKey\x12\".limpet.v1.ReleaseStickyKeyRequest\x1a#.limpet.v1.ReleaseStickyKeyResponse\x12[\n" +
+	"\x10ImportStoredKeys\x12\".limpet.v1.ImportStoredKeysRequest\x1a#.limpet.v1.ImportStoredKeysResponse\x12[\n" +
+	"\x10DeleteStoredKeys\x12\".limpet.v1.DeleteStoredKeysRequest\x1a#.limpet.v1.DeleteStoredKeysResponse\x12<\n" +
 	"\aExplain\x12\x19.limpet.v1.ExplainRequest\x1a\x16.limpet.v1.Explanation\x12L\n" +
 	"\vListWaiting\x12\x1d.limpet.v1.ListWaitingRequest\x1a\x1e.limpet.v1.ListWaitingResponse\x12F\n" +
 	"\tPlanDrain\x12\x1b.limpet.v1.PlanDrainRequest\x1a\x1c.limpet.v1.PlanDrainResponse\x12@\n" +
@@ -11402,7 +11664,7 @@ func file_limpet_v1_admin_proto_rawDescGZIP() []byte {
 	return file_limpet_v1_admin_proto_rawDescData
 }
 
-var file_limpet_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 144)
+var file_limpet_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 148)
 var file_limpet_v1_admin_proto_goTypes = []any{
 	(*GetClusterStatusRequest)(nil),    // 0: limpet.v1.GetClusterStatusRequest
 	(*GetClusterStatusResponse)(nil),   // 1: limpet.v1.GetClusterStatusResponse
@@ -11483,94 +11745,99 @@ var file_limpet_v1_admin_proto_goTypes = []any{
 	(*GetStickyKeyResponse)(nil),       // 76: limpet.v1.GetStickyKeyResponse
 	(*ReleaseStickyKeyRequest)(nil),    // 77: limpet.v1.ReleaseStickyKeyRequest
 	(*ReleaseStickyKeyResponse)(nil),   // 78: limpet.v1.ReleaseStickyKeyResponse
-	(*ListFiltersRequest)(nil),         // 79: limpet.v1.ListFiltersRequest
-	(*ListFiltersResponse)(nil),        // 80: limpet.v1.ListFiltersResponse
-	(*FilterInfo)(nil),                 // 81: limpet.v1.FilterInfo
-	(*CreateFilterRequest)(nil),        // 82: limpet.v1.CreateFilterRequest
-	(*CreateFilterResponse)(nil),       // 83: limpet.v1.CreateFilterResponse
-	(*DeleteFilterRequest)(nil),        // 84: limpet.v1.DeleteFilterRequest
-	(*DeleteFilterResponse)(nil),       // 85: limpet.v1.DeleteFilterResponse
-	(*ListWebhooksRequest)(nil),        // 86: limpet.v1.ListWebhooksRequest
-	(*ListWebhooksResponse)(nil),       // 87: limpet.v1.ListWebhooksResponse
-	(*WebhookInfo)(nil),                // 88: limpet.v1.WebhookInfo
-	(*CreateWebhookRequest)(nil),       // 89: limpet.v1.CreateWebhookRequest
-	(*CreateWebhookResponse)(nil),      // 90: limpet.v1.CreateWebhookResponse
-	(*DeleteWebhookRequest)(nil),       // 91: limpet.v1.DeleteWebhookRequest
-	(*DeleteWebhookResponse)(nil),      // 92: limpet.v1.DeleteWebhookResponse
-	(*ListSchedulesRequest)(nil),       // 93: limpet.v1.ListSchedulesRequest
-	(*ListSchedulesResponse)(nil),      // 94: limpet.v1.ListSchedulesResponse
-	(*ScheduleInfo)(nil),               // 95: limpet.v1.ScheduleInfo
-	(*CreateScheduleRequest)(nil),      // 96: limpet.v1.CreateScheduleRequest
-	(*CreateScheduleResponse)(nil),     // 97: limpet.v1.CreateScheduleResponse
-	(*SetScheduleRequest)(nil),         // 98: limpet.v1.SetScheduleRequest
-	(*SetScheduleResponse)(nil),        // 99: limpet.v1.SetScheduleResponse
-	(*DeleteScheduleRequest)(nil),      // 100: limpet.v1.DeleteScheduleRequest
-	(*DeleteScheduleResponse)(nil),     // 101: limpet.v1.DeleteScheduleResponse
-	(*ListTopicsRequest)(nil),          // 102: limpet.v1.ListTopicsRequest
-	(*ListTopicsResponse)(nil),         // 103: limpet.v1.ListTopicsResponse
-	(*TopicInfo)(nil),                  // 104: limpet.v1.TopicInfo
-	(*DeleteTopicRequest)(nil),         // 105: limpet.v1.DeleteTopicRequest
-	(*DeleteTopicResponse)(nil),        // 106: limpet.v1.DeleteTopicResponse
-	(*ListRateLimitsRequest)(nil),      // 107: limpet.v1.ListRateLimitsRequest
-	(*ListRateLimitsResponse)(nil),     // 108: limpet.v1.ListRateLimitsResponse
-	(*RateLimitInfo)(nil),              // 109: limpet.v1.RateLimitInfo
-	(*PutRateLimitRequest)(nil),        // 110: limpet.v1.PutRateLimitRequest
-	(*PutRateLimitResponse)(nil),       // 111: limpet.v1.PutRateLimitResponse
-	(*DeleteRateLimitRequest)(nil),     // 112: limpet.v1.DeleteRateLimitRequest
-	(*DeleteRateLimitResponse)(nil),    // 113: limpet.v1.DeleteRateLimitResponse
-	(*PauseRateLimitRequest)(nil),      // 114: limpet.v1.PauseRateLimitRequest
-	(*PauseRateLimitResponse)(nil),     // 115: limpet.v1.PauseRateLimitResponse
-	(*ListAuditRequest)(nil),           // 116: limpet.v1.ListAuditRequest
-	(*ListAuditResponse)(nil),          // 117: limpet.v1.ListAuditResponse
-	(*AuditInfo)(nil),                  // 118: limpet.v1.AuditInfo
-	(*CreateTokenRequest)(nil),         // 119: limpet.v1.CreateTokenRequest
-	(*CreateTokenResponse)(nil),        // 120: limpet.v1.CreateTokenResponse
-	(*RevokeTokenRequest)(nil),         // 121: limpet.v1.RevokeTokenRequest
-	(*RevokeTokenResponse)(nil),        // 122: limpet.v1.RevokeTokenResponse
-	(*ListTokensRequest)(nil),          // 123: limpet.v1.ListTokensRequest
-	(*ListTokensResponse)(nil),         // 124: limpet.v1.ListTokensResponse
-	(*TokenInfo)(nil),                  // 125: limpet.v1.TokenInfo
-	(*GetCallerRequest)(nil),           // 126: limpet.v1.GetCallerRequest
-	(*GetCallerResponse)(nil),          // 127: limpet.v1.GetCallerResponse
-	(*ListTenantsRequest)(nil),         // 128: limpet.v1.ListTenantsRequest
-	(*ListTenantsResponse)(nil),        // 129: limpet.v1.ListTenantsResponse
-	(*TenantInfo)(nil),                 // 130: limpet.v1.TenantInfo
-	(*CreateTenantRequest)(nil),        // 131: limpet.v1.CreateTenantRequest
-	(*CreateTenantResponse)(nil),       // 132: limpet.v1.CreateTenantResponse
-	(*SetTenantRequest)(nil),           // 133: limpet.v1.SetTenantRequest
-	(*SetTenantResponse)(nil),          // 134: limpet.v1.SetTenantResponse
-	(*DeleteTenantRequest)(nil),        // 135: limpet.v1.DeleteTenantRequest
-	(*DeleteTenantResponse)(nil),       // 136: limpet.v1.DeleteTenantResponse
-	(*SaveSnapshotRequest)(nil),        // 137: limpet.v1.SaveSnapshotRequest
-	(*SaveSnapshotResponse)(nil),       // 138: limpet.v1.SaveSnapshotResponse
-	(*SnapshotInfo)(nil),               // 139: limpet.v1.SnapshotInfo
-	(*UploadSnapshotRequest)(nil),      // 140: limpet.v1.UploadSnapshotRequest
-	(*UploadSnapshotResponse)(nil),     // 141: limpet.v1.UploadSnapshotResponse
-	(*RestoreSnapshotRequest)(nil),     // 142: limpet.v1.RestoreSnapshotRequest
-	(*RestoreSnapshotResponse)(nil),    // 143: limpet.v1.RestoreSnapshotResponse
-	(*DrainInfo)(nil),                  // 144: limpet.v1.DrainInfo
-	(WorkerMode)(0),                    // 145: limpet.v1.WorkerMode
-	(DrainKeys)(0),                     // 146: limpet.v1.DrainKeys
-	(*RunPoint)(nil),                   // 147: limpet.v1.RunPoint
-	(*TenantLimits)(nil),               // 148: limpet.v1.TenantLimits
-	(*ListSettingsRequest)(nil),        // 149: limpet.v1.ListSettingsRequest
-	(*ChangeSettingsRequest)(nil),      // 150: limpet.v1.ChangeSettingsRequest
-	(*GetOverviewRequest)(nil),         // 151: limpet.v1.GetOverviewRequest
-	(*ListEventsRequest)(nil),          // 152: limpet.v1.ListEventsRequest
-	(*ListLogsRequest)(nil),            // 153: limpet.v1.ListLogsRequest
-	(*ExplainRequest)(nil),             // 154: limpet.v1.ExplainRequest
-	(*ListWaitingRequest)(nil),         // 155: limpet.v1.ListWaitingRequest
-	(*PlanDrainRequest)(nil),           // 156: limpet.v1.PlanDrainRequest
-	(*PlanRunRequest)(nil),             // 157: limpet.v1.PlanRunRequest
-	(*ListSettingsResponse)(nil),       // 158: limpet.v1.ListSettingsResponse
-	(*ChangeSettingsResponse)(nil),     // 159: limpet.v1.ChangeSettingsResponse
-	(*GetOverviewResponse)(nil),        // 160: limpet.v1.GetOverviewResponse
-	(*ListEventsResponse)(nil),         // 161: limpet.v1.ListEventsResponse
-	(*ListLogsResponse)(nil),           // 162: limpet.v1.ListLogsResponse
-	(*Explanation)(nil),                // 163: limpet.v1.Explanation
-	(*ListWaitingResponse)(nil),        // 164: limpet.v1.ListWaitingResponse
-	(*PlanDrainResponse)(nil),          // 165: limpet.v1.PlanDrainResponse
-	(*PlanRunResponse)(nil),            // 166: limpet.v1.PlanRunResponse
+	(*ImportStoredKeysRequest)(nil),    // 79: limpet.v1.ImportStoredKeysRequest
+	(*ImportStoredKeysResponse)(nil),   // 80: limpet.v1.ImportStoredKeysResponse
+	(*DeleteStoredKeysRequest)(nil),    // 81: limpet.v1.DeleteStoredKeysRequest
+	(*DeleteStoredKeysResponse)(nil),   // 82: limpet.v1.DeleteStoredKeysResponse
+	(*ListFiltersRequest)(nil),         // 83: limpet.v1.ListFiltersRequest
+	(*ListFiltersResponse)(nil),        // 84: limpet.v1.ListFiltersResponse
+	(*FilterInfo)(nil),                 // 85: limpet.v1.FilterInfo
+	(*CreateFilterRequest)(nil),        // 86: limpet.v1.CreateFilterRequest
+	(*CreateFilterResponse)(nil),       // 87: limpet.v1.CreateFilterResponse
+	(*DeleteFilterRequest)(nil),        // 88: limpet.v1.DeleteFilterRequest
+	(*DeleteFilterResponse)(nil),       // 89: limpet.v1.DeleteFilterResponse
+	(*ListWebhooksRequest)(nil),        // 90: limpet.v1.ListWebhooksRequest
+	(*ListWebhooksResponse)(nil),       // 91: limpet.v1.ListWebhooksResponse
+	(*WebhookInfo)(nil),                // 92: limpet.v1.WebhookInfo
+	(*CreateWebhookRequest)(nil),       // 93: limpet.v1.CreateWebhookRequest
+	(*CreateWebhookResponse)(nil),      // 94: limpet.v1.CreateWebhookResponse
+	(*DeleteWebhookRequest)(nil),       // 95: limpet.v1.DeleteWebhookRequest
+	(*DeleteWebhookResponse)(nil),      // 96: limpet.v1.DeleteWebhookResponse
+	(*ListSchedulesRequest)(nil),       // 97: limpet.v1.ListSchedulesRequest
+	(*ListSchedulesResponse)(nil),      // 98: limpet.v1.ListSchedulesResponse
+	(*ScheduleInfo)(nil),               // 99: limpet.v1.ScheduleInfo
+	(*CreateScheduleRequest)(nil),      // 100: limpet.v1.CreateScheduleRequest
+	(*CreateScheduleResponse)(nil),     // 101: limpet.v1.CreateScheduleResponse
+	(*SetScheduleRequest)(nil),         // 102: limpet.v1.SetScheduleRequest
+	(*SetScheduleResponse)(nil),        // 103: limpet.v1.SetScheduleResponse
+	(*DeleteScheduleRequest)(nil),      // 104: limpet.v1.DeleteScheduleRequest
+	(*DeleteScheduleResponse)(nil),     // 105: limpet.v1.DeleteScheduleResponse
+	(*ListTopicsRequest)(nil),          // 106: limpet.v1.ListTopicsRequest
+	(*ListTopicsResponse)(nil),         // 107: limpet.v1.ListTopicsResponse
+	(*TopicInfo)(nil),                  // 108: limpet.v1.TopicInfo
+	(*DeleteTopicRequest)(nil),         // 109: limpet.v1.DeleteTopicRequest
+	(*DeleteTopicResponse)(nil),        // 110: limpet.v1.DeleteTopicResponse
+	(*ListRateLimitsRequest)(nil),      // 111: limpet.v1.ListRateLimitsRequest
+	(*ListRateLimitsResponse)(nil),     // 112: limpet.v1.ListRateLimitsResponse
+	(*RateLimitInfo)(nil),              // 113: limpet.v1.RateLimitInfo
+	(*PutRateLimitRequest)(nil),        // 114: limpet.v1.PutRateLimitRequest
+	(*PutRateLimitResponse)(nil),       // 115: limpet.v1.PutRateLimitResponse
+	(*DeleteRateLimitRequest)(nil),     // 116: limpet.v1.DeleteRateLimitRequest
+	(*DeleteRateLimitResponse)(nil),    // 117: limpet.v1.DeleteRateLimitResponse
+	(*PauseRateLimitRequest)(nil),      // 118: limpet.v1.PauseRateLimitRequest
+	(*PauseRateLimitResponse)(nil),     // 119: limpet.v1.PauseRateLimitResponse
+	(*ListAuditRequest)(nil),           // 120: limpet.v1.ListAuditRequest
+	(*ListAuditResponse)(nil),          // 121: limpet.v1.ListAuditResponse
+	(*AuditInfo)(nil),                  // 122: limpet.v1.AuditInfo
+	(*CreateTokenRequest)(nil),         // 123: limpet.v1.CreateTokenRequest
+	(*CreateTokenResponse)(nil),        // 124: limpet.v1.CreateTokenResponse
+	(*RevokeTokenRequest)(nil),         // 125: limpet.v1.RevokeTokenRequest
+	(*RevokeTokenResponse)(nil),        // 126: limpet.v1.RevokeTokenResponse
+	(*ListTokensRequest)(nil),          // 127: limpet.v1.ListTokensRequest
+	(*ListTokensResponse)(nil),         // 128: limpet.v1.ListTokensResponse
+	(*TokenInfo)(nil),                  // 129: limpet.v1.TokenInfo
+	(*GetCallerRequest)(nil),           // 130: limpet.v1.GetCallerRequest
+	(*GetCallerResponse)(nil),          // 131: limpet.v1.GetCallerResponse
+	(*ListTenantsRequest)(nil),         // 132: limpet.v1.ListTenantsRequest
+	(*ListTenantsResponse)(nil),        // 133: limpet.v1.ListTenantsResponse
+	(*TenantInfo)(nil),                 // 134: limpet.v1.TenantInfo
+	(*CreateTenantRequest)(nil),        // 135: limpet.v1.CreateTenantRequest
+	(*CreateTenantResponse)(nil),       // 136: limpet.v1.CreateTenantResponse
+	(*SetTenantRequest)(nil),           // 137: limpet.v1.SetTenantRequest
+	(*SetTenantResponse)(nil),          // 138: limpet.v1.SetTenantResponse
+	(*DeleteTenantRequest)(nil),        // 139: limpet.v1.DeleteTenantRequest
+	(*DeleteTenantResponse)(nil),       // 140: limpet.v1.DeleteTenantResponse
+	(*SaveSnapshotRequest)(nil),        // 141: limpet.v1.SaveSnapshotRequest
+	(*SaveSnapshotResponse)(nil),       // 142: limpet.v1.SaveSnapshotResponse
+	(*SnapshotInfo)(nil),               // 143: limpet.v1.SnapshotInfo
+	(*UploadSnapshotRequest)(nil),      // 144: limpet.v1.UploadSnapshotRequest
+	(*UploadSnapshotResponse)(nil),     // 145: limpet.v1.UploadSnapshotResponse
+	(*RestoreSnapshotRequest)(nil),     // 146: limpet.v1.RestoreSnapshotRequest
+	(*RestoreSnapshotResponse)(nil),    // 147: limpet.v1.RestoreSnapshotResponse
+	(*DrainInfo)(nil),                  // 148: limpet.v1.DrainInfo
+	(WorkerMode)(0),                    // 149: limpet.v1.WorkerMode
+	(DrainKeys)(0),                     // 150: limpet.v1.DrainKeys
+	(*RunPoint)(nil),                   // 151: limpet.v1.RunPoint
+	(*ImportedKey)(nil),                // 152: limpet.v1.ImportedKey
+	(*TenantLimits)(nil),               // 153: limpet.v1.TenantLimits
+	(*ListSettingsRequest)(nil),        // 154: limpet.v1.ListSettingsRequest
+	(*ChangeSettingsRequest)(nil),      // 155: limpet.v1.ChangeSettingsRequest
+	(*GetOverviewRequest)(nil),         // 156: limpet.v1.GetOverviewRequest
+	(*ListEventsRequest)(nil),          // 157: limpet.v1.ListEventsRequest
+	(*ListLogsRequest)(nil),            // 158: limpet.v1.ListLogsRequest
+	(*ExplainRequest)(nil),             // 159: limpet.v1.ExplainRequest
+	(*ListWaitingRequest)(nil),         // 160: limpet.v1.ListWaitingRequest
+	(*PlanDrainRequest)(nil),           // 161: limpet.v1.PlanDrainRequest
+	(*PlanRunRequest)(nil),             // 162: limpet.v1.PlanRunRequest
+	(*ListSettingsResponse)(nil),       // 163: limpet.v1.ListSettingsResponse
+	(*ChangeSettingsResponse)(nil),     // 164: limpet.v1.ChangeSettingsResponse
+	(*GetOverviewResponse)(nil),        // 165: limpet.v1.GetOverviewResponse
+	(*ListEventsResponse)(nil),         // 166: limpet.v1.ListEventsResponse
+	(*ListLogsResponse)(nil),           // 167: limpet.v1.ListLogsResponse
+	(*Explanation)(nil),                // 168: limpet.v1.Explanation
+	(*ListWaitingResponse)(nil),        // 169: limpet.v1.ListWaitingResponse
+	(*PlanDrainResponse)(nil),          // 170: limpet.v1.PlanDrainResponse
+	(*PlanRunResponse)(nil),            // 171: limpet.v1.PlanRunResponse
 }
 var file_limpet_v1_admin_proto_depIdxs = []int32{
 	4,   // 0: limpet.v1.GetClusterStatusResponse.nodes:type_name -> limpet.v1.NodeInfo
@@ -11580,11 +11847,11 @@ var file_limpet_v1_admin_proto_depIdxs = []int32{
 	16,  // 4: limpet.v1.WorkerInfo.slots:type_name -> limpet.v1.SlotInfo
 	74,  // 5: limpet.v1.WorkerInfo.key_spaces:type_name -> limpet.v1.WorkerKeySpace
 	13,  // 6: limpet.v1.GetWorkerResponse.worker:type_name -> limpet.v1.WorkerInfo
-	144, // 7: limpet.v1.GetWorkerResponse.drain:type_name -> limpet.v1.DrainInfo
+	148, // 7: limpet.v1.GetWorkerResponse.drain:type_name -> limpet.v1.DrainInfo
 	65,  // 8: limpet.v1.GetWorkerResponse.pins:type_name -> limpet.v1.PinInfo
-	145, // 9: limpet.v1.SetModeRequest.mode:type_name -> limpet.v1.WorkerMode
-	146, // 10: limpet.v1.SetModeRequest.keys:type_name -> limpet.v1.DrainKeys
-	144, // 11: limpet.v1.SetModeResponse.drain:type_name -> limpet.v1.DrainInfo
+	149, // 9: limpet.v1.SetModeRequest.mode:type_name -> limpet.v1.WorkerMode
+	150, // 10: limpet.v1.SetModeRequest.keys:type_name -> limpet.v1.DrainKeys
+	148, // 11: limpet.v1.SetModeResponse.drain:type_name -> limpet.v1.DrainInfo
 	21,  // 12: limpet.v1.ListWorkflowsResponse.workflows:type_name -> limpet.v1.WorkflowInfo
 	25,  // 13: limpet.v1.WorkflowInfo.pause:type_name -> limpet.v1.WorkflowPause
 	23,  // 14: limpet.v1.WorkflowInfo.definition:type_name -> limpet.v1.WorkflowTask
@@ -11595,8 +11862,8 @@ var file_limpet_v1_admin_proto_depIdxs = []int32{
 	21,  // 19: limpet.v1.SetWorkflowPolicyResponse.workflow:type_name -> limpet.v1.WorkflowInfo
 	21,  // 20: limpet.v1.DeleteWorkflowResponse.workflow:type_name -> limpet.v1.WorkflowInfo
 	36,  // 21: limpet.v1.ListFailuresResponse.groups:type_name -> limpet.v1.FailureGroup
-	147, // 22: limpet.v1.GetRunStatsResponse.points:type_name -> limpet.v1.RunPoint
-	147, // 23: limpet.v1.GetRunStatsResponse.total:type_name -> limpet.v1.RunPoint
+	151, // 22: limpet.v1.GetRunStatsResponse.points:type_name -> limpet.v1.RunPoint
+	151, // 23: limpet.v1.GetRunStatsResponse.total:type_name -> limpet.v1.RunPoint
 	34,  // 24: limpet.v1.RetryRunsRequest.filter:type_name -> limpet.v1.ListRunsRequest
 	42,  // 25: limpet.v1.RetryRunsResponse.workflows:type_name -> limpet.v1.WorkflowRuns
 	43,  // 26: limpet.v1.RetryRunsResponse.skipped:type_name -> limpet.v1.RetryNote
@@ -11615,175 +11882,180 @@ var file_limpet_v1_admin_proto_depIdxs = []int32{
 	72,  // 39: limpet.v1.GetStickyKeyResponse.key:type_name -> limpet.v1.StickyKeyInfo
 	45,  // 40: limpet.v1.GetStickyKeyResponse.runs:type_name -> limpet.v1.RunInfo
 	72,  // 41: limpet.v1.ReleaseStickyKeyResponse.key:type_name -> limpet.v1.StickyKeyInfo
-	81,  // 42: limpet.v1.ListFiltersResponse.filters:type_name -> limpet.v1.FilterInfo
-	81,  // 43: limpet.v1.CreateFilterResponse.filter:type_name -> limpet.v1.FilterInfo
-	81,  // 44: limpet.v1.DeleteFilterResponse.filter:type_name -> limpet.v1.FilterInfo
-	88,  // 45: limpet.v1.ListWebhooksResponse.webhooks:type_name -> limpet.v1.WebhookInfo
-	88,  // 46: limpet.v1.CreateWebhookResponse.webhook:type_name -> limpet.v1.WebhookInfo
-	88,  // 47: limpet.v1.DeleteWebhookResponse.webhook:type_name -> limpet.v1.WebhookInfo
-	95,  // 48: limpet.v1.ListSchedulesResponse.schedules:type_name -> limpet.v1.ScheduleInfo
-	95,  // 49: limpet.v1.CreateScheduleResponse.schedule:type_name -> limpet.v1.ScheduleInfo
-	95,  // 50: limpet.v1.SetScheduleResponse.schedule:type_name -> limpet.v1.ScheduleInfo
-	95,  // 51: limpet.v1.DeleteScheduleResponse.schedule:type_name -> limpet.v1.ScheduleInfo
-	104, // 52: limpet.v1.ListTopicsResponse.topics:type_name -> limpet.v1.TopicInfo
-	104, // 53: limpet.v1.DeleteTopicResponse.topic:type_name -> limpet.v1.TopicInfo
-	109, // 54: limpet.v1.ListRateLimitsResponse.rate_limits:type_name -> limpet.v1.RateLimitInfo
-	109, // 55: limpet.v1.PutRateLimitResponse.rate_limit:type_name -> limpet.v1.RateLimitInfo
-	109, // 56: limpet.v1.DeleteRateLimitResponse.rate_limit:type_name -> limpet.v1.RateLimitInfo
-	109, // 57: limpet.v1.PauseRateLimitResponse.rate_limit:type_name -> limpet.v1.RateLimitInfo
-	118, // 58: limpet.v1.ListAuditResponse.acts:type_name -> limpet.v1.AuditInfo
-	125, // 59: limpet.v1.ListTokensResponse.tokens:type_name -> limpet.v1.TokenInfo
-	125, // 60: limpet.v1.GetCallerResponse.token:type_name -> limpet.v1.TokenInfo
-	130, // 61: limpet.v1.ListTenantsResponse.tenants:type_name -> limpet.v1.TenantInfo
-	148, // 62: limpet.v1.TenantInfo.limits:type_name -> limpet.v1.TenantLimits
-	148, // 63: limpet.v1.CreateTenantRequest.limits:type_name -> limpet.v1.TenantLimits
-	130, // 64: limpet.v1.CreateTenantResponse.tenant:type_name -> limpet.v1.TenantInfo
-	148, // 65: limpet.v1.SetTenantRequest.limits:type_name -> limpet.v1.TenantLimits
-	130, // 66: limpet.v1.SetTenantResponse.tenant:type_name -> limpet.v1.TenantInfo
-	130, // 67: limpet.v1.DeleteTenantResponse.tenant:type_name -> limpet.v1.TenantInfo
-	139, // 68: limpet.v1.SaveSnapshotResponse.info:type_name -> limpet.v1.SnapshotInfo
-	139, // 69: limpet.v1.UploadSnapshotResponse.info:type_name -> limpet.v1.SnapshotInfo
-	0,   // 70: limpet.v1.Admin.GetClusterStatus:input_type -> limpet.v1.GetClusterStatusRequest
-	5,   // 71: limpet.v1.Admin.RemoveNode:input_type -> limpet.v1.RemoveNodeRequest
-	7,   // 72: limpet.v1.Admin.LeaveCluster:input_type -> limpet.v1.LeaveClusterRequest
-	9,   // 73: limpet.v1.Admin.TransferLeadership:input_type -> limpet.v1.TransferLeadershipRequest
-	149, // 74: limpet.v1.Admin.ListSettings:input_type -> limpet.v1.ListSettingsRequest
-	150, // 75: limpet.v1.Admin.ChangeSettings:input_type -> limpet.v1.ChangeSettingsRequest
-	151, // 76: limpet.v1.Admin.GetOverview:input_type -> limpet.v1.GetOverviewRequest
-	152, // 77: limpet.v1.Admin.ListEvents:input_type -> limpet.v1.ListEventsRequest
-	11,  // 78: limpet.v1.Admin.ListWorkers:input_type -> limpet.v1.ListWorkersRequest
-	14,  // 79: limpet.v1.Admin.GetWorker:input_type -> limpet.v1.GetWorkerRequest
-	17,  // 80: limpet.v1.Admin.SetMode:input_type -> limpet.v1.SetModeRequest
-	19,  // 81: limpet.v1.Admin.ListWorkflows:input_type -> limpet.v1.ListWorkflowsRequest
-	30,  // 82: limpet.v1.Admin.SetWorkflowPolicy:input_type -> limpet.v1.SetWorkflowPolicyRequest
-	32,  // 83: limpet.v1.Admin.DeleteWorkflow:input_type -> limpet.v1.DeleteWorkflowRequest
-	26,  // 84: limpet.v1.Admin.PauseWorkflow:input_type -> limpet.v1.PauseWorkflowRequest
-	28,  // 85: limpet.v1.Admin.UnpauseWorkflow:input_type -> limpet.v1.UnpauseWorkflowRequest
-	34,  // 86: limpet.v1.Admin.ListRuns:input_type -> limpet.v1.ListRunsRequest
-	34,  // 87: limpet.v1.Admin.CountRuns:input_type -> limpet.v1.ListRunsRequest
-	34,  // 88: limpet.v1.Admin.ListFailures:input_type -> limpet.v1.ListRunsRequest
-	38,  // 89: limpet.v1.Admin.GetRunStats:input_type -> limpet.v1.GetRunStatsRequest
-	46,  // 90: limpet.v1.Admin.GetRun:input_type -> limpet.v1.GetRunRequest
-	46,  // 91: limpet.v1.Admin.WaitRun:input_type -> limpet.v1.GetRunRequest
-	153, // 92: limpet.v1.Admin.ListLogs:input_type -> limpet.v1.ListLogsRequest
-	50,  // 93: limpet.v1.Admin.TriggerRun:input_type -> limpet.v1.TriggerRunRequest
-	52,  // 94: limpet.v1.Admin.CancelRun:input_type -> limpet.v1.CancelRunRequest
-	54,  // 95: limpet.v1.Admin.ReplayRun:input_type -> limpet.v1.ReplayRunRequest
-	40,  // 96: limpet.v1.Admin.RetryRuns:input_type -> limpet.v1.RetryRunsRequest
-	56,  // 97: limpet.v1.Admin.ListSteps:input_type -> limpet.v1.ListStepsRequest
-	59,  // 98: limpet.v1.Admin.RestoreRun:input_type -> limpet.v1.RestoreRunRequest
-	61,  // 99: limpet.v1.Admin.ReleaseKey:input_type -> limpet.v1.ReleaseKeyRequest
-	63,  // 100: limpet.v1.Admin.ListPins:input_type -> limpet.v1.ListPinsRequest
-	66,  // 101: limpet.v1.Admin.ReleaseRunPin:input_type -> limpet.v1.ReleaseRunPinRequest
-	68,  // 102: limpet.v1.Admin.MoveRunPin:input_type -> limpet.v1.MoveRunPinRequest
-	70,  // 103: limpet.v1.Admin.ListStickyKeys:input_type -> limpet.v1.ListStickyKeysRequest
-	75,  // 104: limpet.v1.Admin.GetStickyKey:input_type -> limpet.v1.GetStickyKeyRequest
-	77,  // 105: limpet.v1.Admin.ReleaseStickyKey:input_type -> limpet.v1.ReleaseStickyKeyRequest
-	154, // 106: limpet.v1.Admin.Explain:input_type -> limpet.v1.ExplainRequest
-	155, // 107: limpet.v1.Admin.ListWaiting:input_type -> limpet.v1.ListWaitingRequest
-	156, // 108: limpet.v1.Admin.PlanDrain:input_type -> limpet.v1.PlanDrainRequest
-	157, // 109: limpet.v1.Admin.PlanRun:input_type -> limpet.v1.PlanRunRequest
-	93,  // 110: limpet.v1.Admin.ListSchedules:input_type -> limpet.v1.ListSchedulesRequest
-	96,  // 111: limpet.v1.Admin.CreateSchedule:input_type -> limpet.v1.CreateScheduleRequest
-	98,  // 112: limpet.v1.Admin.SetSchedule:input_type -> limpet.v1.SetScheduleRequest
-	100, // 113: limpet.v1.Admin.DeleteSchedule:input_type -> limpet.v1.DeleteScheduleRequest
-	79,  // 114: limpet.v1.Admin.ListFilters:input_type -> limpet.v1.ListFiltersRequest
-	82,  // 115: limpet.v1.Admin.CreateFilter:input_type -> limpet.v1.CreateFilterRequest
-	84,  // 116: limpet.v1.Admin.DeleteFilter:input_type -> limpet.v1.DeleteFilterRequest
-	86,  // 117: limpet.v1.Admin.ListWebhooks:input_type -> limpet.v1.ListWebhooksRequest
-	89,  // 118: limpet.v1.Admin.CreateWebhook:input_type -> limpet.v1.CreateWebhookRequest
-	91,  // 119: limpet.v1.Admin.DeleteWebhook:input_type -> limpet.v1.DeleteWebhookRequest
-	107, // 120: limpet.v1.Admin.ListRateLimits:input_type -> limpet.v1.ListRateLimitsRequest
-	110, // 121: limpet.v1.Admin.PutRateLimit:input_type -> limpet.v1.PutRateLimitRequest
-	112, // 122: limpet.v1.Admin.DeleteRateLimit:input_type -> limpet.v1.DeleteRateLimitRequest
-	114, // 123: limpet.v1.Admin.PauseRateLimit:input_type -> limpet.v1.PauseRateLimitRequest
-	102, // 124: limpet.v1.Admin.ListTopics:input_type -> limpet.v1.ListTopicsRequest
-	105, // 125: limpet.v1.Admin.DeleteTopic:input_type -> limpet.v1.DeleteTopicRequest
-	116, // 126: limpet.v1.Admin.ListAudit:input_type -> limpet.v1.ListAuditRequest
-	119, // 127: limpet.v1.Admin.CreateToken:input_type -> limpet.v1.CreateTokenRequest
-	121, // 128: limpet.v1.Admin.RevokeToken:input_type -> limpet.v1.RevokeTokenRequest
-	128, // 129: limpet.v1.Admin.ListTenants:input_type -> limpet.v1.ListTenantsRequest
-	131, // 130: limpet.v1.Admin.CreateTenant:input_type -> limpet.v1.CreateTenantRequest
-	133, // 131: limpet.v1.Admin.SetTenant:input_type -> limpet.v1.SetTenantRequest
-	135, // 132: limpet.v1.Admin.DeleteTenant:input_type -> limpet.v1.DeleteTenantRequest
-	123, // 133: limpet.v1.Admin.ListTokens:input_type -> limpet.v1.ListTokensRequest
-	126, // 134: limpet.v1.Admin.GetCaller:input_type -> limpet.v1.GetCallerRequest
-	137, // 135: limpet.v1.Admin.SaveSnapshot:input_type -> limpet.v1.SaveSnapshotRequest
-	140, // 136: limpet.v1.Admin.UploadSnapshot:input_type -> limpet.v1.UploadSnapshotRequest
-	142, // 137: limpet.v1.Admin.RestoreSnapshot:input_type -> limpet.v1.RestoreSnapshotRequest
-	1,   // 138: limpet.v1.Admin.GetClusterStatus:output_type -> limpet.v1.GetClusterStatusResponse
-	6,   // 139: limpet.v1.Admin.RemoveNode:output_type -> limpet.v1.RemoveNodeResponse
-	8,   // 140: limpet.v1.Admin.LeaveCluster:output_type -> limpet.v1.LeaveClusterResponse
-	10,  // 141: limpet.v1.Admin.TransferLeadership:output_type -> limpet.v1.TransferLeadershipResponse
-	158, // 142: limpet.v1.Admin.ListSettings:output_type -> limpet.v1.ListSettingsResponse
-	159, // 143: limpet.v1.Admin.ChangeSettings:output_type -> limpet.v1.ChangeSettingsResponse
-	160, // 144: limpet.v1.Admin.GetOverview:output_type -> limpet.v1.GetOverviewResponse
-	161, // 145: limpet.v1.Admin.ListEvents:output_type -> limpet.v1.ListEventsResponse
-	12,  // 146: limpet.v1.Admin.ListWorkers:output_type -> limpet.v1.ListWorkersResponse
-	15,  // 147: limpet.v1.Admin.GetWorker:output_type -> limpet.v1.GetWorkerResponse
-	18,  // 148: limpet.v1.Admin.SetMode:output_type -> limpet.v1.SetModeResponse
-	20,  // 149: limpet.v1.Admin.ListWorkflows:output_type -> limpet.v1.ListWorkflowsResponse
-	31,  // 150: limpet.v1.Admin.SetWorkflowPolicy:output_type -> limpet.v1.SetWorkflowPolicyResponse
-	33,  // 151: limpet.v1.Admin.DeleteWorkflow:output_type -> limpet.v1.DeleteWorkflowResponse
-	27,  // 152: limpet.v1.Admin.PauseWorkflow:output_type -> limpet.v1.PauseWorkflowResponse
-	29,  // 153: limpet.v1.Admin.UnpauseWorkflow:output_type -> limpet.v1.UnpauseWorkflowResponse
-	44,  // 154: limpet.v1.Admin.ListRuns:output_type -> limpet.v1.ListRunsResponse
-	35,  // 155: limpet.v1.Admin.CountRuns:output_type -> limpet.v1.CountRunsResponse
-	37,  // 156: limpet.v1.Admin.ListFailures:output_type -> limpet.v1.ListFailuresResponse
-	39,  // 157: limpet.v1.Admin.GetRunStats:output_type -> limpet.v1.GetRunStatsResponse
-	47,  // 158: limpet.v1.Admin.GetRun:output_type -> limpet.v1.GetRunResponse
-	47,  // 159: limpet.v1.Admin.WaitRun:output_type -> limpet.v1.GetRunResponse
-	162, // 160: limpet.v1.Admin.ListLogs:output_type -> limpet.v1.ListLogsResponse
-	51,  // 161: limpet.v1.Admin.TriggerRun:output_type -> limpet.v1.TriggerRunResponse
-	53,  // 162: limpet.v1.Admin.CancelRun:output_type -> limpet.v1.CancelRunResponse
-	55,  // 163: limpet.v1.Admin.ReplayRun:output_type -> limpet.v1.ReplayRunResponse
-	41,  // 164: limpet.v1.Admin.RetryRuns:output_type -> limpet.v1.RetryRunsResponse
-	57,  // 165: limpet.v1.Admin.ListSteps:output_type -> limpet.v1.ListStepsResponse
-	60,  // 166: limpet.v1.Admin.RestoreRun:output_type -> limpet.v1.RestoreRunResponse
-	62,  // 167: limpet.v1.Admin.ReleaseKey:output_type -> limpet.v1.ReleaseKeyResponse
-	64,  // 168: limpet.v1.Admin.ListPins:output_type -> limpet.v1.ListPinsResponse
-	67,  // 169: limpet.v1.Admin.ReleaseRunPin:output_type -> limpet.v1.ReleaseRunPinResponse
-	69,  // 170: limpet.v1.Admin.MoveRunPin:output_type -> limpet.v1.MoveRunPinResponse
-	71,  // 171: limpet.v1.Admin.ListStickyKeys:output_type -> limpet.v1.ListStickyKeysResponse
-	76,  // 172: limpet.v1.Admin.GetStickyKey:output_type -> limpet.v1.GetStickyKeyResponse
-	78,  // 173: limpet.v1.Admin.ReleaseStickyKey:output_type -> limpet.v1.ReleaseStickyKeyResponse
-	163, // 174: limpet.v1.Admin.Explain:output_type -> limpet.v1.Explanation
-	164, // 175: limpet.v1.Admin.ListWaiting:output_type -> limpet.v1.ListWaitingResponse
-	165, // 176: limpet.v1.Admin.PlanDrain:output_type -> limpet.v1.PlanDrainResponse
-	166, // 177: limpet.v1.Admin.PlanRun:output_type -> limpet.v1.PlanRunResponse
-	94,  // 178: limpet.v1.Admin.ListSchedules:output_type -> limpet.v1.ListSchedulesResponse
-	97,  // 179: limpet.v1.Admin.CreateSchedule:output_type -> limpet.v1.CreateScheduleResponse
-	99,  // 180: limpet.v1.Admin.SetSchedule:output_type -> limpet.v1.SetScheduleResponse
-	101, // 181: limpet.v1.Admin.DeleteSchedule:output_type -> limpet.v1.DeleteScheduleResponse
-	80,  // 182: limpet.v1.Admin.ListFilters:output_type -> limpet.v1.ListFiltersResponse
-	83,  // 183: limpet.v1.Admin.CreateFilter:output_type -> limpet.v1.CreateFilterResponse
-	85,  // 184: limpet.v1.Admin.DeleteFilter:output_type -> limpet.v1.DeleteFilterResponse
-	87,  // 185: limpet.v1.Admin.ListWebhooks:output_type -> limpet.v1.ListWebhooksResponse
-	90,  // 186: limpet.v1.Admin.CreateWebhook:output_type -> limpet.v1.CreateWebhookResponse
-	92,  // 187: limpet.v1.Admin.DeleteWebhook:output_type -> limpet.v1.DeleteWebhookResponse
-	108, // 188: limpet.v1.Admin.ListRateLimits:output_type -> limpet.v1.ListRateLimitsResponse
-	111, // 189: limpet.v1.Admin.PutRateLimit:output_type -> limpet.v1.PutRateLimitResponse
-	113, // 190: limpet.v1.Admin.DeleteRateLimit:output_type -> limpet.v1.DeleteRateLimitResponse
-	115, // 191: limpet.v1.Admin.PauseRateLimit:output_type -> limpet.v1.PauseRateLimitResponse
-	103, // 192: limpet.v1.Admin.ListTopics:output_type -> limpet.v1.ListTopicsResponse
-	106, // 193: limpet.v1.Admin.DeleteTopic:output_type -> limpet.v1.DeleteTopicResponse
-	117, // 194: limpet.v1.Admin.ListAudit:output_type -> limpet.v1.ListAuditResponse
-	120, // 195: limpet.v1.Admin.CreateToken:output_type -> limpet.v1.CreateTokenResponse
-	122, // 196: limpet.v1.Admin.RevokeToken:output_type -> limpet.v1.RevokeTokenResponse
-	129, // 197: limpet.v1.Admin.ListTenants:output_type -> limpet.v1.ListTenantsResponse
-	132, // 198: limpet.v1.Admin.CreateTenant:output_type -> limpet.v1.CreateTenantResponse
-	134, // 199: limpet.v1.Admin.SetTenant:output_type -> limpet.v1.SetTenantResponse
-	136, // 200: limpet.v1.Admin.DeleteTenant:output_type -> limpet.v1.DeleteTenantResponse
-	124, // 201: limpet.v1.Admin.ListTokens:output_type -> limpet.v1.ListTokensResponse
-	127, // 202: limpet.v1.Admin.GetCaller:output_type -> limpet.v1.GetCallerResponse
-	138, // 203: limpet.v1.Admin.SaveSnapshot:output_type -> limpet.v1.SaveSnapshotResponse
-	141, // 204: limpet.v1.Admin.UploadSnapshot:output_type -> limpet.v1.UploadSnapshotResponse
-	143, // 205: limpet.v1.Admin.RestoreSnapshot:output_type -> limpet.v1.RestoreSnapshotResponse
-	138, // [138:206] is the sub-list for method output_type
-	70,  // [70:138] is the sub-list for method input_type
-	70,  // [70:70] is the sub-list for extension type_name
-	70,  // [70:70] is the sub-list for extension extendee
-	0,   // [0:70] is the sub-list for field type_name
+	152, // 42: limpet.v1.ImportStoredKeysRequest.keys:type_name -> limpet.v1.ImportedKey
+	85,  // 43: limpet.v1.ListFiltersResponse.filters:type_name -> limpet.v1.FilterInfo
+	85,  // 44: limpet.v1.CreateFilterResponse.filter:type_name -> limpet.v1.FilterInfo
+	85,  // 45: limpet.v1.DeleteFilterResponse.filter:type_name -> limpet.v1.FilterInfo
+	92,  // 46: limpet.v1.ListWebhooksResponse.webhooks:type_name -> limpet.v1.WebhookInfo
+	92,  // 47: limpet.v1.CreateWebhookResponse.webhook:type_name -> limpet.v1.WebhookInfo
+	92,  // 48: limpet.v1.DeleteWebhookResponse.webhook:type_name -> limpet.v1.WebhookInfo
+	99,  // 49: limpet.v1.ListSchedulesResponse.schedules:type_name -> limpet.v1.ScheduleInfo
+	99,  // 50: limpet.v1.CreateScheduleResponse.schedule:type_name -> limpet.v1.ScheduleInfo
+	99,  // 51: limpet.v1.SetScheduleResponse.schedule:type_name -> limpet.v1.ScheduleInfo
+	99,  // 52: limpet.v1.DeleteScheduleResponse.schedule:type_name -> limpet.v1.ScheduleInfo
+	108, // 53: limpet.v1.ListTopicsResponse.topics:type_name -> limpet.v1.TopicInfo
+	108, // 54: limpet.v1.DeleteTopicResponse.topic:type_name -> limpet.v1.TopicInfo
+	113, // 55: limpet.v1.ListRateLimitsResponse.rate_limits:type_name -> limpet.v1.RateLimitInfo
+	113, // 56: limpet.v1.PutRateLimitResponse.rate_limit:type_name -> limpet.v1.RateLimitInfo
+	113, // 57: limpet.v1.DeleteRateLimitResponse.rate_limit:type_name -> limpet.v1.RateLimitInfo
+	113, // 58: limpet.v1.PauseRateLimitResponse.rate_limit:type_name -> limpet.v1.RateLimitInfo
+	122, // 59: limpet.v1.ListAuditResponse.acts:type_name -> limpet.v1.AuditInfo
+	129, // 60: limpet.v1.ListTokensResponse.tokens:type_name -> limpet.v1.TokenInfo
+	129, // 61: limpet.v1.GetCallerResponse.token:type_name -> limpet.v1.TokenInfo
+	134, // 62: limpet.v1.ListTenantsResponse.tenants:type_name -> limpet.v1.TenantInfo
+	153, // 63: limpet.v1.TenantInfo.limits:type_name -> limpet.v1.TenantLimits
+	153, // 64: limpet.v1.CreateTenantRequest.limits:type_name -> limpet.v1.TenantLimits
+	134, // 65: limpet.v1.CreateTenantResponse.tenant:type_name -> limpet.v1.TenantInfo
+	153, // 66: limpet.v1.SetTenantRequest.limits:type_name -> limpet.v1.TenantLimits
+	134, // 67: limpet.v1.SetTenantResponse.tenant:type_name -> limpet.v1.TenantInfo
+	134, // 68: limpet.v1.DeleteTenantResponse.tenant:type_name -> limpet.v1.TenantInfo
+	143, // 69: limpet.v1.SaveSnapshotResponse.info:type_name -> limpet.v1.SnapshotInfo
+	143, // 70: limpet.v1.UploadSnapshotResponse.info:type_name -> limpet.v1.SnapshotInfo
+	0,   // 71: limpet.v1.Admin.GetClusterStatus:input_type -> limpet.v1.GetClusterStatusRequest
+	5,   // 72: limpet.v1.Admin.RemoveNode:input_type -> limpet.v1.RemoveNodeRequest
+	7,   // 73: limpet.v1.Admin.LeaveCluster:input_type -> limpet.v1.LeaveClusterRequest
+	9,   // 74: limpet.v1.Admin.TransferLeadership:input_type -> limpet.v1.TransferLeadershipRequest
+	154, // 75: limpet.v1.Admin.ListSettings:input_type -> limpet.v1.ListSettingsRequest
+	155, // 76: limpet.v1.Admin.ChangeSettings:input_type -> limpet.v1.ChangeSettingsRequest
+	156, // 77: limpet.v1.Admin.GetOverview:input_type -> limpet.v1.GetOverviewRequest
+	157, // 78: limpet.v1.Admin.ListEvents:input_type -> limpet.v1.ListEventsRequest
+	11,  // 79: limpet.v1.Admin.ListWorkers:input_type -> limpet.v1.ListWorkersRequest
+	14,  // 80: limpet.v1.Admin.GetWorker:input_type -> limpet.v1.GetWorkerRequest
+	17,  // 81: limpet.v1.Admin.SetMode:input_type -> limpet.v1.SetModeRequest
+	19,  // 82: limpet.v1.Admin.ListWorkflows:input_type -> limpet.v1.ListWorkflowsRequest
+	30,  // 83: limpet.v1.Admin.SetWorkflowPolicy:input_type -> limpet.v1.SetWorkflowPolicyRequest
+	32,  // 84: limpet.v1.Admin.DeleteWorkflow:input_type -> limpet.v1.DeleteWorkflowRequest
+	26,  // 85: limpet.v1.Admin.PauseWorkflow:input_type -> limpet.v1.PauseWorkflowRequest
+	28,  // 86: limpet.v1.Admin.UnpauseWorkflow:input_type -> limpet.v1.UnpauseWorkflowRequest
+	34,  // 87: limpet.v1.Admin.ListRuns:input_type -> limpet.v1.ListRunsRequest
+	34,  // 88: limpet.v1.Admin.CountRuns:input_type -> limpet.v1.ListRunsRequest
+	34,  // 89: limpet.v1.Admin.ListFailures:input_type -> limpet.v1.ListRunsRequest
+	38,  // 90: limpet.v1.Admin.GetRunStats:input_type -> limpet.v1.GetRunStatsRequest
+	46,  // 91: limpet.v1.Admin.GetRun:input_type -> limpet.v1.GetRunRequest
+	46,  // 92: limpet.v1.Admin.WaitRun:input_type -> limpet.v1.GetRunRequest
+	158, // 93: limpet.v1.Admin.ListLogs:input_type -> limpet.v1.ListLogsRequest
+	50,  // 94: limpet.v1.Admin.TriggerRun:input_type -> limpet.v1.TriggerRunRequest
+	52,  // 95: limpet.v1.Admin.CancelRun:input_type -> limpet.v1.CancelRunRequest
+	54,  // 96: limpet.v1.Admin.ReplayRun:input_type -> limpet.v1.ReplayRunRequest
+	40,  // 97: limpet.v1.Admin.RetryRuns:input_type -> limpet.v1.RetryRunsRequest
+	56,  // 98: limpet.v1.Admin.ListSteps:input_type -> limpet.v1.ListStepsRequest
+	59,  // 99: limpet.v1.Admin.RestoreRun:input_type -> limpet.v1.RestoreRunRequest
+	61,  // 100: limpet.v1.Admin.ReleaseKey:input_type -> limpet.v1.ReleaseKeyRequest
+	63,  // 101: limpet.v1.Admin.ListPins:input_type -> limpet.v1.ListPinsRequest
+	66,  // 102: limpet.v1.Admin.ReleaseRunPin:input_type -> limpet.v1.ReleaseRunPinRequest
+	68,  // 103: limpet.v1.Admin.MoveRunPin:input_type -> limpet.v1.MoveRunPinRequest
+	70,  // 104: limpet.v1.Admin.ListStickyKeys:input_type -> limpet.v1.ListStickyKeysRequest
+	75,  // 105: limpet.v1.Admin.GetStickyKey:input_type -> limpet.v1.GetStickyKeyRequest
+	77,  // 106: limpet.v1.Admin.ReleaseStickyKey:input_type -> limpet.v1.ReleaseStickyKeyRequest
+	79,  // 107: limpet.v1.Admin.ImportStoredKeys:input_type -> limpet.v1.ImportStoredKeysRequest
+	81,  // 108: limpet.v1.Admin.DeleteStoredKeys:input_type -> limpet.v1.DeleteStoredKeysRequest
+	159, // 109: limpet.v1.Admin.Explain:input_type -> limpet.v1.ExplainRequest
+	160, // 110: limpet.v1.Admin.ListWaiting:input_type -> limpet.v1.ListWaitingRequest
+	161, // 111: limpet.v1.Admin.PlanDrain:input_type -> limpet.v1.PlanDrainRequest
+	162, // 112: limpet.v1.Admin.PlanRun:input_type -> limpet.v1.PlanRunRequest
+	97,  // 113: limpet.v1.Admin.ListSchedules:input_type -> limpet.v1.ListSchedulesRequest
+	100, // 114: limpet.v1.Admin.CreateSchedule:input_type -> limpet.v1.CreateScheduleRequest
+	102, // 115: limpet.v1.Admin.SetSchedule:input_type -> limpet.v1.SetScheduleRequest
+	104, // 116: limpet.v1.Admin.DeleteSchedule:input_type -> limpet.v1.DeleteScheduleRequest
+	83,  // 117: limpet.v1.Admin.ListFilters:input_type -> limpet.v1.ListFiltersRequest
+	86,  // 118: limpet.v1.Admin.CreateFilter:input_type -> limpet.v1.CreateFilterRequest
+	88,  // 119: limpet.v1.Admin.DeleteFilter:input_type -> limpet.v1.DeleteFilterRequest
+	90,  // 120: limpet.v1.Admin.ListWebhooks:input_type -> limpet.v1.ListWebhooksRequest
+	93,  // 121: limpet.v1.Admin.CreateWebhook:input_type -> limpet.v1.CreateWebhookRequest
+	95,  // 122: limpet.v1.Admin.DeleteWebhook:input_type -> limpet.v1.DeleteWebhookRequest
+	111, // 123: limpet.v1.Admin.ListRateLimits:input_type -> limpet.v1.ListRateLimitsRequest
+	114, // 124: limpet.v1.Admin.PutRateLimit:input_type -> limpet.v1.PutRateLimitRequest
+	116, // 125: limpet.v1.Admin.DeleteRateLimit:input_type -> limpet.v1.DeleteRateLimitRequest
+	118, // 126: limpet.v1.Admin.PauseRateLimit:input_type -> limpet.v1.PauseRateLimitRequest
+	106, // 127: limpet.v1.Admin.ListTopics:input_type -> limpet.v1.ListTopicsRequest
+	109, // 128: limpet.v1.Admin.DeleteTopic:input_type -> limpet.v1.DeleteTopicRequest
+	120, // 129: limpet.v1.Admin.ListAudit:input_type -> limpet.v1.ListAuditRequest
+	123, // 130: limpet.v1.Admin.CreateToken:input_type -> limpet.v1.CreateTokenRequest
+	125, // 131: limpet.v1.Admin.RevokeToken:input_type -> limpet.v1.RevokeTokenRequest
+	132, // 132: limpet.v1.Admin.ListTenants:input_type -> limpet.v1.ListTenantsRequest
+	135, // 133: limpet.v1.Admin.CreateTenant:input_type -> limpet.v1.CreateTenantRequest
+	137, // 134: limpet.v1.Admin.SetTenant:input_type -> limpet.v1.SetTenantRequest
+	139, // 135: limpet.v1.Admin.DeleteTenant:input_type -> limpet.v1.DeleteTenantRequest
+	127, // 136: limpet.v1.Admin.ListTokens:input_type -> limpet.v1.ListTokensRequest
+	130, // 137: limpet.v1.Admin.GetCaller:input_type -> limpet.v1.GetCallerRequest
+	141, // 138: limpet.v1.Admin.SaveSnapshot:input_type -> limpet.v1.SaveSnapshotRequest
+	144, // 139: limpet.v1.Admin.UploadSnapshot:input_type -> limpet.v1.UploadSnapshotRequest
+	146, // 140: limpet.v1.Admin.RestoreSnapshot:input_type -> limpet.v1.RestoreSnapshotRequest
+	1,   // 141: limpet.v1.Admin.GetClusterStatus:output_type -> limpet.v1.GetClusterStatusResponse
+	6,   // 142: limpet.v1.Admin.RemoveNode:output_type -> limpet.v1.RemoveNodeResponse
+	8,   // 143: limpet.v1.Admin.LeaveCluster:output_type -> limpet.v1.LeaveClusterResponse
+	10,  // 144: limpet.v1.Admin.TransferLeadership:output_type -> limpet.v1.TransferLeadershipResponse
+	163, // 145: limpet.v1.Admin.ListSettings:output_type -> limpet.v1.ListSettingsResponse
+	164, // 146: limpet.v1.Admin.ChangeSettings:output_type -> limpet.v1.ChangeSettingsResponse
+	165, // 147: limpet.v1.Admin.GetOverview:output_type -> limpet.v1.GetOverviewResponse
+	166, // 148: limpet.v1.Admin.ListEvents:output_type -> limpet.v1.ListEventsResponse
+	12,  // 149: limpet.v1.Admin.ListWorkers:output_type -> limpet.v1.ListWorkersResponse
+	15,  // 150: limpet.v1.Admin.GetWorker:output_type -> limpet.v1.GetWorkerResponse
+	18,  // 151: limpet.v1.Admin.SetMode:output_type -> limpet.v1.SetModeResponse
+	20,  // 152: limpet.v1.Admin.ListWorkflows:output_type -> limpet.v1.ListWorkflowsResponse
+	31,  // 153: limpet.v1.Admin.SetWorkflowPolicy:output_type -> limpet.v1.SetWorkflowPolicyResponse
+	33,  // 154: limpet.v1.Admin.DeleteWorkflow:output_type -> limpet.v1.DeleteWorkflowResponse
+	27,  // 155: limpet.v1.Admin.PauseWorkflow:output_type -> limpet.v1.PauseWorkflowResponse
+	29,  // 156: limpet.v1.Admin.UnpauseWorkflow:output_type -> limpet.v1.UnpauseWorkflowResponse
+	44,  // 157: limpet.v1.Admin.ListRuns:output_type -> limpet.v1.ListRunsResponse
+	35,  // 158: limpet.v1.Admin.CountRuns:output_type -> limpet.v1.CountRunsResponse
+	37,  // 159: limpet.v1.Admin.ListFailures:output_type -> limpet.v1.ListFailuresResponse
+	39,  // 160: limpet.v1.Admin.GetRunStats:output_type -> limpet.v1.GetRunStatsResponse
+	47,  // 161: limpet.v1.Admin.GetRun:output_type -> limpet.v1.GetRunResponse
+	47,  // 162: limpet.v1.Admin.WaitRun:output_type -> limpet.v1.GetRunResponse
+	167, // 163: limpet.v1.Admin.ListLogs:output_type -> limpet.v1.ListLogsResponse
+	51,  // 164: limpet.v1.Admin.TriggerRun:output_type -> limpet.v1.TriggerRunResponse
+	53,  // 165: limpet.v1.Admin.CancelRun:output_type -> limpet.v1.CancelRunResponse
+	55,  // 166: limpet.v1.Admin.ReplayRun:output_type -> limpet.v1.ReplayRunResponse
+	41,  // 167: limpet.v1.Admin.RetryRuns:output_type -> limpet.v1.RetryRunsResponse
+	57,  // 168: limpet.v1.Admin.ListSteps:output_type -> limpet.v1.ListStepsResponse
+	60,  // 169: limpet.v1.Admin.RestoreRun:output_type -> limpet.v1.RestoreRunResponse
+	62,  // 170: limpet.v1.Admin.ReleaseKey:output_type -> limpet.v1.ReleaseKeyResponse
+	64,  // 171: limpet.v1.Admin.ListPins:output_type -> limpet.v1.ListPinsResponse
+	67,  // 172: limpet.v1.Admin.ReleaseRunPin:output_type -> limpet.v1.ReleaseRunPinResponse
+	69,  // 173: limpet.v1.Admin.MoveRunPin:output_type -> limpet.v1.MoveRunPinResponse
+	71,  // 174: limpet.v1.Admin.ListStickyKeys:output_type -> limpet.v1.ListStickyKeysResponse
+	76,  // 175: limpet.v1.Admin.GetStickyKey:output_type -> limpet.v1.GetStickyKeyResponse
+	78,  // 176: limpet.v1.Admin.ReleaseStickyKey:output_type -> limpet.v1.ReleaseStickyKeyResponse
+	80,  // 177: limpet.v1.Admin.ImportStoredKeys:output_type -> limpet.v1.ImportStoredKeysResponse
+	82,  // 178: limpet.v1.Admin.DeleteStoredKeys:output_type -> limpet.v1.DeleteStoredKeysResponse
+	168, // 179: limpet.v1.Admin.Explain:output_type -> limpet.v1.Explanation
+	169, // 180: limpet.v1.Admin.ListWaiting:output_type -> limpet.v1.ListWaitingResponse
+	170, // 181: limpet.v1.Admin.PlanDrain:output_type -> limpet.v1.PlanDrainResponse
+	171, // 182: limpet.v1.Admin.PlanRun:output_type -> limpet.v1.PlanRunResponse
+	98,  // 183: limpet.v1.Admin.ListSchedules:output_type -> limpet.v1.ListSchedulesResponse
+	101, // 184: limpet.v1.Admin.CreateSchedule:output_type -> limpet.v1.CreateScheduleResponse
+	103, // 185: limpet.v1.Admin.SetSchedule:output_type -> limpet.v1.SetScheduleResponse
+	105, // 186: limpet.v1.Admin.DeleteSchedule:output_type -> limpet.v1.DeleteScheduleResponse
+	84,  // 187: limpet.v1.Admin.ListFilters:output_type -> limpet.v1.ListFiltersResponse
+	87,  // 188: limpet.v1.Admin.CreateFilter:output_type -> limpet.v1.CreateFilterResponse
+	89,  // 189: limpet.v1.Admin.DeleteFilter:output_type -> limpet.v1.DeleteFilterResponse
+	91,  // 190: limpet.v1.Admin.ListWebhooks:output_type -> limpet.v1.ListWebhooksResponse
+	94,  // 191: limpet.v1.Admin.CreateWebhook:output_type -> limpet.v1.CreateWebhookResponse
+	96,  // 192: limpet.v1.Admin.DeleteWebhook:output_type -> limpet.v1.DeleteWebhookResponse
+	112, // 193: limpet.v1.Admin.ListRateLimits:output_type -> limpet.v1.ListRateLimitsResponse
+	115, // 194: limpet.v1.Admin.PutRateLimit:output_type -> limpet.v1.PutRateLimitResponse
+	117, // 195: limpet.v1.Admin.DeleteRateLimit:output_type -> limpet.v1.DeleteRateLimitResponse
+	119, // 196: limpet.v1.Admin.PauseRateLimit:output_type -> limpet.v1.PauseRateLimitResponse
+	107, // 197: limpet.v1.Admin.ListTopics:output_type -> limpet.v1.ListTopicsResponse
+	110, // 198: limpet.v1.Admin.DeleteTopic:output_type -> limpet.v1.DeleteTopicResponse
+	121, // 199: limpet.v1.Admin.ListAudit:output_type -> limpet.v1.ListAuditResponse
+	124, // 200: limpet.v1.Admin.CreateToken:output_type -> limpet.v1.CreateTokenResponse
+	126, // 201: limpet.v1.Admin.RevokeToken:output_type -> limpet.v1.RevokeTokenResponse
+	133, // 202: limpet.v1.Admin.ListTenants:output_type -> limpet.v1.ListTenantsResponse
+	136, // 203: limpet.v1.Admin.CreateTenant:output_type -> limpet.v1.CreateTenantResponse
+	138, // 204: limpet.v1.Admin.SetTenant:output_type -> limpet.v1.SetTenantResponse
+	140, // 205: limpet.v1.Admin.DeleteTenant:output_type -> limpet.v1.DeleteTenantResponse
+	128, // 206: limpet.v1.Admin.ListTokens:output_type -> limpet.v1.ListTokensResponse
+	131, // 207: limpet.v1.Admin.GetCaller:output_type -> limpet.v1.GetCallerResponse
+	142, // 208: limpet.v1.Admin.SaveSnapshot:output_type -> limpet.v1.SaveSnapshotResponse
+	145, // 209: limpet.v1.Admin.UploadSnapshot:output_type -> limpet.v1.UploadSnapshotResponse
+	147, // 210: limpet.v1.Admin.RestoreSnapshot:output_type -> limpet.v1.RestoreSnapshotResponse
+	141, // [141:211] is the sub-list for method output_type
+	71,  // [71:141] is the sub-list for method input_type
+	71,  // [71:71] is the sub-list for extension type_name
+	71,  // [71:71] is the sub-list for extension extendee
+	0,   // [0:71] is the sub-list for field type_name
 }
 
 func init() { file_limpet_v1_admin_proto_init() }
@@ -11796,15 +12068,16 @@ func file_limpet_v1_admin_proto_init() {
 	file_limpet_v1_member_proto_init()
 	file_limpet_v1_overview_proto_init()
 	file_limpet_v1_settings_proto_init()
+	file_limpet_v1_stored_proto_init()
 	file_limpet_v1_admin_proto_msgTypes[30].OneofWrappers = []any{}
-	file_limpet_v1_admin_proto_msgTypes[98].OneofWrappers = []any{}
+	file_limpet_v1_admin_proto_msgTypes[102].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_limpet_v1_admin_proto_rawDesc), len(file_limpet_v1_admin_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   144,
+			NumMessages:   148,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

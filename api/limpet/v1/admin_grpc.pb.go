@@ -58,6 +58,8 @@ const (
 	Admin_ListStickyKeys_FullMethodName     = "/limpet.v1.Admin/ListStickyKeys"
 	Admin_GetStickyKey_FullMethodName       = "/limpet.v1.Admin/GetStickyKey"
 	Admin_ReleaseStickyKey_FullMethodName   = "/limpet.v1.Admin/ReleaseStickyKey"
+	Admin_ImportStoredKeys_FullMethodName   = "/limpet.v1.Admin/ImportStoredKeys"
+	Admin_DeleteStoredKeys_FullMethodName   = "/limpet.v1.Admin/DeleteStoredKeys"
 	Admin_Explain_FullMethodName            = "/limpet.v1.Admin/Explain"
 	Admin_ListWaiting_FullMethodName        = "/limpet.v1.Admin/ListWaiting"
 	Admin_PlanDrain_FullMethodName          = "/limpet.v1.Admin/PlanDrain"
@@ -158,6 +160,10 @@ type AdminClient interface {
 	GetStickyKey(ctx context.Context, in *GetStickyKeyRequest, opts ...grpc.CallOption) (*GetStickyKeyResponse, error)
 	// Frees a sticky key after its started runs. Its next run can start on any worker.
 	ReleaseStickyKey(ctx context.Context, in *ReleaseStickyKeyRequest, opts ...grpc.CallOption) (*ReleaseStickyKeyResponse, error)
+	// Stores the state and the timers of keys of stored classes: all of them, or none. Member.ListStates reads them.
+	ImportStoredKeys(ctx context.Context, in *ImportStoredKeysRequest, opts ...grpc.CallOption) (*ImportStoredKeysResponse, error)
+	// Deletes the state and the timers of keys of a stored class.
+	DeleteStoredKeys(ctx context.Context, in *DeleteStoredKeysRequest, opts ...grpc.CallOption) (*DeleteStoredKeysResponse, error)
 	// Explains the state of a task run, run, pin, worker, node or sticky key, and suggests what to do about it.
 	Explain(ctx context.Context, in *ExplainRequest, opts ...grpc.CallOption) (*Explanation, error)
 	// Returns the waiting task runs, grouped by the reason why they wait.
@@ -581,6 +587,26 @@ func (c *adminClient) ReleaseStickyKey(ctx context.Context, in *ReleaseStickyKey
 	return out, nil
 }
 
+func (c *adminClient) ImportStoredKeys(ctx context.Context, in *ImportStoredKeysRequest, opts ...grpc.CallOption) (*ImportStoredKeysResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ImportStoredKeysResponse)
+	err := c.cc.Invoke(ctx, Admin_ImportStoredKeys_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *adminClient) DeleteStoredKeys(ctx context.Context, in *DeleteStoredKeysRequest, opts ...grpc.CallOption) (*DeleteStoredKeysResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(DeleteStoredKeysResponse)
+	err := c.cc.Invoke(ctx, Admin_DeleteStoredKeys_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *adminClient) Explain(ctx context.Context, in *ExplainRequest, opts ...grpc.CallOption) (*Explanation, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(Explanation)
@@ -979,6 +1005,10 @@ type AdminServer interface {
 	GetStickyKey(context.Context, *GetStickyKeyRequest) (*GetStickyKeyResponse, error)
 	// Frees a sticky key after its started runs. Its next run can start on any worker.
 	ReleaseStickyKey(context.Context, *ReleaseStickyKeyRequest) (*ReleaseStickyKeyResponse, error)
+	// Stores the state and the timers of keys of stored classes: all of them, or none. Member.ListStates reads them.
+	ImportStoredKeys(context.Context, *ImportStoredKeysRequest) (*ImportStoredKeysResponse, error)
+	// Deletes the state and the timers of keys of a stored class.
+	DeleteStoredKeys(context.Context, *DeleteStoredKeysRequest) (*DeleteStoredKeysResponse, error)
 	// Explains the state of a task run, run, pin, worker, node or sticky key, and suggests what to do about it.
 	Explain(context.Context, *ExplainRequest) (*Explanation, error)
 	// Returns the waiting task runs, grouped by the reason why they wait.
@@ -1149,6 +1179,12 @@ func (UnimplementedAdminServer) GetStickyKey(context.Context, *GetStickyKeyReque
 }
 func (UnimplementedAdminServer) ReleaseStickyKey(context.Context, *ReleaseStickyKeyRequest) (*ReleaseStickyKeyResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ReleaseStickyKey not implemented")
+}
+func (UnimplementedAdminServer) ImportStoredKeys(context.Context, *ImportStoredKeysRequest) (*ImportStoredKeysResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ImportStoredKeys not implemented")
+}
+func (UnimplementedAdminServer) DeleteStoredKeys(context.Context, *DeleteStoredKeysRequest) (*DeleteStoredKeysResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method DeleteStoredKeys not implemented")
 }
 func (UnimplementedAdminServer) Explain(context.Context, *ExplainRequest) (*Explanation, error) {
 	return nil, status.Error(codes.Unimplemented, "method Explain not implemented")
@@ -1915,6 +1951,42 @@ func _Admin_ReleaseStickyKey_Handler(srv interface{}, ctx context.Context, dec f
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Admin_ImportStoredKeys_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ImportStoredKeysRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServer).ImportStoredKeys(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Admin_ImportStoredKeys_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServer).ImportStoredKeys(ctx, req.(*ImportStoredKeysRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Admin_DeleteStoredKeys_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(DeleteStoredKeysRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServer).DeleteStoredKeys(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Admin_DeleteStoredKeys_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServer).DeleteStoredKeys(ctx, req.(*DeleteStoredKeysRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _Admin_Explain_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(ExplainRequest)
 	if err := dec(in); err != nil {
@@ -2623,6 +2695,14 @@ var Admin_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "ReleaseStickyKey",
 			Handler:    _Admin_ReleaseStickyKey_Handler,
+		},
+		{
+			MethodName: "ImportStoredKeys",
+			Handler:    _Admin_ImportStoredKeys_Handler,
+		},
+		{
+			MethodName: "DeleteStoredKeys",
+			Handler:    _Admin_DeleteStoredKeys_Handler,
 		},
 		{
 			MethodName: "Explain",

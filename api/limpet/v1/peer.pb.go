@@ -1427,7 +1427,9 @@ type NodeStatusAnswer struct {
 	// True if the node may have lost data, and takes no part in elections.
 	Abstains bool `protobuf:"varint,40,opt,name=abstains,proto3" json:"abstains,omitempty"`
 	// Warning about the node's data, as words that follow its name; empty if there is none.
-	DataWarning   string `protobuf:"bytes,41,opt,name=data_warning,json=dataWarning,proto3" json:"data_warning,omitempty"`
+	DataWarning string `protobuf:"bytes,41,opt,name=data_warning,json=dataWarning,proto3" json:"data_warning,omitempty"`
+	// Unix time in seconds of the latest backup in the node's backup-dir; 0 if there is none.
+	LatestBackup  int64 `protobuf:"varint,42,opt,name=latest_backup,json=latestBackup,proto3" json:"latest_backup,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1649,6 +1651,13 @@ func (x *NodeStatusAnswer) GetDataWarning() string {
 		return x.DataWarning
 	}
 	return ""
+}
+
+func (x *NodeStatusAnswer) GetLatestBackup() int64 {
+	if x != nil {
+		return x.LatestBackup
+	}
+	return 0
 }
 
 // ProgressReport tells another node how much data the sender has. The receiver stores it, so that it notices if the
@@ -2928,7 +2937,7 @@ const file_limpet_v1_peer_proto_rawDesc = "" +
 	"\x05error\x18\x02 \x01(\tR\x05error\"S\n" +
 	"\x11NodeStatusRequest\x12!\n" +
 	"\fwait_instant\x18\x01 \x01(\x03R\vwaitInstant\x12\x1b\n" +
-	"\twith_hash\x18\x02 \x01(\bR\bwithHash\"\x91\a\n" +
+	"\twith_hash\x18\x02 \x01(\bR\bwithHash\"\xb6\a\n" +
 	"\x10NodeStatusAnswer\x12\x14\n" +
 	"\x05state\x18\x01 \x01(\tR\x05state\x12\x16\n" +
 	"\x06leader\x18\x02 \x01(\tR\x06leader\x12\x12\n" +
@@ -2961,7 +2970,8 @@ const file_limpet_v1_peer_proto_rawDesc = "" +
 	"\x06health\x18\x18 \x03(\v2\x17.limpet.v1.ServerHealthR\x06health\x12,\n" +
 	"\x06limits\x18\x1e \x03(\v2\x14.limpet.v1.NodeLimitR\x06limits\x12\x1a\n" +
 	"\babstains\x18( \x01(\bR\babstains\x12!\n" +
-	"\fdata_warning\x18) \x01(\tR\vdataWarning\x1a:\n" +
+	"\fdata_warning\x18) \x01(\tR\vdataWarning\x12#\n" +
+	"\rlatest_backup\x18* \x01(\x03R\flatestBackup\x1a:\n" +
 	"\fServersEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xca\x02\n" +

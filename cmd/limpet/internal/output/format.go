@@ -61,9 +61,9 @@ func Write(w io.Writer, format string, v any) error {
 // them.
 func isControl(r rune) bool { return r != '\n' && input.Line(string(r)) != string(r) }
 
-// escapeControls replaces control characters with escape sequences such as \u001b. These are valid because the
+// EscapeControls replaces control characters with escape sequences such as \u001b. These are valid because the
 // characters occur only in quoted strings of JSON and YAML.
-func escapeControls(text string) string {
+func EscapeControls(text string) string {
 	if !strings.ContainsFunc(text, isControl) {
 		return text
 	}
@@ -86,7 +86,7 @@ func encodeJSON(v any, indent string) (string, error) {
 	if err := e.Encode(v); err != nil {
 		return "", fmt.Errorf("encode: %w", err)
 	}
-	return escapeControls(b.String()), nil
+	return EscapeControls(b.String()), nil
 }
 
 // toJSONTypes converts a value to the types of decoded JSON: maps, lists, strings, numbers and booleans.
@@ -135,7 +135,7 @@ func encodeYAML(v any) (string, error) {
 	if err := e.Encode(yamlNode(v)); err != nil {
 		return "", fmt.Errorf("encode: %w", err)
 	}
-	return escapeControls(b.String()), nil
+	return EscapeControls(b.String()), nil
 }
 
 func yamlNode(v any) *yaml.Node {

@@ -29,6 +29,7 @@ import type {
   ListSettingsRequest,
   ListSettingsResponse,
 } from "./settings";
+import type { ImportedKey } from "./stored";
 
 /**
  * The operators' API, which the command line and the dashboard use. Every node serves it on its gRPC port.
@@ -74,6 +75,10 @@ export interface GetClusterStatusResponse {
   problems: WorkflowProblem[];
   /** True if more workflows have a problem. */
   moreProblems: boolean;
+  /** Keys of stored classes that have state or timers. */
+  storedKeys: string;
+  /** Time of the latest backup in a node's backup-dir or in the audit log; 0 if there is none. Only with with_problems. */
+  backupMs: string;
 }
 
 /** WorkflowProblem is a fault of a workflow that no caller notices. */
@@ -84,9 +89,10 @@ export interface WorkflowProblem {
   /**
    * UNSERVED, NO_KEY, NO_STICKY_KEY or NO_WORKER if a schedule can't start its next run; see ScheduleInfo.last_result.
    * PLAIN_KEY_LIMIT if a node of an older release has stored the workflow's sticky key as a plain concurrency limit.
+   * TIMER_FAILS if a timer that calls this method has failed three times or more.
    */
   code: string;
-  /** ID of such a schedule; empty for PLAIN_KEY_LIMIT. */
+  /** ID of such a schedule; empty for the other codes. */
   schedule: string;
 }
 
@@ -1099,6 +1105,32 @@ export interface ReleaseStickyKeyResponse {
   notSaved: string;
 }
 
+export interface ImportStoredKeysRequest {
+  /** 1 to 1,000 keys, with up to 2 MiB together. Their commits have no versions, because the node chooses them. */
+  keys: ImportedKey[];
+  /** If false, the call is refused if one of the keys has stored data. */
+  replace: boolean;
+  /** A UUID, or empty. Calls with the same value share a record in the audit log. */
+  operation: string;
+}
+
+export interface ImportStoredKeysResponse {
+}
+
+export interface DeleteStoredKeysRequest {
+  /** The name of the class, with its namespace. */
+  space: string;
+  /** 1 to 1,000 keys. */
+  keys: string[];
+  /** As in ImportStoredKeysRequest. */
+  operation: string;
+}
+
+export interface DeleteStoredKeysResponse {
+  /** The keys that had stored data. */
+  deleted: string[];
+}
+
 export interface ListFiltersRequest {
   /** Return only filters of this workflow; name, ignoring case. */
   workflow: string;
@@ -1525,6 +1557,9 @@ export interface TenantInfo {
   stickyKeys: string;
   /** Size of all topics, in bytes. */
   topicBytes: string;
+  /** Keys of stored classes that have state or timers, and their size in memory, in bytes. */
+  storedKeys: string;
+  storedBytes: string;
 }
 
 export interface CreateTenantRequest {
@@ -1673,6 +1708,10 @@ export interface Admin {
   GetStickyKey(request: GetStickyKeyRequest): Promise<GetStickyKeyResponse>;
   /** Frees a sticky key after its started runs. Its next run can start on any worker. */
   ReleaseStickyKey(request: ReleaseStickyKeyRequest): Promise<ReleaseStickyKeyResponse>;
+  /** Stores the state and the timers of keys of stored classes: all of them, or none. Member.ListStates reads them. */
+  ImportStoredKeys(request: ImportStoredKeysRequest): Promise<ImportStoredKeysResponse>;
+  /** Deletes the state and the timers of keys of a stored class. */
+  DeleteStoredKeys(request: DeleteStoredKeysRequest): Promise<DeleteStoredKeysResponse>;
   /** Explains the state of a task run, run, pin, worker, node or sticky key, and suggests what to do about it. */
   Explain(request: ExplainRequest): Promise<Explanation>;
   /** Returns the waiting task runs, grouped by the reason why they wait. */

@@ -1,0 +1,304 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/google/uuid"
+	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/cmd/limpet/internal/output"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
+	"github.com/limpet-dev/limpet/internal/input"
+	"github.com/limpet-dev/limpet/transport/call"
+)
+
+// This file shows, lists and deletes the keys of stored classes. key_export.go exports and imports them.
+
+// readStoredKey returns the stored data of the key SPACE/KEY, or nil. If it can't read the data, it prints only a note,
+// because `limpet key get` must also work for the role read, with older nodes, and without a leader.
+func (c *client) readStoredKey(ctx context.Context, conn grpc.ClientConnInterface, name string) *limpetv1.StoredKeyInfo {
+	space, key, _ := strings.Cut(name, "/")
+	if deadline, ok := ctx.Deadline(); ok { // the command's own timeout would discard the rest of the answer
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, time.Until(deadline)/2)
+		defer cancel()
+	}
+	res, err := limpetv1.NewMemberClient(conn).GetState(ctx, &limpetv1.GetStateRequest{Space: space, Key: key})
+	switch status.Code(err) {
+	case codes.OK, codes.Unimplemented:
+	case codes.PermissionDenied:
+		c.warn("stored state is not shown, because that needs a token of the role client or operate")
+	default:
+		c.warn("stored state is not shown: " + input.Line(statusMessage(status.Convert(err))))
+	}
+	return res.GetStored()
+}
+
+func (c *client) showStoredKey(k *limpetv1.StoredKeyInfo) error {
+	c.printLine("")
+	c.printField("stored", fmt.Sprintf("%s, changed %s ago", clusterapi.Size(uint64(k.GetBytes())), formatAge(k.GetUpdatedUnixMs())))
+	expires := "never"
+	if k.GetExpiresUnixMs() != 0 {
+		expires = utcTime(k.GetExpiresUnixMs()) + ", but not while the key has calls or timers"
+	}
+	c.printField("expires", expires)
+	if len(k.GetFields()) > 0 {
+		c.printLine("")
+		fields := rows(k.GetFields(), func(f *limpetv1.StateField) []string { return []string{f.GetName(), f.GetValue()} })
+		if err := c.printTable("FIELD VALUE", fields); err != nil {
+			return err
+		}
+	}
+	if len(k.GetTimers()) == 0 {
+		return nil
+	}
+	c.printLine("")
+	return c.printTable("TIMER METHOD DUE FAILURES RUN +ARGUMENT NOTE", rows(k.GetTimers(), timerRow))
+}
+
+func timerRow(t *limpetv1.TimerInfo) []string {
+	note := "-"
+	switch {
+	case t.GetIsRunning():
+		note = "its run is unfinished"
+	case t.GetRetryUnixMs() != 0:
+		note = "next try in " + formatSeconds(max(0, time.Until(time.UnixMilli(t.GetRetryUnixMs())).Seconds()))
+	}
+	if t.GetProblem() != "" {
+		note += "; " + t.GetProblem()
+	}
+	return []string{t.GetName(), t.GetMethod(), utcTime(t.GetDueUnixMs()), fmt.Sprint(t.GetFailures()), orDash(t.GetRunId()), orDash(t.GetArgument()), note}
+}
+
+// withinTimeout makes one of the many calls of a command. The flag --timeout applies to each of them.
+func withinTimeout[Request, Response any](
+	ctx context.Context, c *client, method func(context.Context, Request, ...grpc.CallOption) (Response, error), req Request,
+) (Response, error) {
+	if c.timeout > 0 {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, c.timeout)
+		defer cancel()
+	}
+	return method(ctx, req)
+}
+
+// newStatesRequest returns a request for the largest page of the keys in CLASS or CLASS/PREFIX.
+func newStatesRequest(selection string) *limpetv1.ListStatesRequest {
+	space, prefix, _ := strings.Cut(selection, "/")
+	return &limpetv1.ListStatesRequest{Space: space, Prefix: prefix, Limit: call.MaxStoredKeysPerCall}
+}
+
+// visitStoredKeys calls visit for the keys of all pages, until it returns false.
+func (c *client) visitStoredKeys(ctx context.Context, req *limpetv1.ListStatesRequest, visit func(*limpetv1.StoredKeyInfo) bool) error {
+	return c.call(ctx, 0, func(ctx context.Context, conn grpc.ClientConnInterface) error {
+		for {
+			page, err := withinTimeout(ctx, c, limpetv1.NewMemberClient(conn).ListStates, req)
+			if err != nil {
+				return err
+			}
+			for _, k := range page.GetKeys() {
+				if !visit(k) {
+					return nil
+				}
+			}
+			if page.GetNext() == "" || page.GetNext() == req.GetAfter() {
+				return nil
+			}
+			req.After = page.GetNext()
+		}
+	})
+}
+
+func noStoredKeysText(selection string) string {
+	return fmt.Sprintf("no stored keys found in %s; the name of a class includes its namespace", output.Key(selection))
+}
+
+// storedKeyList contains the flags with which `limpet key list` lists stored keys.
+type storedKeyList struct {
+	client           *client
+	selection, after string
+	isOnlyFailing    bool
+	limit            *int32
+}
+
+func (s *storedKeyList) bind(f *pflag.FlagSet) {
+	f.StringVar(&s.selection, "stored", "", "list the stored keys of CLASS, or of CLASS/PREFIX")
+	f.StringVar(&s.after, "after", "", "with --stored, list only keys after this key, which is written without its class")
+	f.BoolVar(&s.isOnlyFailing, "failing", false, "with --stored, list only keys with a timer that has failed")
+}
+
+func (s *storedKeyList) printIfChosen(cmd *cobra.Command) (bool, error) {
+	isSet := cmd.Flags().Changed
+	switch {
+	case !isSet("stored") && (isSet("after") || isSet("failing")):
+		return false, &exitError{code: exitUsage, err: errors.New("--after and --failing need --stored CLASS")}
+	case !isSet("stored"):
+		return false, nil
+	case isSet("space") || isSet("worker") || isSet("state"):
+		return true, &exitError{code: exitUsage, err: errors.New("--stored can't be combined with --space, --worker or --state")}
+	}
+	if err := checkLimit(*s.limit); err != nil {
+		return true, err
+	}
+	keys, note, err := s.fetch(cmd.Context())
+	if err != nil {
+		return true, err
+	}
+	l := list[*limpetv1.StoredKeyInfo]{header: "KEY BYTES CHANGED EXPIRES TIMERS FAILING NEXT-TIMER", row: storedKeyRow, emptyText: noStoredKeysText(s.selection)}
+	if s.isOnlyFailing || s.after != "" {
+		l.emptyText = "no stored keys match the filter"
+	}
+	return true, l.show(s.client, keys, note)
+}
+
+func (s *storedKeyList) fetch(ctx context.Context) (keys []*limpetv1.StoredKeyInfo, note string, err error) {
+	req := newStatesRequest(s.selection)
+	if req.After = s.after; !s.isOnlyFailing {
+		req.Limit = min(*s.limit, req.GetLimit()-1) + 1
+	}
+	err = s.client.visitStoredKeys(ctx, req, func(k *limpetv1.StoredKeyInfo) bool {
+		switch {
+		case s.isOnlyFailing && countFailingTimers(k) == 0:
+		case len(keys) == int(*s.limit):
+			note = "... more keys found; to list them, raise --limit, or add --after=" + output.Key(keys[len(keys)-1].GetKey())
+		default:
+			keys = append(keys, k)
+		}
+		return note == ""
+	})
+	return keys, note, err
+}
+
+func countFailingTimers(k *limpetv1.StoredKeyInfo) (n int) {
+	for _, t := range k.GetTimers() {
+		if t.GetFailures() > 0 {
+			n++
+		}
+	}
+	return n
+}
+
+func storedKeyRow(k *limpetv1.StoredKeyInfo) []string {
+	next := "-"
+	if timers := k.GetTimers(); len(timers) > 0 {
+		next = utcTime(timers[0].GetDueUnixMs())
+	}
+	return []string{
+		output.Key(k.GetSpace() + "/" + k.GetKey()), fmt.Sprint(k.GetBytes()), formatAge(k.GetUpdatedUnixMs()), utcTime(k.GetExpiresUnixMs()),
+		fmt.Sprint(len(k.GetTimers())), fmt.Sprint(countFailingTimers(k)), next,
+	}
+}
+
+func newDeleteKeys(c *client) *cobra.Command {
+	var selection string
+	var yes bool
+	cmd := &cobra.Command{
+		Use: "delete CLASS/KEY...", Short: "Delete the state and the timers of keys of stored classes",
+		Long: `Delete the state and the timers of keys of stored classes. The keys leave their workers, and their next calls find the
+default state. A call that is running starts again.
+
+With --all, the command counts the keys first, and deletes only those. Backups, the history of calls and the Raft log still
+contain the data.`,
+		Example: "  limpet key delete chat/17 chat/18\n  limpet key delete --all chat/test-\n  limpet key delete --all chat --yes",
+		Args: func(cmd *cobra.Command, args []string) error {
+			if cmd.Flags().Changed("all") == (len(args) > 0) {
+				return errors.New("name either keys, or a class with --all")
+			}
+			return nil
+		},
+		RunE: func(cmd *cobra.Command, args []string) error {
+			keys, what, err := c.selectStoredKeys(cmd.Context(), args, selection)
+			if err == nil && len(keys) > 0 {
+				err = c.confirm(yes, "delete the state and the timers of "+input.Line(what))
+			}
+			if err != nil {
+				return err
+			}
+			deleted, missing, err := c.deleteStoredKeys(cmd.Context(), keys)
+			if err != nil {
+				return fmt.Errorf("stopped after %d key(s) were deleted; it is safe to repeat the command: %w", deleted, err)
+			}
+			if err := c.printResult(map[string]any{"deleted": deleted}, "deleted %d key(s)", deleted); err != nil || len(args) == 0 || len(missing) == 0 {
+				return err
+			}
+			return &exitError{code: exitNotFound, err: fmt.Errorf("nothing is stored for %s; `limpet key list --stored CLASS` shows the exact names", input.Line(nameKeys(missing)))}
+		},
+	}
+	cmd.Flags().StringVar(&selection, "all", "", "delete all stored keys of CLASS, or of CLASS/PREFIX")
+	cmd.Flags().BoolVarP(&yes, "yes", "y", false, "do not ask for confirmation; scripts need this flag")
+	return cmd
+}
+
+// nameKeys lists the first of the names.
+func nameKeys(names []string) string {
+	const most = 5
+	var words []string
+	for _, name := range names[:min(most, len(names))] {
+		words = append(words, output.Key(name))
+	}
+	if len(names) > most {
+		return fmt.Sprintf("%s and %d more", strings.Join(words, ", "), len(names)-most)
+	}
+	return strings.Join(words, ", ")
+}
+
+// selectStoredKeys returns the keys in names by their classes, and describes them. Without names, it lists the keys in selection.
+func (c *client) selectStoredKeys(ctx context.Context, names []string, selection string) (keys map[string][]string, what string, err error) {
+	keys, names = map[string][]string{}, slices.Compact(slices.Sorted(slices.Values(names)))
+	for _, name := range names {
+		space, key, _ := strings.Cut(name, "/")
+		if key == "" {
+			return nil, "", &exitError{code: exitUsage, err: input.Invalid("CLASS/KEY", name, "must be a class, a slash and a key", "for a whole class, use --all CLASS")}
+		}
+		if err := call.CheckStoredKey(space, key); err != nil {
+			return nil, "", &exitError{code: exitUsage, err: err}
+		}
+		keys[space] = append(keys[space], key)
+	}
+	if len(names) > 0 {
+		return keys, nameKeys(names), nil
+	}
+	count := 0
+	err = c.visitStoredKeys(ctx, newStatesRequest(selection), func(k *limpetv1.StoredKeyInfo) bool {
+		keys[k.GetSpace()], count = append(keys[k.GetSpace()], k.GetKey()), count+1
+		return true
+	})
+	if err == nil && count == 0 {
+		c.warn(input.Line(noStoredKeysText(selection)))
+	}
+	return keys, fmt.Sprintf("%d key(s) in %s", count, output.Key(selection)), err
+}
+
+// deleteStoredKeys returns how many keys it has deleted, and the names of the keys that had no data.
+func (c *client) deleteStoredKeys(ctx context.Context, keys map[string][]string) (deleted int, missing []string, err error) {
+	operation := uuid.NewString()
+	err = c.do(ctx, 0, func(ctx context.Context, a limpetv1.AdminClient) error {
+		for _, space := range slices.Sorted(maps.Keys(keys)) {
+			for batch := range slices.Chunk(keys[space], call.MaxStoredKeysPerCall) {
+				res, err := withinTimeout(ctx, c, a.DeleteStoredKeys, &limpetv1.DeleteStoredKeysRequest{Space: space, Keys: batch, Operation: operation})
+				if err != nil {
+					return err
+				}
+				deleted += len(res.GetDeleted())
+				for _, key := range batch {
+					if !slices.Contains(res.GetDeleted(), key) {
+						missing = append(missing, space+"/"+key)
+					}
+				}
+			}
+		}
+		return nil
+	})
+	return deleted, missing, err
+}

@@ -1,0 +1,92 @@
+// Package storedjson converts the stored keys of classes to the JSON that users see: in answers of the HTTP API and the
+// command line, and in the lines of an export. It never decodes a value, so numbers and texts stay exact.
+package storedjson
+
+import (
+	"bytes"
+	"encoding/json"
+	"time"
+
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+)
+
+// Key describes a stored key. api/openapi.yaml explains the members.
+type Key struct {
+	Class   string          `json:"class"`
+	Key     string          `json:"key"`
+	State   json.RawMessage `json:"state,omitempty"`
+	Timers  []Timer         `json:"timers"`
+	Bytes   int64           `json:"bytes"`
+	Updated string          `json:"updated"`
+	Expires string          `json:"expires,omitempty"`
+}
+
+// Timer describes a timer and its tries.
+type Timer struct {
+	timerSetting
+
+	Run       string `json:"run_id,omitempty"`
+	IsRunning bool   `json:"running"`
+	Failures  int32  `json:"failures"`
+	Retry     string `json:"retry,omitempty"`
+	Problem   string `json:"problem,omitempty"`
+}
+
+// timerSetting is the part of a timer that an export has.
+type timerSetting struct {
+	Name     string          `json:"name"`
+	Method   string          `json:"method"`
+	Argument json.RawMessage `json:"argument,omitempty"`
+	Hints    json.RawMessage `json:"hints,omitempty"`
+	Due      string          `json:"due"`
+}
+
+// Describe converts a key. withValues must be true if k was read with its values.
+func Describe(k *limpetv1.StoredKeyInfo, withValues bool) Key {
+	out := Key{
+		Class: k.GetSpace(), Key: k.GetKey(), Timers: []Timer{}, Bytes: k.GetBytes(),
+		Updated: formatTime(k.GetUpdatedUnixMs()), Expires: formatTime(k.GetExpiresUnixMs()),
+	}
+	if withValues {
+		out.State = stateOf(k)
+	}
+	for _, t := range k.GetTimers() {
+		out.Timers = append(out.Timers, Timer{settingOf(t), t.GetRunId(), t.GetIsRunning(), t.GetFailures(), formatTime(t.GetRetryUnixMs()), t.GetProblem()})
+	}
+	return out
+}
+
+func settingOf(t *limpetv1.TimerInfo) timerSetting {
+	// A date of 0 would mean that the timer has none.
+	return timerSetting{t.GetName(), t.GetMethod(), json.RawMessage(t.GetArgument()), json.RawMessage(t.GetHints()), formatTime(max(1, t.GetDueUnixMs()))}
+}
+
+// stateOf returns the fields of a key as one object.
+func stateOf(k *limpetv1.StoredKeyInfo) json.RawMessage {
+	out := []byte("{")
+	for i, f := range k.GetFields() {
+		if i > 0 {
+			out = append(out, ',')
+		}
+		name, _ := encode(f.GetName()) // every string can be encoded
+		out = append(append(append(out, name...), ':'), f.GetValue()...)
+	}
+	return append(out, '}')
+}
+
+// encode is like [json.Marshal], but doesn't escape HTML, so that stored values keep their bytes and their size.
+func encode(v any) ([]byte, error) {
+	var out bytes.Buffer
+	e := json.NewEncoder(&out)
+	e.SetEscapeHTML(false)
+	err := e.Encode(v)
+	return bytes.TrimSuffix(out.Bytes(), []byte("\n")), err
+}
+
+// formatTime formats Unix milliseconds. It returns an empty string for 0.
+func formatTime(ms int64) string {
+	if ms == 0 {
+		return ""
+	}
+	return time.UnixMilli(ms).UTC().Format("2006-01-02T15:04:05.000Z07:00")
+}

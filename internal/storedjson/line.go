@@ -1,0 +1,207 @@
+package storedjson
+
+import (
+	"bytes"
+	"cmp"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"regexp"
+	"slices"
+	"strings"
+	"time"
+	"unicode/utf8"
+
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/internal/choice"
+	"github.com/limpet-dev/limpet/internal/input"
+)
+
+// ExampleLine is the smallest kind of line in an import.
+const ExampleLine = `{"class":"chat","key":"17","state":{"lines":["hello"]}}`
+
+var wholeNumber = regexp.MustCompile(`^-?[0-9]+$`)
+
+// FormatLine returns the line of a key in an export, without a line break. A key that has only timers has no member "state".
+func FormatLine(k *limpetv1.StoredKeyInfo) ([]byte, error) {
+	line := struct {
+		Class   string          `json:"class"`
+		Key     string          `json:"key"`
+		State   json.RawMessage `json:"state,omitempty"`
+		Timers  []timerSetting  `json:"timers,omitempty"`
+		Expires string          `json:"expires,omitempty"`
+	}{Class: k.GetSpace(), Key: k.GetKey(), Expires: formatTime(k.GetExpiresUnixMs())}
+	if k.GetVersion() != "" {
+		line.State = stateOf(k)
+	}
+	for _, t := range k.GetTimers() {
+		line.Timers = append(line.Timers, settingOf(t))
+	}
+	return encode(line)
+}
+
+// ParseLine reads a line of an import, which must be valid UTF-8. It checks only the form; see call.CheckImportedKey for the
+// values. A member that is null counts as missing, because databases export empty columns so.
+func ParseLine(line []byte) (*limpetv1.ImportedKey, error) {
+	var compact bytes.Buffer
+	if err := json.Compact(&compact, line); err != nil {
+		if errors.Is(json.NewDecoder(bytes.NewReader(line)).Decode(new(json.RawMessage)), io.ErrUnexpectedEOF) {
+			return nil, errors.New("the JSON is incomplete; each key needs one line of its own, and an interrupted export ends like this")
+		}
+		return nil, fmt.Errorf("not JSON: %w; each line must be an object like %s", err, ExampleLine)
+	}
+	// Answers of the HTTP API have the last two members, which have no meaning here.
+	m, err := readMembers("", compact.String(), "class", "key", "state", "timers", "expires", "bytes", "updated")
+	if err != nil {
+		return nil, err
+	}
+	if wholeNumber.MatchString(m["key"]) {
+		m["key"] = `"` + m["key"] + `"`
+	}
+	out := &limpetv1.ImportedKey{Commit: &limpetv1.Commit{}}
+	var errs [5]error
+	out.Space, errs[0] = parseText("class", m["class"])
+	out.Key, errs[1] = parseText("key", m["key"])
+	if isSet(m["state"]) {
+		out.Commit.Changes, errs[2] = parseState(m["state"])
+	}
+	if isSet(m["timers"]) {
+		out.Commit.Timers, errs[3] = parseTimers(m["timers"])
+	}
+	if isSet(m["expires"]) {
+		out.ExpiresUnixMs, errs[4] = parseTime("expires", m["expires"])
+	}
+	if err = cmp.Or(errs[:]...); err == nil && len(out.GetCommit().GetChanges())+len(out.GetCommit().GetTimers()) == 0 {
+		err = errors.New("state is missing; a key needs a state, timers, or both")
+	}
+	return out, err
+}
+
+func isSet(value string) bool { return value != "" && value != "null" }
+
+func parseState(value string) (out []*limpetv1.FieldChange, _ error) {
+	if value[0] != '{' {
+		return nil, input.Invalid("state", value, "must be a JSON object", `write it without quotes around it, as in {"lines":[]}`)
+	}
+	for pair := range slices.Chunk(split(value), 2) {
+		name, err := parseText("state", pair[0])
+		if err != nil {
+			return nil, err
+		}
+		out = append(out, &limpetv1.FieldChange{Name: name, Operation: limpetv1.FieldChange_SET, Value: pair[1]})
+	}
+	if len(out) == 0 { // without a change, the key would have no state at all
+		out = append(out, &limpetv1.FieldChange{Name: "_", Operation: limpetv1.FieldChange_REMOVE})
+	}
+	return out, nil
+}
+
+func parseTimers(value string) (out []*limpetv1.TimerSetting, _ error) {
+	if value[0] != '[' {
+		return nil, input.Invalid("timers", value, "must be a list", `for example [{"name":"nudge","method":"remind","due":"2030-01-31T12:00:00Z"}]`)
+	}
+	for i, item := range split(value) {
+		path := fmt.Sprintf("timers[%d].", i)
+		// Answers of the HTTP API also describe the tries of a timer. An imported timer begins again.
+		m, err := readMembers(path, item, "name", "method", "argument", "hints", "due", "run_id", "running", "failures", "retry", "problem")
+		if err != nil {
+			return nil, err
+		}
+		name, nameErr := parseText(path+"name", m["name"])
+		method, methodErr := parseText(path+"method", m["method"])
+		due, dueErr := parseTime(path+"due", m["due"])
+		if err := cmp.Or(nameErr, methodErr, dueErr); err != nil {
+			return nil, err
+		}
+		out = append(out, &limpetv1.TimerSetting{Name: name, Method: strings.ToLower(method), Argument: m["argument"], Hints: m["hints"], AtUnixMs: due})
+	}
+	return out, nil
+}
+
+// readMembers returns the members of an object, which may have only the known names. path begins the fields in errors.
+func readMembers(path, object string, known ...string) (map[string]string, error) {
+	field := cmp.Or(strings.TrimSuffix(path, "."), "the line")
+	if object[0] != '{' {
+		hint := ""
+		if path == "" {
+			hint = "write one key on each line, like " + ExampleLine
+		}
+		return nil, input.Invalid(field, object, "must be a JSON object", hint)
+	}
+	out := map[string]string{}
+	for pair := range slices.Chunk(split(object), 2) {
+		name, err := parseText(field, pair[0])
+		switch {
+		case err != nil:
+			return nil, err
+		case out[name] != "":
+			return nil, fmt.Errorf("%s occurs twice", path+name)
+		case !slices.Contains(known, name):
+			const documented = 5
+			hint := "use " + choice.Or(known[:documented])
+			if near := input.Closest(input.Shorten(name), known); near != "" {
+				hint = "did you mean " + near + "?"
+			}
+			return nil, fmt.Errorf("unknown field %q; %s", path+input.Shorten(name), hint)
+		}
+		out[name] = pair[1]
+	}
+	return out, nil
+}
+
+// split returns the items of a list, or the names and values of an object in turn. The JSON must be valid and compact.
+func split(text string) (parts []string) {
+	start, depth := 1, 0
+	for i := 1; i < len(text)-1; i++ {
+		switch text[i] {
+		case '"':
+			for i++; text[i] != '"'; i++ {
+				if text[i] == '\\' {
+					i++
+				}
+			}
+		case '{', '[':
+			depth++
+		case '}', ']':
+			depth--
+		case ',', ':':
+			if depth == 0 {
+				parts, start = append(parts, text[start:i]), i+1
+			}
+		}
+	}
+	if start < len(text)-1 {
+		parts = append(parts, text[start:len(text)-1])
+	}
+	return parts
+}
+
+func parseText(field, value string) (text string, _ error) {
+	if !isSet(value) {
+		return "", fmt.Errorf("%s is missing", field)
+	}
+	if json.Unmarshal([]byte(value), &text) != nil {
+		return "", input.Invalid(field, value, "must be a text in double quotes", "")
+	}
+	// The decoder silently replaces half of a surrogate pair.
+	const replacement = string(utf8.RuneError)
+	if n := strings.Count(text, replacement); n > 0 && n > strings.Count(value, replacement)+strings.Count(strings.ToLower(value), `\ufffd`) {
+		return "", input.Invalid(field, value, "must be valid Unicode", "")
+	}
+	return text, nil
+}
+
+// parseTime returns Unix milliseconds. The time needs a zone, because a guess could move a timer by hours.
+func parseTime(field, value string) (int64, error) {
+	text, err := parseText(field, value)
+	if !isSet(value) {
+		return 0, err
+	}
+	for _, zone := range []string{"Z07:00", "Z0700", "Z07"} {
+		if t, err := time.Parse("2006-01-02T15:04:05"+zone, strings.Replace(text, " ", "T", 1)); err == nil && t.UnixMilli() > 0 {
+			return t.UnixMilli(), nil
+		}
+	}
+	return 0, input.Invalid(field, cmp.Or(text, value), "must be a time after 1970 with its zone", "for example 2030-01-31T12:00:00Z")
+}

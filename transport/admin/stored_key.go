@@ -1,0 +1,102 @@
+package admin
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"fmt"
+	"strings"
+
+	"google.golang.org/protobuf/proto"
+
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/input"
+	"github.com/limpet-dev/limpet/transport/call"
+)
+
+const (
+	// maxImportBytes limits one call, so that other commands don't wait long for its log entry. The largest key fits.
+	maxImportBytes = 2 << 20
+	// maxClassWarnings limits the unknown classes that one import names.
+	maxClassWarnings = 5
+)
+
+// ImportStoredKeys stores all keys of the request, or none.
+func (s *Service) ImportStoredKeys(ctx context.Context, r *limpetv1.ImportStoredKeysRequest) (*limpetv1.ImportStoredKeysResponse, error) {
+	tenant, err := call.Tenant(ctx)
+	if err != nil {
+		return nil, err
+	}
+	operation, err := input.OptionalID("operation", r.GetOperation())
+	if err := cmp.Or(err, input.Range("keys", len(r.GetKeys()), 1, call.MaxStoredKeysPerCall), input.Size("keys", proto.Size(r), maxImportBytes)); err != nil {
+		return nil, err
+	}
+	for i, x := range r.GetKeys() {
+		if err := call.CheckImportedKey(x); err != nil {
+			return nil, fmt.Errorf("keys[%d]: %w", i, err)
+		}
+		if len(x.GetCommit().GetChanges()) > 0 {
+			x.Commit.Version = rand.Text()
+		}
+	}
+	warnings, err := checkImportedClasses(s.view(), tenant, r.GetKeys())
+	if err != nil {
+		return nil, err
+	}
+	_, err = s.calls.Propose(ctx, "import the keys", &limpetv1.Command{Kind: &limpetv1.Command_ImportStoredKeys{ImportStoredKeys: &limpetv1.ImportStoredKeys{
+		TenantId: string(tenant), Keys: r.GetKeys(), Replace: r.GetReplace(), Actor: call.CallerActor(ctx), Operation: operation,
+	}}})
+	if err != nil {
+		return nil, err
+	}
+	s.calls.Warn(ctx, warnings...)
+	return &limpetv1.ImportStoredKeysResponse{}, nil
+}
+
+// checkImportedClasses warns about classes that aren't stored classes yet: their workers may start later. It returns an error
+// for a class in the wrong case, whose keys no worker would ever read.
+func checkImportedClasses(v state.View, tenant state.TenantID, keys []*limpetv1.ImportedKey) (warnings []string, _ error) {
+	isStored, isChecked := map[string]bool{}, map[string]bool{}
+	for w := range v.Workflows(tenant) {
+		if latest := v.MustVersion(w.Latest); latest.Stored {
+			isStored[latest.KeySpace] = true
+		}
+	}
+	for _, x := range keys {
+		switch class := x.GetSpace(); {
+		case isStored[class] || isChecked[class]:
+		case isStored[strings.ToLower(class)]:
+			return nil, input.Invalid("class", class, "must be written as its workers register it", "use "+strings.ToLower(class))
+		case len(warnings) < maxClassWarnings:
+			isChecked[class] = true
+			warnings = append(warnings, fmt.Sprintf("no stored class %q is registered, so calls with this class are refused until its worker starts; "+
+				"the name includes the namespace, and is usually in lower case", class))
+		}
+	}
+	return warnings, nil
+}
+
+// DeleteStoredKeys deletes the state and the timers of keys.
+func (s *Service) DeleteStoredKeys(ctx context.Context, r *limpetv1.DeleteStoredKeysRequest) (*limpetv1.DeleteStoredKeysResponse, error) {
+	tenant, err := call.Tenant(ctx)
+	if err != nil {
+		return nil, err
+	}
+	operation, err := input.OptionalID("operation", r.GetOperation())
+	err = cmp.Or(err, input.Range("keys", len(r.GetKeys()), 1, call.MaxStoredKeysPerCall))
+	for _, key := range r.GetKeys() {
+		err = cmp.Or(err, call.CheckStoredKey(r.GetSpace(), key))
+	}
+	if err != nil {
+		return nil, err
+	}
+	// The name must be exact: after the last key of Chat is gone, a repeated call must not delete the keys of chat.
+	res, err := s.calls.Propose(ctx, "delete the keys", &limpetv1.Command{Kind: &limpetv1.Command_DeleteStoredKeys{DeleteStoredKeys: &limpetv1.DeleteStoredKeys{
+		TenantId: string(tenant), Space: r.GetSpace(), Keys: r.GetKeys(), Actor: call.CallerActor(ctx), Operation: operation,
+	}}})
+	if err != nil {
+		return nil, err
+	}
+	return &limpetv1.DeleteStoredKeysResponse{Deleted: res.IDs}, nil
+}
