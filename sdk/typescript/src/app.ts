@@ -1,8 +1,10 @@
-import { type Backend, type Caller, type CallOptions, createCaller } from './caller.js';
+import { type Backend, type Caller, type CallOptions, checkKey, createCaller } from './caller.js';
 import { type ClassOptions, type Definition, define } from './definition.js';
-import { invalid } from './options.js';
+import { aWholeNumber, checkOptions, invalid, isText, type Rule, show } from './options.js';
 import type { HatchetClient } from './sdk-types.js';
+import { createState } from './state-type.js';
 import type { Stateful } from './stateful.js';
+import type { StateOf, Stored } from './stored.js';
 import { Target } from './target.js';
 import { Worker, type WorkerOptions } from './worker.js';
 
@@ -12,6 +14,33 @@ export interface StatefulClass<T extends Stateful> {
   /** Returns an object with the methods of the class. They call the instance of the key, at whichever worker has it. */
   key(key: string | number, options?: CallOptions): Caller<T>;
 }
+
+/** StoredClass is a stored class that an app has declared. Reading its keys needs no worker. */
+export interface StoredClass<T extends Stored<object>> extends StatefulClass<T> {
+  /**
+   * Returns the state after all completed calls of a key, or undefined if the key has neither state nor timers. Throws a
+   * StateError if the state doesn't fit its type.
+   */
+  readState(key: string | number): Promise<StateOf<T> | undefined>;
+  /** Returns stored keys, ordered by their bytes. */
+  listKeys(options?: ListOptions): Promise<string[]>;
+}
+
+export interface ListOptions {
+  /** Selects the keys that begin with this text. */
+  prefix?: string | undefined;
+  /** The last key of the previous page. */
+  after?: string | undefined;
+  /** The maximum number of keys, up to 1000. The default is 100. */
+  limit?: number | undefined;
+}
+
+const aPartOfAKey: Rule = {
+  allowed: 'a text of up to 256 bytes without NUL',
+  accepts: (value) => value === '' || isText(value, 256),
+};
+
+const listRules = { prefix: aPartOfAKey, after: aPartOfAKey, limit: aWholeNumber(1, 1000) };
 
 /** App is a set of stateful classes. It needs no token and no cluster until a call or a worker starts. */
 export class App {
@@ -36,15 +65,33 @@ export class App {
   }
 
   /** Declares a class. Throws a TypeError if an option, a name or a signature is wrong. */
-  stateful<T extends Stateful>(type: new () => T, options: ClassOptions<NoInfer<T>> = {}): StatefulClass<T> {
+  stateful<T extends Stored<object>>(type: new () => T, options: ClassOptions<NoInfer<T>>): StoredClass<T>;
+  stateful<T extends Stateful>(type: new () => T, options?: ClassOptions<NoInfer<T>>): StatefulClass<T>;
+  stateful<T extends Stateful>(type: new () => T, options: ClassOptions<T> = {}): StatefulClass<T> {
     const definition = define<T>(type, options);
-    const { name } = definition;
+    const { name, title, stateType } = definition;
     if (this.definitions.some((other) => other.name === name)) {
       throw new TypeError(`${type.name}: the app already has a class with the name ${name}; set the option name`);
     }
     this.definitions.push(definition);
     const backend = () => this.fake ?? this.target.backend;
-    return { name, key: (key, callOptions = {}) => createCaller(definition, key, callOptions, backend) };
+    const declared: StatefulClass<T> = {
+      name,
+      key: (key, callOptions = {}) => createCaller(definition, key, callOptions, backend),
+    };
+    if (!stateType) return declared;
+    return Object.assign(declared, {
+      async readState(givenKey: unknown) {
+        const key = checkKey(definition, givenKey);
+        const stored = await backend().readState(definition, key);
+        return stored && createState(stateType.readKey(`${title} ${show(key)}`, stored));
+      },
+      async listKeys(listOptions: ListOptions = {}) {
+        checkOptions(`listKeys of ${title}`, listOptions, listRules);
+        const { prefix = '', after = '', limit = 100 } = listOptions;
+        return backend().listKeys(definition, { prefix, after, limit });
+      },
+    });
   }
 
   /** Returns a worker for classes of this app, and for ordinary workflows. */

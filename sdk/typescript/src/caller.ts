@@ -1,7 +1,8 @@
 import type { Definition, Method, MethodName } from './definition.js';
-import { aBoolean, checkOptions, invalid, isObject, type Rule, show } from './options.js';
+import { aBoolean, checkOptions, invalid, isObject, isText, type Rule, show } from './options.js';
 import { isInsideKey } from './scope.js';
-import { encodeValue } from './values.js';
+import type { Fields } from './state-json.js';
+import { encodeArgument } from './values.js';
 
 export interface CallOptions {
   /** Ends the session: after the call, the instance is saved and closed. */
@@ -75,6 +76,16 @@ export interface Backend {
   start(request: Request): Promise<Call<unknown>>;
   call(request: Request): Promise<unknown>;
   attach(runId: string, address: Address): Promise<Call<unknown>>;
+  /** Returns the stored fields of a key, or undefined if it has neither state nor timers. */
+  readState(definition: Definition, key: string): Promise<Fields | undefined>;
+  listKeys(definition: Definition, page: Page): Promise<string[]>;
+}
+
+/** Page selects stored keys. */
+export interface Page {
+  readonly prefix: string;
+  readonly after: string;
+  readonly limit: number;
 }
 
 const callRules: Record<keyof CallOptions, Rule> = {
@@ -86,10 +97,6 @@ const callRules: Record<keyof CallOptions, Rule> = {
   signal: { allowed: 'an AbortSignal', accepts: (value) => value instanceof AbortSignal },
   idempotencyKey: { allowed: 'a text of 1 to 255 bytes without NUL', accepts: (value) => isText(value, 255) },
 };
-
-function isText(value: unknown, maxBytes: number): value is string {
-  return typeof value === 'string' && /^[^\p{Cs}\0]+$/u.test(value) && Buffer.byteLength(value) <= maxBytes;
-}
 
 /** checkKey returns a key as text. It throws a TypeError for a key that the cluster would refuse. */
 export function checkKey(definition: Definition, key: unknown): string {
@@ -119,11 +126,9 @@ export function createCaller<T>(
           `use this.${method.name}(), or ${method.name}.start() without waiting for the result`,
       );
     };
-    const request = ([argument, ...more]: unknown[]): Request => {
-      if (more.length > 0) throw new TypeError(`${method.title} accepts one argument, but got ${more.length + 1}`);
+    const request = (args: unknown[]): Request => {
+      const input = encodeArgument(method, args);
       signal?.throwIfAborted();
-      const input =
-        argument === undefined ? undefined : encodeValue(argument, 'input', `the argument of ${method.title}`);
       return { ...address, input };
     };
     const call = async (...args: unknown[]) => {

@@ -1,5 +1,6 @@
 import { createHash, randomUUID } from 'node:crypto';
-import type { Address, Backend, Call, Chunk, Request } from './caller.js';
+import type { Address, Backend, Call, Chunk, Page, Request } from './caller.js';
+import type { Definition } from './definition.js';
 import { CallError, CircleError, ClusterError, guessError, messageOf, readMarkedError } from './errors.js';
 import { Attempt } from './executor.js';
 import { KeyQueue } from './key-queue.js';
@@ -7,6 +8,7 @@ import type { Log } from './log.js';
 import { currentScope } from './scope.js';
 import { adapterIfUsed } from './sdk.js';
 import { qualify, type Settings } from './settings.js';
+import type { Fields } from './state-json.js';
 import { traceMetadata } from './tracing.js';
 import { decodeValue, type Envelope, parseJson } from './values.js';
 import { Addresses } from './wire/addresses.js';
@@ -92,6 +94,25 @@ export class ClusterBackend implements Backend {
       throw new ClusterError(`the run ${runId} is not a call of ${address.method.title} for this key`, 404);
     }
     return this.#callOf(runId, address);
+  }
+
+  async readState({ name, title }: Definition, key: string): Promise<Fields | undefined> {
+    const asking = this.#nodes.call('GetState', { space: qualify(this.settings, name), key }, { patienceMs: startMs });
+    const { stored } = await publicly(`can't read the state of ${title}`, asking);
+    return stored && new Map(stored.fields.map((field) => [field.name, field.value]));
+  }
+
+  async listKeys({ name, title }: Definition, { prefix, after, limit }: Page): Promise<string[]> {
+    const [space, keys] = [qualify(this.settings, name), [] as string[]];
+    // A node can end a page early.
+    for (let next = after; ; ) {
+      const request = { space, prefix, after: next, limit: limit - keys.length };
+      const asking = this.#nodes.call('ListStates', request, { patienceMs: startMs });
+      const page = await publicly(`can't list the keys of ${title}`, asking);
+      keys.push(...page.keys.map(({ key }) => key));
+      next = page.next;
+      if (!next || keys.length >= limit) return keys;
+    }
   }
 
   #callOf(runId: string, address: Address): Call<unknown> {
@@ -182,7 +203,7 @@ export class ClusterBackend implements Backend {
     try {
       const { status, error, code } = await keepAlive(this.#nodes.call('GetCall', { runId }, { patienceMs: 0 }));
       // Otherwise, the run has been retried, or its result is too large for the stream.
-      if (status === 'FAILED' || status === 'CANCELLED') return new CallError(runId, status, error, code);
+      if (code) return new CallError(runId, status as CallError['status'], error, code);
     } catch (error) {
       if (hasCode(error, 'NOT_FOUND')) return cannotWait(runId, error);
     }

@@ -1,5 +1,20 @@
-import { aBoolean, aDuration, anObject, aWholeNumber, checkOptions, invalid, type Rule, toSeconds } from './options.js';
+import {
+  aBoolean,
+  aDuration,
+  aDurationUpTo,
+  anObject,
+  aSchema,
+  aWholeNumber,
+  checkOptions,
+  invalid,
+  isObject,
+  maxStoredDays,
+  type Rule,
+  toSeconds,
+} from './options.js';
+import { StateType } from './state-type.js';
 import { Stateful } from './stateful.js';
+import { type StateOf, Stored } from './stored.js';
 
 /** Schema is the part of the Standard Schema interface that checks input. Zod, Valibot and ArkType implement it. */
 export interface Schema<Output = unknown> {
@@ -11,7 +26,7 @@ export interface Schema<Output = unknown> {
 type SchemaResult<Output> =
   { readonly value: Output; readonly issues?: undefined } | { readonly issues: readonly SchemaIssue[] };
 
-interface SchemaIssue {
+export interface SchemaIssue {
   readonly message: string;
   readonly path?: readonly (PropertyKey | { readonly key: PropertyKey })[] | undefined;
 }
@@ -21,6 +36,10 @@ export interface MethodOptions<Argument = unknown> {
   retries?: number;
   /** The time limit of an attempt, including `load`. The default is '60s'. */
   timeout?: string;
+  /** Makes the pause between attempts double from 2 seconds up to this time. It needs `retries`. */
+  backoff?: string;
+  /** How long each attempt waits for its start. The default is '5m'. */
+  startTimeout?: string;
   /** Saves the instance before the call is answered, so that the call takes effect once even if a worker is killed. */
   save?: boolean;
   /** Checks the argument. Without a schema, the method receives any JSON that a caller sends. */
@@ -32,7 +51,11 @@ export type MethodName<T> = {
   [K in keyof T]-?: K extends keyof Stateful | `_${string}`
     ? never
     : T[K] extends (...args: never[]) => unknown
-      ? K
+      ? K extends keyof Stored<object>
+        ? T extends Stored<object>
+          ? never
+          : K
+        : K
       : never;
 }[keyof T];
 
@@ -50,7 +73,16 @@ export interface ClassOptions<T> {
    * even if it can't reach the cluster.
    */
   fenced?: boolean;
-  /** Options of single methods. The others have the defaults, or `retries`, `timeout` and `save` of a declared base class. */
+  /**
+   * A stored class needs the state of a new key, or a synchronous schema with a default for each field. Without a schema,
+   * a stored field must be of the same JSON kind as its default, unless that is null.
+   */
+  state?: T extends Stored<object> ? StateOf<T> | Schema<StateOf<T>> : never;
+  /** A key of a stored class is deleted this long after its latest completed call. By default, it is kept for ever. */
+  keep?: T extends Stored<object> ? string : never;
+  /** With false, the history of runs keeps no arguments, results, errors, text and logs of the calls. */
+  record?: boolean;
+  /** Options of single methods. The others have the defaults, or the options of a declared base class except `input`. */
   methods?: {
     [K in MethodName<T>]?: T[K] extends (...args: infer A) => unknown ? MethodOptions<A[0]> : never;
   };
@@ -64,6 +96,8 @@ export interface Method {
   readonly fn: (this: Stateful, argument: unknown) => unknown;
   readonly retries: number;
   readonly timeoutSeconds: number;
+  readonly backoffSeconds: number | undefined;
+  readonly startTimeoutSeconds: number | undefined;
   readonly save: boolean;
   readonly input: Schema | undefined;
 }
@@ -79,6 +113,10 @@ export interface Definition {
   readonly idleSeconds: number | undefined;
   readonly ageSeconds: number | undefined;
   readonly isFenced: boolean;
+  /** Undefined unless the class is stored. */
+  readonly stateType: StateType | undefined;
+  readonly keepSeconds: number | undefined;
+  readonly isRecorded: boolean;
   readonly methods: readonly Method[];
 }
 
@@ -86,6 +124,8 @@ const hooks = ['load', 'save', 'close'];
 
 // A caller with a method `then` would be mistaken for a promise.
 const reservedNames = ['key', 'fence', 'runId', 'signal', 'context', 'stream', 'lastCall', 'then'];
+
+export const reservedInStored = ['state', 'timer', 'cancelTimer', 'destroy'];
 
 const aName: Rule = {
   allowed: '1 to 100 of the characters a-z, 0-9, _ and -, and not begin with _ or -',
@@ -98,17 +138,22 @@ const classRules = {
   idle: aDuration,
   age: aDuration,
   fenced: aBoolean,
+  state: {
+    allowed: 'an object with the defaults, or a Standard Schema',
+    accepts: (value: unknown) => isObject(value) || aSchema.accepts(value),
+  },
+  keep: aDurationUpTo(maxStoredDays),
+  record: aBoolean,
   methods: anObject,
 };
 
 const methodRules: Record<keyof MethodOptions, Rule> = {
   retries: aWholeNumber(0, 1000),
   timeout: aDuration,
+  backoff: aDurationUpTo(1),
+  startTimeout: aDurationUpTo(365),
   save: aBoolean,
-  input: {
-    allowed: 'a Standard Schema, for example from zod',
-    accepts: (value) => typeof (value as Partial<Schema> | null)?.['~standard']?.validate === 'function',
-  },
+  input: aSchema,
 };
 
 /** define checks a class and its options. It throws a TypeError for the first mistake. */
@@ -126,18 +171,34 @@ export function define<T extends Stateful>(type: new () => T, options: ClassOpti
     process.emitWarning(`the class ${type.name} gets the name "${name}": ${advice}`, { code: 'LIMPET_SHORT_NAME' });
   }
   if (type.length > 0) throw new TypeError(`${where}: the constructor must have no parameters`);
-  const methods = defineMethods(where, membersOf(type), options.methods ?? {}, inheritedMethods(type));
+  const isStored = type.prototype instanceof Stored;
+  for (const field of ['state', 'keep'] as const) {
+    if (isStored || options[field] === undefined) continue;
+    throw new TypeError(`${where} has the option ${field}, but stores nothing: extend Stored instead of Stateful`);
+  }
+  if (isStored && options.fenced) {
+    throw new TypeError(`${where}: fenced is true: remove it, because the cluster stores the class's state`);
+  }
+  const stateType = isStored ? new StateType(where, options.state) : undefined;
+  const methods = defineMethods(where, membersOf(type), options.methods ?? {}, inheritedMethods(type), isStored);
   declaredMethods.set(type, methods);
   return {
     type,
     title: where,
     name,
     maxKeys: options.maxKeys,
-    idleSeconds: options.idle === undefined ? undefined : toSeconds(options.idle),
-    ageSeconds: options.age === undefined ? undefined : toSeconds(options.age),
+    idleSeconds: secondsOf(options.idle),
+    ageSeconds: secondsOf(options.age),
     isFenced: options.fenced ?? false,
+    stateType,
+    keepSeconds: secondsOf(options.keep),
+    isRecorded: options.record ?? true,
     methods,
   };
+}
+
+function secondsOf(duration: string | undefined): number | undefined {
+  return duration === undefined ? undefined : toSeconds(duration);
 }
 
 const declaredMethods = new WeakMap<object, readonly Method[]>();
@@ -148,10 +209,11 @@ function inheritedMethods(type: object): readonly Method[] {
   return base ? (declaredMethods.get(base) ?? inheritedMethods(base)) : [];
 }
 
-/** membersOf returns the methods and accessors of a class, including those of its base classes below Stateful. */
+/** membersOf returns the methods and accessors of a class, including those of its own base classes. */
 function membersOf(type: new () => Stateful): Map<string, unknown> {
   const members = new Map<string, unknown>();
-  for (let level = type.prototype; level !== Stateful.prototype; level = Object.getPrototypeOf(level)) {
+  const ours: object[] = [Stateful.prototype, Stored.prototype];
+  for (let level = type.prototype; !ours.includes(level); level = Object.getPrototypeOf(level)) {
     for (const [name, { value }] of Object.entries(Object.getOwnPropertyDescriptors(level))) {
       if (name !== 'constructor' && !name.startsWith('_') && !members.has(name)) members.set(name, value);
     }
@@ -164,11 +226,14 @@ function defineMethods(
   members: Map<string, unknown>,
   options: Record<string, unknown>,
   inherited: readonly Method[],
+  isStored: boolean,
 ): Method[] {
   const methods: Method[] = [];
   for (const [name, fn] of members) {
-    if (reservedNames.includes(name)) throw new TypeError(`${where}.${name}: this name is reserved; choose another`);
-    if (hooks.includes(name)) {
+    if (reservedNames.includes(name) || (isStored && reservedInStored.includes(name))) {
+      throw new TypeError(`${where}.${name}: this name is reserved; choose another`);
+    }
+    if (hooks.includes(name) || (isStored && name === 'rollback')) {
       if (typeof fn === 'function' && fn.length === 0) continue;
       throw new TypeError(`${where}.${name}: a hook must be a method without parameters`);
     }
@@ -180,6 +245,9 @@ function defineMethods(
       new Map(Object.entries(options)).get(name),
       inherited.find((other) => other.name === name),
     );
+    if (method.save && isStored) {
+      throw new TypeError(`${where}.${name}: save is true: remove it, because each call of a stored class commits`);
+    }
     if (method.save && !members.has('save')) {
       throw new TypeError(`${where}.${name}: save is true, but the class has no save hook`);
     }
@@ -213,10 +281,24 @@ function defineMethod(where: string, name: string, fn: Method['fn'], given: unkn
     retries = base?.retries ?? 0,
     timeout = `${base?.timeoutSeconds ?? 60}s`,
     save = base?.save ?? false,
+    backoff,
+    startTimeout,
     input,
   } = given as MethodOptions;
+  if (backoff && retries === 0) throw new TypeError(`${where} has the option backoff, but no retries: set retries too`);
   // fn.length doesn't count a parameter with a default value, so only the source shows that there is no parameter.
   const hasParameter = !/^[\w\s]*\(\s*\)/.test(String(fn)) || /\barguments\b|\[native code\]/.test(String(fn));
   if (input && !hasParameter) throw new TypeError(`${where} has the option input, but no parameter`);
-  return { name, title: where, hasParameter, fn, retries, timeoutSeconds: toSeconds(timeout), save, input };
+  return {
+    name,
+    title: where,
+    hasParameter,
+    fn,
+    retries,
+    timeoutSeconds: toSeconds(timeout),
+    backoffSeconds: secondsOf(backoff) ?? base?.backoffSeconds,
+    startTimeoutSeconds: secondsOf(startTimeout) ?? base?.startTimeoutSeconds,
+    save,
+    input,
+  };
 }

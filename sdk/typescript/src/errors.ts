@@ -5,10 +5,12 @@ import { aDuration, invalid, isObject, toSeconds } from './options.js';
 
 export const codes = {
   badArgument: 'limpet.bad_argument',
+  badState: 'limpet.bad_state',
   cancelled: 'limpet.cancelled',
   circle: 'limpet.circle',
   crash: 'limpet.crash',
   notStarted: 'limpet.not_started',
+  stateLimit: 'limpet.state_limit',
   timeout: 'limpet.timeout',
 } as const;
 
@@ -19,13 +21,20 @@ export class CallError extends Error {
   constructor(
     /** Undefined for calls from a durable task, because the SDK doesn't report the ID there. */
     readonly runId: string | undefined,
+    /** It is 'COMPLETED' if `hasCompleted` is true. The type lacks this value, so that released programs compile. */
     readonly status: 'FAILED' | 'CANCELLED',
     /** The error of the last attempt. */
     readonly reason: string,
     /** The code of the method's AppError, or one that begins with "limpet.", such as "limpet.timeout". */
     readonly code: string = status === 'CANCELLED' ? codes.cancelled : codes.crash,
   ) {
-    super(`${runId ? `run ${runId}` : 'the run'} ${status === 'FAILED' ? `failed: ${reason}` : 'was cancelled'}`);
+    const outcomes = { FAILED: `failed: ${reason}`, CANCELLED: 'was cancelled', COMPLETED: `has completed: ${reason}` };
+    super(`${runId ? `run ${runId}` : 'the run'} ${outcomes[status]}`);
+  }
+
+  /** True if the call has taken effect, but its class has `record: false`, and the result is no longer known. */
+  get hasCompleted(): boolean {
+    return (this.status as string) === 'COMPLETED';
   }
 }
 
@@ -80,6 +89,18 @@ export class AppError extends NonRetryableError {
 
 /** BadArgumentError reports that the argument of a call doesn't fit its method. */
 export class BadArgumentError extends NonRetryableError {}
+
+/** StateError reports that stored state doesn't fit its type, or that a method has left a state that can't be stored. */
+export class StateError extends NonRetryableError {
+  override name = 'StateError';
+
+  constructor(
+    message: string,
+    readonly code: string = codes.badState,
+  ) {
+    super(message);
+  }
+}
 
 /** CircleError reports that a method has stopped waiting for a call, because that call could never have begun. */
 export class CircleError extends CallError {

@@ -6,7 +6,7 @@ import type { Bridge } from './hatchet.js';
 import { freeRetries, type Instances } from './instances.js';
 import type { Log } from './log.js';
 import { show } from './options.js';
-import { outsideOfScopes, type Scope, type Task } from './scope.js';
+import { outsideOfScopes, type Scope, type Task, type TaskStore } from './scope.js';
 import { adapterIfUsed } from './sdk.js';
 import type { Context } from './sdk-types.js';
 import { withSpan } from './tracing.js';
@@ -32,6 +32,7 @@ export interface Handler {
 export class Attempt implements Task {
   key = '';
   fence = 0;
+  store: TaskStore | undefined;
   readonly runId: string;
   readonly controller = new AbortController();
   readonly signal = this.controller.signal;
@@ -181,6 +182,12 @@ export class Executor {
       throw new NonRetryableError('the task has no fence: a class needs a Limpet cluster, and the key strategy HARD');
     }
     Object.assign(attempt, { key, fence: Number(fence) });
+    const version = metadata['limpet.pin.version'];
+    if (version !== undefined) {
+      const { signal, assignment } = attempt;
+      const load = () => untilAborted(this.link.loadState(action.taskRunExternalId, signal), [signal]);
+      attempt.store = { version, load, attach: (commit) => assignment.attach(commit) };
+    }
     const execute = async (envelope: Envelope) =>
       method
         ? instances.call(method, envelope, attempt)

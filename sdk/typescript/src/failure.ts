@@ -6,6 +6,7 @@ import {
   NonRetryableError,
   RetryAfterError,
   reasonOf,
+  StateError,
 } from './errors.js';
 import { adapterIfUsed } from './sdk.js';
 
@@ -18,7 +19,9 @@ export interface Failure {
 }
 
 export function describeFailure(error: unknown): Failure {
-  if (error instanceof AppError) return { code: error.code, reason: error.message, isFinal: true };
+  if (error instanceof AppError || error instanceof StateError) {
+    return { code: error.code, reason: error.message, isFinal: true };
+  }
   if (error instanceof BadArgumentError) return { code: codes.badArgument, reason: error.message, isFinal: true };
   return {
     code: codes.crash,

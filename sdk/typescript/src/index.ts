@@ -1,6 +1,7 @@
-export { App, type StatefulClass } from './app.js';
+export { App, type ListOptions, type StatefulClass, type StoredClass } from './app.js';
 export type { Call, Caller, CallOptions, Chunk } from './caller.js';
 export type { ClassOptions, MethodOptions, Schema } from './definition.js';
-export { AppError, CallError, ClusterError, NonRetryableError, RetryAfterError } from './errors.js';
+export { AppError, CallError, ClusterError, NonRetryableError, RetryAfterError, StateError } from './errors.js';
 export { Stateful } from './stateful.js';
+export { Stored, type TimerOptions, type TimerTarget } from './stored.js';
 export type { Worker, WorkerOptions } from './worker.js';

@@ -1,16 +1,19 @@
 import { randomUUID } from 'node:crypto';
 import { setMaxListeners } from 'node:events';
-import type { Definition, Method } from './definition.js';
-import { AppError, messageOf, NonRetryableError, reasonOf, stackOf } from './errors.js';
+import { type Definition, type Method, reservedInStored } from './definition.js';
+import { AppError, messageOf, NonRetryableError, reasonOf, StateError, stackOf } from './errors.js';
 import { describeFailure } from './failure.js';
 import { type FencedKey, Fences } from './fences.js';
 import { KeyQueue, Slots } from './key-queue.js';
+import { KeyState, type StoredState } from './key-state.js';
 import { type Log, warnOnce } from './log.js';
 import { isObject, show } from './options.js';
-import { Scope, type Task } from './scope.js';
+import { Scope, type Task, type TaskStore } from './scope.js';
+import type { StateType } from './state-type.js';
 import { type Binding, construct, type Stateful } from './stateful.js';
+import type { Stored } from './stored.js';
 import { type Envelope, encodeValue, parseArgument } from './values.js';
-import { pause } from './wire/waiting.js';
+import { pause, untilAborted } from './wire/waiting.js';
 
 /** freeRetries is how often a failed free run is tried again. */
 export const freeRetries = 3;
@@ -25,6 +28,7 @@ const rescuePauseMs = 1000;
 
 const higherFence = 'its key has a higher fence, because it has moved or the cluster was restored';
 const stopped = 'the worker has stopped before a free run could save it';
+const background = 'a hook or background work';
 
 /** FindStale returns the given keys that certainly aren't bound to this worker with their fence any more. */
 export type FindStale = (keys: readonly FencedKey[]) => Promise<FencedKey[]>;
@@ -64,6 +68,9 @@ interface Running {
  *
  * A stopping worker that gets no free runs rescues the instances of a class with the option `fenced`: it saves them, and
  * keeps them in case the cluster returns. The key may have moved meanwhile, so only the store's check makes this safe.
+ *
+ * The instance of a stored class also has a KeyState, which follows the version that each call names. If it can't, the
+ * instance is closed and loaded again.
  */
 export class Instances {
   readonly #entries = new Map<string, Entry>();
@@ -89,8 +96,10 @@ export class Instances {
     return this.#entries.size;
   }
 
-  /** True if there are no instances, or all were rescued. */
+  /** True if there are no instances, or all were rescued or are stored. */
   get hasNothingToLose(): boolean {
+    if (this.definition.stateType && !this.#hasSave)
+      return ![...this.#entries.keys()].some((key) => this.#queue.isBusy(key));
     const isRescued = ({ key, hasChanges, needsRescue }: Entry) =>
       this.#canRescue && !hasChanges && !needsRescue && !this.#queue.isBusy(key);
     return [...this.#entries.values()].every(isRescued);
@@ -113,7 +122,8 @@ export class Instances {
     return this.#inTurn(task, 'call', async () => {
       task.signal.throwIfAborted();
       const argument = await parseArgument(method, input);
-      const entry = await this.#entryFor(task, method);
+      const { stateType } = this.definition;
+      const entry = await (stateType ? this.#storedEntryFor(task, method, stateType) : this.#entryFor(task, method));
       const instance = entry.instance ?? (await this.#load(entry, task));
       task.signal.throwIfAborted();
       const invoke = async () => {
@@ -128,6 +138,7 @@ export class Instances {
           entry.needsRescue = !entry.isGivenUp && !(this.isStopping && task.signal.aborted);
         }
       };
+      if (entry.state) return { output: await this.#callStored(entry, entry.state, task, invoke) };
       const findRecorded = () => {
         const { run_id: runId, ...recorded } = parseLastCall(instance.lastCall) ?? {};
         return runId === task.runId ? { output: null, ...recorded } : undefined;
@@ -277,12 +288,94 @@ export class Instances {
     return entry;
   }
 
+  /** storedEntryFor is like entryFor. It also brings the entry to the stored version, or replaces it. */
+  async #storedEntryFor(task: Task, method: Method, type: StateType): Promise<Entry> {
+    const store = this.#storeOf(task);
+    let entry = await this.#entryFor(task, method);
+    let current: StoredState | undefined;
+    const { state } = entry;
+    if (state) {
+      if (state.adopt(store.version)) return entry;
+      // A call can be assigned while an earlier one runs, if another key has made it. Then its version is old.
+      await untilAborted(state.reported, [task.signal]);
+      current = await store.load();
+      if (state.adopt(current.version)) return entry;
+      if (state.canReturnTo(current.version)) {
+        this.#discardStrayChange(state, background);
+        if (await this.#rollBack(entry, state, task)) return entry;
+      }
+      await this.#drop(entry, 'its stored state was replaced or deleted');
+      entry = await this.#entryFor(task, method);
+    }
+    try {
+      current ??= store.version ? await store.load() : { version: '', stored: new Map() };
+      entry.state = new KeyState(type, this.#name(task.key), current);
+      return entry;
+    } catch (error) {
+      this.#entries.delete(task.key); // it has no instance yet
+      throw error;
+    }
+  }
+
+  #storeOf({ store }: Task): TaskStore {
+    if (store) return store;
+    throw new NonRetryableError(`${this.definition.title} is stored, but the task has no version: upgrade the nodes`);
+  }
+
+  /** callStored runs a method, and attaches its commit to the task, or rolls the state back. */
+  async #callStored(entry: Entry, state: KeyState, task: Task, invoke: () => Promise<unknown>): Promise<unknown> {
+    this.#discardStrayChange(state, background);
+    state.timers.clear();
+    try {
+      const output = await invoke();
+      for (const [name, timer] of state.timers) {
+        // Otherwise, the timer would fail for ever.
+        await (timer?.call &&
+          parseArgument(timer.call.method, timer.call).catch((error: unknown) => {
+            throw new TypeError(`the timer ${show(name)} can't make its call: ${messageOf(error)}`);
+          }));
+      }
+      task.signal.throwIfAborted();
+      state.reported = this.#storeOf(task).attach(state.endCall((this.definition.keepSeconds ?? 0) * 1000));
+      return output;
+    } catch (error) {
+      await this.#rollBack(entry, state, task);
+      throw error;
+    }
+  }
+
+  /** rollBack returns to the committed state, and lets the instance follow. If that fails, it closes the instance. */
+  async #rollBack(entry: Entry, state: KeyState, task: Task): Promise<boolean> {
+    state.rollBack();
+    const instance = entry.instance as Stored<object> | undefined;
+    if (!instance?.rollback || entry.isGivenUp) return true;
+    this.#discardStrayChange(state, background);
+    try {
+      await this.#during(entry, task, 'hook', () => instance.rollback?.());
+    } catch (cause) {
+      this.#reportFailure('rollback', entry, cause);
+      await this.#drop(entry, 'rollback has failed');
+      return false;
+    }
+    this.#discardStrayChange(state, 'rollback');
+    return true;
+  }
+
+  #discardStrayChange(state: KeyState | undefined, culprit: string): void {
+    const problem = state?.discardStrayChange(culprit);
+    if (problem) this.log.error(problem);
+  }
+
   async #load(entry: Entry, task: Task): Promise<Stateful> {
     try {
       return await this.#during(entry, task, 'hook', async () => {
         const instance = construct(this.definition.type, entry);
         entry.instance = instance;
+        const hidden = entry.state && reservedInStored.find((name) => Object.hasOwn(instance, name));
+        if (hidden) throw new NonRetryableError(`the field ${hidden} hides a member of Stored; choose another name`);
         await instance.load?.();
+        const stray = entry.state?.discardStrayChange('load');
+        if (stray) throw new StateError(stray);
         parseLastCall(instance.lastCall);
         entry.needsRescue = true;
         return instance;
@@ -353,6 +446,7 @@ export class Instances {
       this.#reportFailure('close', entry, cause);
     }
     clearTimeout(timer);
+    this.#discardStrayChange(entry.state, background);
     this.#entries.delete(entry.key);
   }
 
@@ -360,6 +454,7 @@ export class Instances {
   async #during<T>(entry: Entry, task: Task | undefined, code: Method | 'hook', fn: () => T): Promise<Awaited<T>> {
     const scope = new Scope(this.definition, entry.key, task, code === 'hook');
     entry.task = task;
+    entry.scope = scope;
     try {
       return await new Promise<Awaited<T>>((resolve, giveUp) => {
         entry.running = { patienceSeconds: code === 'hook' ? stalledHookSeconds : code.timeoutSeconds, giveUp };
@@ -368,6 +463,7 @@ export class Instances {
     } finally {
       scope.end();
       entry.task = undefined;
+      entry.scope = undefined;
       entry.running = undefined;
       entry.lastUsed = Date.now();
     }
@@ -375,7 +471,8 @@ export class Instances {
 
   /** reportFailure logs the failure of a hook, and returns the error for the task. */
   #reportFailure(hook: string, entry: Entry, cause: unknown): Error {
-    if (cause instanceof AppError && hook !== 'close') return cause;
+    const isForCaller = cause instanceof AppError || cause instanceof StateError;
+    if (isForCaller && hook !== 'close' && hook !== 'rollback') return cause;
     const message = `${hook} of ${this.#name(entry.key)} failed: ${reasonOf(cause)}`;
     this.log.error(`${message}\n${stackOf(cause)}`.trimEnd());
     return new (describeFailure(cause).isFinal ? NonRetryableError : Error)(message, { cause });

@@ -1,4 +1,5 @@
 import { inspect } from 'node:util';
+import type { Schema } from './definition.js';
 
 /** Rule describes the allowed values of an option. */
 export interface Rule {
@@ -37,15 +38,42 @@ export function toSeconds(duration: unknown): number {
   return [86_400, 3600, 60, 1].reduce((sum, unit, i) => sum + unit * Number(match[i + 1] ?? 0), 0);
 }
 
+/** toMilliseconds is like toSeconds, but also accepts parts of a second, as in '1s500ms'. */
+export function toMilliseconds(duration: unknown): number {
+  const match = typeof duration === 'string' && duration !== '' && /^(.*?)(?:(\d+)ms)?$/.exec(duration);
+  return match ? toSeconds(match[1]) * 1000 + Number(match[2] ?? 0) : Number.NaN;
+}
+
+export function isText(value: unknown, maxBytes: number): value is string {
+  return typeof value === 'string' && /^[^\p{Cs}\0]+$/u.test(value) && Buffer.byteLength(value) <= maxBytes;
+}
+
+/** maxStoredDays limits the delay of a timer, and the time for which a key is kept. */
+export const maxStoredDays = 3650;
+
 export const aBoolean: Rule = { allowed: 'true or false', accepts: (value) => typeof value === 'boolean' };
 
 export const anObject: Rule = { allowed: 'an object', accepts: isObject };
 
 export const anArray: Rule = { allowed: 'an array', accepts: Array.isArray };
 
-export const aDuration: Rule = {
-  allowed: "a duration from 1s to 7d, such as '90s' or '1h30m'",
-  accepts: (value) => toSeconds(value) >= 1 && toSeconds(value) <= toSeconds('7d'),
+export const aSchema: Rule = {
+  allowed: 'a Standard Schema, for example from zod',
+  accepts: (value) => typeof (value as Partial<Schema> | null)?.['~standard']?.validate === 'function',
+};
+
+export const aDuration = aDurationUpTo(7);
+
+export function aDurationUpTo(days: number): Rule {
+  return {
+    allowed: `a duration from 1s to ${days}d, such as '90s' or '1h30m'`,
+    accepts: (value) => toSeconds(value) >= 1 && toSeconds(value) <= toSeconds(`${days}d`),
+  };
+}
+
+export const aDelay: Rule = {
+  allowed: `a duration from 0s to ${maxStoredDays}d, such as '500ms' or '1h30m'`,
+  accepts: (value) => toMilliseconds(value) <= toMilliseconds(`${maxStoredDays}d`),
 };
 
 export function aWholeNumber(min: number, max: number): Rule {

@@ -1,7 +1,9 @@
 import { AsyncLocalStorage, executionAsyncId, executionAsyncResource } from 'node:async_hooks';
 import { randomInt } from 'node:crypto';
 import type { Definition } from './definition.js';
+import type { StoredState } from './key-state.js';
 import type { Context } from './sdk-types.js';
+import type { Commit } from './wire/generated.js';
 
 /** Task is one attempt of a call or of a free run. Workers and tests without a cluster implement it. */
 export interface Task {
@@ -16,8 +18,20 @@ export interface Task {
   checkCompletion?(output: unknown): Promise<void>;
   /** Returns a higher fence for the key, or the given one if the cluster is too old. Only calls need it. */
   renewFence?(fence: number): Promise<number>;
+  /** Only the calls of stored classes have it. */
+  readonly store?: TaskStore | undefined;
   /** Wraps each method and hook. */
   enter?<T>(scope: Scope, fn: () => T): T;
+}
+
+/** TaskStore gives a call the stored state of its key. */
+export interface TaskStore {
+  /** The version of the state when the task was assigned. */
+  readonly version: string;
+  /** Returns the current state. */
+  load(): Promise<StoredState>;
+  /** Adds a commit to the completion. The result resolves when the cluster has applied or ignored it. */
+  attach(commit: Commit): Promise<void>;
 }
 
 /** Scope is one execution of a method or hook. Promises and timers that it starts inherit the scope, and can outlive it. */

@@ -1,4 +1,5 @@
-import { isLateWork, type Task } from './scope.js';
+import type { KeyState } from './key-state.js';
+import { isLateWork, type Scope, type Task } from './scope.js';
 import type { Context } from './sdk-types.js';
 
 /** Binding connects an instance to its key, and to the task that is using the instance. */
@@ -6,12 +7,19 @@ export interface Binding {
   readonly key: string;
   readonly fence: number;
   task: Task | undefined;
+  /** The running method or hook. */
+  scope?: Scope | undefined;
+  /** Set before the instance of a stored class is created. */
+  state?: KeyState;
   /** Is called instead of sending text that belongs to no running call. */
   dropText(): void;
 }
 
 // A variable passes the binding to the constructor, so that subclasses need no constructor of their own.
 let nextBinding: Binding | undefined;
+
+/** bindingOf is for Stored. A member of Stateful could collide with a member of a user's subclass. */
+export let bindingOf: (instance: Stateful) => Binding;
 
 /** construct creates an instance whose field initializers can already read the key and the fence. */
 export function construct(type: new () => Stateful, binding: Binding): Stateful {
@@ -32,6 +40,10 @@ export abstract class Stateful {
 
   /** The latest call of a method with the option `save`. Store it with the state, and restore it in `load`. */
   lastCall: string | null = null;
+
+  static {
+    bindingOf = (instance) => instance.#binding;
+  }
 
   constructor() {
     if (!nextBinding) {

@@ -1,5 +1,5 @@
 import { types } from 'node:util';
-import type { Method } from './definition.js';
+import type { Method, SchemaIssue } from './definition.js';
 import { BadArgumentError, messageOf, NonRetryableError } from './errors.js';
 import { isObject, show } from './options.js';
 
@@ -19,13 +19,33 @@ export interface Envelope {
   readonly hints?: { readonly base64?: readonly (readonly (string | number)[])[] } | undefined;
 }
 
-const bytesKey = '$limpet.bytes';
+export const bytesKey = '$limpet.bytes';
 /** A longer Buffer would not fit into a message as a list of numbers. */
 const maxListedBytes = 1_000_000;
 
 /** Digits stands for a whole number of the JSON text that a number can't hold. */
-class Digits {
+export class Digits {
   constructor(readonly text: string) {}
+
+  get problem(): string {
+    return `is ${this.text}: must be at most 2^53 for JavaScript; send it as a string`;
+  }
+
+  /** A schema that coerces values gets the exact text, and no rounded number. */
+  [Symbol.toPrimitive](hint: string): string | number {
+    return hint === 'string' ? this.text : Number.NaN;
+  }
+}
+
+/** encodeArgument returns the JSON values for the argument of a method, or undefined if there is none. */
+export function encodeArgument(method: Method, [argument, ...more]: unknown[]): unknown {
+  if (more.length > 0) throw new TypeError(`${method.title} accepts one argument, but got ${more.length + 1}`);
+  return argument === undefined ? undefined : encodeValue(argument, 'input', `the argument of ${method.title}`);
+}
+
+export function encodeBase64(bytes: Uint8Array): object {
+  const data = Buffer.from(bytes.buffer, bytes.byteOffset, bytes.length).toString('base64');
+  return { [bytesKey]: data, ...(Buffer.isBuffer(bytes) && { type: 'Buffer' }) };
 }
 
 /** encodeValue returns the JSON values for an argument or a result. `root` begins the names of fields in errors. */
@@ -37,10 +57,7 @@ export function encodeValue(value: unknown, root: string, what: string): unknown
     const path = paths.has(this) ? `${paths.get(this)}.${field}` : root;
     if (Buffer.isBuffer(original) && original.length <= maxListedBytes)
       return { ...(item as object), [bytesKey]: true };
-    if (types.isUint8Array(original)) {
-      const data = Buffer.from(original.buffer, original.byteOffset, original.length).toString('base64');
-      return { [bytesKey]: data, ...(Buffer.isBuffer(original) && { type: 'Buffer' }) };
-    }
+    if (types.isUint8Array(original)) return encodeBase64(original);
     const isGap = item === undefined && Array.isArray(this);
     const problem = isGap ? 'is undefined, and would arrive as null' : findProblem(item, original);
     if (problem) throw new TypeError(`${path} ${problem}`);
@@ -78,11 +95,11 @@ function hasGetters(item: object): boolean {
 }
 
 /** parseJson is like JSON.parse, but keeps the digits of large whole numbers, so that decodeValue can refuse them. */
-export function parseJson<T>(text: string): T {
+export function parseJson<T>(text: string, fits = (digits: string) => String(Number(digits)) === digits): T {
   if (!/\d{16}/.test(text)) return JSON.parse(text);
   const mark = `digits ${Math.random()} `;
   const marked = text.replace(/"[^"\\]*(?:\\.[^"\\]*)*"|-?\d[\d.eE+-]*/g, (token) =>
-    /^-?\d{16,}$/.test(token) && String(Number(token)) !== token ? `"${mark}${token}"` : token,
+    /^-?\d{16,}$/.test(token) && !fits(token) ? `"${mark}${token}"` : token,
   );
   if (marked.length === text.length) return JSON.parse(text);
   return JSON.parse(marked, (_, item) =>
@@ -93,13 +110,19 @@ export function parseJson<T>(text: string): T {
 /** decodeValue returns the argument or the result in an envelope. It throws a TypeError if it would change. */
 export function decodeValue(envelope: Envelope, root: 'input' | 'output'): unknown {
   const base64 = new Set(envelope.hints?.base64?.map((path) => JSON.stringify(path.map(String))));
+  return decodeJson(envelope[root], root, { base64 });
+}
+
+/** decodeJson restores the binary data in a result of parseJson. `base64` has the paths of Go's bytes, as JSON. */
+export function decodeJson(json: unknown, root: string, { base64 = new Set<string>(), keepsDigits = false }): unknown {
   const path: string[] = [];
   const decode = (value: unknown): unknown => {
     if (typeof value === 'string' && base64.size > 0 && base64.has(JSON.stringify(path))) return toBytes(value);
     if (typeof value !== 'object' || value === null) return value;
     const where = () => [root, ...path].join('.');
     if (value instanceof Digits) {
-      throw new TypeError(`${where()} is ${value.text}: must be at most 2^53 for JavaScript; send it as a string`);
+      if (keepsDigits) return value;
+      throw new TypeError(`${where()} ${value.problem}`);
     }
     const enter = (item: unknown, field: string | number) => {
       path.push(String(field));
@@ -117,7 +140,7 @@ export function decodeValue(envelope: Envelope, root: 'input' | 'output'): unkno
     }
     return 'type' in value ? Buffer.from(text, 'base64') : toBytes(text);
   };
-  return decode(envelope[root]);
+  return decode(json);
 }
 
 function toBytes(base64: string): Uint8Array {
@@ -144,9 +167,16 @@ export async function parseArgument(method: Method, envelope: Envelope): Promise
   // The schema may expect Go's bytes as Base64.
   if (result.issues && envelope.hints?.base64) return parseArgument(method, { input: envelope.input });
   if (!result.issues) return result.value;
-  const problems = result.issues.slice(0, 5).map(({ path = [], message }) => {
-    const field = ['input', ...path.map((part) => String(typeof part === 'object' ? part.key : part))].join('.');
-    return `${field}: ${message}`;
+  throw new BadArgumentError(`invalid argument of ${method.title}: ${describeIssues('input', result.issues, input)}`);
+}
+
+/** describeIssues names the first fields of a value that a schema has refused. `root` begins their paths. */
+export function describeIssues(root: string, issues: readonly SchemaIssue[], value: unknown): string {
+  const problems = issues.slice(0, 5).map(({ path = [], message }) => {
+    const names = path.map((part) => String(typeof part === 'object' ? part.key : part));
+    const field = [root, ...names].join('.');
+    const found = names.reduce((parent, name) => Object(parent)[name], value);
+    return found instanceof Digits ? `${field} ${found.problem}` : `${field}: ${message}`;
   });
-  throw new BadArgumentError(`invalid argument of ${method.title}: ${problems.join('; ')}`);
+  return problems.join('; ');
 }

@@ -11,9 +11,9 @@ import { qualify } from './settings.js';
 import { guardProcess, isExiting } from './signals.js';
 import type { Stateful } from './stateful.js';
 import type { Target } from './target.js';
-import { Link, type Offer } from './wire/link.js';
+import { Link, type Offer, type Registration } from './wire/link.js';
 import { keepAlive, within } from './wire/waiting.js';
-import { actionName, labelOf, workflowOf } from './workflows.js';
+import { actionsOf, labelOf, registrationOf } from './workflows.js';
 
 export interface WorkerOptions {
   /** Ordinary workflows of the published SDK. */
@@ -69,6 +69,7 @@ export class Worker {
   readonly #classes: Instances[] = [];
   /** By action. */
   readonly #handlers = new Map<string, Handler>();
+  readonly #registrations: Registration[] = [];
   readonly #sdkOptions: CreateWorkerOpts | undefined;
   readonly #drainSeconds: number;
   readonly #handlesSignals: boolean;
@@ -109,7 +110,9 @@ export class Worker {
       const instances = new Instances(definition, this.#log, (keys) => this.#link.findStale(space, keys));
       this.#classes.push(instances);
       for (const method of [...definition.methods, undefined]) {
-        this.#handlers.set(actionName(space, method), { space, instances, method });
+        this.#registrations.push(registrationOf(space, definition, method));
+        for (const action of actionsOf(space, definition, method))
+          this.#handlers.set(action, { space, instances, method });
       }
     }
     this.#offer = {
@@ -176,7 +179,7 @@ export class Worker {
 
   async #serve(): Promise<never> {
     adapterIfUsed(); // fails now if the SDK doesn't fit
-    await this.#link.putWorkflows([...this.#handlers.values()].map(({ space, method }) => workflowOf(space, method)));
+    await this.#link.putWorkflows(this.#registrations);
     if (this.#sdkOptions) {
       this.#bridge = await adapter().Bridge.withWorkflows(
         this.#target.client,

@@ -1,21 +1,25 @@
 import type { Definition, Method } from './definition.js';
 import { freeRetries } from './instances.js';
-import type { Request } from './wire/connection.js';
+import { encodeRequest, type Request } from './wire/connection.js';
 import type { CreateTaskOpts } from './wire/generated.js';
+import type { Registration } from './wire/link.js';
 import type { Init } from './wire/protobuf.js';
 
 // This file maps a class to workflows and a worker's label. The libraries of all languages use the same names and JSON.
 // The space of a class's keys is its name with the namespace.
 
 const groupRoundRobin = 3;
+const storedSuffix = ':stored';
 
 /** workflowName returns the name for a method, or without one the name of the free workflow. */
 export function workflowName(space: string, method: Method | undefined): string {
   return method ? `${space}.${method.name.toLowerCase()}` : `${space}-free`;
 }
 
-export function actionName(space: string, method: Method | undefined): string {
-  return `${workflowName(space, method)}:${taskName(method)}`;
+/** actionsOf returns the workflow's action first. A stored method also serves calls from before its class was stored. */
+export function actionsOf(space: string, { stateType }: Definition, method: Method | undefined): string[] {
+  const action = `${workflowName(space, method)}:${taskName(method)}`;
+  return method && stateType ? [action + storedSuffix, action] : [action];
 }
 
 function taskName(method: Method | undefined): string {
@@ -34,9 +38,23 @@ export function labelOf(space: string, { maxKeys, idleSeconds, ageSeconds }: Def
   return [`limpet.key.${space}`, options.filter(Boolean).join(' ')];
 }
 
-export function workflowOf(space: string, method: Method | undefined): Request<'PutWorkflow'> {
+/** registrationOf returns the request that registers the workflow of a method, or without one the free workflow. */
+export function registrationOf(space: string, definition: Definition, method: Method | undefined): Registration {
+  const workflow = workflowOf(space, definition, method);
+  const options = { stored: !!(method && definition.stateType), unrecorded: !definition.isRecorded };
+  // Nodes of release 0.1.0 know only PutWorkflow.
+  if (!options.stored && !options.unrecorded) return ['PutWorkflow', workflow];
+  return ['PutClassWorkflow', { workflow: encodeRequest('PutWorkflow', workflow), options }];
+}
+
+function workflowOf(space: string, definition: Definition, method: Method | undefined): Request<'PutWorkflow'> {
   const options: Init<CreateTaskOpts> = method
-    ? { retries: method.retries, timeout: `${method.timeoutSeconds}s` }
+    ? {
+        retries: method.retries,
+        timeout: `${method.timeoutSeconds}s`,
+        ...(method.backoffSeconds && { backoffFactor: 2, backoffMaxSeconds: method.backoffSeconds }),
+        ...(method.startTimeoutSeconds && { scheduleTimeout: `${method.startTimeoutSeconds}s` }),
+      }
     : // The factor 1 puts one second between attempts.
       { retries: freeRetries, backoffFactor: 1, timeout: '600s', scheduleTimeout: '86400s' };
   const oneAtATime = {
@@ -48,7 +66,7 @@ export function workflowOf(space: string, method: Method | undefined): Request<'
   };
   return {
     name: workflowName(space, method),
-    tasks: [{ readableId: taskName(method), action: actionName(space, method), ...options }],
+    tasks: [{ readableId: taskName(method), action: actionsOf(space, definition, method)[0], ...options }],
     concurrencyArr: method ? [oneAtATime] : [],
   };
 }

@@ -1,5 +1,5 @@
 // The compiler checks this file; nothing runs it.
-import { App, type Call, Stateful } from 'limpet';
+import { App, type Call, Stateful, Stored } from 'limpet';
 import { z } from 'zod';
 
 type Same<A, B> = (<T>() => T extends A ? 1 : 2) extends <T>() => T extends B ? 1 : 2 ? true : false;
@@ -44,3 +44,78 @@ app.stateful(Chat, { methods: { sya: {} } });
 app.stateful(Chat, { methods: { say: { input: z.object({ text: z.number() }) } } });
 // @ts-expect-error: the class doesn't extend Stateful
 app.stateful(class {});
+
+interface Memory {
+  lines: string[];
+  title?: string;
+}
+
+class Notes extends Stored<Memory> {
+  #secret = 1;
+  private hidden = 2;
+  count = 0;
+  override rollback() {}
+  say(text: string) {
+    expectType<Memory>()(this.state);
+    this.timer('nudge', { after: '10m' }).remind({ text });
+    this.timer('again', { at: new Date() }).say(text);
+    this.timer('now').clear();
+    // @ts-expect-error: the field has the wrong type
+    this.timer('t').remind({ text: 1 });
+    // @ts-expect-error: the argument is missing
+    this.timer('t').say();
+    // @ts-expect-error: a timer can't call a member of Stored
+    this.timer('t').destroy();
+    // @ts-expect-error: a timer can't call a hook
+    this.timer('t').rollback();
+    // @ts-expect-error: a timer can't call a private method
+    this.timer('t')._helper();
+    // @ts-expect-error: a field is no method
+    this.timer('t').count;
+    // @ts-expect-error: the call of a timer has no result yet
+    this.timer('t').say(text).toFixed();
+    // @ts-expect-error: a timer has only one time
+    this.timer('t', { after: '1s', at: new Date() });
+    // @ts-expect-error: the state has no such field
+    this.state.line = [];
+    return this.state.lines.push(text) + this.#secret + this.hidden;
+  }
+  async remind(_message: { text: string }) {}
+  clear() {
+    return this.timer('t').clear();
+  }
+  _helper() {}
+}
+
+const notes = app.stateful(Notes, {
+  state: { lines: [] },
+  keep: '90d',
+  methods: { say: { retries: 1, backoff: '1m' } },
+});
+const note = notes.key('k');
+app.stateful(Notes, { state: z.object({ lines: z.array(z.string()).default([]) }) });
+app.worker('w', { classes: [notes] });
+
+expectType<'say' | 'remind' | 'clear'>()('say' as keyof typeof note);
+expectType<number>()(await note.say('hello'));
+expectType<Memory | undefined>()(await notes.readState('k'));
+expectType<string[]>()(await notes.listKeys({ prefix: 'a' }));
+
+// @ts-expect-error: a default is missing
+app.stateful(Notes, { state: {} });
+// @ts-expect-error: the schema doesn't match the state
+app.stateful(Notes, { state: z.object({ lines: z.number().default(0) }) });
+// @ts-expect-error: the class stores nothing
+app.stateful(Chat, { keep: '1d' });
+// @ts-expect-error: the class stores nothing
+app.stateful(Chat, {}).readState('k');
+
+// The names of Stored's members stay free in other classes.
+class Machine extends Stateful {
+  state() {}
+  timer() {}
+  destroy() {}
+  rollback() {}
+}
+const machine = app.stateful(Machine).key('k');
+expectType<'state' | 'timer' | 'destroy' | 'rollback'>()('state' as keyof typeof machine);

@@ -6,6 +6,10 @@ import { decodeValue, type Envelope } from '../values.js';
 
 /** FakeCall is a call in a test without a cluster. It keeps the streamed text and the outcome, as a cluster does. */
 export class FakeCall implements Call<unknown> {
+  /** True once the cluster has applied the call's commit. Then the call can't be cancelled any more. */
+  hasCommitted = false;
+  /** True if the key leaves the worker after the call. */
+  releasesKey: boolean;
   readonly #chunks: Chunk[] = [];
   readonly #changes = new EventEmitter().setMaxListeners(0);
   #outcome: Envelope | CallError | undefined;
@@ -14,7 +18,9 @@ export class FakeCall implements Call<unknown> {
   constructor(
     readonly request: Request,
     readonly runId: string = randomUUID(),
-  ) {}
+  ) {
+    this.releasesKey = request.metadata['limpet.release'] === 'true';
+  }
 
   get hasEnded(): boolean {
     return this.#outcome !== undefined;
@@ -44,6 +50,7 @@ export class FakeCall implements Call<unknown> {
   }
 
   async cancel(): Promise<void> {
+    if (this.hasCommitted) return;
     const error = new CallError(this.runId, 'CANCELLED', '');
     this.abortAttempt(error);
     this.end(error);

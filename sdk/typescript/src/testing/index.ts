@@ -1,2 +1,2 @@
 export { DevCluster, type DevClusterOptions } from './dev-cluster.js';
-export { FakeCluster } from './fake-cluster.js';
+export { FakeCluster, type FakeTimer } from './fake-cluster.js';

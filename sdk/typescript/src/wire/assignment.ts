@@ -1,7 +1,7 @@
 import { markError, messageOf } from '../errors.js';
 import { kinds } from './call-stream.js';
 import { encodeRequest, hasCode } from './connection.js';
-import type { AssignedAction, StepActionEvent, TextChunk } from './generated.js';
+import type { AssignedAction, Commit, StepActionEvent, TextChunk } from './generated.js';
 import { forever, type Link, reportTypes } from './link.js';
 import type { Init } from './protobuf.js';
 
@@ -25,6 +25,8 @@ export class Assignment {
   #sending: Promise<void> | undefined;
   /** Nodes of release 0.1.0 accept only single chunks. */
   #hasBatches = true;
+  #commit: Commit | undefined;
+  #markReported = () => {};
 
   constructor(
     private readonly link: Link,
@@ -47,10 +49,19 @@ export class Assignment {
     while (this.#sending) await this.#sending;
   }
 
+  /** attach adds a commit to the completion. The result resolves when a node has answered the report of the end. */
+  attach(commit: Commit): Promise<void> {
+    this.#commit = commit;
+    return new Promise((resolve) => {
+      this.#markReported = resolve;
+    });
+  }
+
   /** finish reports the end after all text. Without fields, the attempt has been cancelled, and needs no report. */
   finish(fields?: Init<StepActionEvent>): void {
     this.#reportStart(fields?.eventType === reportTypes.failed);
-    if (fields) this.link.sendLater(this.#reportEnd(fields));
+    if (fields) this.link.sendLater(this.#reportEnd(fields).then(this.#markReported));
+    else this.#markReported();
   }
 
   #reportStart(isNeeded: boolean): void {
@@ -68,7 +79,10 @@ export class Assignment {
       eventPayload: markError(this.textError),
       shouldNotRetry: true,
     };
-    await this.link.report(reportOf(this.action, refusal || fields));
+    const report = reportOf(this.action, refusal || fields);
+    const commit = report.eventType === reportTypes.completed ? this.#commit : undefined;
+    this.#commit = undefined; // background work of the method can keep this object alive
+    await (commit ? this.link.commit(report, commit) : this.link.report(report));
   }
 
   async #sendText(): Promise<void> {

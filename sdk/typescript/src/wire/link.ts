@@ -1,6 +1,7 @@
 import { randomUUID } from 'node:crypto';
-import { describeTooLarge, markError, messageOf } from '../errors.js';
+import { ClusterError, describeTooLarge, markError, messageOf } from '../errors.js';
 import type { FencedKey } from '../fences.js';
+import type { StoredState } from '../key-state.js';
 import type { Log } from '../log.js';
 import type { Settings } from '../settings.js';
 import { Addresses } from './addresses.js';
@@ -14,7 +15,7 @@ import {
   type Response,
   RpcError,
 } from './connection.js';
-import type { AssignedAction, StepActionEvent } from './generated.js';
+import type { AssignedAction, Commit, StepActionEvent } from './generated.js';
 import { Heartbeats } from './heartbeats.js';
 import { Nodes } from './nodes.js';
 import type { Init } from './protobuf.js';
@@ -45,6 +46,9 @@ export interface Offer {
   readonly slots: Readonly<Record<string, number>>;
   readonly labels: Readonly<Record<string, string | number | undefined>>;
 }
+
+/** Registration is the gRPC method and the request that register a workflow. */
+export type Registration = ['PutWorkflow', Request<'PutWorkflow'>] | ['PutClassWorkflow', Request<'PutClassWorkflow'>];
 
 export interface Listener {
   onOpen(): void;
@@ -81,8 +85,14 @@ export class Link {
     this.nodes = new Nodes(new Addresses(settings), log);
   }
 
-  async putWorkflows(definitions: readonly Request<'PutWorkflow'>[]): Promise<void> {
-    await Promise.all(definitions.map((definition) => this.nodes.call('PutWorkflow', definition, forever)));
+  async putWorkflows(registrations: readonly Registration[]): Promise<void> {
+    const put = ([name, request]: Registration) =>
+      this.nodes.call(name, request, forever).catch((error: unknown) => {
+        if (name === 'PutWorkflow' || !hasCode(error, 'UNIMPLEMENTED')) throw error;
+        const message = `stored classes and the option record need newer nodes: ${messageOf(error)}`;
+        throw new ClusterError(message, (error as ClusterError).status);
+      });
+    await Promise.all(registrations.map(put));
   }
 
   /** serve registers the worker, and receives its assignments. It throws if the cluster refuses it, or after close. */
@@ -133,6 +143,27 @@ export class Link {
         });
       }
     }
+  }
+
+  /** commit is like report, for the completion of a call of a stored class. */
+  async commit(completion: Init<StepActionEvent>, commit: Commit): Promise<void> {
+    const { taskRunExternalId: taskRunId, retryCount: attempt, jobRunId: proof, eventPayload: output } = completion;
+    const request = encodeRequest('CommitCall', { taskRunId, attempt, proof, output, commit });
+    try {
+      await this.nodes.callQuickly('CommitCall', kinds.commit, request, forever);
+    } catch (error) {
+      if (hasCode(error, 'UNAVAILABLE')) return; // the worker has stopped
+      // Without a report, the attempt would last until its timeout.
+      const eventPayload = markError(`the cluster has refused the commit: ${messageOf(error)}`);
+      await this.report({ ...completion, eventType: reportTypes.failed, eventPayload });
+    }
+  }
+
+  /** loadState returns the state of a task run's key. It tries until the signal aborts. */
+  async loadState(taskRunId: string, signal: AbortSignal): Promise<StoredState> {
+    const request = { workerId: this.workerId, taskRunId };
+    const { version, fields } = await this.nodes.call('LoadState', request, { ...forever, signal }, this.#headers);
+    return { version, stored: new Map(fields.map(({ name, value }) => [name, value])) };
   }
 
   /**

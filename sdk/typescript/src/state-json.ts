@@ -1,0 +1,142 @@
+import { types } from 'node:util';
+import { isObject, show } from './options.js';
+import { bytesKey, Digits, decodeJson, encodeBase64, parseJson } from './values.js';
+
+// The JSON of stored state. Unlike an argument, a value must return exactly as it was, so toJSON doesn't count.
+
+/** Fields has the JSON of each top-level field of a state, without white space. */
+export type Fields = ReadonlyMap<string, string>;
+
+/** encodeState returns the fields of a state. It throws a TypeError with the path of a value that would change. */
+export function encodeState(state: unknown): Fields {
+  const path: (string | number)[] = ['state'];
+  const parents: object[] = [];
+  const refuse = (problem: string) => new TypeError(`${path.join('.')} ${problem}`);
+  const encodeText = (text: string) => {
+    const json = JSON.stringify(text);
+    if (json.includes('\\ud') && /\p{Cs}/u.test(text)) throw refuse('has half of a character (a lone surrogate)');
+    return json;
+  };
+  const encodeMember = (parent: object, name: string | number, value: unknown) => {
+    path.push(name);
+    parents.push(parent);
+    const json = encode(value);
+    parents.pop();
+    path.pop();
+    return json;
+  };
+  const encodeMembers = (value: object): [string, string][] => {
+    const prototype: object | null = Object.getPrototypeOf(value);
+    // Test runners have more than one Object.prototype.
+    if (prototype && Object.getPrototypeOf(prototype)) {
+      throw refuse(
+        `is an instance of ${prototype.constructor?.name}: must be a plain object, an array or a Uint8Array`,
+      );
+    }
+    if (Object.hasOwn(value, bytesKey)) throw refuse(`has the key ${bytesKey}, and would be read as bytes`);
+    if (Object.getOwnPropertySymbols(value).length > 0) throw refuse('has a symbol as a key');
+    return Object.entries(value)
+      .filter(([, member]) => member !== undefined)
+      .map(([name, member]) => [name, encodeMember(value, name, member)]);
+  };
+  const encode = (value: unknown): string => {
+    if (typeof value === 'string') return encodeText(value);
+    if (typeof value === 'boolean' || value === null) return String(value);
+    if (typeof value === 'number' && Number.isFinite(value)) return encodeNumber(value);
+    if (typeof value !== 'object') throw refuse(`is ${show(value)}, which JSON doesn't have`);
+    if (value instanceof Digits) throw refuse(value.problem);
+    if (types.isUint8Array(value)) return JSON.stringify(encodeBase64(value));
+    if (parents.includes(value)) throw refuse('contains itself');
+    if (!Array.isArray(value)) {
+      return `{${encodeMembers(value).map(([name, json]) => `${encodeText(name)}:${json}`)}}`;
+    }
+    const items = Array.from(value, (item, index) => encodeMember(value, index, item));
+    if (!Array.isArray(Object.getPrototypeOf(value)) || Object.keys(value).length > items.length) {
+      throw refuse('is an array with further properties, which would be lost');
+    }
+    return `[${items}]`;
+  };
+  if (!isObject(state)) throw refuse(`is ${show(state)}: must be an object`);
+  return new Map(encodeMembers(state));
+}
+
+/** A number above 2^53 may have been rounded. Its exponent tells other languages, and decodeField, that it's a float. */
+function encodeNumber(value: number): string {
+  if (Object.is(value, -0)) return '-0';
+  return Math.abs(value) > Number.MAX_SAFE_INTEGER ? value.toExponential() : String(value);
+}
+
+/** decodeField returns a new value, with Digits for each whole number that JavaScript can't calculate with. */
+export function decodeField(name: string, json: string): unknown {
+  if (!json.includes(bytesKey) && !/\d{16}/.test(json)) return JSON.parse(json);
+  const parsed = parseJson(json, (digits) => Number.isSafeInteger(Number(digits)));
+  return decodeJson(parsed, `state.${name}`, { keepsDigits: true });
+}
+
+export function decodeState(fields: Fields): Record<string, unknown> {
+  return Object.fromEntries([...fields].map(([name, json]) => [name, decodeField(name, json)]));
+}
+
+/** splitJson returns the JSON of the items of a list, or alternately that of the names and values of an object. */
+function splitJson(json: string): string[] {
+  const parts: string[] = [];
+  let [depth, start] = [0, 1];
+  for (const { 0: token, index } of json.matchAll(/"[^"\\]*(?:\\.[^"\\]*)*"|[[\]{},:]/g)) {
+    if (token === '[' || token === '{') depth++;
+    else if (token === ']' || token === '}') depth--;
+    if (depth > 1 || (depth === 1 && token !== ',' && token !== ':')) continue;
+    if (index > start) parts.push(json.slice(start, index));
+    start = index + 1;
+  }
+  return parts;
+}
+
+/** membersOf returns the members of an object by name, or the items of a list by position. */
+function membersOf(json: string): Fields {
+  const parts = splitJson(json);
+  if (json.startsWith('[')) return new Map(parts.map((item, index) => [String(index), item]));
+  return new Map(parts.flatMap((name, index) => (index % 2 ? [] : [[JSON.parse(name), parts[index + 1] ?? '']])));
+}
+
+/**
+ * keepUnknownMembers returns `changed` with the members that only `stored` has. `seen` is `stored` as this code reads it.
+ * An item of a list has no name, so it keeps its unknown members only if it is unchanged. All work is done on the text,
+ * so unchanged numbers keep their digits.
+ */
+export function keepUnknownMembers(stored: string | undefined, seen: string | undefined, changed: string): string {
+  if (stored === undefined || seen === undefined || stored === seen) return changed;
+  if (seen === changed) return stored;
+  const allBeginWith = (bracket: string) => [stored, seen, changed].every((json) => json.startsWith(bracket));
+  if (allBeginWith('{')) {
+    const [old, known] = [membersOf(stored), membersOf(seen)];
+    const members = new Map([...old].filter(([name]) => !known.has(name)));
+    for (const [name, json] of membersOf(changed)) {
+      members.set(name, keepUnknownMembers(old.get(name), known.get(name), json));
+    }
+    return `{${[...members].map(([name, json]) => `${JSON.stringify(name)}:${json}`)}}`;
+  }
+  if (!allBeginWith('[')) return changed;
+  const [old, known] = [splitJson(stored), splitJson(seen)];
+  if (old.length !== known.length) return changed;
+  const originals = new Map<string, string[]>();
+  for (const item of known.reverse()) {
+    const equal = originals.get(item) ?? [];
+    equal.push(old.pop() ?? item);
+    originals.set(item, equal);
+  }
+  return `[${splitJson(changed).map((item) => originals.get(item)?.pop() ?? item)}]`;
+}
+
+/** findDifference describes the innermost value that differs. It ignores the order of members. */
+export function findDifference(ours: Fields, theirs: Fields, path = 'state'): string | undefined {
+  for (const name of new Set([...ours.keys(), ...theirs.keys()])) {
+    const [a = 'missing', b = 'missing'] = [ours.get(name), theirs.get(name)];
+    if (a === b) continue;
+    const problem =
+      a[0] === b[0] && /^[[{]/.test(a)
+        ? findDifference(membersOf(a), membersOf(b), `${path}.${name}`)
+        : `${path}.${name} is ${a.slice(0, 100)}, but would be read as ${b.slice(0, 100)}`;
+    if (problem) return problem;
+  }
+  return undefined;
+}

@@ -1,0 +1,113 @@
+import { types } from 'node:util';
+import type { KeyState } from './key-state.js';
+import { aDelay, checkOptions, invalid, isText, maxStoredDays, type Rule, show, toMilliseconds } from './options.js';
+import { currentScope, type Scope } from './scope.js';
+import { bindingOf, Stateful } from './stateful.js';
+import { encodeArgument } from './values.js';
+
+/** TimerOptions sets the time of a timer. Without one, the timer is due as soon as the current call has completed. */
+export type TimerOptions =
+  | {
+      /** The time from the commit to the call, such as '500ms' or '1h30m'. */
+      after?: string;
+      at?: undefined;
+    }
+  | { after?: undefined; at: Date };
+
+/** TimerTarget has the methods of the class T. Calling one of them chooses the call that the timer makes. */
+export type TimerTarget<T> = {
+  readonly [K in keyof T as K extends keyof Stored<object> | `_${string}`
+    ? never
+    : T[K] extends (...args: never[]) => void
+      ? K
+      : never]: T[K] extends (...args: infer A) => void ? (...args: A) => void : never;
+};
+
+const timerRules: Record<keyof TimerOptions, Rule> = {
+  after: aDelay,
+  at: {
+    allowed: `a Date at most ${maxStoredDays} days from now`,
+    accepts: (value) => types.isDate(value) && value.getTime() - Date.now() <= toMilliseconds(`${maxStoredDays}d`),
+  },
+};
+
+/**
+ * Stored is the base of stateful classes whose state and timers the cluster stores. The changes of a call take effect
+ * together with its result, or not at all. The option `state` of `App.stateful` sets the defaults.
+ */
+export abstract class Stored<State extends object> extends Stateful {
+  /** Runs after `state` has lost the changes of a call that hasn't completed, so that the instance can follow. */
+  rollback?(): unknown;
+
+  /** The state of this key. Only methods can change it. Background work and callbacks of older sources get a copy. */
+  get state(): State {
+    return (this.#ownScope ? this.#keyState.value : this.#keyState.copy) as State;
+  }
+
+  set state(value: State) {
+    this.#requireMethod('replace the state');
+    this.#keyState.value = value;
+  }
+
+  /**
+   * Sets a timer that calls a method of this key: `this.timer('nudge', { after: '10m' }).remind(text)`. It replaces a
+   * timer with the same name.
+   */
+  // The compiler can't look into the type `this`. The mapped type makes it infer the members of the subclass instead.
+  timer<T>(this: { [K in keyof T]: T[K] } | Stored<State>, name: string, options?: TimerOptions): TimerTarget<T>;
+  timer(name: string, options: TimerOptions = {}): unknown {
+    const { definition } = this.#requireMethod('set a timer');
+    const where = `the timer ${show(checkName('timer', name))}`;
+    checkOptions(where, options, timerRules);
+    const { after, at } = options;
+    if (after !== undefined && at !== undefined) throw new TypeError(`${where} has both after and at: pass only one`);
+    const time = { afterMs: toMilliseconds(after ?? '0s'), atUnixMs: at ? Math.max(1, at.getTime()) : 0 };
+    const { timers } = this.#keyState;
+    timers.delete(name); // timers that are due together start in the order in which they were set
+    timers.set(name, time);
+    const entries = definition.methods.map((method) => {
+      const choose = (...args: unknown[]) => {
+        this.#requireMethod('set a timer');
+        timers.set(name, { ...time, call: { method, input: encodeArgument(method, args) } });
+      };
+      return [method.name, choose];
+    });
+    return Object.fromEntries(entries);
+  }
+
+  /** Removes a timer if it exists, also if it is due and its call waits. */
+  cancelTimer(name: string): void {
+    this.#requireMethod('cancel a timer');
+    this.#keyState.timers.set(checkName('cancelTimer', name), undefined);
+  }
+
+  /** Deletes the state and the timers of this key. `state` has its defaults at once. The instance is closed. */
+  destroy(): void {
+    this.#requireMethod('destroy the key');
+    this.#keyState.destroy();
+  }
+
+  get #keyState(): KeyState {
+    return bindingOf(this).state as KeyState;
+  }
+
+  /** Undefined unless the calling code is part of the running method or hook. */
+  get #ownScope(): Scope | undefined {
+    const { scope } = bindingOf(this);
+    return scope === currentScope() ? scope : undefined;
+  }
+
+  #requireMethod(action: string): Scope {
+    const scope = this.#ownScope;
+    if (scope && !scope.isHook) return scope;
+    throw new Error(`only a method of ${this.constructor.name} can ${action}, and no hook or background work`);
+  }
+}
+
+/** StateOf is the type of the state of a stored class. */
+export type StateOf<T> = T extends { state: infer State } ? State : never;
+
+function checkName(where: string, name: unknown): string {
+  if (isText(name, 256)) return name;
+  throw invalid(where, 'name', name, 'a text of 1 to 256 bytes without NUL');
+}

@@ -1,0 +1,118 @@
+import { randomUUID } from 'node:crypto';
+import type { Definition } from '../definition.js';
+import { type CallError, codes, StateError } from '../errors.js';
+import { applyChanges, maxKeyBytes, type StoredState, sizeOf } from '../key-state.js';
+import { show } from '../options.js';
+import type { Fields } from '../state-json.js';
+import type { Commit, TimerSetting } from '../wire/generated.js';
+import type { FakeCall } from './fake-call.js';
+
+const maxFields = 1000;
+const maxTimers = 16;
+const maxPauseSeconds = 600;
+
+/** StoredTimer is a timer whose call hasn't completed. */
+export interface StoredTimer extends TimerSetting {
+  /** The time of the next try. */
+  dueMs: number;
+  failures: number;
+  error?: CallError;
+  /** Set while the call is unfinished. */
+  call?: FakeCall | undefined;
+}
+
+export interface Row extends StoredState {
+  readonly definition: Definition;
+  readonly key: string;
+  readonly timers: readonly StoredTimer[];
+  readonly expiresMs: number;
+}
+
+/** FakeStore has the stored keys and the clock of a FakeCluster, with the rules and limits of a real cluster. */
+export class FakeStore {
+  nowMs = Date.now();
+  readonly #rows = new Map<string, Row>();
+
+  get rows(): Row[] {
+    return [...this.#rows.values()];
+  }
+
+  /** get returns an empty row for a key without data. */
+  get(definition: Definition, key: string): Row {
+    return this.#rows.get(`${definition.name}/${key}`) ?? emptyRow(definition, key);
+  }
+
+  /** commit applies the commit of a call, or throws a StateError at a limit. */
+  commit(call: FakeCall, commit: Commit): void {
+    const { definition, key } = call.request;
+    const old = commit.destroy ? emptyRow(definition, key) : this.get(definition, key);
+    const names = [...commit.cancelledTimers, ...commit.timers.map(({ name }) => name)];
+    const kept = old.timers.filter((timer) => timer.call !== call && !names.includes(timer.name));
+    const added = commit.timers.map((one) => ({
+      ...one,
+      dueMs: one.atUnixMs || this.nowMs + one.afterMs,
+      failures: 0,
+    }));
+    const row = {
+      ...old,
+      version: commit.version || old.version,
+      stored: applyChanges(old.stored, commit.changes),
+      timers: [...kept, ...added],
+      expiresMs: commit.keepMs ? this.nowMs + commit.keepMs : Number.POSITIVE_INFINITY,
+    };
+    this.#put(row, call);
+  }
+
+  /** replace removes the timers of a key, and sets its fields. Without fields, it deletes the key. */
+  replace(definition: Definition, key: string, stored: Fields): void {
+    this.#put({ ...emptyRow(definition, key), version: stored.size > 0 ? randomUUID() : '', stored });
+  }
+
+  /** waitingTimers returns the timers without an unfinished call, the earliest first. */
+  waitingTimers(): { row: Row; timer: StoredTimer }[] {
+    return this.rows
+      .flatMap((row) => row.timers.filter(({ call }) => !call).map((timer) => ({ row, timer })))
+      .sort((a, b) => a.timer.dueMs - b.timer.dueMs);
+  }
+
+  /** pause counts a call of a timer that has ended without a commit. */
+  pause(timer: StoredTimer, error: CallError): void {
+    timer.call = undefined;
+    timer.error = error;
+    timer.dueMs = this.nowMs + Math.min(2 ** ++timer.failures, maxPauseSeconds) * 1000;
+  }
+
+  /** put cancels the calls of removed timers, except for the call that commits. */
+  #put(row: Row, committing?: FakeCall): void {
+    checkLimits(row);
+    const { definition, key } = row;
+    for (const timer of this.get(definition, key).timers) {
+      if (timer.call !== committing && !row.timers.includes(timer)) void timer.call?.cancel();
+    }
+    this.#rows.delete(`${definition.name}/${key}`);
+    if (hasData(row)) this.#rows.set(`${definition.name}/${key}`, row);
+  }
+}
+
+export function hasData({ version, timers }: Row): boolean {
+  return version !== '' || timers.length > 0;
+}
+
+function emptyRow(definition: Definition, key: string): Row {
+  return { definition, key, version: '', stored: new Map(), timers: [], expiresMs: Number.POSITIVE_INFINITY };
+}
+
+function checkLimits({ key, stored, timers }: Row): void {
+  const size = sizeOf(stored) + sizeOf(timers.map(({ name, argument }) => [name, argument]));
+  for (const [count, limit, unit] of [
+    [size, maxKeyBytes, 'bytes of state and timers'],
+    [stored.size, maxFields, 'top-level fields'],
+    [timers.length, maxTimers, 'timers'],
+  ] as const) {
+    if (count <= limit) continue;
+    throw new StateError(
+      `the key ${show(key)} would have ${count} ${unit}, but the limit is ${limit}`,
+      codes.stateLimit,
+    );
+  }
+}
