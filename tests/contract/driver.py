@@ -10,6 +10,13 @@ a hook fail, and the hook waits while KEY.hold-HOOK exists. The next save execut
 
 A class whose name begins with "fenced" has that option, and its store checks the fence in KEY.fence. If KEY.late-save
 exists, the next save fails, and its write reaches the store when KEY.deliver exists. Then it creates KEY.delivered.
+
+A class whose name begins with "stored" is a stored class, unless the variable NOT_STORED is set. With "unrecorded" in
+its name, it has record=False. Its state is {"lines": [], LANGUAGE: 0, "nested": {LANGUAGE: ""}}, so each probe knows
+only the fields of its own language. Its hooks load, rollback and close append to KEY.events. Its methods return
+{"lines": ...}: run, short (timeout 1s), paused (2 retries, backoff 2s) and hasty (start timeout 1s). The caller's
+operation "state" returns the state of a key or null, and "keys" lists the keys of a class, with prefix, after and
+limit.
 """
 
 import itertools
@@ -56,6 +63,12 @@ def step(do, text="", call=None):
     wait NAME       waits for that file, or cancellation stall NAME     waits for it, and ignores cancellation
     call            awaits a call, and keeps its lines   start          starts a call, and doesn't wait
     start-wait      starts a call, and then awaits it    later NAME     streams and calls when that file exists
+
+    A stored class has add, mark, wait, fail, fail-once, call and start, and these steps:
+
+    grow N          appends a line of N bytes            timer "NAME AFTER"  sets a timer for the call
+    own N           sets the language's two fields       cancel-timer NAME   removes it
+    note TEXT       appends the text to KEY.events       destroy             deletes the key
     """
     return {"do": do, "text": text, **({"call": call} if call else {})}
 
@@ -170,10 +183,11 @@ class Bed:
         self._cleanup.callback(caller.close)
         return caller
 
-    def shared_worker(self, language):
-        if language not in self._workers:
-            self._workers[language] = self._cleanup.enter_context(self.worker(language, language))
-        return self._workers[language]
+    def shared_worker(self, language, prefix=""):
+        """Returns the worker of the class whose name is the prefix and the language."""
+        if (cls := prefix + language) not in self._workers:
+            self._workers[cls] = self._cleanup.enter_context(self.worker(language, cls))
+        return self._workers[cls]
 
     def key(self, language, key=None):
         """Returns a new key at the shared worker of a language."""

@@ -2,6 +2,7 @@
 
 import asyncio
 import ctypes
+import dataclasses
 import functools
 import json
 import os
@@ -169,8 +170,89 @@ class Probe(limpet.Stateful):
         return file_of(self.key, name)
 
 
+@dataclasses.dataclass
+class Nested:
+    python: str = ""
+
+
+@dataclasses.dataclass
+class State:
+    lines: list[str] = dataclasses.field(default_factory=list)
+    python: int = 0
+    nested: Nested = dataclasses.field(default_factory=Nested)
+
+
+def define_stored_probe():
+    """The last release lacks the base class."""
+
+    class StoredProbe(limpet.Stored[State]):
+        async def load(self) -> None:
+            self._note("load")
+
+        async def rollback(self) -> None:
+            self._note("rollback")
+
+        async def close(self) -> None:
+            self._note("close")
+
+        async def run(self, steps: list[Any]) -> dict[str, Any]:
+            for step in steps:
+                await self._do(step["do"], step["text"], step.get("call"))
+            return {"lines": self.state.lines}
+
+        @limpet.method(timeout="1s")
+        async def short(self, steps: list[Any]) -> dict[str, Any]:
+            return await self.run(steps)
+
+        @limpet.method(retries=2, backoff="2s")
+        async def paused(self, steps: list[Any]) -> dict[str, Any]:
+            return await self.run(steps)
+
+        @limpet.method(start_timeout="1s")
+        async def hasty(self, steps: list[Any]) -> dict[str, Any]:
+            return await self.run(steps)
+
+        async def _do(self, do, text, call):
+            match do:
+                case "add" | "grow":
+                    self.state.lines.append(text if do == "add" else "x" * int(text))
+                case "own":
+                    self.state.python, self.state.nested.python = int(text), text
+                case "note":
+                    self._note(text)
+                case "mark":
+                    file_of(self.key, text).touch()
+                case "wait":
+                    while not file_of(self.key, text).exists():
+                        await asyncio.sleep(0.01)
+                case "fail":
+                    raise ValueError(text)
+                case "fail-once" if not file_of(self.key, "failed").exists():
+                    file_of(self.key, "failed").touch()
+                    raise ValueError("first attempt")
+                case "call":
+                    await method_of(call)(call["argument"])
+                case "start":
+                    await limpet.start(method_of(call), call["argument"])
+                case "timer":
+                    name, after = text.split()
+                    getattr(self.timer(name, after=after), call["method"])(call["argument"])
+                case "cancel-timer":
+                    self.cancel_timer(text)
+                case "destroy":
+                    self.destroy()
+
+        def _note(self, text):
+            with file_of(self.key, "events").open("a") as events:
+                events.write(text + "\n")
+
+    return StoredProbe
+
+
 @functools.cache
 def declare(name):
+    if name.startswith("stored") and "NOT_STORED" not in os.environ:
+        return app.stateful(name=name, record="unrecorded" not in name)(define_stored_probe())
     options = {"fenced": True} if name.startswith("fenced") else {}  # the last release lacks the option
     return app.stateful(name=name, max_keys=3, **options)(type(name, (Probe,), {}))
 
@@ -194,6 +276,12 @@ async def answer(request):
             return (await method_of(request)({"data": bytes.fromhex(request["argument"])}))["data"].hex()
         case "nan":
             return await method_of(request)({"ratio": float("nan")})
+        case "state":
+            state = await limpet.read_state(declare(request["class"]), request["key"])
+            return state and dataclasses.asdict(state)
+        case "keys":
+            page = {name: request[name] for name in ("prefix", "after", "limit")}
+            return await limpet.list_keys(declare(request["class"]), **page)
         case "start" | "attach":
             if request["op"] == "start":
                 call = await limpet.start(method_of(request), request["argument"])

@@ -2,10 +2,12 @@
 
 import json
 import os
+import subprocess
 from pathlib import Path
 
 import pytest
-from driver import probe, step, unique_class
+from driver import WAIT_SECONDS, probe, step, unique_class
+from test_stored import convert_to_stored
 
 pytestmark = pytest.mark.last_release
 
@@ -95,3 +97,18 @@ def test_new_library_works_with_old_nodes_and_agents(new_bed, language, release,
         assert "only the cluster" in bed.http("POST", "call/both-free", json.dumps(free))[1]["error"]
         assert worker.stop() == 0
         assert inner.stored() == ["inner"]
+
+
+@pytest.mark.parametrize("cls", ["stored", "stored-unrecorded"])
+def test_old_nodes_refuse_a_stored_class(new_bed, language, release, cls, monkeypatch):
+    monkeypatch.setenv("LIMPET_BIN", str(release / "limpet"))
+    with new_bed() as bed:
+        command, env = [*probe(language), "worker", cls, "1"], {"PATH": os.environ["PATH"], **bed.cluster.env}
+        worker = subprocess.run(command, env=env, capture_output=True, text=True, timeout=WAIT_SECONDS, check=False)
+        assert worker.returncode != 0 and "newer nodes" in worker.stdout + worker.stderr
+        assert bed.ask("worker", "list") == []
+        assert bed.caller(language).failure("state", bed.key_of(cls).request("run")).kind == "other"
+
+
+def test_deploy_makes_a_class_of_the_last_release_stored(bed, language, old_probe):
+    convert_to_stored(bed, language, old_probe)

@@ -137,6 +137,70 @@ class Probe extends limpet.Stateful {
   }
 }
 
+// The last release lacks the base class.
+class StoredProbe extends (limpet.Stored ?? Object) {
+  load() {
+    this.#note('load');
+  }
+  rollback() {
+    this.#note('rollback');
+  }
+  close() {
+    this.#note('close');
+  }
+
+  async run(steps) {
+    for (const step of steps) await this.#steps[step.do](step.text, step.call);
+    return { lines: this.state.lines };
+  }
+  short(steps) {
+    return this.run(steps);
+  }
+  paused(steps) {
+    return this.run(steps);
+  }
+  hasty(steps) {
+    return this.run(steps);
+  }
+
+  #steps = {
+    add: (text) => this.state.lines.push(text),
+    grow: (count) => this.state.lines.push('x'.repeat(Number(count))),
+    own: (text) => {
+      this.state.typescript = Number(text);
+      this.state.nested.typescript = text;
+    },
+    note: (text) => this.#note(text),
+    mark: (name) => writeFileSync(fileOf(this.key, name), ''),
+    wait: async (name) => {
+      while (!existsSync(fileOf(this.key, name))) await sleep(10, undefined, { signal: this.signal });
+    },
+    fail: (text) => Promise.reject(new RangeError(text)),
+    'fail-once': () => {
+      if (existsSync(fileOf(this.key, 'failed'))) return;
+      this.#steps.mark('failed');
+      throw new RangeError('first attempt');
+    },
+    call: (_, call) => methodOf(call)(call.argument),
+    start: (_, call) => methodOf(call).start(call.argument),
+    timer: (text, call) => {
+      const [timer, after] = text.split(' ');
+      this.timer(timer, { after })[call.method](call.argument);
+    },
+    'cancel-timer': (timer) => this.cancelTimer(timer),
+    destroy: () => this.destroy(),
+  };
+
+  #note(text) {
+    appendFileSync(fileOf(this.key, 'events'), `${text}\n`);
+  }
+}
+
+const storedOptions = {
+  state: { lines: [], typescript: 0, nested: { typescript: '' } },
+  methods: { short: { timeout: '1s' }, paused: { retries: 2, backoff: '2s' }, hasty: { startTimeout: '1s' } },
+};
+
 const validate = (value) => (Number.isInteger(value) ? { value } : { issues: [{ message: 'must be a number' }] });
 const methods = {
   saved: { save: true },
@@ -147,6 +211,9 @@ const methods = {
 const classes = new Map();
 
 function declare(name) {
+  if (!classes.has(name) && name.startsWith('stored') && !process.env.NOT_STORED) {
+    classes.set(name, app.stateful(StoredProbe, { name, record: !name.includes('unrecorded'), ...storedOptions }));
+  }
   const options = { name, maxKeys: 3, methods, ...(isFenced(name) && { fenced: true }) }; // the last release lacks it
   if (!classes.has(name)) classes.set(name, app.stateful(Probe, options));
   return classes.get(name);
@@ -170,6 +237,8 @@ const operations = {
     const { data } = await methodOf(request)({ data: Uint8Array.from(Buffer.from(request.argument, 'hex')) });
     return bytesOf(data).toString('hex');
   },
+  state: async (request) => (await declare(request.class).readState(request.key)) ?? null,
+  keys: ({ class: name, prefix, after, limit }) => declare(name).listKeys({ prefix, after, limit }),
   nan: (request) => methodOf(request)({ ratio: Number.NaN }),
   start: async (request) => remember(await methodOf(request).start(request.argument), request.key),
   attach: async (request) => remember(await methodOf(request).attach(request.run), request.key),
