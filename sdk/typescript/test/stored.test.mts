@@ -1,0 +1,300 @@
+import assert from 'node:assert/strict';
+import { randomUUID } from 'node:crypto';
+import { type TestContext, test } from 'node:test';
+import { App, CallError, type ClassOptions, Stateful, Stored } from 'limpet';
+import { FakeCluster } from 'limpet/testing';
+import { z } from 'zod';
+import { KeyState, operations } from '../dist/key-state.js';
+import { StateType } from '../dist/state-type.js';
+import { Gate } from './support.mjs';
+
+// biome-ignore lint/suspicious/noExplicitAny: the tests make mistakes that the types prevent
+type Loose = any;
+
+function setUp(t: TestContext, state: Loose = { lines: [], count: 0, loose: null }) {
+  const events: string[] = [];
+  const during: Record<string, (chat: Loose) => unknown> = {};
+
+  class Chat extends Stored<{ lines: string[] }> {
+    alias = this.state.lines;
+    override async load() {
+      events.push(`load ${this.state.lines}`);
+      await during.load?.(this);
+    }
+    override async rollback() {
+      events.push(`rollback ${this.state.lines}`);
+      await during.rollback?.(this);
+    }
+    override close() {
+      events.push('close');
+    }
+    say(text: string) {
+      this.alias.push(text);
+      return this.state.lines;
+    }
+    async run() {
+      await during.run?.(this);
+    }
+    async remind(text: string) {
+      this.state.lines.push(text);
+      await during.remind?.(this);
+    }
+  }
+
+  const app = new App();
+  const chats = app.stateful(Chat, { state, keep: '1d', methods: { remind: { input: z.string() } } });
+  const cluster = new FakeCluster(app);
+  t.after(() => cluster.stop());
+  const chat = chats.key('k');
+  const run = (action: (chat: Loose) => unknown) => {
+    during.run = action;
+    return chat.run();
+  };
+  const failureOf = async (action: (chat: Loose) => unknown) => {
+    const error = await run(action).catch((error: unknown) => error);
+    assert.ok(error instanceof CallError);
+    return error;
+  };
+  const lines = async () => (await chats.readState('k'))?.lines;
+  return { events, during, chats, chat, cluster, run, failureOf, lines };
+}
+
+function fail(): never {
+  throw new Error('no');
+}
+
+test('state survives a killed worker', async (t) => {
+  const { events, chat, cluster, lines } = setUp(t);
+  assert.equal(await lines(), undefined);
+  assert.deepEqual(await cluster.repeat(await chat.say.start('a')), ['a']);
+  assert.deepEqual(await chat.say('b'), ['a', 'b']);
+  assert.deepEqual(events, ['load ', 'load a']);
+  assert.deepEqual(Object.keys(chat), ['say', 'run', 'remind']);
+});
+
+test('failed, refused and cancelled calls leave nothing, and keep the instance and its references', async (t) => {
+  const { events, during, chats, chat, cluster, failureOf } = setUp(t);
+  await chat.say('a');
+  await failureOf((c) => [c.say('x'), c.timer('t').remind('x'), c.destroy(), fail()]);
+  const refused = await failureOf((c) => [c.say('x'), Array.from({ length: 17 }, (_, n) => c.timer(`${n}`).run())]);
+  assert.equal(refused.code, 'limpet.state_limit');
+  assert.equal((await failureOf((c) => c.say('é'.repeat(2 ** 19)))).code, 'limpet.state_limit');
+  const [started, gate] = [new Gate(), new Gate()];
+  during.run = (c) => Promise.all([c.say('x'), started.open(), gate.opened]);
+  const call = await chat.run.start();
+  await started.opened;
+  await call.cancel();
+  gate.open();
+  assert.deepEqual(await chat.say('b'), ['a', 'b']);
+  assert.deepEqual(events, ['load ', ...Array(4).fill('rollback a')]);
+  assert.deepEqual([cluster.timers(chats, 'k'), cluster.errors], [{}, []]);
+});
+
+test('an instance whose rollback fails is loaded again', async (t) => {
+  const { events, during, chat, failureOf } = setUp(t);
+  during.rollback = fail;
+  assert.equal((await failureOf(fail)).reason, 'no');
+  assert.deepEqual(await chat.say('a'), ['a']);
+  assert.deepEqual(events, ['load ', 'rollback ', 'close', 'load ']);
+});
+
+test('a value that would change fails the call with its path', async (t) => {
+  const { failureOf, lines } = setUp(t);
+  const circle: unknown[] = [];
+  circle.push(circle);
+  const values = [Number.NaN, new Map(), new Date(), new (class Point {})(), 1n, '\ud800', fail, new Int8Array(1)];
+  const cases: [object, string][] = [
+    ...values.map((a): [object, string] => [{ loose: [{ a }] }, 'loose.0.a']),
+    [{ loose: [undefined] }, 'loose.0'],
+    [{ loose: Array(1) }, 'loose.0'],
+    [{ loose: circle }, 'loose.0'],
+    [{ loose: /a/.exec('a') }, 'loose'],
+    [{ loose: { '$limpet.bytes': '' } }, 'loose'],
+    [{ count: '5' }, 'count'],
+    [{ count: undefined }, 'count'],
+  ];
+  for (const [change, path] of cases) {
+    const { code, reason } = await failureOf((c) => Object.assign(c.state, change));
+    assert.deepEqual([code, reason.includes(`state.${path} `)], ['limpet.bad_state', true], reason);
+  }
+  assert.equal(await lines(), undefined);
+});
+
+test('exact values return, also after a rollback', async (t) => {
+  const { chats, run, failureOf } = setUp(t);
+  const want = () => ({
+    ...JSON.parse('{"__proto__": {"__proto__": 1}}'),
+    lines: ['<b>"\\ud800\n\0\u2028😀'],
+    count: 2 ** 60,
+    loose: [-0, 0.1 + 0.2, Buffer.from([255]), new Uint8Array([0])],
+  });
+  await run((c) => Object.assign(c, { state: want() }));
+  await failureOf((c) => [c.state.loose[2].fill(1), c.state.loose.pop(), fail()]);
+  await run((c) => assert.deepEqual(c.state, want()));
+  assert.deepEqual(await chats.readState('k'), want());
+});
+
+for (const state of [{ lines: [] }, z.object({ lines: z.array(z.string()).default([]) })]) {
+  test(`state that doesn't fit ${'lines' in state ? 'the defaults' : 'a schema'} stays untouched`, async (t) => {
+    const { events, chats, cluster, failureOf, lines } = setUp(t, state);
+    await cluster.setState(chats, 'k', { lines: 'many' });
+    for (const { code, reason } of [await failureOf(fail), await failureOf(fail)]) {
+      assert.deepEqual([code, reason.includes('state.lines')], ['limpet.bad_state', true]);
+    }
+    await assert.rejects(lines(), { name: 'StateError', message: /state\.lines/ });
+    assert.deepEqual(events, []);
+  });
+}
+
+test('changes outside of methods are noticed', async (t) => {
+  const { during, chats, chat, cluster, run, failureOf, lines } = setUp(t);
+  await chat.say('a');
+  const instance: Loose = cluster.instance(chats, 'k');
+  for (const list of [instance.state.lines, instance.alias]) {
+    list.push('x');
+    await run(() => {});
+    assert.match(cluster.errors.splice(0).join(), /state\.lines/);
+  }
+  const gate = new Gate();
+  const background = gate.opened.then(() => instance.state.lines.push('x'));
+  assert.equal((await failureOf(() => Promise.all([gate.open(), background]))).code, 'limpet.bad_state');
+  for (const name of ['destroy', 'timer', 'cancelTimer']) assert.throws(() => instance[name]('t'), /only a method/);
+  instance.alias.push('x');
+  await cluster.release(chats, 'k');
+  assert.equal(cluster.errors.length, 1);
+  during.load = (c) => c.say('x');
+  assert.match((await failureOf(() => {})).reason, /load has changed state\.lines/);
+  assert.deepEqual(await lines(), ['a']);
+});
+
+test('timers fire once and in order', async (t) => {
+  const { chats, cluster, run, lines } = setUp(t);
+  await run((c) => {
+    c.timer('late', { at: new Date(+cluster.now + 3_600_000) }).remind('late');
+    for (const name of ['a', 'b', 'gone']) c.timer(name, { after: '10m' }).remind(name);
+  });
+  await run((c) => [c.timer('a', { after: '10m' }).remind('new'), c.cancelTimer('gone')]);
+  cluster.killWorker();
+  await cluster.advance('9m59s999ms');
+  assert.deepEqual(await lines(), []);
+  await cluster.advance('1ms');
+  assert.deepEqual([await lines(), cluster.timers(chats, 'k').late?.argument], [['b', 'new'], 'late']);
+  await cluster.advance('2h');
+  assert.deepEqual([await lines(), cluster.timers(chats, 'k')], [['b', 'new', 'late'], {}]);
+});
+
+test('a timer stays until its call commits, or another commit cancels it', async (t) => {
+  const { during, chats, chat, cluster, run } = setUp(t);
+  const began = +cluster.now;
+  during.remind = fail;
+  await run((c) => c.timer('t').remind('a'));
+  await cluster.advance('6s');
+  const timer = cluster.timers(chats, 'k').t;
+  assert.deepEqual([timer?.failures, Number(timer?.due) - began, timer?.error?.reason], [3, 14_000, 'no']);
+  during.remind = (c) => c.cancelTimer('c');
+  await cluster.advance('1h');
+  await run((c) => [c.timer('b').remind('b'), c.timer('c').remind('c')]);
+  assert.deepEqual(await chat.say('d'), ['a', 'b', 'd']);
+});
+
+test('a wrong timer fails the call', async (t) => {
+  const { failureOf, lines } = setUp(t);
+  const cases: [(chat: Loose) => unknown, RegExp][] = [
+    [(c) => c.timer('t'), /has no method/],
+    [(c) => c.timer('t').remind(5), /timer 't'.*input/],
+    [(c) => c.timer(''), /name is ''/],
+    [(c) => c.timer('t', { after: 60 }), /after is 60/],
+    [(c) => c.timer('t', { after: '3651d' }), /after is '3651d'/],
+    [(c) => c.timer('t', { at: new Date('') }), /at is Invalid Date/],
+    [(c) => c.timer('t', { after: '1s', at: new Date() }), /only one/],
+  ];
+  for (const [action, want] of cases) assert.match((await failureOf(action)).reason, want);
+  assert.equal(await lines(), undefined);
+});
+
+test('keep counts from the last call, and waits for timers', async (t) => {
+  const { events, chat, cluster, run, lines } = setUp(t);
+  await chat.say('a');
+  await cluster.advance('23h');
+  await run((c) => c.timer('t', { after: '3d' }).remind('b'));
+  await cluster.advance('3d23h59m59s');
+  assert.deepEqual(await lines(), ['a', 'b']);
+  await cluster.advance('1s');
+  assert.deepEqual([await lines(), events.at(-1)], [undefined, 'close']);
+});
+
+test('destroy and delete remove everything, and keys are listed in pages', async (t) => {
+  const { events, chats, cluster, run, lines } = setUp(t);
+  await cluster.setState(chats, 'k', { lines: ['a'], unknown: 1 });
+  await run((c) => c.timer('t', { after: '1m' }).remind('x'));
+  await run((c) => c.destroy());
+  assert.deepEqual([await lines(), events], [undefined, ['load a', 'close']]);
+  for (const key of ['b/2', 'a', 'b/1', 'b/3', 'b/0']) await chats.key(key).say('x');
+  await cluster.delete(chats, 'b/0');
+  assert.deepEqual(await chats.listKeys({ prefix: 'b/', limit: 2 }), ['b/1', 'b/2']);
+  assert.deepEqual(await chats.listKeys({ after: 'b/2' }), ['b/3']);
+  await assert.rejects(chats.listKeys({ limit: 0 }), /limit is 0/);
+});
+
+function changesOf(option: unknown, fields: Record<string, string>, change: (state: Loose) => unknown): string[] {
+  const state = new KeyState(new StateType('T', option), 'T', {
+    version: 'v',
+    stored: new Map(Object.entries(fields)),
+  });
+  change(state.value);
+  const names = Object.fromEntries(Object.entries(operations).map(([name, number]) => [number, name]));
+  return state.endCall(0).changes.map(({ name, operation, value }) => `${names[operation]} ${name} ${value}`);
+}
+
+test('a commit has only the changes, and keeps unknown members and their digits', () => {
+  const Line = z.object({ text: z.string() });
+  const Thread = z.object({ lines: z.array(Line).default([]), title: Line.default({ text: '' }) });
+  const big = '18446744073709551616';
+  const stored = { lines: '[{"text":"a,]","new":1},{"text":"b","new":2.0}]', title: `{"text":"t","new":${big}}`, big };
+  const changes = (change: (state: Loose) => unknown) => changesOf(Thread, stored, change).join();
+  const got = [() => {}, (s: Loose) => s.lines.push({ text: 'c' }), (s: Loose) => s.lines.shift()].map(changes);
+  assert.deepEqual(got, ['', 'append lines [{"text":"c"}]', 'set lines [{"text":"b","new":2.0}]']);
+  const retitled = changes((s) => Object.assign(s.title, { text: 'u' }));
+  assert.equal(retitled, `set title {"new":${big},"text":"u"}`);
+  assert.throws(() => changes((s) => Object.assign(s.title, { extra: 1 })), /state\.title\.extra /);
+  const plain = changesOf({}, { gone: '1', list: '[1,2]', big }, (s) =>
+    Object.assign(s, { gone: undefined, list: [1, 23] }),
+  );
+  assert.deepEqual(plain, ['set list [1,23]', 'remove gone ']);
+  for (const option of [{}, { id: 0 }, z.object({ id: z.number().default(0) })]) {
+    assert.throws(() => changesOf(option, { id: '9007199254740994' }, (s) => s.id++), /state\.id is 9007199254740994/);
+  }
+});
+
+test('a schema can change the shape, or have a default that differs each time', () => {
+  assert.match(changesOf(z.object({ id: z.string().default(randomUUID) }), {}, () => {}).join(), /^set id "/);
+  const list = z.array(z.string()).default([]);
+  const moved = z
+    .object({ old: list, lines: list })
+    .transform(({ old, lines }) => ({ old: [], lines: [...old, ...lines] }));
+  const changes = changesOf(moved, { old: '["a"]' }, (s) => s.lines.push('b'));
+  assert.deepEqual(changes, ['set old []', 'set lines ["a","b"]']);
+});
+
+test('wrong declarations are refused', () => {
+  const cases: [Loose, ClassOptions<Loose> | object, RegExp][] = [
+    [Stored, {}, /the option state must be/],
+    [Stored, { state: z.object({ text: z.string() }) }, /state\.text/],
+    [Stored, { state: z.object({}).refine(async () => true) }, /synchronous/],
+    [Stored, { state: {}, fenced: true }, /fenced is true/],
+    [Stored, { state: {}, methods: { go: { save: true } } }, /save is true: remove it/],
+    [Stateful, { keep: '1d' }, /stores nothing/],
+    [Stateful, { record: 0 }, /record is 0/],
+    [Stateful, { methods: { go: { backoff: '1m' } } }, /no retries/],
+  ];
+  for (const [base, options, want] of cases) {
+    class Thing extends base {
+      go() {}
+    }
+    assert.throws(() => new App().stateful(Thing as Loose, options), want);
+  }
+  class Odd extends Stored<object> {
+    override destroy() {}
+  }
+  assert.throws(() => new App().stateful(Odd, { state: {} }), /Odd\.destroy.*reserved/);
+});
