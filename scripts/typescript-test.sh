@@ -5,9 +5,6 @@ set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
 export LIMPET_BIN=${LIMPET_BIN:-$PWD/bin/limpet}
-CHATS=$(mktemp -d) # the store of the example
-export CHATS
-trap 'rm -rf "$CHATS"' EXIT
 
 cd sdk/typescript
 # The time limit also fails a file whose process doesn't exit. The files mostly wait, so two run at a time.

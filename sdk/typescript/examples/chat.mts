@@ -1,36 +1,24 @@
-import { mkdir, readFile, rename, writeFile } from 'node:fs/promises';
-import { join } from 'node:path';
-import { App, Stateful } from 'limpet';
+import { App, Stored } from 'limpet';
 import { z } from 'zod';
 
 const Message = z.object({ text: z.string() });
-const folder = process.env.CHATS ?? 'chats';
 
-class Chat extends Stateful {
-  lines: string[] = [];
-  file = join(folder, `${encodeURIComponent(this.key)}.json`);
-
-  override async load() {
-    await mkdir(folder, { recursive: true });
-    const stored = await readFile(this.file, { encoding: 'utf8', flag: 'a+' }); // a+ creates the file
-    if (stored) ({ lines: this.lines, lastCall: this.lastCall } = JSON.parse(stored));
-  }
-
-  override async save() {
-    await writeFile(`${this.file}.new`, JSON.stringify({ lines: this.lines, lastCall: this.lastCall }));
-    await rename(`${this.file}.new`, this.file);
-  }
-
+class Chat extends Stored<{ lines: string[] }> {
   async say(message: z.infer<typeof Message>) {
-    this.lines.push(message.text);
-    for (const line of this.lines) await this.stream(`${line} `);
-    return { lines: this.lines.length };
+    this.state.lines.push(message.text);
+    this.timer('nudge', { after: '10m' }).remind('Still there?');
+    for (const line of this.state.lines) await this.stream(`${line} `);
+    return { lines: this.state.lines.length };
+  }
+
+  remind(text: string) {
+    this.state.lines.push(text);
   }
 }
 
 export const app = new App();
 export const chats = app.stateful(Chat, {
-  maxKeys: 100,
-  idle: '30m',
-  methods: { say: { input: Message, save: true } },
+  state: { lines: [] },
+  keep: '90d',
+  methods: { say: { input: Message } },
 });
