@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"github.com/limpet-dev/limpet/api/compat/v1"
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/client/internal/keystate"
 	"github.com/limpet-dev/limpet/internal/naming"
 )
 
@@ -41,7 +43,7 @@ type Instance struct {
 
 func (i *Instance) instance() *Instance { return i }
 
-// Stateful is a pointer to a struct that embeds [Instance]. It can implement [Loader], [Saver] and [io.Closer].
+// Stateful is a pointer to a struct that embeds [Instance] or [Stored]. It can implement [Loader], [Saver] and [io.Closer].
 //
 // Close is called last, once, whenever an instance leaves memory: also without Save, and after a failed Load. Its error
 // is logged.
@@ -71,6 +73,11 @@ type ClassOptions struct {
 	// Fenced declares that the store refuses a Save after a Load with a higher [Instance.Fence]. A stopping worker then saves
 	// its instances even if it can't reach the cluster. The [Context] of such a Save belongs to no run.
 	Fenced bool
+	// Keep is for a class that embeds [Stored]. A key is deleted this long after its latest completed call, unless it has
+	// calls or timers. It is from one second to 3650 days. By default, keys are kept for ever.
+	Keep time.Duration
+	// Unrecorded makes the history of runs keep no arguments, results, errors, text and logs of the calls.
+	Unrecorded bool
 }
 
 // Class is a service that has one instance of T for each key, in the memory of a worker. All calls of a key go to this
@@ -87,8 +94,11 @@ type class struct {
 	options     ClassOptions
 	newInstance func() Stateful
 	hasSave     bool
+	stateType   reflect.Type // nil unless the class is stored
 	methods     []*workflow
-	problems    []error
+	// argumentChecks contains a function for each name of a method, which returns an error if the argument doesn't fit.
+	argumentChecks map[string]func(callInput) error
+	problems       []error
 }
 
 func (c *class) untyped() *class { return c }
@@ -100,13 +110,14 @@ func NewClass[T Stateful](c *Client, name string, newInstance func() T, options 
 	t := reflect.TypeFor[T]()
 	cls := &class{
 		client: c, name: name, options: options, newInstance: func() Stateful { return newInstance() },
-		hasSave: t.Implements(reflect.TypeFor[Saver]()),
+		hasSave: t.Implements(reflect.TypeFor[Saver]()), stateType: stateTypeOf(t), argumentChecks: map[string]func(callInput) error{},
 	}
 	cls.problems = []error{
-		checkName("the name", name), checkHooks(t),
+		checkName("the name", name), checkHooks(t, cls.stateType != nil), cls.checkStorage(),
 		checkOption("MaxKeys", options.MaxKeys, 1, maxKeysOfClass),
 		checkOption("Idle", options.Idle, time.Second, maxIdleOfClass),
 		checkOption("Age", options.Age, time.Second, maxAgeOfClass),
+		checkOption("Keep", options.Keep, time.Second, maxStoredTime),
 	}
 	if newInstance == nil {
 		cls.problems = append(cls.problems, errors.New("newInstance is nil: must be a function that returns a new instance"))
@@ -116,6 +127,27 @@ func NewClass[T Stateful](c *Client, name string, newInstance func() T, options 
 
 // Name returns the name of the class.
 func (c *Class[T]) Name() string { return c.name }
+
+// checkStorage checks the type of the state, and the options that depend on whether the class is stored.
+func (c *class) checkStorage() error {
+	switch {
+	case c.stateType == nil && c.options.Keep != 0:
+		return fmt.Errorf("the option Keep is %v, but the class stores nothing: embed limpet.Stored", c.options.Keep)
+	case c.stateType == nil:
+		return nil
+	case c.options.Fenced:
+		return errors.New("the option Fenced is true: remove it, because the cluster stores the state of the class")
+	}
+	return keystate.CheckType(c.stateType)
+}
+
+// clusterOptions returns the options for a workflow of the class, or nil if it needs none.
+func (c *class) clusterOptions(isMethod bool) *limpetv1.ClassOptions {
+	if isStored := isMethod && c.stateType != nil; isStored || c.options.Unrecorded {
+		return &limpetv1.ClassOptions{Stored: isStored, Unrecorded: c.options.Unrecorded}
+	}
+	return nil
+}
 
 func checkName(field, name string) error {
 	if !namePattern.MatchString(name) {
@@ -132,7 +164,7 @@ func checkOption[N int | time.Duration](field string, value, lowest, highest N) 
 }
 
 // checkHooks rejects methods that have the name of a hook but another signature. The worker would never call them.
-func checkHooks(t reflect.Type) error {
+func checkHooks(t reflect.Type, isStored bool) error {
 	var problems []error
 	check := func(method reflect.Method, exists bool, hook reflect.Type, signature string) {
 		if exists && !t.Implements(hook) {
@@ -146,11 +178,13 @@ func checkHooks(t reflect.Type) error {
 	check(save, exists, reflect.TypeFor[Saver](), "Save(limpet.Context) error")
 	closeHook, exists := t.MethodByName("Close")
 	check(closeHook, exists, reflect.TypeFor[io.Closer](), "Close() error")
+	rollback, exists := t.MethodByName("Rollback")
+	check(rollback, exists && isStored, reflect.TypeFor[RollbackHandler](), "Rollback(limpet.Context) error")
 	return errors.Join(problems...)
 }
 
-// MethodOption configures a method of a class. It is [WithSave] or a [TaskOption], such as [WithRetries] and
-// [WithExecutionTimeout].
+// MethodOption configures a method of a class. It is [WithSave] or a [TaskOption], such as [WithRetries],
+// [WithBackoff], [WithExecutionTimeout] and [WithScheduleTimeout].
 type MethodOption interface{ applyToMethod(m *methodSettings) }
 
 type methodSettings struct {
@@ -201,12 +235,23 @@ func NewMethod[T Stateful, In, Out any](c *Class[T], name string, fn func(T, Con
 	}
 	m.workflow.request.Tasks = append(m.workflow.request.Tasks, m.task)
 	c.addMethod(name, m)
+	c.argumentChecks[name] = func(call callInput) error {
+		_, err := decodeArgument[In](call)
+		return err
+	}
 	return NewCaller[In, Out](c.client, c.name, name)
 }
 
 func (c *class) addMethod(name string, m *methodSettings) {
 	c.problems = append(c.problems, checkName("the name of a method", name))
-	if m.save && !c.hasSave {
+	m.workflow.classOptions = c.clusterOptions(true)
+	if c.stateType != nil { // the plain action stays, for the calls from before the class was stored
+		m.workflow.handlers[m.task.GetAction()+limpetv1.StoredActionSuffix] = m.workflow.handlers[m.task.GetAction()]
+		m.task.Action += limpetv1.StoredActionSuffix
+	}
+	if m.save && c.stateType != nil {
+		c.problems = append(c.problems, fmt.Errorf("method %q: remove WithSave, because each call of a stored class commits", name))
+	} else if m.save && !c.hasSave {
 		c.problems = append(c.problems, fmt.Errorf("method %q: WithSave needs a method Save(limpet.Context) error", name))
 	}
 	for _, other := range c.methods {

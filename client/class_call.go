@@ -1,6 +1,7 @@
 package limpet
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"errors"
@@ -24,16 +25,16 @@ const maxKeyBytes = 256
 
 // Method calls a method of a class. It is safe for use by multiple goroutines.
 type Method[In, Out any] struct {
-	workflow *workflow
-	class    string
-	problem  error
+	workflow    *workflow
+	class, name string
+	problem     error
 }
 
 // NewCaller returns a [Method] for a class that another program declares, in any language. If that program has a namespace,
 // it is part of the class's name.
 func NewCaller[In, Out any](c *Client, class, method string) *Method[In, Out] {
 	return &Method[In, Out]{
-		workflow: newWorkflow(c, class+"."+method), class: class,
+		workflow: newWorkflow(c, class+"."+method), class: class, name: method,
 		problem: errors.Join(checkName("the name of the class", class), checkName("the name of the method", method)),
 	}
 }
@@ -107,10 +108,7 @@ func (m *Method[In, Out]) Attach(ctx context.Context, key, runID string) (*Call[
 // it waits for that call, it gets [ErrOwnKey].
 func (m *Method[In, Out]) Start(ctx context.Context, key string, in In, opts ...RunOption) (*Call[Out], error) {
 	argument, hints, err := encodeValue("input", in)
-	if key == "" || len(key) > maxKeyBytes || !utf8.ValidString(key) {
-		err = fmt.Errorf("the key is %.100q: must be UTF-8 text of 1 to %d bytes", key, maxKeyBytes)
-	}
-	if err := errors.Join(m.problem, err); err != nil {
+	if err := errors.Join(m.problem, cmp.Or(checkKey(key), err)); err != nil {
 		return nil, fmt.Errorf("limpet: call %s: %w", m.workflow.request.GetName(), err)
 	}
 	if parent := parentOf(ctx); parent != nil && parent.durable != nil {
@@ -128,6 +126,13 @@ func (m *Method[In, Out]) Start(ctx context.Context, key string, in In, opts ...
 		return nil, err
 	}
 	return &Call[Out]{run, m.class, key}, nil
+}
+
+func checkKey(key string) error {
+	if key == "" || len(key) > maxKeyBytes || !utf8.ValidString(key) {
+		return fmt.Errorf("the key is %.100q: must be UTF-8 text of 1 to %d bytes", key, maxKeyBytes)
+	}
+	return nil
 }
 
 // callCounter creates the child keys for the calls of one attempt, so that a retry gets the same run for the same call. By

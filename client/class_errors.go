@@ -28,6 +28,13 @@ const (
 	CodeCancelled = taskerror.Cancelled
 	// CodeCircle means that the caller is a method, and that the called key waits for the caller's key.
 	CodeCircle = taskerror.Circle
+	// CodeBadState means that the stored state doesn't fit its type, or that the method has left a state that can't be stored.
+	CodeBadState = taskerror.BadState
+	// CodeStateLimit means that the changes of the call exceed a limit for the key, or a quota.
+	CodeStateLimit = taskerror.StateLimit
+	// CodeNotRecorded means that the outcome of a call is no longer known; see [ClassOptions.Unrecorded] and
+	// [RunError.HasCompleted].
+	CodeNotRecorded = taskerror.NotRecorded
 	// CodeCrash stands for all other errors.
 	CodeCrash = taskerror.Crash
 )
@@ -48,6 +55,21 @@ type AppError struct {
 // Error returns the message.
 func (e *AppError) Error() string { return e.Message }
 
+// StateError means that the state of a stored class doesn't fit its type, or can't be stored. It ends a call without a retry.
+type StateError struct {
+	// Code is [CodeBadState] or [CodeStateLimit].
+	Code string
+	// Message names the key and the field.
+	Message string
+}
+
+// Error returns the message.
+func (e *StateError) Error() string { return e.Message }
+
+func newUnfitStateError(class, key string, err error) error {
+	return &StateError{CodeBadState, fmt.Sprintf("the stored state of %s %q doesn't fit its type: %v", class, key, err)}
+}
+
 // badArgumentError wraps the error of an argument that doesn't fit its method.
 type badArgumentError struct{ error }
 
@@ -65,8 +87,9 @@ func isFinalMethodError(err error) bool {
 	_, isPermanent := errors.AsType[permanentError](err)
 	_, isApp := errors.AsType[*AppError](err)
 	_, isBadArgument := errors.AsType[badArgumentError](err)
+	_, isBadState := errors.AsType[*StateError](err)
 	inner, isInner := errors.AsType[*RunError](err)
-	return isPermanent || isApp || isBadArgument || isInner && inner.Code == CodeCircle // a retry would get the cancelled call
+	return isPermanent || isApp || isBadArgument || isBadState || isInner && inner.Code == CodeCircle // a retry would get the cancelled call
 }
 
 // methodErrorText returns the text that tells callers the code and the message of the error of a method or hook.
@@ -86,6 +109,12 @@ func methodErrorText(err error) string {
 	}
 	if _, ok := errors.AsType[badArgumentError](err); ok {
 		code = CodeBadArgument
+	}
+	if state, ok := errors.AsType[*StateError](err); ok {
+		code = CodeBadState
+		if state.Code == CodeStateLimit {
+			code = CodeStateLimit
+		}
 	}
 	message, stack = input.Cut(input.Clean(message), maxMarkedBytes), input.Cut(input.Clean(stack), maxMarkedBytes)
 	if guessed := guessFailure(message + stack); message != "" && guessed.Code == code && guessed.Message == message {
@@ -117,7 +146,7 @@ func (c *Client) describeFailure(ctx context.Context, failed *RunError) *RunErro
 	ctx, cancel := context.WithTimeout(ctx, tryTimeout)
 	defer cancel()
 	if run, err := c.getCall(ctx, failed.RunID); err == nil && run.GetCode() != "" {
-		out.Code, out.Message = run.GetCode(), run.GetError()
+		out.Code, out.Message, out.HasCompleted = run.GetCode(), run.GetError(), run.GetStatus() == "COMPLETED"
 	}
 	return out
 }

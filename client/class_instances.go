@@ -20,6 +20,7 @@ import (
 	"google.golang.org/grpc"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/client/internal/keystate"
 )
 
 const (
@@ -53,6 +54,8 @@ const (
 // An instance is closed without Save if the store may be newer: a task has a higher fence, or a sweep finds that the key has
 // left while the worker was lost. It is also closed if it may contain a part of a call with [WithSave]. If a
 // method has run since its last Save, that is logged and counted.
+//
+// The instance of a stored class follows the version that each call names. If it can't, it is closed and loaded again.
 type instanceSet struct {
 	worker *Worker
 	class  *class
@@ -83,6 +86,10 @@ type instanceEntry struct {
 	fence    int64
 	// latestCall is the content for LastCall, if the latest method has returned without Save. The lock protects it.
 	latestCall *lastCall
+	// state is set while the instance of a stored class exists. reported is closed when the attempt that has made the latest
+	// commit has ended its report. The lock protects both.
+	state    *keystate.State
+	reported <-chan struct{}
 	// callFence is the fence of the latest call that has got the lock.
 	callFence atomic.Int64
 	// hasChanges is true if a method has started since the last Load or Save.
@@ -101,6 +108,7 @@ type lastCall struct {
 type classScope struct {
 	class, key string
 	hasEnded   atomic.Bool
+	call       *storedCall // nil except in the methods of stored classes
 }
 
 func newInstanceSet(w *Worker, c *class) *instanceSet {
@@ -113,9 +121,16 @@ func newInstanceSet(w *Worker, c *class) *instanceSet {
 
 // call executes one attempt of a call, and returns the result. It loads an instance if necessary.
 func (s *instanceSet) call(ctx Context, save bool, method func(Context, Stateful) (callOutput, error)) (out callOutput, err error) {
-	key, _ := StickyKeyOf(ctx)
+	metadata := ctx.Metadata()
+	key, _ := decodeStickyKey(metadata)
 	if key.Fence == 0 {
 		return out, NonRetryable(errors.New("the task has no fence: a class needs a Limpet cluster, and the key strategy HARD"))
+	}
+	var version string
+	if s.class.stateType != nil {
+		if version, err = storedVersionOf(metadata); err != nil {
+			return out, err
+		}
 	}
 	err = s.withLock(ctx, key.Key, func(task *taskContext, e *instanceEntry) error {
 		fence := s.renewals.find(key.Key, key.Fence).current
@@ -131,17 +146,26 @@ func (s *instanceSet) call(ctx Context, save bool, method func(Context, Stateful
 				return err
 			}
 		}
+		var state *keystate.State
+		if s.class.stateType != nil {
+			if state, err = s.followStoredState(task, e, version); err != nil {
+				return err
+			}
+		}
 		if e.instance == nil {
-			if err := s.load(task, e, fence); err != nil {
+			if err := s.load(task, e, fence, state); err != nil {
 				return err
 			}
 		}
 		if task.Err() != nil { // Load has outlasted the attempt; the next attempt can use the instance
 			return context.Cause(task)
 		}
-		if save {
+		switch {
+		case e.state != nil:
+			out, err = s.callAndCommit(task, e, method)
+		case save:
 			out, err = s.callAndSave(task, e, method)
-		} else {
+		default:
 			out, err = s.callWithoutSave(task, e, method)
 		}
 		return err
@@ -171,13 +195,13 @@ func (s *instanceSet) saveEarlierChanges(task *taskContext, e *instanceEntry, wi
 // callWithoutSave calls a method without [WithSave], unless a rescue has saved the result of this run.
 func (s *instanceSet) callWithoutSave(task *taskContext, e *instanceEntry, method func(Context, Stateful) (callOutput, error)) (callOutput, error) {
 	if !s.canRescue() {
-		return s.runMethod(task, e, method)
+		return s.runMethod(task, e, nil, method)
 	}
 	var last lastCall
 	if text := e.instance.instance().LastCall; strings.Contains(text, task.RunID()) && json.Unmarshal([]byte(text), &last) == nil && last.RunID == task.RunID() {
 		return last.callOutput, nil
 	}
-	out, err := s.runMethod(task, e, method)
+	out, err := s.runMethod(task, e, nil, method)
 	if err == nil {
 		e.latestCall = &lastCall{RunID: task.RunID(), callOutput: out}
 	}
@@ -203,7 +227,7 @@ func (s *instanceSet) callAndSave(task *taskContext, e *instanceEntry, method fu
 		matchesStore = true
 		return last.callOutput, nil
 	}
-	out, err := s.runMethod(task, e, method)
+	out, err := s.runMethod(task, e, nil, method)
 	if err = cmp.Or(err, context.Cause(task)); err != nil {
 		return none, err
 	}
@@ -219,9 +243,10 @@ func (s *instanceSet) callAndSave(task *taskContext, e *instanceEntry, method fu
 	return out, nil
 }
 
-// runMethod calls a method in a scope of its own.
-func (s *instanceSet) runMethod(task *taskContext, e *instanceEntry, method func(Context, Stateful) (callOutput, error)) (out callOutput, err error) {
+// runMethod calls a method in a scope of its own. call is nil unless the class is stored.
+func (s *instanceSet) runMethod(task *taskContext, e *instanceEntry, call *storedCall, method func(Context, Stateful) (callOutput, error)) (out callOutput, err error) {
 	scope := s.openScope(task, e)
+	scope.scope.call = call
 	defer scope.scope.hasEnded.Store(true)
 	e.latestCall = nil
 	e.hasChanges.Store(true)
@@ -336,7 +361,8 @@ func (s *instanceSet) leave(e *instanceEntry) {
 	}
 }
 
-func (s *instanceSet) load(task *taskContext, e *instanceEntry, fence int64) error {
+// load creates an instance. state is nil unless the class is stored.
+func (s *instanceSet) load(task *taskContext, e *instanceEntry, fence int64, state *keystate.State) error {
 	s.mu.Lock()
 	isFull := s.class.options.MaxKeys > 0 && len(s.entries) > s.class.options.MaxKeys
 	s.mu.Unlock()
@@ -351,12 +377,18 @@ func (s *instanceSet) load(task *taskContext, e *instanceEntry, fence int64) err
 	err = s.runHook(task, e, "Load", func(ctx Context) error {
 		instance := s.class.newInstance()
 		instance.instance().Key, instance.instance().Fence = e.key, fence
-		e.instance, e.fence = instance, fence
+		e.instance, e.fence, e.state = instance, fence, state
+		if err := attachState(instance, state); err != nil {
+			return err
+		}
 		if loader, ok := instance.(Loader); ok {
 			return loader.Load(ctx)
 		}
 		return nil
 	})
+	if err == nil && state != nil {
+		err = s.checkStateAfterLoad(e)
+	}
 	e.needsRescue.Store(err == nil)
 	if err != nil {
 		s.close(e)
@@ -375,7 +407,7 @@ func (s *instanceSet) save(task *taskContext, e *instanceEntry) error {
 	return nil
 }
 
-// runHook calls Load or Save, and logs its error.
+// runHook calls Load, Save or Rollback, and logs its error.
 func (s *instanceSet) runHook(task *taskContext, e *instanceEntry, name string, hook func(Context) error) error {
 	// The cluster recognizes a child run by its number, and only some attempts call a hook. With shared numbers, the method
 	// would get the children of Load in the next attempt.
@@ -414,7 +446,10 @@ func (s *instanceSet) reportUnsaved(e *instanceEntry, log func(string, ...any), 
 // close removes the instance of an entry, if there is one, and calls its Close method.
 func (s *instanceSet) close(e *instanceEntry) {
 	closer, ok := e.instance.(io.Closer)
-	e.instance, e.latestCall = nil, nil
+	if e.state != nil {
+		defer s.logStrayChange(e.key, e.state, "a hook or a goroutine")
+	}
+	e.instance, e.latestCall, e.state = nil, nil, nil
 	e.needsRescue.Store(false)
 	if !ok {
 		return

@@ -89,8 +89,10 @@ func (s *instanceSet) canRescue() bool { return s.class.options.Fenced && s.clas
 func (s *instanceSet) isRescued() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	hasOnlyStoredState := s.class.stateType != nil && !s.class.hasSave
 	for _, e := range s.entries {
-		if !s.canRescue() || e.users > 0 || e.hasChanges.Load() || e.needsRescue.Load() {
+		isSaved := s.canRescue() && !e.hasChanges.Load() && !e.needsRescue.Load()
+		if e.users > 0 || !isSaved && !hasOnlyStoredState {
 			return false
 		}
 	}

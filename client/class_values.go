@@ -15,18 +15,18 @@ import (
 	"strconv"
 	"strings"
 	"unicode/utf8"
+
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/client/internal/jsontype"
 )
 
 // This file encodes the arguments and results of methods. A value arrives equal, or an error names its field.
 //
 // Each language has its own JSON for bytes. Go's is a Base64 string, and Python's is a plain string if the bytes are UTF-8.
-// Hints beside the value have the paths of such strings. All other bytes are an object with the member bytesMember.
+// Hints beside the value have the paths of such strings. All other bytes are an object with the member jsontype.BytesMember.
 
-const (
-	bytesMember = "$limpet.bytes"
-	// maxValueDepth is the limit of encoding/json.
-	maxValueDepth = 10_000
-)
+// maxValueDepth is the limit of encoding/json.
+const maxValueDepth = 10_000
 
 // callInput and callOutput are the input and the output of the run of a method, in all languages.
 type (
@@ -38,6 +38,8 @@ type (
 	callOutput struct {
 		Output json.RawMessage `json:"output"`
 		Hints  *valueHints     `json:"hints,omitempty"`
+		// commit is set in the worker of a stored class.
+		commit *limpetv1.Commit
 	}
 )
 
@@ -110,12 +112,12 @@ func (s *sentValue) walk(v reflect.Value, path valuePath) error {
 		v = v.Elem()
 	}
 	switch kind := v.Kind(); {
-	case !v.IsValid() || implements[json.Marshaler](v.Type()) || implements[encoding.TextMarshaler](v.Type()):
+	case !v.IsValid() || jsontype.Implements[json.Marshaler](v.Type()) || jsontype.Implements[encoding.TextMarshaler](v.Type()):
 	case kind == reflect.String && !utf8.ValidString(v.String()):
 		return fmt.Errorf("%s is %.100q: must be UTF-8 text, or else a []byte", path.name(s.root), v.String())
 	case v.CanFloat() && (math.IsNaN(v.Float()) || math.IsInf(v.Float(), 0)):
 		return fmt.Errorf("%s is %v: must be a finite number", path.name(s.root), v.Float())
-	case isBytes(v.Type()):
+	case jsontype.IsBytes(v.Type()):
 		s.bytes = append(s.bytes, append(valuePath{}, path...))
 	default:
 		return s.walkParts(v, path)
@@ -132,14 +134,14 @@ func (s *sentValue) walkParts(v reflect.Value, path valuePath) (err error) {
 	case reflect.Map:
 		// The paths are sorted, because a repeated call must have the same input.
 		keys := v.MapKeys()
-		slices.SortFunc(keys, func(a, b reflect.Value) int { return cmp.Compare(memberName(a), memberName(b)) })
+		slices.SortFunc(keys, func(a, b reflect.Value) int { return cmp.Compare(jsontype.MemberName(a), jsontype.MemberName(b)) })
 		for _, key := range keys {
-			if err = cmp.Or(s.walk(key, path), s.walk(v.MapIndex(key), append(path, memberName(key)))); err != nil {
+			if err = cmp.Or(s.walk(key, path), s.walk(v.MapIndex(key), append(path, jsontype.MemberName(key)))); err != nil {
 				break
 			}
 		}
 	case reflect.Struct:
-		for _, f := range jsonFields(v.Type()) {
+		for _, f := range jsontype.Fields(v.Type()) {
 			if field, nilEmbedded := v.FieldByIndexErr(f.Index); nilEmbedded == nil && err == nil {
 				err = s.walk(field, append(path, f.Name))
 			}
@@ -148,69 +150,16 @@ func (s *sentValue) walkParts(v reflect.Value, path valuePath) (err error) {
 	return err
 }
 
-// memberName returns the name that encoding/json gives to the key of a map.
-func memberName(key reflect.Value) string {
-	if key.Kind() == reflect.String {
-		return key.String()
-	}
-	if marshaler, ok := reflect.TypeAssert[encoding.TextMarshaler](key); ok && (key.Kind() != reflect.Pointer || !key.IsNil()) {
-		text, _ := marshaler.MarshalText() // json.Marshal reports the error
-		return string(text)
-	}
-	return fmt.Sprintf("%d", key.Interface())
-}
-
-func implements[I any](t reflect.Type) bool {
-	return t.Implements(reflect.TypeFor[I]()) || reflect.PointerTo(t).Implements(reflect.TypeFor[I]())
-}
-
-func isBytes(t reflect.Type) bool {
-	return t.Kind() == reflect.Slice && t.Elem().Kind() == reflect.Uint8
-}
-
-// jsonFields returns the fields of a struct that encoding/json uses, with their names in JSON.
-func jsonFields(t reflect.Type) (fields []reflect.StructField) {
-	var opaque []int // the latest embedded struct whose fields aren't promoted in JSON
-	for _, f := range reflect.VisibleFields(t) {
-		if len(opaque) > 0 && len(f.Index) > len(opaque) && slices.Equal(f.Index[:len(opaque)], opaque) {
-			continue
-		}
-		tag := f.Tag.Get("json")
-		name, _, _ := strings.Cut(tag, ",")
-		if f.Anonymous && name == "" && withoutPointers(f.Type).Kind() == reflect.Struct {
-			continue
-		}
-		if opaque = f.Index; f.IsExported() && tag != "-" {
-			f.Name = cmp.Or(name, f.Name)
-			fields = append(fields, f)
-		}
-	}
-	return fields
-}
-
-func withoutPointers(t reflect.Type) reflect.Type {
-	for t.Kind() == reflect.Pointer {
-		t = t.Elem()
-	}
-	return t
-}
-
-var (
-	// mayChange matches JSON that encoding/json may decode wrongly.
-	mayChange = regexp.MustCompile(`\$limpet\.bytes|\d{16}`)
-	// surrogateEscapes matches a backslash, a whole pair of surrogates, or a lone one, which is its group.
-	surrogateEscapes = regexp.MustCompile(`(?i)\\\\|\\ud[89ab]..\\ud[c-f]..|(\\ud[89a-f]..)`)
-)
+// mayChange matches JSON that encoding/json may decode wrongly.
+var mayChange = regexp.MustCompile(`\$limpet\.bytes|\d{16}`)
 
 // adaptValue returns JSON that encoding/json decodes correctly into a value of the type t.
 func adaptValue(root string, raw json.RawMessage, hints *valueHints, t reflect.Type) (json.RawMessage, error) {
-	if implements[json.Unmarshaler](withoutPointers(t)) {
+	if jsontype.Implements[json.Unmarshaler](jsontype.WithoutPointers(t)) {
 		return raw, nil
 	}
-	for _, escape := range surrogateEscapes.FindAllSubmatch(raw, -1) {
-		if len(escape[1]) > 0 {
-			return nil, fmt.Errorf("%s contains %s, which is half of a character", root, escape[1])
-		}
+	if escape := jsontype.FindHalfCharacter(string(raw)); escape != "" {
+		return nil, fmt.Errorf("%s contains %s, which is half of a character", root, escape)
 	}
 	r := &receivedValue{root: root, utf8: map[string]bool{}}
 	for _, path := range cmp.Or(hints, &valueHints{}).UTF8 {
@@ -251,7 +200,7 @@ type receivedValue struct {
 }
 
 func (r *receivedValue) adapt(value any, t reflect.Type, path valuePath) any {
-	if t = withoutPointers(t); implements[json.Unmarshaler](t) {
+	if t = jsontype.WithoutPointers(t); jsontype.Implements[json.Unmarshaler](t) {
 		return value
 	}
 	switch v := value.(type) {
@@ -260,7 +209,7 @@ func (r *receivedValue) adapt(value any, t reflect.Type, path valuePath) any {
 			r.err = cmp.Or(r.err, fmt.Errorf("%s is %s: must be at most 2^53 for the types any and float64; send it as a string, or use an int64", path.name(r.root), v))
 		}
 	case string:
-		if isBytes(t) && r.utf8[fmt.Sprintf("%q", path.parts())] {
+		if jsontype.IsBytes(t) && r.utf8[fmt.Sprintf("%q", path.parts())] {
 			r.hasChanged = true
 			return base64.StdEncoding.EncodeToString([]byte(v))
 		}
@@ -269,7 +218,7 @@ func (r *receivedValue) adapt(value any, t reflect.Type, path valuePath) any {
 			v[i] = r.adapt(v[i], partType(t, ""), append(path, i))
 		}
 	case map[string]any:
-		if text, ok := v[bytesMember]; ok && isBytes(t) {
+		if text, ok := v[jsontype.BytesMember]; ok && jsontype.IsBytes(t) {
 			r.hasChanged = true
 			if text == true { // a Buffer of Node.js, with a list of numbers
 				return v["data"]
@@ -291,7 +240,7 @@ func partType(t reflect.Type, member string) reflect.Type {
 	case reflect.Slice, reflect.Array, reflect.Map:
 		return t.Elem()
 	case reflect.Struct:
-		for _, f := range jsonFields(t) {
+		for _, f := range jsontype.Fields(t) {
 			if strings.EqualFold(f.Name, member) {
 				return f.Type
 			}

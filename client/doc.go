@@ -52,6 +52,8 @@
 //	w, err := limpet.NewWorker(c, "chat-1", limpet.WithClasses(chats))
 //	answer, err := say.Call(ctx, "conv-17", Message{Text: "hello"})
 //
+// A class that embeds [Stored] needs no Load and Save. The cluster stores its state and its timers with each result.
+//
 // Package [github.com/limpet-dev/limpet/client/limpettest] tests classes without a cluster.
 //
 // # Sticky keys

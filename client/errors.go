@@ -47,10 +47,15 @@ type RunError struct {
 	// Code is empty unless the run is a call of a method. Then it is the code of the method's [AppError], or a constant such
 	// as [CodeTimeout].
 	Code string
+	// HasCompleted is true if the call has taken effect, but its result is no longer known. Code is then [CodeNotRecorded].
+	HasCompleted bool
 }
 
 // Error returns a message with the run, the task and the reported error.
 func (e *RunError) Error() string {
+	if e.HasCompleted {
+		return fmt.Sprintf("run %s has completed: %s", e.RunID, e.Message)
+	}
 	if e.Task == "" {
 		return fmt.Sprintf("run %s did not complete: %s", e.RunID, e.Message)
 	}

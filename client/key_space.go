@@ -75,7 +75,8 @@ func (w *Worker) addKeySpaces() error {
 				isUsedBy = func(FreedKey, *execution) bool { return false }
 			}
 			free := newCleanupWorkflow(w.client, name, "free", isUsedBy, o.Free)
-			if w.instances[space] != nil {
+			if set := w.instances[space]; set != nil {
+				free.classOptions = set.class.clusterOptions(false)
 				WithBackoff(1, time.Second).applyToTask(free, free.request.GetTasks()[0]) // gives the store time to recover
 			}
 			w.definitions = append(w.definitions, free)

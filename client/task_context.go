@@ -113,6 +113,8 @@ type taskContext struct {
 	classCalls *callCounter
 	streamed   *streamedText
 	scope      *classScope // nil outside of the methods and hooks of classes
+	// reported is closed when the attempt has returned, and a node has answered the report of its end.
+	reported <-chan struct{}
 }
 
 // parentOf returns the task whose child a new run is, or nil. Work that has outlived its method or hook has no parent.

@@ -65,7 +65,7 @@ func (w *Worker) start(a *compat.AssignedAction) {
 	w.backgroundWork.Go(func() {
 		defer cancel(nil)
 		durable := w.beginDurable(ctx, a, w.durableTasks[naming.Fold(a.GetActionId())], cancel)
-		w.execute(ctx, a, durable)
+		w.execute(ctx, a, durable, e.done)
 		if durable != nil {
 			w.steps.end(durable)
 		}
@@ -91,10 +91,10 @@ func (w *Worker) cancel(a *compat.AssignedAction) {
 // execute executes an attempt, and reports its start and its end. Nodes accept the reports in any order, so the
 // end doesn't wait for the answer to the start. A short task may report only its end; see [startReport].
 //
-// The parameter durable is nil if the task is not durable.
-func (w *Worker) execute(ctx context.Context, a *compat.AssignedAction, durable *durableAttempt) {
+// The parameter durable is nil if the task is not durable. The caller closes reported after execute has returned.
+func (w *Worker) execute(ctx context.Context, a *compat.AssignedAction, durable *durableAttempt, reported <-chan struct{}) {
 	start := w.reportStart(a, durable == nil)
-	out, err := w.callHandler(ctx, a, durable, start)
+	out, err := w.callHandler(ctx, a, durable, start, reported)
 	var raw []byte
 	if err == nil {
 		if raw, err = json.Marshal(out); err != nil {
@@ -107,11 +107,13 @@ func (w *Worker) execute(ctx context.Context, a *compat.AssignedAction, durable 
 	} else {
 		start.sendNow()
 	}
-	switch {
+	switch call, _ := out.(callOutput); {
 	case errors.Is(cause, ErrEvicted):
 		return // the task continues in another attempt
 	case cause != nil && err != nil && (errors.Is(cause, ErrCancelled) || errors.Is(cause, ErrSuperseded) || errors.Is(cause, ErrFenced) || errors.Is(cause, ErrStopped)):
 		return // no report is needed, because the cluster has ended this attempt or assigns it again
+	case err == nil && call.commit != nil:
+		w.commit(a, string(raw), call.commit)
 	case err == nil:
 		w.report(a, compat.StepActionEventType_STEP_EVENT_TYPE_COMPLETED, string(raw), nil)
 	default:
@@ -128,13 +130,13 @@ func (w *Worker) execute(ctx context.Context, a *compat.AssignedAction, durable 
 
 // callHandler calls the task's function inside the interceptors. If the function panics,
 // callHandler returns an error with the stack.
-func (w *Worker) callHandler(ctx context.Context, a *compat.AssignedAction, durable *durableAttempt, start *startReport) (out any, err error) {
+func (w *Worker) callHandler(ctx context.Context, a *compat.AssignedAction, durable *durableAttempt, start *startReport, reported <-chan struct{}) (out any, err error) {
 	action := naming.Fold(a.GetActionId())
 	run, ok := w.handlers[action]
 	if !ok {
 		return nil, NonRetryable(fmt.Errorf("worker %q has no task %q", w.name, a.GetActionId()))
 	}
-	task := &taskContext{worker: w, action: a, durable: durable, start: start, workflow: w.workflowByAction[action], childCount: new(atomic.Int32), classCalls: new(callCounter), streamed: new(streamedText)}
+	task := &taskContext{worker: w, action: a, durable: durable, start: start, reported: reported, workflow: w.workflowByAction[action], childCount: new(atomic.Int32), classCalls: new(callCounter), streamed: new(streamedText)}
 	if err := json.Unmarshal([]byte(a.GetActionPayload()), &task.payload); err != nil {
 		return nil, NonRetryable(fmt.Errorf("could not decode the assignment of task %q: %w", a.GetTaskName(), err))
 	}

@@ -10,6 +10,7 @@ import (
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/metadata"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/limpet-dev/limpet/api/compat/v1"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
@@ -41,6 +42,8 @@ type workflow struct {
 	keyLimit *compatv1.Concurrency
 	// durableTasks contains the settings of the durable tasks, by action.
 	durableTasks map[string]*durableTask
+	// classOptions is nil unless the workflow belongs to a class that is stored or unrecorded.
+	classOptions *limpetv1.ClassOptions
 }
 
 // handler executes a task. It gets the input as JSON, and returns an output that can be encoded as
@@ -145,9 +148,20 @@ func (w *workflow) registerDefinition(ctx context.Context) error {
 		ctx = metadata.AppendToOutgoingContext(ctx, limpetv1.HeaderCleanup, w.cleanup.request.GetName())
 	}
 	return w.client.call(ctx, fmt.Sprintf("register workflow %q", w.request.GetName()), func(ctx context.Context, conn grpc.ClientConnInterface) error {
+		if w.classOptions != nil { // older nodes know only PutWorkflow
+			return w.registerWithClassOptions(ctx, warningConn{conn, w.client})
+		}
 		_, err := compatv1.NewAdminServiceClient(warningConn{conn, w.client}).PutWorkflow(ctx, w.request)
 		return err
 	})
+}
+
+func (w *workflow) registerWithClassOptions(ctx context.Context, conn grpc.ClientConnInterface) error {
+	encoded, err := proto.Marshal(w.request)
+	if err == nil {
+		_, err = limpetv1.NewMemberClient(conn).PutClassWorkflow(ctx, &limpetv1.PutClassWorkflowRequest{Workflow: encoded, Options: w.classOptions})
+	}
+	return explainOldCluster(err)
 }
 
 // Name returns the name of the workflow.

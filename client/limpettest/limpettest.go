@@ -11,6 +11,10 @@
 // The fake has the order of calls, fences, retries, timeouts, cancellation and child runs. It retries at once, and a key
 // leaves only if the test asks for it. It also executes standalone tasks, but no other workflows, events or schedules. It
 // uses no network, and works in [testing/synctest].
+//
+// For stored classes, it has the state, the timers and the limits of each key. Its clock for timers and for
+// [limpet.ClassOptions.Keep] moves only in [Cluster.Advance]. [limpet.ReadState] and [limpet.Client.ListKeys] work with its
+// client.
 package limpettest
 
 import (

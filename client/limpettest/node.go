@@ -33,6 +33,10 @@ type node struct {
 	fences     map[keyName]int64 // of the keys that the worker has
 	lastFence  int64
 
+	storedMethods map[string]bool // by the name of the workflow
+	stored        map[keyName]*storedKey
+	now           time.Time // the clock of timers and of Keep
+
 	process                 int // number of the worker's latest registration
 	isListening, isDraining bool
 	isLost                  bool
@@ -58,7 +62,9 @@ type run struct {
 	metadata map[string]any
 	key      keyName // zero if the run has no key
 	freesKey bool
-	parent   *run // nil if no task has started the run
+	commits  bool      // the run is a call of a stored class
+	timer    *keyTimer // nil unless a timer has started the run
+	parent   *run      // nil if no task has started the run
 
 	attempt, failures int32
 	timeout           *time.Timer             // set while the worker executes an attempt
@@ -72,6 +78,7 @@ func newNode() *node {
 	return &node{
 		changed: make(chan struct{}), workflows: map[string]*compatv1.CreateWorkflowVersionRequest{},
 		runs: map[string]*run{}, children: map[childName]*run{}, fences: map[keyName]int64{},
+		storedMethods: map[string]bool{}, stored: map[keyName]*storedKey{}, now: time.Now().Round(0),
 	}
 }
 
@@ -80,6 +87,8 @@ func (n *node) update(change func()) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	change()
+	n.startDueTimers()
+	n.deleteExpiredKeys()
 	n.assign()
 	close(n.changed)
 	n.changed = make(chan struct{})
@@ -117,7 +126,7 @@ func keySpaceOf(w *compatv1.CreateWorkflowVersionRequest) string {
 }
 
 func (n *node) newRun(workflow string, input json.RawMessage) *run {
-	r := &run{id: uuid.NewString(), task: n.workflows[workflow].GetTasks()[0], input: input, metadata: map[string]any{}}
+	r := &run{id: uuid.NewString(), task: n.workflows[workflow].GetTasks()[0], input: input, metadata: map[string]any{}, commits: n.storedMethods[workflow]}
 	n.runs[r.id] = r
 	return r
 }
@@ -168,6 +177,9 @@ func (n *node) start(r *run) {
 		}
 		metadata[limpetv1.MetadataPinKey], metadata[limpetv1.MetadataPinState] = r.key.key, state
 		metadata[limpetv1.MetadataPinFence] = strconv.FormatInt(n.fences[r.key], 10)
+	}
+	if r.commits {
+		metadata[limpetv1.MetadataPinVersion] = n.storedKey(r.key).version
 	}
 	a := r.action(compat.ActionType_START_STEP_RUN)
 	a.ActionPayload, a.AdditionalMetadata = string(encode(map[string]any{"input": r.input})), new(string(encode(metadata)))
@@ -228,11 +240,28 @@ func (n *node) end(r *run) {
 	r.endAttempt()
 	r.hasEnded = true
 	n.unfinished = slices.DeleteFunc(n.unfinished, func(other *run) bool { return other == r })
+	if r.timer != nil && r.output == nil {
+		r.timer.pause(n.now, r.failure)
+	}
 	if r.freesKey {
 		delete(n.fences, r.key)
 		if n.isDraining && r.failure != "" {
 			n.unsavedKeys++
 		}
+	}
+}
+
+// complete ends a run whose worker has reported a result. commit is nil unless the class is stored.
+func (n *node) complete(r *run, output string, commit *limpetv1.Commit) {
+	switch {
+	case n.losesNextResult && !r.freesKey:
+		n.losesNextResult = false
+		n.loseWorker()
+	case r.commits:
+		n.commit(r, output, commit)
+	default:
+		r.output = &output
+		n.end(r)
 	}
 }
 

@@ -5,6 +5,8 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"maps"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -181,12 +183,8 @@ func (s dispatcherService) SendStepActionEvent(_ context.Context, e *compat.Step
 		case !r.isExecuting(e.GetRetryCount()), e.GetEventType() == compat.StepActionEventType_STEP_EVENT_TYPE_STARTED:
 		case e.GetEventType() == compat.StepActionEventType_STEP_EVENT_TYPE_FAILED:
 			s.fail(r, e.GetEventPayload(), e.GetShouldNotRetry())
-		case s.losesNextResult && !r.freesKey:
-			s.losesNextResult = false
-			s.loseWorker()
 		default:
-			r.output = new(e.GetEventPayload())
-			s.end(r)
+			s.complete(r, e.GetEventPayload(), nil)
 		}
 	})
 	return &compat.ActionEventResponse{}, nil
@@ -284,4 +282,54 @@ func (s memberService) RenewFence(_ context.Context, request *limpetv1.RenewFenc
 // FindStaleKeys finds none, because a worker of this cluster never returns after it was lost.
 func (memberService) FindStaleKeys(context.Context, *limpetv1.FindStaleKeysRequest) (*limpetv1.FindStaleKeysResponse, error) {
 	return &limpetv1.FindStaleKeysResponse{}, nil
+}
+
+func (s memberService) PutClassWorkflow(ctx context.Context, request *limpetv1.PutClassWorkflowRequest) (*limpetv1.PutClassWorkflowResponse, error) {
+	var w compatv1.CreateWorkflowVersionRequest
+	if err := proto.Unmarshal(request.GetWorkflow(), &w); err != nil {
+		return nil, err
+	}
+	s.update(func() { s.storedMethods[w.GetName()] = request.GetOptions().GetStored() })
+	_, err := adminService{node: s.node}.PutWorkflow(ctx, &w)
+	return &limpetv1.PutClassWorkflowResponse{}, err
+}
+
+func (s memberService) CommitCall(_ context.Context, request *limpetv1.CommitCallRequest) (*limpetv1.CommitCallResponse, error) {
+	s.update(func() {
+		if r := s.runs[request.GetTaskRunId()]; r.isExecuting(request.GetAttempt()) {
+			s.complete(r, request.GetOutput(), request.GetCommit())
+		}
+	})
+	return &limpetv1.CommitCallResponse{}, nil
+}
+
+func (s memberService) LoadState(_ context.Context, request *limpetv1.LoadStateRequest) (res *limpetv1.LoadStateResponse, _ error) {
+	s.update(func() {
+		k := s.storedKey(s.runs[request.GetTaskRunId()].key)
+		res = &limpetv1.LoadStateResponse{Version: k.version, Fields: k.stateFields()}
+	})
+	return res, nil
+}
+
+func (s memberService) GetState(_ context.Context, request *limpetv1.GetStateRequest) (*limpetv1.GetStateResponse, error) {
+	res := &limpetv1.GetStateResponse{}
+	s.update(func() {
+		if k := s.stored[keyName{request.GetSpace(), request.GetKey()}]; k != nil {
+			res.Stored = &limpetv1.StoredKeyInfo{Version: k.version, Fields: k.stateFields()}
+		}
+	})
+	return res, nil
+}
+
+func (s memberService) ListStates(_ context.Context, request *limpetv1.ListStatesRequest) (*limpetv1.ListStatesResponse, error) {
+	res := &limpetv1.ListStatesResponse{}
+	s.update(func() {
+		for _, name := range slices.SortedFunc(maps.Keys(s.stored), compareKeys) {
+			isSelected := name.space == request.GetSpace() && strings.HasPrefix(name.key, request.GetPrefix()) && name.key > request.GetAfter()
+			if isSelected && len(res.GetKeys()) < int(request.GetLimit()) {
+				res.Keys = append(res.Keys, &limpetv1.StoredKeyInfo{Space: name.space, Key: name.key})
+			}
+		}
+	})
+	return res, nil
 }

@@ -103,6 +103,8 @@ func encodeCall(ctx context.Context, method string, request any, opts []grpc.Cal
 	switch method {
 	case compat.Dispatcher_SendStepActionEvent_FullMethodName:
 		call.Kind = limpetv1.StreamedCall_REPORT
+	case limpetv1.Member_CommitCall_FullMethodName:
+		call.Kind = limpetv1.StreamedCall_COMMIT
 	case compat.WorkflowService_TriggerWorkflow_FullMethodName:
 		call.Kind = limpetv1.StreamedCall_TRIGGER
 		if _, ok := findOption[*AwaitResult](opts); ok {
@@ -147,7 +149,7 @@ func decodeAnswer(answer *limpetv1.StreamedAnswer, reply any, opts []grpc.CallOp
 			return err
 		}
 	}
-	message, _ := reply.(proto.Message) // both methods have generated types
+	message, _ := reply.(proto.Message) // all these methods have generated types
 	return proto.Unmarshal(answer.GetResponse(), message)
 }
 

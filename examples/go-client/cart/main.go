@@ -1,4 +1,4 @@
-// Command cart shows a stateful class: a shopping cart for each customer.
+// Command cart shows a stored class: a shopping cart for each customer.
 // `go run ./examples/go-client/cart worker cart-1` starts a worker.
 // `go run ./examples/go-client/cart` fills a cart.
 package main
@@ -6,15 +6,10 @@ package main
 import (
 	"context"
 	"crypto/rand"
-	"encoding/json"
-	"errors"
 	"fmt"
-	"io/fs"
 	"log/slog"
-	"net/url"
 	"os"
 	"os/signal"
-	"path/filepath"
 	"syscall"
 	"time"
 
@@ -26,60 +21,37 @@ type Item struct {
 	Name string `json:"name"`
 }
 
-// Cart is the state of one customer. Its store is a file.
+// Basket is the state of one customer.
+type Basket struct {
+	Items []string `json:"items"`
+}
+
+// Cart is the class. The cluster stores its state and its timers.
 type Cart struct {
-	limpet.Instance
+	limpet.Stored[Basket]
 
-	folder string
-	items  []string
-}
-
-type storedCart struct {
-	Items    []string `json:"items"`
-	LastCall string   `json:"last_call"`
-}
-
-func (c *Cart) file() string { return filepath.Join(c.folder, url.QueryEscape(c.Key)+".json") }
-
-// Load is called when the key arrives at this worker.
-func (c *Cart) Load(limpet.Context) error {
-	text, err := os.ReadFile(c.file())
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil
-	}
-	var stored storedCart
-	if err == nil {
-		err = json.Unmarshal(text, &stored)
-	}
-	c.items, c.LastCall = stored.Items, stored.LastCall
-	return err
-}
-
-// Save is called after each call of Add, and before the key leaves.
-func (c *Cart) Save(limpet.Context) error {
-	text, err := json.Marshal(storedCart{c.items, c.LastCall})
-	if err == nil {
-		err = os.MkdirAll(c.folder, 0o700)
-	}
-	if err == nil {
-		err = os.WriteFile(c.file()+".new", text, 0o600)
-	}
-	if err != nil {
-		return err
-	}
-	return os.Rename(c.file()+".new", c.file())
+	expire *limpet.Method[struct{}, struct{}]
 }
 
 // Add puts an item into the cart, and returns all items.
 func (c *Cart) Add(ctx limpet.Context, item Item) ([]string, error) {
-	c.items = append(c.items, item.Name)
-	return c.items, ctx.Stream([]byte("added " + item.Name))
+	c.State.Items = append(c.State.Items, item.Name)
+	if err := c.expire.SetTimer(ctx, "expiry", 24*time.Hour, struct{}{}); err != nil {
+		return nil, err
+	}
+	return c.State.Items, ctx.Stream([]byte("added " + item.Name))
 }
 
-func declare(c *limpet.Client, folder string) (*limpet.Class[*Cart], *limpet.Method[Item, []string]) {
-	newCart := func() *Cart { return &Cart{folder: folder} }
-	carts := limpet.NewClass(c, "cart", newCart, limpet.ClassOptions{MaxKeys: 100, Idle: 30 * time.Minute})
-	return carts, limpet.NewMethod(carts, "add", (*Cart).Add, limpet.WithSave(), limpet.WithRetries(2))
+// Expire deletes the cart a day after its last item.
+func (c *Cart) Expire(ctx limpet.Context, _ struct{}) (struct{}, error) {
+	return struct{}{}, c.Destroy(ctx)
+}
+
+func declare(c *limpet.Client) (*limpet.Class[*Cart], *limpet.Method[Item, []string]) {
+	var expire *limpet.Method[struct{}, struct{}]
+	carts := limpet.NewClass(c, "cart", func() *Cart { return &Cart{expire: expire} }, limpet.ClassOptions{MaxKeys: 100})
+	expire = limpet.NewMethod(carts, "expire", (*Cart).Expire)
+	return carts, limpet.NewMethod(carts, "add", (*Cart).Add, limpet.WithRetries(2))
 }
 
 func main() {
@@ -98,7 +70,7 @@ func run() error {
 		return err
 	}
 	defer func() { _ = c.Close() }()
-	carts, add := declare(c, filepath.Join(os.TempDir(), "limpet-carts"))
+	carts, add := declare(c)
 	if len(os.Args) == 3 && os.Args[1] == "worker" {
 		worker, err := limpet.NewWorker(c, os.Args[2], limpet.WithClasses(carts))
 		if err != nil {

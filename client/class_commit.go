@@ -1,0 +1,184 @@
+package limpet
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/limpet-dev/limpet/api/compat"
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/client/internal/keystate"
+	"github.com/limpet-dev/limpet/internal/input"
+)
+
+// This file executes the calls of stored classes. Package keystate explains how an instance follows the stored version. The
+// methods of instanceSet in this file need the lock of the key.
+
+// storedVersionOf returns the version that the key's state had when the task was assigned.
+func storedVersionOf(metadata map[string]json.RawMessage) (version string, _ error) {
+	if json.Unmarshal(metadata[limpetv1.MetadataPinVersion], &version) != nil {
+		return "", NonRetryable(errors.New("the class is stored, but the task has no version: upgrade the nodes"))
+	}
+	return version, nil
+}
+
+// followStoredState brings an instance to the stored version, or closes it. If there is no instance afterwards, it returns the
+// state for a new one.
+func (s *instanceSet) followStoredState(task *taskContext, e *instanceEntry, version string) (_ *keystate.State, err error) {
+	s.discardStrayChange(e, "a hook or a goroutine")
+	if e.state != nil && e.reported == task.reported { // an interceptor repeats the method
+		s.rollBack(task, e)
+	}
+	if e.state != nil && e.state.Adopt(version) {
+		return nil, nil //nolint:nilnil // the instance stays
+	}
+	var fields keystate.Fields
+	if e.state != nil || version != "" {
+		if version, fields, err = s.loadState(task, e); err != nil {
+			return nil, err
+		}
+	}
+	if e.state != nil && !e.state.Adopt(version) {
+		if e.state.CanReturnTo(version) {
+			s.rollBack(task, e)
+		} else {
+			s.drop(e, "its stored state was replaced or deleted")
+		}
+	}
+	if e.state != nil {
+		return nil, nil //nolint:nilnil // the instance stays
+	}
+	state, err := keystate.Load(s.class.stateType, version, fields)
+	if err != nil {
+		return nil, newUnfitStateError(s.class.name, e.key, err)
+	}
+	return state, nil
+}
+
+// loadState returns the stored state after the instance's latest commit. The version in an assignment can be older, because
+// a call that another key has made can be assigned while an earlier call is running.
+func (s *instanceSet) loadState(task *taskContext, e *instanceEntry) (version string, _ keystate.Fields, _ error) {
+	if e.reported != nil && e.reported != task.reported {
+		select {
+		case <-e.reported:
+		case <-task.Done():
+			return "", nil, context.Cause(task)
+		}
+	}
+	w := s.worker
+	var res *limpetv1.LoadStateResponse
+	err := w.client.call(task, "load the state of "+s.title(e), func(ctx context.Context, conn grpc.ClientConnInterface) (err error) {
+		res, err = limpetv1.NewMemberClient(conn).LoadState(w.withIncarnation(ctx), &limpetv1.LoadStateRequest{WorkerId: w.ID(), TaskRunId: task.TaskRunID()})
+		return err
+	})
+	if err != nil {
+		return "", nil, err
+	}
+	fields, err := fieldsOf(res.GetFields())
+	return res.GetVersion(), fields, err
+}
+
+// attachState gives a new instance its state, which is nil unless the class is stored.
+func attachState(instance Stateful, state *keystate.State) error {
+	stored, isStored := instance.(storedInstance)
+	switch {
+	case !isStored:
+		return nil
+	case state == nil:
+		return NonRetryable(fmt.Errorf("a %T embeds Stored, but newInstance is declared with an interface: must return the type itself", instance))
+	}
+	return stored.attach(state)
+}
+
+// checkStateAfterLoad returns an error if Load has changed the state.
+func (s *instanceSet) checkStateAfterLoad(e *instanceEntry) error {
+	path, err := e.state.DiscardStrayChange()
+	if path != "" {
+		return &StateError{CodeBadState, fmt.Sprintf("Load has changed %s of %s: only methods can change the state", path, s.title(e))}
+	}
+	return err
+}
+
+// callAndCommit calls a method of a stored class, and returns its result together with its commit.
+func (s *instanceSet) callAndCommit(task *taskContext, e *instanceEntry, method func(Context, Stateful) (callOutput, error)) (callOutput, error) {
+	call := &storedCall{class: s.class, state: e.state}
+	out, err := s.runMethod(task, e, call, method)
+	call.end()
+	if err = cmp.Or(err, context.Cause(task)); err == nil {
+		if out.commit, err = e.state.EndCall(); err != nil {
+			failure := &StateError{CodeBadState, fmt.Sprintf("the state of %s can't be stored: %v", s.title(e), err)}
+			if _, isTooLarge := errors.AsType[keystate.TooLargeError](err); isTooLarge {
+				failure.Code = CodeStateLimit
+			}
+			err = failure
+		}
+	}
+	if err != nil {
+		s.rollBack(task, e)
+		return callOutput{}, err
+	}
+	out.commit.Timers, out.commit.CancelledTimers, out.commit.KeepMs = call.timers, call.cancelledTimers, s.class.options.Keep.Milliseconds()
+	e.reported = task.reported
+	return out, nil
+}
+
+// rollBack returns to the committed state, and lets the instance follow. If that fails, it closes the instance.
+func (s *instanceSet) rollBack(task *taskContext, e *instanceEntry) {
+	err := e.state.RollBack()
+	if handler, ok := e.instance.(RollbackHandler); ok && err == nil {
+		// The call may have failed because its context has ended.
+		ctx, cancel := context.WithCancel(context.WithoutCancel(task))
+		defer cancel()
+		defer context.AfterFunc(s.worker.reportContext, cancel)()
+		err = s.runHook(task.withContext(ctx), e, "Rollback", handler.Rollback)
+	}
+	if err != nil {
+		s.drop(e, "the rollback has failed")
+	}
+	s.discardStrayChange(e, "Rollback")
+}
+
+// discardStrayChange logs and undoes a change of the state that no method has made. If that fails, it closes the instance.
+func (s *instanceSet) discardStrayChange(e *instanceEntry, culprit string) {
+	if e.state != nil && !s.logStrayChange(e.key, e.state, culprit) {
+		e.state = nil
+		s.drop(e, "its state can't be restored")
+	}
+}
+
+// logStrayChange undoes a change of the state that no method has made. It returns false if the state is unusable.
+func (s *instanceSet) logStrayChange(key string, state *keystate.State, culprit string) bool {
+	path, err := state.DiscardStrayChange()
+	if path != "" {
+		s.log.Error("limpet: "+culprit+" has changed the state; this is discarded, because only methods can change it", "key", key, "field", path)
+	}
+	if err != nil {
+		s.log.Error("limpet: failed to restore the state", "key", key, "error", err)
+	}
+	return err == nil
+}
+
+// commit reports the completion of a call of a stored class, and repeats the report until a node accepts or rejects it.
+func (w *Worker) commit(a *compat.AssignedAction, output string, commit *limpetv1.Commit) {
+	request := &limpetv1.CommitCallRequest{
+		TaskRunId: a.GetTaskRunExternalId(), Attempt: a.GetRetryCount(), Proof: a.GetJobRunId(), Output: input.Clean(output), Commit: commit,
+	}
+	var tooLarge error
+	err := w.client.call(w.reportContext, "commit the call", func(ctx context.Context, conn grpc.ClientConnInterface) error {
+		_, err := limpetv1.NewMemberClient(conn).CommitCall(ctx, request)
+		if status.Code(err) == codes.ResourceExhausted { // nodes don't refuse reports because of load, so gRPC has refused the size
+			tooLarge = NonRetryable(fmt.Errorf("the result and the changes are too large together: %s", status.Convert(err).Message()))
+			return nil
+		}
+		return err
+	})
+	if err = cmp.Or(err, tooLarge); err != nil && w.reportContext.Err() == nil { // without a report, the attempt would last until its timeout
+		w.report(a, compat.StepActionEventType_STEP_EVENT_TYPE_FAILED, methodErrorText(fmt.Errorf("the cluster has refused the commit: %w", err)), err)
+	}
+}

@@ -1,0 +1,307 @@
+package limpet
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"reflect"
+	"slices"
+	"sync"
+	"time"
+	"unicode/utf8"
+
+	"google.golang.org/grpc"
+
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/client/internal/keystate"
+	"github.com/limpet-dev/limpet/internal/input"
+)
+
+// This file has the API of stored classes. class_commit.go executes their calls.
+
+const (
+	// maxStoredTime limits the delay of a timer, and [ClassOptions.Keep].
+	maxStoredTime = limpetv1.MaxStoredDays * 24 * time.Hour
+	// The default and the maximum of [KeyRange.Limit].
+	defaultListedKeys, maxListedKeys = 100, 1000
+)
+
+// Stored replaces [Instance] in the type of a [Class] whose state and timers the cluster stores. The changes of a call take
+// effect together with its result, or not at all. The instance can also implement [RollbackHandler].
+//
+// S is a struct, or a map with string keys. It is stored as JSON, with the names from its tags:
+//
+//   - A field that isn't stored yet gets its default. That is the zero value, unless its struct has a method SetDefaults()
+//     with a pointer receiver. Slices and maps are read as empty, never as nil.
+//   - Stored fields that S lacks are kept, also in nested structs, except in an item of a list that a method changes.
+//   - A call fails with [CodeBadState] if the stored state doesn't fit S, or if another worker would read a different value.
+//     Examples are NaN, a string that isn't UTF-8, a changed field that is unexported, and an int or a struct in an any.
+//     A [time.Time] keeps only the offset of its location. A type with its own MarshalJSON answers for its unexported fields.
+type Stored[S any] struct {
+	Instance
+
+	// State is the state of the key. Only methods can change it. A change in Load fails the call. Any other change between
+	// two methods is logged and undone. The worker can't tell which goroutine has made a change during a method, and it reads
+	// State without a lock. So goroutines that outlive their method must use only [Stored.CopyState].
+	State S
+
+	state *keystate.State
+}
+
+// storedInstance is an instance that embeds [Stored].
+type storedInstance interface {
+	// stateType can be called with a nil receiver.
+	stateType() reflect.Type
+	attach(state *keystate.State) error
+}
+
+func (*Stored[S]) stateType() reflect.Type { return reflect.TypeFor[S]() }
+
+func (s *Stored[S]) attach(state *keystate.State) error {
+	variable := reflect.ValueOf(&s.State).Elem()
+	if !variable.IsZero() {
+		return NonRetryable(fmt.Errorf("newInstance has set State, which the stored state replaces: add a method SetDefaults() to *%v instead", variable.Type()))
+	}
+	state.MoveTo(variable)
+	s.state = state
+	return nil
+}
+
+// stateTypeOf returns the type of the state for instances of the type t, or nil if they don't embed [Stored].
+func stateTypeOf(t reflect.Type) reflect.Type {
+	zero := reflect.Zero(t)
+	if t.Kind() == reflect.Pointer {
+		zero = reflect.New(t.Elem())
+	}
+	if stored, ok := reflect.TypeAssert[storedInstance](zero); ok {
+		return stored.stateType()
+	}
+	return nil
+}
+
+// RollbackHandler is an instance of a stored class that has data in memory which depends on its state.
+type RollbackHandler interface {
+	// Rollback is called after State has lost the changes of a call that hasn't completed. Slices and nested values of State
+	// may have been replaced. After an error, the instance is closed, and the next call loads a new one.
+	Rollback(ctx Context) error
+}
+
+// CopyState returns a copy of the state after the latest method that has returned. Any goroutine can call it.
+func (s *Stored[S]) CopyState() (state S, _ error) {
+	if s.state == nil {
+		return state, errors.New("limpet: the instance has no state, because no worker has loaded it")
+	}
+	value, err := s.state.Copy()
+	if err == nil {
+		state, _ = reflect.TypeAssert[S](value)
+	}
+	return state, err
+}
+
+// CancelTimer removes a timer if it exists, also if it is due and its call waits. ctx must belong to a running method.
+func (s *Stored[S]) CancelTimer(ctx context.Context, name string) error {
+	return changeCall(ctx, "cancel a timer", func(call *storedCall) error {
+		if err := cmp.Or(call.checkState(s.state), checkTimerName(name)); err != nil {
+			return err
+		}
+		call.forgetTimer(name)
+		call.cancelledTimers = append(call.cancelledTimers, name)
+		return nil
+	})
+}
+
+// Destroy deletes the state and the timers of the key when the call completes, and then the instance is closed. State has its
+// defaults at once, and later changes of the method are stored. ctx must belong to a running method.
+func (s *Stored[S]) Destroy(ctx context.Context) error {
+	return changeCall(ctx, "destroy the key", func(call *storedCall) error {
+		if err := call.checkState(s.state); err != nil {
+			return err
+		}
+		call.timers, call.cancelledTimers = nil, nil
+		return call.state.Destroy()
+	})
+}
+
+// SetTimer sets a timer that calls the method after a delay from 0 to 3650 days. ctx must belong to a running method of the
+// same stored class. The timer is set for the key of that call, if and when the call completes.
+//
+// The timer replaces a timer with the same name, which has 1 to 256 bytes. It stays until its own call completes, and is
+// tried again with growing pauses. A key can have 16 timers.
+func (m *Method[In, Out]) SetTimer(ctx context.Context, name string, after time.Duration, in In) error {
+	if after < 0 || after > maxStoredTime {
+		return fmt.Errorf("limpet: set a timer: the delay is %v: must be from 0 to %d days", after, limpetv1.MaxStoredDays)
+	}
+	return m.setTimer(ctx, &limpetv1.TimerSetting{Name: name, AfterMs: (after + time.Millisecond - 1).Milliseconds()}, in)
+}
+
+// SetTimerAt is like [Method.SetTimer], for a date up to 3650 days from now. A timer with a past date is due at once.
+func (m *Method[In, Out]) SetTimerAt(ctx context.Context, name string, at time.Time, in In) error {
+	if time.Until(at) > maxStoredTime {
+		return fmt.Errorf("limpet: set a timer: the date is %v: must be at most %d days from now", at, limpetv1.MaxStoredDays)
+	}
+	return m.setTimer(ctx, &limpetv1.TimerSetting{Name: name, AtUnixMs: max(1, at.Add(time.Millisecond-1).UnixMilli())}, in)
+}
+
+func (m *Method[In, Out]) setTimer(ctx context.Context, timer *limpetv1.TimerSetting, in In) error {
+	argument, hints, err := encodeValue("input", in)
+	return changeCall(ctx, "set a timer", func(call *storedCall) error {
+		if err := cmp.Or(m.problem, checkTimerName(timer.GetName()), err); err != nil {
+			return err
+		}
+		// A timer that doesn't fit its method would fail for ever.
+		checkArgument := call.class.argumentChecks[m.name]
+		if m.class != call.class.name || checkArgument == nil {
+			return fmt.Errorf("the method is %s.%s: must be a method of the class %s", m.class, m.name, call.class.name)
+		}
+		if !utf8.Valid(argument) {
+			return fmt.Errorf("input is %.100q: must be UTF-8 text", argument)
+		}
+		if err := checkArgument(callInput{Input: argument, Hints: hints}); err != nil {
+			return fmt.Errorf("invalid argument of %s.%s: %w", m.class, m.name, err)
+		}
+		timer.Method, timer.Argument = m.name, string(argument)
+		if hints != nil {
+			text, _ := json.Marshal(hints) // they have only texts and numbers
+			timer.Hints = string(text)
+		}
+		call.forgetTimer(timer.GetName())
+		call.timers = append(call.timers, timer)
+		return nil
+	})
+}
+
+func checkTimerName(name string) error {
+	if name == "" || input.Text("name", name, limpetv1.MaxStoredNameBytes) != nil {
+		return fmt.Errorf("the name of the timer is %.300q: must be a text of 1 to %d bytes without NUL", name, limpetv1.MaxStoredNameBytes)
+	}
+	return nil
+}
+
+// storedCall collects the changes of timers during one execution of a method.
+type storedCall struct {
+	class *class
+	state *keystate.State
+
+	mu       sync.Mutex
+	hasEnded bool
+	// Timers that are due together start in the order in which they were set.
+	timers          []*limpetv1.TimerSetting
+	cancelledTimers []string
+}
+
+// changeCall calls change with the lock of the call to which ctx belongs. The action describes the change in errors.
+func changeCall(ctx context.Context, action string, change func(*storedCall) error) error {
+	if task := parentOf(ctx); task != nil && task.scope != nil && task.scope.call != nil {
+		call := task.scope.call
+		call.mu.Lock()
+		defer call.mu.Unlock()
+		if !call.hasEnded {
+			if err := change(call); err != nil {
+				return fmt.Errorf("limpet: %s: %w", action, err)
+			}
+			return nil
+		}
+	}
+	return fmt.Errorf("limpet: only a running method of a stored class can %s, with its own context", action)
+}
+
+// end refuses further changes, so that the caller can read the call without its lock.
+func (c *storedCall) end() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.hasEnded = true
+}
+
+func (c *storedCall) checkState(state *keystate.State) error {
+	if state != c.state {
+		return errors.New("the context belongs to a method of another instance")
+	}
+	return nil
+}
+
+func (c *storedCall) forgetTimer(name string) {
+	c.timers = slices.DeleteFunc(c.timers, func(t *limpetv1.TimerSetting) bool { return t.GetName() == name })
+	c.cancelledTimers = slices.DeleteFunc(c.cancelledTimers, func(other string) bool { return other == name })
+}
+
+// ReadState returns the state of a key after all completed calls. It needs no worker. exists is false if the key has neither
+// state nor timers. If the state doesn't fit S, the error is a [*StateError].
+func ReadState[S any](ctx context.Context, c *Client, class, key string) (state S, exists bool, err error) {
+	t := reflect.TypeFor[S]()
+	if err := errors.Join(checkName("the name of the class", class), checkKey(key), keystate.CheckType(t)); err != nil {
+		return state, false, fmt.Errorf("limpet: read the state: %w", err)
+	}
+	var res *limpetv1.GetStateResponse
+	err = c.call(ctx, "read the state", func(ctx context.Context, conn grpc.ClientConnInterface) (err error) {
+		res, err = limpetv1.NewMemberClient(conn).GetState(ctx, &limpetv1.GetStateRequest{Space: class, Key: key})
+		return err
+	})
+	if err != nil || res.GetStored() == nil {
+		return state, false, explainOldCluster(err)
+	}
+	fields, err := fieldsOf(res.GetStored().GetFields())
+	if err != nil {
+		return state, true, err
+	}
+	value, err := keystate.Decode(t, fields)
+	if err != nil {
+		return state, true, newUnfitStateError(class, key, err)
+	}
+	state, _ = reflect.TypeAssert[S](value)
+	return state, true, nil
+}
+
+// fieldsOf checks the JSON in the answer of a node, because package keystate relies on it.
+func fieldsOf(list []*limpetv1.StateField) (keystate.Fields, error) {
+	fields := make(keystate.Fields, len(list))
+	for _, f := range list {
+		var text bytes.Buffer
+		if err := json.Compact(&text, []byte(f.GetValue())); err != nil {
+			return nil, fmt.Errorf("limpet: a node has sent invalid JSON for state.%s: %w", f.GetName(), err)
+		}
+		fields[f.GetName()] = text.String()
+	}
+	return fields, nil
+}
+
+// KeyRange selects a page of stored keys.
+type KeyRange struct {
+	// Prefix is the text with which the keys begin.
+	Prefix string
+	// After is the last key of the previous page.
+	After string
+	// Limit is the maximum number of keys, up to 1000. The default is 100.
+	Limit int
+}
+
+// ListKeys returns the keys of a stored class that have state or timers, ordered by their bytes. It needs no worker. Only the
+// last page has fewer keys than the limit.
+func (c *Client) ListKeys(ctx context.Context, class string, r KeyRange) (keys []string, _ error) {
+	err := errors.Join(
+		checkName("the name of the class", class), checkOption("Limit", r.Limit, 1, maxListedKeys),
+		input.Text("Prefix", r.Prefix, maxKeyBytes), input.Text("After", r.After, maxKeyBytes),
+	)
+	if err != nil {
+		return nil, fmt.Errorf("limpet: list keys: %w", err)
+	}
+	for limit := cmp.Or(r.Limit, defaultListedKeys); ; { // a node can end a page early
+		request := &limpetv1.ListStatesRequest{Space: class, Prefix: r.Prefix, After: r.After, Limit: int32(limit - len(keys))} //nolint:gosec // at most 1000
+		var page *limpetv1.ListStatesResponse
+		err := c.call(ctx, "list keys", func(ctx context.Context, conn grpc.ClientConnInterface) (err error) {
+			page, err = limpetv1.NewMemberClient(conn).ListStates(ctx, request)
+			return err
+		})
+		if err != nil {
+			return nil, explainOldCluster(err)
+		}
+		for _, stored := range page.GetKeys() {
+			keys = append(keys, stored.GetKey())
+		}
+		if r.After = page.GetNext(); r.After == "" || len(keys) >= limit {
+			return keys, nil
+		}
+	}
+}

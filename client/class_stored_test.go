@@ -1,0 +1,549 @@
+package limpet_test
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"log/slog"
+	"math"
+	"net"
+	"slices"
+	"strconv"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/limpet-dev/limpet/api/compat"
+	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	limpet "github.com/limpet-dev/limpet/client"
+	"github.com/limpet-dev/limpet/client/limpettest"
+	"github.com/limpet-dev/limpet/internal/testtools/testkit"
+	"github.com/limpet-dev/limpet/transport/transporttest"
+)
+
+type chatMemory struct {
+	Lines []string `json:"lines"`
+	Ratio float64  `json:"ratio"`
+}
+
+type storedChat struct {
+	limpet.Stored[chatMemory]
+
+	service *chatService
+}
+
+// chatService is the stored class "chat". It records its steps like the class "counter".
+type chatService struct {
+	*counterService
+
+	client   *limpet.Client
+	cluster  *limpettest.Cluster
+	say      *limpet.Method[string, []string]
+	instance *storedChat // the latest one
+}
+
+func (c *storedChat) Load(ctx limpet.Context) error {
+	c.service.instance = c
+	return c.service.step(ctx, "load", fmt.Sprint(c.State.Lines))
+}
+
+func (c *storedChat) Rollback(ctx limpet.Context) error {
+	return errors.Join(ctx.Err(), c.service.step(ctx, "rollback", fmt.Sprint(c.State.Lines)))
+}
+
+func (c *storedChat) Close() error { return c.service.step(nil, "close", c.Key) }
+
+// Say appends the text, unless it is empty.
+func (c *storedChat) Say(ctx limpet.Context, text string) ([]string, error) {
+	if text != "" {
+		c.State.Lines = append(c.State.Lines, text)
+	}
+	err := c.service.step(ctx, "say", text)
+	return c.State.Lines, err
+}
+
+func (s *chatService) declareChat(c *limpet.Client, options limpet.ClassOptions, opts ...limpet.MethodOption) limpet.WorkerOption {
+	class := limpet.NewClass(c, "chat", func() *storedChat { return &storedChat{service: s} }, options)
+	s.client, s.say = c, limpet.NewMethod(class, "say", (*storedChat).Say, opts...)
+	return limpet.WithClasses(class)
+}
+
+func startChats(t *testing.T, opts ...limpet.Option) *chatService {
+	t.Helper()
+	s := &chatService{counterService: newCounterService(t)}
+	s.cluster = limpettest.New(t, append(opts, s.logOption())...)
+	s.cluster.StartWorker(s.declareChat(s.cluster.Client(), limpet.ClassOptions{Keep: 24 * time.Hour}))
+	return s
+}
+
+// testChats runs a test in which no virtual time passes.
+func testChats(t *testing.T, test func(*testing.T, *chatService)) {
+	t.Helper()
+	testkit.AtOnce(t, func(t *testing.T) { test(t, startChats(t)) })
+}
+
+// run calls say with the text, and lets the method execute the steps.
+func (s *chatService) run(text string, steps ...func(limpet.Context) error) error {
+	s.on("say", func(ctx limpet.Context) (err error) {
+		for _, step := range steps {
+			err = errors.Join(err, step(ctx))
+		}
+		return err
+	})
+	_, err := s.say.Call(s.t.Context(), "k", text)
+	return err
+}
+
+func (s *chatService) timer(name string, after time.Duration, text string) func(limpet.Context) error {
+	return func(ctx limpet.Context) error { return s.say.SetTimer(ctx, name, after, text) }
+}
+
+func (s *chatService) cancelTimer(name string) func(limpet.Context) error {
+	return func(ctx limpet.Context) error { return s.instance.CancelTimer(ctx, name) }
+}
+
+func (s *chatService) destroy(ctx limpet.Context) error { return s.instance.Destroy(ctx) }
+
+func (s *chatService) addLine(limpet.Context) error {
+	s.instance.State.Lines = append(s.instance.State.Lines, "added")
+	return nil
+}
+
+func (s *chatService) wantAnswer(text, want string) {
+	s.t.Helper()
+	if got, err := s.say.Call(s.t.Context(), "k", text); fmt.Sprint(got) != want || err != nil {
+		s.t.Errorf("got %v and the error %v, want %s", got, err, want)
+	}
+}
+
+// wantStored compares the stored lines, or "none" for a key without data.
+func (s *chatService) wantStored(want string) {
+	s.t.Helper()
+	state, exists, err := limpet.ReadState[chatMemory](s.t.Context(), s.client, "chat", "k")
+	if got := fmt.Sprint(state.Lines); err != nil || exists && got != want || !exists && want != "none" {
+		s.t.Errorf("the key exists: %t, with %.100s and the error %v, want %s", exists, got, err, want)
+	}
+}
+
+func wantCode(t *testing.T, err error, code string, parts ...string) {
+	t.Helper()
+	failed, ok := errors.AsType[*limpet.RunError](err)
+	if !ok || failed.Code != code {
+		t.Fatalf("got the error %#v, want the code %s", err, code)
+	}
+	wantText(t, failed.Message, parts...)
+}
+
+func TestStateSurvivesKilledWorker(t *testing.T) {
+	testChats(t, func(_ *testing.T, s *chatService) {
+		s.wantStored("none")
+		s.wantAnswer("a", "[a]")
+		s.wantAnswer("b", "[a b]")
+		s.wantSteps("load [], say a, say b")
+		s.cluster.KillWorkerBeforeNextResult()
+		s.wantAnswer("c", "[a b c]")
+		s.wantSteps("say c, close k, load [a b], say c")
+		s.wantStored("[a b c]")
+	})
+}
+
+func TestFailedStoredCallLeavesNothing(t *testing.T) {
+	testChats(t, func(t *testing.T, s *chatService) {
+		s.wantAnswer("a", "[a]")
+		wantCode(t, s.run("x", s.destroy, s.timer("t", 0, "x"), failStep), limpet.CodeCrash)
+		wantCode(t, s.run("y", panicInStep), limpet.CodeCrash)
+		wantCode(t, s.run("z", func(limpet.Context) error { s.instance.State.Ratio = math.NaN(); return nil }), limpet.CodeBadState, "state.ratio")
+		s.wantAnswer("b", "[a b]")
+		s.wantSteps("load [], say a, say x, rollback [a], say y, rollback [a], say z, rollback [a], say b")
+	})
+}
+
+func TestCancelledStoredCallThatReturnsLeavesNothing(t *testing.T) {
+	testChats(t, func(t *testing.T, s *chatService) {
+		s.on("say", func(ctx limpet.Context) error { <-ctx.Done(); return nil })
+		call, err := s.say.Start(t.Context(), "k", "x")
+		wantNoError(t, err)
+		s.wantSteps("load [], say x")
+		wantNoError(t, call.Cancel(t.Context()))
+		s.wantAnswer("a", "[a]")
+		s.wantSteps("rollback [], say a")
+	})
+}
+
+func TestLimitsOfAKey(t *testing.T) {
+	testChats(t, func(t *testing.T, s *chatService) {
+		s.wantAnswer("a", "[a]")
+		var timers []func(limpet.Context) error
+		for i := range limpetv1.MaxKeyTimers + 1 {
+			timers = append(timers, s.timer(strconv.Itoa(i), 0, ""))
+		}
+		wantCode(t, s.run("x", timers...), limpet.CodeStateLimit, "17 timers")
+		s.wantSteps("load [], say a, say x")
+		s.wantAnswer("b", "[a b]") // only this call shows the worker that the commit was refused
+		s.wantSteps("rollback [a], say b")
+		wantCode(t, s.run(strings.Repeat("x", limpetv1.MaxStoredKeyBytes)), limpet.CodeStateLimit, "1048576")
+		s.wantStored("[a b]")
+	})
+}
+
+func TestInstanceWhoseRollbackFailsIsLoadedAgain(t *testing.T) {
+	testChats(t, func(t *testing.T, s *chatService) {
+		s.on("rollback", panicInStep)
+		wantCode(t, s.run("x", failStep), limpet.CodeCrash, errInjected.Error())
+		s.wantAnswer("a", "[a]")
+		s.wantSteps("load [], say x, rollback [], close k, load [], say a")
+	})
+}
+
+func TestInstanceFollowsReplacedState(t *testing.T) {
+	testChats(t, func(t *testing.T, s *chatService) {
+		s.wantAnswer("a", "[a]")
+		s.cluster.SetState("chat", "k", json.RawMessage(`{"ratio": "many"}`))
+		wantCode(t, s.run("x"), limpet.CodeBadState, `state.ratio is "many"`)
+		_, _, err := limpet.ReadState[chatMemory](t.Context(), s.client, "chat", "k")
+		if _, ok := errors.AsType[*limpet.StateError](err); !ok {
+			t.Errorf("got the error %v, want a StateError", err)
+		}
+		s.cluster.SetState("chat", "k", map[string]any{"lines": []string{"b"}, "unknown": 1})
+		s.wantAnswer("c", "[b c]")
+		s.wantSteps("load [], say a, close k, load [b], say c")
+		if all, _, err := limpet.ReadState[map[string]any](t.Context(), s.client, "chat", "k"); fmt.Sprint(all) != "map[lines:[b c] ratio:0 unknown:1]" {
+			t.Errorf("got the state %v and the error %v", all, err)
+		}
+		wantNoError(t, s.run("d", func(limpet.Context) error { s.cluster.DeleteState("chat", "k"); return nil }))
+		s.wantStored("[d]") // the call has started again
+	})
+}
+
+func TestChangesOutsideOfMethodsAreNoticed(t *testing.T) {
+	testChats(t, func(t *testing.T, s *chatService) {
+		var ended limpet.Context
+		wantNoError(t, s.run("a", func(ctx limpet.Context) error { ended = ctx; return nil }))
+		s.instance.State.Lines[0] = "x"
+		if copied, err := s.instance.CopyState(); fmt.Sprint(copied.Lines) != "[a]" || err != nil {
+			t.Errorf("got the copy %v and the error %v", copied, err)
+		}
+		s.wantAnswer("b", "[a b]")
+		s.wantLog("field=state.lines.0")
+		for _, forbidden := range []func(limpet.Context) error{s.destroy, s.timer("t", 0, ""), s.cancelTimer("t")} {
+			wantText(t, fmt.Sprint(forbidden(ended)), "only a running method")
+		}
+		s.on("rollback", s.addLine)
+		wantCode(t, s.run("x", failStep), limpet.CodeCrash)
+		s.wantLog("Rollback has changed")
+		s.on("close", func(limpet.Context) error { s.instance.State.Ratio = 1; return nil })
+		wantNoError(t, s.cluster.Release("chat", "k"))
+		s.wantLog("field=state.ratio")
+		s.on("load", s.addLine, s.timer("t", 0, "x"))
+		wantCode(t, s.run("x"), limpet.CodeBadState, "Load has changed state.lines")
+		wantCode(t, s.run("x"), limpet.CodeCrash, "only a running method")
+		s.wantStored("[a b]")
+	})
+}
+
+func TestTimersFireOnceAndInOrder(t *testing.T) {
+	testChats(t, func(t *testing.T, s *chatService) {
+		const delay = 10 * time.Minute
+		late := func(ctx limpet.Context) error {
+			return s.say.SetTimerAt(ctx, "late", s.cluster.Now().Add(time.Hour), "late")
+		}
+		wantNoError(t, s.run("", late, s.timer("a", delay, "replaced"), s.timer("b", delay, "b"), s.timer("gone", time.Second, "gone")))
+		wantNoError(t, s.run("", s.cancelTimer("a"), s.timer("a", delay, "a"), s.timer("gone", 0, "gone"), s.cancelTimer("gone")))
+		s.cluster.KillWorker()
+		s.cluster.Advance(delay - time.Millisecond)
+		s.wantStored("[]")
+		s.cluster.Advance(time.Millisecond)
+		s.wantStored("[b a]")
+		if timers := s.cluster.Timers("chat", "k"); len(timers) != 1 || string(timers[0].Argument) != `"late"` {
+			t.Errorf("got the timers %v", timers)
+		}
+		s.cluster.Advance(2 * time.Hour)
+		s.wantStored("[b a late]")
+	})
+}
+
+func TestTimerStaysUntilItsCallCommits(t *testing.T) {
+	testChats(t, func(t *testing.T, s *chatService) {
+		began := s.cluster.Now()
+		wantNoError(t, s.run("", s.timer("t", time.Second, "a")))
+		s.on("say", failStep, failStep, failStep, s.timer("t", time.Minute, "b"))
+		s.cluster.Advance(7 * time.Second)
+		if timer := s.cluster.Timers("chat", "k")[0]; timer.Failures != 3 || timer.Due.Sub(began) != 15*time.Second || timer.Error != errInjected.Error() {
+			t.Errorf("got the timer %+v", timer)
+		}
+		s.cluster.Advance(time.Hour)
+		s.wantStored("[a b]")
+	})
+}
+
+func TestCommitCancelsTheWaitingCallOfItsTimer(t *testing.T) {
+	testChats(t, func(t *testing.T, s *chatService) {
+		wantNoError(t, s.run("", s.timer("a", time.Second, "a"), s.timer("b", time.Second, "b")))
+		s.on("say", s.cancelTimer("b"))
+		s.cluster.Advance(time.Second)
+		s.wantAnswer("c", "[a c]")
+	})
+}
+
+func TestWrongTimerIsRefused(t *testing.T) {
+	testChats(t, func(t *testing.T, s *chatService) {
+		of := func(class, method string) func(limpet.Context) error {
+			return func(ctx limpet.Context) error {
+				return limpet.NewCaller[int, int](s.client, class, method).SetTimer(ctx, "t", 0, 5)
+			}
+		}
+		for text, step := range map[string]func(limpet.Context) error{
+			`timer is ""`:      s.timer("", 0, ""),
+			`timer is "\x00"`:  s.cancelTimer("\x00"),
+			"delay is -1s":     s.timer("t", -time.Second, ""),
+			"3650 days":        s.timer("t", 3651*24*time.Hour, ""),
+			`input is "\xff"`:  s.timer("t", 0, "\xff"),
+			"other.say":        of("other", "say"),
+			"chat.missing":     of("chat", "missing"),
+			"invalid argument": of("chat", "say"),
+			"days from now":    func(ctx limpet.Context) error { return s.say.SetTimerAt(ctx, "t", time.Now().AddDate(500, 0, 0), "") },
+		} {
+			wantCode(t, s.run("x", step), limpet.CodeCrash, text)
+		}
+		s.wantStored("none")
+	})
+}
+
+func TestKeepCountsFromTheLastCallAndWaitsForTimers(t *testing.T) {
+	testChats(t, func(t *testing.T, s *chatService) {
+		s.wantAnswer("a", "[a]")
+		s.cluster.Advance(23 * time.Hour)
+		wantNoError(t, s.run("", s.timer("t", 72*time.Hour, "b")))
+		s.cluster.Advance(96*time.Hour - time.Second)
+		s.wantStored("[a b]")
+		s.cluster.Advance(time.Second)
+		s.wantStored("none")
+		s.wantSteps("load [], say a, say , say b, close k")
+	})
+}
+
+func TestDestroyRemovesEverything(t *testing.T) {
+	testChats(t, func(t *testing.T, s *chatService) {
+		s.cluster.SetState("chat", "k", map[string]any{"lines": []string{"a"}, "unknown": 1})
+		wantNoError(t, s.run("b", s.timer("t", time.Minute, "x")))
+		wantNoError(t, s.run("c", s.timer("u", 0, "x"), s.destroy))
+		s.wantStored("none")
+		s.wantSteps("load [a], say b, say c, close k")
+		wantNoError(t, s.run("d", s.destroy, s.addLine))
+		s.wantAnswer("e", "[added e]")
+	})
+}
+
+func (s *chatService) wantKeysInPages() {
+	s.t.Helper()
+	for _, key := range []string{"b/2", "a", "b/1", "b/3", "c"} {
+		_, err := s.say.Call(s.t.Context(), key, "x")
+		wantNoError(s.t, err)
+	}
+	for want, r := range map[string]limpet.KeyRange{"[b/1 b/2]": {Prefix: "b/", Limit: 2}, "[b/3]": {Prefix: "b/", After: "b/2"}} {
+		if got, err := s.client.ListKeys(s.t.Context(), "chat", r); fmt.Sprint(got) != want || err != nil {
+			s.t.Errorf("got %v and the error %v, want %s", got, err, want)
+		}
+	}
+}
+
+func TestKeysAreListedInPages(t *testing.T) {
+	testChats(t, func(t *testing.T, s *chatService) {
+		s.wantKeysInPages()
+		_, err := s.client.ListKeys(t.Context(), "chat", limpet.KeyRange{Limit: 1001})
+		wantText(t, fmt.Sprint(err), "Limit is 1001")
+	})
+}
+
+func TestInterceptorThatRepeatsOrFailsAStoredCall(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		var failure atomic.Pointer[error]
+		failure.Store(new(error))
+		s := startChats(t, limpet.WithInterceptor(func(ctx context.Context, _ limpet.TaskInfo, next func(context.Context) error) error {
+			return errors.Join(next(ctx), next(ctx), *failure.Swap(new(error)))
+		}))
+		s.wantAnswer("a", "[a]")
+		failure.Store(&errInjected)
+		wantCode(t, s.run("x"), limpet.CodeCrash)
+		s.wantAnswer("b", "[a b]")
+	})
+}
+
+// intercept calls change instead of each unary call. change can make the call with send.
+func intercept(change func(request, reply any, send func() error) error) limpet.Option {
+	return limpet.WithDialOptions(grpc.WithChainUnaryInterceptor(
+		func(ctx context.Context, method string, request, reply any, conn *grpc.ClientConn, next grpc.UnaryInvoker, opts ...grpc.CallOption) error {
+			return change(request, reply, func() error { return next(ctx, method, request, reply, conn, opts...) })
+		}))
+}
+
+func TestCallWithAnotherVersionWaitsForTheEarlierReport(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		answer := make(chan struct{})
+		s := startChats(t, intercept(func(request, _ any, send func() error) error {
+			if _, isCommit := request.(*limpetv1.CommitCallRequest); isCommit {
+				<-answer
+			}
+			return send()
+		}))
+		call, err := s.say.Start(t.Context(), "k", "x")
+		wantNoError(t, err)
+		s.wantSteps("load [], say x")
+		wantNoError(t, call.Cancel(t.Context()))
+		_, err = s.say.Start(t.Context(), "k", "a")
+		wantNoError(t, err)
+		s.wantSteps("")
+		close(answer)
+		s.wantSteps("rollback [], say a")
+		s.wantStored("[a]")
+	})
+}
+
+func TestRefusedCommitFailsTheCallAtOnce(t *testing.T) {
+	for _, code := range []codes.Code{codes.ResourceExhausted, codes.Unimplemented} {
+		testkit.AtOnce(t, func(t *testing.T) {
+			s := startChats(t, intercept(func(request, _ any, send func() error) error {
+				if _, isCommit := request.(*limpetv1.CommitCallRequest); isCommit {
+					return status.Error(code, "injected")
+				}
+				return send()
+			}))
+			wantCode(t, s.run("x"), limpet.CodeCrash, "refused the commit", "injected")
+		})
+	}
+}
+
+func TestCompletedCallThatWasNotRecorded(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		s := startChats(t, intercept(func(_, reply any, send func() error) error {
+			if call, ok := reply.(*limpetv1.GetCallResponse); ok {
+				call.Status, call.Code, call.Error = "COMPLETED", limpet.CodeNotRecorded, "the result was not recorded"
+				return nil
+			}
+			return send()
+		}))
+		err := s.run("x", failStep) // a node sends such a result as an error without a mark
+		wantCode(t, err, limpet.CodeNotRecorded)
+		if failed, _ := errors.AsType[*limpet.RunError](err); !failed.HasCompleted {
+			t.Errorf("got %#v, want a completed call", failed)
+		}
+	})
+}
+
+func TestStoredClassOnTheWire(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		s := &chatService{counterService: newCounterService(t)}
+		w := newFakeCluster(t)
+		stream, stop := w.startWorker(t, s.declareChat(w.client, limpet.ClassOptions{Unrecorded: true}, limpet.WithBackoff(2, time.Minute), limpet.WithScheduleTimeout(time.Hour)))
+		var got []string
+		for _, put := range takeRequests[*limpetv1.PutClassWorkflowRequest](w, "PutClassWorkflow") {
+			var flow compatv1.CreateWorkflowVersionRequest
+			wantNoError(t, proto.Unmarshal(put.GetWorkflow(), &flow))
+			task := flow.GetTasks()[0]
+			got = append(got, fmt.Sprintln(task.GetAction(), put.GetOptions().GetStored(), put.GetOptions().GetUnrecorded(), task.GetBackoffMaxSeconds(), task.GetScheduleTimeout()))
+		}
+		if want := []string{"chat.say:say:stored true true 60 1h0m0s\n", "chat-free:free false true 1 \n"}; !slices.Equal(got, want) {
+			t.Errorf("got the workflows %q, want %q", got, want)
+		}
+		if actions := takeRequests[*compat.WorkerRegisterRequest](w, "Register")[0].GetActions(); !slices.Contains(actions, "chat.say:say") || !slices.Contains(actions, "chat.say:say:stored") {
+			t.Errorf("got the actions %q", actions)
+		}
+		withoutVersion := counterTask("chat.say:say", "k", 1)
+		withoutVersion.ActionPayload = `{"input":{"key":"k","input":"a"}}`
+		stream.send(withoutVersion)
+		s.wantSteps("")
+		wantText(t, w.takeReports()[compat.StepActionEventType_STEP_EVENT_TYPE_FAILED][0].GetEventPayload(), "has no version")
+		wantNoError(t, stop())
+	})
+}
+
+func TestStoppingWorkerWithoutClusterDoesNotWaitForStoredInstances(t *testing.T) {
+	testkit.Within(t, 4*time.Second, func(t *testing.T) {
+		s := startChats(t, intercept(func(request, _ any, send func() error) error {
+			if _, isDrain := request.(*limpetv1.DrainWorkerRequest); isDrain {
+				return status.Error(codes.Unavailable, "injected")
+			}
+			return send()
+		}))
+		s.wantAnswer("a", "[a]")
+		wantNoError(t, s.cluster.RestartWorker())
+		s.wantSteps("load [], say a, close k")
+	})
+}
+
+type plainStored[S any] struct{ limpet.Stored[S] }
+
+type withWrongRollback struct{ limpet.Stored[chatMemory] }
+
+func (*withWrongRollback) Rollback() {}
+
+func declareNoOp[T limpet.Stateful](c *limpet.Client, instance T, options limpet.ClassOptions, opts ...limpet.MethodOption) limpet.WorkerOption {
+	class := limpet.NewClass(c, "thing", func() T { return instance }, options)
+	limpet.NewMethod(class, "go", func(T, limpet.Context, struct{}) (int, error) { return 0, nil }, opts...)
+	return limpet.WithClasses(class)
+}
+
+func TestInvalidStoredClassesAreRejected(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		c, none, valid := limpettest.New(t).Client(), limpet.ClassOptions{}, &plainStored[chatMemory]{}
+		for text, class := range map[string]limpet.WorkerOption{
+			"must be a struct": declareNoOp(c, &plainStored[[]string]{}, none),
+			"state.F":          declareNoOp(c, &plainStored[struct{ F func() }]{}, none),
+			"Rollback":         declareNoOp(c, &withWrongRollback{}, none),
+			"Fenced is true":   declareNoOp(c, valid, limpet.ClassOptions{Fenced: true}),
+			"Keep is -1s":      declareNoOp(c, valid, limpet.ClassOptions{Keep: -time.Second}),
+			"remove WithSave":  declareNoOp(c, valid, none, limpet.WithSave()),
+			"stores nothing":   declareNoOp(c, &withoutHooks{}, limpet.ClassOptions{Keep: time.Hour}),
+		} {
+			_, err := limpet.NewWorker(c, "w", class)
+			wantText(t, fmt.Sprint(err), text)
+		}
+		valid.State.Ratio = 1
+		for text, declare := range map[string]func(*limpet.Client) limpet.WorkerOption{
+			"SetDefaults": func(c *limpet.Client) limpet.WorkerOption { return declareNoOp(c, valid, none) },
+			"interface":   func(c *limpet.Client) limpet.WorkerOption { return declareNoOp[limpet.Stateful](c, valid, none) },
+		} {
+			cluster := limpettest.New(t, limpet.WithLogger(slog.New(slog.DiscardHandler)))
+			cluster.StartWorker(declare(cluster.Client()))
+			_, err := limpet.NewCaller[struct{}, int](cluster.Client(), "thing", "go").Call(t.Context(), "k", struct{}{})
+			wantCode(t, err, limpet.CodeCrash, text)
+		}
+	})
+}
+
+func TestStoredClassWithRealServices(t *testing.T) {
+	testkit.Within(t, time.Minute, func(t *testing.T) {
+		s, cluster := &chatService{counterService: newCounterService(t)}, transporttest.New(t, transporttest.Config{})
+		dial := grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) { return cluster.Nodes[0].Connect(ctx) })
+		wire := &echoCluster{t: t, wireCalls: map[string]int{}}
+		client, err := limpet.New(limpet.WithToken(cluster.Token), limpet.WithEndpoints("node:0"), s.logOption(), limpet.WithCallStream(true),
+			limpet.WithDialOptions(dial, grpc.WithStatsHandler(wire)))
+		wantNoError(t, err)
+		t.Cleanup(func() { _ = client.Close() })
+		worker, err := limpet.NewWorker(client, "w", s.declareChat(client, limpet.ClassOptions{}), limpet.WithoutGossip(), limpet.WithDrainTimeout(0))
+		wantNoError(t, err)
+		running := transporttest.Start(func() (any, error) { return nil, worker.Run(t.Context()) })
+		t.Cleanup(func() { _, _ = running.Wait() })
+		synctest.Wait()
+
+		wantCode(t, s.run("x", failStep), limpet.CodeCrash)
+		wantNoError(t, s.run("a", s.timer("t", 0, "b")))
+		time.Sleep(2 * time.Second)
+		s.wantAnswer("c", "[a b c]")
+		s.wantStored("[a b c]")
+		wire.wantWireCalls(limpetv1.Member_CommitCall_FullMethodName, 0)
+		wire.wantWireCalls(limpetv1.Member_LoadState_FullMethodName, 0)
+		wantNoError(t, s.run("", s.destroy))
+		s.wantStored("none")
+		s.wantKeysInPages()
+	})
+}

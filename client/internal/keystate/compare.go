@@ -1,0 +1,154 @@
+package keystate
+
+import (
+	"bytes"
+	"cmp"
+	"fmt"
+	"math"
+	"reflect"
+	"strings"
+	"time"
+
+	"github.com/limpet-dev/limpet/client/internal/jsontype"
+)
+
+// difference is the first place at which two values differ. Its problem has only the path.
+type difference struct {
+	problem
+
+	a, b reflect.Value
+	// isOmitted is true inside a field that is unexported or has the tag `json:"-"`.
+	isOmitted bool
+}
+
+func (d *difference) at(part any) *difference {
+	d.in(part)
+	return d
+}
+
+func isEqual(a, b reflect.Value) bool { return findDifference(a, b, 0) == nil }
+
+// checkExact returns an error unless a state equals the value that other workers would read.
+func checkExact(state, read reflect.Value) error {
+	d := findDifference(state, read, 0)
+	if d == nil {
+		return nil
+	}
+	d.text = fmt.Sprintf("is %s, but would be read as %s", describe(d.a), describe(d.b))
+	if d.isOmitted {
+		d.text = `would be lost, because the field is unexported or has the tag json:"-"; keep such data in the instance instead`
+	}
+	return &d.problem
+}
+
+func describe(v reflect.Value) string {
+	switch kind := v.Kind(); {
+	case !v.IsValid() || kind == reflect.Pointer && v.IsNil():
+		return "nil"
+	case kind == reflect.String:
+		return fmt.Sprintf("the %v %.100q", v.Type(), v.String())
+	case kind <= reflect.Complex128:
+		return fmt.Sprintf("the %v %v", v.Type(), v)
+	case kind == reflect.Slice || kind == reflect.Map:
+		return fmt.Sprintf("a %v of length %d", v.Type(), v.Len())
+	}
+	return fmt.Sprintf("a %v", v.Type())
+}
+
+// findDifference returns nil if a and b are equal. Unlike in [reflect.DeepEqual], a nil slice or map equals an empty one, and
+// times need only the same instant and offset. If a type has its own JSON, this JSON stands for its unexported data.
+func findDifference(a, b reflect.Value, depth int) *difference {
+	isSame := false
+	switch kind := a.Kind(); {
+	case !a.IsValid() || !b.IsValid():
+		isSame = a.IsValid() == b.IsValid()
+	case a.Type() != b.Type() || depth > 2*maxDepth:
+	case kind == reflect.String:
+		isSame = a.String() == b.String()
+	case kind == reflect.Pointer && a.Pointer() == b.Pointer():
+		isSame = true
+	case kind == reflect.Pointer || kind == reflect.Interface:
+		return findDifference(a.Elem(), b.Elem(), depth+1)
+	case kind == reflect.Struct:
+		return findDifferenceInStruct(a, b, depth)
+	case jsontype.IsBytes(a.Type()):
+		isSame = bytes.Equal(a.Bytes(), b.Bytes()) || infoOf(a.Type()).hasOwnJSON && hasSameJSON(a, b)
+	case kind == reflect.Slice || kind == reflect.Array || kind == reflect.Map:
+		return findDifferenceInItems(a, b, depth)
+	case a.CanFloat():
+		isSame = math.Float64bits(a.Float()) == math.Float64bits(b.Float())
+	case kind == reflect.Func:
+		isSame = a.Pointer() == b.Pointer()
+	default:
+		isSame = a.Equal(b)
+	}
+	if isSame {
+		return nil
+	}
+	return &difference{a: a, b: b}
+}
+
+func findDifferenceInItems(a, b reflect.Value, depth int) *difference {
+	if a.Len() != b.Len() {
+		return &difference{a: a, b: b}
+	}
+	if a.Kind() == reflect.Map {
+		for entry := a.MapRange(); entry.Next(); {
+			key := entry.Key()
+			if d := findDifference(entry.Value(), b.MapIndex(key), depth+1); d != nil {
+				return d.at(key)
+			}
+		}
+		return nil
+	}
+	for i := range a.Len() {
+		if d := findDifference(a.Index(i), b.Index(i), depth+1); d != nil {
+			return d.at(i)
+		}
+	}
+	return nil
+}
+
+func findDifferenceInStruct(a, b reflect.Value, depth int) *difference {
+	t := a.Type()
+	if t == reflect.TypeFor[time.Time]() && a.CanInterface() {
+		x, _ := reflect.TypeAssert[time.Time](a)
+		y, _ := reflect.TypeAssert[time.Time](b)
+		_, xOffset := x.Zone()
+		if _, yOffset := y.Zone(); x.Equal(y) && xOffset == yOffset {
+			return nil
+		}
+		return &difference{a: a, b: b}
+	}
+	for i := range a.NumField() {
+		d := findDifference(a.Field(i), b.Field(i), depth+1)
+		if d == nil {
+			continue
+		}
+		f := t.Field(i)
+		if !f.IsExported() && infoOf(t).hasOwnJSON && a.CanInterface() {
+			if hasSameJSON(a, b) {
+				continue
+			}
+			return &difference{a: a, b: b}
+		}
+		name, _, _ := strings.Cut(f.Tag.Get("json"), ",")
+		if f.Anonymous && name == "" && f.Type.Kind() == reflect.Struct {
+			return d
+		}
+		if !f.IsExported() || f.Tag.Get("json") == "-" {
+			return &difference{problem: problem{reversedPath: []string{f.Name}}, isOmitted: true}
+		}
+		return d.at(cmp.Or(name, f.Name))
+	}
+	return nil
+}
+
+func hasSameJSON(a, b reflect.Value) bool {
+	if !a.CanInterface() {
+		return false
+	}
+	x, xProblem := marshal(a)
+	y, yProblem := marshal(b)
+	return xProblem == nil && yProblem == nil && bytes.Equal(x, y)
+}

@@ -1,0 +1,223 @@
+package keystate
+
+import (
+	"encoding/json"
+	"errors"
+	"reflect"
+	"strconv"
+	"strings"
+
+	"github.com/limpet-dev/limpet/client/internal/jsontype"
+)
+
+// Decoding is stricter than in encoding/json, which would drop stored data without an error: the case of a name matters, null
+// fits only types that can be nil, an array must have its length, and a number must keep its digits.
+
+// Decode returns a new state of the type t. Missing fields get their defaults. An error has the path of the unfit field.
+func Decode(t reflect.Type, stored Fields) (_ reflect.Value, err error) {
+	defer catchPanic(&err)
+	state := newValue(t)
+	if p := decodeMembers(stored, state); p != nil {
+		return state, p
+	}
+	return state, nil
+}
+
+// decodeMember returns the value of a top-level field in a state of the type t.
+func decodeMember(t reflect.Type, name, text string) (reflect.Value, *problem) {
+	if t.Kind() == reflect.Map {
+		v := newValue(t.Elem())
+		return v, decode(text, v)
+	}
+	v := member(newValue(t), name)
+	return v, decodeField(text, v, infoOf(t).byName[name])
+}
+
+func decodeField(text string, v reflect.Value, f field) *problem {
+	if f.isQuoted && text != "null" {
+		var inner string
+		if json.Unmarshal([]byte(text), &inner) != nil || !json.Valid([]byte(inner)) {
+			return newProblem("is %.100s: must be a %v in a string", text, v.Type())
+		}
+		text = strings.TrimSpace(inner)
+	}
+	return decode(text, v)
+}
+
+// decode reads valid JSON without white space into v, which has its defaults.
+func decode(text string, v reflect.Value) *problem {
+	t, isNull := v.Type(), text == "null"
+	switch kind := v.Kind(); {
+	case isNull && (kind == reflect.Pointer || kind == reflect.Interface):
+		v.SetZero()
+		return nil
+	case kind == reflect.Pointer:
+		v.Set(newValue(t.Elem()).Addr())
+		return decode(text, v.Elem())
+	case kind == reflect.Interface:
+		return decodeAny(text, v)
+	case infoOf(t).hasOwnJSON:
+		v.Set(newValue(t))
+		return unmarshal(text, v)
+	case jsontype.IsBytes(t):
+		return decodeBytes(text, v)
+	case kind == reflect.Slice && isNull:
+		return decodeList("[]", v)
+	case kind == reflect.Map && isNull:
+		return decodeMembers(nil, v)
+	case (kind == reflect.Slice || kind == reflect.Array) && text[0] == '[':
+		return decodeList(text, v)
+	case (kind == reflect.Map || kind == reflect.Struct) && text[0] == '{':
+		return decodeMembers(membersOf(text), v)
+	case kind == reflect.String && text[0] == '"':
+		if escape := jsontype.FindHalfCharacter(text); escape != "" {
+			return newProblem("contains %s, which is half of a character", escape)
+		}
+		v.SetString(unquote(text))
+		return nil
+	case isNull:
+		return doesNotFit(text, v)
+	case v.CanInt() || v.CanUint():
+		return unmarshal(strings.TrimSuffix(text, ".0"), v) // Python writes a whole float like this
+	}
+	p := unmarshal(text, v)
+	if p == nil && v.CanFloat() && !strings.ContainsAny(text, ".eE") && strconv.FormatFloat(v.Float(), 'f', -1, t.Bits()) != text {
+		return newProblem("is %.100s: a %v would lose digits of it, so use an int64 or a string", text, t)
+	}
+	return p
+}
+
+func doesNotFit(text string, v reflect.Value) *problem {
+	return newProblem("is %.100s: must be a value of the type %v", text, v.Type())
+}
+
+func unmarshal(text string, v reflect.Value) *problem {
+	err := json.Unmarshal([]byte(text), v.Addr().Interface())
+	if wrong, ok := errors.AsType[*json.UnmarshalTypeError](err); ok && wrong.Field == "" {
+		return doesNotFit(text, v)
+	} else if err != nil {
+		return newProblem("is %.100s: %v", text, err)
+	}
+	return nil
+}
+
+// decodeAny chooses the same types as encoding/json, and []byte for bytes.
+func decodeAny(text string, v reflect.Value) *problem {
+	if v.NumMethod() > 0 {
+		return newProblem("is a %v: an interface with methods can't be read, so use a struct", v.Type())
+	}
+	t := reflect.TypeFor[float64]()
+	switch text[0] {
+	case '"':
+		t = reflect.TypeFor[string]()
+	case 't', 'f':
+		t = reflect.TypeFor[bool]()
+	case '[':
+		t = reflect.TypeFor[[]any]()
+	case '{':
+		t = reflect.TypeFor[map[string]any]()
+		if strings.HasPrefix(text, `{"`+jsontype.BytesMember+`":`) {
+			t = reflect.TypeFor[[]byte]()
+		}
+	}
+	value := reflect.New(t).Elem()
+	p := decode(text, value)
+	v.Set(value)
+	return p
+}
+
+// decodeBytes accepts the forms of all languages. Python writes a plain string if the bytes are UTF-8.
+func decodeBytes(text string, v reflect.Value) *problem {
+	data := []byte{}
+	switch text[0] {
+	case 'n':
+	case '"':
+		var plain string
+		if p := decode(text, reflect.ValueOf(&plain).Elem()); p != nil {
+			return p
+		}
+		data = []byte(plain)
+	case '{':
+		members := membersOf(text)
+		encoded := members[jsontype.BytesMember]
+		if encoded == "true" { // a Buffer of Node.js, with a list of numbers
+			encoded = members["data"]
+		}
+		if json.Unmarshal([]byte(encoded), &data) != nil {
+			return doesNotFit(text, v)
+		}
+	default:
+		return doesNotFit(text, v)
+	}
+	v.SetBytes(data)
+	return nil
+}
+
+func decodeList(text string, v reflect.Value) *problem {
+	items := split(text)
+	if v.Kind() == reflect.Slice {
+		v.Set(reflect.MakeSlice(v.Type(), len(items), len(items)))
+	} else if v.SetZero(); len(items) != v.Len() {
+		return newProblem("has %d items: must have %d", len(items), v.Len())
+	}
+	for i, item := range items {
+		setDefaults(v.Index(i))
+		if p := decode(item, v.Index(i)); p != nil {
+			return p.in(i)
+		}
+	}
+	return nil
+}
+
+// decodeMembers fills a map or a struct.
+func decodeMembers(members Fields, v reflect.Value) *problem {
+	if v.Kind() == reflect.Map {
+		return decodeMap(members, v)
+	}
+	info := infoOf(v.Type())
+	if info.unfit != "" {
+		return &problem{text: info.unfit}
+	}
+	for _, f := range info.fields {
+		text, value := members[f.name], v.FieldByIndex(f.index)
+		if text == "" { // the default is copied, because SetDefaults may have used a slice or a map of the program
+			encoded, p := encodeField(nil, value, f, 0)
+			if p != nil {
+				return p.in(f.name)
+			}
+			text = string(encoded)
+		}
+		if p := decodeField(text, value, f); p != nil {
+			return p.in(f.name)
+		}
+	}
+	return nil
+}
+
+func decodeMap(members Fields, v reflect.Value) *problem {
+	t := v.Type()
+	v.Set(reflect.MakeMapWithSize(t, len(members)))
+	for name, text := range members {
+		key, ok := decodeKey(name, t.Key())
+		if !ok {
+			return newProblem("has the key %.100q, which can't be read as a %v", name, t.Key())
+		}
+		value := newValue(t.Elem())
+		if p := decode(text, value); p != nil {
+			return p.in(name)
+		}
+		v.SetMapIndex(key, value)
+	}
+	return nil
+}
+
+func decodeKey(name string, t reflect.Type) (key reflect.Value, ok bool) {
+	if t.Kind() == reflect.String && !infoOf(t).hasOwnJSON {
+		return reflect.ValueOf(name).Convert(t), true
+	}
+	set := reflect.New(reflect.MapOf(t, reflect.TypeFor[bool]()))
+	if json.Unmarshal(append(appendName([]byte("{"), 0, name), "true}"...), set.Interface()) != nil {
+		return key, false
+	}
+	return set.Elem().MapKeys()[0], true
+}

@@ -1,0 +1,177 @@
+package keystate
+
+import (
+	"bytes"
+	"encoding/base64"
+	"encoding/json"
+	"fmt"
+	"maps"
+	"math"
+	"reflect"
+	"slices"
+	"strconv"
+	"unicode/utf8"
+
+	"github.com/limpet-dev/limpet/client/internal/jsontype"
+)
+
+// The JSON of a state differs from the output of encoding/json in three ways, so that all languages read the same values:
+//
+//   - A nil slice or map is empty, not null.
+//   - Bytes are an object with the member [jsontype.BytesMember]. A state has no hints, so a string would be read as UTF-8.
+//   - No field is omitted, because a missing field gets its default.
+
+// Encode returns the top-level fields of a value that is encoded as an object.
+func Encode(state reflect.Value) (_ Fields, err error) {
+	defer catchPanic(&err)
+	text, p := encode(nil, state, 0)
+	if p != nil {
+		return nil, p
+	}
+	if text[0] != '{' {
+		return nil, newProblem("is %.100s: must be an object with fields", text)
+	}
+	return membersOf(string(text)), nil
+}
+
+// encodeMember encodes a top-level field of a state.
+func encodeMember(state reflect.Value, name string) (string, *problem) {
+	text, p := encodeField(nil, member(state, name), infoOf(state.Type()).byName[name], 0)
+	return string(text), p
+}
+
+func encodeField(out []byte, v reflect.Value, f field, depth int) ([]byte, *problem) {
+	start := len(out)
+	out, p := encode(out, v, depth+1)
+	if p == nil && f.isQuoted && string(out[start:]) != "null" {
+		out = appendQuoted(out[:start], string(out[start:]))
+	}
+	return out, p
+}
+
+// encode appends the JSON of v to out.
+func encode(out []byte, v reflect.Value, depth int) ([]byte, *problem) {
+	switch kind := v.Kind(); {
+	case depth > maxDepth:
+		return nil, newProblem("contains itself, or is nested too deeply")
+	case !v.IsValid():
+		return append(out, "null"...), nil
+	case kind == reflect.Pointer || kind == reflect.Interface:
+		return encode(out, v.Elem(), depth+1)
+	case v.CanFloat() && (math.IsNaN(v.Float()) || math.IsInf(v.Float(), 0)) && !infoOf(v.Type()).hasOwnJSON:
+		return nil, newProblem("is %v: must be a finite number", v.Float())
+	case v.CanFloat() || infoOf(v.Type()).hasOwnJSON:
+		text, p := marshal(v)
+		return append(out, text...), p
+	case kind == reflect.Bool:
+		return strconv.AppendBool(out, v.Bool()), nil
+	case v.CanInt():
+		return strconv.AppendInt(out, v.Int(), 10), nil
+	case v.CanUint():
+		return strconv.AppendUint(out, v.Uint(), 10), nil
+	case kind == reflect.String:
+		if !utf8.ValidString(v.String()) {
+			return nil, newProblem("is %.100q: must be UTF-8 text, or else a []byte", v.String())
+		}
+		return appendQuoted(out, v.String()), nil
+	case jsontype.IsBytes(v.Type()):
+		out = append(out, `{"`+jsontype.BytesMember+`":"`...)
+		return append(base64.StdEncoding.AppendEncode(out, v.Bytes()), `"}`...), nil
+	case kind == reflect.Slice || kind == reflect.Array:
+		return encodeList(out, v, depth)
+	case kind == reflect.Map:
+		return encodeMap(out, v, depth)
+	case kind == reflect.Struct:
+		return encodeStruct(out, v, depth)
+	}
+	return nil, newProblem("is a %v, which JSON can't represent", v.Type())
+}
+
+func encodeList(out []byte, v reflect.Value, depth int) (_ []byte, p *problem) {
+	out = append(out, '[')
+	for i := range v.Len() {
+		if i > 0 {
+			out = append(out, ',')
+		}
+		if out, p = encode(out, v.Index(i), depth+1); p != nil {
+			return nil, p.in(i)
+		}
+	}
+	return append(out, ']'), nil
+}
+
+func encodeMap(out []byte, v reflect.Value, depth int) (_ []byte, p *problem) {
+	byName := make(map[string]reflect.Value, v.Len())
+	for key, value := range v.Seq2() {
+		byName[jsontype.MemberName(key)] = value
+	}
+	out = append(out, '{')
+	for i, name := range slices.Sorted(maps.Keys(byName)) {
+		if !utf8.ValidString(name) {
+			return nil, newProblem("has the key %.100q: must be UTF-8 text", name)
+		}
+		if out, p = encode(appendName(out, i, name), byName[name], depth+1); p != nil {
+			return nil, p.in(name)
+		}
+	}
+	return append(out, '}'), nil
+}
+
+func encodeStruct(out []byte, v reflect.Value, depth int) (_ []byte, p *problem) {
+	info := infoOf(v.Type())
+	if info.unfit != "" {
+		return nil, &problem{text: info.unfit}
+	}
+	out = append(out, '{')
+	for i, f := range info.fields {
+		if out, p = encodeField(appendName(out, i, f.name), v.FieldByIndex(f.index), f, depth); p != nil {
+			return nil, p.in(f.name)
+		}
+	}
+	return append(out, '}'), nil
+}
+
+// marshal encodes v with encoding/json. It also uses the methods of a pointer to v.
+func marshal(v reflect.Value) ([]byte, *problem) {
+	if !v.CanAddr() {
+		v = shallowCopy(v)
+	}
+	var out bytes.Buffer
+	encoder := json.NewEncoder(&out)
+	encoder.SetEscapeHTML(false)
+	if err := encoder.Encode(v.Addr().Interface()); err != nil {
+		return nil, newProblem("can't be encoded: %v", err)
+	}
+	if !utf8.Valid(out.Bytes()) {
+		return nil, newProblem("is %.100q: must be UTF-8 text", out.Bytes())
+	}
+	return bytes.TrimSpace(out.Bytes()), nil
+}
+
+// appendName begins the member of an object that has the given position.
+func appendName(out []byte, position int, name string) []byte {
+	if position > 0 {
+		out = append(out, ',')
+	}
+	return append(appendQuoted(out, name), ':')
+}
+
+// appendQuoted appends valid UTF-8 as a JSON string. It escapes only the characters that need it, because all bytes count
+// towards the limit of a key.
+func appendQuoted(out []byte, text string) []byte {
+	out = append(slices.Grow(out, len(text)+len(`""`)), '"')
+	start := 0
+	for i := range len(text) {
+		c := text[i]
+		if c >= ' ' && c != '"' && c != '\\' {
+			continue
+		}
+		out, start = append(out, text[start:i]...), i+1
+		if short := bytes.IndexByte([]byte("\"\\\n\r\t"), c); short >= 0 {
+			out = append(out, '\\', `"\nrt`[short])
+		} else {
+			out = fmt.Appendf(out, `\u%04x`, c)
+		}
+	}
+	return append(append(out, text[start:]...), '"')
+}
