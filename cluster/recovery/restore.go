@@ -60,11 +60,11 @@ func checkDataLoss(now state.View, b *backup.File, r clusterapi.Restore) error {
 		}
 	}
 	switch {
-	case has.Runs+has.Workers+has.Workflows+tokens == 0 && now.CountTenants() <= 1:
+	case has.Runs+has.Workers+has.Workflows+tokens+now.StoredTotal().Keys == 0 && now.CountTenants() <= 1:
 		return nil
 	case !r.Replace:
-		return fmt.Errorf("%w: this cluster has %d live runs, %d workers, %d workflows, %d tokens and %d tenants; the restore deletes all data that is not in the backup: to continue, use --yes",
-			member.ErrRefused, has.LiveRuns, has.Workers, has.Workflows, tokens, now.CountTenants())
+		return fmt.Errorf("%w: this cluster has %d live runs, %d workers, %d workflows, %d stored keys, %d tokens and %d tenants; the restore deletes all data that is not in the backup: to continue, use --yes",
+			member.ErrRefused, has.LiveRuns, has.Workers, has.Workflows, now.StoredTotal().Keys, tokens, now.CountTenants())
 	case b.ClusterID != now.ClusterID() && !r.Foreign:
 		return fmt.Errorf("%w: the backup is from cluster %s, but this is cluster %s: to replace the data of this cluster, use --other-cluster", member.ErrRefused, b.ClusterID, now.ClusterID())
 	}
