@@ -105,7 +105,7 @@ func (m *Method) Ended(code codes.Code, took time.Duration) {
 // measuredHTTPStatuses lists the HTTP statuses that have a series of their own. 0 stands for all other statuses.
 var measuredHTTPStatuses = [...]int{ //nolint:gochecknoglobals // a table that is never changed
 	0, http.StatusOK, http.StatusAccepted, http.StatusNoContent, http.StatusMovedPermanently, http.StatusTemporaryRedirect, http.StatusBadRequest, http.StatusUnauthorized,
-	http.StatusForbidden, http.StatusNotFound, http.StatusConflict, http.StatusRequestEntityTooLarge, http.StatusMisdirectedRequest,
+	http.StatusForbidden, http.StatusNotFound, http.StatusConflict, http.StatusGone, http.StatusRequestEntityTooLarge, http.StatusMisdirectedRequest,
 	http.StatusUnprocessableEntity, http.StatusTooManyRequests, http.StatusInternalServerError, http.StatusServiceUnavailable,
 }
 

@@ -21,7 +21,7 @@ type callAnswer struct {
 	// Output is null unless the run has completed.
 	Output json.RawMessage `json:"output"`
 	// Error is the error of the task FailedTask, without its stack trace. Code is its kind; see package taskerror. All
-	// three are empty unless the run has failed or was cancelled.
+	// three are empty unless the run has failed or was cancelled. A completed run whose result was not recorded has Error and Code.
 	Code       string `json:"code,omitempty"`
 	Error      string `json:"error,omitempty"`
 	FailedTask string `json:"failed_task,omitempty"`
@@ -31,19 +31,25 @@ type callAnswer struct {
 // newCallAnswer describes a run. It returns an error if the outputs are too large for an answer.
 func newCallAnswer(view state.View, run *state.Run) (callAnswer, error) {
 	out := callAnswer{Run: string(run.ID), Status: run.Status.Simple().String(), URL: callsPath + string(run.ID)}
-	if run.Status == state.Completed {
+	t := call.CauseOfEnd(view, run)
+	if run.Status == state.Completed && (t == nil || !t.LacksContents()) {
 		var err error
 		out.Output, err = callOutput(view, run)
 		return out, err
 	}
-	if t := call.CauseOfEnd(view, run); t != nil {
-		out.Code, out.Error, out.FailedTask = call.ErrorCode(t), taskerror.Message(call.ErrorText(t)), taskNameOf(view, t)
+	if t != nil {
+		out.Code, out.Error = call.ErrorCode(t), taskerror.Message(call.ErrorText(t))
+	}
+	if t != nil && run.Status != state.Completed {
+		out.FailedTask = taskNameOf(view, t)
 	}
 	return out, nil
 }
 
-func httpStatusOfRun(run *state.Run) int {
+func httpStatusOfCall(run *state.Run, answer *callAnswer) int {
 	switch {
+	case run.Status == state.Completed && answer.Code == taskerror.NotRecorded:
+		return http.StatusGone // with 200, a caller would take null for the result
 	case run.Status == state.Completed:
 		return http.StatusOK
 	case run.Status.Final():

@@ -150,7 +150,7 @@ func (c *waitingCall) serve(w http.ResponseWriter, r *http.Request) {
 		c.sendError(w, r, fmt.Errorf("wait for run %s: %w", c.run, err))
 		return
 	}
-	c.writeJSON(w, httpStatusOfRun(run), addWarnings(answer, w.Header()))
+	c.writeJSON(w, httpStatusOfCall(run, &answer), addWarnings(answer, w.Header()))
 }
 
 // serveEvents streams the output of the run, and then its result. If the node can't continue, the stream ends without a

@@ -159,7 +159,9 @@ func runDetails(view state.View, run *state.Run) *compatv1.GetRunDetailsResponse
 		if text := call.ErrorText(t); text != "" && !wished[id] {
 			d.Error = new(text)
 		}
-		if t.Status == state.Completed || t.Status == state.Skipped {
+		if t.Status == state.Completed && t.LacksContents() { // SDKs would return an empty output; see shrinkRunDetails
+			d.Status, out.Status = compatv1.RunStatus_FAILED, compatv1.RunStatus_FAILED
+		} else if t.Status == state.Completed || t.Status == state.Skipped {
 			d.Output = taskOutput(t)
 		}
 		out.TaskRuns[name] = d

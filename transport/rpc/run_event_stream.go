@@ -238,6 +238,9 @@ func (f *eventSubscription) sendTaskChanges(view state.View, run *state.Run, t *
 	if payload == "" {
 		payload = string(taskOutput(t))
 	}
+	if t.Status == state.Completed && t.LacksContents() { // SDKs would take the text for the output
+		return send(compat.ResourceEventType_RESOURCE_EVENT_TYPE_FAILED, t.FinishedWall, payload, nil)
+	}
 	return send(endEventType(t.Status, t.Cause), t.FinishedWall, payload, nil)
 }
 
