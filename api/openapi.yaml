@@ -69,6 +69,7 @@ paths:
             text/event-stream: {schema: {$ref: "#/components/schemas/CallEvents"}}
         "202": {$ref: "#/components/responses/UnfinishedCall"}
         "204": {$ref: "#/components/responses/EndedStream"}
+        "410": {$ref: "#/components/responses/UnrecordedCall"}
         "422": {$ref: "#/components/responses/FailedCall"}
         default: {$ref: "#/components/responses/Error"}
 
@@ -98,6 +99,7 @@ paths:
             text/event-stream: {schema: {$ref: "#/components/schemas/CallEvents"}}
         "202": {$ref: "#/components/responses/UnfinishedCall"}
         "204": {$ref: "#/components/responses/EndedStream"}
+        "410": {$ref: "#/components/responses/UnrecordedCall"}
         "422": {$ref: "#/components/responses/FailedCall"}
         default: {$ref: "#/components/responses/Error"}
 
@@ -118,6 +120,7 @@ paths:
             text/event-stream: {schema: {$ref: "#/components/schemas/CallEvents"}}
         "202": {$ref: "#/components/responses/UnfinishedCall"}
         "204": {$ref: "#/components/responses/EndedStream"}
+        "410": {$ref: "#/components/responses/UnrecordedCall"}
         "422": {$ref: "#/components/responses/FailedCall"}
         default: {$ref: "#/components/responses/Error"}
     delete:
@@ -1715,6 +1718,9 @@ components:
       content: {application/json: {schema: {$ref: "#/components/schemas/Call"}}}
     EndedStream:
       description: Last-Event-ID names the last event of a finished run, so an EventSource stops.
+    UnrecordedCall:
+      description: The run has completed, but its class doesn't record results, and it has left the memory. The code is limpet.not_recorded.
+      content: {application/json: {schema: {$ref: "#/components/schemas/Call"}}}
     FailedCall:
       description: The run has failed or was cancelled. If the body has "errors" instead, the cluster doesn't support the workflow, and no run exists.
       content: {application/json: {schema: {$ref: "#/components/schemas/Call"}}}
@@ -1743,7 +1749,7 @@ components:
           type: string
           description: >-
             The kind of the error: the code of a method's AppError, limpet.bad_argument, limpet.timeout,
-            limpet.not_started, limpet.cancelled, or else limpet.crash.
+            limpet.not_started, limpet.cancelled, limpet.bad_state, limpet.state_limit, limpet.not_recorded, or else limpet.crash.
         error: {type: string, description: "Why the run has failed or was cancelled, without a stack trace."}
         failed_task: {type: string, description: The task that has this error.}
         url: {type: string, description: "The path at which any node serves this answer, or the stream."}
@@ -1889,6 +1895,7 @@ components:
         stickyKeys: {type: integer, minimum: 0, description: Sticky keys that a worker holds or that have unfinished runs}
         topicBytes: {type: integer, minimum: 0, description: Size of all topics}
         topicSeconds: {type: integer, minimum: 0, maximum: 31536000, description: How long messages of topics are stored; 0 for one day}
+        storedBytes: {type: integer, minimum: 0, description: Size of the state and the timers of stored classes}
     PutTenant:
       type: object
       properties:
@@ -1905,6 +1912,8 @@ components:
         liveBytes: {type: integer}
         stickyKeys: {type: integer}
         topicBytes: {type: integer}
+        storedKeys: {type: integer}
+        storedBytes: {type: integer}
         workflows: {type: integer}
         workers: {type: integer}
         operatesCluster: {type: boolean, description: The cluster was founded with it}

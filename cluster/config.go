@@ -45,6 +45,8 @@ type Config struct {
 	GRPCAddr, HTTPAddr string
 	// Ports returns how the ports of GRPCAddr and HTTPAddr are secured, for the status of the cluster. It may be nil.
 	Ports func() clusterapi.Ports
+	// LatestBackup returns the Unix time in seconds of the latest automatic backup, or 0. It may be nil.
+	LatestBackup func() int64
 	// Connections returns the number of connections to those ports that have a valid token, and its limit. It may be nil.
 	Connections func() (used, limit int)
 

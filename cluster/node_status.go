@@ -71,6 +71,9 @@ func (n *Node) NodeStatus(ctx context.Context, asked *limpetv1.NodeStatusRequest
 	for _, l := range n.Limits() {
 		a.Limits = append(a.Limits, &limpetv1.NodeLimit{Name: l.Name, Used: int64(l.Used), Max: int64(l.Max)})
 	}
+	if n.cfg.LatestBackup != nil {
+		a.LatestBackup = n.cfg.LatestBackup()
+	}
 	ports := n.Ports()
 	if a.Insecure = ports.Insecure; !ports.CertificateEnds.IsZero() {
 		a.CertificateEnds = ports.CertificateEnds.Unix()

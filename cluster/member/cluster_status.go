@@ -197,6 +197,7 @@ func fillStatus(s *clusterapi.NodeStatus, a nodeAnswer) {
 	s.Seq, s.StateHash, s.Workers = state.Seq(a.status.GetSeq()), a.status.GetStateHash(), int(a.status.GetWorkers())
 	s.Since, s.Version = time.Duration(a.status.GetUptimeNanos()), a.status.GetVersion()
 	s.PeerAddr, s.GRPCAddr, s.HTTPAddr = a.status.GetPeerAddr(), a.status.GetGrpcAddr(), a.status.GetHttpAddr()
+	s.LatestBackup = a.status.GetLatestBackup()
 	s.Ports.Insecure = a.status.GetInsecure()
 	s.DiskFree, s.DiskSize, s.DiskFails = a.status.GetDiskFree(), a.status.GetDiskSize(), a.status.GetDiskFails()
 	for _, l := range a.status.GetLimits() {

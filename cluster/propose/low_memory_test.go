@@ -125,6 +125,8 @@ func TestReserveOfEachCommand(t *testing.T) {
 		{"", &limpetv1.Command{Kind: &limpetv1.Command_PublishMessages{}}, reserveSmall, reserveSmall},
 		{"", &limpetv1.Command{Kind: &limpetv1.Command_UploadPayload{}}, reserveSmall, reserveSmall},
 		{"", &limpetv1.Command{Kind: &limpetv1.Command_ResetTopic{}}, reserveNone, reserveNone},
+		{"", &limpetv1.Command{Kind: &limpetv1.Command_ImportStoredKeys{ImportStoredKeys: &limpetv1.ImportStoredKeys{}}}, reserveLarge, reserveLarge},
+		{"", &limpetv1.Command{Kind: &limpetv1.Command_DeleteStoredKeys{}}, reserveNone, reserveNone},
 		{"", &limpetv1.Command{Kind: &limpetv1.Command_DeleteTopic{}}, reserveNone, reserveNone},
 	} {
 		r := c.cmd.ProtoReflect()
@@ -393,4 +395,14 @@ func TestChangesOfDifferentSettingsAreAllKept(t *testing.T) {
 			t.Errorf("got %d workers, want 23", got)
 		}
 	})
+}
+
+func TestStoredKeysCountAsState(t *testing.T) {
+	s := state.New()
+	k := &state.StoredKey{ID: state.NewKeyID("t", "chat", "17"), Version: "v", Values: []state.StoredField{{Name: "n", Parts: []string{"1"}}}}
+	before := StateBytes(s.View)
+	s.SetStoredKey(k)
+	if got := StateBytes(s.View) - before; got != k.Cost() {
+		t.Errorf("the state has grown by %d bytes, want %d", got, k.Cost())
+	}
 }

@@ -45,6 +45,12 @@ func limitAdvice(u *limpetv1.LimitUse) string {
 		return "shorten the idle time of keys, or raise the limit of a tenant with `limpet tenant set TENANT --sticky-keys N`"
 	case "topic-bytes":
 		return "delete topics with `limpet topic delete`, or change the limits of a tenant with `limpet tenant set TENANT --topic-age DURATION --topic-bytes N`"
+	case "stored-bytes":
+		raise := "raise max-live-bytes, of which stored keys can use half, with `limpet settings set max-live-bytes=N`"
+		if u.GetTenant() != "" {
+			raise = "raise it with `" + commandWithValue("limpet tenant set {} --stored-bytes N", u.GetTenant()) + "`"
+		}
+		return "delete keys with `limpet key delete`, give classes a shorter keep, or " + raise
 	case "memory-bytes":
 		return "give the node more memory, or reduce the unfinished runs"
 	case "max-connections":

@@ -2,6 +2,7 @@ package main
 
 import (
 	"fmt"
+	"strings"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/cause"
@@ -24,6 +25,9 @@ func describeWorkflowProblem(p *limpetv1.WorkflowProblem) string {
 	switch p.GetCode() {
 	case limpetv1.ProblemPlainKeyLimit:
 		return "declares a sticky key, but a node of an older release has stored it as a plain limit; restart its workers after the upgrade"
+	case limpetv1.ProblemTimerFails:
+		class := p.GetWorkflow()[:max(0, strings.LastIndexByte(p.GetWorkflow(), '.'))]
+		return "has timers that keep failing; see `" + commandWithValue("limpet key list --stored {} --failing", class) + "`"
 	case cause.Unserved.String():
 		why = "the cluster lacks a feature of the workflow"
 	case cause.NoKey.String():

@@ -12,6 +12,7 @@ import (
 	"path/filepath"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -99,6 +100,7 @@ type program struct {
 	serviceManager *serviceManager
 	memory         memlimit.Limit
 	logTail        *logs.Tail
+	latestBackup   atomic.Int64 // Unix time in seconds; 0 if backup-dir has no backup
 	// keyRetryTime is the time for which a new node retries hosts that refuse its cluster key.
 	keyRetryTime time.Duration
 	traces       *tracing.Exporter // nil if no trace collector is configured
@@ -168,7 +170,7 @@ func newProgram(s *settings, labOptions *labFlags, tail *logs.Tail, log hclog.Lo
 	cfg.Memory = func(stateBytes int) (limit, used uint64) { return memory.Bytes, meter.Used(stateBytes) }
 	cfg.Raft.ReplayBytes = memory.Bytes / 8
 	p.conns = netlimit.New(netlimit.Config{Connections: p.settings.MaxConnections, Unauthenticated: p.settings.MaxUnauthenticated, Logger: p.log})
-	cfg.Ports, cfg.Connections = p.portSecurity, p.conns.AuthenticatedUse
+	cfg.Ports, cfg.Connections, cfg.LatestBackup = p.portSecurity, p.conns.AuthenticatedUse, p.latestBackup.Load
 	cfg.Decide, cfg.Sink, cfg.Logger = scheduler.Decide, &p.effectSink, log
 	cfg.BootstrapCommand = p.bootstrapCommand
 	cfg.OnIsolated = func(isolated bool) {

@@ -48,7 +48,11 @@ func (p *program) runBackups(ctx context.Context) {
 	(&backup.Schedule{
 		To: store, Every: p.settings.BackupEvery, Keep: p.settings.BackupKeep,
 		Leads: p.node.Leading, ClusterID: func() string { return p.node.View().ClusterID() }, Save: p.node.SaveSnapshot,
-		Saved: func(at time.Time) { p.metrics.LastBackupTime.Set(float64(at.Unix())) }, Failed: p.metrics.BackupFailures.Inc, Log: p.log.Named("backup"),
+		Saved: func(at time.Time) {
+			p.latestBackup.Store(at.Unix())
+			p.metrics.LastBackupTime.Set(float64(at.Unix()))
+		},
+		Failed: p.metrics.BackupFailures.Inc, Log: p.log.Named("backup"),
 	}).Run(ctx)
 }
 

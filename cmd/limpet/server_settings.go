@@ -171,7 +171,7 @@ func (s *settings) bind(f *pflag.FlagSet) {
 	f.Int64Var(&s.MemoryLimit, "memory-limit", 0, "memory that this node can use, in bytes; 0 detects the limit")
 	f.DurationVar(&s.HistoryAge, "history-age", s.HistoryAge, "time for which finished runs are kept on disk")
 	f.Int64Var(&s.HistoryBytes, "history-bytes", s.HistoryBytes, "maximum disk space for finished runs, in bytes")
-	f.StringVar(&s.BackupDir, "backup-dir", "", "directory or S3 bucket for automatic backups; empty disables them")
+	f.StringVar(&s.BackupDir, "backup-dir", "", "directory or S3 bucket for automatic backups, which contain stored state unencrypted; empty disables them")
 	f.StringVar(&s.BackupSecrets, "backup-credentials-file", "", "credentials for the S3 bucket, in the format of ~/.aws/credentials")
 	f.DurationVar(&s.BackupEvery, "backup-every", s.BackupEvery, "time between two automatic backups")
 	f.IntVar(&s.BackupKeep, "backup-keep", s.BackupKeep, "number of automatic backups to keep")

@@ -34,8 +34,9 @@ func newSnapshot(c *client) *cobra.Command {
 		Use: "save FILE", Short: "Save a backup of the cluster state to a file",
 		Long: `Save a backup of the cluster state to a file. The cluster keeps working meanwhile.
 
-The file contains the inputs and outputs of all runs in memory, so only its owner can read it. It also contains the key that signs
-tokens, encrypted with the cluster key. Store the backup and the cluster key in different places.` + bucketHelp,
+The file contains the inputs and outputs of all runs in memory, and the state of stored classes. They are unencrypted, so only
+the file's owner can read it. It also contains the key that signs tokens, encrypted with the cluster key.
+Store the backup and the cluster key in different places.` + bucketHelp,
 		Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error { return c.saveSnapshot(cmd.Context(), args[0], force) },
 	}
@@ -196,12 +197,16 @@ func (c *client) inspectSnapshot(ctx context.Context, path string) error {
 		facts["live_runs"], facts["finished_runs"], facts["task_runs"] = n.LiveRuns, n.Runs-n.LiveRuns, n.TaskRuns
 		facts["queued"], facts["parked"], facts["held"] = n.Queued, n.Parked, n.Held
 		facts["pins"], facts["workers"], facts["workflows"], facts["requests"] = n.Pins, n.Workers, n.Workflows, s.CountStoredResults()
+		facts["stored_keys"], facts["stored_timers"] = s.StoredTotal().Keys, s.StoredTotal().Timers
 		return c.printValue(facts)
 	}
 	c.printLine("the backup is complete: %d bytes, sha256 %x\ncluster %s   level %d   seq %d   taken %s (%s ago)",
 		f.Bytes, f.Sum, f.ClusterID, f.Level, f.Seq, f.Taken.UTC().Format(time.RFC3339), formatSeconds(time.Since(f.Taken).Seconds()))
 	c.printLine("runs: %d unfinished, %d finished   tasks: %d queued, %d waiting for their worker, %d on workers   pins: %d   workers: %d   workflows: %d   request IDs: %d",
 		n.LiveRuns, n.Runs-n.LiveRuns, n.Queued, n.Parked, n.Held, n.Pins, n.Workers, n.Workflows, s.CountStoredResults())
+	if stored := s.StoredTotal(); stored.Keys > 0 {
+		c.printLine("stored keys: %d, with %d timers; the backup contains their state unencrypted", stored.Keys, stored.Timers)
+	}
 	return nil
 }
 
@@ -222,7 +227,7 @@ func newRestore(c *client) *cobra.Command {
 		Use: "restore FILE", Short: "Restore the cluster state from a backup",
 		Long: `Restore the cluster state from a backup. All nodes then use the state in the file.
 
-If the cluster already has runs or workers, the command needs --yes, and everything that is not in the backup is deleted.
+If the cluster already has runs, workers or stored keys, the command needs --yes, and everything that is not in the backup is deleted.
 
 Tasks that were running when the backup was saved start again, on the same worker if their run is pinned. Tokens of the backup's
 cluster become valid, also those created after the backup. All other tokens become invalid.` + bucketHelp,
@@ -230,7 +235,7 @@ cluster become valid, also those created after the backup. All other tokens beco
 		Annotations: map[string]string{"replace": "--yes", "other_cluster": "--other-cluster", "sha256": "FILE"},
 		RunE:        func(cmd *cobra.Command, args []string) error { return c.restoreSnapshot(cmd.Context(), args[0], req) },
 	}
-	cmd.Flags().BoolVar(&req.Replace, "yes", false, "replace the state of a cluster that already has runs or workers")
+	cmd.Flags().BoolVar(&req.Replace, "yes", false, "replace the state of a cluster that already has runs, workers or stored keys")
 	cmd.Flags().BoolVar(&req.OtherCluster, "other-cluster", false, "with --yes, allow a backup of another cluster")
 	return cmd
 }

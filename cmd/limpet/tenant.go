@@ -15,14 +15,14 @@ import (
 
 func newTenant(c *client) *cobra.Command {
 	cmd := &cobra.Command{Use: "tenant", Short: "Manage tenants, which are isolated from each other"}
-	cmd.AddCommand(newTenantCreate(c), newTenantSet(c), c.requireConfirmation(newTenantDelete(c), "delete tenant %s with its workflows, workers and tokens"), newListTenants(c))
+	cmd.AddCommand(newTenantCreate(c), newTenantSet(c), c.requireConfirmation(newTenantDelete(c), "delete tenant %s with its workflows, workers, tokens and stored keys"), newListTenants(c))
 	return cmd
 }
 
 // tenantLimits contains the flags for limits. Requests include only limits whose flag is set.
 type tenantLimits struct {
-	runs, bytes, rate, keys, topicBytes int64
-	topicAge                            topicAge
+	runs, bytes, rate, keys, topicBytes, storedBytes int64
+	topicAge                                         topicAge
 }
 
 func (l *tenantLimits) bind(f *pflag.FlagSet) {
@@ -31,6 +31,7 @@ func (l *tenantLimits) bind(f *pflag.FlagSet) {
 	f.Int64Var(&l.rate, "new-runs", 0, "maximum number of new runs per second; 0 for no limit")
 	f.Int64Var(&l.keys, "sticky-keys", 0, "maximum number of sticky keys in use; 0 for no limit")
 	f.Int64Var(&l.topicBytes, "topic-bytes", 0, "maximum size in bytes of all topics; 0 for no limit")
+	f.Int64Var(&l.storedBytes, "stored-bytes", 0, "maximum size in bytes of the state and timers of stored classes; 0 for no limit")
 	f.Var(&l.topicAge, "topic-age", "how long messages of topics are stored; 0 for 24h")
 }
 
@@ -58,7 +59,7 @@ func (l *tenantLimits) changedLimits(f *pflag.FlagSet) *limpetv1.TenantLimits {
 	out := &limpetv1.TenantLimits{}
 	for name, set := range map[string]func(){
 		"live-runs": func() { out.LiveRuns = &l.runs }, "live-bytes": func() { out.LiveBytes = &l.bytes }, "new-runs": func() { out.NewRuns = &l.rate },
-		"sticky-keys": func() { out.StickyKeys = &l.keys },
+		"sticky-keys": func() { out.StickyKeys = &l.keys }, "stored-bytes": func() { out.StoredBytes = &l.storedBytes },
 		"topic-bytes": func() { out.TopicBytes = &l.topicBytes }, "topic-age": func() { out.TopicSeconds = new(int64(l.topicAge)) },
 	} {
 		if f.Changed(name) {
@@ -73,6 +74,7 @@ func (l *tenantLimits) changedLimits(f *pflag.FlagSet) *limpetv1.TenantLimits {
 func withLimitAnnotations(more map[string]string) map[string]string {
 	more["limits.live_runs"], more["limits.live_bytes"], more["limits.new_runs"] = "--live-runs", "--live-bytes", "--new-runs"
 	more["limits.sticky_keys"], more["limits.topic_bytes"], more["limits.topic_seconds"] = "--sticky-keys", "--topic-bytes", "--topic-age"
+	more["limits.stored_bytes"] = "--stored-bytes"
 	return more
 }
 
@@ -107,7 +109,8 @@ func newTenantSet(c *client) *cobra.Command {
 If a tenant exceeds a limit, new runs are refused. Existing runs continue. A tenant without a limit can use whatever leaves room
 for the other tenants. The size that --live-bytes limits is that of inputs, outputs and metadata. --sticky-keys counts
 the keys that a worker holds or that have unfinished runs, and refuses only runs with new keys. --topic-bytes refuses
-only new messages. A shorter --topic-age also deletes stored messages that are older.`,
+only new messages. A shorter --topic-age also deletes stored messages that are older. --stored-bytes fails only calls and
+imports that make a stored key larger.`,
 		Annotations: withLimitAnnotations(map[string]string{"tenant": "TENANT", "name": "--name"}),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			req.Tenant, req.Limits = args[0], limits.changedLimits(cmd.Flags())
@@ -117,9 +120,9 @@ only new messages. A shorter --topic-age also deletes stored messages that are o
 					return err
 				}
 				t, l := res.GetTenant(), res.GetTenant().GetLimits()
-				return c.printResult(messageToMap(t), "tenant %s: live-runs %s, live-bytes %s, new-runs %s, sticky-keys %s, topic-bytes %s, topic-age %s", t.GetName(),
+				return c.printResult(messageToMap(t), "tenant %s: live-runs %s, live-bytes %s, new-runs %s, sticky-keys %s, topic-bytes %s, topic-age %s, stored-bytes %s", t.GetName(),
 					formatLimit(l.GetLiveRuns()), formatLimit(l.GetLiveBytes()), formatLimit(l.GetNewRuns()), formatLimit(l.GetStickyKeys()),
-					formatLimit(l.GetTopicBytes()), formatTopicAge(l))
+					formatLimit(l.GetTopicBytes()), formatTopicAge(l), formatLimit(l.GetStoredBytes()))
 			})
 		},
 	}
@@ -132,7 +135,7 @@ func newTenantDelete(c *client) *cobra.Command {
 	req := &limpetv1.DeleteTenantRequest{}
 	cmd := &cobra.Command{
 		Use: "delete TENANT", Short: "Delete a tenant with its workflows, workers and tokens", Args: cobra.ExactArgs(1),
-		Long: `Delete a tenant with its workflows, workers and tokens. It must have no unfinished runs, unless --cancel-runs is given.
+		Long: `Delete a tenant with its workflows, workers, tokens and stored keys. It must have no unfinished runs, unless --cancel-runs is given.
 
 Its tokens are refused at once, and its connections are closed within a second. Its finished runs can no longer be read. They
 use memory for some minutes, and disk space until their time in the history is over. The audit log of your own tenant records
@@ -174,7 +177,7 @@ func newListTenants(c *client) *cobra.Command {
 			res, err := a.ListTenants(ctx, &limpetv1.ListTenantsRequest{})
 			return res.GetTenants(), "", err
 		},
-		header: "+ID NAME LIVE-RUNS LIVE-BYTES NEW-RUNS WORKFLOWS WORKERS STICKY-KEYS +TOPIC-BYTES +TOPIC-AGE NOTE",
+		header: "+ID NAME LIVE-RUNS LIVE-BYTES NEW-RUNS WORKFLOWS WORKERS STICKY-KEYS +TOPIC-BYTES +TOPIC-AGE +STORED-BYTES NOTE",
 		row: func(t *limpetv1.TenantInfo) []string {
 			note := "-"
 			switch {
@@ -187,7 +190,8 @@ func newListTenants(c *client) *cobra.Command {
 			return []string{
 				t.GetId(), t.GetName(), fmt.Sprintf("%d/%s", t.GetLiveRuns(), formatLimit(l.GetLiveRuns())), fmt.Sprintf("%d/%s", t.GetLiveBytes(), formatLimit(l.GetLiveBytes())),
 				formatLimit(l.GetNewRuns()), fmt.Sprint(t.GetWorkflows()), fmt.Sprint(t.GetWorkers()), fmt.Sprintf("%d/%s", t.GetStickyKeys(), formatLimit(l.GetStickyKeys())),
-				fmt.Sprintf("%d/%s", t.GetTopicBytes(), formatLimit(l.GetTopicBytes())), formatTopicAge(l), note,
+				fmt.Sprintf("%d/%s", t.GetTopicBytes(), formatLimit(l.GetTopicBytes())), formatTopicAge(l),
+				fmt.Sprintf("%d/%s", t.GetStoredBytes(), formatLimit(l.GetStoredBytes())), note,
 			}
 		},
 	}

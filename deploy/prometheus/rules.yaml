@@ -103,6 +103,13 @@ groups:
         annotations:
           summary: "Backups by {{ $labels.instance }} come to nothing"
           runbook_url: https://github.com/limpet-dev/limpet/blob/main/docs/operations.md#limpetbackupfails
+      - alert: LimpetTimersFail
+        expr: max by (job) (limpet_stored_timers_failing) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} timers of stored classes keep failing"
+          runbook_url: https://github.com/limpet-dev/limpet/blob/main/docs/operations.md#limpettimersfail
   - name: limpet-limits
     rules:
       - alert: LimpetLimitNear

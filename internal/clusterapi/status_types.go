@@ -56,6 +56,8 @@ type NodeStatus struct {
 	DiskFree  uint64 // free bytes in the file system of the data directory; 0 if unknown
 	DiskSize  uint64
 	DiskFails bool // the last write of the log failed
+	// LatestBackup is the Unix time in seconds of the latest backup in the node's backup-dir, or 0.
+	LatestBackup int64
 	// Limits contains the use of the limits on the memory and the connections of the node.
 	Limits []fsm.LimitUse
 	// Healthy is true if the node follows a leader and its log is nearly complete. Health describes

@@ -14,7 +14,8 @@ import (
 
 // GetClusterStatus collects the status of every node.
 func (s *Service) GetClusterStatus(ctx context.Context, r *limpetv1.GetClusterStatusRequest) (*limpetv1.GetClusterStatusResponse, error) {
-	if _, err := s.calls.OperatorTenant(ctx); err != nil {
+	tenant, err := s.calls.OperatorTenant(ctx)
+	if err != nil {
 		return nil, err
 	}
 	detail := clusterapi.WithHashes
@@ -32,6 +33,7 @@ func (s *Service) GetClusterStatus(ctx context.Context, r *limpetv1.GetClusterSt
 		Workers: int64(n.Workers), Pins: int64(n.Pins),
 	}
 	v := s.view()
+	out.StoredKeys = int64(v.StoredTotal().Keys)
 	limits := append(fsm.ClusterLimits(v), fsm.TenantLimits(v, s.cfg.Now().UnixNano(), v.Tenants()...)...)
 	for _, x := range st.Nodes {
 		limits = append(limits, x.Limits...)
@@ -53,8 +55,22 @@ func (s *Service) GetClusterStatus(ctx context.Context, r *limpetv1.GetClusterSt
 	}
 	if r.GetWithProblems() {
 		out.Problems, out.MoreProblems = s.findWorkflowProblems(ctx, v)
+		out.BackupMs = latestBackupMillis(v, tenant, st.Nodes)
 	}
 	return out, nil
+}
+
+// latestBackupMillis returns the time of the latest automatic or manual backup, or 0. operator is the tenant that operates the cluster.
+func latestBackupMillis(v state.View, operator state.TenantID, nodes []clusterapi.NodeStatus) (latest int64) {
+	for _, x := range nodes {
+		latest = max(latest, x.LatestBackup*int64(time.Second/time.Millisecond))
+	}
+	for _, a := range v.Audits(operator, 0) {
+		if a.Action == saveSnapshotAction {
+			return max(latest, nanosToMillis(a.Wall))
+		}
+	}
+	return latest
 }
 
 // RemoveNode removes a node from the Raft configuration.

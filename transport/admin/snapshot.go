@@ -33,6 +33,9 @@ type Snapshots interface {
 // maxSnapshotPieceSize is the maximum size of the backup data in one message, in bytes.
 const maxSnapshotPieceSize = 256 << 10
 
+// saveSnapshotAction names a manual backup in the audit log.
+const saveSnapshotAction = "snapshot save"
+
 func errNoSnapshots() error {
 	return status.Error(codes.Unimplemented, "this node does not support backups")
 }
@@ -47,7 +50,7 @@ func (s *Service) SaveSnapshot(_ *limpetv1.SaveSnapshotRequest, stream grpc.Serv
 	if s.cfg.Snapshots == nil {
 		return errNoSnapshots()
 	}
-	if err := s.addToAudit(ctx, tenant, "snapshot save", "", ""); err != nil { // record this before the backup is sent, because a client that aborts may already have most of it
+	if err := s.addToAudit(ctx, tenant, saveSnapshotAction, "", ""); err != nil { // record this before the backup is sent, because a client that aborts may already have most of it
 		return err
 	}
 	out := &messageWriter{

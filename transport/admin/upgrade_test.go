@@ -37,6 +37,9 @@ func TestFeaturesAreRefusedAlikeDuringAnUpgrade(t *testing.T) {
 			must(t)(sdk.Admin.PutWorkflow(ctx, w))
 			return errorOf(a.TriggerRun(ctx, &limpetv1.TriggerRunRequest{Workflow: w.GetName()}))
 		}
+		putClass := func(options *limpetv1.ClassOptions) error {
+			return errorOf(limpetv1.NewMemberClient(sdk.Conn).PutClassWorkflow(ctx, &limpetv1.PutClassWorkflowRequest{Options: options}))
+		}
 		limit := func() []*compatv1.Concurrency {
 			return []*compatv1.Concurrency{{Expression: "input.key", MaxRuns: new(int32(1))}}
 		}
@@ -72,7 +75,15 @@ func TestFeaturesAreRefusedAlikeDuringAnUpgrade(t *testing.T) {
 			{feature.NamedWorkers, errorOf(a.TriggerRun(ctx, &limpetv1.TriggerRunRequest{Workflow: "W", Metadata: `{"limpet.worker":"w"}`}))},
 			{feature.StickyKeys, errorOf(a.PlanRun(ctx, &limpetv1.PlanRunRequest{Workflow: "W", Metadata: keyed}))},
 
+			{feature.StoredClasses, errorOf(a.SetTenant(ctx, &limpetv1.SetTenantRequest{Tenant: "default", Limits: &limpetv1.TenantLimits{StoredBytes: new(int64(1))}}))},
+			{feature.StoredClasses, errorOf(a.DeleteStoredKeys(ctx, &limpetv1.DeleteStoredKeysRequest{Space: "chat", Keys: []string{"17"}}))},
+			{feature.StoredClasses, errorOf(a.ImportStoredKeys(ctx, &limpetv1.ImportStoredKeysRequest{Keys: []*limpetv1.ImportedKey{{
+				Space: "chat", Key: "17", Commit: &limpetv1.Commit{Timers: []*limpetv1.TimerSetting{{Name: "t", Method: "say"}}},
+			}}}))},
+
 			// The handler requires the feature.
+			{feature.StoredClasses, putClass(&limpetv1.ClassOptions{Stored: true})},
+			{feature.UnrecordedRuns, putClass(&limpetv1.ClassOptions{Unrecorded: true})},
 			{feature.StickyKeys, errorOf(a.CreateSchedule(ctx, &limpetv1.CreateScheduleRequest{Workflow: "W", Name: "s", Cron: "* * * * *", Metadata: keyed}))},
 			{feature.NamedWorkers, errorOf(a.CreateSchedule(ctx, &limpetv1.CreateScheduleRequest{Workflow: "W", Name: "s", Cron: "* * * * *", Metadata: `{"limpet.worker":"w"}`}))},
 			{feature.TokenRecords, errorOf(a.ListTokens(ctx, &limpetv1.ListTokensRequest{}))},

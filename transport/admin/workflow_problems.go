@@ -14,6 +14,8 @@ import (
 
 const (
 	maxProblems = 10
+	// minTimerFailures is the number of failures from which a timer is a problem. A deploy can cause one or two.
+	minTimerFailures = 3
 	// maxCheckedSchedules and maxScheduleCheckTime limit one search for schedules that can't start runs. The expensive
 	// expressions of a tenant must not make the health check of the cluster time out.
 	maxCheckedSchedules  = 1000
@@ -37,6 +39,7 @@ func (s *Service) findWorkflowProblems(ctx context.Context, v state.View) (out [
 			}
 		}
 	}
+	out = append(out, findFailingTimers(v)...)
 	ctx, cancel := context.WithTimeout(ctx, maxScheduleCheckTime)
 	defer cancel()
 	checked := 0
@@ -53,6 +56,32 @@ func (s *Service) findWorkflowProblems(ctx context.Context, v state.View) (out [
 		}
 	}
 	return out[:min(len(out), maxProblems)], len(out) > maxProblems
+}
+
+// findFailingTimers returns a problem for each method whose timers keep failing, up to one more than maxProblems. The method
+// may not be registered.
+func findFailingTimers(v state.View) (out []*limpetv1.WorkflowProblem) {
+	left, isReported := v.StoredTotal().FailingTimers, map[state.KeyID]bool{}
+	for k := range v.StoredKeys("", "") {
+		if left == 0 || len(out) > maxProblems {
+			break
+		}
+		for i := range k.Timers {
+			timer := &k.Timers[i]
+			if timer.Failures > 0 {
+				left--
+			}
+			if timer.Failures < minTimerFailures {
+				continue
+			}
+			method := state.NewKeyID(k.ID.Tenant(), k.ID.Space(), timer.Method)
+			if t, ok := v.LiveTenant(k.ID.Tenant()); ok && !isReported[method] {
+				isReported[method] = true
+				out = append(out, &limpetv1.WorkflowProblem{Tenant: t.Name, Workflow: k.ID.Space() + "." + timer.Method, Code: limpetv1.ProblemTimerFails})
+			}
+		}
+	}
+	return out
 }
 
 // schedulesThatMayFail returns the active schedules that can have a fault. Schedules that have failed come first.

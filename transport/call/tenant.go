@@ -137,10 +137,10 @@ func TenantInfo(v state.View, t *state.Tenant) *limpetv1.TenantInfo {
 		Id: string(t.ID), Name: t.Name, CreatedMs: t.CreatedWall / int64(time.Millisecond),
 		Limits: &limpetv1.TenantLimits{
 			LiveRuns: &t.Limits.LiveRuns, LiveBytes: &t.Limits.LiveBytes, NewRuns: &t.Limits.NewRuns, StickyKeys: &t.Limits.StickyKeys,
-			TopicBytes: &t.Limits.TopicBytes, TopicSeconds: &t.Limits.TopicSeconds,
+			TopicBytes: &t.Limits.TopicBytes, TopicSeconds: &t.Limits.TopicSeconds, StoredBytes: &t.Limits.StoredBytes,
 		},
 		LiveRuns: int64(used.Live), LiveBytes: int64(used.Bytes), StickyKeys: int64(used.StickyKeys), TopicBytes: int64(used.TopicBytes),
-		Operates: t.First(), Deleted: t.IsDeleted(),
+		StoredKeys: int64(used.StoredKeys), StoredBytes: int64(used.StoredBytes), Operates: t.First(), Deleted: t.IsDeleted(),
 	}
 	for range v.Workflows(t.ID) {
 		out.Workflows++

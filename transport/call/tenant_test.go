@@ -104,7 +104,7 @@ func TestTenantInfoReportsUsage(t *testing.T) {
 		client.Trigger(t, &compatv1.TriggerWorkflowRequest{Name: "w", AdditionalMetadata: new(`{"limpet.key":"chat/1"}`)})
 		d := &call.Cluster{Backend: c.Nodes[0]}
 		ctx := auth.WithClaims(transporttest.Context(t), &auth.Claims{Tenant: c.Tenant})
-		limits := &limpetv1.TenantLimits{LiveRuns: new(int64(1)), LiveBytes: new(int64(2)), NewRuns: new(int64(3)), StickyKeys: new(int64(4)), TopicBytes: new(int64(5)), TopicSeconds: new(int64(6))}
+		limits := &limpetv1.TenantLimits{StoredBytes: new(int64(7)), LiveRuns: new(int64(1)), LiveBytes: new(int64(2)), NewRuns: new(int64(3)), StickyKeys: new(int64(4)), TopicBytes: new(int64(5)), TopicSeconds: new(int64(6))}
 		second, err := d.CreateTenant(ctx, "", "second", limits)
 		if err != nil {
 			t.Fatal(err)
@@ -113,7 +113,7 @@ func TestTenantInfoReportsUsage(t *testing.T) {
 		if err != nil || len(got) != 2 {
 			t.Fatal(got, err)
 		}
-		none := &limpetv1.TenantLimits{LiveRuns: new(int64(0)), LiveBytes: new(int64(0)), NewRuns: new(int64(0)), StickyKeys: new(int64(0)), TopicBytes: new(int64(0)), TopicSeconds: new(int64(0))}
+		none := &limpetv1.TenantLimits{StoredBytes: new(int64(0)), LiveRuns: new(int64(0)), LiveBytes: new(int64(0)), NewRuns: new(int64(0)), StickyKeys: new(int64(0)), TopicBytes: new(int64(0)), TopicSeconds: new(int64(0))}
 		want := []*limpetv1.TenantInfo{
 			{Id: string(c.Tenant), Name: "default", CreatedMs: made, Limits: none, LiveRuns: 1, LiveBytes: got[0].GetLiveBytes(), StickyKeys: 1, Workflows: 1, Workers: 2, Operates: true},
 			{Id: second.GetId(), Name: "second", CreatedMs: made, Limits: limits},

@@ -144,6 +144,11 @@ func (p metricSink) addState(view state.View) {
 	}
 	p.addWorkers(workers)
 	p.addGauge("limpet_pins", "Unfinished runs that are pinned to a worker.", float64(counts.Pins))
+	stored := view.StoredTotal()
+	p.addGauge("limpet_stored_keys", "Keys of stored classes that have state or timers.", float64(stored.Keys))
+	p.addGauge("limpet_stored_bytes", "Size of the stored keys in memory.", float64(stored.Bytes))
+	p.addGauge("limpet_stored_timers", "Timers of stored keys whose call has not committed.", float64(stored.Timers))
+	p.addGauge("limpet_stored_timers_failing", "Timers of stored keys whose call has failed or could not start.", float64(stored.FailingTimers))
 	p.addGauge("limpet_deadlines", "Timeouts and other timers that are set.", float64(counts.Timers))
 	p.addGauge("limpet_open_conditions", "Task conditions that the leader has not evaluated yet.", float64(counts.Cases))
 	p.addLabeledValues(prometheus.GaugeValue, "limpet_registered_bytes",

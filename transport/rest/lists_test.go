@@ -11,6 +11,7 @@ import (
 	"strings"
 	"testing"
 
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 	"github.com/limpet-dev/limpet/transport/auth"
@@ -54,7 +55,11 @@ func newSampleCluster(t *testing.T) *sampleCluster {
 	t.Helper()
 	b := newTestCluster(t)
 	b.token = b.node.Token(t, auth.RoleAdmin)
-	return &sampleCluster{b, b.cluster.AddSample(t)}
+	s := &sampleCluster{b, b.cluster.AddSample(t)}
+	b.cluster.Propose(t, &limpetv1.Command{Kind: &limpetv1.Command_ImportStoredKeys{ImportStoredKeys: &limpetv1.ImportStoredKeys{
+		TenantId: string(b.cluster.Tenant), Keys: []*limpetv1.ImportedKey{{Space: "notes", Key: "17", Commit: setField("", "v1", "[1]")}},
+	}}})
+	return s
 }
 
 // timeFilters returns the filters since and until for the time at a path. Both limits are the times of rows.
@@ -243,6 +248,7 @@ func (s *sampleCluster) pathOf(route string) string {
 	return strings.NewReplacer(
 		"{tenant}", string(tenant), "{run}", string(s.Parent), "{id}", string(s.Parent), "{task}", task, "{worker}", string(s.Workers[0]),
 		"{workflow}", s.workflowID("hard"), "{schedule}", string(schedule.ID), "{event}", s.Events[2], "{filter}", string(view.Filters(tenant)[0].ID), "{webhook}", "hook-2",
+		"{class}", "notes", "{key}", "17",
 	).Replace(route)
 }
 
@@ -322,6 +328,7 @@ func TestEveryParameterOfAListIsTested(t *testing.T) {
 			tenantRoute + "/explain/{id}":           {"kind"},
 			stableRoute + "/streams/payloads":       {"ref"},
 			"/api/v1/calls/{run}":                   {"wait"},
+			"/api/v1/state/{class}":                 {"prefix", "after", "limit", "values", "key"}, // also a list; see TestStateOfAnyKeyCanBeReadAndListed
 		}
 		for _, l := range s.lists() {
 			queries := append(slices.Collect(maps.Keys(l.orders)), "limit&offset", l.options, l.direction)

@@ -18,12 +18,13 @@ type tenantLimitsRequest struct {
 	StickyKeys   *int64 `json:"stickyKeys"`
 	TopicBytes   *int64 `json:"topicBytes"`
 	TopicSeconds *int64 `json:"topicSeconds"`
+	StoredBytes  *int64 `json:"storedBytes"`
 }
 
 func (l *tenantLimitsRequest) limits() *limpetv1.TenantLimits {
 	return &limpetv1.TenantLimits{
 		LiveRuns: l.LiveRuns, LiveBytes: l.LiveBytes, NewRuns: l.NewRuns, StickyKeys: l.StickyKeys,
-		TopicBytes: l.TopicBytes, TopicSeconds: l.TopicSeconds,
+		TopicBytes: l.TopicBytes, TopicSeconds: l.TopicSeconds, StoredBytes: l.StoredBytes,
 	}
 }
 
@@ -34,17 +35,19 @@ type tenantRequest struct {
 
 // tenantItem describes a tenant for operators of the cluster. A limit of 0 means no limit.
 type tenantItem struct {
-	Metadata   resourceMeta     `json:"metadata"`
-	Name       string           `json:"name"`
-	Limits     tenantLimitsItem `json:"limits"`
-	LiveRuns   int64            `json:"liveRuns"`
-	LiveBytes  int64            `json:"liveBytes"`
-	StickyKeys int64            `json:"stickyKeys"`
-	TopicBytes int64            `json:"topicBytes"`
-	Workflows  int64            `json:"workflows"`
-	Workers    int64            `json:"workers"`
-	Operates   bool             `json:"operatesCluster"`
-	Deleted    bool             `json:"deleted"`
+	Metadata    resourceMeta     `json:"metadata"`
+	Name        string           `json:"name"`
+	Limits      tenantLimitsItem `json:"limits"`
+	LiveRuns    int64            `json:"liveRuns"`
+	LiveBytes   int64            `json:"liveBytes"`
+	StickyKeys  int64            `json:"stickyKeys"`
+	TopicBytes  int64            `json:"topicBytes"`
+	StoredKeys  int64            `json:"storedKeys"`
+	StoredBytes int64            `json:"storedBytes"`
+	Workflows   int64            `json:"workflows"`
+	Workers     int64            `json:"workers"`
+	Operates    bool             `json:"operatesCluster"`
+	Deleted     bool             `json:"deleted"`
 }
 
 type tenantLimitsItem struct {
@@ -54,6 +57,7 @@ type tenantLimitsItem struct {
 	StickyKeys   int64 `json:"stickyKeys"`
 	TopicBytes   int64 `json:"topicBytes"`
 	TopicSeconds int64 `json:"topicSeconds"`
+	StoredBytes  int64 `json:"storedBytes"`
 }
 
 type tenantList struct {
@@ -64,9 +68,9 @@ func describeTenant(t *limpetv1.TenantInfo) tenantItem {
 	created, l := t.GetCreatedMs()*int64(time.Millisecond), t.GetLimits()
 	return tenantItem{
 		Metadata: newResourceMeta(t.GetId(), created, created), Name: t.GetName(),
-		Limits:   tenantLimitsItem{l.GetLiveRuns(), l.GetLiveBytes(), l.GetNewRuns(), l.GetStickyKeys(), l.GetTopicBytes(), l.GetTopicSeconds()},
+		Limits:   tenantLimitsItem{l.GetLiveRuns(), l.GetLiveBytes(), l.GetNewRuns(), l.GetStickyKeys(), l.GetTopicBytes(), l.GetTopicSeconds(), l.GetStoredBytes()},
 		LiveRuns: t.GetLiveRuns(), LiveBytes: t.GetLiveBytes(), StickyKeys: t.GetStickyKeys(), Workflows: t.GetWorkflows(), Workers: t.GetWorkers(),
-		TopicBytes: t.GetTopicBytes(), Operates: t.GetOperates(), Deleted: t.GetDeleted(),
+		TopicBytes: t.GetTopicBytes(), StoredKeys: t.GetStoredKeys(), StoredBytes: t.GetStoredBytes(), Operates: t.GetOperates(), Deleted: t.GetDeleted(),
 	}
 }
 

@@ -78,6 +78,9 @@ const StickyKeyPrefix = "limpet.key."
 // ProblemPlainKeyLimit is a code of [WorkflowProblem].
 const ProblemPlainKeyLimit = "PLAIN_KEY_LIMIT"
 
+// ProblemTimerFails is a code of [WorkflowProblem].
+const ProblemTimerFails = "TIMER_FAILS"
+
 // Keys in the metadata of a trigger that concern sticky keys. Tasks and child runs don't receive them.
 const (
 	// MetadataKey gives a run a sticky key, written like "chat/17", unless its workflow has one.
