@@ -75,7 +75,7 @@ func newLabRun(io stdio) *cobra.Command {
 	f.IntVar(&cfg.Workers, "workers", lab.DefaultWorkers, "number of workers, in ten processes; some scenarios have another default")
 	f.IntVar(&cfg.Clients, "clients", 8, "number of clients that start runs")
 	f.StringSliceVar(&cfg.Languages, "languages", nil, "languages of the workers in the scenario classes: python, typescript, go (default: all)")
-	f.StringVar(&cfg.Class, "class", "", "`KIND` of class in the scenario classes: saved (default), or the controls no-fence and no-last-call, which must fail")
+	f.StringVar(&cfg.Class, "class", "", "`KIND` of class in the scenario classes: saved (default), stored, or the controls no-fence and no-last-call, which must fail")
 	f.StringVar(&cfg.Dir, "dir", filepath.Join(os.TempDir(), "limpet-lab"), "directory for logs and results; files of the previous run are deleted")
 	f.StringVar(&cfg.Out, "out", "", "path of the report without .json or .html (default: report in --dir)")
 	f.IntVar(&cfg.Times, "times", 0, "how often a scenario that measures delays repeats its faults (default: as the scenario needs)")

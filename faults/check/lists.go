@@ -21,6 +21,10 @@ const (
 	// WrongResult means that a list contains a value that no call had sent, or that an append returned a list that
 	// doesn't end with its value.
 	WrongResult = "wrong result"
+	// Uncommitted means that a list of a stored class contains the value of a failed call, or of a timer that such a call has set.
+	Uncommitted = "uncommitted"
+	// LostTimer means that the last list of a key lacks the value of a timer that a completed call has set.
+	LostTimer = "lost timer"
 )
 
 // Lists returns the anomalies in the calls of classes that keep a list for each key. It reports each value once for
@@ -33,6 +37,7 @@ func Lists(calls []history.ListCall) (out []Violation) {
 			k.checkNothingLost(c)
 			k.checkOrder(c)
 		}
+		k.checkTimers(ofKey)
 		if len(k.violations) == 0 { // each of the other anomalies also makes lists differ
 			k.checkPrefixes()
 		}
@@ -101,6 +106,9 @@ func (k *keyLists) checkValues(c history.ListCall) {
 		if (!wasSent || sender.Began > c.Ended) && k.isNew(WrongResult, value) {
 			k.add(WrongResult, c, "no call had sent %d", value)
 		}
+		if sender.MustNotAppear && k.isNew(Uncommitted, value) {
+			k.add(Uncommitted, c, "%d (%s) has taken effect despite the failure %q", value, sender.Method, sender.Error)
+		}
 		if seen[value] && k.isNew(Repeated, value) {
 			k.add(Repeated, c, "%d (%s) has taken effect twice", value, sender.Method)
 		}
@@ -118,6 +126,19 @@ func (k *keyLists) checkNothingLost(c history.ListCall) {
 	if len(lost) > 0 {
 		slices.Sort(lost)
 		k.add(Lost, c, "clients had seen %v, which are missing", lost)
+	}
+}
+
+// checkTimers finds timers that have not changed the list by the end.
+func (k *keyLists) checkTimers(calls []history.ListCall) {
+	if len(k.completed) == 0 {
+		return
+	}
+	last := k.completed[len(k.completed)-1]
+	for _, c := range calls {
+		if c.MustAppear && !slices.Contains(last.List, c.Value) {
+			k.add(LostTimer, last, "the completed call of %d has set a timer for %d, which is missing", c.Parent, c.Value)
+		}
 	}
 }
 

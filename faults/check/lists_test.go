@@ -30,6 +30,13 @@ func TestListsNamesEachAnomalyOnce(t *testing.T) {
 		c.MayOvertake = true
 		return c
 	}
+	rolledBack := func(c history.ListCall) history.ListCall {
+		c.MustNotAppear = true
+		return c
+	}
+	// A completed call appends 1, and sets a timer for 2.
+	setter, timer := completed(1, 1, 2, 1), history.ListCall{Value: 2, Parent: 1, Began: 1, Ended: 2, MustAppear: true}
+	failedSetter, unsetTimer := rolledBack(failed(1, 1, 2)), rolledBack(childOf(1, failed(2, 1, 2)))
 	for _, c := range []struct {
 		name  string
 		calls calls
@@ -41,6 +48,8 @@ func TestListsNamesEachAnomalyOnce(t *testing.T) {
 		{"failed call with a late effect", calls{failed(1, 1, 2), completed(2, 3, 4, 2), completed(0, 5, 6, 2, 1)}, ""},
 		{"child of a failed call", calls{failed(1, 1, 2), childOf(1, failed(2, 1, 2)), completed(0, 3, 4, 2)}, ""},
 		{"call of a draining worker overtakes", calls{accepted(2, completed(1, 1, 6, 2, 1)), inDrain(completed(2, 3, 5, 2))}, ""},
+		{"timer fires late", calls{setter, timer, completed(0, 3, 4, 1), completed(0, 5, 6, 1, 2)}, ""},
+		{"stored call and its timer without effect", calls{failedSetter, unsetTimer, completed(0, 3, 4)}, ""},
 		{"other keys", calls{completed(1, 1, 2, 1), {Key: "other", Began: 3, Ended: 4, OK: true}, {Class: "other", Began: 3, Ended: 4, OK: true}}, ""},
 
 		{"completed append is missing", calls{completed(1, 1, 2, 1), completed(2, 3, 4, 2), completed(0, 5, 6, 2)}, check.Lost},
@@ -53,6 +62,11 @@ func TestListsNamesEachAnomalyOnce(t *testing.T) {
 		{"call of a draining worker is overtaken", calls{inDrain(accepted(2, completed(1, 1, 6, 2, 1))), completed(2, 3, 5, 2)}, check.Reordered},
 		{"child before its parent", calls{completed(1, 1, 5, 2, 1), childOf(1, completed(2, 2, 6, 2))}, check.Reordered},
 		{"value appears before a known one", calls{failed(1, 1, 2), completed(2, 3, 4, 2), completed(0, 5, 6, 1, 2)}, check.Reordered},
+		{"failed stored call takes effect", calls{failedSetter, unsetTimer, completed(0, 3, 4, 1), completed(0, 5, 6, 1)}, check.Uncommitted},
+		{"timer of a failed call fires", calls{failedSetter, unsetTimer, completed(0, 3, 4, 2)}, check.Uncommitted},
+		{"timer never fires", calls{setter, timer, completed(0, 3, 4, 1)}, check.LostTimer},
+		{"timer fires twice", calls{setter, timer, completed(0, 3, 4, 1, 2, 2)}, check.Repeated},
+		{"timer before its call", calls{completed(1, 1, 2, 2, 1), timer}, check.Reordered},
 		{"value of no call", calls{completed(0, 1, 2, 7), completed(0, 3, 4, 7)}, check.WrongResult},
 		{"value of a later call", calls{completed(0, 1, 2, 1), failed(1, 3, 4)}, check.WrongResult},
 		{"append without its value", calls{completed(1, 1, 2)}, check.WrongResult},

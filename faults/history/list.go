@@ -25,6 +25,10 @@ type ListCall struct {
 	List  []int  `json:"list,omitempty"`
 	Run   string `json:"run,omitempty"`
 	Error string `json:"error,omitempty"`
+	// The next fields are for stored classes. MustNotAppear is true if the call, or the call that has set its timer, has failed
+	// or was cancelled. MustAppear is true for the call of a timer that a completed call has set.
+	MustNotAppear bool `json:"must_not_appear,omitempty"`
+	MustAppear    bool `json:"must_appear,omitempty"`
 }
 
 // ByKey groups calls by their class and key, in the order of each key's first call.

@@ -28,7 +28,8 @@ import (
 //     its own. So the controls fail in every run, however short it is.
 //  2. Random faults hit the nodes, the workers, the network and the writes.
 //  3. The faults end, and the clients get their last answers.
-//  4. All workers are killed and restarted, so that only saved lists remain. Then each key is read.
+//  4. All workers are killed and restarted, so that only saved lists remain. Then each key is read, if necessary
+//     until its timers have fired.
 //
 // The checker check.Lists gets only the calls of the clients. The program must not contain Porcupine, so the scenario
 // also writes the calls to [CallsFile], and the tests of this package pass them to Porcupine.
@@ -55,10 +56,14 @@ type classKind struct {
 // withoutLastCall is the kind of class that doesn't restore last_call when it loads a list.
 const withoutLastCall = "no-last-call"
 
+// storedKind is the kind of class whose list the cluster stores. Its failed calls must leave nothing, and it has timers.
+const storedKind = "stored"
+
 // classKinds returns the default kind, and then the others. The last two are controls, which must cause anomalies.
 func classKinds() []classKind {
 	return []classKind{
 		{name: "saved", hasStore: true},
+		{name: storedKind},
 		{name: "no-fence", hasStore: true, ignoresFence: true},
 		{name: withoutLastCall, hasStore: true},
 	}

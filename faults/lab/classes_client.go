@@ -30,6 +30,9 @@ const (
 	requestWait, requestTimeout = time.Second, 2 * time.Second
 	// relayedAppend is the name in the history for the call that methodRelay makes.
 	relayedAppend = "append from " + methodRelay
+	// timerAppend and childAppend are the names for the calls that methodRemind causes.
+	timerAppend, childAppend = "append from a timer", "append from " + methodRemind
+	maxTimerDelay            = 500 * time.Millisecond
 )
 
 // listClients contains the clients of the scenario "classes", and records their calls.
@@ -54,11 +57,13 @@ type listClient struct {
 
 	class string
 	rand  *rand.Rand
+	// cancelsCall is true if the client cancels its current call as soon as it knows the run.
+	cancelsCall bool
 }
 
 func (g *listClients) newClient(class string, number int) *listClient {
 	stream := uint64(number*len(Languages()) + slices.Index(Languages(), class))
-	return &listClient{g, class, rand.New(rand.NewPCG(g.lab.cfg.Seed, stream))} //nolint:gosec // repeatable on purpose
+	return &listClient{listClients: g, class: class, rand: rand.New(rand.NewPCG(g.lab.cfg.Seed, stream))} //nolint:gosec // repeatable on purpose
 }
 
 // start starts the clients of each class. The returned function stops them after their current calls. It returns an
@@ -98,7 +103,7 @@ func (g *listClients) results() ([]history.ListCall, error) {
 	return slices.Clone(g.calls), errors.Join(g.refusals[:min(len(g.refusals), shown)]...)
 }
 
-// readAllKeys reads each key of a class that has had a call. It repeats reads that fail.
+// readAllKeys reads each key of a class that has had a call. It repeats reads that fail, or that lack the value of a timer.
 func (g *listClients) readAllKeys(ctx context.Context, class string) error {
 	calls, _ := g.results() // the scenario reports the refusals
 	c := g.newClient(class, 0)
@@ -107,7 +112,10 @@ func (g *listClients) readAllKeys(ctx context.Context, class string) error {
 			continue
 		}
 		limited, cancel := context.WithTimeout(ctx, answerPatience)
-		err := waitUntil(limited, answerPatience, "the final read of "+class+"/"+ofKey[0].Key, func() bool { return c.read(limited, ofKey[0].Key) })
+		err := waitUntil(limited, answerPatience, "the final read of "+class+"/"+ofKey[0].Key, func() bool {
+			read, _ := c.call(limited, ofKey[0].Key, methodRead, listArgument{})
+			return read.OK && !slices.ContainsFunc(ofKey, func(x history.ListCall) bool { return x.MustAppear && !slices.Contains(read.List, x.Value) })
+		})
 		cancel()
 		if err != nil {
 			return err
@@ -126,10 +134,14 @@ func (c *listClient) makeRandomCall(ctx context.Context, home int, counts *[busy
 		c.follow(ctx, keyAt(home))
 	case pick < 5 && home < busyKeys-1: // keys call only keys with a higher index, so they never wait in a circle
 		c.relay(ctx, keyAt(home), keyAt(home+1+c.rand.IntN(busyKeys-1-home)))
+	case pick > 7 && c.isStored():
+		c.remind(ctx, keyAt(home))
 	default:
 		c.append(ctx, keyAt(home))
 	}
 }
+
+func (g *listClients) isStored() bool { return g.lab.cfg.Class == storedKind }
 
 func (g *listClients) newNumber() int { return int(g.lastNumber.Add(1)) }
 
@@ -149,6 +161,7 @@ func (c *listClient) append(ctx context.Context, key string) bool {
 func (c *listClient) relay(ctx context.Context, key, to string) {
 	inner, result := c.call(ctx, key, methodRelay, listArgument{Value: c.newNumber(), To: to})
 	inner.Key, inner.Method, inner.Accepted, inner.List = to, relayedAppend, 0, result.Other
+	inner.MustNotAppear = false // it commits by itself
 	c.record(inner)
 }
 
@@ -164,6 +177,30 @@ func (c *listClient) follow(ctx context.Context, key string) {
 		c.await(ctx, &inner, nil)
 	}
 	c.record(inner)
+}
+
+// remind makes a call that sets a timer. About half of these calls fail, time out or are cancelled after their changes.
+func (c *listClient) remind(ctx context.Context, key string) {
+	in := listArgument{Value: c.newNumber(), Next: c.newNumber(), PauseMs: c.rand.Int64N(maxTimerDelay.Milliseconds())}
+	switch pick := c.rand.IntN(20); {
+	case pick < 1:
+		in.SleepMs = 2 * remindTimeout.Milliseconds()
+	case pick < 5: // the cancellation and the commit can arrive in any order
+		in.SleepMs, c.cancelsCall = c.rand.Int64N(followPause.Milliseconds()), true
+	case pick < 10:
+		in.Fails = true
+	}
+	if c.rand.IntN(4) == 0 {
+		in.Child = c.newNumber()
+	}
+	outer, _ := c.call(ctx, key, methodRemind, in)
+	c.cancelsCall = false
+	caused := history.ListCall{Class: c.class, Key: key, Method: childAppend, Value: in.Child, Parent: in.Value, Began: outer.Began, Ended: outer.Ended, Error: outer.Error}
+	if in.Child != 0 {
+		c.record(caused)
+	}
+	caused.Method, caused.Value, caused.MustAppear, caused.MustNotAppear = timerAppend, in.Next, outer.OK, outer.MustNotAppear
+	c.record(caused)
 }
 
 // call calls a method, and records the call.
@@ -189,6 +226,7 @@ func (g *listClients) record(call history.ListCall) {
 // callAnswer is the answer of a node; see docs/call.md.
 type callAnswer struct {
 	RunID  string     `json:"run_id"`
+	Status string     `json:"status"`
 	Output listResult `json:"output"`
 	Code   string     `json:"code"`
 	Error  string     `json:"error"`
@@ -204,15 +242,21 @@ func (c *listClient) await(ctx context.Context, call *history.ListCall, body []b
 		if body == nil || call.Run != "" && c.rand.IntN(2) == 0 {
 			method, path = http.MethodGet, "calls/"+call.Run
 		}
+		if c.cancelsCall && call.Run != "" {
+			method, path = http.MethodDelete, "calls/"+call.Run
+		}
 		wait, timeout := requestWait, requestTimeout
 		switch pick := c.rand.IntN(10); {
-		case attempt == 0 && pick < 4: // the early answer shows when the cluster has received the call
+		case attempt == 0 && (pick < 4 || c.cancelsCall): // the early answer shows when the cluster has received the call
 			wait = 0
 		case attempt == 0 && pick < 5: // the client gives up while the node may be starting the run
 			timeout = time.Duration(c.rand.Int64N(int64(10 * time.Millisecond)))
 		}
 		limited, cancel := context.WithTimeout(ctx, timeout)
-		status, text, err := c.send(limited, method, path+"?wait="+wait.String(), idempotencyKey, body)
+		if method != http.MethodDelete {
+			path += "?wait=" + wait.String()
+		}
+		status, text, err := c.send(limited, method, path, idempotencyKey, body)
 		cancel()
 		var answer callAnswer
 		if err != nil || status == http.StatusTooManyRequests || status >= http.StatusInternalServerError {
@@ -230,14 +274,17 @@ func (c *listClient) await(ctx context.Context, call *history.ListCall, body []b
 		if call.Run == "" {
 			call.Run, call.Accepted = answer.RunID, c.now()
 		}
-		switch status {
-		case http.StatusAccepted:
+		switch {
+		case method == http.MethodDelete: // its status doesn't show the outcome
+			c.cancelsCall = false
+		case status == http.StatusAccepted:
 			call.Error = "no answer: the run has not ended"
-		case http.StatusOK:
+		case status == http.StatusOK:
 			call.OK, call.List, call.Error = true, answer.Output.List, ""
 			return answer.Output
 		default:
 			call.Error = answer.Code + ": " + answer.Error
+			call.MustNotAppear = c.isStored() && (answer.Status == "FAILED" || answer.Status == "CANCELLED")
 			return listResult{}
 		}
 	}
@@ -246,7 +293,7 @@ func (c *listClient) await(ctx context.Context, call *history.ListCall, body []b
 
 // send sends one request to a random node, and returns the status and the body of the answer.
 func (c *listClient) send(ctx context.Context, method, path, idempotencyKey string, body []byte) (int, []byte, error) {
-	if method == http.MethodGet {
+	if method != http.MethodPost {
 		body = nil
 	}
 	url := c.lab.cluster.HTTP(c.rand.IntN(len(c.lab.nodes))) + "/api/v1/" + path

@@ -23,6 +23,8 @@ type ClassResult struct {
 	// Calls includes the calls that methods have made. Uncertain is the number of calls that failed or got no answer.
 	Calls     int `json:"calls"`
 	Uncertain int `json:"uncertain"`
+	// Timers counts the timers that completed calls have set.
+	Timers int `json:"timers,omitempty"`
 	// Faults counts all faults, except for faults that hit only the workers of other languages.
 	Faults int `json:"faults"`
 	// Anomalies counts the violations by their kind, such as [check.Lost].
@@ -40,8 +42,8 @@ func (c *ClassResult) String() string {
 	for _, kind := range keysByCount(c.Anomalies) {
 		anomalies = append(anomalies, fmt.Sprintf("%d %s", c.Anomalies[kind], kind))
 	}
-	return fmt.Sprintf("%s (%s): %d calls of %d keys, %d of them failed or unanswered; %d faults; anomalies: %s; longest wait %.1f s (key %s, from %.1f s).",
-		c.Language, c.Kind, c.Calls, c.Keys, c.Uncertain, c.Faults, cmp.Or(strings.Join(anomalies, ", "), "none"),
+	return fmt.Sprintf("%s (%s): %d calls of %d keys, %d of them failed or unanswered; %d timers; %d faults; anomalies: %s; longest wait %.1f s (key %s, from %.1f s).",
+		c.Language, c.Kind, c.Calls, c.Keys, c.Uncertain, c.Timers, c.Faults, cmp.Or(strings.Join(anomalies, ", "), "none"),
 		c.LongestWait.Seconds(), c.SlowestKey, c.WaitBegan.Seconds())
 }
 
@@ -65,9 +67,14 @@ func (r *classRun) judge(all []history.ListCall) (figures string, err error) {
 		}
 		hasCompleted, lastError := map[string]bool{}, map[string]string{}
 		for _, c := range calls {
-			if c.OK {
+			switch {
+			case c.OK:
 				hasCompleted[c.Method] = true
-			} else {
+			case c.Method == timerAppend: // no client waits for these two kinds
+				if c.MustAppear {
+					result.Timers++
+				}
+			case c.Method != childAppend:
 				result.Uncertain++
 				lastError[c.Method] = c.Error
 			}

@@ -104,6 +104,11 @@ func TestClasses_Release(t *testing.T) {
 	expectNoAnomalies(t, report, verdicts)
 }
 
+func TestStoredClasses_Release(t *testing.T) {
+	report, verdicts := runClasses(t, "", "--class", "stored", "--duration", "30s")
+	expectNoAnomalies(t, report, verdicts)
+}
+
 // Each control lacks one rule of the manual. Both judges must notice this in each language, at the key of the aimed fault.
 func TestClassesControls_Release(t *testing.T) {
 	for _, control := range []struct{ kind, anomaly, key string }{{"no-last-call", check.Repeated, "aimed-1"}, {"no-fence", check.Lost, "aimed-2"}} {

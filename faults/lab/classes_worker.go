@@ -38,6 +38,9 @@ type listArgument struct {
 	To      string `json:"to,omitempty"`
 	Next    int    `json:"next,omitempty"`
 	PauseMs int64  `json:"pause_ms,omitempty"`
+	Child   int    `json:"child,omitempty"`
+	SleepMs int64  `json:"sleep_ms,omitempty"`
+	Fails   bool   `json:"fails,omitempty"`
 }
 
 type listResult struct {
@@ -123,14 +126,8 @@ func (c *listClass) follow(ctx limpet.Context, in listArgument) (listResult, err
 	return listResult{List: c.list, Run: call.RunID()}, nil
 }
 
-// runListWorker serves [listClass] until ctx ends.
-func runListWorker(ctx context.Context, cfg *WorkerConfig) error {
-	c, err := limpet.New(limpet.WithLogger(slog.New(slog.NewTextHandler(os.Stderr, nil))))
-	if err != nil {
-		return err
-	}
+func declareList(c *limpet.Client, cfg *WorkerConfig, appends *limpet.Method[listArgument, listResult]) limpet.AnyClass {
 	store := &http.Client{Transport: &http.Transport{}, Timeout: storeTimeout}
-	appends := limpet.NewCaller[listArgument, listResult](c, goClassName, methodAppend)
 	newList := func() *listClass { return &listClass{cfg: cfg, store: store, appends: appends} }
 	class := limpet.NewClass(c, goClassName, newList, limpet.ClassOptions{Idle: listIdle, Fenced: true})
 	timeout, retries := limpet.WithExecutionTimeout(methodTimeout), limpet.WithRetries(methodRetries)
@@ -138,6 +135,20 @@ func runListWorker(ctx context.Context, cfg *WorkerConfig) error {
 	limpet.NewMethod(class, methodAppend, (*listClass).append, timeout, retries, limpet.WithSave())
 	limpet.NewMethod(class, methodRelay, (*listClass).relay, timeout, retries, limpet.WithSave())
 	limpet.NewMethod(class, methodFollow, (*listClass).follow, timeout, retries, limpet.WithSave())
+	return class
+}
+
+// runListWorker serves [listClass] or [storedListClass] until ctx ends.
+func runListWorker(ctx context.Context, cfg *WorkerConfig) error {
+	c, err := limpet.New(limpet.WithLogger(slog.New(slog.NewTextHandler(os.Stderr, nil))))
+	if err != nil {
+		return err
+	}
+	appends := limpet.NewCaller[listArgument, listResult](c, goClassName, methodAppend)
+	class := declareList(c, cfg, appends)
+	if cfg.Class == storedKind {
+		class = declareStoredList(c, appends)
+	}
 	w, err := limpet.NewWorker(c, numberedWorkerName(cfg.Name, 0), limpet.WithClasses(class), limpet.WithDrainTimeout(listDrain))
 	if err == nil {
 		err = w.Run(ctx)

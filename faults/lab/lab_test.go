@@ -134,7 +134,7 @@ func TestValidate(t *testing.T) {
 		{"languages without classes", func(c *lab.Config) { c.Languages = []string{"go"} }, "must be classes with --class or --languages"},
 		{"language", func(c *lab.Config) { c.Scenario, c.Languages = "classes", []string{"ruby"} }, `--languages contains "ruby"`},
 		{"language twice", func(c *lab.Config) { c.Scenario, c.Languages = "classes", []string{"go", "go"} }, `--languages contains "go"`},
-		{"class", func(c *lab.Config) { c.Scenario, c.Class = "classes", "none" }, `--class is "none": must be one of saved, no-fence, no-last-call`},
+		{"class", func(c *lab.Config) { c.Scenario, c.Class = "classes", "none" }, `--class is "none": must be one of saved, stored, no-fence, no-last-call`},
 		{"dir", func(c *lab.Config) { c.Dir = "" }, "--dir is empty"},
 	} {
 		bad := good

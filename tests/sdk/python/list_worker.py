@@ -1,6 +1,6 @@
 """The Python worker of the lab's scenario "classes": list_worker.py NAME KIND STORE_URL
 
-faults/lab/classes_worker.go describes the methods, and faults/lab/classes_store.go the store.
+faults/lab/classes_worker.go and classes_stored_worker.go describe the methods, and classes_store.go the store.
 """
 
 import asyncio
@@ -32,7 +32,6 @@ async def post(path: str, request: Fields) -> Fields:
     return dict(json.loads(answer))
 
 
-@app.stateful(name="python", idle="10s", fenced=True)
 class List(limpet.Stateful):
     async def load(self) -> None:
         stored = await post("/load", self._row())
@@ -68,6 +67,46 @@ class List(limpet.Stateful):
         call = await limpet.start(List.key(self.key).append, {"value": argument["next"]})
         return {"list": self.values, "run": call.run_id}
 
+
+class StoredList(limpet.Stored[dict[str, list[int]]]):
+    def _add(self, argument: Fields) -> Fields:
+        self.state.setdefault("list", []).append(argument["value"])
+        return {"list": self.state["list"]}
+
+    @limpet.method(timeout="3s", retries=2)
+    async def read(self, _: Fields) -> Fields:
+        return {"list": self.state.get("list", [])}
+
+    @limpet.method(timeout="3s", retries=2)
+    async def append(self, argument: Fields) -> Fields:
+        return self._add(argument)
+
+    @limpet.method(timeout="3s", retries=2)
+    async def relay(self, argument: Fields) -> Fields:
+        result = self._add(argument)
+        other = await StoredList.key(argument["to"]).append({"value": argument["value"]})
+        return result | {"other": other["list"]}
+
+    @limpet.method(timeout="3s", retries=2)
+    async def follow(self, argument: Fields) -> Fields:
+        result = self._add(argument)
+        await asyncio.sleep(argument["pause_ms"] / 1000)
+        call = await limpet.start(StoredList.key(self.key).append, {"value": argument["next"]})
+        return result | {"run": call.run_id}
+
+    @limpet.method(timeout="1s", retries=1)
+    async def remind(self, argument: Fields) -> Fields:
+        result = self._add(argument)
+        self.timer(str(argument["next"]), after=f"{argument.get('pause_ms', 0)}ms").append({"value": argument["next"]})
+        if "child" in argument:
+            await limpet.start(StoredList.key(self.key).append, {"value": argument["child"]})
+        await asyncio.sleep(argument.get("sleep_ms", 0) / 1000)
+        if argument.get("fails"):
+            raise RuntimeError("the client has asked for this failure")
+        return result
+
+
+app.stateful(name="python", idle="10s", fenced=KIND != "stored")(StoredList if KIND == "stored" else List)
 
 if __name__ == "__main__":
     app.worker(NAME, drain_timeout="10s").start()

@@ -1,8 +1,8 @@
 // The TypeScript worker of the lab's scenario "classes": list.mjs NAME KIND STORE_URL
-// faults/lab/classes_worker.go describes the methods, and faults/lab/classes_store.go the store.
+// faults/lab/classes_worker.go and classes_stored_worker.go describe the methods, and classes_store.go the store.
 
 import { setTimeout as sleep } from 'node:timers/promises';
-import { App, Stateful } from 'limpet';
+import { App, Stateful, Stored } from 'limpet';
 
 const [name, kind, store] = process.argv.slice(2);
 
@@ -50,14 +50,50 @@ class List extends Stateful {
   }
 }
 
+class StoredList extends Stored {
+  async read() {
+    return { list: this.state.list };
+  }
+
+  async append({ value }) {
+    this.state.list.push(value);
+    return { list: this.state.list };
+  }
+
+  async relay({ value, to }) {
+    this.state.list.push(value);
+    const other = await lists.key(to).append({ value });
+    return { list: this.state.list, other: other.list };
+  }
+
+  async follow({ value, next, pause_ms }) {
+    this.state.list.push(value);
+    await sleep(pause_ms);
+    const call = await lists.key(this.key).append.start({ value: next });
+    return { list: this.state.list, run: call.runId };
+  }
+
+  async remind({ value, next, child, fails, pause_ms = 0, sleep_ms = 0 }) {
+    this.state.list.push(value);
+    this.timer(String(next), { after: `${pause_ms}ms` }).append({ value: next });
+    if (child) await lists.key(this.key).append.start({ value: child });
+    await sleep(sleep_ms);
+    if (fails) throw new Error('the client has asked for this failure');
+    return { list: this.state.list };
+  }
+}
+
 const app = new App();
 const read = { timeout: '3s', retries: 2 };
 const saved = { ...read, save: true };
-const lists = app.stateful(List, {
-  name: 'typescript',
-  idle: '10s',
-  fenced: true,
-  methods: { read, append: saved, relay: saved, follow: saved },
-});
+const options = { name: 'typescript', idle: '10s' };
+const lists =
+  kind === 'stored'
+    ? app.stateful(StoredList, {
+        ...options,
+        state: { list: [] },
+        methods: { read, append: read, relay: read, follow: read, remind: { timeout: '1s', retries: 1 } },
+      })
+    : app.stateful(List, { ...options, fenced: true, methods: { read, append: saved, relay: saved, follow: saved } });
 
 await app.worker(name, { drainTimeout: '10s' }).start();
