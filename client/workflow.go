@@ -9,7 +9,9 @@ import (
 	"strings"
 
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/limpet-dev/limpet/api/compat/v1"
@@ -161,7 +163,10 @@ func (w *workflow) registerWithClassOptions(ctx context.Context, conn grpc.Clien
 	if err == nil {
 		_, err = limpetv1.NewMemberClient(conn).PutClassWorkflow(ctx, &limpetv1.PutClassWorkflowRequest{Workflow: encoded, Options: w.classOptions})
 	}
-	return explainOldCluster(err)
+	if status.Code(err) == codes.Unimplemented {
+		return fmt.Errorf("stored and unrecorded classes need newer nodes: %w", err)
+	}
+	return err
 }
 
 // Name returns the name of the workflow.

@@ -26,6 +26,9 @@ type request struct {
 	IdempotencyKey string          `json:"idempotency_key,omitempty"`
 	Run            string          `json:"run,omitempty"`
 	Calls          []request       `json:"calls,omitempty"`
+	Prefix         string          `json:"prefix,omitempty"`
+	After          string          `json:"after,omitempty"`
+	Limit          int             `json:"limit,omitempty"`
 }
 
 type startedCall struct {
@@ -67,6 +70,11 @@ func (c *caller) answer(ctx context.Context, r request) (any, error) {
 		return hex.EncodeToString(out.Data), errors.Join(err, callErr)
 	case "nan":
 		return limpet.NewCaller[result, any](c.client, r.Class, r.Method).Call(ctx, r.Key, result{Ratio: math.NaN()})
+	case "state":
+		state, exists, err := limpet.ReadState[storedState](ctx, c.client, r.Class, r.Key)
+		return map[bool]any{true: state}[exists], err
+	case "keys":
+		return c.client.ListKeys(ctx, r.Class, limpet.KeyRange{Prefix: r.Prefix, After: r.After, Limit: r.Limit})
 	case "result":
 		return call.Result(ctx)
 	case "cancel":
@@ -122,7 +130,11 @@ func readChunks(ctx context.Context, call startedCall) ([]any, error) {
 
 func describe(err error) map[string]string {
 	if failed, ok := errors.AsType[*limpet.RunError](err); ok {
-		return map[string]string{"kind": "call", "reason": failed.Message, "code": failed.Code}
+		described := map[string]string{"kind": "call", "reason": failed.Message, "code": failed.Code}
+		if failed.HasCompleted {
+			described["status"] = "COMPLETED"
+		}
+		return described
 	}
 	return map[string]string{"kind": "other", "reason": err.Error()}
 }

@@ -243,7 +243,10 @@ func (p *probe) later(ended limpet.Context, s step) {
 	}
 }
 
-func serveClass(c *limpet.Client, name, drainSeconds string) error {
+func declare(c *limpet.Client, name string) limpet.AnyClass {
+	if strings.HasPrefix(name, "stored") && os.Getenv("NOT_STORED") == "" {
+		return declareStored(c, name)
+	}
 	options := limpet.ClassOptions{MaxKeys: 3, Fenced: strings.HasPrefix(name, "fenced")}
 	class := limpet.NewClass(c, name, func() *probe { return &probe{client: c, isFenced: options.Fenced} }, options)
 	limpet.NewMethod(class, "run", (*probe).run)
@@ -256,11 +259,15 @@ func serveClass(c *limpet.Client, name, drainSeconds string) error {
 		slices.Reverse(b.Data)
 		return b, nil
 	})
+	return class
+}
+
+func serveClass(c *limpet.Client, name, drainSeconds string) error {
 	timeout, err := time.ParseDuration(drainSeconds + "s")
 	if err != nil {
 		return err
 	}
-	worker, err := limpet.NewWorker(c, "probe", limpet.WithClasses(class), limpet.WithDrainTimeout(timeout))
+	worker, err := limpet.NewWorker(c, "probe", limpet.WithClasses(declare(c, name)), limpet.WithDrainTimeout(timeout))
 	if err != nil {
 		return err
 	}

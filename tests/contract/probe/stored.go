@@ -1,0 +1,77 @@
+package main
+
+import (
+	"encoding/json"
+	"errors"
+	"strconv"
+	"strings"
+	"time"
+
+	limpet "github.com/limpet-dev/limpet/client"
+)
+
+type storedState struct {
+	Lines  []string `json:"lines"`
+	Own    int64    `json:"go"`
+	Nested struct {
+		Own string `json:"go"`
+	} `json:"nested"`
+}
+
+type storedProbe struct {
+	limpet.Stored[storedState]
+
+	client *limpet.Client
+}
+
+// plain returns a probe for the steps that all classes have.
+func (p *storedProbe) plain() *probe { return &probe{Instance: p.Instance, client: p.client} }
+
+func (p *storedProbe) Load(limpet.Context) error     { return p.plain().record("load") }
+func (p *storedProbe) Rollback(limpet.Context) error { return p.plain().record("rollback") }
+func (p *storedProbe) Close() error                  { return p.plain().record("close") }
+
+func (p *storedProbe) run(ctx limpet.Context, steps []step) (map[string][]string, error) {
+	for _, s := range steps {
+		if err := p.do(ctx, s); err != nil {
+			return nil, err
+		}
+	}
+	return map[string][]string{"lines": p.State.Lines}, nil
+}
+
+func (p *storedProbe) do(ctx limpet.Context, s step) error {
+	number, _ := strconv.ParseInt(s.Text, 10, 64) // 0 for steps without a number
+	switch s.Do {
+	case "add":
+		p.State.Lines = append(p.State.Lines, s.Text)
+	case "grow":
+		p.State.Lines = append(p.State.Lines, strings.Repeat("x", int(number)))
+	case "own":
+		p.State.Own, p.State.Nested.Own = number, s.Text
+	case "note":
+		return p.plain().record(s.Text)
+	case "timer":
+		name, delay, _ := strings.Cut(s.Text, " ")
+		after, err := time.ParseDuration(delay)
+		method := limpet.NewCaller[json.RawMessage, result](p.client, s.Call.Class, s.Call.Method)
+		return errors.Join(err, method.SetTimer(ctx, name, after, s.Call.Argument))
+	case "cancel-timer":
+		return p.CancelTimer(ctx, s.Text)
+	case "destroy":
+		return p.Destroy(ctx)
+	default:
+		return p.plain().do(ctx, s, &result{})
+	}
+	return nil
+}
+
+func declareStored(c *limpet.Client, name string) limpet.AnyClass {
+	options := limpet.ClassOptions{Unrecorded: strings.Contains(name, "unrecorded")}
+	class := limpet.NewClass(c, name, func() *storedProbe { return &storedProbe{client: c} }, options)
+	limpet.NewMethod(class, "run", (*storedProbe).run)
+	limpet.NewMethod(class, "short", (*storedProbe).run, limpet.WithExecutionTimeout(time.Second))
+	limpet.NewMethod(class, "paused", (*storedProbe).run, limpet.WithRetries(2), limpet.WithBackoff(2, 2*time.Second))
+	limpet.NewMethod(class, "hasty", (*storedProbe).run, limpet.WithScheduleTimeout(time.Second))
+	return class
+}
