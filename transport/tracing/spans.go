@@ -160,7 +160,7 @@ type spanBuilder struct {
 // wait for a worker, the time until the worker began, and the execution. Error texts of tasks are left out unless
 // errorText is true, because tasks may quote their inputs in them.
 func spansOf(v state.View, a *state.Archived, find runFinder, errorText bool) []*tracepb.Span {
-	m := &spanBuilder{traceOrigin: traceOriginOf(a.Run, find, 0), view: v, includesErrorTexts: errorText}
+	m := &spanBuilder{traceOrigin: traceOriginOf(a.Run, find, 0), view: v, includesErrorTexts: errorText && !a.Run.Unrecorded}
 	r, name := a.Run, "unknown"
 	version, ok := v.Version(r.Version)
 	if ok {
