@@ -45,7 +45,6 @@ meanwhile. The output isn't encrypted. If the export is interrupted, its last li
 func (c *client) exportKeys(ctx context.Context, selection string) error {
 	req := newStatesRequest(selection)
 	req.WithValues = true
-	_, _, isTerminal := output.TerminalSize(c.io.out)
 	// The end of each line is written only with the next line. So the output is invalid JSON until it is complete, even if
 	// the process is killed.
 	var lineEnd string
@@ -57,7 +56,7 @@ func (c *client) exportKeys(ctx context.Context, selection string) error {
 			return false
 		}
 		text := string(line[:len(line)-1])
-		if isTerminal {
+		if input.Line(text) != text { // much faster than the function below
 			text = output.EscapeControls(text)
 		}
 		_, writeErr = io.WriteString(c.io.out, lineEnd+text)

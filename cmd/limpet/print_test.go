@@ -20,6 +20,7 @@ import (
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/internal/input"
+	"github.com/limpet-dev/limpet/internal/storedjson"
 	"github.com/limpet-dev/limpet/internal/testtools/badinput"
 	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 )
@@ -169,7 +170,7 @@ func checkEscaping(t *testing.T, texts ...badinput.Text) {
 	const token = "eyJhbGciOiJFUzI1NiJ9.e30.eA" // its payload is empty
 	ask := func(args ...string) (out, errs string) {
 		var o, e bytes.Buffer
-		run(context.Background(), append(args, "--addr", addr, "--token", token), stdio{strings.NewReader(""), &o, &e})
+		run(context.Background(), append(args, "--addr", addr, "--token", token), stdio{strings.NewReader(storedjson.ExampleLine), &o, &e}) // for `key import`
 		return o.String(), e.String()
 	}
 	cells := 0

@@ -6,6 +6,7 @@ import (
 	"bytes"
 	"encoding/json"
 	"time"
+	"unicode/utf8"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 )
@@ -58,7 +59,7 @@ func Describe(k *limpetv1.StoredKeyInfo, withValues bool) Key {
 
 func settingOf(t *limpetv1.TimerInfo) timerSetting {
 	// A date of 0 would mean that the timer has none.
-	return timerSetting{t.GetName(), t.GetMethod(), json.RawMessage(t.GetArgument()), json.RawMessage(t.GetHints()), formatTime(max(1, t.GetDueUnixMs()))}
+	return timerSetting{t.GetName(), t.GetMethod(), optionalValue(t.GetArgument()), optionalValue(t.GetHints()), formatTime(max(1, t.GetDueUnixMs()))}
 }
 
 // stateOf returns the fields of a key as one object.
@@ -69,9 +70,25 @@ func stateOf(k *limpetv1.StoredKeyInfo) json.RawMessage {
 			out = append(out, ',')
 		}
 		name, _ := encode(f.GetName()) // every string can be encoded
-		out = append(append(append(out, name...), ':'), f.GetValue()...)
+		out = append(append(append(out, name...), ':'), valueOf(f.GetValue())...)
 	}
 	return append(out, '}')
+}
+
+// valueOf returns a stored value. Nodes accept only JSON, but a client must not print anything else as a part of its JSON.
+func valueOf(text string) json.RawMessage {
+	if value := []byte(text); json.Valid(value) && utf8.Valid(value) {
+		return value
+	}
+	quoted, _ := encode(text) // every string can be encoded
+	return quoted
+}
+
+func optionalValue(text string) json.RawMessage {
+	if text == "" {
+		return nil
+	}
+	return valueOf(text)
 }
 
 // encode is like [json.Marshal], but doesn't escape HTML, so that stored values keep their bytes and their size.

@@ -10,6 +10,7 @@ import (
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
+	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/definition"
 	"github.com/limpet-dev/limpet/fsm/refusal"
 	"github.com/limpet-dev/limpet/fsm/say"
@@ -115,7 +116,11 @@ func DescribeStoredKey(view state.View, k *state.StoredKey, withValues bool) *li
 		if t.Failures > 0 && !t.IsRunning {
 			info.RetryUnixMs = unixMillis(t.DueAt)
 		}
-		if t.Problem != nil {
+		switch {
+		case t.Problem == nil:
+		case t.Problem.Code == cause.MethodNotStored: // this sentence has no subject
+			info.Problem = "the method " + t.Method + " " + say.Reason(*t.Problem)
+		default:
 			info.Problem = "the call of " + t.Method + " can't start: " + say.Reason(*t.Problem)
 		}
 		out.Timers = append(out.Timers, info)
