@@ -187,15 +187,16 @@ def test_each_language_keeps_the_fields_of_the_others(bed, language, one_caller,
 
 
 @slow
-def test_unrecorded_call_is_not_repeated(bed, language, one_caller):
-    key = bed.key_of(unique_class("stored-unrecorded"))
-    request = key.request("run", add("secret")) | {"idempotency_key": "1"}
-    with bed.worker(language, key.cls):
-        assert one_caller.ask("call", request)["lines"] == ["secret"]
-        repeat = bed.caller(language).send
-        error = wait_until(lambda: repeat("call", request).exception(), "the result was forgotten")
+def test_unrecorded_call_is_not_repeated(new_bed, language):
+    with new_bed() as bed, bed.worker(language, "stored-unrecorded"):
+        bed.cluster.run("settings", "set", "memory-runs=100")  # older runs then move to the history after 15 s
+        key, caller = bed.key_of("stored-unrecorded"), bed.caller(language)
+        request = key.request("run", add("secret")) | {"idempotency_key": "1"}
+        assert caller.ask("call", request)["lines"] == ["secret"]
+        caller.ask("many", calls=[key.request("run")] * 100)
+        error = wait_until(lambda: caller.send("call", request).exception(), "the run had moved to the history")
         assert (error.kind, error.code, error.status) == ("call", "limpet.not_recorded", "COMPLETED")
-        assert stored_lines(one_caller, key) == ["secret"]
+        assert stored_lines(caller, key) == ["secret"]
 
 
 @slow

@@ -1,9 +1,12 @@
 import assert from 'node:assert/strict';
 import { randomUUID } from 'node:crypto';
 import { type TestContext, test } from 'node:test';
+import { setImmediate as yieldToLoop } from 'node:timers/promises';
 import { App, CallError, type ClassOptions, Stateful, Stored } from 'limpet';
 import { FakeCluster } from 'limpet/testing';
 import { z } from 'zod';
+import { define } from '../dist/definition.js';
+import { Instances } from '../dist/instances.js';
 import { KeyState, operations } from '../dist/key-state.js';
 import { StateType } from '../dist/state-type.js';
 import { Gate } from './support.mjs';
@@ -234,6 +237,34 @@ test('destroy and delete remove everything, and keys are listed in pages', async
   assert.deepEqual(await chats.listKeys({ prefix: 'b/', limit: 2 }), ['b/1', 'b/2']);
   assert.deepEqual(await chats.listKeys({ after: 'b/2' }), ['b/3']);
   await assert.rejects(chats.listKeys({ limit: 0 }), /limit is 0/);
+});
+
+test('a call with an old version waits for the earlier report, and one without a version is refused', async () => {
+  class Counter extends Stored<{ count: number }> {
+    add() {
+      return ++this.state.count;
+    }
+  }
+  const definition = define(Counter, { state: { count: 0 } });
+  const instances = new Instances(definition, { warn: fail, error: fail }, async () => []);
+  const task = { key: 'k', fence: 1, runId: 'r', signal: new AbortController().signal, stream: async () => {} };
+  const call = (store?: Loose) => instances.call(definition.methods[0] as Loose, {}, { ...task, store });
+  await assert.rejects(call(), /has no version/);
+  const report = new Gate();
+  let version = '';
+  const store = {
+    version,
+    load: async () => ({ version, stored: new Map() }), // a new instance would count from 0
+    async attach(commit: Loose) {
+      await report.opened;
+      version = commit.version;
+    },
+  };
+  await call(store);
+  const second = call(store);
+  await yieldToLoop();
+  report.open();
+  assert.deepEqual(await second, { output: 2 });
 });
 
 function changesOf(option: unknown, fields: Record<string, string>, change: (state: Loose) => unknown): string[] {
