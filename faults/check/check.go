@@ -67,6 +67,9 @@ func All() []Checker {
 		{"I32", "A sticky key is warm only if a task has completed under its present binding.", WarmKeys},
 		{"I33", "A sticky key leaves a live worker only after a free run, unless a deadline has passed or an operator has asked for it.", SavedKeys},
 		{"I34", "The calls of one key start in order, except for calls that an ordinary task, a closing key or a draining worker waits for.", CallOrder},
+		{"I35", "The state of a stored key contains each completed call once and in order, and no other call.", Commits},
+		{"I36", "The call of a timer commits once and not early, unless the timer is removed before, and then never.", KeyTimers},
+		{"I37", "A stored key doesn't expire early, nor while it has timers or unfinished runs.", Expiry},
 		{"fit", "A task goes only to a worker that may take it.", Eligibility},
 		{"reads", "A run that somebody was told of is found by every later read, at any node.", Reads},
 	}

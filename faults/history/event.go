@@ -447,6 +447,10 @@ type Event struct {
 	Limit time.Duration `json:"limit,omitempty"`
 	// Due is when the deadline must expire, if that is later than Limit after Since.
 	Due time.Duration `json:"due,omitempty"`
+
+	// Data is the content of a stored key, or a change of it. Wall is a time of the leader's clock, from the start of the history.
+	Data *KeyData      `json:"data,omitempty"`
+	Wall time.Duration `json:"wall,omitempty"`
 }
 
 // History is a list of events in the order in which they were recorded.

@@ -32,6 +32,7 @@ func (w *world) saveAndCheckBackup(host string) {
 	c := w.clients
 	e := history.Event{Kind: history.Invoke, Op: history.OpBackup, Call: c.nextCallID(), Client: host}
 	w.recorder.Add(e)
+	read := history.Event{Op: history.OpBackup, Client: host, Since: w.recorder.Since(time.Now())}
 	c.mu.Lock()
 	known := slices.Clone(c.runs)
 	c.mu.Unlock()
@@ -54,14 +55,16 @@ func (w *world) saveAndCheckBackup(host string) {
 	}
 	w.recorder.Add(e)
 	if e.Kind == history.OK {
+		read.Due = w.recorder.Since(time.Now())
 		_ = sleep(w.ctx, restoreDelay)
-		w.checkBackup(file, known)
+		w.checkBackup(file, known, read)
 	}
 }
 
 // checkBackup opens a backup file, and checks the state that a restored cluster would begin with. The state must
-// contain the runs in known, which were acknowledged before the backup began.
-func (w *world) checkBackup(file string, known []string) {
+// contain the runs in known, which were acknowledged before the backup began. Its stored keys count as a read, whose
+// times are in the event read.
+func (w *world) checkBackup(file string, known []string, read history.Event) {
 	b, err := backup.Open(file)
 	if err != nil {
 		w.fail("a backup cannot be opened: %v", err)
@@ -86,6 +89,7 @@ func (w *world) checkBackup(file string, known []string) {
 	if n := v.Counts().Held; n != 0 {
 		w.fail("in the state that goes on from a backup workers hold %d task runs", n)
 	}
+	w.recordAllStoredKeys(read, v)
 	for b := range v.Bindings(tenant, "") {
 		w.checkRestoredKey(v, b)
 	}

@@ -103,6 +103,9 @@ func (d *entryDiff) recordNewRun(r *state.Run) {
 	if isMethod(d.view.MustVersion(r.Version).Name) {
 		e.Mode = history.Method
 	}
+	if r.IsTimerCall() {
+		d.recordTimerRun(r)
+	}
 	if r.FreesKey() {
 		e.KeyState = history.Freeing
 		d.ends = append(d.ends, history.Event{Kind: history.FreeRunCreated, Run: e.Run, Key: e.Key})

@@ -31,13 +31,15 @@ const (
 	classCallerFlow = "class-caller"       // waits for a call of its own key
 )
 
+// inTurn returns a workflow with one task, whose runs take turns with all other calls of their key.
+func inTurn(name string, t task) workflow {
+	l := newLimit(1, definition.GroupRoundRobin)
+	l.Name, l.TenantScoped, l.Expression = limpetv1.StickyKeyPrefix+keySpace, true, classKeyExpression
+	return workflow{name: name, hasKeyInInput: true, limits: []*limpetv1.Concurrency{l}, tasks: []task{t}}
+}
+
 // classWorkflows returns the workflows that the operation UseClasses registers.
 func classWorkflows() []workflow {
-	inTurn := func(name string, t task) workflow {
-		l := newLimit(1, definition.GroupRoundRobin)
-		l.Name, l.TenantScoped, l.Expression = limpetv1.StickyKeyPrefix+keySpace, true, classKeyExpression
-		return workflow{name: name, hasKeyInInput: true, limits: []*limpetv1.Concurrency{l}, tasks: []task{t}}
-	}
 	return []workflow{
 		inTurn(sayMethod, task{name: "say", retries: 1, failureRate: 0.25}),
 		inTurn(relayMethod, task{name: "relay"}),
@@ -57,6 +59,7 @@ func (d randomizer) addClasses(p *Plan) {
 		return
 	}
 	p.ServeClass()
+	use := len(p.Steps)
 	p.Steps = append(p.Steps, Step{At: time.Second, For: p.Length - 2*time.Second, Operation: UseClasses})
 	for range 1 + d.IntN(2) {
 		s := Step{At: d.randomDuration(3*time.Second, p.Length-8*time.Second), For: d.randomDuration(0, 2*time.Second), Operation: WorkerHandOver}
@@ -66,6 +69,10 @@ func (d randomizer) addClasses(p *Plan) {
 				p.Steps = append(p.Steps, s)
 			}
 		}
+	}
+	if d.chance(shareOfStoredClasses) {
+		p.StoreClass()
+		p.Steps[use].Operation = UseStoredClass
 	}
 }
 
@@ -80,15 +87,27 @@ func (p *Plan) ServeClass() {
 	}
 }
 
-// useClasses calls the class for the given time, while an operator changes runs and workflows. It begins when the cluster has
-// the rules for classes.
+// useClasses registers the class, and calls it for the given time.
 func (w *world) useClasses(host string, length time.Duration) {
 	end := time.Now().Add(length)
-	for !w.observer.latest().view.Has(feature.OwnCallsInOrder) || !w.registerWorkflows(host, classWorkflows()) {
+	if w.registerClassBy(end, func() bool { return w.registerWorkflows(host, classWorkflows()) }) {
+		w.callClass(host, end)
+	}
+}
+
+// registerClassBy waits until the cluster has the rules for classes, and calls register until it succeeds. It returns false if
+// that hasn't happened by the time end.
+func (w *world) registerClassBy(end time.Time, register func() bool) bool {
+	for !w.observer.latest().view.Has(feature.OwnCallsInOrder) || !register() {
 		if time.Now().After(end) || sleep(w.ctx, time.Second) != nil {
-			return
+			return false
 		}
 	}
+	return true
+}
+
+// callClass calls the class until the time end, while an operator changes runs and workflows.
+func (w *world) callClass(host string, end time.Time) {
 	for time.Now().Before(end) {
 		key := w.randomStickyKey()
 		for range 1 + w.randomIndex(3) {
@@ -108,6 +127,9 @@ type classInput struct {
 	Call string `json:"call,omitempty"`
 	Key  string `json:"key"`
 	Once string `json:"once,omitempty"`
+	// Caller is the key that callBackMethod calls, and Timer the ID of the timer that calls ringMethod.
+	Caller string `json:"caller,omitempty"`
+	Timer  string `json:"input,omitempty"`
 }
 
 // callerKeyTTL is longer than any scenario.
@@ -126,6 +148,9 @@ func (w *world) callRepeatedly(host, key string) {
 		}
 		if run != "" {
 			first = run
+		}
+		if run != "" && w.plan.storesClass() && w.chance(0.3) {
+			w.clients.subscribe(host, run)
 		}
 		if run != "" && w.chance(0.6) || sleep(w.ctx, w.drawDurationBetween(0, 2*time.Second)) != nil {
 			return
@@ -207,6 +232,8 @@ func (b *execution) runClassCode(f workflow) {
 		return
 	case f.name == remindMethod:
 		key, waits = own, false
+	case f.name == callBackMethod:
+		key, waits = b.input().Caller, false
 	case f.name == classCallerFlow:
 		key = own
 	case f.name == relayMethod:
@@ -218,7 +245,11 @@ func (b *execution) runClassCode(f workflow) {
 		return
 	}
 	flow := []string{sayMethod, sayMethod, sayMethod, remindMethod}[w.randomIndex(4)]
-	run := w.startCall(b.ctx, b.host, &limpetv1.RunSpec{Workflow: flow, ParentRunId: b.run, ParentTaskRunId: b.key.task}, classInput{Key: key})
+	in := classInput{Key: key}
+	if b.plan.StoresClass && f.name == relayMethod && w.chance(0.5) {
+		flow, in.Caller = callBackMethod, own
+	}
+	run := w.startCall(b.ctx, b.host, &limpetv1.RunSpec{Workflow: flow, ParentRunId: b.run, ParentTaskRunId: b.key.task}, in)
 	if run == "" || !waits {
 		_ = sleep(b.ctx, w.drawDurationBetween(0, 300*time.Millisecond))
 		return

@@ -19,6 +19,7 @@ type execution struct {
 	action     string
 	worker     string
 	assignment *compat.AssignedAction
+	commit     *limpetv1.Commit // set when a method of the stored class has returned
 }
 
 func (b *execution) event(kind history.Kind) history.Event {
@@ -36,6 +37,13 @@ func (b *execution) execute() {
 	first := w.anyNode()
 	w.background.Go(func() { b.report(history.OpStarted, first) })
 	w.recorder.Add(b.beginEvent())
+	if b.plan.StoresClass && isMethod(f.name) {
+		b.executeStoredCall(first)
+		return
+	}
+	if b.plan.StoresClass && f.name == classFreeFlow {
+		b.closeFreedInstance()
+	}
 	took := b.drawDuration(s)
 	b.callWhileRunning(s, took)
 	err := sleep(b.ctx, took)
@@ -54,10 +62,7 @@ func (b *execution) execute() {
 		return
 	}
 	if !b.waitThawed() || err != nil || b.ctx.Err() != nil {
-		w.recorder.Add(b.event(history.TaskInterrupted))
-		if b.workerProcess.ctx.Err() == nil { // the worker was told to cancel the attempt, and SDKs acknowledge that
-			b.report(history.OpCancelled, w.anyNode())
-		}
+		b.acknowledgeInterruption()
 		return
 	}
 	w.recorder.Add(b.event(history.TaskEnd))
@@ -78,6 +83,14 @@ func (b *execution) execute() {
 		b.report(history.OpCancelled, first)
 	default:
 		b.report(history.OpCompleted, first)
+	}
+}
+
+// acknowledgeInterruption records that the attempt was cancelled, or that its process has ended.
+func (b *execution) acknowledgeInterruption() {
+	b.world.recorder.Add(b.event(history.TaskInterrupted))
+	if b.workerProcess.ctx.Err() == nil { // the worker was told to cancel the attempt, and SDKs acknowledge that
+		b.report(history.OpCancelled, b.world.anyNode())
 	}
 }
 
@@ -153,7 +166,7 @@ func (b *execution) report(op, node string) {
 				return err
 			case res.Refusal != nil:
 				status = history.RefusedAsOld
-			case !res.Ignored:
+			case !res.Ignored && cmd.GetReportCompleted().GetCommit() == nil: // the answer doesn't say whether a commit has counted
 				status = history.Accepted
 			}
 			return nil
@@ -212,7 +225,7 @@ func (b *execution) command(op, output string) *limpetv1.Command {
 		}}}
 	default:
 		return &limpetv1.Command{Kind: &limpetv1.Command_ReportCompleted{ReportCompleted: &limpetv1.ReportCompleted{
-			TenantId: b.tenant, TaskRunId: task, Attempt: attempt, Output: []byte(output),
+			TenantId: b.tenant, TaskRunId: task, Attempt: attempt, Output: []byte(output), Commit: b.commit,
 		}}}
 	}
 }

@@ -100,6 +100,14 @@ func NamedPlans() []Named {
 			{At: 13 * s, For: s, Operation: WorkerCrash, Targets: []string{"w2"}},
 			{At: 16 * s, For: s, Operation: WorkerHandOver, Targets: []string{"w3"}},
 		}},
+		{"stored-class-during-faults", []Step{
+			{At: s, For: 22 * s, Operation: UseStoredClass},
+			{At: 5 * s, For: s, Operation: WorkerHandOver, Targets: []string{"w1"}},
+			{At: 7 * s, For: 2 * s, Operation: CrashLeader},
+			{At: 11 * s, For: s, Operation: WorkerCrash, Targets: []string{"w2"}},
+			{At: 13 * s, Operation: ClockJump, Targets: []string{"n2"}, Amount: 3 * s},
+			{At: 16 * s, For: 500 * time.Millisecond, Operation: CrashAll},
+		}},
 		{"half-a-minute-without-quorum", []Step{{At: 5 * s, For: 30 * s, Operation: Crash, Targets: []string{"n1", "n2"}}}},
 	})
 }
@@ -190,7 +198,7 @@ func diskPlans() []Named {
 
 // Plan returns a plan with the steps of the named scenario. The seed determines the other calls, the workers and the
 // timings of Raft. The cluster has three nodes, or five if a step names n5. If a step is UseBranches, the first two
-// workers use SDKs. If a step is UseClasses, there are three workers, which serve the class.
+// workers use SDKs. If a step is UseClasses or UseStoredClass, there are three workers, which serve the class.
 func (n Named) Plan(seed uint64) *Plan {
 	p := newPlanWithoutClasses(seed)
 	p.Nodes = 3
@@ -209,6 +217,10 @@ func (n Named) Plan(seed uint64) *Plan {
 		if s.Operation == UseClasses {
 			p.useOnlyThreeWorkers()
 			p.ServeClass()
+		}
+		if s.Operation == UseStoredClass {
+			p.useOnlyThreeWorkers()
+			p.StoreClass()
 		}
 		if s.Operation == UseBranches { // only workers with an SDK execute them
 			p.Workers[0].SDK, p.Workers[1].SDK = "python", "typescript"

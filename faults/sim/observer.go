@@ -174,8 +174,12 @@ func (t *observer) recordApplied(node string, index, term uint64, e *fsm.Entry, 
 		at = t.rec.Since(time.Now())
 	}
 	t.timesByInstant[e.Stamp.Instant] = at
+	before := t.newest
 	t.newest = latestState{v, at, e.Stamp.Instant}
 	d := &entryDiff{observer: t, entry: e, previous: &t.lastSeen, view: v, proposer: proposer, term: term, index: index, at: at, instant: e.Stamp.Instant}
+	if before != (latestState{}) {
+		d.recordStoredKeys(before.view)
+	}
 	d.recordChanges()
 }
 
@@ -199,6 +203,8 @@ type lastSeen struct {
 	durableLogs map[state.TaskRunID]*state.DurableLog
 	steps       map[string]seenStep               // steps of durable tasks, by task run and position
 	rateUnitsAt map[state.TaskRunID]state.Instant // times at which task runs used units of rate limits that they have not returned
+
+	replacements map[string]bool // the imports and deletions of stored keys that have succeeded, by call
 }
 
 func newLastSeen() lastSeen {
@@ -206,7 +212,7 @@ func newLastSeen() lastSeen {
 		workers: map[state.WorkerID]*state.Worker{}, runs: map[state.RunID]*state.Run{},
 		tasks: map[state.TaskRunID]*state.TaskRun{}, pins: map[state.RunID]*state.Pin{}, schedules: map[state.ScheduleID]*state.Schedule{}, events: map[string]bool{},
 		rateUnitsAt: map[state.TaskRunID]state.Instant{}, durableLogs: map[state.TaskRunID]*state.DurableLog{}, steps: map[string]seenStep{},
-		bindings: map[state.KeyID]*state.Binding{},
+		bindings: map[state.KeyID]*state.Binding{}, replacements: map[string]bool{},
 	}
 }
 
@@ -224,7 +230,7 @@ type entryDiff struct {
 
 	// Events about the changes of the entry. They are recorded in the order of these fields. Otherwise, the checkers
 	// might see, for example, a new assignment before the end of the assignment that released its slots.
-	losses, ends, bindings, pins, leases, assigns, finals, begins []history.Event
+	stored, losses, ends, bindings, pins, leases, assigns, finals, begins []history.Event
 }
 
 func (d *entryDiff) recordChanges() {
@@ -277,7 +283,7 @@ func (d *entryDiff) recordChanges() {
 			d.previous.schedules[x.ID] = x
 		}
 	}
-	for _, list := range [][]history.Event{d.losses, d.ends, d.bindings, d.pins, d.leases, d.assigns, d.finals, d.begins} {
+	for _, list := range [][]history.Event{d.stored, d.losses, d.ends, d.bindings, d.pins, d.leases, d.assigns, d.finals, d.begins} {
 		for _, e := range list {
 			e.Term, e.Index, e.Seq, e.Node = d.term, d.index, uint64(d.view.Seq()), d.proposer
 			d.observer.rec.Add(e)
@@ -471,7 +477,7 @@ func (d *entryDiff) concurrencyLimits(t *state.TaskRun) map[string]int {
 			most = computedLimitMax
 		}
 		name := "runs of " + v.Name + " with " + l.Expression
-		if l.Expression == stickyKeyExpression || l.Expression == classKeyExpression {
+		if l.Expression == stickyKeyExpression || strings.Contains(l.Expression, classKeyExpression) { // gRPC calls add a conversion
 			name = keyLimitName(d.view, d.view.MustRun(t.Run))
 		}
 		if name != "" {

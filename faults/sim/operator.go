@@ -49,6 +49,7 @@ func (w *world) operatorCalls(host string) map[Operation]func(Step) {
 		UseTopics:       func(s Step) { w.useTopics(host, s.For) },
 		UseStickyKeys:   func(s Step) { w.useStickyKeys(host, s.For) },
 		UseClasses:      func(s Step) { w.useClasses(host, s.For) },
+		UseStoredClass:  func(s Step) { w.useStoredClass(host, s.For) },
 		Backup:          func(Step) { w.saveAndCheckBackup(host) },
 		ReplaceWorkflow: func(Step) { w.replaceWorkflow(host) },
 		SecondTenant:    func(s Step) { w.runSecondTenant(host, s.For) },

@@ -35,19 +35,26 @@ type waitingTask struct {
 // wake each task run.
 func (w *world) recordOverdue() {
 	idle := map[waitingTask]time.Duration{} // since when each queued task run could have been executed
+	known := map[state.Instant]bool{}       // the deadlines of the previous search
 	for sleep(w.ctx, overdueInterval) == nil {
 		n, now := w.observer.latest(), w.recorder.Since(time.Now())
 		w.recordWakers(n.view)
-		if due, ok := n.view.NextTimer(); ok {
-			if since := n.recordedAt + time.Duration(due-n.instant); now-since > overdueInterval {
-				w.recorder.Add(history.Event{Kind: history.Overdue, Cause: "a deadline of the state", Since: since})
-			}
-		}
-		for of, due := range storedDeadlines(n.view) {
-			if since := n.recordedAt + time.Duration(due-n.instant); now-since > overdueInterval {
+		deadlines := map[state.Instant]bool{}
+		check := func(of string, due state.Instant) {
+			// The latest entry may have set a deadline in the past, such as the expiry of a key that has waited for a run.
+			isNew := due < n.instant && !known[due]
+			deadlines[due] = true
+			if since := n.recordedAt + time.Duration(due-n.instant); now-since > overdueInterval && !isNew {
 				w.recorder.Add(history.Event{Kind: history.Overdue, Cause: of, Since: since})
 			}
 		}
+		if due, ok := n.view.NextTimer(); ok {
+			check("a deadline of the state", due)
+		}
+		for of, due := range storedDeadlines(n.view) {
+			check(of, due)
+		}
+		known = deadlines
 		seen := map[waitingTask]time.Duration{}
 		for t, on := range assignableTasks(n.view) {
 			pin, _ := n.view.Pin(t.Run)
@@ -69,7 +76,7 @@ func (w *world) recordOverdue() {
 // the timers of the state, so that it also finds deadlines for which there is no timer.
 func storedDeadlines(v state.View) iter.Seq2[string, state.Instant] {
 	return func(yield func(string, state.Instant) bool) {
-		if !eachKeyDeadline(v, yield) {
+		if !eachKeyDeadline(v, yield) || !eachStoredKeyDeadline(v, yield) {
 			return
 		}
 		for w := range v.Workers() {

@@ -51,6 +51,8 @@ type WorkerPlan struct {
 	Size int64
 	// Keys is the text of the label with the options for sticky keys. If it is empty, the worker has no such label.
 	Keys string
+	// If StoresClass is set, the program's class is a stored class.
+	StoresClass bool
 	// SDK is the name of the published SDK that the program uses. If it is empty, the program uses no SDK.
 	SDK string
 }
@@ -62,7 +64,7 @@ func (w WorkerPlan) String() string {
 	for _, x := range []struct {
 		on   bool
 		word string
-	}{{w.Identity, "identity"}, {w.HasOldProgram, "old"}, {w.HasAgent, "agent"}, {w.LosesLocalData, "forgets"}} {
+	}{{w.Identity, "identity"}, {w.HasOldProgram, "old"}, {w.HasAgent, "agent"}, {w.LosesLocalData, "forgets"}, {w.StoresClass, "stores"}} {
 		if x.on {
 			b.WriteString("+" + x.word)
 		}
@@ -121,6 +123,7 @@ const (
 	UseTopics       Operation = "use-topics"        // publish to a topic for the time For, and check its messages
 	UseStickyKeys   Operation = "use-sticky-keys"   // start runs with sticky keys and release keys for the time For
 	UseClasses      Operation = "use-classes"       // call a class for the time For; the workers need the label of ServeClass
+	UseStoredClass  Operation = "use-stored-class"  // like UseClasses, for the workers of StoreClass
 	Backup          Operation = "backup"            // create a backup and read it
 )
 

@@ -1,6 +1,7 @@
 package sim
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -341,7 +342,7 @@ func (w *world) unfinishedWork() string {
 				return "run " + string(r.ID) + " is " + r.Status.String()
 			}
 		}
-		if why := deletedTenantError(v); why != "" {
+		if why := cmp.Or(deletedTenantError(v), unfinishedTimer(v)); why != "" {
 			return why
 		}
 		if i == 0 {

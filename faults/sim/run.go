@@ -122,6 +122,7 @@ func (w *world) endFaults() {
 		k.setFrozen(false)
 		k.start()
 	}
+	w.faultsEnded.Store(true)
 	w.recorder.Add(history.Event{Kind: history.FaultsEnded})
 }
 
@@ -135,6 +136,7 @@ func (w *world) awaitRunsEnd() {
 		w.deleteCrons()
 		w.resumeWorkers()
 		w.releaseHeldRuns()
+		w.removeStoredLimit()
 		if why = w.unfinishedWork(); why == "" {
 			quiet++
 		} else {
@@ -148,6 +150,8 @@ func (w *world) awaitRunsEnd() {
 	w.observer.recordHashes(w)
 	if p := w.runningProcess("n1"); p != nil {
 		w.recordState(p.node.View())
+		now := w.recorder.Since(time.Now())
+		w.recordAllStoredKeys(history.Event{Op: history.OpReadState, Since: now, Due: now}, w.observer.latest().view)
 	}
 }
 

@@ -41,6 +41,13 @@ func (s *sdk) callService(ctx context.Context, cmd *limpetv1.Command, assignment
 	case *limpetv1.Command_ReportStarted:
 		report(compat.StepActionEventType_STEP_EVENT_TYPE_STARTED, "", false)
 	case *limpetv1.Command_ReportCompleted:
+		if commit := k.ReportCompleted.GetCommit(); commit != nil {
+			_, err = limpetv1.NewMemberClient(s.channel()).CommitCall(ctx, &limpetv1.CommitCallRequest{
+				TaskRunId: assignment.GetTaskRunExternalId(), Attempt: assignment.GetRetryCount(), Proof: assignment.GetJobRunId(),
+				Output: string(k.ReportCompleted.GetOutput()), Commit: commit,
+			})
+			break
+		}
 		report(compat.StepActionEventType_STEP_EVENT_TYPE_COMPLETED, string(k.ReportCompleted.GetOutput()), false)
 	case *limpetv1.Command_ReportFailed:
 		report(compat.StepActionEventType_STEP_EVENT_TYPE_FAILED, k.ReportFailed.GetError(), k.ReportFailed.GetNoRetry())

@@ -70,7 +70,7 @@ func (in *workerProcess) registerSDK() error {
 		return err
 	}
 	r := &compat.WorkerRegisterRequest{
-		WorkerName: in.host, Actions: sdkActions(in.plan.HasOldProgram), SlotConfig: map[string]int32{}, Labels: sdkLabels(in.plan.labels()),
+		WorkerName: in.host, Actions: in.plan.withStoredActions(sdkActions(in.plan.HasOldProgram)), SlotConfig: map[string]int32{}, Labels: sdkLabels(in.plan.labels()),
 		RuntimeInfo: &compat.RuntimeInfo{Language: &s.language},
 	}
 	for _, x := range slotsOf(int32(in.plan.Slots), int32(in.plan.Chips)) {

@@ -198,6 +198,9 @@ func (c *eventCounts) count(out *sim.Outcome) {
 	for kind, n := range out.Commands {
 		c.commands[kind] += n
 	}
+	for what, n := range storedCases(out.History) {
+		c.counts["stored class: "+what] += n
+	}
 	for _, e := range out.History {
 		switch {
 		case e.Kind == history.FaultBegin:

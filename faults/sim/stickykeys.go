@@ -7,6 +7,7 @@ import (
 	"math/rand/v2"
 	"slices"
 	"strconv"
+	"strings"
 	"time"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
@@ -325,7 +326,11 @@ func (b *execution) freedKey() (key string, fence int64) {
 func (b *execution) beginEvent() history.Event {
 	e, told := b.event(history.TaskBegin), b.metadata()
 	key := told[limpetv1.MetadataPinKey]
-	if wanted := told[keySpace]; key != wanted {
+	wanted := told[keySpace]
+	if strings.HasPrefix(b.action, ringMethod) { // the call of a timer has no metadata of its own
+		wanted = b.input().Key
+	}
+	if key != wanted {
 		b.world.fail("task run %s was triggered with the sticky key %q, and received %q", b.key.task, wanted, key)
 	}
 	if key != "" {

@@ -62,6 +62,7 @@ type workerProcess struct {
 	frozen     chan struct{} // closed when the process is thawed; nil if it isn't frozen
 	received   map[attempt]bool
 	executions map[*execution]context.CancelFunc
+	instances  map[string]*instance // of the stored class, by key
 
 	sdk           *sdk               // nil if the process calls the nodes directly, without gRPC
 	closeStream   context.CancelFunc // ends the stream of assignments
@@ -86,6 +87,7 @@ func (k *worker) start() {
 		k.generation++
 	}
 	in := &workerProcess{worker: k, name: fmt.Sprintf("%s-%d", k.host, k.startCount), generation: fmt.Sprint(k.generation), received: map[attempt]bool{}, executions: map[*execution]context.CancelFunc{}}
+	in.instances = map[string]*instance{}
 	in.ctx, in.kill = context.WithCancel(k.world.ctx)
 	k.current = in
 	if k.plan.SDK == "" {
@@ -255,7 +257,7 @@ func (in *workerProcess) register(node string) error {
 	ctx, cancel := context.WithTimeout(in.ctx, 5*time.Second)
 	defer cancel()
 	cmd := &limpetv1.Command{Kind: &limpetv1.Command_RegisterWorker{RegisterWorker: &limpetv1.RegisterWorker{
-		TenantId: in.tenant, WorkerId: in.world.uuid(), Name: in.host, Actions: actions(in.plan.HasOldProgram), Sdk: "GO",
+		TenantId: in.tenant, WorkerId: in.world.uuid(), Name: in.host, Actions: in.plan.withStoredActions(actions(in.plan.HasOldProgram)), Sdk: "GO",
 		Slots: slotsOf(int32(in.plan.Slots), int32(in.plan.Chips)), Labels: in.plan.labels(),
 		Identity: in.identity, Incarnation: in.name, Generation: in.generation,
 	}}}
@@ -409,7 +411,7 @@ func (in *workerProcess) startTask(node string, a *compat.AssignedAction) {
 	in.world.recorder.Add(history.Event{
 		Kind: history.Received, Node: node, Worker: in.id, Incarnation: in.name, Run: a.GetWorkflowRunId(), TaskRun: key.task, Attempt: key.number,
 	})
-	if in.received[key] && in.sdk == nil { // SDKs execute an assignment again if they receive it again
+	if in.received[key] && (in.sdk == nil || in.plan.StoresClass && isMethod(a.GetActionId())) { // SDKs execute a repeated assignment, but the libraries don't
 		return
 	}
 	in.received[key] = true

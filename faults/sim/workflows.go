@@ -3,6 +3,7 @@ package sim
 import (
 	"slices"
 	"strconv"
+	"strings"
 	"time"
 
 	"google.golang.org/protobuf/proto"
@@ -28,6 +29,7 @@ type workflow struct {
 	hasNoRuns       bool // clients start no runs of the workflow
 	declaresKey     bool // the definition gives each run a sticky key
 	hasKeyInInput   bool // like declaresKey, but as in a class
+	isStored        bool // the workflow is a method of a stored class
 	idempotency     *limpetv1.Idempotency
 	limits          []*limpetv1.Concurrency
 	filters         []*limpetv1.DefaultFilter // for the events that start runs
@@ -159,7 +161,8 @@ func workflowsWithRuns() []workflow {
 
 // taskOf returns the workflow and the task for an action.
 func taskOf(action string) (workflow, task) {
-	for _, f := range slices.Concat(workflows(), parallelWorkflows(), keyedWorkflows(), classWorkflows()) {
+	action = strings.TrimSuffix(action, limpetv1.StoredActionSuffix)
+	for _, f := range slices.Concat(workflows(), parallelWorkflows(), keyedWorkflows(), classWorkflows(), storedMethods()) {
 		for _, s := range f.tasks {
 			if f.name+":"+s.name == action {
 				return f, s
@@ -199,6 +202,9 @@ func (f workflow) definition() *limpetv1.WorkflowDefinition {
 			Name: s.name, Action: f.name + ":" + s.name, Parents: s.parents, Retries: s.retries, ScheduleTimeout: int64(f.scheduleTimeout),
 			ExecutionTimeout: int64(s.timeout), BackoffFactorMilli: s.backoff, Slots: slotsOf(max(1, s.defaultSlots), s.secondTypeSlots), Labels: s.labelWishes,
 			Conditions: s.conditions(), Concurrency: s.limits, RateLimits: s.rates, Batch: s.batch, Durable: s.durable,
+		}
+		if f.isStored {
+			t.Action, d.ClassOptions = t.GetAction()+limpetv1.StoredActionSuffix, &limpetv1.ClassOptions{Stored: true}
 		}
 		if s.durable {
 			t.ExecutionTimeout = int64(durableTimeout)

@@ -7,6 +7,7 @@ import (
 	"io"
 	"math/rand/v2"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
@@ -46,6 +47,8 @@ type world struct {
 	key   *limpetv1.PutKey // signs tokens
 	token string           // used by all SDKs
 	sdks  []*sdk
+
+	faultsEnded atomic.Bool // from now on, the methods of the stored class succeed and set no timers
 
 	approvers sync.Map // the ids of the task runs that have asked for an approval
 

@@ -1,0 +1,97 @@
+package check
+
+import (
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/limpet-dev/limpet/faults/history"
+)
+
+// storedKeys computes what each key of a stored class must contain. It applies the changes that methods and operators have
+// asked for, in the order in which their calls have succeeded. It never learns what the cluster has stored.
+type storedKeys struct {
+	versions map[string][]keyVersion   // by key, the oldest first
+	began    map[attempt]history.Event // MethodBegan
+	changes  map[attempt]*history.KeyData
+	requests map[string]*history.KeyData // imports and deletions, by call
+	timers   map[string]committedTimer   // by ID, including removed timers
+}
+
+// keyVersion is the content of a key after a change.
+type keyVersion struct {
+	change history.Event
+	list   []string
+	timers map[string]string // name -> ID
+	keep   time.Duration
+}
+
+func (v keyVersion) timerIDs() []string { return slices.Sorted(maps.Values(v.timers)) }
+
+// committedTimer is a timer with the event of the change that has set it.
+type committedTimer struct {
+	history.KeyTimer
+	set history.Event
+}
+
+// followStoredKeys calls visit for each event, with the contents of the keys before this event.
+func followStoredKeys(h history.History, visit func(*storedKeys, history.Event)) {
+	k := &storedKeys{
+		versions: map[string][]keyVersion{}, began: map[attempt]history.Event{}, changes: map[attempt]*history.KeyData{},
+		requests: map[string]*history.KeyData{}, timers: map[string]committedTimer{},
+	}
+	for _, e := range h {
+		visit(k, e)
+		switch e.Kind {
+		case history.MethodBegan:
+			k.began[attemptOf(e)] = e
+		case history.MethodReturned:
+			k.changes[attemptOf(e)] = e.Data
+		case history.Invoke:
+			k.requests[e.Call] = e.Data
+		case history.CallCompleted:
+			k.apply(e, k.changes[attemptOf(e)], k.began[attemptOf(e)].Call)
+		case history.KeyReplaced:
+			k.apply(e, k.requests[e.Call], "")
+		case history.KeyExpired:
+			k.apply(e, &history.KeyData{Destroys: true}, "")
+		}
+	}
+}
+
+// apply adds the version after a change. If call is the ID of a timer, this timer is done. A nil change has no effect.
+func (k *storedKeys) apply(e history.Event, change *history.KeyData, call string) {
+	if change == nil {
+		return
+	}
+	next := keyVersion{change: e, list: change.List, timers: map[string]string{}, keep: change.Keep}
+	if old := k.current(e.Key); !change.Destroys {
+		next.list = slices.Concat(old.list, change.List)
+		maps.Copy(next.timers, old.timers)
+	}
+	maps.DeleteFunc(next.timers, func(name, id string) bool { return id == call || slices.Contains(change.Cancels, name) })
+	for _, t := range change.Timers {
+		next.timers[t.Name], k.timers[t.ID] = t.ID, committedTimer{t, e}
+	}
+	k.versions[e.Key] = append(k.versions[e.Key], next)
+}
+
+func (k *storedKeys) current(key string) keyVersion {
+	if all := k.versions[key]; len(all) > 0 {
+		return all[len(all)-1]
+	}
+	return keyVersion{}
+}
+
+// between returns the versions that a key has had at any time from begin to end.
+func (k *storedKeys) between(key string, begin, end time.Duration) []keyVersion {
+	found := []keyVersion{{}}
+	for _, v := range k.versions[key] {
+		if v.change.At < begin {
+			found[0] = v
+		} else if v.change.At <= end {
+			found = append(found, v)
+		}
+	}
+	return found
+}

@@ -1,0 +1,60 @@
+package history
+
+import "time"
+
+// Events about the keys of a stored class. The state of each key is a list, to which calls append their ID.
+const (
+	// MethodBegan records that Attempt of TaskRun has begun its method with the list in Data. Call is the ID of the call. If
+	// Mode is Timer, it is also the ID of the timer that has made the call. Detail says how the worker has found the state.
+	MethodBegan Kind = "worker.method-began"
+	// MethodReturned records that this method has returned, and asks for the change in Data. Detail says what happens to the
+	// report. MethodFailed records that the method has failed after a change.
+	MethodReturned Kind = "worker.method-returned"
+	MethodFailed   Kind = "worker.method-failed"
+	// StateRead records that a client has read the list and the timers of Key. The read began at Since, and ended at Due. In a
+	// read after TestEnded, Wall is set.
+	StateRead Kind = "client.state-read"
+
+	// CallCompleted records that the report of Attempt has completed Run. KeyReplaced records that the import or deletion Call
+	// has succeeded; its Invoke event has the change in Data. KeyExpired records that Key was deleted without a command.
+	// TimerStarted records that Run is a new run of the timer with the ID Call. In these four events, Since is the time at
+	// which the leader has created the log entry, and Wall the time that its clock showed.
+	CallCompleted Kind = "state.call-completed"
+	KeyReplaced   Kind = "state.key-replaced"
+	KeyExpired    Kind = "state.key-expired"
+	TimerStarted  Kind = "state.timer-started"
+)
+
+// Operations on stored keys.
+const (
+	OpImportKey  = "import-key"
+	OpDeleteKey  = "delete-key"
+	OpReadState  = "read-state"
+	OpLimitState = "limit-state" // set or remove the tenant's limit for stored keys
+)
+
+// Timer is the Mode of a MethodBegan event if a timer has made the call.
+const Timer = "timer"
+
+// KeyData is the content of a stored key, or a change of it.
+type KeyData struct {
+	// Destroys is true if the change first removes the list and all timers.
+	Destroys bool `json:"destroys,omitempty"`
+	// List and Timers are the whole content, or the items that the change appends and the timers that it sets.
+	List   []string   `json:"list,omitempty"`
+	Timers []KeyTimer `json:"timers,omitempty"`
+	// Cancels contains the names of the timers that the change removes.
+	Cancels []string `json:"cancels,omitempty"`
+	// Keep is the time from the change until the key may expire, or 0 if it never does.
+	Keep time.Duration `json:"keep,omitempty"`
+}
+
+// KeyTimer is one setting of a timer. No other setting has the same ID.
+type KeyTimer struct {
+	Name string `json:"name"`
+	ID   string `json:"id"`
+	// Delay is the time from the commit until the timer is due. If Date isn't 0, the timer is due when the leader's clock
+	// shows this time instead. Date counts from the start of the history.
+	Delay time.Duration `json:"delay,omitempty"`
+	Date  time.Duration `json:"date,omitempty"`
+}

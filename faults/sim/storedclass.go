@@ -1,0 +1,275 @@
+package sim
+
+import (
+	"context"
+	"encoding/json"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/hashicorp/go-hclog"
+	"google.golang.org/protobuf/proto"
+
+	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/faults/history"
+	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/transport/call"
+)
+
+// This file makes the class of classes.go a stored class, and contains what clients and operators do with its data.
+// storedworker.go has the workers, and storedkeys.go observes the results.
+
+// shareOfStoredClasses is the share of the scenarios with a class in which the class is stored.
+const shareOfStoredClasses = 0.5
+
+// Names of the methods that only the stored class has.
+const (
+	ringMethod     = keySpace + ".ring"     // timers call it
+	callBackMethod = keySpace + ".callback" // starts a call of the key that has called it
+)
+
+// The fields of the state. lastField repeats the last item of listField, and is missing if the list has an even length.
+const (
+	listField = "calls"
+	lastField = "last"
+)
+
+// keepTime is the option keep of some keys.
+const keepTime = 1500 * time.Millisecond
+
+func keepOf(key string) time.Duration {
+	if key == stickyKey(1) || key == stickyKey(3) {
+		return keepTime
+	}
+	return 0
+}
+
+// storedMethods returns all methods of the stored class. The first is the method of the timers.
+func storedMethods() []workflow {
+	all := append([]workflow{
+		inTurn(ringMethod, task{name: "ring", failureRate: 0.3}),
+		inTurn(callBackMethod, task{name: "callback"}),
+	}, classWorkflows()...)
+	all = slices.DeleteFunc(all, func(f workflow) bool { return !isMethod(f.name) })
+	for i := range all {
+		all[i].isStored = true
+	}
+	return all
+}
+
+// StoreClass is like ServeClass, for a stored class. The libraries don't share the way in which Ruby's SDK treats
+// cancellations, so such workers behave like Python's SDK instead.
+func (p *Plan) StoreClass() {
+	p.ServeClass()
+	for i := range p.Workers {
+		if p.Workers[i].StoresClass = true; p.Workers[i].SDK == "ruby" {
+			p.Workers[i].SDK = "python"
+		}
+	}
+}
+
+func (p *Plan) storesClass() bool { return len(p.Workers) > 0 && p.Workers[0].StoresClass }
+
+// withStoredActions adds both actions of each stored method to a sorted list, if the worker has the stored class.
+func (w WorkerPlan) withStoredActions(actions []string) []string {
+	if !w.StoresClass {
+		return actions
+	}
+	for _, f := range storedMethods() {
+		action := f.name + ":" + f.tasks[0].name
+		actions = append(actions, action, action+limpetv1.StoredActionSuffix)
+	}
+	slices.Sort(actions)
+	return slices.Compact(actions)
+}
+
+// useStoredClass is like useClasses. The class becomes stored while its first calls wait, as in a deploy.
+func (w *world) useStoredClass(host string, length time.Duration) {
+	end, methods := time.Now().Add(length), storedMethods()
+	if !w.registerClassBy(end, func() bool { return w.registerStored(host, methods[:2]) && w.registerWorkflows(host, classWorkflows()) }) {
+		return
+	}
+	for range 2 {
+		w.startCall(w.ctx, host, &limpetv1.RunSpec{Workflow: sayMethod}, classInput{Key: stickyKey(0)})
+	}
+	if !w.registerClassBy(end, func() bool { return w.registerStored(host, methods[2:]) }) {
+		return
+	}
+	w.background.Go(func() { w.callClass(host, end) })
+	for n := 1; time.Now().Before(end) && sleep(w.ctx, w.drawDurationBetween(0, time.Second)) == nil; n++ {
+		w.background.Go(func() { w.disturbStoredKeys(host) })
+		if n == 20 {
+			w.background.Go(func() { w.saveAndCheckBackup(host) })
+		}
+	}
+}
+
+// registerStored registers stored methods, and reports whether all calls have succeeded. If the first worker uses gRPC, it
+// calls PutClassWorkflow.
+func (w *world) registerStored(host string, methods []workflow) bool {
+	in := w.currentProcess("w1")
+	if in == nil || in.sdk == nil {
+		return w.registerWorkflows(host, methods)
+	}
+	for _, f := range methods {
+		s := f.tasks[0]
+		encoded, err := proto.Marshal(&compatv1.CreateWorkflowVersionRequest{
+			Name:  f.name,
+			Tasks: []*compatv1.CreateTaskOpts{{ReadableId: s.name, Action: f.name + ":" + s.name + limpetv1.StoredActionSuffix, Retries: s.retries}},
+			ConcurrencyArr: []*compatv1.Concurrency{{
+				Name: new(limpetv1.StickyKeyPrefix + keySpace), Expression: classKeyExpression, MaxRuns: new(int32(1)),
+				LimitStrategy: new(compatv1.ConcurrencyLimitStrategy_GROUP_ROUND_ROBIN), IsTenantScoped: new(true),
+			}},
+		})
+		if err != nil {
+			w.fail("%v", err)
+			return false
+		}
+		ctx, cancel := context.WithTimeout(in.ctx, 3*time.Second)
+		_, err = limpetv1.NewMemberClient(in.sdk.channel()).PutClassWorkflow(ctx, &limpetv1.PutClassWorkflowRequest{Workflow: encoded, Options: &limpetv1.ClassOptions{Stored: true}})
+		cancel()
+		if err != nil {
+			return false
+		}
+	}
+	return true
+}
+
+// disturbStoredKeys makes a random call of a client or an operator.
+func (w *world) disturbStoredKeys(host string) {
+	view, key := w.observer.latest().view, w.randomStickyKey()
+	withCall := func(matches func(*state.Run) bool, do func(ctx context.Context, host, run string)) {
+		runs := slices.DeleteFunc(slices.Collect(view.Runs(false)), func(r *state.Run) bool {
+			return !isMethod(view.MustVersion(r.Version).Name) || !matches(r)
+		})
+		if len(runs) > 0 {
+			do(w.ctx, host, string(runs[w.randomIndex(len(runs))].ID))
+		}
+	}
+	if w.chance(0.6) { // a change must often overtake a method
+		withCall(func(r *state.Run) bool { return view.MustTaskRun(r.Tasks[0]).Status.Held() }, func(_ context.Context, _, run string) {
+			key = view.MustRun(state.RunID(run)).Sticky.ID.Key()
+		})
+	}
+	switch n := w.randomIndex(24); {
+	case n < 3:
+		change := &history.KeyData{Destroys: true, List: []string{w.uuid(), w.uuid()}, Keep: keepOf(key)}
+		w.changeRandomTimer(change)
+		w.importKey(host, key, change)
+	case n < 5:
+		w.deleteKey(host, key)
+	case n < 7:
+		withCall(func(r *state.Run) bool { return r.Status == state.Completed }, w.clients.replayRun)
+	case n < 9:
+		withCall(func(r *state.Run) bool { return r.Status == state.Failed || r.Status == state.Cancelled }, w.clients.retryRun)
+	case n < 11:
+		withCall(func(r *state.Run) bool { return !r.Status.Final() }, w.clients.cancelRun)
+	case n < 13:
+		w.limitStoredBytes(host, max(1, int64(view.UsageOf(tenant).StoredBytes)))
+		if sleep(w.ctx, w.drawDurationBetween(200*time.Millisecond, 1500*time.Millisecond)) == nil {
+			w.limitStoredBytes(host, 0)
+		}
+	case n < 14 && view.HasStoredKeys(tenant, keySpace): // like an old worker that starts again
+		w.registerWorkflows(host, classWorkflows()[:1])
+	default:
+		w.readState(host, key)
+	}
+}
+
+func (w *world) importKey(host, key string, change *history.KeyData) {
+	e := history.Event{Op: history.OpImportKey, Call: w.clients.nextCallID(), Data: change}
+	imported, replaces := &limpetv1.ImportedKey{Space: keySpace, Key: key, Commit: w.newCommit(stateCopy{}, change)}, w.chance(0.8)
+	imported.Commit.Destroy = false
+	w.clients.propose(w.ctx, host, e, func() *limpetv1.Command {
+		return &limpetv1.Command{Kind: &limpetv1.Command_ImportStoredKeys{ImportStoredKeys: &limpetv1.ImportStoredKeys{
+			TenantId: tenant, Keys: []*limpetv1.ImportedKey{imported}, Replace: replaces, Actor: "sim", Operation: e.Call,
+		}}}
+	})
+}
+
+func (w *world) deleteKey(host, key string) {
+	e := history.Event{Op: history.OpDeleteKey, Call: w.clients.nextCallID(), Data: &history.KeyData{Destroys: true}}
+	w.clients.propose(w.ctx, host, e, func() *limpetv1.Command {
+		return &limpetv1.Command{Kind: &limpetv1.Command_DeleteStoredKeys{DeleteStoredKeys: &limpetv1.DeleteStoredKeys{
+			TenantId: tenant, Space: keySpace, Keys: []string{key}, Actor: "sim", Operation: e.Call,
+		}}}
+	})
+}
+
+// limitStoredBytes sets the tenant's limit for stored keys. 0 removes it.
+func (w *world) limitStoredBytes(host string, limit int64) {
+	w.proposeForOperator(host, history.OpLimitState, &limpetv1.Command{Kind: &limpetv1.Command_PutTenant{PutTenant: &limpetv1.PutTenant{
+		TenantId: tenant, ActorTenantId: tenant, Actor: "sim", Limits: &limpetv1.TenantLimits{StoredBytes: &limit},
+	}}})
+}
+
+// removeStoredLimit removes a limit that a fault has left behind, because timers would fail for ever.
+func (w *world) removeStoredLimit() {
+	if storedLimit(w.observer.latest().view) != 0 {
+		w.limitStoredBytes("c1", 0)
+	}
+}
+
+// getState reads a key at any node, with the code of the call GetState. The result is nil if the key has no data.
+func (w *world) getState(ctx context.Context, host, key string) (info *limpetv1.StoredKeyInfo, err error) {
+	err = w.call(ctx, host, w.anyNode(), func(ctx context.Context, p *nodeProcess) (err error) {
+		cluster := &call.Cluster{Backend: sdkBackend{p.node, w.observer}, Logger: hclog.NewNullLogger()}
+		info, err = cluster.StoredKey(ctx, tenant, keySpace, key)
+		return err
+	})
+	return info, err
+}
+
+func (w *world) readState(host, key string) {
+	ctx, cancel := context.WithTimeout(w.ctx, 3*time.Second)
+	defer cancel()
+	since := w.recorder.Since(time.Now())
+	if info, err := w.getState(ctx, host, key); err == nil {
+		w.recordRead(history.Event{Op: history.OpReadState, Client: host, Since: since, Due: w.recorder.Since(time.Now())}, key, info)
+	}
+}
+
+// recordAllStoredKeys records a read of each key in v. The event e has the times of the read.
+func (w *world) recordAllStoredKeys(e history.Event, v state.View) {
+	if !w.plan.storesClass() {
+		return
+	}
+	e.Wall = w.recorder.Since(time.Unix(0, v.Wall()))
+	for n := range keyCount {
+		var info *limpetv1.StoredKeyInfo
+		if k, ok := v.StoredKey(state.NewKeyID(tenant, keySpace, stickyKey(n))); ok {
+			info = call.DescribeStoredKey(v, k, true)
+		}
+		w.recordRead(e, stickyKey(n), info)
+	}
+}
+
+func (w *world) recordRead(e history.Event, key string, info *limpetv1.StoredKeyInfo) {
+	e.Kind, e.Key, e.Data = history.StateRead, keySpace+"/"+key, &history.KeyData{List: w.decodeList(info.GetFields())}
+	for _, t := range info.GetTimers() {
+		e.Data.Timers = append(e.Data.Timers, history.KeyTimer{Name: t.GetName(), ID: strings.Trim(t.GetArgument(), `"`)})
+	}
+	w.recorder.Add(e)
+}
+
+// decodeList returns the list in the fields of a state, without the padding of its items.
+func (w *world) decodeList(fields []*limpetv1.StateField) (list []string) {
+	var last, wantLast string
+	values := map[string]any{listField: &list, lastField: &last}
+	for _, f := range fields {
+		if err := json.Unmarshal([]byte(f.GetValue()), values[f.GetName()]); err != nil {
+			w.fail("the stored field %s is %q: %v", f.GetName(), f.GetValue(), err)
+		}
+	}
+	for i := range list {
+		list[i] = strings.TrimRight(list[i], padding)
+	}
+	if len(list)%2 == 1 {
+		wantLast = list[len(list)-1]
+	}
+	if last != wantLast {
+		w.fail("a state has only a part of a commit: its list is %v, and the field %s is %q", list, lastField, last)
+	}
+	return list
+}

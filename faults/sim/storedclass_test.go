@@ -1,0 +1,118 @@
+package sim_test
+
+import (
+	"maps"
+	"slices"
+	"testing"
+
+	"github.com/limpet-dev/limpet/faults/history"
+	"github.com/limpet-dev/limpet/faults/sim"
+	"github.com/limpet-dev/limpet/fsm/cause"
+	"github.com/limpet-dev/limpet/internal/testtools/testkit"
+)
+
+// The checkers of stored keys prove nothing about cases that never occur. The test ends as soon as it has seen all of them.
+func TestStoredClassReachesAllCases(t *testing.T) {
+	testkit.SkipSlow(t)
+	const maxPlans = 40
+	missing := map[string]bool{}
+	for _, name := range []string{
+		"state " + sim.StateKept, "state " + sim.StateAdopted, "state " + sim.StateRolledBack, "state " + sim.StateLoaded,
+		"report " + sim.ReportDropped, "report " + sim.ReportDelayed, "report " + sim.ReportRepeated,
+		"end " + cause.ExecutionTimeout.String(), "end " + cause.CancelRequested.String(), "end " + cause.StateLimit.String(),
+		"method fails", "later attempt completes", "retried run completes", "replay of a completed call is refused",
+		"call of its own key", "call back through another key", "overtaken call starts again", "call destroys", "call cancels a timer", "call replaces a timer",
+		"timer completes", "timer starts again", "timer is removed during its run", "key expires",
+		"ok " + history.OpImportKey, "ok " + history.OpDeleteKey, "read by " + history.OpReadState, "read by " + history.OpBackup,
+	} {
+		missing[name] = true
+	}
+	newPlan := plansOf(t, "stored-class-during-faults")
+	for seed := uint64(2); seed < maxPlans && len(missing) > 0 && !t.Failed(); seed++ { // TestNamedScenarios plays the first seed
+		out := playInSubtest(t, newPlan(seed))
+		if out.Failed() {
+			reportOutcome(t, newPlan(seed), out)
+		}
+		for name := range storedCases(out.History) {
+			delete(missing, name)
+		}
+		t.Logf("missing after seed %d: %q", seed, slices.Sorted(maps.Keys(missing)))
+	}
+	if len(missing) > 0 {
+		t.Errorf("no scenario has reached %q", slices.Sorted(maps.Keys(missing)))
+	}
+}
+
+// storedCases counts the cases that the calls of the stored class have reached in a history.
+func storedCases(h history.History) map[string]int {
+	counts := map[string]int{}
+	count := func(name string, isReached bool) {
+		if isReached {
+			counts[name]++
+		}
+	}
+	returned, keys, wasReplayed := map[string]history.Event{}, map[string]string{}, map[string]bool{} // by run
+	statuses, timerRuns := map[string]string{}, map[string]string{}                                   // by run, and by timer
+	timers, held := map[[2]string]string{}, map[string]string{}                                       // by key and name, and by key
+	parents, isOvertaken := map[string]string{}, map[string]bool{}                                    // by run
+	for _, e := range h {
+		switch e.Kind {
+		case history.RunCreated:
+			parents[e.Run] = e.Parent
+			count("call of its own key", e.Key != "" && keys[e.Parent] == e.Key)
+			count("call back through another key", e.Key != "" && keys[e.Parent] != e.Key && keys[parents[e.Parent]] == e.Key)
+		case history.KeyReplaced:
+			isOvertaken[held[e.Key]] = true
+		case history.MethodBegan:
+			counts["state "+e.Detail]++
+			keys[e.Run], held[e.Key] = e.Key, e.Run
+		case history.MethodFailed:
+			counts["method fails"]++
+		case history.MethodReturned:
+			count("report "+e.Detail, e.Detail != "")
+			returned[e.Run] = e
+		case history.Ended:
+			count("end "+e.Cause, keys[e.Run] != "" && e.Status != history.Completed)
+			count("overtaken call starts again", isOvertaken[e.Run] && returned[e.Run].Data != nil && !history.Final(e.Status))
+			delete(isOvertaken, e.Run)
+			if held[keys[e.Run]] == e.Run {
+				delete(held, keys[e.Run])
+			}
+		case history.Replayed:
+			wasReplayed[e.Run] = true
+		case history.RunFinal:
+			statuses[e.Run] = e.Status
+		case history.CallCompleted:
+			call := returned[e.Run]
+			count("later attempt completes", e.Attempt > 0)
+			count("retried run completes", wasReplayed[e.Run])
+			count("timer completes", call.Mode == history.Timer)
+			count("call destroys", call.Data.Destroys)
+			removes := func(what, name, next string) {
+				old := timers[[2]string{e.Key, name}]
+				run, isOwn := timerRuns[old], old == call.Call
+				count(what, old != "" && !isOwn && statuses[run] != history.Completed)
+				count("timer is removed during its run", run != "" && !isOwn && statuses[run] == "")
+				timers[[2]string{e.Key, name}] = next
+			}
+			for _, name := range call.Data.Cancels {
+				removes("call cancels a timer", name, "")
+			}
+			for _, timer := range call.Data.Timers {
+				removes("call replaces a timer", timer.Name, timer.ID)
+			}
+		case history.TimerStarted:
+			count("timer starts again", timerRuns[e.Call] != "")
+			timerRuns[e.Call] = e.Run
+		case history.KeyExpired:
+			counts["key expires"]++
+		case history.StateRead:
+			count("read by "+e.Op, len(e.Data.List) > 0)
+		case history.OK:
+			count("ok "+e.Op, e.Data != nil)
+		case history.Refused:
+			count("replay of a completed call is refused", e.Op == history.OpReplay && keys[e.Run] != "" && statuses[e.Run] == history.Completed)
+		}
+	}
+	return counts
+}
