@@ -49,26 +49,26 @@ func replacement(change keyData) []ev {
 // plantedCommitHistories returns the rows of plantedHistories for the state of stored keys.
 func plantedCommitHistories() []plantedHistory {
 	reads := func(list ...string) []ev { return stateRead(keyData{List: list}) }
-	ends := func(run, status string) []ev { return one(ev{Kind: history.RunFinal, Run: run, Status: status}) }
+	ends := func(status string) []ev { return one(ev{Kind: history.RunFinal, Run: "a", Status: status}) }
 	a, b, blind := appends("a"), appends("b", "a"), appends("b")
 	slowRead, oldBackup := reads(), reads("a")
 	slowRead[0].Since = -2 * time.Second
 	oldBackup[0].Since, oldBackup[0].Due = -3*time.Second, -2*time.Second
 	return []plantedHistory{
-		{"two calls", "I35", "", inOrder(a, ends("a", history.Completed), b, reads("a", "b"))},
+		{"two calls", "I35", "", inOrder(a, ends(history.Completed), b, reads("a", "b"))},
 		{"a call is lost", "I35", "has seen [a]", inOrder(a, b, reads("a"))},
 		{"a call appears twice", "I35", "has seen [a a]", inOrder(a, reads("a", "a"))},
 		{"calls change places", "I35", "has seen [b a]", inOrder(a, b, reads("b", "a"))},
-		{"a failed call leaves nothing", "I35", "", inOrder(a[:3], ends("a", history.Failed), reads())},
+		{"a failed call leaves nothing", "I35", "", inOrder(a[:3], ends(history.Failed), reads())},
 		{"a failed call appears", "I35", "has seen [a]", inOrder(a[:3], reads("a"))},
 		{"a method sees an uncommitted call", "I35", "method of run b", inOrder(a[:3], b[:2])},
 		{"a method misses a commit", "I35", "method of run b", inOrder(a, blind[:2])},
 		{"an overtaken method doesn't complete", "I35", "", inOrder(blind[:1], a, blind[1:3])},
 		{"an overtaken method completes", "I35", "earlier commits give [a]", inOrder(blind[:3], a, blind[3:])},
-		{"a call completes twice", "I35", "twice", inOrder(a, appends("a", "a"))},
+		{"a call completes twice", "I35", "twice", inOrder(a, appends("a"))},
 		{"a call completes without its method", "I35", "has not returned", inOrder(a[:2], a[3:])},
-		{"a run completes without its commit", "I35", "contradicts", inOrder(a[:3], ends("a", history.Completed))},
-		{"a run fails with its commit", "I35", "contradicts", inOrder(a, ends("a", history.Failed))},
+		{"a run completes without its commit", "I35", "contradicts", inOrder(a[:3], ends(history.Completed))},
+		{"a run fails with its commit", "I35", "contradicts", inOrder(a, ends(history.Failed))},
 		{"a read overlaps a commit", "I35", "", inOrder(a, slowRead)},
 		{"a backup contains a later commit", "I35", "has seen [a]", inOrder(a, oldBackup)},
 		{"a call destroys its key", "I35", "", inOrder(a, storedCall("b", []string{"a"}, keyData{Destroys: true}), reads())},
