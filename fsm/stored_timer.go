@@ -126,9 +126,13 @@ func (m *Machine) planTimerRun(id state.KeyID, t *state.KeyTimer) (runPlan, *Ref
 		input += `,"hints":` + t.Hints
 	}
 	verdict := &limpetv1.Verdict{StickyKey: &limpetv1.StickyKeyVerdict{Expression: state.MethodKeyExpression, Key: id.Key()}}
-	// Positions of runs are used again when all runs have left the state, so the ID also depends on the cluster time.
-	runID := ids.DeriveAt(s.Wall(), "timer/"+string(id)+"/"+itoa(int64(s.Now()))+"/"+itoa(s.NextRunSeq()))
+	// Between two tries of timers with one name, there is a command or a failure. So each try has an ID of its own, whatever
+	// the wall clock does.
+	runID := ids.DeriveAt(s.Wall(), "timer/"+itoa(s.Seq())+"/"+itoa(t.Failures)+"/"+string(id)+"\x00"+t.Name)
 	p, refusal := m.planRun(tenant, &limpetv1.RunSpec{RunId: runID, Workflow: name, Input: []byte(input + "}"), Verdict: verdict})
+	if refusal == nil && p.existingRun != "" { // a trigger has chosen this ID
+		refusal = refuse(CodeBusy, "run_id", runID, cause.VerdictOld)
+	}
 	if refusal != nil {
 		return p, refusal
 	}

@@ -56,9 +56,15 @@ func (m *Machine) fireTimer(t state.Timer) bool {
 func (m *Machine) fireTimers() int {
 	fired := 0
 	for fired < MaxTimers {
-		t, ok := m.st.Due()
+		t, ok := m.st.Due(state.TaskTimer)
 		if !ok {
 			break
+		}
+		// Methods can set timers as fast as they fire, so stored keys leave the last turn to the later kinds.
+		if fired == MaxTimers-1 && (t.Kind == state.StoredKeyTimer || t.Kind == state.KeyDateTimer) {
+			if later, ok := m.st.Due(state.WorkflowTimer); ok {
+				t = later
+			}
 		}
 		if !m.fireTimer(t) {
 			m.st.DeleteTimer(t)

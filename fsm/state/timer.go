@@ -108,12 +108,19 @@ func (v View) NextExpiry() (at Instant, ok bool) {
 	return at, ok
 }
 
-// Due returns a timer that is due. If there are several, the order is by kind, then by time.
-func (v View) Due() (Timer, bool) {
-	for t, found := v.firstTimerFrom(TaskTimer); found; t, found = v.firstTimerFrom(t.Kind + 1) {
-		if v.dueTime(t) <= tablesOf(v).stamp.Instant {
-			return t, true
+// Due returns a due timer of the kind first or a later one. If there are several, the order is by kind, then by time. But the
+// two kinds of stored keys share their turn: the timer that has been due for longer comes first.
+func (v View) Due(first TimerKind) (Timer, bool) {
+	for t, found := v.firstTimerFrom(first); found; t, found = v.firstTimerFrom(t.Kind + 1) {
+		if v.dueTime(t) > v.Now() {
+			continue
 		}
+		if t.Kind == StoredKeyTimer {
+			if date, ok := v.firstTimerFrom(KeyDateTimer); ok && date.Kind == KeyDateTimer && v.Wall()-int64(date.At) > int64(v.Now().Sub(t.At)) {
+				return date, true
+			}
+		}
+		return t, true
 	}
 	return Timer{}, false
 }
