@@ -383,7 +383,7 @@ func (m *Machine) endChildSteps(r *state.Run) {
 // endChildStep ends a step, which the caller owns, with the result of the finished run r in the view v.
 func (m *Machine) endChildStep(x *state.DurableStep, v state.View, r *state.Run) {
 	as := state.StepFailed
-	if r.Status == state.Completed {
+	if r.Status == state.Completed && !v.MustTaskRun(r.Tasks[0]).LacksContents() {
 		results, size := resultsOf(v, r)
 		if x.Why = checkResultSize(m.st.MustDurableLog(x.Task), 0, size); x.Why == nil {
 			x.Results, as = results, state.StepDone

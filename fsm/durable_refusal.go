@@ -64,7 +64,11 @@ func failuresToRetake(s state.View, t *state.TaskRun) []*state.DurableStep {
 			return nil
 		}
 	}
-	return lastFailures(s, l, true)
+	// Such a child has completed, so a new one would repeat its work.
+	lacksOnlyResult := func(x *state.DurableStep) bool {
+		return x.Cause == cause.EndNone && x.Why != nil && x.Why.Code == cause.ResultNotRecorded
+	}
+	return slices.DeleteFunc(lastFailures(s, l, true), lacksOnlyResult)
 }
 
 // withdrawLastRefusals withdraws the refused steps after which a durable task has taken no other step.

@@ -26,7 +26,8 @@ import (
 //   - A record counts only if its run isn't in the state, and if it was read less than minRunRetention ago. A run that
 //     another command has returned since then is still in the state, so a later end can't have been missed.
 //   - A retry continues the failed child runs of its tasks too, and the tasks find all their children again. Otherwise,
-//     they would start new children, which repeat the completed tasks of the old ones.
+//     they would start new children, which repeat the completed tasks of the old ones. The only exception is a
+//     failed call that isn't recorded: it has no completed task, and its input may be gone.
 
 // replayTasks replays or retries runs and task runs. The result contains the IDs of the task runs that start again.
 func (m *Machine) replayTasks(c *limpetv1.ReplayTasks) (Result, *Refusal) {
@@ -50,7 +51,7 @@ func (m *Machine) replayTasks(c *limpetv1.ReplayTasks) (Result, *Refusal) {
 	m.storePlannedRuns(plans, past)
 	var res Result
 	for _, p := range plans {
-		res.IDs = append(res.IDs, m.replayPlannedRun(p)...)
+		res.IDs = append(res.IDs, m.replayPlannedRun(p, past)...)
 	}
 	res.Ignored = len(res.IDs) == 0
 	m.addReplayToAudit(c, plans, res)
@@ -157,14 +158,18 @@ func TaskIndexesOf(r *state.Run, id string) []int {
 }
 
 // replayPlannedRun replays a run that is in the state, and returns the IDs of the replayed task runs.
-func (m *Machine) replayPlannedRun(p *ReplayPlan) []string {
+func (m *Machine) replayPlannedRun(p *ReplayPlan, past pastRuns) []string {
 	s, r := m.st, p.Record.Run
 	if p.Restarts {
 		m.leaveSteps(r)
 	}
 	replayed := m.replayRun(r.ID, p.chosen, p.worker, taskevent.Event{Kind: taskevent.Replayed})
 	for _, child := range p.Children {
-		if child.key != "" {
+		switch run := past.findRun(s.View, string(r.Tenant), string(child.Run)); {
+		case child.key == "":
+		case run != nil && IsReplacedInRetry(run):
+			s.ForgetChildKey(child.key, child.Run)
+		default:
 			s.RestoreChildKey(child.key, child.Run)
 		}
 	}

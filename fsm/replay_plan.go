@@ -96,6 +96,12 @@ func PlanChildRetry(s state.View, a *state.Archived, c *limpetv1.ReplayTasks) (*
 	return PlanReplay(s, a, allTaskIndexes(a.Run), &limpetv1.ReplayTasks{KeepCompleted: true, Latest: c.GetLatest(), IfStateGone: c.GetIfStateGone()}, "children")
 }
 
+// IsReplacedInRetry reports whether a retried parent starts a new run in place of a child that can't be retried. If the child is
+// in the history, the command must contain its record.
+func IsReplacedInRetry(child *state.Run) bool {
+	return child.Unrecorded && len(child.Tasks) == 1 && (child.Status == state.Failed || child.Status == state.Cancelled)
+}
+
 // chooseFailedTasks chooses the tasks of a retry. own contains the planned run, and s all runs in the state.
 func (p *ReplayPlan) chooseFailedTasks(own, s state.View, ifStateGone limpetv1.IfStateGone) *cause.Reason {
 	r, v := p.Record.Run, own.MustVersion(p.Record.Run.Version)

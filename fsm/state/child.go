@@ -178,6 +178,15 @@ func (s *State) RestoreChildKey(key string, run RunID) {
 	}
 }
 
+// ForgetChildKey deletes the dedupe key of a spawned run, unless another run has the key. Its parent can then spawn it again.
+func (s *State) ForgetChildKey(key string, run RunID) {
+	for _, k := range []string{key, markedChildKey(key)} {
+		if holder, _ := s.ChildRun(k); holder == run {
+			s.deleteChildKey(k)
+		}
+	}
+}
+
 // DeleteChildKeys deletes the dedupe keys of the runs that a task run has spawned and for which matches returns true, so
 // that it can spawn them again. If matches is nil, it deletes all keys.
 func (s *State) DeleteChildKeys(t TaskRunID, matches func(RunID) bool) {

@@ -282,6 +282,36 @@ func TestAFilterLeavesOutAChildThatWasReplaced(t *testing.T) {
 	})
 }
 
+func TestRetriedParentReplacesItsUnrecordedChild(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newBilling(t, newTestCluster(t))
+		method, _ := proto.Marshal(&compatv1.CreateWorkflowVersionRequest{
+			Name: "chat.say", Tasks: []*compatv1.CreateTaskOpts{{ReadableId: "say", Action: "chat.say:say"}},
+			Concurrency: &compatv1.Concurrency{
+				Name: new("limpet.key.chat"), IsTenantScoped: new(true), Expression: "input.key", MaxRuns: new(int32(1)),
+				LimitStrategy: new(compatv1.ConcurrencyLimitStrategy_GROUP_ROUND_ROBIN),
+			},
+		})
+		register := &limpetv1.PutClassWorkflowRequest{Workflow: method, Options: &limpetv1.ClassOptions{Unrecorded: true}}
+		must(t)(limpetv1.NewMemberClient(b.client.Conn).PutClassWorkflow(t.Context(), register))
+		parent := string(b.client.Trigger(t, &compatv1.TriggerWorkflowRequest{Name: "billing"}))
+		task := b.stream.Next(t)
+		call := &compatv1.TriggerWorkflowRequest{
+			Name: "chat.say", Input: `{"key":"a"}`, ParentId: &parent, ParentTaskRunExternalId: new(task.GetTaskRunExternalId()), ChildIndex: new(int32(0)),
+		}
+		child := b.client.Trigger(t, call)
+		must(t)(b.admin.CancelRun(b.ctx, &limpetv1.CancelRunRequest{Id: string(child)}))
+		b.stream.Failed(t, task, "the call was cancelled")
+		b.archive()
+		if answers, runs := b.retryAll(t, &limpetv1.RetryRunsRequest{Ids: []string{parent}}); len(runs) != 1 {
+			t.Fatalf("got %v, want a retry of the parent", answers)
+		}
+		if again := b.client.Trigger(t, call); again == child {
+			t.Errorf("the parent has got its cancelled call %s again, want a new one", child)
+		}
+	})
+}
+
 func TestRetryRefusesInvalidRequests(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
 		b, all := newTestCluster(t), &limpetv1.ListRunsRequest{}
