@@ -11,7 +11,7 @@ import (
 )
 
 // chooseVersion decides in which version of its workflow a run continues. It changes to the latest one if the command asks
-// for it. The replay of a whole run also does so if the run's own version was deleted.
+// for it, or if the run's class has become stored. The replay of a whole run also does so if the run's own version was deleted.
 func (p *ReplayPlan) chooseVersion(s state.View, c *limpetv1.ReplayTasks) *cause.Reason {
 	r := p.Record.Run
 	own, hasOwn := s.Version(r.Version)
@@ -23,7 +23,7 @@ func (p *ReplayPlan) chooseVersion(s state.View, c *limpetv1.ReplayTasks) *cause
 		return new(cause.Because(cause.RecordUnfit))
 	case !exists || flow.Latest == r.Version:
 		return nil
-	case hasOwn && (!c.GetLatest() || !r.Status.Final()):
+	case hasOwn && (!c.GetLatest() && (own.Stored || !s.IsStoredMethod(flow.ID)) || !r.Status.Final()):
 		p.IsOutdated = true
 		return nil
 	}

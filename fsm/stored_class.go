@@ -1,6 +1,7 @@
 package fsm
 
 import (
+	"slices"
 	"strings"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
@@ -14,7 +15,8 @@ import (
 //
 // In a deploy that makes a class stored, old workers would complete calls without storing them. So a stored method has an
 // action of its own, which only new workers register. They register the old action too, for the calls that wait already. An
-// old worker that starts again doesn't change the class back.
+// old worker that starts again doesn't change the class back while it has stored keys or a connected new worker. If it has
+// changed the class back, the first commit makes it stored again.
 
 // checkStoredVersion refuses a stored version unless it has the shape that the rules for timers and commits need.
 func checkStoredVersion(v *state.Version) *Refusal {
@@ -24,10 +26,32 @@ func checkStoredVersion(v *state.Version) *Refusal {
 	return nil
 }
 
-// mustCommit reports whether the run r, which uses a key, is a call of a stored class when w runs it.
+// mustCommit reports whether the run r, which uses a key, is a call of a stored class when w runs it. So an old worker can't
+// complete an old call of a key that has got stored data since.
 func mustCommit(s state.View, r *state.Run, w *state.Worker) bool {
 	v := s.MustVersion(r.Version)
-	return s.Has(feature.StoredClasses) && (v.Stored || v.IsMethod() && hasStoredAction(w, v.Tasks[0].Action))
+	if !s.Has(feature.StoredClasses) || !v.IsMethod() {
+		return false
+	}
+	_, hasData := s.StoredKey(r.Sticky.ID)
+	return v.Stored || hasData || hasStoredAction(w, v.Tasks[0].Action)
+}
+
+// makeClassStored is called when the worker w has stored the first key of a class. An old worker may have registered the class
+// after w did, while w wasn't connected. Then all calls would be refused from now on, because w doesn't register it again.
+func (m *Machine) makeClassStored(w *state.Worker, space string) {
+	s := m.st
+	for _, flow := range slices.Collect(s.Workflows(w.Tenant)) {
+		latest := s.MustVersion(flow.Latest)
+		if latest.Stored || latest.KeySpace != space || !latest.IsMethod() {
+			continue
+		}
+		versions := newestVersionsFirst(s.View, flow)
+		fits := func(v *state.Version) bool { return v.Stored && len(runObjections(s.View, w, v, &state.Run{}, 1)) == 0 }
+		if i := slices.IndexFunc(versions, fits); i >= 0 {
+			m.setLatestVersion(new(*flow), versions[i], latest)
+		}
+	}
 }
 
 // staysStored reports whether the latest version of a workflow is stored, and must not be replaced by a version that isn't.

@@ -76,6 +76,9 @@ func (m *Machine) commitCall(t *state.TaskRun, report *limpetv1.ReportCompleted)
 	}
 	switch {
 	case why == nil:
+		if old == nil && next != nil && !s.HasStoredKeys(t.Tenant, id.Space()) {
+			m.makeClassStored(s.MustWorker(t.Worker), id.Space())
+		}
 		m.setStoredKey(id, next)
 		m.completeTaskRun(t, report.GetOutput())
 		m.cancelRunsOfRemovedTimers(old, next)

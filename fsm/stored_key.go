@@ -1,11 +1,12 @@
 package fsm
 
 import (
-	"slices"
+	"cmp"
 	"time"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/cause"
+	"github.com/limpet-dev/limpet/fsm/definition"
 	"github.com/limpet-dev/limpet/fsm/state"
 )
 
@@ -76,13 +77,16 @@ func (m *Machine) importStoredKeys(c *limpetv1.ImportStoredKeys) (Result, *Refus
 	}
 	var keys []state.KeyID
 	var planned []*state.StoredKey
-	more := 0
+	more, seen := 0, map[state.KeyID]bool{} // never iterated, because the order of a map is random
 	for _, x := range c.GetKeys() {
 		id := state.NewKeyID(tenant, x.GetSpace(), x.GetKey())
+		if why := cmp.Or(definition.CheckKeySpace(x.GetSpace()), definition.CheckStickyKey(x.GetKey())); why != nil {
+			return Result{}, refuseWithReason(CodeInvalid, "key", id.Name(), *why)
+		}
 		old, exists := s.StoredKey(id)
 		next, why := planCommit(s.View, id, nil, x.GetCommit(), "")
 		switch {
-		case slices.Contains(keys, id):
+		case seen[id]:
 			return Result{}, refuse(CodeInvalid, "key", id.Name(), cause.StoredKeyTwice)
 		case exists && !c.GetReplace():
 			return Result{}, refuse(CodeConflict, "key", id.Name(), cause.StoredKeyExists)
@@ -92,6 +96,7 @@ func (m *Machine) importStoredKeys(c *limpetv1.ImportStoredKeys) (Result, *Refus
 		if at := x.GetExpiresUnixMs(); at != 0 && next != nil {
 			next.ExpiresAt = max(1, s.Now().Add(max(0, time.Duration(at)*time.Millisecond-time.Duration(s.Wall()))))
 		}
+		seen[id] = true
 		keys, planned, more = append(keys, id), append(planned, next), more+next.Cost()-old.Cost()
 	}
 	if why := checkRoomForState(s.View, keys[0], more); why != nil {
@@ -106,6 +111,12 @@ func (m *Machine) importStoredKeys(c *limpetv1.ImportStoredKeys) (Result, *Refus
 
 // deleteStoredKeys deletes the data of several keys. The result lists the keys that had data.
 func (m *Machine) deleteStoredKeys(c *limpetv1.DeleteStoredKeys) (res Result, _ *Refusal) {
+	if refusal := m.checkTenantExists(c.GetTenantId()); refusal != nil {
+		return Result{}, refusal
+	}
+	if why := definition.CheckKeySpace(c.GetSpace()); why != nil {
+		return Result{}, refuseWithReason(CodeInvalid, "space", c.GetSpace(), *why)
+	}
 	tenant := state.TenantID(c.GetTenantId())
 	for _, key := range c.GetKeys() {
 		id := state.NewKeyID(tenant, c.GetSpace(), key)

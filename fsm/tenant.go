@@ -166,8 +166,8 @@ func (m *Machine) deleteTenant(c *limpetv1.DeleteTenant) (Result, *Refusal) {
 
 // continueTenantDeletion executes one step of the deletion of a tenant. The steps are small, and one entry contains
 // only one, because the other tenants wait for the entry. First, the runs are cancelled, the leases of the workers
-// end, and the topics and stored keys are deleted. Finished runs are removed after the usual time. Finally, all other objects and the
-// tenant itself are deleted.
+// end, and the topics and stored keys are deleted. Finished runs are removed after the usual time. Finally, all other
+// objects and the tenant itself are deleted.
 func (m *Machine) continueTenantDeletion(t *state.Tenant) {
 	s, n := m.st, *t
 	n.SweepAt = max(s.Now(), 1)

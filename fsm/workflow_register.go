@@ -30,6 +30,9 @@ func (m *Machine) putWorkflow(c *limpetv1.PutWorkflow) (Result, *Refusal) {
 	if refusal := validateDefinition(v); refusal != nil {
 		return Result{}, refusal
 	}
+	if refusal := checkStoredVersion(v); refusal != nil && s.Has(feature.StoredClasses) {
+		return Result{}, refusal
+	}
 	w := &state.Workflow{ID: state.WorkflowID(c.GetWorkflowId()), Tenant: tenant, Name: v.Name, CreatedWall: s.Wall()}
 	known := false
 	old, ok := s.Workflow(tenant, v.Name)
@@ -79,11 +82,16 @@ func (m *Machine) putWorkflow(c *limpetv1.PutWorkflow) (Result, *Refusal) {
 		s.MarkVersionUnused(v)
 		return Result{IDs: []string{string(v.ID), string(w.ID)}}, nil
 	}
+	m.setLatestVersion(w, v, before)
+	return Result{IDs: []string{string(v.ID), string(w.ID)}}, nil
+}
+
+// setLatestVersion stores a workflow, which the caller owns, with v in place of its latest version before, which can be nil.
+func (m *Machine) setLatestVersion(w *state.Workflow, v, before *state.Version) {
 	w.Latest = v.ID
-	s.SetWorkflow(w)
+	m.st.SetWorkflow(w)
 	m.declareCrons(w, v, before)
 	m.declareFilters(w, v)
-	return Result{IDs: []string{string(v.ID), string(w.ID)}}, nil
 }
 
 // checkNameConflict refuses the definition v if its name differs only in case from the name of the existing workflow w,

@@ -75,6 +75,9 @@ func (w *Workflow) KeyRule(v *Version) KeyRule {
 	if v.KeyExpression != "" {
 		rule.Expression, rule.Space = v.KeyExpression, v.KeySpace
 	}
+	if v.Stored { // only the key's own worker can commit
+		rule.Strategy = definition.StrategyHard
+	}
 	return rule
 }
 
