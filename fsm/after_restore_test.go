@@ -307,6 +307,16 @@ func stateFeatures() []stateFeature {
 			script("trigger more say sticky=c/2"),
 		},
 		{
+			"stored keys",
+			script(storedClass + `trigger r c.a sticky=c/1
+				commit r.a n=1 l=[1] keep=1m timer:soon=b/5s timer:date=b/@20s timer:gone=missing/0s
+				trigger s c.a sticky=c/2
+				commit s.a n=1 keep=5s
+				trigger busy c.a sticky=c/2
+				import c/3 n=1 keep=1h`),
+			script("trigger more c.a sticky=c/4"),
+		},
+		{
 			"children with sticky keys",
 			script(chatWorkflows + `worker one 1 say
 				trigger r say sticky=c/1

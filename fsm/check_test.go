@@ -32,6 +32,7 @@ func newPlayerWithAllIndexes(t *testing.T) *scenarioPlayer {
 	p.playLines("push mail scope=s", "wait woken.a earlier/mail/other")
 	p.playLines("workflow chat NONE a", "worker keeper 1 chat keys.c=free=forget", "trigger said chat sticky=c/1", "trigger next chat sticky=c/1")
 	p.playLines("trigger unfit soft parent=said.a") // its parent has a slot to lend, but on a worker without the action
+	p.playLines("workflow c.a NONE a:key=input.key;turns;stored", "import c/2 n=1 timer:due=a/0s timer:later=a/1h", "sleep 1ms")
 	p.fillLongQueue()
 	p.apply(&limpetv1.Command{RequestId: []byte("remembered"), Remember: true, Kind: putLogs().Kind})
 	p.registerWorkflowForEvent("started", "event")

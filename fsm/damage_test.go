@@ -159,6 +159,17 @@ func damageRun(how func(r *state.Run)) func(v state.View) {
 	}
 }
 
+// damageStoredKey returns a function that damages a state. It changes the first stored key by calling how.
+func damageStoredKey(how func(k *state.StoredKey)) func(v state.View) {
+	return func(v state.View) {
+		all := fsm.TableOf[table.Map[state.KeyID, *state.StoredKey]](v, "storedKeys")
+		k := *all.Values()[0]
+		k.Timers = slices.Clone(k.Timers)
+		how(&k)
+		all.Set(k.ID, &k)
+	}
+}
+
 // damageCounter returns a function that damages a state. It increases the counter with the given name by one, so that
 // the counter is wrong.
 func damageCounter(name string) func(v state.View) {
@@ -215,7 +226,7 @@ func damages() []damage {
 		{"missing usage of a tenant", "#tenants that have something", func(v state.View) {
 			*fsm.TableOf[table.Map[state.TenantID, state.Usage]](v, "usage") = table.New[state.TenantID, state.Usage]()
 		}},
-		{"wrong usage of a tenant", "and counts {Runs:7 Tasks:0 Live:0 Bytes:0 Workers:0 WorkerBytes:0 DefinitionBytes:0 Tokens:0 Revocations:0 Endless:0 Schedules:0 ScheduleBytes:0 Fired:0 Keys:0 KeyBytes:0 CallerKeys:0 Filters:0 FilterBytes:0 Rates:0 Events:0 EventBytes:0 StickyKeys:0 TopicBytes:0}", func(v state.View) {
+		{"wrong usage of a tenant", "and counts {Runs:7 Tasks:0 Live:0 Bytes:0 Workers:0 WorkerBytes:0 DefinitionBytes:0 Tokens:0 Revocations:0 Endless:0 Schedules:0 ScheduleBytes:0 Fired:0 Keys:0 KeyBytes:0 CallerKeys:0 Filters:0 FilterBytes:0 Rates:0 Events:0 EventBytes:0 StickyKeys:0 TopicBytes:0 StoredKeys:0 StoredBytes:0}", func(v state.View) {
 			fsm.TableOf[table.Map[state.TenantID, state.Usage]](v, "usage").Set(testTenant, state.Usage{Runs: 7})
 		}},
 		{"a deletion that does not go on", "which was deleted, is not in", func(v state.View) {
@@ -257,6 +268,13 @@ func damages() []damage {
 		{"an evicted task that waits for nothing", "is evicted and waits for a step: false", damageTaskRun(isRunningWithSlots, func(t *state.TaskRun) { t.Status = state.Evicted })},
 		{"a wrong number of children with keys", "#has children with keys", func(v state.View) {
 			fsm.TableOf[table.Map[state.WorkerID, int]](v, "keyBorrowerCounts").Set("zz", 1)
+		}},
+		{"a key's timer at another time", `is not in "timers"`, damageStoredKey(func(k *state.StoredKey) { k.Timers[1].DueAt++ })},
+		{"a key's timer that has forgotten its run", "is wrong about the end of its run", damageStoredKey(func(k *state.StoredKey) { k.Timers[0].IsRunning = false })},
+		{"a run without its timer", `although its timer "due" is gone`, damageStoredKey(func(k *state.StoredKey) { k.Timers = k.Timers[1:] })},
+		{"a stored key of another size", "sizes: stored keys", damageStoredKey(func(k *state.StoredKey) { k.Values = nil })},
+		{"an expired key that stays", "has expired, and waits for no run", func(v state.View) {
+			fsm.TableOf[table.Map[state.KeyID, *state.StoredKey]](v, "storedKeys").Set(testKeyID("c/9"), &state.StoredKey{ID: testKeyID("c/9"), IsOverdue: true})
 		}},
 		{"payloads", "#payloads", damageCounter("payloadBytes")},
 		{"paused workflows", "#paused workflows", damageCounter("pausedWorkflows")},

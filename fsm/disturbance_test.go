@@ -13,8 +13,8 @@ import (
 	"github.com/limpet-dev/limpet/fsm/state"
 )
 
-// featureInUse is a script that leaves runs in the middle of using a feature. It registers the workflow w, and triggers
-// at least its runs r and s. The line "workers" registers three workers with two slots each, of which only the first is
+// featureInUse is a script that leaves runs in the middle of using a feature. It triggers at least the runs r and s of
+// one workflow. The line "workers" registers three workers with two slots each, of which only the first is
 // active until the script ends. Tasks that wait for an event wait for the key go.
 type featureInUse struct {
 	name, script string
@@ -29,6 +29,7 @@ func featuresInUse() []featureInUse {
 		three   = two + "\ntrigger t w"
 		cleanup = "\nworkflow free HARD f\ncleanup w free"
 		keyed   = "\nworkflow forget NONE f\nworkers\ntrigger r w sticky=c/1\ntrigger s w sticky=c/1\ntrigger t w sticky=c/2"
+		stored  = "workflow c.a NONE a:key=input.key;turns;stored;retries=1\nworkflow forget NONE f\nworkers\ntrigger first c.a sticky=c/1\n"
 	)
 	return []featureInUse{
 		{"tasks without a pin", "workflow w NONE a b<a c<a" + three, 0},
@@ -67,16 +68,23 @@ func featuresInUse() []featureInUse {
 		{"SOFT sticky keys", "workflow w SOFT a b<a c<a d<a" + keyed + "\ncomplete r.a", 0},
 		{"a closing key with cleanup runs", "workflow w HARD a:limit=1 b<a\non-lost w restart" + cleanup + keyed + "\ncomplete r.a\nrelease-key c/1", 0},
 		{"an evicted task with a key", "workflow w NONE a:durable\non-lost w repin" + keyed + "\nwait r.a event/go\nevict r.a", 0},
+		{"a stored call before a timer's call", stored + "trigger r c.a sticky=c/1\ncommit first.a n=1 timer:t=a/0s\nsleep 1ms\ntrigger s c.a sticky=c/1", 0},
+		{"the call of a timer", stored + "commit first.a n=1 timer:t=a/0s\nsleep 1ms\nname-timer c/1 t r\ntrigger s c.a sticky=c/1", 0},
 		{"a paused workflow", "workflow w HARD a b<a:limit=1" + three + "\nhold w\ncomplete r.a", 0},
 	}
 }
 
 // disturbance is something that happens to the run r, or to its worker. In the script, TASK is the first unfinished task
-// run of r, WORKER is the worker that r is on, and OTHER is the next worker. The state machine may refuse the commands.
+// run of r, FLOW is its workflow, WORKER is the worker that r is on, and OTHER is the next worker. The state machine may refuse
+// the commands.
 type disturbance struct{ name, script string }
 
-func disturbances() []disturbance {
-	return []disturbance{
+// disturbances returns the disturbances that can affect the state v.
+func disturbances(v state.View) (all []disturbance) {
+	if v.StoredTotal().Keys > 0 {
+		all = []disturbance{{"deletion of the key", "delete-key c/1"}, {"import of the key", "import c/1 replace n=7 timer:t=a/1h"}}
+	}
+	return append(all, []disturbance{
 		{"progress", "complete TASK"},
 		{"failure", "fail TASK"},
 		{"drain", "drain WORKER"},
@@ -95,9 +103,9 @@ func disturbances() []disturbance {
 		{"eviction", "wait TASK event/go\nevict TASK"},
 		{"move", "move r OTHER"},
 		{"release", "release r"},
-		{"pause of the workflow", "hold w"},
+		{"pause of the workflow", "hold FLOW"},
 		{"restore of a backup", "restore-backup"},
-	}
+	}...)
 }
 
 var disturbedWorkers = []string{"one", "two", "three"}
@@ -109,11 +117,11 @@ func TestFeaturesSurviveTwoDisturbances(t *testing.T) {
 	for _, f := range featuresInUse() {
 		t.Run(f.name, func(t *testing.T) {
 			start := startFeature(t, f)
-			for _, first := range disturbances() {
+			for _, first := range disturbances(start.m.Peek()) {
 				once := start.branch(t, first.name)
 				once.disturb(first)
 				once.restore()
-				for _, second := range disturbances() {
+				for _, second := range disturbances(start.m.Peek()) {
 					twice := once.branch(t, first.name+", then "+second.name)
 					twice.disturb(second)
 					twice.finishRuns(f.wait)
@@ -199,7 +207,7 @@ func (p *scenarioPlayer) disturb(d disturbance) {
 	at := max(0, slices.Index(disturbedWorkers, p.nameOf(string(worker))))
 	p.playText(strings.NewReplacer(
 		"TASK", "r."+v.Task(task).Name, "WORKER", disturbedWorkers[at], "OTHER", disturbedWorkers[(at+1)%len(disturbedWorkers)],
-		"ACTIONS", p.allWorkflows(), "NEW", p.nextID(),
+		"ACTIONS", p.allWorkflows(), "NEW", p.nextID(), "FLOW", v.MustVersion(r.Version).Name,
 	).Replace(d.script))
 }
 
@@ -237,7 +245,7 @@ func (p *scenarioPlayer) finishRuns(wait time.Duration) {
 func reportsOfAllWorkers(v state.View) (reports []fsm.Command) {
 	for w := range v.Workers() {
 		for t := range v.Assignments(w.ID) {
-			reports = append(reports, reportCommand("completed", string(t.ID), t.Attempt, ""))
+			reports = append(reports, withEmptyCommit(v, t, reportCommand("completed", string(t.ID), t.Attempt, "")))
 		}
 	}
 	return reports
@@ -248,9 +256,11 @@ func reportsOfAllWorkers(v state.View) (reports []fsm.Command) {
 func (p *scenarioPlayer) endOneWait() bool {
 	p.t.Helper()
 	v := p.m.Peek()
-	if w, _ := v.Workflow(testTenant, "w"); w.Pause != nil {
-		p.playLines("let-go w")
-		return true
+	for w := range v.Workflows(testTenant) {
+		if w.Pause != nil {
+			p.playLines("let-go " + w.Name)
+			return true
+		}
 	}
 	if p.isEventAwaited() {
 		p.playLines("push go")

@@ -14,7 +14,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm"
 )
 
-// newPlayerForLists returns a machine with the running runs r and s, the queued run t, and the schedules x and y.
+// newPlayerForLists returns a machine with the running runs r and s, the queued run t, and the schedules and stored keys x and y.
 func newPlayerForLists(t *testing.T) *scenarioPlayer {
 	t.Helper()
 	p := &scenarioPlayer{testCluster: newTestCluster(t)}
@@ -23,6 +23,7 @@ func newPlayerForLists(t *testing.T) *scenarioPlayer {
 		"trigger r w", "trigger s w", "trigger t w", "trigger e waits", "trigger f waits", "start r.a", "start s.a",
 	)
 	p.apply(putSchedules(&limpetv1.ScheduleSpec{Id: p.id("x"), Workflow: "w", Due: 100}, &limpetv1.ScheduleSpec{Id: p.id("y"), Workflow: "w", Due: 200}))
+	p.playLines("import c/x n=1", "import c/y n=1")
 	return p
 }
 
@@ -42,6 +43,8 @@ func listCommands(p *scenarioPlayer) []fsm.Command {
 		putChunks(&limpetv1.Chunk{TaskRunId: r}, &limpetv1.Chunk{TaskRunId: r}, &limpetv1.Chunk{TaskRunId: s}),
 		putSchedules(schedule("z"), schedule("x"), schedule("zz")),
 		publish("chat", "1", "1", "2"),
+		importKeys(true, p.importedKey("c/z", "n=1"), p.importedKey("c/x", "n=2"), p.importedKey("c/zz", "n=3")),
+		deleteKeys("c", "x", "x", "y"),
 		{Kind: &limpetv1.Command_CancelTasks{CancelTasks: &limpetv1.CancelTasks{TenantId: testTenant, Ids: []string{p.id("r"), p.id("r"), s}}}},
 		{Kind: &limpetv1.Command_ReplayTasks{ReplayTasks: &limpetv1.ReplayTasks{TenantId: testTenant, Ids: []string{p.id("r"), string(p.task("r.b").ID), s}}}},
 		{Kind: &limpetv1.Command_DeleteSchedules{DeleteSchedules: &limpetv1.DeleteSchedules{TenantId: testTenant, Ids: []string{p.id("x"), p.id("x"), p.id("y")}}}},
@@ -133,6 +136,9 @@ func (p *scenarioPlayer) describeObjects() []string {
 			out = append(out, fmt.Sprintf("%s.%s: %s, attempt %d, lines %s, next chunk %d, steps %s",
 				p.nameOf(string(r.ID)), v.Task(t).Name, t.Status, t.Attempt, strings.Join(lines, " "), v.NextChunk(t), p.describeSteps(t)))
 		}
+	}
+	for k := range v.StoredKeys(testKeyID(""), "") {
+		out = append(out, k.ID.Name()+": "+p.answerQuery([]string{"state", k.ID.Name()}))
 	}
 	for _, x := range v.Schedules(testTenant) {
 		out = append(out, fmt.Sprintf("schedule %s: %d", p.nameOf(string(x.ID)), x.Due))

@@ -35,6 +35,7 @@ type model struct {
 	schedules       []*modelSchedule
 	filters         []*modelFilter
 	topic           []string               // the messages of the only topic
+	storedKeys      [2]string              // the values of the stored keys 0 and 1, or empty
 	rateLimit       *limpetv1.PutRateLimit // nil if there is no rate limit
 	ratePausedUntil int64                  // the end of the rate limit's pause
 	webhookKey      *string                // the webhook's expression; nil if there is no webhook

@@ -46,6 +46,7 @@ var modelRounds = flag.Int("model-rounds", 1, "rounds of the naive model; each p
 //	model_schedule_test.go   schedules
 //	model_rate_test.go       rate limits
 //	model_topic_test.go      topics
+//	model_stored_test.go     imports and deletions of stored keys
 //	model_webhook_test.go    webhooks
 //	model_durable_test.go    steps, evictions and branches of durable tasks
 //	model_hold_test.go       holds of evicted tasks
@@ -193,6 +194,7 @@ func modelSteps() []modelStep {
 		{2, modelStep{"filter", (*model).changeRandomFilter}},
 		{1, modelStep{"rate limit", (*model).changeRandomRateLimit}},
 		{1, modelStep{"topic", (*model).changeTopic}},
+		{1, modelStep{"stored key", (*model).changeStoredKey}},
 		{1, modelStep{"webhook", (*model).changeWebhook}},
 	} {
 		for range v.often {

@@ -55,6 +55,80 @@ func TestARunIsTheSameAtAnyAge(t *testing.T) {
 			AGE
 			retry r
 			? refusal => ...RUN_NOT_FAILED...`,
+		"a failed stored call commits once": storedClass + `
+			trigger r c.a sticky=c/1
+			fail r.a
+			AGE
+			retry r
+			commit r.a l=[1]
+			? state c/1 => l=[1]
+			AGE
+			replay r
+			? refusal => ...CALL_NOT_REPEATED/COMMITTED
+			replay r.a latest
+			? refusal => ...CALL_NOT_REPEATED/COMMITTED
+			retry r
+			? refusal => ...CALL_NOT_REPEATED/COMMITTED`,
+		"the failed call of a timer is left to the timer": storedClass + `
+			import c/1 timer:t=a/0s
+			sleep 1ms
+			name-timer c/1 t r
+			replay r
+			? refusal => ...CALL_NOT_REPEATED/TIMER(t)
+			fail r.a
+			AGE
+			retry r
+			? refusal => ...CALL_NOT_REPEATED/TIMER(t)`,
+		"a call from before its class was stored becomes a stored call": oldClass + `
+			trigger r c.a sticky=c/1
+			fail r.a` + newClass + `
+			AGE
+			retry r
+			free c/1
+			? gets r.a => new cold...`,
+		"a call that would ignore stored keys": oldClass + `
+			trigger r c.a sticky=c/1
+			fail r.a
+			import c/1 n=1
+			AGE
+			retry r
+			? refusal => ...METHOD_NOT_STORED(c)`,
+		"an unrecorded call": unrecordedClass + `
+			trigger r c.a sticky=c/1
+			fail r.a
+			AGE
+			retry r
+			? refusal => ...CALL_NOT_REPEATED/UNRECORDED`,
+		"a parent continues its failed stored call, and keeps the completed one": storedClass + parentOfTwoCalls + `
+			AGE
+			retry r
+			trigger done2 c.a sticky=c/1 parent=r.a key=done
+			trigger bad2 c.a sticky=c/2 parent=r.a key=bad
+			? same done done2 => true
+			? same bad bad2 => true
+			? bad.a => ASSIGNED attempt=1...`,
+		"a parent replaces its failed unrecorded call, and keeps the completed one": unrecordedClass + parentOfTwoCalls + `
+			AGE
+			retry r
+			trigger done2 c.a sticky=c/1 parent=r.a key=done
+			trigger bad2 c.a sticky=c/2 parent=r.a key=bad
+			? same done done2 => true
+			? same bad bad2 => false
+			? bad2.a => ASSIGNED attempt=0...`,
+		"a parent replaces its cancelled unrecorded call": unrecordedClass + strings.Replace(parentOfTwoCalls, "fail bad.a", "cancel bad", 1) + `
+			AGE
+			retry r
+			trigger bad2 c.a sticky=c/2 parent=r.a key=bad
+			? bad2.a => ASSIGNED attempt=0...`,
+		"a durable parent replaces its failed unrecorded call": unrecordedClass + durableParent + `
+			fail kid.a
+			sleep 1ms
+			fail r.a
+			AGE
+			retry r
+			spawn r.a again=c.a@c/1
+			? same kid again => false
+			? again.a => ASSIGNED attempt=0...`,
 		"a second retry": failedInC + `
 			AGE
 			retry r

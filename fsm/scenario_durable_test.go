@@ -17,7 +17,7 @@ import (
 //	wait RUN.TASK GROUP ...   each group is a list of alternatives joined by |:
 //	                          sleep/10s, event/KEY[/SCOPE[/EXPRESSION]], or earlier/KEY/SCOPE[/EXPRESSION] for events since the start;
 //	                          recent is like earlier, with a window of one second
-//	spawn RUN.TASK RUN=WORKFLOW[/KEY] ...   the index of each run is its position in the command, plus N with index=N.
+//	spawn RUN.TASK RUN=WORKFLOW[/KEY][@SPACE/KEY] ...   the index of each run is its position in the command, plus N with index=N.
 //	                          Its input is {}. got=N means that the attempt has received only the first N results,
 //	                          and together that its SDK awaits all the runs at once
 //	memo RUN.TASK KEY | remember RUN.TASK NODE VALUE
@@ -62,11 +62,15 @@ func (p *scenarioPlayer) playDurable(verb string, args []string) bool {
 		x := &limpetv1.AddChildren{TenantId: testTenant, TaskRunId: id, Attempt: attempt, LastResult: lastResult, AwaitedTogether: together}
 		for i, w := range words {
 			name, flow, _ := strings.Cut(w, "=")
+			flow, sticky, _ := strings.Cut(flow, "@")
 			flow, key, _ := strings.Cut(flow, "/")
 			p.names[name] = p.nextID()
 			x.Runs = append(x.Runs, &limpetv1.RunSpec{
 				RunId: p.names[name], Workflow: flow, Input: []byte(`{}`), ParentRunId: string(t.Run), ParentTaskRunId: id, ChildKey: key, ChildIndex: int32(firstIndex + i),
 			})
+			if sticky != "" {
+				x.Runs[i].Verdict = p.stickyKeyVerdict(flow, sticky, false)
+			}
 		}
 		c.Kind = &limpetv1.Command_AddChildren{AddChildren: x}
 		res := p.apply(&c)

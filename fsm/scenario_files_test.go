@@ -39,6 +39,7 @@ import (
 //	no-scheduler | assign RUN.TASK WORKER [move|borrow] | suspect NODE KEEP | own-mode WORKER MODE | label WORKER KEY=VALUE
 //	? worker W | ? drain W | ? audit | ? lease W | ? slots W | ? labels W | ? woken
 //	trigger ... sticky=SPACE/KEY [release] | worker ... keys.SPACE=max=2,free=forget   see sticky_key_test.go
+//	commit RUN.TASK CHANGE ... | ? state SPACE/KEY   see scenario_stored_test.go
 //	? cleanups   the cleanup runs with their reasons and workers, oldest first
 //	? RUN.TASK | ? RUN | ? pin RUN | ? refusal | ? fenced | ? why RUN.TASK | ? error RUN.TASK
 
@@ -280,7 +281,7 @@ func (p *scenarioPlayer) playOther(verb string, args []string) {
 		}
 		p.apply(&limpetv1.Command{Kind: &limpetv1.Command_PutWorkerLabels{PutWorkerLabels: c}})
 	default:
-		if !p.playDurable(verb, args) && !p.playStickyKey(verb, args) {
+		if !p.playDurable(verb, args) && !p.playStickyKey(verb, args) && !p.playStored(verb, args) {
 			p.t.Fatalf("unknown verb %q", verb)
 		}
 	}
@@ -315,6 +316,9 @@ func (p *scenarioPlayer) playWorkflow(args []string) {
 			p.actionsOfWorkflows = map[string][]string{}
 		}
 		p.actionsOfWorkflows[args[0]] = append(p.actionsOfWorkflows[args[0]], args[0]+":"+name)
+		if t.opts["stored"] != "" {
+			p.actionsOfWorkflows[args[0]] = append(p.actionsOfWorkflows[args[0]], args[0]+":"+name+limpetv1.StoredActionSuffix)
+		}
 	}
 	p.registerWorkflow(args[0], limpetv1.Strategy(limpetv1.Strategy_value["STRATEGY_"+args[1]]), tasks)
 }
@@ -371,6 +375,9 @@ func (p *scenarioPlayer) playTrigger(args []string) {
 			spec.ChildKey = v
 		case "sticky":
 			spec.Verdict = p.stickyKeyVerdict(args[1], v, slices.Contains(args, "release"))
+			if p.m.Peek().MustVersion(state.VersionID(spec.GetVerdict().GetVersionId())).IsMethod() { // a replay reads the key again
+				spec.Input = fmt.Appendf(nil, `{"key":%q}`, spec.GetVerdict().GetStickyKey().GetKey())
+			}
 		case "on-lost":
 			o, _ := definition.ParseOnLost(v)
 			spec.OnLost = limpetv1.OnLost(o)
@@ -435,6 +442,8 @@ func (p *scenarioPlayer) answerQuery(args []string) string {
 		return p.namesForIDs(strings.Join(s, "; "))
 	case "key", "keys", "frees", "gets":
 		return p.namesForIDs(p.answerKeyQuery(args))
+	case "state", "timers", "input", "is-stored":
+		return p.namesForIDs(p.answerStoredQuery(args))
 	case "cleanups":
 		return p.describeCleanupRuns()
 	case "steps":

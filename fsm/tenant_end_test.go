@@ -123,7 +123,7 @@ func TestTenantDeletionRemovesEverything(t *testing.T) {
 		triggerCommand(b.runSpecWithCallerKey(v, "chosen", long)),
 		triggerCommand(b.runSpecWithKey(v, "k")), putSchedules(&limpetv1.ScheduleSpec{Id: b.nextID(), Workflow: "w", Cron: "@daily"}, &limpetv1.ScheduleSpec{Id: once, Workflow: "w", Due: 1}),
 		putFilter(b.nextID(), "w", "eu", "true", ""), putRateLimitCommand("mails", 5, long), keepToken(b.nextID(), "t", long), revokeToken(a, b.nextID(), long), revokeToken(a, b.nextID(), 0), pushEvents(&limpetv1.Event{Id: b.nextID(), Key: "k"}),
-		uploadPart(once, 1, "large"), publishAs("p", 0, "chat", "small", "@"+once),
+		uploadPart(once, 1, "large"), publishAs("p", 0, "chat", "small", "@"+once), importKeys(false, b.importedKey("c/1", "n=1", "timer:t=a/0s")),
 	} {
 		if res := b.apply(withTenant(a, c)); res.Refusal != nil {
 			t.Fatal(res.Refusal)
@@ -154,6 +154,8 @@ func TestCommandsForDeletedTenantAreRefused(t *testing.T) {
 		t.Fatal("the tenant still exists")
 	}
 	b.expectRefusal(pushTenantEventCommand(a, b.nextID()), `NOT_FOUND tenant_id "`+a+`": TENANT_UNKNOWN`)
+	b.expectRefusal(withTenant(a, importKeys(false, b.importedKey("c/1", "n=1"))), `NOT_FOUND tenant_id "`+a+`": TENANT_UNKNOWN`)
+	b.expectRefusal(withTenant(a, deleteKeys("c", "1")), `NOT_FOUND tenant_id "`+a+`": TENANT_UNKNOWN`)
 	b.expectRefusal(b.tenantRunsCommand(a, runSpecs(1)...), `NOT_FOUND tenant_id "`+a+`": TENANT_UNKNOWN`)
 	verifyReplay(t, b)
 }

@@ -28,6 +28,7 @@ type testCluster struct {
 	t                 testing.TB
 	m                 *fsm.Machine
 	now               state.Instant
+	wallAhead         time.Duration // how far the wall clock has jumped
 	createdIDs        int
 	names             map[string]string // scenario name -> id
 	last              fsm.Result
@@ -88,14 +89,17 @@ func (b *testCluster) nameOf(id string) string {
 // command.
 func (b *testCluster) apply(cmds ...fsm.Command) fsm.Result {
 	b.t.Helper()
-	stamp := state.Stamp{Instant: b.now, Wall: int64(b.now) + 1} // not 0, because in the state a wall time of 0 means that something has not happened
+	stamp := state.Stamp{Instant: b.now, Wall: int64(b.now) + int64(b.wallAhead) + 1} // not 0, because in the state a wall time of 0 means that something has not happened
 	entry := &fsm.Entry{Stamp: stamp, Commands: slices.Clone(cmds)}
 	b.effects = nil
 	b.checkStep(func() fsm.Outcome { return b.m.Begin(stamp) })
 	if results := b.applyStep(cmds); len(results) > 0 {
 		b.last = results[0]
 	}
-	for round := 0; !b.withoutScheduler; round++ {
+	// scheduler.Plan would anticipate the runs of a stored key's timers, which only the next entry starts.
+	due, isDue := b.m.Peek().Due(state.StoredKeyTimer)
+	isKeyDue := isDue && due.Kind <= state.KeyDateTimer
+	for round := 0; !b.withoutScheduler && !isKeyDue; round++ {
 		if round > 100 {
 			b.t.Fatal("the scheduler still makes decisions after 100 rounds")
 		}
@@ -241,6 +245,12 @@ func (b *testCluster) registerWorkflow(name string, sticky limpetv1.Strategy, ta
 			limit := concurrencyLimit(definition.GroupRoundRobin, 1, "string("+t.opts["key"]+")")
 			limit.Name, limit.TenantScoped = limpetv1.StickyKeyPrefix+"c", true
 			def.Concurrency = []*limpetv1.Concurrency{limit}
+		}
+		if t.opts["stored"]+t.opts["unrecorded"] != "" {
+			def.ClassOptions = &limpetv1.ClassOptions{Stored: t.opts["stored"] != "", Unrecorded: t.opts["unrecorded"] != ""}
+		}
+		if def.GetClassOptions().GetStored() {
+			td.Action += limpetv1.StoredActionSuffix
 		}
 		if v := t.opts["rate"]; v != "" {
 			td.RateLimits = []*limpetv1.RateLimit{{Key: v, Units: 1}}
@@ -414,7 +424,8 @@ func (b *testCluster) task(path string) *state.TaskRun {
 
 func (b *testCluster) reportTaskRun(verb, path string, attempt int32, text string) {
 	b.t.Helper()
-	b.apply(reportCommand(verb, string(b.task(path).ID), attempt, text))
+	t := b.task(path)
+	b.apply(withEmptyCommit(b.m.Peek(), t, reportCommand(verb, string(t.ID), attempt, text)))
 }
 
 func reportCommand(verb, task string, attempt int32, text string) fsm.Command {

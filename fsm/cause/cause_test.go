@@ -61,7 +61,9 @@ func TestEndNumbers(t *testing.T) {
 		{cause: RateBroken, name: "RATE_LIMIT_BROKEN"},
 		{cause: QueueTTLOver, name: "QUEUE_TTL"},
 		{cause: WorkflowDeleted, name: "WORKFLOW_DELETED"},
-		{cause: WorkflowDeleted + 1, name: "UNKNOWN"},
+		{cause: StateLimit, name: "STATE_LIMIT"},
+		{cause: StateChanged, name: "STATE_CHANGED"},
+		{cause: StateChanged + 1, name: "UNKNOWN"},
 	} {
 		if c.cause != End(i) || c.cause.String() != c.name {
 			t.Errorf("cause %d: got %s with number %d, want %s", i, c.cause, c.cause, c.name)

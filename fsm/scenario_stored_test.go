@@ -1,0 +1,170 @@
+package fsm_test
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/fsm"
+	"github.com/limpet-dev/limpet/fsm/state"
+)
+
+// playStored plays the commands of scenarios about stored classes, whose tasks have the options stored and unrecorded. It
+// returns false for other verbs. The verb complete sends a commit without changes if the call needs one.
+//
+//	commit RUN.TASK [attempt=N] [base=VERSION] CHANGE ...   by default, the base is the stored version
+//	no-commit RUN.TASK   complete a call like an old worker
+//	import SPACE/KEY [replace] CHANGE ... | delete-key SPACE/KEY
+//	name-timer SPACE/KEY TIMER RUN   give the latest run of a timer a name
+//	jump 1h   move only the wall clock | skip 1h   let time pass without entries
+//	? state SPACE/KEY | ? timers SPACE/KEY | ? input RUN | ? is-stored WORKFLOW
+//
+// A CHANGE is FIELD=JSON, FIELD+=JSON, -FIELD, destroy, keep=1h, version=V, cancel:TIMER, or timer:TIMER=METHOD/DELAY[/ARGUMENT].
+// The delay @1h means the date one hour after the start of the wall clock.
+func (p *scenarioPlayer) playStored(verb string, args []string) bool {
+	p.t.Helper()
+	switch verb {
+	case "commit":
+		t := p.task(args[0])
+		c := reportCommand("completed", string(t.ID), t.Attempt, "")
+		base, changes := "", []string{}
+		if r := p.m.Peek().MustRun(t.Run); r.UsesKey() {
+			base = p.m.Peek().StoredVersion(r.Sticky.ID)
+		}
+		for _, a := range args[1:] {
+			if v, ok := strings.CutPrefix(a, "attempt="); ok {
+				c.GetReportCompleted().Attempt = int32(atoi(p.t, v))
+			} else if v, ok := strings.CutPrefix(a, "base="); ok {
+				base = v
+			} else {
+				changes = append(changes, a)
+			}
+		}
+		c.GetReportCompleted().Commit = p.parseCommit(changes)
+		c.GetReportCompleted().GetCommit().BaseVersion = base
+		p.apply(c)
+	case "no-commit":
+		p.apply(reportCommand("completed", string(p.task(args[0]).ID), -1, ""))
+	case "import":
+		changes := slices.DeleteFunc(slices.Clone(args[1:]), func(a string) bool { return a == "replace" })
+		p.apply(importKeys(slices.Contains(args, "replace"), p.importedKey(args[0], changes...)))
+	case "delete-key":
+		space, key, _ := strings.Cut(args[0], "/")
+		p.apply(deleteKeys(space, key))
+	case "name-timer":
+		k, ok := p.m.Peek().StoredKey(testKeyID(args[0]))
+		if !ok {
+			p.t.Fatalf("the key %s has no stored data", args[0])
+		}
+		p.names[args[2]] = string(k.Timers[slices.IndexFunc(k.Timers, func(t state.KeyTimer) bool { return t.Name == args[1] })].Run)
+	case "jump":
+		p.wallAhead += parseDuration(p.t, args[0])
+		p.apply()
+	case "skip":
+		p.now = p.now.Add(parseDuration(p.t, args[0]))
+	default:
+		return false
+	}
+	return true
+}
+
+func (b *testCluster) parseCommit(changes []string) *limpetv1.Commit {
+	c := &limpetv1.Commit{}
+	for _, word := range changes {
+		name, value, _ := strings.Cut(word, "=")
+		change := func(name string, operation limpetv1.FieldChange_Operation) {
+			c.Changes = append(c.Changes, &limpetv1.FieldChange{Name: name, Operation: operation, Value: value})
+			c.Version = cmp.Or(c.GetVersion(), "v"+b.nextID()[24:])
+		}
+		switch kind, timer, _ := strings.Cut(name, ":"); {
+		case name == "destroy":
+			c.Destroy = true
+		case name == "version":
+			c.Version = value
+		case name == "keep":
+			c.KeepMs = parseDuration(b.t, value).Milliseconds()
+		case kind == "cancel":
+			c.CancelledTimers = append(c.CancelledTimers, timer)
+		case kind == "timer":
+			f := append(strings.SplitN(value, "/", 3), "")
+			x := &limpetv1.TimerSetting{Name: timer, Method: f[0], Argument: f[2]}
+			if date, isDate := strings.CutPrefix(f[1], "@"); isDate {
+				x.AtUnixMs = parseDuration(b.t, date).Milliseconds()
+			} else {
+				x.AfterMs = parseDuration(b.t, f[1]).Milliseconds()
+			}
+			c.Timers = append(c.Timers, x)
+		case strings.HasPrefix(name, "-"):
+			change(name[1:], limpetv1.FieldChange_REMOVE)
+		case strings.HasSuffix(name, "+"):
+			change(strings.TrimSuffix(name, "+"), limpetv1.FieldChange_APPEND)
+		default:
+			change(name, limpetv1.FieldChange_SET)
+		}
+	}
+	return c
+}
+
+// withEmptyCommit adds a commit without changes to a report about t, if the report needs a commit.
+func withEmptyCommit(v state.View, t *state.TaskRun, report fsm.Command) fsm.Command {
+	if c := report.GetReportCompleted(); c != nil && t.Commits {
+		c.Commit = &limpetv1.Commit{BaseVersion: v.StoredVersion(v.MustRun(t.Run).Sticky.ID)}
+	}
+	return report
+}
+
+func (b *testCluster) importedKey(name string, changes ...string) *limpetv1.ImportedKey {
+	space, key, _ := strings.Cut(name, "/")
+	return &limpetv1.ImportedKey{Space: space, Key: key, Commit: b.parseCommit(changes)}
+}
+
+func importKeys(replace bool, keys ...*limpetv1.ImportedKey) fsm.Command {
+	return &limpetv1.Command{Kind: &limpetv1.Command_ImportStoredKeys{ImportStoredKeys: &limpetv1.ImportStoredKeys{
+		TenantId: testTenant, Keys: keys, Replace: replace, Actor: "ops",
+	}}}
+}
+
+func deleteKeys(space string, keys ...string) fsm.Command {
+	return &limpetv1.Command{Kind: &limpetv1.Command_DeleteStoredKeys{DeleteStoredKeys: &limpetv1.DeleteStoredKeys{
+		TenantId: testTenant, Space: space, Keys: keys, Actor: "ops",
+	}}}
+}
+
+// describeFields returns the fields of a key, which can be nil.
+func describeFields(k *state.StoredKey) string {
+	if k == nil {
+		return ""
+	}
+	return strings.Join(generate(len(k.Values), func(i int) string { return k.Values[i].Name + "=" + k.Values[i].JSON() }), " ")
+}
+
+func (p *scenarioPlayer) answerStoredQuery(args []string) string {
+	v := p.m.Peek()
+	k, exists := v.StoredKey(testKeyID(args[1]))
+	switch {
+	case args[0] == "input":
+		return string(v.MustRun(state.RunID(p.id(args[1]))).Input)
+	case args[0] == "is-stored":
+		flow, _ := v.Workflow(testTenant, args[1])
+		return fmt.Sprint(v.IsStoredMethod(flow.ID))
+	case !exists:
+		return "none"
+	case args[0] == "state":
+		return describeFields(k)
+	}
+	return strings.Join(generate(len(k.Timers), func(i int) string {
+		switch t := &k.Timers[i]; {
+		case t.IsRunning:
+			return t.Name + " running"
+		case t.Problem != nil:
+			return fmt.Sprintf("%s refused %d: %s", t.Name, t.Failures, t.Problem.Code)
+		case t.Failures > 0:
+			return fmt.Sprintf("%s failed %d, again in %s", t.Name, t.Failures, t.DueAt.Sub(v.Now()).Round(time.Millisecond))
+		default:
+			return t.Name + " set"
+		}
+	}), "; ")
+}
