@@ -4,7 +4,6 @@ import sys
 
 import limpet
 import model
-import store
 from pydantic import BaseModel, Field
 
 app = limpet.App()
@@ -20,27 +19,27 @@ class Answer(BaseModel):
     cached_tokens: int  # the part of the conversation that the model didn't have to read again
 
 
-@app.stateful(max_keys=20, idle="30m", fenced=True)
-class Chat(limpet.Stateful):
+class Conversation(BaseModel):
+    messages: list[dict[str, str]] = []
+
+
+@app.stateful(max_keys=20, idle="30m", keep="30d")
+class Chat(limpet.Stored[Conversation]):
     async def load(self) -> None:
-        self.messages, self.last_call = await limpet.to_thread(store.load, self.key, self.fence)
-        self.session = model.Session()
+        self.session = model.Session()  # the attention cache, which only this worker's memory has
 
-    async def save(self) -> None:
-        await limpet.to_thread(store.save, self.key, self.fence, self.messages, self.last_call)
-
-    @limpet.method(save=True, retries=2, timeout="5m")
+    @limpet.method(retries=2, timeout="5m")
     async def say(self, message: Message) -> Answer:
-        self.messages.append({"role": "user", "content": message.text, "run_id": self.run_id})
+        self.state.messages.append({"role": "user", "content": message.text, "run_id": self.run_id})
         text = ""
-        async for piece in self.session.answer(self.messages):
+        async for piece in self.session.answer(self.state.messages):
             await self.stream(piece)
             text += piece
-        self.messages.append({"role": "assistant", "content": text})
-        return Answer(text=text, turn=len(self.messages) // 2, cached_tokens=self.session.reused)
+        self.state.messages.append({"role": "assistant", "content": text})
+        return Answer(text=text, turn=len(self.state.messages) // 2, cached_tokens=self.session.reused)
 
     async def history(self) -> list[dict[str, str]]:
-        return self.messages
+        return self.state.messages
 
 
 if __name__ == "__main__":

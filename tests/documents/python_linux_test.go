@@ -58,6 +58,15 @@ var pythonPrograms = []pythonProgram{
 	{page: "docs/classes.md", continuation: 1, chatPage: "docs/classes.md", want: "1\nHOW ARE YOU 2", use: `
 		bash curl.sh | grep '"output":1'
 		python continuation.py`},
+	{page: "docs/stored.md", continuation: 1, want: "['lamp', 'rug'] None", use: `
+		python continuation.py
+		python -c 'if True:
+			import time
+			from limpet.blocking import call, read_state
+			from program import Cart
+			for item in "lamp", "rug": call(Cart.key("ann").add, item)
+			while not read_state(Cart, "ann").reminders: time.sleep(0.05)
+			print(call(Cart.key("ann").check_out), read_state(Cart, "ann"))'`},
 	{page: "README.md", use: `bash curl.sh`, want: `"output":["hello"]`},
 	{page: "docs/testing.md", chatPage: "docs/classes.md", use: `python -m pytest program.py`, want: "1 passed"},
 	{page: "docs/web-backend.md", chatPage: "docs/classes.md", usesChat: true, use: `python $REPOSITORY/tests/documents/testdata/call_backend.py`, want: `{"lines": 2}`},

@@ -1,10 +1,7 @@
-"""Runs examples/chat/chat.py with changes for tests: chat_worker.py NAME [CHANGE ...].
+"""Runs examples/chat/chat.py with changes for tests: chat_worker.py NAME [echo].
 
-In any case, the worker kills itself between a save and its answer if it can remove the file kill-after-save.
-
-echo          replaces the model by an echo of the message. It stops at the word "wait" until the file go exists.
-no-save       is a deliberate bug: the method lacks save=True.
-no-last-call  is a deliberate bug: the store forgets last_call.
+The worker kills itself between the end of an answer and its report if it can remove the file kill-before-report.
+With echo, an echo of the message replaces the model. It stops at the word "wait" until the file go exists.
 """
 
 import asyncio
@@ -17,16 +14,15 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
 
-import limpet
+from limpet._wire.link import Link
 
 EXAMPLE = Path(__file__).resolve().parents[2] / "examples/chat"
 sys.path.insert(0, str(EXAMPLE))
 
 import model  # noqa: E402
-import store  # noqa: E402
 
 name, *changes = sys.argv[1:]
-real_save, real_method = store.save, limpet.method
+real_commit = Link.commit
 
 
 class Echo:
@@ -41,20 +37,14 @@ class Echo:
             yield f" {word}"
 
 
-def save(key: str, fence: int, messages: list[dict[str, str]], last_call: str | None) -> None:
-    real_save(key, fence, messages, None if "no-last-call" in changes else last_call)
+async def commit(*arguments: Any) -> None:
     with contextlib.suppress(FileNotFoundError):
-        Path("kill-after-save").unlink()
+        Path("kill-before-report").unlink()
         os.killpg(0, signal.SIGKILL)
+    await real_commit(*arguments)
 
 
-def method_without_save(**options: Any) -> Any:
-    return real_method(**{**options, "save": False})
-
-
-store.save = save
+Link.commit = commit
 if "echo" in changes:
     model.Session, model.load = Echo, lambda: None
-if "no-save" in changes:
-    limpet.method = method_without_save
 runpy.run_path(str(EXAMPLE / "chat.py"), run_name="__main__")

@@ -4,7 +4,6 @@ import shutil
 import signal
 import sys
 from collections.abc import Iterator
-from pathlib import Path
 
 import pytest
 from playwright.sync_api import Page, Response, expect, sync_playwright
@@ -14,7 +13,6 @@ from testbed import CHAT, CHAT_WORKER, Testbed
 sys.path.insert(0, str(CHAT))
 
 import model
-import store
 
 expect.set_options(timeout=120_000)
 
@@ -61,18 +59,6 @@ def test_the_cache_does_not_change_the_answers_of_the_model(monkeypatch: pytest.
 
     monkeypatch.setattr(model, "PROMPT_TOKENS", 60)
     assert answer(session, *["Hello"] * 20, "What is 1 + 1?") == answer(model.Session(), "What is 1 + 1?")
-
-
-def test_a_lower_fence_can_neither_load_nor_save(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.chdir(tmp_path)
-    assert store.load("k", 1) == ([], None)
-    store.save("k", 1, [{"content": "first"}], "call")
-    store.load("k", 2)
-    with pytest.raises(RuntimeError):
-        store.save("k", 1, [], None)
-    with pytest.raises(RuntimeError):
-        store.load("k", 1)
-    assert store.load("k", 2) == ([{"content": "first"}], "call")
 
 
 @pytest.mark.model

@@ -2,7 +2,7 @@
 
 import re
 
-from testbed import CHAT, ROOT, Testbed
+from testbed import ROOT, Testbed
 
 PAGE = (ROOT / "examples/chat/alternatives.md").read_text()
 PROGRAMS = re.findall(r"```python\n(.*?)```", PAGE, re.DOTALL)
@@ -25,11 +25,10 @@ def test_the_table_has_the_line_counts() -> None:
         return [int(number) for number in re.findall(r"\d+", line)]
 
     assert row("lines of the program") == [count_lines(program) for program in PROGRAMS]
-    assert set(row("lines of [store.py]")) == {count_lines((CHAT / "store.py").read_text())}
 
 
 def test_the_program_for_limpet_answers(bed: Testbed) -> None:
-    for name, text in {"chat.py": PROGRAMS[0], "model.py": MODEL, "store.py": (CHAT / "store.py").read_text()}.items():
+    for name, text in {"chat.py": PROGRAMS[0], "model.py": MODEL}.items():
         (bed.directory / name).write_text(text)
     bed.start_workers(["chat"], bed.directory / "chat.py")
     assert [bed.call("chat/comparison/say", "hello") for _ in range(2)] == ["seen 1", "seen 3"]

@@ -22,7 +22,7 @@ def calls(**changes_of_last: object) -> list[Call]:
     ("sent", "stored", "kinds"),
     [
         (calls(streamed="B"), "ab", set()),
-        (calls(streamed="", attempts=1), "ab", set()),
+        (calls(streamed="B", attempts=1), "ab", set()),
         (calls(), "a", {"lost"}),
         (calls(), "abb", {"twice"}),
         (calls(), "ba", {"order"}),

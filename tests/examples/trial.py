@@ -1,20 +1,18 @@
 """Users send messages to examples/chat with curl while workers and nodes come and go.
 
-At the end, the database must have each message once, in the order of its conversation, with its user's answer.
+At the end, the stored state must have each message once, in the order of its conversation, with its user's answer.
 """
 
 import argparse
 import json
 import shutil
 import signal
-import sqlite3
 import statistics
 import sys
 import threading
 import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -64,8 +62,7 @@ def check(calls: list[Call], stored: dict[str, list[dict[str, str]]]) -> list[st
                     problems.append(f"run: {title} is stored with {questions[at]['run_id']}, but had {call.run_ids}")
                 if (output["turn"], output["text"]) != (turn, answers[at]["content"]):
                     problems.append(f"answer: {title} is turn {turn} with {answers[at]['content']!r}, but got {output}")
-                # An attempt that finds its call in last_call answers without streaming.
-                if call.streamed not in (None, output["text"]) and not (call.attempts and call.streamed == ""):
+                if call.streamed not in (None, output["text"]):
                     problems.append(f"stream: {title} got {call.streamed!r}, and then {output['text']!r}")
     return problems
 
@@ -93,7 +90,7 @@ class Trial:
             ([], self.add_worker),
             ([], self.drain),
             ([], self.kill_worker),
-            (["new-5"], self.kill_worker_after_save),
+            (["new-5"], self.kill_worker_before_report),
             ([], self.kill_leader),
         ]
         with ThreadPoolExecutor(len(self.conversations)) as pool:
@@ -115,10 +112,9 @@ class Trial:
             finally:
                 self.stopping = True
                 self.permits.release(self.messages)
-        self.bed.stop()  # so that a message that is only in a worker's memory doesn't count as lost
-        with closing(sqlite3.connect(self.bed.directory / "chats.db")) as db:
-            stored = {key: json.loads(messages) for key, messages in db.execute("SELECT key, messages FROM chats")}
-        return check(self.calls, stored)
+        self.bed.stop()
+        keys = [json.loads(line) for line in self.cluster.ask_text("key", "export", "chat").splitlines()]
+        return check(self.calls, {key["key"]: key["state"]["messages"] for key in keys})
 
     def await_begun(self, count: int) -> None:
         until(f"message {count}", PATIENCE, lambda: len(self.begun) >= count, 0.02)
@@ -144,12 +140,11 @@ class Trial:
     def kill_worker(self) -> None:
         signal_group(self.bed.processes[self.busiest_worker()], signal.SIGKILL)
 
-    def kill_worker_after_save(self) -> None:
-        """Makes a worker die at the worst moment: its answer is stored, but the cluster doesn't know."""
-        if "no-save" not in self.changes:
-            marker = self.bed.directory / "kill-after-save"
-            marker.touch()
-            until("a save", PATIENCE, lambda: not marker.exists())
+    def kill_worker_before_report(self) -> None:
+        """Makes a worker die at the worst moment: its answer is complete, but the cluster doesn't know."""
+        marker = self.bed.directory / "kill-before-report"
+        marker.touch()
+        until("the end of an answer", PATIENCE, lambda: not marker.exists())
 
     def kill_leader(self) -> None:
         self.cluster.kill(self.cluster.leader())
@@ -245,7 +240,6 @@ def main() -> int:
     parser.add_argument("--users", type=int, default=12)
     parser.add_argument("--messages", type=int, default=500)
     parser.add_argument("--echo", action="store_true", help="replace the model by a function that repeats the message")
-    parser.add_argument("--bug", choices=["no-save", "no-last-call"], help="add a bug, so that the check must fail")
     options = parser.parse_args()
     if options.users < 1 or options.messages < 14 * options.users:
         parser.error(f"--messages is {options.messages}: must be at least 14 for each user, with 1 user or more")
@@ -254,7 +248,7 @@ def main() -> int:
     shutil.rmtree(LOGS, ignore_errors=True)
     began = time.monotonic()
     bed = Testbed(Cluster(LOGS), LOGS)
-    trial = Trial(bed, options.users, options.messages, ["echo"] * options.echo + [options.bug] * bool(options.bug))
+    trial = Trial(bed, options.users, options.messages, ["echo"] * options.echo)
     try:
         problems = trial.run()
     finally:
