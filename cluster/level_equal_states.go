@@ -16,8 +16,8 @@ import (
 )
 
 const (
-	// raiseTimeout limits the time to compare the states of all servers, and to resume the leader's duties after that.
-	raiseTimeout = 20 * time.Second
+	// raiseTimeout limits the time to pause the leader's duties and to resume them, in addition to the comparison of the states.
+	raiseTimeout = 10 * time.Second
 	// raiseRetryMin is the pause after a failed attempt. It is long because clients' calls wait during an attempt. The
 	// pause doubles after each failure, up to raiseRetryMax.
 	raiseRetryMin = time.Minute
@@ -65,7 +65,7 @@ func (n *Node) raiseLevel(level int) {
 // raiseWithEqualStates raises the level if all servers have the same state. Otherwise, it replaces the states of all
 // servers with the leader's state at the new level.
 func (n *Node) raiseWithEqualStates(ctx context.Context, level int) error {
-	short, cancel := context.WithTimeout(ctx, raiseTimeout)
+	short, cancel := context.WithTimeout(ctx, raiseTimeout+member.CompareTimeout(n.View()))
 	defer cancel()
 	resume, err := n.group.PauseProposals(short)
 	if err != nil {

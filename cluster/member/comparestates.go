@@ -10,12 +10,15 @@ import (
 	"github.com/limpet-dev/limpet/fsm/state"
 )
 
-const (
-	// compareTimeout limits the time for one call of CompareStates. Hashing a state takes about a second per GiB.
-	compareTimeout = 10 * time.Second
-	// maxCompareAttempts limits how often the servers are asked while their hashes are from different log positions.
-	maxCompareAttempts = 10
-)
+// maxCompareAttempts limits how often the servers are asked while their hashes are from different log positions.
+const maxCompareAttempts = 10
+
+// CompareTimeout limits the time for one call of CompareStates with the state v. Hashing takes about a second per GiB, first on
+// the leader and then on the others. With a fixed limit, a large cluster could never raise its level.
+func CompareTimeout(v state.View) time.Duration {
+	const base, perGiB = 10 * time.Second, 5 * time.Second
+	return base + perGiB*time.Duration((v.PayloadBytes()+v.TopicBytes()+v.StoredTotal().Bytes)>>30)
+}
 
 // Comparison is the result of comparing the states of all servers at the same log position.
 type Comparison int
@@ -31,7 +34,7 @@ const (
 // CompareStates compares the hash of this leader's state with the hashes of all other servers at the same log position.
 // It retries while servers are at different positions, so the caller should stop new proposals first.
 func (n *Nodes) CompareStates(ctx context.Context) Comparison {
-	ctx, cancel := context.WithTimeout(ctx, compareTimeout)
+	ctx, cancel := context.WithTimeout(ctx, CompareTimeout(n.cfg.View()))
 	defer cancel()
 	for range maxCompareAttempts {
 		own := n.cfg.View()

@@ -38,7 +38,7 @@ func TestCompareStates(t *testing.T) {
 		}
 		nodes[1].fixedStatus.Store(equal)
 		nodes[2].hashesSlowly.Store(true)
-		testkit.Takes(t, compareTimeout, func() {
+		testkit.Takes(t, CompareTimeout(nodes[0].cfg.View()), func() {
 			if got := nodes[0].CompareStates(t.Context()); got != NotCompared {
 				t.Errorf("without an answer: got %d, want NotCompared", got)
 			}
