@@ -414,6 +414,12 @@ sdk-speed: build $(TYPESCRIPT_TOOLS) ## measure runs with the Python and TypeScr
 	npm run --prefix sdk/typescript --silent build -- --noCheck
 	LIMPET_BIN=$${LIMPET_BIN:-bin/limpet} PYTHONPATH=sdk/python $(CACHE)/venv/bin/python sdk/python/speed/measure.py $(ARGS)
 
+.PHONY: stored-speed
+stored-speed: build ## measure stored classes on three nodes: calls, timers, and 800 MB of state (about 10 min, 12 GB of memory); ARGS=--help for its flags
+	@$(MAKE) --no-print-directory deps DEBIAN="python3=python3-venv"
+	scripts/install-sdks.sh
+	LIMPET_BIN=$${LIMPET_BIN:-bin/limpet} PYTHONPATH=sdk/python $(CACHE)/venv/bin/python sdk/python/speed/measure_stored.py $(ARGS)
+
 # The linter and the compiler are faster if they collect garbage less often.
 LESS_GC := GOGC=400 GOMEMLIMIT=6GiB
 

@@ -178,7 +178,7 @@ class Instances:
             return None
         fields: dict[str, bytes] = {}
         if state or version:
-            # A call can be assigned while an earlier one runs, if another key has made it. Then its version is old.
+            # The assignment can be older than the latest commit, so only a node can say that it hasn't counted.
             if state and state.wait_for_report:
                 await state.wait_for_report()
             version, fields = await task.load_state()
