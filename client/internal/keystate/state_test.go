@@ -286,7 +286,13 @@ func (*panicking) SetDefaults() { panic("no") }
 
 func TestUnfitTypesAreRefused(t *testing.T) {
 	for _, state := range []any{
-		[]string{}, &thread{}, map[int]int{}, time.Time{}, struct{ F func() }{}, struct{ *thread }{}, panicking{},
+		[]string{},
+		&thread{},
+		map[int]int{},
+		time.Time{},
+		struct{ F func() }{},
+		struct{ *thread }{},
+		panicking{},
 		struct {
 			A int `json:"B"`
 			B int
