@@ -288,7 +288,7 @@ func (c *Client) ListKeys(ctx context.Context, class string, r KeyRange) (keys [
 		return nil, fmt.Errorf("limpet: list keys: %w", err)
 	}
 	for limit := cmp.Or(r.Limit, defaultListedKeys); ; { // a node can end a page early
-		request := &limpetv1.ListStatesRequest{Space: class, Prefix: r.Prefix, After: r.After, Limit: int32(limit - len(keys))} //nolint:gosec // at most 1000
+		request := &limpetv1.ListStatesRequest{Space: class, Prefix: r.Prefix, After: r.After, Limit: int32(limit - len(keys))}
 		var page *limpetv1.ListStatesResponse
 		err := c.call(ctx, "list keys", func(ctx context.Context, conn grpc.ClientConnInterface) (err error) {
 			page, err = limpetv1.NewMemberClient(conn).ListStates(ctx, request)

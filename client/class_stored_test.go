@@ -158,6 +158,7 @@ func TestStateSurvivesKilledWorker(t *testing.T) {
 
 func TestFailedStoredCallLeavesNothing(t *testing.T) {
 	testChats(t, func(t *testing.T, s *chatService) {
+		t.Helper()
 		s.wantAnswer("a", "[a]")
 		wantCode(t, s.run("x", s.destroy, s.timer("t", 0, "x"), failStep), limpet.CodeCrash)
 		wantCode(t, s.run("y", panicInStep), limpet.CodeCrash)
@@ -169,6 +170,7 @@ func TestFailedStoredCallLeavesNothing(t *testing.T) {
 
 func TestCancelledStoredCallThatReturnsLeavesNothing(t *testing.T) {
 	testChats(t, func(t *testing.T, s *chatService) {
+		t.Helper()
 		s.on("say", func(ctx limpet.Context) error { <-ctx.Done(); return nil })
 		call, err := s.say.Start(t.Context(), "k", "x")
 		wantNoError(t, err)
@@ -181,6 +183,7 @@ func TestCancelledStoredCallThatReturnsLeavesNothing(t *testing.T) {
 
 func TestLimitsOfAKey(t *testing.T) {
 	testChats(t, func(t *testing.T, s *chatService) {
+		t.Helper()
 		s.wantAnswer("a", "[a]")
 		var timers []func(limpet.Context) error
 		for i := range limpetv1.MaxKeyTimers + 1 {
@@ -197,6 +200,7 @@ func TestLimitsOfAKey(t *testing.T) {
 
 func TestInstanceWhoseRollbackFailsIsLoadedAgain(t *testing.T) {
 	testChats(t, func(t *testing.T, s *chatService) {
+		t.Helper()
 		s.on("rollback", panicInStep)
 		wantCode(t, s.run("x", failStep), limpet.CodeCrash, errInjected.Error())
 		s.wantAnswer("a", "[a]")
@@ -206,6 +210,7 @@ func TestInstanceWhoseRollbackFailsIsLoadedAgain(t *testing.T) {
 
 func TestInstanceFollowsReplacedState(t *testing.T) {
 	testChats(t, func(t *testing.T, s *chatService) {
+		t.Helper()
 		s.wantAnswer("a", "[a]")
 		s.cluster.SetState("chat", "k", json.RawMessage(`{"ratio": "many"}`))
 		wantCode(t, s.run("x"), limpet.CodeBadState, `state.ratio is "many"`)
@@ -226,6 +231,7 @@ func TestInstanceFollowsReplacedState(t *testing.T) {
 
 func TestChangesOutsideOfMethodsAreNoticed(t *testing.T) {
 	testChats(t, func(t *testing.T, s *chatService) {
+		t.Helper()
 		var ended limpet.Context
 		wantNoError(t, s.run("a", func(ctx limpet.Context) error { ended = ctx; return nil }))
 		s.instance.State.Lines[0] = "x"
@@ -252,6 +258,7 @@ func TestChangesOutsideOfMethodsAreNoticed(t *testing.T) {
 
 func TestTimersFireOnceAndInOrder(t *testing.T) {
 	testChats(t, func(t *testing.T, s *chatService) {
+		t.Helper()
 		const delay = 10 * time.Minute
 		late := func(ctx limpet.Context) error {
 			return s.say.SetTimerAt(ctx, "late", s.cluster.Now().Add(time.Hour), "late")
@@ -273,6 +280,7 @@ func TestTimersFireOnceAndInOrder(t *testing.T) {
 
 func TestTimerStaysUntilItsCallCommits(t *testing.T) {
 	testChats(t, func(t *testing.T, s *chatService) {
+		t.Helper()
 		began := s.cluster.Now()
 		wantNoError(t, s.run("", s.timer("t", time.Second, "a")))
 		s.on("say", failStep, failStep, failStep, s.timer("t", time.Minute, "b"))
@@ -287,6 +295,7 @@ func TestTimerStaysUntilItsCallCommits(t *testing.T) {
 
 func TestCommitCancelsTheWaitingCallOfItsTimer(t *testing.T) {
 	testChats(t, func(t *testing.T, s *chatService) {
+		t.Helper()
 		wantNoError(t, s.run("", s.timer("a", time.Second, "a"), s.timer("b", time.Second, "b")))
 		s.on("say", s.cancelTimer("b"))
 		s.cluster.Advance(time.Second)
@@ -296,6 +305,7 @@ func TestCommitCancelsTheWaitingCallOfItsTimer(t *testing.T) {
 
 func TestWrongTimerIsRefused(t *testing.T) {
 	testChats(t, func(t *testing.T, s *chatService) {
+		t.Helper()
 		of := func(class, method string) func(limpet.Context) error {
 			return func(ctx limpet.Context) error {
 				return limpet.NewCaller[int, int](s.client, class, method).SetTimer(ctx, "t", 0, 5)
@@ -320,6 +330,7 @@ func TestWrongTimerIsRefused(t *testing.T) {
 
 func TestKeepCountsFromTheLastCallAndWaitsForTimers(t *testing.T) {
 	testChats(t, func(t *testing.T, s *chatService) {
+		t.Helper()
 		s.wantAnswer("a", "[a]")
 		s.cluster.Advance(23 * time.Hour)
 		wantNoError(t, s.run("", s.timer("t", 72*time.Hour, "b")))
@@ -333,6 +344,7 @@ func TestKeepCountsFromTheLastCallAndWaitsForTimers(t *testing.T) {
 
 func TestDestroyRemovesEverything(t *testing.T) {
 	testChats(t, func(t *testing.T, s *chatService) {
+		t.Helper()
 		s.cluster.SetState("chat", "k", map[string]any{"lines": []string{"a"}, "unknown": 1})
 		wantNoError(t, s.run("b", s.timer("t", time.Minute, "x")))
 		wantNoError(t, s.run("c", s.timer("u", 0, "x"), s.destroy))
@@ -358,6 +370,7 @@ func (s *chatService) wantKeysInPages() {
 
 func TestKeysAreListedInPages(t *testing.T) {
 	testChats(t, func(t *testing.T, s *chatService) {
+		t.Helper()
 		s.wantKeysInPages()
 		_, err := s.client.ListKeys(t.Context(), "chat", limpet.KeyRange{Limit: 1001})
 		wantText(t, fmt.Sprint(err), "Limit is 1001")

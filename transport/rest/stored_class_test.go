@@ -76,8 +76,9 @@ func setField(base, version, value string) *limpetv1.Commit {
 	return &limpetv1.Commit{BaseVersion: base, Version: version, Changes: []*limpetv1.FieldChange{{Name: "n", Operation: limpetv1.FieldChange_SET, Value: value}}}
 }
 
-func (b *classCluster) wantState(key, want string) {
+func (b *classCluster) wantState(want string) {
 	b.t.Helper()
+	const key = "a"
 	res, err := b.member.GetState(b.t.Context(), &limpetv1.GetStateRequest{Space: "chat", Key: key})
 	if got := string(storedjson.Describe(res.GetStored(), true).State); err != nil || got != want {
 		b.t.Errorf("key %q has the state %s and the error %v, want %s", key, got, err, want)
@@ -92,11 +93,11 @@ func TestCommitCountsOnlyForTheCurrentAttempt(t *testing.T) {
 		b.worker.Failed(t, first, "once")
 		second := b.nextTask()
 		b.commit(first, setField("", "late", "1"))
-		b.wantState("a", "{}")
+		b.wantState("{}")
 		b.commit(second, setField("", "v1", "[ 2 ]"))
 		b.commit(second, setField("v1", "again", "3"))
 		wantCall(t, now(t, pending), http.StatusOK, "COMPLETED", "1")
-		b.wantState("a", `{"n":[2]}`)
+		b.wantState(`{"n":[2]}`)
 
 		b.post("/api/v1/call/chat/a/say?wait=0s", "")
 		task := b.nextTask()
@@ -134,7 +135,7 @@ func TestCommitInTheStreamOfCalls(t *testing.T) {
 		b.must(nil, err)
 		b.must(nil, stream.Send(&limpetv1.StreamCallsRequest{Calls: []*limpetv1.StreamedCall{{Id: 1, Kind: limpetv1.StreamedCall_COMMIT, Request: request}}}))
 		wantCall(t, now(t, pending), http.StatusOK, "COMPLETED", "1")
-		b.wantState("a", `{"n":2}`)
+		b.wantState(`{"n":2}`)
 	})
 }
 
@@ -166,7 +167,7 @@ func TestBadCommitFailsTheCall(t *testing.T) {
 			pending := b.start("/api/v1/call/chat/a/say", "")
 			b.commit(b.nextTask(), c.commit)
 			wantCodeOfCall(t, now(t, pending), c.code, "")
-			b.wantState("a", "{}")
+			b.wantState("{}")
 		})
 	}
 }
@@ -199,11 +200,11 @@ func TestStateOfAnyKeyCanBeReadAndListed(t *testing.T) {
 				Next string
 			}
 			b.read(http.MethodGet, "/api/v1/state/chat?"+query, "", &page)
-			got := ""
+			var rows []byte
 			for _, row := range page.Rows {
-				got += row.Key + string(row.State) + "|"
+				rows = append(rows, row.Key+string(row.State)+"|"...)
 			}
-			if got += ">" + page.Next; got != want {
+			if got := string(rows) + ">" + page.Next; got != want {
 				t.Errorf("%s: got %q, want %q", query, got, want)
 			}
 		}

@@ -22,7 +22,7 @@ type difference struct {
 }
 
 func (d *difference) at(part any) *difference {
-	d.in(part)
+	_ = d.in(part) // it returns d
 	return d
 }
 

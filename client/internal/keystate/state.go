@@ -34,7 +34,7 @@ func (f Fields) Apply(c *limpetv1.FieldChange) {
 		delete(f, c.GetName())
 	case limpetv1.FieldChange_APPEND: // EndCall appends only to lists that have items
 		f[c.GetName()] = old[:len(old)-1] + "," + c.GetValue()[1:]
-	default:
+	case limpetv1.FieldChange_SET, limpetv1.FieldChange_OPERATION_UNSPECIFIED:
 		f[c.GetName()] = c.GetValue()
 	}
 }

@@ -39,7 +39,7 @@ type field struct {
 
 type defaulter interface{ SetDefaults() }
 
-var typeInfos sync.Map // reflect.Type to *typeInfo
+var typeInfos sync.Map //nolint:gochecknoglobals // a cache from reflect.Type to *typeInfo
 
 func infoOf(t reflect.Type) *typeInfo {
 	if known, ok := typeInfos.Load(t); ok {

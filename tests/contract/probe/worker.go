@@ -86,7 +86,7 @@ func (p *probe) record(hook string) error {
 }
 
 func (p *probe) replace(name string, content []byte) error {
-	return errors.Join(os.WriteFile(fileOf(p.Key, "new"), content, 0o600), os.Rename(fileOf(p.Key, "new"), fileOf(p.Key, name)))
+	return errors.Join(os.WriteFile(fileOf(p.Key, "new"), content, 0o600), os.Rename(fileOf(p.Key, "new"), fileOf(p.Key, name))) //nolint:gosec // the test chooses the keys
 }
 
 func (p *probe) Load(limpet.Context) error {
