@@ -61,8 +61,8 @@ func (s *instanceSet) followStoredState(task *taskContext, e *instanceEntry, ver
 	return state, nil
 }
 
-// loadState returns the stored state after the instance's latest commit. The version in an assignment can be older, because
-// a call that another key has made can be assigned while an earlier call is running.
+// loadState returns the stored state after the instance's latest commit. It first waits for the report of that commit,
+// because the version in the assignment can be older than the commit.
 func (s *instanceSet) loadState(task *taskContext, e *instanceEntry) (version string, _ keystate.Fields, _ error) {
 	if e.reported != nil && e.reported != task.reported {
 		select {
@@ -84,7 +84,7 @@ func (s *instanceSet) loadState(task *taskContext, e *instanceEntry) (version st
 	return res.GetVersion(), fields, err
 }
 
-// attachState gives a new instance its state, which is nil unless the class is stored.
+// attachState connects a new instance with its state. state is nil unless the class is stored.
 func attachState(instance Stateful, state *keystate.State) error {
 	stored, isStored := instance.(storedInstance)
 	switch {

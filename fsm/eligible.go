@@ -124,10 +124,9 @@ func checkAction(c candidate) objection {
 	return objection{cause.ActionMissing, c.task.Action}
 }
 
-// hasStoredAction is like HasAction for the stored form of an action. It doesn't allocate, because each call needs it.
+// hasStoredAction reports whether a worker has registered the stored form of a method's action.
 func hasStoredAction(w *state.Worker, action string) bool {
-	var buffer [256]byte
-	return w.HasAction(string(append(append(buffer[:0], action...), limpetv1.StoredActionSuffix...)))
+	return w.HasAction(action + limpetv1.StoredActionSuffix)
 }
 
 func checkLabels(c candidate) objection {

@@ -16,6 +16,7 @@ func (p *ReplayPlan) chooseVersion(s state.View, c *limpetv1.ReplayTasks) *cause
 	r := p.Record.Run
 	own, hasOwn := s.Version(r.Version)
 	flow, exists := s.WorkflowByID(r.Workflow)
+	hasBecomeStored := hasOwn && !own.Stored && s.IsStoredMethod(r.Workflow)
 	switch {
 	case !exists && (p.isPast || c.GetLatest()):
 		return new(cause.Because(cause.RunWorkflowGone))
@@ -23,7 +24,7 @@ func (p *ReplayPlan) chooseVersion(s state.View, c *limpetv1.ReplayTasks) *cause
 		return new(cause.Because(cause.RecordUnfit))
 	case !exists || flow.Latest == r.Version:
 		return nil
-	case hasOwn && (!c.GetLatest() && (own.Stored || !s.IsStoredMethod(flow.ID)) || !r.Status.Final()):
+	case hasOwn && (!c.GetLatest() && !hasBecomeStored || !r.Status.Final()):
 		p.IsOutdated = true
 		return nil
 	}

@@ -88,8 +88,8 @@ func versionForWorker(s state.View, flow *state.Workflow, w *state.Worker, r *st
 	}
 	for _, v := range newestVersionsFirst(s, flow) {
 		isAlike := v.Sticky == latest.Sticky && (v.Idempotency == nil) == (latest.Idempotency == nil) && batchTaskOf(v) == batchTaskOf(latest)
-		hasSameKey := v.KeySpace == latest.KeySpace && v.KeyExpression == latest.KeyExpression && v.Stored == latest.Stored
-		if isAlike && hasSameKey && len(s.Unserved(v)) == 0 && fits(v) {
+		hasSameKey := v.KeySpace == latest.KeySpace && v.KeyExpression == latest.KeyExpression
+		if isAlike && hasSameKey && v.Stored == latest.Stored && len(s.Unserved(v)) == 0 && fits(v) {
 			return v
 		}
 	}

@@ -26,15 +26,18 @@ func checkStoredVersion(v *state.Version) *Refusal {
 	return nil
 }
 
-// mustCommit reports whether the run r, which uses a key, is a call of a stored class when w runs it. So an old worker can't
-// complete an old call of a key that has got stored data since.
+// mustCommit reports whether the worker w needs a commit to complete the run r, which uses a key. That is also true for an old
+// call of a key with stored data, so an old worker can't complete such a call.
 func mustCommit(s state.View, r *state.Run, w *state.Worker) bool {
 	v := s.MustVersion(r.Version)
 	if !s.Has(feature.StoredClasses) || !v.IsMethod() {
 		return false
 	}
+	if v.Stored {
+		return true
+	}
 	_, hasData := s.StoredKey(r.Sticky.ID)
-	return v.Stored || hasData || hasStoredAction(w, v.Tasks[0].Action)
+	return hasData || hasStoredAction(w, v.Tasks[0].Action)
 }
 
 // makeClassStored is called when the worker w has stored the first key of a class. An old worker may have registered the class

@@ -68,7 +68,7 @@ func (m *Machine) cancelRunsOfRemovedTimers(old, next *state.StoredKey) {
 		if !t.IsRunning || findTimerOfRun(next, t.Run) >= 0 {
 			continue
 		}
-		// The run may be the one that has just committed. Its children must continue.
+		// Skip the run that has just committed: cancelTaskRuns could cancel its children.
 		if task := m.st.MustTaskRun(m.st.MustRun(t.Run).Tasks[0]); !task.Status.Final() {
 			m.cancelTaskRuns([]*state.TaskRun{task}, false, m.newStoredEndReason(cause.CancelRequested, cause.Because(cause.TimerRemoved, t.Name)))
 		}
@@ -98,7 +98,7 @@ func (m *Machine) startTimer(id state.KeyID, i int, t state.KeyTimer) {
 	if refusal != nil {
 		t.Problem = new(truncateReason(refusal.Why))
 		pauseTimer(m.st.View, &t)
-		// Timers that have met a limit together must not all return together.
+		// Lengthen the pause by up to 100 %, so that timers refused at the same time try again at different times.
 		t.DueAt = t.DueAt.Add(t.DueAt.Sub(m.st.Now()) / 1024 * time.Duration(ids.Hash(string(id))%1024))
 		m.setKeyTimer(id, i, t)
 		return

@@ -7,10 +7,10 @@ const (
 	// MethodBegan records that Attempt of TaskRun has begun its method with the list in Data. Call is the ID of the call. If
 	// Mode is Timer, it is also the ID of the timer that has made the call. Detail says how the worker has found the state.
 	MethodBegan Kind = "worker.method-began"
-	// MethodReturned records that this method has returned, and asks for the change in Data. Detail says what happens to the
-	// report. MethodFailed records that the method has failed after a change.
+	// MethodReturned records that a method has returned. Data contains its change, and Detail what happens to its report.
 	MethodReturned Kind = "worker.method-returned"
-	MethodFailed   Kind = "worker.method-failed"
+	// MethodFailed records that a method has failed after it had changed the state.
+	MethodFailed Kind = "worker.method-failed"
 	// StateRead records that a client has read the list and the timers of Key. The read began at Since, and ended at Due. In a
 	// read after TestEnded, Wall is set.
 	StateRead Kind = "client.state-read"

@@ -246,7 +246,7 @@ func (b *execution) chooseChange(began history.Event) *history.KeyData {
 	return change
 }
 
-// changeRandomTimer lets a change set or cancel a timer. There are few names, so many settings replace a timer.
+// changeRandomTimer adds the setting or the cancellation of a timer to a change. With only two names, timers are often replaced.
 func (w *world) changeRandomTimer(change *history.KeyData) {
 	t := history.KeyTimer{Name: strconv.Itoa(w.randomIndex(2)), ID: w.uuid()}
 	soon := w.drawDurationBetween(time.Millisecond, 2500*time.Millisecond).Truncate(time.Millisecond)

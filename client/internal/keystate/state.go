@@ -157,7 +157,7 @@ func (s *State) RollBack() (err error) {
 	return s.restore(s.committed)
 }
 
-// DiscardStrayChange undoes a change that no method has made. It returns the path of the change, or "" if there is none.
+// DiscardStrayChange undoes a change that no method has made. It returns the path of the changed field, or "" if nothing has changed.
 func (s *State) DiscardStrayChange() (path string, err error) {
 	defer catchPanic(&err)
 	d := findDifference(s.value, s.latest().value, 0)
@@ -167,7 +167,7 @@ func (s *State) DiscardStrayChange() (path string, err error) {
 	return d.pathText(), s.restore(s.latest())
 }
 
-// restore gives the instance's variable the content of a snapshot.
+// restore copies a snapshot into the instance's variable.
 func (s *State) restore(to *snapshot) error {
 	if isEqual(s.value, to.value) {
 		return nil
@@ -185,8 +185,8 @@ func (s *State) restore(to *snapshot) error {
 	return nil
 }
 
-// refill gives old the content of fresh. It keeps the maps and pointers in the fields of old, because the instance may have
-// copies of them.
+// refill copies the content of fresh into old. It reuses the maps and pointers in the fields of old, because the instance may
+// refer to them.
 func refill(old, fresh reflect.Value) {
 	switch kind := old.Kind(); {
 	case isEqual(old, fresh):

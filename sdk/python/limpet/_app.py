@@ -126,7 +126,7 @@ class App:
                 None if idle is None else _options.duration(f"idle of {title}", idle, 7),
                 None if age is None else _options.duration(f"age of {title}", age, 365),
                 _options.boolean(f"fenced of {title}", fenced),
-                find_methods(owner, Stored if is_stored else Stateful),
+                find_methods(owner, Stored if is_stored else Stateful, is_stored=is_stored),
                 StateType(title, find_state_annotation(owner)) if is_stored else None,
                 None if keep is None else _options.duration(f"keep of {title}", keep, _options.MAX_STORED_DAYS),
                 _options.boolean(f"record of {title}", record),

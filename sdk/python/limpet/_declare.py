@@ -215,9 +215,8 @@ class Class:
         return f"{self.name}.{method.name.lower()}"
 
 
-def find_methods(cls: type[Any], base: type[Any]) -> dict[str, Method]:
+def find_methods(cls: type[Any], base: type[Any], *, is_stored: bool) -> dict[str, Method]:
     """Checks a subclass of base, which is Stateful or Stored, and returns its public methods by name."""
-    is_stored = hasattr(base, "rollback")
     hooks, reserved = ((*HOOKS, "rollback"), _RESERVED + _RESERVED_IN_STORED) if is_stored else (HOOKS, _RESERVED)
     for name in reserved:
         if inspect.getattr_static(cls, name, None) is not inspect.getattr_static(base, name, None):
