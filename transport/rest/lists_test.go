@@ -142,7 +142,7 @@ func (s *sampleCluster) lists() []list {
 			where("statuses=PAUSED", "status", "PAUSED"), where("statuses=active&statuses=INACTIVE", "status", "ACTIVE", "INACTIVE"),
 		}},
 		{route: tenantRoute + "/workflows", key: "metadata.id", rows: 6, filters: []filter{where("name=SOFT", "name", "soft")}},
-		{route: tenantRoute + "/audit", key: "id", rows: rounds + 5, hasNoPageCount: true},
+		{route: tenantRoute + "/audit", key: "id", rows: rounds + 6, hasNoPageCount: true}, // with the import of a key
 		{route: "/api/v1/stable/workflow-runs/{run}/task-events", key: "id", rows: 8},
 		{route: "/api/v1/stable/tasks/{task}/task-events", key: "id", rows: 8},
 		{route: stableRoute + "/durable-tasks/{task}", key: "nodeId", rows: 4, hasNoPageCount: true},
