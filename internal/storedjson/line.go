@@ -16,6 +16,7 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/internal/choice"
 	"github.com/limpet-dev/limpet/internal/input"
+	"github.com/limpet-dev/limpet/internal/jsontext"
 )
 
 // ExampleLine is the smallest kind of line in an import.
@@ -84,7 +85,7 @@ func parseState(value string) (out []*limpetv1.FieldChange, _ error) {
 	if value[0] != '{' {
 		return nil, input.Invalid("state", value, "must be a JSON object", `write it without quotes around it, as in {"lines":[]}`)
 	}
-	for pair := range slices.Chunk(split(value), 2) {
+	for pair := range slices.Chunk(jsontext.Split(value), 2) {
 		name, err := parseText("state", pair[0])
 		if err != nil {
 			return nil, err
@@ -101,7 +102,7 @@ func parseTimers(value string) (out []*limpetv1.TimerSetting, _ error) {
 	if value[0] != '[' {
 		return nil, input.Invalid("timers", value, "must be a list", `for example [{"name":"nudge","method":"remind","due":"2030-01-31T12:00:00Z"}]`)
 	}
-	for i, item := range split(value) {
+	for i, item := range jsontext.Split(value) {
 		path := fmt.Sprintf("timers[%d].", i)
 		// Answers of the HTTP API also describe the tries of a timer. An imported timer begins again.
 		m, err := readMembers(path, item, "name", "method", "argument", "hints", "due", "run_id", "running", "failures", "retry", "problem")
@@ -130,7 +131,7 @@ func readMembers(path, object string, known ...string) (map[string]string, error
 		return nil, input.Invalid(field, object, "must be a JSON object", hint)
 	}
 	out := map[string]string{}
-	for pair := range slices.Chunk(split(object), 2) {
+	for pair := range slices.Chunk(jsontext.Split(object), 2) {
 		name, err := parseText(field, pair[0])
 		switch {
 		case err != nil:
@@ -148,33 +149,6 @@ func readMembers(path, object string, known ...string) (map[string]string, error
 		out[name] = pair[1]
 	}
 	return out, nil
-}
-
-// split returns the items of a list, or the names and values of an object in turn. The JSON must be valid and compact.
-func split(text string) (parts []string) {
-	start, depth := 1, 0
-	for i := 1; i < len(text)-1; i++ {
-		switch text[i] {
-		case '"':
-			for i++; text[i] != '"'; i++ {
-				if text[i] == '\\' {
-					i++
-				}
-			}
-		case '{', '[':
-			depth++
-		case '}', ']':
-			depth--
-		case ',', ':':
-			if depth == 0 {
-				parts, start = append(parts, text[start:i]), i+1
-			}
-		}
-	}
-	if start < len(text)-1 {
-		parts = append(parts, text[start:len(text)-1])
-	}
-	return parts
 }
 
 func parseText(field, value string) (text string, _ error) {

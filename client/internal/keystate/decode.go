@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/limpet-dev/limpet/client/internal/jsontype"
+	"github.com/limpet-dev/limpet/internal/jsontext"
 )
 
 // Decoding is stricter than in encoding/json, which would drop stored data without an error: the case of a name matters, null
@@ -154,7 +155,7 @@ func decodeBytes(text string, v reflect.Value) *problem {
 }
 
 func decodeList(text string, v reflect.Value) *problem {
-	items := split(text)
+	items := jsontext.Split(text)
 	if v.Kind() == reflect.Slice {
 		v.Set(reflect.MakeSlice(v.Type(), len(items), len(items)))
 	} else if v.SetZero(); len(items) != v.Len() {

@@ -5,45 +5,15 @@ import (
 	"maps"
 	"slices"
 	"strings"
+
+	"github.com/limpet-dev/limpet/internal/jsontext"
 )
 
 // The functions in this file need valid JSON without white space. Their results share the memory of the text.
 
-// split returns the items of a list, or the names and values of an object in turn.
-func split(text string) (parts []string) {
-	start, depth := 1, 0
-	for i := 1; i < len(text)-1; i++ {
-		switch text[i] {
-		case '"':
-			i = findClosingQuote(text, i)
-		case '[', '{':
-			depth++
-		case ']', '}':
-			depth--
-		case ',', ':':
-			if depth == 0 {
-				parts, start = append(parts, text[start:i]), i+1
-			}
-		}
-	}
-	if start < len(text)-1 {
-		parts = append(parts, text[start:len(text)-1])
-	}
-	return parts
-}
-
-func findClosingQuote(text string, opening int) int {
-	for i := opening; ; {
-		i += 1 + strings.IndexByte(text[i+1:], '"')
-		if backslashes := i - len(strings.TrimRight(text[:i], `\`)); backslashes%2 == 0 {
-			return i
-		}
-	}
-}
-
 func membersOf(object string) Fields {
 	members := Fields{}
-	for pair := range slices.Chunk(split(object), 2) {
+	for pair := range slices.Chunk(jsontext.Split(object), 2) {
 		members[unquote(pair[0])] = pair[1]
 	}
 	return members
@@ -79,7 +49,7 @@ func keepUnknownMembers(stored, seen, changed string) string {
 		}
 		return string(out) + "}"
 	case '[':
-		old, known, items := split(stored), split(seen), split(changed)
+		old, known, items := jsontext.Split(stored), jsontext.Split(seen), jsontext.Split(changed)
 		if len(old) != len(known) {
 			return changed
 		}
