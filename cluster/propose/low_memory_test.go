@@ -406,3 +406,21 @@ func TestStoredKeysCountAsState(t *testing.T) {
 		t.Errorf("the state has grown by %d bytes, want %d", got, k.Cost())
 	}
 }
+
+func TestOnlyACommitThatGrowsItsKeyNeedsFreeMemory(t *testing.T) {
+	s, id := state.New(), state.NewKeyID("t", "chat", "17")
+	s.SetStoredKey(&state.StoredKey{ID: id, Version: "v1", Values: []state.StoredField{{Name: "n", Parts: []string{"10"}}}})
+	view := s.Past(&state.Archived{
+		Run:   &state.Run{ID: "r", Sticky: &state.RunKey{ID: id}},
+		Tasks: []*state.TaskRun{{ID: "r", Run: "r", Commits: true}},
+	})
+	for value, want := range map[string]memoryReserve{"1": reserveNone, "20": reserveNone, "100": reserveSmall} {
+		commit := &limpetv1.Commit{
+			BaseVersion: "v1", Version: "v2", Changes: []*limpetv1.FieldChange{{Name: "n", Operation: limpetv1.FieldChange_SET, Value: value}},
+		}
+		cmd := &limpetv1.Command{Kind: &limpetv1.Command_ReportCompleted{ReportCompleted: &limpetv1.ReportCompleted{TaskRunId: "r", Commit: commit}}}
+		if got := reserveFor(cmd, len(value), func() state.View { return view }); got != want {
+			t.Errorf("from 10 to %s: got the reserve %d, want %d", value, got, want)
+		}
+	}
+}
