@@ -38,6 +38,9 @@ slowest='/(fsm|faults/sim|cluster|cmd/limpet|tests/documents)$'
 # goroutines, or because their tests start nodes as separate processes.
 without_race='/(fsm|scheduler|tests|cmd|faults/bugs|faults/lab|internal/testtools/(lint|mutate)|internal/cronexpr)(/|$)'
 
+# With the race detector, each of these tests takes minutes. Samples leave them to `make release-test`.
+not_in_samples='/faults/sim Test(Named)?Scenarios$'
+
 flags=(-json -vet=off -timeout 30m)
 if [ -n "${CI:-}" ]; then flags+=(-shuffle=on); fi # without -shuffle, go test doesn't repeat the tests of unchanged packages
 
@@ -125,7 +128,7 @@ elif [ $# -gt 0 ]; then
 else
 	tests=$(list_tests)
 	if [ -n "$sample_seed" ]; then
-		tests=$(awk -v first="$(cksum <<<"$sample_seed" | cut -d ' ' -f 1)" '(NR + first) % 8 == 0' <<<"$tests")
+		tests=$(awk -v first="$(cksum <<<"$sample_seed" | cut -d ' ' -f 1)" -v omit="$not_in_samples" '(NR + first) % 8 == 0 && $0 !~ omit' <<<"$tests")
 	fi
 	# Tests also wait for the disk or for other processes, so test one more package at a time than there are cores.
 	at_a_time=$(($(getconf _NPROCESSORS_ONLN) + 1))
