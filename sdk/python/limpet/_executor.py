@@ -247,7 +247,8 @@ class Executor:
             raise NonRetryableError("the task has no fence: a class needs a Limpet cluster, and the key strategy HARD")
         attempt.key, attempt.fence = key, int(fence)
         attempt.stored_version = metadata.get("limpet.pin.version")
-        with _tracing.span(target.workflow, metadata, {"limpet.run_id": attempt.run_id, "limpet.key": key}):
+        attributes = {"limpet.run_id": attempt.run_id, "limpet.key": key}
+        with _tracing.span(target.workflow, metadata, attributes, is_recorded=target.instances.is_recorded):
             if target.method:
                 return attempt.encode_output(await target.instances.call(target.method, run_input, attempt))
             await target.instances.free(attempt, run_input["reason"])

@@ -94,6 +94,10 @@ class Instances:
         return self._class.is_fenced and self.has_save
 
     @property
+    def is_recorded(self) -> bool:
+        return self._class.is_recorded
+
+    @property
     def has_save(self) -> bool:
         return self._class.type.save is not Stateful.save
 

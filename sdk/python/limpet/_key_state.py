@@ -7,12 +7,11 @@ A worker doesn't learn whether its commit has counted, so it keeps two snapshots
                                                           --another one is named----------> load again
 
 Methods and hooks run one at a time, and share one object. All other code gets a copy, so that a background task can't
-change the state in the middle of a method. Both are compared with the latest snapshot, so no change goes unnoticed.
+change the state in the middle of a method. The object, the copy and the copy before it are checked for stray changes.
 """
 
 import contextlib
 import dataclasses
-import json
 import math
 import os
 from collections import deque
@@ -24,10 +23,11 @@ from pydantic import BaseModel
 from pydantic_core import to_json
 
 from limpet._errors import STATE_LIMIT, StateError
-from limpet._state_type import Fields, StateType, keep_unknown_members
+from limpet._state_type import Fields, StateType, members_of, with_unknown_members
 
 SET, APPEND, REMOVE = 1, 2, 3
 MAX_KEY_BYTES = 1 << 20
+_MILLISECOND = timedelta(milliseconds=1)
 
 
 class Change(NamedTuple):
@@ -53,15 +53,17 @@ class Commit(NamedTuple):
     keep: timedelta | None
 
     def as_message(self) -> dict[str, Any]:
-        return {
+        message = {
             "base_version": self.base_version,
             "version": self.version,
             "destroy": self.destroys,
-            "changes": [change._asdict() for change in self.changes],
-            "timers": [_timer_message(name, timer) for name, timer in self.timers.items() if timer],
-            "cancelled_timers": [name for name, timer in self.timers.items() if timer is None],
-            "keep_ms": self.keep // timedelta(milliseconds=1) if self.keep else 0,
+            "changes": [{"name": name, "operation": how, "value": value} for name, how, value in self.changes],
+            "keep_ms": self.keep // _MILLISECOND if self.keep else 0,
         }
+        if self.timers:
+            message["timers"] = [_timer_message(name, timer) for name, timer in self.timers.items() if timer]
+            message["cancelled_timers"] = [name for name, timer in self.timers.items() if timer is None]
+        return message
 
 
 def _timer_message(name: str, timer: Timer) -> dict[str, Any]:
@@ -71,18 +73,18 @@ def _timer_message(name: str, timer: Timer) -> dict[str, Any]:
             message[field] = to_json(timer.envelope[member])
     if isinstance(timer.when, datetime):
         return message | {"at_unix_ms": max(1, math.ceil(timer.when.timestamp() * 1000))}
-    return message | {"after_ms": math.ceil(timer.when / timedelta(milliseconds=1))}
+    return message | {"after_ms": math.ceil(timer.when / _MILLISECOND)}
 
 
 def apply_changes(fields: Fields, changes: list[Change]) -> Fields:
-    """Returns the fields that the cluster has after the changes."""
+    """Returns the fields that the cluster has after the changes, in its order."""
     result = dict(fields)
     for name, operation, value in changes:
         if operation == REMOVE:
             del result[name]
         else:
             result[name] = b"%b,%b" % (result[name][:-1], value[1:]) if operation == APPEND else value
-    return result
+    return result if result.keys() <= fields.keys() else dict(sorted(result.items()))
 
 
 class _Snapshot(NamedTuple):
@@ -103,7 +105,8 @@ class KeyState:
         self._pending: _Snapshot | None = None
         self._cleared: _Snapshot | None = None  # set from a call of destroy until its outcome is known
         self._copy: tuple[Any, Fields] | None = None  # for code outside of methods and hooks, with its first content
-        self._originals = self.value, _members(self.value)
+        self._old_copy: tuple[Any, Fields] | None = None  # a background task may have kept it during a commit
+        self._originals = self.value, dict(members_of(self.value))
         self.timers: dict[str, Timer | None] = {}
         self.wait_for_report: Callable[[], Awaitable[object]] | None = None
 
@@ -128,24 +131,30 @@ class KeyState:
 
     def roll_back(self) -> None:
         self._restore(self._committed)
-        self._pending, self._cleared, self._copy = None, None, None
+        self._pending, self._cleared = None, None
+        self._retire_copy()
         self._committed = self._snapshot(self._committed.version, self._committed.stored)
 
     def discard_stray_change(self, culprit: str) -> str | None:
         """Undoes a change that no method has made, and describes it."""
         name = self._find_change_in_copy()
+        if not name and self._old_copy and (name := self._find_change(*self._old_copy)):
+            self._old_copy = None
         latest = self._pending or self._committed
         if own := self._find_change(self.value, latest.seen):
             self._restore(latest)
-            latest.seen.clear()  # a default such as the current time can differ now
-            latest.seen.update(self._type.encode(self.value))
+            fresh = self._snapshot(latest.version, latest.stored)  # a default such as the current time can differ now
+            if self._pending:
+                self._pending = fresh
+            else:
+                self._committed = fresh
         if own or name:
             return f"{culprit} has changed {own or name} of {self._title}; this is discarded, as only methods can"
         return None
 
     def begin_call(self) -> None:
         self.timers = {}
-        self._originals = self.value, _members(self.value)
+        self._originals = self.value, dict(members_of(self.value))
 
     def destroy(self) -> None:
         self.value, self.timers = self._type.decode({}), {}
@@ -158,20 +167,22 @@ class KeyState:
                 f"code outside of the method has changed {name} of {self._title}; nothing is stored, "
                 "because only methods can change the state. For a thread, use limpet.to_thread"
             )
-        if name := next((name for name, timer in self.timers.items() if timer and not timer.method), None):
-            raise StateError(f"the timer {name!r} has no method: write self.timer({name!r}, ...).METHOD(argument)")
+        for name, timer in self.timers.items():
+            if timer and not timer.method:
+                raise StateError(f"the timer {name!r} has no method: write self.timer({name!r}, ...).METHOD(argument)")
         base = self._cleared or self._committed
         try:
             seen = self._type.encode(self.value)
             changes, stored = self._find_changes(base, seen)
         except StateError as error:
             raise StateError(f"the state of {self._title} can't be stored exactly: {error}") from error.__cause__
-        if (size := sum(len(name.encode()) + len(value) for name, value in stored.items())) > MAX_KEY_BYTES:
+        if (size := len("".join(stored).encode()) + sum(map(len, stored.values()))) > MAX_KEY_BYTES:
             message = f"the state of {self._title} would have {size} bytes, but the limit is {MAX_KEY_BYTES}"
             raise StateError(f"{message}; keep larger data in a store of your own", STATE_LIMIT)
         version = os.urandom(12).hex() if changes else ""
         if changes or self._cleared:
-            self._pending, self._copy = _Snapshot(version, stored, _share(seen, stored)), None
+            self._pending = _Snapshot(version, stored, _share(seen, stored))
+            self._retire_copy()
         return Commit(self._committed.version, version, self._cleared is not None, changes, self.timers, keep)
 
     def _find_changes(self, base: _Snapshot, seen: Fields) -> tuple[list[Change], Fields]:
@@ -187,14 +198,21 @@ class KeyState:
             self._type.check_exact(self.value, stored := apply_changes(base.stored, changes))
             return changes, stored
         # A validator may convert an old shape, or a default may differ each time. Then fields are stored as seen.
-        changes = [
-            Change(name, SET, value) for name, value in seen.items() if value != base.stored.get(name)
-        ] + removals
-        self._type.check_exact(self.value, stored := apply_changes(base.stored, changes))
-        return changes, stored
+        stored = apply_changes(base.stored, [*(Change(name, SET, value) for name, value in seen.items()), *removals])
+        self._type.check_exact(self.value, stored)
+        for name, value in seen.items():
+            if (whole := with_unknown_members(base.stored.get(name), base.seen.get(name), value)) != value:
+                with contextlib.suppress(StateError):  # the unknown members may be the old shape
+                    self._type.check_exact(self.value, stored | {name: whole})
+                    stored[name] = whole
+        changes = [Change(name, SET, stored[name]) for name in seen if stored[name] != base.stored.get(name)]
+        return changes + removals, stored
 
     def _snapshot(self, version: str, stored: Fields) -> _Snapshot:
         return _Snapshot(version, stored, _share(self._type.encode(self.value), stored))
+
+    def _retire_copy(self) -> None:
+        self._old_copy, self._copy = self._copy or self._old_copy, None
 
     def _find_change_in_copy(self) -> str | None:
         if self._copy and (name := self._find_change(*self._copy)):
@@ -207,13 +225,15 @@ class KeyState:
             now = self._type.encode(value)
         except StateError:
             return "state"
-        return next((f"state.{name}" for name in now | before if now.get(name) != before.get(name)), None)
+        if now == before:
+            return None
+        return next(f"state.{name}" for name in now | before if now.get(name) != before.get(name))
 
     def _restore(self, snapshot: _Snapshot) -> None:
         """Refills the objects from before the call, so that a reference like `self.lines = self.state.lines` holds."""
         fresh = self._type.decode(snapshot.stored)
-        root, originals = self._originals if snapshot is self._committed else (self.value, _members(self.value))
-        for name, member in _members(fresh).items():
+        root, originals = self._originals if snapshot is self._committed else (self.value, dict(members_of(self.value)))
+        for name, member in list(members_of(fresh).items()):
             if _refill(originals.get(name), member):
                 _set_member(fresh, name, originals[name])
         self.value = root if _refill(root, fresh) else fresh
@@ -224,20 +244,14 @@ def _change_of(name: str, base: _Snapshot, value: bytes) -> Change:
     is_list = stored.startswith(b"[") and stored != b"[]" and seen.startswith(b"[")
     if is_list and value.startswith(b",", len(seen) - 1) and value.startswith(memoryview(seen)[:-1]):
         return Change(name, APPEND, b"[" + value[len(seen) :])
-    if stored and seen and stored != seen:
-        value = to_json(keep_unknown_members(json.loads(stored), json.loads(seen), json.loads(value)))
-    return Change(name, SET, value)
+    return Change(name, SET, with_unknown_members(stored, seen, value))
 
 
 def _share(seen: Fields, stored: Fields) -> Fields:
     """Saves the memory of a second copy."""
+    if seen == stored:
+        return stored
     return {name: stored[name] if stored.get(name) == value else value for name, value in seen.items()}
-
-
-def _members(value: Any) -> dict[str, Any]:
-    if dataclasses.is_dataclass(value):
-        return {field.name: getattr(value, field.name, None) for field in dataclasses.fields(value)}
-    return dict(value if isinstance(value, dict) else getattr(value, "__dict__", {}))
 
 
 def _set_member(value: Any, name: str, member: Any) -> None:
@@ -257,7 +271,7 @@ def _refill(old: Any, new: Any) -> bool:
     elif isinstance(old, BaseModel):
         old.__setstate__(new.__getstate__())
     elif dataclasses.is_dataclass(old):
-        for name, member in _members(new).items():
+        for name, member in members_of(new).items():
             _set_member(old, name, member)
     else:
         return False

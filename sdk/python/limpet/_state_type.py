@@ -1,15 +1,24 @@
 """Turns the state of a stored class into the JSON of its top-level fields, and back."""
 
+import dataclasses
+import functools
 import json
+from collections import deque
+from datetime import datetime
+from enum import Enum
 from typing import Any
 
-from pydantic import PydanticUserError, TypeAdapter, ValidationError
+from pydantic import BaseModel, PydanticUserError, TypeAdapter, ValidationError
 from pydantic_core import to_json
 
 from limpet._errors import StateError
-from limpet._values import BYTES_MEMBER, Codec, explain, find_difference
+from limpet._values import BYTES_MEMBER, Codec, explain, is_equal
 
 Fields = dict[str, bytes]
+
+_PLAIN_TYPES = frozenset([str, int, float, bool, bytes, type(None)])
+_SEQUENCES = (list, tuple, deque)
+_CONTAINERS = (dict, *_SEQUENCES)
 
 
 class StateType:
@@ -52,8 +61,59 @@ class StateType:
 
     def check_exact(self, state: Any, fields: Fields) -> None:
         """Raises an error unless another worker would read the same state from the fields."""
-        if problem := find_difference(state, self.decode(fields), "state"):
-            raise StateError(problem)
+        if problem := _find_loss(state, self.decode(fields)):
+            raise StateError(f"state{problem}")
+
+
+def members_of(value: Any) -> dict[str, Any]:
+    """Returns the attributes of a model or a dataclass, or the items of a dict. The caller must not change them."""
+    if isinstance(value, dict):
+        return value
+    members: dict[str, Any] = getattr(value, "__dict__", {})
+    if hasattr(type(value), "__dataclass_fields__"):  # they can be in slots
+        return members | {field.name: getattr(value, field.name, None) for field in dataclasses.fields(value)}
+    return members
+
+
+def _find_loss(kept: Any, read: Any) -> str | None:
+    """Describes the innermost part of a value that differs after its way through JSON, beginning with its path.
+
+    `==` isn't enough: it ignores time zones, subclasses such as `defaultdict`, and undeclared attributes.
+    """
+    kind = type(kept)
+    if kind is not type(read):
+        is_scalar = isinstance(kept, str | int | float) and not isinstance(kept, Enum)  # such as 1 in a float field
+        return None if is_scalar and kept == read else _describe(kept, read)
+    if isinstance(kept, _SEQUENCES):
+        if _PLAIN_TYPES.issuperset(map(type, kept)) and kept == read:
+            return None
+        ours, theirs = dict(enumerate(kept)), dict(enumerate(read))
+    elif isinstance(kept, dict | BaseModel) or dataclasses.is_dataclass(kept):
+        ours, theirs = members_of(kept), members_of(read)
+        for more in ("__pydantic_extra__", "__pydantic_private__"):
+            if items := getattr(kept, more, None):
+                ours, theirs = ours | items, theirs | (getattr(read, more) or {})
+    elif isinstance(kept, datetime) and kept.tzinfo and kept.tzinfo.utcoffset(None) is None:
+        return f" would lose its time zone {kept.tzinfo}: store .astimezone(UTC), and the zone's name if you need it"
+    else:
+        return None if _is_same_leaf(kept, read) else _describe(kept, read)
+    if isinstance(kept, _CONTAINERS) and ours.keys() != theirs.keys():
+        return _describe(kept, read)
+    for name, item in ours.items():
+        if name not in theirs:
+            if not isinstance(getattr(kind, name, None), functools.cached_property):
+                return f".{name} would be lost: declare it as a field"
+        elif (type(item) not in _PLAIN_TYPES or item != theirs[name]) and (problem := _find_loss(item, theirs[name])):
+            return f".{name}{problem}"
+    return None
+
+
+def _is_same_leaf(kept: Any, read: Any) -> bool:
+    return bool(kept == read) if hasattr(kept, "get_secret_value") else is_equal(kept, read)
+
+
+def _describe(kept: Any, read: Any) -> str:
+    return f" is {kept!r:.100}, but would be read as {read!r:.100}"
 
 
 def _encode_members(plain: Any) -> Fields:
@@ -62,18 +122,33 @@ def _encode_members(plain: Any) -> Fields:
     return {name: to_json(value, inf_nan_mode="null") for name, value in plain.items()}
 
 
-def keep_unknown_members(stored: Any, seen: Any, changed: Any) -> Any:
-    """Returns the JSON value `changed` with the members that only `stored` has.
+def with_unknown_members(stored: bytes | None, seen: bytes | None, changed: bytes) -> bytes:
+    """Returns the JSON `changed` with the members that only `stored` has.
 
     `seen` is `stored` as this code reads it. An item of a list has no name, so it keeps its unknown members only if it
     is unchanged.
     """
+    if not stored or not seen or stored == seen:
+        return changed
+    # Fractions stay bytes, so that they keep all their digits.
+    return _dump(_merge(*(json.loads(text, parse_float=str.encode) for text in (stored, seen, changed))))
+
+
+def _merge(stored: Any, seen: Any, changed: Any) -> Any:
     if isinstance(stored, dict) and isinstance(seen, dict) and isinstance(changed, dict):
         unknown = {name: value for name, value in stored.items() if name not in seen}
-        return unknown | {k: keep_unknown_members(stored.get(k), seen.get(k), value) for k, value in changed.items()}
+        return unknown | {name: _merge(stored.get(name), seen.get(name), value) for name, value in changed.items()}
     if isinstance(stored, list) and isinstance(seen, list) and isinstance(changed, list) and len(stored) == len(seen):
         originals: dict[bytes, list[Any]] = {}
         for original, item in zip(reversed(stored), reversed(seen), strict=True):
-            originals.setdefault(to_json(item), []).append(original)
-        return [same.pop() if (same := originals.get(to_json(item))) else item for item in changed]
+            originals.setdefault(_dump(item), []).append(original)
+        return [same.pop() if (same := originals.get(_dump(item))) else item for item in changed]
     return changed
+
+
+def _dump(value: Any) -> bytes:
+    if isinstance(value, dict):
+        return b"{%b}" % b",".join([b"%b:%b" % (_dump(name), _dump(item)) for name, item in value.items()])
+    if isinstance(value, list):
+        return b"[%b]" % b",".join(map(_dump, value))
+    return value if isinstance(value, bytes) else to_json(value)

@@ -16,14 +16,19 @@ def current_metadata() -> dict[str, str]:
 
 
 def span(
-    name: str, metadata: Mapping[str, Any], attributes: Mapping[str, Any]
+    name: str, metadata: Mapping[str, Any], attributes: Mapping[str, Any], *, is_recorded: bool
 ) -> contextlib.AbstractContextManager[Any]:
-    """Returns the span of an attempt, in the trace of its run."""
+    """Returns the span of an attempt, in the trace of its run. Exceptions can quote the input of an unrecorded call."""
     if (trace := sys.modules.get("opentelemetry.trace")) is None:
         return contextlib.nullcontext()
     parent = _propagator().extract({key: value for key, value in metadata.items() if isinstance(value, str)})
     started: contextlib.AbstractContextManager[Any] = trace.get_tracer("limpet").start_as_current_span(
-        name, context=parent, kind=trace.SpanKind.CONSUMER, attributes=attributes
+        name,
+        context=parent,
+        kind=trace.SpanKind.CONSUMER,
+        attributes=attributes,
+        record_exception=is_recorded,
+        set_status_on_exception=is_recorded,
     )
     return started
 

@@ -133,24 +133,6 @@ def explain(root: str, error: ValidationError) -> str:
     return "; ".join(problems)
 
 
-def find_difference(sent: Any, got: Any, path: str) -> str | None:
-    """Describes the innermost part of a value that differs after its way through JSON. It allows no conversions."""
-    with contextlib.suppress(TypeError, ValueError):  # for example, arrays
-        if sent == got:
-            return None
-    is_alike = type(sent) is type(got) or (isinstance(sent, dict) and isinstance(got, dict))
-    ours, theirs = dict(_parts(sent)), dict(_parts(got))
-    if is_alike and isinstance(sent, BaseModel):  # these members aren't sent
-        ours, theirs = (
-            {**vars(one), **(one.__pydantic_private__ or {}), **parts} for one, parts in [(sent, ours), (got, theirs)]
-        )
-    if is_alike and ours and ours.keys() == theirs.keys() and not isinstance(sent, set | frozenset):
-        return next(filter(None, (find_difference(ours[name], theirs[name], f"{path}.{name}") for name in ours)), None)
-    if is_alike and not ours and not theirs and not hasattr(sent, "get_secret_value") and _is_equal(sent, got):
-        return None
-    return f"{path} is {sent!r:.100}, but would be read as {got!r:.100}"
-
-
 def _fields(value: Any) -> dict[str, Any] | None:
     """Returns the fields of a model or a dataclass that are meant to be sent, or None for other values."""
     if isinstance(value, BaseModel):
@@ -208,7 +190,7 @@ class _Comparison:
             self._compare_fields(sent, fields, got, path)
         elif isinstance(sent, _CONTAINERS):
             self._compare_items(sent, got, path, is_validated=is_validated)
-        elif (must_match or type(got) is type(sent)) and not _is_equal(sent, got):
+        elif (must_match or type(got) is type(sent)) and not is_equal(sent, got):
             raise self._differs(path, sent, got)
 
     def _compare_fields(self, sent: Any, fields: dict[str, Any], got: Any, path: str) -> None:
@@ -275,7 +257,7 @@ def _class_name(value: Any) -> tuple[str, str]:
     return type(value).__module__, type(value).__name__.partition("[")[0]
 
 
-def _is_equal(sent: Any, got: Any) -> bool:
+def is_equal(sent: Any, got: Any) -> bool:
     if isinstance(sent, Iterator):
         return True
     if type(got) in (*_SCALARS, float, list, dict):  # it has arrived as its JSON, unless a default has replaced it

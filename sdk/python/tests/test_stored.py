@@ -4,10 +4,12 @@ import asyncio
 import logging
 import math
 import uuid
+from collections import Counter, defaultdict
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
 from typing import Any, Generic, TypeVar
+from zoneinfo import ZoneInfo
 
 import limpet
 import pytest
@@ -29,6 +31,8 @@ class Memory(BaseModel):
     data: bytes = b""
     last: Line | None = None
     secret: SecretStr | None = None
+    at: datetime | None = None
+    counts: dict[str, int] = {}
 
 
 app = limpet.App()
@@ -160,6 +164,9 @@ async def test_an_instance_whose_rollback_fails_is_loaded_again() -> None:
         ("lines", ["\ud800"], "state.lines.0"),
         ("last", {"text": "a"}, "state.last"),
         ("secret", SecretStr("a"), "state.secret"),
+        ("at", datetime(2030, 1, 1, tzinfo=ZoneInfo("Europe/Berlin")), "state.at"),
+        ("loose", [Counter("ab")], "state.loose.0"),
+        ("counts", defaultdict(int, a=1), "state.counts"),
     ],
 )
 async def test_a_value_that_would_change_fails_the_call(name: str, value: Any, path: str) -> None:
@@ -174,6 +181,7 @@ async def test_exact_values_return() -> None:
     want = Memory(
         lines=['<b>"\\\n\0\u2028😀'], count=2**80, loose={"a": [1.5, True]}, data=b"\xff\0", last=Line(text="")
     )
+    want.ratio, want.at = 1, datetime(2030, 1, 1, tzinfo=ZoneInfo("UTC"))
     async with FakeCluster(app):
         await run(lambda chat: setattr(chat, "state", want.model_copy(deep=True)))
         assert await limpet.read_state(Chat, "k") == want
@@ -211,6 +219,13 @@ async def test_changes_outside_of_methods_are_noticed(caplog: pytest.LogCaptureF
             await run(lambda _: None)
             assert ["state.lines" in error for error in errors()] == [True]
         assert await Chat.key("k").say("b") == ["a", "b"]
+
+        caplog.clear()
+        kept = chat.state
+        await run(lambda c: setattr(c.state, "count", 1))
+        kept.ratio = 2
+        await run(lambda _: None)
+        assert ["state.ratio" in error for error in errors()] == [True]
 
         async def change_in_thread(_: Chat) -> None:
             await asyncio.get_running_loop().run_in_executor(None, lambda: chat.state.lines.append("x"))
@@ -359,24 +374,56 @@ def test_changes_of_a_dict() -> None:
     assert commit.changes == [("flag", SET, b"true"), ("numbers", SET, b"[1,23]"), ("gone", REMOVE, b"")]
 
 
+def test_an_undeclared_attribute_of_a_dataclass_is_refused() -> None:
+    with pytest.raises(limpet.StateError, match=r"state\.count would be lost"):
+        commit_of(Thread, {}, lambda state: setattr(state, "count", 5))
+
+
+def test_an_unknown_number_keeps_its_digits() -> None:
+    stored = {"lines": b"[]", "title": b'{"text":"t","new":12345678901234567890.12}'}
+    commit = commit_of(Thread, stored, lambda state: setattr(state.title, "text", "u"))
+    assert commit.changes == [("title", SET, b'{"new":12345678901234567890.12,"text":"u"}')]
+
+
+async def test_the_fake_sorts_and_checks_top_level_names_like_a_node() -> None:
+    own = limpet.App()
+
+    @own.stateful()
+    class Names(limpet.Stored[dict[str, int]]):
+        async def add(self, name: str) -> None:
+            self.state[name] = 1
+
+    async with FakeCluster(own):
+        await Names.key("k").add("b")
+        await Names.key("k").add("a")
+        for name in ["", "x" * 257]:
+            with pytest.raises(limpet.CallError, match="1 to 256 bytes"):
+                await Names.key("k").add(name)
+        assert list(await limpet.read_state(Names, "k")) == ["a", "b"]
+
+
 def test_a_default_that_differs_each_time_is_stored_by_the_first_call() -> None:
     class Identified(BaseModel):
         id: uuid.UUID = Field(default_factory=uuid.uuid4)
+        title: Line = Line(text="")
 
-    assert [change.name for change in commit_of(Identified, {}, lambda _: None).changes] == ["id"]
+    stored = {"title": b'{"new":3,"text":"t"}'}
+    assert [change.name for change in commit_of(Identified, stored, lambda _: None).changes] == ["id"]
 
 
 def test_a_validator_can_change_the_shape() -> None:
     class Renamed(BaseModel):
         messages: list[Line] = []
         lines: list[str] = []
+        title: Line = Line(text="")
 
         @model_validator(mode="after")
         def convert(self) -> "Renamed":
             self.messages, self.lines = [*(Line(text=text) for text in self.lines), *self.messages], []
             return self
 
-    commit = commit_of(Renamed, {"lines": b'["a"]'}, lambda state: state.messages.append(Line(text="b")))
+    stored = {"lines": b'["a"]', "title": b'{"new":3,"text":"t"}'}
+    commit = commit_of(Renamed, stored, lambda state: state.messages.append(Line(text="b")))
     assert commit.changes == [("messages", SET, b'[{"text":"a"},{"text":"b"}]'), ("lines", SET, b"[]")]
 
 

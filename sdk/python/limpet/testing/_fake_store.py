@@ -16,6 +16,7 @@ from limpet._state_type import Fields
 Key = tuple[Class, str]
 
 _MAX_FIELDS = 1000
+_MAX_NAME_BYTES = 256
 _MAX_TIMERS = 16
 _MAX_PAUSE_SECONDS = 600
 
@@ -74,7 +75,7 @@ class FakeStore:
         return [t._run_id for t in old.timers.values() if t._run_id and t not in row.timers.values()]
 
     def import_fields(self, key: Key, fields: dict[str, Any]) -> list[str]:
-        row = Row(uuid.uuid4().hex, {name: to_json(value) for name, value in fields.items()})
+        row = Row(uuid.uuid4().hex, {name: to_json(value) for name, value in sorted(fields.items())})
         _check_limits(key[1], row)
         return self.replace(key, row)
 
@@ -96,6 +97,9 @@ class FakeStore:
 
 
 def _check_limits(key: str, row: Row) -> None:
+    for name in row.fields:
+        if not 0 < len(name.encode()) <= _MAX_NAME_BYTES:
+            raise StateError(f"the state has the field {name!r:.100}: its name must have 1 to {_MAX_NAME_BYTES} bytes")
     size = sum(len(name.encode()) + len(value) for name, value in row.fields.items())
     size += sum(
         len(name.encode()) + sum(len(to_json(v)) for v in t._envelope.values()) for name, t in row.timers.items()
