@@ -32,7 +32,7 @@ class Cluster(DevCluster):
         return int((self.data_dir / f"node-{node}.pid").read_text())
 
     def http(self, node: int, path: str) -> str:
-        port = int(self.url.rpartition(":")[2]) + 10 * (node - 1)
+        port = int(self.url.rpartition(":")[2]) - 1 + 10 * (node - 1)  # the URL is the shared one of all nodes
         with urllib.request.urlopen(f"http://127.0.0.1:{port}{path}", timeout=30) as answer:
             return str(answer.read().decode())
 
@@ -114,13 +114,13 @@ async def measure_calls(cluster: Cluster, worker: int) -> None:
     """Compares a stored counter with one in memory, in turns. Then it appends to a large state."""
     cases: list[Callable[[int], Awaitable[object]]] = [lambda n: Plain.key(n).add(), lambda n: Kept.key(n).add()]
     turns: list[list[float]] = []
-    for number in range(12):
+    for number in range(35):
         order = [1, 0] if number % 2 else [0, 1]
-        rates = {case: await calls_per_second(cases[case], 2) for case in order}
-        turns += [[rates[0], rates[1]]] if number > 2 else []  # the first rounds warm up
-    ratios = [stored / plain for plain, stored in turns]
+        rates = {case: await calls_per_second(cases[case], 1) for case in order}
+        turns += [[rates[0], rates[1]]] if number > 4 else []  # the first rounds warm up
+    low, median, high = statistics.quantiles(stored / plain for plain, stored in turns)
     report("calls/s in memory, and stored", ", ".join(f"{statistics.median(x):.0f}" for x in zip(*turns, strict=True)))
-    report("stored by in memory", f"{statistics.median(ratios):.2f} [{min(ratios):.2f}, {max(ratios):.2f}]")
+    report("stored by in memory, with quartiles", f"{median:.2f} [{low:.2f}, {high:.2f}]")
 
     def read_bytes() -> list[int]:
         return [process_figure(cluster.pid(node), "io", "rchar") for node in NODES]
@@ -211,14 +211,13 @@ async def measure_size(cluster: Cluster, worker: int) -> None:
     os.kill(cluster.pid(leader := cluster.leader()), signal.SIGKILL)
     with timed("failover, until a call has completed"):
         count = await Kept.key(0).add()
-    term = max(cluster.metric(node, "limpet_elections_total") for node in NODES if node != leader)
     with timed("restart of that node"):
         cluster.restart(leader)
     with timed("restore, until a call has completed"):
         cluster.run("snapshot", "restore", backup, "--yes")
         if await Kept.key(0).add() != count:
             raise SystemExit("the restore has not returned to the state of the backup")
-    report("elections during the restart and the restore", f"{cluster.term() - term:.0f}")
+    report("elections until here, with that failover", f"{cluster.term() - term:.0f}")
 
     term, number = cluster.term(), 0
     for size in (900_000, 1000):
