@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/internal/storedjson"
 )
 
@@ -96,6 +97,17 @@ func TestImportNamesTheLineAndTheField(t *testing.T) {
 		code := run(t.Context(), []string{"key", "import"}, stdio{strings.NewReader(storedjson.ExampleLine + "\r\r\n" + line), &errs, &errs})
 		if got := errs.String(); code != exitUsage || !strings.Contains(got, "line 3") || !strings.Contains(got, want) {
 			t.Errorf("%.80s: got the exit code %d and %s, want %q", line, code, got, want)
+		}
+	}
+}
+
+func TestCheckWarnsAboutOldBackupOfStoredState(t *testing.T) {
+	t.Parallel()
+	now := time.Date(2030, 1, 20, 0, 0, 0, 0, time.UTC)
+	for days, want := range map[int]int{7: 0, 9: 1} {
+		st := &limpetv1.GetClusterStatusResponse{StoredKeys: 1, BackupMs: now.AddDate(0, 0, -days).UnixMilli()}
+		if got := checkBackup(st, now); len(got) != want {
+			t.Errorf("a backup from %d days ago: got %v, want %d findings", days, got, want)
 		}
 	}
 }
