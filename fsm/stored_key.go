@@ -99,8 +99,8 @@ func (m *Machine) importStoredKeys(c *limpetv1.ImportStoredKeys) (Result, *Refus
 		seen[id] = true
 		keys, planned, more = append(keys, id), append(planned, next), more+next.Cost()-old.Cost()
 	}
-	if why := checkRoomForState(s.View, keys[0], more); why != nil {
-		return Result{}, refuseWithReason(CodeExhausted, "keys", itoa(len(keys)), *why)
+	if checkRoomForState(s.View, keys[0], more) != nil {
+		return Result{}, refuse(CodeExhausted, "keys", itoa(len(keys)), cause.NoRoomForImport, itoa(more))
 	}
 	for i, id := range keys {
 		m.replaceStoredKey(id, planned[i])

@@ -285,15 +285,7 @@ func TestAFilterLeavesOutAChildThatWasReplaced(t *testing.T) {
 func TestRetriedParentReplacesItsUnrecordedChild(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
 		b := newBilling(t, newTestCluster(t))
-		method, _ := proto.Marshal(&compatv1.CreateWorkflowVersionRequest{
-			Name: "chat.say", Tasks: []*compatv1.CreateTaskOpts{{ReadableId: "say", Action: "chat.say:say"}},
-			Concurrency: &compatv1.Concurrency{
-				Name: new("limpet.key.chat"), IsTenantScoped: new(true), Expression: "input.key", MaxRuns: new(int32(1)),
-				LimitStrategy: new(compatv1.ConcurrencyLimitStrategy_GROUP_ROUND_ROBIN),
-			},
-		})
-		register := &limpetv1.PutClassWorkflowRequest{Workflow: method, Options: &limpetv1.ClassOptions{Unrecorded: true}}
-		must(t)(limpetv1.NewMemberClient(b.client.Conn).PutClassWorkflow(t.Context(), register))
+		putUnrecordedChat(t, b.client.Conn)
 		parent := string(b.client.Trigger(t, &compatv1.TriggerWorkflowRequest{Name: "billing"}))
 		task := b.stream.Next(t)
 		call := &compatv1.TriggerWorkflowRequest{

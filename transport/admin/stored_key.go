@@ -57,16 +57,17 @@ func (s *Service) ImportStoredKeys(ctx context.Context, r *limpetv1.ImportStored
 // checkImportedClasses warns about classes that aren't stored classes yet: their workers may start later. It returns an error
 // for a class in the wrong case, whose keys no worker would ever read.
 func checkImportedClasses(v state.View, tenant state.TenantID, keys []*limpetv1.ImportedKey) (warnings []string, _ error) {
-	isStored, isChecked := map[string]bool{}, map[string]bool{}
+	isClass, isStored, isChecked := map[string]bool{}, map[string]bool{}, map[string]bool{}
 	for w := range v.Workflows(tenant) {
-		if latest := v.MustVersion(w.Latest); latest.Stored {
-			isStored[latest.KeySpace] = true
+		if latest := v.MustVersion(w.Latest); latest.IsMethod() {
+			isClass[latest.KeySpace] = true
+			isStored[latest.KeySpace] = isStored[latest.KeySpace] || latest.Stored
 		}
 	}
 	for _, x := range keys {
 		switch class := x.GetSpace(); {
 		case isStored[class] || isChecked[class]:
-		case isStored[strings.ToLower(class)]:
+		case !isClass[class] && isClass[strings.ToLower(class)]:
 			return nil, input.Invalid("class", class, "must be written as its workers register it", "use "+strings.ToLower(class))
 		case len(warnings) < maxClassWarnings:
 			isChecked[class] = true
