@@ -1,9 +1,10 @@
-import { randomBytes } from 'node:crypto';
+import { randomUUID } from 'node:crypto';
 import { types } from 'node:util';
 import type { Method } from './definition.js';
 import { codes, messageOf, StateError } from './errors.js';
 import { show } from './options.js';
-import { encodeState, type Fields, findDifference, keepUnknownMembers } from './state-json.js';
+import { StateCache } from './state-cache.js';
+import { type Fields, findDifference, keepUnknownMembers } from './state-json.js';
 import { checkNames, createState, type Reading, type StateType } from './state-type.js';
 import type { Commit, FieldChange, TimerSetting } from './wire/generated.js';
 
@@ -52,6 +53,7 @@ export class KeyState {
   /** Set from a call of destroy until its outcome is known. */
   #cleared: Snapshot | undefined;
   #copy: object | undefined;
+  readonly #cache = new StateCache();
 
   /** Throws a StateError if the state doesn't fit its type. `title` names the class and the key. */
   constructor(
@@ -59,8 +61,7 @@ export class KeyState {
     private readonly title: string,
     state: StoredState,
   ) {
-    this.#committed = this.#read(state);
-    this.value = this.#committed.restore();
+    [this.value, this.#committed] = this.#read(state);
   }
 
   get #latest(): Snapshot {
@@ -95,7 +96,7 @@ export class KeyState {
 
   /** discardStrayChange undoes a change that no method has made, and describes it. */
   discardStrayChange(culprit: string): string | undefined {
-    const [inCopy, own] = [this.#takeChangeInCopy(), findChange(this.value, this.#latest.seen)];
+    const [inCopy, own] = [this.#takeChangeInCopy(), this.#findChange(this.value)];
     if (own) this.#restore();
     const name = own ?? inCopy;
     return name && `${culprit} has changed ${name} of ${this.title}; this is discarded, as only methods can`;
@@ -103,14 +104,23 @@ export class KeyState {
 
   /** takeChangeInCopy returns the name of a field that has changed in the copy, and then forgets the copy. */
   #takeChangeInCopy(): string | undefined {
-    const name = this.#copy && findChange(this.#copy, this.#latest.seen);
+    const name = this.#copy && this.#findChange(this.#copy);
     if (name) this.#copy = undefined;
     return name;
   }
 
+  /** findChange returns the path of a field in which a state differs from the latest snapshot. */
+  #findChange(state: object): string | undefined {
+    try {
+      const name = findChangedField(this.#cache.encode(state), this.#latest.seen);
+      return name === undefined ? undefined : `state.${name}`;
+    } catch {
+      return 'state';
+    }
+  }
+
   destroy(): void {
-    this.#cleared = this.#read({ version: '', stored: new Map() });
-    this.value = this.#cleared.restore();
+    [this.value, this.#cleared] = this.#read({ version: '', stored: new Map() });
     this.timers.clear();
   }
 
@@ -127,35 +137,37 @@ export class KeyState {
     const cancelledTimers = [...this.timers].filter(([, timer]) => !timer).map(([name]) => name);
     const base = this.#cleared ?? this.#committed;
     const [seen, changes] = this.#findChanges(base);
-    const stored = applyChanges(base.stored, changes);
+    const stored = storedAfter(base, seen, changes);
     const size = sizeOf(stored);
     if (size > maxKeyBytes) {
       const message = `the state of ${this.title} would have ${size} bytes, but the limit is ${maxKeyBytes}`;
       throw new StateError(`${message}; keep larger data in a store of your own`, codes.stateLimit);
     }
     const [baseVersion, destroy] = [this.#committed.version, this.#cleared !== undefined];
-    const version = changes.length > 0 ? randomBytes(12).toString('hex') : '';
+    const version = changes.length > 0 ? randomUUID().replaceAll('-', '') : '';
     const unreadable = new Map([...base.unreadable].filter(([name]) => !seen.has(name)));
-    const next = { version, stored, seen: share(seen, stored), unreadable, isExact: true };
+    const next = { version, stored, seen, unreadable, isExact: true, restore: remember(this.value) };
     if (version || destroy) {
-      this.#pending = { ...next, restore: remember(this.value) };
+      this.#pending = next;
       this.#copy = undefined;
     } else {
-      this.#committed = { ...next, version: baseVersion, restore: remember(this.value) };
+      this.#committed = { ...next, version: baseVersion };
     }
     return { baseVersion, version, destroy, changes, timers, cancelledTimers, keepMs };
   }
 
-  #read({ version, stored }: StoredState): Snapshot {
-    const { seen, unreadable } = this.type.readKey(this.title, stored);
-    const restore = remember(createState({ seen, unreadable }));
-    return { version, stored, seen: share(seen, stored), unreadable, isExact: false, restore };
+  /** read returns a new state, and its snapshot. */
+  #read({ version, stored }: StoredState): [object, Snapshot] {
+    const reading = this.type.readKey(this.title, stored);
+    const [value, seen] = [createState(reading), share(reading.seen, stored)];
+    this.#cache.fill(value, seen);
+    return [value, { ...reading, version, stored, seen, isExact: false, restore: remember(value) }];
   }
 
   /** findChanges returns the fields of the state in memory, and the changes after which another worker reads them. */
   #findChanges(base: Snapshot): [Fields, FieldChange[]] {
     try {
-      const seen = encodeState(this.value);
+      const seen = this.#cache.encode(this.value);
       const hasChanged = findChangedField(seen, base.seen) !== undefined;
       if (!hasChanged && (base.isExact || base === this.#cleared)) return [seen, []];
       checkNames(seen);
@@ -165,13 +177,13 @@ export class KeyState {
       // Missing fields are stored too, so that readers without the class see the defaults.
       const changed = [...seen].filter(([name, json]) => json !== base.seen.get(name) || !base.stored.has(name));
       const small = hasChanged ? [...changed.map(([name, json]) => changeOf(name, base, json)), ...removals] : [];
-      if (!this.#findProblem(seen, applyChanges(base.stored, small))) return [seen, small];
+      if (!this.#findProblem(base, seen, small)) return [seen, small];
       // A schema may convert an old shape, or a default may differ each time. Then fields are stored as seen.
       const whole = [...seen]
         .filter(([name, json]) => json !== base.stored.get(name))
         .map(([name, value]): FieldChange => ({ name, operation: operations.set, value }))
         .concat(removals);
-      const problem = this.#findProblem(seen, applyChanges(base.stored, whole));
+      const problem = this.#findProblem(base, seen, whole);
       if (problem) throw new Error(problem);
       return [seen, whole];
     } catch (error) {
@@ -179,10 +191,10 @@ export class KeyState {
     }
   }
 
-  /** findProblem says why another worker would not read the stored fields as `seen`. */
-  #findProblem(seen: Fields, stored: Fields): string | undefined {
+  /** findProblem says why another worker would not read `seen` after the changes. */
+  #findProblem(base: Snapshot, seen: Fields, changes: readonly FieldChange[]): string | undefined {
     try {
-      return findDifference(seen, this.type.read(stored).seen);
+      return findDifference(seen, this.type.read(storedAfter(base, seen, changes), this.#cache).seen);
     } catch (error) {
       return messageOf(error);
     }
@@ -191,7 +203,7 @@ export class KeyState {
   /** restore keeps the objects if it can, so that a reference like `this.lines = this.state.lines` holds. */
   #restore(): void {
     const value = this.#latest.restore();
-    this.value = findChange(value, this.#latest.seen) ? createState(this.#latest) : value;
+    this.value = this.#findChange(value) ? createState(this.#latest) : value;
   }
 }
 
@@ -206,6 +218,16 @@ export function applyChanges(fields: Fields, changes: readonly FieldChange[]): F
   return result;
 }
 
+/** storedAfter is like applyChanges. If a longer list is stored as it is seen, it avoids a second copy of the text. */
+function storedAfter(base: Snapshot, seen: Fields, changes: readonly FieldChange[]): Fields {
+  const asSeen = (change: FieldChange): FieldChange => {
+    const { name, operation } = change;
+    if (operation !== operations.append || base.stored.get(name) !== base.seen.get(name)) return change;
+    return { name, operation: operations.set, value: seen.get(name) as string };
+  };
+  return applyChanges(base.stored, changes.map(asSeen));
+}
+
 export function sizeOf(fields: Iterable<readonly [string, string]>): number {
   return [...fields].reduce((sum, [name, json]) => sum + Buffer.byteLength(name) + Buffer.byteLength(json), 0);
 }
@@ -213,7 +235,7 @@ export function sizeOf(fields: Iterable<readonly [string, string]>): number {
 function changeOf(name: string, base: Snapshot, json: string): FieldChange {
   const [stored, seen] = [base.stored.get(name), base.seen.get(name)];
   const isList = stored?.startsWith('[') && stored !== '[]' && seen?.startsWith('[');
-  if (isList && seen && json.slice(0, seen.length) === `${seen.slice(0, -1)},`) {
+  if (isList && seen && json[seen.length - 1] === ',' && json.slice(0, seen.length - 1) === seen.slice(0, -1)) {
     return { name, operation: operations.append, value: `[${json.slice(seen.length)}` };
   }
   return { name, operation: operations.set, value: keepUnknownMembers(stored, seen, json) };
@@ -236,15 +258,6 @@ function share(seen: Fields, stored: Fields): Fields {
 
 function findChangedField(now: Fields, before: Fields): string | undefined {
   return [...now.keys(), ...before.keys()].find((name) => now.get(name) !== before.get(name));
-}
-
-function findChange(state: object, before: Fields): string | undefined {
-  try {
-    const name = findChangedField(encodeState(state), before);
-    return name === undefined ? undefined : `state.${name}`;
-  } catch {
-    return 'state';
-  }
 }
 
 /** remember returns a function that gives all objects in a state their present content again, unless they are frozen. */

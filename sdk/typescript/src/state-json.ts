@@ -8,8 +8,17 @@ import { bytesKey, Digits, decodeJson, encodeBase64, parseJson } from './values.
 export type Fields = ReadonlyMap<string, string>;
 
 /** encodeState returns the fields of a state. It throws a TypeError with the path of a value that would change. */
-export function encodeState(state: unknown): Fields {
-  const path: (string | number)[] = ['state'];
+export function encodeState(state: unknown, encode: (name: string, value: unknown) => string = encodeField): Fields {
+  const refuse = (problem: string) => new TypeError(`state ${problem}`);
+  if (!isObject(state)) throw refuse(`is ${show(state)}: must be an object`);
+  const fields = new Map<string, string>();
+  for (const name of namesOf(state, refuse)) fields.set(name, encode(name, state[name]));
+  return fields;
+}
+
+/** encodeField is like encodeState, for one field. If the field is a list, its first `skippedItems` are left out. */
+export function encodeField(field: string, fieldValue: unknown, skippedItems = 0): string {
+  const path: (string | number)[] = ['state', field];
   const parents: object[] = [];
   const refuse = (problem: string) => new TypeError(`${path.join('.')} ${problem}`);
   const encodeText = (text: string) => {
@@ -17,29 +26,15 @@ export function encodeState(state: unknown): Fields {
     if (json.includes('\\ud') && /\p{Cs}/u.test(text)) throw refuse('has half of a character (a lone surrogate)');
     return json;
   };
-  const encodeMember = (parent: object, name: string | number, value: unknown) => {
+  const encodeMember = (parent: object, name: string | number) => {
     path.push(name);
     parents.push(parent);
-    const json = encode(value);
+    const json = encode(Reflect.get(parent, name), 0);
     parents.pop();
     path.pop();
     return json;
   };
-  const encodeMembers = (value: object): [string, string][] => {
-    const prototype: object | null = Object.getPrototypeOf(value);
-    // Test runners have more than one Object.prototype.
-    if (prototype && Object.getPrototypeOf(prototype)) {
-      throw refuse(
-        `is an instance of ${prototype.constructor?.name}: must be a plain object, an array or a Uint8Array`,
-      );
-    }
-    if (Object.hasOwn(value, bytesKey)) throw refuse(`has the key ${bytesKey}, and would be read as bytes`);
-    if (Object.getOwnPropertySymbols(value).length > 0) throw refuse('has a symbol as a key');
-    return Object.entries(value)
-      .filter(([, member]) => member !== undefined)
-      .map(([name, member]) => [name, encodeMember(value, name, member)]);
-  };
-  const encode = (value: unknown): string => {
+  const encode = (value: unknown, firstItem: number): string => {
     if (typeof value === 'string') return encodeText(value);
     if (typeof value === 'boolean' || value === null) return String(value);
     if (typeof value === 'number' && Number.isFinite(value)) return encodeNumber(value);
@@ -48,16 +43,40 @@ export function encodeState(state: unknown): Fields {
     if (types.isUint8Array(value)) return JSON.stringify(encodeBase64(value));
     if (parents.includes(value)) throw refuse('contains itself');
     if (!Array.isArray(value)) {
-      return `{${encodeMembers(value).map(([name, json]) => `${encodeText(name)}:${json}`)}}`;
+      return `{${namesOf(value, refuse).map((name) => `${encodeText(name)}:${encodeMember(value, name)}`)}}`;
     }
-    const items = Array.from(value, (item, index) => encodeMember(value, index, item));
-    if (!Array.isArray(Object.getPrototypeOf(value)) || Object.keys(value).length > items.length) {
-      throw refuse('is an array with further properties, which would be lost');
-    }
+    const items: string[] = [];
+    for (let index = firstItem; index < value.length; index++) items.push(encodeMember(value, index));
+    if (!isPlainArray(value)) throw refuse('is an array with further properties, which would be lost');
     return `[${items}]`;
   };
-  if (!isObject(state)) throw refuse(`is ${show(state)}: must be an object`);
-  return new Map(encodeMembers(state));
+  return encode(fieldValue, skippedItems);
+}
+
+/** namesOf returns the names of the members that are stored. It throws if the object itself would change. */
+function namesOf(value: object, refuse: (problem: string) => Error): string[] {
+  if (!isPlainObject(value)) {
+    const type = Object.getPrototypeOf(value).constructor?.name;
+    throw refuse(`is an instance of ${type}: must be a plain object, an array or a Uint8Array`);
+  }
+  if (Object.hasOwn(value, bytesKey)) throw refuse(`has the key ${bytesKey}, and would be read as bytes`);
+  if (Object.getOwnPropertySymbols(value).length > 0) throw refuse('has a symbol as a key');
+  return Object.keys(value).filter((name) => value[name] !== undefined);
+}
+
+// Test runners have more than one Object.prototype and Array.prototype.
+
+export function isPlainObject(value: unknown): value is Record<string, unknown> {
+  if (!isObject(value)) return false;
+  const prototype: object | null = Object.getPrototypeOf(value);
+  return !prototype || !Object.getPrototypeOf(prototype);
+}
+
+/** isPlainArray is false for a subclass, and for an array without gaps that has further properties. */
+export function isPlainArray(value: unknown): value is unknown[] {
+  return (
+    Array.isArray(value) && Array.isArray(Object.getPrototypeOf(value)) && Object.values(value).length <= value.length
+  );
 }
 
 /** A number above 2^53 may have been rounded. Its exponent tells other languages, and decodeField, that it's a float. */
@@ -73,8 +92,8 @@ export function decodeField(name: string, json: string): unknown {
   return decodeJson(parsed, `state.${name}`, { keepsDigits: true });
 }
 
-export function decodeState(fields: Fields): Record<string, unknown> {
-  return Object.fromEntries([...fields].map(([name, json]) => [name, decodeField(name, json)]));
+export function decodeState(fields: Fields, decode = decodeField): Record<string, unknown> {
+  return Object.fromEntries([...fields].map(([name, json]) => [name, decode(name, json)]));
 }
 
 /** splitJson returns the JSON of the items of a list, or alternately that of the names and values of an object. */

@@ -1,9 +1,9 @@
-import { types } from 'node:util';
 import type { Schema } from './definition.js';
 import { messageOf, StateError } from './errors.js';
 import { aSchema, isText, show } from './options.js';
-import { decodeField, decodeState, encodeState, type Fields } from './state-json.js';
-import { describeIssues } from './values.js';
+import { StateCache } from './state-cache.js';
+import { decodeField, decodeState, encodeField, encodeState, type Fields } from './state-json.js';
+import { bytesKey, describeIssues } from './values.js';
 
 /** Reading is stored state as this code sees it: with defaults, and without the members that it doesn't know. */
 export interface Reading {
@@ -29,16 +29,19 @@ export class StateType {
     }
   }
 
-  /** read throws an error with the name of a field that doesn't fit. */
-  read(stored: Fields): Reading {
-    if (this.#schema) return { seen: encodeState(validate(this.#schema, decodeState(stored))), unreadable: new Map() };
+  /** read throws an error with the name of a field that doesn't fit. A cache can change the order of members. */
+  read(stored: Fields, cache = new StateCache()): Reading {
+    if (this.#schema) {
+      const state = decodeState(stored, (name, json) => cache.decode(name, json));
+      return { seen: cache.encodeInAnyOrder(validate(this.#schema, state)), unreadable: new Map() };
+    }
     const [seen, unreadable] = [new Map(this.#defaults), new Map<string, string>()];
     for (const [name, json] of stored) {
       const standard = this.#defaults.get(name);
       try {
-        const value = decodeField(name, json);
-        seen.set(name, encodeState({ [name]: value }).get(name) ?? json);
-        if (standard !== undefined) checkKind(name, value, decodeField(name, standard));
+        const encoded = cache.has(name, json) ? json : encodeField(name, decodeField(name, json));
+        seen.set(name, encoded);
+        if (standard !== undefined) checkKind(name, encoded, standard);
       } catch (error) {
         if (standard !== undefined) throw error;
         unreadable.set(name, messageOf(error));
@@ -86,14 +89,21 @@ function validate(schema: Schema, state: object): unknown {
   return result.value;
 }
 
-/** The default null says nothing about the other values of a field. */
-function checkKind(name: string, value: unknown, standard: unknown): void {
-  if (standard === null || kindOf(value) === kindOf(standard)) return;
-  throw new Error(`state.${name} is ${show(value)}: must be ${kindOf(standard)}, like its default`);
+/** The default null says nothing about the other values of a field. Both texts are results of encodeField. */
+function checkKind(name: string, json: string, standard: string): void {
+  if (standard === 'null' || kindOf(json) === kindOf(standard)) return;
+  throw new Error(`state.${name} is ${show(decodeField(name, json))}: must be ${kindOf(standard)}, like its default`);
 }
 
-function kindOf(value: unknown): string {
-  if (value === null) return 'null';
-  if (typeof value !== 'object') return `a ${typeof value}`;
-  return Array.isArray(value) ? 'an array' : types.isUint8Array(value) ? 'binary data' : 'an object';
+const kinds: Record<string, string> = {
+  '"': 'a string',
+  '[': 'an array',
+  '{': 'an object',
+  t: 'a boolean',
+  f: 'a boolean',
+  n: 'null',
+};
+
+function kindOf(json: string): string {
+  return json.startsWith(`{"${bytesKey}":`) ? 'binary data' : (kinds[json.charAt(0)] ?? 'a number');
 }

@@ -297,6 +297,58 @@ test('a commit has only the changes, and keeps unknown members and their digits'
   }
 });
 
+for (const option of [{}, z.object({ list: z.any().default([]) })]) {
+  test(`each small change of a state with ${'parse' in option ? 'a schema' : 'defaults'} is noticed`, () => {
+    const item = '{"a":0,"b":[],"c":{"$limpet.bytes":"AA=="},"__proto__":{}}';
+    const changes = (change: (list: Loose) => unknown) =>
+      changesOf(option, { list: `[${item}]` }, (s) => change(s.list)).join();
+    const set = (old: string, now: string) => `set list [${item.replace(old, now)}]`;
+    const accepted: [(list: Loose) => unknown, string][] = [
+      [(list) => list.splice(0, 1, { ...list[0], d: undefined }), ''],
+      [(list) => list.push([1], null), 'append list [[1],null]'],
+      [(list) => list.pop(), 'set list []'],
+      [([x]) => Object.assign(x, { a: -0 }), set('0', '-0')],
+      [([x]) => Object.assign(x, { b: {} }), set('[]', '{}')],
+      [([x]) => x.b.push(1), set('[]', '[1]')],
+      [([x]) => x.c.fill(4), set('AA', 'BA')],
+      [([x]) => Object.assign(x, { c: Buffer.from(x.c) }), set('=="', '==","type":"Buffer"')],
+      [([x]) => Reflect.deleteProperty(x, '__proto__'), set(',"__proto__":{}', '')],
+      [([x]) => [delete x.a, Object.assign(x, { a: 0 })], `set list [{${item.slice(7, -1)},"a":0}]`],
+    ];
+    for (const [change, want] of accepted) assert.equal(changes(change), want);
+    const refused: [(list: Loose) => unknown, string][] = [
+      [(list) => list.push(1, Number.NaN), 'list.2'],
+      [(list) => list.push(list), 'list.1'],
+      [(list) => Object.assign(list, { length: 2 }), 'list.1'],
+      [(list) => Object.assign(list, { note: 1 }), 'list'],
+      [(list) => Object.assign(list, { note: 1, length: 2 }), 'list.1'],
+      [([x]) => Object.assign(x, { [Symbol()]: 1 }), 'list.0'],
+      [([x]) => Object.setPrototypeOf(x, Map.prototype), 'list.0'],
+    ];
+    for (const [change, path] of refused) assert.throws(() => changes(change), new RegExp(`state\\.${path} `));
+  });
+}
+
+test('a call that appends to a list encodes and parses none of its old items', (t) => {
+  const Line = z.object({ role: z.string(), text: z.string() });
+  for (const option of [{ lines: [] }, z.object({ lines: z.array(Line).max(3).default([]) })]) {
+    const stored = new Map([['lines', '[{"role":"r","text":"old"}]']]);
+    const state = new KeyState(new StateType('T', option), 'T', { version: 'v', stored });
+    const append = (text: string) => {
+      assert.equal(state.discardStrayChange('nobody'), undefined);
+      (state.value as Loose).lines.push({ text, role: 'r' }); // the schema has another order
+      const { version, changes } = state.endCall(0);
+      assert.ok(state.adopt(version));
+      return changes.map(({ value }) => value).join();
+    };
+    const spies = [t.mock.method(JSON, 'stringify'), t.mock.method(JSON, 'parse')];
+    assert.deepEqual([append('a'), append('b')], ['[{"text":"a","role":"r"}]', '[{"text":"b","role":"r"}]']);
+    assert.doesNotMatch(spies.flatMap(({ mock }) => mock.calls.map((call) => call.arguments[0])).join(), /old/);
+    t.mock.restoreAll();
+    if ('parse' in option) assert.throws(() => append('c'), /state\.lines: Too big/);
+  }
+});
+
 test('a schema can change the shape, or have a default that differs each time', () => {
   assert.match(changesOf(z.object({ id: z.string().default(randomUUID) }), {}, () => {}).join(), /^set id "/);
   const list = z.array(z.string()).default([]);
