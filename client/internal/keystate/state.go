@@ -169,6 +169,7 @@ func (s *State) DiscardStrayChange() (path string, err error) {
 
 // restore copies a snapshot into the instance's variable.
 func (s *State) restore(to *snapshot) error {
+	s.value.Set(to.references) // the method may have replaced a map with an equal one, or with nil
 	if isEqual(s.value, to.value) {
 		return nil
 	}
@@ -176,7 +177,6 @@ func (s *State) restore(to *snapshot) error {
 	if err != nil {
 		return err
 	}
-	s.value.Set(to.references)
 	refill(s.value, shallowCopy(fresh))
 	if !isEqual(s.value, to.value) { // two fields may share a map
 		s.value.Set(fresh)
@@ -222,6 +222,7 @@ func (s *State) Destroy() (err error) {
 // EndCall returns the commit for a method that has returned, without timers. After an error, the caller must roll back.
 func (s *State) EndCall() (_ *limpetv1.Commit, err error) {
 	defer catchPanic(&err)
+	replaceNil(s.value)
 	commit := &limpetv1.Commit{BaseVersion: s.committed.version, Destroy: s.cleared != nil}
 	base := s.committed
 	if s.cleared != nil {
@@ -252,6 +253,22 @@ func (s *State) EndCall() (_ *limpetv1.Commit, err error) {
 		s.shared.Store(next)
 	}
 	return commit, nil
+}
+
+// replaceNil makes the nil maps and slices in the fields of v empty, as another worker would read them. It doesn't follow
+// pointers, maps and slices, because other goroutines may be reading their content.
+func replaceNil(v reflect.Value) {
+	switch kind := v.Kind(); {
+	case infoOf(v.Type()).hasOwnJSON:
+	case kind == reflect.Map && v.IsNil():
+		v.Set(reflect.MakeMap(v.Type()))
+	case kind == reflect.Slice && v.IsNil():
+		v.Set(reflect.MakeSlice(v.Type(), 0, 0))
+	case kind == reflect.Struct:
+		for _, f := range infoOf(v.Type()).fields {
+			replaceNil(v.FieldByIndex(f.index))
+		}
+	}
 }
 
 // findChanges returns the changes since base, and makes them in next.value. Fields that aren't stored yet count as changed, so

@@ -280,6 +280,38 @@ func TestRollBackKeepsMapsAndPointersOfTheInstance(t *testing.T) {
 	}
 }
 
+func TestRollBackUndoesTheReplacementOfAnEmptyMap(t *testing.T) {
+	for name, replace := range map[string]func(*key[memory]) error{
+		"nil":     func(k *key[memory]) error { k.value.Counts = nil; return nil },
+		"destroy": (*key[memory]).Destroy,
+	} {
+		k := load[memory](t, nil)
+		counts := k.value.Counts
+		if err := errors.Join(replace(k), k.RollBack()); err != nil {
+			t.Fatal(err)
+		}
+		if counts[1] = 1; k.value.Counts[1] != 1 {
+			t.Errorf("%s: the state has lost the map of the instance", name)
+		}
+	}
+}
+
+func TestNilFieldsAreEmptyInTheNextCall(t *testing.T) {
+	k := load[memory](t, keystate.Fields{"counts": `{"1":1}`})
+	for range 2 { // the second call changes nothing
+		k.value = memory{}
+		k.commit()
+		if v := k.value; v.Counts == nil || v.Lines == nil || v.Data == nil || v.Options.Tags == nil || v.Last != nil {
+			t.Errorf("got the state %#v", v)
+		}
+	}
+	m := load[map[string]int](t, keystate.Fields{"a": "1"})
+	m.value = nil
+	if got := m.commit(); got != "REMOVE a" || m.value == nil {
+		t.Errorf("got the changes %q and the state %#v", got, m.value)
+	}
+}
+
 type panicking struct{}
 
 func (*panicking) SetDefaults() { panic("no") }
