@@ -179,12 +179,19 @@ export class KeyState {
       const small = hasChanged ? [...changed.map(([name, json]) => changeOf(name, base, json)), ...removals] : [];
       if (!this.#findProblem(base, seen, small)) return [seen, small];
       // A schema may convert an old shape, or a default may differ each time. Then fields are stored as seen.
-      const whole = [...seen]
+      let whole = [...seen]
         .filter(([name, json]) => json !== base.stored.get(name))
         .map(([name, value]): FieldChange => ({ name, operation: operations.set, value }))
         .concat(removals);
       const problem = this.#findProblem(base, seen, whole);
       if (problem) throw new Error(problem);
+      // That would drop unknown members, so a field with objects gets its small change back unless it is the cause.
+      for (const [name] of [...base.stored].filter(
+        ([name, json]) => json !== base.seen.get(name) && json.includes('{'),
+      )) {
+        const mixed = [...whole.filter((one) => one.name !== name), ...small.filter((one) => one.name === name)];
+        if (!this.#findProblem(base, seen, mixed)) whole = mixed;
+      }
       return [seen, whole];
     } catch (error) {
       throw new StateError(`the state of ${this.title} can't be stored exactly: ${messageOf(error)}`);

@@ -359,6 +359,20 @@ test('a schema can change the shape, or have a default that differs each time', 
   assert.deepEqual(changes, ['set old []', 'set lines ["a","b"]']);
 });
 
+test('a new default or a converted field leaves the unknown members of other fields alone', () => {
+  const Title = z.object({ text: z.string() });
+  const title = '{"text":"t","new":1}';
+  const identified = z.object({ id: z.string().default(randomUUID), title: Title.optional() });
+  assert.match(changesOf(identified, { title }, () => {}).join(), /^set id "[^"]+"$/);
+  const Total = z.object({ old: z.number().default(0), sum: z.number() }).transform((x) => ({ sum: x.old + x.sum }));
+  const converted = z.object({ total: Total.optional(), title: Title.optional() });
+  const changes = changesOf(converted, { total: '{"old":1,"sum":1}', title }, (s) => {
+    s.total.sum++;
+    s.title.text = 'u';
+  });
+  assert.deepEqual(changes, ['set total {"sum":3}', 'set title {"new":1,"text":"u"}']);
+});
+
 test('wrong declarations are refused', () => {
   const cases: [Loose, ClassOptions<Loose> | object, RegExp][] = [
     [Stored, {}, /the option state must be/],
