@@ -192,7 +192,8 @@ export class Executor {
       method
         ? instances.call(method, envelope, attempt)
         : instances.free(attempt, action.retryCount >= freeRetries, input.reason).then(() => ({}));
-    return withSpan(workflowName(space, method), metadata, { 'limpet.run_id': runId, 'limpet.key': key }, () =>
+    const attributes = { 'limpet.run_id': runId, 'limpet.key': key };
+    return withSpan(workflowName(space, method), metadata, attributes, instances.definition.isRecorded, () =>
       this.hasMiddleware() ? this.bridge().withMiddleware(attempt.context, input, execute) : execute(input),
     );
   }

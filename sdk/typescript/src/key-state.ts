@@ -40,7 +40,7 @@ interface Snapshot extends StoredState, Reading {
  *                                                           --another one is named----------> load again
  *
  * Methods and hooks run one at a time, and share one object. All other code gets a copy, so that background work can't
- * change the state in the middle of a method. Both are compared with the latest snapshot, so no change goes unnoticed.
+ * change the state in the middle of a method. The object, the copy and the copy before it are checked for stray changes.
  */
 export class KeyState {
   value: object;
@@ -53,6 +53,8 @@ export class KeyState {
   /** Set from a call of destroy until its outcome is known. */
   #cleared: Snapshot | undefined;
   #copy: object | undefined;
+  /** Finds a change in the previous copy, which background work may have kept during a commit. */
+  #findChangeInOldCopy: (() => string | undefined) | undefined;
   readonly #cache = new StateCache();
 
   /** Throws a StateError if the state doesn't fit its type. `title` names the class and the key. */
@@ -88,7 +90,7 @@ export class KeyState {
   }
 
   rollBack(): void {
-    if (this.#pending) this.#copy = undefined;
+    if (this.#pending) this.#retireCopy();
     this.#pending = undefined;
     this.#cleared = undefined;
     this.#restore();
@@ -98,7 +100,9 @@ export class KeyState {
   discardStrayChange(culprit: string): string | undefined {
     const [inCopy, own] = [this.#takeChangeInCopy(), this.#findChange(this.value)];
     if (own) this.#restore();
-    const name = own ?? inCopy;
+    const inOldCopy = this.#findChangeInOldCopy?.();
+    if (inOldCopy) this.#findChangeInOldCopy = undefined;
+    const name = own ?? inCopy ?? inOldCopy;
     return name && `${culprit} has changed ${name} of ${this.title}; this is discarded, as only methods can`;
   }
 
@@ -109,10 +113,18 @@ export class KeyState {
     return name;
   }
 
-  /** findChange returns the path of a field in which a state differs from the latest snapshot. */
-  #findChange(state: object): string | undefined {
+  /** retireCopy is called before the latest snapshot is replaced. */
+  #retireCopy(): void {
+    if (!this.#copy) return;
+    const [copy, seen, cache] = [this.#copy, this.#latest.seen, new StateCache()];
+    this.#findChangeInOldCopy = () => this.#findChange(copy, seen, cache);
+    this.#copy = undefined;
+  }
+
+  /** findChange returns the path of a field in which a state differs from `seen`. */
+  #findChange(state: object, seen = this.#latest.seen, cache = this.#cache): string | undefined {
     try {
-      const name = findChangedField(this.#cache.encode(state), this.#latest.seen);
+      const name = findChangedField(cache.encode(state), seen);
       return name === undefined ? undefined : `state.${name}`;
     } catch {
       return 'state';
@@ -148,8 +160,8 @@ export class KeyState {
     const unreadable = new Map([...base.unreadable].filter(([name]) => !seen.has(name)));
     const next = { version, stored, seen, unreadable, isExact: true, restore: remember(this.value) };
     if (version || destroy) {
+      this.#retireCopy();
       this.#pending = next;
-      this.#copy = undefined;
     } else {
       this.#committed = { ...next, version: baseVersion };
     }

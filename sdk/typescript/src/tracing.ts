@@ -42,8 +42,14 @@ export function traceMetadata(): Record<string, string> {
   return metadata;
 }
 
-/** withSpan runs an attempt in a span, in the trace of its run. */
-export function withSpan<T>(name: string, metadata: object, attributes: object, fn: () => Promise<T>): Promise<T> {
+/** withSpan runs an attempt in a span, in the trace of its run. Errors can quote the input of an unrecorded call. */
+export function withSpan<T>(
+  name: string,
+  metadata: object,
+  attributes: object,
+  isRecorded: boolean,
+  fn: () => Promise<T>,
+): Promise<T> {
   const found = findApi();
   if (!found) return fn();
   const parent = found.propagation.extract(found.context.active(), metadata);
@@ -51,7 +57,7 @@ export function withSpan<T>(name: string, metadata: object, attributes: object, 
     try {
       return await fn();
     } catch (error) {
-      span.recordException(error);
+      if (isRecorded) span.recordException(error);
       span.setStatus({ code: failed });
       throw error;
     } finally {

@@ -158,6 +158,12 @@ test('changes outside of methods are noticed', async (t) => {
     await run(() => {});
     assert.match(cluster.errors.splice(0).join(), /state\.lines/);
   }
+  const kept = instance.state;
+  await run((c) => c.state.lines.push('b'));
+  await run((c) => c.state.lines.pop());
+  kept.lines.push('x');
+  await run(() => {});
+  assert.match(cluster.errors.splice(0).join(), /state\.lines/);
   const gate = new Gate();
   const background = gate.opened.then(() => instance.state.lines.push('x'));
   assert.equal((await failureOf(() => Promise.all([gate.open(), background]))).code, 'limpet.bad_state');

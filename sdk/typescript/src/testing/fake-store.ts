@@ -56,7 +56,7 @@ export class FakeStore {
     const row = {
       ...old,
       version: commit.version || old.version,
-      stored: applyChanges(old.stored, commit.changes),
+      stored: new Map([...applyChanges(old.stored, commit.changes)].sort(([a], [b]) => (a < b ? -1 : 1))), // as a node does
       timers: [...kept, ...added],
       expiresMs: commit.keepMs ? this.nowMs + commit.keepMs : Number.POSITIVE_INFINITY,
     };
