@@ -59,7 +59,7 @@ func (m *Machine) makeClassStored(w *state.Worker, space string) {
 
 // staysStored reports whether the latest version of a workflow is stored, and must not be replaced by a version that isn't.
 func staysStored(s state.View, flow *state.Workflow, latest *state.Version) bool {
-	return latest.Stored && s.Has(feature.StoredClasses) && (s.HasStoredKeys(flow.Tenant, latest.KeySpace) || findServingWorker(s, flow) != "")
+	return latest.Stored && s.Has(feature.StoredClasses) && (s.HasStoredKeys(flow.Tenant, latest.KeySpace) || FindServingWorker(s, flow) != "")
 }
 
 // checkMethodIsStored refuses a run of a method that would ignore the stored keys of its class.

@@ -26,7 +26,7 @@ func (m *Machine) deleteWorkflow(c *limpetv1.DeleteWorkflow) (Result, *Refusal) 
 	if len(going) > maxDeletedSchedules {
 		return Result{}, refuse(CodeConflict, "workflow", c.GetWorkflow(), cause.WorkflowHasSchedules, itoa(maxDeletedSchedules))
 	}
-	if live := findServingWorker(s.View, w); live != "" && !c.GetForce() {
+	if live := FindServingWorker(s.View, w); live != "" && !c.GetForce() {
 		return Result{}, refuse(CodeConflict, "workflow", c.GetWorkflow(), cause.WorkflowServed, live)
 	}
 	if refusal := checkFreeWorkflowUnused(s.View, w); refusal != nil {
@@ -81,9 +81,9 @@ func (m *Machine) deleteRetiredWorkflow(id state.WorkflowID) {
 	s.DeleteWorkflow(w)
 }
 
-// findServingWorker returns the name of a connected worker that has registered an action of the workflow, or an empty
+// FindServingWorker returns the name of a connected worker that has registered an action of the workflow, or an empty
 // string.
-func findServingWorker(s state.View, w *state.Workflow) (name string) {
+func FindServingWorker(s state.View, w *state.Workflow) (name string) {
 	v, ok := s.Version(w.Latest)
 	if !ok {
 		return ""

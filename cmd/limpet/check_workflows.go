@@ -28,6 +28,8 @@ func describeWorkflowProblem(p *limpetv1.WorkflowProblem) string {
 	case limpetv1.ProblemTimerFails:
 		class := p.GetWorkflow()[:max(0, strings.LastIndexByte(p.GetWorkflow(), '.'))]
 		return "has timers that keep failing; see `" + commandWithValue("limpet key list --stored {} --failing", class) + "`"
+	case limpetv1.ProblemTimerWaits:
+		return "has timers that are due, but no connected worker has this method; start one, or cancel the timers in your code"
 	case cause.Unserved.String():
 		why = "the cluster lacks a feature of the workflow"
 	case cause.NoKey.String():

@@ -96,7 +96,8 @@ reads standard input. "limpet key export" prints such lines, and this one is eno
   ` + storedjson.ExampleLine + `
 
 A line can also have "expires", a time such as 2030-01-31T12:00:00Z, and "timers", a list of objects with "name", "method",
-"due" and optionally "argument". Timers that are due start their calls at once.
+"due" and optionally "argument". Timers that are due start their calls at once. Without "expires", a key stays until a call
+applies the option keep of its class.
 
 The command checks the whole file first, and imports nothing if a line is wrong. It can't check that a state fits its class.
 Then it sends the keys in batches. If the cluster refuses a batch, the error says which lines were imported, and how to continue.`,

@@ -77,6 +77,8 @@ func timerRow(t *limpetv1.TimerInfo) []string {
 	}
 	if t.GetProblem() != "" {
 		note += "; " + t.GetProblem()
+	} else if t.GetRetryUnixMs() != 0 {
+		note += "; `limpet run get RUN` shows the error"
 	}
 	return []string{t.GetName(), t.GetMethod(), utcTime(t.GetDueUnixMs()), fmt.Sprint(t.GetFailures()), orDash(t.GetRunId()), orDash(t.GetArgument()), note}
 }

@@ -188,10 +188,12 @@ func (c *client) getRun(ctx context.Context, id string, events bool) error {
 		if err != nil {
 			return err
 		}
-		if err := c.showRun(res); err != nil || c.isForPrograms() || res.GetRun().GetStatus() != state.Failed.String() || res.GetRun().GetFreesKey() {
+		run := res.GetRun()
+		canRetry := run.GetStatus() == state.Failed.String() && !run.GetFreesKey() && !run.GetRefusesRetry()
+		if err := c.showRun(res); err != nil || c.isForPrograms() || !canRetry {
 			return err
 		}
-		return c.printNote("to continue at the failed task, use `%s`", commandWithValue("limpet run retry {}", res.GetRun().GetId()))
+		return c.printNote("to continue at the failed task, use `%s`", commandWithValue("limpet run retry {}", run.GetId()))
 	})
 }
 

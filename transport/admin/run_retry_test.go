@@ -285,7 +285,7 @@ func TestAFilterLeavesOutAChildThatWasReplaced(t *testing.T) {
 func TestRetriedParentReplacesItsUnrecordedChild(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
 		b := newBilling(t, newTestCluster(t))
-		putUnrecordedChat(t, b.client.Conn)
+		putChat(t, b.client.Conn, &limpetv1.ClassOptions{Unrecorded: true})
 		parent := string(b.client.Trigger(t, &compatv1.TriggerWorkflowRequest{Name: "billing"}))
 		task := b.stream.Next(t)
 		call := &compatv1.TriggerWorkflowRequest{

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/definition"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/triggerexpr"
@@ -16,6 +17,8 @@ const (
 	maxProblems = 10
 	// minTimerFailures is the number of failures from which a timer is a problem. A deploy can cause one or two.
 	minTimerFailures = 3
+	// minTimerWait is how long a due timer can wait for a worker before that is a problem. A restart takes less time.
+	minTimerWait = time.Minute
 	// maxCheckedSchedules and maxScheduleCheckTime limit one search for schedules that can't start runs. The expensive
 	// expressions of a tenant must not make the health check of the cluster time out.
 	maxCheckedSchedules  = 1000
@@ -36,6 +39,8 @@ func (s *Service) findWorkflowProblems(ctx context.Context, v state.View) (out [
 		for w := range v.Workflows(t.ID) {
 			if latest, ok := v.Version(w.Latest); ok && hasPlainKeyLimit(latest) {
 				add(w, limpetv1.ProblemPlainKeyLimit, "")
+			} else if ok && len(out) <= maxProblems && hasUnservedTimer(v, w, latest) {
+				add(w, limpetv1.ProblemTimerWaits, "")
 			}
 		}
 	}
@@ -56,6 +61,24 @@ func (s *Service) findWorkflowProblems(ctx context.Context, v state.View) (out [
 		}
 	}
 	return out[:min(len(out), maxProblems)], len(out) > maxProblems
+}
+
+// hasUnservedTimer reports whether a timer waits for a method that no connected worker has, for example because a deploy has
+// removed the method. Such a timer never fails.
+func hasUnservedTimer(v state.View, w *state.Workflow, latest *state.Version) bool {
+	if !latest.Stored || v.StoredTotal().Timers == 0 || fsm.FindServingWorker(v, w) != "" {
+		return false
+	}
+	method := strings.TrimPrefix(w.Name, latest.KeySpace+".")
+	waits := func(t state.KeyTimer) bool {
+		return t.IsRunning && t.Method == method && t.DueWall < v.Wall()-int64(minTimerWait)
+	}
+	for k := range v.StoredKeys(state.NewKeyID(w.Tenant, latest.KeySpace, ""), "") {
+		if slices.ContainsFunc(k.Timers, waits) {
+			return true
+		}
+	}
+	return false
 }
 
 // findFailingTimers returns a problem for each method whose timers keep failing, up to one more than maxProblems. The method

@@ -275,6 +275,7 @@ type WorkflowProblem struct {
 	// UNSERVED, NO_KEY, NO_STICKY_KEY or NO_WORKER if a schedule can't start its next run; see ScheduleInfo.last_result.
 	// PLAIN_KEY_LIMIT if a node of an older release has stored the workflow's sticky key as a plain concurrency limit.
 	// TIMER_FAILS if a timer that calls this method has failed three times or more.
+	// TIMER_WAITS if such a timer has been due for a minute, and no connected worker has the method.
 	Code string `protobuf:"bytes,3,opt,name=code,proto3" json:"code,omitempty"`
 	// ID of such a schedule; empty for the other codes.
 	Schedule      string `protobuf:"bytes,4,opt,name=schedule,proto3" json:"schedule,omitempty"`
@@ -3613,7 +3614,9 @@ type RunInfo struct {
 	// Number of tasks that have completed or were skipped.
 	Completed int32 `protobuf:"varint,21,opt,name=completed,proto3" json:"completed,omitempty"`
 	// Time at which a replay or retry last started the finished run again; 0 if none has.
-	ReplayedMs    int64 `protobuf:"varint,22,opt,name=replayed_ms,json=replayedMs,proto3" json:"replayed_ms,omitempty"`
+	ReplayedMs int64 `protobuf:"varint,22,opt,name=replayed_ms,json=replayedMs,proto3" json:"replayed_ms,omitempty"`
+	// True if the run can't be retried, because it isn't recorded or is the call of a timer.
+	RefusesRetry  bool `protobuf:"varint,23,opt,name=refuses_retry,json=refusesRetry,proto3" json:"refuses_retry,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3800,6 +3803,13 @@ func (x *RunInfo) GetReplayedMs() int64 {
 		return x.ReplayedMs
 	}
 	return 0
+}
+
+func (x *RunInfo) GetRefusesRetry() bool {
+	if x != nil {
+		return x.RefusesRetry
+	}
+	return false
 }
 
 type GetRunRequest struct {
@@ -11015,7 +11025,7 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\x10ListRunsResponse\x12&\n" +
 	"\x04runs\x18\x01 \x03(\v2\x12.limpet.v1.RunInfoR\x04runs\x12\x12\n" +
 	"\x04more\x18\x02 \x01(\bR\x04more\x12\x12\n" +
-	"\x04next\x18\x03 \x01(\tR\x04next\"\x89\x05\n" +
+	"\x04next\x18\x03 \x01(\tR\x04next\"\xae\x05\n" +
 	"\aRunInfo\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1a\n" +
 	"\bworkflow\x18\x02 \x01(\tR\bworkflow\x12\x16\n" +
@@ -11046,7 +11056,8 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\x05error\x18\x14 \x01(\tR\x05error\x12\x1c\n" +
 	"\tcompleted\x18\x15 \x01(\x05R\tcompleted\x12\x1f\n" +
 	"\vreplayed_ms\x18\x16 \x01(\x03R\n" +
-	"replayedMs\"S\n" +
+	"replayedMs\x12#\n" +
+	"\rrefuses_retry\x18\x17 \x01(\bR\frefusesRetry\"S\n" +
 	"\rGetRunRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x16\n" +
 	"\x06events\x18\x02 \x01(\bR\x06events\x12\x1a\n" +

@@ -78,8 +78,11 @@ const StickyKeyPrefix = "limpet.key."
 // ProblemPlainKeyLimit is a code of [WorkflowProblem].
 const ProblemPlainKeyLimit = "PLAIN_KEY_LIMIT"
 
-// ProblemTimerFails is a code of [WorkflowProblem].
-const ProblemTimerFails = "TIMER_FAILS"
+// The codes of [WorkflowProblem] for the timers of stored classes.
+const (
+	ProblemTimerFails = "TIMER_FAILS"
+	ProblemTimerWaits = "TIMER_WAITS"
+)
 
 // Keys in the metadata of a trigger that concern sticky keys. Tasks and child runs don't receive them.
 const (

@@ -90,6 +90,7 @@ export interface WorkflowProblem {
    * UNSERVED, NO_KEY, NO_STICKY_KEY or NO_WORKER if a schedule can't start its next run; see ScheduleInfo.last_result.
    * PLAIN_KEY_LIMIT if a node of an older release has stored the workflow's sticky key as a plain concurrency limit.
    * TIMER_FAILS if a timer that calls this method has failed three times or more.
+   * TIMER_WAITS if such a timer has been due for a minute, and no connected worker has the method.
    */
   code: string;
   /** ID of such a schedule; empty for the other codes. */
@@ -673,6 +674,8 @@ export interface RunInfo {
   completed: number;
   /** Time at which a replay or retry last started the finished run again; 0 if none has. */
   replayedMs: string;
+  /** True if the run can't be retried, because it isn't recorded or is the call of a timer. */
+  refusesRetry: boolean;
 }
 
 export interface GetRunRequest {
