@@ -35,16 +35,17 @@ func (s *Service) findWorkflowProblems(ctx context.Context, v state.View) (out [
 			out = append(out, &limpetv1.WorkflowProblem{Tenant: t.Name, Workflow: w.Name, Code: code, Schedule: string(schedule)})
 		}
 	}
+	unserved := map[state.KeyID]bool{}
 	for _, t := range v.Tenants() {
 		for w := range v.Workflows(t.ID) {
 			if latest, ok := v.Version(w.Latest); ok && hasPlainKeyLimit(latest) {
 				add(w, limpetv1.ProblemPlainKeyLimit, "")
-			} else if ok && len(out) <= maxProblems && hasUnservedTimer(v, w, latest) {
-				add(w, limpetv1.ProblemTimerWaits, "")
+			} else if ok && latest.Stored && fsm.FindServingWorker(v, w) == "" {
+				unserved[state.NewKeyID(t.ID, latest.KeySpace, strings.TrimPrefix(w.Name, latest.KeySpace+"."))] = true
 			}
 		}
 	}
-	out = append(out, findFailingTimers(v)...)
+	out = append(out, findTimerProblems(v, unserved)...)
 	ctx, cancel := context.WithTimeout(ctx, maxScheduleCheckTime)
 	defer cancel()
 	checked := 0
@@ -63,44 +64,34 @@ func (s *Service) findWorkflowProblems(ctx context.Context, v state.View) (out [
 	return out[:min(len(out), maxProblems)], len(out) > maxProblems
 }
 
-// hasUnservedTimer reports whether a timer waits for a method that no connected worker has, for example because a deploy has
-// removed the method. Such a timer never fails.
-func hasUnservedTimer(v state.View, w *state.Workflow, latest *state.Version) bool {
-	if !latest.Stored || v.StoredTotal().Timers == 0 || fsm.FindServingWorker(v, w) != "" {
-		return false
-	}
-	method := strings.TrimPrefix(w.Name, latest.KeySpace+".")
-	waits := func(t state.KeyTimer) bool {
-		return t.IsRunning && t.Method == method && t.DueWall < v.Wall()-int64(minTimerWait)
-	}
-	for k := range v.StoredKeys(state.NewKeyID(w.Tenant, latest.KeySpace, ""), "") {
-		if slices.ContainsFunc(k.Timers, waits) {
-			return true
-		}
-	}
-	return false
-}
-
-// findFailingTimers returns a problem for each method whose timers keep failing, up to one more than maxProblems. The method
-// may not be registered.
-func findFailingTimers(v state.View) (out []*limpetv1.WorkflowProblem) {
+// findTimerProblems returns a problem for each method whose timers keep failing or wait for a worker, up to one more than
+// maxProblems. The method may not be registered. unserved contains the stored methods that no connected worker has, for example
+// because a deploy has removed them. Their timers never fail.
+func findTimerProblems(v state.View, unserved map[state.KeyID]bool) (out []*limpetv1.WorkflowProblem) {
 	left, isReported := v.StoredTotal().FailingTimers, map[state.KeyID]bool{}
+	mayWait := len(unserved) > 0 && v.StoredTotal().Timers > 0
 	for k := range v.StoredKeys("", "") {
-		if left == 0 || len(out) > maxProblems {
+		if left == 0 && !mayWait || len(out) > maxProblems {
 			break
 		}
 		for i := range k.Timers {
-			timer := &k.Timers[i]
+			timer, code := &k.Timers[i], limpetv1.ProblemTimerFails
 			if timer.Failures > 0 {
 				left--
 			}
-			if timer.Failures < minTimerFailures {
+			isLate := timer.IsRunning && timer.DueWall < v.Wall()-int64(minTimerWait)
+			if timer.Failures < minTimerFailures && !isLate {
 				continue
 			}
 			method := state.NewKeyID(k.ID.Tenant(), k.ID.Space(), timer.Method)
+			if isLate && unserved[method] {
+				code = limpetv1.ProblemTimerWaits
+			} else if timer.Failures < minTimerFailures {
+				continue
+			}
 			if t, ok := v.LiveTenant(k.ID.Tenant()); ok && !isReported[method] {
 				isReported[method] = true
-				out = append(out, &limpetv1.WorkflowProblem{Tenant: t.Name, Workflow: k.ID.Space() + "." + timer.Method, Code: limpetv1.ProblemTimerFails})
+				out = append(out, &limpetv1.WorkflowProblem{Tenant: t.Name, Workflow: k.ID.Space() + "." + timer.Method, Code: code})
 			}
 		}
 	}

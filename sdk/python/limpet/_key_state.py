@@ -271,6 +271,7 @@ def _refill(old: Any, new: Any) -> bool:
     elif isinstance(old, BaseModel):
         old.__setstate__(new.__getstate__())
     elif dataclasses.is_dataclass(old):
+        getattr(old, "__dict__", {}).clear()  # it can have undeclared attributes and cached properties
         for name, member in members_of(new).items():
             _set_member(old, name, member)
     else:

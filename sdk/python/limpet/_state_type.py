@@ -4,8 +4,8 @@ import dataclasses
 import functools
 import json
 from collections import deque
-from datetime import datetime
-from enum import Enum
+from collections.abc import Iterable
+from datetime import datetime, time
 from typing import Any
 
 from pydantic import BaseModel, PydanticUserError, TypeAdapter, ValidationError
@@ -19,6 +19,7 @@ Fields = dict[str, bytes]
 _PLAIN_TYPES = frozenset([str, int, float, bool, bytes, type(None)])
 _SEQUENCES = (list, tuple, deque)
 _CONTAINERS = (dict, *_SEQUENCES)
+_TIMES = (datetime, time)
 
 
 class StateType:
@@ -61,7 +62,7 @@ class StateType:
 
     def check_exact(self, state: Any, fields: Fields) -> None:
         """Raises an error unless another worker would read the same state from the fields."""
-        if problem := _find_loss(state, self.decode(fields)):
+        if problem := _find_loss(state, self.decode(fields), set()):
             raise StateError(f"state{problem}")
 
 
@@ -75,41 +76,64 @@ def members_of(value: Any) -> dict[str, Any]:
     return members
 
 
-def _find_loss(kept: Any, read: Any) -> str | None:
+def _find_loss(kept: Any, read: Any, visited: set[tuple[int, int]]) -> str | None:
     """Describes the innermost part of a value that differs after its way through JSON, beginning with its path.
 
-    `==` isn't enough: it ignores time zones, subclasses such as `defaultdict`, and undeclared attributes.
+    `==` isn't enough: it ignores time zones, subclasses such as `defaultdict`, and undeclared attributes. `visited` has
+    the IDs of the compared objects, because their attributes can refer back to their parents.
     """
     kind = type(kept)
-    if kind is not type(read):
-        is_scalar = isinstance(kept, str | int | float) and not isinstance(kept, Enum)  # such as 1 in a float field
+    if kind is not type(read) and _generic_origin(kind) is not _generic_origin(type(read)):
+        is_scalar = isinstance(kept, str | int | float)  # such as 1 in a float field
         return None if is_scalar and kept == read else _describe(kept, read)
     if isinstance(kept, _SEQUENCES):
         if _PLAIN_TYPES.issuperset(map(type, kept)) and kept == read:
             return None
         ours, theirs = dict(enumerate(kept)), dict(enumerate(read))
-    elif isinstance(kept, dict | BaseModel) or dataclasses.is_dataclass(kept):
+    elif isinstance(kept, dict):
+        if problem := _find_named_zone(kept):
+            return problem
+        ours, theirs = kept, read
+    elif isinstance(kept, BaseModel) or dataclasses.is_dataclass(kept):
+        if (pair := (id(kept), id(read))) in visited:
+            return None
+        visited.add(pair)
         ours, theirs = members_of(kept), members_of(read)
         for more in ("__pydantic_extra__", "__pydantic_private__"):
             if items := getattr(kept, more, None):
                 ours, theirs = ours | items, theirs | (getattr(read, more) or {})
-    elif isinstance(kept, datetime) and kept.tzinfo and kept.tzinfo.utcoffset(None) is None:
-        return f" would lose its time zone {kept.tzinfo}: store .astimezone(UTC), and the zone's name if you need it"
     else:
-        return None if _is_same_leaf(kept, read) else _describe(kept, read)
+        return _find_loss_in_leaf(kept, read)
     if isinstance(kept, _CONTAINERS) and ours.keys() != theirs.keys():
         return _describe(kept, read)
     for name, item in ours.items():
         if name not in theirs:
-            if not isinstance(getattr(kind, name, None), functools.cached_property):
+            if name != "__orig_class__" and not isinstance(getattr(kind, name, None), functools.cached_property):
                 return f".{name} would be lost: declare it as a field"
-        elif (type(item) not in _PLAIN_TYPES or item != theirs[name]) and (problem := _find_loss(item, theirs[name])):
+            continue
+        is_same = type(item) in _PLAIN_TYPES and item == theirs[name]
+        if not is_same and (problem := _find_loss(item, theirs[name], visited)):
             return f".{name}{problem}"
     return None
 
 
-def _is_same_leaf(kept: Any, read: Any) -> bool:
-    return bool(kept == read) if hasattr(kept, "get_secret_value") else is_equal(kept, read)
+def _find_loss_in_leaf(kept: Any, read: Any) -> str | None:
+    is_set = isinstance(kept, set | frozenset)
+    # is_equal also accepts values with the same text, and all secrets have the same text.
+    is_same = kept == read if is_set or hasattr(kept, "get_secret_value") else is_equal(kept, read)
+    return _find_named_zone(kept if is_set else [kept]) or (None if is_same else _describe(kept, read))
+
+
+def _find_named_zone(values: Iterable[Any]) -> str | None:
+    for value in values:
+        if isinstance(value, _TIMES) and (zone := value.tzinfo) and zone.utcoffset(None) is None:
+            return f" would lose the time zone {zone}: store UTC, and the zone's name if you need it"
+    return None
+
+
+def _generic_origin(kind: type) -> type:
+    """Returns Box for the pydantic model Box[int], and other types themselves."""
+    return getattr(kind, "__pydantic_generic_metadata__", {}).get("origin") or kind
 
 
 def _describe(kept: Any, read: Any) -> str:

@@ -1,6 +1,7 @@
 """Stored classes in the fake cluster, and the commits that they send."""
 
 import asyncio
+import enum
 import logging
 import math
 import uuid
@@ -33,6 +34,8 @@ class Memory(BaseModel):
     secret: SecretStr | None = None
     at: datetime | None = None
     counts: dict[str, int] = {}
+    secrets: set[SecretStr] = set()
+    visits: dict[datetime, int] = {}
 
 
 app = limpet.App()
@@ -165,6 +168,8 @@ async def test_an_instance_whose_rollback_fails_is_loaded_again() -> None:
         ("last", {"text": "a"}, "state.last"),
         ("secret", SecretStr("a"), "state.secret"),
         ("at", datetime(2030, 1, 1, tzinfo=ZoneInfo("Europe/Berlin")), "state.at"),
+        ("visits", {datetime(2030, 1, 1, tzinfo=ZoneInfo("Europe/Berlin")): 1}, "state.visits"),
+        ("secrets", {SecretStr("a")}, "state.secrets"),
         ("loose", [Counter("ab")], "state.loose.0"),
         ("counts", defaultdict(int, a=1), "state.counts"),
     ],
@@ -374,9 +379,51 @@ def test_changes_of_a_dict() -> None:
     assert commit.changes == [("flag", SET, b"true"), ("numbers", SET, b"[1,23]"), ("gone", REMOVE, b"")]
 
 
-def test_an_undeclared_attribute_of_a_dataclass_is_refused() -> None:
+def test_an_undeclared_attribute_of_a_dataclass_is_refused_and_rolled_back() -> None:
+    state = KeyState(StateType("T", Thread), "T 'k'", "", {})
+    state.begin_call()
+    state.value.count = 5
     with pytest.raises(limpet.StateError, match=r"state\.count would be lost"):
-        commit_of(Thread, {}, lambda state: setattr(state, "count", 5))
+        state.end_call(None)
+    state.roll_back()
+    state.begin_call()
+    assert state.end_call(None).changes == []
+
+
+S = TypeVar("S")
+
+
+class Color(enum.StrEnum):
+    RED = "red"
+
+
+class Box(BaseModel, Generic[S]):
+    item: S
+
+
+@dataclass
+class Leaf(Generic[S]):
+    item: S
+
+
+@dataclass
+class Tree:
+    color: str = ""
+    box: Box[int] | None = None
+    leaves: list[Leaf[int]] = field(default_factory=list)
+
+    def __post_init__(self) -> None:
+        for leaf in self.leaves:
+            leaf.parent = self
+
+
+def test_enums_generics_and_references_to_parents_are_stored() -> None:
+    def change(state: Tree) -> None:
+        state.color, state.box, state.leaves = Color.RED, Box(item=1), [Leaf[int](2)]
+        state.__post_init__()
+
+    changes = commit_of(Tree, {}, change).changes
+    assert [one.value for one in changes] == [b'"red"', b'{"item":1}', b'[{"item":2}]']
 
 
 def test_an_unknown_number_keeps_its_digits() -> None:
@@ -425,9 +472,6 @@ def test_a_validator_can_change_the_shape() -> None:
     stored = {"lines": b'["a"]', "title": b'{"new":3,"text":"t"}'}
     commit = commit_of(Renamed, stored, lambda state: state.messages.append(Line(text="b")))
     assert commit.changes == [("messages", SET, b'[{"text":"a"},{"text":"b"}]'), ("lines", SET, b"[]")]
-
-
-S = TypeVar("S")
 
 
 class Base(limpet.Stored[S], Generic[S]):
