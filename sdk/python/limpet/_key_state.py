@@ -12,6 +12,7 @@ change the state in the middle of a method. The object, the copy and the copy be
 
 import contextlib
 import dataclasses
+import itertools
 import math
 import os
 from collections import deque
@@ -97,6 +98,8 @@ class KeyState:
     def __init__(self, state_type: StateType, title: str, version: str, fields: Fields) -> None:
         self._type = state_type
         self._title = title
+        # No other instance makes the same versions. os.urandom releases the GIL, which is too slow for each commit.
+        self._version_prefix, self._version_numbers = os.urandom(12).hex(), itertools.count()
         try:
             self.value = state_type.decode(fields)
             self._committed = self._snapshot(version, fields)
@@ -179,7 +182,7 @@ class KeyState:
         if (size := len("".join(stored).encode()) + sum(map(len, stored.values()))) > MAX_KEY_BYTES:
             message = f"the state of {self._title} would have {size} bytes, but the limit is {MAX_KEY_BYTES}"
             raise StateError(f"{message}; keep larger data in a store of your own", STATE_LIMIT)
-        version = os.urandom(12).hex() if changes else ""
+        version = f"{self._version_prefix}{next(self._version_numbers)}" if changes else ""
         if changes or self._cleared:
             self._pending = _Snapshot(version, stored, _share(seen, stored))
             self._retire_copy()
