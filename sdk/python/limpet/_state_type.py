@@ -83,6 +83,8 @@ def _find_loss(kept: Any, read: Any, visited: set[tuple[int, int]]) -> str | Non
     the IDs of the compared objects, because their attributes can refer back to their parents.
     """
     kind = type(kept)
+    ours: dict[Any, Any]
+    theirs: dict[Any, Any]
     if kind is not type(read) and _generic_origin(kind) is not _generic_origin(type(read)):
         is_scalar = isinstance(kept, str | int | float)  # such as 1 in a float field
         return None if is_scalar and kept == read else _describe(kept, read)
