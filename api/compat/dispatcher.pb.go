@@ -2544,7 +2544,9 @@ type WorkflowEvent struct {
 	TaskRetries *int32 `protobuf:"varint,8,opt,name=task_retries,json=taskRetries,proto3,oneof" json:"task_retries,omitempty"`
 	RetryCount  *int32 `protobuf:"varint,9,opt,name=retry_count,json=retryCount,proto3,oneof" json:"retry_count,omitempty"`
 	// Order of stream chunks, as counted by the task.
-	EventIndex    *int64 `protobuf:"varint,10,opt,name=event_index,json=eventIndex,proto3,oneof" json:"event_index,omitempty"`
+	EventIndex *int64 `protobuf:"varint,10,opt,name=event_index,json=eventIndex,proto3,oneof" json:"event_index,omitempty"`
+	// True if a method has streamed event_payload as a JSON value. Only Limpet's libraries know this field.
+	LimpetIsJson  bool `protobuf:"varint,1000,opt,name=limpet_is_json,json=limpetIsJson,proto3" json:"limpet_is_json,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2647,6 +2649,13 @@ func (x *WorkflowEvent) GetEventIndex() int64 {
 		return *x.EventIndex
 	}
 	return 0
+}
+
+func (x *WorkflowEvent) GetLimpetIsJson() bool {
+	if x != nil {
+		return x.LimpetIsJson
+	}
+	return false
 }
 
 var File_compat_dispatcher_proto protoreflect.FileDescriptor
@@ -2875,7 +2884,7 @@ const file_compat_dispatcher_proto_rawDesc = "" +
 	"\x15additional_meta_value\x18\x03 \x01(\tH\x02R\x13additionalMetaValue\x88\x01\x01B\x12\n" +
 	"\x10_workflow_run_idB\x16\n" +
 	"\x14_additional_meta_keyB\x18\n" +
-	"\x16_additional_meta_value\"\xe6\x03\n" +
+	"\x16_additional_meta_value\"\x8d\x04\n" +
 	"\rWorkflowEvent\x12&\n" +
 	"\x0fworkflow_run_id\x18\x01 \x01(\tR\rworkflowRunId\x122\n" +
 	"\rresource_type\x18\x02 \x01(\x0e2\r.ResourceTypeR\fresourceType\x121\n" +
@@ -2891,7 +2900,8 @@ const file_compat_dispatcher_proto_rawDesc = "" +
 	"retryCount\x88\x01\x01\x12$\n" +
 	"\vevent_index\x18\n" +
 	" \x01(\x03H\x02R\n" +
-	"eventIndex\x88\x01\x01B\x0f\n" +
+	"eventIndex\x88\x01\x01\x12%\n" +
+	"\x0elimpet_is_json\x18\xe8\a \x01(\bR\flimpetIsJsonB\x0f\n" +
 	"\r_task_retriesB\x0e\n" +
 	"\f_retry_countB\x0e\n" +
 	"\f_event_index*A\n" +

@@ -14,6 +14,10 @@ const (
 	Timeout     = OwnPrefix + "timeout"
 	NotStarted  = OwnPrefix + "not_started"
 	Cancelled   = OwnPrefix + "cancelled"
+	// WorkerLost means that a call has lost its worker, and must not run again.
+	WorkerLost = OwnPrefix + "worker_lost"
+	// NoMethod means that workers serve the class, but none of them has the method.
+	NoMethod = OwnPrefix + "no_method"
 	// BadState means that the state doesn't fit its type or can't be stored exactly, and StateLimit that it is too large.
 	BadState   = OwnPrefix + "bad_state"
 	StateLimit = OwnPrefix + "state_limit"

@@ -6194,9 +6194,13 @@ type WorkerKeySpace struct {
 	// Number of keys that the worker has room for; 0 for no limit.
 	Max int64 `protobuf:"varint,8,opt,name=max,proto3" json:"max,omitempty"`
 	// Name of the workflow that saves and frees the state of a key; empty for none.
-	FreeWorkflow  string `protobuf:"bytes,9,opt,name=free_workflow,json=freeWorkflow,proto3" json:"free_workflow,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	FreeWorkflow string `protobuf:"bytes,9,opt,name=free_workflow,json=freeWorkflow,proto3" json:"free_workflow,omitempty"`
+	// These three fields are as in WorkerClass.
+	Version        int32 `protobuf:"varint,10,opt,name=version,proto3" json:"version,omitempty"`
+	NeverEvicts    bool  `protobuf:"varint,11,opt,name=never_evicts,json=neverEvicts,proto3" json:"never_evicts,omitempty"`
+	KeepsUntilIdle bool  `protobuf:"varint,12,opt,name=keeps_until_idle,json=keepsUntilIdle,proto3" json:"keeps_until_idle,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *WorkerKeySpace) Reset() {
@@ -6290,6 +6294,27 @@ func (x *WorkerKeySpace) GetFreeWorkflow() string {
 		return x.FreeWorkflow
 	}
 	return ""
+}
+
+func (x *WorkerKeySpace) GetVersion() int32 {
+	if x != nil {
+		return x.Version
+	}
+	return 0
+}
+
+func (x *WorkerKeySpace) GetNeverEvicts() bool {
+	if x != nil {
+		return x.NeverEvicts
+	}
+	return false
+}
+
+func (x *WorkerKeySpace) GetKeepsUntilIdle() bool {
+	if x != nil {
+		return x.KeepsUntilIdle
+	}
+	return false
 }
 
 type GetStickyKeyRequest struct {
@@ -11257,7 +11282,7 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"workerLost\"9\n" +
 	"\rKeySpaceCount\x12\x14\n" +
 	"\x05space\x18\x01 \x01(\tR\x05space\x12\x12\n" +
-	"\x04keys\x18\x02 \x01(\x03R\x04keys\"\xfd\x01\n" +
+	"\x04keys\x18\x02 \x01(\x03R\x04keys\"\xe4\x02\n" +
 	"\x0eWorkerKeySpace\x12\x16\n" +
 	"\x06worker\x18\x01 \x01(\tR\x06worker\x12\x1f\n" +
 	"\vworker_name\x18\x02 \x01(\tR\n" +
@@ -11268,7 +11293,11 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\x04idle\x18\x06 \x01(\x03R\x04idle\x12\x18\n" +
 	"\aclosing\x18\a \x01(\x03R\aclosing\x12\x10\n" +
 	"\x03max\x18\b \x01(\x03R\x03max\x12#\n" +
-	"\rfree_workflow\x18\t \x01(\tR\ffreeWorkflow\")\n" +
+	"\rfree_workflow\x18\t \x01(\tR\ffreeWorkflow\x12\x18\n" +
+	"\aversion\x18\n" +
+	" \x01(\x05R\aversion\x12!\n" +
+	"\fnever_evicts\x18\v \x01(\bR\vneverEvicts\x12(\n" +
+	"\x10keeps_until_idle\x18\f \x01(\bR\x0ekeepsUntilIdle\")\n" +
 	"\x13GetStickyKeyRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\"\xc9\x01\n" +
 	"\x14GetStickyKeyResponse\x12*\n" +

@@ -4942,7 +4942,9 @@ type RegisterWorker struct {
 	// Name of the process in gossip; empty if it doesn't use gossip.
 	Member string `protobuf:"bytes,14,opt,name=member,proto3" json:"member,omitempty"`
 	// ID of the token that the worker registered with. It identifies processes that send no incarnation.
-	Token         string `protobuf:"bytes,15,opt,name=token,proto3" json:"token,omitempty"`
+	Token string `protobuf:"bytes,15,opt,name=token,proto3" json:"token,omitempty"`
+	// Sorted by space, without duplicates. Classes without such options can be missing.
+	Classes       []*WorkerClass `protobuf:"bytes,16,rep,name=classes,proto3" json:"classes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5080,6 +5082,13 @@ func (x *RegisterWorker) GetToken() string {
 		return x.Token
 	}
 	return ""
+}
+
+func (x *RegisterWorker) GetClasses() []*WorkerClass {
+	if x != nil {
+		return x.Classes
+	}
+	return nil
 }
 
 // AttachSession records that a worker has opened its assignment stream to a node.
@@ -8435,9 +8444,11 @@ type Chunk struct {
 	TaskRunId string                 `protobuf:"bytes,1,opt,name=task_run_id,json=taskRunId,proto3" json:"task_run_id,omitempty"`
 	// Position of the chunk in the stream of the task run, counted by the sender. Negative if the sender doesn't count;
 	// then chunks are in the order of their arrival.
-	Index         int64  `protobuf:"varint,2,opt,name=index,proto3" json:"index,omitempty"`
-	Wall          int64  `protobuf:"varint,3,opt,name=wall,proto3" json:"wall,omitempty"`
-	Message       []byte `protobuf:"bytes,4,opt,name=message,proto3" json:"message,omitempty"`
+	Index   int64  `protobuf:"varint,2,opt,name=index,proto3" json:"index,omitempty"`
+	Wall    int64  `protobuf:"varint,3,opt,name=wall,proto3" json:"wall,omitempty"`
+	Message []byte `protobuf:"bytes,4,opt,name=message,proto3" json:"message,omitempty"`
+	// True if the message is a JSON value, and no text.
+	IsJson        bool `protobuf:"varint,5,opt,name=is_json,json=isJson,proto3" json:"is_json,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -8498,6 +8509,13 @@ func (x *Chunk) GetMessage() []byte {
 		return x.Message
 	}
 	return nil
+}
+
+func (x *Chunk) GetIsJson() bool {
+	if x != nil {
+		return x.IsJson
+	}
+	return false
 }
 
 type PutChunks struct {
@@ -10537,7 +10555,7 @@ const file_limpet_v1_command_proto_rawDesc = "" +
 	"expression\x18\x01 \x01(\tR\n" +
 	"expression\x12\x10\n" +
 	"\x03ttl\x18\x02 \x01(\x03R\x03ttl\x12\x16\n" +
-	"\x06method\x18\x03 \x01(\x05R\x06method\"\xca\x03\n" +
+	"\x06method\x18\x03 \x01(\x05R\x06method\"\xfc\x03\n" +
 	"\x0eRegisterWorker\x12\x1b\n" +
 	"\ttenant_id\x18\x01 \x01(\tR\btenantId\x12\x1b\n" +
 	"\tworker_id\x18\x02 \x01(\tR\bworkerId\x12\x12\n" +
@@ -10557,7 +10575,8 @@ const file_limpet_v1_command_proto_rawDesc = "" +
 	"generation\x18\r \x01(\tR\n" +
 	"generation\x12\x16\n" +
 	"\x06member\x18\x0e \x01(\tR\x06member\x12\x14\n" +
-	"\x05token\x18\x0f \x01(\tR\x05token\"\xa8\x01\n" +
+	"\x05token\x18\x0f \x01(\tR\x05token\x120\n" +
+	"\aclasses\x18\x10 \x03(\v2\x16.limpet.v1.WorkerClassR\aclasses\"\xa8\x01\n" +
 	"\rAttachSession\x12\x1b\n" +
 	"\tworker_id\x18\x01 \x01(\tR\bworkerId\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\tR\x04node\x12\x18\n" +
@@ -10839,12 +10858,13 @@ const file_limpet_v1_command_proto_rawDesc = "" +
 	"\ttenant_id\x18\x01 \x01(\tR\btenantId\x12(\n" +
 	"\x05lines\x18\x02 \x03(\v2\x12.limpet.v1.LogLineR\x05lines\x12\x14\n" +
 	"\x05token\x18\x03 \x01(\tR\x05token\x12 \n" +
-	"\vincarnation\x18\x04 \x01(\tR\vincarnation\"k\n" +
+	"\vincarnation\x18\x04 \x01(\tR\vincarnation\"\x84\x01\n" +
 	"\x05Chunk\x12\x1e\n" +
 	"\vtask_run_id\x18\x01 \x01(\tR\ttaskRunId\x12\x14\n" +
 	"\x05index\x18\x02 \x01(\x03R\x05index\x12\x12\n" +
 	"\x04wall\x18\x03 \x01(\x03R\x04wall\x12\x18\n" +
-	"\amessage\x18\x04 \x01(\fR\amessage\"\x8a\x01\n" +
+	"\amessage\x18\x04 \x01(\fR\amessage\x12\x17\n" +
+	"\ais_json\x18\x05 \x01(\bR\x06isJson\"\x8a\x01\n" +
 	"\tPutChunks\x12\x1b\n" +
 	"\ttenant_id\x18\x01 \x01(\tR\btenantId\x12(\n" +
 	"\x06chunks\x18\x02 \x03(\v2\x10.limpet.v1.ChunkR\x06chunks\x12\x14\n" +
@@ -11189,8 +11209,9 @@ var file_limpet_v1_command_proto_goTypes = []any{
 	(*ResetTopic)(nil),           // 110: limpet.v1.ResetTopic
 	(*DeleteTopic)(nil),          // 111: limpet.v1.DeleteTopic
 	(*ClassOptions)(nil),         // 112: limpet.v1.ClassOptions
-	(*Commit)(nil),               // 113: limpet.v1.Commit
-	(*ImportedKey)(nil),          // 114: limpet.v1.ImportedKey
+	(*WorkerClass)(nil),          // 113: limpet.v1.WorkerClass
+	(*Commit)(nil),               // 114: limpet.v1.Commit
+	(*ImportedKey)(nil),          // 115: limpet.v1.ImportedKey
 }
 var file_limpet_v1_command_proto_depIdxs = []int32{
 	16,  // 0: limpet.v1.Entry.commands:type_name -> limpet.v1.Command
@@ -11293,43 +11314,44 @@ var file_limpet_v1_command_proto_depIdxs = []int32{
 	9,   // 97: limpet.v1.LabelWish.comparator:type_name -> limpet.v1.Comparator
 	42,  // 98: limpet.v1.RegisterWorker.slots:type_name -> limpet.v1.SlotRequest
 	43,  // 99: limpet.v1.RegisterWorker.labels:type_name -> limpet.v1.Label
-	53,  // 100: limpet.v1.DetachSession.why:type_name -> limpet.v1.Why
-	53,  // 101: limpet.v1.Why.of:type_name -> limpet.v1.Why
-	53,  // 102: limpet.v1.SuspectSessions.why:type_name -> limpet.v1.Why
-	10,  // 103: limpet.v1.LoseLease.cause:type_name -> limpet.v1.LeaseCause
-	53,  // 104: limpet.v1.LoseLease.why:type_name -> limpet.v1.Why
-	43,  // 105: limpet.v1.PutWorkerLabels.labels:type_name -> limpet.v1.Label
-	11,  // 106: limpet.v1.SetWorkerMode.mode:type_name -> limpet.v1.WorkerMode
-	12,  // 107: limpet.v1.SetWorkerMode.keys:type_name -> limpet.v1.DrainKeys
-	61,  // 108: limpet.v1.TriggerRuns.runs:type_name -> limpet.v1.RunSpec
-	44,  // 109: limpet.v1.RunSpec.labels:type_name -> limpet.v1.LabelWish
-	3,   // 110: limpet.v1.RunSpec.on_lost:type_name -> limpet.v1.OnLost
-	62,  // 111: limpet.v1.RunSpec.verdict:type_name -> limpet.v1.Verdict
-	63,  // 112: limpet.v1.Verdict.sticky_key:type_name -> limpet.v1.StickyKeyVerdict
-	66,  // 113: limpet.v1.ReplayTasks.past:type_name -> limpet.v1.PastRuns
-	13,  // 114: limpet.v1.ReplayTasks.if_state_gone:type_name -> limpet.v1.IfStateGone
-	3,   // 115: limpet.v1.Event.on_lost:type_name -> limpet.v1.OnLost
-	62,  // 116: limpet.v1.Event.verdicts:type_name -> limpet.v1.Verdict
-	67,  // 117: limpet.v1.PushEvents.events:type_name -> limpet.v1.Event
-	14,  // 118: limpet.v1.JudgeCondition.fault:type_name -> limpet.v1.JudgementFault
-	71,  // 119: limpet.v1.PutSchedules.schedules:type_name -> limpet.v1.ScheduleSpec
-	73,  // 120: limpet.v1.SetSchedules.changes:type_name -> limpet.v1.ScheduleChange
-	3,   // 121: limpet.v1.FireSchedule.on_lost:type_name -> limpet.v1.OnLost
-	62,  // 122: limpet.v1.FireSchedule.verdict:type_name -> limpet.v1.Verdict
-	113, // 123: limpet.v1.ReportCompleted.commit:type_name -> limpet.v1.Commit
-	88,  // 124: limpet.v1.PutLogs.lines:type_name -> limpet.v1.LogLine
-	90,  // 125: limpet.v1.PutChunks.chunks:type_name -> limpet.v1.Chunk
-	93,  // 126: limpet.v1.AddWait.conditions:type_name -> limpet.v1.StepCondition
-	61,  // 127: limpet.v1.AddChildren.runs:type_name -> limpet.v1.RunSpec
-	53,  // 128: limpet.v1.EvictTask.hold:type_name -> limpet.v1.Why
-	66,  // 129: limpet.v1.BranchTask.past:type_name -> limpet.v1.PastRuns
-	114, // 130: limpet.v1.ImportStoredKeys.keys:type_name -> limpet.v1.ImportedKey
-	108, // 131: limpet.v1.PublishMessages.messages:type_name -> limpet.v1.TopicMessage
-	132, // [132:132] is the sub-list for method output_type
-	132, // [132:132] is the sub-list for method input_type
-	132, // [132:132] is the sub-list for extension type_name
-	132, // [132:132] is the sub-list for extension extendee
-	0,   // [0:132] is the sub-list for field type_name
+	113, // 100: limpet.v1.RegisterWorker.classes:type_name -> limpet.v1.WorkerClass
+	53,  // 101: limpet.v1.DetachSession.why:type_name -> limpet.v1.Why
+	53,  // 102: limpet.v1.Why.of:type_name -> limpet.v1.Why
+	53,  // 103: limpet.v1.SuspectSessions.why:type_name -> limpet.v1.Why
+	10,  // 104: limpet.v1.LoseLease.cause:type_name -> limpet.v1.LeaseCause
+	53,  // 105: limpet.v1.LoseLease.why:type_name -> limpet.v1.Why
+	43,  // 106: limpet.v1.PutWorkerLabels.labels:type_name -> limpet.v1.Label
+	11,  // 107: limpet.v1.SetWorkerMode.mode:type_name -> limpet.v1.WorkerMode
+	12,  // 108: limpet.v1.SetWorkerMode.keys:type_name -> limpet.v1.DrainKeys
+	61,  // 109: limpet.v1.TriggerRuns.runs:type_name -> limpet.v1.RunSpec
+	44,  // 110: limpet.v1.RunSpec.labels:type_name -> limpet.v1.LabelWish
+	3,   // 111: limpet.v1.RunSpec.on_lost:type_name -> limpet.v1.OnLost
+	62,  // 112: limpet.v1.RunSpec.verdict:type_name -> limpet.v1.Verdict
+	63,  // 113: limpet.v1.Verdict.sticky_key:type_name -> limpet.v1.StickyKeyVerdict
+	66,  // 114: limpet.v1.ReplayTasks.past:type_name -> limpet.v1.PastRuns
+	13,  // 115: limpet.v1.ReplayTasks.if_state_gone:type_name -> limpet.v1.IfStateGone
+	3,   // 116: limpet.v1.Event.on_lost:type_name -> limpet.v1.OnLost
+	62,  // 117: limpet.v1.Event.verdicts:type_name -> limpet.v1.Verdict
+	67,  // 118: limpet.v1.PushEvents.events:type_name -> limpet.v1.Event
+	14,  // 119: limpet.v1.JudgeCondition.fault:type_name -> limpet.v1.JudgementFault
+	71,  // 120: limpet.v1.PutSchedules.schedules:type_name -> limpet.v1.ScheduleSpec
+	73,  // 121: limpet.v1.SetSchedules.changes:type_name -> limpet.v1.ScheduleChange
+	3,   // 122: limpet.v1.FireSchedule.on_lost:type_name -> limpet.v1.OnLost
+	62,  // 123: limpet.v1.FireSchedule.verdict:type_name -> limpet.v1.Verdict
+	114, // 124: limpet.v1.ReportCompleted.commit:type_name -> limpet.v1.Commit
+	88,  // 125: limpet.v1.PutLogs.lines:type_name -> limpet.v1.LogLine
+	90,  // 126: limpet.v1.PutChunks.chunks:type_name -> limpet.v1.Chunk
+	93,  // 127: limpet.v1.AddWait.conditions:type_name -> limpet.v1.StepCondition
+	61,  // 128: limpet.v1.AddChildren.runs:type_name -> limpet.v1.RunSpec
+	53,  // 129: limpet.v1.EvictTask.hold:type_name -> limpet.v1.Why
+	66,  // 130: limpet.v1.BranchTask.past:type_name -> limpet.v1.PastRuns
+	115, // 131: limpet.v1.ImportStoredKeys.keys:type_name -> limpet.v1.ImportedKey
+	108, // 132: limpet.v1.PublishMessages.messages:type_name -> limpet.v1.TopicMessage
+	133, // [133:133] is the sub-list for method output_type
+	133, // [133:133] is the sub-list for method input_type
+	133, // [133:133] is the sub-list for extension type_name
+	133, // [133:133] is the sub-list for extension extendee
+	0,   // [0:133] is the sub-list for field type_name
 }
 
 func init() { file_limpet_v1_command_proto_init() }

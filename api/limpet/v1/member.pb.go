@@ -1636,8 +1636,13 @@ type GetCallResponse struct {
 	Status string `protobuf:"bytes,3,opt,name=status,proto3" json:"status,omitempty"`
 	// For a run that has failed or was cancelled, or whose result was not recorded: the code for programs, and the message
 	// without a stack trace.
-	Code          string `protobuf:"bytes,4,opt,name=code,proto3" json:"code,omitempty"`
-	Error         string `protobuf:"bytes,5,opt,name=error,proto3" json:"error,omitempty"`
+	Code  string `protobuf:"bytes,4,opt,name=code,proto3" json:"code,omitempty"`
+	Error string `protobuf:"bytes,5,opt,name=error,proto3" json:"error,omitempty"`
+	// Identifies the instance that the latest attempt has met: another instance of the key has another ID. It is empty if no
+	// worker has got the call.
+	InstanceId string `protobuf:"bytes,6,opt,name=instance_id,json=instanceId,proto3" json:"instance_id,omitempty"`
+	// True if no call had completed on this instance before. Shared calls don't count.
+	IsNewInstance bool `protobuf:"varint,7,opt,name=is_new_instance,json=isNewInstance,proto3" json:"is_new_instance,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1707,6 +1712,20 @@ func (x *GetCallResponse) GetError() string {
 	return ""
 }
 
+func (x *GetCallResponse) GetInstanceId() string {
+	if x != nil {
+		return x.InstanceId
+	}
+	return ""
+}
+
+func (x *GetCallResponse) GetIsNewInstance() bool {
+	if x != nil {
+		return x.IsNewInstance
+	}
+	return false
+}
+
 type PutTextRequest struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	TaskRunId string                 `protobuf:"bytes,1,opt,name=task_run_id,json=taskRunId,proto3" json:"task_run_id,omitempty"`
@@ -1771,8 +1790,10 @@ func (x *PutTextRequest) GetChunks() []*TextChunk {
 type TextChunk struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The position of the chunk in the text of the attempt, from 0.
-	Index         int64  `protobuf:"varint,1,opt,name=index,proto3" json:"index,omitempty"`
-	Text          string `protobuf:"bytes,2,opt,name=text,proto3" json:"text,omitempty"`
+	Index int64  `protobuf:"varint,1,opt,name=index,proto3" json:"index,omitempty"`
+	Text  string `protobuf:"bytes,2,opt,name=text,proto3" json:"text,omitempty"`
+	// True if the text is a JSON value other than a string or null. Such a chunk is refused until all nodes know this field.
+	IsJson        bool `protobuf:"varint,3,opt,name=is_json,json=isJson,proto3" json:"is_json,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1819,6 +1840,13 @@ func (x *TextChunk) GetText() string {
 		return x.Text
 	}
 	return ""
+}
+
+func (x *TextChunk) GetIsJson() bool {
+	if x != nil {
+		return x.IsJson
+	}
+	return false
 }
 
 type PutTextResponse struct {
@@ -2736,20 +2764,24 @@ const file_limpet_v1_member_proto_rawDesc = "" +
 	"\x11StartCallResponse\x12\x15\n" +
 	"\x06run_id\x18\x01 \x01(\tR\x05runId\"'\n" +
 	"\x0eGetCallRequest\x12\x15\n" +
-	"\x06run_id\x18\x01 \x01(\tR\x05runId\"\x81\x01\n" +
+	"\x06run_id\x18\x01 \x01(\tR\x05runId\"\xca\x01\n" +
 	"\x0fGetCallResponse\x12\x1a\n" +
 	"\bworkflow\x18\x01 \x01(\tR\bworkflow\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\tR\x03key\x12\x16\n" +
 	"\x06status\x18\x03 \x01(\tR\x06status\x12\x12\n" +
 	"\x04code\x18\x04 \x01(\tR\x04code\x12\x14\n" +
-	"\x05error\x18\x05 \x01(\tR\x05error\"x\n" +
+	"\x05error\x18\x05 \x01(\tR\x05error\x12\x1f\n" +
+	"\vinstance_id\x18\x06 \x01(\tR\n" +
+	"instanceId\x12&\n" +
+	"\x0fis_new_instance\x18\a \x01(\bR\risNewInstance\"x\n" +
 	"\x0ePutTextRequest\x12\x1e\n" +
 	"\vtask_run_id\x18\x01 \x01(\tR\ttaskRunId\x12\x18\n" +
 	"\aattempt\x18\x02 \x01(\x05R\aattempt\x12,\n" +
-	"\x06chunks\x18\x03 \x03(\v2\x14.limpet.v1.TextChunkR\x06chunks\"5\n" +
+	"\x06chunks\x18\x03 \x03(\v2\x14.limpet.v1.TextChunkR\x06chunks\"N\n" +
 	"\tTextChunk\x12\x14\n" +
 	"\x05index\x18\x01 \x01(\x03R\x05index\x12\x12\n" +
-	"\x04text\x18\x02 \x01(\tR\x04text\"\x11\n" +
+	"\x04text\x18\x02 \x01(\tR\x04text\x12\x17\n" +
+	"\ais_json\x18\x03 \x01(\bR\x06isJson\"\x11\n" +
 	"\x0fPutTextResponse\"\\\n" +
 	"\x12ReportWaitsRequest\x12\x1b\n" +
 	"\tworker_id\x18\x01 \x01(\tR\bworkerId\x12)\n" +

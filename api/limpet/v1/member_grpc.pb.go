@@ -68,7 +68,7 @@ type MemberClient interface {
 	// Starts a call of a method with an idempotency key, or returns the run of an earlier call with this key. The keys are
 	// the same as in the HTTP header Idempotency-Key.
 	StartCall(ctx context.Context, in *StartCallRequest, opts ...grpc.CallOption) (*StartCallResponse, error)
-	// Returns the workflow, the key, the status and the error of a run. It doesn't wait.
+	// Returns the workflow, the key, the status, the error and the instance of a run. It doesn't wait.
 	GetCall(ctx context.Context, in *GetCallRequest, opts ...grpc.CallOption) (*GetCallResponse, error)
 	// Adds chunks to the text of an attempt. It does nothing if a later attempt has begun.
 	PutText(ctx context.Context, in *PutTextRequest, opts ...grpc.CallOption) (*PutTextResponse, error)
@@ -296,7 +296,7 @@ type MemberServer interface {
 	// Starts a call of a method with an idempotency key, or returns the run of an earlier call with this key. The keys are
 	// the same as in the HTTP header Idempotency-Key.
 	StartCall(context.Context, *StartCallRequest) (*StartCallResponse, error)
-	// Returns the workflow, the key, the status and the error of a run. It doesn't wait.
+	// Returns the workflow, the key, the status, the error and the instance of a run. It doesn't wait.
 	GetCall(context.Context, *GetCallRequest) (*GetCallResponse, error)
 	// Adds chunks to the text of an attempt. It does nothing if a later attempt has begun.
 	PutText(context.Context, *PutTextRequest) (*PutTextResponse, error)

@@ -11,6 +11,17 @@ export interface Any {
   value: Uint8Array;
 }
 
+export interface WorkerClasses {
+  classes: WorkerClass[];
+}
+
+export interface WorkerClass {
+  space: string;
+  version: number;
+  neverEvicts: boolean;
+  keepsUntilIdle: boolean;
+}
+
 export interface HeartbeatRequest {
   workerId: string;
   heartbeatAt?: Timestamp;
@@ -151,6 +162,7 @@ export interface WorkflowEvent {
   taskRetries?: number;
   retryCount?: number;
   eventIndex?: number;
+  limpetIsJson: boolean;
 }
 
 export interface SubscribeToWorkflowRunsRequest {
@@ -449,6 +461,8 @@ export interface GetCallResponse {
   status: string;
   code: string;
   error: string;
+  instanceId: string;
+  isNewInstance: boolean;
 }
 
 export interface PutTextRequest {
@@ -460,6 +474,7 @@ export interface PutTextRequest {
 export interface TextChunk {
   index: number;
   text: string;
+  isJson: boolean;
 }
 
 export interface PutTextResponse {
@@ -538,6 +553,7 @@ export interface PutClassWorkflowRequest {
 export interface ClassOptions {
   stored: boolean;
   unrecorded: boolean;
+  shared: boolean;
 }
 
 export interface PutClassWorkflowResponse {
@@ -559,6 +575,7 @@ export interface Commit {
   timers: TimerSetting[];
   cancelledTimers: string[];
   keepMs: number;
+  isShared: boolean;
 }
 
 export interface FieldChange {
@@ -716,6 +733,15 @@ export const fields: Record<string, [number: number, name: string, kind: string,
     [1, 'typeUrl', 'string', 'single'],
     [2, 'value', 'bytes', 'single'],
   ],
+  WorkerClasses: [
+    [1, 'classes', 'WorkerClass', 'repeated'],
+  ],
+  WorkerClass: [
+    [1, 'space', 'string', 'single'],
+    [2, 'version', 'int', 'single'],
+    [3, 'neverEvicts', 'bool', 'single'],
+    [4, 'keepsUntilIdle', 'bool', 'single'],
+  ],
   HeartbeatRequest: [
     [1, 'workerId', 'string', 'single'],
     [2, 'heartbeatAt', 'Timestamp', 'optional'],
@@ -849,6 +875,7 @@ export const fields: Record<string, [number: number, name: string, kind: string,
     [8, 'taskRetries', 'int', 'optional'],
     [9, 'retryCount', 'int', 'optional'],
     [10, 'eventIndex', 'int', 'optional'],
+    [1000, 'limpetIsJson', 'bool', 'single'],
   ],
   SubscribeToWorkflowRunsRequest: [
     [1, 'workflowRunId', 'string', 'single'],
@@ -1116,6 +1143,8 @@ export const fields: Record<string, [number: number, name: string, kind: string,
     [3, 'status', 'string', 'single'],
     [4, 'code', 'string', 'single'],
     [5, 'error', 'string', 'single'],
+    [6, 'instanceId', 'string', 'single'],
+    [7, 'isNewInstance', 'bool', 'single'],
   ],
   PutTextRequest: [
     [1, 'taskRunId', 'string', 'single'],
@@ -1125,6 +1154,7 @@ export const fields: Record<string, [number: number, name: string, kind: string,
   TextChunk: [
     [1, 'index', 'int', 'single'],
     [2, 'text', 'string', 'single'],
+    [3, 'isJson', 'bool', 'single'],
   ],
   PutTextResponse: [
   ],
@@ -1188,6 +1218,7 @@ export const fields: Record<string, [number: number, name: string, kind: string,
   ClassOptions: [
     [1, 'stored', 'bool', 'single'],
     [2, 'unrecorded', 'bool', 'single'],
+    [3, 'shared', 'bool', 'single'],
   ],
   PutClassWorkflowResponse: [
   ],
@@ -1206,6 +1237,7 @@ export const fields: Record<string, [number: number, name: string, kind: string,
     [5, 'timers', 'TimerSetting', 'repeated'],
     [6, 'cancelledTimers', 'string', 'repeated'],
     [7, 'keepMs', 'int', 'single'],
+    [8, 'isShared', 'bool', 'single'],
   ],
   FieldChange: [
     [1, 'name', 'string', 'single'],

@@ -1069,6 +1069,10 @@ export interface WorkerKeySpace {
   max: string;
   /** Name of the workflow that saves and frees the state of a key; empty for none. */
   freeWorkflow: string;
+  /** These three fields are as in WorkerClass. */
+  version: number;
+  neverEvicts: boolean;
+  keepsUntilIdle: boolean;
 }
 
 export interface GetStickyKeyRequest {

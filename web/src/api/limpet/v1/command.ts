@@ -2,7 +2,7 @@
 // source: limpet/v1/command.proto
 
 /* eslint-disable */
-import type { ClassOptions, Commit, ImportedKey } from "./stored";
+import type { ClassOptions, Commit, ImportedKey, WorkerClass } from "./stored";
 
 /**
  * The commands in Limpet's replicated log.
@@ -894,6 +894,8 @@ export interface RegisterWorker {
   member: string;
   /** ID of the token that the worker registered with. It identifies processes that send no incarnation. */
   token: string;
+  /** Sorted by space, without duplicates. Classes without such options can be missing. */
+  classes: WorkerClass[];
 }
 
 /** AttachSession records that a worker has opened its assignment stream to a node. */
@@ -1465,6 +1467,8 @@ export interface Chunk {
   index: string;
   wall: string;
   message: Uint8Array;
+  /** True if the message is a JSON value, and no text. */
+  isJson: boolean;
 }
 
 export interface PutChunks {

@@ -263,6 +263,13 @@ export interface GetCallResponse {
    */
   code: string;
   error: string;
+  /**
+   * Identifies the instance that the latest attempt has met: another instance of the key has another ID. It is empty if no
+   * worker has got the call.
+   */
+  instanceId: string;
+  /** True if no call had completed on this instance before. Shared calls don't count. */
+  isNewInstance: boolean;
 }
 
 export interface PutTextRequest {
@@ -276,6 +283,8 @@ export interface TextChunk {
   /** The position of the chunk in the text of the attempt, from 0. */
   index: string;
   text: string;
+  /** True if the text is a JSON value other than a string or null. Such a chunk is refused until all nodes know this field. */
+  isJson: boolean;
 }
 
 export interface PutTextResponse {
@@ -405,7 +414,7 @@ export interface Member {
    * the same as in the HTTP header Idempotency-Key.
    */
   StartCall(request: StartCallRequest): Promise<StartCallResponse>;
-  /** Returns the workflow, the key, the status and the error of a run. It doesn't wait. */
+  /** Returns the workflow, the key, the status, the error and the instance of a run. It doesn't wait. */
   GetCall(request: GetCallRequest): Promise<GetCallResponse>;
   /** Adds chunks to the text of an attempt. It does nothing if a later attempt has begun. */
   PutText(request: PutTextRequest): Promise<PutTextResponse>;

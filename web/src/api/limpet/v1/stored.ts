@@ -3,7 +3,7 @@
 
 /* eslint-disable */
 
-/** The stored state and the timers of the keys of classes. */
+/** The options of classes, and the stored state and the timers of their keys. */
 
 /** ClassOptions contains the options of a class that the cluster acts on. */
 export interface ClassOptions {
@@ -14,6 +14,28 @@ export interface ClassOptions {
   stored: boolean;
   /** True if the history keeps no inputs, results, errors, text and logs of the runs. */
   unrecorded: boolean;
+  /**
+   * True if the calls of the method run beside the other calls of their key. The workflow has the usual shape of a method. The
+   * node removes its limit, and lets it use the slots of the type "limpet.shared".
+   */
+  shared: boolean;
+}
+
+/** WorkerClasses is the value of the header limpet-classes-bin. */
+export interface WorkerClasses {
+  classes: WorkerClass[];
+}
+
+/** WorkerClass contains the options that a class has in the code of one worker. */
+export interface WorkerClass {
+  /** The name of the class, with its namespace. */
+  space: string;
+  /** No key goes to the worker while a worker with a higher version has a lease and isn't draining. The default is 0. */
+  version: number;
+  /** True if no key is evicted from the worker to make room for another key. */
+  neverEvicts: boolean;
+  /** True if a draining worker serves its keys until they are idle. Shortly before the deadline, it hands the rest over. */
+  keepsUntilIdle: boolean;
 }
 
 /** Commit contains what a call changes. All of it takes effect together with the result, or nothing. */
@@ -31,6 +53,11 @@ export interface Commit {
   cancelledTimers: string[];
   /** Time until the key is deleted, unless another commit follows; 0 means never. */
   keepMs: string;
+  /**
+   * True if the worker has executed a shared method. No other field can be set then. The call completes whatever the stored
+   * version is, and leaves the expiry of the key as it is.
+   */
+  isShared: boolean;
 }
 
 /** FieldChange changes one top-level field of a state. */
