@@ -17,6 +17,13 @@ only the fields of its own language. Its hooks load, rollback and close append t
 {"lines": ...}: run, short (timeout 1s), paused (2 retries, backoff 2s) and hasty (start timeout 1s). The caller's
 operation "state" returns the state of a key or null, and "keys" lists the keys of a class, with prefix, after and
 limit.
+
+A class with "live" in its name, plain or stored, has room for three keys and two more methods like run: peek (shared)
+and once (at_most_once). Its worker has 2 slots, and lacks once if the variable WITHOUT_ONCE is set. The variable
+CLASS_VERSION sets its version, and its results also have "version". With "noevict" in the name, it has evict=False and
+room for one key. With "keeps", it has on_stop="keep_until_idle" and idle 3s. Callers know peek and once for all
+classes. The caller's operation "instance" is addressed like "result", and returns {"id": ..., "is_new": ...} or null.
+Its operation "stream" returns a JSON value as {"value": ...}.
 """
 
 import itertools
@@ -63,8 +70,9 @@ def step(do, text="", call=None):
     wait NAME       waits for that file, or cancellation stall NAME     waits for it, and ignores cancellation
     call            awaits a call, and keeps its lines   start          starts a call, and doesn't wait
     start-wait      starts a call, and then awaits it    later NAME     streams and calls when that file exists
+    value JSON      streams the value
 
-    A stored class has add, mark, wait, fail, fail-once, call and start, and these steps:
+    A stored class has add, stream, value, mark, wait, fail, fail-once, call and start, and these steps:
 
     grow N          appends a line of N bytes            timer "NAME AFTER"  sets a timer for the call
     own N           sets the language's two fields       cancel-timer NAME   removes it
