@@ -15,13 +15,23 @@ export interface CallOptions {
   idempotencyKey?: string;
 }
 
-/** Chunk is a piece of streamed text, or the mark of a new attempt. */
+/** Chunk is a piece of streamed text, a streamed value, or the mark of a new attempt. */
 export interface Chunk {
   readonly text: string;
+  /** Present if the method has streamed a JSON value other than a string. The text of this chunk is empty. */
+  readonly value?: unknown;
   /** True if the method starts again: discard the earlier text. The text of this chunk is empty. */
   readonly restart: boolean;
   /** The number of chunks before this one that were lost, if any. */
   readonly missing?: number;
+}
+
+/** InstanceInfo describes the instance that a call has met. */
+export interface InstanceInfo {
+  /** Another instance of the key has another ID. */
+  readonly id: string;
+  /** True if no call had completed on this instance before. Shared calls don't count. */
+  readonly isNew: boolean;
 }
 
 /** Call is a call that has been started. Iterating it yields its text from the beginning, and throws if it fails. */
@@ -29,6 +39,8 @@ export interface Call<Result> extends AsyncIterable<Chunk> {
   readonly runId: string;
   /** Waits for the result. Throws a CallError if the call has failed or was cancelled. */
   result(): Promise<Result>;
+  /** Waits for the end of the call, also if it fails. Returns its instance, or undefined if no worker has got the call. */
+  instance(): Promise<InstanceInfo | undefined>;
   /** Cancels the call, unless it has ended. */
   cancel(): Promise<void>;
 }
@@ -121,8 +133,9 @@ export function createCaller<T>(
     const address: Address = { definition, method, key, metadata, signal, idempotencyKey };
     const refuseOwnKey = () => {
       if (!isInsideKey(definition, key)) return;
+      const reason = method.shared ? 'loading or closing would wait for itself' : 'its calls run one at a time';
       throw new Error(
-        `the key ${show(key)} can't wait for its own method ${method.title}, because its calls run one at a time; ` +
+        `the key ${show(key)} can't wait for its own method ${method.title}, because ${reason}; ` +
           `use this.${method.name}(), or ${method.name}.start() without waiting for the result`,
       );
     };
@@ -142,6 +155,10 @@ export function createCaller<T>(
       async result() {
         refuseOwnKey();
         return started.result();
+      },
+      async instance() {
+        refuseOwnKey();
+        return started.instance();
       },
       async *[Symbol.asyncIterator]() {
         refuseOwnKey();

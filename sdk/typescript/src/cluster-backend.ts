@@ -1,5 +1,5 @@
 import { createHash, randomUUID } from 'node:crypto';
-import type { Address, Backend, Call, Chunk, Page, Request } from './caller.js';
+import type { Address, Backend, Call, Chunk, InstanceInfo, Page, Request } from './caller.js';
 import type { Definition } from './definition.js';
 import { CallError, CircleError, ClusterError, guessError, messageOf, readMarkedError } from './errors.js';
 import { Attempt } from './executor.js';
@@ -10,7 +10,7 @@ import { adapterIfUsed } from './sdk.js';
 import { qualify, type Settings } from './settings.js';
 import type { Fields } from './state-json.js';
 import { traceMetadata } from './tracing.js';
-import { decodeValue, type Envelope, parseJson } from './values.js';
+import { decodeChunk, decodeValue, type Envelope, parseJson, type SentChunk } from './values.js';
 import { Addresses } from './wire/addresses.js';
 import { kinds } from './wire/call-stream.js';
 import { decodeResponse, encodeRequest, hasCode, RpcError } from './wire/connection.js';
@@ -26,6 +26,7 @@ const childStartMs = 90_000;
 const smallTriggerBytes = 4 << 20;
 /** The streams of text on one connection. Proxies allow about 100 streams, and calls need some too. */
 const maxReaders = 80;
+const tooOld = 'the cluster is too old for this feature; upgrade its nodes';
 
 /** Parent is the task whose child a call is. */
 export interface Parent {
@@ -57,7 +58,7 @@ export class ClusterBackend implements Backend {
   /** The open streams of text on each connection. */
   readonly #readers: { readonly nodes: Nodes; count: number }[];
   readonly #results: Results;
-  /** Concurrent triggers could overtake each other, so each one waits for the previous trigger of its key. */
+  /** Concurrent triggers could overtake each other, so each one waits for the previous trigger of its key. Shared calls have no order. */
   readonly #lines = new KeyQueue();
   #acceptedAt = Number.NEGATIVE_INFINITY;
 
@@ -119,6 +120,7 @@ export class ClusterBackend implements Backend {
     return {
       runId,
       result: () => this.#result(runId, address),
+      instance: () => this.#instance(runId, address),
       cancel: () => this.#cancel(runId),
       [Symbol.asyncIterator]: () => this.#chunks(runId, address),
     };
@@ -143,7 +145,7 @@ export class ClusterBackend implements Backend {
       childKey: parent && (parent.isHook ? randomUUID() : nextChildKey(parent.execution, request)),
     });
     const line = `${definition.name}/${key}`;
-    const waitsSince = this.#lines.isBusy(line) ? performance.now() : undefined;
+    const waitsSince = !method.shared && this.#lines.isBusy(line) ? performance.now() : undefined;
     const trigger = {
       request,
       encoded,
@@ -152,7 +154,9 @@ export class ClusterBackend implements Backend {
       signals: signalsOf(request),
     };
     // The answer to triggerAndWait can come late, which would delay the next trigger of the key.
-    const sending = this.#lines.run(line, (isLast) => this.#send(trigger, isAwaited && isLast));
+    const sending = method.shared
+      ? this.#send(trigger, isAwaited)
+      : this.#lines.run(line, (isLast) => this.#send(trigger, isAwaited && isLast));
     return publicly(`can't call ${method.title}`, untilAborted(sending, trigger.signals));
   }
 
@@ -193,10 +197,28 @@ export class ClusterBackend implements Backend {
   async #result(runId: string, address: Address, encoded?: Uint8Array): Promise<unknown> {
     const event: WorkflowRunEvent = encoded?.length
       ? decodeResponse('SubscribeToWorkflowRuns', encoded)
-      : await keepAlive(watch(runId, address, (signals) => this.#results.wait(runId, signals)));
+      : await this.#awaitEnd(runId, address);
     const { error, output } = event.results[0] ?? {};
     if (error !== undefined) throw readMarkedError(runId, error) ?? (await this.#describeFailure(runId, error));
     return decodeResult(parseJson(output || '{}'), address);
+  }
+
+  #awaitEnd(runId: string, address: Address): Promise<WorkflowRunEvent> {
+    return keepAlive(watch(runId, address, (signals) => this.#results.wait(runId, signals)));
+  }
+
+  async #instance(runId: string, address: Address): Promise<InstanceInfo | undefined> {
+    await this.#awaitEnd(runId, address);
+    const problem = `can't get the instance of the run ${runId}`;
+    const asking = this.#nodes.call('GetCall', { runId }, { patienceMs: startMs });
+    const { instanceId, isNewInstance, status, code } = await publicly(
+      problem,
+      untilAborted(asking, signalsOf(address)),
+    );
+    if (instanceId) return { id: instanceId, isNew: isNewInstance };
+    const hasRun = status === 'COMPLETED' || (code !== '' && !code.startsWith('limpet.'));
+    if (hasRun) throw new ClusterError(`${problem}: ${tooOld}`, 501);
+    return undefined;
   }
 
   async #describeFailure(runId: string, text: string): Promise<Error> {
@@ -216,7 +238,7 @@ export class ClusterBackend implements Backend {
   }
 
   async *#chunks(runId: string, address: Address): AsyncGenerator<Chunk> {
-    const received: Chunk[] = [];
+    const received: SentChunk[] = [];
     let wake = () => {};
     const reader = new TextReader(runId, (chunk) => {
       received.push(chunk);
@@ -242,7 +264,7 @@ export class ClusterBackend implements Backend {
     try {
       while (!hasEnded || received.length > 0) {
         if (received.length === 0) await keepAlive(new Promise<void>((resolve) => (wake = resolve)));
-        yield* received.splice(0);
+        for (const chunk of received.splice(0)) yield decodeChunk(chunk, address.method);
       }
       await reading.catch((error) => Promise.reject(error instanceof RpcError ? cannotWait(runId, error) : error));
     } finally {
@@ -259,7 +281,7 @@ async function publicly<T>(what: string, work: Promise<T>): Promise<T> {
   } catch (error) {
     if (!(error instanceof ClusterError)) throw error;
     const isTooOld = hasCode(error, 'UNIMPLEMENTED');
-    const advice = isTooOld ? 'the cluster is too old for this feature; upgrade its nodes: ' : '';
+    const advice = isTooOld ? `${tooOld}: ` : '';
     throw new ClusterError(`${what}: ${advice}${error.message}`, error.status);
   }
 }

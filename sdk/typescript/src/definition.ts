@@ -42,6 +42,13 @@ export interface MethodOptions<Argument = unknown> {
   startTimeout?: string;
   /** Saves the instance before the call is answered, so that the call takes effect once even if a worker is killed. */
   save?: boolean;
+  /**
+   * Runs the method at once, beside the other calls of its key. It can use the instance's memory. In a stored class, it
+   * sees the committed state, and can't change it.
+   */
+  shared?: boolean;
+  /** If the worker is lost, the call fails with the code 'limpet.worker_lost', and doesn't run again. */
+  atMostOnce?: boolean;
   /** Checks the argument. Without a schema, the method receives any JSON that a caller sends. */
   input?: Schema<Argument>;
 }
@@ -68,6 +75,15 @@ export interface ClassOptions<T> {
   idle?: string;
   /** The time after which even a busy key is saved and freed. By default, there is no limit. */
   age?: string;
+  /** With false, a full worker keeps its keys until their idle time, and new keys wait. */
+  evict?: boolean;
+  /**
+   * With 'keep_until_idle', a stopping worker serves its keys until they are idle, or its `drainTimeout` ends. The default
+   * is 'hand_over'.
+   */
+  onStop?: 'hand_over' | 'keep_until_idle';
+  /** While a worker with a higher version is live and not draining, no key goes to this worker. The default is 0. */
+  version?: number;
   /**
    * Declares that the store refuses a `save` after a `load` with a higher fence. A stopping worker then saves its instances
    * even if it can't reach the cluster.
@@ -99,6 +115,8 @@ export interface Method {
   readonly backoffSeconds: number | undefined;
   readonly startTimeoutSeconds: number | undefined;
   readonly save: boolean;
+  readonly shared: boolean;
+  readonly atMostOnce: boolean;
   readonly input: Schema | undefined;
 }
 
@@ -112,6 +130,9 @@ export interface Definition {
   readonly maxKeys: number | undefined;
   readonly idleSeconds: number | undefined;
   readonly ageSeconds: number | undefined;
+  readonly neverEvicts: boolean;
+  readonly keepsUntilIdle: boolean;
+  readonly version: number;
   readonly isFenced: boolean;
   /** Undefined unless the class is stored. */
   readonly stateType: StateType | undefined;
@@ -137,6 +158,12 @@ const classRules = {
   maxKeys: aWholeNumber(1, 1e6),
   idle: aDuration,
   age: aDuration,
+  evict: aBoolean,
+  onStop: {
+    allowed: "'hand_over' or 'keep_until_idle'",
+    accepts: (value: unknown) => value === 'hand_over' || value === 'keep_until_idle',
+  },
+  version: aWholeNumber(0, 2 ** 31 - 1),
   fenced: aBoolean,
   state: {
     allowed: 'an object with the defaults, or a Standard Schema',
@@ -153,6 +180,8 @@ const methodRules: Record<keyof MethodOptions, Rule> = {
   backoff: aDurationUpTo(1),
   startTimeout: aDurationUpTo(365),
   save: aBoolean,
+  shared: aBoolean,
+  atMostOnce: aBoolean,
   input: aSchema,
 };
 
@@ -189,6 +218,9 @@ export function define<T extends Stateful>(type: new () => T, options: ClassOpti
     maxKeys: options.maxKeys,
     idleSeconds: secondsOf(options.idle),
     ageSeconds: secondsOf(options.age),
+    neverEvicts: options.evict === false,
+    keepsUntilIdle: options.onStop === 'keep_until_idle',
+    version: options.version ?? 0,
     isFenced: options.fenced ?? false,
     stateType,
     keepSeconds: secondsOf(options.keep),
@@ -281,11 +313,17 @@ function defineMethod(where: string, name: string, fn: Method['fn'], given: unkn
     retries = base?.retries ?? 0,
     timeout = `${base?.timeoutSeconds ?? 60}s`,
     save = base?.save ?? false,
+    shared = base?.shared ?? false,
+    atMostOnce = base?.atMostOnce ?? false,
     backoff,
     startTimeout,
     input,
   } = given as MethodOptions;
   if (backoff && retries === 0) throw new TypeError(`${where} has the option backoff, but no retries: set retries too`);
+  if (shared && save) {
+    throw new TypeError(`${where}: shared and save are both true: set one to false, because a shared call can't save`);
+  }
+  if (atMostOnce && retries > 0) throw invalid(where, 'retries', retries, '0, because atMostOnce is true');
   // fn.length doesn't count a parameter with a default value, so only the source shows that there is no parameter.
   const hasParameter = !/^[\w\s]*\(\s*\)/.test(String(fn)) || /\barguments\b|\[native code\]/.test(String(fn));
   if (input && !hasParameter) throw new TypeError(`${where} has the option input, but no parameter`);
@@ -299,6 +337,8 @@ function defineMethod(where: string, name: string, fn: Method['fn'], given: unkn
     backoffSeconds: secondsOf(backoff) ?? base?.backoffSeconds,
     startTimeoutSeconds: secondsOf(startTimeout) ?? base?.startTimeoutSeconds,
     save,
+    shared,
+    atMostOnce,
     input,
   };
 }

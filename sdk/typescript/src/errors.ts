@@ -12,6 +12,7 @@ export const codes = {
   notStarted: 'limpet.not_started',
   stateLimit: 'limpet.state_limit',
   timeout: 'limpet.timeout',
+  workerLost: 'limpet.worker_lost',
 } as const;
 
 /** CallError reports that a call has failed or was cancelled. */

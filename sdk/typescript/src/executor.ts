@@ -61,18 +61,25 @@ export class Attempt implements Task {
     return sdk ? sdk.asParent(this, scope, this.executor.link.workerId, fn) : fn();
   }
 
-  async stream(text: string): Promise<void> {
+  async stream(text: string, isJson = false): Promise<void> {
     if (this.signal.aborted) return;
+    if (isJson && this.#half) this.assignment.textError ||= halfCharacter;
     const joined = this.#half + text;
     this.#half = /[\ud800-\udbff]/.test(joined.slice(-1)) ? joined.slice(-1) : '';
     const whole = this.#half ? joined.slice(0, -1) : joined;
     if (/\p{Cs}/u.test(whole)) this.assignment.textError ||= halfCharacter;
-    else if (whole) this.assignment.addText(whole);
+    else if (whole) this.assignment.addText(whole, isJson);
     this.#unconfirmed += Math.max(whole.length, maxUnconfirmedLength / 1000);
     // The text leaves only when the event loop runs, and a loop that only streams must not starve the other keys.
     await (this.#unconfirmed >= maxUnconfirmedLength || this.assignment.textError
       ? this.#confirmText()
       : yieldToLoop());
+  }
+
+  interrupt(reason: Error): void {
+    if (this.signal.aborted) return;
+    this.executor.reportFailure(this, reason);
+    cancel(this, reason);
   }
 
   async checkCompletion(output: unknown): Promise<void> {
@@ -163,7 +170,7 @@ export class Executor {
       assignment.finish(attempt.signal.aborted ? undefined : { eventType: reportTypes.completed, eventPayload });
     } catch (error) {
       if (attempt.signal.aborted) assignment.finish();
-      else this.#reportFailure(attempt, cancellations.has(error as object) ? new Error(staleCancellation) : error);
+      else this.reportFailure(attempt, cancellations.has(error as object) ? new Error(staleCancellation) : error);
     }
     this.running--;
     if (this.#latest.get(action.taskRunExternalId) === attempt) this.#latest.delete(action.taskRunExternalId);
@@ -198,7 +205,7 @@ export class Executor {
     );
   }
 
-  #reportFailure({ assignment, handler, key, runId }: Attempt, error: unknown): void {
+  reportFailure({ assignment, handler, key, runId }: Attempt, error: unknown): void {
     const { code, reason, isFinal, retryAfterMs } = describeFailure(error);
     const stack = code === codes.crash ? stackOf(error) : '';
     if (code === codes.crash) {
@@ -222,9 +229,11 @@ function isFreeRun({ priority }: AssignedAction, input: FreeInput | null, space:
 const cancellations = new WeakSet<object>();
 const staleCancellation = 'the method has awaited a promise that failed when another task was cancelled';
 
-function cancel(attempt: Attempt): void {
-  const reason =
-    adapterIfUsed()?.cancellation() ?? new DOMException('the call was cancelled, or has timed out', 'AbortError');
+function cancel(
+  attempt: Attempt,
+  reason = adapterIfUsed()?.cancellation() ??
+    new DOMException('the call was cancelled, or has timed out', 'AbortError'),
+): void {
   cancellations.add(reason);
   attempt.controller.abort(reason);
 }

@@ -1,3 +1,4 @@
+import type { Log } from './log.js';
 import type { Task } from './scope.js';
 
 export interface FencedKey {
@@ -9,16 +10,20 @@ interface Renewal {
   /** Tasks that were assigned before a renewal have a fence from first to current. */
   readonly first: number;
   current: number;
-  isNeeded: boolean;
+  /** Why the current fence must not be used for another load. */
+  need: 'failed save' | 'closed instance' | undefined;
 }
 
 /**
  * Fences keeps the write of a failed save from erasing later calls. Such a write can still reach the store, and passes
  * its check as long as the key has the same fence. So the worker asks the cluster for a higher fence before it loads the
- * key again. A key has a record from a failed save until it leaves.
+ * key again. It does the same after it has closed an instance, because callers recognize an instance by its fence. A key
+ * has a record from the first such event until it leaves.
  */
 export class Fences {
   readonly #renewals = new Map<string, Renewal>();
+
+  constructor(private readonly log: Pick<Log, 'warn'>) {}
 
   list(): FencedKey[] {
     return [...this.#renewals].map(([key, { current }]) => ({ key, fence: current }));
@@ -29,22 +34,30 @@ export class Fences {
     return this.#find(task)?.current ?? task.fence;
   }
 
-  noteFailedSave({ key, fence }: FencedKey): void {
+  /** retire makes the next load with this fence renew it first. */
+  retire({ key, fence }: FencedKey, need: NonNullable<Renewal['need']>): void {
     const renewal = this.#renewals.get(key);
-    if (!renewal || renewal.current < fence) this.#renewals.set(key, { first: fence, current: fence, isNeeded: true });
-    else if (renewal.current === fence) renewal.isNeeded = true;
+    if (!renewal || renewal.current < fence) this.#renewals.set(key, { first: fence, current: fence, need });
+    else if (renewal.current === fence && renewal.need !== 'failed save') renewal.need = need;
   }
 
   needsRenewal(task: Task): boolean {
-    return this.#find(task)?.isNeeded ?? false;
+    return this.#find(task)?.need !== undefined;
   }
 
-  /** forLoad returns the fence for a new instance. After a failed save, it renews the fence first. */
+  /** forLoad returns the fence for a new instance. If the task's fence is retired, it renews the fence first. */
   async forLoad(task: Task): Promise<number> {
     const renewal = this.#find(task);
-    if (renewal?.isNeeded) {
-      renewal.current = (await task.renewFence?.(renewal.current)) ?? renewal.current;
-      renewal.isNeeded = false;
+    if (renewal?.need) {
+      const renewed = await task.renewFence?.(renewal.current);
+      if (renewed === renewal.current && renewal.need === 'failed save') {
+        this.log.warn(
+          'the cluster is too old to renew a fence, so the write of a failed save can still arrive and erase later calls; ' +
+            'upgrade its nodes',
+        );
+      }
+      renewal.current = renewed ?? renewal.current;
+      renewal.need = undefined;
     }
     return renewal?.current ?? task.fence;
   }

@@ -1,5 +1,5 @@
 export { App, type ListOptions, type StatefulClass, type StoredClass } from './app.js';
-export type { Call, Caller, CallOptions, Chunk } from './caller.js';
+export type { Call, Caller, CallOptions, Chunk, InstanceInfo } from './caller.js';
 export type { ClassOptions, MethodOptions, Schema } from './definition.js';
 export { AppError, CallError, ClusterError, NonRetryableError, RetryAfterError, StateError } from './errors.js';
 export { Stateful } from './stateful.js';

@@ -8,7 +8,8 @@ import { KeyQueue, Slots } from './key-queue.js';
 import { KeyState, type StoredState } from './key-state.js';
 import { type Log, warnOnce } from './log.js';
 import { isObject, show } from './options.js';
-import { Scope, type Task, type TaskStore } from './scope.js';
+import { Scope, storeOf, type Task } from './scope.js';
+import { SharedCalls, sharedGraceMs, stalledSeconds } from './shared-calls.js';
 import type { StateType } from './state-type.js';
 import { type Binding, construct, type Stateful } from './stateful.js';
 import type { Stored } from './stored.js';
@@ -18,8 +19,6 @@ import { pause, untilAborted } from './wire/waiting.js';
 /** freeRetries is how often a failed free run is tried again. */
 export const freeRetries = 3;
 
-/** A task waits at least this long for code whose own task has ended. Then the instance is replaced. It also limits close. */
-const stalledSeconds = 20;
 /** A call waits this long for a hook. A load goes on after its call has ended, so that the next call finds the instance. */
 const stalledHookSeconds = 10 * 60;
 
@@ -38,6 +37,9 @@ interface Entry extends Binding {
   instance: Stateful | undefined;
   lastUsed: number;
   running: Running | undefined;
+  /** True from the end of load until the instance begins to leave. Only then can shared calls enter. */
+  isOpen: boolean;
+  wasLoaded: boolean;
   /** True if a method never returned. It may still use the instance, so the next call needs a new one. */
   isGivenUp: boolean;
   /** True if a method has started since the last load or save. */
@@ -71,11 +73,14 @@ interface Running {
  *
  * The instance of a stored class also has a KeyState, which follows the version that each call names. If it can't, the
  * instance is closed and loaded again.
+ *
+ * Shared methods are the exception to the queue; see SharedCalls.
  */
 export class Instances {
   readonly #entries = new Map<string, Entry>();
-  readonly #queue = new KeyQueue();
-  readonly #fences = new Fences();
+  readonly #queue = new KeyQueue((key) => this.#shared.admit(key));
+  readonly #shared: SharedCalls;
+  readonly #fences: Fences;
   readonly #rescues = new Map<string, Promise<void>>();
   readonly #rescueSlots = new Slots(rescuesAtOnce);
   readonly #closing = new AbortController();
@@ -90,14 +95,24 @@ export class Instances {
     readonly definition: Definition,
     private readonly log: Pick<Log, 'warn' | 'error'>,
     private readonly findStale: FindStale,
-  ) {}
+  ) {
+    this.#fences = new Fences(log);
+    this.#shared = new SharedCalls(definition, log, {
+      findOpen: (task) => {
+        const entry = this.#entries.get(task.key);
+        return entry?.isOpen && !entry.isGivenUp && entry.fence === this.#fences.ofTask(task) ? entry : undefined;
+      },
+      loadOrWait: (task, method, change) => this.#loadOrWait(task, method, change),
+    });
+  }
 
   get size(): number {
     return this.#entries.size;
   }
 
-  /** True if there are no instances, or all were rescued or are stored. */
+  /** True if there are no instances, or all were rescued or are stored, and needn't stay until they are idle. */
   get hasNothingToLose(): boolean {
+    if (this.definition.keepsUntilIdle) return this.size === 0;
     if (this.definition.stateType && !this.#hasSave)
       return ![...this.#entries.keys()].some((key) => this.#queue.isBusy(key));
     const isRescued = ({ key, hasChanges, needsRescue }: Entry) =>
@@ -119,11 +134,11 @@ export class Instances {
 
   /** call runs a method, after loading the instance if necessary, and returns the envelope of the result. */
   call(method: Method, input: Envelope, task: Task): Promise<Envelope> {
+    if (method.shared) return this.#shared.call(method, input, task);
     return this.#inTurn(task, 'call', async () => {
       task.signal.throwIfAborted();
       const argument = await parseArgument(method, input);
-      const { stateType } = this.definition;
-      const entry = await (stateType ? this.#storedEntryFor(task, method, stateType) : this.#entryFor(task, method));
+      const entry = await this.#prepareEntry(task, method);
       const instance = entry.instance ?? (await this.#load(entry, task));
       task.signal.throwIfAborted();
       const invoke = async () => {
@@ -172,18 +187,25 @@ export class Instances {
   /** free saves and closes the instance of a key. If the save fails, the instance stays for the next attempt. */
   free(task: Task, isLastAttempt: boolean, reason = ''): Promise<void> {
     this.#isDrained ||= reason === 'drained';
+    // The cluster has taken these calls back, so they must not load the key again.
+    const interruptShared = () =>
+      this.#shared.interrupt(task.key, (call) => this.#fences.ofTask(call.task) <= this.#fences.ofTask(task));
+    if (!task.signal.aborted) interruptShared();
     return this.#inTurn(task, 'free', async () => {
       task.signal.throwIfAborted();
       const [entry, fence] = [this.#entries.get(task.key), this.#fences.ofTask(task)];
       if (entry && entry.fence > fence) return;
       const leave = async (why: string) => {
-        this.#fences.forget({ key: task.key, fence });
         if (entry) await this.#drop(entry, why);
+        interruptShared();
+        this.#fences.forget({ key: task.key, fence });
       };
+      if (entry) await this.#dismissShared(entry, 0);
       try {
         if (entry?.fence === fence) await this.#save(entry, task);
       } catch (error) {
         if (isLastAttempt || describeFailure(error).isFinal) await leave('save has failed');
+        else if (entry) this.#open(entry);
         throw error;
       }
       await leave(higherFence); // a saved instance has no changes to report
@@ -197,11 +219,11 @@ export class Instances {
     try {
       for (const { key, fence } of await this.findStale([...candidates, ...onlyFences])) {
         // A load that waited for a busy key could wait for itself, or for a function that never returns.
-        if (this.#queue.isBusy(key)) continue;
-        this.#fences.forget({ key, fence });
+        if (this.#queue.isBusy(key) || this.#shared.isBusy(key)) continue;
         const entry = this.#entries.get(key);
         const reason = 'its key has moved without a free run, or the cluster was restored';
         if (entry?.fence === fence) await this.#queue.run(key, () => this.#drop(entry, reason));
+        this.#fences.forget({ key, fence });
       }
     } catch (error) {
       this.log.warn(`can't check which keys of ${this.definition.name} have left this worker: ${messageOf(error)}`);
@@ -233,6 +255,28 @@ export class Instances {
   /** inTurn runs fn in the queue of the task's key. While it waits, it gives up code that doesn't return. */
   #inTurn<T>(task: Task, kind: 'call' | 'free', fn: () => Promise<T>): Promise<T> {
     if (!this.#queue.isBusy(task.key)) return this.#queue.run(task.key, fn);
+    const timer = this.#watchForStall(task, kind);
+    return this.#queue.run(task.key, () => {
+      clearInterval(timer);
+      return fn();
+    });
+  }
+
+  /** loadOrWait is described at Host. */
+  async #loadOrWait(task: Task, method: Method, change: Promise<void>): Promise<void> {
+    this.#refuseOutdated(task);
+    if (this.#queue.isBusy(task.key)) {
+      const timer = this.#watchForStall(task, 'call');
+      return untilAborted(change, [task.signal]).finally(() => clearInterval(timer));
+    }
+    await this.#queue.run(task.key, async () => {
+      const entry = await this.#prepareEntry(task, method);
+      if (!entry.instance) await this.#load(entry, task);
+    });
+  }
+
+  /** watchForStall gives up the code that has the key's turn if it doesn't return. The caller must clear the timer. */
+  #watchForStall(task: Task, kind: 'call' | 'free'): NodeJS.Timeout {
     const check = () => {
       const entry = this.#entries.get(task.key);
       if (task.signal.aborted) clearInterval(timer);
@@ -248,10 +292,20 @@ export class Instances {
       entry.running.giveUp(error);
     };
     const timer = setInterval(check, 1000).unref();
-    return this.#queue.run(task.key, () => {
-      clearInterval(timer);
-      return fn();
-    });
+    return timer;
+  }
+
+  #refuseOutdated(task: Task): void {
+    const entry = this.#entries.get(task.key);
+    if (!entry || entry.fence <= this.#fences.ofTask(task)) return;
+    throw new Error(
+      `${this.#name(task.key)} has the fence ${entry.fence}, so this attempt with the fence ${task.fence} is outdated`,
+    );
+  }
+
+  #prepareEntry(task: Task, method: Method): Promise<Entry> {
+    const { stateType } = this.definition;
+    return stateType ? this.#storedEntryFor(task, method, stateType) : this.#entryFor(task, method);
   }
 
   /** entryFor returns the entry with the task's fence. A new entry has no instance yet. */
@@ -270,11 +324,7 @@ export class Instances {
       }
       if (!old.isGivenUp && !needsRenewal) return old;
     }
-    if (old && old.fence > taskFence) {
-      throw new Error(
-        `${this.#name(key)} has the fence ${old.fence}, so this attempt with the fence ${task.fence} is outdated`,
-      );
-    }
+    this.#refuseOutdated(task);
     if (old) await this.#drop(old, higherFence); // a saved instance has no changes to report
     if (this.size >= (this.definition.maxKeys ?? Number.POSITIVE_INFINITY)) await this.closeLeftovers();
     const fence = await this.#fences.forLoad(task);
@@ -282,7 +332,7 @@ export class Instances {
     const dropText = () =>
       warnOnce(this.log, `${this.definition.title} streams outside of its call; the text is discarded`);
     const unused = { task: undefined, instance: undefined, running: undefined };
-    const flags = { isGivenUp: false, hasChanges: false, needsRescue: false };
+    const flags = { isOpen: false, wasLoaded: false, isGivenUp: false, hasChanges: false, needsRescue: false };
     const entry: Entry = { key, fence, lastUsed: Date.now(), dropText, ...unused, ...flags };
     this.#entries.set(key, entry);
     return entry;
@@ -290,7 +340,7 @@ export class Instances {
 
   /** storedEntryFor is like entryFor. It also brings the entry to the stored version, or replaces it. */
   async #storedEntryFor(task: Task, method: Method, type: StateType): Promise<Entry> {
-    const store = this.#storeOf(task);
+    const store = storeOf(task, this.definition);
     let entry = await this.#entryFor(task, method);
     let current: StoredState | undefined;
     const { state } = entry;
@@ -317,11 +367,6 @@ export class Instances {
     }
   }
 
-  #storeOf({ store }: Task): TaskStore {
-    if (store) return store;
-    throw new NonRetryableError(`${this.definition.title} is stored, but the task has no version: upgrade the nodes`);
-  }
-
   /** callStored runs a method, and attaches its commit to the task, or rolls the state back. */
   async #callStored(entry: Entry, state: KeyState, task: Task, invoke: () => Promise<unknown>): Promise<unknown> {
     this.#discardStrayChange(state, background);
@@ -336,7 +381,7 @@ export class Instances {
           }));
       }
       task.signal.throwIfAborted();
-      state.reported = this.#storeOf(task).attach(state.endCall((this.definition.keepSeconds ?? 0) * 1000));
+      state.reported = storeOf(task, this.definition).attach(state.endCall((this.definition.keepSeconds ?? 0) * 1000));
       return output;
     } catch (error) {
       await this.#rollBack(entry, state, task);
@@ -368,7 +413,7 @@ export class Instances {
 
   async #load(entry: Entry, task: Task): Promise<Stateful> {
     try {
-      return await this.#during(entry, task, 'hook', async () => {
+      const loaded = await this.#during(entry, task, 'hook', async () => {
         const instance = construct(this.definition.type, entry);
         entry.instance = instance;
         const hidden = entry.state && reservedInStored.find((name) => Object.hasOwn(instance, name));
@@ -380,6 +425,8 @@ export class Instances {
         entry.needsRescue = true;
         return instance;
       });
+      this.#open(entry);
+      return loaded;
     } catch (cause) {
       const error = this.#reportFailure('load', entry, cause);
       await this.#close(entry);
@@ -387,12 +434,23 @@ export class Instances {
     }
   }
 
+  #open(entry: Entry): void {
+    entry.isOpen = true;
+    entry.wasLoaded = true;
+    this.#shared.admit(entry.key);
+  }
+
+  #dismissShared(entry: Entry, graceMs: number): Promise<void> {
+    entry.isOpen = false;
+    return this.#shared.dismiss(entry, graceMs);
+  }
+
   async #save(entry: Entry, task: Task): Promise<void> {
     try {
       await this.#during(entry, task, 'hook', () => entry.instance?.save?.());
       entry.hasChanges = false;
     } catch (cause) {
-      this.#fences.noteFailedSave(entry);
+      this.#fences.retire(entry, 'failed save');
       throw this.#reportFailure('save', entry, cause);
     }
   }
@@ -438,6 +496,8 @@ export class Instances {
 
   async #close(entry: Entry): Promise<void> {
     if (this.#entries.get(entry.key) !== entry) return;
+    await this.#dismissShared(entry, sharedGraceMs);
+    if (entry.wasLoaded) this.#fences.retire(entry, 'closed instance');
     const giveUp = () => entry.running?.giveUp(new Error(`it hasn't returned within ${stalledSeconds} s`));
     const timer = setTimeout(giveUp, stalledSeconds * 1000).unref();
     try {

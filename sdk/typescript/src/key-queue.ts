@@ -2,6 +2,9 @@
 export class KeyQueue {
   readonly #tails = new Map<string, Promise<unknown>>();
 
+  /** onIdle is called when the last function of a key has ended. */
+  constructor(private readonly onIdle?: (key: string) => void) {}
+
   isBusy(key: string): boolean {
     return this.#tails.has(key);
   }
@@ -19,7 +22,10 @@ export class KeyQueue {
     try {
       return await result;
     } finally {
-      if (this.#tails.get(key) === tail) this.#tails.delete(key);
+      if (this.#tails.get(key) === tail) {
+        this.#tails.delete(key);
+        this.onIdle?.(key);
+      }
     }
   }
 }

@@ -11,6 +11,17 @@ import type { Commit, FieldChange, TimerSetting } from './wire/generated.js';
 export const operations = { set: 1, append: 2, remove: 3 } as const;
 export const maxKeyBytes = 1 << 20;
 
+export const emptyCommit: Commit = {
+  baseVersion: '',
+  version: '',
+  destroy: false,
+  changes: [],
+  timers: [],
+  cancelledTimers: [],
+  keepMs: 0,
+  isShared: false,
+};
+
 /** StoredState is the state of a key as the cluster has it. The version is empty if there is none. */
 export interface StoredState {
   readonly version: string;
@@ -84,6 +95,11 @@ export class KeyState {
     return true;
   }
 
+  /** findReading returns the state with a version that the cluster has named, if it is in memory. It changes nothing. */
+  findReading(version: string): Reading | undefined {
+    return [this.#committed, this.#pending].find((snapshot) => snapshot?.version === version);
+  }
+
   /** canReturnTo reports whether the version shows that the pending commit hasn't counted. */
   canReturnTo(version: string): boolean {
     return version === this.#committed.version && version !== this.#pending?.version;
@@ -117,18 +133,12 @@ export class KeyState {
   #retireCopy(): void {
     if (!this.#copy) return;
     const [copy, seen, cache] = [this.#copy, this.#latest.seen, new StateCache()];
-    this.#findChangeInOldCopy = () => this.#findChange(copy, seen, cache);
+    this.#findChangeInOldCopy = () => findChange(copy, seen, cache);
     this.#copy = undefined;
   }
 
-  /** findChange returns the path of a field in which a state differs from `seen`. */
-  #findChange(state: object, seen = this.#latest.seen, cache = this.#cache): string | undefined {
-    try {
-      const name = findChangedField(cache.encode(state), seen);
-      return name === undefined ? undefined : `state.${name}`;
-    } catch {
-      return 'state';
-    }
+  #findChange(state: object): string | undefined {
+    return findChange(state, this.#latest.seen, this.#cache);
   }
 
   destroy(): void {
@@ -165,7 +175,7 @@ export class KeyState {
     } else {
       this.#committed = { ...next, version: baseVersion };
     }
-    return { baseVersion, version, destroy, changes, timers, cancelledTimers, keepMs };
+    return { baseVersion, version, destroy, changes, timers, cancelledTimers, keepMs, isShared: false };
   }
 
   /** read returns a new state, and its snapshot. */
@@ -223,6 +233,44 @@ export class KeyState {
   #restore(): void {
     const value = this.#latest.restore();
     this.value = this.#findChange(value) ? createState(this.#latest) : value;
+  }
+}
+
+/** SharedState is the private copy of the committed state that one shared call sees. It is decoded on first use. */
+export class SharedState {
+  #copy: { readonly value: object; readonly seen: Fields } | undefined;
+
+  /** `title` names the class and the key. */
+  constructor(
+    private readonly title: string,
+    private readonly read: () => Reading,
+  ) {}
+
+  get value(): object {
+    if (!this.#copy) {
+      const reading = this.read();
+      this.#copy = { value: createState(reading), seen: reading.seen };
+    }
+    return this.#copy.value;
+  }
+
+  /** checkUnchanged throws a StateError if the method has changed its copy. */
+  checkUnchanged(method: Method): void {
+    const name = this.#copy && findChange(this.#copy.value, this.#copy.seen, new StateCache());
+    if (!name) return;
+    throw new StateError(
+      `${method.title} has changed ${name} of ${this.title}; nothing is stored, because a shared method can only read the state`,
+    );
+  }
+}
+
+/** findChange returns the path of a field in which a state differs from `seen`. */
+function findChange(state: object, seen: Fields, cache: StateCache): string | undefined {
+  try {
+    const name = findChangedField(cache.encode(state), seen);
+    return name === undefined ? undefined : `state.${name}`;
+  } catch {
+    return 'state';
   }
 }
 

@@ -1,7 +1,8 @@
 import { AsyncLocalStorage, executionAsyncId, executionAsyncResource } from 'node:async_hooks';
 import { randomInt } from 'node:crypto';
 import type { Definition } from './definition.js';
-import type { StoredState } from './key-state.js';
+import { NonRetryableError } from './errors.js';
+import type { SharedState, StoredState } from './key-state.js';
 import type { Context } from './sdk-types.js';
 import type { Commit } from './wire/generated.js';
 
@@ -13,7 +14,10 @@ export interface Task {
   readonly signal: AbortSignal;
   /** The SDK's context. It is missing in tests without a cluster, and in a save without a free run. */
   readonly context?: Context<unknown> | undefined;
-  stream(text: string): Promise<void>;
+  /** With isJson, the text is the JSON of a value. */
+  stream(text: string, isJson?: boolean): Promise<void>;
+  /** Fails the attempt with this error, and aborts its signal, unless it is aborted. Only shared calls need it. */
+  interrupt?(reason: Error): void;
   /** Throws if the cluster would fail the call after all, because of its output or its text. */
   checkCompletion?(output: unknown): Promise<void>;
   /** Returns a higher fence for the key, or the given one if the cluster is too old. Only calls need it. */
@@ -34,6 +38,12 @@ export interface TaskStore {
   attach(commit: Commit): Promise<void>;
 }
 
+/** storeOf returns the store of a call of a stored class. */
+export function storeOf({ store }: Task, { title }: Definition): TaskStore {
+  if (store) return store;
+  throw new NonRetryableError(`${title} is stored, but the task has no version: upgrade the nodes`);
+}
+
 /** Scope is one execution of a method or hook. Promises and timers that it starts inherit the scope, and can outlive it. */
 export class Scope {
   hasEnded = false;
@@ -47,6 +57,8 @@ export class Scope {
     /** Undefined during close. */
     readonly task: Task | undefined,
     readonly isHook: boolean,
+    /** Set for a shared method: the binding of its instance, and in a stored class its own state. */
+    readonly shared?: { readonly binding: object; readonly state: SharedState | undefined },
   ) {
     // The cluster recognizes a child run by its number, and only some attempts run a hook. With shared numbers, the
     // method would get the children of load in the next attempt.
@@ -68,6 +80,12 @@ const storage = new AsyncLocalStorage<Scope>();
 
 export function currentScope(): Scope | undefined {
   return storage.getStore();
+}
+
+/** sharedScopeOf returns the current scope if it belongs to an unfinished shared method of the instance with this binding. */
+export function sharedScopeOf(binding: object): Scope | undefined {
+  const scope = currentScope();
+  return scope?.shared?.binding === binding && !scope.hasEnded ? scope : undefined;
 }
 
 /** outsideOfScopes calls fn as if no method had started it. */

@@ -1,8 +1,9 @@
 import type { KeyState } from './key-state.js';
-import { isLateWork, type Scope, type Task } from './scope.js';
+import { isLateWork, type Scope, sharedScopeOf, type Task } from './scope.js';
 import type { Context } from './sdk-types.js';
+import { encodeChunk } from './values.js';
 
-/** Binding connects an instance to its key, and to the task that is using the instance. */
+/** Binding connects an instance to its key, and to the task that has the key's turn. Shared calls have only scopes. */
 export interface Binding {
   readonly key: string;
   readonly fence: number;
@@ -76,7 +77,7 @@ export abstract class Stateful {
     return this.#task('runId').runId;
   }
 
-  /** Aborts when the current call is cancelled or times out. The key's next call waits until the method returns. */
+  /** Aborts when the current call is cancelled or times out. The key's next call waits until the method returns, unless it is shared. */
   get signal(): AbortSignal {
     return this.#task('signal').signal;
   }
@@ -91,19 +92,23 @@ export abstract class Stateful {
     return context;
   }
 
-  /** Sends text to the caller. The call ends only after all text has been sent. */
-  stream(text: string): Promise<void> {
-    if (typeof text !== 'string')
-      throw new TypeError(`stream accepts a string, but got a value of type ${typeof text}`);
-    const { task, dropText } = this.#binding;
-    if (!task || isLateWork(this, this.key)) return Promise.resolve(dropText());
-    const sending = task.stream(text);
+  /** Sends text, or any other JSON value except null, to the caller. The call ends only after all chunks have been sent. */
+  stream(chunk: string | number | boolean | object): Promise<void> {
+    const [text, isJson] = encodeChunk(chunk);
+    const task = this.#currentTask;
+    if (!task || isLateWork(this, this.key)) return Promise.resolve(this.#binding.dropText());
+    const sending = task.stream(text, isJson);
     sending.catch(() => {}); // the error also fails the call, so a method needn't await this promise
     return sending;
   }
 
+  get #currentTask(): Task | undefined {
+    return (sharedScopeOf(this.#binding) ?? this.#binding).task;
+  }
+
   #task(member: string): Task {
-    if (!this.#binding.task) throw new Error(`${member} is available only during a call, load or save`);
-    return this.#binding.task;
+    const task = this.#currentTask;
+    if (!task) throw new Error(`${member} is available only during a call, load or save`);
+    return task;
   }
 }

@@ -1,7 +1,7 @@
 import { types } from 'node:util';
 import type { KeyState } from './key-state.js';
 import { aDelay, checkOptions, invalid, isText, maxStoredDays, type Rule, show, toMilliseconds } from './options.js';
-import { currentScope, type Scope } from './scope.js';
+import { currentScope, type Scope, sharedScopeOf } from './scope.js';
 import { bindingOf, Stateful } from './stateful.js';
 import { encodeArgument } from './values.js';
 
@@ -39,9 +39,13 @@ export abstract class Stored<State extends object> extends Stateful {
   /** Runs after `state` has lost the changes of a call that hasn't completed, so that the instance can follow. */
   rollback?(): unknown;
 
-  /** The state of this key. Only methods can change it. Background work and callbacks of older sources get a copy. */
+  /**
+   * The state of this key. Only methods can change it. Background work and callbacks of older sources get a copy, and a
+   * shared method gets a copy of the committed state.
+   */
   get state(): State {
-    return (this.#ownScope ? this.#keyState.value : this.#keyState.copy) as State;
+    if (this.#ownScope) return this.#keyState.value as State;
+    return (sharedScopeOf(bindingOf(this))?.shared?.state?.value ?? this.#keyState.copy) as State;
   }
 
   set state(value: State) {
@@ -68,6 +72,9 @@ export abstract class Stored<State extends object> extends Stateful {
     const entries = definition.methods.map((method) => {
       const choose = (...args: unknown[]) => {
         this.#requireMethod('set a timer');
+        if (method.atMostOnce) {
+          throw new TypeError(`${where} can't call ${method.title}: it has the option atMostOnce, but timers repeat`);
+        }
         timers.set(name, { ...time, call: { method, input: encodeArgument(method, args) } });
       };
       return [method.name, choose];
@@ -100,6 +107,9 @@ export abstract class Stored<State extends object> extends Stateful {
   #requireMethod(action: string): Scope {
     const scope = this.#ownScope;
     if (scope && !scope.isHook) return scope;
+    if (sharedScopeOf(bindingOf(this))) {
+      throw new Error(`a shared method of ${this.constructor.name} can't ${action}; use a method that isn't shared`);
+    }
     throw new Error(`only a method of ${this.constructor.name} can ${action}, and no hook or background work`);
   }
 }

@@ -1,7 +1,8 @@
 import { types } from 'node:util';
+import type { Chunk } from './caller.js';
 import type { Method, SchemaIssue } from './definition.js';
 import { BadArgumentError, messageOf, NonRetryableError } from './errors.js';
-import { isObject, show } from './options.js';
+import { invalid, isObject, show } from './options.js';
 
 // A value arrives equal, or an error names its field. The exception is an object with toJSON: a Date arrives as a string.
 //
@@ -41,6 +42,27 @@ export class Digits {
 export function encodeArgument(method: Method, [argument, ...more]: unknown[]): unknown {
   if (more.length > 0) throw new TypeError(`${method.title} accepts one argument, but got ${more.length + 1}`);
   return argument === undefined ? undefined : encodeValue(argument, 'input', `the argument of ${method.title}`);
+}
+
+/** SentChunk is a chunk as it travels. With isJson, its text is the JSON of a value. */
+export type SentChunk = Chunk & { readonly isJson?: true };
+
+/** encodeChunk returns the text for an argument of `stream`. A value that is sent as a string, such as a Date, is text. */
+export function encodeChunk(chunk: unknown): [text: string, isJson: boolean] {
+  const json = typeof chunk === 'string' ? chunk : encodeValue(chunk, 'value', 'the argument of stream');
+  if (json === null) throw invalid('stream', 'the argument', chunk, 'a string, or another JSON value except null');
+  return typeof json === 'string' ? [json, false] : [JSON.stringify(json), true];
+}
+
+/** decodeChunk returns a chunk for a caller. It throws a TypeError if its value would change. */
+export function decodeChunk(sent: SentChunk, method: Method): Chunk {
+  if (!sent.isJson) return sent;
+  const { isJson: _, text, ...rest } = sent;
+  try {
+    return { text: '', ...rest, value: decodeJson(parseJson(text), 'value', {}) };
+  } catch (error) {
+    throw new TypeError(`invalid streamed value of ${method.title}: ${messageOf(error)}`);
+  }
 }
 
 export function encodeBase64(bytes: Uint8Array): object {

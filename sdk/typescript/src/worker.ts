@@ -13,12 +13,12 @@ import type { Stateful } from './stateful.js';
 import type { Target } from './target.js';
 import { Link, type Offer, type Registration } from './wire/link.js';
 import { keepAlive, within } from './wire/waiting.js';
-import { actionsOf, labelOf, registrationOf } from './workflows.js';
+import { actionsOf, labelOf, registrationOf, workerClassOf } from './workflows.js';
 
 export interface WorkerOptions {
   /** Ordinary workflows of the published SDK. */
   workflows?: NonNullable<CreateWorkerOpts['workflows']>;
-  /** The number of calls and tasks that run at once. The default is 100. */
+  /** The number of calls and tasks that run at once. The default is 100. Shared calls have 100 further slots. */
   slots?: number;
   /** The same for durable tasks. */
   durableSlots?: number;
@@ -49,6 +49,8 @@ const workerRules = {
 };
 
 const defaultSlots = 100;
+/** Shared calls have slots of their own, so that long calls can't take them. */
+const sharedSlots = { 'limpet.shared': 100 };
 const leftoverCheckMs = 60_000;
 const defaultIdleSeconds = 15 * 60;
 
@@ -121,8 +123,10 @@ export class Worker {
       slots: {
         ...(definitions.length > 0 && { default: slots.slots ?? defaultSlots }),
         ...(slots.durableSlots && { durable: slots.durableSlots }),
+        ...(definitions.some(({ methods }) => methods.some(({ shared }) => shared)) && sharedSlots),
       },
       labels: allLabels,
+      classes: definitions.flatMap((definition) => workerClassOf(qualify(settings, definition.name), definition) ?? []),
     };
     const hasMiddleware = () => !!this.#target.usedClient?.config.middleware;
     this.#executor = new Executor(this.#link, this.#handlers, this.#log, () => this.#getBridge(), hasMiddleware);

@@ -1,7 +1,7 @@
 import type { Definition, Method } from './definition.js';
 import { freeRetries } from './instances.js';
 import { encodeRequest, type Request } from './wire/connection.js';
-import type { CreateTaskOpts } from './wire/generated.js';
+import type { CreateTaskOpts, WorkerClass } from './wire/generated.js';
 import type { Registration } from './wire/link.js';
 import type { Init } from './wire/protobuf.js';
 
@@ -38,13 +38,28 @@ export function labelOf(space: string, { maxKeys, idleSeconds, ageSeconds }: Def
   return [`limpet.key.${space}`, options.filter(Boolean).join(' ')];
 }
 
+/** workerClassOf returns the options of a class that a worker declares, or undefined if all have their defaults. */
+export function workerClassOf(space: string, definition: Definition): WorkerClass | undefined {
+  const { version, neverEvicts, keepsUntilIdle } = definition;
+  return version > 0 || neverEvicts || keepsUntilIdle ? { space, version, neverEvicts, keepsUntilIdle } : undefined;
+}
+
 /** registrationOf returns the request that registers the workflow of a method, or without one the free workflow. */
 export function registrationOf(space: string, definition: Definition, method: Method | undefined): Registration {
   const workflow = workflowOf(space, definition, method);
-  const options = { stored: !!(method && definition.stateType), unrecorded: !definition.isRecorded };
-  // Nodes of release 0.1.0 know only PutWorkflow.
-  if (!options.stored && !options.unrecorded) return ['PutWorkflow', workflow];
-  return ['PutClassWorkflow', { workflow: encodeRequest('PutWorkflow', workflow), options }];
+  const options = {
+    stored: !!(method && definition.stateType),
+    unrecorded: !definition.isRecorded,
+    shared: !!method?.shared,
+  };
+  // Nodes of release 0.1.0 know only PutWorkflow. They must refuse a class whose options they would ignore.
+  const features = [
+    (options.stored || options.unrecorded) && 'stored classes and the option record',
+    options.shared && 'shared methods',
+    !method && workerClassOf(space, definition) && 'the options evict, onStop and version',
+  ].filter(Boolean);
+  if (features.length === 0) return ['PutWorkflow', workflow];
+  return ['PutClassWorkflow', { workflow: encodeRequest('PutWorkflow', workflow), options }, features.join(', and ')];
 }
 
 function workflowOf(space: string, definition: Definition, method: Method | undefined): Request<'PutWorkflow'> {
@@ -52,6 +67,7 @@ function workflowOf(space: string, definition: Definition, method: Method | unde
     ? {
         retries: method.retries,
         timeout: `${method.timeoutSeconds}s`,
+        ...(method.atMostOnce && { maxReassignmentsAllowed: 0 }),
         ...(method.backoffSeconds && { backoffFactor: 2, backoffMaxSeconds: method.backoffSeconds }),
         ...(method.startTimeoutSeconds && { scheduleTimeout: `${method.startTimeoutSeconds}s` }),
       }

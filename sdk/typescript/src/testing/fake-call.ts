@@ -1,8 +1,8 @@
 import { randomUUID } from 'node:crypto';
 import { EventEmitter, once } from 'node:events';
-import type { Call, Chunk, Request } from '../caller.js';
+import type { Call, Chunk, InstanceInfo, Request } from '../caller.js';
 import { CallError } from '../errors.js';
-import { decodeValue, type Envelope } from '../values.js';
+import { decodeChunk, decodeValue, type Envelope, type SentChunk } from '../values.js';
 
 /** FakeCall is a call in a test without a cluster. It keeps the streamed text and the outcome, as a cluster does. */
 export class FakeCall implements Call<unknown> {
@@ -10,7 +10,9 @@ export class FakeCall implements Call<unknown> {
   hasCommitted = false;
   /** True if the key leaves the worker after the call. */
   releasesKey: boolean;
-  readonly #chunks: Chunk[] = [];
+  /** The instance that the latest attempt has met. */
+  instanceInfo: InstanceInfo | undefined;
+  readonly #chunks: SentChunk[] = [];
   readonly #changes = new EventEmitter().setMaxListeners(0);
   #outcome: Envelope | CallError | undefined;
   #attempt: AbortController | undefined;
@@ -37,7 +39,7 @@ export class FakeCall implements Call<unknown> {
     this.#attempt?.abort(reason);
   }
 
-  add(chunk: Chunk): void {
+  add(chunk: SentChunk): void {
     this.#chunks.push(chunk);
     this.#changes.emit('change');
   }
@@ -47,6 +49,11 @@ export class FakeCall implements Call<unknown> {
     this.#outcome ??= outcome;
     this.#attempt = undefined;
     this.#changes.emit('change');
+  }
+
+  /** onChange calls a listener after each chunk, and at the end. */
+  onChange(listener: () => void): void {
+    this.#changes.on('change', listener);
   }
 
   async cancel(): Promise<void> {
@@ -62,12 +69,17 @@ export class FakeCall implements Call<unknown> {
     return decodeValue(this.#outcome, 'output');
   }
 
+  async instance(): Promise<InstanceInfo | undefined> {
+    while (!this.#outcome) await this.#nextChange();
+    return this.instanceInfo && { ...this.instanceInfo };
+  }
+
   async *[Symbol.asyncIterator](): AsyncGenerator<Chunk> {
     for (let next = 0; next < this.#chunks.length || !this.#outcome; ) {
       const chunk = this.#chunks[next];
       if (chunk) {
         next++;
-        yield chunk;
+        yield decodeChunk(chunk, this.request.method);
       } else {
         await this.#nextChange();
       }

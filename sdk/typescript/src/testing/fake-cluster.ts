@@ -1,4 +1,4 @@
-import { randomUUID } from 'node:crypto';
+import { EventEmitter, once } from 'node:events';
 import { setImmediate as yieldToLoop } from 'node:timers/promises';
 import { isDeepStrictEqual } from 'node:util';
 import { App, type StatefulClass, type StoredClass } from '../app.js';
@@ -6,7 +6,6 @@ import { type Address, type Backend, type Call, checkKey, type Request } from '.
 import type { Definition, Method } from '../definition.js';
 import { CallError, ClusterError, codes } from '../errors.js';
 import { describeFailure } from '../failure.js';
-import { freeRetries, Instances } from '../instances.js';
 import { KeyQueue } from '../key-queue.js';
 import { aDelay, anObject, checkOptions, invalid, show, toMilliseconds } from '../options.js';
 import type { Context } from '../sdk-types.js';
@@ -17,6 +16,7 @@ import type { Stored } from '../stored.js';
 import { decodeValue, type Envelope } from '../values.js';
 import type { Commit } from '../wire/generated.js';
 import { FakeCall } from './fake-call.js';
+import { type FakeBinding, FakeSpace, keyLeft } from './fake-space.js';
 import { FakeStore, hasData, type StoredTimer } from './fake-store.js';
 
 /** FakeTimer is a timer whose call hasn't completed. */
@@ -31,12 +31,6 @@ export interface FakeTimer {
   readonly error: CallError | undefined;
 }
 
-/** Space has the instances of a class, and the fences of the keys on the worker, least recently used first. */
-interface Space {
-  readonly instances: Instances;
-  readonly fences: Map<string, number>;
-}
-
 class TimeoutError extends Error {}
 
 const workerKilled = new Error('the worker was killed');
@@ -47,8 +41,9 @@ const maxRounds = 10_000;
 
 /**
  * FakeCluster executes all calls of an app's classes in this process, until it is stopped. It stands in for a cluster
- * with one worker, and uses the worker's code for instances and hooks. `idle`, `age`, `backoff`, `startTimeout` and
- * `record` have no effect. Stored classes have their state, timers and `keep`, with a clock that only `advance` moves.
+ * with one worker, and uses the worker's code for instances and hooks. `idle`, `age`, `backoff`, `startTimeout`,
+ * `onStop`, `version` and `record` have no effect. Stored classes have their state, timers and `keep`, with a clock that
+ * only `advance` moves.
  */
 export class FakeCluster {
   /** The errors of hooks that a real worker would log. */
@@ -59,11 +54,13 @@ export class FakeCluster {
   readonly #previousBackend: Backend | undefined;
   readonly #context: Context<unknown> | undefined;
   readonly #store = new FakeStore();
-  readonly #timerCalls = new Set<Promise<unknown>>();
+  /** The unfinished calls of timers, and of shared methods. */
+  readonly #timerCalls = new Set<FakeCall>();
+  readonly #sharedCalls = new Set<FakeCall>();
+  /** Reports changes of calls and of the keys on the worker. */
+  readonly #changes = new EventEmitter().setMaxListeners(0);
   #isStopping = false;
-  #spaces = new Map<Definition, Space>();
-  // Like a cluster's fences, these begin at the time in microseconds, so a store can outlive a test.
-  static #lastFence = Date.now() * 1000;
+  readonly #spaces = new Map<Definition, FakeSpace>();
 
   /** `context` is a mock for classes that use the SDK's context. */
   constructor(
@@ -108,14 +105,17 @@ export class FakeCluster {
     const endMs = store.nowMs + toMilliseconds(duration);
     for (let rounds = 0; !this.#isStopping; ) {
       this.#startDueTimers();
-      if (this.#timerCalls.size > 0) {
+      // A call that waits for room goes on only when the test releases a key.
+      const canEnd = (call: FakeCall) => this.#timerCalls.has(call) && this.#hasRoom(call.request);
+      const started = [...this.#timerCalls].filter(canEnd);
+      if (started.length > 0) {
         if (++rounds > maxRounds)
           throw new Error('timers that are due at once set each other without end; compare at with now');
-        await Promise.all(this.#timerCalls);
+        while (started.some(canEnd)) await this.#nextChange();
         continue;
       }
       const unused = store.rows.filter(
-        ({ definition, key, timers }) => timers.length === 0 && !this.#queue.isBusy(`${definition.name}/${key}`),
+        ({ definition, key, timers }) => timers.length === 0 && !this.#isBusy(definition, key),
       );
       const expired = unused.find(({ expiresMs }) => expiresMs <= store.nowMs);
       if (expired) {
@@ -167,10 +167,15 @@ export class FakeCluster {
     await this.#enqueueFree(definition, checkKey(definition, key));
   }
 
-  /** Drops all instances without `save` and `close`. Running calls start again, with new instances and fences. */
+  /**
+   * Drops all instances without `save` and `close`. Running calls start again, with new instances and fences, or fail if
+   * their method has the option `atMostOnce`.
+   */
   killWorker(): void {
-    this.#spaces = new Map();
+    for (const { bindings } of this.#spaces.values()) bindings.clear();
+    this.#spaces.clear();
     for (const call of this.#calls.values()) call.abortAttempt(workerKilled);
+    this.#noteChange();
   }
 
   /** Kills the worker after a call, and executes the same run again, as if the worker had died before answering. */
@@ -181,6 +186,7 @@ export class FakeCluster {
     this.killWorker();
     // The result and the commit reach the cluster together, so the call stays completed.
     if (first.request.definition.stateType) return first.result() as Promise<Result>;
+    if (first.request.method.atMostOnce) throw lostError(first, workerKilled);
     return this.#start(new FakeCall(first.request, first.runId)).result() as Promise<Result>;
   }
 
@@ -188,15 +194,17 @@ export class FakeCluster {
   async stop(): Promise<void> {
     const failures: unknown[] = [];
     this.#isStopping = true;
+    this.#noteChange();
     // Calls and hooks can start further calls.
     do {
       await this.#queue.whenIdle();
-      for (const [definition, { fences }] of this.#spaces) {
-        for (const key of [...fences.keys()]) {
+      while (this.#sharedCalls.size > 0) await this.#nextChange();
+      for (const [definition, { bindings }] of this.#spaces) {
+        for (const key of [...bindings.keys()]) {
           await this.#enqueueFree(definition, key).catch((error) => failures.push(error));
         }
       }
-    } while ([...this.#spaces.values()].some(({ fences }) => fences.size > 0));
+    } while (this.#sharedCalls.size > 0 || [...this.#spaces.values()].some(({ bindings }) => bindings.size > 0));
     this.app.fake = this.#previousBackend;
     if (failures.length > 0) throw failures[0];
   }
@@ -225,16 +233,27 @@ export class FakeCluster {
   }
 
   #enqueue(call: FakeCall, timer?: StoredTimer): Promise<void> {
-    const { definition, key } = call.request;
+    const { definition, method, key } = call.request;
+    const line = `${definition.name}/${key}`;
     this.#calls.set(call.runId, call);
-    return this.#queue.run(`${definition.name}/${key}`, async () => {
+    call.onChange(() => this.#noteChange());
+    if (timer) this.#timerCalls.add(call);
+    if (method.shared) this.#sharedCalls.add(call);
+    const run = async () => {
       if (timer) await yieldToLoop(); // a timer that keeps setting itself must not starve the test
-      await this.#makeRoom(definition, key);
       const outcome = await this.#execute(call);
-      if (call.releasesKey) await this.#free(definition, key).catch(() => {}); // the error is in this.errors
+      if (call.releasesKey) {
+        const isBehindOthers = method.shared && this.#queue.isBusy(line);
+        const freeing = method.shared ? this.#enqueueFree(definition, key) : this.#free(definition, key);
+        const freed = freeing.catch(() => {}); // the error is in this.errors
+        if (!isBehindOthers) await freed;
+      }
       if (timer && outcome instanceof CallError) this.#store.pause(timer, outcome);
+      this.#timerCalls.delete(call);
+      this.#sharedCalls.delete(call);
       call.end(outcome);
-    });
+    };
+    return method.shared ? run() : this.#queue.run(line, run);
   }
 
   #startDueTimers(): void {
@@ -244,14 +263,13 @@ export class FakeCluster {
       const method = definition.methods.find(({ name }) => name.toLowerCase() === timer.method) as Method;
       const options = { metadata: {}, signal: undefined, idempotencyKey: undefined };
       timer.call = new FakeCall({ definition, method, key, input: inputOf(timer), ...options });
-      const ended: Promise<unknown> = this.#enqueue(timer.call, timer).then(() => this.#timerCalls.delete(ended));
-      this.#timerCalls.add(ended);
+      void this.#enqueue(timer.call, timer);
     }
   }
 
   #commit(call: FakeCall, commit: Commit): void {
     const { definition, key } = call.request;
-    if (commit.baseVersion !== this.#store.get(definition, key).version) throw stateReplaced;
+    if (!commit.isShared && commit.baseVersion !== this.#store.get(definition, key).version) throw stateReplaced;
     this.#store.commit(call, commit);
     call.hasCommitted = true;
     call.releasesKey ||= commit.destroy;
@@ -271,23 +289,50 @@ export class FakeCluster {
     return [definition, checkKey(definition, key)];
   }
 
-  /** makeRoom evicts the key that has been idle longest. Unlike in a cluster, a key doesn't wait if all are busy. */
-  async #makeRoom(definition: Definition, key: string): Promise<void> {
-    const { fences } = this.#spaceOf(definition);
-    if (fences.has(key)) return;
-    fences.set(key, ++FakeCluster.#lastFence);
-    if (fences.size <= (definition.maxKeys ?? Number.POSITIVE_INFINITY)) return;
-    const oldest = [...fences.keys()].find((other) => !this.#queue.isBusy(`${definition.name}/${other}`));
+  #isBusy(definition: Definition, key: string): boolean {
+    const hasKey = ({ request }: FakeCall) => request.definition === definition && request.key === key;
+    return this.#queue.isBusy(`${definition.name}/${key}`) || [...this.#sharedCalls].some(hasKey);
+  }
+
+  /** hasRoom is false if a key must wait until another is released. A stop evicts keys, so that all calls can end. */
+  #hasRoom({ definition, key }: Address): boolean {
+    return !definition.neverEvicts || this.#isStopping || this.#spaceOf(definition).hasRoomFor(key);
+  }
+
+  /**
+   * bindOrWait puts a key on the worker, or waits for a change if that isn't possible yet. It evicts the key that has been
+   * idle longest. Unlike in a cluster, a key doesn't wait if all are busy.
+   */
+  async #bindOrWait(address: Address): Promise<void> {
+    const { definition, key } = address;
+    const space = this.#spaceOf(definition);
+    if (space.bindings.has(key) || !this.#hasRoom(address)) return this.#nextChange();
+    const oldest = space.bind(key).find((other) => !this.#isBusy(definition, other));
+    this.#noteChange();
     if (oldest) await this.#enqueueFree(definition, oldest).catch(() => {}); // the error is in this.errors
   }
 
   async #execute(call: FakeCall): Promise<Envelope | CallError> {
-    let retries = call.request.method.retries;
+    const { definition, method, key } = call.request;
+    let { retries } = method;
     while (!call.hasEnded) {
+      const binding = this.#spaceOf(definition).use(key);
+      if (!binding) {
+        await this.#bindOrWait(call.request);
+        continue;
+      }
       try {
-        return await this.#attempt(call);
+        const attempt = this.#attempt(call, binding).finally(() => binding.attempts.delete(call));
+        binding.attempts.set(
+          call,
+          attempt.catch(() => {}),
+        );
+        return await attempt;
       } catch (error) {
-        if (error === workerKilled || error === stateReplaced) continue; // this doesn't use a retry
+        if (error === workerKilled || error === stateReplaced || error === keyLeft) {
+          if (method.atMostOnce) return lostError(call, error as Error);
+          continue; // this doesn't use a retry
+        }
         const { code, reason, isFinal } = describeFailure(error);
         if (isFinal || retries-- === 0) {
           const failure = new CallError(
@@ -304,26 +349,23 @@ export class FakeCluster {
   }
 
   /** attempt rejects as soon as the attempt is aborted, even if the method continues. */
-  #attempt(call: FakeCall): Promise<Envelope> {
+  #attempt(call: FakeCall, binding: FakeBinding): Promise<Envelope> {
     const { definition, method, key, input } = call.request;
-    const { instances, fences } = this.#spaceOf(definition);
-    const fence = fences.get(key) ?? ++FakeCluster.#lastFence;
-    fences.delete(key);
-    fences.set(key, fence);
+    const { instances } = this.#spaceOf(definition);
+    const { fence } = binding;
+    binding.noteInstance(call);
     const controller = call.beginAttempt();
     const { signal } = controller;
-    const stream = async (text: string) => {
-      if (!signal.aborted) call.add({ text, restart: false });
+    const stream = async (text: string, isJson = false) => {
+      if (!signal.aborted) call.add({ text, restart: false, ...(isJson && { isJson }) });
     };
     const timeOut = () =>
       controller.abort(new TimeoutError(`${method.title} timed out after ${method.timeoutSeconds}s`));
     const timer = setTimeout(timeOut, method.timeoutSeconds * 1000);
     return new Promise<Envelope>((resolve, reject) => {
       signal.addEventListener('abort', () => reject(signal.reason));
-      const renewFence = async () => {
-        fences.set(key, ++FakeCluster.#lastFence);
-        return FakeCluster.#lastFence;
-      };
+      const renewFence = async () => binding.renewFence();
+      const interrupt = (reason: Error) => controller.abort(reason);
       let commit: Commit | undefined;
       const store = {
         version: this.#store.get(definition, key).version,
@@ -335,9 +377,11 @@ export class FakeCluster {
       };
       const complete = (output: Envelope) => {
         if (commit && !signal.aborted) this.#commit(call, commit);
+        binding.isWarm ||= !method.shared && !signal.aborted;
         resolve(output);
       };
-      const task = { key, fence, runId: call.runId, signal, stream, renewFence, store, context: this.#context };
+      const { runId } = call;
+      const task = { key, fence, runId, signal, stream, interrupt, renewFence, store, context: this.#context };
       instances.call(method, { input }, task).then(complete).catch(reject);
     }).finally(() => clearTimeout(timer));
   }
@@ -346,37 +390,29 @@ export class FakeCluster {
     return this.#queue.run(`${definition.name}/${key}`, () => this.#free(definition, key));
   }
 
-  async #free(definition: Definition, key: string): Promise<void> {
-    const { instances, fences } = this.#spaceOf(definition);
-    const fence = fences.get(key);
-    if (fence === undefined) return;
-    fences.delete(key);
-    const task = {
-      key,
-      fence,
-      runId: randomUUID(),
-      signal: new AbortController().signal,
-      stream: async () => {},
-      context: this.#context,
-    };
-    for (let retries = freeRetries; ; retries--) {
-      try {
-        return await instances.free(task, retries === 0);
-      } catch (error) {
-        if (retries === 0 || describeFailure(error).isFinal) throw error;
-      }
-    }
+  #free(definition: Definition, key: string): Promise<void> {
+    const freeing = this.#spaceOf(definition).free(key, this.#context);
+    return freeing.finally(() => this.#noteChange());
   }
 
-  #spaceOf(definition: Definition): Space {
-    const record = (message: string) => this.errors.push(message);
-    const space = this.#spaces.get(definition) ?? {
-      instances: new Instances(definition, { warn: () => {}, error: record }, async () => []),
-      fences: new Map(),
-    };
+  #spaceOf(definition: Definition): FakeSpace {
+    const space = this.#spaces.get(definition) ?? new FakeSpace(definition, (message) => this.errors.push(message));
     this.#spaces.set(definition, space);
     return space;
   }
+
+  #noteChange(): void {
+    this.#changes.emit('change');
+  }
+
+  async #nextChange(): Promise<void> {
+    await once(this.#changes, 'change');
+  }
+}
+
+function lostError({ runId, request }: FakeCall, { message }: Error): CallError {
+  const reason = `${message}, and ${request.method.title} has the option atMostOnce`;
+  return new CallError(runId, 'FAILED', reason, codes.workerLost);
 }
 
 function inputOf({ argument }: StoredTimer): unknown {

@@ -58,7 +58,7 @@ export class FakeStore {
       version: commit.version || old.version,
       stored: new Map([...applyChanges(old.stored, commit.changes)].sort(([a], [b]) => (a < b ? -1 : 1))), // as a node does
       timers: [...kept, ...added],
-      expiresMs: commit.keepMs ? this.nowMs + commit.keepMs : Number.POSITIVE_INFINITY,
+      expiresMs: commit.isShared ? old.expiresMs : this.nowMs + (commit.keepMs || Number.POSITIVE_INFINITY),
     };
     this.#put(row, call);
   }

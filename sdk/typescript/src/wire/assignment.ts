@@ -8,7 +8,7 @@ import type { Init } from './protobuf.js';
 /** Nodes accept a completion without a start, so most attempts need only one report. */
 const startDelayMs = 20;
 const batchBytes = 12_000;
-const chunkBytes = 12; // without the text
+const chunkBytes = 14; // without the text
 
 export function reportOf(action: AssignedAction, fields: Init<StepActionEvent>): Init<StepActionEvent> {
   const { jobRunId, taskRunExternalId, retryCount } = action;
@@ -38,9 +38,9 @@ export class Assignment {
     return this.#nextIndex++;
   }
 
-  addText(text: string): void {
+  addText(text: string, isJson: boolean): void {
     this.#reportStart(true);
-    this.#unsent.push({ index: this.takeIndex(), text });
+    this.#unsent.push({ index: this.takeIndex(), text, isJson });
     if (!this.signal.aborted && !this.textError) this.#sending ??= this.#sendText();
   }
 
@@ -113,8 +113,9 @@ export class Assignment {
         this.#hasBatches = false;
       }
     }
-    for (const { index: eventIndex, text } of chunks) {
+    for (const { index: eventIndex, text, isJson } of chunks) {
       if (this.signal.aborted) return;
+      if (isJson) throw new Error('values other than strings need newer nodes and agents; upgrade them');
       await this.link.nodes.call(
         'PutStreamEvent',
         { taskRunExternalId, eventIndex, message: Buffer.from(text) },

@@ -15,10 +15,10 @@ import {
   type Response,
   RpcError,
 } from './connection.js';
-import type { AssignedAction, Commit, StepActionEvent } from './generated.js';
+import type { AssignedAction, Commit, StepActionEvent, WorkerClass } from './generated.js';
 import { Heartbeats } from './heartbeats.js';
 import { Nodes } from './nodes.js';
-import type { Init } from './protobuf.js';
+import { encode, type Init } from './protobuf.js';
 import { pause, within } from './waiting.js';
 import { Waits } from './waits.js';
 
@@ -45,10 +45,13 @@ export interface Offer {
   readonly actions: readonly string[];
   readonly slots: Readonly<Record<string, number>>;
   readonly labels: Readonly<Record<string, string | number | undefined>>;
+  /** The classes that have options for the cluster. */
+  readonly classes: readonly WorkerClass[];
 }
 
-/** Registration is the gRPC method and the request that register a workflow. */
-export type Registration = ['PutWorkflow', Request<'PutWorkflow'>] | ['PutClassWorkflow', Request<'PutClassWorkflow'>];
+/** Registration is the gRPC method and the request that register a workflow, and the features that need new nodes. */
+export type Registration =
+  ['PutWorkflow', Request<'PutWorkflow'>] | ['PutClassWorkflow', Request<'PutClassWorkflow'>, features: string];
 
 export interface Listener {
   onOpen(): void;
@@ -86,10 +89,10 @@ export class Link {
   }
 
   async putWorkflows(registrations: readonly Registration[]): Promise<void> {
-    const put = ([name, request]: Registration) =>
+    const put = ([name, request, features]: Registration) =>
       this.nodes.call(name, request, forever).catch((error: unknown) => {
         if (name === 'PutWorkflow' || !hasCode(error, 'UNIMPLEMENTED')) throw error;
-        const message = `stored classes and the option record need newer nodes: ${messageOf(error)}`;
+        const message = `${features} need newer nodes: ${messageOf(error)}`;
         throw new ClusterError(message, (error as ClusterError).status);
       });
     await Promise.all(registrations.map(put));
@@ -189,14 +192,8 @@ export class Link {
   async renewFence(taskRunId: string, fence: number): Promise<number> {
     const renewed = await this.#call('RenewFence', { taskRunId, fence }, renewMs).catch((error: unknown) => {
       if (hasCode(error, 'UNIMPLEMENTED')) return { fence };
-      throw new Error(`can't get a new fence after a failed save: ${messageOf(error)}`);
+      throw new Error(`can't get a new fence for the next instance: ${messageOf(error)}`);
     });
-    if (renewed.fence === fence) {
-      this.log.warn(
-        'the cluster is too old to renew a fence, so the write of a failed save can still arrive and erase later calls; ' +
-          'upgrade its nodes',
-      );
-    }
     return renewed.fence;
   }
 
@@ -222,7 +219,7 @@ export class Link {
     return this.nodes.call(name, own, { patienceMs }, this.#headers);
   }
 
-  async #register({ name, actions, slots, labels }: Offer): Promise<void> {
+  async #register({ name, actions, slots, labels, classes }: Offer): Promise<void> {
     const encodedLabels = Object.entries(labels)
       .filter(([, value]) => value !== undefined)
       .map(([label, value]) => [label, typeof value === 'number' ? { intValue: value } : { strValue: value }]);
@@ -234,7 +231,11 @@ export class Link {
       runtimeInfo: { sdkVersion, language: typeScript, languageVersion: process.version, os: process.platform },
     };
     const tries = { ...forever, tryMs: registerMs };
-    ({ workerId: this.workerId } = await this.nodes.call('Register', request, tries, this.#headers));
+    const headers = {
+      ...this.#headers,
+      ...(classes.length > 0 && { 'limpet-classes-bin': encode('WorkerClasses', { classes }).toString('base64') }),
+    };
+    ({ workerId: this.workerId } = await this.nodes.call('Register', request, tries, headers));
   }
 
   async #listen(connection: Connection, heartbeats: Heartbeats, listener: Listener): Promise<never> {

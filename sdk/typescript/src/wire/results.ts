@@ -1,5 +1,5 @@
-import type { Chunk } from '../caller.js';
 import { ClusterError, messageOf } from '../errors.js';
+import type { SentChunk } from '../values.js';
 import type { Connection, Stream } from './connection.js';
 import type { WorkflowEvent, WorkflowRunEvent } from './generated.js';
 import type { Nodes } from './nodes.js';
@@ -97,7 +97,7 @@ export class TextReader {
 
   constructor(
     private readonly runId: string,
-    private readonly deliver: (chunk: Chunk) => void,
+    private readonly deliver: (chunk: SentChunk) => void,
   ) {}
 
   /** readFrom returns when the run has ended. */
@@ -126,7 +126,8 @@ export class TextReader {
     const missing = index - (isSameText ? this.#last.index + 1 : 0);
     this.#last = { text, index, attempt: event.retryCount ?? 0 };
     this.#hasText = true;
-    this.deliver({ text: event.eventPayload, restart: false, ...(missing > 0 && { missing }) });
+    const { eventPayload, limpetIsJson: isJson } = event;
+    this.deliver({ text: eventPayload, restart: false, ...(missing > 0 && { missing }), ...(isJson && { isJson }) });
   }
 
   #markNewAttempt(): void {

@@ -8,6 +8,9 @@ import * as limpet from 'limpet';
 const app = new limpet.App();
 const fileOf = (key, name) => join(process.env.STORE, `${key.replaceAll('/', '_')}.${name}`);
 const isFenced = (name) => name.startsWith('fenced');
+const isLive = (name) => name.includes('live');
+const version = Number(process.env.CLASS_VERSION ?? 0);
+const versionOf = (name) => isLive(name) && { version };
 
 // Python's bytes arrive as a string if they are UTF-8.
 const bytesOf = (data) => Buffer.from(typeof data === 'string' || data instanceof Uint8Array ? data : undefined);
@@ -45,7 +48,7 @@ class Probe extends limpet.Stateful {
   }
 
   async run(steps) {
-    const result = { lines: this.lines, fence: String(this.fence), inner: [] };
+    const result = { lines: this.lines, fence: String(this.fence), inner: [], ...versionOf(name) };
     for (const step of steps) await this.#steps[step.do](step.text, step.call, result);
     return result;
   }
@@ -71,6 +74,7 @@ class Probe extends limpet.Stateful {
   #steps = {
     add: (text) => this.lines.push(text),
     stream: (text) => this.stream(text),
+    value: (json) => this.stream(JSON.parse(json)),
     count: (count) => this.#streamAll(Array.from({ length: Number(count) }, (_, number) => String(number))),
     flood: (count) => this.#streamAll(Array(Number(count)).fill('x'.repeat(2 ** 20))),
     split: (text) => this.#streamAll(text.split('')),
@@ -151,7 +155,7 @@ class StoredProbe extends (limpet.Stored ?? Object) {
 
   async run(steps) {
     for (const step of steps) await this.#steps[step.do](step.text, step.call);
-    return { lines: this.state.lines };
+    return { lines: this.state.lines, ...versionOf(name) };
   }
   short(steps) {
     return this.run(steps);
@@ -165,6 +169,8 @@ class StoredProbe extends (limpet.Stored ?? Object) {
 
   #steps = {
     add: (text) => this.state.lines.push(text),
+    stream: (text) => this.stream(text),
+    value: (json) => this.stream(JSON.parse(json)),
     grow: (count) => this.state.lines.push('x'.repeat(Number(count))),
     own: (text) => {
       this.state.typescript = Number(text);
@@ -210,12 +216,35 @@ const methods = {
 };
 const classes = new Map();
 
-function declare(name) {
-  if (!classes.has(name) && name.startsWith('stored') && !process.env.NOT_STORED) {
-    classes.set(name, app.stateful(StoredProbe, { name, record: !name.includes('unrecorded'), ...storedOptions }));
+/** liveClass returns the class and the options with the methods peek and once. */
+function liveClass(Base, options) {
+  class Live extends Base {
+    peek(steps) {
+      return this.run(steps);
+    }
+    once(steps) {
+      return this.run(steps);
+    }
   }
-  const options = { name, maxKeys: 3, methods, ...(isFenced(name) && { fenced: true }) }; // the last release lacks it
-  if (!classes.has(name)) classes.set(name, app.stateful(Probe, options));
+  const methods = { ...options.methods, peek: { shared: true }, once: { atMostOnce: true } };
+  if (mode === 'worker' && process.env.WITHOUT_ONCE) {
+    delete Live.prototype.once;
+    delete methods.once;
+  }
+  const noEvict = options.name.includes('noevict') && { evict: false, maxKeys: 1 };
+  const keeps = options.name.includes('keeps') && { onStop: 'keep_until_idle', idle: '3s' };
+  return [Live, { ...options, methods, version, maxKeys: 3, ...noEvict, ...keeps }];
+}
+
+function declare(name) {
+  if (classes.has(name)) return classes.get(name);
+  const [type, options] =
+    name.startsWith('stored') && !process.env.NOT_STORED
+      ? [StoredProbe, { name, record: !name.includes('unrecorded'), ...storedOptions }]
+      : [Probe, { name, maxKeys: 3, methods, ...(isFenced(name) && { fenced: true }) }]; // the last release lacks it
+  // Callers know all methods, except with the last release, which has neither these options nor Stored.
+  const hasLiveMethods = mode === 'worker' ? isLive(name) : limpet.Stored;
+  classes.set(name, app.stateful(...(hasLiveMethods ? liveClass(type, options) : [type, options])));
   return classes.get(name);
 }
 
@@ -243,12 +272,16 @@ const operations = {
   start: async (request) => remember(await methodOf(request).start(request.argument), request.key),
   attach: async (request) => remember(await methodOf(request).attach(request.run), request.key),
   result: ({ run }) => calls.get(run).call.result(),
+  async instance({ run }) {
+    const instance = await calls.get(run).call.instance();
+    return instance ? { id: instance.id, is_new: instance.isNew } : null;
+  },
   cancel: ({ run }) => calls.get(run).call.cancel(),
   async stream({ run }) {
     const { call, key } = calls.get(run);
     const chunks = [];
     for await (const chunk of call) {
-      chunks.push(chunk.restart ? null : chunk.text);
+      chunks.push(chunk.restart ? null : 'value' in chunk ? { value: chunk.value } : chunk.text);
       writeFileSync(fileOf(key, 'read'), '');
     }
     return chunks;
@@ -262,7 +295,8 @@ function describe(error) {
 
 const [mode, name, drainSeconds] = process.argv.slice(2);
 if (mode === 'worker') {
-  await app.worker('probe', { classes: [declare(name)], drainTimeout: `${drainSeconds}s` }).start();
+  const slots = isLive(name) ? 2 : undefined;
+  await app.worker('probe', { classes: [declare(name)], slots, drainTimeout: `${drainSeconds}s` }).start();
 } else {
   for await (const line of createInterface({ input: process.stdin })) {
     const request = JSON.parse(line);

@@ -1,0 +1,96 @@
+import { randomUUID } from 'node:crypto';
+import type { Definition } from '../definition.js';
+import { describeFailure } from '../failure.js';
+import { freeRetries, Instances } from '../instances.js';
+import type { Context } from '../sdk-types.js';
+import { sharedGraceMs } from '../shared-calls.js';
+import { within } from '../wire/waiting.js';
+import type { FakeCall } from './fake-call.js';
+
+/** keyLeft aborts the attempts of shared calls that the cluster takes back before a free run. */
+export const keyLeft = new Error('the key has left the worker');
+
+// Like a cluster's fences, these begin at the time in microseconds, so a store can outlive a test.
+let lastFence = Date.now() * 1000;
+
+/** FakeBinding is the stay of a key on the worker. */
+export class FakeBinding {
+  fence = ++lastFence;
+  /** True if an ordinary call has completed with this fence. */
+  isWarm = false;
+  isLeaving = false;
+  /** The calls that have a running attempt, with a promise that resolves at its end. */
+  readonly attempts = new Map<FakeCall, Promise<unknown>>();
+
+  /** noteInstance records that a call has met the current instance. */
+  noteInstance(call: FakeCall): void {
+    call.instanceInfo = { id: String(this.fence), isNew: !this.isWarm };
+  }
+
+  renewFence(): number {
+    this.fence = ++lastFence;
+    this.isWarm = false;
+    for (const call of this.attempts.keys()) this.noteInstance(call);
+    return this.fence;
+  }
+}
+
+/** FakeSpace has the instances and the keys of one class on the worker of a FakeCluster. */
+export class FakeSpace {
+  readonly instances: Instances;
+  /** By key, least recently used first. */
+  readonly bindings = new Map<string, FakeBinding>();
+
+  constructor(
+    private readonly definition: Definition,
+    logError: (message: string) => void,
+  ) {
+    this.instances = new Instances(definition, { warn: () => {}, error: logError }, async () => []);
+  }
+
+  /** hasRoomFor reports whether a key is on the worker, or can arrive without an eviction. */
+  hasRoomFor(key: string): boolean {
+    return this.bindings.has(key) || this.bindings.size < (this.definition.maxKeys ?? Number.POSITIVE_INFINITY);
+  }
+
+  /** bind puts a key on the worker. If the worker is then too full, it returns the keys that can make room. */
+  bind(key: string): string[] {
+    const { maxKeys } = this.definition;
+    this.bindings.set(key, new FakeBinding());
+    if (!maxKeys) return [];
+    const staying = [...this.bindings].filter(([, { isLeaving }]) => !isLeaving).map(([other]) => other);
+    return staying.length > maxKeys ? staying : [];
+  }
+
+  /** use returns the binding for a new attempt, or undefined if the key isn't on the worker or is leaving. */
+  use(key: string): FakeBinding | undefined {
+    const binding = this.bindings.get(key);
+    if (!binding || binding.isLeaving) return undefined;
+    this.bindings.delete(key);
+    this.bindings.set(key, binding);
+    return binding;
+  }
+
+  /** free takes the shared calls of a key back, and executes its free run. No ordinary call of the key may be running. */
+  async free(key: string, context: Context<unknown> | undefined): Promise<void> {
+    const binding = this.bindings.get(key);
+    if (!binding) return;
+    binding.isLeaving = true;
+    if (binding.attempts.size > 0) await within(sharedGraceMs, Promise.all(binding.attempts.values()));
+    if (!this.bindings.has(key)) return; // the worker was killed
+    for (const call of binding.attempts.keys()) call.abortAttempt(keyLeft);
+    const { signal } = new AbortController();
+    const task = { key, fence: binding.fence, runId: randomUUID(), signal, stream: async () => {}, context };
+    try {
+      for (let retries = freeRetries; ; retries--) {
+        try {
+          return await this.instances.free(task, retries === 0);
+        } catch (error) {
+          if (retries === 0 || describeFailure(error).isFinal) throw error;
+        }
+      }
+    } finally {
+      this.bindings.delete(key);
+    }
+  }
+}
