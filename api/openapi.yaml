@@ -1749,9 +1749,12 @@ components:
           type: string
           description: >-
             The kind of the error: the code of a method's AppError, limpet.bad_argument, limpet.timeout,
-            limpet.not_started, limpet.cancelled, limpet.bad_state, limpet.state_limit, limpet.not_recorded, or else limpet.crash.
+            limpet.not_started, limpet.no_method, limpet.worker_lost, limpet.cancelled, limpet.bad_state, limpet.state_limit,
+            limpet.not_recorded, or else limpet.crash.
         error: {type: string, description: "Why the run has failed or was cancelled, without a stack trace."}
         failed_task: {type: string, description: The task that has this error.}
+        instance_id: {type: string, description: "Identifies the instance that a call of a method has met, once a worker has got the call."}
+        new_instance: {type: boolean, description: "True if no call had completed on this instance before. Shared calls don't count."}
         url: {type: string, description: "The path at which any node serves this answer, or the stream."}
     StoredKeyList:
       type: object
@@ -1788,7 +1791,7 @@ components:
       type: string
       description: >-
         Server-sent events, whose data is JSON. "run" has run_id and url. "chunk" has task and text, and
-        missing if that number of chunks before it was lost.
+        missing if that number of chunks before it was lost. If a method has streamed a JSON value, it has value and an empty text.
         "attempt" has task and attempt: the task starts again, so discard its text. The last event is
         "result", with a Call, or "error", with Errors. If a stream ends without them, continue it with Last-Event-ID.
     Status: {type: string, enum: [QUEUED, RUNNING, COMPLETED, FAILED, CANCELLED]}

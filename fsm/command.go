@@ -228,6 +228,12 @@ func FeatureOf(c Command) feature.Feature {
 	if l := c.GetPutTenant().GetLimits(); c.GetReportCompleted().GetCommit() != nil || l != nil && l.StoredBytes != nil {
 		return feature.StoredClasses
 	}
+	if len(c.GetRegisterWorker().GetClasses()) > 0 {
+		return feature.WorkerClasses
+	}
+	if slices.ContainsFunc(c.GetPutChunks().GetChunks(), (*limpetv1.Chunk).GetIsJson) {
+		return feature.StreamedValues
+	}
 	if usesStickyKeys(c) {
 		return feature.StickyKeys
 	}

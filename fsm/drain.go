@@ -39,6 +39,7 @@ func (m *Machine) setWorkerMode(c *limpetv1.SetWorkerMode) (Result, *Refusal) {
 	next.Mode = mode
 	if changesMode {
 		next.DrainBy, next.Drained, next.DrainKeys, next.UnsavedKeys = 0, false, 0, 0
+		next.KeepsKeys, next.HandOverAt = mode == state.ModeDraining && w.HasClassUntilIdle(), 0
 	}
 	if changesMode && mode == state.ModeDraining && m.st.Has(feature.ChildrenInDrain) {
 		next.DrainSince = m.st.Now()
@@ -61,10 +62,7 @@ func (m *Machine) setWorkerMode(c *limpetv1.SetWorkerMode) (Result, *Refusal) {
 	next.OwnMode = c.GetByWorker() && (changesMode || w.OwnMode)
 	next.Paused = next.OwnMode && isPausedByOperator(w)
 	if mode == state.ModeDraining && c.GetDeadline() > 0 && !next.Drained {
-		deadline := m.st.Now().Add(time.Duration(c.GetDeadline()))
-		if next.DrainBy == 0 || deadline < next.DrainBy {
-			next.DrainBy = deadline
-		}
+		setDrainDeadline(&next, m.st.Now(), time.Duration(c.GetDeadline()))
 	}
 	if changesMode && !c.GetByWorker() {
 		m.addAuditRecord(&state.Audit{
@@ -98,14 +96,14 @@ func (m *Machine) endLeaseIfDrained(id state.WorkerID) {
 		m.noteWorkerOfKeys(id) // one of these keys may be about to close
 	default:
 		drained := *w
-		drained.Drained, drained.DrainBy = true, 0
+		drained.Drained, drained.DrainBy, drained.HandOverAt = true, 0, 0
 		m.endLease(&drained, m.newLeaseEndReason(cause.Drained))
 	}
 }
 
-// handleWorkerTimer is called when the drain of a worker has reached its deadline, when its stream of steps has been
-// closed for too long, or at the end of the time during which the scheduler avoids the worker because it has often lost
-// its lease. at is the time of the timer.
+// handleWorkerTimer is called when the drain of a worker has reached its deadline or its last hand-over, when its stream of
+// steps has been closed for too long, or at the end of the time during which the scheduler avoids the worker because it has
+// often lost its lease. at is the time of the timer.
 func (m *Machine) handleWorkerTimer(w *state.Worker, at state.Instant) {
 	n := *w
 	if w.QuietUntil == at {
@@ -115,6 +113,11 @@ func (m *Machine) handleWorkerTimer(w *state.Worker, at state.Instant) {
 	}
 	if w.Steps.EvictAt == at {
 		m.evictAfterClosedSteps(w)
+		return
+	}
+	if w.HandOverAt == at {
+		n.KeepsKeys, n.HandOverAt = false, 0
+		m.storeWorker(&n)
 		return
 	}
 	n.DrainBy, n.Drained = 0, true

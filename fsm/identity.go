@@ -39,7 +39,7 @@ func (m *Machine) replaceProcess(w, registered *state.Worker, sameProcess bool) 
 	next.RegisteredAt, next.RegisteredWall, next.LastAssigned = w.RegisteredAt, w.RegisteredWall, w.LastAssigned
 	next.LeaseLosses, next.LastLeaseLoss, next.QuietUntil = w.LeaseLosses, w.LastLeaseLoss, w.QuietUntil
 	next.DrainBy, next.Drained, next.OwnMode, next.Paused = w.DrainBy, w.Drained, w.OwnMode, w.Paused
-	next.DrainSince = w.DrainSince
+	next.DrainSince, next.KeepsKeys, next.HandOverAt = w.DrainSince, w.KeepsKeys, w.HandOverAt
 	next.DrainKeys, next.Process = w.DrainKeys, w.Process
 	// The registration ends a drain that was completed or during which the worker unsubscribed. It also ends a mode that
 	// the previous process has set.

@@ -79,7 +79,7 @@ func (m *Machine) registerWorker(c *limpetv1.RegisterWorker) (Result, *Refusal) 
 		SDK: c.GetSdk(), SDKVersion: c.GetSdkVersion(), LanguageVersion: c.GetLanguageVersion(), OS: c.GetOs(),
 		RegisteredAt: s.Now(), RegisteredWall: s.Wall(),
 		Identity: c.GetIdentity(), Incarnation: c.GetIncarnation(), Generation: c.GetGeneration(),
-		Token: c.GetToken(), Member: c.GetMember(),
+		Token: c.GetToken(), Member: c.GetMember(), Classes: workerClassesFrom(s.View, c),
 	}
 	m.setLeaseState(&w.Lease, state.LeaseSuspect, m.newLeaseEndReason(cause.Registered))
 	// A process with another generation replaces no worker: it becomes a new one, and the state keeps the old one too.

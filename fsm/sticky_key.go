@@ -6,6 +6,7 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/definition"
+	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/state"
 )
 
@@ -14,7 +15,8 @@ import (
 // Limits and slot loans have rules of their own for keys: see findAncestorHolder in package limits, and slotloan.go.
 //
 // This file has the life of a binding. sticky_key_trigger.go gives new runs their key, sticky_key_defer.go defers and
-// admits runs, sticky_key_free.go frees keys, and sticky_key_loss.go handles lost workers.
+// admits runs, sticky_key_free.go frees keys, and sticky_key_loss.go handles lost workers. shared_call.go and
+// class_options.go add rules for classes.
 //
 // # A binding
 //
@@ -125,6 +127,8 @@ type keyHost struct {
 	isLost, isGone bool
 	// handsOver is true if the worker drains and frees its keys. restarts is true if it drains and keeps them.
 	handsOver, restarts bool
+	// keepsKeys is true if handsOver doesn't apply to all spaces yet; see keyHostFor.
+	keepsKeys bool
 }
 
 // keyHostOf describes a worker, which is nil if it was deleted.
@@ -136,6 +140,7 @@ func keyHostOf(w *state.Worker) (h keyHost) {
 		h.restarts = w.DrainKeys == limpetv1.DrainKeys_DRAIN_KEYS_KEEP && w.Identity != ""
 		// A worker that has unsubscribed gets no more tasks, so it can't run free runs.
 		h.handsOver = !h.restarts && w.DrainKeys != limpetv1.DrainKeys_DRAIN_KEYS_UNTIL_IDLE && !w.HasUnsubscribed()
+		h.keepsKeys = w.KeepsKeys
 	}
 	h.isLost = w.Lease.State == state.LeaseLost || w.Drained
 	h.isGone = h.isLost && (w.IsSuperseded() || h.handsOver || w.Drained && !h.restarts || w.HasUnsubscribed() && w.Identity == "")
@@ -145,7 +150,7 @@ func keyHostOf(w *state.Worker) (h keyHost) {
 // hostOfBinding describes the worker of a binding.
 func hostOfBinding(s state.View, b *state.Binding) keyHost {
 	w, _ := s.Worker(b.Worker)
-	return keyHostOf(w)
+	return keyHostFor(w, b.ID.Space())
 }
 
 // admitsRuns reports whether new runs of an open key are pinned to the worker, and not deferred.
@@ -161,11 +166,15 @@ func (m *Machine) settleKey(id state.KeyID) {
 	}
 	b := *stored
 	w, _ := s.Worker(b.Worker)
-	host := keyHostOf(w)
+	host := keyHostFor(w, id.Space())
 	if host.isLost || host.handsOver || host.restarts || b.End != 0 {
 		m.noteWorkerOfKeys(b.Worker)
 	}
 	if host.isLost && m.deleteBindingIfLost(&b, w, host) {
+		return
+	}
+	if hasOutdatedProcess(s.View, &b, w) {
+		m.deleteLostBinding(&b)
 		return
 	}
 	options := m.keyOptions.Of(w, id.Space())
@@ -270,7 +279,9 @@ func (m *Machine) useKey(r *state.Run, t *state.TaskRun, w *state.Worker) (hasBo
 		if b.Era != s.Era() || b.Process != w.Process {
 			b.Warm = s.IsWarm(&b)
 			b.Fence, b.Era, b.Process = s.NextFence(), s.Era(), w.Process
+			b.HasNewFence = s.Has(feature.NewInstances)
 		}
+		t.HasNewFence = b.HasNewFence
 		if t.KeyState, t.Fence, b.TTL = state.KeyCold, b.Fence, r.Sticky.TTL; b.Warm {
 			t.KeyState = state.KeyWarm
 		}
@@ -302,11 +313,18 @@ func (m *Machine) renewFence(c *limpetv1.RenewFence) (Result, *Refusal) {
 	case c.GetFence() < b.Fence:
 		return Result{IDs: []string{itoa(b.Fence)}, Ignored: true}, nil
 	}
-	renewed, task := *b, *t
-	renewed.Fence = s.NextFence()
-	task.Fence = renewed.Fence
+	renewed := *b
+	renewed.Fence, renewed.HasNewFence = s.NextFence(), true
 	s.SetBinding(&renewed)
-	s.SetTaskRun(&task)
+	// A shared call can ask while another call is on its way to the worker, and that call's commit needs the new fence.
+	for _, r := range slices.Collect(s.KeyRuns(b.ID, state.KeyStaying)) {
+		isCall := s.MustVersion(r.Version).IsMethod()
+		for _, held := range taskRunsWhere(s.View, r, func(x *state.TaskRun) bool { return x.ID == t.ID || isCall && x.Status.Held() }) {
+			task := *held
+			task.Fence, task.HasNewFence = renewed.Fence, true
+			s.SetTaskRun(&task)
+		}
+	}
 	return Result{IDs: []string{itoa(renewed.Fence)}}, nil
 }
 
@@ -320,9 +338,14 @@ func (m *Machine) pinReadyRuns(id state.KeyID, worker state.WorkerID) {
 // markKeyWarm is called when a task run with a fence has completed.
 func (m *Machine) markKeyWarm(t *state.TaskRun) {
 	s := m.st
-	if b, isBound := s.Binding(s.MustRun(t.Run).Sticky.ID); isBound && b.Fence == t.Fence && !b.Warm {
+	r := s.MustRun(t.Run)
+	b, isBound := s.Binding(r.Sticky.ID)
+	if !isBound || b.Fence != t.Fence {
+		return
+	}
+	if staysNew := b.HasNewFence && s.IsSharedCall(r); !b.Warm || b.HasNewFence != staysNew {
 		warm := *b
-		warm.Warm = true
+		warm.Warm, warm.HasNewFence = true, staysNew
 		s.SetBinding(&warm)
 	}
 }
@@ -349,10 +372,17 @@ func (m *Machine) deleteBinding(b *state.Binding, hasFreeFailed bool) {
 	m.noteKey(b.ID)
 }
 
-// checkKey returns an objection if the first assignment of a run would bind a key to a worker without room for it.
+// checkKey returns an objection if the first assignment of a run would bind a key to a worker that is outdated, or has no
+// room for it.
 func (c candidate) checkKey() objection {
-	if c.run.UsesKey() && !c.view.HasRoomForKey(c.worker, c.run.Sticky.ID.Space()) {
-		return objection{cause.WorkerAtMax, c.run.Sticky.ID.Space()}
+	if !c.run.UsesKey() {
+		return objection{}
+	}
+	switch space := c.run.Sticky.ID.Space(); {
+	case c.view.IsOutdated(c.worker, space):
+		return objection{cause.WorkerOutdated, space}
+	case !c.view.HasRoomForKey(c.worker, space):
+		return objection{cause.WorkerAtMax, space}
 	}
 	return objection{}
 }

@@ -21,7 +21,8 @@ import (
 //   - Only this worker may be able to run it, because a deploy has removed one of its tasks. The older runs of the key
 //     stay too, so that the order is kept.
 //
-// Children don't take older runs along. These could call other closing keys, and keep them open without end.
+// shared_call.go has one more case. Children don't take older runs along. These could call other closing keys, and keep them
+// open without end.
 
 // maxKeyAncestors limits how many ancestors of a run are checked for their keys and workers. It is part of the log's
 // meaning, so a change needs a new level.
@@ -42,7 +43,7 @@ func (m *Machine) joinKey(r *state.Run) state.WorkerID {
 	stage := state.KeyReady
 	switch {
 	case !mustWait:
-	case hasStayingAncestor(s.View, r):
+	case hasStayingAncestor(s.View, r), isBound && skipsLine(s.View, r, b):
 		stage = state.KeyStaying
 	case isBound && mayCloseCycle(s.View, r, b) && canStay(s.View, r, b):
 		// The parent may have sent runs that were deferred before its own key began to close. They must stay first.
@@ -189,6 +190,10 @@ func (m *Machine) deferReadyRuns(b *state.Binding) {
 	}
 	hasStayingRuns := s.OldestKeyRun(b.ID, state.KeyStaying) != nil
 	for i, r := range ready {
+		if skipsLine(s.View, r, b) {
+			m.setKeyStage(r.ID, state.KeyStaying)
+			continue
+		}
 		isAwaited := mayCloseCycle(s.View, r, b) || hasStayingRuns && keepsPlaceFromLostWorker(s.View, r)
 		if hasStayingAncestor(s.View, r) || isAwaited && canStay(s.View, r, b) || i <= lastOutdated && canFinish(r) {
 			m.setKeyStage(r.ID, state.KeyStaying)
@@ -220,6 +225,9 @@ func (m *Machine) deferAbandonedCalls(id state.KeyID) {
 	}
 	var abandoned []state.RunID
 	for r := range s.KeyRuns(id, state.KeyStaying) {
+		if s.IsSharedCall(r) { // it has no place in the order
+			continue
+		}
 		parent, ok := s.TaskRun(r.ParentTaskRun)
 		hasEndedParent := r.ParentTaskRun != "" && (!ok || parent.Status.Final())
 		if !hasEndedParent || !s.MustVersion(r.Version).IsMethod() || wasAssigned(s.View, r) {

@@ -58,7 +58,7 @@ func (m *Machine) evictStickyKey(c *limpetv1.EvictStickyKey) (Result, *Refusal) 
 		return Result{}, refuse(CodeStale, "key", c.GetKey(), cause.StickyKeyUnbound)
 	case b.ID == own && MustMoveKey(s.View, t):
 		m.closeBinding(b, state.KeyMoved)
-	case !hasWorker && b.Phase == state.BindingIdle:
+	case !hasWorker && b.Phase == state.BindingIdle && !neverEvicts(s.View, b):
 		m.closeBinding(b, state.KeyEvicted)
 	default:
 		return Result{}, refuse(CodeStale, "key", c.GetKey(), cause.StickyKeyInUse)
@@ -66,15 +66,24 @@ func (m *Machine) evictStickyKey(c *limpetv1.EvictStickyKey) (Result, *Refusal) 
 	return Result{IDs: []string{string(b.Worker)}}, nil
 }
 
+// neverEvicts reports whether the worker of a binding keeps it, even if another key needs the room.
+func neverEvicts(s state.View, b *state.Binding) bool {
+	w, known := s.Worker(b.Worker)
+	return known && w.Class(b.ID.Space()).NeverEvicts
+}
+
 // MustMoveKey reports whether a task run belongs to the next HARD run of a key whose worker can't run it, and no started
-// run keeps the key there.
+// run keeps the key there. Other shared calls don't count.
 func MustMoveKey(v state.View, t *state.TaskRun) bool {
 	r := v.MustRun(t.Run)
 	if r.Sticky == nil || r.Sticky.Stage != state.KeyReady || r.Sticky.Strategy != definition.StrategyHard {
 		return false
 	}
 	b, isBound := v.Binding(r.Sticky.ID)
-	if !isBound || v.OldestKeyRun(b.ID, state.KeyStaying) != nil || v.OldestKeyRun(b.ID, state.KeyReady).ID != r.ID {
+	if !isBound || oldestOrdinaryRun(v, b.ID, state.KeyStaying) != nil {
+		return false
+	}
+	if next := oldestOrdinaryRun(v, b.ID, state.KeyReady); next != nil && next.Seq < r.Seq {
 		return false
 	}
 	w, known := v.Worker(b.Worker)
@@ -99,7 +108,8 @@ func (m *Machine) closeBinding(b *state.Binding, why state.KeyEnd) bool {
 func (m *Machine) continueClosing(b *state.Binding, options definition.KeyOptions) bool {
 	s := m.st
 	m.noteWorkerOfKeys(b.Worker)
-	b.WakeAt = 0
+	m.endSharedCalls(b)
+	b.WakeAt = b.SharedUntil
 	switch {
 	case b.FreeRun != "":
 		free := s.MustRun(b.FreeRun)
@@ -159,7 +169,7 @@ func (m *Machine) nextDueKey(id state.WorkerID, w *state.Worker, host keyHost) *
 	nextIn := func(space string) *state.Binding {
 		b := cmp.Or(s.OldestBinding(id, state.BindingDueWithRuns, space), s.OldestBinding(id, state.BindingDue, space))
 		if b == nil && host.handsOver {
-			b = s.OldestBinding(id, state.BindingIdle, space)
+			b = oldestKeyToHandOver(s.View, w, space)
 		}
 		return b
 	}
@@ -172,6 +182,19 @@ func (m *Machine) nextDueKey(id state.WorkerID, w *state.Worker, host keyHost) *
 	// The other free runs may wait for calls that need room in another space.
 	for _, space := range s.SpacesOn(id) {
 		if b := nextIn(space.Space); b != nil && s.OldestBinding(id, state.BindingFreeing, space.Space) == nil {
+			return b
+		}
+	}
+	return nil
+}
+
+// oldestKeyToHandOver returns an idle binding that a draining worker doesn't keep, or nil. An empty space stands for all.
+func oldestKeyToHandOver(s state.View, w *state.Worker, space string) *state.Binding {
+	if !w.KeepsKeys {
+		return s.OldestBinding(w.ID, state.BindingIdle, space)
+	}
+	for _, c := range s.SpacesOn(w.ID) {
+		if b := s.OldestBinding(w.ID, state.BindingIdle, c.Space); b != nil && (space == "" || space == c.Space) && !KeepsKeysUntilIdle(w, c.Space) {
 			return b
 		}
 	}

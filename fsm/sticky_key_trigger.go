@@ -35,7 +35,7 @@ func (m *Machine) planStickyKey(p *runPlan, given *limpetv1.StickyKeyVerdict) *R
 		r := &state.Run{
 			Version: p.version.ID, Labels: label.Wishes(p.spec.GetLabels()), Sticky: p.stickyKey, ParentTaskRun: state.TaskRunID(p.spec.GetParentTaskRunId()),
 		}
-		if host := keyHostOf(w); !host.isLost && (reopensForRuns(b, host) && host.admitsRuns() || hasStayingAncestor(s.View, r) || mayCloseCycle(s.View, r, b)) {
+		if host := keyHostFor(w, b.ID.Space()); !host.isLost && (reopensForRuns(b, host) && host.admitsRuns() || hasStayingAncestor(s.View, r) || mayCloseCycle(s.View, r, b)) {
 			p.version = versionForWorker(s.View, flow, w, r)
 		}
 	}

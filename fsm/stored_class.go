@@ -18,9 +18,12 @@ import (
 // old worker that starts again doesn't change the class back while it has stored keys or a connected new worker. If it has
 // changed the class back, the first commit makes it stored again.
 
-// checkStoredVersion refuses a stored version unless it has the shape that the rules for timers and commits need.
-func checkStoredVersion(v *state.Version) *Refusal {
-	if v.Stored && (!v.IsMethod() || len(v.Limits) != 1 || v.Idempotency != nil || !strings.HasSuffix(v.Tasks[0].Action, limpetv1.StoredActionSuffix)) {
+// checkClassOptions refuses a stored or shared version unless it has the shape that the rules for it need.
+func checkClassOptions(v *state.Version) *Refusal {
+	if v.SharedMethod && (!v.IsMethod() || v.Tasks[0].Limited()) {
+		return refuse(CodeInvalid, "name", v.Name, cause.SharedWorkflowUnfit)
+	}
+	if v.Stored && (!v.IsMethod() || len(v.Limits) != 1 && !v.SharedMethod || v.Idempotency != nil || !strings.HasSuffix(v.Tasks[0].Action, limpetv1.StoredActionSuffix)) {
 		return refuse(CodeInvalid, "name", v.Name, cause.StoredWorkflowUnfit, limpetv1.StoredActionSuffix)
 	}
 	return nil

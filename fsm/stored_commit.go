@@ -62,6 +62,9 @@ func (m *Machine) commitCall(t *state.TaskRun, report *limpetv1.ReportCompleted)
 	case c == nil:
 		fail(m.newStoredEndReason(cause.TaskFailed, cause.Because(cause.CommitMissing)))
 		return
+	case c.GetIsShared():
+		m.completeSharedCall(t, report.GetOutput())
+		return
 	}
 	id := r.Sticky.ID
 	b, isBound := s.Binding(id)

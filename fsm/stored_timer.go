@@ -137,7 +137,9 @@ func (m *Machine) planTimerRun(id state.KeyID, t *state.KeyTimer) (runPlan, *Ref
 		return p, refusal
 	}
 	p.stickyKey.Timer = t.Name
-	verdict.VersionId, verdict.Limits = string(p.version.ID), []string{id.Key()} // the only limit of a method has its key
+	if verdict.VersionId = string(p.version.ID); len(p.version.Limits) > 0 {
+		verdict.Limits = []string{id.Key()} // the only limit of a method has its key
+	}
 	return p, m.checkRoomForRuns(tenant, []runPlan{p})
 }
 

@@ -3,6 +3,7 @@ package fsm
 import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/cause"
+	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/state"
 )
 
@@ -40,6 +41,7 @@ func (m *Machine) putChunks(c *limpetv1.PutChunks) (Result, *Refusal) {
 	for _, p := range c.GetChunks() {
 		t := s.MustTaskRun(state.TaskRunID(p.GetTaskRunId()))
 		x := &state.Chunk{Task: t.ID, Run: t.Run, Attempt: t.Attempt, Index: p.GetIndex(), Wall: p.GetWall(), Message: p.GetMessage()}
+		x.IsJSON = p.GetIsJson() && s.Has(feature.StreamedValues)
 		add := m.addChunk
 		if m.continuesStreams(t) {
 			add = m.addDurableChunk

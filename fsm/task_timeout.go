@@ -23,8 +23,13 @@ func (m *Machine) handleTaskDeadline(t *state.TaskRun) {
 			m.handlePauseDeadline(t)
 			return
 		}
+		if m.failIfMethodIsGone(t) {
+			return
+		}
 		if now < t.ScheduleBy {
 			switch {
+			case needsMethodCheck(s.View, t):
+				m.delayMethodCheck(t)
 			case t.Deadline == t.DelayedUntil:
 				next := *t
 				next.Deadline = m.nextDeadline(t)
@@ -74,7 +79,8 @@ func (m *Machine) extendScheduleTimeout(t *state.TaskRun) {
 
 // nextDeadline returns the next time at which something must happen to a queued task run. This is its schedule timeout,
 // or, if it is earlier, the end of the wait for its batch or for the pinned worker of its SOFT run. The wait for the
-// worker starts when all limits allow the task run to start. The delay of drain_children.go also needs a timer.
+// worker starts when all limits allow the task run to start. The delay of drain_children.go, and the check for a removed
+// method, also need a timer.
 func (m *Machine) nextDeadline(t *state.TaskRun) state.Instant {
 	s, deadline := m.st, t.ScheduleBy
 	if s.Now() < t.DelayedUntil {
@@ -82,6 +88,9 @@ func (m *Machine) nextDeadline(t *state.TaskRun) state.Instant {
 	}
 	if t.WaitsForLimit || t.WaitsForKey {
 		return deadline
+	}
+	if needsMethodCheck(s.View, t) {
+		deadline = min(deadline, s.Now().Add(methodPatience))
 	}
 	if t.Batch != nil && t.Batch.WaitsUntil != 0 {
 		deadline = min(deadline, t.Batch.WaitsUntil)

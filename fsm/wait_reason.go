@@ -408,8 +408,9 @@ type workerCounts struct {
 	withoutLabels, tooSmall int
 	// withoutSteps counts the workers that would be available if their streams of steps were open.
 	withoutSteps int
-	// atMax counts the workers that pass all checks before the free slots, but have no room for the sticky key.
-	atMax int
+	// atMax counts the workers that pass all checks before the free slots, but have no room for the sticky key, and
+	// neverEvicting those of them that evict no key. outdated counts the other such workers that have an older version of the class.
+	atMax, neverEvicting, outdated int
 	// missingLabel is a required label that an available worker lacks. missingLabelWorker is the ID of this worker.
 	missingLabel       string
 	missingLabelWorker state.WorkerID
@@ -462,9 +463,15 @@ func (s *workerCounts) countWorkers(c candidate, version *state.Version, alike [
 		s.forAllTasks += count
 	}
 	for _, w := range alike {
-		if c.worker = w; c.checkKey().code != "" {
-			s.atMax++
-		} else if checkFreeSlots(c).code == "" {
+		c.worker = w
+		switch o := c.checkKey(); {
+		case o.code == cause.WorkerOutdated:
+			s.outdated++
+		case o.code != "":
+			if s.atMax++; w.Class(o.name).NeverEvicts {
+				s.neverEvicting++
+			}
+		case checkFreeSlots(c).code == "":
 			s.withFreeSlots++
 		}
 	}
@@ -528,11 +535,15 @@ func unpinnedReasons(v state.View, t *state.TaskRun, workers []WorkerGroup) (out
 // capacityReason returns the reason why a task run waits although some workers could run it: they are busy, they have
 // no room for the other waiting tasks of a SOFT run, or the task run is among the next to be assigned.
 func (s *workerCounts) capacityReason(v state.View, t *state.TaskRun) cause.Reason {
-	switch r := v.MustRun(t.Run); {
-	case s.atMax == s.largeEnough:
+	switch r, suitable := v.MustRun(t.Run), s.largeEnough-s.outdated; {
+	case suitable == 0:
+		return cause.Because(cause.WorkersOutdated, r.Sticky.ID.Space(), itoa(v.NewestClassVersion(t.Tenant, r.Sticky.ID.Space())))
+	case s.neverEvicting == suitable:
+		return cause.Because(cause.WorkersKeepKeys, r.Sticky.ID.Space(), itoa(suitable))
+	case s.atMax == suitable:
 		return cause.Because(cause.WorkersAtMax, r.Sticky.ID.Space(), itoa(s.atMax))
 	case s.withFreeSlots == 0 || !v.Has(feature.FullWaitReasons):
-		return cause.Because(cause.SlotsFull, itoa(s.largeEnough-s.atMax))
+		return cause.Because(cause.SlotsFull, itoa(suitable-s.atMax))
 	case v.StrategyOf(r) == definition.StrategySoft && r.Sticky == nil && !t.Overflow:
 		return cause.Because(cause.NoRoomForRun, itoa(s.withFreeSlots), formatDuration(t.Deadline.Sub(v.Now())))
 	}

@@ -191,14 +191,14 @@ func (d *decider) needsStalledWorker(t *state.TaskRun, stalled stalledWorkers) b
 }
 
 // isStalled reports whether task runs occupy slots of a worker, and each of them has a queued child with a sticky key or
-// strategy. Durable tasks don't count, because they have their own slots, and give them up when they wait.
+// strategy. Durable tasks and shared calls don't count, because they have their own slots.
 func (d *decider) isStalled(id state.WorkerID, stalled stalledWorkers) bool {
 	isStalled, isKnown := stalled[id]
 	if isKnown {
 		return isStalled
 	}
 	for t := range d.view.Assignments(id) {
-		if d.spend(2); !t.TakesSlots() || d.view.Task(t).Durable {
+		if d.spend(2); !t.TakesSlots() || d.view.Task(t).Durable || d.view.IsSharedCall(d.view.MustRun(t.Run)) {
 			continue
 		}
 		if isStalled = len(d.view.QueuedChildren(id, t.ID, 1)) > 0; !isStalled {

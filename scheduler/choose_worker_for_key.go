@@ -79,6 +79,9 @@ func (d *decider) leastLoadedWorkerForKey(p *state.Profile, run *state.Run, t *s
 
 // suitsRun reports whether a worker could take the key of a run if it were idle and had room.
 func (d *decider) suitsRun(w *state.Worker, run *state.Run, t *state.TaskRun) bool {
+	if d.view.IsOutdated(w, run.Sticky.ID.Space()) {
+		return false
+	}
 	if run.Sticky.Strategy == definition.StrategyHard {
 		return fsm.CanRunAll(d.view, w, t)
 	}
@@ -103,7 +106,9 @@ func (d *decider) makeRoomForKey(run *state.Run, t *state.TaskRun) bool {
 		if d.view.HasRoomForKey(w, space) {
 			return false // the task run only waits for a slot
 		}
-		full = append(full, w.ID)
+		if !w.Class(space).NeverEvicts {
+			full = append(full, w.ID)
+		}
 		// If the max was lowered, the first keys that close make no room.
 		leaving := w.KeyOptions(space).Max - d.view.CountKeysOn(w.ID, space)
 		for phase := state.BindingDue; phase <= state.BindingFreeing; phase++ {
@@ -156,7 +161,7 @@ func (d *decider) moveKey(t *state.TaskRun) bool {
 	}
 	for w := range d.view.ServingWorkers(t.Tenant) {
 		d.spend(1 + len(w.Labels))
-		if fsm.CanRunAll(d.view, w, t) {
+		if d.suitsRun(w, d.view.MustRun(t.Run), t) {
 			hasMoved := d.tryCommand(fsm.NewEviction(t, d.view.MustRun(t.Run).Sticky.ID))
 			d.incomplete = d.incomplete || hasMoved
 			return hasMoved

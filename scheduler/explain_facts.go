@@ -22,8 +22,11 @@ func factsForReason(v *tenantWorkers, t *state.TaskRun, why cause.Reason) []stri
 		if t.WaitsForKey {
 			return deferralFacts(v.View, r.Sticky.ID)
 		}
-		if why.Code == cause.WorkersAtMax {
-			return fullWorkerFacts(v, t, r.Sticky.ID.Space())
+		switch space := r.Sticky.ID.Space(); why.Code { //nolint:exhaustive // the other codes follow
+		case cause.WorkersAtMax, cause.WorkersKeepKeys:
+			return fullWorkerFacts(v, t, space)
+		case cause.WorkersOutdated:
+			return versionFacts(v, space)
 		}
 	}
 	switch why.Code.Name() {

@@ -68,12 +68,15 @@ func (x Explainer) bindingFacts(v state.View, b *state.Binding) []*limpetv1.Expl
 		leaves = append([]string{fmt.Sprintf("now, for the reason %q", b.End)}, deferralFacts(v, b.ID)...)
 	case w.Lease.State == state.LeaseLost || w.Drained:
 		leaves = []string{"when the worker has been away for " + idle + ", or earlier if a run can't wait for the worker"}
-	case w.Mode == state.ModeDraining && w.DrainKeys == limpetv1.DrainKeys_DRAIN_KEYS_HAND_OVER:
+	case w.Mode == state.ModeDraining && w.DrainKeys == limpetv1.DrainKeys_DRAIN_KEYS_HAND_OVER && !fsm.KeepsKeysUntilIdle(w, b.ID.Space()):
 		leaves = []string{"when the draining worker has freed other keys"}
 	default:
 		leaves = []string{"after " + idle + " without runs"}
 		if options.Age > 0 {
 			leaves[0] += ", or at the age of " + say.Duration(options.Age)
+		}
+		if w.HandOverAt != 0 && fsm.KeepsKeysUntilIdle(w, b.ID.Space()) {
+			leaves[0] += ", or in " + roundedText(w.HandOverAt.Sub(v.Now())) + ", before the drain of its worker ends"
 		}
 	}
 	saved := fmt.Sprintf("by a run of %q", options.Free)
@@ -118,6 +121,9 @@ func keysOfWorkerFacts(v state.View, w *state.Worker) []*limpetv1.ExplainedFact 
 			text := fmt.Sprintf("%d key(s) of the space %q: %d busy, %d idle, %d closing", c.Keys, c.Space, busy, idle, c.Keys-busy-idle)
 			if !v.HasRoomForKey(w, c.Space) {
 				text += "; no room for more"
+			}
+			if fsm.KeepsKeysUntilIdle(w, c.Space) {
+				text += "; the class keeps them until their idle time is over"
 			}
 			if !yield(text) {
 				return
@@ -262,16 +268,37 @@ func deferralFacts(v state.View, id state.KeyID) (out []string) {
 	return out
 }
 
-// fullWorkerFacts lists the workers that could run a task run, but have no room for its key.
+// fullWorkerFacts lists the workers that could run a task run, but are outdated or have no room for its key.
 func fullWorkerFacts(v *tenantWorkers, t *state.TaskRun, space string) []string {
 	return firstFacts(func(yield func(string) bool) {
 		for _, w := range v.workers() {
-			if w.Lease.State != state.LeaseLive || v.HasRoomForKey(w, space) || !fsm.CanRunTask(v.View, w, v.Task(t)) {
+			if w.Lease.State != state.LeaseLive || !fsm.CanRunTask(v.View, w, v.Task(t)) {
+				continue
+			}
+			if v.IsOutdated(w, space) {
+				if !yield(fmt.Sprintf("%s gets no keys, because its version %d of the class isn't the newest", w.Name, w.Class(space).Version)) {
+					return
+				}
+				continue
+			}
+			if v.HasRoomForKey(w, space) {
 				continue
 			}
 			keys, busy := v.CountKeysOn(w.ID, space), v.CountInPhase(w.ID, state.BindingBusy, space)
 			closing := keys - busy - v.CountInPhase(w.ID, state.BindingIdle, space)
 			if !yield(fmt.Sprintf("%s holds %d of at most %d keys: %d busy, %d closing", w.Name, keys, w.KeyOptions(space).Max, busy, closing)) {
+				return
+			}
+		}
+	})
+}
+
+// versionFacts lists the workers that have the newest version of a class.
+func versionFacts(v *tenantWorkers, space string) []string {
+	return firstFacts(func(yield func(string) bool) {
+		for _, w := range v.workers() {
+			isNewest := w.Lease.State != state.LeaseLost && w.Class(space).Version > 0 && !v.IsOutdated(w, space)
+			if isNewest && !yield(fmt.Sprintf("%s has version %d, and is %s and %s", w.Name, w.Class(space).Version, w.StatusText(), w.Mode)) {
 				return
 			}
 		}

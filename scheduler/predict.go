@@ -83,7 +83,7 @@ func findDestination(v state.View, w *state.Worker, t *state.TaskRun) (out desti
 			continue
 		}
 		out.canRunLater = true
-		if r.UsesKey() && !v.HasRoomForKey(x.worker, r.Sticky.ID.Space()) {
+		if r.UsesKey() && (!v.HasRoomForKey(x.worker, r.Sticky.ID.Space()) || staysOutdated(v, x.worker, w, r.Sticky.ID.Space())) {
 			continue
 		}
 		if x.worker.Fits(v.Task(t).Slots) && (best.worker == nil || x.score > best.score || x.score == best.score && lessLoaded(x.worker, best.worker)) {
@@ -107,6 +107,9 @@ func predictDrain(v state.View, w *state.Worker, r *state.Run, known map[string]
 		return end(outcomeFinishes, fmt.Sprintf("the run frees the sticky key %q on this worker", stickyKeyName(r)))
 	}
 	followsKey := r.UsesKey() && r.Sticky.Stage != state.KeyStaying
+	if b, ok := bindingOf(v, r); ok && b.Worker == w.ID && b.End == 0 && followsKey && w.Class(b.ID.Space()).KeepsUntilIdle {
+		return end(outcomeFinishes, fmt.Sprintf("the worker serves the sticky key %q until it is idle", stickyKeyName(r)))
+	}
 	if b, ok := bindingOf(v, r); ok && b.Worker == w.ID && !followsKey {
 		return end(outcomeFinishes, fmt.Sprintf("the run has started, so its sticky key %q stays until the run has ended", stickyKeyName(r)))
 	}

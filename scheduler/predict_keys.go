@@ -16,6 +16,9 @@ func planKeys(v state.View, w *state.Worker) (out []*limpetv1.PlannedKeys) {
 	for _, c := range v.SpacesOn(w.ID) {
 		x := &limpetv1.PlannedKeys{Space: c.Space, Count: int64(c.Keys), FreeWorkflow: w.KeyOptions(c.Space).Free}
 		x.Saved, x.Why = predictFreeRuns(v, w, c.Space)
+		if w.Class(c.Space).KeepsUntilIdle {
+			x.Why = "their class keeps them until they are idle, or until shortly before the deadline; then " + x.GetWhy()
+		}
 		for _, phase := range []state.BindingPhase{state.BindingBusy, state.BindingFinishing, state.BindingDueWithRuns} {
 			x.Busy += int64(v.CountInPhase(w.ID, phase, c.Space))
 			addKeyNames(v, w, phase, x)
@@ -52,4 +55,18 @@ func predictFreeRuns(v state.View, w *state.Worker, space string) (saved bool, w
 		return false, lost + "no free run can start: " + no.Error()
 	}
 	return true, fmt.Sprintf("a run of %q saves the state of each key before the key moves", free)
+}
+
+// staysOutdated reports whether the worker w would get no keys of a class even while the worker drained is draining.
+func staysOutdated(v state.View, w, drained *state.Worker, space string) bool {
+	if !v.IsOutdated(w, space) {
+		return false
+	}
+	for other := range v.WorkersOfClass(w.Tenant, space) {
+		counts := other.ID != drained.ID && other.Lease.State != state.LeaseLost && other.Mode != state.ModeDraining
+		if counts && other.Class(space).Version > w.Class(space).Version {
+			return true
+		}
+	}
+	return false
 }

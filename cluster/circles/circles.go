@@ -6,6 +6,8 @@
 //
 //	key of the waiting method --wait--> key of the awaited run
 //
+// A shared call neither waits for its key nor holds it, so its run stands in place of the key.
+//
 // A circle of such edges can never end. Its newest wait for a call that is still blocked has closed it, and the worker of
 // this wait gets the circle as the answer to its report. So exactly one wait ends, whichever worker reports first.
 //
@@ -33,8 +35,8 @@ const (
 type Finder struct {
 	mu        sync.Mutex
 	reports   map[state.WorkerID]report
-	edges     map[state.KeyID][]*edge // by the key of the waiting method
-	waits     map[state.RunID]int     // the number of edges, by the run of the waiting method
+	edges     map[vertex][]*edge  // by the waiting method
+	waits     map[state.RunID]int // the number of edges, by the run of the waiting method
 	lastSweep time.Time
 }
 
@@ -43,10 +45,23 @@ type report struct {
 	edges []*edge
 }
 
+// vertex is a key, or a shared call of this key.
+type vertex struct {
+	key    state.KeyID
+	shared state.RunID
+}
+
+func newVertex(view state.View, key state.KeyID, run *state.Run) vertex {
+	if view.IsSharedCall(run) {
+		return vertex{key, run.ID}
+	}
+	return vertex{key: key}
+}
+
 type edge struct {
 	wait     *limpetv1.CallWait
 	worker   state.WorkerID
-	from, to state.KeyID
+	from, to vertex
 	// waiter is the run of the waiting method, and awaited is the run that it waits for.
 	waiter, awaited state.RunID
 }
@@ -56,7 +71,7 @@ func (f *Finder) Report(view state.View, r *limpetv1.ReportWaitsRequest) *limpet
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if f.reports == nil {
-		f.reports, f.edges, f.waits = map[state.WorkerID]report{}, map[state.KeyID][]*edge{}, map[state.RunID]int{}
+		f.reports, f.edges, f.waits = map[state.WorkerID]report{}, map[vertex][]*edge{}, map[state.RunID]int{}
 	}
 	if time.Since(f.lastSweep) >= time.Second {
 		f.lastSweep = time.Now()
@@ -105,7 +120,8 @@ func newEdge(view state.View, worker state.WorkerID, wait *limpetv1.CallWait) *e
 	if !hasTask || !hasRun || run.Tenant != t.Tenant || !run.UsesKey() {
 		return nil
 	}
-	e := &edge{wait: wait, worker: worker, from: state.KeyID(string(t.Tenant) + "/" + wait.GetKey()), to: run.Sticky.ID, waiter: t.Run, awaited: run.ID}
+	from := newVertex(view, state.KeyID(string(t.Tenant)+"/"+wait.GetKey()), view.MustRun(t.Run))
+	e := &edge{wait: wait, worker: worker, from: from, to: newVertex(view, run.Sticky.ID, run), waiter: t.Run, awaited: run.ID}
 	if !e.lasts(view) {
 		return nil
 	}
@@ -140,10 +156,10 @@ func (s *search) circleClosedBy(last *edge) []string {
 	if len(s.edges[last.to]) == 0 {
 		return nil
 	}
-	seen := map[state.KeyID]bool{}
-	var walk func(path []string, at state.KeyID) []string
-	walk = func(path []string, at state.KeyID) []string {
-		if path = append(path, at.Name()); at == last.from {
+	seen := map[vertex]bool{}
+	var walk func(path []string, at vertex) []string
+	walk = func(path []string, at vertex) []string {
+		if path = append(path, at.key.Name()); at == last.from {
 			return path
 		}
 		seen[at] = true
@@ -160,5 +176,5 @@ func (s *search) circleClosedBy(last *edge) []string {
 		}
 		return nil
 	}
-	return walk([]string{last.from.Name()}, last.to)
+	return walk([]string{last.from.key.Name()}, last.to)
 }

@@ -110,6 +110,7 @@ func (c *client) showWorker(res *limpetv1.GetWorkerResponse) error {
 	}
 	c.printField("slots", formatSlots(w))
 	c.printField("keys", formatKeySpaces(w))
+	c.printField("version", formatClassVersions(w))
 	c.printField("actions", strings.Join(w.GetActions(), ", "))
 	c.printField("labels", strings.Join(w.GetLabels(), ", "))
 	c.printField("sdk", w.GetSdk())
@@ -141,6 +142,17 @@ func formatSlots(w *limpetv1.WorkerInfo) string {
 	return strings.Join(slots, ", ")
 }
 
+// formatClassVersions returns the versions that a worker's classes have declared, as in "chat=2, repo=7".
+func formatClassVersions(w *limpetv1.WorkerInfo) string {
+	var versions []string
+	for _, s := range w.GetKeySpaces() {
+		if s.GetVersion() > 0 {
+			versions = append(versions, fmt.Sprint(s.GetSpace(), "=", s.GetVersion()))
+		}
+	}
+	return strings.Join(versions, ", ")
+}
+
 // workerFilter contains the flags that select workers.
 type workerFilter struct {
 	lease, status, mode, node string
@@ -157,6 +169,7 @@ func newListWorkers(c *client) *cobra.Command {
 
 The status of a worker with a lost lease is "stopped" if its program shut down, "drained" if an operator drained it, and
 otherwise "lost". The column LEASE shows the status. --lease lost selects all three, and --status selects one.
+The column VERSION appears if a worker has a class with the option version.
 
 A worker gets a new ID whenever it starts, and its earlier IDs stay in the list for an hour. Tables omit such a worker if it holds
 no runs or keys and a newer worker has its name, unless you set --all, --lease or --status. Output for programs contains all workers.`,
@@ -170,11 +183,11 @@ no runs or keys and a newer worker has its name, unless you set --all, --lease o
 			}
 			return workers, note, err
 		},
-		header: "ID NAME LEASE MODE NODE SLOTS RUNNING PINS KEYS +IDENTITY +ACTIONS +SDK +LABELS REASON",
+		header: "ID NAME LEASE MODE NODE SLOTS RUNNING PINS KEYS ?VERSION +IDENTITY +ACTIONS +SDK +LABELS REASON",
 		row: func(w *limpetv1.WorkerInfo) []string {
 			return []string{
 				w.GetId(), w.GetName(), output.WorkerStatus(w) + " " + formatSeconds(w.GetLeaseSeconds()), output.WorkerMode(w), orDash(w.GetNode()), orDash(formatSlots(w)), fmt.Sprint(w.GetRunning()), fmt.Sprint(w.GetPins()),
-				fmt.Sprint(w.GetKeys()), orDash(w.GetIdentity()), fmt.Sprint(len(w.GetActions())), orDash(w.GetSdk()), orDash(strings.Join(w.GetLabels(), ",")), orDash(w.GetReason()),
+				fmt.Sprint(w.GetKeys()), orDash(formatClassVersions(w)), orDash(w.GetIdentity()), fmt.Sprint(len(w.GetActions())), orDash(w.GetSdk()), orDash(strings.Join(w.GetLabels(), ",")), orDash(w.GetReason()),
 			}
 		},
 	}

@@ -110,13 +110,17 @@ const (
 	StateLimit
 	// StateChanged means that the stored state or the worker of a key changed while its call was running.
 	StateChanged
+	// KeyLeft means that a shared call was still running when its key had to leave the worker.
+	KeyLeft
+	// NoMethod means that workers serve the class of a call, but none of them has its method.
+	NoMethod
 )
 
 var endCauseNames = [...]string{ //nolint:gochecknoglobals // a table that is never changed
 	"NONE", "TASK_FAILED", "EXECUTION_TIMEOUT", "SCHEDULE_TIMEOUT", "NOT_STARTED", "LEASE_LOST", "REQUEUES", "PIN_LOST",
 	"CONDITION_BROKEN", "CONDITION_TOO_COSTLY", "CANCEL_REQUESTED", "CANCELLED_BY_WORKER", "CANCEL_CONDITION", "CONDITION_UNMET",
 	"PARENT_ENDED", "SKIP_CONDITION", "PARENTS_SKIPPED", "NOT_NEEDED", "LIMIT_KEY_BROKEN", "LIMIT_REACHED", "DISPLACED_BY_LIMIT",
-	"RATE_LIMIT_BROKEN", "QUEUE_TTL", "WORKFLOW_DELETED", "STATE_LIMIT", "STATE_CHANGED",
+	"RATE_LIMIT_BROKEN", "QUEUE_TTL", "WORKFLOW_DELETED", "STATE_LIMIT", "STATE_CHANGED", "KEY_LEFT", "NO_METHOD",
 }
 
 // String returns the name in capitals, such as "TASK_FAILED".

@@ -376,11 +376,14 @@ const (
 
 // Reasons why a task run with a sticky key waits.
 const (
-	KeyClosing    Code = "KEY_CLOSING"
-	KeyWorkerAway Code = "KEY_WORKER_AWAY"
-	KeyLineFull   Code = "BEHIND_IN_QUEUE/KEY"
-	WorkersAtMax  Code = "NO_ROOM_FOR_KEY"
-	WorkerAtMax   Code = "NO_ROOM_FOR_KEY/WORKER"
+	KeyClosing      Code = "KEY_CLOSING"
+	KeyWorkerAway   Code = "KEY_WORKER_AWAY"
+	KeyLineFull     Code = "BEHIND_IN_QUEUE/KEY"
+	WorkersAtMax    Code = "NO_ROOM_FOR_KEY"
+	WorkerAtMax     Code = "NO_ROOM_FOR_KEY/WORKER"
+	WorkersKeepKeys Code = "NO_ROOM_FOR_KEY/NO_EVICTION"
+	WorkersOutdated Code = "NEWER_VERSION_AWAITED"
+	WorkerOutdated  Code = "NEWER_VERSION_AWAITED/WORKER"
 )
 
 // Reasons for cancelling the free run of a sticky key.
@@ -432,6 +435,7 @@ const (
 	StoredKeyTwice      Code = "STORED_KEY_EXISTS/TWICE"
 	MethodNotStored     Code = "METHOD_NOT_STORED"
 	StoredWorkflowUnfit Code = "STORED_WORKFLOW_UNFIT"
+	SharedWorkflowUnfit Code = "SHARED_WORKFLOW_UNFIT"
 	ResultNotRecorded   Code = "RESULT_NOT_RECORDED"
 	TimerRemoved        Code = "TIMER_REMOVED"
 	CommitNotRepeated   Code = "CALL_NOT_REPEATED/COMMITTED"

@@ -34,6 +34,8 @@ type Spec struct {
 	KeySpace, KeyExpression string
 	// Stored is true for a method of a stored class. If Unrecorded is true, the history keeps no contents of the runs.
 	Stored, Unrecorded bool
+	// SharedMethod is true for a method whose calls run beside the other calls of their key.
+	SharedMethod bool
 	// GatedFeatures lists the features of the definition that clusters support only from a certain level of their rules
 	// on. [GatedFeature] returns the feature for a name.
 	GatedFeatures []string
@@ -56,7 +58,7 @@ func (s *Spec) Read(d *limpetv1.WorkflowDefinition) *refusal.Refusal {
 	}
 	s.KeySpace, s.KeyExpression = d.GetStickyKey().GetSpace(), d.GetStickyKey().GetExpression()
 	s.Stored, s.Unrecorded = d.GetClassOptions().GetStored(), d.GetClassOptions().GetUnrecorded()
-	s.Idempotency = nil
+	s.SharedMethod, s.Idempotency = d.GetClassOptions().GetShared(), nil
 	if x := d.GetIdempotency(); x != nil {
 		s.Idempotency = &Idempotency{Expression: x.GetExpression(), TTL: time.Duration(x.GetTtl()), WhileLive: x.GetMethod() == IdempotencyStatus}
 	}

@@ -212,6 +212,18 @@ var (
 	StoredClasses = Feature{8, "stored classes"}
 	// UnrecordedRuns leave only their status and a hash of their input in the history.
 	UnrecordedRuns = Feature{8, "classes whose calls are not recorded"}
+	// SharedMethods run beside the other calls of their key, and don't keep the key from leaving its worker.
+	SharedMethods = Feature{8, "shared methods"}
+	// WorkerClasses lets a worker declare the version of a class, and that its keys aren't evicted or stay in a drain.
+	WorkerClasses = Feature{8, "the class options version, evict and on_stop"}
+	// NewInstances records whether a call is the first on its instance, and gives a renewed fence to all calls at the worker.
+	NewInstances = Feature{8, "calls that meet a new instance"}
+	// CallsAtMostOnce keeps the next attempt of a parent from starting a call again that must not run twice.
+	CallsAtMostOnce = Feature{8, "child calls that run at most once"}
+	// RemovedMethods fails a call soon if no worker of its class has the method.
+	RemovedMethods = Feature{8, "early failures of removed methods"}
+	// StreamedValues marks the chunks that are JSON values.
+	StreamedValues = Feature{8, "streamed JSON values"}
 
 	// Unsupported stands for options of workflows that no level of this build has.
 	Unsupported = Feature{math.MaxInt, "unsupported options"}

@@ -49,6 +49,7 @@ type Chunk struct {
 	Index   int64 // position in the stream; starts at 0
 	Wall    int64
 	Message []byte
+	IsJSON  bool // true if a method has streamed a value, and no text
 
 	// The following fields are only for durable tasks, whose later attempts continue a stream.
 
@@ -92,6 +93,7 @@ func (x *Chunk) Fields(c *codec.Codec) {
 	codec.Flag(c, 12, &x.Closed)
 	codec.Flag(c, 13, &x.IsReference)
 	codec.Num(c, 14, &x.At)
+	codec.Flag(c, 15, &x.IsJSON)
 }
 
 // Key returns a key that sorts the chunks of a task run by attempt, and then by their position in the stream.

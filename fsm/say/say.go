@@ -69,6 +69,7 @@ var endTexts = map[cause.End]string{ //nolint:gochecknoglobals // a table that i
 	cause.DisplacedByLimit: "a concurrency limit kept a newer run instead", cause.RateBroken: "it needs more than its rate limit allows",
 	cause.QueueTTLOver: "its workflow was paused, and it was queued for too long", cause.WorkflowDeleted: "its workflow was deleted",
 	cause.StateLimit: "its state would have exceeded a limit", cause.StateChanged: "the state of its key has changed during the call",
+	cause.KeyLeft: "its key has left the worker", cause.NoMethod: "no worker has its method",
 }
 
 func endText(e taskevent.Event) string {

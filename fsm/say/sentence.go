@@ -44,11 +44,14 @@ var sentences = map[cause.Code]sentence{ //nolint:gochecknoglobals // a table th
 	cause.PinStepStreamClosed: {text: pinnedToWorkerText + ", whose stream of steps has been closed for {5}{advice}; restart the worker if it does not open the stream again"},
 	cause.NoStepStream:        {text: "{1 live worker has|live workers have} the action {2q}, but no open stream of steps; restart workers that do not open it again"},
 
-	cause.KeyClosing:    {text: "its key {1q} is leaving worker {2q} ({3}) for the reason {4q}, and can't start anywhere before that worker has freed it"},
-	cause.KeyWorkerAway: {text: "its key {1q} stays with worker {2q} ({3}), whose program is restarting"},
-	cause.KeyLineFull:   {text: "{2} older runs of its key {1q} have not started"},
-	cause.WorkersAtMax:  {text: "{2 suitable worker has|suitable workers have} no room for another key of the space {1q}"},
-	cause.WorkerAtMax:   {text: "has no room for another key of the space {1q}"},
+	cause.KeyClosing:      {text: "its key {1q} is leaving worker {2q} ({3}) for the reason {4q}, and can't start anywhere before that worker has freed it"},
+	cause.KeyWorkerAway:   {text: "its key {1q} stays with worker {2q} ({3}), whose program is restarting"},
+	cause.KeyLineFull:     {text: "{2} older runs of its key {1q} have not started"},
+	cause.WorkersAtMax:    {text: "{2 suitable worker has|suitable workers have} no room for another key of the space {1q}"},
+	cause.WorkersKeepKeys: {text: "{2 suitable worker has|suitable workers have} no room for another key of the class {1q}, which evicts no keys"},
+	cause.WorkersOutdated: {text: "only workers with version {2} of the class {1q} get new keys, and none of them can take it now"},
+	cause.WorkerOutdated:  {text: "has an older version of the class {1q} than another worker"},
+	cause.WorkerAtMax:     {text: "has no room for another key of the space {1q}"},
 
 	cause.KeyStillUsed:  {text: "a new run needs the state of the key {1q}, so the worker keeps it"},
 	cause.KeyWorkerLost: {text: "the worker was lost before it had freed the key {1q}"},
@@ -89,6 +92,7 @@ var sentences = map[cause.Code]sentence{ //nolint:gochecknoglobals // a table th
 	cause.AppendWithoutList:   {text: "the commit appends to the field {1q}, which is not a stored list"},
 	cause.StoredKeyExists:     {"has stored data already", "use --replace to overwrite it"},
 	cause.StoredKeyTwice:      {text: "occurs twice in the import"},
+	cause.SharedWorkflowUnfit: {text: "is declared as a shared method, so it must have the shape of a method, and no limits"},
 	cause.MethodNotStored:     {"is not registered as a stored method, but the class {1q} has stored keys", "start a worker whose class is stored and has this method, or delete the keys with `limpet key delete`"},
 	cause.StoredWorkflowUnfit: {text: "can't be stored: it must be the method of a class, with an action that ends with {1q}"},
 	cause.ResultNotRecorded:   {text: "the call has ended, but its class doesn't record results and errors"},
@@ -98,6 +102,8 @@ var sentences = map[cause.Code]sentence{ //nolint:gochecknoglobals // a table th
 	cause.RunNotRecorded:      {"is a call of a class that doesn't record its calls", "make a new call"},
 
 	cause.Code(cause.StateLimit.String()):   {text: "STATE_LIMIT: nothing was stored: {*}"},
+	cause.Code(cause.KeyLeft.String()):      {text: "KEY_LEFT: the shared call was still running when its key had to leave the worker"},
+	cause.Code(cause.NoMethod.String()):     {text: "NO_METHOD: no worker that can get this key of the class {1q} has the method {2q} any more"},
 	cause.Code(cause.StateChanged.String()): {text: "STATE_CHANGED: nothing was stored, because the state or the worker of the key has changed during the call"},
 
 	cause.NotWaiting:           {text: "is not waiting"},

@@ -25,6 +25,8 @@ type Binding struct {
 	End KeyEnd
 	// Warm is true if a task has completed under this binding; see [View.IsWarm].
 	Warm bool
+	// HasNewFence is true until a run has completed with the current fence. Shared calls don't count.
+	HasNewFence bool
 	// Since is the time at which the key was bound. IdleSince is the end of its last run, or 0 if it has unfinished runs.
 	// LastUse is the number of the command that ended this run.
 	Since, IdleSince Instant
@@ -34,6 +36,8 @@ type Binding struct {
 	TTL    time.Duration // from the latest run that was assigned; see [KeyRule]
 	// FreeRun is the run that frees the state of the key, in the phase [BindingFreeing].
 	FreeRun RunID
+	// SharedUntil is the time at which a closing key stops waiting for its shared calls, or 0 if it doesn't wait only for them.
+	SharedUntil Instant
 
 	space string // derived from ID, because each comparison in lessOnWorker needs it
 }
@@ -54,6 +58,8 @@ func (b *Binding) Fields(c *codec.Codec) {
 	codec.Num(c, 12, &b.WakeAt)
 	codec.Num(c, 13, &b.TTL)
 	codec.Str(c, 14, &b.FreeRun)
+	codec.Flag(c, 15, &b.HasNewFence)
+	codec.Num(c, 16, &b.SharedUntil)
 }
 
 // IdleTime returns how long the key stays without runs on a worker with the given options.

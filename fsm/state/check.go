@@ -170,7 +170,7 @@ func (c *checker) checkTenants() {
 		used[v.Tenant] = used[v.Tenant].plus(Usage{DefinitionBytes: v.Cost()})
 		return true
 	})
-	workers, freeWorkflows := 0, 0
+	workers, freeWorkflows, versions := 0, 0, 0
 	tablesOf(s).workers.Scan(func(id WorkerID, w *Worker) bool {
 		u := used[w.Tenant]
 		u.Workers, u.WorkerBytes = u.Workers+1, u.WorkerBytes+w.tenantCost()
@@ -182,8 +182,15 @@ func (c *checker) checkTenants() {
 			freeWorkflows++
 			checkWorkerIndexed(c, w, "workersByFreeWorkflow", tablesOf(s).workersByFreeWorkflow, k)
 		}
+		for _, k := range w.classVersionKeys() {
+			versions++
+			checkWorkerIndexed(c, w, "classVersions", tablesOf(s).classVersions, k)
+		}
 		return true
 	})
+	if versions != tablesOf(s).classVersions.Len() {
+		c.addProblem("indexes: versions of classes %d/%d (true/indexed)", versions, tablesOf(s).classVersions.Len())
+	}
 	if freeWorkflows != tablesOf(s).workersByFreeWorkflow.Len() {
 		c.addProblem("indexes: free workflows of workers %d/%d (true/indexed)", freeWorkflows, tablesOf(s).workersByFreeWorkflow.Len())
 	}

@@ -21,6 +21,12 @@ func (v *Version) IsMethod() bool {
 	return v.KeyExpression == MethodKeyExpression && len(v.Tasks) == 1 && !v.Tasks[0].Durable && v.Name == v.KeySpace+"."+v.Tasks[0].Name
 }
 
+// IsSharedCall reports whether a run is a call of a shared method; see fsm/shared_call.go.
+func (v View) IsSharedCall(r *Run) bool {
+	version, ok := v.Version(r.Version)
+	return ok && version.SharedMethod && r.UsesKey() && v.Has(feature.SharedMethods)
+}
+
 // IsStoredMethod reports whether the latest version of a workflow is a method of a stored class.
 func (v View) IsStoredMethod(id WorkflowID) bool {
 	flow, ok := v.WorkflowByID(id)
@@ -39,8 +45,8 @@ func (w *Worker) FreesClassWith(flow *Workflow) bool {
 	return hasSuffix && w.servesClass(name)
 }
 
-// CannotWaitFor reports whether the task run t is a method, and r is a call of the same key. The libraries execute one call of a
-// key at a time, so r can start only after t has ended.
+// CannotWaitFor reports whether the task run t is a method, and r is a call of the same key. The libraries don't let a method
+// wait for its own key.
 func (v View) CannotWaitFor(t *TaskRun, r *Run) bool {
 	own := v.MustRun(t.Run)
 	if !own.UsesKey() || r.Sticky == nil || own.Sticky.ID != r.Sticky.ID || !v.Has(feature.OwnCallsInOrder) {

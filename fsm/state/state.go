@@ -80,6 +80,7 @@ type tables struct {
 	workersOfTenants     table.Index[tenantWorkerKey] // workers by tenant
 	// workersByFreeWorkflow has the folded name of a workflow in place of the worker's name.
 	workersByFreeWorkflow table.Index[workerNameKey]
+	classVersions         table.Index[classVersionKey]
 	workersByName         table.Index[workerNameKey]
 	heldTasks             table.Index[heldTaskKey]
 	pinnedRuns            table.Index[pinKey]

@@ -114,6 +114,7 @@ var tableInfos = []tableInfo{ //nolint:gochecknoglobals // a table that is never
 	setTableInfo(func(t *tables) *table.Index[tenantWorkerKey] { return &t.workersOfTenants }, lessTenantWorker),
 	setTableInfo(func(t *tables) *table.Index[workerNameKey] { return &t.workersByName }, lessWorkerName),
 	setTableInfo(func(t *tables) *table.Index[workerNameKey] { return &t.workersByFreeWorkflow }, lessWorkerName),
+	setTableInfo(func(t *tables) *table.Index[classVersionKey] { return &t.classVersions }, lessClassVersion),
 	setTableInfo(func(t *tables) *table.Index[dueScheduleKey] { return &t.dueSchedules }, lessDueSchedule),
 	setTableInfo(func(t *tables) *table.Index[workflowScheduleKey] { return &t.schedulesOfWorkflows }, lessWorkflowSchedule),
 	setTableInfo(func(t *tables) *table.Index[firedScheduleKey] { return &t.firedSchedules }, lessFiredSchedule),

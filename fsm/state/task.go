@@ -35,6 +35,8 @@ type TaskRun struct {
 	WaitsForKey bool
 	// Commits is true if the latest attempt is a call of a stored class, so that its completion needs a commit.
 	Commits bool
+	// HasNewFence is true if no run had completed with Fence before the latest attempt; see [Binding.HasNewFence].
+	HasNewFence bool
 	// KeyState tells the latest attempt whether its worker has the state of the sticky key. It is 0 without a key.
 	KeyState KeyState
 	// Cause is the reason why the task run has failed, or was cancelled or skipped.
@@ -162,6 +164,7 @@ func (t *TaskRun) Fields(c *codec.Codec) {
 	codec.Num(c, 40, &t.Reassignments)
 	codec.Num(c, 41, &t.DelayedUntil)
 	codec.Flag(c, 42, &t.Commits)
+	codec.Flag(c, 43, &t.HasNewFence)
 }
 
 // Task returns the definition of the task that a task run executes.

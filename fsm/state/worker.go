@@ -59,6 +59,7 @@ type Worker struct {
 	Slots   []definition.Slots // capacity, sorted by type
 	Used    []definition.Slots // in use; same types as Slots, in the same order
 	Labels  []Label            // sorted by key
+	Classes []WorkerClass      // sorted by space
 	Mode    Mode
 	Lease   Lease
 	Steps   StepStream
@@ -98,6 +99,10 @@ type Worker struct {
 	DrainKeys limpetv1.DrainKeys
 	// UnsavedKeys counts the keys that have left the worker during its drain without a completed free run.
 	UnsavedKeys int32
+	// KeepsKeys is true while a drain leaves the keys of classes with KeepsUntilIdle on the worker. That ends at HandOverAt,
+	// unless it is 0.
+	KeepsKeys  bool
+	HandOverAt Instant
 	// Process counts how often a new process has continued as this worker. It stays 0 below level 7.
 	Process int32
 	// OwnMode is true if the worker's process set the mode itself. Such a mode ends with the process.
@@ -175,12 +180,16 @@ func (w *Worker) Fields(c *codec.Codec) {
 	codec.Num(c, 36, &w.Process)
 	codec.Num(c, 37, &w.UnsavedKeys)
 	codec.Num(c, 38, &w.DrainSince)
+	codec.Subs(c, 39, &w.Classes)
+	codec.Flag(c, 40, &w.KeepsKeys)
+	codec.Num(c, 41, &w.HandOverAt)
 }
 
 // EndOwnMode ends a mode that the worker's process has set itself, or a drain that is over. If an operator had paused
 // the worker before its process set the mode, the worker is paused again.
 func (w *Worker) EndOwnMode() {
 	w.Mode, w.DrainBy, w.Drained, w.OwnMode, w.DrainKeys = ModeActive, 0, false, false, 0
+	w.KeepsKeys, w.HandOverAt = false, 0
 	if w.Paused {
 		w.Mode, w.Paused = ModePaused, false
 	}
@@ -244,11 +253,16 @@ func (w *Worker) HasFree() bool {
 	return false
 }
 
+// slotIndex returns the position of the slots that serve requests of a type, or -1. A worker without shared methods can get
+// shared calls in a deploy, and after a rollback.
 func (w *Worker) slotIndex(t string) int {
 	for j := range w.Slots {
 		if w.Slots[j].Type == t {
 			return j
 		}
+	}
+	if t == limpetv1.SharedSlotType {
+		return w.slotIndex(definition.DefaultSlotType)
 	}
 	return -1
 }
@@ -284,6 +298,9 @@ func (w *Worker) Cost() int {
 	for i := range w.Labels {
 		n += len(w.Labels[i].Key) + len(w.Labels[i].Text)
 	}
+	for i := range w.Classes {
+		n += len(w.Classes[i].Space)
+	}
 	return n
 }
 
@@ -311,6 +328,9 @@ func (w *Worker) nextTimer() Instant {
 	}
 	if w.Steps.EvictAt != 0 && (at == 0 || w.Steps.EvictAt < at) {
 		at = w.Steps.EvictAt
+	}
+	if w.HandOverAt != 0 && (at == 0 || w.HandOverAt < at) {
+		at = w.HandOverAt
 	}
 	return at
 }
@@ -438,6 +458,9 @@ func (s *State) indexWorker(w *Worker) {
 	for _, k := range w.freeWorkflowKeys() {
 		tablesOf(s.View).workersByFreeWorkflow.Set(k)
 	}
+	for _, k := range w.classVersionKeys() {
+		tablesOf(s.View).classVersions.Set(k)
+	}
 	s.setTimer(WorkerTimer, w.nextTimer(), string(w.ID))
 	s.updateSchedulerAttention(w)
 }
@@ -449,6 +472,9 @@ func (s *State) unindexWorker(w *Worker) {
 	}
 	for _, k := range w.freeWorkflowKeys() {
 		tablesOf(s.View).workersByFreeWorkflow.Delete(k)
+	}
+	for _, k := range w.classVersionKeys() {
+		tablesOf(s.View).classVersions.Delete(k)
 	}
 	s.stopTimer(WorkerTimer, w.nextTimer(), string(w.ID))
 }

@@ -1,5 +1,7 @@
 package state
 
+import limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+
 // unreliableWorkerLoad is added to the load of a worker that has lost its lease too often. So the scheduler chooses it
 // only if no other worker can run a task, even if all others have a high load.
 const unreliableWorkerLoad = 2 * FullLoad
@@ -19,6 +21,9 @@ func (w *Worker) Load() int64 {
 func (w *Worker) usedShare() int64 {
 	var used, total int64
 	for j := range w.Slots {
+		if w.Slots[j].Type == limpetv1.SharedSlotType { // they would make a worker look idle whose few other slots are in use
+			continue
+		}
 		used += int64(w.Used[j].Units)
 		total += int64(w.Slots[j].Units)
 	}

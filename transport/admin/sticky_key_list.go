@@ -251,9 +251,11 @@ func keySpacesOn(v state.View, w *state.Worker, only string, limit int) (out []*
 	for _, space := range spaces[:min(len(spaces), limit)] {
 		options, keys := w.KeyOptions(space), v.CountKeysOn(w.ID, space)
 		idle, busy := v.CountInPhase(w.ID, state.BindingIdle, space), v.CountInPhase(w.ID, state.BindingBusy, space)
+		class := w.Class(space)
 		out = append(out, &limpetv1.WorkerKeySpace{
 			Worker: string(w.ID), WorkerName: w.Name, WorkerStatus: w.StatusText(), Space: space,
 			Keys: int64(keys), Idle: int64(idle), Closing: int64(keys - idle - busy), Max: int64(options.Max), FreeWorkflow: options.Free,
+			Version: class.Version, NeverEvicts: class.NeverEvicts, KeepsUntilIdle: class.KeepsUntilIdle,
 		})
 	}
 	return out

@@ -84,7 +84,9 @@ func streamedText(v state.View, task state.TaskRunID, limit int) (text string, o
 	}
 	var all []byte
 	for c := range v.Chunks(task, last.Attempt, 0) {
-		all = append(all, c.Message...)
+		if all = append(all, c.Message...); c.IsJSON {
+			all = append(all, '\n')
+		}
 	}
 	start := max(0, len(all)-limit)
 	for start > 0 && start < len(all) && !utf8.RuneStart(all[start]) {

@@ -9,6 +9,8 @@ import (
 	"strings"
 	"time"
 
+	"google.golang.org/protobuf/proto"
+
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/internal/input"
 )
@@ -30,6 +32,9 @@ var (
 func CheckCommit(c *limpetv1.Commit) error {
 	if c == nil {
 		return input.Invalid("commit", "", "must not be missing", "")
+	}
+	if c.GetIsShared() && !proto.Equal(c, &limpetv1.Commit{IsShared: true}) {
+		return input.Invalid("commit.is_shared", "true", "must be the only field, because a shared method changes nothing", "")
 	}
 	return cmp.Or(checkVersions(c), checkContents(c))
 }
@@ -67,7 +72,7 @@ func checkContents(c *limpetv1.Commit) error {
 // for one key, so that a client can check all its keys before it sends the first.
 func CheckImportedKey(x *limpetv1.ImportedKey) error {
 	c := x.GetCommit()
-	if c.GetBaseVersion()+c.GetVersion() != "" || c.GetDestroy() || len(c.GetCancelledTimers()) > 0 || len(c.GetChanges())+len(c.GetTimers()) == 0 {
+	if c.GetBaseVersion()+c.GetVersion() != "" || c.GetDestroy() || c.GetIsShared() || len(c.GetCancelledTimers()) > 0 || len(c.GetChanges())+len(c.GetTimers()) == 0 {
 		return input.Invalid("commit", x.GetKey(), "must set fields or timers, and have no versions, destroy or cancelled_timers", "")
 	}
 	err := cmp.Or(

@@ -42,6 +42,10 @@ func ErrorCode(t *state.TaskRun) string {
 		return taskerror.Timeout
 	case t.Cause == cause.ScheduleTimeout:
 		return taskerror.NotStarted
+	case t.Cause == cause.Requeues:
+		return taskerror.WorkerLost
+	case t.Cause == cause.NoMethod:
+		return taskerror.NoMethod
 	}
 	return taskerror.Code(ErrorText(t))
 }

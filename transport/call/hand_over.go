@@ -53,22 +53,24 @@ func (d *Cluster) ownWorker(p WorkerProcess) (state.View, *state.Worker, error) 
 // worker's mode and the progress, with up to limit blockers. The process repeats the call until the worker is drained.
 //
 // A drain that is going on keeps its deadline and its owner, but no longer keeps keys. deadline applies only to a drain
-// that this call starts; 0 sets none.
+// that this call starts, or in which a class keeps its keys until they are idle; 0 sets none.
 func (d *Cluster) HandOver(ctx context.Context, p WorkerProcess, deadline time.Duration, reason string, limit int) (state.Mode, *limpetv1.DrainInfo, error) {
 	view, w, err := d.currentWorker(ctx, p)
 	if err != nil {
 		return 0, nil, err
 	}
 	isDraining := w.Mode == state.ModeDraining
+	// The keys that a class keeps must leave before the process ends. Its repeated calls have about the same deadline.
+	needsDeadline := w.KeepsKeys && deadline > 0 && (w.DrainBy == 0 || w.DrainBy.Sub(view.Now()) > deadline+time.Second)
 	switch {
-	case isDraining && (w.DrainKeys == limpetv1.DrainKeys_DRAIN_KEYS_HAND_OVER || w.Drained || w.HasUnsubscribed()):
+	case isDraining && (w.DrainKeys == limpetv1.DrainKeys_DRAIN_KEYS_HAND_OVER && !needsDeadline || w.Drained || w.HasUnsubscribed()):
 		// There is nothing to change, or it is too late for free runs.
 	case w.Lease.State != state.LeaseLive && view.HasBindings(w.ID):
 		// A hand-over deletes the keys of a lost worker. This process is alive, and can save them once it has connected.
 		all, _ := countKeys(view, w)
 		return w.Mode, &limpetv1.DrainInfo{DeadlineSeconds: -1, EtaSeconds: -1, Keys: all}, nil
 	default:
-		if isDraining {
+		if isDraining && !needsDeadline {
 			deadline = 0
 		}
 		_, err = d.Propose(ctx, "drain worker "+string(w.ID), &limpetv1.Command{Kind: &limpetv1.Command_SetWorkerMode{

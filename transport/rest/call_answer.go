@@ -25,12 +25,18 @@ type callAnswer struct {
 	Code       string `json:"code,omitempty"`
 	Error      string `json:"error,omitempty"`
 	FailedTask string `json:"failed_task,omitempty"`
-	URL        string `json:"url"`
+	// Instance and IsNewInstance are only for a method; see [call.InstanceOf].
+	Instance      string `json:"instance_id,omitempty"`
+	IsNewInstance *bool  `json:"new_instance,omitempty"`
+	URL           string `json:"url"`
 }
 
 // newCallAnswer describes a run. It returns an error if the outputs are too large for an answer.
 func newCallAnswer(view state.View, run *state.Run) (callAnswer, error) {
 	out := callAnswer{Run: string(run.ID), Status: run.Status.Simple().String(), URL: callsPath + string(run.ID)}
+	if id, isNew := call.InstanceOf(view, run); id != "" {
+		out.Instance, out.IsNewInstance = id, &isNew
+	}
 	t := call.CauseOfEnd(view, run)
 	if run.Status == state.Completed && (t == nil || !t.LacksContents()) {
 		var err error

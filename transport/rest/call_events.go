@@ -47,7 +47,9 @@ type runEvent struct {
 
 type chunkEvent struct {
 	Task string `json:"task"`
-	Text string `json:"text"`
+	// Text is empty if a method has streamed Value.
+	Text  string          `json:"text"`
+	Value json.RawMessage `json:"value,omitempty"`
 	// Missing counts the gap between the previous chunk and this one. Those chunks didn't reach the cluster in time.
 	Missing int64 `json:"missing,omitempty"`
 }
@@ -123,7 +125,11 @@ func (e *eventStream) sendOutput(ctx context.Context, view state.View, run *stat
 			e.markAttempt(view, i, t, x.Attempt)
 			// Hidden chunks are sent too, because the reader has discarded the previous stream.
 			e.cursors[i] = cursor
-			if e.send("chunk", chunkEvent{Task: taskNameOf(view, t), Text: string(x.Message), Missing: cursor.Skipped()}); e.err != nil {
+			chunk := chunkEvent{Task: taskNameOf(view, t), Value: x.Message, Missing: cursor.Skipped()}
+			if !x.IsJSON {
+				chunk.Text, chunk.Value = string(x.Message), nil
+			}
+			if e.send("chunk", chunk); e.err != nil {
 				return false, e.err
 			}
 		}

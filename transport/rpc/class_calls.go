@@ -54,7 +54,7 @@ func (m *memberService) StartCall(ctx context.Context, r *limpetv1.StartCallRequ
 	return &limpetv1.StartCallResponse{RunId: string(id)}, err
 }
 
-// GetCall returns the workflow, the key and the status of a run, and the reason if it has failed.
+// GetCall returns the workflow, the key, the status and the instance of a run, and the reason if it has failed.
 func (m *memberService) GetCall(ctx context.Context, r *limpetv1.GetCallRequest) (*limpetv1.GetCallResponse, error) {
 	t, err := call.Tenant(ctx)
 	if err != nil {
@@ -77,6 +77,7 @@ func (m *memberService) GetCall(ctx context.Context, r *limpetv1.GetCallRequest)
 	if run.UsesKey() {
 		out.Key = run.Sticky.ID.Key()
 	}
+	out.InstanceId, out.IsNewInstance = call.InstanceOf(view, run)
 	if task := call.CauseOfEnd(view, run); task != nil {
 		out.Code, out.Error = call.ErrorCode(task), input.Clean(taskerror.Message(call.ErrorText(task)))
 	}

@@ -203,12 +203,16 @@ func (f *eventSubscription) sendRunChanges(view state.View, run *state.Run, prog
 }
 
 func (f *eventSubscription) sendTaskChanges(view state.View, run *state.Run, t *state.TaskRun, progress *taskProgress) error {
-	send := func(kind compat.ResourceEventType, wall int64, payload string, index *int64) error {
-		return f.stream.Send(&compat.WorkflowEvent{
+	send := func(kind compat.ResourceEventType, wall int64, payload string, chunk *state.Chunk) error {
+		event := &compat.WorkflowEvent{
 			WorkflowRunId: string(run.ID), ResourceType: compat.ResourceType_RESOURCE_TYPE_STEP_RUN, ResourceId: string(t.ID),
-			EventType: kind, EventTimestamp: timestamppb.New(time.Unix(0, wall)), EventPayload: payload, EventIndex: index,
+			EventType: kind, EventTimestamp: timestamppb.New(time.Unix(0, wall)), EventPayload: payload,
 			TaskRetries: new(view.Task(t).Retries), RetryCount: new(t.Attempt),
-		})
+		}
+		if chunk != nil {
+			event.EventIndex, event.LimpetIsJson = new(chunk.Index), chunk.IsJSON
+		}
+		return f.stream.Send(event)
 	}
 	if t.StartedWall != 0 && progress.startedAttempt <= t.Attempt {
 		progress.startedAttempt = t.Attempt + 1
@@ -223,7 +227,7 @@ func (f *eventSubscription) sendTaskChanges(view state.View, run *state.Run, t *
 		if err := cpubudget.YieldIfLarge(f.ctx, len(c.Message)); err != nil {
 			return err
 		}
-		if err := send(compat.ResourceEventType_RESOURCE_EVENT_TYPE_STREAM, c.Wall, string(c.Message), new(c.Index)); err != nil {
+		if err := send(compat.ResourceEventType_RESOURCE_EVENT_TYPE_STREAM, c.Wall, string(c.Message), c); err != nil {
 			return err
 		}
 	}

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"slices"
 
 	"google.golang.org/protobuf/proto"
 
@@ -26,9 +27,14 @@ func (m *memberService) PutClassWorkflow(ctx context.Context, r *limpetv1.PutCla
 	if proto.Unmarshal(r.GetWorkflow(), &registration) != nil {
 		return nil, input.Invalid("workflow", itoa(len(r.GetWorkflow()))+" bytes", "must be an encoded CreateWorkflowVersionRequest", "")
 	}
-	options, needs := r.GetOptions(), feature.UnrecordedRuns
-	if options.GetStored() {
+	options, needs := r.GetOptions(), feature.WorkerClasses // see [limpetv1.HeaderClasses]
+	switch {
+	case options.GetStored():
 		needs = feature.StoredClasses
+	case options.GetShared():
+		needs = feature.SharedMethods
+	case options.GetUnrecorded():
+		needs = feature.UnrecordedRuns
 	}
 	if len(options.ProtoReflect().GetUnknown()) > 0 {
 		return nil, input.Invalid("options", registration.GetName(), "has an option that this version doesn't know", "upgrade the nodes")
@@ -40,8 +46,12 @@ func (m *memberService) PutClassWorkflow(ctx context.Context, r *limpetv1.PutCla
 	if err != nil {
 		return nil, err
 	}
-	if options.GetStored() || options.GetUnrecorded() {
+	if options.GetStored() || options.GetUnrecorded() || options.GetShared() {
 		d.ClassOptions = options
+	}
+	if options.GetShared() {
+		d.Concurrency = slices.DeleteFunc(d.GetConcurrency(), isKeyLimit)
+		d.Tasks[0].Slots = []*limpetv1.SlotRequest{{Type: limpetv1.SharedSlotType, Units: 1}}
 	}
 	markUnknownOptions(d, &registration)
 	version, _, err := m.putDefinition(ctx, d)

@@ -3,6 +3,7 @@ package rpc
 import (
 	"cmp"
 	"context"
+	"encoding/json"
 
 	"github.com/limpet-dev/limpet/api/compat"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
@@ -90,6 +91,9 @@ func (m *memberService) PutText(ctx context.Context, r *limpetv1.PutTextRequest)
 			return nil, err
 		}
 		chunks[i] = &limpetv1.Chunk{TaskRunId: id, Index: c.GetIndex(), Message: []byte(input.Clean(c.GetText())), Wall: call.WallTimeOrNow(nil)}
+		if chunks[i].IsJson = c.GetIsJson(); c.GetIsJson() && !json.Valid([]byte(c.GetText())) {
+			return nil, input.Invalid("chunks.text", c.GetText(), "must be JSON, because is_json is true", "")
+		}
 	}
 	// The state machine adds chunks to the latest attempt, and a worker that was cut off repeats its chunks late.
 	if task, ok := m.cfg.Backend.View().TaskRun(state.TaskRunID(id)); ok && task.Tenant == t && task.Attempt > r.GetAttempt() {

@@ -31,6 +31,9 @@ func (d *dispatcherService) Register(ctx context.Context, r *compat.WorkerRegist
 	if err = d.checkKeyLabels(ctx, cmd.GetLabels(), func(state.View) *state.Worker { return plannedWorker(cmd) }); err != nil {
 		return nil, err
 	}
+	if cmd.Classes, err = readWorkerClasses(ctx, cmd.GetLabels()); err != nil {
+		return nil, err
+	}
 	if cmd.WorkerId, err = call.NewID(); err != nil {
 		return nil, err
 	}

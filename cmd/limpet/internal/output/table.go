@@ -1,6 +1,7 @@
 package output
 
 import (
+	"slices"
 	"strings"
 	"unicode"
 
@@ -29,15 +30,17 @@ type Style struct {
 }
 
 // FormatTable returns a table with aligned columns and one line for each row. The header contains the names of the columns,
-// separated by spaces. If a name begins with "+", only the format wide has the column.
+// separated by spaces. If a name begins with "+", only the format wide has the column. If it begins with "?", the table
+// has the column only if one of its cells isn't "-", in any format.
 func (s Style) FormatTable(header string, rows [][]string) string {
 	names := strings.Fields(header)
 	var shown []int
 	for i, name := range names {
-		if s.Wide || name[0] != '+' {
+		isUnused := name[0] == '?' && !slices.ContainsFunc(rows, func(row []string) bool { return row[i] != "-" })
+		if (s.Wide || name[0] != '+') && !isUnused {
 			shown = append(shown, i)
 		}
-		names[i] = strings.TrimPrefix(name, "+")
+		names[i] = strings.TrimLeft(name, "+?")
 	}
 	if !s.NoHeaders {
 		rows = append([][]string{names}, rows...)

@@ -1,0 +1,133 @@
+package fsm
+
+import (
+	"strings"
+	"time"
+
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/fsm/cause"
+	"github.com/limpet-dev/limpet/fsm/definition"
+	"github.com/limpet-dev/limpet/fsm/feature"
+	"github.com/limpet-dev/limpet/fsm/state"
+)
+
+// During a deploy, the workers of one class run different code. So each worker declares some options of its classes itself
+// ([state.WorkerClass]), and can lack methods that others have registered.
+//
+//	option            rule                                                                  where
+//	Version           a key is bound only to a worker that isn't outdated                   checkKey, settleKey
+//	NeverEvicts       the worker's idle keys don't make room                                evictStickyKey
+//	KeepsUntilIdle    a drain hands the keys over only shortly before its deadline          keyHostFor, setDrainDeadline
+//
+// A key stays with an outdated worker until it leaves for another reason, so a new version costs no instance. The newest
+// version isn't stored, but follows the workers. That makes stopping the newer workers a rollback.
+
+// These constants are part of the log's meaning, so a change needs a new level.
+const (
+	// Keys that a drain has kept are handed over in the last tenth of its time, within these bounds. They need a free run,
+	// which can't start after the deadline.
+	minLastHandOver, maxLastHandOver = time.Second, 30 * time.Second
+	// methodPatience is how long a call waits for a worker that has its method, if only other workers serve its class. A
+	// worker registers its methods shortly before itself.
+	methodPatience = 2 * time.Second
+)
+
+// workerClassesFrom returns the classes of a registration.
+func workerClassesFrom(s state.View, c *limpetv1.RegisterWorker) (out []state.WorkerClass) {
+	if !s.Has(feature.WorkerClasses) {
+		return nil
+	}
+	for _, x := range c.GetClasses() {
+		out = append(out, state.WorkerClass{
+			Space: x.GetSpace(), Version: x.GetVersion(), NeverEvicts: x.GetNeverEvicts(), KeepsUntilIdle: x.GetKeepsUntilIdle(),
+		})
+	}
+	return out
+}
+
+// setDrainDeadline lets the drain of a worker, which the caller owns, end after the time left, unless it ends earlier.
+func setDrainDeadline(w *state.Worker, now state.Instant, left time.Duration) {
+	deadline := now.Add(left)
+	if w.DrainBy != 0 && w.DrainBy <= deadline {
+		return
+	}
+	if w.DrainBy = deadline; w.KeepsKeys {
+		w.HandOverAt = max(1, deadline.Add(-min(max(left/10, minLastHandOver), maxLastHandOver)))
+	}
+}
+
+// KeepsKeysUntilIdle reports whether a draining worker still serves its keys of a space, because of an option of their class.
+func KeepsKeysUntilIdle(w *state.Worker, space string) bool {
+	return w.KeepsKeys && w.Class(space).KeepsUntilIdle
+}
+
+// keyHostFor is like keyHostOf, for the keys of one space.
+func keyHostFor(w *state.Worker, space string) keyHost {
+	h := keyHostOf(w)
+	if h.keepsKeys && KeepsKeysUntilIdle(w, space) {
+		h.handsOver = false
+	}
+	return h
+}
+
+// hasOutdatedProcess reports whether a key would go to older code, because its worker has started again since it got the key.
+func hasOutdatedProcess(s state.View, b *state.Binding, w *state.Worker) bool {
+	return w != nil && b.Process != w.Process && s.IsOutdated(w, b.ID.Space())
+}
+
+// needsMethodCheck reports whether a queued task run fails early if no worker has its method. The call of a timer waits
+// instead, because it would only start again.
+func needsMethodCheck(s state.View, t *state.TaskRun) bool {
+	r := s.MustRun(t.Run)
+	return r.UsesKey() && r.Sticky.Strategy == definition.StrategyHard && !r.IsTimerCall() && !t.WaitsForLimit && !t.WaitsForKey &&
+		s.Has(feature.RemovedMethods) && s.MustVersion(t.Version).IsMethod()
+}
+
+// isMethodGone reports whether workers serve the class of a call, but none that has or can get its key has the method.
+func isMethodGone(s state.View, t *state.TaskRun) bool {
+	key := s.MustRun(t.Run).Sticky.ID
+	// A worker whose class isn't stored yet has the method too, so the call waits for the end of that deploy.
+	action := strings.TrimSuffix(s.Task(t).Action, limpetv1.StoredActionSuffix)
+	if b, isBound := s.Binding(key); isBound {
+		if w, known := s.Worker(b.Worker); known && w.HasAction(action) {
+			return false
+		}
+	}
+	isServed := false
+	for w := range s.WorkersOfClass(t.Tenant, key.Space()) {
+		if w.Lease.State == state.LeaseLost || w.Mode == state.ModeDraining || s.IsOutdated(w, key.Space()) {
+			continue
+		}
+		if w.HasAction(action) {
+			return false
+		}
+		isServed = isServed || w.Lease.State == state.LeaseLive
+	}
+	return isServed
+}
+
+// failIfMethodIsGone is called at each deadline of a queued task run. It reports whether it has failed the task run.
+func (m *Machine) failIfMethodIsGone(t *state.TaskRun) bool {
+	s := m.st
+	if !needsMethodCheck(s.View, t) || !isMethodGone(s.View, t) {
+		return false
+	}
+	m.endTaskRun(t, state.Failed, m.newEndReason(cause.NoMethod, s.MustVersion(t.Version).KeySpace, s.Task(t).Name))
+	return true
+}
+
+// delayMethodCheck sets the next deadline of a call that keeps waiting. The pauses double, so a long queue costs few checks.
+func (m *Machine) delayMethodCheck(t *state.TaskRun) {
+	now, next := m.st.Now(), *t
+	next.Deadline = min(t.ScheduleBy, now.Add(max(methodPatience, now.Sub(t.QueuedAt))))
+	if now < t.DelayedUntil {
+		next.Deadline = min(next.Deadline, t.DelayedUntil)
+	}
+	m.st.SetTaskRun(&next)
+}
+
+// mustNotStartAgain reports whether a call has failed because it may run only once. A later attempt of its parent then gets
+// this failure, instead of a new run.
+func (m *Machine) mustNotStartAgain(r *state.Run) bool {
+	return m.st.Has(feature.CallsAtMostOnce) && m.st.MustVersion(r.Version).IsMethod() && m.hasUsedUpReassignments(r.Tasks[0])
+}
