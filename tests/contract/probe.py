@@ -86,6 +86,8 @@ class Probe(limpet.Stateful):
                 self.lines.append(text)
             case "stream":
                 await self.stream(text)
+            case "value":
+                await self.stream(json.loads(text))
             case "count" | "flood" | "split":
                 size = 0 if do == "split" else int(text)
                 for chunk in {"count": map(str, range(size)), "flood": ["x" * 2**20] * size, "split": text}[do]:
@@ -218,6 +220,8 @@ def define_stored_probe():
                     self.state.lines.append(text if do == "add" else "x" * int(text))
                 case "own":
                     self.state.python, self.state.nested.python = int(text), text
+                case "stream" | "value":
+                    await self.stream(text if do == "stream" else json.loads(text))
                 case "note":
                     self._note(text)
                 case "mark":
@@ -249,12 +253,38 @@ def define_stored_probe():
     return StoredProbe
 
 
+def add_live_methods(base, version):
+    """Returns a subclass with peek and once. The last release lacks their options."""
+
+    class LiveProbe(base):
+        async def run(self, steps: list[Any]) -> dict[str, Any]:
+            return await super().run(steps) | {"version": version}
+
+        @limpet.method(shared=True)
+        async def peek(self, steps: list[Any]) -> dict[str, Any]:
+            return await self.run(steps)
+
+        @limpet.method(at_most_once=True)
+        async def once(self, steps: list[Any]) -> dict[str, Any]:
+            return await self.run(steps)
+
+    if "WITHOUT_ONCE" in os.environ:
+        del LiveProbe.once
+    return LiveProbe
+
+
 @functools.cache
 def declare(name):
     if name.startswith("stored") and "NOT_STORED" not in os.environ:
-        return app.stateful(name=name, record="unrecorded" not in name)(define_stored_probe())
-    options = {"fenced": True} if name.startswith("fenced") else {}  # the last release lacks the option
-    return app.stateful(name=name, max_keys=3, **options)(type(name, (Probe,), {}))
+        base, options = define_stored_probe(), {"record": "unrecorded" not in name}
+    else:  # the last release has only max_keys
+        base, options = Probe, {"max_keys": 3} | ({"fenced": True} if name.startswith("fenced") else {})
+    if "live" in name:
+        options |= {"max_keys": 3, "version": int(os.environ.get("CLASS_VERSION", "0"))}
+        options |= {"evict": False, "max_keys": 1} if "noevict" in name else {}
+        options |= {"on_stop": "keep_until_idle", "idle": "3s"} if "keeps" in name else {}
+        base = add_live_methods(base, options["version"])
+    return app.stateful(name=name, **options)(type(name, (base,), {}))
 
 
 def method_of(request):
@@ -291,12 +321,16 @@ async def answer(request):
             return call.run_id
         case "result":
             return await call.result()
+        case "instance":
+            instance = await call.instance()
+            return instance and dataclasses.asdict(instance)
         case "cancel":
             return await call.cancel()
         case "stream":
             chunks = []
             async for chunk in call:
-                chunks.append(None if chunk.restart else chunk.text)
+                value = getattr(chunk, "value", None)  # the last release lacks it
+                chunks.append(None if chunk.restart else chunk.text if value is None else {"value": value})
                 file_of(key, "read").touch()
             return chunks
 
@@ -319,6 +353,7 @@ async def serve_requests():
 
 if __name__ == "__main__":
     if sys.argv[1] == "worker":
-        app.worker("probe", classes=[declare(sys.argv[2])], drain_timeout=f"{sys.argv[3]}s").start()
+        slots = 2 if "live" in sys.argv[2] else None
+        app.worker("probe", classes=[declare(sys.argv[2])], slots=slots, drain_timeout=f"{sys.argv[3]}s").start()
     else:
         asyncio.run(serve_requests())

@@ -16,7 +16,7 @@ from limpet._declare import method
 from limpet._errors import AppError, CallError, ClusterError, HookError, NonRetryableError, RetryAfterError, StateError
 from limpet._stateful import Stateful
 from limpet._stored import Stored, list_keys, read_state
-from limpet._task import Chunk
+from limpet._task import Chunk, InstanceInfo
 from limpet._threads import to_thread
 from limpet._worker import Worker, WorkerLabel
 
@@ -28,6 +28,7 @@ __all__ = [
     "Chunk",
     "ClusterError",
     "HookError",
+    "InstanceInfo",
     "NonRetryableError",
     "RetryAfterError",
     "StateError",

@@ -3,7 +3,7 @@
 import os
 import sys
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Any, TypeVar, cast, overload
+from typing import TYPE_CHECKING, Any, Literal, TypeVar, cast, get_args, overload
 
 from limpet import _options, _sdk
 from limpet._call import Declaration, Transport, declaration_of
@@ -20,6 +20,7 @@ if TYPE_CHECKING:
     from hatchet_sdk.runnables.workflow import BaseWorkflow
 
 T = TypeVar("T")
+OnStop = Literal["hand_over", "keep_until_idle"]
 
 
 class Target:
@@ -80,6 +81,9 @@ class App:
         fenced: bool = False,
         keep: _options.Duration | None = None,
         record: bool = True,
+        evict: bool = True,
+        on_stop: OnStop = "hand_over",
+        version: int = 0,
     ) -> Callable[[type[T]], type[T]]: ...
 
     def stateful(
@@ -94,6 +98,9 @@ class App:
         fenced: bool = False,
         keep: _options.Duration | None = None,
         record: bool = True,
+        evict: bool = True,
+        on_stop: OnStop = "hand_over",
+        version: int = 0,
     ) -> type[T] | Callable[[type[T]], type[T]]:
         """Declares a class that has one instance for each key.
 
@@ -105,6 +112,10 @@ class App:
 
         `keep` is for a `Stored` class: a key is deleted this long after its latest completed call, by default never.
         With `record=False`, the history of runs keeps no arguments, results, errors, text and logs of the calls.
+
+        With `evict=False`, a full worker keeps its keys until they are idle, and new keys wait. With
+        `on_stop="keep_until_idle"`, a stopping worker gets no new keys, and serves its own until they are idle or its
+        `drain_timeout` is about to end. No key goes to a worker while a live one has the class in a higher `version`.
         """
 
         def declare(given: type[Any]) -> type[T]:
@@ -130,6 +141,9 @@ class App:
                 StateType(title, find_state_annotation(owner)) if is_stored else None,
                 None if keep is None else _options.duration(f"keep of {title}", keep, _options.MAX_STORED_DAYS),
                 _options.boolean(f"record of {title}", record),
+                _options.boolean(f"evict of {title}", evict),
+                _options.choice(f"on_stop of {title}", on_stop, get_args(OnStop)) == "keep_until_idle",
+                _options.whole_number(f"version of {title}", version, 0, 2**31 - 1),
             )
             # A notebook defines a class again when its cell runs again.
             if (earlier := self._classes.get(cls.name)) and not _is_redefinition(earlier.type, owner):

@@ -7,7 +7,7 @@ from typing import Any, Generic, ParamSpec, Protocol, TypeVar, cast
 
 from limpet import _options
 from limpet._declare import Class, Method
-from limpet._task import Chunk, holds_key
+from limpet._task import Chunk, InstanceInfo, holds_key
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -38,6 +38,8 @@ class Transport(Protocol):
         """Raises `ClusterError` unless the run is a call of the request's key and method."""
 
     async def output(self, run_id: str) -> dict[str, Any]: ...
+
+    async def instance(self, run_id: str) -> InstanceInfo | None: ...
 
     async def cancel(self, run_id: str) -> None: ...
 
@@ -125,7 +127,7 @@ def as_remote(method: object) -> RemoteMethod:
 
 
 class Call(Generic[R]):
-    """A call that has started. `async for chunk in call` yields its streamed text until the run ends."""
+    """A call that has started. `async for chunk in call` yields its streamed text and values until the run ends."""
 
     def __init__(self, remote: RemoteMethod, transport: Transport, run_id: str) -> None:
         self.run_id = run_id
@@ -140,6 +142,14 @@ class Call(Generic[R]):
         """Waits for the result. It raises `CallError` if the run has failed or was cancelled."""
         self._remote.refuse_own_key()
         return cast(R, self._remote.method.decode_result(await self._transport.output(self.run_id)))
+
+    async def instance(self) -> InstanceInfo | None:
+        """Waits for the end of the call, also of a failed one, and returns the instance that its last attempt has met.
+
+        It returns None if no worker has got the call.
+        """
+        self._remote.refuse_own_key()
+        return await self._transport.instance(self.run_id)
 
     async def cancel(self) -> None:
         """Cancels the call, unless it has ended."""

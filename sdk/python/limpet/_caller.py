@@ -5,17 +5,17 @@ import hashlib
 import json
 import time
 import uuid
-from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine
+from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Hashable
 from dataclasses import dataclass
 from typing import Any, TypeVar
 
 from limpet import _sdk, _tracing
 from limpet._call import Request
 from limpet._declare import Class
-from limpet._errors import CallError, CircleError, ClusterError, guess_error, read_marked_error
+from limpet._errors import BAD_ARGUMENT, CallError, CircleError, ClusterError, guess_error, read_marked_error
 from limpet._executor import Attempt
 from limpet._settings import Settings
-from limpet._task import Chunk, current_scope
+from limpet._task import Chunk, InstanceInfo, current_scope
 from limpet._wire import thread
 from limpet._wire.addresses import Addresses
 from limpet._wire.call_stream import Kind
@@ -49,7 +49,7 @@ class Parent:
 
 @dataclass(frozen=True)
 class _Trigger:
-    line: tuple[str, str]  # the class and the key
+    line: Hashable  # the class and the key; a shared call has a line of its own
     request: bytes
     idempotency_key: str | None
     deadline: float
@@ -83,6 +83,9 @@ class ClusterTransport:
 
     async def output(self, run_id: str) -> dict[str, Any]:
         return await thread.on_wire(self._client().output(run_id, b"", _current_watch()))
+
+    async def instance(self, run_id: str) -> InstanceInfo | None:
+        return await thread.on_wire(self._client().instance(run_id, _current_watch()))
 
     async def cancel(self, run_id: str) -> None:
         await thread.on_wire(self._client().ask("CancelTasks", external_ids=[run_id]))
@@ -134,7 +137,7 @@ class ClusterTransport:
             message.parent_id, message.parent_task_run_external_id = parent.run_id, parent.task_run_id
             message.child_index, message.child_key = parent.child_index, _child_key(parent, request)
         deadline = time.monotonic() + (_CHILD_START_SECONDS if parent else _START_SECONDS)
-        line = request.cls.name, request.input["key"]
+        line = object() if request.method.options.shared else (request.cls.name, request.input["key"])
         return _Trigger(line, message.SerializeToString(), request.idempotency_key, deadline)
 
 
@@ -187,7 +190,7 @@ class _Client:
         self._readers = {self._nodes: 0}  # the open streams of text, by connection
         self._results = Results(self._nodes)
         # The newest unanswered trigger of each key. Concurrent triggers could overtake each other.
-        self._lines: dict[tuple[str, str], asyncio.Task[tuple[str, bytes]]] = {}
+        self._lines: dict[Hashable, asyncio.Task[tuple[str, bytes]]] = {}
         self._accepted_at = 0.0
 
     async def call(self, trigger: _Trigger, watch: Watch) -> dict[str, Any]:
@@ -229,6 +232,16 @@ class _Client:
         if task.HasField("error"):
             raise read_marked_error(run_id, task.error) or await self._describe_failure(run_id, task.error)
         return dict(json.loads(task.output or "{}"))
+
+    async def instance(self, run_id: str, watch: Watch) -> InstanceInfo | None:
+        await watch(run_id, self._results.wait(run_id))
+        run = await self.ask("GetCall", run_id=run_id)
+        if run.instance_id:
+            return InstanceInfo(run.instance_id, run.is_new_instance)
+        is_workers_error = run.code == BAD_ARGUMENT or (run.code and not run.code.startswith("limpet."))
+        if run.status == "COMPLETED" or is_workers_error:
+            raise ClusterError(f"the cluster doesn't know the instance of the run {run_id}; upgrade its nodes")
+        return None
 
     async def read_text(self, run_id: str, reader: TextReader, watch: Watch) -> None:
         nodes = next((one for one, count in self._readers.items() if count < _READERS), None) or Nodes(self._addresses)

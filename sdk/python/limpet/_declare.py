@@ -31,10 +31,23 @@ class MethodOptions:
     save: bool | None = None  # None if the method doesn't set it
     backoff: timedelta | None = None
     start_timeout: timedelta | None = None
+    shared: bool | None = None
+    at_most_once: bool | None = None
+
+    def check(self, title: str) -> None:
+        """Raises an error if two options exclude each other."""
+        if self.shared and self.save:
+            raise ValueError(f"{title} has shared=True and save=True: remove one, because a shared call can't save")
+        if self.at_most_once and self.retries:
+            raise ValueError(f"{title} has at_most_once=True and retries={self.retries}: remove one of them")
+
+
+# An overriding method keeps these options unless it sets them.
+_KEPT_OPTIONS = ("save", "shared", "at_most_once")
 
 
 class _Inherited:
-    """The default of `save`: False, unless the overridden method has True."""
+    """The default of the kept options: False, unless the overridden method has True."""
 
     def __repr__(self) -> str:
         return "False"
@@ -50,6 +63,8 @@ def method(
     save: bool = _INHERITED,
     backoff: _options.Duration | None = None,
     start_timeout: _options.Duration | None = None,
+    shared: bool = _INHERITED,
+    at_most_once: bool = _INHERITED,
 ) -> Callable[[F], F]:
     """Sets the options of a method.
 
@@ -59,16 +74,21 @@ def method(
     With `backoff`, the pause between attempts doubles from 2 seconds up to this time. `start_timeout` limits how long
     each attempt waits for its start, by default for 5 minutes.
 
-    An overriding method without this decorator keeps all options. With it, the method keeps `save` unless it sets it.
+    A `shared` method runs at once, beside the other calls of its key. It can use the instance's memory, and read the
+    committed `state`. With `at_most_once`, a call whose worker is lost fails with the code "limpet.worker_lost", and
+    doesn't run again.
+
+    An overriding method without this decorator keeps all options. With it, the method keeps `save`, `shared` and
+    `at_most_once` unless it sets them.
     """
-    if not isinstance(save, bool | _Inherited):
-        raise ValueError(f"save is {save!r}: must be True or False")
     options = MethodOptions(
         _options.whole_number("retries", retries, 0, 1000),
         _options.duration("timeout", timeout, 365),
-        None if save is _INHERITED else save,
+        None if save is _INHERITED else _options.boolean("save", save),
         None if backoff is None else _options.duration("backoff", backoff, 1),
         None if start_timeout is None else _options.duration("start_timeout", start_timeout, 365),
+        None if shared is _INHERITED else _options.boolean("shared", shared),
+        None if at_most_once is _INHERITED else _options.boolean("at_most_once", at_most_once),
     )
     if options.backoff and not options.retries:
         raise ValueError(f"backoff is {backoff!r}, but the method has no retries: set retries too")
@@ -91,6 +111,7 @@ class Method:
         self.options = options
         self.description = inspect.getdoc(function)
         self._function = function
+        options.check(title)
         _options.name(f"the name of {title} in lower case", self.name.lower())
         if not inspect.iscoroutinefunction(function):
             raise TypeError(
@@ -192,8 +213,11 @@ def _signature_of(function: Callable[..., Any]) -> inspect.Signature:
 def _inherit_options(classes: Sequence[type[Any]], name: str) -> MethodOptions:
     """Returns the options of the nearest definition of a method that has some."""
     found = [options for cls in classes if (options := getattr(vars(cls).get(name), "_limpet_options", None))]
-    save = next((options.save for options in found if options.save is not None), False)
-    return replace(found[0] if found else MethodOptions(), save=save)
+    kept: dict[str, Any] = {
+        option: next((value for options in found if (value := getattr(options, option)) is not None), False)
+        for option in _KEPT_OPTIONS
+    }
+    return replace(found[0] if found else MethodOptions(), **kept)
 
 
 @dataclass(frozen=True, eq=False)
@@ -210,6 +234,9 @@ class Class:
     state_type: StateType | None = None  # None unless the class is stored
     keep: timedelta | None = None
     is_recorded: bool = True
+    evicts: bool = True
+    keeps_until_idle: bool = False
+    version: int = 0
 
     def workflow_name(self, method: Method) -> str:
         return f"{self.name}.{method.name.lower()}"

@@ -5,16 +5,35 @@ from typing import Any
 from limpet._declare import Class, Method
 from limpet._instances import FREE_RETRIES
 from limpet._wire.link import Registration
-from limpet._wire.messages import Message, rpc
+from limpet._wire.messages import Message, message_type, rpc
+
+SHARED_SLOT_TYPE = "limpet.shared"
+SHARED_SLOTS = 100
 
 _GROUP_ROUND_ROBIN = 3
 _STORED_SUFFIX = ":stored"
+_FEATURES = {"stored": "limpet.Stored", "unrecorded": "record=False", "shared": "shared=True"}
 
 
 def label(space: str, cls: Class) -> tuple[str, str]:
     options = [f"max={cls.max_keys}"] if cls.max_keys else []
     options += [f"{name}={d.total_seconds():.0f}s" for name, d in [("idle", cls.idle), ("age", cls.age)] if d]
     return f"limpet.key.{space}", " ".join([*options, f"free={space}-free", "state=memory"])
+
+
+def worker_classes(classes: dict[str, Class]) -> bytes:
+    """Returns the options that a worker declares for its classes, which are given by space. It is empty for none."""
+    declared = [
+        {"space": space, "version": c.version, "never_evicts": not c.evicts, "keeps_until_idle": c.keeps_until_idle}
+        for space, c in classes.items()
+        if _worker_options(c)
+    ]
+    return bytes(message_type("WorkerClasses")(classes=declared).SerializeToString())
+
+
+def _worker_options(cls: Class) -> list[str]:
+    options = {"evict=False": not cls.evicts, "on_stop": cls.keeps_until_idle, "version": cls.version > 0}
+    return [name for name, is_set in options.items() if is_set]
 
 
 def method_workflow(space: str, method: Method) -> Message:
@@ -26,6 +45,8 @@ def method_workflow(space: str, method: Method) -> Message:
         task.backoff_factor, task.backoff_max_seconds = 2, int(backoff.total_seconds())
     if start_timeout := method.options.start_timeout:
         task.schedule_timeout = f"{start_timeout.total_seconds():.0f}s"
+    if method.options.at_most_once:
+        task.max_reassignments_allowed = 0
     workflow.description = method.description or ""
     workflow.concurrency_arr.add(
         name=f"limpet.key.{space}",
@@ -43,18 +64,25 @@ def free_workflow(space: str) -> Message:
     return _workflow(f"{space}-free", "free", **options)
 
 
-def register(cls: Class, workflow: Message, *, is_method: bool) -> tuple[Registration, list[str]]:
+def register(cls: Class, workflow: Message, method: Method | None) -> tuple[Registration, list[str]]:
     """Returns the request that registers a workflow of a class, and the actions that its worker must offer."""
     actions = [workflow.tasks[0].action]
-    options = {"stored": is_method and cls.state_type is not None, "unrecorded": not cls.is_recorded}
+    options = {
+        "stored": method is not None and cls.state_type is not None,
+        "unrecorded": not cls.is_recorded,
+        "shared": method is not None and bool(method.options.shared),
+    }
+    features = [_FEATURES[name] for name, is_set in options.items() if is_set]
+    if method is None:  # nodes of release 0.1.0 would ignore the worker's options, so they must refuse this workflow
+        features += _worker_options(cls)
     if options["stored"]:  # the plain action serves calls from before the class was stored
         workflow.tasks[0].action += _STORED_SUFFIX
         actions.append(workflow.tasks[0].action)
     encoded = workflow.SerializeToString()
-    if not any(options.values()):  # nodes of release 0.1.0 know only this method
+    if not features:  # nodes of release 0.1.0 know only this method
         return Registration("PutWorkflow", encoded), actions
     request = rpc("PutClassWorkflow").request(workflow=encoded, options=options)
-    return Registration("PutClassWorkflow", request.SerializeToString()), actions
+    return Registration("PutClassWorkflow", request.SerializeToString(), features), actions
 
 
 def _workflow(name: str, task: str, **options: Any) -> Message:

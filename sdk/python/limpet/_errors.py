@@ -14,6 +14,7 @@ CRASH = "limpet.crash"
 NOT_STARTED = "limpet.not_started"
 STATE_LIMIT = "limpet.state_limit"
 TIMEOUT = "limpet.timeout"
+WORKER_LOST = "limpet.worker_lost"
 
 
 class CallError(Exception):
@@ -84,7 +85,7 @@ class BadArgumentError(NonRetryableError):
 
 
 class StateError(NonRetryableError):
-    """The stored state of a key doesn't fit its type, or a method has left a state that can't be stored."""
+    """The stored state of a key doesn't fit its type, or a method has made a change that can't be stored."""
 
     def __init__(self, message: str, code: str = BAD_STATE) -> None:
         super().__init__(message)

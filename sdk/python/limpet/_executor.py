@@ -97,11 +97,11 @@ class Attempt:
         if _sdk.adapter_if_used():
             self.executor.bridge().enter(self, scope)
 
-    async def stream(self, text: str) -> None:
+    async def stream(self, text: str, is_json: bool) -> None:
         if self.is_cancelled or self.has_ended:
             self.has_discarded_text = True
             return
-        self.assignment.add_text(text)
+        self.assignment.add_text(text, is_json)
         self._unconfirmed += max(len(text), _UNCONFIRMED_CHARACTERS // 1000)
         if self._unconfirmed >= _UNCONFIRMED_CHARACTERS or self.assignment.text_error:
             await self._confirm_text()
@@ -154,6 +154,7 @@ class Executor:
         self.link = link
         self.bridge = bridge  # returns the adapter's `Bridge`
         self.tasks: set[asyncio.Task[None]] = set()
+        self.shared_tasks: set[asyncio.Task[None]] = set()
         self._targets = targets
         self._mailbox = thread.Mailbox(asyncio.get_running_loop())
         self._latest: dict[str, Attempt] = {}  # by task run; it belongs to the thread of the connections
@@ -212,8 +213,10 @@ class Executor:
 
     def _start(self, attempt: Attempt) -> None:
         attempt.task = asyncio.get_running_loop().create_task(self._execute(attempt), context=self._context.copy())
-        self.tasks.add(attempt.task)
-        attempt.task.add_done_callback(self.tasks.discard)
+        method = attempt.target.method
+        tasks = self.shared_tasks if method and method.options.shared else self.tasks
+        tasks.add(attempt.task)
+        attempt.task.add_done_callback(tasks.discard)
 
     async def _execute(self, attempt: Attempt) -> None:
         try:

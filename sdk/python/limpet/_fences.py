@@ -1,11 +1,13 @@
-"""Keeps the write of a failed `save` from erasing later calls.
+"""Gives each instance of a key a fence of its own, also if the key stays at this worker.
 
-Such a write can still reach the store, and passes its check as long as the key has the same fence. So the worker asks
-the cluster for a higher fence before it loads the key again. A key has a record from a failed `save` until it leaves.
+The write of a failed `save` can still reach the store, and passes its check as long as the key has the same fence.
+Callers also recognize a new instance by its fence. So the worker asks the cluster for a higher fence before it loads
+a key again. A key has a record from a failed `save` or a closed instance until it leaves.
 """
 
 from dataclasses import dataclass
 
+from limpet import _log
 from limpet._task import Task
 
 
@@ -14,6 +16,7 @@ class _Record:
     first: int  # tasks that were assigned before a renewal have a fence from `first` to `current`
     current: int
     needs_renewal: bool = False
+    has_failed_save: bool = False
 
 
 class Fences:
@@ -29,6 +32,11 @@ class Fences:
         return record.current if record and record.first <= task.fence <= record.current else task.fence
 
     def note_failed_save(self, key: str, fence: int) -> None:
+        self.note_closed(key, fence)
+        self._records[key].has_failed_save |= self._records[key].current == fence
+
+    def note_closed(self, key: str, fence: int) -> None:
+        """Notes that no further instance may have this fence."""
         if key not in self._records or self._records[key].current < fence:
             self._records[key] = _Record(fence, fence)
         if self._records[key].current == fence:
@@ -39,11 +47,16 @@ class Fences:
         return record is not None and record.needs_renewal and record.current == self.of_task(task)
 
     async def for_load(self, task: Task) -> int:
-        """Returns the fence for a new instance. After a failed `save`, it renews the fence first."""
+        """Returns the fence for a new instance. It renews a fence that an earlier instance has had."""
         if self.needs_renewal(task):
             record = self._records[task.key]
-            record.current = await task.renew_fence(record.current)
-            record.needs_renewal = False
+            renewed = await task.renew_fence(record.current)
+            if renewed == record.current and record.has_failed_save:
+                _log.warning(
+                    "the cluster is too old to renew a fence, so the write of a failed save can still arrive and erase "
+                    "later calls; upgrade its nodes"
+                )
+            record.current, record.needs_renewal, record.has_failed_save = renewed, False, False
             return record.current
         return self.of_task(task)
 

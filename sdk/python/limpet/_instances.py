@@ -1,7 +1,7 @@
 """The instances of one class in the memory of a worker.
 
 The cluster sends one task of a key at a time, but a cancelled task can still be running. So each key has a lock, and
-every method and hook runs under it:
+every hook and ordinary method runs under it. `_shared_calls` explains how shared methods run beside them.
 
     no instance --call: load--> loaded --free run: save, close--> no instance
 
@@ -30,7 +30,8 @@ from limpet import _failure, _log
 from limpet._declare import Class, Method
 from limpet._errors import AppError, ClusterError, HookError, NonRetryableError, StateError
 from limpet._fences import Fences
-from limpet._key_state import KeyState
+from limpet._key_state import SHARED_COMMIT, KeyState, StateView
+from limpet._shared_calls import GRACE_SECONDS, SharedCalls
 from limpet._stateful import Stateful
 from limpet._stored import Stored
 from limpet._task import Task, open_scope
@@ -56,6 +57,7 @@ FindStale = Callable[[dict[str, int]], Awaitable[list[str]]]
 class _Entry:
     lock: asyncio.Lock = field(default_factory=asyncio.Lock)
     users: int = 0  # tasks that hold the lock or wait for it
+    shared: SharedCalls = field(default_factory=SharedCalls)
     instance: Any = None
     state: KeyState | None = None  # set while the instance of a stored class exists
     loading: asyncio.Task[None] | None = None
@@ -63,6 +65,10 @@ class _Entry:
     has_changes: bool = False  # a method has started since the last load or save
     needs_rescue: bool = False  # false during a method
     latest_call: dict[str, Any] | None = None  # for `last_call`, if the latest method has returned without a save
+
+    @property
+    def is_in_use(self) -> bool:
+        return bool(self.users or self.shared.attempts)
 
 
 class Instances:
@@ -110,14 +116,10 @@ class Instances:
         invoke = method.decode_argument(run_input)
         if self._class.state_type and task.stored_version is None:
             raise NonRetryableError(f"{method.title} is stored, but the task has no version: upgrade the nodes")
+        if method.options.shared:
+            return await self._call_shared(task, method, invoke)
         async with self._lock(task.key) as entry:
-            _raise_if_cancelled(task)
-            fence = self._fences.of_task(task)
-            if entry.instance is not None and entry.instance.fence > fence:
-                raise RuntimeError(
-                    f"{self._title(task.key)} has the fence {entry.instance.fence}, "
-                    f"so this attempt with the fence {task.fence} is outdated"
-                )
+            fence = self._check_attempt(entry, task)
             if entry.instance is not None and entry.instance.fence < fence:
                 await self._drop(entry, task, _HIGHER_FENCE)
             await self._save_earlier_changes(entry, method, task)
@@ -152,9 +154,45 @@ class Instances:
                 # The caller learns of the failure, and earlier changes are saved. So only an interruption fails a stop.
                 reason = f"a call of {method.name} with save=True has failed; earlier calls are saved"
                 self._report_unsaved(entry, reason, _log.warning, fails_stop=task.is_cancelled)
+                self._fences.note_closed(task.key, instance.fence)
                 await self._close(entry, task)
                 raise
             return output
+
+    def _check_attempt(self, entry: _Entry, task: Task) -> int:
+        """Returns the fence of an attempt. It raises an error if the attempt is cancelled or outdated."""
+        _raise_if_cancelled(task)
+        fence = self._fences.of_task(task)
+        if entry.instance is not None and entry.instance.fence > fence:
+            raise RuntimeError(
+                f"{self._title(task.key)} has the fence {entry.instance.fence}, "
+                f"so this attempt with the fence {task.fence} is outdated"
+            )
+        return fence
+
+    async def _call_shared(
+        self, task: Task, method: Method, invoke: Callable[[object], Awaitable[Any]]
+    ) -> dict[str, Any]:
+        entry = self._entry(task.key)
+        try:
+            with entry.shared.track(task, method.title) as attempt:
+                while not entry.shared.admit(attempt, self._check_attempt(entry, task)):
+                    if entry.users:
+                        await entry.shared.wait_for_change()
+                        continue
+                    async with self._lock(task.key):
+                        await self._drop(entry, task, _HIGHER_FENCE)
+                        await self._load(entry, task, await self._follow_stored_state(entry, task))
+                instance = entry.instance
+                view = await _view_committed(entry.state, task) if entry.state else None
+                with self._user_code(task.key, task, is_hook=False, is_shared=True, view=view):
+                    output = method.encode_result(await invoke(instance))
+        finally:
+            self._leave(task.key, entry)
+        if view:
+            view.check_unchanged(method.title)
+            task.attach_commit(SHARED_COMMIT)
+        return output
 
     async def _call_stored(
         self, entry: _Entry, state: KeyState, task: Task, method: Method, invoke: Callable[[object], Awaitable[Any]]
@@ -192,7 +230,7 @@ class Instances:
             await self._roll_back(entry, state, task)
             if entry.instance is not None:
                 return None
-        await self._drop(entry, task, "its stored state was replaced or deleted")
+        await self._drop_for_reload(entry, task, "its stored state was replaced or deleted")
         return KeyState(state_type, self._title(task.key), version, fields)
 
     async def _roll_back(self, entry: _Entry, state: KeyState, task: Task) -> None:
@@ -205,7 +243,7 @@ class Instances:
                 instance._limpet_task = task
                 await finish(self._run_hook("rollback", instance.rollback, task.key, task))
         except Exception:
-            await self._drop(entry, task, "rollback has failed")
+            await self._drop_for_reload(entry, task, "rollback has failed")
         self._discard_stray_change(entry, "rollback")
 
     def _discard_stray_change(self, entry: _Entry, culprit: str) -> None:
@@ -233,7 +271,12 @@ class Instances:
         """Executes one attempt of a free run. After a failed `save`, it keeps the instance if an attempt follows."""
         fence = self._fences.of_task(task)
         self._is_drained |= reason == "drained"
+
+        def take_back_shared_attempts(entry: _Entry) -> None:
+            entry.shared.interrupt(lambda attempt: self._fences.of_task(attempt.task) <= fence)
+
         if busy := self._entries.get(task.key):
+            take_back_shared_attempts(busy)
             if busy.loading and busy.instance is not None and busy.instance.fence <= fence:
                 busy.loading.cancel()
             if reason in ("released", "moved"):
@@ -243,15 +286,21 @@ class Instances:
             if instance is not None and instance.fence > fence:  # a late free run must not drop newer state
                 return
             try:
+                await entry.shared.shut(0)
                 if instance is not None and instance.fence == fence:
                     await self._save(entry, task)
             except BaseException as error:
                 if task.is_last_attempt or _failure.describe(error).is_final:
                     self._fences.forget(task.key, fence)
                     await self._drop(entry, task, "save has failed")
+                elif entry.instance is not None:
+                    entry.shared.open(entry.instance.fence)
                 raise
-            self._fences.forget(task.key, fence)
-            await self._drop(entry, task, _HIGHER_FENCE)  # a saved instance has no changes to report
+            else:
+                self._fences.forget(task.key, fence)
+                await self._drop(entry, task, _HIGHER_FENCE)  # a saved instance has no changes to report
+            finally:
+                take_back_shared_attempts(entry)
 
     async def sweep_idle(self) -> None:
         """Closes the instances that are unused for longer than `idle`, if their keys have left this worker."""
@@ -293,25 +342,34 @@ class Instances:
 
     @contextlib.asynccontextmanager
     async def _lock(self, key: str) -> AsyncIterator[_Entry]:
-        entry = self._entries.setdefault(key, _Entry())
+        entry = self._entry(key)
         entry.users += 1
         try:
             async with entry.lock:
                 yield entry
         finally:
             entry.users -= 1
-            entry.last_used = self._clock()
-            if entry.users == 0 and entry.instance is None and self._entries.get(key) is entry:
-                del self._entries[key]
+            entry.shared.notify()
+            self._leave(key, entry)
+
+    def _entry(self, key: str) -> _Entry:
+        """Returns the entry of a key. The caller must mark it as used at once, and call `_leave` afterwards."""
+        return self._entries.get(key) or self._entries.setdefault(key, _Entry())
+
+    def _leave(self, key: str, entry: _Entry) -> None:
+        entry.last_used = self._clock()
+        if entry.instance is None and not entry.is_in_use and self._entries.get(key) is entry:
+            del self._entries[key]
 
     async def _drop_if_stalled(self, entry: _Entry, task: Task, fence: int) -> None:
         """Gives up an instance whose method doesn't return. A thread may be changing it, so it can't be saved."""
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(_STALLED_SECONDS), entry.lock:
-                return
+                return await entry.shared.wait_for_interrupted()
         instance = entry.instance
         if instance is not None and instance.fence <= fence and self._entries.get(task.key) is entry:
             del self._entries[task.key]
+            entry.shared.abandon()
             reason = "its method doesn't return"
             await self._drop(entry, task, reason)
             raise NonRetryableError(self._describe_unsaved(task.key, reason))
@@ -357,6 +415,7 @@ class Instances:
                 if state and (problem := state.discard_stray_change("load")):
                     raise StateError(problem)
                 entry.needs_rescue = True
+                entry.shared.open(fence)
             except BaseException:
                 await self._close(entry, task)
                 raise
@@ -400,6 +459,12 @@ class Instances:
         self._report_unsaved(entry, reason, _log.error)
         await self._close(entry, task)
 
+    async def _drop_for_reload(self, entry: _Entry, task: Task, reason: str) -> None:
+        """Closes an instance whose key stays at this worker."""
+        if entry.instance is not None:
+            self._fences.note_closed(task.key, entry.instance.fence)
+            await self._drop(entry, task, reason)
+
     def _report_unsaved(
         self, entry: _Entry, reason: str, log: Callable[[str], object], fails_stop: bool = True
     ) -> None:
@@ -413,12 +478,12 @@ class Instances:
         return f"{self._title(key)} is dropped without being saved: {reason}"
 
     async def _close(self, entry: _Entry, task: Task | None) -> None:
-        instance, entry.instance, entry.needs_rescue = entry.instance, None, False
-        state, entry.state, entry.latest_call = entry.state, None, None
-        if instance is None:
-            return
-
         async def close() -> None:
+            await entry.shared.shut(GRACE_SECONDS)
+            instance, entry.instance, entry.needs_rescue = entry.instance, None, False
+            state, entry.state, entry.latest_call = entry.state, None, None
+            if instance is None:  # a release has given up the instance meanwhile
+                return
             try:
                 with self._user_code(instance.key, task, is_hook=True):
                     await instance.close()
@@ -427,7 +492,8 @@ class Instances:
             if state and (problem := state.discard_stray_change("a hook or a background task")):
                 _log.error(problem)
 
-        await finish(close())
+        if entry.instance is not None:
+            await finish(close())
 
     @contextlib.contextmanager
     def _method_code(self, entry: _Entry, task: Task) -> Iterator[None]:
@@ -440,10 +506,12 @@ class Instances:
             entry.needs_rescue = entry.instance is not None and not (self.is_stopping and task.is_cancelled)
 
     @contextlib.contextmanager
-    def _user_code(self, key: str, task: Task | None, *, is_hook: bool) -> Iterator[None]:
+    def _user_code(
+        self, key: str, task: Task | None, *, is_hook: bool, is_shared: bool = False, view: StateView | None = None
+    ) -> Iterator[None]:
         """Opens the scope of a method or hook, and turns exceptions that would end the worker into ordinary errors."""
         try:
-            with open_scope(self._class, key, task, is_hook=is_hook):
+            with open_scope(self._class, key, task, is_hook=is_hook, is_shared=is_shared, view=view):
                 yield
         except asyncio.CancelledError as error:
             current = asyncio.current_task()
@@ -459,10 +527,10 @@ class Instances:
         """Closes leftovers. A worker that was lost and has returned isn't told which keys have left it."""
         async with self._sweeping:
             limit = self._clock() - unused_seconds
-            fences = {k: e.instance.fence for k, e in self._entries.items() if e.users == 0 and e.last_used <= limit}
+            fences = {k: e.instance.fence for k, e in self._entries.items() if not e.is_in_use and e.last_used <= limit}
             for key in await self._ask_for_stale(fences):
                 entry = self._entries.get(key)
-                if entry and entry.users == 0 and entry.instance.fence == fences[key]:
+                if entry and not entry.is_in_use and entry.instance.fence == fences[key]:
                     async with self._lock(key):
                         await self._drop(
                             entry, task, "its key has moved without a free run, or the cluster was restored"
@@ -487,6 +555,12 @@ class Instances:
 
     def _title(self, key: str) -> str:
         return f"{self._class.type.__name__} {key!r}"
+
+
+async def _view_committed(state: KeyState, task: Task) -> StateView:
+    """Returns the state for a shared method. Only the assignment or a node can say which commit has counted."""
+    fields = state.fields_of(task.stored_version or "")
+    return state.view((await task.load_state())[1] if fields is None else fields)
 
 
 def _raise_if_cancelled(task: Task) -> None:

@@ -8,6 +8,7 @@ A worker doesn't learn whether its commit has counted, so it keeps two snapshots
 
 Methods and hooks run one at a time, and share one object. All other code gets a copy, so that a background task can't
 change the state in the middle of a method. The object, the copy and the copy before it are checked for stray changes.
+Each call of a shared method gets a `StateView` of its own, and never touches these objects.
 """
 
 import contextlib
@@ -52,8 +53,11 @@ class Commit(NamedTuple):
     changes: list[Change]
     timers: dict[str, Timer | None]  # None cancels a timer
     keep: timedelta | None
+    is_shared: bool = False
 
     def as_message(self) -> dict[str, Any]:
+        if self.is_shared:
+            return {"is_shared": True}
         message = {
             "base_version": self.base_version,
             "version": self.version,
@@ -65,6 +69,9 @@ class Commit(NamedTuple):
             message["timers"] = [_timer_message(name, timer) for name, timer in self.timers.items() if timer]
             message["cancelled_timers"] = [name for name, timer in self.timers.items() if timer is None]
         return message
+
+
+SHARED_COMMIT = Commit("", "", False, [], {}, None, is_shared=True)
 
 
 def _timer_message(name: str, timer: Timer) -> dict[str, Any]:
@@ -94,6 +101,30 @@ class _Snapshot(NamedTuple):
     seen: Fields  # as this code encodes the state that it has read from them
 
 
+class StateView:
+    """The private copy of the committed state that one call of a shared method reads."""
+
+    def __init__(self, state_type: StateType, title: str, fields: Fields) -> None:
+        self._type = state_type
+        self._title = title
+        self._fields = fields
+        self._copy: tuple[Any, Fields] | None = None  # with its first content, once the method has read the state
+
+    @property
+    def value(self) -> Any:
+        if self._copy is None:
+            value = self._type.decode(self._fields)
+            self._copy = value, self._type.encode(value)
+        return self._copy[0]
+
+    def check_unchanged(self, method: str) -> None:
+        if self._copy and (name := _find_change(self._type, *self._copy)):
+            raise StateError(
+                f"the shared method {method} has changed {name} of {self._title}; nothing is stored, "
+                "because a shared method can only read the state"
+            )
+
+
 class KeyState:
     def __init__(self, state_type: StateType, title: str, version: str, fields: Fields) -> None:
         self._type = state_type
@@ -120,6 +151,14 @@ class KeyState:
             self._copy = value, self._type.encode(value)
         return self._copy[0]
 
+    def fields_of(self, version: str) -> Fields | None:
+        """Returns the fields of a version that the cluster has named, or None if they aren't in memory."""
+        known = (snapshot for snapshot in (self._committed, self._pending) if snapshot and snapshot.version == version)
+        return next((snapshot.stored for snapshot in known), None) if version else {}
+
+    def view(self, fields: Fields) -> StateView:
+        return StateView(self._type, self._title, fields)
+
     def adopt(self, version: str) -> bool:
         """Continues with the state in memory if it has this version. After `destroy`, the instance must go instead."""
         latest = self._pending or self._committed
@@ -141,10 +180,10 @@ class KeyState:
     def discard_stray_change(self, culprit: str) -> str | None:
         """Undoes a change that no method has made, and describes it."""
         name = self._find_change_in_copy()
-        if not name and self._old_copy and (name := self._find_change(*self._old_copy)):
+        if not name and self._old_copy and (name := _find_change(self._type, *self._old_copy)):
             self._old_copy = None
         latest = self._pending or self._committed
-        if own := self._find_change(self.value, latest.seen):
+        if own := _find_change(self._type, self.value, latest.seen):
             self._restore(latest)
             fresh = self._snapshot(latest.version, latest.stored)  # a default such as the current time can differ now
             if self._pending:
@@ -218,19 +257,10 @@ class KeyState:
         self._old_copy, self._copy = self._copy or self._old_copy, None
 
     def _find_change_in_copy(self) -> str | None:
-        if self._copy and (name := self._find_change(*self._copy)):
+        if self._copy and (name := _find_change(self._type, *self._copy)):
             self._copy = None
             return name
         return None
-
-    def _find_change(self, value: Any, before: Fields) -> str | None:
-        try:
-            now = self._type.encode(value)
-        except StateError:
-            return "state"
-        if now == before:
-            return None
-        return next(f"state.{name}" for name in now | before if now.get(name) != before.get(name))
 
     def _restore(self, snapshot: _Snapshot) -> None:
         """Refills the objects from before the call, so that a reference like `self.lines = self.state.lines` holds."""
@@ -240,6 +270,17 @@ class KeyState:
             if _refill(originals.get(name), member):
                 _set_member(fresh, name, originals[name])
         self.value = root if _refill(root, fresh) else fresh
+
+
+def _find_change(state_type: StateType, value: Any, before: Fields) -> str | None:
+    """Returns the path of the first field that differs from its earlier JSON."""
+    try:
+        now = state_type.encode(value)
+    except StateError:
+        return "state"
+    if now == before:
+        return None
+    return next(f"state.{name}" for name in now | before if now.get(name) != before.get(name))
 
 
 def _change_of(name: str, base: _Snapshot, value: bytes) -> Change:

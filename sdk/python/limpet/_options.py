@@ -67,6 +67,12 @@ def boolean(field: str, value: bool) -> bool:
     return value
 
 
+def choice(field: str, value: str, allowed: tuple[str, ...]) -> str:
+    if value not in allowed:
+        raise ValueError(f"{field} is {value!r}: must be {' or '.join(map(repr, allowed))}")
+    return value
+
+
 def name(field: str, value: str) -> str:
     if not isinstance(value, str) or not re.fullmatch(r"[a-z0-9][a-z0-9_-]{0,99}", value):
         raise ValueError(

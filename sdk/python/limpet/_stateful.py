@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any, Protocol, TypeVar, cast, overload
 from limpet import _log
 from limpet._call import Proxy
 from limpet._task import Task, current_scope
+from limpet._values import encode_streamed
 
 if TYPE_CHECKING:
     from hatchet_sdk import Context
@@ -67,28 +68,26 @@ class Stateful:
     @property
     def run_id(self) -> str:
         """The ID of the run of the current call. It is the same in all attempts."""
-        return self._limpet_task.run_id
+        return _current_task(self).run_id
 
     @property
     def context(self) -> "Context":
         """The published SDK's context of the current call."""
-        return cast("Context", self._limpet_task.context)
+        return cast("Context", _current_task(self).context)
 
-    async def stream(self, text: str) -> None:
-        """Sends text to the callers that stream the current call. The call ends only after all text has been sent."""
-        if not isinstance(text, str):
-            raise TypeError(f"text is {text!r}: must be a str")
-        try:
-            text.encode()
-        except UnicodeEncodeError as error:
-            raise ValueError(f"text has the lone surrogate {text[error.start]!r}: must be Unicode text") from None
+    async def stream(self, text: Any) -> None:
+        """Sends a text, or any other JSON value except None, to the callers that stream the current call.
+
+        The call ends only after all of them have been sent.
+        """
+        text, is_json = encode_streamed(text)
         scope = current_scope()
         if scope and not scope.is_open and scope.key == self.key and isinstance(self, scope.cls.type):
             _log.warn_once(
                 f"{type(self).__name__} streams from a task that has outlived its call; the text is discarded"
             )
         elif text:
-            await self._limpet_task.stream(text)
+            await _current_task(self).stream(text, is_json)
 
     async def load(self) -> None:
         """Runs before the first call, when the key has arrived at this worker."""
@@ -98,3 +97,11 @@ class Stateful:
 
     async def close(self) -> None:
         """Runs last and once whenever the instance leaves memory, also without `save` and after a failed `load`."""
+
+
+def _current_task(instance: Stateful) -> Task:
+    """Returns the attempt of the shared method that the current code runs in, or else the latest other attempt."""
+    scope = current_scope()
+    if scope and scope.is_shared and scope.task and scope.is_open_in(instance):
+        return scope.task
+    return instance._limpet_task

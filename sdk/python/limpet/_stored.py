@@ -11,7 +11,7 @@ from limpet._errors import BadArgumentError, StateError
 from limpet._key_state import KeyState, Timer
 from limpet._state_type import Fields
 from limpet._stateful import Stateful
-from limpet._task import Scope, current_scope
+from limpet._task import current_scope
 
 S = TypeVar("S")
 
@@ -34,8 +34,13 @@ class Stored(Stateful, Generic[S]):
 
     @property
     def state(self) -> S:
-        """The state of this key. Only methods can change it. Background tasks get a copy."""
-        return cast(S, self._limpet_state.value if _own_scope(self) else self._limpet_state.copy())
+        """The state of this key. Only methods can change it. Background tasks get a copy.
+
+        A shared method gets a copy of the committed state, and must not change it.
+        """
+        if (scope := current_scope()) and scope.is_open_in(self):
+            return cast(S, (scope.view or self._limpet_state).value)
+        return cast(S, self._limpet_state.copy())
 
     @state.setter
     def state(self, value: S) -> None:
@@ -72,15 +77,11 @@ class Stored(Stateful, Generic[S]):
         """Runs after `state` has lost the changes of a call that hasn't completed, so that the instance can follow."""
 
 
-def _own_scope(instance: Stored[Any]) -> Scope | None:
-    """Returns the scope if the current code runs in a method or hook of the instance."""
-    scope = current_scope()
-    return scope if scope and scope.is_open and scope.key == instance.key and scope.cls.type is type(instance) else None
-
-
 def _state_in_method(instance: Stored[Any], action: str) -> KeyState:
-    if (scope := _own_scope(instance)) is None or scope.is_hook:
+    if (scope := current_scope()) is None or not scope.is_open_in(instance) or scope.is_hook:
         raise RuntimeError(f"only a method of {type(instance).__name__} can {action}, and no hook or background task")
+    if scope.is_shared:
+        raise StateError(f"a shared method of {type(instance).__name__} can't {action}: it can only read the state")
     return instance._limpet_state
 
 
@@ -97,6 +98,10 @@ class _TimerTarget:
         if (method := cls.methods.get(name)) is None:
             raise AttributeError(
                 f"a timer can't call {cls.type.__name__}.{name}; the methods are {', '.join(cls.methods)}"
+            )
+        if method.options.at_most_once:
+            raise TypeError(
+                f"a timer can't call {method.title}, which has at_most_once=True: timers repeat their calls"
             )
 
         def choose(*args: Any, **kwargs: Any) -> Awaitable[None]:

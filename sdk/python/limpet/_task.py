@@ -11,19 +11,36 @@ from typing import TYPE_CHECKING, Any, Protocol
 
 if TYPE_CHECKING:
     from limpet._declare import Class
-    from limpet._key_state import Commit
+    from limpet._key_state import Commit, StateView
 
 
-@dataclass(frozen=True)
+@dataclass(frozen=True, repr=False)
 class Chunk:
-    """Streamed text. If `restart` is true, the method has started again: discard the earlier text.
+    """Streamed text or a value. If `restart` is true, the method has started again: discard the earlier chunks.
 
-    `missing` is the number of chunks before this one that were lost.
+    `value` is None for text, and `text` is empty for a value. `missing` is the number of chunks before this one that
+    were lost.
     """
 
     text: str
     restart: bool = False
-    missing: int = field(default=0, repr=False)
+    missing: int = 0
+    value: Any = field(default=None, hash=False)
+
+    def __repr__(self) -> str:
+        value = "" if self.value is None else f", value={self.value!r}"
+        return f"Chunk(text={self.text!r}, restart={self.restart!r}{value})"
+
+
+@dataclass(frozen=True)
+class InstanceInfo:
+    """The instance that a call has met. Each instance of a key has another `id`.
+
+    `is_new` is true if no call had completed on the instance before. Shared calls don't count.
+    """
+
+    id: str
+    is_new: bool
 
 
 class Task(Protocol):
@@ -42,7 +59,7 @@ class Task(Protocol):
     def context(self) -> Any:
         """The SDK's context."""
 
-    async def stream(self, text: str) -> None: ...
+    async def stream(self, text: str, is_json: bool) -> None: ...
 
     async def check_completion(self, output: dict[str, Any]) -> None:
         """Raises an error if the cluster would fail the call after all, because of its output or its text."""
@@ -69,6 +86,8 @@ class Scope:
     task: Task | None  # None while save or close runs outside of a task
     is_hook: bool
     next_child_index: Callable[[], int]
+    is_shared: bool = False
+    view: "StateView | None" = None  # set in a shared method of a stored class
     sdk_action: str = ""  # the adapter for the published SDK sets it
     _pid: int | None = field(default_factory=os.getpid)
 
@@ -77,17 +96,23 @@ class Scope:
         """False after the method or hook has returned, and in a process that it has forked."""
         return self._pid == os.getpid()
 
+    def is_open_in(self, instance: Any) -> bool:
+        """Reports whether the scope is a running method or hook of the instance's key."""
+        return self.is_open and self.key == instance.key and self.cls.type is type(instance)
+
 
 _scope: ContextVar[Scope | None] = ContextVar("limpet_scope", default=None)
 current_scope = _scope.get
 
 
 @contextlib.contextmanager
-def open_scope(cls: "Class", key: str, task: Task | None, *, is_hook: bool) -> Iterator[None]:
+def open_scope(
+    cls: "Class", key: str, task: Task | None, *, is_hook: bool, is_shared: bool, view: "StateView | None"
+) -> Iterator[None]:
     # The cluster recognizes a child run by its number, and only some attempts run a hook. With shared numbers, the
     # method would get the children of load in the next attempt.
     first_index = random.SystemRandom().randrange(2**20, 2**30) if is_hook else 0
-    scope = Scope(cls, key, task, is_hook, itertools.count(first_index).__next__)
+    scope = Scope(cls, key, task, is_hook, itertools.count(first_index).__next__, is_shared, view)
     token = _scope.set(scope)
     try:
         if task:

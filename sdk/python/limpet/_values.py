@@ -124,6 +124,29 @@ class Codec:
         return Encoded(encoded.json, {**encoded.hints, "unset": comparison.unset}) if comparison.unset else encoded
 
 
+@functools.cache
+def _streamed() -> Codec:
+    return Codec(Any, "value")
+
+
+def encode_streamed(value: Any) -> tuple[str, bool]:
+    """Returns the text of a chunk, and whether it is JSON. A value whose JSON is a string, such as a date, is text."""
+    data = value if isinstance(value, str) else _streamed().encode(value, must_be_valid=True).json
+    if data is None:
+        raise TypeError(f"can't stream {value!r:.100}: must be a text, or a JSON value other than None")
+    is_json = not isinstance(data, str)
+    text = json.dumps(data, ensure_ascii=False, separators=(",", ":")) if is_json else data
+    try:
+        text.encode()
+    except UnicodeEncodeError as error:
+        raise ValueError(f"text has the lone surrogate {text[error.start]!r}: must be Unicode text") from None
+    return text, is_json
+
+
+def decode_streamed(text: str) -> Any:
+    return json.loads(text, object_hook=_read_bytes)
+
+
 def explain(root: str, error: ValidationError) -> str:
     problems = []
     for problem in error.errors()[:5]:

@@ -88,6 +88,8 @@ class Worker:
         self._classes = {settings.qualify(cls.name): cls for cls in classes}
         self._workflows = list(workflows)
         self._slots = {"default": slots or _DEFAULT_SLOTS, **({"durable": durable_slots} if durable_slots else {})}
+        if any(method.options.shared for cls in classes for method in cls.methods.values()):
+            self._slots[_definitions.SHARED_SLOT_TYPE] = _definitions.SHARED_SLOTS
         if workflows:
             self._slots = _sdk.adapter().slots_for(
                 self._workflows, slots, durable_slots, self._slots if classes else {}
@@ -191,7 +193,7 @@ class Worker:
         for space, cls in self._classes.items():
             for method in [*cls.methods.values(), None]:
                 workflow = _definitions.method_workflow(space, method) if method else _definitions.free_workflow(space)
-                registration, actions = _definitions.register(cls, workflow, is_method=method is not None)
+                registration, actions = _definitions.register(cls, workflow, method)
                 definitions.append(registration)
                 by_action |= dict.fromkeys(actions, Target(space, instances[space], method))
         async with contextlib.AsyncExitStack() as cleanup:
@@ -212,7 +214,7 @@ class Worker:
                 from limpet._health import serve_health
 
                 await cleanup.enter_async_context(serve_health(self._settings.health, lambda: self._inspect(executor)))
-            offer = Offer(self._name, actions, self._slots, self._labels)
+            offer = Offer(self._name, actions, self._slots, self._labels, _definitions.worker_classes(self._classes))
             return await self._serve(executor, definitions, offer)
 
     async def _serve(self, executor: Executor, definitions: list[Registration], offer: Offer) -> int:
@@ -323,6 +325,7 @@ class Worker:
     def _inspect(self, executor: Executor) -> tuple[str, dict[str, dict[str, int]], int]:
         used = executor.bridge().used_slots() if self._workflows else {}
         used["default"] = used.get("default", 0) + len(executor.tasks)
+        used[_definitions.SHARED_SLOT_TYPE] = len(executor.shared_tasks)
         status = "HEALTHY" if executor.link.is_listening else "UNHEALTHY" if self._is_ready.is_set() else "STARTING"
         slots = {pool: {"used": used.get(pool, 0), "limit": limit} for pool, limit in self._slots.items()}
         return status, slots, sum(one.unsaved for one in self._instances)

@@ -6,7 +6,7 @@ from typing import Any, Generic, ParamSpec, TypeVar, cast
 
 from limpet import _call, _stored
 from limpet._executor import is_in_worker_loop
-from limpet._task import Chunk
+from limpet._task import Chunk, InstanceInfo
 
 __all__ = ["Call", "attach", "call", "list_keys", "read_state", "start"]
 
@@ -27,7 +27,7 @@ def _wait(transport: _call.Transport, work: Coroutine[Any, Any, R]) -> R:
 
 
 class Call(Generic[R]):
-    """Like `limpet.Call`. `for chunk in call` yields the streamed text."""
+    """Like `limpet.Call`. `for chunk in call` yields the streamed text and values."""
 
     def __init__(self, started: _call.Call[R]) -> None:
         self.run_id = started.run_id
@@ -47,6 +47,10 @@ class Call(Generic[R]):
         remote, transport = self._call._remote, self._call._transport
         remote.refuse_own_key()
         return cast(R, remote.method.decode_result(_wait(transport, transport.output(self.run_id))))
+
+    def instance(self) -> InstanceInfo | None:
+        """Waits for the end of the call, and returns the instance that it has met, or None if no worker has got it."""
+        return _wait(self._call._transport, self._call.instance())
 
     def cancel(self) -> None:
         """Cancels the call, unless it has ended."""

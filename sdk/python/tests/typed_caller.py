@@ -36,6 +36,7 @@ async def right_calls(cluster: FakeCluster) -> None:
     async for chunk in call:
         assert_type(chunk, limpet.Chunk)
     assert_type(await call.result(), list[str])
+    assert_type(await call.instance(), limpet.InstanceInfo | None)
     assert_type(await cluster.repeat(call), list[str])
     assert_type(cluster.instance(Chat, "k"), Chat)
 

@@ -17,7 +17,7 @@ from limpet._wire.thread import spawn
 # Nodes accept a completion without a start, so most attempts need only one report.
 _START_DELAY_SECONDS = 0.02
 _BATCH_BYTES = 12_000
-_CHUNK_BYTES = 12  # without the text
+_CHUNK_BYTES = 14  # without the text
 _BATCH_CHUNKS = 1000
 
 
@@ -32,13 +32,13 @@ class Assignment:
         self._link = link
         self._start_timer: asyncio.TimerHandle | None
         self._start_timer = asyncio.get_running_loop().call_later(_START_DELAY_SECONDS, self._report_start)
-        self._unsent: deque[tuple[int, str]] = deque()
+        self._unsent: deque[tuple[int, str, bool]] = deque()
         self._sender: asyncio.Task[None] | None = None
         self._has_reported = asyncio.Event()
         self._has_batches = True  # nodes of release 0.1.0 accept only single chunks
 
-    def add_text(self, text: str) -> None:
-        self._unsent.append((self.next_index(), text))
+    def add_text(self, text: str, is_json: bool) -> None:
+        self._unsent.append((self.next_index(), text, is_json))
         self._link.post(self._start_sender)
 
     async def flush(self) -> None:
@@ -95,10 +95,10 @@ class Assignment:
         finally:
             self._sender = None
 
-    async def _send_batch(self, batch: list[tuple[int, str]]) -> None:
+    async def _send_batch(self, batch: list[tuple[int, str, bool]]) -> None:
         link, task_run_id = self._link, self.action.task_run_external_id
         if self._has_batches:
-            chunks = [{"index": index, "text": text} for index, text in batch]
+            chunks = [{"index": index, "text": text, "is_json": is_json} for index, text, is_json in batch]
             request = rpc("PutText").request(task_run_id=task_run_id, attempt=self.action.retry_count, chunks=chunks)
             try:
                 await link.nodes.call_quickly("PutText", Kind.TEXT, request.SerializeToString(), patience=math.inf)
@@ -107,7 +107,9 @@ class Assignment:
                 if error.code != Code.UNIMPLEMENTED:
                     raise
                 self._has_batches = False
-        for index, text in batch:
+        for index, text, is_json in batch:
+            if is_json:
+                raise ClusterError("JSON values need newer nodes")
             if not self.is_cancelled:
                 fields: dict[str, Any] = {
                     "task_run_external_id": task_run_id,

@@ -1,6 +1,7 @@
 """The link between a worker and its cluster: registration, assignments, heartbeats, reports and the drain."""
 
 import asyncio
+import base64
 import contextlib
 import math
 import platform
@@ -49,19 +50,21 @@ _ALWAYS_ACCEPTED_BYTES = 64 << 10
 
 @dataclass(frozen=True)
 class Offer:
-    """The name, actions, slots and labels with which a worker registers."""
+    """The name, actions, slots, labels and encoded WorkerClasses with which a worker registers."""
 
     name: str
     actions: Sequence[str]
     slots: Mapping[str, int]
     labels: Mapping[str, str | int]
+    classes: bytes
 
 
 class Registration(NamedTuple):
-    """The gRPC method and the encoded request that register a workflow."""
+    """The gRPC method and the encoded request that register a workflow, and its features that old nodes lack."""
 
     method: str
     request: bytes
+    features: Sequence[str] = ()
 
 
 class Link:
@@ -89,7 +92,7 @@ class Link:
     async def put_workflows(self, definitions: Sequence[Registration]) -> None:
         async def put(definition: Registration) -> None:
             await self.nodes.retry(
-                lambda connection: self.nodes.call_separately(connection, *definition),
+                lambda connection: self.nodes.call_separately(connection, definition.method, definition.request),
                 patience=math.inf,
                 try_seconds=_REGISTER_SECONDS,
             )
@@ -97,9 +100,10 @@ class Link:
         try:
             await asyncio.gather(*map(put, definitions))
         except RpcError as error:
-            if error.code != Code.UNIMPLEMENTED or all(one.method == "PutWorkflow" for one in definitions):
+            features = ", ".join(dict.fromkeys(name for one in definitions for name in one.features))
+            if error.code != Code.UNIMPLEMENTED or not features:
                 raise
-            raise RpcError(error.code, f"stored classes and record=False need newer nodes: {error.detail}") from None
+            raise RpcError(error.code, f"classes with {features} need newer nodes: {error.detail}") from None
 
     async def serve(self, offer: Offer, on_open: Callable[[], object], on_action: Callable[[Message], object]) -> None:
         """Registers the worker, and receives its assignments. It returns only by raising the cluster's refusal."""
@@ -207,17 +211,11 @@ class Link:
     async def renew_fence(self, task_run_id: str, fence: int) -> int:
         """Returns a higher fence for the key of a task run, or the given one if the cluster is too old."""
         try:
-            renewed = int((await self.call("RenewFence", _RENEW_SECONDS, task_run_id=task_run_id, fence=fence)).fence)
+            return int((await self.call("RenewFence", _RENEW_SECONDS, task_run_id=task_run_id, fence=fence)).fence)
         except RpcError as error:
             if error.code != Code.UNIMPLEMENTED:
-                raise ClusterError(f"can't get a new fence after a failed save: {error}") from None
-            renewed = fence
-        if renewed == fence:
-            _log.warning(
-                "the cluster is too old to renew a fence, so the write of a failed save can still arrive and erase "
-                "later calls; upgrade its nodes"
-            )
-        return renewed
+                raise ClusterError(f"can't get a fence for a new instance: {error}") from None
+            return fence
 
     async def find_stale(self, space: str, fences: dict[str, int]) -> list[str]:
         """Returns the keys that are no longer bound to this worker with the given fence."""
@@ -245,6 +243,7 @@ class Link:
             patience=math.inf,
             try_seconds=_REGISTER_SECONDS,
             incarnation=self.incarnation,
+            headers=[("limpet-classes-bin", base64.b64encode(offer.classes).decode())] if offer.classes else [],
             worker_name=offer.name,
             actions=offer.actions,
             slot_config=offer.slots,

@@ -54,10 +54,18 @@ class Nodes:
         self._has_warned_of_outage = False
 
     async def call(
-        self, name: str, *, patience: float, incarnation: str = "", try_seconds: float = _TRY_SECONDS, **fields: Any
+        self,
+        name: str,
+        *,
+        patience: float,
+        incarnation: str = "",
+        try_seconds: float = _TRY_SECONDS,
+        headers: Headers = (),
+        **fields: Any,
     ) -> Message:
         """Calls a gRPC method with the given fields, so that it takes effect once. It returns the response."""
-        headers = [("limpet-request-id", str(uuid.uuid4()))] if name in ("Register", "PutLog") else []
+        if name in ("Register", "PutLog"):
+            headers = [*headers, ("limpet-request-id", str(uuid.uuid4()))]
         request = rpc(name).request(**fields).SerializeToString()
 
         async def attempt(connection: Connection) -> Message:

@@ -6,6 +6,7 @@ from collections.abc import Callable
 
 from limpet._errors import ClusterError
 from limpet._task import Chunk
+from limpet._values import decode_streamed
 from limpet._wire.connection import Connection, Stream
 from limpet._wire.messages import Message, rpc
 from limpet._wire.nodes import Nodes
@@ -126,7 +127,10 @@ class TextReader:
             self._mark_new_attempt()
         missing = position[1] - (self._last[1] + 1 if is_same_text else 0)
         self._last, self._attempt, self._has_text = position, event.retry_count, True
-        self._deliver(Chunk(event.event_payload, missing=missing))
+        if event.limpet_is_json:
+            self._deliver(Chunk("", missing=missing, value=decode_streamed(event.event_payload)))
+        else:
+            self._deliver(Chunk(event.event_payload, missing=missing))
 
     def _mark_new_attempt(self) -> None:
         if self._has_text:

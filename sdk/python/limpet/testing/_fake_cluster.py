@@ -8,20 +8,21 @@ import uuid
 from collections import defaultdict
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator
 from dataclasses import dataclass, field
-from datetime import datetime
+from datetime import datetime, timedelta
 from functools import partial
 from typing import TYPE_CHECKING, Any, Self, TypeVar, cast
 
-from limpet import _failure, _options
+from limpet import _failure, _options, _shared_calls
 from limpet._app import App
 from limpet._call import Call, Request, declaration_of
-from limpet._declare import Class
-from limpet._errors import TIMEOUT, CallError, ClusterError, StateError
+from limpet._declare import Class, MethodOptions
+from limpet._errors import TIMEOUT, WORKER_LOST, CallError, ClusterError, StateError
 from limpet._instances import FREE_RETRIES, Instances
 from limpet._key_state import Commit
 from limpet._state_type import Fields
-from limpet._task import Chunk, Scope
-from limpet.testing._fake_store import FakeStore, FakeTimer, Row
+from limpet._task import Chunk, InstanceInfo, Scope
+from limpet._values import decode_streamed
+from limpet.testing._fake_store import FakeStore, FakeTimer, Key, Row
 
 if TYPE_CHECKING:
     from hatchet_sdk import Context
@@ -30,6 +31,7 @@ T = TypeVar("T")
 
 # `advance` gives up after this many rounds of timers at one moment.
 _MAX_ROUNDS = 10_000
+_FREE_RUN = MethodOptions(retries=FREE_RETRIES, timeout=timedelta(days=365))
 
 
 def _grow_fences() -> Iterator[int]:
@@ -49,6 +51,7 @@ class _Run:
     chunks: list[Chunk] = field(default_factory=list)
     changed: asyncio.Event = field(default_factory=asyncio.Event)
     has_destroyed: bool = False
+    instance: InstanceInfo | None = None
 
     def add(self, chunk: Chunk) -> None:
         self.chunks.append(chunk)
@@ -74,6 +77,7 @@ class _Attempt:
     stored_version: str | None
     commit: Commit | None = None
     is_cancelled: bool = False
+    is_taken_back: bool = False  # true for a shared attempt that has outlasted its key's stay at the worker
 
     @property
     def context(self) -> Any:
@@ -81,9 +85,9 @@ class _Attempt:
             raise RuntimeError("a FakeCluster has no context of the SDK: pass a mock as FakeCluster(app, context=...)")
         return self.given_context
 
-    async def stream(self, text: str) -> None:
+    async def stream(self, text: str, is_json: bool) -> None:
         if not self.is_cancelled:
-            self.run.add(Chunk(text))
+            self.run.add(Chunk("", value=decode_streamed(text)) if is_json else Chunk(text))
 
     async def check_completion(self, output: dict[str, Any]) -> None:
         pass
@@ -91,6 +95,7 @@ class _Attempt:
     async def renew_fence(self, fence: int) -> int:
         if self.bound[self.key] == fence:
             self.bound[self.key] = next(_fences)
+            self.run.instance = InstanceInfo(str(self.bound[self.key]), is_new=True)
         return self.bound[self.key]
 
     async def load_state(self) -> tuple[str, Fields]:
@@ -109,7 +114,8 @@ class FakeCluster:
 
     Inside `async with FakeCluster(app)`, `Chat.key("k").say(...)` and `limpet.start` need no cluster. Arguments and
     results pass through JSON, and order, `retries`, `timeout` and `max_keys` apply. `idle` and `age` don't: call
-    `release`. At the end of the block, unfinished calls are cancelled, and all keys are saved.
+    `release`. With `evict=False`, a new key waits for that. `on_stop` and `version` have no effect. At the end of the
+    block, unfinished calls are cancelled, and all keys are saved.
 
     Stored classes have their state, timers and `keep`, and `limpet.read_state` works. The clock of these stands still
     until `advance` moves it.
@@ -120,8 +126,13 @@ class FakeCluster:
         self._context = context
         self._instances: dict[Class, Instances] = {}
         self._fences: dict[Class, dict[str, int]] = defaultdict(dict)  # bound keys, least recently used first
-        self._turns: dict[tuple[Class, str], asyncio.Lock] = defaultdict(asyncio.Lock)
-        self._turn_ended = asyncio.Event()
+        self._turns: dict[Key, asyncio.Lock] = defaultdict(asyncio.Lock)
+        self._shared: dict[Key, dict[asyncio.Future[Any], _Attempt]] = defaultdict(dict)  # unfinished attempts
+        self._leaving: set[Key] = set()
+        self._making_room: set[Key] = set()  # new keys for which another key is being evicted
+        self._used_instances: set[str] = set()  # the IDs of the instances on which a call has completed
+        self._keys_changed = asyncio.Event()
+        self._releases: set[asyncio.Task[None]] = set()  # that shared calls have asked for
         self._runs: dict[str, tuple[Request, _Run, asyncio.Task[Any]]] = {}
         self._attempts: set[asyncio.Future[Any]] = set()
         self._store = FakeStore()
@@ -140,6 +151,7 @@ class FakeCluster:
             for task in tasks:
                 task.cancel()
             await asyncio.gather(*tasks, return_exceptions=True)
+            await asyncio.gather(*self._releases)
             while error is None and (bound := [(cls, key) for cls, keys in self._fences.items() for key in keys]):
                 await self.release(bound[0][0].type, bound[0][1])
         finally:
@@ -170,7 +182,7 @@ class FakeCluster:
                     raise RuntimeError("timers that are due at once set each other without end; compare at= with now")
                 await asyncio.wait(self._timer_calls)
                 continue
-            expiries = {key: at for key, at in store.expiries().items() if not self._turns[key].locked()}
+            expiries = {key: at for key, at in store.expiries().items() if self._is_idle(key)}
             if expired := next((key for key, at in expiries.items() if at <= store.now), None):
                 await self.delete(expired[0].type, expired[1])
             elif store.now == end:
@@ -191,17 +203,24 @@ class FakeCluster:
         await self._leave_replaced(cls, key, self._store.replace(_stored_key(cls, key), Row()))
 
     async def release(self, cls: type[Any], key: str | int) -> None:
-        """Lets a key leave after its unfinished calls: `save`, then `close`. It raises `CallError` if `save` fails."""
+        """Lets a key leave after its unfinished calls: `save`, then `close`. It raises `CallError` if `save` fails.
+
+        Shared calls then get 5 seconds. After that, they are cancelled, and start again with a new instance.
+        """
         declared, key = declaration_of(cls).cls, _options.key(key)
         async with self._turn(declared, key):
             await self._free(declared, key)
 
     async def kill_worker(self) -> None:
-        """Drops all instances without `save`. Running methods are cancelled, and start again with new instances."""
+        """Drops all instances without `save`. Running methods are cancelled, and start again with new instances.
+
+        A running call with `at_most_once` fails instead.
+        """
         killed, self._instances = self._instances, {}
         for instances in killed.values():
             instances.interrupt_loads()
         self._fences.clear()
+        self._keys_changed.set()
         attempts = list(self._attempts)
         for attempt in attempts:
             attempt.cancel()
@@ -214,6 +233,8 @@ class FakeCluster:
         request, run, _ = self._runs[call.run_id]
         if request.cls.state_type:  # the result and the commit reach the cluster together, so the call stays completed
             return await call.result()
+        if request.method.options.at_most_once:
+            raise _worker_lost(run)
         run.restart()
         self._start(request, run)
         return await call.result()
@@ -250,7 +271,7 @@ class FakeCluster:
 
     def _commit(self, cls: Class, key: str, run: _Run, commit: Commit) -> bool:
         """Returns False if the call must start again, because the state was replaced meanwhile."""
-        if commit.base_version != self._store.get((cls, key)).version:
+        if not commit.is_shared and commit.base_version != self._store.get((cls, key)).version:
             return False
         try:
             timer_runs = self._store.commit((cls, key), commit, run.id)
@@ -265,27 +286,48 @@ class FakeCluster:
 
     async def _execute(self, request: Request, run: _Run) -> Any:
         cls, method, key = request.cls, request.method, request.input["key"]
+        releases = request.metadata.get("limpet.release") == "true"
+
+        def call(instances: Instances, attempt: _Attempt) -> Awaitable[Any]:
+            return instances.call(method, request.input, attempt)
+
+        if method.options.shared:
+            try:
+                return await self._retry(run, cls, key, call, method.options)
+            finally:
+                if releases and self._is_idle((cls, key)):
+                    await self._release_quietly(cls, key)
+                elif releases:  # the result must not wait for the key's other calls
+                    self._releases.add(release := asyncio.create_task(self._release_quietly(cls, key)))
+                    release.add_done_callback(self._releases.discard)
         async with self._turn(cls, key):
             try:
-                return await self._retry(
-                    run,
-                    cls,
-                    key,
-                    lambda instances, attempt: instances.call(method, request.input, attempt),
-                    method.options.retries,
-                    method.options.timeout.total_seconds(),
-                )
+                output = await self._retry(run, cls, key, call, method.options)
+                assert run.instance
+                self._used_instances.add(run.instance.id)
+                return output
             finally:
-                if run.has_destroyed or request.metadata.get("limpet.release") == "true":
+                if run.has_destroyed or releases:
                     with contextlib.suppress(CallError):  # a failed save is logged, and doesn't fail the call
                         await self._free(cls, key)
 
+    async def _release_quietly(self, cls: Class, key: str) -> None:
+        with contextlib.suppress(CallError):  # a failed save is logged
+            await self.release(cls.type, key)
+
     async def _free(self, cls: Class, key: str) -> None:
+        """Lets a key leave. The caller must have its turn."""
         if key in self._fences[cls]:
+            self._leaving.add((cls, key))
             try:
-                await self._retry(_Run(), cls, key, Instances.free, FREE_RETRIES, None)
+                if shared := self._shared[cls, key]:
+                    await asyncio.wait(shared, timeout=_shared_calls.GRACE_SECONDS)
+                for task, attempt in shared.items():
+                    attempt.is_taken_back = attempt.is_cancelled = task.cancel()
+                await self._retry(_Run(), cls, key, Instances.free, _FREE_RUN)
             finally:
                 self._fences[cls].pop(key, None)
+                self._leaving.remove((cls, key))
 
     async def _retry(
         self,
@@ -293,11 +335,12 @@ class FakeCluster:
         cls: Class,
         key: str,
         function: Callable[[Instances, _Attempt], Awaitable[Any]],
-        retries: int,
-        timeout: float | None,
+        options: MethodOptions,
     ) -> Any:
+        retries = options.retries
         while True:
-            fence = await self._bind(cls, key)
+            fence = await self._bind(cls, key, is_shared=bool(options.shared))
+            run.instance = InstanceInfo(str(fence), is_new=str(fence) not in self._used_instances)
             read_row = partial(self._store.get, (cls, key))
             version = read_row().version if cls.state_type else None
             attempt = _Attempt(
@@ -307,36 +350,51 @@ class FakeCluster:
             task = asyncio.ensure_future(function(instances, attempt))
             self._attempts.add(task)
             task.add_done_callback(self._attempts.discard)
+            if options.shared:
+                self._shared[cls, key][task] = attempt
             try:
-                await asyncio.wait([task], timeout=timeout)
+                await asyncio.wait([task], timeout=options.timeout.total_seconds())
             finally:
                 attempt.is_cancelled = task.cancel()
-            if instances is self._instances.get(cls):  # a killed worker uses up no retry
+                if self._shared[cls, key].pop(task, None):
+                    self._keys_changed.set()
+            if instances is self._instances.get(cls) and not attempt.is_taken_back:
                 error = TimeoutError("timed out") if attempt.is_cancelled or task.cancelled() else task.exception()
                 if error is None and (attempt.commit is None or self._commit(cls, key, run, attempt.commit)):
                     return task.result()
-                if error is None:
-                    run.restart()
-                    continue
-                failure = _failure.describe(error)
-                if retries == 0 or failure.is_final:
-                    code = TIMEOUT if attempt.is_cancelled else failure.code
-                    raise CallError(run.id, "FAILED", failure.reason, code) from error
-                retries -= 1
+                if error is not None:
+                    failure = _failure.describe(error)
+                    if retries == 0 or failure.is_final:
+                        code = TIMEOUT if attempt.is_cancelled else failure.code
+                        raise CallError(run.id, "FAILED", failure.reason, code) from error
+                    retries -= 1  # only the method's own failures use retries
+            if options.at_most_once:
+                raise _worker_lost(run)
             run.restart()
 
-    async def _bind(self, cls: Class, key: str) -> int:
+    async def _bind(self, cls: Class, key: str, *, is_shared: bool) -> int:
         """Returns the fence of a key. To make room for a new key, it evicts the key that has been idle longest."""
-        while key not in self._fences[cls] and cls.max_keys and len(self._fences[cls]) >= cls.max_keys:
-            if idle := next((other for other in self._fences[cls] if not self._turns[cls, other].locked()), None):
-                with contextlib.suppress(CallError):
-                    await self.release(cls.type, idle)
+        while True:
+            bound = self._fences[cls]
+            needs_room = key not in bound and cls.max_keys is not None and len(bound) >= cls.max_keys
+            if not needs_room and not (is_shared and (cls, key) in self._leaving):
+                break
+            may_evict = needs_room and cls.evicts and (cls, key) not in self._making_room
+            if may_evict and (idle := next((other for other in bound if self._is_idle((cls, other))), None)):
+                self._making_room.add((cls, key))
+                try:
+                    await self._release_quietly(cls, idle)
+                finally:
+                    self._making_room.remove((cls, key))
             else:
-                self._turn_ended.clear()
-                await self._turn_ended.wait()
+                self._keys_changed.clear()
+                await self._keys_changed.wait()
         fence = self._fences[cls].pop(key, None) or next(_fences)
         self._fences[cls][key] = fence
         return fence
+
+    def _is_idle(self, key: Key) -> bool:
+        return not self._turns[key].locked() and not self._shared[key]
 
     @contextlib.asynccontextmanager
     async def _turn(self, cls: Class, key: str) -> AsyncGenerator[None, None]:
@@ -344,7 +402,7 @@ class FakeCluster:
             async with self._turns[cls, key]:
                 yield
         finally:
-            self._turn_ended.set()
+            self._keys_changed.set()
 
     def _instances_of(self, cls: Class) -> Instances:
         if cls not in self._instances:
@@ -355,7 +413,11 @@ class FakeCluster:
         return [key for key, fence in fences.items() if self._fences[cls].get(key) != fence]
 
 
-def _stored_key(cls: type[Any], key: str | int) -> tuple[Class, str]:
+def _worker_lost(run: _Run) -> CallError:
+    return CallError(run.id, "FAILED", "the call has lost its worker, and must not run again", WORKER_LOST)
+
+
+def _stored_key(cls: type[Any], key: str | int) -> Key:
     if (declared := declaration_of(cls).cls).state_type is None:
         raise TypeError(f"{cls.__name__} has no stored state: inherit from limpet.Stored")
     return declared, _options.key(key)
@@ -398,6 +460,13 @@ class _Transport:
         if task.cancelled():
             raise CallError(run_id, "CANCELLED", "")
         return dict(task.result())
+
+    async def instance(self, run_id: str) -> InstanceInfo | None:
+        _, run, task = self._cluster._runs[run_id]
+        await asyncio.wait([task])
+        if not task.cancelled():
+            task.exception()  # otherwise, asyncio logs it
+        return run.instance
 
     async def cancel(self, run_id: str) -> None:
         self._cluster._runs[run_id][2].cancel()

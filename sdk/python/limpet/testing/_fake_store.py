@@ -62,7 +62,7 @@ class FakeStore:
             if timer and timer.method:
                 due = timer.when if isinstance(timer.when, datetime) else self.now + timer.when
                 timers[name] = FakeTimer(timer.method, due, _envelope=timer.envelope)
-        expires = self.now + commit.keep if commit.keep else None
+        expires = old.expires if commit.is_shared else self.now + commit.keep if commit.keep else None
         row = Row(commit.version or old.version, apply_changes(old.fields, commit.changes), timers, expires)
         _check_limits(key[1], row)
         return [other for other in self.replace(key, row) if other != run_id]
