@@ -1,15 +1,22 @@
 package limpet
 
 import (
+	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"reflect"
 	"regexp"
 	"slices"
+	"sync"
 	"time"
 
+	"google.golang.org/grpc/metadata"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/limpet-dev/limpet/api/compat"
 	"github.com/limpet-dev/limpet/api/compat/v1"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/client/internal/keystate"
@@ -78,10 +85,30 @@ type ClassOptions struct {
 	Keep time.Duration
 	// Unrecorded makes the history of runs keep no arguments, results, errors, text and logs of the calls.
 	Unrecorded bool
+	// NeverEvict makes a worker with MaxKeys instances keep them until they are idle. New keys wait for room.
+	NeverEvict bool
+	// OnStop decides when the keys leave a stopping worker. The default is [HandOver].
+	OnStop OnStop
+	// Version is the version of the class's code, from 0 to 2^31-1. No key goes to this worker while a worker with a higher
+	// version is live and isn't draining.
+	Version int
 }
 
+// OnStop decides when the keys of a class leave a stopping worker.
+type OnStop string
+
+// Values of [OnStop].
+const (
+	// HandOver moves each key to another worker after its running call.
+	HandOver OnStop = "hand_over"
+	// KeepUntilIdle makes the worker serve its keys until they are idle, without getting new keys. It hands the remaining
+	// keys over in the last tenth of its drain timeout, which is at least 1 second and at most 30; see [WithDrainTimeout].
+	KeepUntilIdle OnStop = "keep_until_idle"
+)
+
 // Class is a service that has one instance of T for each key, in the memory of a worker. All calls of a key go to this
-// instance, one at a time and in order. Add methods with [NewMethod], and pass the class to [WithClasses].
+// instance, one at a time and in order, except for methods with [WithShared]. Add methods with [NewMethod], and pass the class
+// to [WithClasses].
 type Class[T Stateful] struct{ *class }
 
 // AnyClass is a [Class] with any type of instances.
@@ -95,10 +122,8 @@ type class struct {
 	newInstance func() Stateful
 	hasSave     bool
 	stateType   reflect.Type // nil unless the class is stored
-	methods     []*workflow
-	// argumentChecks contains a function for each name of a method, which returns an error if the argument doesn't fit.
-	argumentChecks map[string]func(callInput) error
-	problems       []error
+	methods     []*methodSettings
+	problems    []error
 }
 
 func (c *class) untyped() *class { return c }
@@ -110,7 +135,7 @@ func NewClass[T Stateful](c *Client, name string, newInstance func() T, options 
 	t := reflect.TypeFor[T]()
 	cls := &class{
 		client: c, name: name, options: options, newInstance: func() Stateful { return newInstance() },
-		hasSave: t.Implements(reflect.TypeFor[Saver]()), stateType: stateTypeOf(t), argumentChecks: map[string]func(callInput) error{},
+		hasSave: t.Implements(reflect.TypeFor[Saver]()), stateType: stateTypeOf(t),
 	}
 	cls.problems = []error{
 		checkName("the name", name), checkHooks(t, cls.stateType != nil), cls.checkStorage(),
@@ -118,6 +143,10 @@ func NewClass[T Stateful](c *Client, name string, newInstance func() T, options 
 		checkOption("Idle", options.Idle, time.Second, maxIdleOfClass),
 		checkOption("Age", options.Age, time.Second, maxAgeOfClass),
 		checkOption("Keep", options.Keep, time.Second, maxStoredTime),
+		checkOption("Version", options.Version, 1, limpetv1.MaxClassVersion),
+	}
+	if !slices.Contains([]OnStop{"", HandOver, KeepUntilIdle}, options.OnStop) {
+		cls.problems = append(cls.problems, fmt.Errorf("OnStop is %q: must be HandOver or KeepUntilIdle", options.OnStop))
 	}
 	if newInstance == nil {
 		cls.problems = append(cls.problems, errors.New("newInstance is nil: must be a function that returns a new instance"))
@@ -141,10 +170,36 @@ func (c *class) checkStorage() error {
 	return keystate.CheckType(c.stateType)
 }
 
-// clusterOptions returns the options for a workflow of the class, or nil if it needs none.
-func (c *class) clusterOptions(isMethod bool) *limpetv1.ClassOptions {
-	if isStored := isMethod && c.stateType != nil; isStored || c.options.Unrecorded {
-		return &limpetv1.ClassOptions{Stored: isStored, Unrecorded: c.options.Unrecorded}
+// workerOptions returns the options that the worker declares when it registers, or nil if the class has none.
+func (c *class) workerOptions() *limpetv1.WorkerClass {
+	o := c.options
+	if o.Version == 0 && !o.NeverEvict && o.OnStop != KeepUntilIdle {
+		return nil
+	}
+	return &limpetv1.WorkerClass{Space: c.name, Version: int32(o.Version), NeverEvicts: o.NeverEvict, KeepsUntilIdle: o.OnStop == KeepUntilIdle}
+}
+
+// configureFreeWorkflow sets the options of the class's free workflow.
+func (c *class) configureFreeWorkflow(free *workflow) {
+	WithBackoff(1, time.Second).applyToTask(free, free.request.GetTasks()[0]) // gives the store time to recover
+	free.classOptions = &limpetv1.ClassOptions{Unrecorded: c.options.Unrecorded}
+	// Old nodes would ignore the worker's options, so they must refuse this workflow.
+	free.newFeatures = usedFeatures(map[string]bool{
+		"Unrecorded": c.options.Unrecorded, "NeverEvict": c.options.NeverEvict, "OnStop": c.options.OnStop == KeepUntilIdle,
+		"Version": c.options.Version != 0,
+	})
+}
+
+func usedFeatures(isUsed map[string]bool) []string {
+	return slices.DeleteFunc(slices.Sorted(maps.Keys(isUsed)), func(name string) bool { return !isUsed[name] })
+}
+
+// method returns the method with a name, or nil.
+func (c *class) method(name string) *methodSettings {
+	for _, m := range c.methods {
+		if m.task.GetReadableId() == name {
+			return m
+		}
 	}
 	return nil
 }
@@ -183,28 +238,59 @@ func checkHooks(t reflect.Type, isStored bool) error {
 	return errors.Join(problems...)
 }
 
-// MethodOption configures a method of a class. It is [WithSave] or a [TaskOption], such as [WithRetries],
-// [WithBackoff], [WithExecutionTimeout] and [WithScheduleTimeout].
+// MethodOption configures a method of a class. It is [WithSave], [WithShared], [WithAtMostOnce] or a [TaskOption], such as
+// [WithRetries], [WithBackoff], [WithExecutionTimeout] and [WithScheduleTimeout].
 type MethodOption interface{ applyToMethod(m *methodSettings) }
 
 type methodSettings struct {
-	workflow *workflow
-	task     *compatv1.CreateTaskOpts
-	save     bool
+	workflow                     *workflow
+	task                         *compatv1.CreateTaskOpts
+	save, isShared, isAtMostOnce bool
+	// checkArgument returns an error if the argument of a call doesn't fit the method.
+	checkArgument func(callInput) error
 }
 
 func (o taskOption) applyToMethod(m *methodSettings) { o(m.workflow, m.task) }
 
-type saveOption struct{}
+type methodOption func(*methodSettings)
 
-func (saveOption) applyToMethod(m *methodSettings) { m.save = true }
+func (o methodOption) applyToMethod(m *methodSettings) { o(m) }
 
 // WithSave makes each call of a method take effect once, even if the worker is killed. After the method has returned, the
 // worker sets [Instance.LastCall] and calls Save, and only then the caller gets the result. If the call is executed again,
 // it gets the result from LastCall. If the method or Save fails, the instance is closed, and the next call loads a new one.
 //
 // If other methods have run since the last Save, the worker also calls Save before the method, so that their changes stay.
-func WithSave() MethodOption { return saveOption{} }
+func WithSave() MethodOption { return methodOption(func(m *methodSettings) { m.save = true }) }
+
+// WithShared makes the calls of a method run at once, in parallel to the other calls of their key, and without using the
+// worker's slots. Such a method can report progress, or ask the running method to return. A worker runs up to 100 shared
+// calls at a time.
+//
+// Protect the fields that a shared method uses with a mutex, or make them atomic. It must not use [Instance.LastCall] or
+// [Stored.State]: [Stored.CopyState] returns the committed state. It can't change the state or the timers, and it doesn't
+// count as a change that needs a Save.
+//
+// A shared method never runs beside Load, Close, or the Save before its key leaves. If the instance must be closed, the
+// method has 5 seconds to return, and then its context ends.
+func WithShared() MethodOption { return methodOption(func(m *methodSettings) { m.isShared = true }) }
+
+// WithAtMostOnce makes a call fail with [CodeWorkerLost] if its worker is lost, instead of running again on another worker.
+// The method can't have retries, and a timer can't call it.
+func WithAtMostOnce() MethodOption {
+	return methodOption(func(m *methodSettings) { m.isAtMostOnce = true })
+}
+
+// executeOnce returns a handler that calls run once, and then repeats its outcome, because an interceptor can call it again.
+func executeOnce(run handler) handler {
+	var once sync.Once
+	var out any
+	err := errors.New("the call has panicked, and must not run again")
+	return func(ctx Context, in json.RawMessage) (any, error) {
+		once.Do(func() { out, err = run(ctx, in) })
+		return out, err
+	}
+}
 
 // NewMethod adds a method to a class. fn is usually a method expression, such as (*Chat).Say. The name follows the rules
 // for names of classes. The argument and the result are encoded as JSON; use struct{} for a method without one of them.
@@ -220,14 +306,18 @@ func NewMethod[T Stateful, In, Out any](c *Class[T], name string, fn func(T, Con
 			return callOutput{}, badArgumentError{fmt.Errorf("invalid argument of %s.%s: %w", c.name, name, err)}
 		}
 		w := ctx.Worker().worker
-		return w.instances[c.name].call(ctx, m.save, func(ctx Context, instance Stateful) (callOutput, error) {
+		method := func(ctx Context, instance Stateful) (callOutput, error) {
 			out, err := fn(instance.(T), ctx, in) //nolint:forcetypeassert // the class has created the instance
 			if err != nil {
 				return callOutput{}, err
 			}
 			// The result can point into the state, so it is encoded before the key's next call starts.
 			return w.encodeResult(c.name+"."+name, out)
-		})
+		}
+		if m.isShared {
+			return w.instances[c.name].callShared(ctx, method)
+		}
+		return w.instances[c.name].call(ctx, m.save, method)
 	})
 	m.task.Timeout = defaultMethodTimeout.String()
 	for _, o := range opts {
@@ -235,7 +325,7 @@ func NewMethod[T Stateful, In, Out any](c *Class[T], name string, fn func(T, Con
 	}
 	m.workflow.request.Tasks = append(m.workflow.request.Tasks, m.task)
 	c.addMethod(name, m)
-	c.argumentChecks[name] = func(call callInput) error {
+	m.checkArgument = func(call callInput) error {
 		_, err := decodeArgument[In](call)
 		return err
 	}
@@ -244,22 +334,38 @@ func NewMethod[T Stateful, In, Out any](c *Class[T], name string, fn func(T, Con
 
 func (c *class) addMethod(name string, m *methodSettings) {
 	c.problems = append(c.problems, checkName("the name of a method", name))
-	m.workflow.classOptions = c.clusterOptions(true)
+	m.workflow.classOptions = &limpetv1.ClassOptions{Stored: c.stateType != nil, Unrecorded: c.options.Unrecorded, Shared: m.isShared}
+	m.workflow.newFeatures = usedFeatures(map[string]bool{"Stored": c.stateType != nil, "Unrecorded": c.options.Unrecorded, "WithShared": m.isShared})
 	if c.stateType != nil { // the plain action stays, for the calls from before the class was stored
 		m.workflow.handlers[m.task.GetAction()+limpetv1.StoredActionSuffix] = m.workflow.handlers[m.task.GetAction()]
 		m.task.Action += limpetv1.StoredActionSuffix
 	}
-	if m.save && c.stateType != nil {
-		c.problems = append(c.problems, fmt.Errorf("method %q: remove WithSave, because each call of a stored class commits", name))
-	} else if m.save && !c.hasSave {
-		c.problems = append(c.problems, fmt.Errorf("method %q: WithSave needs a method Save(limpet.Context) error", name))
+	if err := c.checkMethodOptions(m); err != nil {
+		c.problems = append(c.problems, fmt.Errorf("method %q: %w", name, err))
 	}
-	for _, other := range c.methods {
-		if other.request.GetName() == m.workflow.request.GetName() {
-			c.problems = append(c.problems, fmt.Errorf("two methods have the name %q", name))
-		}
+	if m.isAtMostOnce {
+		m.task.MaxReassignmentsAllowed = new(int32(0))
 	}
-	c.methods = append(c.methods, m.workflow)
+	if c.method(name) != nil {
+		c.problems = append(c.problems, fmt.Errorf("two methods have the name %q", name))
+	}
+	c.methods = append(c.methods, m)
+}
+
+func (c *class) checkMethodOptions(m *methodSettings) error {
+	switch {
+	case m.save && m.isShared:
+		return errors.New("remove WithSave or WithShared, because a shared method can't change the saved state")
+	case m.save && c.stateType != nil:
+		return errors.New("remove WithSave, because each call of a stored class commits")
+	case m.save && !c.hasSave:
+		return errors.New("WithSave needs a method Save(limpet.Context) error")
+	case m.isAtMostOnce && m.task.GetRetries() > 0:
+		return fmt.Errorf("WithRetries is %d: must be 0 together with WithAtMostOnce", m.task.GetRetries())
+	case m.isAtMostOnce && m.task.GetMaxReassignmentsAllowed() > 0:
+		return fmt.Errorf("WithMaxReassignments is %d: must be 0 together with WithAtMostOnce", m.task.GetMaxReassignmentsAllowed())
+	}
+	return nil
 }
 
 // encodeResult encodes the result of a method. It fails now for a result that the cluster would refuse after Save.
@@ -288,7 +394,10 @@ func WithClasses(list ...AnyClass) WorkerOption {
 	return func(w *Worker) {
 		for _, c := range list {
 			w.classes = append(w.classes, c.untyped())
-			w.definitions = append(w.definitions, c.untyped().methods...)
+			for _, m := range c.untyped().methods {
+				w.definitions = append(w.definitions, m.workflow)
+				w.methods[m.workflow.request.GetName()] = m
+			}
 		}
 	}
 }
@@ -296,9 +405,25 @@ func WithClasses(list ...AnyClass) WorkerOption {
 // isClassAction reports whether an action is a method or the free run of one of the worker's classes.
 func (w *Worker) isClassAction(action string) bool {
 	name := w.workflowByAction[naming.Fold(action)]
-	return slices.ContainsFunc(w.classes, func(c *class) bool {
-		return name == c.name+"-free" || slices.ContainsFunc(c.methods, func(m *workflow) bool { return m.request.GetName() == name })
-	})
+	return w.methods[name] != nil || slices.ContainsFunc(w.classes, func(c *class) bool { return name == c.name+"-free" })
+}
+
+// declareClasses adds the slots for shared methods to a registration. It returns a context with the options of the classes.
+func (w *Worker) declareClasses(ctx context.Context, r *compat.WorkerRegisterRequest) (context.Context, error) {
+	var declared limpetv1.WorkerClasses
+	for _, c := range w.classes {
+		if options := c.workerOptions(); options != nil {
+			declared.Classes = append(declared.Classes, options)
+		}
+		if slices.ContainsFunc(c.methods, func(m *methodSettings) bool { return m.isShared }) {
+			r.SlotConfig[limpetv1.SharedSlotType] = limpetv1.SharedSlots
+		}
+	}
+	if len(declared.GetClasses()) == 0 {
+		return ctx, nil
+	}
+	encoded, err := proto.Marshal(&declared)
+	return metadata.AppendToOutgoingContext(ctx, limpetv1.HeaderClasses, string(encoded)), err
 }
 
 // addClasses checks the classes of the worker, and adds a key space and a set of instances for each.

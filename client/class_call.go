@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"iter"
+	"slices"
 	"strings"
 	"sync"
 	"unicode/utf8"
@@ -18,6 +19,7 @@ import (
 	"github.com/limpet-dev/limpet/api/compat/v1"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/client/internal/nodes"
+	"github.com/limpet-dev/limpet/internal/taskerror"
 )
 
 // maxKeyBytes is the cluster's limit for a sticky key.
@@ -177,7 +179,7 @@ func (c *Call[Out]) Result(ctx context.Context) (out Out, err error) {
 	wait, done := watchWait(ctx, c.run.id)
 	defer done()
 	res, err := c.run.Result(wait)
-	if failed, ok := errors.AsType[*RunError](err); ok && failed.Code == "" && failed.RunID == c.run.id { // the cause of ctx can be another run's error
+	if failed := c.failureIn(err); failed != nil {
 		return out, c.run.client.describeFailure(ctx, failed)
 	}
 	if err != nil {
@@ -196,9 +198,57 @@ func (c *Call[Out]) Result(ctx context.Context) (out Out, err error) {
 	return out, &RunError{RunID: c.run.id, Message: "the call was cancelled", Code: CodeCancelled}
 }
 
-// Chunk is a part of the text that a method has sent with [Context.Stream], or the mark of a new attempt.
+// InstanceInfo describes the instance that a call has met. It is zero if no worker has got the call.
+type InstanceInfo struct {
+	// ID differs for each instance that a key has had.
+	ID string
+	// IsNew is true if no call had completed on the instance before, so it lacks the memory of earlier calls. Shared calls
+	// don't count.
+	IsNew bool
+}
+
+// Instance waits until the call has ended, and describes the instance that its latest attempt has met. A call that has failed
+// or was cancelled is no error.
+func (c *Call[Out]) Instance(ctx context.Context) (InstanceInfo, error) {
+	if err := refuseOwnKey(ctx, c.class, c.key); err != nil {
+		return InstanceInfo{}, fmt.Errorf("limpet: wait for run %s: %w", c.run.id, err)
+	}
+	wait, done := watchWait(ctx, c.run.id)
+	defer done()
+	if _, err := c.run.Result(wait); err != nil && c.failureIn(err) == nil {
+		return InstanceInfo{}, err
+	}
+	run, err := c.run.client.getCall(ctx, c.run.id)
+	if err == nil && run.GetInstanceId() == "" && hasReachedWorker(run) {
+		err = errors.New("the cluster hasn't recorded it; upgrade its nodes")
+	}
+	if err != nil {
+		return InstanceInfo{}, fmt.Errorf("limpet: read the instance of run %s: %w", c.run.id, err)
+	}
+	return InstanceInfo{ID: run.GetInstanceId(), IsNew: run.GetIsNewInstance()}, nil
+}
+
+// hasReachedWorker reports whether the outcome of a call proves that a worker has got the call.
+func hasReachedWorker(run *limpetv1.GetCallResponse) bool {
+	code := run.GetCode()
+	isAppError := code != "" && !strings.HasPrefix(code, taskerror.OwnPrefix)
+	return run.GetStatus() == "COMPLETED" || isAppError || slices.Contains([]string{CodeBadArgument, CodeBadState, CodeTimeout}, code)
+}
+
+// failureIn returns the failure of the call, or nil if err only ends a wait for it. The cause of a context can be a RunError too.
+func (c *Call[Out]) failureIn(err error) *RunError {
+	if failed, ok := errors.AsType[*RunError](err); ok && failed.Code == "" && failed.RunID == c.run.id {
+		return failed
+	}
+	return nil
+}
+
+// Chunk is a part of the text that a method has sent with [Context.Stream], a value from [StreamValue], or the mark of a new
+// attempt.
 type Chunk struct {
 	Text string
+	// JSON is empty unless the chunk is a value. Text is empty then.
+	JSON string
 	// NewAttempt is true if the method starts again, for example after a lost worker. Discard the text so far. Text is empty.
 	NewAttempt bool
 	// Missing counts the lost chunks between the previous chunk and this one.
@@ -306,6 +356,9 @@ func (r *chunkReader) deliver(at chunkPosition, e *compat.WorkflowEvent) bool {
 		missing -= r.last.index + 1
 	}
 	r.last, r.attempt, r.hasText = at, e.GetRetryCount(), true
+	if e.GetLimpetIsJson() {
+		return r.yield(Chunk{JSON: e.GetEventPayload(), Missing: missing})
+	}
 	return r.yield(Chunk{Text: e.GetEventPayload(), Missing: missing})
 }
 

@@ -3,7 +3,6 @@ package limpet
 import (
 	"cmp"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 
@@ -19,14 +18,6 @@ import (
 
 // This file executes the calls of stored classes. Package keystate explains how an instance follows the stored version. The
 // methods of instanceSet in this file need the lock of the key.
-
-// storedVersionOf returns the version that the key's state had when the task was assigned.
-func storedVersionOf(metadata map[string]json.RawMessage) (version string, _ error) {
-	if json.Unmarshal(metadata[limpetv1.MetadataPinVersion], &version) != nil {
-		return "", NonRetryable(errors.New("the class is stored, but the task has no version: upgrade the nodes"))
-	}
-	return version, nil
-}
 
 // followStoredState brings an instance to the stored version, or closes it. If there is no instance afterwards, it returns the
 // state for a new one.
@@ -71,9 +62,14 @@ func (s *instanceSet) loadState(task *taskContext, e *instanceEntry) (version st
 			return "", nil, context.Cause(task)
 		}
 	}
+	return s.fetchState(task, e.key)
+}
+
+// fetchState asks a node for the stored state of a task's key. It doesn't need the lock of the key.
+func (s *instanceSet) fetchState(task *taskContext, key string) (version string, _ keystate.Fields, _ error) {
 	w := s.worker
 	var res *limpetv1.LoadStateResponse
-	err := w.client.call(task, "load the state of "+s.title(e), func(ctx context.Context, conn grpc.ClientConnInterface) (err error) {
+	err := w.client.call(task, fmt.Sprintf("load the state of %s %q", s.class.name, key), func(ctx context.Context, conn grpc.ClientConnInterface) (err error) {
 		res, err = limpetv1.NewMemberClient(conn).LoadState(w.withIncarnation(ctx), &limpetv1.LoadStateRequest{WorkerId: w.ID(), TaskRunId: task.TaskRunID()})
 		return err
 	})

@@ -26,9 +26,14 @@ const (
 	CodeNotStarted = taskerror.NotStarted
 	// CodeCancelled means that the call was cancelled.
 	CodeCancelled = taskerror.Cancelled
+	// CodeWorkerLost means that a call has lost its worker, and must not run again; see [WithAtMostOnce].
+	CodeWorkerLost = taskerror.WorkerLost
+	// CodeNoMethod means that workers serve the class, but none of them has the method.
+	CodeNoMethod = taskerror.NoMethod
 	// CodeCircle means that the caller is a method, and that the called key waits for the caller's key.
 	CodeCircle = taskerror.Circle
-	// CodeBadState means that the stored state doesn't fit its type, or that the method has left a state that can't be stored.
+	// CodeBadState means that the stored state doesn't fit its type, that the method has left a state that can't be stored,
+	// or that a shared method has changed its copy of the state.
 	CodeBadState = taskerror.BadState
 	// CodeStateLimit means that the changes of the call exceed a limit for the key, or a quota.
 	CodeStateLimit = taskerror.StateLimit

@@ -14,7 +14,10 @@ import (
 
 // fenceRenewals keeps the write of a failed Save from erasing later calls. Such a write can still reach the store, and passes
 // its check as long as the key has the same fence. So the worker asks the cluster for a higher fence before it loads the key
-// again. A key has a record from a failed Save until it leaves.
+// again.
+//
+// The fence also tells callers which instance they have met. So the worker renews it in the same way after it has closed an
+// instance whose key stays. A key has a record from a failed Save or a close until it leaves.
 type fenceRenewals struct {
 	mu    sync.Mutex
 	byKey map[string]fenceRenewal
@@ -22,8 +25,8 @@ type fenceRenewals struct {
 
 type fenceRenewal struct {
 	// Tasks that were assigned before a renewal have a fence from first to current.
-	first, current int64
-	isNeeded       bool
+	first, current          int64
+	isNeeded, hasFailedSave bool
 }
 
 // find returns the record that applies to a task with this fence. Without a record, the task's own fence is the current one.
@@ -45,9 +48,10 @@ func (f *fenceRenewals) store(key string, r fenceRenewal) {
 	}
 }
 
-func (f *fenceRenewals) noteFailedSave(key string, fence int64) {
+// require makes the next load with this fence renew it first.
+func (f *fenceRenewals) require(key string, fence int64, hasFailedSave bool) {
 	r := f.find(key, fence)
-	r.isNeeded = true
+	r.isNeeded, r.hasFailedSave = true, r.hasFailedSave || hasFailedSave
 	f.store(key, r)
 }
 
@@ -69,25 +73,26 @@ func (f *fenceRenewals) list(space string) (keys []*limpetv1.FencedKey) {
 	return keys
 }
 
-// fenceForLoad returns the fence for a new instance. After a failed Save, it renews the fence first.
+// fenceForLoad returns the fence for a new instance. After a failed Save or a close, it renews the fence first.
 func (s *instanceSet) fenceForLoad(task *taskContext, key string, fence int64) (int64, error) {
 	r := s.renewals.find(key, fence)
 	if !r.isNeeded {
 		return r.current, nil
 	}
 	w, old := s.worker, r.current
-	err := w.client.call(task, "get a new fence after a failed Save", func(ctx context.Context, conn grpc.ClientConnInterface) error {
+	err := w.client.call(task, "get a fence for a new instance", func(ctx context.Context, conn grpc.ClientConnInterface) error {
 		request := &limpetv1.RenewFenceRequest{WorkerId: w.ID(), TaskRunId: task.TaskRunID(), Fence: r.current}
 		res, err := limpetv1.NewMemberClient(conn).RenewFence(w.withIncarnation(ctx), request)
 		r.current = max(r.current, res.GetFence())
 		return err
 	})
-	if status.Code(err) == codes.Unimplemented || err == nil && r.current == old {
-		s.log.Warn("limpet: the cluster is too old to renew a fence, so the write of a failed Save can still arrive and erase later calls; upgrade its nodes", "key", key)
-	} else if err != nil {
+	if err != nil && status.Code(err) != codes.Unimplemented {
 		return 0, fmt.Errorf("%s %q: %w", s.class.name, key, err)
 	}
-	r.isNeeded = false
+	if r.current == old && r.hasFailedSave {
+		s.log.Warn("limpet: the cluster is too old to renew a fence, so the write of a failed Save can still arrive and erase later calls; upgrade its nodes", "key", key)
+	}
+	r.isNeeded, r.hasFailedSave = false, false
 	s.renewals.store(key, r)
 	return r.current, nil
 }

@@ -49,7 +49,7 @@ const (
 //	no instance --call: Load--> loaded --free run: Save, Close--> no instance
 //
 // The cluster sends one task of a key at a time, but the function of a cancelled task can still be running. So each key has
-// a lock, and all methods and hooks run under it.
+// a lock, and all hooks and ordinary methods run under it. class_shared.go explains shared methods.
 //
 // An instance is closed without Save if the store may be newer: a task has a higher fence, or a sweep finds that the key has
 // left while the worker was lost. It is also closed if it may contain a part of a call with [WithSave]. If a
@@ -78,7 +78,9 @@ type instanceSet struct {
 type instanceEntry struct {
 	key  string
 	lock chan struct{} // capacity 1
-	// users counts the goroutines that hold the lock or wait for it. The mutex of the set protects users and lastUse.
+	gate sharedGate
+	// users counts the shared calls, and the goroutines that hold the lock or wait for it. The mutex of the set protects users
+	// and lastUse.
 	users   int
 	lastUse time.Time
 	// The lock protects instance and fence. While users is 0, the mutex of the set does.
@@ -108,7 +110,8 @@ type lastCall struct {
 type classScope struct {
 	class, key string
 	hasEnded   atomic.Bool
-	call       *storedCall // nil except in the methods of stored classes
+	call       *storedCall // nil except in the ordinary methods of stored classes
+	shared     *sharedCall // nil except in shared methods
 }
 
 func newInstanceSet(w *Worker, c *class) *instanceSet {
@@ -119,46 +122,38 @@ func newInstanceSet(w *Worker, c *class) *instanceSet {
 	}
 }
 
-// call executes one attempt of a call, and returns the result. It loads an instance if necessary.
-func (s *instanceSet) call(ctx Context, save bool, method func(Context, Stateful) (callOutput, error)) (out callOutput, err error) {
+// assignedKey is the key of a call, as the cluster knew it when it assigned the attempt.
+type assignedKey struct {
+	StickyKey
+	// version is the version of the stored state. hasVersion is false unless the cluster expects a commit.
+	version    string
+	hasVersion bool
+}
+
+func (s *instanceSet) assignedKeyOf(ctx Context) (key assignedKey, _ error) {
 	metadata := ctx.Metadata()
-	key, _ := decodeStickyKey(metadata)
-	if key.Fence == 0 {
-		return out, NonRetryable(errors.New("the task has no fence: a class needs a Limpet cluster, and the key strategy HARD"))
+	key.StickyKey, _ = decodeStickyKey(metadata)
+	if raw := metadata[limpetv1.MetadataPinVersion]; raw != nil {
+		key.hasVersion = json.Unmarshal(raw, &key.version) == nil
 	}
-	var version string
-	if s.class.stateType != nil {
-		if version, err = storedVersionOf(metadata); err != nil {
-			return out, err
-		}
+	switch {
+	case key.Fence == 0:
+		return key, NonRetryable(errors.New("the task has no fence: a class needs a Limpet cluster, and the key strategy HARD"))
+	case s.class.stateType != nil && !key.hasVersion:
+		return key, NonRetryable(errors.New("the class is stored, but the task has no version: upgrade the nodes"))
 	}
-	err = s.withLock(ctx, key.Key, func(task *taskContext, e *instanceEntry) error {
-		fence := s.renewals.find(key.Key, key.Fence).current
-		if e.instance != nil && e.fence > fence {
-			return fmt.Errorf("%s has the fence %d, so this attempt with the fence %d is outdated", s.title(e), e.fence, key.Fence)
-		}
-		e.callFence.Store(fence)
-		if e.fence != fence {
-			s.drop(e, reasonHigherFence)
-		}
-		if e.instance != nil {
-			if err := s.saveEarlierChanges(task, e, save); err != nil {
-				return err
-			}
-		}
-		var state *keystate.State
-		if s.class.stateType != nil {
-			if state, err = s.followStoredState(task, e, version); err != nil {
-				return err
-			}
-		}
-		if e.instance == nil {
-			if err := s.load(task, e, fence, state); err != nil {
-				return err
-			}
-		}
-		if task.Err() != nil { // Load has outlasted the attempt; the next attempt can use the instance
-			return context.Cause(task)
+	return key, nil
+}
+
+// call executes one attempt of a call, and returns the result. It loads an instance if necessary.
+func (s *instanceSet) call(ctx Context, save bool, method func(Context, Stateful) (callOutput, error)) (out callOutput, _ error) {
+	key, err := s.assignedKeyOf(ctx)
+	if err != nil {
+		return out, err
+	}
+	err = s.withLock(ctx, key.Key, func(task *taskContext, e *instanceEntry) (err error) {
+		if err := s.prepareInstance(task, e, key, save); err != nil {
+			return err
 		}
 		switch {
 		case e.state != nil:
@@ -171,6 +166,40 @@ func (s *instanceSet) call(ctx Context, save bool, method func(Context, Stateful
 		return err
 	})
 	return out, err
+}
+
+// prepareInstance makes sure that the entry has an instance for an attempt, and admits shared calls to this instance.
+func (s *instanceSet) prepareInstance(task *taskContext, e *instanceEntry, key assignedKey, withSave bool) (err error) {
+	fence := s.renewals.find(key.Key, key.Fence).current
+	if e.instance != nil && e.fence > fence {
+		return s.outdatedError(e, e.fence, key)
+	}
+	e.callFence.Store(fence)
+	if e.fence != fence {
+		s.drop(e, reasonHigherFence)
+	}
+	if e.instance != nil {
+		if err := s.saveEarlierChanges(task, e, withSave); err != nil {
+			return err
+		}
+	}
+	var state *keystate.State
+	if s.class.stateType != nil {
+		if state, err = s.followStoredState(task, e, key.version); err != nil {
+			return err
+		}
+	}
+	if e.instance == nil {
+		if err := s.load(task, e, fence, state); err != nil {
+			return err
+		}
+	}
+	e.gate.open(loadedInstance{e.instance, e.fence, e.state})
+	return context.Cause(task) // if Load has outlasted the attempt, the next attempt can use the instance
+}
+
+func (s *instanceSet) outdatedError(e *instanceEntry, fence int64, key assignedKey) error {
+	return fmt.Errorf("%s has the fence %d, so this attempt with the fence %d is outdated", s.title(e), fence, key.Fence)
 }
 
 // saveEarlierChanges saves an instance before a method with [WithSave], whose failure must not lose the changes of earlier
@@ -247,17 +276,23 @@ func (s *instanceSet) callAndSave(task *taskContext, e *instanceEntry, method fu
 func (s *instanceSet) runMethod(task *taskContext, e *instanceEntry, call *storedCall, method func(Context, Stateful) (callOutput, error)) (out callOutput, err error) {
 	scope := s.openScope(task, e)
 	scope.scope.call = call
-	defer scope.scope.hasEnded.Store(true)
 	e.latestCall = nil
 	e.hasChanges.Store(true)
 	e.needsRescue.Store(false)
-	err = recovered(func() (err error) {
-		out, err = method(scope, e.instance)
-		return err
-	})
+	out, err = runInScope(scope, e.instance, method)
 	// A method that the stop has interrupted has done half of its work, and starts again on another worker.
 	wasInterrupted := s.isStopping.Load() && task.Err() != nil
 	e.needsRescue.Store(!wasInterrupted)
+	return out, err
+}
+
+// runInScope calls an ordinary or a shared method, and then ends its scope.
+func runInScope(task *taskContext, instance Stateful, method func(Context, Stateful) (callOutput, error)) (out callOutput, err error) {
+	defer task.scope.hasEnded.Store(true)
+	err = recovered(func() (err error) {
+		out, err = method(task, instance)
+		return err
+	})
 	if err == nil && task.streamed.endsInsideCharacter() {
 		err = NonRetryable(errors.New("the streamed text ends inside a character"))
 	}
@@ -278,6 +313,7 @@ func (s *instanceSet) free(ctx context.Context, key FreedKey) error {
 		return NonRetryable(fmt.Errorf("only the cluster can start %s-free: use `limpet key release` instead", s.class.name))
 	}
 	key.Fence = s.renewals.find(key.Key, key.Fence).current
+	s.interruptSharedAttempts(key)
 	if key.Reason == "drained" {
 		s.isDrained.Store(true)
 	}
@@ -290,6 +326,9 @@ func (s *instanceSet) free(ctx context.Context, key FreedKey) error {
 		if e.instance != nil && e.fence > key.Fence { // a late free run must not drop newer state
 			return nil
 		}
+		if err := e.gate.shut(task, 0); err != nil {
+			return err
+		}
 		reason := reasonHigherFence
 		if e.instance != nil && e.fence == key.Fence {
 			reason, err = "Save has failed", s.save(task, e) // a saved instance has no changes to report
@@ -297,18 +336,24 @@ func (s *instanceSet) free(ctx context.Context, key FreedKey) error {
 		if err != nil && !isFinalMethodError(err) && task.RetryCount() < cleanupRetries {
 			return err
 		}
-		s.renewals.forget(key.Key, key.Fence)
 		s.drop(e, reason)
+		s.renewals.forget(key.Key, key.Fence)
 		return err
 	})
 }
 
-// dropIfStalled drops the instance of a key if its method is still running after stalledAfter. It doesn't call Save, because
-// the method may be changing the state. Close runs if the method ever returns.
+// dropIfStalled drops the instance of a key if an ordinary or shared method is still running after stalledAfter. It
+// doesn't call Save, because the method may be changing the state. Close runs if the method ever returns.
 func (s *instanceSet) dropIfStalled(ctx context.Context, key FreedKey) error {
 	wait, cancel := context.WithTimeout(ctx, stalledAfter)
 	defer cancel()
-	if s.withLock(wait, key.Key, func(*taskContext, *instanceEntry) error { return nil }) == nil || ctx.Err() != nil {
+	err := s.withLock(wait, key.Key, func(_ *taskContext, e *instanceEntry) error {
+		if e.fence > key.Fence {
+			return nil
+		}
+		return e.gate.shut(wait, 0)
+	})
+	if err == nil || ctx.Err() != nil {
 		return context.Cause(ctx)
 	}
 	s.mu.Lock()
@@ -324,18 +369,11 @@ func (s *instanceSet) dropIfStalled(ctx context.Context, key FreedKey) error {
 
 // withLock calls do while it holds the lock of a key, unless ctx ends first. ctx must belong to a task.
 func (s *instanceSet) withLock(ctx context.Context, key string, do func(*taskContext, *instanceEntry) error) error {
-	s.mu.Lock()
-	e := s.entries[key]
-	if e == nil {
-		e = &instanceEntry{key: key, lock: make(chan struct{}, 1)}
-		s.entries[key] = e
-	}
-	e.users++
-	s.mu.Unlock()
+	e := s.enter(key)
 	defer s.leave(e)
 	select {
 	case e.lock <- struct{}{}:
-		defer func() { <-e.lock }()
+		defer e.unlock()
 	case <-ctx.Done():
 	}
 	if ctx.Err() != nil {
@@ -343,6 +381,25 @@ func (s *instanceSet) withLock(ctx context.Context, key string, do func(*taskCon
 	}
 	task, _ := ctx.Value(taskContextKey{}).(*taskContext)
 	return do(task.withContext(ctx), e)
+}
+
+// unlock releases the lock of the key, which a waiting shared call may need for a load.
+func (e *instanceEntry) unlock() {
+	<-e.lock
+	e.gate.wakeWaiters()
+}
+
+// enter begins a use of the entry of a key. The caller must call leave.
+func (s *instanceSet) enter(key string) *instanceEntry {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	e := s.entries[key]
+	if e == nil {
+		e = &instanceEntry{key: key, lock: make(chan struct{}, 1)}
+		s.entries[key] = e
+	}
+	e.users++
+	return e
 }
 
 // leave ends one use of an entry. If the worker has stopped, the last user closes the instance.
@@ -391,7 +448,7 @@ func (s *instanceSet) load(task *taskContext, e *instanceEntry, fence int64, sta
 	}
 	e.needsRescue.Store(err == nil)
 	if err != nil {
-		s.close(e)
+		s.removeInstance(e)
 	}
 	return err
 }
@@ -399,7 +456,7 @@ func (s *instanceSet) load(task *taskContext, e *instanceEntry, fence int64, sta
 func (s *instanceSet) save(task *taskContext, e *instanceEntry) error {
 	if saver, ok := e.instance.(Saver); ok {
 		if err := s.runHook(task, e, "Save", saver.Save); err != nil {
-			s.renewals.noteFailedSave(e.key, e.fence)
+			s.renewals.require(e.key, e.fence, true)
 			return err
 		}
 	}
@@ -443,8 +500,18 @@ func (s *instanceSet) reportUnsaved(e *instanceEntry, log func(string, ...any), 
 	log("limpet: an instance is dropped without being saved", "key", e.key, "reason", reason)
 }
 
-// close removes the instance of an entry, if there is one, and calls its Close method.
+// close closes the loaded instance of an entry, if there is one, after its shared methods have returned. If one of them never
+// returns, the key stays locked, as with an ordinary method.
 func (s *instanceSet) close(e *instanceEntry) {
+	if e.instance != nil {
+		_ = e.gate.shut(context.Background(), sharedGrace) // fails only if its context ends
+		s.renewals.require(e.key, e.fence, false)
+		s.removeInstance(e)
+	}
+}
+
+// removeInstance removes the instance of an entry, and calls its Close method.
+func (s *instanceSet) removeInstance(e *instanceEntry) {
 	closer, ok := e.instance.(io.Closer)
 	if e.state != nil {
 		defer s.logStrayChange(e.key, e.state, "a hook or a goroutine")
@@ -548,6 +615,7 @@ func (s *instanceSet) closeIfUnused(key *limpetv1.FencedKey) {
 	e.lock <- struct{}{} // doesn't block, because the entry had no users
 	s.mu.Unlock()
 	s.drop(e, "its key has moved without a free run, or the cluster was restored")
-	<-e.lock
+	s.renewals.forget(key.GetKey(), key.GetFence())
+	e.unlock()
 	s.leave(e)
 }

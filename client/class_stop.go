@@ -21,13 +21,16 @@ import (
 // keeps them in case the cluster returns. The key may have moved meanwhile, so only the store's check makes this safe.
 
 const (
-	// Rescues begin when the cluster has been silent for rescueAfterSilence, or when 1/rescuePart of the drain timeout is left.
+	// Rescues begin when the cluster has been silent for rescueAfterSilence, or when 1/rescuePart of the hand-over is left.
 	rescueAfterSilence = 3 * time.Second
 	rescuePart         = 3
 	rescuePollInterval = 100 * time.Millisecond
 	rescuesAtOnce      = 100
 	// minRescueTime is the time for the last rescues if the drain has used up its timeout.
 	minRescueTime = time.Second
+	// With KeepUntilIdle, the cluster hands the keys over in the last 1/lateHandOverPart of the drain timeout, within these limits.
+	lateHandOverPart                 = 10
+	minLateHandOver, maxLateHandOver = time.Second, 30 * time.Second
 )
 
 // classStop is the stop of the classes of a worker.
@@ -58,8 +61,10 @@ func (c *classStop) watchDrain(ctx context.Context) {
 	w.drainAnsweredAt.Store(new(time.Now()))
 	for sleep(ctx, rescuePollInterval) {
 		isSilent := time.Since(*w.drainAnsweredAt.Load()) >= rescueAfterSilence
-		if isSilent || time.Until(c.deadline) <= w.drainTimeout/rescuePart {
-			c.startRescues()
+		for _, set := range w.instances {
+			if isSilent || time.Until(c.deadline) <= set.handOverTime()/rescuePart {
+				c.startRescues(set)
+			}
 		}
 		if isSilent && w.isRescued() {
 			c.hasGivenUp = true
@@ -67,6 +72,15 @@ func (c *classStop) watchDrain(ctx context.Context) {
 			return
 		}
 	}
+}
+
+// handOverTime returns the last part of the drain timeout, in which the cluster hands the keys of the class over.
+func (s *instanceSet) handOverTime() time.Duration {
+	timeout := s.worker.drainTimeout
+	if s.class.options.OnStop == KeepUntilIdle {
+		return min(timeout, max(timeout/lateHandOverPart, minLateHandOver), maxLateHandOver)
+	}
+	return timeout
 }
 
 // isRescued reports whether the worker has only classes, and no instance that is in use or waits for a Save.
@@ -92,29 +106,28 @@ func (s *instanceSet) isRescued() bool {
 	hasOnlyStoredState := s.class.stateType != nil && !s.class.hasSave
 	for _, e := range s.entries {
 		isSaved := s.canRescue() && !e.hasChanges.Load() && !e.needsRescue.Load()
-		if e.users > 0 || !isSaved && !hasOnlyStoredState {
+		// A short outage must not end an instance that the worker has promised to keep.
+		if e.users > 0 || !isSaved && !hasOnlyStoredState || s.class.options.OnStop == KeepUntilIdle {
 			return false
 		}
 	}
 	return true
 }
 
-// startRescues starts to save the instances of fenced classes that run no method.
-func (c *classStop) startRescues() {
-	for _, set := range c.worker.instances {
-		if !set.canRescue() {
-			continue
+// startRescues starts to save the instances of a class that run no ordinary method, if the class is fenced.
+func (c *classStop) startRescues(set *instanceSet) {
+	if !set.canRescue() {
+		return
+	}
+	set.mu.Lock()
+	defer set.mu.Unlock()
+	for _, e := range set.entries {
+		if e.needsRescue.Load() && e.isBeingRescued.CompareAndSwap(false, true) {
+			c.rescues.Go(func() {
+				defer e.isBeingRescued.Store(false)
+				set.rescue(c.ctx, e.key)
+			})
 		}
-		set.mu.Lock()
-		for _, e := range set.entries {
-			if e.needsRescue.Load() && e.isBeingRescued.CompareAndSwap(false, true) {
-				c.rescues.Go(func() {
-					defer e.isBeingRescued.Store(false)
-					set.rescue(c.ctx, e.key)
-				})
-			}
-		}
-		set.mu.Unlock()
 	}
 }
 
@@ -153,7 +166,9 @@ func (c *classStop) finishRescues(listenErr error) {
 	if errors.Is(listenErr, member.ErrKilledByTest) {
 		return
 	}
-	c.startRescues()
+	for _, set := range c.worker.instances {
+		c.startRescues(set)
+	}
 	waitAtMost(&c.rescues, max(time.Until(c.deadline), minRescueTime))
 }
 

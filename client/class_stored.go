@@ -43,9 +43,10 @@ const (
 type Stored[S any] struct {
 	Instance
 
-	// State is the state of the key. Only methods can change it. A change in Load fails the call. Any other change between
-	// two methods is logged and undone. The worker can't tell which goroutine has made a change during a method, and it reads
-	// State without a lock. So goroutines that outlive their method must use only [Stored.CopyState].
+	// State is the state of the key. Only ordinary methods can change it. A change in Load fails the call. Any other change
+	// between two methods is logged and undone. The worker can't tell which goroutine has made a change during a method, and
+	// it reads State without a lock. So shared methods, and goroutines that outlive their method, must not even read State.
+	// They use [Stored.CopyState].
 	State S
 
 	state *keystate.State
@@ -89,16 +90,26 @@ type RollbackHandler interface {
 	Rollback(ctx Context) error
 }
 
-// CopyState returns a copy of the state after the latest method that has returned. Any goroutine can call it.
-func (s *Stored[S]) CopyState() (state S, _ error) {
+// CopyState returns a copy of the state, and is safe in any goroutine. Pass the context of the method or hook in which the
+// work has begun.
+//
+// While a method with [WithShared] runs, its context gets the committed state, and always the same copy. If the method
+// changes that copy, the call fails with [CodeBadState], because the change would be lost. Any other context gets a new copy
+// of the state after the latest ordinary method that has returned.
+func (s *Stored[S]) CopyState(ctx Context) (*S, error) {
 	if s.state == nil {
-		return state, errors.New("limpet: the instance has no state, because no worker has loaded it")
+		return nil, errors.New("limpet: the instance has no state, because no worker has loaded it")
 	}
-	value, err := s.state.Copy()
-	if err == nil {
-		state, _ = reflect.TypeAssert[S](value)
+	read := s.state.Copy
+	if task := parentOf(ctx); task != nil && task.scope != nil && task.scope.shared != nil && task.scope.shared.state == s.state {
+		read = task.scope.shared.readState
 	}
-	return state, err
+	value, err := read()
+	if err != nil {
+		return nil, err
+	}
+	state, _ := reflect.TypeAssert[*S](value.Addr())
+	return state, nil
 }
 
 // CancelTimer removes a timer if it exists, also if it is due and its call waits. ctx must belong to a running method.
@@ -152,14 +163,17 @@ func (m *Method[In, Out]) setTimer(ctx context.Context, timer *limpetv1.TimerSet
 			return err
 		}
 		// A timer that doesn't fit its method would fail for ever.
-		checkArgument := call.class.argumentChecks[m.name]
-		if m.class != call.class.name || checkArgument == nil {
+		method := call.class.method(m.name)
+		if m.class != call.class.name || method == nil {
 			return fmt.Errorf("the method is %s.%s: must be a method of the class %s", m.class, m.name, call.class.name)
+		}
+		if method.isAtMostOnce {
+			return fmt.Errorf("the method %s.%s has WithAtMostOnce: use another method, because a timer repeats its call until it completes", m.class, m.name)
 		}
 		if !utf8.Valid(argument) {
 			return fmt.Errorf("input is %.100q: must be UTF-8 text", argument)
 		}
-		if err := checkArgument(callInput{Input: argument, Hints: hints}); err != nil {
+		if err := method.checkArgument(callInput{Input: argument, Hints: hints}); err != nil {
 			return fmt.Errorf("invalid argument of %s.%s: %w", m.class, m.name, err)
 		}
 		timer.Method, timer.Argument = m.name, string(argument)
@@ -194,7 +208,11 @@ type storedCall struct {
 
 // changeCall calls change with the lock of the call to which ctx belongs. The action describes the change in errors.
 func changeCall(ctx context.Context, action string, change func(*storedCall) error) error {
-	if task := parentOf(ctx); task != nil && task.scope != nil && task.scope.call != nil {
+	task := parentOf(ctx)
+	if task != nil && task.scope != nil && task.scope.shared != nil {
+		return fmt.Errorf("limpet: a shared method can't %s: use a method without WithShared", action)
+	}
+	if task != nil && task.scope != nil && task.scope.call != nil {
 		call := task.scope.call
 		call.mu.Lock()
 		defer call.mu.Unlock()

@@ -235,7 +235,7 @@ func TestChangesOutsideOfMethodsAreNoticed(t *testing.T) {
 		var ended limpet.Context
 		wantNoError(t, s.run("a", func(ctx limpet.Context) error { ended = ctx; return nil }))
 		s.instance.State.Lines[0] = "x"
-		if copied, err := s.instance.CopyState(); fmt.Sprint(copied.Lines) != "[a]" || err != nil {
+		if copied, err := s.instance.CopyState(ended); fmt.Sprint(copied.Lines) != "[a]" || err != nil {
 			t.Errorf("got the copy %v and the error %v", copied, err)
 		}
 		s.wantAnswer("b", "[a b]")

@@ -29,6 +29,9 @@ var (
 	// ErrUnsavedKeys means that a worker has stopped without saving all its sticky keys, because Save has failed or the
 	// drain timeout was over. [Worker.Run] returns it together with their number.
 	ErrUnsavedKeys = errors.New("limpet: keys were not saved")
+	// ErrInstanceClosing is the cause with which the context of a shared method ends if its instance must be closed. The
+	// attempt then fails with this error; see [WithShared].
+	ErrInstanceClosing = errors.New("limpet: the shared call was interrupted, because its instance must be closed")
 	// ErrOwnKey means that a method or hook waits for a call of its own key. That call would wait for its caller.
 	ErrOwnKey = errors.New("a method or hook can't wait for its own key: call the Go method of the instance directly, or use Start without waiting for the result")
 )

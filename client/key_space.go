@@ -76,8 +76,7 @@ func (w *Worker) addKeySpaces() error {
 			}
 			free := newCleanupWorkflow(w.client, name, "free", isUsedBy, o.Free)
 			if set := w.instances[space]; set != nil {
-				free.classOptions = set.class.clusterOptions(false)
-				WithBackoff(1, time.Second).applyToTask(free, free.request.GetTasks()[0]) // gives the store time to recover
+				set.class.configureFreeWorkflow(free)
 			}
 			w.definitions = append(w.definitions, free)
 		}

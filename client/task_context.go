@@ -17,13 +17,14 @@ import (
 
 	"github.com/limpet-dev/limpet/api/compat"
 	"github.com/limpet-dev/limpet/api/compat/v1"
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/internal/input"
 	"github.com/limpet-dev/limpet/internal/naming"
 )
 
 // Context is the context of one attempt of a task. It ends when the attempt must stop, and
-// [context.Cause] then returns one of [ErrCancelled], [ErrSuperseded], [ErrEvicted], [ErrStopped] and
-// [ErrFenced].
+// [context.Cause] then returns one of [ErrCancelled], [ErrSuperseded], [ErrEvicted], [ErrStopped],
+// [ErrFenced] and [ErrInstanceClosing].
 //
 // Pass it to the Run methods of workflows, so that the new runs are children of the task. A context
 // that is derived from it works too.
@@ -54,6 +55,7 @@ type Context interface {
 	Log(format string, args ...any)
 	// Stream sends a chunk of output to the subscribers of the run. It returns when a node has
 	// accepted the chunk. The chunks of a method are UTF-8 text, and one of them can end inside a character.
+	// [StreamValue] sends other values.
 	Stream(chunk []byte) error
 	// RefreshTimeout extends the execution timeout of the attempt by the given time.
 	RefreshTimeout(by time.Duration) error
@@ -158,6 +160,17 @@ func (s *streamedText) add(chunk []byte, isText bool) (index int64, whole []byte
 	return s.next - 1, chunk, nil
 }
 
+// addValue returns the index of the next chunk, which is a JSON value.
+func (s *streamedText) addValue() (index int64, _ error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if len(s.tail) > 0 {
+		return 0, errors.New("the text before the value ends inside a character")
+	}
+	s.next++
+	return s.next - 1, nil
+}
+
 func (s *streamedText) endsInsideCharacter() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -243,6 +256,46 @@ func (c *taskContext) Stream(chunk []byte) error {
 		_, err := compat.NewEventsServiceClient(conn).PutStreamEvent(c.worker.withIncarnation(ctx), r)
 		return err
 	})
+}
+
+// StreamValue sends a JSON value to the readers of a call, in order with the text from [Context.Stream]; see [Chunk.JSON]. ctx
+// must belong to a running method. The value is encoded like a result, and must not be null. If its JSON is a string, it is
+// sent as text. StreamValue returns when a node has accepted the chunk.
+func StreamValue(ctx context.Context, value any) error {
+	task := parentOf(ctx)
+	if task == nil || task.scope == nil {
+		return errors.New("limpet: only a running method or hook can stream a value, with its own context")
+	}
+	if err := task.withContext(ctx).streamValue(value); err != nil {
+		return fmt.Errorf("limpet: stream a value: %w", err)
+	}
+	return nil
+}
+
+func (c *taskContext) streamValue(value any) error {
+	raw, _, err := encodeValue("value", value)
+	switch {
+	case err != nil:
+		return err
+	case raw == nil || string(raw) == "null":
+		return errors.New("value is null: must be another JSON value")
+	case !utf8.Valid(raw):
+		return fmt.Errorf("value is %.100q: must be UTF-8 text", raw)
+	case raw[0] == '"':
+		var text string
+		_ = json.Unmarshal(raw, &text) // it was encoded just now
+		return c.Stream([]byte(text))
+	}
+	index, err := c.streamed.addValue()
+	if err != nil {
+		return err
+	}
+	c.start.sendNow()
+	r := &limpetv1.PutTextRequest{TaskRunId: c.TaskRunID(), Attempt: c.RetryCount(), Chunks: []*limpetv1.TextChunk{{Index: index, Text: string(raw), IsJson: true}}}
+	return explainOldCluster(c.worker.client.call(c, "send the chunk", func(ctx context.Context, conn grpc.ClientConnInterface) error {
+		_, err := limpetv1.NewMemberClient(conn).PutText(c.worker.withIncarnation(ctx), r)
+		return err
+	}))
 }
 
 func (c *taskContext) RefreshTimeout(by time.Duration) error {

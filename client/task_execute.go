@@ -38,12 +38,12 @@ type assignmentKey struct {
 
 // execution is a running attempt.
 type execution struct {
-	attempt    int32
-	invocation int32 // 0 if the task is not durable
-	run        string
-	metadata   string // JSON
-	cancel     context.CancelCauseFunc
-	done       chan struct{} // closed when the attempt has returned
+	attempt     int32
+	invocation  int32 // 0 if the task is not durable
+	run, action string
+	metadata    string // JSON
+	cancel      context.CancelCauseFunc
+	done        chan struct{} // closed when the attempt has returned
 }
 
 // start executes an attempt in a new goroutine, unless the worker already knows the assignment. A
@@ -60,7 +60,10 @@ func (w *Worker) start(a *compat.AssignedAction) {
 	if old := w.running[key.taskRun]; old != nil {
 		old.cancel(ErrSuperseded)
 	}
-	e := &execution{attempt: key.attempt, invocation: key.invocation, run: a.GetWorkflowRunId(), metadata: a.GetAdditionalMetadata(), cancel: cancel, done: make(chan struct{})}
+	e := &execution{
+		attempt: key.attempt, invocation: key.invocation, run: a.GetWorkflowRunId(), action: a.GetActionId(),
+		metadata: a.GetAdditionalMetadata(), cancel: cancel, done: make(chan struct{}),
+	}
 	w.running[key.taskRun], w.unfinished[e] = e, struct{}{}
 	w.backgroundWork.Go(func() {
 		defer cancel(nil)
@@ -132,8 +135,8 @@ func (w *Worker) execute(ctx context.Context, a *compat.AssignedAction, durable 
 // callHandler returns an error with the stack.
 func (w *Worker) callHandler(ctx context.Context, a *compat.AssignedAction, durable *durableAttempt, start *startReport, reported <-chan struct{}) (out any, err error) {
 	action := naming.Fold(a.GetActionId())
-	run, ok := w.handlers[action]
-	if !ok {
+	run := w.handlerOf(action)
+	if run == nil {
 		return nil, NonRetryable(fmt.Errorf("worker %q has no task %q", w.name, a.GetActionId()))
 	}
 	task := &taskContext{worker: w, action: a, durable: durable, start: start, reported: reported, workflow: w.workflowByAction[action], childCount: new(atomic.Int32), classCalls: new(callCounter), streamed: new(streamedText)}
@@ -161,6 +164,14 @@ func (w *Worker) callHandler(ctx context.Context, a *compat.AssignedAction, dura
 	}
 	err = next(ctx)
 	return out, err
+}
+
+// handlerOf returns the handler for one attempt, or nil if the worker lacks the action.
+func (w *Worker) handlerOf(action string) handler {
+	if m := w.methods[w.workflowByAction[action]]; m != nil && m.isAtMostOnce {
+		return executeOnce(w.handlers[action])
+	}
+	return w.handlers[action]
 }
 
 // report sends a report about an attempt, and repeats it until a node accepts or rejects it. failure is nil unless the

@@ -47,7 +47,8 @@ type Worker struct {
 	labels           map[string]any
 	keySpaces        map[string]KeySpace
 	classes          []*class
-	instances        map[string]*instanceSet // by the name of the class
+	instances        map[string]*instanceSet    // by the name of the class
+	methods          map[string]*methodSettings // by the name of the workflow
 	gossip           GossipConfig
 	noGossip         bool
 	drainTimeout     time.Duration
@@ -150,6 +151,7 @@ func NewWorker(c *Client, name string, opts ...WorkerOption) (*Worker, error) {
 		durableTasks: map[string]*durableTask{}, slots: DefaultSlots, durableSlots: DefaultDurableSlots, labels: map[string]any{}, drainTimeout: DefaultDrainTimeout, incarnation: uuid.NewString(),
 		running: map[string]*execution{}, seenAssignments: nodes.NewRecentKeys[assignmentKey](minRememberedAssignments), stopping: make(chan struct{}),
 		unfinished: map[*execution]struct{}{}, keySpaces: map[string]KeySpace{}, instances: map[string]*instanceSet{},
+		methods: map[string]*methodSettings{},
 	}
 	w.steps = newStepStream(w)
 	for _, o := range opts {
@@ -315,6 +317,9 @@ func (w *Worker) register(ctx context.Context) error {
 		if conn, err := w.client.nodes.Get(); err == nil {
 			member.WarnIdentityInUse(ctx, conn, w.log, identity.GetStrValue(), "give this worker another identity (WithIdentity)")
 		}
+	}
+	if ctx, err = w.declareClasses(ctx, r); err != nil {
+		return err
 	}
 	ctx = metadata.AppendToOutgoingContext(w.withIncarnation(ctx), limpetv1.HeaderMember, w.member.Name())
 	return w.client.callWithTryTimeout(ctx, fmt.Sprintf("register worker %q", w.name), registerTimeout, func(ctx context.Context, conn grpc.ClientConnInterface) error {

@@ -44,8 +44,10 @@ type workflow struct {
 	keyLimit *compatv1.Concurrency
 	// durableTasks contains the settings of the durable tasks, by action.
 	durableTasks map[string]*durableTask
-	// classOptions is nil unless the workflow belongs to a class that is stored or unrecorded.
+	// classOptions is nil unless the workflow belongs to a class.
 	classOptions *limpetv1.ClassOptions
+	// newFeatures names the features of the class that nodes of release 0.1.0 lack.
+	newFeatures []string
 }
 
 // handler executes a task. It gets the input as JSON, and returns an output that can be encoded as
@@ -150,7 +152,7 @@ func (w *workflow) registerDefinition(ctx context.Context) error {
 		ctx = metadata.AppendToOutgoingContext(ctx, limpetv1.HeaderCleanup, w.cleanup.request.GetName())
 	}
 	return w.client.call(ctx, fmt.Sprintf("register workflow %q", w.request.GetName()), func(ctx context.Context, conn grpc.ClientConnInterface) error {
-		if w.classOptions != nil { // older nodes know only PutWorkflow
+		if len(w.newFeatures) > 0 { // older nodes know only PutWorkflow
 			return w.registerWithClassOptions(ctx, warningConn{conn, w.client})
 		}
 		_, err := compatv1.NewAdminServiceClient(warningConn{conn, w.client}).PutWorkflow(ctx, w.request)
@@ -164,7 +166,7 @@ func (w *workflow) registerWithClassOptions(ctx context.Context, conn grpc.Clien
 		_, err = limpetv1.NewMemberClient(conn).PutClassWorkflow(ctx, &limpetv1.PutClassWorkflowRequest{Workflow: encoded, Options: w.classOptions})
 	}
 	if status.Code(err) == codes.Unimplemented {
-		return fmt.Errorf("stored and unrecorded classes need newer nodes: %w", err)
+		return fmt.Errorf("classes with %s need newer nodes: %w", strings.Join(w.newFeatures, " and "), err)
 	}
 	return err
 }

@@ -12,6 +12,9 @@
 // leaves only if the test asks for it. It also executes standalone tasks, but no other workflows, events or schedules. It
 // uses no network, and works in [testing/synctest].
 //
+// Shared calls run beside the other calls of their key. With [limpet.ClassOptions.NeverEvict], a new key waits while the worker
+// is full, until the test releases another key. The options OnStop and Version have no effect.
+//
 // For stored classes, it has the state, the timers and the limits of each key. Its clock for timers and for
 // [limpet.ClassOptions.Keep] moves only in [Cluster.Advance]. [limpet.ReadState] and [limpet.Client.ListKeys] work with its
 // client.
@@ -124,7 +127,7 @@ func (c *Cluster) awaitWorker(after int) {
 }
 
 // Release makes a key leave the worker after its running call, as if it had become idle: the worker calls Save and Close.
-// Release returns the error of the last attempt to save the key.
+// Shared calls then get 5 seconds, and start again on a new instance. Release returns the error of the last attempt to save the key.
 func (c *Cluster) Release(class, key string) error {
 	var free *run
 	c.node.update(func() { free = c.node.release(keyName{class, key}, "released") })
@@ -152,8 +155,8 @@ func (c *Cluster) RestartWorker() error {
 	return err
 }
 
-// KillWorker replaces the worker by a new one without saving its keys. Running calls are executed again. Unlike a real
-// process, the old worker closes its instances, so that the test leaks nothing.
+// KillWorker replaces the worker by a new one without saving its keys. Running calls are executed again, or fail if they
+// have [limpet.WithAtMostOnce]. Unlike a real process, the old worker closes its instances, so that the test leaks nothing.
 func (c *Cluster) KillWorker() {
 	c.tb.Helper()
 	c.requireWorker()

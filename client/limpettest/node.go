@@ -16,10 +16,15 @@ import (
 	"github.com/limpet-dev/limpet/api/compat"
 	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/internal/taskerror"
 )
 
-// freeRunPriority is the priority by which a worker recognizes a free run.
-const freeRunPriority = 3
+const (
+	// freeRunPriority is the priority by which a worker recognizes a free run.
+	freeRunPriority = 3
+	// sharedGrace is how long a free run waits for the shared calls of its key.
+	sharedGrace = 5 * time.Second
+)
 
 // node is the state of the fake cluster. Its other methods must be called inside update, read or await.
 type node struct {
@@ -31,11 +36,13 @@ type node struct {
 	children   map[childName]*run
 	unfinished []*run            // in the order in which they may start
 	fences     map[keyName]int64 // of the keys that the worker has
+	warmFences map[keyName]int64 // with which the latest ordinary call of a key has completed
 	lastFence  int64
+	keyLimits  map[string]int // by space, for the classes that never evict
 
-	storedMethods map[string]bool // by the name of the workflow
-	stored        map[keyName]*storedKey
-	now           time.Time // the clock of timers and of Keep
+	classOptions map[string]*limpetv1.ClassOptions // by the name of the workflow
+	stored       map[keyName]*storedKey
+	now          time.Time // the clock of timers and of Keep
 
 	process                 int // number of the worker's latest registration
 	isListening, isDraining bool
@@ -62,6 +69,7 @@ type run struct {
 	metadata map[string]any
 	key      keyName // zero if the run has no key
 	freesKey bool
+	isShared bool
 	commits  bool      // the run is a call of a stored class
 	timer    *keyTimer // nil unless a timer has started the run
 	parent   *run      // nil if no task has started the run
@@ -69,6 +77,9 @@ type run struct {
 	attempt, failures int32
 	timeout           *time.Timer             // set while the worker executes an attempt
 	events            []*compat.WorkflowEvent // starts of attempts, and chunks
+	fence             int64                   // of the latest attempt
+	isNewInstance     bool
+	grace             *time.Timer // set while a free run waits for shared calls
 	hasEnded          bool
 	output            *string
 	failure           string
@@ -78,7 +89,8 @@ func newNode() *node {
 	return &node{
 		changed: make(chan struct{}), workflows: map[string]*compatv1.CreateWorkflowVersionRequest{},
 		runs: map[string]*run{}, children: map[childName]*run{}, fences: map[keyName]int64{},
-		storedMethods: map[string]bool{}, stored: map[keyName]*storedKey{}, now: time.Now().Round(0),
+		warmFences: map[keyName]int64{}, classOptions: map[string]*limpetv1.ClassOptions{},
+		stored: map[keyName]*storedKey{}, now: time.Now().Round(0),
 	}
 }
 
@@ -126,7 +138,8 @@ func keySpaceOf(w *compatv1.CreateWorkflowVersionRequest) string {
 }
 
 func (n *node) newRun(workflow string, input json.RawMessage) *run {
-	r := &run{id: uuid.NewString(), task: n.workflows[workflow].GetTasks()[0], input: input, metadata: map[string]any{}, commits: n.storedMethods[workflow]}
+	r := &run{id: uuid.NewString(), task: n.workflows[workflow].GetTasks()[0], input: input, metadata: map[string]any{}}
+	r.commits, r.isShared = n.classOptions[workflow].GetStored(), n.classOptions[workflow].GetShared()
 	n.runs[r.id] = r
 	return r
 }
@@ -146,20 +159,89 @@ func (n *node) release(key keyName, reason string) *run {
 	return r
 }
 
-// assign starts the first run of each key that has no running task, and all runs without a key.
+// keyUse describes the unfinished runs of a key.
+type keyUse struct {
+	isClosing            bool // the key has a free run
+	runsCall, runsShared bool
+}
+
+func (u keyUse) withRunning(r *run) keyUse {
+	u.runsShared = u.runsShared || r.isShared
+	u.runsCall = u.runsCall || !r.isShared && !r.freesKey
+	return u
+}
+
+// assign starts the first run of each key that has no running task, the shared calls, and all runs without a key.
 func (n *node) assign() {
-	isBusy := map[keyName]bool{}
+	uses := map[keyName]keyUse{}
 	for _, r := range n.unfinished {
-		isBusy[r.key] = isBusy[r.key] || r.timeout != nil
+		use := uses[r.key]
+		if use.isClosing = use.isClosing || r.freesKey; r.timeout != nil {
+			use = use.withRunning(r)
+		}
+		uses[r.key] = use
 	}
 	for _, r := range n.unfinished {
-		isAwaited := r.parent != nil && r.parent.timeout != nil && r.parent.key != r.key // the drain may depend on it
-		canStart := n.isListening && r.timeout == nil && (r.freesKey || !n.isDraining || isAwaited)
-		if canStart && (r.key == keyName{} || !isBusy[r.key]) {
-			isBusy[r.key] = true
+		if !n.isListening || r.timeout != nil {
+			continue
+		}
+		if use := uses[r.key]; n.canStart(r, use) {
+			uses[r.key] = use.withRunning(r)
 			n.start(r)
+		} else if r.freesKey && !use.runsCall && r.grace == nil {
+			r.grace = time.AfterFunc(sharedGrace, func() { n.update(func() { n.takeBackSharedCalls(r) }) })
 		}
 	}
+}
+
+func (n *node) canStart(r *run, use keyUse) bool {
+	isAwaited := r.parent != nil && r.parent.timeout != nil && r.parent.key != r.key // the drain may depend on it
+	switch {
+	case r.freesKey:
+		return !use.runsCall && !use.runsShared
+	case r.isShared && use.runsCall:
+		return true
+	case n.isDraining && !isAwaited, use.isClosing, n.lacksRoom(r.key):
+		return false
+	}
+	return r.key == keyName{} || r.isShared || !use.runsCall
+}
+
+// lacksRoom reports whether a key must wait until another key of its class has left the worker.
+func (n *node) lacksRoom(key keyName) bool {
+	room := n.keyLimits[key.space]
+	if room == 0 || n.fences[key] != 0 {
+		return false
+	}
+	for other := range n.fences {
+		if other.space == key.space {
+			room--
+		}
+	}
+	return room <= 0
+}
+
+// takeBackSharedCalls ends the attempts for which a free run has waited.
+func (n *node) takeBackSharedCalls(free *run) {
+	for _, r := range slices.Clone(n.unfinished) {
+		if r.isShared && r.key == free.key && !free.hasEnded {
+			n.interrupt(r)
+			n.reassign(r)
+		}
+	}
+}
+
+// reassign queues a running call again, or fails it if it must not run twice.
+func (n *node) reassign(r *run) {
+	if limit := r.task.MaxReassignmentsAllowed; r.timeout != nil && limit != nil && *limit == 0 {
+		n.fail(r, taskerror.Mark(taskerror.WorkerLost, "the call has lost its worker, and must not run again", ""), true)
+	}
+	r.endAttempt()
+}
+
+// setFence gives an attempt the current fence of its key.
+func (n *node) setFence(r *run) {
+	r.fence, r.isNewInstance = n.fences[r.key], n.warmFences[r.key] != n.fences[r.key]
 }
 
 func (n *node) raiseFence(key keyName) {
@@ -170,9 +252,11 @@ func (n *node) raiseFence(key keyName) {
 func (n *node) start(r *run) {
 	metadata := maps.Clone(r.metadata)
 	if r.key != (keyName{}) && !r.freesKey {
-		state := "warm"
 		if n.fences[r.key] == 0 {
 			n.raiseFence(r.key)
+		}
+		state := "warm"
+		if n.setFence(r); r.isNewInstance {
 			state = "cold"
 		}
 		metadata[limpetv1.MetadataPinKey], metadata[limpetv1.MetadataPinState] = r.key.key, state
@@ -243,6 +327,12 @@ func (n *node) end(r *run) {
 	if r.timer != nil && r.output == nil {
 		r.timer.pause(n.now, r.failure)
 	}
+	if r.output != nil && r.fence != 0 && !r.isShared {
+		n.warmFences[r.key] = r.fence
+	}
+	if r.grace != nil {
+		r.grace.Stop()
+	}
 	if r.freesKey {
 		delete(n.fences, r.key)
 		if n.isDraining && r.failure != "" {
@@ -269,7 +359,7 @@ func (n *node) complete(r *run, output string, commit *limpetv1.Commit) {
 func (n *node) loseWorker() {
 	n.isLost, n.isListening, n.outbox = true, false, nil
 	for _, r := range slices.Clone(n.unfinished) {
-		if r.endAttempt(); r.freesKey {
+		if n.reassign(r); r.freesKey {
 			r.failure = "the worker was lost"
 			n.end(r)
 		}

@@ -13,6 +13,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/keepalive"
+	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
@@ -127,7 +128,10 @@ func (s memberService) GetCall(_ context.Context, request *limpetv1.GetCallReque
 	s.update(func() {
 		if r := s.runs[request.GetRunId()]; r != nil {
 			workflow, _, _ := strings.Cut(r.task.GetAction(), ":")
-			res = &limpetv1.GetCallResponse{Workflow: workflow, Key: r.key.key}
+			res = &limpetv1.GetCallResponse{Workflow: workflow, Key: r.key.key, IsNewInstance: r.isNewInstance}
+			if r.fence != 0 {
+				res.InstanceId = strconv.FormatInt(r.fence, 10)
+			}
 		}
 	})
 	if res == nil {
@@ -136,9 +140,22 @@ func (s memberService) GetCall(_ context.Context, request *limpetv1.GetCallReque
 	return res, nil
 }
 
-func (s dispatcherService) Register(context.Context, *compat.WorkerRegisterRequest) (*compat.WorkerRegisterResponse, error) {
+func (s dispatcherService) Register(ctx context.Context, request *compat.WorkerRegisterRequest) (*compat.WorkerRegisterResponse, error) {
+	var declared limpetv1.WorkerClasses
+	if err := proto.Unmarshal([]byte(strings.Join(metadata.ValueFromIncomingContext(ctx, limpetv1.HeaderClasses), "")), &declared); err != nil {
+		return nil, err
+	}
+	keyLimits := map[string]int{}
+	for _, class := range declared.GetClasses() {
+		for word := range strings.FieldsSeq(request.GetLabels()[limpetv1.StickyKeyPrefix+class.GetSpace()].GetStrValue()) {
+			if number, isLimit := strings.CutPrefix(word, "max="); isLimit && class.GetNeverEvicts() {
+				keyLimits[class.GetSpace()], _ = strconv.Atoi(number) // the worker has formatted it
+			}
+		}
+	}
 	res := &compat.WorkerRegisterResponse{}
 	s.update(func() {
+		s.keyLimits = keyLimits
 		s.process++
 		s.isLost, s.isDraining, s.unsavedKeys = s.isShutDown, false, 0
 		res.WorkerId = strconv.Itoa(s.process)
@@ -239,13 +256,27 @@ func (s dispatcherService) SubscribeToWorkflowEvents(request *compat.SubscribeTo
 
 func (s eventsService) PutStreamEvent(_ context.Context, chunk *compat.PutStreamEventRequest) (*compat.PutStreamEventResponse, error) {
 	s.update(func() {
-		r := s.runs[chunk.GetTaskRunExternalId()]
-		r.events = append(r.events, &compat.WorkflowEvent{
-			EventType: compat.ResourceEventType_RESOURCE_EVENT_TYPE_STREAM, EventPayload: string(chunk.GetMessage()),
-			EventIndex: new(chunk.GetEventIndex()), RetryCount: new(r.attempt),
-		})
+		s.runs[chunk.GetTaskRunExternalId()].addChunk(&limpetv1.TextChunk{Index: chunk.GetEventIndex(), Text: string(chunk.GetMessage())})
 	})
 	return &compat.PutStreamEventResponse{}, nil
+}
+
+func (s memberService) PutText(_ context.Context, request *limpetv1.PutTextRequest) (*limpetv1.PutTextResponse, error) {
+	s.update(func() {
+		for _, chunk := range request.GetChunks() {
+			if r := s.runs[request.GetTaskRunId()]; r.isExecuting(request.GetAttempt()) {
+				r.addChunk(chunk)
+			}
+		}
+	})
+	return &limpetv1.PutTextResponse{}, nil
+}
+
+func (r *run) addChunk(chunk *limpetv1.TextChunk) {
+	r.events = append(r.events, &compat.WorkflowEvent{
+		EventType: compat.ResourceEventType_RESOURCE_EVENT_TYPE_STREAM, EventPayload: chunk.GetText(), LimpetIsJson: chunk.GetIsJson(),
+		EventIndex: new(chunk.GetIndex()), RetryCount: new(r.attempt),
+	})
 }
 
 func (eventsService) PutLog(context.Context, *compat.PutLogRequest) (*compat.PutLogResponse, error) {
@@ -269,6 +300,7 @@ func (s memberService) RenewFence(_ context.Context, request *limpetv1.RenewFenc
 		if r := s.runs[request.GetTaskRunId()]; r != nil && r.timeout != nil {
 			if s.fences[r.key] == request.GetFence() {
 				s.raiseFence(r.key)
+				s.setFence(r)
 			}
 			res = &limpetv1.RenewFenceResponse{Fence: s.fences[r.key]}
 		}
@@ -289,7 +321,7 @@ func (s memberService) PutClassWorkflow(ctx context.Context, request *limpetv1.P
 	if err := proto.Unmarshal(request.GetWorkflow(), &w); err != nil {
 		return nil, err
 	}
-	s.update(func() { s.storedMethods[w.GetName()] = request.GetOptions().GetStored() })
+	s.update(func() { s.classOptions[w.GetName()] = request.GetOptions() })
 	_, err := adminService{node: s.node}.PutWorkflow(ctx, &w)
 	return &limpetv1.PutClassWorkflowResponse{}, err
 }

@@ -55,10 +55,10 @@ func (c *Cluster) Advance(d time.Duration) {
 	}
 }
 
-// awaitOwnRuns waits for the runs that the cluster has started by itself.
+// awaitOwnRuns waits for the runs that the cluster has started by itself, unless they wait for room.
 func (c *Cluster) awaitOwnRuns() {
 	c.tb.Helper()
-	isOwn := func(r *run) bool { return r.timer != nil || r.freesKey }
+	isOwn := func(r *run) bool { return r.timer != nil && !c.node.lacksRoom(r.key) || r.freesKey }
 	if err := c.node.await(c.tb.Context(), func() bool { return !slices.ContainsFunc(c.node.unfinished, isOwn) }); err != nil {
 		c.tb.Fatal(err)
 	}
@@ -153,8 +153,15 @@ func (n *node) commit(r *run, output string, c *limpetv1.Commit) {
 	case c == nil:
 		n.fail(r, "the call of a stored class has completed without a commit", true)
 		return
+	case c.GetIsShared():
+		next := *old
+		next.timers = n.changeTimers(old.timers, r, c)
+		r.output = &output
+		n.end(r)
+		n.replace(r.key, &next)
+		return
 	case c.GetBaseVersion() != old.version:
-		r.endAttempt()
+		n.reassign(r)
 		return
 	case c.GetDestroy():
 		old = &storedKey{}

@@ -55,7 +55,7 @@ func (e TooLargeError) Error() string {
 	return fmt.Sprintf("it would have %d bytes, but the limit is %d; keep larger data in a store of your own", int(e), limpetv1.MaxStoredKeyBytes)
 }
 
-// State is the state of one instance. Only Copy can be called while another method is running.
+// State is the state of one instance. Only Copy and FieldsOf can be called while another method is running.
 type State struct {
 	stateType reflect.Type
 	// value is the variable that the instance uses.
@@ -63,8 +63,8 @@ type State struct {
 	committed, pending *snapshot
 	// cleared is set from a call of Destroy until the outcome of this call is known.
 	cleared *snapshot
-	// shared is the latest snapshot, for Copy.
-	shared atomic.Pointer[snapshot]
+	// shared is the latest snapshot, and sharedCommitted the committed one, for other goroutines.
+	shared, sharedCommitted atomic.Pointer[snapshot]
 }
 
 type snapshot struct {
@@ -96,6 +96,7 @@ func Load(t reflect.Type, version string, stored Fields) (_ *State, err error) {
 		return nil, err
 	}
 	s.shared.Store(s.committed)
+	s.sharedCommitted.Store(s.committed)
 	return s, nil
 }
 
@@ -128,6 +129,20 @@ func (s *State) MoveTo(variable reflect.Value) {
 // Copy returns a new value with the state after the latest method that has returned.
 func (s *State) Copy() (reflect.Value, error) { return Decode(s.stateType, s.shared.Load().stored) }
 
+// FieldsOf returns the fields of a version that the cluster has named, unless it is neither the committed nor the pending one.
+// The caller must not change them.
+func (s *State) FieldsOf(version string) (_ Fields, isKnown bool) {
+	for _, known := range []*snapshot{s.shared.Load(), s.sharedCommitted.Load()} {
+		if known.version == version {
+			return known.stored, true
+		}
+	}
+	return nil, false
+}
+
+// Value returns the variable that contains the state.
+func (s *State) Value() reflect.Value { return s.value }
+
 func (s *State) latest() *snapshot {
 	if s.pending != nil {
 		return s.pending
@@ -141,6 +156,7 @@ func (s *State) Adopt(version string) bool {
 		return false
 	}
 	s.committed, s.pending = s.latest(), nil
+	s.sharedCommitted.Store(s.committed)
 	return true
 }
 

@@ -77,6 +77,12 @@ func (c *caller) answer(ctx context.Context, r request) (any, error) {
 		return c.client.ListKeys(ctx, r.Class, limpet.KeyRange{Prefix: r.Prefix, After: r.After, Limit: r.Limit})
 	case "result":
 		return call.Result(ctx)
+	case "instance":
+		instance, err := call.Instance(ctx)
+		if instance.ID == "" {
+			return nil, err
+		}
+		return map[string]any{"id": instance.ID, "is_new": instance.IsNew}, err
 	case "cancel":
 		return nil, call.Cancel(ctx)
 	case "stream":
@@ -121,8 +127,13 @@ func readChunks(ctx context.Context, call startedCall) ([]any, error) {
 		if err := errors.Join(err, mark(call.key, "read")); err != nil {
 			return nil, err
 		}
-		if chunks = append(chunks, chunk.Text); chunk.NewAttempt {
-			chunks[len(chunks)-1] = nil
+		switch {
+		case chunk.NewAttempt:
+			chunks = append(chunks, nil)
+		case chunk.JSON != "":
+			chunks = append(chunks, map[string]any{"value": json.RawMessage(chunk.JSON)})
+		default:
+			chunks = append(chunks, chunk.Text)
 		}
 	}
 	return chunks, nil

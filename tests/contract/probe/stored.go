@@ -21,7 +21,14 @@ type storedState struct {
 type storedProbe struct {
 	limpet.Stored[storedState]
 
-	client *limpet.Client
+	client  *limpet.Client
+	version *int
+}
+
+type storedResult struct {
+	Lines []string `json:"lines"`
+	// Version is nil unless the class is live.
+	Version *int `json:"version,omitempty"`
 }
 
 // plain returns a probe for the steps that all classes have.
@@ -31,24 +38,36 @@ func (p *storedProbe) Load(limpet.Context) error     { return p.plain().record("
 func (p *storedProbe) Rollback(limpet.Context) error { return p.plain().record("rollback") }
 func (p *storedProbe) Close() error                  { return p.plain().record("close") }
 
-func (p *storedProbe) run(ctx limpet.Context, steps []step) (map[string][]string, error) {
-	for _, s := range steps {
-		if err := p.do(ctx, s); err != nil {
-			return nil, err
-		}
-	}
-	return map[string][]string{"lines": p.State.Lines}, nil
+func (p *storedProbe) run(ctx limpet.Context, steps []step) (storedResult, error) {
+	return p.runOn(ctx, &p.State, steps)
 }
 
-func (p *storedProbe) do(ctx limpet.Context, s step) error {
+func (p *storedProbe) peek(ctx limpet.Context, steps []step) (storedResult, error) {
+	state, err := p.CopyState(ctx)
+	if err != nil {
+		return storedResult{}, err
+	}
+	return p.runOn(ctx, state, steps)
+}
+
+func (p *storedProbe) runOn(ctx limpet.Context, state *storedState, steps []step) (storedResult, error) {
+	for _, s := range steps {
+		if err := p.do(ctx, state, s); err != nil {
+			return storedResult{}, err
+		}
+	}
+	return storedResult{state.Lines, p.version}, nil
+}
+
+func (p *storedProbe) do(ctx limpet.Context, state *storedState, s step) error {
 	number, _ := strconv.ParseInt(s.Text, 10, 64) // 0 for steps without a number
 	switch s.Do {
 	case "add":
-		p.State.Lines = append(p.State.Lines, s.Text)
+		state.Lines = append(state.Lines, s.Text)
 	case "grow":
-		p.State.Lines = append(p.State.Lines, strings.Repeat("x", int(number)))
+		state.Lines = append(state.Lines, strings.Repeat("x", int(number)))
 	case "own":
-		p.State.Own, p.State.Nested.Own = number, s.Text
+		state.Own, state.Nested.Own = number, s.Text
 	case "note":
 		return p.plain().record(s.Text)
 	case "timer":
@@ -67,8 +86,9 @@ func (p *storedProbe) do(ctx limpet.Context, s step) error {
 }
 
 func declareStored(c *limpet.Client, name string) limpet.AnyClass {
-	options := limpet.ClassOptions{Unrecorded: strings.Contains(name, "unrecorded")}
-	class := limpet.NewClass(c, name, func() *storedProbe { return &storedProbe{client: c} }, options)
+	options, version := liveOptions(name, limpet.ClassOptions{Unrecorded: strings.Contains(name, "unrecorded")})
+	class := limpet.NewClass(c, name, func() *storedProbe { return &storedProbe{client: c, version: version} }, options)
+	addLiveMethods(class, (*storedProbe).run, (*storedProbe).peek)
 	limpet.NewMethod(class, "run", (*storedProbe).run)
 	limpet.NewMethod(class, "short", (*storedProbe).run, limpet.WithExecutionTimeout(time.Second))
 	limpet.NewMethod(class, "paused", (*storedProbe).run, limpet.WithRetries(2), limpet.WithBackoff(2, 2*time.Second))

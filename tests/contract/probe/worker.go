@@ -14,6 +14,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"syscall"
 	"time"
 
@@ -34,6 +35,8 @@ type result struct {
 	Inner []string `json:"inner"`
 	Ratio float64  `json:"ratio,omitempty"`
 	Large string   `json:"large,omitempty"`
+	// Version is nil unless the class is live.
+	Version *int `json:"version,omitempty"`
 }
 
 type blob struct {
@@ -50,7 +53,22 @@ type probe struct {
 
 	client   *limpet.Client
 	isFenced bool
-	lines    []string
+	version  *int
+
+	mu    sync.Mutex // shared methods use the lines too
+	lines []string
+}
+
+func (p *probe) add(line string) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.lines = append(p.lines, line)
+}
+
+func (p *probe) copyLines() []string {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return slices.Clone(p.lines)
 }
 
 func fileOf(key, name string) string {
@@ -123,7 +141,7 @@ func (p *probe) Save(ctx limpet.Context) error {
 			return err
 		}
 	}
-	text, err := json.Marshal(stored{p.lines, p.LastCall})
+	text, err := json.Marshal(stored{p.copyLines(), p.LastCall})
 	if err != nil {
 		return err
 	}
@@ -153,13 +171,13 @@ func (p *probe) write(text []byte) error {
 func (p *probe) Close() error { return p.record("close") }
 
 func (p *probe) run(ctx limpet.Context, steps []step) (result, error) {
-	out := result{Fence: p.Fence, Inner: []string{}}
+	out := result{Fence: p.Fence, Inner: []string{}, Version: p.version}
 	for _, s := range steps {
 		if err := p.do(ctx, s, &out); err != nil {
 			return out, err
 		}
 	}
-	out.Lines = p.lines
+	out.Lines = p.copyLines()
 	return out, nil
 }
 
@@ -167,7 +185,9 @@ func (p *probe) do(ctx limpet.Context, s step, out *result) error {
 	number, _ := strconv.Atoi(s.Text) // 0 for steps without a number
 	switch s.Do {
 	case "add":
-		p.lines = append(p.lines, s.Text)
+		p.add(s.Text)
+	case "value":
+		return limpet.StreamValue(ctx, json.RawMessage(s.Text))
 	case "stream", "count", "flood", "split":
 		for _, chunk := range chunksOf(s, number) {
 			if err := ctx.Stream(chunk); err != nil {
@@ -179,7 +199,7 @@ func (p *probe) do(ctx limpet.Context, s step, out *result) error {
 	case "wait":
 		return p.wait(ctx, s.Text)
 	case "stall":
-		defer func() { p.lines = append(p.lines, "stalled") }()
+		defer p.add("stalled")
 		return p.wait(context.WithoutCancel(ctx), s.Text)
 	case "block":
 		time.Sleep(time.Duration(number) * time.Second)
@@ -243,12 +263,38 @@ func (p *probe) later(ended limpet.Context, s step) {
 	}
 }
 
+// liveOptions adds the options for state that can't be saved. version is nil unless the class is live.
+func liveOptions(name string, options limpet.ClassOptions) (_ limpet.ClassOptions, version *int) {
+	options.Version, _ = strconv.Atoi(os.Getenv("CLASS_VERSION")) // 0 without the variable
+	if strings.Contains(name, "live") {
+		options.MaxKeys, version = 3, new(options.Version)
+	}
+	if strings.Contains(name, "noevict") {
+		options.NeverEvict, options.MaxKeys = true, 1
+	}
+	if strings.Contains(name, "keeps") {
+		options.OnStop, options.Idle = limpet.KeepUntilIdle, 3*time.Second
+	}
+	return options, version
+}
+
+func addLiveMethods[T limpet.Stateful, Out any](class *limpet.Class[T], run, peek func(T, limpet.Context, []step) (Out, error)) {
+	if !strings.Contains(class.Name(), "live") {
+		return
+	}
+	limpet.NewMethod(class, "peek", peek, limpet.WithShared())
+	if os.Getenv("WITHOUT_ONCE") == "" {
+		limpet.NewMethod(class, "once", run, limpet.WithAtMostOnce())
+	}
+}
+
 func declare(c *limpet.Client, name string) limpet.AnyClass {
 	if strings.HasPrefix(name, "stored") && os.Getenv("NOT_STORED") == "" {
 		return declareStored(c, name)
 	}
-	options := limpet.ClassOptions{MaxKeys: 3, Fenced: strings.HasPrefix(name, "fenced")}
-	class := limpet.NewClass(c, name, func() *probe { return &probe{client: c, isFenced: options.Fenced} }, options)
+	options, version := liveOptions(name, limpet.ClassOptions{MaxKeys: 3, Fenced: strings.HasPrefix(name, "fenced")})
+	class := limpet.NewClass(c, name, func() *probe { return &probe{client: c, isFenced: options.Fenced, version: version} }, options)
+	addLiveMethods(class, (*probe).run, (*probe).run)
 	limpet.NewMethod(class, "run", (*probe).run)
 	limpet.NewMethod(class, "saved", (*probe).run, limpet.WithSave())
 	limpet.NewMethod(class, "retried", (*probe).run, limpet.WithRetries(1))
@@ -267,7 +313,11 @@ func serveClass(c *limpet.Client, name, drainSeconds string) error {
 	if err != nil {
 		return err
 	}
-	worker, err := limpet.NewWorker(c, "probe", limpet.WithClasses(declare(c, name)), limpet.WithDrainTimeout(timeout))
+	options := []limpet.WorkerOption{limpet.WithClasses(declare(c, name)), limpet.WithDrainTimeout(timeout)}
+	if strings.Contains(name, "live") {
+		options = append(options, limpet.WithSlots(2))
+	}
+	worker, err := limpet.NewWorker(c, "probe", options...)
 	if err != nil {
 		return err
 	}

@@ -1,0 +1,243 @@
+package limpet
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"reflect"
+	"slices"
+	"sync"
+	"time"
+
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/client/internal/keystate"
+	"github.com/limpet-dev/limpet/internal/naming"
+)
+
+// sharedGrace is the time that running shared methods get before their instance is closed.
+const sharedGrace = 5 * time.Second
+
+// sharedGate admits the calls of shared methods to the instance of a key. They run without the key's lock, so they use only
+// the values that the holder of the lock has passed to open.
+//
+//	shut --a call has loaded or checked the instance--> open --a close or a free run begins--> shut
+//
+// A shared call that finds no instance with its fence waits for the gate, and never for the lock, because a long method could
+// get the lock first. If the lock is free, the call takes it just for the load.
+//
+// The holder of the lock shuts the gate before a close, and waits for the admitted calls. They are interrupted after
+// sharedGrace, and new calls stay outside, so shared calls can't delay the close for long. A free run interrupts them at
+// once, together with the waiting calls, because the cluster has taken all of them back.
+type sharedGate struct {
+	mu       sync.Mutex
+	loaded   loadedInstance // zero while the gate is shut
+	admitted map[*sharedCall]struct{}
+	// changed is closed when the gate opens or the lock is released. It is nil if no call has waited since then.
+	changed chan struct{}
+}
+
+// loadedInstance contains the fields of an [instanceEntry] that shared calls need.
+type loadedInstance struct {
+	instance Stateful
+	fence    int64
+	state    *keystate.State
+}
+
+// sharedCall is one execution of a shared method.
+type sharedCall struct {
+	loadedInstance // set at the admission
+
+	interrupt context.CancelCauseFunc
+	returned  chan struct{}
+	// copyState returns a new copy of the committed state. It is nil unless the class is stored.
+	copyState func() (*keystate.State, error)
+
+	mu     sync.Mutex
+	copied *keystate.State // nil until the method reads the state
+}
+
+// callShared executes one attempt of a shared call, and returns the result.
+func (s *instanceSet) callShared(ctx Context, method func(Context, Stateful) (callOutput, error)) (none callOutput, _ error) {
+	key, err := s.assignedKeyOf(ctx)
+	if err != nil {
+		return none, err
+	}
+	interruptible, interrupt := context.WithCancelCause(ctx)
+	defer interrupt(nil)
+	task, call := parentOf(ctx).withContext(interruptible), &sharedCall{interrupt: interrupt, returned: make(chan struct{})}
+	e := s.enter(key.Key)
+	defer s.leave(e)
+	if err := s.awaitAdmission(task, e, key, call); err != nil {
+		return none, err
+	}
+	defer e.gate.dismiss(call)
+	if call.state != nil {
+		call.copyState = s.committedStateReader(task, key, call.state)
+	}
+	scope := s.openScope(task, e)
+	scope.scope.shared = call
+	out, err := runInScope(scope, call.instance, method)
+	if cause := context.Cause(task); errors.Is(cause, ErrInstanceClosing) {
+		return none, cause
+	}
+	if err != nil {
+		return none, err
+	}
+	if path := call.findChange(); path != "" {
+		return none, &StateError{CodeBadState, fmt.Sprintf("a shared method has changed %s of %s: only other methods can change the state", path, s.title(e))}
+	}
+	if key.hasVersion {
+		out.commit = &limpetv1.Commit{IsShared: true}
+	}
+	return out, nil
+}
+
+// awaitAdmission waits until the gate has admitted a call. It loads an instance if no other call can.
+func (s *instanceSet) awaitAdmission(task *taskContext, e *instanceEntry, key assignedKey, call *sharedCall) error {
+	for task.Err() == nil {
+		changed, err := s.tryAdmission(e, key, call)
+		if changed == nil {
+			return err
+		}
+		select {
+		case e.lock <- struct{}{}: // a released lock passes directly to a waiting call, so no call waits for it now
+			err = context.Cause(task) // a free run may have interrupted this call, and ended, since the last check
+			if err == nil {
+				err = s.prepareInstance(task, e, key, false)
+			}
+			if e.unlock(); err != nil {
+				return err
+			}
+		default:
+			select {
+			case <-changed:
+			case <-task.Done():
+			}
+		}
+	}
+	return context.Cause(task)
+}
+
+// tryAdmission admits a call, or refuses it with an error. If the call must wait instead, it returns a channel that is closed
+// when the next try can succeed.
+func (s *instanceSet) tryAdmission(e *instanceEntry, key assignedKey, call *sharedCall) (changed <-chan struct{}, _ error) {
+	g := &e.gate
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	switch fence := s.renewals.find(key.Key, key.Fence).current; {
+	case g.loaded.fence > fence:
+		return nil, s.outdatedError(e, g.loaded.fence, key)
+	case g.loaded.fence < fence:
+		if g.changed == nil {
+			g.changed = make(chan struct{})
+		}
+		return g.changed, nil
+	}
+	if g.admitted == nil {
+		g.admitted = map[*sharedCall]struct{}{}
+	}
+	call.loadedInstance, g.admitted[call] = g.loaded, struct{}{}
+	return nil, nil //nolint:nilnil // the call is admitted
+}
+
+// dismiss removes an admitted call whose method has returned.
+func (g *sharedGate) dismiss(call *sharedCall) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	delete(g.admitted, call)
+	close(call.returned)
+}
+
+// open admits shared calls to an instance. It needs the lock of the key.
+func (g *sharedGate) open(loaded loadedInstance) {
+	g.mu.Lock()
+	g.loaded = loaded
+	g.mu.Unlock()
+	g.wakeWaiters()
+}
+
+func (g *sharedGate) wakeWaiters() {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if g.changed != nil {
+		close(g.changed)
+		g.changed = nil
+	}
+}
+
+// shut admits no further calls, and interrupts the admitted ones after grace. It waits until they have returned, or ctx ends.
+// It needs the lock of the key.
+func (g *sharedGate) shut(ctx context.Context, grace time.Duration) error {
+	g.mu.Lock()
+	g.loaded = loadedInstance{}
+	calls := slices.Collect(maps.Keys(g.admitted))
+	g.mu.Unlock()
+	for _, call := range calls {
+		defer time.AfterFunc(grace, func() { call.interrupt(ErrInstanceClosing) }).Stop()
+	}
+	for _, call := range calls {
+		select {
+		case <-call.returned:
+		case <-ctx.Done():
+			return context.Cause(ctx)
+		}
+	}
+	return nil
+}
+
+// interruptSharedAttempts interrupts the shared attempts that the cluster has taken back before a free run, in case their
+// cancellations were lost. It searches the worker's attempts, because an attempt may not have reached the gate yet.
+func (s *instanceSet) interruptSharedAttempts(freed FreedKey) {
+	w := s.worker
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	for attempt := range w.unfinished {
+		if m := w.methods[w.workflowByAction[naming.Fold(attempt.action)]]; m != nil && m.isShared && slices.Contains(s.class.methods, m) {
+			if key, _ := decodeStickyKey(decodeMetadata(attempt.metadata)); key.Key == freed.Key && key.Fence <= freed.Fence {
+				attempt.cancel(ErrInstanceClosing)
+			}
+		}
+	}
+}
+
+// committedStateReader returns a function that decodes the version of the state that an assignment names. If the instance
+// doesn't have this version now, the function reads the state from a node.
+func (s *instanceSet) committedStateReader(task *taskContext, key assignedKey, state *keystate.State) func() (*keystate.State, error) {
+	fields, isKnown := state.FieldsOf(key.version)
+	return func() (_ *keystate.State, err error) {
+		if !isKnown {
+			if _, fields, err = s.fetchState(task, key.Key); err != nil {
+				return nil, err
+			}
+		}
+		copied, err := keystate.Load(s.class.stateType, "", fields)
+		if err != nil {
+			return nil, newUnfitStateError(s.class.name, key.Key, err)
+		}
+		return copied, nil
+	}
+}
+
+// readState returns the call's copy of the committed state, and makes it at the first use.
+func (c *sharedCall) readState() (_ reflect.Value, err error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.copied == nil {
+		if c.copied, err = c.copyState(); err != nil {
+			return reflect.Value{}, err
+		}
+	}
+	return c.copied.Value(), nil
+}
+
+// findChange returns the path of a field that the method has changed in its copy of the state, or "".
+func (c *sharedCall) findChange() string {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.copied == nil {
+		return ""
+	}
+	path, _ := c.copied.DiscardStrayChange() // the copy needn't be usable afterwards
+	return path
+}
