@@ -297,7 +297,7 @@ func stateFeatures() []stateFeature {
 	return []stateFeature{
 		{
 			"sticky keys",
-			script(chatWorkflows + `worker one 3 say forget keys.c=max=3,idle=1m,age=1h,free=forget
+			script(chatWorkflows + `worker one 3 say forget class.c=1 keys.c=max=3,idle=1m,age=1h,free=forget
 				trigger idle say sticky=c/1
 				complete idle.a
 				trigger busy say sticky=c/2

@@ -30,7 +30,7 @@ func newPlayerWithAllIndexes(t *testing.T) *scenarioPlayer {
 	p.playLines("workflow steps NONE a:durable", "worker waits 4 steps", "trigger durable steps", "wait durable.a event/e", "spawn durable.a child=still", "wait durable.a sleep/1h")
 	p.playLines("trigger woken steps", "wait woken.a event/up", "push up")
 	p.playLines("push mail scope=s", "wait woken.a earlier/mail/other")
-	p.playLines("workflow chat NONE a", "worker keeper 1 chat keys.c=free=forget", "trigger said chat sticky=c/1", "trigger next chat sticky=c/1")
+	p.playLines("workflow chat NONE a", "worker keeper 1 chat class.c=1 keys.c=free=forget", "trigger said chat sticky=c/1", "trigger next chat sticky=c/1")
 	p.playLines("trigger unfit soft parent=said.a") // its parent has a slot to lend, but on a worker without the action
 	p.playLines("workflow c.a NONE a:key=input.key;turns;stored", "import c/2 n=1 timer:due=a/0s timer:later=a/1h", "sleep 1ms")
 	p.fillLongQueue()

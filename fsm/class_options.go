@@ -1,6 +1,7 @@
 package fsm
 
 import (
+	"math"
 	"strings"
 	"time"
 
@@ -79,7 +80,7 @@ func hasOutdatedProcess(s state.View, b *state.Binding, w *state.Worker) bool {
 // instead, because it would only start again.
 func needsMethodCheck(s state.View, t *state.TaskRun) bool {
 	r := s.MustRun(t.Run)
-	return r.UsesKey() && r.Sticky.Strategy == definition.StrategyHard && !r.IsTimerCall() && !t.WaitsForLimit && !t.WaitsForKey &&
+	return r.UsesKey() && r.Sticky.Strategy == definition.StrategyHard && !r.IsTimerCall() &&
 		s.Has(feature.RemovedMethods) && s.MustVersion(t.Version).IsMethod()
 }
 
@@ -116,14 +117,13 @@ func (m *Machine) failIfMethodIsGone(t *state.TaskRun) bool {
 	return true
 }
 
-// delayMethodCheck sets the next deadline of a call that keeps waiting. The pauses double, so a long queue costs few checks.
-func (m *Machine) delayMethodCheck(t *state.TaskRun) {
-	now, next := m.st.Now(), *t
-	next.Deadline = min(t.ScheduleBy, now.Add(max(methodPatience, now.Sub(t.QueuedAt))))
-	if now < t.DelayedUntil {
-		next.Deadline = min(next.Deadline, t.DelayedUntil)
+// nextMethodCheck returns the next time for failIfMethodIsGone. The pauses double, so a long queue costs few checks.
+func nextMethodCheck(t *state.TaskRun, now state.Instant) state.Instant {
+	wait := methodPatience
+	for wait <= now.Sub(t.QueuedAt) && wait < math.MaxInt64/2 {
+		wait *= 2
 	}
-	m.st.SetTaskRun(&next)
+	return max(t.QueuedAt.Add(wait), now.Add(1))
 }
 
 // mustNotStartAgain reports whether a call has failed because it may run only once. A later attempt of its parent then gets

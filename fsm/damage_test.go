@@ -318,6 +318,7 @@ func damages() []damage {
 		{"workersOfTenants", "workers of tenants"},
 		{"workersByName", "names of workers"},
 		{"workersByFreeWorkflow", "free workflows of workers"},
+		{"classVersions", "versions of classes"},
 		{"pausedTasks", "paused task runs"},
 		{"bindingsOfWorkers", "bindings of workers"},
 		{"runsOfKeys", "runs with keys"},

@@ -39,6 +39,7 @@ import (
 //	no-scheduler | assign RUN.TASK WORKER [move|borrow] | suspect NODE KEEP | own-mode WORKER MODE | label WORKER KEY=VALUE
 //	? worker W | ? drain W | ? audit | ? lease W | ? slots W | ? labels W | ? woken
 //	trigger ... sticky=SPACE/KEY [release] | worker ... keys.SPACE=max=2,free=forget   see sticky_key_test.go
+//	worker ... shared-slots=N class.SPACE=VERSION[,no-evict][,keeps]   for tasks with the option shared, and options of classes
 //	commit RUN.TASK CHANGE ... | ? state SPACE/KEY   see scenario_stored_test.go
 //	? cleanups   the cleanup runs with their reasons and workers, oldest first
 //	? RUN.TASK | ? RUN | ? pin RUN | ? refusal | ? fenced | ? why RUN.TASK | ? error RUN.TASK
@@ -339,6 +340,16 @@ func (p *scenarioPlayer) playWorker(args []string, attach bool) {
 		case "incarnation":
 			reg.Incarnation = v
 			continue
+		case "shared-slots":
+			reg.Slots = []*limpetv1.SlotRequest{{Type: limpetv1.SharedSlotType, Units: int32(atoi(p.t, v))}}
+			continue
+		}
+		if space, isClass := strings.CutPrefix(k, "class."); isClass {
+			words := strings.Split(v, ",")
+			reg.Classes = append(reg.Classes, &limpetv1.WorkerClass{
+				Space: space, Version: int32(atoi(p.t, words[0])), NeverEvicts: slices.Contains(words, "no-evict"), KeepsUntilIdle: slices.Contains(words, "keeps"),
+			})
+			continue
 		}
 		if space, isKeys := strings.CutPrefix(k, "keys."); isKeys {
 			k, v = limpetv1.StickyKeyPrefix+space, strings.ReplaceAll(v, ",", " ")
@@ -355,7 +366,7 @@ func (p *scenarioPlayer) playWorker(args []string, attach bool) {
 	}
 	slices.Sort(actions)
 	reg.Labels, reg.Actions = labels, actions
-	reg.Slots = []*limpetv1.SlotRequest{{Type: "default", Units: int32(atoi(p.t, args[1]))}}
+	reg.Slots = slices.Insert(reg.Slots, 0, &limpetv1.SlotRequest{Type: "default", Units: int32(atoi(p.t, args[1]))})
 	if p.registerWorker(reg).Refusal == nil && attach {
 		p.attach(args[0], "node-1")
 	}
@@ -440,7 +451,7 @@ func (p *scenarioPlayer) answerQuery(args []string) string {
 			s = append(s, fmt.Sprintf("%s %s %s %s->%s %s", a.Actor, a.Action, a.Target, a.From, a.To, a.Reason+describeReason(a.Why)))
 		}
 		return p.namesForIDs(strings.Join(s, "; "))
-	case "key", "keys", "frees", "gets":
+	case "key", "keys", "frees", "gets", "instance":
 		return p.namesForIDs(p.answerKeyQuery(args))
 	case "state", "timers", "input", "is-stored":
 		return p.namesForIDs(p.answerStoredQuery(args))

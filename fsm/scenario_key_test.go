@@ -17,7 +17,7 @@ import (
 //	release-key SPACE/KEY | drain-keys WORKER UNTIL_IDLE|KEEP | hand-over WORKER | max-keys N
 //	free SPACE/KEY [started|failed]   report about the free run of a key; by default, that it has completed
 //	name-free SPACE/KEY   gives the free run of a key the name "free" | renew-fence RUN.TASK FENCE
-//	? key SPACE/KEY | ? keys WORKER | ? frees | ? gets RUN.TASK
+//	? key SPACE/KEY | ? keys WORKER | ? frees | ? gets RUN.TASK | ? instance RUN.TASK
 func (p *scenarioPlayer) playStickyKey(verb string, args []string) bool {
 	p.t.Helper()
 	switch verb {
@@ -116,6 +116,9 @@ func (p *scenarioPlayer) answerKeyQuery(args []string) string {
 	case "gets":
 		t := p.task(args[1])
 		return fmt.Sprintf("%s %s %d", t.Worker, t.KeyState, t.Fence)
+	case "instance":
+		t := p.task(args[1])
+		return fmt.Sprintf("%d new=%t", t.Fence, t.HasNewFence)
 	case "frees":
 		for r := range v.Runs(false) {
 			if r.Sticky != nil && !r.UsesKey() {

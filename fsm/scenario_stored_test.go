@@ -22,7 +22,7 @@ import (
 //	jump 1h   move only the wall clock | skip 1h   let time pass without entries
 //	? state SPACE/KEY | ? timers SPACE/KEY | ? input RUN | ? is-stored WORKFLOW
 //
-// A CHANGE is FIELD=JSON, FIELD+=JSON, -FIELD, destroy, keep=1h, version=V, cancel:TIMER, or timer:TIMER=METHOD/DELAY[/ARGUMENT].
+// A CHANGE is FIELD=JSON, FIELD+=JSON, -FIELD, destroy, shared, keep=1h, version=V, cancel:TIMER, or timer:TIMER=METHOD/DELAY[/ARGUMENT].
 // The delay @1h means the date one hour after the start of the wall clock.
 func (p *scenarioPlayer) playStored(verb string, args []string) bool {
 	p.t.Helper()
@@ -82,6 +82,8 @@ func (b *testCluster) parseCommit(changes []string) *limpetv1.Commit {
 		switch kind, timer, _ := strings.Cut(name, ":"); {
 		case name == "destroy":
 			c.Destroy = true
+		case name == "shared":
+			c.IsShared = true
 		case name == "version":
 			c.Version = value
 		case name == "keep":

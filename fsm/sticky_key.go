@@ -318,7 +318,7 @@ func (m *Machine) renewFence(c *limpetv1.RenewFence) (Result, *Refusal) {
 	s.SetBinding(&renewed)
 	// A shared call can ask while another call is on its way to the worker, and that call's commit needs the new fence.
 	for _, r := range slices.Collect(s.KeyRuns(b.ID, state.KeyStaying)) {
-		isCall := s.MustVersion(r.Version).IsMethod()
+		isCall := s.MustVersion(r.Version).IsMethod() && s.MustVersion(t.Version).IsMethod()
 		for _, held := range taskRunsWhere(s.View, r, func(x *state.TaskRun) bool { return x.ID == t.ID || isCall && x.Status.Held() }) {
 			task := *held
 			task.Fence, task.HasNewFence = renewed.Fence, true

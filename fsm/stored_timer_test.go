@@ -253,7 +253,7 @@ func TestKeyTimersNeedNoIdleEntries(t *testing.T) {
 		"a date":                    {"import c/1 timer:t=a/@2h", time.Hour - 1},
 		"a clock that went back":    {"import c/1 timer:t=a/@2h\njump -1h", 2*time.Hour - 1},
 		"a run without a worker":    {"import c/1 keep=1s timer:t=a/0s\nsleep 5m", 5 * time.Minute},
-		"an expired key with a run": {"import c/1 keep=1s n=1\ntrigger r c.a sticky=c/1\nsleep 1m", 4 * time.Minute},
+		"an expired key with a run": {"import c/1 keep=1s n=1\nworker one 1" + storedWorker + "trigger r c.a sticky=c/1\nstart r.a\nsleep 1m", 59 * time.Minute},
 		"a pause after a past date": {"import c/1 timer:t=a/@1s\nsleep 0s\nname-timer c/1 t r\ncancel r", 2 * time.Second},
 	} {
 		p := newStoredPlayer(t, storedMethods+"jump 1h\n"+c.text)

@@ -28,9 +28,7 @@ func (m *Machine) handleTaskDeadline(t *state.TaskRun) {
 		}
 		if now < t.ScheduleBy {
 			switch {
-			case needsMethodCheck(s.View, t):
-				m.delayMethodCheck(t)
-			case t.Deadline == t.DelayedUntil:
+			case t.Deadline == t.DelayedUntil, needsMethodCheck(s.View, t):
 				next := *t
 				next.Deadline = m.nextDeadline(t)
 				s.SetTaskRun(&next)
@@ -86,11 +84,11 @@ func (m *Machine) nextDeadline(t *state.TaskRun) state.Instant {
 	if s.Now() < t.DelayedUntil {
 		deadline = min(deadline, t.DelayedUntil)
 	}
+	if needsMethodCheck(s.View, t) {
+		deadline = min(deadline, nextMethodCheck(t, s.Now()))
+	}
 	if t.WaitsForLimit || t.WaitsForKey {
 		return deadline
-	}
-	if needsMethodCheck(s.View, t) {
-		deadline = min(deadline, s.Now().Add(methodPatience))
 	}
 	if t.Batch != nil && t.Batch.WaitsUntil != 0 {
 		deadline = min(deadline, t.Batch.WaitsUntil)

@@ -246,8 +246,11 @@ func (b *testCluster) registerWorkflow(name string, sticky limpetv1.Strategy, ta
 			limit.Name, limit.TenantScoped = limpetv1.StickyKeyPrefix+"c", true
 			def.Concurrency = []*limpetv1.Concurrency{limit}
 		}
-		if t.opts["stored"]+t.opts["unrecorded"] != "" {
-			def.ClassOptions = &limpetv1.ClassOptions{Stored: t.opts["stored"] != "", Unrecorded: t.opts["unrecorded"] != ""}
+		if t.opts["stored"]+t.opts["unrecorded"]+t.opts["shared"] != "" {
+			def.ClassOptions = &limpetv1.ClassOptions{Stored: t.opts["stored"] != "", Unrecorded: t.opts["unrecorded"] != "", Shared: t.opts["shared"] != ""}
+		}
+		if def.GetClassOptions().GetShared() {
+			td.Slots[0].Type = limpetv1.SharedSlotType
 		}
 		if def.GetClassOptions().GetStored() {
 			td.Action += limpetv1.StoredActionSuffix

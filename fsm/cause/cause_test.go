@@ -63,7 +63,9 @@ func TestEndNumbers(t *testing.T) {
 		{cause: WorkflowDeleted, name: "WORKFLOW_DELETED"},
 		{cause: StateLimit, name: "STATE_LIMIT"},
 		{cause: StateChanged, name: "STATE_CHANGED"},
-		{cause: StateChanged + 1, name: "UNKNOWN"},
+		{cause: KeyLeft, name: "KEY_LEFT"},
+		{cause: NoMethod, name: "NO_METHOD"},
+		{cause: NoMethod + 1, name: "UNKNOWN"},
 	} {
 		if c.cause != End(i) || c.cause.String() != c.name {
 			t.Errorf("cause %d: got %s with number %d, want %s", i, c.cause, c.cause, c.name)

@@ -1,0 +1,204 @@
+package fsm_test
+
+import (
+	"testing"
+
+	"github.com/limpet-dev/limpet/fsm"
+)
+
+// smallWorker is like classWorker, with room for one key that is idle after a minute.
+const smallWorker = " c.a c.b c-free keys.c=free=c-free,state=memory,max=1,idle=1m\n"
+
+func TestKeysGoOnlyToTheNewestVersion(t *testing.T) {
+	const given = classWorkflows + `
+		worker old 5 class.c=1` + classWorker + `
+		trigger first c.a sticky=c/old
+		complete first.a
+		worker new 1 class.c=2` + smallWorker
+	const call = "\ntrigger r c.a sticky=c/1\n"
+	playWithRestores(t, given, []scenario{
+		{"a new key", call + "? gets r.a => new cold 2"},
+		{"a key stays with its old worker", "trigger r c.a sticky=c/old\n? gets r.a => old warm 1"},
+		{"the state machine refuses an old worker", "no-scheduler" + call + "assign r.a old\n? refusal => ...NEWER_VERSION_AWAITED/WORKER(c)"},
+		{"a worker without a version is older", "worker plain 5" + classWorker + "\npause new" + call + "? r.a => QUEUED attempt=0"},
+		{"another tenant's or class's version doesn't count", "worker other 1 class.b=9 class.d=9" + call + "? gets r.a => new cold 2"},
+		{"it waits for room, and evicts only there", `
+			trigger busy c.a sticky=c/2` + call + `
+			? why r.a => NO_ROOM_FOR_KEY(c, 1)
+			complete busy.a
+			? frees => c/2:2:evicted:QUEUED
+			free c/2
+			? gets r.a => new cold 3`},
+		{"it waits while the new worker reconnects", "detach new" + call + `
+			? why r.a => NEWER_VERSION_AWAITED(c, 2)
+			attach new
+			? gets r.a => new cold 2`},
+		{"it waits while the new worker is paused", "pause new" + call + "? why r.a => NEWER_VERSION_AWAITED(c, 2)"},
+		{"a lost worker is a rollback", "detach new" + call + "lose new\n? gets r.a => old cold 2"},
+		{"a drain is a rollback", call + `
+			drain new
+			trigger s c.a sticky=c/1
+			complete r.a
+			free c/1
+			? gets s.a => old cold 3`},
+		{"a drained old worker hands over to the new one", `
+			worker older 5` + classWorker + `
+			drain old
+			trigger r c.a sticky=c/old
+			free c/old
+			? gets r.a => new cold 2`},
+		{"a key leaves a worker that returns with older code", `
+			worker again 1 identity=i incarnation=1 class.c=2` + smallWorker + `
+			pause new` + call + `
+			complete r.a
+			resume new
+			lose again
+			worker again 1 identity=i incarnation=2 class.c=1` + smallWorker + `
+			trigger s c.a sticky=c/1
+			? gets s.a => new cold 3`},
+	})
+}
+
+func TestClassCanForbidEvictions(t *testing.T) {
+	const given = classWorkflows + "worker one 5 class.c=0,no-evict" + smallWorker + `
+		trigger first c.a sticky=c/1
+		complete first.a
+	`
+	playWithRestores(t, given, []scenario{
+		{"a new key waits for the idle time", `
+			trigger r c.a sticky=c/2
+			? why r.a => NO_ROOM_FOR_KEY/NO_EVICTION(c, 1)
+			sleep 59s
+			? key c/1 => one idle
+			sleep 1s
+			free c/1
+			? gets r.a => one cold...`},
+		{"or for a release", `
+			trigger r c.a sticky=c/2
+			release-key c/1
+			free c/1
+			? gets r.a => one cold 2`},
+		{"another worker evicts its younger key", "worker two 5" + smallWorker + `
+			trigger second c.a sticky=c/2
+			complete second.a
+			trigger r c.a sticky=c/3
+			? frees => c/2:2:evicted:QUEUED`},
+	})
+	p := newStoredPlayer(t, given+"trigger r c.a sticky=c/2")
+	p.expectRefusal(fsm.NewEviction(p.task("r.a"), testKeyID("c/1")), `STALE key "1": STICKY_KEY_IN_USE`)
+}
+
+func TestClassKeepsItsKeysInADrain(t *testing.T) {
+	const given = classWorkflows + `
+		worker one 5 class.c=0,keeps plain keys.d=free=c-free c.a c.b c-free keys.c=free=c-free,state=memory,idle=1m
+		trigger first c.a sticky=c/1
+		complete first.a
+		trigger other plain sticky=d/1
+		complete other.a
+		worker two 5` + classWorker + "\n"
+	playWithRestores(t, given, []scenario{
+		{"until they are idle", `
+			drain one 1h
+			? frees => d/1:2:drained:QUEUED
+			free d/1
+			sleep 50s
+			trigger r c.a sticky=c/1
+			trigger s c.a sticky=c/2
+			? gets r.a => one warm 1
+			? gets s.a => two cold...
+			complete r.a
+			sleep 59s
+			? key c/1 => one idle
+			sleep 1s
+			free c/1
+			? worker one => lost epoch=1 draining drained`},
+		{"until the last tenth of the deadline", `
+			drain one 30s
+			free d/1
+			sleep 26999ms
+			? key c/1 => one idle
+			sleep 1ms
+			? key c/1 => one freeing drained
+			free c/1
+			? drain one => drained=true deadline=-1ns eta=0s`},
+		{"a running call ends first, and the next one moves", `
+			drain one 5s
+			trigger r c.a sticky=c/1
+			trigger s c.a sticky=c/1
+			sleep 4s
+			? key c/1 => one finishing drained
+			complete r.a
+			free c/1
+			? gets s.a => two cold...`},
+		{"a second drain sets an earlier deadline", `
+			drain one
+			free d/1
+			sleep 10s
+			drain one 10s
+			drain one 1h
+			sleep 9s
+			? key c/1 => one freeing drained`},
+		{"a drain that is called off hands nothing over", `
+			drain one 10s
+			free d/1
+			resume one
+			sleep 20s
+			? key c/1 => one idle`},
+		{"a lost worker keeps nothing", `
+			drain one 1h
+			lose one
+			trigger r c.a sticky=c/1
+			? gets r.a => two cold 3`},
+	})
+}
+
+func TestCallOfARemovedMethodFailsEarly(t *testing.T) {
+	const withoutB = " c.a c-free keys.c=free=c-free,state=memory\n"
+	const call = "\ntrigger r c.b sticky=c/1\n"
+	const waits = "sleep 1m\n? r.b => QUEUED attempt=0"
+	playWithRestores(t, classWorkflows, []scenario{
+		{"after two seconds", "worker new 1" + withoutB + call + `
+			sleep 1999ms
+			? r => QUEUED
+			sleep 1ms
+			? error r.b => NO_METHOD(c, b)`},
+		{"the key's next call runs", "worker new 1" + withoutB + "trigger first c.a sticky=c/1" + call + `
+			trigger next c.a sticky=c/1
+			complete first.a
+			sleep 2s
+			? error r.b => NO_METHOD(c, b)
+			? gets next.a => new warm 1`},
+		{"when the last worker with the method has left", "worker old 1" + classWorker + "\npause old\nworker new 1" + withoutB + call + `
+			sleep 7s
+			lose old
+			sleep 1s
+			? error r.b => NO_METHOD(c, b)`},
+		{"its key doesn't return to an older version", "worker old 1" + classWorker + "\nworker new 1 class.c=1" + withoutB + `
+			trigger first c.a sticky=c/1
+			complete first.a` + call + `
+			sleep 2s
+			? error r.b => NO_METHOD(c, b)
+			? key c/1 => new idle`},
+		{"not if the key's own old worker is only busy", "worker old 1" + classWorker + `
+			trigger first c.a sticky=c/1
+			complete first.a
+			trigger busy plain
+			start busy.a
+			worker new 1 class.c=1` + withoutB + call + waits},
+		{"not without any worker", call + waits + "\nsleep 4m\n? error r.b => SCHEDULE_TIMEOUT..."},
+		{"not while a worker with the method reconnects", "register old 1" + classWorker + "\nworker new 1" + withoutB + call + waits},
+		{"not for an ordinary workflow", "worker new 1" + withoutB + "trigger r task sticky=c/1\nsleep 1m\n? r => QUEUED"},
+	})
+}
+
+func TestParentDoesNotRepeatACallThatRunsAtMostOnce(t *testing.T) {
+	const given = classWorkflows + "workflow c.a NONE a:key=input.key;turns;reassignments=0\nworker one 5" + classWorker + `
+		trigger r plain
+		trigger kid c.a sticky=c/1 parent=r.a key=k
+	`
+	const again = "lose one\nworker two 5" + classWorker + "\ntrigger again c.a sticky=c/1 parent=r.a key=k\n"
+	playWithRestores(t, given, []scenario{
+		{"after a lost worker", again + "? error again.a => REQUEUES/TASK(0)..."},
+		{"but after an error", "fail kid.a\n" + again + "? again.a => ASSIGNED attempt=0 on two..."},
+	})
+}
