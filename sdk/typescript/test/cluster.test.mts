@@ -7,10 +7,10 @@ import { dirname, join } from 'node:path';
 import { after, before, describe, type TestContext, test } from 'node:test';
 import { fileURLToPath } from 'node:url';
 import { HatchetClient } from '@hatchet-dev/typescript-sdk/v1/index.js';
-import { App, RetryAfterError, Stateful, type WorkerOptions } from 'limpet';
+import { App, type Chunk, RetryAfterError, Stateful, type WorkerOptions } from 'limpet';
 import { DevCluster } from 'limpet/testing';
 import { z } from 'zod';
-import { textsOf, waitFor } from './support.mjs';
+import { Gate, textsOf, waitFor } from './support.mjs';
 
 const program = process.env.LIMPET_BIN ?? fileURLToPath(new URL('../../../bin/limpet', import.meta.url));
 const tallyProgram = fileURLToPath(new URL('programs/tally.cjs', import.meta.url));
@@ -304,6 +304,44 @@ describe('with a cluster', { concurrency: 4, timeout: 200_000 }, () => {
     await waitFor('the method', () => hasStarted);
     await first.cancel();
     await assert.rejects(cache.get(), { status: 'FAILED', reason: /another task was cancelled/ });
+  });
+
+  test('shared calls have their own slots, context and children at a worker with workflows', async (t) => {
+    const [started, stopped] = [new Gate(), new Gate()];
+    class Kernel extends Stateful {
+      async run() {
+        await this.stream({ progress: 1 });
+        started.open();
+        await stopped.opened;
+        await this.stream('end');
+        return this.context.workflowRunId();
+      }
+      async status() {
+        await this.stream([this.context.workflowRunId()]);
+        return others.key('other').name();
+      }
+      name() {
+        return this.context.parentWorkflowRunId();
+      }
+    }
+    const app = newApp();
+    const methods = { status: { shared: true }, name: { shared: true }, run: { atMostOnce: true } };
+    const kernel = app.stateful(Kernel, { methods, version: 2, evict: false }).key('k');
+    const others: { key(key: string): { name(): Promise<unknown> } } = app.stateful(Kernel, { name: 'other', methods });
+    await startWorker(t, app, { workflows: [app.hatchet.task({ name: 'plain', fn: () => {} })], slots: 1 });
+    const chunksOf = async (call: AsyncIterable<Chunk>) => {
+      const chunks = [];
+      for await (const { text, value } of call) chunks.push(value ?? text);
+      return chunks;
+    };
+    const long = await kernel.run.start();
+    await started.opened;
+    const status = await kernel.status.start();
+    assert.deepEqual([await chunksOf(status), await status.result()], [[[status.runId]], status.runId]);
+    stopped.open();
+    assert.deepEqual([await chunksOf(long), await long.result()], [[{ progress: 1 }, 'end'], long.runId]);
+    const { id, isNew } = (await long.instance()) ?? assert.fail();
+    assert.deepEqual([isNew, await (await kernel.run.start()).instance()], [true, { id, isNew: false }]);
   });
 
   test('a worker refuses wrong options', () => {

@@ -1,5 +1,5 @@
 // The compiler checks this file; nothing runs it.
-import { App, type Call, Stateful, Stored } from 'limpet';
+import { App, type Call, type InstanceInfo, Stateful, Stored } from 'limpet';
 import { z } from 'zod';
 
 type Same<A, B> = (<T>() => T extends A ? 1 : 2) extends <T>() => T extends B ? 1 : 2 ? true : false;
@@ -30,6 +30,7 @@ expectType<number>()(await chat.count());
 expectType<null>()(await chat.clear());
 expectType<string | null>()(await chat.find());
 expectType<Call<number>>()(await chat.count.start());
+expectType<InstanceInfo | undefined>()(await (await chat.count.start()).instance());
 expectType<'say' | 'count' | 'clear' | 'find'>()('say' as keyof typeof chat);
 
 // @ts-expect-error: the field has the wrong type
@@ -42,6 +43,8 @@ await chat.count(1);
 app.stateful(Chat, { methods: { sya: {} } });
 // @ts-expect-error: the schema doesn't match the parameter
 app.stateful(Chat, { methods: { say: { input: z.object({ text: z.number() }) } } });
+// @ts-expect-error: the option has no such value
+app.stateful(Chat, { onStop: 'keep' });
 // @ts-expect-error: the class doesn't extend Stateful
 app.stateful(class {});
 
@@ -76,6 +79,8 @@ class Notes extends Stored<Memory> {
     this.timer('t').say(text).toFixed();
     // @ts-expect-error: a timer has only one time
     this.timer('t', { after: '1s', at: new Date() });
+    // @ts-expect-error: null can't be streamed
+    void this.stream(null);
     // @ts-expect-error: the state has no such field
     this.state.line = [];
     return this.state.lines.push(text) + this.#secret + this.hidden;
