@@ -207,7 +207,7 @@ async def test_close_interrupts_shared_calls_after_their_grace_and_admits_no_mor
         assert events[4:] == ["close", "load", "late"]
         assert "Kernel.peek was interrupted" in (await failure_of(endless.result())).reason
         await short.result()
-        await late.result()
+        assert (await late.instance()) != (await short.instance())
         await failure_of(failed.result())
 
 

@@ -6,7 +6,7 @@ import itertools
 import time
 import uuid
 from collections import defaultdict
-from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Iterator
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from functools import partial
@@ -73,6 +73,7 @@ class _Attempt:
     is_last_attempt: bool
     given_context: Any
     bound: dict[str, int]  # the fences of the class's keys
+    peers: Iterable["_Attempt"]  # the unfinished attempts of all keys
     read_row: Callable[[], Row]
     stored_version: str | None
     commit: Commit | None = None
@@ -95,7 +96,9 @@ class _Attempt:
     async def renew_fence(self, fence: int) -> int:
         if self.bound[self.key] == fence:
             self.bound[self.key] = next(_fences)
-            self.run.instance = InstanceInfo(str(self.bound[self.key]), is_new=True)
+            for peer in self.peers:
+                if peer.bound is self.bound and peer.key == self.key:
+                    peer.run.instance = InstanceInfo(str(self.bound[self.key]), is_new=True)
         return self.bound[self.key]
 
     async def load_state(self) -> tuple[str, Fields]:
@@ -134,7 +137,7 @@ class FakeCluster:
         self._keys_changed = asyncio.Event()
         self._releases: set[asyncio.Task[None]] = set()  # that shared calls have asked for
         self._runs: dict[str, tuple[Request, _Run, asyncio.Task[Any]]] = {}
-        self._attempts: set[asyncio.Future[Any]] = set()
+        self._attempts: dict[asyncio.Future[Any], _Attempt] = {}
         self._store = FakeStore()
         self._timer_calls: set[asyncio.Task[Any]] = set()
         self._is_closing = False
@@ -343,13 +346,12 @@ class FakeCluster:
             run.instance = InstanceInfo(str(fence), is_new=str(fence) not in self._used_instances)
             read_row = partial(self._store.get, (cls, key))
             version = read_row().version if cls.state_type else None
-            attempt = _Attempt(
-                run, key, fence, run.id, retries == 0, self._context, self._fences[cls], read_row, version
-            )
+            bound, peers = self._fences[cls], self._attempts.values()
+            attempt = _Attempt(run, key, fence, run.id, retries == 0, self._context, bound, peers, read_row, version)
             instances = self._instances_of(cls)
             task = asyncio.ensure_future(function(instances, attempt))
-            self._attempts.add(task)
-            task.add_done_callback(self._attempts.discard)
+            self._attempts[task] = attempt
+            task.add_done_callback(self._attempts.pop)
             if options.shared:
                 self._shared[cls, key][task] = attempt
             try:
