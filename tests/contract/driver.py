@@ -29,6 +29,7 @@ addressed like "result", and returns {"id": ..., "is_new": ...} or null. Its ope
 import itertools
 import json
 import os
+import re
 import subprocess
 import sys
 import threading
@@ -129,7 +130,7 @@ class Caller:
     """The caller of a probe. Its requests run concurrently."""
 
     def __init__(self, language, env, *, command=None, cwd=None):
-        self._ids, self._answers = itertools.count(), {}
+        self._ids, self._answers, self._writing = itertools.count(), {}, threading.Lock()
         command = [*(command or probe(language)), "caller"]
         pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
         self.process = subprocess.Popen(command, env=env, cwd=cwd, text=True, **pipes)
@@ -138,7 +139,8 @@ class Caller:
     def send(self, op, request=None, **more):
         number = next(self._ids)
         answer = self._answers[number] = Future()
-        print(json.dumps({"id": number, "op": op, **(request or {}), **more}), file=self.process.stdin, flush=True)
+        with self._writing:
+            print(json.dumps({"id": number, "op": op, **(request or {}), **more}), file=self.process.stdin, flush=True)
         return answer
 
     def ask(self, op, request=None, **more):
@@ -215,18 +217,30 @@ class Bed:
 
     def http(self, verb, path, body=None, headers=None):
         """Returns the status and the JSON of an answer. The body is text."""
+        with self._open(verb, path, body, headers) as answer:
+            return answer.status, json.load(answer)
+
+    def post(self, key, method, body, headers=None):
+        return self.http("POST", _path_of(key, method), body, headers)
+
+    def post_for_events(self, key, method, steps):
+        """Calls a method, and returns the name and the data of each server-sent event."""
+        with self._open("POST", _path_of(key, method), json.dumps(steps), {"Accept": "text/event-stream"}) as answer:
+            events = re.findall(r"^event: (\w+)\n(?:id: .*\n)?data: (.*)$", answer.read().decode(), re.MULTILINE)
+        return [(name, json.loads(data)) for name, data in events]
+
+    def _open(self, verb, path, body, headers):
         headers = {"Authorization": f"Bearer {self.cluster.token}", **(headers or {})}
         request = urllib.request.Request(f"{self.cluster.url}/api/v1/{path}", body and body.encode(), headers)
         request.method = verb
         try:
-            answer = urllib.request.build_opener(urllib.request.ProxyHandler({})).open(request, timeout=WAIT_SECONDS)
+            return urllib.request.build_opener(urllib.request.ProxyHandler({})).open(request, timeout=WAIT_SECONDS)
         except urllib.error.HTTPError as error:
-            answer = error
-        with answer:
-            return answer.status, json.load(answer)
+            return error
 
-    def post(self, key, method, body, headers=None):
-        return self.http("POST", f"call/{key.cls}/{quote(key.key)}/{method}", body, headers)
+
+def _path_of(key, method):
+    return f"call/{key.cls}/{quote(key.key)}/{method}"
 
 
 def unique_class(prefix="c"):

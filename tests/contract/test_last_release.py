@@ -88,6 +88,8 @@ def test_new_library_works_with_old_nodes_and_agents(new_bed, language, release,
         assert bed.post(key, "run", '[{"do": "refuse", "text": "no"}]')[1]["error"] == "no"
         assert caller.failure("call", key.request("short", step("wait", "never"))).code == "limpet.timeout"
         assert "bytes" in caller.failure("call", key.request("run", step("large"))).reason
+        assert caller.failure("call", key.request("run", step("value", "[1]"))).kind == "call"
+        assert caller.failure("instance", run=run).kind == "other"
         assert "too old" in caller.failure("call", key.request("run"), idempotency_key="1").reason
         key.file("late-save").touch()
         caller.failure("call", key.request("saved"))
@@ -99,8 +101,8 @@ def test_new_library_works_with_old_nodes_and_agents(new_bed, language, release,
         assert inner.stored() == ["inner"]
 
 
-@pytest.mark.parametrize("cls", ["stored", "stored-unrecorded"])
-def test_old_nodes_refuse_a_stored_class(new_bed, language, release, cls, monkeypatch):
+@pytest.mark.parametrize("cls", ["stored", "stored-unrecorded", "live"])
+def test_old_nodes_refuse_a_class_with_new_features(new_bed, language, release, cls, monkeypatch):
     monkeypatch.setenv("LIMPET_BIN", str(release / "limpet"))
     with new_bed() as bed:
         command, env = [*probe(language), "worker", cls, "1"], {"PATH": os.environ["PATH"], **bed.cluster.env}
