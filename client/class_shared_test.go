@@ -149,16 +149,16 @@ func TestCloseGivesSharedCallsAGraceAndAdmitsNoMore(t *testing.T) {
 		s.on("add", failStep)
 		short, long := s.start(s.peek, "a"), s.start(s.peek, "a")
 		s.start(s.addOnce, "a")
-		late := s.start(s.peek, "a")
+		late, later := s.start(s.peek, "a"), s.start(s.peek, "a")
 		time.Sleep(sharedGrace - time.Millisecond)
 		close(proceed)
 		wantNoError(t, resultError(t, short))
 		s.wantSteps("load a, peek a, peek a, add a")
 		wantCode(t, resultError(t, long), limpet.CodeCrash, limpet.ErrInstanceClosing.Error())
-		if wantInstance(t, late, true) == wantInstance(t, short, true) {
-			t.Error("two instances have the same ID")
+		if id := wantInstance(t, late, true); id == wantInstance(t, short, true) || id != wantInstance(t, later, true) {
+			t.Error("the ID must change with the instance")
 		}
-		s.wantSteps("close a, load a, peek a")
+		s.wantSteps("close a, load a, peek a, peek a")
 	})
 }
 
@@ -447,6 +447,26 @@ func TestSharedMethodsAndTimers(t *testing.T) {
 		s.wantStored("[a]")
 		s.cluster.Advance(time.Second) // the timer is gone, and its call hasn't extended Keep
 		s.wantStored("none")
+	})
+}
+
+func TestSharedMethodReportsItsWaits(t *testing.T) {
+	testkit.Within(t, time.Second, func(t *testing.T) {
+		s := startLiveCounters(t, limpet.ClassOptions{}, intercept(func(request, reply any, send func() error) error {
+			r, ok := request.(*limpetv1.ReportWaitsRequest)
+			if !ok || len(r.GetWaits()) == 0 {
+				return send()
+			}
+			reply.(*limpetv1.ReportWaitsResponse).Circles = []*limpetv1.Circle{{Wait: r.GetWaits()[0]}} //nolint:forcetypeassert // the reply to this request has this type
+			return nil
+		}))
+		s.on("add", awaitInterruption)
+		other := s.start(s.add, "b")
+		s.on("peek", func(ctx limpet.Context) error {
+			_, err := other.Instance(ctx)
+			return err
+		})
+		s.wantFailure(s.peek, "wait for each other")
 	})
 }
 

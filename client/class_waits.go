@@ -39,7 +39,7 @@ type waiter struct {
 // ends with a *RunError as its cause. The caller must call done.
 func watchWait(ctx context.Context, run string) (_ context.Context, done func()) {
 	task := parentOf(ctx)
-	if task == nil || task.scope == nil || task.scope.shared != nil { // no call of its key waits for a shared method
+	if task == nil || task.scope == nil {
 		return ctx, func() {}
 	}
 	ctx, cancel := context.WithCancelCause(ctx)

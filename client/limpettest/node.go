@@ -249,6 +249,16 @@ func (n *node) raiseFence(key keyName) {
 	n.fences[key] = n.lastFence
 }
 
+// renewFence raises the fence of a key, also for its running calls, because they will meet the new instance.
+func (n *node) renewFence(key keyName) {
+	n.raiseFence(key)
+	for _, r := range n.unfinished {
+		if r.key == key && r.timeout != nil {
+			n.setFence(r)
+		}
+	}
+}
+
 func (n *node) start(r *run) {
 	metadata := maps.Clone(r.metadata)
 	if r.key != (keyName{}) && !r.freesKey {

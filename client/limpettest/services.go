@@ -299,8 +299,7 @@ func (s memberService) RenewFence(_ context.Context, request *limpetv1.RenewFenc
 	s.update(func() {
 		if r := s.runs[request.GetTaskRunId()]; r != nil && r.timeout != nil {
 			if s.fences[r.key] == request.GetFence() {
-				s.raiseFence(r.key)
-				s.setFence(r)
+				s.renewFence(r.key)
 			}
 			res = &limpetv1.RenewFenceResponse{Fence: s.fences[r.key]}
 		}
