@@ -549,6 +549,7 @@ func TestStoredClassWithRealServices(t *testing.T) {
 		synctest.Wait()
 
 		wantCode(t, s.run("x", failStep), limpet.CodeCrash)
+		synctest.Wait() // the first call opens the stream, but doesn't wait for it
 		wantNoError(t, s.run("a", s.timer("t", 0, "b")))
 		time.Sleep(2 * time.Second)
 		s.wantAnswer("c", "[a b c]")
