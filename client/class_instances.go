@@ -326,8 +326,8 @@ func (s *instanceSet) free(ctx context.Context, key FreedKey) error {
 		if e.instance != nil && e.fence > key.Fence { // a late free run must not drop newer state
 			return nil
 		}
-		if err := e.gate.shut(task, 0); err != nil {
-			return err
+		if !e.gate.shut(0, task.Done()) {
+			return context.Cause(task)
 		}
 		reason := reasonHigherFence
 		if e.instance != nil && e.fence == key.Fence {
@@ -348,10 +348,10 @@ func (s *instanceSet) dropIfStalled(ctx context.Context, key FreedKey) error {
 	wait, cancel := context.WithTimeout(ctx, stalledAfter)
 	defer cancel()
 	err := s.withLock(wait, key.Key, func(_ *taskContext, e *instanceEntry) error {
-		if e.fence > key.Fence {
+		if e.fence > key.Fence || e.gate.shut(0, wait.Done()) {
 			return nil
 		}
-		return e.gate.shut(wait, 0)
+		return wait.Err()
 	})
 	if err == nil || ctx.Err() != nil {
 		return context.Cause(ctx)
@@ -504,7 +504,7 @@ func (s *instanceSet) reportUnsaved(e *instanceEntry, log func(string, ...any), 
 // returns, the key stays locked, as with an ordinary method.
 func (s *instanceSet) close(e *instanceEntry) {
 	if e.instance != nil {
-		_ = e.gate.shut(context.Background(), sharedGrace) // fails only if its context ends
+		e.gate.shut(sharedGrace, nil)
 		s.renewals.require(e.key, e.fence, false)
 		s.removeInstance(e)
 	}

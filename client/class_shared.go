@@ -166,9 +166,9 @@ func (g *sharedGate) wakeWaiters() {
 	}
 }
 
-// shut admits no further calls, and interrupts the admitted ones after grace. It waits until they have returned, or ctx ends.
-// It needs the lock of the key.
-func (g *sharedGate) shut(ctx context.Context, grace time.Duration) error {
+// shut admits no further calls, and interrupts the admitted ones after grace. It waits until they have returned, and
+// returns false if giveUp is closed first. It needs the lock of the key.
+func (g *sharedGate) shut(grace time.Duration, giveUp <-chan struct{}) bool {
 	g.mu.Lock()
 	g.loaded = loadedInstance{}
 	calls := slices.Collect(maps.Keys(g.admitted))
@@ -179,11 +179,11 @@ func (g *sharedGate) shut(ctx context.Context, grace time.Duration) error {
 	for _, call := range calls {
 		select {
 		case <-call.returned:
-		case <-ctx.Done():
-			return context.Cause(ctx)
+		case <-giveUp:
+			return false
 		}
 	}
-	return nil
+	return true
 }
 
 // interruptSharedAttempts interrupts the shared attempts that the cluster has taken back before a free run, in case their

@@ -693,7 +693,9 @@ func TestLiveClassWithRealServices(t *testing.T) {
 		proceed := make(chan struct{})
 		s.on("say", func(limpet.Context) error { <-proceed; return errInjected })
 		s.on("rollback", failStep)
-		s.on("peek", func(ctx limpet.Context) error { return errors.Join(ctx.Stream([]byte("1")), limpet.StreamValue(ctx, 1)) })
+		s.on("peek", func(ctx limpet.Context) error {
+			return errors.Join(ctx.Stream([]byte("1")), limpet.StreamValue(ctx, 1))
+		})
 		long, peek := s.begin(s.say, "x"), s.begin(s.peek, "")
 		s.wantLines(peek, "[a]")
 		if got, want := readChunks(t, peek), []limpet.Chunk{{Text: "1"}, {JSON: "1"}}; !slices.Equal(got, want) {

@@ -54,6 +54,9 @@
 //
 // A class that embeds [Stored] needs no Load and Save. The cluster stores its state and its timers with each result.
 //
+// A method with [WithShared] runs beside the other calls of its key. For state that can't be saved, such as a child process,
+// see [ClassOptions.NeverEvict], [KeepUntilIdle], [WithAtMostOnce] and [Call.Instance].
+//
 // Package [github.com/limpet-dev/limpet/client/limpettest] tests classes without a cluster.
 //
 // # Sticky keys

@@ -266,7 +266,7 @@ func StreamValue(ctx context.Context, value any) error {
 	if task == nil || task.scope == nil {
 		return errors.New("limpet: only a running method or hook can stream a value, with its own context")
 	}
-	if err := task.withContext(ctx).streamValue(value); err != nil {
+	if err := task.withContext(ctx).streamValue(value); err != nil { //nolint:contextcheck // withContext wraps ctx
 		return fmt.Errorf("limpet: stream a value: %w", err)
 	}
 	return nil

@@ -239,7 +239,7 @@ func (n *node) reassign(r *run) {
 	r.endAttempt()
 }
 
-// setFence gives an attempt the current fence of its key.
+// setFence stores the current fence of a key in its running call.
 func (n *node) setFence(r *run) {
 	r.fence, r.isNewInstance = n.fences[r.key], n.warmFences[r.key] != n.fences[r.key]
 }
