@@ -1,6 +1,8 @@
 """A chat whose conversations stay in the memory of a worker. "chat.py NAME" starts a worker."""
 
 import sys
+from collections import deque
+from uuid import UUID
 
 import limpet
 import model
@@ -27,6 +29,7 @@ class Conversation(BaseModel):
 class Chat(limpet.Stored[Conversation]):
     async def load(self) -> None:
         self.session = model.Session()  # the attention cache, which only this worker's memory has
+        self.stopped: deque[UUID] = deque(maxlen=10)  # the runs of the latest answers that the user has stopped
 
     @limpet.method(retries=2, timeout="5m")
     async def say(self, message: Message) -> Answer:
@@ -35,8 +38,15 @@ class Chat(limpet.Stored[Conversation]):
         async for piece in self.session.answer(self.state.messages):
             await self.stream(piece)
             text += piece
+            if UUID(self.run_id) in self.stopped:
+                break
         self.state.messages.append({"role": "assistant", "content": text})
         return Answer(text=text, turn=len(self.state.messages) // 2, cached_tokens=self.session.reused)
+
+    @limpet.method(shared=True)
+    async def stop(self, run_id: UUID) -> None:
+        """Ends the answer of a call of say after its next piece. Cancelling that call would discard the whole turn."""
+        self.stopped.append(run_id)
 
     async def history(self) -> list[dict[str, str]]:
         return self.state.messages

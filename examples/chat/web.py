@@ -27,7 +27,7 @@ async def page(request: web.Request) -> web.Response:
     return response
 
 
-@routes.post("/{method:say|history}")
+@routes.post("/{method:say|stop|history}")
 async def call(request: web.Request) -> web.StreamResponse:
     if not (key := conversation(request)):
         raise web.HTTPForbidden(text="The cookie of this conversation is missing. Reload the page.")

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 import pytest
 from playwright.sync_api import Page, Response, expect, sync_playwright
-from processes import end, signal_group
+from processes import end, signal_group, until
 from testbed import CHAT, CHAT_WORKER, Testbed
 
 sys.path.insert(0, str(CHAT))
@@ -113,3 +113,35 @@ def test_the_page_survives_a_broken_stream_and_a_killed_worker(bed: Testbed, pag
         expect(page.locator("#log p")).to_have_text([f"{markup} wait end", f"second: {markup} wait end"])
         expect(page.locator("#log p *")).to_have_count(0)
         page.reload()
+
+
+def test_stop_keeps_the_partial_answer_and_spares_the_next_answer(bed: Testbed, page: Page) -> None:
+    bed.start_workers(["echo"], CHAT_WORKER, "echo")
+    page.goto("/")
+    stop, answer, go = page.get_by_role("button", name="Stop"), page.locator(".assistant").last, bed.directory / "go"
+    expect(stop).to_be_disabled()
+    send(page, "one wait never")
+    expect(answer).to_have_text("echo: one")
+    with page.expect_response("**/stop") as stopped:
+        stop.click()
+    until(
+        "the result of stop",
+        60,
+        lambda: bed.cluster.ask("run", "list", "--workflow", "chat.stop", "--status", "completed") or None,
+    )
+    go.touch()
+    expect(page.get_by_role("status")).to_contain_text("Turn 1")
+    expect(stop).to_be_disabled()
+
+    # The same request arrives again during the next answer.
+    go.unlink()
+    send(page, "two wait end")
+    expect(answer).to_have_text("echo: two")
+    assert "COMPLETED" in page.request.post("/stop", data=stopped.value.request.post_data_buffer).text()
+    go.touch()
+    expect(page.get_by_role("status")).to_contain_text("Turn 2")
+
+    page.reload()
+    expect(page.locator("#log p")).to_have_text(
+        ["one wait never", "echo: one wait", "two wait end", "echo: two wait end"]
+    )
