@@ -267,7 +267,7 @@ typescript-lint: $(TYPESCRIPT_TOOLS) ## run Biome and the type checker on the Ty
 	@npm run --prefix sdk/typescript --silent lint
 
 .PHONY: example-test
-example-test: build $(TOOLS)/uv@$(UV) ## test examples/chat, examples/browser and examples/postgres; ARGS="-k browser" for a part, ARGS=--model for the language model (installs 6 GB)
+example-test: build $(TOOLS)/uv@$(UV) ## test the examples chat, browser, interpreter and postgres; ARGS="-k browser" for a part, ARGS=--model for the language model (installs 6 GB)
 	@$(MAKE) --no-print-directory deps DEBIAN="curl=curl pg_lsclusters=postgresql $(BROWSER_PACKAGE)"
 	scripts/example-test.sh $(ARGS)
 

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Tests examples/chat, examples/browser and examples/postgres. `make example-test` and `make chat-trial` install the tools for this script.
+# Tests the examples chat, browser, interpreter and postgres. `make example-test` and `make chat-trial` install the tools for this script.
 #
 #	scripts/example-test.sh [ARGUMENT ...]          the tests that need no language model; the arguments go to pytest
 #	scripts/example-test.sh --model [ARGUMENT ...]  the tests with the model, which installs 6 GB
@@ -11,7 +11,7 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
 logs=.cache/examples
 versions=tests/examples/requirements.txt
-part=examples selection="not model" requirements=(pyproject.toml examples/browser/requirements.txt examples/postgres/requirements.txt)
+part=examples selection="not model" requirements=(pyproject.toml examples/{browser,interpreter,postgres}/requirements.txt)
 if [ "${1:-}" = --model ] || [ "${1:-}" = --trial ]; then
 	part=examples-model selection=model requirements+=(examples/chat/requirements.txt)
 fi

@@ -22,7 +22,7 @@ var skippedCommands = []struct {
 	{regexp.MustCompile(`^limpet (run release-key|workflow (un)?pause|workflow delete|rate-limit (pause|resume)) `), "they need an object that an earlier page has not created; the tests of cmd/limpet run them"},
 	{regexp.MustCompile(`^curl .*/api/v1/call/order$`), "TestExamples"},
 	{chatCall, "TestPythonPrograms"},
-	{regexp.MustCompile(`^make (example-test|chat-trial)\b|/call/(chat|shopper)/ada/`), "make example-test"},
+	{regexp.MustCompile(`^make (example-test|chat-trial)\b|/call/(chat|interpreter|shopper)/ada/`), "make example-test"},
 	{regexp.MustCompile(`^pkill `), "it would stop workers of other tests; the fault lab kills workers by process ID"},
 	{regexp.MustCompile(`^limpet top$`), "it needs a terminal; cmd/limpet tests it with one"},
 	{regexp.MustCompile(`^limpet agent .* -- `), "the fault lab runs workers under agents"},

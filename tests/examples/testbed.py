@@ -15,6 +15,7 @@ from cluster import Cluster
 ROOT = Path(__file__).resolve().parents[2]
 CHAT = ROOT / "examples/chat"
 BROWSER = ROOT / "examples/browser"
+INTERPRETER = ROOT / "examples/interpreter"
 CHAT_WORKER = Path(__file__).with_name("chat_worker.py")
 
 Process = subprocess.Popen[bytes]
