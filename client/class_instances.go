@@ -326,8 +326,8 @@ func (s *instanceSet) free(ctx context.Context, key FreedKey) error {
 		if e.instance != nil && e.fence > key.Fence { // a late free run must not drop newer state
 			return nil
 		}
-		if !e.gate.shut(0, task.Done()) {
-			return context.Cause(task)
+		if !e.gate.shut(0, ctx.Done()) {
+			return context.Cause(ctx)
 		}
 		reason := reasonHigherFence
 		if e.instance != nil && e.fence == key.Fence {
