@@ -137,6 +137,10 @@ func guessFailure(text string) RunError {
 		out.Code = CodeTimeout
 	case prefix == "SCHEDULE_TIMEOUT":
 		out.Code = CodeNotStarted
+	case prefix == "WORKER_LOST":
+		out.Code = CodeWorkerLost
+	case prefix == "NO_METHOD":
+		out.Code = CodeNoMethod
 	}
 	return out
 }

@@ -2,7 +2,6 @@ package fsm
 
 import (
 	"math"
-	"strings"
 	"time"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
@@ -87,10 +86,8 @@ func needsMethodCheck(s state.View, t *state.TaskRun) bool {
 // isMethodGone reports whether workers serve the class of a call, but none that has or can get its key has the method.
 func isMethodGone(s state.View, t *state.TaskRun) bool {
 	key := s.MustRun(t.Run).Sticky.ID
-	// A worker whose class isn't stored yet has the method too, so the call waits for the end of that deploy.
-	action := strings.TrimSuffix(s.Task(t).Action, limpetv1.StoredActionSuffix)
 	if b, isBound := s.Binding(key); isBound {
-		if w, known := s.Worker(b.Worker); known && w.HasAction(action) {
+		if w, known := s.Worker(b.Worker); known && hasMethod(w, s.Task(t)) {
 			return false
 		}
 	}
@@ -99,7 +96,7 @@ func isMethodGone(s state.View, t *state.TaskRun) bool {
 		if w.Lease.State == state.LeaseLost || w.Mode == state.ModeDraining || s.IsOutdated(w, key.Space()) {
 			continue
 		}
-		if w.HasAction(action) {
+		if hasMethod(w, s.Task(t)) {
 			return false
 		}
 		isServed = isServed || w.Lease.State == state.LeaseLive

@@ -198,7 +198,7 @@ func TestParentDoesNotRepeatACallThatRunsAtMostOnce(t *testing.T) {
 	`
 	const again = "lose one\nworker two 5" + classWorker + "\ntrigger again c.a sticky=c/1 parent=r.a key=k\n"
 	playWithRestores(t, given, []scenario{
-		{"after a lost worker", again + "? error again.a => REQUEUES/TASK(0)..."},
+		{"after a lost worker", again + "? error again.a => REQUEUES/AT_MOST_ONCE..."},
 		{"but after an error", "fail kid.a\n" + again + "? again.a => ASSIGNED attempt=0 on two..."},
 	})
 }

@@ -2,6 +2,7 @@ package fsm
 
 import (
 	"slices"
+	"strings"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/cause"
@@ -127,6 +128,11 @@ func checkAction(c candidate) objection {
 // hasStoredAction reports whether a worker has registered the stored form of a method's action.
 func hasStoredAction(w *state.Worker, action string) bool {
 	return w.HasAction(action + limpetv1.StoredActionSuffix)
+}
+
+// hasMethod reports whether a worker has a method, whether or not its class is stored there.
+func hasMethod(w *state.Worker, method *definition.Task) bool {
+	return w.HasAction(strings.TrimSuffix(method.Action, limpetv1.StoredActionSuffix))
 }
 
 func checkLabels(c candidate) objection {

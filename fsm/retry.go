@@ -64,7 +64,11 @@ func (m *Machine) countReassignment(t *state.TaskRun, why cause.Reason) (_ *stat
 		return t, true
 	}
 	if t.Reassignments >= limit {
-		m.endTaskRun(t, state.Failed, m.newStoredEndReason(cause.Requeues, cause.Because(cause.ReassignmentsUsedUp, itoa(limit)).From(why)))
+		usedUp := cause.Because(cause.ReassignmentsUsedUp, itoa(limit))
+		if limit == 0 && m.st.Has(feature.CallsAtMostOnce) && m.st.MustVersion(t.Version).IsMethod() {
+			usedUp = cause.Because(cause.RanAtMostOnce)
+		}
+		m.endTaskRun(t, state.Failed, m.newStoredEndReason(cause.Requeues, usedUp.From(why)))
 		return t, false
 	}
 	counted := *t
@@ -75,7 +79,7 @@ func (m *Machine) countReassignment(t *state.TaskRun, why cause.Reason) (_ *stat
 // hasUsedUpReassignments reports whether a task run has failed because of its own limit on lost attempts.
 func (m *Machine) hasUsedUpReassignments(id state.TaskRunID) bool {
 	t := m.st.MustTaskRun(id)
-	return t.Status == state.Failed && t.Why != nil && t.Why.Code == cause.ReassignmentsUsedUp
+	return t.Status == state.Failed && t.Why != nil && (t.Why.Code == cause.ReassignmentsUsedUp || t.Why.Code == cause.RanAtMostOnce)
 }
 
 // waitingLossFactor is how many times more losses a durable task survives while it waits. The limit on requeues stops tasks

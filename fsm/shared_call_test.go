@@ -118,7 +118,7 @@ func TestSharedCallsDoNotKeepAClosingKey(t *testing.T) {
 			start p.s
 			complete long.a
 			sleep 5s
-			? error p.s => REQUEUES/TASK(0)...KEY_LEFT...
+			? error p.s => REQUEUES/AT_MOST_ONCE...KEY_LEFT...
 			? key c/1 => one freeing drained`},
 		{"one in its pause before a retry follows too", `
 			workflow c.s NONE s:key=input.key;shared;retries=1;backoff=20

@@ -175,10 +175,8 @@ func slotsFact(asks []definition.Slots, w *state.Worker) string {
 	var parts []string
 	for _, a := range asks {
 		has := "but the worker has none of this type"
-		for i := range w.Slots {
-			if w.Slots[i].Type == a.Type {
-				has = fmt.Sprintf("%d of %d in use", w.Used[i].Units, w.Slots[i].Units)
-			}
+		if i := w.SlotIndex(a.Type); i >= 0 {
+			has = fmt.Sprintf("%d of %d in use", w.Used[i].Units, w.Slots[i].Units)
 		}
 		parts = append(parts, fmt.Sprintf("needs %s, %s", slotText([]definition.Slots{a}), has))
 	}

@@ -144,10 +144,8 @@ func listWorkersWithPins(ctx context.Context, a limpetv1.AdminClient) ([]*worker
 	}
 	at, out := map[string]*workerPins{}, []*workerPins{}
 	for _, w := range workers {
-		p := &workerPins{Info: w}
-		for _, s := range w.GetSlots() {
-			p.FreeSlots += s.GetTotal() - s.GetUsed()
-		}
+		used, total := output.SumSlots(w)
+		p := &workerPins{Info: w, FreeSlots: total - used}
 		at[w.GetId()], out = p, append(out, p)
 	}
 	for _, x := range pins {

@@ -251,6 +251,7 @@ const (
 // is one kind of such a loss.
 const (
 	ReassignmentsUsedUp Code = "REQUEUES/TASK"
+	RanAtMostOnce       Code = "REQUEUES/AT_MOST_ONCE" // the same for a method
 	StepsStayedClosed   Code = "STEP_STREAM_CLOSED/LASTING"
 )
 

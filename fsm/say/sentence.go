@@ -179,6 +179,7 @@ var sentences = map[cause.Code]sentence{ //nolint:gochecknoglobals // a table th
 	cause.RepinnedWhenLost:    {text: "on_lost is repin: {*}"},
 	cause.StateStillUsed:      {text: "run {1} uses the state of the worker again"},
 	cause.RestartedWhenLost:   {text: "on_lost is restart: {*}"},
+	cause.RanAtMostOnce:       {text: "WORKER_LOST: the call may have begun, and its method runs at most once: {*}"},
 	cause.ReassignmentsUsedUp: {text: "the task is not assigned again, because max_reassignments_allowed is {1}: {*}"},
 	cause.StepsStayedClosed:   {text: "worker {1q} has closed its stream for the steps of durable tasks, and has not opened a new one"},
 	cause.RestartsUsedUp:      {text: "{3}: the task {1q} cannot continue: {*}; on_lost is restart, and the run has already started again {2 time}, which is the limit"},

@@ -97,7 +97,7 @@ func (v View) checkSlots(w *Worker, say func(invariant, format string, args ...a
 			return true
 		}
 		for _, r := range v.Task(t).Slots {
-			if i := w.slotIndex(r.Type); i >= 0 {
+			if i := w.SlotIndex(r.Type); i >= 0 {
 				used[i] += r.Units
 			}
 		}

@@ -212,7 +212,7 @@ func (w *Worker) HasAction(action string) bool {
 // Fits reports whether the worker has enough free slots for a request.
 func (w *Worker) Fits(request []definition.Slots) bool {
 	for i := range request {
-		j := w.slotIndex(request[i].Type)
+		j := w.SlotIndex(request[i].Type)
 		if j < 0 || w.Slots[j].Units-w.Used[j].Units < request[i].Units {
 			return false
 		}
@@ -223,7 +223,7 @@ func (w *Worker) Fits(request []definition.Slots) bool {
 // CouldFit reports whether the worker would have enough slots for a request if it were idle.
 func (w *Worker) CouldFit(request []definition.Slots) bool {
 	for i := range request {
-		j := w.slotIndex(request[i].Type)
+		j := w.SlotIndex(request[i].Type)
 		if j < 0 || w.Slots[j].Units < request[i].Units {
 			return false
 		}
@@ -253,16 +253,16 @@ func (w *Worker) HasFree() bool {
 	return false
 }
 
-// slotIndex returns the position of the slots that serve requests of a type, or -1. A worker without shared methods can get
+// SlotIndex returns the position of the slots that serve requests of a type, or -1. A worker without shared methods can get
 // shared calls in a deploy, and after a rollback.
-func (w *Worker) slotIndex(t string) int {
+func (w *Worker) SlotIndex(t string) int {
 	for j := range w.Slots {
 		if w.Slots[j].Type == t {
 			return j
 		}
 	}
 	if t == limpetv1.SharedSlotType {
-		return w.slotIndex(definition.DefaultSlotType)
+		return w.SlotIndex(definition.DefaultSlotType)
 	}
 	return -1
 }
@@ -279,7 +279,7 @@ func (w *Worker) WithSlots(request []definition.Slots, sign int32) *Worker {
 // CountSlots counts the requested slots as used if sign is 1, or as free again if sign is -1. The caller must own w.
 func (w *Worker) CountSlots(request []definition.Slots, sign int32) {
 	for i := range request {
-		if j := w.slotIndex(request[i].Type); j >= 0 {
+		if j := w.SlotIndex(request[i].Type); j >= 0 {
 			w.Used[j].Units = max(0, w.Used[j].Units+sign*request[i].Units)
 		}
 	}

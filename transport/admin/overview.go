@@ -125,7 +125,9 @@ func countTenant(v state.View, t state.TenantID) *limpetv1.GetOverviewResponse {
 		}
 		d := &limpetv1.DockedWorker{Id: string(w.ID), Name: w.Name, Lease: w.Lease.State.String(), Mode: w.Mode.String(), Pins: int64(pins[w.ID]), Drained: w.Drained}
 		for i := range w.Slots {
-			d.Used, d.Total = d.GetUsed()+w.Used[i].Units, d.GetTotal()+w.Slots[i].Units
+			if w.Slots[i].Type != limpetv1.SharedSlotType {
+				d.Used, d.Total = d.GetUsed()+w.Used[i].Units, d.GetTotal()+w.Slots[i].Units
+			}
 		}
 		if w.Lease.State == state.LeaseLive {
 			out.SlotsUsed, out.SlotsTotal = out.GetSlotsUsed()+int64(d.GetUsed()), out.GetSlotsTotal()+int64(d.GetTotal())

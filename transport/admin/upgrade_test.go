@@ -83,6 +83,11 @@ func TestFeaturesAreRefusedAlikeDuringAnUpgrade(t *testing.T) {
 
 			// The handler requires the feature.
 			{feature.StoredClasses, putClass(&limpetv1.ClassOptions{Stored: true})},
+			{feature.SharedMethods, putClass(&limpetv1.ClassOptions{Shared: true})},
+			{feature.WorkerClasses, putClass(nil)},
+			{feature.StreamedValues, errorOf(limpetv1.NewMemberClient(sdk.Conn).PutText(ctx, &limpetv1.PutTextRequest{
+				TaskRunId: tokenID, Chunks: []*limpetv1.TextChunk{{Text: "1", IsJson: true}},
+			}))},
 			{feature.UnrecordedRuns, putClass(&limpetv1.ClassOptions{Unrecorded: true})},
 			{feature.StickyKeys, errorOf(a.CreateSchedule(ctx, &limpetv1.CreateScheduleRequest{Workflow: "W", Name: "s", Cron: "* * * * *", Metadata: keyed}))},
 			{feature.NamedWorkers, errorOf(a.CreateSchedule(ctx, &limpetv1.CreateScheduleRequest{Workflow: "W", Name: "s", Cron: "* * * * *", Metadata: `{"limpet.worker":"w"}`}))},

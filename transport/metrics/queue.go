@@ -9,6 +9,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/state"
@@ -256,7 +257,7 @@ func (c *workloadStats) countSlots(v state.View) {
 				c.slots[s.Type] = n
 			}
 			n.total, n.used = n.total+int(s.Units), n.used+int(w.Used[i].Units)
-			if workerState(w) == "active" {
+			if workerState(w) == "active" && s.Type != limpetv1.SharedSlotType {
 				c.idleSlots += int(s.Units - w.Used[i].Units)
 			}
 		}

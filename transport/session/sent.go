@@ -58,8 +58,8 @@ func (sent sentAttempt) endedByOther(t *state.TaskRun) bool {
 		return true
 	case t.Status == state.Completed || t.Status == state.Skipped:
 		return false
-	case t.Requeues > sent.requeues:
-		// The worker didn't start the attempt in time.
+	case t.Requeues > sent.requeues, t.Status == state.Failed && t.Cause == cause.Requeues:
+		// The worker didn't start the attempt in time, or its key has left.
 		return true
 	default:
 		// The attempt has failed: by a timeout, or by a report of the worker.

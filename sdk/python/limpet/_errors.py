@@ -11,6 +11,7 @@ BAD_STATE = "limpet.bad_state"
 CANCELLED = "limpet.cancelled"
 CIRCLE = "limpet.circle"
 CRASH = "limpet.crash"
+NO_METHOD = "limpet.no_method"
 NOT_STARTED = "limpet.not_started"
 STATE_LIMIT = "limpet.state_limit"
 TIMEOUT = "limpet.timeout"
@@ -145,5 +146,5 @@ def guess_error(run_id: str, text: str) -> CallError:
         message = str(json.loads(text)["message"])
     except (ValueError, LookupError, TypeError):
         message = re.split(r"\n(?:Traceback \(|goroutine \d+ \[)", text)[0].replace("\\\n", "\n")
-    code = {"TIMED_OUT": TIMEOUT, "SCHEDULE_TIMEOUT": NOT_STARTED}.get(text.partition(":")[0], CRASH)
-    return CallError(run_id, "FAILED", message, code)
+    codes = {"TIMED_OUT": TIMEOUT, "SCHEDULE_TIMEOUT": NOT_STARTED, "WORKER_LOST": WORKER_LOST, "NO_METHOD": NO_METHOD}
+    return CallError(run_id, "FAILED", message, codes.get(text.partition(":")[0], CRASH))

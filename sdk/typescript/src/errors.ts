@@ -9,6 +9,7 @@ export const codes = {
   cancelled: 'limpet.cancelled',
   circle: 'limpet.circle',
   crash: 'limpet.crash',
+  noMethod: 'limpet.no_method',
   notStarted: 'limpet.not_started',
   stateLimit: 'limpet.state_limit',
   timeout: 'limpet.timeout',
@@ -169,14 +170,17 @@ export function readMarkedError(runId: string | undefined, text: string): CallEr
   return new CallError(runId, 'FAILED', data.toString('utf8', 0, Number(mark[2])), mark[1]);
 }
 
+const codesByPrefix = new Map<string, string>([
+  ['TIMED_OUT:', codes.timeout],
+  ['SCHEDULE_TIMEOUT:', codes.notStarted],
+  ['WORKER_LOST:', codes.workerLost],
+  ['NO_METHOD:', codes.noMethod],
+]);
+
 /** guessError returns the error in the text of a failed run, for the cases in which no node can describe it. */
 export function guessError(runId: string | undefined, text: string): CallError {
   if (!text) return new CallError(runId, 'CANCELLED', '');
-  const code = text.startsWith('TIMED_OUT:')
-    ? codes.timeout
-    : text.startsWith('SCHEDULE_TIMEOUT:')
-      ? codes.notStarted
-      : codes.crash;
+  const code = codesByPrefix.get(text.slice(0, text.indexOf(':') + 1)) ?? codes.crash;
   return readMarkedError(runId, text) ?? new CallError(runId, 'FAILED', withoutStack(text), code);
 }
 

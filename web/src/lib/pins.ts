@@ -2,10 +2,11 @@
 import { num } from './format';
 import type { PinInfo, WorkerInfo } from './types';
 
-export const ofSlots = (w: WorkerInfo): { used: number; total: number } => ({
-  used: w.slots.reduce((s, x) => s + x.used, 0),
-  total: w.slots.reduce((s, x) => s + x.total, 0),
-});
+/** Adds up the slots of a worker, without those for shared calls, which would make a full worker look idle. */
+export function ofSlots(w: WorkerInfo): { used: number; total: number } {
+  const slots = w.slots.filter((x) => x.type !== 'limpet.shared');
+  return { used: slots.reduce((s, x) => s + x.used, 0), total: slots.reduce((s, x) => s + x.total, 0) };
+}
 
 export interface Column { worker: string; name: string; info?: WorkerInfo; pins: PinInfo[]; more: number }
 

@@ -116,3 +116,13 @@ func WorkerMode(w *limpetv1.WorkerInfo) string {
 
 // PinnedWorkerStatus returns the status of the worker of a pin, followed by its mode if it is paused or draining.
 func PinnedWorkerStatus(p *limpetv1.PinInfo) string { return cmp.Or(p.GetWorkerStatus(), p.GetLease()) }
+
+// SumSlots adds up the slots of a worker. It leaves out those for shared calls, which would make a full worker look idle.
+func SumSlots(w *limpetv1.WorkerInfo) (used, total int32) {
+	for _, s := range w.GetSlots() {
+		if s.GetType() != limpetv1.SharedSlotType {
+			used, total = used+s.GetUsed(), total+s.GetTotal()
+		}
+	}
+	return used, total
+}

@@ -236,10 +236,7 @@ func (m Model) shortenName(text string) string {
 
 // slotBar returns a bar that shows how many slots of a worker are in use.
 func slotBar(w *limpetv1.WorkerInfo, width int) string {
-	var used, total int32
-	for _, s := range w.GetSlots() {
-		used, total = used+s.GetUsed(), total+s.GetTotal()
-	}
+	used, total := output.SumSlots(w)
 	if total <= 0 {
 		return "-"
 	}
