@@ -67,6 +67,14 @@ var pythonPrograms = []pythonProgram{
 			for item in "lamp", "rug": call(Cart.key("ann").add, item)
 			while not read_state(Cart, "ann").reminders: time.sleep(0.05)
 			print(call(Cart.key("ann").check_out), read_state(Cart, "ann"))'`},
+	{page: "docs/live-sessions.md", want: "{'step': 1} stopped True", use: `
+		python -c 'if True:
+			from limpet.blocking import call, start
+			from program import Job
+			counting = start(Job.key("a").count)
+			first = next(iter(counting))
+			call(Job.key("a").stop)
+			print(first.value, counting.result(), counting.instance().is_new)'`},
 	{page: "README.md", use: `bash curl.sh`, want: `"output":["hello"]`},
 	{page: "docs/testing.md", chatPage: "docs/classes.md", use: `python -m pytest program.py`, want: "1 passed"},
 	{page: "docs/web-backend.md", chatPage: "docs/classes.md", usesChat: true, use: `python $REPOSITORY/tests/documents/testdata/call_backend.py`, want: `{"lines": 2}`},
