@@ -46,7 +46,7 @@ class Notes(limpet.Stateful):
             events.write(name + "\n")
 
 
-@app.stateful(name="front-desk")
+@app.stateful(name="front-desk", version=3)
 class Desk(limpet.Stateful):
     async def load(self) -> None:
         await Notes.key(self.key).add("load")
@@ -66,6 +66,16 @@ class Desk(limpet.Stateful):
 
         await Notes.key(self.key).add(line)
         self.background = asyncio.create_task(later())
+
+    async def hold(self) -> str:
+        path(f"{self.key}.held").touch()
+        await wait_for_file(f"{self.key}.go")
+        return self.context.workflow_run_id
+
+    @limpet.method(shared=True)
+    async def end_hold(self) -> str:
+        path(f"{self.key}.go").touch()
+        return self.context.workflow_run_id
 
     async def metadata(self) -> dict[str, Any]:
         return dict(self.context.additional_metadata)

@@ -6,6 +6,7 @@ import socket
 import sys
 from collections.abc import Iterator
 
+import limpet
 import pytest
 import service
 from limpet.testing import DevCluster, WorkerProcess
@@ -51,6 +52,13 @@ class TestOneWorker:
         workers = limpet_cluster.run("worker", "list", "-o", "json")
         assert "limpet.key.team_notes=max=2 idle=3600s age=86400s free=team_notes-free" in workers
         assert "team_front-desk.passon" in limpet_cluster.run("workflow", "list")
+        assert "team_front-desk=3" in limpet_cluster.run("worker", "list")
+
+    async def test_shared_call_has_its_own_context_of_the_sdk(self) -> None:
+        long = await limpet.start(Desk.key("shared").hold)
+        await wait_for_file("shared.held")
+        shared = await limpet.start(Desk.key("shared").end_hold)
+        assert [await shared.result(), await long.result()] == [shared.run_id, long.run_id]
 
     async def test_release_and_metadata(self) -> None:
         await Notes.key("session", release=True).add("bye")
