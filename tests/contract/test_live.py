@@ -184,7 +184,8 @@ def test_call_with_at_most_once_fails_if_its_worker_is_killed(bed, language, nex
         assert not key.file("in").exists()
 
 
-@pytest.mark.parametrize("launcher", ["none", pytest.param("agent", marks=slow)])
+@slow
+@pytest.mark.parametrize("launcher", ["none", "agent"])
 def test_stopping_worker_serves_its_key_until_it_is_idle(bed, language, one_caller, launcher, tmp_path):
     key = new_key(bed, "livekeeps")
     agent = [bed.cluster.program, "agent", "--data-dir", str(tmp_path), "--no-gossip", "--"]
