@@ -59,8 +59,9 @@ func (l lossTracker) record(e history.Event) {
 	l[e.Worker] = e
 }
 
-// isLost reports whether the worker of an event is lost, or was lost and has returned within the event's log entry.
+// isLost reports whether the worker of an event is lost, or was lost and has returned within the event's log entry. For a
+// key that leaves an outdated process, the process with its state is lost.
 func (l lossTracker) isLost(e history.Event) bool {
 	lease := l[e.Worker]
-	return lease.Status == history.LeaseLost || lease.Index != 0 && lease.Index == e.Index
+	return e.Mode == history.OutdatedProcess || lease.Status == history.LeaseLost || lease.Index != 0 && lease.Index == e.Index
 }

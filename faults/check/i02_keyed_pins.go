@@ -15,10 +15,14 @@ type keyedRun struct {
 	hasOldSteps bool
 	// openReplays counts the replays that may still take effect.
 	openReplays int
+	// isShared is true for a shared call, which follows a closing key; see [SharedCalls].
+	isShared bool
 }
 
 func (r *keyedRun) record(e history.Event) {
 	switch {
+	case e.Kind == history.RunCreated:
+		r.isShared = e.Mode == history.SharedMethod
 	case e.Kind == history.Assigned:
 		r.assignedAt = e.Index
 	case e.Kind == history.Ended && e.Status == history.Completed, e.Kind == history.StepStored && e.From != "" && !r.hasOldSteps:
@@ -31,7 +35,7 @@ func (r *keyedRun) record(e history.Event) {
 	case e.Kind == history.Refused:
 		r.openReplays--
 	case e.Kind == history.OK:
-		*r = keyedRun{hasOldSteps: true, openReplays: r.openReplays - 1}
+		*r = keyedRun{hasOldSteps: true, openReplays: r.openReplays - 1, isShared: r.isShared}
 	}
 }
 
@@ -42,6 +46,7 @@ func KeyedPins(h history.History) []Violation {
 	f := violationList{invariant: "I2"}
 	runs, losses := map[string]keyedRun{}, lossTracker{}
 	unboundAt := map[string][]uint64{} // indexes of log entries, by key
+	isClosing, outdatedAt := map[string]bool{}, map[string]uint64{}
 	var mustEnd []history.Event
 	for _, e := range h {
 		r := runs[e.Run]
@@ -52,9 +57,15 @@ func KeyedPins(h history.History) []Violation {
 			losses.record(e)
 		case e.Kind == history.KeyUnbound:
 			unboundAt[e.Key] = append(unboundAt[e.Key], e.Index)
+			if e.Mode == history.OutdatedProcess {
+				outdatedAt[e.Key] = e.Index
+			}
+		case e.Kind == history.KeyClosing, e.Kind == history.KeyOpened, e.Kind == history.KeyBound:
+			isClosing[e.Key] = e.Kind == history.KeyClosing
 		case e.Kind != history.Unpinned || e.Cause != history.FollowsKey || r.openReplays > 0 || r.assignedAt == 0:
 		case slices.ContainsFunc(unboundAt[e.Key], func(index uint64) bool { return r.assignedAt < index && index < e.Index }):
-		case !losses.isLost(e):
+		case r.isShared && isClosing[e.Key]:
+		case !losses.isLost(e) && outdatedAt[e.Key] != e.Index:
 			f.add(e, "run %s had started on worker %s, which is not lost, and left it with the key %s", e.Run, e.Worker, e.Key)
 		case r.hasWork && e.Strategy == history.Hard && e.Mode != history.OnLost:
 			mustEnd = append(mustEnd, e)

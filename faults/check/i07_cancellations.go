@@ -9,8 +9,8 @@ import (
 // cancelTime is how long a cancellation may take to reach a worker if no fault disturbs the cluster.
 const cancelTime = time.Second
 
-// Cancellations checks a part of invariant I7 (every run ends): if an attempt was cancelled or exceeded its execution
-// timeout, its worker must stop the task within cancelTime.
+// Cancellations checks a part of invariant I7 (every run ends): if an attempt was cancelled, has exceeded its execution
+// timeout, or is a shared call whose key must leave, its worker must stop the task within cancelTime.
 func Cancellations(h history.History) []Violation {
 	f := violationList{invariant: "I7"}
 	streams := streamTracker{streamSince: map[string]time.Duration{}}
@@ -28,7 +28,8 @@ func Cancellations(h history.History) []Violation {
 			delete(due, attemptOf(e))
 		case history.Ended:
 			b, runs := bodies[attemptOf(e)]
-			if runs && b.Worker == e.Worker && !ignoresCancel[e.Worker] && (e.Cause == causeTimeout || e.Cause == causeCancel) && streams.isUndisturbed(e) {
+			mustStop := e.Cause == causeTimeout || e.Cause == causeCancel || e.Cause == history.KeyLeft
+			if runs && b.Worker == e.Worker && !ignoresCancel[e.Worker] && mustStop && streams.isUndisturbed(e) {
 				due[attemptOf(e)] = e
 			}
 		case history.FaultBegin:

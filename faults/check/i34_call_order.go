@@ -4,7 +4,7 @@ import "github.com/limpet-dev/limpet/faults/history"
 
 // CallOrder checks invariant I34: the calls of one key start in the order in which the cluster has received them. A call may
 // start earlier if an ordinary task of its key, a closing key or a draining worker may wait for it. A method never waits for
-// a call of its own key. Calls that were replayed or retried are ignored.
+// a call of its own key. Shared calls, calls of removed methods, and calls that were replayed or retried are ignored.
 func CallOrder(h history.History) []Violation {
 	c := callOrderChecker{runs: map[string]*orderedRun{}, isClosing: map[string]bool{}, isDraining: map[string]bool{}}
 	c.invariant = "I34"
@@ -19,7 +19,11 @@ type orderedRun struct {
 	hasEnded, isReplayed, delaysEnd bool   // delaysEnd is true if a closing key or a drain has waited for the run
 }
 
-func (r *orderedRun) isCall() bool { return r.created.Mode == history.Method }
+func (r *orderedRun) isCall() bool { return r.created.Mode != "" }
+
+func (r *orderedRun) takesTurns() bool {
+	return r.created.Mode == history.Method || r.created.Mode == history.OnceMethod
+}
 
 type callOrderChecker struct {
 	violationList
@@ -47,7 +51,7 @@ func (c *callOrderChecker) record(e history.Event) {
 	case e.Kind == history.RunFinal, e.Kind == history.Replayed:
 		r.hasEnded = e.Kind == history.RunFinal
 	case e.Kind == history.Assigned:
-		if r.worker == "" && r.isCall() {
+		if r.worker == "" && r.takesTurns() {
 			c.started = append(c.started, e)
 		}
 		r.worker = e.Worker
@@ -70,7 +74,7 @@ func (c *callOrderChecker) checkStarts() {
 		}
 		for _, older := range c.all {
 			waits := older.worker == "" && !older.hasEnded && !older.isReplayed
-			if waits && older.isCall() && older.created.Key == r.created.Key && older.created.Order < r.created.Order {
+			if waits && older.takesTurns() && older.created.Key == r.created.Key && older.created.Order < r.created.Order {
 				c.add(e, "the call %s of key %s has started before the earlier call %s", e.Run, e.Key, older.created.Run)
 				break
 			}

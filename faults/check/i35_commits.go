@@ -9,7 +9,8 @@ import (
 
 // Commits checks invariant I35: the state of a stored key contains each completed call once, in the order of their completion,
 // and no other call. A method that completes has begun with the state after all earlier commits. Any other method has begun
-// with a state that the key has had since its assignment, and a read returns a state from the time of the read.
+// with a state that the key has had since its assignment, and a read returns a state from the time of the read. A shared call
+// commits nothing, so it is like any other method even if it completes.
 func Commits(h history.History) []Violation {
 	f := violationList{invariant: "I35"}
 	assigned, isStored, hasCommitted := map[attempt]time.Duration{}, map[string]bool{}, map[string]bool{}
@@ -25,12 +26,15 @@ func Commits(h history.History) []Violation {
 		case history.MethodBegan:
 			isStored[e.Run] = true
 			checkList(e, "the method of run "+e.Run, k.between(e.Key, assigned[attemptOf(e)], e.At))
+		case history.SharedMethodBegan:
+			checkList(e, "the shared method of run "+e.Run, k.between(e.Key, assigned[attemptOf(e)], e.At))
 		case history.StateRead:
 			checkList(e, "a read", k.between(e.Key, e.Since, e.Due))
 		case history.CallCompleted:
 			switch began, want := k.began[attemptOf(e)], k.current(e.Key).list; {
 			case k.changes[attemptOf(e)] == nil:
 				f.add(e, "run %s has completed, although the method of attempt %d has not returned", e.Run, e.Attempt)
+			case began.Kind == history.SharedMethodBegan:
 			case hasCommitted[e.Run]:
 				f.add(e, "run %s has changed key %s twice", e.Run, e.Key)
 			case !slices.Equal(began.Data.List, want):

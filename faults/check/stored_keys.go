@@ -12,7 +12,7 @@ import (
 // asked for, in the order in which their calls have succeeded. It never learns what the cluster has stored.
 type storedKeys struct {
 	versions map[string][]keyVersion   // by key, the oldest first
-	began    map[attempt]history.Event // MethodBegan
+	began    map[attempt]history.Event // MethodBegan or SharedMethodBegan
 	changes  map[attempt]*history.KeyData
 	requests map[string]*history.KeyData // imports and deletions, by call
 	timers   map[string]committedTimer   // by ID, including removed timers
@@ -43,14 +43,18 @@ func followStoredKeys(h history.History, visit func(*storedKeys, history.Event))
 	for _, e := range h {
 		visit(k, e)
 		switch e.Kind {
-		case history.MethodBegan:
+		case history.MethodBegan, history.SharedMethodBegan:
 			k.began[attemptOf(e)] = e
 		case history.MethodReturned:
 			k.changes[attemptOf(e)] = e.Data
 		case history.Invoke:
 			k.requests[e.Call] = e.Data
 		case history.CallCompleted:
-			k.apply(e, k.changes[attemptOf(e)], k.began[attemptOf(e)].Call)
+			began, change := k.began[attemptOf(e)], k.changes[attemptOf(e)]
+			if old := k.current(e.Key); began.Kind == history.SharedMethodBegan { // it can only end its timer, and the expiry stays
+				e.Since, change = old.change.Since, &history.KeyData{Keep: old.keep}
+			}
+			k.apply(e, change, began.Call)
 		case history.KeyReplaced:
 			k.apply(e, k.requests[e.Call], "")
 		case history.KeyExpired:

@@ -194,7 +194,8 @@ const (
 	// log entry, all KeyUnbound events come first.
 	KeyBound   Kind = "state.key-bound"
 	KeyUnbound Kind = "state.key-unbound"
-	// KeyClosing records that the binding of Key has begun to close, and KeyOpened that it stays after all.
+	// KeyClosing records that the binding of Key has begun to close for Cause, and KeyOpened that it stays after all. In
+	// KeyClosing, Unpinned and RunFinal events, Since is the time at which the leader has created the log entry.
 	KeyClosing Kind = "state.key-closing"
 	KeyOpened  Kind = "state.key-opened"
 	// FenceRenewed records that the worker of Key has asked for a new fence, and that the key now has Fence.
@@ -451,6 +452,8 @@ type Event struct {
 	// Data is the content of a stored key, or a change of it. Wall is a time of the leader's clock, from the start of the history.
 	Data *KeyData      `json:"data,omitempty"`
 	Wall time.Duration `json:"wall,omitempty"`
+
+	Class *ClassOptions `json:"class,omitempty"`
 }
 
 // History is a list of events in the order in which they were recorded.

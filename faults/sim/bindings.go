@@ -54,7 +54,11 @@ func (d *entryDiff) recordBindings() {
 			d.recordBindingChange(old, b)
 			continue
 		}
-		d.bindings = append(d.bindings, history.Event{Kind: history.KeyUnbound, Key: id.Name(), Worker: string(old.Worker), Cause: old.End.String()})
+		e := history.Event{Kind: history.KeyUnbound, Key: id.Name(), Worker: string(old.Worker), Cause: old.End.String()}
+		if d.hasOutdatedProcess(old) {
+			e.Mode = history.OutdatedProcess
+		}
+		d.bindings = append(d.bindings, e)
 		delete(d.previous.bindings, id)
 	}
 	for b := range d.view.Bindings(tenant, "") {
@@ -69,7 +73,7 @@ func (d *entryDiff) recordBindings() {
 
 // recordBindingChange records that a key begins or ceases to close, or that its worker has got a new fence.
 func (d *entryDiff) recordBindingChange(old, b *state.Binding) {
-	e := history.Event{Kind: history.KeyClosing, Key: b.ID.Name(), Worker: string(b.Worker), Fence: b.Fence}
+	e := history.Event{Kind: history.KeyClosing, Key: b.ID.Name(), Worker: string(b.Worker), Fence: b.Fence, Cause: b.End.String(), Since: d.at}
 	if b.End == 0 {
 		e.Kind = history.KeyOpened
 	}
@@ -81,8 +85,11 @@ func (d *entryDiff) recordBindingChange(old, b *state.Binding) {
 	}
 }
 
-// recordKeyDeadline records that a key begins to close because of its idle time or its age.
+// recordKeyDeadline records that a key begins to close because of its idle time, its age or a drain.
 func (d *entryDiff) recordKeyDeadline(old, b *state.Binding) {
+	if old.End == 0 && b.End == state.KeyDrained {
+		d.recordLastHandOver(b)
+	}
 	o, since := keyOptionsOf(d.view, b.Worker), old.Since
 	e := history.Event{Kind: history.DeadlineExpired, Key: b.ID.Name(), Worker: string(b.Worker), Cause: "the age of a sticky key", Limit: o.age}
 	if b.End == state.KeyIdle {
@@ -100,9 +107,7 @@ func (d *entryDiff) recordNewRun(r *state.Run) {
 	if r.Sticky != nil {
 		e.Key = r.Sticky.ID.Name()
 	}
-	if isMethod(d.view.MustVersion(r.Version).Name) {
-		e.Mode = history.Method
-	}
+	e.Mode = callMode(d.view.MustVersion(r.Version).Name)
 	if r.IsTimerCall() {
 		d.recordTimerRun(r)
 	}
@@ -190,16 +195,17 @@ func workerForNewKey(v state.View, t *state.TaskRun) state.WorkerID {
 	}
 	var evicting state.WorkerID
 	for w := range v.Workers() {
-		if w.Tenant != t.Tenant || w.Lease.State != state.LeaseLive || w.Mode != state.ModeActive || w.Drained || !fsm.CanRunAll(v, w, t) {
+		if w.Tenant != t.Tenant || w.Lease.State != state.LeaseLive || w.Mode != state.ModeActive || w.Drained || !fsm.CanRunAll(v, w, t) || isOutdated(v, w) {
 			continue
 		}
+		class, _ := classOf(w)
 		most, hasSlots := keyOptionsOf(v, w.ID).max, w.Fits(v.Task(t).Slots)
 		switch hasRoom := most == 0 || keys[w.ID] < most; {
 		case hasRoom && hasSlots:
 			return w.ID
 		case hasRoom:
 			mayWait = true
-		case hasSlots && idle[w.ID]:
+		case hasSlots && idle[w.ID] && !class.NeverEvicts:
 			evicting = w.ID
 		}
 	}

@@ -70,7 +70,12 @@ func (d randomizer) addClasses(p *Plan) {
 			}
 		}
 	}
-	if d.chance(shareOfStoredClasses) {
+	switch {
+	case !d.chance(shareOfStoredClasses):
+	case p.Seed/16%2 == 1 && p.OldLevel == 0: // older builds refuse the workers of a live class
+		d.makeClassLive(p)
+		p.Steps[use].Operation = UseLiveClass
+	default:
 		p.StoreClass()
 		p.Steps[use].Operation = UseStoredClass
 	}
@@ -236,7 +241,7 @@ func (b *execution) runClassCode(f workflow) {
 		key, waits = b.input().Caller, false
 	case f.name == classCallerFlow:
 		key = own
-	case f.name == relayMethod:
+	case f.name == relayMethod, f.name == peekMethod && w.chance(0.2):
 		waits = waits && key != own
 	case f.name == classFreeFlow && w.chance(0.2):
 		freed, _ := b.freedKey()
@@ -248,6 +253,9 @@ func (b *execution) runClassCode(f workflow) {
 	in := classInput{Key: key}
 	if b.plan.StoresClass && f.name == relayMethod && w.chance(0.5) {
 		flow, in.Caller = callBackMethod, own
+	}
+	if b.class != nil && w.chance(0.3) {
+		flow = []string{peekMethod, peekMethod, watchMethod, onceMethod}[w.randomIndex(4)]
 	}
 	run := w.startCall(b.ctx, b.host, &limpetv1.RunSpec{Workflow: flow, ParentRunId: b.run, ParentTaskRunId: b.key.task}, in)
 	if run == "" || !waits {

@@ -96,7 +96,7 @@ func (d *entryDiff) slotUnits(t *state.TaskRun) map[string]int {
 	if t.Batch != nil && t.Batch.SharesSlots { // only one member of a batch holds slots
 		return map[string]int{need[0].Type: 0}
 	}
-	if len(need) == 1 && need[0].Units == 1 {
+	if len(need) == 1 && need[0].Units == 1 && need[0].Type == definition.DefaultSlotType {
 		return nil
 	}
 	out := map[string]int{}

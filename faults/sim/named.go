@@ -1,6 +1,7 @@
 package sim
 
 import (
+	"math/rand/v2"
 	"slices"
 	"time"
 )
@@ -108,6 +109,20 @@ func NamedPlans() []Named {
 			{At: 13 * s, Operation: ClockJump, Targets: []string{"n2"}, Amount: 3 * s},
 			{At: 16 * s, For: 500 * time.Millisecond, Operation: CrashAll},
 		}},
+		{"live-class-during-deploys", []Step{
+			{At: s, For: 22 * s, Operation: UseLiveClass},
+			{At: 4 * s, For: 200 * time.Millisecond, Operation: WorkerCrash, Targets: []string{"w2"}},
+			{At: 6 * s, For: s, Operation: WorkerHandOver, Targets: []string{"w1"}},
+			{At: 9 * s, For: 2 * s, Operation: CrashLeader},
+			{At: 13 * s, For: 200 * time.Millisecond, Operation: WorkerCrash, Targets: []string{"w3"}},
+			{At: 15 * s, For: 3 * s, Operation: WorkerCut, Targets: []string{"w1", "n1", "n2", "n3"}},
+			{At: 18 * s, For: 200 * time.Millisecond, Operation: WorkerCrash, Targets: []string{"w2"}},
+		}},
+		{"live-class-during-drains", []Step{
+			{At: s, For: 16 * s, Operation: UseLiveClass},
+			{At: 4 * s, For: 9 * s, Operation: Drain, Targets: []string{"w1"}, Amount: 8 * s},
+			{At: 12 * s, For: 4 * s, Operation: Drain, Targets: []string{"w2"}, Amount: 3 * s},
+		}},
 		{"half-a-minute-without-quorum", []Step{{At: 5 * s, For: 30 * s, Operation: Crash, Targets: []string{"n1", "n2"}}}},
 	})
 }
@@ -198,7 +213,7 @@ func diskPlans() []Named {
 
 // Plan returns a plan with the steps of the named scenario. The seed determines the other calls, the workers and the
 // timings of Raft. The cluster has three nodes, or five if a step names n5. If a step is UseBranches, the first two
-// workers use SDKs. If a step is UseClasses or UseStoredClass, there are three workers, which serve the class.
+// workers use SDKs. If a step uses a class, there are three workers, which serve the class.
 func (n Named) Plan(seed uint64) *Plan {
 	p := newPlanWithoutClasses(seed)
 	p.Nodes = 3
@@ -221,6 +236,10 @@ func (n Named) Plan(seed uint64) *Plan {
 		if s.Operation == UseStoredClass {
 			p.useOnlyThreeWorkers()
 			p.StoreClass()
+		}
+		if s.Operation == UseLiveClass {
+			p.useOnlyThreeWorkers()
+			randomizer{rand.New(rand.NewPCG(seed, 9))}.makeClassLive(p) //nolint:gosec // repeatable on purpose
 		}
 		if s.Operation == UseBranches { // only workers with an SDK execute them
 			p.Workers[0].SDK, p.Workers[1].SDK = "python", "typescript"

@@ -176,8 +176,9 @@ func (t *observer) recordApplied(node string, index, term uint64, e *fsm.Entry, 
 	t.timesByInstant[e.Stamp.Instant] = at
 	before := t.newest
 	t.newest = latestState{v, at, e.Stamp.Instant}
-	d := &entryDiff{observer: t, entry: e, previous: &t.lastSeen, view: v, proposer: proposer, term: term, index: index, at: at, instant: e.Stamp.Instant}
+	d := &entryDiff{observer: t, entry: e, previous: &t.lastSeen, view: v, before: v, proposer: proposer, term: term, index: index, at: at, instant: e.Stamp.Instant}
 	if before != (latestState{}) {
+		d.before = before.view
 		d.recordStoredKeys(before.view)
 	}
 	d.recordChanges()
@@ -222,6 +223,7 @@ type entryDiff struct {
 	entry    *fsm.Entry
 	previous *lastSeen
 	view     state.View
+	before   state.View // the state before the entry; for the first entry, it is view
 	proposer string
 	term     uint64
 	index    uint64
@@ -236,6 +238,7 @@ type entryDiff struct {
 func (d *entryDiff) recordChanges() {
 	for w := range d.view.Workers() {
 		if old := d.previous.workers[w.ID]; old != w {
+			d.recordClass(old, w)
 			d.recordWorker(old, w)
 			d.previous.workers[w.ID] = w
 		}
@@ -270,7 +273,7 @@ func (d *entryDiff) recordChanges() {
 				d.ends = append(d.ends, history.Event{Kind: history.EndedAndReplayed, Run: string(r.ID)})
 			}
 			if r.Status.Final() && (old == nil || !old.Status.Final() || old.FinishedAt != r.FinishedAt) {
-				d.finals = append(d.finals, history.Event{Kind: history.RunFinal, Run: string(r.ID), Status: r.Status.String(), Output: runOutcome(d.view, r)})
+				d.finals = append(d.finals, history.Event{Kind: history.RunFinal, Run: string(r.ID), Status: r.Status.String(), Output: runOutcome(d.view, r), Since: d.at})
 			}
 			d.previous.runs[r.ID] = r
 		}
@@ -411,6 +414,9 @@ func (d *entryDiff) recordTask(old, t *state.TaskRun) {
 		if t.Status == state.Completed {
 			e.Output, e.Attempt = string(t.Output), t.Attempt
 		}
+		if hasKeyLeft(t, old.Attempt) {
+			e.Cause = history.KeyLeft
+		}
 		d.ends = append(d.ends, e)
 	}
 	if wasHeld && t.Released && !old.Released && t.Attempt == old.Attempt {
@@ -437,6 +443,8 @@ func (d *entryDiff) recordTask(old, t *state.TaskRun) {
 	switch {
 	case old.Status == state.Queued && t.Cause == cause.ScheduleTimeout:
 		d.recordTimeout(t, "the schedule timeout", old.ScheduleBy, cmp.Or(def.ScheduleTimeout, scheduleTimeout))
+	case old.Status == state.Queued && t.Cause == cause.NoMethod:
+		d.recordMissingMethod(old, t)
 	case old.Status == state.Running && t.Cause == cause.ExecutionTimeout:
 		d.recordTimeout(t, "the execution timeout", old.ExecuteBy, cmp.Or(def.ExecutionTimeout, executeTimeout))
 	case old.Status == state.Assigned && t.Requeues > old.Requeues && d.instant >= old.Deadline:
@@ -507,7 +515,7 @@ func (d *entryDiff) strategy(t *state.TaskRun) string {
 func (d *entryDiff) recordPin(old, p *state.Pin, run state.RunID) {
 	if old != nil && (p == nil || p.Worker != old.Worker && p.Cause != state.PinMoved && p.Cause != state.PinOperator) {
 		d.pins = append(d.pins, d.withKeyOfPin(history.Event{
-			Kind: history.Unpinned, Run: string(run), Worker: string(old.Worker), Cause: d.unpinCause(run), Detail: d.missingRequirement(old.Worker, run),
+			Kind: history.Unpinned, Run: string(run), Worker: string(old.Worker), Cause: d.unpinCause(run), Detail: d.missingRequirement(old.Worker, run), Since: d.at,
 		}))
 	}
 	if p == nil || old != nil && old.Worker == p.Worker && old.Cause == p.Cause {

@@ -1,6 +1,7 @@
 package sim
 
 import (
+	"cmp"
 	"iter"
 	"slices"
 	"time"
@@ -66,6 +67,16 @@ func (w *world) recordOverdue() {
 			seen[here] = since
 			if limit := allowedWait(n.view, t, on); now-since > limit+overdueInterval {
 				w.recorder.Add(history.Event{Kind: history.Overdue, Cause: "the assignment of a task run", TaskRun: string(t.ID), Run: string(t.Run), Worker: string(on), Since: since, Limit: limit})
+			}
+		}
+		for _, t := range callsWithoutMethod(n.view) {
+			here := waitingTask{task: t.ID, attempt: t.Attempt}
+			since := cmp.Or(idle[here], now)
+			seen[here] = since
+			// The cluster doubles the pauses between its checks of a call that has waited for other reasons.
+			waited := n.instant.Sub(t.QueuedAt) - (n.recordedAt - since)
+			if limit := max(methodPatience, waited); now-since > limit+overdueInterval {
+				w.recorder.Add(history.Event{Kind: history.Overdue, Cause: CauseNoMethod, TaskRun: string(t.ID), Run: string(t.Run), Since: since, Limit: limit})
 			}
 		}
 		idle = seen
@@ -160,6 +171,9 @@ func drainingWorkerFor(v state.View, t *state.TaskRun) state.WorkerID {
 	w := v.MustWorker(parent.Worker)
 	most := keyOptionsOf(v, w.ID).max
 	hasRoom := !r.UsesKey() || most == 0 || v.CountKeysOn(w.ID, keySpace) < most
+	if r.UsesKey() && isOutdated(v, w) {
+		return ""
+	}
 	if w.Mode != state.ModeDraining || w.Lease.State != state.LeaseLive || !hasRoom || !w.Fits(v.Task(t).Slots) || !fsm.CanRunAll(v, w, t) {
 		return ""
 	}

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/limpet-dev/limpet/cluster"
+	"github.com/limpet-dev/limpet/faults/history"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
 )
@@ -53,6 +54,8 @@ type WorkerPlan struct {
 	Keys string
 	// If StoresClass is set, the program's class is a stored class.
 	StoresClass bool
+	// Class contains the options of the first process if the stored class is a live class. Otherwise, it is nil.
+	Class *history.ClassOptions
 	// SDK is the name of the published SDK that the program uses. If it is empty, the program uses no SDK.
 	SDK string
 }
@@ -72,6 +75,9 @@ func (w WorkerPlan) String() string {
 	fmt.Fprintf(&b, "+%dchips@%s%d%s", w.Chips, w.Zone, w.Size, w.SDK)
 	if w.Keys != "" {
 		b.WriteString("(" + w.Keys + ")")
+	}
+	if w.Class != nil {
+		fmt.Fprint(&b, *w.Class)
 	}
 	return b.String()
 }
@@ -124,6 +130,7 @@ const (
 	UseStickyKeys   Operation = "use-sticky-keys"   // start runs with sticky keys and release keys for the time For
 	UseClasses      Operation = "use-classes"       // call a class for the time For; the workers need the label of ServeClass
 	UseStoredClass  Operation = "use-stored-class"  // like UseClasses, for the workers of StoreClass
+	UseLiveClass    Operation = "use-live-class"    // like UseStoredClass, with shared methods; the workers need a Class
 	Backup          Operation = "backup"            // create a backup and read it
 )
 

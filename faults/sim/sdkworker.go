@@ -70,15 +70,15 @@ func (in *workerProcess) registerSDK() error {
 		return err
 	}
 	r := &compat.WorkerRegisterRequest{
-		WorkerName: in.host, Actions: in.plan.withStoredActions(sdkActions(in.plan.HasOldProgram)), SlotConfig: map[string]int32{}, Labels: sdkLabels(in.plan.labels()),
+		WorkerName: in.host, Actions: in.plan.withStoredActions(sdkActions(in.plan.HasOldProgram)), SlotConfig: map[string]int32{}, Labels: sdkLabels(in.labels()),
 		RuntimeInfo: &compat.RuntimeInfo{Language: &s.language},
 	}
-	for _, x := range slotsOf(int32(in.plan.Slots), int32(in.plan.Chips)) {
+	for _, x := range in.plan.slots() {
 		r.SlotConfig[x.GetType()] = x.GetUnits()
 	}
 	ctx, cancel := context.WithTimeout(in.ctx, sdkCallTimeout)
 	defer cancel()
-	res, err := compat.NewDispatcherClient(s.channel()).Register(ctx, r)
+	res, err := compat.NewDispatcherClient(s.channel()).Register(in.withClasses(ctx), r)
 	if err != nil {
 		return err
 	}
@@ -86,7 +86,7 @@ func (in *workerProcess) registerSDK() error {
 	in.id = res.GetWorkerId()
 	in.mu.Unlock()
 	e := history.Event{
-		Kind: history.WorkerStart, Worker: res.GetWorkerId(), Incarnation: in.name, Slots: in.plan.Slots, Units: map[string]int{"default": in.plan.Slots, "chip": in.plan.Chips},
+		Kind: history.WorkerStart, Worker: res.GetWorkerId(), Incarnation: in.name, Slots: in.plan.Slots, Units: in.plan.units(),
 	}
 	if s.language == compat.SDKS_RUBY {
 		e.Detail = history.IgnoresCancellation

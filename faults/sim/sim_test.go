@@ -201,6 +201,9 @@ func (c *eventCounts) count(out *sim.Outcome) {
 	for what, n := range storedCases(out.History) {
 		c.counts["stored class: "+what] += n
 	}
+	for what, n := range liveCases(out.History) {
+		c.counts["live class: "+what] += n
+	}
 	for _, e := range out.History {
 		switch {
 		case e.Kind == history.FaultBegin:

@@ -76,7 +76,11 @@ func (w WorkerPlan) withStoredActions(actions []string) []string {
 	if !w.StoresClass {
 		return actions
 	}
-	for _, f := range storedMethods() {
+	methods := storedMethods()
+	if w.Class != nil {
+		methods = append(methods, slices.DeleteFunc(liveMethods(), func(f workflow) bool { return f.name == removedMethod })...)
+	}
+	for _, f := range methods {
 		action := f.name + ":" + f.tasks[0].name
 		actions = append(actions, action, action+limpetv1.StoredActionSuffix)
 	}
@@ -114,9 +118,13 @@ func (w *world) registerStored(host string, methods []workflow) bool {
 	}
 	for _, f := range methods {
 		s := f.tasks[0]
+		task := &compatv1.CreateTaskOpts{ReadableId: s.name, Action: f.name + ":" + s.name + limpetv1.StoredActionSuffix, Retries: s.retries, MaxReassignmentsAllowed: s.reassignments}
+		if s.timeout != 0 {
+			task.Timeout = s.timeout.String()
+		}
 		encoded, err := proto.Marshal(&compatv1.CreateWorkflowVersionRequest{
 			Name:  f.name,
-			Tasks: []*compatv1.CreateTaskOpts{{ReadableId: s.name, Action: f.name + ":" + s.name + limpetv1.StoredActionSuffix, Retries: s.retries}},
+			Tasks: []*compatv1.CreateTaskOpts{task},
 			ConcurrencyArr: []*compatv1.Concurrency{{
 				Name: new(limpetv1.StickyKeyPrefix + keySpace), Expression: classKeyExpression, MaxRuns: new(int32(1)),
 				LimitStrategy: new(compatv1.ConcurrencyLimitStrategy_GROUP_ROUND_ROBIN), IsTenantScoped: new(true),
@@ -127,7 +135,7 @@ func (w *world) registerStored(host string, methods []workflow) bool {
 			return false
 		}
 		ctx, cancel := context.WithTimeout(in.ctx, 3*time.Second)
-		_, err = limpetv1.NewMemberClient(in.sdk.channel()).PutClassWorkflow(ctx, &limpetv1.PutClassWorkflowRequest{Workflow: encoded, Options: &limpetv1.ClassOptions{Stored: true}})
+		_, err = limpetv1.NewMemberClient(in.sdk.channel()).PutClassWorkflow(ctx, &limpetv1.PutClassWorkflowRequest{Workflow: encoded, Options: &limpetv1.ClassOptions{Stored: true, Shared: f.isShared}})
 		cancel()
 		if err != nil {
 			return false

@@ -11,12 +11,9 @@ import (
 	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 )
 
-// The checkers of stored keys prove nothing about cases that never occur. The test ends as soon as it has seen all of them.
 func TestStoredClassReachesAllCases(t *testing.T) {
 	testkit.SkipSlow(t)
-	const maxPlans = 40
-	missing := map[string]bool{}
-	for _, name := range []string{
+	playUntilReached(t, plansOf(t, "stored-class-during-faults"), storedCases, []string{
 		"state " + sim.StateKept, "state " + sim.StateAdopted, "state " + sim.StateRolledBack, "state " + sim.StateLoaded,
 		"report " + sim.ReportDropped, "report " + sim.ReportDelayed, "report " + sim.ReportRepeated,
 		"end " + cause.ExecutionTimeout.String(), "end " + cause.CancelRequested.String(), "end " + cause.StateLimit.String(),
@@ -24,16 +21,24 @@ func TestStoredClassReachesAllCases(t *testing.T) {
 		"call of its own key", "call back through another key", "overtaken call starts again", "call destroys", "call cancels a timer", "call replaces a timer",
 		"timer completes", "timer starts again", "timer is removed during its run", "key expires",
 		"ok " + history.OpImportKey, "ok " + history.OpDeleteKey, "read by " + history.OpReadState, "read by " + history.OpBackup,
-	} {
+	})
+}
+
+// playUntilReached plays scenarios until countCases has found all wanted cases, because checkers prove nothing about cases that
+// never occur.
+func playUntilReached(t *testing.T, newPlan func(uint64) *sim.Plan, countCases func(history.History) map[string]int, wanted []string) {
+	t.Helper()
+	const maxPlans = 40
+	missing := map[string]bool{}
+	for _, name := range wanted {
 		missing[name] = true
 	}
-	newPlan := plansOf(t, "stored-class-during-faults")
 	for seed := uint64(2); seed < maxPlans && len(missing) > 0 && !t.Failed(); seed++ { // TestNamedScenarios plays the first seed
 		out := playInSubtest(t, newPlan(seed))
 		if out.Failed() {
 			reportOutcome(t, newPlan(seed), out)
 		}
-		for name := range storedCases(out.History) {
+		for name := range countCases(out.History) {
 			delete(missing, name)
 		}
 		t.Logf("missing after seed %d: %q", seed, slices.Sorted(maps.Keys(missing)))

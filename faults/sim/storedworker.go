@@ -143,7 +143,12 @@ func (b *execution) loadState(key string) (stored stateCopy, ok bool) {
 // executeStoredCall is like execute for a method of the stored class. Its reports go to node first.
 func (b *execution) executeStoredCall(node string) {
 	w, reported := b.world, make(chan struct{})
-	returned := b.callStoredMethod(reported)
+	var returned history.Event
+	if f, _ := taskOf(b.action); f.isShared {
+		returned = b.callSharedMethod()
+	} else {
+		returned = b.callStoredMethod(reported)
+	}
 	if !b.waitThawed() || b.ctx.Err() != nil && b.commit == nil {
 		close(reported)
 		b.acknowledgeInterruption()
@@ -174,13 +179,9 @@ func (b *execution) executeStoredCall(node string) {
 // callStoredMethod executes a method. If the method returns, it sets b.commit, and returns the MethodReturned event. The
 // caller must then close reported after its report.
 func (b *execution) callStoredMethod(reported <-chan struct{}) (e history.Event) {
-	w, told := b.world, b.metadata()
+	w := b.world
 	f, s := taskOf(b.action)
-	key := told[limpetv1.MetadataPinKey]
-	version, hasVersion := told[limpetv1.MetadataPinVersion]
-	if !hasVersion {
-		w.fail("task run %s is a call of a stored class, and has received no version", b.key.task)
-	}
+	key, version := b.keyAndVersion()
 	x := b.lockInstance(key)
 	if x == nil {
 		return e
@@ -194,6 +195,7 @@ func (b *execution) callStoredMethod(reported <-chan struct{}) (e history.Event)
 	if e.Detail = b.followVersion(x, key, version); e.Detail == "" || b.ctx.Err() != nil {
 		return e
 	}
+	b.shareVersion(x.committed)
 	e.Key, e.Call, e.Data = keySpace+"/"+key, b.run, &history.KeyData{List: x.committed.list}
 	if f.name == ringMethod {
 		e.Call, e.Mode = b.input().Timer, history.Timer
@@ -223,13 +225,29 @@ func (b *execution) callStoredMethod(reported <-chan struct{}) (e history.Event)
 	case len(e.Data.List) > 0:
 		x.pending = &stateCopy{b.commit.GetVersion(), slices.Concat(x.committed.list, e.Data.List)}
 	}
-	x.reported, e.Kind = reported, history.MethodReturned
-	fates := []string{ReportDropped, ReportDelayed, ReportDelayed, ReportDelayed, ReportRepeated, ReportRepeated, ReportRepeated}
-	if n := w.randomIndex(30); n < len(fates) && !isCalm {
-		e.Detail = fates[n]
-	}
+	b.shareVersion(x.pending)
+	x.reported, e.Kind, e.Detail = reported, history.MethodReturned, w.chooseFateOfReport(isCalm)
 	w.recorder.Add(e)
 	return e
+}
+
+// keyAndVersion returns the key and the stored version that the assignment names.
+func (b *execution) keyAndVersion() (key, version string) {
+	told := b.metadata()
+	version, hasVersion := told[limpetv1.MetadataPinVersion]
+	if !hasVersion {
+		b.world.fail("task run %s is a call of a stored class, and has received no version", b.key.task)
+	}
+	return told[limpetv1.MetadataPinKey], version
+}
+
+// chooseFateOfReport returns the Detail of a MethodReturned event.
+func (w *world) chooseFateOfReport(isCalm bool) string {
+	fates := []string{ReportDropped, ReportDelayed, ReportDelayed, ReportDelayed, ReportRepeated, ReportRepeated, ReportRepeated}
+	if n := w.randomIndex(30); n < len(fates) && !isCalm {
+		return fates[n]
+	}
+	return ""
 }
 
 // chooseChange returns what the method of a MethodBegan event changes. Each attempt chooses anew. Most append the ID of their
@@ -270,6 +288,9 @@ func (w *world) newCommit(base stateCopy, change *history.KeyData) *limpetv1.Com
 	c := &limpetv1.Commit{BaseVersion: base.version, Destroy: change.Destroys, CancelledTimers: change.Cancels, KeepMs: change.Keep.Milliseconds()}
 	for _, t := range change.Timers {
 		setting := &limpetv1.TimerSetting{Name: t.Name, Method: strings.TrimPrefix(ringMethod, keySpace+"."), Argument: strconv.Quote(t.ID), AfterMs: t.Delay.Milliseconds()}
+		if w.plan.hasLiveClass() && w.chance(0.3) {
+			setting.Method = strings.TrimPrefix(sharedRingMethod, keySpace+".")
+		}
 		if t.Date != 0 {
 			setting.AtUnixMs = w.recorder.Start().Add(t.Date).UnixMilli()
 		}

@@ -54,6 +54,7 @@ type workerProcess struct {
 	kill context.CancelFunc
 
 	generation string
+	class      *history.ClassOptions // nil unless the class is live
 
 	mu         sync.Mutex
 	id         string
@@ -63,6 +64,7 @@ type workerProcess struct {
 	received   map[attempt]bool
 	executions map[*execution]context.CancelFunc
 	instances  map[string]*instance // of the stored class, by key
+	versions   map[string][]string  // the lists that these instances have had, for shared calls
 
 	sdk           *sdk               // nil if the process calls the nodes directly, without gRPC
 	closeStream   context.CancelFunc // ends the stream of assignments
@@ -87,7 +89,7 @@ func (k *worker) start() {
 		k.generation++
 	}
 	in := &workerProcess{worker: k, name: fmt.Sprintf("%s-%d", k.host, k.startCount), generation: fmt.Sprint(k.generation), received: map[attempt]bool{}, executions: map[*execution]context.CancelFunc{}}
-	in.instances = map[string]*instance{}
+	in.instances, in.versions, in.class = map[string]*instance{}, map[string][]string{}, k.classOfNextProcess()
 	in.ctx, in.kill = context.WithCancel(k.world.ctx)
 	k.current = in
 	if k.plan.SDK == "" {
@@ -258,7 +260,7 @@ func (in *workerProcess) register(node string) error {
 	defer cancel()
 	cmd := &limpetv1.Command{Kind: &limpetv1.Command_RegisterWorker{RegisterWorker: &limpetv1.RegisterWorker{
 		TenantId: in.tenant, WorkerId: in.world.uuid(), Name: in.host, Actions: in.plan.withStoredActions(actions(in.plan.HasOldProgram)), Sdk: "GO",
-		Slots: slotsOf(int32(in.plan.Slots), int32(in.plan.Chips)), Labels: in.plan.labels(),
+		Slots: in.plan.slots(), Labels: in.labels(), Classes: in.classes(),
 		Identity: in.identity, Incarnation: in.name, Generation: in.generation,
 	}}}
 	newestWorkflow, err := in.world.newestWorkflow(in.tenant, in.plan.HasOldProgram)
@@ -279,7 +281,7 @@ func (in *workerProcess) register(node string) error {
 		in.mu.Lock()
 		in.id = res.IDs[0]
 		in.mu.Unlock()
-		in.world.recorder.Add(history.Event{Kind: history.WorkerStart, Worker: res.IDs[0], Incarnation: in.name, Slots: in.plan.Slots, Units: map[string]int{"default": in.plan.Slots, "chip": in.plan.Chips}})
+		in.world.recorder.Add(history.Event{Kind: history.WorkerStart, Worker: res.IDs[0], Incarnation: in.name, Slots: in.plan.Slots, Units: in.plan.units()})
 		return nil
 	})
 }

@@ -30,6 +30,7 @@ type workflow struct {
 	declaresKey     bool // the definition gives each run a sticky key
 	hasKeyInInput   bool // like declaresKey, but as in a class
 	isStored        bool // the workflow is a method of a stored class
+	isShared        bool // the workflow is a shared method
 	idempotency     *limpetv1.Idempotency
 	limits          []*limpetv1.Concurrency
 	filters         []*limpetv1.DefaultFilter // for the events that start runs
@@ -162,7 +163,7 @@ func workflowsWithRuns() []workflow {
 // taskOf returns the workflow and the task for an action.
 func taskOf(action string) (workflow, task) {
 	action = strings.TrimSuffix(action, limpetv1.StoredActionSuffix)
-	for _, f := range slices.Concat(workflows(), parallelWorkflows(), keyedWorkflows(), classWorkflows(), storedMethods()) {
+	for _, f := range slices.Concat(workflows(), parallelWorkflows(), keyedWorkflows(), classWorkflows(), storedMethods(), liveMethods()) {
 		for _, s := range f.tasks {
 			if f.name+":"+s.name == action {
 				return f, s
@@ -204,7 +205,10 @@ func (f workflow) definition() *limpetv1.WorkflowDefinition {
 			Conditions: s.conditions(), Concurrency: s.limits, RateLimits: s.rates, Batch: s.batch, Durable: s.durable,
 		}
 		if f.isStored {
-			t.Action, d.ClassOptions = t.GetAction()+limpetv1.StoredActionSuffix, &limpetv1.ClassOptions{Stored: true}
+			t.Action, d.ClassOptions = t.GetAction()+limpetv1.StoredActionSuffix, &limpetv1.ClassOptions{Stored: true, Shared: f.isShared}
+		}
+		if f.isShared {
+			t.Slots = []*limpetv1.SlotRequest{{Type: limpetv1.SharedSlotType, Units: 1}}
 		}
 		if s.durable {
 			t.ExecutionTimeout = int64(durableTimeout)

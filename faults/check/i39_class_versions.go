@@ -1,0 +1,46 @@
+package check
+
+import "github.com/limpet-dev/limpet/faults/history"
+
+// ClassVersions checks invariant I39: no worker process gets a key while another worker has a higher version of the class, has
+// a live or suspect lease, and isn't draining. That includes the keys that an earlier process of the same worker had. The other
+// worker counts only if the log entry doesn't change it.
+func ClassVersions(h history.History) []Violation {
+	f := violationList{invariant: "I39"}
+	declared, leases := map[string]history.Event{}, map[string]history.Event{} // by worker
+	countsSince := map[string]uint64{}                                         // worker -> log entry, or 0 if its version doesn't count
+	usedAt := map[string]uint64{}                                              // key -> log entry that has given it to its process
+	var given []history.Event
+	followBindings(h, func(_ *bindingTracker, e history.Event) {
+		switch e.Kind {
+		case history.ClassDeclared:
+			if declared[e.Worker] = e; countsSince[e.Worker] != 0 {
+				countsSince[e.Worker] = e.Index
+			}
+		case history.Lease:
+			if leases[e.Worker] = e; e.Status == history.LeaseLost || e.Mode == history.ModeDraining {
+				countsSince[e.Worker] = 0
+			} else if countsSince[e.Worker] == 0 {
+				countsSince[e.Worker] = e.Index
+			}
+		case history.KeyBound, history.Assigned:
+			isNew := e.Kind == history.KeyBound || e.Fence != 0 && usedAt[e.Key] < declared[e.Worker].Index
+			if isNew && e.KeyState != history.Freeing {
+				usedAt[e.Key], given = e.Index, append(given, e)
+			}
+		}
+	}, func(*bindingTracker, history.Event) {
+		for _, e := range given {
+			own := declared[e.Worker]
+			for id, other := range declared {
+				if since := countsSince[id]; own.Class != nil && own.Index < e.Index && since != 0 && since < e.Index && other.Class.Version > own.Class.Version {
+					f.add(e, "key %s went to worker %s with version %d, although the %s worker %s has version %d",
+						e.Key, e.Worker, own.Class.Version, leases[id].Status, id, other.Class.Version)
+					break
+				}
+			}
+		}
+		given = nil
+	})
+	return f.list
+}
