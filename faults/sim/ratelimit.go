@@ -66,7 +66,7 @@ func (d *entryDiff) recordRateUnits(old, t *state.TaskRun) {
 			e.Limits[key], e.Since, e.Limit = rateUnits, time.Duration(x.WindowStart), time.Second
 		}
 	}
-	if was != 0 && old != nil && old.StartedWall == 0 && t.StartedWall == 0 && t.Failures == old.Failures {
+	if was != 0 && old != nil && old.StartedWall == 0 && t.StartedWall == 0 && t.Failures <= old.Failures { // a replay resets Failures
 		back := e
 		back.Kind = history.RateUnitsReturned
 		d.ends = append(d.ends, back)
