@@ -16,6 +16,14 @@ type Named struct {
 // systems. Each scenario also contains random calls, which depend on the seed.
 func NamedPlans() []Named {
 	const s = time.Second
+	deploys := []Step{
+		{At: s, For: 20 * s, Operation: UseLiveClass},
+		{At: 6 * s, For: s, Operation: WorkerHandOver, Targets: []string{"w1"}},
+		{At: 9 * s, For: 2 * s, Operation: CrashLeader},
+	}
+	for i, worker := range slices.Repeat([]string{"w2", "w3", "w1"}, 3) {
+		deploys = append(deploys, Step{At: time.Duration(3+2*i) * s, For: 100 * time.Millisecond, Operation: WorkerCrash, Targets: []string{worker}})
+	}
 	return slices.Concat(diskPlans(), rareCasePlans(), []Named{
 		{"leader-isolated-with-its-workers", []Step{
 			{At: 4 * s, For: 6 * s, Operation: IsolateLeader},
@@ -109,15 +117,7 @@ func NamedPlans() []Named {
 			{At: 13 * s, Operation: ClockJump, Targets: []string{"n2"}, Amount: 3 * s},
 			{At: 16 * s, For: 500 * time.Millisecond, Operation: CrashAll},
 		}},
-		{"live-class-during-deploys", []Step{
-			{At: s, For: 22 * s, Operation: UseLiveClass},
-			{At: 4 * s, For: 200 * time.Millisecond, Operation: WorkerCrash, Targets: []string{"w2"}},
-			{At: 6 * s, For: s, Operation: WorkerHandOver, Targets: []string{"w1"}},
-			{At: 9 * s, For: 2 * s, Operation: CrashLeader},
-			{At: 13 * s, For: 200 * time.Millisecond, Operation: WorkerCrash, Targets: []string{"w3"}},
-			{At: 15 * s, For: 3 * s, Operation: WorkerCut, Targets: []string{"w1", "n1", "n2", "n3"}},
-			{At: 18 * s, For: 200 * time.Millisecond, Operation: WorkerCrash, Targets: []string{"w2"}},
-		}},
+		{"live-class-during-deploys", deploys},
 		{"live-class-during-drains", []Step{
 			{At: s, For: 16 * s, Operation: UseLiveClass},
 			{At: 4 * s, For: 9 * s, Operation: Drain, Targets: []string{"w1"}, Amount: 8 * s},
@@ -239,7 +239,9 @@ func (n Named) Plan(seed uint64) *Plan {
 		}
 		if s.Operation == UseLiveClass {
 			p.useOnlyThreeWorkers()
-			randomizer{rand.New(rand.NewPCG(seed, 9))}.makeClassLive(p) //nolint:gosec // repeatable on purpose
+			p.Workers[1].Identity, p.Workers[2].Identity = true, true               // their keys outlast a restart
+			randomizer{rand.New(rand.NewPCG(seed, 9))}.makeClassLive(p)             //nolint:gosec // repeatable on purpose
+			p.Workers[0].Class.Version, p.Workers[0].Class.KeepsUntilIdle = 1, true // the scenarios drain this worker first
 		}
 		if s.Operation == UseBranches { // only workers with an SDK execute them
 			p.Workers[0].SDK, p.Workers[1].SDK = "python", "typescript"

@@ -207,6 +207,9 @@ func (b *execution) callStoredMethod(reported <-chan struct{}) (e history.Event)
 	if took < 2*time.Second || isCalm { // the other calls may time out
 		took /= 4
 	}
+	if f.name == onceMethod && !isCalm { // faults must often hit these calls
+		took += time.Second
+	}
 	if sleep(b.ctx, took) == nil && b.waitThawed() {
 		b.runClassCode(f)
 	}
