@@ -21,7 +21,8 @@ const (
 	// WrongResult means that a list contains a value that no call had sent, or that an append returned a list that
 	// doesn't end with its value.
 	WrongResult = "wrong result"
-	// Uncommitted means that a list of a stored class contains the value of a failed call, or of a timer that such a call has set.
+	// Uncommitted means that a list of a stored class contains the value of a failed or running call, or of a timer that
+	// a failed call has set.
 	Uncommitted = "uncommitted"
 	// LostTimer means that the last list of a key lacks the value of a timer that a completed call has set.
 	LostTimer = "lost timer"
@@ -36,7 +37,9 @@ func Lists(calls []history.ListCall) (out []Violation) {
 			k.checkValues(c)
 			k.checkNothingLost(c)
 			k.checkOrder(c)
+			k.checkSharedCall(c)
 		}
+		k.checkProcesses()
 		k.checkTimers(ofKey)
 		if len(k.violations) == 0 { // each of the other anomalies also makes lists differ
 			k.checkPrefixes()

@@ -29,7 +29,23 @@ type ListCall struct {
 	// or was cancelled. MustAppear is true for the call of a timer that a completed call has set.
 	MustNotAppear bool `json:"must_not_appear,omitempty"`
 	MustAppear    bool `json:"must_appear,omitempty"`
+
+	InstanceEvidence
 }
+
+// InstanceEvidence is the part of a stored class's result that describes the instance.
+type InstanceEvidence struct {
+	// Process identifies the worker process, and Fence is the fence of the instance.
+	Process string `json:"process,omitempty"`
+	Fence   int64  `json:"fence,omitempty"`
+	// The next fields are for shared calls. Phases contains the phase of the instance at the beginning and at the end of the
+	// method. Running is the value of the ordinary method that was running when the call had read the list, or 0.
+	Phases  []string `json:"phases,omitempty"`
+	Running int      `json:"running,omitempty"`
+}
+
+// PhaseOpen is the phase of an instance from the end of its hook load until the beginning of its hook close.
+const PhaseOpen = "open"
 
 // ByKey groups calls by their class and key, in the order of each key's first call.
 func ByKey(calls []ListCall) (groups [][]ListCall) {

@@ -56,7 +56,8 @@ type classKind struct {
 // withoutLastCall is the kind of class that doesn't restore last_call when it loads a list.
 const withoutLastCall = "no-last-call"
 
-// storedKind is the kind of class whose list the cluster stores. Its failed calls must leave nothing, and it has timers.
+// storedKind is the kind of class whose list the cluster stores. Its failed calls must leave nothing, and it has timers and
+// a shared method.
 const storedKind = "stored"
 
 // classKinds returns the default kind, and then the others. The last two are controls, which must cause anomalies.

@@ -15,6 +15,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/faults/history"
 )
 
@@ -33,6 +34,7 @@ const (
 	// timerAppend and childAppend are the names for the calls that methodRemind causes.
 	timerAppend, childAppend = "append from a timer", "append from " + methodRemind
 	maxTimerDelay            = 500 * time.Millisecond
+	maxPeekPause             = 200 * time.Millisecond
 )
 
 // listClients contains the clients of the scenario "classes", and records their calls.
@@ -59,6 +61,8 @@ type listClient struct {
 	rand  *rand.Rand
 	// cancelsCall is true if the client cancels its current call as soon as it knows the run.
 	cancelsCall bool
+	// releasesKey is true if the current call releases its key.
+	releasesKey bool
 }
 
 func (g *listClients) newClient(class string, number int) *listClient {
@@ -128,6 +132,8 @@ func (g *listClients) readAllKeys(ctx context.Context, class string) error {
 func (c *listClient) makeRandomCall(ctx context.Context, home int, counts *[busyKeys]atomic.Int64) {
 	keyAt := func(i int) string { return fmt.Sprintf("%c%d", 'a'+i, counts[i].Add(1)/callsPerKey) }
 	switch pick := c.rand.IntN(10); {
+	case c.isStored() && c.rand.IntN(3) == 0:
+		c.peek(ctx, keyAt(home), home == busyKeys-1)
 	case pick < 2:
 		c.read(ctx, keyAt(home))
 	case pick < 3:
@@ -161,7 +167,7 @@ func (c *listClient) append(ctx context.Context, key string) bool {
 func (c *listClient) relay(ctx context.Context, key, to string) {
 	inner, result := c.call(ctx, key, methodRelay, listArgument{Value: c.newNumber(), To: to})
 	inner.Key, inner.Method, inner.Accepted, inner.List = to, relayedAppend, 0, result.Other
-	inner.MustNotAppear = false // it commits by itself
+	inner.MustNotAppear, inner.InstanceEvidence = false, history.InstanceEvidence{} // it commits by itself, on another instance
 	c.record(inner)
 }
 
@@ -188,7 +194,7 @@ func (c *listClient) remind(ctx context.Context, key string) {
 	case pick < 5: // the cancellation and the commit can arrive in any order
 		in.SleepMs, c.cancelsCall = c.rand.Int64N(followPause.Milliseconds()), true
 	case pick < 10:
-		in.Fails = true
+		in.Fails, in.SleepMs = true, c.rand.Int64N(followPause.Milliseconds())
 	}
 	if c.rand.IntN(4) == 0 {
 		in.Child = c.newNumber()
@@ -201,6 +207,15 @@ func (c *listClient) remind(ctx context.Context, key string) {
 	}
 	caused.Method, caused.Value, caused.MustAppear, caused.MustNotAppear = timerAppend, in.Next, outer.OK, outer.MustNotAppear
 	c.record(caused)
+}
+
+// peek makes a shared call. If mayRelease is true, some calls release their key, so that other calls meet its closing and its next
+// load. The caller allows that only for keys that call no other key, because the calls of a closing key may overtake.
+func (c *listClient) peek(ctx context.Context, key string, mayRelease bool) {
+	pause := func() int64 { return c.rand.Int64N(2) * c.rand.Int64N(maxPeekPause.Milliseconds()) }
+	c.releasesKey = mayRelease && c.rand.IntN(3) == 0
+	c.call(ctx, key, methodPeek, listArgument{PauseMs: pause(), SleepMs: pause()})
+	c.releasesKey = false
 }
 
 // call calls a method, and records the call.
@@ -256,6 +271,9 @@ func (c *listClient) await(ctx context.Context, call *history.ListCall, body []b
 		if method != http.MethodDelete {
 			path += "?wait=" + wait.String()
 		}
+		if method == http.MethodPost && c.releasesKey {
+			path += "&metadata=" + limpetv1.MetadataRelease + ":true"
+		}
 		status, text, err := c.send(limited, method, path, idempotencyKey, body)
 		cancel()
 		var answer callAnswer
@@ -280,7 +298,7 @@ func (c *listClient) await(ctx context.Context, call *history.ListCall, body []b
 		case status == http.StatusAccepted:
 			call.Error = "no answer: the run has not ended"
 		case status == http.StatusOK:
-			call.OK, call.List, call.Error = true, answer.Output.List, ""
+			call.OK, call.List, call.InstanceEvidence, call.Error = true, answer.Output.List, answer.Output.InstanceEvidence, ""
 			return answer.Output
 		default:
 			call.Error = answer.Code + ": " + answer.Error

@@ -25,6 +25,11 @@ type ClassResult struct {
 	Uncertain int `json:"uncertain"`
 	// Timers counts the timers that completed calls have set.
 	Timers int `json:"timers,omitempty"`
+	// Shared counts the completed shared calls, and Overlapping the shared calls that have read the list while an ordinary method
+	// was changing it. Fences counts the fences of all keys, so it shows how often instances were loaded.
+	Shared      int `json:"shared,omitempty"`
+	Overlapping int `json:"overlapping,omitempty"`
+	Fences      int `json:"fences,omitempty"`
 	// Faults counts all faults, except for faults that hit only the workers of other languages.
 	Faults int `json:"faults"`
 	// Anomalies counts the violations by their kind, such as [check.Lost].
@@ -42,8 +47,12 @@ func (c *ClassResult) String() string {
 	for _, kind := range keysByCount(c.Anomalies) {
 		anomalies = append(anomalies, fmt.Sprintf("%d %s", c.Anomalies[kind], kind))
 	}
-	return fmt.Sprintf("%s (%s): %d calls of %d keys, %d of them failed or unanswered; %d timers; %d faults; anomalies: %s; longest wait %.1f s (key %s, from %.1f s).",
-		c.Language, c.Kind, c.Calls, c.Keys, c.Uncertain, c.Timers, c.Faults, cmp.Or(strings.Join(anomalies, ", "), "none"),
+	shared := ""
+	if c.Kind == storedKind {
+		shared = fmt.Sprintf(" %d shared calls, %d of them beside a running method; %d fences;", c.Shared, c.Overlapping, c.Fences)
+	}
+	return fmt.Sprintf("%s (%s): %d calls of %d keys, %d of them failed or unanswered; %d timers;%s %d faults; anomalies: %s; longest wait %.1f s (key %s, from %.1f s).",
+		c.Language, c.Kind, c.Calls, c.Keys, c.Uncertain, c.Timers, shared, c.Faults, cmp.Or(strings.Join(anomalies, ", "), "none"),
 		c.LongestWait.Seconds(), c.SlowestKey, c.WaitBegan.Seconds())
 }
 
@@ -61,6 +70,7 @@ func (r *classRun) judge(all []history.ListCall) (figures string, err error) {
 		}
 		for _, ofKey := range history.ByKey(calls) {
 			result.Keys++
+			result.countEvidence(ofKey)
 			if began, wait := longestWait(ofKey); wait > result.LongestWait {
 				result.LongestWait, result.SlowestKey, result.WaitBegan = wait, ofKey[0].Key, began
 			}
@@ -88,6 +98,23 @@ func (r *classRun) judge(all []history.ListCall) (figures string, err error) {
 		lines = append(lines, result.String())
 	}
 	return strings.Join(lines, "\n    "), err
+}
+
+// countEvidence adds the shared calls and the fences of one key. Only completed calls have such evidence.
+func (c *ClassResult) countEvidence(ofKey []history.ListCall) {
+	isKnown := map[int64]bool{0: true}
+	for _, call := range ofKey {
+		if len(call.Phases) > 0 {
+			c.Shared++
+		}
+		if call.Running != 0 {
+			c.Overlapping++
+		}
+		if !isKnown[call.Fence] {
+			isKnown[call.Fence] = true
+			c.Fences++
+		}
+	}
 }
 
 // markCallsInDrains sets MayOvertake for each call that a method has waited for while a worker of its class was draining.

@@ -2,39 +2,86 @@ package lab
 
 import (
 	"errors"
+	"os"
 	"strconv"
+	"sync/atomic"
 	"time"
 
 	limpet "github.com/limpet-dev/limpet/client"
+	"github.com/limpet-dev/limpet/faults/history"
 )
 
-// methodRemind exists only in the stored kind of class. It appends Value, and sets a timer that appends Next after PauseMs. If
-// Child isn't 0, it starts a call that appends Child to its own key. Then it sleeps for SleepMs, and fails if Fails is true.
+// The methods that only the stored kind of class has.
 const (
+	// methodRemind appends Value, and sets a timer that appends Next after PauseMs. If Child isn't 0, it starts a call that
+	// appends Child to its own key. Then it sleeps for SleepMs, and fails if Fails is true.
 	methodRemind  = "remind"
 	remindTimeout = time.Second
 	remindRetries = 1
+	// methodPeek is shared. It sleeps for PauseMs, reads the list, and sleeps for SleepMs.
+	methodPeek = "peek"
 )
+
+// hookTime is how long the stored class loads and closes, so that a shared call could enter meanwhile.
+const hookTime = 30 * time.Millisecond
 
 type listState struct {
 	List []int `json:"list"`
 }
 
-// storedListClass is like [listClass], but the cluster stores its list.
+// storedListClass is like [listClass], but the cluster stores its list. Its results also describe the instance.
 type storedListClass struct {
 	limpet.Stored[listState]
 
-	appends *limpet.Method[listArgument, listResult]
+	appends          *limpet.Method[listArgument, listResult]
+	isOpen, isClosed atomic.Bool
+	running          atomic.Int64 // the value that the running method appends, or 0
+}
+
+func (c *storedListClass) Load(limpet.Context) error {
+	time.Sleep(hookTime)
+	c.isOpen.Store(true)
+	return nil
+}
+
+func (c *storedListClass) Close() error {
+	c.isClosed.Store(true)
+	time.Sleep(hookTime)
+	return nil
+}
+
+func (c *storedListClass) phase() string {
+	switch {
+	case c.isClosed.Load():
+		return "closed"
+	case c.isOpen.Load():
+		return history.PhaseOpen
+	}
+	return "loading"
+}
+
+func (c *storedListClass) evidence() history.InstanceEvidence {
+	return history.InstanceEvidence{Process: goClassName + "/" + strconv.Itoa(os.Getpid()), Fence: c.Fence}
+}
+
+type storedListMethod = func(*storedListClass, limpet.Context, listArgument) (listResult, error)
+
+// watched returns a method that shows its value to shared calls while it runs, and adds the evidence to its result.
+func watched(method storedListMethod) storedListMethod {
+	return func(c *storedListClass, ctx limpet.Context, in listArgument) (listResult, error) {
+		c.running.Store(int64(in.Value))
+		defer c.running.Store(0)
+		out, err := method(c, ctx, in)
+		out.InstanceEvidence = c.evidence()
+		return out, err
+	}
 }
 
 // withList returns a method that executes a method of [listClass] on the stored list.
-func withList(method func(*listClass, limpet.Context, listArgument) (listResult, error)) func(*storedListClass, limpet.Context, listArgument) (listResult, error) {
-	return func(c *storedListClass, ctx limpet.Context, in listArgument) (listResult, error) {
-		plain := &listClass{Instance: c.Instance, appends: c.appends, list: c.State.List}
-		out, err := method(plain, ctx, in)
-		c.State.List = plain.list // also after an error, so that the library must roll it back
-		return out, err
-	}
+func withList(method func(*listClass, limpet.Context, listArgument) (listResult, error)) storedListMethod {
+	return watched(func(c *storedListClass, ctx limpet.Context, in listArgument) (listResult, error) {
+		return method(&listClass{Instance: c.Instance, appends: c.appends, list: &c.State.List}, ctx, in)
+	})
 }
 
 func (c *storedListClass) remind(ctx limpet.Context, in listArgument) (listResult, error) {
@@ -50,6 +97,20 @@ func (c *storedListClass) remind(ctx limpet.Context, in listArgument) (listResul
 	return listResult{List: c.State.List}, err
 }
 
+func (c *storedListClass) peek(ctx limpet.Context, in listArgument) (listResult, error) {
+	out := listResult{InstanceEvidence: c.evidence()}
+	out.Phases = []string{c.phase()}
+	time.Sleep(time.Duration(in.PauseMs) * time.Millisecond)
+	state, err := c.CopyState(ctx)
+	if err != nil {
+		return out, err
+	}
+	out.List, out.Running = state.List, int(c.running.Load())
+	time.Sleep(time.Duration(in.SleepMs) * time.Millisecond)
+	out.Phases = append(out.Phases, c.phase())
+	return out, nil
+}
+
 func declareStoredList(c *limpet.Client, appends *limpet.Method[listArgument, listResult]) limpet.AnyClass {
 	class := limpet.NewClass(c, goClassName, func() *storedListClass { return &storedListClass{appends: appends} }, limpet.ClassOptions{Idle: listIdle})
 	timeout, retries := limpet.WithExecutionTimeout(methodTimeout), limpet.WithRetries(methodRetries)
@@ -57,6 +118,7 @@ func declareStoredList(c *limpet.Client, appends *limpet.Method[listArgument, li
 	limpet.NewMethod(class, methodAppend, withList((*listClass).append), timeout, retries)
 	limpet.NewMethod(class, methodRelay, withList((*listClass).relay), timeout, retries)
 	limpet.NewMethod(class, methodFollow, withList((*listClass).follow), timeout, retries)
-	limpet.NewMethod(class, methodRemind, (*storedListClass).remind, limpet.WithExecutionTimeout(remindTimeout), limpet.WithRetries(remindRetries))
+	limpet.NewMethod(class, methodRemind, watched((*storedListClass).remind), limpet.WithExecutionTimeout(remindTimeout), limpet.WithRetries(remindRetries))
+	limpet.NewMethod(class, methodPeek, (*storedListClass).peek, timeout, retries, limpet.WithShared())
 	return class
 }

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	limpet "github.com/limpet-dev/limpet/client"
+	"github.com/limpet-dev/limpet/faults/history"
 )
 
 // The settings of the class. The programs in Python and TypeScript have the same values.
@@ -44,6 +45,8 @@ type listArgument struct {
 }
 
 type listResult struct {
+	history.InstanceEvidence
+
 	List []int `json:"list"`
 	// Other is the list of the key To. Run is the run that appends Next.
 	Other []int  `json:"other,omitempty"`
@@ -58,14 +61,14 @@ type listClass struct {
 	cfg     *WorkerConfig
 	store   *http.Client
 	appends *limpet.Method[listArgument, listResult]
-	list    []int
+	list    *[]int // the stored class points it at its state
 }
 
 const goClassName = "go"
 
 func (c *listClass) Load(ctx limpet.Context) error {
 	stored, err := c.post(ctx, "/load")
-	c.list = stored.List
+	*c.list = stored.List
 	if c.cfg.Class != withoutLastCall {
 		c.LastCall = stored.LastCall
 	}
@@ -79,7 +82,7 @@ func (c *listClass) Save(ctx limpet.Context) error {
 
 // post sends the state to the store, and returns its answer.
 func (c *listClass) post(ctx context.Context, path string) (answer storedList, err error) {
-	body, err := json.Marshal(storedList{c.cfg.Name, goClassName, c.Key, c.Fence, c.list, c.LastCall})
+	body, err := json.Marshal(storedList{c.cfg.Name, goClassName, c.Key, c.Fence, *c.list, c.LastCall})
 	if err != nil {
 		return answer, err
 	}
@@ -100,22 +103,22 @@ func (c *listClass) post(ctx context.Context, path string) (answer storedList, e
 }
 
 func (c *listClass) read(limpet.Context, listArgument) (listResult, error) {
-	return listResult{List: c.list}, nil
+	return listResult{List: *c.list}, nil
 }
 
 func (c *listClass) append(_ limpet.Context, in listArgument) (listResult, error) {
-	c.list = append(c.list, in.Value)
-	return listResult{List: c.list}, nil
+	*c.list = append(*c.list, in.Value)
+	return listResult{List: *c.list}, nil
 }
 
 func (c *listClass) relay(ctx limpet.Context, in listArgument) (listResult, error) {
-	c.list = append(c.list, in.Value)
+	*c.list = append(*c.list, in.Value)
 	other, err := c.appends.Call(ctx, in.To, listArgument{Value: in.Value})
-	return listResult{List: c.list, Other: other.List}, err
+	return listResult{List: *c.list, Other: other.List}, err
 }
 
 func (c *listClass) follow(ctx limpet.Context, in listArgument) (listResult, error) {
-	c.list = append(c.list, in.Value)
+	*c.list = append(*c.list, in.Value)
 	if err := sleep(ctx, time.Duration(in.PauseMs)*time.Millisecond); err != nil {
 		return listResult{}, err
 	}
@@ -123,12 +126,12 @@ func (c *listClass) follow(ctx limpet.Context, in listArgument) (listResult, err
 	if err != nil {
 		return listResult{}, err
 	}
-	return listResult{List: c.list, Run: call.RunID()}, nil
+	return listResult{List: *c.list, Run: call.RunID()}, nil
 }
 
 func declareList(c *limpet.Client, cfg *WorkerConfig, appends *limpet.Method[listArgument, listResult]) limpet.AnyClass {
 	store := &http.Client{Transport: &http.Transport{}, Timeout: storeTimeout}
-	newList := func() *listClass { return &listClass{cfg: cfg, store: store, appends: appends} }
+	newList := func() *listClass { return &listClass{cfg: cfg, store: store, appends: appends, list: new([]int)} }
 	class := limpet.NewClass(c, goClassName, newList, limpet.ClassOptions{Idle: listIdle, Fenced: true})
 	timeout, retries := limpet.WithExecutionTimeout(methodTimeout), limpet.WithRetries(methodRetries)
 	limpet.NewMethod(class, methodRead, (*listClass).read, timeout, retries)

@@ -64,6 +64,11 @@ func TestPorcupineJudgesLists(t *testing.T) {
 	second := history.ListCall{Value: 2, Began: 3, Ended: 4, OK: true, List: []int{1, 2}}
 	failed := history.ListCall{Value: 3, Began: 1, Ended: 2}
 	read := func(list ...int) history.ListCall { return history.ListCall{Began: 5, Ended: 6, OK: true, List: list} }
+	shared := func(list ...int) history.ListCall {
+		c := read(list...)
+		c.Phases = []string{history.PhaseOpen, history.PhaseOpen}
+		return c
+	}
 	for _, c := range []struct {
 		name  string
 		calls calls
@@ -72,6 +77,8 @@ func TestPorcupineJudgesLists(t *testing.T) {
 		{"failed call without effect", calls{first, failed, second, read(1, 2)}, porcupine.Ok},
 		{"failed call with a late effect", calls{first, failed, second, read(1, 2, 3)}, porcupine.Ok},
 		{"lost", calls{first, second, read(1)}, porcupine.Illegal},
+		{"shared call", calls{first, second, shared(1, 2)}, porcupine.Ok},
+		{"stale shared call", calls{first, second, shared(1), read(1, 2)}, porcupine.Illegal},
 		{"repeated", calls{first, failed, read(1, 3, 3)}, porcupine.Illegal},
 		{"reordered", calls{first, second, read(2, 1)}, porcupine.Illegal},
 	} {

@@ -5,13 +5,17 @@ faults/lab/classes_worker.go and classes_stored_worker.go describe the methods, 
 
 import asyncio
 import json
+import os
 import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import Any
 from urllib.parse import urlsplit
 
 import limpet
 
 NAME, KIND, STORE = sys.argv[1:]
+HOOK_SECONDS = 0.03
 Fields = dict[str, Any]
 
 app = limpet.App()
@@ -69,41 +73,71 @@ class List(limpet.Stateful):
 
 
 class StoredList(limpet.Stored[dict[str, list[int]]]):
-    def _add(self, argument: Fields) -> Fields:
+    phase = "loading"
+    running = 0
+
+    async def load(self) -> None:
+        await asyncio.sleep(HOOK_SECONDS)
+        self.phase = "open"
+
+    async def close(self) -> None:
+        self.phase = "closed"
+        await asyncio.sleep(HOOK_SECONDS)
+
+    def _result(self) -> Fields:
+        return {"list": self.state.get("list", []), "process": f"python/{os.getpid()}", "fence": self.fence}
+
+    @contextmanager
+    def _adding(self, argument: Fields) -> Iterator[Fields]:
+        """Appends the value, and shows it to shared calls until the end of the block."""
         self.state.setdefault("list", []).append(argument["value"])
-        return {"list": self.state["list"]}
+        self.running = argument["value"]
+        try:
+            yield self._result()
+        finally:
+            self.running = 0
 
     @limpet.method(timeout="3s", retries=2)
     async def read(self, _: Fields) -> Fields:
-        return {"list": self.state.get("list", [])}
+        return self._result()
 
     @limpet.method(timeout="3s", retries=2)
     async def append(self, argument: Fields) -> Fields:
-        return self._add(argument)
+        with self._adding(argument) as result:
+            return result
 
     @limpet.method(timeout="3s", retries=2)
     async def relay(self, argument: Fields) -> Fields:
-        result = self._add(argument)
-        other = await StoredList.key(argument["to"]).append({"value": argument["value"]})
-        return result | {"other": other["list"]}
+        with self._adding(argument) as result:
+            other = await StoredList.key(argument["to"]).append({"value": argument["value"]})
+            return result | {"other": other["list"]}
 
     @limpet.method(timeout="3s", retries=2)
     async def follow(self, argument: Fields) -> Fields:
-        result = self._add(argument)
-        await asyncio.sleep(argument["pause_ms"] / 1000)
-        call = await limpet.start(StoredList.key(self.key).append, {"value": argument["next"]})
-        return result | {"run": call.run_id}
+        with self._adding(argument) as result:
+            await asyncio.sleep(argument["pause_ms"] / 1000)
+            call = await limpet.start(StoredList.key(self.key).append, {"value": argument["next"]})
+            return result | {"run": call.run_id}
 
     @limpet.method(timeout="1s", retries=1)
     async def remind(self, argument: Fields) -> Fields:
-        result = self._add(argument)
-        self.timer(str(argument["next"]), after=f"{argument.get('pause_ms', 0)}ms").append({"value": argument["next"]})
-        if "child" in argument:
-            await limpet.start(StoredList.key(self.key).append, {"value": argument["child"]})
+        with self._adding(argument) as result:
+            timer = self.timer(str(argument["next"]), after=f"{argument.get('pause_ms', 0)}ms")
+            timer.append({"value": argument["next"]})
+            if "child" in argument:
+                await limpet.start(StoredList.key(self.key).append, {"value": argument["child"]})
+            await asyncio.sleep(argument.get("sleep_ms", 0) / 1000)
+            if argument.get("fails"):
+                raise RuntimeError("the client has asked for this failure")
+            return result
+
+    @limpet.method(timeout="3s", retries=2, shared=True)
+    async def peek(self, argument: Fields) -> Fields:
+        first_phase = self.phase
+        await asyncio.sleep(argument.get("pause_ms", 0) / 1000)
+        result = self._result() | {"running": self.running}
         await asyncio.sleep(argument.get("sleep_ms", 0) / 1000)
-        if argument.get("fails"):
-            raise RuntimeError("the client has asked for this failure")
-        return result
+        return result | {"phases": [first_phase, self.phase]}
 
 
 app.stateful(name="python", idle="10s", fenced=KIND != "stored")(StoredList if KIND == "stored" else List)

@@ -50,36 +50,72 @@ class List extends Stateful {
   }
 }
 
+const hookMs = 30;
+
 class StoredList extends Stored {
+  #phase = 'loading';
+  #running = 0;
+
+  async load() {
+    await sleep(hookMs);
+    this.#phase = 'open';
+  }
+
+  async close() {
+    this.#phase = 'closed';
+    await sleep(hookMs);
+  }
+
+  #result() {
+    return { list: this.state.list, process: `typescript/${process.pid}`, fence: this.fence };
+  }
+
+  /** Appends the value, and shows it to shared calls until rest has returned further fields of the result. */
+  async #add(value, rest) {
+    this.state.list.push(value);
+    this.#running = value;
+    try {
+      return { ...(await rest?.()), ...this.#result() };
+    } finally {
+      this.#running = 0;
+    }
+  }
+
   async read() {
-    return { list: this.state.list };
+    return this.#result();
   }
 
   async append({ value }) {
-    this.state.list.push(value);
-    return { list: this.state.list };
+    return this.#add(value);
   }
 
   async relay({ value, to }) {
-    this.state.list.push(value);
-    const other = await lists.key(to).append({ value });
-    return { list: this.state.list, other: other.list };
+    return this.#add(value, async () => ({ other: (await lists.key(to).append({ value })).list }));
   }
 
   async follow({ value, next, pause_ms }) {
-    this.state.list.push(value);
-    await sleep(pause_ms);
-    const call = await lists.key(this.key).append.start({ value: next });
-    return { list: this.state.list, run: call.runId };
+    return this.#add(value, async () => {
+      await sleep(pause_ms);
+      const call = await lists.key(this.key).append.start({ value: next });
+      return { run: call.runId };
+    });
   }
 
   async remind({ value, next, child, fails, pause_ms = 0, sleep_ms = 0 }) {
-    this.state.list.push(value);
-    this.timer(String(next), { after: `${pause_ms}ms` }).append({ value: next });
-    if (child) await lists.key(this.key).append.start({ value: child });
+    return this.#add(value, async () => {
+      this.timer(String(next), { after: `${pause_ms}ms` }).append({ value: next });
+      if (child) await lists.key(this.key).append.start({ value: child });
+      await sleep(sleep_ms);
+      if (fails) throw new Error('the client has asked for this failure');
+    });
+  }
+
+  async peek({ pause_ms = 0, sleep_ms = 0 }) {
+    const firstPhase = this.#phase;
+    await sleep(pause_ms);
+    const result = { ...this.#result(), running: this.#running };
     await sleep(sleep_ms);
-    if (fails) throw new Error('the client has asked for this failure');
-    return { list: this.state.list };
+    return { ...result, phases: [firstPhase, this.#phase] };
   }
 }
 
@@ -92,7 +128,14 @@ const lists =
     ? app.stateful(StoredList, {
         ...options,
         state: { list: [] },
-        methods: { read, append: read, relay: read, follow: read, remind: { timeout: '1s', retries: 1 } },
+        methods: {
+          read,
+          append: read,
+          relay: read,
+          follow: read,
+          remind: { timeout: '1s', retries: 1 },
+          peek: { ...read, shared: true },
+        },
       })
     : app.stateful(List, { ...options, fenced: true, methods: { read, append: saved, relay: saved, follow: saved } });
 
