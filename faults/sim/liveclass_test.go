@@ -63,7 +63,7 @@ func liveCases(h history.History) map[string]int {
 			b, drain := bindings[e.Key], drains[e.Worker]
 			count("shared call binds a key", isShared && b.Kind == history.KeyBound && b.Index == e.Index)
 			count("shared call reaches a closing key", isShared && b.Kind == history.KeyClosing && b.Index < call.Index)
-			count("draining worker serves a kept key", classes[e.Worker].KeepsUntilIdle && drain != 0 && drain < call.Index && call.Mode == history.Method && call.Parent == "")
+			count("draining worker serves a kept key", classes[e.Worker].KeepsUntilIdle && drain != 0 && drain < call.Index && b.Kind != history.KeyClosing && call.Parent == "")
 		case history.MethodBegan, history.MethodReturned:
 			if !isShared {
 				latest[e.Key] = e
