@@ -286,12 +286,27 @@ func (d *entryDiff) recordChanges() {
 			d.previous.schedules[x.ID] = x
 		}
 	}
-	for _, list := range [][]history.Event{d.stored, d.losses, d.ends, d.bindings, d.pins, d.leases, d.assigns, d.finals, d.begins} {
+	for _, list := range [][]history.Event{d.stored, d.losses, d.ends, d.bindings, d.pins, d.leases, lendersFirst(d.assigns), d.finals, d.begins} {
 		for _, e := range list {
 			e.Term, e.Index, e.Seq, e.Node = d.term, d.index, uint64(d.view.Seq()), d.proposer
 			d.observer.rec.Add(e)
 		}
 	}
+}
+
+// lendersFirst moves the assignment of each task run before the assignment that borrows its slots. Otherwise, the checker of
+// I10 would count the slots of a chain of loans twice for a moment.
+func lendersFirst(events []history.Event) []history.Event {
+	for i := 0; i < len(events); {
+		isLender := func(e history.Event) bool { return e.Kind == history.Assigned && e.TaskRun == events[i].Lender }
+		if n := slices.IndexFunc(events[i:], isLender); n > 0 {
+			lender := events[i+n]
+			events = slices.Insert(slices.Delete(events, i+n, i+n+1), i, lender)
+		} else {
+			i++
+		}
+	}
+	return events
 }
 
 // recordTick records that a schedule has started a run, or has skipped the time for which it was due.
