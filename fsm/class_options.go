@@ -122,9 +122,3 @@ func nextMethodCheck(t *state.TaskRun, now state.Instant) state.Instant {
 	}
 	return max(t.QueuedAt.Add(wait), now.Add(1))
 }
-
-// mustNotStartAgain reports whether a call has failed because it may run only once. A later attempt of its parent then gets
-// this failure, instead of a new run.
-func (m *Machine) mustNotStartAgain(r *state.Run) bool {
-	return m.st.Has(feature.CallsAtMostOnce) && m.st.MustVersion(r.Version).IsMethod() && m.hasUsedUpReassignments(r.Tasks[0])
-}

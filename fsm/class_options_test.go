@@ -1,6 +1,7 @@
 package fsm_test
 
 import (
+	"strings"
 	"testing"
 
 	"github.com/limpet-dev/limpet/fsm"
@@ -200,5 +201,6 @@ func TestParentDoesNotRepeatACallThatRunsAtMostOnce(t *testing.T) {
 	playWithRestores(t, given, []scenario{
 		{"after a lost worker", again + "? error again.a => REQUEUES/AT_MOST_ONCE..."},
 		{"but after an error", "fail kid.a\n" + again + "? again.a => ASSIGNED attempt=0 on two..."},
+		{"after the call has left the state", "lose one\narchive\n" + strings.TrimPrefix(again, "lose one") + "? same again kid => true"},
 	})
 }

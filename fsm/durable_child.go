@@ -430,7 +430,7 @@ func (m *Machine) forgetFailedChildren(t state.TaskRunID) {
 	}
 	s.DeleteChildKeys(t, func(id state.RunID) bool {
 		r, ok := s.Run(id)
-		return ok && r.Status == state.Failed && !steps[id] && !m.mustNotStartAgain(r)
+		return ok && r.Status == state.Failed && !steps[id] && !s.MustTaskRun(r.Tasks[0]).MustNotStartAgain()
 	})
 	s.DeleteMarkedChildKeys(t)
 }

@@ -3,6 +3,7 @@ package state
 import (
 	"strings"
 
+	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/feature"
 )
 
@@ -25,6 +26,12 @@ func (v *Version) IsMethod() bool {
 func (v View) IsSharedCall(r *Run) bool {
 	version, ok := v.Version(r.Version)
 	return ok && version.SharedMethod && r.UsesKey() && v.Has(feature.SharedMethods)
+}
+
+// MustNotStartAgain reports whether a call has failed because it may run only once. A later attempt of its parent then gets
+// this failure, instead of a new run.
+func (t *TaskRun) MustNotStartAgain() bool {
+	return t.Status == Failed && t.Why != nil && t.Why.Code == cause.RanAtMostOnce
 }
 
 // IsStoredMethod reports whether the latest version of a workflow is a method of a stored class.

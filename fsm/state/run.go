@@ -1,6 +1,8 @@
 package state
 
 import (
+	"slices"
+
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/definition"
 	"github.com/limpet-dev/limpet/fsm/feature"
@@ -270,7 +272,7 @@ func (s *State) DeleteRun(r *Run) *Archived {
 	// get the same run again, because its later steps may depend on it.
 	p, ok := s.TaskRun(r.ParentTaskRun)
 	_, durable := s.DurableLog(r.ParentTaskRun)
-	if r.ChildKey != "" && (!ok || p.Tenant != r.Tenant || r.Status == Failed && !durable) {
+	if r.ChildKey != "" && (!ok || p.Tenant != r.Tenant || r.Status == Failed && !durable && !slices.ContainsFunc(a.Tasks, (*TaskRun).MustNotStartAgain)) {
 		if child, _ := tablesOf(s.View).runsByDedupeKey.Get(r.ChildKey); child == id {
 			isMarked := ok && p.Tenant == r.Tenant && s.Has(feature.RunRetries)
 			if isMarked {
