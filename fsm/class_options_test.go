@@ -57,6 +57,15 @@ func TestKeysGoOnlyToTheNewestVersion(t *testing.T) {
 			worker again 1 identity=i incarnation=2 class.c=1` + smallWorker + `
 			trigger s c.a sticky=c/1
 			? gets s.a => new cold 3`},
+		{"also if the process before it never connected", `
+			pause new
+			worker again 1 identity=i incarnation=1 class.c=2` + smallWorker + `
+			trigger r c.a sticky=c/1 on-lost=wait
+			resume new
+			lose again
+			register again 1 identity=i incarnation=2 class.c=2` + smallWorker + `
+			worker again 1 identity=i incarnation=3 class.c=1` + smallWorker + `
+			? gets r.a => new cold 3`},
 	})
 }
 

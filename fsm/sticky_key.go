@@ -85,7 +85,12 @@ func (m *Machine) noteWorkerOfKeys(id state.WorkerID) {
 // It leaves out idle ones, so its cost doesn't grow with their number.
 func (m *Machine) noteChangeOfWorker(w *state.Worker) {
 	s := m.st
-	if !s.HasBindings(w.ID) || keyHostOf(s.MustWorker(w.ID)) == keyHostOf(w) {
+	if !s.HasBindings(w.ID) {
+		return
+	}
+	old := s.MustWorker(w.ID)
+	mayBeOutdated := old.Process != w.Process && s.Has(feature.WorkerClasses) // see hasOutdatedProcess
+	if keyHostOf(old) == keyHostOf(w) && !mayBeOutdated {
 		return
 	}
 	for i, b := range slices.Collect(s.BindingsOn(w.ID, state.BindingBusy)) {
