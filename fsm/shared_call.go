@@ -14,7 +14,8 @@ import (
 //   - It doesn't wait in the line of its key. It stays with a closing key too, as long as another run does, because it may be
 //     the call that ends this run.
 //   - It doesn't keep a key on its worker. When only shared calls stay with a closing key, they get sharedCallGrace. Then
-//     they are deferred, and start again on the next worker. They don't prevent a move either; see MustMoveKey.
+//     they are deferred, and start again on the next worker, unless a free run waits for them. They don't prevent a move
+//     either; see MustMoveKey.
 //   - It commits nothing. The worker's code decides that, because a worker with other code can get the run in a deploy.
 //
 // The invariants of sticky_key.go hold for shared calls too: the free run starts only when no worker holds one.
@@ -56,6 +57,10 @@ func (m *Machine) endSharedCalls(b *state.Binding) {
 	case s.Now() >= b.SharedUntil:
 		b.SharedUntil = 0
 		for _, r := range slices.Collect(s.KeyRuns(b.ID, state.KeyStaying)) {
+			if hasFreeingAncestor(s.View, r) { // the free run of b may have to wait for that one
+				b.SharedUntil = s.Now().Add(sharedCallGrace)
+				continue
+			}
 			if t := s.MustTaskRun(r.Tasks[0]); t.Status.Held() {
 				m.requeue(t, m.newEndReason(cause.KeyLeft))
 			}
@@ -64,6 +69,16 @@ func (m *Machine) endSharedCalls(b *state.Binding) {
 			}
 		}
 	}
+}
+
+// hasFreeingAncestor reports whether a free run may wait for the run r.
+func hasFreeingAncestor(s state.View, r *state.Run) bool {
+	for _, above := range waitingAncestors(s, r) {
+		if above.FreesKey() {
+			return true
+		}
+	}
+	return false
 }
 
 // completeSharedCall completes a call of a stored class that has only read the state. If a timer has started it, the timer ends.

@@ -169,6 +169,27 @@ func TestSharedCallsDoNotKeepAClosingKey(t *testing.T) {
 	})
 }
 
+// The worker has one free run at a time, so the key c/2 can leave only after the free run of c/1.
+func TestSharedCallStaysWhileAFreeRunWaitsForIt(t *testing.T) {
+	const given = sharedClass + "worker one 1" + sharedWorker + `
+		trigger first c.a sticky=c/1
+		complete first.a
+		trigger second c.a sticky=c/2
+		complete second.a
+		release-key c/1
+		release-key c/2
+		name-free c/1
+		start free.a
+		trigger p c.s sticky=c/2 parent=free.a key=k
+		start p.s
+		sleep 5s
+	`
+	playWithRestores(t, given, []scenario{
+		{"beyond the grace", "sleep 5s\n? p.s => RUNNING attempt=0 on one PINNED"},
+		{"but not longer", "free c/1 failed\nsleep 5s\n? key c/2 => one freeing released"},
+	})
+}
+
 func TestSharedCallCommitsNothing(t *testing.T) {
 	const given = storedMethods + `
 		workflow c.s NONE s:key=input.key;stored;shared
