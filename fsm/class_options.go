@@ -92,14 +92,16 @@ func isMethodGone(s state.View, t *state.TaskRun) bool {
 		}
 	}
 	isServed := false
+	parent, hasParent := s.TaskRun(s.MustRun(t.Run).ParentTaskRun)
 	for w := range s.WorkersOfClass(t.Tenant, key.Space()) {
-		if w.Lease.State == state.LeaseLost || w.Mode == state.ModeDraining || s.IsOutdated(w, key.Space()) {
+		holdsParent := hasParent && parent.Status.Held() && parent.Worker == w.ID // see drain_children.go
+		if w.Lease.State == state.LeaseLost || w.Mode == state.ModeDraining && !holdsParent || s.IsOutdated(w, key.Space()) {
 			continue
 		}
 		if hasMethod(w, s.Task(t)) {
 			return false
 		}
-		isServed = isServed || w.Lease.State == state.LeaseLive
+		isServed = isServed || w.Lease.State == state.LeaseLive && w.Mode != state.ModeDraining
 	}
 	return isServed
 }

@@ -195,6 +195,25 @@ func TestCallOfARemovedMethodFailsEarly(t *testing.T) {
 			trigger busy plain
 			start busy.a
 			worker new 1 class.c=1` + withoutB + call + waits},
+		{"not if the draining worker of its parent will take it", "worker old 1" + classWorker + `
+			trigger parent plain
+			start parent.a
+			trigger busy c.b sticky=c/2 parent=parent.a key=1
+			start busy.b
+			worker new 1` + withoutB + `
+			drain old
+			trigger r c.b sticky=c/1 parent=parent.a key=2
+			trigger other c.b sticky=c/3
+			sleep 2s
+			? error other.b => NO_METHOD(c, b)
+			complete busy.b
+			? gets r.b => old cold...`},
+		{"not if the worker has it, but isn't stored yet", "worker old 1" + classWorker + "\nworkflow c.b NONE b:key=input.key;turns;stored" + call + waits},
+		{"not for a timer", storedMethods + "worker new 1" + withoutB + `
+			import c/1 timer:t=b/1s
+			sleep 1s
+			name-timer c/1 t r
+			` + waits},
 		{"not without any worker", call + waits + "\nsleep 4m\n? error r.b => SCHEDULE_TIMEOUT..."},
 		{"not while a worker with the method reconnects", "register old 1" + classWorker + "\nworker new 1" + withoutB + call + waits},
 		{"not for an ordinary workflow", "worker new 1" + withoutB + "trigger r task sticky=c/1\nsleep 1m\n? r => QUEUED"},
