@@ -80,14 +80,15 @@ func MustMoveKey(v state.View, t *state.TaskRun) bool {
 		return false
 	}
 	b, isBound := v.Binding(r.Sticky.ID)
-	if !isBound || oldestOrdinaryRun(v, b.ID, state.KeyStaying) != nil {
+	if !isBound {
 		return false
 	}
-	if next := oldestOrdinaryRun(v, b.ID, state.KeyReady); next != nil && next.Seq < r.Seq {
+	// The worker is checked first, because the searches for a run can read a thousand shared calls.
+	if w, known := v.Worker(b.Worker); !known || CanRunAll(v, w, t) || oldestOrdinaryRun(v, b.ID, state.KeyStaying) != nil {
 		return false
 	}
-	w, known := v.Worker(b.Worker)
-	return known && !CanRunAll(v, w, t)
+	next := oldestOrdinaryRun(v, b.ID, state.KeyReady)
+	return next == nil || next.Seq >= r.Seq
 }
 
 // closeBinding starts to close a binding. It returns false if nothing has changed, because the binding was already
