@@ -33,6 +33,18 @@ func oldestOrdinaryRun(s state.View, id state.KeyID, stage state.KeyStage) *stat
 	return nil
 }
 
+// OvertakenCall returns the next ordinary call of a key without a binding, if r is a shared call that would bind the key
+// before it. Otherwise, it returns nil.
+func OvertakenCall(v state.View, r *state.Run) *state.TaskRun {
+	if !v.IsSharedCall(r) {
+		return nil
+	}
+	if next := oldestOrdinaryRun(v, r.Sticky.ID, state.KeyReady); next != nil {
+		return v.MustTaskRun(next.Tasks[0])
+	}
+	return nil
+}
+
 // skipsLine reports whether r is a shared call that stays with the binding b of its key, instead of being deferred.
 func skipsLine(s state.View, r *state.Run, b *state.Binding) bool {
 	if !s.IsSharedCall(r) {

@@ -166,6 +166,23 @@ func TestSharedCallsDoNotKeepAClosingKey(t *testing.T) {
 			sleep 5s
 			free c/1
 			? gets r.new => two cold...`},
+		{"they don't bring a moved key back", `
+			cancel next
+			trigger p c.s sticky=c/1
+			start p.s
+			complete long.a
+			workflow c.new NONE new:key=input.key;turns
+			worker two 1 c.new` + sharedWorker + `
+			trigger busy c.new sticky=c/2
+			trigger r c.new sticky=c/1
+			sleep 5s
+			free c/1
+			? gets p.s => two cold...`},
+		{"they start although no worker has the next call's method", `
+			workflow c.new NONE new:key=input.key;turns
+			trigger r c.new sticky=c/2
+			trigger p c.s sticky=c/2
+			? gets p.s => one cold 2`},
 	})
 }
 

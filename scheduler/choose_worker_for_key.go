@@ -18,6 +18,17 @@ const maxEvictionsAtOnce = 256
 // load like chooseWorker, but only among workers with room for the key. Among equal scores, it skips workers with far
 // more keys than the others. Always choosing the fewest keys would send all new keys to a new worker.
 func (d *decider) chooseWorkerForKey(run *state.Run, t *state.TaskRun) (*state.Worker, string) {
+	// A shared call would otherwise bring a key back to the worker that it has just left for the next call.
+	if next := fsm.OvertakenCall(d.view, run); next != nil {
+		if w, reason := d.bestWorkerForKey(run, t, next); w != nil {
+			return w, reason
+		}
+	}
+	return d.bestWorkerForKey(run, t, nil)
+}
+
+// bestWorkerForKey is the search of chooseWorkerForKey. Unless next is nil, the worker must be able to run it too.
+func (d *decider) bestWorkerForKey(run *state.Run, t, next *state.TaskRun) (*state.Worker, string) {
 	space, among := run.Sticky.ID.Space(), d.candidatesForRun(run, t)
 	if len(among.profiles) == 0 && run.Sticky.Strategy == definition.StrategySoft {
 		among = d.candidatesForTask(t)
@@ -28,7 +39,7 @@ func (d *decider) chooseWorkerForKey(run *state.Run, t *state.TaskRun) (*state.W
 	bestIsCrowded := false
 	for _, p := range among.profiles {
 		score, ok := labelScore(d.view.Wishes(t), p.Labels)
-		if !ok || best != nil && score < bestScore {
+		if !ok || best != nil && score < bestScore || next != nil && !fsm.CanRunAll(d.view, p.Worker(), next) {
 			continue
 		}
 		w, isCrowded := d.leastLoadedWorkerForKey(p, run, t, fairShare)
