@@ -91,6 +91,8 @@ class Instances:
     def has_nothing_to_lose(self) -> bool:
         """True if there are no instances, or all were rescued or are stored. Other threads can read it."""
         entries = list(self._entries.values())
+        if self._class.keeps_until_idle:  # a short outage must not end these instances
+            return not entries
         if self._class.state_type and not self.has_save:
             return not any(entry.users for entry in entries)
         return all(self._can_rescue and not (e.users or e.has_changes or e.needs_rescue) for e in entries)

@@ -82,6 +82,11 @@ class Kept(Methods, limpet.Stateful):
     pass
 
 
+@app.stateful(max_keys=1, evict=False, on_stop="keep_until_idle")
+class KeptChat(Methods, limpet.Stored[Memory]):
+    pass
+
+
 kernel, chat = Kernel.key("k"), Chat.key("k")
 
 
@@ -402,6 +407,29 @@ async def test_new_key_waits_for_a_release_if_the_class_never_evicts() -> None:
         await cluster.release(Kept, "a")
         await waiting.result()
         assert events[2:] == ["close", "load", "b"]
+
+
+async def test_clock_moves_while_the_call_of_a_timer_waits_for_room() -> None:
+    async with FakeCluster(app) as cluster:
+        for key in "ab":
+            await KeptChat.key(key).run(do("set", lambda self: self.timer("t", after="1m").run(self.key)))
+            await cluster.release(KeptChat, key)
+        events.clear()
+        advancing = asyncio.create_task(cluster.advance("2m"))
+        await settle()
+        assert not advancing.cancel() and events == ["load", "a"]
+        await cluster.release(KeptChat, "a")
+        await cluster.advance("0s")
+        assert events[2:] == ["close", "load", "b"]
+
+
+async def test_worker_that_keeps_its_keys_does_not_leave_when_the_cluster_is_silent() -> None:
+    instances = instances_of(KeptChat)
+    assert instances.has_nothing_to_lose
+    task: Any = Task("k", 1)
+    task.stored_version, task.attach_commit = "", lambda _: None
+    await attempt(instances, KeptChat, "run", "x", task)
+    assert not instances.has_nothing_to_lose
 
 
 async def test_killed_worker_fails_only_the_running_call_with_at_most_once() -> None:

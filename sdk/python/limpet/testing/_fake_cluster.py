@@ -139,7 +139,7 @@ class FakeCluster:
         self._runs: dict[str, tuple[Request, _Run, asyncio.Task[Any]]] = {}
         self._attempts: dict[asyncio.Future[Any], _Attempt] = {}
         self._store = FakeStore()
-        self._timer_calls: set[asyncio.Task[Any]] = set()
+        self._timer_calls: dict[asyncio.Task[Any], Key] = {}
         self._is_closing = False
 
     async def __aenter__(self) -> Self:
@@ -180,10 +180,11 @@ class FakeCluster:
         end, rounds = store.now + _options.delay("duration", duration), 0
         while True:
             self._start_due_timers()
-            if self._timer_calls:
+            if started := self._ending_timer_calls():
                 if (rounds := rounds + 1) > _MAX_ROUNDS:
                     raise RuntimeError("timers that are due at once set each other without end; compare at= with now")
-                await asyncio.wait(self._timer_calls)
+                while started := started & self._ending_timer_calls():
+                    await asyncio.wait(started, return_when=asyncio.FIRST_COMPLETED)
                 continue
             expiries = {key: at for key, at in store.expiries().items() if self._is_idle(key)}
             if expired := next((key for key, at in expiries.items() if at <= store.now), None):
@@ -259,11 +260,16 @@ class FakeCluster:
             method = next(one for one in cls.methods.values() if one.name.lower() == timer.method)
             request, run = Request(cls, method, {"key": key, **timer._envelope}, {}), _Run()
             timer._run_id = run.id
-            self._timer_calls.add(task := self._start(request, run))
+            task = self._start(request, run)
+            self._timer_calls[task] = cls, key
             task.add_done_callback(partial(self._end_timer_call, timer))
 
+    def _ending_timer_calls(self) -> set[asyncio.Task[Any]]:
+        """Returns the unfinished calls of timers, except those that wait until the test releases another key."""
+        return {task for task, (cls, key) in self._timer_calls.items() if cls.evicts or not self._needs_room(cls, key)}
+
     def _end_timer_call(self, timer: FakeTimer, task: asyncio.Task[Any]) -> None:
-        self._timer_calls.discard(task)
+        del self._timer_calls[task]
         if task.cancelled() or task.exception():
             self._store.pause(timer, None if task.cancelled() else task.exception())
 
@@ -377,8 +383,7 @@ class FakeCluster:
     async def _bind(self, cls: Class, key: str, *, is_shared: bool) -> int:
         """Returns the fence of a key. To make room for a new key, it evicts the key that has been idle longest."""
         while True:
-            bound = self._fences[cls]
-            needs_room = key not in bound and cls.max_keys is not None and len(bound) >= cls.max_keys
+            bound, needs_room = self._fences[cls], self._needs_room(cls, key)
             if not needs_room and not (is_shared and (cls, key) in self._leaving):
                 break
             may_evict = needs_room and cls.evicts and (cls, key) not in self._making_room
@@ -394,6 +399,10 @@ class FakeCluster:
         fence = self._fences[cls].pop(key, None) or next(_fences)
         self._fences[cls][key] = fence
         return fence
+
+    def _needs_room(self, cls: Class, key: str) -> bool:
+        bound = self._fences[cls]
+        return key not in bound and cls.max_keys is not None and len(bound) >= cls.max_keys
 
     def _is_idle(self, key: Key) -> bool:
         return not self._turns[key].locked() and not self._shared[key]
