@@ -439,7 +439,7 @@ func TestSharedMethodsAndTimers(t *testing.T) {
 		wantCode(t, s.run("x", func(ctx limpet.Context) error { return s.once.SetTimer(ctx, "t", 0, "") }), limpet.CodeCrash, "WithAtMostOnce")
 		for _, forbidden := range []func(limpet.Context) error{s.destroy, s.timer("t", 0, ""), s.cancelTimer("t")} {
 			s.on("peek", forbidden)
-			wantCode(t, resultError(t, s.begin(s.peek, "")), limpet.CodeCrash, "a shared method can't")
+			wantCode(t, resultError(t, s.begin(s.peek, "")), limpet.CodeBadState, "a shared method can't")
 		}
 		s.wantSteps("load [], say a, say x, rollback [a], peek , peek , peek ")
 		s.cluster.Advance(time.Hour - time.Second)

@@ -210,7 +210,7 @@ type storedCall struct {
 func changeCall(ctx context.Context, action string, change func(*storedCall) error) error {
 	task := parentOf(ctx)
 	if task != nil && task.scope != nil && task.scope.shared != nil {
-		return fmt.Errorf("limpet: a shared method can't %s: use a method without WithShared", action)
+		return &StateError{CodeBadState, fmt.Sprintf("a shared method can't %s: use a method without WithShared", action)}
 	}
 	if task != nil && task.scope != nil && task.scope.call != nil {
 		call := task.scope.call

@@ -101,7 +101,8 @@ def test_shared_call_sees_only_committed_state_and_cannot_change_it(one_caller, 
     error = caller.failure("call", key.request("peek", add("x")))
     assert error.code == "limpet.bad_state" and "lines" in error.reason.lower()
     for change in step("destroy"), step("cancel-timer", "t"), step("timer", "t 0s", key.request("run", add("x"))):
-        assert "shared" in caller.failure("call", key.request("peek", change)).reason
+        error = caller.failure("call", key.request("peek", change))
+        assert error.code == "limpet.bad_state" and "shared" in error.reason
     key.file("go").touch()
     assert caller.ask("result", run=run)["lines"] == caller.lines(key, "peek") == ["1", "2"]
     assert key.events() == ["load"]

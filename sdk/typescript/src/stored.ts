@@ -1,4 +1,5 @@
 import { types } from 'node:util';
+import { StateError } from './errors.js';
 import type { KeyState } from './key-state.js';
 import { aDelay, checkOptions, invalid, isText, maxStoredDays, type Rule, show, toMilliseconds } from './options.js';
 import { currentScope, type Scope, sharedScopeOf } from './scope.js';
@@ -108,7 +109,8 @@ export abstract class Stored<State extends object> extends Stateful {
     const scope = this.#ownScope;
     if (scope && !scope.isHook) return scope;
     if (sharedScopeOf(bindingOf(this))) {
-      throw new Error(`a shared method of ${this.constructor.name} can't ${action}; use a method that isn't shared`);
+      const { name } = this.constructor;
+      throw new StateError(`a shared method of ${name} can't ${action}; use a method that isn't shared`);
     }
     throw new Error(`only a method of ${this.constructor.name} can ${action}, and no hook or background work`);
   }

@@ -85,7 +85,7 @@ test('a shared method sees the committed state, and its mistakes affect no other
     (self) => Object.assign(self, { state: { lines: [] } }),
   ];
   for (const mistake of mistakes) {
-    await assert.rejects(kernel.peek(doing(mistake)), { reason: /a shared method of Kernel can't/ });
+    await assert.rejects(kernel.peek(doing(mistake)), { code: 'limpet.bad_state', reason: /shared method of Kernel/ });
   }
   assert.deepEqual(await kernel.peek(read), ['committed']);
   gate.open();
