@@ -522,7 +522,6 @@ func TestWorkerThatKeepsItsKeysOutlastsAnOutageDuringItsStop(t *testing.T) {
 		isDown.Store(false)
 		time.Sleep(10 * time.Second)
 		s.wantTotal(s.add, 2)
-		time.Sleep(14 * time.Second)
 		s.wantSteps("add a")
 		_, err := stopped.Wait()
 		wantNoError(t, err)

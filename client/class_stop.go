@@ -21,16 +21,13 @@ import (
 // keeps them in case the cluster returns. The key may have moved meanwhile, so only the store's check makes this safe.
 
 const (
-	// Rescues begin when the cluster has been silent for rescueAfterSilence, or when 1/rescuePart of the hand-over is left.
+	// Rescues begin when the cluster has been silent for rescueAfterSilence, or when 1/rescuePart of the drain timeout is left.
 	rescueAfterSilence = 3 * time.Second
 	rescuePart         = 3
 	rescuePollInterval = 100 * time.Millisecond
 	rescuesAtOnce      = 100
 	// minRescueTime is the time for the last rescues if the drain has used up its timeout.
 	minRescueTime = time.Second
-	// With KeepUntilIdle, the cluster hands the keys over in the last 1/lateHandOverPart of the drain timeout, within these limits.
-	lateHandOverPart                 = 10
-	minLateHandOver, maxLateHandOver = time.Second, 30 * time.Second
 )
 
 // classStop is the stop of the classes of a worker.
@@ -48,6 +45,9 @@ type classStop struct {
 func (w *Worker) beginClassStop(ctx context.Context) *classStop {
 	for _, set := range w.instances {
 		set.isStopping.Store(true)
+		if set.class.options.OnStop == KeepUntilIdle && w.drainTimeout > 0 {
+			set.log.Info("limpet: serving the keys of this class until they are idle", "timeout", w.drainTimeout)
+		}
 	}
 	c := &classStop{worker: w, deadline: time.Now().Add(w.drainTimeout)}
 	c.ctx, c.cancel = context.WithCancel(ctx)
@@ -61,10 +61,8 @@ func (c *classStop) watchDrain(ctx context.Context) {
 	w.drainAnsweredAt.Store(new(time.Now()))
 	for sleep(ctx, rescuePollInterval) {
 		isSilent := time.Since(*w.drainAnsweredAt.Load()) >= rescueAfterSilence
-		for _, set := range w.instances {
-			if isSilent || time.Until(c.deadline) <= set.handOverTime()/rescuePart {
-				c.startRescues(set)
-			}
+		if isSilent || time.Until(c.deadline) <= w.drainTimeout/rescuePart {
+			c.startRescues()
 		}
 		if isSilent && w.isRescued() {
 			c.hasGivenUp = true
@@ -72,15 +70,6 @@ func (c *classStop) watchDrain(ctx context.Context) {
 			return
 		}
 	}
-}
-
-// handOverTime returns the last part of the drain timeout, in which the cluster hands the keys of the class over.
-func (s *instanceSet) handOverTime() time.Duration {
-	timeout := s.worker.drainTimeout
-	if s.class.options.OnStop == KeepUntilIdle {
-		return min(timeout, max(timeout/lateHandOverPart, minLateHandOver), maxLateHandOver)
-	}
-	return timeout
 }
 
 // isRescued reports whether the worker has only classes, and no instance that is in use or waits for a Save.
@@ -114,20 +103,22 @@ func (s *instanceSet) isRescued() bool {
 	return true
 }
 
-// startRescues starts to save the instances of a class that run no ordinary method, if the class is fenced.
-func (c *classStop) startRescues(set *instanceSet) {
-	if !set.canRescue() {
-		return
-	}
-	set.mu.Lock()
-	defer set.mu.Unlock()
-	for _, e := range set.entries {
-		if e.needsRescue.Load() && e.isBeingRescued.CompareAndSwap(false, true) {
-			c.rescues.Go(func() {
-				defer e.isBeingRescued.Store(false)
-				set.rescue(c.ctx, e.key)
-			})
+// startRescues starts to save the instances of fenced classes that run no ordinary method.
+func (c *classStop) startRescues() {
+	for _, set := range c.worker.instances {
+		if !set.canRescue() {
+			continue
 		}
+		set.mu.Lock()
+		for _, e := range set.entries {
+			if e.needsRescue.Load() && e.isBeingRescued.CompareAndSwap(false, true) {
+				c.rescues.Go(func() {
+					defer e.isBeingRescued.Store(false)
+					set.rescue(c.ctx, e.key)
+				})
+			}
+		}
+		set.mu.Unlock()
 	}
 }
 
@@ -166,9 +157,7 @@ func (c *classStop) finishRescues(listenErr error) {
 	if errors.Is(listenErr, member.ErrKilledByTest) {
 		return
 	}
-	for _, set := range c.worker.instances {
-		c.startRescues(set)
-	}
+	c.startRescues()
 	waitAtMost(&c.rescues, max(time.Until(c.deadline), minRescueTime))
 }
 

@@ -199,6 +199,7 @@ def test_stopping_worker_serves_its_key_until_it_is_idle(bed, language, one_call
         one_caller.lines(key, "peek", step("mark", "go"))
         assert one_caller.ask("result", run=later)["lines"] == ["1", "2"]
         assert worker.process.wait(WAIT_SECONDS) == 0
+        assert launcher == "agent" or "until they are idle" in worker.output()
     assert (key.events(), key.stored(), stranger.events()) == (["load", "save", "close"], ["1", "2"], [])
 
 

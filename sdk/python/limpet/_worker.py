@@ -259,7 +259,9 @@ class Worker:
 
     async def _hand_over(self, executor: Executor, serving: asyncio.Future[None], deadline: float) -> bool:
         """Drains this worker. It returns False if no node has answered in the end."""
-        _log.info(f"handing over the keys, for up to {self._drain_seconds:.0f} s")
+        kept = ", ".join(cls.name for cls in self._classes.values() if cls.keeps_until_idle)
+        serving_kept = f"serving the keys of {kept} until they are idle, and handing over any others"
+        _log.info(f"{serving_kept if kept else 'handing over the keys'}, for up to {self._drain_seconds:.0f} s")
         link, began = executor.link, time.monotonic()
 
         def has_nothing_to_lose() -> bool:

@@ -246,7 +246,9 @@ export class Worker {
 
   /** handOver drains the worker. It returns false if no node has answered in the end. */
   async #handOver(deadline: number): Promise<boolean> {
-    this.#log.info(`handing over the keys, for up to ${this.#drainSeconds} s`);
+    const kept = this.#classes.flatMap(({ definition }) => (definition.keepsUntilIdle ? [definition.name] : []));
+    const servingKept = `serving the keys of ${kept.join(', ')} until they are idle, and handing over any others`;
+    this.#log.info(`${kept.length > 0 ? servingKept : 'handing over the keys'}, for up to ${this.#drainSeconds} s`);
     const hasNothingToLose = () =>
       !this.#sdkOptions && this.#executor.running === 0 && this.#classes.every((one) => one.hasNothingToLose);
     const began = performance.now();
