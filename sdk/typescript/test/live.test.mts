@@ -94,6 +94,22 @@ test('a shared method sees the committed state, and its mistakes affect no other
   assert.deepEqual([await kernel.peek(read), await kernels.readState('k'), cluster.errors], [lines, { lines }, []]);
 });
 
+test('a release keeps the process alive while it waits for a method that ignores its cancellation', async (t) => {
+  const { kernels, kernel, cluster } = setUp(t);
+  const countTimers = () => process.getActiveResourcesInfo().filter((name) => name === 'Timeout').length;
+  const gate = new Gate();
+  const stuck = await kernel.peek.start(doing(() => gate.opened));
+  await settle();
+  await stuck.cancel();
+  await settle();
+  const [before, releasing] = [countTimers(), cluster.release(kernels, 'k')];
+  await settle();
+  const during = countTimers();
+  gate.open();
+  await releasing;
+  assert.deepEqual([during, countTimers()], [before + 1, before]);
+});
+
 test('no method can wait for its own key', async (t) => {
   const { kernel } = setUp(t);
   const waits: Work[] = [

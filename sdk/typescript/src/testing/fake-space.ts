@@ -3,7 +3,7 @@ import type { Definition } from '../definition.js';
 import { describeFailure } from '../failure.js';
 import { freeRetries, Instances } from '../instances.js';
 import type { Context } from '../sdk-types.js';
-import { sharedGraceMs } from '../shared-calls.js';
+import { sharedGraceMs, stalledSeconds } from '../shared-calls.js';
 import { within } from '../wire/waiting.js';
 import type { FakeCall } from './fake-call.js';
 
@@ -84,7 +84,10 @@ export class FakeSpace {
     try {
       for (let retries = freeRetries; ; retries--) {
         try {
-          return await this.instances.free(task, retries === 0);
+          const freeing = this.instances.free(task, retries === 0);
+          // The timers that give up a stalled method don't keep the process alive, but this one does.
+          await within(2 * stalledSeconds * 1000, freeing);
+          return await freeing;
         } catch (error) {
           if (retries === 0 || describeFailure(error).isFinal) throw error;
         }
