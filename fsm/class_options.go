@@ -2,6 +2,7 @@ package fsm
 
 import (
 	"math"
+	"slices"
 	"time"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
@@ -18,6 +19,8 @@ import (
 //	Version           a key is bound only to a worker that isn't outdated                   checkKey, settleKey
 //	NeverEvicts       the worker's idle keys don't make room                                evictStickyKey
 //	KeepsUntilIdle    a drain hands the keys over only shortly before its deadline          keyHostFor, setDrainDeadline
+//	SharedMethods     a call gets a definition that agrees with the worker of its key       planStickyKey
+//	AtMostOnceMethods the same, and a lost attempt isn't repeated, whatever its definition  reassignmentLimit
 //
 // A key stays with an outdated worker until it leaves for another reason, so a new version costs no instance. The newest
 // version isn't stored, but follows the workers. That makes stopping the newer workers a rollback.
@@ -30,6 +33,8 @@ const (
 	// methodPatience is how long a call waits for a worker that has its method, if only other workers serve its class. A
 	// worker registers its methods shortly before itself.
 	methodPatience = 2 * time.Second
+	// maxAskedWorkers limits the workers that a trigger checks to choose a definition for a key without a worker.
+	maxAskedWorkers = 64
 )
 
 // workerClassesFrom returns the classes of a registration.
@@ -40,9 +45,52 @@ func workerClassesFrom(s state.View, c *limpetv1.RegisterWorker) (out []state.Wo
 	for _, x := range c.GetClasses() {
 		out = append(out, state.WorkerClass{
 			Space: x.GetSpace(), Version: x.GetVersion(), NeverEvicts: x.GetNeverEvicts(), KeepsUntilIdle: x.GetKeepsUntilIdle(),
+			SharedMethods: x.GetSharedMethods(), AtMostOnceMethods: x.GetAtMostOnceMethods(),
 		})
 	}
 	return out
+}
+
+// isSharedAt reports whether the code of a worker has the method v as a shared method.
+func isSharedAt(w *state.Worker, v *state.Version) bool {
+	return slices.Contains(w.Class(v.KeySpace).SharedMethods, v.Tasks[0].Name)
+}
+
+// runsAtMostOnceAt reports whether the code of a worker forbids a second execution of the method v.
+func runsAtMostOnceAt(w *state.Worker, v *state.Version) bool {
+	return slices.Contains(w.Class(v.KeySpace).AtMostOnceMethods, v.Tasks[0].Name) && v.IsMethod()
+}
+
+// agreesWithWorker reports whether a definition has the options that a worker has declared for its method. A limit on lost
+// attempts is never given up, because workers of release 0.1.0 can set one without declaring it.
+func agreesWithWorker(v *state.Version, w *state.Worker) bool {
+	limit := v.Tasks[0].MaxReassignments
+	return v.SharedMethod == isSharedAt(w, v) && (!runsAtMostOnceAt(w, v) || limit != nil && *limit == 0)
+}
+
+// findDisagreeingWorker returns a worker that would get a new key of a method's class, if the latest definition v agrees with no
+// such worker. That happens after a rollback, and if an outdated worker has started last. Otherwise, it returns nil.
+func findDisagreeingWorker(s state.View, flow *state.Workflow, v *state.Version) (found *state.Worker) {
+	if flow.Versions == 1 || !s.Has(feature.WorkerClasses) || !v.IsMethod() {
+		return nil
+	}
+	workers := s.WorkersOfClass(v.Tenant, v.KeySpace)
+	if _, newest := s.NewestClassVersion(v.Tenant, v.KeySpace); newest != "" {
+		workers = slices.Values([]*state.Worker{s.MustWorker(newest)})
+	}
+	asked := 0
+	for w := range workers {
+		if w.Lease.State != state.LeaseLost && w.Mode != state.ModeDraining && hasMethod(w, &v.Tasks[0]) {
+			if agreesWithWorker(v, w) {
+				return nil
+			}
+			found = w
+		}
+		if asked++; asked == maxAskedWorkers {
+			break
+		}
+	}
+	return found
 }
 
 // setDrainDeadline lets the drain of a worker, which the caller owns, end after the time left, unless it ends earlier.

@@ -140,6 +140,16 @@ func TestClassKeepsItsKeysInADrain(t *testing.T) {
 			complete r.a
 			free c/1
 			? gets s.a => two cold...`},
+		{"a shared call leaves time for the free run", `
+			workflow c.b NONE b:key=input.key;shared;timeout=1h
+			worker live 1 class.c=1,keeps,shared/b` + classWorker + `
+			trigger p c.b sticky=c/2
+			start p.b
+			drain live 30s
+			sleep 27749ms
+			? key c/2 => live finishing drained
+			sleep 1ms
+			? key c/2 => live freeing drained`},
 		{"a second drain sets an earlier deadline", `
 			drain one
 			free d/1
@@ -230,5 +240,35 @@ func TestParentDoesNotRepeatACallThatRunsAtMostOnce(t *testing.T) {
 		{"after a lost worker", again + "? error again.a => REQUEUES/AT_MOST_ONCE..."},
 		{"but after an error", "fail kid.a\n" + again + "? again.a => ASSIGNED attempt=0 on two..."},
 		{"after the call has left the state", "lose one\narchive\n" + strings.TrimPrefix(again, "lose one") + "? same again kid => true"},
+	})
+}
+
+func TestOptionsOfAMethodFollowTheCodeOfItsWorker(t *testing.T) {
+	const (
+		plainMethods = "\nworkflow c.a NONE a:key=input.key;turns;timeout=1h\nworkflow c.b NONE b:key=input.key;turns;timeout=1h\n"
+		liveMethods  = "\nworkflow c.a NONE a:key=input.key;turns;timeout=1h;reassignments=0\nworkflow c.b NONE b:key=input.key;shared\n"
+		liveWorker   = ",shared/b,once/a shared-slots=3" + classWorker + "\n"
+		calls        = "\ntrigger r c.a sticky=c/1\ntrigger p c.b sticky=c/1\n"
+		isLive       = "? p.b => ASSIGNED attempt=0 on live...\nlose live\n? error r.a => REQUEUES/AT_MOST_ONCE..."
+	)
+	playWithRestores(t, classWorkflows+liveMethods, []scenario{
+		{"an outdated worker has started last", "worker live 5 class.c=2" + liveWorker + plainMethods + "worker old 5" + classWorker + calls + isLive},
+		{"also for a key without a worker", "worker live 5 class.c=2" + liveWorker + plainMethods + `
+			pause live` + calls + "resume live\n" + isLive},
+		{"a rollback without versions", "worker live 5 class.c=0" + liveWorker + plainMethods + "worker new 5" + classWorker + `
+			lose new
+			pause live` + calls + "resume live\n" + isLive},
+		{"a key that is closing", "worker live 5 class.c=0" + liveWorker + plainMethods + `
+			trigger r c.a sticky=c/1
+			drain live
+			trigger p c.b sticky=c/1
+			` + isLive},
+		{"a call from before the deploy runs once too", plainMethods + "trigger r c.a sticky=c/1\nworker live 5 class.c=0" + liveWorker + `
+			lose live
+			? error r.a => REQUEUES/AT_MOST_ONCE...`},
+		{"a worker without shared methods gets its calls in turn", "worker old 5" + classWorker + calls + `
+			? p.b => QUEUED attempt=0
+			complete r.a
+			? p.b => ASSIGNED attempt=0 on old PINNED`},
 	})
 }

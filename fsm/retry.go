@@ -48,6 +48,9 @@ func (m *Machine) requeue(t *state.TaskRun, why endReason) {
 
 // reassignmentLimit returns the task's own limit on lost attempts, if it has one.
 func (m *Machine) reassignmentLimit(t *state.TaskRun) (limit int32, has bool) {
+	if w, known := m.st.Worker(t.Worker); known && runsAtMostOnceAt(w, m.st.MustVersion(t.Version)) {
+		return 0, true
+	}
 	if own := m.st.Task(t).MaxReassignments; own != nil && m.st.Has(feature.ReassignmentLimits) {
 		return *own, true
 	}

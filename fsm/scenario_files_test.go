@@ -39,7 +39,7 @@ import (
 //	no-scheduler | assign RUN.TASK WORKER [move|borrow] | suspect NODE KEEP | own-mode WORKER MODE | label WORKER KEY=VALUE
 //	? worker W | ? drain W | ? audit | ? lease W | ? slots W | ? labels W | ? woken
 //	trigger ... sticky=SPACE/KEY [release] | worker ... keys.SPACE=max=2,free=forget   see sticky_key_test.go
-//	worker ... shared-slots=N class.SPACE=VERSION[,no-evict][,keeps]   for tasks with the option shared, and options of classes
+//	worker ... shared-slots=N class.SPACE=VERSION[,no-evict][,keeps][,shared/METHOD][,once/METHOD]   for tasks with the option shared, and options of classes
 //	commit RUN.TASK CHANGE ... | ? state SPACE/KEY   see scenario_stored_test.go
 //	? cleanups   the cleanup runs with their reasons and workers, oldest first
 //	? RUN.TASK | ? RUN | ? pin RUN | ? refusal | ? fenced | ? why RUN.TASK | ? error RUN.TASK
@@ -349,6 +349,13 @@ func (p *scenarioPlayer) playWorker(args []string, attach bool) {
 			reg.Classes = append(reg.Classes, &limpetv1.WorkerClass{
 				Space: space, Version: int32(atoi(p.t, words[0])), NeverEvicts: slices.Contains(words, "no-evict"), KeepsUntilIdle: slices.Contains(words, "keeps"),
 			})
+			for class, i := reg.GetClasses()[len(reg.GetClasses())-1], 1; i < len(words); i++ {
+				if name, isShared := strings.CutPrefix(words[i], "shared/"); isShared {
+					class.SharedMethods = append(class.SharedMethods, name)
+				} else if name, isOnce := strings.CutPrefix(words[i], "once/"); isOnce {
+					class.AtMostOnceMethods = append(class.AtMostOnceMethods, name)
+				}
+			}
 			continue
 		}
 		if space, isKeys := strings.CutPrefix(k, "keys."); isKeys {

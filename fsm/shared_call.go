@@ -65,7 +65,11 @@ func (m *Machine) endSharedCalls(b *state.Binding) {
 	case s.OldestKeyRun(b.ID, state.KeyStaying) == nil || oldestOrdinaryRun(s.View, b.ID, state.KeyStaying) != nil:
 		b.SharedUntil = 0
 	case b.SharedUntil == 0:
-		b.SharedUntil = s.Now().Add(sharedCallGrace)
+		grace := sharedCallGrace
+		if w, known := s.Worker(b.Worker); known && w.DrainBy != 0 { // the free run must end before the drain does
+			grace = max(1, min(grace, w.DrainBy.Sub(s.Now())/4))
+		}
+		b.SharedUntil = s.Now().Add(grace)
 	case s.Now() >= b.SharedUntil:
 		b.SharedUntil = 0
 		for _, r := range slices.Collect(s.KeyRuns(b.ID, state.KeyStaying)) {

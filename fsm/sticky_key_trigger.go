@@ -29,15 +29,30 @@ func (m *Machine) planStickyKey(p *runPlan, given *limpetv1.StickyKeyVerdict) *R
 	if refusal := checkMethodIsStored(s.View, p.version); refusal != nil {
 		return refusal
 	}
+	r := &state.Run{Version: p.version.ID, Sticky: p.stickyKey, ParentTaskRun: state.TaskRunID(p.spec.GetParentTaskRunId())}
+	var w *state.Worker
 	if b, isBound := s.Binding(p.stickyKey.ID); isBound {
 		p.stickyKey.ID = b.ID // equal texts that share their memory are compared faster
-		w, _ := s.Worker(b.Worker)
-		r := &state.Run{
-			Version: p.version.ID, Labels: label.Wishes(p.spec.GetLabels()), Sticky: p.stickyKey, ParentTaskRun: state.TaskRunID(p.spec.GetParentTaskRunId()),
-		}
-		if host := keyHostFor(w, b.ID.Space()); !host.isLost && (reopensForRuns(b, host) && host.admitsRuns() || hasStayingAncestor(s.View, r) || mayCloseCycle(s.View, r, b)) {
-			p.version = versionForWorker(s.View, flow, w, r)
-		}
+		w = workerForNewRun(s.View, r, b)
+	}
+	if w == nil {
+		w = findDisagreeingWorker(s.View, flow, p.version)
+	}
+	if w != nil {
+		r.Labels = label.Wishes(p.spec.GetLabels())
+		p.version = versionForWorker(s.View, flow, w, r)
+	}
+	return nil
+}
+
+// workerForNewRun returns the worker of the binding b if the new run r is likely to run there, or else nil.
+func workerForNewRun(s state.View, r *state.Run, b *state.Binding) *state.Worker {
+	w, _ := s.Worker(b.Worker)
+	switch host := keyHostFor(w, b.ID.Space()); {
+	case host.isLost:
+	case reopensForRuns(b, host) && host.admitsRuns(), hasStayingAncestor(s, r), mayCloseCycle(s, r, b),
+		isSharedAt(w, s.MustVersion(r.Version)) && oldestOrdinaryRun(s, b.ID, state.KeyStaying) != nil:
+		return w
 	}
 	return nil
 }
@@ -79,21 +94,29 @@ func batchTaskOf(v *state.Version) string {
 
 // versionForWorker returns the newest version of a workflow whose tasks a worker can run for the run r. It returns the
 // latest version if there is none. Triggers are checked against the latest version, so an earlier one can only stand in
-// for it if these checks apply to it too.
+// for it if these checks apply to it too. A version that agrees with the worker's class comes first.
 func versionForWorker(s state.View, flow *state.Workflow, w *state.Worker, r *state.Run) *state.Version {
 	latest := s.MustVersion(flow.Latest)
 	fits := func(v *state.Version) bool { return len(runObjections(s, w, v, r, 1)) == 0 }
-	if !s.Has(feature.WorkerVersions) || fits(latest) {
+	agrees := func(v *state.Version) bool { return !s.Has(feature.WorkerClasses) || agreesWithWorker(v, w) }
+	if !s.Has(feature.WorkerVersions) || fits(latest) && agrees(latest) {
 		return latest
+	}
+	var runnable *state.Version
+	if fits(latest) {
+		runnable = latest
 	}
 	for _, v := range newestVersionsFirst(s, flow) {
 		isAlike := v.Sticky == latest.Sticky && (v.Idempotency == nil) == (latest.Idempotency == nil) && batchTaskOf(v) == batchTaskOf(latest)
 		hasSameKey := v.KeySpace == latest.KeySpace && v.KeyExpression == latest.KeyExpression
 		if isAlike && hasSameKey && v.Stored == latest.Stored && len(s.Unserved(v)) == 0 && fits(v) {
-			return v
+			if agrees(v) {
+				return v
+			}
+			runnable = cmp.Or(runnable, v)
 		}
 	}
-	return latest
+	return cmp.Or(runnable, latest)
 }
 
 func newestVersionsFirst(s state.View, flow *state.Workflow) []*state.Version {

@@ -537,7 +537,8 @@ func unpinnedReasons(v state.View, t *state.TaskRun, workers []WorkerGroup) (out
 func (s *workerCounts) capacityReason(v state.View, t *state.TaskRun) cause.Reason {
 	switch r, suitable := v.MustRun(t.Run), s.largeEnough-s.outdated; {
 	case suitable == 0:
-		return cause.Because(cause.WorkersOutdated, r.Sticky.ID.Space(), itoa(v.NewestClassVersion(t.Tenant, r.Sticky.ID.Space())))
+		newest, _ := v.NewestClassVersion(t.Tenant, r.Sticky.ID.Space())
+		return cause.Because(cause.WorkersOutdated, r.Sticky.ID.Space(), itoa(newest))
 	case s.neverEvicting == suitable:
 		return cause.Because(cause.WorkersKeepKeys, r.Sticky.ID.Space(), itoa(suitable))
 	case s.atMax == suitable:

@@ -298,7 +298,7 @@ func versionFacts(v *tenantWorkers, space string) []string {
 	return firstFacts(func(yield func(string) bool) {
 		for _, w := range v.workers() {
 			isNewest := w.Lease.State != state.LeaseLost && w.Class(space).Version > 0 && !v.IsOutdated(w, space)
-			if isNewest && !yield(fmt.Sprintf("%s has version %d, and is %s and %s", w.Name, w.Class(space).Version, w.StatusText(), w.Mode)) {
+			if isNewest && !yield(fmt.Sprintf("%s has version %d, and is %s", w.Name, w.Class(space).Version, w.StatusText())) {
 				return
 			}
 		}

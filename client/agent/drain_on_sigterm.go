@@ -61,10 +61,11 @@ func (a *Agent) drain(ctx context.Context, p *process) {
 	}()
 	tick := time.NewTicker(drainPollInterval)
 	defer tick.Stop()
+	logged := map[string]drainProgress{}
 	for {
 		left := 0
 		for _, worker := range workers {
-			if !a.isDrained(ctx, worker, incarnation) {
+			if !a.isDrained(ctx, worker, incarnation, logged) {
 				left++
 			}
 		}
@@ -85,12 +86,17 @@ func (a *Agent) drain(ctx context.Context, p *process) {
 	}
 }
 
+type drainProgress struct {
+	blockers int
+	keys     int64
+}
+
 // isDrained reports whether the program can stop, because no task runs on the worker. HARD runs that are pinned to the
 // worker but have no task there, for example because they wait for an event, continue when the program returns. But if
 // the state of the worker is in memory, it is lost when the program stops. In this case, isDrained returns true only
 // after these runs have ended. The program must also keep running while the drain hands over sticky keys, because it
-// executes their free runs.
-func (a *Agent) isDrained(ctx context.Context, worker, incarnation string) bool {
+// executes their free runs. It logs the progress if that differs from the worker's entry in logged.
+func (a *Agent) isDrained(ctx context.Context, worker, incarnation string, logged map[string]drainProgress) bool {
 	ctx = metadata.AppendToOutgoingContext(ctx, limpetv1.HeaderIncarnation, incarnation)
 	d, err := a.drainInfo(ctx, worker)
 	if err == nil && !d.GetDrained() && a.cfg.State != StateMemory && member.IsIdle(d) {
@@ -108,7 +114,9 @@ func (a *Agent) isDrained(ctx context.Context, worker, incarnation string) bool 
 		a.log.Debug("drain", "worker", worker, "error", err)
 		return ctx.Err() == nil && !isRetryable(err) // true if the worker no longer exists or the node does not support drains, because there is nothing to wait for then
 	}
-	if !d.GetDrained() {
+	progress := drainProgress{blockers: len(d.GetBlockers()), keys: d.GetKeys()}
+	if last, hasLogged := logged[worker]; !d.GetDrained() && (!hasLogged || last != progress) {
+		logged[worker] = progress
 		a.log.Info("draining", "worker", worker, "blockers", len(d.GetBlockers()), "keys", d.GetKeys(), "eta_seconds", d.GetEtaSeconds())
 	}
 	return d.GetDrained()

@@ -240,7 +240,14 @@ func formatKeySpaces(w *limpetv1.WorkerInfo) string {
 		if s.GetMax() > 0 {
 			count += fmt.Sprint("/", s.GetMax())
 		}
-		spaces = append(spaces, count+" "+s.GetSpace())
+		text := count + " " + s.GetSpace()
+		if s.GetNeverEvicts() {
+			text += " (never evicted)"
+		}
+		if s.GetKeepsUntilIdle() {
+			text += " (kept until idle in a drain)"
+		}
+		spaces = append(spaces, text)
 	}
 	if others > 0 {
 		spaces = append(spaces, fmt.Sprint(others, " in other spaces"))

@@ -267,7 +267,7 @@ var guides = map[cause.Code]guide{ //nolint:gochecknoglobals // a table that is 
 		"If an operator paused the worker, `limpet audit` shows who and why. SDKs also pause their worker while it shuts down.",
 	},
 	cause.WorkerDraining: {
-		Blocked, "the worker is draining and accepts only tasks of HARD runs that are pinned to it", "somebody resumes the worker", solvingCommand("limpet worker resume {worker}"),
+		Blocked, "the worker is draining and accepts only tasks of its own sticky keys and HARD runs", "somebody resumes the worker", solvingCommand("limpet worker resume {worker}"),
 		"The worker accepts no new runs, so that it can be stopped. `limpet worker get` shows its unfinished runs.",
 	},
 	cause.StepStreamClosed: {

@@ -299,7 +299,7 @@ func (w *Worker) Cost() int {
 		n += len(w.Labels[i].Key) + len(w.Labels[i].Text)
 	}
 	for i := range w.Classes {
-		n += len(w.Classes[i].Space)
+		n += w.Classes[i].cost()
 	}
 	return n
 }

@@ -12,9 +12,10 @@ import (
 
 // WorkerClass contains the options that a class has in the code of one worker. fsm/class_options.go explains the rules.
 type WorkerClass struct {
-	Space                       string
-	Version                     int32
-	NeverEvicts, KeepsUntilIdle bool
+	Space                            string
+	Version                          int32
+	NeverEvicts, KeepsUntilIdle      bool
+	SharedMethods, AtMostOnceMethods []string
 }
 
 // Fields implements codec.Object.
@@ -23,6 +24,16 @@ func (x *WorkerClass) Fields(c *codec.Codec) {
 	codec.Num(c, 2, &x.Version)
 	codec.Flag(c, 3, &x.NeverEvicts)
 	codec.Flag(c, 4, &x.KeepsUntilIdle)
+	codec.Strs(c, 5, &x.SharedMethods)
+	codec.Strs(c, 6, &x.AtMostOnceMethods)
+}
+
+func (x *WorkerClass) cost() int {
+	n := len(x.Space)
+	for _, name := range slices.Concat(x.SharedMethods, x.AtMostOnceMethods) {
+		n += len(name)
+	}
+	return n
 }
 
 // Class returns the options that the worker has declared for a space of sticky keys, or the zero value.
@@ -63,20 +74,22 @@ func (w *Worker) classVersionKeys() (keys []classVersionKey) {
 	return keys
 }
 
-// NewestClassVersion returns the highest version of a class among the workers that have a lease and aren't draining.
+// NewestClassVersion returns the highest version of a class among the workers that have a lease and aren't draining. If it is
+// above 0, it also returns one of the workers with this version.
 //
 //go:noinline
-func (v View) NewestClassVersion(t TenantID, space string) int32 {
+func (v View) NewestClassVersion(t TenantID, space string) (int32, WorkerID) {
 	k, ok := tablesOf(v).classVersions.First(classVersionKey{tenant: t, space: space, version: math.MaxInt32})
 	if !ok || k.tenant != t || k.space != space {
-		return 0
+		return 0, ""
 	}
-	return k.version
+	return k.version, k.worker
 }
 
 // IsOutdated reports whether a worker gets no keys of a class, because another worker has a higher version.
 func (v View) IsOutdated(w *Worker, space string) bool {
-	return w.Class(space).Version < v.NewestClassVersion(w.Tenant, space)
+	newest, _ := v.NewestClassVersion(w.Tenant, space)
+	return w.Class(space).Version < newest
 }
 
 // WorkersOfClass iterates over the workers that serve a class, including lost ones. The state must not change during the

@@ -134,7 +134,7 @@ func TestRegisterChecksTheClassesOfAWorker(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
 		chat := &limpetv1.WorkerClass{Space: "chat", Version: 3, NeverEvicts: true}
 		f, worker := newLiveFixture(t, chat)
-		if got := f.cluster.View().MustWorker(worker).Class("chat"); got != (state.WorkerClass{Space: "chat", Version: 3, NeverEvicts: true}) {
+		if got := f.cluster.View().MustWorker(worker).Class("chat"); got.Version != 3 || !got.NeverEvicts || got.KeepsUntilIdle {
 			t.Errorf("the worker has the class %+v", got)
 		}
 		const field = "header " + limpetv1.HeaderClasses

@@ -1,6 +1,7 @@
 package rpc
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -72,7 +73,8 @@ func readWorkerClasses(ctx context.Context, labels []*limpetv1.Label) ([]*limpet
 		case len(c.ProtoReflect().GetUnknown()) > 0:
 			return nil, input.Invalid(field+": space", c.GetSpace(), "has an option that this version doesn't know", "upgrade the nodes")
 		}
-		if err := input.NotNegative(field+": version", c.GetVersion()); err != nil {
+		methods := slices.Concat(c.GetSharedMethods(), c.GetAtMostOnceMethods())
+		if err := cmp.Or(input.NotNegative(field+": version", c.GetVersion()), input.Names(field+": methods", methods)); err != nil {
 			return nil, err
 		}
 	}

@@ -198,8 +198,12 @@ type WorkerClass struct {
 	NeverEvicts bool `protobuf:"varint,3,opt,name=never_evicts,json=neverEvicts,proto3" json:"never_evicts,omitempty"`
 	// True if a draining worker serves its keys until they are idle. Shortly before the deadline, it hands the rest over.
 	KeepsUntilIdle bool `protobuf:"varint,4,opt,name=keeps_until_idle,json=keepsUntilIdle,proto3" json:"keeps_until_idle,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// The names of the methods with these options, in lower case. Their workflows have the options too, but a worker with other
+	// code can register them later.
+	SharedMethods     []string `protobuf:"bytes,5,rep,name=shared_methods,json=sharedMethods,proto3" json:"shared_methods,omitempty"`
+	AtMostOnceMethods []string `protobuf:"bytes,6,rep,name=at_most_once_methods,json=atMostOnceMethods,proto3" json:"at_most_once_methods,omitempty"`
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
 }
 
 func (x *WorkerClass) Reset() {
@@ -258,6 +262,20 @@ func (x *WorkerClass) GetKeepsUntilIdle() bool {
 		return x.KeepsUntilIdle
 	}
 	return false
+}
+
+func (x *WorkerClass) GetSharedMethods() []string {
+	if x != nil {
+		return x.SharedMethods
+	}
+	return nil
+}
+
+func (x *WorkerClass) GetAtMostOnceMethods() []string {
+	if x != nil {
+		return x.AtMostOnceMethods
+	}
+	return nil
 }
 
 // Commit contains what a call changes. All of it takes effect together with the result, or nothing.
@@ -888,12 +906,14 @@ const file_limpet_v1_stored_proto_rawDesc = "" +
 	"unrecorded\x12\x16\n" +
 	"\x06shared\x18\x03 \x01(\bR\x06shared\"A\n" +
 	"\rWorkerClasses\x120\n" +
-	"\aclasses\x18\x01 \x03(\v2\x16.limpet.v1.WorkerClassR\aclasses\"\x8a\x01\n" +
+	"\aclasses\x18\x01 \x03(\v2\x16.limpet.v1.WorkerClassR\aclasses\"\xe2\x01\n" +
 	"\vWorkerClass\x12\x14\n" +
 	"\x05space\x18\x01 \x01(\tR\x05space\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\x05R\aversion\x12!\n" +
 	"\fnever_evicts\x18\x03 \x01(\bR\vneverEvicts\x12(\n" +
-	"\x10keeps_until_idle\x18\x04 \x01(\bR\x0ekeepsUntilIdle\"\xa3\x02\n" +
+	"\x10keeps_until_idle\x18\x04 \x01(\bR\x0ekeepsUntilIdle\x12%\n" +
+	"\x0eshared_methods\x18\x05 \x03(\tR\rsharedMethods\x12/\n" +
+	"\x14at_most_once_methods\x18\x06 \x03(\tR\x11atMostOnceMethods\"\xa3\x02\n" +
 	"\x06Commit\x12!\n" +
 	"\fbase_version\x18\x01 \x01(\tR\vbaseVersion\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\tR\aversion\x12\x18\n" +

@@ -20,6 +20,8 @@ export interface WorkerClass {
   version: number;
   neverEvicts: boolean;
   keepsUntilIdle: boolean;
+  sharedMethods: string[];
+  atMostOnceMethods: string[];
 }
 
 export interface HeartbeatRequest {
@@ -741,6 +743,8 @@ export const fields: Record<string, [number: number, name: string, kind: string,
     [2, 'version', 'int', 'single'],
     [3, 'neverEvicts', 'bool', 'single'],
     [4, 'keepsUntilIdle', 'bool', 'single'],
+    [5, 'sharedMethods', 'string', 'repeated'],
+    [6, 'atMostOnceMethods', 'string', 'repeated'],
   ],
   HeartbeatRequest: [
     [1, 'workerId', 'string', 'single'],

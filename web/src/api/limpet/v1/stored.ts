@@ -36,6 +36,12 @@ export interface WorkerClass {
   neverEvicts: boolean;
   /** True if a draining worker serves its keys until they are idle. Shortly before the deadline, it hands the rest over. */
   keepsUntilIdle: boolean;
+  /**
+   * The names of the methods with these options, in lower case. Their workflows have the options too, but a worker with other
+   * code can register them later.
+   */
+  sharedMethods: string[];
+  atMostOnceMethods: string[];
 }
 
 /** Commit contains what a call changes. All of it takes effect together with the result, or nothing. */
