@@ -38,11 +38,11 @@ func TestIsDrainedAfterErrors(t *testing.T) {
 				node, set := startNode(t)
 				node.FailCalls("DrainWorker", c.fails...)
 				a := &Agent{log: discardLogger(), nodes: set}
-				if got := a.isDrained(t.Context(), "w", "life-1"); got != c.drained || len(node.Calls) != c.calls {
+				if got := a.isDrained(t.Context(), "w", "life-1", map[string]drainProgress{}); got != c.drained || len(node.Calls) != c.calls {
 					t.Errorf("got %v after %d calls, want %v after %d", got, len(node.Calls), c.drained, c.calls)
 				}
 				ended, cancel := context.WithCancel(t.Context())
-				if cancel(); a.isDrained(ended, "w", "life-1") {
+				if cancel(); a.isDrained(ended, "w", "life-1", map[string]drainProgress{}) {
 					t.Error("a worker counts as drained when the time is over")
 				}
 			})
@@ -89,7 +89,7 @@ func TestRunsThatDelayDrain(t *testing.T) {
 				}, "a:1")
 				defer set.Close()
 				a := &Agent{cfg: Config{State: c.state}, log: discardLogger(), nodes: set}
-				if got := a.isDrained(t.Context(), "w", "life-1"); got != c.drained || goodbyes != c.goodbyes {
+				if got := a.isDrained(t.Context(), "w", "life-1", map[string]drainProgress{}); got != c.drained || goodbyes != c.goodbyes {
 					t.Errorf("the worker can stop: %v, after it has unsubscribed %d times; want %v and %d", got, goodbyes, c.drained, c.goodbyes)
 				}
 			})
@@ -113,10 +113,10 @@ func TestDrainWaitsForStickyKeys(t *testing.T) {
 			}, "a:1")
 			defer set.Close()
 			a := &Agent{cfg: Config{State: state}, log: discardLogger(), nodes: set}
-			if a.isDrained(t.Context(), "w", "life-1") {
+			if a.isDrained(t.Context(), "w", "life-1", map[string]drainProgress{}) {
 				t.Errorf("state %s: the program can stop before it has handed over its last key", state)
 			}
-			if progress = (&limpetv1.DrainInfo{Drained: true}); !a.isDrained(t.Context(), "w", "life-1") {
+			if progress = (&limpetv1.DrainInfo{Drained: true}); !a.isDrained(t.Context(), "w", "life-1", map[string]drainProgress{}) {
 				t.Errorf("state %s: the program can't stop after its last key", state)
 			}
 		})
