@@ -173,10 +173,22 @@ func (c *class) checkStorage() error {
 // workerOptions returns the options that the worker declares when it registers, or nil if the class has none.
 func (c *class) workerOptions() *limpetv1.WorkerClass {
 	o := c.options
-	if o.Version == 0 && !o.NeverEvict && o.OnStop != KeepUntilIdle {
+	declared := &limpetv1.WorkerClass{Version: int32(o.Version), NeverEvicts: o.NeverEvict, KeepsUntilIdle: o.OnStop == KeepUntilIdle}
+	for _, m := range c.methods {
+		if m.isShared {
+			declared.SharedMethods = append(declared.SharedMethods, m.task.GetReadableId())
+		}
+		if m.isAtMostOnce {
+			declared.AtMostOnceMethods = append(declared.AtMostOnceMethods, m.task.GetReadableId())
+		}
+	}
+	if proto.Size(declared) == 0 {
 		return nil
 	}
-	return &limpetv1.WorkerClass{Space: c.name, Version: int32(o.Version), NeverEvicts: o.NeverEvict, KeepsUntilIdle: o.OnStop == KeepUntilIdle}
+	declared.Space = c.name
+	slices.Sort(declared.GetSharedMethods())
+	slices.Sort(declared.GetAtMostOnceMethods())
+	return declared
 }
 
 // configureFreeWorkflow sets the options of the class's free workflow.
@@ -184,9 +196,10 @@ func (c *class) configureFreeWorkflow(free *workflow) {
 	WithBackoff(1, time.Second).applyToTask(free, free.request.GetTasks()[0]) // gives the store time to recover
 	free.classOptions = &limpetv1.ClassOptions{Unrecorded: c.options.Unrecorded}
 	// Old nodes would ignore the worker's options, so they must refuse this workflow.
+	o := c.workerOptions()
 	free.newFeatures = usedFeatures(map[string]bool{
-		"Unrecorded": c.options.Unrecorded, "NeverEvict": c.options.NeverEvict, "OnStop": c.options.OnStop == KeepUntilIdle,
-		"Version": c.options.Version != 0,
+		"Unrecorded": c.options.Unrecorded, "NeverEvict": o.GetNeverEvicts(), "OnStop": o.GetKeepsUntilIdle(), "Version": o.GetVersion() != 0,
+		"WithShared": len(o.GetSharedMethods()) > 0, "WithAtMostOnce": len(o.GetAtMostOnceMethods()) > 0,
 	})
 }
 
@@ -276,7 +289,7 @@ func WithSave() MethodOption { return methodOption(func(m *methodSettings) { m.s
 func WithShared() MethodOption { return methodOption(func(m *methodSettings) { m.isShared = true }) }
 
 // WithAtMostOnce makes a call fail with [CodeWorkerLost] if its worker is lost, instead of running again on another worker.
-// The method can't have retries, and a timer can't call it.
+// The method can't have retries, and a timer can't call it. Nodes of release 0.1.0 refuse its class.
 func WithAtMostOnce() MethodOption {
 	return methodOption(func(m *methodSettings) { m.isAtMostOnce = true })
 }
@@ -412,10 +425,11 @@ func (w *Worker) isClassAction(action string) bool {
 func (w *Worker) declareClasses(ctx context.Context, r *compat.WorkerRegisterRequest) (context.Context, error) {
 	var declared limpetv1.WorkerClasses
 	for _, c := range w.classes {
-		if options := c.workerOptions(); options != nil {
+		options := c.workerOptions()
+		if options != nil {
 			declared.Classes = append(declared.Classes, options)
 		}
-		if slices.ContainsFunc(c.methods, func(m *methodSettings) bool { return m.isShared }) {
+		if len(options.GetSharedMethods()) > 0 {
 			r.SlotConfig[limpetv1.SharedSlotType] = limpetv1.SharedSlots
 		}
 	}

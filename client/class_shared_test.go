@@ -641,6 +641,7 @@ func TestLiveClassOnTheWire(t *testing.T) {
 		var declared limpetv1.WorkerClasses
 		wantNoError(t, proto.Unmarshal([]byte(register.header.Get(limpetv1.HeaderClasses)[0]), &declared))
 		want := &limpetv1.WorkerClass{Space: "counter", Version: math.MaxInt32, NeverEvicts: true, KeepsUntilIdle: true}
+		want.SharedMethods, want.AtMostOnceMethods = []string{"peek"}, []string{"once"}
 		if len(declared.GetClasses()) != 1 || !proto.Equal(declared.GetClasses()[0], want) {
 			t.Errorf("got the classes %v, want only %v", &declared, want)
 		}
@@ -655,6 +656,9 @@ func TestLiveClassOnTheWire(t *testing.T) {
 		worker, err := limpet.NewWorker(w.client, "w", declareNoOp(w.client, new(withoutHooks), options))
 		wantNoError(t, err)
 		wantText(t, fmt.Sprint(worker.Run(t.Context())), "NeverEvict", "OnStop", "Version", "newer nodes")
+		worker, err = limpet.NewWorker(w.client, "w", declareNoOp(w.client, new(withoutHooks), limpet.ClassOptions{}, limpet.WithAtMostOnce()))
+		wantNoError(t, err)
+		wantText(t, fmt.Sprint(worker.Run(t.Context())), "classes with WithAtMostOnce need newer nodes")
 	})
 }
 

@@ -19,11 +19,11 @@ operation "state" returns the state of a key or null, and "keys" lists the keys 
 limit.
 
 A class with "live" in its name, plain or stored, has room for three keys and two more methods like run: peek (shared)
-and once (at_most_once). Its worker has 2 slots, and lacks once if the variable WITHOUT_ONCE is set. The variable
-CLASS_VERSION sets its version, and its results also have "version". With "noevict" in the name, it has evict=False and
-room for one key. With "keeps", it has on_stop="keep_until_idle" and idle 3s. The caller's operation "instance" is
-addressed like "result", and returns {"id": ..., "is_new": ...} or null. Its operation "stream" returns a JSON value as
-{"value": ...}.
+and once (at_most_once). Its worker has 2 slots, and lacks once if the variable WITHOUT_ONCE is set. With
+WITHOUT_OPTIONS, both are ordinary methods. The variable CLASS_VERSION sets its version, and its results also have
+"version". With "noevict" in the name, it has evict=False and room for one key. With "keeps", it has
+on_stop="keep_until_idle" and idle 3s. The caller's operation "instance" is addressed like "result", and returns
+{"id": ..., "is_new": ...} or null. Its operation "stream" returns a JSON value as {"value": ...}.
 """
 
 import itertools

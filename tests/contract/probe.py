@@ -255,16 +255,17 @@ def define_stored_probe():
 
 def add_live_methods(base, version):
     """Returns a subclass with peek and once. The last release lacks their options."""
+    has_options = "WITHOUT_OPTIONS" not in os.environ
 
     class LiveProbe(base):
         async def run(self, steps: list[Any]) -> dict[str, Any]:
             return await super().run(steps) | {"version": version}
 
-        @limpet.method(shared=True)
+        @limpet.method(shared=has_options)
         async def peek(self, steps: list[Any]) -> dict[str, Any]:
             return await self.run(steps)
 
-        @limpet.method(at_most_once=True)
+        @limpet.method(at_most_once=has_options)
         async def once(self, steps: list[Any]) -> dict[str, Any]:
             return await self.run(steps)
 

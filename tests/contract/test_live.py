@@ -277,6 +277,20 @@ def test_new_keys_wait_for_the_highest_version_until_its_workers_stop(bed, langu
 
 
 @slow
+def test_methods_keep_their_options_after_an_older_worker_has_started(bed, language, next_language, one_caller):
+    key = new_key(bed)
+    older = version(1) | {"WITHOUT_OPTIONS": "1"}
+    with bed.worker(language, key.cls, env=version(2)) as newer, bed.worker(next_language, key.cls, env=older):
+        running = start_long_call(one_caller, key, add("1"), method="once")
+        answer = one_caller.ask("call", key.request("peek"))
+        assert (answer["lines"], answer["version"]) == (["1"], 2)
+        newer.kill()
+        key.file("go").touch()
+        assert one_caller.failure("result", run=running).code == "limpet.worker_lost"
+        assert one_caller.ask("call", key.request("once"))["version"] == 1
+
+
+@slow
 def test_rolling_deploy_under_load_returns_no_key_to_the_old_version(bed, language):
     """Six workers have room for 18 of the 30 keys, so keys move all the time. `language` is replaced first."""
     cls, must_end = unique_class("storedlive"), threading.Event()

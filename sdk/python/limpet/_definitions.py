@@ -24,7 +24,14 @@ def label(space: str, cls: Class) -> tuple[str, str]:
 def worker_classes(classes: dict[str, Class]) -> bytes:
     """Returns the options that a worker declares for its classes, which are given by space. It is empty for none."""
     declared = [
-        {"space": space, "version": c.version, "never_evicts": not c.evicts, "keeps_until_idle": c.keeps_until_idle}
+        {
+            "space": space,
+            "version": c.version,
+            "never_evicts": not c.evicts,
+            "keeps_until_idle": c.keeps_until_idle,
+            "shared_methods": _methods_with(c, "shared"),
+            "at_most_once_methods": _methods_with(c, "at_most_once"),
+        }
         for space, c in classes.items()
         if _worker_options(c)
     ]
@@ -33,7 +40,12 @@ def worker_classes(classes: dict[str, Class]) -> bytes:
 
 def _worker_options(cls: Class) -> list[str]:
     options = {"evict=False": not cls.evicts, "on_stop": cls.keeps_until_idle, "version": cls.version > 0}
+    options |= {f"{name}=True": bool(_methods_with(cls, name)) for name in ("shared", "at_most_once")}
     return [name for name, is_set in options.items() if is_set]
+
+
+def _methods_with(cls: Class, option: str) -> list[str]:
+    return sorted(method.name.lower() for method in cls.methods.values() if getattr(method.options, option))
 
 
 def method_workflow(space: str, method: Method) -> Message:

@@ -548,17 +548,33 @@ def test_override_keeps_shared_and_at_most_once_unless_it_sets_them() -> None:
 
 
 def test_only_new_options_need_new_nodes() -> None:
-    plain, kept = declaration_of(Kernel).cls, declaration_of(Kept).cls
+    @limpet.App().stateful()
+    class Plain(limpet.Stateful):
+        async def run(self) -> None: ...
+
+    @limpet.App().stateful()
+    class Once(limpet.Stateful):
+        @limpet.method(at_most_once=True)
+        async def Pay(self) -> None: ...
+
+        @limpet.method(at_most_once=True)
+        async def book(self) -> None: ...
+
+    plain, only_once, kept = (declaration_of(cls).cls for cls in (Plain, Once, Kept))
 
     def register(cls: Any, name: str | None) -> Any:
         method = cls.methods.get(name)
         workflow = _definitions.method_workflow("s", method) if method else _definitions.free_workflow("s")
         return _definitions.register(cls, workflow, method)[0]
 
-    assert {register(plain, name).method for name in ("run", "once", None)} == {"PutWorkflow"}
-    once = rpc("PutWorkflow").request.FromString(register(plain, "once").request).tasks[0]
+    assert {register(plain, name).method for name in ("run", None)} == {"PutWorkflow"}
+    once = rpc("PutWorkflow").request.FromString(register(kept, "once").request).tasks[0]
     assert once.HasField("max_reassignments_allowed") and once.max_reassignments_allowed == 0
-    assert rpc("PutClassWorkflow").request.FromString(register(plain, "peek").request).options.shared
-    assert register(kept, None)[::2] == ("PutClassWorkflow", ["evict=False", "on_stop", "version"])
-    [one] = message_type("WorkerClasses").FromString(_definitions.worker_classes({"a": plain, "b": kept})).classes
+    assert rpc("PutClassWorkflow").request.FromString(register(kept, "peek").request).options.shared
+    assert register(only_once, None)[::2] == ("PutClassWorkflow", ["at_most_once=True"])
+    assert register(kept, None).features == ["evict=False", "on_stop", "version", "shared=True", "at_most_once=True"]
+    header = _definitions.worker_classes({"a": plain, "b": kept, "c": only_once})
+    one, other = message_type("WorkerClasses").FromString(header).classes
+    assert (one.shared_methods, one.at_most_once_methods) == (["peek"], ["once"])
+    assert (other.shared_methods, other.at_most_once_methods) == ([], ["book", "pay"])
     assert (one.space, one.version, one.never_evicts, one.keeps_until_idle) == ("b", 7, True, True)

@@ -40,8 +40,24 @@ export function labelOf(space: string, { maxKeys, idleSeconds, ageSeconds }: Def
 
 /** workerClassOf returns the options of a class that a worker declares, or undefined if all have their defaults. */
 export function workerClassOf(space: string, definition: Definition): WorkerClass | undefined {
-  const { version, neverEvicts, keepsUntilIdle } = definition;
-  return version > 0 || neverEvicts || keepsUntilIdle ? { space, version, neverEvicts, keepsUntilIdle } : undefined;
+  if (workerFeaturesOf(definition).length === 0) return undefined;
+  const { version, neverEvicts, keepsUntilIdle, methods } = definition;
+  const namesWith = (option: 'shared' | 'atMostOnce') =>
+    methods
+      .filter((method) => method[option])
+      .map(taskName)
+      .sort();
+  const [sharedMethods, atMostOnceMethods] = [namesWith('shared'), namesWith('atMostOnce')];
+  return { space, version, neverEvicts, keepsUntilIdle, sharedMethods, atMostOnceMethods };
+}
+
+/** workerFeaturesOf describes the options that a worker must declare for a class. */
+function workerFeaturesOf({ version, neverEvicts, keepsUntilIdle, methods }: Definition): string[] {
+  return [
+    (version > 0 || neverEvicts || keepsUntilIdle) && 'the options evict, onStop and version',
+    methods.some(({ shared }) => shared) && 'shared methods',
+    methods.some(({ atMostOnce }) => atMostOnce) && 'methods with atMostOnce',
+  ].filter((feature) => feature !== false);
 }
 
 /** registrationOf returns the request that registers the workflow of a method, or without one the free workflow. */
@@ -56,7 +72,7 @@ export function registrationOf(space: string, definition: Definition, method: Me
   const features = [
     (options.stored || options.unrecorded) && 'stored classes and the option record',
     options.shared && 'shared methods',
-    !method && workerClassOf(space, definition) && 'the options evict, onStop and version',
+    ...(method ? [] : workerFeaturesOf(definition)),
   ].filter(Boolean);
   if (features.length === 0) return ['PutWorkflow', workflow];
   return ['PutClassWorkflow', { workflow: encodeRequest('PutWorkflow', workflow), options }, features.join(', and ')];

@@ -9,6 +9,7 @@ import { type Definition, define } from '../dist/definition.js';
 import { Instances } from '../dist/instances.js';
 import type { Task, TaskStore } from '../dist/scope.js';
 import type { Commit } from '../dist/wire/generated.js';
+import { registrationOf, workerClassOf } from '../dist/workflows.js';
 import { Gate } from './support.mjs';
 
 type Work<T> = (self: T) => unknown;
@@ -86,6 +87,23 @@ const fenceOf = (self: Stateful) => self.fence;
 const forever = () => new Promise(() => {});
 const untilInterrupted = (self: Stateful) => once(self.signal, 'abort');
 const fail = () => Promise.reject(new Error('broken'));
+
+test('a worker declares its shared and atMostOnce methods, so they need new nodes', () => {
+  class Shop extends Stateful {
+    payNow() {}
+    book() {}
+  }
+  const declare = (options: { shared?: true; atMostOnce?: true }) => {
+    const definition = define(Shop, { methods: { payNow: options, book: options } });
+    const declared = workerClassOf('shop', definition);
+    const [rpc, , features] = registrationOf('shop', definition, undefined);
+    return [declared?.sharedMethods, declared?.atMostOnceMethods, rpc, features];
+  };
+  const names = ['book', 'paynow'];
+  assert.deepEqual(declare({}), [undefined, undefined, 'PutWorkflow', undefined]);
+  assert.deepEqual(declare({ shared: true }), [names, [], 'PutClassWorkflow', 'shared methods']);
+  assert.deepEqual(declare({ atMostOnce: true }), [[], names, 'PutClassWorkflow', 'methods with atMostOnce']);
+});
 
 test('shared calls wait for the load of a long call, but not for its method', async (t) => {
   const { steps, hooks, call } = setUp(t);

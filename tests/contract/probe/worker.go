@@ -282,6 +282,11 @@ func addLiveMethods[T limpet.Stateful, Out any](class *limpet.Class[T], run, pee
 	if !strings.Contains(class.Name(), "live") {
 		return
 	}
+	if os.Getenv("WITHOUT_OPTIONS") != "" {
+		limpet.NewMethod(class, "peek", run)
+		limpet.NewMethod(class, "once", run)
+		return
+	}
 	limpet.NewMethod(class, "peek", peek, limpet.WithShared())
 	if os.Getenv("WITHOUT_ONCE") == "" {
 		limpet.NewMethod(class, "once", run, limpet.WithAtMostOnce())

@@ -226,7 +226,8 @@ function liveClass(Base, options) {
       return this.run(steps);
     }
   }
-  const methods = { ...options.methods, peek: { shared: true }, once: { atMostOnce: true } };
+  const hasOptions = !process.env.WITHOUT_OPTIONS;
+  const methods = { ...options.methods, peek: { shared: hasOptions }, once: { atMostOnce: hasOptions } };
   if (mode === 'worker' && process.env.WITHOUT_ONCE) {
     delete Live.prototype.once;
     delete methods.once;
