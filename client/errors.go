@@ -32,7 +32,8 @@ var (
 	// ErrInstanceClosing is the cause with which the context of a shared method ends if its instance must be closed. The
 	// attempt then fails with this error; see [WithShared].
 	ErrInstanceClosing = errors.New("limpet: the shared call was interrupted, because its instance must be closed")
-	// ErrOwnKey means that a method or hook waits for a call of its own key. That call would wait for its caller.
+	// ErrOwnKey means that a method or hook waits for a call of its own key. An ordinary call would wait for its caller,
+	// and a shared call would do so whenever the instance must be loaded or closed.
 	ErrOwnKey = errors.New("a method or hook can't wait for its own key: call the Go method of the instance directly, or use Start without waiting for the result")
 )
 

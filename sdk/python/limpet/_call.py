@@ -114,9 +114,11 @@ class RemoteMethod:
 
     def refuse_own_key(self) -> None:
         if holds_key(self.declaration.cls, self.key):
+            is_shared = self.method.options.shared
+            reason = "loading or closing would wait for itself" if is_shared else "its calls run one at a time"
             raise RuntimeError(
-                f"the key {self.key!r} can't wait for its own method {self.method.title}, because its calls run one "
-                f"at a time; use self.{self.method.name}(), or limpet.start without waiting for the result"
+                f"the key {self.key!r} can't wait for its own method {self.method.title}, because {reason}; "
+                f"use self.{self.method.name}(), or limpet.start without waiting for the result"
             )
 
 

@@ -251,7 +251,9 @@ async def test_cancelled_shared_call_and_wait_for_the_own_key_leave_the_long_cal
         await endless.cancel()
         assert (await failure_of(endless.result())).status == "CANCELLED"
         actions["own"] = lambda _: chat.lines()
-        assert "its own method" in (await failure_of(chat.peek("own"))).reason
+        assert "Chat.lines, because loading or closing would wait" in (await failure_of(chat.peek("own"))).reason
+        actions["own"] = lambda _: chat.say("x")
+        assert "Chat.say, because its calls run one at a time" in (await failure_of(chat.peek("own"))).reason
         go.set()
         await long.result()
         assert await chat.lines() == ["long"] and "rollback" not in events
