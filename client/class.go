@@ -284,8 +284,9 @@ func WithSave() MethodOption { return methodOption(func(m *methodSettings) { m.s
 // [Stored.State]: [Stored.CopyState] returns the committed state. It can't change the state or the timers, and it doesn't
 // count as a change that needs a Save.
 //
-// A shared method never runs beside Load, Close, or the Save before its key leaves. If the instance must be closed, the
-// method has 5 seconds to return, and then its context ends.
+// A shared method doesn't run beside Load, Close, or the Save before its key leaves. If the instance must be closed, the
+// method has 5 seconds to return, and then its context ends. If the method is still running 2 seconds after its context has
+// ended for any reason, the worker abandons it: the attempt fails, and Save and Close no longer wait for the method.
 func WithShared() MethodOption { return methodOption(func(m *methodSettings) { m.isShared = true }) }
 
 // WithAtMostOnce makes a call fail with [CodeWorkerLost] if its worker is lost, instead of running again on another worker.

@@ -326,7 +326,7 @@ func (s *instanceSet) free(ctx context.Context, key FreedKey) error {
 		if e.instance != nil && e.fence > key.Fence { // a late free run must not drop newer state
 			return nil
 		}
-		if !e.gate.shut(0, ctx.Done()) {
+		if e.gate.shut(0); ctx.Err() != nil {
 			return context.Cause(ctx)
 		}
 		reason := reasonHigherFence
@@ -342,17 +342,12 @@ func (s *instanceSet) free(ctx context.Context, key FreedKey) error {
 	})
 }
 
-// dropIfStalled drops the instance of a key if an ordinary or shared method is still running after stalledAfter. It
+// dropIfStalled drops the instance of a key if an ordinary method is still running after stalledAfter. It
 // doesn't call Save, because the method may be changing the state. Close runs if the method ever returns.
 func (s *instanceSet) dropIfStalled(ctx context.Context, key FreedKey) error {
 	wait, cancel := context.WithTimeout(ctx, stalledAfter)
 	defer cancel()
-	err := s.withLock(wait, key.Key, func(_ *taskContext, e *instanceEntry) error {
-		if e.fence > key.Fence || e.gate.shut(0, wait.Done()) {
-			return nil
-		}
-		return wait.Err()
-	})
+	err := s.withLock(wait, key.Key, func(*taskContext, *instanceEntry) error { return nil })
 	if err == nil || ctx.Err() != nil {
 		return context.Cause(ctx)
 	}
@@ -500,11 +495,10 @@ func (s *instanceSet) reportUnsaved(e *instanceEntry, log func(string, ...any), 
 	log("limpet: an instance is dropped without being saved", "key", e.key, "reason", reason)
 }
 
-// close closes the loaded instance of an entry, if there is one, after its shared methods have returned. If one of them never
-// returns, the key stays locked, as with an ordinary method.
+// close closes the loaded instance of an entry, if there is one, after its shared methods have returned or are abandoned.
 func (s *instanceSet) close(e *instanceEntry) {
 	if e.instance != nil {
-		e.gate.shut(sharedGrace, nil)
+		e.gate.shut(sharedGrace)
 		s.renewals.require(e.key, e.fence, false)
 		s.removeInstance(e)
 	}

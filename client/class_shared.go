@@ -15,8 +15,12 @@ import (
 	"github.com/limpet-dev/limpet/internal/naming"
 )
 
-// sharedGrace is the time that running shared methods get before their instance is closed.
-const sharedGrace = 5 * time.Second
+const (
+	// sharedGrace is the time that running shared methods get before their instance is closed.
+	sharedGrace = 5 * time.Second
+	// abandonAfter is the time that a shared method gets after its context has ended. Then its attempt ends without it.
+	abandonAfter = 2 * time.Second
+)
 
 // sharedGate admits the calls of shared methods to the instance of a key. They run without the key's lock, so they use only
 // the values that the holder of the lock has passed to open.
@@ -77,7 +81,7 @@ func (s *instanceSet) callShared(ctx Context, method func(Context, Stateful) (ca
 	}
 	scope := s.openScope(task, e)
 	scope.scope.shared = call
-	out, err := runInScope(scope, call.instance, method)
+	out, err := s.runOrAbandon(scope, call.instance, method)
 	if cause := context.Cause(task); errors.Is(cause, ErrInstanceClosing) {
 		return none, cause
 	}
@@ -91,6 +95,29 @@ func (s *instanceSet) callShared(ctx Context, method func(Context, Stateful) (ca
 		out.commit = &limpetv1.Commit{IsShared: true}
 	}
 	return out, nil
+}
+
+// runOrAbandon calls a shared method, and waits for its return, but at most for abandonAfter beyond the end of its context.
+func (s *instanceSet) runOrAbandon(task *taskContext, instance Stateful, method func(Context, Stateful) (callOutput, error)) (none callOutput, _ error) {
+	out, err, returned := none, errors.New("the method has called runtime.Goexit"), make(chan struct{})
+	go func() {
+		defer close(returned)
+		out, err = runInScope(task, instance, method)
+	}()
+	select {
+	case <-returned:
+		return out, err
+	case <-task.Done():
+	}
+	select {
+	case <-returned:
+		return out, err
+	case <-time.After(abandonAfter):
+	}
+	task.scope.hasEnded.Store(true)
+	s.log.Error("limpet: a shared method is abandoned, because it is still running after its interruption; let it return when its context ends",
+		"key", task.scope.key, "action", task.action.GetActionId(), "waited", abandonAfter)
+	return none, context.Cause(task)
 }
 
 // awaitAdmission waits until the gate has admitted a call. It loads an instance if no other call can.
@@ -141,7 +168,7 @@ func (s *instanceSet) tryAdmission(e *instanceEntry, key assignedKey, call *shar
 	return nil, nil //nolint:nilnil // the call is admitted
 }
 
-// dismiss removes an admitted call whose method has returned.
+// dismiss removes an admitted call whose method has returned or is abandoned.
 func (g *sharedGate) dismiss(call *sharedCall) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -166,9 +193,9 @@ func (g *sharedGate) wakeWaiters() {
 	}
 }
 
-// shut admits no further calls, and interrupts the admitted ones after grace. It waits until they have returned, and
-// returns false if giveUp is closed first. It needs the lock of the key.
-func (g *sharedGate) shut(grace time.Duration, giveUp <-chan struct{}) bool {
+// shut admits no further calls, and interrupts the admitted ones after grace. It waits until they are dismissed, and
+// needs the lock of the key.
+func (g *sharedGate) shut(grace time.Duration) {
 	g.mu.Lock()
 	g.loaded = loadedInstance{}
 	calls := slices.Collect(maps.Keys(g.admitted))
@@ -177,13 +204,8 @@ func (g *sharedGate) shut(grace time.Duration, giveUp <-chan struct{}) bool {
 		defer time.AfterFunc(grace, func() { call.interrupt(ErrInstanceClosing) }).Stop()
 	}
 	for _, call := range calls {
-		select {
-		case <-call.returned:
-		case <-giveUp:
-			return false
-		}
+		<-call.returned
 	}
-	return true
 }
 
 // interruptSharedAttempts interrupts the shared attempts that the cluster has taken back before a free run, in case their

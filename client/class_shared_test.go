@@ -32,6 +32,8 @@ import (
 
 const peekAction, addOnceAction, sharedGrace = "counter.peek:peek", "counter.add_once:add_once", 5 * time.Second
 
+const abandonAfter = 2 * time.Second
+
 // liveCounters is the class "counter" with the shared method peek, and the method once, which must not run twice.
 type liveCounters struct {
 	*counterService
@@ -255,7 +257,7 @@ func TestSharedCallWithAHigherFenceReplacesTheInstance(t *testing.T) {
 	})
 }
 
-func TestStalledSharedMethodIsNotSweptButDroppedByARelease(t *testing.T) {
+func TestStalledSharedMethodIsNotSweptButAbandonedByAFreeRun(t *testing.T) {
 	testLiveWorker(t, time.Hour, func(s *liveCounters, w *fakeCluster, send func(*compat.AssignedAction)) {
 		proceed := make(chan struct{})
 		s.on("peek", blockUntil(proceed))
@@ -267,12 +269,27 @@ func TestStalledSharedMethodIsNotSweptButDroppedByARelease(t *testing.T) {
 		release := counterTask(freeAction, "a", 1)
 		release.ActionPayload = strings.Replace(release.GetActionPayload(), `"idle"`, `"released"`, 1)
 		send(release)
-		time.Sleep(21 * time.Second)
-		wantFailedReports(t, w, 1, "doesn't return")
+		time.Sleep(abandonAfter - time.Millisecond)
+		s.wantSteps("load a, peek a")
+		time.Sleep(time.Millisecond)
+		s.wantSteps("save a, close a")
+		wantFailedReports(t, w, 1, limpet.ErrInstanceClosing.Error())
 		send(counterTask(peekAction, "a", 2))
-		s.wantSteps("load a, peek a, load a, peek a")
 		close(proceed)
-		s.wantSteps("close a")
+		s.wantSteps("load a, peek a")
+	})
+}
+
+func TestCloseAbandonsASharedMethodThatIgnoresItsContext(t *testing.T) {
+	testLiveWorker(t, sharedGrace+abandonAfter, func(s *liveCounters, w *fakeCluster, send func(*compat.AssignedAction)) {
+		proceed := make(chan struct{})
+		defer close(proceed)
+		s.on("peek", blockUntil(proceed))
+		send(counterTask(peekAction, "a", 1))
+		send(counterTask(peekAction, "a", 2))
+		time.Sleep(sharedGrace + abandonAfter)
+		s.wantSteps("load a, peek a, close a, load a, peek a")
+		wantFailedReports(t, w, 1, limpet.ErrInstanceClosing.Error())
 	})
 }
 

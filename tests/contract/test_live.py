@@ -146,6 +146,19 @@ def test_endless_shared_call_does_not_block_the_hand_over(bed, language, next_la
 
 
 @slow
+def test_shared_method_that_ignores_its_interruption_does_not_block_the_save(bed, language, one_caller):
+    key = new_key(bed)
+    with bed.worker(language, key.cls, drain_seconds=18) as worker:
+        one_caller.lines(key, "run", add("1"))
+        stalled = one_caller.ask("start", key.request("peek", step("mark", "in"), step("stall", "never")))
+        key.wait_for("in")
+        assert worker.stop() == 0
+        assert worker.output().count("is abandoned") == 1
+    one_caller.ask("cancel", run=stalled)
+    assert (key.events(), key.stored()) == (["load", "save", "close"], ["1"])
+
+
+@slow
 def test_endless_shared_call_does_not_block_the_close_after_a_failed_call(one_caller, key):
     endless = start_long_call(one_caller, key, method="peek")
     one_caller.failure("call", key.request("saved", add("x"), step("fail", "no")))

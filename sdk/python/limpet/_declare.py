@@ -75,8 +75,8 @@ def method(
     each attempt waits for its start, by default for 5 minutes.
 
     A `shared` method runs at once, beside the other calls of its key. It can use the instance's memory, and read the
-    committed `state`. With `at_most_once`, a call whose worker is lost fails with the code "limpet.worker_lost", and
-    doesn't run again.
+    committed `state`. If it goes on for 2 s after a cancellation, it is abandoned: `save` and `close` don't wait.
+    With `at_most_once`, a call whose worker is lost fails with the code "limpet.worker_lost", and doesn't run again.
 
     An overriding method without this decorator keeps all options. With it, the method keeps `save`, `shared` and
     `at_most_once` unless it sets them.

@@ -31,7 +31,7 @@ from limpet._declare import Class, Method
 from limpet._errors import AppError, ClusterError, HookError, NonRetryableError, StateError
 from limpet._fences import Fences
 from limpet._key_state import SHARED_COMMIT, KeyState, StateView
-from limpet._shared_calls import GRACE_SECONDS, SharedCalls
+from limpet._shared_calls import GRACE_SECONDS, SharedCalls, run_or_abandon
 from limpet._stateful import Stateful
 from limpet._stored import Stored
 from limpet._task import Task, open_scope
@@ -175,6 +175,10 @@ class Instances:
     async def _call_shared(
         self, task: Task, method: Method, invoke: Callable[[object], Awaitable[Any]]
     ) -> dict[str, Any]:
+        async def run(instance: Any, view: StateView | None) -> dict[str, Any]:
+            with self._user_code(task.key, task, is_hook=False, is_shared=True, view=view):
+                return method.encode_result(await invoke(instance))
+
         entry = self._entry(task.key)
         try:
             with entry.shared.track(task, method.title) as attempt:
@@ -185,10 +189,8 @@ class Instances:
                     async with self._lock(task.key):
                         await self._drop(entry, task, _HIGHER_FENCE)
                         await self._load(entry, task, await self._follow_stored_state(entry, task))
-                instance = entry.instance
                 view = await _view_committed(entry.state, task) if entry.state else None
-                with self._user_code(task.key, task, is_hook=False, is_shared=True, view=view):
-                    output = method.encode_result(await invoke(instance))
+                output = await run_or_abandon(run(entry.instance, view), f"{method.title} of the key {task.key!r}")
         finally:
             self._leave(task.key, entry)
         if view:
@@ -367,11 +369,11 @@ class Instances:
         """Gives up an instance whose method doesn't return. A thread may be changing it, so it can't be saved."""
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(_STALLED_SECONDS), entry.lock:
-                return await entry.shared.wait_for_interrupted()
+                return
         instance = entry.instance
         if instance is not None and instance.fence <= fence and self._entries.get(task.key) is entry:
             del self._entries[task.key]
-            entry.shared.abandon()
+            entry.shared.interrupt(lambda _: True)
             reason = "its method doesn't return"
             await self._drop(entry, task, reason)
             raise NonRetryableError(self._describe_unsaved(task.key, reason))

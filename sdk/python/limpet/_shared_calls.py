@@ -12,17 +12,54 @@ attempts. After a grace period, it interrupts them. So a stream of shared calls 
 
 A free run means that the cluster has taken back all shared attempts of its fence. They are interrupted at once, also
 the waiting ones, which would otherwise load a key that has left this worker.
+
+A method that goes on after an interruption or a cancellation is abandoned: its attempt ends without it.
 """
 
 import asyncio
 import contextlib
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Coroutine, Iterator
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, TypeVar
 
+from limpet import _log
 from limpet._task import Task
 
+T = TypeVar("T")
+
 GRACE_SECONDS = 5
+_ABANDON_SECONDS = 2
+
+# The abandoned methods that are still running. An event loop has only weak references to its tasks.
+abandoned: set[asyncio.Task[Any]] = set()
+
+
+async def run_or_abandon(work: Coroutine[Any, Any, T], title: str) -> T:
+    """Awaits a method, and passes cancellations on to it. After the first one, it waits only for a limited time."""
+    method = asyncio.create_task(work)
+    loop, deadline = asyncio.get_running_loop(), None
+    while not method.done() and (deadline is None or loop.time() < deadline):
+        try:
+            await asyncio.wait([method], timeout=deadline and deadline - loop.time())
+        except asyncio.CancelledError:
+            method.cancel()
+            deadline = deadline or loop.time() + _ABANDON_SECONDS
+    if deadline is None:
+        return method.result()
+    if not method.done():
+        abandoned.add(method)
+        _log.error(
+            f"the shared method {title} is abandoned, because it is still running {_ABANDON_SECONDS} s after its "
+            "interruption; let it end when it is cancelled"
+        )
+    method.add_done_callback(_forget)
+    raise asyncio.CancelledError
+
+
+def _forget(method: asyncio.Task[Any]) -> None:
+    abandoned.discard(method)
+    if not method.cancelled():
+        method.exception()  # otherwise, asyncio logs it
 
 
 @dataclass(eq=False)
@@ -78,23 +115,13 @@ class SharedCalls:
         if self.attempts:
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(grace_seconds):
-                    await self._wait_for_end(lambda attempt: attempt.is_running)
+                    await self._wait_for_running()
             self.interrupt(lambda attempt: attempt.is_running)
-            await self._wait_for_end(lambda attempt: attempt.is_running)
+            await self._wait_for_running()
 
     def interrupt(self, matches: Callable[[SharedAttempt], bool]) -> None:
         for attempt in filter(matches, self.attempts):
             attempt.interrupt()
-
-    async def wait_for_interrupted(self) -> None:
-        await self._wait_for_end(lambda attempt: attempt.is_interrupted)
-
-    def abandon(self) -> None:
-        """Interrupts all attempts, and stops waiting for them."""
-        self.interrupt(lambda _: True)
-        self.attempts.clear()
-        self._fence = None
-        self.notify()
 
     def notify(self) -> None:
         """Wakes the tasks in `wait_for_change`. The key's lock calls it after each release."""
@@ -104,6 +131,6 @@ class SharedCalls:
         self._changed.clear()
         await self._changed.wait()
 
-    async def _wait_for_end(self, matches: Callable[[SharedAttempt], bool]) -> None:
-        while any(map(matches, self.attempts)):
+    async def _wait_for_running(self) -> None:
+        while any(attempt.is_running for attempt in self.attempts):
             await self.wait_for_change()

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from datetime import timedelta
 from typing import Any, Protocol, Self
 
-from limpet import _definitions, _log, _options, _sdk
+from limpet import _definitions, _log, _options, _sdk, _shared_calls
 from limpet._declare import Class
 from limpet._errors import ClusterError
 from limpet._executor import Executor, Target
@@ -138,7 +138,7 @@ class Worker:
                         raise
                     _log.error("a task has called sys.exit; the worker goes on, because it has other keys")
         status = 1 if running.result() else 0
-        if self._has_stalled:  # Python would wait for the method's thread for ever
+        if self._has_stalled or _shared_calls.abandoned:  # Python would wait for the method's thread for ever
             deadline = threading.Timer(_GRACE_SECONDS, os._exit, [status])
             deadline.daemon = True
             deadline.start()

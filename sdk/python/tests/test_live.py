@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import math
+import sys
 import time
 from collections.abc import Awaitable, Callable
 from datetime import date
@@ -10,7 +11,7 @@ from typing import Any
 
 import limpet
 import pytest
-from limpet import _definitions
+from limpet import _definitions, _log, _shared_calls
 from limpet._call import declaration_of
 from limpet._instances import Instances
 from limpet._wire.messages import message_type, rpc
@@ -349,26 +350,44 @@ async def test_attempt_that_arrives_during_the_free_run_does_not_load_the_key_ag
     assert events == ["load", "run", "save", "close"] and not instances._entries
 
 
-async def test_release_gives_up_a_shared_method_that_does_not_return() -> None:
-    go = asyncio.Event()
+@pytest.mark.parametrize("cause", ["drained", "released", "cancellation", "higher fence"])
+async def test_shared_method_that_ignores_its_interruption_is_abandoned(cause: str, monkeypatch: Any) -> None:
+    go, logged = asyncio.Event(), []
+    monkeypatch.setattr(_log, "error", logged.append)
 
     async def stall(_: Any) -> None:
         while not go.is_set():
             with contextlib.suppress(asyncio.CancelledError):
                 await go.wait()
+        raise OSError
 
     instances, actions["stall"] = instances_of(Kernel), stall
     stalled = attempt(instances, Kernel, "peek", "stall", Task("k", 1))
     await settle()
-    free = asyncio.create_task(instances.free(Task("k", 1), "released"))
-    await settle(19)
-    assert "save" not in events and not free.done()
-    await settle(2)
-    assert "doesn't return" in str(free.exception()) and events[-1] == "close"
-    await attempt(instances, Kernel, "peek", "next", Task("k", 2))
+    if cause == "higher fence":
+        leaving = attempt(instances, Kernel, "peek", "next", Task("k", 2))
+        await settle(5.01)
+    else:
+        if cause == "cancellation":
+            stalled.cancel()
+        leaving = asyncio.create_task(instances.free(Task("k", 1), cause))
+    await settle(1.9)
+    before = list(events)
+    await settle(0.2)
+    after, has_ended = events[2:], stalled.done()
     go.set()
     await settle()
-    assert "interrupted" in str(stalled.exception()) and list(instances.loaded()) == ["k"]
+    await leaving
+    assert before == ["load", "stall"] and has_ended
+    assert after == (["close", "load", "next"] if cause == "higher fence" else ["save", "close"])
+    assert stalled.cancelled() if cause == "cancellation" else "interrupted" in str(stalled.exception())
+    assert len(logged) == 1 and "Kernel.peek of the key 'k' is abandoned" in logged[0]
+    assert not _shared_calls.abandoned
+
+
+async def test_shared_method_cannot_end_the_process() -> None:
+    async with FakeCluster(app):
+        assert "end the process" in (await failure_of(kernel.peek(do("exit", lambda _: sys.exit())))).reason
 
 
 async def test_shared_call_is_no_change_but_prevents_the_sweep() -> None:

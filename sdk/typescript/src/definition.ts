@@ -44,7 +44,7 @@ export interface MethodOptions<Argument = unknown> {
   save?: boolean;
   /**
    * Runs the method at once, beside the other calls of its key. It can use the instance's memory. In a stored class, it
-   * sees the committed state, and can't change it.
+   * sees the committed state, and can't change it. If it goes on for 2 s after its signal has aborted, it is abandoned.
    */
   shared?: boolean;
   /** If the worker is lost, the call fails with the code 'limpet.worker_lost', and doesn't run again. */

@@ -9,7 +9,7 @@ import { KeyState, type StoredState } from './key-state.js';
 import { type Log, warnOnce } from './log.js';
 import { isObject, show } from './options.js';
 import { Scope, storeOf, type Task } from './scope.js';
-import { SharedCalls, sharedGraceMs, stalledSeconds } from './shared-calls.js';
+import { SharedCalls, sharedGraceMs } from './shared-calls.js';
 import type { StateType } from './state-type.js';
 import { type Binding, construct, type Stateful } from './stateful.js';
 import type { Stored } from './stored.js';
@@ -18,6 +18,9 @@ import { pause, untilAborted } from './wire/waiting.js';
 
 /** freeRetries is how often a failed free run is tried again. */
 export const freeRetries = 3;
+
+/** A task waits at least this long for code whose own task has ended. Then the instance is replaced. It also limits close. */
+export const stalledSeconds = 20;
 
 /** A call waits this long for a hook. A load goes on after its call has ended, so that the next call finds the instance. */
 const stalledHookSeconds = 10 * 60;

@@ -5,13 +5,13 @@ import { show } from './options.js';
 import { Scope, storeOf, type Task } from './scope.js';
 import type { Binding, Stateful } from './stateful.js';
 import { type Envelope, encodeValue, parseArgument } from './values.js';
-import { pause, untilAborted } from './wire/waiting.js';
+import { pause, untilAborted, within } from './wire/waiting.js';
 
 /** Running shared calls have this time to return before their instance is closed. */
 export const sharedGraceMs = 5000;
 
-/** A task waits at least this long for code whose own task has ended. Then the instance is replaced. It also limits close. */
-export const stalledSeconds = 20;
+/** A method has this time to return after its signal has aborted. Then its call ends without it. */
+const abandonSeconds = 2;
 
 /** Target is the part of an instance's entry that shared calls use. */
 export interface Target extends Binding {
@@ -35,7 +35,6 @@ interface SharedCall {
   /** Resolves when the call has left. */
   ended?: Promise<unknown>;
   wake?(): void;
-  giveUp?(error: Error): void;
 }
 
 /**
@@ -49,7 +48,7 @@ interface SharedCall {
  * loads the instance itself.
  *
  * Before `close`, and before the `save` of a free run, the host stops admitting calls, and awaits `dismiss`. So shared
- * methods never overlap these hooks, and delay them only for a limited time.
+ * methods delay these hooks only for a limited time. Only an abandoned method, which has ignored its signal, overlaps them.
  */
 export class SharedCalls {
   readonly #byKey = new Map<string, Set<SharedCall>>();
@@ -69,10 +68,7 @@ export class SharedCalls {
     const call: SharedCall = { task };
     const calls = this.#byKey.get(task.key) ?? new Set();
     this.#byKey.set(task.key, calls.add(call));
-    const result = new Promise<Envelope>((resolve, giveUp) => {
-      call.giveUp = giveUp;
-      this.#execute(call, method, input).then(resolve, giveUp);
-    }).finally(() => {
+    const result = this.#execute(call, method, input).finally(() => {
       call.scope?.end();
       if (call.target) call.target.lastUsed = Date.now();
       if (calls.delete(call) && calls.size === 0) this.#byKey.delete(task.key);
@@ -97,19 +93,13 @@ export class SharedCalls {
     }
   }
 
-  /** dismiss waits until no call uses an instance. It interrupts the calls after graceMs, and finally gives them up. */
+  /** dismiss waits until no call uses an instance. It interrupts the calls after graceMs. */
   async dismiss(target: Target, graceMs: number): Promise<void> {
     const calls = [...(this.#byKey.get(target.key) ?? [])].filter((call) => call.target === target);
     if (calls.length === 0) return;
     const ended = Promise.all(calls.map((call) => call.ended));
     if (graceMs > 0 && (await Promise.race([ended, pause(graceMs)]))) return;
     this.interrupt(target.key, (call) => call.target === target);
-    if (await Promise.race([ended, pause(stalledSeconds * 1000)])) return;
-    const error = new Error(
-      `${this.#name(target.key)} is closed, although a shared method is still running ${stalledSeconds} s after its call has ended`,
-    );
-    this.log.error(`${error.message}; pass this.signal to slow work`);
-    for (const call of calls) call.giveUp?.(error);
     await ended;
   }
 
@@ -128,13 +118,29 @@ export class SharedCalls {
     const { target } = call;
     const state = await this.#stateFor(target, task);
     task.signal.throwIfAborted();
-    call.scope = new Scope(this.definition, task.key, task, false, { binding: target, state });
-    const result = await call.scope.run(() => method.fn.call(target.instance as Stateful, argument));
+    const scope = new Scope(this.definition, task.key, task, false, { binding: target, state });
+    call.scope = scope;
+    const run = async () => scope.run(() => method.fn.call(target.instance as Stateful, argument));
+    const result = await this.#awaitOrAbandon(run(), method, task);
     task.signal.throwIfAborted();
     state?.checkUnchanged(method);
     const output = encodeValue(result, 'output', `the result of ${method.title}`);
     void task.store?.attach({ ...emptyCommit, isShared: true });
     return { output };
+  }
+
+  /** awaitOrAbandon returns the result of a method. After an abort, it waits only for a limited time, and throws. */
+  async #awaitOrAbandon(running: Promise<unknown>, method: Method, task: Task): Promise<unknown> {
+    try {
+      return await untilAborted(running, [task.signal]);
+    } catch (error) {
+      if (await within(abandonSeconds * 1000, Promise.allSettled([running]))) throw error;
+      this.log.error(
+        `the shared method ${method.title} of the key ${show(task.key)} is abandoned, because it is still running ` +
+          `${abandonSeconds} s after its interruption; pass this.signal to slow work`,
+      );
+      throw error;
+    }
   }
 
   /** stateFor returns the committed state for a call, if the class is stored. */

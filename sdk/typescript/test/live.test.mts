@@ -98,7 +98,7 @@ test('a release keeps the process alive while it waits for a method that ignores
   const { kernels, kernel, cluster } = setUp(t);
   const countTimers = () => process.getActiveResourcesInfo().filter((name) => name === 'Timeout').length;
   const gate = new Gate();
-  const stuck = await kernel.peek.start(doing(() => gate.opened));
+  const stuck = await kernel.run.start(doing(() => gate.opened));
   await settle();
   await stuck.cancel();
   await settle();

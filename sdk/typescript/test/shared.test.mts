@@ -170,17 +170,34 @@ test('before a close, shared calls get 5 s, and later ones wait for an instance 
   assert.deepEqual([await later, steps], [11, ['load 1', 'close 1', 'load 11']]);
 });
 
-test('a close gives up a shared method that ignores its interruption', async (t) => {
+test('a close abandons a shared method that ignores its interruption', async (t) => {
   const { steps, logged, call, pass } = setUp(t);
   const stuck = call('peek', forever);
   await settle();
   const next = call('run', fenceOf, { fence: 2 });
   await pass(5000);
-  await pass(19_999);
+  await pass(1999);
   assert.deepEqual(steps, ['load 1']);
   await pass(1);
   assert.equal(await next, 2);
-  assert.deepEqual([`${((await stuck) as Error).message}; pass this.signal to slow work`], logged);
+  assert.match(String(await stuck), /interrupted/);
+  assert.match(logged.join('\n'), /^the shared method Room.peek of the key 'k' is abandoned[^\n]*$/);
+});
+
+test('a free run saves 2 s after it has interrupted a shared method that goes on', async (t) => {
+  const { steps, logged, call, pass, free } = setUp(t);
+  const gate = new Gate();
+  const stuck = call('peek', () => gate.opened.then(fail));
+  await settle();
+  const freeing = free();
+  await pass(1999);
+  assert.deepEqual(steps, ['load 1']);
+  await pass(1);
+  await freeing;
+  assert.match(String(await stuck), /interrupted/);
+  gate.open();
+  await settle();
+  assert.deepEqual([steps, logged.length], [['load 1', 'save 1', 'close 1'], 1]);
 });
 
 test('a free run interrupts running shared calls at once, and saves after their return', async (t) => {

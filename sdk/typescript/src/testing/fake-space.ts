@@ -1,9 +1,9 @@
 import { randomUUID } from 'node:crypto';
 import type { Definition } from '../definition.js';
 import { describeFailure } from '../failure.js';
-import { freeRetries, Instances } from '../instances.js';
+import { freeRetries, Instances, stalledSeconds } from '../instances.js';
 import type { Context } from '../sdk-types.js';
-import { sharedGraceMs, stalledSeconds } from '../shared-calls.js';
+import { sharedGraceMs } from '../shared-calls.js';
 import { within } from '../wire/waiting.js';
 import type { FakeCall } from './fake-call.js';
 
