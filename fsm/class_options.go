@@ -74,13 +74,16 @@ func findDisagreeingWorker(s state.View, flow *state.Workflow, v *state.Version)
 	if flow.Versions == 1 || !s.Has(feature.WorkerClasses) || !v.IsMethod() {
 		return nil
 	}
-	workers := s.WorkersOfClass(v.Tenant, v.KeySpace)
-	if _, newest := s.NewestClassVersion(v.Tenant, v.KeySpace); newest != "" {
-		workers = slices.Values([]*state.Worker{s.MustWorker(newest)})
+	newest, id := s.NewestClassVersion(v.Tenant, v.KeySpace)
+	if w, known := s.Worker(id); known && hasMethod(w, &v.Tasks[0]) { // the loop may end before any worker with this version
+		if agreesWithWorker(v, w) {
+			return nil
+		}
+		found = w
 	}
 	asked := 0
-	for w := range workers {
-		if w.Lease.State != state.LeaseLost && w.Mode != state.ModeDraining && hasMethod(w, &v.Tasks[0]) {
+	for w := range s.WorkersOfClass(v.Tenant, v.KeySpace) {
+		if w.Lease.State != state.LeaseLost && w.Mode != state.ModeDraining && w.Class(v.KeySpace).Version == newest && hasMethod(w, &v.Tasks[0]) {
 			if agreesWithWorker(v, w) {
 				return nil
 			}

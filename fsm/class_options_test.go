@@ -258,6 +258,9 @@ func TestOptionsOfAMethodFollowTheCodeOfItsWorker(t *testing.T) {
 		{"a rollback without versions", "worker live 5 class.c=0" + liveWorker + plainMethods + "worker new 5" + classWorker + `
 			lose new
 			pause live` + calls + "resume live\n" + isLive},
+		{"a deploy that keeps the version", plainMethods + "worker old 5 class.c=2" + classWorker + liveMethods + "worker live 5 class.c=2" + liveWorker + `
+			pause old
+			pause live` + calls + "resume live\n" + isLive},
 		{"a key that is closing", "worker live 5 class.c=0" + liveWorker + plainMethods + `
 			trigger r c.a sticky=c/1
 			drain live
