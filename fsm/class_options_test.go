@@ -275,3 +275,24 @@ func TestOptionsOfAMethodFollowTheCodeOfItsWorker(t *testing.T) {
 			? p.b => ASSIGNED attempt=0 on old PINNED`},
 	})
 }
+
+func TestOldCallsTakeTurnsAfterAllMethodsHaveBecomeShared(t *testing.T) {
+	const given = classWorkflows + "worker old 5" + classWorker + `
+		workflow task NONE a:timeout=1h
+		workflow c.a NONE a:key=input.key;shared
+		workflow c.b NONE b:key=input.key;shared
+	`
+	playWithRestores(t, given, []scenario{
+		{"on a worker without shared methods", `
+			trigger p c.b sticky=c/1
+			trigger q c.a sticky=c/1
+			trigger r c.b sticky=c/1
+			? q.a => QUEUED attempt=0
+			? why q.a => ...limpet.key.c...
+			complete p.b
+			? q.a => ASSIGNED attempt=0 on old PINNED
+			? r.b => QUEUED attempt=0
+			complete q.a
+			? r.b => ASSIGNED attempt=0 on old PINNED`},
+	})
+}

@@ -10,7 +10,7 @@ import (
 )
 
 // limitAt returns the concurrency limit that a key belongs to, from the latest version of the workflow. It returns
-// false if this version no longer has the limit.
+// false if this version no longer has the limit. The limit of a class is an exception; see holdingMethod.
 func (v View) limitAt(key string) (l definition.Limit, ok bool) {
 	owner, sum, named := limitstate.SplitKey(key)
 	if !named {
@@ -18,7 +18,9 @@ func (v View) limitAt(key string) (l definition.Limit, ok bool) {
 	}
 	var latest *Version
 	if limitstate.IsTenantKey(key) {
-		latest, ok = v.newestVersionDeclaring(limitstate.LimitPrefix(key))
+		if latest, ok = v.newestVersionDeclaring(limitstate.LimitPrefix(key)); !ok {
+			latest, ok = v.holdingMethod(key)
+		}
 	} else if w, _ := tablesOf(v).workflows.Get(WorkflowID(owner)); w != nil {
 		latest, ok = v.Version(w.Latest)
 	}
@@ -26,6 +28,25 @@ func (v View) limitAt(key string) (l definition.Limit, ok bool) {
 		l, ok = latest.Limit(sum)
 	}
 	return l, ok
+}
+
+// holdingMethod returns the definition of a call that has a place at a key, if its method has become shared. If all methods
+// of a class have, no latest version has the limit. But workers with older code still need their calls in turn.
+func (v View) holdingMethod(key string) (*Version, bool) {
+	c := v.OldestHolder(key, "")
+	if c == nil || !v.Has(feature.SharedMethods) {
+		return nil, false
+	}
+	r, ok := v.Run(c.Run)
+	if !ok {
+		return nil, false
+	}
+	flow, ok := v.WorkflowByID(r.Workflow)
+	if !ok {
+		return nil, false
+	}
+	latest, ok := v.Version(flow.Latest)
+	return v.MustVersion(r.Version), ok && latest.SharedMethod
 }
 
 // DeclaredMax returns the number of places of a concurrency limit, which the latest version of the workflow declares.
