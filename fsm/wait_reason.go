@@ -408,8 +408,9 @@ type workerCounts struct {
 	withoutLabels, tooSmall int
 	// withoutSteps counts the workers that would be available if their streams of steps were open.
 	withoutSteps int
-	// atMax counts the workers that pass all checks before the free slots, but have no room for the sticky key, and
-	// neverEvicting those of them that evict no key. outdated counts the other such workers that have an older version of the class.
+	// atMax counts the workers that pass all checks before the free slots, but have no room for the sticky key.
+	// neverEvicting counts these full workers if they evict no key. outdated counts the workers that pass the same checks, but
+	// have an older version of the class.
 	atMax, neverEvicting, outdated int
 	// missingLabel is a required label that an available worker lacks. missingLabelWorker is the ID of this worker.
 	missingLabel       string

@@ -40,7 +40,7 @@ for (const w of workers) {
   w.keys = String(own.length);
   w.keySpaces = [...new Set(own.map((k) => k.space))].map((space) => {
     const count = (state) => String(own.filter((k) => k.space === space && (!state || k.state === state)).length);
-    return { worker: w.id, workerName: w.name, workerStatus: w.lease, space, keys: count(), idle: count('idle'), closing: count('closing'), max: space === 'chat' ? '5' : '0', freeWorkflow: 'forget' };
+    return { worker: w.id, workerName: w.name, workerStatus: w.lease, space, keys: count(), idle: count('idle'), closing: count('closing'), max: space === 'chat' ? '5' : '0', freeWorkflow: 'forget', version: space === 'chat' ? 2 : 0 };
   });
 }
 
