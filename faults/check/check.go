@@ -70,7 +70,7 @@ func All() []Checker {
 		{"I35", "The state of a stored key contains each completed call once and in order, and no other call.", Commits},
 		{"I36", "The call of a timer commits once and not early, unless the timer is removed before, and then never.", KeyTimers},
 		{"I37", "A stored key doesn't expire early, nor while it has timers or unfinished runs.", Expiry},
-		{"I38", "A shared call doesn't wait for a running call, and a closing key waits five seconds for its shared calls.", SharedCalls},
+		{"I38", "A shared call doesn't wait for a running call, and a closing key waits up to five seconds for its shared calls.", SharedCalls},
 		{"I39", "No key goes to a worker while another worker with a lease has a higher version of the class, and isn't draining.", ClassVersions},
 		{"I40", "The call of an at-most-once method is assigned once, unless it is replayed.", AtMostOnce},
 		{"I41", "No key is evicted from a worker whose class never evicts.", KeptKeys},

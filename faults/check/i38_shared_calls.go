@@ -100,15 +100,21 @@ func (c *sharedCallChecker) hasRun(key string, matches func(*keyRun) bool) bool 
 	return false
 }
 
-// checkGrace is called when a worker loses a call because its key must leave.
+// checkGrace is called when a worker loses a call because its key must leave. If the worker's drain ends e.Limit later, the
+// call gets at most a quarter of the time until then.
 func (c *sharedCallChecker) checkGrace(r *keyRun, e history.Event) {
-	switch since, isClosing := c.closing[r.key]; {
+	since, isClosing := c.closing[r.key]
+	grace := sharedGrace
+	if e.Limit != 0 {
+		grace = min(grace, (e.At+e.Limit-since)/4)
+	}
+	switch {
 	case !r.isShared || !isClosing:
 		c.add(e, "run %s was stopped for its key %s, but it is no shared call of a closing key", e.Run, r.key)
 	case c.hasRun(r.key, func(x *keyRun) bool { return !x.isShared && x.stays() }):
 		c.add(e, "the shared call %s was stopped, although key %s still has an ordinary run on its worker", e.Run, r.key)
-	case e.At-since < sharedGrace:
-		c.add(e, "the shared call %s of key %s was stopped after %v, and not after %v", e.Run, r.key, e.At-since, sharedGrace)
+	case e.At-since < grace:
+		c.add(e, "the shared call %s of key %s was stopped after %v, and not after %v", e.Run, r.key, e.At-since, grace)
 	}
 }
 

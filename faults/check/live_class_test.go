@@ -27,6 +27,9 @@ func plantedSharedCallHistories() []plantedHistory {
 		stopped         = append(one(ev{Kind: history.Ended, Run: "s", Cause: history.KeyLeft}), follows...)
 		fault           = one(ev{Kind: history.FaultBegin})
 	)
+	stoppedBefore := func(left time.Duration) []ev {
+		return append(one(ev{Kind: history.Ended, Run: "s", Cause: history.KeyLeft, Limit: left}), follows...)
+	}
 	rings[1].Mode = history.Timer
 	return []plantedHistory{
 		{"a shared call follows its closing key", "I2", "", inOrder(shared, closes, follows)},
@@ -42,6 +45,8 @@ func plantedSharedCallHistories() []plantedHistory {
 
 		{"a shared call is stopped in time", "I38", "", inOrder(shared, closes, seconds(4), stopped, seconds(9))},
 		{"a shared call is stopped early", "I38", "stopped after 4s", inOrder(shared, closes, seconds(3), stopped)},
+		{"a near deadline shortens the time", "I38", "", inOrder(shared, closes, stoppedBefore(3*time.Second))},
+		{"a distant deadline doesn't", "I38", "stopped after 1s", inOrder(shared, closes, stoppedBefore(time.Minute))},
 		{"a shared call keeps its key", "I38", "only for shared calls", inOrder(shared, closes, seconds(7))},
 		{"a fault delays the end of a shared call", "I38", "", inOrder(shared, closes, fault, seconds(9))},
 		{"the time begins with the end of the last call", "I38", "", inOrder(shared, running, closes, seconds(9), ends, seconds(4), stopped)},

@@ -5,6 +5,7 @@ import (
 	"flag"
 	"fmt"
 	"path/filepath"
+	"slices"
 	"testing"
 
 	"github.com/limpet-dev/limpet/faults/sim"
@@ -32,14 +33,20 @@ func TestRecordLogs(t *testing.T) {
 	if _, ok := released[folder]; ok {
 		t.Fatalf("a release has level %d, so its logs must not change: raise state.NewestLevel first", state.NewestLevel)
 	}
-	missing := map[string]bool{}
+	const liveClass = "RegisterWorker with classes" // the rules for shared calls and versions have no command of their own
+	missing := map[string]bool{liveClass: true}
 	for _, kind := range sim.CommandKinds() {
 		missing[kind] = true
 	}
 	for seed := *firstSeed; (len(missing) > 0 || *recordAll) && seed < *firstSeed+seedCount(); seed++ {
 		p, log := sim.NewPlan(seed), &golden.Log{}
 		var last state.View
+		found := 0
 		p.OnApplied = func(e *fsm.Entry, v state.View) {
+			if missing[liveClass] && slices.ContainsFunc(e.Commands, func(c fsm.Command) bool { return len(c.GetRegisterWorker().GetClasses()) > 0 }) {
+				found++
+				delete(missing, liveClass)
+			}
 			b, err := e.Encode()
 			if err != nil {
 				t.Error(err)
@@ -50,7 +57,6 @@ func TestRecordLogs(t *testing.T) {
 			}
 		}
 		out := playScenario(t, p)
-		found := 0
 		for kind := range out.Commands {
 			if missing[kind] {
 				found++

@@ -90,6 +90,14 @@ func hasKeyLeft(t *state.TaskRun, attempt int32) bool {
 	return slices.ContainsFunc(t.Events(), func(e taskevent.Event) bool { return e.Attempt == attempt && e.Cause == cause.KeyLeft })
 }
 
+// timeLeftInDrain returns the time until the deadline of a worker's drain, or 0 if there is none.
+func (d *entryDiff) timeLeftInDrain(id state.WorkerID) time.Duration {
+	if w, ok := d.before.Worker(id); ok && w.DrainBy != 0 {
+		return max(1, w.DrainBy.Sub(d.view.Now()))
+	}
+	return 0
+}
+
 // callsWithoutMethod returns the calls of the removed method that must fail soon, because they only wait for a worker, and a
 // worker serves their class.
 func callsWithoutMethod(v state.View) (calls []*state.TaskRun) {

@@ -430,7 +430,7 @@ func (d *entryDiff) recordTask(old, t *state.TaskRun) {
 			e.Output, e.Attempt = string(t.Output), t.Attempt
 		}
 		if hasKeyLeft(t, old.Attempt) {
-			e.Cause = history.KeyLeft
+			e.Cause, e.Limit = history.KeyLeft, d.timeLeftInDrain(old.Worker)
 		}
 		d.ends = append(d.ends, e)
 	}
