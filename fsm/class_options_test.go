@@ -1,10 +1,13 @@
 package fsm_test
 
 import (
+	"slices"
 	"strings"
 	"testing"
 
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
+	"github.com/limpet-dev/limpet/scheduler"
 )
 
 // smallWorker is like classWorker, with room for one key that is idle after a minute.
@@ -295,4 +298,22 @@ func TestOldCallsTakeTurnsAfterAllMethodsHaveBecomeShared(t *testing.T) {
 			complete q.a
 			? r.b => ASSIGNED attempt=0 on old PINNED`},
 	})
+}
+
+func TestPlanOfADrainKnowsWhichVersionGetsTheKeys(t *testing.T) {
+	const given = classWorkflows + "worker new 1 class.c=2" + classWorker + `
+		trigger first c.a sticky=c/1
+		trigger next c.a sticky=c/1
+		worker old 5 class.c=1` + classWorker + "\n"
+	for name, c := range map[string]struct{ text, want string }{
+		"the only worker with the newest version": {"", "old"},
+		"another one is paused":                   {"worker other 1 class.c=2" + classWorker + "\npause other", ""},
+	} {
+		p := newStoredPlayer(t, given+c.text)
+		runs := scheduler.Explainer{}.PlanDrain(p.m.View(), p.worker("new")).GetRuns()
+		i := slices.IndexFunc(runs, func(r *limpetv1.PlannedRun) bool { return r.GetRunId() == p.id("next") })
+		if i < 0 || runs[i].GetToWorkerName() != c.want {
+			t.Errorf("%s: the plan has the runs %v, want the waiting call on the worker %q", name, runs, c.want)
+		}
+	}
 }

@@ -269,3 +269,14 @@ func TestCallLearnsOfANewInstance(t *testing.T) {
 			worker one 1 identity=i incarnation=2` + sharedWorker + third + "2 new=true"},
 	})
 }
+
+func TestSharedSlotsDoNotLowerTheLoadOfAWorker(t *testing.T) {
+	newStoredPlayer(t, sharedClass+`
+		worker small 2 plain shared-slots=100
+		worker large 10 plain
+		trigger first plain
+		trigger second plain
+		? slots large => default 1 of 10
+		trigger third plain
+		? third.a => ASSIGNED attempt=0 on large LEAST_LOADED`)
+}
