@@ -68,8 +68,8 @@ func agreesWithWorker(v *state.Version, w *state.Worker) bool {
 	return v.SharedMethod == isSharedAt(w, v) && (!runsAtMostOnceAt(w, v) || limit != nil && *limit == 0)
 }
 
-// findDisagreeingWorker returns a worker that would get a new key of a method's class, if the latest definition v agrees with no
-// such worker. That happens after a rollback, and if an outdated worker has started last. Otherwise, it returns nil.
+// findDisagreeingWorker checks the workers that can get a new key of a method's class. It returns nil if any of them agrees with
+// the latest definition v, and otherwise one of them. They disagree after a rollback, or if an outdated worker has started last.
 func findDisagreeingWorker(s state.View, flow *state.Workflow, v *state.Version) (found *state.Worker) {
 	if flow.Versions == 1 || !s.Has(feature.WorkerClasses) || !v.IsMethod() {
 		return nil

@@ -100,9 +100,11 @@ func batchTaskOf(v *state.Version) string {
 	return ""
 }
 
-// versionForWorker returns the newest version of a workflow whose tasks a worker can run for the run r. It returns the
-// latest version if there is none. Triggers are checked against the latest version, so an earlier one can only stand in
-// for it if these checks apply to it too. A version that agrees with the worker's class comes first.
+// versionForWorker returns the newest version of a workflow that a worker can run for the run r, or else the latest version.
+// It prefers versions with the options that the worker has declared for the method.
+//
+// The trigger was checked against the latest version. So an earlier version must have the same key, strategy and batch task,
+// and must agree on idempotency and stored state.
 func versionForWorker(s state.View, flow *state.Workflow, w *state.Worker, r *state.Run) *state.Version {
 	latest := s.MustVersion(flow.Latest)
 	fits := func(v *state.Version) bool { return len(runObjections(s, w, v, r, 1)) == 0 }

@@ -57,7 +57,7 @@ func predictFreeRuns(v state.View, w *state.Worker, space string) (saved bool, w
 	return true, fmt.Sprintf("a run of %q saves the state of each key before the key moves", free)
 }
 
-// staysOutdated reports whether the worker w would get no keys of a class even while the worker drained is draining.
+// staysOutdated reports whether the worker w would still be outdated for a class after a drain of the worker drained.
 func staysOutdated(v state.View, w, drained *state.Worker, space string) bool {
 	if !v.IsOutdated(w, space) {
 		return false

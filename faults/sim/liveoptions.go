@@ -90,7 +90,7 @@ func hasKeyLeft(t *state.TaskRun, attempt int32) bool {
 	return slices.ContainsFunc(t.Events(), func(e taskevent.Event) bool { return e.Attempt == attempt && e.Cause == cause.KeyLeft })
 }
 
-// timeLeftInDrain returns the time until the deadline of a worker's drain, or 0 if there is none.
+// timeLeftInDrain returns the time until the deadline of a worker's drain. It returns 0 without a deadline.
 func (d *entryDiff) timeLeftInDrain(id state.WorkerID) time.Duration {
 	if w, ok := d.before.Worker(id); ok && w.DrainBy != 0 {
 		return max(1, w.DrainBy.Sub(d.view.Now()))

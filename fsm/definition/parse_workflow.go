@@ -58,7 +58,8 @@ func (s *Spec) Read(d *limpetv1.WorkflowDefinition) *refusal.Refusal {
 	}
 	s.KeySpace, s.KeyExpression = d.GetStickyKey().GetSpace(), d.GetStickyKey().GetExpression()
 	s.Stored, s.Unrecorded = d.GetClassOptions().GetStored(), d.GetClassOptions().GetUnrecorded()
-	s.SharedMethod, s.Idempotency = d.GetClassOptions().GetShared(), nil
+	s.SharedMethod = d.GetClassOptions().GetShared()
+	s.Idempotency = nil
 	if x := d.GetIdempotency(); x != nil {
 		s.Idempotency = &Idempotency{Expression: x.GetExpression(), TTL: time.Duration(x.GetTtl()), WhileLive: x.GetMethod() == IdempotencyStatus}
 	}

@@ -21,7 +21,7 @@ func (w *Worker) Load() int64 {
 func (w *Worker) usedShare() int64 {
 	var used, total int64
 	for j := range w.Slots {
-		if w.Slots[j].Type == limpetv1.SharedSlotType { // they would make a worker look idle whose few other slots are in use
+		if w.Slots[j].Type == limpetv1.SharedSlotType { // these many slots would make a full worker look idle
 			continue
 		}
 		used += int64(w.Used[j].Units)
