@@ -36,7 +36,8 @@ var methodNames = []protoreflect.FullName{ //nolint:gochecknoglobals // a consta
 	"limpet.v1.Member.DescribeCluster", "limpet.v1.Member.DrainWorker", "limpet.v1.Member.FindStaleKeys", "limpet.v1.Member.GetCall",
 	"limpet.v1.Member.GetNodes", "limpet.v1.Member.PutText", "limpet.v1.Member.RenewFence", "limpet.v1.Member.ReportWaits",
 	"limpet.v1.Member.StartCall", "limpet.v1.Member.StreamCalls", "limpet.v1.Member.PutClassWorkflow", "limpet.v1.Member.CommitCall",
-	"limpet.v1.Member.LoadState", "limpet.v1.Member.GetState", "limpet.v1.Member.ListStates",
+	"limpet.v1.Member.LoadState", "limpet.v1.Member.GetState", "limpet.v1.Member.ListStates", "limpet.v1.Member.WatchKey",
+	"limpet.v1.Member.CreateTicket",
 }
 
 // protocol contains the methods, and all messages that they refer to.

@@ -5922,6 +5922,8 @@ type RunSpec struct {
 	// the key of the workflow. Since level 7.
 	CallerKey    string `protobuf:"bytes,15,opt,name=caller_key,json=callerKey,proto3" json:"caller_key,omitempty"`
 	CallerKeyTtl int64  `protobuf:"varint,16,opt,name=caller_key_ttl,json=callerKeyTtl,proto3" json:"caller_key_ttl,omitempty"`
+	// The user in the ticket with which a method is called. Since level 8.
+	User string `protobuf:"bytes,17,opt,name=user,proto3" json:"user,omitempty"`
 	// Values of the workflow's expressions that must be evaluated before the run starts. Since level 5.
 	Verdict       *Verdict `protobuf:"bytes,50,opt,name=verdict,proto3" json:"verdict,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -6068,6 +6070,13 @@ func (x *RunSpec) GetCallerKeyTtl() int64 {
 		return x.CallerKeyTtl
 	}
 	return 0
+}
+
+func (x *RunSpec) GetUser() string {
+	if x != nil {
+		return x.User
+	}
+	return ""
 }
 
 func (x *RunSpec) GetVerdict() *Verdict {
@@ -10640,7 +10649,7 @@ const file_limpet_v1_command_proto_rawDesc = "" +
 	"\x06reason\x18\x04 \x01(\tR\x06reason\"R\n" +
 	"\vTriggerRuns\x12\x1b\n" +
 	"\ttenant_id\x18\x01 \x01(\tR\btenantId\x12&\n" +
-	"\x04runs\x18\x02 \x03(\v2\x12.limpet.v1.RunSpecR\x04runs\"\xca\x04\n" +
+	"\x04runs\x18\x02 \x03(\v2\x12.limpet.v1.RunSpecR\x04runs\"\xde\x04\n" +
 	"\aRunSpec\x12\x15\n" +
 	"\x06run_id\x18\x01 \x01(\tR\x05runId\x12\x1a\n" +
 	"\bworkflow\x18\x02 \x01(\tR\bworkflow\x12\x14\n" +
@@ -10660,7 +10669,8 @@ const file_limpet_v1_command_proto_rawDesc = "" +
 	"\fnamed_worker\x18\x0e \x01(\tR\vnamedWorker\x12\x1d\n" +
 	"\n" +
 	"caller_key\x18\x0f \x01(\tR\tcallerKey\x12$\n" +
-	"\x0ecaller_key_ttl\x18\x10 \x01(\x03R\fcallerKeyTtl\x12,\n" +
+	"\x0ecaller_key_ttl\x18\x10 \x01(\x03R\fcallerKeyTtl\x12\x12\n" +
+	"\x04user\x18\x11 \x01(\tR\x04user\x12,\n" +
 	"\averdict\x182 \x01(\v2\x12.limpet.v1.VerdictR\averdict\"\xa0\x02\n" +
 	"\aVerdict\x12\x1d\n" +
 	"\n" +

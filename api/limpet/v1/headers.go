@@ -107,6 +107,11 @@ const (
 	// MetadataPinVersion is the version of the key's stored state, or empty if it has none. Only the calls of stored classes
 	// have this entry.
 	MetadataPinVersion = "limpet.pin.version"
+	// MetadataPinCursor is the cursor for watchers that belongs to this version. It ends with a dot and a decimal number, to
+	// which a library adds the number of events that the call has published. Only the calls of stored classes have this entry.
+	MetadataPinCursor = "limpet.pin.cursor"
+	// MetadataPinUser is the user in the ticket that has started the call. It is missing for other calls.
+	MetadataPinUser = "limpet.pin.user"
 )
 
 // StoredActionSuffix follows the action of a method in a stored class; see [ClassOptions].
@@ -132,6 +137,9 @@ const (
 	MaxStoredNameBytes = 256
 	// MaxStoredDays limits the delay of a timer, and the time for which a key is kept.
 	MaxStoredDays = 3650
+	// MaxCallEvents and MaxCallEventBytes limit the events that one call publishes.
+	MaxCallEvents     = 250
+	MaxCallEventBytes = 256 << 10
 )
 
 // OwnSDKVersion is the SDK version with which workers of Limpet's Go SDK register.

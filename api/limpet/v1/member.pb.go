@@ -2357,8 +2357,10 @@ func (x *LoadStateRequest) GetTaskRunId() string {
 type LoadStateResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Both are empty if the key has no state.
-	Version       string        `protobuf:"bytes,1,opt,name=version,proto3" json:"version,omitempty"`
-	Fields        []*StateField `protobuf:"bytes,2,rep,name=fields,proto3" json:"fields,omitempty"`
+	Version string        `protobuf:"bytes,1,opt,name=version,proto3" json:"version,omitempty"`
+	Fields  []*StateField `protobuf:"bytes,2,rep,name=fields,proto3" json:"fields,omitempty"`
+	// The cursor of this state, like the entry limpet.pin.cursor of an assignment.
+	Cursor        string `protobuf:"bytes,3,opt,name=cursor,proto3" json:"cursor,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2405,6 +2407,13 @@ func (x *LoadStateResponse) GetFields() []*StateField {
 		return x.Fields
 	}
 	return nil
+}
+
+func (x *LoadStateResponse) GetCursor() string {
+	if x != nil {
+		return x.Cursor
+	}
+	return ""
 }
 
 type GetStateRequest struct {
@@ -2642,7 +2651,7 @@ var File_limpet_v1_member_proto protoreflect.FileDescriptor
 
 const file_limpet_v1_member_proto_rawDesc = "" +
 	"\n" +
-	"\x16limpet/v1/member.proto\x12\tlimpet.v1\x1a\x17limpet/v1/command.proto\x1a\x16limpet/v1/stored.proto\"\x11\n" +
+	"\x16limpet/v1/member.proto\x12\tlimpet.v1\x1a\x17limpet/v1/command.proto\x1a\x16limpet/v1/stored.proto\x1a\x15limpet/v1/watch.proto\"\x11\n" +
 	"\x0fGetNodesRequest\"\x8a\x02\n" +
 	"\x10GetNodesResponse\x12\x1d\n" +
 	"\n" +
@@ -2808,10 +2817,11 @@ const file_limpet_v1_member_proto_rawDesc = "" +
 	"\x12CommitCallResponse\"O\n" +
 	"\x10LoadStateRequest\x12\x1b\n" +
 	"\tworker_id\x18\x01 \x01(\tR\bworkerId\x12\x1e\n" +
-	"\vtask_run_id\x18\x02 \x01(\tR\ttaskRunId\"\\\n" +
+	"\vtask_run_id\x18\x02 \x01(\tR\ttaskRunId\"t\n" +
 	"\x11LoadStateResponse\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\tR\aversion\x12-\n" +
-	"\x06fields\x18\x02 \x03(\v2\x15.limpet.v1.StateFieldR\x06fields\"9\n" +
+	"\x06fields\x18\x02 \x03(\v2\x15.limpet.v1.StateFieldR\x06fields\x12\x16\n" +
+	"\x06cursor\x18\x03 \x01(\tR\x06cursor\"9\n" +
 	"\x0fGetStateRequest\x12\x14\n" +
 	"\x05space\x18\x01 \x01(\tR\x05space\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\tR\x03key\"D\n" +
@@ -2826,8 +2836,7 @@ const file_limpet_v1_member_proto_rawDesc = "" +
 	"withValues\"V\n" +
 	"\x12ListStatesResponse\x12,\n" +
 	"\x04keys\x18\x01 \x03(\v2\x18.limpet.v1.StoredKeyInfoR\x04keys\x12\x12\n" +
-	"\x04next\x18\x02 \x01(\tR\x04next2\x82\n" +
-	"\n" +
+	"\x04next\x18\x02 \x01(\tR\x04next2\x9a\v\n" +
 	"\x06Member\x12C\n" +
 	"\bGetNodes\x12\x1a.limpet.v1.GetNodesRequest\x1a\x1b.limpet.v1.GetNodesResponse\x12I\n" +
 	"\n" +
@@ -2849,7 +2858,9 @@ const file_limpet_v1_member_proto_rawDesc = "" +
 	"\tLoadState\x12\x1b.limpet.v1.LoadStateRequest\x1a\x1c.limpet.v1.LoadStateResponse\x12C\n" +
 	"\bGetState\x12\x1a.limpet.v1.GetStateRequest\x1a\x1b.limpet.v1.GetStateResponse\x12I\n" +
 	"\n" +
-	"ListStates\x12\x1c.limpet.v1.ListStatesRequest\x1a\x1d.limpet.v1.ListStatesResponseB5Z3github.com/limpet-dev/limpet/api/limpet/v1;limpetv1b\x06proto3"
+	"ListStates\x12\x1c.limpet.v1.ListStatesRequest\x1a\x1d.limpet.v1.ListStatesResponse\x12E\n" +
+	"\bWatchKey\x12\x1a.limpet.v1.WatchKeyRequest\x1a\x1b.limpet.v1.WatchKeyResponse0\x01\x12O\n" +
+	"\fCreateTicket\x12\x1e.limpet.v1.CreateTicketRequest\x1a\x1f.limpet.v1.CreateTicketResponseB5Z3github.com/limpet-dev/limpet/api/limpet/v1;limpetv1b\x06proto3"
 
 var (
 	file_limpet_v1_member_proto_rawDescOnce sync.Once
@@ -2914,6 +2925,10 @@ var file_limpet_v1_member_proto_goTypes = []any{
 	(*Commit)(nil),                   // 45: limpet.v1.Commit
 	(*StateField)(nil),               // 46: limpet.v1.StateField
 	(*StoredKeyInfo)(nil),            // 47: limpet.v1.StoredKeyInfo
+	(*WatchKeyRequest)(nil),          // 48: limpet.v1.WatchKeyRequest
+	(*CreateTicketRequest)(nil),      // 49: limpet.v1.CreateTicketRequest
+	(*WatchKeyResponse)(nil),         // 50: limpet.v1.WatchKeyResponse
+	(*CreateTicketResponse)(nil),     // 51: limpet.v1.CreateTicketResponse
 }
 var file_limpet_v1_member_proto_depIdxs = []int32{
 	3,  // 0: limpet.v1.GetNodesResponse.nodes:type_name -> limpet.v1.MemberNode
@@ -2953,25 +2968,29 @@ var file_limpet_v1_member_proto_depIdxs = []int32{
 	37, // 34: limpet.v1.Member.LoadState:input_type -> limpet.v1.LoadStateRequest
 	39, // 35: limpet.v1.Member.GetState:input_type -> limpet.v1.GetStateRequest
 	41, // 36: limpet.v1.Member.ListStates:input_type -> limpet.v1.ListStatesRequest
-	2,  // 37: limpet.v1.Member.GetNodes:output_type -> limpet.v1.GetNodesResponse
-	5,  // 38: limpet.v1.Member.ReportExit:output_type -> limpet.v1.ReportExitResponse
-	7,  // 39: limpet.v1.Member.DrainWorker:output_type -> limpet.v1.DrainWorkerResponse
-	13, // 40: limpet.v1.Member.FindStaleKeys:output_type -> limpet.v1.FindStaleKeysResponse
-	15, // 41: limpet.v1.Member.RenewFence:output_type -> limpet.v1.RenewFenceResponse
-	17, // 42: limpet.v1.Member.GetPlace:output_type -> limpet.v1.GetPlaceResponse
-	20, // 43: limpet.v1.Member.StreamCalls:output_type -> limpet.v1.StreamCallsResponse
-	2,  // 44: limpet.v1.Member.DescribeCluster:output_type -> limpet.v1.GetNodesResponse
-	23, // 45: limpet.v1.Member.StartCall:output_type -> limpet.v1.StartCallResponse
-	25, // 46: limpet.v1.Member.GetCall:output_type -> limpet.v1.GetCallResponse
-	28, // 47: limpet.v1.Member.PutText:output_type -> limpet.v1.PutTextResponse
-	31, // 48: limpet.v1.Member.ReportWaits:output_type -> limpet.v1.ReportWaitsResponse
-	34, // 49: limpet.v1.Member.PutClassWorkflow:output_type -> limpet.v1.PutClassWorkflowResponse
-	36, // 50: limpet.v1.Member.CommitCall:output_type -> limpet.v1.CommitCallResponse
-	38, // 51: limpet.v1.Member.LoadState:output_type -> limpet.v1.LoadStateResponse
-	40, // 52: limpet.v1.Member.GetState:output_type -> limpet.v1.GetStateResponse
-	42, // 53: limpet.v1.Member.ListStates:output_type -> limpet.v1.ListStatesResponse
-	37, // [37:54] is the sub-list for method output_type
-	20, // [20:37] is the sub-list for method input_type
+	48, // 37: limpet.v1.Member.WatchKey:input_type -> limpet.v1.WatchKeyRequest
+	49, // 38: limpet.v1.Member.CreateTicket:input_type -> limpet.v1.CreateTicketRequest
+	2,  // 39: limpet.v1.Member.GetNodes:output_type -> limpet.v1.GetNodesResponse
+	5,  // 40: limpet.v1.Member.ReportExit:output_type -> limpet.v1.ReportExitResponse
+	7,  // 41: limpet.v1.Member.DrainWorker:output_type -> limpet.v1.DrainWorkerResponse
+	13, // 42: limpet.v1.Member.FindStaleKeys:output_type -> limpet.v1.FindStaleKeysResponse
+	15, // 43: limpet.v1.Member.RenewFence:output_type -> limpet.v1.RenewFenceResponse
+	17, // 44: limpet.v1.Member.GetPlace:output_type -> limpet.v1.GetPlaceResponse
+	20, // 45: limpet.v1.Member.StreamCalls:output_type -> limpet.v1.StreamCallsResponse
+	2,  // 46: limpet.v1.Member.DescribeCluster:output_type -> limpet.v1.GetNodesResponse
+	23, // 47: limpet.v1.Member.StartCall:output_type -> limpet.v1.StartCallResponse
+	25, // 48: limpet.v1.Member.GetCall:output_type -> limpet.v1.GetCallResponse
+	28, // 49: limpet.v1.Member.PutText:output_type -> limpet.v1.PutTextResponse
+	31, // 50: limpet.v1.Member.ReportWaits:output_type -> limpet.v1.ReportWaitsResponse
+	34, // 51: limpet.v1.Member.PutClassWorkflow:output_type -> limpet.v1.PutClassWorkflowResponse
+	36, // 52: limpet.v1.Member.CommitCall:output_type -> limpet.v1.CommitCallResponse
+	38, // 53: limpet.v1.Member.LoadState:output_type -> limpet.v1.LoadStateResponse
+	40, // 54: limpet.v1.Member.GetState:output_type -> limpet.v1.GetStateResponse
+	42, // 55: limpet.v1.Member.ListStates:output_type -> limpet.v1.ListStatesResponse
+	50, // 56: limpet.v1.Member.WatchKey:output_type -> limpet.v1.WatchKeyResponse
+	51, // 57: limpet.v1.Member.CreateTicket:output_type -> limpet.v1.CreateTicketResponse
+	39, // [39:58] is the sub-list for method output_type
+	20, // [20:39] is the sub-list for method input_type
 	20, // [20:20] is the sub-list for extension type_name
 	20, // [20:20] is the sub-list for extension extendee
 	0,  // [0:20] is the sub-list for field type_name
@@ -2984,6 +3003,7 @@ func file_limpet_v1_member_proto_init() {
 	}
 	file_limpet_v1_command_proto_init()
 	file_limpet_v1_stored_proto_init()
+	file_limpet_v1_watch_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{

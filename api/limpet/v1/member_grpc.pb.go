@@ -39,6 +39,8 @@ const (
 	Member_LoadState_FullMethodName        = "/limpet.v1.Member/LoadState"
 	Member_GetState_FullMethodName         = "/limpet.v1.Member/GetState"
 	Member_ListStates_FullMethodName       = "/limpet.v1.Member/ListStates"
+	Member_WatchKey_FullMethodName         = "/limpet.v1.Member/WatchKey"
+	Member_CreateTicket_FullMethodName     = "/limpet.v1.Member/CreateTicket"
 )
 
 // MemberClient is the client API for Member service.
@@ -86,6 +88,10 @@ type MemberClient interface {
 	GetState(ctx context.Context, in *GetStateRequest, opts ...grpc.CallOption) (*GetStateResponse, error)
 	// Returns one page of the stored keys of a class, ordered by the bytes of their keys.
 	ListStates(ctx context.Context, in *ListStatesRequest, opts ...grpc.CallOption) (*ListStatesResponse, error)
+	// Sends the events of a key in order, and needs no worker. After any error, the last cursor continues at any node.
+	WatchKey(ctx context.Context, in *WatchKeyRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[WatchKeyResponse], error)
+	// Signs a ticket, with which a browser can reach one key at the port for browsers. Nothing is stored.
+	CreateTicket(ctx context.Context, in *CreateTicketRequest, opts ...grpc.CallOption) (*CreateTicketResponse, error)
 }
 
 type memberClient struct {
@@ -269,6 +275,35 @@ func (c *memberClient) ListStates(ctx context.Context, in *ListStatesRequest, op
 	return out, nil
 }
 
+func (c *memberClient) WatchKey(ctx context.Context, in *WatchKeyRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[WatchKeyResponse], error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	stream, err := c.cc.NewStream(ctx, &Member_ServiceDesc.Streams[1], Member_WatchKey_FullMethodName, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	x := &grpc.GenericClientStream[WatchKeyRequest, WatchKeyResponse]{ClientStream: stream}
+	if err := x.ClientStream.SendMsg(in); err != nil {
+		return nil, err
+	}
+	if err := x.ClientStream.CloseSend(); err != nil {
+		return nil, err
+	}
+	return x, nil
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type Member_WatchKeyClient = grpc.ServerStreamingClient[WatchKeyResponse]
+
+func (c *memberClient) CreateTicket(ctx context.Context, in *CreateTicketRequest, opts ...grpc.CallOption) (*CreateTicketResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(CreateTicketResponse)
+	err := c.cc.Invoke(ctx, Member_CreateTicket_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // MemberServer is the server API for Member service.
 // All implementations must embed UnimplementedMemberServer
 // for forward compatibility.
@@ -314,6 +349,10 @@ type MemberServer interface {
 	GetState(context.Context, *GetStateRequest) (*GetStateResponse, error)
 	// Returns one page of the stored keys of a class, ordered by the bytes of their keys.
 	ListStates(context.Context, *ListStatesRequest) (*ListStatesResponse, error)
+	// Sends the events of a key in order, and needs no worker. After any error, the last cursor continues at any node.
+	WatchKey(*WatchKeyRequest, grpc.ServerStreamingServer[WatchKeyResponse]) error
+	// Signs a ticket, with which a browser can reach one key at the port for browsers. Nothing is stored.
+	CreateTicket(context.Context, *CreateTicketRequest) (*CreateTicketResponse, error)
 	mustEmbedUnimplementedMemberServer()
 }
 
@@ -374,6 +413,12 @@ func (UnimplementedMemberServer) GetState(context.Context, *GetStateRequest) (*G
 }
 func (UnimplementedMemberServer) ListStates(context.Context, *ListStatesRequest) (*ListStatesResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ListStates not implemented")
+}
+func (UnimplementedMemberServer) WatchKey(*WatchKeyRequest, grpc.ServerStreamingServer[WatchKeyResponse]) error {
+	return status.Error(codes.Unimplemented, "method WatchKey not implemented")
+}
+func (UnimplementedMemberServer) CreateTicket(context.Context, *CreateTicketRequest) (*CreateTicketResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method CreateTicket not implemented")
 }
 func (UnimplementedMemberServer) mustEmbedUnimplementedMemberServer() {}
 func (UnimplementedMemberServer) testEmbeddedByValue()                {}
@@ -691,6 +736,35 @@ func _Member_ListStates_Handler(srv interface{}, ctx context.Context, dec func(i
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Member_WatchKey_Handler(srv interface{}, stream grpc.ServerStream) error {
+	m := new(WatchKeyRequest)
+	if err := stream.RecvMsg(m); err != nil {
+		return err
+	}
+	return srv.(MemberServer).WatchKey(m, &grpc.GenericServerStream[WatchKeyRequest, WatchKeyResponse]{ServerStream: stream})
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type Member_WatchKeyServer = grpc.ServerStreamingServer[WatchKeyResponse]
+
+func _Member_CreateTicket_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(CreateTicketRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(MemberServer).CreateTicket(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Member_CreateTicket_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(MemberServer).CreateTicket(ctx, req.(*CreateTicketRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // Member_ServiceDesc is the grpc.ServiceDesc for Member service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -762,6 +836,10 @@ var Member_ServiceDesc = grpc.ServiceDesc{
 			MethodName: "ListStates",
 			Handler:    _Member_ListStates_Handler,
 		},
+		{
+			MethodName: "CreateTicket",
+			Handler:    _Member_CreateTicket_Handler,
+		},
 	},
 	Streams: []grpc.StreamDesc{
 		{
@@ -769,6 +847,11 @@ var Member_ServiceDesc = grpc.ServiceDesc{
 			Handler:       _Member_StreamCalls_Handler,
 			ServerStreams: true,
 			ClientStreams: true,
+		},
+		{
+			StreamName:    "WatchKey",
+			Handler:       _Member_WatchKey_Handler,
+			ServerStreams: true,
 		},
 	},
 	Metadata: "limpet/v1/member.proto",

@@ -285,7 +285,7 @@ type Commit struct {
 	BaseVersion string `protobuf:"bytes,1,opt,name=base_version,json=baseVersion,proto3" json:"base_version,omitempty"`
 	// A random text of up to 64 letters and digits that names the new state. It is empty if there are no changes of fields.
 	Version string `protobuf:"bytes,2,opt,name=version,proto3" json:"version,omitempty"`
-	// True if all fields and timers are removed first. The key then leaves its worker.
+	// True if all fields, timers and earlier events are removed first. The key then leaves its worker.
 	Destroy bool `protobuf:"varint,3,opt,name=destroy,proto3" json:"destroy,omitempty"`
 	// Each field can occur once.
 	Changes []*FieldChange `protobuf:"bytes,4,rep,name=changes,proto3" json:"changes,omitempty"`
@@ -296,7 +296,9 @@ type Commit struct {
 	KeepMs int64 `protobuf:"varint,7,opt,name=keep_ms,json=keepMs,proto3" json:"keep_ms,omitempty"`
 	// True if the worker has executed a shared method. No other field can be set then. The call completes whatever the stored
 	// version is, and leaves the expiry of the key as it is.
-	IsShared      bool `protobuf:"varint,8,opt,name=is_shared,json=isShared,proto3" json:"is_shared,omitempty"`
+	IsShared bool `protobuf:"varint,8,opt,name=is_shared,json=isShared,proto3" json:"is_shared,omitempty"`
+	// The events for the key's watchers, as JSON. In the log, they have no white space between their tokens.
+	Events        []string `protobuf:"bytes,9,rep,name=events,proto3" json:"events,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -385,6 +387,13 @@ func (x *Commit) GetIsShared() bool {
 		return x.IsShared
 	}
 	return false
+}
+
+func (x *Commit) GetEvents() []string {
+	if x != nil {
+		return x.Events
+	}
+	return nil
 }
 
 // FieldChange changes one top-level field of a state.
@@ -913,7 +922,7 @@ const file_limpet_v1_stored_proto_rawDesc = "" +
 	"\fnever_evicts\x18\x03 \x01(\bR\vneverEvicts\x12(\n" +
 	"\x10keeps_until_idle\x18\x04 \x01(\bR\x0ekeepsUntilIdle\x12%\n" +
 	"\x0eshared_methods\x18\x05 \x03(\tR\rsharedMethods\x12/\n" +
-	"\x14at_most_once_methods\x18\x06 \x03(\tR\x11atMostOnceMethods\"\xa3\x02\n" +
+	"\x14at_most_once_methods\x18\x06 \x03(\tR\x11atMostOnceMethods\"\xbb\x02\n" +
 	"\x06Commit\x12!\n" +
 	"\fbase_version\x18\x01 \x01(\tR\vbaseVersion\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\tR\aversion\x12\x18\n" +
@@ -922,7 +931,8 @@ const file_limpet_v1_stored_proto_rawDesc = "" +
 	"\x06timers\x18\x05 \x03(\v2\x17.limpet.v1.TimerSettingR\x06timers\x12)\n" +
 	"\x10cancelled_timers\x18\x06 \x03(\tR\x0fcancelledTimers\x12\x17\n" +
 	"\akeep_ms\x18\a \x01(\x03R\x06keepMs\x12\x1b\n" +
-	"\tis_shared\x18\b \x01(\bR\bisShared\"\xc0\x01\n" +
+	"\tis_shared\x18\b \x01(\bR\bisShared\x12\x16\n" +
+	"\x06events\x18\t \x03(\tR\x06events\"\xc0\x01\n" +
 	"\vFieldChange\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12>\n" +
 	"\toperation\x18\x02 \x01(\x0e2 .limpet.v1.FieldChange.OperationR\toperation\x12\x14\n" +

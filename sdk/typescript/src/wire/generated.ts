@@ -578,6 +578,7 @@ export interface Commit {
   cancelledTimers: string[];
   keepMs: number;
   isShared: boolean;
+  events: string[];
 }
 
 export interface FieldChange {
@@ -606,6 +607,7 @@ export interface LoadStateRequest {
 export interface LoadStateResponse {
   version: string;
   fields: StateField[];
+  cursor: string;
 }
 
 export interface StateField {
@@ -659,6 +661,45 @@ export interface ListStatesResponse {
   next: string;
 }
 
+export interface WatchKeyRequest {
+  space: string;
+  key: string;
+  after: string;
+  withCalls: boolean;
+}
+
+export interface WatchKeyResponse {
+  items: WatchItem[];
+}
+
+export interface WatchItem {
+  kind: number;
+  cursor: string;
+  value: string;
+  runId: string;
+  method: string;
+  text: string;
+  missing: number;
+  status: string;
+}
+
+export interface CreateTicketRequest {
+  space: string;
+  key: string;
+  user: string;
+  methods: string[];
+  watch: boolean;
+  ttlMs: number;
+  requestsPerSecond: number;
+  maxArgumentBytes: number;
+}
+
+export interface CreateTicketResponse {
+  ticket: string;
+  url: string;
+  expiresUnixMs: number;
+}
+
 export interface Methods {
   Heartbeat: [HeartbeatRequest, HeartbeatResponse];
   Listen: [WorkerListenRequest, AssignedAction];
@@ -690,6 +731,8 @@ export interface Methods {
   LoadState: [LoadStateRequest, LoadStateResponse];
   GetState: [GetStateRequest, GetStateResponse];
   ListStates: [ListStatesRequest, ListStatesResponse];
+  WatchKey: [WatchKeyRequest, WatchKeyResponse];
+  CreateTicket: [CreateTicketRequest, CreateTicketResponse];
 }
 
 export const methods = {
@@ -723,6 +766,8 @@ export const methods = {
   LoadState: ['/limpet.v1.Member/LoadState', 'LoadStateRequest', 'LoadStateResponse'],
   GetState: ['/limpet.v1.Member/GetState', 'GetStateRequest', 'GetStateResponse'],
   ListStates: ['/limpet.v1.Member/ListStates', 'ListStatesRequest', 'ListStatesResponse'],
+  WatchKey: ['/limpet.v1.Member/WatchKey', 'WatchKeyRequest', 'WatchKeyResponse'],
+  CreateTicket: ['/limpet.v1.Member/CreateTicket', 'CreateTicketRequest', 'CreateTicketResponse'],
 } as const;
 
 export const fields: Record<string, [number: number, name: string, kind: string, label: string][]> = {
@@ -1242,6 +1287,7 @@ export const fields: Record<string, [number: number, name: string, kind: string,
     [6, 'cancelledTimers', 'string', 'repeated'],
     [7, 'keepMs', 'int', 'single'],
     [8, 'isShared', 'bool', 'single'],
+    [9, 'events', 'string', 'repeated'],
   ],
   FieldChange: [
     [1, 'name', 'string', 'single'],
@@ -1265,6 +1311,7 @@ export const fields: Record<string, [number: number, name: string, kind: string,
   LoadStateResponse: [
     [1, 'version', 'string', 'single'],
     [2, 'fields', 'StateField', 'repeated'],
+    [3, 'cursor', 'string', 'single'],
   ],
   StateField: [
     [1, 'name', 'string', 'single'],
@@ -1309,5 +1356,39 @@ export const fields: Record<string, [number: number, name: string, kind: string,
   ListStatesResponse: [
     [1, 'keys', 'StoredKeyInfo', 'repeated'],
     [2, 'next', 'string', 'single'],
+  ],
+  WatchKeyRequest: [
+    [1, 'space', 'string', 'single'],
+    [2, 'key', 'string', 'single'],
+    [3, 'after', 'string', 'single'],
+    [4, 'withCalls', 'bool', 'single'],
+  ],
+  WatchKeyResponse: [
+    [1, 'items', 'WatchItem', 'repeated'],
+  ],
+  WatchItem: [
+    [1, 'kind', 'int', 'single'],
+    [2, 'cursor', 'string', 'single'],
+    [3, 'value', 'string', 'single'],
+    [4, 'runId', 'string', 'single'],
+    [5, 'method', 'string', 'single'],
+    [6, 'text', 'string', 'single'],
+    [7, 'missing', 'int', 'single'],
+    [8, 'status', 'string', 'single'],
+  ],
+  CreateTicketRequest: [
+    [1, 'space', 'string', 'single'],
+    [2, 'key', 'string', 'single'],
+    [3, 'user', 'string', 'single'],
+    [4, 'methods', 'string', 'repeated'],
+    [5, 'watch', 'bool', 'single'],
+    [6, 'ttlMs', 'int', 'single'],
+    [7, 'requestsPerSecond', 'int', 'single'],
+    [8, 'maxArgumentBytes', 'int', 'single'],
+  ],
+  CreateTicketResponse: [
+    [1, 'ticket', 'string', 'single'],
+    [2, 'url', 'string', 'single'],
+    [3, 'expiresUnixMs', 'int', 'single'],
   ],
 };

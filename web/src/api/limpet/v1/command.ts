@@ -1061,6 +1061,8 @@ export interface RunSpec {
    */
   callerKey: string;
   callerKeyTtl: string;
+  /** The user in the ticket with which a method is called. Since level 8. */
+  user: string;
   /** Values of the workflow's expressions that must be evaluated before the run starts. Since level 5. */
   verdict?: Verdict | undefined;
 }

@@ -4,6 +4,7 @@
 /* eslint-disable */
 import type { DrainKeys } from "./command";
 import type { ClassOptions, Commit, StateField, StoredKeyInfo } from "./stored";
+import type { CreateTicketRequest, CreateTicketResponse, WatchKeyRequest, WatchKeyResponse } from "./watch";
 
 /**
  * The API for agents and for Limpet's own libraries. It contains calls that the protocol of the published SDKs doesn't
@@ -349,6 +350,8 @@ export interface LoadStateResponse {
   /** Both are empty if the key has no state. */
   version: string;
   fields: StateField[];
+  /** The cursor of this state, like the entry limpet.pin.cursor of an assignment. */
+  cursor: string;
 }
 
 export interface GetStateRequest {
@@ -436,4 +439,8 @@ export interface Member {
   GetState(request: GetStateRequest): Promise<GetStateResponse>;
   /** Returns one page of the stored keys of a class, ordered by the bytes of their keys. */
   ListStates(request: ListStatesRequest): Promise<ListStatesResponse>;
+  /** Sends the events of a key in order, and needs no worker. After any error, the last cursor continues at any node. */
+  WatchKey(request: WatchKeyRequest): AsyncIterable<WatchKeyResponse>;
+  /** Signs a ticket, with which a browser can reach one key at the port for browsers. Nothing is stored. */
+  CreateTicket(request: CreateTicketRequest): Promise<CreateTicketResponse>;
 }

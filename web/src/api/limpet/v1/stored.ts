@@ -50,7 +50,7 @@ export interface Commit {
   baseVersion: string;
   /** A random text of up to 64 letters and digits that names the new state. It is empty if there are no changes of fields. */
   version: string;
-  /** True if all fields and timers are removed first. The key then leaves its worker. */
+  /** True if all fields, timers and earlier events are removed first. The key then leaves its worker. */
   destroy: boolean;
   /** Each field can occur once. */
   changes: FieldChange[];
@@ -64,6 +64,8 @@ export interface Commit {
    * version is, and leaves the expiry of the key as it is.
    */
   isShared: boolean;
+  /** The events for the key's watchers, as JSON. In the log, they have no white space between their tokens. */
+  events: string[];
 }
 
 /** FieldChange changes one top-level field of a state. */
