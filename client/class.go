@@ -281,8 +281,8 @@ func WithSave() MethodOption { return methodOption(func(m *methodSettings) { m.s
 // calls at a time.
 //
 // Protect the fields that a shared method uses with a mutex, or make them atomic. It must not use [Instance.LastCall] or
-// [Stored.State]: [Stored.CopyState] returns the committed state. It can't change the state or the timers, and it doesn't
-// count as a change that needs a Save.
+// [Stored.State]: [Stored.CopyState] returns the committed state. It can't change the state or the timers, or publish, and
+// it doesn't count as a change that needs a Save.
 //
 // A shared method doesn't run beside Load, Close, or the Save before its key leaves. If the instance must be closed, the
 // method has 5 seconds to return, and then its context ends. If the method is still running 2 seconds after its context has

@@ -20,23 +20,23 @@ import (
 // methods of instanceSet in this file need the lock of the key.
 
 // followStoredState brings an instance to the stored version, or closes it. If there is no instance afterwards, it returns the
-// state for a new one.
-func (s *instanceSet) followStoredState(task *taskContext, e *instanceEntry, version string) (_ *keystate.State, err error) {
+// state for a new one. It updates key if the stored version isn't the assigned one.
+func (s *instanceSet) followStoredState(task *taskContext, e *instanceEntry, key *assignedKey) (_ *keystate.State, err error) {
 	s.discardStrayChange(e, "a hook or a goroutine")
 	if e.state != nil && e.reported == task.reported { // an interceptor repeats the method
 		s.rollBack(task, e)
 	}
-	if e.state != nil && e.state.Adopt(version) {
+	if e.state != nil && e.state.Adopt(key.version) {
 		return nil, nil //nolint:nilnil // the instance stays
 	}
 	var fields keystate.Fields
-	if e.state != nil || version != "" {
-		if version, fields, err = s.loadState(task, e); err != nil {
+	if e.state != nil || key.version != "" {
+		if fields, err = s.loadState(task, e, key); err != nil {
 			return nil, err
 		}
 	}
-	if e.state != nil && !e.state.Adopt(version) {
-		if e.state.CanReturnTo(version) {
+	if e.state != nil && !e.state.Adopt(key.version) {
+		if e.state.CanReturnTo(key.version) {
 			s.rollBack(task, e)
 		} else {
 			s.drop(e, "its stored state was replaced or deleted")
@@ -45,7 +45,7 @@ func (s *instanceSet) followStoredState(task *taskContext, e *instanceEntry, ver
 	if e.state != nil {
 		return nil, nil //nolint:nilnil // the instance stays
 	}
-	state, err := keystate.Load(s.class.stateType, version, fields)
+	state, err := keystate.Load(s.class.stateType, key.version, fields)
 	if err != nil {
 		return nil, newUnfitStateError(s.class.name, e.key, err)
 	}
@@ -54,30 +54,33 @@ func (s *instanceSet) followStoredState(task *taskContext, e *instanceEntry, ver
 
 // loadState returns the stored state after the instance's latest commit. It first waits for the report of that commit,
 // because the version in the assignment can be older than the commit.
-func (s *instanceSet) loadState(task *taskContext, e *instanceEntry) (version string, _ keystate.Fields, _ error) {
+func (s *instanceSet) loadState(task *taskContext, e *instanceEntry, key *assignedKey) (keystate.Fields, error) {
 	if e.reported != nil && e.reported != task.reported {
 		select {
 		case <-e.reported:
 		case <-task.Done():
-			return "", nil, context.Cause(task)
+			return nil, context.Cause(task)
 		}
 	}
-	return s.fetchState(task, e.key)
+	return s.fetchState(task, key)
 }
 
-// fetchState asks a node for the stored state of a task's key. It doesn't need the lock of the key.
-func (s *instanceSet) fetchState(task *taskContext, key string) (version string, _ keystate.Fields, _ error) {
+// fetchState asks a node for the stored state of a task's key. If this state has another version, fetchState stores its version
+// and its cursor in key. It doesn't need the lock of the key.
+func (s *instanceSet) fetchState(task *taskContext, key *assignedKey) (keystate.Fields, error) {
 	w := s.worker
 	var res *limpetv1.LoadStateResponse
-	err := w.client.call(task, fmt.Sprintf("load the state of %s %q", s.class.name, key), func(ctx context.Context, conn grpc.ClientConnInterface) (err error) {
+	err := w.client.call(task, fmt.Sprintf("load the state of %s %q", s.class.name, key.Key), func(ctx context.Context, conn grpc.ClientConnInterface) (err error) {
 		res, err = limpetv1.NewMemberClient(conn).LoadState(w.withIncarnation(ctx), &limpetv1.LoadStateRequest{WorkerId: w.ID(), TaskRunId: task.TaskRunID()})
 		return err
 	})
 	if err != nil {
-		return "", nil, err
+		return nil, err
 	}
-	fields, err := fieldsOf(res.GetFields())
-	return res.GetVersion(), fields, err
+	if res.GetVersion() != key.version {
+		key.version, key.cursor = res.GetVersion(), res.GetCursor()
+	}
+	return fieldsOf(res.GetFields())
 }
 
 // attachState connects a new instance with its state. state is nil unless the class is stored.
@@ -102,8 +105,8 @@ func (s *instanceSet) checkStateAfterLoad(e *instanceEntry) error {
 }
 
 // callAndCommit calls a method of a stored class, and returns its result together with its commit.
-func (s *instanceSet) callAndCommit(task *taskContext, e *instanceEntry, method func(Context, Stateful) (callOutput, error)) (callOutput, error) {
-	call := &storedCall{class: s.class, state: e.state}
+func (s *instanceSet) callAndCommit(task *taskContext, e *instanceEntry, cursor string, method func(Context, Stateful) (callOutput, error)) (callOutput, error) {
+	call := &storedCall{class: s.class, state: e.state, cursor: cursor}
 	out, err := s.runMethod(task, e, call, method)
 	call.end()
 	if err = cmp.Or(err, context.Cause(task)); err == nil {
@@ -120,7 +123,7 @@ func (s *instanceSet) callAndCommit(task *taskContext, e *instanceEntry, method 
 		return callOutput{}, err
 	}
 	out.commit.Timers, out.commit.CancelledTimers, out.commit.KeepMs = call.timers, call.cancelledTimers, s.class.options.Keep.Milliseconds()
-	e.reported = task.reported
+	out.commit.Events, e.reported = call.events, task.reported
 	return out, nil
 }
 

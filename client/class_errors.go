@@ -33,7 +33,7 @@ const (
 	// CodeCircle means that the caller is a method, and that the called key waits for the caller's key.
 	CodeCircle = taskerror.Circle
 	// CodeBadState means that the stored state doesn't fit its type, that the method has left a state that can't be stored,
-	// or that a shared method has tried to change the state or the timers.
+	// or that a shared method has tried to change the state or the timers, or to publish an event.
 	CodeBadState = taskerror.BadState
 	// CodeStateLimit means that the changes of the call exceed a limit for the key, or a quota.
 	CodeStateLimit = taskerror.StateLimit
@@ -61,7 +61,7 @@ type AppError struct {
 func (e *AppError) Error() string { return e.Message }
 
 // StateError means that the state of a stored class doesn't fit its type or can't be stored, or that a shared method has tried
-// to change it. It ends a call without a retry.
+// to change it, or that a call publishes too much. It ends a call without a retry.
 type StateError struct {
 	// Code is [CodeBadState] or [CodeStateLimit].
 	Code string

@@ -128,6 +128,8 @@ type assignedKey struct {
 	// version is the version of the stored state. hasVersion is false unless the cluster expects a commit.
 	version    string
 	hasVersion bool
+	// cursor is the position in the key's events that belongs to the version.
+	cursor string
 }
 
 func (s *instanceSet) assignedKeyOf(ctx Context) (key assignedKey, _ error) {
@@ -135,6 +137,7 @@ func (s *instanceSet) assignedKeyOf(ctx Context) (key assignedKey, _ error) {
 	key.StickyKey, _ = decodeStickyKey(metadata)
 	if raw := metadata[limpetv1.MetadataPinVersion]; raw != nil {
 		key.hasVersion = json.Unmarshal(raw, &key.version) == nil
+		_ = json.Unmarshal(metadata[limpetv1.MetadataPinCursor], &key.cursor) // Cursor reports a missing entry
 	}
 	switch {
 	case key.Fence == 0:
@@ -152,12 +155,12 @@ func (s *instanceSet) call(ctx Context, save bool, method func(Context, Stateful
 		return out, err
 	}
 	err = s.withLock(ctx, key.Key, func(task *taskContext, e *instanceEntry) (err error) {
-		if err := s.prepareInstance(task, e, key, save); err != nil {
+		if err := s.prepareInstance(task, e, &key, save); err != nil {
 			return err
 		}
 		switch {
 		case e.state != nil:
-			out, err = s.callAndCommit(task, e, method)
+			out, err = s.callAndCommit(task, e, key.cursor, method)
 		case save:
 			out, err = s.callAndSave(task, e, method)
 		default:
@@ -168,11 +171,12 @@ func (s *instanceSet) call(ctx Context, save bool, method func(Context, Stateful
 	return out, err
 }
 
-// prepareInstance makes sure that the entry has an instance for an attempt, and admits shared calls to this instance.
-func (s *instanceSet) prepareInstance(task *taskContext, e *instanceEntry, key assignedKey, withSave bool) (err error) {
+// prepareInstance makes sure that the entry has an instance for an attempt, and admits shared calls to this instance. It updates
+// key if the instance has another stored version.
+func (s *instanceSet) prepareInstance(task *taskContext, e *instanceEntry, key *assignedKey, withSave bool) (err error) {
 	fence := s.renewals.find(key.Key, key.Fence).current
 	if e.instance != nil && e.fence > fence {
-		return s.outdatedError(e, e.fence, key)
+		return s.outdatedError(e, e.fence, *key)
 	}
 	e.callFence.Store(fence)
 	if e.fence != fence {
@@ -185,7 +189,7 @@ func (s *instanceSet) prepareInstance(task *taskContext, e *instanceEntry, key a
 	}
 	var state *keystate.State
 	if s.class.stateType != nil {
-		if state, err = s.followStoredState(task, e, key.version); err != nil {
+		if state, err = s.followStoredState(task, e, key); err != nil {
 			return err
 		}
 	}

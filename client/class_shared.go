@@ -54,11 +54,12 @@ type sharedCall struct {
 
 	interrupt context.CancelCauseFunc
 	returned  chan struct{}
-	// copyState returns a new copy of the committed state. It is nil unless the class is stored.
-	copyState func() (*keystate.State, error)
+	// copyState returns a new copy of the committed state, and its cursor. It is nil unless the class is stored.
+	copyState func() (*keystate.State, string, error)
 
 	mu     sync.Mutex
 	copied *keystate.State // nil until the method reads the state
+	cursor string          // belongs to copied
 }
 
 // callShared executes one attempt of a shared call, and returns the result.
@@ -131,7 +132,7 @@ func (s *instanceSet) awaitAdmission(task *taskContext, e *instanceEntry, key as
 		case e.lock <- struct{}{}: // a released lock passes directly to a waiting call, so no call waits for it now
 			err = context.Cause(task) // a free run may have interrupted this call, and ended, since the last check
 			if err == nil {
-				err = s.prepareInstance(task, e, key, false)
+				err = s.prepareInstance(task, e, &key, false)
 			}
 			if e.unlock(); err != nil {
 				return err
@@ -225,19 +226,19 @@ func (s *instanceSet) interruptSharedAttempts(freed FreedKey) {
 
 // committedStateReader returns a function that decodes the version of the state that an assignment names. If the instance
 // doesn't have this version now, the function reads the state from a node.
-func (s *instanceSet) committedStateReader(task *taskContext, key assignedKey, state *keystate.State) func() (*keystate.State, error) {
+func (s *instanceSet) committedStateReader(task *taskContext, key assignedKey, state *keystate.State) func() (*keystate.State, string, error) {
 	fields, isKnown := state.FieldsOf(key.version)
-	return func() (_ *keystate.State, err error) {
+	return func() (_ *keystate.State, cursor string, err error) {
 		if !isKnown {
-			if _, fields, err = s.fetchState(task, key.Key); err != nil {
-				return nil, err
+			if fields, err = s.fetchState(task, &key); err != nil {
+				return nil, "", err
 			}
 		}
 		copied, err := keystate.Load(s.class.stateType, "", fields)
 		if err != nil {
-			return nil, newUnfitStateError(s.class.name, key.Key, err)
+			return nil, "", newUnfitStateError(s.class.name, key.Key, err)
 		}
-		return copied, nil
+		return copied, key.cursor, nil
 	}
 }
 
@@ -246,11 +247,22 @@ func (c *sharedCall) readState() (_ reflect.Value, err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.copied == nil {
-		if c.copied, err = c.copyState(); err != nil {
+		if c.copied, c.cursor, err = c.copyState(); err != nil {
 			return reflect.Value{}, err
 		}
 	}
 	return c.copied.Value(), nil
+}
+
+// readCursor returns the cursor of the call's copy of the committed state. state identifies the instance that asks.
+func (c *sharedCall) readCursor(state *keystate.State) (string, error) {
+	if state == nil || state != c.state {
+		return "", errOtherInstance
+	}
+	if _, err := c.readState(); err != nil {
+		return "", err
+	}
+	return advanceCursor(c.cursor, 0) // the cursor no longer changes, so it needs no lock
 }
 
 // findChange returns the path of a field that the method has changed in its copy of the state, or "".

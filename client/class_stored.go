@@ -20,7 +20,7 @@ import (
 	"github.com/limpet-dev/limpet/internal/input"
 )
 
-// This file has the API of stored classes. class_commit.go executes their calls.
+// This file has the API of stored classes. class_commit.go executes their calls, and class_watch.go has their events.
 
 const (
 	// maxStoredTime limits the delay of a timer, and [ClassOptions.Keep].
@@ -124,8 +124,9 @@ func (s *Stored[S]) CancelTimer(ctx context.Context, name string) error {
 	})
 }
 
-// Destroy deletes the state and the timers of the key when the call completes, and then the instance is closed. State has its
-// defaults at once, and later changes of the method are stored. ctx must belong to a running method.
+// Destroy deletes the state, the timers and the earlier events of the key when the call completes, and then the instance is
+// closed. State has its defaults at once, and later changes of the method are stored. All events of this call are published.
+// ctx must belong to a running method.
 func (s *Stored[S]) Destroy(ctx context.Context) error {
 	return changeCall(ctx, "destroy the key", func(call *storedCall) error {
 		if err := call.checkState(s.state); err != nil {
@@ -194,16 +195,20 @@ func checkTimerName(name string) error {
 	return nil
 }
 
-// storedCall collects the changes of timers during one execution of a method.
+// storedCall collects the changes of timers, and the events, during one execution of a method.
 type storedCall struct {
 	class *class
 	state *keystate.State
+	// cursor belongs to the state with which the method has begun.
+	cursor string
 
 	mu       sync.Mutex
 	hasEnded bool
 	// Timers that are due together start in the order in which they were set.
 	timers          []*limpetv1.TimerSetting
 	cancelledTimers []string
+	events          []string
+	eventBytes      int
 }
 
 // changeCall calls change with the lock of the call to which ctx belongs. The action describes the change in errors.
@@ -233,9 +238,11 @@ func (c *storedCall) end() {
 	c.hasEnded = true
 }
 
+var errOtherInstance = errors.New("the context belongs to a method of another instance")
+
 func (c *storedCall) checkState(state *keystate.State) error {
 	if state != c.state {
-		return errors.New("the context belongs to a method of another instance")
+		return errOtherInstance
 	}
 	return nil
 }

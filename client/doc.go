@@ -53,6 +53,8 @@
 //	answer, err := say.Call(ctx, "conv-17", Message{Text: "hello"})
 //
 // A class that embeds [Stored] needs no Load and Save. The cluster stores its state and its timers with each result.
+// Its methods can send events with [Stored.Publish], which other programs receive with [Client.Watch]. [Client.CreateTicket]
+// lets a browser call and watch one key.
 //
 // A method with [WithShared] runs beside the other calls of its key. For state that can't be saved, such as a child process,
 // see [ClassOptions.NeverEvict], [KeepUntilIdle], [WithAtMostOnce] and [Call.Instance].

@@ -42,6 +42,7 @@ type node struct {
 
 	classOptions map[string]*limpetv1.ClassOptions // by the name of the workflow
 	stored       map[keyName]*storedKey
+	eventLogs    map[keyName]*eventLog
 	now          time.Time // the clock of timers and of Keep
 
 	process                 int // number of the worker's latest registration
@@ -90,7 +91,7 @@ func newNode() *node {
 		changed: make(chan struct{}), workflows: map[string]*compatv1.CreateWorkflowVersionRequest{},
 		runs: map[string]*run{}, children: map[childName]*run{}, fences: map[keyName]int64{},
 		warmFences: map[keyName]int64{}, classOptions: map[string]*limpetv1.ClassOptions{},
-		stored: map[keyName]*storedKey{}, now: time.Now().Round(0),
+		stored: map[keyName]*storedKey{}, eventLogs: map[keyName]*eventLog{}, now: time.Now().Round(0),
 	}
 }
 
@@ -273,7 +274,7 @@ func (n *node) start(r *run) {
 		metadata[limpetv1.MetadataPinFence] = strconv.FormatInt(n.fences[r.key], 10)
 	}
 	if r.commits {
-		metadata[limpetv1.MetadataPinVersion] = n.storedKey(r.key).version
+		metadata[limpetv1.MetadataPinVersion], metadata[limpetv1.MetadataPinCursor] = n.storedKey(r.key).version, n.eventLog(r.key).cursor()
 	}
 	a := r.action(compat.ActionType_START_STEP_RUN)
 	a.ActionPayload, a.AdditionalMetadata = string(encode(map[string]any{"input": r.input})), new(string(encode(metadata)))
@@ -281,7 +282,7 @@ func (n *node) start(r *run) {
 		a.Priority = freeRunPriority
 	}
 	n.outbox = append(n.outbox, a)
-	r.events = append(r.events, &compat.WorkflowEvent{EventType: compat.ResourceEventType_RESOURCE_EVENT_TYPE_STARTED, RetryCount: new(r.attempt)})
+	n.addRunEvent(r, &compat.WorkflowEvent{EventType: compat.ResourceEventType_RESOURCE_EVENT_TYPE_STARTED, RetryCount: new(r.attempt)})
 
 	limit, err := time.ParseDuration(r.task.GetTimeout())
 	if err != nil {
@@ -333,6 +334,7 @@ func (n *node) fail(r *run, message string, isFinal bool) {
 func (n *node) end(r *run) {
 	r.endAttempt()
 	r.hasEnded = true
+	n.announceEnd(r)
 	n.unfinished = slices.DeleteFunc(n.unfinished, func(other *run) bool { return other == r })
 	if r.timer != nil && r.output == nil {
 		r.timer.pause(n.now, r.failure)

@@ -256,7 +256,7 @@ func (s dispatcherService) SubscribeToWorkflowEvents(request *compat.SubscribeTo
 
 func (s eventsService) PutStreamEvent(_ context.Context, chunk *compat.PutStreamEventRequest) (*compat.PutStreamEventResponse, error) {
 	s.update(func() {
-		s.runs[chunk.GetTaskRunExternalId()].addChunk(&limpetv1.TextChunk{Index: chunk.GetEventIndex(), Text: string(chunk.GetMessage())})
+		s.addChunk(s.runs[chunk.GetTaskRunExternalId()], &limpetv1.TextChunk{Index: chunk.GetEventIndex(), Text: string(chunk.GetMessage())})
 	})
 	return &compat.PutStreamEventResponse{}, nil
 }
@@ -265,15 +265,15 @@ func (s memberService) PutText(_ context.Context, request *limpetv1.PutTextReque
 	s.update(func() {
 		for _, chunk := range request.GetChunks() {
 			if r := s.runs[request.GetTaskRunId()]; r.isExecuting(request.GetAttempt()) {
-				r.addChunk(chunk)
+				s.addChunk(r, chunk)
 			}
 		}
 	})
 	return &limpetv1.PutTextResponse{}, nil
 }
 
-func (r *run) addChunk(chunk *limpetv1.TextChunk) {
-	r.events = append(r.events, &compat.WorkflowEvent{
+func (n *node) addChunk(r *run, chunk *limpetv1.TextChunk) {
+	n.addRunEvent(r, &compat.WorkflowEvent{
 		EventType: compat.ResourceEventType_RESOURCE_EVENT_TYPE_STREAM, EventPayload: chunk.GetText(), LimpetIsJson: chunk.GetIsJson(),
 		EventIndex: new(chunk.GetIndex()), RetryCount: new(r.attempt),
 	})
@@ -336,8 +336,9 @@ func (s memberService) CommitCall(_ context.Context, request *limpetv1.CommitCal
 
 func (s memberService) LoadState(_ context.Context, request *limpetv1.LoadStateRequest) (res *limpetv1.LoadStateResponse, _ error) {
 	s.update(func() {
-		k := s.storedKey(s.runs[request.GetTaskRunId()].key)
-		res = &limpetv1.LoadStateResponse{Version: k.version, Fields: k.stateFields()}
+		key := s.runs[request.GetTaskRunId()].key
+		k := s.storedKey(key)
+		res = &limpetv1.LoadStateResponse{Version: k.version, Fields: k.stateFields(), Cursor: s.eventLog(key).cursor()}
 	})
 	return res, nil
 }

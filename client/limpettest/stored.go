@@ -75,7 +75,7 @@ func (c *Cluster) Timers(class, key string) (timers []Timer) {
 	return timers
 }
 
-// SetState replaces the state of a key and removes its timers, like `limpet key import`. state is a struct, a map, or an
+// SetState replaces the state of a key and removes its timers and events, like `limpet key import`. state is a struct, a map, or an
 // object in a [json.RawMessage]. It needn't fit the class, so a test can show how new code meets old state.
 func (c *Cluster) SetState(class, key string, state any) {
 	c.tb.Helper()
@@ -84,10 +84,13 @@ func (c *Cluster) SetState(class, key string, state any) {
 	if err = cmp.Or(err, next.checkLimits(key)); err != nil {
 		c.tb.Fatalf("limpettest: %v", err)
 	}
-	c.node.update(func() { c.node.replace(keyName{class, key}, next) })
+	c.node.update(func() {
+		c.node.replace(keyName{class, key}, next)
+		c.node.eventLog(keyName{class, key}).reset()
+	})
 }
 
-// DeleteState deletes the state and the timers of a key, like `limpet key delete`. The key then leaves the worker.
+// DeleteState deletes the state, the timers and the events of a key, like `limpet key delete`. The key then leaves the worker.
 func (c *Cluster) DeleteState(class, key string) {
 	c.node.update(func() { c.node.deleteKey(keyName{class, key}) })
 }
@@ -178,6 +181,7 @@ func (n *node) commit(r *run, output string, c *limpetv1.Commit) {
 		n.fail(r, taskerror.Mark(taskerror.StateLimit, err.Error(), ""), true)
 		return
 	}
+	n.eventLog(r.key).commit(c, n.now)
 	r.output = &output
 	n.end(r)
 	n.replace(r.key, next)
@@ -218,6 +222,7 @@ func (n *node) replace(key keyName, next *storedKey) {
 
 func (n *node) deleteKey(key keyName) {
 	n.replace(key, &storedKey{})
+	n.eventLog(key).reset()
 	n.release(key, "released")
 }
 
