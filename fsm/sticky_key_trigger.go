@@ -26,6 +26,9 @@ func (m *Machine) planStickyKey(p *runPlan, given *limpetv1.StickyKeyVerdict) *R
 	if p.stickyKey, refusal = m.stickyKey(flow, p.version, given); p.stickyKey == nil {
 		return refusal
 	}
+	if s.Has(feature.Tickets) {
+		p.stickyKey.User = p.spec.GetUser()
+	}
 	if refusal := checkMethodIsStored(s.View, p.version); refusal != nil {
 		return refusal
 	}

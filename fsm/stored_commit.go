@@ -13,8 +13,8 @@ import (
 // A stored class keeps the state and the timers of each key in the cluster ([state.StoredKey]). A worker sends the changes of a
 // call in its report of completion. So the changes take effect if and only if the run completes, and once.
 //
-// This file applies these commits. stored_timer.go starts the calls of timers, stored_key.go imports, deletes and expires keys,
-// and stored_class.go decides which calls must commit.
+// This file applies these commits. stored_timer.go starts the calls of timers, stored_event.go stores the events for watchers,
+// stored_key.go imports, deletes and expires keys, and stored_class.go decides which calls must commit.
 //
 // # A commit
 //
@@ -23,7 +23,7 @@ import (
 //     retry. An import or a deletion can cause this.
 //  3. planCommit builds the next data of the key, and checks the limits. If that fails, so does the call. A refusal would
 //     block the key until the timeout, because workers don't act on the answer to a report.
-//  4. The data is replaced, the run completes, and the runs of removed timers are cancelled.
+//  4. The events are stored, the data is replaced, the run completes, and the runs of removed timers are cancelled.
 //
 // A worker never learns from its report whether a commit has counted. Instead, each assignment names the stored version.
 // Versions are random: with a counter, the commit of a late attempt would have the same number as the one that has counted.
@@ -33,7 +33,7 @@ import (
 //   - No rule reads a stored value.
 //   - A stored key and its slices are never changed, and nothing is appended into their spare capacity, because views and the
 //     leader's draft share them.
-//   - A commit that doesn't grow its key passes every quota, and nothing is deleted to make room.
+//   - A commit without events that doesn't grow its key passes every quota. Only old events are deleted to make room.
 
 const (
 	// maxPartBytes limits how much of a list an append copies. It is part of the log's meaning.
@@ -77,11 +77,15 @@ func (m *Machine) commitCall(t *state.TaskRun, report *limpetv1.ReportCompleted)
 	if why == nil {
 		why = checkRoomForState(s.View, id, next.Cost()-old.Cost())
 	}
+	if why == nil {
+		why = m.makeRoomForEvents(id, c.GetEvents())
+	}
 	switch {
 	case why == nil:
 		if old == nil && next != nil && !s.HasStoredKeys(t.Tenant, id.Space()) {
 			m.makeClassStored(s.MustWorker(t.Worker), id.Space())
 		}
+		m.commitEvents(id, next, c, r.ID)
 		m.setStoredKey(id, next)
 		m.completeTaskRun(t, report.GetOutput())
 		m.cancelRunsOfRemovedTimers(old, next)
@@ -95,7 +99,7 @@ func (m *Machine) commitCall(t *state.TaskRun, report *limpetv1.ReportCompleted)
 	}
 }
 
-// GrowsStoredState reports whether the commit in a report would make its key larger.
+// GrowsStoredState reports whether the commit in a report would make its key larger, or has events.
 func GrowsStoredState(v state.View, report *limpetv1.ReportCompleted) bool {
 	t, ok := v.TaskRun(state.TaskRunID(report.GetTaskRunId()))
 	if !ok || !t.Commits {
@@ -104,7 +108,7 @@ func GrowsStoredState(v state.View, report *limpetv1.ReportCompleted) bool {
 	id := v.MustRun(t.Run).Sticky.ID
 	old, _ := v.StoredKey(id)
 	next, _ := planCommit(v, id, old, report.GetCommit(), t.Run)
-	return next.Cost() > old.Cost()
+	return next.Cost() > old.Cost() || len(report.GetCommit().GetEvents()) > 0
 }
 
 // planCommit returns the data of a key after the commit of a run, or nil if nothing is left. old can be nil. It returns a

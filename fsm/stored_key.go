@@ -22,9 +22,10 @@ func (m *Machine) setStoredKey(id state.KeyID, next *state.StoredKey) {
 }
 
 // replaceStoredKey is like setStoredKey for a change that no instance has made. The key leaves its worker, so that the
-// instance doesn't keep the old data in memory.
+// instance doesn't keep the old data in memory. Its events are removed, because they no longer lead to its state.
 func (m *Machine) replaceStoredKey(id state.KeyID, next *state.StoredKey) {
 	old, _ := m.st.StoredKey(id)
+	m.removeKeyEvents(id)
 	m.setStoredKey(id, next)
 	m.cancelRunsOfRemovedTimers(old, next)
 	m.releaseIfBound(id)
@@ -78,7 +79,7 @@ func (m *Machine) importStoredKeys(c *limpetv1.ImportStoredKeys) (Result, *Refus
 	var keys []state.KeyID
 	var planned []*state.StoredKey
 	more, seen := 0, map[state.KeyID]bool{} // never iterated, because the order of a map is random
-	for _, x := range c.GetKeys() {
+	for i, x := range c.GetKeys() {
 		id := state.NewKeyID(tenant, x.GetSpace(), x.GetKey())
 		if why := cmp.Or(definition.CheckKeySpace(x.GetSpace()), definition.CheckStickyKey(x.GetKey())); why != nil {
 			return Result{}, refuseWithReason(CodeInvalid, "key", id.Name(), *why)
@@ -95,6 +96,9 @@ func (m *Machine) importStoredKeys(c *limpetv1.ImportStoredKeys) (Result, *Refus
 		}
 		if at := x.GetExpiresUnixMs(); at != 0 && next != nil {
 			next.ExpiresAt = max(1, s.Now().Add(max(0, time.Duration(at)*time.Millisecond-time.Duration(s.Wall()))))
+		}
+		if next != nil {
+			next.LastEvent = state.PositionAfterImport(s.Seq(), i)
 		}
 		seen[id] = true
 		keys, planned, more = append(keys, id), append(planned, next), more+next.Cost()-old.Cost()
@@ -120,7 +124,7 @@ func (m *Machine) deleteStoredKeys(c *limpetv1.DeleteStoredKeys) (res Result, _ 
 	tenant := state.TenantID(c.GetTenantId())
 	for _, key := range c.GetKeys() {
 		id := state.NewKeyID(tenant, c.GetSpace(), key)
-		if _, exists := m.st.StoredKey(id); exists {
+		if _, exists := m.st.StoredKey(id); exists || m.st.LastKeyEvent(id).Index > 0 {
 			m.replaceStoredKey(id, nil)
 			res.IDs = append(res.IDs, key)
 		}

@@ -22,11 +22,12 @@ import (
 // A producer is a client that numbers its messages. The state stores the producer's next number, so a request that
 // arrives twice is stored once, and a request that has overtaken another one is refused.
 //
-// There are two kinds of hidden topics:
+// There are three kinds of hidden topics:
 //
 //   - An upload has the parts of a payload that is too large for one log entry. Messages refer to it by its ID. It is
 //     removed with the last of these messages, or after UploadTimeout if no message uses it.
 //   - A deleted topic gets another ID at once, so that its name is free.
+//   - A key of a stored class has a topic for its events (stored_event.go).
 //
 // A log entry removes only a limited number of messages (topic_remove.go), because all other commands wait for it.
 

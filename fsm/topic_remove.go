@@ -1,6 +1,8 @@
 package fsm
 
 import (
+	"time"
+
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/state"
@@ -32,7 +34,7 @@ func (m *Machine) deleteTopic(c *limpetv1.DeleteTopic) (Result, *Refusal) {
 	return Result{}, nil
 }
 
-// fireTopicTimer executes a timer of a producer, a hidden topic or a tenant's messages. It returns false if the object
+// fireTopicTimer executes a timer of a producer, a hidden topic or a group's messages. It returns false if the object
 // of the timer no longer exists.
 func (m *Machine) fireTopicTimer(t state.Timer) bool {
 	if t.Kind == state.ProducerTimer {
@@ -49,14 +51,16 @@ func (m *Machine) fireTopicTimer(t state.Timer) bool {
 		}
 		return ok
 	}
-	return m.removeExpiredMessages(state.TenantID(t.ID))
+	group := state.TopicGroup(t.ID)
+	return m.removeOldMessages(group, m.st.MessageAge(group), func() bool { return true })
 }
 
-// removeExpiredMessages removes a limited number of a tenant's expired messages. It returns false if none has expired.
-func (m *Machine) removeExpiredMessages(tenant state.TenantID) bool {
-	until, left := m.st.Now().Add(-m.st.TopicAge(tenant)), maxMessagesPerRemovalStep
-	for left > 0 {
-		topic, ok := m.st.OldestTopic(tenant)
+// removeOldMessages removes a limited number of a group's messages that have at least the given age. It continues with the
+// next topic only while isNeeded returns true. It returns false if it has removed none.
+func (m *Machine) removeOldMessages(group state.TopicGroup, age time.Duration, isNeeded func() bool) bool {
+	until, left := m.st.Now().Add(-age), maxMessagesPerRemovalStep
+	for left > 0 && isNeeded() {
+		topic, ok := m.st.OldestTopic(group)
 		if !ok || topic.OldestAt > until {
 			break
 		}
@@ -70,7 +74,7 @@ func (m *Machine) deleteNextTopics(tenant state.TenantID) bool {
 	left := maxMessagesPerRemovalStep
 	for left > 0 {
 		// Uploads come last, because messages refer to them. AnyTopic returns deleted topics before uploads.
-		topic, ok := m.st.OldestTopic(tenant)
+		topic, ok := m.st.OldestTopic(state.PublishedTopicsOf(tenant))
 		if !ok {
 			if topic, ok = m.st.AnyTopic(tenant); !ok {
 				break

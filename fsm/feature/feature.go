@@ -224,6 +224,10 @@ var (
 	RemovedMethods = Feature{8, "early failures of removed methods"}
 	// StreamedValues marks the chunks that are JSON values.
 	StreamedValues = Feature{8, "streamed JSON values"}
+	// KeyEvents stores the events of a commit in a topic of its key, for watchers.
+	KeyEvents = Feature{8, "watching a key"}
+	// Tickets records the user of a call that comes from a browser.
+	Tickets = Feature{8, "tickets for browsers"}
 
 	// Unsupported stands for options of workflows that no level of this build has.
 	Unsupported = Feature{math.MaxInt, "unsupported options"}

@@ -85,6 +85,7 @@ var sentences = map[cause.Code]sentence{ //nolint:gochecknoglobals // a table th
 	cause.StoredFieldsTooMany: {text: "the state of the key {1q} would have {2} top-level fields, but the limit is {3}; put the entries into one field"},
 	cause.KeyTimersTooMany:    {text: "the key {1q} would have {2} timers, but the limit is {3}; keep a list in the state, and set one timer for its first entry"},
 	cause.NoRoomForState:      {text: "the key {1q} can't grow by {2} bytes, because the cluster has no more room for the tenant's stored state; delete keys, or raise max-live-bytes"},
+	cause.NoRoomForKeyEvents:  {text: "the key {1q} can't publish events that need {2} bytes, because the tenant's topics have no more room; publish less, delete topics, or raise max-live-bytes or the tenant's topic-bytes"},
 	cause.NoRoomForImport:     {"need {1} more bytes, for which the tenant has no room", "delete keys, or raise max-live-bytes or the tenant's stored-bytes"},
 	cause.TenantStoredBytes:   {text: "the key {1q} can't grow by {2} bytes, because the tenant stores {3} of at most {4}; delete keys, or raise stored-bytes with `limpet tenant set`"},
 	cause.CommitMissing:       {text: "the call belongs to a stored class, but its worker has reported no commit"},

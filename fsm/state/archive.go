@@ -62,6 +62,10 @@ func (v View) Archive(r *Run) *Archived {
 func (a *Archived) WithoutContents(input []byte) *Archived {
 	r := *a.Run
 	r.Input, r.Metadata, r.Labels, r.Key, r.ChildKey, r.FilterPayload = input, nil, nil, "", "", nil
+	if r.Sticky != nil {
+		r.Sticky = new(*r.Sticky)
+		r.Sticky.User = ""
+	}
 	out := &Archived{Run: &r, Pin: a.Pin}
 	for _, whole := range a.Tasks {
 		t := *whole

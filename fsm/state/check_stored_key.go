@@ -18,6 +18,9 @@ func (c *checker) checkStoredKeys(used map[TenantID]Usage) {
 				c.addProblem("indexes: stored key %s is not in \"timers\"", id)
 			}
 		}
+		if x, ok := c.v.Topic(KeyTopicID(id)); ok && k.LastEvent != (EventPosition{x.Stream, x.Last}) {
+			c.addProblem("stored key %s has the last event %+v, but its topic ends with %s %d", id, k.LastEvent, x.Stream, x.Last)
+		}
 		if k.IsOverdue && !c.v.KeyHasRuns(id) {
 			c.addProblem("stored key %s has expired, and waits for no run", id)
 		}

@@ -4,8 +4,8 @@ package state
 // adds both to the usage of their tenants.
 func (c *checker) checkTopics(used map[TenantID]Usage) {
 	s := tablesOf(c.v)
-	bytes, published, chunks := 0, 0, 0
-	references, expiring := map[TopicID]int64{}, map[TenantID]bool{}
+	bytes, grouped, chunks := 0, 0, 0
+	references, expiring := map[TopicID]int64{}, map[TopicGroup]bool{}
 	count := func(t TenantID, cost int) {
 		bytes += cost
 		used[t] = used[t].plus(Usage{TopicBytes: cost})
@@ -15,21 +15,23 @@ func (c *checker) checkTopics(used map[TenantID]Usage) {
 		chunks += int(x.CountMessages())
 		c.checkMessages(x, references)
 		c.checkTimer(Timer{TopicTimer, x.RemoveAt, string(id)})
-		if !x.IsPublished() {
+		g, expires := x.group()
+		if !expires {
 			return true
 		}
-		published++
-		if _, ok := s.topicsByAge.Get(topicAgeKey{x.Tenant, x.OldestAt, id}); !ok {
+		grouped++
+		if _, ok := s.topicsByAge.Get(topicAgeKey{g, x.OldestAt, id}); !ok {
 			c.addProblem("indexes: topic %q is not in \"topicsByAge\"", id)
 		}
-		if !expiring[x.Tenant] {
-			expiring[x.Tenant] = true
-			c.checkTimer(Timer{MessageTimer, c.v.nextMessageExpiry(x.Tenant), string(x.Tenant)})
+		if !expiring[g] {
+			expiring[g] = true
+			c.checkTimer(Timer{MessageTimer, c.v.nextMessageExpiry(g), string(g)})
 		}
 		return true
 	})
 	s.topics.Scan(func(id TopicID, x *Topic) bool {
-		isKept := x.IsPublished() || x.References > 0
+		_, expires := x.group()
+		isKept := expires || x.References > 0
 		if x.References != references[id] || isKept != (x.RemoveAt == 0) {
 			c.addProblem("topic %q has %d references, counts %d, and is removed at %d", id, references[id], x.References, x.RemoveAt)
 		}
@@ -47,9 +49,9 @@ func (c *checker) checkTopics(used map[TenantID]Usage) {
 		}
 		return true
 	})
-	if bytes != s.topicBytes || published != s.topicsByAge.Len() || withoutRun != chunks {
-		c.addProblem("indexes: bytes of topics %d/%d, published topics %d/%d, messages %d/%d (true/indexed)",
-			bytes, s.topicBytes, published, s.topicsByAge.Len(), withoutRun, chunks)
+	if bytes != s.topicBytes || grouped != s.topicsByAge.Len() || withoutRun != chunks {
+		c.addProblem("indexes: bytes of topics %d/%d, expiring topics %d/%d, messages %d/%d (true/indexed)",
+			bytes, s.topicBytes, grouped, s.topicsByAge.Len(), withoutRun, chunks)
 	}
 }
 

@@ -107,6 +107,8 @@ type RunKey struct {
 	TTL     time.Duration // see [KeyRule]
 	// Timer is the name of the key's timer that has started the run, or empty.
 	Timer string
+	// User is the user in the ticket that has started the run, or empty.
+	User string
 }
 
 // Fields implements codec.Object.
@@ -117,6 +119,7 @@ func (k *RunKey) Fields(c *codec.Codec) {
 	codec.Flag(c, 4, &k.Release)
 	codec.Num(c, 5, &k.TTL)
 	codec.Str(c, 6, &k.Timer)
+	codec.Str(c, 7, &k.User)
 }
 
 // UsesKey reports whether the run has a sticky key, and is not a free run.

@@ -22,6 +22,8 @@ type StoredKey struct {
 	// ExpiresAt is 0 if the key is kept for ever. IsOverdue is true if that time has come while the key had unfinished runs.
 	ExpiresAt Instant
 	IsOverdue bool
+	// LastEvent outlives the key's topic.
+	LastEvent EventPosition
 }
 
 // Fields implements codec.Object.
@@ -33,6 +35,8 @@ func (k *StoredKey) Fields(c *codec.Codec) {
 	codec.Num(c, 5, &k.UpdatedWall)
 	codec.Num(c, 6, &k.ExpiresAt)
 	codec.Flag(c, 7, &k.IsOverdue)
+	codec.Str(c, 8, &k.LastEvent.Stream)
+	codec.Num(c, 9, &k.LastEvent.Index)
 }
 
 // StoredField is a top-level field of a state.

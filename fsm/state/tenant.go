@@ -153,11 +153,11 @@ func (v View) CountTenants() int { return tablesOf(v).tenants.Len() }
 //
 //go:noinline
 func (s *State) SetTenant(t *Tenant) {
-	expiry := s.nextMessageExpiry(t.ID)
+	expiry := s.nextMessageExpiry(PublishedTopicsOf(t.ID))
 	if old, had := tablesOf(s.View).tenants.Set(t.ID, t); had {
 		s.stopTimer(TenantTimer, old.SweepAt, string(t.ID))
 	}
-	s.moveMessageTimer(t.ID, expiry)
+	s.moveMessageTimer(PublishedTopicsOf(t.ID), expiry)
 	s.setTimer(TenantTimer, t.SweepAt, string(t.ID))
 }
 

@@ -35,7 +35,7 @@ const (
 	TenantTimer
 	// TopicTimer is the next step in removing the data of a deleted topic or an unused upload.
 	TopicTimer
-	// MessageTimer is the next step in removing the expired messages of a tenant's topics.
+	// MessageTimer is the next step in removing the expired messages of a [TopicGroup].
 	MessageTimer
 )
 

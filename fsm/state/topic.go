@@ -34,8 +34,18 @@ type TopicID string
 const (
 	deletedMark   = "!"
 	uploadMark    = "#"
+	keyMark       = "$"
 	publishedMark = "/"
 )
+
+// TopicGroup names topics whose messages expire at the same age: a tenant's published topics, or the topics of its keys.
+type TopicGroup string
+
+// PublishedTopicsOf returns the group of a tenant's published topics.
+func PublishedTopicsOf(t TenantID) TopicGroup { return TopicGroup(t) }
+
+// KeyTopicsOf returns the group of the topics of a tenant's keys.
+func KeyTopicsOf(t TenantID) TopicGroup { return TopicGroup(t + keyMark) }
 
 // PublishedTopicID returns the ID of the topic with a name. The namespace must not contain a zero byte.
 func PublishedTopicID(t TenantID, namespace, name string) TopicID {
@@ -95,9 +105,17 @@ func (x *Topic) Fields(c *codec.Codec) {
 	codec.Num(c, 13, &x.UploadBytes)
 }
 
-// IsPublished reports whether users know the topic by its name. It is false for uploads and deleted topics.
+// IsPublished reports whether users know the topic by its name. It is false for all hidden topics.
 func (x *Topic) IsPublished() bool {
 	return strings.HasPrefix(string(x.ID[len(x.Tenant):]), publishedMark)
+}
+
+// group returns the group of the topic. It returns false for uploads and deleted topics, whose messages don't expire.
+func (x *Topic) group() (TopicGroup, bool) {
+	if strings.HasPrefix(string(x.ID[len(x.Tenant):]), keyMark) {
+		return TopicGroup(x.ID[:len(x.Tenant)+len(keyMark)]), true
+	}
+	return PublishedTopicsOf(x.Tenant), x.IsPublished()
 }
 
 // Name returns the namespace and the name of a published topic.
@@ -109,21 +127,24 @@ func (x *Topic) Name() (namespace, name string) {
 // CountMessages returns the number of stored chunks.
 func (x *Topic) CountMessages() int64 { return x.Last - x.Removed }
 
+// PayloadBytes returns the size of the messages in the stored chunks.
+func (x *Topic) PayloadBytes() int { return int(x.MessageBytes - x.CountMessages()*messageOverhead) }
+
 // Cost returns the approximate size of the topic with its chunks, in bytes.
 func (x *Topic) Cost() int { return topicOverhead + len(x.ID) + int(x.MessageBytes) }
 
 // MessageCost returns the approximate size in memory of a chunk of a topic whose message has size bytes.
 func MessageCost(size int) int { return messageOverhead + size }
 
-// topicAgeKey orders the published topics of each tenant by their oldest message.
+// topicAgeKey orders the topics of each group by their oldest message.
 type topicAgeKey struct {
-	tenant TenantID
+	group  TopicGroup
 	oldest Instant
 	topic  TopicID
 }
 
 func lessTopicAge(a, b topicAgeKey) bool {
-	return cmp.Or(cmp.Compare(a.tenant, b.tenant), cmp.Compare(a.oldest, b.oldest), cmp.Compare(a.topic, b.topic)) < 0
+	return cmp.Or(cmp.Compare(a.group, b.group), cmp.Compare(a.oldest, b.oldest), cmp.Compare(a.topic, b.topic)) < 0
 }
 
 // Topic returns a topic of any kind by its ID.
@@ -153,12 +174,12 @@ func (v View) AnyTopic(t TenantID) (found *Topic, ok bool) {
 	return found, ok
 }
 
-// OldestTopic returns the published topic that has the oldest message of a tenant.
+// OldestTopic returns the topic that has the oldest message of a group.
 //
 //go:noinline
-func (v View) OldestTopic(t TenantID) (*Topic, bool) {
-	k, ok := tablesOf(v).topicsByAge.First(topicAgeKey{tenant: t})
-	if !ok || k.tenant != t {
+func (v View) OldestTopic(g TopicGroup) (*Topic, bool) {
+	k, ok := tablesOf(v).topicsByAge.First(topicAgeKey{group: g})
+	if !ok || k.group != g {
 		return nil, false
 	}
 	return v.Topic(k.topic)
@@ -177,6 +198,14 @@ func (v View) TopicAge(id TenantID) time.Duration {
 		return t.Limits.TopicAge()
 	}
 	return DefaultTopicAge
+}
+
+// MessageAge returns how long the messages of a group are stored.
+func (v View) MessageAge(g TopicGroup) time.Duration {
+	if strings.HasSuffix(string(g), keyMark) {
+		return KeyEventAge
+	}
+	return v.TopicAge(TenantID(g))
 }
 
 // Messages iterates over the stored chunks of a topic whose index is greater than after.
@@ -255,20 +284,20 @@ func (s *State) DeleteTopic(id TopicID) {
 func (s *State) indexTopic(x *Topic) {
 	s.addTopicBytes(x.Tenant, x.Cost())
 	s.setTimer(TopicTimer, x.RemoveAt, string(x.ID))
-	if x.IsPublished() {
-		expiry := s.nextMessageExpiry(x.Tenant)
-		tablesOf(s.View).topicsByAge.Set(topicAgeKey{x.Tenant, x.OldestAt, x.ID})
-		s.moveMessageTimer(x.Tenant, expiry)
+	if g, ok := x.group(); ok {
+		expiry := s.nextMessageExpiry(g)
+		tablesOf(s.View).topicsByAge.Set(topicAgeKey{g, x.OldestAt, x.ID})
+		s.moveMessageTimer(g, expiry)
 	}
 }
 
 func (s *State) unindexTopic(x *Topic) {
 	s.addTopicBytes(x.Tenant, -x.Cost())
 	s.stopTimer(TopicTimer, x.RemoveAt, string(x.ID))
-	if x.IsPublished() {
-		expiry := s.nextMessageExpiry(x.Tenant)
-		tablesOf(s.View).topicsByAge.Delete(topicAgeKey{x.Tenant, x.OldestAt, x.ID})
-		s.moveMessageTimer(x.Tenant, expiry)
+	if g, ok := x.group(); ok {
+		expiry := s.nextMessageExpiry(g)
+		tablesOf(s.View).topicsByAge.Delete(topicAgeKey{g, x.OldestAt, x.ID})
+		s.moveMessageTimer(g, expiry)
 	}
 }
 
@@ -277,21 +306,21 @@ func (s *State) addTopicBytes(t TenantID, more int) {
 	s.addUsage(t, Usage{TopicBytes: more})
 }
 
-// nextMessageExpiry returns the time of a tenant's MessageTimer, or 0 if the tenant has no messages. The timer belongs
-// to the tenant and not to a topic, so a new age limit has to move only one timer.
-func (v View) nextMessageExpiry(t TenantID) Instant {
-	k, ok := tablesOf(v).topicsByAge.First(topicAgeKey{tenant: t})
-	if !ok || k.tenant != t {
+// nextMessageExpiry returns the time of a group's MessageTimer, or 0 if the group has no messages. The timer belongs
+// to the group and not to a topic, so a new age limit has to move only one timer.
+func (v View) nextMessageExpiry(g TopicGroup) Instant {
+	k, ok := tablesOf(v).topicsByAge.First(topicAgeKey{group: g})
+	if !ok || k.group != g {
 		return 0
 	}
-	return k.oldest.Add(v.TopicAge(t) + expiryDelay)
+	return k.oldest.Add(v.MessageAge(g) + expiryDelay)
 }
 
-// moveMessageTimer updates a tenant's MessageTimer after a change. from is the time of the timer before the change.
-func (s *State) moveMessageTimer(t TenantID, from Instant) {
-	if to := s.nextMessageExpiry(t); to != from {
-		s.stopTimer(MessageTimer, from, string(t))
-		s.setTimer(MessageTimer, to, string(t))
+// moveMessageTimer updates a group's MessageTimer after a change. from is the time of the timer before the change.
+func (s *State) moveMessageTimer(g TopicGroup, from Instant) {
+	if to := s.nextMessageExpiry(g); to != from {
+		s.stopTimer(MessageTimer, from, string(g))
+		s.setTimer(MessageTimer, to, string(g))
 	}
 }
 

@@ -56,17 +56,26 @@ func (s *State) unindexName(w *Workflow) {
 	})
 }
 
-// AnyWorkflow returns one workflow of a tenant, if it has any.
+// FindWorkflow returns the first workflow of a tenant whose name begins with prefix, ignoring case, and that matches.
 //
 //go:noinline
-func (v View) AnyWorkflow(t TenantID) (found *Workflow, ok bool) {
-	tablesOf(v).workflowsByName.Ascend(workflowNameKey(t, ""), func(key string, id WorkflowID) bool {
-		if strings.HasPrefix(key, workflowNameKey(t, "")) {
-			found, ok = v.WorkflowByID(id)
+func (v View) FindWorkflow(t TenantID, prefix string, matches func(*Workflow) bool) (found *Workflow, ok bool) {
+	first := workflowNameKey(t, prefix)
+	tablesOf(v).workflowsByName.Ascend(first, func(key string, id WorkflowID) bool {
+		if !strings.HasPrefix(key, first) {
+			return false
 		}
-		return false
+		if w, exists := v.WorkflowByID(id); exists && matches(w) {
+			found, ok = w, true
+		}
+		return !ok
 	})
 	return found, ok
+}
+
+// AnyWorkflow returns one workflow of a tenant, if it has any.
+func (v View) AnyWorkflow(t TenantID) (*Workflow, bool) {
+	return v.FindWorkflow(t, "", func(*Workflow) bool { return true })
 }
 
 // Workflow returns a workflow by its name. It prefers the exact spelling, and otherwise ignores case.

@@ -36,7 +36,33 @@ func CheckCommit(c *limpetv1.Commit) error {
 	if c.GetIsShared() && !proto.Equal(c, &limpetv1.Commit{IsShared: true}) {
 		return input.Invalid("commit.is_shared", "true", "must be the only field, because a shared method changes nothing", "")
 	}
-	return cmp.Or(checkVersions(c), checkContents(c))
+	return cmp.Or(checkVersions(c), checkContents(c), checkEvents(c.GetEvents()))
+}
+
+func checkEvents(events []string) (err error) {
+	for i, event := range events {
+		field := fmt.Sprintf("commit.events[%d]", i)
+		if events[i], err = compactJSON(field, event); err != nil {
+			return err
+		}
+		if events[i] == "" {
+			return input.Invalid(field, event, "must be a JSON value", "")
+		}
+	}
+	return nil
+}
+
+// CheckEventLimits returns an error if a call has published too much. The state machine depends on this check.
+func CheckEventLimits(events []string) error {
+	size := 0
+	for _, event := range events {
+		size += len(event)
+	}
+	if len(events) > limpetv1.MaxCallEvents || size > limpetv1.MaxCallEventBytes {
+		return fmt.Errorf("the call has published %d events with %d bytes, but the limit is %d events with %d bytes",
+			len(events), size, limpetv1.MaxCallEvents, limpetv1.MaxCallEventBytes)
+	}
+	return nil
 }
 
 func checkContents(c *limpetv1.Commit) error {
@@ -72,8 +98,9 @@ func checkContents(c *limpetv1.Commit) error {
 // for one key, so that a client can check all its keys before it sends the first.
 func CheckImportedKey(x *limpetv1.ImportedKey) error {
 	c := x.GetCommit()
-	if c.GetBaseVersion()+c.GetVersion() != "" || c.GetDestroy() || c.GetIsShared() || len(c.GetCancelledTimers()) > 0 || len(c.GetChanges())+len(c.GetTimers()) == 0 {
-		return input.Invalid("commit", x.GetKey(), "must set fields or timers, and have no versions, destroy or cancelled_timers", "")
+	if c.GetBaseVersion()+c.GetVersion() != "" || c.GetDestroy() || c.GetIsShared() || len(c.GetCancelledTimers())+len(c.GetEvents()) > 0 ||
+		len(c.GetChanges())+len(c.GetTimers()) == 0 {
+		return input.Invalid("commit", x.GetKey(), "must set fields or timers, and have no versions, destroy, cancelled_timers or events", "")
 	}
 	err := cmp.Or(
 		CheckStoredKey(x.GetSpace(), x.GetKey()),

@@ -78,6 +78,9 @@ func (m *memberService) CommitCall(ctx context.Context, r *limpetv1.CommitCallRe
 		attempt.payload, attempt.noRetry = taskerror.Mark(code, input.Clean("nothing was stored: "+why), ""), isFinal
 		return &limpetv1.CommitCallResponse{}, dispatcher.proposeReport(ctx, t, attempt)
 	}
+	if err := call.CheckEventLimits(r.GetCommit().GetEvents()); err != nil {
+		return fail(taskerror.StateLimit, err.Error(), true)
+	}
 	if err := call.CheckCommit(r.GetCommit()); err != nil {
 		return fail(taskerror.BadState, err.Error(), true)
 	}
@@ -112,7 +115,9 @@ func (m *memberService) LoadState(ctx context.Context, r *limpetv1.LoadStateRequ
 	if !ok || t.Worker != w.ID || !t.Status.Held() || !t.Commits {
 		return nil, &fsm.Refusal{Code: fsm.CodeConflict, Field: "task_run_id", Got: task, Want: "must be a call of a stored class that this worker holds"}
 	}
-	if k, ok := view.StoredKey(view.MustRun(t.Run).Sticky.ID); ok {
+	run := view.MustRun(t.Run)
+	out.Cursor = call.CursorForCall(view, run).String()
+	if k, ok := view.StoredKey(run.Sticky.ID); ok {
 		out.Version, out.Fields = k.Version, call.StateFields(k)
 	}
 	return out, nil

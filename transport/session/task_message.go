@@ -127,7 +127,7 @@ func newTaskMessage(view state.View, run *state.Run, task *definition.Task, t *s
 	return a
 }
 
-// taskMetadata returns the metadata of the run, with the sticky key, its state, its fence and its stored version. It leaves out limpet.key,
+// taskMetadata returns the metadata of the run, with the entries of the sticky key and the user of a ticket. It leaves out limpet.key,
 // limpet.release and limpet.worker, because some SDKs copy the metadata to the children of the task.
 func taskMetadata(view state.View, run *state.Run, t *state.TaskRun) []byte {
 	var pin map[string]string
@@ -138,6 +138,10 @@ func taskMetadata(view state.View, run *state.Run, t *state.TaskRun) []byte {
 		}
 		if t.Commits {
 			pin[limpetv1.MetadataPinVersion] = view.StoredVersion(run.Sticky.ID)
+			pin[limpetv1.MetadataPinCursor] = call.CursorForCall(view, run).String()
+		}
+		if run.Sticky.User != "" {
+			pin[limpetv1.MetadataPinUser] = run.Sticky.User
 		}
 	}
 	if pin == nil && !keymeta.MayHaveEntry(run.Metadata) {

@@ -1,0 +1,40 @@
+package state
+
+import (
+	"strconv"
+	"time"
+)
+
+// This file finds the events of stored keys. fsm/stored_event.go explains the rules.
+
+// KeyEventAge is how long the events of keys are stored at most. It is part of the log's meaning.
+const KeyEventAge = time.Hour
+
+// KeyTopicID returns the ID of the topic with the events of a key.
+func KeyTopicID(id KeyID) TopicID { return TopicID(string(id.Tenant()) + keyMark + id.Name()) }
+
+// EventPosition names an event of a key. The zero value is the position of a key that has published nothing.
+type EventPosition struct {
+	Stream TaskRunID // see [Topic.Stream]
+	Index  int64
+}
+
+// StreamOfRun returns the stream that begins with an event of a run. No task run has this ID, because it is not a UUID.
+func StreamOfRun(run RunID) TaskRunID { return TaskRunID("k" + run) }
+
+// PositionAfterImport returns the position for key number i of the import with the given Seq. The import counts as an event
+// that is gone, so that no earlier cursor is valid.
+func PositionAfterImport(seq Seq, i int) EventPosition {
+	return EventPosition{TaskRunID("i" + strconv.FormatInt(int64(seq), 10) + "-" + strconv.Itoa(i)), 1}
+}
+
+// LastKeyEvent returns the position of a key's latest event, which may have been removed.
+func (v View) LastKeyEvent(id KeyID) EventPosition {
+	if k, ok := v.StoredKey(id); ok {
+		return k.LastEvent
+	}
+	if x, ok := v.Topic(KeyTopicID(id)); ok {
+		return EventPosition{x.Stream, x.Last}
+	}
+	return EventPosition{}
+}
