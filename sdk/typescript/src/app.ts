@@ -1,11 +1,13 @@
 import { type Backend, type Caller, type CallOptions, checkKey, createCaller } from './caller.js';
-import { type ClassOptions, type Definition, define } from './definition.js';
+import { type ClassOptions, type Definition, define, type MethodName } from './definition.js';
 import { aWholeNumber, checkOptions, invalid, isText, type Rule, show } from './options.js';
 import type { HatchetClient } from './sdk-types.js';
 import { createState } from './state-type.js';
 import type { Stateful } from './stateful.js';
 import type { StateOf, Stored } from './stored.js';
 import { Target } from './target.js';
+import { checkTicket, type TicketOptions } from './tickets.js';
+import { type Updates, type WatchOptions, watchKey } from './watch.js';
 import { Worker, type WorkerOptions } from './worker.js';
 
 /** StatefulClass is a class that an app has declared. */
@@ -13,6 +15,8 @@ export interface StatefulClass<T extends Stateful> {
   readonly name: string;
   /** Returns an object with the methods of the class. They call the instance of the key, at whichever worker has it. */
   key(key: string | number, options?: CallOptions): Caller<T>;
+  /** Returns a ticket, with which a browser can reach this key at the port for browsers. It needs no worker. */
+  createTicket(key: string | number, options: TicketOptions<MethodName<T>>): Promise<string>;
 }
 
 /** StoredClass is a stored class that an app has declared. Reading its keys needs no worker. */
@@ -24,6 +28,11 @@ export interface StoredClass<T extends Stored<object>> extends StatefulClass<T> 
   readState(key: string | number): Promise<StateOf<T> | undefined>;
   /** Returns stored keys, ordered by their bytes. */
   listKeys(options?: ListOptions): Promise<string[]>;
+  /**
+   * Returns the updates of a key. It resolves when their position is fixed, so they include the events of all later
+   * calls. The stream reconnects by itself. It throws a ClusterError for a refusal, and after an outage of two minutes.
+   */
+  watch(key: string | number, options?: WatchOptions): Promise<Updates>;
 }
 
 export interface ListOptions {
@@ -78,6 +87,10 @@ export class App {
     const declared: StatefulClass<T> = {
       name,
       key: (key, callOptions = {}) => createCaller(definition, key, callOptions, backend),
+      async createTicket(key, ticketOptions) {
+        const request = checkTicket(definition, checkKey(definition, key), ticketOptions);
+        return backend().createTicket(definition, request);
+      },
     };
     if (!stateType) return declared;
     return Object.assign(declared, {
@@ -90,6 +103,9 @@ export class App {
         checkOptions(`listKeys of ${title}`, listOptions, listRules);
         const { prefix = '', after = '', limit = 100 } = listOptions;
         return backend().listKeys(definition, { prefix, after, limit });
+      },
+      async watch(key: unknown, watchOptions: WatchOptions = {}) {
+        return watchKey(definition, checkKey(definition, key), watchOptions, backend);
       },
     });
   }

@@ -1,8 +1,10 @@
 import type { Definition, Method, MethodName } from './definition.js';
-import { aBoolean, checkOptions, invalid, isObject, isText, type Rule, show } from './options.js';
+import { aBoolean, aSignal, checkOptions, invalid, isObject, isText, type Rule, show } from './options.js';
 import { isInsideKey } from './scope.js';
 import type { Fields } from './state-json.js';
+import type { TicketRequest } from './tickets.js';
 import { encodeArgument } from './values.js';
+import type { ItemSink, WatchRequest } from './watch.js';
 
 export interface CallOptions {
   /** Ends the session: after the call, the instance is saved and closed. */
@@ -91,6 +93,9 @@ export interface Backend {
   /** Returns the stored fields of a key, or undefined if it has neither state nor timers. */
   readState(definition: Definition, key: string): Promise<Fields | undefined>;
   listKeys(definition: Definition, page: Page): Promise<string[]>;
+  /** Passes the items of a key to the sink, until the sink's signal aborts or the backend gives up. */
+  watch(request: WatchRequest, sink: ItemSink): Promise<void>;
+  createTicket(definition: Definition, request: TicketRequest): Promise<string>;
 }
 
 /** Page selects stored keys. */
@@ -106,7 +111,7 @@ const callRules: Record<keyof CallOptions, Rule> = {
     allowed: 'an object with strings',
     accepts: (value) => isObject(value) && Object.values(value).every((item) => typeof item === 'string'),
   },
-  signal: { allowed: 'an AbortSignal', accepts: (value) => value instanceof AbortSignal },
+  signal: aSignal,
   idempotencyKey: { allowed: 'a text of 1 to 255 bytes without NUL', accepts: (value) => isText(value, 255) },
 };
 
@@ -122,7 +127,7 @@ export function createCaller<T>(
   definition: Definition,
   givenKey: unknown,
   options: CallOptions,
-  backend: () => Backend,
+  backend: () => Pick<Backend, 'start' | 'call' | 'attach'>,
 ): Caller<T> {
   const key = checkKey(definition, givenKey);
   checkOptions(definition.title, options, callRules);

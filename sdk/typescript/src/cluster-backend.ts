@@ -9,12 +9,15 @@ import { currentScope } from './scope.js';
 import { adapterIfUsed } from './sdk.js';
 import { qualify, type Settings } from './settings.js';
 import type { Fields } from './state-json.js';
+import type { TicketRequest } from './tickets.js';
 import { traceMetadata } from './tracing.js';
 import { decodeChunk, decodeValue, type Envelope, parseJson, type SentChunk } from './values.js';
+import type { ItemSink, WatchRequest } from './watch.js';
 import { Addresses } from './wire/addresses.js';
 import { kinds } from './wire/call-stream.js';
 import { decodeResponse, encodeRequest, hasCode, RpcError } from './wire/connection.js';
 import type { WorkflowRunEvent } from './wire/generated.js';
+import { KeyReader } from './wire/key-reader.js';
 import { Nodes, type Tries } from './wire/nodes.js';
 import { cannotWait, patienceMs, Results, TextReader } from './wire/results.js';
 import { keepAlive, pause, untilAborted } from './wire/waiting.js';
@@ -24,7 +27,7 @@ import { workflowName } from './workflows.js';
 const startMs = 15_000;
 const childStartMs = 90_000;
 const smallTriggerBytes = 4 << 20;
-/** The streams of text on one connection. Proxies allow about 100 streams, and calls need some too. */
+/** The streams of text and of watchers on one connection. Proxies allow about 100 streams, and calls need some too. */
 const maxReaders = 80;
 const tooOld = 'the cluster is too old for this feature; upgrade its nodes';
 
@@ -55,7 +58,7 @@ interface Trigger {
 export class ClusterBackend implements Backend {
   readonly #addresses: Addresses;
   readonly #nodes: Nodes;
-  /** The open streams of text on each connection. */
+  /** The open streams of text and of watchers on each connection. */
   readonly #readers: { readonly nodes: Nodes; count: number }[];
   readonly #results: Results;
   /** Concurrent triggers could overtake each other, so each one waits for the previous trigger of its key. Shared calls have no order. */
@@ -114,6 +117,35 @@ export class ClusterBackend implements Backend {
       next = page.next;
       if (!next || keys.length >= limit) return keys;
     }
+  }
+
+  async watch({ definition, ...request }: WatchRequest, sink: ItemSink): Promise<void> {
+    const reader = new KeyReader({ space: qualify(this.settings, definition.name), ...request }, sink);
+    const group = this.#addReader();
+    try {
+      await reader.read(group.nodes);
+    } catch (error) {
+      throw publicError(`can't watch ${definition.title}`, error);
+    } finally {
+      group.count--;
+    }
+  }
+
+  async createTicket({ name, title }: Definition, request: TicketRequest): Promise<string> {
+    const space = qualify(this.settings, name);
+    const asking = this.#nodes.call('CreateTicket', { space, ...request }, { patienceMs: startMs });
+    return (await publicly(`can't create a ticket for ${title}`, asking)).ticket;
+  }
+
+  /** addReader counts a stream on a connection that has room for it. The caller must lower the count at the end. */
+  #addReader(): { readonly nodes: Nodes; count: number } {
+    const group = this.#readers.find(({ count }) => count < maxReaders) ?? {
+      nodes: new Nodes(this.#addresses, this.log),
+      count: 0,
+    };
+    if (!this.#readers.includes(group)) this.#readers.push(group);
+    group.count++;
+    return group;
   }
 
   #callOf(runId: string, address: Address): Call<unknown> {
@@ -246,12 +278,7 @@ export class ClusterBackend implements Backend {
     });
     const stop = new AbortController();
     const { signal } = stop;
-    const group = this.#readers.find(({ count }) => count < maxReaders) ?? {
-      nodes: new Nodes(this.#addresses, this.log),
-      count: 0,
-    };
-    if (!this.#readers.includes(group)) this.#readers.push(group);
-    group.count++;
+    const group = this.#addReader();
     const read = () => group.nodes.retry((connection) => reader.readFrom(connection, signal), { patienceMs, signal });
     let hasEnded = false;
     const reading = watch(runId, address, (signals) => untilAborted(read(), signals));
@@ -279,11 +306,14 @@ async function publicly<T>(what: string, work: Promise<T>): Promise<T> {
   try {
     return await keepAlive(work);
   } catch (error) {
-    if (!(error instanceof ClusterError)) throw error;
-    const isTooOld = hasCode(error, 'UNIMPLEMENTED');
-    const advice = isTooOld ? `${tooOld}: ` : '';
-    throw new ClusterError(`${what}: ${advice}${error.message}`, error.status);
+    throw publicError(what, error);
   }
+}
+
+function publicError(what: string, error: unknown): unknown {
+  if (!(error instanceof ClusterError)) return error;
+  const advice = hasCode(error, 'UNIMPLEMENTED') ? `${tooOld}: ` : '';
+  return new ClusterError(`${what}: ${advice}${error.message}`, error.status);
 }
 
 function decodeResult(envelope: Envelope, { method }: Address): unknown {

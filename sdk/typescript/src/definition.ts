@@ -146,7 +146,7 @@ const hooks = ['load', 'save', 'close'];
 // A caller with a method `then` would be mistaken for a promise.
 const reservedNames = ['key', 'fence', 'runId', 'signal', 'context', 'stream', 'lastCall', 'then'];
 
-export const reservedInStored = ['state', 'timer', 'cancelTimer', 'destroy'];
+export const reservedInStored = ['state', 'timer', 'cancelTimer', 'destroy', 'publish', 'cursor'];
 
 const aName: Rule = {
   allowed: '1 to 100 of the characters a-z, 0-9, _ and -, and not begin with _ or -',

@@ -32,6 +32,7 @@ export interface Handler {
 export class Attempt implements Task {
   key = '';
   fence = 0;
+  user: string | undefined;
   store: TaskStore | undefined;
   readonly runId: string;
   readonly controller = new AbortController();
@@ -188,12 +189,13 @@ export class Executor {
     if (!key || !(Number(fence) > 0)) {
       throw new NonRetryableError('the task has no fence: a class needs a Limpet cluster, and the key strategy HARD');
     }
-    Object.assign(attempt, { key, fence: Number(fence) });
+    Object.assign(attempt, { key, fence: Number(fence), user: metadata['limpet.pin.user'] || undefined });
     const version = metadata['limpet.pin.version'];
     if (version !== undefined) {
       const { signal, assignment } = attempt;
       const load = () => untilAborted(this.link.loadState(action.taskRunExternalId, signal), [signal]);
-      attempt.store = { version, load, attach: (commit) => assignment.attach(commit) };
+      const cursor = metadata['limpet.pin.cursor'] ?? '';
+      attempt.store = { version, cursor, load, attach: (commit) => assignment.attach(commit) };
     }
     const execute = async (envelope: Envelope) =>
       method

@@ -5,7 +5,7 @@ import { AppError, messageOf, NonRetryableError, reasonOf, StateError, stackOf }
 import { describeFailure } from './failure.js';
 import { type FencedKey, Fences } from './fences.js';
 import { KeyQueue, Slots } from './key-queue.js';
-import { KeyState, type StoredState } from './key-state.js';
+import { KeyState, type LoadedState } from './key-state.js';
 import { type Log, warnOnce } from './log.js';
 import { isObject, show } from './options.js';
 import { Scope, storeOf, type Task } from './scope.js';
@@ -345,13 +345,17 @@ export class Instances {
   async #storedEntryFor(task: Task, method: Method, type: StateType): Promise<Entry> {
     const store = storeOf(task, this.definition);
     let entry = await this.#entryFor(task, method);
-    let current: StoredState | undefined;
+    let current: LoadedState | undefined;
     const { state } = entry;
     if (state) {
-      if (state.adopt(store.version)) return entry;
+      if (!state.events.mayBeOutdated(store.cursor) && state.adopt(store.version)) {
+        state.events.begin(store.cursor);
+        return entry;
+      }
       // A call can be assigned while an earlier one runs, if another key has made it. Then its version is old.
       await untilAborted(state.reported, [task.signal]);
       current = await store.load();
+      state.events.begin(current.cursor);
       if (state.adopt(current.version)) return entry;
       if (state.canReturnTo(current.version)) {
         this.#discardStrayChange(state, background);
@@ -361,8 +365,9 @@ export class Instances {
       entry = await this.#entryFor(task, method);
     }
     try {
-      current ??= store.version ? await store.load() : { version: '', stored: new Map() };
+      current ??= store.version ? await store.load() : { version: '', cursor: store.cursor, stored: new Map() };
       entry.state = new KeyState(type, this.#name(task.key), current);
+      entry.state.events.begin(current.cursor);
       return entry;
     } catch (error) {
       this.#entries.delete(task.key); // it has no instance yet

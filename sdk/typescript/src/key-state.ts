@@ -1,5 +1,6 @@
 import { randomUUID } from 'node:crypto';
 import { types } from 'node:util';
+import { CallEvents } from './call-events.js';
 import type { Method } from './definition.js';
 import { codes, messageOf, StateError } from './errors.js';
 import { show } from './options.js';
@@ -20,6 +21,7 @@ export const emptyCommit: Commit = {
   cancelledTimers: [],
   keepMs: 0,
   isShared: false,
+  events: [],
 };
 
 /** StoredState is the state of a key as the cluster has it. The version is empty if there is none. */
@@ -27,6 +29,11 @@ export interface StoredState {
   readonly version: string;
   /** Includes the fields that this code doesn't know. */
   readonly stored: Fields;
+}
+
+/** LoadedState is a state together with the cursor for its watchers. */
+export interface LoadedState extends StoredState {
+  readonly cursor: string;
 }
 
 /** Timer is a timer that the running method has set. It has no call until the code has chosen a method. */
@@ -57,6 +64,7 @@ export class KeyState {
   value: object;
   /** The timers of the running method, in the order in which they were set. Undefined cancels a timer. */
   readonly timers = new Map<string, Timer | undefined>();
+  readonly events = new CallEvents();
   /** Resolves when the cluster has applied or ignored the latest commit. */
   reported: Promise<void> = Promise.resolve();
   #committed: Snapshot;
@@ -175,7 +183,8 @@ export class KeyState {
     } else {
       this.#committed = { ...next, version: baseVersion };
     }
-    return { baseVersion, version, destroy, changes, timers, cancelledTimers, keepMs, isShared: false };
+    const events = this.events.take();
+    return { baseVersion, version, destroy, changes, timers, cancelledTimers, keepMs, isShared: false, events };
   }
 
   /** read returns a new state, and its snapshot. */
@@ -243,6 +252,7 @@ export class SharedState {
   /** `title` names the class and the key. */
   constructor(
     private readonly title: string,
+    readonly cursor: string,
     private readonly read: () => Reading,
   ) {}
 

@@ -55,6 +55,8 @@ export const aBoolean: Rule = { allowed: 'true or false', accepts: (value) => ty
 
 export const anObject: Rule = { allowed: 'an object', accepts: isObject };
 
+export const aSignal: Rule = { allowed: 'an AbortSignal', accepts: (value) => value instanceof AbortSignal };
+
 export const anArray: Rule = { allowed: 'an array', accepts: Array.isArray };
 
 export const aSchema: Rule = {

@@ -2,7 +2,7 @@ import { AsyncLocalStorage, executionAsyncId, executionAsyncResource } from 'nod
 import { randomInt } from 'node:crypto';
 import type { Definition } from './definition.js';
 import { NonRetryableError } from './errors.js';
-import type { SharedState, StoredState } from './key-state.js';
+import type { LoadedState, SharedState } from './key-state.js';
 import type { Context } from './sdk-types.js';
 import type { Commit } from './wire/generated.js';
 
@@ -12,6 +12,8 @@ export interface Task {
   readonly fence: number;
   readonly runId: string;
   readonly signal: AbortSignal;
+  /** The user in the ticket that has started the call. */
+  readonly user?: string | undefined;
   /** The SDK's context. It is missing in tests without a cluster, and in a save without a free run. */
   readonly context?: Context<unknown> | undefined;
   /** With isJson, the text is the JSON of a value. */
@@ -32,8 +34,10 @@ export interface Task {
 export interface TaskStore {
   /** The version of the state when the task was assigned. */
   readonly version: string;
+  /** The cursor for watchers that belongs to this version. */
+  readonly cursor: string;
   /** Returns the current state. */
-  load(): Promise<StoredState>;
+  load(): Promise<LoadedState>;
   /** Adds a commit to the completion. The result resolves when the cluster has applied or ignored it. */
   attach(commit: Commit): Promise<void>;
 }

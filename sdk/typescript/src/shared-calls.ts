@@ -149,9 +149,10 @@ export class SharedCalls {
     if (!stateType) return undefined;
     const [store, title] = [storeOf(task, this.definition), this.#name(task.key)];
     const known = state?.findReading(store.version);
-    if (known) return new SharedState(title, () => known);
-    const { stored } = await untilAborted(store.load(), [task.signal]);
-    return new SharedState(title, () => stateType.readKey(title, stored));
+    if (known) return new SharedState(title, store.cursor, () => known);
+    const { version, cursor, stored } = await untilAborted(store.load(), [task.signal]);
+    const read = () => stateType.readKey(title, stored);
+    return new SharedState(title, version === store.version ? store.cursor : cursor, read);
   }
 
   #name(key: string): string {

@@ -1,10 +1,10 @@
 import { types } from 'node:util';
-import { StateError } from './errors.js';
+import { NonRetryableError, StateError } from './errors.js';
 import type { KeyState } from './key-state.js';
 import { aDelay, checkOptions, invalid, isText, maxStoredDays, type Rule, show, toMilliseconds } from './options.js';
 import { currentScope, type Scope, sharedScopeOf } from './scope.js';
 import { bindingOf, Stateful } from './stateful.js';
-import { encodeArgument } from './values.js';
+import { encodeArgument, encodeValue } from './values.js';
 
 /** TimerOptions sets the time of a timer. Without one, the timer is due as soon as the current call has completed. */
 export type TimerOptions =
@@ -89,7 +89,29 @@ export abstract class Stored<State extends object> extends Stateful {
     this.#keyState.timers.set(checkName('cancelTimer', name), undefined);
   }
 
-  /** Deletes the state and the timers of this key. `state` has its defaults at once. The instance is closed. */
+  /**
+   * Sends any JSON value to the watchers of this key, if the call completes. A call can publish 250 events with 256 KiB
+   * together. Beyond that, it throws a StateError with the code 'limpet.state_limit'.
+   */
+  publish(event: string | number | boolean | object | null): void {
+    this.#requireMethod('publish an event');
+    if (event === undefined) throw invalid('publish', 'the argument', event, 'a JSON value');
+    this.#keyState.events.add(JSON.stringify(encodeValue(event, 'event', 'the argument of publish')));
+  }
+
+  /** The cursor that belongs to `state` now. A watcher that begins after it gets exactly the later events. */
+  get cursor(): string {
+    const shared = sharedScopeOf(bindingOf(this))?.shared?.state;
+    if (!shared) this.#requireMethod('read the cursor');
+    const { cursor } = shared ?? this.#keyState.events;
+    if (!cursor) throw new NonRetryableError('the task has no cursor: upgrade the nodes');
+    return cursor;
+  }
+
+  /**
+   * Deletes the state, the timers and the events of earlier calls of this key. `state` has its defaults at once. The
+   * instance is closed.
+   */
   destroy(): void {
     this.#requireMethod('destroy the key');
     this.#keyState.destroy();

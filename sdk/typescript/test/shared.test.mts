@@ -295,7 +295,8 @@ test('a shared call sees the version that its task names, and asks a node for an
   const at = (version: string, n?: string): { store: TaskStore } => ({
     store: {
       version,
-      load: async () => ({ version, stored: new Map([['n', n ?? assert.fail('no need to ask')]]) }),
+      cursor: 'c.0',
+      load: async () => ({ version, cursor: 'c.0', stored: new Map([['n', n ?? assert.fail('no need to ask')]]) }),
       attach: async (commit) => void commits.push(commit),
     },
   });

@@ -260,7 +260,8 @@ test('a call with an old version waits for the earlier report, and one without a
   let version = '';
   const store = {
     version,
-    load: async () => ({ version, stored: new Map() }), // a new instance would count from 0
+    cursor: 'c.0',
+    load: async () => ({ version, cursor: 'c.0', stored: new Map() }), // a new instance would count from 0
     async attach(commit: Loose) {
       await report.opened;
       version = commit.version;

@@ -106,6 +106,19 @@ expectType<number>()(await note.say('hello'));
 expectType<Memory | undefined>()(await notes.readState('k'));
 expectType<string[]>()(await notes.listKeys({ prefix: 'a' }));
 
+expectType<string>()(await notes.createTicket('k', { user: 'ada', methods: ['say'], watch: true }));
+for await (const update of await notes.watch('k')) {
+  if (update.kind === 'event') expectType<string>()(update.cursor);
+  // @ts-expect-error: only events and resets have a cursor
+  else update.cursor;
+}
+// @ts-expect-error: a ticket can't name a member of Stored
+notes.createTicket('k', { user: 'ada', methods: ['publish'] });
+// @ts-expect-error: the user is missing
+notes.createTicket('k', { watch: true });
+// @ts-expect-error: the class stores nothing
+app.stateful(Chat, {}).watch('k');
+
 // @ts-expect-error: a default is missing
 app.stateful(Notes, { state: {} });
 // @ts-expect-error: the schema doesn't match the state

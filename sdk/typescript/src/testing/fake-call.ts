@@ -4,6 +4,11 @@ import type { Call, Chunk, InstanceInfo, Request } from '../caller.js';
 import { CallError } from '../errors.js';
 import { decodeChunk, decodeValue, type Envelope, type SentChunk } from '../values.js';
 
+/** FakeRequest is a call that can have the user of a ticket. */
+export interface FakeRequest extends Request {
+  readonly user?: string;
+}
+
 /** FakeCall is a call in a test without a cluster. It keeps the streamed text and the outcome, as a cluster does. */
 export class FakeCall implements Call<unknown> {
   /** True once the cluster has applied the call's commit. Then the call can't be cancelled any more. */
@@ -18,7 +23,7 @@ export class FakeCall implements Call<unknown> {
   #attempt: AbortController | undefined;
 
   constructor(
-    readonly request: Request,
+    readonly request: FakeRequest,
     readonly runId: string = randomUUID(),
   ) {
     this.releasesKey = request.metadata['limpet.release'] === 'true';
@@ -26,6 +31,11 @@ export class FakeCall implements Call<unknown> {
 
   get hasEnded(): boolean {
     return this.#outcome !== undefined;
+  }
+
+  /** Undefined until the call has ended. */
+  get status(): string | undefined {
+    return this.#outcome instanceof CallError ? this.#outcome.status : this.#outcome && 'COMPLETED';
   }
 
   /** beginAttempt returns the controller that aborts the new attempt. */

@@ -2,7 +2,15 @@ import { EventEmitter, once } from 'node:events';
 import { setImmediate as yieldToLoop } from 'node:timers/promises';
 import { isDeepStrictEqual } from 'node:util';
 import { App, type StatefulClass, type StoredClass } from '../app.js';
-import { type Address, type Backend, type Call, checkKey, type Request } from '../caller.js';
+import {
+  type Address,
+  type Backend,
+  type Call,
+  type Caller,
+  type CallOptions,
+  checkKey,
+  createCaller,
+} from '../caller.js';
 import type { Definition, Method } from '../definition.js';
 import { CallError, ClusterError, codes } from '../errors.js';
 import { describeFailure } from '../failure.js';
@@ -13,9 +21,10 @@ import { encodeState } from '../state-json.js';
 import { checkNames } from '../state-type.js';
 import type { Stateful } from '../stateful.js';
 import type { Stored } from '../stored.js';
+import { aUser, type TicketRequest } from '../tickets.js';
 import { decodeValue, type Envelope } from '../values.js';
 import type { Commit } from '../wire/generated.js';
-import { FakeCall } from './fake-call.js';
+import { FakeCall, type FakeRequest } from './fake-call.js';
 import { type FakeBinding, FakeSpace, keyLeft } from './fake-space.js';
 import { FakeStore, hasData, type StoredTimer } from './fake-store.js';
 
@@ -42,8 +51,8 @@ const maxRounds = 10_000;
 /**
  * FakeCluster executes all calls of an app's classes in this process, until it is stopped. It stands in for a cluster
  * with one worker, and uses the worker's code for instances and hooks. `idle`, `age`, `backoff`, `startTimeout`,
- * `onStop`, `version` and `record` have no effect. Stored classes have their state, timers and `keep`, with a clock that
- * only `advance` moves.
+ * `onStop`, `version` and `record` have no effect. Stored classes have their state, timers, events and `keep`, with a clock
+ * that only `advance` moves. A ticket has its claims, but no signature and no address, so no browser can use it.
  */
 export class FakeCluster {
   /** The errors of hooks that a real worker would log. */
@@ -59,6 +68,7 @@ export class FakeCluster {
   readonly #sharedCalls = new Set<FakeCall>();
   /** Reports changes of calls and of the keys on the worker. */
   readonly #changes = new EventEmitter().setMaxListeners(0);
+  readonly #stopped = once(this.#changes, 'stopped');
   #isStopping = false;
   readonly #spaces = new Map<Definition, FakeSpace>();
 
@@ -72,9 +82,10 @@ export class FakeCluster {
     this.#context = options.context as Context<unknown> | undefined;
     this.#previousBackend = app.fake;
     app.fake = {
-      start: async (request) => this.#startOnce(request),
-      call: (request) => this.#startOnce(request).result(),
-      attach: async (runId, address) => this.#find(runId, address),
+      ...this.#callsWith({}),
+      watch: (request, sink) =>
+        this.#store.eventsOf(request.definition, request.key).watch(request, sink, this.#stopped),
+      createTicket: async (definition, request) => unsignedTicket(definition, request, this.#store.nowMs),
       readState: async (definition, key) => {
         const row = this.#store.get(definition, key);
         return hasData(row) ? row.stored : undefined;
@@ -155,6 +166,17 @@ export class FakeCluster {
     await this.#replace(...this.#storedKey(declared, key), {});
   }
 
+  /** Is like `declared.key(key, options)`, but `currentUser` returns the user in these calls, as with a ticket. */
+  asUser<T extends Stateful>(
+    user: string,
+    declared: StatefulClass<T>,
+    key: string | number,
+    options: CallOptions = {},
+  ): Caller<T> {
+    if (!aUser.accepts(user)) throw invalid('asUser', 'user', user, aUser.allowed);
+    return createCaller(this.app.definitionOf(declared), key, options, () => this.#callsWith({ user }));
+  }
+
   /** Returns the instance of a key, or undefined if it isn't in memory. */
   instance<T extends Stateful>(declared: StatefulClass<T>, key: string | number): T | undefined {
     const definition = this.app.definitionOf(declared);
@@ -190,7 +212,10 @@ export class FakeCluster {
     return this.#start(new FakeCall(first.request, first.runId)).result() as Promise<Result>;
   }
 
-  /** Waits for all calls, saves and closes all instances, and disconnects the app. Rejects if `save` keeps failing. */
+  /**
+   * Waits for all calls, saves and closes all instances, ends the loops of watchers, and disconnects the app. Rejects if
+   * `save` keeps failing.
+   */
   async stop(): Promise<void> {
     const failures: unknown[] = [];
     this.#isStopping = true;
@@ -206,14 +231,23 @@ export class FakeCluster {
       }
     } while (this.#sharedCalls.size > 0 || [...this.#spaces.values()].some(({ bindings }) => bindings.size > 0));
     this.app.fake = this.#previousBackend;
+    this.#changes.emit('stopped');
     if (failures.length > 0) throw failures[0];
   }
 
+  #callsWith(fields: Pick<FakeRequest, 'user'>): Pick<Backend, 'start' | 'call' | 'attach'> {
+    return {
+      start: async (request) => this.#startOnce({ ...request, ...fields }),
+      call: (request) => this.#startOnce({ ...request, ...fields }).result(),
+      attach: async (runId, address) => this.#find(runId, address),
+    };
+  }
+
   /** startOnce starts a call, or returns the earlier call with the same idempotency key. */
-  #startOnce(request: Request): FakeCall {
-    const { method, key, idempotencyKey } = request;
+  #startOnce(request: FakeRequest): FakeCall {
+    const { method, key, idempotencyKey, user } = request;
     const isSame = ({ request: other }: FakeCall) =>
-      other.idempotencyKey === idempotencyKey && other.method === method && other.key === key;
+      other.idempotencyKey === idempotencyKey && other.method === method && other.key === key && other.user === user;
     const earlier = idempotencyKey ? [...this.#calls.values()].find(isSame) : undefined;
     if (earlier && !isDeepStrictEqual(earlier.request.input, request.input)) {
       throw new ClusterError(`an earlier call with the idempotencyKey ${show(idempotencyKey)} had another input`, 409);
@@ -236,7 +270,10 @@ export class FakeCluster {
     const { definition, method, key } = call.request;
     const line = `${definition.name}/${key}`;
     this.#calls.set(call.runId, call);
-    call.onChange(() => this.#noteChange());
+    call.onChange(() => {
+      if (call.status) this.#store.eventsOf(definition, key).endCall(call, call.status);
+      this.#noteChange();
+    });
     if (timer) this.#timerCalls.add(call);
     if (method.shared) this.#sharedCalls.add(call);
     const run = async () => {
@@ -350,14 +387,18 @@ export class FakeCluster {
 
   /** attempt rejects as soon as the attempt is aborted, even if the method continues. */
   #attempt(call: FakeCall, binding: FakeBinding): Promise<Envelope> {
-    const { definition, method, key, input } = call.request;
+    const { definition, method, key, input, user } = call.request;
     const { instances } = this.#spaceOf(definition);
     const { fence } = binding;
     binding.noteInstance(call);
     const controller = call.beginAttempt();
     const { signal } = controller;
+    const events = this.#store.eventsOf(definition, key);
+    events.beginAttempt(call);
     const stream = async (text: string, isJson = false) => {
-      if (!signal.aborted) call.add({ text, restart: false, ...(isJson && { isJson }) });
+      if (signal.aborted) return;
+      call.add({ text, restart: false, ...(isJson && { isJson }) });
+      events.addChunk(call, text, isJson);
     };
     const timeOut = () =>
       controller.abort(new TimeoutError(`${method.title} timed out after ${method.timeoutSeconds}s`));
@@ -369,7 +410,8 @@ export class FakeCluster {
       let commit: Commit | undefined;
       const store = {
         version: this.#store.get(definition, key).version,
-        load: async () => this.#store.get(definition, key),
+        cursor: events.cursor,
+        load: async () => ({ ...this.#store.get(definition, key), cursor: events.cursor }),
         // The next call of the key begins only after the commit.
         attach: async (attached: Commit) => {
           commit = attached;
@@ -381,7 +423,7 @@ export class FakeCluster {
         resolve(output);
       };
       const { runId } = call;
-      const task = { key, fence, runId, signal, stream, interrupt, renewFence, store, context: this.#context };
+      const task = { key, fence, runId, user, signal, stream, interrupt, renewFence, store, context: this.#context };
       instances.call(method, { input }, task).then(complete).catch(reject);
     }).finally(() => clearTimeout(timer));
   }
@@ -413,6 +455,14 @@ export class FakeCluster {
 function lostError({ runId, request }: FakeCall, { message }: Error): CallError {
   const reason = `${message}, and ${request.method.title} has the option atMostOnce`;
   return new CallError(runId, 'FAILED', reason, codes.workerLost);
+}
+
+function unsignedTicket({ name }: Definition, request: TicketRequest, nowMs: number): string {
+  const { key, user, methods, watch, ttlMs } = request;
+  const iat = Math.floor(nowMs / 1000);
+  const claims = { class: name, key, user, methods, watch, iat, exp: iat + (ttlMs / 1000 || 600) };
+  const encode = (part: object) => Buffer.from(JSON.stringify(part)).toString('base64url');
+  return `${encode({ alg: 'none' })}.${encode(claims)}.`;
 }
 
 function inputOf({ argument }: StoredTimer): unknown {

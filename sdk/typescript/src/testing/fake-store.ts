@@ -6,6 +6,7 @@ import { show } from '../options.js';
 import type { Fields } from '../state-json.js';
 import type { Commit, TimerSetting } from '../wire/generated.js';
 import type { FakeCall } from './fake-call.js';
+import { FakeEvents } from './fake-events.js';
 
 const maxFields = 1000;
 const maxTimers = 16;
@@ -28,10 +29,11 @@ export interface Row extends StoredState {
   readonly expiresMs: number;
 }
 
-/** FakeStore has the stored keys and the clock of a FakeCluster, with the rules and limits of a real cluster. */
+/** FakeStore has the stored keys, their events and the clock of a FakeCluster, with the rules and limits of a real cluster. */
 export class FakeStore {
   nowMs = Date.now();
   readonly #rows = new Map<string, Row>();
+  readonly #events = new Map<string, FakeEvents>();
 
   get rows(): Row[] {
     return [...this.#rows.values()];
@@ -40,6 +42,12 @@ export class FakeStore {
   /** get returns an empty row for a key without data. */
   get(definition: Definition, key: string): Row {
     return this.#rows.get(`${definition.name}/${key}`) ?? emptyRow(definition, key);
+  }
+
+  eventsOf(definition: Definition, key: string): FakeEvents {
+    const events = this.#events.get(`${definition.name}/${key}`) ?? new FakeEvents(this);
+    this.#events.set(`${definition.name}/${key}`, events);
+    return events;
   }
 
   /** commit applies the commit of a call, or throws a StateError at a limit. */
@@ -61,11 +69,13 @@ export class FakeStore {
       expiresMs: commit.isShared ? old.expiresMs : this.nowMs + (commit.keepMs || Number.POSITIVE_INFINITY),
     };
     this.#put(row, call);
+    this.eventsOf(definition, key).commit(commit);
   }
 
-  /** replace removes the timers of a key, and sets its fields. Without fields, it deletes the key. */
+  /** replace removes the timers and the events of a key, and sets its fields. Without fields, it deletes the key. */
   replace(definition: Definition, key: string, stored: Fields): void {
     this.#put({ ...emptyRow(definition, key), version: stored.size > 0 ? randomUUID() : '', stored });
+    this.eventsOf(definition, key).reset();
   }
 
   /** waitingTimers returns the timers without an unfinished call, the earliest first. */

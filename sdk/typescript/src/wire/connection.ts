@@ -86,6 +86,8 @@ export interface Stream<N extends Name> {
   /** Sends the only request, or its encoding. */
   sendLast(request: Request<N> | Buffer): void;
   unsentBytes(): number;
+  /** Stops reading until the promise resolves. Meanwhile, the node can only fill the stream's window. */
+  pauseUntil(resumed: Promise<void>): void;
   close(): void;
   /** Resolves with the reason of the end, also if the node has ended the stream without an error. */
   readonly ended: Promise<RpcError>;
@@ -193,6 +195,7 @@ export class Connection {
       end = (error) => {
         this.#enders.delete(end);
         resolve(error);
+        stream.resume(); // a stream with unread data would never be destroyed
         if (!stream.closed) afterReading(() => stream.close(constants.NGHTTP2_CANCEL));
       };
     });
@@ -217,6 +220,10 @@ export class Connection {
       send: (request) => stream.writable && stream.write(frame(request)),
       sendLast: (request) => stream.end(frame(request)),
       unsentBytes: () => stream.writableLength,
+      pauseUntil: (resumed) => {
+        stream.pause();
+        void resumed.then(() => stream.resume());
+      },
       close: () => end(finished),
       ended,
     };

@@ -1,7 +1,7 @@
 import { randomUUID } from 'node:crypto';
 import { ClusterError, describeTooLarge, markError, messageOf } from '../errors.js';
 import type { FencedKey } from '../fences.js';
-import type { StoredState } from '../key-state.js';
+import type { LoadedState } from '../key-state.js';
 import type { Log } from '../log.js';
 import type { Settings } from '../settings.js';
 import { Addresses } from './addresses.js';
@@ -163,10 +163,15 @@ export class Link {
   }
 
   /** loadState returns the state of a task run's key. It tries until the signal aborts. */
-  async loadState(taskRunId: string, signal: AbortSignal): Promise<StoredState> {
+  async loadState(taskRunId: string, signal: AbortSignal): Promise<LoadedState> {
     const request = { workerId: this.workerId, taskRunId };
-    const { version, fields } = await this.nodes.call('LoadState', request, { ...forever, signal }, this.#headers);
-    return { version, stored: new Map(fields.map(({ name, value }) => [name, value])) };
+    const { version, cursor, fields } = await this.nodes.call(
+      'LoadState',
+      request,
+      { ...forever, signal },
+      this.#headers,
+    );
+    return { version, cursor, stored: new Map(fields.map(({ name, value }) => [name, value])) };
   }
 
   /**

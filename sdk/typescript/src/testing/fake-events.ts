@@ -1,0 +1,118 @@
+import { randomUUID } from 'node:crypto';
+import type { Definition } from '../definition.js';
+import { ClusterError } from '../errors.js';
+import { show } from '../options.js';
+import { emptyItem, type ItemSink, itemKinds, type WatchRequest } from '../watch.js';
+import type { Commit, WatchItem } from '../wire/generated.js';
+import { untilAborted } from '../wire/waiting.js';
+import type { FakeCall } from './fake-call.js';
+
+const maxEvents = 1000;
+const maxBytes = 1 << 20;
+const maxQuietMs = 3_600_000;
+
+/** FakeEvents has the events and the watchers of one key of a FakeCluster, with the limits of a real cluster. */
+export class FakeEvents {
+  #stream = randomUUID();
+  /** The index of the latest event, which may have been removed. */
+  #last = 0;
+  #kept: string[] = [];
+  #keptBytes = 0;
+  #publishedMs = 0;
+  /** The items of the latest attempt of each running call. */
+  readonly #running = new Map<FakeCall, WatchItem[]>();
+  readonly #watchers = new Map<ItemSink, WatchRequest>();
+
+  constructor(private readonly clock: { readonly nowMs: number }) {}
+
+  get cursor(): string {
+    return `${this.#stream}.${this.#last}`;
+  }
+
+  commit({ destroy, events }: Commit): void {
+    if (events.length === 0) {
+      if (destroy) this.reset();
+      return;
+    }
+    if (destroy || this.#hasExpired) this.#removeEvents();
+    this.#publishedMs = this.clock.nowMs;
+    for (const value of events) {
+      this.#last++;
+      this.#kept.push(value);
+      this.#keptBytes += Buffer.byteLength(value);
+      this.#send({ ...emptyItem, kind: itemKinds.event, value, cursor: this.cursor });
+    }
+    while (this.#kept.length > maxEvents || this.#keptBytes > maxBytes) {
+      this.#keptBytes -= Buffer.byteLength(this.#kept.shift() ?? '');
+    }
+  }
+
+  /** reset makes all cursors invalid, if the key has published. */
+  reset(): void {
+    if (this.#last === 0) return;
+    this.#removeEvents();
+    this.#stream = randomUUID();
+    this.#last = 0;
+    this.#send(this.#resetItem);
+  }
+
+  beginAttempt(call: FakeCall): void {
+    this.#running.set(call, []);
+    this.#sendOfCall(call, { kind: itemKinds.call });
+  }
+
+  addChunk(call: FakeCall, text: string, isJson: boolean): void {
+    if (text) this.#sendOfCall(call, { kind: itemKinds.chunk, [isJson ? 'value' : 'text']: text });
+  }
+
+  endCall(call: FakeCall, status: string): void {
+    this.#sendOfCall(call, { kind: itemKinds.end, status });
+    this.#running.delete(call);
+  }
+
+  /** watch sends items to the sink until it is closed, or `stopped` resolves. */
+  async watch(request: WatchRequest, sink: ItemSink, stopped: Promise<unknown>): Promise<void> {
+    const after = request.after || this.cursor;
+    const missed = this.#itemsAfter(request.definition, after);
+    const calls = request.withCalls ? [...this.#running.values()].flat() : [];
+    sink.add([{ ...emptyItem, kind: itemKinds.start, cursor: after }, ...missed, ...calls]);
+    this.#watchers.set(sink, request);
+    await untilAborted(stopped, [sink.signal]).finally(() => this.#watchers.delete(sink));
+  }
+
+  get #hasExpired(): boolean {
+    return this.clock.nowMs - this.#publishedMs >= maxQuietMs;
+  }
+
+  get #resetItem(): WatchItem {
+    return { ...emptyItem, kind: itemKinds.reset, cursor: this.cursor };
+  }
+
+  #itemsAfter({ title }: Definition, after: string): WatchItem[] {
+    const [, stream, digits] = /^(.+)\.(\d+)$/.exec(after) ?? [];
+    if (!stream) throw new ClusterError(`can't watch ${title}: after is ${show(after)}: must be a cursor`, 400);
+    if (this.#hasExpired) this.#removeEvents();
+    const [index, removed] = [Number(digits), this.#last - this.#kept.length];
+    if (stream !== this.#stream || index < removed || index > this.#last) return [this.#resetItem];
+    return this.#kept
+      .slice(index - removed)
+      .map((value, i) => ({ ...emptyItem, kind: itemKinds.event, value, cursor: `${stream}.${index + i + 1}` }));
+  }
+
+  #removeEvents(): void {
+    this.#kept = [];
+    this.#keptBytes = 0;
+  }
+
+  #sendOfCall(call: FakeCall, fields: Partial<WatchItem>): void {
+    const items = this.#running.get(call);
+    if (!items) return;
+    const item = { ...emptyItem, runId: call.runId, method: call.request.method.name.toLowerCase(), ...fields };
+    items.push(item);
+    this.#send(item);
+  }
+
+  #send(item: WatchItem): void {
+    for (const [sink, { withCalls }] of this.#watchers) if (withCalls || !item.runId) sink.add([item]);
+  }
+}
