@@ -156,12 +156,12 @@ export class FakeCluster {
     return Object.fromEntries(timers.map((timer) => [timer.name, describe(timer)]));
   }
 
-  /** Replaces the state of a key with fields of any shape, such as those of older code, and removes its timers. */
+  /** Replaces the state of a key with fields of any shape, such as those of older code, and removes its timers and events. */
   async setState(declared: StoredClass<Stored<object>>, key: string | number, fields: object): Promise<void> {
     await this.#replace(...this.#storedKey(declared, key), fields);
   }
 
-  /** Deletes the state and the timers of a key, like `limpet key delete`. */
+  /** Deletes the state, the timers and the events of a key, like `limpet key delete`. */
   async delete(declared: StoredClass<Stored<object>>, key: string | number): Promise<void> {
     await this.#replace(...this.#storedKey(declared, key), {});
   }

@@ -9,16 +9,15 @@ import type { FakeCall } from './fake-call.js';
 
 const maxEvents = 1000;
 const maxBytes = 1 << 20;
-const maxQuietMs = 3_600_000;
+const maxAgeMs = 3_600_000;
 
 /** FakeEvents has the events and the watchers of one key of a FakeCluster, with the limits of a real cluster. */
 export class FakeEvents {
   #stream = randomUUID();
   /** The index of the latest event, which may have been removed. */
   #last = 0;
-  #kept: string[] = [];
+  #kept: { readonly value: string; readonly publishedMs: number }[] = [];
   #keptBytes = 0;
-  #publishedMs = 0;
   /** The items of the latest attempt of each running call. */
   readonly #running = new Map<FakeCall, WatchItem[]>();
   readonly #watchers = new Map<ItemSink, WatchRequest>();
@@ -34,25 +33,22 @@ export class FakeEvents {
       if (destroy) this.reset();
       return;
     }
-    if (destroy || this.#hasExpired) this.#removeEvents();
-    this.#publishedMs = this.clock.nowMs;
+    if (destroy) this.#removeEvents();
     for (const value of events) {
       this.#last++;
-      this.#kept.push(value);
+      this.#kept.push({ value, publishedMs: this.clock.nowMs });
       this.#keptBytes += Buffer.byteLength(value);
       this.#send({ ...emptyItem, kind: itemKinds.event, value, cursor: this.cursor });
     }
-    while (this.#kept.length > maxEvents || this.#keptBytes > maxBytes) {
-      this.#keptBytes -= Buffer.byteLength(this.#kept.shift() ?? '');
-    }
+    this.#removeOldEvents();
   }
 
-  /** reset makes all cursors invalid, if the key has published. */
-  reset(): void {
-    if (this.#last === 0) return;
+  /** reset makes all cursors invalid. A deletion changes nothing if the key has never published or been imported. */
+  reset({ isImport = false } = {}): void {
+    if (this.#last === 0 && !isImport) return;
     this.#removeEvents();
     this.#stream = randomUUID();
-    this.#last = 0;
+    this.#last = isImport ? 1 : 0; // as in a node, an import counts as an event that is gone
     this.#send(this.#resetItem);
   }
 
@@ -80,10 +76,6 @@ export class FakeEvents {
     await untilAborted(stopped, [sink.signal]).finally(() => this.#watchers.delete(sink));
   }
 
-  get #hasExpired(): boolean {
-    return this.clock.nowMs - this.#publishedMs >= maxQuietMs;
-  }
-
   get #resetItem(): WatchItem {
     return { ...emptyItem, kind: itemKinds.reset, cursor: this.cursor };
   }
@@ -91,12 +83,21 @@ export class FakeEvents {
   #itemsAfter({ title }: Definition, after: string): WatchItem[] {
     const [, stream, digits] = /^(.+)\.(\d+)$/.exec(after) ?? [];
     if (!stream) throw new ClusterError(`can't watch ${title}: after is ${show(after)}: must be a cursor`, 400);
-    if (this.#hasExpired) this.#removeEvents();
+    this.#removeOldEvents();
     const [index, removed] = [Number(digits), this.#last - this.#kept.length];
     if (stream !== this.#stream || index < removed || index > this.#last) return [this.#resetItem];
     return this.#kept
       .slice(index - removed)
-      .map((value, i) => ({ ...emptyItem, kind: itemKinds.event, value, cursor: `${stream}.${index + i + 1}` }));
+      .map(({ value }, i) => ({ ...emptyItem, kind: itemKinds.event, value, cursor: `${stream}.${index + i + 1}` }));
+  }
+
+  #removeOldEvents(): void {
+    for (let [oldest] = this.#kept; oldest; [oldest] = this.#kept) {
+      const fits = this.#kept.length <= maxEvents && this.#keptBytes <= maxBytes;
+      if (fits && this.clock.nowMs - oldest.publishedMs < maxAgeMs) return;
+      this.#kept.shift();
+      this.#keptBytes -= Buffer.byteLength(oldest.value);
+    }
   }
 
   #removeEvents(): void {

@@ -75,7 +75,7 @@ export class FakeStore {
   /** replace removes the timers and the events of a key, and sets its fields. Without fields, it deletes the key. */
   replace(definition: Definition, key: string, stored: Fields): void {
     this.#put({ ...emptyRow(definition, key), version: stored.size > 0 ? randomUUID() : '', stored });
-    this.eventsOf(definition, key).reset();
+    this.eventsOf(definition, key).reset({ isImport: stored.size > 0 });
   }
 
   /** waitingTimers returns the timers without an unfinished call, the earliest first. */
