@@ -111,8 +111,8 @@ export async function watchKey(
   checkOptions(`watch of ${definition.title}`, options, watchRules);
   const { after = '', calls = false, signal } = options;
   signal?.throwIfAborted();
-  const watcher = new Watcher(`${definition.title} ${show(key)}`);
-  await watcher.open(backend().watch({ definition, key, after, withCalls: calls }, watcher), signal);
+  const watcher = new Watcher(`${definition.title} ${show(key)}`, signal);
+  await watcher.open(backend().watch({ definition, key, after, withCalls: calls }, watcher));
   const updates: Updates = {
     next: () => watcher.next(),
     close: () => watcher.close(),
@@ -141,20 +141,20 @@ class Watcher implements ItemSink {
   #room: WakeUp | undefined;
 
   /** `title` names the class and the key. */
-  constructor(private readonly title: string) {}
+  constructor(
+    private readonly title: string,
+    private readonly programSignal: AbortSignal | undefined,
+  ) {}
 
   get room(): Promise<void> | undefined {
     return this.#room?.promise;
   }
 
-  /** open waits for the first item. `reading` is the work of the backend, and `signal` belongs to the program. */
-  async open(reading: Promise<void>, signal: AbortSignal | undefined): Promise<void> {
-    void untilAborted(reading, signal ? [signal] : []).then(
+  /** open waits for the first item. `reading` is the work of the backend. */
+  async open(reading: Promise<void>): Promise<void> {
+    void untilAborted(reading, this.programSignal ? [this.programSignal] : []).then(
       () => this.#end(),
-      (error: unknown) => {
-        if (signal?.aborted) this.#unread.length = 0;
-        this.#end({ error });
-      },
+      (error: unknown) => this.#end({ error }),
     );
     while (!this.#hasStarted && !this.#hasEnded) await keepAlive(this.#change.promise);
     if (!this.#hasStarted && this.#failure) throw this.#failure.error;
@@ -176,6 +176,10 @@ class Watcher implements ItemSink {
 
   async next(): Promise<IteratorResult<Update, undefined>> {
     while (this.#unread.length > 0 || !this.#hasEnded) {
+      if (this.programSignal?.aborted) {
+        this.close();
+        throw this.programSignal.reason;
+      }
       const item = this.#take();
       const update = item && this.#updateOf(item);
       if (update) return { done: false, value: update };

@@ -1,5 +1,5 @@
 import { setTimeout as sleep } from 'node:timers/promises';
-import type { Chunk } from 'limpet';
+import type { Chunk, Update, Updates } from 'limpet';
 
 /** Gate lets a test decide when a method continues. */
 export class Gate {
@@ -21,4 +21,20 @@ export async function textsOf(chunks: AsyncIterable<Chunk>): Promise<string[]> {
   const texts = [];
   for await (const { text, restart } of chunks) texts.push(restart ? '<restart>' : text);
   return texts;
+}
+
+/** take returns the next updates of a watcher, and leaves its stream open. */
+export async function take(updates: Updates, count: number): Promise<Update[]> {
+  const taken: Update[] = [];
+  while (taken.length < count) {
+    const next = await updates.next();
+    if (next.done) throw new Error(`the updates have ended after ${JSON.stringify(taken)}`);
+    taken.push(next.value);
+  }
+  return taken;
+}
+
+/** takeValues is like take. It returns the value of each event, and the kind of each other update, such as '<reset>'. */
+export async function takeValues(updates: Updates, count: number): Promise<unknown[]> {
+  return (await take(updates, count)).map((update) => (update.kind === 'event' ? update.value : `<${update.kind}>`));
 }

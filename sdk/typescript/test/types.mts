@@ -1,5 +1,5 @@
 // The compiler checks this file; nothing runs it.
-import { App, type Call, type InstanceInfo, Stateful, Stored } from 'limpet';
+import { App, type Call, currentUser, type InstanceInfo, Stateful, Stored } from 'limpet';
 import { z } from 'zod';
 
 type Same<A, B> = (<T>() => T extends A ? 1 : 2) extends <T>() => T extends B ? 1 : 2 ? true : false;
@@ -81,6 +81,13 @@ class Notes extends Stored<Memory> {
     this.timer('t', { after: '1s', at: new Date() });
     // @ts-expect-error: null can't be streamed
     void this.stream(null);
+    this.publish({ text });
+    expectType<string>()(this.cursor);
+    expectType<string | undefined>()(currentUser());
+    // @ts-expect-error: JSON has no undefined
+    this.publish(undefined);
+    // @ts-expect-error: only the library sets the cursor
+    this.cursor = '';
     // @ts-expect-error: the state has no such field
     this.state.line = [];
     return this.state.lines.push(text) + this.#secret + this.hidden;
@@ -109,6 +116,7 @@ expectType<string[]>()(await notes.listKeys({ prefix: 'a' }));
 expectType<string>()(await notes.createTicket('k', { user: 'ada', methods: ['say'], watch: true }));
 for await (const update of await notes.watch('k')) {
   if (update.kind === 'event') expectType<string>()(update.cursor);
+  else if (update.kind === 'chunk') expectType<string>()(update.text);
   // @ts-expect-error: only events and resets have a cursor
   else update.cursor;
 }
@@ -134,6 +142,9 @@ class Machine extends Stateful {
   timer() {}
   destroy() {}
   rollback() {}
+  publish() {}
+  cursor() {}
 }
 const machine = app.stateful(Machine).key('k');
-expectType<'state' | 'timer' | 'destroy' | 'rollback'>()('state' as keyof typeof machine);
+expectType<'state' | 'timer' | 'destroy' | 'rollback' | 'publish' | 'cursor'>()('state' as keyof typeof machine);
+await app.stateful(Machine).createTicket('k', { user: 'ada', methods: ['publish'] });

@@ -1,0 +1,345 @@
+import assert from 'node:assert/strict';
+import { type TestContext, test } from 'node:test';
+import { setImmediate as yieldToLoop } from 'node:timers/promises';
+import { App, currentUser, Stateful, Stored } from 'limpet';
+import { FakeCluster } from 'limpet/testing';
+import { define } from '../dist/definition.js';
+import { Instances } from '../dist/instances.js';
+import { Gate, take, takeValues } from './support.mjs';
+
+// biome-ignore lint/suspicious/noExplicitAny: the tests make mistakes that the types prevent
+type Loose = any;
+
+function setUp(t: TestContext) {
+  const during: Partial<Record<'load' | 'run' | 'peek', (room: Room) => unknown>> = {};
+
+  class Room extends Stored<{ lines: string[] }> {
+    override async load() {
+      await during.load?.(this);
+    }
+    say(text: string) {
+      this.state.lines.push(text);
+      this.publish(text);
+      return this.cursor;
+    }
+    async run(): Promise<unknown> {
+      return during.run?.(this);
+    }
+    async peek(): Promise<unknown> {
+      return during.peek?.(this);
+    }
+    tellUser() {
+      this.publish(currentUser() ?? null);
+    }
+  }
+
+  const app = new App();
+  const methods = { run: { retries: 1 }, peek: { shared: true } };
+  const rooms = app.stateful(Room, { state: { lines: [] }, keep: '1d', methods });
+  const cluster = new FakeCluster(app);
+  t.after(() => cluster.stop());
+  const room = rooms.key('k');
+  const run = (action: (room: Room) => unknown) => {
+    during.run = action;
+    return room.run();
+  };
+  const publishMany = (count: number, event = '') =>
+    run((self) => {
+      for (let i = 0; i < count; i++) self.publish(event || i);
+    });
+  const firstAfter = async (after: string) => (await takeValues(await rooms.watch('k', { after }), 1))[0];
+  return { app, during, rooms, room, cluster, run, publishMany, firstAfter };
+}
+
+function fail(): never {
+  throw new Error('no');
+}
+
+test('watchers get the events of their key in order, and can continue after each cursor', async (t) => {
+  const { rooms, room, cluster, run, firstAfter } = setUp(t);
+  await room.say('early');
+  const updates = await rooms.watch('k');
+  const cursor = await room.say('a');
+  await rooms.key('other').say('other');
+  cluster.killWorker();
+  const middle = await run((self) => {
+    const changed = { n: 1, bytes: new Uint8Array([1]) };
+    self.publish(changed);
+    changed.n = 2;
+    const { cursor } = self;
+    self.publish(null);
+    self.timer('t', { after: '1m' }).say('timer');
+    return cursor;
+  });
+  await cluster.advance('1m');
+  assert.deepEqual(await take(updates, 2), [
+    { kind: 'event', value: 'a', cursor },
+    { kind: 'event', value: { n: 1, bytes: new Uint8Array([1]) }, cursor: middle },
+  ]);
+  assert.deepEqual(await takeValues(updates, 2), [null, 'timer']);
+  assert.equal(await firstAfter(middle as string), null);
+  await assert.rejects(firstAfter('nonsense'), { name: 'ClusterError', status: 400 });
+});
+
+test('failed, cancelled and interrupted attempts publish nothing', async (t) => {
+  const { during, rooms, room, cluster, run } = setUp(t);
+  const updates = await rooms.watch('k');
+  await assert.rejects(run((self) => [self.publish('failed'), fail()]));
+  for (const interruption of ['cancel', 'kill']) {
+    const [started, ended] = [new Gate(), new Gate()];
+    let attempts = 0;
+    during.run = (self) => {
+      self.publish(`${interruption} ${++attempts}`);
+      started.open();
+      return ended.opened;
+    };
+    const call = await room.run.start();
+    await started.opened;
+    await (interruption === 'cancel' ? call.cancel() : cluster.killWorker());
+    ended.open();
+    await call.result().catch(() => {});
+  }
+  const cursor = await room.say('last');
+  assert.deepEqual(await takeValues(updates, 1), ['kill 2']);
+  assert.deepEqual(await take(updates, 1), [{ kind: 'event', value: 'last', cursor }]);
+});
+
+test('a call can publish 250 events with 256 KiB, and only JSON', async (t) => {
+  const { rooms, run, publishMany } = setUp(t);
+  const updates = await rooms.watch('k');
+  const half = 'é'.repeat((128 << 10) / 2 - 1); // its JSON has 128 KiB
+  await assert.rejects(publishMany(251), { code: 'limpet.state_limit' });
+  await assert.rejects(publishMany(2, `${half}x`), { code: 'limpet.state_limit' });
+  for (const event of [undefined, Number.NaN, 1n, new Map([[1, 2]])]) {
+    const publishing = run((self) => self.publish(event as Loose));
+    await assert.rejects(publishing, { reason: /publish/ });
+  }
+  await run((self) => {
+    assert.throws(() => self.publish([half, half]), { name: 'StateError' });
+    self.publish('small');
+  });
+  await publishMany(2, half);
+  await publishMany(250);
+  assert.deepEqual(await takeValues(updates, 253), ['small', half, half, ...Array(250).keys()]);
+});
+
+test('hooks, shared methods and background work cannot publish', async (t) => {
+  const { during, rooms, room, cluster } = setUp(t);
+  during.load = (self) => self.publish(1);
+  await assert.rejects(room.say('a'), { reason: /only a method of Room can publish/ });
+  during.load = () => {};
+  during.peek = (self) => self.publish(1);
+  await assert.rejects(room.peek(), { code: 'limpet.bad_state' });
+  assert.throws(() => cluster.instance(rooms, 'k')?.publish(1), /only a method of Room can publish/);
+  assert.throws(() => cluster.instance(rooms, 'k')?.cursor, /only a method of Room can read the cursor/);
+});
+
+test('a shared method gets the cursor of the committed state, while another method publishes', async (t) => {
+  const { during, room, run, firstAfter } = setUp(t);
+  const [started, ended] = [new Gate(), new Gate()];
+  const cursor = await room.say('a');
+  const running = run((self) => {
+    self.say('b');
+    started.open();
+    return ended.opened;
+  });
+  await started.opened;
+  during.peek = (self) => [self.state.lines, self.cursor];
+  assert.deepEqual(await room.peek(), [['a'], cursor]);
+  ended.open();
+  await running;
+  assert.equal(await firstAfter(cursor), 'b');
+});
+
+test('a call that was assigned before a commit with only events gets the later cursor', async () => {
+  class Bell extends Stored<object> {
+    ring() {
+      this.publish('ring');
+      return this.cursor;
+    }
+  }
+  const definition = define(Bell, { state: {} });
+  const instances = new Instances(definition, { warn: fail, error: fail }, async () => []);
+  const task = { fence: 1, runId: 'r', signal: new AbortController().signal, stream: async () => {} };
+  const report = new Gate();
+  let [published, loads] = [0, 0];
+  const load = async () => {
+    loads++;
+    return { version: '', cursor: `first.${published}`, stored: new Map() };
+  };
+  const attach = async ({ events }: Loose) => {
+    await report.opened;
+    published += events.length;
+  };
+  const ring = (cursor: string, key = 'k') =>
+    instances.call(definition.methods[0] as Loose, {}, { ...task, key, store: { version: '', cursor, load, attach } });
+  assert.deepEqual(await ring('first.0'), { output: 'first.1' });
+  const second = ring('second.0');
+  await yieldToLoop();
+  report.open();
+  assert.deepEqual(await second, { output: 'first.2' });
+  assert.deepEqual([await ring('first.2'), loads], [{ output: 'first.3' }, 1]);
+  await assert.rejects(ring('', 'at an old node'), /no cursor/);
+});
+
+test('a key keeps 1,000 events with 1 MiB for an hour, and an older cursor gets a reset', async (t) => {
+  const { rooms, room, cluster, publishMany, firstAfter } = setUp(t);
+  let cursor = await room.say('a');
+  for (let call = 0; call < 4; call++) await publishMany(250);
+  assert.equal(await firstAfter(cursor), 0);
+  await publishMany(1);
+  assert.equal(await firstAfter(cursor), '<reset>');
+
+  cursor = await room.say('b');
+  const large = 'x'.repeat((256 << 10) - 2);
+  for (let call = 0; call < 4; call++) await publishMany(1, large);
+  assert.equal(await firstAfter(cursor), large);
+  await publishMany(1);
+  assert.equal(await firstAfter(cursor), '<reset>');
+
+  cursor = await room.say('c');
+  const later = await room.say('d');
+  await cluster.advance('59m59s');
+  await room.say('e');
+  assert.equal(await firstAfter(cursor), 'd');
+  await cluster.advance('1s');
+  assert.equal(await firstAfter(later), 'e');
+  const updates = await rooms.watch('k', { after: cursor });
+  await room.say('f');
+  assert.deepEqual(await takeValues(updates, 2), ['<reset>', 'f']);
+});
+
+test('deleting, replacing, destroying and expiring a key reset its watchers', async (t) => {
+  const { rooms, room, cluster, run, firstAfter } = setUp(t);
+  const updates = await rooms.watch('k');
+  await cluster.setState(rooms, 'k', { lines: ['imported'] });
+  for (const change of [
+    () => cluster.delete(rooms, 'k'),
+    () => cluster.setState(rooms, 'k', { lines: [] }),
+    () => run((self) => self.destroy()),
+    () => cluster.advance('1d'),
+  ]) {
+    const cursor = await room.say('a');
+    await change();
+    assert.deepEqual(await takeValues(updates, 2), ['<reset>', 'a']);
+    assert.equal(await firstAfter(cursor), '<reset>');
+  }
+  assert.deepEqual(await takeValues(updates, 1), ['<reset>']);
+});
+
+test('destroy with events removes only the earlier events', async (t) => {
+  const { rooms, room, run, firstAfter } = setUp(t);
+  const [behind, current] = [await room.say('a'), await room.say('b')];
+  const updates = await rooms.watch('k');
+  await run((self) => {
+    self.publish('closing');
+    self.destroy();
+    self.publish('closed');
+  });
+  await room.say('c');
+  assert.deepEqual(await takeValues(updates, 3), ['closing', 'closed', 'c']);
+  assert.deepEqual([await firstAfter(behind), await firstAfter(current)], ['<reset>', 'closing']);
+});
+
+test('the option calls adds each attempt, its text and its end, also for a call that is already running', async (t) => {
+  const { during, rooms, room, run } = setUp(t);
+  const [early, plain] = [await rooms.watch('k', { calls: true }), await rooms.watch('k')];
+  const [started, ended] = [new Gate(), new Gate()];
+  let attempts = 0;
+  during.run = async (self) => {
+    await self.stream(`attempt ${++attempts}`);
+    if (attempts === 1) fail();
+    started.open();
+    await ended.opened;
+    await self.stream({ n: 1 });
+    self.publish('done');
+    return self.cursor;
+  };
+  const call = await room.run.start();
+  await started.opened;
+  const late = await rooms.watch('k', { calls: true });
+  ended.open();
+  const ofCall = { runId: call.runId, method: 'run' };
+  const attempt = (n: number) => [
+    { kind: 'call', ...ofCall },
+    { kind: 'chunk', ...ofCall, text: `attempt ${n}`, missing: 0 },
+  ];
+  const rest = [
+    { kind: 'chunk', ...ofCall, text: '', value: { n: 1 }, missing: 0 },
+    { kind: 'event', value: 'done', cursor: await call.result() },
+    { kind: 'end', ...ofCall, status: 'COMPLETED' },
+  ];
+  assert.deepEqual(await take(early, 7), [...attempt(1), ...attempt(2), ...rest]);
+  assert.deepEqual(await take(late, 5), [...attempt(2), ...rest]);
+  assert.deepEqual(await takeValues(plain, 1), ['done']);
+  const { runId } = (await run(fail).catch((error) => error)) as Loose;
+  assert.deepEqual((await take(late, 3))[2], { kind: 'end', runId, method: 'run', status: 'FAILED' });
+});
+
+test('the stop of a fake cluster ends a loop after its last event', async (t) => {
+  const { rooms, room, cluster } = setUp(t);
+  const updates = await rooms.watch('k');
+  await room.say.start('a');
+  await cluster.stop();
+  const kinds = [];
+  for await (const { kind } of updates) kinds.push(kind);
+  assert.deepEqual(kinds, ['event']);
+});
+
+test("only the user's own call has a user, and its idempotency key belongs to the user", async (t) => {
+  const { during, rooms, room, cluster } = setUp(t);
+  const updates = await rooms.watch('k');
+  const ended = new Gate();
+  let afterwards: Promise<unknown> | undefined;
+  during.run = async (self) => {
+    self.timer('t').tellUser();
+    afterwards = ended.opened.then(currentUser);
+    return [currentUser(), await rooms.key('child').peek()];
+  };
+  during.peek = () => currentUser() ?? 'nobody';
+  assert.deepEqual(await cluster.asUser('ada', rooms, 'k').run(), ['ada', 'nobody']);
+  ended.open();
+  assert.deepEqual([await afterwards, currentUser()], [undefined, undefined]);
+  assert.equal(await cluster.asUser('bob', rooms, 'k').peek(), 'bob');
+  for (const user of ['ada', 'ada', 'bob']) await cluster.asUser(user, rooms, 'k', { idempotencyKey: 'i' }).tellUser();
+  await room.tellUser();
+  assert.deepEqual(await takeValues(updates, 4), [null, 'ada', 'bob', null]);
+});
+
+test('a ticket of a fake cluster has readable claims', async (t) => {
+  const { rooms, cluster } = setUp(t);
+  const ticket = await rooms.createTicket(7, { user: 'ada', methods: ['tellUser'], ttl: '90s' });
+  const claims = JSON.parse(Buffer.from(ticket.split('.')[1] ?? '', 'base64url').toString());
+  const iat = Math.floor(cluster.now.getTime() / 1000);
+  const rights = { methods: ['telluser'], watch: false };
+  assert.deepEqual(claims, { class: 'room', key: '7', user: 'ada', ...rights, iat, exp: iat + 90 });
+});
+
+test('wrong options of tickets and watchers are refused with their names', async (t) => {
+  const { app, rooms } = setUp(t);
+  for (const [options, message] of [
+    [{ user: undefined }, /user is undefined/],
+    [{ user: '' }, /user is ''/],
+    [{ user: 'é'.repeat(129) }, /user is/],
+    [{ watch: false }, /allows nothing/],
+    [{ methods: 'say' }, /methods is 'say'/],
+    [{ methods: ['load'] }, /methods is 'load'/],
+    [{ ttl: '0s' }, /ttl is '0s'/],
+    [{ ttl: '1h1s' }, /ttl is '1h1s'/],
+    [{ requestsPerSecond: 1001 }, /requestsPerSecond is 1001/],
+    [{ maxArgumentBytes: 0 }, /maxArgumentBytes is 0/],
+    [{ method: 'say' }, /method\b/],
+  ] as [Loose, RegExp][]) {
+    const creating = rooms.createTicket('k', { user: 'ada', watch: true, ...options });
+    await assert.rejects(creating, { name: 'TypeError', message });
+  }
+  await assert.rejects(rooms.createTicket('k', undefined as Loose), /createTicket of Room/);
+  await assert.rejects(rooms.createTicket('..', { user: 'ada', watch: true }), /key is '\.\.'/);
+  class Plain extends Stateful {
+    ping() {}
+  }
+  await assert.rejects(app.stateful(Plain).createTicket('k', { user: 'ada', watch: true }), /isn't stored/);
+  await assert.rejects(rooms.watch(''), /key is ''/);
+  await assert.rejects(rooms.watch('k', { after: 1 as Loose }), /after is 1/);
+  await assert.rejects(rooms.watch('k', { text: true } as Loose), /text/);
+});
