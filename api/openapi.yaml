@@ -168,6 +168,63 @@ paths:
               schema: {oneOf: [{$ref: "#/components/schemas/StoredKeyList"}, {$ref: "#/components/schemas/StoredKey"}]}
         default: {$ref: "#/components/responses/Error"}
 
+  /api/v1/watch/{class}/{key}:
+    parameters:
+      - {name: class, in: path, required: true, description: "The name of a stored class, with its namespace.", schema: {type: string}}
+      - {name: key, in: path, required: true, description: "The key, with up to 256 bytes.", schema: {type: string}}
+    get:
+      operationId: watchKey
+      tags: [calls]
+      summary: Streams the events and the running calls of a key, without a worker.
+      parameters:
+        - {name: after, in: query, description: "The cursor of an event or a state. Without it, the events begin now.", schema: {type: string}}
+        - {name: text, in: query, description: Include the chunks of running calls., schema: {type: boolean, default: false}}
+        - {name: Last-Event-ID, in: header, description: A cursor that replaces the parameter after., schema: {type: string}}
+      responses:
+        "200":
+          description: A stream without an end of its own. If it ends, continue with the last ID at any node.
+          content: {text/event-stream: {schema: {$ref: "#/components/schemas/KeyEvents"}}}
+        default: {$ref: "#/components/responses/Error"}
+
+  /api/v1/tickets:
+    post:
+      operationId: createTicket
+      tags: [calls]
+      summary: Signs a ticket for a browser. The status is 409 if the node has no port for browsers.
+      description: >-
+        The ticket replaces the token at the port for browsers, which serves only callMethod, getCall, cancelCall
+        and watchKey. With GET, the parameter ticket can replace the header Authorization.
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema:
+              type: object
+              required: [class, key, user]
+              additionalProperties: false
+              properties:
+                class: {type: string, description: With its namespace.}
+                key: {type: string}
+                user: {type: string, description: "The user's name or ID, with up to 256 bytes. Methods can read it."}
+                methods: {type: array, maxItems: 32, items: {type: string}, description: "The methods that the user can call, and whose text the user can see."}
+                watch: {type: boolean, default: false, description: A ticket needs this or a method.}
+                ttl: {type: string, default: 10m, description: From 1s to 1h. A ticket never outlives the token.}
+                requests_per_second: {type: integer, minimum: 0, maximum: 1000, default: 10, description: "For this user and key, at each node. 0 means the default."}
+                max_argument_bytes: {type: integer, minimum: 0, maximum: 1048576, default: 65536, description: 0 means the default.}
+      responses:
+        "200":
+          description: The ticket. Nothing is stored.
+          content:
+            application/json:
+              schema:
+                type: object
+                required: [ticket, url, expires_at]
+                properties:
+                  ticket: {type: string}
+                  url: {type: string, description: The address of the port for browsers.}
+                  expires_at: {type: string, format: date-time}
+        default: {$ref: "#/components/responses/Error"}
+
   /api/v1/nodes:
     get:
       operationId: listNodeAddresses
@@ -1773,6 +1830,7 @@ components:
         bytes: {type: integer, description: The size that counts towards the limit for one key.}
         updated: {type: string, format: date-time, description: The latest commit or import.}
         expires: {type: string, format: date-time, description: Missing if the key is kept for ever.}
+        cursor: {type: string, description: The position of this state in the key's events; see watchKey. Missing in a list.}
     KeyTimer:
       type: object
       required: [name, method, due, running, failures]
@@ -1787,6 +1845,13 @@ components:
         failures: {type: integer, description: "How often its run has failed, was cancelled, or could not start."}
         retry: {type: string, format: date-time, description: The next try after a failure.}
         problem: {type: string, description: Why the latest try could not start a run.}
+    KeyEvents:
+      type: string
+      description: >-
+        Server-sent events, whose data is JSON. An event without a name is a value that a completed call has published,
+        and its ID is a cursor. "start" comes first. "reset" means that events are missing, so the reader must load the
+        state again. Both have cursor, also as their ID. "call" begins each attempt of a call, "chunk" has its text, value
+        and missing as in CallEvents, and "end" its status. These three have run_id and method.
     CallEvents:
       type: string
       description: >-

@@ -16,7 +16,7 @@ import (
 // Issuer is the `iss` claim of every token.
 const Issuer = "limpet"
 
-// Claims contains the claims of a verified token or session.
+// Claims contains the claims of a verified token, session or ticket.
 type Claims struct {
 	Tenant       state.TenantID
 	Role         Role
@@ -28,6 +28,7 @@ type Claims struct {
 	Issued       time.Time
 	Expires      time.Time
 	TokenExpires time.Time // for a session, when its token expires; otherwise zero
+	Ticket       *Ticket   // nil unless the claims are those of a ticket, which has no role
 }
 
 // Kind groups errors by the status that a server returns for them.

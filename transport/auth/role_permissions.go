@@ -164,6 +164,8 @@ var policy = map[string]callRule{ //nolint:gochecknoglobals // a table that is n
 	"/limpet.v1.Member/LoadState":        {work, Sized},
 	"/limpet.v1.Member/GetState":         {run, Sized},
 	"/limpet.v1.Member/ListStates":       {run, Expensive},
+	"/limpet.v1.Member/WatchKey":         {run, Sized},
+	"/limpet.v1.Member/CreateTicket":     {run, Cheap},
 
 	// Most of these calls are expensive, because they search all runs or workers, even to find one by its name or by the
 	// beginning of its ID.
@@ -294,6 +296,8 @@ var policy = map[string]callRule{ //nolint:gochecknoglobals // a table that is n
 	"DELETE /api/v1/calls/{run}":               {run, Sized},
 	"GET /api/v1/state/{class}/{key}":          {run, Sized},
 	"GET /api/v1/state/{class}":                {run, Expensive},
+	"GET /api/v1/watch/{class}/{key}":          {run, Sized},
+	"POST /api/v1/tickets":                     {run, Sized},
 	"GET /api/v1/nodes":                        {run, Cheap},
 
 	"GET /api/v1/tenants/{tenant}/worker":  {inspect, Expensive},

@@ -36,8 +36,9 @@ type tokenClaims struct {
 	Role        Role   `json:"limpet_role"`
 	// Until exists only in a session. It is when the token with which the user logged in expires, in Unix seconds.
 	Until int64 `json:"until,omitempty"`
-	// Signer exists only in a session. It is the ID of the key that signed the token with which the user logged in.
+	// Signer exists only in a session or a ticket. It is the ID of the key that signed the token from which they come.
 	Signer string `json:"signer,omitempty"`
+	*Ticket
 	jwt.RegisteredClaims
 }
 
@@ -72,7 +73,7 @@ func Issue(v state.View, keys *secret.Keys, g Grant) (string, error) {
 }
 
 // signClaims signs claims with the newest signing key.
-func signClaims(v state.View, keys *secret.Keys, claims *tokenClaims) (string, error) {
+func signClaims(v state.View, keys *secret.Keys, claims jwt.Claims) (string, error) {
 	newest, err := newestKey(v)
 	if err != nil {
 		return "", fmt.Errorf("issue a token: %w", err)

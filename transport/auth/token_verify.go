@@ -192,14 +192,17 @@ func (w *tokenClaims) claims(kid string) *Claims {
 
 func parseToken(view state.View, now time.Time, token, issuer string) (*Claims, error) {
 	var w tokenClaims
-	parser := jwt.NewParser(
+	options := []jwt.ParserOption{
 		jwt.WithValidMethods([]string{jwt.SigningMethodES256.Alg()}),
 		jwt.WithTimeFunc(func() time.Time { return now }),
 		jwt.WithIssuer(issuer),
 		jwt.WithExpirationRequired(),
-	)
+	}
+	if issuer == TicketIssuer {
+		options = append(options, jwt.WithStrictDecoding())
+	}
 	kid := ""
-	_, err := parser.ParseWithClaims(token, &w, func(t *jwt.Token) (any, error) {
+	_, err := jwt.NewParser(options...).ParseWithClaims(token, &w, func(t *jwt.Token) (any, error) {
 		kid, _ = t.Header["kid"].(string)
 		k, ok := view.Key(kid)
 		if !ok {
@@ -215,6 +218,12 @@ func parseToken(view state.View, now time.Time, token, issuer string) (*Claims, 
 		return nil, unauthenticatedError(ClaimInvalid, "malformed token: it has no expiry time (claim exp)")
 	}
 	c := w.claims(kid)
+	if issuer == TicketIssuer {
+		if c.Role, c.Ticket = "", w.Ticket; c.Ticket == nil || c.Ticket.User == "" {
+			return nil, unauthenticatedError(ClaimInvalid, "malformed ticket: it has no user")
+		}
+		return c, nil
+	}
 	if !c.Role.Valid() {
 		return nil, unauthenticatedError(ClaimInvalid, "malformed token: limpet_role %.64q: must be %s", c.Role, RoleNames())
 	}
@@ -244,6 +253,8 @@ func describeTokenError(token string, err error) error {
 			return unauthenticatedError(AlgorithmWrong, "malformed token: its alg must be ES256")
 		}
 		return unauthenticatedError(SignatureWrong, "bad signature: the token was changed, or was not signed with the key that it names")
+	case errors.Is(err, jwt.ErrTokenInvalidIssuer):
+		return unauthenticatedError(ClaimInvalid, "token not accepted: %s; a ticket works only at the port for browsers, whose address is its claim url", detail)
 	default:
 		return unauthenticatedError(ClaimInvalid, "token not accepted: %s", detail)
 	}

@@ -47,7 +47,11 @@ func (d *Cluster) StartOnce(ctx context.Context, t state.TenantID, spec *limpetv
 	if err := input.Text(key.Field, key.Text, maxIdempotencyKey); err != nil {
 		return "", err
 	}
-	scope := sha256.Sum256([]byte(spec.GetWorkflow() + "\x00" + key.StickyKey))
+	owner := spec.GetWorkflow() + "\x00" + key.StickyKey
+	if spec.GetUser() != "" { // otherwise, a user could get the result of another one, or block a backend's key
+		owner += "\x00" + spec.GetUser()
+	}
+	scope := sha256.Sum256([]byte(owner))
 	prefix := fmt.Sprintf("call/%x/", scope[:12])
 	var storedForms []string
 	for _, text := range append(slices.Clip(key.Spellings), key.Text) {

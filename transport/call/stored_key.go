@@ -51,21 +51,19 @@ func StoredClassName(view state.View, t state.TenantID, name string) string {
 	return name
 }
 
-// StoredKey returns the stored data of a key, or nil if it has none. It includes all commits from before the call.
-func (d *Cluster) StoredKey(ctx context.Context, t state.TenantID, space, key string) (*limpetv1.StoredKeyInfo, error) {
-	err := CheckStoredKey(space, key)
-	if err == nil {
+// StoredKey returns the stored data of a key with its cursor, or nil if it has none. It includes all commits from before the call.
+func (d *Cluster) StoredKey(ctx context.Context, t state.TenantID, space, key string) (out *limpetv1.StoredKeyInfo, cursor KeyCursor, err error) {
+	if err = CheckStoredKey(space, key); err == nil {
 		err = d.WaitUpToDate(ctx)
 	}
 	if err != nil {
-		return nil, err
+		return nil, cursor, err
 	}
 	view := clusterapi.ViewNow(d.Backend)
-	var out *limpetv1.StoredKeyInfo
 	if k, ok := view.StoredKey(state.NewKeyID(t, StoredClassName(view, t, space), key)); ok {
-		out = DescribeStoredKey(view, k, true)
+		out, cursor = DescribeStoredKey(view, k, true), CursorOfState(view, k.ID)
 	}
-	return out, nil
+	return out, cursor, nil
 }
 
 // ListStoredKeys returns a page of the stored keys of a class. It includes all commits from before the call.

@@ -26,6 +26,8 @@ type Metrics struct {
 
 	// Sessions is the number of open worker streams.
 	Sessions prometheus.Gauge
+	// Watchers is the number of open streams that watch a key.
+	Watchers prometheus.Gauge
 	// Dispatched counts the assignments that were sent to workers, including repetitions.
 	Dispatched prometheus.Counter
 	// Batches counts the batches of task runs that were sent to workers.
@@ -73,6 +75,7 @@ func New(version string) *Metrics {
 		ConstLabels: prometheus.Labels{"go_version": runtime.Version(), "version": strings.ToValidUTF8(version, "?")},
 	}).Set(1)
 	m.Sessions = m.factory.NewGauge(prometheus.GaugeOpts{Name: "limpet_sessions", Help: "Open streams of workers."})
+	m.Watchers = m.factory.NewGauge(prometheus.GaugeOpts{Name: "limpet_watchers", Help: "Open streams that watch a key."})
 	m.Dispatched = m.newCounter("limpet_dispatched_total", "Task runs sent to workers, including repetitions.")
 	m.Batches = m.newCounter("limpet_batches_total", "Batches of task runs sent to workers.")
 	m.Cancels = m.newCounter("limpet_cancels_total", "Cancellations of task runs sent to workers.")

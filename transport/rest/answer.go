@@ -1,6 +1,7 @@
 package rest
 
 import (
+	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -45,16 +46,27 @@ type errorItem struct {
 	Hint        string `json:"hint,omitempty"`
 }
 
+// errorForCaller returns err, or at the port for browsers the part of it that strangers may see.
+func (s *server) errorForCaller(ctx context.Context, err error) error {
+	if s.hidesErrors {
+		return publicError(ctx, err)
+	}
+	return err
+}
+
 // sendError counts and logs an error, and sends it to the client.
 func (s *server) sendError(w http.ResponseWriter, r *http.Request, err error) {
-	item := errorItem{Description: input.ShortenError(err.Error())}
 	if refusal, ok := apierror.RefusalOf(err); ok {
 		s.Metrics.Refused(refusal.Code)
+	}
+	shown := s.errorForCaller(r.Context(), err)
+	item := errorItem{Description: input.ShortenError(shown.Error())}
+	if refusal, ok := apierror.RefusalOf(shown); ok {
 		item.Reason, item.Field, item.Got = refusal.Reason(), input.Shorten(refusal.Field), input.Shorten(refusal.Got)
 		want, hint := refusal.Sentence()
 		item.Want, item.Hint = input.ShortenError(want), input.ShortenError(hint)
 	}
-	status := statusOf(err)
+	status := statusOf(shown)
 	s.Logger.Debug("request", "method", r.Method, "path", r.URL.Path, "status", status, "error", apierror.ErrorForLog(err))
 	switch status {
 	case http.StatusUnauthorized:

@@ -98,13 +98,21 @@ func (s *server) callMethod(r *http.Request, tenant state.TenantID) (any, error)
 		}
 		view, found, ok, err := call.Find(r.Context(), s.calls, func(v state.View) (*state.Workflow, bool) {
 			w, ok := v.Workflow(tenant, class+"."+method)
-			return w, ok && isMethod(v.MustVersion(w.Latest))
+			return w, ok && call.IsMethod(v.MustVersion(w.Latest))
 		})
 		if err != nil {
 			return "", err
 		}
-		if !ok {
-			return "", unknownMethodError(r.Context(), view, tenant, class, method)
+		switch ticket := ticketIn(r.Context()); {
+		case ok && ticket != nil:
+			err = checkUnfinishedCalls(view, ticket, found)
+		case ticket != nil: // a browser gets no hint, so the search for one would be wasted
+			err = apierror.NotFound("method", method, "no such method is registered", "")
+		case !ok:
+			err = unknownMethodError(r.Context(), view, tenant, class, method)
+		}
+		if err != nil {
+			return "", err
 		}
 		c.workflow = found
 		return s.startCall(r, tenant, c)
@@ -126,7 +134,7 @@ func (s *server) cancelCall(r *http.Request, tenant state.TenantID) (any, error)
 	if err != nil {
 		return nil, err
 	}
-	view, run, err := s.calls.Run(r.Context(), tenant, "run", state.RunID(id))
+	view, run, err := s.findCall(r.Context(), tenant, state.RunID(id))
 	if err == nil && !run.Status.Final() {
 		if _, err = s.calls.CancelTasks(r.Context(), tenant, "", []string{id}, nil); err == nil {
 			view, run, err = s.calls.Run(r.Context(), tenant, "run", run.ID)
@@ -135,7 +143,7 @@ func (s *server) cancelCall(r *http.Request, tenant state.TenantID) (any, error)
 	if err != nil {
 		return nil, err
 	}
-	return describeCall(r.Context(), view, run)
+	return s.describeCall(r.Context(), view, run)
 }
 
 // listNodeAddresses returns the gRPC addresses of the nodes. Libraries ask for them if the address in their token is down.
@@ -149,12 +157,6 @@ func (s *server) listNodeAddresses(*http.Request, state.TenantID) (any, error) {
 		}
 	}
 	return map[string][]string{"grpc": addresses}, nil
-}
-
-// isMethod reports whether a version of a workflow is a method of a stateful class. Unlike
-// [state.Version.IsMethod], it ignores case and the name of the task, so callers also reach workflows that were written by hand.
-func isMethod(v *state.Version) bool {
-	return v.KeyExpression == state.MethodKeyExpression && len(v.Tasks) == 1 && strings.HasPrefix(strings.ToLower(v.Name), strings.ToLower(v.KeySpace)+".")
 }
 
 // methodInput returns the input of the run for a call of a method. An empty body means that there is no argument, so
@@ -180,7 +182,7 @@ func unknownWorkflowError(ctx context.Context, view state.View, tenant state.Ten
 	}
 	var names []string
 	for w := range view.Workflows(tenant) {
-		if method, ok := strings.CutPrefix(strings.ToLower(w.Name), strings.ToLower(name)+"."); ok && isMethod(view.MustVersion(w.Latest)) {
+		if method, ok := strings.CutPrefix(strings.ToLower(w.Name), strings.ToLower(name)+"."); ok && call.IsMethod(view.MustVersion(w.Latest)) {
 			return apierror.NotFound("workflow", name, "this is a class, and not a workflow", "call a method: POST /api/v1/call/"+name+"/KEY/"+method)
 		}
 		names = append(names, w.Name)
@@ -195,7 +197,7 @@ func unknownMethodError(ctx context.Context, view state.View, tenant state.Tenan
 	var classes, methods []string
 	for w := range view.Workflows(tenant) {
 		v := view.MustVersion(w.Latest)
-		if !isMethod(v) {
+		if !call.IsMethod(v) {
 			continue
 		}
 		classes = append(classes, v.KeySpace)
@@ -230,6 +232,9 @@ func (s *server) startCall(r *http.Request, tenant state.TenantID, c callRequest
 	ttl := q.duration("idempotency_ttl", call.DefaultIdempotencyTTL, time.Second, maxIdempotencyTTL)
 	if q.err != nil {
 		return "", q.err
+	}
+	if ticket := ticketIn(r.Context()); ticket != nil {
+		spec.User, ttl = ticket.User, ticketIdempotencyTTL
 	}
 	switch keys := r.Header.Values(idempotencyHeader); {
 	case len(keys) > 1:

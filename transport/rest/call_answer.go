@@ -80,7 +80,7 @@ func callOutput(view state.View, run *state.Run) (json.RawMessage, error) {
 		return nil, err
 	}
 	switch v, ok := view.Version(run.Version); {
-	case ok && isMethod(v):
+	case ok && call.IsMethod(v):
 		return methodResult(outputs[name]), nil
 	case ok && isStandaloneTask(v):
 		return outputs[name], nil

@@ -8,7 +8,6 @@ import (
 	"net/http"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/cpubudget"
@@ -23,8 +22,7 @@ const (
 	endMark = "_end"
 )
 
-// eventStream sends the output of a run as server-sent events. The data of each event is JSON on one line, so the text
-// of a task can't form events of its own.
+// eventStream sends the output of a run as server-sent events.
 //
 // The ID of an event contains the whole position of the reader, so any node can continue the stream: the ID of the run,
 // and "_TASK.ATTEMPT.NEXT.ADDEDBY" for each task that has streamed; see [call.OutputCursor]. An EventSource
@@ -34,10 +32,8 @@ type eventStream struct {
 	cursors    map[int]call.OutputCursor // by the position of the task in its run
 	isAtEnd    bool                      // the position is the last event of a finished run
 
-	run     state.RunID
-	writer  http.ResponseWriter
-	control *http.ResponseController
-	err     error // first error of a write; later writes do nothing
+	run state.RunID
+	eventWriter
 }
 
 type runEvent struct {
@@ -103,9 +99,7 @@ func (e *eventStream) position() string {
 
 // begin sends the headers, and the event that names the run.
 func (e *eventStream) begin(w http.ResponseWriter, run state.RunID) {
-	e.run, e.writer, e.control = run, w, http.NewResponseController(w)
-	w.Header().Set("Content-Type", eventStreamType)
-	w.Header().Set("X-Accel-Buffering", "no") // otherwise nginx would buffer the events
+	e.run, e.eventWriter = run, newEventWriter(w)
 	e.send("run", runEvent{Run: string(run), URL: callsPath + string(run)})
 }
 
@@ -142,7 +136,7 @@ func (e *eventStream) sendOutput(ctx context.Context, view state.View, run *stat
 		}
 	}
 	if isIdle {
-		e.write(":\n\n")
+		e.writeComment()
 	}
 	return isWaiting, e.flush()
 }
@@ -161,24 +155,4 @@ func (e *eventStream) markAttempt(view state.View, i int, t *state.TaskRun, atte
 	}
 }
 
-func (e *eventStream) send(name string, data any) {
-	encoded, err := json.Marshal(data)
-	if err != nil && e.err == nil {
-		e.err = err
-	}
-	e.write("event: %s\nid: %s\ndata: %s\n\n", name, e.position(), encoded)
-}
-
-func (e *eventStream) write(format string, args ...any) {
-	if e.err == nil {
-		_ = e.control.SetWriteDeadline(time.Now().Add(callWriteTimeout))
-		_, e.err = fmt.Fprintf(e.writer, format, args...)
-	}
-}
-
-func (e *eventStream) flush() error {
-	if e.err == nil {
-		e.err = e.control.Flush()
-	}
-	return e.err
-}
+func (e *eventStream) send(name string, data any) { e.writeEvent(name, e.position(), data) }

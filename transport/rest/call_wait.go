@@ -92,7 +92,7 @@ func (s *server) waitFor(r *http.Request, tenant state.TenantID, start func() (s
 // checkRun returns an error if the run doesn't exist, or if Last-Event-ID names a run that doesn't match the path of a POST.
 // Backends choose the path for their user, but pass this header on. Without the check, a user could read other keys.
 func (c *waitingCall) checkRun(r *http.Request, tenant state.TenantID) error {
-	view, run, err := c.calls.Run(r.Context(), tenant, "run", c.run)
+	view, run, err := c.findCall(r.Context(), tenant, c.run)
 	id := r.Header.Get(lastEventHeader)
 	if err != nil || id == "" || r.Method != http.MethodPost {
 		return err
@@ -142,7 +142,7 @@ func (c *waitingCall) serve(w http.ResponseWriter, r *http.Request) {
 	view, run, _, err := c.watch(r.Context(), c.Hub.Watch(), func(state.View, *state.Run, bool) (bool, error) { return false, nil })
 	var answer callAnswer
 	if err == nil {
-		answer, err = describeCall(r.Context(), view, run)
+		answer, err = c.describeCall(r.Context(), view, run)
 	}
 	_ = control.SetWriteDeadline(time.Now().Add(callWriteTimeout))
 	w.Header().Set("Location", callsPath+string(c.run))
@@ -164,26 +164,30 @@ func (c *waitingCall) serveEvents(w http.ResponseWriter, r *http.Request) {
 	if err != nil || isInterrupted {
 		return
 	}
-	answer, err := describeCall(ctx, view, run)
+	answer, err := c.describeCall(ctx, view, run)
 	// After an error that only this node or moment has, the caller must be able to ask again.
 	_, isTooLarge := errors.AsType[*input.Error](err)
 	c.events.isAtEnd = run.Status.Final() && (err == nil || isTooLarge)
 	if err != nil {
-		c.events.send("error", errorAnswer{[]errorItem{{Description: err.Error()}}})
+		c.events.send("error", errorAnswer{[]errorItem{{Description: c.errorForCaller(ctx, err).Error()}}})
 	} else {
 		c.events.send("result", answer)
 	}
 	_ = c.events.flush() // an error means that the caller has disconnected
 }
 
-// describeCall is newCallAnswer within the budget for expensive work.
-func describeCall(ctx context.Context, view state.View, run *state.Run) (callAnswer, error) {
+// describeCall is newCallAnswer within the budget for expensive work, and without the parts that the caller may not see.
+func (s *server) describeCall(ctx context.Context, view state.View, run *state.Run) (callAnswer, error) {
 	if run.Status.Final() {
 		if err := cpubudget.YieldIfLarge(ctx, row{run: run}.size(view, true)-len(run.Input)); err != nil {
 			return callAnswer{}, err
 		}
 	}
-	return newCallAnswer(view, run)
+	answer, err := newCallAnswer(view, run)
+	if s.hidesErrors {
+		answer = answer.public()
+	}
+	return answer, err
 }
 
 // watch calls visit with the present state of the run, and again whenever the watcher reports a change. It also calls visit

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"maps"
+	"net"
 	"net/http"
 	"os"
 	"regexp"
@@ -121,14 +122,21 @@ func (s *server) readOptionalBody(r *http.Request, limit int64) ([]byte, error) 
 
 // bodyError returns the error for the client after reading a body of up to limit bytes has failed with err.
 func (s *server) bodyError(err error, limit int64) error {
-	if _, ok := errors.AsType[*http.MaxBytesError](err); ok {
+	if reached, ok := errors.AsType[*http.MaxBytesError](err); ok {
 		s.Metrics.Oversized.Inc()
-		return &httpError{http.StatusRequestEntityTooLarge, fmt.Sprintf("the request body exceeds the limit of %d bytes", limit)}
+		return bodyTooLargeError(min(limit, reached.Limit))
 	}
 	if errors.Is(err, os.ErrDeadlineExceeded) {
 		return errBodyTooSlow
 	}
+	if network, ok := errors.AsType[*net.OpError](err); ok {
+		err = network.Err // without the addresses
+	}
 	return &httpError{http.StatusBadRequest, fmt.Sprintf("could not read the request body: %v", err)}
+}
+
+func bodyTooLargeError(limit int64) error {
+	return &httpError{http.StatusRequestEntityTooLarge, fmt.Sprintf("the request body exceeds the limit of %d bytes", limit)}
 }
 
 func decode(body []byte, into any) error {

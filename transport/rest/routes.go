@@ -31,6 +31,8 @@ func (s *server) routes() []route {
 		{"DELETE " + callsPath + "{run}", s.cancelCall},
 		{"GET " + statePath + "{class}/{key}", s.getState},
 		{"GET " + statePath + "{class}", s.listStates},
+		{watchRoute, s.watchKey},
+		{"POST /api/v1/tickets", s.createTicket},
 		{"GET /api/v1/nodes", s.listNodeAddresses},
 
 		{"GET " + tenant + "/worker", s.listWorkers},

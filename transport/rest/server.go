@@ -3,6 +3,8 @@
 //
 // Health checks, metrics, /status.json and the dashboard's files need no token and reveal no secrets. Calls under
 // /api/v1 need a token, except for requests to webhooks.
+//
+// The package also serves the separate port for browsers; see browser.go.
 package rest
 
 import (
@@ -36,6 +38,7 @@ import (
 	"github.com/limpet-dev/limpet/transport/metrics"
 	"github.com/limpet-dev/limpet/transport/request"
 	"github.com/limpet-dev/limpet/transport/session"
+	"github.com/limpet-dev/limpet/transport/watch"
 	"github.com/limpet-dev/limpet/transport/webhooks"
 )
 
@@ -49,6 +52,10 @@ type Config struct {
 	Membership func() clusterapi.Membership
 	// MaxWaitingCalls limits the callers that wait for runs. 0 means [DefaultMaxWaitingCalls].
 	MaxWaitingCalls int
+	// MaxWatchers limits the streams that watch keys. 0 means [watch.DefaultMaxWatchers].
+	MaxWatchers int
+	// Tickets is empty if the cluster has no port for browsers.
+	Tickets call.TicketConfig
 	// MaxMessage is the setting max-message in bytes, which the limits of bodies follow. 0 means [grpcserver.DefaultMaxMessage].
 	MaxMessage int
 	Metrics    *metrics.Metrics
@@ -96,10 +103,20 @@ type server struct {
 	// unverifiedBodies limits the memory for request bodies whose origin is not verified yet. Its unit is bytes.
 	unverifiedBodies *semaphore.Weighted
 	waitingCalls     *fairshare.Pool
+	watchers         *watch.Service
+	hidesErrors      bool // true at the port for browsers
 }
 
 // New returns the handler for the HTTP port of a node.
 func New(cfg Config) http.Handler {
+	s := newServer(cfg)
+	mux := http.NewServeMux()
+	patterns := s.registerRoutes(mux.HandleFunc)
+	mux.HandleFunc("/", s.notFound)
+	return s.limitRequests(s.recordRequests(s.Metrics.Routes(patterns...), s.checkHost(s.keepPath(mux))))
+}
+
+func newServer(cfg Config) *server {
 	if cfg.Budget == nil {
 		cfg.Budget = cpubudget.New(cpubudget.Config{})
 	}
@@ -128,10 +145,8 @@ func New(cfg Config) http.Handler {
 	s.unverifiedBodies = semaphore.NewWeighted(max(maxUnverifiedBytes, 2*s.maxWebhookBodySize()))
 	s.MaxWaitingCalls = cmp.Or(s.MaxWaitingCalls, DefaultMaxWaitingCalls)
 	s.waitingCalls = fairshare.New(s.MaxWaitingCalls)
-	mux := http.NewServeMux()
-	patterns := s.registerRoutes(mux.HandleFunc)
-	mux.HandleFunc("/", s.notFound)
-	return s.limitRequests(s.recordRequests(s.Metrics.Routes(patterns...), s.checkHost(s.keepPath(mux))))
+	s.watchers = watch.New(watch.Config{Cluster: s.calls, Hub: cfg.Hub, Metrics: cfg.Metrics, MaxWatchers: cfg.MaxWatchers})
+	return s
 }
 
 // registerRoutes calls register for each route with its handler, and returns the patterns of all routes.
@@ -276,23 +291,30 @@ func (s *server) authenticate(h handler) http.HandlerFunc {
 				out, err = s.callHandler(auth.WithClaims(ctx, claims), w, r, h, claims.Tenant)
 			}
 		}
-		if err != nil {
-			s.sendError(w, r, err)
-			return
-		}
-		s.Logger.Debug("request", "method", r.Method, "path", r.URL.Path)
-		switch answer := out.(type) {
-		case nil:
-			w.WriteHeader(http.StatusNoContent)
-		case *waitingCall:
-			answer.serve(w, r)
-		case textAnswer:
-			s.writeText(w, http.StatusOK, string(answer))
-		case binaryAnswer:
-			writeBinary(w, answer)
-		default:
-			s.writeJSON(w, http.StatusOK, addWarnings(out, w.Header()))
-		}
+		s.sendAnswer(w, r, out, err)
+	}
+}
+
+// sendAnswer sends the results of a [handler].
+func (s *server) sendAnswer(w http.ResponseWriter, r *http.Request, out any, err error) {
+	if err != nil {
+		s.sendError(w, r, err)
+		return
+	}
+	s.Logger.Debug("request", "method", r.Method, "path", r.URL.Path)
+	switch answer := out.(type) {
+	case nil:
+		w.WriteHeader(http.StatusNoContent)
+	case *waitingCall:
+		answer.serve(w, r)
+	case *keyWatcher:
+		answer.serve(w, r)
+	case textAnswer:
+		s.writeText(w, http.StatusOK, string(answer))
+	case binaryAnswer:
+		writeBinary(w, answer)
+	default:
+		s.writeJSON(w, http.StatusOK, addWarnings(out, w.Header()))
 	}
 }
 
@@ -321,10 +343,13 @@ type binaryAnswer [][]byte
 
 func (s *server) notFound(w http.ResponseWriter, r *http.Request) {
 	text := "no such route: " + r.Method + " " + input.Shorten(r.URL.Path)
-	if strings.HasPrefix(r.URL.Path, "/api/v1/call") {
+	switch {
+	case strings.HasPrefix(r.URL.Path, "/api/v1/call"):
 		text += "; " + callRoutesHint
-	} else if strings.HasPrefix(r.URL.Path+"/", statePath) {
+	case strings.HasPrefix(r.URL.Path+"/", statePath):
 		text += "; " + stateRoutesHint
+	case strings.HasPrefix(r.URL.Path, "/api/v1/watch"):
+		text += "; " + watchRouteHint
 	}
 	s.sendError(w, r, &httpError{http.StatusNotFound, text})
 }

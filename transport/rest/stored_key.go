@@ -18,6 +18,12 @@ const (
 	stateRoutesHint = "use GET /api/v1/state/CLASS/KEY with an escaped key, /api/v1/state/CLASS?key=KEY for any key, or /api/v1/state/CLASS for a list"
 )
 
+type storedKeyAnswer struct {
+	storedjson.Key
+
+	Cursor string `json:"cursor"`
+}
+
 type storedKeyList struct {
 	Rows []storedjson.Key `json:"rows"`
 	Next string           `json:"next,omitempty"`
@@ -29,12 +35,12 @@ func (s *server) getState(r *http.Request, tenant state.TenantID) (any, error) {
 
 func (s *server) describeStoredKey(r *http.Request, tenant state.TenantID, key string) (any, error) {
 	class := r.PathValue("class")
-	k, err := s.calls.StoredKey(r.Context(), tenant, class, key)
+	k, cursor, err := s.calls.StoredKey(r.Context(), tenant, class, key)
 	if err != nil {
 		return nil, err
 	}
 	if k != nil {
-		return storedjson.Describe(k, true), cpubudget.YieldIfLarge(r.Context(), int(k.GetBytes()))
+		return storedKeyAnswer{storedjson.Describe(k, true), cursor.String()}, cpubudget.YieldIfLarge(r.Context(), int(k.GetBytes()))
 	}
 	hint := "a key is stored when a call changes its state or sets a timer; GET " + statePath + "CLASS lists the stored keys"
 	if view := s.Backend.View(); !view.HasStoredKeys(tenant, call.StoredClassName(view, tenant, class)) {

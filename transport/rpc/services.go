@@ -26,6 +26,7 @@ import (
 	"github.com/limpet-dev/limpet/transport/metrics"
 	"github.com/limpet-dev/limpet/transport/request"
 	"github.com/limpet-dev/limpet/transport/session"
+	"github.com/limpet-dev/limpet/transport/watch"
 )
 
 // callerForTaskRun returns the caller of a gRPC call about a task run: see [request.CallerForWorker].
@@ -67,6 +68,8 @@ type Config struct {
 	// MaxAwaitedRuns limits how many runs all result streams of this node together wait for. 0 means as many as fit
 	// into an eighth of the memory.
 	MaxAwaitedRuns int
+	// Tickets is empty if the cluster has no port for browsers.
+	Tickets call.TicketConfig
 }
 
 // Services implements the services of the SDKs.
@@ -75,6 +78,7 @@ type Services struct {
 	cluster     *call.Cluster
 	attempts    *auth.AttemptProver
 	waitLimiter *waitLimiter
+	watchers    *watch.Service
 
 	deferredCleanups deferredCleanups
 	pollHolds        pollHolds
@@ -88,8 +92,9 @@ func New(cfg Config) *Services {
 	if cfg.RegisterTimeout == 0 {
 		cfg.RegisterTimeout = DefaultRegisterTimeout
 	}
+	cluster := &call.Cluster{Backend: cfg.Backend, Logger: cfg.Logger}
 	return &Services{
-		cfg: cfg, cluster: &call.Cluster{Backend: cfg.Backend, Logger: cfg.Logger},
+		cfg: cfg, cluster: cluster, watchers: watch.New(watch.Config{Cluster: cluster, Hub: cfg.Hub, Metrics: cfg.Metrics}),
 		attempts: auth.NewAttemptProver(cfg.Backend.View, cfg.Keys), waitLimiter: newWaitLimiter(cfg.MaxAwaitedRuns),
 	}
 }

@@ -129,7 +129,7 @@ func (m *memberService) GetState(ctx context.Context, r *limpetv1.GetStateReques
 	if err != nil {
 		return nil, err
 	}
-	stored, err := m.cluster.StoredKey(ctx, t, r.GetSpace(), r.GetKey())
+	stored, _, err := m.cluster.StoredKey(ctx, t, r.GetSpace(), r.GetKey())
 	return &limpetv1.GetStateResponse{Stored: stored}, err
 }
 

@@ -64,12 +64,13 @@ type Hub struct {
 	attempts    *auth.AttemptProver
 	lastSession atomic.Int64
 
-	mu        sync.Mutex
-	sessions  map[state.WorkerID]*session // newest session of each worker
-	watchers  map[state.RunID]map[*Watcher]struct{}
-	feeds     map[state.TenantID]*metadataFeed // tenants whose runs are followed by metadata
-	endSignal *EndSignal
-	stopped   bool
+	mu           sync.Mutex
+	sessions     map[state.WorkerID]*session // newest session of each worker
+	watchers     map[state.RunID]map[*Watcher]struct{}
+	feeds        map[state.TenantID]*metadataFeed // tenants whose runs are followed by metadata
+	callWatchers int                              // number of watchers that follow the runs of a key
+	endSignal    *EndSignal
+	stopped      bool
 
 	background sync.WaitGroup // open sessions, and reports that a session has ended; Close waits for both
 	stop       chan struct{}  // closed when Close stops waiting
@@ -114,10 +115,14 @@ func (h *Hub) Wake(effects []fsm.Effect) {
 		case fsm.RunChanged:
 			h.notifyWatchersLocked(state.RunID(e.ID), false)
 		case fsm.TopicChanged:
-			for w := range h.watchers[watchKeyOf(state.TopicID(e.ID))] {
-				w.signal()
-			}
+			h.signalLocked(watchKeyOf(state.TopicID(e.ID)))
 		}
+	}
+}
+
+func (h *Hub) signalLocked(key state.RunID) {
+	for w := range h.watchers[key] {
+		w.signal()
 	}
 }
 
@@ -127,13 +132,17 @@ func (h *Hub) notifyWatchersLocked(run state.RunID, finished bool) {
 			w.addChanged(run)
 		}
 	}
-	if len(h.feeds) == 0 {
+	if len(h.feeds)+h.callWatchers == 0 {
 		return
 	}
 	// The view already contains the change. If the run is not in the view, it has moved to the history. Followers are
 	// not notified of this.
-	if r, ok := h.cfg.Backend.View().Run(run); ok && h.feeds[r.Tenant] != nil {
+	r, ok := h.cfg.Backend.View().Run(run)
+	if ok && h.feeds[r.Tenant] != nil {
 		h.feeds[r.Tenant].changes.addChanged(run)
+	}
+	if ok && r.UsesKey() {
+		h.signalLocked(watchKeyOf(r.Sticky.ID))
 	}
 }
 

@@ -15,6 +15,7 @@ type Watcher struct {
 	everyChange   bool
 	feed          *metadataFeed // nil unless the watcher was created by Follow
 	metadataEntry runfilter.Pair
+	followsCalls  bool // counts in Hub.callWatchers; protected by the hub's lock
 
 	mu            sync.Mutex
 	runs          map[state.RunID]struct{} // watched runs
@@ -55,8 +56,22 @@ func (h *Hub) WatchTopic(id state.TopicID) *Watcher {
 	return w
 }
 
-// watchKeyOf returns the key of a topic among the watched runs. No run has this ID, because it is not a UUID.
-func watchKeyOf(id state.TopicID) state.RunID { return state.RunID(id) }
+// WatchKey is like WatchTopic for the events of a key. With withCalls, the channel also receives a value when a run of the
+// key changes.
+func (h *Hub) WatchKey(id state.KeyID, withCalls bool) *Watcher {
+	w := h.WatchTopic(state.KeyTopicID(id))
+	if withCalls {
+		w.Add(watchKeyOf(id))
+		h.mu.Lock()
+		defer h.mu.Unlock()
+		w.followsCalls = true
+		h.callWatchers++
+	}
+	return w
+}
+
+// watchKeyOf returns the key of a topic or a sticky key among the watched runs. No run has this ID, because it is not a UUID.
+func watchKeyOf[T state.TopicID | state.KeyID](id T) state.RunID { return state.RunID(id) }
 
 // Add starts watching a run. Read the state after the call, because there is no notification for a run that had already
 // ended.
@@ -100,6 +115,10 @@ func (w *Watcher) Close() {
 	}
 	w.hub.mu.Lock()
 	defer w.hub.mu.Unlock()
+	if w.followsCalls {
+		w.followsCalls = false
+		w.hub.callWatchers--
+	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for run := range w.runs {

@@ -21,6 +21,7 @@ import (
 	"github.com/limpet-dev/limpet/internal/clusterapi"
 	"github.com/limpet-dev/limpet/internal/netlimit"
 	"github.com/limpet-dev/limpet/transport/auth"
+	"github.com/limpet-dev/limpet/transport/call"
 	"github.com/limpet-dev/limpet/transport/grpcserver"
 	"github.com/limpet-dev/limpet/transport/metrics"
 	"github.com/limpet-dev/limpet/transport/rpc"
@@ -78,6 +79,7 @@ func newNode(tb testing.TB, c *Cluster, name string) *Node {
 	rpc.New(rpc.Config{
 		Backend: n, Hub: n.Hub, Metrics: n.Metrics, Logger: logger, MaxMessage: c.cfg.MaxMessage,
 		RegisterTimeout: c.cfg.RegisterTimeout, MaxAwaitedRuns: c.cfg.MaxAwaitedRuns,
+		Tickets: c.Tickets(),
 		Leading: func() bool { return n == c.Nodes[0] },
 	}).Register(n.server)
 	if c.cfg.Services != nil {
@@ -328,4 +330,9 @@ func (n *Node) RemoveNode(_ context.Context, name state.NodeID, _ bool) error {
 // TransferLeadership implements [clusterapi.Backend]. It always fails.
 func (n *Node) TransferLeadership(context.Context) error {
 	return fmt.Errorf("transfer leadership from %q: the test cluster has no elections", n.name)
+}
+
+// Tickets returns the settings with which the nodes create tickets.
+func (c *Cluster) Tickets() call.TicketConfig {
+	return call.TicketConfig{URL: "http://limpet.test:8889", Now: c.Wall}
 }

@@ -1,0 +1,62 @@
+package rest
+
+import (
+	"context"
+	"errors"
+	"net/http"
+	"slices"
+	"strings"
+
+	"github.com/limpet-dev/limpet/internal/taskerror"
+	"github.com/limpet-dev/limpet/transport/apierror"
+	"github.com/limpet-dev/limpet/transport/auth"
+)
+
+// Errors quote exceptions, and name workers, nodes, limits and other methods. A browser gets only the texts that this file
+// knows to be harmless.
+
+// publicError returns the error that a browser may see instead of err.
+func publicError(ctx context.Context, err error) error {
+	if errors.Is(context.Cause(ctx), auth.ErrTicketExpired) {
+		return auth.ErrTicketExpired
+	}
+	if own, ok := errors.AsType[*httpError](err); ok {
+		return own
+	}
+	status := statusOf(err)
+	if status == http.StatusUnauthorized {
+		if refused, ok := errors.AsType[*auth.Error](err); ok {
+			return auth.InvalidTicketError(refused.Flaw)
+		}
+	}
+	no, isRefusal := apierror.RefusalOf(err)
+	// These fields name a part of the request, or a limit of the port.
+	if isRefusal && slices.Contains([]string{"body", "path", "query", "run", "wait", "after", "text", idempotencyHeader, lastEventHeader, "requests", "calls", "watchers"}, no.Field) {
+		return err
+	}
+	text := "the cluster has refused the request"
+	switch status {
+	case http.StatusNotFound:
+		text = "no worker has registered this class or method, or the class has no events to watch"
+	case http.StatusTooManyRequests:
+		text = "the cluster is too busy; try again later"
+	case http.StatusServiceUnavailable:
+		text = "the cluster is unavailable; try again with the same " + idempotencyHeader + ", because a call may have started"
+	}
+	if isRefusal {
+		text += " (" + no.Reason() + ")"
+	}
+	return &httpError{status, text}
+}
+
+// public returns the answer that a browser may see. Only an error with a code of the class keeps its message.
+func (a callAnswer) public() callAnswer {
+	out := callAnswer{Run: a.Run, Status: a.Status, Output: a.Output, Code: a.Code, Error: a.Error, URL: a.URL}
+	if a.Code == "" || strings.HasPrefix(a.Code, taskerror.OwnPrefix) {
+		out.Error = ""
+		if a.Code != "" {
+			out.Error = "the call has ended with " + a.Code + "; the details are in run " + a.Run
+		}
+	}
+	return out
+}

@@ -1,0 +1,52 @@
+package rest
+
+import (
+	"net/http"
+	"time"
+
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/input"
+)
+
+type ticketRequest struct {
+	Class             string   `json:"class"`
+	Key               string   `json:"key"`
+	User              string   `json:"user"`
+	Methods           []string `json:"methods"`
+	Watch             bool     `json:"watch"`
+	TTL               string   `json:"ttl"`
+	RequestsPerSecond int32    `json:"requests_per_second"`
+	MaxArgumentBytes  int32    `json:"max_argument_bytes"`
+}
+
+type ticketAnswer struct {
+	Ticket  string    `json:"ticket"`
+	URL     string    `json:"url"`
+	Expires time.Time `json:"expires_at"`
+}
+
+func (s *server) createTicket(r *http.Request, _ state.TenantID) (any, error) {
+	var in ticketRequest
+	if err := s.decodeStrict(r, &in); err != nil {
+		return nil, err
+	}
+	req := &limpetv1.CreateTicketRequest{
+		Space: in.Class, Key: in.Key, User: in.User, Methods: in.Methods, Watch: in.Watch,
+		RequestsPerSecond: in.RequestsPerSecond, MaxArgumentBytes: in.MaxArgumentBytes,
+	}
+	if in.TTL != "" {
+		ttl, err := input.Duration("ttl", in.TTL)
+		if err != nil {
+			return nil, err
+		}
+		if req.TtlMs = ttl.Milliseconds(); req.GetTtlMs() == 0 { // it would mean the default
+			return nil, input.Invalid("ttl", in.TTL, "must be from 1s to 1h", "")
+		}
+	}
+	t, err := s.calls.CreateTicket(r.Context(), s.Tickets, req)
+	if err != nil {
+		return nil, err
+	}
+	return ticketAnswer{t.GetTicket(), t.GetUrl(), time.UnixMilli(t.GetExpiresUnixMs()).UTC()}, nil
+}

@@ -1,0 +1,219 @@
+// Package watch sends the events and the running calls of a stored key to watchers, for both gRPC and HTTP.
+//
+// A watcher stores only its position, and reads each batch from the newest state. So a slow watcher holds no events in
+// memory and delays nobody. If its events are removed before it has read them, it gets a reset.
+package watch
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"golang.org/x/time/rate"
+
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/fsm/feature"
+	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/cpubudget"
+	"github.com/limpet-dev/limpet/internal/fairshare"
+	"github.com/limpet-dev/limpet/transport/apierror"
+	"github.com/limpet-dev/limpet/transport/auth"
+	"github.com/limpet-dev/limpet/transport/call"
+	"github.com/limpet-dev/limpet/transport/metrics"
+	"github.com/limpet-dev/limpet/transport/session"
+)
+
+const (
+	// DefaultMaxWatchers limits the watchers at one port of a node. One key can have a fifth of them.
+	DefaultMaxWatchers = 10_000
+	keyShareDivisor    = 5
+
+	// keepAliveInterval is the longest time without a batch. Proxies then keep the connection, and libraries notice a dead one.
+	keepAliveInterval = 15 * time.Second
+
+	// The watchers of one key together get at most one batch in each sendInterval, after a burst of sendBurst batches each.
+	// A busy key with many watchers thus sends fewer and larger batches, instead of filling the processors.
+	sendInterval = 100 * time.Microsecond
+	sendBurst    = 8
+	// minPacedWatchers is the number of a key's watchers from which this limit applies.
+	minPacedWatchers = 100
+)
+
+var errEvicted = apierror.Unavailable("this node has too many watchers, and your tenant, token or user has the most; use another node")
+
+// Config configures a [Service].
+type Config struct {
+	Cluster *call.Cluster
+	Hub     *session.Hub
+	Metrics *metrics.Metrics
+	// MaxWatchers is 0 for [DefaultMaxWatchers].
+	MaxWatchers int
+}
+
+// Service has the watchers of one port, so that browsers can't take the places of backends.
+type Service struct {
+	cfg    Config
+	places *fairshare.Pool
+
+	mu    sync.Mutex
+	byKey map[state.KeyID]*atomic.Int64 // number of watchers; it only changes under mu
+}
+
+// New returns a service without watchers.
+func New(cfg Config) *Service {
+	cfg.MaxWatchers = cmp.Or(cfg.MaxWatchers, DefaultMaxWatchers)
+	return &Service{cfg: cfg, places: fairshare.New(cfg.MaxWatchers), byKey: map[state.KeyID]*atomic.Int64{}}
+}
+
+// Request describes what a watcher wants.
+type Request struct {
+	Class, Key string
+	// After is a cursor, or empty to begin with the next event. AfterField names it in errors.
+	After, AfterField string
+	// WithCalls adds the start and the end of calls, and WithText also their chunks.
+	WithCalls, WithText bool
+}
+
+// Watcher is an accepted request. Its method Run must be called.
+type Watcher struct {
+	service  *Service
+	reader   reader
+	changes  *session.Watcher
+	nodeEnd  *session.EndSignal
+	place    *fairshare.User
+	evicted  chan struct{}
+	ofOwnKey *atomic.Int64 // see Service.byKey
+}
+
+// Open checks a request, and fixes the position of its watcher. The watcher gets the events of all calls that complete later.
+func (s *Service) Open(ctx context.Context, claims *auth.Claims, r Request) (*Watcher, error) {
+	err := call.CheckStoredKey(r.Class, r.Key)
+	w := &Watcher{service: s, evicted: make(chan struct{}), reader: reader{withCalls: r.WithCalls, withText: r.WithText, ticket: claims.Ticket}}
+	if err == nil && r.After != "" {
+		w.reader.cursor, err = call.ParseKeyCursor(r.AfterField, r.After)
+	}
+	if err == nil {
+		w.nodeEnd, err = s.cfg.Hub.EndSignal()
+	}
+	if err == nil { // a node that lags would take a new cursor for an invalid one
+		err = s.cfg.Cluster.WaitUpToDate(ctx)
+	}
+	if err = cmp.Or(err, s.cfg.Cluster.Require(feature.KeyEvents)); err != nil {
+		return nil, err
+	}
+	view := s.cfg.Cluster.Backend.View()
+	class := call.StoredClassName(view, claims.Tenant, r.Class)
+	if !isStoredClass(view, claims.Tenant, class) {
+		return nil, apierror.NotFound("class", r.Class, "no stored class with this name is registered",
+			"only stored classes have events; start a worker that registers the class, or check its name and its namespace")
+	}
+	w.reader.key = state.NewKeyID(claims.Tenant, class, r.Key)
+	if r.After == "" {
+		w.reader.cursor = call.CursorOfState(view, w.reader.key)
+	}
+	if err := w.reservePlace(claims.Groups(view)); err != nil {
+		return nil, apierror.WithRetryAfter(err, keepAliveInterval)
+	}
+	w.changes = s.cfg.Hub.WatchKey(w.reader.key, r.WithCalls)
+	return w, nil
+}
+
+func isStoredClass(view state.View, t state.TenantID, class string) bool {
+	_, hasMethod := view.FindWorkflow(t, class+".", func(w *state.Workflow) bool {
+		v := view.MustVersion(w.Latest)
+		return v.Stored && v.KeySpace == class
+	})
+	return hasMethod || view.HasStoredKeys(t, class)
+}
+
+func (w *Watcher) reservePlace(groups []fairshare.Group) error {
+	s, key := w.service, w.reader.key
+	s.mu.Lock()
+	w.ofOwnKey = cmp.Or(s.byKey[key], new(atomic.Int64))
+	s.byKey[key] = w.ofOwnKey
+	count := w.ofOwnKey.Add(1)
+	s.mu.Unlock()
+	s.cfg.Metrics.Watchers.Inc()
+	w.place = s.places.Join(func(int) { close(w.evicted) }, groups...)
+	var want string
+	if limit := s.cfg.MaxWatchers / keyShareDivisor; count > int64(limit) {
+		want = fmt.Sprintf("the key has %d watchers at this node, which is the limit", limit)
+	} else if !w.place.Take(1) {
+		want = fmt.Sprintf("this node has %d watchers, which is the limit", s.cfg.MaxWatchers)
+	} else {
+		return nil
+	}
+	w.leavePlace()
+	return apierror.Exhausted("watchers", "", want, "try again later, or at another node")
+}
+
+func (w *Watcher) leavePlace() {
+	s := w.service
+	w.place.Leave()
+	s.cfg.Metrics.Watchers.Dec()
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if w.ofOwnKey.Add(-1) == 0 {
+		delete(s.byKey, w.reader.key)
+	}
+}
+
+// Run calls send with each batch, and with an empty one if nothing happens. It returns the reason for its end, which is never nil.
+func (w *Watcher) Run(ctx context.Context, send func([]Item) error) error {
+	defer w.leavePlace()
+	defer w.changes.Close()
+	keepAlive := time.NewTimer(keepAliveInterval)
+	defer keepAlive.Stop()
+	pace := rate.NewLimiter(rate.Inf, sendBurst)
+	err := send([]Item{{Kind: limpetv1.WatchItem_START, Cursor: w.reader.cursor.String()}})
+	for isIdle := false; err == nil; {
+		b := w.reader.next(w.service.cfg.Cluster.Backend.View())
+		var changes <-chan struct{}
+		var due <-chan time.Time
+		if len(b.items) > 0 || isIdle {
+			if err = cpubudget.YieldIfLarge(ctx, b.size); err == nil {
+				err = send(b.items)
+			}
+			if err != nil {
+				break
+			}
+			keepAlive.Reset(keepAliveInterval)
+			if pause := w.pauseAfterSend(pace); pause > 0 || b.isFull() {
+				due = time.After(pause)
+			}
+		}
+		if due == nil {
+			if changes = w.changes.C(); b.awaitsChunk {
+				due = time.After(call.MissingChunkCheckInterval)
+			}
+		}
+		cpubudget.Release(ctx)
+		isIdle = false
+		select {
+		case <-changes:
+		case <-due:
+		case <-keepAlive.C:
+			isIdle = true
+		case <-w.evicted:
+			err = errEvicted
+		case <-w.nodeEnd.Done():
+			err = w.nodeEnd.Err()
+		case <-ctx.Done():
+			err = ctx.Err()
+		}
+	}
+	return err
+}
+
+// pauseAfterSend returns how long the watcher must wait before its next batch.
+func (w *Watcher) pauseAfterSend(pace *rate.Limiter) time.Duration {
+	watchers := w.ofOwnKey.Load()
+	if watchers < minPacedWatchers {
+		return 0
+	}
+	pace.SetLimit(rate.Every(time.Duration(watchers) * sendInterval))
+	return pace.Reserve().Delay()
+}
