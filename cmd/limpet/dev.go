@@ -103,7 +103,7 @@ func (d *devCommand) run(ctx context.Context, fixedPort bool) error {
 		defer func() { _ = os.RemoveAll(dir) }()
 		d.cluster.Dir = dir
 	}
-	d.cluster.Balanced = d.cluster.Nodes > 1
+	d.cluster.Balanced, d.cluster.Browsers = d.cluster.Nodes > 1, true
 	notes, err := d.cluster.Prepare(fixedPort)
 	if err != nil {
 		return err

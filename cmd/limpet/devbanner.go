@@ -63,6 +63,7 @@ func (d *devCommand) printBanner(notes []string, leader, link string) {
 	if c.Balanced {
 		fmt.Fprintf(&b, "  Any node         grpc %s   %s   (tokens contain this URL)\n", c.AnyGRPC(), c.URL())
 	}
+	fmt.Fprintf(&b, "  Browsers   %s   (needs a ticket; for pages on localhost)\n", c.BrowserURL())
 	where := c.Dir
 	if cwd, err := os.Getwd(); err == nil {
 		if rel, err := filepath.Rel(cwd, c.Dir); err == nil && !strings.HasPrefix(rel, "..") {

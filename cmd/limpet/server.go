@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -40,6 +41,7 @@ import (
 	"github.com/limpet-dev/limpet/scheduler"
 	"github.com/limpet-dev/limpet/transport/admin"
 	"github.com/limpet-dev/limpet/transport/auth"
+	"github.com/limpet-dev/limpet/transport/call"
 	"github.com/limpet-dev/limpet/transport/dashboard"
 	"github.com/limpet-dev/limpet/transport/grpcserver"
 	"github.com/limpet-dev/limpet/transport/metrics"
@@ -92,6 +94,7 @@ type program struct {
 	conns          *netlimit.Pool // connections to --grpc and --http
 	grpc           *grpcserver.Server
 	http           *http.Server
+	browser        *browserPort // nil if it is off
 	ui             *dashboard.Dashboard
 	fatal          chan error
 	wallClock      func() time.Time
@@ -164,12 +167,13 @@ func newProgram(s *settings, labOptions *labFlags, tail *logs.Tail, log hclog.Lo
 		log.Warn("some memory limits could not be read; using the others", "error", err)
 	}
 	log.Info("memory", "limit", memory.Bytes, "from", memory.Source)
-	p := &program{settings: s, log: log, metrics: metrics.New(version()), fatal: make(chan error, 4), keys: secret.NewKeys(cfg.ClusterKey, cfg.OldKeys), certificate: certificate, serviceManager: findServiceManager(), memory: memory, logTail: tail, keyRetryTime: labOptions.keyRetryTime}
+	p := &program{settings: s, log: log, metrics: metrics.New(version()), fatal: make(chan error, 5), keys: secret.NewKeys(cfg.ClusterKey, cfg.OldKeys), certificate: certificate, serviceManager: findServiceManager(), memory: memory, logTail: tail, keyRetryTime: labOptions.keyRetryTime}
 	p.traces = tracing.New(s.Name, version(), s.TraceErrorText, os.Getenv, log.Named("traces"))
 	meter := memlimit.NewMeter()
 	cfg.Memory = func(stateBytes int) (limit, used uint64) { return memory.Bytes, meter.Used(stateBytes) }
 	cfg.Raft.ReplayBytes = memory.Bytes / 8
-	p.conns = netlimit.New(netlimit.Config{Connections: p.settings.MaxConnections, Unauthenticated: p.settings.MaxUnauthenticated, Logger: p.log})
+	connections := max(1, netlimit.DivideDescriptors().Callers-s.browserConnections())
+	p.conns = netlimit.New(netlimit.Config{Connections: min(cmp.Or(s.MaxConnections, connections), connections), Unauthenticated: p.settings.MaxUnauthenticated, Logger: p.log})
 	cfg.Ports, cfg.Connections, cfg.LatestBackup = p.portSecurity, p.conns.AuthenticatedUse, p.latestBackup.Load
 	cfg.Decide, cfg.Sink, cfg.Logger = scheduler.Decide, &p.effectSink, log
 	cfg.BootstrapCommand = p.bootstrapCommand
@@ -237,9 +241,10 @@ func (p *program) createServers() {
 		Verifier: verifier, Metrics: p.metrics, Logger: p.log.Named("grpc"), MaxMessage: p.settings.MaxMessage, EndStreams: p.hub.Shutdown,
 		Budget: p.budget, OutsideReason: p.node.Outside, WaitCaughtUp: p.node.CaughtUp, TLS: p.tlsConfig(tlsfiles.RequireCertificate, "h2"),
 	})
+	tickets := call.TicketConfig{URL: p.settings.BrowserURL, Keys: p.keys, Now: p.wallClock}
 	rpc.New(rpc.Config{
 		Backend: b, Hub: p.hub, Metrics: p.metrics, Logger: p.log.Named("rpc"), MaxMessage: p.settings.MaxMessage,
-		Membership: p.node.Membership, Keys: p.keys,
+		Membership: p.node.Membership, Keys: p.keys, Tickets: tickets,
 		Leading: p.node.Leading, ReportWaits: p.node.ReportWaits,
 	}).Register(p.grpc)
 	operators := admin.New(admin.Config{
@@ -249,11 +254,12 @@ func (p *program) createServers() {
 	limpetv1.RegisterAdminServer(p.grpc, operators)
 	p.grpc.RegisterHealth(p.node.Ready)
 	p.ui = p.newDashboard(verifier)
-	p.http = netlimit.NewHTTP(rest.New(rest.Config{
-		Budget: p.budget, Hub: p.hub, Dashboard: p.ui, Explain: operators.Explain, Keys: p.keys, Membership: p.node.Membership, MaxMessage: p.settings.MaxMessage,
+	httpConfig := rest.Config{
+		Budget: p.budget, Hub: p.hub, Tickets: tickets, Dashboard: p.ui, Explain: operators.Explain, Keys: p.keys, Membership: p.node.Membership, MaxMessage: p.settings.MaxMessage,
 		Hosts: p.settings.HTTPHosts, MetricsNames: metrics.VisibleNames(p.settings.MetricsNames), LastLines: p.logTail.Lines, Settings: func() []byte { return p.settings.formatSettings(true) },
 		Backend: b, Verifier: verifier, Metrics: p.metrics, Ready: p.node.Ready, Checks: p.node.Checks, Outside: p.node.Outside, CaughtUp: p.node.CaughtUp, Version: version(), Logger: p.log.Named("http"),
-	}), p.log.Named("http"))
+	}
+	p.http, p.browser = netlimit.NewHTTP(rest.New(httpConfig), p.log.Named("http")), p.newBrowserPort(httpConfig)
 	p.http.RegisterOnShutdown(p.ui.Stop) // otherwise, its open streams delay the shutdown
 }
 
@@ -301,46 +307,38 @@ func (p *program) initialMaxLiveBytes() int64 {
 // it ends the streams with the status Unavailable, transfers leadership, and closes the log.
 func (p *program) run(ctx context.Context) error {
 	ctx, endJobs := context.WithCancel(ctx)
-	var lc net.ListenConfig
-	grpcListener, err := lc.Listen(ctx, "tcp", p.settings.GRPC)
-	if err = portError("grpc", p.settings.GRPC, err); err == nil {
-		var httpListener net.Listener
-		httpListener, err = lc.Listen(ctx, "tcp", p.settings.HTTP)
-		if err = portError("http", p.settings.HTTP, err); err == nil {
-			go func() { p.reportFatal(p.grpc.Serve(p.conns.Listener(grpcListener))) }()
-			go func() {
-				if err := p.http.Serve(p.httpListener(p.conns.Listener(httpListener))); !errors.Is(err, http.ErrServerClosed) {
-					p.reportFatal(err)
-				}
-			}()
-			p.log.Info("listening", "grpc", p.settings.GRPC, "http", p.settings.HTTP, "peer", p.settings.Peer, "gossip", p.settings.Gossip, "tls", p.certificate != nil)
-			if err := p.settings.writePassedChecks(); err != nil {
-				p.log.Warn("could not save which checks of the settings this node passed; the next start may only warn about them", "error", err)
-			}
-			if p.certificate != nil {
-				go p.certificate.Watch(ctx)
-			}
-			timerslack.Raise()
-			go gcpace.Run(ctx)
-			conditionCtx, endConditions := p.conditionContext(ctx)
-			defer endConditions()
-			go conditions.Run(conditionCtx, p.node)
-			go schedules.Run(ctx, p.node, time.Now, p.log.Named("schedules"))
-			go p.metrics.CountStateChanges(ctx, p.node, p.node.Barrier, p.log.Named("state"))
-			go (&secrets.TokenKeeper{Dir: p.settings.DataDir, Name: p.settings.Name, ServerURL: p.settings.ServerURL, GRPCAddress: p.settings.Broadcast, Node: p.node, Keys: p.keys, Wall: p.wallClock, Log: p.log}).Run(ctx)
-			go p.reloadOnSIGHUP(ctx)
-			go secrets.RenewKeys(ctx, p.node, p.keys, p.log)
-			go p.supervise(ctx)
-			go p.timeline.Run(ctx, p.node)
-			if p.traces != nil {
-				go p.traces.Run(ctx, p.node)
-			}
-			p.notifyManager(serviceReady)
-			go p.runBackups(ctx)
-			select {
-			case <-ctx.Done():
-			case err = <-p.fatal:
-			}
+	err := p.openPorts(ctx)
+	if err == nil {
+		p.log.Info("listening", "grpc", p.settings.GRPC, "http", p.settings.HTTP, "peer", p.settings.Peer, "gossip", p.settings.Gossip, "tls", p.certificate != nil)
+		if p.browser != nil {
+			p.log.Info("listening for browsers", "browser", p.settings.Browser, "url", p.settings.BrowserURL, "origins", p.settings.BrowserOrigins)
+		}
+		if err := p.settings.writePassedChecks(); err != nil {
+			p.log.Warn("could not save which checks of the settings this node passed; the next start may only warn about them", "error", err)
+		}
+		if p.certificate != nil {
+			go p.certificate.Watch(ctx)
+		}
+		timerslack.Raise()
+		go gcpace.Run(ctx)
+		conditionCtx, endConditions := p.conditionContext(ctx)
+		defer endConditions()
+		go conditions.Run(conditionCtx, p.node)
+		go schedules.Run(ctx, p.node, time.Now, p.log.Named("schedules"))
+		go p.metrics.CountStateChanges(ctx, p.node, p.node.Barrier, p.log.Named("state"))
+		go (&secrets.TokenKeeper{Dir: p.settings.DataDir, Name: p.settings.Name, ServerURL: p.settings.ServerURL, GRPCAddress: p.settings.Broadcast, Node: p.node, Keys: p.keys, Wall: p.wallClock, Log: p.log}).Run(ctx)
+		go p.reloadOnSIGHUP(ctx)
+		go secrets.RenewKeys(ctx, p.node, p.keys, p.log)
+		go p.supervise(ctx)
+		go p.timeline.Run(ctx, p.node)
+		if p.traces != nil {
+			go p.traces.Run(ctx, p.node)
+		}
+		p.notifyManager(serviceReady)
+		go p.runBackups(ctx)
+		select {
+		case <-ctx.Done():
+		case err = <-p.fatal:
 		}
 	}
 	endJobs() // otherwise, the jobs above would report errors of the stopping node
@@ -349,6 +347,37 @@ func (p *program) run(ctx context.Context) error {
 	}
 	stopped := p.stop()
 	return addFaultExitCode(errors.Join(err, stopped))
+}
+
+// openPorts opens the ports for callers, and serves them if all could be opened.
+func (p *program) openPorts(ctx context.Context) error {
+	type port struct {
+		setting, address string
+		serve            func(net.Listener) error
+	}
+	ports := []port{
+		{"grpc", p.settings.GRPC, func(l net.Listener) error { return p.grpc.Serve(p.conns.Listener(l)) }},
+		{"http", p.settings.HTTP, func(l net.Listener) error { return p.http.Serve(p.httpListener(p.conns.Listener(l))) }},
+	}
+	if p.browser != nil {
+		ports = append(ports, port{"browser", p.settings.Browser, p.serveBrowsers})
+	}
+	var listeners []net.Listener
+	for _, x := range ports {
+		l, err := new(net.ListenConfig).Listen(ctx, "tcp", x.address)
+		if err != nil {
+			return portError(x.setting, x.address, err)
+		}
+		listeners = append(listeners, l)
+	}
+	for i, l := range listeners {
+		go func() {
+			if err := ports[i].serve(l); !errors.Is(err, http.ErrServerClosed) {
+				p.reportFatal(err)
+			}
+		}()
+	}
+	return nil
 }
 
 // portError adds the name of the setting to an error about a port that can't be opened.
@@ -394,6 +423,9 @@ func (p *program) stop() error {
 	err := p.hub.Close(short)
 	if !errors.Is(err, context.DeadlineExceeded) && err != nil {
 		p.log.Warn("could not close all worker sessions", "error", err)
+	}
+	if p.browser != nil && p.browser.server.Shutdown(short) != nil {
+		p.browser.conns.CloseAll() // a stranger who doesn't read must not make the stop fail
 	}
 	return errors.Join(p.http.Shutdown(short), p.closeNode(ctx))
 }

@@ -32,6 +32,8 @@ func (s *settings) checkTLS() error {
 		return s.invalidSetting("insecure", true, "cannot be used with tls-cert; remove one of the two")
 	case s.Insecure:
 		return nil
+	case s.TLSCert == "" && s.Browser != "" && !tlsfiles.OnLoopback(s.Browser):
+		return s.invalidSetting("browser", s.Browser, "other machines can connect, and tickets would be sent unencrypted; set --tls-cert and --tls-key, or use --insecure behind a proxy with TLS")
 	}
 	exposed := s.checkExposed()
 	if err := s.enforceUnlessUpgraded(tlsCheckName, exposed); err != nil {

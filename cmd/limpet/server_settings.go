@@ -14,6 +14,7 @@ import (
 	"github.com/limpet-dev/limpet/cluster/backup/bucket"
 	replicated "github.com/limpet-dev/limpet/fsm/settings"
 	"github.com/limpet-dev/limpet/internal/choice"
+	"github.com/limpet-dev/limpet/internal/weborigin"
 	"github.com/limpet-dev/limpet/transport/grpcserver"
 	"github.com/limpet-dev/limpet/transport/metrics"
 )
@@ -60,6 +61,9 @@ type settings struct {
 	MaxConnections     int
 	MaxUnauthenticated int
 	HTTPHosts          []string
+	Browser            string
+	BrowserOrigins     []string
+	BrowserURL         string
 	MetricsNames       string
 	TLSCert            string
 	TLSKey             string
@@ -81,6 +85,9 @@ type settings struct {
 	valueSources map[string]string
 	file         string // path of the settings file, or ""
 	flags        *pflag.FlagSet
+
+	origins          weborigin.List // parsed BrowserOrigins
+	advertiseBrowser string         // host:port for the default of BrowserURL
 
 	configuredDataDir string   // data-dir as configured; DataDir can be a subdirectory of it, see [logstore.Home]
 	warnings          []string // problems with which the node starts nevertheless
@@ -113,6 +120,9 @@ const settingNotes = `Settings with "(initial value)" apply when the cluster is 
   backup-credentials-file  Without it, the node uses the credentials of the environment or the machine.
   bootstrap-expect         0 is for a node that only joins an existing cluster.
   broadcast-address        Either NAME:PORT with a DNS name, or ipv4:IP:PORT,IP:PORT with the addresses of several nodes.
+  browser                  This port accepts only tickets. It gets half of the open files for callers, and at most 25,000 connections.
+  browser-origins          For example https://example.com, https://*.example.com or http://localhost:*. A single * allows all.
+  browser-url              Usually the address of a proxy in front of all nodes. The default is this node's own address.
   cluster-key              Other users can see a key on the command line in the process list. Use the file, or LIMPET_CLUSTER_KEY.
   cluster-key-file         The first line is the key. Further lines are keys that the node also accepts, for a change of the key.
                            The node reads the file again on SIGHUP.
@@ -148,6 +158,9 @@ func (s *settings) bind(f *pflag.FlagSet) {
 	f.StringVar(&s.Peer, "peer", s.Peer, "listen address for other nodes (Raft and forwarded calls)")
 	f.StringVar(&s.Gossip, "gossip", s.Gossip, "listen address for gossip (TCP and UDP)")
 	f.StringVar(&s.HTTP, "http", s.HTTP, "listen address for the REST API, dashboard and metrics")
+	f.StringVar(&s.Browser, "browser", "", "listen address for browsers with tickets; empty disables it")
+	f.StringSliceVar(&s.BrowserOrigins, "browser-origins", nil, "origins of the pages that can use --browser")
+	f.StringVar(&s.BrowserURL, "browser-url", "", "base URL of --browser that is stored in tickets")
 	f.StringVar(&s.AdvertiseGRPC, "advertise-grpc", "", "host:port at which other machines reach --grpc, if it differs")
 	f.StringVar(&s.AdvertisePeer, "advertise-peer", "", "host:port at which other nodes reach --peer, if it differs")
 	f.StringVar(&s.AdvertiseGossip, "advertise-gossip", "", "host:port at which other nodes reach --gossip, if it differs")
@@ -181,7 +194,7 @@ func (s *settings) bind(f *pflag.FlagSet) {
 	f.IntVar(&s.MaxUnauthenticated, "max-unauthenticated", 0, "maximum number of connections without a valid token")
 	f.StringSliceVar(&s.HTTPHosts, "http-hosts", nil, "host names that --http accepts; empty accepts all")
 	f.StringVar(&s.MetricsNames, "metrics-names", s.MetricsNames, "workflow names in /metrics without full access: none, founding or all")
-	f.StringVar(&s.TLSCert, "tls-cert", "", "PEM file with the certificate for --grpc and --http")
+	f.StringVar(&s.TLSCert, "tls-cert", "", "PEM file with the certificate for --grpc, --http and --browser")
 	f.StringVar(&s.TLSKey, "tls-key", "", "PEM file with the key of --tls-cert")
 	f.StringVar(&s.TLSClientCA, "tls-client-ca", "", "PEM file with the CA certificates for client certificates")
 	f.BoolVar(&s.HTTPWithoutCert, "http-without-cert", false, "allow HTTP clients without a certificate")

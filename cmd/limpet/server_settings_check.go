@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -39,7 +40,7 @@ func (s *settings) check() error {
 	if s.DataDir != "" {
 		s.configuredDataDir, s.DataDir = s.DataDir, logstore.Home(s.DataDir)
 	}
-	for _, check := range []func() error{s.checkAddresses, s.checkLimits, s.checkOtherSettings, s.checkTLS, s.checkBackups, s.checkDependentSettings} {
+	for _, check := range []func() error{s.checkAddresses, s.checkLimits, s.checkOtherSettings, s.checkTLS, s.checkBrowser, s.checkBackups, s.checkDependentSettings} {
 		if err := check(); err != nil {
 			return err
 		}
@@ -48,12 +49,16 @@ func (s *settings) check() error {
 		s.Broadcast = s.AdvertiseGRPC
 	}
 	if s.ServerURL == "" {
-		s.ServerURL = "http://" + s.AdvertiseHTTP
-		if s.TLSCert != "" {
-			s.ServerURL = "https://" + s.AdvertiseHTTP
-		}
+		s.ServerURL = s.httpScheme() + s.AdvertiseHTTP
 	}
 	return nil
+}
+
+func (s *settings) httpScheme() string {
+	if s.TLSCert != "" {
+		return "https://"
+	}
+	return "http://"
 }
 
 func (s *settings) checkAddresses() error {
@@ -71,7 +76,11 @@ func (s *settings) checkAddresses() error {
 		{"peer", &s.Peer, &s.AdvertisePeer},
 		{"gossip", &s.Gossip, &s.AdvertiseGossip},
 		{"http", &s.HTTP, &s.AdvertiseHTTP},
+		{"browser", &s.Browser, &s.advertiseBrowser},
 	} {
+		if a.name == "browser" && s.Browser == "" {
+			continue
+		}
 		*a.listens, *a.advertise = input.NormalizeAddress(*a.listens), input.NormalizeAddress(*a.advertise)
 		listen := *a.listens
 		host, port, err := net.SplitHostPort(listen)
@@ -103,7 +112,9 @@ func (s *settings) checkAddresses() error {
 		}
 		if configcheck.IsUnspecified(host) {
 			addrs, _ := net.InterfaceAddrs()
-			if host = firstAddress(addrs); host == "" {
+			if host = firstAddress(addrs); a.name == "browser" {
+				host = cmp.Or(host, "localhost")
+			} else if host == "" {
 				return s.invalidSetting("advertise-"+a.name, "", fmt.Sprintf("must be set, because --%s listens on all addresses and this machine has only loopback addresses", a.name))
 			}
 		}

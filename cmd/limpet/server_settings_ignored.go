@@ -54,6 +54,7 @@ func (s *settings) checkVariableNames(environ []string) {
 func (s *settings) checkDependentSettings() error {
 	for _, x := range []struct{ name, needs string }{
 		{"backup-every", "backup-dir"}, {"backup-keep", "backup-dir"}, {"oidc-scopes", "oidc-issuer"}, {"oidc-groups-claim", "oidc-issuer"},
+		{"browser-origins", "browser"},
 	} {
 		if origin := s.valueSources[x.name]; origin != "" && s.flags.Lookup(x.needs).Value.String() == "" {
 			s.warnings = append(s.warnings, origin+" has no effect without "+x.needs)

@@ -33,15 +33,24 @@ type balancer struct {
 	openConns map[net.Conn]int // the node of each open connection
 }
 
-// Balance serves [Cluster.URL] and [Cluster.AnyGRPC] until ctx ends. It returns when it listens; the nodes can start
-// later.
+// balancedPorts returns the port of the nodes for each port of the balancer.
+func (d *Cluster) balancedPorts() map[int]int {
+	ports := map[int]int{anyHTTPPort: httpPort, anyGRPCPort: 0}
+	if d.Browsers {
+		ports[anyBrowserPort] = browserPort
+	}
+	return ports
+}
+
+// Balance serves [Cluster.URL], [Cluster.AnyGRPC] and [Cluster.BrowserURL] until ctx ends. It returns when it listens; the
+// nodes can start later.
 func (d *Cluster) Balance(ctx context.Context) error {
 	client, err := d.httpClient()
 	if err != nil {
 		return err
 	}
 	b := &balancer{cluster: d, client: client, health: make([]health, d.Nodes), openConns: map[net.Conn]int{}}
-	for from, to := range map[int]int{anyHTTPPort: httpPort, anyGRPCPort: 0} {
+	for from, to := range d.balancedPorts() {
 		l, err := new(net.ListenConfig).Listen(ctx, "tcp", d.addr(0, from))
 		if err != nil {
 			return fmt.Errorf("listen for calls to any node: %w", err)

@@ -10,9 +10,11 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"maps"
 	"net"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -27,10 +29,12 @@ const (
 	peerPort          = 1
 	gossipPort        = 2
 	httpPort          = 3
+	browserPort       = 6
 	portRetryDistance = 100 // distance to the next ports to try if a port is taken
 	// The ports of [Cluster.Balance], in the block of the first node.
-	anyHTTPPort = 4
-	anyGRPCPort = 5
+	anyHTTPPort    = 4
+	anyGRPCPort    = 5
+	anyBrowserPort = 7
 )
 
 const (
@@ -38,6 +42,8 @@ const (
 	BasePort = 7077
 	// DefaultDir is the default directory of a cluster.
 	DefaultDir = devenv.DefaultDir
+
+	localOrigins = "http://localhost:*,http://127.0.0.1:*,http://[::1]:*,https://localhost:*,https://127.0.0.1:*"
 )
 
 // Cluster is a development cluster. The file dev.json in its directory contains the fields with JSON names.
@@ -51,6 +57,8 @@ type Cluster struct {
 	// Balanced is true if a process runs [Cluster.Balance]. Then tokens contain the HTTP address that this process serves.
 	// Otherwise, they contain the address of the first node.
 	Balanced bool `json:"balanced,omitempty"`
+	// Browsers is true if the nodes have a port for browsers, which pages on this machine can use.
+	Browsers bool `json:"browsers,omitempty"`
 	// Workers contains the names of the demo's workers.
 	Workers []string `json:"workers,omitempty"`
 	// Program is the path of the program that nodes and workers run. If it is empty, they run the program of this
@@ -125,6 +133,14 @@ func (d *Cluster) URL() string {
 	return d.HTTP(0)
 }
 
+// BrowserURL returns the address of the port for browsers, which tickets contain.
+func (d *Cluster) BrowserURL() string {
+	if d.Balanced {
+		return d.scheme() + "://" + d.addr(0, anyBrowserPort)
+	}
+	return d.scheme() + "://" + d.addr(0, browserPort)
+}
+
 // AnyGRPC returns a gRPC address that works while any node is ready: [Cluster.Balance] passes connections to it on to
 // such a node. It is for SDKs that accept only one address.
 func (d *Cluster) AnyGRPC() string { return d.addr(0, anyGRPCPort) }
@@ -152,6 +168,9 @@ func (d *Cluster) args(n int) []string {
 	}
 	if !d.NoFaults {
 		out = append(out, "--lab-cluster", d.Dir)
+	}
+	if d.Browsers {
+		out = append(out, "--browser", d.addr(n, browserPort), "--browser-url", d.BrowserURL(), "--browser-origins", localOrigins)
 	}
 	out = append(out, d.tlsArgs(n)...)
 	for o := range d.Nodes {
@@ -343,9 +362,14 @@ func (d *Cluster) takenPort() string {
 	var addrs []string
 	for n := range d.Nodes {
 		addrs = append(addrs, d.addr(n, 0), d.addr(n, peerPort), d.addr(n, gossipPort), d.addr(n, httpPort))
+		if d.Browsers {
+			addrs = append(addrs, d.addr(n, browserPort))
+		}
 	}
-	if d.Balanced {
-		addrs = append(addrs, d.addr(0, anyHTTPPort), d.addr(0, anyGRPCPort))
+	for _, from := range slices.Sorted(maps.Keys(d.balancedPorts())) {
+		if d.Balanced {
+			addrs = append(addrs, d.addr(0, from))
+		}
 	}
 	for _, addr := range addrs {
 		l, err := new(net.ListenConfig).Listen(context.Background(), "tcp", addr)

@@ -179,6 +179,18 @@ func (s *Server) Expires() time.Time { return s.current.Load().expires }
 // Config returns the configuration for a listener with the given protocol, "h2" or "http/1.1". Each handshake uses the
 // latest valid files.
 func (s *Server) Config(callers ClientPolicy, protocol string) *tls.Config {
+	if callers == RequireCertificate {
+		return s.config(tls.RequireAndVerifyClientCert, protocol)
+	}
+	return s.config(tls.VerifyClientCertIfGiven, protocol)
+}
+
+// PublicConfig is like Config, but never asks for a client certificate. A browser would ask its user to choose one.
+func (s *Server) PublicConfig(protocol string) *tls.Config {
+	return s.config(tls.NoClientCert, protocol)
+}
+
+func (s *Server) config(clientAuth tls.ClientAuthType, protocol string) *tls.Config {
 	return &tls.Config{
 		MinVersion: tls.VersionTLS13,
 		GetConfigForClient: func(*tls.ClientHelloInfo) (*tls.Config, error) {
@@ -188,10 +200,7 @@ func (s *Server) Config(callers ClientPolicy, protocol string) *tls.Config {
 				SessionTicketsDisabled: true, // so that every connection is checked against the present files
 			}
 			if m.clients != nil {
-				c.ClientCAs, c.ClientAuth = m.clients, tls.VerifyClientCertIfGiven
-				if callers == RequireCertificate {
-					c.ClientAuth = tls.RequireAndVerifyClientCert
-				}
+				c.ClientCAs, c.ClientAuth = m.clients, clientAuth
 			}
 			return c, nil
 		},

@@ -1,0 +1,90 @@
+package main
+
+import (
+	"crypto/tls"
+	"net"
+	"net/http"
+	"net/url"
+	"strings"
+
+	"github.com/limpet-dev/limpet/internal/netlimit"
+	"github.com/limpet-dev/limpet/transport/rest"
+)
+
+const (
+	// maxBrowserConnections leaves room for all watchers and waiting callers of the port.
+	maxBrowserConnections = 25_000
+	// maxBrowserHeaderBytes leaves room for a ticket, a key, and the cookies that a proxy at the page's own address passes on.
+	maxBrowserHeaderBytes = 32 << 10
+	// browserSendBuffer limits the kernel's memory for a browser that doesn't read.
+	browserSendBuffer = 64 << 10
+)
+
+// checkBrowser checks the settings of the port for browsers, and completes browser-url. checkAddresses must run first.
+func (s *settings) checkBrowser() error {
+	for _, origin := range s.BrowserOrigins {
+		if err := s.origins.Add(origin); err != nil {
+			return s.invalidSetting("browser-origins", origin, err.Error())
+		}
+	}
+	if s.Browser != "" && len(s.BrowserOrigins) == 0 {
+		return s.invalidSetting("browser", s.Browser, "needs browser-origins; list the origins of your pages, such as https://example.com")
+	}
+	if s.BrowserURL == "" && s.Browser != "" {
+		s.BrowserURL = s.httpScheme() + s.advertiseBrowser
+	}
+	if u, err := url.Parse(s.BrowserURL); s.BrowserURL != "" &&
+		(err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Host == "" || u.User != nil || strings.ContainsAny(s.BrowserURL, "?#")) {
+		return s.invalidSetting("browser-url", s.BrowserURL, "must be a URL with http or https, and without a user or a query, such as https://live.example.com")
+	}
+	s.BrowserURL = strings.TrimRight(s.BrowserURL, "/")
+	return nil
+}
+
+// browserPort is the port for browsers. It has its own connections, so that strangers can't displace workers or backends.
+type browserPort struct {
+	conns  *netlimit.Pool
+	server *http.Server
+}
+
+// browserConnections returns the limit for the connections of browsers, which the other ports can't use.
+func (s *settings) browserConnections() int {
+	if s.Browser == "" {
+		return 0
+	}
+	return max(1, min(maxBrowserConnections, netlimit.DivideDescriptors().Callers/2))
+}
+
+// newBrowserPort returns nil if the port is off.
+func (p *program) newBrowserPort(cfg rest.Config) *browserPort {
+	if p.settings.Browser == "" {
+		return nil
+	}
+	cfg.Logger = p.log.Named("browser")
+	port := &browserPort{
+		conns:  netlimit.New(netlimit.Config{Connections: p.settings.browserConnections(), Unauthenticated: p.settings.MaxUnauthenticated, Logger: cfg.Logger}),
+		server: netlimit.NewHTTP(rest.NewBrowser(cfg, p.settings.origins), cfg.Logger),
+	}
+	port.server.MaxHeaderBytes = maxBrowserHeaderBytes
+	return port
+}
+
+// serveBrowsers accepts connections until the node stops.
+func (p *program) serveBrowsers(l net.Listener) error {
+	l = p.browser.conns.Listener(smallBufferListener{l})
+	if p.certificate != nil {
+		l = tls.NewListener(l, p.certificate.PublicConfig("http/1.1"))
+	}
+	return p.browser.server.Serve(l)
+}
+
+type smallBufferListener struct{ net.Listener }
+
+// Accept implements [net.Listener].
+func (l smallBufferListener) Accept() (net.Conn, error) {
+	conn, err := l.Listener.Accept()
+	if tcp, ok := conn.(*net.TCPConn); ok {
+		_ = tcp.SetWriteBuffer(browserSendBuffer)
+	}
+	return conn, err
+}
