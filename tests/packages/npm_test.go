@@ -9,8 +9,9 @@ import (
 	"testing"
 )
 
-// typedProgram uses both entry points of the TypeScript library. It fails to compile if their types are missing.
+// typedProgram uses all entry points of the TypeScript library. It fails to compile if their types are missing.
 const typedProgram = `import { App, Stateful } from 'limpet';
+import type { LimpetError } from 'limpet/browser';
 import { FakeCluster } from 'limpet/testing';
 
 class Counter extends Stateful {
@@ -25,6 +26,8 @@ new FakeCluster(app);
 counter.add(40).then(() => counter.add(2)).then((total) => console.log(total.toFixed(1)));
 // @ts-expect-error
 () => counter.add('x');
+// @ts-expect-error
+(error: LimpetError): number => error.code;
 `
 
 // runIn runs a command in a directory, and returns its output. It fails the test if the command fails.
@@ -84,6 +87,10 @@ func checkInstallation(t *testing.T, project, source, compiled string, flags ...
 	runIn(t, project, append(tsc, flags...)...)
 	if out := runIn(t, project, "node", compiled); out != "42.0\n" {
 		t.Errorf("the program printed %q, want 42.0", out)
+	}
+	const importClient = "import { connect } from 'limpet/browser'; console.log(typeof connect(() => '').watch)"
+	if out := runIn(t, project, "node", "--input-type=module", "--eval", importClient); out != "function\n" {
+		t.Errorf("the type of watch in limpet/browser is %q, want function", out)
 	}
 }
 

@@ -18,6 +18,8 @@ export function buildLibrary(packageDir) {
     execFileSync('npm', ['ci', ...flags], { cwd, env, stdio: 'inherit', shell: process.platform === 'win32' });
   }
   // `make lint` checks the types. Without the check, the compiler needs half the time.
-  const flags = ['-p', 'tsconfig.build.json', '--noCheck', '--outDir', join(packageDir, 'sdk/typescript/dist')];
-  execFileSync(process.execPath, [tsc, ...flags], { cwd, stdio: 'inherit' });
+  for (const [project, out] of Object.entries({ 'tsconfig.build.json': 'dist', browser: 'dist/browser' })) {
+    const flags = ['-p', project, '--noCheck', '--outDir', join(packageDir, 'sdk/typescript', out)];
+    execFileSync(process.execPath, [tsc, ...flags], { cwd, stdio: 'inherit' });
+  }
 }
