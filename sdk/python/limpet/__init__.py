@@ -16,8 +16,10 @@ from limpet._declare import method
 from limpet._errors import AppError, CallError, ClusterError, HookError, NonRetryableError, RetryAfterError, StateError
 from limpet._stateful import Stateful
 from limpet._stored import Stored, list_keys, read_state
-from limpet._task import Chunk, InstanceInfo
+from limpet._task import Chunk, InstanceInfo, Update
 from limpet._threads import to_thread
+from limpet._tickets import create_ticket, current_user
+from limpet._watch import Updates, watch
 from limpet._worker import Worker, WorkerLabel
 
 __all__ = [
@@ -34,12 +36,17 @@ __all__ = [
     "StateError",
     "Stateful",
     "Stored",
+    "Update",
+    "Updates",
     "Worker",
     "WorkerLabel",
     "attach",
+    "create_ticket",
+    "current_user",
     "list_keys",
     "method",
     "read_state",
     "start",
     "to_thread",
+    "watch",
 ]

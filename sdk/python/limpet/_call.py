@@ -1,13 +1,14 @@
 """The side of the caller: `Chat.key("k").say(...)`, `limpet.start` and `limpet.attach`."""
 
 import asyncio
+from collections import deque
 from collections.abc import AsyncGenerator, Callable, Coroutine, Mapping
 from dataclasses import dataclass
-from typing import Any, Generic, ParamSpec, Protocol, TypeVar, cast
+from typing import Any, Generic, NamedTuple, ParamSpec, Protocol, TypeVar, cast
 
 from limpet import _options
 from limpet._declare import Class, Method
-from limpet._task import Chunk, InstanceInfo, holds_key
+from limpet._task import Chunk, InstanceInfo, Update, holds_key
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -20,6 +21,32 @@ class Request:
     input: dict[str, Any]  # the key, and the envelope of the argument
     metadata: dict[str, str]
     idempotency_key: str | None = None
+
+
+class TicketRequest(NamedTuple):
+    """The fields of the message CreateTicketRequest, without the class."""
+
+    key: str
+    user: str
+    methods: list[str]
+    watch: bool
+    ttl_ms: int
+    requests_per_second: int
+    max_argument_bytes: int
+
+
+class Feed(Protocol):
+    """The source of one watcher's updates. The consumer removes them from `updates`."""
+
+    updates: deque[Update]
+
+    async def open(self) -> None:
+        """Returns when the position is fixed."""
+
+    async def wait(self) -> None:
+        """Returns when there is an update, or after `close`. It raises `ClusterError` if no more updates can come."""
+
+    def close(self) -> None: ...
 
 
 class Transport(Protocol):
@@ -49,6 +76,10 @@ class Transport(Protocol):
         """Returns the stored fields of a key, or None if it has neither state nor timers."""
 
     async def list_keys(self, cls: Class, prefix: str, after: str, limit: int) -> list[str]: ...
+
+    def watch(self, cls: Class, key: str, after: str, with_calls: bool) -> Feed: ...
+
+    async def create_ticket(self, cls: Class, request: TicketRequest) -> str: ...
 
 
 @dataclass(frozen=True)

@@ -1,16 +1,18 @@
 """Carries calls to a real cluster."""
 
 import asyncio
+import concurrent.futures
+import contextlib
 import hashlib
 import json
 import time
 import uuid
-from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Hashable
+from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Hashable, Iterator
 from dataclasses import dataclass
 from typing import Any, TypeVar
 
 from limpet import _sdk, _tracing
-from limpet._call import Request
+from limpet._call import Feed, Request, TicketRequest
 from limpet._declare import Class
 from limpet._errors import BAD_ARGUMENT, CallError, CircleError, ClusterError, guess_error, read_marked_error
 from limpet._executor import Attempt
@@ -23,6 +25,7 @@ from limpet._wire.connection import Code, RpcError
 from limpet._wire.messages import Message, rpc
 from limpet._wire.nodes import Nodes
 from limpet._wire.results import PATIENCE_SECONDS, Results, TextReader, cannot_wait
+from limpet._wire.watcher import Watcher
 
 T = TypeVar("T")
 
@@ -30,7 +33,7 @@ T = TypeVar("T")
 _START_SECONDS = 15
 _CHILD_START_SECONDS = 90
 _SMALL_TRIGGER_BYTES = 4 << 20
-# The streams of text on one connection. Proxies allow about 100 streams, and calls need some too.
+# The streams of text and of watchers on one connection. Proxies allow about 100 streams, and calls need some too.
 _READERS = 80
 
 # Awaits the end of a run on behalf of the current method, if there is one.
@@ -116,6 +119,14 @@ class ClusterTransport:
             if not (after := page.next) or len(keys) == limit:
                 return keys
 
+    def watch(self, cls: Class, key: str, after: str, with_calls: bool) -> Feed:
+        space = self._settings.qualify(cls.name)
+        return _Feed(self._client(), Watcher(space, key, after, with_calls), f"{space}/{key}")
+
+    async def create_ticket(self, cls: Class, request: TicketRequest) -> str:
+        asking = self._client().ask("CreateTicket", space=self._settings.qualify(cls.name), **request._asdict())
+        return str((await thread.on_wire(asking)).ticket)
+
     def _client(self) -> "_Client":
         loop = thread.wire_loop()
         if loop not in self._clients:
@@ -139,6 +150,41 @@ class ClusterTransport:
         deadline = time.monotonic() + (_CHILD_START_SECONDS if parent else _START_SECONDS)
         line = object() if request.method.options.shared else (request.cls.name, request.input["key"])
         return _Trigger(line, message.SerializeToString(), request.idempotency_key, deadline)
+
+
+class _Feed:
+    """Implements `Feed` for the caller's loop."""
+
+    def __init__(self, client: "_Client", watcher: Watcher, title: str) -> None:
+        self.updates = watcher.updates
+        self._client = client
+        self._watcher = watcher
+        self._title = title
+        self._reading: concurrent.futures.Future[None] | None = None
+
+    async def open(self) -> None:
+        loop = thread.wire_loop()
+        self._reading = thread.submit(self._client.read_updates(self._watcher))
+        self._reading.add_done_callback(lambda _: loop.call_soon_threadsafe(self._watcher.end))
+        await thread.on_wire(self._watcher.wait(for_update=False))
+        if not self._watcher.has_started:
+            self._raise_error()
+
+    async def wait(self) -> None:
+        await thread.on_wire(self._watcher.wait(for_update=True))
+        if not self.updates:
+            self._raise_error()
+
+    def close(self) -> None:
+        if self._reading:
+            self._reading.cancel()
+
+    def _raise_error(self) -> None:
+        if self._reading and self._reading.done() and not self._reading.cancelled():
+            try:
+                self._reading.result()
+            except ClusterError as error:
+                raise ClusterError(f"can't watch {self._title}: {error}") from None
 
 
 def _adapter_in_durable_task() -> Any:
@@ -187,7 +233,7 @@ class _Client:
     def __init__(self, settings: Settings) -> None:
         self._addresses = Addresses(settings)
         self._nodes = Nodes(self._addresses)
-        self._readers = {self._nodes: 0}  # the open streams of text, by connection
+        self._readers = {self._nodes: 0}  # the open streams of text and of watchers, by connection
         self._results = Results(self._nodes)
         # The newest unanswered trigger of each key. Concurrent triggers could overtake each other.
         self._lines: dict[Hashable, asyncio.Task[tuple[str, bytes]]] = {}
@@ -244,17 +290,27 @@ class _Client:
         return None
 
     async def read_text(self, run_id: str, reader: TextReader, watch: Watch) -> None:
-        nodes = next((one for one, count in self._readers.items() if count < _READERS), None) or Nodes(self._addresses)
-        self._readers[nodes] = self._readers.get(nodes, 0) + 1
         try:
-            await watch(run_id, nodes.retry(reader.read_from, patience=PATIENCE_SECONDS))
+            with self._reserve_stream() as nodes:
+                await watch(run_id, nodes.retry(reader.read_from, patience=PATIENCE_SECONDS))
         except ClusterError as error:
             raise cannot_wait(run_id, error) from None
-        finally:
-            self._readers[nodes] -= 1
+
+    async def read_updates(self, watcher: Watcher) -> None:
+        with self._reserve_stream() as nodes:
+            await _plain_errors(watcher.read(nodes))
 
     async def ask(self, name: str, **fields: Any) -> Message:
         return await _plain_errors(self._nodes.call(name, patience=_START_SECONDS, **fields))
+
+    @contextlib.contextmanager
+    def _reserve_stream(self) -> Iterator[Nodes]:
+        nodes = next((one for one, count in self._readers.items() if count < _READERS), None) or Nodes(self._addresses)
+        self._readers[nodes] = self._readers.get(nodes, 0) + 1
+        try:
+            yield nodes
+        finally:
+            self._readers[nodes] -= 1
 
     async def _send(self, trigger: _Trigger, waits: bool) -> tuple[str, bytes]:
         self._results.keep_open()

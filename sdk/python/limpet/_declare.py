@@ -21,7 +21,7 @@ F = TypeVar("F", bound=Callable[..., Coroutine[Any, Any, Any]])
 
 HOOKS = ("load", "save", "close")
 _RESERVED = ("key", "fence", "run_id", "context", "stream", "last_call")
-_RESERVED_IN_STORED = ("state", "timer", "cancel_timer", "destroy")
+_RESERVED_IN_STORED = ("state", "timer", "cancel_timer", "destroy", "publish", "cursor")
 
 
 @dataclass(frozen=True)

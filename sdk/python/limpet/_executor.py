@@ -66,6 +66,8 @@ class Attempt:
     key = ""
     fence = 0
     stored_version: str | None = None
+    cursor = ""
+    user: str | None = None
     commit: dict[str, Any] | None = None
 
     def __init__(self, executor: "Executor", assignment: Assignment, target: Target) -> None:
@@ -116,7 +118,9 @@ class Attempt:
         return await thread.on_wire(self.executor.link.renew_fence(self.task_run_id, fence))
 
     async def load_state(self) -> tuple[str, dict[str, bytes]]:
-        return await thread.on_wire(self.executor.link.load_state(self.task_run_id))
+        version, cursor, fields = await thread.on_wire(self.executor.link.load_state(self.task_run_id))
+        self.stored_version, self.cursor = version, cursor
+        return version, fields
 
     def attach_commit(self, commit: Commit) -> Callable[[], Awaitable[object]]:
         self.commit, wait = commit.as_message(), self.assignment.report_waiter()
@@ -250,6 +254,7 @@ class Executor:
             raise NonRetryableError("the task has no fence: a class needs a Limpet cluster, and the key strategy HARD")
         attempt.key, attempt.fence = key, int(fence)
         attempt.stored_version = metadata.get("limpet.pin.version")
+        attempt.cursor, attempt.user = metadata.get("limpet.pin.cursor", ""), metadata.get("limpet.pin.user") or None
         attributes = {"limpet.run_id": attempt.run_id, "limpet.key": key}
         with _tracing.span(target.workflow, metadata, attributes, is_recorded=target.instances.is_recorded):
             if target.method:

@@ -17,7 +17,7 @@ import itertools
 import math
 import os
 from collections import deque
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from datetime import datetime, timedelta
 from typing import Any, NamedTuple
 
@@ -29,6 +29,8 @@ from limpet._state_type import Fields, StateType, members_of, with_unknown_membe
 
 SET, APPEND, REMOVE = 1, 2, 3
 MAX_KEY_BYTES = 1 << 20
+_MAX_CALL_EVENTS = 250
+_MAX_CALL_EVENT_BYTES = 256 << 10
 _MILLISECOND = timedelta(milliseconds=1)
 
 
@@ -53,6 +55,7 @@ class Commit(NamedTuple):
     changes: list[Change]
     timers: dict[str, Timer | None]  # None cancels a timer
     keep: timedelta | None
+    events: Sequence[str] = ()  # as JSON
     is_shared: bool = False
 
     def as_message(self) -> dict[str, Any]:
@@ -68,6 +71,8 @@ class Commit(NamedTuple):
         if self.timers:
             message["timers"] = [_timer_message(name, timer) for name, timer in self.timers.items() if timer]
             message["cancelled_timers"] = [name for name, timer in self.timers.items() if timer is None]
+        if self.events:
+            message["events"] = self.events
         return message
 
 
@@ -125,6 +130,12 @@ class StateView:
             )
 
 
+def advance_cursor(cursor: str, events: int) -> str:
+    """Returns the cursor after further events. The cursor of a node that is too old is empty, and stays so."""
+    prefix, _, number = cursor.rpartition(".")
+    return f"{prefix}.{int(number) + events}" if cursor and events else cursor
+
+
 class KeyState:
     def __init__(self, state_type: StateType, title: str, version: str, fields: Fields) -> None:
         self._type = state_type
@@ -142,6 +153,9 @@ class KeyState:
         self._old_copy: tuple[Any, Fields] | None = None  # a background task may have kept it during a commit
         self._originals = self.value, dict(members_of(self.value))
         self.timers: dict[str, Timer | None] = {}
+        self.events: list[str] = []
+        self._event_bytes = 0
+        self._cursor = ""  # after the events of the latest method that has returned
         self.wait_for_report: Callable[[], Awaitable[object]] | None = None
 
     def copy(self) -> Any:
@@ -194,9 +208,29 @@ class KeyState:
             return f"{culprit} has changed {own or name} of {self._title}; this is discarded, as only methods can"
         return None
 
-    def begin_call(self) -> None:
-        self.timers = {}
+    def may_lack_events(self, cursor: str) -> bool:
+        """Reports whether the cursor of an assignment can be older than this instance's latest events.
+
+        The version doesn't show that, because a commit with only events keeps the version.
+        """
+        has_events = self._cursor and not self._cursor.endswith(".0")  # until then, each run has its own prefix
+        return bool(has_events) and cursor != self._cursor
+
+    def begin_call(self, cursor: str) -> None:
+        self.timers, self.events, self._event_bytes, self._cursor = {}, [], 0, cursor
         self._originals = self.value, dict(members_of(self.value))
+
+    def publish(self, event: str) -> None:
+        size = self._event_bytes + len(event.encode())
+        for count, limit, unit in [
+            (len(self.events) + 1, _MAX_CALL_EVENTS, "events"),
+            (size, _MAX_CALL_EVENT_BYTES, "bytes of events"),
+        ]:
+            if count > limit:
+                message = f"a call of {self._title} would publish {count} {unit}, but the limit is {limit}"
+                raise StateError(message, STATE_LIMIT)
+        self.events.append(event)
+        self._event_bytes = size
 
     def destroy(self) -> None:
         self.value, self.timers = self._type.decode({}), {}
@@ -225,7 +259,9 @@ class KeyState:
         if changes or self._cleared:
             self._pending = _Snapshot(version, stored, _share(seen, stored))
             self._retire_copy()
-        return Commit(self._committed.version, version, self._cleared is not None, changes, self.timers, keep)
+        events, self.events = self.events, []  # an idle instance must not keep them in memory
+        self._cursor = advance_cursor(self._cursor, len(events))
+        return Commit(self._committed.version, version, self._cleared is not None, changes, self.timers, keep, events)
 
     def _find_changes(self, base: _Snapshot, seen: Fields) -> tuple[list[Change], Fields]:
         """Returns the changes, and the fields after them."""

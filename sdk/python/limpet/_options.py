@@ -10,16 +10,16 @@ MAX_STORED_DAYS = 3650
 _SECONDS = {"s": 1, "m": 60, "h": 3600, "d": 86400}
 
 
-def duration(field: str, value: Duration, max_days: int) -> timedelta:
-    """Returns a duration such as "1h30m"."""
+def duration(field: str, value: Duration, limit: int, *, unit: str = "d") -> timedelta:
+    """Returns a duration such as "1h30m". `limit` is the maximum, in the given unit."""
     seconds = 0.0
     if isinstance(value, timedelta):
         seconds = value.total_seconds()
     elif isinstance(value, str) and re.fullmatch(r"(\d{1,9}[smhd])+", value):
-        seconds = sum(int(number) * _SECONDS[unit] for number, unit in re.findall(r"(\d+)(\D)", value))
-    if seconds % 1 or not 1 <= seconds <= max_days * _SECONDS["d"]:
+        seconds = sum(int(number) * _SECONDS[letter] for number, letter in re.findall(r"(\d+)(\D)", value))
+    if seconds % 1 or not 1 <= seconds <= limit * _SECONDS[unit]:
         raise ValueError(
-            f"{field} is {value!r}: must be whole seconds from 1s to {max_days}d, "
+            f"{field} is {value!r}: must be whole seconds from 1s to {limit}{unit}, "
             'as a timedelta or a text such as "90s" or "1h30m"'
         )
     return timedelta(seconds=seconds)
@@ -49,7 +49,7 @@ def date(field: str, value: datetime) -> datetime:
 
 
 def text(field: str, value: str, min_bytes: int = 1) -> str:
-    """Checks the name of a timer, or a part of a key."""
+    """Checks a short text, such as the name of a timer or a part of a key."""
     if not isinstance(value, str) or not min_bytes <= len(value.encode()) <= 256 or "\0" in value:
         raise ValueError(f"{field} is {value!r:.300}: must be a text of {min_bytes} to 256 bytes without NUL")
     return value

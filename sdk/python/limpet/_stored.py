@@ -7,11 +7,12 @@ from typing import Any, Generic, TypeVar, cast
 
 from limpet import _options
 from limpet._call import Transport, declaration_of
-from limpet._errors import BadArgumentError, StateError
-from limpet._key_state import KeyState, Timer
+from limpet._errors import BadArgumentError, NonRetryableError, StateError
+from limpet._key_state import KeyState, Timer, advance_cursor
 from limpet._state_type import Fields
 from limpet._stateful import Stateful
-from limpet._task import current_scope
+from limpet._task import Scope, current_scope
+from limpet._values import encode_event
 
 S = TypeVar("S")
 
@@ -68,8 +69,30 @@ class Stored(Stateful, Generic[S]):
         _state_in_method(self, "cancel a timer").timers[_options.text("the name of the timer", name)] = None
         return _Done()
 
+    def publish(self, event: Any) -> Awaitable[None]:
+        """Sends a JSON value to the watchers of this key, if and when this call completes.
+
+        A call can publish 250 events with 256 KiB together. Beyond that, it raises `StateError`.
+        """
+        _state_in_method(self, "publish an event").publish(encode_event(event))
+        return _Done()
+
+    @property
+    def cursor(self) -> str:
+        """The cursor that belongs to `state` as this method sees it now, including the events that it has published.
+
+        Return it with the state. A watcher that begins after it gets exactly the later events.
+        """
+        scope = _method_scope(self, "read the cursor")
+        if not (scope.task and scope.task.cursor):
+            raise NonRetryableError("the task has no cursor: upgrade the nodes")
+        return advance_cursor(scope.task.cursor, 0 if scope.is_shared else len(self._limpet_state.events))
+
     def destroy(self) -> Awaitable[None]:
-        """Deletes the state and the timers of this key. `state` has its defaults at once. The instance is closed."""
+        """Deletes the state, the timers and the earlier events of this key. The events of this call are kept.
+
+        `state` has its defaults at once. The instance is closed.
+        """
         _state_in_method(self, "destroy the key").destroy()
         return _Done()
 
@@ -77,10 +100,14 @@ class Stored(Stateful, Generic[S]):
         """Runs after `state` has lost the changes of a call that hasn't completed, so that the instance can follow."""
 
 
-def _state_in_method(instance: Stored[Any], action: str) -> KeyState:
+def _method_scope(instance: Stored[Any], action: str) -> Scope:
     if (scope := current_scope()) is None or not scope.is_open_in(instance) or scope.is_hook:
         raise RuntimeError(f"only a method of {type(instance).__name__} can {action}, and no hook or background task")
-    if scope.is_shared:
+    return scope
+
+
+def _state_in_method(instance: Stored[Any], action: str) -> KeyState:
+    if _method_scope(instance, action).is_shared:
         raise StateError(f"a shared method of {type(instance).__name__} can't {action}: it can only read the state")
     return instance._limpet_state
 

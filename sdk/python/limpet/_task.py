@@ -7,7 +7,7 @@ import random
 from collections.abc import Awaitable, Callable, Iterator
 from contextvars import ContextVar
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import TYPE_CHECKING, Any, Literal, Protocol
 
 if TYPE_CHECKING:
     from limpet._declare import Class
@@ -43,6 +43,30 @@ class InstanceInfo:
     is_new: bool
 
 
+@dataclass(frozen=True)
+class Update:
+    """One item of `limpet.watch`. Its kind decides which fields are set:
+
+    event   value, cursor    A completed call has published the value.
+    reset   cursor           Events are missing, or the key was deleted. Load the state again.
+    call    run_id, method   An attempt of a call is running. Discard the earlier text of this run.
+    chunk   run_id, method, text or value, missing   The call has streamed this; see `Chunk`.
+    end     run_id, method, status   The call has ended: "COMPLETED", "FAILED" or "CANCELLED".
+
+    `method` is in lower case. `status` is empty if the outcome is unknown, as after a reconnect. If the call still
+    runs then, it is shown again with its whole text.
+    """
+
+    kind: Literal["event", "reset", "call", "chunk", "end"]
+    value: Any = field(default=None, hash=False)
+    cursor: str = ""
+    run_id: str = ""
+    method: str = ""
+    text: str = ""
+    missing: int = 0
+    status: str = ""
+
+
 class Task(Protocol):
     """One attempt of a call or of a free run."""
 
@@ -51,6 +75,8 @@ class Task(Protocol):
     run_id: str
     is_last_attempt: bool
     stored_version: str | None  # of the key's state when the task was assigned; None unless the class is stored
+    cursor: str  # belongs to `stored_version`
+    user: str | None  # from the ticket of the call
 
     @property
     def is_cancelled(self) -> bool: ...
@@ -68,7 +94,7 @@ class Task(Protocol):
         """Returns a higher fence for the key, or the given one if the cluster is too old to renew fences."""
 
     async def load_state(self) -> tuple[str, dict[str, bytes]]:
-        """Returns the current version and the fields of the key's state."""
+        """Returns the current version and the fields of the key's state. `stored_version` and `cursor` follow."""
 
     def attach_commit(self, commit: "Commit") -> Callable[[], Awaitable[object]]:
         """Adds a commit to the completion. The result waits until the cluster has applied or ignored it."""

@@ -135,12 +135,21 @@ def encode_streamed(value: Any) -> tuple[str, bool]:
     if data is None:
         raise TypeError(f"can't stream {value!r:.100}: must be a text, or a JSON value other than None")
     is_json = not isinstance(data, str)
-    text = json.dumps(data, ensure_ascii=False, separators=(",", ":")) if is_json else data
+    return _check_unicode(json.dumps(data, ensure_ascii=False, separators=(",", ":")) if is_json else data), is_json
+
+
+def encode_event(value: Any) -> str:
+    """Returns the JSON of an event. Unlike a chunk, it can be None, and a text is a JSON string."""
+    data = value if isinstance(value, str) else _streamed().encode(value, must_be_valid=True).json
+    return _check_unicode(json.dumps(data, ensure_ascii=False, separators=(",", ":")))
+
+
+def _check_unicode(text: str) -> str:
     try:
         text.encode()
     except UnicodeEncodeError as error:
         raise ValueError(f"text has the lone surrogate {text[error.start]!r}: must be Unicode text") from None
-    return text, is_json
+    return text
 
 
 def decode_streamed(text: str) -> Any:

@@ -1,14 +1,14 @@
 """Calls for code without `async`: `limpet.blocking.call(Chat.key("k").say, message)`."""
 
 import asyncio
-from collections.abc import Callable, Coroutine, Iterator
-from typing import Any, Generic, ParamSpec, TypeVar, cast
+from collections.abc import Callable, Coroutine, Iterator, Sequence
+from typing import Any, Generic, ParamSpec, Self, TypeVar, cast
 
-from limpet import _call, _stored
+from limpet import _call, _options, _stored, _tickets, _watch
 from limpet._executor import is_in_worker_loop
-from limpet._task import Chunk, InstanceInfo
+from limpet._task import Chunk, InstanceInfo, Update
 
-__all__ = ["Call", "attach", "call", "list_keys", "read_state", "start"]
+__all__ = ["Call", "Updates", "attach", "call", "create_ticket", "list_keys", "read_state", "start", "watch"]
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -57,6 +57,37 @@ class Call(Generic[R]):
         _wait(self._call._transport, self._call.cancel())
 
 
+class Updates:
+    """Like `limpet.Updates`, for `with` and `for`."""
+
+    def __init__(self, updates: _watch.Updates) -> None:
+        self._updates = updates
+
+    def __enter__(self) -> Self:
+        _wait(self._updates._transport, self._updates.__aenter__())
+        return self
+
+    def __exit__(self, *error: object) -> None:
+        # The garbage collector can end a loop in any thread, so this must not wait.
+        if not (loop := self._updates._transport.loop()).is_closed():
+            loop.call_soon_threadsafe(self._updates._close)
+
+    def __iter__(self) -> Iterator[Update]:
+        return self if self._updates._was_opened else self._open_and_iterate()
+
+    def __next__(self) -> Update:
+        async def next_update() -> Update | None:
+            return await anext(self._updates, None)
+
+        if update := _wait(self._updates._transport, next_update()):
+            return update
+        raise StopIteration
+
+    def _open_and_iterate(self) -> Iterator[Update]:
+        with self:
+            yield from self
+
+
 def call(method: Callable[P, Coroutine[Any, Any, R]], /, *args: P.args, **kwargs: P.kwargs) -> R:
     """Calls the method of a key, and returns its result."""
     remote = _call.as_remote(method)
@@ -88,3 +119,30 @@ def list_keys(cls: type[_stored.Stored[Any]], /, *, prefix: str = "", after: str
     """Like `limpet.list_keys`."""
     transport = _call.declaration_of(cls).transport()
     return _wait(transport, _stored.list_keys(cls, prefix=prefix, after=after, limit=limit))
+
+
+def watch(
+    cls: type[_stored.Stored[Any]], key: str | int, /, *, after: str | None = None, calls: bool = False
+) -> Updates:
+    """Like `limpet.watch`."""
+    return Updates(_watch.watch(cls, key, after=after, calls=calls))
+
+
+def create_ticket(
+    cls: type[Any],
+    key: str | int,
+    /,
+    *,
+    user: str,
+    methods: Sequence[str] = (),
+    watch: bool = False,
+    ttl: _options.Duration = "10m",
+    requests_per_second: int = 10,
+    max_argument_bytes: int = 65536,
+) -> str:
+    """Like `limpet.create_ticket`."""
+    transport = _call.declaration_of(cls).transport()
+    limits = {"requests_per_second": requests_per_second, "max_argument_bytes": max_argument_bytes}
+    return _wait(
+        transport, _tickets.create_ticket(cls, key, user=user, methods=methods, watch=watch, ttl=ttl, **limits)
+    )

@@ -21,7 +21,7 @@ import pytest
 
 RECORDS = sorted(Path(__file__).with_name("released").glob("*.txt"))
 # Programs get the instances of these classes from the library, so their constructors aren't public.
-CREATED_BY_LIBRARY = ("Call", "Worker", "WorkerProcess")
+CREATED_BY_LIBRARY = ("Call", "Updates", "Worker", "WorkerProcess")
 PROTOCOLS = ("__aiter__", "__enter__", "__exit__", "__aenter__", "__aexit__")
 POSITIONAL = (Parameter.POSITIONAL_ONLY, Parameter.POSITIONAL_OR_KEYWORD)
 VARIADIC = (Parameter.VAR_POSITIONAL, Parameter.VAR_KEYWORD)

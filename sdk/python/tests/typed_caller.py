@@ -29,6 +29,14 @@ class Chat(limpet.Stateful):
         assert_type(self.last_call, str | None)
 
 
+@app.stateful()
+class Room(limpet.Stored[Message]):
+    async def say(self, message: Message) -> str:
+        self.publish(message)
+        assert_type(limpet.current_user(), str | None)
+        return assert_type(self.cursor, str)
+
+
 async def right_calls(cluster: FakeCluster) -> None:
     assert_type(await Chat.key("k").say(Message(text="hello")), list[str])
     assert_type(await Chat.key(17, release=True).count(), int)
@@ -39,6 +47,10 @@ async def right_calls(cluster: FakeCluster) -> None:
     assert_type(await call.instance(), limpet.InstanceInfo | None)
     assert_type(await cluster.repeat(call), list[str])
     assert_type(cluster.instance(Chat, "k"), Chat)
+    assert_type(await limpet.create_ticket(Chat, "k", user="ada", methods=["say"]), str)
+    async with limpet.watch(Room, "k") as updates:
+        async for update in updates:
+            assert_type(update, limpet.Update)
 
 
 async def wrong_calls() -> None:
@@ -47,3 +59,4 @@ async def wrong_calls() -> None:
     await Chat.key("k").shout()  # type: ignore[attr-defined]
     Chat.key(1.5)  # type: ignore[arg-type]
     await limpet.start(Chat.key("k").say, "hello")  # type: ignore[arg-type]
+    limpet.watch(Chat, "k")  # type: ignore[arg-type]

@@ -79,12 +79,18 @@ class Stream:
         self.unsent = bytearray()
         self.must_end = False  # true while the end of the requests is unsent
         self.warnings: list[str] = []
+        self.is_paced = False  # if true, unread messages use up the stream's window, which then stops the node
+        self.withheld_bytes = 0  # of that window
         self._connection = connection
         self._incomplete = bytearray()
         self._messages: deque[bytes] = deque()
         self._has_ended = False
         self._error: RpcError | None = None
         self._changed = asyncio.Event()
+
+    @property
+    def has_unread(self) -> bool:
+        return bool(self._messages)
 
     def send(self, message: bytes, *, is_last: bool = False) -> None:
         if not self._has_ended:
@@ -97,6 +103,8 @@ class Stream:
         while not self._messages:
             if self._has_ended:
                 raise self._error or StreamEndedError()
+            if self.withheld_bytes:
+                self._connection.return_window(self)
             self._changed.clear()
             await self._changed.wait()
         return self._messages.popleft()
@@ -206,6 +214,12 @@ class Connection(asyncio.Protocol):
             del stream.unsent[:size]
         self._plan_write()
 
+    def return_window(self, stream: Stream) -> None:
+        """Lets the node send as many bytes as were withheld from a paced stream."""
+        size, stream.withheld_bytes = stream.withheld_bytes, 0
+        self._h2.increment_flow_control_window(size, stream.id)
+        self._plan_write()
+
     def remove(self, stream: Stream) -> None:
         stream.end(StreamEndedError())
         self._blocked.discard(stream)
@@ -259,7 +273,12 @@ class Connection(asyncio.Protocol):
     def _handle(self, event: Any) -> None:
         stream = self._streams.get(getattr(event, "stream_id", 0))
         if isinstance(event, h2.events.DataReceived):
-            self._h2.acknowledge_received_data(event.flow_controlled_length, event.stream_id)
+            size = event.flow_controlled_length
+            if stream and stream.is_paced and stream.has_unread and size:
+                stream.withheld_bytes += size
+                self._h2.increment_flow_control_window(size)  # the other streams of the connection go on
+            else:
+                self._h2.acknowledge_received_data(size, event.stream_id)
             if stream:
                 stream.add_data(event.data)
         elif isinstance(event, h2.events.ResponseReceived | h2.events.TrailersReceived):

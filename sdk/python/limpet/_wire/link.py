@@ -177,10 +177,10 @@ class Link:
         except ClusterError as error:  # without a report, the attempt would last until its timeout
             await self.report(action, FAILED, mark_error(f"the cluster has refused the commit: {error}"))
 
-    async def load_state(self, task_run_id: str) -> tuple[str, dict[str, bytes]]:
-        """Returns the version and the fields of the state of a task run's key."""
+    async def load_state(self, task_run_id: str) -> tuple[str, str, dict[str, bytes]]:
+        """Returns the version, the cursor and the fields of the state of a task run's key."""
         answer = await self.call("LoadState", math.inf, task_run_id=task_run_id)  # the call's timeout ends the wait
-        return answer.version, {field.name: field.value.encode() for field in answer.fields}
+        return answer.version, answer.cursor, {field.name: field.value.encode() for field in answer.fields}
 
     def log(self, task_run_id: str, attempt: int, level: str, line: str) -> None:
         """Stores a log line with a task run. It can be called from any thread, and doesn't wait."""

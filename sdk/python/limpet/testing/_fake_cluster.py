@@ -1,27 +1,31 @@
 """A cluster with one worker, in the memory of the test."""
 
 import asyncio
+import base64
 import contextlib
 import itertools
+import json
 import time
 import uuid
 from collections import defaultdict
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Iterator
+from contextvars import ContextVar
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from functools import partial
-from typing import TYPE_CHECKING, Any, Self, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Literal, Self, TypeVar, cast
 
 from limpet import _failure, _options, _shared_calls
 from limpet._app import App
-from limpet._call import Call, Request, declaration_of
+from limpet._call import Call, Feed, Request, TicketRequest, declaration_of
 from limpet._declare import Class, MethodOptions
 from limpet._errors import TIMEOUT, WORKER_LOST, CallError, ClusterError, StateError
 from limpet._instances import FREE_RETRIES, Instances
 from limpet._key_state import Commit
 from limpet._state_type import Fields
-from limpet._task import Chunk, InstanceInfo, Scope
+from limpet._task import Chunk, InstanceInfo, Scope, Update, current_scope
 from limpet._values import decode_streamed
+from limpet.testing._fake_events import FakeEvents, FakeFeed
 from limpet.testing._fake_store import FakeStore, FakeTimer, Key, Row
 
 if TYPE_CHECKING:
@@ -43,6 +47,7 @@ def _grow_fences() -> Iterator[int]:
 
 
 _fences = _grow_fences()
+_user: ContextVar[str | None] = ContextVar("limpet_fake_user", default=None)
 
 
 @dataclass
@@ -52,10 +57,22 @@ class _Run:
     changed: asyncio.Event = field(default_factory=asyncio.Event)
     has_destroyed: bool = False
     instance: InstanceInfo | None = None
+    user: str | None = None
+    method: str = ""  # in lower case; empty for a free run
+    shown: list[Update] = field(default_factory=list)  # the updates of the latest attempt, while the call runs
 
     def add(self, chunk: Chunk) -> None:
         self.chunks.append(chunk)
         self.changed.set()
+
+    def show(self, events: FakeEvents, kind: Literal["call", "chunk", "end"], **fields: Any) -> None:
+        """Sends an update to the key's watchers. They see only calls that have started."""
+        if self.method and (kind == "call" or self.shown):
+            events.show_call(update := Update(kind, run_id=self.id, method=self.method, **fields))
+            if kind != "chunk":
+                self.shown.clear()
+            if kind != "end":
+                self.shown.append(update)
 
     def restart(self) -> None:
         if self.chunks and not self.chunks[-1].restart:
@@ -75,10 +92,16 @@ class _Attempt:
     bound: dict[str, int]  # the fences of the class's keys
     peers: Iterable["_Attempt"]  # the unfinished attempts of all keys
     read_row: Callable[[], Row]
+    events: FakeEvents
     stored_version: str | None
+    cursor: str
+    user: str | None = field(init=False)
     commit: Commit | None = None
     is_cancelled: bool = False
     is_taken_back: bool = False  # true for a shared attempt that has outlasted its key's stay at the worker
+
+    def __post_init__(self) -> None:
+        self.user = self.run.user
 
     @property
     def context(self) -> Any:
@@ -88,7 +111,8 @@ class _Attempt:
 
     async def stream(self, text: str, is_json: bool) -> None:
         if not self.is_cancelled:
-            self.run.add(Chunk("", value=decode_streamed(text)) if is_json else Chunk(text))
+            self.run.add(chunk := Chunk("", value=decode_streamed(text)) if is_json else Chunk(text))
+            self.run.show(self.events, "chunk", text=chunk.text, value=chunk.value)
 
     async def check_completion(self, output: dict[str, Any]) -> None:
         pass
@@ -102,7 +126,9 @@ class _Attempt:
         return self.bound[self.key]
 
     async def load_state(self) -> tuple[str, Fields]:
-        return self.read_row().version, self.read_row().fields
+        row = self.read_row()
+        self.stored_version, self.cursor = row.version, self.events.cursor
+        return row.version, row.fields
 
     def attach_commit(self, commit: Commit) -> Callable[[], Awaitable[object]]:
         self.commit = commit
@@ -120,8 +146,9 @@ class FakeCluster:
     `release`. With `evict=False`, a new key waits for that. `on_stop` and `version` have no effect. At the end of the
     block, unfinished calls are cancelled, and all keys are saved.
 
-    Stored classes have their state, timers and `keep`, and `limpet.read_state` works. The clock of these stands still
-    until `advance` moves it.
+    Stored classes have their state, timers, events and `keep`, and `limpet.read_state` and `limpet.watch` work. The
+    clock of these stands still until `advance` moves it. `limpet.create_ticket` returns a ticket that no node accepts;
+    call methods with `as_user` instead.
     """
 
     def __init__(self, app: App, *, context: "Context | None" = None) -> None:
@@ -160,7 +187,18 @@ class FakeCluster:
         finally:
             for instances in list(self._instances.values()):
                 await instances.close_all()
+            for feed in (feed for events in self._store.events.values() for feed in events.feeds):
+                feed.lose_cluster()
             self._app._fake = self._previous
+
+    @contextlib.contextmanager
+    def as_user(self, user: str) -> Iterator[None]:
+        """Makes the calls in a `with` block as if they had a ticket, so that `limpet.current_user` returns `user`."""
+        token = _user.set(_options.text("user", user))
+        try:
+            yield
+        finally:
+            _user.reset(token)
 
     def instance(self, cls: type[T], key: str | int) -> T:
         """Returns the instance of a key. It raises `KeyError` if the key has no instance in memory."""
@@ -300,9 +338,21 @@ class FakeCluster:
         def call(instances: Instances, attempt: _Attempt) -> Awaitable[Any]:
             return instances.call(method, request.input, attempt)
 
+        async def run_attempts() -> Any:
+            run.method, status = method.name.lower(), "CANCELLED"
+            try:
+                output = await self._retry(run, cls, key, call, method.options)
+                status = "COMPLETED"
+                return output
+            except CallError:
+                status = "FAILED"
+                raise
+            finally:
+                run.show(self._store.events[cls, key], "end", status=status)
+
         if method.options.shared:
             try:
-                return await self._retry(run, cls, key, call, method.options)
+                return await run_attempts()
             finally:
                 if releases and self._is_idle((cls, key)):
                     await self._release_quietly(cls, key)
@@ -311,7 +361,7 @@ class FakeCluster:
                     release.add_done_callback(self._releases.discard)
         async with self._turn(cls, key):
             try:
-                output = await self._retry(run, cls, key, call, method.options)
+                output = await run_attempts()
                 assert run.instance
                 self._used_instances.add(run.instance.id)
                 return output
@@ -353,7 +403,11 @@ class FakeCluster:
             read_row = partial(self._store.get, (cls, key))
             version = read_row().version if cls.state_type else None
             bound, peers = self._fences[cls], self._attempts.values()
-            attempt = _Attempt(run, key, fence, run.id, retries == 0, self._context, bound, peers, read_row, version)
+            events, is_last = self._store.events[cls, key], retries == 0
+            attempt = _Attempt(
+                run, key, fence, run.id, is_last, self._context, bound, peers, read_row, events, version, events.cursor
+            )
+            run.show(events, "call")
             instances = self._instances_of(cls)
             task = asyncio.ensure_future(function(instances, attempt))
             self._attempts[task] = attempt
@@ -440,7 +494,7 @@ class _Transport:
     def __init__(self, cluster: FakeCluster) -> None:
         self._cluster = cluster
         self._loop = asyncio.get_running_loop()
-        self._idempotent: dict[tuple[str, str, str], str] = {}  # run IDs by method, key and idempotency key
+        self._idempotent: dict[tuple[str | None, ...], str] = {}  # run IDs by method, key, idempotency key and user
 
     def loop(self) -> asyncio.AbstractEventLoop:
         return self._loop
@@ -449,9 +503,9 @@ class _Transport:
         return await self.output(await self.start(request))
 
     async def start(self, request: Request) -> str:
-        run = _Run()
+        run = _Run(user=None if current_scope() else _user.get())  # the calls of a method don't inherit its user
         if request.idempotency_key:
-            scope = request.cls.workflow_name(request.method), request.input["key"], request.idempotency_key
+            scope = request.cls.workflow_name(request.method), request.input["key"], request.idempotency_key, run.user
             if (earlier := self._idempotent.setdefault(scope, run.id)) != run.id:
                 if self._cluster._runs[earlier][0].input.get("input") != request.input.get("input"):
                     raise ClusterError(f"an earlier call with the idempotency_key {scope[2]!r} had another input")
@@ -489,6 +543,20 @@ class _Transport:
     async def list_keys(self, cls: Class, prefix: str, after: str, limit: int) -> list[str]:
         keys = (key for owner, key in self._cluster._store.rows if owner is cls)
         return sorted(key for key in keys if key.startswith(prefix) and key > after)[:limit]
+
+    def watch(self, cls: Class, key: str, after: str, with_calls: bool) -> Feed:
+        def running_calls() -> Iterator[Update]:
+            for request, run, _ in self._cluster._runs.values():
+                if (request.cls, request.input["key"]) == (cls, key):
+                    yield from run.shown
+
+        return FakeFeed(self._cluster._store.events[cls, key], after, with_calls, running_calls)
+
+    async def create_ticket(self, cls: Class, request: TicketRequest) -> str:
+        now = int(self._cluster.now.timestamp())
+        claims = {"url": "http://limpet.invalid", "class": cls.name, "key": request.key, "user": request.user}
+        parts = [{"alg": "none"}, claims | {"iat": now, "exp": now + request.ttl_ms // 1000}]
+        return "".join(base64.urlsafe_b64encode(json.dumps(part).encode()).decode().rstrip("=") + "." for part in parts)
 
     async def chunks(self, run_id: str) -> AsyncGenerator[Chunk, None]:
         _, run, task = self._cluster._runs[run_id]

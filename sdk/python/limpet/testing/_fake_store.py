@@ -2,6 +2,7 @@
 
 import dataclasses
 import uuid
+from collections import defaultdict
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
 from typing import Any
@@ -12,6 +13,7 @@ from limpet._declare import Class
 from limpet._errors import STATE_LIMIT, StateError
 from limpet._key_state import MAX_KEY_BYTES, Commit, apply_changes
 from limpet._state_type import Fields
+from limpet.testing._fake_events import FakeEvents
 
 Key = tuple[Class, str]
 
@@ -50,6 +52,7 @@ class FakeStore:
     def __init__(self) -> None:
         self.now = datetime.now(UTC)
         self.rows: dict[Key, Row] = {}
+        self.events: dict[Key, FakeEvents] = defaultdict(lambda: FakeEvents(lambda: self.now))
 
     def get(self, key: Key) -> Row:
         return self.rows.get(key) or Row()
@@ -65,9 +68,18 @@ class FakeStore:
         expires = old.expires if commit.is_shared else self.now + commit.keep if commit.keep else None
         row = Row(commit.version or old.version, apply_changes(old.fields, commit.changes), timers, expires)
         _check_limits(key[1], row)
-        return [other for other in self.replace(key, row) if other != run_id]
+        events = self.events[key]
+        if commit.destroys:
+            (events.clear if commit.events else events.reset)()
+        events.publish(commit.events)
+        return [other for other in self._put(key, row) if other != run_id]
 
     def replace(self, key: Key, row: Row) -> list[str]:
+        """Like `_put`, for a deletion or an import. The key's watchers get a reset."""
+        self.events[key].reset(is_import=bool(row.version))
+        return self._put(key, row)
+
+    def _put(self, key: Key, row: Row) -> list[str]:
         """Stores a row, or deletes an empty one. It returns the unfinished runs of the removed timers."""
         old = self.rows.pop(key, Row())
         if row.version or row.timers:

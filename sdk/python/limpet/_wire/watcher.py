@@ -1,0 +1,103 @@
+"""Receives the updates of a watched key."""
+
+import asyncio
+import contextlib
+import random
+import time
+from collections import deque
+
+from limpet._task import Update
+from limpet._values import decode_streamed
+from limpet._wire.connection import Code, Connection, RpcError
+from limpet._wire.messages import Message, rpc
+from limpet._wire.nodes import Nodes
+from limpet._wire.results import PATIENCE_SECONDS
+
+_START, _EVENT, _RESET, _CALL, _CHUNK, _END = range(1, 7)
+# Nodes send a response at least every 15 s.
+_SILENCE_SECONDS = 45
+_FIRST_PAUSE_SECONDS = 0.1
+_MAX_PAUSE_SECONDS = 5
+
+
+class Watcher:
+    """Puts each update into `updates` once, across all reconnects. Any thread can take updates from there.
+
+    It reads the next response only when `wait` asks for more, so a slow consumer holds back the node.
+    """
+
+    def __init__(self, space: str, key: str, after: str, with_calls: bool) -> None:
+        self.updates: deque[Update] = deque()
+        self.has_started = False
+        self._request = rpc("WatchKey").request(space=space, key=key, after=after, with_calls=with_calls)
+        self._open_calls: dict[str, str] = {}  # the methods by run ID
+        self._is_wanted = asyncio.Event()
+        self._changed = asyncio.Event()
+        self._has_ended = False
+        self._worked_at = 0.0
+        self._pause = _FIRST_PAUSE_SECONDS
+
+    async def wait(self, *, for_update: bool) -> None:
+        """Returns after `end`, or when the position is fixed. With `for_update`, it waits for an update instead."""
+        while not (self._has_ended or (self.updates if for_update else self.has_started)):
+            self._is_wanted.set()
+            self._changed.clear()
+            await self._changed.wait()
+
+    def end(self) -> None:
+        self._has_ended = True
+        self._changed.set()
+
+    async def read(self, nodes: Nodes) -> None:
+        """Runs until it is cancelled. It raises `RpcError` for a refusal, or after a long outage."""
+        self._worked_at = time.monotonic()
+        while True:
+            try:
+                await nodes.retry(self._read_from, patience=PATIENCE_SECONDS)
+            except RpcError as error:  # `retry` also counts the time in which the consumer was busy
+                is_transient = error.code in (Code.UNAVAILABLE, Code.RESOURCE_EXHAUSTED)
+                if not is_transient or time.monotonic() - self._worked_at >= PATIENCE_SECONDS:
+                    raise
+            await asyncio.sleep(random.uniform(self._pause / 2, self._pause))
+            self._pause = min(2 * self._pause, _MAX_PAUSE_SECONDS)
+
+    async def _read_from(self, connection: Connection) -> None:
+        method = rpc("WatchKey")
+        with contextlib.closing(await connection.start(method.path)) as stream:
+            stream.is_paced = True
+            stream.send(self._request.SerializeToString(), is_last=True)
+            while True:
+                try:
+                    async with asyncio.timeout(_SILENCE_SECONDS):
+                        response = await stream.receive()
+                except TimeoutError:
+                    raise RpcError(Code.DEADLINE_EXCEEDED, f"no response within {_SILENCE_SECONDS} s") from None
+                for item in method.response.FromString(response).items:
+                    self._add(item)
+                self._changed.set()
+                if self.updates:
+                    self._is_wanted.clear()
+                    await self._is_wanted.wait()
+                self._worked_at, self._pause = time.monotonic(), _FIRST_PAUSE_SECONDS
+
+    def _add(self, item: Message) -> None:
+        add, call = self.updates.append, {"run_id": item.run_id, "method": item.method}
+        self._request.after = item.cursor or self._request.after
+        if item.kind == _START:
+            self.has_started = True
+            for run_id, method in self._open_calls.items():
+                add(Update("end", run_id=run_id, method=method))
+            self._open_calls.clear()
+        elif item.kind == _EVENT:
+            add(Update("event", value=decode_streamed(item.value), cursor=item.cursor))
+        elif item.kind == _RESET:
+            add(Update("reset", cursor=item.cursor))
+        elif item.kind == _CALL:
+            self._open_calls[item.run_id] = item.method
+            add(Update("call", **call))
+        elif item.kind == _CHUNK:
+            value = decode_streamed(item.value) if item.value else None
+            add(Update("chunk", value=value, text=item.text, missing=item.missing, **call))
+        elif item.kind == _END:
+            self._open_calls.pop(item.run_id, None)
+            add(Update("end", status=item.status, **call))

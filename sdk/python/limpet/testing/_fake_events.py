@@ -1,0 +1,115 @@
+"""The events and the watchers of one key in a `FakeCluster`."""
+
+import asyncio
+import re
+import uuid
+from collections import deque
+from collections.abc import Callable, Iterable, Sequence
+from datetime import datetime, timedelta
+
+from limpet._errors import ClusterError
+from limpet._task import Update
+from limpet._values import decode_streamed
+
+_MAX_EVENTS = 1000
+_MAX_BYTES = 1 << 20
+_KEEP = timedelta(hours=1)
+
+
+class FakeEvents:
+    def __init__(self, clock: Callable[[], datetime]) -> None:
+        self.feeds: set[FakeFeed] = set()
+        self._clock = clock
+        self._prefix = uuid.uuid4().hex[:8]
+        self._number = 0  # of the latest event or reset
+        self._kept: deque[str] = deque()
+        self._kept_bytes = 0
+        self._published_at = clock()
+
+    @property
+    def cursor(self) -> str:
+        return f"{self._prefix}.{self._number}"
+
+    def publish(self, events: Sequence[str]) -> None:
+        self._expire()
+        for event in events:
+            self._number, self._published_at = self._number + 1, self._clock()
+            self._kept.append(event)
+            self._kept_bytes += len(event.encode())
+            for feed in self.feeds:
+                feed.add(Update("event", value=decode_streamed(event), cursor=self.cursor))
+        while len(self._kept) > _MAX_EVENTS or self._kept_bytes > _MAX_BYTES:
+            self._kept_bytes -= len(self._kept.popleft().encode())
+
+    def clear(self) -> None:
+        self._kept.clear()
+        self._kept_bytes = 0
+
+    def reset(self, *, is_import: bool = False) -> None:
+        """Makes all cursors too old. Only an import affects a key that has never published."""
+        if self._number or is_import:
+            self.clear()
+            self._number += 1
+            for feed in self.feeds:
+                feed.add(Update("reset", cursor=self.cursor))
+
+    def show_call(self, update: Update) -> None:
+        for feed in self.feeds:
+            if feed.has_calls:
+                feed.add(update)
+
+    def read_after(self, cursor: str) -> list[Update]:
+        if not (parts := re.fullmatch(r"(.+)\.([0-9]+)", cursor)):
+            raise ClusterError(f"after is {cursor!r}: must be a cursor of this key")
+        self._expire()
+        first, after = self._number - len(self._kept) + 1, int(parts[2])
+        if parts[1] != self._prefix or not first - 1 <= after <= self._number:
+            return [Update("reset", cursor=self.cursor)]
+        return [
+            Update("event", value=decode_streamed(event), cursor=f"{self._prefix}.{number}")
+            for number, event in enumerate(self._kept, first)
+            if number > after
+        ]
+
+    def _expire(self) -> None:
+        if self._clock() - self._published_at >= _KEEP:
+            self.clear()
+
+
+class FakeFeed:
+    """Implements `Feed`. `running_calls` returns the updates that show the calls which are already running."""
+
+    def __init__(
+        self, events: FakeEvents, after: str, has_calls: bool, running_calls: Callable[[], Iterable[Update]]
+    ) -> None:
+        self.updates: deque[Update] = deque()
+        self.has_calls = has_calls
+        self._events = events
+        self._after = after
+        self._running_calls = running_calls
+        self._changed = asyncio.Event()
+        self._has_cluster = True
+
+    async def open(self) -> None:
+        self.updates += self._events.read_after(self._after) if self._after else ()
+        self.updates += self._running_calls() if self.has_calls else ()
+        self._events.feeds.add(self)
+
+    async def wait(self) -> None:
+        if not self.updates:
+            if not self._has_cluster:
+                raise ClusterError("the FakeCluster has ended")
+            self._changed.clear()
+            await self._changed.wait()
+
+    def close(self) -> None:
+        self._events.feeds.discard(self)
+        self._changed.set()
+
+    def add(self, update: Update) -> None:
+        self.updates.append(update)
+        self._changed.set()
+
+    def lose_cluster(self) -> None:
+        self._has_cluster = False
+        self._changed.set()
