@@ -20,7 +20,7 @@ import (
 // methods of instanceSet in this file need the lock of the key.
 
 // followStoredState brings an instance to the stored version, or closes it. If there is no instance afterwards, it returns the
-// state for a new one. It updates key if the stored version isn't the assigned one.
+// state for a new one. It updates key if it reads the state from a node.
 func (s *instanceSet) followStoredState(task *taskContext, e *instanceEntry, key *assignedKey) (_ *keystate.State, err error) {
 	s.discardStrayChange(e, "a hook or a goroutine")
 	if e.state != nil && e.reported == task.reported { // an interceptor repeats the method
@@ -65,8 +65,8 @@ func (s *instanceSet) loadState(task *taskContext, e *instanceEntry, key *assign
 	return s.fetchState(task, key)
 }
 
-// fetchState asks a node for the stored state of a task's key. If this state has another version, fetchState stores its version
-// and its cursor in key. It doesn't need the lock of the key.
+// fetchState asks a node for the stored state of a task's key. It stores the version and the cursor of this state in
+// key. It doesn't need the lock of the key.
 func (s *instanceSet) fetchState(task *taskContext, key *assignedKey) (keystate.Fields, error) {
 	w := s.worker
 	var res *limpetv1.LoadStateResponse
@@ -77,9 +77,7 @@ func (s *instanceSet) fetchState(task *taskContext, key *assignedKey) (keystate.
 	if err != nil {
 		return nil, err
 	}
-	if res.GetVersion() != key.version {
-		key.version, key.cursor = res.GetVersion(), res.GetCursor()
-	}
+	key.version, key.cursor = res.GetVersion(), res.GetCursor()
 	return fieldsOf(res.GetFields())
 }
 

@@ -172,7 +172,7 @@ func (s *instanceSet) call(ctx Context, save bool, method func(Context, Stateful
 }
 
 // prepareInstance makes sure that the entry has an instance for an attempt, and admits shared calls to this instance. It updates
-// key if the instance has another stored version.
+// key if it reads the state from a node.
 func (s *instanceSet) prepareInstance(task *taskContext, e *instanceEntry, key *assignedKey, withSave bool) (err error) {
 	fence := s.renewals.find(key.Key, key.Fence).current
 	if e.instance != nil && e.fence > fence {

@@ -123,7 +123,8 @@ type Update struct {
 }
 
 // Watch returns the updates of a key of a stored class: each published event once and in order. It needs no worker, and returns
-// when a node has fixed the position, so the updates contain the events of all calls that start afterwards.
+// when a node has fixed the position, so the updates contain the events of all calls that start afterwards. It fails if the key
+// or the node has too many watchers.
 //
 // If a node fails, the updates continue at another one. They end with an error when ctx ends, or if a node refuses the watch.
 // Leaving the loop closes the stream, and a later loop continues after the last update. If the program may never start the loop,
@@ -139,6 +140,7 @@ func (c *Client) Watch(ctx context.Context, class, key string, o WatchOptions) (
 	if err := w.receive(ctx); err != nil {
 		return nil, err
 	}
+	w.hasStarted = true
 	return func(yield func(Update, error) bool) {
 		defer w.closeStream()
 		for {
@@ -155,6 +157,7 @@ func (c *Client) Watch(ctx context.Context, class, key string, o WatchOptions) (
 type keyWatcher struct {
 	client     *Client
 	class, key string
+	hasStarted bool // a node has accepted the watcher
 	// options.After is the latest cursor that a node has sent.
 	options WatchOptions
 	backoff backoff
@@ -195,7 +198,7 @@ func (w *keyWatcher) receive(ctx context.Context) error {
 		if ctx.Err() != nil {
 			return fail(context.Cause(ctx))
 		}
-		if !canWatchAgain(err) {
+		if !w.canWatchAgain(err) {
 			return fail(explainOldCluster(err))
 		}
 		w.client.cfg.log.Debug("watch failed, connecting to another node", "node", w.conn.Addr, "error", err)
@@ -210,10 +213,12 @@ func (w *keyWatcher) receive(ctx context.Context) error {
 }
 
 // canWatchAgain reports whether a stream has ended without a refusal. Load balancers end streams with Internal or Unknown, and
-// a silent stream ends with Canceled.
-func canWatchAgain(err error) bool {
-	return isRetryable(err) || errors.Is(err, io.EOF) ||
-		slices.Contains([]codes.Code{codes.ResourceExhausted, codes.Canceled, codes.Internal, codes.Unknown}, status.Code(err))
+// a silent stream ends with Canceled. A limit refuses only a new watcher, because a node may still count a broken stream.
+func (w *keyWatcher) canWatchAgain(err error) bool {
+	if status.Code(err) == codes.ResourceExhausted {
+		return w.hasStarted
+	}
+	return isRetryable(err) || errors.Is(err, io.EOF) || slices.Contains([]codes.Code{codes.Canceled, codes.Internal, codes.Unknown}, status.Code(err))
 }
 
 // receiveFromNode reads one response, and first opens a stream if there is none.

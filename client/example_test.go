@@ -136,3 +136,53 @@ func ExampleWithStickyKey() {
 	fmt.Println(say.Name(), err) // a program now calls Run of the worker
 	// Output: say <nil>
 }
+
+type roomState struct{ Lines []string }
+
+type room struct{ limpet.Stored[roomState] }
+
+type roomPage struct {
+	Lines  []string
+	Cursor string
+}
+
+func (r *room) Say(ctx limpet.Context, text string) (int, error) {
+	r.State.Lines = append(r.State.Lines, text)
+	return len(r.State.Lines), r.Publish(ctx, text)
+}
+
+func (r *room) Open(ctx limpet.Context, _ struct{}) (roomPage, error) {
+	cursor, err := r.Cursor(ctx)
+	return roomPage{r.State.Lines, cursor}, err
+}
+
+// The program loads a room once, and then prints each new line. The method Say of the room calls Publish, and Open returns the
+// lines together with the result of Cursor.
+func ExampleClient_Watch() {
+	c, err := limpet.New()
+	if err != nil {
+		fmt.Println(err)
+		return
+	}
+	defer func() { _ = c.Close() }()
+
+	ctx := context.Background()
+	page, err := limpet.NewCaller[struct{}, roomPage](c, "room", "open").Call(ctx, "lobby", struct{}{})
+	if err != nil {
+		fmt.Println(err)
+		return
+	}
+	fmt.Println(page.Lines)
+	updates, err := c.Watch(ctx, "room", "lobby", limpet.WatchOptions{After: page.Cursor})
+	if err != nil {
+		fmt.Println(err)
+		return
+	}
+	for update, err := range updates {
+		if err != nil || update.Kind == limpet.UpdateReset { // after a reset, load the room again
+			fmt.Println(update.Kind, err)
+			return
+		}
+		fmt.Println(update.JSON)
+	}
+}

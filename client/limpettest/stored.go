@@ -86,7 +86,7 @@ func (c *Cluster) SetState(class, key string, state any) {
 	}
 	c.node.update(func() {
 		c.node.replace(keyName{class, key}, next)
-		c.node.eventLog(keyName{class, key}).reset()
+		c.node.eventLog(keyName{class, key}).beginStream(1) // an import counts as an event that is gone
 	})
 }
 

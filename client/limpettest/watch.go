@@ -94,9 +94,14 @@ func (l *eventLog) commit(c *limpetv1.Commit, now time.Time) {
 // reset removes the events and outdates the cursors of a key, if it has published since its last reset.
 func (l *eventLog) reset() {
 	if l.last > 0 {
-		l.resets, l.last, l.events = l.resets+1, 0, nil
-		l.send(&limpetv1.WatchItem{Kind: limpetv1.WatchItem_RESET, Cursor: l.cursor()})
+		l.beginStream(0)
 	}
+}
+
+// beginStream outdates all cursors of a key. Its next event follows the number last.
+func (l *eventLog) beginStream(last int) {
+	l.resets, l.last, l.events = l.resets+1, last, nil
+	l.send(&limpetv1.WatchItem{Kind: limpetv1.WatchItem_RESET, Cursor: l.cursor()})
 }
 
 // itemsAfter returns the first items of a stream.
