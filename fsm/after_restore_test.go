@@ -317,6 +317,20 @@ func stateFeatures() []stateFeature {
 			script("trigger more c.a sticky=c/4"),
 		},
 		{
+			"events of keys",
+			script(storedClass + `trigger r c.a sticky=c/1
+				commit r.a n=1 event=1
+				sleep 1m
+				trigger r c.a sticky=c/1
+				commit r.a event=2
+				trigger s c.a sticky=c/2
+				commit s.a event=1
+				trigger u c.a sticky=c/3
+				commit u.a n=1 keep=1m event:20=1
+				import c/4 n=1`),
+			script("attach one\ntrigger more c.a sticky=c/4\ncommit more.a event=1"),
+		},
+		{
 			"children with sticky keys",
 			script(chatWorkflows + `worker one 1 say
 				trigger r say sticky=c/1

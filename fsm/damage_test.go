@@ -4,6 +4,7 @@ import (
 	"reflect"
 	"slices"
 	"strings"
+	"time"
 	"unsafe"
 
 	"github.com/limpet-dev/limpet/fsm"
@@ -276,6 +277,19 @@ func damages() []damage {
 		{"an expired key that stays", "has expired, and waits for no run", func(v state.View) {
 			fsm.TableOf[table.Map[state.KeyID, *state.StoredKey]](v, "storedKeys").Set(testKeyID("c/9"), &state.StoredKey{ID: testKeyID("c/9"), IsOverdue: true})
 		}},
+		{"a key that has missed its last event", "but its topic ends with", func(v state.View) {
+			k, _ := v.StoredKey(testKeyID("c/3"))
+			k = new(*k)
+			k.LastEvent.Index--
+			fsm.TableOf[table.Map[state.KeyID, *state.StoredKey]](v, "storedKeys").Set(k.ID, k)
+		}},
+		{"events of a key that never expire", `is not in "timers"`, func(v state.View) {
+			topic, _ := v.Topic(state.KeyTopicID(testKeyID("c/3")))
+			at := topic.OldestAt.Add(state.KeyEventAge + time.Second)
+			fsm.Table(v, "timers").Addr().MethodByName("Delete").Call([]reflect.Value{
+				reflect.ValueOf(state.Timer{Kind: state.MessageTimer, At: at, ID: string(state.KeyTopicsOf(testTenant))}),
+			})
+		}},
 		{"payloads", "#payloads", damageCounter("payloadBytes")},
 		{"paused workflows", "#paused workflows", damageCounter("pausedWorkflows")},
 		{"lines", "#lines", damageCounter("outputBytes")},
@@ -323,7 +337,7 @@ func damages() []damage {
 		{"bindingsOfWorkers", "bindings of workers"},
 		{"runsOfKeys", "runs with keys"},
 		{"storedResults", "stored results"},
-		{"topicsByAge", "published topics"},
+		{"topicsByAge", "expiring topics"},
 		{"stepEvents", "events of steps"},
 		{"unscopedEvents", "events without a scope"},
 		{"eventsOfGroups", "events in groups"},

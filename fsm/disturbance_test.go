@@ -69,7 +69,7 @@ func featuresInUse() []featureInUse {
 		{"a closing key with cleanup runs", "workflow w HARD a:limit=1 b<a\non-lost w restart" + cleanup + keyed + "\ncomplete r.a\nrelease-key c/1", 0},
 		{"an evicted task with a key", "workflow w NONE a:durable\non-lost w repin" + keyed + "\nwait r.a event/go\nevict r.a", 0},
 		{"a stored call before a timer's call", stored + "trigger r c.a sticky=c/1\ncommit first.a n=1 timer:t=a/0s\nsleep 1ms\ntrigger s c.a sticky=c/1", 0},
-		{"the call of a timer", stored + "commit first.a n=1 timer:t=a/0s\nsleep 1ms\nname-timer c/1 t r\ntrigger s c.a sticky=c/1", 0},
+		{"the call of a timer", stored + "commit first.a n=1 event=1 timer:t=a/0s\nsleep 1ms\nname-timer c/1 t r\ntrigger s c.a sticky=c/1", 0},
 		{"a paused workflow", "workflow w HARD a b<a:limit=1" + three + "\nhold w\ncomplete r.a", 0},
 	}
 }

@@ -460,7 +460,7 @@ func (p *scenarioPlayer) answerQuery(args []string) string {
 		return p.namesForIDs(strings.Join(s, "; "))
 	case "key", "keys", "frees", "gets", "instance":
 		return p.namesForIDs(p.answerKeyQuery(args))
-	case "state", "timers", "input", "is-stored":
+	case "state", "timers", "input", "is-stored", "events", "position":
 		return p.namesForIDs(p.answerStoredQuery(args))
 	case "cleanups":
 		return p.describeCleanupRuns()

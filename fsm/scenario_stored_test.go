@@ -21,9 +21,10 @@ import (
 //	name-timer SPACE/KEY TIMER RUN   give the latest run of a timer a name
 //	jump 1h   move only the wall clock | skip 1h   let time pass without entries
 //	? state SPACE/KEY | ? timers SPACE/KEY | ? input RUN | ? is-stored WORKFLOW
+//	? events SPACE/KEY   the stored events, as INDEX=JSON | ? position SPACE/KEY   the stream and the index of the latest event
 //
-// A CHANGE is FIELD=JSON, FIELD+=JSON, -FIELD, destroy, shared, keep=1h, version=V, cancel:TIMER, or timer:TIMER=METHOD/DELAY[/ARGUMENT].
-// The delay @1h means the date one hour after the start of the wall clock.
+// A CHANGE is FIELD=JSON, FIELD+=JSON, -FIELD, destroy, shared, keep=1h, version=V, cancel:TIMER, timer:TIMER=METHOD/DELAY[/ARGUMENT],
+// or event[:COUNT]=JSON. The delay @1h means the date one hour after the start of the wall clock.
 func (p *scenarioPlayer) playStored(verb string, args []string) bool {
 	p.t.Helper()
 	switch verb {
@@ -88,6 +89,8 @@ func (b *testCluster) parseCommit(changes []string) *limpetv1.Commit {
 			c.Version = value
 		case name == "keep":
 			c.KeepMs = parseDuration(b.t, value).Milliseconds()
+		case kind == "event":
+			c.Events = append(c.Events, slices.Repeat([]string{value}, atoi(b.t, cmp.Or(timer, "1")))...)
 		case kind == "cancel":
 			c.CancelledTimers = append(c.CancelledTimers, timer)
 		case kind == "timer":
@@ -143,6 +146,18 @@ func describeFields(k *state.StoredKey) string {
 	return strings.Join(generate(len(k.Values), func(i int) string { return k.Values[i].Name + "=" + k.Values[i].JSON() }), " ")
 }
 
+func describeEvents(v state.View, id state.KeyID) string {
+	topic, ok := v.Topic(state.KeyTopicID(id))
+	if !ok {
+		return "none"
+	}
+	var events []string
+	for c := range v.Messages(topic, 0) {
+		events = append(events, fmt.Sprintf("%d=%.10s", c.Index, c.Message))
+	}
+	return strings.Join(events, " ")
+}
+
 func (p *scenarioPlayer) answerStoredQuery(args []string) string {
 	v := p.m.Peek()
 	k, exists := v.StoredKey(testKeyID(args[1]))
@@ -152,6 +167,13 @@ func (p *scenarioPlayer) answerStoredQuery(args []string) string {
 	case args[0] == "is-stored":
 		flow, _ := v.Workflow(testTenant, args[1])
 		return fmt.Sprint(v.IsStoredMethod(flow.ID))
+	case args[0] == "events":
+		return describeEvents(v, testKeyID(args[1]))
+	case args[0] == "position":
+		if at := v.LastKeyEvent(testKeyID(args[1])); at != (state.EventPosition{}) {
+			return fmt.Sprintf("%s %s %d", map[byte]string{'k': "run", 'i': "import"}[at.Stream[0]], at.Stream[1:], at.Index)
+		}
+		return "none"
 	case !exists:
 		return "none"
 	case args[0] == "state":

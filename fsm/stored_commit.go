@@ -77,6 +77,7 @@ func (m *Machine) commitCall(t *state.TaskRun, report *limpetv1.ReportCompleted)
 	if why == nil {
 		why = checkRoomForState(s.View, id, next.Cost()-old.Cost())
 	}
+	lastEvent := s.LastKeyEvent(id) // making room can end the key's own topic
 	if why == nil {
 		why = m.makeRoomForEvents(id, c.GetEvents())
 	}
@@ -85,7 +86,7 @@ func (m *Machine) commitCall(t *state.TaskRun, report *limpetv1.ReportCompleted)
 		if old == nil && next != nil && !s.HasStoredKeys(t.Tenant, id.Space()) {
 			m.makeClassStored(s.MustWorker(t.Worker), id.Space())
 		}
-		m.commitEvents(id, next, c, r.ID)
+		m.commitEvents(id, lastEvent, next, c, r.ID)
 		m.setStoredKey(id, next)
 		m.completeTaskRun(t, report.GetOutput())
 		m.cancelRunsOfRemovedTimers(old, next)

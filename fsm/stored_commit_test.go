@@ -294,7 +294,7 @@ func TestStoredKeysHaveTwoGiBUnlessAnOperatorChooses(t *testing.T) {
 
 func TestGrowsStoredState(t *testing.T) {
 	p := newStoredPlayer(t, runningCall)
-	for change, want := range map[string]bool{"n=2": false, "-n": false, "destroy": false, "n+=[1]": false, "n=10": true, "l+=[2]": true, "timer:t=a/1s": true} {
+	for change, want := range map[string]bool{"n=2": false, "-n": false, "destroy": false, "n+=[1]": false, "n=10": true, "l+=[2]": true, "timer:t=a/1s": true, "event=1": true} {
 		report := &limpetv1.ReportCompleted{TaskRunId: p.id("r"), Commit: p.parseCommit([]string{change})}
 		if got := fsm.GrowsStoredState(p.m.Peek(), report); got != want {
 			t.Errorf("%s grows the state: %t, want %t", change, got, want)

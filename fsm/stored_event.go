@@ -26,6 +26,8 @@ const (
 	maxKeyEventBytes = 4 * limpetv1.MaxCallEventBytes
 	// minKeyEventAge is how long an event is safe from the events of other keys, so that connected watchers get it.
 	minKeyEventAge = time.Minute
+	// maxEventsRemovedWithKey limits the work for each key of an import or a deletion, which can have many keys.
+	maxEventsRemovedWithKey = 16
 )
 
 // makeRoomForEvents removes old events of a tenant's keys while its topics use more than half of their room. The other half
@@ -47,12 +49,11 @@ func (m *Machine) makeRoomForEvents(id state.KeyID, events []string) *cause.Reas
 	return nil
 }
 
-// commitEvents applies the commit of a run to the events of a key, before its other data is replaced with next. It updates
-// next, which can be nil.
-func (m *Machine) commitEvents(id state.KeyID, next *state.StoredKey, c *limpetv1.Commit, run state.RunID) {
-	last := m.st.LastKeyEvent(id)
+// commitEvents applies the commit of a run to the events of a key, which end at last. It updates next, the key's data after the
+// commit, which can be nil.
+func (m *Machine) commitEvents(id state.KeyID, last state.EventPosition, next *state.StoredKey, c *limpetv1.Commit, run state.RunID) {
 	if c.GetDestroy() {
-		m.removeKeyEvents(id)
+		m.removeKeyEvents(id, maxKeyEvents) // all at once, because the stream may continue
 	}
 	switch {
 	case len(c.GetEvents()) > 0: // after destroy, watchers get these events instead of a reset
@@ -86,11 +87,13 @@ func (m *Machine) appendKeyEvents(id state.KeyID, last state.EventPosition, even
 	return topic.Last
 }
 
-// removeKeyEvents removes the topic of a key. It also wakes the key's watchers if there is none, because their cursors may end.
-func (m *Machine) removeKeyEvents(id state.KeyID) {
+// removeKeyEvents deletes the topic of a key. It removes up to limit events, and leaves the others to later steps. It wakes the
+// key's watchers even if there is no topic, because their cursors may end.
+func (m *Machine) removeKeyEvents(id state.KeyID, limit int) {
 	topicID := state.KeyTopicID(id)
 	if topic, ok := m.st.Topic(topicID); ok {
-		m.removeAllMessages(topic) // one step is enough for maxKeyEvents
+		m.removeTopic(topic, limit)
+	} else {
+		m.addEffect(TopicChanged, string(topicID))
 	}
-	m.addEffect(TopicChanged, string(topicID))
 }

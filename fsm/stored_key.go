@@ -25,7 +25,7 @@ func (m *Machine) setStoredKey(id state.KeyID, next *state.StoredKey) {
 // instance doesn't keep the old data in memory. Its events are removed, because they no longer lead to its state.
 func (m *Machine) replaceStoredKey(id state.KeyID, next *state.StoredKey) {
 	old, _ := m.st.StoredKey(id)
-	m.removeKeyEvents(id)
+	m.removeKeyEvents(id, maxEventsRemovedWithKey)
 	m.setStoredKey(id, next)
 	m.cancelRunsOfRemovedTimers(old, next)
 	m.releaseIfBound(id)

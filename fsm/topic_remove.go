@@ -18,11 +18,7 @@ func (m *Machine) deleteTopic(c *limpetv1.DeleteTopic) (Result, *Refusal) {
 	if !ok {
 		return Result{}, refuse(CodeNotFound, "topic", c.GetTopic(), cause.TopicUnknown)
 	}
-	s.DeleteTopic(stored.ID)
-	m.addEffect(TopicChanged, string(stored.ID))
-	hidden := *stored
-	hidden.ID, hidden.RemoveAt = state.DeletedTopicID(stored), max(s.Now(), 1)
-	m.removeAllMessages(&hidden)
+	m.removeTopic(stored, maxMessagesPerRemovalStep)
 	target := c.GetTopic()
 	if c.GetNamespace() != "" {
 		target = c.GetNamespace() + "/" + target
@@ -32,6 +28,15 @@ func (m *Machine) deleteTopic(c *limpetv1.DeleteTopic) (Result, *Refusal) {
 		From: itoa(stored.CountMessages()) + " messages",
 	})
 	return Result{}, nil
+}
+
+// removeTopic frees the ID of a topic, and wakes its readers. It removes up to limit messages, and leaves the others to a timer.
+func (m *Machine) removeTopic(stored *state.Topic, limit int) {
+	m.st.DeleteTopic(stored.ID)
+	m.addEffect(TopicChanged, string(stored.ID))
+	hidden := *stored
+	hidden.ID, hidden.RemoveAt = state.DeletedTopicID(stored), max(m.st.Now(), 1)
+	m.removeMessages(&hidden, hidden.RemoveAt, limit)
 }
 
 // fireTopicTimer executes a timer of a producer, a hidden topic or a group's messages. It returns false if the object
@@ -105,7 +110,7 @@ func (m *Machine) removeMessages(stored *state.Topic, until state.Instant, limit
 		return len(removed)
 	}
 	m.st.DeleteTopic(topic.ID)
-	if topic.IsPublished() {
+	if topic.IsPublished() || topic.IsOfKey() { // the cursors of a key without data end here
 		m.addEffect(TopicChanged, string(topic.ID))
 	}
 	return len(removed)

@@ -110,9 +110,12 @@ func (x *Topic) IsPublished() bool {
 	return strings.HasPrefix(string(x.ID[len(x.Tenant):]), publishedMark)
 }
 
+// IsOfKey reports whether the topic has the events of a key.
+func (x *Topic) IsOfKey() bool { return strings.HasPrefix(string(x.ID[len(x.Tenant):]), keyMark) }
+
 // group returns the group of the topic. It returns false for uploads and deleted topics, whose messages don't expire.
 func (x *Topic) group() (TopicGroup, bool) {
-	if strings.HasPrefix(string(x.ID[len(x.Tenant):]), keyMark) {
+	if x.IsOfKey() {
 		return TopicGroup(x.ID[:len(x.Tenant)+len(keyMark)]), true
 	}
 	return PublishedTopicsOf(x.Tenant), x.IsPublished()

@@ -1,0 +1,85 @@
+package call_test
+
+import (
+	"net/url"
+	"strings"
+	"testing"
+
+	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/transport/call"
+)
+
+var cursorKey = state.NewKeyID("tenant", "chat", "k")
+
+func cursorAt(s *state.State, id state.KeyID, stream state.TaskRunID, index int64) call.KeyCursor {
+	return call.NewKeyCursor(s.View, id, state.EventPosition{Stream: stream, Index: index})
+}
+
+func TestKeyCursorIsReadAsItWasWritten(t *testing.T) {
+	for _, index := range []int64{0, 7, 1e18 - 1} {
+		want := cursorAt(state.New(), cursorKey, "s", index)
+		if got, err := call.ParseKeyCursor("after", want.String()); got != want || err != nil || url.QueryEscape(want.String()) != want.String() {
+			t.Errorf("the cursor %s is read as %s, with the error %v", want, got, err)
+		}
+	}
+}
+
+// Users store cursors, so they must stay valid in later releases.
+func TestFormatOfKeyCursors(t *testing.T) {
+	if got, want := cursorAt(state.New(), cursorKey, "s", 12).String(), "cfdbd78-7a08a8f914cc241d.12"; got != want {
+		t.Errorf("got the cursor %s, want %s", got, want)
+	}
+}
+
+func TestMalformedKeyCursorsAreRefused(t *testing.T) {
+	for _, text := range []string{
+		"", "7", "a-b", "a-b.", "-b.1", "a-.1", "a-b.-1", "a-b.+1", "a-b.1.2", "A-b.1", " a-b.1", "a-b.1\n", "a-b.١",
+		"123456789-b.1", "a-" + strings.Repeat("f", 17) + ".1", "a-b." + strings.Repeat("9", 19),
+	} {
+		if got, err := call.ParseKeyCursor("after", text); err == nil || !strings.Contains(err.Error(), "after") {
+			t.Errorf("%q is read as %s, with the error %v", text, got, err)
+		}
+	}
+}
+
+func TestKeyCursorPrecedesOnlyItsOwnStream(t *testing.T) {
+	s, earlier, otherKey := state.New(), state.New(), state.NewKeyID("tenant", "chat", "other")
+	s.BeginEra(1_790_000_000_000_000_000)
+	last := cursorAt(s, cursorKey, "s", 5)
+	for name, c := range map[string]struct {
+		cursor call.KeyCursor
+		want   bool
+	}{
+		"the same event":                     {last, true},
+		"an earlier event":                   {cursorAt(s, cursorKey, "s", 1), true},
+		"before the first event":             {cursorAt(s, cursorKey, "", 0), true},
+		"of a call that has not published":   {cursorAt(s, cursorKey, "other", 0), true},
+		"a later event":                      {cursorAt(s, cursorKey, "s", 6), false},
+		"another stream":                     {cursorAt(s, cursorKey, "other", 1), false},
+		"another key":                        {cursorAt(s, otherKey, "", 0), false},
+		"another tenant":                     {cursorAt(s, state.NewKeyID("other", "chat", "k"), "", 0), false},
+		"before a restore":                   {cursorAt(earlier, cursorKey, "s", 1), false},
+		"before a restore and before events": {cursorAt(earlier, cursorKey, "", 0), false},
+	} {
+		if got := c.cursor.Precedes(last); got != c.want {
+			t.Errorf("%s: %s precedes %s: %t, want %t", name, c.cursor, last, got, c.want)
+		}
+	}
+}
+
+func TestCursorForCallAlsoFitsTheEventsOfTheCall(t *testing.T) {
+	run := &state.Run{ID: "run", Sticky: &state.RunKey{ID: cursorKey}}
+	for _, c := range []struct{ before, after state.EventPosition }{
+		{state.EventPosition{}, state.EventPosition{Stream: state.StreamOfRun(run.ID), Index: 2}},
+		{state.EventPosition{Stream: "s", Index: 3}, state.EventPosition{Stream: "s", Index: 5}},
+	} {
+		s := state.New()
+		s.SetStoredKey(&state.StoredKey{ID: cursorKey, LastEvent: c.before})
+		got := call.CursorForCall(s.View, run)
+		got.Index += 2
+		s.SetStoredKey(&state.StoredKey{ID: cursorKey, LastEvent: c.after})
+		if want := call.CursorOfState(s.View, cursorKey); got != want {
+			t.Errorf("after %+v and two events, the call has the cursor %s, want %s", c.before, got, want)
+		}
+	}
+}
