@@ -24,6 +24,10 @@ type keyVersion struct {
 	list   []string
 	timers map[string]string // name -> ID
 	keep   time.Duration
+	// events are the stored events, and lastEvent is the index of the latest one. stream counts the changes that have
+	// ended all earlier cursors.
+	events            []string
+	lastEvent, stream int
 }
 
 func (v keyVersion) timerIDs() []string { return slices.Sorted(maps.Values(v.timers)) }
@@ -69,9 +73,16 @@ func (k *storedKeys) apply(e history.Event, change *history.KeyData, call string
 		return
 	}
 	next := keyVersion{change: e, list: change.List, timers: map[string]string{}, keep: change.Keep}
-	if old := k.current(e.Key); !change.Destroys {
-		next.list = slices.Concat(old.list, change.List)
+	old := k.current(e.Key)
+	next.events, next.lastEvent, next.stream = change.Events, old.lastEvent+len(change.Events), old.stream
+	switch {
+	case !change.Destroys:
+		next.list, next.events = slices.Concat(old.list, change.List), slices.Concat(old.events, change.Events)
 		maps.Copy(next.timers, old.timers)
+	case e.Kind == history.KeyReplaced && len(change.List) > 0: // an import counts as an event that is gone
+		next.lastEvent, next.stream = 1, old.stream+1
+	case len(change.Events) == 0:
+		next.lastEvent, next.stream = 0, old.stream+1
 	}
 	maps.DeleteFunc(next.timers, func(name, id string) bool { return id == call || slices.Contains(change.Cancels, name) })
 	for _, t := range change.Timers {

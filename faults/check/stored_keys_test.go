@@ -128,3 +128,47 @@ func plantedTimerHistories() []plantedHistory {
 		{"a key expires in the entry that ends its call", "I37", "", inLastEntry(inOrder(keeps(s), created, expires), final[0])},
 	}
 }
+
+// plantedEventHistories returns the rows of plantedHistories for the events of stored keys.
+func plantedEventHistories() []plantedHistory {
+	publishes := func(id, cursor string, events ...string) []ev {
+		call := storedCall(id, nil, keyData{Events: events})
+		call[1].Data.Cursor = cursor
+		return call
+	}
+	destroys := func(cursor string, events ...string) []ev {
+		call := publishes("d", cursor, events...)
+		call[2].Data.Destroys = true
+		return call
+	}
+	read := func(data keyData) []ev {
+		return one(ev{Kind: history.EventsRead, Op: history.OpReadState, Data: &data})
+	}
+	reads := func(cursor string, events ...string) []ev { return read(keyData{Cursor: cursor, Events: events}) }
+	a, b, blind := publishes("a", "s.0", "1", "2"), publishes("b", "s.2", "3"), publishes("b", "t.0", "3")
+	imports, backup := replacement(keyData{List: []string{"x"}}), reads("era.2", "1", "2")
+	backup[0].Op = history.OpBackup
+	shared := publishes("s", "s.0")
+	shared[1].Kind = history.SharedMethodBegan
+	return []plantedHistory{
+		{"two calls publish", "I42", "", inOrder(reads("none.0"), a, b, reads("s.3", "1", "2", "3"))},
+		{"an event is lost", "I42", "the events [1 3]", inOrder(a, b, reads("s.3", "1", "3"))},
+		{"events change places", "I42", "the events [2 1]", inOrder(a, reads("s.2", "2", "1"))},
+		{"events appear twice", "I42", "the events [1 2 1 2]", inOrder(a, reads("s.4", "1", "2", "1", "2"))},
+		{"a failed call publishes", "I42", "the events [1 2]", inOrder(a[:3], reads("s.2", "1", "2"))},
+		{"a cursor repeats an event", "I42", "the cursor s.1", inOrder(a, publishes("b", "s.1")[:2])},
+		{"a cursor skips an event", "I42", "the cursor s.3", inOrder(a, publishes("b", "s.3")[:2])},
+		{"a cursor belongs to another list", "I42", "the cursor s.0", inOrder(blind[:1], storedCall("a", nil, keyData{List: []string{"a"}, Events: []string{"1"}}),
+			one(ev{Kind: history.MethodBegan, Run: "b", TaskRun: "b", Data: &keyData{List: []string{"a"}, Cursor: "s.0"}}))},
+		{"an overtaken cursor completes", "I42", "earlier commits end with event 2", inOrder(blind[:3], a, blind[3:])},
+		{"a shared call has an earlier cursor", "I42", "", inOrder(shared[:3], a, shared[3:])},
+		{"a deletion overtakes a cursor", "I42", "", inOrder(a, b[:3], replacement(keyData{}), b[3:], reads("t.1", "3"))},
+		{"the first call names another stream", "I42", "begin with s", inOrder(a, reads("t.2", "1", "2"))},
+		{"a backup has other cursors", "I42", "", inOrder(a, backup)},
+		{"destroy with events continues", "I42", "", inOrder(a, destroys("s.2", "3"), reads("s.3", "3"))},
+		{"destroy without events begins again", "I42", "", inOrder(a, destroys("s.2"), blind, reads("t.1", "3"))},
+		{"old cursors fit a new stream", "I42", "an earlier stream", inOrder(a, destroys("s.2"), publishes("b", "s.0", "3"))},
+		{"an import ends the events", "I42", "", inOrder(a, imports, read(keyData{List: []string{"x"}, Cursor: "i.1"}))},
+		{"events survive an import", "I42", "the events [1 2]", inOrder(a, imports, read(keyData{List: []string{"x"}, Cursor: "s.2", Events: []string{"1", "2"}}))},
+	}
+}

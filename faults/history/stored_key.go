@@ -4,8 +4,9 @@ import "time"
 
 // Events about the keys of a stored class. The state of each key is a list, to which calls append their ID.
 const (
-	// MethodBegan records that Attempt of TaskRun has begun its method with the list in Data. Call is the ID of the call. If
-	// Mode is Timer, it is also the ID of the timer that has made the call. Detail says how the worker has found the state.
+	// MethodBegan records that Attempt of TaskRun has begun its method with the list and the cursor in Data. Call is the ID of
+	// the call. If Mode is Timer, it is also the ID of the timer that has made the call. Detail says how the worker has found
+	// the state.
 	MethodBegan Kind = "worker.method-began"
 	// MethodReturned records that a method has returned. Data contains its change, and Detail what happens to its report.
 	MethodReturned Kind = "worker.method-returned"
@@ -14,6 +15,8 @@ const (
 	// StateRead records that a client has read the list and the timers of Key. The read began at Since, and ended at Due. In a
 	// read after TestEnded, Wall is set.
 	StateRead Kind = "client.state-read"
+	// EventsRead is like StateRead for the list, the cursor and the stored events.
+	EventsRead Kind = "client.events-read"
 
 	// CallCompleted records that the report of Attempt has completed Run. KeyReplaced records that the import or deletion Call
 	// has succeeded; its Invoke event has the change in Data. KeyExpired records that Key was deleted without a command.
@@ -38,11 +41,15 @@ const Timer = "timer"
 
 // KeyData is the content of a stored key, or a change of it.
 type KeyData struct {
-	// Destroys is true if the change first removes the list and all timers.
+	// Destroys is true if the change first removes the list, all timers and all events.
 	Destroys bool `json:"destroys,omitempty"`
 	// List and Timers are the whole content, or the items that the change appends and the timers that it sets.
 	List   []string   `json:"list,omitempty"`
 	Timers []KeyTimer `json:"timers,omitempty"`
+	// Events contains the stored events, or the events that the change publishes.
+	Events []string `json:"events,omitempty"`
+	// Cursor is the position in the key's events that belongs to List. It is empty in a change.
+	Cursor string `json:"cursor,omitempty"`
 	// Cancels contains the names of the timers that the change removes.
 	Cancels []string `json:"cancels,omitempty"`
 	// Keep is the time from the change until the key may expire, or 0 if it never does.

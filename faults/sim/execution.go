@@ -20,6 +20,7 @@ type execution struct {
 	worker     string
 	assignment *compat.AssignedAction
 	commit     *limpetv1.Commit // set when a method of the stored class has returned
+	cursor     string           // belongs to the state that a method of the stored class sees
 }
 
 func (b *execution) event(kind history.Kind) history.Event {

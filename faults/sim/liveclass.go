@@ -204,7 +204,7 @@ func (b *execution) callSharedMethod() (e history.Event) {
 		}
 		list, e.Detail = stored.list, StateLoaded
 	}
-	e.Key, e.Call, e.Data = keySpace+"/"+key, b.run, &history.KeyData{List: list}
+	e.Key, e.Call, e.Data = keySpace+"/"+key, b.run, &history.KeyData{List: list, Cursor: b.cursor}
 	if f.name == sharedRingMethod {
 		e.Call, e.Mode = b.input().Timer, history.Timer
 	}

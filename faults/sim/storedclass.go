@@ -14,6 +14,7 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/faults/history"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 	"github.com/limpet-dev/limpet/transport/call"
 )
 
@@ -219,22 +220,36 @@ func (w *world) removeStoredLimit() {
 	}
 }
 
-// getState reads a key at any node, with the code of the call GetState. The result is nil if the key has no data.
-func (w *world) getState(ctx context.Context, host, key string) (info *limpetv1.StoredKeyInfo, err error) {
+// getState reads a key at any node, with the code of the call GetState. info is nil if the key has no data. v is the
+// node's state after this call.
+func (w *world) getState(ctx context.Context, host, key string) (info *limpetv1.StoredKeyInfo, v state.View, err error) {
 	err = w.call(ctx, host, w.anyNode(), func(ctx context.Context, p *nodeProcess) (err error) {
 		cluster := &call.Cluster{Backend: sdkBackend{p.node, w.observer}, Logger: hclog.NewNullLogger()}
 		info, err = cluster.StoredKey(ctx, tenant, keySpace, key)
+		v = clusterapi.ViewNow(cluster.Backend)
 		return err
 	})
-	return info, err
+	return info, v, err
+}
+
+func storedKeyID(key string) state.KeyID { return state.NewKeyID(tenant, keySpace, key) }
+
+// describeKey returns nil if the key has no data.
+func describeKey(v state.View, key string) *limpetv1.StoredKeyInfo {
+	if k, ok := v.StoredKey(storedKeyID(key)); ok {
+		return call.DescribeStoredKey(v, k, true)
+	}
+	return nil
 }
 
 func (w *world) readState(host, key string) {
 	ctx, cancel := context.WithTimeout(w.ctx, 3*time.Second)
 	defer cancel()
 	since := w.recorder.Since(time.Now())
-	if info, err := w.getState(ctx, host, key); err == nil {
-		w.recordRead(history.Event{Op: history.OpReadState, Client: host, Since: since, Due: w.recorder.Since(time.Now())}, key, info)
+	if info, v, err := w.getState(ctx, host, key); err == nil {
+		e := history.Event{Op: history.OpReadState, Client: host, Since: since, Due: w.recorder.Since(time.Now())}
+		w.recordRead(e, key, info)
+		w.recordEvents(e, key, v)
 	}
 }
 
@@ -245,12 +260,22 @@ func (w *world) recordAllStoredKeys(e history.Event, v state.View) {
 	}
 	e.Wall = w.recorder.Since(time.Unix(0, v.Wall()))
 	for n := range keyCount {
-		var info *limpetv1.StoredKeyInfo
-		if k, ok := v.StoredKey(state.NewKeyID(tenant, keySpace, stickyKey(n))); ok {
-			info = call.DescribeStoredKey(v, k, true)
-		}
-		w.recordRead(e, stickyKey(n), info)
+		w.recordRead(e, stickyKey(n), describeKey(v, stickyKey(n)))
+		w.recordEvents(e, stickyKey(n), v)
 	}
+}
+
+// recordEvents records the events of a key in v, with its list and its cursor. The event e has the times of the read.
+func (w *world) recordEvents(e history.Event, key string, v state.View) {
+	id := storedKeyID(key)
+	e.Kind, e.Key = history.EventsRead, id.Name()
+	e.Data = &history.KeyData{List: w.decodeList(describeKey(v, key).GetFields()), Cursor: call.CursorOfState(v, id).String()}
+	if topic, ok := v.Topic(state.KeyTopicID(id)); ok {
+		for c := range v.Messages(topic, 0) {
+			e.Data.Events = append(e.Data.Events, string(c.Message))
+		}
+	}
+	w.recorder.Add(e)
 }
 
 func (w *world) recordRead(e history.Event, key string, info *limpetv1.StoredKeyInfo) {

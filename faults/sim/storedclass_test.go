@@ -20,6 +20,7 @@ func TestStoredClassReachesAllCases(t *testing.T) {
 		"method fails", "later attempt completes", "retried run completes", "replay of a completed call is refused",
 		"call of its own key", "call back through another key", "overtaken call starts again", "call destroys", "call cancels a timer", "call replaces a timer",
 		"timer completes", "timer starts again", "timer is removed during its run", "key expires",
+		"failed method has published", "call destroys and publishes", "events are read",
 		"ok " + history.OpImportKey, "ok " + history.OpDeleteKey, "read by " + history.OpReadState, "read by " + history.OpBackup,
 	})
 }
@@ -73,6 +74,7 @@ func storedCases(h history.History) map[string]int {
 			keys[e.Run], held[e.Key] = e.Key, e.Run
 		case history.MethodFailed:
 			counts["method fails"]++
+			count("failed method has published", len(e.Data.Events) > 0)
 		case history.MethodReturned:
 			count("report "+e.Detail, e.Detail != "")
 			returned[e.Run] = e
@@ -93,6 +95,7 @@ func storedCases(h history.History) map[string]int {
 			count("retried run completes", wasReplayed[e.Run])
 			count("timer completes", call.Mode == history.Timer)
 			count("call destroys", call.Data.Destroys)
+			count("call destroys and publishes", call.Data.Destroys && len(call.Data.Events) > 0)
 			removes := func(what, name, next string) {
 				old := timers[[2]string{e.Key, name}]
 				run, isOwn := timerRuns[old], old == call.Call
@@ -113,6 +116,8 @@ func storedCases(h history.History) map[string]int {
 			counts["key expires"]++
 		case history.StateRead:
 			count("read by "+e.Op, len(e.Data.List) > 0)
+		case history.EventsRead:
+			count("events are read", e.Client != "" && len(e.Data.Events) > 1)
 		case history.OK:
 			count("ok "+e.Op, e.Data != nil)
 		case history.Refused:

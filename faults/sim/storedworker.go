@@ -10,6 +10,8 @@ import (
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/faults/history"
+	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/transport/call"
 )
 
 // This file executes the calls of the stored class with the protocol of the libraries. A worker doesn't learn whether its
@@ -114,23 +116,12 @@ func (b *execution) followVersion(x *instance, key, version string) (how string)
 	return StateLoaded
 }
 
-// loadState reads the state of a key from a node. A worker without gRPC reads it like a client.
+// loadState reads the state of a key from a node, and updates b.cursor.
 func (b *execution) loadState(key string) (stored stateCopy, ok bool) {
 	w := b.world
 	for range 5 {
-		var answer interface {
-			GetVersion() string
-			GetFields() []*limpetv1.StateField
-		}
-		var err error
-		ctx, cancel := context.WithTimeout(b.ctx, 2*time.Second)
-		if b.sdk != nil {
-			answer, err = limpetv1.NewMemberClient(b.sdk.channel()).LoadState(ctx, &limpetv1.LoadStateRequest{WorkerId: b.worker, TaskRunId: b.key.task})
-		} else {
-			answer, err = w.getState(ctx, b.host, key)
-		}
-		cancel()
-		if err == nil {
+		if answer, err := b.requestState(key); err == nil {
+			b.cursor = answer.GetCursor()
 			return stateCopy{answer.GetVersion(), w.decodeList(answer.GetFields())}, true
 		}
 		if sleep(b.ctx, w.drawDurationBetween(50*time.Millisecond, 500*time.Millisecond)) != nil || !b.waitThawed() {
@@ -138,6 +129,21 @@ func (b *execution) loadState(key string) (stored stateCopy, ok bool) {
 		}
 	}
 	return stateCopy{}, false
+}
+
+// requestState calls LoadState. A worker without gRPC reads the state like a client.
+func (b *execution) requestState(key string) (*limpetv1.LoadStateResponse, error) {
+	ctx, cancel := context.WithTimeout(b.ctx, 2*time.Second)
+	defer cancel()
+	if b.sdk != nil {
+		return limpetv1.NewMemberClient(b.sdk.channel()).LoadState(ctx, &limpetv1.LoadStateRequest{WorkerId: b.worker, TaskRunId: b.key.task})
+	}
+	_, v, err := b.world.getState(ctx, b.host, key)
+	if err != nil {
+		return nil, err
+	}
+	info, run := describeKey(v, key), &state.Run{ID: state.RunID(b.run), Sticky: &state.RunKey{ID: storedKeyID(key)}}
+	return &limpetv1.LoadStateResponse{Version: info.GetVersion(), Fields: info.GetFields(), Cursor: call.CursorForCall(v, run).String()}, nil
 }
 
 // executeStoredCall is like execute for a method of the stored class. Its reports go to node first.
@@ -196,7 +202,7 @@ func (b *execution) callStoredMethod(reported <-chan struct{}) (e history.Event)
 		return e
 	}
 	b.shareVersion(x.committed)
-	e.Key, e.Call, e.Data = keySpace+"/"+key, b.run, &history.KeyData{List: x.committed.list}
+	e.Key, e.Call, e.Data = keySpace+"/"+key, b.run, &history.KeyData{List: x.committed.list, Cursor: b.cursor}
 	if f.name == ringMethod {
 		e.Call, e.Mode = b.input().Timer, history.Timer
 	}
@@ -234,12 +240,12 @@ func (b *execution) callStoredMethod(reported <-chan struct{}) (e history.Event)
 	return e
 }
 
-// keyAndVersion returns the key and the stored version that the assignment names.
+// keyAndVersion returns the key and the stored version that the assignment names. It sets b.cursor.
 func (b *execution) keyAndVersion() (key, version string) {
 	told := b.metadata()
 	version, hasVersion := told[limpetv1.MetadataPinVersion]
-	if !hasVersion {
-		b.world.fail("task run %s is a call of a stored class, and has received no version", b.key.task)
+	if b.cursor = told[limpetv1.MetadataPinCursor]; !hasVersion || b.cursor == "" {
+		b.world.fail("task run %s is a call of a stored class, and has received no version or no cursor", b.key.task)
 	}
 	return told[limpetv1.MetadataPinKey], version
 }
@@ -254,12 +260,15 @@ func (w *world) chooseFateOfReport(isCalm bool) string {
 }
 
 // chooseChange returns what the method of a MethodBegan event changes. Each attempt chooses anew. Most append the ID of their
-// call, and some only read.
+// call, and some only read. Two thirds publish events.
 func (b *execution) chooseChange(began history.Event) *history.KeyData {
 	w, isTimer := b.world, began.Mode == history.Timer
 	change := &history.KeyData{Destroys: w.chance(0.05), Keep: keepOf(strings.TrimPrefix(began.Key, keySpace+"/"))}
 	if isTimer || change.Destroys && w.chance(0.3) || !change.Destroys && w.chance(0.92) {
 		change.List = []string{began.Call}
+	}
+	for range w.randomIndex(3) {
+		change.Events = append(change.Events, strconv.Quote(w.uuid()))
 	}
 	if !w.faultsEnded.Load() && w.chance(0.5) {
 		w.changeRandomTimer(change)
@@ -288,7 +297,10 @@ func (w *world) changeRandomTimer(change *history.KeyData) {
 
 // newCommit returns the commit that applies a change to the state base.
 func (w *world) newCommit(base stateCopy, change *history.KeyData) *limpetv1.Commit {
-	c := &limpetv1.Commit{BaseVersion: base.version, Destroy: change.Destroys, CancelledTimers: change.Cancels, KeepMs: change.Keep.Milliseconds()}
+	c := &limpetv1.Commit{
+		BaseVersion: base.version, Destroy: change.Destroys, CancelledTimers: change.Cancels, KeepMs: change.Keep.Milliseconds(),
+		Events: slices.Clone(change.Events),
+	}
 	for _, t := range change.Timers {
 		setting := &limpetv1.TimerSetting{Name: t.Name, Method: strings.TrimPrefix(ringMethod, keySpace+"."), Argument: strconv.Quote(t.ID), AfterMs: t.Delay.Milliseconds()}
 		if w.plan.hasLiveClass() && w.chance(0.3) {
