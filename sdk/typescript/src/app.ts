@@ -30,7 +30,8 @@ export interface StoredClass<T extends Stored<object>> extends StatefulClass<T> 
   listKeys(options?: ListOptions): Promise<string[]>;
   /**
    * Returns the updates of a key. It resolves when their position is fixed, so they include the events of all later
-   * calls. The stream reconnects by itself. It throws a ClusterError for a refusal, and after an outage of two minutes.
+   * calls. The stream reconnects by itself. It throws a ClusterError for a refusal, and after two minutes in which no
+   * node has answered or has had room for another watcher.
    */
   watch(key: string | number, options?: WatchOptions): Promise<Updates>;
 }

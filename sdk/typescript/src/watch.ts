@@ -52,7 +52,10 @@ export type Update =
       readonly status: 'COMPLETED' | 'FAILED' | 'CANCELLED' | '';
     });
 
-/** Updates is an open stream of a key's updates. Leaving a loop over it closes the stream. */
+/**
+ * Updates is an open stream of a key's updates. Leaving a loop over it closes the stream. A program that reads too slowly
+ * gets a reset once the cluster has removed the unsent events.
+ */
 export interface Updates extends AsyncIterableIterator<Update> {
   /** Closes the stream, and ends a running loop without an error. */
   close(): void;

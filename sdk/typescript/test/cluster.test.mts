@@ -7,10 +7,10 @@ import { dirname, join } from 'node:path';
 import { after, before, describe, type TestContext, test } from 'node:test';
 import { fileURLToPath } from 'node:url';
 import { HatchetClient } from '@hatchet-dev/typescript-sdk/v1/index.js';
-import { App, type Chunk, RetryAfterError, Stateful, type WorkerOptions } from 'limpet';
+import { App, type Chunk, currentUser, RetryAfterError, Stateful, Stored, type WorkerOptions } from 'limpet';
 import { DevCluster } from 'limpet/testing';
 import { z } from 'zod';
-import { Gate, textsOf, waitFor } from './support.mjs';
+import { Gate, take, takeValues, textsOf, waitFor } from './support.mjs';
 
 const program = process.env.LIMPET_BIN ?? fileURLToPath(new URL('../../../bin/limpet', import.meta.url));
 const tallyProgram = fileURLToPath(new URL('programs/tally.cjs', import.meta.url));
@@ -342,6 +342,31 @@ describe('with a cluster', { concurrency: 4, timeout: 200_000 }, () => {
     assert.deepEqual([await chunksOf(long), await long.result()], [[{ progress: 1 }, 'end'], long.runId]);
     const { id, isNew } = (await long.instance()) ?? assert.fail();
     assert.deepEqual([isNew, await (await kernel.run.start()).instance()], [true, { id, isNew: false }]);
+  });
+
+  test('a call with a ticket has its user, and its event reaches a watcher in a namespace', async (t) => {
+    class Board extends Stored<object> {
+      signUp() {
+        this.publish(currentUser() ?? null);
+        return this.cursor;
+      }
+    }
+    const app = newApp();
+    const boards = app.stateful(Board, { state: {} });
+    await startWorker(t, app);
+    const updates = await boards.watch('k');
+    t.after(() => updates.close());
+    const ticket = await boards.createTicket('k', { user: 'ada', methods: ['signUp'] });
+    const claims = JSON.parse(Buffer.from(ticket.split('.')[1] ?? '', 'base64url').toString());
+    const request = { method: 'POST', headers: { Authorization: `Bearer ${ticket}` } };
+    const answer = await fetch(`${claims.url}/api/v1/call/${claims.class}/k/signup`, request);
+    assert.equal(answer.status, 200);
+    const { output: cursor } = (await answer.json()) as { output: string };
+    assert.deepEqual(await take(updates, 1), [{ kind: 'event', value: 'ada', cursor }]);
+    await boards.key('k').signUp();
+    const later = await boards.watch('k', { after: cursor });
+    t.after(() => later.close());
+    assert.deepEqual(await takeValues(later, 1), [null]);
   });
 
   test('a worker refuses wrong options', () => {
