@@ -225,7 +225,7 @@ func (w *world) removeStoredLimit() {
 func (w *world) getState(ctx context.Context, host, key string) (info *limpetv1.StoredKeyInfo, v state.View, err error) {
 	err = w.call(ctx, host, w.anyNode(), func(ctx context.Context, p *nodeProcess) (err error) {
 		cluster := &call.Cluster{Backend: sdkBackend{p.node, w.observer}, Logger: hclog.NewNullLogger()}
-		info, err = cluster.StoredKey(ctx, tenant, keySpace, key)
+		info, _, err = cluster.StoredKey(ctx, tenant, keySpace, key)
 		v = clusterapi.ViewNow(cluster.Backend)
 		return err
 	})
