@@ -23,6 +23,7 @@ import (
 	limpet "github.com/limpet-dev/limpet/client"
 	"github.com/limpet-dev/limpet/client/limpettest"
 	"github.com/limpet-dev/limpet/internal/testtools/testkit"
+	"github.com/limpet-dev/limpet/transport/transporttest"
 )
 
 func (s *chatService) publish(events ...any) func(limpet.Context) error {
@@ -427,5 +428,53 @@ func TestRoomOfTheExample(t *testing.T) {
 			t.Errorf("got the lines %q, want a", page.Lines)
 		}
 		watchClient(t, cluster.Client(), limpet.WatchOptions{After: page.Cursor})(`event "b"`)
+	})
+}
+
+func TestWatchWithRealServices(t *testing.T) {
+	testkit.Within(t, time.Minute, func(t *testing.T) {
+		s := &liveChats{chatService: &chatService{counterService: newCounterService(t)}}
+		cluster := &echoCluster{Cluster: transporttest.New(t, transporttest.Config{Nodes: 2}), t: t}
+		client, _ := cluster.connect(limpet.WithEndpoints("worker:0"))
+		worker, err := limpet.NewWorker(client, "w", s.declareLive(client), limpet.WithoutGossip(), limpet.WithDrainTimeout(0))
+		wantNoError(t, err)
+		running := transporttest.Start(func() (any, error) { return nil, worker.Run(t.Context()) })
+		t.Cleanup(func() { _, _ = running.Wait() })
+		synctest.Wait()
+
+		var first, shared string
+		wantNoError(t, s.run("a", s.publish(1), s.readCursor(&first), s.publish(2)))
+		watcher, _ := cluster.connect(limpet.WithEndpoints("caller:1", "caller:0"))
+		wantUpdates, returns := watchClient(t, watcher, limpet.WatchOptions{After: first, Calls: true}), make(chan struct{})
+		s.on("say", func(ctx limpet.Context) error {
+			return errors.Join(s.publish(3)(ctx), ctx.Stream([]byte("hi")), blockUntil(returns)(ctx))
+		})
+		call := s.begin(s.say, "b")
+		time.Sleep(time.Second)
+		wantUpdates("event 2, call say, chunk say hi")
+		for _, socket := range cluster.sockets {
+			_ = socket.Close()
+		}
+		time.Sleep(time.Second)
+		wantUpdates("end say, call say, chunk say hi")
+		close(returns)
+		s.wantLines(call, "[a b]")
+		wantUpdates("event 3, end say COMPLETED")
+
+		s.on("peek", s.readCursor(&shared))
+		s.wantLines(s.begin(s.peek, ""), "[a b]")
+		wantCode(t, s.run("x", s.publish("failed"), failStep), limpet.CodeCrash)
+		wantEvents := s.watch(shared)
+		wantNoError(t, s.run("", s.destroy, s.publish(4)))
+		wantEvents("event 4")
+		wantNoError(t, s.run("", s.destroy))
+		wantEvents("reset")
+
+		_, err = client.CreateTicket(t.Context(), "chat", "k", limpet.TicketOptions{User: "ann", Methods: []limpet.AnyMethod{s.say}, Watch: true})
+		wantNoError(t, err)
+		s.on("say", func(ctx limpet.Context) error { return s.publish(limpet.User(ctx))(ctx) })
+		_, err = s.say.Call(t.Context(), "k", "", limpettest.AsUser("ann"))
+		wantNoError(t, err)
+		wantEvents(`event ""`) // a node takes the user only from a ticket
 	})
 }
