@@ -337,8 +337,9 @@ func TestDeletedTenantLosesOnlyItsOwnEvents(t *testing.T) {
 	p.advance(time.Millisecond)
 	id := state.NewKeyID(state.TenantID(gone), "c", "1")
 	k, _ := p.m.Peek().StoredKey(id)
-	p.names["fired"] = string(k.Timers[0].Run)
-	p.playLines("commit fired.a event=7")
+	report := reportCommand("completed", string(p.m.Peek().MustRun(k.Timers[0].Run).Tasks[0]), -1, "")
+	report.GetReportCompleted().Commit = &limpetv1.Commit{BaseVersion: k.Version, Events: []string{"7"}}
+	p.applyAll(withTenant(gone, report))
 	if got := describeEvents(p.m.Peek(), id); got != "2=7" {
 		t.Fatalf("the key of the second tenant has the events %s, want 2=7", got)
 	}
