@@ -69,8 +69,8 @@ func (c *testCaller) wantVerdict(need auth.Permissions) verdict {
 }
 
 // newTestCallers returns clients with all kinds of tokens. For each role there is a valid token, a revoked one, an expired
-// one, one of another cluster, and one with the signature of another token. There is also a client without a token, and
-// one with half of a token.
+// one, one of another cluster, and one with the signature of another token. There is also a client without a token,
+// one with half of a token, and one with a ticket for browsers.
 func newTestCallers(t *testing.T, d *tenantEnv) []testCaller {
 	t.Helper()
 	others := transporttest.New(t, transporttest.Config{}).Nodes[0]
@@ -82,7 +82,12 @@ func newTestCallers(t *testing.T, d *tenantEnv) []testCaller {
 		return token
 	}
 	worker := d.node.Token(t, auth.RoleWorker)
-	out := []testCaller{{name: "none"}, {name: "malformed", token: worker[:len(worker)/2]}}
+	ticket, err := limpetv1.NewMemberClient(d.node.ClientWith(t, d.node.Token(t, auth.RoleAdmin)).Conn).CreateTicket(t.Context(),
+		&limpetv1.CreateTicketRequest{Space: "chat", Key: "a", User: "ada", Methods: []string{"say"}, Watch: true})
+	if err != nil {
+		t.Fatal(err)
+	}
+	out := []testCaller{{name: "none"}, {name: "malformed", token: worker[:len(worker)/2]}, {name: "ticket", token: ticket.GetTicket()}}
 	for _, role := range auth.Roles() {
 		gone := d.node.Token(t, role)
 		d.revokeToken(t, gone)

@@ -20,7 +20,7 @@ type pythonProgram struct {
 	block int // index among the Python blocks of the page
 	// continuation is the index of a later block that uses the names of this block, or 0. It is saved as continuation.py.
 	continuation int
-	// chatPage is a page whose first Python block is saved as chat.py, or "".
+	// chatPage is a page whose first Python block is saved as chat.py and room.py, or "".
 	chatPage string
 	// usesChat is true if the program is a caller, which needs chat.py as the worker.
 	usesChat bool
@@ -75,6 +75,15 @@ var pythonPrograms = []pythonProgram{
 			first = next(iter(counting))
 			call(Job.key("a").stop)
 			print(first.value, counting.result(), counting.instance().is_new)'`},
+	{page: "docs/watch.md", continuation: 1, want: "event {'line': 'host: hello'}", use: `cp program.py room.py; python continuation.py`},
+	{page: "docs/tickets.md", chatPage: "docs/watch.md", usesChat: true, want: `"lines":["ada: hi"]`, use: `
+		python -c 'if True:
+			import asyncio, base64, json, program
+			ticket = asyncio.run(program.ticket(None)).text
+			print(ticket, json.loads(base64.urlsafe_b64decode(ticket.split(".")[1] + "=="))["url"])' > ticket
+		read ticket url < ticket
+		curl -sf -H "Authorization: Bearer $ticket" -H 'Origin: http://localhost:8000' $url/api/v1/call/room/lobby/say -d '"hi"'
+		curl -sf -H "Authorization: Bearer $ticket" -X POST $url/api/v1/call/room/lobby/show`},
 	{page: "README.md", use: `bash curl.sh`, want: `"output":["hello"]`},
 	{page: "docs/testing.md", chatPage: "docs/classes.md", use: `python -m pytest program.py`, want: "1 passed"},
 	{page: "docs/web-backend.md", chatPage: "docs/classes.md", usesChat: true, use: `python $REPOSITORY/tests/documents/testdata/call_backend.py`, want: `{"lines": 2}`},
@@ -172,6 +181,10 @@ func (p pythonProgram) run(dir scriptDir) {
 	files := map[string]string{"program.py": blocks[p.block], "continuation.py": blocks[p.continuation]}
 	if p.chatPage != "" {
 		files["chat.py"] = programBlocks(readPage(t, p.chatPage), "python")[0]
+		files["room.py"] = files["chat.py"]
+	}
+	if err := os.Mkdir(filepath.Join(dir.path, "public"), 0o700); err != nil { // for a backend's static files
+		t.Fatal(err)
 	}
 	for _, c := range slices.Concat(shellBlocks(readPage(t, p.page))...) {
 		if chatCall.MatchString(c.text) {

@@ -40,6 +40,11 @@ func TestFeaturesAreRefusedAlikeDuringAnUpgrade(t *testing.T) {
 		putClass := func(options *limpetv1.ClassOptions) error {
 			return errorOf(limpetv1.NewMemberClient(sdk.Conn).PutClassWorkflow(ctx, &limpetv1.PutClassWorkflowRequest{Options: options}))
 		}
+		watchKey := func() error {
+			stream, err := limpetv1.NewMemberClient(sdk.Conn).WatchKey(ctx, &limpetv1.WatchKeyRequest{Space: "chat", Key: "17"})
+			must(t)(stream, err)
+			return errorOf(stream.Recv())
+		}
 		limit := func() []*compatv1.Concurrency {
 			return []*compatv1.Concurrency{{Expression: "input.key", MaxRuns: new(int32(1))}}
 		}
@@ -85,6 +90,8 @@ func TestFeaturesAreRefusedAlikeDuringAnUpgrade(t *testing.T) {
 			{feature.StoredClasses, putClass(&limpetv1.ClassOptions{Stored: true})},
 			{feature.SharedMethods, putClass(&limpetv1.ClassOptions{Shared: true})},
 			{feature.WorkerClasses, putClass(nil)},
+			{feature.KeyEvents, watchKey()},
+			{feature.Tickets, errorOf(limpetv1.NewMemberClient(sdk.Conn).CreateTicket(ctx, &limpetv1.CreateTicketRequest{Space: "chat", Key: "17", User: "ada", Watch: true}))},
 			{feature.StreamedValues, errorOf(limpetv1.NewMemberClient(sdk.Conn).PutText(ctx, &limpetv1.PutTextRequest{
 				TaskRunId: tokenID, Chunks: []*limpetv1.TextChunk{{Text: "1", IsJson: true}},
 			}))},

@@ -226,7 +226,9 @@ func (i *interceptor) serveStream(
 			err = i.panicError(method, p)
 		}
 		original := i.countRefusal(stream.Context(), method, err)
-		err = apierror.StreamStatus(original)
+		if err = apierror.StreamStatus(original); method == limpetv1.Member_WatchKey_FullMethodName {
+			err = apierror.Status(original) // only our own libraries watch keys, and they report a refusal at once
+		}
 		i.recordCall(rules.metrics, start, err, original)
 	}()
 	ctx := stream.Context()

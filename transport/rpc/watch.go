@@ -2,7 +2,6 @@ package rpc
 
 import (
 	"context"
-	"strings"
 
 	"google.golang.org/grpc"
 
@@ -25,8 +24,8 @@ func (m *memberService) WatchKey(r *limpetv1.WatchKeyRequest, stream grpc.Server
 		for i := range items {
 			x := &items[i]
 			out.Items[i] = &limpetv1.WatchItem{
-				Kind: x.Kind, Cursor: x.Cursor, Value: string(x.Value), RunId: string(x.Run), Method: x.Method, Missing: x.Missing, Status: x.Status,
-				Text: strings.ToValidUTF8(string(x.Text), "\uFFFD"), // a task can stream any bytes
+				Kind: x.Kind, Cursor: x.Cursor, Value: string(x.Value), Text: string(x.Text),
+				RunId: string(x.Run), Method: x.Method, Missing: x.Missing, Status: x.Status,
 			}
 		}
 		return stream.Send(out)

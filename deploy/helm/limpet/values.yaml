@@ -28,6 +28,7 @@ tls:
 broadcastAddress: ""
 
 # More settings of `limpet server`, for example {lease-ttl: 30s}. They take precedence over the settings of the chart.
+# With the setting browser, the service and the network policy get the port for browsers.
 settings: {}
 
 storage:

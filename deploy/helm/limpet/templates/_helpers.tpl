@@ -63,3 +63,8 @@ selector:
   matchLabels: {{- include "limpet.selector" . | nindent 4 }}
 parameterNotFoundAction: Allow
 {{- end }}
+
+{{/* The number of the port for browsers, or nothing if it is off. */}}
+{{- define "limpet.browserPort" -}}
+{{- get .Values.settings "browser" | default "" | splitList ":" | last }}
+{{- end }}

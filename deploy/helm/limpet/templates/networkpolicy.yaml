@@ -12,6 +12,9 @@ spec:
     - ports:
         - {port: grpc}
         - {port: http}
+        {{- with include "limpet.browserPort" . }}
+        - {port: {{ . }}}
+        {{- end }}
         - {port: gossip}
         - {port: gossip-udp, protocol: UDP}
     - from:

@@ -12,6 +12,9 @@ spec:
   ports:
     - {name: grpc, port: 7077, targetPort: grpc}
     - {name: http, port: 8888, targetPort: http}
+    {{- with include "limpet.browserPort" . }}
+    - {name: browser, port: {{ . }}}
+    {{- end }}
 ---
 # Nodes use this service to find each other. It also contains nodes that aren't ready, because a node is ready only after it has joined
 # a cluster.

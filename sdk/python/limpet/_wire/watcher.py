@@ -55,7 +55,9 @@ class Watcher:
             try:
                 await nodes.retry(self._read_from, patience=PATIENCE_SECONDS)
             except RpcError as error:  # `retry` also counts the time in which the consumer was busy
-                is_transient = error.code in (Code.UNAVAILABLE, Code.RESOURCE_EXHAUSTED)
+                # A limit refuses only a new watcher, because a node may still count a broken stream.
+                is_full = error.code == Code.RESOURCE_EXHAUSTED
+                is_transient = error.code == Code.UNAVAILABLE or (is_full and self.has_started)
                 if not is_transient or time.monotonic() - self._worked_at >= PATIENCE_SECONDS:
                     raise
             await asyncio.sleep(random.uniform(self._pause / 2, self._pause))

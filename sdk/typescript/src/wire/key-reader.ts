@@ -16,6 +16,7 @@ export class KeyReader {
   /** The latest time at which a node has answered, or at which the reader was waiting for the program. */
   #workedAt = performance.now();
   #after: string;
+  #hasStarted = false;
 
   constructor(
     private readonly request: WatchKeyRequest,
@@ -33,7 +34,8 @@ export class KeyReader {
         return await nodes.retry((connection) => this.#readFrom(connection), { patienceMs, signal });
       } catch (error) {
         // Nodes counts short streams as an outage, even if they have delivered items.
-        const isTransient = hasCode(error, 'RESOURCE_EXHAUSTED') || hasCode(error, 'UNAVAILABLE');
+        // A limit refuses only a new watcher, because a node may still count a broken stream.
+        const isTransient = (this.#hasStarted && hasCode(error, 'RESOURCE_EXHAUSTED')) || hasCode(error, 'UNAVAILABLE');
         if (!isTransient || this.#hasLostPatience) throw error;
       }
       if (performance.now() - began > maxPauseMs) pauseMs = firstPauseMs;
@@ -65,6 +67,7 @@ export class KeyReader {
     try {
       const onMessage = ({ items }: WatchKeyResponse) => {
         noteProgress();
+        this.#hasStarted = true;
         for (const { cursor } of items) this.#after = cursor || this.#after;
         sink.add(items);
         if (sink.room) stream.pauseUntil(sink.room.then(noteProgress));
