@@ -420,6 +420,10 @@ stored-speed: build ## measure stored classes on three nodes: calls, timers, and
 	scripts/install-sdks.sh
 	LIMPET_BIN=$${LIMPET_BIN:-bin/limpet} PYTHONPATH=sdk/python $(CACHE)/venv/bin/python sdk/python/speed/measure_stored.py $(ARGS)
 
+.PHONY: watch-speed
+watch-speed: build ## measure 5,000 watchers of 1,000 keys on three nodes (1 min); ARGS=-help for its flags
+	go run ./bench/watchers $(ARGS)
+
 # The linter and the compiler are faster if they collect garbage less often.
 LESS_GC := GOGC=400 GOMEMLIMIT=6GiB
 

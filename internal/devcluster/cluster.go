@@ -138,8 +138,11 @@ func (d *Cluster) BrowserURL() string {
 	if d.Balanced {
 		return d.scheme() + "://" + d.addr(0, anyBrowserPort)
 	}
-	return d.scheme() + "://" + d.addr(0, browserPort)
+	return d.BrowserPort(0)
 }
+
+// BrowserPort returns the URL of node n for browsers.
+func (d *Cluster) BrowserPort(n int) string { return d.scheme() + "://" + d.addr(n, browserPort) }
 
 // AnyGRPC returns a gRPC address that works while any node is ready: [Cluster.Balance] passes connections to it on to
 // such a node. It is for SDKs that accept only one address.

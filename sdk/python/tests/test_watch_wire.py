@@ -80,7 +80,7 @@ async def wait_until(condition: Callable[[], object]) -> None:
 @pytest.mark.parametrize("code", ["OK", "UNAVAILABLE", "RESOURCE_EXHAUSTED"])
 async def test_reconnect_continues_at_the_cursor_and_ends_the_open_calls(node: Node, code: str) -> None:
     call, end = {"run_id": "r", "method": "say"}, grpc.StatusCode[code]
-    node.play([end], [start(4), end], [start(4), event(5), {"kind": 4, **call}, end], [start(5), event(6)])
+    node.play([grpc.StatusCode.UNAVAILABLE], [start(4), end], [start(4), event(5), {"kind": 4, **call}, end], [start(5), event(6)])
     async with limpet.watch(Room, "k", calls=True) as updates:
         assert [await anext(updates) for _ in range(4)] == [
             Update("event", cursor="p.5"),
@@ -111,7 +111,13 @@ async def test_refusal_comes_after_the_earlier_updates(node: Node) -> None:
 @pytest.mark.parametrize("code", ["UNAVAILABLE", "RESOURCE_EXHAUSTED"])
 async def test_watcher_gives_up_after_an_outage(node: Node, monkeypatch: pytest.MonkeyPatch, code: str) -> None:
     monkeypatch.setattr(watcher, "PATIENCE_SECONDS", 0.05)
-    node.scripts = itertools.repeat([grpc.StatusCode[code]])
+    node.scripts = itertools.chain([[start(1), grpc.StatusCode.OK]], itertools.repeat([grpc.StatusCode[code]]))
+    with pytest.raises(limpet.ClusterError, match="as scripted"):
+        await anext(aiter(limpet.watch(Room, "k")))
+
+
+async def test_limit_refuses_a_new_watcher_at_once(node: Node) -> None:
+    node.play([grpc.StatusCode.RESOURCE_EXHAUSTED], [start(1), event(2)])
     with pytest.raises(limpet.ClusterError, match="as scripted"):
         await anext(aiter(limpet.watch(Room, "k")))
 

@@ -207,11 +207,14 @@ test('a refusal rejects watch, or follows the unread updates', async (t) => {
   assert.equal((await updates.next()).done, true);
 });
 
-test('a watcher gives up when nodes have had no room for two minutes', async (t) => {
-  const { server, rooms } = await setUp(t);
-  server.on('call', (call: MockCall) => call.end(codes.exhausted));
+test('a limit refuses a new watcher at once, and an open one after two minutes', async (t) => {
+  const { server, rooms, open } = await setUp(t);
   const beganMs = performance.now();
-  const error = await errorAfterOutage(t, rooms.watch('k'), beganMs);
+  const { updates, call } = await open();
+  server.on('call', (call: MockCall) => call.end(codes.exhausted));
+  await assert.rejects(rooms.watch('k'), { name: 'ClusterError', status: 429 });
+  call.end(codes.unavailable);
+  const error = await errorAfterOutage(t, updates.next(), beganMs);
   assert.equal((error as { status?: number }).status, 429);
 });
 

@@ -1,0 +1,78 @@
+package main
+
+import (
+	"crypto/tls"
+	"io"
+	"net/http"
+	"strings"
+	"testing"
+
+	limpet "github.com/limpet-dev/limpet/client"
+	"github.com/limpet-dev/limpet/internal/devcluster"
+	"github.com/limpet-dev/limpet/internal/testtools/testkit"
+)
+
+func TestSettingsOfThePortForBrowsers(t *testing.T) {
+	const local = "grpc: 127.0.0.1:7077\nhttp: 127.0.0.1:8888\n"
+	const origins = "browser-origins: [https://a.example, 'http://localhost:*']\n"
+	for _, c := range []struct{ file, url, wrongSetting string }{
+		{"", "", ""},
+		{origins + "browser: 127.0.0.1:8889", "http://127.0.0.1:8889", ""},
+		{origins + "browser: 0.0.0.0:8889\ninsecure: true\nbrowser-url: https://a.example/live/", "https://a.example/live", ""},
+		{origins + "browser: 0.0.0.0:8889", "", "browser"},
+		{origins + "browser: 127.0.0.1:8888", "", "browser"},
+		{origins + "browser: 8889", "", "browser"},
+		{"browser: 127.0.0.1:8889", "", "browser"},
+		{"browser: 127.0.0.1:8889\nbrowser-origins: a.example", "", "browser-origins"},
+		{origins + "browser: 127.0.0.1:8889\nbrowser-url: a.example", "", "browser-url"},
+	} {
+		s, err := loadSettings(t, []string{"--data-dir", t.TempDir(), "--peer", "127.0.0.1:7078", "--gossip", "127.0.0.1:7946"}, local+c.file, nil)
+		if err == nil {
+			err = s.check()
+		}
+		if c.wrongSetting != "" && (err == nil || !strings.Contains(err.Error(), "setting "+c.wrongSetting+" is")) ||
+			c.wrongSetting == "" && (err != nil || s.BrowserURL != c.url) {
+			t.Errorf("%q: got the URL %q and the error %v", c.file, s.BrowserURL, err)
+		}
+	}
+}
+
+func TestPortForBrowsersNeedsNoClientCertificate(t *testing.T) {
+	t.Parallel()
+	d := prepareTestCluster(t, &devcluster.Cluster{Nodes: 1, TLS: devcluster.WithMTLS, Browsers: true})
+	formed, err := d.Start(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
+	secure, err := d.TLSConfig()
+	if err != nil {
+		t.Fatal(err)
+	}
+	backend, err := limpet.New(limpet.WithToken(formed.Token), limpet.WithTLS(secure()))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer func() { _ = backend.Close() }()
+	ticket, err := backend.CreateTicket(t.Context(), "chat", "a", limpet.TicketOptions{User: "ada", Watch: true})
+	if err != nil {
+		t.Fatal(err)
+	}
+	browser := &http.Client{Timeout: testkit.Patience, Transport: &http.Transport{TLSClientConfig: &tls.Config{
+		RootCAs: secure().RootCAs,
+		GetClientCertificate: func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
+			t.Error("the port has asked for a client certificate")
+			return &tls.Certificate{}, nil
+		},
+	}}}
+	for path, want := range map[string]string{"/api/v1/watch/chat/b": "only for the class", "/metrics": "no such route"} {
+		r, _ := http.NewRequestWithContext(t.Context(), http.MethodGet, d.BrowserURL()+path+"?ticket="+ticket, http.NoBody)
+		res, err := browser.Do(r)
+		if err != nil {
+			t.Fatal(err)
+		}
+		text, _ := io.ReadAll(res.Body)
+		if _ = res.Body.Close(); !strings.Contains(string(text), want) {
+			t.Errorf("%s: got %s %s, want %q", path, res.Status, text, want)
+		}
+	}
+}
