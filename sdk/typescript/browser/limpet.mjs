@@ -363,7 +363,9 @@ class Backoff {
   async pause(error, signal) {
     // Streams that end right after their start get growing pauses too.
     if (this.#hasConnected && this.#attemptMs() > 1000) this.#failures = 0;
-    this.#outageMs = this.#hasConnected ? undefined : (this.#outageMs ?? stopwatch());
+    // A request that waits for a result gets status 401 when its ticket expires, which is no outage either.
+    const hasExpired = this.#failures === 0 && error instanceof LimpetError && error.httpStatus === 401;
+    this.#outageMs = this.#hasConnected || hasExpired ? undefined : (this.#outageMs ?? stopwatch());
     this.#hasConnected = false;
     const askedMs = (error instanceof LimpetError && error.retryAfterMs) || 0;
     const pauseMs = askedMs + jitter(Math.min(100 * 2 ** this.#failures++, 10_000));

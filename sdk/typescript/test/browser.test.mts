@@ -207,6 +207,16 @@ test('a call gives up after retryForMs, and names its run', async (t) => {
   await failed;
 });
 
+test('with retryForMs 0, a call survives the expiry of its ticket, but not the refusal of the new one', async (t) => {
+  const b = new Bench(t, { retryForMs: 0 });
+  const failed = assert.rejects(b.client.call('say'), { code: 'limpet.no_ticket' });
+  await (await b.next()).refuse(401);
+  const repeat = await b.next(100);
+  assert.equal(repeat.ticket, 2);
+  await repeat.refuse(401);
+  await failed;
+});
+
 test('a call is not repeated once the nodes may have forgotten its idempotency key', async (t) => {
   const b = new Bench(t);
   const failed = assert.rejects(b.client.call('say'), { code: 'limpet.unavailable' });
