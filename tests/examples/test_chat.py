@@ -1,13 +1,10 @@
 import asyncio
-import os
-import shutil
 import signal
 import sys
-from collections.abc import Iterator
 
 import pytest
-from playwright.sync_api import Page, Response, expect, sync_playwright
-from processes import end, signal_group, until
+from playwright.sync_api import Browser, Page, Response, expect
+from processes import signal_group
 from testbed import CHAT, CHAT_WORKER, Testbed
 
 sys.path.insert(0, str(CHAT))
@@ -17,19 +14,19 @@ import model
 expect.set_options(timeout=120_000)
 
 
-def web_port(bed: Testbed) -> int:
-    return bed.cluster.base_port + 30
-
-
 @pytest.fixture
-def page(bed: Testbed) -> Iterator[Page]:
-    bed.start_server("web", CHAT / "web.py", web_port(bed))
-    with sync_playwright() as playwright:
-        browser = playwright.chromium.launch(executable_path=shutil.which(os.environ.get("CHROMIUM", "chromium")))
-        page = browser.new_page(base_url=f"http://127.0.0.1:{web_port(bed)}")
-        page.set_default_timeout(120_000)
-        yield page
-        browser.close()
+def page(bed: Testbed, chromium: Browser) -> Page:
+    port = bed.cluster.base_port + 30
+    bed.start_server("web", CHAT / "web.py", port)
+    context = chromium.new_context(base_url=f"http://127.0.0.1:{port}")
+    context.set_default_timeout(120_000)
+    return context.new_page()
+
+
+def open_second_tab(page: Page) -> Page:
+    tab = page.context.new_page()
+    tab.goto("/")
+    return tab
 
 
 def send(page: Page, text: str) -> None:
@@ -81,63 +78,68 @@ def test_chat_with_the_model(bed: Testbed, page: Page) -> None:
 
     page.reload()
     expect(page.locator("#log p")).to_have_text(shown)
-    page.context.clear_cookies()
-    send(page, "Who am I?")
-    expect(page.locator(".error")).to_have_count(1)
-    page.reload()
-    expect(page.get_by_role("button", name="Send")).to_be_enabled()
-    expect(page.locator("#log p")).to_have_count(0)
 
 
-def test_the_page_survives_a_broken_stream_and_a_killed_worker(bed: Testbed, page: Page) -> None:
+def test_two_tabs_show_an_answer_through_a_killed_worker_and_then_a_reminder(bed: Testbed, page: Page) -> None:
     markup = "<img/src=x><b>é\u2028😀</b>"
+    question = f"{markup} wait end"
+
+    def expect_in_both_tabs(*texts: str) -> None:
+        for tab in page.context.pages:
+            expect(tab.locator("#log p")).to_have_text(list(texts))
+            expect(tab.locator("#log p *")).to_have_count(0)
+
     bed.start_workers(["first"], CHAT_WORKER, "echo")
     page.goto("/")
-    send(page, f"{markup} wait end")
-    answer = page.locator(".assistant")
-    expect(answer).to_have_text(f"first: {markup}")
-
-    end(bed.processes["web"], signal.SIGKILL)
-    expect(page.get_by_role("status")).to_contain_text("Reconnecting")
-    with page.expect_response("**/say") as resumed:
-        bed.start_server("web", CHAT / "web.py", web_port(bed))
-    assert resumed.value.request.headers["last-event-id"]
+    send(page, question)
+    expect(page.locator(".assistant")).to_have_text(f"first: {markup}")
+    other = open_second_tab(page)
+    expect_in_both_tabs(question, f"first: {markup}")
 
     signal_group(bed.processes["first"], signal.SIGKILL)
     bed.start_workers(["second"], CHAT_WORKER, "echo")
-    expect(answer).to_have_text(f"second: {markup}")
+    expect_in_both_tabs(question, f"second: {markup}")
     (bed.directory / "go").touch()
     expect(page.get_by_role("status")).to_contain_text("Turn 1")
 
+    other.get_by_label("Message").fill(markup)
+    other.get_by_label("seconds").fill("1")
+    other.get_by_role("button", name="Remind me").click()
+    expect(page.locator(".reminder")).to_have_text(markup)
+    send(other, "bye")
+    expect(other.get_by_role("status")).to_contain_text("Turn 2")
     for _ in range(2):
-        expect(page.locator("#log p")).to_have_text([f"{markup} wait end", f"second: {markup} wait end"])
-        expect(page.locator("#log p *")).to_have_count(0)
+        expect_in_both_tabs(question, f"second: {question}", markup, "bye", "second: bye")
         page.reload()
+
+    # Another visitor gets no ticket without a cookie, and an empty conversation with a new one.
+    page.context.clear_cookies()
+    assert page.request.post("/ticket").status == 403
+    page.reload()
+    expect(page.get_by_role("status")).to_be_empty()
+    expect(page.locator("#log p")).to_have_count(0)
 
 
 def test_stop_keeps_the_partial_answer_and_spares_the_next_answer(bed: Testbed, page: Page) -> None:
     bed.start_workers(["echo"], CHAT_WORKER, "echo")
     page.goto("/")
-    stop, answer, go = page.get_by_role("button", name="Stop"), page.locator(".assistant").last, bed.directory / "go"
+    other = open_second_tab(page)
+    stop, answer, go = other.get_by_role("button", name="Stop"), other.locator(".assistant").last, bed.directory / "go"
     expect(stop).to_be_disabled()
     send(page, "one wait never")
     expect(answer).to_have_text("echo: one")
-    with page.expect_response("**/stop") as stopped:
+    with other.expect_response(lambda response: "/stop?" in response.url and response.status == 200) as stopped:
         stop.click()
-    until(
-        "the result of stop",
-        60,
-        lambda: bed.cluster.ask("run", "list", "--workflow", "chat.stop", "--status", "completed") or None,
-    )
     go.touch()
     expect(page.get_by_role("status")).to_contain_text("Turn 1")
     expect(stop).to_be_disabled()
 
-    # The same request arrives again during the next answer.
+    # The same argument arrives again during the next answer.
     go.unlink()
     send(page, "two wait end")
     expect(answer).to_have_text("echo: two")
-    assert "COMPLETED" in page.request.post("/stop", data=stopped.value.request.post_data_buffer).text()
+    request = stopped.value.request
+    bed.call(request.url.partition("/call/")[2].partition("?")[0], request.post_data_json)
     go.touch()
     expect(page.get_by_role("status")).to_contain_text("Turn 2")
 

@@ -215,7 +215,7 @@ class Trial:
                 call.run_ids.add(data["run_id"])
             match event.get("event"):
                 case "chunk":
-                    call.streamed += data["text"]
+                    call.streamed += data.get("text", "")  # the first chunk is a value with the question
                 case "attempt":
                     call.streamed, call.attempts = "", call.attempts + 1
                 case "result":
