@@ -126,6 +126,7 @@ release-test: build deps lab-libraries package-tools $(TOOLS)/gotestsum@$(GOTEST
 	part conformance
 	part older-libraries
 	part example-test ARGS=--model
+	part tabs-test
 	part ui-test
 	part deploy-test
 	part go-test ARGS=--release
@@ -270,6 +271,11 @@ typescript-lint: $(TYPESCRIPT_TOOLS) ## run Biome and the type checker on the Ty
 example-test: build $(TOOLS)/uv@$(UV) ## test the examples chat, browser, interpreter and postgres; ARGS="-k browser" for a part, ARGS=--model for the language model (installs 6 GB)
 	@$(MAKE) --no-print-directory deps DEBIAN="curl=curl pg_lsclusters=postgresql $(BROWSER_PACKAGE)"
 	scripts/example-test.sh $(ARGS)
+
+.PHONY: tabs-test
+tabs-test: build $(TOOLS)/uv@$(UV) ## watch a key in three tabs of Chromium through a deploy, a killed worker and killed nodes; ARGS=-s prints the pauses
+	@$(MAKE) --no-print-directory deps DEBIAN="$(BROWSER_PACKAGE)"
+	scripts/example-test.sh --tabs $(ARGS)
 
 .PHONY: chat-trial
 chat-trial: build $(TOOLS)/uv@$(UV) ## send 500 messages to examples/chat through a deploy, a drain, killed workers and a killed leader; ARGS=--help for its flags

@@ -1,8 +1,10 @@
 #!/usr/bin/env bash
-# Tests the examples chat, browser, interpreter and postgres. `make example-test` and `make chat-trial` install the tools for this script.
+# Tests the examples chat, browser, interpreter and postgres. `make example-test`, `make tabs-test` and
+# `make chat-trial` install the tools for this script.
 #
 #	scripts/example-test.sh [ARGUMENT ...]          the tests that need no language model; the arguments go to pytest
 #	scripts/example-test.sh --model [ARGUMENT ...]  the tests with the model, which installs 6 GB
+#	scripts/example-test.sh --tabs [ARGUMENT ...]   the test of three tabs under faults
 #	scripts/example-test.sh --trial FLAG ...        the trial with the model; --help lists the flags
 #
 # The numbers of passed, failed and skipped tests are written to .cache/counts, and logs to .cache/examples.
@@ -11,7 +13,7 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
 logs=.cache/examples
 versions=tests/examples/requirements.txt
-part=examples selection="not model" requirements=(pyproject.toml examples/{browser,interpreter,postgres}/requirements.txt)
+part=examples selection="not model and not tabs" requirements=(pyproject.toml examples/{browser,interpreter,postgres}/requirements.txt)
 if [ "${1:-}" = --model ] || [ "${1:-}" = --trial ]; then
 	part=examples-model selection=model requirements+=(examples/chat/requirements.txt)
 fi
@@ -37,6 +39,7 @@ install
 case ${1:-} in
 --trial) exec "$venv/bin/python" tests/examples/trial.py "${@:2}" ;;
 --model) shift ;;
+--tabs) part=tabs selection=tabs && shift ;;
 esac
 
 mkdir -p "$logs" .cache/counts
