@@ -82,7 +82,7 @@ func TestOnlyTheCallOfATicketHasItsUser(t *testing.T) {
 		var users []string
 		record := func(ctx limpet.Context) error {
 			users = append(users, limpet.User(ctx))
-			return nil
+			return ctx.Err()
 		}
 		s.on("load", record)
 		s.on("say", func(ctx limpet.Context) error {

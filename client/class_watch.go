@@ -260,7 +260,7 @@ func (w *keyWatcher) add(item *limpetv1.WatchItem) {
 		Text: item.GetText(), Missing: item.GetMissing(), Status: item.GetStatus(),
 	}
 	isSameCall := func(other Update) bool { return other.RunID == u.RunID }
-	switch item.GetKind() {
+	switch item.GetKind() { //nolint:exhaustive // an unspecified kind is unknown too
 	case limpetv1.WatchItem_START:
 		w.unread, w.openCalls = append(w.unread, w.openCalls...), nil
 		return

@@ -26,7 +26,7 @@ var keyCursorPattern = regexp.MustCompile(`^([0-9a-f]{1,8})-([0-9a-f]{1,16})\.(\
 // NewKeyCursor returns the cursor after the event of a key at a position.
 func NewKeyCursor(v state.View, id state.KeyID, at state.EventPosition) KeyCursor {
 	const half = 32
-	key := uint32(xxhash.Sum64String(string(id))>>half) + uint32(v.Era()) //nolint:gosec // any 32 bits of the era will do
+	key := uint32(xxhash.Sum64String(string(id))>>half) + uint32(v.Era()) // any 32 bits of the era will do
 	return KeyCursor{key, xxhash.Sum64String(string(at.Stream)), at.Index}
 }
 
