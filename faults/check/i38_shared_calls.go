@@ -11,12 +11,13 @@ import (
 const sharedGrace, timerDelay = 5 * time.Second, time.Second
 
 // SharedCalls checks invariant I38: a shared call doesn't wait for a running call of its key, even if the key is closing. When
-// only shared calls remain on the worker of a closing key, they get sharedGrace, and then leave it.
+// only shared calls remain on the worker of a closing key, they get sharedGrace, and then leave it. The descendants of a
+// free run may stay longer, because it may wait for them.
 //
 // Other checkers treat shared calls like all calls: [Commits] checks the state that they see, and [Bindings], [KeyFences] and
 // [FreeRuns] check their worker and their fence.
 func SharedCalls(h history.History) []Violation {
-	c := sharedCallChecker{runs: map[string]*keyRun{}, closing: map[string]time.Duration{}}
+	c := sharedCallChecker{runs: map[string]*keyRun{}, closing: map[string]time.Duration{}, isOfFreeRun: map[string]bool{}}
 	c.invariant = "I38"
 	for _, e := range h {
 		if e.Seq != 0 && e.Index != c.index { // the order of the changes within a log entry is unknown
@@ -34,6 +35,7 @@ func SharedCalls(h history.History) []Violation {
 type keyRun struct {
 	key                        string
 	isShared, isOpen, isPinned bool
+	isOfFreeRun                bool
 	heldSince                  uint64 // the log entry with the run's current assignment, or 0
 	replayedAt                 uint64
 }
@@ -44,6 +46,8 @@ type sharedCallChecker struct {
 	runs   map[string]*keyRun
 	// closing contains the closing keys, each with the time since which no ordinary run has left its worker.
 	closing map[string]time.Duration
+	// isOfFreeRun contains the free runs and their descendants.
+	isOfFreeRun map[string]bool
 
 	index   uint64
 	created []history.Event // the new shared calls of this log entry
@@ -52,13 +56,16 @@ type sharedCallChecker struct {
 
 func (c *sharedCallChecker) record(e history.Event) {
 	c.faults.record(e)
+	if e.Kind == history.RunCreated {
+		c.isOfFreeRun[e.Run] = e.KeyState == history.Freeing || c.isOfFreeRun[e.Parent]
+	}
 	switch r := c.runs[e.Run]; {
 	case e.Kind == history.KeyClosing:
 		c.closing[e.Key] = e.Since
 	case e.Kind == history.KeyOpened, e.Kind == history.KeyUnbound:
 		delete(c.closing, e.Key)
 	case e.Kind == history.RunCreated && e.Key != "" && e.KeyState != history.Freeing:
-		c.runs[e.Run] = &keyRun{key: e.Key, isShared: e.Mode == history.SharedMethod, isOpen: true}
+		c.runs[e.Run] = &keyRun{key: e.Key, isShared: e.Mode == history.SharedMethod, isOpen: true, isOfFreeRun: c.isOfFreeRun[e.Run]}
 		if e.Mode == history.SharedMethod {
 			c.created = append(c.created, e)
 		}
@@ -128,7 +135,8 @@ func (c *sharedCallChecker) checkGraceEnds(e history.Event) {
 		if c.wasLate || c.faults.activeFaults > 0 || e.At <= due {
 			continue
 		}
-		if c.hasRun(key, (*keyRun).stays) && !c.hasRun(key, func(r *keyRun) bool { return !r.isShared && r.stays() }) {
+		mustLeave := func(r *keyRun) bool { return r.stays() && !r.isOfFreeRun }
+		if c.hasRun(key, mustLeave) && !c.hasRun(key, func(r *keyRun) bool { return !r.isShared && r.stays() }) {
 			c.wasLate = true
 			c.add(e, "the closing key %s has waited only for shared calls for %v", key, e.At-since)
 		}

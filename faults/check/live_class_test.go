@@ -48,6 +48,9 @@ func plantedSharedCallHistories() []plantedHistory {
 		{"a near deadline shortens the time", "I38", "", inOrder(shared, closes, stoppedBefore(3*time.Second))},
 		{"a distant deadline doesn't", "I38", "stopped after 1s", inOrder(shared, closes, stoppedBefore(time.Minute))},
 		{"a shared call keeps its key", "I38", "only for shared calls", inOrder(shared, closes, seconds(7))},
+		{"the child of a free run keeps its key", "I38", "", inOrder([]ev{
+			{Kind: history.RunCreated, Run: "f", KeyState: history.Freeing}, {Kind: history.RunCreated, Run: "s", Parent: "f", Mode: history.SharedMethod},
+		}, shared[1:], closes, seconds(7))},
 		{"a fault delays the end of a shared call", "I38", "", inOrder(shared, closes, fault, seconds(9))},
 		{"the time begins with the end of the last call", "I38", "", inOrder(shared, running, closes, seconds(9), ends, seconds(4), stopped)},
 		{"the time begins with the closing", "I38", "stopped after 1s", inOrder(shared, running, closes, seconds(9), ends, stopped)},
