@@ -202,7 +202,7 @@ class Instances:
         self, entry: _Entry, state: KeyState, task: Task, method: Method, invoke: Callable[[object], Awaitable[Any]]
     ) -> dict[str, Any]:
         self._discard_stray_change(entry, "a hook or a background task")
-        state.begin_call(task.cursor)
+        state.begin_call()
         try:
             with self._method_code(entry, task):
                 output = method.encode_result(await invoke(entry.instance))
@@ -220,7 +220,7 @@ class Instances:
         if (state_type := self._class.state_type) is None:
             return None
         state, version = entry.state, task.stored_version or ""
-        if state and not state.may_lack_events(task.cursor) and state.adopt(version):
+        if state and state.adopt(version):
             return None
         fields: dict[str, bytes] = {}
         if state or version:

@@ -130,12 +130,6 @@ class StateView:
             )
 
 
-def advance_cursor(cursor: str, events: int) -> str:
-    """Returns the cursor after further events. The cursor of a node that is too old is empty, and stays so."""
-    prefix, _, number = cursor.rpartition(".")
-    return f"{prefix}.{int(number) + events}" if cursor and events else cursor
-
-
 class KeyState:
     def __init__(self, state_type: StateType, title: str, version: str, fields: Fields) -> None:
         self._type = state_type
@@ -155,7 +149,6 @@ class KeyState:
         self.timers: dict[str, Timer | None] = {}
         self.events: list[str] = []
         self._event_bytes = 0
-        self._cursor = ""  # after the events of the latest method that has returned
         self.wait_for_report: Callable[[], Awaitable[object]] | None = None
 
     def copy(self) -> Any:
@@ -208,16 +201,8 @@ class KeyState:
             return f"{culprit} has changed {own or name} of {self._title}; this is discarded, as only methods can"
         return None
 
-    def may_lack_events(self, cursor: str) -> bool:
-        """Reports whether the cursor of an assignment can be older than this instance's latest events.
-
-        The version doesn't show that, because a commit with only events keeps the version.
-        """
-        has_events = self._cursor and not self._cursor.endswith(".0")  # until then, each run has its own prefix
-        return bool(has_events) and cursor != self._cursor
-
-    def begin_call(self, cursor: str) -> None:
-        self.timers, self.events, self._event_bytes, self._cursor = {}, [], 0, cursor
+    def begin_call(self) -> None:
+        self.timers, self.events, self._event_bytes = {}, [], 0
         self._originals = self.value, dict(members_of(self.value))
 
     def publish(self, event: str) -> None:
@@ -260,7 +245,6 @@ class KeyState:
             self._pending = _Snapshot(version, stored, _share(seen, stored))
             self._retire_copy()
         events, self.events = self.events, []  # an idle instance must not keep them in memory
-        self._cursor = advance_cursor(self._cursor, len(events))
         return Commit(self._committed.version, version, self._cleared is not None, changes, self.timers, keep, events)
 
     def _find_changes(self, base: _Snapshot, seen: Fields) -> tuple[list[Change], Fields]:

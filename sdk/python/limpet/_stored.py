@@ -8,7 +8,7 @@ from typing import Any, Generic, TypeVar, cast
 from limpet import _options
 from limpet._call import Transport, declaration_of
 from limpet._errors import BadArgumentError, NonRetryableError, StateError
-from limpet._key_state import KeyState, Timer, advance_cursor
+from limpet._key_state import KeyState, Timer
 from limpet._state_type import Fields
 from limpet._stateful import Stateful
 from limpet._task import Scope, current_scope
@@ -84,9 +84,10 @@ class Stored(Stateful, Generic[S]):
         Return it with the state. A watcher that begins after it gets exactly the later events.
         """
         scope = _method_scope(self, "read the cursor")
-        if not (scope.task and scope.task.cursor):
+        prefix, _, number = (scope.task.cursor if scope.task else "").rpartition(".")
+        if not number:
             raise NonRetryableError("the task has no cursor: upgrade the nodes")
-        return advance_cursor(scope.task.cursor, 0 if scope.is_shared else len(self._limpet_state.events))
+        return f"{prefix}.{int(number) + (0 if scope.is_shared else len(self._limpet_state.events))}"
 
     def destroy(self) -> Awaitable[None]:
         """Deletes the state, the timers and the earlier events of this key. The events of this call are kept.

@@ -448,7 +448,7 @@ async def test_worker_that_keeps_its_keys_does_not_leave_when_the_cluster_is_sil
     instances = instances_of(KeptChat)
     assert instances.has_nothing_to_lose
     task: Any = Task("k", 1)
-    task.stored_version, task.cursor, task.attach_commit = "", "", lambda _: None
+    task.stored_version, task.attach_commit = "", lambda _: None
     await attempt(instances, KeptChat, "run", "x", task)
     assert not instances.has_nothing_to_lose
 

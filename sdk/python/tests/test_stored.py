@@ -342,7 +342,7 @@ async def test_keys_are_listed_in_pages() -> None:
 
 def commit_of(annotation: Any, fields: dict[str, bytes], change: Callable[[Any], Any]) -> Commit:
     state = KeyState(StateType("T", annotation), "T 'k'", "v1", fields)
-    state.begin_call("")
+    state.begin_call()
     change(state.value)
     return state.end_call(None)
 
@@ -381,12 +381,12 @@ def test_changes_of_a_dict() -> None:
 
 def test_an_undeclared_attribute_of_a_dataclass_is_refused_and_rolled_back() -> None:
     state = KeyState(StateType("T", Thread), "T 'k'", "", {})
-    state.begin_call("")
+    state.begin_call()
     state.value.count = 5
     with pytest.raises(limpet.StateError, match=r"state\.count would be lost"):
         state.end_call(None)
     state.roll_back()
-    state.begin_call("")
+    state.begin_call()
     assert state.end_call(None).changes == []
 
 
