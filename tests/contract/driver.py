@@ -14,9 +14,13 @@ exists, the next save fails, and its write reaches the store when KEY.deliver ex
 A class whose name begins with "stored" is a stored class, unless the variable NOT_STORED is set. With "unrecorded" in
 its name, it has record=False. Its state is {"lines": [], LANGUAGE: 0, "nested": {LANGUAGE: ""}}, so each probe knows
 only the fields of its own language. Its hooks load, rollback and close append to KEY.events. Its methods return
-{"lines": ...}: run, short (timeout 1s), paused (2 retries, backoff 2s) and hasty (start timeout 1s). The caller's
-operation "state" returns the state of a key or null, and "keys" lists the keys of a class, with prefix, after and
-limit.
+{"lines": ...}: run, retried (1 retry), short (timeout 1s), paused (2 retries, backoff 2s) and hasty (start timeout 1s).
+The caller's operation "state" returns the state of a key or null, and "keys" lists the keys of a class, with prefix,
+after and limit.
+
+The operation "watch" opens a watcher with after and with_calls, and returns a number. With this number in "watcher",
+"next" returns an update with the fields of Python's `Update`, and "unwatch" closes the watcher. The operation "ticket"
+returns a ticket for user, methods and watch.
 
 A class with "live" in its name, plain or stored, has room for three keys and two more methods like run: peek (shared)
 and once (at_most_once). Its worker has 2 slots, and lacks once if the variable WITHOUT_ONCE is set. With
@@ -26,6 +30,7 @@ on_stop="keep_until_idle" and idle 3s. The caller's operation "instance" is addr
 {"id": ..., "is_new": ...} or null. Its operation "stream" returns a JSON value as {"value": ...}.
 """
 
+import contextlib
 import itertools
 import json
 import os
@@ -43,6 +48,8 @@ from pathlib import Path
 from urllib.parse import quote
 
 import limpet
+from limpet._settings import read_claims
+from limpet.testing._dev_cluster import _HTTP_PORT_OFFSET
 
 ROOT = Path(__file__).parents[2]
 LANGUAGES = ("python", "typescript", "go")
@@ -71,13 +78,14 @@ def step(do, text="", call=None):
     wait NAME       waits for that file, or cancellation stall NAME     waits for it, and ignores cancellation
     call            awaits a call, and keeps its lines   start          starts a call, and doesn't wait
     start-wait      starts a call, and then awaits it    later NAME     streams and calls when that file exists
-    value JSON      streams the value
+    value JSON      streams the value                    user           appends "user=NAME" to KEY.events
 
-    A stored class has add, stream, value, mark, wait, fail, fail-once, call and start, and these steps:
+    A stored class has add, stream, value, user, mark, wait, fail, fail-once, call and start, and these steps:
 
     grow N          appends a line of N bytes            timer "NAME AFTER"  sets a timer for the call
     own N           sets the language's two fields       cancel-timer NAME   removes it
     note TEXT       appends the text to KEY.events       destroy             deletes the key
+    publish JSON    publishes the value                  cursor              puts the cursor into the result
     """
     return {"do": do, "text": text, **({"call": call} if call else {})}
 
@@ -154,6 +162,13 @@ class Caller:
         assert error, "the request has succeeded"
         return error
 
+    @contextlib.contextmanager
+    def watch(self, key, *, after="", calls=False):
+        """Yields an endless iterator over the updates of a key."""
+        watcher = self.ask("watch", key.request("run"), after=after, with_calls=calls)
+        yield (self.ask("next", watcher=watcher) for _ in itertools.count())
+        self.ask("unwatch", watcher=watcher)
+
     def close(self):
         """Ends the input. The process must then exit by itself."""
         self.process.stdin.close()
@@ -223,6 +238,21 @@ class Bed:
     def post(self, key, method, body, headers=None):
         return self.http("POST", _path_of(key, method), body, headers)
 
+    def post_with_ticket(self, ticket, key, method, *steps):
+        """Calls a method at the port for browsers, and returns the status."""
+        return self._status_with_ticket(ticket, "POST", _path_of(key, method), json.dumps(steps))
+
+    def watch_with_ticket(self, ticket, key):
+        """Opens a stream at the port for browsers, and returns its status."""
+        return self._status_with_ticket(ticket, "GET", f"watch/{key.cls}/{quote(key.key)}", None)
+
+    def metrics(self, node):
+        """Returns the metrics of a node as text. The nodes are numbered from 1."""
+        addresses = self.cluster.env["HATCHET_CLIENT_HOST_PORT"].removeprefix("ipv4:").split(",")
+        host, grpc_port = addresses[node - 1].split(":")
+        with _open("GET", f"http://{host}:{int(grpc_port) + _HTTP_PORT_OFFSET}/metrics", self.cluster.token) as answer:
+            return answer.read().decode()
+
     def post_for_events(self, key, method, steps):
         """Calls a method, and returns the name and the data of each server-sent event."""
         with self._open("POST", _path_of(key, method), json.dumps(steps), {"Accept": "text/event-stream"}) as answer:
@@ -230,13 +260,20 @@ class Bed:
         return [(name, json.loads(data)) for name, data in events]
 
     def _open(self, verb, path, body, headers):
-        headers = {"Authorization": f"Bearer {self.cluster.token}", **(headers or {})}
-        request = urllib.request.Request(f"{self.cluster.url}/api/v1/{path}", body and body.encode(), headers)
-        request.method = verb
-        try:
-            return urllib.request.build_opener(urllib.request.ProxyHandler({})).open(request, timeout=WAIT_SECONDS)
-        except urllib.error.HTTPError as error:
-            return error
+        return _open(verb, f"{self.cluster.url}/api/v1/{path}", self.cluster.token, body, headers)
+
+    def _status_with_ticket(self, ticket, verb, path, body):
+        with _open(verb, f"{read_claims(ticket)['url']}/api/v1/{path}", ticket, body) as answer:
+            return answer.status
+
+
+def _open(verb, url, token, body=None, headers=None):
+    headers = {"Authorization": f"Bearer {token}", **(headers or {})}
+    request = urllib.request.Request(url, body and body.encode(), headers, method=verb)
+    try:
+        return urllib.request.build_opener(urllib.request.ProxyHandler({})).open(request, timeout=WAIT_SECONDS)
+    except urllib.error.HTTPError as error:
+        return error
 
 
 def _path_of(key, method):

@@ -88,6 +88,8 @@ class Probe(limpet.Stateful):
                 await self.stream(text)
             case "value":
                 await self.stream(json.loads(text))
+            case "user":
+                self._record(f"user={limpet.current_user() or ''}")
             case "count" | "flood" | "split":
                 size = 0 if do == "split" else int(text)
                 for chunk in {"count": map(str, range(size)), "flood": ["x" * 2**20] * size, "split": text}[do]:
@@ -198,9 +200,14 @@ def define_stored_probe():
             self._note("close")
 
         async def run(self, steps: list[Any]) -> dict[str, Any]:
+            result = {}
             for step in steps:
-                await self._do(step["do"], step["text"], step.get("call"))
-            return {"lines": self.state.lines}
+                await self._do(step["do"], step["text"], step.get("call"), result)
+            return {"lines": self.state.lines, **result}
+
+        @limpet.method(retries=1)
+        async def retried(self, steps: list[Any]) -> dict[str, Any]:
+            return await self.run(steps)
 
         @limpet.method(timeout="1s")
         async def short(self, steps: list[Any]) -> dict[str, Any]:
@@ -214,7 +221,7 @@ def define_stored_probe():
         async def hasty(self, steps: list[Any]) -> dict[str, Any]:
             return await self.run(steps)
 
-        async def _do(self, do, text, call):
+        async def _do(self, do, text, call, result):
             match do:
                 case "add" | "grow":
                     self.state.lines.append(text if do == "add" else "x" * int(text))
@@ -245,6 +252,12 @@ def define_stored_probe():
                     self.cancel_timer(text)
                 case "destroy":
                     self.destroy()
+                case "publish":
+                    self.publish(json.loads(text))
+                case "cursor":
+                    result["cursor"] = self.cursor
+                case "user":
+                    self._note(f"user={limpet.current_user() or ''}")
 
         def _note(self, text):
             with file_of(self.key, "events").open("a") as events:
@@ -294,6 +307,7 @@ def method_of(request):
 
 
 calls = {}
+watchers = {}
 
 
 async def answer(request):
@@ -313,6 +327,18 @@ async def answer(request):
         case "keys":
             page = {name: request[name] for name in ("prefix", "after", "limit")}
             return await limpet.list_keys(declare(request["class"]), **page)
+        case "watch":
+            options = {"after": request["after"], "calls": request["with_calls"]}
+            updates = limpet.watch(declare(request["class"]), request["key"], **options)
+            watchers[request["id"]] = await updates.__aenter__()
+            return request["id"]
+        case "next":
+            return dataclasses.asdict(await anext(watchers[request["watcher"]]))
+        case "unwatch":
+            return await watchers.pop(request["watcher"]).__aexit__(None, None, None)
+        case "ticket":
+            options = {name: request[name] for name in ("user", "methods", "watch")}
+            return await limpet.create_ticket(declare(request["class"]), request["key"], **options)
         case "start" | "attach":
             if request["op"] == "start":
                 call = await limpet.start(method_of(request), request["argument"])

@@ -29,6 +29,11 @@ type request struct {
 	Prefix         string          `json:"prefix,omitempty"`
 	After          string          `json:"after,omitempty"`
 	Limit          int             `json:"limit,omitempty"`
+	WithCalls      bool            `json:"with_calls,omitempty"`
+	Watcher        int             `json:"watcher,omitempty"`
+	User           string          `json:"user,omitempty"`
+	Methods        []string        `json:"methods,omitempty"`
+	Watch          bool            `json:"watch,omitempty"`
 }
 
 type startedCall struct {
@@ -37,8 +42,9 @@ type startedCall struct {
 }
 
 type caller struct {
-	client *limpet.Client
-	calls  sync.Map // run ID to startedCall
+	client   *limpet.Client
+	calls    sync.Map // run ID to startedCall
+	watchers sync.Map // request ID to watcher
 }
 
 func (r request) options() []limpet.RunOption {
@@ -75,6 +81,15 @@ func (c *caller) answer(ctx context.Context, r request) (any, error) {
 		return map[bool]any{true: state}[exists], err
 	case "keys":
 		return c.client.ListKeys(ctx, r.Class, limpet.KeyRange{Prefix: r.Prefix, After: r.After, Limit: r.Limit})
+	case "watch":
+		return r.ID, c.watch(ctx, r)
+	case "next":
+		return c.watcher(r).nextUpdate()
+	case "unwatch":
+		c.watcher(r).close()
+		return true, nil
+	case "ticket":
+		return c.createTicket(ctx, r)
 	case "result":
 		return call.Result(ctx)
 	case "instance":

@@ -26,7 +26,8 @@ type storedProbe struct {
 }
 
 type storedResult struct {
-	Lines []string `json:"lines"`
+	Lines  []string `json:"lines"`
+	Cursor string   `json:"cursor,omitempty"`
 	// Version is nil unless the class is live.
 	Version *int `json:"version,omitempty"`
 }
@@ -51,15 +52,17 @@ func (p *storedProbe) peek(ctx limpet.Context, steps []step) (storedResult, erro
 }
 
 func (p *storedProbe) runOn(ctx limpet.Context, state *storedState, steps []step) (storedResult, error) {
+	out := storedResult{Version: p.version}
 	for _, s := range steps {
-		if err := p.do(ctx, state, s); err != nil {
+		if err := p.do(ctx, state, s, &out); err != nil {
 			return storedResult{}, err
 		}
 	}
-	return storedResult{state.Lines, p.version}, nil
+	out.Lines = state.Lines
+	return out, nil
 }
 
-func (p *storedProbe) do(ctx limpet.Context, state *storedState, s step) error {
+func (p *storedProbe) do(ctx limpet.Context, state *storedState, s step, out *storedResult) (err error) {
 	number, _ := strconv.ParseInt(s.Text, 10, 64) // 0 for steps without a number
 	switch s.Do {
 	case "add":
@@ -79,10 +82,14 @@ func (p *storedProbe) do(ctx limpet.Context, state *storedState, s step) error {
 		return p.CancelTimer(ctx, s.Text)
 	case "destroy":
 		return p.Destroy(ctx)
+	case "publish":
+		return p.Publish(ctx, json.RawMessage(s.Text))
+	case "cursor":
+		out.Cursor, err = p.Cursor(ctx)
 	default:
 		return p.plain().do(ctx, s, &result{})
 	}
-	return nil
+	return err
 }
 
 func declareStored(c *limpet.Client, name string) limpet.AnyClass {
@@ -90,6 +97,7 @@ func declareStored(c *limpet.Client, name string) limpet.AnyClass {
 	class := limpet.NewClass(c, name, func() *storedProbe { return &storedProbe{client: c, version: version} }, options)
 	addLiveMethods(class, (*storedProbe).run, (*storedProbe).peek)
 	limpet.NewMethod(class, "run", (*storedProbe).run)
+	limpet.NewMethod(class, "retried", (*storedProbe).run, limpet.WithRetries(1))
 	limpet.NewMethod(class, "short", (*storedProbe).run, limpet.WithExecutionTimeout(time.Second))
 	limpet.NewMethod(class, "paused", (*storedProbe).run, limpet.WithRetries(2), limpet.WithBackoff(2, 2*time.Second))
 	limpet.NewMethod(class, "hasty", (*storedProbe).run, limpet.WithScheduleTimeout(time.Second))

@@ -188,6 +188,8 @@ func (p *probe) do(ctx limpet.Context, s step, out *result) error {
 		p.add(s.Text)
 	case "value":
 		return limpet.StreamValue(ctx, json.RawMessage(s.Text))
+	case "user":
+		return p.record("user=" + limpet.User(ctx))
 	case "stream", "count", "flood", "split":
 		for _, chunk := range chunksOf(s, number) {
 			if err := ctx.Stream(chunk); err != nil {

@@ -75,6 +75,7 @@ class Probe extends limpet.Stateful {
     add: (text) => this.lines.push(text),
     stream: (text) => this.stream(text),
     value: (json) => this.stream(JSON.parse(json)),
+    user: () => this.#record(`user=${limpet.currentUser() ?? ''}`),
     count: (count) => this.#streamAll(Array.from({ length: Number(count) }, (_, number) => String(number))),
     flood: (count) => this.#streamAll(Array(Number(count)).fill('x'.repeat(2 ** 20))),
     split: (text) => this.#streamAll(text.split('')),
@@ -154,8 +155,12 @@ class StoredProbe extends (limpet.Stored ?? Object) {
   }
 
   async run(steps) {
-    for (const step of steps) await this.#steps[step.do](step.text, step.call);
-    return { lines: this.state.lines, ...versionOf(name) };
+    const result = {};
+    for (const step of steps) await this.#steps[step.do](step.text, step.call, result);
+    return { lines: this.state.lines, ...result, ...versionOf(name) };
+  }
+  retried(steps) {
+    return this.run(steps);
   }
   short(steps) {
     return this.run(steps);
@@ -195,6 +200,9 @@ class StoredProbe extends (limpet.Stored ?? Object) {
     },
     'cancel-timer': (timer) => this.cancelTimer(timer),
     destroy: () => this.destroy(),
+    publish: (json) => this.publish(JSON.parse(json)),
+    cursor: (_text, _call, result) => Object.assign(result, { cursor: this.cursor }),
+    user: () => this.#note(`user=${limpet.currentUser() ?? ''}`),
   };
 
   #note(text) {
@@ -204,7 +212,12 @@ class StoredProbe extends (limpet.Stored ?? Object) {
 
 const storedOptions = {
   state: { lines: [], typescript: 0, nested: { typescript: '' } },
-  methods: { short: { timeout: '1s' }, paused: { retries: 2, backoff: '2s' }, hasty: { startTimeout: '1s' } },
+  methods: {
+    retried: { retries: 1 },
+    short: { timeout: '1s' },
+    paused: { retries: 2, backoff: '2s' },
+    hasty: { startTimeout: '1s' },
+  },
 };
 
 const validate = (value) => (Number.isInteger(value) ? { value } : { issues: [{ message: 'must be a number' }] });
@@ -254,6 +267,7 @@ function methodOf({ class: name, key, method, release, metadata, idempotency_key
 }
 
 const calls = new Map();
+const watchers = new Map();
 
 function remember(call, key) {
   calls.set(call.runId, { call, key });
@@ -269,6 +283,16 @@ const operations = {
   },
   state: async (request) => (await declare(request.class).readState(request.key)) ?? null,
   keys: ({ class: name, prefix, after, limit }) => declare(name).listKeys({ prefix, after, limit }),
+  async watch({ id, class: name, key, after, with_calls: calls }) {
+    watchers.set(id, await declare(name).watch(key, { after, calls }));
+    return id;
+  },
+  async next({ watcher }) {
+    const { runId, ...update } = (await watchers.get(watcher).next()).value;
+    return { value: null, cursor: '', run_id: runId ?? '', method: '', text: '', missing: 0, status: '', ...update };
+  },
+  unwatch: ({ watcher }) => watchers.get(watcher).close(),
+  ticket: ({ class: name, key, user, methods, watch }) => declare(name).createTicket(key, { user, methods, watch }),
   nan: (request) => methodOf(request)({ ratio: Number.NaN }),
   start: async (request) => remember(await methodOf(request).start(request.argument), request.key),
   attach: async (request) => remember(await methodOf(request).attach(request.run), request.key),
