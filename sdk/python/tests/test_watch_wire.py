@@ -80,7 +80,12 @@ async def wait_until(condition: Callable[[], object]) -> None:
 @pytest.mark.parametrize("code", ["OK", "UNAVAILABLE", "RESOURCE_EXHAUSTED"])
 async def test_reconnect_continues_at_the_cursor_and_ends_the_open_calls(node: Node, code: str) -> None:
     call, end = {"run_id": "r", "method": "say"}, grpc.StatusCode[code]
-    node.play([grpc.StatusCode.UNAVAILABLE], [start(4), end], [start(4), event(5), {"kind": 4, **call}, end], [start(5), event(6)])
+    node.play(
+        [grpc.StatusCode.UNAVAILABLE],
+        [start(4), end],
+        [start(4), event(5), {"kind": 4, **call}, end],
+        [start(5), event(6)],
+    )
     async with limpet.watch(Room, "k", calls=True) as updates:
         assert [await anext(updates) for _ in range(4)] == [
             Update("event", cursor="p.5"),
