@@ -66,6 +66,7 @@ func (p *program) newBrowserPort(cfg rest.Config) *browserPort {
 		server: netlimit.NewHTTP(rest.NewBrowser(cfg, p.settings.origins), cfg.Logger),
 	}
 	port.server.MaxHeaderBytes = maxBrowserHeaderBytes
+	p.metrics.BrowserConnections.Store(port.conns)
 	return port
 }
 

@@ -377,3 +377,17 @@ func livenessProbe(t *testing.T) *corev1.Probe {
 	_, set := install(t, "", 0)
 	return set.Spec.Template.Spec.Containers[0].LivenessProbe
 }
+
+func TestPortForBrowsersIsReachable(t *testing.T) {
+	all, _, err := render(t, `settings: {browser: "0.0.0.0:8889", browser-origins: ["https://a.example"]}`)
+	if err != nil {
+		t.Fatal(err)
+	}
+	agree(t, all)
+	checkSettings(t, get[*corev1.ConfigMap](t, all, "ConfigMap/limpet").Data["limpet.yaml"])
+	ports := get[*corev1.Service](t, all, "Service/limpet").Spec.Ports
+	open := get[*networkingv1.NetworkPolicy](t, all, "NetworkPolicy/limpet").Spec.Ingress[0].Ports
+	if last := ports[len(ports)-1]; last.Port != 8889 || !slices.ContainsFunc(open, func(p networkingv1.NetworkPolicyPort) bool { return *p.Port == last.TargetPort }) {
+		t.Errorf("the service has the ports %v, and the network policy %v", ports, open)
+	}
+}

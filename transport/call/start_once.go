@@ -36,6 +36,8 @@ type IdempotencyKey struct {
 	// conversations can number their messages independently.
 	StickyKey string
 	TTL       time.Duration
+	// ErrorIfNew refuses the call, unless it is nil or the call is a repeat.
+	ErrorIfNew error
 }
 
 // StartOnce starts a run, or returns the run of an earlier call with the same key. spec must have the exact name of its
@@ -69,6 +71,9 @@ func (d *Cluster) StartOnce(ctx context.Context, t state.TenantID, spec *limpetv
 	}
 	if holder != "" {
 		return holder, d.checkRepeatedCall(ctx, t, key, holder, spec.GetInput())
+	}
+	if key.ErrorIfNew != nil {
+		return "", key.ErrorIfNew
 	}
 	id, err := d.Trigger(ctx, t, spec)
 	if taken, ok := errors.AsType[*apierror.CollisionError](err); ok {

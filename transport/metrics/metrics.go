@@ -15,6 +15,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/internal/clusterapi"
+	"github.com/limpet-dev/limpet/internal/netlimit"
 )
 
 // Metrics contains the metrics of one node. It is safe for concurrent use.
@@ -28,6 +29,8 @@ type Metrics struct {
 	Sessions prometheus.Gauge
 	// Watchers is the number of open streams that watch a key.
 	Watchers prometheus.Gauge
+	// BrowserConnections has the connections to the port for browsers, or nil while the port is off.
+	BrowserConnections atomic.Pointer[netlimit.Pool]
 	// Dispatched counts the assignments that were sent to workers, including repetitions.
 	Dispatched prometheus.Counter
 	// Batches counts the batches of task runs that were sent to workers.
@@ -76,6 +79,12 @@ func New(version string) *Metrics {
 	}).Set(1)
 	m.Sessions = m.factory.NewGauge(prometheus.GaugeOpts{Name: "limpet_sessions", Help: "Open streams of workers."})
 	m.Watchers = m.factory.NewGauge(prometheus.GaugeOpts{Name: "limpet_watchers", Help: "Open streams that watch a key."})
+	m.factory.NewGaugeFunc(prometheus.GaugeOpts{Name: "limpet_browser_connections", Help: "Open connections to the port for browsers."}, func() float64 {
+		if pool := m.BrowserConnections.Load(); pool != nil {
+			return float64(pool.Counts().Open)
+		}
+		return 0
+	})
 	m.Dispatched = m.newCounter("limpet_dispatched_total", "Task runs sent to workers, including repetitions.")
 	m.Batches = m.newCounter("limpet_batches_total", "Batches of task runs sent to workers.")
 	m.Cancels = m.newCounter("limpet_cancels_total", "Cancellations of task runs sent to workers.")

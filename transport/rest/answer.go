@@ -48,10 +48,18 @@ type errorItem struct {
 
 // errorForCaller returns err, or at the port for browsers the part of it that strangers may see.
 func (s *server) errorForCaller(ctx context.Context, err error) error {
-	if s.hidesErrors {
+	if s.isForBrowsers {
 		return publicError(ctx, err)
 	}
 	return err
+}
+
+// pathForLog returns only the route for a browser, because a mistake in a URL can put the ticket into the path.
+func (s *server) pathForLog(r *http.Request) string {
+	if s.isForBrowsers {
+		return r.Pattern
+	}
+	return r.URL.Path
 }
 
 // sendError counts and logs an error, and sends it to the client.
@@ -67,7 +75,7 @@ func (s *server) sendError(w http.ResponseWriter, r *http.Request, err error) {
 		item.Want, item.Hint = input.ShortenError(want), input.ShortenError(hint)
 	}
 	status := statusOf(shown)
-	s.Logger.Debug("request", "method", r.Method, "path", r.URL.Path, "status", status, "error", apierror.ErrorForLog(err))
+	s.Logger.Debug("request", "method", r.Method, "path", s.pathForLog(r), "status", status, "error", apierror.ErrorForLog(err))
 	switch status {
 	case http.StatusUnauthorized:
 		w.Header().Set("WWW-Authenticate", "Bearer")

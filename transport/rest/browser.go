@@ -50,7 +50,7 @@ type browserServer struct {
 // NewBrowser returns the handler for the port for browsers. Only pages from the given origins can use it.
 func NewBrowser(cfg Config, origins weborigin.List) http.Handler {
 	b := &browserServer{server: newServer(cfg), origins: origins, tickets: cfg.Verifier.ForTickets(), preflights: rate.NewLimiter(maxPreflightRate, maxPreflightRate)}
-	b.hidesErrors = true
+	b.isForBrowsers = true
 	mux := http.NewServeMux()
 	var patterns []string
 	for _, r := range b.browserRoutes() {

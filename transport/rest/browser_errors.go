@@ -30,8 +30,11 @@ func publicError(ctx context.Context, err error) error {
 		}
 	}
 	no, isRefusal := apierror.RefusalOf(err)
-	// These fields name a part of the request, or a limit of the port.
-	if isRefusal && slices.Contains([]string{"body", "path", "query", "run", "wait", "after", "text", idempotencyHeader, lastEventHeader, "requests", "calls", "watchers"}, no.Field) {
+	publicFields := []string{
+		"body", "path", "query", "run", "wait", "after", "text", "Accept", idempotencyHeader, lastEventHeader, // parts of the request
+		"requests", "calls", "watchers", // limits of the port
+	}
+	if isRefusal && slices.Contains(publicFields, no.Field) {
 		return err
 	}
 	text := "the cluster has refused the request"
@@ -52,11 +55,8 @@ func publicError(ctx context.Context, err error) error {
 // public returns the answer that a browser may see. Only an error with a code of the class keeps its message.
 func (a callAnswer) public() callAnswer {
 	out := callAnswer{Run: a.Run, Status: a.Status, Output: a.Output, Code: a.Code, Error: a.Error, URL: a.URL}
-	if a.Code == "" || strings.HasPrefix(a.Code, taskerror.OwnPrefix) {
-		out.Error = ""
-		if a.Code != "" {
-			out.Error = "the call has ended with " + a.Code + "; the details are in run " + a.Run
-		}
+	if strings.HasPrefix(a.Code, taskerror.OwnPrefix) { // each error has a code
+		out.Error = "the call has ended with " + a.Code + "; the details are in run " + a.Run
 	}
 	return out
 }

@@ -1,6 +1,7 @@
 package rest
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"maps"
@@ -51,6 +52,9 @@ func (route browserRoute) checkRequest(r *http.Request, t *auth.Ticket) error {
 		r.SetPathValue("class", t.Class)
 		r.SetPathValue("method", method)
 	}
+	if err := checkLengths(r); err != nil {
+		return err
+	}
 	q := parseQuery(r)
 	for _, name := range slices.Sorted(maps.Keys(q.values)) {
 		if !slices.Contains(route.parameters, name) {
@@ -63,6 +67,17 @@ func (route browserRoute) checkRequest(r *http.Request, t *auth.Ticket) error {
 		r.Body = http.MaxBytesReader(nil, r.Body, limit)
 	}
 	return q.err
+}
+
+// checkLengths returns an error if a part of the request that the handlers parse is longer than a page needs. Parsing costs
+// more than reading, and each event of a call repeats the cursors in Last-Event-ID.
+func checkLengths(r *http.Request) error {
+	const maxCursorBytes, maxOtherBytes = 128, 1024
+	lengthOf := func(header string) int { return len(strings.Join(r.Header.Values(header), ",")) }
+	return cmp.Or(
+		input.Size("query", len(r.URL.RawQuery), maxOtherBytes), input.Size("Accept", lengthOf("Accept"), maxOtherBytes),
+		input.Size(idempotencyHeader, lengthOf(idempotencyHeader), maxOtherBytes), input.Size(lastEventHeader, lengthOf(lastEventHeader), maxCursorBytes),
+	)
 }
 
 // ticketIn returns the ticket of a request's context, or nil if the caller has a token.

@@ -315,6 +315,7 @@ func TestBrowserWatchesOnlyListedMethodsUntilItsTicketExpires(t *testing.T) {
 		text.want("run", "chunk hello", "closed")
 		wantError(t, now(t, waiting), withStatus(http.StatusUnauthorized).naming("expired"))
 
+		b.ask("", http.MethodGet, watchPath+"&ticket="+ticket, "")
 		w := b.ask("", http.MethodGet, watchPath+"?ticket="+ticket+"&a=%zz", "")
 		if signature := ticket[strings.LastIndex(ticket, "."):]; b.log.Len() == 0 || strings.Contains(b.log.String()+w.Body.String(), signature) {
 			t.Errorf("the log or an error has the ticket: %s %s", b.log, w.Body)
@@ -391,16 +392,23 @@ func TestLimitsOfAUserHoldAcrossTicketsAndSpareOthers(t *testing.T) {
 				b.port.ServeHTTP(w, r)
 				wantError(t, w, withStatus(http.StatusRequestEntityTooLarge).naming("of 4 bytes"))
 			}
+			for header, length := range map[string]int{"Accept": 1025, "Idempotency-Key": 1025, "Last-Event-ID": 129} {
+				half := header + ": " + strings.Repeat("a", length/2)
+				wantError(t, b.ask(ticket, http.MethodPost, ownCall, "", half, half), invalid(header).naming(fmt.Sprint(length)))
+			}
+			wantError(t, b.ask(ticket, http.MethodPost, ownCall+strings.Repeat("&wait=0s", 130), ""), invalid("query"))
 		})
 	})
 	t.Run("unfinished calls", func(t *testing.T) {
 		testkit.AtOnce(t, func(t *testing.T) {
 			b := newBrowserCluster(t)
 			ticket := b.ticket(`"methods":["say","peek"]`)
-			for range 20 {
-				b.startCall(ticket, ownCall)
+			for i := range 20 {
+				b.startCall(ticket, ownCall, fmt.Sprint("Idempotency-Key: ", i))
 			}
 			wantError(t, b.ask(ticket, http.MethodPost, ownCall, ""), tooMany.naming("20 unfinished"))
+			wantError(t, b.ask(ticket, http.MethodPost, ownCall, "", "Idempotency-Key: 20"), tooMany)
+			b.startCall(ticket, ownCall, "Idempotency-Key: 19") // a repeat
 			b.startCall(ticket, "/api/v1/call/chat/a/peek?wait=0s")
 			b.startCall(b.ticket(`"user":"bob"`), ownCall)
 			b.commit(b.nextTask(), &limpetv1.Commit{})

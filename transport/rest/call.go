@@ -47,6 +47,8 @@ type callRequest struct {
 	workflow  *state.Workflow
 	stickyKey string // empty unless a method is called
 	input     []byte
+	// limitReached is the error for the request, unless it repeats an earlier call. It is usually nil.
+	limitReached error
 }
 
 // callWorkflow starts a run of a workflow, with the body as its input.
@@ -105,14 +107,11 @@ func (s *server) callMethod(r *http.Request, tenant state.TenantID) (any, error)
 		}
 		switch ticket := ticketIn(r.Context()); {
 		case ok && ticket != nil:
-			err = checkUnfinishedCalls(view, ticket, found)
+			c.limitReached = checkUnfinishedCalls(view, ticket, found)
 		case ticket != nil: // a browser gets no hint, so the search for one would be wasted
-			err = apierror.NotFound("method", method, "no such method is registered", "")
+			return "", apierror.NotFound("method", method, "no such method is registered", "")
 		case !ok:
-			err = unknownMethodError(r.Context(), view, tenant, class, method)
-		}
-		if err != nil {
-			return "", err
+			return "", unknownMethodError(r.Context(), view, tenant, class, method)
 		}
 		c.workflow = found
 		return s.startCall(r, tenant, c)
@@ -241,8 +240,10 @@ func (s *server) startCall(r *http.Request, tenant state.TenantID, c callRequest
 		return "", input.Invalid(idempotencyHeader, strings.Join(keys, ", "), "must be sent only once", "")
 	case len(keys) == 1:
 		key := parseIdempotencyKey(keys[0])
-		key.StickyKey, key.TTL = c.stickyKey, ttl
+		key.StickyKey, key.TTL, key.ErrorIfNew = c.stickyKey, ttl, c.limitReached
 		return s.calls.StartOnce(r.Context(), tenant, spec, key)
+	case c.limitReached != nil:
+		return "", c.limitReached
 	case q.text("idempotency_ttl") != "":
 		return "", input.Invalid("idempotency_ttl", q.text("idempotency_ttl"), "needs the header "+idempotencyHeader, "")
 	}

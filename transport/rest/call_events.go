@@ -1,6 +1,7 @@
 package rest
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -106,6 +107,7 @@ func (e *eventStream) begin(w http.ResponseWriter, run state.RunID) {
 // sendOutput sends the chunks that the reader doesn't have yet. With isIdle it also sends a comment, so that proxies
 // keep the connection. It reports whether a chunk waits for a missing one.
 func (e *eventStream) sendOutput(ctx context.Context, view state.View, run *state.Run, isIdle bool) (isWaiting bool, err error) {
+	size := 0 // since the last yield
 	for i, id := range run.Tasks {
 		t, ok := view.TaskRun(id)
 		if !ok {
@@ -113,9 +115,11 @@ func (e *eventStream) sendOutput(ctx context.Context, view state.View, run *stat
 		}
 		cursor := e.cursors[i]
 		for x := range cursor.Read(view, run, id) {
-			if err := cpubudget.YieldIfLarge(ctx, len(x.Message)); err != nil {
+			size += state.MessageCost(len(x.Message))
+			if err := cmp.Or(ctx.Err(), cpubudget.YieldIfLarge(ctx, size)); err != nil {
 				return false, err
 			}
+			size %= cpubudget.LargePayload
 			e.markAttempt(view, i, t, x.Attempt)
 			// Hidden chunks are sent too, because the reader has discarded the previous stream.
 			e.cursors[i] = cursor

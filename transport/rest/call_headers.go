@@ -11,8 +11,9 @@ import (
 	"github.com/limpet-dev/limpet/transport/call"
 )
 
-// listMember matches a member of a header with a list. Commas in quoted strings separate nothing.
-var listMember = regexp.MustCompile(`(?:"(?:[^"\\]|\\.)*"|[^,])+`)
+// listMember matches a member of a header with a list. Commas in quoted strings separate nothing. A string without its
+// last quote runs to the end, because a search for the end of each such string would take quadratic time.
+var listMember = regexp.MustCompile(`(?:"(?:[^"\\]|\\.)*"?|[^,"])+`)
 
 // prefersEvents reports whether the header Accept gives server-sent events a higher weight than JSON. With equal weights,
 // events win only if the header names their type.

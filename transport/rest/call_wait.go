@@ -184,7 +184,7 @@ func (s *server) describeCall(ctx context.Context, view state.View, run *state.R
 		}
 	}
 	answer, err := newCallAnswer(view, run)
-	if s.hidesErrors {
+	if s.isForBrowsers {
 		answer = answer.public()
 	}
 	return answer, err

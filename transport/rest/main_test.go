@@ -2,6 +2,7 @@ package rest_test
 
 import (
 	"encoding/json"
+	"io"
 	"net/http"
 	"net/http/httptest"
 	"strings"
@@ -75,13 +76,22 @@ func (b *testCluster) serve(r *http.Request) *httptest.ResponseRecorder {
 		r.URL.RawQuery = "wait=0s&" + r.URL.RawQuery
 	}
 	w := httptest.NewRecorder()
-	b.handler.ServeHTTP(w, r)
+	if strings.HasPrefix(r.URL.Path, "/api/v1/watch/") {
+		b.handler.ServeHTTP(leavingReader{w}, r)
+	} else {
+		b.handler.ServeHTTP(w, r)
+	}
 	b.contract.check(b.tb, r, w)
 	if stats := b.budget.Stats(); stats.Running != 0 {
 		b.tb.Fatalf("%s %s still holds a permit: %+v", r.Method, r.URL, stats)
 	}
 	return w
 }
+
+// leavingReader leaves a stream after its first event.
+type leavingReader struct{ *httptest.ResponseRecorder }
+
+func (leavingReader) FlushError() error { return io.ErrClosedPipe }
 
 // read makes a request and decodes its JSON answer. The status must be 200.
 func (b *testCluster) read(method, path, body string, into any) {

@@ -104,7 +104,7 @@ type server struct {
 	unverifiedBodies *semaphore.Weighted
 	waitingCalls     *fairshare.Pool
 	watchers         *watch.Service
-	hidesErrors      bool // true at the port for browsers
+	isForBrowsers    bool
 }
 
 // New returns the handler for the HTTP port of a node.
@@ -231,7 +231,7 @@ func (s *server) recordRequests(routes *metrics.Routes, next http.Handler) http.
 			if p == http.ErrAbortHandler { //nolint:errorlint // net/http requires a panic with exactly this value
 				panic(p)
 			}
-			s.Logger.Error("panic in HTTP request", "method", r.Method, "path", r.URL.Path, "panic", p, "stack", string(debug.Stack()))
+			s.Logger.Error("panic in HTTP request", "method", r.Method, "path", s.pathForLog(r), "panic", p, "stack", string(debug.Stack()))
 			s.sendError(w, r, &httpError{http.StatusInternalServerError, "internal error; see the log of this node"})
 		}()
 		next.ServeHTTP(w, r)
@@ -301,7 +301,7 @@ func (s *server) sendAnswer(w http.ResponseWriter, r *http.Request, out any, err
 		s.sendError(w, r, err)
 		return
 	}
-	s.Logger.Debug("request", "method", r.Method, "path", r.URL.Path)
+	s.Logger.Debug("request", "method", r.Method, "path", s.pathForLog(r))
 	switch answer := out.(type) {
 	case nil:
 		w.WriteHeader(http.StatusNoContent)

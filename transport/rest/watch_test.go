@@ -338,8 +338,8 @@ func TestManyWatchersOfABusyKeyGetLargerBatches(t *testing.T) {
 					}
 				}
 			}
-			if next != events || len(batches) != 10 {
-				t.Fatalf("got %d events in %d batches, want %d in 10", next, len(batches), events)
+			if next != events || len(batches) > 10 {
+				t.Fatalf("got %d events in %d batches, want %d in at most 10", next, len(batches), events)
 			}
 		}
 	})

@@ -5,13 +5,14 @@ import (
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/cpubudget"
 	"github.com/limpet-dev/limpet/transport/auth"
 	"github.com/limpet-dev/limpet/transport/call"
 )
 
 const (
-	// maxBatchBytes ends a batch. Its last item can exceed the limit.
-	maxBatchBytes = 32 << 10
+	// maxBatchBytes ends a batch. Its last item can exceed the limit. A full batch counts as expensive work.
+	maxBatchBytes = cpubudget.LargePayload
 	// maxCalls limits the calls that a watcher follows at a time, and the runs that it searches for them.
 	maxCalls = 64
 )

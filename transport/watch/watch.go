@@ -34,10 +34,12 @@ const (
 	// keepAliveInterval is the longest time without a batch. Proxies then keep the connection, and libraries notice a dead one.
 	keepAliveInterval = 15 * time.Second
 
-	// The watchers of one key together get at most one batch in each sendInterval, after a burst of sendBurst batches each.
-	// A busy key with many watchers thus sends fewer and larger batches, instead of filling the processors.
-	sendInterval = 100 * time.Microsecond
-	sendBurst    = 8
+	// The watchers of one key together get one step in each stepInterval, after a burst of stepBurst steps each. A look at the
+	// state is one step, or stepsPerSend if it finds something. A busy key with many watchers thus sends fewer and larger
+	// batches, instead of filling the processors.
+	stepInterval = 10 * time.Microsecond
+	stepsPerSend = 10
+	stepBurst    = 8 * stepsPerSend
 	// minPacedWatchers is the number of a key's watchers from which this limit applies.
 	minPacedWatchers = 100
 )
@@ -167,12 +169,11 @@ func (w *Watcher) Run(ctx context.Context, send func([]Item) error) error {
 	defer w.changes.Close()
 	keepAlive := time.NewTimer(keepAliveInterval)
 	defer keepAlive.Stop()
-	pace := rate.NewLimiter(rate.Inf, sendBurst)
+	pace := rate.NewLimiter(rate.Inf, stepBurst)
 	err := send([]Item{{Kind: limpetv1.WatchItem_START, Cursor: w.reader.cursor.String()}})
 	for isIdle := false; err == nil; {
 		b := w.reader.next(w.service.cfg.Cluster.Backend.View())
-		var changes <-chan struct{}
-		var due <-chan time.Time
+		steps := 1
 		if len(b.items) > 0 || isIdle {
 			if err = cpubudget.YieldIfLarge(ctx, b.size); err == nil {
 				err = send(b.items)
@@ -181,14 +182,13 @@ func (w *Watcher) Run(ctx context.Context, send func([]Item) error) error {
 				break
 			}
 			keepAlive.Reset(keepAliveInterval)
-			if pause := w.pauseAfterSend(pace); pause > 0 || b.isFull() {
-				due = time.After(pause)
-			}
+			steps = stepsPerSend
 		}
-		if due == nil {
-			if changes = w.changes.C(); b.awaitsChunk {
-				due = time.After(call.MissingChunkCheckInterval)
-			}
+		changes, due := w.changes.C(), (<-chan time.Time)(nil)
+		if pause := w.pauseAfter(pace, steps); pause > 0 || b.isFull() {
+			changes, due = nil, time.After(pause)
+		} else if b.awaitsChunk {
+			due = time.After(call.MissingChunkCheckInterval)
 		}
 		cpubudget.Release(ctx)
 		isIdle = false
@@ -208,12 +208,12 @@ func (w *Watcher) Run(ctx context.Context, send func([]Item) error) error {
 	return err
 }
 
-// pauseAfterSend returns how long the watcher must wait before its next batch.
-func (w *Watcher) pauseAfterSend(pace *rate.Limiter) time.Duration {
+// pauseAfter returns how long the watcher must wait after some steps.
+func (w *Watcher) pauseAfter(pace *rate.Limiter, steps int) time.Duration {
 	watchers := w.ofOwnKey.Load()
 	if watchers < minPacedWatchers {
 		return 0
 	}
-	pace.SetLimit(rate.Every(time.Duration(watchers) * sendInterval))
-	return pace.Reserve().Delay()
+	pace.SetLimit(rate.Every(time.Duration(watchers) * stepInterval))
+	return pace.ReserveN(time.Now(), steps).Delay()
 }

@@ -12,8 +12,8 @@ spec:
     - ports:
         - {port: grpc}
         - {port: http}
-        {{- with include "limpet.browserPort" . }}
-        - {port: {{ . }}}
+        {{- if include "limpet.browserPort" . }}
+        - {port: browser}
         {{- end }}
         - {port: gossip}
         - {port: gossip-udp, protocol: UDP}

@@ -13,7 +13,7 @@ spec:
     - {name: grpc, port: 7077, targetPort: grpc}
     - {name: http, port: 8888, targetPort: http}
     {{- with include "limpet.browserPort" . }}
-    - {name: browser, port: {{ . }}}
+    - {name: browser, port: {{ . }}, targetPort: browser}
     {{- end }}
 ---
 # Nodes use this service to find each other. It also contains nodes that aren't ready, because a node is ready only after it has joined

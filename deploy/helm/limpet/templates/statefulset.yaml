@@ -95,6 +95,9 @@ spec:
             - {name: gossip, containerPort: 7946}
             - {name: gossip-udp, containerPort: 7946, protocol: UDP}
             - {name: http, containerPort: 8888}
+            {{- with include "limpet.browserPort" . }}
+            - {name: browser, containerPort: {{ . }}}
+            {{- end }}
           # A node with a long log needs up to ten minutes to start.
           startupProbe:
             {{ $liveness }}
