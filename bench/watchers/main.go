@@ -124,6 +124,7 @@ func (t *trial) measure(ctx context.Context, pid int) error {
 			return err
 		}
 	}
+	memory := (residentKB(pid) - before) / t.watchers // later, it would include the runs
 	for range t.flooders {
 		go t.flood(ctx)
 	}
@@ -141,7 +142,7 @@ func (t *trial) measure(ctx context.Context, pid int) error {
 	time.Sleep(time.Second)
 	fmt.Printf("%d watchers of %d keys, %d events per second, %d flooders\n", t.watchers, t.keys, t.rate, t.flooders)
 	fmt.Printf("  to the watcher  %s; %d expected\n  to the caller   %s\n", &t.toWatcher, events*t.watchers/t.keys, &t.toCaller)
-	fmt.Printf("  flood           %s\n  memory          %d kB for each watcher\n", &t.toRefusal, (residentKB(pid)-before)/t.watchers)
+	fmt.Printf("  flood           %s\n  memory          %d kB for each watcher\n", &t.toRefusal, memory)
 	return err
 }
 

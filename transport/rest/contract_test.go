@@ -260,7 +260,8 @@ func TestContractListsAllRoutes(t *testing.T) {
 		_, none := op.Responses["204"]
 		_, text := op.Responses["200"].Content["text/plain"]
 		_, binary := op.Responses["200"].Content["application/octet-stream"]
-		if op.Responses["200"].Content["application/json"].Schema == nil && !none && !text && !binary || op.Responses["default"].Ref == "" {
+		_, events := op.Responses["200"].Content["text/event-stream"]
+		if op.Responses["200"].Content["application/json"].Schema == nil && !none && !text && !binary && !events || op.Responses["default"].Ref == "" {
 			t.Errorf("%s has no schema for its answer, or no default response", p)
 		}
 		if op.OperationID == "restoreTask" {

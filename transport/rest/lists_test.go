@@ -328,6 +328,7 @@ func TestEveryParameterOfAListIsTested(t *testing.T) {
 			tenantRoute + "/explain/{id}":           {"kind"},
 			stableRoute + "/streams/payloads":       {"ref"},
 			"/api/v1/calls/{run}":                   {"wait"},
+			"/api/v1/watch/{class}/{key}":           {"after", "text"},
 			"/api/v1/state/{class}":                 {"prefix", "after", "limit", "values", "key"}, // also a list; see TestStateOfAnyKeyCanBeReadAndListed
 		}
 		for _, l := range s.lists() {

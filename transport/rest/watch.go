@@ -84,6 +84,9 @@ func (e *eventWriter) writeItem(x *watch.Item) {
 		e.write("id: %s\ndata: %s\n\n", x.Cursor, x.Value)
 		return
 	}
+	if x.Kind == limpetv1.WatchItem_START {
+		e.write("retry: 1000\n") // an EventSource would otherwise wait 3 to 5 seconds before it reconnects
+	}
 	name := strings.ToLower(x.Kind.String())
 	if x.Cursor != "" {
 		e.writeEvent(name, x.Cursor, cursorEvent{x.Cursor})
