@@ -33,7 +33,9 @@ const (
 	eventFormat = "%d %180s"
 )
 
-type room struct{ limpet.Stored[struct{ Count int }] }
+type room struct {
+	limpet.Stored[struct{ Count int }]
+}
 
 func (r *room) tick(ctx limpet.Context, _ struct{}) (int64, error) {
 	r.State.Count++

@@ -53,7 +53,10 @@ func (s *settings) checkVariableNames(environ []string) {
 // checkDependentSettings warns about each setting that has no effect without another one.
 func (s *settings) checkDependentSettings() error {
 	for _, x := range []struct{ name, needs string }{
-		{"backup-every", "backup-dir"}, {"backup-keep", "backup-dir"}, {"oidc-scopes", "oidc-issuer"}, {"oidc-groups-claim", "oidc-issuer"},
+		{"backup-every", "backup-dir"},
+		{"backup-keep", "backup-dir"},
+		{"oidc-scopes", "oidc-issuer"},
+		{"oidc-groups-claim", "oidc-issuer"},
 		{"browser-origins", "browser"},
 	} {
 		if origin := s.valueSources[x.name]; origin != "" && s.flags.Lookup(x.needs).Value.String() == "" {

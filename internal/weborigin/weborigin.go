@@ -45,7 +45,7 @@ func (l *List) Add(origin string) error {
 }
 
 // Allows reports whether the value of a header Origin is in the list.
-func (l List) Allows(origin string) bool {
+func (l *List) Allows(origin string) bool {
 	const maxLength = 300 // a host name has at most 253 bytes
 	return len(origin) <= maxLength && slices.ContainsFunc(l.patterns, func(p *regexp.Regexp) bool { return p.MatchString(origin) })
 }

@@ -70,9 +70,10 @@ func (b *browserServer) checkOrigin(next http.Handler) http.Handler {
 		h.Set("Cache-Control", "no-store")
 		h.Set("Vary", "Origin")
 		h.Set("Connection", "close") // until the request has got in
+		conn := netlimit.FromContext(r.Context())
 		defer func() {
 			if h.Get("Connection") != "" {
-				netlimit.FromContext(r.Context()).WaitTurn()
+				conn.WaitTurn()
 			}
 		}()
 		if origins := r.Header.Values("Origin"); len(origins) > 0 {

@@ -298,7 +298,7 @@ func TestBrowserWatchesOnlyListedMethodsUntilItsTicketExpires(t *testing.T) {
 		b := newBrowserCluster(t)
 		ticket := b.ticket(`"ttl":"5s"`)
 		s := b.follow("", watchPath+"?ticket="+url.QueryEscape(ticket)+"&text=true")
-		hidden := b.begin("a", "peek")
+		hidden := b.begin("peek")
 		b.stream(hidden, 0, "secret")
 		b.commit(hidden, &limpetv1.Commit{Events: []string{"1"}})
 		s.want("start", "1")

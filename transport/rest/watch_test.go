@@ -50,17 +50,17 @@ func (b *classCluster) config(node, maxWatchers int) rest.Config {
 	return rest.Config{Backend: n, Hub: n.Hub, Verifier: n.Verifier, Metrics: n.Metrics, Tickets: b.cluster.Tickets(), MaxWatchers: maxWatchers}
 }
 
-// begin starts a call of a key with a token.
-func (b *classCluster) begin(key, method string) *compat.AssignedAction {
+// begin starts a call of the key a with a token.
+func (b *classCluster) begin(method string) *compat.AssignedAction {
 	b.t.Helper()
-	b.post("/api/v1/call/chat/"+key+"/"+method+"?wait=0s", "")
+	b.post("/api/v1/call/chat/a/"+method+"?wait=0s", "")
 	return b.nextTask()
 }
 
 // publish completes a call of the key a with events.
 func (b *classCluster) publish(events ...string) {
 	b.t.Helper()
-	b.commit(b.begin("a", "say"), &limpetv1.Commit{Events: events})
+	b.commit(b.begin("say"), &limpetv1.Commit{Events: events})
 }
 
 func pinEntry(t *testing.T, task *compat.AssignedAction, name string) string {
@@ -81,7 +81,7 @@ type keyStream struct {
 // openStream returns a stream that nobody reads yet.
 func openStream(t *testing.T, c *http.Client, r *http.Request) *keyStream {
 	t.Helper()
-	res, err := c.Do(r) //nolint:bodyclose // the cleanup closes it
+	res, err := c.Do(r)
 	if err != nil || res.StatusCode != http.StatusOK || res.Header.Get("Content-Type") != "text/event-stream" {
 		t.Fatalf("got %+v, %v, want a stream", res, err)
 	}
@@ -142,7 +142,7 @@ func TestWatcherGetsCallsTextAndOnlyCommittedEvents(t *testing.T) {
 		all, quiet := b.watchAt(rest.New(b.config(1, 0)), watchPath+"?text=true"), b.watchAt(b.handler, watchPath)
 		other := b.watchAt(b.handler, watchPath+"b?text=true")
 		all.want("start")
-		first := b.begin("a", "say")
+		first := b.begin("say")
 		all.want("call say")
 		b.stream(first, 0, "one\n\nevent: reset")
 		all.want("chunk say one event: reset")
@@ -157,7 +157,7 @@ func TestWatcherGetsCallsTextAndOnlyCommittedEvents(t *testing.T) {
 		b.commit(second, &limpetv1.Commit{Events: []string{"{\n\"a\": 1}", "null"}})
 		all.want(`{"a":1}`, "null", "end say COMPLETED")
 
-		failing := b.begin("a", "peek")
+		failing := b.begin("peek")
 		all.want("call peek")
 		b.commit(failing, &limpetv1.Commit{Events: []string{"1", "not JSON"}})
 		all.want("end peek FAILED")
@@ -172,7 +172,7 @@ func TestWatcherContinuesAfterEveryKindOfCursor(t *testing.T) {
 		first := b.watchAt(b.handler, watchPath)
 		first.want("start")
 		beforeAll := first.lastID
-		task := b.begin("a", "say")
+		task := b.begin("say")
 		ofMethod := strings.TrimSuffix(pinEntry(t, task, limpetv1.MetadataPinCursor), "0") + "1"
 		commit := setField("", "v1", "1")
 		commit.Events = []string{"1", "2"}
@@ -183,7 +183,7 @@ func TestWatcherContinuesAfterEveryKindOfCursor(t *testing.T) {
 
 		// The second node must not take the newest cursor for an invalid one.
 		b.cluster.Nodes[1].Lag()
-		task = b.begin("a", "say")
+		task = b.begin("say")
 		b.commit(task, &limpetv1.Commit{BaseVersion: "v1", Events: []string{"3"}})
 		first.wantPublished("3")
 		h := rest.New(b.config(1, 0))
@@ -198,7 +198,7 @@ func TestWatcherContinuesAfterEveryKindOfCursor(t *testing.T) {
 
 func TestWatcherIsResetWhenItsEventsAreGone(t *testing.T) {
 	for name, change := range map[string]func(*classCluster){
-		"destroy": func(b *classCluster) { b.commit(b.begin("a", "say"), &limpetv1.Commit{Destroy: true}) },
+		"destroy": func(b *classCluster) { b.commit(b.begin("say"), &limpetv1.Commit{Destroy: true}) },
 		"restore": func(b *classCluster) { b.cluster.Restore(b.cluster.View(), 7) },
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -348,7 +348,7 @@ func TestManyWatchersOfABusyKeyGetLargerBatches(t *testing.T) {
 func TestWatcherOverGRPCGetsCallsAndValidText(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
 		b := newRoomCluster(t)
-		task := b.begin("a", "say")
+		task := b.begin("say")
 		b.stream(task, 0, "a\xff")
 		stream, err := b.member.WatchKey(t.Context(), &limpetv1.WatchKeyRequest{Space: "Chat", Key: "a", WithCalls: true})
 		b.must(nil, err)
