@@ -3,10 +3,12 @@ package limpet
 import (
 	"cmp"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
 	"iter"
+	"reflect"
 	"slices"
 	"strconv"
 	"strings"
@@ -25,18 +27,14 @@ import (
 const watchSilence = 45 * time.Second
 
 // Publish sends an event to the watchers of the key, if and when the call completes; see [Client.Watch]. ctx must belong to a
-// running method without [WithShared]. The event is encoded at once, like a result.
+// running method without [WithShared]. The event is encoded at once, with encoding/json.
 //
 // A call can publish 250 events with 256 KiB together. Beyond that, Publish returns a [*StateError] with [CodeStateLimit].
 func (s *Stored[S]) Publish(ctx context.Context, event any) error {
-	raw, _, err := encodeValue("event", event)
-	text := cmp.Or(string(raw), "null")
+	text, err := encodeEvent(event)
 	return changeCall(ctx, "publish an event", func(call *storedCall) error {
 		if err := cmp.Or(call.checkState(s.state), err); err != nil {
 			return err
-		}
-		if !utf8.ValidString(text) {
-			return fmt.Errorf("event is %.100q: must be UTF-8 text", text)
 		}
 		count, size := len(call.events)+1, call.eventBytes+len(text)
 		if count > limpetv1.MaxCallEvents || size > limpetv1.MaxCallEventBytes {
@@ -46,6 +44,25 @@ func (s *Stored[S]) Publish(ctx context.Context, event any) error {
 		call.events, call.eventBytes = append(call.events, text), size
 		return nil
 	})
+}
+
+// encodeEvent returns the JSON of an event. Unlike [encodeValue], it doesn't escape <, > and &, because each escape would count
+// as six bytes against the limit.
+func encodeEvent(event any) (string, error) {
+	if err := (&sentValue{root: "event"}).walk(reflect.ValueOf(event), nil); err != nil {
+		return "", err
+	}
+	var out strings.Builder
+	encoder := json.NewEncoder(&out)
+	encoder.SetEscapeHTML(false)
+	if err := encoder.Encode(event); err != nil {
+		return "", err
+	}
+	text := strings.TrimSuffix(out.String(), "\n")
+	if !utf8.ValidString(text) {
+		return "", fmt.Errorf("event is %.100q: must be UTF-8 text", text)
+	}
+	return text, nil
 }
 
 // Cursor returns the position in the key's events that belongs to the state which the method sees now. A caller that gets both
@@ -221,7 +238,7 @@ func (w *keyWatcher) canWatchAgain(err error) bool {
 	return isRetryable(err) || errors.Is(err, io.EOF) || slices.Contains([]codes.Code{codes.Canceled, codes.Internal, codes.Unknown}, status.Code(err))
 }
 
-// receiveFromNode reads one response, and first opens a stream if there is none.
+// receiveFromNode reads one response. If the watcher has no stream, it opens a stream first.
 func (w *keyWatcher) receiveFromNode(ctx context.Context) (err error) {
 	isNew := w.stream == nil
 	if isNew {

@@ -175,7 +175,7 @@ func TestLimitsOfEvents(t *testing.T) {
 	testChats(t, func(t *testing.T, s *chatService) {
 		t.Helper()
 		var old, recent string
-		most, largest := s.publish(make([]any, limpetv1.MaxCallEvents)...), s.publish(strings.Repeat("x", limpetv1.MaxCallEventBytes-len(`""`)))
+		most, largest := s.publish(make([]any, limpetv1.MaxCallEvents)...), s.publish(strings.Repeat("<", limpetv1.MaxCallEventBytes-len(`""`)))
 		for _, full := range []func(limpet.Context) error{most, largest} {
 			wantCode(t, s.run("x", full, s.publish(1)), limpet.CodeStateLimit, "250 events")
 			for range 4 {
@@ -191,8 +191,12 @@ func TestLimitsOfEvents(t *testing.T) {
 			s.watch(recent)("event 1")
 			old = ""
 		}
-		s.cluster.Advance(time.Hour)
+		var newest string
+		s.cluster.Advance(time.Hour / 2)
+		wantNoError(t, s.run("", s.readCursor(&newest), s.publish(2)))
+		s.cluster.Advance(time.Hour / 2)
 		s.watch(recent)("reset")
+		s.watch(newest)("event 2")
 	})
 }
 

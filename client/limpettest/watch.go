@@ -20,7 +20,7 @@ import (
 // This file has the events, the watchers and the tickets of the fake cluster.
 
 const (
-	// A key keeps its latest keptEvents events, up to keptEventBytes, until it has had none for keptEventsFor.
+	// A key keeps its latest keptEvents events, up to keptEventBytes, each for keptEventsFor.
 	keptEvents, keptEventBytes, keptEventsFor = 1000, 1 << 20, time.Hour
 	// watchKeepalive is the longest time between two responses to a watcher.
 	watchKeepalive = 15 * time.Second
@@ -35,11 +35,15 @@ func AsUser(user string) limpet.RunOption {
 
 // eventLog contains the events and the watchers of a key.
 type eventLog struct {
-	resets      int
-	last        int // the number of the latest event
-	events      []string
+	resets   int
+	last     int // the number of the latest event
+	events   []keptEvent
+	watchers []*watcher
+}
+
+type keptEvent struct {
+	value       string
 	publishedAt time.Time
-	watchers    []*watcher
 }
 
 // watcher queues its items when they happen, so that a test gets the same updates however late it reads them.
@@ -53,8 +57,8 @@ func (n *node) eventLog(key keyName) *eventLog {
 		n.eventLogs[key] = &eventLog{}
 	}
 	l := n.eventLogs[key]
-	if n.now.Sub(l.publishedAt) >= keptEventsFor {
-		l.events = nil
+	for len(l.events) > 0 && n.now.Sub(l.events[0].publishedAt) >= keptEventsFor {
+		l.events = l.events[1:]
 	}
 	return l
 }
@@ -80,11 +84,11 @@ func (l *eventLog) commit(c *limpetv1.Commit, now time.Time) {
 	}
 	for _, event := range c.GetEvents() {
 		l.last++
-		l.events, l.publishedAt = append(l.events, event), now
+		l.events = append(l.events, keptEvent{event, now})
 		l.send(&limpetv1.WatchItem{Kind: limpetv1.WatchItem_EVENT, Cursor: l.cursor(), Value: event})
 	}
 	for i, size := len(l.events)-1, 0; i >= 0; i-- {
-		if size += len(l.events[i]); size > keptEventBytes || len(l.events)-i > keptEvents {
+		if size += len(l.events[i].value); size > keptEventBytes || len(l.events)-i > keptEvents {
 			l.events = l.events[i+1:]
 			break
 		}
@@ -118,7 +122,7 @@ func (l *eventLog) itemsAfter(cursor string) ([]*limpetv1.WatchItem, error) {
 		return append(items, &limpetv1.WatchItem{Kind: limpetv1.WatchItem_RESET, Cursor: l.cursor()}), nil
 	}
 	for i, event := range l.events[len(l.events)-(l.last-number):] {
-		items = append(items, &limpetv1.WatchItem{Kind: limpetv1.WatchItem_EVENT, Cursor: l.cursorAt(number + i + 1), Value: event})
+		items = append(items, &limpetv1.WatchItem{Kind: limpetv1.WatchItem_EVENT, Cursor: l.cursorAt(number + i + 1), Value: event.value})
 	}
 	return items, nil
 }
@@ -144,7 +148,7 @@ func (n *node) addRunEvent(r *run, e *compat.WorkflowEvent) {
 	}
 }
 
-// announceEnd tells the watchers of a key that a call has ended, if it has ever started.
+// announceEnd sends the end of a call to the watchers of its key, if the call has ever started.
 func (n *node) announceEnd(r *run) {
 	if !r.commits || len(r.events) == 0 {
 		return

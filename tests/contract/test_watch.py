@@ -103,7 +103,7 @@ def test_timer_publishes(one_caller, key):
         assert take(updates, 2) == ["call", "timer"]
 
 
-@pytest.mark.parametrize("values", [[0] * 250, ["é" * (2**16 - 1)] * 2], ids=["number", "bytes"])
+@pytest.mark.parametrize("values", [[0] * 250, ["é" * (2**16 - 1), "<" * (2**17 - 2)]], ids=["number", "bytes"])
 def test_limits_fail_only_the_call(one_caller, key, values):
     steps = [publish(value) for value in values]
     with one_caller.watch(key) as updates:
