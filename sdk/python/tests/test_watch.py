@@ -242,6 +242,16 @@ async def test_old_events_are_dropped() -> None:
         assert await seen_after(behind) == ["reset"]
 
 
+async def test_new_events_do_not_keep_old_ones() -> None:
+    async with FakeCluster(app) as cluster:
+        behind, latest = await room.say("1"), await room.say("2")
+        await cluster.advance("30m")
+        await run(publish(3))
+        await cluster.advance("30m")
+        assert await seen_after(latest) == [3]
+        assert await seen_after(behind) == ["reset"]
+
+
 async def test_calls_are_shown_with_their_text_also_to_a_late_watcher() -> None:
     attempts, streamed, go = iter(range(2)), asyncio.Event(), asyncio.Event()
 

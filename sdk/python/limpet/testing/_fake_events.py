@@ -22,24 +22,21 @@ class FakeEvents:
         self._clock = clock
         self._prefix = uuid.uuid4().hex[:8]
         self._number = 0  # of the latest event or reset
-        self._kept: deque[str] = deque()
+        self._kept: deque[tuple[str, datetime]] = deque()  # with the times of their commits
         self._kept_bytes = 0
-        self._published_at = clock()
 
     @property
     def cursor(self) -> str:
         return f"{self._prefix}.{self._number}"
 
     def publish(self, events: Sequence[str]) -> None:
-        self._expire()
         for event in events:
-            self._number, self._published_at = self._number + 1, self._clock()
-            self._kept.append(event)
+            self._number += 1
+            self._kept.append((event, self._clock()))
             self._kept_bytes += len(event.encode())
             for feed in self.feeds:
                 feed.add(Update("event", value=decode_streamed(event), cursor=self.cursor))
-        while len(self._kept) > _MAX_EVENTS or self._kept_bytes > _MAX_BYTES:
-            self._kept_bytes -= len(self._kept.popleft().encode())
+        self._remove_old_events()
 
     def clear(self) -> None:
         self._kept.clear()
@@ -61,19 +58,20 @@ class FakeEvents:
     def read_after(self, cursor: str) -> list[Update]:
         if not (parts := re.fullmatch(r"(.+)\.([0-9]+)", cursor)):
             raise ClusterError(f"after is {cursor!r}: must be a cursor of this key")
-        self._expire()
+        self._remove_old_events()
         first, after = self._number - len(self._kept) + 1, int(parts[2])
         if parts[1] != self._prefix or not first - 1 <= after <= self._number:
             return [Update("reset", cursor=self.cursor)]
         return [
             Update("event", value=decode_streamed(event), cursor=f"{self._prefix}.{number}")
-            for number, event in enumerate(self._kept, first)
+            for number, (event, _) in enumerate(self._kept, first)
             if number > after
         ]
 
-    def _expire(self) -> None:
-        if self._clock() - self._published_at >= _KEEP:
-            self.clear()
+    def _remove_old_events(self) -> None:
+        kept, expired_at = self._kept, self._clock() - _KEEP
+        while kept and (len(kept) > _MAX_EVENTS or self._kept_bytes > _MAX_BYTES or kept[0][1] <= expired_at):
+            self._kept_bytes -= len(kept.popleft()[0].encode())
 
 
 class FakeFeed:
