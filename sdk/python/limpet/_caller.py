@@ -120,8 +120,7 @@ class ClusterTransport:
                 return keys
 
     def watch(self, cls: Class, key: str, after: str, with_calls: bool) -> Feed:
-        space = self._settings.qualify(cls.name)
-        return _Feed(self._client(), Watcher(space, key, after, with_calls), f"{space}/{key}")
+        return _Feed(self._client(), Watcher(self._settings.qualify(cls.name), key, after, with_calls))
 
     async def create_ticket(self, cls: Class, request: TicketRequest) -> str:
         asking = self._client().ask("CreateTicket", space=self._settings.qualify(cls.name), **request._asdict())
@@ -155,11 +154,10 @@ class ClusterTransport:
 class _Feed:
     """Implements `Feed` for the caller's loop."""
 
-    def __init__(self, client: "_Client", watcher: Watcher, title: str) -> None:
+    def __init__(self, client: "_Client", watcher: Watcher) -> None:
         self.updates = watcher.updates
         self._client = client
         self._watcher = watcher
-        self._title = title
         self._reading: concurrent.futures.Future[None] | None = None
 
     async def open(self) -> None:
@@ -184,7 +182,7 @@ class _Feed:
             try:
                 self._reading.result()
             except ClusterError as error:
-                raise ClusterError(f"can't watch {self._title}: {error}") from None
+                raise ClusterError(f"can't watch {self._watcher.title}: {error}") from None
 
 
 def _adapter_in_durable_task() -> Any:

@@ -13,7 +13,7 @@ import pytest
 from limpet import Update
 from limpet._app import Target
 from limpet._settings import Settings
-from limpet._wire import connection, watcher
+from limpet._wire import connection, nodes, watcher
 from limpet._wire.messages import rpc
 
 app = limpet.App()
@@ -119,6 +119,24 @@ async def test_watcher_gives_up_after_an_outage(node: Node, monkeypatch: pytest.
     node.scripts = itertools.chain([[start(1), grpc.StatusCode.OK]], itertools.repeat([grpc.StatusCode[code]]))
     with pytest.raises(limpet.ClusterError, match="as scripted"):
         await anext(aiter(limpet.watch(Room, "k")))
+
+
+async def test_watcher_gives_up_if_only_pings_are_answered(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(nodes, "_LASTING_STREAM_SECONDS", 0)
+    monkeypatch.setattr(watcher, "_SILENCE_SECONDS", 0.02)
+    monkeypatch.setattr(watcher, "PATIENCE_SECONDS", 0.1)
+    node.play(*[[]] * 10, [start(1), event(2)])
+    with pytest.raises(limpet.ClusterError, match="room/k: no response"):
+        await anext(aiter(limpet.watch(Room, "k")))
+
+
+@pytest.mark.parametrize("value", ['{"$limpet.bytes": 5}', '{"$limpet.bytes": "?"}'])
+async def test_error_for_an_unreadable_event_names_its_cursor(node: Node, value: str) -> None:
+    node.play([start(1), event(2), event(3, value)])
+    async with limpet.watch(Room, "k") as updates:
+        assert (await anext(updates)).cursor == "p.2"
+        with pytest.raises(ValueError, match=r"room/k has an invalid event with the cursor p\.3"):
+            await anext(updates)
 
 
 async def test_limit_refuses_a_new_watcher_at_once(node: Node) -> None:

@@ -5,7 +5,9 @@ import contextlib
 import random
 import time
 from collections import deque
+from typing import Any
 
+from limpet._errors import ClusterError
 from limpet._task import Update
 from limpet._values import decode_streamed
 from limpet._wire.connection import Code, Connection, RpcError
@@ -29,6 +31,7 @@ class Watcher:
     def __init__(self, space: str, key: str, after: str, with_calls: bool) -> None:
         self.updates: deque[Update] = deque()
         self.has_started = False
+        self.title = f"{space}/{key}"
         self._request = rpc("WatchKey").request(space=space, key=key, after=after, with_calls=with_calls)
         self._open_calls: dict[str, str] = {}  # the methods by run ID
         self._is_wanted = asyncio.Event()
@@ -36,6 +39,10 @@ class Watcher:
         self._has_ended = False
         self._worked_at = 0.0
         self._pause = _FIRST_PAUSE_SECONDS
+
+    @property
+    def _has_lost_patience(self) -> bool:
+        return time.monotonic() - self._worked_at >= PATIENCE_SECONDS
 
     async def wait(self, *, for_update: bool) -> None:
         """Returns after `end`, or when the position is fixed. With `for_update`, it waits for an update instead."""
@@ -49,7 +56,7 @@ class Watcher:
         self._changed.set()
 
     async def read(self, nodes: Nodes) -> None:
-        """Runs until it is cancelled. It raises `RpcError` for a refusal, or after a long outage."""
+        """Runs until it is cancelled. It raises `ClusterError` for a refusal, or after a long outage."""
         self._worked_at = time.monotonic()
         while True:
             try:
@@ -58,7 +65,7 @@ class Watcher:
                 # A limit refuses only a new watcher, because a node may still count a broken stream.
                 is_full = error.code == Code.RESOURCE_EXHAUSTED
                 is_transient = error.code == Code.UNAVAILABLE or (is_full and self.has_started)
-                if not is_transient or time.monotonic() - self._worked_at >= PATIENCE_SECONDS:
+                if not is_transient or self._has_lost_patience:
                     raise
             await asyncio.sleep(random.uniform(self._pause / 2, self._pause))
             self._pause = min(2 * self._pause, _MAX_PAUSE_SECONDS)
@@ -73,7 +80,10 @@ class Watcher:
                     async with asyncio.timeout(_SILENCE_SECONDS):
                         response = await stream.receive()
                 except TimeoutError:
-                    raise RpcError(Code.DEADLINE_EXCEEDED, f"no response within {_SILENCE_SECONDS} s") from None
+                    detail = f"no response within {_SILENCE_SECONDS} s"
+                    if self._has_lost_patience:  # `retry` would never give up while the connection answers pings
+                        raise ClusterError(detail) from None
+                    raise RpcError(Code.DEADLINE_EXCEEDED, detail) from None
                 for item in method.response.FromString(response).items:
                     self._add(item)
                 self._changed.set()
@@ -91,15 +101,21 @@ class Watcher:
                 add(Update("end", run_id=run_id, method=method))
             self._open_calls.clear()
         elif item.kind == _EVENT:
-            add(Update("event", value=decode_streamed(item.value), cursor=item.cursor))
+            add(Update("event", value=self._decode(item, f"event with the cursor {item.cursor}"), cursor=item.cursor))
         elif item.kind == _RESET:
             add(Update("reset", cursor=item.cursor))
         elif item.kind == _CALL:
             self._open_calls[item.run_id] = item.method
             add(Update("call", **call))
         elif item.kind == _CHUNK:
-            value = decode_streamed(item.value) if item.value else None
+            value = self._decode(item, f"streamed value in the run {item.run_id}") if item.value else None
             add(Update("chunk", value=value, text=item.text, missing=item.missing, **call))
         elif item.kind == _END:
             self._open_calls.pop(item.run_id, None)
             add(Update("end", status=item.status, **call))
+
+    def _decode(self, item: Message, subject: str) -> Any:
+        try:
+            return decode_streamed(item.value)
+        except (ValueError, TypeError, RecursionError) as error:
+            raise ValueError(f"{self.title} has an invalid {subject}: {error}") from None
