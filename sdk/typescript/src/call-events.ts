@@ -21,14 +21,6 @@ export class CallEvents {
     this.#base = cursor;
   }
 
-  /**
-   * mayBeOutdated reports whether the cursor of an assignment can lack events of this instance. The version doesn't show
-   * that, because a commit with only events keeps the version.
-   */
-  mayBeOutdated(cursor: string): boolean {
-    return cursor !== this.#base && !this.#base.endsWith('.0'); // before the first event, each run has its own prefix
-  }
-
   /** add accepts the JSON of an event. At a limit, it throws a StateError and adds nothing. */
   add(json: string): void {
     const bytes = this.#bytes + Buffer.byteLength(json);
@@ -43,10 +35,10 @@ export class CallEvents {
     this.#bytes = bytes;
   }
 
-  /** take returns the events for a commit, and continues after them. */
+  /** take returns the events for a commit. An idle instance must not keep them in memory. */
   take(): string[] {
     const events = this.#events;
-    this.begin(this.cursor);
+    this.#events = [];
     return events;
   }
 }

@@ -348,11 +348,11 @@ export class Instances {
     let current: LoadedState | undefined;
     const { state } = entry;
     if (state) {
-      if (!state.events.mayBeOutdated(store.cursor) && state.adopt(store.version)) {
+      if (state.adopt(store.version)) {
         state.events.begin(store.cursor);
         return entry;
       }
-      // A call can be assigned while an earlier one runs, if another key has made it. Then its version is old.
+      // The assignment can be older than the latest commit, so only a node can say that it hasn't counted.
       await untilAborted(state.reported, [task.signal]);
       current = await store.load();
       state.events.begin(current.cursor);

@@ -150,9 +150,8 @@ export class SharedCalls {
     const [store, title] = [storeOf(task, this.definition), this.#name(task.key)];
     const known = state?.findReading(store.version);
     if (known) return new SharedState(title, store.cursor, () => known);
-    const { version, cursor, stored } = await untilAborted(store.load(), [task.signal]);
-    const read = () => stateType.readKey(title, stored);
-    return new SharedState(title, version === store.version ? store.cursor : cursor, read);
+    const { cursor, stored } = await untilAborted(store.load(), [task.signal]);
+    return new SharedState(title, cursor, () => stateType.readKey(title, stored));
   }
 
   #name(key: string): string {

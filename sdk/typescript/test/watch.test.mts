@@ -1,6 +1,5 @@
 import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
-import { setImmediate as yieldToLoop } from 'node:timers/promises';
 import { App, currentUser, Stateful, Stored } from 'limpet';
 import { FakeCluster } from 'limpet/testing';
 import { define } from '../dist/definition.js';
@@ -151,7 +150,7 @@ test('a shared method gets the cursor of the committed state, while another meth
   assert.equal(await firstAfter(cursor), 'b');
 });
 
-test('a call that was assigned before a commit with only events gets the later cursor', async () => {
+test('a call has the cursor of its assignment, unless it loads the state', async () => {
   class Bell extends Stored<object> {
     ring() {
       this.publish('ring');
@@ -161,25 +160,17 @@ test('a call that was assigned before a commit with only events gets the later c
   const definition = define(Bell, { state: {} });
   const instances = new Instances(definition, { warn: fail, error: fail }, async () => []);
   const task = { fence: 1, runId: 'r', signal: new AbortController().signal, stream: async () => {} };
-  const report = new Gate();
-  let [published, loads] = [0, 0];
-  const load = async () => {
-    loads++;
-    return { version: '', cursor: `first.${published}`, stored: new Map() };
-  };
-  const attach = async ({ events }: Loose) => {
-    await report.opened;
-    published += events.length;
-  };
-  const ring = (cursor: string, key = 'k') =>
-    instances.call(definition.methods[0] as Loose, {}, { ...task, key, store: { version: '', cursor, load, attach } });
+  const load = async () => ({ version: 'v', cursor: 'loaded.7', stored: new Map() });
+  const ring = (cursor: string, version = '') =>
+    instances.call(
+      definition.methods[0] as Loose,
+      {},
+      { ...task, key: 'k', store: { version, cursor, load, attach: async () => {} } },
+    );
   assert.deepEqual(await ring('first.0'), { output: 'first.1' });
-  const second = ring('second.0');
-  await yieldToLoop();
-  report.open();
-  assert.deepEqual(await second, { output: 'first.2' });
-  assert.deepEqual([await ring('first.2'), loads], [{ output: 'first.3' }, 1]);
-  await assert.rejects(ring('', 'at an old node'), /no cursor/);
+  assert.deepEqual(await ring('second.0'), { output: 'second.1' });
+  assert.deepEqual(await ring('second.1', 'v'), { output: 'loaded.8' });
+  await assert.rejects(ring('', 'v'), /no cursor/);
 });
 
 test('a key keeps 1,000 events with 1 MiB for an hour, and an older cursor gets a reset', async (t) => {
