@@ -424,10 +424,9 @@ func (p *program) stop() error {
 	if !errors.Is(err, context.DeadlineExceeded) && err != nil {
 		p.log.Warn("could not close all worker sessions", "error", err)
 	}
-	if p.browser != nil && p.browser.server.Shutdown(short) != nil {
-		p.browser.conns.CloseAll() // a stranger who doesn't read must not make the stop fail
-	}
-	return errors.Join(p.http.Shutdown(short), p.closeNode(ctx))
+	err = p.http.Shutdown(short)
+	p.browser.stop(ctx)
+	return errors.Join(err, p.closeNode(ctx))
 }
 
 // closeNode closes the node, but waits only until ctx is done. If the disk hangs, the node may never close.

@@ -1,13 +1,17 @@
 package main
 
 import (
+	"context"
 	"crypto/tls"
 	"net"
 	"net/http"
 	"net/url"
+	"slices"
 	"strings"
+	"time"
 
 	"github.com/limpet-dev/limpet/internal/netlimit"
+	"github.com/limpet-dev/limpet/internal/tlsfiles"
 	"github.com/limpet-dev/limpet/transport/rest"
 )
 
@@ -30,6 +34,9 @@ func (s *settings) checkBrowser() error {
 	if s.Browser != "" && len(s.BrowserOrigins) == 0 {
 		return s.invalidSetting("browser", s.Browser, "needs browser-origins; list the origins of your pages, such as https://example.com")
 	}
+	if s.BrowserURL != "" && s.Browser == "" {
+		s.warnings = append(s.warnings, "browser-url is set without browser, so this node creates tickets, but only other nodes can accept them")
+	}
 	if s.BrowserURL == "" && s.Browser != "" {
 		s.BrowserURL = s.httpScheme() + s.advertiseBrowser
 	}
@@ -38,6 +45,10 @@ func (s *settings) checkBrowser() error {
 		return s.invalidSetting("browser-url", s.BrowserURL, "must be a URL with http or https, and without a user or a query, such as https://live.example.com")
 	}
 	s.BrowserURL = strings.TrimRight(s.BrowserURL, "/")
+	isSecure := func(origin string) bool { return strings.HasPrefix(origin, "https://") }
+	if host, isPlain := strings.CutPrefix(s.BrowserURL, "http://"); isPlain && !tlsfiles.OnLoopback(host) && slices.ContainsFunc(s.BrowserOrigins, isSecure) {
+		s.warnings = append(s.warnings, "browser-url is "+s.BrowserURL+", but browsers don't let pages with https use http; set it to a proxy with TLS")
+	}
 	return nil
 }
 
@@ -77,6 +88,16 @@ func (p *program) serveBrowsers(l net.Listener) error {
 		l = tls.NewListener(l, p.certificate.PublicConfig("http/1.1"))
 	}
 	return p.browser.server.Serve(l)
+}
+
+// stop closes the port, if it is on. It waits only briefly, because browsers open connections that they never use.
+func (b *browserPort) stop(ctx context.Context) {
+	const patience = 200 * time.Millisecond
+	ctx, cancel := context.WithTimeout(ctx, patience)
+	defer cancel()
+	if b != nil && b.server.Shutdown(ctx) != nil {
+		b.conns.CloseAll()
+	}
 }
 
 type smallBufferListener struct{ net.Listener }

@@ -6,10 +6,17 @@ import (
 	"net/http"
 	"strings"
 	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/hashicorp/go-hclog"
+	"google.golang.org/grpc/test/bufconn"
 
 	limpet "github.com/limpet-dev/limpet/client"
 	"github.com/limpet-dev/limpet/internal/devcluster"
 	"github.com/limpet-dev/limpet/internal/testtools/testkit"
+	"github.com/limpet-dev/limpet/transport/rest"
+	"github.com/limpet-dev/limpet/transport/transporttest"
 )
 
 func TestSettingsOfThePortForBrowsers(t *testing.T) {
@@ -75,4 +82,28 @@ func TestPortForBrowsersNeedsNoClientCertificate(t *testing.T) {
 			t.Errorf("%s: got %s %s, want %q", path, res.Status, text, want)
 		}
 	}
+}
+
+func TestIdleBrowserIsCountedAndHardlyDelaysTheStop(t *testing.T) {
+	testkit.Within(t, time.Second, func(t *testing.T) {
+		node := transporttest.New(t, transporttest.Config{}).Nodes[0]
+		p := &program{settings: &settings{Browser: "on"}, log: hclog.NewNullLogger(), metrics: node.Metrics}
+		p.browser = p.newBrowserPort(rest.Config{Backend: node, Hub: node.Hub, Verifier: node.Verifier, Metrics: node.Metrics})
+		l := bufconn.Listen(1024)
+		go func() { _ = p.serveBrowsers(l) }()
+		idle, err := l.Dial()
+		if err != nil {
+			t.Fatal(err)
+		}
+		synctest.Wait()
+		if got := transporttest.MetricValue(t, node.Metrics, "limpet_browser_connections"); got != 1 {
+			t.Errorf("got %v connections, want 1", got)
+		}
+		testkit.Takes(t, 200*time.Millisecond, func() {
+			p.browser.stop(t.Context())
+			if _, err := idle.Read(make([]byte, 1)); err == nil {
+				t.Error("the connection is still open")
+			}
+		})
+	})
 }

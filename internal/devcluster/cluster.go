@@ -353,7 +353,7 @@ func (d *Cluster) findPorts(fixed bool) error {
 			return nil
 		}
 		if fixed {
-			return newErrorf(Conflict, "another process uses %s: stop it, or use another --base-port", taken)
+			return newErrorf(Conflict, "another process uses %s: stop it, or start a new cluster with another --base-port", taken)
 		}
 		d.Base += portRetryDistance
 	}

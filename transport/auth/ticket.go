@@ -94,5 +94,15 @@ func InvalidTicketError(flaw Flaw) error {
 	if flaw == TokenExpired {
 		return ErrTicketExpired
 	}
-	return unauthenticatedError(flaw, "the ticket is not valid (%s); get a new one from your backend; this port accepts no tokens", flaw)
+	if flaw == ClaimInvalid { // the signature is right
+		return unauthenticatedError(flaw, "this port accepts only tickets, and no tokens; create a ticket in your backend, and keep the token there")
+	}
+	return unauthenticatedError(flaw, "the ticket is not valid (%s); get a new one from your backend", flaw)
+}
+
+// isTicket reports whether a text claims to be a ticket.
+func isTicket(text string) bool {
+	var claims jwt.RegisteredClaims
+	_, _, err := jwt.NewParser().ParseUnverified(text, &claims)
+	return err == nil && claims.Issuer == TicketIssuer
 }

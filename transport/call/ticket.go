@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -18,7 +19,7 @@ import (
 
 // The defaults and limits of a ticket.
 const (
-	defaultTicketTTL, maxTicketTTL                     = 10 * time.Minute, time.Hour
+	defaultTicketTTL, MaxTicketTTL                     = 10 * time.Minute, time.Hour
 	defaultTicketRate, maxTicketRate                   = 10, 1000
 	defaultTicketArgumentBytes, maxTicketArgumentBytes = 64 << 10, 1 << 20
 	maxTicketMethods                                   = 32
@@ -42,7 +43,7 @@ func (d *Cluster) CreateTicket(ctx context.Context, cfg TicketConfig, r *limpetv
 	}
 	if cfg.URL == "" {
 		return nil, &fsm.Refusal{
-			Code: fsm.CodeConflict, Field: "ticket", Want: "this node has no port for browsers",
+			Code: fsm.CodeConflict, Field: "setting", Got: "browser", Want: "is not set, so this node has no port for browsers and creates no tickets",
 			Hint: "start all nodes with the settings browser and browser-origins",
 		}
 	}
@@ -74,8 +75,8 @@ func checkTicketRequest(r *limpetv1.CreateTicketRequest) error {
 		return input.Invalid("methods", "", "must not be empty unless watch is true, because the ticket would allow nothing", "")
 	case len(r.GetMethods()) > maxTicketMethods:
 		return input.Invalid("methods", fmt.Sprintf("%d names", len(r.GetMethods())), fmt.Sprintf("must have at most %d", maxTicketMethods), "")
-	case ttl != 0 && (ttl < time.Second.Milliseconds() || ttl > maxTicketTTL.Milliseconds()):
-		return input.Invalid("ttl", fmt.Sprintf("%dms", ttl), "must be from 1s to 1h", "")
+	case ttl != 0 && (ttl < time.Second.Milliseconds() || ttl > MaxTicketTTL.Milliseconds()):
+		return input.Invalid("ttl_ms", strconv.FormatInt(ttl, 10), "must be from one second to one hour", "")
 	}
 	for _, method := range r.GetMethods() {
 		if err := input.Name("methods", method); err != nil {

@@ -79,6 +79,7 @@ func (b *browserServer) checkOrigin(next http.Handler) http.Handler {
 		if origins := r.Header.Values("Origin"); len(origins) > 0 {
 			origin := strings.Join(origins, ", ")
 			if !b.origins.Allows(origin) {
+				b.Logger.Info("refused a page, because its origin is not in the setting browser-origins", "origin", input.Shorten(origin))
 				b.sendError(w, r, &httpError{http.StatusForbidden, "the origin " + input.Shorten(origin) + " is not in the setting browser-origins"})
 				return
 			}

@@ -21,6 +21,9 @@ func publicError(ctx context.Context, err error) error {
 		return auth.ErrTicketExpired
 	}
 	if own, ok := errors.AsType[*httpError](err); ok {
+		if own.status == http.StatusRequestEntityTooLarge {
+			return &httpError{own.status, own.text + ", which is the ticket's max_argument_bytes"}
+		}
 		return own
 	}
 	status := statusOf(err)
@@ -38,12 +41,14 @@ func publicError(ctx context.Context, err error) error {
 		return err
 	}
 	text := "the cluster has refused the request"
-	switch status {
-	case http.StatusNotFound:
-		text = "no worker has registered this class or method, or the class has no events to watch"
-	case http.StatusTooManyRequests:
+	switch {
+	case status == http.StatusNotFound && isRefusal && no.Field == "class":
+		text = "no worker has registered the ticket's class as a stored class, and only these have events"
+	case status == http.StatusNotFound:
+		text = "no worker has registered this method of the ticket's class"
+	case status == http.StatusTooManyRequests:
 		text = "the cluster is too busy; try again later"
-	case http.StatusServiceUnavailable:
+	case status == http.StatusServiceUnavailable:
 		text = "the cluster is unavailable; try again with the same " + idempotencyHeader + ", because a call may have started"
 	}
 	if isRefusal {

@@ -84,7 +84,7 @@ func (l *userLimits) loadOf(c *auth.Claims) *userLoad {
 	return load
 }
 
-// sweep removes the users whose entries are as good as new, whenever the number of users has doubled.
+// sweep removes the users who are idle and have their full burst, whenever the number of users has doubled.
 func (l *userLimits) sweep() {
 	const minSweepAt = 1024
 	if l.users == nil {

@@ -36,18 +36,18 @@ const (
 // browserCluster has the port for browsers at the second node.
 type browserCluster struct {
 	*classCluster
-	port http.Handler
-	log  *bytes.Buffer
+	port    http.Handler
+	origins weborigin.List
+	log     *bytes.Buffer
 }
 
 func newBrowserCluster(t *testing.T) *browserCluster {
 	t.Helper()
 	b := &browserCluster{classCluster: newRoomCluster(t), log: &bytes.Buffer{}}
-	var origins weborigin.List
-	b.must(nil, origins.Add(pageOrigin))
+	b.must(nil, b.origins.Add(pageOrigin))
 	cfg := b.config(1, 0)
 	cfg.Logger = hclog.New(&hclog.LoggerOptions{Level: hclog.Trace, Output: b.log})
-	b.port = rest.NewBrowser(cfg, origins)
+	b.port = rest.NewBrowser(cfg, b.origins)
 	return b
 }
 
@@ -409,6 +409,14 @@ func TestLimitsOfAUserHoldAcrossTicketsAndSpareOthers(t *testing.T) {
 			wantError(t, b.ask(ticket, http.MethodPost, ownCall, ""), tooMany.naming("20 unfinished"))
 			wantError(t, b.ask(ticket, http.MethodPost, ownCall, "", "Idempotency-Key: 20"), tooMany)
 			b.startCall(ticket, ownCall, "Idempotency-Key: 19") // a repeat
+			other := b.port
+			b.cluster.Nodes[1].Lag()
+			b.port = rest.NewBrowser(b.config(0, 0), b.origins)
+			b.commit(b.nextTask(), &limpetv1.Commit{})
+			address := b.startCall(ticket, ownCall, "Idempotency-Key: 20")
+			if b.port = other; b.startCall(ticket, ownCall, "Idempotency-Key: 20") != address {
+				t.Error("a repeat at a node that lags has started another run")
+			}
 			b.startCall(ticket, "/api/v1/call/chat/a/peek?wait=0s")
 			b.startCall(b.ticket(`"user":"bob"`), ownCall)
 			b.commit(b.nextTask(), &limpetv1.Commit{})
@@ -438,9 +446,7 @@ func TestLimitsOfAUserHoldAcrossTicketsAndSpareOthers(t *testing.T) {
 func TestFullPortEvictsTheUserWithTheMostWatchers(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
 		b := newBrowserCluster(t)
-		var origins weborigin.List
-		b.must(nil, origins.Add("*"))
-		b.port = rest.NewBrowser(b.config(1, 5), origins)
+		b.port = rest.NewBrowser(b.config(1, 5), b.origins)
 		watch := func(user string, key int) *keyStream {
 			return b.follow(b.ticket(fmt.Sprintf(`"user":%q,"key":"a%d"`, user, key)), fmt.Sprint(watchPath, key))
 		}
@@ -480,6 +486,6 @@ func TestCreateTicketChecksItsRequestAndEndsWithItsToken(t *testing.T) {
 			t.Errorf("got %v and %v, want a ticket that ends at %v", res, status.Convert(err), parent.Expires)
 		}
 
-		wantError(t, newTestCluster(t).do(http.MethodPost, "/api/v1/tickets", ticketBody("")), conflict("ticket").naming("browser-origins"))
+		wantError(t, newTestCluster(t).do(http.MethodPost, "/api/v1/tickets", ticketBody("")), conflict("setting").naming("browser-origins"))
 	})
 }

@@ -136,6 +136,7 @@ func TestAcceptChoosesByWeight(t *testing.T) {
 			"application/json;q=0.5, text/event-stream;Q=0.6":       true,
 			"text/event-stream;q=0.5, */*":                          false,
 			"text/event-stream;q=0.5, application/*;q=0.1, */*":     true,
+			`a/b;x="open, text/event-stream`:                        false,
 			"text/event-stream;q=0":                                 false,
 			"text/event-stream;q=0, text/*":                         false,
 			"application/json;q=0, */*":                             true,

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"net/http"
 	"time"
 
@@ -89,10 +90,13 @@ func (s *server) waitFor(r *http.Request, tenant state.TenantID, start func() (s
 	return c, nil
 }
 
-// checkRun returns an error if the run doesn't exist, or if Last-Event-ID names a run that doesn't match the path of a POST.
+// checkRun returns an error if the run doesn't exist for the caller, or if Last-Event-ID names a run that doesn't match the path of a POST.
 // Backends choose the path for their user, but pass this header on. Without the check, a user could read other keys.
 func (c *waitingCall) checkRun(r *http.Request, tenant state.TenantID) error {
 	view, run, err := c.findCall(r.Context(), tenant, c.run)
+	if err == nil && c.events != nil { // each event would repeat the cursors of tasks that don't exist
+		maps.DeleteFunc(c.events.cursors, func(task int, _ call.OutputCursor) bool { return task >= len(run.Tasks) })
+	}
 	id := r.Header.Get(lastEventHeader)
 	if err != nil || id == "" || r.Method != http.MethodPost {
 		return err

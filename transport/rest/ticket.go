@@ -7,6 +7,7 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/input"
+	"github.com/limpet-dev/limpet/transport/call"
 )
 
 type ticketRequest struct {
@@ -40,9 +41,10 @@ func (s *server) createTicket(r *http.Request, _ state.TenantID) (any, error) {
 		if err != nil {
 			return nil, err
 		}
-		if req.TtlMs = ttl.Milliseconds(); req.GetTtlMs() == 0 { // it would mean the default
+		if ttl < time.Second || ttl > call.MaxTicketTTL {
 			return nil, input.Invalid("ttl", in.TTL, "must be from 1s to 1h", "")
 		}
+		req.TtlMs = ttl.Milliseconds()
 	}
 	t, err := s.calls.CreateTicket(r.Context(), s.Tickets, req)
 	if err != nil {

@@ -365,3 +365,27 @@ func TestWatcherOverGRPCGetsCallsAndValidText(t *testing.T) {
 		}
 	})
 }
+
+func TestWatcherFollowsLostCancelledAndTimedCalls(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newRoomCluster(t)
+		s := b.watchAt(b.handler, watchPath+"?text=true")
+		lost := b.begin("say")
+		b.stream(lost, 0, "one")
+		s.want("start", "call say", "chunk say one")
+		b.cluster.LoseLease(t, b.workerID, "test")
+		s.want("call say")
+		wantHTTPStatus(t, "cancel", b.do(http.MethodDelete, "/api/v1/calls/"+lost.GetWorkflowRunId(), ""), http.StatusOK)
+		s.want("end say CANCELLED")
+	})
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newRoomCluster(t)
+		b.commit(b.begin("say"), &limpetv1.Commit{Timers: []*limpetv1.TimerSetting{{Name: "t", Method: "peek"}}})
+		s := b.watchAt(b.handler, watchPath)
+		b.cluster.Advance(time.Second)
+		task := b.nextTask()
+		s.want("start", "call peek")
+		b.commit(task, &limpetv1.Commit{Events: []string{"1"}})
+		s.want("1", "end peek COMPLETED")
+	})
+}

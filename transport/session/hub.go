@@ -69,6 +69,7 @@ type Hub struct {
 	watchers     map[state.RunID]map[*Watcher]struct{}
 	feeds        map[state.TenantID]*metadataFeed // tenants whose runs are followed by metadata
 	callWatchers int                              // number of watchers that follow the runs of a key
+	changedKeys  map[state.RunID]struct{}         // empty between two calls of Wake
 	endSignal    *EndSignal
 	stopped      bool
 
@@ -88,13 +89,14 @@ func NewHub(cfg Config) *Hub {
 		cfg.Wall = time.Now
 	}
 	return &Hub{
-		cfg:       cfg,
-		attempts:  auth.NewAttemptProver(func() state.View { return cfg.Backend.View() }, cfg.Keys),
-		sessions:  map[state.WorkerID]*session{},
-		watchers:  map[state.RunID]map[*Watcher]struct{}{},
-		feeds:     map[state.TenantID]*metadataFeed{},
-		endSignal: newEndSignal(),
-		stop:      make(chan struct{}),
+		cfg:         cfg,
+		attempts:    auth.NewAttemptProver(func() state.View { return cfg.Backend.View() }, cfg.Keys),
+		sessions:    map[state.WorkerID]*session{},
+		watchers:    map[state.RunID]map[*Watcher]struct{}{},
+		feeds:       map[state.TenantID]*metadataFeed{},
+		changedKeys: map[state.RunID]struct{}{},
+		endSignal:   newEndSignal(),
+		stop:        make(chan struct{}),
 	}
 }
 
@@ -115,14 +117,22 @@ func (h *Hub) Wake(effects []fsm.Effect) {
 		case fsm.RunChanged:
 			h.notifyWatchersLocked(state.RunID(e.ID), false)
 		case fsm.TopicChanged:
-			h.signalLocked(watchKeyOf(state.TopicID(e.ID)))
+			h.markChangedLocked(watchKeyOf(state.TopicID(e.ID)))
 		}
+	}
+	for key := range h.changedKeys {
+		for w := range h.watchers[key] {
+			w.signal()
+		}
+		delete(h.changedKeys, key)
 	}
 }
 
-func (h *Hub) signalLocked(key state.RunID) {
-	for w := range h.watchers[key] {
-		w.signal()
+// markChangedLocked makes Wake signal the watchers of a topic or a sticky key once at its end. A key can have thousands of
+// watchers, and an entry thousands of effects on its runs.
+func (h *Hub) markChangedLocked(key state.RunID) {
+	if len(h.watchers[key]) > 0 {
+		h.changedKeys[key] = struct{}{}
 	}
 }
 
@@ -142,7 +152,7 @@ func (h *Hub) notifyWatchersLocked(run state.RunID, finished bool) {
 		h.feeds[r.Tenant].changes.addChanged(run)
 	}
 	if ok && r.UsesKey() {
-		h.signalLocked(watchKeyOf(r.Sticky.ID))
+		h.markChangedLocked(watchKeyOf(r.Sticky.ID))
 	}
 }
 

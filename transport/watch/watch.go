@@ -81,13 +81,13 @@ type Request struct {
 
 // Watcher is an accepted request. Its method Run must be called.
 type Watcher struct {
-	service  *Service
-	reader   reader
-	changes  *session.Watcher
-	nodeEnd  *session.EndSignal
-	place    *fairshare.User
-	evicted  chan struct{}
-	ofOwnKey *atomic.Int64 // see Service.byKey
+	service     *Service
+	reader      reader
+	changes     *session.Watcher
+	nodeEnd     *session.EndSignal
+	place       *fairshare.User
+	evicted     chan struct{}
+	keyWatchers *atomic.Int64 // see Service.byKey
 }
 
 // Open checks a request, and fixes the position of its watcher. The watcher gets the events of all calls that complete later.
@@ -134,9 +134,9 @@ func isStoredClass(view state.View, t state.TenantID, class string) bool {
 func (w *Watcher) reservePlace(groups []fairshare.Group) error {
 	s, key := w.service, w.reader.key
 	s.mu.Lock()
-	w.ofOwnKey = cmp.Or(s.byKey[key], new(atomic.Int64))
-	s.byKey[key] = w.ofOwnKey
-	count := w.ofOwnKey.Add(1)
+	w.keyWatchers = cmp.Or(s.byKey[key], new(atomic.Int64))
+	s.byKey[key] = w.keyWatchers
+	count := w.keyWatchers.Add(1)
 	s.mu.Unlock()
 	s.cfg.Metrics.Watchers.Inc()
 	w.place = s.places.Join(func(int) { close(w.evicted) }, groups...)
@@ -158,7 +158,7 @@ func (w *Watcher) leavePlace() {
 	s.cfg.Metrics.Watchers.Dec()
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if w.ofOwnKey.Add(-1) == 0 {
+	if w.keyWatchers.Add(-1) == 0 {
 		delete(s.byKey, w.reader.key)
 	}
 }
@@ -210,7 +210,7 @@ func (w *Watcher) Run(ctx context.Context, send func([]Item) error) error {
 
 // pauseAfter returns how long the watcher must wait after some steps.
 func (w *Watcher) pauseAfter(pace *rate.Limiter, steps int) time.Duration {
-	watchers := w.ofOwnKey.Load()
+	watchers := w.keyWatchers.Load()
 	if watchers < minPacedWatchers {
 		return 0
 	}

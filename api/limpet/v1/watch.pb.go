@@ -33,7 +33,7 @@ const (
 	WatchItem_EVENT WatchItem_Kind = 2
 	// Events are missing, or the key was deleted, imported or restored. The stream continues with new events.
 	WatchItem_RESET WatchItem_Kind = 3
-	// A call is running. It is named again for each attempt, whose text begins anew.
+	// A call is running. It is named again when an attempt has failed, and its text then begins anew.
 	WatchItem_CALL WatchItem_Kind = 4
 	// Text or a value that a named call has streamed.
 	WatchItem_CHUNK WatchItem_Kind = 5

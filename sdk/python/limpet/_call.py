@@ -91,6 +91,11 @@ class Declaration:
 
 
 def declaration_of(owner: type[Any]) -> Declaration:
+    if not isinstance(owner, type):
+        raise TypeError(
+            f"the class is {owner!r:.100}: pass the class itself; "
+            "for a class of another language, declare one with the same name and empty methods"
+        )
     declaration = vars(owner).get("_limpet_declaration")
     if not isinstance(declaration, Declaration):
         raise TypeError(f"{owner.__name__} belongs to no app: decorate it with @app.stateful()")

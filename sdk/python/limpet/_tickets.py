@@ -35,7 +35,7 @@ async def create_ticket(
         raise ValueError(f"methods is {methods!r:.300}: must be a list of up to {_MAX_METHODS} names")
     for name in methods:
         if not isinstance(name, str) or name not in known:
-            raise ValueError(f"methods has {name!r:.100}: the methods of {cls.__name__} are {', '.join(known)}")
+            raise ValueError(f"methods has {name!r:.100}: must be one of the names {', '.join(known)}")
     if _options.boolean("watch", watch) and declaration.cls.state_type is None:
         raise TypeError(f"watch is True, but {cls.__name__} has no events: inherit from limpet.Stored")
     if not methods and not watch:

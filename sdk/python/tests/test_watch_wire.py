@@ -164,3 +164,8 @@ async def test_slow_consumer_holds_back_only_its_own_stream(node: Node, monkeypa
         assert node.sent < len(flood) + 50
         assert [(await anext(slow)).cursor for _ in cursors] == cursors
     assert node.cursors == ["", ""]
+
+
+def test_the_name_of_a_class_is_not_enough() -> None:
+    with pytest.raises(TypeError, match="pass the class itself"):
+        limpet.watch("room", "k")  # type: ignore[arg-type]

@@ -175,7 +175,7 @@ function parseTicket(text) {
   } catch {
     // The error below is more useful than the decoder's.
   }
-  const shown = token.includes('eyJ') ? 'a text that contains a token' : show(text);
+  const shown = token.includes('eyJ') ? 'more than a ticket, such as the JSON around it' : show(text);
   throw new Error(`it has returned ${shown}, and must return only the ticket`);
 }
 
@@ -280,7 +280,9 @@ async function* send(tickets, { method, path, headers, body }, signal) {
     signal?.throwIfAborted();
     if (cause instanceof LimpetError) throw cause;
     // Browsers report a refused origin like a network error.
-    const advice = "check the network, and that the nodes' setting browser-origins has this page's origin";
+    const advice = request.signal.aborted
+      ? 'check the network; without HTTP/2, a browser also opens only six connections for all its tabs'
+      : "check the network, and that the nodes' setting browser-origins has this page's origin";
     const message = `the request to ${ticket.url} has failed (${messageOf(cause)}); ${advice}`;
     throw new LimpetError('limpet.unavailable', message, { cause });
   } finally {
@@ -370,6 +372,8 @@ class Backoff {
     const askedMs = (error instanceof LimpetError && error.retryAfterMs) || 0;
     const pauseMs = askedMs + jitter(Math.min(100 * 2 ** this.#failures++, 10_000));
     if (this.#outageMs && this.#outageMs() + pauseMs > this.#limitMs) throw error;
+    // Otherwise, a mistake in the setup would only show as a page that waits.
+    if (this.#failures === 3) console.warn(`limpet: ${error.message}; trying again`);
     await sleep(pauseMs, signal);
     this.#attemptMs = stopwatch();
   }

@@ -436,3 +436,16 @@ test('wrong arguments are refused before any request', async (t) => {
   await assert.rejects(b.client.call('say', 1, { idempotencyKey: '' }), /idempotencyKey/);
   await b.expectNoRequests();
 });
+
+test('the third failure in a row explains itself in the console, once', async (t) => {
+  const b = new Bench(t);
+  const warn = t.mock.method(console, 'warn', () => {});
+  b.watch({});
+  const counts = [];
+  for (const pauseMs of [0, 100, 200, 400]) {
+    await (await b.next(pauseMs)).end();
+    counts.push(warn.mock.callCount());
+  }
+  assert.deepEqual(counts, [0, 0, 1, 1]);
+  assert.match(String(warn.mock.calls[0]?.arguments[0]), /browser-origins/);
+});

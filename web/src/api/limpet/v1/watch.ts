@@ -44,7 +44,7 @@ export const WatchItem_Kind = {
   EVENT: "EVENT",
   /** RESET - Events are missing, or the key was deleted, imported or restored. The stream continues with new events. */
   RESET: "RESET",
-  /** CALL - A call is running. It is named again for each attempt, whose text begins anew. */
+  /** CALL - A call is running. It is named again when an attempt has failed, and its text then begins anew. */
   CALL: "CALL",
   /** CHUNK - Text or a value that a named call has streamed. */
   CHUNK: "CHUNK",
