@@ -215,6 +215,25 @@ func TestChangesWithoutEventsResetWatchers(t *testing.T) {
 	})
 }
 
+func TestCursorOfAStateWithoutEventsEndsWithTheState(t *testing.T) {
+	testChats(t, func(t *testing.T, s *chatService) {
+		t.Helper()
+		var withoutState, withState string
+		wantUpdates := s.watch("")
+		wantNoError(t, s.run("", s.readCursor(&withoutState)))
+		wantNoError(t, s.run("a"))
+		wantNoError(t, s.run("", s.readCursor(&withState)))
+		wantUpdates("")
+		s.cluster.DeleteState("chat", "k")
+		wantNoError(t, s.run("", s.publish(1)))
+		wantUpdates("reset, event 1")
+		s.watch(withState)("reset")
+		s.watch(withoutState)("event 1")
+		s.cluster.Advance(time.Hour) // the key has no data, so its stream ends with the event
+		wantUpdates("reset")
+	})
+}
+
 func TestWatcherFollowsCallsAndTheirText(t *testing.T) {
 	testChats(t, func(t *testing.T, s *chatService) {
 		t.Helper()

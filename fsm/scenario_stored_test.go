@@ -171,7 +171,7 @@ func (p *scenarioPlayer) answerStoredQuery(args []string) string {
 		return describeEvents(v, testKeyID(args[1]))
 	case args[0] == "position":
 		if at := v.LastKeyEvent(testKeyID(args[1])); at != (state.EventPosition{}) {
-			return fmt.Sprintf("%s %s %d", map[byte]string{'k': "run", 'i': "import"}[at.Stream[0]], at.Stream[1:], at.Index)
+			return fmt.Sprintf("%s %s %d", map[byte]string{'k': "run", 'q': "quiet", 'i': "import"}[at.Stream[0]], at.Stream[1:], at.Index)
 		}
 		return "none"
 	case !exists:

@@ -17,7 +17,8 @@ import (
 // and the next topic continues there. Thus the cursor of a state stays valid while the key is quiet. A key without state and timers
 // has no such copy, and begins another stream.
 //
-// A method must know its cursor before its commit. So a new stream is named after the run that publishes the first event.
+// A method must know its cursor before its commit. So a new stream is named after the run that publishes the first event. If a
+// run stores data without an event, the stream begins there, at index 0. So the cursors of every stored state end with that state.
 
 // These constants are part of the log's meaning.
 const (
@@ -63,7 +64,7 @@ func (m *Machine) commitEvents(id state.KeyID, last state.EventPosition, next *s
 		last = state.EventPosition{}
 	}
 	if next != nil {
-		next.LastEvent = last
+		next.LastEvent = cmp.Or(last, state.PositionAfterQuietRun(run))
 	}
 }
 

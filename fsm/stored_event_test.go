@@ -79,7 +79,13 @@ func TestChangesThatEndTheEventsOfAKey(t *testing.T) {
 	const beginsAgain = "free c/1\ncommit next.a event=1\n? events c/1 => 1=1\n? position c/1 => run next 1"
 	playWithRestores(t, afterEvents, []scenario{
 		{"destroy", "commit r.a destroy" + gone + beginsAgain},
-		{"destroy with a new state", "commit r.a destroy m=1" + gone + beginsAgain},
+		{"destroy with a new state", `
+			commit r.a destroy m=1
+			? events c/1 => none
+			? position c/1 => quiet r 0
+			free c/1
+			commit next.a event=1
+			? position c/1 => quiet r 1`},
 		{"destroy with events continues the stream", `
 			commit r.a destroy event=3
 			? state c/1 => none
@@ -121,6 +127,17 @@ func TestChangesThatEndTheEventsOfAKey(t *testing.T) {
 			commit r.a
 			commit next.a keep=10s event=3
 			sleep 10s` + gone},
+	})
+}
+
+func TestStoredKeyHasAPositionBeforeItsFirstEvent(t *testing.T) {
+	const continues = "? events c/1 => 1=1\n? position c/1 => quiet r 1"
+	then := func(changes string) string { return "? position c/1 => quiet r 0" + completedCall("s", "c/1", changes) }
+	playWithRestores(t, storedClass, []scenario{
+		{"with a state", completedCall("r", "c/1", "n=1") + completedCall("q", "c/1", "n=2") + then("event=1") + continues},
+		{"with a timer", completedCall("r", "c/1", "timer:t=a/1h") + then("event=1") + continues},
+		{"until destroy", completedCall("r", "c/1", "n=1") + then("destroy") + "? position c/1 => none"},
+		{"but not without data", completedCall("r", "c/1", "") + "? position c/1 => none"},
 	})
 }
 
@@ -208,6 +225,15 @@ func TestWatchersAreWoken(t *testing.T) {
 			return []fsm.Command{report}
 		}
 	}
+	endTimer := func(isShared bool) func(*scenarioPlayer) []fsm.Command {
+		return func(p *scenarioPlayer) []fsm.Command {
+			p.playText("sleep 1s\nname-timer c/1 t fired")
+			report := reportCommand("completed", p.id("fired"), -1, "")
+			report.GetReportCompleted().Commit = &limpetv1.Commit{IsShared: isShared}
+			return []fsm.Command{report}
+		}
+	}
+	withTimer := completedCall("q", "c/1", "timer:t=a/1s")
 	deletion := func(*scenarioPlayer) []fsm.Command { return []fsm.Command{deleteKeys("c", "1")} }
 	skipHour := func(p *scenarioPlayer) []fsm.Command { p.playLines("skip 61m"); return nil }
 	withState := completedCall("q", "c/1", "n=1 event=1")
@@ -216,12 +242,16 @@ func TestWatchersAreWoken(t *testing.T) {
 		entry func(*scenarioPlayer) []fsm.Command
 		want  bool
 	}{
-		"the first event":            {"", commit("event=1"), true},
-		"a later event":              {withState, commit("event=2"), true},
-		"a commit without events":    {withState, commit("n=2"), false},
-		"destroy":                    {withState, commit("destroy"), true},
-		"a deletion":                 {withState, deletion, true},
-		"a deletion without a topic": {withState + "sleep 61m", deletion, true},
+		"the first event":              {"", commit("event=1"), true},
+		"the first state":              {"", commit("n=1"), true},
+		"a commit that stores nothing": {"", commit(), false},
+		"the end of the last timer":    {withTimer, endTimer(false), true},
+		"its end in a shared call":     {withTimer, endTimer(true), true},
+		"a later event":                {withState, commit("event=2"), true},
+		"a commit without events":      {withState, commit("n=2"), false},
+		"destroy":                      {withState, commit("destroy"), true},
+		"a deletion":                   {withState, deletion, true},
+		"a deletion without a topic":   {withState + "sleep 61m", deletion, true},
 		"an import": {"", func(p *scenarioPlayer) []fsm.Command {
 			return []fsm.Command{importKeys(false, p.importedKey("c/1", "n=1"))}
 		}, true},

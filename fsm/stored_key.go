@@ -12,12 +12,17 @@ import (
 
 // This file changes stored keys without a call: by an import, a deletion or their expiry. stored_commit.go has the overview.
 
-// setStoredKey replaces the data of a key with next, or deletes it if next is nil.
+// setStoredKey replaces the data of a key with next, or deletes it if next is nil. It wakes the key's watchers if this begins
+// or ends a stream.
 func (m *Machine) setStoredKey(id state.KeyID, next *state.StoredKey) {
+	before := m.st.LastKeyEvent(id)
 	if next == nil {
 		m.st.DeleteStoredKey(id)
 	} else {
 		m.st.SetStoredKey(next)
+	}
+	if m.st.LastKeyEvent(id).Stream != before.Stream {
+		m.addEffect(TopicChanged, string(state.KeyTopicID(id)))
 	}
 }
 

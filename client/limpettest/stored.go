@@ -51,7 +51,7 @@ func (c *Cluster) Advance(d time.Duration) {
 		if !c.Now().Before(end) {
 			return
 		}
-		n.update(func() { n.now = n.nextDeadline(end) })
+		n.update(func() { n.moveClock(n.nextDeadline(end)) })
 	}
 }
 
@@ -86,7 +86,7 @@ func (c *Cluster) SetState(class, key string, state any) {
 	}
 	c.node.update(func() {
 		c.node.replace(keyName{class, key}, next)
-		c.node.eventLog(keyName{class, key}).beginStream(1) // an import counts as an event that is gone
+		c.node.eventLog(keyName{class, key}).replace(true)
 	})
 }
 
@@ -116,6 +116,8 @@ func (t *keyTimer) pause(now time.Time, failure string) {
 	t.run, t.Error = nil, cmp.Or(taskerror.Message(failure), "the call was cancelled")
 	t.Due = now.Add(min(time.Second<<min(t.Failures, maxDoublings), maxTimerPause))
 }
+
+func (k *storedKey) hasData() bool { return k.version != "" || len(k.timers) > 0 }
 
 func (k *storedKey) stateFields() (fields []*limpetv1.StateField) {
 	for _, name := range slices.Sorted(maps.Keys(k.fields)) {
@@ -159,6 +161,7 @@ func (n *node) commit(r *run, output string, c *limpetv1.Commit) {
 	case c.GetIsShared():
 		next := *old
 		next.timers = n.changeTimers(old.timers, r, c)
+		n.eventLog(r.key).commit(nil, next.hasData(), n.now)
 		r.output = &output
 		n.end(r)
 		n.replace(r.key, &next)
@@ -181,7 +184,7 @@ func (n *node) commit(r *run, output string, c *limpetv1.Commit) {
 		n.fail(r, taskerror.Mark(taskerror.StateLimit, err.Error(), ""), true)
 		return
 	}
-	n.eventLog(r.key).commit(c, n.now)
+	n.eventLog(r.key).commit(c, next.hasData(), n.now)
 	r.output = &output
 	n.end(r)
 	n.replace(r.key, next)
@@ -215,14 +218,14 @@ func (n *node) replace(key keyName, next *storedKey) {
 		}
 	}
 	n.stored[key] = next
-	if next.version == "" && len(next.timers) == 0 {
+	if !next.hasData() {
 		delete(n.stored, key)
 	}
 }
 
 func (n *node) deleteKey(key keyName) {
 	n.replace(key, &storedKey{})
-	n.eventLog(key).reset()
+	n.eventLog(key).replace(false)
 	n.release(key, "released")
 }
 

@@ -24,7 +24,7 @@ const (
 	keptEvents, keptEventBytes, keptEventsFor = 1000, 1 << 20, time.Hour
 	// watchKeepalive is the longest time between two responses to a watcher.
 	watchKeepalive = 15 * time.Second
-	cursorFormat   = "%d.%d"
+	cursorFormat   = "%d-%t.%d"
 )
 
 // AsUser makes a call look as if a browser had made it with a ticket for the user; see [limpet.User]. It works only with a
@@ -35,8 +35,11 @@ func AsUser(user string) limpet.RunOption {
 
 // eventLog contains the events and the watchers of a key.
 type eventLog struct {
-	resets   int
-	last     int // the number of the latest event
+	stream int
+	// isOpen is true if the stream began without data. Then its cursor with the number 0 fits any later stream.
+	isOpen   bool
+	hasData  bool // state or timers
+	last     int  // the number of the latest event
 	events   []keptEvent
 	watchers []*watcher
 }
@@ -54,18 +57,36 @@ type watcher struct {
 
 func (n *node) eventLog(key keyName) *eventLog {
 	if n.eventLogs[key] == nil {
-		n.eventLogs[key] = &eventLog{}
+		n.eventLogs[key] = &eventLog{isOpen: true}
 	}
-	l := n.eventLogs[key]
-	for len(l.events) > 0 && n.now.Sub(l.events[0].publishedAt) >= keptEventsFor {
-		l.events = l.events[1:]
+	return n.eventLogs[key]
+}
+
+// moveClock sets the time, and removes the events that have expired.
+func (n *node) moveClock(now time.Time) {
+	n.now = now
+	for _, l := range n.eventLogs {
+		for len(l.events) > 0 && now.Sub(l.events[0].publishedAt) >= keptEventsFor {
+			l.events = l.events[1:]
+		}
+		l.updatePosition()
 	}
-	return l
+}
+
+func (l *eventLog) hasPosition() bool { return l.last > 0 || !l.isOpen }
+
+// updatePosition begins a stream if needed, so that the key has a position exactly while it has data or events.
+func (l *eventLog) updatePosition() {
+	if l.hasPosition() != (l.hasData || len(l.events) > 0) {
+		l.beginStream(0)
+	}
 }
 
 func (l *eventLog) cursor() string { return l.cursorAt(l.last) }
 
-func (l *eventLog) cursorAt(number int) string { return fmt.Sprintf(cursorFormat, l.resets, number) }
+func (l *eventLog) cursorAt(number int) string {
+	return fmt.Sprintf(cursorFormat, l.stream, l.isOpen, number)
+}
 
 func (l *eventLog) send(item *limpetv1.WatchItem) {
 	for _, w := range l.watchers {
@@ -75,11 +96,12 @@ func (l *eventLog) send(item *limpetv1.WatchItem) {
 	}
 }
 
-// commit publishes the events of a completed call.
-func (l *eventLog) commit(c *limpetv1.Commit, now time.Time) {
+// commit publishes the events of a completed call. hasData says whether the call has left state or timers.
+func (l *eventLog) commit(c *limpetv1.Commit, hasData bool, now time.Time) {
+	l.hasData = hasData
 	if c.GetDestroy() {
 		if l.events = nil; len(c.GetEvents()) == 0 {
-			l.reset()
+			l.beginStream(0)
 		}
 	}
 	for _, event := range c.GetEvents() {
@@ -93,19 +115,25 @@ func (l *eventLog) commit(c *limpetv1.Commit, now time.Time) {
 			break
 		}
 	}
+	l.updatePosition()
 }
 
-// reset removes the events and outdates the cursors of a key, if it has published since its last reset.
-func (l *eventLog) reset() {
-	if l.last > 0 {
+// replace ends the stream after a deletion or an import. An import counts as an event that is gone.
+func (l *eventLog) replace(isImport bool) {
+	if l.hasData = isImport; isImport {
+		l.beginStream(1)
+	} else {
 		l.beginStream(0)
 	}
 }
 
-// beginStream outdates all cursors of a key. Its next event follows the number last.
+// beginStream removes the events of a key, and outdates the cursors of its position. Its next event follows the number last.
 func (l *eventLog) beginStream(last int) {
-	l.resets, l.last, l.events = l.resets+1, last, nil
-	l.send(&limpetv1.WatchItem{Kind: limpetv1.WatchItem_RESET, Cursor: l.cursor()})
+	needsReset := l.hasPosition() || last > 0
+	l.stream, l.isOpen, l.last, l.events = l.stream+1, !l.hasData, last, nil
+	if needsReset {
+		l.send(&limpetv1.WatchItem{Kind: limpetv1.WatchItem_RESET, Cursor: l.cursor()})
+	}
 }
 
 // itemsAfter returns the first items of a stream.
@@ -113,12 +141,13 @@ func (l *eventLog) itemsAfter(cursor string) ([]*limpetv1.WatchItem, error) {
 	if cursor == "" {
 		cursor = l.cursor()
 	}
-	var resets, number int
-	if _, err := fmt.Sscanf(cursor, cursorFormat, &resets, &number); err != nil {
+	var stream, number int
+	var isOpen bool
+	if _, err := fmt.Sscanf(cursor, cursorFormat, &stream, &isOpen, &number); err != nil {
 		return nil, status.Errorf(codes.InvalidArgument, "limpettest: after is %.100q: must be a cursor of this cluster", cursor)
 	}
 	items := []*limpetv1.WatchItem{{Kind: limpetv1.WatchItem_START, Cursor: cursor}}
-	if resets != l.resets || number > l.last || number < l.last-len(l.events) {
+	if fitsStream := stream == l.stream || isOpen && number == 0; !fitsStream || number > l.last || number < l.last-len(l.events) {
 		return append(items, &limpetv1.WatchItem{Kind: limpetv1.WatchItem_RESET, Cursor: l.cursor()}), nil
 	}
 	for i, event := range l.events[len(l.events)-(l.last-number):] {

@@ -78,8 +78,8 @@ func (c *cursorCheck) findVersion(e history.Event, possible []keyVersion) keyVer
 			e.Key, e.Data.List, e.Data.Cursor, e.Data.Events, want.list, want.events, want.lastEvent)
 		return want
 	}
-	// A cursor before the first event fits any stream, and a backup has the cursors of another era.
-	if stream := fitting[0].stream; index > 0 && e.Op != history.OpBackup && stream == fitting[len(fitting)-1].stream {
+	// The cursor of a key without a position fits any stream, and a backup has the cursors of another era.
+	if stream := fitting[0].stream; fitting[0].hasPosition() && e.Op != history.OpBackup && stream == fitting[len(fitting)-1].stream {
 		c.checkPrefix(e, prefix, stream)
 	}
 	return fitting[0]

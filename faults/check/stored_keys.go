@@ -30,6 +30,11 @@ type keyVersion struct {
 	lastEvent, stream int
 }
 
+// hasPosition reports whether the key has a stream, whose end invalidates the cursors of this version.
+func (v keyVersion) hasPosition() bool {
+	return v.lastEvent > 0 || len(v.list) > 0 || len(v.timers) > 0
+}
+
 func (v keyVersion) timerIDs() []string { return slices.Sorted(maps.Values(v.timers)) }
 
 // committedTimer is a timer with the event of the change that has set it.
@@ -87,6 +92,9 @@ func (k *storedKeys) apply(e history.Event, change *history.KeyData, call string
 	maps.DeleteFunc(next.timers, func(name, id string) bool { return id == call || slices.Contains(change.Cancels, name) })
 	for _, t := range change.Timers {
 		next.timers[t.Name], k.timers[t.ID] = t.ID, committedTimer{t, e}
+	}
+	if old.hasPosition() && !next.hasPosition() { // for example, the only timer of a key has ended
+		next.stream = old.stream + 1
 	}
 	k.versions[e.Key] = append(k.versions[e.Key], next)
 }

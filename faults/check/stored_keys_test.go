@@ -150,7 +150,12 @@ func plantedEventHistories() []plantedHistory {
 	backup[0].Op = history.OpBackup
 	shared := publishes("s", "s.0")
 	shared[1].Kind = history.SharedMethodBegan
+	stores := func(id, cursor string) []ev {
+		return inOrder(storedCall(id, nil, keyData{List: []string{"x"}}), read(keyData{List: []string{"x"}, Cursor: cursor}))
+	}
 	return []plantedHistory{
+		{"each state without events has a stream", "I42", "", inOrder(stores("a", "s.0"), replacement(keyData{}), stores("b", "t.0"))},
+		{"a cursor without events outlives its state", "I42", "an earlier stream", inOrder(stores("a", "s.0"), replacement(keyData{}), stores("b", "s.0"))},
 		{"two calls publish", "I42", "", inOrder(reads("none.0"), a, b, reads("s.3", "1", "2", "3"))},
 		{"an event is lost", "I42", "the events [1 3]", inOrder(a, b, reads("s.3", "1", "3"))},
 		{"events change places", "I42", "the events [2 1]", inOrder(a, reads("s.2", "2", "1"))},

@@ -2,6 +2,7 @@ package state
 
 import (
 	"strconv"
+	"strings"
 	"time"
 )
 
@@ -13,14 +14,27 @@ const KeyEventAge = time.Hour
 // KeyTopicID returns the ID of the topic with the events of a key.
 func KeyTopicID(id KeyID) TopicID { return TopicID(string(id.Tenant()) + keyMark + id.Name()) }
 
-// EventPosition names an event of a key. The zero value is the position of a key that has published nothing.
+// EventPosition names an event of a key, or the start of a stream if Index is 0. A key without stored data and without events
+// has no position, which is the zero value.
 type EventPosition struct {
 	Stream TaskRunID // see [Topic.Stream]
 	Index  int64
 }
 
 // StreamOfRun returns the stream that begins with an event of a run. No task run has this ID, because it is not a UUID.
-func StreamOfRun(run RunID) TaskRunID { return TaskRunID("k" + run) }
+func StreamOfRun(run RunID) TaskRunID { return TaskRunID(eventStreamMark + run) }
+
+const eventStreamMark = "k"
+
+// BeganWithEvent reports whether the position is in a [StreamOfRun]. The key had no position before the first event of such a stream.
+func (p EventPosition) BeganWithEvent() bool {
+	return strings.HasPrefix(string(p.Stream), eventStreamMark)
+}
+
+// PositionAfterQuietRun returns the start of the stream that a run begins if it stores data without publishing an event.
+func PositionAfterQuietRun(run RunID) EventPosition {
+	return EventPosition{Stream: TaskRunID("q" + run)}
+}
 
 // PositionAfterImport returns the position for key number i of the import with the given Seq. The import counts as an event
 // that is gone, so that no earlier cursor is valid.

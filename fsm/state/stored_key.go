@@ -22,7 +22,7 @@ type StoredKey struct {
 	// ExpiresAt is 0 if the key is kept for ever. IsOverdue is true if that time has come while the key had unfinished runs.
 	ExpiresAt Instant
 	IsOverdue bool
-	// LastEvent outlives the key's topic.
+	// LastEvent outlives the key's topic. Its index is 0 until the key publishes an event.
 	LastEvent EventPosition
 }
 

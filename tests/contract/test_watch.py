@@ -128,6 +128,18 @@ def test_destroy_without_events_resets_the_watchers(one_caller, key):
     assert seen_after(one_caller, key, cursor) == ["reset"]
 
 
+@pytest.mark.parametrize("values", [[], ["missed"]], ids=["quiet", "published"])
+def test_cursor_of_a_state_without_events_ends_with_the_state(one_caller, key, values):
+    one_caller.lines(key, "run", add("1"))
+    cursor = cursor_after(one_caller, key)
+    with one_caller.watch(key, after=cursor) as updates:
+        one_caller.lines(key, "run", *map(publish, values))
+        assert take(updates, len(values)) == values
+        one_caller.lines(key, "run", DESTROY)
+        assert rest_of(one_caller, key, updates) == ["reset"]
+    assert seen_after(one_caller, key, cursor) == ["reset"]
+
+
 def test_destroy_keeps_only_the_events_of_its_call(one_caller, key):
     behind, latest = cursor_after(one_caller, key, *say("1")), cursor_after(one_caller, key, *say("2"))
     with one_caller.watch(key) as updates:

@@ -16,18 +16,24 @@ import (
 // An index alone would be ambiguous: a deleted key begins with 1 again, and a restored key uses the indexes of lost events again.
 type KeyCursor struct {
 	key    uint32 // hash of the key and the era
-	stream uint64 // hash of the stream; it doesn't count while the index is 0
+	stream uint64 // hash of the stream
+	// isOpen makes the cursor fit any stream while the index is 0. It marks the cursors of a key without a position. A call may
+	// add its events to such a cursor, so the cursors of a stream that began with an event have the mark too, and are equal to the call's.
+	isOpen bool
 	// Index is the index of the last event that the watcher has, or 0 if the key has had none.
 	Index int64
 }
 
-var keyCursorPattern = regexp.MustCompile(`^([0-9a-f]{1,8})-([0-9a-f]{1,16})\.(\d{1,18})$`)
+// openMark replaces the hyphen between the two hashes if [KeyCursor.isOpen] is set.
+const openMark = "_"
+
+var keyCursorPattern = regexp.MustCompile(`^([0-9a-f]{1,8})([-_])([0-9a-f]{1,16})\.(\d{1,18})$`)
 
 // NewKeyCursor returns the cursor after the event of a key at a position.
 func NewKeyCursor(v state.View, id state.KeyID, at state.EventPosition) KeyCursor {
 	const half = 32
 	key := uint32(xxhash.Sum64String(string(id))>>half) + uint32(v.Era()) // any 32 bits of the era will do
-	return KeyCursor{key, xxhash.Sum64String(string(at.Stream)), at.Index}
+	return KeyCursor{key, xxhash.Sum64String(string(at.Stream)), at.Stream == "" || at.BeganWithEvent(), at.Index}
 }
 
 // CursorOfState returns the cursor that belongs to the stored state of a key.
@@ -39,7 +45,7 @@ func CursorOfState(v state.View, id state.KeyID) KeyCursor {
 // number is added to its index.
 func CursorForCall(v state.View, run *state.Run) KeyCursor {
 	at := v.LastKeyEvent(run.Sticky.ID)
-	if at.Index == 0 {
+	if at.Stream == "" {
 		at.Stream = state.StreamOfRun(run.ID)
 	}
 	return NewKeyCursor(v, run.Sticky.ID, at)
@@ -52,17 +58,21 @@ func ParseKeyCursor(field, text string) (KeyCursor, error) {
 		return KeyCursor{}, input.Invalid(field, text, "must be the cursor of an event or a state", "omit it to begin with the next event")
 	}
 	key, _ := strconv.ParseUint(parts[1], 16, 32) // the pattern allows only numbers that fit
-	stream, _ := strconv.ParseUint(parts[2], 16, 64)
-	index, _ := strconv.ParseInt(parts[3], 10, 64)
-	return KeyCursor{uint32(key), stream, index}, nil
+	stream, _ := strconv.ParseUint(parts[3], 16, 64)
+	index, _ := strconv.ParseInt(parts[4], 10, 64)
+	return KeyCursor{uint32(key), stream, parts[2] == openMark, index}, nil
 }
 
 // String returns the cursor as a text that needs no escaping in URLs.
 func (c KeyCursor) String() string {
-	return strconv.FormatUint(uint64(c.key), 16) + "-" + strconv.FormatUint(c.stream, 16) + "." + strconv.FormatInt(c.Index, 10)
+	mark := "-"
+	if c.isOpen {
+		mark = openMark
+	}
+	return strconv.FormatUint(uint64(c.key), 16) + mark + strconv.FormatUint(c.stream, 16) + "." + strconv.FormatInt(c.Index, 10)
 }
 
 // Precedes reports whether the events after c lead to the cursor last, if they are still stored.
 func (c KeyCursor) Precedes(last KeyCursor) bool {
-	return c.key == last.key && (c.Index == 0 || c.stream == last.stream) && c.Index <= last.Index
+	return c.key == last.key && (c.isOpen && c.Index == 0 || c.stream == last.stream) && c.Index <= last.Index
 }

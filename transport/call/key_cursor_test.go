@@ -17,9 +17,11 @@ func cursorAt(s *state.State, id state.KeyID, stream state.TaskRunID, index int6
 
 func TestKeyCursorIsReadAsItWasWritten(t *testing.T) {
 	for _, index := range []int64{0, 7, 1e18 - 1} {
-		want := cursorAt(state.New(), cursorKey, "s", index)
-		if got, err := call.ParseKeyCursor("after", want.String()); got != want || err != nil || url.QueryEscape(want.String()) != want.String() {
-			t.Errorf("the cursor %s is read as %s, with the error %v", want, got, err)
+		for _, stream := range []state.TaskRunID{"s", state.StreamOfRun("run")} {
+			want := cursorAt(state.New(), cursorKey, stream, index)
+			if got, err := call.ParseKeyCursor("after", want.String()); got != want || err != nil || url.QueryEscape(want.String()) != want.String() {
+				t.Errorf("the cursor %s is read as %s, with the error %v", want, got, err)
+			}
 		}
 	}
 }
@@ -29,11 +31,14 @@ func TestFormatOfKeyCursors(t *testing.T) {
 	if got, want := cursorAt(state.New(), cursorKey, "s", 12).String(), "cfdbd78-7a08a8f914cc241d.12"; got != want {
 		t.Errorf("got the cursor %s, want %s", got, want)
 	}
+	if got, want := cursorAt(state.New(), cursorKey, "", 0).String(), "cfdbd78_ef46db3751d8e999.0"; got != want {
+		t.Errorf("without a position, got the cursor %s, want %s", got, want)
+	}
 }
 
 func TestMalformedKeyCursorsAreRefused(t *testing.T) {
 	for _, text := range []string{
-		"", "7", "a-b", "a-b.", "-b.1", "a-.1", "a-b.-1", "a-b.+1", "a-b.1.2", "A-b.1", " a-b.1", "a-b.1\n", "a-b.١",
+		"", "7", "a-b", "a-b.", "-b.1", "a-.1", "a-b.-1", "a-b.+1", "a-b.1.2", "a-_b.1", "A-b.1", " a-b.1", "a-b.1\n", "a-b.١",
 		"123456789-b.1", "a-" + strings.Repeat("f", 17) + ".1", "a-b." + strings.Repeat("9", 19),
 	} {
 		if got, err := call.ParseKeyCursor("after", text); err == nil || !strings.Contains(err.Error(), "after") {
@@ -53,7 +58,10 @@ func TestKeyCursorPrecedesOnlyItsOwnStream(t *testing.T) {
 		"the same event":                     {last, true},
 		"an earlier event":                   {cursorAt(s, cursorKey, "s", 1), true},
 		"before the first event":             {cursorAt(s, cursorKey, "", 0), true},
-		"of a call that has not published":   {cursorAt(s, cursorKey, "other", 0), true},
+		"of a call that has not published":   {cursorAt(s, cursorKey, state.StreamOfRun("run"), 0), true},
+		"of a call that has published":       {cursorAt(s, cursorKey, state.StreamOfRun("run"), 1), false},
+		"the start of the stream":            {cursorAt(s, cursorKey, "s", 0), true},
+		"the start of another stream":        {cursorAt(s, cursorKey, "other", 0), false},
 		"a later event":                      {cursorAt(s, cursorKey, "s", 6), false},
 		"another stream":                     {cursorAt(s, cursorKey, "other", 1), false},
 		"another key":                        {cursorAt(s, otherKey, "", 0), false},
@@ -71,6 +79,7 @@ func TestCursorForCallAlsoFitsTheEventsOfTheCall(t *testing.T) {
 	run := &state.Run{ID: "run", Sticky: &state.RunKey{ID: cursorKey}}
 	for _, c := range []struct{ before, after state.EventPosition }{
 		{state.EventPosition{}, state.EventPosition{Stream: state.StreamOfRun(run.ID), Index: 2}},
+		{state.EventPosition{Stream: "s"}, state.EventPosition{Stream: "s", Index: 2}},
 		{state.EventPosition{Stream: "s", Index: 3}, state.EventPosition{Stream: "s", Index: 5}},
 	} {
 		s := state.New()

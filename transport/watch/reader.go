@@ -82,11 +82,11 @@ func (r *reader) next(view state.View) *batch {
 func (r *reader) readEvents(view state.View, b *batch) bool {
 	last := call.CursorOfState(view, r.key)
 	isValid := r.cursor.Precedes(last)
-	if isValid && r.cursor.Index == last.Index {
+	after := r.cursor.Index
+	r.cursor = last // also without news: a cursor that fits any stream would hide the end of the key's stream
+	if isValid && after == last.Index {
 		return true
 	}
-	after := r.cursor.Index
-	r.cursor = last
 	topic, ok := view.Topic(state.KeyTopicID(r.key))
 	if !isValid || !ok || after < topic.Removed {
 		return b.add(Item{Kind: limpetv1.WatchItem_RESET, Cursor: last.String()})

@@ -222,11 +222,29 @@ async def test_watchers_get_a_reset_and_go_on(how: str) -> None:
         assert await seen_after(cursor) == ["reset"]
 
 
-async def test_only_an_import_resets_a_key_without_events() -> None:
+async def test_only_an_import_resets_a_key_without_data() -> None:
     async with FakeCluster(app) as cluster, limpet.watch(Room, "k") as updates:
         await cluster.delete(Room, "k")
         await cluster.set_state(Room, "k", {"lines": []})
         assert await rest_of(updates) == ["reset"]
+
+
+async def test_cursor_of_a_state_without_events_ends_with_the_state() -> None:
+    async with FakeCluster(app) as cluster, limpet.watch(Room, "k") as updates:
+        without_state = await run(publish())
+        await run(lambda self: self.state.lines.append("quiet"))
+        with_state = await run(publish())
+        await cluster.delete(Room, "k")
+        assert await rest_of(updates) == ["reset"]
+        assert await seen_after(with_state) == ["reset"]
+        assert (await anext(aiter(limpet.watch(Room, "k", after=without_state)))).value == "the last"
+
+
+async def test_stream_of_a_key_without_data_ends_with_its_last_event() -> None:
+    async with FakeCluster(app) as cluster, limpet.watch(Room, "k") as updates:
+        await run(publish(1))
+        await cluster.advance("1h")
+        assert await rest_of(updates) == [1, "reset"]
 
 
 async def test_old_events_are_dropped() -> None:

@@ -218,6 +218,27 @@ test('deleting, replacing, destroying and expiring a key reset its watchers', as
   assert.deepEqual(await takeValues(updates, 1), ['<reset>']);
 });
 
+test('the cursor of a state without events ends with the state', async (t) => {
+  const { rooms, room, cluster, run, firstAfter } = setUp(t);
+  const updates = await rooms.watch('k');
+  const withoutState = String(await run((self) => self.cursor));
+  await run((self) => self.state.lines.push('quiet'));
+  const withState = String(await run((self) => self.cursor));
+  await cluster.delete(rooms, 'k');
+  await room.say('a');
+  assert.deepEqual(await takeValues(updates, 2), ['<reset>', 'a']);
+  assert.deepEqual([await firstAfter(withState), await firstAfter(withoutState)], ['<reset>', 'a']);
+});
+
+test('the stream of a key without data ends with its last event', async (t) => {
+  const { rooms, room, cluster, publishMany } = setUp(t);
+  const updates = await rooms.watch('k');
+  await publishMany(1);
+  await cluster.advance('1h');
+  await room.say('a');
+  assert.deepEqual(await takeValues(updates, 3), [0, '<reset>', 'a']);
+});
+
 test('destroy with events removes only the earlier events', async (t) => {
   const { rooms, room, run, firstAfter } = setUp(t);
   const [behind, current] = [await room.say('a'), await room.say('b')];

@@ -230,7 +230,8 @@ class FakeCluster:
             elif store.now == end:
                 return
             else:
-                store.now, rounds = min([end, *expiries.values(), *(t.due for _, t in store.waiting_timers())]), 0
+                store.move_clock(min([end, *expiries.values(), *(t.due for _, t in store.waiting_timers())]))
+                rounds = 0
 
     def timers(self, cls: type[Any], key: str | int) -> dict[str, FakeTimer]:
         """Returns the timers of a key by name."""

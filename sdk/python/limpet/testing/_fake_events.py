@@ -20,8 +20,11 @@ class FakeEvents:
     def __init__(self, clock: Callable[[], datetime]) -> None:
         self.feeds: set[FakeFeed] = set()
         self._clock = clock
-        self._prefix = uuid.uuid4().hex[:8]
-        self._number = 0  # of the latest event or reset
+        self._key = uuid.uuid4().hex[:8]
+        self._stream = 0
+        self._is_open = True  # the stream began without data, so its cursor with the number 0 fits any later stream
+        self._has_data = False  # state or timers
+        self._number = 0  # of the latest event, which may have been removed
         self._kept: deque[tuple[str, datetime]] = deque()  # with the times of their commits
         self._kept_bytes = 0
 
@@ -29,24 +32,41 @@ class FakeEvents:
     def cursor(self) -> str:
         return f"{self._prefix}.{self._number}"
 
-    def publish(self, events: Sequence[str]) -> None:
+    @property
+    def _prefix(self) -> str:
+        return f"{self._key}{'_' if self._is_open else '-'}{self._stream}"
+
+    @property
+    def _has_position(self) -> bool:
+        return self._number > 0 or not self._is_open
+
+    def commit(self, events: Sequence[str], *, destroys: bool, has_data: bool) -> None:
+        """Publishes the events of a completed call. `has_data` says whether the call has left state or timers."""
+        self._has_data = has_data
+        if destroys:
+            (self._clear if events else self._begin_stream)()
         for event in events:
             self._number += 1
             self._kept.append((event, self._clock()))
             self._kept_bytes += len(event.encode())
             for feed in self.feeds:
                 feed.add(Update("event", value=decode_streamed(event), cursor=self.cursor))
-        self._remove_old_events()
+        self.remove_old_events()
 
-    def clear(self) -> None:
+    def _clear(self) -> None:
         self._kept.clear()
         self._kept_bytes = 0
 
-    def reset(self, *, is_import: bool = False) -> None:
-        """Makes all cursors too old. Only an import affects a key that has never published."""
-        if self._number or is_import:
-            self.clear()
-            self._number += 1
+    def replace(self, *, is_import: bool) -> None:
+        """Ends the stream after a deletion or an import. An import counts as an event that is gone."""
+        self._has_data = is_import
+        self._begin_stream(int(is_import))
+
+    def _begin_stream(self, number: int = 0) -> None:
+        needs_reset = self._has_position or number > 0
+        self._clear()
+        self._stream, self._is_open, self._number = self._stream + 1, not self._has_data, number
+        if needs_reset:
             for feed in self.feeds:
                 feed.add(Update("reset", cursor=self.cursor))
 
@@ -58,9 +78,9 @@ class FakeEvents:
     def read_after(self, cursor: str) -> list[Update]:
         if not (parts := re.fullmatch(r"(.+)\.([0-9]+)", cursor)):
             raise ClusterError(f"after is {cursor!r}: must be a cursor of this key")
-        self._remove_old_events()
         first, after = self._number - len(self._kept) + 1, int(parts[2])
-        if parts[1] != self._prefix or not first - 1 <= after <= self._number:
+        fits_stream = parts[1] == self._prefix or (after == 0 and parts[1].startswith(f"{self._key}_"))
+        if not fits_stream or not first - 1 <= after <= self._number:
             return [Update("reset", cursor=self.cursor)]
         return [
             Update("event", value=decode_streamed(event), cursor=f"{self._prefix}.{number}")
@@ -68,10 +88,13 @@ class FakeEvents:
             if number > after
         ]
 
-    def _remove_old_events(self) -> None:
+    def remove_old_events(self) -> None:
+        """Applies the limits. A key has a position only while it has data or events, so this can begin a stream."""
         kept, expired_at = self._kept, self._clock() - _KEEP
         while kept and (len(kept) > _MAX_EVENTS or self._kept_bytes > _MAX_BYTES or kept[0][1] <= expired_at):
             self._kept_bytes -= len(kept.popleft()[0].encode())
+        if self._has_position != (self._has_data or bool(kept)):
+            self._begin_stream()
 
 
 class FakeFeed:

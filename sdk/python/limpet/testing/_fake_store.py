@@ -54,6 +54,11 @@ class FakeStore:
         self.rows: dict[Key, Row] = {}
         self.events: dict[Key, FakeEvents] = defaultdict(lambda: FakeEvents(lambda: self.now))
 
+    def move_clock(self, now: datetime) -> None:
+        self.now = now
+        for events in self.events.values():
+            events.remove_old_events()
+
     def get(self, key: Key) -> Row:
         return self.rows.get(key) or Row()
 
@@ -68,15 +73,12 @@ class FakeStore:
         expires = old.expires if commit.is_shared else self.now + commit.keep if commit.keep else None
         row = Row(commit.version or old.version, apply_changes(old.fields, commit.changes), timers, expires)
         _check_limits(key[1], row)
-        events = self.events[key]
-        if commit.destroys:
-            (events.clear if commit.events else events.reset)()
-        events.publish(commit.events)
+        self.events[key].commit(commit.events, destroys=commit.destroys, has_data=bool(row.version or row.timers))
         return [other for other in self._put(key, row) if other != run_id]
 
     def replace(self, key: Key, row: Row) -> list[str]:
         """Like `_put`, for a deletion or an import. The key's watchers get a reset."""
-        self.events[key].reset(is_import=bool(row.version))
+        self.events[key].replace(is_import=bool(row.version))
         return self._put(key, row)
 
     def _put(self, key: Key, row: Row) -> list[str]:

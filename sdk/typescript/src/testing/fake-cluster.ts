@@ -135,7 +135,7 @@ export class FakeCluster {
       }
       if (store.nowMs >= endMs) return;
       const nextMs = Math.min(endMs, store.waitingTimers()[0]?.timer.dueMs ?? endMs);
-      store.nowMs = unused.reduce((earliest, { expiresMs }) => Math.min(earliest, expiresMs), nextMs);
+      store.moveClock(unused.reduce((earliest, { expiresMs }) => Math.min(earliest, expiresMs), nextMs));
       rounds = 0;
     }
   }

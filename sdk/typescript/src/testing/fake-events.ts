@@ -13,7 +13,12 @@ const maxAgeMs = 3_600_000;
 
 /** FakeEvents has the events and the watchers of one key of a FakeCluster, with the limits of a real cluster. */
 export class FakeEvents {
-  #stream = randomUUID();
+  readonly #key = randomUUID();
+  #streams = 0;
+  /** True if the stream began without data. Then its cursor with the index 0 fits any later stream. */
+  #isOpen = true;
+  /** True if the key has state or timers. */
+  #hasData = false;
   /** The index of the latest event, which may have been removed. */
   #last = 0;
   #kept: { readonly value: string; readonly publishedMs: number }[] = [];
@@ -28,28 +33,35 @@ export class FakeEvents {
     return `${this.#stream}.${this.#last}`;
   }
 
-  commit({ destroy, events }: Commit): void {
-    if (events.length === 0) {
-      if (destroy) this.reset();
-      return;
-    }
-    if (destroy) this.#removeEvents();
+  /** commit publishes the events of a completed call. `hasData` says whether the call has left state or timers. */
+  commit({ destroy, events }: Commit, hasData: boolean): void {
+    this.#hasData = hasData;
+    if (destroy && events.length === 0) this.#beginStream();
+    else if (destroy) this.#removeEvents();
     for (const value of events) {
       this.#last++;
       this.#kept.push({ value, publishedMs: this.clock.nowMs });
       this.#keptBytes += Buffer.byteLength(value);
       this.#send({ ...emptyItem, kind: itemKinds.event, value, cursor: this.cursor });
     }
-    this.#removeOldEvents();
+    this.removeOldEvents();
   }
 
-  /** reset makes all cursors invalid. A deletion changes nothing if the key has never published or been imported. */
-  reset({ isImport = false } = {}): void {
-    if (this.#last === 0 && !isImport) return;
-    this.#removeEvents();
-    this.#stream = randomUUID();
-    this.#last = isImport ? 1 : 0; // as in a node, an import counts as an event that is gone
-    this.#send(this.#resetItem);
+  /** replace ends the stream after a deletion or an import. As in a node, an import counts as an event that is gone. */
+  replace({ isImport }: { isImport: boolean }): void {
+    this.#hasData = isImport;
+    this.#beginStream(isImport ? 1 : 0);
+  }
+
+  /** removeOldEvents applies the limits. A key has a position only while it has data or events, so this can begin a stream. */
+  removeOldEvents(): void {
+    for (let [oldest] = this.#kept; oldest; [oldest] = this.#kept) {
+      const fits = this.#kept.length <= maxEvents && this.#keptBytes <= maxBytes;
+      if (fits && this.clock.nowMs - oldest.publishedMs < maxAgeMs) break;
+      this.#kept.shift();
+      this.#keptBytes -= Buffer.byteLength(oldest.value);
+    }
+    if (this.#hasPosition !== (this.#hasData || this.#kept.length > 0)) this.#beginStream();
   }
 
   beginAttempt(call: FakeCall): void {
@@ -76,6 +88,14 @@ export class FakeEvents {
     await untilAborted(stopped, [sink.signal]).finally(() => this.#watchers.delete(sink));
   }
 
+  get #stream(): string {
+    return `${this.#key}${this.#isOpen ? '_' : '-'}${this.#streams}`;
+  }
+
+  get #hasPosition(): boolean {
+    return this.#last > 0 || !this.#isOpen;
+  }
+
   get #resetItem(): WatchItem {
     return { ...emptyItem, kind: itemKinds.reset, cursor: this.cursor };
   }
@@ -83,21 +103,22 @@ export class FakeEvents {
   #itemsAfter({ title }: Definition, after: string): WatchItem[] {
     const [, stream, digits] = /^(.+)\.(\d+)$/.exec(after) ?? [];
     if (!stream) throw new ClusterError(`can't watch ${title}: after is ${show(after)}: must be a cursor`, 400);
-    this.#removeOldEvents();
     const [index, removed] = [Number(digits), this.#last - this.#kept.length];
-    if (stream !== this.#stream || index < removed || index > this.#last) return [this.#resetItem];
+    const fitsStream = stream === this.#stream || (index === 0 && stream.startsWith(`${this.#key}_`));
+    if (!fitsStream || index < removed || index > this.#last) return [this.#resetItem];
+    const cursorOf = (i: number) => `${this.#stream}.${index + i + 1}`;
     return this.#kept
       .slice(index - removed)
-      .map(({ value }, i) => ({ ...emptyItem, kind: itemKinds.event, value, cursor: `${stream}.${index + i + 1}` }));
+      .map(({ value }, i) => ({ ...emptyItem, kind: itemKinds.event, value, cursor: cursorOf(i) }));
   }
 
-  #removeOldEvents(): void {
-    for (let [oldest] = this.#kept; oldest; [oldest] = this.#kept) {
-      const fits = this.#kept.length <= maxEvents && this.#keptBytes <= maxBytes;
-      if (fits && this.clock.nowMs - oldest.publishedMs < maxAgeMs) return;
-      this.#kept.shift();
-      this.#keptBytes -= Buffer.byteLength(oldest.value);
-    }
+  #beginStream(last = 0): void {
+    const needsReset = this.#hasPosition || last > 0;
+    this.#removeEvents();
+    this.#streams++;
+    this.#isOpen = !this.#hasData;
+    this.#last = last;
+    if (needsReset) this.#send(this.#resetItem);
   }
 
   #removeEvents(): void {

@@ -39,6 +39,11 @@ export class FakeStore {
     return [...this.#rows.values()];
   }
 
+  moveClock(nowMs: number): void {
+    this.nowMs = nowMs;
+    for (const events of this.#events.values()) events.removeOldEvents();
+  }
+
   /** get returns an empty row for a key without data. */
   get(definition: Definition, key: string): Row {
     return this.#rows.get(`${definition.name}/${key}`) ?? emptyRow(definition, key);
@@ -69,13 +74,13 @@ export class FakeStore {
       expiresMs: commit.isShared ? old.expiresMs : this.nowMs + (commit.keepMs || Number.POSITIVE_INFINITY),
     };
     this.#put(row, call);
-    this.eventsOf(definition, key).commit(commit);
+    this.eventsOf(definition, key).commit(commit, hasData(row));
   }
 
   /** replace removes the timers and the events of a key, and sets its fields. Without fields, it deletes the key. */
   replace(definition: Definition, key: string, stored: Fields): void {
     this.#put({ ...emptyRow(definition, key), version: stored.size > 0 ? randomUUID() : '', stored });
-    this.eventsOf(definition, key).reset({ isImport: stored.size > 0 });
+    this.eventsOf(definition, key).replace({ isImport: stored.size > 0 });
   }
 
   /** waitingTimers returns the timers without an unfinished call, the earliest first. */
