@@ -38,6 +38,27 @@ func newStoredPlayer(t *testing.T, text string) *scenarioPlayer {
 // jsonText returns a JSON string with the given size, including its quotes.
 func jsonText(bytes int) string { return `"` + strings.Repeat("x", bytes-2) + `"` }
 
+func TestCallBackWaitsForItsAncestorWhoseWorkerIsDeleted(t *testing.T) {
+	playWithRestores(t, storedMethods+`
+		workflow c.a NONE a:key=input.key;turns;stored;timeout=1h;schedule=3h
+		workflow plain NONE a:timeout=3h
+		worker side 1 plain
+		worker one 5`+storedWorker+`
+		trigger first c.a sticky=c/1
+		start first.a
+		trigger between plain parent=first.a
+		start between.a
+		lose one
+		sleep 61m
+	`, []scenario{{"between two attempts", `
+		trigger back c.a sticky=c/1 parent=between.a
+		worker two 5` + storedWorker + `
+		? first.a => ASSIGNED attempt=1...
+		? back.a => QUEUED attempt=0
+		commit first.a event=1
+		? back.a => ASSIGNED attempt=0...`}})
+}
+
 func TestCommitChangesState(t *testing.T) {
 	playWithRestores(t, runningCall, []scenario{
 		{"set, append and remove", `

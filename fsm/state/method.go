@@ -59,6 +59,11 @@ func (v View) CannotWaitFor(t *TaskRun, r *Run) bool {
 	if !own.UsesKey() || r.Sticky == nil || own.Sticky.ID != r.Sticky.ID || !v.Has(feature.OwnCallsInOrder) {
 		return false
 	}
+	version := v.MustVersion(t.Version)
+	if !version.IsMethod() || !v.MustVersion(r.Version).IsMethod() {
+		return false
+	}
+	// Only libraries register stored methods. So these don't need the worker's record, which can be deleted between two attempts.
 	w, isKnown := v.Worker(t.Worker)
-	return isKnown && v.MustVersion(t.Version).IsMethod() && v.MustVersion(r.Version).IsMethod() && w.servesClass(r.Sticky.ID.Space())
+	return version.Stored || isKnown && w.servesClass(r.Sticky.ID.Space())
 }
