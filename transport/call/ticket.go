@@ -17,9 +17,12 @@ import (
 	"github.com/limpet-dev/limpet/transport/auth"
 )
 
-// The defaults and limits of a ticket.
+// MaxTicketTTL limits the life of a ticket.
+const MaxTicketTTL = time.Hour
+
+// The defaults and the other limits of a ticket.
 const (
-	defaultTicketTTL, MaxTicketTTL                     = 10 * time.Minute, time.Hour
+	defaultTicketTTL                                   = 10 * time.Minute
 	defaultTicketRate, maxTicketRate                   = 10, 1000
 	defaultTicketArgumentBytes, maxTicketArgumentBytes = 64 << 10, 1 << 20
 	maxTicketMethods                                   = 32

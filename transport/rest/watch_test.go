@@ -389,3 +389,15 @@ func TestWatcherFollowsLostCancelledAndTimedCalls(t *testing.T) {
 		s.want("1", "end peek COMPLETED")
 	})
 }
+
+func TestStartReplacesACursorFromBeforeTheKeyHadData(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newRoomCluster(t)
+		task := b.begin("say")
+		b.commit(task, setField("", "v1", "1"))
+		s := b.watchAt(b.handler, watchPath+"?after="+pinEntry(t, task, limpetv1.MetadataPinCursor))
+		s.want("start")
+		b.commit(b.begin("say"), &limpetv1.Commit{BaseVersion: "v1", Destroy: true})
+		b.watchAt(b.handler, watchPath+"?after="+s.lastID).wantPublished("reset")
+	})
+}

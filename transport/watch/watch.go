@@ -113,8 +113,9 @@ func (s *Service) Open(ctx context.Context, claims *auth.Claims, r Request) (*Wa
 			"only stored classes have events; start a worker that registers the class, or check its name and its namespace")
 	}
 	w.reader.key = state.NewKeyID(claims.Tenant, class, r.Key)
-	if r.After == "" {
-		w.reader.cursor = call.CursorOfState(view, w.reader.key)
+	// The first item replaces a cursor that fits any stream with the real one.
+	if last := call.CursorOfState(view, w.reader.key); r.After == "" || w.reader.cursor.Index == last.Index && w.reader.cursor.Precedes(last) {
+		w.reader.cursor = last
 	}
 	if err := w.reservePlace(claims.Groups(view)); err != nil {
 		return nil, apierror.WithRetryAfter(err, keepAliveInterval)
