@@ -201,7 +201,6 @@ paths:
             schema:
               type: object
               required: [class, key, user]
-              additionalProperties: false
               properties:
                 class: {type: string, description: With its namespace.}
                 key: {type: string}

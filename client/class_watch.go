@@ -111,7 +111,7 @@ const (
 	// UpdateEvent is an event that a completed call has published.
 	UpdateEvent UpdateKind = "event"
 	// UpdateReset means that events are missing, or that the key was deleted, imported or restored. New events follow. To be
-	// exact, load the state again, and watch from its cursor.
+	// exact, load the state again, and watch from the state's cursor.
 	UpdateReset UpdateKind = "reset"
 	// UpdateCall names a running call, again for each attempt. Discard the earlier text of its run. Very short calls may not be
 	// named.

@@ -1,7 +1,6 @@
 package fsm
 
 import (
-	"cmp"
 	"time"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
@@ -58,13 +57,17 @@ func (m *Machine) commitEvents(id state.KeyID, last state.EventPosition, next *s
 	}
 	switch {
 	case len(c.GetEvents()) > 0: // after destroy, watchers get these events instead of a reset
-		last.Stream = cmp.Or(last.Stream, state.StreamOfRun(run))
+		if last.Stream == "" {
+			last.Stream = state.StreamOfRun(run)
+		}
 		last.Index = m.appendKeyEvents(id, last, c.GetEvents())
 	case c.GetDestroy():
 		last = state.EventPosition{}
 	}
 	if next != nil {
-		next.LastEvent = cmp.Or(last, state.PositionAfterQuietRun(run))
+		if next.LastEvent = last; last.Stream == "" {
+			next.LastEvent = state.PositionAfterQuietRun(run)
+		}
 	}
 }
 

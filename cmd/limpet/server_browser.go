@@ -40,13 +40,16 @@ func (s *settings) checkBrowser() error {
 	if s.BrowserURL == "" && s.Browser != "" {
 		s.BrowserURL = s.httpScheme() + s.advertiseBrowser
 	}
-	if u, err := url.Parse(s.BrowserURL); s.BrowserURL != "" &&
-		(err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Host == "" || u.User != nil || strings.ContainsAny(s.BrowserURL, "?#")) {
+	if s.BrowserURL == "" {
+		return nil
+	}
+	u, err := url.Parse(s.BrowserURL)
+	if err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Host == "" || u.User != nil || strings.ContainsAny(s.BrowserURL, "?#") {
 		return s.invalidSetting("browser-url", s.BrowserURL, "must be a URL with http or https, and without a user or a query, such as https://live.example.com")
 	}
 	s.BrowserURL = strings.TrimRight(s.BrowserURL, "/")
 	isSecure := func(origin string) bool { return strings.HasPrefix(origin, "https://") }
-	if host, isPlain := strings.CutPrefix(s.BrowserURL, "http://"); isPlain && !tlsfiles.OnLoopback(host) && slices.ContainsFunc(s.BrowserOrigins, isSecure) {
+	if u.Scheme == "http" && !tlsfiles.OnLoopback(net.JoinHostPort(u.Hostname(), "0")) && slices.ContainsFunc(s.BrowserOrigins, isSecure) {
 		s.warnings = append(s.warnings, "browser-url is "+s.BrowserURL+", but browsers don't let pages with https use http; set it to a proxy with TLS")
 	}
 	return nil

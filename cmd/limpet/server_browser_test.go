@@ -107,3 +107,20 @@ func TestIdleBrowserIsCountedAndHardlyDelaysTheStop(t *testing.T) {
 		})
 	})
 }
+
+func TestDoubtfulAddressesForBrowsersCauseAWarning(t *testing.T) {
+	for _, c := range []struct {
+		browser, url string
+		warnings     int
+	}{
+		{"127.0.0.1:8889", "https://a.example", 0},
+		{"127.0.0.1:8889", "http://localhost", 0},
+		{"127.0.0.1:8889", "http://a.example", 1},
+		{"", "https://a.example", 1},
+	} {
+		s := &settings{Browser: c.browser, BrowserURL: c.url, BrowserOrigins: []string{"https://a.example"}}
+		if err := s.checkBrowser(); err != nil || len(s.warnings) != c.warnings {
+			t.Errorf("%+v: got %q and the error %v", c, s.warnings, err)
+		}
+	}
+}

@@ -94,7 +94,7 @@ func InvalidTicketError(flaw Flaw) error {
 	if flaw == TokenExpired {
 		return ErrTicketExpired
 	}
-	if flaw == ClaimInvalid { // the signature is right
+	if flaw == ClaimInvalid { // a valid signature with other claims means a token
 		return unauthenticatedError(flaw, "this port accepts only tickets, and no tokens; create a ticket in your backend, and keep the token there")
 	}
 	return unauthenticatedError(flaw, "the ticket is not valid (%s); get a new one from your backend", flaw)

@@ -20,7 +20,7 @@ type KeyCursor struct {
 	// isOpen makes the cursor fit any stream while the index is 0. It marks the cursors of a key without a position. A call may
 	// add its events to such a cursor, so the cursors of a stream that began with an event have the mark too, and are equal to the call's.
 	isOpen bool
-	// Index is the index of the last event that the watcher has, or 0 if the key has had none.
+	// Index is the index of the last event that the watcher has, or 0 at the start of a stream.
 	Index int64
 }
 

@@ -66,7 +66,7 @@ func (d *Cluster) StartOnce(ctx context.Context, t state.TenantID, spec *limpetv
 	}
 	// A repeated call needs no log entry, so it also succeeds while the cluster refuses new runs.
 	holder, err := d.findKeyHolder(ctx, t, storedForms)
-	if holder == "" && err == nil && key.ErrorIfNew != nil { // the first call may have used another node
+	if holder == "" && err == nil && key.ErrorIfNew != nil { // another node may have started the first call, and only the leader knows
 		if err = d.WaitUpToDate(ctx); err == nil {
 			holder, err = d.findKeyHolder(ctx, t, storedForms)
 		}

@@ -44,6 +44,8 @@ func publicError(ctx context.Context, err error) error {
 	switch {
 	case status == http.StatusNotFound && isRefusal && no.Field == "class":
 		text = "no worker has registered the ticket's class as a stored class, and only these have events"
+	case status == http.StatusNotFound && isRefusal && no.Field == "id":
+		text = "the nodes that answer have no such run"
 	case status == http.StatusNotFound:
 		text = "no worker has registered this method of the ticket's class"
 	case status == http.StatusTooManyRequests:

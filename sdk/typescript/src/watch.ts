@@ -30,7 +30,7 @@ export type Update =
       readonly cursor: string;
     }
   | {
-      /** Events are missing, or the key was deleted or replaced. Load the state again, and watch from its cursor. */
+      /** Events are missing, or the key was deleted or replaced. Load the state, and watch from its own cursor. */
       readonly kind: 'reset';
       readonly cursor: string;
     }
