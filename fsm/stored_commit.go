@@ -11,7 +11,7 @@ import (
 )
 
 // A stored class keeps the state and the timers of each key in the cluster ([state.StoredKey]). A worker sends the changes of a
-// call in its report of completion. So the changes take effect if and only if the run completes, and once.
+// call in its report of completion. So the changes take effect once if the run completes, and otherwise never.
 //
 // This file applies these commits. stored_timer.go starts the calls of timers, stored_event.go stores the events for watchers,
 // stored_key.go imports, deletes and expires keys, and stored_class.go decides which calls must commit.

@@ -17,7 +17,7 @@ import (
 // has no such copy, and begins another stream.
 //
 // A method must know its cursor before its commit. So a new stream is named after the run that publishes the first event. If a
-// run stores data without an event, the stream begins there, at index 0. So the cursors of every stored state end with that state.
+// run stores data without an event, the stream begins there, at index 0. So deleting a stored key always makes its cursors invalid.
 
 // These constants are part of the log's meaning.
 const (
@@ -66,7 +66,7 @@ func (m *Machine) commitEvents(id state.KeyID, last state.EventPosition, next *s
 	}
 	if next != nil {
 		if next.LastEvent = last; last.Stream == "" {
-			next.LastEvent = state.PositionAfterQuietRun(run)
+			next.LastEvent = state.PositionWithoutEvents(run)
 		}
 	}
 }

@@ -16,12 +16,15 @@ import (
 // or ends a stream.
 func (m *Machine) setStoredKey(id state.KeyID, next *state.StoredKey) {
 	before := m.st.LastKeyEvent(id)
+	var after state.EventPosition
 	if next == nil {
 		m.st.DeleteStoredKey(id)
+		after = m.st.LastKeyEvent(id) // the key's topic can remain
 	} else {
 		m.st.SetStoredKey(next)
+		after = next.LastEvent
 	}
-	if m.st.LastKeyEvent(id).Stream != before.Stream {
+	if after.Stream != before.Stream {
 		m.addEffect(TopicChanged, string(state.KeyTopicID(id)))
 	}
 }

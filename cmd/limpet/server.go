@@ -382,9 +382,6 @@ func (p *program) openPorts(ctx context.Context) error {
 
 // portError adds the name of the setting to an error about a port that can't be opened.
 func portError(setting, addr string, err error) error {
-	if err == nil {
-		return nil
-	}
 	next := "use an address of this machine"
 	if errors.Is(err, errAddressInUse) {
 		next = "stop the program that uses the port, or choose another port"

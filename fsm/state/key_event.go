@@ -31,8 +31,8 @@ func (p EventPosition) BeganWithEvent() bool {
 	return strings.HasPrefix(string(p.Stream), eventStreamMark)
 }
 
-// PositionAfterQuietRun returns the start of the stream that a run begins if it stores data without publishing an event.
-func PositionAfterQuietRun(run RunID) EventPosition {
+// PositionWithoutEvents returns the start of the stream that a run begins if it stores data without publishing an event.
+func PositionWithoutEvents(run RunID) EventPosition {
 	return EventPosition{Stream: TaskRunID("q" + run)}
 }
 

@@ -17,13 +17,13 @@ import (
 	"github.com/limpet-dev/limpet/transport/auth"
 )
 
-// Strangers reach the port for browsers. It has its own list of routes, and accepts only tickets.
+// The port for browsers is public. It accepts only tickets, and serves four routes with the handlers of the HTTP port.
 //
-// This file decides whether a request gets in: by its origin, its ticket and its user's limits (browser_limits.go).
-// browser_rights.go decides what the ticket allows, and browser_errors.go what the caller learns about failures. The handlers
-// are those of the other port.
+// This file checks the origin and the ticket of a request. browser_limits.go limits each user, browser_rights.go checks what
+// the ticket allows, and browser_errors.go removes internal details from errors.
 //
-// A request that doesn't get in loses its connection. So a flood must use new connections, which package netlimit slows down.
+// If the origin, the ticket or the user's limits refuse a request, the node closes its connection. So a flood needs new
+// connections, and package netlimit slows these down.
 
 const (
 	// maxPreflightRate limits the preflight requests per second that keep their connection. They can't have a ticket.
@@ -69,7 +69,7 @@ func (b *browserServer) checkOrigin(next http.Handler) http.Handler {
 		h.Set("X-Content-Type-Options", "nosniff")
 		h.Set("Cache-Control", "no-store")
 		h.Set("Vary", "Origin")
-		h.Set("Connection", "close") // until the request has got in
+		h.Set("Connection", "close") // removed again if the request is admitted
 		conn := netlimit.FromContext(r.Context())
 		defer func() {
 			if h.Get("Connection") != "" {

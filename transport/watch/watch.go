@@ -34,9 +34,9 @@ const (
 	// keepAliveInterval is the longest time without a batch. Proxies then keep the connection, and libraries notice a dead one.
 	keepAliveInterval = 15 * time.Second
 
-	// The watchers of one key together get one step in each stepInterval, after a burst of stepBurst steps each. A look at the
-	// state is one step, or stepsPerSend if it finds something. A busy key with many watchers thus sends fewer and larger
-	// batches, instead of filling the processors.
+	// These constants slow down the watchers of a busy key, so that they send fewer and larger batches instead of filling the
+	// processors. Reading the state costs one step, or stepsPerSend with a send. All watchers of the key together can take one
+	// step per stepInterval, and each can save up stepBurst steps.
 	stepInterval = 10 * time.Microsecond
 	stepsPerSend = 10
 	stepBurst    = 8 * stepsPerSend
@@ -142,11 +142,12 @@ func (w *Watcher) reservePlace(groups []fairshare.Group) error {
 	s.cfg.Metrics.Watchers.Inc()
 	w.place = s.places.Join(func(int) { close(w.evicted) }, groups...)
 	var want string
-	if limit := s.cfg.MaxWatchers / keyShareDivisor; count > int64(limit) {
+	switch limit := s.cfg.MaxWatchers / keyShareDivisor; {
+	case count > int64(limit):
 		want = fmt.Sprintf("the key has %d watchers at this node, which is the limit", limit)
-	} else if !w.place.Take(1) {
+	case !w.place.Take(1):
 		want = fmt.Sprintf("this node has %d watchers, which is the limit", s.cfg.MaxWatchers)
-	} else {
+	default:
 		return nil
 	}
 	w.leavePlace()
