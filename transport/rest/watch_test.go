@@ -401,3 +401,35 @@ func TestStartReplacesACursorFromBeforeTheKeyHadData(t *testing.T) {
 		b.watchAt(b.handler, watchPath+"?after="+s.lastID).wantPublished("reset")
 	})
 }
+
+func TestWatchersWithNothingToSendAreSlowedToo(t *testing.T) {
+	const pause = time.Millisecond // one step of each of 100 watchers
+	testkit.Within(t, pause, func(t *testing.T) {
+		b := newRoomCluster(t)
+		task, client := b.begin("say"), transporttest.ServeHTTP(t, b.handler)
+		var last *keyStream
+		for range 100 {
+			last = openStream(t, client, b.request(http.MethodGet, watchPath, "")).read()
+		}
+		for i := range int64(100) { // these watchers haven't asked for text
+			b.stream(task, i, "x")
+			synctest.Wait()
+		}
+		b.commit(task, &limpetv1.Commit{Events: []string{"1"}})
+		last.wantPublished()
+		time.Sleep(pause)
+		last.wantPublished("1")
+	})
+}
+
+func TestStreamOfACallDropsTheCursorsOfUnknownTasks(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newRoomCluster(t)
+		run := b.begin("say").GetWorkflowRunId()
+		events := b.open(http.MethodGet, "/api/v1/calls/"+run, "Last-Event-ID: "+run+"_0.0.0.0_1.0.0.0")
+		if events.want("run"); events.lastID != run+"_0.0.0.0" {
+			t.Errorf("got the ID %s, want only the cursor of task 0", events.lastID)
+		}
+		b.node.Hub.SetIsolated(true) // ends the stream
+	})
+}
