@@ -1,6 +1,8 @@
 package fsm
 
 import (
+	"time"
+
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/feature"
@@ -69,12 +71,27 @@ func (m *Machine) reportCompleted(c *limpetv1.ReportCompleted) (Result, *Refusal
 		return Result{IDs: []string{string(t.ID)}}, nil
 	}
 	m.markRunStarted(t.Run)
+	t = m.withCallTimes(t, c.GetTimes())
 	if t.Commits || c.GetCommit() != nil && m.st.Has(feature.StoredClasses) {
 		m.commitCall(t, c)
 	} else {
 		m.completeTaskRun(t, c.GetOutput())
 	}
 	return Result{IDs: []string{string(t.ID)}}, nil
+}
+
+// withCallTimes returns a copy of t with the times of a report. The transition that ends the attempt stores them.
+func (m *Machine) withCallTimes(t *state.TaskRun, times *limpetv1.CallTimes) *state.TaskRun {
+	if times == nil || t.Fence == 0 || !m.st.Has(feature.CallTimes) {
+		return t
+	}
+	timed := *t
+	timed.Times = &state.CallTimes{
+		Load:   time.Duration(times.GetLoadUs()) * time.Microsecond,
+		Method: time.Duration(times.GetMethodUs()) * time.Microsecond,
+		Save:   time.Duration(times.GetSaveUs()) * time.Microsecond,
+	}
+	return &timed
 }
 
 func (m *Machine) completeTaskRun(t *state.TaskRun, output []byte) {
@@ -93,6 +110,7 @@ func (m *Machine) reportFailed(c *limpetv1.ReportFailed) (Result, *Refusal) {
 		return Result{Ignored: true}, nil
 	}
 	m.markRunStarted(t.Run)
+	t = m.withCallTimes(t, c.GetTimes())
 	isHeld := m.st.IsTrial(t) && m.holdStalledAttempt(t)
 	if !isHeld && !m.excuseFailure(t, c) {
 		m.failAttempt(t, m.newEndReasonWithText(cause.TaskFailed, c.GetError()), c.GetNoRetry(), c.RetryAfter)

@@ -228,6 +228,8 @@ var (
 	KeyEvents = Feature{8, "watching a key"}
 	// Tickets records the user of a call that comes from a browser.
 	Tickets = Feature{8, "tickets for browsers"}
+	// CallTimes stores how long the worker of a call has needed for load, the method and save.
+	CallTimes = Feature{8, "times of calls"}
 
 	// Unsupported stands for options of workflows that no level of this build has.
 	Unsupported = Feature{math.MaxInt, "unsupported options"}

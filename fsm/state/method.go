@@ -2,9 +2,11 @@ package state
 
 import (
 	"strings"
+	"time"
 
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/feature"
+	"github.com/limpet-dev/limpet/fsm/state/codec"
 )
 
 // The libraries of all releases register a method of a class in the same way, and the cluster recognizes it by this shape.
@@ -20,6 +22,19 @@ const freeSuffix = "-free"
 // key of its input in the space CLASS.
 func (v *Version) IsMethod() bool {
 	return v.KeyExpression == MethodKeyExpression && len(v.Tasks) == 1 && !v.Tasks[0].Durable && v.Name == v.KeySpace+"."+v.Tasks[0].Name
+}
+
+// FreedClass returns the class whose keys a workflow with this name would free. It returns false for other names.
+func FreedClass(workflow string) (string, bool) { return strings.CutSuffix(workflow, freeSuffix) }
+
+// CallTimes contains the time that a worker has spent on the parts of an attempt. No rule reads it.
+type CallTimes struct{ Load, Method, Save time.Duration }
+
+// Fields implements codec.Object.
+func (t *CallTimes) Fields(c *codec.Codec) {
+	codec.Num(c, 1, &t.Load)
+	codec.Num(c, 2, &t.Method)
+	codec.Num(c, 3, &t.Save)
 }
 
 // IsSharedCall reports whether a run is a call of a shared method; see fsm/shared_call.go.
@@ -48,7 +63,7 @@ func (w *Worker) servesClass(name string) bool {
 
 // FreesClassWith reports whether a workflow frees the keys of one of the worker's classes.
 func (w *Worker) FreesClassWith(flow *Workflow) bool {
-	name, hasSuffix := strings.CutSuffix(flow.Name, freeSuffix)
+	name, hasSuffix := FreedClass(flow.Name)
 	return hasSuffix && w.servesClass(name)
 }
 

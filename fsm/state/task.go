@@ -100,6 +100,8 @@ type TaskRun struct {
 	Past taskevent.List
 	// Batch is nil if the task is not a batch task.
 	Batch *limitstate.BatchMember
+	// Times is nil unless the worker of a class has reported them with the end of the latest attempt.
+	Times *CallTimes
 }
 
 // MarkStarted records the time at which the worker started the task, unless it is known. The report about the end of a
@@ -165,6 +167,7 @@ func (t *TaskRun) Fields(c *codec.Codec) {
 	codec.Num(c, 41, &t.DelayedUntil)
 	codec.Flag(c, 42, &t.Commits)
 	codec.Flag(c, 43, &t.HasNewFence)
+	codec.Opt(c, 44, &t.Times)
 }
 
 // Task returns the definition of the task that a task run executes.

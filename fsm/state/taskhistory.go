@@ -43,5 +43,5 @@ func (s *State) NextAttempt(t *TaskRun, events ...taskevent.Event) {
 	t.Past = t.Events()
 	s.AddTaskEvents(t, events...)
 	t.Attempt++
-	t.QueuedWall, t.AssignedWall, t.StartedWall = 0, 0, 0
+	t.QueuedWall, t.AssignedWall, t.StartedWall, t.Times = 0, 0, 0, nil
 }

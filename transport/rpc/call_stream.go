@@ -169,6 +169,7 @@ func (s *callStream) serveCall(ctx context.Context, c *limpetv1.StreamedCall, an
 	header := http.Header{}
 	callCtx := metadata.NewIncomingContext(request.WithHTTPWarnings(ctx, header), metadata.MD{
 		limpetv1.HeaderRequestID: {c.GetRequestId()}, limpetv1.HeaderIncarnation: {c.GetIncarnation()},
+		limpetv1.HeaderCallTimes: {c.GetCallTimes()},
 	})
 	response, err := s.server.CallEncoded(callCtx, s.claims, method, c.GetRequest())
 	if len(header) > 0 {

@@ -72,6 +72,7 @@ func (m *memberService) CommitCall(ctx context.Context, r *limpetv1.CommitCallRe
 		return nil, err
 	}
 	attempt := report{kind: compat.StepActionEventType_STEP_EVENT_TYPE_FAILED, taskRun: state.TaskRunID(id), attempt: r.GetAttempt(), proof: r.GetProof()}
+	attempt.times = m.callTimes(ctx)
 	dispatcher := &dispatcherService{Services: m.Services}
 	// A refused report would leave the attempt running until its timeout.
 	fail := func(code, why string, isFinal bool) (*limpetv1.CommitCallResponse, error) {

@@ -40,7 +40,8 @@ type report struct {
 	noRetry bool
 	// retryAfter is the delay before the next attempt in milliseconds, or nil if the task didn't choose one.
 	retryAfter *int64
-	commit     *limpetv1.Commit // nil unless a call of a stored class has completed
+	commit     *limpetv1.Commit    // nil unless a call of a stored class has completed
+	times      *limpetv1.CallTimes // nil unless the worker of a class has sent them
 }
 
 // SendStepActionEvent accepts a worker's report about an attempt. The task run id and the retry count identify the
@@ -55,6 +56,7 @@ func (d *dispatcherService) SendStepActionEvent(ctx context.Context, r *compat.S
 		return nil, err
 	}
 	rep.proof, rep.payload, rep.noRetry, rep.retryAfter = r.GetJobRunId(), r.GetEventPayload(), r.GetShouldNotRetry(), r.RetryAfterMs
+	rep.times = d.callTimes(ctx)
 	if err := d.proposeReport(ctx, t, rep); err != nil {
 		return nil, err
 	}
@@ -282,7 +284,7 @@ func (d *dispatcherService) completionCommand(t state.TenantID, rep report) fsm.
 		return failureCommand(t, rep, "the task completed, but its output cannot be used: "+err.Error(), true)
 	}
 	return &limpetv1.Command{Kind: &limpetv1.Command_ReportCompleted{ReportCompleted: &limpetv1.ReportCompleted{
-		TenantId: string(t), TaskRunId: string(rep.taskRun), Attempt: rep.attempt, Output: output, Era: rep.era, Commit: rep.commit,
+		TenantId: string(t), TaskRunId: string(rep.taskRun), Attempt: rep.attempt, Output: output, Era: rep.era, Commit: rep.commit, Times: rep.times,
 	}}}
 }
 
@@ -290,7 +292,9 @@ func failureCommand(t state.TenantID, rep report, text string, noRetry bool) fsm
 	if text == "" {
 		text = "the task failed without an error text"
 	}
-	c := &limpetv1.ReportFailed{TenantId: string(t), TaskRunId: string(rep.taskRun), Attempt: rep.attempt, Error: text, NoRetry: noRetry, Era: rep.era}
+	c := &limpetv1.ReportFailed{
+		TenantId: string(t), TaskRunId: string(rep.taskRun), Attempt: rep.attempt, Error: text, NoRetry: noRetry, Era: rep.era, Times: rep.times,
+	}
 	if rep.retryAfter != nil { // an invalid delay is corrected and not refused, because the SDK would send the report again
 		c.RetryAfter = new(min(max(0, *rep.retryAfter), input.MaxDuration.Milliseconds()) * int64(time.Millisecond))
 	}

@@ -1709,7 +1709,9 @@ type WorkflowInfo struct {
 	// Name of the workflow that frees the state which workers have kept for ended runs of this workflow; empty for none.
 	Cleanup string `protobuf:"bytes,13,opt,name=cleanup,proto3" json:"cleanup,omitempty"`
 	// How the runs of the workflow get their sticky key; unset if neither its code nor an operator has a setting.
-	StickyKey     *WorkflowKey `protobuf:"bytes,14,opt,name=sticky_key,json=stickyKey,proto3" json:"sticky_key,omitempty"`
+	StickyKey *WorkflowKey `protobuf:"bytes,14,opt,name=sticky_key,json=stickyKey,proto3" json:"sticky_key,omitempty"`
+	// Name of the class, if the workflow is one of its methods or frees its keys.
+	ClassName     string `protobuf:"bytes,15,opt,name=class_name,json=className,proto3" json:"class_name,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1840,6 +1842,13 @@ func (x *WorkflowInfo) GetStickyKey() *WorkflowKey {
 		return x.StickyKey
 	}
 	return nil
+}
+
+func (x *WorkflowInfo) GetClassName() string {
+	if x != nil {
+		return x.ClassName
+	}
+	return ""
 }
 
 // WorkflowKey contains the settings for sticky keys that apply to new runs of a workflow.
@@ -2871,8 +2880,10 @@ type FailureGroup struct {
 	FirstMs int64 `protobuf:"varint,6,opt,name=first_ms,json=firstMs,proto3" json:"first_ms,omitempty"`
 	LastMs  int64 `protobuf:"varint,7,opt,name=last_ms,json=lastMs,proto3" json:"last_ms,omitempty"`
 	// ID of the last run, and the first line of its error.
-	ExampleRun    string `protobuf:"bytes,8,opt,name=example_run,json=exampleRun,proto3" json:"example_run,omitempty"`
-	ExampleError  string `protobuf:"bytes,9,opt,name=example_error,json=exampleError,proto3" json:"example_error,omitempty"`
+	ExampleRun   string `protobuf:"bytes,8,opt,name=example_run,json=exampleRun,proto3" json:"example_run,omitempty"`
+	ExampleError string `protobuf:"bytes,9,opt,name=example_error,json=exampleError,proto3" json:"example_error,omitempty"`
+	// Sticky key of the last run, written like chat/17; empty if it has none.
+	ExampleKey    string `protobuf:"bytes,10,opt,name=example_key,json=exampleKey,proto3" json:"example_key,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2966,6 +2977,13 @@ func (x *FailureGroup) GetExampleRun() string {
 func (x *FailureGroup) GetExampleError() string {
 	if x != nil {
 		return x.ExampleError
+	}
+	return ""
+}
+
+func (x *FailureGroup) GetExampleKey() string {
+	if x != nil {
+		return x.ExampleKey
 	}
 	return ""
 }
@@ -3616,7 +3634,9 @@ type RunInfo struct {
 	// Time at which a replay or retry last started the finished run again; 0 if none has.
 	ReplayedMs int64 `protobuf:"varint,22,opt,name=replayed_ms,json=replayedMs,proto3" json:"replayed_ms,omitempty"`
 	// True if the run can't be retried, because it isn't recorded or is the call of a timer.
-	RefusesRetry  bool `protobuf:"varint,23,opt,name=refuses_retry,json=refusesRetry,proto3" json:"refuses_retry,omitempty"`
+	RefusesRetry bool `protobuf:"varint,23,opt,name=refuses_retry,json=refusesRetry,proto3" json:"refuses_retry,omitempty"`
+	// Set if the run is the call of a method, or frees a key of a class.
+	Call          *CallInfo `protobuf:"bytes,24,opt,name=call,proto3" json:"call,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3812,6 +3832,105 @@ func (x *RunInfo) GetRefusesRetry() bool {
 	return false
 }
 
+func (x *RunInfo) GetCall() *CallInfo {
+	if x != nil {
+		return x.Call
+	}
+	return nil
+}
+
+// CallInfo describes a run in the terms of classes.
+type CallInfo struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The name of the method; empty if the run frees the key.
+	Method string `protobuf:"bytes,1,opt,name=method,proto3" json:"method,omitempty"`
+	// If the run frees the key: the reason, as in StickyKeyInfo.closing_reason.
+	FreeReason string `protobuf:"bytes,2,opt,name=free_reason,json=freeReason,proto3" json:"free_reason,omitempty"`
+	// The timer or the user of a ticket that has started the call; both are usually empty.
+	Timer string `protobuf:"bytes,3,opt,name=timer,proto3" json:"timer,omitempty"`
+	User  string `protobuf:"bytes,4,opt,name=user,proto3" json:"user,omitempty"`
+	// Microseconds from the arrival of the call until a worker got its last attempt, or until its end if no worker did. It is
+	// 0 while the call waits.
+	WaitUs int64 `protobuf:"varint,5,opt,name=wait_us,json=waitUs,proto3" json:"wait_us,omitempty"`
+	// The times of the last attempt; unset until the run has ended, and if no worker got it. If the worker has reported no
+	// times, for example after a timeout, the whole attempt counts as the method, or as save if the run frees the key.
+	Times         *CallTimes `protobuf:"bytes,6,opt,name=times,proto3" json:"times,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CallInfo) Reset() {
+	*x = CallInfo{}
+	mi := &file_limpet_v1_admin_proto_msgTypes[46]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CallInfo) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CallInfo) ProtoMessage() {}
+
+func (x *CallInfo) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_admin_proto_msgTypes[46]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CallInfo.ProtoReflect.Descriptor instead.
+func (*CallInfo) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{46}
+}
+
+func (x *CallInfo) GetMethod() string {
+	if x != nil {
+		return x.Method
+	}
+	return ""
+}
+
+func (x *CallInfo) GetFreeReason() string {
+	if x != nil {
+		return x.FreeReason
+	}
+	return ""
+}
+
+func (x *CallInfo) GetTimer() string {
+	if x != nil {
+		return x.Timer
+	}
+	return ""
+}
+
+func (x *CallInfo) GetUser() string {
+	if x != nil {
+		return x.User
+	}
+	return ""
+}
+
+func (x *CallInfo) GetWaitUs() int64 {
+	if x != nil {
+		return x.WaitUs
+	}
+	return 0
+}
+
+func (x *CallInfo) GetTimes() *CallTimes {
+	if x != nil {
+		return x.Times
+	}
+	return nil
+}
+
 type GetRunRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// ID or unique prefix of an ID.
@@ -3826,7 +3945,7 @@ type GetRunRequest struct {
 
 func (x *GetRunRequest) Reset() {
 	*x = GetRunRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[46]
+	mi := &file_limpet_v1_admin_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3838,7 +3957,7 @@ func (x *GetRunRequest) String() string {
 func (*GetRunRequest) ProtoMessage() {}
 
 func (x *GetRunRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[46]
+	mi := &file_limpet_v1_admin_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3851,7 +3970,7 @@ func (x *GetRunRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetRunRequest.ProtoReflect.Descriptor instead.
 func (*GetRunRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{46}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *GetRunRequest) GetId() string {
@@ -3897,7 +4016,7 @@ type GetRunResponse struct {
 
 func (x *GetRunResponse) Reset() {
 	*x = GetRunResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[47]
+	mi := &file_limpet_v1_admin_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3909,7 +4028,7 @@ func (x *GetRunResponse) String() string {
 func (*GetRunResponse) ProtoMessage() {}
 
 func (x *GetRunResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[47]
+	mi := &file_limpet_v1_admin_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3922,7 +4041,7 @@ func (x *GetRunResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetRunResponse.ProtoReflect.Descriptor instead.
 func (*GetRunResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{47}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *GetRunResponse) GetRun() *RunInfo {
@@ -4035,7 +4154,7 @@ type TaskRunInfo struct {
 
 func (x *TaskRunInfo) Reset() {
 	*x = TaskRunInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[48]
+	mi := &file_limpet_v1_admin_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4047,7 +4166,7 @@ func (x *TaskRunInfo) String() string {
 func (*TaskRunInfo) ProtoMessage() {}
 
 func (x *TaskRunInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[48]
+	mi := &file_limpet_v1_admin_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4060,7 +4179,7 @@ func (x *TaskRunInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TaskRunInfo.ProtoReflect.Descriptor instead.
 func (*TaskRunInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{48}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *TaskRunInfo) GetId() string {
@@ -4273,7 +4392,7 @@ type TaskEventInfo struct {
 
 func (x *TaskEventInfo) Reset() {
 	*x = TaskEventInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[49]
+	mi := &file_limpet_v1_admin_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4285,7 +4404,7 @@ func (x *TaskEventInfo) String() string {
 func (*TaskEventInfo) ProtoMessage() {}
 
 func (x *TaskEventInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[49]
+	mi := &file_limpet_v1_admin_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4298,7 +4417,7 @@ func (x *TaskEventInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TaskEventInfo.ProtoReflect.Descriptor instead.
 func (*TaskEventInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{49}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *TaskEventInfo) GetAtMs() int64 {
@@ -4370,7 +4489,7 @@ type TriggerRunRequest struct {
 
 func (x *TriggerRunRequest) Reset() {
 	*x = TriggerRunRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[50]
+	mi := &file_limpet_v1_admin_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4382,7 +4501,7 @@ func (x *TriggerRunRequest) String() string {
 func (*TriggerRunRequest) ProtoMessage() {}
 
 func (x *TriggerRunRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[50]
+	mi := &file_limpet_v1_admin_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4395,7 +4514,7 @@ func (x *TriggerRunRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TriggerRunRequest.ProtoReflect.Descriptor instead.
 func (*TriggerRunRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{50}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *TriggerRunRequest) GetWorkflow() string {
@@ -4442,7 +4561,7 @@ type TriggerRunResponse struct {
 
 func (x *TriggerRunResponse) Reset() {
 	*x = TriggerRunResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[51]
+	mi := &file_limpet_v1_admin_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4454,7 +4573,7 @@ func (x *TriggerRunResponse) String() string {
 func (*TriggerRunResponse) ProtoMessage() {}
 
 func (x *TriggerRunResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[51]
+	mi := &file_limpet_v1_admin_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4467,7 +4586,7 @@ func (x *TriggerRunResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TriggerRunResponse.ProtoReflect.Descriptor instead.
 func (*TriggerRunResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{51}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *TriggerRunResponse) GetId() string {
@@ -4490,7 +4609,7 @@ type CancelRunRequest struct {
 
 func (x *CancelRunRequest) Reset() {
 	*x = CancelRunRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[52]
+	mi := &file_limpet_v1_admin_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4502,7 +4621,7 @@ func (x *CancelRunRequest) String() string {
 func (*CancelRunRequest) ProtoMessage() {}
 
 func (x *CancelRunRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[52]
+	mi := &file_limpet_v1_admin_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4515,7 +4634,7 @@ func (x *CancelRunRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelRunRequest.ProtoReflect.Descriptor instead.
 func (*CancelRunRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{52}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *CancelRunRequest) GetId() string {
@@ -4548,7 +4667,7 @@ type CancelRunResponse struct {
 
 func (x *CancelRunResponse) Reset() {
 	*x = CancelRunResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[53]
+	mi := &file_limpet_v1_admin_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4560,7 +4679,7 @@ func (x *CancelRunResponse) String() string {
 func (*CancelRunResponse) ProtoMessage() {}
 
 func (x *CancelRunResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[53]
+	mi := &file_limpet_v1_admin_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4573,7 +4692,7 @@ func (x *CancelRunResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelRunResponse.ProtoReflect.Descriptor instead.
 func (*CancelRunResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{53}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *CancelRunResponse) GetTaskRuns() []string {
@@ -4597,7 +4716,7 @@ type ReplayRunRequest struct {
 
 func (x *ReplayRunRequest) Reset() {
 	*x = ReplayRunRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[54]
+	mi := &file_limpet_v1_admin_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4609,7 +4728,7 @@ func (x *ReplayRunRequest) String() string {
 func (*ReplayRunRequest) ProtoMessage() {}
 
 func (x *ReplayRunRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[54]
+	mi := &file_limpet_v1_admin_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4622,7 +4741,7 @@ func (x *ReplayRunRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplayRunRequest.ProtoReflect.Descriptor instead.
 func (*ReplayRunRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{54}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *ReplayRunRequest) GetId() string {
@@ -4657,7 +4776,7 @@ type ReplayRunResponse struct {
 
 func (x *ReplayRunResponse) Reset() {
 	*x = ReplayRunResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[55]
+	mi := &file_limpet_v1_admin_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4669,7 +4788,7 @@ func (x *ReplayRunResponse) String() string {
 func (*ReplayRunResponse) ProtoMessage() {}
 
 func (x *ReplayRunResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[55]
+	mi := &file_limpet_v1_admin_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4682,7 +4801,7 @@ func (x *ReplayRunResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplayRunResponse.ProtoReflect.Descriptor instead.
 func (*ReplayRunResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{55}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *ReplayRunResponse) GetTaskRuns() []string {
@@ -4715,7 +4834,7 @@ type ListStepsRequest struct {
 
 func (x *ListStepsRequest) Reset() {
 	*x = ListStepsRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[56]
+	mi := &file_limpet_v1_admin_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4727,7 +4846,7 @@ func (x *ListStepsRequest) String() string {
 func (*ListStepsRequest) ProtoMessage() {}
 
 func (x *ListStepsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[56]
+	mi := &file_limpet_v1_admin_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4740,7 +4859,7 @@ func (x *ListStepsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListStepsRequest.ProtoReflect.Descriptor instead.
 func (*ListStepsRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{56}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *ListStepsRequest) GetId() string {
@@ -4783,7 +4902,7 @@ type ListStepsResponse struct {
 
 func (x *ListStepsResponse) Reset() {
 	*x = ListStepsResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[57]
+	mi := &file_limpet_v1_admin_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4795,7 +4914,7 @@ func (x *ListStepsResponse) String() string {
 func (*ListStepsResponse) ProtoMessage() {}
 
 func (x *ListStepsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[57]
+	mi := &file_limpet_v1_admin_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4808,7 +4927,7 @@ func (x *ListStepsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListStepsResponse.ProtoReflect.Descriptor instead.
 func (*ListStepsResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{57}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *ListStepsResponse) GetSteps() []*StepInfo {
@@ -4862,7 +4981,7 @@ type StepInfo struct {
 
 func (x *StepInfo) Reset() {
 	*x = StepInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[58]
+	mi := &file_limpet_v1_admin_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4874,7 +4993,7 @@ func (x *StepInfo) String() string {
 func (*StepInfo) ProtoMessage() {}
 
 func (x *StepInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[58]
+	mi := &file_limpet_v1_admin_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4887,7 +5006,7 @@ func (x *StepInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StepInfo.ProtoReflect.Descriptor instead.
 func (*StepInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{58}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *StepInfo) GetTaskRun() string {
@@ -5014,7 +5133,7 @@ type RestoreRunRequest struct {
 
 func (x *RestoreRunRequest) Reset() {
 	*x = RestoreRunRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[59]
+	mi := &file_limpet_v1_admin_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5026,7 +5145,7 @@ func (x *RestoreRunRequest) String() string {
 func (*RestoreRunRequest) ProtoMessage() {}
 
 func (x *RestoreRunRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[59]
+	mi := &file_limpet_v1_admin_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5039,7 +5158,7 @@ func (x *RestoreRunRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreRunRequest.ProtoReflect.Descriptor instead.
 func (*RestoreRunRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{59}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *RestoreRunRequest) GetId() string {
@@ -5066,7 +5185,7 @@ type RestoreRunResponse struct {
 
 func (x *RestoreRunResponse) Reset() {
 	*x = RestoreRunResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[60]
+	mi := &file_limpet_v1_admin_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5078,7 +5197,7 @@ func (x *RestoreRunResponse) String() string {
 func (*RestoreRunResponse) ProtoMessage() {}
 
 func (x *RestoreRunResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[60]
+	mi := &file_limpet_v1_admin_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5091,7 +5210,7 @@ func (x *RestoreRunResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreRunResponse.ProtoReflect.Descriptor instead.
 func (*RestoreRunResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{60}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *RestoreRunResponse) GetTaskRuns() []string {
@@ -5113,7 +5232,7 @@ type ReleaseKeyRequest struct {
 
 func (x *ReleaseKeyRequest) Reset() {
 	*x = ReleaseKeyRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[61]
+	mi := &file_limpet_v1_admin_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5125,7 +5244,7 @@ func (x *ReleaseKeyRequest) String() string {
 func (*ReleaseKeyRequest) ProtoMessage() {}
 
 func (x *ReleaseKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[61]
+	mi := &file_limpet_v1_admin_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5138,7 +5257,7 @@ func (x *ReleaseKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseKeyRequest.ProtoReflect.Descriptor instead.
 func (*ReleaseKeyRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{61}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *ReleaseKeyRequest) GetRun() string {
@@ -5166,7 +5285,7 @@ type ReleaseKeyResponse struct {
 
 func (x *ReleaseKeyResponse) Reset() {
 	*x = ReleaseKeyResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[62]
+	mi := &file_limpet_v1_admin_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5178,7 +5297,7 @@ func (x *ReleaseKeyResponse) String() string {
 func (*ReleaseKeyResponse) ProtoMessage() {}
 
 func (x *ReleaseKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[62]
+	mi := &file_limpet_v1_admin_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5191,7 +5310,7 @@ func (x *ReleaseKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseKeyResponse.ProtoReflect.Descriptor instead.
 func (*ReleaseKeyResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{62}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *ReleaseKeyResponse) GetKey() string {
@@ -5224,7 +5343,7 @@ type ListPinsRequest struct {
 
 func (x *ListPinsRequest) Reset() {
 	*x = ListPinsRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[63]
+	mi := &file_limpet_v1_admin_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5236,7 +5355,7 @@ func (x *ListPinsRequest) String() string {
 func (*ListPinsRequest) ProtoMessage() {}
 
 func (x *ListPinsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[63]
+	mi := &file_limpet_v1_admin_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5249,7 +5368,7 @@ func (x *ListPinsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPinsRequest.ProtoReflect.Descriptor instead.
 func (*ListPinsRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{63}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *ListPinsRequest) GetWorker() string {
@@ -5293,7 +5412,7 @@ type ListPinsResponse struct {
 
 func (x *ListPinsResponse) Reset() {
 	*x = ListPinsResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[64]
+	mi := &file_limpet_v1_admin_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5305,7 +5424,7 @@ func (x *ListPinsResponse) String() string {
 func (*ListPinsResponse) ProtoMessage() {}
 
 func (x *ListPinsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[64]
+	mi := &file_limpet_v1_admin_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5318,7 +5437,7 @@ func (x *ListPinsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPinsResponse.ProtoReflect.Descriptor instead.
 func (*ListPinsResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{64}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *ListPinsResponse) GetPins() []*PinInfo {
@@ -5380,7 +5499,7 @@ type PinInfo struct {
 
 func (x *PinInfo) Reset() {
 	*x = PinInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[65]
+	mi := &file_limpet_v1_admin_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5392,7 +5511,7 @@ func (x *PinInfo) String() string {
 func (*PinInfo) ProtoMessage() {}
 
 func (x *PinInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[65]
+	mi := &file_limpet_v1_admin_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5405,7 +5524,7 @@ func (x *PinInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PinInfo.ProtoReflect.Descriptor instead.
 func (*PinInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{65}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *PinInfo) GetRunId() string {
@@ -5530,7 +5649,7 @@ type ReleaseRunPinRequest struct {
 
 func (x *ReleaseRunPinRequest) Reset() {
 	*x = ReleaseRunPinRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[66]
+	mi := &file_limpet_v1_admin_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5542,7 +5661,7 @@ func (x *ReleaseRunPinRequest) String() string {
 func (*ReleaseRunPinRequest) ProtoMessage() {}
 
 func (x *ReleaseRunPinRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[66]
+	mi := &file_limpet_v1_admin_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5555,7 +5674,7 @@ func (x *ReleaseRunPinRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseRunPinRequest.ProtoReflect.Descriptor instead.
 func (*ReleaseRunPinRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{66}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *ReleaseRunPinRequest) GetRunId() string {
@@ -5581,7 +5700,7 @@ type ReleaseRunPinResponse struct {
 
 func (x *ReleaseRunPinResponse) Reset() {
 	*x = ReleaseRunPinResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[67]
+	mi := &file_limpet_v1_admin_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5593,7 +5712,7 @@ func (x *ReleaseRunPinResponse) String() string {
 func (*ReleaseRunPinResponse) ProtoMessage() {}
 
 func (x *ReleaseRunPinResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[67]
+	mi := &file_limpet_v1_admin_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5606,7 +5725,7 @@ func (x *ReleaseRunPinResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseRunPinResponse.ProtoReflect.Descriptor instead.
 func (*ReleaseRunPinResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{67}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *ReleaseRunPinResponse) GetRunId() string {
@@ -5628,7 +5747,7 @@ type MoveRunPinRequest struct {
 
 func (x *MoveRunPinRequest) Reset() {
 	*x = MoveRunPinRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[68]
+	mi := &file_limpet_v1_admin_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5640,7 +5759,7 @@ func (x *MoveRunPinRequest) String() string {
 func (*MoveRunPinRequest) ProtoMessage() {}
 
 func (x *MoveRunPinRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[68]
+	mi := &file_limpet_v1_admin_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5653,7 +5772,7 @@ func (x *MoveRunPinRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveRunPinRequest.ProtoReflect.Descriptor instead.
 func (*MoveRunPinRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{68}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *MoveRunPinRequest) GetRunId() string {
@@ -5687,7 +5806,7 @@ type MoveRunPinResponse struct {
 
 func (x *MoveRunPinResponse) Reset() {
 	*x = MoveRunPinResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[69]
+	mi := &file_limpet_v1_admin_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5699,7 +5818,7 @@ func (x *MoveRunPinResponse) String() string {
 func (*MoveRunPinResponse) ProtoMessage() {}
 
 func (x *MoveRunPinResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[69]
+	mi := &file_limpet_v1_admin_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5712,7 +5831,7 @@ func (x *MoveRunPinResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveRunPinResponse.ProtoReflect.Descriptor instead.
 func (*MoveRunPinResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{69}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *MoveRunPinResponse) GetRunId() string {
@@ -5749,7 +5868,7 @@ type ListStickyKeysRequest struct {
 
 func (x *ListStickyKeysRequest) Reset() {
 	*x = ListStickyKeysRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[70]
+	mi := &file_limpet_v1_admin_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5761,7 +5880,7 @@ func (x *ListStickyKeysRequest) String() string {
 func (*ListStickyKeysRequest) ProtoMessage() {}
 
 func (x *ListStickyKeysRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[70]
+	mi := &file_limpet_v1_admin_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5774,7 +5893,7 @@ func (x *ListStickyKeysRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListStickyKeysRequest.ProtoReflect.Descriptor instead.
 func (*ListStickyKeysRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{70}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *ListStickyKeysRequest) GetSpace() string {
@@ -5845,7 +5964,7 @@ type ListStickyKeysResponse struct {
 
 func (x *ListStickyKeysResponse) Reset() {
 	*x = ListStickyKeysResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[71]
+	mi := &file_limpet_v1_admin_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5857,7 +5976,7 @@ func (x *ListStickyKeysResponse) String() string {
 func (*ListStickyKeysResponse) ProtoMessage() {}
 
 func (x *ListStickyKeysResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[71]
+	mi := &file_limpet_v1_admin_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5870,7 +5989,7 @@ func (x *ListStickyKeysResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListStickyKeysResponse.ProtoReflect.Descriptor instead.
 func (*ListStickyKeysResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{71}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *ListStickyKeysResponse) GetKeys() []*StickyKeyInfo {
@@ -5971,7 +6090,7 @@ type StickyKeyInfo struct {
 
 func (x *StickyKeyInfo) Reset() {
 	*x = StickyKeyInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[72]
+	mi := &file_limpet_v1_admin_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5983,7 +6102,7 @@ func (x *StickyKeyInfo) String() string {
 func (*StickyKeyInfo) ProtoMessage() {}
 
 func (x *StickyKeyInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[72]
+	mi := &file_limpet_v1_admin_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5996,7 +6115,7 @@ func (x *StickyKeyInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StickyKeyInfo.ProtoReflect.Descriptor instead.
 func (*StickyKeyInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{72}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *StickyKeyInfo) GetName() string {
@@ -6136,7 +6255,7 @@ type KeySpaceCount struct {
 
 func (x *KeySpaceCount) Reset() {
 	*x = KeySpaceCount{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[73]
+	mi := &file_limpet_v1_admin_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6148,7 +6267,7 @@ func (x *KeySpaceCount) String() string {
 func (*KeySpaceCount) ProtoMessage() {}
 
 func (x *KeySpaceCount) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[73]
+	mi := &file_limpet_v1_admin_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6161,7 +6280,7 @@ func (x *KeySpaceCount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeySpaceCount.ProtoReflect.Descriptor instead.
 func (*KeySpaceCount) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{73}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *KeySpaceCount) GetSpace() string {
@@ -6205,7 +6324,7 @@ type WorkerKeySpace struct {
 
 func (x *WorkerKeySpace) Reset() {
 	*x = WorkerKeySpace{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[74]
+	mi := &file_limpet_v1_admin_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6217,7 +6336,7 @@ func (x *WorkerKeySpace) String() string {
 func (*WorkerKeySpace) ProtoMessage() {}
 
 func (x *WorkerKeySpace) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[74]
+	mi := &file_limpet_v1_admin_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6230,7 +6349,7 @@ func (x *WorkerKeySpace) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WorkerKeySpace.ProtoReflect.Descriptor instead.
 func (*WorkerKeySpace) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{74}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *WorkerKeySpace) GetWorker() string {
@@ -6327,7 +6446,7 @@ type GetStickyKeyRequest struct {
 
 func (x *GetStickyKeyRequest) Reset() {
 	*x = GetStickyKeyRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[75]
+	mi := &file_limpet_v1_admin_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6339,7 +6458,7 @@ func (x *GetStickyKeyRequest) String() string {
 func (*GetStickyKeyRequest) ProtoMessage() {}
 
 func (x *GetStickyKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[75]
+	mi := &file_limpet_v1_admin_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6352,7 +6471,7 @@ func (x *GetStickyKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetStickyKeyRequest.ProtoReflect.Descriptor instead.
 func (*GetStickyKeyRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{75}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *GetStickyKeyRequest) GetName() string {
@@ -6379,7 +6498,7 @@ type GetStickyKeyResponse struct {
 
 func (x *GetStickyKeyResponse) Reset() {
 	*x = GetStickyKeyResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[76]
+	mi := &file_limpet_v1_admin_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6391,7 +6510,7 @@ func (x *GetStickyKeyResponse) String() string {
 func (*GetStickyKeyResponse) ProtoMessage() {}
 
 func (x *GetStickyKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[76]
+	mi := &file_limpet_v1_admin_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6404,7 +6523,7 @@ func (x *GetStickyKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetStickyKeyResponse.ProtoReflect.Descriptor instead.
 func (*GetStickyKeyResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{76}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *GetStickyKeyResponse) GetKey() *StickyKeyInfo {
@@ -6442,6 +6561,357 @@ func (x *GetStickyKeyResponse) GetNotSaved() string {
 	return ""
 }
 
+type DescribeKeyRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Space and key, written like chat/17.
+	Name          string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DescribeKeyRequest) Reset() {
+	*x = DescribeKeyRequest{}
+	mi := &file_limpet_v1_admin_proto_msgTypes[78]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DescribeKeyRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DescribeKeyRequest) ProtoMessage() {}
+
+func (x *DescribeKeyRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_admin_proto_msgTypes[78]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DescribeKeyRequest.ProtoReflect.Descriptor instead.
+func (*DescribeKeyRequest) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{78}
+}
+
+func (x *DescribeKeyRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+// DescribeKeyResponse has no fields set if the cluster knows neither the key nor its class.
+type DescribeKeyResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The answer of GetStickyKey; unset unless a worker holds the key, or the key has unfinished runs.
+	InUse *GetStickyKeyResponse `protobuf:"bytes,1,opt,name=in_use,json=inUse,proto3" json:"in_use,omitempty"`
+	// Unset while a worker holds the key, and if no run of the key has reached a worker, as far as the history goes back.
+	Left *KeyDeparture `protobuf:"bytes,2,opt,name=left,proto3" json:"left,omitempty"`
+	// Unset if the key has no stored data, or if hides_stored is true.
+	Stored *StoredKeyInfo `protobuf:"bytes,3,opt,name=stored,proto3" json:"stored,omitempty"`
+	// True if the key has stored data that the caller's role must not read.
+	HidesStored bool `protobuf:"varint,4,opt,name=hides_stored,json=hidesStored,proto3" json:"hides_stored,omitempty"`
+	// The methods of the key's class, in alphabetical order; empty if its space is not a class.
+	Methods []string `protobuf:"bytes,5,rep,name=methods,proto3" json:"methods,omitempty"`
+	// True if the class is a stored class.
+	IsStoredClass bool `protobuf:"varint,6,opt,name=is_stored_class,json=isStoredClass,proto3" json:"is_stored_class,omitempty"`
+	// Number of the key's events that watchers can still get.
+	Events        int64 `protobuf:"varint,7,opt,name=events,proto3" json:"events,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DescribeKeyResponse) Reset() {
+	*x = DescribeKeyResponse{}
+	mi := &file_limpet_v1_admin_proto_msgTypes[79]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DescribeKeyResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DescribeKeyResponse) ProtoMessage() {}
+
+func (x *DescribeKeyResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_admin_proto_msgTypes[79]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DescribeKeyResponse.ProtoReflect.Descriptor instead.
+func (*DescribeKeyResponse) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{79}
+}
+
+func (x *DescribeKeyResponse) GetInUse() *GetStickyKeyResponse {
+	if x != nil {
+		return x.InUse
+	}
+	return nil
+}
+
+func (x *DescribeKeyResponse) GetLeft() *KeyDeparture {
+	if x != nil {
+		return x.Left
+	}
+	return nil
+}
+
+func (x *DescribeKeyResponse) GetStored() *StoredKeyInfo {
+	if x != nil {
+		return x.Stored
+	}
+	return nil
+}
+
+func (x *DescribeKeyResponse) GetHidesStored() bool {
+	if x != nil {
+		return x.HidesStored
+	}
+	return false
+}
+
+func (x *DescribeKeyResponse) GetMethods() []string {
+	if x != nil {
+		return x.Methods
+	}
+	return nil
+}
+
+func (x *DescribeKeyResponse) GetIsStoredClass() bool {
+	if x != nil {
+		return x.IsStoredClass
+	}
+	return false
+}
+
+func (x *DescribeKeyResponse) GetEvents() int64 {
+	if x != nil {
+		return x.Events
+	}
+	return 0
+}
+
+// KeyDeparture says when and why a key has left its last worker.
+type KeyDeparture struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// As in StickyKeyInfo.closing_reason. It is lost if the key left without a free run because its worker was lost or had
+	// stopped, and empty if the reason is not known.
+	Reason string `protobuf:"bytes,1,opt,name=reason,proto3" json:"reason,omitempty"`
+	// The reason as a sentence.
+	Text string `protobuf:"bytes,2,opt,name=text,proto3" json:"text,omitempty"`
+	// The end of the free run; 0 if there was none.
+	AtMs   int64  `protobuf:"varint,3,opt,name=at_ms,json=atMs,proto3" json:"at_ms,omitempty"`
+	Worker string `protobuf:"bytes,4,opt,name=worker,proto3" json:"worker,omitempty"`
+	// Empty if the cluster has forgotten the worker.
+	WorkerName string `protobuf:"bytes,5,opt,name=worker_name,json=workerName,proto3" json:"worker_name,omitempty"`
+	// The run that has freed the key; empty if there was none.
+	FreeRun string `protobuf:"bytes,6,opt,name=free_run,json=freeRun,proto3" json:"free_run,omitempty"`
+	// The first line of the free run's error; empty if it has completed.
+	Error         string `protobuf:"bytes,7,opt,name=error,proto3" json:"error,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KeyDeparture) Reset() {
+	*x = KeyDeparture{}
+	mi := &file_limpet_v1_admin_proto_msgTypes[80]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KeyDeparture) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KeyDeparture) ProtoMessage() {}
+
+func (x *KeyDeparture) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_admin_proto_msgTypes[80]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KeyDeparture.ProtoReflect.Descriptor instead.
+func (*KeyDeparture) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{80}
+}
+
+func (x *KeyDeparture) GetReason() string {
+	if x != nil {
+		return x.Reason
+	}
+	return ""
+}
+
+func (x *KeyDeparture) GetText() string {
+	if x != nil {
+		return x.Text
+	}
+	return ""
+}
+
+func (x *KeyDeparture) GetAtMs() int64 {
+	if x != nil {
+		return x.AtMs
+	}
+	return 0
+}
+
+func (x *KeyDeparture) GetWorker() string {
+	if x != nil {
+		return x.Worker
+	}
+	return ""
+}
+
+func (x *KeyDeparture) GetWorkerName() string {
+	if x != nil {
+		return x.WorkerName
+	}
+	return ""
+}
+
+func (x *KeyDeparture) GetFreeRun() string {
+	if x != nil {
+		return x.FreeRun
+	}
+	return ""
+}
+
+func (x *KeyDeparture) GetError() string {
+	if x != nil {
+		return x.Error
+	}
+	return ""
+}
+
+type CallMethodRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Class and key, written like chat/17.
+	Name   string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Method string `protobuf:"bytes,2,opt,name=method,proto3" json:"method,omitempty"`
+	// The argument as JSON; empty for none.
+	Argument      string `protobuf:"bytes,3,opt,name=argument,proto3" json:"argument,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CallMethodRequest) Reset() {
+	*x = CallMethodRequest{}
+	mi := &file_limpet_v1_admin_proto_msgTypes[81]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CallMethodRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CallMethodRequest) ProtoMessage() {}
+
+func (x *CallMethodRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_admin_proto_msgTypes[81]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CallMethodRequest.ProtoReflect.Descriptor instead.
+func (*CallMethodRequest) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{81}
+}
+
+func (x *CallMethodRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *CallMethodRequest) GetMethod() string {
+	if x != nil {
+		return x.Method
+	}
+	return ""
+}
+
+func (x *CallMethodRequest) GetArgument() string {
+	if x != nil {
+		return x.Argument
+	}
+	return ""
+}
+
+type CallMethodResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	RunId         string                 `protobuf:"bytes,1,opt,name=run_id,json=runId,proto3" json:"run_id,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CallMethodResponse) Reset() {
+	*x = CallMethodResponse{}
+	mi := &file_limpet_v1_admin_proto_msgTypes[82]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CallMethodResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CallMethodResponse) ProtoMessage() {}
+
+func (x *CallMethodResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_admin_proto_msgTypes[82]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CallMethodResponse.ProtoReflect.Descriptor instead.
+func (*CallMethodResponse) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{82}
+}
+
+func (x *CallMethodResponse) GetRunId() string {
+	if x != nil {
+		return x.RunId
+	}
+	return ""
+}
+
 type ReleaseStickyKeyRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Space and key, written like chat/17.
@@ -6454,7 +6924,7 @@ type ReleaseStickyKeyRequest struct {
 
 func (x *ReleaseStickyKeyRequest) Reset() {
 	*x = ReleaseStickyKeyRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[77]
+	mi := &file_limpet_v1_admin_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6466,7 +6936,7 @@ func (x *ReleaseStickyKeyRequest) String() string {
 func (*ReleaseStickyKeyRequest) ProtoMessage() {}
 
 func (x *ReleaseStickyKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[77]
+	mi := &file_limpet_v1_admin_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6479,7 +6949,7 @@ func (x *ReleaseStickyKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseStickyKeyRequest.ProtoReflect.Descriptor instead.
 func (*ReleaseStickyKeyRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{77}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *ReleaseStickyKeyRequest) GetName() string {
@@ -6510,7 +6980,7 @@ type ReleaseStickyKeyResponse struct {
 
 func (x *ReleaseStickyKeyResponse) Reset() {
 	*x = ReleaseStickyKeyResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[78]
+	mi := &file_limpet_v1_admin_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6522,7 +6992,7 @@ func (x *ReleaseStickyKeyResponse) String() string {
 func (*ReleaseStickyKeyResponse) ProtoMessage() {}
 
 func (x *ReleaseStickyKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[78]
+	mi := &file_limpet_v1_admin_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6535,7 +7005,7 @@ func (x *ReleaseStickyKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseStickyKeyResponse.ProtoReflect.Descriptor instead.
 func (*ReleaseStickyKeyResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{78}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *ReleaseStickyKeyResponse) GetKey() *StickyKeyInfo {
@@ -6573,7 +7043,7 @@ type ImportStoredKeysRequest struct {
 
 func (x *ImportStoredKeysRequest) Reset() {
 	*x = ImportStoredKeysRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[79]
+	mi := &file_limpet_v1_admin_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6585,7 +7055,7 @@ func (x *ImportStoredKeysRequest) String() string {
 func (*ImportStoredKeysRequest) ProtoMessage() {}
 
 func (x *ImportStoredKeysRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[79]
+	mi := &file_limpet_v1_admin_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6598,7 +7068,7 @@ func (x *ImportStoredKeysRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportStoredKeysRequest.ProtoReflect.Descriptor instead.
 func (*ImportStoredKeysRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{79}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *ImportStoredKeysRequest) GetKeys() []*ImportedKey {
@@ -6630,7 +7100,7 @@ type ImportStoredKeysResponse struct {
 
 func (x *ImportStoredKeysResponse) Reset() {
 	*x = ImportStoredKeysResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[80]
+	mi := &file_limpet_v1_admin_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6642,7 +7112,7 @@ func (x *ImportStoredKeysResponse) String() string {
 func (*ImportStoredKeysResponse) ProtoMessage() {}
 
 func (x *ImportStoredKeysResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[80]
+	mi := &file_limpet_v1_admin_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6655,7 +7125,7 @@ func (x *ImportStoredKeysResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportStoredKeysResponse.ProtoReflect.Descriptor instead.
 func (*ImportStoredKeysResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{80}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{86}
 }
 
 type DeleteStoredKeysRequest struct {
@@ -6672,7 +7142,7 @@ type DeleteStoredKeysRequest struct {
 
 func (x *DeleteStoredKeysRequest) Reset() {
 	*x = DeleteStoredKeysRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[81]
+	mi := &file_limpet_v1_admin_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6684,7 +7154,7 @@ func (x *DeleteStoredKeysRequest) String() string {
 func (*DeleteStoredKeysRequest) ProtoMessage() {}
 
 func (x *DeleteStoredKeysRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[81]
+	mi := &file_limpet_v1_admin_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6697,7 +7167,7 @@ func (x *DeleteStoredKeysRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteStoredKeysRequest.ProtoReflect.Descriptor instead.
 func (*DeleteStoredKeysRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{81}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *DeleteStoredKeysRequest) GetSpace() string {
@@ -6731,7 +7201,7 @@ type DeleteStoredKeysResponse struct {
 
 func (x *DeleteStoredKeysResponse) Reset() {
 	*x = DeleteStoredKeysResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[82]
+	mi := &file_limpet_v1_admin_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6743,7 +7213,7 @@ func (x *DeleteStoredKeysResponse) String() string {
 func (*DeleteStoredKeysResponse) ProtoMessage() {}
 
 func (x *DeleteStoredKeysResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[82]
+	mi := &file_limpet_v1_admin_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6756,7 +7226,7 @@ func (x *DeleteStoredKeysResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteStoredKeysResponse.ProtoReflect.Descriptor instead.
 func (*DeleteStoredKeysResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{82}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *DeleteStoredKeysResponse) GetDeleted() []string {
@@ -6780,7 +7250,7 @@ type ListFiltersRequest struct {
 
 func (x *ListFiltersRequest) Reset() {
 	*x = ListFiltersRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[83]
+	mi := &file_limpet_v1_admin_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6792,7 +7262,7 @@ func (x *ListFiltersRequest) String() string {
 func (*ListFiltersRequest) ProtoMessage() {}
 
 func (x *ListFiltersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[83]
+	mi := &file_limpet_v1_admin_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6805,7 +7275,7 @@ func (x *ListFiltersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListFiltersRequest.ProtoReflect.Descriptor instead.
 func (*ListFiltersRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{83}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *ListFiltersRequest) GetWorkflow() string {
@@ -6840,7 +7310,7 @@ type ListFiltersResponse struct {
 
 func (x *ListFiltersResponse) Reset() {
 	*x = ListFiltersResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[84]
+	mi := &file_limpet_v1_admin_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6852,7 +7322,7 @@ func (x *ListFiltersResponse) String() string {
 func (*ListFiltersResponse) ProtoMessage() {}
 
 func (x *ListFiltersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[84]
+	mi := &file_limpet_v1_admin_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6865,7 +7335,7 @@ func (x *ListFiltersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListFiltersResponse.ProtoReflect.Descriptor instead.
 func (*ListFiltersResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{84}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *ListFiltersResponse) GetFilters() []*FilterInfo {
@@ -6901,7 +7371,7 @@ type FilterInfo struct {
 
 func (x *FilterInfo) Reset() {
 	*x = FilterInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[85]
+	mi := &file_limpet_v1_admin_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6913,7 +7383,7 @@ func (x *FilterInfo) String() string {
 func (*FilterInfo) ProtoMessage() {}
 
 func (x *FilterInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[85]
+	mi := &file_limpet_v1_admin_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6926,7 +7396,7 @@ func (x *FilterInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FilterInfo.ProtoReflect.Descriptor instead.
 func (*FilterInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{85}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *FilterInfo) GetId() string {
@@ -6984,7 +7454,7 @@ type CreateFilterRequest struct {
 
 func (x *CreateFilterRequest) Reset() {
 	*x = CreateFilterRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[86]
+	mi := &file_limpet_v1_admin_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6996,7 +7466,7 @@ func (x *CreateFilterRequest) String() string {
 func (*CreateFilterRequest) ProtoMessage() {}
 
 func (x *CreateFilterRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[86]
+	mi := &file_limpet_v1_admin_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7009,7 +7479,7 @@ func (x *CreateFilterRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateFilterRequest.ProtoReflect.Descriptor instead.
 func (*CreateFilterRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{86}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *CreateFilterRequest) GetWorkflow() string {
@@ -7049,7 +7519,7 @@ type CreateFilterResponse struct {
 
 func (x *CreateFilterResponse) Reset() {
 	*x = CreateFilterResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[87]
+	mi := &file_limpet_v1_admin_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7061,7 +7531,7 @@ func (x *CreateFilterResponse) String() string {
 func (*CreateFilterResponse) ProtoMessage() {}
 
 func (x *CreateFilterResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[87]
+	mi := &file_limpet_v1_admin_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7074,7 +7544,7 @@ func (x *CreateFilterResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateFilterResponse.ProtoReflect.Descriptor instead.
 func (*CreateFilterResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{87}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *CreateFilterResponse) GetFilter() *FilterInfo {
@@ -7094,7 +7564,7 @@ type DeleteFilterRequest struct {
 
 func (x *DeleteFilterRequest) Reset() {
 	*x = DeleteFilterRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[88]
+	mi := &file_limpet_v1_admin_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7106,7 +7576,7 @@ func (x *DeleteFilterRequest) String() string {
 func (*DeleteFilterRequest) ProtoMessage() {}
 
 func (x *DeleteFilterRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[88]
+	mi := &file_limpet_v1_admin_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7119,7 +7589,7 @@ func (x *DeleteFilterRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteFilterRequest.ProtoReflect.Descriptor instead.
 func (*DeleteFilterRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{88}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *DeleteFilterRequest) GetFilter() string {
@@ -7139,7 +7609,7 @@ type DeleteFilterResponse struct {
 
 func (x *DeleteFilterResponse) Reset() {
 	*x = DeleteFilterResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[89]
+	mi := &file_limpet_v1_admin_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7151,7 +7621,7 @@ func (x *DeleteFilterResponse) String() string {
 func (*DeleteFilterResponse) ProtoMessage() {}
 
 func (x *DeleteFilterResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[89]
+	mi := &file_limpet_v1_admin_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7164,7 +7634,7 @@ func (x *DeleteFilterResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteFilterResponse.ProtoReflect.Descriptor instead.
 func (*DeleteFilterResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{89}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *DeleteFilterResponse) GetFilter() *FilterInfo {
@@ -7184,7 +7654,7 @@ type ListWebhooksRequest struct {
 
 func (x *ListWebhooksRequest) Reset() {
 	*x = ListWebhooksRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[90]
+	mi := &file_limpet_v1_admin_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7196,7 +7666,7 @@ func (x *ListWebhooksRequest) String() string {
 func (*ListWebhooksRequest) ProtoMessage() {}
 
 func (x *ListWebhooksRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[90]
+	mi := &file_limpet_v1_admin_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7209,7 +7679,7 @@ func (x *ListWebhooksRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListWebhooksRequest.ProtoReflect.Descriptor instead.
 func (*ListWebhooksRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{90}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *ListWebhooksRequest) GetLimit() int32 {
@@ -7230,7 +7700,7 @@ type ListWebhooksResponse struct {
 
 func (x *ListWebhooksResponse) Reset() {
 	*x = ListWebhooksResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[91]
+	mi := &file_limpet_v1_admin_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7242,7 +7712,7 @@ func (x *ListWebhooksResponse) String() string {
 func (*ListWebhooksResponse) ProtoMessage() {}
 
 func (x *ListWebhooksResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[91]
+	mi := &file_limpet_v1_admin_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7255,7 +7725,7 @@ func (x *ListWebhooksResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListWebhooksResponse.ProtoReflect.Descriptor instead.
 func (*ListWebhooksResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{91}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *ListWebhooksResponse) GetWebhooks() []*WebhookInfo {
@@ -7295,7 +7765,7 @@ type WebhookInfo struct {
 
 func (x *WebhookInfo) Reset() {
 	*x = WebhookInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[92]
+	mi := &file_limpet_v1_admin_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7307,7 +7777,7 @@ func (x *WebhookInfo) String() string {
 func (*WebhookInfo) ProtoMessage() {}
 
 func (x *WebhookInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[92]
+	mi := &file_limpet_v1_admin_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7320,7 +7790,7 @@ func (x *WebhookInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WebhookInfo.ProtoReflect.Descriptor instead.
 func (*WebhookInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{92}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *WebhookInfo) GetName() string {
@@ -7403,7 +7873,7 @@ type CreateWebhookRequest struct {
 
 func (x *CreateWebhookRequest) Reset() {
 	*x = CreateWebhookRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[93]
+	mi := &file_limpet_v1_admin_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7415,7 +7885,7 @@ func (x *CreateWebhookRequest) String() string {
 func (*CreateWebhookRequest) ProtoMessage() {}
 
 func (x *CreateWebhookRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[93]
+	mi := &file_limpet_v1_admin_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7428,7 +7898,7 @@ func (x *CreateWebhookRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateWebhookRequest.ProtoReflect.Descriptor instead.
 func (*CreateWebhookRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{93}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *CreateWebhookRequest) GetName() string {
@@ -7524,7 +7994,7 @@ type CreateWebhookResponse struct {
 
 func (x *CreateWebhookResponse) Reset() {
 	*x = CreateWebhookResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[94]
+	mi := &file_limpet_v1_admin_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7536,7 +8006,7 @@ func (x *CreateWebhookResponse) String() string {
 func (*CreateWebhookResponse) ProtoMessage() {}
 
 func (x *CreateWebhookResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[94]
+	mi := &file_limpet_v1_admin_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7549,7 +8019,7 @@ func (x *CreateWebhookResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateWebhookResponse.ProtoReflect.Descriptor instead.
 func (*CreateWebhookResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{94}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *CreateWebhookResponse) GetWebhook() *WebhookInfo {
@@ -7568,7 +8038,7 @@ type DeleteWebhookRequest struct {
 
 func (x *DeleteWebhookRequest) Reset() {
 	*x = DeleteWebhookRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[95]
+	mi := &file_limpet_v1_admin_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7580,7 +8050,7 @@ func (x *DeleteWebhookRequest) String() string {
 func (*DeleteWebhookRequest) ProtoMessage() {}
 
 func (x *DeleteWebhookRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[95]
+	mi := &file_limpet_v1_admin_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7593,7 +8063,7 @@ func (x *DeleteWebhookRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteWebhookRequest.ProtoReflect.Descriptor instead.
 func (*DeleteWebhookRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{95}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *DeleteWebhookRequest) GetName() string {
@@ -7613,7 +8083,7 @@ type DeleteWebhookResponse struct {
 
 func (x *DeleteWebhookResponse) Reset() {
 	*x = DeleteWebhookResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[96]
+	mi := &file_limpet_v1_admin_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7625,7 +8095,7 @@ func (x *DeleteWebhookResponse) String() string {
 func (*DeleteWebhookResponse) ProtoMessage() {}
 
 func (x *DeleteWebhookResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[96]
+	mi := &file_limpet_v1_admin_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7638,7 +8108,7 @@ func (x *DeleteWebhookResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteWebhookResponse.ProtoReflect.Descriptor instead.
 func (*DeleteWebhookResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{96}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{102}
 }
 
 func (x *DeleteWebhookResponse) GetWebhook() *WebhookInfo {
@@ -7662,7 +8132,7 @@ type ListSchedulesRequest struct {
 
 func (x *ListSchedulesRequest) Reset() {
 	*x = ListSchedulesRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[97]
+	mi := &file_limpet_v1_admin_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7674,7 +8144,7 @@ func (x *ListSchedulesRequest) String() string {
 func (*ListSchedulesRequest) ProtoMessage() {}
 
 func (x *ListSchedulesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[97]
+	mi := &file_limpet_v1_admin_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7687,7 +8157,7 @@ func (x *ListSchedulesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSchedulesRequest.ProtoReflect.Descriptor instead.
 func (*ListSchedulesRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{97}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{103}
 }
 
 func (x *ListSchedulesRequest) GetKind() string {
@@ -7722,7 +8192,7 @@ type ListSchedulesResponse struct {
 
 func (x *ListSchedulesResponse) Reset() {
 	*x = ListSchedulesResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[98]
+	mi := &file_limpet_v1_admin_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7734,7 +8204,7 @@ func (x *ListSchedulesResponse) String() string {
 func (*ListSchedulesResponse) ProtoMessage() {}
 
 func (x *ListSchedulesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[98]
+	mi := &file_limpet_v1_admin_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7747,7 +8217,7 @@ func (x *ListSchedulesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSchedulesResponse.ProtoReflect.Descriptor instead.
 func (*ListSchedulesResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{98}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{104}
 }
 
 func (x *ListSchedulesResponse) GetSchedules() []*ScheduleInfo {
@@ -7795,7 +8265,7 @@ type ScheduleInfo struct {
 
 func (x *ScheduleInfo) Reset() {
 	*x = ScheduleInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[99]
+	mi := &file_limpet_v1_admin_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7807,7 +8277,7 @@ func (x *ScheduleInfo) String() string {
 func (*ScheduleInfo) ProtoMessage() {}
 
 func (x *ScheduleInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[99]
+	mi := &file_limpet_v1_admin_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7820,7 +8290,7 @@ func (x *ScheduleInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScheduleInfo.ProtoReflect.Descriptor instead.
 func (*ScheduleInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{99}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{105}
 }
 
 func (x *ScheduleInfo) GetId() string {
@@ -7925,7 +8395,7 @@ type CreateScheduleRequest struct {
 
 func (x *CreateScheduleRequest) Reset() {
 	*x = CreateScheduleRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[100]
+	mi := &file_limpet_v1_admin_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7937,7 +8407,7 @@ func (x *CreateScheduleRequest) String() string {
 func (*CreateScheduleRequest) ProtoMessage() {}
 
 func (x *CreateScheduleRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[100]
+	mi := &file_limpet_v1_admin_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7950,7 +8420,7 @@ func (x *CreateScheduleRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateScheduleRequest.ProtoReflect.Descriptor instead.
 func (*CreateScheduleRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{100}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{106}
 }
 
 func (x *CreateScheduleRequest) GetWorkflow() string {
@@ -8011,7 +8481,7 @@ type CreateScheduleResponse struct {
 
 func (x *CreateScheduleResponse) Reset() {
 	*x = CreateScheduleResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[101]
+	mi := &file_limpet_v1_admin_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8023,7 +8493,7 @@ func (x *CreateScheduleResponse) String() string {
 func (*CreateScheduleResponse) ProtoMessage() {}
 
 func (x *CreateScheduleResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[101]
+	mi := &file_limpet_v1_admin_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8036,7 +8506,7 @@ func (x *CreateScheduleResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateScheduleResponse.ProtoReflect.Descriptor instead.
 func (*CreateScheduleResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{101}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{107}
 }
 
 func (x *CreateScheduleResponse) GetSchedule() *ScheduleInfo {
@@ -8058,7 +8528,7 @@ type SetScheduleRequest struct {
 
 func (x *SetScheduleRequest) Reset() {
 	*x = SetScheduleRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[102]
+	mi := &file_limpet_v1_admin_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8070,7 +8540,7 @@ func (x *SetScheduleRequest) String() string {
 func (*SetScheduleRequest) ProtoMessage() {}
 
 func (x *SetScheduleRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[102]
+	mi := &file_limpet_v1_admin_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8083,7 +8553,7 @@ func (x *SetScheduleRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetScheduleRequest.ProtoReflect.Descriptor instead.
 func (*SetScheduleRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{102}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{108}
 }
 
 func (x *SetScheduleRequest) GetSchedule() string {
@@ -8116,7 +8586,7 @@ type SetScheduleResponse struct {
 
 func (x *SetScheduleResponse) Reset() {
 	*x = SetScheduleResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[103]
+	mi := &file_limpet_v1_admin_proto_msgTypes[109]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8128,7 +8598,7 @@ func (x *SetScheduleResponse) String() string {
 func (*SetScheduleResponse) ProtoMessage() {}
 
 func (x *SetScheduleResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[103]
+	mi := &file_limpet_v1_admin_proto_msgTypes[109]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8141,7 +8611,7 @@ func (x *SetScheduleResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetScheduleResponse.ProtoReflect.Descriptor instead.
 func (*SetScheduleResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{103}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{109}
 }
 
 func (x *SetScheduleResponse) GetSchedule() *ScheduleInfo {
@@ -8161,7 +8631,7 @@ type DeleteScheduleRequest struct {
 
 func (x *DeleteScheduleRequest) Reset() {
 	*x = DeleteScheduleRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[104]
+	mi := &file_limpet_v1_admin_proto_msgTypes[110]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8173,7 +8643,7 @@ func (x *DeleteScheduleRequest) String() string {
 func (*DeleteScheduleRequest) ProtoMessage() {}
 
 func (x *DeleteScheduleRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[104]
+	mi := &file_limpet_v1_admin_proto_msgTypes[110]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8186,7 +8656,7 @@ func (x *DeleteScheduleRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteScheduleRequest.ProtoReflect.Descriptor instead.
 func (*DeleteScheduleRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{104}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{110}
 }
 
 func (x *DeleteScheduleRequest) GetSchedule() string {
@@ -8206,7 +8676,7 @@ type DeleteScheduleResponse struct {
 
 func (x *DeleteScheduleResponse) Reset() {
 	*x = DeleteScheduleResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[105]
+	mi := &file_limpet_v1_admin_proto_msgTypes[111]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8218,7 +8688,7 @@ func (x *DeleteScheduleResponse) String() string {
 func (*DeleteScheduleResponse) ProtoMessage() {}
 
 func (x *DeleteScheduleResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[105]
+	mi := &file_limpet_v1_admin_proto_msgTypes[111]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8231,7 +8701,7 @@ func (x *DeleteScheduleResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteScheduleResponse.ProtoReflect.Descriptor instead.
 func (*DeleteScheduleResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{105}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{111}
 }
 
 func (x *DeleteScheduleResponse) GetSchedule() *ScheduleInfo {
@@ -8253,7 +8723,7 @@ type ListTopicsRequest struct {
 
 func (x *ListTopicsRequest) Reset() {
 	*x = ListTopicsRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[106]
+	mi := &file_limpet_v1_admin_proto_msgTypes[112]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8265,7 +8735,7 @@ func (x *ListTopicsRequest) String() string {
 func (*ListTopicsRequest) ProtoMessage() {}
 
 func (x *ListTopicsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[106]
+	mi := &file_limpet_v1_admin_proto_msgTypes[112]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8278,7 +8748,7 @@ func (x *ListTopicsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTopicsRequest.ProtoReflect.Descriptor instead.
 func (*ListTopicsRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{106}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{112}
 }
 
 func (x *ListTopicsRequest) GetSearch() string {
@@ -8306,7 +8776,7 @@ type ListTopicsResponse struct {
 
 func (x *ListTopicsResponse) Reset() {
 	*x = ListTopicsResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[107]
+	mi := &file_limpet_v1_admin_proto_msgTypes[113]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8318,7 +8788,7 @@ func (x *ListTopicsResponse) String() string {
 func (*ListTopicsResponse) ProtoMessage() {}
 
 func (x *ListTopicsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[107]
+	mi := &file_limpet_v1_admin_proto_msgTypes[113]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8331,7 +8801,7 @@ func (x *ListTopicsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTopicsResponse.ProtoReflect.Descriptor instead.
 func (*ListTopicsResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{107}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{113}
 }
 
 func (x *ListTopicsResponse) GetTopics() []*TopicInfo {
@@ -8366,7 +8836,7 @@ type TopicInfo struct {
 
 func (x *TopicInfo) Reset() {
 	*x = TopicInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[108]
+	mi := &file_limpet_v1_admin_proto_msgTypes[114]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8378,7 +8848,7 @@ func (x *TopicInfo) String() string {
 func (*TopicInfo) ProtoMessage() {}
 
 func (x *TopicInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[108]
+	mi := &file_limpet_v1_admin_proto_msgTypes[114]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8391,7 +8861,7 @@ func (x *TopicInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicInfo.ProtoReflect.Descriptor instead.
 func (*TopicInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{108}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{114}
 }
 
 func (x *TopicInfo) GetNamespace() string {
@@ -8446,7 +8916,7 @@ type DeleteTopicRequest struct {
 
 func (x *DeleteTopicRequest) Reset() {
 	*x = DeleteTopicRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[109]
+	mi := &file_limpet_v1_admin_proto_msgTypes[115]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8458,7 +8928,7 @@ func (x *DeleteTopicRequest) String() string {
 func (*DeleteTopicRequest) ProtoMessage() {}
 
 func (x *DeleteTopicRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[109]
+	mi := &file_limpet_v1_admin_proto_msgTypes[115]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8471,7 +8941,7 @@ func (x *DeleteTopicRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTopicRequest.ProtoReflect.Descriptor instead.
 func (*DeleteTopicRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{109}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{115}
 }
 
 func (x *DeleteTopicRequest) GetNamespace() string {
@@ -8498,7 +8968,7 @@ type DeleteTopicResponse struct {
 
 func (x *DeleteTopicResponse) Reset() {
 	*x = DeleteTopicResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[110]
+	mi := &file_limpet_v1_admin_proto_msgTypes[116]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8510,7 +8980,7 @@ func (x *DeleteTopicResponse) String() string {
 func (*DeleteTopicResponse) ProtoMessage() {}
 
 func (x *DeleteTopicResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[110]
+	mi := &file_limpet_v1_admin_proto_msgTypes[116]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8523,7 +8993,7 @@ func (x *DeleteTopicResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTopicResponse.ProtoReflect.Descriptor instead.
 func (*DeleteTopicResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{110}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{116}
 }
 
 func (x *DeleteTopicResponse) GetTopic() *TopicInfo {
@@ -8545,7 +9015,7 @@ type ListRateLimitsRequest struct {
 
 func (x *ListRateLimitsRequest) Reset() {
 	*x = ListRateLimitsRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[111]
+	mi := &file_limpet_v1_admin_proto_msgTypes[117]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8557,7 +9027,7 @@ func (x *ListRateLimitsRequest) String() string {
 func (*ListRateLimitsRequest) ProtoMessage() {}
 
 func (x *ListRateLimitsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[111]
+	mi := &file_limpet_v1_admin_proto_msgTypes[117]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8570,7 +9040,7 @@ func (x *ListRateLimitsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRateLimitsRequest.ProtoReflect.Descriptor instead.
 func (*ListRateLimitsRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{111}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{117}
 }
 
 func (x *ListRateLimitsRequest) GetSearch() string {
@@ -8598,7 +9068,7 @@ type ListRateLimitsResponse struct {
 
 func (x *ListRateLimitsResponse) Reset() {
 	*x = ListRateLimitsResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[112]
+	mi := &file_limpet_v1_admin_proto_msgTypes[118]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8610,7 +9080,7 @@ func (x *ListRateLimitsResponse) String() string {
 func (*ListRateLimitsResponse) ProtoMessage() {}
 
 func (x *ListRateLimitsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[112]
+	mi := &file_limpet_v1_admin_proto_msgTypes[118]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8623,7 +9093,7 @@ func (x *ListRateLimitsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRateLimitsResponse.ProtoReflect.Descriptor instead.
 func (*ListRateLimitsResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{112}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{118}
 }
 
 func (x *ListRateLimitsResponse) GetRateLimits() []*RateLimitInfo {
@@ -8662,7 +9132,7 @@ type RateLimitInfo struct {
 
 func (x *RateLimitInfo) Reset() {
 	*x = RateLimitInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[113]
+	mi := &file_limpet_v1_admin_proto_msgTypes[119]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8674,7 +9144,7 @@ func (x *RateLimitInfo) String() string {
 func (*RateLimitInfo) ProtoMessage() {}
 
 func (x *RateLimitInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[113]
+	mi := &file_limpet_v1_admin_proto_msgTypes[119]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8687,7 +9157,7 @@ func (x *RateLimitInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RateLimitInfo.ProtoReflect.Descriptor instead.
 func (*RateLimitInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{113}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{119}
 }
 
 func (x *RateLimitInfo) GetKey() string {
@@ -8758,7 +9228,7 @@ type PutRateLimitRequest struct {
 
 func (x *PutRateLimitRequest) Reset() {
 	*x = PutRateLimitRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[114]
+	mi := &file_limpet_v1_admin_proto_msgTypes[120]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8770,7 +9240,7 @@ func (x *PutRateLimitRequest) String() string {
 func (*PutRateLimitRequest) ProtoMessage() {}
 
 func (x *PutRateLimitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[114]
+	mi := &file_limpet_v1_admin_proto_msgTypes[120]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8783,7 +9253,7 @@ func (x *PutRateLimitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutRateLimitRequest.ProtoReflect.Descriptor instead.
 func (*PutRateLimitRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{114}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{120}
 }
 
 func (x *PutRateLimitRequest) GetKey() string {
@@ -8816,7 +9286,7 @@ type PutRateLimitResponse struct {
 
 func (x *PutRateLimitResponse) Reset() {
 	*x = PutRateLimitResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[115]
+	mi := &file_limpet_v1_admin_proto_msgTypes[121]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8828,7 +9298,7 @@ func (x *PutRateLimitResponse) String() string {
 func (*PutRateLimitResponse) ProtoMessage() {}
 
 func (x *PutRateLimitResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[115]
+	mi := &file_limpet_v1_admin_proto_msgTypes[121]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8841,7 +9311,7 @@ func (x *PutRateLimitResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutRateLimitResponse.ProtoReflect.Descriptor instead.
 func (*PutRateLimitResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{115}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{121}
 }
 
 func (x *PutRateLimitResponse) GetRateLimit() *RateLimitInfo {
@@ -8860,7 +9330,7 @@ type DeleteRateLimitRequest struct {
 
 func (x *DeleteRateLimitRequest) Reset() {
 	*x = DeleteRateLimitRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[116]
+	mi := &file_limpet_v1_admin_proto_msgTypes[122]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8872,7 +9342,7 @@ func (x *DeleteRateLimitRequest) String() string {
 func (*DeleteRateLimitRequest) ProtoMessage() {}
 
 func (x *DeleteRateLimitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[116]
+	mi := &file_limpet_v1_admin_proto_msgTypes[122]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8885,7 +9355,7 @@ func (x *DeleteRateLimitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteRateLimitRequest.ProtoReflect.Descriptor instead.
 func (*DeleteRateLimitRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{116}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{122}
 }
 
 func (x *DeleteRateLimitRequest) GetKey() string {
@@ -8905,7 +9375,7 @@ type DeleteRateLimitResponse struct {
 
 func (x *DeleteRateLimitResponse) Reset() {
 	*x = DeleteRateLimitResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[117]
+	mi := &file_limpet_v1_admin_proto_msgTypes[123]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8917,7 +9387,7 @@ func (x *DeleteRateLimitResponse) String() string {
 func (*DeleteRateLimitResponse) ProtoMessage() {}
 
 func (x *DeleteRateLimitResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[117]
+	mi := &file_limpet_v1_admin_proto_msgTypes[123]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8930,7 +9400,7 @@ func (x *DeleteRateLimitResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteRateLimitResponse.ProtoReflect.Descriptor instead.
 func (*DeleteRateLimitResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{117}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{123}
 }
 
 func (x *DeleteRateLimitResponse) GetRateLimit() *RateLimitInfo {
@@ -8951,7 +9421,7 @@ type PauseRateLimitRequest struct {
 
 func (x *PauseRateLimitRequest) Reset() {
 	*x = PauseRateLimitRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[118]
+	mi := &file_limpet_v1_admin_proto_msgTypes[124]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8963,7 +9433,7 @@ func (x *PauseRateLimitRequest) String() string {
 func (*PauseRateLimitRequest) ProtoMessage() {}
 
 func (x *PauseRateLimitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[118]
+	mi := &file_limpet_v1_admin_proto_msgTypes[124]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8976,7 +9446,7 @@ func (x *PauseRateLimitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PauseRateLimitRequest.ProtoReflect.Descriptor instead.
 func (*PauseRateLimitRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{118}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{124}
 }
 
 func (x *PauseRateLimitRequest) GetKey() string {
@@ -9002,7 +9472,7 @@ type PauseRateLimitResponse struct {
 
 func (x *PauseRateLimitResponse) Reset() {
 	*x = PauseRateLimitResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[119]
+	mi := &file_limpet_v1_admin_proto_msgTypes[125]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9014,7 +9484,7 @@ func (x *PauseRateLimitResponse) String() string {
 func (*PauseRateLimitResponse) ProtoMessage() {}
 
 func (x *PauseRateLimitResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[119]
+	mi := &file_limpet_v1_admin_proto_msgTypes[125]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9027,7 +9497,7 @@ func (x *PauseRateLimitResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PauseRateLimitResponse.ProtoReflect.Descriptor instead.
 func (*PauseRateLimitResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{119}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{125}
 }
 
 func (x *PauseRateLimitResponse) GetRateLimit() *RateLimitInfo {
@@ -9047,7 +9517,7 @@ type ListAuditRequest struct {
 
 func (x *ListAuditRequest) Reset() {
 	*x = ListAuditRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[120]
+	mi := &file_limpet_v1_admin_proto_msgTypes[126]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9059,7 +9529,7 @@ func (x *ListAuditRequest) String() string {
 func (*ListAuditRequest) ProtoMessage() {}
 
 func (x *ListAuditRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[120]
+	mi := &file_limpet_v1_admin_proto_msgTypes[126]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9072,7 +9542,7 @@ func (x *ListAuditRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAuditRequest.ProtoReflect.Descriptor instead.
 func (*ListAuditRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{120}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{126}
 }
 
 func (x *ListAuditRequest) GetLimit() int32 {
@@ -9091,7 +9561,7 @@ type ListAuditResponse struct {
 
 func (x *ListAuditResponse) Reset() {
 	*x = ListAuditResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[121]
+	mi := &file_limpet_v1_admin_proto_msgTypes[127]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9103,7 +9573,7 @@ func (x *ListAuditResponse) String() string {
 func (*ListAuditResponse) ProtoMessage() {}
 
 func (x *ListAuditResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[121]
+	mi := &file_limpet_v1_admin_proto_msgTypes[127]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9116,7 +9586,7 @@ func (x *ListAuditResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAuditResponse.ProtoReflect.Descriptor instead.
 func (*ListAuditResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{121}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{127}
 }
 
 func (x *ListAuditResponse) GetActs() []*AuditInfo {
@@ -9147,7 +9617,7 @@ type AuditInfo struct {
 
 func (x *AuditInfo) Reset() {
 	*x = AuditInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[122]
+	mi := &file_limpet_v1_admin_proto_msgTypes[128]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9159,7 +9629,7 @@ func (x *AuditInfo) String() string {
 func (*AuditInfo) ProtoMessage() {}
 
 func (x *AuditInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[122]
+	mi := &file_limpet_v1_admin_proto_msgTypes[128]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9172,7 +9642,7 @@ func (x *AuditInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditInfo.ProtoReflect.Descriptor instead.
 func (*AuditInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{122}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{128}
 }
 
 func (x *AuditInfo) GetSeq() uint64 {
@@ -9248,7 +9718,7 @@ type CreateTokenRequest struct {
 
 func (x *CreateTokenRequest) Reset() {
 	*x = CreateTokenRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[123]
+	mi := &file_limpet_v1_admin_proto_msgTypes[129]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9260,7 +9730,7 @@ func (x *CreateTokenRequest) String() string {
 func (*CreateTokenRequest) ProtoMessage() {}
 
 func (x *CreateTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[123]
+	mi := &file_limpet_v1_admin_proto_msgTypes[129]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9273,7 +9743,7 @@ func (x *CreateTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateTokenRequest.ProtoReflect.Descriptor instead.
 func (*CreateTokenRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{123}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{129}
 }
 
 func (x *CreateTokenRequest) GetRole() string {
@@ -9322,7 +9792,7 @@ type CreateTokenResponse struct {
 
 func (x *CreateTokenResponse) Reset() {
 	*x = CreateTokenResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[124]
+	mi := &file_limpet_v1_admin_proto_msgTypes[130]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9334,7 +9804,7 @@ func (x *CreateTokenResponse) String() string {
 func (*CreateTokenResponse) ProtoMessage() {}
 
 func (x *CreateTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[124]
+	mi := &file_limpet_v1_admin_proto_msgTypes[130]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9347,7 +9817,7 @@ func (x *CreateTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateTokenResponse.ProtoReflect.Descriptor instead.
 func (*CreateTokenResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{124}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{130}
 }
 
 func (x *CreateTokenResponse) GetToken() string {
@@ -9381,7 +9851,7 @@ type RevokeTokenRequest struct {
 
 func (x *RevokeTokenRequest) Reset() {
 	*x = RevokeTokenRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[125]
+	mi := &file_limpet_v1_admin_proto_msgTypes[131]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9393,7 +9863,7 @@ func (x *RevokeTokenRequest) String() string {
 func (*RevokeTokenRequest) ProtoMessage() {}
 
 func (x *RevokeTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[125]
+	mi := &file_limpet_v1_admin_proto_msgTypes[131]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9406,7 +9876,7 @@ func (x *RevokeTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeTokenRequest.ProtoReflect.Descriptor instead.
 func (*RevokeTokenRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{125}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{131}
 }
 
 func (x *RevokeTokenRequest) GetToken() string {
@@ -9458,7 +9928,7 @@ type RevokeTokenResponse struct {
 
 func (x *RevokeTokenResponse) Reset() {
 	*x = RevokeTokenResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[126]
+	mi := &file_limpet_v1_admin_proto_msgTypes[132]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9470,7 +9940,7 @@ func (x *RevokeTokenResponse) String() string {
 func (*RevokeTokenResponse) ProtoMessage() {}
 
 func (x *RevokeTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[126]
+	mi := &file_limpet_v1_admin_proto_msgTypes[132]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9483,7 +9953,7 @@ func (x *RevokeTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeTokenResponse.ProtoReflect.Descriptor instead.
 func (*RevokeTokenResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{126}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{132}
 }
 
 func (x *RevokeTokenResponse) GetId() string {
@@ -9517,7 +9987,7 @@ type ListTokensRequest struct {
 
 func (x *ListTokensRequest) Reset() {
 	*x = ListTokensRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[127]
+	mi := &file_limpet_v1_admin_proto_msgTypes[133]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9529,7 +9999,7 @@ func (x *ListTokensRequest) String() string {
 func (*ListTokensRequest) ProtoMessage() {}
 
 func (x *ListTokensRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[127]
+	mi := &file_limpet_v1_admin_proto_msgTypes[133]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9542,7 +10012,7 @@ func (x *ListTokensRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTokensRequest.ProtoReflect.Descriptor instead.
 func (*ListTokensRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{127}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{133}
 }
 
 func (x *ListTokensRequest) GetTenant() string {
@@ -9561,7 +10031,7 @@ type ListTokensResponse struct {
 
 func (x *ListTokensResponse) Reset() {
 	*x = ListTokensResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[128]
+	mi := &file_limpet_v1_admin_proto_msgTypes[134]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9573,7 +10043,7 @@ func (x *ListTokensResponse) String() string {
 func (*ListTokensResponse) ProtoMessage() {}
 
 func (x *ListTokensResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[128]
+	mi := &file_limpet_v1_admin_proto_msgTypes[134]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9586,7 +10056,7 @@ func (x *ListTokensResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTokensResponse.ProtoReflect.Descriptor instead.
 func (*ListTokensResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{128}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{134}
 }
 
 func (x *ListTokensResponse) GetTokens() []*TokenInfo {
@@ -9618,7 +10088,7 @@ type TokenInfo struct {
 
 func (x *TokenInfo) Reset() {
 	*x = TokenInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[129]
+	mi := &file_limpet_v1_admin_proto_msgTypes[135]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9630,7 +10100,7 @@ func (x *TokenInfo) String() string {
 func (*TokenInfo) ProtoMessage() {}
 
 func (x *TokenInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[129]
+	mi := &file_limpet_v1_admin_proto_msgTypes[135]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9643,7 +10113,7 @@ func (x *TokenInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TokenInfo.ProtoReflect.Descriptor instead.
 func (*TokenInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{129}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{135}
 }
 
 func (x *TokenInfo) GetId() string {
@@ -9724,7 +10194,7 @@ type GetCallerRequest struct {
 
 func (x *GetCallerRequest) Reset() {
 	*x = GetCallerRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[130]
+	mi := &file_limpet_v1_admin_proto_msgTypes[136]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9736,7 +10206,7 @@ func (x *GetCallerRequest) String() string {
 func (*GetCallerRequest) ProtoMessage() {}
 
 func (x *GetCallerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[130]
+	mi := &file_limpet_v1_admin_proto_msgTypes[136]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9749,7 +10219,7 @@ func (x *GetCallerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetCallerRequest.ProtoReflect.Descriptor instead.
 func (*GetCallerRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{130}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{136}
 }
 
 type GetCallerResponse struct {
@@ -9764,7 +10234,7 @@ type GetCallerResponse struct {
 
 func (x *GetCallerResponse) Reset() {
 	*x = GetCallerResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[131]
+	mi := &file_limpet_v1_admin_proto_msgTypes[137]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9776,7 +10246,7 @@ func (x *GetCallerResponse) String() string {
 func (*GetCallerResponse) ProtoMessage() {}
 
 func (x *GetCallerResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[131]
+	mi := &file_limpet_v1_admin_proto_msgTypes[137]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9789,7 +10259,7 @@ func (x *GetCallerResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetCallerResponse.ProtoReflect.Descriptor instead.
 func (*GetCallerResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{131}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{137}
 }
 
 func (x *GetCallerResponse) GetToken() *TokenInfo {
@@ -9821,7 +10291,7 @@ type ListTenantsRequest struct {
 
 func (x *ListTenantsRequest) Reset() {
 	*x = ListTenantsRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[132]
+	mi := &file_limpet_v1_admin_proto_msgTypes[138]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9833,7 +10303,7 @@ func (x *ListTenantsRequest) String() string {
 func (*ListTenantsRequest) ProtoMessage() {}
 
 func (x *ListTenantsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[132]
+	mi := &file_limpet_v1_admin_proto_msgTypes[138]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9846,7 +10316,7 @@ func (x *ListTenantsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTenantsRequest.ProtoReflect.Descriptor instead.
 func (*ListTenantsRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{132}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{138}
 }
 
 type ListTenantsResponse struct {
@@ -9859,7 +10329,7 @@ type ListTenantsResponse struct {
 
 func (x *ListTenantsResponse) Reset() {
 	*x = ListTenantsResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[133]
+	mi := &file_limpet_v1_admin_proto_msgTypes[139]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9871,7 +10341,7 @@ func (x *ListTenantsResponse) String() string {
 func (*ListTenantsResponse) ProtoMessage() {}
 
 func (x *ListTenantsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[133]
+	mi := &file_limpet_v1_admin_proto_msgTypes[139]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9884,7 +10354,7 @@ func (x *ListTenantsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTenantsResponse.ProtoReflect.Descriptor instead.
 func (*ListTenantsResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{133}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{139}
 }
 
 func (x *ListTenantsResponse) GetTenants() []*TenantInfo {
@@ -9925,7 +10395,7 @@ type TenantInfo struct {
 
 func (x *TenantInfo) Reset() {
 	*x = TenantInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[134]
+	mi := &file_limpet_v1_admin_proto_msgTypes[140]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9937,7 +10407,7 @@ func (x *TenantInfo) String() string {
 func (*TenantInfo) ProtoMessage() {}
 
 func (x *TenantInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[134]
+	mi := &file_limpet_v1_admin_proto_msgTypes[140]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9950,7 +10420,7 @@ func (x *TenantInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TenantInfo.ProtoReflect.Descriptor instead.
 func (*TenantInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{134}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{140}
 }
 
 func (x *TenantInfo) GetId() string {
@@ -10061,7 +10531,7 @@ type CreateTenantRequest struct {
 
 func (x *CreateTenantRequest) Reset() {
 	*x = CreateTenantRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[135]
+	mi := &file_limpet_v1_admin_proto_msgTypes[141]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10073,7 +10543,7 @@ func (x *CreateTenantRequest) String() string {
 func (*CreateTenantRequest) ProtoMessage() {}
 
 func (x *CreateTenantRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[135]
+	mi := &file_limpet_v1_admin_proto_msgTypes[141]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10086,7 +10556,7 @@ func (x *CreateTenantRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateTenantRequest.ProtoReflect.Descriptor instead.
 func (*CreateTenantRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{135}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{141}
 }
 
 func (x *CreateTenantRequest) GetName() string {
@@ -10112,7 +10582,7 @@ type CreateTenantResponse struct {
 
 func (x *CreateTenantResponse) Reset() {
 	*x = CreateTenantResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[136]
+	mi := &file_limpet_v1_admin_proto_msgTypes[142]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10124,7 +10594,7 @@ func (x *CreateTenantResponse) String() string {
 func (*CreateTenantResponse) ProtoMessage() {}
 
 func (x *CreateTenantResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[136]
+	mi := &file_limpet_v1_admin_proto_msgTypes[142]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10137,7 +10607,7 @@ func (x *CreateTenantResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateTenantResponse.ProtoReflect.Descriptor instead.
 func (*CreateTenantResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{136}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{142}
 }
 
 func (x *CreateTenantResponse) GetTenant() *TenantInfo {
@@ -10161,7 +10631,7 @@ type SetTenantRequest struct {
 
 func (x *SetTenantRequest) Reset() {
 	*x = SetTenantRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[137]
+	mi := &file_limpet_v1_admin_proto_msgTypes[143]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10173,7 +10643,7 @@ func (x *SetTenantRequest) String() string {
 func (*SetTenantRequest) ProtoMessage() {}
 
 func (x *SetTenantRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[137]
+	mi := &file_limpet_v1_admin_proto_msgTypes[143]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10186,7 +10656,7 @@ func (x *SetTenantRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetTenantRequest.ProtoReflect.Descriptor instead.
 func (*SetTenantRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{137}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{143}
 }
 
 func (x *SetTenantRequest) GetTenant() string {
@@ -10219,7 +10689,7 @@ type SetTenantResponse struct {
 
 func (x *SetTenantResponse) Reset() {
 	*x = SetTenantResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[138]
+	mi := &file_limpet_v1_admin_proto_msgTypes[144]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10231,7 +10701,7 @@ func (x *SetTenantResponse) String() string {
 func (*SetTenantResponse) ProtoMessage() {}
 
 func (x *SetTenantResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[138]
+	mi := &file_limpet_v1_admin_proto_msgTypes[144]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10244,7 +10714,7 @@ func (x *SetTenantResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetTenantResponse.ProtoReflect.Descriptor instead.
 func (*SetTenantResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{138}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{144}
 }
 
 func (x *SetTenantResponse) GetTenant() *TenantInfo {
@@ -10266,7 +10736,7 @@ type DeleteTenantRequest struct {
 
 func (x *DeleteTenantRequest) Reset() {
 	*x = DeleteTenantRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[139]
+	mi := &file_limpet_v1_admin_proto_msgTypes[145]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10278,7 +10748,7 @@ func (x *DeleteTenantRequest) String() string {
 func (*DeleteTenantRequest) ProtoMessage() {}
 
 func (x *DeleteTenantRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[139]
+	mi := &file_limpet_v1_admin_proto_msgTypes[145]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10291,7 +10761,7 @@ func (x *DeleteTenantRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTenantRequest.ProtoReflect.Descriptor instead.
 func (*DeleteTenantRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{139}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{145}
 }
 
 func (x *DeleteTenantRequest) GetTenant() string {
@@ -10318,7 +10788,7 @@ type DeleteTenantResponse struct {
 
 func (x *DeleteTenantResponse) Reset() {
 	*x = DeleteTenantResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[140]
+	mi := &file_limpet_v1_admin_proto_msgTypes[146]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10330,7 +10800,7 @@ func (x *DeleteTenantResponse) String() string {
 func (*DeleteTenantResponse) ProtoMessage() {}
 
 func (x *DeleteTenantResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[140]
+	mi := &file_limpet_v1_admin_proto_msgTypes[146]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10343,7 +10813,7 @@ func (x *DeleteTenantResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTenantResponse.ProtoReflect.Descriptor instead.
 func (*DeleteTenantResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{140}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{146}
 }
 
 func (x *DeleteTenantResponse) GetTenant() *TenantInfo {
@@ -10361,7 +10831,7 @@ type SaveSnapshotRequest struct {
 
 func (x *SaveSnapshotRequest) Reset() {
 	*x = SaveSnapshotRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[141]
+	mi := &file_limpet_v1_admin_proto_msgTypes[147]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10373,7 +10843,7 @@ func (x *SaveSnapshotRequest) String() string {
 func (*SaveSnapshotRequest) ProtoMessage() {}
 
 func (x *SaveSnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[141]
+	mi := &file_limpet_v1_admin_proto_msgTypes[147]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10386,7 +10856,7 @@ func (x *SaveSnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SaveSnapshotRequest.ProtoReflect.Descriptor instead.
 func (*SaveSnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{141}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{147}
 }
 
 type SaveSnapshotResponse struct {
@@ -10400,7 +10870,7 @@ type SaveSnapshotResponse struct {
 
 func (x *SaveSnapshotResponse) Reset() {
 	*x = SaveSnapshotResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[142]
+	mi := &file_limpet_v1_admin_proto_msgTypes[148]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10412,7 +10882,7 @@ func (x *SaveSnapshotResponse) String() string {
 func (*SaveSnapshotResponse) ProtoMessage() {}
 
 func (x *SaveSnapshotResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[142]
+	mi := &file_limpet_v1_admin_proto_msgTypes[148]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10425,7 +10895,7 @@ func (x *SaveSnapshotResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SaveSnapshotResponse.ProtoReflect.Descriptor instead.
 func (*SaveSnapshotResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{142}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{148}
 }
 
 func (x *SaveSnapshotResponse) GetPiece() []byte {
@@ -10457,7 +10927,7 @@ type SnapshotInfo struct {
 
 func (x *SnapshotInfo) Reset() {
 	*x = SnapshotInfo{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[143]
+	mi := &file_limpet_v1_admin_proto_msgTypes[149]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10469,7 +10939,7 @@ func (x *SnapshotInfo) String() string {
 func (*SnapshotInfo) ProtoMessage() {}
 
 func (x *SnapshotInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[143]
+	mi := &file_limpet_v1_admin_proto_msgTypes[149]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10482,7 +10952,7 @@ func (x *SnapshotInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotInfo.ProtoReflect.Descriptor instead.
 func (*SnapshotInfo) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{143}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{149}
 }
 
 func (x *SnapshotInfo) GetLevel() int32 {
@@ -10536,7 +11006,7 @@ type UploadSnapshotRequest struct {
 
 func (x *UploadSnapshotRequest) Reset() {
 	*x = UploadSnapshotRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[144]
+	mi := &file_limpet_v1_admin_proto_msgTypes[150]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10548,7 +11018,7 @@ func (x *UploadSnapshotRequest) String() string {
 func (*UploadSnapshotRequest) ProtoMessage() {}
 
 func (x *UploadSnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[144]
+	mi := &file_limpet_v1_admin_proto_msgTypes[150]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10561,7 +11031,7 @@ func (x *UploadSnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UploadSnapshotRequest.ProtoReflect.Descriptor instead.
 func (*UploadSnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{144}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{150}
 }
 
 func (x *UploadSnapshotRequest) GetPiece() []byte {
@@ -10580,7 +11050,7 @@ type UploadSnapshotResponse struct {
 
 func (x *UploadSnapshotResponse) Reset() {
 	*x = UploadSnapshotResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[145]
+	mi := &file_limpet_v1_admin_proto_msgTypes[151]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10592,7 +11062,7 @@ func (x *UploadSnapshotResponse) String() string {
 func (*UploadSnapshotResponse) ProtoMessage() {}
 
 func (x *UploadSnapshotResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[145]
+	mi := &file_limpet_v1_admin_proto_msgTypes[151]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10605,7 +11075,7 @@ func (x *UploadSnapshotResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UploadSnapshotResponse.ProtoReflect.Descriptor instead.
 func (*UploadSnapshotResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{145}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{151}
 }
 
 func (x *UploadSnapshotResponse) GetInfo() *SnapshotInfo {
@@ -10629,7 +11099,7 @@ type RestoreSnapshotRequest struct {
 
 func (x *RestoreSnapshotRequest) Reset() {
 	*x = RestoreSnapshotRequest{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[146]
+	mi := &file_limpet_v1_admin_proto_msgTypes[152]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10641,7 +11111,7 @@ func (x *RestoreSnapshotRequest) String() string {
 func (*RestoreSnapshotRequest) ProtoMessage() {}
 
 func (x *RestoreSnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[146]
+	mi := &file_limpet_v1_admin_proto_msgTypes[152]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10654,7 +11124,7 @@ func (x *RestoreSnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreSnapshotRequest.ProtoReflect.Descriptor instead.
 func (*RestoreSnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{146}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{152}
 }
 
 func (x *RestoreSnapshotRequest) GetSha256() []byte {
@@ -10691,7 +11161,7 @@ type RestoreSnapshotResponse struct {
 
 func (x *RestoreSnapshotResponse) Reset() {
 	*x = RestoreSnapshotResponse{}
-	mi := &file_limpet_v1_admin_proto_msgTypes[147]
+	mi := &file_limpet_v1_admin_proto_msgTypes[153]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10703,7 +11173,7 @@ func (x *RestoreSnapshotResponse) String() string {
 func (*RestoreSnapshotResponse) ProtoMessage() {}
 
 func (x *RestoreSnapshotResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_admin_proto_msgTypes[147]
+	mi := &file_limpet_v1_admin_proto_msgTypes[153]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10716,7 +11186,7 @@ func (x *RestoreSnapshotResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreSnapshotResponse.ProtoReflect.Descriptor instead.
 func (*RestoreSnapshotResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{147}
+	return file_limpet_v1_admin_proto_rawDescGZIP(), []int{153}
 }
 
 func (x *RestoreSnapshotResponse) GetLiveRuns() int64 {
@@ -10751,7 +11221,7 @@ var File_limpet_v1_admin_proto protoreflect.FileDescriptor
 
 const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\n" +
-	"\x15limpet/v1/admin.proto\x12\tlimpet.v1\x1a\x17limpet/v1/command.proto\x1a\x17limpet/v1/explain.proto\x1a\x16limpet/v1/member.proto\x1a\x18limpet/v1/overview.proto\x1a\x18limpet/v1/settings.proto\x1a\x16limpet/v1/stored.proto\"e\n" +
+	"\x15limpet/v1/admin.proto\x12\tlimpet.v1\x1a\x15limpet/v1/class.proto\x1a\x17limpet/v1/command.proto\x1a\x17limpet/v1/explain.proto\x1a\x16limpet/v1/member.proto\x1a\x18limpet/v1/overview.proto\x1a\x18limpet/v1/settings.proto\x1a\x16limpet/v1/stored.proto\"e\n" +
 	"\x17GetClusterStatusRequest\x12%\n" +
 	"\x0ewithout_hashes\x18\x01 \x01(\bR\rwithoutHashes\x12#\n" +
 	"\rwith_problems\x18\x02 \x01(\bR\fwithProblems\"\xa8\x04\n" +
@@ -10887,7 +11357,7 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\x14ListWorkflowsRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\"N\n" +
 	"\x15ListWorkflowsResponse\x125\n" +
-	"\tworkflows\x18\x01 \x03(\v2\x17.limpet.v1.WorkflowInfoR\tworkflows\"\xd3\x03\n" +
+	"\tworkflows\x18\x01 \x03(\v2\x17.limpet.v1.WorkflowInfoR\tworkflows\"\xf2\x03\n" +
 	"\fWorkflowInfo\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x16\n" +
@@ -10906,7 +11376,9 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\ahistory\x18\f \x03(\v2\x1a.limpet.v1.WorkflowVersionR\ahistory\x12\x18\n" +
 	"\acleanup\x18\r \x01(\tR\acleanup\x125\n" +
 	"\n" +
-	"sticky_key\x18\x0e \x01(\v2\x16.limpet.v1.WorkflowKeyR\tstickyKey\"\x8d\x01\n" +
+	"sticky_key\x18\x0e \x01(\v2\x16.limpet.v1.WorkflowKeyR\tstickyKey\x12\x1d\n" +
+	"\n" +
+	"class_name\x18\x0f \x01(\tR\tclassName\"\x8d\x01\n" +
 	"\vWorkflowKey\x12\x1e\n" +
 	"\n" +
 	"expression\x18\x01 \x01(\tR\n" +
@@ -10993,7 +11465,7 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\x05group\x18\x0f \x01(\tR\x05group\"=\n" +
 	"\x11CountRunsResponse\x12\x14\n" +
 	"\x05count\x18\x01 \x01(\x03R\x05count\x12\x12\n" +
-	"\x04more\x18\x02 \x01(\bR\x04more\"\xf8\x01\n" +
+	"\x04more\x18\x02 \x01(\bR\x04more\"\x99\x02\n" +
 	"\fFailureGroup\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1a\n" +
 	"\bworkflow\x18\x02 \x01(\tR\bworkflow\x12\x12\n" +
@@ -11004,7 +11476,10 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\alast_ms\x18\a \x01(\x03R\x06lastMs\x12\x1f\n" +
 	"\vexample_run\x18\b \x01(\tR\n" +
 	"exampleRun\x12#\n" +
-	"\rexample_error\x18\t \x01(\tR\fexampleError\"\x9d\x01\n" +
+	"\rexample_error\x18\t \x01(\tR\fexampleError\x12\x1f\n" +
+	"\vexample_key\x18\n" +
+	" \x01(\tR\n" +
+	"exampleKey\"\x9d\x01\n" +
 	"\x14ListFailuresResponse\x12/\n" +
 	"\x06groups\x18\x01 \x03(\v2\x17.limpet.v1.FailureGroupR\x06groups\x12\x1d\n" +
 	"\n" +
@@ -11050,7 +11525,7 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\x10ListRunsResponse\x12&\n" +
 	"\x04runs\x18\x01 \x03(\v2\x12.limpet.v1.RunInfoR\x04runs\x12\x12\n" +
 	"\x04more\x18\x02 \x01(\bR\x04more\x12\x12\n" +
-	"\x04next\x18\x03 \x01(\tR\x04next\"\xae\x05\n" +
+	"\x04next\x18\x03 \x01(\tR\x04next\"\xd7\x05\n" +
 	"\aRunInfo\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1a\n" +
 	"\bworkflow\x18\x02 \x01(\tR\bworkflow\x12\x16\n" +
@@ -11082,7 +11557,16 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\tcompleted\x18\x15 \x01(\x05R\tcompleted\x12\x1f\n" +
 	"\vreplayed_ms\x18\x16 \x01(\x03R\n" +
 	"replayedMs\x12#\n" +
-	"\rrefuses_retry\x18\x17 \x01(\bR\frefusesRetry\"S\n" +
+	"\rrefuses_retry\x18\x17 \x01(\bR\frefusesRetry\x12'\n" +
+	"\x04call\x18\x18 \x01(\v2\x13.limpet.v1.CallInfoR\x04call\"\xb2\x01\n" +
+	"\bCallInfo\x12\x16\n" +
+	"\x06method\x18\x01 \x01(\tR\x06method\x12\x1f\n" +
+	"\vfree_reason\x18\x02 \x01(\tR\n" +
+	"freeReason\x12\x14\n" +
+	"\x05timer\x18\x03 \x01(\tR\x05timer\x12\x12\n" +
+	"\x04user\x18\x04 \x01(\tR\x04user\x12\x17\n" +
+	"\await_us\x18\x05 \x01(\x03R\x06waitUs\x12*\n" +
+	"\x05times\x18\x06 \x01(\v2\x14.limpet.v1.CallTimesR\x05times\"S\n" +
 	"\rGetRunRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x16\n" +
 	"\x06events\x18\x02 \x01(\bR\x06events\x12\x1a\n" +
@@ -11305,7 +11789,32 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\x04runs\x18\x02 \x03(\v2\x12.limpet.v1.RunInfoR\x04runs\x12\x1b\n" +
 	"\tmore_runs\x18\x03 \x01(\bR\bmoreRuns\x12#\n" +
 	"\rfree_workflow\x18\x04 \x01(\tR\ffreeWorkflow\x12\x1b\n" +
-	"\tnot_saved\x18\x05 \x01(\tR\bnotSaved\"E\n" +
+	"\tnot_saved\x18\x05 \x01(\tR\bnotSaved\"(\n" +
+	"\x12DescribeKeyRequest\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\"\xa9\x02\n" +
+	"\x13DescribeKeyResponse\x126\n" +
+	"\x06in_use\x18\x01 \x01(\v2\x1f.limpet.v1.GetStickyKeyResponseR\x05inUse\x12+\n" +
+	"\x04left\x18\x02 \x01(\v2\x17.limpet.v1.KeyDepartureR\x04left\x120\n" +
+	"\x06stored\x18\x03 \x01(\v2\x18.limpet.v1.StoredKeyInfoR\x06stored\x12!\n" +
+	"\fhides_stored\x18\x04 \x01(\bR\vhidesStored\x12\x18\n" +
+	"\amethods\x18\x05 \x03(\tR\amethods\x12&\n" +
+	"\x0fis_stored_class\x18\x06 \x01(\bR\risStoredClass\x12\x16\n" +
+	"\x06events\x18\a \x01(\x03R\x06events\"\xb9\x01\n" +
+	"\fKeyDeparture\x12\x16\n" +
+	"\x06reason\x18\x01 \x01(\tR\x06reason\x12\x12\n" +
+	"\x04text\x18\x02 \x01(\tR\x04text\x12\x13\n" +
+	"\x05at_ms\x18\x03 \x01(\x03R\x04atMs\x12\x16\n" +
+	"\x06worker\x18\x04 \x01(\tR\x06worker\x12\x1f\n" +
+	"\vworker_name\x18\x05 \x01(\tR\n" +
+	"workerName\x12\x19\n" +
+	"\bfree_run\x18\x06 \x01(\tR\afreeRun\x12\x14\n" +
+	"\x05error\x18\a \x01(\tR\x05error\"[\n" +
+	"\x11CallMethodRequest\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
+	"\x06method\x18\x02 \x01(\tR\x06method\x12\x1a\n" +
+	"\bargument\x18\x03 \x01(\tR\bargument\"+\n" +
+	"\x12CallMethodResponse\x12\x15\n" +
+	"\x06run_id\x18\x01 \x01(\tR\x05runId\"E\n" +
 	"\x17ReleaseStickyKeyRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\"}\n" +
@@ -11611,7 +12120,7 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\tlive_runs\x18\x01 \x01(\x03R\bliveRuns\x12\x12\n" +
 	"\x04pins\x18\x02 \x01(\x03R\x04pins\x12\x18\n" +
 	"\aworkers\x18\x03 \x01(\x03R\aworkers\x12\x10\n" +
-	"\x03seq\x18\x04 \x01(\x04R\x03seq2\xba+\n" +
+	"\x03seq\x18\x04 \x01(\x04R\x03seq2\xe6-\n" +
 	"\x05Admin\x12[\n" +
 	"\x10GetClusterStatus\x12\".limpet.v1.GetClusterStatusRequest\x1a#.limpet.v1.GetClusterStatusResponse\x12I\n" +
 	"\n" +
@@ -11654,7 +12163,12 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"MoveRunPin\x12\x1c.limpet.v1.MoveRunPinRequest\x1a\x1d.limpet.v1.MoveRunPinResponse\x12U\n" +
 	"\x0eListStickyKeys\x12 .limpet.v1.ListStickyKeysRequest\x1a!.limpet.v1.ListStickyKeysResponse\x12O\n" +
 	"\fGetStickyKey\x12\x1e.limpet.v1.GetStickyKeyRequest\x1a\x1f.limpet.v1.GetStickyKeyResponse\x12[\n" +
-	"\x10ReleaseStickyKey\x12\".limpet.v1.ReleaseStickyKeyRequest\x1a#.limpet.v1.ReleaseStickyKeyResponse\x12[\n" +
+	"\x10ReleaseStickyKey\x12\".limpet.v1.ReleaseStickyKeyRequest\x1a#.limpet.v1.ReleaseStickyKeyResponse\x12L\n" +
+	"\vDescribeKey\x12\x1d.limpet.v1.DescribeKeyRequest\x1a\x1e.limpet.v1.DescribeKeyResponse\x12I\n" +
+	"\n" +
+	"CallMethod\x12\x1c.limpet.v1.CallMethodRequest\x1a\x1d.limpet.v1.CallMethodResponse\x12L\n" +
+	"\vListClasses\x12\x1d.limpet.v1.ListClassesRequest\x1a\x1e.limpet.v1.ListClassesResponse\x12C\n" +
+	"\bGetClass\x12\x1a.limpet.v1.GetClassRequest\x1a\x1b.limpet.v1.GetClassResponse\x12[\n" +
 	"\x10ImportStoredKeys\x12\".limpet.v1.ImportStoredKeysRequest\x1a#.limpet.v1.ImportStoredKeysResponse\x12[\n" +
 	"\x10DeleteStoredKeys\x12\".limpet.v1.DeleteStoredKeysRequest\x1a#.limpet.v1.DeleteStoredKeysResponse\x12<\n" +
 	"\aExplain\x12\x19.limpet.v1.ExplainRequest\x1a\x16.limpet.v1.Explanation\x12L\n" +
@@ -11704,7 +12218,7 @@ func file_limpet_v1_admin_proto_rawDescGZIP() []byte {
 	return file_limpet_v1_admin_proto_rawDescData
 }
 
-var file_limpet_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 148)
+var file_limpet_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 154)
 var file_limpet_v1_admin_proto_goTypes = []any{
 	(*GetClusterStatusRequest)(nil),    // 0: limpet.v1.GetClusterStatusRequest
 	(*GetClusterStatusResponse)(nil),   // 1: limpet.v1.GetClusterStatusResponse
@@ -11752,132 +12266,144 @@ var file_limpet_v1_admin_proto_goTypes = []any{
 	(*RetryNote)(nil),                  // 43: limpet.v1.RetryNote
 	(*ListRunsResponse)(nil),           // 44: limpet.v1.ListRunsResponse
 	(*RunInfo)(nil),                    // 45: limpet.v1.RunInfo
-	(*GetRunRequest)(nil),              // 46: limpet.v1.GetRunRequest
-	(*GetRunResponse)(nil),             // 47: limpet.v1.GetRunResponse
-	(*TaskRunInfo)(nil),                // 48: limpet.v1.TaskRunInfo
-	(*TaskEventInfo)(nil),              // 49: limpet.v1.TaskEventInfo
-	(*TriggerRunRequest)(nil),          // 50: limpet.v1.TriggerRunRequest
-	(*TriggerRunResponse)(nil),         // 51: limpet.v1.TriggerRunResponse
-	(*CancelRunRequest)(nil),           // 52: limpet.v1.CancelRunRequest
-	(*CancelRunResponse)(nil),          // 53: limpet.v1.CancelRunResponse
-	(*ReplayRunRequest)(nil),           // 54: limpet.v1.ReplayRunRequest
-	(*ReplayRunResponse)(nil),          // 55: limpet.v1.ReplayRunResponse
-	(*ListStepsRequest)(nil),           // 56: limpet.v1.ListStepsRequest
-	(*ListStepsResponse)(nil),          // 57: limpet.v1.ListStepsResponse
-	(*StepInfo)(nil),                   // 58: limpet.v1.StepInfo
-	(*RestoreRunRequest)(nil),          // 59: limpet.v1.RestoreRunRequest
-	(*RestoreRunResponse)(nil),         // 60: limpet.v1.RestoreRunResponse
-	(*ReleaseKeyRequest)(nil),          // 61: limpet.v1.ReleaseKeyRequest
-	(*ReleaseKeyResponse)(nil),         // 62: limpet.v1.ReleaseKeyResponse
-	(*ListPinsRequest)(nil),            // 63: limpet.v1.ListPinsRequest
-	(*ListPinsResponse)(nil),           // 64: limpet.v1.ListPinsResponse
-	(*PinInfo)(nil),                    // 65: limpet.v1.PinInfo
-	(*ReleaseRunPinRequest)(nil),       // 66: limpet.v1.ReleaseRunPinRequest
-	(*ReleaseRunPinResponse)(nil),      // 67: limpet.v1.ReleaseRunPinResponse
-	(*MoveRunPinRequest)(nil),          // 68: limpet.v1.MoveRunPinRequest
-	(*MoveRunPinResponse)(nil),         // 69: limpet.v1.MoveRunPinResponse
-	(*ListStickyKeysRequest)(nil),      // 70: limpet.v1.ListStickyKeysRequest
-	(*ListStickyKeysResponse)(nil),     // 71: limpet.v1.ListStickyKeysResponse
-	(*StickyKeyInfo)(nil),              // 72: limpet.v1.StickyKeyInfo
-	(*KeySpaceCount)(nil),              // 73: limpet.v1.KeySpaceCount
-	(*WorkerKeySpace)(nil),             // 74: limpet.v1.WorkerKeySpace
-	(*GetStickyKeyRequest)(nil),        // 75: limpet.v1.GetStickyKeyRequest
-	(*GetStickyKeyResponse)(nil),       // 76: limpet.v1.GetStickyKeyResponse
-	(*ReleaseStickyKeyRequest)(nil),    // 77: limpet.v1.ReleaseStickyKeyRequest
-	(*ReleaseStickyKeyResponse)(nil),   // 78: limpet.v1.ReleaseStickyKeyResponse
-	(*ImportStoredKeysRequest)(nil),    // 79: limpet.v1.ImportStoredKeysRequest
-	(*ImportStoredKeysResponse)(nil),   // 80: limpet.v1.ImportStoredKeysResponse
-	(*DeleteStoredKeysRequest)(nil),    // 81: limpet.v1.DeleteStoredKeysRequest
-	(*DeleteStoredKeysResponse)(nil),   // 82: limpet.v1.DeleteStoredKeysResponse
-	(*ListFiltersRequest)(nil),         // 83: limpet.v1.ListFiltersRequest
-	(*ListFiltersResponse)(nil),        // 84: limpet.v1.ListFiltersResponse
-	(*FilterInfo)(nil),                 // 85: limpet.v1.FilterInfo
-	(*CreateFilterRequest)(nil),        // 86: limpet.v1.CreateFilterRequest
-	(*CreateFilterResponse)(nil),       // 87: limpet.v1.CreateFilterResponse
-	(*DeleteFilterRequest)(nil),        // 88: limpet.v1.DeleteFilterRequest
-	(*DeleteFilterResponse)(nil),       // 89: limpet.v1.DeleteFilterResponse
-	(*ListWebhooksRequest)(nil),        // 90: limpet.v1.ListWebhooksRequest
-	(*ListWebhooksResponse)(nil),       // 91: limpet.v1.ListWebhooksResponse
-	(*WebhookInfo)(nil),                // 92: limpet.v1.WebhookInfo
-	(*CreateWebhookRequest)(nil),       // 93: limpet.v1.CreateWebhookRequest
-	(*CreateWebhookResponse)(nil),      // 94: limpet.v1.CreateWebhookResponse
-	(*DeleteWebhookRequest)(nil),       // 95: limpet.v1.DeleteWebhookRequest
-	(*DeleteWebhookResponse)(nil),      // 96: limpet.v1.DeleteWebhookResponse
-	(*ListSchedulesRequest)(nil),       // 97: limpet.v1.ListSchedulesRequest
-	(*ListSchedulesResponse)(nil),      // 98: limpet.v1.ListSchedulesResponse
-	(*ScheduleInfo)(nil),               // 99: limpet.v1.ScheduleInfo
-	(*CreateScheduleRequest)(nil),      // 100: limpet.v1.CreateScheduleRequest
-	(*CreateScheduleResponse)(nil),     // 101: limpet.v1.CreateScheduleResponse
-	(*SetScheduleRequest)(nil),         // 102: limpet.v1.SetScheduleRequest
-	(*SetScheduleResponse)(nil),        // 103: limpet.v1.SetScheduleResponse
-	(*DeleteScheduleRequest)(nil),      // 104: limpet.v1.DeleteScheduleRequest
-	(*DeleteScheduleResponse)(nil),     // 105: limpet.v1.DeleteScheduleResponse
-	(*ListTopicsRequest)(nil),          // 106: limpet.v1.ListTopicsRequest
-	(*ListTopicsResponse)(nil),         // 107: limpet.v1.ListTopicsResponse
-	(*TopicInfo)(nil),                  // 108: limpet.v1.TopicInfo
-	(*DeleteTopicRequest)(nil),         // 109: limpet.v1.DeleteTopicRequest
-	(*DeleteTopicResponse)(nil),        // 110: limpet.v1.DeleteTopicResponse
-	(*ListRateLimitsRequest)(nil),      // 111: limpet.v1.ListRateLimitsRequest
-	(*ListRateLimitsResponse)(nil),     // 112: limpet.v1.ListRateLimitsResponse
-	(*RateLimitInfo)(nil),              // 113: limpet.v1.RateLimitInfo
-	(*PutRateLimitRequest)(nil),        // 114: limpet.v1.PutRateLimitRequest
-	(*PutRateLimitResponse)(nil),       // 115: limpet.v1.PutRateLimitResponse
-	(*DeleteRateLimitRequest)(nil),     // 116: limpet.v1.DeleteRateLimitRequest
-	(*DeleteRateLimitResponse)(nil),    // 117: limpet.v1.DeleteRateLimitResponse
-	(*PauseRateLimitRequest)(nil),      // 118: limpet.v1.PauseRateLimitRequest
-	(*PauseRateLimitResponse)(nil),     // 119: limpet.v1.PauseRateLimitResponse
-	(*ListAuditRequest)(nil),           // 120: limpet.v1.ListAuditRequest
-	(*ListAuditResponse)(nil),          // 121: limpet.v1.ListAuditResponse
-	(*AuditInfo)(nil),                  // 122: limpet.v1.AuditInfo
-	(*CreateTokenRequest)(nil),         // 123: limpet.v1.CreateTokenRequest
-	(*CreateTokenResponse)(nil),        // 124: limpet.v1.CreateTokenResponse
-	(*RevokeTokenRequest)(nil),         // 125: limpet.v1.RevokeTokenRequest
-	(*RevokeTokenResponse)(nil),        // 126: limpet.v1.RevokeTokenResponse
-	(*ListTokensRequest)(nil),          // 127: limpet.v1.ListTokensRequest
-	(*ListTokensResponse)(nil),         // 128: limpet.v1.ListTokensResponse
-	(*TokenInfo)(nil),                  // 129: limpet.v1.TokenInfo
-	(*GetCallerRequest)(nil),           // 130: limpet.v1.GetCallerRequest
-	(*GetCallerResponse)(nil),          // 131: limpet.v1.GetCallerResponse
-	(*ListTenantsRequest)(nil),         // 132: limpet.v1.ListTenantsRequest
-	(*ListTenantsResponse)(nil),        // 133: limpet.v1.ListTenantsResponse
-	(*TenantInfo)(nil),                 // 134: limpet.v1.TenantInfo
-	(*CreateTenantRequest)(nil),        // 135: limpet.v1.CreateTenantRequest
-	(*CreateTenantResponse)(nil),       // 136: limpet.v1.CreateTenantResponse
-	(*SetTenantRequest)(nil),           // 137: limpet.v1.SetTenantRequest
-	(*SetTenantResponse)(nil),          // 138: limpet.v1.SetTenantResponse
-	(*DeleteTenantRequest)(nil),        // 139: limpet.v1.DeleteTenantRequest
-	(*DeleteTenantResponse)(nil),       // 140: limpet.v1.DeleteTenantResponse
-	(*SaveSnapshotRequest)(nil),        // 141: limpet.v1.SaveSnapshotRequest
-	(*SaveSnapshotResponse)(nil),       // 142: limpet.v1.SaveSnapshotResponse
-	(*SnapshotInfo)(nil),               // 143: limpet.v1.SnapshotInfo
-	(*UploadSnapshotRequest)(nil),      // 144: limpet.v1.UploadSnapshotRequest
-	(*UploadSnapshotResponse)(nil),     // 145: limpet.v1.UploadSnapshotResponse
-	(*RestoreSnapshotRequest)(nil),     // 146: limpet.v1.RestoreSnapshotRequest
-	(*RestoreSnapshotResponse)(nil),    // 147: limpet.v1.RestoreSnapshotResponse
-	(*DrainInfo)(nil),                  // 148: limpet.v1.DrainInfo
-	(WorkerMode)(0),                    // 149: limpet.v1.WorkerMode
-	(DrainKeys)(0),                     // 150: limpet.v1.DrainKeys
-	(*RunPoint)(nil),                   // 151: limpet.v1.RunPoint
-	(*ImportedKey)(nil),                // 152: limpet.v1.ImportedKey
-	(*TenantLimits)(nil),               // 153: limpet.v1.TenantLimits
-	(*ListSettingsRequest)(nil),        // 154: limpet.v1.ListSettingsRequest
-	(*ChangeSettingsRequest)(nil),      // 155: limpet.v1.ChangeSettingsRequest
-	(*GetOverviewRequest)(nil),         // 156: limpet.v1.GetOverviewRequest
-	(*ListEventsRequest)(nil),          // 157: limpet.v1.ListEventsRequest
-	(*ListLogsRequest)(nil),            // 158: limpet.v1.ListLogsRequest
-	(*ExplainRequest)(nil),             // 159: limpet.v1.ExplainRequest
-	(*ListWaitingRequest)(nil),         // 160: limpet.v1.ListWaitingRequest
-	(*PlanDrainRequest)(nil),           // 161: limpet.v1.PlanDrainRequest
-	(*PlanRunRequest)(nil),             // 162: limpet.v1.PlanRunRequest
-	(*ListSettingsResponse)(nil),       // 163: limpet.v1.ListSettingsResponse
-	(*ChangeSettingsResponse)(nil),     // 164: limpet.v1.ChangeSettingsResponse
-	(*GetOverviewResponse)(nil),        // 165: limpet.v1.GetOverviewResponse
-	(*ListEventsResponse)(nil),         // 166: limpet.v1.ListEventsResponse
-	(*ListLogsResponse)(nil),           // 167: limpet.v1.ListLogsResponse
-	(*Explanation)(nil),                // 168: limpet.v1.Explanation
-	(*ListWaitingResponse)(nil),        // 169: limpet.v1.ListWaitingResponse
-	(*PlanDrainResponse)(nil),          // 170: limpet.v1.PlanDrainResponse
-	(*PlanRunResponse)(nil),            // 171: limpet.v1.PlanRunResponse
+	(*CallInfo)(nil),                   // 46: limpet.v1.CallInfo
+	(*GetRunRequest)(nil),              // 47: limpet.v1.GetRunRequest
+	(*GetRunResponse)(nil),             // 48: limpet.v1.GetRunResponse
+	(*TaskRunInfo)(nil),                // 49: limpet.v1.TaskRunInfo
+	(*TaskEventInfo)(nil),              // 50: limpet.v1.TaskEventInfo
+	(*TriggerRunRequest)(nil),          // 51: limpet.v1.TriggerRunRequest
+	(*TriggerRunResponse)(nil),         // 52: limpet.v1.TriggerRunResponse
+	(*CancelRunRequest)(nil),           // 53: limpet.v1.CancelRunRequest
+	(*CancelRunResponse)(nil),          // 54: limpet.v1.CancelRunResponse
+	(*ReplayRunRequest)(nil),           // 55: limpet.v1.ReplayRunRequest
+	(*ReplayRunResponse)(nil),          // 56: limpet.v1.ReplayRunResponse
+	(*ListStepsRequest)(nil),           // 57: limpet.v1.ListStepsRequest
+	(*ListStepsResponse)(nil),          // 58: limpet.v1.ListStepsResponse
+	(*StepInfo)(nil),                   // 59: limpet.v1.StepInfo
+	(*RestoreRunRequest)(nil),          // 60: limpet.v1.RestoreRunRequest
+	(*RestoreRunResponse)(nil),         // 61: limpet.v1.RestoreRunResponse
+	(*ReleaseKeyRequest)(nil),          // 62: limpet.v1.ReleaseKeyRequest
+	(*ReleaseKeyResponse)(nil),         // 63: limpet.v1.ReleaseKeyResponse
+	(*ListPinsRequest)(nil),            // 64: limpet.v1.ListPinsRequest
+	(*ListPinsResponse)(nil),           // 65: limpet.v1.ListPinsResponse
+	(*PinInfo)(nil),                    // 66: limpet.v1.PinInfo
+	(*ReleaseRunPinRequest)(nil),       // 67: limpet.v1.ReleaseRunPinRequest
+	(*ReleaseRunPinResponse)(nil),      // 68: limpet.v1.ReleaseRunPinResponse
+	(*MoveRunPinRequest)(nil),          // 69: limpet.v1.MoveRunPinRequest
+	(*MoveRunPinResponse)(nil),         // 70: limpet.v1.MoveRunPinResponse
+	(*ListStickyKeysRequest)(nil),      // 71: limpet.v1.ListStickyKeysRequest
+	(*ListStickyKeysResponse)(nil),     // 72: limpet.v1.ListStickyKeysResponse
+	(*StickyKeyInfo)(nil),              // 73: limpet.v1.StickyKeyInfo
+	(*KeySpaceCount)(nil),              // 74: limpet.v1.KeySpaceCount
+	(*WorkerKeySpace)(nil),             // 75: limpet.v1.WorkerKeySpace
+	(*GetStickyKeyRequest)(nil),        // 76: limpet.v1.GetStickyKeyRequest
+	(*GetStickyKeyResponse)(nil),       // 77: limpet.v1.GetStickyKeyResponse
+	(*DescribeKeyRequest)(nil),         // 78: limpet.v1.DescribeKeyRequest
+	(*DescribeKeyResponse)(nil),        // 79: limpet.v1.DescribeKeyResponse
+	(*KeyDeparture)(nil),               // 80: limpet.v1.KeyDeparture
+	(*CallMethodRequest)(nil),          // 81: limpet.v1.CallMethodRequest
+	(*CallMethodResponse)(nil),         // 82: limpet.v1.CallMethodResponse
+	(*ReleaseStickyKeyRequest)(nil),    // 83: limpet.v1.ReleaseStickyKeyRequest
+	(*ReleaseStickyKeyResponse)(nil),   // 84: limpet.v1.ReleaseStickyKeyResponse
+	(*ImportStoredKeysRequest)(nil),    // 85: limpet.v1.ImportStoredKeysRequest
+	(*ImportStoredKeysResponse)(nil),   // 86: limpet.v1.ImportStoredKeysResponse
+	(*DeleteStoredKeysRequest)(nil),    // 87: limpet.v1.DeleteStoredKeysRequest
+	(*DeleteStoredKeysResponse)(nil),   // 88: limpet.v1.DeleteStoredKeysResponse
+	(*ListFiltersRequest)(nil),         // 89: limpet.v1.ListFiltersRequest
+	(*ListFiltersResponse)(nil),        // 90: limpet.v1.ListFiltersResponse
+	(*FilterInfo)(nil),                 // 91: limpet.v1.FilterInfo
+	(*CreateFilterRequest)(nil),        // 92: limpet.v1.CreateFilterRequest
+	(*CreateFilterResponse)(nil),       // 93: limpet.v1.CreateFilterResponse
+	(*DeleteFilterRequest)(nil),        // 94: limpet.v1.DeleteFilterRequest
+	(*DeleteFilterResponse)(nil),       // 95: limpet.v1.DeleteFilterResponse
+	(*ListWebhooksRequest)(nil),        // 96: limpet.v1.ListWebhooksRequest
+	(*ListWebhooksResponse)(nil),       // 97: limpet.v1.ListWebhooksResponse
+	(*WebhookInfo)(nil),                // 98: limpet.v1.WebhookInfo
+	(*CreateWebhookRequest)(nil),       // 99: limpet.v1.CreateWebhookRequest
+	(*CreateWebhookResponse)(nil),      // 100: limpet.v1.CreateWebhookResponse
+	(*DeleteWebhookRequest)(nil),       // 101: limpet.v1.DeleteWebhookRequest
+	(*DeleteWebhookResponse)(nil),      // 102: limpet.v1.DeleteWebhookResponse
+	(*ListSchedulesRequest)(nil),       // 103: limpet.v1.ListSchedulesRequest
+	(*ListSchedulesResponse)(nil),      // 104: limpet.v1.ListSchedulesResponse
+	(*ScheduleInfo)(nil),               // 105: limpet.v1.ScheduleInfo
+	(*CreateScheduleRequest)(nil),      // 106: limpet.v1.CreateScheduleRequest
+	(*CreateScheduleResponse)(nil),     // 107: limpet.v1.CreateScheduleResponse
+	(*SetScheduleRequest)(nil),         // 108: limpet.v1.SetScheduleRequest
+	(*SetScheduleResponse)(nil),        // 109: limpet.v1.SetScheduleResponse
+	(*DeleteScheduleRequest)(nil),      // 110: limpet.v1.DeleteScheduleRequest
+	(*DeleteScheduleResponse)(nil),     // 111: limpet.v1.DeleteScheduleResponse
+	(*ListTopicsRequest)(nil),          // 112: limpet.v1.ListTopicsRequest
+	(*ListTopicsResponse)(nil),         // 113: limpet.v1.ListTopicsResponse
+	(*TopicInfo)(nil),                  // 114: limpet.v1.TopicInfo
+	(*DeleteTopicRequest)(nil),         // 115: limpet.v1.DeleteTopicRequest
+	(*DeleteTopicResponse)(nil),        // 116: limpet.v1.DeleteTopicResponse
+	(*ListRateLimitsRequest)(nil),      // 117: limpet.v1.ListRateLimitsRequest
+	(*ListRateLimitsResponse)(nil),     // 118: limpet.v1.ListRateLimitsResponse
+	(*RateLimitInfo)(nil),              // 119: limpet.v1.RateLimitInfo
+	(*PutRateLimitRequest)(nil),        // 120: limpet.v1.PutRateLimitRequest
+	(*PutRateLimitResponse)(nil),       // 121: limpet.v1.PutRateLimitResponse
+	(*DeleteRateLimitRequest)(nil),     // 122: limpet.v1.DeleteRateLimitRequest
+	(*DeleteRateLimitResponse)(nil),    // 123: limpet.v1.DeleteRateLimitResponse
+	(*PauseRateLimitRequest)(nil),      // 124: limpet.v1.PauseRateLimitRequest
+	(*PauseRateLimitResponse)(nil),     // 125: limpet.v1.PauseRateLimitResponse
+	(*ListAuditRequest)(nil),           // 126: limpet.v1.ListAuditRequest
+	(*ListAuditResponse)(nil),          // 127: limpet.v1.ListAuditResponse
+	(*AuditInfo)(nil),                  // 128: limpet.v1.AuditInfo
+	(*CreateTokenRequest)(nil),         // 129: limpet.v1.CreateTokenRequest
+	(*CreateTokenResponse)(nil),        // 130: limpet.v1.CreateTokenResponse
+	(*RevokeTokenRequest)(nil),         // 131: limpet.v1.RevokeTokenRequest
+	(*RevokeTokenResponse)(nil),        // 132: limpet.v1.RevokeTokenResponse
+	(*ListTokensRequest)(nil),          // 133: limpet.v1.ListTokensRequest
+	(*ListTokensResponse)(nil),         // 134: limpet.v1.ListTokensResponse
+	(*TokenInfo)(nil),                  // 135: limpet.v1.TokenInfo
+	(*GetCallerRequest)(nil),           // 136: limpet.v1.GetCallerRequest
+	(*GetCallerResponse)(nil),          // 137: limpet.v1.GetCallerResponse
+	(*ListTenantsRequest)(nil),         // 138: limpet.v1.ListTenantsRequest
+	(*ListTenantsResponse)(nil),        // 139: limpet.v1.ListTenantsResponse
+	(*TenantInfo)(nil),                 // 140: limpet.v1.TenantInfo
+	(*CreateTenantRequest)(nil),        // 141: limpet.v1.CreateTenantRequest
+	(*CreateTenantResponse)(nil),       // 142: limpet.v1.CreateTenantResponse
+	(*SetTenantRequest)(nil),           // 143: limpet.v1.SetTenantRequest
+	(*SetTenantResponse)(nil),          // 144: limpet.v1.SetTenantResponse
+	(*DeleteTenantRequest)(nil),        // 145: limpet.v1.DeleteTenantRequest
+	(*DeleteTenantResponse)(nil),       // 146: limpet.v1.DeleteTenantResponse
+	(*SaveSnapshotRequest)(nil),        // 147: limpet.v1.SaveSnapshotRequest
+	(*SaveSnapshotResponse)(nil),       // 148: limpet.v1.SaveSnapshotResponse
+	(*SnapshotInfo)(nil),               // 149: limpet.v1.SnapshotInfo
+	(*UploadSnapshotRequest)(nil),      // 150: limpet.v1.UploadSnapshotRequest
+	(*UploadSnapshotResponse)(nil),     // 151: limpet.v1.UploadSnapshotResponse
+	(*RestoreSnapshotRequest)(nil),     // 152: limpet.v1.RestoreSnapshotRequest
+	(*RestoreSnapshotResponse)(nil),    // 153: limpet.v1.RestoreSnapshotResponse
+	(*DrainInfo)(nil),                  // 154: limpet.v1.DrainInfo
+	(WorkerMode)(0),                    // 155: limpet.v1.WorkerMode
+	(DrainKeys)(0),                     // 156: limpet.v1.DrainKeys
+	(*RunPoint)(nil),                   // 157: limpet.v1.RunPoint
+	(*CallTimes)(nil),                  // 158: limpet.v1.CallTimes
+	(*StoredKeyInfo)(nil),              // 159: limpet.v1.StoredKeyInfo
+	(*ImportedKey)(nil),                // 160: limpet.v1.ImportedKey
+	(*TenantLimits)(nil),               // 161: limpet.v1.TenantLimits
+	(*ListSettingsRequest)(nil),        // 162: limpet.v1.ListSettingsRequest
+	(*ChangeSettingsRequest)(nil),      // 163: limpet.v1.ChangeSettingsRequest
+	(*GetOverviewRequest)(nil),         // 164: limpet.v1.GetOverviewRequest
+	(*ListEventsRequest)(nil),          // 165: limpet.v1.ListEventsRequest
+	(*ListLogsRequest)(nil),            // 166: limpet.v1.ListLogsRequest
+	(*ListClassesRequest)(nil),         // 167: limpet.v1.ListClassesRequest
+	(*GetClassRequest)(nil),            // 168: limpet.v1.GetClassRequest
+	(*ExplainRequest)(nil),             // 169: limpet.v1.ExplainRequest
+	(*ListWaitingRequest)(nil),         // 170: limpet.v1.ListWaitingRequest
+	(*PlanDrainRequest)(nil),           // 171: limpet.v1.PlanDrainRequest
+	(*PlanRunRequest)(nil),             // 172: limpet.v1.PlanRunRequest
+	(*ListSettingsResponse)(nil),       // 173: limpet.v1.ListSettingsResponse
+	(*ChangeSettingsResponse)(nil),     // 174: limpet.v1.ChangeSettingsResponse
+	(*GetOverviewResponse)(nil),        // 175: limpet.v1.GetOverviewResponse
+	(*ListEventsResponse)(nil),         // 176: limpet.v1.ListEventsResponse
+	(*ListLogsResponse)(nil),           // 177: limpet.v1.ListLogsResponse
+	(*ListClassesResponse)(nil),        // 178: limpet.v1.ListClassesResponse
+	(*GetClassResponse)(nil),           // 179: limpet.v1.GetClassResponse
+	(*Explanation)(nil),                // 180: limpet.v1.Explanation
+	(*ListWaitingResponse)(nil),        // 181: limpet.v1.ListWaitingResponse
+	(*PlanDrainResponse)(nil),          // 182: limpet.v1.PlanDrainResponse
+	(*PlanRunResponse)(nil),            // 183: limpet.v1.PlanRunResponse
 }
 var file_limpet_v1_admin_proto_depIdxs = []int32{
 	4,   // 0: limpet.v1.GetClusterStatusResponse.nodes:type_name -> limpet.v1.NodeInfo
@@ -11885,13 +12411,13 @@ var file_limpet_v1_admin_proto_depIdxs = []int32{
 	2,   // 2: limpet.v1.GetClusterStatusResponse.problems:type_name -> limpet.v1.WorkflowProblem
 	13,  // 3: limpet.v1.ListWorkersResponse.workers:type_name -> limpet.v1.WorkerInfo
 	16,  // 4: limpet.v1.WorkerInfo.slots:type_name -> limpet.v1.SlotInfo
-	74,  // 5: limpet.v1.WorkerInfo.key_spaces:type_name -> limpet.v1.WorkerKeySpace
+	75,  // 5: limpet.v1.WorkerInfo.key_spaces:type_name -> limpet.v1.WorkerKeySpace
 	13,  // 6: limpet.v1.GetWorkerResponse.worker:type_name -> limpet.v1.WorkerInfo
-	148, // 7: limpet.v1.GetWorkerResponse.drain:type_name -> limpet.v1.DrainInfo
-	65,  // 8: limpet.v1.GetWorkerResponse.pins:type_name -> limpet.v1.PinInfo
-	149, // 9: limpet.v1.SetModeRequest.mode:type_name -> limpet.v1.WorkerMode
-	150, // 10: limpet.v1.SetModeRequest.keys:type_name -> limpet.v1.DrainKeys
-	148, // 11: limpet.v1.SetModeResponse.drain:type_name -> limpet.v1.DrainInfo
+	154, // 7: limpet.v1.GetWorkerResponse.drain:type_name -> limpet.v1.DrainInfo
+	66,  // 8: limpet.v1.GetWorkerResponse.pins:type_name -> limpet.v1.PinInfo
+	155, // 9: limpet.v1.SetModeRequest.mode:type_name -> limpet.v1.WorkerMode
+	156, // 10: limpet.v1.SetModeRequest.keys:type_name -> limpet.v1.DrainKeys
+	154, // 11: limpet.v1.SetModeResponse.drain:type_name -> limpet.v1.DrainInfo
 	21,  // 12: limpet.v1.ListWorkflowsResponse.workflows:type_name -> limpet.v1.WorkflowInfo
 	25,  // 13: limpet.v1.WorkflowInfo.pause:type_name -> limpet.v1.WorkflowPause
 	23,  // 14: limpet.v1.WorkflowInfo.definition:type_name -> limpet.v1.WorkflowTask
@@ -11902,200 +12428,213 @@ var file_limpet_v1_admin_proto_depIdxs = []int32{
 	21,  // 19: limpet.v1.SetWorkflowPolicyResponse.workflow:type_name -> limpet.v1.WorkflowInfo
 	21,  // 20: limpet.v1.DeleteWorkflowResponse.workflow:type_name -> limpet.v1.WorkflowInfo
 	36,  // 21: limpet.v1.ListFailuresResponse.groups:type_name -> limpet.v1.FailureGroup
-	151, // 22: limpet.v1.GetRunStatsResponse.points:type_name -> limpet.v1.RunPoint
-	151, // 23: limpet.v1.GetRunStatsResponse.total:type_name -> limpet.v1.RunPoint
+	157, // 22: limpet.v1.GetRunStatsResponse.points:type_name -> limpet.v1.RunPoint
+	157, // 23: limpet.v1.GetRunStatsResponse.total:type_name -> limpet.v1.RunPoint
 	34,  // 24: limpet.v1.RetryRunsRequest.filter:type_name -> limpet.v1.ListRunsRequest
 	42,  // 25: limpet.v1.RetryRunsResponse.workflows:type_name -> limpet.v1.WorkflowRuns
 	43,  // 26: limpet.v1.RetryRunsResponse.skipped:type_name -> limpet.v1.RetryNote
 	43,  // 27: limpet.v1.RetryRunsResponse.notes:type_name -> limpet.v1.RetryNote
 	45,  // 28: limpet.v1.ListRunsResponse.runs:type_name -> limpet.v1.RunInfo
-	45,  // 29: limpet.v1.GetRunResponse.run:type_name -> limpet.v1.RunInfo
-	65,  // 30: limpet.v1.GetRunResponse.pin:type_name -> limpet.v1.PinInfo
-	48,  // 31: limpet.v1.GetRunResponse.tasks:type_name -> limpet.v1.TaskRunInfo
-	49,  // 32: limpet.v1.TaskRunInfo.events:type_name -> limpet.v1.TaskEventInfo
-	45,  // 33: limpet.v1.TaskRunInfo.children:type_name -> limpet.v1.RunInfo
-	58,  // 34: limpet.v1.ListStepsResponse.steps:type_name -> limpet.v1.StepInfo
-	65,  // 35: limpet.v1.ListPinsResponse.pins:type_name -> limpet.v1.PinInfo
-	72,  // 36: limpet.v1.ListStickyKeysResponse.keys:type_name -> limpet.v1.StickyKeyInfo
-	73,  // 37: limpet.v1.ListStickyKeysResponse.spaces:type_name -> limpet.v1.KeySpaceCount
-	74,  // 38: limpet.v1.ListStickyKeysResponse.workers:type_name -> limpet.v1.WorkerKeySpace
-	72,  // 39: limpet.v1.GetStickyKeyResponse.key:type_name -> limpet.v1.StickyKeyInfo
-	45,  // 40: limpet.v1.GetStickyKeyResponse.runs:type_name -> limpet.v1.RunInfo
-	72,  // 41: limpet.v1.ReleaseStickyKeyResponse.key:type_name -> limpet.v1.StickyKeyInfo
-	152, // 42: limpet.v1.ImportStoredKeysRequest.keys:type_name -> limpet.v1.ImportedKey
-	85,  // 43: limpet.v1.ListFiltersResponse.filters:type_name -> limpet.v1.FilterInfo
-	85,  // 44: limpet.v1.CreateFilterResponse.filter:type_name -> limpet.v1.FilterInfo
-	85,  // 45: limpet.v1.DeleteFilterResponse.filter:type_name -> limpet.v1.FilterInfo
-	92,  // 46: limpet.v1.ListWebhooksResponse.webhooks:type_name -> limpet.v1.WebhookInfo
-	92,  // 47: limpet.v1.CreateWebhookResponse.webhook:type_name -> limpet.v1.WebhookInfo
-	92,  // 48: limpet.v1.DeleteWebhookResponse.webhook:type_name -> limpet.v1.WebhookInfo
-	99,  // 49: limpet.v1.ListSchedulesResponse.schedules:type_name -> limpet.v1.ScheduleInfo
-	99,  // 50: limpet.v1.CreateScheduleResponse.schedule:type_name -> limpet.v1.ScheduleInfo
-	99,  // 51: limpet.v1.SetScheduleResponse.schedule:type_name -> limpet.v1.ScheduleInfo
-	99,  // 52: limpet.v1.DeleteScheduleResponse.schedule:type_name -> limpet.v1.ScheduleInfo
-	108, // 53: limpet.v1.ListTopicsResponse.topics:type_name -> limpet.v1.TopicInfo
-	108, // 54: limpet.v1.DeleteTopicResponse.topic:type_name -> limpet.v1.TopicInfo
-	113, // 55: limpet.v1.ListRateLimitsResponse.rate_limits:type_name -> limpet.v1.RateLimitInfo
-	113, // 56: limpet.v1.PutRateLimitResponse.rate_limit:type_name -> limpet.v1.RateLimitInfo
-	113, // 57: limpet.v1.DeleteRateLimitResponse.rate_limit:type_name -> limpet.v1.RateLimitInfo
-	113, // 58: limpet.v1.PauseRateLimitResponse.rate_limit:type_name -> limpet.v1.RateLimitInfo
-	122, // 59: limpet.v1.ListAuditResponse.acts:type_name -> limpet.v1.AuditInfo
-	129, // 60: limpet.v1.ListTokensResponse.tokens:type_name -> limpet.v1.TokenInfo
-	129, // 61: limpet.v1.GetCallerResponse.token:type_name -> limpet.v1.TokenInfo
-	134, // 62: limpet.v1.ListTenantsResponse.tenants:type_name -> limpet.v1.TenantInfo
-	153, // 63: limpet.v1.TenantInfo.limits:type_name -> limpet.v1.TenantLimits
-	153, // 64: limpet.v1.CreateTenantRequest.limits:type_name -> limpet.v1.TenantLimits
-	134, // 65: limpet.v1.CreateTenantResponse.tenant:type_name -> limpet.v1.TenantInfo
-	153, // 66: limpet.v1.SetTenantRequest.limits:type_name -> limpet.v1.TenantLimits
-	134, // 67: limpet.v1.SetTenantResponse.tenant:type_name -> limpet.v1.TenantInfo
-	134, // 68: limpet.v1.DeleteTenantResponse.tenant:type_name -> limpet.v1.TenantInfo
-	143, // 69: limpet.v1.SaveSnapshotResponse.info:type_name -> limpet.v1.SnapshotInfo
-	143, // 70: limpet.v1.UploadSnapshotResponse.info:type_name -> limpet.v1.SnapshotInfo
-	0,   // 71: limpet.v1.Admin.GetClusterStatus:input_type -> limpet.v1.GetClusterStatusRequest
-	5,   // 72: limpet.v1.Admin.RemoveNode:input_type -> limpet.v1.RemoveNodeRequest
-	7,   // 73: limpet.v1.Admin.LeaveCluster:input_type -> limpet.v1.LeaveClusterRequest
-	9,   // 74: limpet.v1.Admin.TransferLeadership:input_type -> limpet.v1.TransferLeadershipRequest
-	154, // 75: limpet.v1.Admin.ListSettings:input_type -> limpet.v1.ListSettingsRequest
-	155, // 76: limpet.v1.Admin.ChangeSettings:input_type -> limpet.v1.ChangeSettingsRequest
-	156, // 77: limpet.v1.Admin.GetOverview:input_type -> limpet.v1.GetOverviewRequest
-	157, // 78: limpet.v1.Admin.ListEvents:input_type -> limpet.v1.ListEventsRequest
-	11,  // 79: limpet.v1.Admin.ListWorkers:input_type -> limpet.v1.ListWorkersRequest
-	14,  // 80: limpet.v1.Admin.GetWorker:input_type -> limpet.v1.GetWorkerRequest
-	17,  // 81: limpet.v1.Admin.SetMode:input_type -> limpet.v1.SetModeRequest
-	19,  // 82: limpet.v1.Admin.ListWorkflows:input_type -> limpet.v1.ListWorkflowsRequest
-	30,  // 83: limpet.v1.Admin.SetWorkflowPolicy:input_type -> limpet.v1.SetWorkflowPolicyRequest
-	32,  // 84: limpet.v1.Admin.DeleteWorkflow:input_type -> limpet.v1.DeleteWorkflowRequest
-	26,  // 85: limpet.v1.Admin.PauseWorkflow:input_type -> limpet.v1.PauseWorkflowRequest
-	28,  // 86: limpet.v1.Admin.UnpauseWorkflow:input_type -> limpet.v1.UnpauseWorkflowRequest
-	34,  // 87: limpet.v1.Admin.ListRuns:input_type -> limpet.v1.ListRunsRequest
-	34,  // 88: limpet.v1.Admin.CountRuns:input_type -> limpet.v1.ListRunsRequest
-	34,  // 89: limpet.v1.Admin.ListFailures:input_type -> limpet.v1.ListRunsRequest
-	38,  // 90: limpet.v1.Admin.GetRunStats:input_type -> limpet.v1.GetRunStatsRequest
-	46,  // 91: limpet.v1.Admin.GetRun:input_type -> limpet.v1.GetRunRequest
-	46,  // 92: limpet.v1.Admin.WaitRun:input_type -> limpet.v1.GetRunRequest
-	158, // 93: limpet.v1.Admin.ListLogs:input_type -> limpet.v1.ListLogsRequest
-	50,  // 94: limpet.v1.Admin.TriggerRun:input_type -> limpet.v1.TriggerRunRequest
-	52,  // 95: limpet.v1.Admin.CancelRun:input_type -> limpet.v1.CancelRunRequest
-	54,  // 96: limpet.v1.Admin.ReplayRun:input_type -> limpet.v1.ReplayRunRequest
-	40,  // 97: limpet.v1.Admin.RetryRuns:input_type -> limpet.v1.RetryRunsRequest
-	56,  // 98: limpet.v1.Admin.ListSteps:input_type -> limpet.v1.ListStepsRequest
-	59,  // 99: limpet.v1.Admin.RestoreRun:input_type -> limpet.v1.RestoreRunRequest
-	61,  // 100: limpet.v1.Admin.ReleaseKey:input_type -> limpet.v1.ReleaseKeyRequest
-	63,  // 101: limpet.v1.Admin.ListPins:input_type -> limpet.v1.ListPinsRequest
-	66,  // 102: limpet.v1.Admin.ReleaseRunPin:input_type -> limpet.v1.ReleaseRunPinRequest
-	68,  // 103: limpet.v1.Admin.MoveRunPin:input_type -> limpet.v1.MoveRunPinRequest
-	70,  // 104: limpet.v1.Admin.ListStickyKeys:input_type -> limpet.v1.ListStickyKeysRequest
-	75,  // 105: limpet.v1.Admin.GetStickyKey:input_type -> limpet.v1.GetStickyKeyRequest
-	77,  // 106: limpet.v1.Admin.ReleaseStickyKey:input_type -> limpet.v1.ReleaseStickyKeyRequest
-	79,  // 107: limpet.v1.Admin.ImportStoredKeys:input_type -> limpet.v1.ImportStoredKeysRequest
-	81,  // 108: limpet.v1.Admin.DeleteStoredKeys:input_type -> limpet.v1.DeleteStoredKeysRequest
-	159, // 109: limpet.v1.Admin.Explain:input_type -> limpet.v1.ExplainRequest
-	160, // 110: limpet.v1.Admin.ListWaiting:input_type -> limpet.v1.ListWaitingRequest
-	161, // 111: limpet.v1.Admin.PlanDrain:input_type -> limpet.v1.PlanDrainRequest
-	162, // 112: limpet.v1.Admin.PlanRun:input_type -> limpet.v1.PlanRunRequest
-	97,  // 113: limpet.v1.Admin.ListSchedules:input_type -> limpet.v1.ListSchedulesRequest
-	100, // 114: limpet.v1.Admin.CreateSchedule:input_type -> limpet.v1.CreateScheduleRequest
-	102, // 115: limpet.v1.Admin.SetSchedule:input_type -> limpet.v1.SetScheduleRequest
-	104, // 116: limpet.v1.Admin.DeleteSchedule:input_type -> limpet.v1.DeleteScheduleRequest
-	83,  // 117: limpet.v1.Admin.ListFilters:input_type -> limpet.v1.ListFiltersRequest
-	86,  // 118: limpet.v1.Admin.CreateFilter:input_type -> limpet.v1.CreateFilterRequest
-	88,  // 119: limpet.v1.Admin.DeleteFilter:input_type -> limpet.v1.DeleteFilterRequest
-	90,  // 120: limpet.v1.Admin.ListWebhooks:input_type -> limpet.v1.ListWebhooksRequest
-	93,  // 121: limpet.v1.Admin.CreateWebhook:input_type -> limpet.v1.CreateWebhookRequest
-	95,  // 122: limpet.v1.Admin.DeleteWebhook:input_type -> limpet.v1.DeleteWebhookRequest
-	111, // 123: limpet.v1.Admin.ListRateLimits:input_type -> limpet.v1.ListRateLimitsRequest
-	114, // 124: limpet.v1.Admin.PutRateLimit:input_type -> limpet.v1.PutRateLimitRequest
-	116, // 125: limpet.v1.Admin.DeleteRateLimit:input_type -> limpet.v1.DeleteRateLimitRequest
-	118, // 126: limpet.v1.Admin.PauseRateLimit:input_type -> limpet.v1.PauseRateLimitRequest
-	106, // 127: limpet.v1.Admin.ListTopics:input_type -> limpet.v1.ListTopicsRequest
-	109, // 128: limpet.v1.Admin.DeleteTopic:input_type -> limpet.v1.DeleteTopicRequest
-	120, // 129: limpet.v1.Admin.ListAudit:input_type -> limpet.v1.ListAuditRequest
-	123, // 130: limpet.v1.Admin.CreateToken:input_type -> limpet.v1.CreateTokenRequest
-	125, // 131: limpet.v1.Admin.RevokeToken:input_type -> limpet.v1.RevokeTokenRequest
-	132, // 132: limpet.v1.Admin.ListTenants:input_type -> limpet.v1.ListTenantsRequest
-	135, // 133: limpet.v1.Admin.CreateTenant:input_type -> limpet.v1.CreateTenantRequest
-	137, // 134: limpet.v1.Admin.SetTenant:input_type -> limpet.v1.SetTenantRequest
-	139, // 135: limpet.v1.Admin.DeleteTenant:input_type -> limpet.v1.DeleteTenantRequest
-	127, // 136: limpet.v1.Admin.ListTokens:input_type -> limpet.v1.ListTokensRequest
-	130, // 137: limpet.v1.Admin.GetCaller:input_type -> limpet.v1.GetCallerRequest
-	141, // 138: limpet.v1.Admin.SaveSnapshot:input_type -> limpet.v1.SaveSnapshotRequest
-	144, // 139: limpet.v1.Admin.UploadSnapshot:input_type -> limpet.v1.UploadSnapshotRequest
-	146, // 140: limpet.v1.Admin.RestoreSnapshot:input_type -> limpet.v1.RestoreSnapshotRequest
-	1,   // 141: limpet.v1.Admin.GetClusterStatus:output_type -> limpet.v1.GetClusterStatusResponse
-	6,   // 142: limpet.v1.Admin.RemoveNode:output_type -> limpet.v1.RemoveNodeResponse
-	8,   // 143: limpet.v1.Admin.LeaveCluster:output_type -> limpet.v1.LeaveClusterResponse
-	10,  // 144: limpet.v1.Admin.TransferLeadership:output_type -> limpet.v1.TransferLeadershipResponse
-	163, // 145: limpet.v1.Admin.ListSettings:output_type -> limpet.v1.ListSettingsResponse
-	164, // 146: limpet.v1.Admin.ChangeSettings:output_type -> limpet.v1.ChangeSettingsResponse
-	165, // 147: limpet.v1.Admin.GetOverview:output_type -> limpet.v1.GetOverviewResponse
-	166, // 148: limpet.v1.Admin.ListEvents:output_type -> limpet.v1.ListEventsResponse
-	12,  // 149: limpet.v1.Admin.ListWorkers:output_type -> limpet.v1.ListWorkersResponse
-	15,  // 150: limpet.v1.Admin.GetWorker:output_type -> limpet.v1.GetWorkerResponse
-	18,  // 151: limpet.v1.Admin.SetMode:output_type -> limpet.v1.SetModeResponse
-	20,  // 152: limpet.v1.Admin.ListWorkflows:output_type -> limpet.v1.ListWorkflowsResponse
-	31,  // 153: limpet.v1.Admin.SetWorkflowPolicy:output_type -> limpet.v1.SetWorkflowPolicyResponse
-	33,  // 154: limpet.v1.Admin.DeleteWorkflow:output_type -> limpet.v1.DeleteWorkflowResponse
-	27,  // 155: limpet.v1.Admin.PauseWorkflow:output_type -> limpet.v1.PauseWorkflowResponse
-	29,  // 156: limpet.v1.Admin.UnpauseWorkflow:output_type -> limpet.v1.UnpauseWorkflowResponse
-	44,  // 157: limpet.v1.Admin.ListRuns:output_type -> limpet.v1.ListRunsResponse
-	35,  // 158: limpet.v1.Admin.CountRuns:output_type -> limpet.v1.CountRunsResponse
-	37,  // 159: limpet.v1.Admin.ListFailures:output_type -> limpet.v1.ListFailuresResponse
-	39,  // 160: limpet.v1.Admin.GetRunStats:output_type -> limpet.v1.GetRunStatsResponse
-	47,  // 161: limpet.v1.Admin.GetRun:output_type -> limpet.v1.GetRunResponse
-	47,  // 162: limpet.v1.Admin.WaitRun:output_type -> limpet.v1.GetRunResponse
-	167, // 163: limpet.v1.Admin.ListLogs:output_type -> limpet.v1.ListLogsResponse
-	51,  // 164: limpet.v1.Admin.TriggerRun:output_type -> limpet.v1.TriggerRunResponse
-	53,  // 165: limpet.v1.Admin.CancelRun:output_type -> limpet.v1.CancelRunResponse
-	55,  // 166: limpet.v1.Admin.ReplayRun:output_type -> limpet.v1.ReplayRunResponse
-	41,  // 167: limpet.v1.Admin.RetryRuns:output_type -> limpet.v1.RetryRunsResponse
-	57,  // 168: limpet.v1.Admin.ListSteps:output_type -> limpet.v1.ListStepsResponse
-	60,  // 169: limpet.v1.Admin.RestoreRun:output_type -> limpet.v1.RestoreRunResponse
-	62,  // 170: limpet.v1.Admin.ReleaseKey:output_type -> limpet.v1.ReleaseKeyResponse
-	64,  // 171: limpet.v1.Admin.ListPins:output_type -> limpet.v1.ListPinsResponse
-	67,  // 172: limpet.v1.Admin.ReleaseRunPin:output_type -> limpet.v1.ReleaseRunPinResponse
-	69,  // 173: limpet.v1.Admin.MoveRunPin:output_type -> limpet.v1.MoveRunPinResponse
-	71,  // 174: limpet.v1.Admin.ListStickyKeys:output_type -> limpet.v1.ListStickyKeysResponse
-	76,  // 175: limpet.v1.Admin.GetStickyKey:output_type -> limpet.v1.GetStickyKeyResponse
-	78,  // 176: limpet.v1.Admin.ReleaseStickyKey:output_type -> limpet.v1.ReleaseStickyKeyResponse
-	80,  // 177: limpet.v1.Admin.ImportStoredKeys:output_type -> limpet.v1.ImportStoredKeysResponse
-	82,  // 178: limpet.v1.Admin.DeleteStoredKeys:output_type -> limpet.v1.DeleteStoredKeysResponse
-	168, // 179: limpet.v1.Admin.Explain:output_type -> limpet.v1.Explanation
-	169, // 180: limpet.v1.Admin.ListWaiting:output_type -> limpet.v1.ListWaitingResponse
-	170, // 181: limpet.v1.Admin.PlanDrain:output_type -> limpet.v1.PlanDrainResponse
-	171, // 182: limpet.v1.Admin.PlanRun:output_type -> limpet.v1.PlanRunResponse
-	98,  // 183: limpet.v1.Admin.ListSchedules:output_type -> limpet.v1.ListSchedulesResponse
-	101, // 184: limpet.v1.Admin.CreateSchedule:output_type -> limpet.v1.CreateScheduleResponse
-	103, // 185: limpet.v1.Admin.SetSchedule:output_type -> limpet.v1.SetScheduleResponse
-	105, // 186: limpet.v1.Admin.DeleteSchedule:output_type -> limpet.v1.DeleteScheduleResponse
-	84,  // 187: limpet.v1.Admin.ListFilters:output_type -> limpet.v1.ListFiltersResponse
-	87,  // 188: limpet.v1.Admin.CreateFilter:output_type -> limpet.v1.CreateFilterResponse
-	89,  // 189: limpet.v1.Admin.DeleteFilter:output_type -> limpet.v1.DeleteFilterResponse
-	91,  // 190: limpet.v1.Admin.ListWebhooks:output_type -> limpet.v1.ListWebhooksResponse
-	94,  // 191: limpet.v1.Admin.CreateWebhook:output_type -> limpet.v1.CreateWebhookResponse
-	96,  // 192: limpet.v1.Admin.DeleteWebhook:output_type -> limpet.v1.DeleteWebhookResponse
-	112, // 193: limpet.v1.Admin.ListRateLimits:output_type -> limpet.v1.ListRateLimitsResponse
-	115, // 194: limpet.v1.Admin.PutRateLimit:output_type -> limpet.v1.PutRateLimitResponse
-	117, // 195: limpet.v1.Admin.DeleteRateLimit:output_type -> limpet.v1.DeleteRateLimitResponse
-	119, // 196: limpet.v1.Admin.PauseRateLimit:output_type -> limpet.v1.PauseRateLimitResponse
-	107, // 197: limpet.v1.Admin.ListTopics:output_type -> limpet.v1.ListTopicsResponse
-	110, // 198: limpet.v1.Admin.DeleteTopic:output_type -> limpet.v1.DeleteTopicResponse
-	121, // 199: limpet.v1.Admin.ListAudit:output_type -> limpet.v1.ListAuditResponse
-	124, // 200: limpet.v1.Admin.CreateToken:output_type -> limpet.v1.CreateTokenResponse
-	126, // 201: limpet.v1.Admin.RevokeToken:output_type -> limpet.v1.RevokeTokenResponse
-	133, // 202: limpet.v1.Admin.ListTenants:output_type -> limpet.v1.ListTenantsResponse
-	136, // 203: limpet.v1.Admin.CreateTenant:output_type -> limpet.v1.CreateTenantResponse
-	138, // 204: limpet.v1.Admin.SetTenant:output_type -> limpet.v1.SetTenantResponse
-	140, // 205: limpet.v1.Admin.DeleteTenant:output_type -> limpet.v1.DeleteTenantResponse
-	128, // 206: limpet.v1.Admin.ListTokens:output_type -> limpet.v1.ListTokensResponse
-	131, // 207: limpet.v1.Admin.GetCaller:output_type -> limpet.v1.GetCallerResponse
-	142, // 208: limpet.v1.Admin.SaveSnapshot:output_type -> limpet.v1.SaveSnapshotResponse
-	145, // 209: limpet.v1.Admin.UploadSnapshot:output_type -> limpet.v1.UploadSnapshotResponse
-	147, // 210: limpet.v1.Admin.RestoreSnapshot:output_type -> limpet.v1.RestoreSnapshotResponse
-	141, // [141:211] is the sub-list for method output_type
-	71,  // [71:141] is the sub-list for method input_type
-	71,  // [71:71] is the sub-list for extension type_name
-	71,  // [71:71] is the sub-list for extension extendee
-	0,   // [0:71] is the sub-list for field type_name
+	46,  // 29: limpet.v1.RunInfo.call:type_name -> limpet.v1.CallInfo
+	158, // 30: limpet.v1.CallInfo.times:type_name -> limpet.v1.CallTimes
+	45,  // 31: limpet.v1.GetRunResponse.run:type_name -> limpet.v1.RunInfo
+	66,  // 32: limpet.v1.GetRunResponse.pin:type_name -> limpet.v1.PinInfo
+	49,  // 33: limpet.v1.GetRunResponse.tasks:type_name -> limpet.v1.TaskRunInfo
+	50,  // 34: limpet.v1.TaskRunInfo.events:type_name -> limpet.v1.TaskEventInfo
+	45,  // 35: limpet.v1.TaskRunInfo.children:type_name -> limpet.v1.RunInfo
+	59,  // 36: limpet.v1.ListStepsResponse.steps:type_name -> limpet.v1.StepInfo
+	66,  // 37: limpet.v1.ListPinsResponse.pins:type_name -> limpet.v1.PinInfo
+	73,  // 38: limpet.v1.ListStickyKeysResponse.keys:type_name -> limpet.v1.StickyKeyInfo
+	74,  // 39: limpet.v1.ListStickyKeysResponse.spaces:type_name -> limpet.v1.KeySpaceCount
+	75,  // 40: limpet.v1.ListStickyKeysResponse.workers:type_name -> limpet.v1.WorkerKeySpace
+	73,  // 41: limpet.v1.GetStickyKeyResponse.key:type_name -> limpet.v1.StickyKeyInfo
+	45,  // 42: limpet.v1.GetStickyKeyResponse.runs:type_name -> limpet.v1.RunInfo
+	77,  // 43: limpet.v1.DescribeKeyResponse.in_use:type_name -> limpet.v1.GetStickyKeyResponse
+	80,  // 44: limpet.v1.DescribeKeyResponse.left:type_name -> limpet.v1.KeyDeparture
+	159, // 45: limpet.v1.DescribeKeyResponse.stored:type_name -> limpet.v1.StoredKeyInfo
+	73,  // 46: limpet.v1.ReleaseStickyKeyResponse.key:type_name -> limpet.v1.StickyKeyInfo
+	160, // 47: limpet.v1.ImportStoredKeysRequest.keys:type_name -> limpet.v1.ImportedKey
+	91,  // 48: limpet.v1.ListFiltersResponse.filters:type_name -> limpet.v1.FilterInfo
+	91,  // 49: limpet.v1.CreateFilterResponse.filter:type_name -> limpet.v1.FilterInfo
+	91,  // 50: limpet.v1.DeleteFilterResponse.filter:type_name -> limpet.v1.FilterInfo
+	98,  // 51: limpet.v1.ListWebhooksResponse.webhooks:type_name -> limpet.v1.WebhookInfo
+	98,  // 52: limpet.v1.CreateWebhookResponse.webhook:type_name -> limpet.v1.WebhookInfo
+	98,  // 53: limpet.v1.DeleteWebhookResponse.webhook:type_name -> limpet.v1.WebhookInfo
+	105, // 54: limpet.v1.ListSchedulesResponse.schedules:type_name -> limpet.v1.ScheduleInfo
+	105, // 55: limpet.v1.CreateScheduleResponse.schedule:type_name -> limpet.v1.ScheduleInfo
+	105, // 56: limpet.v1.SetScheduleResponse.schedule:type_name -> limpet.v1.ScheduleInfo
+	105, // 57: limpet.v1.DeleteScheduleResponse.schedule:type_name -> limpet.v1.ScheduleInfo
+	114, // 58: limpet.v1.ListTopicsResponse.topics:type_name -> limpet.v1.TopicInfo
+	114, // 59: limpet.v1.DeleteTopicResponse.topic:type_name -> limpet.v1.TopicInfo
+	119, // 60: limpet.v1.ListRateLimitsResponse.rate_limits:type_name -> limpet.v1.RateLimitInfo
+	119, // 61: limpet.v1.PutRateLimitResponse.rate_limit:type_name -> limpet.v1.RateLimitInfo
+	119, // 62: limpet.v1.DeleteRateLimitResponse.rate_limit:type_name -> limpet.v1.RateLimitInfo
+	119, // 63: limpet.v1.PauseRateLimitResponse.rate_limit:type_name -> limpet.v1.RateLimitInfo
+	128, // 64: limpet.v1.ListAuditResponse.acts:type_name -> limpet.v1.AuditInfo
+	135, // 65: limpet.v1.ListTokensResponse.tokens:type_name -> limpet.v1.TokenInfo
+	135, // 66: limpet.v1.GetCallerResponse.token:type_name -> limpet.v1.TokenInfo
+	140, // 67: limpet.v1.ListTenantsResponse.tenants:type_name -> limpet.v1.TenantInfo
+	161, // 68: limpet.v1.TenantInfo.limits:type_name -> limpet.v1.TenantLimits
+	161, // 69: limpet.v1.CreateTenantRequest.limits:type_name -> limpet.v1.TenantLimits
+	140, // 70: limpet.v1.CreateTenantResponse.tenant:type_name -> limpet.v1.TenantInfo
+	161, // 71: limpet.v1.SetTenantRequest.limits:type_name -> limpet.v1.TenantLimits
+	140, // 72: limpet.v1.SetTenantResponse.tenant:type_name -> limpet.v1.TenantInfo
+	140, // 73: limpet.v1.DeleteTenantResponse.tenant:type_name -> limpet.v1.TenantInfo
+	149, // 74: limpet.v1.SaveSnapshotResponse.info:type_name -> limpet.v1.SnapshotInfo
+	149, // 75: limpet.v1.UploadSnapshotResponse.info:type_name -> limpet.v1.SnapshotInfo
+	0,   // 76: limpet.v1.Admin.GetClusterStatus:input_type -> limpet.v1.GetClusterStatusRequest
+	5,   // 77: limpet.v1.Admin.RemoveNode:input_type -> limpet.v1.RemoveNodeRequest
+	7,   // 78: limpet.v1.Admin.LeaveCluster:input_type -> limpet.v1.LeaveClusterRequest
+	9,   // 79: limpet.v1.Admin.TransferLeadership:input_type -> limpet.v1.TransferLeadershipRequest
+	162, // 80: limpet.v1.Admin.ListSettings:input_type -> limpet.v1.ListSettingsRequest
+	163, // 81: limpet.v1.Admin.ChangeSettings:input_type -> limpet.v1.ChangeSettingsRequest
+	164, // 82: limpet.v1.Admin.GetOverview:input_type -> limpet.v1.GetOverviewRequest
+	165, // 83: limpet.v1.Admin.ListEvents:input_type -> limpet.v1.ListEventsRequest
+	11,  // 84: limpet.v1.Admin.ListWorkers:input_type -> limpet.v1.ListWorkersRequest
+	14,  // 85: limpet.v1.Admin.GetWorker:input_type -> limpet.v1.GetWorkerRequest
+	17,  // 86: limpet.v1.Admin.SetMode:input_type -> limpet.v1.SetModeRequest
+	19,  // 87: limpet.v1.Admin.ListWorkflows:input_type -> limpet.v1.ListWorkflowsRequest
+	30,  // 88: limpet.v1.Admin.SetWorkflowPolicy:input_type -> limpet.v1.SetWorkflowPolicyRequest
+	32,  // 89: limpet.v1.Admin.DeleteWorkflow:input_type -> limpet.v1.DeleteWorkflowRequest
+	26,  // 90: limpet.v1.Admin.PauseWorkflow:input_type -> limpet.v1.PauseWorkflowRequest
+	28,  // 91: limpet.v1.Admin.UnpauseWorkflow:input_type -> limpet.v1.UnpauseWorkflowRequest
+	34,  // 92: limpet.v1.Admin.ListRuns:input_type -> limpet.v1.ListRunsRequest
+	34,  // 93: limpet.v1.Admin.CountRuns:input_type -> limpet.v1.ListRunsRequest
+	34,  // 94: limpet.v1.Admin.ListFailures:input_type -> limpet.v1.ListRunsRequest
+	38,  // 95: limpet.v1.Admin.GetRunStats:input_type -> limpet.v1.GetRunStatsRequest
+	47,  // 96: limpet.v1.Admin.GetRun:input_type -> limpet.v1.GetRunRequest
+	47,  // 97: limpet.v1.Admin.WaitRun:input_type -> limpet.v1.GetRunRequest
+	166, // 98: limpet.v1.Admin.ListLogs:input_type -> limpet.v1.ListLogsRequest
+	51,  // 99: limpet.v1.Admin.TriggerRun:input_type -> limpet.v1.TriggerRunRequest
+	53,  // 100: limpet.v1.Admin.CancelRun:input_type -> limpet.v1.CancelRunRequest
+	55,  // 101: limpet.v1.Admin.ReplayRun:input_type -> limpet.v1.ReplayRunRequest
+	40,  // 102: limpet.v1.Admin.RetryRuns:input_type -> limpet.v1.RetryRunsRequest
+	57,  // 103: limpet.v1.Admin.ListSteps:input_type -> limpet.v1.ListStepsRequest
+	60,  // 104: limpet.v1.Admin.RestoreRun:input_type -> limpet.v1.RestoreRunRequest
+	62,  // 105: limpet.v1.Admin.ReleaseKey:input_type -> limpet.v1.ReleaseKeyRequest
+	64,  // 106: limpet.v1.Admin.ListPins:input_type -> limpet.v1.ListPinsRequest
+	67,  // 107: limpet.v1.Admin.ReleaseRunPin:input_type -> limpet.v1.ReleaseRunPinRequest
+	69,  // 108: limpet.v1.Admin.MoveRunPin:input_type -> limpet.v1.MoveRunPinRequest
+	71,  // 109: limpet.v1.Admin.ListStickyKeys:input_type -> limpet.v1.ListStickyKeysRequest
+	76,  // 110: limpet.v1.Admin.GetStickyKey:input_type -> limpet.v1.GetStickyKeyRequest
+	83,  // 111: limpet.v1.Admin.ReleaseStickyKey:input_type -> limpet.v1.ReleaseStickyKeyRequest
+	78,  // 112: limpet.v1.Admin.DescribeKey:input_type -> limpet.v1.DescribeKeyRequest
+	81,  // 113: limpet.v1.Admin.CallMethod:input_type -> limpet.v1.CallMethodRequest
+	167, // 114: limpet.v1.Admin.ListClasses:input_type -> limpet.v1.ListClassesRequest
+	168, // 115: limpet.v1.Admin.GetClass:input_type -> limpet.v1.GetClassRequest
+	85,  // 116: limpet.v1.Admin.ImportStoredKeys:input_type -> limpet.v1.ImportStoredKeysRequest
+	87,  // 117: limpet.v1.Admin.DeleteStoredKeys:input_type -> limpet.v1.DeleteStoredKeysRequest
+	169, // 118: limpet.v1.Admin.Explain:input_type -> limpet.v1.ExplainRequest
+	170, // 119: limpet.v1.Admin.ListWaiting:input_type -> limpet.v1.ListWaitingRequest
+	171, // 120: limpet.v1.Admin.PlanDrain:input_type -> limpet.v1.PlanDrainRequest
+	172, // 121: limpet.v1.Admin.PlanRun:input_type -> limpet.v1.PlanRunRequest
+	103, // 122: limpet.v1.Admin.ListSchedules:input_type -> limpet.v1.ListSchedulesRequest
+	106, // 123: limpet.v1.Admin.CreateSchedule:input_type -> limpet.v1.CreateScheduleRequest
+	108, // 124: limpet.v1.Admin.SetSchedule:input_type -> limpet.v1.SetScheduleRequest
+	110, // 125: limpet.v1.Admin.DeleteSchedule:input_type -> limpet.v1.DeleteScheduleRequest
+	89,  // 126: limpet.v1.Admin.ListFilters:input_type -> limpet.v1.ListFiltersRequest
+	92,  // 127: limpet.v1.Admin.CreateFilter:input_type -> limpet.v1.CreateFilterRequest
+	94,  // 128: limpet.v1.Admin.DeleteFilter:input_type -> limpet.v1.DeleteFilterRequest
+	96,  // 129: limpet.v1.Admin.ListWebhooks:input_type -> limpet.v1.ListWebhooksRequest
+	99,  // 130: limpet.v1.Admin.CreateWebhook:input_type -> limpet.v1.CreateWebhookRequest
+	101, // 131: limpet.v1.Admin.DeleteWebhook:input_type -> limpet.v1.DeleteWebhookRequest
+	117, // 132: limpet.v1.Admin.ListRateLimits:input_type -> limpet.v1.ListRateLimitsRequest
+	120, // 133: limpet.v1.Admin.PutRateLimit:input_type -> limpet.v1.PutRateLimitRequest
+	122, // 134: limpet.v1.Admin.DeleteRateLimit:input_type -> limpet.v1.DeleteRateLimitRequest
+	124, // 135: limpet.v1.Admin.PauseRateLimit:input_type -> limpet.v1.PauseRateLimitRequest
+	112, // 136: limpet.v1.Admin.ListTopics:input_type -> limpet.v1.ListTopicsRequest
+	115, // 137: limpet.v1.Admin.DeleteTopic:input_type -> limpet.v1.DeleteTopicRequest
+	126, // 138: limpet.v1.Admin.ListAudit:input_type -> limpet.v1.ListAuditRequest
+	129, // 139: limpet.v1.Admin.CreateToken:input_type -> limpet.v1.CreateTokenRequest
+	131, // 140: limpet.v1.Admin.RevokeToken:input_type -> limpet.v1.RevokeTokenRequest
+	138, // 141: limpet.v1.Admin.ListTenants:input_type -> limpet.v1.ListTenantsRequest
+	141, // 142: limpet.v1.Admin.CreateTenant:input_type -> limpet.v1.CreateTenantRequest
+	143, // 143: limpet.v1.Admin.SetTenant:input_type -> limpet.v1.SetTenantRequest
+	145, // 144: limpet.v1.Admin.DeleteTenant:input_type -> limpet.v1.DeleteTenantRequest
+	133, // 145: limpet.v1.Admin.ListTokens:input_type -> limpet.v1.ListTokensRequest
+	136, // 146: limpet.v1.Admin.GetCaller:input_type -> limpet.v1.GetCallerRequest
+	147, // 147: limpet.v1.Admin.SaveSnapshot:input_type -> limpet.v1.SaveSnapshotRequest
+	150, // 148: limpet.v1.Admin.UploadSnapshot:input_type -> limpet.v1.UploadSnapshotRequest
+	152, // 149: limpet.v1.Admin.RestoreSnapshot:input_type -> limpet.v1.RestoreSnapshotRequest
+	1,   // 150: limpet.v1.Admin.GetClusterStatus:output_type -> limpet.v1.GetClusterStatusResponse
+	6,   // 151: limpet.v1.Admin.RemoveNode:output_type -> limpet.v1.RemoveNodeResponse
+	8,   // 152: limpet.v1.Admin.LeaveCluster:output_type -> limpet.v1.LeaveClusterResponse
+	10,  // 153: limpet.v1.Admin.TransferLeadership:output_type -> limpet.v1.TransferLeadershipResponse
+	173, // 154: limpet.v1.Admin.ListSettings:output_type -> limpet.v1.ListSettingsResponse
+	174, // 155: limpet.v1.Admin.ChangeSettings:output_type -> limpet.v1.ChangeSettingsResponse
+	175, // 156: limpet.v1.Admin.GetOverview:output_type -> limpet.v1.GetOverviewResponse
+	176, // 157: limpet.v1.Admin.ListEvents:output_type -> limpet.v1.ListEventsResponse
+	12,  // 158: limpet.v1.Admin.ListWorkers:output_type -> limpet.v1.ListWorkersResponse
+	15,  // 159: limpet.v1.Admin.GetWorker:output_type -> limpet.v1.GetWorkerResponse
+	18,  // 160: limpet.v1.Admin.SetMode:output_type -> limpet.v1.SetModeResponse
+	20,  // 161: limpet.v1.Admin.ListWorkflows:output_type -> limpet.v1.ListWorkflowsResponse
+	31,  // 162: limpet.v1.Admin.SetWorkflowPolicy:output_type -> limpet.v1.SetWorkflowPolicyResponse
+	33,  // 163: limpet.v1.Admin.DeleteWorkflow:output_type -> limpet.v1.DeleteWorkflowResponse
+	27,  // 164: limpet.v1.Admin.PauseWorkflow:output_type -> limpet.v1.PauseWorkflowResponse
+	29,  // 165: limpet.v1.Admin.UnpauseWorkflow:output_type -> limpet.v1.UnpauseWorkflowResponse
+	44,  // 166: limpet.v1.Admin.ListRuns:output_type -> limpet.v1.ListRunsResponse
+	35,  // 167: limpet.v1.Admin.CountRuns:output_type -> limpet.v1.CountRunsResponse
+	37,  // 168: limpet.v1.Admin.ListFailures:output_type -> limpet.v1.ListFailuresResponse
+	39,  // 169: limpet.v1.Admin.GetRunStats:output_type -> limpet.v1.GetRunStatsResponse
+	48,  // 170: limpet.v1.Admin.GetRun:output_type -> limpet.v1.GetRunResponse
+	48,  // 171: limpet.v1.Admin.WaitRun:output_type -> limpet.v1.GetRunResponse
+	177, // 172: limpet.v1.Admin.ListLogs:output_type -> limpet.v1.ListLogsResponse
+	52,  // 173: limpet.v1.Admin.TriggerRun:output_type -> limpet.v1.TriggerRunResponse
+	54,  // 174: limpet.v1.Admin.CancelRun:output_type -> limpet.v1.CancelRunResponse
+	56,  // 175: limpet.v1.Admin.ReplayRun:output_type -> limpet.v1.ReplayRunResponse
+	41,  // 176: limpet.v1.Admin.RetryRuns:output_type -> limpet.v1.RetryRunsResponse
+	58,  // 177: limpet.v1.Admin.ListSteps:output_type -> limpet.v1.ListStepsResponse
+	61,  // 178: limpet.v1.Admin.RestoreRun:output_type -> limpet.v1.RestoreRunResponse
+	63,  // 179: limpet.v1.Admin.ReleaseKey:output_type -> limpet.v1.ReleaseKeyResponse
+	65,  // 180: limpet.v1.Admin.ListPins:output_type -> limpet.v1.ListPinsResponse
+	68,  // 181: limpet.v1.Admin.ReleaseRunPin:output_type -> limpet.v1.ReleaseRunPinResponse
+	70,  // 182: limpet.v1.Admin.MoveRunPin:output_type -> limpet.v1.MoveRunPinResponse
+	72,  // 183: limpet.v1.Admin.ListStickyKeys:output_type -> limpet.v1.ListStickyKeysResponse
+	77,  // 184: limpet.v1.Admin.GetStickyKey:output_type -> limpet.v1.GetStickyKeyResponse
+	84,  // 185: limpet.v1.Admin.ReleaseStickyKey:output_type -> limpet.v1.ReleaseStickyKeyResponse
+	79,  // 186: limpet.v1.Admin.DescribeKey:output_type -> limpet.v1.DescribeKeyResponse
+	82,  // 187: limpet.v1.Admin.CallMethod:output_type -> limpet.v1.CallMethodResponse
+	178, // 188: limpet.v1.Admin.ListClasses:output_type -> limpet.v1.ListClassesResponse
+	179, // 189: limpet.v1.Admin.GetClass:output_type -> limpet.v1.GetClassResponse
+	86,  // 190: limpet.v1.Admin.ImportStoredKeys:output_type -> limpet.v1.ImportStoredKeysResponse
+	88,  // 191: limpet.v1.Admin.DeleteStoredKeys:output_type -> limpet.v1.DeleteStoredKeysResponse
+	180, // 192: limpet.v1.Admin.Explain:output_type -> limpet.v1.Explanation
+	181, // 193: limpet.v1.Admin.ListWaiting:output_type -> limpet.v1.ListWaitingResponse
+	182, // 194: limpet.v1.Admin.PlanDrain:output_type -> limpet.v1.PlanDrainResponse
+	183, // 195: limpet.v1.Admin.PlanRun:output_type -> limpet.v1.PlanRunResponse
+	104, // 196: limpet.v1.Admin.ListSchedules:output_type -> limpet.v1.ListSchedulesResponse
+	107, // 197: limpet.v1.Admin.CreateSchedule:output_type -> limpet.v1.CreateScheduleResponse
+	109, // 198: limpet.v1.Admin.SetSchedule:output_type -> limpet.v1.SetScheduleResponse
+	111, // 199: limpet.v1.Admin.DeleteSchedule:output_type -> limpet.v1.DeleteScheduleResponse
+	90,  // 200: limpet.v1.Admin.ListFilters:output_type -> limpet.v1.ListFiltersResponse
+	93,  // 201: limpet.v1.Admin.CreateFilter:output_type -> limpet.v1.CreateFilterResponse
+	95,  // 202: limpet.v1.Admin.DeleteFilter:output_type -> limpet.v1.DeleteFilterResponse
+	97,  // 203: limpet.v1.Admin.ListWebhooks:output_type -> limpet.v1.ListWebhooksResponse
+	100, // 204: limpet.v1.Admin.CreateWebhook:output_type -> limpet.v1.CreateWebhookResponse
+	102, // 205: limpet.v1.Admin.DeleteWebhook:output_type -> limpet.v1.DeleteWebhookResponse
+	118, // 206: limpet.v1.Admin.ListRateLimits:output_type -> limpet.v1.ListRateLimitsResponse
+	121, // 207: limpet.v1.Admin.PutRateLimit:output_type -> limpet.v1.PutRateLimitResponse
+	123, // 208: limpet.v1.Admin.DeleteRateLimit:output_type -> limpet.v1.DeleteRateLimitResponse
+	125, // 209: limpet.v1.Admin.PauseRateLimit:output_type -> limpet.v1.PauseRateLimitResponse
+	113, // 210: limpet.v1.Admin.ListTopics:output_type -> limpet.v1.ListTopicsResponse
+	116, // 211: limpet.v1.Admin.DeleteTopic:output_type -> limpet.v1.DeleteTopicResponse
+	127, // 212: limpet.v1.Admin.ListAudit:output_type -> limpet.v1.ListAuditResponse
+	130, // 213: limpet.v1.Admin.CreateToken:output_type -> limpet.v1.CreateTokenResponse
+	132, // 214: limpet.v1.Admin.RevokeToken:output_type -> limpet.v1.RevokeTokenResponse
+	139, // 215: limpet.v1.Admin.ListTenants:output_type -> limpet.v1.ListTenantsResponse
+	142, // 216: limpet.v1.Admin.CreateTenant:output_type -> limpet.v1.CreateTenantResponse
+	144, // 217: limpet.v1.Admin.SetTenant:output_type -> limpet.v1.SetTenantResponse
+	146, // 218: limpet.v1.Admin.DeleteTenant:output_type -> limpet.v1.DeleteTenantResponse
+	134, // 219: limpet.v1.Admin.ListTokens:output_type -> limpet.v1.ListTokensResponse
+	137, // 220: limpet.v1.Admin.GetCaller:output_type -> limpet.v1.GetCallerResponse
+	148, // 221: limpet.v1.Admin.SaveSnapshot:output_type -> limpet.v1.SaveSnapshotResponse
+	151, // 222: limpet.v1.Admin.UploadSnapshot:output_type -> limpet.v1.UploadSnapshotResponse
+	153, // 223: limpet.v1.Admin.RestoreSnapshot:output_type -> limpet.v1.RestoreSnapshotResponse
+	150, // [150:224] is the sub-list for method output_type
+	76,  // [76:150] is the sub-list for method input_type
+	76,  // [76:76] is the sub-list for extension type_name
+	76,  // [76:76] is the sub-list for extension extendee
+	0,   // [0:76] is the sub-list for field type_name
 }
 
 func init() { file_limpet_v1_admin_proto_init() }
@@ -12103,6 +12642,7 @@ func file_limpet_v1_admin_proto_init() {
 	if File_limpet_v1_admin_proto != nil {
 		return
 	}
+	file_limpet_v1_class_proto_init()
 	file_limpet_v1_command_proto_init()
 	file_limpet_v1_explain_proto_init()
 	file_limpet_v1_member_proto_init()
@@ -12110,14 +12650,14 @@ func file_limpet_v1_admin_proto_init() {
 	file_limpet_v1_settings_proto_init()
 	file_limpet_v1_stored_proto_init()
 	file_limpet_v1_admin_proto_msgTypes[30].OneofWrappers = []any{}
-	file_limpet_v1_admin_proto_msgTypes[102].OneofWrappers = []any{}
+	file_limpet_v1_admin_proto_msgTypes[108].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_limpet_v1_admin_proto_rawDesc), len(file_limpet_v1_admin_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   148,
+			NumMessages:   154,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

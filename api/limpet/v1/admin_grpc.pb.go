@@ -58,6 +58,10 @@ const (
 	Admin_ListStickyKeys_FullMethodName     = "/limpet.v1.Admin/ListStickyKeys"
 	Admin_GetStickyKey_FullMethodName       = "/limpet.v1.Admin/GetStickyKey"
 	Admin_ReleaseStickyKey_FullMethodName   = "/limpet.v1.Admin/ReleaseStickyKey"
+	Admin_DescribeKey_FullMethodName        = "/limpet.v1.Admin/DescribeKey"
+	Admin_CallMethod_FullMethodName         = "/limpet.v1.Admin/CallMethod"
+	Admin_ListClasses_FullMethodName        = "/limpet.v1.Admin/ListClasses"
+	Admin_GetClass_FullMethodName           = "/limpet.v1.Admin/GetClass"
 	Admin_ImportStoredKeys_FullMethodName   = "/limpet.v1.Admin/ImportStoredKeys"
 	Admin_DeleteStoredKeys_FullMethodName   = "/limpet.v1.Admin/DeleteStoredKeys"
 	Admin_Explain_FullMethodName            = "/limpet.v1.Admin/Explain"
@@ -160,6 +164,14 @@ type AdminClient interface {
 	GetStickyKey(ctx context.Context, in *GetStickyKeyRequest, opts ...grpc.CallOption) (*GetStickyKeyResponse, error)
 	// Frees a sticky key after its started runs. Its next run can start on any worker.
 	ReleaseStickyKey(ctx context.Context, in *ReleaseStickyKeyRequest, opts ...grpc.CallOption) (*ReleaseStickyKeyResponse, error)
+	// Returns all that is known about a key, also if no worker holds it. ListRuns and ListLogs return its runs and its log.
+	DescribeKey(ctx context.Context, in *DescribeKeyRequest, opts ...grpc.CallOption) (*DescribeKeyResponse, error)
+	// Starts a call of a method, and records it in the audit log.
+	CallMethod(ctx context.Context, in *CallMethodRequest, opts ...grpc.CallOption) (*CallMethodResponse, error)
+	// Returns the classes of the tenant, with the room for their keys and the statistics of their calls.
+	ListClasses(ctx context.Context, in *ListClassesRequest, opts ...grpc.CallOption) (*ListClassesResponse, error)
+	// Returns a class with its methods, and its busiest, slowest, largest and failing keys.
+	GetClass(ctx context.Context, in *GetClassRequest, opts ...grpc.CallOption) (*GetClassResponse, error)
 	// Stores the state and the timers of keys of stored classes: all of them, or none. Member.ListStates reads them.
 	ImportStoredKeys(ctx context.Context, in *ImportStoredKeysRequest, opts ...grpc.CallOption) (*ImportStoredKeysResponse, error)
 	// Deletes the state and the timers of keys of a stored class.
@@ -587,6 +599,46 @@ func (c *adminClient) ReleaseStickyKey(ctx context.Context, in *ReleaseStickyKey
 	return out, nil
 }
 
+func (c *adminClient) DescribeKey(ctx context.Context, in *DescribeKeyRequest, opts ...grpc.CallOption) (*DescribeKeyResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(DescribeKeyResponse)
+	err := c.cc.Invoke(ctx, Admin_DescribeKey_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *adminClient) CallMethod(ctx context.Context, in *CallMethodRequest, opts ...grpc.CallOption) (*CallMethodResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(CallMethodResponse)
+	err := c.cc.Invoke(ctx, Admin_CallMethod_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *adminClient) ListClasses(ctx context.Context, in *ListClassesRequest, opts ...grpc.CallOption) (*ListClassesResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ListClassesResponse)
+	err := c.cc.Invoke(ctx, Admin_ListClasses_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *adminClient) GetClass(ctx context.Context, in *GetClassRequest, opts ...grpc.CallOption) (*GetClassResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(GetClassResponse)
+	err := c.cc.Invoke(ctx, Admin_GetClass_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *adminClient) ImportStoredKeys(ctx context.Context, in *ImportStoredKeysRequest, opts ...grpc.CallOption) (*ImportStoredKeysResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(ImportStoredKeysResponse)
@@ -1005,6 +1057,14 @@ type AdminServer interface {
 	GetStickyKey(context.Context, *GetStickyKeyRequest) (*GetStickyKeyResponse, error)
 	// Frees a sticky key after its started runs. Its next run can start on any worker.
 	ReleaseStickyKey(context.Context, *ReleaseStickyKeyRequest) (*ReleaseStickyKeyResponse, error)
+	// Returns all that is known about a key, also if no worker holds it. ListRuns and ListLogs return its runs and its log.
+	DescribeKey(context.Context, *DescribeKeyRequest) (*DescribeKeyResponse, error)
+	// Starts a call of a method, and records it in the audit log.
+	CallMethod(context.Context, *CallMethodRequest) (*CallMethodResponse, error)
+	// Returns the classes of the tenant, with the room for their keys and the statistics of their calls.
+	ListClasses(context.Context, *ListClassesRequest) (*ListClassesResponse, error)
+	// Returns a class with its methods, and its busiest, slowest, largest and failing keys.
+	GetClass(context.Context, *GetClassRequest) (*GetClassResponse, error)
 	// Stores the state and the timers of keys of stored classes: all of them, or none. Member.ListStates reads them.
 	ImportStoredKeys(context.Context, *ImportStoredKeysRequest) (*ImportStoredKeysResponse, error)
 	// Deletes the state and the timers of keys of a stored class.
@@ -1179,6 +1239,18 @@ func (UnimplementedAdminServer) GetStickyKey(context.Context, *GetStickyKeyReque
 }
 func (UnimplementedAdminServer) ReleaseStickyKey(context.Context, *ReleaseStickyKeyRequest) (*ReleaseStickyKeyResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ReleaseStickyKey not implemented")
+}
+func (UnimplementedAdminServer) DescribeKey(context.Context, *DescribeKeyRequest) (*DescribeKeyResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method DescribeKey not implemented")
+}
+func (UnimplementedAdminServer) CallMethod(context.Context, *CallMethodRequest) (*CallMethodResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method CallMethod not implemented")
+}
+func (UnimplementedAdminServer) ListClasses(context.Context, *ListClassesRequest) (*ListClassesResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ListClasses not implemented")
+}
+func (UnimplementedAdminServer) GetClass(context.Context, *GetClassRequest) (*GetClassResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method GetClass not implemented")
 }
 func (UnimplementedAdminServer) ImportStoredKeys(context.Context, *ImportStoredKeysRequest) (*ImportStoredKeysResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ImportStoredKeys not implemented")
@@ -1951,6 +2023,78 @@ func _Admin_ReleaseStickyKey_Handler(srv interface{}, ctx context.Context, dec f
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Admin_DescribeKey_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(DescribeKeyRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServer).DescribeKey(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Admin_DescribeKey_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServer).DescribeKey(ctx, req.(*DescribeKeyRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Admin_CallMethod_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(CallMethodRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServer).CallMethod(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Admin_CallMethod_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServer).CallMethod(ctx, req.(*CallMethodRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Admin_ListClasses_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ListClassesRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServer).ListClasses(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Admin_ListClasses_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServer).ListClasses(ctx, req.(*ListClassesRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Admin_GetClass_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(GetClassRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServer).GetClass(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Admin_GetClass_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServer).GetClass(ctx, req.(*GetClassRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _Admin_ImportStoredKeys_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(ImportStoredKeysRequest)
 	if err := dec(in); err != nil {
@@ -2695,6 +2839,22 @@ var Admin_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "ReleaseStickyKey",
 			Handler:    _Admin_ReleaseStickyKey_Handler,
+		},
+		{
+			MethodName: "DescribeKey",
+			Handler:    _Admin_DescribeKey_Handler,
+		},
+		{
+			MethodName: "CallMethod",
+			Handler:    _Admin_CallMethod_Handler,
+		},
+		{
+			MethodName: "ListClasses",
+			Handler:    _Admin_ListClasses_Handler,
+		},
+		{
+			MethodName: "GetClass",
+			Handler:    _Admin_GetClass_Handler,
 		},
 		{
 			MethodName: "ImportStoredKeys",

@@ -7903,7 +7903,9 @@ type ReportCompleted struct {
 	Output    []byte                 `protobuf:"bytes,4,opt,name=output,proto3" json:"output,omitempty"`
 	Era       int64                  `protobuf:"varint,5,opt,name=era,proto3" json:"era,omitempty"`
 	// Set for the calls of stored classes. Since level 8.
-	Commit        *Commit `protobuf:"bytes,6,opt,name=commit,proto3" json:"commit,omitempty"`
+	Commit *Commit `protobuf:"bytes,6,opt,name=commit,proto3" json:"commit,omitempty"`
+	// Set by the workers of classes. It is ignored below level 8.
+	Times         *CallTimes `protobuf:"bytes,7,opt,name=times,proto3" json:"times,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -7980,6 +7982,13 @@ func (x *ReportCompleted) GetCommit() *Commit {
 	return nil
 }
 
+func (x *ReportCompleted) GetTimes() *CallTimes {
+	if x != nil {
+		return x.Times
+	}
+	return nil
+}
+
 type ReportFailed struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	TenantId  string                 `protobuf:"bytes,1,opt,name=tenant_id,json=tenantId,proto3" json:"tenant_id,omitempty"`
@@ -7990,7 +7999,9 @@ type ReportFailed struct {
 	Era       int64                  `protobuf:"varint,6,opt,name=era,proto3" json:"era,omitempty"`
 	// Time in nanoseconds until the next attempt, if the task chose it. It replaces the retry delay. It is ignored below
 	// level 6.
-	RetryAfter    *int64 `protobuf:"varint,7,opt,name=retry_after,json=retryAfter,proto3,oneof" json:"retry_after,omitempty"`
+	RetryAfter *int64 `protobuf:"varint,7,opt,name=retry_after,json=retryAfter,proto3,oneof" json:"retry_after,omitempty"`
+	// As in ReportCompleted.
+	Times         *CallTimes `protobuf:"bytes,8,opt,name=times,proto3" json:"times,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -8072,6 +8083,13 @@ func (x *ReportFailed) GetRetryAfter() int64 {
 		return *x.RetryAfter
 	}
 	return 0
+}
+
+func (x *ReportFailed) GetTimes() *CallTimes {
+	if x != nil {
+		return x.Times
+	}
+	return nil
 }
 
 // ReportCancelled reports that the worker has stopped an attempt after a request to cancel it.
@@ -10823,14 +10841,15 @@ const file_limpet_v1_command_proto_rawDesc = "" +
 	"\ttenant_id\x18\x01 \x01(\tR\btenantId\x12\x1e\n" +
 	"\vtask_run_id\x18\x02 \x01(\tR\ttaskRunId\x12\x18\n" +
 	"\aattempt\x18\x03 \x01(\x05R\aattempt\x12\x10\n" +
-	"\x03era\x18\x04 \x01(\x03R\x03era\"\xbd\x01\n" +
+	"\x03era\x18\x04 \x01(\x03R\x03era\"\xe9\x01\n" +
 	"\x0fReportCompleted\x12\x1b\n" +
 	"\ttenant_id\x18\x01 \x01(\tR\btenantId\x12\x1e\n" +
 	"\vtask_run_id\x18\x02 \x01(\tR\ttaskRunId\x12\x18\n" +
 	"\aattempt\x18\x03 \x01(\x05R\aattempt\x12\x16\n" +
 	"\x06output\x18\x04 \x01(\fR\x06output\x12\x10\n" +
 	"\x03era\x18\x05 \x01(\x03R\x03era\x12)\n" +
-	"\x06commit\x18\x06 \x01(\v2\x11.limpet.v1.CommitR\x06commit\"\xde\x01\n" +
+	"\x06commit\x18\x06 \x01(\v2\x11.limpet.v1.CommitR\x06commit\x12*\n" +
+	"\x05times\x18\a \x01(\v2\x14.limpet.v1.CallTimesR\x05times\"\x8a\x02\n" +
 	"\fReportFailed\x12\x1b\n" +
 	"\ttenant_id\x18\x01 \x01(\tR\btenantId\x12\x1e\n" +
 	"\vtask_run_id\x18\x02 \x01(\tR\ttaskRunId\x12\x18\n" +
@@ -10839,7 +10858,8 @@ const file_limpet_v1_command_proto_rawDesc = "" +
 	"\bno_retry\x18\x05 \x01(\bR\anoRetry\x12\x10\n" +
 	"\x03era\x18\x06 \x01(\x03R\x03era\x12$\n" +
 	"\vretry_after\x18\a \x01(\x03H\x00R\n" +
-	"retryAfter\x88\x01\x01B\x0e\n" +
+	"retryAfter\x88\x01\x01\x12*\n" +
+	"\x05times\x18\b \x01(\v2\x14.limpet.v1.CallTimesR\x05timesB\x0e\n" +
 	"\f_retry_after\"z\n" +
 	"\x0fReportCancelled\x12\x1b\n" +
 	"\ttenant_id\x18\x01 \x01(\tR\btenantId\x12\x1e\n" +
@@ -11221,7 +11241,8 @@ var file_limpet_v1_command_proto_goTypes = []any{
 	(*ClassOptions)(nil),         // 112: limpet.v1.ClassOptions
 	(*WorkerClass)(nil),          // 113: limpet.v1.WorkerClass
 	(*Commit)(nil),               // 114: limpet.v1.Commit
-	(*ImportedKey)(nil),          // 115: limpet.v1.ImportedKey
+	(*CallTimes)(nil),            // 115: limpet.v1.CallTimes
+	(*ImportedKey)(nil),          // 116: limpet.v1.ImportedKey
 }
 var file_limpet_v1_command_proto_depIdxs = []int32{
 	16,  // 0: limpet.v1.Entry.commands:type_name -> limpet.v1.Command
@@ -11349,19 +11370,21 @@ var file_limpet_v1_command_proto_depIdxs = []int32{
 	3,   // 122: limpet.v1.FireSchedule.on_lost:type_name -> limpet.v1.OnLost
 	62,  // 123: limpet.v1.FireSchedule.verdict:type_name -> limpet.v1.Verdict
 	114, // 124: limpet.v1.ReportCompleted.commit:type_name -> limpet.v1.Commit
-	88,  // 125: limpet.v1.PutLogs.lines:type_name -> limpet.v1.LogLine
-	90,  // 126: limpet.v1.PutChunks.chunks:type_name -> limpet.v1.Chunk
-	93,  // 127: limpet.v1.AddWait.conditions:type_name -> limpet.v1.StepCondition
-	61,  // 128: limpet.v1.AddChildren.runs:type_name -> limpet.v1.RunSpec
-	53,  // 129: limpet.v1.EvictTask.hold:type_name -> limpet.v1.Why
-	66,  // 130: limpet.v1.BranchTask.past:type_name -> limpet.v1.PastRuns
-	115, // 131: limpet.v1.ImportStoredKeys.keys:type_name -> limpet.v1.ImportedKey
-	108, // 132: limpet.v1.PublishMessages.messages:type_name -> limpet.v1.TopicMessage
-	133, // [133:133] is the sub-list for method output_type
-	133, // [133:133] is the sub-list for method input_type
-	133, // [133:133] is the sub-list for extension type_name
-	133, // [133:133] is the sub-list for extension extendee
-	0,   // [0:133] is the sub-list for field type_name
+	115, // 125: limpet.v1.ReportCompleted.times:type_name -> limpet.v1.CallTimes
+	115, // 126: limpet.v1.ReportFailed.times:type_name -> limpet.v1.CallTimes
+	88,  // 127: limpet.v1.PutLogs.lines:type_name -> limpet.v1.LogLine
+	90,  // 128: limpet.v1.PutChunks.chunks:type_name -> limpet.v1.Chunk
+	93,  // 129: limpet.v1.AddWait.conditions:type_name -> limpet.v1.StepCondition
+	61,  // 130: limpet.v1.AddChildren.runs:type_name -> limpet.v1.RunSpec
+	53,  // 131: limpet.v1.EvictTask.hold:type_name -> limpet.v1.Why
+	66,  // 132: limpet.v1.BranchTask.past:type_name -> limpet.v1.PastRuns
+	116, // 133: limpet.v1.ImportStoredKeys.keys:type_name -> limpet.v1.ImportedKey
+	108, // 134: limpet.v1.PublishMessages.messages:type_name -> limpet.v1.TopicMessage
+	135, // [135:135] is the sub-list for method output_type
+	135, // [135:135] is the sub-list for method input_type
+	135, // [135:135] is the sub-list for extension type_name
+	135, // [135:135] is the sub-list for extension extendee
+	0,   // [0:135] is the sub-list for field type_name
 }
 
 func init() { file_limpet_v1_command_proto_init() }

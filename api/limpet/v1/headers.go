@@ -11,6 +11,9 @@ const (
 	// registered the worker. So an old process can't act for the worker after a newer process has replaced it. Workers
 	// that register without the header are identified by their token.
 	HeaderIncarnation = "limpet-incarnation"
+	// HeaderCallTimes contains the three numbers of [CallTimes] with commas between them, such as "1500,320,0". It is sent
+	// with the report that ends an attempt of a call or of a class's free run.
+	HeaderCallTimes = "limpet-call-times"
 	// HeaderMember contains the name of the worker's process in gossip. It is sent with Register.
 	HeaderMember = "limpet-member"
 	// HeaderRequestID contains a UUID that the client chooses for a call. If the result of the call is unknown, the client

@@ -1270,9 +1270,10 @@ type StreamedCall struct {
 	Kind StreamedCall_Kind `protobuf:"varint,2,opt,name=kind,proto3,enum=limpet.v1.StreamedCall_Kind" json:"kind,omitempty"`
 	// The encoded request of the method.
 	Request []byte `protobuf:"bytes,3,opt,name=request,proto3" json:"request,omitempty"`
-	// Values of the headers limpet-request-id and limpet-incarnation.
+	// Values of the headers limpet-request-id, limpet-incarnation and limpet-call-times.
 	RequestId     string `protobuf:"bytes,4,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
 	Incarnation   string `protobuf:"bytes,5,opt,name=incarnation,proto3" json:"incarnation,omitempty"`
+	CallTimes     string `protobuf:"bytes,6,opt,name=call_times,json=callTimes,proto3" json:"call_times,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1338,6 +1339,13 @@ func (x *StreamedCall) GetRequestId() string {
 func (x *StreamedCall) GetIncarnation() string {
 	if x != nil {
 		return x.Incarnation
+	}
+	return ""
+}
+
+func (x *StreamedCall) GetCallTimes() string {
+	if x != nil {
+		return x.CallTimes
 	}
 	return ""
 }
@@ -2738,14 +2746,16 @@ const file_limpet_v1_member_proto_rawDesc = "" +
 	"\rlease_seconds\x18\x06 \x01(\x01R\fleaseSeconds\x12\x12\n" +
 	"\x04node\x18\a \x01(\tR\x04node\"C\n" +
 	"\x12StreamCallsRequest\x12-\n" +
-	"\x05calls\x18\x01 \x03(\v2\x17.limpet.v1.StreamedCallR\x05calls\"\x9a\x02\n" +
+	"\x05calls\x18\x01 \x03(\v2\x17.limpet.v1.StreamedCallR\x05calls\"\xb9\x02\n" +
 	"\fStreamedCall\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x120\n" +
 	"\x04kind\x18\x02 \x01(\x0e2\x1c.limpet.v1.StreamedCall.KindR\x04kind\x12\x18\n" +
 	"\arequest\x18\x03 \x01(\fR\arequest\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x04 \x01(\tR\trequestId\x12 \n" +
-	"\vincarnation\x18\x05 \x01(\tR\vincarnation\"m\n" +
+	"\vincarnation\x18\x05 \x01(\tR\vincarnation\x12\x1d\n" +
+	"\n" +
+	"call_times\x18\x06 \x01(\tR\tcallTimes\"m\n" +
 	"\x04Kind\x12\x14\n" +
 	"\x10KIND_UNSPECIFIED\x10\x00\x12\v\n" +
 	"\aTRIGGER\x10\x01\x12\x14\n" +

@@ -78,7 +78,9 @@ type GetOverviewResponse struct {
 	// Runs of the last hour, oldest first.
 	RunSeries []*RunPoint `protobuf:"bytes,8,rep,name=run_series,json=runSeries,proto3" json:"run_series,omitempty"`
 	// Latest failed runs of the same time, newest first (up to 6).
-	Failures      []*FailedRun `protobuf:"bytes,9,rep,name=failures,proto3" json:"failures,omitempty"`
+	Failures []*FailedRun `protobuf:"bytes,9,rep,name=failures,proto3" json:"failures,omitempty"`
+	// The room for the keys of up to 20 classes that have a worker or a waiting key, the fullest first.
+	KeyRoom       []*KeyRoom `protobuf:"bytes,10,rep,name=key_room,json=keyRoom,proto3" json:"key_room,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -176,14 +178,23 @@ func (x *GetOverviewResponse) GetFailures() []*FailedRun {
 	return nil
 }
 
+func (x *GetOverviewResponse) GetKeyRoom() []*KeyRoom {
+	if x != nil {
+		return x.KeyRoom
+	}
+	return nil
+}
+
 type FailedRun struct {
 	state      protoimpl.MessageState `protogen:"open.v1"`
 	Id         string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
 	Workflow   string                 `protobuf:"bytes,2,opt,name=workflow,proto3" json:"workflow,omitempty"`
 	FinishedMs int64                  `protobuf:"varint,3,opt,name=finished_ms,json=finishedMs,proto3" json:"finished_ms,omitempty"`
 	// First failed task of the run, and the beginning of its error message.
-	Task          string `protobuf:"bytes,4,opt,name=task,proto3" json:"task,omitempty"`
-	Error         string `protobuf:"bytes,5,opt,name=error,proto3" json:"error,omitempty"`
+	Task  string `protobuf:"bytes,4,opt,name=task,proto3" json:"task,omitempty"`
+	Error string `protobuf:"bytes,5,opt,name=error,proto3" json:"error,omitempty"`
+	// Sticky key of the run, written like chat/17; empty if it has none.
+	StickyKey     string `protobuf:"bytes,6,opt,name=sticky_key,json=stickyKey,proto3" json:"sticky_key,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -249,6 +260,13 @@ func (x *FailedRun) GetTask() string {
 func (x *FailedRun) GetError() string {
 	if x != nil {
 		return x.Error
+	}
+	return ""
+}
+
+func (x *FailedRun) GetStickyKey() string {
+	if x != nil {
+		return x.StickyKey
 	}
 	return ""
 }
@@ -807,7 +825,9 @@ type ListLogsRequest struct {
 	// Return only lines after the line with this number.
 	After uint64 `protobuf:"varint,2,opt,name=after,proto3" json:"after,omitempty"`
 	// Maximum number of lines; 0 for 1,000. The latest lines are returned.
-	Limit         int32 `protobuf:"varint,3,opt,name=limit,proto3" json:"limit,omitempty"`
+	Limit int32 `protobuf:"varint,3,opt,name=limit,proto3" json:"limit,omitempty"`
+	// Instead of run: return the lines of all runs with this sticky key, written like chat/17, including its free runs.
+	StickyKey     string `protobuf:"bytes,4,opt,name=sticky_key,json=stickyKey,proto3" json:"sticky_key,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -861,6 +881,13 @@ func (x *ListLogsRequest) GetLimit() int32 {
 		return x.Limit
 	}
 	return 0
+}
+
+func (x *ListLogsRequest) GetStickyKey() string {
+	if x != nil {
+		return x.StickyKey
+	}
+	return ""
 }
 
 type ListLogsResponse struct {
@@ -921,12 +948,14 @@ type LoggedLine struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Seq   uint64                 `protobuf:"varint,1,opt,name=seq,proto3" json:"seq,omitempty"`
 	// Time of the worker's clock.
-	AtMs          int64  `protobuf:"varint,2,opt,name=at_ms,json=atMs,proto3" json:"at_ms,omitempty"`
-	Task          string `protobuf:"bytes,3,opt,name=task,proto3" json:"task,omitempty"`
-	TaskRunId     string `protobuf:"bytes,4,opt,name=task_run_id,json=taskRunId,proto3" json:"task_run_id,omitempty"`
-	Attempt       int32  `protobuf:"varint,5,opt,name=attempt,proto3" json:"attempt,omitempty"`
-	Level         string `protobuf:"bytes,6,opt,name=level,proto3" json:"level,omitempty"`
-	Message       string `protobuf:"bytes,7,opt,name=message,proto3" json:"message,omitempty"`
+	AtMs      int64  `protobuf:"varint,2,opt,name=at_ms,json=atMs,proto3" json:"at_ms,omitempty"`
+	Task      string `protobuf:"bytes,3,opt,name=task,proto3" json:"task,omitempty"`
+	TaskRunId string `protobuf:"bytes,4,opt,name=task_run_id,json=taskRunId,proto3" json:"task_run_id,omitempty"`
+	Attempt   int32  `protobuf:"varint,5,opt,name=attempt,proto3" json:"attempt,omitempty"`
+	Level     string `protobuf:"bytes,6,opt,name=level,proto3" json:"level,omitempty"`
+	Message   string `protobuf:"bytes,7,opt,name=message,proto3" json:"message,omitempty"`
+	// ID of the run that has logged the line.
+	RunId         string `protobuf:"bytes,8,opt,name=run_id,json=runId,proto3" json:"run_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1006,6 +1035,13 @@ func (x *LoggedLine) GetLevel() string {
 func (x *LoggedLine) GetMessage() string {
 	if x != nil {
 		return x.Message
+	}
+	return ""
+}
+
+func (x *LoggedLine) GetRunId() string {
+	if x != nil {
+		return x.RunId
 	}
 	return ""
 }
@@ -1319,8 +1355,8 @@ var File_limpet_v1_overview_proto protoreflect.FileDescriptor
 
 const file_limpet_v1_overview_proto_rawDesc = "" +
 	"\n" +
-	"\x18limpet/v1/overview.proto\x12\tlimpet.v1\x1a\x17limpet/v1/explain.proto\"\x14\n" +
-	"\x12GetOverviewRequest\"\x9f\x03\n" +
+	"\x18limpet/v1/overview.proto\x12\tlimpet.v1\x1a\x15limpet/v1/class.proto\x1a\x17limpet/v1/explain.proto\"\x14\n" +
+	"\x12GetOverviewRequest\"\xce\x03\n" +
 	"\x13GetOverviewResponse\x12-\n" +
 	"\x05nodes\x18\x01 \x03(\v2\x17.limpet.v1.NodeOverviewR\x05nodes\x12'\n" +
 	"\x04runs\x18\x02 \x03(\v2\x13.limpet.v1.RunCountR\x04runs\x12'\n" +
@@ -1333,14 +1369,18 @@ const file_limpet_v1_overview_proto_rawDesc = "" +
 	"\x06series\x18\a \x03(\v2\x16.limpet.v1.SeriesPointR\x06series\x122\n" +
 	"\n" +
 	"run_series\x18\b \x03(\v2\x13.limpet.v1.RunPointR\trunSeries\x120\n" +
-	"\bfailures\x18\t \x03(\v2\x14.limpet.v1.FailedRunR\bfailures\"\x82\x01\n" +
+	"\bfailures\x18\t \x03(\v2\x14.limpet.v1.FailedRunR\bfailures\x12-\n" +
+	"\bkey_room\x18\n" +
+	" \x03(\v2\x12.limpet.v1.KeyRoomR\akeyRoom\"\xa1\x01\n" +
 	"\tFailedRun\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1a\n" +
 	"\bworkflow\x18\x02 \x01(\tR\bworkflow\x12\x1f\n" +
 	"\vfinished_ms\x18\x03 \x01(\x03R\n" +
 	"finishedMs\x12\x12\n" +
 	"\x04task\x18\x04 \x01(\tR\x04task\x12\x14\n" +
-	"\x05error\x18\x05 \x01(\tR\x05error\"\xdb\x01\n" +
+	"\x05error\x18\x05 \x01(\tR\x05error\x12\x1d\n" +
+	"\n" +
+	"sticky_key\x18\x06 \x01(\tR\tstickyKey\"\xdb\x01\n" +
 	"\bRunPoint\x12\x13\n" +
 	"\x05at_ms\x18\x01 \x01(\x03R\x04atMs\x12\x18\n" +
 	"\arunning\x18\x02 \x01(\x05R\arunning\x12\x18\n" +
@@ -1386,14 +1426,16 @@ const file_limpet_v1_overview_proto_rawDesc = "" +
 	"\rassign_p99_ms\x18\x04 \x01(\x01R\vassignP99Ms\x12$\n" +
 	"\x0eoldest_wait_ms\x18\x05 \x01(\x03R\foldestWaitMs\x12\x12\n" +
 	"\x04pins\x18\x06 \x01(\x03R\x04pins\x12\x12\n" +
-	"\x04term\x18\a \x01(\x04R\x04term\"O\n" +
+	"\x04term\x18\a \x01(\x04R\x04term\"n\n" +
 	"\x0fListLogsRequest\x12\x10\n" +
 	"\x03run\x18\x01 \x01(\tR\x03run\x12\x14\n" +
 	"\x05after\x18\x02 \x01(\x04R\x05after\x12\x14\n" +
-	"\x05limit\x18\x03 \x01(\x05R\x05limit\"S\n" +
+	"\x05limit\x18\x03 \x01(\x05R\x05limit\x12\x1d\n" +
+	"\n" +
+	"sticky_key\x18\x04 \x01(\tR\tstickyKey\"S\n" +
 	"\x10ListLogsResponse\x12+\n" +
 	"\x05lines\x18\x01 \x03(\v2\x15.limpet.v1.LoggedLineR\x05lines\x12\x12\n" +
-	"\x04more\x18\x02 \x01(\bR\x04more\"\xb1\x01\n" +
+	"\x04more\x18\x02 \x01(\bR\x04more\"\xc8\x01\n" +
 	"\n" +
 	"LoggedLine\x12\x10\n" +
 	"\x03seq\x18\x01 \x01(\x04R\x03seq\x12\x13\n" +
@@ -1402,7 +1444,8 @@ const file_limpet_v1_overview_proto_rawDesc = "" +
 	"\vtask_run_id\x18\x04 \x01(\tR\ttaskRunId\x12\x18\n" +
 	"\aattempt\x18\x05 \x01(\x05R\aattempt\x12\x14\n" +
 	"\x05level\x18\x06 \x01(\tR\x05level\x12\x18\n" +
-	"\amessage\x18\a \x01(\tR\amessage\"U\n" +
+	"\amessage\x18\a \x01(\tR\amessage\x12\x15\n" +
+	"\x06run_id\x18\b \x01(\tR\x05runId\"U\n" +
 	"\x11ListEventsRequest\x12\x14\n" +
 	"\x05types\x18\x01 \x03(\tR\x05types\x12\x14\n" +
 	"\x05after\x18\x02 \x01(\x04R\x05after\x12\x14\n" +
@@ -1457,6 +1500,7 @@ var file_limpet_v1_overview_proto_goTypes = []any{
 	(*ClusterEvent)(nil),        // 14: limpet.v1.ClusterEvent
 	(*EventEffect)(nil),         // 15: limpet.v1.EventEffect
 	(*WaitingGroup)(nil),        // 16: limpet.v1.WaitingGroup
+	(*KeyRoom)(nil),             // 17: limpet.v1.KeyRoom
 }
 var file_limpet_v1_overview_proto_depIdxs = []int32{
 	4,  // 0: limpet.v1.GetOverviewResponse.nodes:type_name -> limpet.v1.NodeOverview
@@ -1466,15 +1510,16 @@ var file_limpet_v1_overview_proto_depIdxs = []int32{
 	8,  // 4: limpet.v1.GetOverviewResponse.series:type_name -> limpet.v1.SeriesPoint
 	3,  // 5: limpet.v1.GetOverviewResponse.run_series:type_name -> limpet.v1.RunPoint
 	2,  // 6: limpet.v1.GetOverviewResponse.failures:type_name -> limpet.v1.FailedRun
-	5,  // 7: limpet.v1.NodeOverview.workers:type_name -> limpet.v1.DockedWorker
-	11, // 8: limpet.v1.ListLogsResponse.lines:type_name -> limpet.v1.LoggedLine
-	14, // 9: limpet.v1.ListEventsResponse.events:type_name -> limpet.v1.ClusterEvent
-	15, // 10: limpet.v1.ClusterEvent.effects:type_name -> limpet.v1.EventEffect
-	11, // [11:11] is the sub-list for method output_type
-	11, // [11:11] is the sub-list for method input_type
-	11, // [11:11] is the sub-list for extension type_name
-	11, // [11:11] is the sub-list for extension extendee
-	0,  // [0:11] is the sub-list for field type_name
+	17, // 7: limpet.v1.GetOverviewResponse.key_room:type_name -> limpet.v1.KeyRoom
+	5,  // 8: limpet.v1.NodeOverview.workers:type_name -> limpet.v1.DockedWorker
+	11, // 9: limpet.v1.ListLogsResponse.lines:type_name -> limpet.v1.LoggedLine
+	14, // 10: limpet.v1.ListEventsResponse.events:type_name -> limpet.v1.ClusterEvent
+	15, // 11: limpet.v1.ClusterEvent.effects:type_name -> limpet.v1.EventEffect
+	12, // [12:12] is the sub-list for method output_type
+	12, // [12:12] is the sub-list for method input_type
+	12, // [12:12] is the sub-list for extension type_name
+	12, // [12:12] is the sub-list for extension extendee
+	0,  // [0:12] is the sub-list for field type_name
 }
 
 func init() { file_limpet_v1_overview_proto_init() }
@@ -1482,6 +1527,7 @@ func file_limpet_v1_overview_proto_init() {
 	if File_limpet_v1_overview_proto != nil {
 		return
 	}
+	file_limpet_v1_class_proto_init()
 	file_limpet_v1_explain_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{

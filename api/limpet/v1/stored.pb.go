@@ -903,6 +903,69 @@ func (x *ImportedKey) GetExpiresUnixMs() int64 {
 	return 0
 }
 
+// CallTimes contains the microseconds that a worker has spent on the parts of one attempt of a call, or of a free run.
+type CallTimes struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Creating the instance: reading its stored state, and the hook load. It is 0 if the instance was in memory.
+	LoadUs   int64 `protobuf:"varint,1,opt,name=load_us,json=loadUs,proto3" json:"load_us,omitempty"`
+	MethodUs int64 `protobuf:"varint,2,opt,name=method_us,json=methodUs,proto3" json:"method_us,omitempty"`
+	// The hooks save and close, and finding the changes of a stored state. It is 0 if there was no such step.
+	SaveUs        int64 `protobuf:"varint,3,opt,name=save_us,json=saveUs,proto3" json:"save_us,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CallTimes) Reset() {
+	*x = CallTimes{}
+	mi := &file_limpet_v1_stored_proto_msgTypes[10]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CallTimes) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CallTimes) ProtoMessage() {}
+
+func (x *CallTimes) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_stored_proto_msgTypes[10]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CallTimes.ProtoReflect.Descriptor instead.
+func (*CallTimes) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{10}
+}
+
+func (x *CallTimes) GetLoadUs() int64 {
+	if x != nil {
+		return x.LoadUs
+	}
+	return 0
+}
+
+func (x *CallTimes) GetMethodUs() int64 {
+	if x != nil {
+		return x.MethodUs
+	}
+	return 0
+}
+
+func (x *CallTimes) GetSaveUs() int64 {
+	if x != nil {
+		return x.SaveUs
+	}
+	return 0
+}
+
 var File_limpet_v1_stored_proto protoreflect.FileDescriptor
 
 const file_limpet_v1_stored_proto_rawDesc = "" +
@@ -982,7 +1045,11 @@ const file_limpet_v1_stored_proto_rawDesc = "" +
 	"\x05space\x18\x01 \x01(\tR\x05space\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\tR\x03key\x12)\n" +
 	"\x06commit\x18\x03 \x01(\v2\x11.limpet.v1.CommitR\x06commit\x12&\n" +
-	"\x0fexpires_unix_ms\x18\x04 \x01(\x03R\rexpiresUnixMsB5Z3github.com/limpet-dev/limpet/api/limpet/v1;limpetv1b\x06proto3"
+	"\x0fexpires_unix_ms\x18\x04 \x01(\x03R\rexpiresUnixMs\"Z\n" +
+	"\tCallTimes\x12\x17\n" +
+	"\aload_us\x18\x01 \x01(\x03R\x06loadUs\x12\x1b\n" +
+	"\tmethod_us\x18\x02 \x01(\x03R\bmethodUs\x12\x17\n" +
+	"\asave_us\x18\x03 \x01(\x03R\x06saveUsB5Z3github.com/limpet-dev/limpet/api/limpet/v1;limpetv1b\x06proto3"
 
 var (
 	file_limpet_v1_stored_proto_rawDescOnce sync.Once
@@ -997,7 +1064,7 @@ func file_limpet_v1_stored_proto_rawDescGZIP() []byte {
 }
 
 var file_limpet_v1_stored_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_limpet_v1_stored_proto_msgTypes = make([]protoimpl.MessageInfo, 10)
+var file_limpet_v1_stored_proto_msgTypes = make([]protoimpl.MessageInfo, 11)
 var file_limpet_v1_stored_proto_goTypes = []any{
 	(FieldChange_Operation)(0), // 0: limpet.v1.FieldChange.Operation
 	(*ClassOptions)(nil),       // 1: limpet.v1.ClassOptions
@@ -1010,6 +1077,7 @@ var file_limpet_v1_stored_proto_goTypes = []any{
 	(*StateField)(nil),         // 8: limpet.v1.StateField
 	(*TimerInfo)(nil),          // 9: limpet.v1.TimerInfo
 	(*ImportedKey)(nil),        // 10: limpet.v1.ImportedKey
+	(*CallTimes)(nil),          // 11: limpet.v1.CallTimes
 }
 var file_limpet_v1_stored_proto_depIdxs = []int32{
 	3, // 0: limpet.v1.WorkerClasses.classes:type_name -> limpet.v1.WorkerClass
@@ -1037,7 +1105,7 @@ func file_limpet_v1_stored_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_limpet_v1_stored_proto_rawDesc), len(file_limpet_v1_stored_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   10,
+			NumMessages:   11,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -531,6 +531,7 @@ export interface StreamedCall {
   request: Uint8Array;
   requestId: string;
   incarnation: string;
+  callTimes: string;
 }
 
 export interface StreamCallsResponse {
@@ -1247,6 +1248,7 @@ export const fields: Record<string, [number: number, name: string, kind: string,
     [3, 'request', 'bytes', 'single'],
     [4, 'requestId', 'string', 'single'],
     [5, 'incarnation', 'string', 'single'],
+    [6, 'callTimes', 'string', 'single'],
   ],
   StreamCallsResponse: [
     [1, 'answers', 'StreamedAnswer', 'repeated'],

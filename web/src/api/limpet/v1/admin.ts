@@ -2,6 +2,7 @@
 // source: limpet/v1/admin.proto
 
 /* eslint-disable */
+import type { GetClassRequest, GetClassResponse, ListClassesRequest, ListClassesResponse } from "./class";
 import type { DrainKeys, TenantLimits, WorkerMode } from "./command";
 import type {
   ExplainRequest,
@@ -29,7 +30,7 @@ import type {
   ListSettingsRequest,
   ListSettingsResponse,
 } from "./settings";
-import type { ImportedKey } from "./stored";
+import type { CallTimes, ImportedKey, StoredKeyInfo } from "./stored";
 
 /**
  * The operators' API, which the command line and the dashboard use. Every node serves it on its gRPC port.
@@ -329,7 +330,11 @@ export interface WorkflowInfo {
   /** Name of the workflow that frees the state which workers have kept for ended runs of this workflow; empty for none. */
   cleanup: string;
   /** How the runs of the workflow get their sticky key; unset if neither its code nor an operator has a setting. */
-  stickyKey?: WorkflowKey | undefined;
+  stickyKey?:
+    | WorkflowKey
+    | undefined;
+  /** Name of the class, if the workflow is one of its methods or frees its keys. */
+  className: string;
 }
 
 /** WorkflowKey contains the settings for sticky keys that apply to new runs of a workflow. */
@@ -521,6 +526,8 @@ export interface FailureGroup {
   /** ID of the last run, and the first line of its error. */
   exampleRun: string;
   exampleError: string;
+  /** Sticky key of the last run, written like chat/17; empty if it has none. */
+  exampleKey: string;
 }
 
 export interface ListFailuresResponse {
@@ -676,6 +683,29 @@ export interface RunInfo {
   replayedMs: string;
   /** True if the run can't be retried, because it isn't recorded or is the call of a timer. */
   refusesRetry: boolean;
+  /** Set if the run is the call of a method, or frees a key of a class. */
+  call?: CallInfo | undefined;
+}
+
+/** CallInfo describes a run in the terms of classes. */
+export interface CallInfo {
+  /** The name of the method; empty if the run frees the key. */
+  method: string;
+  /** If the run frees the key: the reason, as in StickyKeyInfo.closing_reason. */
+  freeReason: string;
+  /** The timer or the user of a ticket that has started the call; both are usually empty. */
+  timer: string;
+  user: string;
+  /**
+   * Microseconds from the arrival of the call until a worker got its last attempt, or until its end if no worker did. It is
+   * 0 while the call waits.
+   */
+  waitUs: string;
+  /**
+   * The times of the last attempt; unset until the run has ended, and if no worker got it. If the worker has reported no
+   * times, for example after a timeout, the whole attempt counts as the method, or as save if the run frees the key.
+   */
+  times?: CallTimes | undefined;
 }
 
 export interface GetRunRequest {
@@ -1092,6 +1122,67 @@ export interface GetStickyKeyResponse {
   freeWorkflow: string;
   /** Reason why no free run would save the state if the key left its worker now; empty if one would, or if it is unbound. */
   notSaved: string;
+}
+
+export interface DescribeKeyRequest {
+  /** Space and key, written like chat/17. */
+  name: string;
+}
+
+/** DescribeKeyResponse has no fields set if the cluster knows neither the key nor its class. */
+export interface DescribeKeyResponse {
+  /** The answer of GetStickyKey; unset unless a worker holds the key, or the key has unfinished runs. */
+  inUse?:
+    | GetStickyKeyResponse
+    | undefined;
+  /** Unset while a worker holds the key, and if no run of the key has reached a worker, as far as the history goes back. */
+  left?:
+    | KeyDeparture
+    | undefined;
+  /** Unset if the key has no stored data, or if hides_stored is true. */
+  stored?:
+    | StoredKeyInfo
+    | undefined;
+  /** True if the key has stored data that the caller's role must not read. */
+  hidesStored: boolean;
+  /** The methods of the key's class, in alphabetical order; empty if its space is not a class. */
+  methods: string[];
+  /** True if the class is a stored class. */
+  isStoredClass: boolean;
+  /** Number of the key's events that watchers can still get. */
+  events: string;
+}
+
+/** KeyDeparture says when and why a key has left its last worker. */
+export interface KeyDeparture {
+  /**
+   * As in StickyKeyInfo.closing_reason. It is lost if the key left without a free run because its worker was lost or had
+   * stopped, and empty if the reason is not known.
+   */
+  reason: string;
+  /** The reason as a sentence. */
+  text: string;
+  /** The end of the free run; 0 if there was none. */
+  atMs: string;
+  worker: string;
+  /** Empty if the cluster has forgotten the worker. */
+  workerName: string;
+  /** The run that has freed the key; empty if there was none. */
+  freeRun: string;
+  /** The first line of the free run's error; empty if it has completed. */
+  error: string;
+}
+
+export interface CallMethodRequest {
+  /** Class and key, written like chat/17. */
+  name: string;
+  method: string;
+  /** The argument as JSON; empty for none. */
+  argument: string;
+}
+
+export interface CallMethodResponse {
+  runId: string;
 }
 
 export interface ReleaseStickyKeyRequest {
@@ -1715,6 +1806,14 @@ export interface Admin {
   GetStickyKey(request: GetStickyKeyRequest): Promise<GetStickyKeyResponse>;
   /** Frees a sticky key after its started runs. Its next run can start on any worker. */
   ReleaseStickyKey(request: ReleaseStickyKeyRequest): Promise<ReleaseStickyKeyResponse>;
+  /** Returns all that is known about a key, also if no worker holds it. ListRuns and ListLogs return its runs and its log. */
+  DescribeKey(request: DescribeKeyRequest): Promise<DescribeKeyResponse>;
+  /** Starts a call of a method, and records it in the audit log. */
+  CallMethod(request: CallMethodRequest): Promise<CallMethodResponse>;
+  /** Returns the classes of the tenant, with the room for their keys and the statistics of their calls. */
+  ListClasses(request: ListClassesRequest): Promise<ListClassesResponse>;
+  /** Returns a class with its methods, and its busiest, slowest, largest and failing keys. */
+  GetClass(request: GetClassRequest): Promise<GetClassResponse>;
   /** Stores the state and the timers of keys of stored classes: all of them, or none. Member.ListStates reads them. */
   ImportStoredKeys(request: ImportStoredKeysRequest): Promise<ImportStoredKeysResponse>;
   /** Deletes the state and the timers of keys of a stored class. */

@@ -2,7 +2,7 @@
 // source: limpet/v1/command.proto
 
 /* eslint-disable */
-import type { ClassOptions, Commit, ImportedKey, WorkerClass } from "./stored";
+import type { CallTimes, ClassOptions, Commit, ImportedKey, WorkerClass } from "./stored";
 
 /**
  * The commands in Limpet's replicated log.
@@ -1395,7 +1395,11 @@ export interface ReportCompleted {
   output: Uint8Array;
   era: string;
   /** Set for the calls of stored classes. Since level 8. */
-  commit?: Commit | undefined;
+  commit?:
+    | Commit
+    | undefined;
+  /** Set by the workers of classes. It is ignored below level 8. */
+  times?: CallTimes | undefined;
 }
 
 export interface ReportFailed {
@@ -1409,7 +1413,11 @@ export interface ReportFailed {
    * Time in nanoseconds until the next attempt, if the task chose it. It replaces the retry delay. It is ignored below
    * level 6.
    */
-  retryAfter?: string | undefined;
+  retryAfter?:
+    | string
+    | undefined;
+  /** As in ReportCompleted. */
+  times?: CallTimes | undefined;
 }
 
 /** ReportCancelled reports that the worker has stopped an attempt after a request to cancel it. */

@@ -181,9 +181,10 @@ export interface StreamedCall {
   kind: StreamedCall_Kind;
   /** The encoded request of the method. */
   request: Uint8Array;
-  /** Values of the headers limpet-request-id and limpet-incarnation. */
+  /** Values of the headers limpet-request-id, limpet-incarnation and limpet-call-times. */
   requestId: string;
   incarnation: string;
+  callTimes: string;
 }
 
 export const StreamedCall_Kind = {

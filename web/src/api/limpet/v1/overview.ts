@@ -2,6 +2,7 @@
 // source: limpet/v1/overview.proto
 
 /* eslint-disable */
+import type { KeyRoom } from "./class";
 import type { WaitingGroup } from "./explain";
 
 /** The data of the dashboard's overview, log and event pages. */
@@ -30,6 +31,8 @@ export interface GetOverviewResponse {
   runSeries: RunPoint[];
   /** Latest failed runs of the same time, newest first (up to 6). */
   failures: FailedRun[];
+  /** The room for the keys of up to 20 classes that have a worker or a waiting key, the fullest first. */
+  keyRoom: KeyRoom[];
 }
 
 export interface FailedRun {
@@ -39,6 +42,8 @@ export interface FailedRun {
   /** First failed task of the run, and the beginning of its error message. */
   task: string;
   error: string;
+  /** Sticky key of the run, written like chat/17; empty if it has none. */
+  stickyKey: string;
 }
 
 /** RunPoint describes the runs of the tenant at a time, and the runs that ended since the previous point. */
@@ -124,6 +129,8 @@ export interface ListLogsRequest {
   after: string;
   /** Maximum number of lines; 0 for 1,000. The latest lines are returned. */
   limit: number;
+  /** Instead of run: return the lines of all runs with this sticky key, written like chat/17, including its free runs. */
+  stickyKey: string;
 }
 
 export interface ListLogsResponse {
@@ -142,6 +149,8 @@ export interface LoggedLine {
   attempt: number;
   level: string;
   message: string;
+  /** ID of the run that has logged the line. */
+  runId: string;
 }
 
 export interface ListEventsRequest {

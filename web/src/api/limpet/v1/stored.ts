@@ -166,3 +166,12 @@ export interface ImportedKey {
   /** If it isn't 0, it replaces the commit's keep_ms. It can be in the past. */
   expiresUnixMs: string;
 }
+
+/** CallTimes contains the microseconds that a worker has spent on the parts of one attempt of a call, or of a free run. */
+export interface CallTimes {
+  /** Creating the instance: reading its stored state, and the hook load. It is 0 if the instance was in memory. */
+  loadUs: string;
+  methodUs: string;
+  /** The hooks save and close, and finding the changes of a stored state. It is 0 if there was no such step. */
+  saveUs: string;
+}

@@ -1,0 +1,36 @@
+package admin
+
+import (
+	"encoding/json"
+
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/transport/classes"
+)
+
+// callInfo returns nil unless the run calls a method, or frees a key of a class.
+func callInfo(v state.View, r *state.Run) *limpetv1.CallInfo {
+	c, isCall := classes.CallOf(v, r)
+	if !isCall {
+		return nil
+	}
+	out := &limpetv1.CallInfo{Method: c.Method, Timer: r.Sticky.Timer, User: r.Sticky.User, WaitUs: c.Wait.Microseconds()}
+	if r.FreesKey() {
+		out.FreeReason = freeReason(r)
+	}
+	if c.HasTimes {
+		out.Times = &limpetv1.CallTimes{LoadUs: c.Times.Load.Microseconds(), MethodUs: c.Times.Method.Microseconds(), SaveUs: c.Times.Save.Microseconds()}
+	}
+	return out
+}
+
+// freeReason returns the reason in the input of a free run, or "" if the input was not recorded.
+func freeReason(r *state.Run) string {
+	var input struct {
+		Reason string `json:"reason"`
+	}
+	if json.Unmarshal(r.Input, &input) != nil {
+		return ""
+	}
+	return input.Reason
+}

@@ -1,0 +1,74 @@
+package classes
+
+import (
+	"cmp"
+	"time"
+
+	"github.com/limpet-dev/limpet/fsm/state"
+)
+
+// Call describes a run that calls a method, or frees a key of a class.
+type Call struct {
+	// Method is empty if the run frees the key.
+	Method string
+	// Wait is the time from the arrival of the run until a worker got its last attempt, or until its end if no worker did. It
+	// is 0 while the run waits.
+	Wait time.Duration
+	// HasTimes is true if the run has ended, and its last attempt was at a worker. Without a report of the worker, the whole
+	// attempt counts as the method, or as save if the run frees the key.
+	HasTimes bool
+	Times    state.CallTimes
+}
+
+// CallOf returns false if the run doesn't belong to a class.
+func CallOf(v state.View, r *state.Run) (c Call, isCall bool) {
+	if r.Sticky == nil || len(r.Tasks) != 1 {
+		return c, false
+	}
+	class, method := memberOfRun(v, r)
+	t, hasTask := v.TaskRun(r.Tasks[0])
+	if !hasTask || class != r.Sticky.ID.Space() || (method == "") != r.FreesKey() {
+		return c, false
+	}
+	c.Method = method
+	if waitedUntil := cmp.Or(t.AssignedWall, r.FinishedWall); waitedUntil != 0 {
+		c.Wait = max(0, time.Duration(waitedUntil-max(r.CreatedWall, r.ReplayedWall)))
+	}
+	c.HasTimes = r.Status.Final() && t.AssignedWall != 0
+	whole := max(0, time.Duration(t.FinishedWall-t.AssignedWall))
+	switch {
+	case !c.HasTimes:
+	case t.Times != nil:
+		c.Times = *t.Times
+	case r.FreesKey():
+		c.Times.Save = whole
+	default:
+		c.Times.Method = whole
+	}
+	return c, true
+}
+
+// memberOfRun is like [MemberOf] for the version of a run. It takes the latest version if the run's own was deleted.
+func memberOfRun(v state.View, r *state.Run) (class, method string) {
+	version, ok := v.Version(r.Version)
+	if !ok {
+		flow, exists := v.WorkflowByID(r.Workflow)
+		if !exists {
+			return "", ""
+		}
+		version = v.MustVersion(flow.Latest)
+	}
+	return MemberOf(version)
+}
+
+// MemberOf returns the class and the method that a version of a workflow has the shape of. The method is empty if the
+// workflow has the name of a free workflow, and both are empty for other workflows.
+func MemberOf(version *state.Version) (class, method string) {
+	if version.IsMethod() {
+		return version.KeySpace, version.Tasks[0].Name
+	}
+	if class, ok := state.FreedClass(version.Name); ok {
+		return class, ""
+	}
+	return "", ""
+}
