@@ -78,6 +78,7 @@ class Attempt:
         self.run_id: str = action.workflow_run_id
         self.task_run_id: str = action.task_run_external_id
         self.is_last_attempt: bool = action.retry_count >= target.retries
+        self.times = assignment.times
         self.sdk_context: Any = None
         self.task: asyncio.Task[None] | None = None
         self.has_ended = False

@@ -36,6 +36,7 @@ from limpet._stateful import Stateful
 from limpet._stored import Stored
 from limpet._task import Task, open_scope
 from limpet._threads import finish
+from limpet._times import Stopwatch
 
 FREE_RETRIES = 3
 _DEFAULT_IDLE_SECONDS = 15 * 60
@@ -190,7 +191,8 @@ class Instances:
                         await self._drop(entry, task, _HIGHER_FENCE)
                         await self._load(entry, task, await self._follow_stored_state(entry, task))
                 view = await _view_committed(entry.state, task) if entry.state else None
-                output = await run_or_abandon(run(entry.instance, view), f"{method.title} of the key {task.key!r}")
+                with task.times.method:
+                    output = await run_or_abandon(run(entry.instance, view), f"{method.title} of the key {task.key!r}")
         finally:
             self._leave(task.key, entry)
         if view:
@@ -201,13 +203,15 @@ class Instances:
     async def _call_stored(
         self, entry: _Entry, state: KeyState, task: Task, method: Method, invoke: Callable[[object], Awaitable[Any]]
     ) -> dict[str, Any]:
-        self._discard_stray_change(entry, "a hook or a background task")
+        with task.times.save:
+            self._discard_stray_change(entry, "a hook or a background task")
         state.begin_call()
         try:
             with self._method_code(entry, task):
                 output = method.encode_result(await invoke(entry.instance))
             _raise_if_cancelled(task)
-            state.wait_for_report = task.attach_commit(state.end_call(self._class.keep))
+            with task.times.save:
+                state.wait_for_report = task.attach_commit(state.end_call(self._class.keep))
         except GeneratorExit:
             raise
         except BaseException:
@@ -223,11 +227,13 @@ class Instances:
         if state and state.adopt(version):
             return None
         fields: dict[str, bytes] = {}
+        reading = Stopwatch()  # counts only if an instance is created
         if state or version:
             # The assignment can be older than the latest commit, so only a node can say that it hasn't counted.
             if state and state.wait_for_report:
                 await state.wait_for_report()
-            version, fields = await task.load_state()
+            with reading:
+                version, fields = await task.load_state()
         if state and state.adopt(version):
             return None
         if state and state.can_return_to(version):
@@ -235,7 +241,9 @@ class Instances:
             if entry.instance is not None:
                 return None
         await self._drop_for_reload(entry, task, "its stored state was replaced or deleted")
-        return KeyState(state_type, self._title(task.key), version, fields)
+        task.times.load.microseconds += reading.microseconds
+        with task.times.load:
+            return KeyState(state_type, self._title(task.key), version, fields)
 
     async def _roll_back(self, entry: _Entry, state: KeyState, task: Task) -> None:
         """Returns to the committed state, and lets the instance follow. If that fails, it closes the instance."""
@@ -401,7 +409,8 @@ class Instances:
         """Loads an instance. If the call ends meanwhile, the load goes on, so that the next call can succeed."""
         if self._class.max_keys is not None and len(self._entries) > self._class.max_keys:
             await self._sweep(0, task)
-        fence = await self._fences.for_load(task)
+        with task.times.load:
+            fence = await self._fences.for_load(task)
         self._is_drained = False  # if the drain goes on, the free run of this key says so
 
         async def create() -> None:
@@ -415,9 +424,10 @@ class Instances:
 
         async def load() -> None:
             try:
-                await self._run_hook("load", create, task.key, task)
-                if state and (problem := state.discard_stray_change("load")):
-                    raise StateError(problem)
+                with task.times.load:
+                    await self._run_hook("load", create, task.key, task)
+                    if state and (problem := state.discard_stray_change("load")):
+                        raise StateError(problem)
                 entry.needs_rescue = True
                 entry.shared.open(fence)
             except BaseException:
@@ -441,11 +451,17 @@ class Instances:
         instance = entry.instance
         instance._limpet_task = task or instance._limpet_task
         try:
-            await self._run_hook("save", instance.save, instance.key, task)
+            with self._time_hook("save", task):
+                await self._run_hook("save", instance.save, instance.key, task)
         except BaseException:
             self._fences.note_failed_save(instance.key, instance.fence)
             raise
         entry.has_changes = False
+
+    def _time_hook(self, name: str, task: Task | None) -> contextlib.AbstractContextManager[None]:
+        """Counts `save` or `close` in the times of a task, if the class defines this hook."""
+        is_defined = getattr(self._class.type, name) is not getattr(Stateful, name)
+        return task.times.save if task and is_defined else contextlib.nullcontext()
 
     async def _run_hook(self, name: str, hook: Callable[[], Awaitable[None]], key: str, task: Task | None) -> None:
         try:
@@ -489,7 +505,7 @@ class Instances:
             if instance is None:  # a release has given up the instance meanwhile
                 return
             try:
-                with self._user_code(instance.key, task, is_hook=True):
+                with self._time_hook("close", task), self._user_code(instance.key, task, is_hook=True):
                     await instance.close()
             except Exception as error:
                 _log.error(f"close of {self._title(instance.key)} failed\n{_failure.stack_of(error)}")
@@ -503,7 +519,7 @@ class Instances:
     def _method_code(self, entry: _Entry, task: Task) -> Iterator[None]:
         entry.has_changes, entry.needs_rescue, entry.latest_call = True, False, None
         try:
-            with self._user_code(task.key, task, is_hook=False):
+            with task.times.method, self._user_code(task.key, task, is_hook=False):
                 yield
         finally:
             # A method that the stop has interrupted has done half of its work, and starts again on another worker.

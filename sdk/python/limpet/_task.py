@@ -9,6 +9,8 @@ from contextvars import ContextVar
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Literal, Protocol
 
+from limpet._times import CallTimes
+
 if TYPE_CHECKING:
     from limpet._declare import Class
     from limpet._key_state import Commit, StateView
@@ -77,6 +79,7 @@ class Task(Protocol):
     stored_version: str | None  # of the key's state when the task was assigned; None unless the class is stored
     cursor: str  # belongs to `stored_version`
     user: str | None  # from the ticket of the call
+    times: CallTimes
 
     @property
     def is_cancelled(self) -> bool: ...

@@ -1,13 +1,14 @@
 """Tasks that a cluster sends only after faults: other fences, late tasks, and keys that have left."""
 
 import asyncio
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any
 
 import limpet
 import pytest
 from limpet._call import declaration_of
 from limpet._instances import Instances
+from limpet._times import CallTimes
 
 
 @dataclass
@@ -17,6 +18,7 @@ class Task:
     run_id: str = "run"
     is_last_attempt: bool = False
     is_cancelled: bool = False
+    times: CallTimes = field(default_factory=CallTimes)
 
     def enter(self, scope: object) -> None: ...
 

@@ -8,6 +8,7 @@ from collections.abc import Callable, Coroutine
 from typing import Any
 
 from limpet._errors import ClusterError, mark_error
+from limpet._times import CallTimes
 from limpet._wire.call_stream import Kind
 from limpet._wire.connection import Code, RpcError
 from limpet._wire.link import COMPLETED, FAILED, STARTED, Link
@@ -29,6 +30,7 @@ class Assignment:
         self.is_cancelled = False
         self.text_error = ""  # why the cluster has refused text
         self.next_index = itertools.count().__next__
+        self.times = CallTimes()
         self._link = link
         self._start_timer: asyncio.TimerHandle | None
         self._start_timer = asyncio.get_running_loop().call_later(_START_DELAY_SECONDS, self._report_start)
@@ -70,9 +72,9 @@ class Assignment:
         if kind == COMPLETED and self.text_error:
             kind, payload, fields = FAILED, mark_error(self.text_error), {"should_not_retry": True}
         if kind == COMPLETED and commit is not None:
-            await self._link.commit(self.action, payload, commit)
+            await self._link.commit(self.action, payload, commit, self.times.as_header())
         elif kind is not None:
-            await self._link.report(self.action, kind, payload, **fields)
+            await self._link.report(self.action, kind, payload, self.times.as_header(), **fields)
         self._has_reported.set()
 
     def _start_sender(self) -> None:

@@ -52,7 +52,7 @@ class CallStream:
             and (kind != Kind.TEXT or self._accepts_text)
         )
 
-    async def call(self, kind: Kind, request: bytes, incarnation: str) -> Message:
+    async def call(self, kind: Kind, request: bytes, incarnation: str, times: str) -> Message:
         """Makes a call that the stream accepts, and returns its StreamedAnswer."""
         loop = asyncio.get_running_loop()
         if self._frame_bytes + len(request) > _MAX_FRAME_BYTES:
@@ -60,8 +60,8 @@ class CallStream:
         if not self._frame_bytes:
             loop.call_soon(self._send_frame)
         number = next(self._ids)
-        self._frame.calls.add(id=number, kind=kind, request=request, incarnation=incarnation)
-        self._frame_bytes += len(request) + _ENVELOPE_BYTES
+        self._frame.calls.add(id=number, kind=kind, request=request, incarnation=incarnation, call_times=times)
+        self._frame_bytes += len(request) + len(times) + _ENVELOPE_BYTES
         self._answers[number] = loop.create_future()
         answer = await self._answers[number]
         if answer.status:

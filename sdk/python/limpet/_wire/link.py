@@ -140,8 +140,8 @@ class Link:
         self._unsent.add(task := spawn(work))
         task.add_done_callback(self._unsent.discard)
 
-    async def report(self, action: Message, kind: int, payload: str = "", **fields: Any) -> None:
-        """Repeats a report until a node accepts or refuses it."""
+    async def report(self, action: Message, kind: int, payload: str = "", times: str = "", **fields: Any) -> None:
+        """Repeats a report until a node accepts or refuses it. `times` is the header limpet-call-times."""
         event = rpc("SendStepActionEvent").request(
             worker_id=self.worker_id,
             job_run_id=action.job_run_id,
@@ -153,29 +153,33 @@ class Link:
         )
         request = event.SerializeToString()
         try:
-            await self.nodes.call_quickly("SendStepActionEvent", Kind.REPORT, request, patience=math.inf)
+            await self.nodes.call_quickly("SendStepActionEvent", Kind.REPORT, request, patience=math.inf, times=times)
         except ClusterError as error:
             if len(request) <= _ALWAYS_ACCEPTED_BYTES:
                 _log.warning(f"the cluster has refused a report about the run {action.workflow_run_id}: {error}")
             elif kind == COMPLETED:  # without a report, the attempt would last until its timeout
                 reason = mark_error(describe_too_large(len(request), str(error)))
-                await self.report(action, FAILED, reason, should_not_retry=True)
+                await self.report(action, FAILED, reason, times, should_not_retry=True)
             else:
-                await self.report(action, kind, payload[: _ALWAYS_ACCEPTED_BYTES // 8] + " (cut off)", **fields)
+                await self.report(action, kind, payload[: _ALWAYS_ACCEPTED_BYTES // 8] + " (cut off)", times, **fields)
 
-    async def commit(self, action: Message, output: str, commit: dict[str, Any]) -> None:
+    async def commit(self, action: Message, output: str, commit: dict[str, Any], times: str) -> None:
         """Like `report`, for the completion of a call of a stored class."""
-        request = rpc("CommitCall").request(
-            task_run_id=action.task_run_external_id,
-            attempt=action.retry_count,
-            proof=action.job_run_id,
-            output=output,
-            commit=commit,
+        request = (
+            rpc("CommitCall")
+            .request(
+                task_run_id=action.task_run_external_id,
+                attempt=action.retry_count,
+                proof=action.job_run_id,
+                output=output,
+                commit=commit,
+            )
+            .SerializeToString()
         )
         try:
-            await self.nodes.call_quickly("CommitCall", Kind.COMMIT, request.SerializeToString(), patience=math.inf)
+            await self.nodes.call_quickly("CommitCall", Kind.COMMIT, request, patience=math.inf, times=times)
         except ClusterError as error:  # without a report, the attempt would last until its timeout
-            await self.report(action, FAILED, mark_error(f"the cluster has refused the commit: {error}"))
+            await self.report(action, FAILED, mark_error(f"the cluster has refused the commit: {error}"), times)
 
     async def load_state(self, task_run_id: str) -> tuple[str, str, dict[str, bytes]]:
         """Returns the version, the cursor and the fields of the state of a task run's key."""

@@ -74,17 +74,18 @@ class Nodes:
         return await self.retry(attempt, patience=patience, try_seconds=try_seconds)
 
     async def call_quickly(
-        self, name: str, kind: Kind, request: bytes, *, patience: float, incarnation: str = ""
+        self, name: str, kind: Kind, request: bytes, *, patience: float, incarnation: str = "", times: str = ""
     ) -> tuple[Message, bytes]:
         """Like `call`, but in the call stream if possible. It also returns the result of TRIGGER_AND_WAIT, if any."""
 
         async def attempt(connection: Connection) -> tuple[Message, bytes]:
             if (calls := self._calls.get(connection)) and calls.accepts(kind, request):
-                answer = await calls.call(kind, request, incarnation)
+                answer = await calls.call(kind, request, incarnation, times)
                 for warning in answer.warnings:
                     _log.warn_once(warning)
                 return rpc(name).response.FromString(answer.response), answer.result
-            return await self.call_separately(connection, name, request, incarnation), b""
+            headers = [("limpet-call-times", times)] if times else []
+            return await self.call_separately(connection, name, request, incarnation, headers), b""
 
         return await self.retry(attempt, patience=patience, try_seconds=_TRY_SECONDS)
 

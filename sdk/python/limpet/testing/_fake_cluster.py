@@ -24,6 +24,7 @@ from limpet._instances import FREE_RETRIES, Instances
 from limpet._key_state import Commit
 from limpet._state_type import Fields
 from limpet._task import Chunk, InstanceInfo, Scope, Update, current_scope
+from limpet._times import CallTimes
 from limpet._values import decode_streamed
 from limpet.testing._fake_events import FakeEvents, FakeFeed
 from limpet.testing._fake_store import FakeStore, FakeTimer, Key, Row
@@ -96,6 +97,7 @@ class _Attempt:
     stored_version: str | None
     cursor: str
     user: str | None = field(init=False)
+    times: CallTimes = field(default_factory=CallTimes)
     commit: Commit | None = None
     is_cancelled: bool = False
     is_taken_back: bool = False  # true for a shared attempt that has outlasted its key's stay at the worker
