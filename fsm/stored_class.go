@@ -84,5 +84,8 @@ func recordForHistory(a *state.Archived) *state.Archived {
 	if !a.Run.Unrecorded {
 		return a
 	}
+	if a.Run.FreesKey() { // the cluster has written the input, which tells why the key has left
+		return a.WithoutContents(a.Run.Input)
+	}
 	return a.WithoutContents(callinput.Digest(string(a.Run.ID), a.Run.Input))
 }
