@@ -84,7 +84,7 @@ func (b historyCluster) awaitRuns(name string, limit time.Duration, want int64) 
 		return nil
 	})
 	var rows, failed int64
-	err := n.PastRows(state.RunEnd{}, func(*runindex.Row, func() (*state.Archived, error)) bool { rows++; return true })
+	err := n.PastRows(state.RunEnd{}, nil, func(*runindex.Row, func() (*state.Archived, error)) bool { rows++; return true })
 	summary, summaryErr := n.PastSummary(runindex.Query{Tenant: state.TenantID(b.tenant)})
 	for _, c := range summary.Minutes {
 		failed += c.Failed

@@ -65,8 +65,8 @@ func (n *Node) LatestPast(ctx context.Context, who state.TenantID, id string) (*
 }
 
 // PastRows implements [clusterapi.Backend].
-func (n *Node) PastRows(before state.RunEnd, visit runindex.Visitor) error {
-	return n.explainHistoryError(n.history.VisitRows(before, visit))
+func (n *Node) PastRows(before state.RunEnd, wants runindex.TagFilter, visit runindex.Visitor) error {
+	return n.explainHistoryError(n.history.VisitRows(before, wants, visit))
 }
 
 // PastSummary implements [clusterapi.Backend].

@@ -94,7 +94,7 @@ func BenchmarkRead(b *testing.B) {
 	visit := func(before state.RunEnd, limit int, withRecords bool) func() error {
 		return func() error {
 			n := 0
-			return s.VisitRows(before, func(_ *runindex.Row, read func() (*state.Archived, error)) bool {
+			return s.VisitRows(before, nil, func(_ *runindex.Row, read func() (*state.Archived, error)) bool {
 				if n++; withRecords {
 					_, _ = read()
 				}

@@ -61,7 +61,7 @@ func addAndFlush(s *Store, runs []*state.Archived) error {
 // storedRunNumbers returns the numbers of the stored runs that ended before end, latest first.
 func storedRunNumbers(t *testing.T, s *Store, end state.RunEnd) (out []int) {
 	t.Helper()
-	if err := s.VisitRows(end, func(row *runindex.Row, _ func() (*state.Archived, error)) bool {
+	if err := s.VisitRows(end, nil, func(row *runindex.Row, _ func() (*state.Archived, error)) bool {
 		out = append(out, int(row.FinishedWall))
 		return true
 	}); err != nil {

@@ -146,7 +146,7 @@ func (r *fileReader) deriveRows(key, block []byte) {
 	}
 	r.blockRows, r.blockRuns = make([]entry, len(runs)), make([]*state.Archived, len(runs))
 	for i, x := range runs {
-		r.blockRows[i].Row, r.blockRuns[i] = runindex.RowOf(x.run.Run, x.run.Tasks), x.run
+		r.blockRows[i].Row, r.blockRuns[i] = runindex.RowOfRecord(x.run), x.run
 	}
 }
 

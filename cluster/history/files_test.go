@@ -258,7 +258,7 @@ func TestIndexOfEarlierReleaseIsUsed(t *testing.T) {
 		}
 		var tenant state.TenantID
 		listed := map[string]int64{}
-		err := s.VisitRows(state.RunEnd{}, func(row *runindex.Row, read func() (*state.Archived, error)) bool {
+		err := s.VisitRows(state.RunEnd{}, nil, func(row *runindex.Row, read func() (*state.Archived, error)) bool {
 			a, err := read()
 			if err != nil || a == nil {
 				t.Fatalf("row %+v has no record: %v", row, err)

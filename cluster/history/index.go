@@ -13,7 +13,7 @@ import (
 //
 // Each file has an index of its records, which changes in the same transactions as the records:
 //
-//	rowsBucket      a row for each record, for lists
+//	rowsBucket      a row for each record, for lists; index_tags.go describes searches by sticky key
 //	countsBucket    the counts of each tenant, minute and workflow, for summaries
 //	digestsBucket   a digest of the positions in each span of cluster time, for the [Copier]
 //
@@ -32,8 +32,8 @@ import (
 //
 // # Files without an index
 //
-// Earlier releases know only the blocks and the ids, and may write to the files after a rollback. Their records can
-// replace rows in any file. So if the last transaction of a file is not from this release, the indexes of all files
+// Releases up to 0.0.3 know only the blocks and the ids, and may write to the files after a rollback. Their records can
+// replace rows in any file. So if the last transaction of a file is from such a release, the indexes of all files
 // are stale. The same applies when a file could only be opened after the start, because it has missed marks.
 //
 // The store deletes stale indexes, and builds them again in small steps, beginning with the latest block. Meanwhile,
@@ -94,6 +94,11 @@ func (d *databaseFiles) nextIndexStep() (*historyFile, func(*historyFile) error)
 	for _, f := range slices.Backward(files) {
 		if !f.isIndexed() {
 			return f, d.indexBlocks
+		}
+	}
+	for _, f := range slices.Backward(files) {
+		if f.content().untaggedUpTo != (state.RunEnd{}) {
+			return f, d.addTags
 		}
 	}
 	return nil, nil

@@ -35,7 +35,7 @@ func must(tb testing.TB, err error) {
 
 func countRows(tb testing.TB, s *Store) (n int) {
 	tb.Helper()
-	must(tb, s.VisitRows(state.RunEnd{}, func(*runindex.Row, func() (*state.Archived, error)) bool { n++; return true }))
+	must(tb, s.VisitRows(state.RunEnd{}, nil, func(*runindex.Row, func() (*state.Archived, error)) bool { n++; return true }))
 	return n
 }
 

@@ -181,10 +181,10 @@ func encodeID(id string) []byte {
 }
 
 // encodePage encodes rows that are ordered by position. A page contains the total length of its texts, a dictionary of
-// the texts that rows share, and the rows. Times are differences from a related time.
+// the texts that rows share, the rows, and a trailer with their tags. Times are differences from a related time.
 func encodePage(rows []entry) []byte {
 	var dictionary []string
-	body := binary.AppendUvarint(make([]byte, 0, 48*len(rows)), uint64(len(rows)))
+	body := binary.AppendUvarint(make([]byte, 0, 56*len(rows)), uint64(len(rows)))
 	textBytes := 0
 	appendShared := func(text string) {
 		i := slices.Index(dictionary, text)
@@ -217,6 +217,7 @@ func encodePage(rows []entry) []byte {
 		}
 		previous = r
 	}
+	body = appendTrailer(body, rows)
 	value := binary.AppendUvarint(newValue(len(body)+32*len(dictionary)+8), uint64(textBytes))
 	value = binary.AppendUvarint(value, uint64(len(dictionary)))
 	for _, text := range dictionary {
@@ -260,12 +261,12 @@ func decodePage(value []byte, buffer []entry) ([]entry, error) {
 		return nil, d.err()
 	}
 	rows := slices.Grow(buffer[:0], n)[:n]
-	previous := &entry{}
+	previous, tags := &entry{}, tagsOf(value)
 	for i := range rows {
 		r := &rows[i]
 		r.End.Run = state.RunID(d.text(&texts))
 		flags := d.unsigned()
-		r.isReplaced = flags&rowIsReplaced != 0
+		r.isReplaced, r.Tag = flags&rowIsReplaced != 0, tags.next()
 		r.Status = state.Status(d.unsigned())
 		r.End.At = previous.End.At + state.Instant(d.signed())
 		r.FinishedWall = previous.FinishedWall + d.signed()
@@ -337,6 +338,8 @@ type indexState struct {
 	latestWall int64
 	// keptFrom is the value of [coverage.keptFrom] at the time of the transaction.
 	keptFrom state.Instant
+	// untaggedUpTo is a position after which all rows have their tags, or zero if all rows have them.
+	untaggedUpTo state.RunEnd
 }
 
 func (s indexState) encode() []byte {
@@ -348,7 +351,8 @@ func (s indexState) encode() []byte {
 	for _, n := range [...]int64{int64(s.unindexedUpTo.At), int64(s.txID), trusted, s.latestWall, int64(s.keptFrom)} {
 		value = binary.AppendVarint(value, n)
 	}
-	return seal(value)
+	value = appendText(value, string(s.untaggedUpTo.Run))
+	return seal(binary.AppendVarint(value, int64(s.untaggedUpTo.At)))
 }
 
 func decodeIndexState(value []byte) (s indexState, err error) {
@@ -356,5 +360,11 @@ func decodeIndexState(value []byte) (s indexState, err error) {
 	s.unindexedUpTo.Run = state.RunID(d.text(&strings.Builder{}))
 	s.unindexedUpTo.At, s.txID, s.isTrusted = state.Instant(d.signed()), int(d.signed()), d.signed() == 1
 	s.latestWall, s.keptFrom = d.signed(), state.Instant(d.signed())
+	if len(d.rest()) == 0 { // release 0.1.0 has written the state
+		s.untaggedUpTo = maxPosition()
+		return s, d.err()
+	}
+	s.untaggedUpTo.Run = state.RunID(d.text(&strings.Builder{}))
+	s.untaggedUpTo.At = state.Instant(d.signed())
 	return s, d.err()
 }

@@ -73,7 +73,7 @@ func (w *indexWriter) add(a *state.Archived, isReplaced bool) {
 	if !w.state.unindexedUpTo.Before(state.EndOf(a.Run)) {
 		return
 	}
-	w.rows = append(w.rows, entry{runindex.RowOf(a.Run, a.Tasks), isReplaced})
+	w.rows = append(w.rows, entry{runindex.RowOfRecord(a), isReplaced})
 	row := &w.rows[len(w.rows)-1].Row
 	counts := w.countsOf(row)
 	counts.AddActivity(a.Run, a.Tasks)

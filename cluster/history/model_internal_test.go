@@ -200,10 +200,10 @@ func (m *model) checkRows(when string, all []state.RunEnd, latest map[state.RunI
 	var got, want []runindex.Row
 	for _, p := range slices.Backward(all) {
 		if latest[p.Run] == p && (end == state.RunEnd{} || p.Before(end)) {
-			want = append(want, runindex.RowOf(m.records[p].Run, m.records[p].Tasks))
+			want = append(want, runindex.RowOfRecord(m.records[p]))
 		}
 	}
-	m.must(m.store.VisitRows(end, func(row *runindex.Row, read func() (*state.Archived, error)) bool {
+	m.must(m.store.VisitRows(end, nil, func(row *runindex.Row, read func() (*state.Archived, error)) bool {
 		if got = append(got, *row); m.rng.IntN(20) == 0 {
 			if a, err := read(); err != nil || a == nil || state.EndOf(a.Run) != row.End {
 				m.t.Fatalf("%s: read returned %+v, %v for %v", when, a, err, row.End)

@@ -11,12 +11,14 @@ import (
 )
 
 // VisitRows calls visit for the latest end of each run until visit returns false. The run that ended last comes first.
-// Unless end is zero, the visit begins with the last run that ended before this position.
+// Unless end is zero, the visit begins with the last run that ended before this position. Unless wants is nil,
+// the store can skip runs whose tags it rejects. The visitor still gets some of these runs.
 //
 // visit may block for long, because no lock is held and no transaction is open while it runs. If a file is deleted in
 // the meantime, its remaining runs are skipped. Damaged data is skipped too, and reported at the end.
-func (s *Store) VisitRows(end state.RunEnd, visit runindex.Visitor) error {
+func (s *Store) VisitRows(end state.RunEnd, wants runindex.TagFilter, visit runindex.Visitor) error {
 	w := s.newWalk(before(cmp.Or(end, maxPosition())))
+	w.wants = wants
 	read := func() (*state.Archived, error) {
 		record, err := w.read()
 		return record.run, err
@@ -32,7 +34,7 @@ func (s *Store) VisitRows(end state.RunEnd, visit runindex.Visitor) error {
 // VisitNewestFirst is like [Store.VisitRows] for all runs, but reads the record of each run.
 func (s *Store) VisitNewestFirst(visit func(*state.Archived) bool) error {
 	var readErr error
-	err := s.VisitRows(state.RunEnd{}, func(_ *runindex.Row, read func() (*state.Archived, error)) bool {
+	err := s.VisitRows(state.RunEnd{}, nil, func(_ *runindex.Row, read func() (*state.Archived, error)) bool {
 		a, err := read()
 		readErr = cmp.Or(readErr, err)
 		return a == nil || visit(a)
@@ -48,6 +50,7 @@ type walk struct {
 	sources  []*source                  // ordered by head, the latest last; without sources that have ended
 	replaced map[state.RunEnd]storedRow // stored rows that unwritten runs replace
 	errs     map[string]error           // by the path of the file
+	wants    runindex.TagFilter         // nil if the walk must not skip rows
 
 	rest    bound   // the positions that the walk has not passed yet
 	current *source // the source of the row that next has returned
@@ -127,6 +130,9 @@ func (w *walk) fill(s *source) (more bool) {
 	defer w.reading.reset()
 	r := &w.reading.readers[s.file]
 	r.page = s.buffer
+	if w.wants != nil {
+		s.rest = w.reading.reader(s.file).skipPages(s.rest, w.wants)
+	}
 	s.chunk, more = w.reading.lastChunk(s.file, s.rest)
 	s.buffer = r.page
 	if r.err != nil {
@@ -142,7 +148,7 @@ func (s *source) fillFromUnwritten() (more bool) {
 	start := max(0, len(s.unwritten)-rowsPerPage)
 	s.rows, s.runs = s.buffer[:0], s.runs[:0]
 	for _, r := range s.unwritten[start:] {
-		s.rows, s.runs = append(s.rows, entry{runindex.RowOf(r.run.Run, r.run.Tasks), r.isReplaced}), append(s.runs, r.run)
+		s.rows, s.runs = append(s.rows, entry{runindex.RowOfRecord(r.run), r.isReplaced}), append(s.runs, r.run)
 	}
 	s.buffer, s.unwritten, s.rest = s.rows, s.unwritten[:start], before(s.rows[0].End)
 	return true

@@ -58,8 +58,8 @@ type Backend interface {
 	LatestPast(ctx context.Context, caller state.TenantID, id string) (*state.Archived, error)
 	// PastRows calls visit for the finished runs in this node's history, beginning with the run that ended last, until
 	// visit returns false. It visits only the latest end of each run. Unless before is zero, it begins with the last run
-	// that ended before this position. visit may block.
-	PastRows(before state.RunEnd, visit runindex.Visitor) error
+	// that ended before this position. Unless wants is nil, it may skip runs whose tags wants rejects. visit may block.
+	PastRows(before state.RunEnd, wants runindex.TagFilter, visit runindex.Visitor) error
 	// PastSummary returns the numbers of the runs in this node's history, by minute.
 	PastSummary(q runindex.Query) (*runindex.Summary, error)
 	// IsHistoryComplete reports whether this node has copied all finished runs that it has missed.

@@ -28,6 +28,8 @@ type Row struct {
 	// If the run has failed, FailedTask is the index of the task that failed first, and Error is the first line of its error.
 	FailedTask int
 	Error      string
+	// Tag is zero, which means an unknown key, in the result of [RowOf].
+	Tag KeyTag
 }
 
 // Visitor receives one row, and returns false to end the visit. read returns the record of the run, or nil if the record

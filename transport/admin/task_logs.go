@@ -11,6 +11,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/ids"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/input"
 	"github.com/limpet-dev/limpet/transport/apierror"
 	"github.com/limpet-dev/limpet/transport/call"
 )
@@ -18,11 +19,20 @@ import (
 // defaultLogLines is the default limit of log lines.
 const defaultLogLines = 1000
 
-// ListLogs returns the latest log lines of a run or a task run, in the order in which the cluster received them.
+// ListLogs returns the latest log lines of a run, a task run or a sticky key, in the order in which the cluster received
+// them.
 func (s *Service) ListLogs(ctx context.Context, r *limpetv1.ListLogsRequest) (*limpetv1.ListLogsResponse, error) {
 	tenant, err := call.Tenant(ctx)
 	if err != nil {
 		return nil, err
+	}
+	switch {
+	case r.GetRun() == "" && r.GetStickyKey() == "":
+		return nil, input.Invalid("run", "", "must not be empty", "set either run or sticky_key")
+	case r.GetRun() != "" && r.GetStickyKey() != "":
+		return nil, input.Invalid("sticky_key", r.GetStickyKey(), "must be empty if run is set", "set either run or sticky_key")
+	case r.GetStickyKey() != "":
+		return s.listKeyLogs(ctx, tenant, r)
 	}
 	v, tasks, err := s.findLoggedTasks(ctx, tenant, r.GetRun())
 	if err != nil {
@@ -42,11 +52,16 @@ func (s *Service) ListLogs(ctx context.Context, r *limpetv1.ListLogsRequest) (*l
 	slices.SortStableFunc(lines, func(a, b *state.LogLine) int { return cmp.Compare(a.Seq, b.Seq) })
 	out := &limpetv1.ListLogsResponse{More: len(lines) > limit}
 	for _, l := range lines[max(0, len(lines)-limit):] {
-		out.Lines = append(out.Lines, &limpetv1.LoggedLine{
-			Seq: uint64(l.Seq), AtMs: nanosToMillis(l.Wall), Task: names[l.Task], TaskRunId: string(l.Task), Attempt: l.Attempt, Level: l.Level, Message: l.Message,
-		})
+		out.Lines = append(out.Lines, loggedLine(l, names[l.Task]))
 	}
 	return out, nil
+}
+
+func loggedLine(l *state.LogLine, taskName string) *limpetv1.LoggedLine {
+	return &limpetv1.LoggedLine{
+		Seq: uint64(l.Seq), AtMs: nanosToMillis(l.Wall), RunId: string(l.Run), Task: taskName, TaskRunId: string(l.Task), Attempt: l.Attempt,
+		Level: l.Level, Message: l.Message,
+	}
 }
 
 // findLoggedTasks returns the task runs with the given id: all task runs of a run, or a single one. It also returns a

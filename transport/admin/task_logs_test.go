@@ -39,7 +39,7 @@ func TestLogLinesOfAllTasksAreSorted(t *testing.T) {
 			for l := range b.cluster.View().Logs(state.TaskRunID(tasks[task])) {
 				seq = l.Seq
 			}
-			want = append(want, &limpetv1.LoggedLine{Seq: uint64(seq), AtMs: at.UnixMilli(), Task: task, TaskRunId: tasks[task], Level: "WARN", Message: task + "!"})
+			want = append(want, &limpetv1.LoggedLine{Seq: uint64(seq), AtMs: at.UnixMilli(), RunId: run, Task: task, TaskRunId: tasks[task], Level: "WARN", Message: task + "!"})
 		}
 		for limit, c := range map[int32]*limpetv1.ListLogsResponse{3: {Lines: want[1:], More: true}, 4: {Lines: want}, 5: {Lines: want}} {
 			got, err := b.admin.ListLogs(b.ctx, &limpetv1.ListLogsRequest{Run: run, Limit: limit})

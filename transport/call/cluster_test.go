@@ -60,7 +60,7 @@ func (n *laggingNode) LatestPast(context.Context, state.TenantID, string) (*stat
 	return n.archived, nil
 }
 
-func (*laggingNode) PastRows(state.RunEnd, runindex.Visitor) error { return nil }
+func (*laggingNode) PastRows(state.RunEnd, runindex.TagFilter, runindex.Visitor) error { return nil }
 func (*laggingNode) IsHistoryComplete() bool                       { return true }
 
 // newLaggingNode returns a node that has not yet applied the registration of a worker and the start of a run.

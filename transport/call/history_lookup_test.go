@@ -44,7 +44,7 @@ func (n *historyNode) Past(context.Context, state.TenantID, string) (*state.Arch
 	return n.run, n.err
 }
 
-func (n *historyNode) PastRows(_ state.RunEnd, visit runindex.Visitor) error {
+func (n *historyNode) PastRows(_ state.RunEnd, _ runindex.TagFilter, visit runindex.Visitor) error {
 	for i := 0; i < n.copies && transporttest.VisitRow(n.run, visit); i++ {
 	}
 	return n.err
@@ -168,7 +168,7 @@ type rowsNode struct {
 	runs []*state.Run
 }
 
-func (n *rowsNode) PastRows(_ state.RunEnd, visit runindex.Visitor) error {
+func (n *rowsNode) PastRows(_ state.RunEnd, _ runindex.TagFilter, visit runindex.Visitor) error {
 	for _, r := range n.runs {
 		if r == nil {
 			return io.ErrUnexpectedEOF

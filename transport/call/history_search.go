@@ -95,7 +95,7 @@ func (d *Cluster) VisitPast(
 	// the runs of a restored backup have old dates at new positions.
 	run, oldestWall := &PastRun{}, max(f.Since, 0)-int64(ClockTolerance)
 	oldestEnd := view.Now().Add(-time.Duration(view.Wall() - oldestWall))
-	err = d.Backend.PastRows(before, func(row *runindex.Row, read func() (*state.Archived, error)) bool {
+	err = d.Backend.PastRows(before, f.TagFilter(), func(row *runindex.Row, read func() (*state.Archived, error)) bool {
 		if row.FinishedWall < oldestWall && row.End.At < oldestEnd {
 			return false
 		}

@@ -29,7 +29,7 @@ func (*nodeWithLongHistory) View() state.View { return fsm.NewMachine().View() }
 
 func (*nodeWithLongHistory) IsHistoryComplete() bool { return true }
 
-func (l *nodeWithLongHistory) PastRows(_ state.RunEnd, visit runindex.Visitor) error {
+func (l *nodeWithLongHistory) PastRows(_ state.RunEnd, _ runindex.TagFilter, visit runindex.Visitor) error {
 	for range l.runs {
 		r := &state.Run{ID: state.RunID(uuid.NewString()), Tenant: someTenant, Status: state.Completed, Key: "k"}
 		if !visit(new(runindex.RowOf(r, nil)), func() (*state.Archived, error) {

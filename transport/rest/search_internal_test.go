@@ -38,7 +38,7 @@ type nodeWithEndlessHistory struct {
 	runsRead   int
 }
 
-func (e *nodeWithEndlessHistory) PastRows(_ state.RunEnd, visit runindex.Visitor) error {
+func (e *nodeWithEndlessHistory) PastRows(_ state.RunEnd, _ runindex.TagFilter, visit runindex.Visitor) error {
 	for transporttest.VisitRow(&state.Archived{Run: &state.Run{ID: "x", Tenant: testTenant, Status: state.Completed}}, visit) {
 		if e.runsRead++; e.runsRead == 3 {
 			e.disconnect()

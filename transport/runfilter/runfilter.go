@@ -49,7 +49,12 @@ type Filter struct {
 	Running      RunningFilter
 	Search       Search // conditions for the metadata
 
+	// MinLastLine lets a search for StickyKey skip runs in the history that have no log line with at least this number. The
+	// search can still return such runs. The caller may raise the number during the search.
+	MinLastLine state.Seq
+
 	cost    int
+	keyHash runindex.KeyHash         // of StickyKey, once it was needed
 	hasName map[state.VersionID]bool // whether each version that was seen belongs to the workflow WorkflowName
 }
 
@@ -164,11 +169,26 @@ func (f *Filter) HasFinalStatus() bool {
 
 // MatchesRow reports whether a finished run meets the conditions that its row can answer. v contains the workflows.
 func (f *Filter) MatchesRow(v state.View, row *runindex.Row) bool {
-	return f.HasStatus(row.Status) && f.matchesRowExceptStatus(v, row) && f.Running == "" &&
+	return (f.StickyKey == "" || f.mayMatchTag(row.Tag)) && f.HasStatus(row.Status) && f.matchesRowExceptStatus(v, row) && f.Running == "" &&
 		(f.Error == "" || row.Status == state.Failed) && (f.Group == "" || row.Status == state.Failed && FailureOf(v, row).ID() == f.Group)
 }
 
-// NeedsRecord reports whether [Filter.Matches] must check a run whose row matches.
+// TagFilter returns the function with which the history can skip runs, or nil if the filter has no sticky key.
+func (f *Filter) TagFilter() runindex.TagFilter {
+	if f.StickyKey == "" {
+		return nil
+	}
+	return f.mayMatchTag
+}
+
+func (f *Filter) mayMatchTag(tag runindex.KeyTag) bool {
+	if f.keyHash == runindex.UnknownKey {
+		f.keyHash = runindex.HashKey(f.StickyKey)
+	}
+	return tag.Hash == f.keyHash && tag.LastLine >= f.MinLastLine || tag.Hash == runindex.UnknownKey
+}
+
+// NeedsRecord reports whether [Filter.Matches] must check a run whose row matches. A row has only a hash of the sticky key.
 func (f *Filter) NeedsRecord(row *runindex.Row) bool {
 	return f.Worker != "" || f.PinnedTo != "" || f.Parent != "" || f.Event != "" || len(f.Keys) > 0 || f.StickyKey != "" ||
 		len(f.Search.Pairs) > 0 || !f.matchesErrorText(row.Error)
@@ -211,12 +231,12 @@ func WorkflowName(v state.View, workflow state.WorkflowID, version state.Version
 }
 
 func (f *Filter) matchesExceptStatus(v state.View, r *state.Run) bool {
+	if f.StickyKey != "" && (r.Sticky == nil || r.Sticky.ID != f.StickyKey) {
+		return false
+	}
 	if row := runindex.RowOf(r, nil); !f.matchesRowExceptStatus(v, &row) ||
 		f.Parent != "" && f.Parent != string(r.ParentTaskRun) && f.Parent != string(r.ParentRun) ||
 		f.Event != "" && f.Event != r.EventID || len(f.Keys) > 0 && (r.Key == "" || !slices.Contains(f.Keys, r.Key)) {
-		return false
-	}
-	if f.StickyKey != "" && (r.Sticky == nil || r.Sticky.ID != f.StickyKey) {
 		return false
 	}
 	if (f.Error != "" || f.Group != "") && !f.matchesFailure(v, r) {

@@ -59,15 +59,18 @@ func (n *Node) PastRuns(visit func(*state.Archived) bool) error {
 }
 
 // PastRows implements [clusterapi.Backend].
-func (n *Node) PastRows(before state.RunEnd, visit runindex.Visitor) error {
+func (n *Node) PastRows(before state.RunEnd, wants runindex.TagFilter, visit runindex.Visitor) error {
 	return n.PastRuns(func(a *state.Archived) bool {
+		if wants != nil && !wants(runindex.TagOf(a)) {
+			return true
+		}
 		return before != (state.RunEnd{}) && !state.EndOf(a.Run).Before(before) || VisitRow(a, visit)
 	})
 }
 
 // VisitRow calls visit with the row of a record, as a history does.
 func VisitRow(a *state.Archived, visit runindex.Visitor) bool {
-	return visit(new(runindex.RowOf(a.Run, a.Tasks)), func() (*state.Archived, error) { return a, nil })
+	return visit(new(runindex.RowOfRecord(a)), func() (*state.Archived, error) { return a, nil })
 }
 
 // PastSummary implements [clusterapi.Backend].
