@@ -126,6 +126,12 @@ func (c *client) suggestions(ctx context.Context, word, begun string) (out []str
 				add(w.GetName(), w.GetSticky())
 			}
 			return err
+		case "CLASS":
+			res, err := a.ListClasses(ctx, &limpetv1.ListClassesRequest{})
+			for _, class := range res.GetClasses() {
+				add(class.GetName())
+			}
+			return err
 		case "SPACE", "SPACE/KEY":
 			return suggestStickyKeys(ctx, a, word == "SPACE", begun, add)
 		case "NODE":

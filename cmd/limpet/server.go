@@ -42,6 +42,7 @@ import (
 	"github.com/limpet-dev/limpet/transport/admin"
 	"github.com/limpet-dev/limpet/transport/auth"
 	"github.com/limpet-dev/limpet/transport/call"
+	"github.com/limpet-dev/limpet/transport/classes"
 	"github.com/limpet-dev/limpet/transport/dashboard"
 	"github.com/limpet-dev/limpet/transport/grpcserver"
 	"github.com/limpet-dev/limpet/transport/metrics"
@@ -111,8 +112,9 @@ type program struct {
 	certificate *tlsfiles.Server // for --grpc and --http; nil without TLS
 
 	timeline      *timeline.Timeline // events of the last minutes, for the dashboard
-	devClusterDir string             // directory of the development cluster to which the node belongs, or ""
-	oidc          *dashboard.OIDC    // nil if no identity provider is configured
+	calls         *classes.Recorder
+	devClusterDir string          // directory of the development cluster to which the node belongs, or ""
+	oidc          *dashboard.OIDC // nil if no identity provider is configured
 
 	budget *budget
 }
@@ -247,9 +249,11 @@ func (p *program) createServers() {
 		Membership: p.node.Membership, Keys: p.keys, Tickets: tickets,
 		Leading: p.node.Leading, ReportWaits: p.node.ReportWaits,
 	}).Register(p.grpc)
+	p.calls = classes.NewRecorder(p.node, p.wallClock(), p.node.Wall, p.metrics.CountCall)
 	operators := admin.New(admin.Config{
 		Backend: b, Hub: p.hub, Leaver: p.node, Snapshots: p.node, GRPCAddress: p.settings.Broadcast, ServerURL: p.settings.ServerURL, Version: version(), Now: p.wallClock, Keys: p.keys,
 		Explainer: scheduler.Explainer{}, LeaderSettles: p.node.Settles, Timeline: p.timeline, Nodes: p.node.QuickStatus, Logger: p.log.Named("admin"),
+		Calls: p.calls,
 	})
 	limpetv1.RegisterAdminServer(p.grpc, operators)
 	p.grpc.RegisterHealth(p.node.Ready)
@@ -331,6 +335,7 @@ func (p *program) run(ctx context.Context) error {
 		go secrets.RenewKeys(ctx, p.node, p.keys, p.log)
 		go p.supervise(ctx)
 		go p.timeline.Run(ctx, p.node)
+		go p.calls.Run(ctx)
 		if p.traces != nil {
 			go p.traces.Run(ctx, p.node)
 		}

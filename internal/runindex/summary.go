@@ -3,7 +3,6 @@ package runindex
 import (
 	"cmp"
 	"math"
-	"math/bits"
 	"slices"
 	"time"
 
@@ -38,53 +37,19 @@ type Counts struct {
 	// Active is the change in the number of unfinished runs during this minute. Running is the change in the number of runs
 	// with a task on a worker. So the number of such runs at a time is minus the sum of all later minutes.
 	Active, Running int64
-	// Durations describes the completed and failed runs, ordered by class.
-	Durations []Durations
-}
-
-// Durations describes runs whose durations differ by less than an eighth.
-type Durations struct {
-	Class       uint16
-	Runs, Micro int64 // number of the runs, and the sum of their durations in microseconds
+	// Durations describes the completed and failed runs.
+	Durations Histogram
 }
 
 // Add adds other to c.
 func (c *Counts) Add(other *Counts) {
 	c.Completed, c.Failed, c.Cancelled = c.Completed+other.Completed, c.Failed+other.Failed, c.Cancelled+other.Cancelled
 	c.Active, c.Running = c.Active+other.Active, c.Running+other.Running
-	for _, d := range other.Durations {
-		c.addDurations(d)
-	}
+	c.Durations.Merge(other.Durations)
 }
 
-func (c *Counts) addDurations(d Durations) {
-	i, found := slices.BinarySearchFunc(c.Durations, d.Class, func(x Durations, class uint16) int { return cmp.Compare(x.Class, class) })
-	if !found {
-		c.Durations = slices.Insert(c.Durations, i, d)
-		return
-	}
-	c.Durations[i].Runs += d.Runs
-	c.Durations[i].Micro += d.Micro
-}
-
-// classOf returns the class of a duration. Each power of two has eight classes.
-func classOf(micro int64) uint16 {
-	const exactBits = 4
-	shift := max(0, bits.Len64(uint64(micro))-exactBits)
-	return uint16(shift<<(exactBits-1)) + uint16(micro>>shift)
-}
-
-// Percentile returns a percentile of the durations of completed and failed runs, or 0 if there are none. Similar durations
-// are counted together, so the result can be off by up to an eighth.
-func (c *Counts) Percentile(percent int64) time.Duration {
-	rank := ((c.Completed+c.Failed)*percent + 99) / 100
-	for _, d := range c.Durations {
-		if rank -= d.Runs; rank <= 0 && d.Runs > 0 {
-			return time.Duration(d.Micro/d.Runs) * time.Microsecond
-		}
-	}
-	return 0
-}
+// Percentile is like [Histogram.Percentile] for the completed and failed runs.
+func (c *Counts) Percentile(percent int64) time.Duration { return c.Durations.Percentile(percent) }
 
 // Summary contains the numbers of runs by minute. The zero value is empty.
 type Summary struct {
@@ -134,8 +99,7 @@ func (s *Summary) AddEnd(row *Row, sign int64) {
 		c.Cancelled += sign
 		return
 	}
-	micro := row.Duration() / int64(time.Microsecond)
-	c.addDurations(Durations{Class: classOf(micro), Runs: sign, Micro: sign * micro})
+	c.Durations.Add(time.Duration(row.Duration()), sign)
 }
 
 // AddActivity counts a finished or unfinished run as active from its creation or its latest replay. It counts as running

@@ -14,6 +14,7 @@ import (
 	"github.com/limpet-dev/limpet/internal/secret"
 	"github.com/limpet-dev/limpet/internal/triggerexpr"
 	"github.com/limpet-dev/limpet/transport/call"
+	"github.com/limpet-dev/limpet/transport/classes"
 	"github.com/limpet-dev/limpet/transport/session"
 	"github.com/limpet-dev/limpet/transport/timeline"
 )
@@ -40,6 +41,8 @@ type Config struct {
 	// nil.
 	Timeline *timeline.Timeline
 	Nodes    func(context.Context) []clusterapi.NodeStatus
+	// Calls has the statistics of classes. If it is nil, they count only the calls that are in memory during requests.
+	Calls *classes.Recorder
 	// GRPCAddress and ServerURL are the default addresses in new tokens.
 	GRPCAddress, ServerURL string
 	// Keys decrypt the key that signs new tokens.
@@ -57,6 +60,7 @@ type Service struct {
 	calls           *call.Cluster
 	overview        overviewCache
 	recentRunsCache recentRunsCache
+	storedSizes     storedSizeCache
 	waitingLists    waitingListCache
 	// evaluator evaluates the expressions of a workflow when PlanRun predicts the effect of a new run.
 	evaluator triggerexpr.Evaluator
@@ -66,6 +70,9 @@ type Service struct {
 func New(cfg Config) *Service {
 	if cfg.Timeline == nil {
 		cfg.Timeline = timeline.New(cfg.Now)
+	}
+	if cfg.Calls == nil {
+		cfg.Calls = classes.NewRecorder(cfg.Backend, cfg.Now(), cfg.Now, nil)
 	}
 	return &Service{cfg: cfg, calls: &call.Cluster{Backend: cfg.Backend, Logger: cfg.Logger}}
 }

@@ -1,8 +1,6 @@
 package admin
 
 import (
-	"encoding/json"
-
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/transport/classes"
@@ -16,21 +14,10 @@ func callInfo(v state.View, r *state.Run) *limpetv1.CallInfo {
 	}
 	out := &limpetv1.CallInfo{Method: c.Method, Timer: r.Sticky.Timer, User: r.Sticky.User, WaitUs: c.Wait.Microseconds()}
 	if r.FreesKey() {
-		out.FreeReason = freeReason(r)
+		out.FreeReason = classes.FreeReason(r)
 	}
 	if c.HasTimes {
 		out.Times = &limpetv1.CallTimes{LoadUs: c.Times.Load.Microseconds(), MethodUs: c.Times.Method.Microseconds(), SaveUs: c.Times.Save.Microseconds()}
 	}
 	return out
-}
-
-// freeReason returns the reason in the input of a free run, or "" if the input was not recorded.
-func freeReason(r *state.Run) string {
-	var input struct {
-		Reason string `json:"reason"`
-	}
-	if json.Unmarshal(r.Input, &input) != nil {
-		return ""
-	}
-	return input.Reason
 }

@@ -80,6 +80,7 @@ func (s *Service) tenantCounts(t state.TenantID) *limpetv1.GetOverviewResponse {
 		}
 		v := s.view()
 		c = &cachedCounts{countedAt: began, answer: countTenant(v, t)}
+		c.answer.KeyRoom = fullestKeyRooms(v, t)
 		if s.cfg.Explainer != nil {
 			c.answer.Waiting = s.cfg.Explainer.Waiting(v, t, "", 0).GetGroups()
 		}

@@ -2,6 +2,7 @@ package classes
 
 import (
 	"cmp"
+	"encoding/json"
 	"time"
 
 	"github.com/limpet-dev/limpet/fsm/state"
@@ -46,6 +47,22 @@ func CallOf(v state.View, r *state.Run) (c Call, isCall bool) {
 		c.Times.Method = whole
 	}
 	return c, true
+}
+
+// HasMethodTime reports whether the method has run. It hasn't if load has failed, or if the run frees the key.
+func (c Call) HasMethodTime() bool {
+	return c.HasTimes && c.Method != "" && (c.Times.Method > 0 || c.Times.Load == 0)
+}
+
+// FreeReason returns the reason in the input of a free run, or "" if the input was not recorded.
+func FreeReason(r *state.Run) string {
+	var input struct {
+		Reason string `json:"reason"`
+	}
+	if json.Unmarshal(r.Input, &input) != nil {
+		return ""
+	}
+	return input.Reason
 }
 
 // memberOfRun is like [MemberOf] for the version of a run. It takes the latest version if the run's own was deleted.

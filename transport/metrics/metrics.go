@@ -61,6 +61,7 @@ type Metrics struct {
 	webhooks      map[string]prometheus.Counter // requests to webhooks that were answered with an error, by reason
 	stateObserver *stateObserver
 	keys          *keyCounters
+	methods       *methodSeries
 
 	hasCaughtUp   atomic.Bool  // whether the node has applied the entries from before its start
 	failureSeries atomic.Int64 // number of series for failed calls so far: see maxFailureSeries
@@ -120,6 +121,7 @@ func New(version string) *Metrics {
 		m.assignments[reason] = assignments.WithLabelValues(reason)
 	}
 	m.stateObserver, m.keys = m.newStateObserver(), m.newKeyCounters()
+	m.methods = m.newMethodSeries()
 
 	m.CommitTime = m.newDurationHistogram("limpet_commit_duration_seconds", "Time until most nodes have stored a log entry and the leader has applied it, measured on the leader.",
 		.0005, .001, .0025, .005, .01, .025, .05, .1, .25, .5, 1, 2.5, 10)

@@ -55,6 +55,7 @@ func (w *nodeCollector) Collect(to chan<- prometheus.Metric) {
 	p.addQueue(census, view.WorkflowNames(maxNames), w.node.Wall())
 	p.addSlotsAndPins(census)
 	p.addKeys(census)
+	p.addRooms(census)
 	p.addLeader(w.node.Load().Leads, w.node.Standing().Term)
 	ready, _ := w.node.Ready()
 	p.addGauge("limpet_ready", "1 if this node can serve, otherwise 0.", boolValue(ready))

@@ -15,6 +15,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/transport/classes"
 )
 
 // pageAge is the maximum age of the page that /metrics serves. All requests within this time get the same page, because
@@ -35,8 +36,8 @@ const (
 	NamesAll VisibleNames = "all"
 )
 
-// nameFilter returns a function that reports whether the page shows a name. The kind is "workflow", "space", or
-// "type" for slot types.
+// nameFilter returns a function that reports whether the page shows a name. The kind is "workflow", "space", "class",
+// "type" for slot types, or "method" for the workflow of a method.
 func (n VisibleNames) nameFilter(v state.View, keys *keyCounters) func(kind, name string) bool {
 	tenants := v.Tenants()
 	if n == NamesAll || n == NamesFounding && len(tenants) <= 1 {
@@ -46,6 +47,7 @@ func (n VisibleNames) nameFilter(v state.View, keys *keyCounters) func(kind, nam
 		return func(string, string) bool { return false }
 	}
 	founder, types := tenants[0].ID, map[string]bool{}
+	founderClasses := classes.All(v, founder)
 	for w := range v.Workers() {
 		if w.Tenant == founder {
 			for _, s := range w.Slots {
@@ -59,6 +61,10 @@ func (n VisibleNames) nameFilter(v state.View, keys *keyCounters) func(kind, nam
 		}
 		if kind == "space" {
 			return keys.hasSeries(tenantSpace{founder, name}) || v.CountKeysOf(founder, name) > 0
+		}
+		if kind == "class" {
+			_, isClass := classes.Find(founderClasses, name)
+			return isClass
 		}
 		_, ok := v.Workflow(founder, name)
 		return ok
@@ -227,6 +233,14 @@ var labelsChosenByUsers = map[string]struct { //nolint:gochecknoglobals // a tab
 	"limpet_sticky_key_starts_total":        {"space", addValues},
 	"limpet_sticky_key_ends_total":          {"space", addValues},
 	"limpet_sticky_key_free_failures_total": {"space", addValues},
+
+	"limpet_class_keys":                  {"class", addValues},
+	"limpet_class_keys_needed":           {"class", addValues},
+	"limpet_class_key_room":              {"class", addValues},
+	"limpet_class_workers":               {"class", addValues},
+	"limpet_class_step_duration_seconds": {"class", addValues},
+	"limpet_method_calls_total":          {"method", addValues},
+	"limpet_method_duration_seconds":     {"method", addValues},
 }
 
 func addValues(a, b float64) float64 { return a + b }
@@ -255,11 +269,7 @@ func anonymize(families []*dto.MetricFamily, shown func(kind, name string) bool)
 			}
 			key := labels.String()
 			if same := merged[key]; same != nil {
-				if same.GetCounter() != nil {
-					same.Counter.Value = new(hide.merge(same.GetCounter().GetValue(), series.GetCounter().GetValue()))
-				} else {
-					same.Gauge.Value = new(hide.merge(same.GetGauge().GetValue(), series.GetGauge().GetValue()))
-				}
+				mergeSeries(same, series, hide.merge)
 				continue
 			}
 			merged[key] = series
@@ -268,4 +278,20 @@ func anonymize(families []*dto.MetricFamily, shown func(kind, name string) bool)
 		out[i] = own
 	}
 	return out
+}
+
+// mergeSeries merges other into to. Histograms must have the same buckets, and no native buckets.
+func mergeSeries(to, other *dto.Metric, merge func(a, b float64) float64) {
+	switch h := to.GetHistogram(); {
+	case h != nil:
+		h.SampleCount = new(h.GetSampleCount() + other.GetHistogram().GetSampleCount())
+		h.SampleSum = new(h.GetSampleSum() + other.GetHistogram().GetSampleSum())
+		for i, b := range other.GetHistogram().GetBucket() {
+			h.Bucket[i].CumulativeCount = new(h.GetBucket()[i].GetCumulativeCount() + b.GetCumulativeCount())
+		}
+	case to.GetCounter() != nil:
+		to.Counter.Value = new(merge(to.GetCounter().GetValue(), other.GetCounter().GetValue()))
+	default:
+		to.Gauge.Value = new(merge(to.GetGauge().GetValue(), other.GetGauge().GetValue()))
+	}
 }

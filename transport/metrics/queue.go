@@ -13,6 +13,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/transport/classes"
 )
 
 const (
@@ -67,7 +68,8 @@ type workloadStats struct {
 	queued     map[queueKey]*queuedTasks
 	slots      map[string]*slotCounts
 	pins       map[pinKey]int
-	keys       map[string]int // bound sticky keys by the label of their space
+	keys       map[string]int          // bound sticky keys by the label of their space
+	rooms      map[string]classes.Room // by the label of their class
 	// idleSlots is the number of free slots on active workers. waitingForPin is the number of task runs that wait for a slot
 	// on the worker to which their run is pinned HARD.
 	idleSlots, waitingForPin int
@@ -95,6 +97,7 @@ func collectWorkloadStats(v state.View, tenant state.TenantID) *workloadStats {
 	c.countDeferred(v)
 	c.countSlots(v)
 	c.countKeys(v)
+	c.countRooms(v)
 	few := max(minReadsPerLine, maxObjectReads/max(1, v.Counts().Workers))
 	for p := range v.PinsByWorker(few) {
 		at := "unknown"

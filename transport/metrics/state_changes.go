@@ -14,6 +14,8 @@ import (
 const (
 	// observeInterval is how often the replicated state is checked for changes.
 	observeInterval = time.Second
+	// checksPerMethodSearch is the number of these checks after which new methods of classes get their series.
+	checksPerMethodSearch = 10
 	// invariantCheckBatch is how many task runs each check searches for broken invariants. This takes about a
 	// millisecond.
 	invariantCheckBatch = 2000
@@ -106,7 +108,10 @@ func (m *Metrics) CountStateChanges(ctx context.Context, node interface{ View() 
 	m.hasCaughtUp.Store(true)
 	tick := time.NewTicker(observeInterval)
 	defer tick.Stop()
-	for {
+	for checks := 0; ; checks++ {
+		if checks%checksPerMethodSearch == 0 {
+			m.methods.addServedMethods(node.View())
+		}
 		m.stateObserver.update(node.View(), time.Now(), log)
 		select {
 		case <-ctx.Done():

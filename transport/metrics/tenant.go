@@ -65,4 +65,5 @@ func (t *tenantCollector) Collect(to chan<- prometheus.Metric) {
 	p.addQueue(c, names, t.now)
 	p.addSlotsAndPins(c)
 	p.addKeys(c)
+	p.addRooms(c)
 }

@@ -65,8 +65,9 @@ type ListClassesResponse struct {
 	Classes []*ClassInfo `protobuf:"bytes,1,rep,name=classes,proto3" json:"classes,omitempty"`
 	// True if the tenant has more classes.
 	More bool `protobuf:"varint,2,opt,name=more,proto3" json:"more,omitempty"`
-	// As in GetClassResponse.
+	// These two fields are as in GetClassResponse.
 	WindowSeconds float64 `protobuf:"fixed64,3,opt,name=window_seconds,json=windowSeconds,proto3" json:"window_seconds,omitempty"`
+	LacksCalls    bool    `protobuf:"varint,4,opt,name=lacks_calls,json=lacksCalls,proto3" json:"lacks_calls,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -120,6 +121,13 @@ func (x *ListClassesResponse) GetWindowSeconds() float64 {
 		return x.WindowSeconds
 	}
 	return 0
+}
+
+func (x *ListClassesResponse) GetLacksCalls() bool {
+	if x != nil {
+		return x.LacksCalls
+	}
+	return false
 }
 
 // ClassInfo describes a class. A class exists while a workflow has the shape of its methods, or while it has stored keys.
@@ -252,8 +260,8 @@ type KeyRoom struct {
 	IsUnlimited bool `protobuf:"varint,5,opt,name=is_unlimited,json=isUnlimited,proto3" json:"is_unlimited,omitempty"`
 	// Number of keys that have calls, but no worker.
 	Waiting int64 `protobuf:"varint,6,opt,name=waiting,proto3" json:"waiting,omitempty"`
-	// Number of keys that can't make room for another key: those with calls, and idle ones at workers that never evict. It
-	// includes the waiting keys. If it exceeds max, the class needs more workers.
+	// Number of the waiting keys, and of the keys at these workers that can't make room for them: keys with calls, and idle
+	// keys that are never evicted. If it exceeds max, the class needs more workers.
 	Needed        int64 `protobuf:"varint,7,opt,name=needed,proto3" json:"needed,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -561,7 +569,7 @@ func (x *GetClassRequest) GetName() string {
 type GetClassResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Info  *ClassInfo             `protobuf:"bytes,1,opt,name=info,proto3" json:"info,omitempty"`
-	// The statistics cover this time: up to 15 minutes, and less after a start of the node that answers.
+	// The statistics cover this time: 10 to 15 minutes, and less after a start of the node that answers.
 	WindowSeconds float64       `protobuf:"fixed64,2,opt,name=window_seconds,json=windowSeconds,proto3" json:"window_seconds,omitempty"`
 	Methods       []*MethodInfo `protobuf:"bytes,3,rep,name=methods,proto3" json:"methods,omitempty"`
 	// Up to 10 keys in each list. The lists use bounded memory, so the counts of busiest and failing are lower bounds if very
@@ -575,7 +583,9 @@ type GetClassResponse struct {
 	// Says whether the class has enough workers, and why.
 	Advice *CapacityAdvice `protobuf:"bytes,9,opt,name=advice,proto3" json:"advice,omitempty"`
 	// The calls of each minute of the window, oldest first.
-	Minutes       []*CallMinute `protobuf:"bytes,10,rep,name=minutes,proto3" json:"minutes,omitempty"`
+	Minutes []*CallMinute `protobuf:"bytes,10,rep,name=minutes,proto3" json:"minutes,omitempty"`
+	// True if the statistics lack calls of the tenant, because more than 100 classes or 500 methods had calls.
+	LacksCalls    bool `protobuf:"varint,11,opt,name=lacks_calls,json=lacksCalls,proto3" json:"lacks_calls,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -678,6 +688,13 @@ func (x *GetClassResponse) GetMinutes() []*CallMinute {
 		return x.Minutes
 	}
 	return nil
+}
+
+func (x *GetClassResponse) GetLacksCalls() bool {
+	if x != nil {
+		return x.LacksCalls
+	}
+	return false
 }
 
 // CapacityAdvice says whether more workers would shorten the waits of a class.
@@ -1012,11 +1029,13 @@ var File_limpet_v1_class_proto protoreflect.FileDescriptor
 const file_limpet_v1_class_proto_rawDesc = "" +
 	"\n" +
 	"\x15limpet/v1/class.proto\x12\tlimpet.v1\"\x14\n" +
-	"\x12ListClassesRequest\"\x80\x01\n" +
+	"\x12ListClassesRequest\"\xa1\x01\n" +
 	"\x13ListClassesResponse\x12.\n" +
 	"\aclasses\x18\x01 \x03(\v2\x14.limpet.v1.ClassInfoR\aclasses\x12\x12\n" +
 	"\x04more\x18\x02 \x01(\bR\x04more\x12%\n" +
-	"\x0ewindow_seconds\x18\x03 \x01(\x01R\rwindowSeconds\"\x9f\x02\n" +
+	"\x0ewindow_seconds\x18\x03 \x01(\x01R\rwindowSeconds\x12\x1f\n" +
+	"\vlacks_calls\x18\x04 \x01(\bR\n" +
+	"lacksCalls\"\x9f\x02\n" +
 	"\tClassInfo\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06stored\x18\x02 \x01(\bR\x06stored\x12\x18\n" +
@@ -1052,7 +1071,7 @@ const file_limpet_v1_class_proto_rawDesc = "" +
 	"\x06p99_ms\x18\x03 \x01(\x01R\x05p99Ms\x12\x15\n" +
 	"\x06max_ms\x18\x04 \x01(\x01R\x05maxMs\"%\n" +
 	"\x0fGetClassRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\"\xd6\x03\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\"\xf7\x03\n" +
 	"\x10GetClassResponse\x12(\n" +
 	"\x04info\x18\x01 \x01(\v2\x14.limpet.v1.ClassInfoR\x04info\x12%\n" +
 	"\x0ewindow_seconds\x18\x02 \x01(\x01R\rwindowSeconds\x12/\n" +
@@ -1064,7 +1083,9 @@ const file_limpet_v1_class_proto_rawDesc = "" +
 	"\tevictions\x18\b \x01(\x03R\tevictions\x121\n" +
 	"\x06advice\x18\t \x01(\v2\x19.limpet.v1.CapacityAdviceR\x06advice\x12/\n" +
 	"\aminutes\x18\n" +
-	" \x03(\v2\x15.limpet.v1.CallMinuteR\aminutes\"8\n" +
+	" \x03(\v2\x15.limpet.v1.CallMinuteR\aminutes\x12\x1f\n" +
+	"\vlacks_calls\x18\v \x01(\bR\n" +
+	"lacksCalls\"8\n" +
 	"\x0eCapacityAdvice\x12\x12\n" +
 	"\x04code\x18\x01 \x01(\tR\x04code\x12\x12\n" +
 	"\x04text\x18\x02 \x01(\tR\x04text\"Q\n" +

@@ -13,8 +13,9 @@ export interface ListClassesResponse {
   classes: ClassInfo[];
   /** True if the tenant has more classes. */
   more: boolean;
-  /** As in GetClassResponse. */
+  /** These two fields are as in GetClassResponse. */
   windowSeconds: number;
+  lacksCalls: boolean;
 }
 
 /** ClassInfo describes a class. A class exists while a workflow has the shape of its methods, or while it has stored keys. */
@@ -53,8 +54,8 @@ export interface KeyRoom {
   /** Number of keys that have calls, but no worker. */
   waiting: string;
   /**
-   * Number of keys that can't make room for another key: those with calls, and idle ones at workers that never evict. It
-   * includes the waiting keys. If it exceeds max, the class needs more workers.
+   * Number of the waiting keys, and of the keys at these workers that can't make room for them: keys with calls, and idle
+   * keys that are never evicted. If it exceeds max, the class needs more workers.
    */
   needed: string;
 }
@@ -97,7 +98,7 @@ export interface GetClassResponse {
   info?:
     | ClassInfo
     | undefined;
-  /** The statistics cover this time: up to 15 minutes, and less after a start of the node that answers. */
+  /** The statistics cover this time: 10 to 15 minutes, and less after a start of the node that answers. */
   windowSeconds: number;
   methods: MethodInfo[];
   /**
@@ -116,6 +117,8 @@ export interface GetClassResponse {
     | undefined;
   /** The calls of each minute of the window, oldest first. */
   minutes: CallMinute[];
+  /** True if the statistics lack calls of the tenant, because more than 100 classes or 500 methods had calls. */
+  lacksCalls: boolean;
 }
 
 /** CapacityAdvice says whether more workers would shorten the waits of a class. */

@@ -1,0 +1,240 @@
+package admin
+
+import (
+	"cmp"
+	"context"
+	"maps"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/cpubudget"
+	"github.com/limpet-dev/limpet/internal/input"
+	"github.com/limpet-dev/limpet/transport/call"
+	"github.com/limpet-dev/limpet/transport/classes"
+)
+
+const (
+	maxListedClasses = 200
+	// maxOverviewRooms limits the classes in the overview.
+	maxOverviewRooms = 20
+	// maxStoredSizeAge limits how long the sizes of stored keys are reused.
+	maxStoredSizeAge = 30 * time.Second
+)
+
+// classCensus contains the data that the answers about a tenant's classes share.
+type classCensus struct {
+	view   state.View
+	tenant state.TenantID
+	// all is ordered by name. It includes the classes that have only stored keys.
+	all    []classes.Class
+	sizes  map[string]*classes.StoredSize
+	window classes.Window
+}
+
+func (s *Service) takeClassCensus(ctx context.Context) (*classCensus, error) {
+	tenant, err := call.Tenant(ctx)
+	if err != nil {
+		return nil, err
+	}
+	c := &classCensus{view: s.view(), tenant: tenant, window: s.cfg.Calls.Window(tenant)}
+	if c.sizes, err = s.storedSizes.get(ctx, c.view, tenant); err != nil {
+		return nil, err
+	}
+	withMethods := classes.All(c.view, tenant)
+	c.all = slices.Clone(withMethods)
+	for name := range c.sizes {
+		if _, hasMethods := classes.Find(withMethods, name); !hasMethods {
+			c.all = append(c.all, classes.Class{Name: name, IsStored: true})
+		}
+	}
+	slices.SortFunc(c.all, func(a, b classes.Class) int { return cmp.Compare(a.Name, b.Name) })
+	return c, nil
+}
+
+// ListClasses returns the classes of the tenant.
+func (s *Service) ListClasses(ctx context.Context, _ *limpetv1.ListClassesRequest) (*limpetv1.ListClassesResponse, error) {
+	c, err := s.takeClassCensus(ctx)
+	if err != nil {
+		return nil, err
+	}
+	out := &limpetv1.ListClassesResponse{More: len(c.all) > maxListedClasses, WindowSeconds: c.window.Length.Seconds(), LacksCalls: c.window.LacksCalls}
+	for _, class := range c.all[:min(len(c.all), maxListedClasses)] {
+		if err := cpubudget.Yield(ctx); err != nil {
+			return nil, err
+		}
+		room := classes.RoomOf(c.view, c.tenant, class.Name)
+		out.Classes = append(out.Classes, c.classInfo(class, room, s.cfg.Calls.Stats(c.tenant, class.Name, false)))
+	}
+	return out, nil
+}
+
+// GetClass returns a class with its methods and its notable keys.
+func (s *Service) GetClass(ctx context.Context, r *limpetv1.GetClassRequest) (*limpetv1.GetClassResponse, error) {
+	if err := input.Name("name", r.GetName()); err != nil {
+		return nil, err
+	}
+	c, err := s.takeClassCensus(ctx)
+	if err != nil {
+		return nil, err
+	}
+	class, ok := c.find(r.GetName())
+	if !ok { // this node may not have applied the registration yet
+		if err := s.calls.WaitUpToDate(ctx); err != nil {
+			return nil, err
+		}
+		if c, err = s.takeClassCensus(ctx); err != nil {
+			return nil, err
+		}
+		if class, ok = c.find(r.GetName()); !ok {
+			return nil, notFoundError("name", r.GetName(), "no class has this name", "see `limpet class list`; a class appears when its first worker starts")
+		}
+	}
+	room, stats := classes.RoomOf(c.view, c.tenant, class.Name), s.cfg.Calls.Stats(c.tenant, class.Name, true)
+	advice := classes.Advise(c.view, c.tenant, class, room, stats)
+	out := &limpetv1.GetClassResponse{
+		Info: c.classInfo(class, room, stats), WindowSeconds: c.window.Length.Seconds(), LacksCalls: c.window.LacksCalls,
+		Evictions: stats.Total.Evictions, Advice: &limpetv1.CapacityAdvice{Code: advice.Code, Text: advice.Text},
+	}
+	for _, m := range class.Methods {
+		out.Methods = append(out.Methods, c.methodInfo(class, m, stats.ByMethod[m.Name]))
+	}
+	for _, m := range stats.Minutes {
+		out.Minutes = append(out.Minutes, &limpetv1.CallMinute{EndMs: m.End.UnixMilli(), Calls: m.Calls, Failed: m.Failed})
+	}
+	addNotableKeys(out, stats, c.sizes[class.Name])
+	return out, nil
+}
+
+// find prefers the exact name. Users also write a class as in their code, such as Chat.
+func (c *classCensus) find(name string) (classes.Class, bool) {
+	if class, ok := classes.Find(c.all, name); ok {
+		return class, true
+	}
+	return classes.Find(c.all, strings.ToLower(name))
+}
+
+func (c *classCensus) classInfo(class classes.Class, room classes.Room, stats *classes.Stats) *limpetv1.ClassInfo {
+	out := &limpetv1.ClassInfo{
+		Name: class.Name, Stored: class.IsStored, Methods: class.MethodNames(), Workers: int32(room.Workers),
+		Room: keyRoom(class.Name, room), Calls: c.callStats(&stats.Total),
+	}
+	for w := range c.view.WorkersOfClass(c.tenant, class.Name) {
+		if version := w.Class(class.Name).Version; w.Lease.State != state.LeaseLost && !slices.Contains(out.GetVersions(), version) {
+			out.Versions = append(out.Versions, version)
+		}
+	}
+	slices.SortFunc(out.GetVersions(), func(a, b int32) int { return cmp.Compare(b, a) })
+	if size := c.sizes[class.Name]; size != nil {
+		out.StoredKeys, out.StoredBytes = int64(size.Keys), int64(size.Bytes)
+	}
+	return out
+}
+
+// methodInfo describes a method. stats is nil if it had no calls.
+func (c *classCensus) methodInfo(class classes.Class, m classes.Method, stats *classes.CallStats) *limpetv1.MethodInfo {
+	task := &m.Version.Tasks[0]
+	out := &limpetv1.MethodInfo{
+		Name: m.Name, Workflow: m.Workflow.Name, Shared: m.Version.SharedMethod, Paused: m.Workflow.Pause != nil, Retries: task.Retries,
+		TimeoutSeconds: cmp.Or(task.ExecutionTimeout, c.view.Settings().ExecutionTimeout).Seconds(),
+		Calls:          c.callStats(cmp.Or(stats, &classes.CallStats{})),
+	}
+	for w := range c.view.WorkersOfClass(c.tenant, class.Name) {
+		if classes.AcceptsKeys(c.view, w, class.Name) && w.HasAction(task.Action) {
+			out.Workers++
+		}
+	}
+	return out
+}
+
+func (c *classCensus) callStats(s *classes.CallStats) *limpetv1.CallStats {
+	lastMinute := min(max(c.window.Length, time.Second), time.Minute)
+	return &limpetv1.CallStats{
+		Calls: s.Calls, Failed: s.Failed, Cancelled: s.Cancelled, PerSecond: float64(s.LastMinute.Calls) / lastMinute.Seconds(),
+		Wait: timeStats(&s.Wait), Load: timeStats(&s.Load), Method: timeStats(&s.Method), Save: timeStats(&s.Save),
+	}
+}
+
+func timeStats(t *classes.Times) *limpetv1.TimeStats {
+	return &limpetv1.TimeStats{Count: t.Count(), MedianMs: exactMillis(t.Percentile(50)), P99Ms: exactMillis(t.Percentile(99)), MaxMs: exactMillis(t.Max)}
+}
+
+func exactMillis(d time.Duration) float64 { return float64(d.Microseconds()) / 1000 }
+
+// addNotableKeys adds the four lists of keys. size is nil if the class has no stored keys.
+func addNotableKeys(out *limpetv1.GetClassResponse, stats *classes.Stats, size *classes.StoredSize) {
+	for _, k := range stats.Busiest {
+		out.Busiest = append(out.Busiest, &limpetv1.RankedKey{Name: k.Key.Name(), Calls: k.Score})
+	}
+	for _, k := range stats.Slowest {
+		part, total := k.Call.LongestPart()
+		out.Slowest = append(out.Slowest, &limpetv1.RankedKey{Name: k.Key.Name(), RunId: string(k.Run), Method: k.Call.Method, Ms: exactMillis(total), SlowestPart: part})
+	}
+	for _, k := range stats.Failing {
+		out.Failing = append(out.Failing, &limpetv1.RankedKey{Name: k.Key.Name(), Calls: k.Score, RunId: string(k.Run), Method: k.Call.Method, Error: k.Error})
+	}
+	for _, k := range cmp.Or(size, &classes.StoredSize{}).Largest {
+		out.Largest = append(out.Largest, &limpetv1.RankedKey{Name: k.Key.Name(), Bytes: k.Score})
+	}
+}
+
+func keyRoom(class string, r classes.Room) *limpetv1.KeyRoom {
+	return &limpetv1.KeyRoom{
+		Space: class, Keys: int64(r.Keys), Idle: int64(r.Idle), Max: int64(r.Max), IsUnlimited: r.IsUnlimited, Waiting: int64(r.Waiting), Needed: int64(r.Needed),
+	}
+}
+
+// fullestKeyRooms returns the classes that have a worker or a waiting key. Those with the most waiting keys come first, and
+// then those with the highest share of their room in use.
+func fullestKeyRooms(v state.View, tenant state.TenantID) (out []*limpetv1.KeyRoom) {
+	for _, class := range classes.All(v, tenant) {
+		if room := classes.RoomOf(v, tenant, class.Name); room.Workers+room.Waiting+room.Keys > 0 {
+			out = append(out, keyRoom(class.Name, room))
+		}
+	}
+	share := func(r *limpetv1.KeyRoom) float64 {
+		if r.GetMax() == 0 {
+			return 0
+		}
+		return float64(r.GetKeys()) / float64(r.GetMax())
+	}
+	slices.SortStableFunc(out, func(a, b *limpetv1.KeyRoom) int {
+		return cmp.Or(cmp.Compare(b.GetWaiting(), a.GetWaiting()), cmp.Compare(share(b), share(a)))
+	})
+	return out[:min(len(out), maxOverviewRooms)]
+}
+
+// storedSizeCache keeps the sizes of stored keys if reading them has taken long, because open dashboards ask every second.
+type storedSizeCache struct {
+	mu       sync.Mutex
+	byTenant map[state.TenantID]cachedSizes
+}
+
+type cachedSizes struct {
+	expiresAt time.Time
+	sizes     map[string]*classes.StoredSize // shared by several callers, so it must not be changed
+}
+
+func (c *storedSizeCache) get(ctx context.Context, v state.View, tenant state.TenantID) (map[string]*classes.StoredSize, error) {
+	began := time.Now()
+	c.mu.Lock()
+	maps.DeleteFunc(c.byTenant, func(_ state.TenantID, old cachedSizes) bool { return !began.Before(old.expiresAt) })
+	kept, isKept := c.byTenant[tenant]
+	c.mu.Unlock()
+	if isKept {
+		return kept.sizes, nil
+	}
+	sizes, err := classes.StoredSizes(ctx, v, tenant) // without the lock, because this can wait for the processor
+	if took := time.Since(began); err == nil && took > minDurationToCache {
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		if c.byTenant == nil {
+			c.byTenant = map[state.TenantID]cachedSizes{}
+		}
+		c.byTenant[tenant] = cachedSizes{time.Now().Add(min(maxStoredSizeAge, countReuseFactor*took)), sizes}
+	}
+	return sizes, err
+}
