@@ -166,8 +166,11 @@ func (m *Machine) scheduleTimeoutReason(t *state.TaskRun) endReason {
 	if s.Has(feature.FullWaitReasons) {
 		most = maxNamedReasons
 	}
-	timeout := cause.ScheduleTimeout.Because(s.Task(t).Name, waited.String())
-	return m.newStoredEndReason(cause.ScheduleTimeout, timeout.From(why[:min(most, len(why))]...))
+	timeout := cause.ScheduleTimeout.Because(s.Task(t).Name, waited.String()).From(why[:min(most, len(why))]...)
+	if s.Has(feature.CallTimeoutReasons) && IsCall(s.View, t) {
+		timeout = callTimeoutReason(s.View, t, timeout)
+	}
+	return m.newStoredEndReason(cause.ScheduleTimeout, timeout)
 }
 
 // formatDuration formats a duration with a precision of 100 ms.

@@ -41,11 +41,22 @@ func (Explainer) TaskRun(v state.View, t *state.TaskRun) *limpetv1.Explanation {
 func explainTaskRun(v *tenantWorkers, t *state.TaskRun) *limpetv1.Explanation {
 	e := explainTaskBriefly(v, t)
 	if t.WantsWorker() {
-		e.Workers, e.MoreWorkers = workerVerdicts(v, t)
+		e.Workers, e.MoreWorkers = relevantVerdicts(v, t)
 		e.Queue = queuePosition(v, t)
 	}
 	e.History = waitHistory(v, t, e.GetPrimary())
 	return e
+}
+
+// relevantVerdicts is like [workerVerdicts], but compares workers for a call only if no worker has its key.
+func relevantVerdicts(v *tenantWorkers, t *state.TaskRun) ([]*limpetv1.WorkerVerdict, []*limpetv1.VerdictCount) {
+	if !fsm.IsCall(v.View, t) {
+		return workerVerdicts(v, t)
+	}
+	if _, isPinned := v.Pin(t.Run); isPinned {
+		return nil, nil
+	}
+	return workerVerdicts(v.forCall(t), t)
 }
 
 // Run explains a run by the task run that needs attention most. The explanation also lists the task runs of the run.
@@ -63,6 +74,7 @@ func (Explainer) Run(view state.View, r *state.Run) *limpetv1.Explanation {
 	}
 	e.Placement = pinPlacement(view, r)
 	e.StickyKey = stickyKeyName(r)
+	e.ClassName, e.Method = classOfRun(view, r)
 	if e.Restarts = r.Restarts; r.RestartWhy != nil {
 		e.RestartReason = say.Reason(*r.RestartWhy)
 	}
@@ -98,7 +110,7 @@ func (Explainer) Worker(v state.View, w *state.Worker) *limpetv1.Explanation {
 		e.Deadline = newWaitDeadline(v, "drain", w.DrainBy)
 	}
 	for _, why := range fsm.UnavailableReasons(v, w) {
-		x := explainReason(why, "", string(w.ID))
+		x := explainReason(why, adviseOnWorker(w, say.GuideTo(why, "", string(w.ID))))
 		switch why.Code { //nolint:exhaustive // the others need no evidence
 		case cause.LeaseNotLive, cause.WorkerStopped:
 			x.Evidence = append(x.Evidence, leaseFact(v, w))
@@ -201,8 +213,12 @@ func explainTaskBriefly(v *tenantWorkers, t *state.TaskRun) *limpetv1.Explanatio
 	}
 	if !t.Status.Final() && t.Status != state.Running {
 		for _, why := range v.waitReasons(t) {
-			x := explainReason(why, string(t.Run), string(t.Worker))
-			x.Evidence = factsForReason(v, t, why)
+			x := explainTaskReason(v.View, t, why)
+			if fsm.IsCall(v.View, t) {
+				x.Evidence = factsForCall(v, t, why)
+			} else {
+				x.Evidence = factsForReason(v, t, why)
+			}
 			e.Reasons = append(e.Reasons, x)
 		}
 	}
@@ -211,13 +227,13 @@ func explainTaskBriefly(v *tenantWorkers, t *state.TaskRun) *limpetv1.Explanatio
 		if because := w.StatusReason(); because != nil {
 			why = why.From(*because)
 		}
-		x := explainReason(why, string(t.Run), string(t.Worker))
+		x := explainTaskReason(v.View, t, why)
 		x.Evidence = pinFacts(v.View, t, why)
 		e.Reasons = append(e.GetReasons(), x)
 	}
 	if t.Status == state.Running {
 		for _, why := range fsm.RunningTaskReasons(v.View, t) {
-			e.Reasons = append(e.Reasons, explainReason(why, string(t.Run), string(t.Worker)))
+			e.Reasons = append(e.Reasons, explainTaskReason(v.View, t, why))
 		}
 	}
 	if len(e.GetReasons()) > 0 {
@@ -225,9 +241,7 @@ func explainTaskBriefly(v *tenantWorkers, t *state.TaskRun) *limpetv1.Explanatio
 	}
 	if r, ok := v.Run(t.Run); ok && r.Sticky != nil {
 		e.StickyKey = stickyKeyName(r)
-		for _, x := range e.GetReasons() {
-			adviseOnKey(v.View, r, x)
-		}
+		e.ClassName, e.Method = classOfRun(v.View, r)
 	}
 	e.Placement = explainPlacement(v.View, t)
 	return e
@@ -248,10 +262,30 @@ func firstWithStatus(tasks []*state.TaskRun, as state.Status) (found *state.Task
 // taskRunError returns why a task run failed, was cancelled or was skipped.
 func taskRunError(t *state.TaskRun) string { return say.End(t.Cause, t.Error, t.Why) }
 
-func explainReason(why cause.Reason, run, worker string) *limpetv1.ExplainedReason {
-	g := say.GuideTo(why, run, worker)
+// explainTaskReason explains a reason why a task run waits, with advice that fits its key and its worker.
+func explainTaskReason(v state.View, t *state.TaskRun, why cause.Reason) *limpetv1.ExplainedReason {
+	g := fsm.GuideTo(v, t, why)
+	if r, ok := v.Run(t.Run); ok && r.Sticky != nil {
+		g = g.ForStickyKey(stickyKeyName(r), releaseLetsRunGo(v, r))
+	}
+	if p, ok := v.Pin(t.Run); ok {
+		w, _ := v.Worker(p.Worker)
+		g = adviseOnWorker(w, g)
+	}
+	return explainReason(why, g)
+}
+
+// adviseOnWorker adapts a guide if the worker w drains because its program is stopping. w can be nil.
+func adviseOnWorker(w *state.Worker, g say.Guide) say.Guide {
+	if w != nil && w.OwnMode && w.Mode == state.ModeDraining {
+		return g.ForStoppingWorker(string(w.ID))
+	}
+	return g
+}
+
+func explainReason(why cause.Reason, g say.Guide) *limpetv1.ExplainedReason {
 	return &limpetv1.ExplainedReason{
-		Code: why.Code.Name(), Class: string(g.Class), Summary: g.Summary, ClearsWhen: g.Clears,
+		Code: why.Code.Name(), Label: g.Label, Class: string(g.Class), Summary: g.Summary, ClearsWhen: g.Clears,
 		Action: g.Do, ActionSolves: g.Solves, Caution: g.Caution,
 	}
 }
@@ -314,6 +348,9 @@ func explainPlacement(v state.View, t *state.TaskRun) *limpetv1.Placement {
 func placementSummary(v state.View, t *state.TaskRun, pin *state.Pin, p *limpetv1.Placement) string {
 	switch t.Reason {
 	case ReasonPinned:
+		if fsm.IsCall(v, t) {
+			return onWorkerOfKey
+		}
 		if pin == nil {
 			return "the run was pinned to " + p.GetWorkerName()
 		}
@@ -387,10 +424,14 @@ func pinPlacement(v state.View, r *state.Run) *limpetv1.Placement {
 	if !ok {
 		return nil
 	}
-	return &limpetv1.Placement{
+	out := &limpetv1.Placement{
 		Worker: string(p.Worker), WorkerName: workerName(v, p.Worker), Code: ReasonPinned, Pin: pinOrigin(v, p),
 		Summary: fmt.Sprintf("pinned %s to %s: %s", p.Strategy, workerName(v, p.Worker), pinReason(v, p)),
 	}
+	if class, _ := classOfRun(v, r); class != "" {
+		out.Summary = onWorkerOfKey
+	}
+	return out
 }
 
 // workerName returns the name of a worker, or its ID if the state no longer has the worker.

@@ -13,6 +13,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm/definition"
 	"github.com/limpet-dev/limpet/fsm/say"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/taskerror"
 )
 
 // factsForReason returns a few facts which show that a reason for waiting applies to a task run, such as the unfinished
@@ -20,7 +21,7 @@ import (
 func factsForReason(v *tenantWorkers, t *state.TaskRun, why cause.Reason) []string {
 	if r, ok := v.Run(t.Run); ok && r.UsesKey() {
 		if t.WaitsForKey {
-			return deferralFacts(v.View, r.Sticky.ID)
+			return deferralFacts(v.View, r.Sticky.ID, fsm.IsCall(v.View, t))
 		}
 		switch space := r.Sticky.ID.Space(); why.Code { //nolint:exhaustive // the other codes follow
 		case cause.WorkersAtMax, cause.WorkersKeepKeys:
@@ -56,7 +57,7 @@ func factsForReason(v *tenantWorkers, t *state.TaskRun, why cause.Reason) []stri
 
 func reasonTexts(why cause.Reason) (out []string) {
 	for _, of := range why.Causes {
-		out = append(out, say.Reason(of))
+		out = append(out, taskerror.FirstLine(say.Reason(of)))
 	}
 	return out
 }
@@ -142,6 +143,14 @@ func objectionText(v state.View, w *state.Worker, t *state.TaskRun, why cause.Re
 		return leaseFact(v, w)
 	case cause.PinnedElsewhere:
 		return "is not the worker that the run is pinned to"
+	case cause.WorkerAtMax:
+		if fsm.IsCall(v, t) {
+			return "has reached max_keys"
+		}
+	case cause.ActionMissing:
+		if fsm.IsCall(v, t) {
+			return "doesn't have the method"
+		}
 	}
 	return say.Reason(why)
 }
@@ -204,7 +213,11 @@ func pinFacts(v state.View, t *state.TaskRun, why cause.Reason) []string {
 	if !ok {
 		return nil
 	}
-	out := []string{pinReason(v, p)}
+	var out []string
+	isCall := fsm.IsCall(v, t)
+	if !isCall {
+		out = append(out, pinReason(v, p))
+	}
 	w, ok := v.Worker(p.Worker)
 	if !ok {
 		return out
@@ -221,7 +234,7 @@ func pinFacts(v state.View, t *state.TaskRun, why cause.Reason) []string {
 	if w.Lease.State != state.LeaseLive {
 		out = append(out, leaseFact(v, w))
 	}
-	if p.Strategy == definition.StrategyHard {
+	if p.Strategy == definition.StrategyHard && !isCall {
 		out = append(out, "on_lost of the run is "+v.OnLost(r).String())
 	}
 	return out
@@ -231,7 +244,11 @@ func pinFacts(v state.View, t *state.TaskRun, why cause.Reason) []string {
 func slotHolders(v state.View, w *state.Worker) []string {
 	return firstFacts(func(yield func(string) bool) {
 		for t := range v.Assignments(w.ID) {
-			if t.TakesSlots() && !yield(fmt.Sprintf("%s of run %s has used %s for %s", v.Task(t).Name, t.Run, slotText(v.Task(t).Slots), ageText(v, t.AssignedWall))) {
+			text := fmt.Sprintf("%s of run %s has used %s for %s", v.Task(t).Name, t.Run, slotText(v.Task(t).Slots), ageText(v, t.AssignedWall))
+			if fsm.IsCall(v, t) {
+				text = callSlotHolder(v, t)
+			}
+			if t.TakesSlots() && !yield(text) {
 				return
 			}
 		}

@@ -11,23 +11,38 @@ import (
 	"github.com/limpet-dev/limpet/fsm/state"
 )
 
-// Key explains a sticky key that a worker holds or that has unfinished runs: when it leaves its worker, and why its first
-// waiting run waits. The caller sets the state.
+// Key explains a sticky key: when it leaves its worker, and why its first waiting run waits. It returns nil if no worker holds
+// the key and it has no unfinished runs, unless it belongs to a class. The caller sets the state.
 func (x Explainer) Key(v state.View, id state.KeyID) *limpetv1.Explanation {
 	e := &limpetv1.Explanation{Kind: kindKey, Id: id.Name(), Name: id.Name()}
 	setStateAge(e, unknownDuration)
+	kind := classKinds(v, id.Tenant())[id.Space()]
+	if kind != noClass {
+		e.ClassName = id.Space()
+	}
+	if !v.HasStickyKey(id) {
+		if kind == noClass {
+			return nil
+		}
+		e.Facts = absentKeyFacts(id)
+		return e
+	}
 	runs := []*state.Run{v.OldestKeyRun(id, state.KeyStaying), v.OldestKeyRun(id, state.KeyReady), v.OldestKeyRun(id, state.KeyDeferred)}
 	if b, ok := v.Binding(id); ok {
-		if e.Facts = x.bindingFacts(v, b); b.Phase == state.BindingIdle {
+		if e.Facts = x.bindingFacts(v, b, kind); b.Phase == state.BindingIdle {
 			setStateAge(e, v.Now().Sub(b.IdleSince))
 		}
 		if free, ok := v.Run(b.FreeRun); ok {
 			runs[0] = free // a key with a free run has no started runs
 		}
 	} else {
-		e.Facts = facts("worker", "none yet; the worker that gets its next task holds the key")
+		e.Facts = facts("worker", "none yet; the worker that gets its next "+kind.taskNoun()+" holds the key")
 	}
-	if v.KeyHasRuns(id) {
+	switch {
+	case !v.KeyHasRuns(id):
+	case kind != noClass:
+		e.Facts = append(e.Facts, facts("calls", callsFact(v, id))...)
+	default:
 		e.Facts = append(e.Facts, facts("runs", fmt.Sprintf("%d started, %d not started", v.CountKeyRuns(id, state.KeyStaying), countWaitingRuns(v, id)))...)
 	}
 	for _, r := range runs {
@@ -36,9 +51,12 @@ func (x Explainer) Key(v state.View, id state.KeyID) *limpetv1.Explanation {
 		}
 		if of := x.Run(v, r); len(of.GetReasons()) > 0 {
 			e.RunId, e.Workflow, e.Primary, e.Reasons = of.GetRunId(), of.GetWorkflow(), of.GetPrimary(), of.GetReasons()
-			e.Workers, e.MoreWorkers, e.Queue = of.GetWorkers(), of.GetMoreWorkers(), of.GetQueue()
+			e.Workers, e.MoreWorkers, e.Queue, e.Method = of.GetWorkers(), of.GetMoreWorkers(), of.GetQueue(), of.GetMethod()
 			break
 		}
+	}
+	if kind != noClass {
+		removeRepeatedFacts(e)
 	}
 	return e
 }
@@ -55,7 +73,7 @@ func countWaitingRuns(v state.View, id state.KeyID) int {
 }
 
 // bindingFacts describes the worker of a key, when the key leaves it, and whether its state is saved then.
-func (x Explainer) bindingFacts(v state.View, b *state.Binding) []*limpetv1.ExplainedFact {
+func (x Explainer) bindingFacts(v state.View, b *state.Binding, kind classKind) []*limpetv1.ExplainedFact {
 	w, ok := v.Worker(b.Worker)
 	if !ok {
 		return facts("worker", string(b.Worker)+" no longer exists")
@@ -65,13 +83,13 @@ func (x Explainer) bindingFacts(v state.View, b *state.Binding) []*limpetv1.Expl
 	var leaves []string
 	switch {
 	case b.End != 0:
-		leaves = append([]string{fmt.Sprintf("now, for the reason %q", b.End)}, deferralFacts(v, b.ID)...)
+		leaves = append([]string{fmt.Sprintf("now, for the reason %q", b.End)}, deferralFacts(v, b.ID, kind != noClass)...)
 	case w.Lease.State == state.LeaseLost || w.Drained:
-		leaves = []string{"when the worker has been away for " + idle + ", or earlier if a run can't wait for the worker"}
+		leaves = []string{"when the worker has been away for " + idle + ", or earlier if a " + kind.runNoun() + " can't wait for the worker"}
 	case w.Mode == state.ModeDraining && w.DrainKeys == limpetv1.DrainKeys_DRAIN_KEYS_HAND_OVER && !fsm.KeepsKeysUntilIdle(w, b.ID.Space()):
 		leaves = []string{"when the draining worker has freed other keys"}
 	default:
-		leaves = []string{"after " + idle + " without runs"}
+		leaves = []string{"after " + idle + " without " + kind.runNoun() + "s"}
 		if options.Age > 0 {
 			leaves[0] += ", or at the age of " + say.Duration(options.Age)
 		}
@@ -80,8 +98,11 @@ func (x Explainer) bindingFacts(v state.View, b *state.Binding) []*limpetv1.Expl
 		}
 	}
 	saved := fmt.Sprintf("by a run of %q", options.Free)
-	if why := x.WhyNotSaved(v, b); why != "" {
+	switch why := x.WhyNotSaved(v, b); {
+	case why != "" && kind != storedClass:
 		saved = "no, because " + why
+	case kind != noClass:
+		saved = kind.savingText()
 	}
 	holder := fmt.Sprintf("%s (%s) has held the key for %s", workerName(v, w.ID), w.StatusText(), roundedText(v.Now().Sub(b.Since)))
 	return slices.Concat(facts("worker", holder), facts("leaves", leaves...), facts("saved", saved))
@@ -115,10 +136,11 @@ func (Explainer) WhyNotSaved(v state.View, b *state.Binding) string {
 // keysOfWorkerFacts counts the sticky keys of a worker by space. For a draining worker, it also describes what the drain
 // does with them.
 func keysOfWorkerFacts(v state.View, w *state.Worker) []*limpetv1.ExplainedFact {
+	kinds := classKinds(v, w.Tenant)
 	out := facts("keys", firstFacts(func(yield func(string) bool) {
 		for _, c := range v.SpacesOn(w.ID) {
 			idle, busy := v.CountInPhase(w.ID, state.BindingIdle, c.Space), v.CountInPhase(w.ID, state.BindingBusy, c.Space)
-			text := fmt.Sprintf("%d key(s) of the space %q: %d busy, %d idle, %d closing", c.Keys, c.Space, busy, idle, c.Keys-busy-idle)
+			text := fmt.Sprintf("%d key(s) of the %s %q: %d busy, %d idle, %d closing", c.Keys, kinds[c.Space].spaceNoun(), c.Space, busy, idle, c.Keys-busy-idle)
 			if !v.HasRoomForKey(w, c.Space) {
 				text += "; no room for more"
 			}
@@ -140,7 +162,7 @@ func keysOfWorkerFacts(v state.View, w *state.Worker) []*limpetv1.ExplainedFact 
 			how = "which the worker serves until their idle time is over"
 		}
 		out = append(out, facts("drain", fmt.Sprintf("the drain waits for %d sticky key(s), %s", d.Keys, how))...)
-		out = append(out, facts("drain", keysInUseFacts(v, w)...)...)
+		out = append(out, facts("drain", keysInUseFacts(v, w, kinds)...)...)
 	}
 	if d.UnsavedKeys > 0 {
 		out = append(out, facts("drain", fmt.Sprintf("%d sticky key(s) have left without a completed free run", d.UnsavedKeys))...)
@@ -149,11 +171,13 @@ func keysOfWorkerFacts(v state.View, w *state.Worker) []*limpetv1.ExplainedFact 
 }
 
 // keysInUseFacts describes the first keys of a worker that are not idle.
-func keysInUseFacts(v state.View, w *state.Worker) []string {
+func keysInUseFacts(v state.View, w *state.Worker, kinds map[string]classKind) []string {
 	return firstFacts(func(yield func(string) bool) {
 		for b := range v.BindingsOn(w.ID, state.BindingBusy) {
 			text := fmt.Sprintf("key %q has %d started and %d waiting run(s)", b.ID.Name(), v.CountKeyRuns(b.ID, state.KeyStaying), countWaitingRuns(v, b.ID))
-			if r, ok := v.Run(b.FreeRun); ok {
+			if kinds[b.ID.Space()] != noClass {
+				text = fmt.Sprintf("key %q: %s", b.ID.Name(), callsFact(v, b.ID))
+			} else if r, ok := v.Run(b.FreeRun); ok {
 				text += fmt.Sprintf("; its free run %s is %s", r.ID, r.Status)
 			}
 			if !yield(text) {
@@ -165,10 +189,11 @@ func keysInUseFacts(v state.View, w *state.Worker) []string {
 
 // PlanDrainUntilIdle is like [Explainer.PlanDrain] for a drain during which the worker serves its sticky keys until they
 // are idle. deadline is the time until the drain ends in any case, or 0.
-func (x Explainer) PlanDrainUntilIdle(v state.View, w *state.Worker, deadline time.Duration) *limpetv1.PlanDrainResponse {
-	plan := x.PlanDrain(v, w)
+func (Explainer) PlanDrainUntilIdle(v state.View, w *state.Worker, deadline time.Duration) *limpetv1.PlanDrainResponse {
+	plan := planDrain(v, w)
 	plan.KeepsKeysUntilIdle = true
 	keepWaitingRunsOfKeys(v, w, plan)
+	describePlannedCalls(v, plan, deadline)
 	for _, space := range plan.GetKeys() {
 		var idle time.Duration
 		for _, key := range space.GetKeys() {
@@ -229,13 +254,6 @@ func bindingOf(v state.View, r *state.Run) (*state.Binding, bool) {
 	return v.Binding(r.Sticky.ID)
 }
 
-// adviseOnKey adapts the advice for a pinned run to a run with a sticky key.
-func adviseOnKey(v state.View, r *state.Run, x *limpetv1.ExplainedReason) {
-	g := say.Guide{Clears: x.GetClearsWhen(), Do: x.GetAction(), Solves: x.GetActionSolves(), Caution: x.GetCaution()}
-	g = g.ForStickyKey(stickyKeyName(r), releaseLetsRunGo(v, r))
-	x.ClearsWhen, x.Action, x.ActionSolves, x.Caution = g.Clears, g.Do, g.Solves, g.Caution
-}
-
 // releaseLetsRunGo reports whether a run stops waiting for its worker if its key is released. A released key stays with a
 // worker that isn't lost until its started runs have ended.
 func releaseLetsRunGo(v state.View, r *state.Run) bool {
@@ -248,11 +266,25 @@ func releaseLetsRunGo(v state.View, r *state.Run) bool {
 }
 
 // deferralFacts returns what the key of a deferred run waits for.
-func deferralFacts(v state.View, id state.KeyID) (out []string) {
+func deferralFacts(v state.View, id state.KeyID, isClass bool) (out []string) {
 	b, ok := v.Binding(id)
 	if !ok {
 		return nil
 	}
+	if isClass {
+		out = closingFacts(v, b)
+	} else {
+		out = freeingFacts(v, b)
+	}
+	if w, ok := v.Worker(b.Worker); ok && w.Lease.State != state.LeaseLive {
+		out = append(out, w.Name+": "+leaseFact(v, w))
+	}
+	return out
+}
+
+// freeingFacts returns the runs that a key waits for before it leaves its worker.
+func freeingFacts(v state.View, b *state.Binding) (out []string) {
+	id := b.ID
 	if r := v.OldestKeyRun(id, state.KeyStaying); r != nil {
 		out = append(out, fmt.Sprintf("%d started run(s) of the key are unfinished; the oldest is %s", v.CountKeyRuns(id, state.KeyStaying), r.ID))
 	}
@@ -261,9 +293,6 @@ func deferralFacts(v state.View, id state.KeyID) (out []string) {
 	}
 	if b.Phase == state.BindingDue || b.Phase == state.BindingDueWithRuns {
 		out = append(out, "its free run starts when the worker has freed other keys")
-	}
-	if w, ok := v.Worker(b.Worker); ok && w.Lease.State != state.LeaseLive {
-		out = append(out, w.Name+": "+leaseFact(v, w))
 	}
 	return out
 }

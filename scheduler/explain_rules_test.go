@@ -286,7 +286,7 @@ func TestPlanDrainOutcomes(t *testing.T) {
 			s := newScriptedMachine(t)
 			s.play(c.given)
 			w, _ := s.machine.View().Worker(state.WorkerID(s.idsByName["w"]))
-			plan := scheduler.Explainer{}.PlanDrain(s.machine.View(), w)
+			plan := scheduler.Explainer{}.PlanDrain(s.machine.View(), w, 0)
 			if len(plan.GetRuns()) != 1 || plan.GetRuns()[0].GetOutcome()+" "+plan.GetRuns()[0].GetToWorkerName() != c.want {
 				t.Errorf("got plan %v, want %s", plan, c.want)
 			}
@@ -304,7 +304,7 @@ func TestPlanDrainDuringPause(t *testing.T) {
 	s.apply(&limpetv1.Command{Kind: &limpetv1.Command_PauseWorkflow{PauseWorkflow: &limpetv1.PauseWorkflow{TenantId: testTenant, Workflow: "s", Paused: true}}})
 	s.play("done r.a\nsettle")
 	w, _ := s.machine.View().Worker(state.WorkerID(s.idsByName["w"]))
-	plan := scheduler.Explainer{}.PlanDrain(s.machine.View(), w)
+	plan := scheduler.Explainer{}.PlanDrain(s.machine.View(), w, 0)
 	if runs := plan.GetRuns(); len(runs) != 1 || runs[0].GetOutcome() != "times_out" || runs[0].GetWithinMs() != -1 {
 		t.Errorf("got plan %v, want one run with within_ms -1", plan)
 	}
@@ -316,7 +316,7 @@ func TestPlanDrainOfSeveralClasses(t *testing.T) {
 	s := newScriptedMachine(t)
 	s.play("flow s SOFT a b<a\nflow q SOFT a b<a\nworker w 4 s q\nrun r1 s\nrun r2 q\nrun r3 s\nrun r4 q\nsettle\nworker v 1 s")
 	w, _ := s.machine.View().Worker(state.WorkerID(s.idsByName["w"]))
-	plan := scheduler.Explainer{}.PlanDrain(s.machine.View(), w)
+	plan := scheduler.Explainer{}.PlanDrain(s.machine.View(), w, 0)
 	for _, r := range plan.GetRuns() {
 		if want := map[string]string{"s": "moves v", "q": "times_out "}[r.GetWorkflow()]; r.GetOutcome()+" "+r.GetToWorkerName() != want {
 			t.Errorf("run of %s: got %v, want %s", r.GetWorkflow(), r, want)

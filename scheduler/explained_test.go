@@ -82,7 +82,7 @@ func (s *scriptedMachine) answerQuestion(f []string) proto.Message {
 	case "worker":
 		return x.Worker(v, worker)
 	case "drain":
-		return x.PlanDrain(v, worker)
+		return x.PlanDrain(v, worker, 0)
 	case "waiting":
 		return x.Waiting(v, testTenant, of(1), 10)
 	case "plan":

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
@@ -31,8 +32,14 @@ const (
 )
 
 // PlanDrain predicts what would happen to the runs and sticky keys of a worker if an operator drained it now. It
-// changes nothing.
-func (Explainer) PlanDrain(v state.View, w *state.Worker) *limpetv1.PlanDrainResponse {
+// changes nothing. deadline is the time until the drain ends in any case, or 0.
+func (Explainer) PlanDrain(v state.View, w *state.Worker, deadline time.Duration) *limpetv1.PlanDrainResponse {
+	plan := planDrain(v, w)
+	describePlannedCalls(v, plan, deadline)
+	return plan
+}
+
+func planDrain(v state.View, w *state.Worker) *limpetv1.PlanDrainResponse {
 	type planned struct {
 		*limpetv1.PlannedRun
 		rank int
@@ -98,7 +105,7 @@ func findDestination(v state.View, w *state.Worker, t *state.TaskRun) (out desti
 // drainOutcomes. known caches the destinations, because all tasks with the same requirements have the same one.
 func predictDrain(v state.View, w *state.Worker, r *state.Run, known map[string]destination) (out *limpetv1.PlannedRun, rank int) {
 	version := v.MustVersion(r.Version)
-	out = &limpetv1.PlannedRun{RunId: string(r.ID), Workflow: version.Name, Strategy: v.StrategyOf(r).String(), WithinMs: -1}
+	out = &limpetv1.PlannedRun{RunId: string(r.ID), Workflow: version.Name, Strategy: v.StrategyOf(r).String(), StickyKey: stickyKeyName(r), WithinMs: -1}
 	end := func(outcome int, why string) (*limpetv1.PlannedRun, int) {
 		out.Outcome, out.Why = drainOutcomes[outcome], why
 		return out, outcome
@@ -168,7 +175,7 @@ func tasksOnlyOnWorker(v state.View, w *state.Worker) (out []*limpetv1.OnlyHere)
 	looks := 0
 	for flow := range v.Workflows(w.Tenant) {
 		version, ok := v.Version(flow.Latest)
-		if !ok {
+		if !ok || w.FreesClassWith(flow) { // only the worker of a key frees it
 			continue
 		}
 		for i := range version.Tasks {
@@ -179,7 +186,11 @@ func tasksOnlyOnWorker(v state.View, w *state.Worker) (out []*limpetv1.OnlyHere)
 			if !fsm.CanRunTask(v, w, def) || canRunElsewhere(v, w, def) {
 				continue
 			}
-			out = append(out, &limpetv1.OnlyHere{Workflow: version.Name, Task: def.Name, Why: fmt.Sprintf("no other live and active worker with the action %q has the required labels and slots", def.Action)})
+			why := fmt.Sprintf("no other live and active worker with the action %q has the required labels and slots", def.Action)
+			if version.IsMethod() {
+				why = "no other live and active worker has this method"
+			}
+			out = append(out, &limpetv1.OnlyHere{Workflow: version.Name, Task: def.Name, Why: why})
 		}
 	}
 	return out

@@ -13,11 +13,17 @@ const maxListedKeys = 100
 
 // planKeys describes, by space, the sticky keys that a drain would take from a worker.
 func planKeys(v state.View, w *state.Worker) (out []*limpetv1.PlannedKeys) {
+	kinds := classKinds(v, w.Tenant)
 	for _, c := range v.SpacesOn(w.ID) {
 		x := &limpetv1.PlannedKeys{Space: c.Space, Count: int64(c.Keys), FreeWorkflow: w.KeyOptions(c.Space).Free}
 		x.Saved, x.Why = predictFreeRuns(v, w, c.Space)
+		kind := kinds[c.Space]
+		x.IsClass = kind != noClass
+		if kind == storedClass || kind == memoryClass && x.GetSaved() {
+			x.Why = kind.savingText()
+		}
 		if w.Class(c.Space).KeepsUntilIdle {
-			x.Why = "their class keeps them until they are idle, or until shortly before the deadline; then " + x.GetWhy()
+			x.Why = "their class keeps them until they are idle, or until shortly before the deadline; " + x.GetWhy()
 		}
 		for _, phase := range []state.BindingPhase{state.BindingBusy, state.BindingFinishing, state.BindingDueWithRuns} {
 			x.Busy += int64(v.CountInPhase(w.ID, phase, c.Space))

@@ -52,6 +52,7 @@ type waitGroup struct {
 type waitlist struct {
 	view             state.View
 	tenant           state.TenantID
+	workers          *tenantWorkers
 	onlyCode         string // list only groups with this code; empty for all
 	maxTaskRuns      int    // maximum number of task runs to keep in each group
 	groupsByReason   map[waitGroupKey]*waitGroup
@@ -84,7 +85,7 @@ type parkedKey struct {
 }
 
 func newWaitlist(v state.View, tenant state.TenantID, onlyReasonCode string, maxTaskRuns int) *waitlist {
-	return &waitlist{view: v, tenant: tenant, onlyCode: onlyReasonCode, maxTaskRuns: maxTaskRuns, groupsByReason: map[waitGroupKey]*waitGroup{}, parkedReasons: map[parkedKey]waitGroupKey{}, conditionReasons: map[workerCondition]cause.Code{}}
+	return &waitlist{view: v, tenant: tenant, workers: newTenantWorkers(v, tenant), onlyCode: onlyReasonCode, maxTaskRuns: maxTaskRuns, groupsByReason: map[waitGroupKey]*waitGroup{}, parkedReasons: map[parkedKey]waitGroupKey{}, conditionReasons: map[workerCondition]cause.Code{}}
 }
 
 func (l *waitlist) groupFor(of waitGroupKey) *waitGroup {
@@ -307,7 +308,7 @@ func hasQueuedTasks(g *waitGroup) bool { return len(g.tasks) > 0 && g.tasks[0].S
 // each group.
 func (Explainer) Waiting(v state.View, tenant state.TenantID, code string, limit int) *limpetv1.ListWaitingResponse {
 	l := newWaitlist(v, tenant, code, limit+1)
-	workers := newTenantWorkers(v, tenant)
+	workers := l.workers
 	l.addUnpinnedTaskRuns(workers)
 	l.addWaitingForLimits()
 	l.addTaskRunsOfPausedWorkflows()
@@ -346,9 +347,7 @@ func (l *waitlist) response(limit int) *limpetv1.ListWaitingResponse {
 		if len(g.tasks) == 0 && g.uncheckedWorker != "" {
 			l.addExamples(g)
 		}
-		out.Groups = append(out.Groups, &limpetv1.WaitingGroup{
-			Code: string(g.code), Class: string(say.ClassOf(g.code)), Detail: g.detail, Count: int64(g.taskRunCount), AtLeast: g.countIsMinimum, OldestMs: g.longestWait.Milliseconds(),
-		})
+		out.Groups = append(out.Groups, l.groupMessage(g))
 	}
 	share := max(1, limit/max(1, len(shown))) // so that a large group does not hide the others
 	for _, g := range shown {
@@ -361,10 +360,36 @@ func (l *waitlist) response(limit int) *limpetv1.ListWaitingResponse {
 	return out
 }
 
+func (l *waitlist) groupMessage(g *waitGroup) *limpetv1.WaitingGroup {
+	out := &limpetv1.WaitingGroup{
+		Code: string(g.code), Class: string(say.ClassOf(g.code)), Detail: g.detail, Count: int64(g.taskRunCount), AtLeast: g.countIsMinimum, OldestMs: g.longestWait.Milliseconds(),
+	}
+	if len(g.tasks) == 0 || !fsm.IsCall(l.view, g.tasks[0]) {
+		return out
+	}
+	t := g.tasks[0]
+	key, version := l.view.MustRun(t.Run).Sticky.ID, l.view.MustVersion(t.Version)
+	switch g.detail {
+	case key.Space(), limpetv1.StickyKeyPrefix + key.Space():
+		out.Subject = key.Space()
+	case version.Name, l.view.Task(t).Action:
+		out.Subject = version.Name
+	default: // the group is about a worker, which can have several classes and workflows
+		return out
+	}
+	why := l.workers.waitReasons(t)[0]
+	out.ExampleKey, out.ExampleWhy = key.Name(), fsm.GuideTo(l.view, t, why).Summary
+	if fsm.CallAhead(l.view, t, why) != nil {
+		out.Label = "Waiting for their turn"
+	}
+	return out
+}
+
 func waitingTask(v state.View, t *state.TaskRun, g *waitGroup) *limpetv1.WaitingTask {
+	guide := fsm.GuideTo(v, t, fsm.WaitReason(v, t))
 	out := &limpetv1.WaitingTask{
 		TaskRunId: string(t.ID), RunId: string(t.Run), Task: v.Task(t).Name, Code: string(g.code), Detail: g.detail,
-		Why: say.GuideTo(fsm.WaitReason(v, t), string(t.Run), string(t.Worker)).Summary,
+		Why: guide.Summary, Label: guide.Label, StickyKey: stickyKeyName(v.MustRun(t.Run)),
 	}
 	if version, ok := v.Version(t.Version); ok {
 		out.Workflow = version.Name

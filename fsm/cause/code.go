@@ -534,3 +534,20 @@ const (
 	NoRoomForSchedules   Code = "NO_ROOM/SCHEDULES"
 	WorkflowHasSchedules Code = "WORKFLOW_HAS_SCHEDULES"
 )
+
+// Codes for the line of calls of a key. CallsInLine has one of the codes for the call at the front as its cause.
+const (
+	CallsInLine         Code = "CALLS_IN_LINE"
+	FrontRuns           Code = "FRONT_CALL/RUNS"
+	FrontLoads          Code = "FRONT_CALL/LOADS"
+	FrontInBackoff      Code = "FRONT_CALL/BACKOFF"
+	FrontWaitsForSlot   Code = "FRONT_CALL/SLOT"
+	FrontWaitsForWorker Code = "FRONT_CALL/WORKER"
+	FrontWaitsToStart   Code = "FRONT_CALL/QUEUED"
+)
+
+// Codes for why a call of a class has not started within its start_timeout.
+const (
+	CallNotStarted Code = "SCHEDULE_TIMEOUT/CALL"
+	CallMissedTurn Code = "SCHEDULE_TIMEOUT/TURN"
+)

@@ -230,6 +230,8 @@ var (
 	Tickets = Feature{8, "tickets for browsers"}
 	// CallTimes stores how long the worker of a call has needed for load, the method and save.
 	CallTimes = Feature{8, "times of calls"}
+	// CallTimeoutReasons explains in the words of classes why a call has not started within its start_timeout.
+	CallTimeoutReasons = Feature{8, "reasons for the start timeouts of calls"}
 
 	// Unsupported stands for options of workflows that no level of this build has.
 	Unsupported = Feature{math.MaxInt, "unsupported options"}

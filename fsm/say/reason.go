@@ -83,6 +83,7 @@ func unknownReason(r cause.Reason) string {
 //	{1 worker is|workers are} the same with both forms of the noun
 //	{*; }                 the reasons behind this one, separated by "; "
 //	{code}                the code of the first of these reasons
+//	{call}                the reasons behind this one, in the words of classes
 //	{advice}              nothing; the rest of the text is left out if the reason stands behind another one
 //
 // Arguments are inserted unchanged, even if they contain braces. In commands, which are between backticks, arguments
@@ -138,6 +139,9 @@ func placeholderValue(place string, r cause.Reason, reason func(cause.Reason) st
 			of[i] = reason(r.Causes[i])
 		}
 		return strings.Join(of, between)
+	}
+	if place == "call" {
+		return callSummaries(r.Causes)
 	}
 	if place == "advice" {
 		return ""

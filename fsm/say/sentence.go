@@ -107,6 +107,16 @@ var sentences = map[cause.Code]sentence{ //nolint:gochecknoglobals // a table th
 	cause.Code(cause.NoMethod.String()):     {text: "NO_METHOD: no worker that can get this key of the class {1q} has the method {2q} any more"},
 	cause.Code(cause.StateChanged.String()): {text: "STATE_CHANGED: nothing was stored, because the state or the worker of the key has changed during the call"},
 
+	cause.CallsInLine:         {text: "{1 call waits|calls wait} behind `{2}`, which {*}"},
+	cause.FrontRuns:           {text: "has run for {1}"},
+	cause.FrontLoads:          {text: "has run for {1}, including the time to load the key"},
+	cause.FrontInBackoff:      {text: "has failed, and is tried again in {1}"},
+	cause.FrontWaitsForSlot:   {text: "waits for a free slot on {1}"},
+	cause.FrontWaitsForWorker: {text: "waits for a worker to take the key"},
+	cause.FrontWaitsToStart:   {text: "waits for its start"},
+	cause.CallNotStarted:      {text: "SCHEDULE_TIMEOUT: `{1}` did not start within its start_timeout of {2}: {call}"},
+	cause.CallMissedTurn:      {text: "SCHEDULE_TIMEOUT: `{1}` did not get its turn within its start_timeout of {2}: it waited behind `{3}` (run {4})"},
+
 	cause.NotWaiting:           {text: "is not waiting"},
 	cause.ParentsPending:       {text: "waits for {1 unfinished parent task}"},
 	cause.FailurePending:       {text: "runs only if another task fails; {1 other task is|other tasks are} still unfinished"},

@@ -29,6 +29,8 @@ func (c Class) Rank() int { return slices.Index([]Class{Never, Blocked, Wait}, c
 // Guide explains to users why a task run, a worker or a node waits, and what they can do.
 type Guide struct {
 	Class Class
+	// Label is a short name to show instead of the code. Only some guides of [GuideToCall] have one.
+	Label string
 	// Summary is a short description. Clears completes the sentence "clears when ...".
 	Summary, Clears string
 	// Do is a complete command line. It solves the problem if Solves is true, and otherwise only shows more about it.
@@ -326,6 +328,11 @@ func GuideTo(r cause.Reason, run, worker string) Guide {
 	if !ok {
 		return Guide{Class: Wait, Summary: Reason(r)}
 	}
+	return g.fill(r, run, worker)
+}
+
+// fill replaces the placeholders of the template.
+func (g guide) fill(r cause.Reason, run, worker string) Guide {
 	do := commandFor(g, r)
 	value := func(place string) string {
 		switch place {
@@ -359,9 +366,19 @@ func (g Guide) ForStickyKey(key string, releaseHelps bool) Guide {
 	switch {
 	case !strings.HasPrefix(g.Do, "limpet pin "):
 	case releaseHelps:
-		g.Do, g.Caution = shell.Fill("limpet key release {}", name), "all runs of the key continue on another worker, without the state that was not saved"
+		g.Do, g.Caution = shell.Fill("limpet key release {}", name), "the key continues on another worker, without the state that was not saved"
 	default:
-		g.Do, g.Solves, g.Caution = shell.Fill("limpet key get {}", name), false, ""
+		g.Do, g.Solves, g.Caution = KeyCommand(key), false, ""
+	}
+	return g
+}
+
+// ForStoppingWorker adapts a guide to a worker that drains because its program is stopping. Resuming it doesn't help.
+func (g Guide) ForStoppingWorker(worker string) Guide {
+	if strings.HasPrefix(g.Do, "limpet worker resume ") {
+		g.Summary += "; its program is stopping"
+		g.Clears = "the program has stopped, and another worker or a new process has taken over"
+		g.Do, g.Solves = shell.Fill("limpet worker get {}", func(string) string { return worker }), false
 	}
 	return g
 }

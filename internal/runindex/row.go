@@ -5,16 +5,11 @@ package runindex
 
 import (
 	"cmp"
-	"strings"
-	"unicode/utf8"
 
 	"github.com/limpet-dev/limpet/fsm/say"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/taskerror"
 )
-
-// maxErrorLine limits the line of an error that a row contains, in bytes.
-const maxErrorLine = 200
 
 // Row contains the fields of a finished run by which most lists select it.
 type Row struct {
@@ -52,32 +47,9 @@ func RowOf(r *state.Run, tasks []*state.TaskRun) Row {
 		}
 	}
 	if first != nil {
-		row.FailedTask, row.Error = first.Index, errorLine(say.End(first.Cause, first.Error, first.Why))
+		row.FailedTask, row.Error = first.Index, taskerror.FirstLine(say.End(first.Cause, first.Error, first.Why))
 	}
 	return row
-}
-
-// errorLine returns the first line of an error's message. If the error is only a traceback of Python, the message is its
-// last line.
-func errorLine(text string) string {
-	message := strings.TrimSpace(taskerror.Message(text))
-	if strings.HasPrefix(message, "Traceback (") {
-		message = message[strings.LastIndexByte(message, '\n')+1:]
-	}
-	line, rest, _ := strings.Cut(message, "\n")
-	if line = strings.TrimSpace(line); strings.HasSuffix(line, ":") { // the line has only the type of the error
-		next, _, _ := strings.Cut(strings.TrimSpace(rest), "\n")
-		line += " " + next
-	}
-	if len(line) > maxErrorLine {
-		const ellipsis = "…"
-		end := maxErrorLine - len(ellipsis)
-		for end > 0 && !utf8.RuneStart(line[end]) {
-			end--
-		}
-		line = line[:end] + ellipsis
-	}
-	return strings.ToValidUTF8(strings.TrimSpace(line), "?")
 }
 
 // Duration returns the time from the first start of a task to the end of the run, in nanoseconds.

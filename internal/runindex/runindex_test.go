@@ -3,10 +3,8 @@ package runindex
 import (
 	"maps"
 	"slices"
-	"strings"
 	"testing"
 	"time"
-	"unicode/utf8"
 
 	"github.com/limpet-dev/limpet/fsm/state"
 )
@@ -24,23 +22,6 @@ func TestRowNamesTheFirstFailure(t *testing.T) {
 	}
 	if row := RowOf(&state.Run{Status: state.Cancelled}, tasks); row.FailedTask != 0 || row.Error != "" {
 		t.Errorf("got task %d with the error %q for a cancelled run", row.FailedTask, row.Error)
-	}
-}
-
-func TestErrorLine(t *testing.T) {
-	for text, want := range map[string]string{
-		"":                 "",
-		"  one \r\ntwo":    "one",
-		"invalid \xff end": "invalid ? end",
-		"Traceback (most recent call last):\n  File \"a.py\"\nKeyError: 'id'\n": "KeyError: 'id'",
-		strings.Repeat("x", maxErrorLine):                                       strings.Repeat("x", maxErrorLine),
-	} {
-		if got := errorLine(text); got != want {
-			t.Errorf("%q: got %q, want %q", text, got, want)
-		}
-	}
-	if got := errorLine(strings.Repeat("ä", maxErrorLine)); len(got) > maxErrorLine || !utf8.ValidString(got) || !strings.HasSuffix(got, "ä…") {
-		t.Errorf("got %q for a long line", got)
 	}
 }
 

@@ -25,12 +25,13 @@ type Explainer interface {
 	Run(v state.View, r *state.Run) *limpetv1.Explanation
 	Pin(v state.View, p *state.Pin) *limpetv1.Explanation
 	Worker(v state.View, w *state.Worker) *limpetv1.Explanation
+	// Key returns nil if the key is not in use, and belongs to no class.
 	Key(v state.View, id state.KeyID) *limpetv1.Explanation
 	// WhyNotSaved returns why no free run would save the state of a key, or "" if one would.
 	WhyNotSaved(v state.View, b *state.Binding) string
 	// Waiting lists up to limit waiting task runs. If code is not empty, it lists only those that wait for this reason.
 	Waiting(v state.View, tenant state.TenantID, code string, limit int) *limpetv1.ListWaitingResponse
-	PlanDrain(v state.View, w *state.Worker) *limpetv1.PlanDrainResponse
+	PlanDrain(v state.View, w *state.Worker, deadline time.Duration) *limpetv1.PlanDrainResponse
 	PlanDrainUntilIdle(v state.View, w *state.Worker, deadline time.Duration) *limpetv1.PlanDrainResponse
 	// PlanRun predicts what would happen to the run that a command starts. It returns the result of the command. The
 	// plan is nil if the command would start no run.
@@ -160,10 +161,10 @@ func (s *Service) explainKey(v state.View, tenant state.TenantID, name string) (
 	if err != nil {
 		return nil, err
 	}
-	if !v.HasStickyKey(id) {
+	out := s.cfg.Explainer.Key(v, id)
+	if out == nil {
 		return nil, unusedKeyError("id", name)
 	}
-	out := s.cfg.Explainer.Key(v, id)
 	out.State = keyState(v, id)
 	return out, nil
 }
@@ -312,7 +313,7 @@ func (s *Service) PlanDrain(ctx context.Context, r *limpetv1.PlanDrainRequest) (
 	if r.GetKeepKeysUntilIdle() || w.DrainKeys == limpetv1.DrainKeys_DRAIN_KEYS_UNTIL_IDLE {
 		return s.cfg.Explainer.PlanDrainUntilIdle(v, w, deadline), nil
 	}
-	return s.cfg.Explainer.PlanDrain(v, w), nil
+	return s.cfg.Explainer.PlanDrain(v, w, deadline), nil
 }
 
 // PlanRun predicts which worker a new run would get. It accepts and refuses the same requests as TriggerRun.

@@ -78,8 +78,7 @@ func runInfo(v state.View, r *state.Run) *limpetv1.RunInfo {
 
 func runDetails(v state.View, r *state.Run) *limpetv1.GetRunResponse {
 	out := &limpetv1.GetRunResponse{Run: runInfo(v, r), Input: string(r.Input), Metadata: string(r.Metadata)}
-	why := (&waitReasonCache{}).reasonFor(v, r)
-	out.Run.WaitsFor, out.Run.WaitsDetail = why.code, why.detail
+	(&waitReasonCache{}).reasonFor(v, r).copyTo(out.GetRun())
 	out.IdempotencyKey = r.Key
 	out.Warnings = request.MetadataWarnings(r.Metadata, metadataUseOf(v, r))
 	if x, ok := v.KeyHold(r.Tenant, r.Key); ok && x.Run == r.ID {
@@ -139,18 +138,13 @@ func taskInfo(v state.View, t *state.TaskRun) *limpetv1.TaskRunInfo {
 	}
 	if t.Status == state.Queued || t.Status == state.Backoff || t.Status == state.Blocked || t.Status == state.Evicted || fsm.IsStalled(v, t) {
 		why := fsm.WaitReason(v, t)
-		out.WhyCode, out.WhyDetail, out.Why = why.Code.Name(), waitDetail(why), say.Reason(why)
+		out.WhyCode, out.WhyDetail = why.Code.Name(), waitDetail(why)
+		out.Why, out.WhyLabel = waitText(v, t, why)
 	}
 	if t.Status == state.Queued {
 		out.FailsInSeconds = t.FailsIn(v.Now()).Seconds()
 	}
 	return out
-}
-
-// waitingReason returns why a waiting task run has no worker, as a code for programs and a text for people.
-func waitingReason(v state.View, t *state.TaskRun) (code, text string) {
-	why := fsm.WaitReason(v, t)
-	return why.Code.Name(), say.Reason(why)
 }
 
 func taskEvents(v state.View, id state.TaskRunID) []*limpetv1.TaskEventInfo {
@@ -196,7 +190,9 @@ func pinInfo(v state.View, p *state.Pin) *limpetv1.PinInfo {
 	for _, id := range r.Tasks {
 		if t, ok := v.TaskRun(id); ok && t.Status == state.Queued {
 			out.WaitingTask = v.Task(t).Name
-			out.WhyCode, out.Why = waitingReason(v, t)
+			why := fsm.WaitReason(v, t)
+			out.WhyCode = why.Code.Name()
+			out.Why, out.WhyLabel = waitText(v, t, why)
 			out.FailsInSeconds = t.FailsIn(v.Now()).Seconds()
 			break
 		}

@@ -94,5 +94,8 @@ func (s *Service) recentRuns(ctx context.Context, tenant state.TenantID) (out re
 		})
 		return len(out.failures) < wanted
 	})
+	for _, failed := range out.failures {
+		failed.StickyKey = s.keyOfEndedRun(ctx, v, tenant, failed.GetId())
+	}
 	return out, err
 }

@@ -55,7 +55,20 @@ func (s *Service) ListFailures(ctx context.Context, r *limpetv1.ListRunsRequest)
 		return cmp.Or(cmp.Compare(b.GetCount(), a.GetCount()), cmp.Compare(b.GetLastMs(), a.GetLastMs()), cmp.Compare(a.GetId(), b.GetId()))
 	})
 	out.Groups, out.TotalGroups, out.More = sorted[:min(len(sorted), page.limit)], int64(len(sorted)), out.GetMore() || resume != nil
+	for _, g := range out.GetGroups() {
+		g.ExampleKey = s.keyOfEndedRun(ctx, v, f.Tenant, g.GetExampleRun())
+	}
 	return out, nil
+}
+
+// keyOfEndedRun returns the name of a run's sticky key, which the rows of the history don't contain. It returns "" if the run
+// has no key, or if its record can't be read.
+func (s *Service) keyOfEndedRun(ctx context.Context, v state.View, tenant state.TenantID, id string) string {
+	_, r, err := s.findRunInViewOrHistory(ctx, v, tenant, id)
+	if err != nil || r.Sticky == nil {
+		return ""
+	}
+	return r.Sticky.ID.Name()
 }
 
 // visitEndedRuns calls visit for the matching runs that have ended, in memory and in the history, beginning with the run that

@@ -173,8 +173,7 @@ func (l *runPage) addInMemory(v state.View, r *state.Run) bool {
 	if matches {
 		info := runInfo(v, r)
 		if !r.Status.Final() {
-			why := l.waitReasons.reasonFor(v, r)
-			info.WaitsFor, info.WaitsDetail = why.code, why.detail
+			l.waitReasons.reasonFor(v, r).copyTo(info)
 			l.cost += len(r.Tasks)
 		}
 		l.answer.Runs = append(l.answer.Runs, info)

@@ -91,8 +91,8 @@ func stickyKeyDetails(v state.View, id state.KeyID) *limpetv1.GetStickyKeyRespon
 	reasons := &waitReasonCache{}
 	out := &limpetv1.GetStickyKeyResponse{Key: stickyKeyInfo(v, id, reasons)}
 	addRun := func(r *state.Run) {
-		info, why := runInfo(v, r), reasons.reasonFor(v, r)
-		info.WaitsFor, info.WaitsDetail = why.code, why.detail
+		info := runInfo(v, r)
+		reasons.reasonFor(v, r).copyTo(info)
 		out.Runs = append(out.Runs, info)
 	}
 	if b, ok := v.Binding(id); ok {

@@ -3,8 +3,10 @@ package admin
 import (
 	"strings"
 
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/cause"
+	"github.com/limpet-dev/limpet/fsm/say"
 	"github.com/limpet-dev/limpet/fsm/state"
 )
 
@@ -24,6 +26,13 @@ type waitReasonCache struct {
 type waitReason struct {
 	code   string
 	detail string // see [waitDetail]
+	label  string // see say.Guide
+	behind string // for a call that waits for its turn: the method at the front of the line
+}
+
+// copyTo sets the fields of info that say why the run waits.
+func (why waitReason) copyTo(info *limpetv1.RunInfo) {
+	info.WaitsFor, info.WaitsDetail, info.WaitsLabel, info.WaitsBehind = why.code, why.detail, why.label, why.behind
 }
 
 // workerNeeds describes what a task run needs from a worker. All task runs with the same workerNeeds wait for the same
@@ -70,7 +79,7 @@ func (s *waitReasonCache) reasonFor(v state.View, r *state.Run) (why waitReason)
 	case first == nil:
 		return why
 	case first.Status != state.Queued || first.WaitsForLimit || first.WaitsForKey || first.Paused:
-		return newWaitReason(fsm.WaitReason(v, first))
+		return newWaitReason(v, first, fsm.WaitReason(v, first))
 	}
 	kind := workerNeeds{workerClass: v.ClassOf(first), overflow: first.Overflow, joinsBatch: first.Batch != nil && !first.Batch.Leads}
 	if p, ok := v.Pin(r.ID); ok {
@@ -86,12 +95,29 @@ func (s *waitReasonCache) reasonFor(v state.View, r *state.Run) (why waitReason)
 	if s.workerChecks += s.workerCount; s.workerChecks > maxWorkerChecks && s.workerChecks > s.workerCount {
 		return why
 	}
-	why = newWaitReason(fsm.WaitReasonsAmong(v, first, s.workers)[0])
+	why = newWaitReason(v, first, fsm.WaitReasonsAmong(v, first, s.workers)[0])
 	s.reasons[kind] = why
 	return why
 }
 
-func newWaitReason(why cause.Reason) waitReason { return waitReason{why.Code.Name(), waitDetail(why)} }
+func newWaitReason(v state.View, t *state.TaskRun, why cause.Reason) waitReason {
+	out := waitReason{code: why.Code.Name(), detail: waitDetail(why)}
+	if front := fsm.CallAhead(v, t, why); front != nil {
+		out.label, out.behind = say.TurnLabel, v.Task(front).Name
+	} else if fsm.IsCall(v, t) {
+		out.label = say.GuideToCall(why, "", "").Label
+	}
+	return out
+}
+
+// waitText returns the sentence for a reason why a task run waits, and the label that replaces its code, if any.
+func waitText(v state.View, t *state.TaskRun, why cause.Reason) (text, label string) {
+	if !fsm.IsCall(v, t) {
+		return say.Reason(why), ""
+	}
+	g := fsm.GuideTo(v, t, why)
+	return g.Summary, g.Label
+}
 
 // waitDetail returns the name of the event, limit, worker, action or sticky key that a reason is about, or an empty string.
 func waitDetail(why cause.Reason) string {

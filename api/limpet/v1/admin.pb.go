@@ -3636,7 +3636,11 @@ type RunInfo struct {
 	// True if the run can't be retried, because it isn't recorded or is the call of a timer.
 	RefusesRetry bool `protobuf:"varint,23,opt,name=refuses_retry,json=refusesRetry,proto3" json:"refuses_retry,omitempty"`
 	// Set if the run is the call of a method, or frees a key of a class.
-	Call          *CallInfo `protobuf:"bytes,24,opt,name=call,proto3" json:"call,omitempty"`
+	Call *CallInfo `protobuf:"bytes,24,opt,name=call,proto3" json:"call,omitempty"`
+	// Text to show instead of waits_for and waits_detail, as in ExplainedReason.label. It is usually empty.
+	WaitsLabel string `protobuf:"bytes,25,opt,name=waits_label,json=waitsLabel,proto3" json:"waits_label,omitempty"`
+	// If the run is a call that waits for its turn: the method of the call at the front of its key's line.
+	WaitsBehind   string `protobuf:"bytes,26,opt,name=waits_behind,json=waitsBehind,proto3" json:"waits_behind,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3837,6 +3841,20 @@ func (x *RunInfo) GetCall() *CallInfo {
 		return x.Call
 	}
 	return nil
+}
+
+func (x *RunInfo) GetWaitsLabel() string {
+	if x != nil {
+		return x.WaitsLabel
+	}
+	return ""
+}
+
+func (x *RunInfo) GetWaitsBehind() string {
+	if x != nil {
+		return x.WaitsBehind
+	}
+	return ""
 }
 
 // CallInfo describes a run in the terms of classes.
@@ -4148,8 +4166,10 @@ type TaskRunInfo struct {
 	// are left out.
 	Streamed        string `protobuf:"bytes,26,opt,name=streamed,proto3" json:"streamed,omitempty"`
 	StreamedOmitted int64  `protobuf:"varint,27,opt,name=streamed_omitted,json=streamedOmitted,proto3" json:"streamed_omitted,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// Text to show instead of why_code and why_detail, as in ExplainedReason.label.
+	WhyLabel      string `protobuf:"bytes,28,opt,name=why_label,json=whyLabel,proto3" json:"why_label,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *TaskRunInfo) Reset() {
@@ -4369,6 +4389,13 @@ func (x *TaskRunInfo) GetStreamedOmitted() int64 {
 		return x.StreamedOmitted
 	}
 	return 0
+}
+
+func (x *TaskRunInfo) GetWhyLabel() string {
+	if x != nil {
+		return x.WhyLabel
+	}
+	return ""
 }
 
 // TaskEventInfo is an event in the life of a task run.
@@ -5492,7 +5519,9 @@ type PinInfo struct {
 	// Time until this task fails if it still waits then.
 	FailsInSeconds float64 `protobuf:"fixed64,14,opt,name=fails_in_seconds,json=failsInSeconds,proto3" json:"fails_in_seconds,omitempty"`
 	// Sticky key that the run uses or frees, written like chat/17. Such a pin can't be moved or released by itself.
-	StickyKey     string `protobuf:"bytes,16,opt,name=sticky_key,json=stickyKey,proto3" json:"sticky_key,omitempty"`
+	StickyKey string `protobuf:"bytes,16,opt,name=sticky_key,json=stickyKey,proto3" json:"sticky_key,omitempty"`
+	// Text to show instead of why_code, as in ExplainedReason.label.
+	WhyLabel      string `protobuf:"bytes,17,opt,name=why_label,json=whyLabel,proto3" json:"why_label,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5635,6 +5664,13 @@ func (x *PinInfo) GetFailsInSeconds() float64 {
 func (x *PinInfo) GetStickyKey() string {
 	if x != nil {
 		return x.StickyKey
+	}
+	return ""
+}
+
+func (x *PinInfo) GetWhyLabel() string {
+	if x != nil {
+		return x.WhyLabel
 	}
 	return ""
 }
@@ -11525,7 +11561,7 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\x10ListRunsResponse\x12&\n" +
 	"\x04runs\x18\x01 \x03(\v2\x12.limpet.v1.RunInfoR\x04runs\x12\x12\n" +
 	"\x04more\x18\x02 \x01(\bR\x04more\x12\x12\n" +
-	"\x04next\x18\x03 \x01(\tR\x04next\"\xd7\x05\n" +
+	"\x04next\x18\x03 \x01(\tR\x04next\"\x9b\x06\n" +
 	"\aRunInfo\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1a\n" +
 	"\bworkflow\x18\x02 \x01(\tR\bworkflow\x12\x16\n" +
@@ -11558,7 +11594,10 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\vreplayed_ms\x18\x16 \x01(\x03R\n" +
 	"replayedMs\x12#\n" +
 	"\rrefuses_retry\x18\x17 \x01(\bR\frefusesRetry\x12'\n" +
-	"\x04call\x18\x18 \x01(\v2\x13.limpet.v1.CallInfoR\x04call\"\xb2\x01\n" +
+	"\x04call\x18\x18 \x01(\v2\x13.limpet.v1.CallInfoR\x04call\x12\x1f\n" +
+	"\vwaits_label\x18\x19 \x01(\tR\n" +
+	"waitsLabel\x12!\n" +
+	"\fwaits_behind\x18\x1a \x01(\tR\vwaitsBehind\"\xb2\x01\n" +
 	"\bCallInfo\x12\x16\n" +
 	"\x06method\x18\x01 \x01(\tR\x06method\x12\x1f\n" +
 	"\vfree_reason\x18\x02 \x01(\tR\n" +
@@ -11580,7 +11619,7 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\x0fidempotency_key\x18\x06 \x01(\tR\x0eidempotencyKey\x12 \n" +
 	"\fkey_until_ms\x18\a \x01(\x03R\n" +
 	"keyUntilMs\x12\x1a\n" +
-	"\bwarnings\x18\b \x03(\tR\bwarnings\"\xad\x06\n" +
+	"\bwarnings\x18\b \x03(\tR\bwarnings\"\xca\x06\n" +
 	"\vTaskRunInfo\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x16\n" +
@@ -11614,7 +11653,8 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\tkey_state\x18\x18 \x01(\tR\bkeyState\x12\x14\n" +
 	"\x05fence\x18\x19 \x01(\x03R\x05fence\x12\x1a\n" +
 	"\bstreamed\x18\x1a \x01(\tR\bstreamed\x12)\n" +
-	"\x10streamed_omitted\x18\x1b \x01(\x03R\x0fstreamedOmitted\"\xcb\x01\n" +
+	"\x10streamed_omitted\x18\x1b \x01(\x03R\x0fstreamedOmitted\x12\x1b\n" +
+	"\twhy_label\x18\x1c \x01(\tR\bwhyLabel\"\xcb\x01\n" +
 	"\rTaskEventInfo\x12\x13\n" +
 	"\x05at_ms\x18\x01 \x01(\x03R\x04atMs\x12\x18\n" +
 	"\aattempt\x18\x02 \x01(\x05R\aattempt\x12\x12\n" +
@@ -11692,7 +11732,7 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\x10ListPinsResponse\x12&\n" +
 	"\x04pins\x18\x01 \x03(\v2\x12.limpet.v1.PinInfoR\x04pins\x12\x12\n" +
 	"\x04more\x18\x02 \x01(\bR\x04more\x12\x12\n" +
-	"\x04next\x18\x03 \x01(\tR\x04next\"\xd0\x03\n" +
+	"\x04next\x18\x03 \x01(\tR\x04next\"\xed\x03\n" +
 	"\aPinInfo\x12\x15\n" +
 	"\x06run_id\x18\x01 \x01(\tR\x05runId\x12\x1a\n" +
 	"\bworkflow\x18\x02 \x01(\tR\bworkflow\x12\x1a\n" +
@@ -11713,7 +11753,8 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\x03why\x18\r \x01(\tR\x03why\x12(\n" +
 	"\x10fails_in_seconds\x18\x0e \x01(\x01R\x0efailsInSeconds\x12\x1d\n" +
 	"\n" +
-	"sticky_key\x18\x10 \x01(\tR\tstickyKey\"E\n" +
+	"sticky_key\x18\x10 \x01(\tR\tstickyKey\x12\x1b\n" +
+	"\twhy_label\x18\x11 \x01(\tR\bwhyLabel\"E\n" +
 	"\x14ReleaseRunPinRequest\x12\x15\n" +
 	"\x06run_id\x18\x01 \x01(\tR\x05runId\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\".\n" +

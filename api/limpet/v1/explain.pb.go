@@ -130,6 +130,10 @@ type Explanation struct {
 	StickyKey string `protobuf:"bytes,22,opt,name=sticky_key,json=stickyKey,proto3" json:"sticky_key,omitempty"`
 	// For workers and keys: further facts, such as the sticky keys that a drain waits for.
 	Facts []*ExplainedFact `protobuf:"bytes,23,rep,name=facts,proto3" json:"facts,omitempty"`
+	// Name of the class, if the object is one of its keys, calls one of its methods, or frees one of its keys.
+	ClassName string `protobuf:"bytes,24,opt,name=class_name,json=className,proto3" json:"class_name,omitempty"`
+	// Name of the method that the task run or run calls. For keys, the method of the run in run_id.
+	Method string `protobuf:"bytes,25,opt,name=method,proto3" json:"method,omitempty"`
 	// Node that answered, number of commands that it has applied to its state, and whether this included all commands
 	// that were committed at the time of the call. If not, the reasons explain why.
 	Node          string `protobuf:"bytes,30,opt,name=node,proto3" json:"node,omitempty"`
@@ -330,6 +334,20 @@ func (x *Explanation) GetFacts() []*ExplainedFact {
 	return nil
 }
 
+func (x *Explanation) GetClassName() string {
+	if x != nil {
+		return x.ClassName
+	}
+	return ""
+}
+
+func (x *Explanation) GetMethod() string {
+	if x != nil {
+		return x.Method
+	}
+	return ""
+}
+
 func (x *Explanation) GetNode() string {
 	if x != nil {
 		return x.Node
@@ -421,7 +439,10 @@ type ExplainedReason struct {
 	// True if the action resolves the reason. Otherwise it only shows more details.
 	ActionSolves bool `protobuf:"varint,7,opt,name=action_solves,json=actionSolves,proto3" json:"action_solves,omitempty"`
 	// What is lost if the action is executed; empty if nothing is lost.
-	Caution       string `protobuf:"bytes,8,opt,name=caution,proto3" json:"caution,omitempty"`
+	Caution string `protobuf:"bytes,8,opt,name=caution,proto3" json:"caution,omitempty"`
+	// Text to show instead of the code, such as "Waiting for its turn". It is set only for calls of classes, and only if the
+	// code would mislead, because it is about limits or pins.
+	Label         string `protobuf:"bytes,9,opt,name=label,proto3" json:"label,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -508,6 +529,13 @@ func (x *ExplainedReason) GetActionSolves() bool {
 func (x *ExplainedReason) GetCaution() string {
 	if x != nil {
 		return x.Caution
+	}
+	return ""
+}
+
+func (x *ExplainedReason) GetLabel() string {
+	if x != nil {
+		return x.Label
 	}
 	return ""
 }
@@ -1383,7 +1411,14 @@ type WaitingGroup struct {
 	// True if there may be more task runs, because a call only counts a limited number.
 	AtLeast bool `protobuf:"varint,5,opt,name=at_least,json=atLeast,proto3" json:"at_least,omitempty"`
 	// Time for which the oldest of them has waited, in milliseconds.
-	OldestMs      int64 `protobuf:"varint,6,opt,name=oldest_ms,json=oldestMs,proto3" json:"oldest_ms,omitempty"`
+	OldestMs int64 `protobuf:"varint,6,opt,name=oldest_ms,json=oldestMs,proto3" json:"oldest_ms,omitempty"`
+	// Text to show instead of the code. It is set only for calls of a class that wait for their turn.
+	Label string `protobuf:"bytes,7,opt,name=label,proto3" json:"label,omitempty"`
+	// Text to show instead of detail: the class, or CLASS.METHOD. It is set only for groups of calls of one class.
+	Subject string `protobuf:"bytes,8,opt,name=subject,proto3" json:"subject,omitempty"`
+	// The key of one of these calls, written like chat/17, and the reason why this call waits. Both are set with subject.
+	ExampleKey    string `protobuf:"bytes,9,opt,name=example_key,json=exampleKey,proto3" json:"example_key,omitempty"`
+	ExampleWhy    string `protobuf:"bytes,10,opt,name=example_why,json=exampleWhy,proto3" json:"example_why,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1460,6 +1495,34 @@ func (x *WaitingGroup) GetOldestMs() int64 {
 	return 0
 }
 
+func (x *WaitingGroup) GetLabel() string {
+	if x != nil {
+		return x.Label
+	}
+	return ""
+}
+
+func (x *WaitingGroup) GetSubject() string {
+	if x != nil {
+		return x.Subject
+	}
+	return ""
+}
+
+func (x *WaitingGroup) GetExampleKey() string {
+	if x != nil {
+		return x.ExampleKey
+	}
+	return ""
+}
+
+func (x *WaitingGroup) GetExampleWhy() string {
+	if x != nil {
+		return x.ExampleWhy
+	}
+	return ""
+}
+
 type WaitingTask struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	TaskRunId string                 `protobuf:"bytes,1,opt,name=task_run_id,json=taskRunId,proto3" json:"task_run_id,omitempty"`
@@ -1472,8 +1535,12 @@ type WaitingTask struct {
 	WaitsMs   int64                  `protobuf:"varint,8,opt,name=waits_ms,json=waitsMs,proto3" json:"waits_ms,omitempty"`
 	// Time until the task run fails if it still waits then; 0 if it has no such time.
 	FailsInSeconds float64 `protobuf:"fixed64,9,opt,name=fails_in_seconds,json=failsInSeconds,proto3" json:"fails_in_seconds,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// Sticky key of the run, written like chat/17; empty if it has none.
+	StickyKey string `protobuf:"bytes,10,opt,name=sticky_key,json=stickyKey,proto3" json:"sticky_key,omitempty"`
+	// Text to show instead of code and detail, as in ExplainedReason.label.
+	Label         string `protobuf:"bytes,11,opt,name=label,proto3" json:"label,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *WaitingTask) Reset() {
@@ -1569,6 +1636,20 @@ func (x *WaitingTask) GetFailsInSeconds() float64 {
 	return 0
 }
 
+func (x *WaitingTask) GetStickyKey() string {
+	if x != nil {
+		return x.StickyKey
+	}
+	return ""
+}
+
+func (x *WaitingTask) GetLabel() string {
+	if x != nil {
+		return x.Label
+	}
+	return ""
+}
+
 type PlanDrainRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// ID, unique prefix of an ID, or name.
@@ -1646,8 +1727,10 @@ type PlanDrainResponse struct {
 	Keys []*PlannedKeys `protobuf:"bytes,6,rep,name=keys,proto3" json:"keys,omitempty"`
 	// True if the worker would serve these keys until they are idle, because of the request or of an earlier drain.
 	KeepsKeysUntilIdle bool `protobuf:"varint,7,opt,name=keeps_keys_until_idle,json=keepsKeysUntilIdle,proto3" json:"keeps_keys_until_idle,omitempty"`
-	unknownFields      protoimpl.UnknownFields
-	sizeCache          protoimpl.SizeCache
+	// Number of runs with the field may_be_interrupted. outcomes counts them as finishes.
+	MayBeInterrupted int64 `protobuf:"varint,8,opt,name=may_be_interrupted,json=mayBeInterrupted,proto3" json:"may_be_interrupted,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *PlanDrainResponse) Reset() {
@@ -1729,6 +1812,13 @@ func (x *PlanDrainResponse) GetKeepsKeysUntilIdle() bool {
 	return false
 }
 
+func (x *PlanDrainResponse) GetMayBeInterrupted() int64 {
+	if x != nil {
+		return x.MayBeInterrupted
+	}
+	return 0
+}
+
 // PlannedKeys describes what a drain would do with the sticky keys of one space.
 type PlannedKeys struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1749,8 +1839,10 @@ type PlannedKeys struct {
 	IdleLimitSeconds float64 `protobuf:"fixed64,8,opt,name=idle_limit_seconds,json=idleLimitSeconds,proto3" json:"idle_limit_seconds,omitempty"`
 	// True if the deadline would come before the end of this time, so that keys in use leave without a free run.
 	DeadlineComesFirst bool `protobuf:"varint,9,opt,name=deadline_comes_first,json=deadlineComesFirst,proto3" json:"deadline_comes_first,omitempty"`
-	unknownFields      protoimpl.UnknownFields
-	sizeCache          protoimpl.SizeCache
+	// True if the space is a class.
+	IsClass       bool `protobuf:"varint,10,opt,name=is_class,json=isClass,proto3" json:"is_class,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *PlannedKeys) Reset() {
@@ -1846,6 +1938,13 @@ func (x *PlannedKeys) GetDeadlineComesFirst() bool {
 	return false
 }
 
+func (x *PlannedKeys) GetIsClass() bool {
+	if x != nil {
+		return x.IsClass
+	}
+	return false
+}
+
 type PlannedRun struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	RunId    string                 `protobuf:"bytes,1,opt,name=run_id,json=runId,proto3" json:"run_id,omitempty"`
@@ -1860,9 +1959,13 @@ type PlannedRun struct {
 	ToWorkerName string `protobuf:"bytes,6,opt,name=to_worker_name,json=toWorkerName,proto3" json:"to_worker_name,omitempty"`
 	Why          string `protobuf:"bytes,7,opt,name=why,proto3" json:"why,omitempty"`
 	// Time until the task fails at the latest, in milliseconds; negative if unknown.
-	WithinMs      int64 `protobuf:"varint,8,opt,name=within_ms,json=withinMs,proto3" json:"within_ms,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	WithinMs int64 `protobuf:"varint,8,opt,name=within_ms,json=withinMs,proto3" json:"within_ms,omitempty"`
+	// Sticky key of the run, written like chat/17; empty if it has none.
+	StickyKey string `protobuf:"bytes,9,opt,name=sticky_key,json=stickyKey,proto3" json:"sticky_key,omitempty"`
+	// True for a call of a class with the outcome finishes, if it may still be unfinished at the deadline of the drain.
+	MayBeInterrupted bool `protobuf:"varint,10,opt,name=may_be_interrupted,json=mayBeInterrupted,proto3" json:"may_be_interrupted,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *PlannedRun) Reset() {
@@ -1949,6 +2052,20 @@ func (x *PlannedRun) GetWithinMs() int64 {
 		return x.WithinMs
 	}
 	return 0
+}
+
+func (x *PlannedRun) GetStickyKey() string {
+	if x != nil {
+		return x.StickyKey
+	}
+	return ""
+}
+
+func (x *PlannedRun) GetMayBeInterrupted() bool {
+	if x != nil {
+		return x.MayBeInterrupted
+	}
+	return false
 }
 
 type OnlyHere struct {
@@ -2166,7 +2283,7 @@ const file_limpet_v1_explain_proto_rawDesc = "" +
 	"\x17limpet/v1/explain.proto\x12\tlimpet.v1\"4\n" +
 	"\x0eExplainRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
-	"\x04kind\x18\x02 \x01(\tR\x04kind\"\xa2\a\n" +
+	"\x04kind\x18\x02 \x01(\tR\x04kind\"\xd9\a\n" +
 	"\vExplanation\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\tR\x02id\x12\x12\n" +
@@ -2193,13 +2310,16 @@ const file_limpet_v1_explain_proto_rawDesc = "" +
 	"\x0erestart_reason\x18\x15 \x01(\tR\rrestartReason\x12\x1d\n" +
 	"\n" +
 	"sticky_key\x18\x16 \x01(\tR\tstickyKey\x12.\n" +
-	"\x05facts\x18\x17 \x03(\v2\x18.limpet.v1.ExplainedFactR\x05facts\x12\x12\n" +
+	"\x05facts\x18\x17 \x03(\v2\x18.limpet.v1.ExplainedFactR\x05facts\x12\x1d\n" +
+	"\n" +
+	"class_name\x18\x18 \x01(\tR\tclassName\x12\x16\n" +
+	"\x06method\x18\x19 \x01(\tR\x06method\x12\x12\n" +
 	"\x04node\x18\x1e \x01(\tR\x04node\x12\x10\n" +
 	"\x03seq\x18\x1f \x01(\x04R\x03seq\x12\x18\n" +
 	"\acurrent\x18  \x01(\bR\acurrent\"9\n" +
 	"\rExplainedFact\x12\x14\n" +
 	"\x05topic\x18\x01 \x01(\tR\x05topic\x12\x12\n" +
-	"\x04text\x18\x02 \x01(\tR\x04text\"\xe9\x01\n" +
+	"\x04text\x18\x02 \x01(\tR\x04text\"\xff\x01\n" +
 	"\x0fExplainedReason\x12\x12\n" +
 	"\x04code\x18\x01 \x01(\tR\x04code\x12\x14\n" +
 	"\x05class\x18\x02 \x01(\tR\x05class\x12\x18\n" +
@@ -2209,7 +2329,8 @@ const file_limpet_v1_explain_proto_rawDesc = "" +
 	"clearsWhen\x12\x16\n" +
 	"\x06action\x18\x06 \x01(\tR\x06action\x12#\n" +
 	"\raction_solves\x18\a \x01(\bR\factionSolves\x12\x18\n" +
-	"\acaution\x18\b \x01(\tR\acaution\"\x8a\x01\n" +
+	"\acaution\x18\b \x01(\tR\acaution\x12\x14\n" +
+	"\x05label\x18\t \x01(\tR\x05label\"\x8a\x01\n" +
 	"\rEventListener\x12\x15\n" +
 	"\x06run_id\x18\x01 \x01(\tR\x05runId\x12\x1a\n" +
 	"\bworkflow\x18\x02 \x01(\tR\bworkflow\x12\x12\n" +
@@ -2280,14 +2401,21 @@ const file_limpet_v1_explain_proto_rawDesc = "" +
 	"\x13ListWaitingResponse\x12/\n" +
 	"\x06groups\x18\x01 \x03(\v2\x17.limpet.v1.WaitingGroupR\x06groups\x12,\n" +
 	"\x05tasks\x18\x02 \x03(\v2\x16.limpet.v1.WaitingTaskR\x05tasks\x12\x12\n" +
-	"\x04more\x18\x03 \x01(\bR\x04more\"\x9e\x01\n" +
+	"\x04more\x18\x03 \x01(\bR\x04more\"\x90\x02\n" +
 	"\fWaitingGroup\x12\x12\n" +
 	"\x04code\x18\x01 \x01(\tR\x04code\x12\x14\n" +
 	"\x05class\x18\x02 \x01(\tR\x05class\x12\x16\n" +
 	"\x06detail\x18\x03 \x01(\tR\x06detail\x12\x14\n" +
 	"\x05count\x18\x04 \x01(\x03R\x05count\x12\x19\n" +
 	"\bat_least\x18\x05 \x01(\bR\aatLeast\x12\x1b\n" +
-	"\toldest_ms\x18\x06 \x01(\x03R\boldestMs\"\xf7\x01\n" +
+	"\toldest_ms\x18\x06 \x01(\x03R\boldestMs\x12\x14\n" +
+	"\x05label\x18\a \x01(\tR\x05label\x12\x18\n" +
+	"\asubject\x18\b \x01(\tR\asubject\x12\x1f\n" +
+	"\vexample_key\x18\t \x01(\tR\n" +
+	"exampleKey\x12\x1f\n" +
+	"\vexample_why\x18\n" +
+	" \x01(\tR\n" +
+	"exampleWhy\"\xac\x02\n" +
 	"\vWaitingTask\x12\x1e\n" +
 	"\vtask_run_id\x18\x01 \x01(\tR\ttaskRunId\x12\x15\n" +
 	"\x06run_id\x18\x02 \x01(\tR\x05runId\x12\x12\n" +
@@ -2297,12 +2425,16 @@ const file_limpet_v1_explain_proto_rawDesc = "" +
 	"\x06detail\x18\x06 \x01(\tR\x06detail\x12\x10\n" +
 	"\x03why\x18\a \x01(\tR\x03why\x12\x19\n" +
 	"\bwaits_ms\x18\b \x01(\x03R\awaitsMs\x12(\n" +
-	"\x10fails_in_seconds\x18\t \x01(\x01R\x0efailsInSeconds\"|\n" +
+	"\x10fails_in_seconds\x18\t \x01(\x01R\x0efailsInSeconds\x12\x1d\n" +
+	"\n" +
+	"sticky_key\x18\n" +
+	" \x01(\tR\tstickyKey\x12\x14\n" +
+	"\x05label\x18\v \x01(\tR\x05label\"|\n" +
 	"\x10PlanDrainRequest\x12\x16\n" +
 	"\x06worker\x18\x01 \x01(\tR\x06worker\x12/\n" +
 	"\x14keep_keys_until_idle\x18\x02 \x01(\bR\x11keepKeysUntilIdle\x12\x1f\n" +
 	"\vdeadline_ms\x18\x03 \x01(\x03R\n" +
-	"deadlineMs\"\xc2\x02\n" +
+	"deadlineMs\"\xf0\x02\n" +
 	"\x11PlanDrainResponse\x12\x1b\n" +
 	"\tworker_id\x18\x01 \x01(\tR\bworkerId\x12\x1f\n" +
 	"\vworker_name\x18\x02 \x01(\tR\n" +
@@ -2311,7 +2443,8 @@ const file_limpet_v1_explain_proto_rawDesc = "" +
 	"\boutcomes\x18\x04 \x03(\v2\x17.limpet.v1.VerdictCountR\boutcomes\x120\n" +
 	"\tonly_here\x18\x05 \x03(\v2\x13.limpet.v1.OnlyHereR\bonlyHere\x12*\n" +
 	"\x04keys\x18\x06 \x03(\v2\x16.limpet.v1.PlannedKeysR\x04keys\x121\n" +
-	"\x15keeps_keys_until_idle\x18\a \x01(\bR\x12keepsKeysUntilIdle\"\x8e\x02\n" +
+	"\x15keeps_keys_until_idle\x18\a \x01(\bR\x12keepsKeysUntilIdle\x12,\n" +
+	"\x12may_be_interrupted\x18\b \x01(\x03R\x10mayBeInterrupted\"\xa9\x02\n" +
 	"\vPlannedKeys\x12\x14\n" +
 	"\x05space\x18\x01 \x01(\tR\x05space\x12\x14\n" +
 	"\x05count\x18\x02 \x01(\x03R\x05count\x12\x12\n" +
@@ -2321,7 +2454,9 @@ const file_limpet_v1_explain_proto_rawDesc = "" +
 	"\rfree_workflow\x18\x06 \x01(\tR\ffreeWorkflow\x12\x10\n" +
 	"\x03why\x18\a \x01(\tR\x03why\x12,\n" +
 	"\x12idle_limit_seconds\x18\b \x01(\x01R\x10idleLimitSeconds\x120\n" +
-	"\x14deadline_comes_first\x18\t \x01(\bR\x12deadlineComesFirst\"\xe7\x01\n" +
+	"\x14deadline_comes_first\x18\t \x01(\bR\x12deadlineComesFirst\x12\x19\n" +
+	"\bis_class\x18\n" +
+	" \x01(\bR\aisClass\"\xb4\x02\n" +
 	"\n" +
 	"PlannedRun\x12\x15\n" +
 	"\x06run_id\x18\x01 \x01(\tR\x05runId\x12\x1a\n" +
@@ -2331,7 +2466,11 @@ const file_limpet_v1_explain_proto_rawDesc = "" +
 	"\tto_worker\x18\x05 \x01(\tR\btoWorker\x12$\n" +
 	"\x0eto_worker_name\x18\x06 \x01(\tR\ftoWorkerName\x12\x10\n" +
 	"\x03why\x18\a \x01(\tR\x03why\x12\x1b\n" +
-	"\twithin_ms\x18\b \x01(\x03R\bwithinMs\"L\n" +
+	"\twithin_ms\x18\b \x01(\x03R\bwithinMs\x12\x1d\n" +
+	"\n" +
+	"sticky_key\x18\t \x01(\tR\tstickyKey\x12,\n" +
+	"\x12may_be_interrupted\x18\n" +
+	" \x01(\bR\x10mayBeInterrupted\"L\n" +
 	"\bOnlyHere\x12\x1a\n" +
 	"\bworkflow\x18\x01 \x01(\tR\bworkflow\x12\x12\n" +
 	"\x04task\x18\x02 \x01(\tR\x04task\x12\x10\n" +

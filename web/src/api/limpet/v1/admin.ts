@@ -684,7 +684,13 @@ export interface RunInfo {
   /** True if the run can't be retried, because it isn't recorded or is the call of a timer. */
   refusesRetry: boolean;
   /** Set if the run is the call of a method, or frees a key of a class. */
-  call?: CallInfo | undefined;
+  call?:
+    | CallInfo
+    | undefined;
+  /** Text to show instead of waits_for and waits_detail, as in ExplainedReason.label. It is usually empty. */
+  waitsLabel: string;
+  /** If the run is a call that waits for its turn: the method of the call at the front of its key's line. */
+  waitsBehind: string;
 }
 
 /** CallInfo describes a run in the terms of classes. */
@@ -787,6 +793,8 @@ export interface TaskRunInfo {
    */
   streamed: string;
   streamedOmitted: string;
+  /** Text to show instead of why_code and why_detail, as in ExplainedReason.label. */
+  whyLabel: string;
 }
 
 /** TaskEventInfo is an event in the life of a task run. */
@@ -973,6 +981,8 @@ export interface PinInfo {
   failsInSeconds: number;
   /** Sticky key that the run uses or frees, written like chat/17. Such a pin can't be moved or released by itself. */
   stickyKey: string;
+  /** Text to show instead of why_code, as in ExplainedReason.label. */
+  whyLabel: string;
 }
 
 export interface ReleaseRunPinRequest {

@@ -82,6 +82,10 @@ export interface Explanation {
   stickyKey: string;
   /** For workers and keys: further facts, such as the sticky keys that a drain waits for. */
   facts: ExplainedFact[];
+  /** Name of the class, if the object is one of its keys, calls one of its methods, or frees one of its keys. */
+  className: string;
+  /** Name of the method that the task run or run calls. For keys, the method of the run in run_id. */
+  method: string;
   /**
    * Node that answered, number of commands that it has applied to its state, and whether this included all commands
    * that were committed at the time of the call. If not, the reasons explain why.
@@ -118,6 +122,11 @@ export interface ExplainedReason {
   actionSolves: boolean;
   /** What is lost if the action is executed; empty if nothing is lost. */
   caution: string;
+  /**
+   * Text to show instead of the code, such as "Waiting for its turn". It is set only for calls of classes, and only if the
+   * code would mislead, because it is about limits or pins.
+   */
+  label: string;
 }
 
 /** EventListener is a task run that was waiting for the key of an event when the event was pushed. */
@@ -266,6 +275,13 @@ export interface WaitingGroup {
   atLeast: boolean;
   /** Time for which the oldest of them has waited, in milliseconds. */
   oldestMs: string;
+  /** Text to show instead of the code. It is set only for calls of a class that wait for their turn. */
+  label: string;
+  /** Text to show instead of detail: the class, or CLASS.METHOD. It is set only for groups of calls of one class. */
+  subject: string;
+  /** The key of one of these calls, written like chat/17, and the reason why this call waits. Both are set with subject. */
+  exampleKey: string;
+  exampleWhy: string;
 }
 
 export interface WaitingTask {
@@ -279,6 +295,10 @@ export interface WaitingTask {
   waitsMs: string;
   /** Time until the task run fails if it still waits then; 0 if it has no such time. */
   failsInSeconds: number;
+  /** Sticky key of the run, written like chat/17; empty if it has none. */
+  stickyKey: string;
+  /** Text to show instead of code and detail, as in ExplainedReason.label. */
+  label: string;
 }
 
 export interface PlanDrainRequest {
@@ -303,6 +323,8 @@ export interface PlanDrainResponse {
   keys: PlannedKeys[];
   /** True if the worker would serve these keys until they are idle, because of the request or of an earlier drain. */
   keepsKeysUntilIdle: boolean;
+  /** Number of runs with the field may_be_interrupted. outcomes counts them as finishes. */
+  mayBeInterrupted: string;
 }
 
 /** PlannedKeys describes what a drain would do with the sticky keys of one space. */
@@ -326,6 +348,8 @@ export interface PlannedKeys {
   idleLimitSeconds: number;
   /** True if the deadline would come before the end of this time, so that keys in use leave without a free run. */
   deadlineComesFirst: boolean;
+  /** True if the space is a class. */
+  isClass: boolean;
 }
 
 export interface PlannedRun {
@@ -344,6 +368,10 @@ export interface PlannedRun {
   why: string;
   /** Time until the task fails at the latest, in milliseconds; negative if unknown. */
   withinMs: string;
+  /** Sticky key of the run, written like chat/17; empty if it has none. */
+  stickyKey: string;
+  /** True for a call of a class with the outcome finishes, if it may still be unfinished at the deadline of the drain. */
+  mayBeInterrupted: boolean;
 }
 
 export interface OnlyHere {

@@ -1,0 +1,130 @@
+package fsm
+
+import (
+	"time"
+
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/fsm/cause"
+	"github.com/limpet-dev/limpet/fsm/say"
+	"github.com/limpet-dev/limpet/fsm/state"
+)
+
+// The calls of a key run one at a time. The rules achieve that with a concurrency limit and with pins, so [WaitReasons]
+// names limits and pins. Users of classes know neither. They see a line of calls, with one call at its front. This file
+// describes that line, and chooses the words for a reason. Clients get the same codes for calls as for other task runs.
+
+// IsCall reports whether a task run calls the method of a class.
+func IsCall(v state.View, t *state.TaskRun) bool {
+	version, hasVersion := v.Version(t.Version)
+	r, hasRun := v.Run(t.Run)
+	return hasVersion && hasRun && r.UsesKey() && version.IsMethod()
+}
+
+// CallAhead returns the call at the front of the key's line, if why means that the call t waits for its turn. Otherwise, it
+// returns nil.
+func CallAhead(v state.View, t *state.TaskRun, why cause.Reason) *state.TaskRun {
+	if why.Code != cause.LimitFull && why.Code != cause.KeyLineFull || !IsCall(v, t) {
+		return nil
+	}
+	key := v.MustRun(t.Run).Sticky.ID
+	front := FrontCall(v, key)
+	if why.Code == cause.LimitFull {
+		limit, holder := why.Args[0], state.RunID(why.Args[4])
+		if limit != limpetv1.StickyKeyPrefix+key.Space() {
+			return nil
+		}
+		if r, ok := v.Run(holder); ok {
+			front = v.MustTaskRun(r.Tasks[0])
+		}
+	}
+	if front == nil || front.ID == t.ID {
+		return nil
+	}
+	return front
+}
+
+// FrontCall returns the call of a key that runs now, or else the call that runs next. It ignores shared calls, and returns
+// nil if the key has no other unfinished call.
+func FrontCall(v state.View, key state.KeyID) *state.TaskRun {
+	for _, stage := range []state.KeyStage{state.KeyStaying, state.KeyReady, state.KeyDeferred} {
+		r := oldestOrdinaryRun(v, key, stage)
+		if r == nil {
+			continue
+		}
+		t := v.MustTaskRun(r.Tasks[0])
+		if t.Status != state.Queued || !t.WaitsForLimit {
+			return t
+		}
+		// A newer call has overtaken the oldest one, for example with a higher priority.
+		if why := WaitReason(v, t); why.Code == cause.LimitFull {
+			if holder, ok := v.Run(state.RunID(why.Args[4])); ok {
+				return v.MustTaskRun(holder.Tasks[0])
+			}
+		}
+		return t
+	}
+	return nil
+}
+
+// CountCallsInLine returns the number of unfinished calls of a key, without the shared calls that run beside them.
+func CountCallsInLine(v state.View, key state.KeyID) int {
+	count := v.CountKeyRuns(key, state.KeyStaying) + v.CountKeyRuns(key, state.KeyReady) + v.CountKeyRuns(key, state.KeyDeferred)
+	examined := 0
+	for r := range v.KeyRuns(key, state.KeyStaying) {
+		if examined++; examined > maxReadyRuns {
+			break
+		}
+		if v.IsSharedCall(r) {
+			count--
+		}
+	}
+	return count
+}
+
+// LineReason describes how many calls wait behind the call front, and what that call does.
+func LineReason(v state.View, front *state.TaskRun) cause.Reason {
+	behind := CountCallsInLine(v, v.MustRun(front.Run).Sticky.ID) - 1
+	return cause.Because(cause.CallsInLine, itoa(behind), v.Task(front).Name, string(front.Run)).From(frontReason(v, front))
+}
+
+// frontReason describes what the call at the front of a line does.
+func frontReason(v state.View, t *state.TaskRun) cause.Reason {
+	if t.Status.Held() {
+		elapsed := formatDuration(max(0, time.Duration(v.Wall()-t.AssignedWall)))
+		if t.KeyState == state.KeyCold {
+			return cause.Because(cause.FrontLoads, elapsed)
+		}
+		return cause.Because(cause.FrontRuns, elapsed)
+	}
+	if t.Status == state.Backoff {
+		return cause.Because(cause.FrontInBackoff, formatDuration(t.Deadline.Sub(v.Now())))
+	}
+	p, isPinned := v.Pin(t.Run)
+	if !isPinned {
+		return cause.Because(cause.FrontWaitsForWorker)
+	}
+	if w, ok := v.Worker(p.Worker); ok && !w.Fits(v.Task(t).Slots) {
+		return cause.Because(cause.FrontWaitsForSlot, w.Name)
+	}
+	return cause.Because(cause.FrontWaitsToStart)
+}
+
+// GuideTo returns the guide to a reason why the task run t waits. For a call, it has the words of classes.
+func GuideTo(v state.View, t *state.TaskRun, why cause.Reason) say.Guide {
+	if front := CallAhead(v, t, why); front != nil {
+		return say.GuideToTurn(LineReason(v, front))
+	}
+	if IsCall(v, t) {
+		return say.GuideToCall(why, string(t.Run), string(t.Worker))
+	}
+	return say.GuideTo(why, string(t.Run), string(t.Worker))
+}
+
+// callTimeoutReason converts the reason for the schedule timeout of a call to the codes for classes.
+func callTimeoutReason(v state.View, t *state.TaskRun, timeout cause.Reason) cause.Reason {
+	if front := CallAhead(v, t, timeout.Causes[0]); front != nil {
+		return cause.Because(cause.CallMissedTurn, append(timeout.Args, v.Task(front).Name, string(front.Run))...)
+	}
+	timeout.Code = cause.CallNotStarted
+	return timeout
+}

@@ -1,0 +1,116 @@
+package say
+
+import (
+	"cmp"
+	"strings"
+
+	"github.com/limpet-dev/limpet/fsm/cause"
+	"github.com/limpet-dev/limpet/internal/shell"
+)
+
+// Users of classes know calls, methods and keys, but no tasks, actions and pins. So a call has its own guides. callGuides
+// replaces the texts whose advice differs for classes, and callWords translates the templates of the others.
+
+// callGuide contains the parts of a [guide] that differ for calls. Empty fields keep the text of the guide.
+type callGuide struct{ label, summary, clears string }
+
+// TurnLabel is the label of a call that waits for the earlier calls of its key.
+const TurnLabel = "Waiting for its turn"
+
+const (
+	keyOnWorkerText = "its key is on {2}"
+	keyWorkerGone   = "Worker of key gone"
+	addWorkerClears = "you add a worker or raise max_keys, or one of their keys "
+	noWorkerClears  = "a worker of the class starts"
+)
+
+var callGuides = map[cause.Code]callGuide{ //nolint:gochecknoglobals // a table that is never changed
+	cause.KeyClosing: {clears: "the running calls of the key have ended, and the worker has closed its instance"},
+	cause.WorkersAtMax: {
+		summary: "there is no room for its key: {2 worker has|workers have} reached max_keys of the class {1q}",
+		clears:  addWorkerClears + "has no more calls, and has left memory",
+	},
+	cause.WorkersKeepKeys: {
+		summary: "there is no room for its key: {2 worker has|workers have} reached max_keys of the class {1q}, which evicts no keys",
+		clears:  addWorkerClears + "reaches its idle time or is released",
+	},
+	cause.NoWorkerRegistered:  {summary: "no worker has this method", clears: "a worker with this method starts"},
+	cause.NoWorkerAlive:       {summary: "all workers with this method have stopped, or are lost, paused or draining", clears: noWorkerClears + ", reconnects or is resumed"},
+	cause.NoWorkerFree:        {summary: "no worker accepted the call"},
+	cause.NoWorkerForAllTasks: {summary: "no live worker can run the call: {*; }", clears: noWorkerClears},
+	cause.SlotsFull:           {clears: "a call on one of them ends, or you add a worker"},
+
+	cause.BehindInQueue:      {label: "Next on its worker", summary: keyOnWorkerText + ", and the call is among the next to start there"},
+	cause.PinWorkerFull:      {label: "Waiting for a slot", clears: "a call of any key ends on that worker; its option slots limits how many run at once"},
+	cause.PinStreamDown:      {label: "Worker of key disconnected", clears: "the worker reconnects, or counts as lost"},
+	cause.PinWorkerPaused:    {label: "Worker of key paused"},
+	cause.PinWorkerDraining:  {label: "Worker of key draining", clears: "the key has moved to another worker, or somebody resumes this worker"},
+	cause.PinWorkerDrained:   {label: "Worker of key drained"},
+	cause.PinLeaseDrained:    {label: "Worker of key drained"},
+	cause.PinLabelsUnmet:     {label: "Worker of key unsuitable"},
+	cause.PinWorkerTooSmall:  {label: "Worker of key unsuitable"},
+	cause.PinWorkerLost:      {label: keyWorkerGone},
+	cause.PinAgentLost:       {label: keyWorkerGone},
+	cause.PinPlaceEmpty:      {label: keyWorkerGone},
+	cause.PinWorkerStopped:   {label: keyWorkerGone},
+	cause.PinAgentStopped:    {label: keyWorkerGone},
+	cause.PinPlaceStopped:    {label: keyWorkerGone},
+	cause.PinWorkerForgotten: {label: keyWorkerGone},
+	cause.PinStateGone:       {label: keyWorkerGone},
+}
+
+// callWords translates templates, so it never changes a name that a user has chosen.
+var callWords = strings.NewReplacer( //nolint:gochecknoglobals // never changed
+	pinnedToText, keyOnWorkerText, "the state of the run", "its state", "task", "call",
+)
+
+// GuideToCall is like [GuideTo], for the call of a class.
+func GuideToCall(r cause.Reason, run, worker string) Guide {
+	g, own := guides[r.Code], callGuides[r.Code]
+	g.class = ClassOf(r.Code)
+	g.summary = cmp.Or(own.summary, callWords.Replace(g.summary))
+	g.clears = cmp.Or(own.clears, callWords.Replace(g.clears))
+	out := g.fill(r, run, worker)
+	out.Label, out.Summary = own.label, cmp.Or(out.Summary, Reason(r))
+	return out
+}
+
+// GuideToTurn returns the guide for a call that waits for its turn. line has the code [cause.CallsInLine].
+func GuideToTurn(line cause.Reason) Guide {
+	return Guide{
+		Class: Wait, Label: TurnLabel, Summary: Reason(line),
+		Clears: "the earlier calls have ended; a key runs one call at a time", Do: fillCommand("limpet explain {3}", line),
+	}
+}
+
+// LineAdvice returns the ways to shorten the wait in a line of calls. line has the code [cause.CallsInLine].
+func LineAdvice(line cause.Reason) []string {
+	const cancel = "to end that call now, use `limpet run cancel {3}`"
+	var advice []string
+	switch line.Causes[0].Code { //nolint:exhaustive // otherwise, the reasons of the call at the front have the advice
+	case cause.FrontRuns, cause.FrontLoads:
+		advice = []string{"a method that only reads needn't wait, if it has the option shared", "the option timeout of `{2}` limits how long it can run", cancel}
+	case cause.FrontInBackoff:
+		advice = []string{"the options retries and backoff of `{2}` decide how long the other calls wait", cancel}
+	case cause.FrontWaitsForSlot:
+		advice = []string{"calls of other keys use all slots of the worker; raise its option slots, or add a worker and lower max_keys"}
+	}
+	for i, text := range advice {
+		advice[i] = fillPlaceholders(text, line)
+	}
+	return advice
+}
+
+// KeyCommand returns the command line that shows a key.
+func KeyCommand(key string) string {
+	return shell.Fill("limpet key get {}", func(string) string { return key })
+}
+
+// callSummaries returns the summaries of the reasons why a call waits.
+func callSummaries(reasons []cause.Reason) string {
+	texts := make([]string, len(reasons))
+	for i, r := range reasons {
+		texts[i] = GuideToCall(r, "", "").Summary
+	}
+	return strings.Join(texts, "; ")
+}

@@ -1,0 +1,168 @@
+package scheduler
+
+import (
+	"fmt"
+	"slices"
+
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/fsm"
+	"github.com/limpet-dev/limpet/fsm/cause"
+	"github.com/limpet-dev/limpet/fsm/say"
+	"github.com/limpet-dev/limpet/fsm/state"
+)
+
+// This file has the parts of explanations that differ for classes. They speak of calls, methods and keys, and leave out
+// the pins and limits behind them. fsm/call_line.go describes the line of a key's calls.
+
+// onWorkerOfKey explains why a call has its worker.
+const onWorkerOfKey = "a call runs on the worker that has its key"
+
+// classKind says whether a space of sticky keys is a class, and where the class keeps its state.
+type classKind int
+
+const (
+	noClass classKind = iota
+	memoryClass
+	storedClass
+)
+
+// classKinds returns the classes of a tenant by name. Callers must not iterate over it, because the order of a map is random.
+func classKinds(v state.View, tenant state.TenantID) map[string]classKind {
+	kinds := map[string]classKind{}
+	for flow := range v.Workflows(tenant) {
+		switch latest := v.MustVersion(flow.Latest); {
+		case latest.Stored:
+			kinds[latest.KeySpace] = storedClass
+		case latest.IsMethod():
+			kinds[latest.KeySpace] = max(kinds[latest.KeySpace], memoryClass)
+		}
+	}
+	return kinds
+}
+
+// savingText says what happens to the state of a key that leaves its worker. The cluster doesn't know whether a class has
+// the hook save.
+func (k classKind) savingText() string {
+	if k == storedClass {
+		return "the cluster stores the state after each call"
+	}
+	return "the state is only in memory; before a key leaves, the worker calls `save` if the class has it"
+}
+
+// spaceNoun, runNoun and taskNoun return the words that the users of a space know.
+func (k classKind) spaceNoun() string { return k.choose("class", "space") }
+func (k classKind) runNoun() string   { return k.choose("call", "run") }
+func (k classKind) taskNoun() string  { return k.choose("call", "task") }
+
+func (k classKind) choose(forClass, other string) string {
+	if k == noClass {
+		return other
+	}
+	return forClass
+}
+
+// classOfRun returns the class and the method that a run calls. The method is empty if the run frees a key of the class.
+// Both are empty for other runs.
+func classOfRun(v state.View, r *state.Run) (class, method string) {
+	version, ok := v.Version(r.Version)
+	switch {
+	case !ok || r.Sticky == nil:
+		return "", ""
+	case r.UsesKey() && version.IsMethod():
+		return version.KeySpace, version.Tasks[0].Name
+	}
+	if freed, _ := state.FreedClass(version.Name); r.FreesKey() && freed == r.Sticky.ID.Space() && classKinds(v, r.Tenant)[freed] != noClass {
+		return freed, ""
+	}
+	return "", ""
+}
+
+// forCall returns the workers that matter for a call: those that are not lost. If none of them has the method, it adds
+// the worker with the method that was lost last.
+func (c *tenantWorkers) forCall(t *state.TaskRun) *tenantWorkers {
+	var latest *state.Worker
+	hasMethod := func(w *state.Worker) bool { return slices.Contains(w.Actions, c.Task(t).Action) }
+	isServed := false
+	for _, w := range c.workers() {
+		switch {
+		case !hasMethod(w):
+		case w.Lease.State != state.LeaseLost:
+			isServed = true
+		case latest == nil || w.Lease.Since > latest.Lease.Since:
+			latest = w
+		}
+	}
+	relevant := slices.DeleteFunc(slices.Clone(c.workers()), func(w *state.Worker) bool {
+		return w.Lease.State == state.LeaseLost && (isServed || w != latest)
+	})
+	return &tenantWorkers{View: c.View, tenant: c.tenant, loaded: true, workersByID: relevant, groups: fsm.GroupWorkers(relevant)}
+}
+
+// factsForCall is like [factsForReason], for a call. It adds the call's place in the line of its key.
+func factsForCall(v *tenantWorkers, t *state.TaskRun, why cause.Reason) []string {
+	if front := fsm.CallAhead(v.View, t, why); front != nil {
+		return say.LineAdvice(fsm.LineReason(v.View, front))
+	}
+	out, r := factsForReason(v.forCall(t), t, why), v.MustRun(t.Run)
+	front := fsm.FrontCall(v.View, r.Sticky.ID)
+	if front == nil || v.IsSharedCall(r) || fsm.CountCallsInLine(v.View, r.Sticky.ID) == 1 {
+		return out
+	}
+	line := fsm.LineReason(v.View, front)
+	return slices.Concat(out, []string{say.Reason(line)}, say.LineAdvice(line))
+}
+
+// callsFact describes the unfinished calls of a key.
+func callsFact(v state.View, id state.KeyID) string {
+	inLine := fsm.CountCallsInLine(v, id)
+	shared := v.CountKeyRuns(id, state.KeyStaying) + countWaitingRuns(v, id) - inLine
+	front := fsm.FrontCall(v, id)
+	if front == nil {
+		return fmt.Sprintf("%d shared call(s)", shared+inLine)
+	}
+	line := fsm.LineReason(v, front)
+	text := say.Reason(line)
+	if inLine == 1 {
+		text = fmt.Sprintf("`%s` %s", v.Task(front).Name, say.Reason(line.Causes[0]))
+	}
+	if shared > 0 {
+		text += fmt.Sprintf("; also %d shared call(s)", shared)
+	}
+	return text
+}
+
+// removeRepeatedFacts removes the facts of a key's explanation that a reason contains too.
+func removeRepeatedFacts(e *limpetv1.Explanation) {
+	e.Facts = slices.DeleteFunc(e.GetFacts(), func(f *limpetv1.ExplainedFact) bool {
+		return slices.ContainsFunc(e.GetReasons(), func(r *limpetv1.ExplainedReason) bool {
+			return r.GetSummary() == f.GetText() || f.GetTopic() == "calls" && slices.Contains(r.GetEvidence(), f.GetText())
+		})
+	})
+}
+
+// closingFacts is like [freeingFacts], for the key of a class.
+func closingFacts(v state.View, b *state.Binding) (out []string) {
+	if n := v.CountKeyRuns(b.ID, state.KeyStaying); n > 0 {
+		out = append(out, fmt.Sprintf("%d call(s) must end on this worker first", n))
+	}
+	if r, ok := v.Run(b.FreeRun); ok {
+		out = append(out, fmt.Sprintf("the worker must close the instance first; that is run %s, which is %s", r.ID, r.Status))
+	}
+	if b.Phase == state.BindingDue || b.Phase == state.BindingDueWithRuns {
+		out = append(out, "the worker closes the instances of other keys first")
+	}
+	return out
+}
+
+// absentKeyFacts describes a key of a class that is neither in memory nor has calls.
+func absentKeyFacts(id state.KeyID) []*limpetv1.ExplainedFact {
+	return slices.Concat(
+		facts("worker", "none; the key is not in memory, and no call waits. Its next call loads it on a worker"),
+		facts("details", "`"+say.KeyCommand(id.Name())+"` shows its state, its earlier calls, and why it has left memory"),
+	)
+}
+
+// callSlotHolder describes a call that uses a slot of its worker.
+func callSlotHolder(v state.View, t *state.TaskRun) string {
+	return fmt.Sprintf("`%s` of the key %q has run for %s", v.Task(t).Name, stickyKeyName(v.MustRun(t.Run)), ageText(v, t.AssignedWall))
+}
