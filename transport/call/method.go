@@ -1,16 +1,36 @@
 package call
 
 import (
+	"bytes"
+	"cmp"
+	"context"
+	"encoding/json"
+	"slices"
+	"strconv"
 	"strings"
 
+	"github.com/limpet-dev/limpet/fsm/definition"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/cpubudget"
+	"github.com/limpet-dev/limpet/internal/input"
+	"github.com/limpet-dev/limpet/transport/apierror"
 )
+
+// A method of a stateful class is an ordinary workflow with the name CLASS.METHOD, whose sticky key is input.key in the
+// space CLASS. Its input is {"key": KEY, "input": ARGUMENT}, and its output is {"output": RESULT}. Both can have the member
+// "hints", which only the libraries read.
+
+// maxNamesInHint limits how many methods an error lists.
+const maxNamesInHint = 20
 
 // IsMethod reports whether a version of a workflow is a method of a stateful class. Unlike
 // [state.Version.IsMethod], it ignores case and the name of the task, so callers also reach workflows that were written by hand.
 func IsMethod(v *state.Version) bool {
 	return v.KeyExpression == state.MethodKeyExpression && len(v.Tasks) == 1 && strings.HasPrefix(strings.ToLower(v.Name), strings.ToLower(v.KeySpace)+".")
 }
+
+// MethodName returns the name of the method for a version that passes [IsMethod].
+func MethodName(v *state.Version) string { return v.Name[min(len(v.Name), len(v.KeySpace)+1):] }
 
 // MethodOf returns the name of a run's method in lower case. It returns false if the run is not the call of a method.
 func MethodOf(view state.View, run *state.Run) (string, bool) {
@@ -19,4 +39,68 @@ func MethodOf(view state.View, run *state.Run) (string, bool) {
 		return "", false
 	}
 	return strings.CutPrefix(strings.ToLower(v.Name), strings.ToLower(v.KeySpace)+".")
+}
+
+// CheckMethodCall returns an error if one of the names in the call of a method is invalid.
+func CheckMethodCall(class, key, method string) error {
+	return cmp.Or(input.Name("class", class), input.Text("key", key, definition.MaxStickyKeyBytes), input.Name("method", method))
+}
+
+// MethodInput returns the input of the run for a call of a method. If argument is empty, the method can use its default value.
+// Errors use field as the name of the argument.
+func MethodInput(field, key string, argument []byte) ([]byte, error) {
+	quoted, err := json.Marshal(key)
+	if err != nil {
+		return nil, err
+	}
+	if len(bytes.TrimSpace(argument)) == 0 {
+		return slices.Concat([]byte(`{"key":`), quoted, []byte("}")), nil
+	}
+	if argument, err = input.JSON(field, argument); err != nil {
+		return nil, err
+	}
+	return slices.Concat([]byte(`{"key":`), quoted, []byte(`,"input":`), argument, []byte("}")), nil
+}
+
+// FindMethod returns the workflow of a method, and the view that it has searched. The workflow is nil if there is no such method.
+func (d *Cluster) FindMethod(ctx context.Context, t state.TenantID, class, method string) (state.View, *state.Workflow, error) {
+	view, found, ok, err := Find(ctx, d, func(v state.View) (*state.Workflow, bool) {
+		w, ok := v.Workflow(t, class+"."+method)
+		return w, ok && IsMethod(v.MustVersion(w.Latest))
+	})
+	if !ok {
+		return view, nil, err
+	}
+	return view, found, nil
+}
+
+// UnknownMethodError returns the error for a method that [Cluster.FindMethod] has not found. It lists the methods of the class.
+func UnknownMethodError(ctx context.Context, view state.View, tenant state.TenantID, class, method string) error {
+	if err := cpubudget.Acquire(ctx); err != nil { // the search for a hint reads all workflows
+		return err
+	}
+	var classes, methods []string
+	for w := range view.Workflows(tenant) {
+		v := view.MustVersion(w.Latest)
+		if !IsMethod(v) {
+			continue
+		}
+		classes = append(classes, v.KeySpace)
+		if strings.EqualFold(v.KeySpace, class) && len(methods) < maxNamesInHint {
+			methods = append(methods, MethodName(v))
+		}
+	}
+	if len(methods) == 0 {
+		return apierror.NotFound("class", class, "no class with this name is registered", HintForUnknownName(class, classes))
+	}
+	slices.Sort(methods)
+	return apierror.NotFound("method", method, "the class has no such method", "use one of: "+strings.Join(methods, ", "))
+}
+
+// HintForUnknownName returns the advice for the name of a workflow or a class that is not among the known names.
+func HintForUnknownName(name string, known []string) string {
+	if near := input.Closest(name, known); near != "" {
+		return "did you mean " + strconv.Quote(near) + "?"
+	}
+	return "start a worker that registers it, or check the name and its namespace"
 }

@@ -1,19 +1,15 @@
 package rest
 
 import (
-	"bytes"
 	"context"
 	"encoding/json"
 	"net/http"
-	"slices"
-	"strconv"
 	"strings"
 	"time"
 	"unicode"
 	"unicode/utf8"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
-	"github.com/limpet-dev/limpet/fsm/definition"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/cpubudget"
 	"github.com/limpet-dev/limpet/internal/input"
@@ -27,19 +23,13 @@ import (
 // This file starts the run, or finds the run of a repeated call. call_wait.go waits for it, call_events.go streams its
 // output, call_answer.go describes its result, and call_headers.go parses headers. A waiting caller has no state in the
 // cluster, so after an error it can continue at any node: with the run's address, with its Idempotency-Key, or with the ID
-// of its last event.
-//
-// A method of a stateful class is an ordinary workflow with the name CLASS.METHOD, whose sticky key is input.key in the
-// space CLASS. Its input is {"key": KEY, "input": ARGUMENT}, and its output is {"output": RESULT}. Both can have the member
-// "hints", which only the libraries read.
+// of its last event. transport/call/method.go describes the runs of methods.
 
 const (
 	idempotencyHeader = "Idempotency-Key"
 	maxIdempotencyTTL = 7 * 24 * time.Hour
 
 	callRoutesHint = "use POST /api/v1/call/CLASS/KEY/METHOD with an escaped key, POST /api/v1/call/WORKFLOW, or GET /api/v1/calls/RUN"
-	// maxNamesInHint limits how many methods an error lists.
-	maxNamesInHint = 20
 )
 
 // callRequest is a checked request to start a run.
@@ -82,10 +72,8 @@ func (s *server) callWorkflow(r *http.Request, tenant state.TenantID) (any, erro
 func (s *server) callMethod(r *http.Request, tenant state.TenantID) (any, error) {
 	return s.waitFor(r, tenant, func() (state.RunID, error) {
 		class, key, method := r.PathValue("class"), r.PathValue("key"), r.PathValue("method")
-		for _, err := range []error{input.Name("class", class), input.Text("key", key, definition.MaxStickyKeyBytes), input.Name("method", method)} {
-			if err != nil {
-				return "", err
-			}
+		if err := call.CheckMethodCall(class, key, method); err != nil {
+			return "", err
 		}
 		body, err := s.readOptionalBody(r, int64(s.MaxMessage))
 		if err != nil {
@@ -95,23 +83,20 @@ func (s *server) callMethod(r *http.Request, tenant state.TenantID) (any, error)
 			return "", input.Invalid("body", string(body), "must be JSON", `a text needs double quotes, as in curl -d '"hello"'`)
 		}
 		c := callRequest{stickyKey: key}
-		if c.input, err = methodInput(key, body); err != nil {
+		if c.input, err = call.MethodInput("body", key, body); err != nil {
 			return "", err
 		}
-		view, found, ok, err := call.Find(r.Context(), s.calls, func(v state.View) (*state.Workflow, bool) {
-			w, ok := v.Workflow(tenant, class+"."+method)
-			return w, ok && call.IsMethod(v.MustVersion(w.Latest))
-		})
+		view, found, err := s.calls.FindMethod(r.Context(), tenant, class, method)
 		if err != nil {
 			return "", err
 		}
 		switch ticket := ticketIn(r.Context()); {
-		case ok && ticket != nil:
+		case found != nil && ticket != nil:
 			c.limitReached = checkUnfinishedCalls(view, ticket, found)
 		case ticket != nil: // a browser gets no hint, so the search for one would be wasted
 			return "", apierror.NotFound("method", method, "no such method is registered", "")
-		case !ok:
-			return "", unknownMethodError(r.Context(), view, tenant, class, method)
+		case found == nil:
+			return "", call.UnknownMethodError(r.Context(), view, tenant, class, method)
 		}
 		c.workflow = found
 		return s.startCall(r, tenant, c)
@@ -158,23 +143,6 @@ func (s *server) listNodeAddresses(*http.Request, state.TenantID) (any, error) {
 	return map[string][]string{"grpc": addresses}, nil
 }
 
-// methodInput returns the input of the run for a call of a method. An empty body means that there is no argument, so
-// the method can use its default value.
-func methodInput(key string, body []byte) ([]byte, error) {
-	quoted, err := json.Marshal(key)
-	if err != nil {
-		return nil, err
-	}
-	if len(bytes.TrimSpace(body)) == 0 {
-		return slices.Concat([]byte(`{"key":`), quoted, []byte("}")), nil
-	}
-	argument, err := input.JSON("body", body)
-	if err != nil {
-		return nil, err
-	}
-	return slices.Concat([]byte(`{"key":`), quoted, []byte(`,"input":`), argument, []byte("}")), nil
-}
-
 func unknownWorkflowError(ctx context.Context, view state.View, tenant state.TenantID, name string) error {
 	if err := cpubudget.Acquire(ctx); err != nil { // the search for a hint reads all workflows
 		return err
@@ -186,36 +154,7 @@ func unknownWorkflowError(ctx context.Context, view state.View, tenant state.Ten
 		}
 		names = append(names, w.Name)
 	}
-	return apierror.NotFound("workflow", name, "no workflow with this name is registered", hintForUnknownName(name, names))
-}
-
-func unknownMethodError(ctx context.Context, view state.View, tenant state.TenantID, class, method string) error {
-	if err := cpubudget.Acquire(ctx); err != nil { // the search for a hint reads all workflows
-		return err
-	}
-	var classes, methods []string
-	for w := range view.Workflows(tenant) {
-		v := view.MustVersion(w.Latest)
-		if !call.IsMethod(v) {
-			continue
-		}
-		classes = append(classes, v.KeySpace)
-		if strings.EqualFold(v.KeySpace, class) && len(methods) < maxNamesInHint {
-			methods = append(methods, v.Name[min(len(v.Name), len(v.KeySpace)+1):])
-		}
-	}
-	if len(methods) == 0 {
-		return apierror.NotFound("class", class, "no class with this name is registered", hintForUnknownName(class, classes))
-	}
-	slices.Sort(methods)
-	return apierror.NotFound("method", method, "the class has no such method", "use one of: "+strings.Join(methods, ", "))
-}
-
-func hintForUnknownName(name string, known []string) string {
-	if near := input.Closest(name, known); near != "" {
-		return "did you mean " + strconv.Quote(near) + "?"
-	}
-	return "start a worker that registers it, or check the name and its namespace"
+	return apierror.NotFound("workflow", name, "no workflow with this name is registered", call.HintForUnknownName(name, names))
 }
 
 // startCall starts the run of a call. If the call repeats one with the same Idempotency-Key, startCall returns the run of
