@@ -79,7 +79,7 @@ func TestEveryMethodRefusesInvalidTokens(t *testing.T) {
 // replay runs, release their keys, pause workflows, and change schedules, filters, rate limits and webhooks. They may
 // read the shared settings, which contain their limits. All other methods are for operators.
 var sdkMethods = []string{
-	"CancelRun", "CreateFilter", "CreateSchedule", "DeleteFilter", "DeleteRateLimit", "DeleteSchedule", "Explain", "GetCaller", "GetClusterStatus", "GetOverview", "GetRun", "GetStickyKey", "GetWorker",
+	"CancelRun", "CreateFilter", "CreateSchedule", "DeleteFilter", "DeleteRateLimit", "DeleteSchedule", "DescribeKey", "Explain", "GetCaller", "GetClusterStatus", "GetOverview", "GetRun", "GetStickyKey", "GetWorker",
 	"ListEvents", "ListFilters", "ListLogs", "ListPins", "ListRateLimits", "ListWebhooks", "CreateWebhook", "DeleteWebhook", "ListRuns", "CountRuns", "ListFailures", "GetRunStats", "RetryRuns", "ListSchedules", "ListSettings", "ListSteps", "ListStickyKeys", "ListTopics", "ListWaiting", "ListWorkers", "ListWorkflows", "PauseRateLimit", "PauseWorkflow", "PlanDrain", "PlanRun", "PutRateLimit",
 	"ReleaseKey", "ReplayRun", "RestoreRun", "SetSchedule", "TriggerRun", "UnpauseWorkflow", "WaitRun",
 }

@@ -12,10 +12,15 @@ import (
 
 // addToAudit adds an action of the caller to the audit log.
 func (s *Service) addToAudit(ctx context.Context, tenant state.TenantID, action, target, reason string) error {
-	_, err := s.calls.Propose(ctx, "record the action in the audit log", &limpetv1.Command{Kind: &limpetv1.Command_RecordAct{RecordAct: &limpetv1.RecordAct{
-		TenantId: string(tenant), Actor: call.CallerActor(ctx), Action: action, Target: target, Reason: reason,
-	}}})
+	_, err := s.calls.Propose(ctx, "record the action in the audit log", auditCommand(ctx, tenant, action, target, reason))
 	return err
+}
+
+// auditCommand returns the command that adds an action of the caller to the audit log.
+func auditCommand(ctx context.Context, tenant state.TenantID, action, target, reason string) *limpetv1.Command {
+	return &limpetv1.Command{Kind: &limpetv1.Command_RecordAct{RecordAct: &limpetv1.RecordAct{
+		TenantId: string(tenant), Actor: call.CallerActor(ctx), Action: action, Target: target, Reason: reason,
+	}}}
 }
 
 // withAudit calls act, which changes the cluster, and records the action in the audit log. If the target is this node,

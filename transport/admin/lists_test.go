@@ -406,7 +406,7 @@ func TestEveryAnswerIsTheSameAfterASnapshot(t *testing.T) {
 		queries := map[string][]string{
 			"GetClusterStatus": {""}, "GetOverview": {""}, "GetCaller": {""}, "ListWaiting": {""}, "ListFailures": {""}, "GetRunStats": {"span=day"},
 			"GetWorker": {"worker=gpu-0", "worker=cpu-5"}, "PlanDrain": {"worker=gpu-0", "worker=talker"},
-			"ListStickyKeys": {""}, "GetStickyKey": {"name=chat/1", "name=chat/2"},
+			"ListStickyKeys": {""}, "GetStickyKey": {"name=chat/1", "name=chat/2"}, "DescribeKey": {"name=chat/1", "name=chat/2", "name=chat/3"},
 			"GetRun":  {"id=" + parent + "&events=true", "id=" + string(s.Runs[0]), "id=" + string(s.Runs[10]), "id=" + string(s.Durable.Run)},
 			"Explain": {"id=" + parent, "id=" + parent + "&kind=pin", "id=" + parent + "/a", "id=gpu-1", "id=" + string(s.Durable.Run)},
 			"PlanRun": {"workflow=hard&desired_worker=gpu-1", "workflow=soft", "workflow=mail"},
@@ -421,7 +421,7 @@ func TestEveryAnswerIsTheSameAfterASnapshot(t *testing.T) {
 			answers := map[string]row{}
 			for i := range adminMethods().Len() {
 				name := string(adminMethods().Get(i).Name())
-				if queries[name] == nil && regexp.MustCompile(`^(Get|List|Explain|Plan)`).MatchString(name) {
+				if queries[name] == nil && regexp.MustCompile(`^(Get|List|Describe|Explain|Plan)`).MatchString(name) {
 					t.Errorf("this test has no request for %s: add one", name)
 				}
 				for _, query := range queries[name] {

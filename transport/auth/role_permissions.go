@@ -193,7 +193,6 @@ var policy = map[string]callRule{ //nolint:gochecknoglobals // a table that is n
 	"/limpet.v1.Admin/ListWaiting":        {inspect, Expensive},
 	"/limpet.v1.Admin/PlanDrain":          {inspect, Expensive},
 	"/limpet.v1.Admin/PlanRun":            {inspect, Expensive},
-	"/limpet.v1.Admin/CallMethod":         {run, Expensive},
 	"/limpet.v1.Admin/TriggerRun":         {run, Expensive},
 	"/limpet.v1.Admin/CancelRun":          {run, Expensive},
 	"/limpet.v1.Admin/ReplayRun":          {run, Expensive},
@@ -231,6 +230,7 @@ var policy = map[string]callRule{ //nolint:gochecknoglobals // a table that is n
 	"/limpet.v1.Admin/ReleaseStickyKey":   {operate, Cheap},
 	"/limpet.v1.Admin/ImportStoredKeys":   {operate, Sized},
 	"/limpet.v1.Admin/DeleteStoredKeys":   {operate, Sized},
+	"/limpet.v1.Admin/CallMethod":         {operate, Expensive}, // a program's calls would displace the whole audit log
 	"/limpet.v1.Admin/ListAudit":          {operate, Expensive},
 	"/limpet.v1.Admin/GetCaller":          {AnyToken, Cheap},
 	"/limpet.v1.Admin/CreateToken":        {administer, Cheap},

@@ -55,14 +55,20 @@ func (c Call) HasMethodTime() bool {
 }
 
 // FreeReason returns the reason in the input of a free run, or "" if the input was not recorded.
-func FreeReason(r *state.Run) string {
-	var input struct {
-		Reason string `json:"reason"`
+func FreeReason(r *state.Run) string { return FreeInputOf(r).Reason }
+
+// FreeInput contains parts of the input of a free run.
+type FreeInput struct {
+	Reason string `json:"reason"`
+	Fence  int64  `json:"fence,string"`
+}
+
+// FreeInputOf returns the zero value if the input of the free run was not recorded.
+func FreeInputOf(r *state.Run) (in FreeInput) {
+	if json.Unmarshal(r.Input, &in) != nil {
+		return FreeInput{}
 	}
-	if json.Unmarshal(r.Input, &input) != nil {
-		return ""
-	}
-	return input.Reason
+	return in
 }
 
 // memberOfRun is like [MemberOf] for the version of a run. It takes the latest version if the run's own was deleted.

@@ -65,7 +65,7 @@ func (q *repeatedCall) runsLessOftenIfSlow() bool { return q.Call != "GetOvervie
 // isReadOnly reports whether a method only reads. A stream is opened with a GET request, which must not change
 // anything.
 func isReadOnly(method string) bool {
-	for _, verb := range []string{"Get", "List", "Explain", "Plan"} {
+	for _, verb := range []string{"Get", "List", "Describe", "Explain", "Plan"} {
 		if strings.HasPrefix(method, verb) {
 			return true
 		}

@@ -6658,7 +6658,9 @@ type DescribeKeyResponse struct {
 	// True if the class is a stored class.
 	IsStoredClass bool `protobuf:"varint,6,opt,name=is_stored_class,json=isStoredClass,proto3" json:"is_stored_class,omitempty"`
 	// Number of the key's events that watchers can still get.
-	Events        int64 `protobuf:"varint,7,opt,name=events,proto3" json:"events,omitempty"`
+	Events int64 `protobuf:"varint,7,opt,name=events,proto3" json:"events,omitempty"`
+	// The name to use in other calls, such as chat/17 for Chat/17. It is empty unless it differs from the name in the request.
+	ExactName     string `protobuf:"bytes,8,opt,name=exact_name,json=exactName,proto3" json:"exact_name,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6742,13 +6744,20 @@ func (x *DescribeKeyResponse) GetEvents() int64 {
 	return 0
 }
 
+func (x *DescribeKeyResponse) GetExactName() string {
+	if x != nil {
+		return x.ExactName
+	}
+	return ""
+}
+
 // KeyDeparture says when and why a key has left its last worker.
 type KeyDeparture struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// As in StickyKeyInfo.closing_reason. It is lost if the key left without a free run because its worker was lost or had
 	// stopped, and empty if the reason is not known.
 	Reason string `protobuf:"bytes,1,opt,name=reason,proto3" json:"reason,omitempty"`
-	// The reason as a sentence.
+	// The reason as a sentence in lower case, without a full stop.
 	Text string `protobuf:"bytes,2,opt,name=text,proto3" json:"text,omitempty"`
 	// The end of the free run; 0 if there was none.
 	AtMs   int64  `protobuf:"varint,3,opt,name=at_ms,json=atMs,proto3" json:"at_ms,omitempty"`
@@ -11832,7 +11841,7 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\rfree_workflow\x18\x04 \x01(\tR\ffreeWorkflow\x12\x1b\n" +
 	"\tnot_saved\x18\x05 \x01(\tR\bnotSaved\"(\n" +
 	"\x12DescribeKeyRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\"\xa9\x02\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\"\xc8\x02\n" +
 	"\x13DescribeKeyResponse\x126\n" +
 	"\x06in_use\x18\x01 \x01(\v2\x1f.limpet.v1.GetStickyKeyResponseR\x05inUse\x12+\n" +
 	"\x04left\x18\x02 \x01(\v2\x17.limpet.v1.KeyDepartureR\x04left\x120\n" +
@@ -11840,7 +11849,9 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\fhides_stored\x18\x04 \x01(\bR\vhidesStored\x12\x18\n" +
 	"\amethods\x18\x05 \x03(\tR\amethods\x12&\n" +
 	"\x0fis_stored_class\x18\x06 \x01(\bR\risStoredClass\x12\x16\n" +
-	"\x06events\x18\a \x01(\x03R\x06events\"\xb9\x01\n" +
+	"\x06events\x18\a \x01(\x03R\x06events\x12\x1d\n" +
+	"\n" +
+	"exact_name\x18\b \x01(\tR\texactName\"\xb9\x01\n" +
 	"\fKeyDeparture\x12\x16\n" +
 	"\x06reason\x18\x01 \x01(\tR\x06reason\x12\x12\n" +
 	"\x04text\x18\x02 \x01(\tR\x04text\x12\x13\n" +

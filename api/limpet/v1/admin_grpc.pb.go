@@ -166,7 +166,7 @@ type AdminClient interface {
 	ReleaseStickyKey(ctx context.Context, in *ReleaseStickyKeyRequest, opts ...grpc.CallOption) (*ReleaseStickyKeyResponse, error)
 	// Returns all that is known about a key, also if no worker holds it. ListRuns and ListLogs return its runs and its log.
 	DescribeKey(ctx context.Context, in *DescribeKeyRequest, opts ...grpc.CallOption) (*DescribeKeyResponse, error)
-	// Starts a call of a method, and records it in the audit log.
+	// Starts a call of a method, and records it in the audit log. It is only for operators, because that log is bounded.
 	CallMethod(ctx context.Context, in *CallMethodRequest, opts ...grpc.CallOption) (*CallMethodResponse, error)
 	// Returns the classes of the tenant, with the room for their keys and the statistics of their calls.
 	ListClasses(ctx context.Context, in *ListClassesRequest, opts ...grpc.CallOption) (*ListClassesResponse, error)
@@ -1059,7 +1059,7 @@ type AdminServer interface {
 	ReleaseStickyKey(context.Context, *ReleaseStickyKeyRequest) (*ReleaseStickyKeyResponse, error)
 	// Returns all that is known about a key, also if no worker holds it. ListRuns and ListLogs return its runs and its log.
 	DescribeKey(context.Context, *DescribeKeyRequest) (*DescribeKeyResponse, error)
-	// Starts a call of a method, and records it in the audit log.
+	// Starts a call of a method, and records it in the audit log. It is only for operators, because that log is bounded.
 	CallMethod(context.Context, *CallMethodRequest) (*CallMethodResponse, error)
 	// Returns the classes of the tenant, with the room for their keys and the statistics of their calls.
 	ListClasses(context.Context, *ListClassesRequest) (*ListClassesResponse, error)

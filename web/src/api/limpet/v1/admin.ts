@@ -1161,6 +1161,8 @@ export interface DescribeKeyResponse {
   isStoredClass: boolean;
   /** Number of the key's events that watchers can still get. */
   events: string;
+  /** The name to use in other calls, such as chat/17 for Chat/17. It is empty unless it differs from the name in the request. */
+  exactName: string;
 }
 
 /** KeyDeparture says when and why a key has left its last worker. */
@@ -1170,7 +1172,7 @@ export interface KeyDeparture {
    * stopped, and empty if the reason is not known.
    */
   reason: string;
-  /** The reason as a sentence. */
+  /** The reason as a sentence in lower case, without a full stop. */
   text: string;
   /** The end of the free run; 0 if there was none. */
   atMs: string;
@@ -1818,7 +1820,7 @@ export interface Admin {
   ReleaseStickyKey(request: ReleaseStickyKeyRequest): Promise<ReleaseStickyKeyResponse>;
   /** Returns all that is known about a key, also if no worker holds it. ListRuns and ListLogs return its runs and its log. */
   DescribeKey(request: DescribeKeyRequest): Promise<DescribeKeyResponse>;
-  /** Starts a call of a method, and records it in the audit log. */
+  /** Starts a call of a method, and records it in the audit log. It is only for operators, because that log is bounded. */
   CallMethod(request: CallMethodRequest): Promise<CallMethodResponse>;
   /** Returns the classes of the tenant, with the room for their keys and the statistics of their calls. */
   ListClasses(request: ListClassesRequest): Promise<ListClassesResponse>;

@@ -1,0 +1,77 @@
+package admin
+
+import (
+	"context"
+	"strings"
+
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/transport/auth"
+	"github.com/limpet-dev/limpet/transport/call"
+	"github.com/limpet-dev/limpet/transport/classes"
+	"github.com/limpet-dev/limpet/transport/request"
+)
+
+// DescribeKey returns where a key is or why it has left its worker, its stored data, and the methods of its class.
+func (s *Service) DescribeKey(ctx context.Context, r *limpetv1.DescribeKeyRequest) (*limpetv1.DescribeKeyResponse, error) {
+	tenant, err := call.Tenant(ctx)
+	if err != nil {
+		return nil, err
+	}
+	asked, err := call.ParseKeyName("name", tenant, r.GetName())
+	if err != nil {
+		return nil, err
+	}
+	if err := s.calls.WaitUpToDate(ctx); err != nil { // operators also need the answer while the cluster has no leader
+		request.Warn(ctx, nil, "the key may have changed: "+call.ErrNotUpToDate.Error())
+	}
+	v := s.view()
+	all := classes.All(v, tenant)
+	id := exactKey(v, all, asked)
+	class, isClass := classes.Find(all, id.Space())
+	out := &limpetv1.DescribeKeyResponse{Methods: class.MethodNames(), IsStoredClass: class.IsStored}
+	if id != asked {
+		out.ExactName = id.Name()
+	}
+	if v.HasStickyKey(id) {
+		out.InUse = stickyKeyDetails(v, id)
+		out.InUse.NotSaved = s.whyNotSaved(v, id)
+	}
+	if events, ok := v.Topic(state.KeyTopicID(id)); ok {
+		out.Events = events.CountMessages()
+	}
+	switch stored, isStored := v.StoredKey(id); {
+	case isStored && mayReadStoredState(ctx):
+		out.Stored = call.DescribeStoredKey(v, stored, true)
+	case isStored:
+		out.HidesStored = true
+	}
+	if _, isBound := v.Binding(id); !isBound {
+		if out.Left, err = s.findDeparture(ctx, v, id, isClass); err != nil {
+			return nil, err
+		}
+	}
+	return out, nil
+}
+
+// exactKey corrects the case of a class: users may write Chat, as in their code, but the libraries register chat. The spaces
+// of other sticky keys must be written exactly.
+func exactKey(v state.View, all []classes.Class, id state.KeyID) state.KeyID {
+	if _, isClass := classes.Find(all, id.Space()); isClass || v.HasStickyKey(id) || v.HasStoredKeys(id.Tenant(), id.Space()) {
+		return id
+	}
+	for _, class := range all {
+		if strings.EqualFold(class.Name, id.Space()) {
+			return state.NewKeyID(id.Tenant(), class.Name, id.Key())
+		}
+	}
+	if lower := strings.ToLower(id.Space()); v.HasStoredKeys(id.Tenant(), lower) { // no worker has registered the class yet
+		return state.NewKeyID(id.Tenant(), lower, id.Key())
+	}
+	return id
+}
+
+func mayReadStoredState(ctx context.Context) bool {
+	claims, ok := auth.FromContext(ctx)
+	return ok && claims.Role.May(auth.RequiredPermissions(limpetv1.Member_GetState_FullMethodName))
+}
