@@ -139,7 +139,7 @@ func TestAlertsUseExportedMetricsAndHaveRunbooks(t *testing.T) {
 func TestDashboardsUseExportedMetrics(t *testing.T) {
 	known := exported(t)
 	files, err := fs.Glob(os.DirFS("../../grafana"), "*.json")
-	if err != nil || len(files) != 3 {
+	if err != nil || len(files) != 4 {
 		t.Fatalf("dashboards: %v, %v", files, err)
 	}
 	ids := map[string]bool{}
@@ -183,8 +183,10 @@ func TestDashboardsUseExportedMetrics(t *testing.T) {
 	}
 }
 
-func TestKEDAAsksForTheRightNumberOfWorkers(t *testing.T) {
-	raw, err := os.ReadFile("../../keda/workers.yaml")
+// readKEDAExample returns the query of an example, and whether KEDA can remove single workers.
+func readKEDAExample(t *testing.T, file string) (query string, scalesDown bool) {
+	t.Helper()
+	raw, err := os.ReadFile("../../keda/" + file)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -204,24 +206,65 @@ func TestKEDAAsksForTheRightNumberOfWorkers(t *testing.T) {
 			}
 		}
 	}
-	if err := yaml.Unmarshal(raw, &o); err != nil || len(o.Spec.Triggers) == 0 {
-		t.Fatalf("the example has %d triggers (error: %v), want at least one", len(o.Spec.Triggers), err)
+	if err := yaml.Unmarshal(raw, &o); err != nil || len(o.Spec.Triggers) != 1 {
+		t.Fatalf("the example has %d triggers (error: %v), want one", len(o.Spec.Triggers), err)
 	}
-	// KEDA must not remove single pods, because it doesn't know which pods have pinned runs.
-	if got := o.Spec.Advanced.HPA.Behavior.ScaleDown.SelectPolicy; got != "Disabled" {
-		t.Errorf("selectPolicy is %q: KEDA could stop a worker while runs are pinned to it", got)
+	query = o.Spec.Triggers[0].Metadata.Query
+	for _, text := range check(exported(t), query) {
+		t.Errorf("%s: %s", query, text)
 	}
-	for _, trigger := range o.Spec.Triggers {
-		for _, text := range check(exported(t), trigger.Metadata.Query) {
-			t.Errorf("%s: %s", trigger.Metadata.Query, text)
-		}
-	}
-	checkWantedWorkers(t, o.Spec.Triggers[0].Metadata.Query)
+	return query, o.Spec.Advanced.HPA.Behavior.ScaleDown.SelectPolicy != "Disabled"
 }
 
-// checkWantedWorkers checks how many workers with ten slots the query of KEDA asks for.
-func checkWantedWorkers(t *testing.T, query string) {
+// evaluate returns the results of a query if two nodes report the given values. Each key is the beginning of a series.
+func evaluate(t *testing.T, query string, values map[string]int) promql.Vector {
 	t.Helper()
+	var series strings.Builder
+	for metric, value := range values {
+		fmt.Fprintf(&series, "%sinstance=\"a\"} %d\n%[1]sinstance=\"b\"} %[2]d\n", metric, value)
+	}
+	engine := promql.NewEngine(promql.EngineOpts{MaxSamples: 1000, Timeout: time.Minute})
+	q, err := engine.NewInstantQuery(t.Context(), loadSeries(t, series.String()), nil, query, time.Unix(0, 0))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer q.Close()
+	got, err := q.Exec(t.Context()).Vector()
+	if err != nil {
+		t.Fatal(err)
+	}
+	return slices.Clone(got)
+}
+
+func TestKEDAAsksForEnoughRoomForKeys(t *testing.T) {
+	query, _ := readKEDAExample(t, "classes.yaml")
+	const ready = "limpet_ready{"
+	keys := func(class, state string) string { return fmt.Sprintf("limpet_class_keys{class=%q,state=%q,", class, state) }
+	for name, c := range map[string]struct {
+		values map[string]int
+		want   []float64
+	}{
+		"before the first worker": {map[string]int{ready: 1}, []float64{0}},
+		"keys in all states":      {map[string]int{ready: 1, keys("chat", "busy"): 3, keys("chat", "idle"): 90, keys("chat", "waiting"): 2}, []float64{95}},
+		"keys of another class":   {map[string]int{ready: 1, keys("chat", "idle"): 1, keys("room", "idle"): 500}, []float64{1}},
+		"no node is ready":        {map[string]int{ready: 0, keys("chat", "idle"): 1}, nil},
+	} {
+		var got []float64
+		for _, sample := range evaluate(t, query, c.values) {
+			got = append(got, sample.F)
+		}
+		if !slices.Equal(got, c.want) {
+			t.Errorf("%s: got %v keys, want %v", name, got, c.want)
+		}
+	}
+}
+
+// The workers have ten slots.
+func TestKEDAAsksForTheRightNumberOfWorkers(t *testing.T) {
+	query, scalesDown := readKEDAExample(t, "workers.yaml")
+	if scalesDown {
+		t.Error("KEDA could stop a worker while runs are pinned to it")
+	}
 	const noRoom, full = `limpet_queue_depth{workflow="train",reason="NO_ROOM_FOR_KEY",`, `limpet_queue_depth{workflow="train",reason="SLOTS_FULL",`
 	const slots, used, keys = `limpet_slots{type="default",`, `limpet_slots_used{type="default",`, `limpet_sticky_keys{space="train",`
 	for name, c := range map[string]struct {
@@ -237,19 +280,9 @@ func checkWantedWorkers(t *testing.T, query string) {
 		"a key finds no room":    {map[string]int{slots: 20, used: 2, keys: 2, noRoom: 1}, 3},
 		"no room in ten workers": {map[string]int{slots: 100, used: 10, keys: 10, noRoom: 1}, 13},
 	} {
-		var series strings.Builder
 		c.values["limpet_ready{"] = 1
-		for metric, value := range c.values {
-			fmt.Fprintf(&series, "%sinstance=\"a\"} %d\n%[1]sinstance=\"b\"} %[2]d\n", metric, value)
+		if got := evaluate(t, query, c.values); len(got) != 1 || math.Ceil(got[0].F/10) != c.want {
+			t.Errorf("%s: got %v slots, want %v workers", name, got, c.want)
 		}
-		engine := promql.NewEngine(promql.EngineOpts{MaxSamples: 1000, Timeout: time.Minute})
-		q, err := engine.NewInstantQuery(t.Context(), loadSeries(t, series.String()), nil, query, time.Unix(0, 0))
-		if err != nil {
-			t.Fatal(err)
-		}
-		if got, err := q.Exec(t.Context()).Vector(); err != nil || len(got) != 1 || math.Ceil(got[0].F/10) != c.want {
-			t.Errorf("%s: got %v slots (error: %v), want %v workers", name, got, err, c.want)
-		}
-		q.Close()
 	}
 }
