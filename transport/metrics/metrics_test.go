@@ -150,6 +150,14 @@ func TestSeriesStartAtZero(t *testing.T) {
 		"limpet_sticky_key_starts_total":        {[]string{"other away", "other cold", "other warm"}, false},
 		"limpet_sticky_key_ends_total":          {nil, false},
 		"limpet_sticky_key_free_failures_total": {[]string{"other"}, false},
+
+		"limpet_class_keys":                  {[]string{"other busy", "other idle", "other waiting"}, false},
+		"limpet_class_keys_needed":           {[]string{"other"}, false},
+		"limpet_class_key_room":              {[]string{"other"}, false},
+		"limpet_class_workers":               {[]string{"other"}, false},
+		"limpet_class_step_duration_seconds": {[]string{"other load", "other save", "other wait"}, false},
+		"limpet_method_calls_total":          {[]string{"other cancelled", "other completed", "other failed"}, false},
+		"limpet_method_duration_seconds":     {[]string{"other"}, false},
 	}
 	for name, f := range own {
 		want, found := special[name]
