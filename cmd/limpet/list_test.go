@@ -43,6 +43,7 @@ var listCases = []listCase{
 	{"rate-limit list --search api", "key", 3},
 	{"topic list --search chat", "name", 3},
 	{"workflow list", "name", 7},
+	{"class list", "name", 3},
 	{"webhook list", "name", 3},
 	{"tenant list", "name", 4},
 	{"token list --tenant team-0", "id", 3},
@@ -127,6 +128,13 @@ func createListedObjects(t *testing.T, run commandRunner) {
 	if err := os.WriteFile(secret, []byte("s3cret"), 0o600); err != nil {
 		t.Fatal(err)
 	}
+	keys := filepath.Join(t.TempDir(), "keys.jsonl")
+	if err := os.WriteFile(keys, []byte(`{"class":"x","key":"1","state":{}}
+{"class":"y","key":"1","state":{}}
+{"class":"z","key":"1","state":{}}`), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	run(t, "key import "+keys)
 	for i := range 3 {
 		for line := range strings.Lines(strings.ReplaceAll(`run trigger stay --metadata {"team":"a"}
 			run trigger `+[]string{`stay --metadata {"team":"b"}`, `hold --metadata {"team":"a"}`}[i%2]+`
@@ -158,7 +166,7 @@ func changeListedObjects(t *testing.T, run commandRunner) {
 	for _, line := range []string{
 		"worker resume gpu-1", `run trigger stay --metadata {"team":"a"}`, "run cancel --workflow hold --yes", "schedule create greet --cron @yearly --name later",
 		"filter create greet --scope eu --expression true", "rate-limit delete 1-api --yes", "webhook delete hook-1 --yes", "tenant delete team-2 --yes",
-		"settings set memory-runs=1234", "key release b/1", "topic delete 1-chat --yes",
+		"settings set memory-runs=1234", "key release b/1", "topic delete 1-chat --yes", "key delete y/1 --yes",
 	} {
 		run(t, line)
 	}

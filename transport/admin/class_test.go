@@ -36,7 +36,7 @@ type servedClass struct {
 
 func newServedClass(t *testing.T) *servedClass {
 	t.Helper()
-	cluster := transporttest.New(t, transporttest.Config{Decide: func(v state.View, now state.Instant) []fsm.Command { return scheduler.Decide(v, now) }})
+	cluster := transporttest.New(t, transporttest.Config{Decide: func(v state.View, _ state.Instant) []fsm.Command { return scheduler.Plan(v) }})
 	synctest.Wait()
 	n := cluster.Nodes[0]
 	c := &servedClass{

@@ -173,7 +173,7 @@ func TestHiddenNamesAreCountedAsOther(t *testing.T) {
 		t.Error("anonymize changed its argument, which is the page with all names")
 	}
 	for name := range labelsChosenByUsers {
-		if m, _, _, _ := newTestMetrics(); !strings.Contains(requestPage(t, m.Page(NamesNone, allowNone), "/metrics").Body.String(), "\n"+name+"{") {
+		if m, _, _, _ := newTestMetrics(); !strings.Contains(requestPage(t, m.Page(NamesNone, allowNone), "/metrics").Body.String(), "\n# TYPE "+name+" ") {
 			t.Errorf("%s is not on the page", name)
 		}
 	}
