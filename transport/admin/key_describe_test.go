@@ -66,7 +66,7 @@ func TestDescribeKeySaysWhyAKeyHasLeft(t *testing.T) {
 			k.free()
 		}},
 		"evicted": {options: frees, reason: "evicted", hasFreeRun: true, leave: func(k leavingKey) { k.evictFor("chat/2"); k.free() }},
-		"moved": {options: frees, reason: "moved", hasFreeRun: true, waits: true, leave: func(k leavingKey) { k.evictFor("chat/1"); k.free() }},
+		"moved":   {options: frees, reason: "moved", hasFreeRun: true, waits: true, leave: func(k leavingKey) { k.evictFor("chat/1"); k.free() }},
 		"second departure": {options: idles, reason: "released", hasFreeRun: true, leave: func(k leavingKey) {
 			k.cluster.Advance(2 * time.Second)
 			k.free()

@@ -246,6 +246,7 @@ func TestEveryFieldOfAListIsTested(t *testing.T) {
 			"ListWaiting":    {"code", "limit"},                                                                     // see TestWaitingTasksByCodeAndLimit
 			"ListStickyKeys": {"space", "worker", "state", "prefix", "limit", "cursor"}, "ListRuns": {"sticky_key"}, // see TestStickyKeysByFilterAndPage
 		}
+		tested["ListClasses"] = []string{}                                 // see TestAClassShowsTheTimesOfItsCallsAndItsNotableKeys
 		tested["ListRuns"] = append(tested["ListRuns"], "by_end", "group") // see TestFailuresAreGrouped
 		for field := range strings.FieldsSeq("status workflow limit worker metadata id_prefix since_seconds parent cursor sticky_key since_ms until_ms by_end error group") {
 			tested["ListFailures"] = append(tested["ListFailures"], field) // see TestCountsAndFailuresHaveTheFiltersOfTheList
@@ -402,8 +403,10 @@ func TestEveryAnswerIsTheSameAfterASnapshot(t *testing.T) {
 		keys.warmUp(worker, "chat/1", "chat/2")
 		s.call("ReleaseStickyKey", "name=chat/2")
 		keys.say("chat/2")
+		putChat(t, keys.client.Conn, &limpetv1.ClassOptions{})
 		parent := string(s.Parent)
 		queries := map[string][]string{
+			"ListClasses": {""}, "GetClass": {"name=chat"},
 			"GetClusterStatus": {""}, "GetOverview": {""}, "GetCaller": {""}, "ListWaiting": {""}, "ListFailures": {""}, "GetRunStats": {"span=day"},
 			"GetWorker": {"worker=gpu-0", "worker=cpu-5"}, "PlanDrain": {"worker=gpu-0", "worker=talker"},
 			"ListStickyKeys": {""}, "GetStickyKey": {"name=chat/1", "name=chat/2"}, "DescribeKey": {"name=chat/1", "name=chat/2", "name=chat/3"},
