@@ -1,47 +1,84 @@
-// Calculates the layout of a run's graph.
-import { Graph, layout } from '@dagrejs/dagre';
+// Calculates the layout of a run's graph in layers. Each step stands one layer behind its latest parent, and as close as possible
+// to the middle of its parents. A line that skips layers gets a lane in each of them, so that it passes between the steps.
+// A library for this would take a sixth of the size that the page may have.
 
 export interface Step { id: string; name: string; parents: string[] }
 export interface Box { id: string; x: number; y: number }
 export interface Plan { boxes: Box[]; lines: string[]; width: number; height: number }
+
+/** A step or a lane. `breadth` and `middle` are measured across the direction of the graph. */
+interface Spot { layer: number; breadth: number; middle: number; parents: Spot[]; isLane?: boolean; lane?: Spot }
+
+const gap = 14;
+const margin = 2;
 
 /**
  * Returns the positions of the steps and the lines between them. Parents can be given by id or by name. If down is
  * true, the graph goes from top to bottom, for narrow windows.
  */
 export function place(steps: Step[], size: { w: number; h: number }, down = false): Plan {
-  const g = new Graph({ multigraph: false });
-  g.setGraph({ rankdir: down ? 'TB' : 'LR', nodesep: 14, ranksep: down ? 30 : 36, marginx: 2, marginy: 2 });
-  g.setDefaultEdgeLabel(() => ({}));
-  const known = new Map<string, string>();
-  for (const s of steps) {
-    known.set(s.name, s.id);
-    known.set(s.id, s.id);
-    g.setNode(s.id, { width: size.w, height: size.h });
-  }
-  for (const s of steps) {
-    for (const p of s.parents) {
-      const from = known.get(p);
-      if (from && from !== s.id) g.setEdge(from, s.id);
-    }
-  }
-  layout(g);
-  const graph = g.graph() as { width?: number; height?: number };
-  const boxes = steps.map((s) => {
-    const n = g.node(s.id) as { x: number; y: number };
-    return { id: s.id, x: n.x - size.w / 2, y: n.y - size.h / 2 };
+  const [length, breadth, layerGap] = down ? [size.h, size.w, 30] : [size.w, size.h, 36];
+  const { spots, layers } = assignLayers(steps, breadth);
+  layers.forEach(spread);
+  const all = layers.flat();
+  const edge = all.reduce((least, s) => Math.min(least, s.middle - s.breadth / 2), 0) - margin;
+  const start = (s: Spot): number => margin + s.layer * (length + layerGap);
+  const turn = (along: number, across: number): [number, number] => (down ? [across - edge, along] : [along, across - edge]);
+  const line = (from: Spot, to: Spot): string => {
+    const bend = start(to) - layerGap / 2;
+    const curve = `M${turn(start(from) + length, from.middle)}C${turn(bend, from.middle)} ${turn(bend, to.middle)} ${turn(start(to), to.middle)}`;
+    return to.isLane ? `${curve}L${turn(start(to) + length, to.middle)}` : curve;
+  };
+  const boxes = spots.map((s, i) => {
+    const [x, y] = turn(start(s), s.middle - breadth / 2);
+    return { id: steps[i].id, x, y };
   });
-  const lines = g.edges().map((e) => {
-    const a = g.node(e.v) as { x: number; y: number };
-    const b = g.node(e.w) as { x: number; y: number };
-    return down
-      ? curve(a.x, a.y + size.h / 2, b.x, b.y - size.h / 2, true)
-      : curve(a.x + size.w / 2, a.y, b.x - size.w / 2, b.y, false);
-  });
-  return { boxes, lines, width: graph.width ?? size.w, height: graph.height ?? size.h };
+  const farEdge = all.reduce((most, s) => Math.max(most, s.middle + s.breadth / 2), 0) + margin;
+  const [width, height] = turn(layers.length * (length + layerGap) - layerGap + 2 * margin, farEdge);
+  return { boxes, lines: all.flatMap((s) => s.parents.map((p) => line(p, s))), width, height };
 }
 
-function curve(x1: number, y1: number, x2: number, y2: number, down: boolean): string {
-  const [a, b] = down ? [`${x1} ${(y1 + y2) / 2}`, `${x2} ${(y1 + y2) / 2}`] : [`${(x1 + x2) / 2} ${y1}`, `${(x1 + x2) / 2} ${y2}`];
-  return `M${x1} ${y1}C${a} ${b} ${x2} ${y2}`;
+/** Returns the spot of each step, and the spots of each layer. All parents of a spot are in the layer before it. */
+function assignLayers(steps: Step[], breadth: number): { spots: Spot[]; layers: Spot[][] } {
+  const known = new Map(steps.flatMap((s) => [[s.name, s], [s.id, s]]));
+  const made = new Map<Step, Spot | undefined>();
+  const layers: Spot[][] = [];
+  const add = (spot: Spot): Spot => {
+    (layers[spot.layer] ??= []).push(spot);
+    return spot;
+  };
+  // All lines from one step share its lanes.
+  const extend = (from: Spot, layer: number): Spot => (from.layer === layer ? from
+    : extend(from.lane ??= add({ layer: from.layer + 1, breadth: 0, middle: 0, parents: [from], isLane: true }), layer));
+  const spotOf = (step?: Step): Spot | undefined => {
+    if (!step || made.has(step)) return step && made.get(step);
+    made.set(step, undefined); // a parent that closes a cycle is ignored
+    const parents = [...new Set(step.parents.flatMap((p) => spotOf(known.get(p)) ?? []))];
+    const layer = Math.max(-1, ...parents.map((p) => p.layer)) + 1;
+    made.set(step, add({ layer, breadth, middle: 0, parents: parents.map((p) => extend(p, layer - 1)) }));
+    return made.get(step);
+  };
+  return { spots: steps.flatMap((s) => spotOf(s) ?? []), layers };
+}
+
+/** Positions the spots of a layer. Spots that would overlap form a group, whose middle is the average of their ideal positions. */
+function spread(layer: Spot[]): void {
+  for (const s of layer) s.middle = s.parents.reduce((sum, p) => sum + p.middle / s.parents.length, 0);
+  const groups: { spots: Spot[]; middle: number; breadth: number }[] = [];
+  for (const s of layer.sort((a, b) => a.middle - b.middle)) {
+    let group = { spots: [s], middle: s.middle, breadth: s.breadth + gap };
+    for (let last = groups.at(-1); last && group.middle - last.middle < (group.breadth + last.breadth) / 2; last = groups.at(-1)) {
+      const spots = [...last.spots, ...group.spots];
+      group = { spots, middle: (last.middle * last.spots.length + group.middle * group.spots.length) / spots.length, breadth: last.breadth + group.breadth };
+      groups.pop();
+    }
+    groups.push(group);
+  }
+  for (const group of groups) {
+    let edge = group.middle - group.breadth / 2;
+    for (const s of group.spots) {
+      s.middle = edge + (s.breadth + gap) / 2;
+      edge += s.breadth + gap;
+    }
+  }
 }
