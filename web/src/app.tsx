@@ -12,6 +12,8 @@ import { AskDialog } from './ui/dialog';
 import { Mark } from './ui/icons';
 import { JsonDialog } from './ui/json';
 import { Empty } from './ui/parts';
+import { Class } from './views/class';
+import { Classes } from './views/classes';
 import { Events } from './views/events';
 import { Failures } from './views/failures';
 import { Key } from './views/key';
@@ -34,9 +36,11 @@ import { Workflow } from './views/workflow';
 import { Workflows } from './views/workflows';
 
 function Screen() {
-  const [place = '', id] = route.value.path;
+  const [place = '', ...rest] = route.value.path;
+  const id = rest.join('/'); // in an address that was typed by hand, the slash of a key is not encoded
   switch (place) {
     case '': case 'login': return <Overview />;
+    case 'classes': return id ? <Class key={id} name={id} /> : <Classes />;
     case 'runs': return id ? <Run key={id} id={id} /> : <Runs />;
     case 'failures': return <Failures />;
     case 'workers': return id ? <Worker key={id} id={id} /> : <Workers />;
@@ -57,7 +61,7 @@ function App() {
   const path = route.value.path.join('/');
   useEffect(() => {
     const place = places.find((p) => p.path === (route.value.path[0] ?? ''));
-    document.title = `${place?.title ?? 'Limpet'}${route.value.path[1] ? ` ${route.value.path[1].slice(0, 8)}` : ''} · Limpet`;
+    document.title = `${place?.title ?? 'Limpet'}${route.value.path[1] ? ` ${route.value.path[1].slice(0, /^(keys|classes)$/.test(route.value.path[0]) ? 40 : 8)}` : ''} · Limpet`;
     document.querySelector<HTMLElement>('main h1')?.focus({ preventScroll: true });
   }, [path]);
   if (session.value === undefined) return <main class="splash"><Mark size={48} /><p class="muted" role="status">{link.value === 'lost' ? 'This node is not responding.' : refusal.value || 'Connecting…'}</p></main>;

@@ -121,6 +121,48 @@ test('a group of failed runs is retried, and no completed task runs again', asyn
   await until('the replayed runs', 2, () => executions('charge') === 24);
 });
 
+test('a key is called, released and deleted, its texts stay text, and the audit log has each action', async () => {
+  const html = '<img src=x onerror=alert(1)>';
+  const key = `a/../b?c#d%2F ${html} \u05e9\u05dc\u05d5\u05dd`;
+  const answer = page.getByRole('region', { name: 'Answer' });
+  const call = async (method) => {
+    await page.getByLabel('Method').selectOption(method);
+    await page.getByLabel('Argument').fill(html);
+    await page.getByRole('button', { name: 'Call', exact: true }).click();
+  };
+  cluster.startNotes();
+  await page.getByRole('link', { name: 'Classes' }).click();
+  await page.getByRole('link', { name: 'notes' }).click();
+  await page.getByLabel('Key', { exact: true }).fill(key);
+  await page.getByRole('button', { name: 'Open key' }).click();
+  await page.getByText('A call creates its instance').waitFor();
+  await call('add');
+  await answer.getByText(`streamed ${html}`).waitFor();
+  await answer.getByText('"count": 1').waitFor();
+  await call('refuse');
+  await answer.getByText(`refused ${html}`).waitFor();
+
+  await page.getByRole('button', { name: 'Release…' }).click();
+  await confirm('Release', page.getByText('Left memory', { exact: true }));
+  const calls = page.getByRole('table', { name: 'Finished calls' });
+  await calls.getByText('left memory (released)').waitFor();
+  await calls.getByText(`refused ${html}`).waitFor();
+  await page.getByRole('list', { name: 'Log' }).getByText(`logged ${html}`).waitFor();
+  await page.locator('.fields').getByText(html).waitFor();
+  assert.equal(await page.locator('h1 bdi').textContent(), `notes/${key}`);
+  assert.equal(await page.locator('img, .notice.bad').count(), 0);
+
+  await page.getByRole('button', { name: 'Delete…' }).click();
+  await confirm('Delete', page.getByText('Nothing is stored for this key.'));
+  await call('add');
+  await answer.getByText('"count": 1').waitFor();
+
+  await page.evaluate(() => { location.hash = '#/events?view=audit'; });
+  const acts = page.getByRole('table', { name: 'Audit log' }).locator('td.main', { hasText: 'notes' });
+  await acts.nth(4).waitFor();
+  assert.deepEqual((await acts.allTextContents()).map((text) => text.split(' ')[0]), ['call', 'delete', 'release', 'call', 'call']);
+});
+
 test('a webhook is created, and its requests are listed as events', async () => {
   await page.evaluate(() => { location.hash = '#/triggers?view=webhooks'; });
   await page.getByRole('button', { name: 'New webhook' }).click();

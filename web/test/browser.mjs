@@ -5,12 +5,15 @@ import { createRequire } from 'node:module';
 import { after, before, test } from 'node:test';
 import assert from 'node:assert/strict';
 import { launchChromium, shown } from './chromium.mjs';
-import { durableRun, failedRun, hostile, keyedRun, lostKey, lostRun, oddKey, shownRun, workers } from './sample.mjs';
+import { busyKey, failedCall, freeRun, hostile, hostileKey, largeKey, leftKey, slowCall, waitingCall } from './sample-classes.mjs';
+import { durableRun, failedRun, keyedRun, lostKey, lostRun, oddKey, shownRun, workers } from './sample.mjs';
 import { serve } from './server.mjs';
 
 const out = process.env.UI_PICTURES ?? new URL('../../.cache/ui/', import.meta.url).pathname;
 const axe = await readFile(createRequire(import.meta.url).resolve('axe-core/axe.min.js'), 'utf8');
 const only = process.env.UI_ONLY?.split(',');
+
+const keyPath = (name) => `#/keys/${encodeURIComponent(name)}`;
 
 const screens = {
   overview: '#/', runs: '#/runs', 'runs-failed': '#/runs?status=FAILED', 'runs-waiting': '#/runs?status=WAITING', 'run-lost': `#/runs/${lostRun}`, 'run-durable': `#/runs/${durableRun}`, run: `#/runs/${shownRun}`, 'run-waits': `#/runs/${shownRun}?step=train`, 'run-events': `#/runs/${shownRun}?tab=events`,
@@ -18,6 +21,9 @@ const screens = {
   'worker-drains': `#/workers/${workers[4].id}`, pins: '#/pins', 'pins-list': '#/pins?view=list', queue: '#/queue?code=PIN_WORKER_FULL', workflows: '#/workflows', workflow: '#/workflows/train-model', triggers: '#/triggers', filters: '#/triggers?view=filters', webhooks: '#/triggers?view=webhooks', limits: '#/limits', events: '#/events', 'events-cluster': '#/events?view=cluster', audit: '#/events?view=audit',
   failures: '#/failures', 'run-failed': `#/runs/${failedRun}`, 'runs-range': '#/runs?status=FAILED&from=2026-12-26T14:00&by=end&group=9f2c51aa0d33e780', 'workflow-week': '#/workflows/train-model?span=week',
   keys: '#/keys', key: '#/keys/chat%2F17', 'key-long': `#/keys/chat%2F${'x'.repeat(256)}`, 'run-keyed': `#/runs/${keyedRun}`,
+  classes: '#/classes', class: '#/classes/assistant', 'class-full': '#/classes/kernel', 'class-unknown': '#/classes/nope', method: '#/workflows/assistant.ask',
+  'key-busy': keyPath(busyKey), 'key-left': keyPath(leftKey), 'key-large': keyPath(largeKey), 'key-hostile': keyPath(hostileKey), 'key-new': '#/keys/assistant/new', 'key-unknown': keyPath('nope/1'),
+  call: `#/runs/${slowCall}`, 'call-failed': `#/runs/${failedCall}`, 'call-waits': `#/runs/${waitingCall}`, 'call-frees': `#/runs/${freeRun}`,
   lab: '#/lab', members: '#/settings', tokens: '#/settings?tab=tokens', about: '#/settings?tab=about',
 };
 
@@ -170,7 +176,7 @@ test('a key with special characters stays the same from its run to its release',
   await page.locator('a.key').click();
   await page.getByText('Leaves after').waitFor();
   assert.equal(await page.locator('h1 bdi').textContent(), oddKey);
-  assert.equal(await page.locator('.command code').textContent(), `limpet key get '${oddKey.replace("'", "'\\''")}'`);
+  assert.equal(await page.locator('.head .command code').textContent(), `limpet key get '${oddKey.replace("'", "'\\''")}'`);
   await page.getByRole('button', { name: 'Release…' }).click();
   await page.getByLabel('Reason').fill('too large');
   await page.getByRole('button', { name: 'Release', exact: true }).click();
@@ -242,6 +248,98 @@ async function openAlone(t, path) {
   return { own, page, faults, dialog: page.locator('dialog'), sent: (method) => own.calls.filter((c) => c.method === method).map((c) => c.request) };
 }
 
+test('the form of a key sends JSON as it is and other text as a string, and keeps its text during updates', async (t) => {
+  const { own, page, faults, sent } = await openAlone(t, keyPath(leftKey));
+  const answer = page.getByRole('region', { name: 'Answer' });
+  for (const text of ['', 'hello "you"', '{"n": 9007199254740993}']) {
+    await page.getByLabel('Argument').fill(text);
+    await Promise.all([page.waitForResponse(/CallMethod/), page.getByRole('button', { name: 'Call', exact: true }).click()]);
+  }
+  assert.deepEqual(sent('CallMethod'), ['', '"hello \\"you\\""', '{"n": 9007199254740993}'].map((argument) => ({ name: leftKey, method: 'ask', argument })));
+  await answer.getByText('Your order left the warehouse today.').waitFor();
+  await answer.getByText('"tokens": 9007199254740993').waitFor();
+  await page.getByLabel('Method').selectOption('summarize');
+  const describe = own.now.answers.DescribeKey;
+  own.now.answers.DescribeKey = () => describe({ name: busyKey });
+  await page.getByText('in memory, busy').waitFor();
+  assert.equal(await page.getByLabel('Argument').inputValue(), '{"n": 9007199254740993}');
+  await page.getByLabel('Argument').press('Control+Enter');
+  await answer.getByText('Traceback').waitFor();
+  assert.deepEqual([...await inspect(page, 'key-answer'), ...faults], []);
+});
+
+test('the calls of a key are found behind empty pages, and are paged and filtered', async (t) => {
+  const { own, page, faults, sent } = await openAlone(t, '#/');
+  const list = own.now.answers.ListRuns;
+  own.now.answers.ListRuns = (q) => ({ undefined: { runs: [], more: true, next: 'a' }, a: { runs: [], more: true, next: '0' } }[q.cursor] ?? list(q));
+  await page.evaluate((hash) => { location.hash = hash; }, keyPath(busyKey));
+  const table = page.getByRole('table', { name: 'Finished calls' });
+  await table.getByText('left memory (idle)').waitFor();
+  assert.deepEqual((await table.locator('.longest').allTextContents()).slice(0, 5).map((text) => text.trim()), ['method 640ms', 'method 1.2s', 'wait 1.9s', 'load 3.4s', 'save 85ms']);
+  assert.deepEqual(sent('ListRuns').map((q) => q.cursor), ['a', '0']);
+  await page.getByRole('button', { name: 'Next' }).click();
+  await table.locator('tbody tr').nth(4).waitFor({ state: 'detached' });
+  await page.getByRole('button', { name: 'Failed' }).click();
+  await table.getByText('timer digest').waitFor();
+  assert.equal(await table.locator('tbody tr').count(), 1);
+  assert.deepEqual(faults, []);
+});
+
+test('the search opens classes and any key, and only operators can release and delete a key', async (t) => {
+  const { own, page, faults, dialog, sent } = await openAlone(t, '#/');
+  await shown(page);
+  await page.keyboard.press('/');
+  await page.getByRole('combobox').fill('kern');
+  await page.getByRole('option', { name: 'kernel class', exact: true }).click();
+  await page.getByText('Add a worker.').waitFor();
+  await page.keyboard.press('/');
+  await dialog.getByRole('combobox').fill(hostileKey);
+  await page.keyboard.press('Enter');
+  await page.getByRole('button', { name: 'Delete…' }).click();
+  await page.getByRole('list', { name: 'Log' }).getByText(hostile).waitFor();
+  assert.equal(await page.locator('img').count(), 0);
+  assert.deepEqual(sent('DeleteStoredKeys'), []);
+  await dialog.getByRole('button', { name: 'Delete' }).click();
+  await page.getByText('Key deleted.').waitFor();
+  assert.deepEqual(sent('DeleteStoredKeys'), [{ space: 'assistant', keys: [hostileKey.slice('assistant/'.length)] }]);
+  for (const [role, buttons] of [['operate', ['Release…', 'Delete…', 'Call']], ['client', ['Call']], ['read', []]]) {
+    own.now.session = { ...own.now.session, role };
+    await page.reload();
+    await page.getByText('Leaves after').waitFor();
+    assert.deepEqual((await page.getByRole('button', { name: /^(Release…|Delete…|Call)$/ }).allTextContents()).map((text) => text.trim()), buttons, role);
+  }
+  assert.deepEqual(faults, []);
+});
+
+test('a large state is shown in parts, and its fields can be searched', async (t) => {
+  const { page, faults } = await open(t, { path: keyPath(largeKey) });
+  await page.locator('summary', { hasText: 'lines' }).click();
+  await page.getByText('line 0 of').waitFor();
+  assert.equal(await page.getByText('line 19999 of').count(), 0);
+  await page.getByRole('button', { name: /^Show all/ }).click();
+  await page.getByText('line 19999 of').waitFor();
+  await page.getByLabel('Search fields').fill('seen-4999');
+  await page.locator('.fields').getByText('4999', { exact: true }).waitFor();
+  assert.deepEqual(faults, []);
+});
+
+test('the workflows behind a class are not listed, but a method can be paused', async (t) => {
+  const { own, page, faults, dialog, sent } = await openAlone(t, '#/workflows');
+  own.now.answers.PauseWorkflow = () => ({});
+  await page.getByText('The methods of 3 classes').waitFor();
+  assert.equal(await page.getByText('assistant').count(), 0);
+  await page.locator('main').getByRole('link', { name: 'Classes' }).click();
+  await page.getByRole('link', { name: 'assistant' }).click();
+  await page.getByRole('table', { name: 'Methods' }).getByRole('link', { name: 'ask' }).click();
+  await page.getByText('The key moves to another worker').waitFor();
+  assert.equal(await page.getByText('HARD').count(), 0);
+  await page.getByRole('button', { name: 'Pause…' }).click();
+  await dialog.getByRole('button', { name: 'Pause' }).click();
+  await dialog.waitFor({ state: 'detached' });
+  assert.equal(sent('PauseWorkflow')[0].workflow, 'assistant.ask');
+  assert.deepEqual(faults, []);
+});
+
 test('the retry of a group is previewed with each option, and keeps the filters of the screen', async (t) => {
   const { page, faults, dialog, sent } = await openAlone(t, '#/failures?since=7d&error=cuda');
   await page.getByRole('button', { name: 'Retry' }).click();
@@ -305,7 +403,7 @@ test('a failed run shows its streamed text and earlier attempts, and a client ca
   assert.deepEqual(sent('RetryRuns').at(-1), { ids: [failedRun], latest: false, ifStateGone: '', preview: false, cursor: 'run-0' });
   own.now.session = { ...own.now.session, role: 'read' };
   await page.reload();
-  for (const [path, text] of [[`runs/${failedRun}`, 'Error of train'], ['failures', 'in 4 groups'], ['runs?status=FAILED', '1,512 runs']]) {
+  for (const [path, text] of [[`runs/${failedRun}`, 'Error of train'], ['failures', 'in 5 groups'], ['runs?status=FAILED', '1,512 runs']]) {
     await page.evaluate((p) => { location.hash = `#/${p}`; }, path);
     await page.getByRole('heading', { name: text }).waitFor();
     assert.equal(await page.getByRole('button', { name: /Retry|Replay/ }).count(), 0, `a reader can retry at ${path}`);
@@ -469,12 +567,12 @@ test('all screens of an empty cluster show a hint', async (t) => {
   const own = await serve();
   t.after(() => own.close());
   const a = own.now.answers;
-  const none = { ListRuns: { runs: [] }, ListFailures: { groups: [] }, GetRunStats: { points: [], total: { running: 0, waiting: 0, completed: 0, failed: 0 } }, ListWorkers: { workers: [] }, ListStickyKeys: { keys: [], spaces: [], workers: [] }, ListPins: { pins: [] }, ListWaiting: { groups: [], tasks: [] }, ListWorkflows: { workflows: [] }, ListSchedules: { schedules: [] }, ListFilters: { filters: [] }, ListWebhooks: { webhooks: [] }, ListRateLimits: { rateLimits: [] }, ListEvents: { events: [] } };
+  const none = { ListClasses: { classes: [] }, ListRuns: { runs: [] }, ListFailures: { groups: [] }, GetRunStats: { points: [], total: { running: 0, waiting: 0, completed: 0, failed: 0 } }, ListWorkers: { workers: [] }, ListStickyKeys: { keys: [], spaces: [], workers: [] }, ListPins: { pins: [] }, ListWaiting: { groups: [], tasks: [] }, ListWorkflows: { workflows: [] }, ListSchedules: { schedules: [] }, ListFilters: { filters: [] }, ListWebhooks: { webhooks: [] }, ListRateLimits: { rateLimits: [] }, ListEvents: { events: [] } };
   for (const [k, v] of Object.entries(none)) a[k] = () => v;
   const full = a.GetOverview();
-  a.GetOverview = () => ({ ...full, nodes: full.nodes.map((n) => ({ ...n, workers: [] })), pins: [], runs: [], series: [], waiting: [], slotsUsed: '0', slotsTotal: '0' });
+  a.GetOverview = () => ({ ...full, nodes: full.nodes.map((n) => ({ ...n, workers: [] })), pins: [], keyRoom: [], runs: [], series: [], waiting: [], slotsUsed: '0', slotsTotal: '0' });
   const { page, faults } = await open(t, { url: own.url });
-  for (const path of ['', 'runs', 'failures', 'workers', 'keys', 'pins', 'queue', 'workflows', 'triggers', 'triggers?view=filters', 'triggers?view=webhooks', 'limits', 'events']) {
+  for (const path of ['', 'classes', 'runs', 'failures', 'workers', 'keys', 'pins', 'queue', 'workflows', 'triggers', 'triggers?view=filters', 'triggers?view=webhooks', 'limits', 'events']) {
     await page.evaluate((p) => { location.hash = `#/${p}`; }, path);
     await shown(page);
     await page.locator('.empty').first().waitFor();

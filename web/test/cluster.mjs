@@ -63,6 +63,8 @@ export async function startCluster(program, ...flags) {
       await exec('go', ['build', '-o', worker, path]);
       return launch(worker, args);
     },
+    /** Starts a worker with the class notes. */
+    startNotes: () => launch(process.execPath, [resolve('web/test/testdata/notes.mjs')]),
     /** Kills or restarts a node or a worker of the demo. */
     lab: (act, name) => run('lab', act, name, '--data-dir', dir),
     /** Logs a browser in to the dashboard of a node. */

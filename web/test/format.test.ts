@@ -2,9 +2,10 @@ import assert from 'node:assert/strict';
 import { spawnSync } from 'node:child_process';
 import { readFileSync } from 'node:fs';
 import { test } from 'node:test';
+import { argumentJson, member, splitKey } from '../src/lib/calls';
 import { cli, quote } from '../src/lib/cli';
 import { place } from '../src/lib/dag';
-import { ago, brief, bytes, count, duration, errorText, hue, percent, pretty, shortId, shortTaskId, words } from '../src/lib/format';
+import { ago, brief, bytes, count, duration, errorText, fineDuration, hue, percent, pretty, rate, shortId, shortTaskId, words } from '../src/lib/format';
 import { compare } from '../src/lib/lab';
 import { elections } from '../src/lib/overview';
 import { columns, orphaned, skew } from '../src/lib/pins';
@@ -136,6 +137,41 @@ test('the graph places steps after their parents, and ignores unknown parents', 
   assert.ok(p.width > 300);
   const down = place([{ id: '1', name: 'a', parents: [] }, { id: '2', name: 'b', parents: ['a'] }], { w: 100, h: 40 }, true);
   assert.ok(down.boxes[1].y > down.boxes[0].y + 40);
+});
+
+test('the steps of a graph stand behind their parents, and never overlap', () => {
+  // Later steps come first, and the parents are spread over many layers.
+  const steps = Array.from({ length: 60 }, (_, n) => ({ id: `${n}`, name: `s${n}`, parents: n % 7 ? [`${(n * 5) % (n - 1 || 1)}`, `s${n >> 1}`] : [] })).reverse();
+  const { boxes, width, height } = place(steps, { w: 100, h: 40 });
+  for (const [i, a] of boxes.entries()) {
+    assert.ok(a.x >= 0 && a.y >= 0 && a.x + 100 <= width && a.y + 40 <= height, `${a.id} is outside`);
+    for (const b of boxes) {
+      assert.ok(a === b || a.x !== b.x || Math.abs(a.y - b.y) > 40, `${a.id} overlaps ${b.id}`);
+      if (steps[i].parents.some((p) => p.replace('s', '') === b.id)) assert.ok(b.x + 100 < a.x, `${a.id} is not behind ${b.id}`);
+    }
+  }
+});
+
+test('a chain is straight, and a line that skips a layer passes beside its steps', () => {
+  const graph = (parents: string[][]) => place(parents.map((p, n) => ({ id: `${n}`, name: '', parents: p })), { w: 100, h: 40 });
+  assert.deepEqual(graph([[], ['0'], ['1']]).boxes.map((b) => b.y), [2, 2, 2]);
+  const { boxes, lines } = graph([[], ['0'], ['0', '1']]);
+  const lane = Number(lines.find((d) => d.includes('L'))?.split(',').at(-1));
+  assert.ok(lane < boxes[1].y || lane > boxes[1].y + 40, `the lane is at ${lane}`);
+  assert.equal(graph([['1'], ['0']]).boxes.length, 2, 'a cycle');
+});
+
+test('the argument and the result of a call keep their digits, and nested members are not confused with them', () => {
+  assert.equal(member('{"hints":{"input":1},"input":{"a":[9007199254740993],"b":{}},"key":"k"}', 'input'), '{\n  "a": [\n    9007199254740993\n  ],\n  "b": {}\n}');
+  assert.equal(member('{"output":"a,\\n  \\"b\\n}"}', 'output'), '"a,\\n  \\"b\\n}"');
+  assert.deepEqual(['{"key":"k","hints":{"input":1}}', '', 'text'].map((json) => member(json, 'input')), ['', '', '']);
+  assert.deepEqual(['', '17', '"17"', 'hello', ' ', '{"a":'].map(argumentJson), ['', '17', '"17"', '"hello"', '" "', null]);
+  assert.deepEqual(['chat/a/b', 'chat'].map(splitKey), [['chat', 'a/b'], ['chat', '']]);
+});
+
+test('short times and low rates are not rounded to 0', () => {
+  assert.deepEqual([0, 0.01, 0.44, 3, 9.96, 1500].map(fineDuration), ['0ms', '<0.1ms', '0.4ms', '3ms', '10ms', '1.5s']);
+  assert.deepEqual([0, 1 / 60, 4.26, 42.4].map(rate), ['0', '0.017', '4.3', '42']);
 });
 
 const worker = (id: string, pins: number, used: number, more = {}): WorkerInfo => ({ id, name: id, lease: 'live', mode: 'active', pins: String(pins), slots: [{ type: '', used, total: 10 }], ...more }) as WorkerInfo;

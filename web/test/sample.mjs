@@ -1,4 +1,6 @@
 // Sample data of a busy cluster, for the tests of the dashboard. All times are relative to the current time.
+import { busyKey, callDetails, calls, classAnswers, classWorkers, classWorkflows, describeKey, hostile, keyLog, keyRoom, lineReasons, listCalls } from './sample-classes.mjs';
+
 const id = (n) => `${(0x7c1e4a00 + n * 7919).toString(16)}-52d1-7a3b-9f10-${String(n).padStart(12, '0')}`;
 // Returns a pseudo-random number that only depends on n, so that the screenshots of two test runs can be compared.
 const chance = (n) => ((Math.imul(n + 11, 2654435761) >>> 8) % 1000) / 1000;
@@ -51,19 +53,18 @@ function listKeys(q) {
   const from = Number(q.cursor ?? 0);
   const more = from + 10 < all.length;
   const spaces = [...new Set(bound.map((k) => k.space))].map((space) => ({ space, keys: String(bound.filter((k) => k.space === space).length) }));
-  return { keys: all.slice(from, from + 10), more, next: more ? String(from + 10) : '', spaces: from ? [] : spaces, workers: from ? [] : workers.flatMap((w) => w.keySpaces).filter(matches), moreWorkers: false, unbound: from || q.worker ? '0' : '1' };
+  return { keys: all.slice(from, from + 10), more, next: more ? String(from + 10) : '', spaces: from ? [] : spaces, workers: from ? [] : [...workers.flatMap((w) => w.keySpaces).filter(matches), ...classWorkers(q.space)], moreWorkers: false, unbound: from || q.worker ? '0' : '1' };
 }
 
 const flows = [['train-model', 'HARD'], ['transcribe', 'SOFT'], ['render-scene', 'HARD'], ['nightly-report', 'NONE']];
 const states = ['RUNNING', 'RUNNING', 'COMPLETED', 'QUEUED', 'COMPLETED', 'RUNNING', 'FAILED', 'COMPLETED', 'CANCELLED', 'COMPLETED'];
 
-/** Text from a task that must not be read as HTML, reorder its neighbours, or widen the page. */
-export const hostile = `<img src=x onerror=alert(1)> "it's" \u202egpj.exe ${'x'.repeat(160)}`;
 const failures = [
   ['train-model', 'train', 'CUDA out of memory: tried to allocate * GiB', 'CUDA out of memory: tried to allocate 2.20 GiB', 1204],
   ['transcribe', 'split', 'ConnectionError: search-*.internal refused document *', 'ConnectionError: search-2.internal refused document 88213', 300],
   ['render-scene', `<b>${'render'.repeat(12)}`, hostile, hostile, 7], ['nightly-report', 'send', 'the task timed out', 'the task timed out', 1],
-].map(([workflow, task, pattern, exampleError, count], n) => ({ id: `9f2c51aa0d33e78${n}`, workflow, task, pattern, exampleError, count: String(count), exampleRun: id(6006), firstMs: String(now() - 2e8 / (n + 1)), lastMs: String(now() - (n + 1) * 2e5) }));
+  ['assistant.summarize', 'summarize', 'TimeoutError: the model did not answer', 'TimeoutError: the model did not answer', 1, busyKey],
+].map(([workflow, task, pattern, exampleError, count, exampleKey = ''], n) => ({ exampleKey, id: `9f2c51aa0d33e78${n}`, workflow, task, pattern, exampleError, count: String(count), exampleRun: id(6006), firstMs: String(now() - 2e8 / (n + 1)), lastMs: String(now() - (n + 1) * 2e5) }));
 
 function listFailures(q) {
   const groups = failures.filter((g) => (!q.workflow || g.workflow === q.workflow) && g.exampleError.toLowerCase().includes(q.error?.toLowerCase() ?? ''));
@@ -236,6 +237,7 @@ function explain({ id: asked, kind }) {
   const n = steps.findIndex((_, k) => id(500 + k) === asked);
   if (kind === 'pin' || (n >= 0 && steps[n][5])) return { ...base, name: steps[n]?.[0] ?? '', state: 'RUNNING', placement };
   const from = String(now() - 63_000);
+  if (asked === busyKey || asked === callDetails(calls()[0].id).tasks[0].id) return { ...base, className: 'assistant', reasons: lineReasons };
   if (kind === 'worker') {
     return { ...base, state: 'live', primary: 'SLOTS_TAKEN', reasons: [{ code: 'SLOTS_TAKEN', class: 'wait', summary: 'all slots of the worker are in use', evidence: ['train of run 7c1e68ef-52d1-7a3b-9f10-000000000001 has used 1 default slot for 12m'], clearsWhen: 'a task on the worker finishes', action: '' }], waiting: groups.slice(3) };
   }
@@ -273,8 +275,8 @@ function overview() {
       workers: workers.filter((w) => w.node === name).map(dock), moreWorkers: '0',
     })),
     runs: [{ status: 'RUNNING', count: '61' }, { status: 'QUEUED', count: '18' }, { status: 'COMPLETED', count: '4210' }, { status: 'FAILED', count: '12' }],
-    failures: [1, 2, 3].map((n) => ({ id: id(n * 10 - 4), workflow: flows[n][0], finishedMs: String(now() - n * 200_000), task: 'train', error: n % 2 ? 'CUDA out of memory: tried to allocate 2.20 GiB' : 'the shop does not answer' })),
-    runSeries: runStats().points,
+    failures: [1, 2, 3].map((n) => ({ id: id(n * 10 - 4), workflow: n === 2 ? 'assistant.ask' : flows[n][0], stickyKey: n === 2 ? busyKey : '', finishedMs: String(now() - n * 200_000), task: 'train', error: n % 2 ? 'CUDA out of memory: tried to allocate 2.20 GiB' : 'the shop does not answer' })),
+    runSeries: runStats().points, keyRoom,
     pins: [{ strategy: 'HARD', state: 'live', count: '47' }, { strategy: 'SOFT', state: 'live', count: '31' }], slotsUsed: '29', slotsTotal: '74', series, waiting: groups,
   };
 }
@@ -317,17 +319,19 @@ const definition = {
 
 /** The response to each call, by method. */
 export const answers = {
+  ...classAnswers,
   GetOverview: overview,
   GetClusterStatus: members,
   ListRuns: (q) => {
-    const runs = Array.from({ length: 60 }, (_, n) => run(n + 1)).filter((r) => (!q.status || r.status === q.status || (q.status === 'WAITING' && r.waitsFor)) && (!q.workflow || r.workflow === q.workflow) && (!q.idPrefix || r.id.startsWith(q.idPrefix)));
+    if (q.stickyKey || q.workflow?.includes('.')) return listCalls(q);
+    const runs = Array.from({ length: 60 }, (_, n) => run(n + 1)).toSpliced(4, 0, ...calls().filter((r, n) => n < 7 && !r.error)).filter((r) => (!q.status || r.status === q.status || (q.status === 'WAITING' && r.waitsFor)) && (!q.workflow || r.workflow === q.workflow) && (!q.idPrefix || r.id.startsWith(q.idPrefix)));
     return { runs: runs.slice(0, q.limit || 50), more: true, next: 'c1' };
   },
   CountRuns: (q) => ({ count: q.status ? '1512' : '1000000', more: !q.status }),
   ListFailures: listFailures,
   GetRunStats: runStats,
   RetryRuns: retryRuns,
-  GetRun: (q) => (q?.id === failedRun ? failedDetails() : q?.id === lostRun ? lostDetails() : q?.id === durableRun ? durableDetails() : q?.id === keyedRun ? keyedDetails() : details()),
+  GetRun: (q) => callDetails(q?.id) ?? (q?.id === failedRun ? failedDetails() : q?.id === lostRun ? lostDetails() : q?.id === durableRun ? durableDetails() : q?.id === keyedRun ? keyedDetails() : details()),
   ListSteps: () => ({ steps: durableSteps(), next: '' }),
   ListWorkers: (q) => ({ workers: workers.filter((w) => !q.name || w.name.includes(q.name)), more: false, next: '' }),
   GetWorker: (q) => {
@@ -337,12 +341,14 @@ export const answers = {
   },
   ListPins: (q) => ({ pins: pins.filter((p) => !q.worker || p.workerName === q.worker).slice(0, q.limit || 50), more: false, next: '' }),
   ListStickyKeys: listKeys,
-  GetStickyKey: (q) => {
+  DescribeKey: (q) => {
     const key = keys.find((k) => k.name === q.name);
-    return { key, runs: key?.state === 'busy' ? [run(1), run(3), run(13)] : [], moreRuns: false, freeWorkflow: 'forget', notSaved: key?.workerLost ? 'its worker is lost' : '' };
+    const inUse = key && { key, runs: key.state === 'busy' ? [run(1), run(3), run(13)] : [], moreRuns: false, freeWorkflow: 'forget', notSaved: key.workerLost ? 'its worker is lost' : '' };
+    return { ...describeKey(q.name), ...(inUse && { inUse }) };
   },
   ListWaiting: (q) => ({ groups, tasks: groups.filter((g) => !q.code || g.code === q.code).flatMap((g, k) => Array.from({ length: Number(g.count) }, (_, n) => waiting(g, k * 8 + n))).slice(0, q.limit || 50), more: false }),
-  ListWorkflows: (q) => ({ workflows: flows.filter(([name]) => !q?.name || name === q.name).map(([name, sticky], n) => ({ ...(q?.name ? definition : {}), id: id(300 + n), name, sticky, versions: '2', tasks: 6 - n, onLost: 'wait', workers: n === 3 ? 0 : 5, notes: n === 3 ? ['its crons start no runs until all nodes are upgraded'] : [], cancelled: 'empty' })) }),
+  ListWorkflows: (q) => ({ workflows: flows.filter(([name]) => !q?.name || name === q.name).map(([name, sticky], n) => ({ ...(q?.name ? definition : {}), id: id(300 + n), name, sticky, versions: '2', tasks: 6 - n, onLost: 'wait', workers: n === 3 ? 0 : 5, notes: n === 3 ? ['its crons start no runs until all nodes are upgraded'] : [], cancelled: 'empty' }))
+    .concat(classWorkflows.filter((w) => !q?.name || w.name === q.name)) }),
   ListSchedules: () => ({ schedules: [
     ['nightly', 'nightly-report', 'CRON_TZ=Europe/Berlin 0 6 * * *', true, true, 9e6, 77e6, 0], ['reindex', 'transcribe', '*/15 * * * *', false, true, 4e5, 5e5, 2],
     ['cleanup', 'nightly-report', '0 0 * * SUN', false, false, 0, 3e8, 0], ['', 'train-model', '', false, true, 4.2e6, 0, 0],
@@ -357,7 +363,7 @@ export const answers = {
   ].map(([key, limit, left, window, refill, declared, waiting, paused]) => ({ key, limit: String(limit), left: String(left), window, refillMs: String(refill && now() + refill), declared, waiting: String(waiting), pausedUntilMs: String(paused ? now() + paused : 0) })), more: false }),
   ListEvents: (q) => ({ events: q.types?.includes('push') ? pushedEvents() : events().filter((e) => !q.types?.length || q.types.includes(e.type)) }),
   ListAudit: () => ({ acts: [{ seq: '47110', atMs: String(now() - 262_000), actor: 'deploy-bot', action: 'DRAIN_WORKER', target: 'cpu-2', from: 'active', to: 'draining', reason: 'kernel update' }, { seq: '41020', atMs: String(now() - 5_262_000), actor: 'mira', action: 'MOVE_PIN', target: id(8), from: 'gpu-1', to: 'gpu-3', reason: 'its state was copied by hand' }] }),
-  ListLogs: () => ({ lines: lines() }),
+  ListLogs: (q) => (q.stickyKey ? keyLog(q.stickyKey) : { lines: lines() }),
   ListTokens: () => ({ tokens: [['deploy-bot', 'operate'], ['workers-north', 'worker'], ['', 'sdk']].map(([name, role], n) => ({ id: id(800 + n), name, role, tenant: 'default', madeMs: String(now() - 9e8), madeByName: 'mira', expiresMs: String(now() + 3e9), state: n === 2 ? 'revoked' : 'holds' })) }),
   Explain: explain,
   PlanDrain: () => ({ outcomes: [{ code: 'finishes', count: '3' }, { code: 'moves', count: '12' }, { code: 'times_out', count: '1' }], keys: [{ space: 'chat', count: '5', saved: true, why: 'the free workflow forget saves each key before it moves' }], onlyHere: [{ workflow: 'train-model', task: 'train', why: '' }] }),

@@ -19,6 +19,7 @@ async function open(path) {
 before(async () => {
   // The steps take so long that no run ends during the tour.
   cluster = await startCluster('bin/limpet', '--demo', '--demo-runs', '4', '--demo-step', '30s');
+  cluster.startNotes();
   browser = await launchChromium();
   page = await browser.newPage({ viewport: { width: 1440, height: 900 }, reducedMotion: 'reduce' });
   page.setDefaultTimeout(120_000);
@@ -39,13 +40,23 @@ after(async () => {
 test('the main screens show the data of the cluster', async () => {
   const screens = [
     ['#/runs', 'Runs', run.workflow], ['#/workers', 'Workers', run.pinned_name], ['#/pins', 'Pins', run.pinned_name], ['#/keys', 'Keys', 'chat'],
-    ['#/workflows', 'Workflows', run.workflow], ['#/settings', 'Settings', 'node-3'],
+    ['#/classes', 'Classes', 'notes'], ['#/classes/notes', 'notes', 'notes-1'], ['#/workflows', 'Workflows', run.workflow], ['#/settings', 'Settings', 'node-3'],
   ];
   for (const [path, title, text] of screens) {
     await open(path);
     await page.locator('main h1').getByText(title).waitFor();
     await page.locator('main').getByText(text).filter({ visible: true }).first().waitFor();
   }
+  assert.deepEqual(faults, []);
+});
+
+test('the form of a new key calls a method', async () => {
+  await open('#/keys/notes%2Fann');
+  await page.getByLabel('Argument').fill('milk');
+  await page.getByRole('button', { name: 'Call', exact: true }).click();
+  await page.getByRole('region', { name: 'Answer' }).getByText('"count": 1').waitFor();
+  await page.locator('.fields').getByText('milk').waitFor();
+  await page.getByRole('table', { name: 'Finished calls' }).getByText('completed').waitFor();
   assert.deepEqual(faults, []);
 });
 

@@ -54,7 +54,7 @@ function step(by: number): boolean {
 }
 
 const others: [string, string][] = [
-  ['/', 'Search runs, workers and workflows'], ['j k', 'Next or previous row'], ['Enter', 'Open the selected row'], ['.', 'Pause or resume live updates'],
+  ['/', 'Search classes, keys, runs, workers and workflows'], ['j k', 'Next or previous row'], ['Enter', 'Open the selected row'], ['.', 'Pause or resume live updates'],
   ['t', 'Switch between light and dark theme'], ['Esc', 'Close the dialog'], ['?', 'Show keyboard shortcuts'],
 ];
 

@@ -8,6 +8,7 @@ export interface Place { path: string; title: string; icon: IconName; key: strin
 /** The screens, in the order of the menu. To open a screen, the user types g and then its key. */
 export const places: Place[] = [
   { path: '', title: 'Overview', icon: 'overview', key: 'o' },
+  { path: 'classes', title: 'Classes', icon: 'classes', key: 'c' },
   { path: 'runs', title: 'Runs', icon: 'runs', key: 'r' },
   { path: 'failures', title: 'Failures', icon: 'failed', key: 'x' },
   { path: 'workers', title: 'Workers', icon: 'workers', key: 'w' },

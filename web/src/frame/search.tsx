@@ -1,9 +1,10 @@
 import { signal } from '@preact/signals';
 import { useEffect, useState } from 'preact/hooks';
 import { call } from '../lib/api';
+import { runTitle } from '../lib/calls';
 import { shortId } from '../lib/format';
 import { href } from '../lib/route';
-import type { RunInfo, WorkerInfo, WorkflowInfo } from '../lib/types';
+import type { ClassInfo, RunInfo, WorkerInfo, WorkflowInfo } from '../lib/types';
 import { Dialog } from '../ui/dialog';
 import { Icon, type IconName } from '../ui/icons';
 import { shownPlaces } from './nav';
@@ -18,7 +19,9 @@ export function Search() {
 
 function Open() {
   const [text, setText] = useState('');
-  const [found, setFound] = useState<Found[]>(screens(''));
+  const [matches, setMatches] = useState<Found[]>(screens(''));
+  // The name of a key needs no search, so Enter opens it at once.
+  const found = /^[^/]+\/./.test(text) ? [keyResult(text.trimStart()), ...matches] : matches;
   const [at, setAt] = useState(0);
   const close = (): void => { searchOpen.value = false; };
   useEffect(() => {
@@ -26,7 +29,7 @@ function Open() {
     const wait = setTimeout(() => {
       find(text.trim()).then((f) => {
         if (stale) return;
-        setFound(f);
+        setMatches(f);
         setAt(0);
       }, () => undefined);
     }, text ? 150 : 0);
@@ -47,11 +50,11 @@ function Open() {
   return (
     <Dialog title="Search" onClose={close}>
       <input type="search" {...combobox} aria-activedescendant={found[at] ? `found${at}` : undefined} aria-label="Search"
-        placeholder="Worker, workflow or run ID" value={text} onInput={(e) => setText(e.currentTarget.value)} onKeyDown={key} autofocus spellcheck={false} />
+        placeholder="Class, key such as chat/17, worker, workflow or run ID" value={text} onInput={(e) => { setText(e.currentTarget.value); setAt(0); }} onKeyDown={key} autofocus spellcheck={false} />
       <ul class="found" id="found" role="listbox" aria-label="Results">
         {found.map((f, i) => (
           <li key={f.to} id={`found${i}`} role="option" aria-selected={i === at} onMouseEnter={() => setAt(i)} onClick={() => { location.hash = f.to; close(); }}>
-            <Icon name={f.icon} /> <span>{f.title}</span> <span class="muted">{f.note}</span>
+            <Icon name={f.icon} /> <span class="key">{f.title}</span> <span class="muted">{f.note}</span>
           </li>
         ))}
       </ul>
@@ -66,20 +69,26 @@ const screens = (text: string): Found[] => shownPlaces()
   .filter((p) => p.title.toLowerCase().includes(text.toLowerCase()))
   .map((p) => ({ icon: p.icon, title: p.title, note: '', to: href(p.path ? [p.path] : []) }));
 
+const keyResult = (name: string): Found => ({ icon: 'key', title: name, note: 'open key', to: href(['keys', name]) });
+
 async function find(text: string): Promise<Found[]> {
   if (!text) return screens('');
   const none = <T,>(value: T) => () => value;
   const id = /^[0-9a-f-]{2,36}$/i.test(text);
-  const [workers, workflows, runs] = await Promise.all([
+  const matches = (x: { name: string }): boolean => x.name.toLowerCase().includes(text.toLowerCase());
+  const [{ classes }, workers, workflows, runs] = await Promise.all([
+    call('ListClasses').catch(none({ classes: [] as ClassInfo[] })),
     call('ListWorkers', { name: text, limit: 6 }).catch(none({ workers: [] as WorkerInfo[] })),
     call('ListWorkflows').catch(none({ workflows: [] as WorkflowInfo[] })),
     id ? call('ListRuns', { idPrefix: text.toLowerCase(), limit: 6 }).catch(none({ runs: [] as RunInfo[] })) : { runs: [] as RunInfo[] },
   ]);
   return [
-    ...runs.runs.map((r): Found => ({ icon: 'runs', title: r.workflow, note: `${shortId(r.id)} ${r.status.toLowerCase()}`, to: href(['runs', r.id]) })),
+    ...classes.filter(matches).slice(0, 6).map((c): Found => ({ icon: 'classes', title: c.name, note: 'class', to: href(['classes', c.name]) })),
+    ...runs.runs.map((r): Found => ({ icon: 'runs', title: runTitle(r), note: `${shortId(r.id)} ${r.status.toLowerCase()}`, to: href(['runs', r.id]) })),
     ...workers.workers.map((w): Found => ({ icon: 'workers', title: w.name, note: w.status ?? w.lease, to: href(['workers', w.id]) })),
-    ...workflows.workflows.filter((w) => w.name.toLowerCase().includes(text.toLowerCase())).slice(0, 6)
-      .map((w): Found => ({ icon: 'workflows', title: w.name, note: 'workflow', to: href(['workflows', w.name]) })),
+    ...workflows.workflows.filter(matches).slice(0, 6)
+      .map((w): Found => ({ icon: 'workflows', title: w.name, note: w.className ? `part of the class ${w.className}` : 'workflow', to: href(['workflows', w.name]) })),
     ...screens(text),
+    ...(text.includes('/') ? [] : classes.slice(0, 5).map((c) => keyResult(`${c.name}/${text}`))),
   ];
 }

@@ -44,6 +44,12 @@ export function duration(ms: number): string {
   return `${s}s`;
 }
 
+/** Like duration, with tenths below 10 ms, because many calls take less than a millisecond. */
+export const fineDuration = (ms: number): string => (ms >= 9.95 ? duration(ms) : ms > 0 && ms < 0.05 ? '<0.1ms' : `${Number(ms.toFixed(1))}ms`);
+
+/** Formats a number per second. It is 0 only if nothing has happened. */
+export const rate = (n: number): string => (n >= 10 ? brief(n) : String(Number(n.toPrecision(2))));
+
 /** Returns how long ago a time was, in whole seconds, so that the text doesn't flicker. */
 export function ago(ms: number, now: number): string {
   if (!ms) return '–';
@@ -95,7 +101,7 @@ export function pretty(text: string): string {
   const out: string[] = [];
   let depth = 0;
   tokens.forEach((token, i) => {
-    const line = (): string => `\n${'  '.repeat(depth)}`;
+    const line = (): string => `\n${'  '.repeat(Math.min(depth, 30))}`; // without a limit, deep nesting would need quadratic memory
     if (token === '{' || token === '[') {
       depth++;
       out.push(token, /[\]}]/.test(tokens[i + 1][0]) ? '' : line());

@@ -22,6 +22,8 @@ export interface NodeState {
 export interface Feed<T> {
   data?: T;
   error?: string;
+  /** The gRPC code of the error in a live update, such as NotFound. */
+  code?: string;
   /** Time at which the data arrived. Durations in the data have grown since then. */
   at: number;
 }
@@ -85,10 +87,15 @@ export function useSeldom<M extends Method>(method: M, seconds: number, request:
   useEffect(() => {
     if (!request) return undefined;
     let stale = false;
-    const look = (): void => void call(method, request).then(
-      (data) => stale || setFeed({ key, data, at: Date.now() }),
-      (e: unknown) => stale || setFeed((was) => ({ ...(was.key === key ? was : none), key, error: e instanceof Error ? e.message : String(e) })),
-    );
+    let isPending = false;
+    const look = (): void => {
+      if (isPending) return;
+      isPending = true;
+      void call(method, request).then(
+        (data) => stale || setFeed({ key, data, at: Date.now() }),
+        (e: unknown) => stale || setFeed((was) => ({ ...(was.key === key ? was : none), key, error: e instanceof Error ? e.message : String(e) })),
+      ).finally(() => { isPending = false; });
+    };
     look();
     const timer = setInterval(() => { if (!paused.value && !document.hidden) look(); }, seconds * 1000);
     return () => {
@@ -135,10 +142,10 @@ function open(): void {
     failures = 0;
   });
   source.addEventListener('data', (e) => {
-    const m = JSON.parse((e as MessageEvent<string>).data) as { id: string; body?: unknown; error?: { message?: string } };
+    const m = JSON.parse((e as MessageEvent<string>).data) as { id: string; body?: unknown; error?: { message?: string; code?: string } };
     const to = asked.find((x) => x.id === m.id);
     if (!to) return;
-    to.feed.value = m.error ? { ...to.feed.value, error: m.error.message || 'The node sent an error without a message.' } : { data: m.body, at: Date.now() };
+    to.feed.value = m.error ? { ...to.feed.value, code: m.error.code, error: m.error.message || 'The node sent an error without a message.' } : { data: m.body, at: Date.now() };
   });
   source.addEventListener('end', () => {
     source.close();

@@ -46,6 +46,17 @@ const labels: Record<string, string> = {
   PINNED_ELSEWHERE: 'Run pinned to another worker',
 };
 
+/** The labels that differ for the call of a method. */
+const callLabels: Record<string, string> = {
+  WORKFLOW_PAUSED: 'Method paused',
+  KEY_CLOSING: 'Key leaving memory',
+  PIN_WORKER_LOST: 'Worker of key gone',
+  PIN_STREAM_DOWN: 'Worker disconnected',
+  PIN_WORKER_DRAINING: 'Worker draining',
+  PIN_WORKER_PAUSED: 'Worker paused',
+  PIN_WORKER_FULL: 'Worker has no free slot',
+};
+
 /** Reports whether a reason needs no attention, because the tasks start by themselves when their parents have ended. */
 export const isPlanned = (code: string): boolean => code === 'PARENTS_PENDING';
 
@@ -53,7 +64,8 @@ export const isPlanned = (code: string): boolean => code === 'PARENTS_PENDING';
 export const isLoss = (code = ''): boolean => code === 'PIN_WORKER_LOST' || code === 'PIN_STATE_GONE';
 
 /** Returns the short name of a reason and what it is about, for example "Waiting for event" and "order:approved". */
-export function waitText(code: string, detail = ''): [label: string, detail: string] {
+export function waitText(code: string, detail = '', isCall = false): [label: string, detail: string] {
+  if (isCall && callLabels[code]) return [callLabels[code], detail];
   if (code !== 'CONDITIONS_PENDING' || !detail) return [reasonLabel(code), detail];
   return detail === 'sleep' ? ['Sleeping', ''] : detail.startsWith('event ') ? ['Waiting for event', detail.slice(6)] : [reasonLabel(code), detail];
 }

@@ -2,10 +2,12 @@
 import type { Admin } from '../api/limpet/v1/admin';
 
 export type * from '../api/limpet/v1/admin';
+export type * from '../api/limpet/v1/class';
 export type * from '../api/limpet/v1/explain';
 export type * from '../api/limpet/v1/member';
 export type * from '../api/limpet/v1/overview';
 export type * from '../api/limpet/v1/settings';
+export type { StateField, StoredKeyInfo, TimerInfo } from '../api/limpet/v1/stored';
 
 /** The name of a call, such as 'ListRuns'. */
 export type Method = keyof Admin;

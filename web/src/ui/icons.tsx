@@ -21,6 +21,7 @@ const paths = {
   overview: 'M4 6h16M7 6v5M12 6v9M17 6v5M5 11h4v4H5zM10 15h4v4h-4zM15 11h4v4h-4z',
   runs: 'M4 6h9M4 12h13M4 18h7M17 4l3 2-3 2z',
   workers: 'M7 7h10v10H7zM10 4v3M14 4v3M10 17v3M14 17v3M4 10h3M4 14h3M17 10h3M17 14h3',
+  classes: 'M12 4l7 4v8l-7 4-7-4V8zM5 8l7 4 7-4M12 12v8',
   key: 'M8 12a4 4 0 1 0 0 8 4 4 0 0 0 0-8zM11 13l8-8M16 8l3 3',
   pins: 'M9 4h6l-1 6 3 3H7l3-3zM12 13v7',
   queue: 'M7 4h10M7 20h10M8 4c0 4 8 4.5 8 8s-8 4-8 8M16 4c0 4-8 4.5-8 8s8 4 8 8',

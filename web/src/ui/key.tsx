@@ -2,8 +2,10 @@
 import type { ComponentChildren } from 'preact';
 import { count, num } from '../lib/format';
 import { href } from '../lib/route';
-import type { WorkerKeySpace } from '../lib/types';
-import { Slots } from './parts';
+import type { KeyRoom as Room, StickyKeyInfo, WorkerKeySpace } from '../lib/types';
+import { Figure, Slots } from './parts';
+import { Status } from './status';
+import { WorkerName } from './worker';
 
 /** A link to a sticky key, such as chat/17. Keys are users' text, so their direction must not affect the text around them. */
 export function KeyName({ name }: { name: string }) {
@@ -19,4 +21,30 @@ export function KeyRoom({ s, children }: { s: WorkerKeySpace; children: Componen
       <a href={href(['keys'], { space: s.space, worker: s.worker })}>{count(num(s.keys) - num(s.idle) - num(s.closing))} busy, {count(s.idle)} idle{num(s.closing) > 0 && `, ${count(s.closing)} closing`}</a>
     </div>
   );
+}
+
+/** The worker of a key, with its status unless it is live and active. */
+export function KeyHolder({ k }: { k: StickyKeyInfo | WorkerKeySpace }) {
+  const status = k.workerStatus.replace(/^live(, ?)?/, '').split(',')[0];
+  return <span class="holder"><WorkerName id={k.worker} name={k.workerName} /> {status && <Status value={status} />}</span>;
+}
+
+function Usage({ room }: { room: Room }) {
+  const waiting = num(room.waiting);
+  return <>{count(num(room.keys) - num(room.idle))} busy, {count(room.idle)} idle{waiting > 0 && <>, <b class="status wait">{count(waiting)} waiting</b></>}</>;
+}
+
+/** The keys of a class in the memory of all its workers, and the room for them. */
+export function ClassRoom({ room }: { room: Room }) {
+  return (
+    <>
+      {num(room.max) ? <Slots used={num(room.keys)} total={num(room.max)} unit="keys" /> : <span>{count(room.keys)} {room.isUnlimited && <span class="muted">(no limit)</span>}</span>}
+      <small class="muted"><Usage room={room} /></small>
+    </>
+  );
+}
+
+/** Like ClassRoom, as a card. The number links to the address `to`. */
+export function RoomFigure({ label, room, to }: { label: string; room: Room; to: string }) {
+  return <Figure label={label} value={<a href={to}>{count(room.keys)} <small>{room.isUnlimited ? 'with no limit' : `of ${count(room.max)}`}</small></a>} note={<Usage room={room} />} />;
 }

@@ -6,9 +6,10 @@ import { now } from '../lib/live';
 import { Icon, type IconName } from './icons';
 import { showJson } from './json';
 
-/** Shows how long ago a time was. The tooltip contains the time itself. */
-export function Ago({ ms }: { ms: number }) {
-  return ms ? <time title={stamp(ms)}>{ago(ms, now.value)}</time> : <span class="muted">–</span>;
+/** Shows how long ago a time was. The tooltip contains the time itself. With `past`, the text is "3s ago" or "now". */
+export function Ago({ ms, past }: { ms: number; past?: boolean }) {
+  const text = ago(ms, now.value);
+  return ms ? <time title={stamp(ms)}>{text}{past && text !== 'now' && ' ago'}</time> : <span class="muted">–</span>;
 }
 
 /** Shows a duration that continues to grow. At the time `at`, when the node last sent it, it was `seconds` long. */

@@ -8,8 +8,10 @@ import { Command, Lasting, Left, Pending } from './parts';
 import { Status } from './status';
 import { WorkerName } from './worker';
 
-export function Why({ id, kind }: { id: string; kind: string }) {
-  const { data, error, at } = useLive('Explain', { id, kind });
+/** With `isQuiet`, the error NotFound is not shown, because a key can leave its worker before the page notices it. */
+export function Why({ id, kind, isQuiet }: { id: string; kind: string; isQuiet?: boolean }) {
+  const { data, error, code, at } = useLive('Explain', { id, kind });
+  if (isQuiet && code === 'NotFound') return null;
   if (!data) return <Pending error={error} />;
   return <Explained e={data} at={at} />;
 }

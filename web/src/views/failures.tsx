@@ -1,4 +1,5 @@
 import { may } from '../lib/api';
+import { isMethodOf } from '../lib/calls';
 import { cli } from '../lib/cli';
 import { count, num, plural, shortId } from '../lib/format';
 import { useLive } from '../lib/live';
@@ -6,6 +7,7 @@ import { href, route, setQuery } from '../lib/route';
 import { runFilter, sinceFlag } from '../lib/runs';
 import type { FailureGroup } from '../lib/types';
 import { Icon } from '../ui/icons';
+import { KeyName } from '../ui/key';
 import { Ago, Card, Empty, Head, Pending, Tabs } from '../ui/parts';
 import { Table, type Column } from '../ui/table';
 import { TextFilter, WorkflowFilter } from './filters';
@@ -24,10 +26,10 @@ export function Failures() {
     {
       title: 'Error', class: 'main failure', cell: (g) => (
         <>
-          <a href={runsOf(g)}>{g.workflow}{g.task && ` › ${g.task}`}</a>
+          <a href={runsOf(g)}>{g.workflow}{g.task && !isMethodOf(g.workflow, g.exampleKey) && ` › ${g.task}`}</a>
           <code class="clamp" title={g.pattern}>{g.pattern || 'no error message'}</code>
           <small class="muted" title={g.exampleError}>
-            <a href={href(['runs', g.exampleRun], { step: g.task })} aria-label={`Example ${shortId(g.exampleRun)}`}>Example</a>{g.exampleError !== g.pattern && `: ${g.exampleError}`}
+            <a href={href(['runs', g.exampleRun], { step: g.task })} aria-label={`Example ${shortId(g.exampleRun)}`}>Example</a>{g.exampleKey && <> of <KeyName name={g.exampleKey} /></>}{g.exampleError !== g.pattern && `: ${g.exampleError}`}
           </small>
         </>
       ),

@@ -1,61 +1,140 @@
+// The page of a key. It also works for a key that has left memory or was never used, and for keys of workflows that aren't classes.
+import { useEffect, useState } from 'preact/hooks';
 import { call, may } from '../lib/api';
+import { splitKey } from '../lib/calls';
 import { cli } from '../lib/cli';
-import { count, duration, num } from '../lib/format';
-import { useLive } from '../lib/live';
-import { go, href } from '../lib/route';
-import type { StickyKeyInfo, WorkerKeySpace } from '../lib/types';
+import { count, duration, num, stamp } from '../lib/format';
+import { useSeldom } from '../lib/live';
+import { href } from '../lib/route';
+import type { DescribeKeyResponse, GetStickyKeyResponse, KeyDeparture, StickyKeyInfo } from '../lib/types';
 import { ask } from '../ui/dialog';
-import { Ago, Card, Facts, Head, Lasting, Pending } from '../ui/parts';
+import { KeyHolder } from '../ui/key';
+import { Ago, Card, Empty, Facts, Head, Lasting, Pending } from '../ui/parts';
 import { Status } from '../ui/status';
-import { Table } from '../ui/table';
-import { Why } from '../ui/why';
+import { sentence, Why } from '../ui/why';
 import { WorkerName } from '../ui/worker';
-import { runColumns } from './runs';
+import { CallForm } from './callform';
+import { FinishedRuns, KeyRuns } from './keyruns';
+import { StoredState, Timers } from './keystate';
+import { Logs } from './logs';
 
-/** The worker of a key, with its status unless it is live and active. */
-export function KeyHolder({ k }: { k: StickyKeyInfo | WorkerKeySpace }) {
-  const status = k.workerStatus.replace(/^live(, ?)?/, '').split(',')[0];
-  return <span class="holder"><WorkerName id={k.worker} name={k.workerName} /> {status && <Status value={status} />}</span>;
+/** Polls DescribeKey, because a state can exceed the size of a live update. A large state is requested less often. */
+function useKey(name: string) {
+  const [seconds, setSeconds] = useState(2);
+  const feed = useSeldom('DescribeKey', seconds, splitKey(name).every(Boolean) ? { name } : null);
+  const isLarge = num(feed.data?.stored?.bytes) > 100_000;
+  useEffect(() => setSeconds(isLarge ? 10 : 2), [isLarge]);
+  return feed;
 }
 
 export function Key({ name }: { name: string }) {
-  const { data, error, at } = useLive('GetStickyKey', { name });
-  const k = error ? undefined : data?.key; // the node reports an error when the key has been freed, and the old data is then wrong
+  const { data, error, at } = useKey(name);
+  const [space, key] = splitKey(name);
+  const title = <bdi class="key">{name}</bdi>;
+  if (!space || !key) return <><Head title={title} /><Empty icon="key" title="This is not the name of a key">Write the class, a slash and the key, such as <code>chat/17</code>. <a href={href(['classes'])}>Show all classes</a></Empty></>;
+  if (!data) return <><Head title={title} cli={cli('key get', [name])} /><Pending error={error} /></>;
+  const { inUse, left, stored, methods } = data;
+  const k = inUse?.key;
+  const hasData = Boolean(stored || data.hidesStored);
+  const isClass = methods.length > 0 || hasData;
+  const isUnknown = !isClass && !k && !left;
   return (
     <>
-      <Head title={<><bdi class="key">{name}</bdi> {k && <Status value={k.state} label={k.closingReason ? `closing: ${k.closingReason}` : undefined} />}</>} cli={cli('key get', [name])} json={k && data}
-        sub={<a href={href(['runs'], { key: name })}>All runs of this key</a>}>
-        {k?.worker && !k.closingReason && may('operate') && <button type="button" onClick={() => release(name, data?.freeWorkflow, data?.notSaved)}>Release…</button>}
+      <Head title={<>{title} {!isUnknown && <KeyStatus k={k} isClass={isClass} />}</>} cli={cli('key get', [name])} json={data} sub={<>
+        {isClass && <span>class <a href={href(['classes', space])}>{space}</a></span>}
+        <a href={href(['runs'], { key: name })}>All {isClass ? 'calls' : 'runs'} of this key</a>
+        {!isUnknown && <a href={href(['keys', name])} onClick={showLog}>Log</a>}
+      </>}>
+        {inUse && k?.worker && !k.closingReason && may('operate') && <button type="button" onClick={() => release(name, inUse, data)}>Release…</button>}
+        {hasData && may('operate') && <button type="button" onClick={() => remove(name)}>Delete…</button>}
       </Head>
-      {!k || !data ? <Pending error={error} /> : (
-        <>
-          <Card>
-            {k.worker ? <Facts rows={[
-              ['Worker', <KeyHolder k={k} />], ['Held for', <Ago ms={num(k.sinceMs)} />], ['Warm', k.warm ? 'yes' : 'not until a task has completed on this worker'], ['Fence', <code>{k.fence}</code>],
-              ['Idle for', k.state === 'idle' && <Lasting seconds={k.idleSeconds} at={at} />], ['Leaves after', !k.closingReason && `${duration(k.idleLimitSeconds * 1000)} without ${k.workerLost ? 'its worker, or when a run can’t wait' : 'runs'}`],
-              ['Saved by', data.notSaved ? `nothing, because ${data.notSaved}` : <a href={href(['workflows', data.freeWorkflow])}>{data.freeWorkflow}</a>],
-            ]} /> : <p>No worker holds this key yet.</p>}
-          </Card>
-          {data.runs.some((r) => r.waitsFor) && <Card title="Why runs wait"><Why id={name} kind="key" /></Card>}
-          {data.runs.length > 0 && (
-            <Card class="flush" title="Unfinished runs" note={`${count(k.startedRuns)} started, ${count(k.waitingRuns)} not started`}>
-              <Table label="Unfinished runs" columns={runColumns} rows={data.runs} id={(r) => r.id} href={(r) => href(['runs', r.id])} />
+      {error && <Pending error={error} />}
+      <div class={isClass ? 'split key-page' : 'stack'}>
+        <Card class="whereabouts">
+          {isUnknown ? <Empty icon="search" title={`No class is named ${space}`}>No worker holds this key either. Check the spelling, or start the worker of the class. <a href={href(['classes'])}>Show all classes</a></Empty>
+            : inUse && k?.worker ? <Holder k={k} inUse={inUse} isClass={isClass} at={at} />
+              : left ? <Departure left={left} isClass={isClass} />
+                : <p>No worker holds this key{k ? ' yet.' : `. ${hasData ? 'The next call loads its stored state.' : 'A call creates its instance on a worker.'}`}</p>}
+        </Card>
+        {isClass && (
+          <div class="stack beside">
+            {methods.length > 0 && may('client') && <CallForm name={name} methods={methods} />}
+            {(hasData || data.isStoredClass) && <StoredState stored={stored} isHidden={data.hidesStored} />}
+            {stored && stored.timers.length > 0 && <Timers timers={stored.timers} />}
+          </div>
+        )}
+        <div class="stack">
+          {inUse && k && inUse.runs.length > 0 && (
+            <Card class="flush" title={isClass ? 'Running and waiting calls' : 'Unfinished runs'} note={`${count(k.startedRuns)} started, ${count(k.waitingRuns)} not started`}>
+              {inUse.runs.some((r) => r.waitsFor) && <div class="inset"><Why id={name} kind="key" isQuiet /></div>}
+              <div class="scrolls"><KeyRuns label="Unfinished runs" runs={inUse.runs} /></div>
             </Card>
           )}
-        </>
-      )}
+          <FinishedRuns name={name} noun={isClass ? 'calls' : 'runs'} />
+          {!isUnknown && <div id="key-log"><Logs stickyKey={name} isClass={isClass} /></div>}
+        </div>
+      </div>
     </>
   );
 }
 
-function release(name: string, freeWorkflow?: string, notSaved?: string): void {
+function showLog(e: Event): void {
+  e.preventDefault();
+  document.getElementById('key-log')?.scrollIntoView({ block: 'center' });
+}
+
+function KeyStatus({ k, isClass }: { k?: StickyKeyInfo | null; isClass: boolean }) {
+  if (!k) return <Status value="stopped" label={isClass ? 'not in memory' : 'no worker'} />;
+  if (k.closingReason) return <Status value={k.state} label={`${isClass ? 'leaving memory' : 'closing'}: ${k.closingReason}`} />;
+  if (k.workerLost) return <Status value="suspect" label="worker away" />;
+  return <Status value={k.state} label={isClass ? (k.worker ? `in memory, ${k.state}` : 'waiting for a worker') : undefined} />;
+}
+
+function Holder({ k, inUse, isClass, at }: { k: StickyKeyInfo; inUse: GetStickyKeyResponse; isClass: boolean; at: number }) {
+  const run = isClass ? 'call' : 'run';
+  return (
+    <Facts rows={[
+      ['Worker', <KeyHolder k={k} />],
+      [isClass && !k.workerLost ? 'In memory for' : 'Held for', <Ago ms={num(k.sinceMs)} />],
+      ['Warm', !isClass && (k.warm ? 'yes' : 'not until a task has completed on this worker')],
+      ['Fence', !isClass && <code>{k.fence}</code>],
+      ['Idle for', k.state === 'idle' && <Lasting seconds={k.idleSeconds} at={at} />],
+      ['Leaves after', !k.closingReason && `${duration(k.idleLimitSeconds * 1000)} without ${k.workerLost ? `its worker, or when a ${run} can’t wait` : `${run}s`}`],
+      ['Saved by', !isClass && (inUse.notSaved ? `nothing, because ${inUse.notSaved}` : <a href={href(['workflows', inUse.freeWorkflow])}>{inUse.freeWorkflow}</a>)],
+    ]} />
+  );
+}
+
+function Departure({ left, isClass }: { left: KeyDeparture; isClass: boolean }) {
+  const atMs = num(left.atMs);
+  return (
+    <Facts rows={[
+      [isClass ? 'Left memory' : 'Left its worker', atMs > 0 && <>{stamp(atMs)} <span class="muted">(<Ago ms={atMs} past />)</span></>],
+      ['Reason', sentence(left.text) || 'unknown'],
+      ['Last worker', <WorkerName id={left.workerName && left.worker} name={left.workerName || left.worker.slice(0, 8)} />],
+      ['Saving failed', left.error && <a href={href(['runs', left.freeRun])}>{left.error}</a>],
+    ]} />
+  );
+}
+
+function release(name: string, { freeWorkflow, notSaved }: GetStickyKeyResponse, { methods, isStoredClass }: DescribeKeyResponse): void {
+  const text = methods.length
+    ? `${notSaved ? `The instance can’t be saved, because ${notSaved}.` : 'Running calls finish first. Then the instance is saved and leaves memory.'} ${isStoredClass ? 'The stored state stays. ' : ''}The next call loads the key on any worker.`
+    : `${notSaved ? `Nothing saves the state of the key, because ${notSaved}.` : `Started runs finish first. Then ${freeWorkflow} saves the state.`} The next run starts cold, on any worker.`;
   ask({
-    title: 'Release the key from its worker?', act: 'Release', danger: !!notSaved, fields: [{ name: 'reason', label: 'Reason' }],
-    text: `${notSaved ? `Nothing saves the state of the key, because ${notSaved}.` : `Started runs finish first. Then ${freeWorkflow} saves the state.`} The next run starts cold, on any worker.`,
+    title: 'Release the key from its worker?', text, act: 'Release', danger: Boolean(notSaved), fields: [{ name: 'reason', label: 'Reason' }],
     run: async ({ reason }) => {
       await call('ReleaseStickyKey', { name, reason });
-      go(['keys']); // the page of the key ends with the key
       return 'Key released.';
     },
+  });
+}
+
+function remove(name: string): void {
+  const [space, key] = splitKey(name);
+  ask({
+    title: 'Delete the stored data of the key?', act: 'Delete', danger: true,
+    text: <p>The state and the timers of <b class="key">{name}</b> are deleted. This can’t be undone. The instance is closed, and a running call starts again. Finished calls and their log stay in the history.</p>,
+    run: async () => ((await call('DeleteStoredKeys', { space, keys: [key] })).deleted.length ? 'Key deleted.' : 'The key had no stored data.'),
   });
 }

@@ -5,11 +5,10 @@ import { useLive } from '../lib/live';
 import { reasonLabel } from '../lib/reasons';
 import { go, href, route, setQuery } from '../lib/route';
 import type { ListStickyKeysResponse, StickyKeyInfo } from '../lib/types';
-import { KeyName, KeyRoom } from '../ui/key';
+import { KeyHolder, KeyName, KeyRoom } from '../ui/key';
 import { Ago, Card, Empty, Head, Pending } from '../ui/parts';
 import { Status } from '../ui/status';
 import { Pages, Table, type Column } from '../ui/table';
-import { KeyHolder } from './key';
 
 const columns: Column<StickyKeyInfo>[] = [
   { title: 'Key', class: 'main', cell: (k) => <KeyName name={k.name} /> },
@@ -26,7 +25,7 @@ export function Keys() {
   const { data, error } = useLive('ListStickyKeys', { ...filter, limit: 100 });
   return (
     <>
-      <Head title="Keys" sub="Sticky keys, and the workers that hold their state." cli={cli('key list', [], filter)} json={data} />
+      <Head title="Keys" sub="The keys in the memory of workers, of classes and of sticky workflows." cli={cli('key list', [], filter)} json={data} />
       <div class="filters"><div class="row">
         <input type="search" placeholder="Space" aria-label="Space" value={space ?? ''} onChange={(e) => setQuery({ space: e.currentTarget.value.trim() })} />
         <input type="search" placeholder="Worker" aria-label="Worker" value={worker ?? ''} onChange={(e) => setQuery({ worker: e.currentTarget.value.trim() })} />

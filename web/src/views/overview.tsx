@@ -4,9 +4,10 @@ import { node as standing, useLive } from '../lib/live';
 import { column } from '../lib/overview';
 import { isPlanned, mergeGroups, reasonLabel } from '../lib/reasons';
 import { href } from '../lib/route';
-import type { DockedWorker, FailedRun, GetOverviewResponse, NodeOverview, WaitingGroup } from '../lib/types';
+import type { DockedWorker, FailedRun, GetOverviewResponse, KeyRoom, NodeOverview, WaitingGroup } from '../lib/types';
 import { Spark } from '../ui/chart';
 import { Icon } from '../ui/icons';
+import { RoomFigure } from '../ui/key';
 import { Ago, Card, Empty, Figure, Head, Pending, Slots } from '../ui/parts';
 import { Status } from '../ui/status';
 import { WorkerName } from '../ui/worker';
@@ -25,6 +26,7 @@ export function Overview() {
       <Head title="Overview" cli={cli('cluster status')} json={o}><SpanTabs /></Head>
       {(error || stats.error) && <Pending error={error || stats.error} />}
       <Figures o={o} stats={stats} />
+      {o.keyRoom.filter((room) => num(room.waiting) > 0 && !room.isUnlimited && num(room.needed) > num(room.max)).slice(0, 3).map((room) => <NoRoom key={room.space} room={room} />)}
       {num(o.slotsTotal) === 0 && <Card><NoWorkers /></Card>}
       {stats.total ? <RunCharts stats={stats} /> : !stats.error && <Pending />}
       <div class="grid two">
@@ -47,20 +49,34 @@ export function Overview() {
 function Figures({ o, stats: { span, points, total, failures } }: { o: GetOverviewResponse; stats: RunStats }) {
   const now = total ?? o.runSeries.at(-1);
   const p99 = column(o, 'assignP99Ms').at(-1) ?? 0;
+  const fullest = o.keyRoom.at(0);
   const oldest = standing.value?.oldestWaitMs ?? 0;
   return (
     <div class="figures">
       <Figure label="Running" value={<a href={href(['runs'], { status: 'RUNNING' })}>{brief(now?.running ?? 0)}</a>} note={`${count(o.slotsUsed)} of ${count(o.slotsTotal)} slots in use`}><Spark values={points.map((p) => p.running)} /></Figure>
+      {fullest && <RoomFigure label={`Room for keys: ${fullest.space}${o.keyRoom.length > 1 ? ' (fullest class)' : ''}`} room={fullest} to={href(['classes', fullest.space])} />}
       <Figure label="Waiting" value={<a href={href(['runs'], { status: 'WAITING' })}>{brief(now?.waiting ?? 0)}</a>} note={oldest ? `oldest queued task: ${duration(oldest)}` : p99 ? `99% of tasks start within ${duration(p99)}` : 'no queued tasks'}><Spark values={points.map((p) => p.waiting)} tone="wait" /></Figure>
       <Figure label={`Failed in the last ${span}`} value={total ? <a href={failures}>{brief(total.failed)}</a> : '–'} note={total && `of ${plural(total.failed + total.completed, 'finished run')}`}><Spark values={points.map((p) => p.failed)} tone="bad" /></Figure>
     </div>
   );
 }
 
+function NoRoom({ room }: { room: KeyRoom }) {
+  return (
+    <p class="notice">
+      <Icon name="alert" />
+      <span>
+        <b>{plural(num(room.waiting), 'key')} of <a href={href(['classes', room.space])}>{room.space}</a> {num(room.waiting) === 1 ? 'waits' : 'wait'} for room.</b>{' '}
+        {num(room.max) ? `Its workers have room for ${plural(num(room.max), 'key')}, and the class needs ${count(room.needed)}. Add a worker, or raise max_keys.` : 'No worker can take new keys. Start a worker.'}
+      </span>
+    </p>
+  );
+}
+
 function Failure({ r }: { r: FailedRun }) {
   return (
     <li><a href={href(['runs', r.id], { step: r.task })}>
-      <b><Status value="FAILED" bare /></b><span class="cut" title={errorText(r.error)}>{r.workflow} <span class="muted">{errorText(r.error).split('\n', 1)[0]}</span></span><span class="muted"><Ago ms={num(r.finishedMs)} /> ago</span>
+      <b><Status value="FAILED" bare /></b><span class="cut" title={errorText(r.error)}>{r.workflow} {r.stickyKey && <><bdi class="tag">{r.stickyKey}</bdi> </>}<span class="muted">{errorText(r.error).split('\n', 1)[0]}</span></span><span class="muted"><Ago ms={num(r.finishedMs)} /> ago</span>
     </a></li>
   );
 }

@@ -1,3 +1,4 @@
+import { isMethodOf } from '../lib/calls';
 import { shortId } from '../lib/format';
 import { reasonLabel } from '../lib/reasons';
 import { href } from '../lib/route';
@@ -12,7 +13,7 @@ import { WorkerName } from '../ui/worker';
 export function pinColumns(worker: boolean, at: number): Column<PinInfo>[] {
   const all: (Column<PinInfo> | false)[] = [
     { title: 'Run', class: 'main', cell: (p) => <><a href={href(['runs', p.runId], { tab: 'pin' })}>{p.workflow || 'unknown workflow'}</a><small class="muted"><code>{shortId(p.runId)}</code></small></> },
-    { title: 'Sticky', cell: (p) => <Sticky value={p.strategy} /> },
+    { title: 'Sticky', cell: (p) => (isMethodOf(p.workflow, p.stickyKey) ? <span class="tag">call</span> : <Sticky value={p.strategy} />) },
     { title: 'Key', from: 'wide', cell: (p) => (p.stickyKey ? <KeyName name={p.stickyKey} /> : <span class="muted">–</span>) },
     worker && { title: 'Worker', cell: (p) => <WorkerName id={p.worker} name={p.workerName} /> },
     {

@@ -1,5 +1,6 @@
 import { useMemo } from 'preact/hooks';
 import { call, may } from '../lib/api';
+import { member, runTitle, splitKey, startedBy } from '../lib/calls';
 import { cli } from '../lib/cli';
 import { bytes, clock, duration, errorText, num, plural, pretty, shortId, shortTaskId, stamp } from '../lib/format';
 import { useLive, type Feed } from '../lib/live';
@@ -13,6 +14,8 @@ import { Icon } from '../ui/icons';
 import { KeyName } from '../ui/key';
 import { Ago, Card, Copy, Empty, Facts, Head, Pending, Tabs } from '../ui/parts';
 import { Status, Sticky } from '../ui/status';
+import { TextCard } from '../ui/text';
+import { CallTimes } from '../ui/times';
 import { Why } from '../ui/why';
 import { WorkerName } from '../ui/worker';
 import { DurableSteps, restore } from './durable';
@@ -20,13 +23,15 @@ import { openParents, RunGraph, TaskStatus } from './graph';
 import { Logs } from './logs';
 import { movePin, releasePin } from './pinactions';
 import { retry } from './retry';
-import { RunState, Took } from './runs';
+import { RunState, Took } from './runtable';
 import { Timeline } from './timeline';
 
 const tabs = [
   { id: 'steps', title: 'Tasks' }, { id: 'events', title: 'Events' }, { id: 'logs', title: 'Logs' },
   { id: 'data', title: 'Input & output' }, { id: 'pin', title: 'Pin' },
 ];
+
+const callTabs = [{ id: 'steps', title: 'Call' }, ...tabs.slice(1, -1)];
 
 /** A response of GetRun, which always contains the run. */
 type RunDetails = GetRunResponse & { run: RunInfo };
@@ -38,17 +43,17 @@ export function Run({ id }: { id: string }) {
   const { run, tasks } = data;
   return (
     <>
-      <Head title={<><a href={href(['workflows', run.workflow])}>{run.workflow}</a> <RunState r={run} /></>} cli={tab === 'logs' ? cli('run logs', [shortId(run.id)], { follow: true }) : cli('run get', [shortId(run.id)])} json={data} sub={<Sub run={run} tasks={tasks} />}>
+      <Head title={<>{run.call ? runTitle(run) : <a href={href(['workflows', run.workflow])}>{run.workflow}</a>} <RunState r={run} /></>} cli={tab === 'logs' ? cli('run logs', [shortId(run.id)], { follow: true }) : cli('run get', [shortId(run.id)])} json={data} sub={<Sub run={run} tasks={tasks} />}>
         {may('client') && <Acts data={data} />}
       </Head>
       {error && <Pending error={error} />}
-      <Lost data={data} />
+      {!run.call && <Lost data={data} />}
       <Restarted run={run} />
       {data.warnings?.map((text) => <p class="notice" key={text}><Icon name="alert" /><span><b>Warning:</b> {text}</span></p>)}
-      <Tabs label="Parts of the run" tabs={tabs} value={tab} onPick={(t) => setQuery({ tab: t === 'steps' ? undefined : t })} />
-      {tab === 'steps' && <Steps data={data} />}
+      <Tabs label="Parts of the run" tabs={run.call ? callTabs : tabs} value={tab} onPick={(t) => setQuery({ tab: t === 'steps' ? undefined : t })} />
+      {tab === 'steps' && (run.call && tasks[0] ? <Call data={data} t={tasks[0]} /> : <Steps data={data} />)}
       {tab === 'events' && <Events tasks={tasks} />}
-      {tab === 'logs' && <Logs run={run.id} />}
+      {tab === 'logs' && <Logs run={run.id} isClass={Boolean(run.call)} />}
       {tab === 'data' && <Data data={data} />}
       {tab === 'pin' && <PinTab data={data} />}
     </>
@@ -59,12 +64,12 @@ function Sub({ run, tasks }: { run: RunInfo; tasks: TaskRunInfo[] }) {
   return (
     <>
       <span class="nowrap"><code title={run.id}>{shortId(run.id)}</code><Copy text={run.id} label="Copy ID" /></span>
-      <span>created <Ago ms={num(run.createdMs)} /> ago</span>
+      <span>created <Ago ms={num(run.createdMs)} past /></span>
       {num(run.replayedMs) > 0 && <span>started again <Ago ms={num(run.replayedMs)} /> ago</span>}
       <span>{num(run.finishedMs) ? 'took' : num(run.startedMs) ? 'running for' : 'waiting for'} <Took r={run} /></span>
-      <span>{plural(tasks.length, 'task')}</span>
-      {run.stickyKey && <span>{run.freesKey ? 'frees the key' : 'key'} <KeyName name={run.stickyKey} /></span>}
-      {run.pinnedTo && <span><Sticky value={run.sticky} /> pinned to <WorkerName id={run.pinnedTo} name={run.pinnedName} /></span>}
+      {!run.call && <span>{plural(tasks.length, 'task')}</span>}
+      {run.stickyKey && <span>{run.freesKey && !run.call ? 'frees the key' : 'key'} <KeyName name={run.stickyKey} /></span>}
+      {run.pinnedTo && !run.call && <span><Sticky value={run.sticky} /> pinned to <WorkerName id={run.pinnedTo} name={run.pinnedName} /></span>}
     </>
   );
 }
@@ -143,8 +148,8 @@ function Acts({ data }: { data: RunDetails }) {
   );
   return over ? (<>
     {free}
-    {!run.freesKey && <button type="button" onClick={() => replay(run)}><Icon name="play" size={12} /> Replay</button>}
-    {!run.freesKey && run.status !== 'COMPLETED' && (
+    {!run.freesKey && !run.call && <button type="button" onClick={() => replay(run)}><Icon name="play" size={12} /> Replay</button>}
+    {!run.freesKey && !run.refusesRetry && run.status !== 'COMPLETED' && (
       <button type="button" class="primary" onClick={() => retry({ subject: 'this run', request: { ids: [run.id] } })}><Icon name="retry" size={14} /> Retry</button>
     )}
   </>) : (
@@ -188,8 +193,48 @@ function Steps({ data }: { data: RunDetails }) {
   );
 }
 
-function TextCard({ title, text, note, class: cls }: { title: string; text: string; note?: string; class?: string }) {
-  return <Card title={title} note={<span class="row">{note}<Copy text={text} label={`Copy ${title.toLowerCase()}`} /></span>}><pre class={cls} tabIndex={0}>{text}</pre></Card>;
+/** The call of a method, or the run with which a key leaves memory. `t` is its only task. */
+function Call({ data: { run, input }, t }: { data: RunDetails; t: TaskRunInfo }) {
+  const [space] = splitKey(run.stickyKey);
+  const method = run.call?.method;
+  const hasEnded = num(run.finishedMs) > 0;
+  const [argument, result] = useMemo(() => [member(input, 'input'), member(t.output, 'output')], [input, t.output]);
+  return (
+    <div class="split">
+      <div class="stack">
+        {t.error && <TextCard title="Error" text={errorText(t.error)} class="error" />}
+        {hasEnded ? <Card title="Time" note={<Took r={run} />} class="all-times"><CallTimes call={run.call} /></Card>
+          : run.waitsFor && <Card title="Why the call waits"><Why id={t.id} kind="task" /></Card>}
+        {method && <TextCard title="Argument" text={argument} />}
+        <Streamed t={t} />
+        {method && run.status === 'COMPLETED' && <TextCard title="Result" text={result} />}
+        <EarlierAttempts t={t} />
+      </div>
+      <Card>
+        <Facts rows={[
+          ['Class', <a href={href(['classes', space])}>{space}</a>],
+          ['Key', <KeyName name={run.stickyKey} />],
+          ['Method', method && <a href={href(['workflows', run.workflow])}>{method}</a>],
+          ['Started by', startedBy(run.call)],
+          ['Arrived', stamp(num(run.createdMs))],
+          ['Worker', t.worker && t.status !== 'QUEUED' && <WorkerName id={t.worker} name={t.workerName} />],
+          ['Attempt', t.attempt > 0 && t.attempt + 1],
+        ]} />
+        {t.children?.length > 0 && <Children runs={t.children} />}
+      </Card>
+    </div>
+  );
+}
+
+function Children({ runs }: { runs: RunInfo[] }) {
+  return (
+    <div>
+      <h3>Child runs</h3>
+      <ul class="plain">
+        {runs.map((c) => <li key={c.id}><Status value={c.status} bare /> <a href={href(['runs', c.id])}>{runTitle(c)}</a> {c.stickyKey ? <KeyName name={c.stickyKey} /> : <code class="muted">{shortId(c.id)}</code>}</li>)}
+      </ul>
+    </div>
+  );
 }
 
 function Streamed({ t }: { t: TaskRunInfo }) {
@@ -251,12 +296,7 @@ function StepPanel({ run, t, tasks }: { run: string; t: TaskRunInfo; tasks: Task
         ['ID', <span class="nowrap"><code title={t.id}>{shortTaskId(t.id)}</code><Copy text={t.id} label="Copy ID" /></span>],
       ]} />
       {t.output && <details open={t.output.length < 400}><summary>Output</summary><pre tabIndex={0}>{pretty(t.output)}</pre></details>}
-      {t.children && t.children.length > 0 && (
-        <div>
-          <h3>Child runs</h3>
-          <ul class="plain">{t.children.map((c) => <li key={c.id}><Status value={c.status} bare /> <a href={href(['runs', c.id])}>{c.workflow}</a> <code class="muted">{shortId(c.id)}</code></li>)}</ul>
-        </div>
-      )}
+      {t.children?.length > 0 && <Children runs={t.children} />}
     </aside>
   );
 }
@@ -284,9 +324,7 @@ function Events({ tasks }: { tasks: TaskRunInfo[] }) {
 }
 
 function Data({ data }: { data: RunDetails }) {
-  const block = (title: string, text: string) => (
-    <Card title={title} key={title} note={text && <Copy text={text} label={`Copy ${title.toLowerCase()}`} />}>{text ? <pre tabIndex={0}>{pretty(text)}</pre> : <p class="muted">None.</p>}</Card>
-  );
+  const block = (title: string, text: string) => <TextCard key={title} title={title} text={pretty(text)} />;
   return (
     <div class="grid two">
       {block('Input', data.input)}

@@ -1,67 +1,23 @@
 import { useEffect, useState } from 'preact/hooks';
 import { call, may } from '../lib/api';
 import { cli } from '../lib/cli';
-import { count, duration, num, plural, shortId } from '../lib/format';
-import { now, useLive, useSeldom } from '../lib/live';
+import { count, num, plural } from '../lib/format';
+import { useLive, useSeldom } from '../lib/live';
 import { savedFilters } from '../lib/prefs';
-import { isLoss, isPlanned, waitText } from '../lib/reasons';
 import { href, route, setQuery } from '../lib/route';
-import { ages, runFilter, runTime, sinceFlag } from '../lib/runs';
-import type { RunInfo } from '../lib/types';
+import { ages, runFilter, sinceFlag } from '../lib/runs';
 import { ask, say } from '../ui/dialog';
 import { Icon } from '../ui/icons';
-import { Ago, Card, Empty, Head, Pending, Tabs } from '../ui/parts';
-import { Status, Sticky } from '../ui/status';
-import { Pages, Table, type Column } from '../ui/table';
-import { WorkerName } from '../ui/worker';
+import { Card, Empty, Head, Pending, Tabs } from '../ui/parts';
+import { Pages } from '../ui/table';
 import { TextFilter, TimeFilter, WorkflowFilter } from './filters';
 import { retry } from './retry';
+import { RunTable } from './runtable';
 import { startRun } from './start';
 
 const states = ['', 'RUNNING', 'WAITING', 'FAILED', 'COMPLETED', 'CANCELLED'];
 const titles: Record<string, string> = { '': 'All', RUNNING: 'Running', WAITING: 'Waiting', FAILED: 'Failed', COMPLETED: 'Completed', CANCELLED: 'Cancelled' };
-const textFilters = { error: 'Search errors', worker: 'Worker', key: 'Sticky key', metadata: 'Metadata k=v', id: 'Run ID' };
-
-/** How long a run took. This is a separate component, so that the clock doesn't redraw the whole table. */
-export function Took({ r }: { r: RunInfo }) {
-  return <span>{duration(runTime(r, num(r.finishedMs) ? 0 : now.value))}</span>;
-}
-
-/** The state of a run. If the run waits, this is the reason. */
-export function RunState({ r }: { r: RunInfo }) {
-  if (!r.waitsFor || isPlanned(r.waitsFor)) return <Status value={r.status} />;
-  const [label, detail] = waitText(r.waitsFor, r.waitsDetail);
-  return (
-    <span class="state">
-      <Status value={isLoss(r.waitsFor) ? 'lost' : 'QUEUED'} label={label} />
-      {detail && <small class="muted">{detail}</small>}
-    </span>
-  );
-}
-
-export const runColumns: Column<RunInfo>[] = [
-  {
-    title: 'Run', class: 'main', cell: (r) => (
-      <>
-        <a href={href(['runs', r.id])}>{r.workflow || 'unknown workflow'}</a>
-        <small class="muted"><code>{shortId(r.id)}</code></small>
-      </>
-    ),
-  },
-  {
-    title: 'State', cell: (r) => (r.failedTask || r.error ? (
-      <span class="state failed" title={r.error}>
-        <Status value={r.status} label={r.failedTask ? `failed in ${r.failedTask}` : undefined} />
-        <small class="muted clamp">{r.error}</small>
-      </span>
-    ) : <RunState r={r} />),
-  },
-  { title: 'Worker', from: 'medium', cell: (r) => <WorkerName id={r.pinnedTo} name={r.pinnedName} /> },
-  { title: 'Sticky', from: 'wide', cell: (r) => <Sticky value={r.sticky} /> },
-  { title: 'Tasks', from: 'medium', right: true, cell: (r) => <span class="figure" title="Completed tasks">{r.completed}<span class="muted">/{r.tasks}</span></span> },
-  { title: 'Duration', from: 'wide', right: true, cell: (r) => <Took r={r} /> },
-  { title: 'Age', right: true, cell: (r) => <Ago ms={num(r.createdMs)} /> },
-];
+const textFilters = { error: 'Search errors', worker: 'Worker', key: 'Key', metadata: 'Metadata k=v', id: 'Run ID' };
 
 export function Runs() {
   const q = route.value.query;
@@ -108,8 +64,7 @@ export function Runs() {
         <Card class="flush" note={q.status === 'FAILED' && <a href={href(['failures'], { since: q.since, workflow: q.workflow, error: q.error })}>Group by error</a>}
           title={!paged ? onPage : total ? `${total.more ? 'At least ' : ''}${plural(num(total.count), 'run')}` : countError ? 'Total unknown' : 'Counting…'}>
           {picked.size > 0 && <Bulk ids={[...picked]} clear={clear} />}
-          <Table label="Runs" columns={runColumns} rows={data.runs} id={(r) => r.id} href={(r) => href(['runs', r.id])}
-            picked={picked} onPick={may('client') ? setPicked : undefined} />
+          <RunTable label="Runs" runs={data.runs} picked={picked} onPick={may('client') ? setPicked : undefined} />
           {paged && <Pages cursors={cursors} next={data.next ?? ''} onMove={move} shown={`${onPage} on this page`} />}
         </Card>
       )}

@@ -13,7 +13,7 @@ import { Status } from '../ui/status';
 import { Table } from '../ui/table';
 import { sentence, Why } from '../ui/why';
 import { pinColumns } from './pinlist';
-import { runColumns } from './runs';
+import { RunTable } from './runtable';
 import { nodeOf, stateOf } from './workers';
 
 export function Worker({ id }: { id: string }) {
@@ -49,7 +49,7 @@ export function Worker({ id }: { id: string }) {
         <Card title="Why tasks wait"><Why id={w.id} kind="worker" /></Card>
       </div>
       {w.keySpaces?.length > 0 && (
-        <Card title="Sticky keys" note={<a href={href(['keys'], { worker: w.id })}>Show all</a>}>
+        <Card title="Keys in memory" note={<a href={href(['keys'], { worker: w.id })}>Show all</a>}>
           {w.keySpaces.slice(0, 20).map((s) => <KeyRoom key={s.space} s={s}><span class="key">{s.space}</span>{s.version > 0 && <span class="muted"> version {s.version}</span>}</KeyRoom>)}
         </Card>
       )}
@@ -60,7 +60,7 @@ export function Worker({ id }: { id: string }) {
       )}
       {runs.data && runs.data.runs.length > 0 && (
         <Card class="flush" title="Latest runs" note={<a href={href(['runs'], { worker: w.name })}>Show all</a>}>
-          <Table label="Latest runs" columns={runColumns.filter((c) => c.title !== 'Worker')} rows={runs.data.runs} id={(r) => r.id} href={(r) => href(['runs', r.id])} />
+          <RunTable label="Latest runs" runs={runs.data.runs} withoutWorker />
         </Card>
       )}
     </>

@@ -7,7 +7,7 @@ import { Ago, Card, Empty, Facts, Figure, Head, Pending } from '../ui/parts';
 import { Sticky } from '../ui/status';
 import { Table, type Column } from '../ui/table';
 import { WorkflowGraph } from './graph';
-import { runColumns } from './runs';
+import { RunTable } from './runtable';
 import { RunCharts, SpanTabs, useRunStats, type RunStats } from './stats';
 import { onLostLabel, WorkflowActs } from './workflows';
 
@@ -17,6 +17,8 @@ const versionColumns: Column<WorkflowVersion>[] = [
   { title: 'Recent runs', right: true, cell: (v) => count(v.runs) },
   { title: 'Age', right: true, cell: (v) => <Ago ms={num(v.createdMs)} /> },
 ];
+
+const lostWorkerOfClass = <>The key moves to another worker, and its calls continue there. Under <code>limpet agent</code> without <code>--state memory</code>, the key stays, and its calls wait for the restart.</>;
 
 /** The page of a workflow: its failure rate and charts, its graph, its latest runs and its versions. */
 export function Workflow({ name }: { name: string }) {
@@ -29,24 +31,26 @@ export function Workflow({ name }: { name: string }) {
   const versions = w.history ?? [];
   return (
     <>
-      <Head title={<>{w.name} {w.sticky !== 'NONE' && <Sticky value={w.sticky} />}</>} cli={line} json={w} sub={<>
-        <span>{plural(w.definition?.length ?? 0, 'task')}</span>
+      <Head title={<>{w.name} {w.sticky !== 'NONE' && !w.className && <Sticky value={w.sticky} />}</>} cli={line} json={w} sub={<>
+        {w.className ? <span>{w.name === `${w.className}-free` ? 'saves and closes the keys' : 'a method'} of the class <a href={href(['classes', w.className])}>{w.className}</a></span>
+          : <span>{plural(w.definition?.length ?? 0, 'task')}</span>}
         <span>{w.workers ? plural(w.workers, 'worker') : <b class="status bad">no worker can run it</b>}</span>
         {w.pause && <span class="status wait">paused, {count(w.pause.waiting)} waiting</span>}
       </>}><SpanTabs /><WorkflowActs w={w} /></Head>
       {error && <Pending error={error} />}
       <Rates stats={stats} name={name} />
       <RunCharts stats={stats} />
-      {w.definition && w.definition.length > 0 && <Card title="Graph" class="flush"><WorkflowGraph tasks={w.definition} /></Card>}
+      {!w.className && w.definition && w.definition.length > 0 && <Card title="Graph" class="flush"><WorkflowGraph tasks={w.definition} /></Card>}
       <Card class="flush" title="Latest runs" note={<><a href={href(['failures'], { workflow: name })}>Failures</a> · <a href={href(['runs'], { workflow: name })}>Show all</a></>}>
-        {!runs ? <Pending /> : runs.length ? <Table label="Latest runs" columns={runColumns} rows={runs} id={(r) => r.id} href={(r) => href(['runs', r.id])} /> : <Empty icon="runs" title="No runs yet" />}
+        {!runs ? <Pending /> : runs.length ? <RunTable label="Latest runs" runs={runs} /> : <Empty icon="runs" title="No runs yet" />}
       </Card>
       <div class="grid two">
         <Card class="flush" title="Versions" note={`${plural(num(w.versions), 'version')} registered`}><Table label="Versions" columns={versionColumns} rows={versions} id={(v) => v.id} /></Card>
         <Card title="Settings">
           <Facts rows={[
-            ['Lost worker', w.sticky !== 'NONE' && (w.sticky === 'HARD' ? onLostLabel(w) : 'run moves')], ['Latest version', versions[0] && stamp(num(versions[0].createdMs))],
-            ['Sticky key', w.stickyKey?.expression && <><code>{w.stickyKey.expression}</code> in <a href={href(['keys'], { space: w.stickyKey.space })}>{w.stickyKey.space}</a></>],
+            ['Lost worker', w.className ? lostWorkerOfClass : w.sticky !== 'NONE' && (w.sticky === 'HARD' ? onLostLabel(w) : 'run moves')],
+            ['Latest version', versions[0] && stamp(num(versions[0].createdMs))],
+            ['Sticky key', !w.className && w.stickyKey?.expression && <><code>{w.stickyKey.expression}</code> in <a href={href(['keys'], { space: w.stickyKey.space })}>{w.stickyKey.space}</a></>],
             ['Notes', w.notes.join('; ')],
           ]} />
         </Card>

@@ -39,9 +39,9 @@ const columns: Column<WorkflowInfo>[] = [
 export function WorkflowActs({ w }: { w: WorkflowInfo }) {
   return (
     <>
-      {may('operate') && w.sticky === 'HARD' && <button type="button" class="from-medium" onClick={() => policy(w)}>Policy…</button>}
-      {may('client') && <button type="button" class="from-medium" onClick={() => (w.pause ? unpause(w) : pause(w))}>{w.pause ? 'Unpause' : 'Pause…'}</button>}
-      {may('client') && <button type="button" onClick={() => startRun(w.name)}><Icon name="play" size={12} /> Start</button>}
+      {may('operate') && w.sticky === 'HARD' && !w.className && <button type="button" class="from-medium" onClick={() => policy(w)}>Policy…</button>}
+      {may('client') && <button type="button" class={w.className ? '' : 'from-medium'} onClick={() => (w.pause ? unpause(w) : pause(w))}>{w.pause ? 'Unpause' : 'Pause…'}</button>}
+      {may('client') && !w.className && <button type="button" onClick={() => startRun(w.name)}><Icon name="play" size={12} /> Start</button>}
     </>
   );
 }
@@ -77,13 +77,16 @@ function unpause(w: WorkflowInfo): void {
 
 export function Workflows() {
   const { data, error } = useLive('ListWorkflows', {});
+  const workflows = data?.workflows.filter((w) => !w.className) ?? [];
+  const classes = new Set(data?.workflows.map((w) => w.className).filter(Boolean)).size;
   return (
     <>
       <Head title="Workflows" cli={cli('workflow list')} json={data} />
       {error && <Pending error={error} />}
-      {!data ? !error && <Pending /> : data.workflows.length === 0 ? (
+      {classes > 0 && <p class="notice info"><Icon name="classes" /><span>The methods of {plural(classes, 'class', 'classes')} are under <a href={href(['classes'])}>Classes</a>.</span></p>}
+      {!data ? !error && <Pending /> : workflows.length === 0 ? (
         <Empty icon="workflows" title="No workflows registered" commands={['go run ./examples/go-client worker gpu-1']}>A worker registers its workflows when it starts. To start a sample worker:</Empty>
-      ) : <Card class="flush"><Table label="Workflows" columns={columns} rows={data.workflows.slice(0, 500)} id={(w) => w.id} /></Card>}
+      ) : <Card class="flush"><Table label="Workflows" columns={columns} rows={workflows.slice(0, 500)} id={(w) => w.id} /></Card>}
     </>
   );
 }

@@ -1,0 +1,130 @@
+// Sample data of classes: their keys, calls and logs. sample.mjs adds it to its answers.
+const id = (n) => `${(0x7c2f0000 + n * 7919).toString(16)}-52d1-7a3b-9f10-${String(n).padStart(12, '0')}`;
+const ago = (seconds) => String(Date.now() - seconds * 1000);
+const holder = { worker: id(900), workerName: 'agents-1', workerStatus: 'live' };
+
+/** Text of a user that must not be read as HTML, reorder its neighbours, or widen the page. */
+export const hostile = `<img src=x onerror=alert(1)> "it's" \u202egpj.exe ${'x'.repeat(160)}`;
+
+export const busyKey = 'assistant/conv-17';
+export const leftKey = 'assistant/conv-4';
+export const largeKey = 'assistant/conv-2210';
+/** A key whose name, state, timer, log and error contain HTML. */
+export const hostileKey = `assistant/a/../b?c#d%2F ${hostile}`;
+
+const times = (count, medianMs, p99Ms) => ({ count: String(count), medianMs, p99Ms, maxMs: p99Ms * 2.4 });
+const stats = (calls, failed, methodMs, waitMs = 0.8) => ({
+  calls: String(calls), failed: String(failed), cancelled: '0', perSecond: calls / 900,
+  wait: times(calls, waitMs, waitMs * 40), load: times(Math.round(calls / 20), 42, 2100), method: times(calls, methodMs, methodMs * 6), save: times(calls, 0.3, 4.1),
+});
+const room = (space, keys, idle, max, waiting) => ({ space, keys: String(keys), idle: String(idle), max: String(max), isUnlimited: !max, waiting: String(waiting), needed: String(keys - idle + waiting) });
+const classes = [
+  { name: 'assistant', stored: true, methods: ['ask', 'history', 'summarize'], workers: 3, versions: [3, 2], room: room('assistant', 212, 187, 300, 0), storedKeys: '10412', storedBytes: '88200000', calls: stats(38_200, 61, 310) },
+  { name: 'cart', stored: true, methods: ['add'], workers: 2, versions: [0], room: room('cart', 1840, 1838, 0, 0), storedKeys: '52007', storedBytes: '9100000', calls: stats(9100, 0, 0.4) },
+  { name: 'kernel', stored: false, methods: ['run'], workers: 1, versions: [0], room: room('kernel', 3, 0, 3, 2), storedKeys: '0', storedBytes: '0', calls: stats(140, 9, 4200, 2900) },
+];
+export const keyRoom = [classes[2].room, classes[0].room, classes[1].room];
+export const classWorkflows = classes.flatMap((c) => [...c.methods.map((m) => `${c.name}.${m}`), `${c.name}-free`]
+  .map((name) => ({ id: name, name, className: c.name, sticky: 'HARD', versions: '1', tasks: 1, onLost: 'wait', workers: c.workers, notes: [] })));
+export const classWorkers = (space) => (classes.some((c) => c.name === space) ? [88, 71, 53] : [])
+  .map((keys, n) => ({ ...holder, worker: id(900 + n), workerName: `agents-${n + 1}`, space, keys: String(keys), idle: String(keys - 9 + (n >> 1) * 2), closing: '0', max: '100', version: n < 2 ? 3 : 2 }));
+
+/** Returns a finished call that began `seconds` ago. `ms` has its times: wait, load, method and save. */
+function call(n, stickyKey, method, seconds, ms, { timer = '', user = '', freeReason = '', ...more } = {}) {
+  const [waitUs, loadUs, methodUs, saveUs] = ms.map((x) => String(Math.round(x * 1000)));
+  return {
+    id: id(n), workflow: method ? `assistant.${method}` : 'assistant-free', status: more.error ? 'FAILED' : 'COMPLETED', sticky: 'HARD', pinnedTo: holder.worker, pinnedName: holder.workerName, stickyKey, freesKey: !method,
+    createdMs: ago(seconds), startedMs: ago(seconds), finishedMs: ago(seconds - 1), tasks: 1, completed: 1, failedTask: more.error ? method : '', error: '', ...more,
+    call: { method, freeReason, timer, user, waitUs, times: { loadUs, methodUs, saveUs } },
+  };
+}
+const unfinished = (n, seconds, more) => ({ ...call(n, busyKey, 'ask', seconds, []), finishedMs: '0', call: { method: 'ask', waitUs: '0' }, ...more });
+const inLine = { status: 'QUEUED', waitsFor: 'CONCURRENCY_LIMIT', waitsLabel: 'Waiting for its turn', waitsBehind: 'ask' };
+const openCalls = () => [unfinished(1, 10, { status: 'RUNNING' }), unfinished(2, 6, inLine)];
+const finishedCalls = () => [
+  call(3, busyKey, 'ask', 40, [0.9, 0, 640, 0.6], { user: 'ann' }),
+  call(4, busyKey, 'summarize', 95, [1.1, 0, 1200, 0], { timer: 'digest', error: 'TimeoutError: the model did not answer' }),
+  call(5, busyKey, 'history', 180, [1900, 0, 0.4, 0.1], { user: 'ann' }),
+  call(6, busyKey, 'ask', 182, [1.4, 3400, 520, 0.7], { user: 'ann' }),
+  call(7, busyKey, '', 4000, [0.5, 0, 0, 85], { freeReason: 'idle' }),
+  ...Array.from({ length: 9 }, (_, n) => call(10 + n, busyKey, 'ask', 5000 + n * 70, [0.8, 0, 380 + n * 41, 0.5])),
+  call(30, leftKey, '', 2400, [0.5, 0, 0, 31], { freeReason: 'evicted' }),
+  call(31, leftKey, 'ask', 2700, [0.7, 38, 710, 0.4]),
+  call(32, hostileKey, 'ask', 50, [1, 2, 3, 0], { error: hostile, user: hostile }),
+];
+export const calls = () => [...openCalls(), ...finishedCalls()];
+export const [waitingCall, failedCall, slowCall, freeRun] = [2, 4, 6, 7].map(id);
+
+export function listCalls(q) {
+  const runs = calls().filter((r) => (q.stickyKey ? r.stickyKey === q.stickyKey : r.workflow === q.workflow) && (!q.status || q.status.includes(r.status)));
+  const [from, to] = [Number(q.cursor ?? 0), Number(q.cursor ?? 0) + q.limit];
+  return { runs: runs.slice(from, to), more: to < runs.length, next: to < runs.length ? String(to) : '' };
+}
+
+export function callDetails(runId) {
+  const run = calls().find((r) => r.id === runId);
+  if (!run) return undefined;
+  const answers = run.status === 'COMPLETED' && !run.freesKey;
+  const task = {
+    id: id(800), name: run.call.method || 'free', status: run.status, attempt: 0, ...holder, parents: [], children: [], events: [], streamedOmitted: '0',
+    error: run.error && `${run.error}\nTraceback (most recent call last):\n  File "assistant.py", line 31, in summarize\n    summary = await model.complete(self.state.lines)`,
+    output: answers ? '{"output":{"tokens":9007199254740993,"sources":["orders/1204"]}}' : '', streamed: answers ? 'Your order left the warehouse today.' : '',
+  };
+  return { run, tasks: [task], pin: null, input: JSON.stringify({ key: 'conv-17', input: 'Where is my order?' }), metadata: '' };
+}
+
+export function keyLog(name) {
+  const run = calls().findLast((r) => r.stickyKey === name && r.call.method);
+  const messages = name === hostileKey ? [hostile] : ['loaded 14 lines of history', 'asking the model, 1,840 tokens', 'the model is slow, trying the second region', 'answered with 212 tokens'];
+  return { lines: run ? messages.map((message, n) => ({ atMs: ago(190 - n), task: 'ask', runId: run.id, level: n === 2 ? 'WARN' : 'INFO', message })) : [], more: false };
+}
+
+const timer = (name, method, more) => ({ name, method, argument: '', dueUnixMs: ago(-5400), runId: '', isRunning: false, failures: 0, retryUnixMs: '0', problem: '', ...more });
+function stored(state, timers = []) {
+  const fields = Object.entries(state).map(([name, value]) => ({ name, value: JSON.stringify(value) }));
+  return { version: 'v1', fields, timers, bytes: String(JSON.stringify(state).length), updatedUnixMs: ago(39), expiresUnixMs: ago(-7e6) };
+}
+const conversation = { language: 'en', lines: ['Where is my order?', 'It left the warehouse today.'], tokens: 2052 };
+const largeState = { lines: Array.from({ length: 20_000 }, (_, n) => `line ${n} of a very long conversation`), ...Object.fromEntries(Array.from({ length: 5000 }, (_, n) => [`seen-${n}`, n])) };
+const inMemory = (name, runs) => ({
+  key: { name, ...holder, state: runs.length ? 'busy' : 'idle', sinceMs: ago(182), idleSeconds: 49, idleLimitSeconds: 1800, closingReason: '', startedRuns: '1', waitingRuns: '1' }, runs, freeWorkflow: 'assistant-free', notSaved: '',
+});
+
+export function describeKey(name) {
+  const known = classes.find((c) => name.startsWith(`${c.name}/`));
+  const data = {
+    [busyKey]: { inUse: inMemory(name, openCalls()), stored: stored(conversation, [timer('digest', 'summarize', { failures: 3, retryUnixMs: ago(-16), runId: failedCall }), timer('goodbye', 'ask', { argument: '"Anything else?"' })]) },
+    [leftKey]: { left: { reason: 'evicted', text: 'it made room for another key', atMs: ago(2399), ...holder, freeRun: id(30), error: '' }, stored: stored(conversation) },
+    [largeKey]: { stored: stored(largeState) },
+    [hostileKey]: { inUse: inMemory(name, []), stored: stored({ [hostile]: hostile }, [timer(hostile, 'ask', { argument: JSON.stringify(hostile), problem: hostile })]) },
+  }[name];
+  return { inUse: null, left: null, stored: null, hidesStored: false, methods: known?.methods ?? [], isStoredClass: Boolean(known?.stored), ...data };
+}
+
+/** The reasons in the answer of Explain for the key with waiting calls. */
+export const lineReasons = [{ code: 'CONCURRENCY_LIMIT', label: 'Waiting for its turn', class: 'wait', summary: '1 call waits behind ask, which has run for 10s', evidence: [], clearsWhen: 'the earlier calls have ended', action: '' }];
+
+function getClass({ name }) {
+  const info = classes.find((c) => c.name === name);
+  if (!info) return { httpStatus: 404, code: 'NotFound', message: 'there is no such class' };
+  const rank = (first, entry) => [first, ...[903, 5512, 88, 7041, 316, 1290].map((n) => `${name}/conv-${n}`)].map((key, n) => ({ name: key, runId: slowCall, method: 'ask', ...entry(n + 1) }));
+  const isFull = name === 'kernel';
+  return {
+    info, windowSeconds: 900, evictions: '14',
+    methods: info.methods.map((method, n) => ({ name: method, workflow: `${name}.${method}`, shared: n === 1, paused: false, workers: info.workers, retries: n & 2, timeoutSeconds: 60, calls: stats([30_000, 8000, 200][n], [12, 0, 49][n], [340, 0.4, 1200][n]) })),
+    busiest: rank(busyKey, (n) => ({ calls: String(Math.round(2400 / n ** 2)) })),
+    slowest: rank(busyKey, (n) => ({ ms: 3920 / n, slowestPart: n === 1 ? 'load' : 'method' })),
+    largest: info.stored ? rank(largeKey, (n) => ({ bytes: String(Math.round(860_000 / n ** 2)) })) : [],
+    failing: rank(busyKey, (n) => ({ calls: String(Math.ceil(21 / n ** 2)), runId: failedCall, method: 'summarize', error: 'TimeoutError: the model did not answer' })).slice(0, 4)
+      .concat(isFull ? [{ name: hostileKey, calls: '1', runId: failedCall, method: 'run', error: hostile }] : []),
+    advice: isFull ? { code: 'NO_ROOM', text: 'All 3 places for keys are busy, and 2 keys wait.' } : { code: 'ENOUGH', text: '25 keys are busy, and the workers have room for 300.' },
+    minutes: Array.from({ length: 15 }, (_, n) => ({ endMs: ago(840 - n * 60), calls: String(Math.round(2400 + 500 * Math.sin(n / 2))), failed: String(n % 5 === 3 ? 16 : 1) })),
+  };
+}
+
+export const classAnswers = {
+  ListClasses: () => ({ classes, more: false, windowSeconds: 900 }),
+  GetClass: getClass,
+  CallMethod: (q) => ({ runId: q.method === 'summarize' ? failedCall : slowCall }),
+  DeleteStoredKeys: (q) => ({ deleted: q.keys }),
+};
