@@ -127,7 +127,7 @@ test('the dashboard can be used with the keyboard', async (t) => {
   await page.waitForFunction(() => /^#\/runs\/[0-9a-f-]{36}$/.test(location.hash));
   await page.keyboard.press('/');
   await page.getByRole('combobox').fill('gpu-3');
-  await page.getByRole('option', { name: /gpu-3/ }).waitFor();
+  await page.getByRole('option', { name: /^gpu-3/ }).waitFor();
   await page.screenshot({ path: `${out}/find-1440-light.png` });
   assert.deepEqual(await findings(page), []);
   await page.keyboard.press('Enter');
@@ -307,6 +307,18 @@ test('the search opens classes and any key, and only operators can release and d
     await page.reload();
     await page.getByText('Leaves after').waitFor();
     assert.deepEqual((await page.getByRole('button', { name: /^(Release…|Delete…|Call)$/ }).allTextContents()).map((text) => text.trim()), buttons, role);
+  }
+  assert.deepEqual(faults, []);
+});
+
+test('each list of waiting calls names their key and their turn, and no concurrency limit', async (t) => {
+  const { page, faults } = await open(t);
+  for (const path of ['#/', '#/runs?workflow=assistant.ask', '#/queue?code=CONCURRENCY_LIMIT', keyPath(busyKey), `#/runs/${waitingCall}`]) {
+    await page.evaluate((hash) => { location.hash = hash; }, path);
+    await shown(page);
+    await page.getByText('Waiting for its turn').first().waitFor();
+    await page.getByText(busyKey).first().waitFor();
+    assert.doesNotMatch(await page.locator('main').innerText(), /concurrency limit|max 1 of|0\/1/i, path);
   }
   assert.deepEqual(faults, []);
 });

@@ -217,12 +217,14 @@ const group = (code, cls, detail, count, oldest) => ({ code, class: cls, detail,
 export const groups = [
   group('SLOT_COST_TOO_BIG', 'never', 'render-scene', 1, 61_000), group('PIN_WORKER_LOST', 'blocked', 'edge-7', 2, 38_000),
   group('NO_WORKER_REGISTERED', 'blocked', 'thumbnail:make', 3, 130_000), group('PIN_WORKER_FULL', 'wait', 'gpu-2', 8, 63_000), group('SLOTS_FULL', 'wait', 'transcribe:split', 4, 2100),
+  { ...group('CONCURRENCY_LIMIT', 'wait', 'max 1 of input.key', 1, 6000), label: 'Waiting for its turn', subject: 'assistant' },
 ];
 
 const waiting = (g, n) => ({
   taskRunId: id(700 + n), runId: shownRun, task: ['preview', 'split', 'make', 'render'][n % 4], workflow: flows[n % 4][0], code: g.code, detail: g.detail,
   why: { PIN_WORKER_FULL: 'the run is pinned HARD to gpu-2, which has no free slot', PIN_WORKER_LOST: 'the run is pinned HARD to edge-7, which was lost 38s ago (its connection ended; no heartbeat for 5s)' }[g.code] ?? { NO_WORKER_REGISTERED: 'no worker has registered the action "thumbnail:make"', SLOTS_FULL: '5 suitable workers have no free slots' }[g.code] ?? 'none of 5 suitable workers has enough slots for the task',
   waitsMs: String(2000 + n * 3100), failsInSeconds: 300 - n * 3,
+  ...(g.subject && { task: 'ask', workflow: 'assistant.ask', stickyKey: busyKey, why: lineReasons[0].summary }),
 });
 
 function explain({ id: asked, kind }) {
@@ -237,7 +239,7 @@ function explain({ id: asked, kind }) {
   const n = steps.findIndex((_, k) => id(500 + k) === asked);
   if (kind === 'pin' || (n >= 0 && steps[n][5])) return { ...base, name: steps[n]?.[0] ?? '', state: 'RUNNING', placement };
   const from = String(now() - 63_000);
-  if (asked === busyKey || asked === callDetails(calls()[0].id).tasks[0].id) return { ...base, className: 'assistant', reasons: lineReasons };
+  if (asked === busyKey || asked === callDetails(calls()[0].id).tasks[0].id) return { ...base, className: 'assistant', primary: lineReasons[0].code, reasons: lineReasons };
   if (kind === 'worker') {
     return { ...base, state: 'live', primary: 'SLOTS_TAKEN', reasons: [{ code: 'SLOTS_TAKEN', class: 'wait', summary: 'all slots of the worker are in use', evidence: ['train of run 7c1e68ef-52d1-7a3b-9f10-000000000001 has used 1 default slot for 12m'], clearsWhen: 'a task on the worker finishes', action: '' }], waiting: groups.slice(3) };
   }

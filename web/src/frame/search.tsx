@@ -53,7 +53,7 @@ function Open() {
         placeholder="Class, key such as chat/17, worker, workflow or run ID" value={text} onInput={(e) => { setText(e.currentTarget.value); setAt(0); }} onKeyDown={key} autofocus spellcheck={false} />
       <ul class="found" id="found" role="listbox" aria-label="Results">
         {found.map((f, i) => (
-          <li key={f.to} id={`found${i}`} role="option" aria-selected={i === at} onMouseEnter={() => setAt(i)} onClick={() => { location.hash = f.to; close(); }}>
+          <li key={f.to} id={`found${i}`} role="option" aria-selected={i === at} onMouseMove={() => setAt(i)} onClick={() => { location.hash = f.to; close(); }}>
             <Icon name={f.icon} /> <span class="key">{f.title}</span> <span class="muted">{f.note}</span>
           </li>
         ))}

@@ -1,6 +1,6 @@
 // Short names for the codes that say why a task waits. docs/reference/reasons.md describes the codes.
 import { num, words } from './format';
-import type { WaitingGroup } from './types';
+import type { RunInfo, WaitingGroup } from './types';
 
 const labels: Record<string, string> = {
   PARENTS_PENDING: 'Waiting for parents',
@@ -46,15 +46,15 @@ const labels: Record<string, string> = {
   PINNED_ELSEWHERE: 'Run pinned to another worker',
 };
 
-/** The labels that differ for the call of a method. */
+/** The labels that differ for calls of classes, unless the node sends a label. */
 const callLabels: Record<string, string> = {
+  CONCURRENCY_LIMIT: 'Waiting for its turn',
   WORKFLOW_PAUSED: 'Method paused',
   KEY_CLOSING: 'Key leaving memory',
+  BEHIND_IN_QUEUE: 'Behind other calls',
+  PIN_WORKER_FULL: 'Waiting for a slot',
   PIN_WORKER_LOST: 'Worker of key gone',
-  PIN_STREAM_DOWN: 'Worker disconnected',
-  PIN_WORKER_DRAINING: 'Worker draining',
-  PIN_WORKER_PAUSED: 'Worker paused',
-  PIN_WORKER_FULL: 'Worker has no free slot',
+  PIN_STREAM_DOWN: 'Worker of key disconnected',
 };
 
 /** Reports whether a reason needs no attention, because the tasks start by themselves when their parents have ended. */
@@ -63,21 +63,24 @@ export const isPlanned = (code: string): boolean => code === 'PARENTS_PENDING';
 /** Reports whether a reason means that the worker of a run is gone. */
 export const isLoss = (code = ''): boolean => code === 'PIN_WORKER_LOST' || code === 'PIN_STATE_GONE';
 
-/** Returns the short name of a reason and what it is about, for example "Waiting for event" and "order:approved". */
-export function waitText(code: string, detail = '', isCall = false): [label: string, detail: string] {
-  if (isCall && callLabels[code]) return [callLabels[code], detail];
+/** Returns the short name of the reason why a run waits and what it is about, for example "Waiting for event" and "order:approved". */
+export function waitText({ waitsFor: code, waitsDetail: detail = '', waitsLabel, waitsBehind, call }: RunInfo): [label: string, detail: string] {
+  if (waitsLabel) return [waitsLabel, waitsBehind && `behind ${waitsBehind}`];
+  if (call) return [reasonLabel(code, true), ''];
   if (code !== 'CONDITIONS_PENDING' || !detail) return [reasonLabel(code), detail];
   return detail === 'sleep' ? ['Sleeping', ''] : detail.startsWith('event ') ? ['Waiting for event', detail.slice(6)] : [reasonLabel(code), detail];
 }
 
 /** Returns the short name of a reason. If this page does not know the code, because the node is newer, it returns the words of the code. */
-export const reasonLabel = (code: string): string => labels[code] ?? words(code).replace(/^./, (c) => c.toUpperCase());
+export const reasonLabel = (code: string, isCall = false): string => (isCall ? callLabels[code] : undefined) ?? labels[code] ?? words(code).replace(/^./, (c) => c.toUpperCase());
 
-/** Merges the groups that wait for the same reason, for example for different workers. They keep their order. */
+export const groupLabel = (g: WaitingGroup): string => g.label || reasonLabel(g.code, Boolean(g.subject));
+
+/** Merges the groups that wait for the same reason, for example for different workers. They keep their order. A group of calls gets its class or method as detail. */
 export function mergeGroups(groups: WaitingGroup[]): WaitingGroup[] {
-  const byCode = new Map<string, WaitingGroup[]>();
-  for (const g of groups) byCode.set(g.code, [...(byCode.get(g.code) ?? []), g]);
-  return [...byCode.values()].map((same) => (same.length === 1 ? same[0] : {
+  const byLabel = new Map<string, WaitingGroup[]>();
+  for (const g of groups) byLabel.set(groupLabel(g), [...(byLabel.get(groupLabel(g)) ?? []), { ...g, detail: g.subject || g.detail }]);
+  return [...byLabel.values()].map((same) => (same.length === 1 ? same[0] : {
     ...same[0], detail: `${same[0].detail} and ${same.length - 1} more`, count: String(same.reduce((n, g) => n + num(g.count), 0)),
     atLeast: same.some((g) => g.atLeast), oldestMs: String(Math.max(...same.map((g) => num(g.oldestMs)))),
   }));

@@ -99,7 +99,7 @@ export function Empty({ icon, title, children, commands = [] }: { icon: IconName
   return (
     <div class="empty">
       <Icon name={icon} size={28} />
-      <h3>{title}</h3>
+      <h2>{title}</h2>
       {children && <p>{children}</p>}
       {commands.map((c) => <Command key={c} text={c} />)}
     </div>

@@ -1,7 +1,7 @@
 // Shows why something waits, or why it ran on its worker. The texts come from the explainer of the cluster.
 import { count, duration, num, words } from '../lib/format';
 import { useLive } from '../lib/live';
-import { reasonLabel } from '../lib/reasons';
+import { groupLabel, reasonLabel } from '../lib/reasons';
 import type { ExplainedReason, Explanation } from '../lib/types';
 import { Icon } from './icons';
 import { Command, Lasting, Left, Pending } from './parts';
@@ -18,6 +18,8 @@ export function Why({ id, kind, isQuiet }: { id: string; kind: string; isQuiet?:
 
 export function Explained({ e, at }: { e: Explanation; at: number }) {
   const waits = e.reasons.length > 0;
+  const isCall = Boolean(e.className);
+  const waitsForTurn = isCall && e.primary === 'CONCURRENCY_LIMIT'; // other workers and the queue don't matter then
   return (
     <div class="why">
       {e.placement && !waits && (
@@ -26,19 +28,19 @@ export function Explained({ e, at }: { e: Explanation; at: number }) {
             {num(e.placement.workersNow) > 1 && <span class="muted"> {count(e.placement.candidatesNow)} of {count(e.placement.workersNow)} workers can run this task.</span>}</span>
         </p>
       )}
-      {e.reasons.map((r) => <OneReason key={r.code + r.summary} r={r} />)}
-      {e.deadline && <p class={waits ? 'deadline' : 'muted'}><Icon name="waiting" /> <span>{deadline[e.deadline.kind]?.[0] ?? words(e.deadline.kind)} in <b><Left seconds={e.deadline.inSeconds} at={at} /></b>{deadline[e.deadline.kind]?.[1]}</span></p>}
-      {waits && e.queue && num(e.queue.position) > 0 && <p class="muted">Position {count(e.queue.position)} in the queue for {queues[e.queue.of] ?? e.queue.of}{ahead(e.queue)}.</p>}
-      {waits && e.workers.length > 0 && <Verdicts e={e} />}
+      {e.reasons.map((r) => <OneReason key={r.code + r.summary} r={r} isCall={isCall} />)}
+      {e.deadline && <p class={waits ? 'deadline' : 'muted'}><Icon name="waiting" /> <span>{deadline[e.deadline.kind]?.[0] ?? words(e.deadline.kind)} in <b><Left seconds={e.deadline.inSeconds} at={at} /></b>{isCall && e.deadline.kind === 'schedule_timeout' ? ' if it has not started' : deadline[e.deadline.kind]?.[1]}</span></p>}
+      {waits && !waitsForTurn && e.queue && num(e.queue.position) > 0 && <p class="muted">Position {count(e.queue.position)} in the queue for {queues[e.queue.of] ?? e.queue.of}{ahead(e.queue)}.</p>}
+      {waits && !waitsForTurn && e.workers.length > 0 && <Verdicts e={e} />}
       {e.waiting.length > 0 && (
         <ul class="verdicts">
-          {e.waiting.map((g) => <li key={g.code + g.detail}><span><b>{count(g.count)}{g.atLeast && '+'}</b> {g.detail && `${g.detail}: `}{reasonLabel(g.code)}</span><span class="muted">longest {duration(num(g.oldestMs))}</span></li>)}
+          {e.waiting.map((g) => <li key={g.code + g.detail}><span><b>{count(g.count)}{g.atLeast && '+'}</b> {(g.subject || g.detail) && `${g.subject || g.detail}: `}{groupLabel(g)}</span><span class="muted">longest {duration(num(g.oldestMs))}</span></li>)}
         </ul>
       )}
       {!waits && !e.placement && !e.error && !e.waiting.length && <p class="muted">Not waiting for anything.</p>}
       {e.history.length > 1 && (
         <p class="history muted">
-          {e.history.map((h, i) => <span key={`${h.code}${num(h.fromMs)}`}>{i > 0 && ' → '}{reasonLabel(h.code)} {num(h.toMs) ? duration(h.seconds * 1000) : <Lasting seconds={h.seconds} at={at} />}</span>)}
+          {e.history.map((h, i) => <span key={`${h.code}${num(h.fromMs)}`}>{i > 0 && ' → '}{reasonLabel(h.code, isCall)} {num(h.toMs) ? duration(h.seconds * 1000) : <Lasting seconds={h.seconds} at={at} />}</span>)}
         </p>
       )}
     </div>
@@ -70,10 +72,10 @@ function ahead(q: NonNullable<Explanation['queue']>): string {
   return said.length ? `: ${said.join(', ')}` : '';
 }
 
-function OneReason({ r }: { r: ExplainedReason }) {
+function OneReason({ r, isCall }: { r: ExplainedReason; isCall: boolean }) {
   return (
     <div class={`reason ${r.class}`}>
-      <div class="reason-head"><Status value={r.class} bare /><code>{r.code}</code></div>
+      <div class="reason-head"><Status value={r.class} bare />{r.label || (isCall ? reasonLabel(r.code, true) : <code>{r.code}</code>)}</div>
       <p class="summary">{sentence(r.summary)}</p>
       {r.evidence.length > 0 && <ul>{r.evidence.map((x) => <li key={x}>{x}</li>)}</ul>}
       {r.clearsWhen && <p class="muted">Resolved when {r.clearsWhen.replace(/^when /, '')}{/[.!?]$/.test(r.clearsWhen) ? '' : '.'}</p>}

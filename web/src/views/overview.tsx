@@ -2,7 +2,7 @@ import { cli } from '../lib/cli';
 import { brief, count, duration, errorText, num, plural } from '../lib/format';
 import { node as standing, useLive } from '../lib/live';
 import { column } from '../lib/overview';
-import { isPlanned, mergeGroups, reasonLabel } from '../lib/reasons';
+import { groupLabel, isPlanned, mergeGroups } from '../lib/reasons';
 import { href } from '../lib/route';
 import type { DockedWorker, FailedRun, GetOverviewResponse, KeyRoom, NodeOverview, WaitingGroup } from '../lib/types';
 import { Spark } from '../ui/chart';
@@ -122,7 +122,7 @@ function Waits({ g }: { g: WaitingGroup }) {
     <li>
       <a href={href(['queue'], { code: g.code })}>
         <b>{brief(g.count)}{g.atLeast && '+'}</b>
-        <span><Status value={g.class} bare /> {reasonLabel(g.code)} {g.detail && <span class="muted">{g.detail}</span>}</span>
+        <span><Status value={g.class} bare /> {groupLabel(g)} {g.detail && <span class="muted">{g.detail}</span>}</span>
         <span class="muted">{num(g.oldestMs) > 0 && duration(num(g.oldestMs))}</span>
       </a>
     </li>

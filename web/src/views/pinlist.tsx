@@ -18,7 +18,7 @@ export function pinColumns(worker: boolean, at: number): Column<PinInfo>[] {
     worker && { title: 'Worker', cell: (p) => <WorkerName id={p.worker} name={p.workerName} /> },
     {
       title: 'Wait reason', from: 'medium', cell: (p) => (p.waitingTask
-        ? <span title={p.why}><Status value="QUEUED" label={reasonLabel(p.whyCode)} /></span>
+        ? <span title={p.why}><Status value="QUEUED" label={p.whyLabel || reasonLabel(p.whyCode)} /></span>
         : <span class="muted">not waiting</span>),
     },
     { title: 'Moved', from: 'wide', right: true, cell: (p) => (p.moves ? `${p.moves}×` : <span class="muted">never</span>) },

@@ -1,16 +1,17 @@
 import { cli } from '../lib/cli';
 import { count, duration, num, plural } from '../lib/format';
 import { useLive } from '../lib/live';
-import { isPlanned, mergeGroups, reasonLabel } from '../lib/reasons';
+import { groupLabel, isPlanned, mergeGroups } from '../lib/reasons';
 import { href, route, setQuery } from '../lib/route';
 import type { WaitingGroup, WaitingTask } from '../lib/types';
+import { KeyName } from '../ui/key';
 import { Card, Empty, Head, Pending } from '../ui/parts';
 import { Status } from '../ui/status';
 import { Table, type Column } from '../ui/table';
 import { sentence, Why } from '../ui/why';
 
 const columns: Column<WaitingTask>[] = [
-  { title: 'Task', class: 'main', cell: (t) => <><a href={href(['runs', t.runId], { step: t.task })}>{t.task}</a><small class="muted">{t.workflow}</small></> },
+  { title: 'Task', class: 'main', cell: (t) => <><a href={href(['runs', t.runId], { step: t.task })}>{t.task}</a><small class="muted">{t.stickyKey ? <KeyName name={t.stickyKey} /> : t.workflow}</small></> },
   { title: 'Reason', from: 'medium', class: 'text', cell: (t) => <span class="clamp" title={t.why}>{sentence(t.why)}</span> },
   { title: 'Queued for', right: true, cell: (t) => (num(t.waitsMs) > 0 ? duration(num(t.waitsMs)) : <span class="muted">–</span>) },
   { title: 'Fails in', right: true, cell: (t) => (t.failsInSeconds > 0 ? duration(t.failsInSeconds * 1000) : <span class="muted">never</span>) },
@@ -35,7 +36,7 @@ export function Queue() {
         <>
           <div class="reasons">{all.map((g) => <Group key={g.code + g.detail} g={g} picked={code === g.code} />)}</div>
           <div class="split">
-            <Card class="flush" title={code ? reasonLabel(code) : 'Waiting tasks'} note={shownOf(tasks.length, all.filter((g) => !code || g.code === code))}>
+            <Card class="flush" title={all.filter((g) => g.code === code).map(groupLabel).join(', ') || 'Waiting tasks'} note={shownOf(tasks.length, all.filter((g) => !code || g.code === code))}>
               <Table label="Waiting tasks" columns={columns} rows={tasks} id={(t) => t.taskRunId} current={task} />
             </Card>
             <Picked tasks={tasks} id={task} />
@@ -57,7 +58,7 @@ function Group({ g, picked }: { g: WaitingGroup; picked: boolean }) {
   return (
     <button type="button" class={`group ${g.class}`} aria-pressed={picked} onClick={() => setQuery({ code: picked ? undefined : g.code, task: undefined })}>
       <b>{count(g.count)}{g.atLeast && '+'}</b>
-      <span><Status value={g.class} bare /> {reasonLabel(g.code)}</span>
+      <span><Status value={g.class} bare /> {groupLabel(g)}</span>
       <span class="muted">{g.detail ? `${g.detail} · ` : ''}{num(g.oldestMs) > 0 ? `longest ${duration(num(g.oldestMs))}` : 'not queued yet'}</span>
     </button>
   );

@@ -20,11 +20,11 @@ export function Took({ r }: { r: RunInfo }) {
 /** The state of a run. If the run waits, this is the reason. */
 export function RunState({ r }: { r: RunInfo }) {
   if (!r.waitsFor || isPlanned(r.waitsFor)) return <Status value={r.status} />;
-  const [label, detail] = waitText(r.waitsFor, r.waitsDetail, Boolean(r.call));
+  const [label, detail] = waitText(r);
   return (
     <span class="state">
       <Status value={isLoss(r.waitsFor) ? 'lost' : 'QUEUED'} label={label} />
-      {detail && detail !== r.stickyKey && <small class="muted">{detail}</small>}
+      {detail && <small class="muted">{detail}</small>}
     </span>
   );
 }
