@@ -20,6 +20,18 @@ func IsCall(v state.View, t *state.TaskRun) bool {
 	return hasVersion && hasRun && r.UsesKey() && version.IsMethod()
 }
 
+// BelongsToClass reports whether a task run calls a method, or frees a key of one of its worker's classes.
+func BelongsToClass(v state.View, t *state.TaskRun) bool {
+	r, hasRun := v.Run(t.Run)
+	p, isPinned := v.Pin(t.Run)
+	if !hasRun || !isPinned || !r.FreesKey() {
+		return IsCall(v, t)
+	}
+	w, hasWorker := v.Worker(p.Worker)
+	flow, hasWorkflow := v.WorkflowByID(r.Workflow)
+	return hasWorker && hasWorkflow && w.FreesClassWith(flow)
+}
+
 // CallAhead returns the call at the front of the key's line, if why means that the call t waits for its turn. Otherwise, it
 // returns nil.
 func CallAhead(v state.View, t *state.TaskRun, why cause.Reason) *state.TaskRun {
@@ -114,7 +126,7 @@ func GuideTo(v state.View, t *state.TaskRun, why cause.Reason) say.Guide {
 	if front := CallAhead(v, t, why); front != nil {
 		return say.GuideToTurn(LineReason(v, front))
 	}
-	if IsCall(v, t) {
+	if BelongsToClass(v, t) {
 		return say.GuideToCall(why, string(t.Run), string(t.Worker))
 	}
 	return say.GuideTo(why, string(t.Run), string(t.Worker))

@@ -50,7 +50,7 @@ func explainTaskRun(v *tenantWorkers, t *state.TaskRun) *limpetv1.Explanation {
 
 // relevantVerdicts is like [workerVerdicts], but compares workers for a call only if no worker has its key.
 func relevantVerdicts(v *tenantWorkers, t *state.TaskRun) ([]*limpetv1.WorkerVerdict, []*limpetv1.VerdictCount) {
-	if !fsm.IsCall(v.View, t) {
+	if !fsm.BelongsToClass(v.View, t) {
 		return workerVerdicts(v, t)
 	}
 	if _, isPinned := v.Pin(t.Run); isPinned {
@@ -118,7 +118,7 @@ func (Explainer) Worker(v state.View, w *state.Worker) *limpetv1.Explanation {
 			closedFor := v.Now().Sub(w.Steps.ClosedAt).Round(time.Second)
 			x.Evidence = []string{"its stream to " + string(w.Steps.Node) + " ended " + closedFor.String() + " ago"}
 		case cause.SlotsTaken:
-			x.Evidence = slotHolders(v, w)
+			x.Evidence = slotHolders(v, w, w.Slots)
 		}
 		e.Reasons = append(e.Reasons, x)
 	}

@@ -214,8 +214,8 @@ func pinFacts(v state.View, t *state.TaskRun, why cause.Reason) []string {
 		return nil
 	}
 	var out []string
-	isCall := fsm.IsCall(v, t)
-	if !isCall {
+	isOfClass := fsm.BelongsToClass(v, t)
+	if !isOfClass {
 		out = append(out, pinReason(v, p))
 	}
 	w, ok := v.Worker(p.Worker)
@@ -225,7 +225,7 @@ func pinFacts(v state.View, t *state.TaskRun, why cause.Reason) []string {
 	r := v.MustRun(t.Run)
 	switch why.Code { //nolint:exhaustive // the code below adds the facts for all other reasons
 	case cause.PinWorkerFull:
-		return append(out, slotHolders(v, w)...)
+		return append(out, slotHolders(v, w, v.Task(t).Slots)...)
 	case cause.PinLabelsUnmet:
 		return append(out, unmetLabels(v.Wishes(t), w.Labels)...)
 	case cause.PinWorkerDraining, cause.PinWorkerPaused, cause.PinWorkerDrained, cause.BehindInQueue:
@@ -234,21 +234,27 @@ func pinFacts(v state.View, t *state.TaskRun, why cause.Reason) []string {
 	if w.Lease.State != state.LeaseLive {
 		out = append(out, leaseFact(v, w))
 	}
-	if p.Strategy == definition.StrategyHard && !isCall {
+	if p.Strategy == definition.StrategyHard && !isOfClass {
 		out = append(out, "on_lost of the run is "+v.OnLost(r).String())
 	}
 	return out
 }
 
-// slotHolders lists the task runs that use slots of a worker.
-func slotHolders(v state.View, w *state.Worker) []string {
+// slotHolders lists the task runs that use slots of a worker, with one of the types in wanted.
+func slotHolders(v state.View, w *state.Worker, wanted []definition.Slots) []string {
+	isWanted := func(used definition.Slots) bool {
+		return slices.ContainsFunc(wanted, func(s definition.Slots) bool { return s.Type == used.Type })
+	}
 	return firstFacts(func(yield func(string) bool) {
 		for t := range v.Assignments(w.ID) {
+			if !t.TakesSlots() || !slices.ContainsFunc(v.Task(t).Slots, isWanted) {
+				continue
+			}
 			text := fmt.Sprintf("%s of run %s has used %s for %s", v.Task(t).Name, t.Run, slotText(v.Task(t).Slots), ageText(v, t.AssignedWall))
 			if fsm.IsCall(v, t) {
 				text = callSlotHolder(v, t)
 			}
-			if t.TakesSlots() && !yield(text) {
+			if !yield(text) {
 				return
 			}
 		}

@@ -247,7 +247,12 @@ func (Explainer) PlanRun(v state.View, trigger fsm.Command) (*limpetv1.PlanRunRe
 		e := explainTaskRun(after, t)
 		if e.GetPlacement() != nil {
 			e.Reasons, e.Primary, e.Deadline = nil, "", nil // the task is only planned, so the wait for its start means nothing
-			e.Workers, e.MoreWorkers = workerVerdicts(before, t)
+			switch {
+			case e.GetMethod() == "":
+				e.Workers, e.MoreWorkers = workerVerdicts(before, t)
+			case t.Reason != ReasonPinned:
+				e.Workers, e.MoreWorkers = workerVerdicts(before.forCall(t), t)
+			}
 		}
 		setStateAge(e, 0)
 		removeRunID(e, string(run.ID))

@@ -28,7 +28,7 @@ func describePlannedCalls(v state.View, plan *limpetv1.PlanDrainResponse, deadli
 
 // describePlannedCall explains the outcome of the call t. deadline is the time until the drain ends in any case, or 0.
 func describePlannedCall(v state.View, x *limpetv1.PlannedRun, t *state.TaskRun, deadline time.Duration) {
-	const interrupted = "it then starts again on another worker, unless its method is at_most_once"
+	const interrupted = "if the deadline interrupts it, it starts again on another worker, unless its method is at_most_once"
 	left := t.ExecuteBy.Sub(v.Now())
 	switch outcome := x.GetOutcome(); {
 	case outcome == drainOutcomes[outcomeTimesOut]:
@@ -39,10 +39,10 @@ func describePlannedCall(v state.View, x *limpetv1.PlannedRun, t *state.TaskRun,
 		x.Why = fmt.Sprintf("the call follows its key; %s has room now", x.GetToWorkerName())
 	case deadline > 0 && t.Status == state.Running && left > deadline:
 		x.MayBeInterrupted = true
-		x.Why = fmt.Sprintf("the call can run for another %s, but the deadline interrupts it; %s", roundedText(left), interrupted)
+		x.Why = fmt.Sprintf("the call can run for another %s; %s", roundedText(left), interrupted)
 	case deadline > 0 && t.Status != state.Running:
 		x.MayBeInterrupted = true
-		x.Why = "the call waits for its next attempt, and continues on another worker if the deadline comes first"
+		x.Why = "the call waits for an attempt on this worker, and continues on another worker if the deadline comes first"
 	case v.IsSharedCall(v.MustRun(t.Run)):
 		x.Why = "the shared call runs while its key stays, and starts again on another worker if the key leaves first"
 	default:

@@ -46,6 +46,8 @@ type waitGroup struct {
 	// uncheckedWorker is set if the task runs of the group wait for this worker and were only counted. Then tasks is
 	// empty until addExamples is called.
 	uncheckedWorker state.WorkerID
+	// label replaces the code of a group that waits for one worker, if all its task runs belong to classes.
+	label string
 }
 
 // waitlist groups the waiting task runs of a tenant by the reason for which they wait.
@@ -58,7 +60,7 @@ type waitlist struct {
 	groupsByReason   map[waitGroupKey]*waitGroup
 	groups           []*waitGroup
 	examinedTasks    int
-	parkedReasons    map[parkedKey]waitGroupKey
+	parkedReasons    map[parkedKey]parkedReason
 	conditionReasons map[workerCondition]cause.Code
 }
 
@@ -84,8 +86,14 @@ type parkedKey struct {
 	isOverflow bool
 }
 
+// parkedReason is the reason why the task runs of a [parkedKey] wait.
+type parkedReason struct {
+	group waitGroupKey
+	label string // see [say.Guide]
+}
+
 func newWaitlist(v state.View, tenant state.TenantID, onlyReasonCode string, maxTaskRuns int) *waitlist {
-	return &waitlist{view: v, tenant: tenant, workers: newTenantWorkers(v, tenant), onlyCode: onlyReasonCode, maxTaskRuns: maxTaskRuns, groupsByReason: map[waitGroupKey]*waitGroup{}, parkedReasons: map[parkedKey]waitGroupKey{}, conditionReasons: map[workerCondition]cause.Code{}}
+	return &waitlist{view: v, tenant: tenant, workers: newTenantWorkers(v, tenant), onlyCode: onlyReasonCode, maxTaskRuns: maxTaskRuns, groupsByReason: map[waitGroupKey]*waitGroup{}, parkedReasons: map[parkedKey]parkedReason{}, conditionReasons: map[workerCondition]cause.Code{}}
 }
 
 func (l *waitlist) groupFor(of waitGroupKey) *waitGroup {
@@ -243,10 +251,14 @@ func (l *waitlist) examineParkedTaskRuns(id state.WorkerID, parkedCount int) (la
 			k := parkedKey{id, l.view.ClassOf(t), t.Overflow}
 			of, ok := l.parkedReasons[k]
 			if !ok {
-				of = waitGroupKey{cause.Code(fsm.WaitReason(l.view, t).Code.Name()), workerName(l.view, id)}
+				why := fsm.WaitReason(l.view, t)
+				of = parkedReason{waitGroupKey{cause.Code(why.Code.Name()), workerName(l.view, id)}, fsm.GuideTo(l.view, t, why).Label}
 				l.parkedReasons[k] = of
 			}
-			last = l.countInGroup(of, 1)
+			last = l.countInGroup(of.group, 1)
+			if last.taskRunCount == 1 || of.label == "" {
+				last.label = of.label
+			}
 			l.addExample(last, t)
 		}
 	}
@@ -363,6 +375,7 @@ func (l *waitlist) response(limit int) *limpetv1.ListWaitingResponse {
 func (l *waitlist) groupMessage(g *waitGroup) *limpetv1.WaitingGroup {
 	out := &limpetv1.WaitingGroup{
 		Code: string(g.code), Class: string(say.ClassOf(g.code)), Detail: g.detail, Count: int64(g.taskRunCount), AtLeast: g.countIsMinimum, OldestMs: g.longestWait.Milliseconds(),
+		Label: g.label,
 	}
 	if len(g.tasks) == 0 || !fsm.IsCall(l.view, g.tasks[0]) {
 		return out

@@ -12,6 +12,9 @@ import (
 // AllGuides returns the codes that have a guide.
 func AllGuides() iter.Seq[cause.Code] { return maps.Keys(guides) }
 
+// AllCallGuides returns the codes that have their own guide for calls.
+func AllCallGuides() iter.Seq[cause.Code] { return maps.Keys(callGuides) }
+
 // AllStored returns the codes that have a stored text, sorted.
 func AllStored() []cause.Code { return slices.Sorted(maps.Keys(storedSentences)) }
 

@@ -164,7 +164,7 @@ var guides = map[cause.Code]guide{ //nolint:gochecknoglobals // a table that is 
 
 	cause.LimitFull: {
 		Wait, "the concurrency limit {1q} is reached for the key {3q}: {4} of {2} in use", "run {5} or another run with this key finishes", diagnosticCommand("limpet run get {5}"),
-		"The workflow or the task has a concurrency limit, and the maximum number of runs with the same key is in progress. When one of them finishes, the waiting task with the highest priority continues, and the oldest among equals. `max_runs` of the latest registration also applies to runs that already wait.",
+		"The workflow or the task has a concurrency limit, and the maximum number of runs with the same key is in progress. When one of them finishes, the waiting task with the highest priority continues, and the oldest among equals. `max_runs` of the latest registration also applies to runs that already wait. For the call of a class, this code only means that it waits for its turn, because a key runs one call at a time.",
 	},
 	cause.BatchPending: {
 		Wait, "waiting for more runs for the batch: {1} of {2} are ready", "the batch is full, or {3} have passed", diagnosticCommand(getRunCommand),
@@ -269,7 +269,7 @@ var guides = map[cause.Code]guide{ //nolint:gochecknoglobals // a table that is 
 		"If an operator paused the worker, `limpet audit` shows who and why. SDKs also pause their worker while it shuts down.",
 	},
 	cause.WorkerDraining: {
-		Blocked, "the worker is draining and accepts only tasks of its own sticky keys and HARD runs", "somebody resumes the worker", solvingCommand("limpet worker resume {worker}"),
+		Blocked, "the worker is draining, and accepts only work that can't move to another worker", "somebody resumes the worker", solvingCommand("limpet worker resume {worker}"),
 		"The worker accepts no new runs, so that it can be stopped. `limpet worker get` shows its unfinished runs.",
 	},
 	cause.StepStreamClosed: {

@@ -4,6 +4,7 @@ import (
 	"flag"
 	"fmt"
 	"os"
+	"regexp"
 	"strings"
 	"testing"
 
@@ -108,6 +109,18 @@ func TestGuidesForStickyKeysSuggestNoPinCommand(t *testing.T) {
 			if g := plain.ForStickyKey("chat/a b", releaseHelps); g.Do != want || strings.Contains(g.Clears, "moves the run") || strings.Contains(g.Clears, "releases the run") {
 				t.Errorf("%s: got %+v, want the command %q and no advice to move the run", code, g, want)
 			}
+		}
+	}
+}
+
+// Users of classes know no tasks and pins. Reasons that can't apply to a call may still speak of them.
+func TestGuidesToCallsHaveTheWordsOfClasses(t *testing.T) {
+	forbidden := regexp.MustCompile(`\b(tasks?|pin|pinned|HARD|action)\b|[{}?]`)
+	for code := range say.AllCallGuides() {
+		why := cause.Because(code, "1", "2", "3", "4", "5", "6").From(cause.Because(cause.WorkerStopped))
+		g := say.GuideToCall(why, "RUN", "WORKER").ForStickyKey("chat/1", true)
+		if text := strings.Join([]string{g.Label, g.Summary, g.Clears, g.Do, g.Caution}, "\n"); forbidden.MatchString(text) || g.Class != say.ClassOf(code) {
+			t.Errorf("%s has the class %s, and the texts:\n%s", code, g.Class, text)
 		}
 	}
 }

@@ -1,6 +1,7 @@
 package admin_test
 
 import (
+	"context"
 	"fmt"
 	"regexp"
 	"slices"
@@ -8,8 +9,8 @@ import (
 	"testing"
 	"time"
 
+	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/metadata"
 
 	"github.com/limpet-dev/limpet/api/compat"
 	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
@@ -19,11 +20,21 @@ import (
 	"github.com/limpet-dev/limpet/transport/transporttest"
 )
 
+// oneProcess adds the same incarnation to all calls, so that a worker can drain itself.
+type oneProcess struct{}
+
+func (oneProcess) RequireTransportSecurity() bool { return false }
+
+func (oneProcess) GetRequestMetadata(context.Context, ...string) (map[string]string, error) {
+	return map[string]string{limpetv1.HeaderIncarnation: "process"}, nil
+}
+
 // newRoomCluster returns a cluster with the class "room". Its method run has one retry after a backoff, and its method say has
 // a start_timeout of 20 seconds.
 func newRoomCluster(t *testing.T) *keyCluster {
 	t.Helper()
 	k := newKeyCluster(t)
+	k.client = k.node.Client(t, grpc.WithPerRPCCredentials(oneProcess{}))
 	for _, task := range []*compatv1.CreateTaskOpts{
 		{ReadableId: "run", Action: "room.run:run", Timeout: "10m", Retries: 1, BackoffFactor: new(float32(8)), BackoffMaxSeconds: new(int32(8))},
 		{ReadableId: "say", Action: "room.say:say", ScheduleTimeout: new("20s")},
@@ -162,6 +173,9 @@ func TestCallsWaitForAWorkerASlotAndRoom(t *testing.T) {
 		for _, id := range []string{"room/1", second} {
 			wantCallWords(t, k.explain(id), "1 call waits behind `run`, which waits for a free slot on a", "`run` of the key \"room/2\" has run")
 		}
+		if groups := k.explain("a").GetWaiting(); len(groups) != 1 || groups[0].GetCode() != "PIN_WORKER_FULL" || groups[0].GetLabel() == "" {
+			t.Errorf("got the groups %v, want PIN_WORKER_FULL with a label", groups)
+		}
 		k.callRoom("3", "run")
 		full := k.explain("room/3")
 		if wantCallWords(t, full, "max_keys", "add a worker"); full.GetPrimary() != "NO_ROOM_FOR_KEY" || len(full.GetWorkers()) != 1 {
@@ -185,8 +199,7 @@ func TestDrainOfAWorkerWithCalls(t *testing.T) {
 		}
 
 		k.callRoom("1", "say")
-		ctx := metadata.AppendToOutgoingContext(transporttest.Context(t), limpetv1.HeaderIncarnation, "process")
-		must(t)(limpetv1.NewMemberClient(k.client.Conn).DrainWorker(ctx, &limpetv1.DrainWorkerRequest{WorkerId: string(id)}))
+		must(t)(limpetv1.NewMemberClient(k.client.Conn).DrainWorker(transporttest.Context(t), &limpetv1.DrainWorkerRequest{WorkerId: string(id)}))
 		wantCallWords(t, k.explain("room/1"), "1 call(s) must end on this worker first")
 		if r := k.explain("a").GetReasons()[0]; r.GetCode() != "WORKER_DRAINING" || strings.Contains(r.GetAction()+r.GetClearsWhen(), "resume") {
 			t.Errorf("got %v, want no advice to resume a worker that is stopping", r)

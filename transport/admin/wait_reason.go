@@ -104,7 +104,7 @@ func newWaitReason(v state.View, t *state.TaskRun, why cause.Reason) waitReason 
 	out := waitReason{code: why.Code.Name(), detail: waitDetail(why)}
 	if front := fsm.CallAhead(v, t, why); front != nil {
 		out.label, out.behind = say.TurnLabel, v.Task(front).Name
-	} else if fsm.IsCall(v, t) {
+	} else if fsm.BelongsToClass(v, t) {
 		out.label = say.GuideToCall(why, "", "").Label
 	}
 	return out
@@ -112,7 +112,7 @@ func newWaitReason(v state.View, t *state.TaskRun, why cause.Reason) waitReason 
 
 // waitText returns the sentence for a reason why a task run waits, and the label that replaces its code, if any.
 func waitText(v state.View, t *state.TaskRun, why cause.Reason) (text, label string) {
-	if !fsm.IsCall(v, t) {
+	if !fsm.BelongsToClass(v, t) {
 		return say.Reason(why), ""
 	}
 	g := fsm.GuideTo(v, t, why)

@@ -1412,7 +1412,7 @@ type WaitingGroup struct {
 	AtLeast bool `protobuf:"varint,5,opt,name=at_least,json=atLeast,proto3" json:"at_least,omitempty"`
 	// Time for which the oldest of them has waited, in milliseconds.
 	OldestMs int64 `protobuf:"varint,6,opt,name=oldest_ms,json=oldestMs,proto3" json:"oldest_ms,omitempty"`
-	// Text to show instead of the code. It is set only for calls of a class that wait for their turn.
+	// Text to show instead of the code. It is set only for calls that wait for their turn, or for the worker of their keys.
 	Label string `protobuf:"bytes,7,opt,name=label,proto3" json:"label,omitempty"`
 	// Text to show instead of detail: the class, or CLASS.METHOD. It is set only for groups of calls of one class.
 	Subject string `protobuf:"bytes,8,opt,name=subject,proto3" json:"subject,omitempty"`

@@ -275,7 +275,7 @@ export interface WaitingGroup {
   atLeast: boolean;
   /** Time for which the oldest of them has waited, in milliseconds. */
   oldestMs: string;
-  /** Text to show instead of the code. It is set only for calls of a class that wait for their turn. */
+  /** Text to show instead of the code. It is set only for calls that wait for their turn, or for the worker of their keys. */
   label: string;
   /** Text to show instead of detail: the class, or CLASS.METHOD. It is set only for groups of calls of one class. */
   subject: string;
