@@ -79,9 +79,16 @@ func (c *client) showExplanation(e *limpetv1.Explanation) {
 		topic = f.GetTopic()
 	}
 	if e.GetKind() == "key" && e.GetRunId() != "" {
-		c.printFact("next", "run %s (%s), which waits for these reasons:", e.GetRunId(), e.GetWorkflow())
+		noun := "run"
+		if e.GetMethod() != "" {
+			noun = "call"
+		}
+		c.printFact("next", "%s %s (%s), which waits for these reasons:", noun, e.GetRunId(), e.GetWorkflow())
 	}
-	if p := e.GetPlacement(); p != nil {
+	isOfClass := e.GetClassName() != ""
+	if p := e.GetPlacement(); p != nil && isOfClass {
+		c.printFact("worker", "%s", p.GetWorkerName())
+	} else if p != nil {
 		c.printFact("placed", "%s: %s", p.GetWorkerName(), p.GetSummary())
 		if p.GetWorkersNow() > 0 {
 			c.printFact("", "%d of the %d worker(s) with this action could run it now", p.GetCandidatesNow(), p.GetWorkersNow())
@@ -91,7 +98,9 @@ func (c *client) showExplanation(e *limpetv1.Explanation) {
 		c.showReason(r)
 	}
 	c.showWorkerVerdicts(e)
-	if e.GetQueue() != nil {
+	if q := e.GetQueue(); q != nil && isOfClass {
+		c.printFact("queue", "position %d", q.GetPosition())
+	} else if q != nil {
 		c.printFact("queue", "%s", output.QueuePlace(e.GetQueue()))
 	}
 	var spans []string
@@ -102,10 +111,12 @@ func (c *client) showExplanation(e *limpetv1.Explanation) {
 		c.printFact("waited", "%s", strings.Join(spans, " -> "))
 	}
 	for i, g := range e.GetWaiting() {
-		c.printFact(nameOnFirstLine(i, "waiting"), "%d: %s", g.GetCount(), g.GetCode())
+		c.printFact(nameOnFirstLine(i, "waiting"), "%d: %s", g.GetCount(), cmp.Or(g.GetLabel(), g.GetCode()))
 	}
 	for i, t := range e.GetTasks() {
-		c.printFact(nameOnFirstLine(i, "tasks"), "%s", output.Task(t))
+		if !isOfClass { // the only task of a call repeats the lines above
+			c.printFact(nameOnFirstLine(i, "tasks"), "%s", output.Task(t))
+		}
 	}
 	if e.GetMoreTasks() > 0 {
 		c.printFact("", "and %d more", e.GetMoreTasks())
@@ -120,7 +131,8 @@ func (c *client) showExplanation(e *limpetv1.Explanation) {
 func (c *client) showReason(r *limpetv1.ExplainedReason) {
 	marks := map[string]string{"never": "x", "blocked": "!", "wait": "."}
 	c.printLine("")
-	c.printWrapped(4, "  %s %s (%s): %s", cmp.Or(marks[r.GetClass()], "."), r.GetCode(), r.GetClass(), r.GetSummary())
+	name := cmp.Or(r.GetLabel(), r.GetCode()+" ("+r.GetClass()+")")
+	c.printWrapped(4, "  %s %s: %s", cmp.Or(marks[r.GetClass()], "."), name, r.GetSummary())
 	for _, fact := range r.GetEvidence() {
 		c.printWrapped(8, "      - %s", fact)
 	}
@@ -238,17 +250,19 @@ func (c *client) listWaiting(ctx context.Context, req *limpetv1.ListWaitingReque
 			if g.GetAtLeast() {
 				count += " or more"
 			}
-			rows = append(rows, []string{g.GetCode(), g.GetClass(), orDash(g.GetDetail()), count, formatWait(g.GetOldestMs())})
+			rows = append(rows, []string{output.ReasonWord(g.GetCode(), g.GetLabel()), g.GetClass(), orDash(cmp.Or(g.GetSubject(), g.GetDetail())), count, formatWait(g.GetOldestMs())})
 		}
 		if err := c.printTable("REASON CLASS OBJECT TASKS LONGEST-WAIT", rows); err != nil {
 			return err
 		}
 		rows = nil
 		for _, t := range res.GetTasks() {
-			rows = append(rows, []string{t.GetRunId(), t.GetTask(), t.GetWorkflow(), t.GetCode(), formatWait(t.GetWaitsMs()), t.GetWhy()})
+			rows = append(rows, []string{
+				t.GetRunId(), t.GetTask(), t.GetWorkflow(), output.ReasonWord(t.GetCode(), t.GetLabel()), formatWait(t.GetWaitsMs()), output.Key(t.GetStickyKey()), t.GetWhy(),
+			})
 		}
 		c.printLine("")
-		if err := c.printTable("RUN TASK WORKFLOW REASON WAITING DETAILS", rows); err != nil {
+		if err := c.printTable("RUN TASK WORKFLOW REASON WAITING ?KEY DETAILS", rows); err != nil {
 			return err
 		}
 		if res.GetMore() {

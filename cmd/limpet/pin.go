@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 
@@ -64,12 +65,12 @@ func newListPins(c *client) *cobra.Command {
 	return cmd
 }
 
-const pinHeader = "RUN WORKFLOW STRATEGY WORKER LEASE +CAUSE AGE +MOVES +OVERFLOWS +KEY WAITING-TASK"
+const pinHeader = "RUN WORKFLOW STRATEGY WORKER LEASE +CAUSE AGE +MOVES +OVERFLOWS +?KEY WAITING-TASK"
 
 func pinRow(p *limpetv1.PinInfo) []string {
 	why := "-"
 	if p.GetWhyCode() != "" {
-		why = fmt.Sprintf("%s fails in %s: %s: %s", p.GetWaitingTask(), formatSeconds(p.GetFailsInSeconds()), p.GetWhyCode(), p.GetWhy())
+		why = fmt.Sprintf("%s fails in %s: %s: %s", p.GetWaitingTask(), formatSeconds(p.GetFailsInSeconds()), cmp.Or(p.GetWhyLabel(), p.GetWhyCode()), p.GetWhy())
 	}
 	return []string{
 		p.GetRunId(), p.GetWorkflow(), p.GetStrategy(), orDash(p.GetWorkerName()), output.PinnedWorkerStatus(p), p.GetCause(),

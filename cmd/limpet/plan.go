@@ -9,6 +9,7 @@ import (
 	"github.com/spf13/cobra"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/cmd/limpet/internal/output"
 )
 
 func newPlan(c *client) *cobra.Command {
@@ -51,6 +52,9 @@ The command accepts the flags of "limpet worker drain". --reason and --wait have
 	return cmd
 }
 
+// mayBeInterrupted is the outcome of a call that finishes only if it ends before the deadline of the drain.
+const mayBeInterrupted = "may be interrupted"
+
 func (c *client) planDrain(ctx context.Context, req *limpetv1.PlanDrainRequest) error {
 	return c.do(ctx, c.timeout, func(ctx context.Context, a limpetv1.AdminClient) error {
 		res, err := a.PlanDrain(ctx, req)
@@ -65,21 +69,34 @@ func (c *client) planDrain(ctx context.Context, req *limpetv1.PlanDrainRequest) 
 			c.printLine("  no runs are affected")
 		}
 		for _, n := range res.GetOutcomes() {
-			c.printLine("  %s: %d run(s)", strings.ReplaceAll(n.GetCode(), "_", " "), n.GetCount())
+			count := n.GetCount()
+			if n.GetCode() == "finishes" {
+				count -= res.GetMayBeInterrupted()
+			}
+			if count != 0 {
+				c.printLine("  %s: %d run(s)", strings.ReplaceAll(n.GetCode(), "_", " "), count)
+			}
+		}
+		if res.GetMayBeInterrupted() > 0 {
+			c.printLine("  %s: %d call(s)", mayBeInterrupted, res.GetMayBeInterrupted())
 		}
 		for _, keys := range res.GetKeys() {
 			c.showPlannedKeys(keys, res.GetKeepsKeysUntilIdle())
 		}
 		if req.GetDeadlineMs() > 0 {
-			c.printWrapped(4, "  at the deadline, unfinished tasks are taken from the worker, and its remaining keys leave without a free run")
+			c.printWrapped(4, "  at the deadline, unfinished work is taken from the worker, and its remaining keys leave without saving")
 		}
 		var rows [][]string
 		for _, r := range res.GetRuns() {
-			rows = append(rows, []string{r.GetRunId(), r.GetWorkflow(), r.GetStrategy(), strings.ReplaceAll(r.GetOutcome(), "_", " "), orDash(r.GetToWorkerName()), r.GetWhy()})
+			outcome := strings.ReplaceAll(r.GetOutcome(), "_", " ")
+			if r.GetMayBeInterrupted() {
+				outcome = mayBeInterrupted
+			}
+			rows = append(rows, []string{r.GetRunId(), r.GetWorkflow(), r.GetStrategy(), outcome, orDash(r.GetToWorkerName()), output.Key(r.GetStickyKey()), r.GetWhy()})
 		}
 		if len(rows) > 0 {
 			c.printLine("")
-			if err := c.printTable("RUN WORKFLOW STRATEGY OUTCOME NEW-WORKER REASON", rows); err != nil {
+			if err := c.printTable("RUN WORKFLOW STRATEGY OUTCOME NEW-WORKER ?KEY REASON", rows); err != nil {
 				return err
 			}
 		}
@@ -96,14 +113,18 @@ func (c *client) planDrain(ctx context.Context, req *limpetv1.PlanDrainRequest) 
 
 // showPlannedKeys prints what a drain would do with the sticky keys of one space.
 func (c *client) showPlannedKeys(k *limpetv1.PlannedKeys, untilIdle bool) {
+	keys, run := "sticky key(s) of the space", "run"
+	if k.GetIsClass() {
+		keys, run = "key(s) of the class", "call"
+	}
 	outcome := "leave the worker"
 	if untilIdle {
-		outcome = "stay until they have had no run for " + formatTimeLimit(k.GetIdleLimitSeconds())
+		outcome = "stay until they have had no " + run + " for " + formatTimeLimit(k.GetIdleLimitSeconds())
 	}
-	c.printWrapped(4, "  %d sticky key(s) of the space %q, %d of them with unfinished runs, would %s", k.GetCount(), k.GetSpace(), k.GetBusy(), outcome)
+	c.printWrapped(4, "  %d %s %q, %d of them with unfinished %ss, would %s", k.GetCount(), keys, k.GetSpace(), k.GetBusy(), run, outcome)
 	c.printWrapped(6, "    %s", k.GetWhy())
 	if k.GetDeadlineComesFirst() {
-		c.printWrapped(6, "    caution: the deadline is shorter than this idle time, so keys that are in use would leave without a free run")
+		c.printWrapped(6, "    caution: the deadline is shorter than this idle time, so keys that are in use would leave without saving")
 	}
 	if !k.GetSaved() && !untilIdle {
 		c.printLine("    to serve them until their idle time is over, drain with --keep-keys-until-idle")
@@ -118,6 +139,22 @@ func (c *client) showPlannedKeys(k *limpetv1.PlannedKeys, untilIdle bool) {
 	c.printWrapped(6, "    keys: %s", strings.Join(names, ", "))
 }
 
+// showPlannedStart prints the first lines of the plan for a run.
+func (c *client) showPlannedStart(res *limpetv1.PlanRunResponse) {
+	var first *limpetv1.Explanation
+	if tasks := res.GetTasks(); len(tasks) > 0 {
+		first = tasks[0]
+	}
+	if first.GetMethod() != "" {
+		c.printLine("a new call of the method %s on the key %s:", first.GetMethod(), output.Key(first.GetStickyKey()))
+		return
+	}
+	c.printLine("a new run of workflow %s (sticky %s):", res.GetWorkflow(), res.GetStrategy())
+	if first.GetStickyKey() != "" {
+		c.printLine("it would have the sticky key %q", first.GetStickyKey())
+	}
+}
+
 func (c *client) planRun(ctx context.Context, req *limpetv1.PlanRunRequest) error {
 	return c.do(ctx, c.timeout, func(ctx context.Context, a limpetv1.AdminClient) error {
 		res, err := a.PlanRun(ctx, req)
@@ -127,18 +164,19 @@ func (c *client) planRun(ctx context.Context, req *limpetv1.PlanRunRequest) erro
 		if c.isForPrograms() {
 			return c.printValue(messageToMap(res))
 		}
-		c.printLine("a new run of workflow %s (sticky %s):", res.GetWorkflow(), res.GetStrategy())
-		if tasks := res.GetTasks(); len(tasks) > 0 && tasks[0].GetStickyKey() != "" {
-			c.printLine("it would have the sticky key %q", tasks[0].GetStickyKey())
-		}
+		c.showPlannedStart(res)
 		for _, t := range res.GetTasks() {
+			name := "task " + t.GetName()
+			if t.GetMethod() != "" {
+				name = "the call"
+			}
 			c.printLine("")
 			if p := t.GetPlacement(); p != nil {
-				c.printWrapped(2, "task %s would run on %s: %s", t.GetName(), p.GetWorkerName(), p.GetSummary())
+				c.printWrapped(2, "%s would run on %s: %s", name, p.GetWorkerName(), p.GetSummary())
 			} else if t.GetError() != "" {
-				c.printWrapped(2, "task %s would not run: %s", t.GetName(), t.GetError())
+				c.printWrapped(2, "%s would not run: %s", name, t.GetError())
 			} else {
-				c.printWrapped(2, "task %s would wait", t.GetName())
+				c.printWrapped(2, "%s would wait", name)
 			}
 			for _, r := range t.GetReasons() {
 				c.showReason(r)

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -193,7 +194,11 @@ func (c *client) getRun(ctx context.Context, id string, events bool) error {
 		if err := c.showRun(res); err != nil || c.isForPrograms() || !canRetry {
 			return err
 		}
-		return c.printNote("to continue at the failed task, use `%s`", commandWithValue("limpet run retry {}", run.GetId()))
+		goal := "continue at the failed task"
+		if run.GetCall() != nil {
+			goal = "try the call again"
+		}
+		return c.printNote("to %s, use `%s`", goal, commandWithValue("limpet run retry {}", run.GetId()))
 	})
 }
 
@@ -203,12 +208,10 @@ func (c *client) showRun(res *limpetv1.GetRunResponse) error {
 	}
 	r := res.GetRun()
 	c.printLine("run %s   workflow %s   %s   age %s", r.GetId(), r.GetWorkflow(), r.GetStatus(), formatAge(r.GetCreatedMs()))
-	if p := res.GetPin(); p != nil {
-		c.printLine("pinned %s to %s (%s, lease %s); cause: %s; moves: %d; tasks on other workers: %d",
-			p.GetStrategy(), orDash(p.GetWorkerName()), p.GetWorker(), output.PinnedWorkerStatus(p), p.GetCause(), p.GetMoves(), p.GetOverflows())
-	}
-	if r.GetStickyKey() != "" {
-		c.printLine("%s", describeRunKey(res))
+	if r.GetCall() != nil {
+		c.showCall(res)
+	} else {
+		c.showPinAndKey(res)
 	}
 	if r.GetRestarts() > 0 {
 		c.printLine("started again: %s", output.Restarts(r.GetRestarts(), r.GetRestartReason()))
@@ -227,7 +230,7 @@ func (c *client) showRun(res *limpetv1.GetRunResponse) error {
 	for _, t := range res.GetTasks() {
 		note := failureMessage(t.GetError())
 		if t.GetWhy() != "" {
-			note = t.GetWhyCode() + ": " + t.GetWhy()
+			note = cmp.Or(t.GetWhyLabel(), t.GetWhyCode()) + ": " + t.GetWhy()
 			if t.GetFailsInSeconds() > 0 {
 				note += "; fails in " + formatSeconds(t.GetFailsInSeconds())
 			}
@@ -250,11 +253,25 @@ func (c *client) showRun(res *limpetv1.GetRunResponse) error {
 	}
 	for _, t := range res.GetTasks() {
 		if text := taskerror.WithStackTrace(t.GetError()); text != "" {
-			c.printLine("\nerror of task %s:", t.GetName())
+			if r.GetCall() != nil {
+				c.printLine("\nerror:")
+			} else {
+				c.printLine("\nerror of task %s:", t.GetName())
+			}
 			_, _ = fmt.Fprintln(c.io.out, text)
 		}
 	}
 	return nil
+}
+
+func (c *client) showPinAndKey(res *limpetv1.GetRunResponse) {
+	if p := res.GetPin(); p != nil {
+		c.printLine("pinned %s to %s (%s, lease %s); cause: %s; moves: %d; tasks on other workers: %d",
+			p.GetStrategy(), orDash(p.GetWorkerName()), p.GetWorker(), output.PinnedWorkerStatus(p), p.GetCause(), p.GetMoves(), p.GetOverflows())
+	}
+	if res.GetRun().GetStickyKey() != "" {
+		c.printLine("%s", describeRunKey(res))
+	}
 }
 
 // describeRunKey returns a line about the sticky key of a run, with the values that its latest assigned task has received.

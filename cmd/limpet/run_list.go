@@ -165,7 +165,7 @@ func (f *runFilter) list(ctx context.Context, a limpetv1.AdminClient) (out []*li
 	}
 }
 
-const runHeader = "RUN WORKFLOW STATUS STICKY PINNED-TO DONE AGE WAITING-FOR +DURATION +WORKER-ID +PARENT-TASK +KEY FAILED-TASK ERROR"
+const runHeader = "RUN WORKFLOW STATUS STICKY PINNED-TO DONE AGE WAITING-FOR +DURATION +WORKER-ID +PARENT-TASK +?KEY FAILED-TASK ERROR"
 
 func runRow(r *limpetv1.RunInfo) []string {
 	took := "-"
@@ -178,7 +178,7 @@ func runRow(r *limpetv1.RunInfo) []string {
 	}
 	return []string{
 		r.GetId(), r.GetWorkflow(), r.GetStatus(), r.GetSticky(), orDash(r.GetPinnedName()),
-		fmt.Sprintf("%d/%d", done, r.GetTasks()), formatAge(r.GetCreatedMs()), orDash(r.GetWaitsFor()), took, orDash(r.GetPinnedTo()), orDash(r.GetParentTaskRun()),
+		fmt.Sprintf("%d/%d", done, r.GetTasks()), formatAge(r.GetCreatedMs()), output.WaitsFor(r), took, orDash(r.GetPinnedTo()), orDash(r.GetParentTaskRun()),
 		output.Key(r.GetStickyKey()), orDash(r.GetFailedTask()), orDash(r.GetError()),
 	}
 }

@@ -54,6 +54,14 @@ func uniqueValue(f protoreflect.FieldDescriptor) any {
 	}
 }
 
+// isOnlyForClasses reports whether a field makes commands use the words of classes. Screens appear with and without these fields.
+func isOnlyForClasses(f protoreflect.FieldDescriptor) bool {
+	return slices.Contains([]protoreflect.FullName{
+		"Explanation.class_name", "Explanation.method", "ExplainedReason.label", "WaitingGroup.label", "WaitingGroup.subject", "WaitingTask.label",
+		"RunInfo.call", "RunInfo.waits_label", "RunInfo.waits_behind", "TaskRunInfo.why_label", "PinInfo.why_label", "WorkflowInfo.class_name",
+	}, f.FullName()[len("limpet.v1."):])
+}
+
 // If all fields had the same value, the test would not notice a column that shows the wrong field.
 func TestEachPlaceOnTheScreenHasItsOwnValue(t *testing.T) {
 	name, err := filepath.Abs("testdata/screens.txt")
@@ -70,6 +78,9 @@ func TestEachPlaceOnTheScreenHasItsOwnValue(t *testing.T) {
 			n.value = func(f protoreflect.FieldDescriptor) any {
 				if f.Kind() == protoreflect.BoolKind {
 					return truth
+				}
+				if !truth && isOnlyForClasses(f) {
+					return nil
 				}
 				if f.FullName() == "limpet.v1.WorkerInfo.mode" {
 					return workerMode
@@ -99,6 +110,7 @@ func TestEachPlaceOnTheScreenHasItsOwnValue(t *testing.T) {
 			}
 		}
 		show([]string{"explain", "RUN"}, "wide", true)
+		show([]string{"explain", "RUN"}, "wide", false)
 		show([]string{"explain", "RUN", "--kind", "worker"}, "wide", true)
 		show([]string{"run", "get", "RUN", "--events"}, "wide", true)
 		workerMode = "draining" // only this mode shows the progress of a drain

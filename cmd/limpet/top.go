@@ -59,7 +59,11 @@ func (s *topSource) Look(ctx context.Context) (*top.Cluster, error) {
 	if err != nil {
 		return nil, errorFromStatus(err, nil)
 	}
-	return &top.Cluster{Status: status, Workers: workers, Runs: runs.GetRuns(), Pins: pins.GetPins()}, nil
+	overview, err := s.a.GetOverview(ctx, &limpetv1.GetOverviewRequest{})
+	if err != nil {
+		return nil, errorFromStatus(err, nil)
+	}
+	return &top.Cluster{Status: status, Workers: workers, Runs: runs.GetRuns(), Pins: pins.GetPins(), KeyRoom: overview.GetKeyRoom()}, nil
 }
 
 // captureOutput calls show with a client that prints into a buffer, and returns the content of the

@@ -33,10 +33,14 @@ func (pagedWorkersClient) ListPins(context.Context, *limpetv1.ListPinsRequest, .
 	return &limpetv1.ListPinsResponse{Pins: []*limpetv1.PinInfo{{RunId: "r"}}}, nil
 }
 
+func (pagedWorkersClient) GetOverview(context.Context, *limpetv1.GetOverviewRequest, ...grpc.CallOption) (*limpetv1.GetOverviewResponse, error) {
+	return &limpetv1.GetOverviewResponse{KeyRoom: []*limpetv1.KeyRoom{{Space: "chat"}}}, nil
+}
+
 // The screen must show and count the workers of all pages, and not only of the first.
 func TestTopShowsWorkersOfAllPages(t *testing.T) {
 	got, err := (&topSource{&client{timeout: time.Minute}, pagedWorkersClient{}}).Look(t.Context())
-	if err != nil || len(got.Workers) != 2 || got.Workers[1].GetId() != "w2" || len(got.Runs) != 1 || len(got.Pins) != 1 || got.Status.GetLeader() != "node-1" {
-		t.Errorf("got %+v, %v; want both workers, one run and one pin", got, err)
+	if err != nil || len(got.Workers) != 2 || got.Workers[1].GetId() != "w2" || len(got.Runs) != 1 || len(got.Pins) != 1 || len(got.KeyRoom) != 1 || got.Status.GetLeader() != "node-1" {
+		t.Errorf("got %+v, %v; want both workers, one run, one pin and one class", got, err)
 	}
 }

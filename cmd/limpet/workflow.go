@@ -9,6 +9,8 @@ import (
 	"github.com/spf13/cobra"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/fsm/definition"
+	"github.com/limpet-dev/limpet/fsm/state"
 )
 
 func newWorkflow(c *client) *cobra.Command {
@@ -89,15 +91,33 @@ func newListWorkflows(c *client) *cobra.Command {
 			return res.GetWorkflows(), "", err
 		},
 		emptyText: "no workflows found; workers register their workflows when they start",
-		header:    "+ID NAME STICKY ON-LOST TASKS +VERSIONS WORKERS KEY NOTE",
+		header:    "+ID NAME STICKY ON-LOST TASKS +VERSIONS WORKERS KEY ?CLASS NOTE",
 		row: func(w *limpetv1.WorkflowInfo) []string {
 			return []string{
-				w.GetId(), w.GetName(), w.GetSticky(), w.GetOnLost(), fmt.Sprint(w.GetTasks()), fmt.Sprint(w.GetVersions()), fmt.Sprint(w.GetWorkers()),
-				orDash(w.GetStickyKey().GetExpression()), orDash(strings.Join(workflowNotes(w), "; ")),
+				w.GetId(), w.GetName(), w.GetSticky(), onLostCell(w), fmt.Sprint(w.GetTasks()), fmt.Sprint(w.GetVersions()), fmt.Sprint(w.GetWorkers()),
+				orDash(w.GetStickyKey().GetExpression()), orDash(w.GetClassName()), orDash(strings.Join(workflowNotes(w), "; ")),
 			}
 		},
 	}
 	return l.command(c)
+}
+
+// onLostCell returns what happens to the runs of a workflow if their worker is lost. The keys of a class move to other workers,
+// although its workflows have the default setting, wait.
+func onLostCell(w *limpetv1.WorkflowInfo) string {
+	switch {
+	case w.GetClassName() == "" || w.GetOnLost() != definition.OnLostWait.String():
+		return w.GetOnLost()
+	case freesKeysOfClass(w):
+		return "-"
+	}
+	return "move"
+}
+
+// freesKeysOfClass reports whether a workflow belongs to a class, but is none of its methods.
+func freesKeysOfClass(w *limpetv1.WorkflowInfo) bool {
+	class, isFree := state.FreedClass(w.GetName())
+	return isFree && class == w.GetClassName()
 }
 
 func workflowNotes(w *limpetv1.WorkflowInfo) []string {

@@ -148,8 +148,7 @@ func newGetWorkflow(c *client) *cobra.Command {
 	})
 }
 
-func (c *client) showWorkflow(w *limpetv1.WorkflowInfo) error {
-	c.printField("workflow", w.GetId()+"   "+w.GetName())
+func (c *client) showWorkflowSettings(w *limpetv1.WorkflowInfo) {
 	c.printField("sticky", w.GetSticky())
 	c.printField("settings", formatWorkflowSettings(w))
 	if k := w.GetStickyKey(); k != nil {
@@ -161,6 +160,29 @@ func (c *client) showWorkflow(w *limpetv1.WorkflowInfo) error {
 		}
 		c.printField("key", source)
 		c.printField("idle time", "the option idle in the label of the key's worker; without it, "+cmp.Or(k.GetTtl(), say.Duration(definition.DefaultKeyIdle)))
+	}
+}
+
+// showClassOfWorkflow prints the role of a workflow in its class. It prints the settings only if an operator has changed them.
+func (c *client) showClassOfWorkflow(w *limpetv1.WorkflowInfo) {
+	c.printField("class", w.GetClassName()+"; see `"+commandWithValue("limpet class get {}", w.GetClassName())+"`")
+	if freesKeysOfClass(w) {
+		c.printField("purpose", "saves and closes an instance when its key leaves memory")
+	} else {
+		c.printField("method", strings.TrimPrefix(w.GetName(), w.GetClassName()+"."))
+		c.printField("on lost", "the key moves to another worker, unless `limpet agent` runs the worker without --state memory")
+	}
+	if w.GetOnLost() != definition.OnLostWait.String() || w.GetCancelled() != "empty" || w.GetCleanup() != "" {
+		c.printField("settings", formatWorkflowSettings(w))
+	}
+}
+
+func (c *client) showWorkflow(w *limpetv1.WorkflowInfo) error {
+	c.printField("workflow", w.GetId()+"   "+w.GetName())
+	if w.GetClassName() != "" {
+		c.showClassOfWorkflow(w)
+	} else {
+		c.showWorkflowSettings(w)
 	}
 	c.printField("versions", fmt.Sprint(w.GetVersions()))
 	c.printField("workers", fmt.Sprint(w.GetWorkers()))

@@ -51,14 +51,30 @@ func Headline(e *limpetv1.Explanation) string {
 	case "worker":
 		text += " (" + e.GetId() + ")"
 	}
-	text += "   " + e.GetState()
+	state := e.GetState()
+	switch {
+	case IsCall(e):
+		text = "call " + e.GetRunId() + " (" + e.GetWorkflow() + ")"
+	case e.GetClassName() != "" && state == "unbound":
+		state = "not in memory"
+	}
+	text += "   " + state
 	if e.GetStateSeconds() >= 0 {
 		text += " for " + Seconds(e.GetStateSeconds())
 	}
 	if d := e.GetDeadline(); d != nil {
-		text += "   " + strings.ReplaceAll(d.GetKind(), "_", " ") + " in " + Seconds(d.GetInSeconds())
+		text += "   " + deadlineName(e) + " in " + Seconds(d.GetInSeconds())
 	}
 	return text
+}
+
+// deadlineName returns the name of an explanation's deadline. For a call, this is the option of its method.
+func deadlineName(e *limpetv1.Explanation) string {
+	kind := e.GetDeadline().GetKind()
+	if option := map[string]string{"schedule_timeout": "start_timeout", "execution_timeout": "timeout"}[kind]; option != "" && IsCall(e) {
+		return option
+	}
+	return strings.ReplaceAll(kind, "_", " ")
 }
 
 // Restarts describes how often a run has started again because its worker was lost, and the latest reason.

@@ -54,6 +54,14 @@ func TestATableHasTheColumnsOfItsFormat(t *testing.T) {
 	}
 }
 
+func TestOptionalColumnsAppearIfTheyAreUsed(t *testing.T) {
+	for wide, want := range map[bool]string{false: "A  C\n1  3\n", true: "A  C  D\n1  3  -\n"} {
+		if got := (output.Style{Wide: wide}).FormatTable("?A ?B +?C +?D", [][]string{{"1", "-", "3", "-"}}); got != want {
+			t.Errorf("wide is %t: got %q, want %q", wide, got, want)
+		}
+	}
+}
+
 func TestTheLastColumnFitsTheTerminal(t *testing.T) {
 	note := strings.Repeat("日本 ", 50)
 	for _, width := range []int{40, 80, 200} {

@@ -31,13 +31,16 @@ type Style struct {
 
 // FormatTable returns a table with aligned columns and one line for each row. The header contains the names of the columns,
 // separated by spaces. If a name begins with "+", only the format wide has the column. If it begins with "?", the table
-// has the column only if one of its cells isn't "-", in any format.
+// has the column only if one of its cells isn't "-", in any format. If it begins with "+?", the format wide always has
+// the column, and the other formats treat it like "?".
 func (s Style) FormatTable(header string, rows [][]string) string {
 	names := strings.Fields(header)
 	var shown []int
 	for i, name := range names {
-		isUnused := name[0] == '?' && !slices.ContainsFunc(rows, func(row []string) bool { return row[i] != "-" })
-		if (s.Wide || name[0] != '+') && !isUnused {
+		rest, isWide := strings.CutPrefix(name, "+")
+		isOptional := rest[0] == '?'
+		isUsed := isOptional && slices.ContainsFunc(rows, func(row []string) bool { return row[i] != "-" })
+		if isUsed || isWide && s.Wide || !isWide && !isOptional {
 			shown = append(shown, i)
 		}
 		names[i] = strings.TrimLeft(name, "+?")

@@ -29,6 +29,7 @@ type Cluster struct {
 	Workers []*limpetv1.WorkerInfo
 	Runs    []*limpetv1.RunInfo
 	Pins    []*limpetv1.PinInfo
+	KeyRoom []*limpetv1.KeyRoom
 }
 
 // Source provides the data for the screen, and drains workers.

@@ -18,6 +18,7 @@ import (
 // fakeSource is a source with many workers, whose names contain control characters for terminals.
 type fakeSource struct {
 	workers int
+	room    []*limpetv1.KeyRoom
 	err     error
 	drained []string
 }
@@ -32,6 +33,9 @@ func (c *fakeSource) Look(context.Context) (*top.Cluster, error) {
 		})
 	}
 	out.Runs = []*limpetv1.RunInfo{{Id: "0197a2c4-0000-7000-8000-000000000001", Workflow: strings.Repeat("long", 50), Status: "RUNNING"}}
+	if out.KeyRoom = c.room; c.room != nil {
+		out.Runs[0].StickyKey = "chat/17"
+	}
 	return out, c.err
 }
 
@@ -94,6 +98,14 @@ func (s *screen) expectText(want string, width, height int) {
 	if len(lines) != height || !strings.Contains(text, want) {
 		s.Errorf("%d lines, want %d with %q:\n%s", len(lines), height, want, text)
 	}
+}
+
+func TestTheScreenShowsKeysAndTheirRoom(t *testing.T) {
+	room := []*limpetv1.KeyRoom{{Space: "kernel", Keys: 3, Max: 3, Waiting: 2}, {Space: "chat", Keys: 9, Idle: 4, IsUnlimited: true}}
+	s := openScreen(t, &fakeSource{workers: 100, room: room}, 200, 24)
+	s.expectText("kernel 3/3, 2 waiting | chat 9 (no limit), 4 idle", 200, 24)
+	s.sendMessage(tea.KeyPressMsg{Code: '2', Text: "2"})
+	s.expectText("chat/17", 200, 24)
 }
 
 func TestTheScreenFitsEveryTerminal(t *testing.T) {

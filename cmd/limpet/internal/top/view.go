@@ -1,6 +1,7 @@
 package top
 
 import (
+	"cmp"
 	"fmt"
 	"strings"
 	"time"
@@ -22,9 +23,9 @@ r           drain the selected worker, so that it can be stopped
 ?           show this help
 q           quit`
 
-// fixedLines is the number of lines that are not part of a list: the cluster, its nodes, the tabs, the column names and
-// the keys.
-const fixedLines = 5
+// fixedLines is the number of lines that are not part of a list: the tabs, the column names and the footer. The lines
+// of [Model.summaryLines] come before them.
+const fixedLines = 3
 
 // wideTerminal is the minimum width of a terminal for the optional columns.
 const wideTerminal = 120
@@ -35,11 +36,11 @@ const (
 )
 
 // visibleRowCount returns the number of rows or lines that fit the screen.
-func (m Model) visibleRowCount() int { return max(1, m.height-fixedLines) }
+func (m Model) visibleRowCount() int { return max(1, m.height-fixedLines-len(m.summaryLines())) }
 
 // View implements [tea.Model].
 func (m Model) View() tea.View {
-	lines := []string{m.clusterLine(), m.nodesLine()}
+	lines := m.summaryLines()
 	if m.page != nil {
 		lines = append(lines, bold+m.fitToWidth(m.page.title)+plain, "")
 		end := min(len(m.page.lines), m.page.firstVisible+m.visibleRowCount())
@@ -58,6 +59,19 @@ func (m Model) View() tea.View {
 }
 
 func (m Model) fitToWidth(text string) string { return output.Cut(input.Line(text), max(1, m.width)) }
+
+// summaryLines returns the lines about the cluster and its nodes, and about the room for keys if there are classes.
+func (m Model) summaryLines() []string {
+	lines := []string{m.clusterLine(), m.nodesLine()}
+	if m.cluster == nil || len(m.cluster.KeyRoom) == 0 {
+		return lines
+	}
+	var classes []string
+	for _, room := range m.cluster.KeyRoom {
+		classes = append(classes, output.KeyRoom(room))
+	}
+	return append(lines, m.fitToWidth("keys in memory: "+strings.Join(classes, " | ")))
+}
 
 // clusterLine returns the line with the state of the cluster.
 func (m Model) clusterLine() string {
@@ -204,18 +218,19 @@ func (m Model) matchingRows() (l listContent) {
 			add(w.GetId(), m.shortenName(w.GetName()), output.WorkerStatus(w), output.WorkerMode(w), orDash(w.GetNode()), slotBar(w, m.width), fmt.Sprint(w.GetRunning()), fmt.Sprint(w.GetPins()), orDash(w.GetSdk()), orDash(strings.Join(w.GetLabels(), ",")))
 		}
 	case Runs:
-		l.header = m.header("RUN WORKFLOW STATUS STICKY WORKER AGE", "TASKS")
+		l.header = m.header("RUN WORKFLOW STATUS STICKY WORKER AGE ?KEY", "?WAITING-FOR TASKS")
 		for _, r := range m.cluster.Runs {
-			add(r.GetId(), shortenID(r.GetId(), m.width), m.shortenName(r.GetWorkflow()), r.GetStatus(), r.GetSticky(), orDash(m.shortenName(r.GetPinnedName())), formatAge(r.GetCreatedMs()), fmt.Sprintf("%d unfinished of %d", r.GetOpen(), r.GetTasks()))
+			add(r.GetId(), shortenID(r.GetId(), m.width), m.shortenName(r.GetWorkflow()), r.GetStatus(), r.GetSticky(), orDash(m.shortenName(r.GetPinnedName())), formatAge(r.GetCreatedMs()),
+				m.shortenName(output.Key(r.GetStickyKey())), output.WaitsFor(r), fmt.Sprintf("%d unfinished of %d", r.GetOpen(), r.GetTasks()))
 		}
 	case Pins:
-		l.header = "RUN STRATEGY WORKER LEASE AGE WAITING-FOR"
+		l.header = "RUN STRATEGY WORKER LEASE AGE ?KEY WAITING-FOR"
 		for _, p := range m.cluster.Pins {
 			why := "-"
 			if p.GetWhyCode() != "" {
-				why = p.GetWhyCode() + ": " + p.GetWhy()
+				why = cmp.Or(p.GetWhyLabel(), p.GetWhyCode()) + ": " + p.GetWhy()
 			}
-			add(p.GetRunId(), shortenID(p.GetRunId(), m.width), p.GetStrategy(), orDash(m.shortenName(p.GetWorkerName())), output.PinnedWorkerStatus(p), formatSpan(p.GetAgeSeconds()), why)
+			add(p.GetRunId(), shortenID(p.GetRunId(), m.width), p.GetStrategy(), orDash(m.shortenName(p.GetWorkerName())), output.PinnedWorkerStatus(p), formatSpan(p.GetAgeSeconds()), m.shortenName(output.Key(p.GetStickyKey())), why)
 		}
 	}
 	return l
