@@ -40,17 +40,18 @@ type Client struct {
 }
 
 type config struct {
-	token            string
-	endpoints        []string
-	tls              *tls.Config
-	tlsConfig        func() *tls.Config // returns the settings for a new connection; nil for plain text
-	log              *slog.Logger
-	hasNoLogger      bool
-	extraDialOptions []grpc.DialOption
-	streamsCalls     *bool // nil for the default
-	prefersLeader    bool
-	interceptors     []Interceptor
-	propagator       Propagator
+	token               string
+	endpoints           []string
+	tls                 *tls.Config
+	tlsConfig           func() *tls.Config // returns the settings for a new connection; nil for plain text
+	log                 *slog.Logger
+	hasNoLogger         bool
+	extraDialOptions    []grpc.DialOption
+	streamsCalls        *bool // nil for the default
+	prefersLeader       bool
+	ignoresTLSVariables bool
+	interceptors        []Interceptor
+	propagator          Propagator
 }
 
 // Option configures a [Client].
@@ -76,6 +77,9 @@ func WithEndpoints(addrs ...string) Option {
 // each new connection. Without these variables, connections are not encrypted, and the client logs
 // a warning if a node is on another machine.
 func WithTLS(cfg *tls.Config) Option { return func(c *config) { c.tls = cfg } }
+
+// WithoutTLS makes the client ignore the variables for TLS. Connections are then not encrypted, except with [WithTLS].
+func WithoutTLS() Option { return func(c *config) { c.ignoresTLSVariables = true } }
 
 // WithLogger sets the logger of the SDK. By default, the SDK logs only a few warnings, to
 // [slog.Default]: that the token is sent without encryption, that no node answers, and that a part
@@ -173,6 +177,9 @@ func (c *config) usesCallStream() bool {
 func (c *config) configureTLS(getenv func(string) string) error {
 	if c.tls != nil {
 		c.tlsConfig = func() *tls.Config { return c.tls }
+		return nil
+	}
+	if c.ignoresTLSVariables {
 		return nil
 	}
 	settings, err := tlsfiles.Settings{}.WithEnvironment(getenv)

@@ -73,6 +73,9 @@ func Run(ctx context.Context, cfg Config) (code int, err error) {
 	}
 	defer a.member.Close()
 	a.proxy = newProxy(a.nodes, a.dataDir, cfg.Token, a.member.Name, cfg.Logger)
+	if cfg.Development != nil {
+		a.proxy.onServing = cfg.Development.OnServing
+	}
 	stop, err := a.startLocalServers(ctx)
 	if err != nil {
 		return 0, err
@@ -146,8 +149,12 @@ func (a *Agent) environment() []string {
 		name, _, _ := strings.Cut(e, "=")
 		ours[name] = true
 	}
+	inherited := os.Environ()
+	if a.cfg.Development != nil {
+		inherited = a.cfg.Development.Env
+	}
 	var out []string
-	for _, e := range os.Environ() {
+	for _, e := range inherited {
 		if name, _, _ := strings.Cut(e, "="); !ours[name] {
 			out = append(out, e)
 		}
@@ -204,6 +211,9 @@ func (a *Agent) superviseProgram(ctx context.Context, p *process) (stopped bool)
 		if s, ok := s.(syscall.Signal); ok {
 			by = s
 		}
+	}
+	if a.cfg.Development != nil {
+		a.cfg.Development.OnDrained()
 	}
 	p.stop(by, a.cfg.StopTimeout, a.cfg.Signals)
 	return true

@@ -59,7 +59,11 @@ func (a *Agent) drain(ctx context.Context, p *process) {
 		}
 		cancel()
 	}()
-	tick := time.NewTicker(drainPollInterval)
+	interval := drainPollInterval
+	if a.cfg.Development != nil {
+		interval = developmentDrainPollInterval
+	}
+	tick := time.NewTicker(interval)
 	defer tick.Stop()
 	logged := map[string]drainProgress{}
 	for {
@@ -113,6 +117,9 @@ func (a *Agent) isDrained(ctx context.Context, worker, incarnation string, logge
 	if err != nil {
 		a.log.Debug("drain", "worker", worker, "error", err)
 		return ctx.Err() == nil && !isRetryable(err) // true if the worker no longer exists or the node does not support drains, because there is nothing to wait for then
+	}
+	if a.cfg.Development != nil && !d.GetDrained() {
+		a.cfg.Development.OnDraining(d)
 	}
 	progress := drainProgress{blockers: len(d.GetBlockers()), keys: d.GetKeys()}
 	if last, hasLogged := logged[worker]; !d.GetDrained() && (!hasLogged || last != progress) {

@@ -7,6 +7,7 @@ import (
 	"os"
 	"os/exec"
 	"runtime"
+	"sync/atomic"
 	"syscall"
 	"time"
 )
@@ -27,6 +28,8 @@ type process struct {
 	suspended chan syscall.Signal
 	// forwardedSignals contains the signals that the agent has forwarded to the program.
 	forwardedSignals []syscall.Signal
+	// mayFinish is true from the signal that asks the program to exit until the signal that kills it.
+	mayFinish atomic.Bool
 }
 
 // startProcess starts the program. Linux kills the program when the thread that started it ends, so the same thread also waits
@@ -52,8 +55,15 @@ func startProcess(cfg *Config, env []string) (*process, error) {
 			return
 		}
 		go p.watchSuspensions() // returns when the program has ended
-		err = cmd.Wait()
-		_ = p.signal(syscall.SIGKILL) // kill the child processes that still run, so that they send no calls after the next start
+		if cfg.Development == nil {
+			err = cmd.Wait()
+			_ = p.signal(syscall.SIGKILL) // kill the child processes that still run, so that they send no calls after the next start
+		} else {
+			dismissGuard := p.group.guard()
+			err = cmd.Wait()
+			p.endGroup()
+			dismissGuard()
+		}
 		p.exitCode, p.exitText = describeExit(cmd.ProcessState, err)
 		close(p.ended)
 	}()
@@ -104,6 +114,7 @@ func describeExit(state *os.ProcessState, err error) (code int, how string) {
 // stop ends the program with the signal by. It kills the program if it still runs after the time patience, or as soon
 // as killNow receives a value. It returns when the program has ended.
 func (p *process) stop(by syscall.Signal, patience time.Duration, killNow <-chan os.Signal) {
+	p.mayFinish.Store(true)
 	_ = p.signal(by)
 	p.resume()
 	timer := time.NewTimer(patience)
@@ -114,6 +125,7 @@ func (p *process) stop(by syscall.Signal, patience time.Duration, killNow <-chan
 	case <-timer.C:
 	case <-killNow:
 	}
+	p.mayFinish.Store(false)
 	_ = p.signal(syscall.SIGKILL)
 	<-p.ended
 }

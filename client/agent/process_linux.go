@@ -1,10 +1,15 @@
 package agent
 
 import (
+	"bytes"
 	"errors"
 	"io"
 	"os"
 	"os/signal"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
 	"syscall"
 	"time"
 	"unsafe"
@@ -26,6 +31,21 @@ func processAttributes() *syscall.SysProcAttr {
 // programInput returns the input for the program, which is in. If in is a terminal and the program reads from it, the
 // agent moves the program to the foreground.
 func programInput(in io.Reader) io.Reader { return in }
+
+// hasProcesses reports whether a process of the group still runs. Zombies don't count, because the first process of a
+// container may never remove them.
+func (g processGroup) hasProcesses() bool {
+	if syscall.Kill(-int(g), 0) != nil {
+		return false
+	}
+	files, _ := filepath.Glob("/proc/[0-9]*/stat") // the pattern is valid
+	return slices.ContainsFunc(files, func(file string) bool {
+		stat, _ := os.ReadFile(file) // empty if the process has disappeared
+		// After the name in parentheses follow the state, the parent and the group.
+		fields := strings.Fields(string(stat[bytes.LastIndexByte(stat, ')')+1:]))
+		return len(fields) > 2 && fields[0] != "Z" && fields[2] == strconv.Itoa(int(g))
+	})
+}
 
 // siginfo has the layout of siginfo_t, which waitid fills for a child process.
 type siginfo struct {

@@ -37,6 +37,9 @@ func programInput(in io.Reader) io.Reader {
 // another goroutine waits.
 func (*process) watchSuspensions() {}
 
+// hasProcesses reports whether a process of the group still runs.
+func (g processGroup) hasProcesses() bool { return syscall.Kill(-int(g), 0) == nil }
+
 func adoptsOrphans() bool { return false }
 
 func (*reaper) run(<-chan struct{}) {}

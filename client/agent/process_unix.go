@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"os/exec"
 	"syscall"
 )
 
@@ -20,6 +21,20 @@ func (p *process) signal(s syscall.Signal) error {
 		return fmt.Errorf("send %v to process group %d: %w", s, p.group, err)
 	}
 	return nil
+}
+
+// guard starts a shell that kills the group when this process dies, which closes the shell's input. The kernel kills at
+// most the first process of the program then. The caller must call dismiss as soon as the group has ended.
+func (g processGroup) guard() (dismiss func()) {
+	cmd := exec.Command("/bin/sh", "-c", fmt.Sprintf("read -r _; kill -s KILL -- -%d", g)) //nolint:noctx,gosec // it must outlive this process, and contains only a number
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}                                  // signals from the terminal must not end it
+	if _, err := cmd.StdinPipe(); err != nil || cmd.Start() != nil {
+		return func() {} // the program also works without a guard
+	}
+	return func() {
+		_ = cmd.Process.Kill()
+		_ = cmd.Wait()
+	}
 }
 
 // resume continues a suspended program, so that it can handle a signal.

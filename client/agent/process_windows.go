@@ -61,6 +61,21 @@ func (p *process) signal(s syscall.Signal) error {
 
 func (*process) resume() {}
 
+// hasProcesses reports whether a process of the job still runs.
+func (g processGroup) hasProcesses() bool {
+	var accounting struct { // JOBOBJECT_BASIC_ACCOUNTING_INFORMATION
+		_               [4]int64
+		_, _            uint32
+		activeProcesses uint32
+		_               uint32
+	}
+	err := windows.QueryInformationJobObject(g.job, windows.JobObjectBasicAccountingInformation, uintptr(unsafe.Pointer(&accounting)), uint32(unsafe.Sizeof(accounting)), nil)
+	return g.job != 0 && err == nil && accounting.activeProcesses > 0
+}
+
+// guard does nothing, because the job ends with the agent.
+func (processGroup) guard() (dismiss func()) { return func() {} }
+
 // signalThatEnded returns SIGINT for a program that ended because of Ctrl-C or Ctrl-Break.
 func signalThatEnded(state *os.ProcessState) (by syscall.Signal, ok bool) {
 	return syscall.SIGINT, uint32(state.ExitCode()) == uint32(windows.STATUS_CONTROL_C_EXIT)

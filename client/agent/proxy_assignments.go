@@ -138,6 +138,14 @@ func (p *proxy) markFenced(incarnation string) {
 	}
 }
 
+func (p *proxy) reportServing(worker string) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if w := p.workers[worker]; w != nil && p.onServing != nil {
+		p.onServing(w.name)
+	}
+}
+
 func (p *proxy) isUnsubscribed(worker string) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -176,6 +184,7 @@ func (l *assignmentStream) forwardAssignmentsFromNode(ctx context.Context, conn 
 	if err == nil && md != nil {
 		l.accepted = true
 		l.proxy.log.Info("opened assignment stream", "worker", l.worker, "node", conn.Addr)
+		l.proxy.reportServing(l.worker)
 	}
 	if err == nil && md != nil && !l.headerSent {
 		l.headerSent = true

@@ -48,6 +48,9 @@ func (a *Agent) runWithRestarts(ctx context.Context) (int, error) {
 		asked := a.wasAskedToEnd(p)
 		a.terminal.moveAgentToForeground(p.exitCode > signalExitBase)
 		a.log.Info("the program "+p.exitText, "pid", p.cmd.Process.Pid, "asked_to_stop", stopped)
+		if a.cfg.Development != nil {
+			a.cfg.Development.OnExit(p.exitText)
+		}
 		a.proxy.closeStreams()
 		select {
 		case <-a.proxy.fenced:
