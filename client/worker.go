@@ -8,6 +8,7 @@ import (
 	"log/slog"
 	"maps"
 	"math"
+	"os"
 	"runtime"
 	"strings"
 	"sync"
@@ -284,8 +285,9 @@ func (w *Worker) registerWithWorkflows(ctx context.Context) error {
 		}
 	}
 	var err error
+	isDisabled := w.noGossip || os.Getenv("LIMPET_AGENT") == "dev" // `limpet dev` reports each exit, and leaving gossip would delay restarts
 	w.member, err = member.Start(ctx, member.Config{
-		Nodes: w.client.nodes, Token: w.client.cfg.token, Bind: w.gossip.Bind, Advertise: w.gossip.Advertise, Disabled: w.noGossip,
+		Nodes: w.client.nodes, Token: w.client.cfg.token, Bind: w.gossip.Bind, Advertise: w.gossip.Advertise, Disabled: isDisabled,
 		Version: "go-sdk", Logger: w.log,
 	})
 	if err != nil {

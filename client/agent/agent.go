@@ -115,6 +115,10 @@ func (a *Agent) startLocalServers(ctx context.Context) (stop func(), err error) 
 	go func() { _ = server.Serve(conns.Listener(ln)) }() // returns after Stop
 	go func() { _ = rest.Serve(conns.Listener(web)) }()  // returns after Close
 	a.endpoint = ln.Addr().String()
+	kind := "1"
+	if a.cfg.Development != nil {
+		kind = "dev"
+	}
 	a.addedEnv = []string{
 		"HATCHET_CLIENT_HOST_PORT=" + a.endpoint,
 		"HATCHET_CLIENT_TLS_STRATEGY=none",
@@ -125,7 +129,7 @@ func (a *Agent) startLocalServers(ctx context.Context) (stop func(), err error) 
 		"LIMPET_TOKEN=" + a.cfg.Token,
 		"LIMPET_TLS=false",
 		"LIMPET_IDENTITY=" + a.dataDir.identity,
-		"LIMPET_AGENT=1",
+		"LIMPET_AGENT=" + kind,
 	}
 	a.addedEnv = append(a.addedEnv, noProxyVariables(host)...)
 	return func() {
