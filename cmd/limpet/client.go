@@ -45,11 +45,13 @@ type client struct {
 	typedToken    string   // token that the user typed
 	// addrFromToken is true if the addresses of the nodes come from the token.
 	addrFromToken bool
-	localAddr     string // address to try for a node on this machine
-	tls           tlsfiles.Settings
-	contextStore  *contextStore // nil until the file with the contexts is read
-	watchOutput   io.Writer     // the real output while --watch collects each result in io.out; otherwise nil
-	silent        bool          // print no warnings and ask no questions, as for shell completion
+	// hasUsedLocalNode is true if no node has answered at these addresses, so that a call went to localAddr.
+	hasUsedLocalNode bool
+	localAddr        string // address to try for a node on this machine
+	tls              tlsfiles.Settings
+	contextStore     *contextStore // nil until the file with the contexts is read
+	watchOutput      io.Writer     // the real output while --watch collects each result in io.out; otherwise nil
+	silent           bool          // print no warnings and ask no questions, as for shell completion
 }
 
 // hasPort reports whether addr is a host followed by a numeric port.
@@ -162,6 +164,7 @@ func (c *client) call(ctx context.Context, timeout time.Duration, call func(cont
 	err = call(ctx, &warningConn{ClientConnInterface: nodes, warn: c.warn})
 	if c.addrFromToken && !slices.Contains(addrs, c.localAddr) && failedToConnect(err) {
 		err = callLocalNode(ctx, c.localAddr, secure, err, call)
+		c.hasUsedLocalNode = err == nil
 	}
 	if err != nil {
 		if errors.Is(ctx.Err(), context.DeadlineExceeded) { // gRPC reports a timeout with various messages

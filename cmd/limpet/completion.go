@@ -3,6 +3,8 @@ package main
 import (
 	"context"
 	"io"
+	"maps"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -47,6 +49,9 @@ func (c *client) addCompletions(cmd *cobra.Command) {
 		}
 		return out, cobra.ShellCompDirectiveNoFileComp
 	}
+	if cmd.CommandPath() == "limpet call" {
+		cmd.ValidArgsFunction = c.completeCall
+	}
 	if names := requiredArgs(cmd); cmd.ValidArgsFunction == nil && cmd.Runnable() {
 		cmd.ValidArgsFunction = func(cmd *cobra.Command, args []string, begun string) ([]string, cobra.ShellCompDirective) {
 			switch {
@@ -75,6 +80,23 @@ func (c *client) addCompletions(cmd *cobra.Command) {
 	for _, x := range cmd.Commands() {
 		c.addCompletions(x)
 	}
+}
+
+// completeCall suggests classes, keys and methods for `limpet call`.
+func (c *client) completeCall(cmd *cobra.Command, args []string, begun string) ([]string, cobra.ShellCompDirective) {
+	var out []string
+	directive := cobra.ShellCompDirectiveNoFileComp
+	switch len(args) {
+	case 0:
+		out = c.suggestions(cmd.Context(), "CLASS/KEY", begun)
+		if !strings.Contains(begun, "/") {
+			directive |= cobra.ShellCompDirectiveNoSpace // the key follows the class
+		}
+	case 1:
+		class, _, _ := strings.Cut(args[0], "/")
+		out = c.suggestions(cmd.Context(), "METHOD", class)
+	}
+	return slices.DeleteFunc(out, func(x string) bool { return !strings.HasPrefix(x, begun) }), directive
 }
 
 // suggestions returns the values that the shell can suggest for word. Names and IDs of objects in the cluster are
@@ -130,6 +152,21 @@ func (c *client) suggestions(ctx context.Context, word, begun string) (out []str
 			res, err := a.ListClasses(ctx, &limpetv1.ListClassesRequest{})
 			for _, class := range res.GetClasses() {
 				add(class.GetName())
+			}
+			return err
+		case "CLASS/KEY":
+			if strings.Contains(begun, "/") {
+				return suggestStickyKeys(ctx, a, false, begun, add)
+			}
+			classes, err := listMethods(ctx, a)
+			for _, class := range slices.Sorted(maps.Keys(classes)) {
+				add(class+"/", classes[class]...)
+			}
+			return err
+		case "METHOD": // begun is the class
+			classes, err := listMethods(ctx, a)
+			for _, method := range classes[strings.ToLower(begun)] {
+				add(method)
 			}
 			return err
 		case "SPACE", "SPACE/KEY":

@@ -27,14 +27,18 @@ type devCommand struct {
 	demo, checkRuns bool
 	openDashboard   bool
 	demoOptions     demo.Options
+	// program is the command after "--", if there is one.
+	program devProgram
 }
 
 func newDev(io stdio) *cobra.Command {
 	d := &devCommand{io: io, demoOptions: demo.Defaults()}
 	cmd := &cobra.Command{
-		Use: "dev", Short: "Run a development cluster on this machine", Args: cobra.NoArgs,
-		Long: "Run a development cluster on this machine. Each node is a process of its own that listens on 127.0.0.1, so that you can\ntest the failure of a node with \"limpet lab kill\".\n\nnode-1 uses the ports from --base-port on for gRPC, other nodes, gossip and HTTP. The ports of each further node are ten higher.\nWith several nodes, any running node answers at two more ports: HTTP at --base-port + 4, which tokens contain, and gRPC at\n--base-port + 5, for SDKs that accept only one address. Browsers with a ticket use --base-port + 6 for node-1, and + 7 for any node.\n\nWith --demo --check, the command kills the leader and a worker, waits for the sample runs, and reports the result. The exit code\nis 1 if data was lost.",
-		RunE: func(cmd *cobra.Command, _ []string) error {
+		Use: "dev [flags] [-- CMD [ARG...]]", Short: "Run a development cluster on this machine", Args: checkDevArgs,
+		Example: "  limpet dev\n  limpet dev -- python chat.py\n  limpet dev --watch . --watch '*.yaml' -- go run .",
+		Long:    "Run a development cluster on this machine. Each node is a process of its own that listens on 127.0.0.1, so that you can\ntest the failure of a node with \"limpet lab kill\".\n\nnode-1 uses the ports from --base-port on for gRPC, other nodes, gossip and HTTP. The ports of each further node are ten higher.\nWith several nodes, any running node answers at two more ports: HTTP at --base-port + 4, which tokens contain, and gRPC at\n--base-port + 5, for SDKs that accept only one address. Browsers with a ticket use --base-port + 6 for node-1, and + 7 for any node.\n\nWith --demo --check, the command kills the leader and a worker, waits for the sample runs, and reports the result. The exit code\nis 1 if data was lost.\n\n" + devProgramHelp,
+		RunE: func(cmd *cobra.Command, args []string) error {
+			d.program.command = args
 			d.keepDataDir = cmd.Flags().Changed("data-dir")
 			return addDevExitCode(d.run(cmd.Context(), cmd.Flags().Changed("base-port")))
 		},
@@ -49,6 +53,7 @@ func newDev(io stdio) *cobra.Command {
 	cmd.Flags().BoolVar(&d.checkRuns, "check", false, "with --demo, kill the leader and a worker, check the runs, and exit")
 	cmd.Flags().IntVar(&d.demoOptions.Runs, "demo-runs", d.demoOptions.Runs, "number of concurrent demo runs for each strategy (HARD and SOFT)")
 	cmd.Flags().DurationVar(&d.demoOptions.Step, "demo-step", d.demoOptions.Step, "duration of each of the twelve steps of a demo run")
+	d.program.bindFlags(cmd)
 	cmd.AddCommand(newDemoWorker(), &cobra.Command{
 		Use: "start-node N", Short: "Restart node N of a running development cluster; the first node is 1", Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -94,6 +99,9 @@ func (d *devCommand) run(ctx context.Context, fixedPort bool) error {
 	}
 	if err := d.demoOptions.Check(); err != nil {
 		return &exitError{code: exitUsage, err: err}
+	}
+	if err := d.prepareProgram(); err != nil {
+		return err
 	}
 	if d.checkRuns && !d.keepDataDir { // the default directory may belong to another cluster that keeps running
 		dir, err := os.MkdirTemp(files.TempDir(), "limpet-demo-")
@@ -142,6 +150,11 @@ func (d *devCommand) run(ctx context.Context, fixedPort bool) error {
 	if d.openDashboard && link != "" {
 		d.openInBrowser(ctx, link)
 	}
+	stopProgram, err := d.startProgram(ctx, formed.Token)
+	if err != nil {
+		return err
+	}
+	defer stopProgram()
 	if !d.demo {
 		return d.watch(ctx)
 	}

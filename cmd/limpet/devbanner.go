@@ -43,6 +43,35 @@ func handbookPage(url, page string) string {
 	return strings.TrimSuffix(url, "/") + handbook.Prefix + page
 }
 
+// shortDir returns the directory of the cluster, as a relative path if it is below the current directory.
+func (d *devCommand) shortDir() string {
+	where := d.cluster.Dir
+	if cwd, err := os.Getwd(); err == nil {
+		if rel, err := filepath.Rel(cwd, d.cluster.Dir); err == nil && !strings.HasPrefix(rel, "..") {
+			where = "./" + rel
+		}
+	}
+	return where
+}
+
+// programBanner returns the end of the banner if `limpet dev` runs a program, whose user needs no addresses.
+func (d *devCommand) programBanner(link string) string {
+	var b strings.Builder
+	if link != "" {
+		fmt.Fprintf(&b, "  Dashboard  %s   (works once, within 10 minutes)\n", link)
+	}
+	fmt.Fprintf(&b, "  Call       %s call CLASS/KEY METHOD [ARGUMENT]   (in another terminal, in this folder)\n", programName())
+	fmt.Fprintf(&b, "  Variables  set -a; . %s; set +a", shell.Quote(d.shortDir()+"/env"))
+	if d.dataDirFlag() == "" {
+		b.WriteString("   (for curl, and for other folders)\n")
+	} else {
+		b.WriteString("   (other terminals need them)\n")
+	}
+	fmt.Fprintf(&b, "  Manual     %s\n", handbookPage(d.cluster.URL(), "classes"))
+	b.WriteString("Ready. Saving a file restarts the program. Ctrl-C stops it and all nodes.\n")
+	return b.String()
+}
+
 func (d *devCommand) printBanner(notes []string, leader, link string) {
 	c, keep := &d.cluster, "deleted at the end unless you set --data-dir"
 	if d.keepDataDir {
@@ -52,6 +81,10 @@ func (d *devCommand) printBanner(notes []string, leader, link string) {
 	fmt.Fprintf(&b, "limpet %s  development cluster (data in %s, %s)\n", version(), c.Dir, keep)
 	for _, n := range notes {
 		fmt.Fprintf(&b, "  note: %s\n", n)
+	}
+	if d.program.isSet() {
+		_, _ = fmt.Fprint(d.io.out, b.String()+d.programBanner(link))
+		return
 	}
 	for n := range c.Nodes {
 		mark := ""
@@ -64,12 +97,7 @@ func (d *devCommand) printBanner(notes []string, leader, link string) {
 		fmt.Fprintf(&b, "  Any node         grpc %s   %s   (tokens contain this URL)\n", c.AnyGRPC(), c.URL())
 	}
 	fmt.Fprintf(&b, "  Browsers   %s   (needs a ticket; for pages on localhost)\n", c.BrowserURL())
-	where := c.Dir
-	if cwd, err := os.Getwd(); err == nil {
-		if rel, err := filepath.Rel(cwd, c.Dir); err == nil && !strings.HasPrefix(rel, "..") {
-			where = "./" + rel
-		}
-	}
+	where := d.shortDir()
 	if link != "" {
 		fmt.Fprintf(&b, "  Dashboard  %s   (works once, within 10 minutes)\n", link)
 	}
@@ -86,6 +114,7 @@ func (d *devCommand) printBanner(notes []string, leader, link string) {
 		fmt.Fprintf(&b, "Worker:    to write and start one, see %s\n", handbookPage(c.URL(), "quickstart"))
 		fmt.Fprintf(&b, "           For a worker with an agent, see %s\n", handbookPage(c.URL(), "ai-agent"))
 	}
+	fmt.Fprintf(&b, "Classes:   %[1]s dev -- python chat.py also runs your worker; then: %[1]s call chat/conv-17 say hello\n", programName())
 	look := "Inspect:  "
 	if where != "./.limpet-dev" { // only in ./.limpet-dev do commands find the cluster without environment variables
 		look = "Inspect, with these variables:"

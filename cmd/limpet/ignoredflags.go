@@ -43,7 +43,13 @@ func flagConditions(cmd *cobra.Command, args []string) []flagCondition {
 	case "check":
 		return []flagCondition{{[]string{"disk-warning", "disk-critical", "limit-warning", "limit-critical"}, value("node") == "true", "with --node"}}
 	case "dev":
-		return []flagCondition{local, {[]string{"demo-runs", "demo-step"}, value("demo") == "false", "without --demo"}}
+		return []flagCondition{
+			local,
+			{[]string{"demo-runs", "demo-step"}, value("demo") == "false", "without --demo"},
+			{[]string{"watch", "ignore", "drain-timeout"}, len(args) == 0, "without a CMD"},
+		}
+	case "call":
+		return []flagCondition{{[]string{"text"}, len(args) < 3, "without an ARGUMENT"}}
 	case "keygen", "recover", "snapshot inspect", "tls cert", "tls init":
 		return []flagCondition{local}
 	case "run trigger", "worker drain":

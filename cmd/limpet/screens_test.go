@@ -144,6 +144,7 @@ func devScreens(t *testing.T) string {
 		t.Fatal(err)
 	}
 	(&devCommand{io: stdio{nil, &out, &out}, cluster: *here, demo: true}).printBanner([]string{"a note"}, "node-2", "LINK")
+	(&devCommand{io: stdio{nil, &out, &out}, cluster: *here, program: devProgram{command: []string{"python"}}}).printBanner(nil, "node-2", "LINK")
 	if err := os.MkdirAll("examples/typescript", 0o700); err != nil { // like a checkout of Limpet
 		t.Fatal(err)
 	}

@@ -1,0 +1,152 @@
+package main
+
+import (
+	"encoding/json"
+	"fmt"
+	"io"
+	"strings"
+	"sync"
+
+	limpet "github.com/limpet-dev/limpet/client"
+	"github.com/limpet-dev/limpet/cmd/limpet/internal/output"
+	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/input"
+)
+
+// callAnswer is the last output of a call in the formats for programs. Its first fields are those of a call over HTTP.
+type callAnswer struct {
+	RunID      string          `json:"run_id"`
+	Status     string          `json:"status"`
+	Output     json.RawMessage `json:"output"`
+	Code       string          `json:"code,omitempty"`
+	Error      string          `json:"error,omitempty"`
+	StackTrace string          `json:"stack_trace,omitempty"`
+	// Text and Values contain the stream of the latest attempt, except in the format jsonl.
+	Text   string            `json:"text,omitempty"`
+	Values []json.RawMessage `json:"values,omitempty"`
+}
+
+// chunkLine is a line of the format jsonl before the answer.
+type chunkLine struct {
+	Text    string          `json:"text,omitempty"`
+	Value   json.RawMessage `json:"value,omitempty"`
+	Restart bool            `json:"restart,omitempty"`
+	Missing int64           `json:"missing,omitempty"`
+}
+
+// callPrinter prints the stream and the result of a call to standard output, and notes about it to standard error.
+type callPrinter struct {
+	client     *client
+	runID      string
+	isTerminal bool
+
+	mu         sync.Mutex // notes come from another goroutine than chunks
+	isLineOpen bool       // the streamed text doesn't end with a line break
+	text       strings.Builder
+	values     []json.RawMessage
+}
+
+func newCallPrinter(c *client, runID string) *callPrinter {
+	_, _, isTerminal := output.TerminalSize(c.io.out)
+	return &callPrinter{client: c, runID: runID, isTerminal: isTerminal}
+}
+
+func (p *callPrinter) printChunk(chunk limpet.Chunk) error {
+	if p.client.output == output.JSONLines {
+		return p.client.printValue(chunkLine{chunk.Text, json.RawMessage(chunk.JSON), chunk.NewAttempt, chunk.Missing})
+	}
+	if chunk.Missing > 0 {
+		p.printNote(fmt.Sprintf("%d chunk(s) of the stream were lost", chunk.Missing))
+	}
+	switch {
+	case p.client.isForPrograms():
+		p.collect(chunk)
+	case chunk.NewAttempt:
+		p.endLine()
+		p.printNote("the method starts again; discard its text so far")
+	case chunk.JSON != "":
+		p.endLine()
+		return p.write(output.EscapeControls(chunk.JSON) + "\n")
+	default:
+		return p.write(chunk.Text)
+	}
+	return nil
+}
+
+// collect keeps a chunk for the answer.
+func (p *callPrinter) collect(chunk limpet.Chunk) {
+	if chunk.NewAttempt {
+		p.text.Reset()
+		p.values = nil
+	}
+	p.text.WriteString(chunk.Text)
+	if chunk.JSON != "" {
+		p.values = append(p.values, json.RawMessage(chunk.JSON))
+	}
+}
+
+// write prints text. A terminal gets no control characters except for line breaks and tabs, and a pipe gets the exact text.
+func (p *callPrinter) write(text string) error {
+	if text == "" {
+		return nil
+	}
+	if p.isTerminal {
+		parts := strings.Split(text, "\t")
+		for i := range parts {
+			parts[i] = input.Lines(parts[i])
+		}
+		text = strings.Join(parts, "\t")
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.isLineOpen = !strings.HasSuffix(text, "\n")
+	if _, err := io.WriteString(p.client.io.out, text); err != nil {
+		return fmt.Errorf("print: %w", err)
+	}
+	return nil
+}
+
+// endLine ends the last line of the streamed text, if it is open.
+func (p *callPrinter) endLine() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.isLineOpen {
+		_, _ = fmt.Fprintln(p.client.io.out)
+	}
+	p.isLineOpen = false
+}
+
+func (p *callPrinter) printNote(text string) {
+	if p.isTerminal {
+		p.endLine()
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.client.isForPrograms() {
+		_ = output.Write(p.client.io.err, p.client.output, map[string]any{"warning": text})
+		return
+	}
+	_, _ = fmt.Fprintln(p.client.io.err, "limpet: "+input.Line(text))
+}
+
+// printResult prints the result of a completed call. People get a text without quotes, and nothing for null.
+func (p *callPrinter) printResult(result json.RawMessage) error {
+	if p.client.isForPrograms() {
+		return p.printAnswer(callAnswer{Status: state.Completed.String(), Output: result})
+	}
+	var text string
+	if len(result) > 0 && json.Unmarshal(result, &text) != nil {
+		return output.Write(p.client.io.out, output.JSON, result)
+	}
+	defer p.endLine()
+	return p.write(text)
+}
+
+// printAnswer completes and prints the answer, if the format is for programs.
+func (p *callPrinter) printAnswer(answer callAnswer) error {
+	if !p.client.isForPrograms() {
+		return nil
+	}
+	answer.RunID, answer.Text, answer.Values = p.runID, p.text.String(), p.values
+	return p.client.printValue(answer)
+}

@@ -1,0 +1,129 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"os/signal"
+	"slices"
+	"strings"
+	"syscall"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/limpet-dev/limpet/client/agent"
+	"github.com/limpet-dev/limpet/cmd/limpet/internal/reload"
+	"github.com/limpet-dev/limpet/internal/devenv"
+)
+
+const devProgramHelp = `With CMD, the command also runs your program, with the variables for this cluster, as "limpet agent" does. When a source file
+changes, running calls finish, keys are saved, the program gets SIGTERM, and then it starts again. Calls wait meanwhile. If the
+program ends by itself, for example because of a syntax error, the next save starts it again.
+
+Source files are .py, .ts, .mts, .cts, .tsx, .js, .mjs, .cjs, .jsx, .go, .rb, .sh, .env, go.mod, package.json, tsconfig.json and
+pyproject.toml. Hidden folders, virtual environments, node_modules, vendor, dist and build are left out. --watch replaces the
+current folder with other folders, files of any kind, or patterns. A pattern without a slash applies in all subfolders.`
+
+// devProgram is the program that `limpet dev` runs beside the cluster.
+type devProgram struct {
+	command          []string
+	watched, ignored []string
+	drainTimeout     time.Duration
+	files            *reload.Files // set by prepareProgram
+}
+
+func (p *devProgram) isSet() bool { return len(p.command) > 0 }
+
+func (p *devProgram) bindFlags(cmd *cobra.Command) {
+	cmd.Flags().StringArrayVar(&p.watched, "watch", []string{"."}, "folder, file or `pattern` whose changes restart CMD; can be repeated")
+	cmd.Flags().StringArrayVar(&p.ignored, "ignore", nil, "folder, file or `pattern` whose changes don't restart CMD; can be repeated")
+	cmd.Flags().DurationVar(&p.drainTimeout, "drain-timeout", 10*time.Second, "maximum time for running calls and saves when CMD stops")
+}
+
+// checkDevArgs accepts arguments only after "--", because flags of the program would otherwise be taken for its own.
+func checkDevArgs(cmd *cobra.Command, args []string) error {
+	switch {
+	case cmd.ArgsLenAtDash() == 0:
+		return nil
+	case len(args) > 0 && agent.FindProgram(args[0]) == nil:
+		return fmt.Errorf("unexpected argument %q; to run it as a program, put -- before it", args[0])
+	}
+	return cobra.NoArgs(cmd, args)
+}
+
+// prepareProgram checks the program and its flags before the cluster starts.
+func (d *devCommand) prepareProgram() (err error) {
+	p := &d.program
+	switch {
+	case !p.isSet():
+		return nil
+	case d.checkRuns:
+		return &exitError{code: exitUsage, err: errors.New("--check ends the cluster after the demo, so it can't run CMD; remove one of them")}
+	case p.drainTimeout <= 0:
+		return &exitError{code: exitUsage, err: fmt.Errorf("--drain-timeout is %s: must be more than 0", p.drainTimeout)}
+	}
+	if unstarted, ok := errors.AsType[*agent.StartError](agent.FindProgram(p.command[0])); ok {
+		return &exitError{code: unstarted.Code, err: unstarted}
+	}
+	if p.files, err = reload.NewFiles(p.watched, p.ignored, p.command, d.cluster.Dir); err != nil {
+		return &exitError{code: exitUsage, err: err}
+	}
+	return nil
+}
+
+// startProgram runs the program, if there is one, until ctx is done or stop is called. The cluster must run until stop has
+// returned, because the program hands its keys over.
+func (d *devCommand) startProgram(ctx context.Context, token string) (stop func(), err error) {
+	if !d.program.isSet() {
+		return func() {}, nil
+	}
+	secure, err := d.cluster.TLSConfig()
+	if err != nil {
+		return nil, err
+	}
+	var addrs []string
+	for n := range d.cluster.Nodes {
+		addrs = append(addrs, d.cluster.GRPC(n))
+	}
+	signals := make(chan os.Signal, 2)
+	signal.Notify(signals, os.Interrupt, syscall.SIGTERM)
+	filtering, stopFilter := context.WithCancel(context.WithoutCancel(ctx))
+	cfg := reload.Config{
+		Agent: agent.Config{
+			Command: d.program.command, Addrs: addrs, Token: token, TLS: secure, DataDir: d.cluster.Path("program"), Version: version(),
+			DrainTimeout: d.program.drainTimeout, StopTimeout: agent.DefaultStopTimeout, Stdin: d.io.in, Stdout: d.io.out, Stderr: d.io.err,
+		},
+		Env:   programEnvironment(os.Environ(), devenv.Read(d.cluster.Path("env"))),
+		Files: d.program.files, Messages: d.io.out, Interrupts: withoutCopies(filtering, signals),
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	ended := make(chan struct{})
+	go func() {
+		defer close(ended)
+		reload.Run(ctx, cfg)
+	}()
+	return func() {
+		cancel()
+		<-ended
+		stopFilter()
+		signal.Stop(signals)
+	}, nil
+}
+
+// programEnvironment returns the inherited variables without those that describe another cluster, and with those of this one.
+// The agent then sets the token and the addresses.
+func programEnvironment(inherited []string, cluster map[string]string) []string {
+	env := slices.DeleteFunc(slices.Clone(inherited), func(entry string) bool {
+		name, _, _ := strings.Cut(strings.ToUpper(entry), "=")
+		return strings.HasPrefix(name, "LIMPET_TLS") || strings.HasPrefix(name, "HATCHET_CLIENT_TLS_") || name == "HATCHET_CLIENT_TENANT_ID"
+	})
+	env = slices.Insert(env, 0, "PYTHONUNBUFFERED=1") // for output to a pipe; of two values, the later one counts
+	for name, value := range cluster {
+		if !strings.HasPrefix(name, "HATCHET_CLIENT_TLS_") { // the program connects to its agent without TLS
+			env = append(env, name+"="+value)
+		}
+	}
+	return env
+}
