@@ -420,6 +420,10 @@ sdk-speed: build $(TYPESCRIPT_TOOLS) ## measure runs with the Python and TypeScr
 	npm run --prefix sdk/typescript --silent build -- --noCheck
 	LIMPET_BIN=$${LIMPET_BIN:-bin/limpet} PYTHONPATH=sdk/python $(CACHE)/venv/bin/python sdk/python/speed/measure.py $(ARGS)
 
+.PHONY: reload-speed
+reload-speed: build lab-libraries ## measure the time from saving a file to the first answer of the new code under limpet dev (half a minute); ARGS=--help for its flags
+	@LIMPET_BIN=$${LIMPET_BIN:-bin/limpet} $(CACHE)/venv/bin/python sdk/python/speed/measure_reload.py $(ARGS)
+
 .PHONY: stored-speed
 stored-speed: build ## measure stored classes on three nodes: calls, timers, and 800 MB of state (about 10 min, 12 GB of memory); ARGS=--help for its flags
 	@$(MAKE) --no-print-directory deps DEBIAN="python3=python3-venv"
