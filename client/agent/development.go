@@ -28,6 +28,7 @@ type Development struct {
 
 const (
 	developmentDrainPollInterval = 25 * time.Millisecond
+	developmentExitReportTimeout = 3 * time.Second
 	groupPollInterval            = 10 * time.Millisecond
 	// killedGroupTimeout limits the wait for killed processes, which release their ports only when they have exited.
 	killedGroupTimeout = 2 * time.Second

@@ -65,6 +65,9 @@ func (a *Agent) handleProgramSignals(p *process) {
 }
 
 func (a *Agent) forwardSignal(p *process, s syscall.Signal) {
+	if s == syscall.SIGHUP && a.cfg.Development != nil {
+		return // when the terminal is closed, `limpet dev` stops the program with a hand-over
+	}
 	switch s {
 	case syscall.SIGTSTP: // Ctrl-Z
 		_ = p.signal(s)

@@ -26,7 +26,7 @@ func (p *process) signal(s syscall.Signal) error {
 // guard starts a shell that kills the group when this process dies, which closes the shell's input. The kernel kills at
 // most the first process of the program then. The caller must call dismiss as soon as the group has ended.
 func (g processGroup) guard() (dismiss func()) {
-	cmd := exec.Command("/bin/sh", "-c", fmt.Sprintf("read -r _; kill -s KILL -- -%d", g)) //nolint:noctx,gosec // it must outlive this process, and contains only a number
+	cmd := exec.Command("/bin/sh", "-c", fmt.Sprintf("read -r _; kill -s KILL -- -%d", g)) //nolint:noctx // it must outlive this process
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}                                  // signals from the terminal must not end it
 	if _, err := cmd.StdinPipe(); err != nil || cmd.Start() != nil {
 		return func() {} // the program also works without a guard

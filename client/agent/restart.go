@@ -100,7 +100,11 @@ func (a *Agent) reportProgramExit(ctx context.Context, reason string) {
 }
 
 func (a *Agent) reportExit(ctx context.Context, l startRecord, reason string) {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), exitReportTimeout)
+	timeout := exitReportTimeout
+	if a.cfg.Development != nil {
+		timeout = developmentExitReportTimeout
+	}
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), timeout)
 	defer cancel()
 	for _, worker := range l.Workers {
 		err := a.callAnyNode(ctx, func(ctx context.Context, conn grpc.ClientConnInterface) error {

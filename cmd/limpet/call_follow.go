@@ -23,6 +23,12 @@ import (
 // callCheckInterval is the time between two checks why a call waits, and whether a node still answers.
 const callCheckInterval = time.Second
 
+// statusError is the error of a node, without the words that the library for Go puts before it.
+type statusError interface {
+	error
+	GRPCStatus() *status.Status
+}
+
 // followCall prints the stream and the result of a call that has started. If ctx ends first, it cancels the call.
 func (c *client) followCall(ctx context.Context, m methodCall, runID string) error {
 	printer := newCallPrinter(c, runID)
@@ -37,6 +43,7 @@ func (c *client) followCall(ctx context.Context, m methodCall, runID string) err
 	printer.endLine()
 
 	failed, hasFailed := errors.AsType[*limpet.RunError](err)
+	refusal, isRefusal := errors.AsType[statusError](err)
 	switch {
 	case err == nil:
 		return printer.printResult(result)
@@ -46,8 +53,8 @@ func (c *client) followCall(ctx context.Context, m methodCall, runID string) err
 		return c.cancelCall(context.WithoutCancel(ctx), runID)
 	case outage != nil:
 		err = outage
-	default:
-		err = errorFromStatus(err, nil)
+	case isRefusal:
+		err = errorFromStatus(refusal, nil)
 	}
 	return fmt.Errorf("run %s has started, but the command could not wait for its end: %w", runID, err)
 }

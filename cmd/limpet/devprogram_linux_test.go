@@ -29,9 +29,9 @@ type savedCounter struct {
 	calls int
 }
 
-func (c *savedCounter) Load(limpet.Context) error {
-	c.calls, _ = strconv.Atoi(readLine("count.json")) // 0 without a file
-	return nil
+func (c *savedCounter) Load(limpet.Context) (err error) {
+	c.calls, err = strconv.Atoi(cmp.Or(readLine("count.json"), "0"))
+	return err
 }
 
 func (c *savedCounter) Save(limpet.Context) error {

@@ -78,7 +78,7 @@ func checkCommandLine(args []string) error {
 		return err
 	}
 	switch named := cmd.Flags().Args(); {
-	case cmd.HasSubCommands() && len(named) > 0 && len(requiredArgs(cmd)) == 0:
+	case cmd.HasSubCommands() && len(named) > 0 && len(requiredArgs(cmd)) == 0 && cmd.ArgsLenAtDash() != 0:
 		return errors.New(unknownCommandText(cmd, named[0]))
 	case cmd.Args == nil:
 		return nil

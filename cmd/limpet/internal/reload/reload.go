@@ -180,6 +180,7 @@ func (r *reloader) stop(v *version) {
 	offer[os.Signal](v.signals, syscall.SIGTERM)
 	began, drained := time.Now(), v.drained
 	var slowExit <-chan time.Time
+	silence := time.After(2 * stopNoticeTime)
 	var waitsFor string
 	for {
 		select {
@@ -188,6 +189,10 @@ func (r *reloader) stop(v *version) {
 				left := max(0, r.Agent.DrainTimeout-time.Since(began)).Round(time.Second)
 				r.say("version %d waits for %s, for up to %s (--drain-timeout)", v.number, now, left)
 				waitsFor = now
+			}
+		case <-silence:
+			if waitsFor == "" && drained != nil {
+				r.say("version %d waits for an answer of the cluster, for up to %s (--drain-timeout)", v.number, r.Agent.DrainTimeout)
 			}
 		case <-drained:
 			if time.Since(began) >= r.Agent.DrainTimeout && waitsFor != "" {
