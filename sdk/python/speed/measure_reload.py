@@ -138,9 +138,12 @@ class Project:
         """Runs `limpet dev` while a `with` block lasts. It prints the output after an error."""
         log = self.folder / "dev.log"
         command = [str(LIMPET), "dev", f"--base-port={base_port}", "--", *self.program.launcher, self.program.file]
-        with log.open("w") as out, subprocess.Popen(
-            command, cwd=self.folder, env=self.env, stdin=subprocess.DEVNULL, stdout=out, stderr=out
-        ) as dev:
+        with (
+            log.open("w") as out,
+            subprocess.Popen(
+                command, cwd=self.folder, env=self.env, stdin=subprocess.DEVNULL, stdout=out, stderr=out
+            ) as dev,
+        ):
             try:
                 deadline = time.monotonic() + PATIENCE_SECONDS
                 while "serves now" not in log.read_text():
