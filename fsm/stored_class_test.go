@@ -2,6 +2,7 @@ package fsm_test
 
 import (
 	"bytes"
+	"slices"
 	"strings"
 	"testing"
 
@@ -128,6 +129,17 @@ func TestHistoryHasNoContentsOfUnrecordedRuns(t *testing.T) {
 		if !strings.EqualFold(r.Status.String(), end) || r.Sticky.ID != testKeyID("c/1") || !bytes.Equal(r.Input, callinput.Digest(p.id(end), input)) {
 			t.Errorf("the %s call has the record %+v, want its status, its key and the digest of its input", end, r)
 		}
+	}
+}
+
+func TestHistoryHasTheInputOfUnrecordedFreeRun(t *testing.T) {
+	p := newStoredPlayer(t, strings.Replace(unrecordedClass, "c-free NONE a", "c-free NONE a:unrecorded", 1))
+	p.playLines("trigger r c.a sticky=c/1", "commit r.a n=1", "release-key c/1", "name-free c/1")
+	p.applyAll(putLogs(&limpetv1.LogLine{TaskRunId: p.id("free"), Message: "secret"}))
+	p.playLines("free c/1", "archive")
+	i := slices.IndexFunc(p.history, func(a *state.Archived) bool { return a.Run.FreesKey() })
+	if a := p.history[i]; !bytes.Contains(a.Run.Input, []byte(`"reason":"released"`)) || len(a.Logs) > 0 || !a.Tasks[0].LacksContents() {
+		t.Errorf("the history has the record %q, want the input and no other contents", a.Encode(nil))
 	}
 }
 

@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"fmt"
 	"math/rand/v2"
+	"strconv"
 	"testing"
 	"time"
 
@@ -20,6 +21,7 @@ type benchStore struct {
 	rng      *rand.Rand
 	interval time.Duration // between the ends of two runs
 	runs     int
+	keys     int // if it isn't 0, each run has one of this many sticky keys, and every second run has a log line
 }
 
 func newBenchStore(b *testing.B, dir string, interval time.Duration) *benchStore {
@@ -50,7 +52,12 @@ func (s *benchStore) nextRuns(n int) (runs []*state.Archived) {
 			r.Status, t.Error = state.Failed, fmt.Sprint("the payment service answered with status ", 500+s.runs%7)
 		}
 		t.Status = r.Status
-		runs = append(runs, &state.Archived{Run: r, Tasks: []*state.TaskRun{t}})
+		a := &state.Archived{Run: r, Tasks: []*state.TaskRun{t}}
+		if s.keys > 0 {
+			r.Sticky = &state.RunKey{ID: state.NewKeyID(tenant, "chat", strconv.Itoa(s.rng.IntN(s.keys)))}
+			a.Logs = []*state.LogLine{{Task: t.ID, Run: r.ID, Seq: r.Seq << 12, Wall: wall, Message: "answered"}}[:s.runs%2]
+		}
+		runs = append(runs, a)
 	}
 	return runs
 }
@@ -64,12 +71,13 @@ func (s *benchStore) write(runs []*state.Archived) {
 
 // BenchmarkWrite flushes the runs of one second at a time.
 func BenchmarkWrite(b *testing.B) {
-	for _, perSecond := range []int{2, 3000} {
-		b.Run(fmt.Sprint(perSecond, " runs per second"), func(b *testing.B) {
-			s := newBenchStore(b, b.TempDir(), time.Second/time.Duration(perSecond))
+	for _, c := range []struct{ perSecond, keys int }{{2, 0}, {3000, 0}, {3000, 10_000}} {
+		b.Run(fmt.Sprint(c.perSecond, " runs per second with ", c.keys, " keys"), func(b *testing.B) {
+			s := newBenchStore(b, b.TempDir(), time.Second/time.Duration(c.perSecond))
+			s.keys = c.keys
 			for b.Loop() {
 				b.StopTimer()
-				runs := s.nextRuns(perSecond)
+				runs := s.nextRuns(c.perSecond)
 				b.StartTimer()
 				s.write(runs)
 			}

@@ -300,3 +300,24 @@ func TestIndexOfEarlierReleaseIsUsed(t *testing.T) {
 		}
 	})
 }
+
+func TestIndexOfEarlierReleaseGetsTags(t *testing.T) {
+	testkit.Within(t, 2*time.Second, func(t *testing.T) {
+		s := open(t, history.Config{Dir: unpackReleasedFile(t, "0.1.0")})
+		time.Sleep(2 * time.Second)
+		withKey := 0
+		hasKey := func(tag runindex.KeyTag) bool { return tag.Hash != runindex.NoKey }
+		err := s.VisitRows(state.RunEnd{}, hasKey, func(row *runindex.Row, read func() (*state.Archived, error)) bool {
+			if a, err := read(); err != nil || *row != runindex.RowOfRecord(a) {
+				t.Errorf("got the row %+v for the record %+v, %v", row, a, err)
+			}
+			if hasKey(row.Tag) {
+				withKey++
+			}
+			return true
+		})
+		if withKey != 7 || err != nil {
+			t.Errorf("found %d runs with a key, %v; want 7", withKey, err)
+		}
+	})
+}

@@ -200,6 +200,7 @@ func TestPageKeepsAllValues(t *testing.T) {
 				End:    state.RunEnd{At: state.Instant(number()), Run: state.RunID(text.Draw(rt, "run"))},
 				Tenant: state.TenantID(text.Draw(rt, "tenant")), Error: text.Draw(rt, "error"),
 				Status: state.Status(number()), CreatedWall: number(), StartedWall: number(), FinishedWall: number(), FailedTask: int(number()),
+				Tag: runindex.KeyTag{Hash: runindex.KeyHash(number()), LastLine: state.Seq(number())},
 			}, number() > 0}
 		}
 		if got, err := decodePage(encodePage(want), nil); err != nil || !slices.Equal(got, want) {

@@ -34,7 +34,7 @@ const (
 // appendTrailer appends the tags of the rows to their page.
 func appendTrailer(page []byte, rows []entry) []byte {
 	start := len(page)
-	if slices.ContainsFunc(rows, func(e entry) bool { return e.Tag.Hash != runindex.NoKey }) {
+	if slices.ContainsFunc(rows, func(e entry) bool { return e.Tag != runindex.KeyTag{Hash: runindex.NoKey} }) {
 		for i := range rows {
 			page = binary.LittleEndian.AppendUint32(page, uint32(rows[i].Tag.Hash))
 			page = binary.AppendUvarint(page, uint64(rows[i].Tag.LastLine))

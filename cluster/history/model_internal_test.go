@@ -34,10 +34,17 @@ func endedRun(n int, created, finished time.Duration, status state.Status) *stat
 	if n%7 == 0 {
 		r.ParentTaskRun = secondTaskID(n / 14)
 	}
+	if n%3 == 1 {
+		r.Sticky = &state.RunKey{ID: modelKey(n)}
+		a.Logs = []*state.LogLine{{Task: r.Tasks[0], Run: r.ID, Seq: state.Seq(finished)}}[:n%2]
+	}
 	t := a.Tasks[1]
 	t.Index, t.Status, t.Error, t.AssignedWall, t.FinishedWall = 1, status, fmt.Sprint("error ", n%4), r.StartedWall, r.FinishedWall
 	return a
 }
+
+// modelKey returns the sticky key of the n-th run, if it has one. Only runs with similar numbers share a key.
+func modelKey(n int) state.KeyID { return state.KeyID(fmt.Sprint("t/chat/", n/20)) }
 
 func copiesOf(runs ...*state.Archived) (records []storedRun) {
 	for _, a := range runs {
@@ -153,7 +160,11 @@ func (m *model) step() string {
 		return "crash"
 	case action == 10:
 		number := max(1, m.store.disk.nextNumber-m.rng.IntN(2))
+		files := m.store.disk.list()
 		m.must(m.store.Close())
+		for _, f := range files {
+			dropTags(m.t, f.path, func() bool { return m.rng.IntN(2) == 0 })
+		}
 		if m.rng.IntN(2) == 0 {
 			writeAsEarlierRelease(m.t, filepath.Join(m.dir, fmt.Sprintf("%010d.history", number)), m.expect(m.endRuns()))
 		}
@@ -186,6 +197,7 @@ func (m *model) check(when string) {
 	}
 	m.checkRows(when, all, latest, state.RunEnd{})
 	m.checkRows(when, all, latest, all[m.rng.IntN(len(all))])
+	m.checkKey(when, all, latest)
 	m.checkSummary(when, all, latest)
 	m.checkDigests(when, all)
 	for range 10 {
@@ -204,6 +216,9 @@ func (m *model) checkRows(when string, all []state.RunEnd, latest map[state.RunI
 		}
 	}
 	m.must(m.store.VisitRows(end, nil, func(row *runindex.Row, read func() (*state.Archived, error)) bool {
+		if isUnknown(row.Tag) && slices.ContainsFunc(m.store.disk.list(), lacksTags) {
+			row.Tag = runindex.TagOf(m.records[row.End])
+		}
 		if got = append(got, *row); m.rng.IntN(20) == 0 {
 			if a, err := read(); err != nil || a == nil || state.EndOf(a.Run) != row.End {
 				m.t.Fatalf("%s: read returned %+v, %v for %v", when, a, err, row.End)
@@ -213,6 +228,21 @@ func (m *model) checkRows(when string, all []state.RunEnd, latest map[state.RunI
 	}))
 	if !slices.Equal(got, want) {
 		m.t.Fatalf("%s: rows before %v (-want +got):\n%s", when, end, gocmp.Diff(want, got))
+	}
+}
+
+func lacksTags(f *historyFile) bool { return f.content().untaggedUpTo != state.RunEnd{} }
+
+func (m *model) checkKey(when string, all []state.RunEnd, latest map[state.RunID]state.RunEnd) {
+	key := modelKey(m.rng.IntN(len(m.created)))
+	var want []state.RunEnd
+	for _, p := range slices.Backward(all) {
+		if sticky := m.records[p].Run.Sticky; latest[p.Run] == p && sticky != nil && sticky.ID == key {
+			want = append(want, p)
+		}
+	}
+	if got, _, _ := searchKey(m.t, m.store, key); !slices.Equal(got, want) {
+		m.t.Fatalf("%s: the key %s has the runs %v, want %v", when, key, got, want)
 	}
 }
 

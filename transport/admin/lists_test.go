@@ -248,6 +248,7 @@ func TestEveryFieldOfAListIsTested(t *testing.T) {
 		}
 		tested["ListClasses"] = []string{}                                 // see TestAClassShowsTheTimesOfItsCallsAndItsNotableKeys
 		tested["ListRuns"] = append(tested["ListRuns"], "by_end", "group") // see TestFailuresAreGrouped
+		tested["ListLogs"] = []string{"sticky_key"}                        // see TestLogOfAKeyHasTheLinesOfAllItsRuns
 		for field := range strings.FieldsSeq("status workflow limit worker metadata id_prefix since_seconds parent cursor sticky_key since_ms until_ms by_end error group") {
 			tested["ListFailures"] = append(tested["ListFailures"], field) // see TestCountsAndFailuresHaveTheFiltersOfTheList
 		}
