@@ -144,7 +144,7 @@ func (d *databaseFiles) addTags(f *historyFile) error {
 	})
 }
 
-// findUntaggedRows checks about limit rows, in addition to those of skipped pages. It returns the rows with unknown keys, the
+// findUntaggedRows checks about limit rows; skipped pages don't count. It returns the rows with unknown keys, the
 // latest first, and the next value of [indexState.untaggedUpTo].
 func findUntaggedRows(f *historyFile, limit int) (rows []entry, rest state.RunEnd, err error) {
 	g := newReading([]*historyFile{f})

@@ -32,7 +32,7 @@ worker holds it. This needs a token of the role client or operate. In JSON, the 
 		Annotations: map[string]string{"name": "SPACE/KEY"},
 		Example:     "  limpet key get chat/17",
 		RunE:        func(cmd *cobra.Command, args []string) error { return c.getKey(cmd.Context(), args[0]) },
-	}), newReleaseKey(c), newDeleteKeys(c), newExportKeys(c), newImportKeys(c))
+	}), newKeyLogs(c), newReleaseKey(c), newDeleteKeys(c), newExportKeys(c), newImportKeys(c))
 	return cmd
 }
 

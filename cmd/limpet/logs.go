@@ -18,6 +18,9 @@ import (
 // followInterval is the time between two requests of a command with --follow.
 const followInterval = time.Second
 
+// logTimeLayout is the format of times in the log of one run.
+const logTimeLayout = "15:04:05.000"
+
 func newLogs(c *client) *cobra.Command {
 	req := &limpetv1.ListLogsRequest{}
 	var follow bool
@@ -33,9 +36,13 @@ func newLogs(c *client) *cobra.Command {
 			return c.follow(cmd.Context(), follow, c.newLogPoller(req, follow))
 		},
 	}
-	cmd.Flags().BoolVarP(&follow, "follow", "f", false, "print new lines as they are logged")
-	cmd.Flags().Int32Var(&req.Limit, "limit", 1000, "print only this many of the latest existing lines")
+	bindLogFlags(cmd, req, &follow)
 	return cmd
+}
+
+func bindLogFlags(cmd *cobra.Command, req *limpetv1.ListLogsRequest, follow *bool) {
+	cmd.Flags().BoolVarP(follow, "follow", "f", false, "print new lines as they are logged")
+	cmd.Flags().Int32Var(&req.Limit, "limit", 1000, "print only this many of the latest existing lines")
 }
 
 // pollFunc requests new entries once and prints them. The result ended is true if no further entries can come.
@@ -80,27 +87,41 @@ func pollUntilEnd(ctx context.Context, a limpetv1.AdminClient, wait time.Duratio
 
 // newLogPoller returns a function that prints the log lines since its previous call.
 func (c *client) newLogPoller(req *limpetv1.ListLogsRequest, follow bool) pollFunc {
-	first := true
+	reader := &logReader{client: c, req: req, timeLayout: logTimeLayout}
 	return func(ctx context.Context, a limpetv1.AdminClient) (ended bool, err error) {
 		if follow { // check whether the run has ended before reading its lines, so that its last lines are not lost
 			if ended, err = hasEnded(ctx, a, req.GetRun()); err != nil {
 				return false, err
 			}
 		}
-		res, err := a.ListLogs(ctx, req)
-		if err != nil {
-			return false, err
-		}
-		for _, l := range res.GetLines() {
-			req.After = max(req.GetAfter(), l.GetSeq())
-		}
-		req.Limit = math.MaxInt32 // --limit applies only to lines that existed at the start
-		if len(res.GetLines()) > 0 || first {
-			err = c.printLogs(res.GetLines())
-		}
-		first = false
-		return ended, err
+		_, err = reader.printNewLines(ctx, a)
+		return ended && err == nil, err
 	}
+}
+
+// logReader prints the log of a run or a key in several requests.
+type logReader struct {
+	client     *client
+	req        *limpetv1.ListLogsRequest
+	timeLayout string
+	hasRead    bool
+}
+
+// printNewLines prints the lines since its previous call, and returns the node's answer.
+func (r *logReader) printNewLines(ctx context.Context, a limpetv1.AdminClient) (*limpetv1.ListLogsResponse, error) {
+	res, err := a.ListLogs(ctx, r.req)
+	if err != nil {
+		return nil, err
+	}
+	for _, l := range res.GetLines() {
+		r.req.After = max(r.req.GetAfter(), l.GetSeq())
+	}
+	r.req.Limit = math.MaxInt32 // --limit applies only to lines that existed at the start
+	if len(res.GetLines()) > 0 || !r.hasRead {
+		err = r.client.printLogs(res.GetLines(), r.timeLayout)
+	}
+	r.hasRead = true
+	return res, err
 }
 
 // hasEnded reports whether a run has ended. The ID can also belong to a task run.
@@ -114,20 +135,20 @@ func hasEnded(ctx context.Context, a limpetv1.AdminClient, id string) (bool, err
 	return run.GetRun().GetFinishedMs() > 0, err
 }
 
-func (c *client) printLogs(lines []*limpetv1.LoggedLine) error {
+func (c *client) printLogs(lines []*limpetv1.LoggedLine, timeLayout string) error {
 	if c.isForPrograms() {
 		return c.printNewElements(messageToMap(&limpetv1.ListLogsResponse{Lines: lines})["lines"], len(lines))
 	}
 	for _, l := range lines {
-		if _, err := fmt.Fprintln(c.io.out, formatLogLine(l)); err != nil {
+		if _, err := fmt.Fprintln(c.io.out, formatLogLine(l, timeLayout)); err != nil {
 			return fmt.Errorf("print: %w", err)
 		}
 	}
 	return nil
 }
 
-func formatLogLine(l *limpetv1.LoggedLine) string {
-	return input.Line(fmt.Sprintf("%s %s %s %s", time.UnixMilli(l.GetAtMs()).Format("15:04:05.000"), l.GetTask(), orDash(l.GetLevel()), l.GetMessage()))
+func formatLogLine(l *limpetv1.LoggedLine, timeLayout string) string {
+	return input.Line(fmt.Sprintf("%s %s %s %s", time.UnixMilli(l.GetAtMs()).Format(timeLayout), l.GetTask(), orDash(l.GetLevel()), l.GetMessage()))
 }
 
 // printNewElements prints the n new elements of a list in a format for programs. If there are none, it prints an empty list,

@@ -23,6 +23,7 @@ func TestCommandsSendExpectedRequests(t *testing.T) {
 	for line, want := range map[string][]string{
 		`run trigger w --input {"a":1} --on-lost repin --priority 3 --worker gpu`: {`TriggerRun workflow:"w" input:'{"a":1}' metadata:'{"limpet.on_lost":"repin"}' priority:3 desired_worker:"gpu"`},
 		"run get r --events":      {`GetRun id:"r" events:true`},
+		"key logs chat/17":        {`ListLogs limit:1000 sticky_key:"chat/17"`},
 		"run logs r --limit 5":    {`ListLogs run:"r" limit:5`},
 		"run cancel r --children": {`CancelRun id:"r" children:true`},
 		"run replay r":            {`ReplayRun id:"r"`},

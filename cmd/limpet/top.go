@@ -113,5 +113,5 @@ func (s *topSource) Logs(ctx context.Context, run string) (string, error) {
 	if len(res.GetLines()) == 0 {
 		return "no log lines found", nil
 	}
-	return s.captureOutput(func(c *client) error { return c.printLogs(res.GetLines()) })
+	return s.captureOutput(func(c *client) error { return c.printLogs(res.GetLines(), logTimeLayout) })
 }
