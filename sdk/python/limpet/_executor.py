@@ -22,6 +22,7 @@ from limpet._declare import Method
 from limpet._errors import CRASH, BadArgumentError, ClusterError, NonRetryableError, describe_too_large, mark_error
 from limpet._instances import FREE_RETRIES, Instances
 from limpet._key_state import Commit
+from limpet._stack import stack_of
 from limpet._task import Scope, current_scope
 from limpet._wire import thread
 from limpet._wire.assignment import Assignment
@@ -265,11 +266,10 @@ class Executor:
 
     def _report_failure(self, attempt: Attempt, error: BaseException) -> None:
         failure = _failure.describe(error)
-        stack = _failure.stack_of(error) if failure.code == CRASH else ""
-        if stack:
-            _log.warning(
-                f"{attempt.target.workflow} has failed for the key {attempt.key!r}, in run {attempt.run_id}\n{stack}"
-            )
+        stack = stack_of(error) if failure.code == CRASH else ""
+        if failure.code == CRASH:
+            title = f"{attempt.target.workflow} has failed for the key {attempt.key!r}, in run {attempt.run_id}"
+            _log.warning(f"{title}\n{stack or failure.reason}")
         fields: dict[str, Any] = {"should_not_retry": failure.is_final}
         if failure.retry_after is not None:
             fields["retry_after_ms"] = max(0, round(failure.retry_after.total_seconds() * 1000))

@@ -1,6 +1,5 @@
 """Decides what an exception of a method means for its call."""
 
-import traceback
 from datetime import timedelta
 from typing import NamedTuple
 
@@ -43,9 +42,3 @@ def reason_of(error: BaseException) -> str:
     if isinstance(error, BaseExceptionGroup):
         message += ": " + "; ".join(map(reason_of, error.exceptions))
     return f"{type(error).__name__}: {message}" if message else type(error).__name__
-
-
-def stack_of(error: BaseException) -> str:
-    """Returns the traceback. It always begins with the word by which nodes of release 0.1.0 recognize one."""
-    text = "".join(traceback.format_exception(error)).rstrip()
-    return text if text.startswith("Traceback (") else f"Traceback (most recent call last):\n{text}"

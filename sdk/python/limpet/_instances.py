@@ -32,6 +32,7 @@ from limpet._errors import AppError, ClusterError, HookError, NonRetryableError,
 from limpet._fences import Fences
 from limpet._key_state import SHARED_COMMIT, KeyState, StateView
 from limpet._shared_calls import GRACE_SECONDS, SharedCalls, run_or_abandon
+from limpet._stack import stack_of
 from limpet._stateful import Stateful
 from limpet._stored import Stored
 from limpet._task import Task, open_scope
@@ -508,7 +509,8 @@ class Instances:
                 with self._time_hook("close", task), self._user_code(instance.key, task, is_hook=True):
                     await instance.close()
             except Exception as error:
-                _log.error(f"close of {self._title(instance.key)} failed\n{_failure.stack_of(error)}")
+                reason = _failure.reason_of(error)
+                _log.error(f"close of {self._title(instance.key)} failed: {reason}\n{stack_of(error)}".rstrip())
             if state and (problem := state.discard_stray_change("a hook or a background task")):
                 _log.error(problem)
 

@@ -44,6 +44,7 @@ _RENEW_SECONDS = 15
 _REMEMBERED_ASSIGNMENTS = 10_000
 _KEYS_PER_REQUEST = 1000
 _MAX_UNSENT_LOGS = 1000
+_LOG_WAIT_SECONDS = 2
 # Every node reads a message of this size, whatever its limit is.
 _ALWAYS_ACCEPTED_BYTES = 64 << 10
 
@@ -81,7 +82,7 @@ class Link:
         self._settings = settings
         self._seen: tuple[set[object], set[object]] = set(), set()  # the newer and the older assignments
         self._unsent: set[asyncio.Task[Any]] = set()  # reports and log lines
-        self._log_lock = asyncio.Lock()
+        self._latest_logs: dict[str, asyncio.Task[None]] = {}  # the last unsent line of each task run
         self._unsent_logs = 0
 
     async def call(self, name: str, patience: float, **fields: Any) -> Message:
@@ -135,13 +136,16 @@ class Link:
                 _log.warning(f"the stream of tasks has ended, so the worker registers again: {error}")
                 await asyncio.sleep(1)
 
-    def send_later(self, work: Coroutine[Any, Any, None]) -> None:
+    def send_later(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         """Starts work that the worker waits for before it leaves."""
         self._unsent.add(task := spawn(work))
         task.add_done_callback(self._unsent.discard)
+        return task
 
     async def report(self, action: Message, kind: int, payload: str = "", times: str = "", **fields: Any) -> None:
         """Repeats a report until a node accepts or refuses it. `times` is the header limpet-call-times."""
+        if kind == FAILED and (line := self._latest_logs.get(action.task_run_external_id)):
+            await asyncio.wait([line], timeout=_LOG_WAIT_SECONDS)  # nodes refuse lines while a task waits for a retry
         event = rpc("SendStepActionEvent").request(
             worker_id=self.worker_id,
             job_run_id=action.job_run_id,
@@ -286,16 +290,20 @@ class Link:
             _log.warn_once("the program logs faster than the cluster stores the lines; runs will lack some of them")
             return
         self._unsent_logs += 1
-        self.send_later(self._send_log(fields))
+        task_run_id = fields["task_run_external_id"]
+        self._latest_logs[task_run_id] = self.send_later(self._send_log(fields, self._latest_logs.get(task_run_id)))
 
-    async def _send_log(self, fields: dict[str, Any]) -> None:
+    async def _send_log(self, fields: dict[str, Any], previous: asyncio.Task[None] | None) -> None:
         try:
-            async with self._log_lock:
-                await self.nodes.call("PutLog", patience=_LEAVE_SECONDS, incarnation=self.incarnation, **fields)
+            if previous:
+                await asyncio.wait([previous])
+            await self.nodes.call("PutLog", patience=_LEAVE_SECONDS, incarnation=self.incarnation, **fields)
         except RpcError as error:
             _log.warn_once(f"can't store log lines in the cluster: {error.code.name}")
         finally:
             self._unsent_logs -= 1
+            if self._latest_logs.get(fields["task_run_external_id"]) is asyncio.current_task():
+                del self._latest_logs[fields["task_run_external_id"]]
 
 
 def _encode_labels(labels: Mapping[str, str | int]) -> Iterator[tuple[str, dict[str, str | int]]]:
