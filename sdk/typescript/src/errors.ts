@@ -113,7 +113,7 @@ export class CircleError extends CallError {
   }
 }
 
-function isError(value: unknown): value is Error {
+export function isError(value: unknown): value is Error {
   return value instanceof Error || types.isNativeError(value);
 }
 
@@ -134,13 +134,6 @@ export function reasonOf(error: unknown): string {
   return message && ['Error', 'NonRetryableError'].includes(type)
     ? message
     : [type, message].filter(Boolean).join(': ');
-}
-
-/** stackOf returns the lines of a stack trace, without the message that begins it. */
-export function stackOf(error: unknown): string {
-  const stack = isError(error) ? String(error.stack ?? '') : '';
-  const first = stack.indexOf('\n    at ', stack.indexOf(messageOf(error)) + messageOf(error).length);
-  return first < 0 ? '' : stack.slice(first + 1);
 }
 
 export function describeTooLarge(size: number, limit: string): string {

@@ -1,6 +1,6 @@
 import { setImmediate as yieldToLoop } from 'node:timers/promises';
 import type { Method } from './definition.js';
-import { codes, describeTooLarge, markError, NonRetryableError, stackOf } from './errors.js';
+import { codes, describeTooLarge, markError, NonRetryableError } from './errors.js';
 import { describeFailure } from './failure.js';
 import type { Bridge } from './hatchet.js';
 import { freeRetries, type Instances } from './instances.js';
@@ -9,6 +9,8 @@ import { show } from './options.js';
 import { outsideOfScopes, type Scope, type Task, type TaskStore } from './scope.js';
 import { adapterIfUsed } from './sdk.js';
 import type { Context } from './sdk-types.js';
+import { stackOf } from './stack.js';
+import type { CallTimes } from './times.js';
 import { withSpan } from './tracing.js';
 import { type Envelope, parseJson } from './values.js';
 import { Assignment } from './wire/assignment.js';
@@ -55,6 +57,14 @@ export class Attempt implements Task {
   get context(): Context<unknown> {
     this.#context ??= this.executor.bridge().createContext(this);
     return this.#context;
+  }
+
+  get times(): CallTimes {
+    return this.assignment.times;
+  }
+
+  log(level: string, line: string): void {
+    this.executor.link.storeLine(this.action, level, line);
   }
 
   enter<T>(scope: Scope, fn: () => T): T {

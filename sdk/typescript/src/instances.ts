@@ -1,7 +1,7 @@
 import { randomUUID } from 'node:crypto';
 import { setMaxListeners } from 'node:events';
 import { type Definition, type Method, reservedInStored } from './definition.js';
-import { AppError, messageOf, NonRetryableError, reasonOf, StateError, stackOf } from './errors.js';
+import { AppError, messageOf, NonRetryableError, reasonOf, StateError } from './errors.js';
 import { describeFailure } from './failure.js';
 import { type FencedKey, Fences } from './fences.js';
 import { KeyQueue, Slots } from './key-queue.js';
@@ -10,9 +10,11 @@ import { type Log, warnOnce } from './log.js';
 import { isObject, show } from './options.js';
 import { Scope, storeOf, type Task } from './scope.js';
 import { SharedCalls, sharedGraceMs } from './shared-calls.js';
+import { stackOf } from './stack.js';
 import type { StateType } from './state-type.js';
 import { type Binding, construct, type Stateful } from './stateful.js';
 import type { Stored } from './stored.js';
+import { timed } from './times.js';
 import { type Envelope, encodeValue, parseArgument } from './values.js';
 import { pause, untilAborted } from './wire/waiting.js';
 
@@ -52,6 +54,8 @@ interface Entry extends Binding {
   /** The content for lastCall, if the latest method has returned without a save. */
   latestCall?: Record<string, unknown> | undefined;
 }
+
+type Hook = 'load' | 'save' | 'rollback' | 'close';
 
 /** Running is the method or hook that is using an instance. */
 interface Running {
@@ -181,7 +185,7 @@ export class Instances {
         // The caller learns of the failure, and earlier changes are saved. So only an interruption fails a stop.
         const reason = `a call of ${method.name} with the option save has failed; earlier calls are saved`;
         this.#reportUnsaved(entry, reason, 'warn', task.signal.aborted);
-        await this.#close(entry);
+        await this.#close(entry, task);
         throw error;
       }
     });
@@ -199,7 +203,7 @@ export class Instances {
       const [entry, fence] = [this.#entries.get(task.key), this.#fences.ofTask(task)];
       if (entry && entry.fence > fence) return;
       const leave = async (why: string) => {
-        if (entry) await this.#drop(entry, why);
+        if (entry) await this.#drop(entry, why, task);
         interruptShared();
         this.#fences.forget({ key: task.key, fence });
       };
@@ -328,9 +332,11 @@ export class Instances {
       if (!old.isGivenUp && !needsRenewal) return old;
     }
     this.#refuseOutdated(task);
-    if (old) await this.#drop(old, higherFence); // a saved instance has no changes to report
+    if (old) await this.#drop(old, higherFence, task); // a saved instance has no changes to report
     if (this.size >= (this.definition.maxKeys ?? Number.POSITIVE_INFINITY)) await this.closeLeftovers();
+    task.times?.begin('load');
     const fence = await this.#fences.forLoad(task);
+    task.times?.end(); // after an error, the report ends the step
     this.#isDrained = false; // if the drain goes on, the free run of this key says so
     const dropText = () =>
       warnOnce(this.log, `${this.definition.title} streams outside of its call; the text is discarded`);
@@ -354,16 +360,20 @@ export class Instances {
       }
       // The assignment can be older than the latest commit, so only a node can say that it hasn't counted.
       await untilAborted(state.reported, [task.signal]);
+      const began = performance.now();
       current = await store.load();
+      const readingMs = performance.now() - began;
       state.events.begin(current.cursor);
       if (state.adopt(current.version)) return entry;
       if (state.canReturnTo(current.version)) {
         this.#discardStrayChange(state, background);
         if (await this.#rollBack(entry, state, task)) return entry;
       }
-      await this.#drop(entry, 'its stored state was replaced or deleted');
+      await this.#drop(entry, 'its stored state was replaced or deleted', task);
+      task.times?.add('load', readingMs);
       entry = await this.#entryFor(task, method);
     }
+    task.times?.begin('load');
     try {
       current ??= store.version ? await store.load() : { version: '', cursor: store.cursor, stored: new Map() };
       entry.state = new KeyState(type, this.#name(task.key), current);
@@ -372,12 +382,14 @@ export class Instances {
     } catch (error) {
       this.#entries.delete(task.key); // it has no instance yet
       throw error;
+    } finally {
+      task.times?.end();
     }
   }
 
   /** callStored runs a method, and attaches its commit to the task, or rolls the state back. */
   async #callStored(entry: Entry, state: KeyState, task: Task, invoke: () => Promise<unknown>): Promise<unknown> {
-    this.#discardStrayChange(state, background);
+    timed(task.times, 'save', () => this.#discardStrayChange(state, background));
     state.timers.clear();
     try {
       const output = await invoke();
@@ -389,7 +401,8 @@ export class Instances {
           }));
       }
       task.signal.throwIfAborted();
-      state.reported = storeOf(task, this.definition).attach(state.endCall((this.definition.keepSeconds ?? 0) * 1000));
+      const commit = timed(task.times, 'save', () => state.endCall((this.definition.keepSeconds ?? 0) * 1000));
+      state.reported = storeOf(task, this.definition).attach(commit);
       return output;
     } catch (error) {
       await this.#rollBack(entry, state, task);
@@ -404,10 +417,10 @@ export class Instances {
     if (!instance?.rollback || entry.isGivenUp) return true;
     this.#discardStrayChange(state, background);
     try {
-      await this.#during(entry, task, 'hook', () => instance.rollback?.());
+      await this.#during(entry, task, 'rollback', () => instance.rollback?.());
     } catch (cause) {
       this.#reportFailure('rollback', entry, cause);
-      await this.#drop(entry, 'rollback has failed');
+      await this.#drop(entry, 'rollback has failed', task);
       return false;
     }
     this.#discardStrayChange(state, 'rollback');
@@ -421,7 +434,7 @@ export class Instances {
 
   async #load(entry: Entry, task: Task): Promise<Stateful> {
     try {
-      const loaded = await this.#during(entry, task, 'hook', async () => {
+      const loaded = await this.#during(entry, task, 'load', async () => {
         const instance = construct(this.definition.type, entry);
         entry.instance = instance;
         const hidden = entry.state && reservedInStored.find((name) => Object.hasOwn(instance, name));
@@ -437,7 +450,7 @@ export class Instances {
       return loaded;
     } catch (cause) {
       const error = this.#reportFailure('load', entry, cause);
-      await this.#close(entry);
+      await this.#close(entry, task);
       throw error;
     }
   }
@@ -455,7 +468,7 @@ export class Instances {
 
   async #save(entry: Entry, task: Task): Promise<void> {
     try {
-      await this.#during(entry, task, 'hook', () => entry.instance?.save?.());
+      await this.#during(entry, task, 'save', () => entry.instance?.save?.());
       entry.hasChanges = false;
     } catch (cause) {
       this.#fences.retire(entry, 'failed save');
@@ -488,9 +501,9 @@ export class Instances {
   }
 
   /** drop closes an instance that may have changes. */
-  #drop(entry: Entry, reason: string): Promise<void> {
+  #drop(entry: Entry, reason: string, task?: Task): Promise<void> {
     this.#reportUnsaved(entry, reason, 'error');
-    return this.#close(entry);
+    return this.#close(entry, task);
   }
 
   #reportUnsaved(entry: Entry, reason: string, level: 'warn' | 'error', failsStop = true): void {
@@ -502,14 +515,15 @@ export class Instances {
     entry.hasChanges = false;
   }
 
-  async #close(entry: Entry): Promise<void> {
+  /** close closes an instance. If an attempt causes this, it gets the time and the log lines of the hook. */
+  async #close(entry: Entry, task: Task | undefined): Promise<void> {
     if (this.#entries.get(entry.key) !== entry) return;
     await this.#dismissShared(entry, sharedGraceMs);
     if (entry.wasLoaded) this.#fences.retire(entry, 'closed instance');
     const giveUp = () => entry.running?.giveUp(new Error(`it hasn't returned within ${stalledSeconds} s`));
     const timer = setTimeout(giveUp, stalledSeconds * 1000).unref();
     try {
-      await this.#during(entry, undefined, 'hook', () => entry.instance?.close?.());
+      await this.#during(entry, task, 'close', () => entry.instance?.close?.());
     } catch (cause) {
       this.#reportFailure('close', entry, cause);
     }
@@ -518,17 +532,23 @@ export class Instances {
     this.#entries.delete(entry.key);
   }
 
-  /** during runs the user's code, with the task available through the instance. */
-  async #during<T>(entry: Entry, task: Task | undefined, code: Method | 'hook', fn: () => T): Promise<Awaited<T>> {
-    const scope = new Scope(this.definition, entry.key, task, code === 'hook');
-    entry.task = task;
+  /** during runs the user's code. Except in close, the task is available through the instance. */
+  async #during<T>(entry: Entry, task: Task | undefined, code: Method | Hook, fn: () => T): Promise<Awaited<T>> {
+    const isHook = typeof code === 'string';
+    entry.task = code === 'close' ? undefined : task;
+    const scope = new Scope(this.definition, entry.key, entry.task, isHook);
+    scope.owner = task;
     entry.scope = scope;
+    if (!isHook) task?.times?.begin('method');
+    else if (code === 'load') task?.times?.begin('load');
+    else if (code !== 'rollback' && entry.instance?.[code]) task?.times?.begin('save');
     try {
       return await new Promise<Awaited<T>>((resolve, giveUp) => {
-        entry.running = { patienceSeconds: code === 'hook' ? stalledHookSeconds : code.timeoutSeconds, giveUp };
+        entry.running = { patienceSeconds: isHook ? stalledHookSeconds : code.timeoutSeconds, giveUp };
         Promise.resolve(scope.run(fn)).then(resolve, giveUp);
       });
     } finally {
+      task?.times?.end();
       scope.end();
       entry.task = undefined;
       entry.scope = undefined;
@@ -538,7 +558,7 @@ export class Instances {
   }
 
   /** reportFailure logs the failure of a hook, and returns the error for the task. */
-  #reportFailure(hook: string, entry: Entry, cause: unknown): Error {
+  #reportFailure(hook: Hook, entry: Entry, cause: unknown): Error {
     const isForCaller = cause instanceof AppError || cause instanceof StateError;
     if (isForCaller && hook !== 'close' && hook !== 'rollback') return cause;
     const message = `${hook} of ${this.#name(entry.key)} failed: ${reasonOf(cause)}`;

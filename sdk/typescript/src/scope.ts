@@ -4,6 +4,7 @@ import type { Definition } from './definition.js';
 import { NonRetryableError } from './errors.js';
 import type { LoadedState, SharedState } from './key-state.js';
 import type { Context } from './sdk-types.js';
+import type { CallTimes } from './times.js';
 import type { Commit } from './wire/generated.js';
 
 /** Task is one attempt of a call or of a free run. Workers and tests without a cluster implement it. */
@@ -16,6 +17,9 @@ export interface Task {
   readonly user?: string | undefined;
   /** The SDK's context. It is missing in tests without a cluster, and in a save without a free run. */
   readonly context?: Context<unknown> | undefined;
+  /** Only the attempts of a real worker have times, and store log lines. */
+  readonly times?: CallTimes;
+  log?(level: string, line: string): void;
   /** With isJson, the text is the JSON of a value. */
   stream(text: string, isJson?: boolean): Promise<void>;
   /** Fails the attempt with this error, and aborts its signal, unless it is aborted. Only shared calls need it. */
@@ -51,6 +55,8 @@ export function storeOf({ store }: Task, { title }: Definition): TaskStore {
 /** Scope is one execution of a method or hook. Promises and timers that it starts inherit the scope, and can outlive it. */
 export class Scope {
   hasEnded = false;
+  /** The attempt that gets the log lines. During close, it is the attempt that closes the instance, if any. */
+  owner: Task | undefined;
   /** The adapter for the published SDK replaces these two. */
   takeChildIndex: () => number;
   onEnd: () => void = () => {};
@@ -68,6 +74,7 @@ export class Scope {
     // method would get the children of load in the next attempt.
     let next = isHook ? randomInt(2 ** 20, 2 ** 30) : 0;
     this.takeChildIndex = () => next++;
+    this.owner = task;
   }
 
   run<T>(fn: () => T): T {

@@ -121,7 +121,9 @@ export class SharedCalls {
     const scope = new Scope(this.definition, task.key, task, false, { binding: target, state });
     call.scope = scope;
     const run = async () => scope.run(() => method.fn.call(target.instance as Stateful, argument));
+    task.times?.begin('method');
     const result = await this.#awaitOrAbandon(run(), method, task);
+    task.times?.end(); // after an error, the report ends the step
     task.signal.throwIfAborted();
     state?.checkUnchanged(method);
     const output = encodeValue(result, 'output', `the result of ${method.title}`);

@@ -1,7 +1,8 @@
-import { reasonOf, stackOf } from './errors.js';
+import { reasonOf } from './errors.js';
 import type { Log } from './log.js';
 import { show } from './options.js';
 import { currentScope } from './scope.js';
+import { stackOf } from './stack.js';
 
 // This file handles the events that end a process, so that its workers can hand their keys over first.
 

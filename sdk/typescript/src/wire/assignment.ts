@@ -1,4 +1,5 @@
 import { markError, messageOf } from '../errors.js';
+import { CallTimes } from '../times.js';
 import { kinds } from './call-stream.js';
 import { encodeRequest, hasCode } from './connection.js';
 import type { AssignedAction, Commit, StepActionEvent, TextChunk } from './generated.js';
@@ -19,6 +20,7 @@ export function reportOf(action: AssignedAction, fields: Init<StepActionEvent>):
 export class Assignment {
   /** Why the cluster has refused text, or empty. */
   textError = '';
+  readonly times = new CallTimes();
   #startTimer: NodeJS.Timeout | undefined = setTimeout(() => this.#reportStart(true), startDelayMs).unref();
   #nextIndex = 0;
   readonly #unsent: TextChunk[] = [];
@@ -72,6 +74,7 @@ export class Assignment {
   }
 
   async #reportEnd(fields: Init<StepActionEvent>): Promise<void> {
+    const times = this.times.finish();
     await this.flush();
     const isRefused = this.textError && fields.eventType === reportTypes.completed;
     const refusal = isRefused && {
@@ -82,7 +85,7 @@ export class Assignment {
     const report = reportOf(this.action, refusal || fields);
     const commit = report.eventType === reportTypes.completed ? this.#commit : undefined;
     this.#commit = undefined; // background work of the method can keep this object alive
-    await (commit ? this.link.commit(report, commit) : this.link.report(report));
+    await (commit ? this.link.commit(report, commit, times) : this.link.report(report, times));
   }
 
   async #sendText(): Promise<void> {

@@ -44,12 +44,12 @@ export class CallStream {
   }
 
   /** call makes a call that the stream accepts. */
-  async call(kind: Kind, request: Buffer): Promise<StreamedAnswer> {
+  async call(kind: Kind, request: Buffer, callTimes = ''): Promise<StreamedAnswer> {
     if (this.#frameBytes + request.length > maxFrameBytes) this.#sendFrame();
     if (this.#frameBytes === 0) setImmediate(() => this.#sendFrame());
     const id = ++this.#lastId;
-    this.#frame.push({ id, kind, request });
-    this.#frameBytes += request.length + envelopeBytes;
+    this.#frame.push({ id, kind, request, callTimes });
+    this.#frameBytes += request.length + callTimes.length + envelopeBytes;
     const answer = await new Promise<StreamedAnswer | RpcError>((resolve) => this.#answers.set(id, resolve));
     if (answer instanceof RpcError) throw answer;
     if (answer.status.length === 0) return answer;

@@ -17,6 +17,7 @@ import {
 } from './connection.js';
 import type { AssignedAction, Commit, StepActionEvent, WorkerClass } from './generated.js';
 import { Heartbeats } from './heartbeats.js';
+import { LogLines } from './log-lines.js';
 import { Nodes } from './nodes.js';
 import { encode, type Init } from './protobuf.js';
 import { pause, within } from './waiting.js';
@@ -33,6 +34,7 @@ const sdkVersion = 'limpet-library';
 const registerMs = 28_000;
 const drainPollMs = 100;
 const leaveMs = 5000;
+const logWaitMs = 2000;
 const renewMs = 15_000;
 const rememberedAssignments = 10_000;
 const keysPerRequest = 1000;
@@ -80,12 +82,14 @@ export class Link {
   /** The newer and the older assignments. */
   #seen: [Set<string>, Set<string>] = [new Set(), new Set()];
   readonly #unsent = new Set<Promise<unknown>>();
+  readonly #lines: LogLines;
 
   constructor(
     settings: Settings,
     private readonly log: Log,
   ) {
     this.nodes = new Nodes(new Addresses(settings), log);
+    this.#lines = new LogLines((line) => this.nodes.call('PutLog', line, { patienceMs: leaveMs }, this.#headers), log);
   }
 
   async putWorkflows(registrations: readonly Registration[]): Promise<void> {
@@ -124,11 +128,18 @@ export class Link {
     this.#unsent.add(tracked);
   }
 
-  /** report repeats a report until a node accepts or refuses it. It never rejects. */
-  async report(event: Init<StepActionEvent>): Promise<void> {
+  /** storeLine stores a log line with an attempt. It doesn't wait. */
+  storeLine({ taskRunExternalId, retryCount }: AssignedAction, level: string, line: string): void {
+    this.sendLater(this.#lines.send(taskRunExternalId, retryCount, level, line));
+  }
+
+  /** report repeats a report until a node accepts or refuses it, and never rejects. times is the header limpet-call-times. */
+  async report(event: Init<StepActionEvent>, times = ''): Promise<void> {
+    const lines = event.eventType === reportTypes.failed && this.#lines.unsentOf(event.taskRunExternalId ?? '');
+    if (lines) await within(logWaitMs, lines); // nodes refuse lines while a task waits for a retry
     const request = encodeRequest('SendStepActionEvent', event);
     try {
-      await this.nodes.callQuickly('SendStepActionEvent', kinds.report, request, forever);
+      await this.nodes.callQuickly('SendStepActionEvent', kinds.report, request, forever, times);
     } catch (error) {
       if (hasCode(error, 'UNAVAILABLE')) return; // the worker has stopped
       if (request.length <= alwaysAcceptedBytes) {
@@ -138,27 +149,25 @@ export class Link {
       } else if (event.eventType === reportTypes.completed) {
         // Without a report, the attempt would last until its timeout.
         const eventPayload = markError(describeTooLarge(request.length, messageOf(error)));
-        await this.report({ ...event, eventType: reportTypes.failed, eventPayload, shouldNotRetry: true });
+        await this.report({ ...event, eventType: reportTypes.failed, eventPayload, shouldNotRetry: true }, times);
       } else {
-        await this.report({
-          ...event,
-          eventPayload: `${event.eventPayload?.slice(0, alwaysAcceptedBytes / 8)} (cut off)`,
-        });
+        const eventPayload = `${event.eventPayload?.slice(0, alwaysAcceptedBytes / 8)} (cut off)`;
+        await this.report({ ...event, eventPayload }, times);
       }
     }
   }
 
   /** commit is like report, for the completion of a call of a stored class. */
-  async commit(completion: Init<StepActionEvent>, commit: Commit): Promise<void> {
+  async commit(completion: Init<StepActionEvent>, commit: Commit, times: string): Promise<void> {
     const { taskRunExternalId: taskRunId, retryCount: attempt, jobRunId: proof, eventPayload: output } = completion;
     const request = encodeRequest('CommitCall', { taskRunId, attempt, proof, output, commit });
     try {
-      await this.nodes.callQuickly('CommitCall', kinds.commit, request, forever);
+      await this.nodes.callQuickly('CommitCall', kinds.commit, request, forever, times);
     } catch (error) {
       if (hasCode(error, 'UNAVAILABLE')) return; // the worker has stopped
       // Without a report, the attempt would last until its timeout.
       const eventPayload = markError(`the cluster has refused the commit: ${messageOf(error)}`);
-      await this.report({ ...completion, eventType: reportTypes.failed, eventPayload });
+      await this.report({ ...completion, eventType: reportTypes.failed, eventPayload }, times);
     }
   }
 

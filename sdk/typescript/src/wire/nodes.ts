@@ -73,7 +73,7 @@ export class Nodes {
   /** call calls a gRPC method, so that it takes effect once. */
   call<N extends Name>(name: N, request: Request<N>, tries: Tries, headers?: Headers): Promise<Response<N>> {
     const data = encodeRequest(name, request);
-    const all = name === 'Register' ? { ...headers, 'limpet-request-id': randomUUID() } : headers;
+    const all = name === 'Register' || name === 'PutLog' ? { ...headers, 'limpet-request-id': randomUUID() } : headers;
     return this.retry((connection) => this.callSeparately(connection, name, data, all), {
       tryMs: defaultTryMs,
       ...tries,
@@ -81,10 +81,20 @@ export class Nodes {
   }
 
   /** callQuickly is like call, but uses the call stream if possible. It also returns the result of a short run. */
-  callQuickly<N extends Name>(name: N, kind: Kind, request: Buffer, tries: Tries): Promise<[Response<N>, Uint8Array?]> {
+  callQuickly<N extends Name>(
+    name: N,
+    kind: Kind,
+    request: Buffer,
+    tries: Tries,
+    times = '',
+  ): Promise<[Response<N>, Uint8Array?]> {
     const attempt = async (connection: Connection, calls: CallStream): Promise<[Response<N>, Uint8Array?]> => {
-      if (!calls.accepts(kind, request)) return [await this.callSeparately(connection, name, request)];
-      const { response, result, warnings } = await calls.call(kind, request);
+      if (!calls.accepts(kind, request)) {
+        return [
+          await this.callSeparately(connection, name, request, times ? { 'limpet-call-times': times } : undefined),
+        ];
+      }
+      const { response, result, warnings } = await calls.call(kind, request, times);
       for (const warning of warnings) warnOnce(this.log, warning);
       return [decodeResponse(name, response), result];
     };

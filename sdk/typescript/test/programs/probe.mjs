@@ -82,6 +82,9 @@ class Probe extends limpet.Stateful {
     mark: (name) => writeFileSync(this.#file(name), ''),
     wait: (name) => this.#wait(name, this.signal),
     stall: (name) => this.#wait(name).then(() => this.lines.push('stalled')),
+    log: (count) => {
+      for (let number = 0; number < Number(count); number++) limpet.log.info('line', number);
+    },
     block: (seconds) => Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, seconds * 1000),
     fail: (text) => Promise.reject(new RangeError(text)),
     'fail-once': () => {
@@ -131,6 +134,7 @@ class Probe extends limpet.Stateful {
     while (!this.#has(name)) await sleep(10, undefined, { signal });
   }
   #record(hook) {
+    if (this.#has('log')) limpet.log.info('in %s', hook);
     appendFileSync(this.#file('events'), `${hook}\n`);
     if (this.#has(`fail-${hook}`)) throw new Error('the store is down');
   }
