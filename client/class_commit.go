@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"time"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
@@ -30,10 +31,18 @@ func (s *instanceSet) followStoredState(task *taskContext, e *instanceEntry, key
 		return nil, nil //nolint:nilnil // the instance stays
 	}
 	var fields keystate.Fields
+	began := time.Now()
 	if e.state != nil || key.version != "" {
-		if fields, err = s.loadState(task, e, key); err != nil {
-			return nil, err
+		fields, err = s.loadState(task, e, key)
+	}
+	reading := time.Since(began)
+	defer func() {
+		if e.state == nil { // the read belongs to a new instance
+			task.times.add(loadPart, reading)
 		}
+	}()
+	if err != nil {
+		return nil, err
 	}
 	if e.state != nil && !e.state.Adopt(key.version) {
 		if e.state.CanReturnTo(key.version) {
@@ -45,6 +54,7 @@ func (s *instanceSet) followStoredState(task *taskContext, e *instanceEntry, key
 	if e.state != nil {
 		return nil, nil //nolint:nilnil // the instance stays
 	}
+	defer task.times.addSince(loadPart, time.Now())
 	state, err := keystate.Load(s.class.stateType, key.version, fields)
 	if err != nil {
 		return nil, newUnfitStateError(s.class.name, e.key, err)
@@ -108,7 +118,10 @@ func (s *instanceSet) callAndCommit(task *taskContext, e *instanceEntry, cursor 
 	out, err := s.runMethod(task, e, call, method)
 	call.end()
 	if err = cmp.Or(err, context.Cause(task)); err == nil {
-		if out.commit, err = e.state.EndCall(); err != nil {
+		began := time.Now()
+		out.commit, err = e.state.EndCall()
+		task.times.addSince(savePart, began)
+		if err != nil {
 			failure := &StateError{CodeBadState, fmt.Sprintf("the state of %s can't be stored: %v", s.title(e), err)}
 			if _, isTooLarge := errors.AsType[keystate.TooLargeError](err); isTooLarge {
 				failure.Code = CodeStateLimit
@@ -143,7 +156,13 @@ func (s *instanceSet) rollBack(task *taskContext, e *instanceEntry) {
 
 // discardStrayChange logs and undoes a change of the state that no method has made. If that fails, it closes the instance.
 func (s *instanceSet) discardStrayChange(e *instanceEntry, culprit string) {
-	if e.state != nil && !s.logStrayChange(e.key, e.state, culprit) {
+	if e.state == nil {
+		return
+	}
+	began := time.Now()
+	isUsable := s.logStrayChange(e.key, e.state, culprit)
+	e.times.addSince(savePart, began)
+	if !isUsable {
 		e.state = nil
 		s.drop(e, "its state can't be restored")
 	}
@@ -162,12 +181,12 @@ func (s *instanceSet) logStrayChange(key string, state *keystate.State, culprit 
 }
 
 // commit reports the completion of a call of a stored class, and repeats the report until a node accepts or rejects it.
-func (w *Worker) commit(a *compat.AssignedAction, output string, commit *limpetv1.Commit) {
+func (w *Worker) commit(a *compat.AssignedAction, output string, commit *limpetv1.Commit, times *callTimes) {
 	request := &limpetv1.CommitCallRequest{
 		TaskRunId: a.GetTaskRunExternalId(), Attempt: a.GetRetryCount(), Proof: a.GetJobRunId(), Output: input.Clean(output), Commit: commit,
 	}
 	var tooLarge error
-	err := w.client.call(w.reportContext, "commit the call", func(ctx context.Context, conn grpc.ClientConnInterface) error {
+	err := w.client.call(times.withHeader(w.reportContext), "commit the call", func(ctx context.Context, conn grpc.ClientConnInterface) error {
 		_, err := limpetv1.NewMemberClient(conn).CommitCall(ctx, request)
 		if status.Code(err) == codes.ResourceExhausted { // nodes don't refuse reports because of load, so gRPC has refused the size
 			tooLarge = NonRetryable(fmt.Errorf("the result and the changes are too large together: %s", status.Convert(err).Message()))
@@ -176,6 +195,6 @@ func (w *Worker) commit(a *compat.AssignedAction, output string, commit *limpetv
 		return err
 	})
 	if err = cmp.Or(err, tooLarge); err != nil && w.reportContext.Err() == nil { // without a report, the attempt would last until its timeout
-		w.report(a, compat.StepActionEventType_STEP_EVENT_TYPE_FAILED, methodErrorText(fmt.Errorf("the cluster has refused the commit: %w", err)), err)
+		w.report(a, compat.StepActionEventType_STEP_EVENT_TYPE_FAILED, methodErrorText(fmt.Errorf("the cluster has refused the commit: %w", err)), err, times)
 	}
 }

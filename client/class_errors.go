@@ -79,15 +79,6 @@ func newUnfitStateError(class, key string, err error) error {
 // badArgumentError wraps the error of an argument that doesn't fit its method.
 type badArgumentError struct{ error }
 
-// panicError is a panic of a method or hook.
-type panicError struct {
-	value any
-	stack []byte
-}
-
-// Error returns the value of the panic, and the stack trace.
-func (p panicError) Error() string { return fmt.Sprintf("panic: %v\n%s", p.value, p.stack) }
-
 // isFinalMethodError reports whether the error of a method or hook prevents further attempts.
 func isFinalMethodError(err error) bool {
 	_, isPermanent := errors.AsType[permanentError](err)
@@ -101,9 +92,9 @@ func isFinalMethodError(err error) bool {
 // methodErrorText returns the text that tells callers the code and the message of the error of a method or hook.
 func methodErrorText(err error) string {
 	code, message, stack := CodeCrash, err.Error(), ""
-	if p, ok := errors.AsType[panicError](err); ok {
-		if before, _, found := strings.Cut(message, "\n"+string(p.stack)); found {
-			message, stack = before, "\n"+string(p.stack)
+	if p, ok := errors.AsType[panicError](err); ok && p.stack != "" {
+		if before, _, found := strings.Cut(message, p.stack); found {
+			message, stack = before, p.stack
 		}
 	}
 	if app, ok := errors.AsType[*AppError](err); ok {

@@ -9,7 +9,6 @@ import (
 	"io"
 	"log/slog"
 	"math/rand/v2"
-	"runtime/debug"
 	"slices"
 	"strings"
 	"sync"
@@ -92,6 +91,8 @@ type instanceEntry struct {
 	// commit has ended its report. The lock protects both.
 	state    *keystate.State
 	reported <-chan struct{}
+	// times belongs to the attempt that holds the lock. It is nil at other times.
+	times *callTimes
 	// callFence is the fence of the latest call that has got the lock.
 	callFence atomic.Int64
 	// hasChanges is true if a method has started since the last Load or Save.
@@ -283,7 +284,9 @@ func (s *instanceSet) runMethod(task *taskContext, e *instanceEntry, call *store
 	e.latestCall = nil
 	e.hasChanges.Store(true)
 	e.needsRescue.Store(false)
+	began := time.Now()
 	out, err = runInScope(scope, e.instance, method)
+	task.times.addSince(methodPart, began)
 	// A method that the stop has interrupted has done half of its work, and starts again on another worker.
 	wasInterrupted := s.isStopping.Load() && task.Err() != nil
 	e.needsRescue.Store(!wasInterrupted)
@@ -379,11 +382,13 @@ func (s *instanceSet) withLock(ctx context.Context, key string, do func(*taskCon
 		return context.Cause(ctx)
 	}
 	task, _ := ctx.Value(taskContextKey{}).(*taskContext)
+	e.times = task.times
 	return do(task.withContext(ctx), e)
 }
 
 // unlock releases the lock of the key, which a waiting shared call may need for a load.
 func (e *instanceEntry) unlock() {
+	e.times = nil
 	<-e.lock
 	e.gate.wakeWaiters()
 }
@@ -425,8 +430,10 @@ func (s *instanceSet) load(task *taskContext, e *instanceEntry, fence int64, sta
 	if isFull {
 		s.sweep(task, 0)
 	}
+	began := time.Now()
 	fence, err := s.fenceForLoad(task, e.key, fence)
 	if err != nil {
+		task.times.addSince(loadPart, began)
 		return err
 	}
 	s.isDrained.Store(false) // if the drain goes on, the free run of this key says so
@@ -445,6 +452,7 @@ func (s *instanceSet) load(task *taskContext, e *instanceEntry, fence int64, sta
 	if err == nil && state != nil {
 		err = s.checkStateAfterLoad(e)
 	}
+	task.times.addSince(loadPart, began)
 	e.needsRescue.Store(err == nil)
 	if err != nil {
 		s.removeInstance(e)
@@ -454,6 +462,7 @@ func (s *instanceSet) load(task *taskContext, e *instanceEntry, fence int64, sta
 
 func (s *instanceSet) save(task *taskContext, e *instanceEntry) error {
 	if saver, ok := e.instance.(Saver); ok {
+		defer task.times.addSince(savePart, time.Now())
 		if err := s.runHook(task, e, "Save", saver.Save); err != nil {
 			s.renewals.require(e.key, e.fence, true)
 			return err
@@ -519,19 +528,10 @@ func (s *instanceSet) removeInstance(e *instanceEntry) {
 	if !ok {
 		return
 	}
+	defer e.times.addSince(savePart, time.Now())
 	if err := recovered(closer.Close); err != nil {
 		s.log.Error("limpet: Close failed", "key", e.key, "error", err)
 	}
-}
-
-// recovered returns the error of fn, or an error with the stack if fn panics.
-func recovered(fn func() error) (err error) {
-	defer func() {
-		if p := recover(); p != nil {
-			err = panicError{p, debug.Stack()}
-		}
-	}()
-	return fn()
 }
 
 func (s *instanceSet) title(e *instanceEntry) string {

@@ -82,7 +82,9 @@ func (s *instanceSet) callShared(ctx Context, method func(Context, Stateful) (ca
 	}
 	scope := s.openScope(task, e)
 	scope.scope.shared = call
+	began := time.Now()
 	out, err := s.runOrAbandon(scope, call.instance, method)
+	task.times.addSince(methodPart, began)
 	if cause := context.Cause(task); errors.Is(cause, ErrInstanceClosing) {
 		return none, cause
 	}
@@ -132,6 +134,7 @@ func (s *instanceSet) awaitAdmission(task *taskContext, e *instanceEntry, key as
 		case e.lock <- struct{}{}: // a released lock passes directly to a waiting call, so no call waits for it now
 			err = context.Cause(task) // a free run may have interrupted this call, and ended, since the last check
 			if err == nil {
+				e.times = task.times
 				err = s.prepareInstance(task, e, &key, false)
 			}
 			if e.unlock(); err != nil {

@@ -44,7 +44,7 @@ func FuzzAssignment(f *testing.F) {
 			return
 		}
 		a.ActionId = "flow:task"
-		if out, err := w.callHandler(t.Context(), &a, nil, nil, nil); (out == nil) == (err == nil) {
+		if out, err := w.callHandler(t.Context(), &a, nil, nil, new(execution)); (out == nil) == (err == nil) {
 			t.Errorf("payload %q: got output %v and error %v, want exactly one of them", a.GetActionPayload(), out, err)
 		}
 	})

@@ -32,7 +32,7 @@ func (w *Worker) reportStart(a *compat.AssignedAction, mayDelay bool) *startRepo
 
 func (r *startReport) send() {
 	defer r.worker.backgroundWork.Done()
-	r.worker.report(r.action, compat.StepActionEventType_STEP_EVENT_TYPE_STARTED, "", nil)
+	r.worker.report(r.action, compat.StepActionEventType_STEP_EVENT_TYPE_STARTED, "", nil, nil)
 }
 
 // sendNow ends the delay. It doesn't wait for the answer.

@@ -18,7 +18,6 @@ import (
 	"github.com/limpet-dev/limpet/api/compat"
 	"github.com/limpet-dev/limpet/api/compat/v1"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
-	"github.com/limpet-dev/limpet/internal/input"
 	"github.com/limpet-dev/limpet/internal/naming"
 )
 
@@ -114,6 +113,8 @@ type taskContext struct {
 	childCount *atomic.Int32
 	classCalls *callCounter
 	streamed   *streamedText
+	logs       *logOrder
+	times      *callTimes  // nil unless the task belongs to a class
 	scope      *classScope // nil outside of the methods and hooks of classes
 	// reported is closed when the attempt has returned, and a node has answered the report of its end.
 	reported <-chan struct{}
@@ -216,28 +217,6 @@ func decodeMetadata(text string) map[string]json.RawMessage {
 		return nil
 	}
 	return m
-}
-
-func (c *taskContext) Log(format string, args ...any) {
-	if c.TaskRunID() == "" { // a Save without a free run
-		c.worker.log.Info(fmt.Sprintf(format, args...))
-		return
-	}
-	line := &compat.PutLogRequest{
-		TaskRunExternalId: c.TaskRunID(), CreatedAt: timestamppb.Now(), Message: input.Clean(fmt.Sprintf(format, args...)), Level: new("INFO"),
-		Metadata: "{}", TaskRetryCount: new(c.RetryCount()),
-	}
-	c.worker.backgroundWork.Go(func() {
-		ctx, cancel := context.WithTimeout(c.worker.reportContext, tryTimeout)
-		defer cancel()
-		err := c.worker.client.call(ctx, "store a log line", func(ctx context.Context, conn grpc.ClientConnInterface) error {
-			_, err := compat.NewEventsServiceClient(conn).PutLog(c.worker.withIncarnation(ctx), line)
-			return err
-		})
-		if err != nil {
-			c.worker.log.Warn("failed to store a log line of a task", "task_run", c.TaskRunID(), "error", err)
-		}
-	})
 }
 
 func (c *taskContext) Stream(chunk []byte) error {

@@ -44,6 +44,8 @@ type execution struct {
 	metadata    string // JSON
 	cancel      context.CancelCauseFunc
 	done        chan struct{} // closed when the attempt has returned
+	logs        logOrder
+	times       *callTimes // nil unless the task belongs to a class
 }
 
 // start executes an attempt in a new goroutine, unless the worker already knows the assignment. A
@@ -64,11 +66,14 @@ func (w *Worker) start(a *compat.AssignedAction) {
 		attempt: key.attempt, invocation: key.invocation, run: a.GetWorkflowRunId(), action: a.GetActionId(),
 		metadata: a.GetAdditionalMetadata(), cancel: cancel, done: make(chan struct{}),
 	}
+	if w.isClassAction(e.action) {
+		e.times = new(callTimes)
+	}
 	w.running[key.taskRun], w.unfinished[e] = e, struct{}{}
 	w.backgroundWork.Go(func() {
 		defer cancel(nil)
 		durable := w.beginDurable(ctx, a, w.durableTasks[naming.Fold(a.GetActionId())], cancel)
-		w.execute(ctx, a, durable, e.done)
+		w.execute(ctx, a, durable, e)
 		if durable != nil {
 			w.steps.end(durable)
 		}
@@ -94,10 +99,10 @@ func (w *Worker) cancel(a *compat.AssignedAction) {
 // execute executes an attempt, and reports its start and its end. Nodes accept the reports in any order, so the
 // end doesn't wait for the answer to the start. A short task may report only its end; see [startReport].
 //
-// The parameter durable is nil if the task is not durable. The caller closes reported after execute has returned.
-func (w *Worker) execute(ctx context.Context, a *compat.AssignedAction, durable *durableAttempt, reported <-chan struct{}) {
+// The parameter durable is nil if the task is not durable. The caller closes e.done after execute has returned.
+func (w *Worker) execute(ctx context.Context, a *compat.AssignedAction, durable *durableAttempt, e *execution) {
 	start := w.reportStart(a, durable == nil)
-	out, err := w.callHandler(ctx, a, durable, start, reported)
+	out, err := w.callHandler(ctx, a, durable, start, e)
 	var raw []byte
 	if err == nil {
 		if raw, err = json.Marshal(out); err != nil {
@@ -116,9 +121,9 @@ func (w *Worker) execute(ctx context.Context, a *compat.AssignedAction, durable 
 	case cause != nil && err != nil && (errors.Is(cause, ErrCancelled) || errors.Is(cause, ErrSuperseded) || errors.Is(cause, ErrFenced) || errors.Is(cause, ErrStopped)):
 		return // no report is needed, because the cluster has ended this attempt or assigns it again
 	case err == nil && call.commit != nil:
-		w.commit(a, string(raw), call.commit)
+		w.commit(a, string(raw), call.commit, e.times)
 	case err == nil:
-		w.report(a, compat.StepActionEventType_STEP_EVENT_TYPE_COMPLETED, string(raw), nil)
+		w.report(a, compat.StepActionEventType_STEP_EVENT_TYPE_COMPLETED, string(raw), nil, e.times)
 	default:
 		w.log.Warn("task failed", "task", a.GetActionId(), "task_run", a.GetTaskRunExternalId(), "attempt", a.GetRetryCount(), "error", err)
 		text := err.Error()
@@ -127,19 +132,23 @@ func (w *Worker) execute(ctx context.Context, a *compat.AssignedAction, durable 
 				err = NonRetryable(err)
 			}
 		}
-		w.report(a, compat.StepActionEventType_STEP_EVENT_TYPE_FAILED, text, err)
+		e.logs.latest.Load().wait()
+		w.report(a, compat.StepActionEventType_STEP_EVENT_TYPE_FAILED, text, err, e.times)
 	}
 }
 
 // callHandler calls the task's function inside the interceptors. If the function panics,
 // callHandler returns an error with the stack.
-func (w *Worker) callHandler(ctx context.Context, a *compat.AssignedAction, durable *durableAttempt, start *startReport, reported <-chan struct{}) (out any, err error) {
+func (w *Worker) callHandler(ctx context.Context, a *compat.AssignedAction, durable *durableAttempt, start *startReport, e *execution) (out any, err error) {
 	action := naming.Fold(a.GetActionId())
 	run := w.handlerOf(action)
 	if run == nil {
 		return nil, NonRetryable(fmt.Errorf("worker %q has no task %q", w.name, a.GetActionId()))
 	}
-	task := &taskContext{worker: w, action: a, durable: durable, start: start, reported: reported, workflow: w.workflowByAction[action], childCount: new(atomic.Int32), classCalls: new(callCounter), streamed: new(streamedText)}
+	task := &taskContext{
+		worker: w, action: a, durable: durable, start: start, reported: e.done, logs: &e.logs, times: e.times, workflow: w.workflowByAction[action],
+		childCount: new(atomic.Int32), classCalls: new(callCounter), streamed: new(streamedText),
+	}
 	if err := json.Unmarshal([]byte(a.GetActionPayload()), &task.payload); err != nil {
 		return nil, NonRetryable(fmt.Errorf("could not decode the assignment of task %q: %w", a.GetTaskName(), err))
 	}
@@ -175,8 +184,8 @@ func (w *Worker) handlerOf(action string) handler {
 }
 
 // report sends a report about an attempt, and repeats it until a node accepts or rejects it. failure is nil unless the
-// attempt has failed.
-func (w *Worker) report(a *compat.AssignedAction, kind compat.StepActionEventType, text string, failure error) {
+// attempt has failed. times is nil unless the report ends a task of a class.
+func (w *Worker) report(a *compat.AssignedAction, kind compat.StepActionEventType, text string, failure error, times *callTimes) {
 	text = input.Clean(text) // gRPC rejects invalid UTF-8, and without the report the attempt would never end
 	e := &compat.StepActionEvent{
 		WorkerId: w.ID(), JobId: a.GetJobId(), JobRunId: a.GetJobRunId(), TaskId: a.GetTaskId(),
@@ -189,7 +198,7 @@ func (w *Worker) report(a *compat.AssignedAction, kind compat.StepActionEventTyp
 	if delayed, ok := errors.AsType[delayedError](failure); ok {
 		e.RetryAfterMs = new(delayed.after.Milliseconds())
 	}
-	err := w.client.call(w.reportContext, "report "+kind.String(), func(ctx context.Context, conn grpc.ClientConnInterface) error {
+	err := w.client.call(times.withHeader(w.reportContext), "report "+kind.String(), func(ctx context.Context, conn grpc.ClientConnInterface) error {
 		_, err := compat.NewDispatcherClient(conn).SendStepActionEvent(ctx, e)
 		if status.Code(err) == codes.ResourceExhausted && len(e.GetEventPayload()) > alwaysAcceptedReport {
 			// Nodes don't refuse reports because of load, so gRPC has refused the size, and the node hasn't seen the report.

@@ -120,6 +120,8 @@ func encodeCall(ctx context.Context, method string, request any, opts []grpc.Cal
 			call.RequestId = values[0]
 		case name == limpetv1.HeaderIncarnation && len(values) == 1:
 			call.Incarnation = values[0]
+		case name == limpetv1.HeaderCallTimes && len(values) == 1:
+			call.CallTimes = values[0]
 		default:
 			return nil
 		}

@@ -1,0 +1,57 @@
+package limpet
+
+import (
+	"fmt"
+	"reflect"
+	"runtime/debug"
+	"slices"
+	"strings"
+)
+
+// panicError is a panic of a method or hook.
+type panicError struct {
+	value any
+	stack string // begins with a line break, unless it is empty
+}
+
+// Error returns the value of the panic, and the stack trace.
+func (p panicError) Error() string { return fmt.Sprintf("panic: %v%s", p.value, p.stack) }
+
+// recovered returns the error of fn, or an error with the stack if fn panics.
+func recovered(fn func() error) (err error) {
+	defer func() {
+		if p := recover(); p != nil {
+			err = panicError{p, userStack(string(debug.Stack()))}
+		}
+	}()
+	return fn()
+}
+
+// userStack reduces the stack trace of a panic to the user's code, and the other packages that this code has called. It
+// returns "" if no frame remains. The first line stays, because nodes recognize a stack trace by it.
+func userStack(stack string) string {
+	library := reflect.TypeFor[Worker]().PkgPath()
+	lines := strings.Split(stack, "\n")
+	var frames string
+	for i := 1; i+1 < len(lines); i++ {
+		function, place := lines[i], lines[i+1]
+		if !strings.HasPrefix(place, "\t") {
+			continue
+		}
+		isLibrary := hasAnyPrefix(function, library+".", library+"/internal/", "created by ")
+		if isLibrary && frames != "" {
+			break // this frame has called the user's code
+		}
+		if !isLibrary && !hasAnyPrefix(function, "panic(", "runtime.", "runtime/debug.", "sync.(*WaitGroup).Go.") {
+			frames += "\n" + function + "\n" + place
+		}
+	}
+	if frames == "" {
+		return ""
+	}
+	return "\n" + lines[0] + frames
+}
+
+func hasAnyPrefix(text string, prefixes ...string) bool {
+	return slices.ContainsFunc(prefixes, func(prefix string) bool { return strings.HasPrefix(text, prefix) })
+}
