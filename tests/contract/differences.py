@@ -23,3 +23,6 @@ GIVES_UP = ("python", "typescript")
 # A caller finds further nodes by itself, also through LIMPET_URL, whose scheme turns TLS on. Go's released rule is that
 # a client without a worker uses only the given addresses, and only the variables for TLS.
 FINDS_NODES = ("python", "typescript")
+
+# The hook close can store log lines with the run. In Go, it implements io.Closer, and so has no context.
+LOGS_IN_CLOSE = ("python", "typescript")

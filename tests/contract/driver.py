@@ -7,6 +7,7 @@ A probe is one small program with two modes:
 
 The store of the class is the directory in STORE. Each hook appends its name to KEY.events. The file KEY.fail-HOOK makes
 a hook fail, and the hook waits while KEY.hold-HOOK exists. The next save executes the steps in KEY.save-steps.
+If KEY.log exists, each hook logs "in HOOK".
 
 A class whose name begins with "fenced" has that option, and its store checks the fence in KEY.fence. If KEY.late-save
 exists, the next save fails, and its write reaches the store when KEY.deliver exists. Then it creates KEY.delivered.
@@ -79,6 +80,7 @@ def step(do, text="", call=None):
     call            awaits a call, and keeps its lines   start          starts a call, and doesn't wait
     start-wait      starts a call, and then awaits it    later NAME     streams and calls when that file exists
     value JSON      streams the value                    user           appends "user=NAME" to KEY.events
+    log N           logs "line 0" and so on
 
     A stored class has add, stream, value, user, mark, wait, fail, fail-once, call and start, and these steps:
 

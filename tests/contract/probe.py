@@ -5,6 +5,7 @@ import ctypes
 import dataclasses
 import functools
 import json
+import logging
 import os
 import sys
 import time
@@ -15,6 +16,8 @@ import limpet
 
 app = limpet.App()
 background = set()
+log = logging.getLogger("probe")
+logging.root.setLevel(logging.INFO)
 
 
 def spawn(work):
@@ -100,6 +103,9 @@ class Probe(limpet.Stateful):
                 await self._wait(text)
             case "stall":
                 await limpet.to_thread(self._stall, text)
+            case "log":
+                for number in range(int(text)):
+                    log.info("line %d", number)
             case "block":
                 ctypes.PyDLL(None).sleep(int(text))  # unlike time.sleep, it holds the interpreter's lock
             case "fail":
@@ -165,6 +171,8 @@ class Probe(limpet.Stateful):
             await asyncio.sleep(0.01)
 
     def _record(self, hook):
+        if self._file("log").exists():
+            log.info("in %s", hook)
         with self._file("events").open("a") as events:
             events.write(hook + "\n")
         if self._file(f"fail-{hook}").exists():

@@ -103,11 +103,18 @@ func (p *probe) record(hook string) error {
 	return errors.New("the store is down")
 }
 
+func (p *probe) logHook(ctx limpet.Context, hook string) {
+	if p.has("log") {
+		ctx.Log("in %s", hook)
+	}
+}
+
 func (p *probe) replace(name string, content []byte) error {
 	return errors.Join(os.WriteFile(fileOf(p.Key, "new"), content, 0o600), os.Rename(fileOf(p.Key, "new"), fileOf(p.Key, name))) //nolint:gosec // the test chooses the keys
 }
 
-func (p *probe) Load(limpet.Context) error {
+func (p *probe) Load(ctx limpet.Context) error {
+	p.logHook(ctx, "load")
 	if err := p.record("load"); err != nil {
 		return err
 	}
@@ -129,6 +136,7 @@ func (p *probe) Load(limpet.Context) error {
 }
 
 func (p *probe) Save(ctx limpet.Context) error {
+	p.logHook(ctx, "save")
 	if err := p.record("save"); err != nil {
 		return err
 	}
@@ -203,6 +211,10 @@ func (p *probe) do(ctx limpet.Context, s step, out *result) error {
 	case "stall":
 		defer p.add("stalled")
 		return p.wait(context.WithoutCancel(ctx), s.Text)
+	case "log":
+		for i := range number {
+			ctx.Log("line %d", i)
+		}
 	case "block":
 		time.Sleep(time.Duration(number) * time.Second)
 	case "fail":
