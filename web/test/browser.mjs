@@ -291,7 +291,7 @@ test('the search opens classes and any key, and only operators can release and d
   await page.keyboard.press('/');
   await page.getByRole('combobox').fill('kern');
   await page.getByRole('option', { name: 'kernel class', exact: true }).click();
-  await page.getByText('Add a worker.').waitFor();
+  await page.getByText('Add 1 worker').waitFor();
   await page.keyboard.press('/');
   await dialog.getByRole('combobox').fill(hostileKey);
   await page.keyboard.press('Enter');

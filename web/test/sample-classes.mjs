@@ -117,7 +117,7 @@ function getClass({ name }) {
     largest: info.stored ? rank(largeKey, (n) => ({ bytes: String(Math.round(860_000 / n ** 2)) })) : [],
     failing: rank(busyKey, (n) => ({ calls: String(Math.ceil(21 / n ** 2)), runId: failedCall, method: 'summarize', error: 'TimeoutError: the model did not answer' })).slice(0, 4)
       .concat(isFull ? [{ name: hostileKey, calls: '1', runId: failedCall, method: 'run', error: hostile }] : []),
-    advice: isFull ? { code: 'NO_ROOM', text: 'All 3 places for keys are busy, and 2 keys wait.' } : { code: 'ENOUGH', text: '25 keys are busy, and the workers have room for 300.' },
+    advice: isFull ? { code: 'NO_ROOM', text: 'Add 1 worker, or raise max_keys. The workers have room for 3 keys, and 2 keys wait for room.' } : { code: 'ENOUGH', text: 'No further worker is needed: 275 more keys can start at once.' },
     minutes: Array.from({ length: 15 }, (_, n) => ({ endMs: ago(840 - n * 60), calls: String(Math.round(2400 + 500 * Math.sin(n / 2))), failed: String(n % 5 === 3 ? 16 : 1) })),
   };
 }

@@ -60,7 +60,7 @@ export function ago(ms: number, now: number): string {
 export function bytes(x: Int64): string {
   let n = num(x);
   for (const unit of ['B', 'kB', 'MB', 'GB']) {
-    if (n < 1000) return `${n < 10 && unit !== 'B' ? n.toFixed(1) : Math.round(n)} ${unit}`;
+    if (n < 999.5) return `${n < 10 && unit !== 'B' ? n.toFixed(1) : Math.round(n)} ${unit}`;
     n /= 1000;
   }
   return `${n.toFixed(1)} TB`;

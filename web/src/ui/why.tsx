@@ -30,7 +30,7 @@ export function Explained({ e, at }: { e: Explanation; at: number }) {
       )}
       {e.reasons.map((r) => <OneReason key={r.code + r.summary} r={r} isCall={isCall} />)}
       {e.deadline && <p class={waits ? 'deadline' : 'muted'}><Icon name="waiting" /> <span>{deadline[e.deadline.kind]?.[0] ?? words(e.deadline.kind)} in <b><Left seconds={e.deadline.inSeconds} at={at} /></b>{isCall && e.deadline.kind === 'schedule_timeout' ? ' if it has not started' : deadline[e.deadline.kind]?.[1]}</span></p>}
-      {waits && !waitsForTurn && e.queue && num(e.queue.position) > 0 && <p class="muted">Position {count(e.queue.position)} in the queue for {queues[e.queue.of] ?? e.queue.of}{ahead(e.queue)}.</p>}
+      {waits && !waitsForTurn && e.queue && num(e.queue.position) > 0 && <p class="muted">Position {count(e.queue.position)} in the queue{!isCall && ` for ${queues[e.queue.of] ?? e.queue.of}`}{ahead(e.queue)}.</p>}
       {waits && !waitsForTurn && e.workers.length > 0 && <Verdicts e={e} />}
       {e.waiting.length > 0 && (
         <ul class="verdicts">

@@ -13,7 +13,6 @@ import { KeyHolder, KeyRoom, RoomFigure } from '../ui/key';
 import { Card, Empty, Figure, Head, Pending } from '../ui/parts';
 import { Status } from '../ui/status';
 import { Table, type Column } from '../ui/table';
-import { sentence } from '../ui/why';
 import { partTitles, statsColumns, timesLegend, versionsText, windowText } from './classes';
 import { RunTable } from './runtable';
 
@@ -40,11 +39,11 @@ export function Class({ name }: { name: string }) {
         <Workers space={name} evictions={num(data.evictions)} />
       </div>
       <div class="grid ranks">
-        <Ranking title="Slowest keys" keys={data.slowest} none="No calls" value={(k) => fineDuration(k.ms)}
+        <Ranking title="Slowest keys" keys={data.slowest} none="No finished calls" value={(k) => fineDuration(k.ms)}
           note={(k) => <a href={href(['runs', k.runId])}>{k.method || 'leaving memory'}: mostly in {k.slowestPart === 'method' ? 'the method' : k.slowestPart}</a>} />
         <Ranking title="Failing keys" keys={data.failing} none="No failed calls" value={(k) => `${count(k.calls)} failed`}
           note={(k) => <a href={href(['runs', k.runId])} title={k.error}>{k.method || 'leaving memory'}: {k.error}</a>} />
-        <Ranking title="Busiest keys" keys={data.busiest} none="No calls" value={(k) => plural(num(k.calls), 'call')} />
+        <Ranking title="Busiest keys" keys={data.busiest} none="No finished calls" value={(k) => plural(num(k.calls), 'call')} />
         <Ranking title="Largest keys" keys={data.largest} none={info.stored ? 'No stored keys' : 'The cluster stores no state of this class'} value={(k) => bytes(k.bytes)} />
       </div>
       {data.methods.length > 0 && (
@@ -74,11 +73,9 @@ function OpenKey({ space }: { space: string }) {
   );
 }
 
-const adviceTitles: Record<string, string> = { NO_WORKER: 'Start a worker.', NO_ROOM: 'Add a worker.', NO_SLOTS: 'Add a worker.', EVICTING: 'Another worker would help.', ENOUGH: 'Enough workers.' };
-
 function Advice({ advice: { code, text } }: { advice: CapacityAdvice }) {
   const isEnough = code === 'ENOUGH';
-  return <p class={`notice ${isEnough ? 'info' : ''}`}><Icon name={isEnough ? 'done' : 'alert'} /><span><b>{adviceTitles[code]}</b> {sentence(text)}</span></p>;
+  return <p class={`notice ${isEnough ? 'info' : ''}`}><Icon name={isEnough ? 'done' : 'alert'} /><span>{text}</span></p>;
 }
 
 function Figures({ data, info }: { data: GetClassResponse; info: ClassInfo }) {
@@ -88,7 +85,7 @@ function Figures({ data, info }: { data: GetClassResponse; info: ClassInfo }) {
     <div class="figures">
       {info.room && <RoomFigure label="Keys in memory" room={info.room} to={href(['keys'], { space: info.name })} />}
       <Figure label="Calls per second" value={rate(info.calls?.perSecond ?? 0)} note="in the last minute"><Spark values={minutes.map((m) => num(m.calls))} /></Figure>
-      <Figure label="Failed calls" value={calls ? percent(failed, calls) : '–'} note={`${count(failed)} of ${plural(calls, 'call')}`}><Spark values={minutes.map((m) => num(m.failed))} tone="bad" /></Figure>
+      <Figure label="Failed calls" value={calls ? percent(failed, calls) : '–'} note={calls ? `${count(failed)} of ${plural(calls, 'call')}` : 'no finished calls'}><Spark values={minutes.map((m) => num(m.failed))} tone="bad" /></Figure>
       {(info.stored || num(info.storedKeys) > 0) && <Figure label="Stored" value={bytes(info.storedBytes)} note={`in ${plural(num(info.storedKeys), 'key')}`} />}
     </div>
   );

@@ -27,7 +27,7 @@ export function Keys() {
     <>
       <Head title="Keys" sub="The keys in the memory of workers, of classes and of sticky workflows." cli={cli('key list', [], filter)} json={data} />
       <div class="filters"><div class="row">
-        <input type="search" placeholder="Space" aria-label="Space" value={space ?? ''} onChange={(e) => setQuery({ space: e.currentTarget.value.trim() })} />
+        <input type="search" placeholder="Class or space" aria-label="Class or space" value={space ?? ''} onChange={(e) => setQuery({ space: e.currentTarget.value.trim() })} />
         <input type="search" placeholder="Worker" aria-label="Worker" value={worker ?? ''} onChange={(e) => setQuery({ worker: e.currentTarget.value.trim() })} />
         <select aria-label="State" value={state ?? ''} onChange={(e) => setQuery({ state: e.currentTarget.value })}>
           <option value="">Any state</option>{['idle', 'busy', 'closing'].map((s) => <option key={s}>{s}</option>)}<option value="unbound">no worker</option>

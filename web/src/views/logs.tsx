@@ -1,12 +1,15 @@
 import { useEffect, useRef, useState } from 'preact/hooks';
 import { clock, count, num, stamp } from '../lib/format';
-import { useLive } from '../lib/live';
+import { useLive, useSeldom } from '../lib/live';
 import { href } from '../lib/route';
 import { Card, Empty, Pending } from '../ui/parts';
 
 /** The latest log lines of a run, or of all runs of a key. The list follows new lines, unless the user has scrolled up. */
 export function Logs({ run, stickyKey, isClass }: { run?: string; stickyKey?: string; isClass: boolean }) {
-  const { data, error } = useLive('ListLogs', { run, stickyKey, limit: stickyKey ? 500 : 1000 });
+  const ofRun = useLive('ListLogs', run ? { run, limit: 1000 } : null);
+  // The log of a key is polled, because it can exceed the size of a live update, and the node reads it from many runs.
+  const ofKey = useSeldom('ListLogs', 3, stickyKey ? { stickyKey, limit: 500 } : null);
+  const { data, error } = run ? ofRun : ofKey;
   const [search, setSearch] = useState('');
   const box = useRef<HTMLOListElement>(null);
   const follow = useRef(true);

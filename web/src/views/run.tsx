@@ -198,16 +198,18 @@ function Call({ data: { run, input }, t }: { data: RunDetails; t: TaskRunInfo })
   const [space] = splitKey(run.stickyKey);
   const method = run.call?.method;
   const hasEnded = num(run.finishedMs) > 0;
+  const isUnrecorded = run.refusesRetry && !run.call?.timer;
   const [argument, result] = useMemo(() => [member(input, 'input'), member(t.output, 'output')], [input, t.output]);
   return (
     <div class="split">
       <div class="stack">
+        {isUnrecorded && <p class="notice info"><Icon name="info" /><span>The class doesn’t record its calls, so the history keeps no argument, result, error or log.</span></p>}
         {t.error && <TextCard title="Error" text={errorText(t.error)} class="error" />}
         {hasEnded ? <Card title="Time" note={<Took r={run} />} class="all-times"><CallTimes call={run.call} /></Card>
           : run.waitsFor && <Card title="Why the call waits"><Why id={t.id} kind="task" /></Card>}
-        {method && <TextCard title="Argument" text={argument} />}
+        {method && (argument || !isUnrecorded) && <TextCard title="Argument" text={argument} />}
         <Streamed t={t} />
-        {method && run.status === 'COMPLETED' && <TextCard title="Result" text={result} />}
+        {method && run.status === 'COMPLETED' && (result || !isUnrecorded) && <TextCard title="Result" text={result} />}
         <EarlierAttempts t={t} />
       </div>
       <Card>
