@@ -140,7 +140,7 @@ func (c *client) explainWaits(ctx context.Context, runID string, printer *callPr
 // describeWait returns the reason why the task of a call waits.
 func describeWait(t *limpetv1.TaskRunInfo) string {
 	if code := cause.Code(t.GetWhyCode()); code == cause.NoWorkerAlive || code == cause.NoWorkerRegistered {
-		return "no worker serves this method now; start one, or look for an error in its output"
+		return "no worker serves this method now; its program may be starting, or may have ended"
 	}
 	return t.GetWhy()
 }
@@ -182,7 +182,7 @@ func (c *client) reportFailedCall(ctx context.Context, m methodCall, failed *lim
 	return exit
 }
 
-// readStackTrace returns the error of a failed call with its stack trace, or "" if there is none or no node answers.
+// readStackTrace returns the error of a failed call with its stack trace, or "" if it can't find a stack trace.
 func (c *client) readStackTrace(ctx context.Context, runID string) (text string) {
 	_ = c.do(ctx, c.timeout, func(ctx context.Context, a limpetv1.AdminClient) error {
 		res, err := a.WaitRun(ctx, &limpetv1.GetRunRequest{Id: runID}) // unlike GetRun, it also works at a node that lags

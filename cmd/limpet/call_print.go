@@ -13,7 +13,7 @@ import (
 	"github.com/limpet-dev/limpet/internal/input"
 )
 
-// callAnswer is the last output of a call in the formats for programs. Its first fields are those of a call over HTTP.
+// callAnswer is the last output of a call in the formats for programs. Its first fields match the answer of a call over HTTP.
 type callAnswer struct {
 	RunID      string          `json:"run_id"`
 	Status     string          `json:"status"`

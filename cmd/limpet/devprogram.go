@@ -92,7 +92,7 @@ func (d *devCommand) startProgram(ctx context.Context, token string) (stop func(
 	filtering, stopFilter := context.WithCancel(context.WithoutCancel(ctx))
 	cfg := reload.Config{
 		Agent: agent.Config{
-			Command: d.program.command, Addrs: addrs, Token: token, TLS: secure, DataDir: d.cluster.Path("program"), Version: version(),
+			Command: d.program.command, Addrs: addrs, Token: token, TLS: secure, DataDir: d.cluster.Dir, Version: version(),
 			DrainTimeout: d.program.drainTimeout, StopTimeout: agent.DefaultStopTimeout, Stdin: d.io.in, Stdout: d.io.out, Stderr: d.io.err,
 		},
 		Env:   programEnvironment(os.Environ(), devenv.Read(d.cluster.Path("env"))),
@@ -112,7 +112,7 @@ func (d *devCommand) startProgram(ctx context.Context, token string) (stop func(
 	}, nil
 }
 
-// programEnvironment returns the inherited variables without those that describe another cluster, and with those of this one.
+// programEnvironment returns the inherited variables, with the settings of other clusters replaced by the variables in cluster.
 // The agent then sets the token and the addresses.
 func programEnvironment(inherited []string, cluster map[string]string) []string {
 	env := slices.DeleteFunc(slices.Clone(inherited), func(entry string) bool {

@@ -126,8 +126,12 @@ class Project:
     def call(self, name: str) -> int:
         """Calls a class, checks its count, and returns the version that has answered."""
         command = [str(LIMPET), "call", f"{name}/key", "count"]
-        answer = subprocess.check_output(command, cwd=self.folder, env=self.env, timeout=PATIENCE_SECONDS)
-        version, count = json.loads(answer)
+        done = subprocess.run(
+            command, cwd=self.folder, env=self.env, timeout=PATIENCE_SECONDS, capture_output=True, check=False
+        )
+        if done.returncode:
+            raise SystemExit(done.stderr.decode())
+        version, count = json.loads(done.stdout)
         self.calls[name] += 1
         if count != self.calls[name]:
             raise SystemExit(f"the class {name} has counted {count} of {self.calls[name]} calls")

@@ -27,14 +27,14 @@ const (
 	// after maxSettleTime.
 	quietTime     = 50 * time.Millisecond
 	maxSettleTime = time.Second
-	// A stop that takes longer than stopNoticeTime says what it waits for, and so does a start after startNoticeTime.
+	// The user gets a notice if a stop takes longer than stopNoticeTime, or a start longer than startNoticeTime.
 	stopNoticeTime  = time.Second
 	startNoticeTime = 10 * time.Second
 )
 
 // Config describes a program and its cluster.
 type Config struct {
-	// Agent is the configuration for the agent of each version. Its DataDir is deleted after each one.
+	// Agent is the configuration for the agent of each version. Each agent gets a temporary folder below DataDir.
 	Agent agent.Config
 	// Env is the environment of the program, to which the agent adds its variables.
 	Env   []string
@@ -125,13 +125,21 @@ func (r *reloader) start(ctx context.Context, number int) *version {
 	r.watcher.beginStart()
 	go func() {
 		defer close(v.ended)
-		_ = os.RemoveAll(cfg.DataDir) // each version has a new identity, so it never waits for the lease of another
 		var err error
-		if v.code, err = agent.Run(context.WithoutCancel(ctx), cfg); err != nil {
+		if v.code, err = runAgent(context.WithoutCancel(ctx), cfg); err != nil {
 			v.code, v.outcome = 1, "failed: "+err.Error()
 		}
 	}()
 	return v
+}
+
+// runAgent runs an agent with a new data directory. So it has a new identity, and never waits for the lease of an earlier one.
+func runAgent(ctx context.Context, cfg agent.Config) (code int, err error) {
+	if cfg.DataDir, err = os.MkdirTemp(cfg.DataDir, "agent-"); err != nil {
+		return 0, fmt.Errorf("create the directory of the agent: %w", err)
+	}
+	defer func() { _ = os.RemoveAll(cfg.DataDir) }()
+	return agent.Run(ctx, cfg)
 }
 
 // awaitChange reports what happens to a version, until files have changed. It returns their paths, or nil if ctx is done.
