@@ -57,7 +57,7 @@ func TestCompletionAsksForKeysWithThePrefix(t *testing.T) {
 		isOffered  bool
 	}{
 		{"key get chat/z", "chat/zoe", true},
-		{"key logs ch", "chat/17", true},
+		{"key logs chat/1", "chat/17", true},
 		{"key release ch", "chat/17", true},
 		{"run list --key chat/17", "chat/17", true},
 		{"key list --space ch", "chat", true},
