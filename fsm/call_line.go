@@ -93,7 +93,7 @@ func CountCallsInLine(v state.View, key state.KeyID) int {
 	return count
 }
 
-// LineReason describes how many calls wait behind the call front, and what that call does.
+// LineReason describes the line of a key: the number of calls behind the call front, and the state of that call.
 func LineReason(v state.View, front *state.TaskRun) cause.Reason {
 	behind := CountCallsInLine(v, v.MustRun(front.Run).Sticky.ID) - 1
 	return cause.Because(cause.CallsInLine, itoa(behind), v.Task(front).Name, string(front.Run)).From(frontReason(v, front))

@@ -228,7 +228,9 @@ func explainTaskBriefly(v *tenantWorkers, t *state.TaskRun) *limpetv1.Explanatio
 			why = why.From(*because)
 		}
 		x := explainTaskReason(v.View, t, why)
-		x.Evidence = pinFacts(v.View, t, why)
+		if !fsm.IsCall(v.View, t) { // the summary has all the facts that matter for a call
+			x.Evidence = pinFacts(v.View, t, why)
+		}
 		e.Reasons = append(e.GetReasons(), x)
 	}
 	if t.Status == state.Running {

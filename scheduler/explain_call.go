@@ -17,7 +17,7 @@ import (
 // onWorkerOfKey explains why a call has its worker.
 const onWorkerOfKey = "a call runs on the worker that has its key"
 
-// classKind says whether a space of sticky keys is a class, and where the class keeps its state.
+// classKind distinguishes plain spaces of sticky keys, classes with state in memory, and stored classes.
 type classKind int
 
 const (
@@ -40,7 +40,7 @@ func classKinds(v state.View, tenant state.TenantID) map[string]classKind {
 	return kinds
 }
 
-// savingText says what happens to the state of a key that leaves its worker. The cluster doesn't know whether a class has
+// savingText describes how the state of a key survives a move. The cluster doesn't know whether a class has
 // the hook save.
 func (k classKind) savingText() string {
 	if k == storedClass {

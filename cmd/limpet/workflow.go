@@ -114,7 +114,7 @@ func onLostCell(w *limpetv1.WorkflowInfo) string {
 	return "move"
 }
 
-// freesKeysOfClass reports whether a workflow belongs to a class, but is none of its methods.
+// freesKeysOfClass reports whether a workflow frees the keys of its class, and so is not a method.
 func freesKeysOfClass(w *limpetv1.WorkflowInfo) bool {
 	class, isFree := state.FreedClass(w.GetName())
 	return isFree && class == w.GetClassName()

@@ -37,7 +37,7 @@ var layers = []layer{
 	// does.
 	{dir: "fsm", allowedDirs: []string{"api", "internal/callinput", "internal/choice", "internal/invariant", "internal/naming", "internal/shell"}, deniedLibs: []string{raftLib, memberlistLib, grpcLib, metricsLib}, testOnlyDirs: []string{"scheduler", "internal/triggerexpr"}},
 	// The scheduler also explains its decisions with types of the API.
-	{dir: "scheduler", allowedDirs: []string{"api", "fsm", "internal/expression", "internal/invariant"}, deniedLibs: []string{raftLib, memberlistLib, grpcLib, metricsLib}},
+	{dir: "scheduler", allowedDirs: []string{"api", "fsm", "internal/expression", "internal/invariant", "internal/taskerror"}, deniedLibs: []string{raftLib, memberlistLib, grpcLib, metricsLib}},
 	{dir: "cluster", allowedDirs: []string{"api", "fsm", "cluster", "internal"}, deniedLibs: []string{grpcLib, metricsLib}},
 	// A package below cluster that has its own row can't import the package cluster, or other packages with such a row.
 	{dir: "cluster/lostdata", allowedDirs: []string{"api", "cluster/logstore", "internal/clusterapi"}, deniedLibs: []string{memberlistLib, grpcLib, metricsLib}},
