@@ -143,7 +143,9 @@ test('a key is called, released and deleted, its texts stay text, and the audit 
   await answer.getByText(`refused ${html}`).waitFor();
 
   await page.getByRole('button', { name: 'Release…' }).click();
-  await confirm('Release', page.getByText('Left memory', { exact: true }));
+  // The leader is killed only once, because the node that serves the page can be the next leader.
+  await page.locator('dialog').getByRole('button', { name: 'Release' }).click();
+  await page.getByText('Left memory', { exact: true }).waitFor();
   const calls = page.getByRole('table', { name: 'Finished calls' });
   await calls.getByText('left memory (released)').waitFor();
   await calls.getByText(`refused ${html}`).waitFor();
@@ -160,7 +162,7 @@ test('a key is called, released and deleted, its texts stay text, and the audit 
   await page.evaluate(() => { location.hash = '#/events?view=audit'; });
   const acts = page.getByRole('table', { name: 'Audit log' }).locator('td.main', { hasText: 'notes' });
   await acts.nth(4).waitFor();
-  assert.deepEqual((await acts.allTextContents()).map((text) => text.split(' ')[0]), ['call', 'delete', 'release', 'call', 'call']);
+  assert.deepEqual((await acts.allTextContents()).map((text) => /^key (call|delete|release)/.exec(text)?.[1]), ['call', 'delete', 'release', 'call', 'call']);
 });
 
 test('a webhook is created, and its requests are listed as events', async () => {

@@ -102,7 +102,7 @@ export function describeKey(name) {
 }
 
 /** The reasons in the answer of Explain for the key with waiting calls. */
-export const lineReasons = [{ code: 'CONCURRENCY_LIMIT', label: 'Waiting for its turn', class: 'wait', summary: '1 call waits behind ask, which has run for 10s', evidence: [], clearsWhen: 'the earlier calls have ended', action: '' }];
+export const lineReasons = [{ code: 'CONCURRENCY_LIMIT', label: 'Waiting for its turn', class: 'wait', summary: '1 call waits behind `ask`, which has run for 10s', evidence: [], clearsWhen: 'the earlier calls have ended', action: '' }];
 
 function getClass({ name }) {
   const info = classes.find((c) => c.name === name);

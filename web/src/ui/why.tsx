@@ -66,6 +66,9 @@ const queues: Record<string, string> = { CONCURRENCY_LIMIT: 'the concurrency lim
 
 export const sentence = (s: string): string => s && `${s[0].toUpperCase()}${s.slice(1)}${/[.!?]$/.test(s) ? '' : '.'}`;
 
+/** Shows the parts of a node's text that stand in backticks as code. */
+export const withCode = (text: string) => text.split(/`([^`]+)`/).map((part, i) => (i % 2 ? <code key={i}>{part}</code> : part));
+
 function ahead(q: NonNullable<Explanation['queue']>): string {
   const parts = [[q.aheadByPriority, 'with higher priority'], [q.aheadByAge, 'older'], [q.aheadByPins, 'pinned']] as const;
   const said = parts.filter(([n]) => num(n) > 0).map(([n, what]) => `${count(n)} ${what}`);
@@ -76,8 +79,8 @@ function OneReason({ r, isCall }: { r: ExplainedReason; isCall: boolean }) {
   return (
     <div class={`reason ${r.class}`}>
       <div class="reason-head"><Status value={r.class} bare />{r.label || (isCall ? reasonLabel(r.code, true) : <code>{r.code}</code>)}</div>
-      <p class="summary">{sentence(r.summary)}</p>
-      {r.evidence.length > 0 && <ul>{r.evidence.map((x) => <li key={x}>{x}</li>)}</ul>}
+      <p class="summary">{withCode(sentence(r.summary))}</p>
+      {r.evidence.length > 0 && <ul>{r.evidence.map((x) => <li key={x}>{withCode(x)}</li>)}</ul>}
       {r.clearsWhen && <p class="muted">Resolved when {r.clearsWhen.replace(/^when /, '')}{/[.!?]$/.test(r.clearsWhen) ? '' : '.'}</p>}
       {r.action && <Command text={r.action} />}
     </div>

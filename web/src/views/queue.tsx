@@ -8,11 +8,11 @@ import { KeyName } from '../ui/key';
 import { Card, Empty, Head, Pending } from '../ui/parts';
 import { Status } from '../ui/status';
 import { Table, type Column } from '../ui/table';
-import { sentence, Why } from '../ui/why';
+import { sentence, Why, withCode } from '../ui/why';
 
 const columns: Column<WaitingTask>[] = [
   { title: 'Task', class: 'main', cell: (t) => <><a href={href(['runs', t.runId], { step: t.task })}>{t.task}</a><small class="muted">{t.stickyKey ? <KeyName name={t.stickyKey} /> : t.workflow}</small></> },
-  { title: 'Reason', from: 'medium', class: 'text', cell: (t) => <span class="clamp" title={t.why}>{sentence(t.why)}</span> },
+  { title: 'Reason', from: 'medium', class: 'text', cell: (t) => <span class="clamp" title={t.why}>{withCode(sentence(t.why))}</span> },
   { title: 'Queued for', right: true, cell: (t) => (num(t.waitsMs) > 0 ? duration(num(t.waitsMs)) : <span class="muted">–</span>) },
   { title: 'Fails in', right: true, cell: (t) => (t.failsInSeconds > 0 ? duration(t.failsInSeconds * 1000) : <span class="muted">never</span>) },
 ];
