@@ -8,31 +8,18 @@ import (
 	"time"
 
 	"github.com/spf13/cobra"
-	"google.golang.org/grpc"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/cmd/limpet/internal/output"
 	"github.com/limpet-dev/limpet/fsm/say"
 	"github.com/limpet-dev/limpet/internal/choice"
-	"github.com/limpet-dev/limpet/internal/storedjson"
 	"github.com/limpet-dev/limpet/transport/admin"
 )
 
 func newKey(c *client) *cobra.Command {
 	cmd := &cobra.Command{Use: "key", Short: "Manage sticky keys, which send runs to the worker with their state, and the stored keys of classes"}
-	cmd.AddCommand(newListKeys(c), c.addWatchFlag(&cobra.Command{
-		Use: "get SPACE/KEY", Short: "Show a sticky key: its worker, its fence, its unfinished runs and its stored data", Args: cobra.ExactArgs(1),
-		Long: `Show a sticky key: its worker, its fence and its unfinished runs.
-
-For a key of a stored class, SPACE is the class. The command also shows the state and the timers of such a key, even if no
-worker holds it. This needs a token of the role client or operate. In JSON, the member "stored" has them.`,
-		Annotations: map[string]string{"name": "SPACE/KEY"},
-		Example:     "  limpet key get chat/17",
-		RunE:        func(cmd *cobra.Command, args []string) error { return c.getKey(cmd.Context(), args[0]) },
-	}), newKeyLogs(c), newReleaseKey(c), newDeleteKeys(c), newExportKeys(c), newImportKeys(c))
+	cmd.AddCommand(newListKeys(c), newGetKey(c), newKeyLogs(c), newReleaseKey(c), newDeleteKeys(c), newExportKeys(c), newImportKeys(c))
 	return cmd
 }
 
@@ -114,82 +101,6 @@ func warmOrCold(k *limpetv1.StickyKeyInfo) string {
 		return "warm"
 	}
 	return "cold"
-}
-
-func (c *client) getKey(ctx context.Context, name string) error {
-	return c.call(ctx, c.timeout, func(ctx context.Context, conn grpc.ClientConnInterface) error {
-		res, err := limpetv1.NewAdminClient(conn).GetStickyKey(ctx, &limpetv1.GetStickyKeyRequest{Name: name})
-		if err != nil && status.Code(err) != codes.NotFound {
-			return err
-		}
-		stored := c.readStoredKey(ctx, conn, name)
-		switch {
-		case err != nil && stored == nil:
-			return err
-		case err != nil:
-			key := &limpetv1.StickyKeyInfo{Name: stored.GetSpace() + "/" + stored.GetKey(), Space: stored.GetSpace(), Key: stored.GetKey(), State: admin.UnboundKey}
-			// The user may have written the class in another case.
-			if res, err = limpetv1.NewAdminClient(conn).GetStickyKey(ctx, &limpetv1.GetStickyKeyRequest{Name: key.GetName()}); err != nil {
-				res = &limpetv1.GetStickyKeyResponse{Key: key}
-			}
-		}
-		if c.isForPrograms() {
-			facts := messageToMap(res)
-			if stored != nil {
-				facts["stored"] = storedjson.Describe(stored, true)
-			}
-			return c.printValue(facts)
-		}
-		if err := c.showKey(res); err != nil || stored == nil {
-			return err
-		}
-		return c.showStoredKey(stored)
-	})
-}
-
-func (c *client) showKey(res *limpetv1.GetStickyKeyResponse) error {
-	k := res.GetKey()
-	c.printField("key", output.Key(k.GetName()))
-	if k.GetWorker() == "" {
-		c.printField("state", k.GetState()+"; the worker that gets its next task holds the key")
-	} else {
-		c.printField("state", describeKeyState(k))
-		c.printField("worker", fmt.Sprintf("%s (%s, lease %s), for %s", orDash(k.GetWorkerName()), k.GetWorker(), k.GetWorkerStatus(), formatAge(k.GetSinceMs())))
-		c.printField("fence", fmt.Sprint(k.GetFence()))
-		switch limit := formatTimeLimit(k.GetIdleLimitSeconds()); {
-		case k.GetClosingReason() != "":
-		case k.GetWorkerLost():
-			c.printField("leaves", "when the worker has been away for "+limit+", or earlier if a run can't wait for the worker")
-		default:
-			c.printField("leaves", "after "+limit+" without runs")
-		}
-		if res.GetNotSaved() == "" {
-			c.printField("saved", "by a run of "+res.GetFreeWorkflow())
-		} else {
-			c.printField("saved", "no, because "+res.GetNotSaved())
-		}
-		c.printField("free run", k.GetFreeRun())
-	}
-	if len(res.GetRuns()) == 0 {
-		return nil
-	}
-	c.printField("runs", fmt.Sprintf("%d started, %d not started", k.GetStartedRuns(), k.GetWaitingRuns()))
-	c.printLine("")
-	if err := c.printTable(runHeader, rows(res.GetRuns(), runRow)); err != nil || !res.GetMoreRuns() {
-		return err
-	}
-	return c.printNote("... more runs found; to list them, use `%s`", commandWithValue("limpet run list --key {}", k.GetName()))
-}
-
-// describeKeyState returns the state of a key that a worker holds, as in "idle for 3m, warm".
-func describeKeyState(k *limpetv1.StickyKeyInfo) string {
-	text := k.GetState()
-	if k.GetClosingReason() != "" {
-		text += " (" + k.GetClosingReason() + ")"
-	} else if k.GetIdleSeconds() > 0 {
-		text += " for " + formatSeconds(k.GetIdleSeconds())
-	}
-	return text + ", " + warmOrCold(k)
 }
 
 func newReleaseKey(c *client) *cobra.Command {

@@ -13,8 +13,6 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/cmd/limpet/internal/output"
@@ -24,26 +22,6 @@ import (
 )
 
 // This file shows, lists and deletes the keys of stored classes. key_export.go exports and imports them.
-
-// readStoredKey returns the stored data of the key SPACE/KEY, or nil. If it can't read the data, it prints only a note,
-// because `limpet key get` must also work for the role read, with older nodes, and without a leader.
-func (c *client) readStoredKey(ctx context.Context, conn grpc.ClientConnInterface, name string) *limpetv1.StoredKeyInfo {
-	space, key, _ := strings.Cut(name, "/")
-	if deadline, ok := ctx.Deadline(); ok { // the command's own timeout would discard the rest of the answer
-		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeout(ctx, time.Until(deadline)/2)
-		defer cancel()
-	}
-	res, err := limpetv1.NewMemberClient(conn).GetState(ctx, &limpetv1.GetStateRequest{Space: space, Key: key})
-	switch status.Code(err) {
-	case codes.OK, codes.Unimplemented:
-	case codes.PermissionDenied:
-		c.warn("stored state is not shown, because that needs a token of the role client or operate")
-	default:
-		c.warn("stored state is not shown: " + input.Line(statusMessage(status.Convert(err))))
-	}
-	return res.GetStored()
-}
 
 func (c *client) showStoredKey(k *limpetv1.StoredKeyInfo) error {
 	c.printLine("")

@@ -1,0 +1,122 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"strings"
+
+	"github.com/spf13/cobra"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/internal/input"
+	"github.com/limpet-dev/limpet/internal/storedjson"
+	"github.com/limpet-dev/limpet/transport/admin"
+)
+
+// This file reads the data for `limpet key get`, and decides its exit code. key_page.go prints the data for people.
+
+// maxFinishedRunsOfKey limits the finished runs on the page of a key.
+const maxFinishedRunsOfKey = 10
+
+func newGetKey(c *client) *cobra.Command {
+	return c.addWatchFlag(&cobra.Command{
+		Use: "get SPACE/KEY", Short: "Show a key: its worker or why it left, its stored data, and its waiting and latest calls", Args: cobra.ExactArgs(1),
+		Long: `Show a sticky key: its worker and its fence, or when and why it left its worker, and its unfinished and latest runs.
+
+For a key of a class, SPACE is the class. Each finished call shows how long it waited, and its times in load, in the method and
+in save. The state and the timers of a stored class need a token of the role client or operate.
+
+The exit code is 3 if the key has no worker, no unfinished run and no stored data. The command then still prints the key's
+history, but not in the formats for programs.`,
+		Annotations: map[string]string{"name": "SPACE/KEY"},
+		Example:     "  limpet key get chat/17",
+		RunE: func(cmd *cobra.Command, args []string) error {
+			return c.do(cmd.Context(), c.timeout, func(ctx context.Context, a limpetv1.AdminClient) error { return c.getKey(ctx, a, args[0]) })
+		},
+	})
+}
+
+// keyPage contains all that `limpet key get` shows.
+type keyPage struct {
+	*limpetv1.DescribeKeyResponse
+
+	name string
+	// finished begins with the latest run.
+	finished        []*limpetv1.RunInfo
+	hasMoreFinished bool
+}
+
+func (p *keyPage) isOfClass() bool { return len(p.GetMethods()) > 0 }
+
+func (p *keyPage) exists() bool {
+	return p.GetInUse() != nil || p.GetStored() != nil || p.GetHidesStored()
+}
+
+func (p *keyPage) hasHistory() bool { return p.GetLeft() != nil || len(p.finished) > 0 }
+
+func (c *client) getKey(ctx context.Context, a limpetv1.AdminClient, name string) error {
+	described, err := a.DescribeKey(ctx, &limpetv1.DescribeKeyRequest{Name: name})
+	isOldNode := status.Code(err) == codes.Unimplemented
+	if err != nil && !isOldNode {
+		return err
+	}
+	page := &keyPage{DescribeKeyResponse: cmp.Or(described, &limpetv1.DescribeKeyResponse{}), name: cmp.Or(described.GetExactName(), name)}
+	var notFound error
+	if !page.exists() {
+		// All nodes have this call. Its error also distinguishes an unused key from a node whose data may be out of date.
+		page.InUse, notFound = a.GetStickyKey(ctx, &limpetv1.GetStickyKeyRequest{Name: page.name})
+		if notFound != nil && (status.Code(notFound) != codes.NotFound || c.isForPrograms()) {
+			return notFound
+		}
+		if page.GetInUse().GetKey().GetWorker() != "" { // a worker has got the key between the two calls
+			page.Left = nil
+		}
+	}
+	if !isOldNode { // an old node would read its whole history
+		c.readFinishedRuns(ctx, a, page)
+	}
+	if page.GetHidesStored() {
+		c.warn("stored state is not shown, because that needs a token of the role client or operate")
+	}
+	switch {
+	case c.isForPrograms():
+		return c.printValue(page.facts())
+	case notFound == nil:
+		return c.showKeyPage(page)
+	case page.hasHistory():
+		return cmp.Or[error](c.showKeyPage(page), &exitError{code: exitNotFound, err: errReported})
+	}
+	return notFound
+}
+
+// readFinishedRuns adds the latest finished runs to a page. After an error it only warns, because the rest is still useful.
+func (c *client) readFinishedRuns(ctx context.Context, a limpetv1.AdminClient, page *keyPage) {
+	filter := &runFilter{key: page.name, status: "completed,failed,cancelled", limit: maxFinishedRunsOfKey}
+	var err error
+	if page.finished, page.hasMoreFinished, err = filter.list(ctx, a); err != nil {
+		c.warn("finished runs are not shown: " + input.Line(statusMessage(status.Convert(err))))
+	}
+}
+
+// usage returns the answer of GetStickyKey. For a key that is not in use, it returns an unbound key without runs.
+func (p *keyPage) usage() *limpetv1.GetStickyKeyResponse {
+	space, key, _ := strings.Cut(p.name, "/")
+	unused := &limpetv1.StickyKeyInfo{Name: p.name, Space: space, Key: key, State: admin.UnboundKey}
+	return cmp.Or(p.GetInUse(), &limpetv1.GetStickyKeyResponse{Key: unused})
+}
+
+// facts returns the page for programs. The fields of GetStickyKeyResponse are at the top level, as in earlier releases.
+func (p *keyPage) facts() map[string]any {
+	facts := messageToMap(p.usage())
+	described := messageToMap(p.DescribeKeyResponse)
+	for _, name := range []string{"left", "methods", "is_stored_class", "hides_stored", "events"} {
+		facts[name] = described[name]
+	}
+	facts["finished_runs"] = messageToMap(&limpetv1.ListRunsResponse{Runs: p.finished})["runs"]
+	if p.GetStored() != nil {
+		facts["stored"] = storedjson.Describe(p.GetStored(), true)
+	}
+	return facts
+}

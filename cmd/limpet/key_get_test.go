@@ -1,0 +1,78 @@
+package main
+
+import (
+	"context"
+	"regexp"
+	"testing"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+)
+
+// keyNode is a fake node that holds only the key chat/held. Without described, it lacks DescribeKey, like release 0.1.0.
+type keyNode struct {
+	limpetv1.UnimplementedAdminServer
+
+	described *limpetv1.DescribeKeyResponse
+	finished  []*limpetv1.RunInfo
+}
+
+func heldKey() *limpetv1.GetStickyKeyResponse {
+	return &limpetv1.GetStickyKeyResponse{Key: &limpetv1.StickyKeyInfo{Name: "chat/held", State: "idle", Worker: "w"}, FreeWorkflow: "chat-free"}
+}
+
+func (n keyNode) DescribeKey(ctx context.Context, r *limpetv1.DescribeKeyRequest) (*limpetv1.DescribeKeyResponse, error) {
+	if n.described == nil {
+		return n.UnimplementedAdminServer.DescribeKey(ctx, r)
+	}
+	return n.described, nil
+}
+
+func (keyNode) GetStickyKey(_ context.Context, r *limpetv1.GetStickyKeyRequest) (*limpetv1.GetStickyKeyResponse, error) {
+	if r.GetName() != "chat/held" {
+		return nil, status.Error(codes.NotFound, "unused")
+	}
+	return heldKey(), nil
+}
+
+func (n keyNode) ListRuns(context.Context, *limpetv1.ListRunsRequest) (*limpetv1.ListRunsResponse, error) {
+	return &limpetv1.ListRunsResponse{Runs: n.finished}, nil
+}
+
+func TestKeyGetChoosesItsPageAndExitCode(t *testing.T) {
+	t.Parallel()
+	type described = limpetv1.DescribeKeyResponse
+	methods := []string{"say"}
+	left := &described{Methods: methods, ExactName: "chat/1", Left: &limpetv1.KeyDeparture{Reason: "evicted", Text: "text", WorkerName: "one", Error: "full", FreeRun: "f"}}
+	calls := []*limpetv1.RunInfo{
+		{Id: "f", StickyKey: "chat/1", Status: "FAILED", FreesKey: true, Error: "full", Call: &limpetv1.CallInfo{FreeReason: "evicted"}},
+		{Id: "r", StickyKey: "chat/1", Status: "COMPLETED", Call: &limpetv1.CallInfo{
+			Method: "say", User: "ada", WaitUs: 1200, Times: &limpetv1.CallTimes{LoadUs: 25_000, MethodUs: 3_000_000},
+		}},
+	}
+	for name, c := range map[string]struct {
+		node        keyNode
+		key, format string
+		code        int
+		stdout      string
+	}{
+		"old node, in use":   {keyNode{}, "chat/held", "wide", exitOK, `saved +by a run of chat-free\n$`},
+		"old node, unused":   {keyNode{}, "chat/1", "wide", exitNotFound, `^$`},
+		"class":              {keyNode{described: &described{InUse: heldKey(), Methods: methods}}, "chat/held", "wide", exitOK, `if the class has the hook save`},
+		"stored class":       {keyNode{described: &described{InUse: heldKey(), Methods: methods, IsStoredClass: true}}, "chat/held", "wide", exitOK, `saved +in the cluster`},
+		"hidden state":       {keyNode{described: &described{HidesStored: true}}, "chat/1", "json", exitOK, `"hides_stored": true`},
+		"never called":       {keyNode{described: &described{Methods: methods}}, "chat/1", "wide", exitNotFound, `^$`},
+		"left, for programs": {keyNode{described: left, finished: calls}, "chat/1", "json", exitNotFound, `^$`},
+		"left": {
+			keyNode{described: left, finished: calls}, "Chat/1", "wide", exitNotFound,
+			`(?s)^key +chat/1.*worker one.*evicted: text.*full.*\(left: evicted\) +FAILED.*say +COMPLETED.* 1.2ms +25ms +3s +- +user ada`,
+		},
+	} {
+		code, out, errs := runCLI(t, "key", "get", c.key, "-o", c.format, "--addr", serveAdmin(t, c.node), "--token", "x")
+		if code != c.code || !regexp.MustCompile(c.stdout).MatchString(out) {
+			t.Errorf("%s: got exit code %d, want %d and the output %s:\n%s%s", name, code, c.code, c.stdout, out, errs)
+		}
+	}
+}

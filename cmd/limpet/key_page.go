@@ -1,0 +1,163 @@
+package main
+
+import (
+	"cmp"
+	"fmt"
+	"strings"
+
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/cmd/limpet/internal/output"
+)
+
+// This file prints the page of `limpet key get` for people. Scripts read the lines and the table of earlier releases, so these
+// come first, and call a run a run. The parts below them speak of calls if the key belongs to a class.
+
+func (c *client) showKeyPage(p *keyPage) error {
+	c.printField("key", output.Key(p.usage().GetKey().GetName()))
+	switch k := p.GetInUse().GetKey(); {
+	case k.GetWorker() != "":
+		c.showBoundKey(p)
+	case k != nil:
+		c.printField("state", k.GetState()+"; the worker that gets its next task holds the key")
+	case p.isOfClass():
+		c.printField("state", "not in memory; its next call loads it")
+	default:
+		c.printField("state", "unbound; no worker holds it, and it has no unfinished run")
+	}
+	c.showDeparture(p.GetLeft())
+	c.printField("methods", strings.Join(p.GetMethods(), ", "))
+	if p.GetEvents() > 0 {
+		c.printField("events", fmt.Sprint(p.GetEvents(), " kept for watchers"))
+	}
+	if err := c.showUnfinishedRuns(p); err != nil {
+		return err
+	}
+	if p.GetStored() != nil {
+		if err := c.showStoredKey(p.GetStored()); err != nil {
+			return err
+		}
+	}
+	return c.showFinishedRuns(p)
+}
+
+func (c *client) showBoundKey(p *keyPage) {
+	k := p.GetInUse().GetKey()
+	c.printField("state", describeKeyState(k))
+	c.printField("worker", fmt.Sprintf("%s (%s, lease %s), for %s", orDash(k.GetWorkerName()), k.GetWorker(), k.GetWorkerStatus(), formatAge(k.GetSinceMs())))
+	c.printField("fence", fmt.Sprint(k.GetFence()))
+	switch limit := formatTimeLimit(k.GetIdleLimitSeconds()); {
+	case k.GetClosingReason() != "":
+	case k.GetWorkerLost():
+		c.printField("leaves", "when the worker has been away for "+limit+", or earlier if a run can't wait for the worker")
+	default:
+		c.printField("leaves", "after "+limit+" without runs")
+	}
+	switch res := p.GetInUse(); {
+	case p.GetIsStoredClass():
+		c.printField("saved", "in the cluster, by each call that completes")
+	case res.GetNotSaved() != "":
+		c.printField("saved", "no, because "+res.GetNotSaved())
+	case p.isOfClass(): // only the worker knows the hooks of a class
+		c.printField("saved", "before it leaves, if the class has the hook save")
+	default:
+		c.printField("saved", "by a run of "+res.GetFreeWorkflow())
+	}
+	c.printField("free run", k.GetFreeRun())
+}
+
+// describeKeyState returns the state of a key that a worker holds, as in "idle for 3m, warm".
+func describeKeyState(k *limpetv1.StickyKeyInfo) string {
+	text := k.GetState()
+	if k.GetClosingReason() != "" {
+		text += " (" + k.GetClosingReason() + ")"
+	} else if k.GetIdleSeconds() > 0 {
+		text += " for " + formatSeconds(k.GetIdleSeconds())
+	}
+	return text + ", " + warmOrCold(k)
+}
+
+// showDeparture prints when and why a key has left its last worker. left can be nil.
+func (c *client) showDeparture(left *limpetv1.KeyDeparture) {
+	if left == nil {
+		return
+	}
+	where := "worker " + orDash(cmp.Or(left.GetWorkerName(), left.GetWorker()))
+	if left.GetAtMs() != 0 {
+		where += ", " + formatAge(left.GetAtMs()) + " ago (" + utcTime(left.GetAtMs()) + ")"
+	}
+	c.printField("left", where)
+	why := left.GetText()
+	if left.GetReason() != "" {
+		why = left.GetReason() + ": " + why
+	}
+	c.printField("why", why)
+	if left.GetError() != "" {
+		c.printField("error", "while it left: "+left.GetError()+"; see `"+commandWithValue("limpet run get {}", left.GetFreeRun())+"`")
+	}
+}
+
+func (c *client) showUnfinishedRuns(p *keyPage) error {
+	res := p.GetInUse()
+	if len(res.GetRuns()) == 0 {
+		return nil
+	}
+	c.printField("runs", fmt.Sprintf("%d started, %d not started", res.GetKey().GetStartedRuns(), res.GetKey().GetWaitingRuns()))
+	c.printLine("")
+	row := func(r *limpetv1.RunInfo) []string { return append(runRow(r), starterOf(r.GetCall())) }
+	if err := c.printTable(runHeader+" ?STARTED-BY", rows(res.GetRuns(), row)); err != nil || !res.GetMoreRuns() {
+		return err
+	}
+	return c.printNote("... more runs found; to list them, use `%s`", commandWithValue("limpet run list --key {}", p.name))
+}
+
+func (c *client) showFinishedRuns(p *keyPage) error {
+	if len(p.finished) == 0 {
+		return nil
+	}
+	noun, header, row := "runs", runHeader, runRow
+	if p.isOfClass() {
+		noun, header, row = "calls", "CALL METHOD STATUS ENDED WAIT LOAD IN-METHOD SAVE ?STARTED-BY ?ERROR", finishedCallRow
+	}
+	c.printLine("")
+	c.printLine("latest finished %s:", noun)
+	if err := c.printTable(header, rows(p.finished, row)); err != nil {
+		return err
+	}
+	more := ""
+	if p.hasMoreFinished {
+		more = fmt.Sprintf("; for earlier %s, `%s`", noun, commandWithValue("limpet run list --key {}", p.name))
+	}
+	return c.printNote("for the key's log, use `%s`%s", commandWithValue("limpet key logs {}", p.name), more)
+}
+
+func finishedCallRow(r *limpetv1.RunInfo) []string {
+	call := r.GetCall()
+	method := cmp.Or(call.GetMethod(), r.GetWorkflow()) // other workflows can use the keys of a class
+	if r.GetFreesKey() {
+		method = "(left: " + cmp.Or(call.GetFreeReason(), "unknown") + ")"
+	}
+	times := call.GetTimes()
+	return []string{
+		r.GetId(), method, r.GetStatus(), formatAge(r.GetFinishedMs()) + " ago", formatMicros(call.GetWaitUs()),
+		formatMicros(times.GetLoadUs()), formatMicros(times.GetMethodUs()), formatMicros(times.GetSaveUs()), starterOf(call), orDash(r.GetError()),
+	}
+}
+
+// starterOf returns the timer or the user of a ticket that has started a call, or a dash.
+func starterOf(call *limpetv1.CallInfo) string {
+	switch {
+	case call.GetTimer() != "":
+		return "timer " + call.GetTimer()
+	case call.GetUser() != "":
+		return "user " + call.GetUser()
+	}
+	return "-"
+}
+
+// formatMicros formats the time of a part of a call. It returns a dash for 0, which means that the call had no such part.
+func formatMicros(us int64) string {
+	if us == 0 {
+		return "-"
+	}
+	return formatExactMillis(float64(us) / 1000)
+}
