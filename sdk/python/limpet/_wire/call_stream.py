@@ -59,6 +59,7 @@ class CallStream:
             self._send_frame()
         if not self._frame_bytes:
             loop.call_soon(self._send_frame)
+        times = times if self._accepts_text else ""  # older nodes would log a warning about the unknown field
         number = next(self._ids)
         self._frame.calls.add(id=number, kind=kind, request=request, incarnation=incarnation, call_times=times)
         self._frame_bytes += len(request) + len(times) + _ENVELOPE_BYTES

@@ -48,7 +48,8 @@ export class CallStream {
     if (this.#frameBytes + request.length > maxFrameBytes) this.#sendFrame();
     if (this.#frameBytes === 0) setImmediate(() => this.#sendFrame());
     const id = ++this.#lastId;
-    this.#frame.push({ id, kind, request, callTimes });
+    // Nodes that accept no text would log a warning about the unknown field.
+    this.#frame.push({ id, kind, request, callTimes: this.#acceptsText ? callTimes : undefined });
     this.#frameBytes += request.length + callTimes.length + envelopeBytes;
     const answer = await new Promise<StreamedAnswer | RpcError>((resolve) => this.#answers.set(id, resolve));
     if (answer instanceof RpcError) throw answer;
