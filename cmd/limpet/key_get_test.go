@@ -66,8 +66,8 @@ func TestKeyGetChoosesItsPageAndExitCode(t *testing.T) {
 		"never called":       {keyNode{described: &described{Methods: methods}}, "chat/1", "wide", exitNotFound, `^$`},
 		"left, for programs": {keyNode{described: left, finished: calls}, "chat/1", "json", exitNotFound, `^$`},
 		"left": {
-			keyNode{described: left, finished: calls}, "Chat/1", "wide", exitNotFound,
-			`(?s)^key +chat/1.*worker one.*evicted: text.*full.*\(left: evicted\) +FAILED.*say +COMPLETED.* 1.2ms +25ms +3s +- +user ada`,
+			node: keyNode{described: left, finished: calls}, key: "Chat/1", format: "wide", code: exitNotFound,
+			stdout: `(?s)^key +chat/1.*worker one.*evicted: text.*full.*\(left: evicted\) +FAILED.*say +COMPLETED.* 1.2ms +25ms +3s +- +user ada`,
 		},
 	} {
 		code, out, errs := runCLI(t, "key", "get", c.key, "-o", c.format, "--addr", serveAdmin(t, c.node), "--token", "x")

@@ -136,9 +136,12 @@ func finishedCallRow(r *limpetv1.RunInfo) []string {
 	if r.GetFreesKey() {
 		method = "(left: " + cmp.Or(call.GetFreeReason(), "unknown") + ")"
 	}
-	times := call.GetTimes()
+	wait, times := "-", call.GetTimes()
+	if call != nil {
+		wait = formatExactMillis(float64(call.GetWaitUs()) / 1000)
+	}
 	return []string{
-		r.GetId(), method, r.GetStatus(), formatAge(r.GetFinishedMs()) + " ago", formatMicros(call.GetWaitUs()),
+		r.GetId(), method, r.GetStatus(), formatAge(r.GetFinishedMs()) + " ago", wait,
 		formatMicros(times.GetLoadUs()), formatMicros(times.GetMethodUs()), formatMicros(times.GetSaveUs()), starterOf(call), orDash(r.GetError()),
 	}
 }

@@ -25,9 +25,9 @@ func TestActionsOnAKeyAreAuditedWithTheUser(t *testing.T) {
 			},
 		})
 		client.Listen(t, client.Register(t, &compat.WorkerRegisterRequest{WorkerName: "one", Actions: []string{"chat.say:say"}}))
-		post := func(session *http.Cookie, method, body string, status int) map[string]any {
+		post := func(session *http.Cookie, method, body string, status int) {
 			t.Helper()
-			return b.wantJSON(b.do(1, b.request(http.MethodPost, "/ui/call/"+method, body, session)), status)
+			b.wantJSON(b.do(1, b.request(http.MethodPost, "/ui/call/"+method, body, session)), status)
 		}
 		token := node.Token(t, auth.RoleOperate)
 		claims, err := node.Verifier.Verify(token)
