@@ -154,14 +154,6 @@ func closingFacts(v state.View, b *state.Binding) (out []string) {
 	return out
 }
 
-// absentKeyFacts describes a key of a class that is neither in memory nor has calls.
-func absentKeyFacts(id state.KeyID) []*limpetv1.ExplainedFact {
-	return slices.Concat(
-		facts("worker", "none; the key is not in memory, and no call waits. Its next call loads it on a worker"),
-		facts("details", "`"+say.KeyCommand(id.Name())+"` shows its state, its earlier calls, and why it has left memory"),
-	)
-}
-
 // callSlotHolder describes a call that uses a slot of its worker.
 func callSlotHolder(v state.View, t *state.TaskRun) string {
 	return fmt.Sprintf("`%s` of the key %q has run for %s", v.Task(t).Name, stickyKeyName(v.MustRun(t.Run)), ageText(v, t.AssignedWall))

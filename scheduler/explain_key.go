@@ -11,21 +11,14 @@ import (
 	"github.com/limpet-dev/limpet/fsm/state"
 )
 
-// Key explains a sticky key: when it leaves its worker, and why its first waiting run waits. It returns nil if no worker holds
-// the key and it has no unfinished runs, unless it belongs to a class. The caller sets the state.
+// Key explains a sticky key that a worker holds or that has unfinished runs: when it leaves its worker, and why its first
+// waiting run waits. The caller sets the state.
 func (x Explainer) Key(v state.View, id state.KeyID) *limpetv1.Explanation {
 	e := &limpetv1.Explanation{Kind: kindKey, Id: id.Name(), Name: id.Name()}
 	setStateAge(e, unknownDuration)
 	kind := classKinds(v, id.Tenant())[id.Space()]
 	if kind != noClass {
 		e.ClassName = id.Space()
-	}
-	if !v.HasStickyKey(id) {
-		if kind == noClass {
-			return nil
-		}
-		e.Facts = absentKeyFacts(id)
-		return e
 	}
 	runs := []*state.Run{v.OldestKeyRun(id, state.KeyStaying), v.OldestKeyRun(id, state.KeyReady), v.OldestKeyRun(id, state.KeyDeferred)}
 	if b, ok := v.Binding(id); ok {

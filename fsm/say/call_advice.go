@@ -5,7 +5,6 @@ import (
 	"strings"
 
 	"github.com/limpet-dev/limpet/fsm/cause"
-	"github.com/limpet-dev/limpet/internal/shell"
 )
 
 // Users of classes know calls, methods and keys, but no tasks, actions and pins. So a call has its own guides. callGuides
@@ -100,11 +99,6 @@ func LineAdvice(line cause.Reason) []string {
 		advice[i] = fillPlaceholders(text, line)
 	}
 	return advice
-}
-
-// KeyCommand returns the command line that shows a key.
-func KeyCommand(key string) string {
-	return shell.Fill("limpet key get {}", func(string) string { return key })
 }
 
 // callSummaries returns the summaries of the reasons why a call waits.

@@ -368,7 +368,7 @@ func (g Guide) ForStickyKey(key string, releaseHelps bool) Guide {
 	case releaseHelps:
 		g.Do, g.Caution = shell.Fill("limpet key release {}", name), "the key continues on another worker, without the state that was not saved"
 	default:
-		g.Do, g.Solves, g.Caution = KeyCommand(key), false, ""
+		g.Do, g.Solves, g.Caution = shell.Fill("limpet key get {}", name), false, ""
 	}
 	return g
 }

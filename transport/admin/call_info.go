@@ -3,7 +3,7 @@ package admin
 import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/transport/classes"
+	"github.com/limpet-dev/limpet/internal/classes"
 )
 
 // callInfo returns nil unless the run calls a method, or frees a key of a class.

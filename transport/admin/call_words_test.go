@@ -152,9 +152,8 @@ func TestCallsWaitForTheirTurn(t *testing.T) {
 func TestCallsWaitForAWorkerASlotAndRoom(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
 		k := newRoomCluster(t)
-		wantCallWords(t, k.explain("room/1"), "not in memory", "limpet key get room/1")
-		_, err := k.admin.Explain(k.ctx, &limpetv1.ExplainRequest{Id: "sugar/1"})
-		transporttest.WantError(t, err, refusal(codes.NotFound, "id", "sugar/1"))
+		_, err := k.admin.Explain(k.ctx, &limpetv1.ExplainRequest{Id: "room/1"})
+		transporttest.WantError(t, err, refusal(codes.NotFound, "id", "room/1", "limpet key get"))
 		late := k.callRoom("1", "say")
 		k.cluster.Advance(20 * time.Second)
 		wantCallWords(t, k.explain(late), "start_timeout of 20s: no worker has this method")

@@ -25,7 +25,6 @@ type Explainer interface {
 	Run(v state.View, r *state.Run) *limpetv1.Explanation
 	Pin(v state.View, p *state.Pin) *limpetv1.Explanation
 	Worker(v state.View, w *state.Worker) *limpetv1.Explanation
-	// Key returns nil if the key is not in use, and belongs to no class.
 	Key(v state.View, id state.KeyID) *limpetv1.Explanation
 	// WhyNotSaved returns why no free run would save the state of a key, or "" if one would.
 	WhyNotSaved(v state.View, b *state.Binding) string
@@ -161,10 +160,10 @@ func (s *Service) explainKey(v state.View, tenant state.TenantID, name string) (
 	if err != nil {
 		return nil, err
 	}
-	out := s.cfg.Explainer.Key(v, id)
-	if out == nil {
+	if !v.HasStickyKey(id) {
 		return nil, unusedKeyError("id", name)
 	}
+	out := s.cfg.Explainer.Key(v, id)
 	out.State = keyState(v, id)
 	return out, nil
 }

@@ -4,14 +4,14 @@ import (
 	"cmp"
 	"context"
 	"math"
-	"strings"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/classes"
+	"github.com/limpet-dev/limpet/internal/taskerror"
 	"github.com/limpet-dev/limpet/internal/cpubudget"
 	"github.com/limpet-dev/limpet/transport/call"
-	"github.com/limpet-dev/limpet/transport/classes"
 	"github.com/limpet-dev/limpet/transport/request"
 	"github.com/limpet-dev/limpet/transport/runfilter"
 )
@@ -152,8 +152,7 @@ func stayOfFreeRun(v state.View, r *state.Run) keyStay {
 		stay.worker = cmp.Or(t.Worker, stay.worker)
 	}
 	if t := call.CauseOfEnd(v, r); t != nil && r.Status != state.Completed {
-		firstLine, _, _ := strings.Cut(call.ErrorText(t), "\n")
-		stay.freed.Error = cmp.Or(runInfo(v, r).GetError(), firstLine) // a cancelled run has no error of its own
+		stay.freed.Error = taskerror.FirstLine(call.ErrorText(t))
 	}
 	return stay
 }

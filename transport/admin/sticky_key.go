@@ -17,7 +17,7 @@ const maxListedKeyRuns = 100
 // UnboundKey is the state of a sticky key that no worker holds.
 const UnboundKey = "unbound"
 
-const earlierRunsOfKeyHint = "see `limpet key list`, the stored keys with `limpet key list --stored CLASS`, or the earlier runs of a key with `limpet run list --key`"
+const earlierRunsOfKeyHint = "`limpet key get` shows a key that has left memory, `limpet key list` the keys in use, and `limpet key list --stored CLASS` the stored keys"
 
 func unusedKeyError(field, name string) error {
 	return notFoundError(field, name, "no worker holds this sticky key, and it has no unfinished run", earlierRunsOfKeyHint)

@@ -9,7 +9,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/transport/classes"
+	"github.com/limpet-dev/limpet/internal/classes"
 )
 
 // maxMethodsOfTenant limits the methods of a tenant that have series of their own, and maxMethods those of all tenants. Like a

@@ -15,7 +15,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/transport/classes"
+	"github.com/limpet-dev/limpet/internal/classes"
 )
 
 // pageAge is the maximum age of the page that /metrics serves. All requests within this time get the same page, because
