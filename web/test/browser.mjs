@@ -318,7 +318,7 @@ test('each list of waiting calls names their key and their turn, and no concurre
     await shown(page);
     await page.getByText('Waiting for its turn').first().waitFor();
     await page.getByText(busyKey).first().waitFor();
-    assert.doesNotMatch(await page.locator('main').innerText(), /concurrency limit|max 1 of|0\/1/i, path);
+    assert.doesNotMatch(await page.locator('main').innerText(), /concurrency limit|max 1 of|\b[01]\/1\b/i, path);
   }
   assert.deepEqual(faults, []);
 });
