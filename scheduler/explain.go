@@ -74,7 +74,7 @@ func (Explainer) Run(view state.View, r *state.Run) *limpetv1.Explanation {
 	}
 	e.Placement = pinPlacement(view, r)
 	e.StickyKey = stickyKeyName(r)
-	e.ClassName, e.Method = classOfRun(view, r)
+	e.ClassName, e.Method = view.CallOf(r)
 	if e.Restarts = r.Restarts; r.RestartWhy != nil {
 		e.RestartReason = say.Reason(*r.RestartWhy)
 	}
@@ -243,7 +243,7 @@ func explainTaskBriefly(v *tenantWorkers, t *state.TaskRun) *limpetv1.Explanatio
 	}
 	if r, ok := v.Run(t.Run); ok && r.Sticky != nil {
 		e.StickyKey = stickyKeyName(r)
-		e.ClassName, e.Method = classOfRun(v.View, r)
+		e.ClassName, e.Method = v.CallOf(r)
 	}
 	e.Placement = explainPlacement(v.View, t)
 	return e
@@ -430,7 +430,7 @@ func pinPlacement(v state.View, r *state.Run) *limpetv1.Placement {
 		Worker: string(p.Worker), WorkerName: workerName(v, p.Worker), Code: ReasonPinned, Pin: pinOrigin(v, p),
 		Summary: fmt.Sprintf("pinned %s to %s: %s", p.Strategy, workerName(v, p.Worker), pinReason(v, p)),
 	}
-	if class, _ := classOfRun(v, r); class != "" {
+	if class, _ := v.CallOf(r); class != "" {
 		out.Summary = onWorkerOfKey
 	}
 	return out

@@ -61,22 +61,6 @@ func (k classKind) choose(forClass, other string) string {
 	return forClass
 }
 
-// classOfRun returns the class and the method that a run calls. The method is empty if the run frees a key of the class.
-// Both are empty for other runs.
-func classOfRun(v state.View, r *state.Run) (class, method string) {
-	version, ok := v.Version(r.Version)
-	switch {
-	case !ok || r.Sticky == nil:
-		return "", ""
-	case r.UsesKey() && version.IsMethod():
-		return version.KeySpace, version.Tasks[0].Name
-	}
-	if freed, _ := state.FreedClass(version.Name); r.FreesKey() && freed == r.Sticky.ID.Space() && classKinds(v, r.Tenant)[freed] != noClass {
-		return freed, ""
-	}
-	return "", ""
-}
-
 // forCall returns the workers that matter for a call: those that are not lost. If none of them has the method, it adds
 // the worker with the method that was lost last.
 func (c *tenantWorkers) forCall(t *state.TaskRun) *tenantWorkers {

@@ -12,7 +12,7 @@ import (
 func describePlannedCalls(v state.View, plan *limpetv1.PlanDrainResponse, deadline time.Duration) {
 	for _, x := range plan.GetRuns() {
 		r := v.MustRun(state.RunID(x.GetRunId()))
-		class, method := classOfRun(v, r)
+		class, method := v.CallOf(r)
 		switch {
 		case class == "":
 		case method == "":

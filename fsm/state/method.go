@@ -27,6 +27,46 @@ func (v *Version) IsMethod() bool {
 // FreedClass returns the class whose keys a workflow with this name would free. It returns false for other names.
 func FreedClass(workflow string) (string, bool) { return strings.CutSuffix(workflow, freeSuffix) }
 
+// MemberOf returns the class and the method of a version of a tenant's workflow. The method is empty if the workflow frees the
+// keys of the class. Both are empty for other workflows, also for the free workflow of a space that has no methods.
+func (v View) MemberOf(t TenantID, version *Version) (class, method string) {
+	if version.IsMethod() {
+		return version.KeySpace, version.Tasks[0].Name
+	}
+	class, isFree := FreedClass(version.Name)
+	if !isFree {
+		return "", ""
+	}
+	if _, hasMethod := v.FindWorkflow(t, class+".", func(w *Workflow) bool {
+		latest := v.MustVersion(w.Latest)
+		return latest.IsMethod() && latest.KeySpace == class
+	}); !hasMethod {
+		return "", ""
+	}
+	return class, ""
+}
+
+// CallOf is like [View.MemberOf] for a run, which must also use or free a key of the class. It takes the latest version of the
+// workflow if the run's own was deleted.
+func (v View) CallOf(r *Run) (class, method string) {
+	if r.Sticky == nil {
+		return "", ""
+	}
+	version, ok := v.Version(r.Version)
+	if !ok {
+		flow, exists := v.WorkflowByID(r.Workflow)
+		if !exists {
+			return "", ""
+		}
+		version = v.MustVersion(flow.Latest)
+	}
+	class, method = v.MemberOf(r.Tenant, version)
+	if class != r.Sticky.ID.Space() || (method == "") != r.FreesKey() {
+		return "", ""
+	}
+	return class, method
+}
+
 // CallTimes contains the time that a worker has spent on the parts of an attempt. No rule reads it.
 type CallTimes struct{ Load, Method, Save time.Duration }
 

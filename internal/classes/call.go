@@ -23,12 +23,12 @@ type Call struct {
 
 // CallOf returns false if the run doesn't belong to a class.
 func CallOf(v state.View, r *state.Run) (c Call, isCall bool) {
-	if r.Sticky == nil || len(r.Tasks) != 1 {
+	class, method := v.CallOf(r)
+	if class == "" || len(r.Tasks) != 1 {
 		return c, false
 	}
-	class, method := memberOfRun(v, r)
 	t, hasTask := v.TaskRun(r.Tasks[0])
-	if !hasTask || class != r.Sticky.ID.Space() || (method == "") != r.FreesKey() {
+	if !hasTask {
 		return c, false
 	}
 	c.Method = method
@@ -69,29 +69,4 @@ func FreeInputOf(r *state.Run) (in FreeInput) {
 		return FreeInput{}
 	}
 	return in
-}
-
-// memberOfRun is like [MemberOf] for the version of a run. It takes the latest version if the run's own was deleted.
-func memberOfRun(v state.View, r *state.Run) (class, method string) {
-	version, ok := v.Version(r.Version)
-	if !ok {
-		flow, exists := v.WorkflowByID(r.Workflow)
-		if !exists {
-			return "", ""
-		}
-		version = v.MustVersion(flow.Latest)
-	}
-	return MemberOf(version)
-}
-
-// MemberOf returns the class and the method that a version of a workflow has the shape of. The method is empty if the
-// workflow has the name of a free workflow, and both are empty for other workflows.
-func MemberOf(version *state.Version) (class, method string) {
-	if version.IsMethod() {
-		return version.KeySpace, version.Tasks[0].Name
-	}
-	if class, ok := state.FreedClass(version.Name); ok {
-		return class, ""
-	}
-	return "", ""
 }

@@ -219,3 +219,19 @@ func TestWorkflowsNameTheirClass(t *testing.T) {
 		}
 	})
 }
+
+func TestAFreeWorkflowWithoutMethodsIsNoClass(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		k := newRoomCluster(t)
+		id := k.client.Register(t, &compat.WorkerRegisterRequest{
+			WorkerName: "a", Actions: []string{"say:say", "sugar-free:free"}, SlotConfig: map[string]int32{"default": 1},
+			Labels: map[string]*compat.WorkerLabels{"limpet.key.sugar": {StrValue: new("free=sugar-free")}},
+		})
+		worker := k.client.Listen(t, id)
+		k.warmUp(worker, "sugar/1")
+		k.call("ReleaseStickyKey", "name=sugar/1")
+		if r := k.getRun(worker.Next(t).GetWorkflowRunId()).GetRun(); !r.GetFreesKey() || r.GetCall() != nil {
+			t.Errorf("got %v, want a free run without the fields of a call", r)
+		}
+	})
+}

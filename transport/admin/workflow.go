@@ -11,7 +11,6 @@ import (
 	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/say"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/classes"
 	"github.com/limpet-dev/limpet/internal/input"
 	"github.com/limpet-dev/limpet/transport/call"
 	"github.com/limpet-dev/limpet/transport/request"
@@ -175,7 +174,7 @@ func workflowInfo(v state.View, w *state.Workflow) *limpetv1.WorkflowInfo {
 	if !ok {
 		return out
 	}
-	out.ClassName = classOfWorkflow(v, w, ver)
+	out.ClassName, _ = v.MemberOf(w.Tenant, ver)
 	out.Notes = say.Missing(call.DescribeUnserved(v, ver), len(ver.Crons) > 0 && !v.Has(feature.Schedules), len(ver.Filters) > 0 && !v.Has(feature.EventFilters))
 	if hasPlainKeyLimit(ver) {
 		out.Notes = append(out.Notes, "its code declares a sticky key, but a node of an older release has stored it as a plain limit; restart its workers after the upgrade")
@@ -195,18 +194,6 @@ func workflowInfo(v state.View, w *state.Workflow) *limpetv1.WorkflowInfo {
 		}
 	}
 	return out
-}
-
-// classOfWorkflow returns the class whose method the workflow is, or whose keys it frees. It returns "" for other workflows.
-func classOfWorkflow(v state.View, w *state.Workflow, latest *state.Version) string {
-	class, method := classes.MemberOf(latest)
-	if class == "" || method != "" {
-		return class
-	}
-	if _, exists := classes.Find(classes.All(v, w.Tenant), class); !exists {
-		return ""
-	}
-	return class
 }
 
 // workflowDetails returns a workflow with the tasks of its newest version, and with its versions.
