@@ -1,6 +1,7 @@
 package fsm
 
 import (
+	"cmp"
 	"time"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
@@ -38,16 +39,15 @@ func CallAhead(v state.View, t *state.TaskRun, why cause.Reason) *state.TaskRun 
 	if why.Code != cause.LimitFull && why.Code != cause.KeyLineFull || !IsCall(v, t) {
 		return nil
 	}
-	key := v.MustRun(t.Run).Sticky.ID
-	front := FrontCall(v, key)
-	if why.Code == cause.LimitFull {
-		limit, holder := why.Args[0], state.RunID(why.Args[4])
-		if limit != limpetv1.StickyKeyPrefix+key.Space() {
-			return nil
-		}
-		if r, ok := v.Run(holder); ok {
-			front = v.MustTaskRun(r.Tasks[0])
-		}
+	r := v.MustRun(t.Run)
+	key := r.Sticky.ID
+	// A shared call has no turn. The search for the front could also read all shared calls of the key, for each of them.
+	if v.IsSharedCall(r) || why.Code == cause.LimitFull && why.Args[0] != limpetv1.StickyKeyPrefix+key.Space() {
+		return nil
+	}
+	front := holderOfTurn(v, key, why)
+	if front == nil {
+		front = FrontCall(v, key)
 	}
 	if front == nil || front.ID == t.ID {
 		return nil
@@ -68,14 +68,22 @@ func FrontCall(v state.View, key state.KeyID) *state.TaskRun {
 			return t
 		}
 		// A newer call has overtaken the oldest one, for example with a higher priority.
-		if why := WaitReason(v, t); why.Code == cause.LimitFull {
-			if holder, ok := v.Run(state.RunID(why.Args[4])); ok {
-				return v.MustTaskRun(holder.Tasks[0])
-			}
-		}
-		return t
+		return cmp.Or(holderOfTurn(v, key, WaitReason(v, t)), t)
 	}
 	return nil
+}
+
+// holderOfTurn returns the call of a key that holds the limit which why names, or nil. Other workflows can use the keys of a
+// class too, and any run can hold their limits.
+func holderOfTurn(v state.View, key state.KeyID, why cause.Reason) *state.TaskRun {
+	if why.Code != cause.LimitFull {
+		return nil
+	}
+	r, ok := v.Run(state.RunID(why.Args[4]))
+	if !ok || !r.UsesKey() || r.Sticky.ID != key {
+		return nil
+	}
+	return v.MustTaskRun(r.Tasks[0])
 }
 
 // CountCallsInLine returns the number of unfinished calls of a key, without the shared calls that run beside them.

@@ -235,3 +235,20 @@ func TestAFreeWorkflowWithoutMethodsIsNoClass(t *testing.T) {
 		}
 	})
 }
+
+func TestARunWithoutTheKeyIsNeverAtTheFrontOfItsLine(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		k := newRoomCluster(t)
+		k.client.PutWorkflow(t, &compatv1.CreateWorkflowVersionRequest{
+			Name: "say", Tasks: []*compatv1.CreateTaskOpts{{ReadableId: "say", Action: "say:say"}},
+			Concurrency: &compatv1.Concurrency{Expression: "'all'", MaxRuns: new(int32(1)), LimitStrategy: new(compatv1.ConcurrencyLimitStrategy_GROUP_ROUND_ROBIN)},
+		})
+		_, worker := k.addWorker("a", "max=1")
+		holder := string(k.client.Trigger(t, &compatv1.TriggerWorkflowRequest{Name: "say", Input: "{}"}))
+		worker.Started(t, worker.Next(t))
+		waiting := k.say("room/1")
+		if e := k.explain("room/1"); e.GetRunId() != waiting || e.GetPrimary() != "CONCURRENCY_LIMIT" || !strings.Contains(e.GetReasons()[0].GetAction(), holder) {
+			t.Errorf("got %v, want the run %s, which waits for the limit that %s holds", e, waiting, holder)
+		}
+	})
+}
