@@ -186,7 +186,7 @@ func (Explainer) PlanDrainUntilIdle(v state.View, w *state.Worker, deadline time
 	plan := planDrain(v, w)
 	plan.KeepsKeysUntilIdle = true
 	keepWaitingRunsOfKeys(v, w, plan)
-	describePlannedCalls(v, plan, deadline)
+	finishPlan(v, plan, deadline)
 	for _, space := range plan.GetKeys() {
 		var idle time.Duration
 		for _, key := range space.GetKeys() {

@@ -35,8 +35,14 @@ const (
 // changes nothing. deadline is the time until the drain ends in any case, or 0.
 func (Explainer) PlanDrain(v state.View, w *state.Worker, deadline time.Duration) *limpetv1.PlanDrainResponse {
 	plan := planDrain(v, w)
-	describePlannedCalls(v, plan, deadline)
+	finishPlan(v, plan, deadline)
 	return plan
+}
+
+// finishPlan describes and counts the calls among all runs of a plan, and then shortens the list of runs.
+func finishPlan(v state.View, plan *limpetv1.PlanDrainResponse, deadline time.Duration) {
+	describePlannedCalls(v, plan, deadline)
+	plan.Runs = plan.GetRuns()[:min(len(plan.GetRuns()), maxListedRuns)]
 }
 
 func planDrain(v state.View, w *state.Worker) *limpetv1.PlanDrainResponse {
@@ -67,10 +73,8 @@ func planDrain(v state.View, w *state.Worker) *limpetv1.PlanDrainResponse {
 	}
 	slices.SortStableFunc(all, func(a, b planned) int { return cmp.Compare(a.rank, b.rank) })
 	out := &limpetv1.PlanDrainResponse{WorkerId: string(w.ID), WorkerName: w.Name, OnlyHere: tasksOnlyOnWorker(v, w), Keys: planKeys(v, w)}
-	for i, x := range all {
-		if i < maxListedRuns {
-			out.Runs = append(out.Runs, x.PlannedRun)
-		}
+	for _, x := range all {
+		out.Runs = append(out.Runs, x.PlannedRun)
 		out.Outcomes = addToVerdictCount(out.GetOutcomes(), x.GetOutcome())
 	}
 	return out

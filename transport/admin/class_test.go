@@ -294,3 +294,20 @@ func TestMetricsShowTheRoomForKeys(t *testing.T) {
 		want(`key_room{class="chat"} +Inf`, `keys{class="chat",state="waiting"} 0`, `workers{class="chat"} 2`)
 	})
 }
+
+func TestThePlanOfADrainAlsoCountsTheCallsThatItDoesNotList(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		const calls = 101
+		c := newServedClass(t)
+		w := c.addWorker("a", 0, calls, &limpetv1.WorkerClass{})
+		for i := range calls {
+			c.say(fmt.Sprint(i))
+			w.Started(t, w.Next(t))
+		}
+		plan, err := c.admin.PlanDrain(c.ctx, &limpetv1.PlanDrainRequest{Worker: "a", DeadlineMs: 1000})
+		must(t)(plan, err)
+		if plan.GetMayBeInterrupted() != calls || len(plan.GetRuns()) != calls-1 {
+			t.Errorf("%d calls may be interrupted, and %d are listed; want %d and %d", plan.GetMayBeInterrupted(), len(plan.GetRuns()), calls, calls-1)
+		}
+	})
+}
