@@ -7,6 +7,8 @@ import (
 	"sync"
 	"time"
 
+	"github.com/limpet-dev/limpet/fsm/cause"
+	"github.com/limpet-dev/limpet/fsm/say"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/runindex"
 )
@@ -20,7 +22,7 @@ const (
 	// readBatch limits the runs that are read while the lock is held.
 	readBatch = 2048
 	// A tenant has statistics for up to maxClasses classes with maxMethods methods, and all tenants together for tenantShares
-	// times as many. A class needs up to 300 kB, and a method about 10 kB.
+	// times as many. A class needs up to about 1 MB, and a method about 10 kB.
 	maxClasses, maxMethods = 100, 500
 	tenantShares           = 4
 )
@@ -156,9 +158,16 @@ func (r *Recorder) record(v state.View, run *state.Run, c Call) {
 		lists.slowest.Offer(RankedKey{Key: key, Score: int64(total), Run: run.ID, Call: c})
 	}
 	if run.Status == state.Failed {
-		firstLine := strings.Clone(runindex.RowOf(run, v.TasksOf(run)).Error) // don't keep the whole error in memory
-		lists.failing.add(key, &RankedKey{Key: key, Run: run.ID, Call: c, Error: firstLine})
+		lists.failing.add(key, &RankedKey{Key: key, Run: run.ID, Call: c, Error: errorToKeep(v, run)})
 	}
+}
+
+// errorToKeep returns the first line of the error of a failed run, unless its class records no errors.
+func errorToKeep(v state.View, run *state.Run) string {
+	if run.Unrecorded {
+		return say.Reason(cause.Because(cause.ResultNotRecorded))
+	}
+	return strings.Clone(runindex.RowOf(run, v.TasksOf(run)).Error) // don't keep the whole error in memory
 }
 
 // recordsFor returns the records for a call that has ended at a time, and creates them if necessary. It returns nil at a limit.

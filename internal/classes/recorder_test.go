@@ -96,3 +96,12 @@ func TestRecordsAreLimitedUntilTheyAreOld(t *testing.T) {
 		})
 	}
 }
+
+func TestAWithdrawnEvictionDoesNotCount(t *testing.T) {
+	for status, want := range map[state.Status]int64{state.Completed: 1, state.Failed: 1, state.Cancelled: 0} {
+		run := &state.Run{Status: status, Input: []byte(`{"reason":"evicted"}`), Sticky: &state.RunKey{Stage: state.KeyFreeing}}
+		if got := countsOf(run); got != (Counts{Evictions: want}) {
+			t.Errorf("%s: got %+v, want %d evictions", status, got, want)
+		}
+	}
+}

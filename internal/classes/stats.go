@@ -48,7 +48,7 @@ func countsOf(r *state.Run) (c Counts) {
 	switch {
 	case !r.FreesKey():
 		c.Calls = 1
-	case FreeReason(r) == state.KeyEvicted.String():
+	case r.Status != state.Cancelled && FreeReason(r) == state.KeyEvicted.String(): // a new call cancels the eviction of its key
 		return Counts{Evictions: 1}
 	default:
 		return c

@@ -311,3 +311,16 @@ func TestThePlanOfADrainAlsoCountsTheCallsThatItDoesNotList(t *testing.T) {
 		}
 	})
 }
+
+func TestAClassThatRecordsNoErrorsListsItsFailingKeysWithoutThem(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		c := newServedClass(t)
+		putChat(t, c.client.Conn, &limpetv1.ClassOptions{Unrecorded: true})
+		w := c.addWorker("a", 0, 1, &limpetv1.WorkerClass{})
+		c.say("1")
+		c.end(w, "0,1,0", "a secret")
+		if failing := c.get().GetFailing(); len(failing) != 1 || strings.Contains(failing[0].GetError(), "secret") {
+			t.Errorf("got the failing keys %v, want one without its error", failing)
+		}
+	})
+}
