@@ -180,3 +180,16 @@ func TestSearchByKeyIsBoundedAndExact(t *testing.T) {
 		}
 	})
 }
+
+func TestLogOfAKeyAcceptsItsClassInAnotherCase(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		k := newRoomCluster(t)
+		_, worker := k.addRoomWorker("a")
+		k.callRoom("1", "say")
+		k.logLine(worker.Next(t).GetTaskRunExternalId(), "a")
+		res, err := k.admin.ListLogs(k.ctx, &limpetv1.ListLogsRequest{StickyKey: "Room/1"})
+		if must(t)(res, err); loggedMessages(res) != "a" {
+			t.Errorf("got the log %q, want the line of room/1", loggedMessages(res))
+		}
+	})
+}
