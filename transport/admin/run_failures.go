@@ -56,6 +56,9 @@ func (s *Service) ListFailures(ctx context.Context, r *limpetv1.ListRunsRequest)
 	})
 	out.Groups, out.TotalGroups, out.More = sorted[:min(len(sorted), page.limit)], int64(len(sorted)), out.GetMore() || resume != nil
 	for _, g := range out.GetGroups() {
+		if err := cpubudget.Yield(ctx); err != nil {
+			return nil, err
+		}
 		g.ExampleKey = s.keyOfEndedRun(ctx, v, f.Tenant, g.GetExampleRun())
 	}
 	return out, nil
