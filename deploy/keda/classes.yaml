@@ -30,7 +30,7 @@ spec:
         # The keys in memory and the waiting keys. Full workers are a quarter above the threshold, so KEDA adds workers until no key is
         # evicted. To add workers only for keys that would otherwise wait, replace the sum by max(limpet_class_keys_needed{class="chat"}).
         query: >-
-          (sum(max by (state) (limpet_class_keys{class="chat"})) or vector(0))
+          sum(max by (state) (limpet_class_keys{class="chat"}))
           and on () (max(limpet_ready) == 1)
         threshold: "80"
         ignoreNullValues: "false" # without a result, the number of workers stays

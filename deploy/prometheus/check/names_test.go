@@ -239,12 +239,14 @@ func evaluate(t *testing.T, query string, values map[string]int) promql.Vector {
 func TestKEDAAsksForEnoughRoomForKeys(t *testing.T) {
 	query, _ := readKEDAExample(t, "classes.yaml")
 	const ready = "limpet_ready{"
-	keys := func(class, state string) string { return fmt.Sprintf("limpet_class_keys{class=%q,state=%q,", class, state) }
+	keys := func(class, state string) string {
+		return fmt.Sprintf("limpet_class_keys{class=%q,state=%q,", class, state)
+	}
 	for name, c := range map[string]struct {
 		values map[string]int
 		want   []float64
 	}{
-		"before the first worker": {map[string]int{ready: 1}, []float64{0}},
+		"the class has no series": {map[string]int{ready: 1}, nil},
 		"keys in all states":      {map[string]int{ready: 1, keys("chat", "busy"): 3, keys("chat", "idle"): 90, keys("chat", "waiting"): 2}, []float64{95}},
 		"keys of another class":   {map[string]int{ready: 1, keys("chat", "idle"): 1, keys("room", "idle"): 500}, []float64{1}},
 		"no node is ready":        {map[string]int{ready: 0, keys("chat", "idle"): 1}, nil},
