@@ -78,8 +78,8 @@ func WithEndpoints(addrs ...string) Option {
 // a warning if a node is on another machine.
 func WithTLS(cfg *tls.Config) Option { return func(c *config) { c.tls = cfg } }
 
-// WithoutTLS makes the client ignore the variables for TLS. Connections are then not encrypted, except with [WithTLS].
-func WithoutTLS() Option { return func(c *config) { c.ignoresTLSVariables = true } }
+// WithoutTLS makes the client connect without TLS, even if the variables or an earlier [WithTLS] ask for it.
+func WithoutTLS() Option { return func(c *config) { c.tls, c.ignoresTLSVariables = nil, true } }
 
 // WithLogger sets the logger of the SDK. By default, the SDK logs only a few warnings, to
 // [slog.Default]: that the token is sent without encryption, that no node answers, and that a part

@@ -52,4 +52,11 @@ func TestWithTLSOverridesEnvironment(t *testing.T) {
 	if err := c.configureTLS(os.Getenv); err != nil || c.tlsConfig == nil || c.tlsConfig() != own {
 		t.Errorf("got another TLS configuration than the program has set; error %v", err)
 	}
+
+	t.Setenv("LIMPET_TLS", "true")
+	c = config{tls: own}
+	WithoutTLS()(&c)
+	if err := c.configureTLS(os.Getenv); err != nil || c.tlsConfig != nil {
+		t.Errorf("WithoutTLS: got TLS %v and error %v", c.tlsConfig != nil, err)
+	}
 }

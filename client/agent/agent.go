@@ -19,6 +19,7 @@ import (
 
 	"github.com/limpet-dev/limpet/client/internal/member"
 	"github.com/limpet-dev/limpet/client/internal/nodes"
+	"github.com/limpet-dev/limpet/internal/agentdev"
 	"github.com/limpet-dev/limpet/internal/netlimit"
 	"github.com/limpet-dev/limpet/internal/tlsfiles"
 )
@@ -33,6 +34,7 @@ var ErrTaken = errors.New("another process uses this identity")
 // Agent runs one program and forwards its calls to the cluster.
 type Agent struct {
 	cfg      Config
+	dev      *agentdev.Mode // nil, except in `limpet dev`
 	log      *slog.Logger
 	dataDir  *dataDir
 	nodes    *nodes.Set
@@ -55,7 +57,7 @@ func Run(ctx context.Context, cfg Config) (code int, err error) {
 	if err := cfg.setDefaultsAndCheck(); err != nil {
 		return 0, err
 	}
-	a := &Agent{cfg: cfg, log: cfg.Logger, maxIdentityChecks: maxIdentityChecks}
+	a := &Agent{cfg: cfg, log: cfg.Logger, dev: agentdev.ModeOf(ctx), maxIdentityChecks: maxIdentityChecks}
 	if a.dataDir, err = openDataDir(cfg.DataDir, cfg.Identity); err != nil {
 		return 0, err
 	}
@@ -73,8 +75,8 @@ func Run(ctx context.Context, cfg Config) (code int, err error) {
 	}
 	defer a.member.Close()
 	a.proxy = newProxy(a.nodes, a.dataDir, cfg.Token, a.member.Name, cfg.Logger)
-	if cfg.Development != nil {
-		a.proxy.onServing = cfg.Development.OnServing
+	if a.dev != nil {
+		a.proxy.onServing = a.dev.OnServing
 	}
 	stop, err := a.startLocalServers(ctx)
 	if err != nil {
@@ -116,7 +118,7 @@ func (a *Agent) startLocalServers(ctx context.Context) (stop func(), err error) 
 	go func() { _ = rest.Serve(conns.Listener(web)) }()  // returns after Close
 	a.endpoint = ln.Addr().String()
 	kind := "1"
-	if a.cfg.Development != nil {
+	if a.dev != nil {
 		kind = "dev"
 	}
 	a.addedEnv = []string{
@@ -154,8 +156,8 @@ func (a *Agent) environment() []string {
 		ours[name] = true
 	}
 	inherited := os.Environ()
-	if a.cfg.Development != nil {
-		inherited = a.cfg.Development.Env
+	if a.dev != nil {
+		inherited = a.dev.Env
 	}
 	var out []string
 	for _, e := range inherited {
@@ -180,7 +182,7 @@ func (a *Agent) startProgram() (*process, error) {
 	a.reaper.mu.Lock()
 	defer a.reaper.mu.Unlock()
 	defer a.terminal.prepareStart()()
-	p, err := startProcess(&a.cfg, a.environment())
+	p, err := startProcess(&a.cfg, a.environment(), a.dev != nil)
 	if err != nil {
 		return nil, err
 	}
@@ -216,8 +218,8 @@ func (a *Agent) superviseProgram(ctx context.Context, p *process) (stopped bool)
 			by = s
 		}
 	}
-	if a.cfg.Development != nil {
-		a.cfg.Development.OnDrained()
+	if a.dev != nil {
+		a.dev.OnDrained()
 	}
 	p.stop(by, a.cfg.StopTimeout, a.cfg.Signals)
 	return true

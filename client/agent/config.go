@@ -8,6 +8,7 @@ import (
 	"log/slog"
 	"net"
 	"os"
+	"os/exec"
 	"strings"
 	"time"
 
@@ -73,8 +74,6 @@ type Config struct {
 	// Signals stops the agent. After the first value, the agent drains the workers and stops the program. A further
 	// value ends the drain, or kills the program if the drain is over. Signals can be nil.
 	Signals <-chan os.Signal
-	// Development is nil, except in `limpet dev`.
-	Development *Development
 }
 
 // Default values of [Config].
@@ -135,5 +134,8 @@ func (c *Config) setDefaultsAndCheck() error {
 	if _, _, err := net.SplitHostPort(c.Listen); err != nil {
 		return fmt.Errorf("listen is %q: must be host:port", c.Listen)
 	}
-	return FindProgram(c.Command[0]) // check this before the agent registers or writes anything
+	if _, err := exec.LookPath(c.Command[0]); err != nil { // check this before the agent registers or writes anything
+		return startError(c.Command[0], err)
+	}
+	return nil
 }

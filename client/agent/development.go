@@ -1,31 +1,11 @@
 package agent
 
 import (
-	"os/exec"
 	"syscall"
 	"time"
-
-	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 )
 
-// Development adapts an agent to `limpet dev`, where a person waits for each restart, and programs often run below a
-// launcher such as `go run` or `npx`. The agent then notices the end of a drain sooner, gives all processes of the program
-// the time to exit, and makes sure that they end even if the agent is killed.
-//
-// All functions must be set. They can be called from any goroutine, and must not block.
-type Development struct {
-	// Env replaces the agent's own environment as the basis of the program's.
-	Env []string
-	// OnServing is called when a worker of the program can get tasks, and again after each reconnection.
-	OnServing func(workerName string)
-	// OnDraining is called repeatedly while a drain waits.
-	OnDraining func(*limpetv1.DrainInfo)
-	// OnDrained is called when the drain is over, just before the program is asked to exit.
-	OnDrained func()
-	// OnExit is called when the program has exited, with a text such as "ended with status 1".
-	OnExit func(how string)
-}
-
+// These times apply in the mode for `limpet dev`, which the package internal/agentdev describes.
 const (
 	developmentDrainPollInterval = 25 * time.Millisecond
 	developmentExitReportTimeout = 3 * time.Second
@@ -33,14 +13,6 @@ const (
 	// killedGroupTimeout limits the wait for killed processes, which release their ports only when they have exited.
 	killedGroupTimeout = 2 * time.Second
 )
-
-// FindProgram returns a [*StartError] if the program doesn't exist or isn't executable.
-func FindProgram(name string) error {
-	if _, err := exec.LookPath(name); err != nil {
-		return startError(name, err)
-	}
-	return nil
-}
 
 // endGroup ends the processes that remain after the first process of the program. A launcher can exit on SIGTERM long before
 // its child, so during a stop they may run until the stop kills them.

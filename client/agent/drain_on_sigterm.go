@@ -60,7 +60,7 @@ func (a *Agent) drain(ctx context.Context, p *process) {
 		cancel()
 	}()
 	interval := drainPollInterval
-	if a.cfg.Development != nil {
+	if a.dev != nil {
 		interval = developmentDrainPollInterval
 	}
 	tick := time.NewTicker(interval)
@@ -118,8 +118,8 @@ func (a *Agent) isDrained(ctx context.Context, worker, incarnation string, logge
 		a.log.Debug("drain", "worker", worker, "error", err)
 		return ctx.Err() == nil && !isRetryable(err) // true if the worker no longer exists or the node does not support drains, because there is nothing to wait for then
 	}
-	if a.cfg.Development != nil && !d.GetDrained() {
-		a.cfg.Development.OnDraining(d)
+	if a.dev != nil && !d.GetDrained() {
+		a.dev.OnDraining(d)
 	}
 	progress := drainProgress{blockers: len(d.GetBlockers()), keys: d.GetKeys()}
 	if last, hasLogged := logged[worker]; !d.GetDrained() && (!hasLogged || last != progress) {

@@ -65,7 +65,7 @@ func (a *Agent) handleProgramSignals(p *process) {
 }
 
 func (a *Agent) forwardSignal(p *process, s syscall.Signal) {
-	if s == syscall.SIGHUP && a.cfg.Development != nil {
+	if s == syscall.SIGHUP && a.dev != nil {
 		return // when the terminal is closed, `limpet dev` stops the program with a hand-over
 	}
 	switch s {

@@ -1,15 +1,15 @@
 package agent
 
 import (
-	"errors"
 	"fmt"
-	"io/fs"
 	"os"
 	"os/exec"
 	"runtime"
 	"sync/atomic"
 	"syscall"
 	"time"
+
+	"github.com/limpet-dev/limpet/internal/agentdev"
 )
 
 // signalExitBase is the number that shells add to a signal to get the exit code of a program.
@@ -34,7 +34,7 @@ type process struct {
 
 // startProcess starts the program. Linux kills the program when the thread that started it ends, so the same thread also waits
 // for the program.
-func startProcess(cfg *Config, env []string) (*process, error) {
+func startProcess(cfg *Config, env []string, isDevelopment bool) (*process, error) {
 	cmd := exec.Command(cfg.Command[0], cfg.Command[1:]...) //nolint:noctx // a context would kill the program, but the agent first asks it to end
 	cmd.Stdin, cmd.Stdout, cmd.Stderr = programInput(cfg.Stdin), cfg.Stdout, cfg.Stderr
 	cmd.Env, cmd.SysProcAttr = env, processAttributes()
@@ -55,7 +55,7 @@ func startProcess(cfg *Config, env []string) (*process, error) {
 			return
 		}
 		go p.watchSuspensions() // returns when the program has ended
-		if cfg.Development == nil {
+		if !isDevelopment {
 			err = cmd.Wait()
 			_ = p.signal(syscall.SIGKILL) // kill the child processes that still run, so that they send no calls after the next start
 		} else {
@@ -84,20 +84,8 @@ func (e *StartError) Error() string { return e.err.Error() }
 func (e *StartError) Unwrap() error { return e.err }
 
 func startError(program string, err error) error {
-	const notRunnable, notFound = 126, 127
-	code, hint := notRunnable, ""
-	switch {
-	case errors.Is(err, exec.ErrNotFound), errors.Is(err, fs.ErrNotExist):
-		code = notFound
-		if _, err := os.Stat(program); err == nil {
-			hint = "; the file exists, but the interpreter in its first line or its loader does not"
-		}
-	case errors.Is(err, syscall.ENOEXEC):
-		hint = "; a script needs a first line such as #!/bin/sh; or run it with its interpreter: -- sh " + program
-	case errors.Is(err, fs.ErrPermission):
-		hint = "; make it executable with `chmod +x " + program + "`"
-	}
-	return &StartError{Code: code, err: fmt.Errorf("CMD is %q: could not run the program: %w%s", program, err, hint)}
+	code, err := agentdev.ExplainStartError(program, err)
+	return &StartError{Code: code, err: err}
 }
 
 // describeExit returns the exit code that a shell would return, and a description of it.

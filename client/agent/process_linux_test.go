@@ -31,7 +31,7 @@ func TestRemainingProcessesAreKilled(t *testing.T) {
 
 func TestASecondSignalEndsTheProgramAtOnce(t *testing.T) {
 	cfg, out := testConfig(t, "deaf")
-	p, err := startProcess(&cfg, os.Environ())
+	p, err := startProcess(&cfg, os.Environ(), false)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -50,7 +50,7 @@ func TestASecondSignalEndsTheProgramAtOnce(t *testing.T) {
 
 func TestSuspendedProgramReceivesSIGTERM(t *testing.T) {
 	cfg, out := testConfig(t, "plain")
-	p, err := startProcess(&cfg, os.Environ())
+	p, err := startProcess(&cfg, os.Environ(), false)
 	if err != nil {
 		t.Fatal(err)
 	}

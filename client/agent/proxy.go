@@ -53,7 +53,7 @@ type proxy struct {
 	token   string // token that the program must send
 	// gossipName returns the name of this process in gossip.
 	gossipName func() string
-	// onServing is [Development.OnServing], or nil.
+	// onServing is OnServing of the mode for `limpet dev`, or nil.
 	onServing func(workerName string)
 	// streamingMethods contains the full names of all streaming methods. The proxy forwards all other calls as unary
 	// calls.

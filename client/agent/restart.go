@@ -48,8 +48,8 @@ func (a *Agent) runWithRestarts(ctx context.Context) (int, error) {
 		asked := a.wasAskedToEnd(p)
 		a.terminal.moveAgentToForeground(p.exitCode > signalExitBase)
 		a.log.Info("the program "+p.exitText, "pid", p.cmd.Process.Pid, "asked_to_stop", stopped)
-		if a.cfg.Development != nil {
-			a.cfg.Development.OnExit(p.exitText)
+		if a.dev != nil {
+			a.dev.OnExit(p.exitText)
 		}
 		a.proxy.closeStreams()
 		select {
@@ -101,7 +101,7 @@ func (a *Agent) reportProgramExit(ctx context.Context, reason string) {
 
 func (a *Agent) reportExit(ctx context.Context, l startRecord, reason string) {
 	timeout := exitReportTimeout
-	if a.cfg.Development != nil {
+	if a.dev != nil {
 		timeout = developmentExitReportTimeout
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), timeout)

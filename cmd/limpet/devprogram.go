@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"os/exec"
 	"os/signal"
 	"slices"
 	"strings"
@@ -15,6 +16,7 @@ import (
 
 	"github.com/limpet-dev/limpet/client/agent"
 	"github.com/limpet-dev/limpet/cmd/limpet/internal/reload"
+	"github.com/limpet-dev/limpet/internal/agentdev"
 	"github.com/limpet-dev/limpet/internal/devenv"
 )
 
@@ -44,10 +46,10 @@ func (p *devProgram) bindFlags(cmd *cobra.Command) {
 
 // checkDevArgs accepts arguments only after "--", because flags of the program would otherwise be taken for its own.
 func checkDevArgs(cmd *cobra.Command, args []string) error {
-	switch {
-	case cmd.ArgsLenAtDash() == 0:
+	if cmd.ArgsLenAtDash() == 0 || len(args) == 0 {
 		return nil
-	case len(args) > 0 && agent.FindProgram(args[0]) == nil:
+	}
+	if _, err := exec.LookPath(args[0]); err == nil {
 		return fmt.Errorf("unexpected argument %q; to run it as a program, put -- before it", args[0])
 	}
 	return cobra.NoArgs(cmd, args)
@@ -64,8 +66,9 @@ func (d *devCommand) prepareProgram() (err error) {
 	case p.drainTimeout <= 0:
 		return &exitError{code: exitUsage, err: fmt.Errorf("--drain-timeout is %s: must be more than 0", p.drainTimeout)}
 	}
-	if unstarted, ok := errors.AsType[*agent.StartError](agent.FindProgram(p.command[0])); ok {
-		return &exitError{code: unstarted.Code, err: unstarted}
+	if _, err := exec.LookPath(p.command[0]); err != nil {
+		code, err := agentdev.ExplainStartError(p.command[0], err)
+		return &exitError{code: code, err: err}
 	}
 	if p.files, err = reload.NewFiles(p.watched, p.ignored, p.command, d.cluster.Dir); err != nil {
 		return &exitError{code: exitUsage, err: err}

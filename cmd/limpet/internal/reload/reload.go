@@ -19,6 +19,7 @@ import (
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/client/agent"
+	"github.com/limpet-dev/limpet/internal/agentdev"
 	"github.com/limpet-dev/limpet/internal/input"
 )
 
@@ -115,7 +116,7 @@ func (r *reloader) start(ctx context.Context, number int) *version {
 	}
 	cfg := r.Agent
 	cfg.State, cfg.Restart, cfg.NoGossip, cfg.Signals = agent.StateMemory, agent.RestartNever, true, v.signals
-	cfg.Development = &agent.Development{
+	mode := &agentdev.Mode{
 		Env:        r.Env,
 		OnServing:  func(name string) { offer(v.serving, name) },
 		OnDraining: func(d *limpetv1.DrainInfo) { offer(v.draining, d) },
@@ -126,7 +127,7 @@ func (r *reloader) start(ctx context.Context, number int) *version {
 	go func() {
 		defer close(v.ended)
 		var err error
-		if v.code, err = runAgent(context.WithoutCancel(ctx), cfg); err != nil {
+		if v.code, err = runAgent(context.WithoutCancel(ctx), cfg, mode); err != nil {
 			v.code, v.outcome = 1, "failed: "+err.Error()
 		}
 	}()
@@ -134,12 +135,12 @@ func (r *reloader) start(ctx context.Context, number int) *version {
 }
 
 // runAgent runs an agent with a new data directory. So it has a new identity, and never waits for the lease of an earlier one.
-func runAgent(ctx context.Context, cfg agent.Config) (code int, err error) {
+func runAgent(ctx context.Context, cfg agent.Config, mode *agentdev.Mode) (code int, err error) {
 	if cfg.DataDir, err = os.MkdirTemp(cfg.DataDir, "agent-"); err != nil {
 		return 0, fmt.Errorf("create the directory of the agent: %w", err)
 	}
 	defer func() { _ = os.RemoveAll(cfg.DataDir) }()
-	return agent.Run(ctx, cfg)
+	return agent.Run(agentdev.WithMode(ctx, mode), cfg)
 }
 
 // awaitChange reports what happens to a version, until files have changed. It returns their paths, or nil if ctx is done.
