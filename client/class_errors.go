@@ -92,9 +92,9 @@ func isFinalMethodError(err error) bool {
 // methodErrorText returns the text that tells callers the code and the message of the error of a method or hook.
 func methodErrorText(err error) string {
 	code, message, stack := CodeCrash, err.Error(), ""
-	if p, ok := errors.AsType[panicError](err); ok && p.stack != "" {
-		if before, _, found := strings.Cut(message, p.stack); found {
-			message, stack = before, p.stack
+	if p, ok := errors.AsType[panicError](err); ok {
+		if before, _, found := strings.Cut(message, "\n"+p.stack); found {
+			message, stack = before, "\n"+p.stack
 		}
 	}
 	if app, ok := errors.AsType[*AppError](err); ok {

@@ -11,11 +11,11 @@ import (
 // panicError is a panic of a method or hook.
 type panicError struct {
 	value any
-	stack string // begins with a line break, unless it is empty
+	stack string
 }
 
 // Error returns the value of the panic, and the stack trace.
-func (p panicError) Error() string { return fmt.Sprintf("panic: %v%s", p.value, p.stack) }
+func (p panicError) Error() string { return fmt.Sprintf("panic: %v\n%s", p.value, p.stack) }
 
 // recovered returns the error of fn, or an error with the stack if fn panics.
 func recovered(fn func() error) (err error) {
@@ -27,29 +27,22 @@ func recovered(fn func() error) (err error) {
 	return fn()
 }
 
-// userStack reduces the stack trace of a panic to the user's code, and the other packages that this code has called. It
-// returns "" if no frame remains. The first line stays, because nodes recognize a stack trace by it.
+// userStack reduces the stack trace of a panic to the user's code, and the other packages that this code has called. If no
+// frame would remain, it keeps all. The first line always stays, because nodes recognize a stack trace by it.
 func userStack(stack string) string {
 	library := reflect.TypeFor[Worker]().PkgPath()
 	lines := strings.Split(stack, "\n")
 	var frames string
-	for i := 1; i+1 < len(lines); i++ {
+	for i := 1; i+1 < len(lines) && !strings.HasPrefix(lines[i], library+".recovered("); i++ {
 		function, place := lines[i], lines[i+1]
-		if !strings.HasPrefix(place, "\t") {
-			continue
-		}
-		isLibrary := hasAnyPrefix(function, library+".", library+"/internal/", "created by ")
-		if isLibrary && frames != "" {
-			break // this frame has called the user's code
-		}
-		if !isLibrary && !hasAnyPrefix(function, "panic(", "runtime.", "runtime/debug.", "sync.(*WaitGroup).Go.") {
+		if strings.HasPrefix(place, "\t") && !hasAnyPrefix(function, library+".", library+"/internal/", "panic(", "runtime.", "runtime/debug.") {
 			frames += "\n" + function + "\n" + place
 		}
 	}
 	if frames == "" {
-		return ""
+		return stack
 	}
-	return "\n" + lines[0] + frames
+	return lines[0] + frames
 }
 
 func hasAnyPrefix(text string, prefixes ...string) bool {
