@@ -124,6 +124,10 @@ func (d *devCommand) run(ctx context.Context, fixedPort bool) error {
 			return err
 		}
 	}
+	// Ctrl-C also ends the reader in `limpet dev | tee log`. The next message must not end this process before its cleanup.
+	brokenPipe := make(chan os.Signal, 1)
+	signal.Notify(brokenPipe, syscall.SIGPIPE)
+	defer signal.Stop(brokenPipe)
 	defer d.stop()
 	var logs []string
 	for n := range d.cluster.Nodes {

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"io"
 	"os"
 	"os/exec"
 	"os/signal"
@@ -77,6 +78,7 @@ type devProject struct {
 	dir   string
 	cmd   *exec.Cmd
 	out   liveOutput
+	pipe  *os.File // is copied to out
 	flags []string // for other commands
 }
 
@@ -91,8 +93,15 @@ func startDevProject(t *testing.T, script string, flags ...string) *devProject {
 	p.flags = []string{"--addr", "127.0.0.1:" + port, "--token-file", filepath.Join(p.dir, devTokenFile())}
 	p.save("run.sh", script)
 	p.cmd = exec.CommandContext(t.Context(), os.Args[0], slices.Concat([]string{"dev", "--nodes=1", "--base-port", port}, flags, []string{"--", "sh", "run.sh"})...)
-	p.cmd.Dir, p.cmd.Stdout, p.cmd.Stderr = p.dir, &p.out, &p.out
-	p.cmd.Env = append(os.Environ(), raftTimeout(1), "LIMPET_TOKEN=stale", "HATCHET_CLIENT_TLS_ROOT_CA_FILE=stale.pem")
+	reader, writer, err := os.Pipe()
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer func() { _ = writer.Close() }()
+	go func() { _, _ = io.Copy(&p.out, reader) }()
+	p.pipe, p.cmd.Dir, p.cmd.Stdout, p.cmd.Stderr = reader, p.dir, writer, writer
+	p.cmd.Env = slices.DeleteFunc(os.Environ(), func(entry string) bool { return strings.HasPrefix(entry, "GOTMPDIR=") })
+	p.cmd.Env = append(p.cmd.Env, raftTimeout(1), "LIMPET_TOKEN=stale", "HATCHET_CLIENT_TLS_ROOT_CA_FILE=stale.pem")
 	if err := p.cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
@@ -101,6 +110,7 @@ func startDevProject(t *testing.T, script string, flags ...string) *devProject {
 		if d, err := devcluster.Load(filepath.Join(p.dir, devcluster.DefaultDir)); err == nil {
 			d.Stop()
 		}
+		_ = p.pipe.Close() // the test may have closed it
 		if t.Failed() {
 			t.Log(&p.out)
 		}
@@ -139,7 +149,7 @@ func (p *devProject) awaitExit(pid string) {
 
 func TestDevHandsStateOverToNewCode(t *testing.T) {
 	t.Parallel()
-	p := startDevProject(t, workerScript("a"))
+	p := startDevProject(t, `mktemp -p "$GOTMPDIR" > build; `+workerScript("a"))
 	p.out.await(t, "version 1 serves")
 	p.wantAnswer(p.call(), "a:1")
 
@@ -157,6 +167,9 @@ func TestDevHandsStateOverToNewCode(t *testing.T) {
 	if got := p.read("exited"); got != "a" {
 		t.Errorf("the worker below the shell could not finish its exit: got %q", got)
 	}
+	if _, err := os.Stat(p.read("build")); err == nil || p.read("build") == "" {
+		t.Errorf("the temporary file %q of `go run` has outlived its version", p.read("build"))
+	}
 
 	p.save("run.sh", "if (")
 	p.out.await(t, "version 3 ended with status 2")
@@ -164,7 +177,8 @@ func TestDevHandsStateOverToNewCode(t *testing.T) {
 	p.save("run.sh", workerScript("d"))
 	p.wantAnswer(waiting, "d:4")
 
-	if err := cmp.Or(p.cmd.Process.Signal(os.Interrupt), p.cmd.Wait()); err != nil {
+	// Ctrl-C also ends a program that reads the output.
+	if err := cmp.Or(p.pipe.Close(), p.cmd.Process.Signal(os.Interrupt), p.cmd.Wait()); err != nil {
 		t.Fatal(err)
 	}
 	if count, exited := p.read("count.json"), p.read("exited"); count != "4" || exited != "d" {

@@ -68,6 +68,9 @@ func NewFiles(watched, ignored, command []string, dataDir string) (*Files, error
 			return nil, err
 		}
 		f.ignored = append(f.ignored, filepath.Clean(pattern))
+		if relative, err := filepath.Rel(f.workingDir, pattern); err == nil { // the pattern is absolute, but most paths aren't
+			f.ignored = append(f.ignored, relative)
+		}
 	}
 	for _, pattern := range watched {
 		_, missing := os.Stat(pattern)

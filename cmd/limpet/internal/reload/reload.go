@@ -140,6 +140,8 @@ func runAgent(ctx context.Context, cfg agent.Config, mode *agentdev.Mode) (code 
 		return 0, fmt.Errorf("create the directory of the agent: %w", err)
 	}
 	defer func() { _ = os.RemoveAll(cfg.DataDir) }()
+	// SIGTERM ends `go run` before it has deleted its build. If the user has set the variable, that later value counts.
+	mode.Env = append([]string{"GOTMPDIR=" + cfg.DataDir}, mode.Env...)
 	return agent.Run(agentdev.WithMode(ctx, mode), cfg)
 }
 

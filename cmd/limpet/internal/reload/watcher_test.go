@@ -50,6 +50,7 @@ func TestOnlySelectedFilesCount(t *testing.T) {
 		{".", "", "python chat.py --db app.db", ".env chat.py gen/b.go lib/a.ts"},
 		{".", "gen/ *.ts .env", "python", "chat.py"},
 		{".", ".* lib/a.ts", "python", "chat.py gen/b.go"},
+		{".", "$PWD/gen $PWD/lib/*.ts", "python", ".env chat.py"},
 		{"lib", "", "node dist/worker.js", "dist/worker.js lib/a.ts"},
 		{"dist state.json", "", "./worker", "dist/worker.js state.json worker"},
 		{"*.yaml prompts/*.txt", "", "python", "lib/p.yaml prompts/a.txt"},
@@ -57,7 +58,7 @@ func TestOnlySelectedFilesCount(t *testing.T) {
 		t.Run(c.watched+" "+c.ignored, func(t *testing.T) {
 			t.Chdir(t.TempDir())
 			write(t, strings.Fields(all)...)
-			w, _ := watch(t, c.watched, c.ignored, c.command)
+			w, _ := watch(t, c.watched, os.ExpandEnv(c.ignored), c.command)
 			wantChanges(t, w, "")
 			write(t, strings.Fields(all)...)
 			wantChanges(t, w, c.want)
