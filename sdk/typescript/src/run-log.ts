@@ -12,6 +12,6 @@ function writer(level: 'debug' | 'info' | 'warn' | 'error'): (...values: unknown
 
 /**
  * log prints a line as `console` does. In a running method or hook, it also stores the line with the run, where
- * `limpet logs` and the dashboard show it. It doesn't wait for the cluster.
+ * `limpet key logs` and the dashboard show it. It doesn't wait for the cluster.
  */
 export const log = { debug: writer('debug'), info: writer('info'), warn: writer('warn'), error: writer('error') };
