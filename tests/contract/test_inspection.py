@@ -37,35 +37,52 @@ def assert_logged(bed, run, want):
     assert read() == want
 
 
-@pytest.mark.parametrize("has_agent", [False, pytest.param(True, marks=pytest.mark.slow)], ids=["direct", "agent"])
-def test_runs_have_their_times_and_log_lines(bed, language, one_caller, has_agent, tmp_path):
-    key = bed.key_of(unique_class("live"))
-    agent = [bed.cluster.program, "agent", "--data-dir", str(tmp_path), "--no-gossip", "--"] if has_agent else []
+def check_calls(bed, key, caller):
     key.file("log").touch()
     key.file("hold-load").touch()
-    with bed.worker(language, key.cls, command=[*agent, *probe(language)]):
-        first = one_caller.ask("start", key.request("saved", step("mark", "in"), step("wait", "go"), step("log", "2")))
-        key.wait_for_event("load")
-        hold()
-        key.file("hold-load").unlink()
-        key.wait_for("in")
-        hold()
-        key.file("go").touch()
-        load, method, save = times_of(bed, first)
-        assert load >= HOLD_MICROSECONDS and method >= HOLD_MICROSECONDS and save > 0
-        assert_logged(bed, first, ["in load", "line 0", "line 1", "in save"])
+    first = caller.ask("start", key.request("saved", step("mark", "in"), step("wait", "go"), step("log", "2")))
+    key.wait_for_event("load")
+    hold()
+    key.file("hold-load").unlink()
+    key.wait_for("in")
+    hold()
+    key.file("go").touch()
+    load, method, save = times_of(bed, first)
+    assert load >= HOLD_MICROSECONDS and method >= HOLD_MICROSECONDS and save > 0
+    assert_logged(bed, first, ["in load", "line 0", "line 1", "in save"])
 
-        shared = one_caller.ask("start", key.request("peek", step("log", "1")))
-        assert [part > 0 for part in times_of(bed, shared)] == [False, True, False]
-        assert_logged(bed, shared, ["line 0"])
+    shared = caller.ask("start", key.request("peek", step("log", "1")))
+    assert [part > 0 for part in times_of(bed, shared)] == [False, True, False]
+    assert_logged(bed, shared, ["line 0"])
 
-        retried = one_caller.ask("start", key.request("retried", step("log", "10"), step("fail", "no")))
-        assert [part > 0 for part in times_of(bed, retried)] == [False, True, False]
-        assert_logged(bed, retried, 2 * [f"line {number}" for number in range(10)])
+    retried = caller.ask("start", key.request("retried", step("log", "10"), step("fail", "no")))
+    assert [part > 0 for part in times_of(bed, retried)] == [False, True, False]
+    assert_logged(bed, retried, 2 * [f"line {number}" for number in range(10)])
 
-    [free] = bed.ask("run", "list", "--workflow", f"{key.cls}-free")
+
+def check_free_run(bed, key, language):
+    selection = ["--workflow", f"{key.cls}-free", "--key", f"{key.cls}/{key.key}"]
+    [free] = wait_until(lambda: bed.ask("run", "list", *selection), "the free run began")
     assert [part > 0 for part in times_of(bed, free["id"])] == [False, False, True]
     assert_logged(bed, free["id"], ["in save", "in close"] if language in LOGS_IN_CLOSE else ["in save"])
+
+
+def test_runs_have_their_times_and_log_lines(bed, language, one_caller):
+    bed.shared_worker(language, "live")
+    key = bed.key_of(f"live{language}")
+    check_calls(bed, key, one_caller)
+    one_caller.lines(key, "run", release=True)
+    check_free_run(bed, key, language)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("has_agent", [False, True], ids=["direct", "agent"])
+def test_times_and_log_lines_arrive_until_the_worker_stops(bed, language, one_caller, has_agent, tmp_path):
+    key = bed.key_of(unique_class("live"))
+    agent = [bed.cluster.program, "agent", "--data-dir", str(tmp_path), "--no-gossip", "--"] if has_agent else []
+    with bed.worker(language, key.cls, command=[*agent, *probe(language)]):
+        check_calls(bed, key, one_caller)
+    check_free_run(bed, key, language)
 
 
 def test_commit_and_failed_load_have_their_times(bed, language, key, one_caller):
