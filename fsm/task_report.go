@@ -82,7 +82,7 @@ func (m *Machine) reportCompleted(c *limpetv1.ReportCompleted) (Result, *Refusal
 
 // withCallTimes returns a copy of t with the times of a report. The transition that ends the attempt stores them.
 func (m *Machine) withCallTimes(t *state.TaskRun, times *limpetv1.CallTimes) *state.TaskRun {
-	if times == nil || !m.st.Has(feature.CallTimes) {
+	if times == nil || !m.st.Has(feature.CallTimes) || m.st.MustRun(t.Run).Sticky == nil {
 		return t
 	}
 	timed := *t
