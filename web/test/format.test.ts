@@ -161,6 +161,14 @@ test('a chain is straight, and a line that skips a layer passes beside its steps
   assert.equal(graph([['1'], ['0']]).boxes.length, 2, 'a cycle');
 });
 
+test('the lines from several roots do not cross if they need not', () => {
+  const parents = { a: '', b: '', c: '', d: '', e: '', f: '', ad: 'a d', be: 'b e', cf: 'c f', x: 'ad cf', end: 'x be' };
+  const { lines } = place(Object.entries(parents).map(([id, of]) => ({ id, name: id, parents: of.split(' ') })), { w: 100, h: 40 });
+  const ends = lines.map((d) => d.split(/[MC L,]/).map(Number)).map((n) => ({ x: n[1], from: n[2], to: n[8] }));
+  assert.equal(ends.length, 11);
+  assert.deepEqual(ends.filter((a) => ends.some((b) => a.x === b.x && a.from < b.from && a.to > b.to)), []);
+});
+
 test('the argument and the result of a call keep their digits, and nested members are not confused with them', () => {
   assert.equal(member('{"hints":{"input":1},"input":{"a":[9007199254740993],"b":{}},"key":"k"}', 'input'), '{\n  "a": [\n    9007199254740993\n  ],\n  "b": {}\n}');
   assert.equal(member('{"output":"a,\\n  \\"b\\n}"}', 'output'), '"a,\\n  \\"b\\n}"');
