@@ -165,6 +165,21 @@ test('a key is called, released and deleted, its texts stay text, and the audit 
   assert.deepEqual((await acts.allTextContents()).map((text) => /^key (call|delete|release)/.exec(text)?.[1]), ['call', 'delete', 'release', 'call', 'call']);
 });
 
+test('a result that exceeds the size of a live update is shown in the form and on the page of its call', async () => {
+  const whole = page.getByRole('button', { name: 'Show all 2,000,002 characters' });
+  cluster.startNotes();
+  await page.evaluate(() => { location.hash = '#/keys/Notes/large'; });
+  await page.getByLabel('Method').selectOption('repeat');
+  await page.getByLabel('Argument').fill('2000000');
+  await page.getByRole('button', { name: 'Call', exact: true }).click();
+  await whole.waitFor();
+  assert.equal(await page.locator('h1 bdi').textContent(), 'notes/large');
+  await page.getByRole('link', { name: 'Open the call' }).click();
+  await page.getByRole('button', { name: 'Copy result' }).waitFor();
+  await whole.waitFor();
+  assert.equal(await page.locator('.notice.bad').count(), 0);
+});
+
 test('a webhook is created, and its requests are listed as events', async () => {
   await page.evaluate(() => { location.hash = '#/triggers?view=webhooks'; });
   await page.getByRole('button', { name: 'New webhook' }).click();

@@ -268,6 +268,64 @@ test('the form of a key sends JSON as it is and other text as a string, and keep
   assert.deepEqual([...await inspect(page, 'key-answer'), ...faults], []);
 });
 
+test('a double click calls a method once, and a later error of its answer is shown', async (t) => {
+  const { own, page, faults, sent } = await openAlone(t, keyPath(leftKey));
+  const answer = page.getByRole('region', { name: 'Answer' });
+  await page.getByRole('button', { name: 'Call', exact: true }).click();
+  await answer.waitFor();
+  await page.mouse.down({ clickCount: 2 });
+  await page.mouse.up({ clickCount: 2 });
+  own.now.answers.GetRun = () => ({ httpStatus: 503, code: 'Unavailable', message: 'the history is not readable' });
+  await page.getByText('the history is not readable').waitFor();
+  assert.equal(sent('CallMethod').length, 1);
+  assert.deepEqual(faults, []);
+});
+
+test('a key whose class is written in another case is shown and deleted by its exact name', async (t) => {
+  const { own, page, faults, dialog, sent } = await openAlone(t, '#/classes');
+  const describe = own.now.answers.DescribeKey;
+  own.now.answers.DescribeKey = (q) => ({ ...describe({ name: leftKey }), exactName: q.name === leftKey ? '' : leftKey });
+  await page.evaluate(() => { location.hash = '#/keys/Assistant/conv-4'; });
+  await page.getByRole('button', { name: 'Delete…' }).click();
+  await dialog.getByRole('button', { name: 'Delete' }).click();
+  await page.getByText('Key deleted.').waitFor();
+  assert.deepEqual(sent('DeleteStoredKeys'), [{ space: 'assistant', keys: ['conv-4'] }]);
+  await page.goBack();
+  await page.getByRole('heading', { name: 'Classes' }).waitFor();
+  assert.deepEqual(faults, []);
+});
+
+test('a workflow with keys and a slash in its name keeps its place in lists and in the search', async (t) => {
+  const { own, page, faults } = await openAlone(t, '#/classes');
+  const { answers } = own.now;
+  const keyed = { workflow: 'team/reply', stickyKey: 'chat/17' };
+  const [run] = answers.ListRuns({ limit: 1 }).runs;
+  const waiting = answers.ListWaiting({ limit: 1 });
+  answers.ListRuns = () => ({ runs: [{ ...run, ...keyed }] });
+  answers.ListWaiting = () => ({ ...waiting, tasks: [{ ...waiting.tasks[0], ...keyed }] });
+  answers.ListWorkflows = () => ({ workflows: [{ name: keyed.workflow }] });
+  for (const [path, table, name] of [['#/runs', 'Runs', run.id.slice(0, 18)], ['#/queue', 'Waiting tasks', keyed.workflow]]) {
+    await page.evaluate((hash) => { location.hash = hash; }, path);
+    const notes = page.getByRole('table', { name: table }).locator('td.main small');
+    await notes.getByText(keyed.stickyKey).waitFor();
+    assert.deepEqual(await notes.allTextContents(), [name, keyed.stickyKey]);
+    assert.deepEqual(await inspect(page, `keyed-${path.slice(2)}`), []);
+  }
+  await page.keyboard.press('/');
+  await page.locator('dialog').getByRole('combobox').fill('team/re');
+  await page.getByRole('option', { name: 'team/reply workflow', selected: true }).waitFor();
+  assert.deepEqual(faults, []);
+});
+
+test('the pins of calls are not counted as HARD runs', async (t) => {
+  const { own, page, faults } = await openAlone(t, '#/classes');
+  const hard = own.now.answers.ListPins({}).pins.find((p) => p.strategy === 'HARD');
+  own.now.answers.ListPins = () => ({ pins: [hard, { ...hard, runId: waitingCall, workflow: 'assistant.ask', stickyKey: busyKey }] });
+  await page.evaluate(() => { location.hash = '#/pins'; });
+  await page.getByText('1 HARD, 0 SOFT, 1 call').waitFor();
+  assert.deepEqual(faults, []);
+});
+
 test('the calls of a key are found behind empty pages, and are paged and filtered', async (t) => {
   const { own, page, faults, sent } = await openAlone(t, '#/');
   const list = own.now.answers.ListRuns;
@@ -285,7 +343,7 @@ test('the calls of a key are found behind empty pages, and are paged and filtere
   assert.deepEqual(faults, []);
 });
 
-test('the search opens classes and any key, and only operators can release and delete a key', async (t) => {
+test('the search opens classes and any key, and only operators can call, release and delete a key', async (t) => {
   const { own, page, faults, dialog, sent } = await openAlone(t, '#/');
   await shown(page);
   await page.keyboard.press('/');
@@ -299,10 +357,17 @@ test('the search opens classes and any key, and only operators can release and d
   await page.getByRole('list', { name: 'Log' }).getByText(hostile).waitFor();
   assert.equal(await page.locator('img').count(), 0);
   assert.deepEqual(sent('DeleteStoredKeys'), []);
+  const [first, second] = await dialog.locator('.key').evaluate(({ nextSibling: text }) => [0, 1].map((n) => {
+    const range = new Range();
+    range.setStart(text, text.data.indexOf('undone') + n);
+    range.setEnd(text, range.startOffset + 1);
+    return range.getBoundingClientRect().left;
+  }));
+  assert.ok(first < second, 'the key has reversed the warning behind it');
   await dialog.getByRole('button', { name: 'Delete' }).click();
   await page.getByText('Key deleted.').waitFor();
   assert.deepEqual(sent('DeleteStoredKeys'), [{ space: 'assistant', keys: [hostileKey.slice('assistant/'.length)] }]);
-  for (const [role, buttons] of [['operate', ['Release…', 'Delete…', 'Call']], ['client', ['Call']], ['read', []]]) {
+  for (const [role, buttons] of [['operate', ['Release…', 'Delete…', 'Call']], ['client', []], ['read', []]]) {
     own.now.session = { ...own.now.session, role };
     await page.reload();
     await page.getByText('Leaves after').waitFor();

@@ -20,8 +20,8 @@ export function Search() {
 function Open() {
   const [text, setText] = useState('');
   const [matches, setMatches] = useState<Found[]>(screens(''));
-  // The name of a key needs no search, so Enter opens it at once.
-  const found = /^[^/]+\/./.test(text) ? [keyResult(text.trimStart()), ...matches] : matches;
+  // The name of a key needs no search, so Enter opens it at once, unless the text is part of a worker's or a workflow's name.
+  const found = /^[^/]+\/./.test(text) ? [...matches.filter((f) => contains(f.title, text.trim())), keyResult(text.trimStart())] : matches;
   const [at, setAt] = useState(0);
   const close = (): void => { searchOpen.value = false; };
   useEffect(() => {
@@ -66,8 +66,10 @@ function Open() {
 const combobox: object = { role: 'combobox', 'aria-expanded': 'true', 'aria-controls': 'found' };
 
 const screens = (text: string): Found[] => shownPlaces()
-  .filter((p) => p.title.toLowerCase().includes(text.toLowerCase()))
+  .filter((p) => contains(p.title, text))
   .map((p) => ({ icon: p.icon, title: p.title, note: '', to: href(p.path ? [p.path] : []) }));
+
+const contains = (name: string, text: string): boolean => name.toLowerCase().includes(text.toLowerCase());
 
 const keyResult = (name: string): Found => ({ icon: 'key', title: name, note: 'open key', to: href(['keys', name]) });
 
@@ -75,7 +77,7 @@ async function find(text: string): Promise<Found[]> {
   if (!text) return screens('');
   const none = <T,>(value: T) => () => value;
   const id = /^[0-9a-f-]{2,36}$/i.test(text);
-  const matches = (x: { name: string }): boolean => x.name.toLowerCase().includes(text.toLowerCase());
+  const matches = (x: { name: string }): boolean => contains(x.name, text);
   const [{ classes }, workers, workflows, runs] = await Promise.all([
     call('ListClasses').catch(none({ classes: [] as ClassInfo[] })),
     call('ListWorkers', { name: text, limit: 6 }).catch(none({ workers: [] as WorkerInfo[] })),

@@ -24,6 +24,8 @@ export interface Feed<T> {
   error?: string;
   /** The gRPC code of the error in a live update, such as NotFound. */
   code?: string;
+  /** True if the error is that the response exceeds the size of a live update. */
+  isTooLarge?: boolean;
   /** Time at which the data arrived. Durations in the data have grown since then. */
   at: number;
 }
@@ -106,6 +108,13 @@ export function useSeldom<M extends Method>(method: M, seconds: number, request:
   return feed.key === key ? feed : none;
 }
 
+/** Like useLive, for a response that can exceed the size of a live update. While it does, it is requested every 10 seconds. */
+export function useLarge<M extends Method>(method: M, request: RequestOf<M>): Feed<ResponseOf<M>> {
+  const live = useLive(method, request);
+  const polled = useSeldom(method, 10, live.isTooLarge ? request : null);
+  return live.isTooLarge ? { data: live.data, ...polled } : live;
+}
+
 function find(key: string, call: Method, request: object): Query {
   const known = queries.get(key);
   if (known) {
@@ -142,10 +151,12 @@ function open(): void {
     failures = 0;
   });
   source.addEventListener('data', (e) => {
-    const m = JSON.parse((e as MessageEvent<string>).data) as { id: string; body?: unknown; error?: { message?: string; code?: string } };
+    const m = JSON.parse((e as MessageEvent<string>).data) as { id: string; body?: unknown; error?: { message?: string; code?: string; field?: string } };
     const to = asked.find((x) => x.id === m.id);
     if (!to) return;
-    to.feed.value = m.error ? { ...to.feed.value, code: m.error.code, error: m.error.message || 'The node sent an error without a message.' } : { data: m.body, at: Date.now() };
+    to.feed.value = m.error
+      ? { ...to.feed.value, code: m.error.code, isTooLarge: m.error.field === 'answer', error: m.error.message || 'The node sent an error without a message.' }
+      : { data: m.body, at: Date.now() };
   });
   source.addEventListener('end', () => {
     source.close();

@@ -3,7 +3,7 @@ import { useEffect, useState } from 'preact/hooks';
 import { call } from '../lib/api';
 import { argumentJson, member } from '../lib/calls';
 import { bytes, errorText, num } from '../lib/format';
-import { refresh, useLive } from '../lib/live';
+import { refresh, useLarge } from '../lib/live';
 import { href } from '../lib/route';
 import { Icon } from '../ui/icons';
 import { Card, Pending } from '../ui/parts';
@@ -15,6 +15,11 @@ function argumentRule(text: string, json: string | null): string {
   if (!text) return 'JSON, plain text, or nothing.';
   if (json === null) return 'This begins like JSON, but is not valid. To send it as text, write it as a JSON string.';
   return json === text ? 'This is JSON, and is sent as it is.' : 'This is not JSON, so it is sent as a string.';
+}
+
+// A call usually starts before the second click of a double click, so disabling the button is not enough.
+function ignoreSecondClick(e: MouseEvent): void {
+  if (e.detail > 1) e.preventDefault();
 }
 
 export function CallForm({ name, methods }: { name: string; methods: string[] }) {
@@ -34,12 +39,12 @@ export function CallForm({ name, methods }: { name: string; methods: string[] })
     <Card title="Call a method">
       <form class="call-form" onSubmit={submit}>
         <textarea rows={2} aria-label="Argument" aria-describedby="argument-rule" placeholder="Argument" spellcheck={false} value={text}
-          onInput={(e) => setText(e.currentTarget.value)} onKeyDown={(e) => e.key === 'Enter' && (e.ctrlKey || e.metaKey) && submit(e)} />
+          onInput={(e) => setText(e.currentTarget.value)} onKeyDown={(e) => e.key === 'Enter' && (e.ctrlKey || e.metaKey) && !e.repeat && submit(e)} />
         <small class="muted" id="argument-rule">{argumentRule(text, argument)}</small>
         <select aria-label="Method" value={method} onChange={(e) => setMethod(e.currentTarget.value)}>
           {[...new Set([...methods, method])].map((m) => <option key={m}>{m}</option>)}
         </select>
-        <button type="submit" class="primary" disabled={isBusy || argument === null} title="Ctrl+Enter"><Icon name="play" size={12} /> Call</button>
+        <button type="submit" class="primary" disabled={isBusy || argument === null} title="Ctrl+Enter" onClick={ignoreSecondClick}><Icon name="play" size={12} /> Call</button>
       </form>
       {last.error && <Pending error={last.error} />}
       {last.runId && <Answer key={last.runId} id={last.runId} />}
@@ -48,7 +53,7 @@ export function CallForm({ name, methods }: { name: string; methods: string[] })
 }
 
 function Answer({ id }: { id: string }) {
-  const live = useLive('GetRun', { id, streamed: true });
+  const live = useLarge('GetRun', { id, streamed: true });
   const run = live.data?.run;
   const task = live.data?.tasks[0];
   const hasEnded = num(run?.finishedMs) > 0;
@@ -58,6 +63,7 @@ function Answer({ id }: { id: string }) {
   return (
     <section class="answer" aria-label="Answer">
       <div class="card-head" role="status"><RunState r={run} /><a href={href(['runs', id])}>Open the call</a></div>
+      {live.error && <Pending error={live.error} />}
       {task.streamed && <><h3>Streamed text{num(task.streamedOmitted) > 0 && `, without the first ${bytes(task.streamedOmitted)}`}</h3><LongText text={task.streamed} /></>}
       {result && <><h3>Result</h3><LongText text={result} /></>}
       {task.error && <><h3>Error</h3><LongText text={errorText(task.error)} class="error" /></>}

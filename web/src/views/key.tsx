@@ -29,10 +29,13 @@ function useKey(name: string) {
 
 export function Key({ name }: { name: string }) {
   const { data, error, at } = useKey(name);
+  // The other calls need the exact name, such as chat/17 for Chat/17.
+  const exactName = data?.exactName;
+  useEffect(() => { if (exactName) location.replace(href(['keys', exactName])); }, [exactName]);
   const [space, key] = splitKey(name);
   const title = <bdi class="key">{name}</bdi>;
   if (!space || !key) return <><Head title={title} /><Empty icon="key" title="This is not the name of a key">Write the class, a slash and the key, such as <code>chat/17</code>. <a href={href(['classes'])}>Show all classes</a></Empty></>;
-  if (!data) return <><Head title={title} cli={cli('key get', [name])} /><Pending error={error} /></>;
+  if (!data || exactName) return <><Head title={title} cli={cli('key get', [name])} /><Pending error={error} /></>;
   const { inUse, left, stored, methods } = data;
   const k = inUse?.key;
   const hasData = Boolean(stored || data.hidesStored);
@@ -58,7 +61,7 @@ export function Key({ name }: { name: string }) {
         </Card>
         {isClass && (
           <div class="stack beside">
-            {methods.length > 0 && may('client') && <CallForm name={name} methods={methods} />}
+            {methods.length > 0 && may('operate') && <CallForm name={name} methods={methods} />}
             {(hasData || data.isStoredClass) && <StoredState stored={stored} isHidden={data.hidesStored} />}
             {stored && stored.timers.length > 0 && <Timers timers={stored.timers} />}
           </div>

@@ -1,15 +1,12 @@
 import { useEffect, useRef, useState } from 'preact/hooks';
 import { clock, count, num, stamp } from '../lib/format';
-import { useLive, useSeldom } from '../lib/live';
+import { useLarge } from '../lib/live';
 import { href } from '../lib/route';
 import { Card, Empty, Pending } from '../ui/parts';
 
 /** The latest log lines of a run, or of all runs of a key. The list follows new lines, unless the user has scrolled up. */
 export function Logs({ run, stickyKey, isClass }: { run?: string; stickyKey?: string; isClass: boolean }) {
-  const ofRun = useLive('ListLogs', run ? { run, limit: 1000 } : null);
-  // The log of a key is polled, because it can exceed the size of a live update, and the node reads it from many runs.
-  const ofKey = useSeldom('ListLogs', 3, stickyKey ? { stickyKey, limit: 500 } : null);
-  const { data, error } = run ? ofRun : ofKey;
+  const { data, error } = useLarge('ListLogs', { run, stickyKey, limit: run ? 1000 : 500 });
   const [search, setSearch] = useState('');
   const box = useRef<HTMLOListElement>(null);
   const follow = useRef(true);
@@ -18,7 +15,7 @@ export function Logs({ run, stickyKey, isClass }: { run?: string; stickyKey?: st
     if (b && follow.current) b.scrollTop = b.scrollHeight;
   }, [data, search]);
   if (!data) return <Pending error={error} />;
-  if (!data.lines.length) return <Card title="Log"><NoLines isClass={isClass} /></Card>;
+  if (!data.lines.length) return <Card title="Log">{error ? <Pending error={error} /> : <NoLines isClass={isClass} />}</Card>;
   const lines = data.lines.filter((l) => l.message.toLowerCase().includes(search.toLowerCase()));
   const today = stamp(Date.now()).slice(0, 10);
   return (

@@ -10,11 +10,11 @@ import type { PinInfo } from '../lib/types';
 import { useFade } from '../ui/fade';
 import { KeyName } from '../ui/key';
 import { Card, Empty, Figure, Head, Left, Pending, Slots, Tabs } from '../ui/parts';
-import { Status, Sticky } from '../ui/status';
+import { Status } from '../ui/status';
 import { Pages, Table } from '../ui/table';
 import { WorkerName } from '../ui/worker';
 import { movePin, releasePin } from './pinactions';
-import { pinColumns } from './pinlist';
+import { pinColumns, pinKind, PinKind } from './pinlist';
 import { stateOf } from './workers';
 
 const cells = 60;
@@ -27,7 +27,7 @@ export function Pins() {
   const pins = data?.pins ?? [];
   return (
     <>
-      <Head title="Pins" sub="Runs of sticky workflows, and the workers that they are pinned to." cli={line} json={data} />
+      <Head title="Pins" sub="Runs of sticky workflows and calls of classes, and the workers that they are pinned to." cli={line} json={data} />
       {error && <Pending error={error} />}
       {!data ? !error && <Pending /> : pins.length === 0 ? <NoPins /> : (
         <>
@@ -44,12 +44,12 @@ export function Pins() {
 }
 
 function Summary({ pins, more, s }: { pins: PinInfo[]; more: boolean; s: ReturnType<typeof skew> }) {
-  const hard = pins.filter((p) => p.strategy === 'HARD').length;
+  const [hard, soft, calls] = ['HARD', 'SOFT', 'call'].map((kind) => pins.filter((p) => pinKind(p) === kind).length);
   return (
     <div class="figures">
-      <Figure label="Pinned runs" value={`${count(pins.length)}${more ? '+' : ''}`} note={`${count(hard)} HARD, ${count(pins.length - hard)} SOFT`} />
+      <Figure label="Pinned runs" value={`${count(pins.length)}${more ? '+' : ''}`} note={`${count(hard)} HARD, ${count(soft)} SOFT${calls ? `, ${plural(calls, 'call')}` : ''}`} />
       <Figure label="Busiest worker" value={s.ratio ? `${s.ratio.toFixed(1)}×` : '–'} note={s.hottest ? `pins on ${s.hottest.name}, relative to the average` : 'no pins on active workers'} />
-      <Figure label="Waiting for worker" value={count(s.waiting)} note="HARD runs, tied to their worker" />
+      <Figure label="Waiting for worker" value={count(s.waiting)} note={`HARD runs${calls ? ' and calls' : ''}, tied to their worker`} />
       <Figure label="Idle slots elsewhere" value={count(s.idle)} note={s.idle ? 'on workers without waiting HARD runs' : 'no HARD run waits for its worker'} />
     </div>
   );
@@ -63,7 +63,7 @@ function Orphans({ pins, at }: { pins: PinInfo[]; at: number }) {
         {pins.slice(0, 20).map((p) => (
           <li key={p.runId}>
             <Status value="lost" bare />
-            <span><a href={href(['runs', p.runId], { tab: 'pin' })}>{p.workflow}</a> <Sticky value={p.strategy} /> <span class="muted">pinned to</span> <WorkerName id={p.worker} name={p.workerName} /></span>
+            <span><a href={href(['runs', p.runId], { tab: 'pin' })}>{p.workflow}</a> <PinKind p={p} /> <span class="muted">pinned to</span> <WorkerName id={p.worker} name={p.workerName} /></span>
             <span>{p.failsInSeconds > 0 ? <>fails in <b><Left seconds={p.failsInSeconds} at={at} /></b></> : <span class="muted">no queued task</span>}</span>
             {p.stickyKey ? <span class="of-key">key <KeyName name={p.stickyKey} /></span> : may('operate') && <span class="row"><button type="button" onClick={() => movePin(p)}>Move…</button><button type="button" onClick={() => releasePin(p)}>Release…</button></span>}
           </li>
@@ -87,8 +87,8 @@ function Map({ list }: { list: Column[] }) {
               {c.more > 0 && <a class="more" href={href(['pins'], { view: 'list', worker: c.name })}>+{count(c.more)}</a>}
               {c.pins.map((p) => (
                 <a key={p.runId} href={href(['runs', p.runId], { tab: 'pin' })} class={`cell ${p.strategy === 'HARD' ? 'hard' : 'soft'} ${p.waitingTask ? 'waits' : ''}`}
-                  aria-label={`${p.workflow} ${shortId(p.runId)}, ${p.strategy}${p.waitingTask ? `, waiting: ${reasonLabel(p.whyCode)}` : ''}`}
-                  title={`${p.workflow} ${shortId(p.runId)}\n${p.strategy}, pinned for ${duration(p.ageSeconds * 1000)}${p.waitingTask ? `\nwaiting: ${p.why}` : ''}`} />
+                  aria-label={`${p.workflow} ${shortId(p.runId)}, ${pinKind(p)}${p.waitingTask ? `, waiting: ${reasonLabel(p.whyCode)}` : ''}`}
+                  title={`${p.workflow} ${shortId(p.runId)}\n${pinKind(p)}, pinned for ${duration(p.ageSeconds * 1000)}${p.waitingTask ? `\nwaiting: ${p.why}` : ''}`} />
               ))}
             </div>
             <div class="foot">
@@ -99,7 +99,7 @@ function Map({ list }: { list: Column[] }) {
           </div>
         ))}
       </div>
-      <p class="legend muted"><i class="cell hard" /> HARD <i class="cell soft" /> SOFT <i class="cell hard waits" /> waiting{list.length > shown.length && ` · showing the ${shown.length} workers with the most pins, of ${count(list.length)}`}</p>
+      <p class="legend muted"><i class="cell hard" /> HARD or call <i class="cell soft" /> SOFT <i class="cell hard waits" /> waiting{list.length > shown.length && ` · showing the ${shown.length} workers with the most pins, of ${count(list.length)}`}</p>
     </Card>
   );
 }

@@ -1,3 +1,4 @@
+import { isMethodOf } from '../lib/calls';
 import { cli } from '../lib/cli';
 import { count, duration, num, plural } from '../lib/format';
 import { useLive } from '../lib/live';
@@ -11,7 +12,15 @@ import { Table, type Column } from '../ui/table';
 import { sentence, Why, withCode } from '../ui/why';
 
 const columns: Column<WaitingTask>[] = [
-  { title: 'Task', class: 'main', cell: (t) => <><a href={href(['runs', t.runId], { step: t.task })}>{t.task}</a><small class="muted">{t.stickyKey ? <KeyName name={t.stickyKey} /> : t.workflow}</small></> },
+  {
+    title: 'Task', class: 'main', cell: (t) => (
+      <>
+        <a href={href(['runs', t.runId], { step: t.task })}>{t.task}</a>
+        {!isMethodOf(t.workflow, t.stickyKey) && <small class="muted">{t.workflow}</small>}
+        {t.stickyKey && <small class="muted"><KeyName name={t.stickyKey} /></small>}
+      </>
+    ),
+  },
   { title: 'Reason', from: 'medium', class: 'text', cell: (t) => <span class="clamp" title={t.why}>{withCode(sentence(t.why))}</span> },
   { title: 'Queued for', right: true, cell: (t) => (num(t.waitsMs) > 0 ? duration(num(t.waitsMs)) : <span class="muted">–</span>) },
   { title: 'Fails in', right: true, cell: (t) => (t.failsInSeconds > 0 ? duration(t.failsInSeconds * 1000) : <span class="muted">never</span>) },

@@ -3,7 +3,7 @@ import { call, may } from '../lib/api';
 import { member, runTitle, splitKey, startedBy } from '../lib/calls';
 import { cli } from '../lib/cli';
 import { bytes, clock, duration, errorText, num, plural, pretty, shortId, shortTaskId, stamp } from '../lib/format';
-import { useLive, type Feed } from '../lib/live';
+import { useLarge, useLive, type Feed } from '../lib/live';
 import { workerStatusOf } from '../lib/pins';
 import { isLoss, isPlanned } from '../lib/reasons';
 import { href, route, setQuery } from '../lib/route';
@@ -37,7 +37,7 @@ const callTabs = [{ id: 'steps', title: 'Call' }, ...tabs.slice(1, -1)];
 type RunDetails = GetRunResponse & { run: RunInfo };
 
 export function Run({ id }: { id: string }) {
-  const { data, error } = useLive('GetRun', { id, events: true, streamed: true }) as Feed<RunDetails>;
+  const { data, error } = useLarge('GetRun', { id, events: true, streamed: true }) as Feed<RunDetails>;
   const tab = route.value.query.tab ?? 'steps';
   if (!data) return <><Head title="Run" sub={<code>{shortId(id)}</code>} cli={cli('run get', [id])} /><Pending error={error} /></>;
   const { run, tasks } = data;

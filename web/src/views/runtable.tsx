@@ -45,7 +45,8 @@ const columns: Column<RunInfo>[] = [
     title: 'Run', class: 'main', cell: (r) => (
       <>
         <a href={href(['runs', r.id])}>{runTitle(r)}</a>
-        <small class="muted">{r.stickyKey ? <KeyName name={r.stickyKey} /> : <code>{shortId(r.id)}</code>}</small>
+        {!r.call && <small class="muted"><code>{shortId(r.id)}</code></small>}
+        {r.stickyKey && <small class="muted"><KeyName name={r.stickyKey} /></small>}
       </>
     ),
   },

@@ -9,6 +9,10 @@ class Notes extends Stored {
     return { count: this.state.lines.length };
   }
 
+  repeat(times) {
+    return 'x'.repeat(times);
+  }
+
   refuse(text) {
     throw new Error(`refused ${text}`);
   }
