@@ -30,8 +30,8 @@ func newListClasses(c *client) *cobra.Command {
 		long: `List classes, with their keys and their recent calls.
 
 IN-MEMORY compares the keys in the memory of workers with the sum of their max_keys. WAITING counts the keys that have calls,
-but no worker. CALLS/S is the rate of the last minute. FAILED and the medians of WAIT and METHOD cover 10 to 15 minutes, or the
-time since the start of the node that answers.`,
+but no worker, and OPEN the calls that run or wait. CALLS/S is the rate of the last minute. FAILED and the medians of WAIT and
+METHOD cover 10 to 15 minutes, or the time since the start of the node that answers.`,
 		fetch: func(ctx context.Context, a limpetv1.AdminClient) ([]*limpetv1.ClassInfo, string, error) {
 			res, err := a.ListClasses(ctx, &limpetv1.ListClassesRequest{})
 			switch {
@@ -43,7 +43,7 @@ time since the start of the node that answers.`,
 			return res.GetClasses(), "", err
 		},
 		emptyText: "no classes found; a class appears when its first worker starts, for example with `limpet dev -- python chat.py`",
-		header:    "CLASS WORKERS IN-MEMORY WAITING +STORED-KEYS STORED CALLS/S FAILED WAIT +LOAD METHOD +SAVE +VERSIONS +METHODS",
+		header:    "CLASS WORKERS IN-MEMORY WAITING +STORED-KEYS STORED OPEN CALLS/S FAILED WAIT +LOAD METHOD +SAVE +VERSIONS +METHODS",
 		row: func(x *limpetv1.ClassInfo) []string {
 			storedKeys, storedBytes, calls := "-", "-", x.GetCalls()
 			if x.GetStored() || x.GetStoredKeys() > 0 {
@@ -55,7 +55,7 @@ time since the start of the node that answers.`,
 			}
 			return []string{
 				x.GetName(), fmt.Sprint(x.GetWorkers()), inMemory, fmt.Sprint(x.GetRoom().GetWaiting()), storedKeys, storedBytes,
-				formatRate(calls), fmt.Sprint(calls.GetFailed()),
+				fmt.Sprint(x.GetUnfinishedCalls()), formatRate(calls), fmt.Sprint(calls.GetFailed()),
 				formatMedian(calls.GetWait()), formatMedian(calls.GetLoad()), formatMedian(calls.GetMethod()), formatMedian(calls.GetSave()),
 				orDash(joinVersions(x.GetVersions(), ",")), orDash(strings.Join(x.GetMethods(), ",")),
 			}
@@ -108,12 +108,12 @@ func (c *client) showClass(class *limpetv1.GetClassResponse, workers []*limpetv1
 	if info.GetStored() || info.GetStoredKeys() > 0 {
 		c.printField("stored", fmt.Sprintf("%s in %d key(s)", formatBytes(info.GetStoredBytes()), info.GetStoredKeys()))
 	}
-	c.printField("calls", fmt.Sprintf("%d in the last %s (%d failed, %d cancelled); %s per second in the last minute",
-		calls.GetCalls(), window, calls.GetFailed(), calls.GetCancelled(), formatRate(calls)))
+	c.printField("calls", fmt.Sprintf("%d run or wait now; %s per second in the last minute", info.GetUnfinishedCalls(), formatRate(calls)))
+	c.printField("finished", fmt.Sprintf("%d in the last %s (%d failed, %d cancelled)", calls.GetCalls(), window, calls.GetFailed(), calls.GetCancelled()))
 	if n := class.GetEvictions(); n > 0 {
 		c.printField("evictions", fmt.Sprintf("%d in the same time", n))
 	}
-	c.printField("capacity", strings.ReplaceAll(class.GetAdvice().GetText(), "\n", " "))
+	c.printField("capacity", class.GetAdvice().GetText())
 	for _, t := range classTables(class, workers) {
 		if len(t.rows) == 0 {
 			continue
@@ -147,8 +147,11 @@ func classTables(class *limpetv1.GetClassResponse, workers []*limpetv1.WorkerKey
 		{"TIME COUNT MEDIAN P99 MAX", timeRows(class.GetInfo().GetCalls())},
 		{"METHOD WORKERS CALLS/S CALLS FAILED MEDIAN P99 MAX +WAIT-P99 +TIMEOUT +RETRIES NOTE", rows(class.GetMethods(), methodRow)},
 		{"WORKER STATUS KEYS IDLE MAX-KEYS VERSION +WORKER-ID", rows(workers, classWorkerRow)},
+		keyTable("UNFINISHED CALLS OLDEST AGE +RUN", class.GetUnfinished(), func(k *limpetv1.RankedKey) []string {
+			return []string{fmt.Sprint(k.GetCalls()), orDash(k.GetMethod()), formatExactMillis(k.GetMs()), k.GetRunId()}
+		}),
 		keyTable("BUSIEST CALLS", class.GetBusiest(), func(k *limpetv1.RankedKey) []string { return []string{fmt.Sprint(k.GetCalls())} }),
-		keyTable("SLOWEST TIME MOSTLY-IN METHOD RUN", class.GetSlowest(), func(k *limpetv1.RankedKey) []string {
+		keyTable("SLOWEST TIME MOSTLY-IN METHOD +RUN", class.GetSlowest(), func(k *limpetv1.RankedKey) []string {
 			return []string{formatExactMillis(k.GetMs()), k.GetSlowestPart(), orDash(k.GetMethod()), k.GetRunId()}
 		}),
 		keyTable("LARGEST STORED", class.GetLargest(), func(k *limpetv1.RankedKey) []string { return []string{formatBytes(k.GetBytes())} }),

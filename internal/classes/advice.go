@@ -8,8 +8,12 @@ import (
 	"github.com/limpet-dev/limpet/fsm/state"
 )
 
-// minEvictedShare is the number of calls for each eviction, up to which the evictions are worth an advice.
-const minEvictedShare = 10
+const (
+	// minEvictedShare is the number of calls for each eviction, up to which the evictions are worth an advice.
+	minEvictedShare = 10
+	// slowLoad is the median time of load from which users notice that their key was evicted.
+	slowLoad = 100 * time.Millisecond
+)
 
 // Advice says whether more workers would shorten the waits of a class.
 type Advice struct{ Code, Text string }
@@ -25,15 +29,13 @@ func Advise(v state.View, tenant state.TenantID, c Class, room Room, stats *Stat
 	case !room.IsUnlimited && room.Waiting > 0 && room.Needed > room.Max:
 		missing := min(room.Waiting, room.Needed-room.Max)
 		workers := (missing*room.Workers + room.Max - 1) / room.Max
-		return Advice{"NO_ROOM", fmt.Sprintf("Add %s, or raise max_keys. The workers have room for %s, and %s for room, because no other key can leave.",
+		return Advice{"NO_ROOM", fmt.Sprintf("Add %s, or raise max_keys. The workers have room for %s, and %s for room, because the others have calls, or are never evicted.",
 			count(workers, "worker", "workers"), count(room.Max, "key", "keys"), count(missing, "key waits", "keys wait"))}
 	case full > 0:
 		return Advice{"NO_SLOTS", fmt.Sprintf("Add a worker, or raise slots. All slots are in use on %d of %s, so further calls of their keys must wait.",
 			full, count(room.Workers, "worker", "workers"))}
 	case recent.Evictions > 0 && recent.Evictions*minEvictedShare >= recent.Calls && !hasFreeRoom(room):
-		return Advice{"EVICTING", fmt.Sprintf("The workers are full: in the last minute, %s to make room, during %s. "+
-			"If these keys come back, each needs a load (median %s). More workers or a higher max_keys would keep them in memory.",
-			count(int(recent.Evictions), "key has left memory", "keys have left memory"), count(int(recent.Calls), "call", "calls"), roughly(stats.Total.Load.Percentile(50)))}
+		return adviseOnEvictions(recent, stats.Total.Load.Percentile(50))
 	case room.IsUnlimited:
 		return Advice{"ENOUGH", "No key waits for room or for a slot. The class has no max_keys, so watch the memory and the processor of its workers."}
 	case room.Needed >= room.Max:
@@ -41,6 +43,17 @@ func Advise(v state.View, tenant state.TenantID, c Class, room Room, stats *Stat
 	}
 	return Advice{"ENOUGH", fmt.Sprintf("No further worker is needed: %s can start at once. More workers don't speed up a single key, whose calls run one at a time.",
 		count(room.Max-room.Needed, "more key", "more keys"))}
+}
+
+func adviseOnEvictions(recent Counts, medianLoad time.Duration) Advice {
+	facts := fmt.Sprintf("In the last minute, %s to make room, during %s.",
+		count(int(recent.Evictions), "key has left memory", "keys have left memory"), count(int(recent.Calls), "call", "calls"))
+	if medianLoad < slowLoad {
+		return Advice{"ENOUGH", fmt.Sprintf("No further worker is needed, although the workers are full. %s "+
+			"A call of such a key waits briefly for room, but its load is quick (median %s).", facts, roughly(medianLoad))}
+	}
+	return Advice{"EVICTING", fmt.Sprintf("Add a worker, or raise max_keys, unless your keys rarely come back. %s "+
+		"Each of them needs a load for its next call (median %s).", facts, roughly(medianLoad))}
 }
 
 // hasFreeRoom reports whether at least a tenth of the room is free, for example because a worker has just been added.

@@ -66,8 +66,12 @@ func (s *Service) ListClasses(ctx context.Context, _ *limpetv1.ListClassesReques
 		if err := cpubudget.Yield(ctx); err != nil {
 			return nil, err
 		}
+		backlog, err := classes.BacklogOf(ctx, c.view, c.tenant, class.Name)
+		if err != nil {
+			return nil, err
+		}
 		room := classes.RoomOf(c.view, c.tenant, class.Name)
-		out.Classes = append(out.Classes, c.classInfo(class, room, s.cfg.Calls.Stats(c.tenant, class.Name, false)))
+		out.Classes = append(out.Classes, c.classInfo(class, room, backlog, s.cfg.Calls.Stats(c.tenant, class.Name, false)))
 	}
 	return out, nil
 }
@@ -93,10 +97,14 @@ func (s *Service) GetClass(ctx context.Context, r *limpetv1.GetClassRequest) (*l
 			return nil, notFoundError("name", r.GetName(), "no class has this name", "see `limpet class list`; a class appears when its first worker starts")
 		}
 	}
+	backlog, err := classes.BacklogOf(ctx, c.view, c.tenant, class.Name)
+	if err != nil {
+		return nil, err
+	}
 	room, stats := classes.RoomOf(c.view, c.tenant, class.Name), s.cfg.Calls.Stats(c.tenant, class.Name, true)
 	advice := classes.Advise(c.view, c.tenant, class, room, stats)
 	out := &limpetv1.GetClassResponse{
-		Info: c.classInfo(class, room, stats), WindowSeconds: c.window.Length.Seconds(), LacksCalls: c.window.LacksCalls,
+		Info: c.classInfo(class, room, backlog, stats), WindowSeconds: c.window.Length.Seconds(), LacksCalls: c.window.LacksCalls,
 		Evictions: stats.Total.Evictions, Advice: &limpetv1.CapacityAdvice{Code: advice.Code, Text: advice.Text},
 	}
 	for _, m := range class.Methods {
@@ -104,6 +112,11 @@ func (s *Service) GetClass(ctx context.Context, r *limpetv1.GetClassRequest) (*l
 	}
 	for _, m := range stats.Minutes {
 		out.Minutes = append(out.Minutes, &limpetv1.CallMinute{EndMs: m.End.UnixMilli(), Calls: m.Calls, Failed: m.Failed})
+	}
+	for _, k := range backlog.Oldest {
+		out.Unfinished = append(out.Unfinished, &limpetv1.RankedKey{
+			Name: k.Key.Name(), Calls: int64(classes.CountUnfinished(c.view, k.Key)), RunId: string(k.Run), Method: k.Call.Method, Ms: exactMillis(time.Duration(k.Score)),
+		})
 	}
 	addNotableKeys(out, stats, c.sizes[class.Name])
 	return out, nil
@@ -117,10 +130,10 @@ func (c *classCensus) find(name string) (classes.Class, bool) {
 	return classes.Find(c.all, strings.ToLower(name))
 }
 
-func (c *classCensus) classInfo(class classes.Class, room classes.Room, stats *classes.Stats) *limpetv1.ClassInfo {
+func (c *classCensus) classInfo(class classes.Class, room classes.Room, backlog classes.Backlog, stats *classes.Stats) *limpetv1.ClassInfo {
 	out := &limpetv1.ClassInfo{
 		Name: class.Name, Stored: class.IsStored, Methods: class.MethodNames(), Workers: int32(room.Workers),
-		Room: keyRoom(class.Name, room), Calls: c.callStats(&stats.Total),
+		Room: keyRoom(class.Name, room), Calls: c.callStats(&stats.Total), UnfinishedCalls: int64(backlog.Calls),
 	}
 	for w := range c.view.WorkersOfClass(c.tenant, class.Name) {
 		if version := w.Class(class.Name).Version; w.Lease.State != state.LeaseLost && !slices.Contains(out.GetVersions(), version) {

@@ -149,6 +149,28 @@ func TestAClassShowsTheTimesOfItsCallsAndItsNotableKeys(t *testing.T) {
 	})
 }
 
+func TestAClassShowsTheCallsThatHaveNotEnded(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		c := newServedClass(t)
+		w := c.addWorker("a", 1, 10, &limpetv1.WorkerClass{})
+		c.say("stuck")
+		front := w.Next(t).GetWorkflowRunId()
+		c.cluster.Advance(9 * time.Second)
+		c.say("stuck", "stuck")
+		waiting := c.client.Trigger(t, &compatv1.TriggerWorkflowRequest{Name: "chat.say", Input: `{"key":"outside"}`})
+		c.cluster.Advance(time.Second)
+		c.say("new")
+		got := c.get()
+		wantMessages(t, "unfinished", got.GetUnfinished(),
+			&limpetv1.RankedKey{Name: "chat/stuck", Calls: 3, RunId: front, Method: "say", Ms: 10_000},
+			&limpetv1.RankedKey{Name: "chat/outside", Calls: 1, RunId: string(waiting), Method: "say", Ms: 1000})
+		listed, err := c.admin.ListClasses(c.ctx, &limpetv1.ListClassesRequest{})
+		if err != nil || got.GetInfo().GetUnfinishedCalls() != 5 || listed.GetClasses()[0].GetUnfinishedCalls() != 5 {
+			t.Errorf("got %v and %v (error: %v), want 5 unfinished calls", got.GetInfo(), listed, err)
+		}
+	})
+}
+
 func TestCallsLeaveTheStatistics(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
 		c := newServedClass(t) // at 03:04:05
@@ -183,14 +205,15 @@ func TestCallsLeaveTheStatistics(t *testing.T) {
 
 func TestAdviceOnWorkers(t *testing.T) {
 	ordinary := func() *limpetv1.WorkerClass { return &limpetv1.WorkerClass{} }
-	evictOnce := func(c *servedClass) {
+	evictWith := func(c *servedClass, times string) {
 		w := c.addWorker("a", 1, 10, ordinary())
 		c.say("1")
-		c.end(w, "5000,1,0", "")
+		c.end(w, times, "")
 		c.say("2")
 		c.end(w, "0,0,1", "")
-		c.end(w, "5000,1,0", "")
+		c.end(w, times, "")
 	}
+	evictOnce := func(c *servedClass) { evictWith(c, "100000,1,0") }
 	for name, test := range map[string]struct {
 		prepare    func(c *servedClass)
 		code, text string
@@ -225,8 +248,9 @@ func TestAdviceOnWorkers(t *testing.T) {
 			c.addWorker("a", 0, 1, ordinary())
 			c.say("1", "2")
 		}, "NO_SLOTS", "1 of 1 worker", &limpetv1.KeyRoom{Keys: 1, IsUnlimited: true, Waiting: 1, Needed: 2}},
-		"evictions":             {evictOnce, "EVICTING", "median 5ms", &limpetv1.KeyRoom{Keys: 1, Idle: 1, Max: 1}},
-		"evictions a while ago": {func(c *servedClass) { evictOnce(c); c.get(); c.cluster.Advance(time.Minute) }, "ENOUGH", "", &limpetv1.KeyRoom{Keys: 1, Idle: 1, Max: 1}},
+		"evictions":                   {evictOnce, "EVICTING", "median 100ms", &limpetv1.KeyRoom{Keys: 1, Idle: 1, Max: 1}},
+		"evictions with a quick load": {func(c *servedClass) { evictWith(c, "99000,1,0") }, "ENOUGH", "median 99ms", &limpetv1.KeyRoom{Keys: 1, Idle: 1, Max: 1}},
+		"evictions a while ago":       {func(c *servedClass) { evictOnce(c); c.get(); c.cluster.Advance(time.Minute) }, "ENOUGH", "", &limpetv1.KeyRoom{Keys: 1, Idle: 1, Max: 1}},
 		"evictions, and then another worker": {
 			func(c *servedClass) { evictOnce(c); c.addWorker("b", 1, 10, ordinary()) }, "ENOUGH", "2 more keys", &limpetv1.KeyRoom{Keys: 1, Idle: 1, Max: 2},
 		},

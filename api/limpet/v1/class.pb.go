@@ -148,9 +148,11 @@ type ClassInfo struct {
 	StoredKeys  int64 `protobuf:"varint,7,opt,name=stored_keys,json=storedKeys,proto3" json:"stored_keys,omitempty"`
 	StoredBytes int64 `protobuf:"varint,8,opt,name=stored_bytes,json=storedBytes,proto3" json:"stored_bytes,omitempty"`
 	// The calls of all methods.
-	Calls         *CallStats `protobuf:"bytes,9,opt,name=calls,proto3" json:"calls,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Calls *CallStats `protobuf:"bytes,9,opt,name=calls,proto3" json:"calls,omitempty"`
+	// Number of calls that run or wait now. The statistics don't contain them.
+	UnfinishedCalls int64 `protobuf:"varint,10,opt,name=unfinished_calls,json=unfinishedCalls,proto3" json:"unfinished_calls,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *ClassInfo) Reset() {
@@ -244,6 +246,13 @@ func (x *ClassInfo) GetCalls() *CallStats {
 		return x.Calls
 	}
 	return nil
+}
+
+func (x *ClassInfo) GetUnfinishedCalls() int64 {
+	if x != nil {
+		return x.UnfinishedCalls
+	}
+	return 0
 }
 
 // KeyRoom compares the keys of a class with the room that its workers have for them.
@@ -585,7 +594,9 @@ type GetClassResponse struct {
 	// The calls of each minute of the window, oldest first.
 	Minutes []*CallMinute `protobuf:"bytes,10,rep,name=minutes,proto3" json:"minutes,omitempty"`
 	// True if the statistics lack calls of the tenant, because more than 100 classes or 500 methods had calls.
-	LacksCalls    bool `protobuf:"varint,11,opt,name=lacks_calls,json=lacksCalls,proto3" json:"lacks_calls,omitempty"`
+	LacksCalls bool `protobuf:"varint,11,opt,name=lacks_calls,json=lacksCalls,proto3" json:"lacks_calls,omitempty"`
+	// Up to 10 keys whose oldest unfinished call has arrived at least a second ago, the oldest first.
+	Unfinished    []*RankedKey `protobuf:"bytes,12,rep,name=unfinished,proto3" json:"unfinished,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -695,6 +706,13 @@ func (x *GetClassResponse) GetLacksCalls() bool {
 		return x.LacksCalls
 	}
 	return false
+}
+
+func (x *GetClassResponse) GetUnfinished() []*RankedKey {
+	if x != nil {
+		return x.Unfinished
+	}
+	return nil
 }
 
 // CapacityAdvice says whether more workers would shorten the waits of a class.
@@ -921,15 +939,16 @@ type RankedKey struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Class and key, written like chat/17.
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// For busiest, the number of calls. For failing, the number of failed calls.
+	// For busiest, the number of calls. For failing and unfinished, the number of such calls.
 	Calls int64 `protobuf:"varint,2,opt,name=calls,proto3" json:"calls,omitempty"`
 	// For largest, the size of the stored data.
 	Bytes int64 `protobuf:"varint,3,opt,name=bytes,proto3" json:"bytes,omitempty"`
-	// For slowest, the key's slowest call. For failing, its latest failed call. method is empty for the run that saves a key
-	// when it leaves its worker.
+	// For slowest, the key's slowest call. For failing, its latest failed call. For unfinished, its oldest call. method is
+	// empty for the run that saves a key when it leaves its worker.
 	RunId  string `protobuf:"bytes,4,opt,name=run_id,json=runId,proto3" json:"run_id,omitempty"`
 	Method string `protobuf:"bytes,5,opt,name=method,proto3" json:"method,omitempty"`
-	// For slowest: the time of this call at its worker, and the longest part of that time: load, method or save.
+	// For slowest: the time of this call at its worker, and the longest part of that time: load, method or save. For
+	// unfinished: the time since the arrival of the call.
 	Ms          float64 `protobuf:"fixed64,6,opt,name=ms,proto3" json:"ms,omitempty"`
 	SlowestPart string  `protobuf:"bytes,7,opt,name=slowest_part,json=slowestPart,proto3" json:"slowest_part,omitempty"`
 	// For failing: the first line of the error.
@@ -1035,7 +1054,7 @@ const file_limpet_v1_class_proto_rawDesc = "" +
 	"\x04more\x18\x02 \x01(\bR\x04more\x12%\n" +
 	"\x0ewindow_seconds\x18\x03 \x01(\x01R\rwindowSeconds\x12\x1f\n" +
 	"\vlacks_calls\x18\x04 \x01(\bR\n" +
-	"lacksCalls\"\x9f\x02\n" +
+	"lacksCalls\"\xca\x02\n" +
 	"\tClassInfo\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06stored\x18\x02 \x01(\bR\x06stored\x12\x18\n" +
@@ -1046,7 +1065,9 @@ const file_limpet_v1_class_proto_rawDesc = "" +
 	"\vstored_keys\x18\a \x01(\x03R\n" +
 	"storedKeys\x12!\n" +
 	"\fstored_bytes\x18\b \x01(\x03R\vstoredBytes\x12*\n" +
-	"\x05calls\x18\t \x01(\v2\x14.limpet.v1.CallStatsR\x05calls\"\xae\x01\n" +
+	"\x05calls\x18\t \x01(\v2\x14.limpet.v1.CallStatsR\x05calls\x12)\n" +
+	"\x10unfinished_calls\x18\n" +
+	" \x01(\x03R\x0funfinishedCalls\"\xae\x01\n" +
 	"\aKeyRoom\x12\x14\n" +
 	"\x05space\x18\x01 \x01(\tR\x05space\x12\x12\n" +
 	"\x04keys\x18\x02 \x01(\x03R\x04keys\x12\x12\n" +
@@ -1071,7 +1092,7 @@ const file_limpet_v1_class_proto_rawDesc = "" +
 	"\x06p99_ms\x18\x03 \x01(\x01R\x05p99Ms\x12\x15\n" +
 	"\x06max_ms\x18\x04 \x01(\x01R\x05maxMs\"%\n" +
 	"\x0fGetClassRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\"\xf7\x03\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\"\xad\x04\n" +
 	"\x10GetClassResponse\x12(\n" +
 	"\x04info\x18\x01 \x01(\v2\x14.limpet.v1.ClassInfoR\x04info\x12%\n" +
 	"\x0ewindow_seconds\x18\x02 \x01(\x01R\rwindowSeconds\x12/\n" +
@@ -1085,7 +1106,10 @@ const file_limpet_v1_class_proto_rawDesc = "" +
 	"\aminutes\x18\n" +
 	" \x03(\v2\x15.limpet.v1.CallMinuteR\aminutes\x12\x1f\n" +
 	"\vlacks_calls\x18\v \x01(\bR\n" +
-	"lacksCalls\"8\n" +
+	"lacksCalls\x124\n" +
+	"\n" +
+	"unfinished\x18\f \x03(\v2\x14.limpet.v1.RankedKeyR\n" +
+	"unfinished\"8\n" +
 	"\x0eCapacityAdvice\x12\x12\n" +
 	"\x04code\x18\x01 \x01(\tR\x04code\x12\x12\n" +
 	"\x04text\x18\x02 \x01(\tR\x04text\"Q\n" +
@@ -1157,12 +1181,13 @@ var file_limpet_v1_class_proto_depIdxs = []int32{
 	11, // 12: limpet.v1.GetClassResponse.failing:type_name -> limpet.v1.RankedKey
 	8,  // 13: limpet.v1.GetClassResponse.advice:type_name -> limpet.v1.CapacityAdvice
 	9,  // 14: limpet.v1.GetClassResponse.minutes:type_name -> limpet.v1.CallMinute
-	4,  // 15: limpet.v1.MethodInfo.calls:type_name -> limpet.v1.CallStats
-	16, // [16:16] is the sub-list for method output_type
-	16, // [16:16] is the sub-list for method input_type
-	16, // [16:16] is the sub-list for extension type_name
-	16, // [16:16] is the sub-list for extension extendee
-	0,  // [0:16] is the sub-list for field type_name
+	11, // 15: limpet.v1.GetClassResponse.unfinished:type_name -> limpet.v1.RankedKey
+	4,  // 16: limpet.v1.MethodInfo.calls:type_name -> limpet.v1.CallStats
+	17, // [17:17] is the sub-list for method output_type
+	17, // [17:17] is the sub-list for method input_type
+	17, // [17:17] is the sub-list for extension type_name
+	17, // [17:17] is the sub-list for extension extendee
+	0,  // [0:17] is the sub-list for field type_name
 }
 
 func init() { file_limpet_v1_class_proto_init() }

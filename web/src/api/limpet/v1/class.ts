@@ -37,7 +37,11 @@ export interface ClassInfo {
   storedKeys: string;
   storedBytes: string;
   /** The calls of all methods. */
-  calls?: CallStats | undefined;
+  calls?:
+    | CallStats
+    | undefined;
+  /** Number of calls that run or wait now. The statistics don't contain them. */
+  unfinishedCalls: string;
 }
 
 /** KeyRoom compares the keys of a class with the room that its workers have for them. */
@@ -119,6 +123,8 @@ export interface GetClassResponse {
   minutes: CallMinute[];
   /** True if the statistics lack calls of the tenant, because more than 100 classes or 500 methods had calls. */
   lacksCalls: boolean;
+  /** Up to 10 keys whose oldest unfinished call has arrived at least a second ago, the oldest first. */
+  unfinished: RankedKey[];
 }
 
 /** CapacityAdvice says whether more workers would shorten the waits of a class. */
@@ -154,17 +160,20 @@ export interface MethodInfo {
 export interface RankedKey {
   /** Class and key, written like chat/17. */
   name: string;
-  /** For busiest, the number of calls. For failing, the number of failed calls. */
+  /** For busiest, the number of calls. For failing and unfinished, the number of such calls. */
   calls: string;
   /** For largest, the size of the stored data. */
   bytes: string;
   /**
-   * For slowest, the key's slowest call. For failing, its latest failed call. method is empty for the run that saves a key
-   * when it leaves its worker.
+   * For slowest, the key's slowest call. For failing, its latest failed call. For unfinished, its oldest call. method is
+   * empty for the run that saves a key when it leaves its worker.
    */
   runId: string;
   method: string;
-  /** For slowest: the time of this call at its worker, and the longest part of that time: load, method or save. */
+  /**
+   * For slowest: the time of this call at its worker, and the longest part of that time: load, method or save. For
+   * unfinished: the time since the arrival of the call.
+   */
   ms: number;
   slowestPart: string;
   /** For failing: the first line of the error. */
