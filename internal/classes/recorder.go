@@ -96,7 +96,7 @@ func (r *Recorder) Run(ctx context.Context) {
 }
 
 func (r *Recorder) catchUp() {
-	for r.readRuns() == readBatch { //nolint:revive // the condition does the work
+	for r.readRuns() == readBatch { // the condition does the work
 	}
 }
 

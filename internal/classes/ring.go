@@ -45,7 +45,8 @@ func (r *ring[T]) find(t time.Time) *T {
 
 // until returns the values of the spans up to the one that contains now, the oldest first.
 func (r *ring[T]) until(now time.Time) (values []*T) {
-	for back := len(r.slots) - 1; back >= 0; back-- {
+	for i := range r.slots {
+		back := len(r.slots) - 1 - i
 		if value := r.find(now.Add(-time.Duration(back) * r.span)); value != nil {
 			values = append(values, value)
 		}

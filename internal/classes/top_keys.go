@@ -116,10 +116,10 @@ func mostFrequent(counters []*keyCounter) (top TopKeys) {
 func (c Call) LongestPart() (part string, total time.Duration) {
 	t := c.Times
 	total = t.Load + t.Method + t.Save
-	switch max(t.Load, t.Method, t.Save) {
-	case t.Method:
+	switch {
+	case t.Method >= max(t.Load, t.Save):
 		return "method", total
-	case t.Load:
+	case t.Load >= t.Save:
 		return "load", total
 	}
 	return "save", total
