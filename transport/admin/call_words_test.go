@@ -153,7 +153,7 @@ func TestCallsWaitForAWorkerASlotAndRoom(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
 		k := newRoomCluster(t)
 		_, err := k.admin.Explain(k.ctx, &limpetv1.ExplainRequest{Id: "room/1"})
-		transporttest.WantError(t, err, refusal(codes.NotFound, "id", "room/1", "limpet key get"))
+		transporttest.WantError(t, err, refusal(codes.NotFound, "id", "room/1", "limpet key get room/1"))
 		late := k.callRoom("1", "say")
 		k.cluster.Advance(20 * time.Second)
 		wantCallWords(t, k.explain(late), "start_timeout of 20s: no worker has this method")
@@ -179,6 +179,20 @@ func TestCallsWaitForAWorkerASlotAndRoom(t *testing.T) {
 		full := k.explain("room/3")
 		if wantCallWords(t, full, "max_keys", "add a worker"); full.GetPrimary() != "NO_ROOM_FOR_KEY" || len(full.GetWorkers()) != 1 {
 			t.Errorf("got the reason %s and the workers %v, want NO_ROOM_FOR_KEY and only the live worker", full.GetPrimary(), full.GetWorkers())
+		}
+	})
+}
+
+func TestACallOfARemovedMethodNamesNoAction(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		k := newRoomCluster(t)
+		worker := k.client.Listen(t, k.client.Register(t, &compat.WorkerRegisterRequest{
+			WorkerName: "a", Actions: []string{"room.say:say"}, SlotConfig: map[string]int32{"default": 1},
+		}))
+		k.callRoom("1", "say")
+		worker.Completed(t, worker.Next(t), "{}")
+		if why := k.getRun(k.callRoom("1", "run")).GetTasks()[0].GetWhy(); !strings.Contains(why, "doesn't have this method") {
+			t.Errorf("got the reason %q, want the missing method", why)
 		}
 	})
 }

@@ -11,9 +11,11 @@ import (
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/ids"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/classes"
 	"github.com/limpet-dev/limpet/internal/clusterapi"
 	"github.com/limpet-dev/limpet/internal/cpubudget"
 	"github.com/limpet-dev/limpet/internal/input"
+	"github.com/limpet-dev/limpet/internal/shell"
 	"github.com/limpet-dev/limpet/transport/apierror"
 	"github.com/limpet-dev/limpet/transport/call"
 )
@@ -146,8 +148,8 @@ func (s *Service) explainTaskOrKey(ctx context.Context, v state.View, tenant sta
 	if !mayBeKey {
 		return nil, err
 	}
-	if out, noKey := s.explainKey(v, tenant, name); noKey == nil {
-		return out, nil
+	if out, noKey := s.explainKey(v, tenant, name); noKey == nil || hasClass(v, tenant, id) {
+		return out, noKey
 	}
 	if looksLikeID := strings.Trim(id, "0123456789abcdefABCDEF-") == ""; looksLikeID {
 		return nil, err
@@ -160,12 +162,22 @@ func (s *Service) explainKey(v state.View, tenant state.TenantID, name string) (
 	if err != nil {
 		return nil, err
 	}
-	if !v.HasStickyKey(id) {
+	switch {
+	case v.HasStickyKey(id):
+	case hasClass(v, tenant, id.Space()):
+		command := shell.Fill("limpet key get {}", func(string) string { return name })
+		return nil, notFoundError("id", name, "the key is not in memory, and no call waits for it", "see `"+command+"`")
+	default:
 		return nil, unusedKeyError("id", name)
 	}
 	out := s.cfg.Explainer.Key(v, id)
 	out.State = keyState(v, id)
 	return out, nil
+}
+
+func hasClass(v state.View, tenant state.TenantID, name string) bool {
+	_, ok := classes.Find(classes.All(v, tenant), name)
+	return ok
 }
 
 func (s *Service) explainWorker(v state.View, w *state.Worker) *limpetv1.Explanation {

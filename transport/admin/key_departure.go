@@ -34,6 +34,8 @@ type keyStay struct {
 	epoch int64
 	// freed is nil unless the run is the free run.
 	freed *limpetv1.KeyDeparture
+	// freedWall is the time at which the free run was created.
+	freedWall int64
 }
 
 // staySearch finds the last stay of a key.
@@ -45,7 +47,7 @@ type staySearch struct {
 }
 
 // findDeparture returns when and why an unbound key has left its last worker, or nil if no run shows that it had a worker.
-func (s *Service) findDeparture(ctx context.Context, v state.View, id state.KeyID, isClass bool) (*limpetv1.KeyDeparture, error) {
+func (s *Service) findDeparture(ctx context.Context, v state.View, id state.KeyID, isClass, isStoredClass bool) (*limpetv1.KeyDeparture, error) {
 	search := &staySearch{}
 	if err := search.checkRunsInMemory(ctx, v, id); err != nil {
 		return nil, err
@@ -72,6 +74,9 @@ func (s *Service) findDeparture(ctx context.Context, v state.View, id state.KeyI
 	left := search.last.freed
 	if left == nil {
 		left = departureWithoutFreeRun(v, id, search.last, isClass)
+	}
+	if isStoredClass && left.GetReason() == state.KeyReleased.String() {
+		left.Text = storedKeyReleaseText(v, id, search.last.freedWall)
 	}
 	left.Worker = string(search.last.worker)
 	if w, ok := v.Worker(search.last.worker); ok {
@@ -139,7 +144,7 @@ func stayOf(v state.View, r *state.Run) (stay keyStay) {
 
 func stayOfFreeRun(v state.View, r *state.Run) keyStay {
 	in := classes.FreeInputOf(r)
-	stay := keyStay{fence: in.Fence, freed: &limpetv1.KeyDeparture{
+	stay := keyStay{fence: in.Fence, freedWall: r.CreatedWall, freed: &limpetv1.KeyDeparture{
 		Reason: in.Reason, Text: departureText(in.Reason), AtMs: nanosToMillis(r.FinishedWall), FreeRun: string(r.ID),
 	}}
 	if pin, ok := v.Pin(r.ID); ok {
@@ -169,11 +174,23 @@ func departureText(reason string) string {
 	case state.KeyDrained.String():
 		return "its worker handed over its keys, in order to stop or to drain"
 	case state.KeyReleased.String():
-		return "it was released, or its stored data was deleted or replaced"
+		return "it was released"
 	case state.KeyMoved.String():
 		return "only another worker could continue with it"
 	}
 	return "the reason was not recorded"
+}
+
+// storedKeyReleaseText returns the sentence for a released key of a stored class. Deleting or replacing the stored data also
+// releases a key, so only the data can show the difference.
+func storedKeyReleaseText(v state.View, id state.KeyID, freedWall int64) string {
+	switch stored, ok := v.StoredKey(id); {
+	case !ok:
+		return "it was released, or its stored data was deleted"
+	case stored.UpdatedWall < freedWall:
+		return "it was released; its stored data is still there"
+	}
+	return "it was released, or its stored data was replaced"
 }
 
 // departureWithoutFreeRun names a reason only if every other way of leaving would have had a free run.

@@ -47,7 +47,7 @@ func (s *Service) DescribeKey(ctx context.Context, r *limpetv1.DescribeKeyReques
 		out.HidesStored = true
 	}
 	if _, isBound := v.Binding(id); !isBound {
-		if out.Left, err = s.findDeparture(ctx, v, id, isClass); err != nil {
+		if out.Left, err = s.findDeparture(ctx, v, id, isClass, class.IsStored); err != nil {
 			return nil, err
 		}
 	}

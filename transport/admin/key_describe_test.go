@@ -149,6 +149,37 @@ func TestDescribeKeySaysWhyAKeyHasLeft(t *testing.T) {
 	}
 }
 
+func TestDescribeKeyTellsAReleaseFromAChangeOfStoredData(t *testing.T) {
+	store := func(k leavingKey) {
+		commit := &limpetv1.Commit{Changes: []*limpetv1.FieldChange{{Name: "n", Operation: limpetv1.FieldChange_SET, Value: "1"}}}
+		keys := []*limpetv1.ImportedKey{{Space: "chat", Key: "1", Commit: commit}}
+		must(k.t)(k.admin.ImportStoredKeys(k.ctx, &limpetv1.ImportStoredKeysRequest{Keys: keys, Replace: true}))
+	}
+	for want, leave := range map[string]func(leavingKey){
+		"still there": leavingKey.release,
+		"replaced":    store,
+		"deleted": func(k leavingKey) {
+			must(k.t)(k.admin.DeleteStoredKeys(k.ctx, &limpetv1.DeleteStoredKeysRequest{Space: "chat", Keys: []string{"1"}}))
+		},
+	} {
+		t.Run(want, func(t *testing.T) {
+			testkit.AtOnce(t, func(t *testing.T) {
+				k := leavingKey{keyCluster: newKeyCluster(t)}
+				k.id, k.worker = k.addWorker("a", "free=forget")
+				putChat(t, k.client.Conn, &limpetv1.ClassOptions{Stored: true})
+				store(k)
+				k.warmUp(k.worker, "chat/1")
+				k.cluster.Advance(time.Second)
+				leave(k)
+				k.free()
+				if got := k.describe(k.ctx, t, "chat/1").GetLeft(); !strings.HasSuffix(got.GetText(), want) {
+					t.Errorf("got %v, want a text that ends with %q", got, want)
+				}
+			})
+		})
+	}
+}
+
 func TestDescribeKeyShowsStoredDataOnlyToItsReaders(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
 		b := newBilling(t, newTestCluster(t))

@@ -1,6 +1,7 @@
 package admin
 
 import (
+	"slices"
 	"strings"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
@@ -115,8 +116,20 @@ func waitText(v state.View, t *state.TaskRun, why cause.Reason) (text, label str
 	if !fsm.BelongsToClass(v, t) {
 		return say.Reason(why), ""
 	}
-	g := fsm.GuideTo(v, t, why)
+	g := fsm.GuideTo(v, t, withoutActions(why))
 	return g.Summary, g.Label
+}
+
+// withoutActions returns a copy of the reason why a call waits, in which a missing action is a missing method.
+func withoutActions(why cause.Reason) cause.Reason {
+	if why.Code == cause.ActionMissing {
+		return cause.Because(cause.Verbatim, "doesn't have this method")
+	}
+	why.Causes = slices.Clone(why.Causes)
+	for i, c := range why.Causes {
+		why.Causes[i] = withoutActions(c)
+	}
+	return why
 }
 
 // waitDetail returns the name of the event, limit, worker, action or sticky key that a reason is about, or an empty string.
