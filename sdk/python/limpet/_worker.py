@@ -261,7 +261,9 @@ class Worker:
         """Drains this worker. It returns False if no node has answered in the end."""
         kept = ", ".join(cls.name for cls in self._classes.values() if cls.keeps_until_idle)
         serving_kept = f"serving the keys of {kept} until they are idle, and handing over any others"
-        _log.info(f"{serving_kept if kept else 'handing over the keys'}, for up to {self._drain_seconds:.0f} s")
+        # An agent has its own time limits, and reports them.
+        limit = "" if self._settings.is_under_agent else f", for up to {self._drain_seconds:.0f} s"
+        _log.info(f"{serving_kept if kept else 'handing over the keys'}{limit}")
         link, began = executor.link, time.monotonic()
 
         def has_nothing_to_lose() -> bool:

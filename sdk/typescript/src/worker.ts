@@ -248,7 +248,9 @@ export class Worker {
   async #handOver(deadline: number): Promise<boolean> {
     const kept = this.#classes.flatMap(({ definition }) => (definition.keepsUntilIdle ? [definition.name] : []));
     const servingKept = `serving the keys of ${kept.join(', ')} until they are idle, and handing over any others`;
-    this.#log.info(`${kept.length > 0 ? servingKept : 'handing over the keys'}, for up to ${this.#drainSeconds} s`);
+    // An agent has its own time limits, and reports them.
+    const limit = this.#target.settings.isUnderAgent ? '' : `, for up to ${this.#drainSeconds} s`;
+    this.#log.info(`${kept.length > 0 ? servingKept : 'handing over the keys'}${limit}`);
     const hasNothingToLose = () =>
       !this.#sdkOptions && this.#executor.running === 0 && this.#classes.every((one) => one.hasNothingToLose);
     const began = performance.now();
