@@ -110,10 +110,10 @@ func (c *client) withoutWarnings() *client {
 	return &quiet
 }
 
-// explainWaits prints each new reason why a call waits, until ctx is done. It returns an error earlier if no node has
-// answered for the time of --timeout, because the library would try for ever.
+// explainWaits prints each restart of a call, and each new reason why it waits, until ctx is done. It returns an error
+// earlier if no node has answered for the time of --timeout, because the library would try for ever.
 func (c *client) explainWaits(ctx context.Context, runID string, printer *callPrinter) error {
-	answeredAt, lastReason := time.Now(), ""
+	answeredAt, lastReason, lastAttempt := time.Now(), "", int32(0)
 	return c.do(ctx, 0, func(ctx context.Context, a limpetv1.AdminClient) error {
 		for {
 			select {
@@ -128,6 +128,10 @@ func (c *client) explainWaits(ctx context.Context, runID string, printer *callPr
 				return status.Errorf(codes.Unavailable, "no answer within %s", c.timeout)
 			}
 			for _, t := range res.GetTasks() {
+				if attempt := t.GetAttempt() + res.GetRun().GetRestarts(); attempt > lastAttempt {
+					printer.printRestart()
+					lastAttempt = attempt
+				}
 				if t.GetWhy() != "" && t.GetWhyCode() != lastReason {
 					printer.printNote("the call waits: " + describeWait(t) + "; Ctrl-C cancels it")
 				}
@@ -170,7 +174,7 @@ func (c *client) reportFailedCall(ctx context.Context, m methodCall, failed *lim
 	case failed.Code == limpet.CodeCancelled:
 		answer.Status, exit = state.Cancelled.String(), &exitError{code: exitRunCancelled, err: fmt.Errorf("the call was cancelled (run %s)", failed.RunID)}
 	case failed.Code == limpet.CodeBadArgument && m.argument != nil && !slices.Contains([]byte(`"{[`), m.argument[0]):
-		exit.err = fmt.Errorf("%w\nto send %s as text, use --text", exit.err, m.argument)
+		exit.err = fmt.Errorf("%w\n%s was sent as JSON; if the method takes a text, use --text", exit.err, m.argument)
 	case failed.Code == limpet.CodeCrash:
 		if answer.StackTrace = c.readStackTrace(ctx, failed.RunID); answer.StackTrace != "" && !c.isForPrograms() {
 			exit.err = fmt.Errorf("%s.%s failed: %s", m.class, m.method, answer.StackTrace)

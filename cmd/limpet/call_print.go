@@ -6,6 +6,7 @@ import (
 	"io"
 	"strings"
 	"sync"
+	"sync/atomic"
 
 	limpet "github.com/limpet-dev/limpet/client"
 	"github.com/limpet-dev/limpet/cmd/limpet/internal/output"
@@ -39,6 +40,7 @@ type callPrinter struct {
 	client     *client
 	runID      string
 	isTerminal bool
+	hasChunks  atomic.Bool
 
 	mu         sync.Mutex // notes come from another goroutine than chunks
 	isLineOpen bool       // the streamed text doesn't end with a line break
@@ -52,6 +54,7 @@ func newCallPrinter(c *client, runID string) *callPrinter {
 }
 
 func (p *callPrinter) printChunk(chunk limpet.Chunk) error {
+	p.hasChunks.Store(true)
 	if p.client.output == output.JSONLines {
 		return p.client.printValue(chunkLine{chunk.Text, json.RawMessage(chunk.JSON), chunk.NewAttempt, chunk.Missing})
 	}
@@ -71,6 +74,13 @@ func (p *callPrinter) printChunk(chunk limpet.Chunk) error {
 		return p.write(chunk.Text)
 	}
 	return nil
+}
+
+// printRestart reports a new attempt of a call without a stream. A stream has its own marks for new attempts.
+func (p *callPrinter) printRestart() {
+	if !p.hasChunks.Load() {
+		p.printNote("the method starts again, because it has failed or its worker has stopped")
+	}
 }
 
 // collect keeps a chunk for the answer.

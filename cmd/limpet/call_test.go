@@ -75,6 +75,13 @@ func serveCalledClass(t *testing.T, d *devcluster.Cluster, proceed <-chan struct
 		}
 		return struct{}{}, cmp.Or(err, ctx.Stream([]byte("after")))
 	})
+	var hasFailed atomic.Bool
+	limpet.NewMethod(class, "silent", func(_ *calledClass, ctx limpet.Context, _ struct{}) (struct{}, error) {
+		if hasFailed.Swap(true) {
+			<-ctx.Done()
+		}
+		return struct{}{}, os.ErrClosed
+	}, limpet.WithRetries(1))
 	w, err := limpet.NewWorker(c, "chat-1", limpet.WithClasses(class), limpet.WithoutGossip())
 	if err != nil {
 		t.Fatal(err)
@@ -130,7 +137,7 @@ func TestCallPrintsStreamsResultsAndErrors(t *testing.T) {
 		{[]string{"chat/a", "refuse", "x", "-o", "json"}, exitRunFailed, `"code": "sold_out"`, `"code": 7`},
 		{[]string{"chat/a", "refuse", "42"}, exitRunFailed, "", "--text"},
 		{[]string{"chat/a", "crash"}, exitRunFailed, "", "call_test.go"},
-		{[]string{"chat/a", "ech"}, exitNotFound, "", `"echo"? All methods: crash, echo, flaky, hold, refuse`},
+		{[]string{"chat/a", "ech"}, exitNotFound, "", `"echo"? All methods: crash, echo, flaky, hold, refuse, silent`},
 		{[]string{"cht/a", "echo"}, exitNotFound, "", `"chat"?`},
 		{[]string{"chat", "echo"}, exitUsage, "", "CLASS/KEY"},
 		{[]string{"chat/" + strings.Repeat("k", 257), "echo"}, exitUsage, "", "KEY"},
@@ -141,11 +148,39 @@ func TestCallPrintsStreamsResultsAndErrors(t *testing.T) {
 			t.Errorf("%.60q: got the exit code %d, %q and %q; want %d, %q and %q", c.args, code, out, errs, c.code, c.out, c.errs)
 		}
 	}
+	_, echoed, _ := runCLI(t, append([]string{"call", "chat/b", "echo", "7", "-o", "json"}, flags...)...)
+	var answer callAnswer
+	if err := json.Unmarshal([]byte(echoed), &answer); err != nil {
+		t.Fatal(err)
+	}
+	for _, c := range []struct {
+		line string
+		code int
+		want string
+	}{
+		{"run get " + answer.RunID, exitOK, "argument: 7\n"},
+		{"run get " + answer.RunID, exitOK, `result: ["b",7]`},
+		{"key get chat/never", exitNotFound, "no state and no calls"},
+		{"key get cht/a", exitNotFound, `"chat"?`},
+		{"key get warehouse/a", exitNotFound, "limpet key list"},
+		{"key logs cht/a", exitOK, `"chat"?`},
+		{"key logs chat/never", exitOK, "limpet run list"},
+		{"explain chat/never", exitNotFound, "`limpet key get chat/never`"},
+	} {
+		if code, out, errs := runCLI(t, append(strings.Fields(c.line), flags...)...); code != c.code || !strings.Contains(out+errs, c.want) {
+			t.Errorf("%s: got the exit code %d and %q; want %d and %q", c.line, code, out+errs, c.code, c.want)
+		}
+	}
 	for want, words := range map[string][]string{"chat/\t": {"ch"}, "chat/a\t": {"chat/a"}, "refuse\n": {"chat/a", "r"}} {
 		if _, out, _ := runCLI(t, slices.Concat([]string{"__complete", "call"}, flags, words)...); !strings.HasPrefix(out, want) {
 			t.Errorf("completion of %q: got %q, want %q", words, out, want)
 		}
 	}
+
+	repeated := startBackgroundCall(t, flags, "chat/c", "silent")
+	repeated.errs.await(t, "starts again")
+	repeated.interrupt()
+	<-repeated.code
 
 	running := startBackgroundCall(t, flags, "chat/a", "hold")
 	running.out.await(t, "before")

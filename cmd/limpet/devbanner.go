@@ -119,7 +119,7 @@ func (d *devCommand) printBanner(notes []string, leader, link string) {
 	if where != "./.limpet-dev" { // only in ./.limpet-dev do commands find the cluster without environment variables
 		look = "Inspect, with these variables:"
 	}
-	fmt.Fprintf(&b, "%[2]s %[1]s worker list | %[1]s run list | %[1]s pin list | %[1]s cluster status\n", programName(), look)
+	fmt.Fprintf(&b, "%[2]s %[1]s class list | %[1]s worker list | %[1]s run list | %[1]s pin list | %[1]s cluster status\n", programName(), look)
 	fmt.Fprintf(&b, "Failures:  %[1]s lab kill leader%[2]s | %[1]s lab restart %[3]s%[2]s\n", programName(), d.dataDirFlag(), leader)
 	if d.demo {
 		fmt.Fprintf(&b, "           %[1]s lab kill gpu-2%[2]s | %[1]s lab restart gpu-2%[2]s | results: %[1]s lab status%[2]s\n", programName(), d.dataDirFlag())

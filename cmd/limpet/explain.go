@@ -262,7 +262,7 @@ func (c *client) listWaiting(ctx context.Context, req *limpetv1.ListWaitingReque
 			})
 		}
 		c.printLine("")
-		if err := c.printTable("RUN TASK WORKFLOW REASON WAITING ?KEY DETAILS", rows); err != nil {
+		if err := c.printTable("RUN TASK WORKFLOW REASON WAITING *KEY DETAILS", rows); err != nil {
 			return err
 		}
 		if res.GetMore() {

@@ -11,7 +11,7 @@ import (
 	"github.com/limpet-dev/limpet/internal/shell"
 )
 
-const rootHelp = `Limpet runs workflows and keeps the tasks of a run on the same worker. It needs no database.
+const rootHelp = `Limpet runs stateful classes and workflows, and keeps each key or run on one worker. It needs no database.
 
   Start:    limpet dev                    start a cluster of three nodes on this machine
             limpet dev -- COMMAND         also run your worker, and restart it when you save a file
@@ -19,7 +19,7 @@ const rootHelp = `Limpet runs workflows and keeps the tasks of a run on the same
             limpet server --config FILE   start one node of a production cluster
             limpet agent -- COMMAND       start a worker program, and restart it if it fails
   Call:     limpet call CLASS/KEY METHOD [ARGUMENT]
-  Inspect:  limpet run list | limpet worker list | limpet pin map | limpet cluster status
+  Inspect:  limpet class list | limpet run list | limpet worker list | limpet pin map | limpet cluster status
   Debug:    limpet explain [ID]           show why a task, run or worker waits, and what to do
   Operate:  limpet worker drain W | limpet snapshot save F | limpet cluster transfer-leader
 `

@@ -3,6 +3,10 @@ package main
 import (
 	"cmp"
 	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -87,8 +91,33 @@ func (c *client) getKey(ctx context.Context, a limpetv1.AdminClient, name string
 		return c.showKeyPage(page)
 	case page.hasHistory():
 		return cmp.Or[error](c.showKeyPage(page), &exitError{code: exitNotFound, err: errReported})
+	case isOldNode:
+		return notFound
 	}
-	return notFound
+	return &exitError{code: exitNotFound, err: unknownKeyError(ctx, a, page)}
+}
+
+// unknownKeyError returns the error for a key of which the cluster has no trace.
+func unknownKeyError(ctx context.Context, a limpetv1.AdminClient, page *keyPage) error {
+	if page.isOfClass() {
+		return fmt.Errorf("the key %q has no state and no calls in the cluster; its first call creates it", page.name)
+	}
+	if typo := describeMistypedClass(ctx, a, page.name); typo != "" {
+		return errors.New(typo)
+	}
+	return fmt.Errorf("the key %q has no worker, no stored data and no runs; `limpet key list` shows the keys in use", page.name)
+}
+
+// describeMistypedClass suggests a class whose name resembles the space of a key. It returns "" if the space is a class, if
+// no class resembles it, or if the node doesn't answer.
+func describeMistypedClass(ctx context.Context, a limpetv1.AdminClient, key string) string {
+	space, _, _ := strings.Cut(strings.ToLower(key), "/")
+	methods, err := listMethods(ctx, a)
+	classes := slices.Sorted(maps.Keys(methods))
+	if err != nil || slices.Contains(classes, space) || input.Closest(space, classes) == "" {
+		return ""
+	}
+	return fmt.Sprintf("unknown class %q; %s", space, offerNames(space, "classes", classes))
 }
 
 // readFinishedRuns adds the latest finished runs to a page. After an error it only warns, because the rest is still useful.

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"time"
@@ -52,7 +53,8 @@ func (c *client) newKeyLogPoller(req *limpetv1.ListLogsRequest) pollFunc {
 		case res.GetMore() && count > 0:
 			return false, c.printNote("... earlier lines were left out before the last %d; `limpet run logs RUN` prints the lines of one call", count)
 		case !res.GetMore() && isFirst && count == 0 && !c.isForPrograms():
-			return false, c.printNote("no log lines found for the key %q; to see its calls, use `limpet run list --key`", req.GetStickyKey())
+			advice := cmp.Or(describeMistypedClass(ctx, a, req.GetStickyKey()), "to see its calls, use `limpet run list --key`")
+			return false, c.printNote("no log lines found for the key %q; %s", req.GetStickyKey(), advice)
 		}
 		return false, nil
 	}

@@ -10,7 +10,7 @@ import (
 )
 
 // This file prints the page of `limpet key get` for people. Scripts read the lines and the table of earlier releases, so these
-// come first, and call a run a run. The parts below them speak of calls if the key belongs to a class.
+// come first, and call a run a run, except on a terminal. The parts below them speak of calls if the key belongs to a class.
 
 func (c *client) showKeyPage(p *keyPage) error {
 	c.printField("key", output.Key(p.usage().GetKey().GetName()))
@@ -50,7 +50,7 @@ func (c *client) showBoundKey(p *keyPage) {
 	case k.GetWorkerLost():
 		c.printField("leaves", "when the worker has been away for "+limit+", or earlier if a run can't wait for the worker")
 	default:
-		c.printField("leaves", "after "+limit+" without runs")
+		c.printField("leaves", "after "+limit+" without "+c.nounForRuns(p))
 	}
 	switch res := p.GetInUse(); {
 	case p.GetIsStoredClass():
@@ -101,26 +101,44 @@ func (c *client) showUnfinishedRuns(p *keyPage) error {
 	if len(res.GetRuns()) == 0 {
 		return nil
 	}
-	c.printField("runs", fmt.Sprintf("%d started, %d not started", res.GetKey().GetStartedRuns(), res.GetKey().GetWaitingRuns()))
+	c.printField(c.nounForRuns(p), fmt.Sprintf("%d started, %d not started", res.GetKey().GetStartedRuns(), res.GetKey().GetWaitingRuns()))
 	c.printLine("")
-	row := func(r *limpetv1.RunInfo) []string { return append(runRow(r), starterOf(r.GetCall())) }
-	if err := c.printTable(runHeader+" ?STARTED-BY", rows(res.GetRuns(), row)); err != nil || !res.GetMoreRuns() {
+	if err := c.printUnfinishedRuns(res.GetRuns()); err != nil || !res.GetMoreRuns() {
 		return err
 	}
-	return c.printNote("... more runs found; to list them, use `%s`", commandWithValue("limpet run list --key {}", p.name))
+	return c.printNote("... more %s found; to list them, use `%s`", c.nounForRuns(p), commandWithValue("limpet run list --key {}", p.name))
+}
+
+// nounForRuns returns the word for a key's runs in the lines that scripts can read.
+func (c *client) nounForRuns(p *keyPage) string {
+	if p.isOfClass() && c.tableStyle().IsFitted() {
+		return "calls"
+	}
+	return "runs"
+}
+
+func (c *client) printUnfinishedRuns(runs []*limpetv1.RunInfo) error {
+	if c.showsAsCalls(runs) {
+		return c.printCallTable("CALL METHOD STATUS AGE ?STARTED-BY ?DETAILS", rows(runs, func(r *limpetv1.RunInfo) []string {
+			return []string{r.GetId(), cmp.Or(r.GetCall().GetMethod(), "(leaves)"), r.GetStatus(), formatAge(r.GetCreatedMs()), starterOf(r.GetCall()), callDetails(r)}
+		}))
+	}
+	row := func(r *limpetv1.RunInfo) []string { return append(runRow(r), starterOf(r.GetCall())) }
+	return c.printTable(runHeader+" ?STARTED-BY", rows(runs, row))
 }
 
 func (c *client) showFinishedRuns(p *keyPage) error {
 	if len(p.finished) == 0 {
 		return nil
 	}
-	noun, header, row := "runs", runHeader, runRow
+	noun, header, row, printTable := "runs", runHeader, runRow, c.printTable
 	if p.isOfClass() {
-		noun, header, row = "calls", "CALL METHOD STATUS ENDED WAIT LOAD IN-METHOD SAVE ?STARTED-BY ?ERROR", finishedCallRow
+		noun, row, printTable = "calls", finishedCallRow, c.printCallTable
+		header = "CALL METHOD STATUS ENDED ~WAIT ~LOAD ~IN-METHOD ~SAVE ?STARTED-BY ?ERROR"
 	}
 	c.printLine("")
 	c.printLine("latest finished %s:", noun)
-	if err := c.printTable(header, rows(p.finished, row)); err != nil {
+	if err := printTable(header, rows(p.finished, row)); err != nil {
 		return err
 	}
 	more := ""

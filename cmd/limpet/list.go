@@ -24,6 +24,8 @@ type list[T proto.Message] struct {
 	// header contains the names of the columns, as for [client.printTable], and row returns the cells of one object.
 	header string
 	row    func(T) []string
+	// printRows prints the table instead of header and row, if its columns depend on the objects. It can be nil.
+	printRows func([]T) error
 	// printInstead prints a list of another kind if a flag has chosen it, and reports whether it has. It can be nil.
 	printInstead func(*cobra.Command) (bool, error)
 }
@@ -79,7 +81,7 @@ func (l *list[T]) show(c *client, objects []T, note string) error {
 		note = cmp.Or(note, l.emptyText)
 	}
 	if len(objects) > 0 || note == "" {
-		if err := c.printTable(l.header, rows(objects, l.row)); err != nil {
+		if err := l.printTable(c, objects); err != nil {
 			return err
 		}
 	}
@@ -87,6 +89,13 @@ func (l *list[T]) show(c *client, objects []T, note string) error {
 		return c.printNote("%s", note)
 	}
 	return nil
+}
+
+func (l *list[T]) printTable(c *client, objects []T) error {
+	if l.printRows != nil {
+		return l.printRows(objects)
+	}
+	return c.printTable(l.header, rows(objects, l.row))
 }
 
 func rows[T any](objects []T, row func(T) []string) [][]string {

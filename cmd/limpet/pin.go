@@ -65,7 +65,7 @@ func newListPins(c *client) *cobra.Command {
 	return cmd
 }
 
-const pinHeader = "RUN WORKFLOW STRATEGY WORKER LEASE +CAUSE AGE +MOVES +OVERFLOWS +?KEY WAITING-TASK"
+const pinHeader = "RUN WORKFLOW STRATEGY WORKER LEASE +CAUSE AGE +MOVES +OVERFLOWS +*KEY WAITING-TASK"
 
 func pinRow(p *limpetv1.PinInfo) []string {
 	why := "-"

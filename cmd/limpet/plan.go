@@ -96,7 +96,7 @@ func (c *client) planDrain(ctx context.Context, req *limpetv1.PlanDrainRequest) 
 		}
 		if len(rows) > 0 {
 			c.printLine("")
-			if err := c.printTable("RUN WORKFLOW STRATEGY OUTCOME NEW-WORKER ?KEY REASON", rows); err != nil {
+			if err := c.printTable("RUN WORKFLOW STRATEGY OUTCOME NEW-WORKER *KEY REASON", rows); err != nil {
 				return err
 			}
 		}

@@ -78,11 +78,19 @@ func messageToMap(m proto.Message) map[string]any { return output.MessageToMap(m
 
 // printTable prints aligned columns. Columns whose names begin with "+" appear only in the format wide.
 func (c *client) printTable(header string, rows [][]string) error {
+	return c.printStyledTable(c.tableStyle(), header, rows)
+}
+
+func (c *client) tableStyle() output.Style {
 	to := c.watchOutput
 	if to == nil {
 		to = c.io.out
 	}
-	if _, err := io.WriteString(c.io.out, output.StyleFor(to, c.output, c.noHeaders).FormatTable(header, rows)); err != nil {
+	return output.StyleFor(to, c.output, c.noHeaders)
+}
+
+func (c *client) printStyledTable(style output.Style, header string, rows [][]string) error {
+	if _, err := io.WriteString(c.io.out, style.FormatTable(header, rows)); err != nil {
 		return fmt.Errorf("print the table: %w", err)
 	}
 	return nil

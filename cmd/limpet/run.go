@@ -235,7 +235,7 @@ func (c *client) showRun(res *limpetv1.GetRunResponse) error {
 				note += "; fails in " + formatSeconds(t.GetFailsInSeconds())
 			}
 		} else if note == "" {
-			note = t.GetOutput()
+			note = describeOutput(r, t)
 		}
 		worker, because := t.GetWorkerName(), t.GetAssignedBecause()
 		switch t.GetStatus() {

@@ -28,7 +28,7 @@ are in the same group. --since and --until apply to the time at which a run fail
 			}
 			return res.GetGroups(), failuresNote(cmd, res), nil
 		},
-		emptyText: "no failed runs found", header: "GROUP RUNS WORKFLOW TASK FIRST LAST EXAMPLE ?KEY ERROR +EXAMPLE-ERROR",
+		emptyText: "no failed runs found", header: "GROUP RUNS WORKFLOW TASK FIRST LAST EXAMPLE *KEY ERROR +EXAMPLE-ERROR",
 		row: func(g *limpetv1.FailureGroup) []string {
 			return []string{
 				g.GetId(), fmt.Sprint(g.GetCount()), orDash(g.GetWorkflow()), orDash(g.GetTask()), formatLocalTime(g.GetFirstMs()), formatLocalTime(g.GetLastMs()),

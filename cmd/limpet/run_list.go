@@ -96,7 +96,7 @@ func newListRuns(c *client) *cobra.Command {
 			}
 			return runs, "", err
 		},
-		emptyText: "no runs found; to start one, use `limpet run trigger WORKFLOW`", header: runHeader, row: runRow,
+		emptyText: "no runs found; to start one, use `limpet run trigger WORKFLOW`", printRows: c.printRuns,
 	}
 	cmd := l.command(c)
 	f.bind(cmd)
@@ -165,7 +165,7 @@ func (f *runFilter) list(ctx context.Context, a limpetv1.AdminClient) (out []*li
 	}
 }
 
-const runHeader = "RUN WORKFLOW STATUS STICKY PINNED-TO DONE AGE WAITING-FOR +DURATION +WORKER-ID +PARENT-TASK +?KEY FAILED-TASK ERROR"
+const runHeader = "RUN WORKFLOW STATUS STICKY PINNED-TO DONE AGE WAITING-FOR +DURATION +WORKER-ID +PARENT-TASK +*KEY FAILED-TASK ERROR"
 
 func runRow(r *limpetv1.RunInfo) []string {
 	took := "-"

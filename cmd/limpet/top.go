@@ -63,7 +63,7 @@ func (s *topSource) Look(ctx context.Context) (*top.Cluster, error) {
 	if err != nil {
 		return nil, errorFromStatus(err, nil)
 	}
-	return &top.Cluster{Status: status, Workers: workers, Runs: runs.GetRuns(), Pins: pins.GetPins(), KeyRoom: overview.GetKeyRoom()}, nil
+	return &top.Cluster{Status: status, Workers: workers, Runs: runs.GetRuns(), Pins: pins.GetPins(), KeyRoom: overview.GetKeyRoom(), Waiting: overview.GetWaiting()}, nil
 }
 
 // captureOutput calls show with a client that prints into a buffer, and returns the content of the

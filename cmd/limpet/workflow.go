@@ -91,7 +91,7 @@ func newListWorkflows(c *client) *cobra.Command {
 			return res.GetWorkflows(), "", err
 		},
 		emptyText: "no workflows found; workers register their workflows when they start",
-		header:    "+ID NAME STICKY ON-LOST TASKS +VERSIONS WORKERS KEY ?CLASS NOTE",
+		header:    "+ID NAME STICKY ON-LOST TASKS +VERSIONS WORKERS KEY *CLASS NOTE",
 		row: func(w *limpetv1.WorkflowInfo) []string {
 			return []string{
 				w.GetId(), w.GetName(), w.GetSticky(), onLostCell(w), fmt.Sprint(w.GetTasks()), fmt.Sprint(w.GetVersions()), fmt.Sprint(w.GetWorkers()),

@@ -38,3 +38,9 @@ func KeyRoom(r *limpetv1.KeyRoom) string {
 
 // IsCall reports whether an explanation is about the call of a method.
 func IsCall(e *limpetv1.Explanation) bool { return e.GetMethod() != "" && e.GetKind() != "key" }
+
+// ShortID returns the start of a run's ID: the time in milliseconds, and 12 more bits.
+func ShortID(id string) string {
+	const length = 18
+	return id[:min(length, len(id))]
+}

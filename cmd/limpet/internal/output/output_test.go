@@ -54,10 +54,19 @@ func TestATableHasTheColumnsOfItsFormat(t *testing.T) {
 	}
 }
 
-func TestOptionalColumnsAppearIfTheyAreUsed(t *testing.T) {
-	for wide, want := range map[bool]string{false: "A  C\n1  3\n", true: "A  C  D\n1  3  -\n"} {
-		if got := (output.Style{Wide: wide}).FormatTable("?A ?B +?C +?D", [][]string{{"1", "-", "3", "-"}}); got != want {
-			t.Errorf("wide is %t: got %q, want %q", wide, got, want)
+func TestMarksDecideWhereColumnsAppear(t *testing.T) {
+	for style, want := range map[output.Style]string{
+		{}:                     "A G H I",
+		{Wide: true}:           "A C D E G H I",
+		{Width: 80}:            "A C E G H I",
+		{Width: 13}:            "A C E G I",
+		{Width: 5}:             "A C E I",
+		{Width: 5, Wide: true}: "A C D E G H I",
+	} {
+		table := style.FormatTable("?A ?B +*C +*D *E *F ~G ~H I", [][]string{strings.Fields("A - C - E - G H I")})
+		header, row, _ := strings.Cut(table, "\n")
+		if strings.Join(strings.Fields(header), " ") != want || strings.TrimSpace(row) != strings.Replace(header, "D", "-", 1) {
+			t.Errorf("%+v: got %q, want the columns %s", style, table, want)
 		}
 	}
 }

@@ -1,6 +1,7 @@
 package output
 
 import (
+	"cmp"
 	"slices"
 	"strings"
 	"unicode"
@@ -27,23 +28,27 @@ type Style struct {
 	NoHeaders bool
 	Colour    bool
 	Width     int // width of the terminal, to which the last column is cut; 0 for no limit
+	// MinLastColumn is the width below which the last column is never cut; 0 for the default.
+	MinLastColumn int
 }
 
 // FormatTable returns a table with aligned columns and one line for each row. The header contains the names of the columns,
-// separated by spaces. If a name begins with "+", only the format wide has the column. If it begins with "?", the table
-// has the column only if one of its cells isn't "-", in any format. If it begins with "+?", the format wide always has
-// the column, and the other formats treat it like "?".
+// separated by spaces. Marks before a name limit where the column appears:
+//
+//	+NAME   only in the format wide
+//	?NAME   only if one of its cells isn't "-"
+//	*NAME   like ?NAME, but in a pipe only in the format wide, because scripts count the columns
+//	+*NAME  always in the format wide, and otherwise like *NAME
+//	~NAME   not if the terminal is too narrow; the last of these columns is omitted first
 func (s Style) FormatTable(header string, rows [][]string) string {
-	names := strings.Fields(header)
+	marked := strings.Fields(header)
+	names := make([]string, len(marked))
 	var shown []int
-	for i, name := range names {
-		rest, isWide := strings.CutPrefix(name, "+")
-		isOptional := rest[0] == '?'
-		isUsed := isOptional && slices.ContainsFunc(rows, func(row []string) bool { return row[i] != "-" })
-		if isUsed || isWide && s.Wide || !isWide && !isOptional {
+	for i, name := range marked {
+		names[i] = strings.TrimLeft(name, "+?*~")
+		if s.showsColumn(strings.TrimSuffix(name, names[i]), i, rows) {
 			shown = append(shown, i)
 		}
-		names[i] = strings.TrimLeft(name, "+?")
 	}
 	if !s.NoHeaders {
 		rows = append([][]string{names}, rows...)
@@ -58,6 +63,14 @@ func (s Style) FormatTable(header string, rows [][]string) string {
 			}
 			cells[i] = append(cells[i], text)
 			widths[k] = max(widths[k], TextWidth(text))
+		}
+	}
+	for k, column := range slices.Backward(slices.Clone(shown)) {
+		if marked[column][0] == '~' && !s.fits(widths) {
+			shown, widths = slices.Delete(shown, k, k+1), slices.Delete(widths, k, k+1)
+			for i := range cells {
+				cells[i] = slices.Delete(cells[i], k, k+1)
+			}
 		}
 	}
 	s.cutLastColumn(cells, widths)
@@ -79,18 +92,45 @@ func (s Style) FormatTable(header string, rows [][]string) string {
 	return b.String()
 }
 
+// IsFitted reports whether tables are fitted to a terminal. Scripts never read such tables.
+func (s Style) IsFitted() bool { return s.Width > 0 && !s.Wide }
+
+func (s Style) showsColumn(marks string, column int, rows [][]string) bool {
+	isUsed := func() bool { return slices.ContainsFunc(rows, func(row []string) bool { return row[column] != "-" }) }
+	switch marks {
+	case "+":
+		return s.Wide
+	case "?":
+		return isUsed()
+	case "*":
+		return (s.Wide || s.IsFitted()) && isUsed()
+	case "+*":
+		return s.Wide || s.IsFitted() && isUsed()
+	}
+	return true
+}
+
+// fits reports whether columns fit the terminal, if the last one is cut to minLastColumn.
+func (s Style) fits(widths []int) bool {
+	return !s.IsFitted() || s.roomForLastColumn(widths) >= min(widths[len(widths)-1], minLastColumn)
+}
+
+func (s Style) roomForLastColumn(widths []int) int {
+	room := s.Width
+	for _, w := range widths[:len(widths)-1] {
+		room -= w + columnGap
+	}
+	return room
+}
+
 // cutLastColumn cuts the last column to the remaining width of the terminal, but not in the format wide. This column
 // has the longest texts, such as notes and reasons.
 func (s Style) cutLastColumn(cells [][]string, widths []int) {
 	last := len(widths) - 1
-	if s.Wide || s.Width == 0 || last < 0 {
+	if !s.IsFitted() || last < 0 {
 		return
 	}
-	left := s.Width
-	for _, w := range widths[:last] {
-		left -= w + columnGap
-	}
-	left = max(left, minLastColumn)
+	left := max(s.roomForLastColumn(widths), cmp.Or(s.MinLastColumn, minLastColumn))
 	for _, row := range cells {
 		row[last] = Cut(row[last], left)
 	}

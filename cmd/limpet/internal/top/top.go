@@ -30,6 +30,7 @@ type Cluster struct {
 	Runs    []*limpetv1.RunInfo
 	Pins    []*limpetv1.PinInfo
 	KeyRoom []*limpetv1.KeyRoom
+	Waiting []*limpetv1.WaitingGroup
 }
 
 // Source provides the data for the screen, and drains workers.

@@ -35,6 +35,10 @@ func (c *fakeSource) Look(context.Context) (*top.Cluster, error) {
 	out.Runs = []*limpetv1.RunInfo{{Id: "0197a2c4-0000-7000-8000-000000000001", Workflow: strings.Repeat("long", 50), Status: "RUNNING"}}
 	if out.KeyRoom = c.room; c.room != nil {
 		out.Runs[0].StickyKey = "chat/17"
+		out.Status.Parked = 1
+		out.Waiting = []*limpetv1.WaitingGroup{
+			{Code: "CONCURRENCY_LIMIT", Subject: "chat", Count: 2}, {Code: "PIN_WORKER_FULL", Subject: "chat", Count: 1}, {Code: "CONCURRENCY_LIMIT", Count: 7},
+		}
 	}
 	return out, c.err
 }
@@ -103,6 +107,7 @@ func (s *screen) expectText(want string, width, height int) {
 func TestTheScreenShowsKeysAndTheirRoom(t *testing.T) {
 	room := []*limpetv1.KeyRoom{{Space: "kernel", Keys: 3, Max: 3, Waiting: 2}, {Space: "chat", Keys: 9, Idle: 4, IsUnlimited: true}}
 	s := openScreen(t, &fakeSource{workers: 100, room: room}, 200, 24)
+	s.expectText("waiting 3 ", 200, 24)
 	s.expectText("kernel 3/3, 2 waiting | chat 9 (no limit), 4 idle", 200, 24)
 	s.sendMessage(tea.KeyPressMsg{Code: '2', Text: "2"})
 	s.expectText("chat/17", 200, 24)

@@ -10,6 +10,7 @@ import (
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/cmd/limpet/internal/output"
+	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/internal/input"
 )
 
@@ -94,11 +95,23 @@ func (m Model) clusterLine() string {
 		leader = "NONE"
 	}
 	text := fmt.Sprintf("leader %s  term %d  nodes %d/%d  runs %d  waiting %d  running %d  pins %d",
-		leader, term, answer, len(s.GetNodes()), s.GetLiveRuns(), s.GetQueued()+s.GetParked(), s.GetHeld(), s.GetPins())
+		leader, term, answer, len(s.GetNodes()), s.GetLiveRuns(), m.cluster.countWaiting(), s.GetHeld(), s.GetPins())
 	if s.GetSaturated() {
 		text = "SATURATED  " + text
 	}
 	return bold + m.fitToWidth(text) + plain
+}
+
+// countWaiting returns the number of tasks that wait for a worker, and of calls that wait for their turn.
+func (c *Cluster) countWaiting() int64 {
+	count := c.Status.GetQueued() + c.Status.GetParked()
+	for _, g := range c.Waiting {
+		isInLine := g.GetCode() == cause.LimitFull.Name() || g.GetCode() == cause.KeyLineFull.Name()
+		if isInLine && g.GetSubject() != "" {
+			count += g.GetCount()
+		}
+	}
+	return count
 }
 
 // nodesLine returns the line with the state of each node.
@@ -266,11 +279,10 @@ func slotBar(w *limpetv1.WorkerInfo, width int) string {
 // shortenID shortens an ID on small terminals. The result is long enough to tell runs apart, and commands accept it in
 // place of the full ID.
 func shortenID(id string, width int) string {
-	const enough = 18 // characters of a UUID: the time in milliseconds and some random bits
-	if width >= wideTerminal || len(id) <= enough {
+	if width >= wideTerminal {
 		return id
 	}
-	return id[:enough]
+	return output.ShortID(id)
 }
 
 func formatAge(ms int64) string { return formatSpan(time.Since(time.UnixMilli(ms)).Seconds()) }

@@ -1,0 +1,77 @@
+package main
+
+import (
+	"bytes"
+	"regexp"
+	"strings"
+	"testing"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/cmd/limpet/internal/output"
+)
+
+// printAtWidth returns the output of show on a terminal with the given width, or in a pipe if the width is 0.
+func printAtWidth(t *testing.T, width uint16, show func(*client) error) string {
+	t.Helper()
+	var out bytes.Buffer
+	c := &client{io: stdio{out: &out, err: &bytes.Buffer{}}, output: output.Table}
+	if width > 0 {
+		_, terminal := openTerminal(t)
+		if err := unix.IoctlSetWinsize(int(terminal.Fd()), unix.TIOCSWINSZ, &unix.Winsize{Col: width, Row: 24}); err != nil {
+			t.Fatal(err)
+		}
+		c.watchOutput = terminal // decides the style, but gets no text
+	}
+	if err := show(c); err != nil {
+		t.Fatal(err)
+	}
+	return out.String()
+}
+
+func TestTablesOfCallsFitTerminalsAndKeepTheirColumnsInPipes(t *testing.T) {
+	t.Setenv("NO_COLOR", "1")
+	now := time.Now().UnixMilli()
+	call := func(id, key string) *limpetv1.RunInfo {
+		return &limpetv1.RunInfo{
+			Id: "01a2ca9a-48af-" + id + "-9405-ff02c988b4a9", StickyKey: key, Status: "COMPLETED", CreatedMs: now, FinishedMs: now,
+			Call: &limpetv1.CallInfo{Method: "checkout", WaitUs: 1200, Times: &limpetv1.CallTimes{LoadUs: 270, MethodUs: 5900, SaveUs: 140}},
+		}
+	}
+	failed, queued := call("7001", "cart/"+strings.Repeat("k", 100)), call("7002", "cart/ada")
+	failed.Error, queued.WaitsBehind = "KeyError: "+strings.Repeat("price ", 30), "slow"
+	page := &keyPage{name: "cart/ada", finished: []*limpetv1.RunInfo{failed}, DescribeKeyResponse: &limpetv1.DescribeKeyResponse{
+		Methods: []string{"checkout"}, InUse: &limpetv1.GetStickyKeyResponse{Key: heldKey().GetKey(), Runs: []*limpetv1.RunInfo{queued}},
+	}}
+	keyGet := func(c *client) error { return c.showKeyPage(page) }
+	runList := func(runs ...*limpetv1.RunInfo) func(*client) error {
+		return func(c *client) error { return c.printRuns(runs) }
+	}
+	const released = `RUN +WORKFLOW +STATUS +STICKY +PINNED-TO +DONE +AGE +WAITING-FOR +FAILED-TASK +ERROR\n`
+	for name, c := range map[string]struct {
+		width uint16
+		show  func(*client) error
+		want  string
+	}{
+		"key get, pipe":  {0, keyGet, `without runs.*\nruns .*` + released},
+		"key get, 80":    {80, keyGet, `without calls.*\ncalls .*waits behind slow.*KeyError: price`},
+		"key get, 120":   {120, keyGet, `WAIT +LOAD +IN-METHOD +SAVE +ERROR\n01a2ca9a-48af-7001 .*KeyError: price price`},
+		"run list, pipe": {0, runList(failed, queued), released},
+		"run list, 80":   {80, runList(failed, queued), `^CALL +KEY +METHOD +STATUS +DETAILS\n.*KeyError`},
+		"run list, 120":  {120, runList(failed, queued), `KeyError: price.*cart/ada +checkout .*waits behind slow`},
+		"similar IDs":    {120, runList(queued, queued), queued.GetId()},
+		"other runs":     {200, runList(queued, &limpetv1.RunInfo{}), `^RUN .* KEY +FAILED-TASK`},
+	} {
+		got := printAtWidth(t, c.width, c.show)
+		if !regexp.MustCompile("(?s)" + c.want).MatchString(got) {
+			t.Errorf("%s: want %s, got:\n%s", name, c.want, got)
+		}
+		for line := range strings.SplitSeq(got, "\n") {
+			if c.width > 0 && len(line) > int(c.width) && !strings.HasPrefix(line, "for the key's log") {
+				t.Errorf("%s: the line %q is too long", name, line)
+			}
+		}
+	}
+}
