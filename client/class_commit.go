@@ -186,8 +186,8 @@ func (w *Worker) commit(a *compat.AssignedAction, output string, commit *limpetv
 		TaskRunId: a.GetTaskRunExternalId(), Attempt: a.GetRetryCount(), Proof: a.GetJobRunId(), Output: input.Clean(output), Commit: commit,
 	}
 	var tooLarge error
-	err := w.client.call(times.withHeader(w.reportContext), "commit the call", func(ctx context.Context, conn grpc.ClientConnInterface) error {
-		_, err := limpetv1.NewMemberClient(conn).CommitCall(ctx, request)
+	err := w.client.call(w.reportContext, "commit the call", func(ctx context.Context, conn grpc.ClientConnInterface) error {
+		_, err := limpetv1.NewMemberClient(conn).CommitCall(times.withHeader(ctx), request)
 		if status.Code(err) == codes.ResourceExhausted { // nodes don't refuse reports because of load, so gRPC has refused the size
 			tooLarge = NonRetryable(fmt.Errorf("the result and the changes are too large together: %s", status.Convert(err).Message()))
 			return nil

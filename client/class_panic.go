@@ -32,17 +32,17 @@ func recovered(fn func() error) (err error) {
 func userStack(stack string) string {
 	library := reflect.TypeFor[Worker]().PkgPath()
 	lines := strings.Split(stack, "\n")
-	var frames string
+	var frames []string
 	for i := 1; i+1 < len(lines) && !strings.HasPrefix(lines[i], library+".recovered("); i++ {
 		function, place := lines[i], lines[i+1]
 		if strings.HasPrefix(place, "\t") && !hasAnyPrefix(function, library+".", library+"/internal/", "panic(", "runtime.", "runtime/debug.") {
-			frames += "\n" + function + "\n" + place
+			frames = append(frames, function, place)
 		}
 	}
-	if frames == "" {
+	if len(frames) == 0 {
 		return stack
 	}
-	return lines[0] + frames
+	return lines[0] + "\n" + strings.Join(frames, "\n")
 }
 
 func hasAnyPrefix(text string, prefixes ...string) bool {

@@ -198,12 +198,12 @@ func (w *Worker) report(a *compat.AssignedAction, kind compat.StepActionEventTyp
 	if delayed, ok := errors.AsType[delayedError](failure); ok {
 		e.RetryAfterMs = new(delayed.after.Milliseconds())
 	}
-	err := w.client.call(times.withHeader(w.reportContext), "report "+kind.String(), func(ctx context.Context, conn grpc.ClientConnInterface) error {
-		_, err := compat.NewDispatcherClient(conn).SendStepActionEvent(ctx, e)
+	err := w.client.call(w.reportContext, "report "+kind.String(), func(ctx context.Context, conn grpc.ClientConnInterface) error {
+		_, err := compat.NewDispatcherClient(conn).SendStepActionEvent(times.withHeader(ctx), e)
 		if status.Code(err) == codes.ResourceExhausted && len(e.GetEventPayload()) > alwaysAcceptedReport {
 			// Nodes don't refuse reports because of load, so gRPC has refused the size, and the node hasn't seen the report.
 			shortenReport(e, status.Convert(err).Message())
-			_, err = compat.NewDispatcherClient(conn).SendStepActionEvent(ctx, e)
+			_, err = compat.NewDispatcherClient(conn).SendStepActionEvent(times.withHeader(ctx), e)
 		}
 		return err
 	})
