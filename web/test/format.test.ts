@@ -64,6 +64,7 @@ test('errors contain no data that only SDKs need', () => {
     ['{"message":"no card","stack":"Error: no card\\n  at x"}', 'Error: no card\n  at x'], ['{"message":"no card","stack":"  at x"}', 'no card\n  at x'],
     ['{"error":"no card"}', 'no card'], ['"no card"', 'no card'], ['{"code":7}', '{"code":7}'], ['{"message":["a"]}', '{"message":["a"]}'],
     ['null', 'null'], ['7', '7'], ['no\\\ncard', 'no\\\ncard'], ['', ''],
+    ['ValueError: no\n  line 3\n    at limpet: code=limpet.crash bytes=14+9', 'ValueError: no\n  line 3'],
   ];
   for (const [text, want] of rows) assert.equal(errorText(text), want);
 });

@@ -19,9 +19,9 @@ const stats = (calls, failed, methodMs, waitMs = 0.8) => ({
 });
 const room = (space, keys, idle, max, waiting) => ({ space, keys: String(keys), idle: String(idle), max: String(max), isUnlimited: !max, waiting: String(waiting), needed: String(keys - idle + waiting) });
 const classes = [
-  { name: 'assistant', stored: true, methods: ['ask', 'history', 'summarize'], workers: 3, versions: [3, 2], room: room('assistant', 212, 187, 300, 0), storedKeys: '10412', storedBytes: '88200000', calls: stats(38_200, 61, 310) },
-  { name: 'cart', stored: true, methods: ['add'], workers: 2, versions: [0], room: room('cart', 1840, 1838, 0, 0), storedKeys: '52007', storedBytes: '9100000', calls: stats(9100, 0, 0.4) },
-  { name: 'kernel', stored: false, methods: ['run'], workers: 1, versions: [0], room: room('kernel', 3, 0, 3, 2), storedKeys: '0', storedBytes: '0', calls: stats(140, 9, 4200, 2900) },
+  { name: 'assistant', stored: true, methods: ['ask', 'history', 'summarize'], workers: 3, versions: [3, 2], room: room('assistant', 212, 187, 300, 0), unfinishedCalls: '26', storedKeys: '10412', storedBytes: '88200000', calls: stats(38_200, 61, 310) },
+  { name: 'cart', stored: true, methods: ['add'], workers: 2, versions: [0], room: room('cart', 1840, 1838, 0, 0), unfinishedCalls: '2', storedKeys: '52007', storedBytes: '9100000', calls: stats(9100, 0, 0.4) },
+  { name: 'kernel', stored: false, methods: ['run'], workers: 1, versions: [0], room: room('kernel', 3, 0, 3, 2), unfinishedCalls: '5', storedKeys: '0', storedBytes: '0', calls: stats(140, 9, 4200, 2900) },
 ];
 export const keyRoom = [classes[2].room, classes[0].room, classes[1].room];
 export const classWorkflows = classes.flatMap((c) => [...c.methods.map((m) => `${c.name}.${m}`), `${c.name}-free`]
@@ -113,6 +113,7 @@ function getClass({ name }) {
     info, windowSeconds: 900, evictions: '14',
     methods: info.methods.map((method, n) => ({ name: method, workflow: `${name}.${method}`, shared: n === 1, paused: false, workers: info.workers, retries: n & 2, timeoutSeconds: 60, calls: stats([30_000, 8000, 200][n], [12, 0, 49][n], [340, 0.4, 1200][n]) })),
     busiest: rank(busyKey, (n) => ({ calls: String(Math.round(2400 / n ** 2)) })),
+    unfinished: isFull ? [] : [{ name: busyKey, calls: '2', runId: slowCall, method: 'ask', ms: 9900 }],
     slowest: rank(busyKey, (n) => ({ ms: 3920 / n, slowestPart: n === 1 ? 'load' : 'method' })),
     largest: info.stored ? rank(largeKey, (n) => ({ bytes: String(Math.round(860_000 / n ** 2)) })) : [],
     failing: rank(busyKey, (n) => ({ calls: String(Math.ceil(21 / n ** 2)), runId: failedCall, method: 'summarize', error: 'TimeoutError: the model did not answer' })).slice(0, 4)

@@ -131,9 +131,11 @@ export function hue(name: string): number {
 
 /**
  * Returns the error of a task for people. Some SDKs send JSON. The Python SDK appends the ID of the task run, and marks
- * line breaks within the message with backslashes.
+ * line breaks within the message with backslashes. The libraries for classes append a line for programs.
  */
 export function errorText(text: string): string {
+  const unmarked = text.replace(/\n {4}at limpet: code=[\w.-]+ bytes=\d+\+\d+$/, '');
+  if (unmarked !== text) return unmarked;
   const metadata = /\s*\{"__hatchet_error_metadata__": ?\{[^{}]*\}\}/g;
   const plain = text.replace(metadata, '');
   if (plain !== text) return plain.replace(/\\+\n/g, '\n');

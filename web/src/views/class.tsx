@@ -35,9 +35,13 @@ export function Class({ name }: { name: string }) {
       {data.advice && <Advice advice={data.advice} />}
       <Figures data={data} info={info} />
       <div class="grid two">
-        <Card class="flush" title="Time of a call" note={covered}><Times calls={info.calls} /></Card>
+        <Card class="flush" title="Time of a call" note={`finished in ${covered}`}><Times calls={info.calls} /></Card>
         <Workers space={name} evictions={num(data.evictions)} />
       </div>
+      {data.unfinished.length > 0 && (
+        <Ranking title="Keys with unfinished calls" keys={data.unfinished} none="" value={(k) => duration(k.ms)}
+          note={(k) => <a href={href(['runs', k.runId])}>{plural(num(k.calls), 'call runs or waits', 'calls run or wait')}; the oldest is {k.method}</a>} />
+      )}
       <div class="grid ranks">
         <Ranking title="Slowest keys" keys={data.slowest} none="No finished calls" value={(k) => fineDuration(k.ms)}
           note={(k) => <a href={href(['runs', k.runId])}>{k.method || 'leaving memory'}: mostly in {k.slowestPart === 'method' ? 'the method' : k.slowestPart}</a>} />
@@ -67,7 +71,7 @@ function OpenKey({ space }: { space: string }) {
   };
   return (
     <form class="row" onSubmit={open}>
-      <input placeholder="Any key, such as 17" aria-label="Key" required spellcheck={false} value={key} onInput={(e) => setKey(e.currentTarget.value)} />
+      <input placeholder="Name of any key" aria-label="Key" required spellcheck={false} value={key} onInput={(e) => setKey(e.currentTarget.value)} />
       <button type="submit">Open key</button>
     </form>
   );
@@ -84,7 +88,7 @@ function Figures({ data, info }: { data: GetClassResponse; info: ClassInfo }) {
   return (
     <div class="figures">
       {info.room && <RoomFigure label="Keys in memory" room={info.room} to={href(['keys'], { space: info.name })} />}
-      <Figure label="Calls per second" value={rate(info.calls?.perSecond ?? 0)} note="in the last minute"><Spark values={minutes.map((m) => num(m.calls))} /></Figure>
+      <Figure label="Calls per second" value={rate(info.calls?.perSecond ?? 0)} note={`in the last minute; ${count(info.unfinishedCalls)} unfinished`}><Spark values={minutes.map((m) => num(m.calls))} /></Figure>
       <Figure label="Failed calls" value={calls ? percent(failed, calls) : '–'} note={calls ? `${count(failed)} of ${plural(calls, 'call')}` : 'no finished calls'}><Spark values={minutes.map((m) => num(m.failed))} tone="bad" /></Figure>
       {(info.stored || num(info.storedKeys) > 0) && <Figure label="Stored" value={bytes(info.storedBytes)} note={`in ${plural(num(info.storedKeys), 'key')}`} />}
     </div>

@@ -43,6 +43,7 @@ const columns: Column<ClassInfo>[] = [
   { title: 'Workers', from: 'medium', right: true, cell: (c) => c.workers || <Status value="suspect" label="none" /> },
   { title: 'Keys in memory', cell: (c) => c.room && <ClassRoom room={c.room} /> },
   { title: 'Stored', from: 'wide', right: true, cell: (c) => (c.stored || num(c.storedKeys) ? <>{bytes(c.storedBytes)}<small class="muted">{plural(num(c.storedKeys), 'key')}</small></> : <span class="muted">–</span>) },
+  { title: 'Unfinished', from: 'medium', right: true, cell: (c) => count(c.unfinishedCalls) },
   ...statsColumns<ClassInfo>(),
 ];
 
@@ -59,7 +60,7 @@ export function Classes() {
       ) : (
         <Card class="flush stats">
           <Table label="Classes" columns={columns} rows={data.classes} id={(c) => c.name} href={(c) => href(['classes', c.name])} />
-          <p class="legend muted">{data.more && `The first ${data.classes.length} classes are shown. `}The figures cover {windowText(data.windowSeconds)}; calls per second cover the last minute. {timesLegend}</p>
+          <p class="legend muted">{data.more && `The first ${data.classes.length} classes are shown. `}The figures cover {windowText(data.windowSeconds)}; calls per second cover the last minute. <span class="from-medium">{timesLegend}</span></p>
         </Card>
       )}
     </>
