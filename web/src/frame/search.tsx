@@ -1,6 +1,6 @@
 import { signal } from '@preact/signals';
 import { useEffect, useState } from 'preact/hooks';
-import { call } from '../lib/api';
+import { call, may } from '../lib/api';
 import { runTitle } from '../lib/calls';
 import { shortId } from '../lib/format';
 import { href } from '../lib/route';
@@ -65,11 +65,11 @@ function Open() {
 
 const combobox: object = { role: 'combobox', 'aria-expanded': 'true', 'aria-controls': 'found' };
 
-const screens = (text: string): Found[] => shownPlaces()
-  .filter((p) => contains(p.title, text))
-  .map((p) => ({ icon: p.icon, title: p.title, note: '', to: href(p.path ? [p.path] : []) }));
-
-const contains = (name: string, text: string): boolean => name.toLowerCase().includes(text.toLowerCase());
+function screens(text: string): Found[] {
+  const all = shownPlaces().map((p): Found => ({ icon: p.icon, title: p.title, note: '', to: href(p.path ? [p.path] : []) }));
+  if (may('operate')) all.push({ icon: 'events', title: 'Audit log', note: '', to: href(['events'], { view: 'audit' }) });
+  return all.filter((screen) => screen.title.toLowerCase().includes(text.toLowerCase()));
+}
 
 const keyResult = (name: string): Found => ({ icon: 'key', title: name, note: 'open key', to: href(['keys', name]) });
 
