@@ -161,7 +161,7 @@ func TestCallPrintsStreamsResultsAndErrors(t *testing.T) {
 		{"run get " + answer.RunID, exitOK, "argument: 7\n"},
 		{"run get " + answer.RunID, exitOK, `result: ["b",7]`},
 		{"key get chat/never", exitNotFound, "no state and no calls"},
-		{"key get cht/a", exitNotFound, `"chat"?`},
+		{"key get caht/a", exitNotFound, `"chat"?`},
 		{"key get warehouse/a", exitNotFound, "limpet key list"},
 		{"key logs cht/a", exitOK, `"chat"?`},
 		{"key logs chat/never", exitOK, "limpet run list"},

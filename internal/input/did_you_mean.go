@@ -27,23 +27,25 @@ func withoutSeparators(name string) string {
 	}, strings.ToLower(name))
 }
 
-// editDistance returns the Levenshtein distance: the number of bytes that must be added, removed or
-// replaced to change a into b.
+// editDistance returns the number of mistakes between a and b. A mistake is an added, removed or replaced byte, or a swap of
+// two neighbouring bytes.
 func editDistance(a, b string) int {
-	row := make([]int, len(b)+1)
+	older, previous, row := make([]int, len(b)+1), make([]int, len(b)+1), make([]int, len(b)+1)
 	for j := range row {
 		row[j] = j
 	}
 	for i := range len(a) {
-		diagonal := row[0]
+		older, previous, row = previous, row, older
 		row[0] = i + 1
 		for j := range len(b) {
-			changed := diagonal
+			changed := previous[j]
 			if a[i] != b[j] {
 				changed++
 			}
-			diagonal = row[j+1]
-			row[j+1] = min(changed, row[j]+1, row[j+1]+1)
+			row[j+1] = min(changed, row[j]+1, previous[j+1]+1)
+			if i > 0 && j > 0 && a[i] == b[j-1] && a[i-1] == b[j] {
+				row[j+1] = min(row[j+1], older[j-1]+1)
+			}
 		}
 	}
 	return row[len(b)]
