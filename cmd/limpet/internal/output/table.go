@@ -110,9 +110,10 @@ func (s Style) showsColumn(marks string, column int, rows [][]string) bool {
 	return true
 }
 
-// fits reports whether columns fit the terminal, if the last one is cut to minLastColumn.
+// fits reports whether columns fit the terminal, with enough room for the start of the last one.
 func (s Style) fits(widths []int) bool {
-	return !s.IsFitted() || s.roomForLastColumn(widths) >= min(widths[len(widths)-1], minLastColumn)
+	const enough = 18
+	return !s.IsFitted() || s.roomForLastColumn(widths) >= min(widths[len(widths)-1], enough)
 }
 
 func (s Style) roomForLastColumn(widths []int) int {
