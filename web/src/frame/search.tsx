@@ -68,8 +68,10 @@ const combobox: object = { role: 'combobox', 'aria-expanded': 'true', 'aria-cont
 function screens(text: string): Found[] {
   const all = shownPlaces().map((p): Found => ({ icon: p.icon, title: p.title, note: '', to: href(p.path ? [p.path] : []) }));
   if (may('operate')) all.push({ icon: 'events', title: 'Audit log', note: '', to: href(['events'], { view: 'audit' }) });
-  return all.filter((screen) => screen.title.toLowerCase().includes(text.toLowerCase()));
+  return all.filter((screen) => contains(screen.title, text));
 }
+
+const contains = (name: string, text: string): boolean => name.toLowerCase().includes(text.toLowerCase());
 
 const keyResult = (name: string): Found => ({ icon: 'key', title: name, note: 'open key', to: href(['keys', name]) });
 
