@@ -10,7 +10,7 @@ func TestClosestFindsMisspeltNames(t *testing.T) {
 	names := []string{"lease-ttl", "lease-grace", "status", "since", "limit", "name"}
 	for typed, want := range map[string]string{
 		"lease-tll": "lease-ttl", "leaseTTL": "lease-ttl", "lease_grace": "lease-grace", "staus": "status", "sttaus": "status", "limits": "limit",
-		"colour": "", "x": "", "": "", "leader": "", "nme": "name", "nmae": "name",
+		"colour": "", "x": "", "": "", "leader": "", "nme": "name", "naem": "name",
 	} {
 		if got := input.Closest(typed, names); got != want {
 			t.Errorf("%q: got %q, want %q", typed, got, want)
