@@ -61,7 +61,8 @@ func (n *laggingNode) LatestPast(context.Context, state.TenantID, string) (*stat
 }
 
 func (*laggingNode) PastRows(state.RunEnd, runindex.TagFilter, runindex.Visitor) error { return nil }
-func (*laggingNode) IsHistoryComplete() bool                       { return true }
+
+func (*laggingNode) IsHistoryComplete() bool { return true }
 
 // newLaggingNode returns a node that has not yet applied the registration of a worker and the start of a run.
 func newLaggingNode(t *testing.T) (n *laggingNode, worker, run string) {

@@ -23,9 +23,11 @@ type fixedViewNode struct {
 	view state.View
 }
 
-func (s fixedViewNode) View() state.View                              { return s.view }
+func (s fixedViewNode) View() state.View { return s.view }
+
 func (s fixedViewNode) PastRows(state.RunEnd, runindex.TagFilter, runindex.Visitor) error { return nil }
-func (s fixedViewNode) IsHistoryComplete() bool                       { return true }
+
+func (s fixedViewNode) IsHistoryComplete() bool { return true }
 
 const testTenant = "11111111-1111-4111-8111-111111111111"
 
