@@ -2095,6 +2095,7 @@ components:
         action: {type: string, description: A command line that works as it stands; may be empty.}
         actionSolves: {type: boolean, description: 'Whether the action resolves the reason. Otherwise, it only shows more details.'}
         caution: {type: string, description: What is lost if the action is executed.}
+        label: {type: string, description: 'For the call of a class: a text to show instead of the code; may be empty.'}
     AuditList:
       type: object
       required: [rows]

@@ -81,7 +81,7 @@ func TestEveryMethodRefusesInvalidTokens(t *testing.T) {
 var sdkMethods = []string{
 	"CancelRun", "CreateFilter", "CreateSchedule", "DeleteFilter", "DeleteRateLimit", "DeleteSchedule", "DescribeKey", "Explain", "GetCaller", "GetClusterStatus", "GetOverview", "GetRun", "GetStickyKey", "GetWorker",
 	"ListEvents", "ListFilters", "ListLogs", "ListPins", "ListRateLimits", "ListWebhooks", "CreateWebhook", "DeleteWebhook", "ListRuns", "CountRuns", "ListFailures", "GetRunStats", "RetryRuns", "ListSchedules", "ListSettings", "ListSteps", "ListStickyKeys", "ListTopics", "ListWaiting", "ListWorkers", "ListWorkflows", "PauseRateLimit", "PauseWorkflow", "PlanDrain", "PlanRun", "PutRateLimit",
-	"ReleaseKey", "ReplayRun", "RestoreRun", "SetSchedule", "TriggerRun", "UnpauseWorkflow", "WaitRun",
+	"GetClass", "ListClasses", "ReleaseKey", "ReplayRun", "RestoreRun", "SetSchedule", "TriggerRun", "UnpauseWorkflow", "WaitRun",
 }
 
 func TestSDKTokenHasNoOperatorRights(t *testing.T) {
