@@ -7,6 +7,8 @@ const libraryFolder = /^ +at (?:[^(\n]* \()?(.*[\\/])stack\.[jt]s:\d/m.exec(Stri
 const nodeInternal = /(?:at (?:async )?|\()node:/;
 /** Built-in functions and the library's dependencies appear only if the user's code has called them. */
 const dependency = /\((?:<anonymous>|native|index \d+)\)$|[\\/]node_modules[\\/]@(?:hatchet-dev|opentelemetry)[\\/]/;
+/** These modules of the library start methods, hooks and other steps. Frames after them don't belong to the step. */
+const stepRunner = /[\\/](?:instances|shared-calls|times)\.[jt]s:\d/;
 const maxErrors = 20;
 
 /** stackOf returns the frames of an error, and of its causes and members. It is empty if none belongs to the user's code. */
@@ -27,15 +29,15 @@ function userFrames(error: Error): string[] {
   const [stack, message] = [String(error.stack ?? ''), messageOf(error)];
   const first = stack.indexOf('\n    at ', stack.indexOf(message) + message.length);
   const frames: string[] = [];
-  let hasUserCode = false;
+  let keptCount = 0; // the frames up to the last frame of the user's code
   for (const frame of first < 0 ? [] : stack.slice(first + 1).split('\n')) {
     if (libraryFolder && frame.includes(libraryFolder)) {
-      if (hasUserCode) break; // this frame has called the user's code
-      frames.length = 0;
+      if (keptCount > 0 && stepRunner.test(frame)) break;
+      frames.length = keptCount;
     } else if (!nodeInternal.test(frame)) {
       frames.push(frame);
-      hasUserCode ||= !dependency.test(frame);
+      if (!dependency.test(frame)) keptCount = frames.length;
     }
   }
-  return hasUserCode ? frames : [];
+  return frames.slice(0, keptCount);
 }

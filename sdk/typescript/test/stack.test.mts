@@ -1,6 +1,7 @@
 import assert from 'node:assert/strict';
 import { readFileSync } from 'node:fs';
 import { test } from 'node:test';
+import { outsideOfScopes } from '../dist/scope.js';
 import { stackOf } from '../dist/stack.js';
 import { timed } from '../dist/times.js';
 import { parseJson } from '../dist/values.js';
@@ -43,6 +44,13 @@ test("a stack has only the user's code, and what this code has called", () => {
   assert.deepEqual(functionsOf(errorOf(usesLibrary)), ['usesLibrary']);
   assert.equal(stackOf(libraryError()), '');
   assert.equal(stackOf('text'), '');
+});
+
+test('the stack of a callback includes the code that has passed it to the library', () => {
+  function passesCallback(): unknown {
+    return outsideOfScopes(parses);
+  }
+  assert.deepEqual(functionsOf(errorOf(passesCallback)), ['JSON.parse', 'parses', 'passesCallback']);
 });
 
 test('a stack includes causes and members, and each of them once', () => {
