@@ -8,6 +8,7 @@ import (
 	"maps"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/spf13/cobra"
 	"google.golang.org/grpc/codes"
@@ -22,11 +23,16 @@ import (
 // `limpet call` calls a method of a stateful class. This file checks the arguments and starts the call, call_follow.go waits
 // for its stream and its result, and call_print.go prints them.
 
+// interruptPatience limits each wait for a node after Ctrl-C.
+const interruptPatience = 3 * time.Second
+
 // methodCall is a call as the user has typed it.
 type methodCall struct {
 	class, key, method string
 	argument           json.RawMessage // nil if there is none
 }
+
+func (m methodCall) workflow() string { return m.class + "." + m.method }
 
 func newCall(c *client) *cobra.Command {
 	var isText bool
@@ -57,6 +63,9 @@ no node answers.`,
 			m, err := parseCall(args, isText, cmd.InOrStdin())
 			if err != nil {
 				return &exitError{code: exitUsage, err: err}
+			}
+			if err := c.checkMethod(cmd.Context(), m); err != nil {
+				return err
 			}
 			runID, err := c.startCall(cmd.Context(), m)
 			if err != nil {
@@ -106,7 +115,22 @@ func parseCallArgument(typed string, isText bool, stdin io.Reader) (json.RawMess
 	return value, nil
 }
 
-// startCall starts the run of a call, and returns its ID.
+// checkMethod returns an error unless a worker has registered the method of a call.
+func (c *client) checkMethod(ctx context.Context, m methodCall) error {
+	return c.do(ctx, c.timeout, func(ctx context.Context, a limpetv1.AdminClient) error {
+		found, err := a.ListWorkflows(ctx, &limpetv1.ListWorkflowsRequest{Name: m.workflow()})
+		if err != nil && status.Code(err) != codes.NotFound {
+			return err
+		}
+		if !slices.ContainsFunc(found.GetWorkflows(), func(w *limpetv1.WorkflowInfo) bool { return classOf(w) == m.class }) {
+			return unknownMethodError(ctx, a, m)
+		}
+		return nil
+	})
+}
+
+// startCall starts the run of a call, and returns its ID. After Ctrl-C, it waits for the ID for up to interruptPatience, because
+// the node may have started the run, and only the ID lets the command cancel it.
 func (c *client) startCall(ctx context.Context, m methodCall) (runID string, err error) {
 	envelope, err := json.Marshal(struct {
 		Key   string          `json:"key"`
@@ -115,19 +139,19 @@ func (c *client) startCall(ctx context.Context, m methodCall) (runID string, err
 	if err != nil {
 		return "", fmt.Errorf("encode the call: %w", err)
 	}
-	err = c.do(ctx, c.timeout, func(ctx context.Context, a limpetv1.AdminClient) error {
-		workflow := m.class + "." + m.method
-		found, err := a.ListWorkflows(ctx, &limpetv1.ListWorkflowsRequest{Name: workflow})
-		if err != nil && status.Code(err) != codes.NotFound {
-			return err
-		}
-		if !slices.ContainsFunc(found.GetWorkflows(), func(w *limpetv1.WorkflowInfo) bool { return classOf(w) == m.class }) {
-			return unknownMethodError(ctx, a, m)
-		}
-		res, err := a.TriggerRun(ctx, &limpetv1.TriggerRunRequest{Workflow: workflow, Input: string(envelope)})
+	starting, giveUp := context.WithCancel(context.WithoutCancel(ctx))
+	defer giveUp()
+	stopWatching := context.AfterFunc(ctx, func() { time.AfterFunc(interruptPatience, giveUp) })
+	defer stopWatching()
+	err = c.do(starting, c.timeout, func(ctx context.Context, a limpetv1.AdminClient) error {
+		res, err := a.TriggerRun(ctx, &limpetv1.TriggerRunRequest{Workflow: m.workflow(), Input: string(envelope)})
 		runID = res.GetId()
 		return err
 	})
+	if err != nil && (starting.Err() != nil || exitCodeOf(err) == exitUnavailable) {
+		check := commandWithValue("limpet key get {}", m.class+"/"+m.key)
+		return "", fmt.Errorf("%w\nthe call may have started; to check, use `%s`", err, check)
+	}
 	return runID, err
 }
 

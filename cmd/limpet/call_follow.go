@@ -151,8 +151,7 @@ func describeWait(t *limpetv1.TaskRunInfo) string {
 
 // cancelCall cancels a call after Ctrl-C, so that it doesn't delay the next call of its key. It always returns an error.
 func (c *client) cancelCall(ctx context.Context, runID string) error {
-	const patience = 3 * time.Second
-	return c.do(ctx, patience, func(ctx context.Context, a limpetv1.AdminClient) error {
+	return c.do(ctx, interruptPatience, func(ctx context.Context, a limpetv1.AdminClient) error {
 		res, err := a.CancelRun(ctx, &limpetv1.CancelRunRequest{Id: runID})
 		switch {
 		case err != nil:

@@ -13,7 +13,12 @@ import (
 	"sync/atomic"
 	"testing"
 
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	limpet "github.com/limpet-dev/limpet/client"
+	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/devcluster"
 	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 )
@@ -196,6 +201,44 @@ func TestCallPrintsStreamsResultsAndErrors(t *testing.T) {
 	if code := <-waiting.code; code != exitRunCancelled || waiting.out.String() != "" {
 		t.Errorf("without a worker: got the exit code %d and %q", code, &waiting.out)
 	}
+}
+
+// startingNode is a fake node with the method chat.say. It calls onStart before it answers TriggerRun.
+type startingNode struct {
+	limpetv1.UnimplementedAdminServer
+
+	onStart func() error
+}
+
+const startedRunID = "0190a000-0000-7000-8000-000000000001"
+
+func (startingNode) ListWorkflows(context.Context, *limpetv1.ListWorkflowsRequest) (*limpetv1.ListWorkflowsResponse, error) {
+	key := &limpetv1.WorkflowKey{Space: "chat", Expression: state.MethodKeyExpression}
+	return &limpetv1.ListWorkflowsResponse{Workflows: []*limpetv1.WorkflowInfo{{Name: "chat.say", Tasks: 1, StickyKey: key}}}, nil
+}
+
+func (n startingNode) TriggerRun(context.Context, *limpetv1.TriggerRunRequest) (*limpetv1.TriggerRunResponse, error) {
+	return &limpetv1.TriggerRunResponse{Id: startedRunID}, n.onStart()
+}
+
+func (startingNode) CancelRun(_ context.Context, r *limpetv1.CancelRunRequest) (*limpetv1.CancelRunResponse, error) {
+	return &limpetv1.CancelRunResponse{TaskRuns: []string{r.GetId()}}, nil
+}
+
+func TestCallIsNotAbandonedDuringItsStart(t *testing.T) {
+	t.Parallel()
+	check := func(ctx context.Context, onStart func() error, wantCode int, want string) {
+		t.Helper()
+		var out, errs liveOutput
+		args := []string{"call", "chat/a", "say", "--addr", serveAdmin(t, startingNode{onStart: onStart}), "--token", "t"}
+		if code := run(ctx, args, stdio{strings.NewReader(""), &out, &errs}); code != wantCode || !strings.Contains(errs.String(), want) {
+			t.Errorf("got the exit code %d and %q; want %d and %q", code, &errs, wantCode, want)
+		}
+	}
+	ctx, interrupt := context.WithCancel(t.Context())
+	defer interrupt()
+	check(ctx, func() error { interrupt(); return nil }, exitRunCancelled, startedRunID)
+	check(t.Context(), func() error { return status.Error(codes.Unavailable, "no leader") }, exitUnavailable, "may have started")
 }
 
 func TestCallContinuesAtAnotherNode_Release(t *testing.T) {
