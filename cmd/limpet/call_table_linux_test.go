@@ -49,6 +49,9 @@ func TestTablesOfCallsFitTerminalsAndKeepTheirColumnsInPipes(t *testing.T) {
 	runList := func(runs ...*limpetv1.RunInfo) func(*client) error {
 		return func(c *client) error { return c.printRuns(runs) }
 	}
+	timerCall := call("7003", "cart/ada")
+	timerCall.Call.Timer = "remind"
+	unfinished := func(c *client) error { return c.printUnfinishedRuns([]*limpetv1.RunInfo{timerCall}) }
 	const released = `RUN +WORKFLOW +STATUS +STICKY +PINNED-TO +DONE +AGE +WAITING-FOR +FAILED-TASK +ERROR\n`
 	for name, c := range map[string]struct {
 		width uint16
@@ -58,6 +61,7 @@ func TestTablesOfCallsFitTerminalsAndKeepTheirColumnsInPipes(t *testing.T) {
 		"key get, pipe":  {0, keyGet, `without runs.*\nruns .*` + released},
 		"key get, 80":    {80, keyGet, `without calls.*\ncalls .*waits behind slow.*KeyError: price`},
 		"key get, 120":   {120, keyGet, `WAIT +LOAD +IN-METHOD +SAVE +ERROR\n01a2ca9a-48af-7001 .*KeyError: price price`},
+		"timer, pipe":    {0, unfinished, released},
 		"run list, pipe": {0, runList(failed, queued), released},
 		"run list, 80":   {80, runList(failed, queued), `^CALL +KEY +METHOD +STATUS +DETAILS\n.*KeyError`},
 		"run list, 120":  {120, runList(failed, queued), `KeyError: price.*cart/ada +checkout .*waits behind slow`},

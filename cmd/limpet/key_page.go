@@ -124,7 +124,7 @@ func (c *client) printUnfinishedRuns(runs []*limpetv1.RunInfo) error {
 		}))
 	}
 	row := func(r *limpetv1.RunInfo) []string { return append(runRow(r), starterOf(r.GetCall())) }
-	return c.printTable(runHeader+" ?STARTED-BY", rows(runs, row))
+	return c.printTable(runHeader+" *STARTED-BY", rows(runs, row))
 }
 
 func (c *client) showFinishedRuns(p *keyPage) error {
