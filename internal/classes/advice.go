@@ -9,16 +9,16 @@ import (
 )
 
 const (
-	// minEvictedShare is the number of calls for each eviction, up to which the evictions are worth an advice.
+	// The advice mentions evictions only if there is at least one for every minEvictedShare calls.
 	minEvictedShare = 10
-	// slowLoad is the median time of load from which users notice that their key was evicted.
+	// If the median load takes at least slowLoad, users notice that their key was evicted.
 	slowLoad = 100 * time.Millisecond
 )
 
-// Advice says whether more workers would shorten the waits of a class.
+// Advice states whether more workers would shorten the waits of a class.
 type Advice struct{ Code, Text string }
 
-// Advise judges the present room of a class, and its calls of the last minute.
+// Advise returns the advice for a class, based on its current room and its calls in the last minute.
 func Advise(v state.View, tenant state.TenantID, c Class, room Room, stats *Stats) Advice {
 	recent := stats.Total.LastMinute
 	switch full := countWorkersWithoutSlot(v, tenant, c); {
@@ -29,7 +29,7 @@ func Advise(v state.View, tenant state.TenantID, c Class, room Room, stats *Stat
 	case !room.IsUnlimited && room.Waiting > 0 && room.Needed > room.Max:
 		missing := min(room.Waiting, room.Needed-room.Max)
 		workers := (missing*room.Workers + room.Max - 1) / room.Max
-		return Advice{"NO_ROOM", fmt.Sprintf("Add %s, or raise max_keys. The workers have room for %s, and %s for room, because the others have calls, or are never evicted.",
+		return Advice{"NO_ROOM", fmt.Sprintf("Add %s, or raise max_keys. The workers have room for %s, and %s for room, because the keys in memory have calls, or are never evicted.",
 			count(workers, "worker", "workers"), count(room.Max, "key", "keys"), count(missing, "key waits", "keys wait"))}
 	case full > 0:
 		return Advice{"NO_SLOTS", fmt.Sprintf("Add a worker, or raise slots. All slots are in use on %d of %s, so further calls of their keys must wait.",
@@ -50,10 +50,10 @@ func adviseOnEvictions(recent Counts, medianLoad time.Duration) Advice {
 		count(int(recent.Evictions), "key has left memory", "keys have left memory"), count(int(recent.Calls), "call", "calls"))
 	if medianLoad < slowLoad {
 		return Advice{"ENOUGH", fmt.Sprintf("No further worker is needed, although the workers are full. %s "+
-			"A call of such a key waits briefly for room, but its load is quick (median %s).", facts, roughly(medianLoad))}
+			"A call of an evicted key waits briefly for room, but its load is quick (median %s).", facts, roughly(medianLoad))}
 	}
 	return Advice{"EVICTING", fmt.Sprintf("Add a worker, or raise max_keys, unless your keys rarely come back. %s "+
-		"Each of them needs a load for its next call (median %s).", facts, roughly(medianLoad))}
+		"An evicted key needs a load for its next call (median %s).", facts, roughly(medianLoad))}
 }
 
 // hasFreeRoom reports whether at least a tenth of the room is free, for example because a worker has just been added.
