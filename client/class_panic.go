@@ -28,7 +28,7 @@ func recovered(fn func() error) (err error) {
 }
 
 // userStack reduces the stack trace of a panic to the user's code, and the other packages that this code has called. If no
-// frame would remain, it keeps all. The first line always stays, because nodes recognize a stack trace by it.
+// frame would remain, it keeps all frames. The first line always stays, because nodes recognize a stack trace by it.
 func userStack(stack string) string {
 	library := reflect.TypeFor[Worker]().PkgPath()
 	lines := strings.Split(stack, "\n")

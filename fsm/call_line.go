@@ -73,8 +73,8 @@ func FrontCall(v state.View, key state.KeyID) *state.TaskRun {
 	return nil
 }
 
-// holderOfTurn returns the call of a key that holds the limit which why names, or nil. Other workflows can use the keys of a
-// class too, and any run can hold their limits.
+// holderOfTurn returns the call of a key that holds the concurrency limit named in why, or nil. Other workflows can use
+// the keys of a class too, so the holder can be a run without this key.
 func holderOfTurn(v state.View, key state.KeyID, why cause.Reason) *state.TaskRun {
 	if why.Code != cause.LimitFull {
 		return nil
@@ -107,7 +107,7 @@ func LineReason(v state.View, front *state.TaskRun) cause.Reason {
 	return cause.Because(cause.CallsInLine, itoa(behind), v.Task(front).Name, string(front.Run)).From(frontReason(v, front))
 }
 
-// frontReason describes what the call at the front of a line does.
+// frontReason describes the state of the call at the front of a line.
 func frontReason(v state.View, t *state.TaskRun) cause.Reason {
 	if t.Status.Held() {
 		elapsed := formatDuration(max(0, time.Duration(v.Wall()-t.AssignedWall)))

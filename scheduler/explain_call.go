@@ -61,7 +61,7 @@ func (k classKind) choose(forClass, other string) string {
 	return forClass
 }
 
-// forCall returns the workers that matter for a call: those that are not lost. If none of them has the method, it adds
+// forCall returns the workers that matter for a call: all except the lost workers. If none of them has the method, it adds
 // the worker with the method that was lost last.
 func (c *tenantWorkers) forCall(t *state.TaskRun) *tenantWorkers {
 	var latest *state.Worker

@@ -53,7 +53,7 @@ type proxy struct {
 	token   string // token that the program must send
 	// gossipName returns the name of this process in gossip.
 	gossipName func() string
-	// onServing is OnServing of the mode for `limpet dev`, or nil.
+	// onServing is called when a worker can get tasks. It is nil, except in `limpet dev`.
 	onServing func(workerName string)
 	// streamingMethods contains the full names of all streaming methods. The proxy forwards all other calls as unary
 	// calls.

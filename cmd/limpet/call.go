@@ -155,7 +155,7 @@ func (c *client) startCall(ctx context.Context, m methodCall) (runID string, err
 	return runID, err
 }
 
-// classOf returns the class whose method a workflow is, in lower case, or "" for other workflows.
+// classOf returns the class of a method's workflow, in lower case. It returns "" for other workflows.
 func classOf(w *limpetv1.WorkflowInfo) string {
 	class := strings.ToLower(w.GetStickyKey().GetSpace())
 	if w.GetStickyKey().GetExpression() != state.MethodKeyExpression || w.GetTasks() != 1 || !strings.HasPrefix(strings.ToLower(w.GetName()), class+".") {

@@ -44,7 +44,7 @@ func (p *devProgram) bindFlags(cmd *cobra.Command) {
 	cmd.Flags().DurationVar(&p.drainTimeout, "drain-timeout", 10*time.Second, "maximum time for running calls and saves when CMD stops")
 }
 
-// checkDevArgs accepts arguments only after "--", because flags of the program would otherwise be taken for its own.
+// checkDevArgs accepts arguments only after "--", because flags of the program would otherwise be parsed as flags of `limpet dev`.
 func checkDevArgs(cmd *cobra.Command, args []string) error {
 	if cmd.ArgsLenAtDash() == 0 || len(args) == 0 {
 		return nil

@@ -42,7 +42,7 @@ history, but not in the formats for programs.`,
 	})
 }
 
-// keyPage contains all that `limpet key get` shows.
+// keyPage contains the data that `limpet key get` shows.
 type keyPage struct {
 	*limpetv1.DescribeKeyResponse
 
@@ -97,7 +97,7 @@ func (c *client) getKey(ctx context.Context, a limpetv1.AdminClient, name string
 	return &exitError{code: exitNotFound, err: unknownKeyError(ctx, a, page)}
 }
 
-// unknownKeyError returns the error for a key of which the cluster has no trace.
+// unknownKeyError returns the error for a key without a worker, stored data or runs.
 func unknownKeyError(ctx context.Context, a limpetv1.AdminClient, page *keyPage) error {
 	if page.isOfClass() {
 		return fmt.Errorf("the key %q has no state and no calls in the cluster; its first call creates it", page.name)

@@ -10,7 +10,7 @@ import (
 )
 
 // This file prints the page of `limpet key get` for people. Scripts read the lines and the table of earlier releases, so these
-// come first, and call a run a run, except on a terminal. The parts below them speak of calls if the key belongs to a class.
+// come first, and keep the word "run" in a pipe. All other texts speak of calls if the key belongs to a class.
 
 func (c *client) showKeyPage(p *keyPage) error {
 	c.printField("key", output.Key(p.usage().GetKey().GetName()))

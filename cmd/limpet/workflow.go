@@ -102,7 +102,7 @@ func newListWorkflows(c *client) *cobra.Command {
 	return l.command(c)
 }
 
-// onLostCell returns what happens to the runs of a workflow if their worker is lost. The keys of a class move to other workers,
+// onLostCell returns the workflow's policy for runs whose worker is lost. The keys of a class move to other workers,
 // although its workflows have the default setting, wait.
 func onLostCell(w *limpetv1.WorkflowInfo) string {
 	switch {

@@ -46,7 +46,7 @@ func (v View) MemberOf(t TenantID, version *Version) (class, method string) {
 	return class, ""
 }
 
-// CallOf is like [View.MemberOf] for a run, which must also use or free a key of the class. It takes the latest version of the
+// CallOf is like [View.MemberOf] for a run, which must also use or free a key of the class. It uses the latest version of the
 // workflow if the run's own was deleted.
 func (v View) CallOf(r *Run) (class, method string) {
 	if r.Sticky == nil {

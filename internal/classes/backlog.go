@@ -8,7 +8,7 @@ import (
 	"github.com/limpet-dev/limpet/internal/cpubudget"
 )
 
-// minBacklogAge is the age of a key's oldest unfinished call from which the key is listed.
+// A key is listed only if its oldest unfinished call is at least minBacklogAge old.
 const minBacklogAge = time.Second
 
 // Backlog describes the unfinished calls of a class. The statistics lack them, although they can be the slowest.

@@ -30,8 +30,8 @@ const (
 // Recorder keeps statistics of the calls that have ended in the last 10 to 15 minutes. It is safe for concurrent use.
 //
 // Every node applies the whole log, so every node's recorder sees all calls of the cluster, and needs no messages. It adds no
-// work to the application of an entry: once a second, and before each answer, it reads the runs that have ended since its last
-// look from the state. The statistics are in memory, so they begin anew with the process, and after the restore of a backup.
+// work to the application of an entry: once a second, and before each answer, it reads the newly finished runs
+// from the state. The statistics are in memory, so they begin anew with the process, and after the restore of a backup.
 //
 // Its memory doesn't depend on the number of calls or keys. Durations are in histograms, and each list of notable keys has a
 // fixed size; see keyCounter. Each of these exists once for each period, so that old calls can leave the window. Plain counts
@@ -55,7 +55,7 @@ type usage struct{ classes, methods int }
 type tenantRecord struct {
 	classes   map[string]*classRecord
 	used      usage
-	droppedAt time.Time // when the latest call ended that found no room
+	droppedAt time.Time // end of the latest call that a limit kept out of the statistics
 }
 
 type classRecord struct {

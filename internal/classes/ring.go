@@ -2,7 +2,7 @@ package classes
 
 import "time"
 
-// ring contains a value for each of the latest spans of time. The zero value has none, and can't get any.
+// ring contains a value for each of the latest spans of time. The zero value is empty, and can't store values.
 type ring[T any] struct {
 	span  time.Duration
 	slots []ringSlot[T]
@@ -43,7 +43,7 @@ func (r *ring[T]) find(t time.Time) *T {
 	return nil
 }
 
-// until returns the values of the spans up to the one that contains now, the oldest first.
+// until returns the values of the spans up to the span that contains now, the oldest first.
 func (r *ring[T]) until(now time.Time) (values []*T) {
 	for i := range r.slots {
 		back := len(r.slots) - 1 - i

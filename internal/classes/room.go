@@ -13,7 +13,7 @@ type Room struct {
 	// IsUnlimited is true and Max is 0.
 	Workers, Max int
 	IsUnlimited  bool
-	// Keys counts the keys in the memory of any worker, and Idle those of them that have no unfinished run. Waiting counts the
+	// Keys counts the keys in the memory of any worker, and Idle the keys among them without an unfinished run. Waiting counts the
 	// keys that have runs, but no worker.
 	Keys, Idle, Waiting int
 	// Needed counts the waiting keys, and the keys that can't be evicted from the workers that can get new keys.

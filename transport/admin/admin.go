@@ -41,7 +41,7 @@ type Config struct {
 	// nil.
 	Timeline *timeline.Timeline
 	Nodes    func(context.Context) []clusterapi.NodeStatus
-	// Calls has the statistics of classes. If it is nil, they count only the calls that are in memory during requests.
+	// Calls records the statistics of classes. If it is nil, they count only the calls that are in memory during requests.
 	Calls *classes.Recorder
 	// GRPCAddress and ServerURL are the default addresses in new tokens.
 	GRPCAddress, ServerURL string

@@ -47,7 +47,7 @@ func (s *Service) CallMethod(ctx context.Context, r *limpetv1.CallMethodRequest)
 	if spec.RunId, err = call.NewID(); err != nil {
 		return nil, err
 	}
-	version := v.MustVersion(flow.Latest) // it has the exact names; those in the request can have another case
+	version := v.MustVersion(flow.Latest) // the version has the exact names; the request can spell them in another case
 	runID, err := s.recordAndStart(ctx, state.NewKeyID(tenant, version.KeySpace, id.Key()), call.MethodName(version), spec)
 	if err != nil {
 		return nil, err

@@ -200,8 +200,8 @@ func keyRoom(class string, r classes.Room) *limpetv1.KeyRoom {
 	}
 }
 
-// fullestKeyRooms returns the classes that have a worker or a waiting key. Those with the most waiting keys come first, and
-// then those with the highest share of their room in use.
+// fullestKeyRooms returns the classes that have a worker or a waiting key. They are ordered by their number of waiting
+// keys and then by the used share of their room, the highest first.
 func fullestKeyRooms(v state.View, tenant state.TenantID) (out []*limpetv1.KeyRoom) {
 	for _, class := range classes.All(v, tenant) {
 		if room := classes.RoomOf(v, tenant, class.Name); room.Workers+room.Waiting+room.Keys > 0 {

@@ -120,7 +120,7 @@ func waitText(v state.View, t *state.TaskRun, why cause.Reason) (text, label str
 	return g.Summary, g.Label
 }
 
-// withoutActions returns a copy of the reason why a call waits, in which a missing action is a missing method.
+// withoutActions returns a copy of the reason why a call waits, which speaks of a missing method instead of a missing action.
 func withoutActions(why cause.Reason) cause.Reason {
 	if why.Code == cause.ActionMissing {
 		return cause.Because(cause.Verbatim, "doesn't have this method")

@@ -12,7 +12,7 @@ import (
 	"github.com/limpet-dev/limpet/internal/classes"
 )
 
-// maxMethodsOfTenant limits the methods of a tenant that have series of their own, and maxMethods those of all tenants. Like a
+// maxMethodsOfTenant limits the methods of a tenant that have series of their own, and maxMethods is the limit for all tenants. Like a
 // space, a method keeps its series until the node stops.
 const (
 	maxMethodsOfTenant = 50

@@ -14,7 +14,7 @@ import (
 // Changes are found by comparing scans of the files. Unlike notifications of the kernel, scans need no state for each folder,
 // see no difference between the ways in which editors save, and also work on mounts of containers and virtual machines.
 
-// A scan reads folders in the order of their depth, and leaves out those that exceed a limit. So it stays cheap in a folder
+// A scan reads folders in the order of their depth, and skips folders that exceed a limit. So it stays cheap in a folder
 // such as $HOME.
 const (
 	maxEntriesPerScan   = 20_000

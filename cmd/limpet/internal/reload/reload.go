@@ -140,12 +140,12 @@ func runAgent(ctx context.Context, cfg agent.Config, mode *agentdev.Mode) (code 
 		return 0, fmt.Errorf("create the directory of the agent: %w", err)
 	}
 	defer func() { _ = os.RemoveAll(cfg.DataDir) }()
-	// SIGTERM ends `go run` before it has deleted its build. If the user has set the variable, that later value counts.
+	// SIGTERM ends `go run` before it has deleted its build. A GOTMPDIR of the user comes later, and so takes precedence.
 	mode.Env = append([]string{"GOTMPDIR=" + cfg.DataDir}, mode.Env...)
 	return agent.Run(agentdev.WithMode(ctx, mode), cfg)
 }
 
-// awaitChange reports what happens to a version, until files have changed. It returns their paths, or nil if ctx is done.
+// awaitChange prints the status changes of a version, until files have changed. It returns their paths, or nil if ctx is done.
 func (r *reloader) awaitChange(ctx context.Context, v *version) []string {
 	ended, announced := v.ended, map[string]bool{}
 	scan, slowStart := time.After(r.watcher.pause), time.After(startNoticeTime)
