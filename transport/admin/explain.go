@@ -148,7 +148,8 @@ func (s *Service) explainTaskOrKey(ctx context.Context, v state.View, tenant sta
 	if !mayBeKey {
 		return nil, err
 	}
-	if out, noKey := s.explainKey(v, tenant, name); noKey == nil || hasClass(v, tenant, id) {
+	_, invalidKey := call.ParseKeyName("id", tenant, name)
+	if out, noKey := s.explainKey(v, tenant, name); noKey == nil || invalidKey == nil && hasClass(v, tenant, id) {
 		return out, noKey
 	}
 	if looksLikeID := strings.Trim(id, "0123456789abcdefABCDEF-") == ""; looksLikeID {
