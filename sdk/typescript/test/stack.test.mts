@@ -19,7 +19,7 @@ function errorOf(fn: () => unknown): unknown {
 /** Returns an error with only frames of the library. */
 function libraryError(cause?: unknown): unknown {
   const error = errorOf(() => timed(undefined, 'method', undefined as never)) as Error;
-  error.stack = error.stack?.replace(/\n.*stack\.test.*/g, '');
+  error.stack = error.stack?.replace(/\n.*stack\.test.*/g, '') ?? '';
   return Object.assign(error, { cause });
 }
 
