@@ -8,7 +8,6 @@ import argparse
 import contextlib
 import json
 import os
-import socket
 import statistics
 import subprocess
 import sys
@@ -94,16 +93,11 @@ PROGRAMS = {
 }
 
 
-def find_free_port() -> int:
-    with socket.create_server(("127.0.0.1", 0)) as server:
-        return int(server.getsockname()[1])
-
-
 @dataclass
 class Project:
     program: Program
     folder: Path
-    port: int = field(default_factory=find_free_port)
+    port: int  # not an ephemeral port, which another socket could get between two versions
     calls: Counter[str] = field(default_factory=Counter)
 
     @property
@@ -175,7 +169,7 @@ class Project:
 
 def measure(program: Program, saves: int, base_port: int) -> list[float]:
     with tempfile.TemporaryDirectory() as folder:
-        project = Project(program, Path(folder))
+        project = Project(program, Path(folder), base_port + 50)
         project.install_packages()
         project.save(0)
         with project.serve(base_port):
