@@ -38,6 +38,24 @@ func TestFrequentKeysAreFoundInBoundedMemory(t *testing.T) {
 	}
 }
 
+func TestEarlierKeysDoNotKeepABusyKeyOut(t *testing.T) {
+	const earlierCalls, laterCalls, busyCalls = 20 * keptCounters, 20_000, 1000
+	c := &keyCounter{}
+	for i := range earlierCalls {
+		c.add(state.KeyID(fmt.Sprint("earlier-", i%keptCounters)), nil)
+	}
+	for i := range laterCalls {
+		id := state.KeyID(fmt.Sprint("once-", i))
+		if i%(laterCalls/busyCalls) == 0 {
+			id = "busy"
+		}
+		c.add(id, nil)
+	}
+	if got := mostFrequent([]*keyCounter{c})[0]; got.Key != "busy" || got.Score < busyCalls-(earlierCalls+laterCalls)/keptCounters {
+		t.Errorf("got %s with %d calls, want busy with almost %d", got.Key, got.Score, busyCalls)
+	}
+}
+
 func TestTopKeysKeepTheHighestScoreOfEachKey(t *testing.T) {
 	random, highest := rand.New(rand.NewPCG(3, 4)), map[state.KeyID]int64{}
 	var top TopKeys
