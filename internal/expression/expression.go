@@ -106,6 +106,8 @@ type Evaluator struct {
 	payload  cachedJSON
 	metadata cachedJSON
 	filter   cachedJSON
+	// lastField caches the result of readPlainField, because the sticky key and the key of a limit are often the same.
+	lastField plainField
 	// isStickyKey is true during [Evaluator.EvaluateStickyKey].
 	isStickyKey bool
 }
@@ -312,6 +314,12 @@ func (e *Evaluator) eval(text string, output []byte, event *Event) (ref.Val, err
 	if err != nil {
 		return nil, err
 	}
+	if len(output) == 0 {
+		if value, ok := e.readPlainField(text, event); ok {
+			e.payload, e.metadata = cachedJSON{}, cachedJSON{} // EarlierKey must not read the values of another event
+			return types.String(value), nil
+		}
+	}
 	var values [4]any
 	for i, doc := range []struct {
 		cache *cachedJSON
@@ -401,7 +409,7 @@ func (d *cachedJSON) read(raw []byte, m *meter) (any, error) {
 	if len(raw) == 0 {
 		return map[string]any(nil), nil // an empty object that needs no allocation
 	}
-	if len(d.raw) == len(raw) && &d.raw[0] == &raw[0] {
+	if isSameSlice(d.raw, raw) {
 		return d.value, nil
 	}
 	if len(raw) >= stepsPerYield*bytesPerStep && !m.yieldNow() {
