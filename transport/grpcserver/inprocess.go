@@ -32,16 +32,27 @@ func (s *Server) addLocalMethods(desc *grpc.ServiceDesc, impl any) {
 // subject to the same policy, limits, metrics and error conversion as a call over gRPC. Call passes an empty request to
 // read, which must fill it. If read returns an error, Call returns that error.
 func (s *Server) Call(ctx context.Context, c *auth.Claims, method string, read func(proto.Message) error) (proto.Message, error) {
+	return s.call(ctx, c, method, func(into proto.Message) (int, error) {
+		if err := read(into); err != nil {
+			return 0, err
+		}
+		return proto.Size(into), nil
+	})
+}
+
+// call implements [Server.Call]. read also returns the size of the encoded request, in bytes.
+func (s *Server) call(ctx context.Context, c *auth.Claims, method string, read func(proto.Message) (int, error)) (proto.Message, error) {
 	m, ok := s.localMethods[method]
 	if !ok {
 		return nil, unsupportedMethodError(method)
 	}
 	out, err := m.handle(m.impl, context.WithValue(ctx, claimsKey{}, c), func(into any) error {
 		if r, ok := into.(*decodedRequest); ok {
-			if err := read(r.Message); err != nil {
+			size, err := read(r.Message)
+			if err != nil {
 				return err
 			}
-			return r.checkSize(proto.Size(r.Message))
+			return r.checkSize(size)
 		}
 		return unsupportedMethodError(method)
 	}, nil)
@@ -57,12 +68,12 @@ func (s *Server) Call(ctx context.Context, c *auth.Claims, method string, read f
 
 // CallEncoded is like [Server.Call], for a small request as a client has encoded it.
 func (s *Server) CallEncoded(ctx context.Context, c *auth.Claims, method string, encoded []byte) (proto.Message, error) {
-	return s.Call(ctx, c, method, func(into proto.Message) error {
+	return s.call(ctx, c, method, func(into proto.Message) (int, error) {
 		if err := proto.Unmarshal(encoded, into); err != nil {
-			return decodeError(into, encoded, err)
+			return 0, decodeError(into, encoded, err)
 		}
 		request.Warn(ctx, s.log, request.UnknownFieldWarnings(into)...)
-		return nil
+		return len(encoded), nil
 	})
 }
 

@@ -66,7 +66,9 @@ type response struct {
 // disableCompression disables the compression of a call's responses, and returns the connection of the call, or nil if
 // it is unknown.
 func disableCompression(ctx context.Context) responseReceiver {
-	_ = grpc.SetSendCompressor(ctx, encoding.Identity) // the error means that the call came without a network connection, which needs no compression anyway
+	if grpc.ServerTransportStreamFromContext(ctx) != nil { // for a call within the process, gRPC would only build an error
+		_ = grpc.SetSendCompressor(ctx, encoding.Identity) // every client accepts this encoding
+	}
 	if conn := netlimit.ConnOfCall(ctx); conn != nil {
 		return conn
 	}

@@ -7,6 +7,7 @@ import (
 	"crypto/sha256"
 	"fmt"
 	"slices"
+	"strconv"
 	"strings"
 	"sync/atomic"
 
@@ -66,7 +67,9 @@ func SetID(ctx context.Context, cmd *limpetv1.Command) {
 		return
 	}
 	const size = 16
-	sum := sha256.Sum256(fmt.Appendf(nil, "%s\x00%d", ids.prefix, ids.next.Add(1)))
+	var buffer [192]byte // usual ids fit, and need no allocation
+	text := append(append(buffer[:0], ids.prefix...), 0)
+	sum := sha256.Sum256(strconv.AppendInt(text, ids.next.Add(1), 10))
 	cmd.RequestId, cmd.Remember = sum[:size], true
 }
 
@@ -103,6 +106,9 @@ func CleanReason(text string) string { return input.Cut(input.Clean(text), input
 
 // Header returns the value of a header of a gRPC call, or "" if the call doesn't have it.
 func Header(ctx context.Context, name string) string {
+	if call, ok := ctx.Value(streamedCallKey{}).(*limpetv1.StreamedCall); ok {
+		return streamedHeader(call, name)
+	}
 	if v := metadata.ValueFromIncomingContext(ctx, name); len(v) > 0 {
 		return v[0]
 	}

@@ -5,12 +5,10 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"net/http"
 	"sync"
 	"time"
 
 	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
@@ -33,7 +31,7 @@ const maxResultWait = 250 * time.Millisecond
 // callStream serves triggers and reports that share one gRPC stream. A separate gRPC call needs headers, trailers and a
 // check of the token's text, which cost more than the work for a small trigger or report.
 //
-//	client --> receiveCalls --> one goroutine for each call --> answers --> serveCallStream --> client
+//	client --> receiveCalls --> a goroutine for each open call --> answers --> serveCallStream --> client
 //
 // Each call goes through [grpcserver.Server.Call]. So it has the permissions, limits, errors, metrics and request id of
 // the separate call, and a client can repeat it in either way.
@@ -54,6 +52,7 @@ type callStream struct {
 	conn    *netlimit.Conn
 	closing <-chan struct{} // closed when the stream accepts no more calls
 	answers *outbox.Outbox[*limpetv1.StreamedAnswer]
+	pool    goroutinePool
 
 	mu        sync.Mutex
 	openCalls map[uint64]context.CancelFunc // by ID; nil after the stream has ended
@@ -149,14 +148,14 @@ func (s *callStream) startCall(c *limpetv1.StreamedCall) error {
 	if !s.conn.Begin() {
 		return context.Canceled
 	}
-	go func() {
+	s.pool.run(func() {
 		answer := &limpetv1.StreamedAnswer{Id: c.GetId()}
 		if err := s.serveCall(ctx, c, answer); err != nil {
 			failure := grpcserver.ReplaceInvalidUTF8(status.Convert(apierror.Status(err)).Proto())
 			answer.Status, _ = proto.Marshal(failure) // only invalid UTF-8 would be an error
 		}
 		s.answers.Put(answer)
-	}()
+	})
 	return nil
 }
 
@@ -166,15 +165,9 @@ func (s *callStream) serveCall(ctx context.Context, c *limpetv1.StreamedCall, an
 	if err != nil {
 		return err
 	}
-	header := http.Header{}
-	callCtx := metadata.NewIncomingContext(request.WithHTTPWarnings(ctx, header), metadata.MD{
-		limpetv1.HeaderRequestID: {c.GetRequestId()}, limpetv1.HeaderIncarnation: {c.GetIncarnation()},
-		limpetv1.HeaderCallTimes: {c.GetCallTimes()},
-	})
+	callCtx := request.NewStreamedContext(ctx, c)
 	response, err := s.server.CallEncoded(callCtx, s.claims, method, c.GetRequest())
-	if len(header) > 0 {
-		answer.Warnings = header.Values(limpetv1.HeaderWarning)
-	}
+	answer.Warnings = callCtx.Warnings()
 	if err != nil {
 		return err
 	}
@@ -281,4 +274,5 @@ func (s *callStream) cancelOpenCalls() {
 		s.conn.End()
 	}
 	s.openCalls = nil
+	s.pool.empty()
 }
