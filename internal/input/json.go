@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"strings"
 	"unicode/utf8"
 )
 
@@ -91,4 +92,17 @@ func exceedsDepth(text []byte, limit int) bool {
 		}
 	}
 	return false
+}
+
+// AppendJSONString appends text as a JSON string, like encoding/json without its escapes for HTML. Text in printable
+// ASCII without quotes and backslashes needs no encoder.
+func AppendJSONString(to []byte, text string) []byte {
+	if !strings.ContainsFunc(text, func(c rune) bool { return c < ' ' || c > '~' || c == '"' || c == '\\' }) {
+		return append(append(append(to, '"'), text...), '"')
+	}
+	var quoted bytes.Buffer
+	e := json.NewEncoder(&quoted)
+	e.SetEscapeHTML(false)
+	_ = e.Encode(text) // every string can be encoded
+	return append(to, bytes.TrimSpace(quoted.Bytes())...)
 }

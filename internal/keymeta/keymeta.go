@@ -105,19 +105,26 @@ func Worker(metadata []byte) string {
 	return r.Worker
 }
 
-// Replace returns the metadata without the entries for which [IsEntry] is true, and with the given entries. The values of
-// other entries stay as they are, except for white space. The result is nil if no entry is left.
-func Replace(metadata []byte, with map[string]string) []byte {
+// Entry is an entry of metadata whose value is a string.
+type Entry struct{ Name, Value string }
+
+// Replace returns the metadata without the entries for which [IsEntry] is true, and with the given entries, whose names
+// must differ. The values of other entries stay as they are, except for white space. The
+// result is nil if no entry is left.
+func Replace(metadata []byte, with []Entry) []byte {
+	if len(metadata) == 0 {
+		return encodeEntries(with)
+	}
 	var entries map[string]json.RawMessage
-	_ = json.Unmarshal(metadata, &entries) // empty metadata has no entries
+	_ = json.Unmarshal(metadata, &entries) // other JSON values have no entries
 	out := make(map[string]any, len(entries)+len(with))
 	for name, value := range entries {
 		if !IsEntry(name) {
 			out[name] = value
 		}
 	}
-	for name, value := range with {
-		out[name] = value
+	for _, e := range with {
+		out[e.Name] = e.Value
 	}
 	if len(out) == 0 {
 		return nil
@@ -127,4 +134,22 @@ func Replace(metadata []byte, with map[string]string) []byte {
 	e.SetEscapeHTML(false)
 	_ = e.Encode(out) // can't fail for strings and decoded JSON
 	return bytes.TrimSpace(b.Bytes())
+}
+
+// encodeEntries returns a JSON object, or nil if there are no entries.
+func encodeEntries(entries []Entry) []byte {
+	if len(entries) == 0 {
+		return nil
+	}
+	size := len("{")
+	for _, e := range entries {
+		size += len(`"":"",`) + len(e.Name) + len(e.Value)
+	}
+	out := append(make([]byte, 0, size), '{')
+	for _, e := range entries {
+		out = append(input.AppendJSONString(out, e.Name), ':')
+		out = append(input.AppendJSONString(out, e.Value), ',')
+	}
+	out[len(out)-1] = '}'
+	return out
 }

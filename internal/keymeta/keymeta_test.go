@@ -50,3 +50,12 @@ func TestInvalidValueIsQuotedOnce(t *testing.T) {
 		}
 	}
 }
+
+func TestEntriesAreTheSameWithoutMetadata(t *testing.T) {
+	for _, value := range []string{"", "a<b&c", `"`, `\`, "\n\x7f", "Köln\u2028", "\xff"} {
+		with := []keymeta.Entry{{Name: "limpet.pin.fence", Value: "1"}, {Name: "limpet.pin.key", Value: value}}
+		if got, want := string(keymeta.Replace(nil, with)), string(keymeta.Replace([]byte("{}"), with)); got != want {
+			t.Errorf("%q: got %s, want %s", value, got, want)
+		}
+	}
+}

@@ -66,7 +66,7 @@ type Hub struct {
 
 	mu           sync.Mutex
 	sessions     map[state.WorkerID]*session // newest session of each worker
-	watchers     map[state.RunID]map[*Watcher]struct{}
+	watchers     map[state.RunID]smallSet[*Watcher]
 	feeds        map[state.TenantID]*metadataFeed // tenants whose runs are followed by metadata
 	callWatchers int                              // number of watchers that follow the runs of a key
 	changedKeys  map[state.RunID]struct{}         // empty between two calls of Wake
@@ -92,7 +92,7 @@ func NewHub(cfg Config) *Hub {
 		cfg:         cfg,
 		attempts:    auth.NewAttemptProver(func() state.View { return cfg.Backend.View() }, cfg.Keys),
 		sessions:    map[state.WorkerID]*session{},
-		watchers:    map[state.RunID]map[*Watcher]struct{}{},
+		watchers:    map[state.RunID]smallSet[*Watcher]{},
 		feeds:       map[state.TenantID]*metadataFeed{},
 		changedKeys: map[state.RunID]struct{}{},
 		endSignal:   newEndSignal(),
@@ -121,7 +121,8 @@ func (h *Hub) Wake(effects []fsm.Effect) {
 		}
 	}
 	for key := range h.changedKeys {
-		for w := range h.watchers[key] {
+		set := h.watchers[key]
+		for w := range set.all {
 			w.signal()
 		}
 		delete(h.changedKeys, key)
@@ -131,13 +132,14 @@ func (h *Hub) Wake(effects []fsm.Effect) {
 // markChangedLocked makes Wake signal the watchers of a topic or a sticky key once at its end. A key can have thousands of
 // watchers, and an entry thousands of effects on its runs.
 func (h *Hub) markChangedLocked(key state.RunID) {
-	if len(h.watchers[key]) > 0 {
+	if _, isWatched := h.watchers[key]; isWatched {
 		h.changedKeys[key] = struct{}{}
 	}
 }
 
 func (h *Hub) notifyWatchersLocked(run state.RunID, finished bool) {
-	for w := range h.watchers[run] {
+	set := h.watchers[run]
+	for w := range set.all {
 		if finished || w.everyChange {
 			w.addChanged(run)
 		}
@@ -169,7 +171,7 @@ func (h *Hub) notifyAllLocked() {
 		s.notify()
 	}
 	for run, set := range h.watchers {
-		for w := range set {
+		for w := range set.all {
 			w.addChanged(run)
 		}
 	}

@@ -18,9 +18,9 @@ type Watcher struct {
 	followsCalls  bool // counts in Hub.callWatchers; protected by the hub's lock
 
 	mu            sync.Mutex
-	runs          map[state.RunID]struct{} // watched runs
-	changed       map[state.RunID]struct{} // runs that may have changed since the last call of Changed
-	missedChanges bool                     // true if Changed lacks some of the runs that have changed
+	runs          smallSet[state.RunID] // watched runs
+	changed       smallSet[state.RunID] // runs that may have changed since the last call of Changed
+	missedChanges bool                  // true if Changed lacks some of the runs that have changed
 }
 
 // maxPendingChanges limits how many changed runs a watcher from [Hub.Follow] stores until its caller reads them. The
@@ -33,12 +33,7 @@ const maxReusedChanges = 1024
 
 // Watch returns a watcher that is notified when runs end. Use Add to select the runs.
 func (h *Hub) Watch() *Watcher {
-	return &Watcher{
-		hub:     h,
-		wake:    make(chan struct{}, 1),
-		runs:    map[state.RunID]struct{}{},
-		changed: map[state.RunID]struct{}{},
-	}
+	return &Watcher{hub: h, wake: make(chan struct{}, 1)}
 }
 
 // WatchChanges returns a watcher that is notified of every change of a run. Use Add to select the runs.
@@ -79,14 +74,11 @@ func (w *Watcher) Add(run state.RunID) {
 	w.hub.mu.Lock()
 	defer w.hub.mu.Unlock()
 	set := w.hub.watchers[run]
-	if set == nil {
-		set = map[*Watcher]struct{}{}
-		w.hub.watchers[run] = set
-	}
-	set[w] = struct{}{}
+	set.add(w)
+	w.hub.watchers[run] = set
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.runs[run] = struct{}{}
+	w.runs.add(run)
 }
 
 // Remove stops watching a run.
@@ -96,15 +88,17 @@ func (w *Watcher) Remove(run state.RunID) {
 	w.removeLocked(run)
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	delete(w.runs, run)
-	delete(w.changed, run)
+	w.runs.remove(run)
+	w.changed.remove(run)
 }
 
 func (w *Watcher) removeLocked(run state.RunID) {
 	set := w.hub.watchers[run]
-	delete(set, w)
-	if len(set) == 0 {
+	set.remove(w)
+	if set.len() == 0 {
 		delete(w.hub.watchers, run)
+	} else {
+		w.hub.watchers[run] = set
 	}
 }
 
@@ -121,11 +115,11 @@ func (w *Watcher) Close() {
 	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	for run := range w.runs {
+	for run := range w.runs.all {
 		w.removeLocked(run)
 	}
-	clear(w.runs)
-	clear(w.changed)
+	w.runs.clear()
+	w.changed.clear()
 }
 
 // C returns a channel that receives a value when there are changes to read with [Watcher.Changed].
@@ -139,14 +133,14 @@ func (w *Watcher) Changed() []state.RunID {
 }
 
 func (w *Watcher) changedLocked() []state.RunID {
-	out := make([]state.RunID, 0, len(w.changed))
-	for run := range w.changed {
+	out := make([]state.RunID, 0, w.changed.len())
+	for run := range w.changed.all {
 		out = append(out, run)
 	}
 	if len(out) > maxReusedChanges {
-		w.changed = map[state.RunID]struct{}{}
+		w.changed = smallSet[state.RunID]{}
 	} else {
-		clear(w.changed)
+		w.changed.clear()
 	}
 	return out
 }
@@ -173,9 +167,9 @@ func (w *Watcher) MissedChanges() bool {
 // runs, and drops further ones.
 func (w *Watcher) addChanged(run state.RunID) {
 	w.mu.Lock()
-	if len(w.changed) < maxPendingChanges || len(w.runs) > 0 {
-		w.changed[run] = struct{}{}
-	} else if _, ok := w.changed[run]; !ok {
+	if w.changed.len() < maxPendingChanges || w.runs.len() > 0 {
+		w.changed.add(run)
+	} else if !w.changed.has(run) {
 		w.missedChanges = true
 	}
 	w.mu.Unlock()

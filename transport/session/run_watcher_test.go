@@ -59,16 +59,16 @@ func TestClosedWatchersAreRemoved(t *testing.T) {
 			h.Wake([]fsm.Effect{{Kind: fsm.RunFinished, ID: string(run)}})
 		}
 		one.Remove("x")
-		if got := one.Changed(); len(got) != 1 || got[0] != "y" || len(one.runs) != 1 {
+		if got := one.Changed(); len(got) != 1 || got[0] != "y" || one.runs.len() != 1 {
 			t.Errorf("got changes of %v, want only the run that is still watched", got)
 		}
 		two.Remove("x")
-		if len(h.watchers) != 1 || len(h.watchers["y"]) != 2 {
+		if set := h.watchers["y"]; len(h.watchers) != 1 || set.len() != 2 {
 			t.Errorf("the hub stores %v, want one run with two watchers", h.watchers)
 		}
 		for _, w := range []*Watcher{one, two, follower, follower} { // closing a watcher twice has no further effect
 			w.Close()
-			if len(w.runs)+len(w.changed) != 0 {
+			if w.runs.len()+w.changed.len() != 0 {
 				t.Errorf("a closed watcher stores %v and %v", w.runs, w.changed)
 			}
 		}

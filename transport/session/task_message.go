@@ -130,21 +130,26 @@ func newTaskMessage(view state.View, run *state.Run, task *definition.Task, t *s
 // taskMetadata returns the metadata of the run, with the entries of the sticky key and the user of a ticket. It leaves out limpet.key,
 // limpet.release and limpet.worker, because some SDKs copy the metadata to the children of the task.
 func taskMetadata(view state.View, run *state.Run, t *state.TaskRun) []byte {
-	var pin map[string]string
-	if run.UsesKey() && t.KeyState != 0 {
-		pin = map[string]string{limpetv1.MetadataPinKey: run.Sticky.ID.Key(), limpetv1.MetadataPinState: t.KeyState.String()}
+	const maxPinEntries = 6
+	pin := make([]keymeta.Entry, 0, maxPinEntries)
+	add := func(name, value string) { pin = append(pin, keymeta.Entry{Name: name, Value: value}) }
+	if run.UsesKey() && t.KeyState != 0 { // the entries are sorted by name
+		if t.Commits {
+			add(limpetv1.MetadataPinCursor, call.CursorForCall(view, run).String())
+		}
 		if t.KeyState != state.KeyAway {
-			pin[limpetv1.MetadataPinFence] = strconv.FormatInt(t.Fence, 10)
+			add(limpetv1.MetadataPinFence, strconv.FormatInt(t.Fence, 10))
+		}
+		add(limpetv1.MetadataPinKey, run.Sticky.ID.Key())
+		add(limpetv1.MetadataPinState, t.KeyState.String())
+		if run.Sticky.User != "" {
+			add(limpetv1.MetadataPinUser, run.Sticky.User)
 		}
 		if t.Commits {
-			pin[limpetv1.MetadataPinVersion] = view.StoredVersion(run.Sticky.ID)
-			pin[limpetv1.MetadataPinCursor] = call.CursorForCall(view, run).String()
-		}
-		if run.Sticky.User != "" {
-			pin[limpetv1.MetadataPinUser] = run.Sticky.User
+			add(limpetv1.MetadataPinVersion, view.StoredVersion(run.Sticky.ID))
 		}
 	}
-	if pin == nil && !keymeta.MayHaveEntry(run.Metadata) {
+	if len(pin) == 0 && !keymeta.MayHaveEntry(run.Metadata) {
 		return run.Metadata
 	}
 	return keymeta.Replace(run.Metadata, pin)
@@ -223,6 +228,10 @@ func minStartMessageSize(view state.View, t *state.TaskRun) int {
 // writeTriggers writes the payload of the event filter that started the run, or null if there was none. The payloads of
 // the events that met the conditions of the task follow, by the keys of the conditions.
 func writeTriggers(b *bytes.Buffer, run *state.Run, task *definition.Task, t *state.TaskRun) {
+	if run.Filter == "" && len(t.Conds) == 0 {
+		b.WriteString(`{"filter_payload":null}`)
+		return
+	}
 	members := make([]int, 1, len(t.Conds)+1)
 	members[0] = -1
 	for i := range t.Conds {
