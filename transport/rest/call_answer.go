@@ -1,6 +1,7 @@
 package rest
 
 import (
+	"bytes"
 	"cmp"
 	"encoding/json"
 	"net/http"
@@ -113,6 +114,11 @@ func jsonOfOutput(output []byte) json.RawMessage {
 
 // methodResult returns RESULT for the output {"output": RESULT}. A workflow that only looks like a method keeps its output.
 func methodResult(output json.RawMessage) json.RawMessage {
+	if rest, ok := bytes.CutPrefix(output, []byte(`{"output":`)); ok {
+		if result, ok := bytes.CutSuffix(rest, []byte("}")); ok && json.Valid(result) { // so no other member follows
+			return result
+		}
+	}
 	var members map[string]json.RawMessage
 	if json.Unmarshal(output, &members) != nil {
 		return output

@@ -18,8 +18,12 @@ var listMember = regexp.MustCompile(`(?:"(?:[^"\\]|\\.)*"?|[^,"])+`)
 // prefersEvents reports whether the header Accept gives server-sent events a higher weight than JSON. With equal weights,
 // events win only if the header names their type.
 func prefersEvents(r *http.Request) bool {
+	accept := strings.Join(r.Header.Values("Accept"), ",")
+	if accept == "" || accept == "*/*" || accept == "application/json" { // the usual values need no parser
+		return false
+	}
 	weights := map[string]float64{}
-	for _, member := range listMember.FindAllString(strings.Join(r.Header.Values("Accept"), ","), -1) {
+	for _, member := range listMember.FindAllString(accept, -1) {
 		name, parameters, err := mime.ParseMediaType(member)
 		if err != nil {
 			continue

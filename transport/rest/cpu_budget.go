@@ -3,7 +3,6 @@ package rest
 import (
 	"context"
 	"io"
-	"net"
 	"net/http"
 	"net/netip"
 
@@ -43,7 +42,7 @@ func clientNetwork(r *http.Request) string {
 	if err != nil {
 		return r.RemoteAddr
 	}
-	return netlimit.Site(net.TCPAddrFromAddrPort(at)).String()
+	return netlimit.SiteOf(at.Addr()).String()
 }
 
 // budgetBody and budgetWriter give back the request's permit for expensive work while they wait for the network, so

@@ -301,7 +301,9 @@ func (s *server) sendAnswer(w http.ResponseWriter, r *http.Request, out any, err
 		s.sendError(w, r, err)
 		return
 	}
-	s.Logger.Debug("request", "method", r.Method, "path", s.pathForLog(r))
+	if s.Logger.IsDebug() { // the arguments need allocations
+		s.Logger.Debug("request", "method", r.Method, "path", s.pathForLog(r))
+	}
 	switch answer := out.(type) {
 	case nil:
 		w.WriteHeader(http.StatusNoContent)
