@@ -242,8 +242,11 @@ func (m *meter) chargeText(v ref.Val) {
 	case largeInteger:
 		n = len(x.digits)
 	}
-	m.spend(1 + n/textBytesPerStep)
+	m.spend(textSteps(n))
 }
+
+// textSteps returns the steps for reading a text of n bytes.
+func textSteps(n int) int { return 1 + n/textBytesPerStep }
 
 // chargeValue counts the steps for a value and all of its parts.
 func (m *meter) chargeValue(v ref.Val) {

@@ -6,9 +6,10 @@ import (
 	"unicode/utf8"
 )
 
-// Most keys are an expression like input.key, and each call of a class has two of them. Decoding the whole input costs far
-// more than finding this field, so the evaluator scans the text instead. The scan gives up in every case in which the
-// general evaluation might fail or return something else, so results, errors and counted steps are the same.
+// Most keys are one field of the input. Each call of a class evaluates input.key for its sticky key, and string(input.key)
+// for its limit. Decoding the whole input costs far more than finding this field, so the evaluator scans the text
+// instead. The scan gives up in every case in which the general evaluation might fail or return something else, so
+// results, errors and counted steps are the same.
 
 const (
 	// plainFieldSteps is the number of steps that the general evaluation counts for a variable and one field.
@@ -19,35 +20,51 @@ const (
 
 // plainField is the result of a successful scan.
 type plainField struct {
-	expression        string
+	name              string
 	payload, metadata []byte
 	value             string
 }
 
-// readPlainField returns the result of a valid expression like input.key, if the field is a string without escapes. It
-// returns false if the expression needs the general evaluation.
+// readPlainField returns the result of a valid expression like input.key or string(input.key), if the field is a string
+// without escapes. It returns false if the expression needs the general evaluation.
 func (e *Evaluator) readPlainField(text string, event *Event) (string, bool) {
-	name, isInput := strings.CutPrefix(text, "input.")
-	if !isInput || e.scope != Keys || e.meter.stepsLeft < plainFieldSteps || len(event.Filter) > 0 {
+	name, isConverted := plainFieldName(text)
+	if name == "" || e.scope != Keys || len(event.Filter) > 0 {
 		return "", false
 	}
 	last := &e.lastField
-	if last.expression != text || !isSameSlice(last.payload, event.Payload) || !isSameSlice(last.metadata, event.Metadata) {
+	if last.name != name || !isSameSlice(last.payload, event.Payload) || !isSameSlice(last.metadata, event.Metadata) {
 		value, ok := e.scanEvent(name, event)
 		if !ok {
 			return "", false
 		}
-		*last = plainField{expression: text, payload: event.Payload, metadata: event.Metadata, value: value}
+		*last = plainField{name: name, payload: event.Payload, metadata: event.Metadata, value: value}
 	}
-	e.meter.stepsLeft -= plainFieldSteps
+	steps := plainFieldSteps
+	if isConverted {
+		steps += textSteps(len(last.value))
+	}
+	if steps > e.meter.stepsLeft {
+		return "", false
+	}
+	e.meter.stepsLeft -= steps
 	return last.value, true
+}
+
+// plainFieldName returns NAME for the expressions input.NAME and string(input.NAME), and "" for all others.
+func plainFieldName(text string) (name string, isConverted bool) {
+	if text, isConverted = strings.CutPrefix(text, "string("); isConverted {
+		text = strings.TrimSuffix(text, ")")
+	}
+	name, isInput := strings.CutPrefix(text, "input.")
+	if !isInput || strings.ContainsFunc(name, isNotInName) {
+		return "", false
+	}
+	return name, isConverted
 }
 
 // scanEvent returns a field of the payload. It also checks the metadata, because invalid metadata fails every expression.
 func (e *Evaluator) scanEvent(name string, event *Event) (string, bool) {
-	if strings.ContainsFunc(name, isNotInName) {
-		return "", false
-	}
 	if max(len(event.Payload), len(event.Metadata)) >= stepsPerYield*bytesPerStep && !e.meter.yieldNow() {
 		return "", false
 	}

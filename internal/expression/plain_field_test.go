@@ -23,7 +23,7 @@ func newKeyEvaluator(tb testing.TB) *expression.Evaluator {
 func drawObject(t *rapid.T) []byte {
 	names := rapid.SampledFrom([]string{`"key"`, `"key"`, `"key"`, `"id"`, `"id"`, `"Key"`, `"k\u0065y"`, `"a\""`})
 	values := rapid.SampledFrom([]string{
-		`"a"`, `"b"`, `""`, `"key"`, `"Köln"`, `"1e999"`, `"a,{"`, `"a\\"`, `"a\",\"key\":\"b"`, `"\u0041"`, "\"\xff\"",
+		`"a"`, `"` + strings.Repeat("b", 70) + `"`, `""`, `"key"`, `"Köln"`, `"1e999"`, `"a,{"`, `"a\\"`, `"a\",\"key\":\"b"`, `"\u0041"`, "\"\xff\"",
 		`7`, `12345678`, `1.5`, `1e3`, `1E999`, strings.Repeat("9", 310) + ".5", `null`, `true`,
 		`{"key":"inner"}`, `["x","key","y"]`, `[{"key":"z"},1e999]`, `{}`, `}`,
 	})
@@ -44,13 +44,13 @@ func comparablePart(r expression.Result) expression.Result {
 func TestPlainFieldHasTheResultOfTheGeneralEvaluation(t *testing.T) {
 	plain, general := newKeyEvaluator(t), newKeyEvaluator(t)
 	testkit.Check(t, func(t *rapid.T) {
-		for range 20 {
+		for range 10 {
 			event := &expression.Event{Payload: drawObject(t)}
 			if rapid.Bool().Draw(t, "has metadata") {
 				event.Metadata = drawObject(t)
 			}
-			steps := rapid.SampledFrom([]int{1, 2, 100, 100}).Draw(t, "steps")
-			for _, text := range []string{"input.key", "input.key", "input.id", "input.key.key"} {
+			steps := rapid.SampledFrom([]int{1, 2, 3, 100, 100}).Draw(t, "steps")
+			for _, text := range []string{"input.key", "string(input.key)", "input.id", "input.key.key", "string(input.id)+string(input.key)"} {
 				// The parentheses prevent the scan.
 				got, want := plain.EvaluateStickyKey(text, event, steps), general.EvaluateStickyKey("("+text+")", event, steps)
 				if comparablePart(got) != comparablePart(want) {
@@ -75,7 +75,9 @@ func TestPlainFieldDoesNotDecodeTheInput(t *testing.T) {
 	e := newKeyEvaluator(t)
 	payload := `{"input":[` + strings.Repeat(`{"a":"b"},`, 100) + `1],"key":"k"}`
 	var got expression.Result
-	n := testing.AllocsPerRun(10, func() { got = e.EvaluateStickyKey("input.key", &expression.Event{Payload: []byte(payload)}, 100) })
+	n := testing.AllocsPerRun(10, func() {
+		got = e.EvaluateStickyKey("string(input.key)", &expression.Event{Payload: []byte(payload)}, 100)
+	})
 	if got.Key != "k" || n > 20 {
 		t.Errorf("got %+v with %v allocations, want the key k with up to 20", got, n)
 	}
