@@ -69,22 +69,29 @@ func httpStatusOfCall(run *state.Run, answer *callAnswer) int {
 // callOutput returns the output of a completed run, as the SDKs return it: the result of a method, the output of a
 // standalone task, or else the outputs of the completed tasks by their names.
 func callOutput(view state.View, run *state.Run) (json.RawMessage, error) {
-	outputs, size := map[string]json.RawMessage{}, 0
-	var name string
+	var completed []*state.TaskRun
+	size := 0
 	for _, id := range run.Tasks {
 		if t, ok := view.TaskRun(id); ok && t.Status == state.Completed {
-			name = taskNameOf(view, t)
-			outputs[name], size = jsonOfOutput(t.Output), size+len(t.Output)
+			completed, size = append(completed, t), size+len(t.Output)
 		}
 	}
 	if err := checkAnswerSize(size, "run "+string(run.ID)+" has completed; read its tasks one at a time, with GET /api/v1/stable/tasks/{task}"); err != nil {
 		return nil, err
 	}
+	var last json.RawMessage
+	if len(completed) > 0 {
+		last = jsonOfOutput(completed[len(completed)-1].Output)
+	}
 	switch v, ok := view.Version(run.Version); {
 	case ok && call.IsMethod(v):
-		return methodResult(outputs[name]), nil
+		return methodResult(last), nil
 	case ok && isStandaloneTask(v):
-		return outputs[name], nil
+		return last, nil
+	}
+	outputs := make(map[string]json.RawMessage, len(completed))
+	for _, t := range completed {
+		outputs[taskNameOf(view, t)] = jsonOfOutput(t.Output)
 	}
 	return json.Marshal(outputs)
 }
