@@ -23,6 +23,7 @@ import (
 	"github.com/hashicorp/go-hclog"
 
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/boltfile"
 	"github.com/limpet-dev/limpet/internal/clusterapi"
 )
 
@@ -38,6 +39,8 @@ const (
 	maxAddWait = 10 * time.Second
 	// logInterval is the time between two log messages about failed writes.
 	logInterval = time.Minute
+	// releaseInterval is the time between two releases of the files' pages from the resident memory.
+	releaseInterval = 5 * time.Second
 )
 
 // Folder is the name of the store's directory in a node's data directory.
@@ -264,11 +267,13 @@ func (s *Store) Stats() clusterapi.HistoryStats {
 	return out
 }
 
-// maintain flushes the store regularly, opens files that could not be opened before, deletes old files, and builds
-// missing indexes.
+// maintain flushes the store regularly, opens files that could not be opened before, deletes old files, builds
+// missing indexes, and releases the pages of the files.
 func (s *Store) maintain() {
 	tick := time.NewTicker(flushInterval)
 	defer tick.Stop()
+	release := time.NewTicker(releaseInterval)
+	defer release.Stop()
 	var failing bool
 	var said, saidForIndex time.Time
 	var nextIndexStep <-chan time.Time // nil unless the index is being built
@@ -291,6 +296,9 @@ func (s *Store) maintain() {
 		case <-s.wake:
 		case <-nextIndexStep:
 			buildIndex()
+			continue
+		case <-release.C:
+			s.releasePages()
 			continue
 		}
 		err := s.Flush()
@@ -320,6 +328,20 @@ func (s *Store) reopen(now time.Time) {
 	s.flushMu.Lock() // prevents writes at the same time
 	defer s.flushMu.Unlock()
 	s.disk.reopen(now)
+}
+
+// releasePages keeps the resident memory of the process from growing with the files.
+func (s *Store) releasePages() {
+	if s.disk == nil {
+		return
+	}
+	s.flushMu.Lock() // prevents that files are written or closed
+	defer s.flushMu.Unlock()
+	var paths []string
+	for _, f := range s.disk.list() {
+		paths = append(paths, f.path)
+	}
+	boltfile.ReleasePages(paths...)
 }
 
 // Flush writes all runs that were added before the call. After an error, the runs stay in memory, and the next flush

@@ -141,7 +141,11 @@ func (s *boltStore) DeleteRange(first, last uint64) error {
 	if first > stored.first || last >= stored.last { // a compaction can follow only the deletion of the oldest entries
 		s.lowestChanged = min(s.lowestChanged, first)
 	}
-	return s.use(func(db *raftboltdb.BoltStore) error { return db.DeleteRange(first, last) })
+	return s.use(func(db *raftboltdb.BoltStore) error {
+		err := db.DeleteRange(first, last)
+		boltfile.ReleasePages(s.path) // the deletion has read the entries; the two locks prevent writes and Close
+		return err
+	})
 }
 
 // GetLog reads an entry, like raft.LogStore.

@@ -1,0 +1,7 @@
+//go:build !linux
+
+package boltfile
+
+// ReleasePages does nothing on this system. On Linux, it removes the pages of open databases from the resident memory
+// of the process.
+func ReleasePages(...string) {}
