@@ -202,8 +202,8 @@ func (s *Store) listUnwritten() []*state.Archived {
 	return concatRuns(s.runsBeingWritten, s.unwrittenRuns)
 }
 
-// updateIndex updates unwrittenBytes and runsByID when a run is added (sign 1), or was written to the disk or dropped
-// from memory (sign -1). The caller must hold mu.
+// updateIndex updates unwrittenBytes and runsByID when a run is added (sign 1), or dropped from memory (sign -1).
+// The caller must hold mu.
 func (s *Store) updateIndex(a *state.Archived, sign int) {
 	s.unwrittenBytes += sign * a.Size()
 	set := func(id string) {
@@ -216,7 +216,9 @@ func (s *Store) updateIndex(a *state.Archived, sign int) {
 	}
 	set(string(a.Run.ID))
 	for _, t := range a.Tasks {
-		set(string(t.ID))
+		if string(t.ID) != string(a.Run.ID) {
+			set(string(t.ID))
+		}
 	}
 }
 
@@ -372,8 +374,11 @@ func (s *Store) Flush() error {
 		s.spaceFreed.Broadcast()
 		return err
 	}
-	for _, a := range batch {
-		s.updateIndex(a, -1)
+	// Few runs have arrived during the write, so it is faster to index them again than to remove the written runs.
+	clear(s.runsByID)
+	s.unwrittenBytes = 0
+	for _, a := range s.unwrittenRuns {
+		s.updateIndex(a, 1)
 	}
 	s.diskStuck = false
 	s.spaceFreed.Broadcast()

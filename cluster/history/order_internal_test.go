@@ -47,11 +47,7 @@ func TestRunsStayInOrderWhileWritesFail(t *testing.T) {
 			s.disk.mu.Lock() // blocks the write
 			failed := make(chan error, 1)
 			go func() { failed <- s.Flush() }()
-			for writing := 0; writing == 0; runtime.Gosched() {
-				s.mu.Lock()
-				writing = len(s.runsBeingWritten)
-				s.mu.Unlock()
-			}
+			waitForWrite(s)
 			add()
 			checkOrder("during a write", n)
 			s.disk.mu.Unlock()
@@ -65,4 +61,40 @@ func TestRunsStayInOrderWhileWritesFail(t *testing.T) {
 			t.Fatal(err)
 		}
 	})
+}
+
+func TestRunThatArrivesDuringAWriteKeepsWaiting(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		s, err := Open(Config{Dir: t.TempDir(), Bounds: Bounds{MaxAge: time.Hour, MaxBytes: 1 << 30}})
+		must(t, err)
+		defer func() { must(t, s.Close()) }()
+		first := &state.Archived{Run: &state.Run{ID: "first", FinishedAt: 1}}
+		second := &state.Archived{Run: &state.Run{ID: "second", FinishedAt: 2}, Tasks: []*state.TaskRun{{ID: "task"}}}
+		s.Add([]*state.Archived{first})
+		s.disk.mu.Lock() // blocks the write
+		written := make(chan error, 1)
+		go func() { written <- s.Flush() }()
+		waitForWrite(s)
+		s.Add([]*state.Archived{second})
+		s.disk.mu.Unlock()
+		must(t, <-written)
+
+		for _, id := range []string{"first", "second", "task"} {
+			if !s.Has(id) {
+				t.Errorf("%q is missing", id)
+			}
+		}
+		if len(s.runsByID) != 2 || s.unwrittenBytes != second.Size() {
+			t.Errorf("got %d ids and %d bytes in memory, want 2 and %d", len(s.runsByID), s.unwrittenBytes, second.Size())
+		}
+	})
+}
+
+// waitForWrite returns when a flush has taken the waiting runs.
+func waitForWrite(s *Store) {
+	for writing := 0; writing == 0; runtime.Gosched() {
+		s.mu.Lock()
+		writing = len(s.runsBeingWritten)
+		s.mu.Unlock()
+	}
 }

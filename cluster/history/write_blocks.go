@@ -25,11 +25,6 @@ type blockWriter struct {
 // writeRecords writes records to a file and to its index. The records must be ordered by position.
 func writeRecords(index *indexWriter, records []newRecord) error {
 	index.rows = slices.Grow(index.rows, len(records))
-	for _, r := range records {
-		if !r.hasRow {
-			index.add(r.run, r.isReplaced)
-		}
-	}
 	w := blockWriter{blocks: index.tx.Bucket([]byte(runsBucket)), ids: index.tx.Bucket([]byte(idsBucket))}
 	w.blocks.FillPercent = 1 // most keys are added at the end
 	var b block
@@ -40,7 +35,11 @@ func writeRecords(index *indexWriter, records []newRecord) error {
 		}
 		n := 0
 		for n == 0 || n < len(records) && b.canAdd(records[n].run, end) {
-			b.add(records[n])
+			r := records[n]
+			b.add(r)
+			if !r.hasRow { // now, because the encoding has loaded the run into the processor's cache
+				index.add(r.run, r.isReplaced)
+			}
 			n++
 		}
 		if err := w.writeBlock(&b, records[:n], w.damagedKey, end == maxPosition()); err != nil {
