@@ -2,9 +2,12 @@
 //
 // The heap of a node is often small, but allocates a lot. With the default setting, the runtime
 // would collect it many times a second, which needs a fifth of the processor time. So a small heap
-// can grow by 400% before the next collection, up to a fixed amount. More growth costs more than it
-// saves, because the system must provide new pages, which are not in the processor's cache. A large
-// heap can double, like by default, or grow by 150% while there is enough memory.
+// can grow by 400% before the next collection, up to a fixed size. The memory of a busy node is then
+// the same at most rates. A large heap can double, like by default, or grow by 150% while there is
+// enough memory.
+//
+// The collector's time for each allocated byte is inversely proportional to this percentage, whatever
+// the size of the heap. So a smaller live heap saves time until it is a fifth of the fixed size.
 package gcpace
 
 import (
@@ -18,12 +21,13 @@ import (
 )
 
 const (
+	// maxSmallHeap is the size up to which a heap can grow faster than a large one.
+	maxSmallHeap = 336 << 20
 	// A small heap can grow by the memory of the process divided by heapGrowthDivisor, but at least by
-	// minHeapGrowth and at most by maxHeapGrowth. It can grow by defaultHeapGrowth if the size of the memory is
-	// unknown.
-	heapGrowthDivisor            = 16
-	minHeapGrowth, maxHeapGrowth = 64 << 20, 1 << 30
-	defaultHeapGrowth            = 192 << 20
+	// minHeapGrowth. It can grow by defaultHeapGrowth if the size of the memory is unknown.
+	heapGrowthDivisor = 16
+	minHeapGrowth     = 64 << 20
+	defaultHeapGrowth = 192 << 20
 	// minPercent and maxPercent limit the value for debug.SetGCPercent. The minimum is the default of the runtime. The
 	// value is at least freeMemoryPercent while the resulting heap is smaller than the memory divided by freeMemoryDivisor.
 	minPercent, freeMemoryPercent, maxPercent = 100, 150, 400
@@ -92,7 +96,7 @@ func smallHeapGrowth(memory uint64) uint64 {
 	if memory == 0 {
 		return defaultHeapGrowth
 	}
-	return min(max(memory/heapGrowthDivisor, minHeapGrowth), maxHeapGrowth)
+	return max(memory/heapGrowthDivisor, minHeapGrowth)
 }
 
 // gcPercent returns the value for debug.SetGCPercent. The parameter live is the size of the live
@@ -102,7 +106,8 @@ func gcPercent(live, memory uint64) int {
 	if live == 0 {
 		return maxPercent
 	}
-	p := int(min(maxPercent, smallHeapGrowth(memory)*100/live))
+	growth := min(smallHeapGrowth(memory), maxSmallHeap-min(live, maxSmallHeap))
+	p := int(min(maxPercent, growth*100/live))
 	floor := minPercent
 	if live/100*(100+freeMemoryPercent) < memory/freeMemoryDivisor {
 		floor = freeMemoryPercent

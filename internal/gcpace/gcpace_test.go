@@ -49,16 +49,28 @@ func TestLargeHeapGrowsMoreWithEnoughMemory(t *testing.T) {
 	}
 }
 
+func TestSmallHeapGrowsToTheSameSizeOnLargeMachines(t *testing.T) {
+	const mib, gib = 1 << 20, 1 << 30
+	for _, memory := range []uint64{8 * gib, 512 * gib} {
+		for _, live := range []uint64{70 * mib, 100 * mib, 130 * mib} {
+			size := live + live*uint64(gcPercent(live, memory))/100
+			if size > maxSmallHeap || size < maxSmallHeap-8*mib {
+				t.Errorf("%d MiB in %d GiB grow to %d MiB, want about %d", live/mib, memory/gib, size/mib, maxSmallHeap/mib)
+			}
+		}
+	}
+}
+
 func TestSlackDependsOnMemory(t *testing.T) {
 	const mib, gib = 1 << 20, 1 << 30
-	for memory, want := range map[uint64]uint64{0: defaultHeapGrowth, 1 * gib: minHeapGrowth, 12 * gib: 768 * mib, 64 * gib: maxHeapGrowth} {
+	for memory, want := range map[uint64]uint64{0: defaultHeapGrowth, 1 * gib: minHeapGrowth, 12 * gib: 768 * mib} {
 		if got := smallHeapGrowth(memory); got != want {
 			t.Errorf("slackFor(%d MiB): got %d MiB, want %d MiB", memory/mib, got/mib, want/mib)
 		}
 	}
 }
 
-// An idle process must return its free memory to the system, which can be 1 GiB after a load.
+// An idle process must return its free memory to the system, which can be most of its heap after a load.
 func TestIdleness(t *testing.T) {
 	var i idleDetector
 	total, began := uint64(0), 0
