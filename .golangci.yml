@@ -108,11 +108,11 @@ linters:
       - fsm/format1 # frozen: see its package comment
     rules:
       # Commands print and exit; so do small tools and example programs.
-      - path: '^(bench/watchers|cmd|examples|tests|web/build)/'
+      - path: '^(bench/(watchers|peers/sdks)|cmd|examples|tests|web/build)/'
         linters: [forbidigo]
         text: only main exits|use the logger
       # A process outlives the call that starts it, and stops after the context of that call.
-      - path: '^(cmd|tests|faults/(lab|sim)|internal/devcluster)/'
+      - path: '^(bench/peers|cmd|tests|faults/(lab|sim)|internal/devcluster)/'
         linters: [contextcheck]
       # Tests keep tables and fakes in package variables, print when they are
       # the program under test, and need no comment on what they export.
@@ -139,7 +139,7 @@ formatters:
     gofumpt:
       module-path: github.com/limpet-dev/limpet
     gci:
-      sections: [standard, default, localmodule]
+      sections: [standard, default, prefix(github.com/limpet-dev/limpet)]
   exclusions:
     generated: strict
     paths:

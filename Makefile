@@ -22,6 +22,8 @@ UV := 0.13.15
 KUBERNETES := 1.34.3
 HELM := 4.2.0
 ETCD := 3.4.16
+RESTATE := 1.8.1
+NATS := v2.15.3
 
 TOOLS := $(CURDIR)/.tools
 BIN := $(TOOLS)/bin
@@ -434,6 +436,20 @@ stored-speed: build ## measure stored classes on three nodes: calls, timers, and
 watch-speed: build ## measure 5,000 watchers of 1,000 keys on three nodes (1 min); ARGS=-help for its flags
 	go run ./bench/watchers $(ARGS)
 
+.PHONY: peer-bench
+peer-bench: $(if $(LIMPET_BIN),,build) typescript-library $(TOOLS)/restate-server@$(RESTATE) $(TOOLS)/nats-server@$(NATS) $(CACHE)/venv-restate/.limpet-stamp ## measure calls beside Restate and NATS JetStream, with three nodes each (Linux; about 12 min); ARGS=-help for its flags
+	@$(MAKE) --no-print-directory deps DEBIAN="ip=iproute2 unshare=util-linux"
+	scripts/install-sdks.sh bench/peers/workers >&2
+	go build -C bench/peers/sdks -o $(CACHE)/peer-bench .
+	# bench/peers/network.go has the reason for the namespace.
+	exec unshare --net --map-root-user sh -c 'ip link set lo up && exec "$$@"' sh $(CACHE)/peer-bench -program $(or $(LIMPET_BIN),bin/limpet) $(ARGS)
+
+$(CACHE)/venv-restate/.limpet-stamp: bench/peers/workers/requirements.txt
+	@$(MAKE) --no-print-directory deps DEBIAN="python3=python3-venv"
+	python3 -m venv --clear $(@D)
+	$(@D)/bin/pip install --quiet --disable-pip-version-check --requirement $<
+	touch $@
+
 # The linter and the compiler are faster if they collect garbage less often.
 LESS_GC := GOGC=400 GOMEMLIMIT=6GiB
 
@@ -442,7 +458,18 @@ lint: $(TOOLS)/golangci-lint@$(GOLANGCI_LINT) ## check the format, run the linte
 	@$(BIN)/golangci-lint fmt --diff
 	$(LESS_GC) $(BIN)/golangci-lint run --allow-parallel-runners
 	go mod tidy -diff
-	$(MAKE) --no-print-directory python-lint typescript-lint web-check
+	$(MAKE) --no-print-directory python-lint typescript-lint web-check peer-lint
+
+# Checks the parts of make peer-bench that need the SDKs of the peers. It installs no server.
+.PHONY: peer-lint
+peer-lint: $(TOOLS)/golangci-lint@$(GOLANGCI_LINT) $(TYPESCRIPT_TOOLS)
+	@scripts/install-sdks.sh bench/peers/workers
+	sdk/typescript/node_modules/.bin/biome ci --error-on-warnings --indent-style space --line-width 120 \
+		--javascript-formatter-quote-style single bench/peers/workers/*.mts
+	sdk/typescript/node_modules/.bin/tsc -p bench/peers/workers
+	cd bench/peers/sdks
+	$(LESS_GC) $(BIN)/golangci-lint run --allow-parallel-runners
+	go mod tidy -diff
 
 # ruff.toml selects the files. mypy checks those of them that are not tests, with the types of the SDK 2.
 .PHONY: python-lint
@@ -561,6 +588,20 @@ $(TOOLS)/protoc-gen-go-grpc@%:
 
 $(TOOLS)/nfpm@%:
 	$(call install,github.com/goreleaser/nfpm/v2/cmd/nfpm)
+
+$(TOOLS)/nats-server@%:
+	$(call install,github.com/nats-io/nats-server/v2)
+
+# Only the package for this platform is installed. The package that selects it depends on a library for telemetry.
+$(TOOLS)/restate-server@%:
+	@echo "installing $(@F)"
+	$(MAKE) --no-print-directory deps DEBIAN="node=nodejs npm=npm"
+	package=@restatedev/restate-server-$$(node -p 'process.platform + "-" + process.arch')
+	rm -rf $(TOOLS)/restate-server $(TOOLS)/restate-server@*
+	mkdir -p $(BIN)
+	npm install --prefix $(TOOLS)/restate-server --no-audit --no-fund --ignore-scripts --loglevel error "$$package@$*"
+	ln -sf "../restate-server/node_modules/$$package/bin/restate-server" $(BIN)
+	touch $@
 
 $(TOOLS)/kubernetes@%:
 	@echo "installing $(@F)"

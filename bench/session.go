@@ -85,7 +85,7 @@ func (o *Options) progress(share float64, text string) {
 func (o *Options) newResult(workload string, params map[string]any) *Result {
 	all := map[string]any{"workers": o.Workers, "payload": o.Payload}
 	maps.Copy(all, params)
-	return &Result{Workload: workload, Target: o.Target.Name, At: time.Now().UTC(), Machine: thisMachine(), Params: all}
+	return &Result{Workload: workload, Target: o.Target.Name, At: time.Now().UTC(), Machine: ThisMachine(), Params: all}
 }
 
 // runInput returns the input of a run: a JSON object of Payload bytes, or an empty one if Payload is very small.

@@ -106,7 +106,8 @@ type Machine struct {
 	Load1  float64 `json:"load1_at_start"` // a high value means that other programs affected the results
 }
 
-func thisMachine() Machine {
+// ThisMachine describes this machine. Memory, kernel and load are known only on Linux.
+func ThisMachine() Machine {
 	m := Machine{Cores: runtime.NumCPU(), Go: runtime.Version(), CPU: runtime.GOARCH}
 	if raw, err := os.ReadFile("/proc/cpuinfo"); err == nil {
 		if name := valueOfLine(string(raw), "model name"); name != "" {

@@ -1,0 +1,59 @@
+package peers
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"net/http"
+	"strings"
+)
+
+// NewHTTPClient returns a client that keeps a connection for each caller, and uses no proxy. The connections are closed
+// when ctx ends.
+func NewHTTPClient(ctx context.Context) *http.Client {
+	client := &http.Client{Transport: &http.Transport{MaxIdleConnsPerHost: maxInFlight}}
+	context.AfterFunc(ctx, client.CloseIdleConnections)
+	return client
+}
+
+// newHTTPCall returns a Call that posts to NODE/PREFIX/KEY/run, and spreads the callers over the nodes. The token can be
+// empty. decode reads the answer from the body of a response.
+func newHTTPCall(ctx context.Context, urls []string, prefix, token string, decode func(body []byte) (int, error)) Call {
+	client := NewHTTPClient(ctx)
+	return func(ctx context.Context, caller int, key string) (int, error) {
+		body, err := post(ctx, client, urls[caller%len(urls)]+"/"+prefix+"/"+key+"/run", token, `{"n":1}`)
+		if err != nil {
+			return 0, err
+		}
+		answer, err := decode(body)
+		if err != nil {
+			return 0, fmt.Errorf("%w: the key %s returned %q: %w", errWrongAnswer, key, body, err)
+		}
+		return answer, nil
+	}
+}
+
+// post sends JSON, and returns the body of the response. All statuses other than 200 and 201 are errors.
+func post(ctx context.Context, client *http.Client, url, token, body string) ([]byte, error) {
+	request, err := http.NewRequestWithContext(ctx, http.MethodPost, url, strings.NewReader(body))
+	if err != nil {
+		return nil, err
+	}
+	request.Header.Set("Content-Type", "application/json")
+	if token != "" {
+		request.Header.Set("Authorization", "Bearer "+token)
+	}
+	response, err := client.Do(request)
+	if err != nil {
+		return nil, err
+	}
+	defer func() { _ = response.Body.Close() }()
+	text, err := io.ReadAll(response.Body)
+	if err != nil {
+		return nil, err
+	}
+	if response.StatusCode != http.StatusOK && response.StatusCode != http.StatusCreated {
+		return nil, fmt.Errorf("%s: %s: %s", url, response.Status, strings.TrimSpace(string(text)))
+	}
+	return text, nil
+}

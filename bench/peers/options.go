@@ -1,0 +1,134 @@
+package peers
+
+import (
+	"cmp"
+	"flag"
+	"fmt"
+	"io"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/limpet-dev/limpet/bench"
+	"github.com/limpet-dev/limpet/internal/choice"
+)
+
+const (
+	maxInFlight = 1000
+	maxKeys     = 1_000_000
+)
+
+type options struct {
+	program          string
+	paths            []path // only with the selected systems, keys and loads
+	rounds           int
+	warmup, duration time.Duration
+}
+
+// parseOptions reads the command line. For -help, it writes the flags to usage and returns [flag.ErrHelp].
+func parseOptions(args []string, usage io.Writer) (*options, error) {
+	var pathNames []string
+	for _, p := range allPaths() {
+		pathNames = append(pathNames, p.name)
+	}
+	systemNames := choice.Lower(allSystems())
+
+	o := &options{}
+	flags := flag.NewFlagSet("peer-bench", flag.ContinueOnError)
+	flags.SetOutput(usage)
+	flags.StringVar(&o.program, "program", "bin/limpet", "program of Limpet's nodes")
+	flags.IntVar(&o.rounds, "rounds", 3, "number of measurements for each figure")
+	flags.DurationVar(&o.warmup, "warmup", 3*time.Second, "minimum duration of the warm-up after each start; it also lasts until each key was called")
+	flags.DurationVar(&o.duration, "duration", 4*time.Second, "duration of each measurement")
+	keys := flags.Int("keys", 0, "number of keys (default 10000, and 1000 for stored classes)")
+	pathList := flags.String("paths", strings.Join(pathNames, ","), "paths to measure, with commas")
+	systemList := flags.String("systems", strings.Join(systemNames, ","), "systems to measure, with commas")
+	loadList := flags.String("loads", "", "numbers of calls in flight, with commas (default 1,64 for HTTP, and 16,256 for go)")
+	if err := flags.Parse(args); err != nil {
+		return nil, err
+	}
+	if flags.NArg() > 0 {
+		return nil, fmt.Errorf("unexpected argument %q: only flags are allowed", flags.Arg(0))
+	}
+	if err := o.check(); err != nil {
+		return nil, err
+	}
+	if *keys < 0 || *keys > maxKeys {
+		return nil, &bench.OptionError{Option: "keys", Got: strconv.Itoa(*keys), Want: fmt.Sprintf("from 1 to %d, or 0 for the default", maxKeys)}
+	}
+	paths, err := parseNames("paths", *pathList, pathNames)
+	if err != nil {
+		return nil, err
+	}
+	systems, err := parseNames("systems", *systemList, systemNames)
+	if err != nil {
+		return nil, err
+	}
+	loads, err := parseLoads(*loadList)
+	if err != nil {
+		return nil, err
+	}
+	if o.paths = selectPaths(paths, systems, *keys, loads); len(o.paths) == 0 {
+		return nil, &bench.OptionError{Option: "paths", Got: *pathList, Want: "go for the system jetstream"}
+	}
+	return o, nil
+}
+
+func (o *options) check() error {
+	switch {
+	case o.rounds < 1:
+		return &bench.OptionError{Option: "rounds", Got: strconv.Itoa(o.rounds), Want: "at least 1"}
+	case o.warmup < 0:
+		return &bench.OptionError{Option: "warmup", Got: o.warmup.String(), Want: "at least 0s"}
+	case o.duration <= 0:
+		return &bench.OptionError{Option: "duration", Got: o.duration.String(), Want: "more than 0s"}
+	}
+	return nil
+}
+
+// parseNames splits a list with commas, and checks that it has only allowed names.
+func parseNames(option, list string, allowed []string) ([]string, error) {
+	names := strings.Split(list, ",")
+	for _, name := range names {
+		if !slices.Contains(allowed, name) {
+			return nil, &bench.OptionError{Option: option, Got: list, Want: choice.Or(allowed) + ", or several with commas"}
+		}
+	}
+	return names, nil
+}
+
+// parseLoads returns the different numbers of a list with commas in ascending order, or nil if the list is empty.
+func parseLoads(list string) ([]int, error) {
+	if list == "" {
+		return nil, nil
+	}
+	var loads []int
+	for text := range strings.SplitSeq(list, ",") {
+		load, err := strconv.Atoi(text)
+		if err != nil || load < 1 || load > maxInFlight {
+			return nil, &bench.OptionError{Option: "loads", Got: list, Want: fmt.Sprintf("numbers from 1 to %d, with commas", maxInFlight)}
+		}
+		loads = append(loads, load)
+	}
+	slices.Sort(loads)
+	return slices.Compact(loads), nil
+}
+
+// selectPaths returns the named paths that at least one of the systems has. If keys is 0 or loads is nil, each path
+// keeps its own value.
+func selectPaths(names, systems []string, keys int, loads []int) (selected []path) {
+	for _, p := range allPaths() {
+		p.systems = slices.DeleteFunc(slices.Clone(p.systems), func(system string) bool {
+			return !slices.Contains(systems, strings.ToLower(system))
+		})
+		p.keys = cmp.Or(keys, p.keys)
+		if loads != nil {
+			p.loads = loads
+		}
+		if slices.Contains(names, p.name) && len(p.systems) > 0 {
+			selected = append(selected, p)
+		}
+	}
+	return selected
+}
