@@ -22,7 +22,7 @@ import (
 
 const (
 	// maxSmallHeap is the size up to which a heap can grow faster than a large one.
-	maxSmallHeap = 336 << 20
+	maxSmallHeap = 368 << 20
 	// A small heap can grow by the memory of the process divided by heapGrowthDivisor, but at least by
 	// minHeapGrowth. It can grow by defaultHeapGrowth if the size of the memory is unknown.
 	heapGrowthDivisor = 16

@@ -52,7 +52,7 @@ func TestLargeHeapGrowsMoreWithEnoughMemory(t *testing.T) {
 func TestSmallHeapGrowsToTheSameSizeOnLargeMachines(t *testing.T) {
 	const mib, gib = 1 << 20, 1 << 30
 	for _, memory := range []uint64{8 * gib, 512 * gib} {
-		for _, live := range []uint64{70 * mib, 100 * mib, 130 * mib} {
+		for _, live := range []uint64{75 * mib, 100 * mib, 145 * mib} {
 			size := live + live*uint64(gcPercent(live, memory))/100
 			if size > maxSmallHeap || size < maxSmallHeap-8*mib {
 				t.Errorf("%d MiB in %d GiB grow to %d MiB, want about %d", live/mib, memory/gib, size/mib, maxSmallHeap/mib)
