@@ -2,38 +2,31 @@ package request
 
 import (
 	"context"
-	"slices"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 )
 
-// StreamedContext is the context of a call that shares a gRPC stream with other calls. Such a call has no headers, so
-// [Header] returns the fields of its message, and the context collects the texts of [Warn] for its answer.
-type StreamedContext struct {
+// streamedContext is the context of a call that shares a gRPC stream with other calls.
+type streamedContext struct {
 	warningContext
 	call *limpetv1.StreamedCall
 }
 
 type streamedCallKey struct{}
 
-// NewStreamedContext returns the context for a call. The parent must not be the context of the stream.
-func NewStreamedContext(parent context.Context, call *limpetv1.StreamedCall) *StreamedContext {
-	return &StreamedContext{warningContext: warningContext{Context: parent}, call: call}
+// WithStreamedCall returns the context for a call within a stream. Such a call has no headers. So [Header] returns the
+// fields of its message, and the caller must add the result of [Warnings] to the answer. ctx must not be the context of
+// the stream, or the stream would get the warnings too.
+func WithStreamedCall(ctx context.Context, call *limpetv1.StreamedCall) context.Context {
+	return &streamedContext{warningContext: warningContext{Context: ctx}, call: call}
 }
 
 // Value implements [context.Context].
-func (c *StreamedContext) Value(key any) any {
+func (c *streamedContext) Value(key any) any {
 	if key == (streamedCallKey{}) {
 		return c.call
 	}
 	return c.warningContext.Value(key)
-}
-
-// Warnings returns the warnings for the answer.
-func (c *StreamedContext) Warnings() []string {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	return slices.Clone(c.texts)
 }
 
 // streamedHeader returns the field of a call that replaces a header, or "" if no field does.

@@ -98,6 +98,17 @@ func Warn(ctx context.Context, log hclog.Logger, texts ...string) {
 	}
 }
 
+// Warnings returns the texts that [Warn] has added to the answer of a call.
+func Warnings(ctx context.Context) []string {
+	answer, ok := ctx.Value(warningKey{}).(*warningContext)
+	if !ok {
+		return nil
+	}
+	answer.mu.Lock()
+	defer answer.mu.Unlock()
+	return slices.Clone(answer.texts)
+}
+
 // printableASCII escapes the characters that a header can't contain.
 func printableASCII(text string) string {
 	var out strings.Builder

@@ -165,9 +165,9 @@ func (s *callStream) serveCall(ctx context.Context, c *limpetv1.StreamedCall, an
 	if err != nil {
 		return err
 	}
-	callCtx := request.NewStreamedContext(ctx, c)
+	callCtx := request.WithStreamedCall(ctx, c)
 	response, err := s.server.CallEncoded(callCtx, s.claims, method, c.GetRequest())
-	answer.Warnings = callCtx.Warnings()
+	answer.Warnings = request.Warnings(callCtx)
 	if err != nil {
 		return err
 	}
