@@ -26,7 +26,8 @@ type options struct {
 	warmup, duration time.Duration
 }
 
-// parseOptions reads the command line. For -help, it writes the flags to usage and returns [flag.ErrHelp].
+// parseOptions reads the command line. After an unknown flag, it writes all flags to usage. For -help, it then returns
+// [flag.ErrHelp].
 func parseOptions(args []string, usage io.Writer) (*options, error) {
 	var pathNames []string
 	for _, p := range allPaths() {
@@ -36,16 +37,18 @@ func parseOptions(args []string, usage io.Writer) (*options, error) {
 
 	o := &options{}
 	flags := flag.NewFlagSet("peer-bench", flag.ContinueOnError)
-	flags.SetOutput(usage)
+	flags.SetOutput(io.Discard) // the caller prints errors
 	flags.StringVar(&o.program, "program", "bin/limpet", "program of Limpet's nodes")
 	flags.IntVar(&o.rounds, "rounds", 3, "number of measurements for each figure")
-	flags.DurationVar(&o.warmup, "warmup", 3*time.Second, "minimum duration of the warm-up after each start; it also lasts until each key was called")
+	flags.DurationVar(&o.warmup, "warmup", 5*time.Second, "minimum duration of the warm-up after each start; it also lasts until each key was called")
 	flags.DurationVar(&o.duration, "duration", 4*time.Second, "duration of each measurement")
 	keys := flags.Int("keys", 0, "number of keys (default 10000, and 1000 for stored classes)")
 	pathList := flags.String("paths", strings.Join(pathNames, ","), "paths to measure, with commas")
 	systemList := flags.String("systems", strings.Join(systemNames, ","), "systems to measure, with commas")
 	loadList := flags.String("loads", "", "numbers of calls in flight, with commas (default 1,64 for HTTP, and 16,256 for go)")
 	if err := flags.Parse(args); err != nil {
+		flags.SetOutput(usage)
+		flags.PrintDefaults()
 		return nil, err
 	}
 	if flags.NArg() > 0 {

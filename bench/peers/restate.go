@@ -10,13 +10,15 @@ import (
 const restateServer = ".tools/bin/restate-server"
 
 // restateConfig contains the settings of a node. As in Limpet, two nodes sync each change to disk before it counts. Few
-// partitions are fastest on a small machine.
+// partitions are fastest on a small machine. With the default gossip-suspect-interval, each start would take some
+// seconds longer.
 const restateConfig = `
 node-name = "node-%d"
 base-dir = %q
 auto-provision = %t
 default-replication = 2
 default-num-partitions = 3
+gossip-suspect-interval = "500ms"
 disable-telemetry = true
 log-filter = "warn"
 log-format = "compact"
