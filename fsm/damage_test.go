@@ -59,15 +59,27 @@ func unusedKey(key reflect.Type) reflect.Value {
 	return out
 }
 
+func deleteFirstEntry(v state.View, name string) {
+	index := fsm.Table(v, name).Addr()
+	list := index.MethodByName("Items")
+	if !list.IsValid() {
+		list = index.MethodByName("Keys")
+	}
+	index.MethodByName("Delete").Call([]reflect.Value{list.Call(nil)[0].Index(0)})
+}
+
 // indexDamages returns ways to damage the index with the given name: an additional entry, a missing entry, or a wrong
 // entry.
 func indexDamages(name, expectedProblem string) []damage {
-	index := func(v state.View) reflect.Value { return fsm.Table(v, name).Addr() }
 	more := func(v state.View) {
-		set := index(v).MethodByName("Set")
-		set.Call([]reflect.Value{unusedKey(set.Type().In(0))})
+		set := fsm.Table(v, name).Addr().MethodByName("Set")
+		var args []reflect.Value
+		for arg := range set.Type().Ins() {
+			args = append(args, unusedKey(arg))
+		}
+		set.Call(args)
 	}
-	less := func(v state.View) { index(v).MethodByName("PopMin").Call(nil) }
+	less := func(v state.View) { deleteFirstEntry(v, name) }
 	out := []damage{{name + ": one too many", "#" + expectedProblem, more}}
 	if name == "topicsByAge" || name == "slotBorrowers" || name == "eventConditions" || name == "finishedRuns" || name == "idleVersions" || name == "eventTriggers" || name == "sharedLimits" || name == "expiringRevocations" || name == "revocationsOfTenants" || name == "expiringTokens" || name == "firedSchedules" {
 		return append(out, damage{name + ": one too few", "#" + expectedProblem, less})
@@ -163,7 +175,7 @@ func damageRun(how func(r *state.Run)) func(v state.View) {
 // damageStoredKey returns a function that damages a state. It changes the first stored key by calling how.
 func damageStoredKey(how func(k *state.StoredKey)) func(v state.View) {
 	return func(v state.View) {
-		all := fsm.TableOf[table.Map[state.KeyID, *state.StoredKey]](v, "storedKeys")
+		all := fsm.TableOf[table.Trie[state.KeyID, *state.StoredKey]](v, "storedKeys")
 		k := *all.Values()[0]
 		k.Timers = slices.Clone(k.Timers)
 		how(&k)
@@ -185,7 +197,7 @@ func damages() []damage {
 		})},
 		{"a wait for nothing", "is blocked and waits for nothing", func(v state.View) {
 			damageTaskRun(waitsForEvent, func(t *state.TaskRun) { t.Conds = nil })(v)
-			fsm.Table(v, "eventConditions").Addr().MethodByName("PopMin").Call(nil)
+			deleteFirstEntry(v, "eventConditions")
 		}},
 		{"a wait without an end", "has no deadline", damageTaskRun(isQueued, func(t *state.TaskRun) { t.Deadline = 0 })},
 		{"an unknown holder", "is held by unknown worker", damageTaskRun(isRunningWithSlots, func(t *state.TaskRun) { t.Worker = "nobody" })},
@@ -237,7 +249,7 @@ func damages() []damage {
 			fsm.TableOf[table.CachedMap[limitstate.ClaimID, *limitstate.Claim]](v, "claims").Set("x", &limitstate.Claim{Run: "x"})
 		}},
 		{"counted keys without a claim", "#keys of limits", func(v state.View) {
-			fsm.TableOf[table.Map[string, limitstate.Counts]](v, "claimCounts").Set("x", limitstate.Counts{Holding: 1})
+			fsm.TableOf[table.Trie[string, limitstate.Counts]](v, "claimCounts").Set("x", limitstate.Counts{Holding: 1})
 		}},
 		{"a changed key that was not processed", "were not looked at", func(v state.View) {
 			*fsm.TableOf[[]string](v, "pendingChanges") = []string{"x"}
@@ -275,13 +287,13 @@ func damages() []damage {
 		{"a run without its timer", `although its timer "due" is gone`, damageStoredKey(func(k *state.StoredKey) { k.Timers = k.Timers[1:] })},
 		{"a stored key of another size", "sizes: stored keys", damageStoredKey(func(k *state.StoredKey) { k.Values = nil })},
 		{"an expired key that stays", "has expired, and waits for no run", func(v state.View) {
-			fsm.TableOf[table.Map[state.KeyID, *state.StoredKey]](v, "storedKeys").Set(testKeyID("c/9"), &state.StoredKey{ID: testKeyID("c/9"), IsOverdue: true})
+			fsm.TableOf[table.Trie[state.KeyID, *state.StoredKey]](v, "storedKeys").Set(testKeyID("c/9"), &state.StoredKey{ID: testKeyID("c/9"), IsOverdue: true})
 		}},
 		{"a key that has missed its last event", "but its topic ends with", func(v state.View) {
 			k, _ := v.StoredKey(testKeyID("c/3"))
 			k = new(*k)
 			k.LastEvent.Index--
-			fsm.TableOf[table.Map[state.KeyID, *state.StoredKey]](v, "storedKeys").Set(k.ID, k)
+			fsm.TableOf[table.Trie[state.KeyID, *state.StoredKey]](v, "storedKeys").Set(k.ID, k)
 		}},
 		{"events of a key that never expire", `is not in "timers"`, func(v state.View) {
 			topic, _ := v.Topic(state.KeyTopicID(testKeyID("c/3")))
@@ -357,7 +369,7 @@ var uncheckedIndexes = []string{"profilesByAction", "versionsByDefinition", "pin
 
 // indexesWithoutDamage returns the names of indexes that no entry of damages changes.
 func indexesWithoutDamage(v state.View) (missing []string) {
-	for _, name := range fsm.TableNames(v, "Index[") {
+	for _, name := range append(fsm.TableNames(v, "Index["), fsm.TableNames(v, "Groups[")...) {
 		if !slices.Contains(uncheckedIndexes, name) && !slices.ContainsFunc(damages(), func(d damage) bool { return strings.HasPrefix(d.name, name+":") }) {
 			missing = append(missing, name)
 		}

@@ -29,7 +29,7 @@ func TestTheLinesOfAllRunsHaveALimit(t *testing.T) {
 func addTaskRuns(s *state.State, n int) {
 	tasks := TableOf[table.CachedMap[state.TaskRunID, *state.TaskRun]](s.View, "tasks")
 	for i := range n {
-		tasks.Load(state.TaskRunID(itoa(1<<30+i)), nil) // in the order of their IDs
+		tasks.Set(state.TaskRunID(itoa(1<<30+i)), nil) // in the order of their IDs
 	}
 }
 

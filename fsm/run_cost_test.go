@@ -1,6 +1,7 @@
 package fsm_test
 
 import (
+	"encoding/binary"
 	"fmt"
 	"maps"
 	"math/rand/v2"
@@ -42,7 +43,9 @@ func newChatCluster(tb testing.TB, hasKey, hasLimit bool) *testCluster {
 		labels = []*limpetv1.Label{{Key: limpetv1.StickyKeyPrefix + "chat", Text: "max=10000 idle=1h"}}
 	}
 	if hasLimit {
-		def.Concurrency = []*limpetv1.Concurrency{concurrencyLimit(definition.GroupRoundRobin, 1, "input.chat")}
+		limit := concurrencyLimit(definition.GroupRoundRobin, 1, "input.chat")
+		limit.Name, limit.TenantScoped = limpetv1.StickyKeyPrefix+"chat", true
+		def.Concurrency = []*limpetv1.Concurrency{limit}
 	}
 	b.lead(&limpetv1.Command{Kind: &limpetv1.Command_PutWorkflow{PutWorkflow: &limpetv1.PutWorkflow{
 		TenantId: testTenant, WorkflowId: b.nextID(), VersionId: b.nextID(), Definition: marshal(tb, def),
@@ -132,7 +135,8 @@ func TestKeysOfOtherSpacesAndTenantsAreToldApart(t *testing.T) {
 }
 
 // BenchmarkRunOnLeader measures all work of the leader's state machine for a one-task run: its expressions, its commands,
-// the scheduler, the views, and the removal of the finished run. The runs belong to 10,000 warm chats.
+// the scheduler, the views, and the removal of the finished run. The runs belong to 10,000 warm chats, and the
+// state has as many finished runs and stored results as under full load.
 func BenchmarkRunOnLeader(b *testing.B) {
 	for _, c := range []struct {
 		name             string
@@ -142,31 +146,30 @@ func BenchmarkRunOnLeader(b *testing.B) {
 		{"plain", false, false, 50},
 		{"bulk", false, false, 500},
 		{"key", true, false, 50},
-		{"key-and-limit", true, true, 50},
+		{"key-and-limit", true, true, 100},
 	} {
 		b.Run(c.name, func(b *testing.B) {
-			const chats = 10_000
+			const chats, runsPerSecond = 10_000, 4000
 			random := rand.New(rand.NewPCG(1, 0))
 			cluster := newChatCluster(b, c.hasKey, c.hasLimit)
 			cluster.lead(settingsCommand(&limpetv1.Settings{RetentionRuns: 1}))
 			runs, cmds := make([]string, c.runsPerEntry), make([]fsm.Command, c.runsPerEntry)
 			play := func(count int, chatOf func(run int) int) {
 				for n := 0; n < count; n += len(runs) {
-					cluster.now = cluster.now.Add(time.Duration(len(runs)) * 2 * time.Millisecond)
+					cluster.now = cluster.now.Add(time.Duration(len(runs)) * time.Second / runsPerSecond)
 					for i := range runs {
 						runs[i] = cluster.nextID()
 						cmds[i] = cluster.chatTrigger(runs[i], chatOf(n+i))
+						cmds[i].RequestId, cmds[i].Remember = binary.BigEndian.AppendUint64(nil, random.Uint64()), true
 					}
 					cluster.lead(cmds...)
-					for _, verb := range []string{"started", "completed"} {
-						for i, run := range runs {
-							cmds[i] = reportCommand(verb, run, 0, "")
-						}
-						cluster.lead(cmds...)
+					for i, run := range runs {
+						cmds[i] = reportCommand("completed", run, 0, "")
 					}
+					cluster.lead(cmds...)
 				}
 			}
-			play(chats, func(run int) int { return run % chats })
+			play(12*chats, func(run int) int { return run % chats })
 			b.ReportAllocs()
 			b.ResetTimer()
 			// The chats are random, but those of one entry are all different.

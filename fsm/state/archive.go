@@ -197,7 +197,7 @@ func appendDecoded[T any, P codec.Pointer[T]](list []P, body []byte) ([]P, error
 // archived runs, so it must not be passed to fsm.Fork.
 func (v View) Past(list ...*Archived) View {
 	s := *tablesOf(v)
-	s.runs, s.tasks, s.pins = table.NewCachedMap[RunID, *Run](), table.NewCachedMap[TaskRunID, *TaskRun](), table.NewCachedMap[RunID, *Pin]()
+	s.runs, s.tasks, s.pins = table.CachedMap[RunID, *Run]{}, table.CachedMap[TaskRunID, *TaskRun]{}, table.CachedMap[RunID, *Pin]{}
 	s.runOrder, s.logs, s.chunks = table.New[Seq, RunID](), table.New[string, *LogLine](), table.New[string, *Chunk]()
 	s.durableLogs, s.durableSteps = table.New[TaskRunID, *DurableLog](), table.New[string, *DurableStep]()
 	for _, a := range list {

@@ -39,7 +39,7 @@ type Binding struct {
 	// SharedUntil is the time at which a closing key stops waiting for its shared calls, or 0 if it doesn't wait only for them.
 	SharedUntil Instant
 
-	space string // derived from ID, because each comparison in lessOnWorker needs it
+	group *bindingGroup // derived from Worker and ID
 }
 
 // Fields implements codec.Object.
@@ -122,21 +122,45 @@ func (e KeyEnd) String() string {
 	return [...]string{"", "idle", "evicted", "aged", "drained", "released", "moved", "lost"}[e&7]
 }
 
-// lessOnWorker orders bindings by worker, phase, space and last use.
-func lessOnWorker(a, b *Binding) bool {
-	if a.Worker != b.Worker {
-		return a.Worker < b.Worker
+// bindingGroup is a worker and a space. Its bindings usually share one such object.
+type bindingGroup struct {
+	worker WorkerID
+	space  string
+}
+
+// bindingEntry is an entry of the index bindingsOfWorkers. Each run of an idle key moves its entry twice, and the other
+// bindings are not in the processor's cache. So the entry has all that most comparisons need.
+type bindingEntry struct {
+	group   *bindingGroup
+	order   uint64   // the phase in the highest byte, and the last use in the others
+	binding *Binding // nil in the pivot of a search
+}
+
+const phaseShift = 56
+
+func bindingEntryOf(b *Binding) bindingEntry {
+	return bindingEntry{b.group, uint64(b.Phase)<<phaseShift | uint64(b.LastUse), b}
+}
+
+// firstInPhase returns a pivot that comes just before the bindings of a worker in a phase and a space.
+func firstInPhase(w WorkerID, phase BindingPhase, space string) bindingEntry {
+	return bindingEntry{group: &bindingGroup{w, space}, order: uint64(phase) << phaseShift}
+}
+
+// lessOnWorker orders bindings by worker, phase, space, last use and ID.
+func lessOnWorker(a, b bindingEntry) bool {
+	if a.group != b.group {
+		if a.group.worker != b.group.worker {
+			return a.group.worker < b.group.worker
+		}
+		if a.order>>phaseShift == b.order>>phaseShift && a.group.space != b.group.space {
+			return a.group.space < b.group.space
+		}
 	}
-	if a.Phase != b.Phase {
-		return a.Phase < b.Phase
+	if a.order != b.order {
+		return a.order < b.order
 	}
-	if a.space != b.space {
-		return a.space < b.space
-	}
-	if a.LastUse != b.LastUse {
-		return a.LastUse < b.LastUse
-	}
-	return a.ID < b.ID
+	return b.binding != nil && (a.binding == nil || a.binding.ID < b.binding.ID)
 }
 
 // Binding returns the binding of a sticky key.
@@ -166,7 +190,7 @@ func (v View) BindingsOn(w WorkerID, from BindingPhase) iter.Seq[*Binding] {
 }
 
 func (v View) eachBindingOn(w WorkerID, from BindingPhase, yield func(*Binding) bool) {
-	tablesOf(v).bindingsOfWorkers.Ascend(&Binding{Worker: w, Phase: from}, func(b *Binding) bool { return b.Worker == w && yield(b) })
+	tablesOf(v).bindingsOfWorkers.Ascend(firstInPhase(w, from, ""), func(e bindingEntry) bool { return e.group.worker == w && yield(e.binding) })
 }
 
 // BindingsInPhase iterates over the bindings of a worker in one phase and space, the least recently used first. The
@@ -176,8 +200,8 @@ func (v View) BindingsInPhase(w WorkerID, phase BindingPhase, space string) iter
 }
 
 func (v View) eachBindingInPhase(w WorkerID, phase BindingPhase, space string, yield func(*Binding) bool) {
-	tablesOf(v).bindingsOfWorkers.Ascend(&Binding{Worker: w, Phase: phase, space: space}, func(b *Binding) bool {
-		return b.Worker == w && b.Phase == phase && b.space == space && yield(b)
+	tablesOf(v).bindingsOfWorkers.Ascend(firstInPhase(w, phase, space), func(e bindingEntry) bool {
+		return *e.group == bindingGroup{w, space} && e.binding.Phase == phase && yield(e.binding)
 	})
 }
 
@@ -186,8 +210,8 @@ func (v View) HasBindings(w WorkerID) bool {
 	if v.CountBindings() == 0 {
 		return false
 	}
-	b, ok := tablesOf(v).bindingsOfWorkers.First(&Binding{Worker: w})
-	return ok && b.Worker == w
+	e, ok := tablesOf(v).bindingsOfWorkers.First(firstInPhase(w, 0, ""))
+	return ok && e.group.worker == w
 }
 
 // OldestBinding returns the least recently used binding of a worker in a phase and a space, or nil. If space is empty,
@@ -195,11 +219,11 @@ func (v View) HasBindings(w WorkerID) bool {
 //
 //go:noinline
 func (v View) OldestBinding(w WorkerID, phase BindingPhase, space string) *Binding {
-	b, ok := tablesOf(v).bindingsOfWorkers.First(&Binding{Worker: w, Phase: phase, space: space})
-	if !ok || b.Worker != w || b.Phase != phase || space != "" && b.space != space {
+	e, ok := tablesOf(v).bindingsOfWorkers.First(firstInPhase(w, phase, space))
+	if !ok || e.group.worker != w || e.binding.Phase != phase || space != "" && e.group.space != space {
 		return nil
 	}
-	return b
+	return e.binding
 }
 
 // CountInPhase returns how many bindings of a worker are in a phase and a space. An empty space stands for all.
@@ -210,11 +234,11 @@ func (v View) CountInPhase(w WorkerID, phase BindingPhase, space string) int {
 	if first == nil {
 		return 0
 	}
-	end := &Binding{Worker: w, Phase: phase + 1}
+	end := firstInPhase(w, phase+1, "")
 	if space != "" {
-		end.Phase, end.space = phase, space+"\x00"
+		end = firstInPhase(w, phase, space+"\x00")
 	}
-	return tablesOf(v).bindingsOfWorkers.Rank(end) - tablesOf(v).bindingsOfWorkers.Rank(first)
+	return tablesOf(v).bindingsOfWorkers.Rank(end) - tablesOf(v).bindingsOfWorkers.Rank(bindingEntryOf(first))
 }
 
 // CountKeysOn returns how many keys of a space are bound to a worker. Closing keys count too.
@@ -288,9 +312,9 @@ func (s *State) SetBinding(b *Binding) {
 		s.indexBinding(b)
 		return
 	}
-	b.space = old.space
-	if _, hasReplaced := t.bindingsOfWorkers.Set(b); !hasReplaced {
-		t.bindingsOfWorkers.Delete(old)
+	b.group = old.group
+	if _, hasReplaced := t.bindingsOfWorkers.Set(bindingEntryOf(b)); !hasReplaced {
+		t.bindingsOfWorkers.Delete(bindingEntryOf(old))
 	}
 	if b.WakeAt != old.WakeAt {
 		s.stopTimer(BindingTimer, old.WakeAt, string(b.ID))
@@ -310,16 +334,18 @@ func (s *State) DeleteBinding(id KeyID) {
 }
 
 func (s *State) indexBinding(b *Binding) {
-	b.space = b.ID.Space()
-	if other := cmp.Or(s.OldestBinding(b.Worker, BindingIdle, b.space), s.OldestBinding(b.Worker, BindingBusy, b.space)); other != nil {
-		b.space = other.space // equal texts that share their memory are compared faster
+	space := b.ID.Space()
+	if other := cmp.Or(s.OldestBinding(b.Worker, BindingIdle, space), s.OldestBinding(b.Worker, BindingBusy, space)); other != nil {
+		b.group = other.group
+	} else {
+		b.group = &bindingGroup{b.Worker, space}
 	}
-	tablesOf(s.View).bindingsOfWorkers.Set(b)
+	tablesOf(s.View).bindingsOfWorkers.Set(bindingEntryOf(b))
 	s.setTimer(BindingTimer, b.WakeAt, string(b.ID))
 }
 
 func (s *State) unindexBinding(b *Binding) {
-	tablesOf(s.View).bindingsOfWorkers.Delete(b)
+	tablesOf(s.View).bindingsOfWorkers.Delete(bindingEntryOf(b))
 	s.stopTimer(BindingTimer, b.WakeAt, string(b.ID))
 }
 

@@ -54,7 +54,7 @@ func (c *checker) checkBindings(used map[TenantID]Usage) {
 
 func (c *checker) checkBinding(b *Binding) {
 	s := tablesOf(c.v)
-	if stored, _ := s.bindingsOfWorkers.Get(b); stored != b {
+	if stored, _ := s.bindingsOfWorkers.Get(bindingEntryOf(b)); stored.binding != b {
 		c.addProblem("indexes: key %q is not in \"bindingsOfWorkers\"", b.ID)
 	}
 	if b.WakeAt != 0 {

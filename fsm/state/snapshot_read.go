@@ -116,8 +116,8 @@ func (s *State) rebuild() {
 	tablesOf(s.View).payloadBytes += s.childKeyBytes()
 	s.rebuildBindings()
 	s.rebuildRuns()
-	tablesOf(s.View).storedResults.Scan(func(entry storedResultEntry) bool {
-		tablesOf(s.View).storedResultsByAge.Load(entry.result.Seq, entry.result)
+	tablesOf(s.View).storedResults.Scan(func(_ string, r *StoredResult) bool {
+		tablesOf(s.View).storedResultsByAge.Set(r.Seq, r)
 		return true
 	})
 	tablesOf(s.View).versions.Scan(func(_ VersionID, v *Version) bool {

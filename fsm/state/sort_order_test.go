@@ -80,11 +80,16 @@ func TestParkCountTotal(t *testing.T) {
 	}
 }
 
-// Snapshots contain the stored results in the order of their IDs, whatever their length.
-func TestStoredResultsAreOrderedByID(t *testing.T) {
-	var entries []storedResultEntry
-	for _, id := range []string{"", "\x00", "a", "a\x00", "a\x00z", "aaaaaaaa", "aaaaaaaa\x00", "aaaaaaaaz", "aaaaaaab", "b", "\xff"} {
-		entries = append(entries, newStoredResultEntry(id, nil))
+// The order is the same whether or not the bindings of a worker and a space share their group.
+func TestOrderOfBindings(t *testing.T) {
+	shared := &bindingGroup{"b", "y"}
+	entry := func(group *bindingGroup, phase BindingPhase, lastUse Seq, id KeyID) bindingEntry {
+		return bindingEntryOf(&Binding{ID: id, Phase: phase, LastUse: lastUse, group: group})
 	}
-	expectOrder(t, "stored results", lessStoredResult, entries...)
+	expectOrder(t, "bindings", lessOnWorker,
+		entry(&bindingGroup{"a", "z"}, BindingFreeing, 9, "z"), firstInPhase("b", 0, ""), entry(&bindingGroup{"b", "x"}, BindingIdle, 9, "z"),
+		firstInPhase("b", BindingIdle, "y"), entry(shared, BindingIdle, 0, "z"), entry(shared, BindingIdle, 1, "a"),
+		entry(new(*shared), BindingIdle, 1, "b"), entry(shared, BindingIdle, 1, "c"), entry(new(*shared), BindingIdle, 1<<50, "a"),
+		entry(&bindingGroup{"b", "z"}, BindingIdle, 0, "a"), entry(&bindingGroup{"b", "a"}, BindingBusy, 9, "z"), entry(shared, BindingBusy, 0, "a"),
+		firstInPhase("c", 0, ""))
 }

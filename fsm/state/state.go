@@ -30,7 +30,7 @@ type tables struct {
 	tasks           table.CachedMap[TaskRunID, *TaskRun]
 	pins            table.CachedMap[RunID, *Pin]
 	runsByDedupeKey table.Map[string, RunID]
-	storedResults   table.Index[storedResultEntry]
+	storedResults   table.Trie[string, *StoredResult]
 	events          table.Map[string, *Event]
 	cases           table.Map[string, *Case]
 	logs            table.Map[string, *LogLine]
@@ -56,12 +56,12 @@ type tables struct {
 	topicBytes  int                      // total size of topics, uploads and producers
 
 	bindings          table.CachedMap[KeyID, *Binding]
-	bindingsOfWorkers table.Index[*Binding]    // see lessOnWorker
-	bindingCounts     table.Map[string, int]   // by the ID of a worker or a tenant, and by space
-	runsOfKeys        table.Index[keyRunEntry] // unfinished runs with a sticky key
-	stickyKeys        int                      // number of keys that are bound or have unfinished runs
+	bindingsOfWorkers table.Index[bindingEntry]        // see lessOnWorker
+	bindingCounts     table.Map[string, int]           // by the ID of a worker or a tenant, and by space
+	runsOfKeys        table.Groups[KeyID, keyRunEntry] // unfinished runs with a sticky key
+	stickyKeys        int                              // number of keys that are bound or have unfinished runs
 
-	storedKeys  table.Map[KeyID, *StoredKey]
+	storedKeys  table.Trie[KeyID, *StoredKey]
 	storedTotal StoredTotal
 
 	workflowsByName      table.Map[string, WorkflowID]
@@ -121,13 +121,13 @@ type tables struct {
 	dueSchedules          table.Index[dueScheduleKey]      // schedules that will fire
 	schedulesOfWorkflows  table.Index[workflowScheduleKey] // schedules by workflow
 	firedSchedules        table.Index[firedScheduleKey]
-	expiringKeyHolds      table.Index[timedObjectKey]          // idempotency keys, by expiry
-	expiringCallerKeys    table.Index[timedObjectKey]          // pages of callers' keys, by their first expiry
-	claimEntries          table.Index[claimIndexEntry]         // requests of runs for places at limits, by limit, queue or worker
-	claimCounts           table.Map[string, limitstate.Counts] // number of runs and task runs at each key of a limit
-	filtersOfWorkflows    table.Index[filterKey]               // filters by workflow
-	pausedTasks           table.Index[pausedKey]               // task runs that wait for the end of a pause
-	batches               *limitstate.Batches                  // nil if no task run waits for a batch or is in one
+	expiringKeyHolds      table.Index[timedObjectKey]           // idempotency keys, by expiry
+	expiringCallerKeys    table.Index[timedObjectKey]           // pages of callers' keys, by their first expiry
+	claimEntries          table.Index[claimIndexEntry]          // requests of runs for places at limits, by limit, queue or worker
+	claimCounts           table.Trie[string, limitstate.Counts] // number of runs and task runs at each key of a limit
+	filtersOfWorkflows    table.Index[filterKey]                // filters by workflow
+	pausedTasks           table.Index[pausedKey]                // task runs that wait for the end of a pause
+	batches               *limitstate.Batches                   // nil if no task run waits for a batch or is in one
 	// These are total sizes in bytes. payloadBytes is for the data of all runs, liveBytes for the data of unfinished
 	// runs, and outputBytes for log lines and streamed output.
 	eventBytes, payloadBytes, liveBytes, outputBytes, definitionBytes, workerBytes, scheduleBytes, holdBytes, filterBytes int

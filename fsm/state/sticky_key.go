@@ -256,6 +256,9 @@ type keyRunEntry struct {
 	run   RunID
 }
 
+// Group implements table.Member.
+func (k keyRunEntry) Group() KeyID { return k.key }
+
 func lessKeyRun(a, b keyRunEntry) bool {
 	if order := strings.Compare(string(a.key), string(b.key)); order != 0 {
 		return order < 0
@@ -280,15 +283,19 @@ func (s *State) reindexKeyRun(old, r *Run) {
 	if from == to {
 		return
 	}
-	was := from.run != "" || s.HasStickyKey(r.Sticky.ID)
-	if to.run != "" {
-		tablesOf(s.View).runsOfKeys.Set(to)
-	}
-	if from.run != "" {
-		tablesOf(s.View).runsOfKeys.Delete(from)
-	}
-	if !was || to.run == "" {
-		s.recountStickyKey(r.Sticky.ID, was)
+	runs := &tablesOf(s.View).runsOfKeys
+	switch {
+	case from.run == "":
+		was := s.HasStickyKey(to.key)
+		runs.Set(to)
+		if !was {
+			s.recountStickyKey(to.key, false)
+		}
+	case to.run == "":
+		runs.Delete(from)
+		s.recountStickyKey(from.key, true)
+	default:
+		runs.Replace(from, to)
 	}
 }
 
@@ -319,17 +326,14 @@ func (s *State) recountStickyKey(id KeyID, was bool) {
 // KeyHasRuns reports whether an unfinished run uses a key.
 //
 //go:noinline
-func (v View) KeyHasRuns(id KeyID) bool {
-	first, ok := tablesOf(v).runsOfKeys.First(keyRunEntry{key: id})
-	return ok && first.key == id
-}
+func (v View) KeyHasRuns(id KeyID) bool { return tablesOf(v).runsOfKeys.HasGroup(id) }
 
 // OldestKeyRun returns the oldest unfinished run of a key that has a stage, or nil.
 //
 //go:noinline
 func (v View) OldestKeyRun(id KeyID, stage KeyStage) *Run {
 	first, ok := tablesOf(v).runsOfKeys.First(keyRunEntry{key: id, stage: stage})
-	if !ok || first.key != id || first.stage != stage {
+	if !ok || first.stage != stage {
 		return nil
 	}
 	return v.MustRun(first.run)
@@ -342,8 +346,7 @@ func (v View) CountKeyRuns(id KeyID, stage KeyStage) int {
 	if v.OldestKeyRun(id, stage) == nil {
 		return 0
 	}
-	runs := &tablesOf(v).runsOfKeys
-	return runs.Rank(keyRunEntry{key: id, stage: stage + 1}) - runs.Rank(keyRunEntry{key: id, stage: stage})
+	return tablesOf(v).runsOfKeys.CountBetween(keyRunEntry{key: id, stage: stage}, keyRunEntry{key: id, stage: stage + 1})
 }
 
 // KeyRuns iterates over the unfinished runs of a key that have a stage, the oldest first. The state must not change
@@ -354,7 +357,7 @@ func (v View) KeyRuns(id KeyID, stage KeyStage) iter.Seq[*Run] {
 
 func (v View) eachKeyRun(id KeyID, stage KeyStage, yield func(*Run) bool) {
 	tablesOf(v).runsOfKeys.Ascend(keyRunEntry{key: id, stage: stage}, func(k keyRunEntry) bool {
-		return k.key == id && k.stage == stage && yield(v.MustRun(k.run))
+		return k.stage == stage && yield(v.MustRun(k.run))
 	})
 }
 
@@ -365,8 +368,5 @@ func (v View) KeysWithRuns(t TenantID, from string) iter.Seq[KeyID] {
 }
 
 func (v View) eachKeyWithRuns(t TenantID, from string, yield func(KeyID) bool) {
-	k, ok := tablesOf(v).runsOfKeys.First(keyRunEntry{key: KeyID(string(t) + "/" + from)})
-	for ok && k.key.Tenant() == t && yield(k.key) {
-		k, ok = tablesOf(v).runsOfKeys.First(keyRunEntry{key: k.key, stage: KeyFreeing})
-	}
+	tablesOf(v).runsOfKeys.AscendGroups(KeyID(string(t)+"/"+from), func(id KeyID) bool { return id.Tenant() == t && yield(id) })
 }

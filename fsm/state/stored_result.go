@@ -1,8 +1,6 @@
 package state
 
 import (
-	"encoding/binary"
-
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/refusal"
 	"github.com/limpet-dev/limpet/fsm/state/codec"
@@ -41,32 +39,10 @@ func (r *StoredResult) Fields(c *codec.Codec) {
 	codec.Strs(c, 50, &r.Taken)
 }
 
-// storedResultEntry orders stored results by their IDs. The IDs are random, so a search visits entries that aren't in the
-// processor's cache. prefix decides almost every comparison, without a read of the ID from another place in memory.
-type storedResultEntry struct {
-	prefix uint64 // the first 8 bytes of id, filled with zeros
-	id     string
-	result *StoredResult
-}
-
-func newStoredResultEntry(id string, r *StoredResult) storedResultEntry {
-	var prefix [8]byte
-	copy(prefix[:], id)
-	return storedResultEntry{binary.BigEndian.Uint64(prefix[:]), id, r}
-}
-
-func lessStoredResult(a, b storedResultEntry) bool {
-	if a.prefix != b.prefix {
-		return a.prefix < b.prefix
-	}
-	return a.id < b.id
-}
-
 // StoredResult returns the stored result of the call with an ID.
-func (v View) StoredResult(id string) (*StoredResult, bool) {
-	entry, ok := tablesOf(v).storedResults.Get(newStoredResultEntry(id, nil))
-	return entry.result, ok
-}
+//
+//go:noinline
+func (v View) StoredResult(id string) (*StoredResult, bool) { return tablesOf(v).storedResults.Get(id) }
 
 // CountStoredResults returns the number of stored results.
 //
@@ -81,12 +57,12 @@ func (v View) OldestStoredResult() (*StoredResult, bool) {
 
 // SetStoredResult stores the result of a call. The state must have no result with the same ID.
 func (s *State) SetStoredResult(r *StoredResult) {
-	tablesOf(s.View).storedResults.Set(newStoredResultEntry(r.ID, r))
+	tablesOf(s.View).storedResults.Set(r.ID, r)
 	tablesOf(s.View).storedResultsByAge.Set(r.Seq, r)
 }
 
 // DeleteStoredResult deletes the result of a call.
 func (s *State) DeleteStoredResult(r *StoredResult) {
 	tablesOf(s.View).storedResultsByAge.Delete(r.Seq)
-	tablesOf(s.View).storedResults.Delete(newStoredResultEntry(r.ID, nil))
+	tablesOf(s.View).storedResults.Delete(r.ID)
 }

@@ -45,7 +45,7 @@ var tableInfos = []tableInfo{ //nolint:gochecknoglobals // a table that is never
 		return t.ID
 	}),
 	cachedTableInfo(kindPin, func(t *tables) *table.CachedMap[RunID, *Pin] { return &t.pins }, func(p *Pin) RunID { return p.Run }),
-	storedResultTableInfo(),
+	trieTableInfo(kindRequest, func(t *tables) *table.Trie[string, *StoredResult] { return &t.storedResults }, func(r *StoredResult) string { return r.ID }),
 	childTableInfo(),
 	objectTableInfo(kindEvent, func(t *tables) *table.Map[string, *Event] { return &t.events }, func(e *Event) string { return e.ID }),
 	objectTableInfo(kindCase, func(t *tables) *table.Map[string, *Case] { return &t.cases }, (*Case).key),
@@ -66,7 +66,7 @@ var tableInfos = []tableInfo{ //nolint:gochecknoglobals // a table that is never
 	objectTableInfo(kindTopic, func(t *tables) *table.Map[TopicID, *Topic] { return &t.topics }, func(x *Topic) TopicID { return x.ID }),
 	objectTableInfo(kindProducer, func(t *tables) *table.Map[string, *Producer] { return &t.producers }, (*Producer).key),
 	objectTableInfo(kindCallerKeyPage, func(t *tables) *table.Map[string, *callerKeyPage] { return &t.callerKeyPages }, (*callerKeyPage).key),
-	objectTableInfo(kindStoredKey, func(t *tables) *table.Map[KeyID, *StoredKey] { return &t.storedKeys }, func(k *StoredKey) KeyID { return k.ID }),
+	trieTableInfo(kindStoredKey, func(t *tables) *table.Trie[KeyID, *StoredKey] { return &t.storedKeys }, func(k *StoredKey) KeyID { return k.ID }),
 
 	mapTableInfo(func(t *tables) *table.Map[string, WorkflowID] { return &t.workflowsByName }),
 	mapTableInfo(func(t *tables) *table.Map[string, WorkflowID] { return &t.workflowsBySpelling }),
@@ -80,7 +80,7 @@ var tableInfos = []tableInfo{ //nolint:gochecknoglobals // a table that is never
 	mapTableInfo(func(t *tables) *table.Map[RunID, int] { return &t.outputBytesOfRuns }),
 	mapTableInfo(func(t *tables) *table.Map[VersionID, int] { return &t.runsOfVersions }),
 	mapTableInfo(func(t *tables) *table.Map[TenantID, Usage] { return &t.usage }),
-	mapTableInfo(func(t *tables) *table.Map[string, limitstate.Counts] { return &t.claimCounts }),
+	{make: func(*tables) {}, clone: func(from, to *tables) { to.claimCounts = from.claimCounts.Clone() }},
 
 	setTableInfo(func(t *tables) *table.Index[timedObjectKey] { return &t.finishedRuns }, lessTimedObject),
 	setTableInfo(func(t *tables) *table.Index[timedObjectKey] { return &t.lostWorkers }, lessTimedObject),
@@ -131,8 +131,11 @@ var tableInfos = []tableInfo{ //nolint:gochecknoglobals // a table that is never
 	setTableInfo(func(t *tables) *table.Index[receiptKey] { return &t.receipts }, lessReceipt),
 	setTableInfo(func(t *tables) *table.Index[childRunKey] { return &t.childRuns }, lessChildRun),
 	setTableInfo(func(t *tables) *table.Index[pausedKey] { return &t.pausedTasks }, lessPaused),
-	setTableInfo(func(t *tables) *table.Index[*Binding] { return &t.bindingsOfWorkers }, lessOnWorker),
-	setTableInfo(func(t *tables) *table.Index[keyRunEntry] { return &t.runsOfKeys }, lessKeyRun),
+	setTableInfo(func(t *tables) *table.Index[bindingEntry] { return &t.bindingsOfWorkers }, lessOnWorker),
+	{
+		make:  func(t *tables) { t.runsOfKeys = table.NewGroups[KeyID](lessKeyRun) },
+		clone: func(from, to *tables) { to.runsOfKeys = from.runsOfKeys.Clone() },
+	},
 	setTableInfo(func(t *tables) *table.Index[topicAgeKey] { return &t.topicsByAge }, lessTopicAge),
 	mapTableInfo(func(t *tables) *table.Map[string, int] { return &t.bindingCounts }),
 	{make: func(*tables) {}, clone: func(from, to *tables) { to.batches = from.batches.Clone() }},
@@ -159,15 +162,25 @@ func mapTableInfo[K cmp.Ordered, V any](at func(*tables) *table.Map[K, V]) table
 func objectTableInfo[K cmp.Ordered, T any, P codec.Pointer[T]](kind byte, at func(*tables) *table.Map[K, P], key func(P) K) tableInfo {
 	r := mapTableInfo(at)
 	r.kind = kind
-	r.scan = func(t *tables, visit recordVisitor) error { return scanTable(*at(t), kind, visit) }
-	r.load = func(t *tables, c *codec.Codec, body []byte) error { return decodeInto(c, at(t), body, key) }
+	r.scan = func(t *tables, visit recordVisitor) error { return scanTable(at(t).Scan, kind, visit) }
+	r.load = func(t *tables, c *codec.Codec, body []byte) error { return decodeInto(c, at(t).Load, body, key) }
 	return r
+}
+
+// trieTableInfo is like objectTableInfo for a table that is a trie.
+func trieTableInfo[K ~string, T any, P codec.Pointer[T]](kind byte, at func(*tables) *table.Trie[K, P], key func(P) K) tableInfo {
+	return tableInfo{
+		make:  func(*tables) {},
+		clone: func(from, to *tables) { *at(to) = at(from).Clone() },
+		kind:  kind,
+		scan:  func(t *tables, visit recordVisitor) error { return scanTable(at(t).Scan, kind, visit) },
+		load:  func(t *tables, c *codec.Codec, body []byte) error { return decodeInto(c, at(t).Set, body, key) },
+	}
 }
 
 // cachedTableInfo returns the tableInfo of a replicated table with a cache.
 func cachedTableInfo[K ~string, T any, P codec.Pointer[T]](kind byte, at func(*tables) *table.CachedMap[K, P], key func(P) K) tableInfo {
-	r := objectTableInfo(kind, func(t *tables) *table.Map[K, P] { return &at(t).Map }, key)
-	r.make = func(t *tables) { *at(t) = table.NewCachedMap[K, P]() }
+	r := trieTableInfo(kind, func(t *tables) *table.Trie[K, P] { return &at(t).Trie }, key)
 	r.clone = func(from, to *tables) { *at(to) = at(from).Clone() }
 	return r
 }
@@ -196,46 +209,23 @@ func childTableInfo() tableInfo {
 	return r
 }
 
-// storedResultTableInfo returns the tableInfo of the stored results of requests; see storedResultEntry.
-func storedResultTableInfo() tableInfo {
-	r := setTableInfo(func(t *tables) *table.Index[storedResultEntry] { return &t.storedResults }, lessStoredResult)
-	r.kind = kindRequest
-	r.scan = func(t *tables, visit recordVisitor) error {
-		var err error
-		t.storedResults.Scan(func(entry storedResultEntry) bool {
-			err = visit(kindRequest, entry.result)
-			return err == nil
-		})
-		return err
-	}
-	r.load = func(t *tables, c *codec.Codec, body []byte) error {
-		result := new(StoredResult)
-		if err := c.Decode(body, result); err != nil {
-			return err
-		}
-		t.storedResults.Set(newStoredResultEntry(result.ID, result))
-		return nil
-	}
-	return r
-}
-
-// scanTable calls visit for each object of a table, in key order.
-func scanTable[K cmp.Ordered, V codec.Object](t table.Map[K, V], kind byte, visit recordVisitor) error {
+// scanTable calls visit for each object of a table, in key order. scan is the method Scan of the table.
+func scanTable[K any, V codec.Object](scan func(func(K, V) bool), kind byte, visit recordVisitor) error {
 	var err error
-	t.Scan(func(_ K, o V) bool {
+	scan(func(_ K, o V) bool {
 		err = visit(kind, o)
 		return err == nil
 	})
 	return err
 }
 
-// decodeInto decodes one object and appends it to its table. Snapshots store objects in key order.
-func decodeInto[K cmp.Ordered, T any, P codec.Pointer[T]](c *codec.Codec, t *table.Map[K, P], body []byte, key func(P) K) error {
+// decodeInto decodes one object and adds it to its table with the method add. Snapshots store objects in key order.
+func decodeInto[K, T any, P codec.Pointer[T]](c *codec.Codec, add func(K, P) (P, bool), body []byte, key func(P) K) error {
 	o := P(new(T))
 	if err := c.Decode(body, o); err != nil {
 		return err
 	}
-	t.Load(key(o), o)
+	add(key(o), o)
 	return nil
 }
 

@@ -339,17 +339,12 @@ func (v View) WorkersOf(t TenantID) []*Worker {
 //
 //go:noinline
 func (v View) WorkersAfter(t TenantID, after WorkerID, limit int) (out []*Worker) {
-	// Both tables are ordered by ID, so the tenant's next worker is usually also the next in the table of workers.
-	at, begun := tablesOf(v).workers.Iter(), false
 	tablesOf(v).workersOfTenants.Ascend(tenantWorkerKey{t, after}, func(k tenantWorkerKey) bool {
 		if k.tenant != t || len(out) == limit {
 			return false
 		}
-		if k.worker == after {
-			return true
-		}
-		if begun = begun && at.Next() && at.Key() == k.worker || at.Seek(k.worker) && at.Key() == k.worker; begun {
-			out = append(out, at.Value())
+		if w, ok := v.Worker(k.worker); ok && k.worker != after {
+			out = append(out, w)
 		}
 		return true
 	})

@@ -13,10 +13,11 @@ const (
 	hashMultiplier = 0x9e3779b97f4a7c15
 )
 
-// CachedMap is a map with a cache for the objects that were read last. Only the current state of the machine uses the
-// cache. Copies of the state have no cache, because many goroutines read them, and a read can change the cache.
+// CachedMap is a [Trie] with a cache for the objects that were read last. Only the current state of the machine uses the
+// cache. Copies of the state have no cache, because many goroutines read them, and a read can change the cache. The
+// zero value is an empty map without a cache.
 type CachedMap[K ~string, V any] struct {
-	Map[K, V]
+	Trie[K, V]
 	cacheOn bool
 	entries []cacheEntry[K, V] // the length is a power of two
 	shift   uint               // 64 minus the number of bits of an index in entries
@@ -29,14 +30,11 @@ type cacheEntry[K ~string, V any] struct {
 	value V
 }
 
-// NewCachedMap returns an empty map without a cache.
-func NewCachedMap[K ~string, V any]() CachedMap[K, V] { return CachedMap[K, V]{Map: New[K, V]()} }
-
 // EnableCache turns the cache on or off. Only a single goroutine may use a map with a cache.
 func (t *CachedMap[K, V]) EnableCache(on bool) { t.cacheOn = on }
 
 // Clone returns a copy without a cache.
-func (t *CachedMap[K, V]) Clone() CachedMap[K, V] { return CachedMap[K, V]{Map: t.Map.Clone()} }
+func (t *CachedMap[K, V]) Clone() CachedMap[K, V] { return CachedMap[K, V]{Trie: t.Trie.Clone()} }
 
 // Get returns the object with a key.
 func (t *CachedMap[K, V]) Get(key K) (V, bool) {
@@ -48,7 +46,7 @@ func (t *CachedMap[K, V]) Get(key K) (V, bool) {
 	if place != nil && place.key == key {
 		return place.value, true
 	}
-	v, ok := t.Map.Get(key)
+	v, ok := t.Trie.Get(key)
 	if ok && place != nil {
 		*place = cacheEntry[K, V]{key, v}
 		t.misses++
@@ -61,7 +59,7 @@ func (t *CachedMap[K, V]) Set(key K, v V) (V, bool) {
 	if place := t.entryFor(key); place != nil {
 		*place = cacheEntry[K, V]{key, v}
 	}
-	return t.Map.Set(key, v)
+	return t.Trie.Set(key, v)
 }
 
 // Delete removes an object, and returns it.
@@ -69,7 +67,7 @@ func (t *CachedMap[K, V]) Delete(key K) (V, bool) {
 	if place := t.entryFor(key); place != nil && place.key == key {
 		*place = cacheEntry[K, V]{}
 	}
-	return t.Map.Delete(key)
+	return t.Trie.Delete(key)
 }
 
 // entryFor returns the cache entry in which a key is stored if it is in the cache. It returns nil if the cache is off,

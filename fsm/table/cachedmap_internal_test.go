@@ -15,7 +15,7 @@ type object struct{ id string }
 // A map with a cache returns the same results as a map without one, after any operations. So do its copies.
 func TestCachedMapEqualsMap(t *testing.T) {
 	testkit.Check(t, func(t *rapid.T) {
-		near, plain := NewCachedMap[string, *object](), New[string, *object]()
+		near, plain := CachedMap[string, *object]{}, New[string, *object]()
 		near.EnableCache(true)
 		type pair struct {
 			near  CachedMap[string, *object]
@@ -64,7 +64,7 @@ func TestCachedMapEqualsMap(t *testing.T) {
 
 // The cache grows with the number of misses, up to a fixed size.
 func TestCacheGrowsWithMisses(t *testing.T) {
-	near := NewCachedMap[string, *object]()
+	near := CachedMap[string, *object]{}
 	id := func(i int) string { return fmt.Sprintf("00000000-0000-7000-8000-%012x", i) }
 	near.Set(id(0), &object{})
 	if near.Get(id(0)); near.entries != nil {
@@ -74,7 +74,7 @@ func TestCacheGrowsWithMisses(t *testing.T) {
 	var grown []string
 	var places *cacheEntry[string, *object]
 	for i := range 20_000 {
-		near.Map.Set(id(i), &object{id(i)})
+		near.Trie.Set(id(i), &object{id(i)})
 		if near.Get(id(i)); places != &near.entries[0] {
 			places = &near.entries[0]
 			grown = append(grown, fmt.Sprint(i, ":", len(near.entries)))
@@ -87,7 +87,7 @@ func TestCacheGrowsWithMisses(t *testing.T) {
 
 // IDs differ only at their ends. If these were mapped to a few cache entries, the objects would replace each other.
 func TestCacheDistributesIDs(t *testing.T) {
-	near := NewCachedMap[string, *object]()
+	near := CachedMap[string, *object]{}
 	near.EnableCache(true)
 	near.entryFor("00000000")
 	id := func(i int) string { return fmt.Sprintf("00000000-0000-7000-8000-%012x", i) }

@@ -60,9 +60,6 @@ func (x *Index[T]) Delete(key T) (was T, ok bool) {
 	return x.writableTree().DeleteHint(key, &x.hints.remove)
 }
 
-// PopMin removes the smallest key, and returns it.
-func (x *Index[T]) PopMin() (T, bool) { return x.writableTree().PopMin() }
-
 // Get returns the key in the set that is equal to key.
 func (x *Index[T]) Get(key T) (T, bool) { return x.tree.Get(key) }
 

@@ -77,9 +77,6 @@ func (t *Map[K, V]) Ascend(pivot K, visit func(K, V) bool) { t.tree.Ascend(pivot
 // Descend visits the objects whose keys are not greater than pivot in reverse order, until visit returns false.
 func (t *Map[K, V]) Descend(pivot K, visit func(K, V) bool) { t.tree.Descend(pivot, visit) }
 
-// Iter returns an iterator that can also jump to a key.
-func (t *Map[K, V]) Iter() btree.MapIter[K, V] { return t.tree.Iter() }
-
 // Keys returns all keys in order.
 func (t *Map[K, V]) Keys() []K { return t.tree.Keys() }
 
