@@ -76,6 +76,7 @@ type Machine struct {
 	// keysWithAwaitedRuns contains the keys in keysToSettle whose held runs admitAwaitedRuns must check.
 	keysWithAwaitedRuns []state.KeyID
 	keyOptions          state.KeyOptionsCache
+	lastPlannedRun      state.Run // memory for the result of plannedRun
 	// requestedEvaluations contains the expressions that the leader must evaluate because of the current entry.
 	requestedEvaluations []*state.Case
 }

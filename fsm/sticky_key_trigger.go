@@ -32,28 +32,30 @@ func (m *Machine) planStickyKey(p *runPlan, given *limpetv1.StickyKeyVerdict) *R
 	if refusal := checkMethodIsStored(s.View, p.version); refusal != nil {
 		return refusal
 	}
-	var r *state.Run // allocated only if needed
+	var r *state.Run // filled only if needed
 	var w *state.Worker
 	if b, isBound := s.Binding(p.stickyKey.ID); isBound {
 		p.stickyKey.ID = b.ID // equal texts that share their memory are compared faster
-		r = plannedRun(p)
+		r = m.plannedRun(p)
 		w = workerForNewRun(s.View, r, b)
 	}
 	if w == nil {
 		if w = findDisagreeingWorker(s.View, flow, p.version); w == nil {
 			return nil
 		}
-		r = plannedRun(p)
+		r = m.plannedRun(p)
 	}
 	p.version = versionForWorker(s.View, flow, w, r)
 	return nil
 }
 
-// plannedRun returns the run that a plan would create, as far as it decides which worker can run it.
-func plannedRun(p *runPlan) *state.Run {
-	return &state.Run{
+// plannedRun returns the run that a plan would create, as far as it decides which worker can run it. The result is
+// valid until the next call.
+func (m *Machine) plannedRun(p *runPlan) *state.Run {
+	m.lastPlannedRun = state.Run{
 		Version: p.version.ID, Labels: label.Wishes(p.spec.GetLabels()), Sticky: p.stickyKey, ParentTaskRun: state.TaskRunID(p.spec.GetParentTaskRunId()),
 	}
+	return &m.lastPlannedRun
 }
 
 // workerForNewRun returns the worker of the binding b if the new run r is likely to run there, or else nil.

@@ -70,9 +70,9 @@ func (m *Machine) reportCompleted(c *limpetv1.ReportCompleted) (Result, *Refusal
 	if m.st.IsTrial(t) && m.holdStalledAttempt(t) {
 		return Result{IDs: []string{string(t.ID)}}, nil
 	}
-	m.markRunStarted(t.Run)
 	t = m.withCallTimes(t, c.GetTimes())
 	if t.Commits || c.GetCommit() != nil && m.st.Has(feature.StoredClasses) {
+		m.markRunStarted(t.Run) // the commit may fail
 		m.commitCall(t, c)
 	} else {
 		m.completeTaskRun(t, c.GetOutput())

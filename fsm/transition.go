@@ -516,7 +516,7 @@ func (m *Machine) endTaskRunWithOutput(t *state.TaskRun, status state.Status, wh
 		}
 		m.endAttempt(end.task, &final, attemptFinal)
 		m.noteKeysOfAbandonedCalls(final.ID)
-		m.countEndedTask(final.Run)
+		m.countEndedTask(&final)
 		for _, dependent := range m.dependentTaskRuns(&final) {
 			if planned := m.countEndedParent(dependent); planned.task != "" {
 				pending = append(pending, pendingEnd{s.MustTaskRun(planned.task), planned.status, planned.endReason})
@@ -543,9 +543,12 @@ func (m *Machine) markRunStarted(id state.RunID) {
 	}
 }
 
-// countEndedTask is called when a task run of a run has ended. It ends the run if this was the last one.
-func (m *Machine) countEndedTask(id state.RunID) {
-	next := *m.st.MustRun(id)
+// countEndedTask is called when the task run t has ended. It ends its run if this was the last one.
+func (m *Machine) countEndedTask(t *state.TaskRun) {
+	next := *m.st.MustRun(t.Run)
+	if t.Status == state.Completed && next.Status == state.Queued { // a short task doesn't report its start
+		next.Status, next.StartedWall = state.Running, m.st.Wall()
+	}
 	next.Open--
 	if next.Open == 0 {
 		m.endRun(&next)
