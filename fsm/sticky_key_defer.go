@@ -33,8 +33,11 @@ const maxKeyAncestors = 16
 func (m *Machine) joinKey(r *state.Run) state.WorkerID {
 	s, id := m.st, r.Sticky.ID
 	m.noteKey(id)
-	mustWait := s.KeyHasRuns(id) &&
-		(s.OldestKeyRun(id, state.KeyDeferred) != nil || s.CountKeyRuns(id, state.KeyReady) >= maxReadyRuns)
+	mustWait := false
+	if s.KeyHasRuns(id) {
+		m.shareKey(id)
+		mustWait = s.OldestKeyRun(id, state.KeyDeferred) != nil || s.CountKeyRuns(id, state.KeyReady) >= maxReadyRuns
+	}
 	var worker state.WorkerID
 	b, isBound := s.Binding(id)
 	if isBound {
@@ -158,7 +161,7 @@ func canStay(s state.View, r *state.Run, b *state.Binding) bool {
 
 // keepsPlaceFromLostWorker reports whether a run that has followed its key from a lost worker still has its place at a limit.
 func keepsPlaceFromLostWorker(s state.View, r *state.Run) bool {
-	c, ok := s.Claim(limitstate.RunClaim(r.ID))
+	c, ok := s.ClaimOfRun(r)
 	return ok && c.Stage == limitstate.Holding && r.Unpinned > 0
 }
 

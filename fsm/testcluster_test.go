@@ -244,6 +244,9 @@ func (b *testCluster) registerWorkflow(name string, sticky limpetv1.Strategy, ta
 		if t.opts["turns"] != "" { // the runs of a key take turns with those of other workflows
 			limit := concurrencyLimit(definition.GroupRoundRobin, 1, "string("+t.opts["key"]+")")
 			limit.Name, limit.TenantScoped = limpetv1.StickyKeyPrefix+"c", true
+			if t.opts["turns"] == "other" { // the same limit, but the state machine doesn't recognize it by its name
+				limit.Name = "other"
+			}
 			def.Concurrency = []*limpetv1.Concurrency{limit}
 		}
 		if t.opts["stored"]+t.opts["unrecorded"]+t.opts["shared"] != "" {

@@ -75,6 +75,7 @@ import (
 //	 +--- a replay or restart in any state, unless a task run that isn't replayed is running
 //
 //	createTaskRuns      enqueue the task runs without parents, or wait for the keys of the workflow's limits
+//	shareKey            store the implied claim of the key's first run
 //	endRun              free the idempotency key; end the steps of a durable parent; give up places;
 //	                    pause the timer that has started the run; note the sticky key; schedule the cleanup
 //	                    run; check the drain of the pinned worker
@@ -117,7 +118,8 @@ import (
 // createTaskRuns creates the task runs of a new run, and queues those that can start. verdict is nil, or contains the
 // values of the expressions of the workflow's limits.
 func (m *Machine) createTaskRuns(r *state.Run, v *state.Version, verdict *limpetv1.Verdict) {
-	canQueueAtOnce := !v.Conditional && len(v.Limits) == 0
+	needsClaim := len(v.Limits) > 0 && !m.limits.ImpliesClaim(r, v, verdict)
+	canQueueAtOnce := !v.Conditional && !needsClaim
 	for i := range v.Tasks {
 		t := &state.TaskRun{
 			ID: r.Tasks[i], Run: r.ID, Tenant: r.Tenant, Version: v.ID, Index: i, Status: state.Blocked,
@@ -130,7 +132,7 @@ func (m *Machine) createTaskRuns(r *state.Run, v *state.Version, verdict *limpet
 		}
 	}
 	switch {
-	case len(v.Limits) > 0:
+	case needsClaim:
 		// The limiter calls startRootTasks when the expressions of the workflow's limits have been evaluated.
 		m.limits.RunCreated(r, v, verdict)
 	case v.Conditional:
@@ -138,6 +140,9 @@ func (m *Machine) createTaskRuns(r *state.Run, v *state.Version, verdict *limpet
 	}
 	m.addEffect(RunChanged, string(r.ID))
 }
+
+// shareKey is called before a new or replayed run is stored whose sticky key has other unfinished runs.
+func (m *Machine) shareKey(id state.KeyID) { m.limits.KeyJoined(id) }
 
 // enqueue queues a task run, which then waits for a worker. If a limit or a pause of the workflow holds the task run
 // back, it must wait for that first. t must be a copy that the caller owns. Queues are ordered by priority, and then by

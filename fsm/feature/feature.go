@@ -232,6 +232,8 @@ var (
 	CallTimes = Feature{8, "times of calls"}
 	// CallTimeoutReasons explains in the words of classes why a call has not started within its start_timeout.
 	CallTimeoutReasons = Feature{8, "reasons for the start timeouts of calls"}
+	// ImpliedClaims stores no claim for a run that is alone at the limit of its sticky key.
+	ImpliedClaims = Feature{8, "implied claims"}
 
 	// Unsupported stands for options of workflows that no level of this build has.
 	Unsupported = Feature{math.MaxInt, "unsupported options"}

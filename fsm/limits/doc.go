@@ -32,8 +32,9 @@
 // holds nothing that others need, two runs never wait for each other, and a task run without a suitable worker doesn't
 // block the others. A claim is deleted when its run or task run ends.
 //
-// The diagram omits two cases:
+// The diagram omits three cases:
 //
+//   - A run that is alone at its sticky key has no stored claim at the limit of this key; see implied.go.
 //   - Limits that cancel runs give their places without waiting for a worker, because they compare the next run with
 //     the holders. A claim keeps these places between attempts.
 //   - If a run is pinned HARD to a worker that accepts no tasks, its claim has the stage WorkerAway. It stays out of
@@ -41,7 +42,8 @@
 //
 // # When package fsm calls the limiter
 //
-//	a run is created or replayed       RunCreated, RunReplayed
+//	a run is created or replayed       ImpliesClaim, RunCreated, RunReplayed
+//	it joins other runs of its key     KeyJoined
 //	the leader has evaluated a key     KeyEvaluated
 //	a task run is queued               RequestPlaces, then TaskQueued
 //	it is assigned to a worker         TakePlaces; for batches also FillBatch and AssignedBatchMember

@@ -39,10 +39,8 @@ func (l *Limiter) usableValues(v *state.Version, verdict *limpetv1.Verdict) []st
 // expressions, which StartNextRun applies at the end of the command. If values is nil, the leader evaluates the
 // expressions.
 func (l *Limiter) createClaim(r *state.Run, t *state.TaskRun, limits []definition.Limit, seq state.Seq, values []string) {
-	c := &limitstate.Claim{Run: r.ID, Seq: seq, Priority: r.Priority, Keys: make([]limitstate.Key, len(limits))}
-	if pin, ok := l.st.Pin(r.ID); ok {
-		c.Worker, c.Hard = pin.Worker, pin.Strategy == definition.StrategyHard
-	}
+	c := l.st.NewClaim(r, seq)
+	c.Keys = make([]limitstate.Key, len(limits))
 	caseOwner := r.Tasks[0] // the state stores each open expression under a task run
 	if t != nil {
 		c.Task, caseOwner = t.ID, t.ID
@@ -92,7 +90,7 @@ func (l *Limiter) KeyEvaluated(question *state.Case, result *limpetv1.JudgeCondi
 	case limit.Strategy == definition.BatchGroupKey:
 		claim.Keys[index].Key = state.MarkGroup + limitstate.ShortValue(result.GetKey())
 	case limit.Rate == nil:
-		claim.Keys[index] = concurrencyKey(r, task, limit, result.GetKey())
+		claim.Keys[index] = r.ConcurrencyKey(task, limit, result.GetKey())
 	default:
 		var why *cause.Reason
 		if claim.Keys[index], why = l.rateLimitKey(r, task, limit, result.GetKey()); why != nil {
@@ -143,31 +141,6 @@ func failedPart(limit *definition.Limit, field string) definition.Part {
 		return parts[i]
 	}
 	return parts[len(parts)-1] // older builds don't report which expression has failed
-}
-
-// concurrencyKey returns the key of a concurrency limit for a run. result is the result of the limit's expression. task
-// is empty for a limit of the workflow.
-//
-// Workflows of a tenant share a limit if they declare it with the same name. Each task has its own queue at a shared
-// limit, so that a workflow without workers doesn't block the others.
-func concurrencyKey(r *state.Run, task string, limit *definition.Limit, result string) limitstate.Key {
-	value, size := limit.ParseResult(result)
-	k := limitstate.Key{Strategy: limit.Strategy, Limit: size}
-	if limit.Name == "" {
-		k.Key = limitstate.WorkflowKey(string(r.Workflow), limit.Sum, value)
-		return k
-	}
-	k.Key = limitstate.TenantKey(string(r.Tenant), limit.Sum, value)
-	if limit.Strategy == definition.GroupRoundRobin {
-		k.Key = limitstate.QueueKey(k.Key, queueName(r, task))
-	}
-	return k
-}
-
-// queueName returns the name of a task's queue at a shared limit or a rate limit. All task runs in a queue can use the
-// same workers.
-func queueName(r *state.Run, task string) string {
-	return string(r.Version) + "/" + limitstate.ShortValue(task) + r.Class()
 }
 
 // startWithKeys stores a claim whose keys are complete, requests its places, and queues the task runs that have waited

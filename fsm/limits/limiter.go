@@ -56,9 +56,10 @@ func (l *Limiter) RunCreated(r *state.Run, v *state.Version, verdict *limpetv1.V
 }
 
 // RunReplayed gives a replayed run a new claim if its end has deleted the old one. The run then counts as the newest.
+// r is the run before the replay.
 // If needsKeys is true, the caller must leave the task runs blocked: the limiter starts them when it has the keys.
 func (l *Limiter) RunReplayed(r *state.Run, v *state.Version) (needsKeys bool) {
-	c, ok := l.st.Claim(limitstate.RunClaim(r.ID))
+	c, ok := l.st.ClaimOfRun(r)
 	if len(v.Limits) > 0 && (!ok || c.Stage == limitstate.NeedsKeys) {
 		l.createClaim(r, nil, v.Limits, l.st.NextRunSeq(), nil)
 		c, ok = l.st.Claim(limitstate.RunClaim(r.ID))
@@ -225,7 +226,7 @@ func (l *Limiter) StartNextRun() bool {
 		claim := *c
 		claim.Keys = slices.Clone(c.Keys)
 		for i := range claim.Keys {
-			claim.Keys[i] = concurrencyKey(r, "", &v.Limits[i], next.values[i])
+			claim.Keys[i] = r.ConcurrencyKey("", &v.Limits[i], next.values[i])
 		}
 		l.startWithKeys(r, &claim)
 		return true

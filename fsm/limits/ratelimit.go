@@ -31,7 +31,7 @@ func (l *Limiter) rateLimitKey(r *state.Run, task string, limit *definition.Limi
 	if limit.Expression != "" {
 		name, declared = limit.Rate.ParseResult(result)
 	}
-	k := limitstate.Key{Strategy: definition.RateLimitUnits, Key: limitstate.RateKey(string(r.Tenant), name, queueName(r, task)), Units: declared.Units}
+	k := limitstate.Key{Strategy: definition.RateLimitUnits, Key: limitstate.RateKey(string(r.Tenant), name, r.QueueName(task)), Units: declared.Units}
 	switch {
 	case declared.Units < 0 || declared.Units > MaxRateUnits:
 		return k, new(cause.Because(cause.RateOutOfRange, itoa(MaxRateUnits)))

@@ -76,6 +76,9 @@ func (c *checker) checkKeyRun(r *Run, k keyRunEntry) {
 	if stored, _ := tablesOf(c.v).runsOfKeys.Get(k); stored != k {
 		c.addProblem("indexes: run %s is not in \"runsOfKeys\"", r.ID)
 	}
+	if c.v.HasImpliedClaim(r) && c.v.OnlyKeyRun(k.key) == nil {
+		c.addProblem("I15: run %s has no claim, although its key has other runs", r.ID)
+	}
 	var want, got WorkerID
 	b, isBound := c.v.Binding(k.key)
 	if isBound && k.stage != KeyDeferred {

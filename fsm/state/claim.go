@@ -40,6 +40,40 @@ func (v View) BlockingClaim(t *TaskRun) *limitstate.Claim {
 	return nil
 }
 
+// NewClaim returns a claim of a run without keys. seq is its position in queues.
+func (v View) NewClaim(r *Run, seq Seq) *limitstate.Claim {
+	c := &limitstate.Claim{Run: r.ID, Seq: seq, Priority: r.Priority}
+	if pin, ok := v.Pin(r.ID); ok {
+		c.Worker, c.Hard = pin.Worker, pin.Strategy == definition.StrategyHard
+	}
+	return c
+}
+
+// ConcurrencyKey returns the key of a concurrency limit for the run. result is the result of the limit's expression. task
+// is empty for a limit of the workflow.
+//
+// Workflows of a tenant share a limit if they declare it with the same name. Each task has its own queue at a shared
+// limit, so that a workflow without workers doesn't block the others.
+func (r *Run) ConcurrencyKey(task string, limit *definition.Limit, result string) limitstate.Key {
+	value, size := limit.ParseResult(result)
+	k := limitstate.Key{Strategy: limit.Strategy, Limit: size}
+	if limit.Name == "" {
+		k.Key = limitstate.WorkflowKey(string(r.Workflow), limit.Sum, value)
+		return k
+	}
+	k.Key = limitstate.TenantKey(string(r.Tenant), limit.Sum, value)
+	if limit.Strategy == definition.GroupRoundRobin {
+		k.Key = limitstate.QueueKey(k.Key, r.QueueName(task))
+	}
+	return k
+}
+
+// QueueName returns the name of a task's queue at a shared limit or a rate limit. All task runs in a queue can use the
+// same workers.
+func (r *Run) QueueName(task string) string {
+	return string(r.Version) + "/" + limitstate.ShortValue(task) + r.Class()
+}
+
 // SetClaim stores a claim, which is the request of a run or task run for places at limits. It also updates the indexes
 // and the counts of its keys. The caller must not change the claim afterwards.
 //

@@ -328,6 +328,17 @@ func (s *State) recountStickyKey(id KeyID, was bool) {
 //go:noinline
 func (v View) KeyHasRuns(id KeyID) bool { return tablesOf(v).runsOfKeys.HasGroup(id) }
 
+// OnlyKeyRun returns the unfinished run of a key. It returns nil if the key has none, or several.
+//
+//go:noinline
+func (v View) OnlyKeyRun(id KeyID) *Run {
+	only, ok := tablesOf(v).runsOfKeys.Only(id)
+	if !ok {
+		return nil
+	}
+	return v.MustRun(only.run)
+}
+
 // OldestKeyRun returns the oldest unfinished run of a key that has a stage, or nil.
 //
 //go:noinline

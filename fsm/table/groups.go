@@ -16,7 +16,7 @@ type Groups[K ~string, T Member[K]] struct {
 	size   int
 }
 
-// group has a single key, or is large. A group becomes large with its second key, and stays so until it is empty.
+// group has a single key, or is large. A large group has at least two keys.
 type group[T any] struct {
 	only      T
 	largeSize int // the number of keys of a large group, or else 0
@@ -69,11 +69,27 @@ func (x *Groups[K, T]) Delete(key T) {
 		return
 	}
 	x.size--
-	if g.largeSize > 1 {
-		x.groups.Set(key.Group(), group[T]{largeSize: g.largeSize - 1})
-	} else {
+	switch g.largeSize {
+	case 0:
 		x.groups.Delete(key.Group())
+	case 2:
+		x.groups.Set(key.Group(), group[T]{only: x.removeNeighbor(key)})
+	default:
+		x.groups.Set(key.Group(), group[T]{largeSize: g.largeSize - 1})
 	}
+}
+
+// removeNeighbor removes the last key that the group of key has in the index of large groups, and returns it.
+func (x *Groups[K, T]) removeNeighbor(key T) T {
+	last, ok := x.large.First(key)
+	if !ok || last.Group() != key.Group() {
+		x.large.Descend(key, func(before T) bool {
+			last = before
+			return false
+		})
+	}
+	x.large.Delete(last)
+	return last
 }
 
 // Replace removes the key old, which the set must have, and adds another key of the same group.
@@ -90,6 +106,12 @@ func (x *Groups[K, T]) Replace(old, key T) {
 func (x *Groups[K, T]) HasGroup(name K) bool {
 	_, ok := x.groups.Get(name)
 	return ok
+}
+
+// Only returns the key of a group that has exactly one.
+func (x *Groups[K, T]) Only(name K) (T, bool) {
+	g, ok := x.groups.Get(name)
+	return g.only, ok && g.largeSize == 0
 }
 
 // Get returns the key in the set that is equal to key.

@@ -81,10 +81,15 @@ func expectSearches(t *rapid.T, groups *table.Groups[string, member], all []memb
 			expect(search, got, want[0])
 		}
 	}
-	later, earlier := where(func(n int) bool { return n >= pivot.number }), where(func(n int) bool { return n <= pivot.number })
+	later := where(func(n int) bool { return n >= pivot.number })
 	expectFirst("Get", groups.Get, where(func(n int) bool { return n == pivot.number }))
 	expectFirst("First", groups.First, later)
-	expect("HasGroup", groups.HasGroup(pivot.group), len(later)+len(earlier) > 0)
+	whole := where(func(int) bool { return true })
+	expect("HasGroup", groups.HasGroup(pivot.group), len(whole) > 0)
+	only, isSingle := groups.Only(pivot.group)
+	if expect("Only", isSingle, len(whole) == 1); isSingle {
+		expect("Only", only, whole[0])
+	}
 	between := where(func(n int) bool { return n >= pivot.number && n < pivot.number+2 })
 	expect("CountBetween", groups.CountBetween(pivot, member{group: pivot.group, number: pivot.number + 2}), len(between))
 

@@ -61,11 +61,7 @@ func (s *taskStatusCounts) add(v state.View, t *state.TaskRun) {
 	if t.Attempt == 0 && (s.OldestFirst == nil || created.Before(*s.OldestFirst)) {
 		s.OldestFirst = &created
 	}
-	for _, id := range []limitstate.ClaimID{limitstate.RunClaim(t.Run), limitstate.TaskRunClaim(t.ID)} {
-		c, ok := v.Claim(id)
-		if !ok {
-			continue
-		}
+	for _, c := range claimsOf(v, t) {
 		keys := c.Keys[:c.Taken]
 		if t.Status == state.Queued {
 			if keys = nil; c.Stage == limitstate.Waiting {
@@ -76,6 +72,17 @@ func (s *taskStatusCounts) add(v state.View, t *state.TaskRun) {
 			s.addKey(v, t, keys[i].Key)
 		}
 	}
+}
+
+// claimsOf returns the claims of a task run and of its run.
+func claimsOf(v state.View, t *state.TaskRun) (claims []*limitstate.Claim) {
+	if c, ok := v.ClaimOfRun(v.MustRun(t.Run)); ok {
+		claims = append(claims, c)
+	}
+	if c, ok := v.ClaimOfTaskRun(t); ok {
+		claims = append(claims, c)
+	}
+	return claims
 }
 
 func (s *taskStatusCounts) addKey(v state.View, t *state.TaskRun, key string) {
@@ -271,11 +278,7 @@ func (s *server) getWorkflowMetrics(r *http.Request, tenant state.TenantID) (any
 	f := runfilter.New(tenant)
 	f.Workflows = []state.WorkflowID{w.ID}
 	err = s.eachUnfinishedTask(r.Context(), f, func(v state.View, run *state.Run, t *state.TaskRun) {
-		for _, id := range []limitstate.ClaimID{limitstate.RunClaim(run.ID), limitstate.TaskRunClaim(t.ID)} {
-			c, ok := v.Claim(id)
-			if !ok {
-				continue
-			}
+		for _, c := range claimsOf(v, t) {
 			for _, k := range c.Keys {
 				if k.Key == "" || limitstate.IsRateKey(k.Key) {
 					continue
