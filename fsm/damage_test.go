@@ -29,11 +29,7 @@ func (d damage) applyTo(v state.View) state.View {
 	return v
 }
 
-type (
-	taskRuns = table.CachedMap[state.TaskRunID, *state.TaskRun]
-	runs     = table.CachedMap[state.RunID, *state.Run]
-	workers  = table.CachedMap[state.WorkerID, *state.Worker]
-)
+type workers = table.CachedMap[state.WorkerID, *state.Worker]
 
 // unusedKey returns a key that no index contains.
 func unusedKey(key reflect.Type) reflect.Value {
@@ -94,16 +90,13 @@ func indexDamages(name, expectedProblem string) []damage {
 // changes it by calling how.
 func damageTaskRun(which func(t *state.TaskRun) bool, how func(t *state.TaskRun)) func(v state.View) {
 	return func(v state.View) {
-		all := fsm.TableOf[taskRuns](v, "tasks")
-		for _, t := range all.Values() {
-			if which(t) {
-				n := *t
-				how(&n)
-				all.Set(t.ID, &n)
-				return
+		fsm.EditRunRecords(v, "task", func(t *state.TaskRun) bool {
+			isChosen := which(t)
+			if isChosen {
+				how(t)
 			}
-		}
-		panic("there is no such task run")
+			return isChosen
+		})
 	}
 }
 
@@ -165,10 +158,10 @@ func isWait(x *state.DurableStep) bool { return x.Kind == state.StepWait }
 // damageRun returns a function that damages a state. It changes the first run by calling how.
 func damageRun(how func(r *state.Run)) func(v state.View) {
 	return func(v state.View) {
-		all := fsm.TableOf[runs](v, "runs")
-		r := *all.Values()[0]
-		how(&r)
-		all.Set(r.ID, &r)
+		fsm.EditRunRecords(v, "run", func(r *state.Run) bool {
+			how(r)
+			return true
+		})
 	}
 }
 
@@ -204,11 +197,12 @@ func damages() []damage {
 		{"a holder of another epoch", "is held at epoch 7 by worker", damageTaskRun(isRunningWithSlots, func(t *state.TaskRun) { t.Epoch = 7 })},
 		{"a holder that is lost", "whose lease is lost at epoch 1", damageWorker("one", func(w *state.Worker) { w.Lease.State = state.LeaseLost })},
 		{"a holder that is not the pinned worker", "of a run pinned HARD to ghost is held by", func(v state.View) {
-			all := fsm.TableOf[table.CachedMap[state.RunID, *state.Pin]](v, "pins")
-			for _, p := range all.Values() {
-				n := *p
-				n.Worker = "ghost"
-				all.Set(p.Run, &n)
+			for range *fsm.TableOf[int](v, "pinCount") {
+				fsm.EditRunRecords(v, "pin", func(p *state.Pin) bool {
+					wasWhole := p.Worker != "ghost"
+					p.Worker = "ghost"
+					return wasWhole
+				})
 			}
 		}},
 		{"an identity of another worker", "is that of worker nobody", func(v state.View) {
@@ -348,7 +342,6 @@ func damages() []damage {
 		{"pausedTasks", "paused task runs"},
 		{"bindingsOfWorkers", "bindings of workers"},
 		{"runsOfKeys", "runs with keys"},
-		{"storedResults", "stored results"},
 		{"topicsByAge", "expiring topics"},
 		{"stepEvents", "events of steps"},
 		{"unscopedEvents", "events without a scope"},

@@ -58,6 +58,10 @@ func runBesideWaitingParents(tb testing.TB, n int) func() {
 	b.registerWorkflow("family", limpetv1.Strategy_STRATEGY_HARD, []taskSpec{{name: "a"}})
 	b.registerWorkflow("w", 0, []taskSpec{{name: "a"}})
 	b.connectWorker("free", 1, "w:a")
+	run := func() { b.lead(reportCommand("completed", b.leadRun(&limpetv1.RunSpec{Workflow: "w"}), 0, "")) }
+	for range 1000 { // a change copies each level of the table of runs, so the table must have about the same depth for each n
+		run()
+	}
 	for i := range n / 10 {
 		worker := b.connectWorker(fmt.Sprint("full ", i), 10, "family:a")
 		parents := generate(10, func(int) string { return b.leadRun(&limpetv1.RunSpec{Workflow: "family"}) })
@@ -69,7 +73,7 @@ func runBesideWaitingParents(tb testing.TB, n int) func() {
 	if got := b.m.Peek().Counts().Parked; got != n {
 		tb.Fatalf("%d children wait, want %d", got, n)
 	}
-	return func() { b.lead(reportCommand("completed", b.leadRun(&limpetv1.RunSpec{Workflow: "w"}), 0, "")) }
+	return run
 }
 
 // runBesideRateLimitQueues completes a run with a rate limit that has n other queues. Each of them contains a task run

@@ -25,13 +25,8 @@ func TestTheLinesOfAllRunsHaveALimit(t *testing.T) {
 	}
 }
 
-// addTaskRuns adds n task runs to the state.
-func addTaskRuns(s *state.State, n int) {
-	tasks := TableOf[table.CachedMap[state.TaskRunID, *state.TaskRun]](s.View, "tasks")
-	for i := range n {
-		tasks.Set(state.TaskRunID(itoa(1<<30+i)), nil) // in the order of their IDs
-	}
-}
+// addTaskRuns makes the state count n more task runs.
+func addTaskRuns(s *state.State, n int) { *TableOf[int](s.View, "taskRunCount") += n }
 
 // The number of task runs is limited too. With only a limit for runs, two million runs could have 1,000 task runs each.
 func TestTaskRunsHaveALimit(t *testing.T) {
@@ -65,14 +60,14 @@ func TestMaxTaskRuns(t *testing.T) {
 func TestFinishedRunsAreRemovedEarly(t *testing.T) {
 	for name, c := range map[string]struct{ fill, more func(s *state.State) }{
 		"task runs": {func(s *state.State) { addTaskRuns(s, maxTaskRuns(s.View)/4*3) }, func(s *state.State) {
-			TableOf[table.CachedMap[state.TaskRunID, *state.TaskRun]](s.View, "tasks").Set("one more", nil)
+			addTaskRuns(s, 1)
 		}},
 		"task runs, of which a tenant has half": {func(s *state.State) {
 			s.SetTenant(&state.Tenant{ID: "one"})
 			s.SetTenant(&state.Tenant{ID: "two"})
 			addTaskRuns(s, maxTaskRuns(s.View)/4*3/2)
 		}, func(s *state.State) {
-			TableOf[table.CachedMap[state.TaskRunID, *state.TaskRun]](s.View, "tasks").Set("one more", nil)
+			addTaskRuns(s, 1)
 		}},
 		"payloads": {func(s *state.State) { *TableOf[int](s.View, "payloadBytes") = s.MaxLiveBytes() / 4 * 3 }, func(s *state.State) { *TableOf[int](s.View, "payloadBytes")++ }},
 		"lines":    {func(s *state.State) { *TableOf[int](s.View, "outputBytes") = state.MaxAllLineBytes / 4 * 3 }, func(s *state.State) { *TableOf[int](s.View, "outputBytes")++ }},

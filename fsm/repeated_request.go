@@ -49,17 +49,17 @@ func (m *Machine) storeResult(id string, res Result) {
 			r.Want, r.Hint = refusal.Stored()
 		}
 	}
-	s.SetStoredResult(r)
+	s.AddStoredResult(r)
 }
 
 func (m *Machine) removeOldResults() {
 	s := m.st
 	for range removalLimit(s.CountStoredResults() - maxStoredResults) {
-		r, ok := s.OldestStoredResult()
-		if !ok || s.Now().Sub(r.At) < storedResultAge(s.View) {
+		at, ok := s.OldestStoredResult()
+		if !ok || s.Now().Sub(at) < storedResultAge(s.View) {
 			return
 		}
-		s.DeleteStoredResult(r)
+		s.DeleteOldestStoredResult()
 	}
 }
 

@@ -53,8 +53,8 @@ func NextRemoval(v state.View) (at state.Instant, ok bool) {
 			at, ok = t, true
 		}
 	}
-	if r, found := v.OldestStoredResult(); found {
-		consider(r.At.Add(storedResultAge(v)))
+	if storedAt, found := v.OldestStoredResult(); found {
+		consider(storedAt.Add(storedResultAge(v)))
 	}
 	if r, found := v.OldestFinished(); found {
 		consider(r.FinishedAt.Add(runRetention(v)))

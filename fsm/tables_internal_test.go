@@ -28,6 +28,26 @@ func TableOf[T any](v state.View, name string) *T {
 	return (*T)(unsafe.Pointer(Table(v, name).UnsafeAddr()))
 }
 
+// EditRunRecords calls edit with a copy of each object in one field of the records of runs, such as "task". It stores the first
+// copy for which edit returns true, and updates no index. It panics if there is none.
+func EditRunRecords[T any](v state.View, field string, edit func(*T) bool) {
+	records := Table(v, "runRecords").Addr()
+	for _, id := range records.MethodByName("Keys").Call(nil)[0].Seq2() {
+		stored := records.MethodByName("Get").Call([]reflect.Value{id})[0]
+		record := reflect.New(stored.Type()).Elem()
+		record.Set(stored)
+		object := (**T)(record.FieldByName(field).Addr().UnsafePointer())
+		if *object == nil {
+			continue
+		}
+		if *object = new(**object); edit(*object) {
+			records.MethodByName("Set").Call([]reflect.Value{id, record})
+			return
+		}
+	}
+	panic("there is no such " + field)
+}
+
 // TableNames returns the names of the tables and derived fields whose type name starts with kind.
 func TableNames(v state.View, kind string) (out []string) {
 	t := allTables(v).Type()

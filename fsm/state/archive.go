@@ -31,10 +31,10 @@ type Archived struct {
 // Archive returns a run together with everything that belongs to it.
 func (v View) Archive(r *Run) *Archived {
 	a := &Archived{Run: r, Tasks: make([]*TaskRun, 0, len(r.Tasks))}
-	a.Pin, _ = tablesOf(v).pins.Get(r.ID)
+	a.Pin, _ = tablesOf(v).pins().Get(r.ID)
 	_, wrote := tablesOf(v).outputBytesOfRuns.Get(r.ID)
 	for _, id := range r.Tasks {
-		t, ok := tablesOf(v).tasks.Get(id)
+		t, ok := tablesOf(v).tasks().Get(id)
 		if !ok {
 			continue
 		}
@@ -197,17 +197,17 @@ func appendDecoded[T any, P codec.Pointer[T]](list []P, body []byte) ([]P, error
 // archived runs, so it must not be passed to fsm.Fork.
 func (v View) Past(list ...*Archived) View {
 	s := *tablesOf(v)
-	s.runs, s.tasks, s.pins = table.CachedMap[RunID, *Run]{}, table.CachedMap[TaskRunID, *TaskRun]{}, table.CachedMap[RunID, *Pin]{}
+	s.runRecords, s.runCount, s.taskRunCount, s.pinCount = table.CachedMap[string, runRecord]{}, 0, 0, 0
 	s.runOrder, s.logs, s.chunks = table.New[Seq, RunID](), table.New[string, *LogLine](), table.New[string, *Chunk]()
 	s.durableLogs, s.durableSteps = table.New[TaskRunID, *DurableLog](), table.New[string, *DurableStep]()
 	for _, a := range list {
-		s.runs.Set(a.Run.ID, a.Run)
+		s.runs().Set(a.Run.ID, a.Run)
 		s.runOrder.Set(a.Run.Seq, a.Run.ID)
 		for _, t := range a.Tasks {
-			s.tasks.Set(t.ID, t)
+			s.tasks().Set(t.ID, t)
 		}
 		if a.Pin != nil {
-			s.pins.Set(a.Pin.Run, a.Pin)
+			s.pins().Set(a.Pin.Run, a.Pin)
 		}
 		for _, l := range a.Logs {
 			s.logs.Set(l.Key(), l)

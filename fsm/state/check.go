@@ -22,7 +22,6 @@ func (v View) Check() []string {
 	c.checkRuns()
 	c.checkClaims()
 	c.checkBatches()
-	c.checkStoredResults()
 	c.checkTotalSizes()
 	return c.problems
 }
@@ -46,7 +45,7 @@ func (c *checker) addBreach(invariant, format string, args ...any) {
 func (c *checker) checkTaskRuns() {
 	s := c.v
 	waiting, parked, held, listening, borrowing, restless, grouped, evicted := 0, 0, 0, 0, 0, 0, 0, 0
-	tablesOf(s).tasks.Scan(func(_ TaskRunID, t *TaskRun) bool {
+	tablesOf(s).tasks().Scan(func(_ TaskRunID, t *TaskRun) bool {
 		if bad := t.Events().OrderError(); bad != "" {
 			c.addProblem("events of task run %s: %s", t.ID, bad)
 		}
@@ -76,7 +75,7 @@ func (c *checker) checkTaskRuns() {
 				checkTaskIndexed(c, t, "affectedByLoss", tablesOf(s).affectedByLoss, k)
 			}
 		case t.Status == Queued:
-			if _, ok := tablesOf(s).pins.Get(t.Run); ok {
+			if _, ok := tablesOf(s).pins().Get(t.Run); ok {
 				parked++
 				k, _ := s.parkedTaskKeyOf(t)
 				checkTaskIndexed(c, t, "parked", tablesOf(s).parked, k)
@@ -149,7 +148,7 @@ func (c *checker) checkTenants() {
 		}
 		return true
 	})
-	tablesOf(s).runs.Scan(func(_ RunID, r *Run) bool {
+	tablesOf(s).runs().Scan(func(_ RunID, r *Run) bool {
 		u := used[r.Tenant]
 		u.Runs, u.Tasks = u.Runs+1, u.Tasks+len(r.Tasks)
 		if !r.Status.Final() {
@@ -158,9 +157,9 @@ func (c *checker) checkTenants() {
 		used[r.Tenant] = u
 		return true
 	})
-	tablesOf(s).tasks.Scan(func(_ TaskRunID, t *TaskRun) bool {
+	tablesOf(s).tasks().Scan(func(_ TaskRunID, t *TaskRun) bool {
 		u := used[t.Tenant]
-		if r, ok := tablesOf(s).runs.Get(t.Run); ok && !r.Status.Final() {
+		if r, ok := tablesOf(s).runs().Get(t.Run); ok && !r.Status.Final() {
 			u.Bytes += t.taskPayloadBytes()
 		}
 		used[t.Tenant] = u
@@ -295,12 +294,12 @@ func (c *checker) checkWorkers() {
 func (c *checker) checkTotalSizes() {
 	s := c.v
 	payload, lines, runs := 0, 0, map[VersionID]int{}
-	tablesOf(s).runs.Scan(func(_ RunID, r *Run) bool {
+	tablesOf(s).runs().Scan(func(_ RunID, r *Run) bool {
 		payload += r.runPayloadBytes()
 		runs[r.Version]++
 		return true
 	})
-	tablesOf(s).tasks.Scan(func(_ TaskRunID, t *TaskRun) bool {
+	tablesOf(s).tasks().Scan(func(_ TaskRunID, t *TaskRun) bool {
 		payload += t.taskPayloadBytes()
 		return true
 	})
@@ -370,7 +369,7 @@ func (c *checker) checkSchedules(used map[TenantID]Usage) {
 func (c *checker) checkRuns() {
 	s := c.v
 	final, children := 0, 0
-	tablesOf(s).runs.Scan(func(_ RunID, r *Run) bool {
+	tablesOf(s).runs().Scan(func(_ RunID, r *Run) bool {
 		if r.ParentTaskRun != "" {
 			children++
 			if _, ok := tablesOf(s).childRuns.Get(childRunKey{r.ParentTaskRun, r.ID}); !ok {
@@ -389,18 +388,4 @@ func (c *checker) checkRuns() {
 	if children != tablesOf(s).childRuns.Len() {
 		c.addProblem("indexes: runs with a parent %d/%d (true/indexed)", children, tablesOf(s).childRuns.Len())
 	}
-}
-
-// checkStoredResults checks that the same results are found by ID and by age.
-func (c *checker) checkStoredResults() {
-	s := tablesOf(c.v)
-	if s.storedResults.Len() != s.storedResultsByAge.Len() {
-		c.addProblem("indexes: stored results %d/%d (by ID/by age)", s.storedResults.Len(), s.storedResultsByAge.Len())
-	}
-	s.storedResultsByAge.Scan(func(_ Seq, r *StoredResult) bool {
-		if found, _ := c.v.StoredResult(r.ID); found != r {
-			c.addProblem("indexes: the result of request %x is not in \"storedResults\"", r.ID)
-		}
-		return true
-	})
 }

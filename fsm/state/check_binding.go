@@ -38,7 +38,7 @@ func (c *checker) checkBindings(used map[TenantID]Usage) {
 		return true
 	})
 	runs := 0
-	s.runs.Scan(func(_ RunID, r *Run) bool {
+	s.runs().Scan(func(_ RunID, r *Run) bool {
 		if k := keyRunEntryOf(r); k.run != "" {
 			runs++
 			countKey(k.key)

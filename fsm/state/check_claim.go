@@ -10,7 +10,7 @@ import (
 func (c *checker) checkClaims() {
 	s, entries, at, heads := tablesOf(c.v), 0, map[string]limitstate.Counts{}, map[claimIndexEntry]bool{}
 	s.claims.Scan(func(id limitstate.ClaimID, x *limitstate.Claim) bool {
-		if r, ok := s.runs.Get(x.Run); !ok || r.Status.Final() {
+		if r, ok := s.runs().Get(x.Run); !ok || r.Status.Final() {
 			c.addProblem("I15: claim %s is of run %s, which has ended", id, x.Run)
 		}
 		if x.Hard {
@@ -71,7 +71,7 @@ func (c *checker) checkClaims() {
 	if len(s.pendingChanges) > 0 {
 		c.addProblem("indexes: %d keys, workers and claims were not looked at", len(s.pendingChanges))
 	}
-	s.tasks.Scan(func(id TaskRunID, t *TaskRun) bool {
+	s.tasks().Scan(func(id TaskRunID, t *TaskRun) bool {
 		if t.WantsWorker() && t.WaitsForLimit != (c.v.BlockingClaim(t) != nil) {
 			c.addProblem("I15: task run %s may not go to a worker: %t, and its claims say %t", id, t.WaitsForLimit, !t.WaitsForLimit)
 		}
@@ -83,7 +83,7 @@ func (c *checker) checkClaims() {
 func (c *checker) checkBatches() {
 	again := &State{c.v.Clone().View}
 	tablesOf(again.View).batches = nil
-	tablesOf(c.v).tasks.Scan(func(_ TaskRunID, t *TaskRun) bool {
+	tablesOf(c.v).tasks().Scan(func(_ TaskRunID, t *TaskRun) bool {
 		switch {
 		case t.Batch == nil:
 		case t.Status == Queued && !t.WaitsForLimit:

@@ -35,7 +35,7 @@ func (c *checker) checkStoredKeys(used map[TenantID]Usage) {
 	if total != s.storedTotal {
 		c.addProblem("sizes: stored keys %+v/%+v (true/counted)", total, s.storedTotal)
 	}
-	s.runs.Scan(func(id RunID, r *Run) bool {
+	s.runs().Scan(func(id RunID, r *Run) bool {
 		if r.IsTimerCall() && !r.Status.Final() {
 			if k, ok := c.v.StoredKey(r.Sticky.ID); !ok || !slices.ContainsFunc(k.Timers, func(t KeyTimer) bool { return t.Run == id }) {
 				c.addProblem("run %s is unfinished, although its timer %q is gone", id, r.Sticky.Timer)

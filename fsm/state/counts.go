@@ -9,7 +9,7 @@ type RunCounts [Skipped + 1]int
 //
 //go:noinline
 func (v View) CountRuns(t TenantID) (out RunCounts) {
-	tablesOf(v).runs.Scan(func(_ RunID, r *Run) bool {
+	tablesOf(v).runs().Scan(func(_ RunID, r *Run) bool {
 		if r.Tenant == t {
 			out[r.Status]++
 		}
@@ -30,7 +30,7 @@ type PinCount struct {
 //go:noinline
 func (v View) CountPins(t TenantID) (out []PinCount) {
 	tablesOf(v).pinnedRuns.Scan(func(k pinKey) bool {
-		p, ok := tablesOf(v).pins.Get(k.run)
+		p, ok := tablesOf(v).pins().Get(k.run)
 		if !ok || p.Tenant != t {
 			return true
 		}
@@ -54,7 +54,7 @@ func (v View) CountPins(t TenantID) (out []PinCount) {
 //go:noinline
 func (v View) RunsBefore(place Seq, visit func(*Run) bool) {
 	each := func(_ Seq, id RunID) bool {
-		r, ok := tablesOf(v).runs.Get(id)
+		r, ok := tablesOf(v).runs().Get(id)
 		return !ok || visit(r)
 	}
 	if place == 0 {
@@ -71,7 +71,7 @@ func (v View) RunsBefore(place Seq, visit func(*Run) bool) {
 func (v View) PinsAfter(w WorkerID, r RunID, visit func(*Pin) bool) {
 	after := pinKey{w, r}
 	tablesOf(v).pinnedRuns.Ascend(after, func(k pinKey) bool {
-		p, ok := tablesOf(v).pins.Get(k.run)
+		p, ok := tablesOf(v).pins().Get(k.run)
 		return k == after || !ok || visit(p)
 	})
 }

@@ -117,7 +117,7 @@ func FuzzArchived(f *testing.F) {
 		f.Fatal(err)
 	}
 	few := 8
-	tablesOf(s.View).runs.Scan(func(_ RunID, r *Run) bool {
+	tablesOf(s.View).runs().Scan(func(_ RunID, r *Run) bool {
 		f.Add(s.Archive(r).Encode(nil))
 		few--
 		return few > 0

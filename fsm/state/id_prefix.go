@@ -10,14 +10,14 @@ const maxPrefixMatches = 2
 //
 //go:noinline
 func (v View) RunsWithPrefix(t TenantID, prefix string) []*Run {
-	return findByPrefix(tablesOf(v).runs.Ascend, RunID(prefix), func(r *Run) bool { return r.Tenant == t })
+	return findByPrefix(tablesOf(v).runs().Ascend, RunID(prefix), func(r *Run) bool { return r.Tenant == t })
 }
 
 // TaskRunsWithPrefix returns up to two task runs of a tenant whose IDs begin with prefix.
 //
 //go:noinline
 func (v View) TaskRunsWithPrefix(t TenantID, prefix string) []*TaskRun {
-	return findByPrefix(tablesOf(v).tasks.Ascend, TaskRunID(prefix), func(x *TaskRun) bool { return x.Tenant == t })
+	return findByPrefix(tablesOf(v).tasks().Ascend, TaskRunID(prefix), func(x *TaskRun) bool { return x.Tenant == t })
 }
 
 func findByPrefix[K ~string, V any](ascend func(K, func(K, *V) bool), prefix K, ours func(*V) bool) (out []*V) {

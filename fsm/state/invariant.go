@@ -52,7 +52,7 @@ func (v View) Breaches(from BreachCursor, steps int) (found []Breach, next Breac
 		next.Worker = ""
 	}
 	left = steps
-	tablesOf(v).runs.Ascend(from.Run, func(id RunID, r *Run) bool {
+	tablesOf(v).runs().Ascend(from.Run, func(id RunID, r *Run) bool {
 		if id == from.Run {
 			return true
 		}
@@ -80,7 +80,7 @@ func (v View) checkHolder(t *TaskRun, say func(invariant, format string, args ..
 	if w.Lease.State == LeaseLost || w.Lease.Epoch != t.Epoch {
 		say("I4", "task run %s is held at epoch %d by worker %s, whose lease is %s at epoch %d", t.ID, t.Epoch, w.ID, w.Lease.State, w.Lease.Epoch)
 	}
-	if p, ok := tablesOf(v).pins.Get(t.Run); ok && p.Strategy == definition.StrategyHard && p.Worker != t.Worker {
+	if p, ok := tablesOf(v).pins().Get(t.Run); ok && p.Strategy == definition.StrategyHard && p.Worker != t.Worker {
 		say("I2", "task run %s of a run pinned HARD to %s is held by %s", t.ID, p.Worker, t.Worker)
 	}
 	v.checkKeyHolder(t, say)
@@ -114,7 +114,7 @@ func (v View) checkSlots(w *Worker, say func(invariant, format string, args ...a
 func (v View) checkRunStatus(r *Run, say func(invariant, format string, args ...any)) {
 	open := int32(0)
 	for _, t := range r.Tasks {
-		if x, ok := tablesOf(v).tasks.Get(t); !ok || !x.Status.Final() {
+		if x, ok := tablesOf(v).tasks().Get(t); !ok || !x.Status.Final() {
 			open++
 		}
 	}

@@ -109,7 +109,7 @@ func (v View) eachPaused(w WorkflowID, yield func(*TaskRun) bool) {
 		if k.workflow != w {
 			return false
 		}
-		t, ok := tablesOf(v).tasks.Get(k.task)
+		t, ok := tablesOf(v).tasks().Get(k.task)
 		return !ok || yield(t)
 	})
 }
@@ -224,7 +224,7 @@ func (c *checker) checkWorkflows() {
 		}
 		return true
 	})
-	s.tasks.Scan(func(_ TaskRunID, t *TaskRun) bool {
+	s.tasks().Scan(func(_ TaskRunID, t *TaskRun) bool {
 		if t.Status == Queued && t.Paused {
 			paused++
 			checkTaskIndexed(c, t, "pausedTasks", s.pausedTasks, c.v.pausedKeyOf(t))

@@ -108,14 +108,14 @@ func (s *State) indexPin(p *Pin, lives bool) {
 // SetPin stores the pin of a run and moves its queued task runs to the matching queues. If p is nil, it deletes the
 // pin.
 func (s *State) SetPin(run RunID, p *Pin) {
-	old, had := tablesOf(s.View).pins.Get(run)
+	old, had := tablesOf(s.View).pins().Get(run)
 	if had && p != nil && old.Worker == p.Worker && old.Strategy == p.Strategy {
-		tablesOf(s.View).pins.Set(run, p) // the worker is the same, so the queues don't change
+		tablesOf(s.View).pins().Set(run, p) // the worker is the same, so the queues don't change
 		return
 	}
-	r, _ := tablesOf(s.View).runs.Get(run)
+	r, _ := tablesOf(s.View).runs().Get(run)
 	for _, id := range r.Tasks {
-		if t, ok := tablesOf(s.View).tasks.Get(id); ok && t.Status == Queued {
+		if t, ok := tablesOf(s.View).tasks().Get(id); ok && t.Status == Queued {
 			s.leaveQueue(t)
 		}
 	}
@@ -123,13 +123,13 @@ func (s *State) SetPin(run RunID, p *Pin) {
 		s.indexPin(old, false)
 	}
 	if p == nil {
-		tablesOf(s.View).pins.Delete(run)
+		tablesOf(s.View).pins().Delete(run)
 	} else {
-		tablesOf(s.View).pins.Set(run, p)
+		tablesOf(s.View).pins().Set(run, p)
 		s.indexPin(p, !r.Status.Final())
 	}
 	for _, id := range r.Tasks {
-		if t, ok := tablesOf(s.View).tasks.Get(id); ok && t.Status == Queued {
+		if t, ok := tablesOf(s.View).tasks().Get(id); ok && t.Status == Queued {
 			s.enterQueue(t)
 		}
 	}

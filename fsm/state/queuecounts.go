@@ -80,7 +80,7 @@ func (v View) OldestInClass(class string) Instant {
 		if !ok || k.class != class {
 			return since
 		}
-		if t, ok := tablesOf(v).tasks.Get(k.task); ok {
+		if t, ok := tablesOf(v).tasks().Get(k.task); ok {
 			since = min(since, t.QueuedAt)
 		}
 		from = k.priority + 1
@@ -92,7 +92,7 @@ func (v View) eachWaiter(class string, yield func(*TaskRun) bool) {
 		if k.class != class {
 			return false
 		}
-		t, ok := tablesOf(v).tasks.Get(k.task)
+		t, ok := tablesOf(v).tasks().Get(k.task)
 		return !ok || yield(t)
 	})
 }
@@ -121,7 +121,7 @@ func (v View) TaskRuns() iter.Seq[*TaskRun] {
 }
 
 func (v View) eachTaskRun(yield func(*TaskRun) bool) {
-	tablesOf(v).tasks.Scan(func(_ TaskRunID, t *TaskRun) bool { return yield(t) })
+	tablesOf(v).tasks().Scan(func(_ TaskRunID, t *TaskRun) bool { return yield(t) })
 }
 
 // CountHeld returns the number of task runs that a worker holds. It does not visit them.

@@ -100,7 +100,7 @@ func (v View) eachParked(w WorkerID, hard bool, yield func(*TaskRun) bool) {
 			if k.worker != w || k.list != l {
 				return false
 			}
-			t, ok := tablesOf(v).tasks.Get(k.task)
+			t, ok := tablesOf(v).tasks().Get(k.task)
 			on = !ok || yield(t)
 			return on
 		})
@@ -210,6 +210,6 @@ func (v View) HasFree(p *Profile) (found bool) {
 // Wishes returns the labels that a task run requires or prefers. Labels from the trigger replace the labels of the
 // task.
 func (v View) Wishes(t *TaskRun) []LabelWish {
-	r, _ := tablesOf(v).runs.Get(t.Run)
+	r, _ := tablesOf(v).runs().Get(t.Run)
 	return v.WishesOf(v.Task(t), r)
 }

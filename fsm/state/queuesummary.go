@@ -46,7 +46,7 @@ func (v View) eachQueueSummary(maxFirst int, yield func(QueueSummary) bool) {
 	}
 	add := func(id TaskRunID) {
 		if l.Count++; len(l.First) < maxFirst {
-			if t, ok := tablesOf(v).tasks.Get(id); ok {
+			if t, ok := tablesOf(v).tasks().Get(id); ok {
 				l.First = append(l.First, t)
 			}
 		}
@@ -112,7 +112,7 @@ func (v View) eachWorkerPins(maxPins int, yield func(WorkerPins) bool) {
 			at, count, looked, hard = k.worker, 0, 0, 0
 		}
 		if count++; looked < maxPins {
-			if p, ok := tablesOf(v).pins.Get(k.run); ok {
+			if p, ok := tablesOf(v).pins().Get(k.run); ok {
 				if looked++; p.Strategy == definition.StrategyHard {
 					hard++
 				}
@@ -175,7 +175,7 @@ func (v View) TasksOf(r *Run) []*TaskRun {
 func (v View) EndedAfter(after RunEnd, limit int) (out []*Run) {
 	k := timedObjectKey{after.At, string(after.Run)}
 	tablesOf(v).finishedRuns.Ascend(k, func(x timedObjectKey) bool {
-		if r, ok := tablesOf(v).runs.Get(RunID(x.id)); ok && x != k {
+		if r, ok := tablesOf(v).runs().Get(RunID(x.id)); ok && x != k {
 			out = append(out, r)
 		}
 		return len(out) < limit
@@ -194,7 +194,7 @@ const maxOldestWaitQueues = 2000
 func (v View) OldestWait() (since Instant, waits bool) {
 	looked := 0
 	look := func(id TaskRunID) bool {
-		if t, ok := tablesOf(v).tasks.Get(id); ok && (!waits || t.QueuedAt < since) {
+		if t, ok := tablesOf(v).tasks().Get(id); ok && (!waits || t.QueuedAt < since) {
 			since, waits = t.QueuedAt, true
 		}
 		looked++

@@ -220,7 +220,7 @@ func (v View) OldestFinished() (*Run, bool) {
 
 // SetRun stores a run. The caller must not change it afterwards.
 func (s *State) SetRun(r *Run) {
-	old, had := tablesOf(s.View).runs.Set(r.ID, r)
+	old, had := tablesOf(s.View).runs().Set(r.ID, r)
 	if !had {
 		r.class = classOfLabels(r.Labels)
 		tablesOf(s.View).runOrder.Set(r.Seq, r.ID)
@@ -240,7 +240,7 @@ func (s *State) SetRun(r *Run) {
 			tablesOf(s.View).finishedRuns.Delete(timedObjectKey{old.FinishedAt, string(r.ID)})
 			s.addLiveUsage(r.Tenant, 1, s.payloadBytesWithTasks(r))
 		}
-		if p, ok := tablesOf(s.View).pins.Get(r.ID); ok {
+		if p, ok := tablesOf(s.View).pins().Get(r.ID); ok {
 			s.indexPin(p, !over)
 		}
 	}
@@ -260,7 +260,7 @@ func (s *State) DeleteRun(r *Run) *Archived {
 	s.addUsage(r.Tenant, Usage{Runs: -1, Tasks: -len(r.Tasks)})
 	for _, t := range r.Tasks {
 		size += s.deleteDurableLog(t)
-		tablesOf(s.View).tasks.Delete(t)
+		tablesOf(s.View).tasks().Delete(t)
 		s.DeleteChildKeys(t, nil)
 		if len(a.Logs)+len(a.Chunks) > 0 {
 			s.deleteOutput(t)
@@ -286,10 +286,10 @@ func (s *State) DeleteRun(r *Run) *Archived {
 		}
 	}
 	tablesOf(s.View).outputBytesOfRuns.Delete(id)
-	tablesOf(s.View).pins.Delete(id)
+	tablesOf(s.View).pins().Delete(id)
 	tablesOf(s.View).runOrder.Delete(r.Seq)
 	tablesOf(s.View).indexChildRun(r, false)
-	tablesOf(s.View).runs.Delete(id)
+	tablesOf(s.View).runs().Delete(id)
 	s.changeRunCount(r.Version, -1)
 	return a
 }

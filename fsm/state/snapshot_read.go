@@ -116,10 +116,7 @@ func (s *State) rebuild() {
 	tablesOf(s.View).payloadBytes += s.childKeyBytes()
 	s.rebuildBindings()
 	s.rebuildRuns()
-	tablesOf(s.View).storedResults.Scan(func(_ string, r *StoredResult) bool {
-		tablesOf(s.View).storedResultsByAge.Set(r.Seq, r)
-		return true
-	})
+	tablesOf(s.View).storedResults.rebuild()
 	tablesOf(s.View).versions.Scan(func(_ VersionID, v *Version) bool {
 		s.indexIdleVersion(v)
 		return true
@@ -141,8 +138,8 @@ func (s *State) rebuild() {
 	})
 	s.rebuildTopics()
 	s.rebuildStoredKeys()
-	tablesOf(s.View).pins.Scan(func(id RunID, p *Pin) bool {
-		if r, ok := tablesOf(s.View).runs.Get(id); ok && !r.Status.Final() {
+	tablesOf(s.View).pins().Scan(func(id RunID, p *Pin) bool {
+		if r, ok := tablesOf(s.View).runs().Get(id); ok && !r.Status.Final() {
 			tablesOf(s.View).pinnedRuns.Set(pinKey{p.Worker, id})
 		}
 		return true
@@ -152,7 +149,7 @@ func (s *State) rebuild() {
 		s.joinProfile(w)
 		return true
 	})
-	tablesOf(s.View).tasks.Scan(func(_ TaskRunID, t *TaskRun) bool {
+	tablesOf(s.View).tasks().Scan(func(_ TaskRunID, t *TaskRun) bool {
 		tablesOf(s.View).payloadBytes += t.taskPayloadBytes()
 		if s.hasLiveRun(t) {
 			s.addLiveUsage(t.Tenant, 0, t.taskPayloadBytes())
@@ -213,7 +210,7 @@ func (s *State) rebuildRuns() {
 		s.setTimer(TenantTimer, t.SweepAt, string(id))
 		return true
 	})
-	tablesOf(s.View).runs.Scan(func(id RunID, r *Run) bool {
+	tablesOf(s.View).runs().Scan(func(id RunID, r *Run) bool {
 		tablesOf(s.View).runOrder.Load(r.Seq, id)
 		tablesOf(s.View).indexChildRun(r, true)
 		s.changeRunCount(r.Version, 1)

@@ -26,11 +26,9 @@ type tables struct {
 	workflows       table.Map[WorkflowID, *Workflow]
 	versions        table.CachedMap[VersionID, *Version]
 	workers         table.CachedMap[WorkerID, *Worker]
-	runs            table.CachedMap[RunID, *Run]
-	tasks           table.CachedMap[TaskRunID, *TaskRun]
-	pins            table.CachedMap[RunID, *Pin]
+	runRecords      table.CachedMap[string, runRecord] // runs, task runs and pins; see the methods of these names
 	runsByDedupeKey table.Map[string, RunID]
-	storedResults   table.Trie[string, *StoredResult]
+	storedResults   resultTable
 	events          table.Map[string, *Event]
 	cases           table.Map[string, *Case]
 	logs            table.Map[string, *LogLine]
@@ -68,7 +66,6 @@ type tables struct {
 	workflowsBySpelling  table.Map[string, WorkflowID] // workflows that are only found by the exact spelling, because another name differs only in case
 	runOrder             table.Map[Seq, RunID]
 	childRuns            table.Index[childRunKey] // runs by their parent task run
-	storedResultsByAge   table.Map[Seq, *StoredResult]
 	finishedRuns         table.Index[timedObjectKey]
 	lostWorkers          table.Index[timedObjectKey] // lost workers, ordered by the time at which they are deleted
 	expiringRevocations  table.Index[timedObjectKey] // revocations, by the expiry of their tokens
@@ -134,6 +131,8 @@ type tables struct {
 
 	scopedEventBytes int // the part of eventBytes that belongs to events with a scope
 
+	runCount, taskRunCount, pinCount int // numbers of the objects in runRecords
+
 	callerKeys int // number of keys in callerKeyPages
 
 	pausedWorkflows int // number of paused workflows
@@ -189,11 +188,9 @@ func (s *State) SetSettings(to settings.Settings) { tablesOf(s.View).settings = 
 //
 //go:noinline
 func (s *State) EnableCache() {
-	tablesOf(s.View).runs.EnableCache(true)
-	tablesOf(s.View).tasks.EnableCache(true)
+	tablesOf(s.View).runRecords.EnableCache(true)
 	tablesOf(s.View).versions.EnableCache(true)
 	tablesOf(s.View).workers.EnableCache(true)
-	tablesOf(s.View).pins.EnableCache(true)
 	tablesOf(s.View).claims.EnableCache(true)
 	tablesOf(s.View).bindings.EnableCache(true)
 }

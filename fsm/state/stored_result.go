@@ -42,27 +42,24 @@ func (r *StoredResult) Fields(c *codec.Codec) {
 // StoredResult returns the stored result of the call with an ID.
 //
 //go:noinline
-func (v View) StoredResult(id string) (*StoredResult, bool) { return tablesOf(v).storedResults.Get(id) }
+func (v View) StoredResult(id string) (*StoredResult, bool) { return tablesOf(v).storedResults.get(id) }
 
 // CountStoredResults returns the number of stored results.
 //
 //go:noinline
-func (v View) CountStoredResults() int { return tablesOf(v).storedResultsByAge.Len() }
+func (v View) CountStoredResults() int { return tablesOf(v).storedResults.Len() }
 
-// OldestStoredResult returns the oldest stored result.
-func (v View) OldestStoredResult() (*StoredResult, bool) {
-	_, r, ok := tablesOf(v).storedResultsByAge.Min()
-	return r, ok
-}
+// OldestStoredResult returns the time of the oldest stored result.
+//
+//go:noinline
+func (v View) OldestStoredResult() (Instant, bool) { return tablesOf(v).storedResults.oldestTime() }
 
-// SetStoredResult stores the result of a call. The state must have no result with the same ID.
-func (s *State) SetStoredResult(r *StoredResult) {
-	tablesOf(s.View).storedResults.Set(r.ID, r)
-	tablesOf(s.View).storedResultsByAge.Set(r.Seq, r)
-}
+// AddStoredResult stores the result of the current command. The state must have no result with the same ID.
+//
+//go:noinline
+func (s *State) AddStoredResult(r *StoredResult) { tablesOf(s.View).storedResults.add(r) }
 
-// DeleteStoredResult deletes the result of a call.
-func (s *State) DeleteStoredResult(r *StoredResult) {
-	tablesOf(s.View).storedResultsByAge.Delete(r.Seq)
-	tablesOf(s.View).storedResults.Delete(r.ID)
-}
+// DeleteOldestStoredResult deletes the oldest stored result, which must exist.
+//
+//go:noinline
+func (s *State) DeleteOldestStoredResult() { tablesOf(s.View).storedResults.deleteOldest() }

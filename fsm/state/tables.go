@@ -32,20 +32,20 @@ var tableInfos = []tableInfo{ //nolint:gochecknoglobals // a table that is never
 	objectTableInfo(kindWorkflow, func(t *tables) *table.Map[WorkflowID, *Workflow] { return &t.workflows }, func(w *Workflow) WorkflowID { return w.ID }),
 	cachedTableInfo(kindVersion, func(t *tables) *table.CachedMap[VersionID, *Version] { return &t.versions }, func(v *Version) VersionID { return v.ID }),
 	cachedTableInfo(kindWorker, func(t *tables) *table.CachedMap[WorkerID, *Worker] { return &t.workers }, func(w *Worker) WorkerID { return w.ID }),
-	cachedTableInfo(kindRun, func(t *tables) *table.CachedMap[RunID, *Run] { return &t.runs }, func(r *Run) RunID {
+	columnTableInfo(kindRun, (*tables).runs, func(r *Run) RunID {
 		if len(r.Tasks) == 1 && string(r.Tasks[0]) == string(r.ID) {
 			r.Tasks[0] = TaskRunID(r.ID) // the two IDs are equal, so they can share memory
 		}
 		return r.ID
 	}),
-	cachedTableInfo(kindTaskRun, func(t *tables) *table.CachedMap[TaskRunID, *TaskRun] { return &t.tasks }, func(t *TaskRun) TaskRunID {
+	columnTableInfo(kindTaskRun, (*tables).tasks, func(t *TaskRun) TaskRunID {
 		if string(t.Run) == string(t.ID) {
 			t.Run = RunID(t.ID)
 		}
 		return t.ID
 	}),
-	cachedTableInfo(kindPin, func(t *tables) *table.CachedMap[RunID, *Pin] { return &t.pins }, func(p *Pin) RunID { return p.Run }),
-	trieTableInfo(kindRequest, func(t *tables) *table.Trie[string, *StoredResult] { return &t.storedResults }, func(r *StoredResult) string { return r.ID }),
+	columnTableInfo(kindPin, (*tables).pins, func(p *Pin) RunID { return p.Run }),
+	storedResultTableInfo(),
 	childTableInfo(),
 	objectTableInfo(kindEvent, func(t *tables) *table.Map[string, *Event] { return &t.events }, func(e *Event) string { return e.ID }),
 	objectTableInfo(kindCase, func(t *tables) *table.Map[string, *Case] { return &t.cases }, (*Case).key),
@@ -71,7 +71,6 @@ var tableInfos = []tableInfo{ //nolint:gochecknoglobals // a table that is never
 	mapTableInfo(func(t *tables) *table.Map[string, WorkflowID] { return &t.workflowsByName }),
 	mapTableInfo(func(t *tables) *table.Map[string, WorkflowID] { return &t.workflowsBySpelling }),
 	mapTableInfo(func(t *tables) *table.Map[Seq, RunID] { return &t.runOrder }),
-	mapTableInfo(func(t *tables) *table.Map[Seq, *StoredResult] { return &t.storedResultsByAge }),
 	mapTableInfo(func(t *tables) *table.Map[string, WorkerID] { return &t.workersByIdentity }),
 	mapTableInfo(func(t *tables) *table.Map[WorkerID, parkedTaskCounts] { return &t.parkedCounts }),
 	mapTableInfo(func(t *tables) *table.Map[WorkerID, struct{}] { return &t.workersToVisit }),
@@ -80,6 +79,7 @@ var tableInfos = []tableInfo{ //nolint:gochecknoglobals // a table that is never
 	mapTableInfo(func(t *tables) *table.Map[RunID, int] { return &t.outputBytesOfRuns }),
 	mapTableInfo(func(t *tables) *table.Map[VersionID, int] { return &t.runsOfVersions }),
 	mapTableInfo(func(t *tables) *table.Map[TenantID, Usage] { return &t.usage }),
+	{make: func(*tables) {}, clone: func(from, to *tables) { to.runRecords = from.runRecords.Clone() }},
 	{make: func(*tables) {}, clone: func(from, to *tables) { to.claimCounts = from.claimCounts.Clone() }},
 
 	setTableInfo(func(t *tables) *table.Index[timedObjectKey] { return &t.finishedRuns }, lessTimedObject),
@@ -159,29 +159,50 @@ func mapTableInfo[K cmp.Ordered, V any](at func(*tables) *table.Map[K, V]) table
 
 // objectTableInfo returns the tableInfo of a replicated table. kind identifies its objects in snapshots, at returns the
 // field, and key returns the key of an object.
-func objectTableInfo[K cmp.Ordered, T any, P codec.Pointer[T]](kind byte, at func(*tables) *table.Map[K, P], key func(P) K) tableInfo {
+func objectTableInfo[K cmp.Ordered, T any, P codec.Pointer[T]](kind byte, at func(*tables) *table.Map[K, *T], key func(P) K) tableInfo {
 	r := mapTableInfo(at)
 	r.kind = kind
-	r.scan = func(t *tables, visit recordVisitor) error { return scanTable(at(t).Scan, kind, visit) }
+	r.scan = func(t *tables, visit recordVisitor) error { return scanTable[K, T, P](at(t).Scan, kind, visit) }
 	r.load = func(t *tables, c *codec.Codec, body []byte) error { return decodeInto(c, at(t).Load, body, key) }
 	return r
 }
 
 // trieTableInfo is like objectTableInfo for a table that is a trie.
-func trieTableInfo[K ~string, T any, P codec.Pointer[T]](kind byte, at func(*tables) *table.Trie[K, P], key func(P) K) tableInfo {
+func trieTableInfo[K ~string, T any, P codec.Pointer[T]](kind byte, at func(*tables) *table.Trie[K, *T], key func(P) K) tableInfo {
 	return tableInfo{
 		make:  func(*tables) {},
 		clone: func(from, to *tables) { *at(to) = at(from).Clone() },
 		kind:  kind,
-		scan:  func(t *tables, visit recordVisitor) error { return scanTable(at(t).Scan, kind, visit) },
+		scan:  func(t *tables, visit recordVisitor) error { return scanTable[K, T, P](at(t).Scan, kind, visit) },
 		load:  func(t *tables, c *codec.Codec, body []byte) error { return decodeInto(c, at(t).Set, body, key) },
 	}
 }
 
 // cachedTableInfo returns the tableInfo of a replicated table with a cache.
-func cachedTableInfo[K ~string, T any, P codec.Pointer[T]](kind byte, at func(*tables) *table.CachedMap[K, P], key func(P) K) tableInfo {
-	r := trieTableInfo(kind, func(t *tables) *table.Trie[K, P] { return &at(t).Trie }, key)
+func cachedTableInfo[K ~string, T any, P codec.Pointer[T]](kind byte, at func(*tables) *table.CachedMap[K, *T], key func(P) K) tableInfo {
+	r := trieTableInfo(kind, func(t *tables) *table.Trie[K, *T] { return &at(t).Trie }, key)
 	r.clone = func(from, to *tables) { *at(to) = at(from).Clone() }
+	return r
+}
+
+// columnTableInfo returns the tableInfo of one kind of objects in the records of runs. The records have their own row.
+func columnTableInfo[K ~string, T any, P codec.Pointer[T]](kind byte, at func(*tables) runColumn[K, T], key func(P) K) tableInfo {
+	return tableInfo{
+		make:  func(*tables) {},
+		clone: func(_, _ *tables) {},
+		kind:  kind,
+		scan:  func(t *tables, visit recordVisitor) error { return scanTable[K, T, P](at(t).Scan, kind, visit) },
+		load:  func(t *tables, c *codec.Codec, body []byte) error { return decodeInto(c, at(t).Set, body, key) },
+	}
+}
+
+// storedResultTableInfo returns the tableInfo of the stored results of requests.
+func storedResultTableInfo() tableInfo {
+	r := trieTableInfo(kindRequest, func(t *tables) *table.Trie[string, *StoredResult] { return &t.storedResults.recent },
+		func(r *StoredResult) string { return r.ID })
+	r.make = func(t *tables) { t.storedResults = newResultTable() }
+	r.clone = func(from, to *tables) { to.storedResults = from.storedResults.clone() }
+	r.scan = func(t *tables, visit recordVisitor) error { return scanTable(t.storedResults.scan, kindRequest, visit) }
 	return r
 }
 
@@ -210,17 +231,17 @@ func childTableInfo() tableInfo {
 }
 
 // scanTable calls visit for each object of a table, in key order. scan is the method Scan of the table.
-func scanTable[K any, V codec.Object](scan func(func(K, V) bool), kind byte, visit recordVisitor) error {
+func scanTable[K, T any, P codec.Pointer[T]](scan func(func(K, *T) bool), kind byte, visit recordVisitor) error {
 	var err error
-	scan(func(_ K, o V) bool {
-		err = visit(kind, o)
+	scan(func(_ K, o *T) bool {
+		err = visit(kind, P(o))
 		return err == nil
 	})
 	return err
 }
 
 // decodeInto decodes one object and adds it to its table with the method add. Snapshots store objects in key order.
-func decodeInto[K, T any, P codec.Pointer[T]](c *codec.Codec, add func(K, P) (P, bool), body []byte, key func(P) K) error {
+func decodeInto[K, T any, P codec.Pointer[T]](c *codec.Codec, add func(K, *T) (*T, bool), body []byte, key func(P) K) error {
 	o := P(new(T))
 	if err := c.Decode(body, o); err != nil {
 		return err

@@ -189,7 +189,7 @@ func (v View) WishesOf(def *definition.Task, r *Run) []LabelWish {
 
 // SetTaskRun stores a task run. The caller must not change it afterwards.
 func (s *State) SetTaskRun(t *TaskRun) {
-	old, had := tablesOf(s.View).tasks.Set(t.ID, t)
+	old, had := tablesOf(s.View).tasks().Set(t.ID, t)
 	more := t.taskPayloadBytes()
 	if had {
 		more -= old.taskPayloadBytes()

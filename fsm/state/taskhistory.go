@@ -32,7 +32,7 @@ func (s *State) AddTaskEvents(t *TaskRun, events ...taskevent.Event) {
 		e := &events[i]
 		e.Attempt, e.Wall, e.Text = t.Attempt, tablesOf(s.View).stamp.Wall, refusal.Clip(e.Text, refusal.MaxText)
 	}
-	r, _ := tablesOf(s.View).runs.Get(t.Run)
+	r, _ := tablesOf(s.View).runs().Get(t.Run)
 	t.Past = t.Past.Add(min(maxTaskEvents, max(minTaskEvents, maxRunEvents/len(r.Tasks))), events...)
 }
 

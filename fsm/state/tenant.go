@@ -231,7 +231,7 @@ func (v View) LiveBytes() int { return tablesOf(v).liveBytes }
 func (s *State) payloadBytesWithTasks(r *Run) int {
 	n := r.runPayloadBytes()
 	for _, id := range r.Tasks {
-		if t, ok := tablesOf(s.View).tasks.Get(id); ok {
+		if t, ok := tablesOf(s.View).tasks().Get(id); ok {
 			n += t.taskPayloadBytes() + s.durableBytes(id)
 		}
 	}
@@ -240,7 +240,7 @@ func (s *State) payloadBytesWithTasks(r *Run) int {
 
 // hasLiveRun reports whether the run of a task run has not ended.
 func (s *State) hasLiveRun(t *TaskRun) bool {
-	r, ok := tablesOf(s.View).runs.Get(t.Run)
+	r, ok := tablesOf(s.View).runs().Get(t.Run)
 	return ok && !r.Status.Final()
 }
 
@@ -279,7 +279,7 @@ func (v View) NextLiveRuns(match func(*Run) bool, from Seq, maxTasks, maxRuns in
 			return false
 		}
 		next = at + 1
-		if r, ok := tablesOf(v).runs.Get(id); ok && !r.Status.Final() && match(r) {
+		if r, ok := tablesOf(v).runs().Get(id); ok && !r.Status.Final() && match(r) {
 			found, maxTasks = append(found, r), maxTasks-int(r.Open)
 		}
 		return true

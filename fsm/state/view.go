@@ -127,7 +127,7 @@ func (v View) eachWorker(yield func(*Worker) bool) {
 }
 
 // Run returns a run by its ID.
-func (v View) Run(id RunID) (*Run, bool) { return tablesOf(v).runs.Get(id) }
+func (v View) Run(id RunID) (*Run, bool) { return tablesOf(v).runs().Get(id) }
 
 // Runs iterates over all runs in the order of their creation, or in reverse order if newestFirst is true.
 func (v View) Runs(newestFirst bool) iter.Seq[*Run] {
@@ -136,7 +136,7 @@ func (v View) Runs(newestFirst bool) iter.Seq[*Run] {
 
 func (v View) eachRun(newestFirst bool, yield func(*Run) bool) {
 	visit := func(_ Seq, id RunID) bool {
-		r, ok := tablesOf(v).runs.Get(id)
+		r, ok := tablesOf(v).runs().Get(id)
 		return !ok || yield(r)
 	}
 	if newestFirst {
@@ -147,7 +147,7 @@ func (v View) eachRun(newestFirst bool, yield func(*Run) bool) {
 }
 
 // TaskRun returns a task run by its ID.
-func (v View) TaskRun(id TaskRunID) (*TaskRun, bool) { return tablesOf(v).tasks.Get(id) }
+func (v View) TaskRun(id TaskRunID) (*TaskRun, bool) { return tablesOf(v).tasks().Get(id) }
 
 // Assignments iterates over the task runs that a worker holds, ordered by ID.
 func (v View) Assignments(w WorkerID) iter.Seq[*TaskRun] {
@@ -159,7 +159,7 @@ func (v View) eachAssignment(w WorkerID, yield func(*TaskRun) bool) {
 		if k.worker != w {
 			return false
 		}
-		t, ok := tablesOf(v).tasks.Get(k.task)
+		t, ok := tablesOf(v).tasks().Get(k.task)
 		return !ok || yield(t)
 	})
 }
@@ -176,7 +176,7 @@ func (v View) eachAssignedAttempt(w WorkerID, yield func(TaskRunID, int32) bool)
 }
 
 // Pin returns the pin of a run. Finished runs keep their pins.
-func (v View) Pin(r RunID) (*Pin, bool) { return tablesOf(v).pins.Get(r) }
+func (v View) Pin(r RunID) (*Pin, bool) { return tablesOf(v).pins().Get(r) }
 
 // Pins iterates over the pins of live runs, ordered by worker and run.
 func (v View) Pins() iter.Seq[*Pin] {
@@ -185,7 +185,7 @@ func (v View) Pins() iter.Seq[*Pin] {
 
 func (v View) eachPin(yield func(*Pin) bool) {
 	tablesOf(v).pinnedRuns.Scan(func(k pinKey) bool {
-		p, ok := tablesOf(v).pins.Get(k.run)
+		p, ok := tablesOf(v).pins().Get(k.run)
 		return !ok || yield(p)
 	})
 }
@@ -200,7 +200,7 @@ func (v View) eachPinOf(w WorkerID, yield func(*Pin) bool) {
 		if k.worker != w {
 			return false
 		}
-		p, ok := tablesOf(v).pins.Get(k.run)
+		p, ok := tablesOf(v).pins().Get(k.run)
 		return !ok || yield(p)
 	})
 }
@@ -230,7 +230,7 @@ type Counts struct {
 // Counts returns the sizes of the tables, in constant time.
 func (v View) Counts() Counts {
 	return Counts{
-		Runs: tablesOf(v).runs.Len(), LiveRuns: tablesOf(v).runs.Len() - tablesOf(v).finishedRuns.Len(), TaskRuns: tablesOf(v).tasks.Len(),
+		Runs: tablesOf(v).runs().Len(), LiveRuns: tablesOf(v).runs().Len() - tablesOf(v).finishedRuns.Len(), TaskRuns: tablesOf(v).tasks().Len(),
 		Queued: tablesOf(v).waiting.Len(), Parked: tablesOf(v).parked.Len(), Held: tablesOf(v).heldTasks.Len(), Evicted: tablesOf(v).evictedTasks,
 		Workers: tablesOf(v).workers.Len(), Workflows: tablesOf(v).workflows.Len(), Pins: tablesOf(v).pinnedRuns.Len(), Timers: tablesOf(v).timers.Len(),
 		Cases: tablesOf(v).cases.Len(), Definitions: tablesOf(v).definitionBytes, Registrations: tablesOf(v).workerBytes,
