@@ -69,11 +69,16 @@ func (m *meter) yieldNow() bool {
 // spend counts steps. It ends the evaluation with a panic if the limit is exceeded or yield returns
 // false.
 func (m *meter) spend(steps int) {
-	m.stepsLeft -= steps
-	m.sinceYield += steps
-	if m.stepsLeft < 0 || m.sinceYield >= stepsPerYield && !m.yieldNow() {
+	if !m.trySpend(steps) {
 		panic(errTooCostly) // the CEL library returns the panic as the error of the evaluation
 	}
+}
+
+// trySpend is like spend, but returns false if the evaluation must end.
+func (m *meter) trySpend(steps int) bool {
+	m.stepsLeft -= steps
+	m.sinceYield += steps
+	return m.stepsLeft >= 0 && (m.sinceYield < stepsPerYield || m.yieldNow())
 }
 
 // decorate wraps a part of a compiled expression, so that its steps are counted.

@@ -315,8 +315,11 @@ func (e *Evaluator) eval(text string, output []byte, event *Event) (ref.Val, err
 		return nil, err
 	}
 	if len(output) == 0 {
-		if value, ok := e.readPlainField(text, event); ok {
+		if value, steps, ok := e.readPlainField(text, event); ok {
 			e.payload, e.metadata = cachedJSON{}, cachedJSON{} // EarlierKey must not read the values of another event
+			if !e.meter.trySpend(steps) {
+				return nil, errTooCostly
+			}
 			return types.String(value), nil
 		}
 	}

@@ -9,7 +9,9 @@ import (
 // Most keys are one field of the input. Each call of a class evaluates input.key for its sticky key, and string(input.key)
 // for its limit. Decoding the whole input costs far more than finding this field, so the evaluator scans the text
 // instead. The scan gives up in every case in which the general evaluation might fail or return something else, so
-// results, errors and counted steps are the same.
+// results, errors and steps are the same, apart from [Result.SetupSteps].
+//
+// Many expressions can read one event. So an event is scanned for only one field, and not after it was decoded.
 
 const (
 	// plainFieldSteps is the number of steps that the general evaluation counts for a variable and one field.
@@ -25,30 +27,26 @@ type plainField struct {
 	value             string
 }
 
-// readPlainField returns the result of a valid expression like input.key or string(input.key), if the field is a string
-// without escapes. It returns false if the expression needs the general evaluation.
-func (e *Evaluator) readPlainField(text string, event *Event) (string, bool) {
+// readPlainField returns the result and the steps of a valid expression like input.key or string(input.key), if the field
+// is a string without escapes. It returns false if the expression needs the general evaluation.
+func (e *Evaluator) readPlainField(text string, event *Event) (value string, steps int, ok bool) {
 	name, isConverted := plainFieldName(text)
-	if name == "" || e.scope != Keys || len(event.Filter) > 0 {
-		return "", false
+	isDecoded := isSameSlice(e.payload.raw, event.Payload)
+	if name == "" || e.scope != Keys || len(event.Filter) > 0 || isDecoded {
+		return "", 0, false
 	}
 	last := &e.lastField
-	if last.name != name || !isSameSlice(last.payload, event.Payload) || !isSameSlice(last.metadata, event.Metadata) {
-		value, ok := e.scanEvent(name, event)
-		if !ok {
-			return "", false
+	if !isSameSlice(last.payload, event.Payload) || !isSameSlice(last.metadata, event.Metadata) {
+		if value, ok = e.scanEvent(name, event); !ok {
+			return "", 0, false
 		}
 		*last = plainField{name: name, payload: event.Payload, metadata: event.Metadata, value: value}
 	}
-	steps := plainFieldSteps
+	steps = plainFieldSteps
 	if isConverted {
 		steps += textSteps(len(last.value))
 	}
-	if steps > e.meter.stepsLeft {
-		return "", false
-	}
-	e.meter.stepsLeft -= steps
-	return last.value, true
+	return last.value, steps, last.name == name
 }
 
 // plainFieldName returns NAME for the expressions input.NAME and string(input.NAME), and "" for all others.

@@ -1,6 +1,7 @@
 package expression_test
 
 import (
+	"slices"
 	"strings"
 	"testing"
 
@@ -80,5 +81,38 @@ func TestPlainFieldDoesNotDecodeTheInput(t *testing.T) {
 	})
 	if got.Key != "k" || n > 20 {
 		t.Errorf("got %+v with %v allocations, want the key k with up to 20", got, n)
+	}
+}
+
+// An event can trigger many workflows, and no limit counts the steps for reading its payload.
+func TestManyExpressionsReadAPayloadAtMostTwice(t *testing.T) {
+	payload := `{"key":"k","id":"i","n":7,"text":"` + strings.Repeat("x", 1000) + `"}`
+	for _, texts := range [][]string{{"input.key", "input.key + input.id"}, {"input.key", "input.id"}, {"input.n"}} {
+		e, reads := newKeyEvaluator(t), 0
+		for _, text := range texts {
+			e.Evaluate(text, nil, nil, 100) // compiles the expression
+		}
+		e.YieldTo(func() bool { reads++; return true }) // called before each read of a long value
+		event := &expression.Event{Payload: []byte(payload)}
+		for _, text := range slices.Repeat(texts, 5) {
+			if got := e.EvaluateStickyKey(text, event, 100); got.Fault != expression.FaultNone {
+				t.Fatalf("%s: got %+v", text, got)
+			}
+		}
+		if reads > 2 {
+			t.Errorf("%q read the payload %d times, want at most one scan and one decoding", texts, reads)
+		}
+	}
+}
+
+func TestManyPlainFieldsYield(t *testing.T) {
+	e, event := newKeyEvaluator(t), &expression.Event{Payload: []byte(`{"key":"k"}`)}
+	got := e.Evaluate("input.key", nil, event, 100)
+	e.YieldTo(func() bool { return false })
+	for steps := 0; steps < 256 && got.Fault == expression.FaultNone; steps += got.Steps {
+		got = e.Evaluate("input.key", nil, event, 100)
+	}
+	if got.Fault != expression.FaultCostly {
+		t.Errorf("got %+v after 256 steps, want yield to end the evaluation", got)
 	}
 }

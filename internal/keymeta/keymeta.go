@@ -109,8 +109,8 @@ func Worker(metadata []byte) string {
 type Entry struct{ Name, Value string }
 
 // Replace returns the metadata without the entries for which [IsEntry] is true, and with the given entries, whose names
-// must differ. The values of other entries stay as they are, except for white space. The
-// result is nil if no entry is left.
+// must be distinct and sorted. The values of other entries stay as they are, except for white space. The result is nil if
+// no entry is left.
 func Replace(metadata []byte, with []Entry) []byte {
 	if len(metadata) == 0 {
 		return encodeEntries(with)
