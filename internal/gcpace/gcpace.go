@@ -2,12 +2,12 @@
 //
 // The heap of a node is often small, but allocates a lot. With the default setting, the runtime
 // would collect it many times a second, which needs a fifth of the processor time. So a small heap
-// can grow by 400% before the next collection, up to a fixed size. The memory of a busy node is then
-// the same at most rates. A large heap can double, like by default, or grow by 150% while there is
+// can grow by 400% before the next collection, up to a fixed size. So the memory of a busy node hardly
+// depends on its rate of runs. A large heap can double, like by default, or grow by 150% while there is
 // enough memory.
 //
 // The collector's time for each allocated byte is inversely proportional to this percentage, whatever
-// the size of the heap. So a smaller live heap saves time until it is a fifth of the fixed size.
+// the size of the heap. Only live heaps below a fifth of the fixed size get the full 400%.
 package gcpace
 
 import (
@@ -21,7 +21,7 @@ import (
 )
 
 const (
-	// maxSmallHeap is the size up to which a heap can grow faster than a large one.
+	// maxSmallHeap is the size up to which a heap can grow by more than freeMemoryPercent.
 	maxSmallHeap = 368 << 20
 	// A small heap can grow by the memory of the process divided by heapGrowthDivisor, but at least by
 	// minHeapGrowth. It can grow by defaultHeapGrowth if the size of the memory is unknown.

@@ -28,3 +28,17 @@ func TestPoolRunsJobsAtOnceAndEndsItsGoroutines(t *testing.T) {
 		time.Sleep(poolLifetime)
 	})
 }
+
+func TestPoolKeepsAGoroutineForTheNextJob(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var pool goroutinePool
+		defer pool.empty()
+		pool.run(func() {})
+		synctest.Wait()
+		select {
+		case pool.jobs <- func() {}:
+		default:
+			t.Error("no goroutine waits for a job after the first job has ended")
+		}
+	})
+}
