@@ -21,7 +21,13 @@ const freeSuffix = "-free"
 // IsMethod reports whether the version has the shape of a method: the name CLASS.METHOD, one task named METHOD, and the
 // key of its input in the space CLASS.
 func (v *Version) IsMethod() bool {
-	return v.KeyExpression == MethodKeyExpression && len(v.Tasks) == 1 && !v.Tasks[0].Durable && v.Name == v.KeySpace+"."+v.Tasks[0].Name
+	if v.KeyExpression != MethodKeyExpression || len(v.Tasks) != 1 || v.Tasks[0].Durable {
+		return false
+	}
+	// Each call asks several times, so the parts of the name are compared without joining them.
+	rest, hasClass := strings.CutPrefix(v.Name, v.KeySpace)
+	method, hasDot := strings.CutPrefix(rest, ".")
+	return hasClass && hasDot && method == v.Tasks[0].Name
 }
 
 // FreedClass returns the class whose keys a workflow with this name would free. It returns false for other names.
