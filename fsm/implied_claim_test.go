@@ -115,3 +115,23 @@ func TestImpliedClaimsBehaveLikeStoredOnes(t *testing.T) {
 		}
 	})
 }
+
+func TestCallsTakeTurnsWithRunsOfAPlainKeyLimit(t *testing.T) {
+	for _, where := range []string{"task", "workflow"} {
+		given := "workflow old NONE a:timeout=1h;plain=" + where + workflowsInTurn + "worker one 5 c.a old\n"
+		playScenarios(t, []scenario{
+			{"the call comes second, with the limit on the " + where, given + `
+				trigger r1 old
+				trigger r2 c.a sticky=c/1
+				? r2.a => QUEUED attempt=0
+				complete r1.a
+				? r2.a => ASSIGNED...`},
+			{"the call comes first, with the limit on the " + where, given + `
+				trigger r1 c.a sticky=c/1
+				trigger r2 old
+				? r2.a => QUEUED attempt=0
+				complete r1.a
+				? r2.a => ASSIGNED...`},
+		})
+	}
+}

@@ -55,7 +55,7 @@ func (m *Machine) storeResult(id string, res Result) {
 func (m *Machine) removeOldResults() {
 	s := m.st
 	for range removalLimit(s.CountStoredResults() - maxStoredResults) {
-		at, ok := s.OldestStoredResult()
+		at, ok := s.OldestStoredResultTime()
 		if !ok || s.Now().Sub(at) < storedResultAge(s.View) {
 			return
 		}

@@ -53,7 +53,7 @@ func NextRemoval(v state.View) (at state.Instant, ok bool) {
 			at, ok = t, true
 		}
 	}
-	if storedAt, found := v.OldestStoredResult(); found {
+	if storedAt, found := v.OldestStoredResultTime(); found {
 		consider(storedAt.Add(storedResultAge(v)))
 	}
 	if r, found := v.OldestFinished(); found {

@@ -249,6 +249,15 @@ func (b *testCluster) registerWorkflow(name string, sticky limpetv1.Strategy, ta
 			}
 			def.Concurrency = []*limpetv1.Concurrency{limit}
 		}
+		if where := t.opts["plain"]; where != "" { // the limit of the key c/1 as release 0.0.3 stores it, without a key
+			limit := concurrencyLimit(definition.GroupRoundRobin, 1, "'1'")
+			limit.Name, limit.TenantScoped = limpetv1.StickyKeyPrefix+"c", true
+			if where == "task" {
+				td.Concurrency = []*limpetv1.Concurrency{limit}
+			} else {
+				def.Concurrency = []*limpetv1.Concurrency{limit}
+			}
+		}
 		if t.opts["stored"]+t.opts["unrecorded"]+t.opts["shared"] != "" {
 			def.ClassOptions = &limpetv1.ClassOptions{Stored: t.opts["stored"] != "", Unrecorded: t.opts["unrecorded"] != "", Shared: t.opts["shared"] != ""}
 		}

@@ -14,13 +14,15 @@ import (
 // When a second run joins the key, the first run's claim is stored before anything else happens, in the stage that it would
 // have reached; see [state.View.ClaimOfRun]. From then on, it is an ordinary claim.
 //
-// The invariant is: a run with an implied claim is the only unfinished run of its key. [state.View.Check] tests it. Runs
-// with other keys never ask for its place, because the limit's value of each run is its sticky key.
+// The invariant is: a run with an implied claim is the only unfinished run of its key. [state.View.Check] tests it. Other runs
+// don't ask for its place, because the limit's value of each run is its sticky key. That is not so for versions from before
+// sticky keys that have a limit with the same name. While the state has such a version, all claims are stored. Nodes don't
+// register new ones.
 
 // ImpliesClaim reports whether a new run of the version v needs no stored claim. The run must be stored already. If the
 // result is true, the caller queues its task run, and doesn't call [Limiter.RunCreated].
 func (l *Limiter) ImpliesClaim(r *state.Run, v *state.Version, verdict *limpetv1.Verdict) bool {
-	if !r.UsesKey() || !l.st.Has(feature.ImpliedClaims) || !v.HasOnlyKeyLimit() {
+	if !r.UsesKey() || !l.st.Has(feature.ImpliedClaims) || !v.HasOnlyKeyLimit() || l.st.HasPlainKeyLimits() {
 		return false
 	}
 	values := verdict.GetLimits()
@@ -38,6 +40,7 @@ func (l *Limiter) KeyJoined(key state.KeyID) {
 	c, _ := l.st.ClaimOfRun(first)
 	if c.Stage == limitstate.Idle {
 		l.advance(c, l.hasQueuedTask(c))
+		l.updateWaitsForLimit(c) // a replay with another expression can have given the place to a run of another key
 	} else {
 		l.st.SetClaim(c)
 	}

@@ -56,7 +56,7 @@ func (l *Limiter) RunCreated(r *state.Run, v *state.Version, verdict *limpetv1.V
 }
 
 // RunReplayed gives a replayed run a new claim if its end has deleted the old one. The run then counts as the newest.
-// r is the run before the replay.
+// r must be the run before the replay, because a reopened run without a stored claim seems to have an implied one.
 // If needsKeys is true, the caller must leave the task runs blocked: the limiter starts them when it has the keys.
 func (l *Limiter) RunReplayed(r *state.Run, v *state.Version) (needsKeys bool) {
 	c, ok := l.st.ClaimOfRun(r)

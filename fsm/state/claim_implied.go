@@ -1,6 +1,7 @@
 package state
 
 import (
+	"slices"
 	"strings"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
@@ -24,6 +25,19 @@ func (v *Version) HasOnlyKeyLimit() bool {
 	return isKeyLimit && len(task.Limits) == 0 && task.Batch == nil
 }
 
+// hasPlainKeyLimit reports whether the version has the limit of a space of sticky keys, but no sticky key. Nodes of release 0.0.3
+// have stored such versions.
+func (v *Version) hasPlainKeyLimit() bool {
+	return v.KeyExpression == "" && slices.ContainsFunc(v.Shared(), func(l definition.Limit) bool {
+		return strings.HasPrefix(l.Name, limpetv1.StickyKeyPrefix)
+	})
+}
+
+// HasPlainKeyLimits reports whether runs without a sticky key may ask for places at the limit of a key.
+//
+//go:noinline
+func (v View) HasPlainKeyLimits() bool { return tablesOf(v).plainKeyLimits > 0 }
+
 // HasImpliedClaim reports whether a run needs a place at the limit of its sticky key, but has no stored claim.
 func (v View) HasImpliedClaim(r *Run) bool {
 	if !r.UsesKey() || r.Status.Final() || !v.MustVersion(r.Version).HasOnlyKeyLimit() {
@@ -34,7 +48,7 @@ func (v View) HasImpliedClaim(r *Run) bool {
 }
 
 // ClaimOfRun returns the claim of a run to the limits of its workflow, whether it is stored or implied. An implied claim is
-// Idle until the first assignment of the run, and Holding from then on. The caller may change it.
+// Idle until the first assignment of the run, and Holding from then on.
 func (v View) ClaimOfRun(r *Run) (*limitstate.Claim, bool) {
 	if !v.HasImpliedClaim(r) {
 		return v.Claim(limitstate.RunClaim(r.ID))

@@ -26,7 +26,7 @@ type tables struct {
 	workflows       table.Map[WorkflowID, *Workflow]
 	versions        table.CachedMap[VersionID, *Version]
 	workers         table.CachedMap[WorkerID, *Worker]
-	runRecords      table.CachedMap[string, runRecord] // runs, task runs and pins; see the methods of these names
+	runRecords      table.CachedMap[string, runRecord] // see runs, tasks and pins in run_record.go
 	runsByDedupeKey table.Map[string, RunID]
 	storedResults   resultTable
 	events          table.Map[string, *Event]
@@ -134,6 +134,8 @@ type tables struct {
 	runCount, taskRunCount, pinCount int // numbers of the objects in runRecords
 
 	callerKeys int // number of keys in callerKeyPages
+
+	plainKeyLimits int // number of versions for which hasPlainKeyLimit is true
 
 	pausedWorkflows int // number of paused workflows
 

@@ -49,10 +49,10 @@ func (v View) StoredResult(id string) (*StoredResult, bool) { return tablesOf(v)
 //go:noinline
 func (v View) CountStoredResults() int { return tablesOf(v).storedResults.Len() }
 
-// OldestStoredResult returns the time of the oldest stored result.
+// OldestStoredResultTime returns the time of the oldest stored result.
 //
 //go:noinline
-func (v View) OldestStoredResult() (Instant, bool) { return tablesOf(v).storedResults.oldestTime() }
+func (v View) OldestStoredResultTime() (Instant, bool) { return tablesOf(v).storedResults.oldestTime() }
 
 // AddStoredResult stores the result of the current command. The state must have no result with the same ID.
 //

@@ -19,6 +19,7 @@ import (
 //
 // Results are deleted in the order of their age. So the table only counts the deleted results of its oldest block, and
 // drops the block after the last one. A search asks each block, whose Bloom filter nearly always answers with one read.
+// Snapshots and hashes pay for this: they must sort and decode all results.
 //
 // Where the blocks begin depends on the node's history, so no rule, snapshot or hash may depend on it.
 type resultTable struct {
@@ -161,7 +162,7 @@ func (t *resultTable) scan(visit func(string, *StoredResult) bool) {
 	}
 }
 
-// Values returns all results in the order of their request IDs.
+// Values returns all results in the order of their request IDs. Tests use it to compare tables, whatever their blocks.
 func (t *resultTable) Values() (all []*StoredResult) {
 	t.scan(func(_ string, r *StoredResult) bool {
 		all = append(all, r)

@@ -46,3 +46,15 @@ func countIfChanged(t *tables, field int, do func(*tables)) int {
 func isTrie(table reflect.Type) bool {
 	return strings.HasPrefix(table.Name(), "Trie[") || strings.HasPrefix(table.Name(), "CachedMap[")
 }
+
+func TestEachKindOfRecordHasOneRow(t *testing.T) {
+	seen := map[byte]int{}
+	for i := range tableInfos {
+		seen[tableInfos[i].kind]++
+	}
+	for kind := byte(kindKey); kind <= kindAudit; kind++ {
+		if seen[kind] != 1 {
+			t.Errorf("records of kind %d have %d rows, want 1", kind, seen[kind])
+		}
+	}
+}

@@ -63,7 +63,7 @@ func (s *State) DeleteVersion(v *Version) {
 	if w, ok := s.WorkflowByID(v.Workflow); ok && w.Latest == v.ID {
 		s.unindexLatestVersion(w, v)
 	}
-	s.addDefinitionSize(v, -1)
+	s.countVersion(v, -1)
 	tablesOf(s.View).versions.Delete(v.ID)
 	tablesOf(s.View).versionsByDefinition.Delete(definitionKey{v.Workflow, v.sum, v.ID})
 	tablesOf(s.View).idleVersions.Delete(timedObjectKey{Instant(v.CreatedWall), string(v.ID)})
@@ -80,14 +80,17 @@ func lessDefinition(a, b definitionKey) bool {
 	return cmp.Or(cmp.Compare(a.workflow, b.workflow), cmp.Compare(a.sum, b.sum), cmp.Compare(a.version, b.version)) < 0
 }
 
-// addDefinitionSize adds the size of a version to the totals if sign is 1, and subtracts it if sign is -1.
-func (s *State) addDefinitionSize(v *Version, sign int) {
+// countVersion adds a version to the totals if sign is 1, and subtracts it if sign is -1.
+func (s *State) countVersion(v *Version, sign int) {
+	if v.hasPlainKeyLimit() {
+		tablesOf(s.View).plainKeyLimits += sign
+	}
 	tablesOf(s.View).definitionBytes += sign * v.Cost()
 	s.addUsage(v.Tenant, Usage{DefinitionBytes: sign * v.Cost()})
 }
 
 func (s *State) indexVersion(v *Version) {
-	s.addDefinitionSize(v, 1)
+	s.countVersion(v, 1)
 	v.sum = definition.Sum(v.Definition)
 	tablesOf(s.View).versionsByDefinition.Set(definitionKey{v.Workflow, v.sum, v.ID})
 }
