@@ -164,18 +164,21 @@ class Method:
     def decode_argument(self, envelope: dict[str, Any]) -> Callable[[object], Coroutine[Any, Any, Any]]:
         """Returns a function that calls the method of an instance with the argument in an envelope."""
         value, parameter = envelope.get("input"), self._parameter
-        arguments = self._signature.bind_partial()
         if parameter is None:
             if value not in (None, {}):  # many HTTP clients send {} if they have no data
                 raise BadArgumentError(f"input is {value!r:.100}: must be absent, as {self.title} has no argument")
         elif "input" in envelope or parameter.default is parameter.empty:
             codec = self._codecs[0]
             try:
-                arguments.arguments[parameter.name] = codec.decode(value, envelope.get("hints") or {})
+                argument = codec.decode(value, envelope.get("hints") or {})
             except (ValueError, TypeError, LookupError, AttributeError, RecursionError) as error:
                 if value is not None or parameter.default is parameter.empty:
                     raise BadArgumentError(f"invalid argument of {self.title}: {_describe('input', error)}") from None
-        return lambda instance: getattr(instance, self.name)(*arguments.args, **arguments.kwargs)
+            else:
+                if parameter.kind is parameter.KEYWORD_ONLY:
+                    return lambda instance: getattr(instance, self.name)(**{parameter.name: argument})
+                return lambda instance: getattr(instance, self.name)(argument)
+        return lambda instance: getattr(instance, self.name)()
 
     def encode_result(self, result: Any) -> dict[str, Any]:
         """Returns the envelope of a result. It raises now for a result that would fail later, after `save`."""

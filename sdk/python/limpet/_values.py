@@ -36,6 +36,10 @@ _SEQUENCES = (list, tuple, deque)
 _CONTAINERS = (Mapping, *_SEQUENCES, set, frozenset)
 _UNKNOWN: Any = object()  # stands for the arrival of a value that only the receiver can judge
 
+# With options, json.dumps and json.loads would build these objects for each call.
+dump_compactly = json.JSONEncoder(ensure_ascii=False, separators=(",", ":")).encode
+_load_finite = json.JSONDecoder(parse_constant=lambda _: None).decode  # nodes refuse Infinity and NaN
+
 
 class ChangedValueError(ValueError):
     pass
@@ -51,10 +55,13 @@ class Codec:
 
     def __init__(self, annotation: Any, root: str) -> None:
         self._adapter = TypeAdapter[Any](annotation)
+        self._annotation = annotation
         self._root = root
 
     def encode(self, value: Any, *, must_be_valid: bool) -> Encoded:
         """Raises `ChangedValueError`, or `ValidationError` if the value must be valid and isn't."""
+        if self._is_own_json(value):
+            return Encoded(value, {})
         errors: list[Exception] = []
         for encoded in self._forms(value):
             if encoded.hints.get("plain") and not isinstance(errors[0], ChangedValueError):
@@ -69,6 +76,8 @@ class Codec:
         return first
 
     def decode(self, data: Any, hints: Hints) -> Any:
+        if not hints and self._is_own_json(data):
+            return data
         text = json.dumps(data)
         # pydantic's JSON can't express arbitrary bytes.
         if f'"{BYTES_MEMBER}"' in text and (with_bytes := json.loads(text, object_hook=_read_bytes)) != data:
@@ -84,6 +93,15 @@ class Codec:
             _mark_unset(value, "", unset)
         return value
 
+    def _is_own_json(self, value: Any) -> bool:
+        """Reports whether a value is a scalar that neither the annotation nor JSON can change or refuse."""
+        kind = type(value)
+        if self._annotation is not kind and self._annotation is not Any:
+            return False
+        if kind is str:
+            return bool(value.isascii())  # other text can have lone surrogates
+        return kind in _SCALARS and (value is None or value.bit_length() <= 64)
+
     def _forms(self, value: Any) -> Iterator[Encoded]:
         """Yields the usual JSON, and then other forms, such as those for models that can't read their own aliases."""
         yield (by_alias := self._dump(value, by_alias=True))
@@ -95,7 +113,7 @@ class Codec:
     def _dump(self, value: Any, *, by_alias: bool) -> Encoded:
         def dump(given: Any) -> Any:
             text = self._adapter.dump_json(given, by_alias=by_alias, round_trip=True, warnings=False)
-            return json.loads(text, parse_constant=lambda _: None)  # nodes refuse Infinity and NaN
+            return _load_finite(text.decode())
 
         # Placeholders show where the bytes are in the JSON, whatever the aliases are.
         hidden: dict[str, bytes] = {}
@@ -135,13 +153,13 @@ def encode_streamed(value: Any) -> tuple[str, bool]:
     if data is None:
         raise TypeError(f"can't stream {value!r:.100}: must be a text, or a JSON value other than None")
     is_json = not isinstance(data, str)
-    return _check_unicode(json.dumps(data, ensure_ascii=False, separators=(",", ":")) if is_json else data), is_json
+    return _check_unicode(dump_compactly(data) if is_json else data), is_json
 
 
 def encode_event(value: Any) -> str:
     """Returns the JSON of an event. Unlike a chunk, it can be None, and a text is a JSON string."""
     data = value if isinstance(value, str) else _streamed().encode(value, must_be_valid=True).json
-    return _check_unicode(json.dumps(data, ensure_ascii=False, separators=(",", ":")))
+    return _check_unicode(dump_compactly(data))
 
 
 def _check_unicode(text: str) -> str:

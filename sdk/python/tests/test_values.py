@@ -100,6 +100,11 @@ def echo_class(annotation, make=None):
 @pytest.mark.parametrize(
     ("annotation", "value"),
     [
+        (int, -5),
+        (int, 2**70),
+        (bool, True),
+        (str, "$limpet.bytes"),
+        (Any, None),
         (Deposit | Withdraw, Deposit(amount=5)),
         (Deposit | Tagged, Tagged(amount=5)),
         (Limits, Limits(max_tokens=500)),
@@ -158,6 +163,27 @@ async def test_annotation_can_ask_for_a_change(annotation, value, want):
     assert received == [want]
 
 
+async def test_argument_can_be_keyword_only_positional_only_or_absent():
+    app = limpet.App()
+
+    @app.stateful()
+    class Echo(limpet.Stateful):
+        async def named(self, *, value: int = 1) -> int:
+            return value
+
+        async def placed(self, value: int = 2, /) -> int:
+            return value
+
+    async with FakeCluster(app):
+        echo = Echo.key("k")
+        assert [await echo.named(value=5), await echo.named(), await echo.placed(6), await echo.placed()] == [
+            5,
+            1,
+            6,
+            2,
+        ]
+
+
 async def test_fields_that_nobody_has_set_stay_unset():
     app, echo, received = echo_class(list[Patch], [Patch(name=None), Patch(age=3)])
     async with FakeCluster(app):
@@ -174,6 +200,7 @@ async def test_fields_that_nobody_has_set_stay_unset():
         (Loose, Loose(x=math.inf), ".x is inf: must be a finite number"),
         (Login, Login(password="hunter2"), ".password is a secret"),
         (Scaled, Scaled(x=math.inf), ".x is inf: must be a finite number"),
+        (str, "\ud800", " can't be sent as JSON"),
         (Any, {"a": [math.nan]}, ".a.0 is nan"),
         (Any, {"a": object()}, ".a can't be sent as JSON"),
         (Any, {"$limpet.bytes": "AA=="}, " has the key $limpet.bytes"),
