@@ -24,8 +24,9 @@ from limpet._instances import FREE_RETRIES, Instances
 from limpet._key_state import Commit
 from limpet._stack import stack_of
 from limpet._task import Scope, current_scope
+from limpet._values import dump_compactly
 from limpet._wire import thread
-from limpet._wire.assignment import Assignment
+from limpet._wire.assignment import Assignment, DelayedStarts
 from limpet._wire.link import CANCEL, COMPLETED, FAILED, START, STARTED, Link
 from limpet._wire.messages import Message
 
@@ -52,7 +53,7 @@ class Target:
     instances: Instances
     method: Method | None
 
-    @property
+    @functools.cached_property
     def workflow(self) -> str:
         return f"{self.space}.{self.method.name.lower()}" if self.method else f"{self.space}-free"
 
@@ -132,7 +133,7 @@ class Attempt:
         nodes = self.executor.link.nodes
         if not nodes.accepts_hints:
             output = {"output": output["output"]}
-        text = json.dumps(output, ensure_ascii=False, separators=(",", ":"))
+        text = dump_compactly(output)
         if (size := len(text.encode())) > nodes.max_message:
             raise NonRetryableError(describe_too_large(size, f"max-message is {nodes.max_message}"))
         return text
@@ -162,6 +163,7 @@ class Executor:
         self.tasks: set[asyncio.Task[None]] = set()
         self.shared_tasks: set[asyncio.Task[None]] = set()
         self._targets = targets
+        self._starts = DelayedStarts(link)
         self._mailbox = thread.Mailbox(asyncio.get_running_loop())
         self._latest: dict[str, Attempt] = {}  # by task run; it belongs to the thread of the connections
         self._has_stopped = False
@@ -182,7 +184,8 @@ class Executor:
                 self.link.send_later(self.link.report(action, STARTED))
             self._mailbox.post(self._context.copy().run, lambda: self.bridge().execute(action))
             return
-        attempt = self._latest[action.task_run_external_id] = Attempt(self, Assignment(self.link, action), target)
+        attempt = Attempt(self, Assignment(self.link, self._starts, action), target)
+        self._latest[attempt.task_run_id] = attempt
         self._mailbox.post(self._start, attempt)
 
     async def cancel_ended_attempts(self) -> None:

@@ -3,6 +3,7 @@
 import asyncio
 import itertools
 import math
+import time
 from collections import deque
 from collections.abc import Callable, Coroutine
 from typing import Any
@@ -22,22 +23,54 @@ _CHUNK_BYTES = 14  # without the text
 _BATCH_CHUNKS = 1000
 
 
+class DelayedStarts:
+    """Reports the starts of the attempts that last longer than the delay. One timer serves all attempts of a worker."""
+
+    def __init__(self, link: Link) -> None:
+        self._link = link
+        self._due: dict[Assignment, float] = {}  # the earliest first
+        self._has_timer = False
+
+    def add(self, assignment: "Assignment") -> None:
+        self._due[assignment] = time.monotonic() + _START_DELAY_SECONDS
+        if not self._has_timer:
+            self._has_timer = True
+            asyncio.get_running_loop().call_later(_START_DELAY_SECONDS, self._report_due)
+
+    def discard(self, assignment: "Assignment") -> None:
+        self._due.pop(assignment, None)
+
+    def report_now(self, assignment: "Assignment") -> None:
+        """Does nothing if the start was reported or discarded before."""
+        if self._due.pop(assignment, None) is not None:
+            self._link.send_report(assignment.action, STARTED)
+
+    def _report_due(self) -> None:
+        now = time.monotonic()
+        for assignment, due in list(self._due.items()):
+            if due > now:
+                asyncio.get_running_loop().call_later(due - now, self._report_due)
+                return
+            self.report_now(assignment)
+        self._has_timer = False
+
+
 class Assignment:
     """The thread of the connections creates it. `add_text` and `finish` are for the thread of the method."""
 
-    def __init__(self, link: Link, action: Message) -> None:
+    def __init__(self, link: Link, starts: DelayedStarts, action: Message) -> None:
         self.action = action
         self.is_cancelled = False
         self.text_error = ""  # why the cluster has refused text
         self.next_index = itertools.count().__next__
         self.times = CallTimes()
         self._link = link
-        self._start_timer: asyncio.TimerHandle | None
-        self._start_timer = asyncio.get_running_loop().call_later(_START_DELAY_SECONDS, self._report_start)
+        self._starts = starts
         self._unsent: deque[tuple[int, str, bool]] = deque()
         self._sender: asyncio.Task[None] | None = None
-        self._has_reported = asyncio.Event()
+        self._has_reported: asyncio.Event | None = None  # only commits need it
         self._has_batches = True  # nodes of release 0.1.0 accept only single chunks
+        starts.add(self)
 
     def add_text(self, text: str, is_json: bool) -> None:
         self._unsent.append((self.next_index(), text, is_json))
@@ -51,35 +84,41 @@ class Assignment:
 
     def finish(self, kind: int | None, payload: str = "", commit: dict[str, Any] | None = None, **fields: Any) -> None:
         """Reports the end after all text. Without a kind, the attempt has been cancelled, and needs no report."""
-        self._link.post(lambda: self._link.send_later(self._report_end(kind, payload, commit, fields)))
+        self._link.post(self._end, kind, payload, commit, fields)
 
     def report_waiter(self) -> Callable[[], Coroutine[Any, Any, Any]]:
-        """Returns a function that waits until a node has answered the report of the end. It keeps no input alive."""
+        """Returns a function that waits until a node has answered the report of the end. Call it before `finish`.
+
+        The function keeps no input alive.
+        """
+        self._has_reported = self._has_reported or asyncio.Event()
         return self._has_reported.wait
 
-    def _report_start(self, *, is_needed: bool = True) -> None:
-        if self._start_timer:
-            self._start_timer.cancel()
-            self._start_timer = None
-            if is_needed:
-                self._link.send_later(self._link.report(self.action, STARTED))
+    def _end(self, kind: int | None, payload: str, commit: dict[str, Any] | None, fields: dict[str, Any]) -> None:
+        if kind == FAILED:
+            self._starts.report_now(self)
+        self._starts.discard(self)
+        if kind == COMPLETED and not (self._unsent or self._sender or self.text_error):
+            sent = self._link.send_report(self.action, kind, payload, self.times.as_header(), commit)
+        else:
+            sent = self._link.send_later(self._report_after_text(kind, payload, commit, fields))
+        if has_reported := self._has_reported:
+            sent.add_done_callback(lambda _: has_reported.set())
 
-    async def _report_end(
+    async def _report_after_text(
         self, kind: int | None, payload: str, commit: dict[str, Any] | None, fields: dict[str, Any]
     ) -> None:
-        self._report_start(is_needed=kind == FAILED)
         await self.flush()
         if kind == COMPLETED and self.text_error:
             kind, payload, fields = FAILED, mark_error(self.text_error), {"should_not_retry": True}
-        if kind == COMPLETED and commit is not None:
-            await self._link.commit(self.action, payload, commit, self.times.as_header())
+        if kind == COMPLETED:
+            await self._link.send_report(self.action, kind, payload, self.times.as_header(), commit)
         elif kind is not None:
             await self._link.report(self.action, kind, payload, self.times.as_header(), **fields)
-        self._has_reported.set()
 
     def _start_sender(self) -> None:
         if self._unsent and self._sender is None:
-            self._report_start()
+            self._starts.report_now(self)
             self._sender = spawn(self._send_text())
 
     async def _send_text(self) -> None:

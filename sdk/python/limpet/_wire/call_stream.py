@@ -4,7 +4,9 @@ import asyncio
 import enum
 import itertools
 import time
+from collections.abc import Callable
 
+from limpet import _log
 from limpet._wire.connection import Code, Connection, RpcError, Stream, StreamEndedError
 from limpet._wire.messages import Message, message_type, rpc
 from limpet._wire.thread import spawn
@@ -16,6 +18,9 @@ _MAX_FRAME_BYTES = 60_000
 _ENVELOPE_BYTES = 64
 # A node lets one stream send only 64 KiB for each round trip, so further calls are faster if they are separate.
 _MAX_UNSENT_BYTES = 128 << 10
+
+# Gets the StreamedAnswer of a call, or its error. It must not raise an exception.
+OnOutcome = Callable[[Message | RpcError], object]
 
 
 class Kind(enum.IntEnum):
@@ -35,7 +40,7 @@ class CallStream:
         self._accepts_text = False
         self._open_at = 0.0  # the earliest time for the next stream
         self._ids = itertools.count(1)
-        self._answers: dict[int, asyncio.Future[Message]] = {}
+        self._open_calls: dict[int, tuple[float, OnOutcome]] = {}  # with their start times, the oldest first
         self._frame = rpc("StreamCalls").request()
         self._frame_bytes = 0
 
@@ -47,28 +52,54 @@ class CallStream:
             return False
         return (
             len(request) <= _MAX_REQUEST_BYTES
-            and len(self._answers) < _MAX_OPEN_CALLS
+            and len(self._open_calls) < _MAX_OPEN_CALLS
             and len(self._stream.unsent) < _MAX_UNSENT_BYTES
             and (kind != Kind.TEXT or self._accepts_text)
         )
 
+    def longest_wait(self) -> float:
+        """Returns the age of the oldest call without an answer, in seconds."""
+        for began, _ in self._open_calls.values():
+            return time.monotonic() - began
+        return 0
+
     async def call(self, kind: Kind, request: bytes, incarnation: str, times: str) -> Message:
         """Makes a call that the stream accepts, and returns its StreamedAnswer."""
-        loop = asyncio.get_running_loop()
+        waiter: asyncio.Future[Message | RpcError] = asyncio.get_running_loop().create_future()
+
+        def wake(outcome: Message | RpcError) -> None:
+            if not waiter.cancelled():
+                waiter.set_result(outcome)
+
+        self.send(kind, request, incarnation, times, wake)
+        outcome = await waiter
+        if isinstance(outcome, RpcError):
+            raise outcome
+        return outcome
+
+    def send(self, kind: Kind, request: bytes, incarnation: str, times: str, on_outcome: OnOutcome) -> None:
+        """Like `call`, but it needs no task."""
         if self._frame_bytes + len(request) > _MAX_FRAME_BYTES:
             self._send_frame()
         if not self._frame_bytes:
-            loop.call_soon(self._send_frame)
+            asyncio.get_running_loop().call_soon(self._send_frame)
         times = times if self._accepts_text else ""  # older nodes would log a warning about the unknown field
         number = next(self._ids)
         self._frame.calls.add(id=number, kind=kind, request=request, incarnation=incarnation, call_times=times)
         self._frame_bytes += len(request) + len(times) + _ENVELOPE_BYTES
-        self._answers[number] = loop.create_future()
-        answer = await self._answers[number]
+        self._open_calls[number] = time.monotonic(), on_outcome
+
+    def _deliver(self, answer: Message) -> None:
+        if (call := self._open_calls.pop(answer.id, None)) is None:
+            return
+        _, on_outcome = call
         if answer.status:
             status = message_type("Status").FromString(answer.status)
-            raise RpcError(status.code, status.message)
-        return answer
+            on_outcome(RpcError(status.code, status.message))
+            return
+        for warning in answer.warnings:
+            _log.warn_once(warning)
+        on_outcome(answer)
 
     def _send_frame(self) -> None:
         frame, self._frame, self._frame_bytes = self._frame, rpc("StreamCalls").request(), 0
@@ -83,14 +114,12 @@ class CallStream:
             self._stream = stream
             while True:
                 for answer in method.response.FromString(await stream.receive()).answers:
-                    if (waiter := self._answers.pop(answer.id, None)) and not waiter.done():
-                        waiter.set_result(answer)
+                    self._deliver(answer)
         except RpcError as error:
             self._open_at = time.monotonic() + (60 if error.code == Code.UNIMPLEMENTED else 1)
-            self._stream, waiters, self._answers = None, self._answers, {}
+            self._stream, calls, self._open_calls = None, self._open_calls, {}
             self._send_frame()  # drops it
-            for waiter in waiters.values():
-                if not waiter.done():  # the outcome is unknown, whatever has ended the stream
-                    waiter.set_exception(StreamEndedError(f"the stream for calls has ended: {error.detail}"))
+            for _, on_outcome in calls.values():  # the outcome is unknown, whatever has ended the stream
+                on_outcome(StreamEndedError(f"the stream for calls has ended: {error.detail}"))
             if stream:
                 stream.close()

@@ -81,7 +81,7 @@ class Link:
         self.waits = Waits(lambda waits: self.call("ReportWaits", 0, waits=waits))
         self._settings = settings
         self._seen: tuple[set[object], set[object]] = set(), set()  # the newer and the older assignments
-        self._unsent: set[asyncio.Task[Any]] = set()  # reports and log lines
+        self._unsent: set[asyncio.Future[None]] = set()  # reports and log lines
         self._latest_logs: dict[str, asyncio.Task[None]] = {}  # the last unsent line of each task run
         self._unsent_logs = 0
 
@@ -142,20 +142,40 @@ class Link:
         task.add_done_callback(self._unsent.discard)
         return task
 
+    def send_report(
+        self, action: Message, kind: int, payload: str = "", times: str = "", commit: dict[str, Any] | None = None
+    ) -> asyncio.Future[None]:
+        """Reports a start or a completion. The future ends when a node has accepted or refused the report.
+
+        Only a report whose first try fails gets a task, which repeats it and handles a refusal.
+        """
+        if commit is None:
+            call_kind, request = Kind.REPORT, self._encode_report(action, kind, payload)
+        else:
+            call_kind, request = Kind.COMMIT, _encode_commit(action, payload, commit)
+        self._unsent.add(sent := asyncio.get_running_loop().create_future())
+
+        def finish(_: object = None) -> None:
+            self._unsent.discard(sent)
+            if not sent.done():
+                sent.set_result(None)
+
+        def end_try(has_succeeded: bool) -> None:
+            if has_succeeded or sent.cancelled():
+                finish()
+            elif commit is None:
+                self.send_later(self.report(action, kind, payload, times)).add_done_callback(finish)
+            else:
+                self.send_later(self._commit(action, payload, commit, times)).add_done_callback(finish)
+
+        self.nodes.try_quickly(call_kind, request, times, end_try)
+        return sent
+
     async def report(self, action: Message, kind: int, payload: str = "", times: str = "", **fields: Any) -> None:
         """Repeats a report until a node accepts or refuses it. `times` is the header limpet-call-times."""
         if kind == FAILED and (line := self._latest_logs.get(action.task_run_external_id)):
             await asyncio.wait([line], timeout=_LOG_WAIT_SECONDS)  # nodes refuse lines while a task waits for a retry
-        event = rpc("SendStepActionEvent").request(
-            worker_id=self.worker_id,
-            job_run_id=action.job_run_id,
-            task_run_external_id=action.task_run_external_id,
-            retry_count=action.retry_count,
-            event_type=kind,
-            event_payload=payload,
-            **fields,
-        )
-        request = event.SerializeToString()
+        request = self._encode_report(action, kind, payload, **fields)
         try:
             await self.nodes.call_quickly("SendStepActionEvent", Kind.REPORT, request, patience=math.inf, times=times)
         except ClusterError as error:
@@ -166,24 +186,6 @@ class Link:
                 await self.report(action, FAILED, reason, times, should_not_retry=True)
             else:
                 await self.report(action, kind, payload[: _ALWAYS_ACCEPTED_BYTES // 8] + " (cut off)", times, **fields)
-
-    async def commit(self, action: Message, output: str, commit: dict[str, Any], times: str) -> None:
-        """Like `report`, for the completion of a call of a stored class."""
-        request = (
-            rpc("CommitCall")
-            .request(
-                task_run_id=action.task_run_external_id,
-                attempt=action.retry_count,
-                proof=action.job_run_id,
-                output=output,
-                commit=commit,
-            )
-            .SerializeToString()
-        )
-        try:
-            await self.nodes.call_quickly("CommitCall", Kind.COMMIT, request, patience=math.inf, times=times)
-        except ClusterError as error:  # without a report, the attempt would last until its timeout
-            await self.report(action, FAILED, mark_error(f"the cluster has refused the commit: {error}"), times)
 
     async def load_state(self, task_run_id: str) -> tuple[str, str, dict[str, bytes]]:
         """Returns the version, the cursor and the fields of the state of a task run's key."""
@@ -245,6 +247,27 @@ class Link:
         for task in self._unsent:
             task.cancel()
 
+    def _encode_report(self, action: Message, kind: int, payload: str, **fields: Any) -> bytes:
+        event = rpc("SendStepActionEvent").request(
+            worker_id=self.worker_id,
+            job_run_id=action.job_run_id,
+            task_run_external_id=action.task_run_external_id,
+            retry_count=action.retry_count,
+            event_type=kind,
+            event_payload=payload,
+            **fields,
+        )
+        encoded: bytes = event.SerializeToString()
+        return encoded
+
+    async def _commit(self, action: Message, output: str, commit: dict[str, Any], times: str) -> None:
+        """Like `report`, for the completion of a call of a stored class."""
+        request = _encode_commit(action, output, commit)
+        try:
+            await self.nodes.call_quickly("CommitCall", Kind.COMMIT, request, patience=math.inf, times=times)
+        except ClusterError as error:  # without a report, the attempt would last until its timeout
+            await self.report(action, FAILED, mark_error(f"the cluster has refused the commit: {error}"), times)
+
     async def _register(self, offer: Offer) -> None:
         answer = await self.nodes.call(
             "Register",
@@ -304,6 +327,18 @@ class Link:
             self._unsent_logs -= 1
             if self._latest_logs.get(fields["task_run_external_id"]) is asyncio.current_task():
                 del self._latest_logs[fields["task_run_external_id"]]
+
+
+def _encode_commit(action: Message, output: str, commit: dict[str, Any]) -> bytes:
+    request = rpc("CommitCall").request(
+        task_run_id=action.task_run_external_id,
+        attempt=action.retry_count,
+        proof=action.job_run_id,
+        output=output,
+        commit=commit,
+    )
+    encoded: bytes = request.SerializeToString()
+    return encoded
 
 
 def _encode_labels(labels: Mapping[str, str | int]) -> Iterator[tuple[str, dict[str, str | int]]]:

@@ -81,13 +81,30 @@ class Nodes:
         async def attempt(connection: Connection) -> tuple[Message, bytes]:
             if (calls := self._calls.get(connection)) and calls.accepts(kind, request):
                 answer = await calls.call(kind, request, incarnation, times)
-                for warning in answer.warnings:
-                    _log.warn_once(warning)
                 return rpc(name).response.FromString(answer.response), answer.result
             headers = [("limpet-call-times", times)] if times else []
             return await self.call_separately(connection, name, request, incarnation, headers), b""
 
         return await self.retry(attempt, patience=patience, try_seconds=_TRY_SECONDS)
+
+    def try_quickly(self, kind: Kind, request: bytes, times: str, on_end: Callable[[bool], object]) -> None:
+        """Tries a call once in the call stream, and tells `on_end` whether it has succeeded.
+
+        It saves the task and the timer of `call_quickly`, which cost more than the call. `_watch` limits the wait.
+        """
+        connection = self._current
+        if connection is None or connection.closed.is_set() or not self._calls[connection].accepts(kind, request):
+            on_end(False)
+            return
+
+        def end(outcome: Message | RpcError) -> None:
+            self._end_use()
+            if isinstance(outcome, RpcError) and outcome.code in _RETRYABLE:
+                self._handle_failure(connection, outcome, 0)
+            on_end(not isinstance(outcome, RpcError))
+
+        self._users += 1
+        self._calls[connection].send(kind, request, "", times, end)
 
     async def call_separately(
         self, connection: Connection, name: str, request: bytes, incarnation: str = "", headers: Headers = ()
@@ -135,8 +152,7 @@ class Nodes:
                 pause = min(2 * pause, _MAX_PAUSE_SECONDS)
                 await asyncio.sleep(random.uniform(pause / 2, pause))
         finally:
-            self._users -= 1
-            self._last_use = time.monotonic()
+            self._end_use()
 
     async def describe(self) -> None:
         """Asks for the addresses and limits of the cluster. An error changes nothing."""
@@ -162,6 +178,10 @@ class Nodes:
             self._connecting.cancel()
         if self._current:
             self._current.close("the client has stopped")
+
+    def _end_use(self) -> None:
+        self._users -= 1
+        self._last_use = time.monotonic()
 
     def _handle_failure(self, connection: Connection | None, error: RpcError, outage_seconds: float) -> None:
         """Raises the error if another try is pointless."""
@@ -201,6 +221,8 @@ class Nodes:
             now = time.monotonic()
             if not self._users and now - self._last_use > _CLOSE_IDLE_SECONDS:
                 connection.close("the connection was idle")
+            elif self._calls[connection].longest_wait() > _TRY_SECONDS:
+                self.leave(connection, f"no answer within {_TRY_SECONDS} s")
             elif pinged_at > connection.last_read:  # the ping has no answer yet
                 if now - pinged_at > _DEAD_AFTER_SECONDS:
                     self.leave(connection, "the node doesn't answer")

@@ -1,0 +1,168 @@
+"""A worker's reports and its stream of assignments, against a gRPC server that plays a script."""
+
+import asyncio
+import threading
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any
+
+import grpc
+import pytest
+from limpet._settings import Settings
+from limpet._wire import assignment, generated
+from limpet._wire.assignment import Assignment, DelayedStarts
+from limpet._wire.call_stream import Kind
+from limpet._wire.connection import Code, RpcError
+from limpet._wire.link import COMPLETED, FAILED, STARTED, Link
+from limpet._wire.listener import listen
+from limpet._wire.messages import Message, message_type, rpc
+
+
+class Node:
+    """Each report gets the next outcome of the script: a status code, "silence" or "end". Then all are accepted."""
+
+    def __init__(self) -> None:
+        self.script: list[Code | str] = []
+        self.reports: list[tuple[str, int | str]] = []
+        self.may_answer = threading.Event()
+        self.may_answer.set()
+
+    def stream_calls(self, frames: Iterator[bytes], context: Any) -> Iterator[bytes]:
+        method = rpc("StreamCalls")
+        yield method.response(accepts_text=True).SerializeToString()
+        for frame in frames:
+            for call in method.request.FromString(frame).calls:
+                if (outcome := self.record(call.kind, call.request)) == "end":
+                    return
+                if outcome != "silence":
+                    status = message_type("Status")(code=outcome).SerializeToString()
+                    yield method.response(answers=[{"id": call.id, "status": status}]).SerializeToString()
+
+    def record(self, kind: int, request: bytes) -> Code | str:
+        if kind == Kind.COMMIT:
+            self.reports.append((rpc("CommitCall").request.FromString(request).task_run_id, "commit"))
+        else:
+            event = rpc("SendStepActionEvent").request.FromString(request)
+            self.reports.append((event.task_run_external_id, event.event_type))
+        self.may_answer.wait()
+        return self.script.pop(0) if self.script else Code.OK
+
+    def report(self, request: bytes, context: Any) -> bytes:
+        self.record(Kind.REPORT, request)
+        return b""
+
+    def listen(self, request: bytes, context: Any) -> Iterator[bytes]:
+        context.add_callback((has_ended := threading.Event()).set)
+        yield action("a").SerializeToString()
+        has_ended.wait()
+
+
+def action(task_run_id: str) -> Message:
+    return rpc("Listen").response(task_run_external_id=task_run_id)
+
+
+@pytest.fixture
+def node() -> Node:
+    return Node()
+
+
+@pytest.fixture
+def settings(node: Node) -> Iterator[Settings]:
+    server = grpc.server(ThreadPoolExecutor(8))
+    for name, handler in {
+        "StreamCalls": grpc.stream_stream_rpc_method_handler(node.stream_calls),
+        "SendStepActionEvent": grpc.unary_unary_rpc_method_handler(node.report),
+        "Listen": grpc.unary_stream_rpc_method_handler(node.listen),
+    }.items():
+        _, service, method = generated.METHODS[name][0].split("/")
+        server.add_generic_rpc_handlers([grpc.method_handlers_generic_handler(service, {method: handler})])
+    address = f"127.0.0.1:{server.add_insecure_port('127.0.0.1:0')}"
+    server.start()
+    yield Settings("token", (address,), "", None)
+    node.may_answer.set()
+    server.stop(0).wait()
+
+
+async def wait_until(condition: Callable[[], object]) -> None:
+    while not condition():
+        await asyncio.sleep(0.005)
+
+
+async def connect(settings: Settings) -> Link:
+    """Returns a link in the loop of the test, whose call stream is open."""
+    link = Link(settings)
+    link.worker_id, link.post = "worker", asyncio.get_running_loop().call_soon
+    calls = await link.nodes.retry(lambda connection: asyncio.sleep(0, link.nodes._calls[connection]), patience=10)
+    await wait_until(lambda: calls.accepts(Kind.REPORT, b""))
+    return link
+
+
+@pytest.mark.parametrize("outcome", [Code.UNAVAILABLE, "end", "silence"], ids=str)
+async def test_report_is_repeated_after_a_failed_try(
+    node: Node, settings: Settings, outcome: Code | str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    link, node.script = await connect(settings), [outcome]
+    first = link.nodes._current
+    if outcome == "silence":
+        monkeypatch.setattr(link.nodes._calls[first], "longest_wait", lambda: 60 * len(node.reports))
+    await link.send_report(action("a"), COMPLETED)
+    assert node.reports == [("a", COMPLETED)] * 2
+    assert first.closed.is_set() == (outcome != "end")
+    link.nodes.close()
+
+
+async def test_refused_commit_fails_the_attempt(node: Node, settings: Settings) -> None:
+    link, node.script = await connect(settings), [Code.INVALID_ARGUMENT] * 2
+    await link.send_report(action("a"), COMPLETED, "{}", commit={"version": "1"})
+    assert node.reports == [("a", "commit"), ("a", "commit"), ("a", FAILED)]
+    link.nodes.close()
+
+
+async def test_worker_leaves_after_its_last_report(node: Node, settings: Settings) -> None:
+    link = await connect(settings)
+    node.may_answer.clear()
+    sent = link.send_report(action("a"), COMPLETED)
+    leaving = asyncio.create_task(link.leave(is_reachable=True))
+    await wait_until(lambda: node.reports)
+    node.may_answer.set()
+    await leaving
+    assert sent.done() and not sent.cancelled()
+    link.nodes.close()
+
+
+async def test_only_slow_and_failed_attempts_report_their_start(node: Node, settings: Settings) -> None:
+    link = await connect(settings)
+    starts = DelayedStarts(link)
+    quick, slow, failed = (Assignment(link, starts, action(name)) for name in ("quick", "slow", "failed"))
+    quick.finish(COMPLETED)
+    failed.finish(FAILED)
+    await asyncio.sleep(assignment._START_DELAY_SECONDS / 2)
+    Assignment(link, starts, action("later"))  # usually, the timer is set for an earlier attempt
+    await wait_until(lambda: ("later", STARTED) in node.reports)
+    Assignment(link, starts, action("last"))  # no timer is set
+    await wait_until(lambda: ("last", STARTED) in node.reports)
+    slow.finish(COMPLETED)
+    await wait_until(lambda: ("slow", COMPLETED) in node.reports)
+    kinds = {name: [kind for other, kind in node.reports if other == name] for name, _ in node.reports}
+    assert kinds == {
+        "quick": [COMPLETED],
+        "failed": [STARTED, FAILED],
+        "slow": [STARTED, COMPLETED],
+        "later": [STARTED],
+        "last": [STARTED],
+    }
+    link.nodes.close()
+
+
+@pytest.mark.parametrize("is_open", [False, True])
+async def test_listener_thread_ends_with_the_connection(settings: Settings, is_open: bool) -> None:
+    link, received = await connect(settings), []
+    others = set(threading.enumerate())
+    listening = asyncio.create_task(listen(link.nodes._current, settings, ("w", "i"), lambda: None, received.append))
+    await asyncio.sleep(0)
+    (reader,) = (thread for thread in set(threading.enumerate()) - others if thread.name == "limpet-assignments")
+    await wait_until(lambda: received or not is_open)
+    link.nodes.close()
+    with pytest.raises(RpcError, match="the client has stopped"):
+        await listening
+    await wait_until(lambda: not reader.is_alive())
