@@ -30,6 +30,7 @@ _OPTIONS = [
     ("grpc.use_local_subchannel_pool", 1),  # a new stream must not wait for the pause after an earlier failure
     ("grpc.enable_http_proxy", 0),
     ("grpc.enable_retries", 0),
+    ("SingleThreadedUnaryStream", 1),  # otherwise, each assignment passes through one more thread of grpcio
 ]
 
 
