@@ -71,9 +71,15 @@ def members_of(value: Any) -> dict[str, Any]:
     if isinstance(value, dict):
         return value
     members: dict[str, Any] = getattr(value, "__dict__", {})
-    if hasattr(type(value), "__dataclass_fields__"):  # they can be in slots
-        return members | {field.name: getattr(value, field.name, None) for field in dataclasses.fields(value)}
+    kind: type = type(value)
+    if names := _dataclass_field_names(kind):  # they can be in slots
+        return members | {name: getattr(value, name, None) for name in names}
     return members
+
+
+@functools.lru_cache(maxsize=1000)  # pydantic's classes are slow to deny an attribute
+def _dataclass_field_names(kind: type) -> tuple[str, ...]:
+    return tuple(field.name for field in dataclasses.fields(kind)) if dataclasses.is_dataclass(kind) else ()
 
 
 def _find_loss(kept: Any, read: Any, visited: set[tuple[int, int]]) -> str | None:
