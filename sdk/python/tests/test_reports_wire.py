@@ -24,6 +24,7 @@ class Node:
     def __init__(self) -> None:
         self.script: list[Code | str] = []
         self.reports: list[tuple[str, int | str]] = []
+        self.warnings: list[str] = []  # of each answer
         self.may_answer = threading.Event()
         self.may_answer.set()
 
@@ -36,7 +37,8 @@ class Node:
                     return
                 if outcome != "silence":
                     status = message_type("Status")(code=outcome).SerializeToString()
-                    yield method.response(answers=[{"id": call.id, "status": status}]).SerializeToString()
+                    answer = {"id": call.id, "status": status, "warnings": self.warnings}
+                    yield method.response(answers=[answer]).SerializeToString()
 
     def record(self, kind: int, request: bytes) -> Code | str:
         if kind == Kind.COMMIT:
@@ -115,6 +117,22 @@ async def test_refused_commit_fails_the_attempt(node: Node, settings: Settings) 
     link, node.script = await connect(settings), [Code.INVALID_ARGUMENT] * 2
     await link.send_report(action("a"), COMPLETED, "{}", commit={"version": "1"})
     assert node.reports == [("a", "commit"), ("a", "commit"), ("a", FAILED)]
+    link.nodes.close()
+
+
+async def test_failing_log_handler_loses_no_answer(
+    node: Node, settings: Settings, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def fail(message: str) -> None:
+        raise OSError(message)
+
+    errors: list[str] = []
+    asyncio.get_running_loop().set_exception_handler(lambda _, context: errors.append(str(context["exception"])))
+    monkeypatch.setattr("limpet._log.warn_once", fail)
+    link, node.warnings = await connect(settings), ["old option"]
+    await asyncio.gather(link.send_report(action("a"), COMPLETED), link.send_report(action("b"), COMPLETED))
+    assert node.reports == [("a", COMPLETED), ("b", COMPLETED)]
+    assert errors == ["old option"] * 2
     link.nodes.close()
 
 

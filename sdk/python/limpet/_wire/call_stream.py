@@ -97,8 +97,8 @@ class CallStream:
             status = message_type("Status").FromString(answer.status)
             on_outcome(RpcError(status.code, status.message))
             return
-        for warning in answer.warnings:
-            _log.warn_once(warning)
+        for warning in answer.warnings:  # an exception in the program's log handler must not end `_run`
+            asyncio.get_running_loop().call_soon(_log.warn_once, warning)
         on_outcome(answer)
 
     def _send_frame(self) -> None:
