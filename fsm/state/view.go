@@ -13,7 +13,8 @@ import (
 type View struct {
 	// data is a *tables. The field has the type any only to keep builds fast. A package that imports this one compiles
 	// all methods of the generic types that are named by the declarations it uses. For forty tables, these are some
-	// 8,000 functions.
+	// 8,000 functions. With the real type, a build after a change of this package takes 15 minutes of processor time
+	// instead of one, and a run is not measurably faster; see contributing/speed.md.
 	//
 	// So exported declarations must not name a table. The same is true for functions that the compiler inlines in other
 	// packages, unless they are marked with go:noinline. Functions that return an iterator are inlined, so that a loop
