@@ -44,7 +44,7 @@ func (t *tables) pins() runColumn[RunID, Pin] {
 	}
 }
 
-// The methods of a column have the same meaning as those of [table.Trie].
+// The methods of a column work like the methods of [table.Trie] with the same names.
 
 func (c runColumn[K, T]) Len() int { return *c.size }
 

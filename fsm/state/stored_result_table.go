@@ -47,7 +47,7 @@ type resultBlock struct {
 	filter  [maxResultsInBlock / 2]uint64
 }
 
-// packedResult is a result in a block. Its request ID and its data begin where those of the previous result end.
+// packedResult is a result in a block. Its request ID and its data follow the previous result's ID and data.
 type packedResult struct {
 	idEnd, dataEnd int
 	at             Instant
@@ -213,7 +213,7 @@ func filterBitsOf(hash uint64) (word int, bits uint64) {
 	return int(hash % uint64(len(resultBlock{}.filter))), bits
 }
 
-// previous returns the result before the one with index i, whose ends are the beginnings of that result.
+// previous returns the result before index i. Its ends are where the ID and the data of result i begin.
 func (b *resultBlock) previous(i int) packedResult {
 	if i == 0 {
 		return packedResult{}
