@@ -437,7 +437,7 @@ watch-speed: build ## measure 5,000 watchers of 1,000 keys on three nodes (1 min
 	go run ./bench/watchers $(ARGS)
 
 .PHONY: peer-bench
-peer-bench: $(if $(LIMPET_BIN),,build) typescript-library $(TOOLS)/restate-server@$(RESTATE) $(TOOLS)/nats-server@$(NATS) $(CACHE)/venv-restate/.limpet-stamp ## measure calls beside Restate and NATS JetStream, with three nodes each (Linux; about 12 min); ARGS=-help for its flags
+peer-bench: $(if $(LIMPET_BIN),,build) typescript-library $(TOOLS)/restate-server@$(RESTATE) $(TOOLS)/nats-server@$(NATS) $(CACHE)/venv-restate/.limpet-stamp ## measure calls beside Restate and NATS JetStream, with three nodes each (Linux; about 25 min); ARGS=-help for its flags
 	@$(MAKE) --no-print-directory deps DEBIAN="ip=iproute2 unshare=util-linux"
 	scripts/install-sdks.sh bench/peers/workers >&2
 	go build -C bench/peers/sdks -o $(CACHE)/peer-bench .

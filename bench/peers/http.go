@@ -6,6 +6,7 @@ import (
 	"io"
 	"net/http"
 	"strings"
+	"sync/atomic"
 )
 
 // NewHTTPClient returns a client that keeps a connection for each caller, and uses no proxy. The connections are closed
@@ -16,12 +17,15 @@ func NewHTTPClient(ctx context.Context) *http.Client {
 	return client
 }
 
-// newHTTPCall returns a Call that posts to NODE/PREFIX/KEY/run, and spreads the callers over the nodes. The token can be
-// empty. decode reads the answer from the body of a response.
+// newHTTPCall returns a Call that posts to NODE/PREFIX/KEY/run, at one node after the other. So the time of a single
+// caller doesn't depend on which node is the leader. The token can be empty.
+// decode reads the answer from the body of a response.
 func newHTTPCall(ctx context.Context, urls []string, prefix, token string, decode func(body []byte) (int, error)) Call {
 	client := NewHTTPClient(ctx)
-	return func(ctx context.Context, caller int, key string) (int, error) {
-		body, err := post(ctx, client, urls[caller%len(urls)]+"/"+prefix+"/"+key+"/run", token, `{"n":1}`)
+	var calls atomic.Int64
+	return func(ctx context.Context, _ int, key string) (int, error) {
+		node := urls[calls.Add(1)%int64(len(urls))]
+		body, err := post(ctx, client, node+"/"+prefix+"/"+key+"/run", token, `{"n":1}`)
 		if err != nil {
 			return 0, err
 		}

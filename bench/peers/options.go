@@ -40,12 +40,13 @@ func parseOptions(args []string, usage io.Writer) (*options, error) {
 	flags.SetOutput(io.Discard) // the caller prints errors
 	flags.StringVar(&o.program, "program", "bin/limpet", "program of Limpet's nodes")
 	flags.IntVar(&o.rounds, "rounds", 3, "number of measurements for each figure")
-	flags.DurationVar(&o.warmup, "warmup", 5*time.Second, "minimum duration of the warm-up after each start; it also lasts until each key was called")
+	// After a shorter warm-up, Limpet's finished runs would still be in memory, and it would not pay for its history.
+	flags.DurationVar(&o.warmup, "warmup", 30*time.Second, "minimum duration of the warm-up after each start; it also lasts until each key was called")
 	flags.DurationVar(&o.duration, "duration", 4*time.Second, "duration of each measurement")
 	keys := flags.Int("keys", 0, "number of keys (default 10000, and 1000 for stored classes)")
-	pathList := flags.String("paths", strings.Join(pathNames, ","), "paths to measure, with commas")
-	systemList := flags.String("systems", strings.Join(systemNames, ","), "systems to measure, with commas")
-	loadList := flags.String("loads", "", "numbers of calls in flight, with commas (default 1,64 for HTTP, and 16,256 for go)")
+	pathList := flags.String("paths", strings.Join(pathNames, ","), "comma-separated paths to measure")
+	systemList := flags.String("systems", strings.Join(systemNames, ","), "comma-separated systems to measure")
+	loadList := flags.String("loads", "", "comma-separated numbers of calls in flight (default 1,64 for HTTP, and 16,256 for go)")
 	if err := flags.Parse(args); err != nil {
 		flags.SetOutput(usage)
 		flags.PrintDefaults()
@@ -73,7 +74,7 @@ func parseOptions(args []string, usage io.Writer) (*options, error) {
 		return nil, err
 	}
 	if o.paths = selectPaths(paths, systems, *keys, loads); len(o.paths) == 0 {
-		return nil, &bench.OptionError{Option: "paths", Got: *pathList, Want: "go for the system jetstream"}
+		return nil, &bench.OptionError{Option: "paths", Got: *pathList, Want: "a list that includes go, the only path of jetstream"}
 	}
 	return o, nil
 }

@@ -43,7 +43,7 @@ type path struct {
 
 func allSystems() []string { return []string{limpet, restate, jetStream} }
 
-// allPaths returns the paths in the order of the tables. Counters have fewer keys, so that each key counts further.
+// allPaths returns the paths in the order of the tables. Counters have fewer keys, so that each key gets more calls.
 func allPaths() []path {
 	withClasses := []string{limpet, restate}
 	return []path{
