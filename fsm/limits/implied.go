@@ -17,7 +17,8 @@ import (
 // The invariant is: a run with an implied claim is the only unfinished run of its key. [state.View.Check] tests it. Other runs
 // don't ask for its place, because the limit's value of each run is its sticky key. That is not so for versions from before
 // sticky keys that have a limit with the same name. While the state has such a version, all claims are stored. Nodes don't
-// register new ones.
+// register new ones. One exception remains: a replayed run keeps its sticky key, but gets the limit's value from the latest
+// version if its own was deleted. It can then take the place of another key, but it doesn't use that key's state.
 
 // ImpliesClaim reports whether a new run of the version v needs no stored claim. The run must be stored already. If the
 // result is true, the caller queues its task run, and doesn't call [Limiter.RunCreated].

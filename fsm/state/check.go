@@ -310,6 +310,7 @@ func (c *checker) checkTotalSizes() {
 	})
 	defined, registered := 0, 0
 	idle, starts, shared := 0, map[eventTriggerKey]bool{}, map[sharedLimitKey]bool{}
+	plainKeyLimits := 0
 	tablesOf(s).versions.Scan(func(id VersionID, v *Version) bool {
 		defined += v.Cost()
 		w, ok := tablesOf(s).workflows.Get(v.Workflow)
@@ -320,6 +321,9 @@ func (c *checker) checkTotalSizes() {
 			}
 		} else if runs[id] == 0 {
 			idle++
+		}
+		if v.HasPlainKeyLimit() {
+			plainKeyLimits++
 		}
 		if n, _ := tablesOf(s).runsOfVersions.Get(id); n != runs[id] {
 			c.addProblem("indexes: version %s has %d runs and counts %d", id, runs[id], n)
@@ -333,6 +337,9 @@ func (c *checker) checkTotalSizes() {
 	if defined != tablesOf(s).definitionBytes || registered != tablesOf(s).workerBytes || idle != tablesOf(s).idleVersions.Len() || len(starts) != tablesOf(s).eventTriggers.Len() || len(shared) != tablesOf(s).sharedLimits.Len() {
 		c.addProblem("sizes: definitions %d/%d, workers %d/%d, idle versions %d/%d, event triggers %d/%d, shared limits %d/%d (true/counted)",
 			defined, tablesOf(s).definitionBytes, registered, tablesOf(s).workerBytes, idle, tablesOf(s).idleVersions.Len(), len(starts), tablesOf(s).eventTriggers.Len(), len(shared), tablesOf(s).sharedLimits.Len())
+	}
+	if plainKeyLimits != tablesOf(s).plainKeyLimits {
+		c.addProblem("sizes: plain key limits %d/%d (true/counted)", plainKeyLimits, tablesOf(s).plainKeyLimits)
 	}
 	if payload != tablesOf(s).payloadBytes || lines != tablesOf(s).outputBytes {
 		c.addProblem("sizes: payloads %d/%d, lines %d/%d (true/counted)", payload, tablesOf(s).payloadBytes, lines, tablesOf(s).outputBytes)

@@ -25,9 +25,9 @@ func (v *Version) HasOnlyKeyLimit() bool {
 	return isKeyLimit && len(task.Limits) == 0 && task.Batch == nil
 }
 
-// hasPlainKeyLimit reports whether the version has the limit of a space of sticky keys, but no sticky key. Nodes of release 0.0.3
-// have stored such versions.
-func (v *Version) hasPlainKeyLimit() bool {
+// HasPlainKeyLimit reports whether the version has the limit of a space of sticky keys, but no sticky key. Nodes of release 0.0.3
+// and earlier have stored such versions.
+func (v *Version) HasPlainKeyLimit() bool {
 	return v.KeyExpression == "" && slices.ContainsFunc(v.Shared(), func(l definition.Limit) bool {
 		return strings.HasPrefix(l.Name, limpetv1.StickyKeyPrefix)
 	})

@@ -135,7 +135,7 @@ type tables struct {
 
 	callerKeys int // number of keys in callerKeyPages
 
-	plainKeyLimits int // number of versions for which hasPlainKeyLimit is true
+	plainKeyLimits int // number of versions for which HasPlainKeyLimit is true
 
 	pausedWorkflows int // number of paused workflows
 

@@ -82,7 +82,7 @@ func lessDefinition(a, b definitionKey) bool {
 
 // countVersion adds a version to the totals if sign is 1, and subtracts it if sign is -1.
 func (s *State) countVersion(v *Version, sign int) {
-	if v.hasPlainKeyLimit() {
+	if v.HasPlainKeyLimit() {
 		tablesOf(s.View).plainKeyLimits += sign
 	}
 	tablesOf(s.View).definitionBytes += sign * v.Cost()

@@ -176,7 +176,7 @@ func workflowInfo(v state.View, w *state.Workflow) *limpetv1.WorkflowInfo {
 	}
 	out.ClassName, _ = v.MemberOf(w.Tenant, ver)
 	out.Notes = say.Missing(call.DescribeUnserved(v, ver), len(ver.Crons) > 0 && !v.Has(feature.Schedules), len(ver.Filters) > 0 && !v.Has(feature.EventFilters))
-	if hasPlainKeyLimit(ver) {
+	if ver.HasPlainKeyLimit() {
 		out.Notes = append(out.Notes, "its code declares a sticky key, but a node of an older release has stored it as a plain limit; restart its workers after the upgrade")
 	}
 	if w.Cleanup != "" {

@@ -2,13 +2,11 @@ package admin
 
 import (
 	"context"
-	"slices"
 	"strings"
 	"time"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
-	"github.com/limpet-dev/limpet/fsm/definition"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/triggerexpr"
 )
@@ -38,7 +36,7 @@ func (s *Service) findWorkflowProblems(ctx context.Context, v state.View) (out [
 	unserved := map[state.KeyID]bool{}
 	for _, t := range v.Tenants() {
 		for w := range v.Workflows(t.ID) {
-			if latest, ok := v.Version(w.Latest); ok && hasPlainKeyLimit(latest) {
+			if latest, ok := v.Version(w.Latest); ok && latest.HasPlainKeyLimit() {
 				add(w, limpetv1.ProblemPlainKeyLimit, "")
 			} else if ok && latest.Stored && fsm.FindServingWorker(v, w) == "" {
 				unserved[state.NewKeyID(t.ID, latest.KeySpace, strings.TrimPrefix(w.Name, latest.KeySpace+"."))] = true
@@ -111,12 +109,4 @@ func schedulesThatMayFail(v state.View) []*state.Schedule {
 		}
 	}
 	return append(failed, others...)
-}
-
-// hasPlainKeyLimit reports whether the code of a version declares a sticky key, but a node of an older release has stored
-// it as a plain concurrency limit.
-func hasPlainKeyLimit(v *state.Version) bool {
-	return v.KeyExpression == "" && slices.ContainsFunc(v.Shared(), func(l definition.Limit) bool {
-		return strings.HasPrefix(l.Name, limpetv1.StickyKeyPrefix)
-	})
 }
