@@ -34,6 +34,7 @@ func (l *resultList) add(random *rand.Rand, seq Seq, ids int) {
 }
 
 func (l *resultList) deleteOldest(t *testing.T) {
+	t.Helper()
 	if at, ok := l.table.oldestTime(); !ok || at != l.want[0].At {
 		t.Fatalf("the oldest result has the time %d, %t; want %d", at, ok, l.want[0].At)
 	}
