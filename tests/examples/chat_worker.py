@@ -14,7 +14,7 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
 
-from limpet._wire.link import Link
+from limpet._wire.link import COMPLETED, Link
 
 EXAMPLE = Path(__file__).resolve().parents[2] / "examples/chat"
 sys.path.insert(0, str(EXAMPLE))
@@ -22,7 +22,7 @@ sys.path.insert(0, str(EXAMPLE))
 import model  # noqa: E402
 
 name, *changes = sys.argv[1:]
-real_commit = Link.commit
+real_send_report = Link.send_report
 
 
 class Echo:
@@ -37,14 +37,15 @@ class Echo:
             yield f" {word}"
 
 
-async def commit(*arguments: Any) -> None:
-    with contextlib.suppress(FileNotFoundError):
-        Path("kill-before-report").unlink()
-        os.killpg(0, signal.SIGKILL)
-    await real_commit(*arguments)
+def send_report(link: Link, action: Any, kind: int, *arguments: Any) -> asyncio.Future[None]:
+    if kind == COMPLETED:
+        with contextlib.suppress(FileNotFoundError):
+            Path("kill-before-report").unlink()
+            os.killpg(0, signal.SIGKILL)
+    return real_send_report(link, action, kind, *arguments)
 
 
-Link.commit = commit
+Link.send_report = send_report
 if "echo" in changes:
     model.Session, model.load = Echo, lambda: None
 runpy.run_path(str(EXAMPLE / "chat.py"), run_name="__main__")
