@@ -5,7 +5,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/hashicorp/golang-lru/simplelru"
+	"github.com/hashicorp/golang-lru/v2/simplelru"
 	"golang.org/x/time/rate"
 )
 
@@ -24,16 +24,16 @@ const (
 type RateLimiter struct {
 	mu       sync.Mutex
 	seed     maphash.Seed
-	limiters *simplelru.LRU
+	limiters *simplelru.LRU[uint64, *rate.Limiter]
 }
 
 // NewRateLimiter returns the rate limits of a node.
 func NewRateLimiter() *RateLimiter {
-	of, err := simplelru.NewLRU(maxNames, nil)
+	limiters, err := simplelru.NewLRU[uint64, *rate.Limiter](maxNames, nil)
 	if err != nil {
 		panic(err) // can't happen, because maxNames is positive
 	}
-	return &RateLimiter{seed: maphash.MakeSeed(), limiters: of}
+	return &RateLimiter{seed: maphash.MakeSeed(), limiters: limiters}
 }
 
 // Allow reports whether a call is within the limit, and counts it.
@@ -41,9 +41,8 @@ func (l *RateLimiter) Allow(tenant, name string, now time.Time) bool {
 	key := maphash.String(l.seed, tenant+"/"+name)
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	x, ok := l.limiters.Get(key)
-	limit, is := x.(*rate.Limiter)
-	if !ok || !is {
+	limit, ok := l.limiters.Get(key)
+	if !ok {
 		limit = rate.NewLimiter(callsPerSecond, burst)
 		l.limiters.Add(key, limit)
 	}
