@@ -25,22 +25,23 @@ func TestLinksInDocumentsWork(t *testing.T) {
 	}
 }
 
-// People don't read a long manual. The reference in docs/reference doesn't count.
+// People don't read a long manual. The reference counts too, so that moving text there gains nothing. Generated pages don't.
 func TestManualIsShort(t *testing.T) {
-	pages, err := filepath.Glob(filepath.Join(root, "docs", "*.md"))
-	if err != nil || len(pages) == 0 {
-		t.Fatal(pages, err)
-	}
-	words := 0
-	for _, page := range pages {
-		text, err := os.ReadFile(page)
-		if err != nil {
-			t.Fatal(err)
+	generated := []string{"reference/cli.md", "reference/permissions.md", "reference/reasons.md", "reference/settings.md"}
+	docs, words := os.DirFS(filepath.Join(root, "docs")), 0
+	err := fs.WalkDir(docs, ".", func(page string, _ fs.DirEntry, err error) error {
+		if err != nil || path.Ext(page) != ".md" || slices.Contains(generated, page) {
+			return err
 		}
+		text, err := fs.ReadFile(docs, page)
 		words += len(strings.Fields(string(text)))
+		return err
+	})
+	if err != nil || words == 0 {
+		t.Fatal(words, err)
 	}
-	if words > 40_000 {
-		t.Errorf("the manual has %d words, want at most 40,000: look for facts that stand on several pages", words)
+	if words > 62_000 {
+		t.Errorf("the manual and its reference have %d words, want at most 62,000: look for facts that stand on several pages", words)
 	}
 }
 
