@@ -41,13 +41,15 @@ const proposeRetryPause = 2 * time.Second
 //	its stream has ended, and no heartbeat came since              Grace
 //	its stream has ended, but a heartbeat came since               TTL without a heartbeat
 //	its node is gone, or it never had a stream                     TTL without a heartbeat
-//	it has no stream, even if it sends heartbeats                  2 * TTL
+//	it has no stream, even if it sends heartbeats                  2 * TTL, with the time under earlier leaders
 //
 // # Invariants
 //
-//   - In the first TTL of a leadership, only the first row of the table applies. A new leader has no earlier
+//   - In the first TTL of a leadership, only the first and the last row of the table apply. A new leader has no earlier
 //     heartbeats, and workers that lost their node together with the old leader need time to return. A leadership also
 //     starts again after a pause of the proposals, such as for raising the level, because heartbeats were missed.
+//   - The last row needs no heartbeats, so it ends the lease of a dead worker even if no leader lasts for a TTL. The
+//     time under earlier leaders is cluster time, which stands still while a worker has no leader to connect to.
 //   - Gossip can be wrong, so it never ends a lease on its own. A probe ends a lease only if the process has said
 //     goodbye, or if no living node can reach it; see [probe].
 //   - The result of a probe applies to the lease as it was when the probe started. A change of the lease or a later
@@ -68,6 +70,8 @@ type checker struct {
 	cfg     Config
 	ownName state.NodeID
 	began   time.Time // start of the leadership
+	// beganInCluster is the cluster time at the start of the leadership.
+	beganInCluster state.Instant
 
 	mu             sync.Mutex
 	lastHeartbeats map[state.WorkerID]time.Time // latest heartbeat of each worker
@@ -104,9 +108,9 @@ type probeCandidate struct {
 	lease  *trackedLease
 }
 
-func newChecker(cfg Config, self state.NodeID, now time.Time) *checker {
+func newChecker(cfg Config, self state.NodeID, now time.Time, clusterTime state.Instant) *checker {
 	return &checker{
-		cfg: cfg, ownName: self, began: now,
+		cfg: cfg, ownName: self, began: now, beganInCluster: clusterTime,
 		lastHeartbeats: map[state.WorkerID]time.Time{}, lastBatches: map[state.NodeID]time.Time{},
 		leases: map[state.WorkerID]*trackedLease{}, suspectProposedAt: map[state.NodeID]time.Time{},
 	}
@@ -266,6 +270,10 @@ func (c *checker) leaseLossCause(lease *trackedLease, heardAt, now time.Time) (l
 		}
 		return cause.ProcessGone, lease.goneReason.From(earlierReason)
 	}
+	underEarlierLeaders := max(0, c.beganInCluster.Sub(lease.stateSince))
+	if limit := 2 * c.cfg.TTL; lease.state == state.LeaseSuspect && underEarlierLeaders+now.Sub(lease.seenAt) >= limit {
+		return cause.NoStream, cause.Because(cause.NoStreamFor, limit.String())
+	}
 	if now.Sub(c.began) < c.cfg.TTL {
 		return cause.LeaseNone, reason
 	}
@@ -295,17 +303,14 @@ func (c *checker) leaseLossWithoutStream(
 	lease *trackedLease, heardAt time.Time, silent time.Duration, now time.Time,
 ) (loss cause.Lease, reason cause.Reason) {
 	ttl, grace := c.cfg.TTL, c.cfg.Grace
-	withoutStream := now.Sub(lease.seenAt)
 	switch {
-	case withoutStream >= 2*ttl:
-		return cause.NoStream, cause.Because(cause.NoStreamFor, (2 * ttl).String())
 	case lease.session == "" && silent >= ttl:
 		return cause.Silent, cause.Because(cause.NeverAttached, ttl.String())
 	case lease.session == "" || heardAt.After(lease.seenAt) || lease.cause == cause.NodeGone:
 		if silent >= ttl {
 			return cause.Silent, cause.Because(cause.SilentEverywhere, ttl.String()).From(lease.streamEndReason())
 		}
-	case withoutStream >= grace:
+	case now.Sub(lease.seenAt) >= grace:
 		reason = cause.Because(cause.SilentSinceStream, grace.String())
 		return cause.SilentAfterStream, reason.From(lease.streamEndReason())
 	}

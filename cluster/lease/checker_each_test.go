@@ -13,7 +13,7 @@ import (
 // Several nodes can report the same worker, in any order. The latest heartbeat counts.
 func TestOlderHeartbeatIsIgnored(t *testing.T) {
 	now := time.Unix(1e9, 0)
-	checker := newChecker(Config{TTL: ttl, Grace: grace}, "node-1", now)
+	checker := newChecker(Config{TTL: ttl, Grace: grace}, "node-1", now, 0)
 	checker.recordHeartbeatBatch("node-1", Batch{"w": time.Second}, now)
 	checker.recordHeartbeatBatch("node-2", Batch{"w": 10 * time.Second}, now)
 	if got := now.Sub(checker.lastHeartbeat("w")); got != time.Second {
@@ -36,7 +36,7 @@ func TestAnyChangeOfLeaseRestartsTimeouts(t *testing.T) {
 		"moment":  func(l *state.Lease) { l.Since++ },
 	} {
 		now := time.Unix(1e9, 0)
-		checker := newChecker(Config{TTL: ttl, Grace: grace}, "node-1", now)
+		checker := newChecker(Config{TTL: ttl, Grace: grace}, "node-1", now, 0)
 		w := &state.Worker{ID: "w", Lease: state.Lease{State: state.LeaseLive, Epoch: 1, Session: "s", Node: "node-1", Since: 1}}
 		checker.trackLease(w, now)
 		if t2 := checker.trackLease(w, now.Add(time.Second)); !t2.seenAt.Equal(now) {
@@ -72,7 +72,7 @@ func TestCheckHandlesEachWorker(t *testing.T) {
 // can still exist then, because the command that ends it may have been lost.
 func TestHeartbeatOutweighsProbe(t *testing.T) {
 	now := time.Unix(1e9, 0)
-	checker := newChecker(Config{TTL: ttl, Grace: grace}, "node-1", now)
+	checker := newChecker(Config{TTL: ttl, Grace: grace}, "node-1", now, 0)
 	w := &state.Worker{ID: "w", Lease: state.Lease{State: state.LeaseLive, Epoch: 1, Session: "s", Node: "node-1"}}
 	lease := checker.trackLease(w, now)
 	lease.probedAt = now.Add(time.Second)

@@ -28,6 +28,8 @@ type simulation struct {
 	began   time.Time
 	elapsed time.Duration
 	worker  state.Worker
+	// withoutLeader is the part of elapsed in which the cluster had no leader.
+	withoutLeader time.Duration
 
 	heartbeatInterval time.Duration // interval of the worker's heartbeats; 0 for none
 	nextHeartbeat     time.Duration // time of the next heartbeat
@@ -43,7 +45,7 @@ type simulation struct {
 
 func newSimulation() *simulation {
 	b := &simulation{began: time.Unix(1e9, 0), gossip: NodeAlive}
-	b.checker = newChecker(Config{TTL: ttl, Grace: grace}, "node-1", b.began)
+	b.checker = newChecker(Config{TTL: ttl, Grace: grace}, "node-1", b.began, 0)
 	b.worker = state.Worker{ID: "w", Lease: state.Lease{Epoch: 1}}
 	b.checkLease()
 	return b
@@ -57,6 +59,16 @@ func (b *simulation) IsGone(string) bool { return b.processGone }
 
 func (b *simulation) now() time.Time { return b.began.Add(b.elapsed) }
 
+func (b *simulation) clusterTime() state.Instant { return state.Instant(b.elapsed - b.withoutLeader) }
+
+// electLeaderAt ends the leadership at the given time. The next one begins after the pause.
+func (b *simulation) electLeaderAt(at, pause time.Duration) {
+	b.advanceTo(at)
+	b.elapsed, b.withoutLeader = b.elapsed+pause, b.withoutLeader+pause
+	b.checker = newChecker(b.checker.cfg, "node-1", b.now(), b.clusterTime())
+	b.checkLease()
+}
+
 // attach opens a stream of the worker.
 func (b *simulation) attach(session state.SessionID) {
 	b.worker.Lease.Node, b.worker.Lease.Session = "node-2", session
@@ -68,7 +80,7 @@ func (b *simulation) detach() { b.setLease(state.LeaseSuspect, new(cause.StreamE
 
 func (b *simulation) setLease(to state.LeaseState, why *cause.Reason) {
 	l := &b.worker.Lease
-	l.State, l.Cause, l.Why, l.Since = to, cause.LeaseNone, why, l.Since+1
+	l.State, l.Cause, l.Why, l.Since = to, cause.LeaseNone, why, max(l.Since+1, b.clusterTime())
 	b.checkLease()
 }
 
@@ -282,6 +294,22 @@ func TestLeasesEndAtTheirDeadlines(t *testing.T) {
 			b.attach("t")
 			b.setHeartbeatInterval(heartbeatInterval)
 		}, 0, 0, cause.Reason{}},
+		{"time without a stream adds up over leaders that don't last for a TTL", func(b *simulation) {
+			b.sendHeartbeatsUntil(21 * time.Second)
+			b.detach()
+			for _, at := range []time.Duration{23, 33, 43} {
+				b.electLeaderAt(at*time.Second, time.Second)
+			}
+		}, 21*time.Second + 2*ttl + 3*time.Second, cause.NoStream, noStream},
+		{"time without a leader doesn't count", func(b *simulation) {
+			b.sendHeartbeatsUntil(21 * time.Second)
+			b.detach()
+			b.electLeaderAt(23*time.Second, time.Hour)
+		}, 23*time.Second + time.Hour + ttl, cause.SilentAfterStream, silentSinceStream},
+		{"time with a stream doesn't count for the next leader", func(b *simulation) {
+			b.sendHeartbeatsUntil(time.Minute)
+			b.electLeaderAt(time.Minute, time.Second)
+		}, time.Minute + time.Second + ttl, cause.Silent, silent},
 		{"worker that never attached loses its lease after a TTL", func(*simulation) {}, ttl, cause.Silent, cause.Because(cause.NeverAttached, "15s")},
 		{"worker with heartbeats that never attached loses its lease after two TTLs", func(b *simulation) { b.setHeartbeatInterval(heartbeatInterval) }, 2 * ttl, cause.NoStream, noStream},
 	} {
@@ -351,7 +379,7 @@ func TestIsAbsent(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			now := time.Unix(1e9, 0)
-			checker := newChecker(Config{TTL: ttl, Grace: grace}, "node-1", now.Add(-c.led))
+			checker := newChecker(Config{TTL: ttl, Grace: grace}, "node-1", now.Add(-c.led), 0)
 			checker.recordHeartbeatBatch(c.node, nil, now.Add(-c.silent))
 			how, away := checker.isAbsent(c.node, c.fixedGossip, now)
 			if away != (c.want != "") || away && how != c.want {

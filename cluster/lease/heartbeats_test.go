@@ -18,7 +18,7 @@ func TestHeartbeatsKeepTheirAgeWithoutLeader(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
 		var leads atomic.Bool
-		told := newChecker(Config{}, "node-1", time.Now())
+		told := newChecker(Config{}, "node-1", time.Now(), 0)
 		go h.Run(ctx, time.Second, func(_ context.Context, batch Batch) bool {
 			if leads.Load() {
 				told.recordHeartbeatBatch("node-2", ReadBatch(batch.EncodeFrame().GetVouchers()), time.Now())

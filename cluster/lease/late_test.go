@@ -26,7 +26,7 @@ func TestLateProbeDoesNotEndChangedLease(t *testing.T) {
 		{"a heartbeat after the probe began", func(b *simulation) { b.elapsed += time.Second; b.recordHeartbeat(0) }, false},
 		{"a late heartbeat from before the probe", func(b *simulation) { b.elapsed += time.Second; b.recordHeartbeat(3 * time.Second) }, true},
 		{"a new leader", func(b *simulation) {
-			b.checker = newChecker(Config{TTL: ttl, Grace: grace}, "node-1", b.now())
+			b.checker = newChecker(Config{TTL: ttl, Grace: grace}, "node-1", b.now(), 0)
 			b.checkLease()
 		}, false},
 	} {
@@ -82,7 +82,7 @@ func TestBatchesCanArriveInAnyOrder(t *testing.T) {
 		}
 		all = append(all, all[chance.IntN(6)])
 		chance.Shuffle(len(all), func(i, j int) { all[i], all[j] = all[j], all[i] })
-		checker := newChecker(Config{TTL: ttl, Grace: grace}, "node-1", now.Add(-time.Minute))
+		checker := newChecker(Config{TTL: ttl, Grace: grace}, "node-1", now.Add(-time.Minute), 0)
 		for _, s := range all {
 			checker.recordHeartbeatBatch(s.node, ReadBatch(s.batch.EncodeFrame().GetVouchers()), now)
 		}

@@ -62,7 +62,7 @@ type probeResult struct {
 // leases because they are silent.
 func NewWatch(leader Leader) *Watch {
 	return &Watch{
-		leader: leader, checker: newChecker(leader.Config, leader.Name, leader.Now()),
+		leader: leader, checker: newChecker(leader.Config, leader.Name, leader.Now(), leader.View().Now()),
 		probeSlots: make(chan struct{}, maxProbes), results: make(chan probeResult, maxProbes),
 		wake: make(chan struct{}, 1), changedWorkers: map[state.WorkerID]struct{}{},
 	}

@@ -346,7 +346,7 @@ func (d *entryDiff) recordWorker(old, w *state.Worker) {
 	switch {
 	case old.Lease.State != state.LeaseLost && w.Lease.State == state.LeaseLost:
 		d.losses = append(d.losses, e)
-		d.recordLossDeadlines(w)
+		d.recordLossDeadlines(old, w)
 	case w.Mode == state.ModeDraining:
 		d.losses = append(d.losses, e)
 	case !reflect.DeepEqual(old.Lease, w.Lease) || old.Mode != w.Mode:
@@ -356,18 +356,22 @@ func (d *entryDiff) recordWorker(old, w *state.Worker) {
 
 // recordLossDeadlines records deadlines for a lease that ended because of missing heartbeats. A leader may end such a
 // lease only after it has received no heartbeat of the worker for the TTL of the lease, or for the shorter grace time
-// if the worker's stream has ended. A new leader must also wait for the TTL after its election.
-func (d *entryDiff) recordLossDeadlines(w *state.Worker) {
+// if the worker's stream has ended. A new leader must also wait for the TTL after its election, unless the worker has had
+// no stream for twice the TTL.
+func (d *entryDiff) recordLossDeadlines(old, w *state.Worker) {
 	why := w.Lease.Cause
 	if !why.MissedHeartbeats() {
 		return
 	}
 	fired := history.Event{Kind: history.DeadlineExpired, Worker: string(w.ID), Cause: "the loss of a lease after an election (" + why.String() + ")", Detail: say.Lease(w.Lease.Because())}
 	fired.Since, fired.Limit, fired.Due = d.observer.termStarts[d.term], d.observer.lease.TTL, d.lossDue(w)
-	d.recordDeadline(fired)
 	if why == cause.NoStream {
+		fired.Cause, fired.Limit = "the loss of a lease without a stream", 2*d.observer.lease.TTL
+		fired.Since = d.observer.timesByInstant[old.Lease.Since] // 0 if it is from before a restore
+		d.recordDeadline(fired)
 		return
 	}
+	d.recordDeadline(fired)
 	// The leader may have decided to end the lease before it received the newest heartbeat. So ignore a loss that
 	// follows within a second of a heartbeat.
 	heard, ok := d.observer.heartbeats[[2]string{d.proposer, string(w.ID)}]
