@@ -13,6 +13,7 @@ from processes import one_line, until
 from results import Results
 from sdks import Sdk
 from testbed import PATIENCE, CallError, Testbed
+from timeouts import explain_timeouts
 
 
 @dataclass(frozen=True)
@@ -61,7 +62,8 @@ class Judge:
         except (CallError, TimeoutError) as err:
             shown = self.show(run)
             if shown["run"]["status"] != "COMPLETED" or not self.is_lenient:
-                return Ended(run, None, f"{shown['run']['status']}: {one_line(err)}")
+                timeouts = explain_timeouts(shown["tasks"], self.bed.evidence.lines(run), self.bed.killed_at)
+                return Ended(run, None, ": ".join([shown["run"]["status"], *timeouts, one_line(err)]))
         self.repeated_calls += 1
         return Ended(run, {task["name"]: json.loads(task.get("output") or "null") for task in shown["tasks"]})
 

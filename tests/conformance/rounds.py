@@ -51,7 +51,9 @@ def promises(sdk: Sdk) -> list[str]:
 def _workflows(sdk: Sdk, has_kills: bool) -> list[list[Workflow]]:
     """Returns the workflows of the main workers, of the workers with one slot, and of the workers with faults."""
     # Short timeouts end the tasks whose completion the SDK has dropped. Other tasks end long before their timeout.
-    task, parent, narrow_parent, gated = (15, 45, 12, 40) if has_kills and sdk.drops_reports else (0, 80, 30, 80)
+    # A gated task waits up to 15 s for the other runs. If its worker is then killed and the leader keeps changing, its
+    # lease lasts 30 s more.
+    task, parent, narrow_parent, gated = (15, 45, 12, 50) if has_kills and sdk.drops_reports else (0, 80, 30, 80)
     main = sticky.main_workflows(parent) + features.workflows(sdk)
     if sdk is GO:  # its worker declares only the workflows of its promises
         main = [flow for flow in main if not flow.limit and not flow.is_idempotent and flow.name != "batched"]

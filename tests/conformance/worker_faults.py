@@ -121,13 +121,12 @@ class WorkerFaults(Judge):
         with self._victim(["move"] * runs + ["strand"] * runs) as victim:
             self.bed.kill_worker(victim.name)
             self._lacks_worker = True
-            dead = time.time()
-        checks = {"move": partial(self._check_moved, victim, dead), "strand": partial(self._check_stranded, victim)}
+        checks = {"move": partial(self._check_moved, victim), "strand": partial(self._check_stranded, victim)}
         each(lambda run: checks[victim.runs[run]](run), victim.runs)
 
-    def _check_moved(self, victim: Victim, dead: float, run: str) -> None:
+    def _check_moved(self, victim: Victim, run: str) -> None:
         ended = self.result(run)
-        names = {line.name for line in self.bed.evidence.begins(run) if line.at > dead}
+        names = {line.name for line in self.bed.evidence.begins(run) if line.at > self.bed.killed_at[victim.name]}
         if ended.answer is None and self.is_dropped(run):
             self.results.miss(MOVES, f"the SDK dropped a completion of run {run}: {ended.error}")
         else:

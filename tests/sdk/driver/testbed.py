@@ -6,6 +6,7 @@ import os
 import signal
 import subprocess
 import threading
+import time
 from collections.abc import Sequence
 from concurrent.futures import Future
 from dataclasses import asdict
@@ -77,6 +78,7 @@ class Testbed:
         self.evidence = Evidence(directory / "evidence")
         self._settings = {"workflows": list(map(asdict, workflows)), "evidence": str(self.evidence.directory)}
         self.workers: dict[str, Process] = {}
+        self.killed_at: dict[str, float] = {}  # the Unix time of each worker's kill
         self._callers: list[Caller] = []
         self.cluster = Cluster(directory, tls)
 
@@ -126,6 +128,7 @@ class Testbed:
         worker = self.workers.pop(name)
         signal_group(worker, signal.SIGKILL)
         worker.wait()
+        self.killed_at[name] = time.time()
 
     def lost(self) -> list[str]:
         return [name for name, worker in list(self.workers.items()) if worker.poll() is not None]

@@ -1,0 +1,30 @@
+"""Tests that the explanation of a timeout names the right culprit."""
+
+from dataclasses import replace
+
+import pytest
+from evidence import Line
+from timeouts import explain_timeouts
+
+TASK = {"id": "t", "name": "first", "attempt": 1, "finished_ms": 140_000, "error": "TIMED_OUT: Task exceeded timeout"}
+BEGIN = Line("begin", 100, 7, "w1", "id-1", "t", "run", "first", 1, "move")
+END, DROPPED, ACKNOWLEDGED = (replace(BEGIN, event=event, at=101) for event in ("end", "dropped", "acknowledged"))
+
+
+@pytest.mark.parametrize(
+    ("lines", "killed_at", "cause"),
+    [
+        ([], {}, "the cluster lost the task"),
+        ([replace(BEGIN, attempt=0)], {}, "the cluster lost the task"),
+        ([BEGIN], {}, "still running on w1"),
+        ([BEGIN], {"w1": 102}, "left it with w1, which had been dead for 38 s"),
+        ([BEGIN], {"w1": 141, "w2": 102}, "still running on w1"),
+        ([BEGIN, END], {}, "no answer to its completion"),
+        ([BEGIN, END, DROPPED], {}, "the SDK of w1 dropped its completion"),
+        ([BEGIN, END, DROPPED, ACKNOWLEDGED], {}, "the cluster lost the completion"),
+        ([BEGIN, END, replace(ACKNOWLEDGED, at=141)], {}, "no answer to its completion"),
+    ],
+)
+def test_cause_of_a_timeout(lines, killed_at, cause) -> None:
+    (sentence,) = explain_timeouts([TASK, {"id": "u", "name": "second", "error": "cancelled"}], lines, killed_at)
+    assert cause in sentence
