@@ -192,7 +192,7 @@ func DrainOf(v state.View, w *state.Worker, limit int) Drain {
 			d.Keys += space.Keys
 		}
 		if keyHostOf(w).restarts {
-			d.Keys = countClosingKeys(v, w.ID)
+			d.Keys = countLeavingKeys(v, w.ID)
 		}
 		d.ETA = -1
 	}

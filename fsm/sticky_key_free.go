@@ -337,12 +337,25 @@ func (m *Machine) cancelFreeRun(b *state.Binding, why cause.Reason) {
 }
 
 // waitsForKeys reports whether the drain of a worker must wait for its sticky keys. A restart that keeps the keys waits
-// only for closing ones, because the end of the lease would delete them without a free run.
+// only for keys that are closing or about to close, because they would leave a lost worker without a free run.
 func waitsForKeys(v state.View, w *state.Worker) bool {
 	if !keyHostOf(w).restarts {
 		return v.HasBindings(w.ID)
 	}
-	return countClosingKeys(v, w.ID) > 0
+	return countLeavingKeys(v, w.ID) > 0
+}
+
+// countLeavingKeys returns how many keys of a worker are closing, or will close at the end of a started run that releases them.
+func countLeavingKeys(v state.View, id state.WorkerID) int {
+	released := map[state.KeyID]bool{}
+	for p := range v.PinsOf(id) {
+		if r := v.MustRun(p.Run); v.Has(feature.SoftRunsInRestarts) && r.UsesKey() && r.Sticky.Release && r.Sticky.Stage == state.KeyStaying {
+			if b, isBound := v.Binding(r.Sticky.ID); isBound && b.End == 0 {
+				released[b.ID] = true
+			}
+		}
+	}
+	return countClosingKeys(v, id) + len(released)
 }
 
 // countClosingKeys returns how many keys of a worker are closing.

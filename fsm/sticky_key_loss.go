@@ -5,6 +5,7 @@ import (
 
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/definition"
+	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/state"
 )
 
@@ -38,6 +39,8 @@ func (m *Machine) deleteBindingIfLost(b *state.Binding, w *state.Worker, host ke
 			queued := taskRunsWhere(s.View, r, func(t *state.TaskRun) bool { return t.Status == state.Queued })
 			switch policy := s.OnLost(r); {
 			case len(queued) == 0:
+			case host.restarts && r.Sticky.Strategy == definition.StrategySoft && s.Has(feature.SoftRunsInRestarts):
+				// Its tasks can run on other workers without the key.
 			case w.Identity == "", r.Sticky.Strategy == definition.StrategySoft, policy == definition.OnLostRepin, policy == definition.OnLostRestart:
 				m.deleteLostBinding(b)
 				return true

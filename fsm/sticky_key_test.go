@@ -674,6 +674,61 @@ func TestKeyIsFreedDespiteRestart(t *testing.T) {
 	})
 }
 
+// A SOFT run needs neither its key nor its worker, so a restart doesn't wait for it, and it doesn't wait for the restart.
+func TestSoftRunDuringRestart(t *testing.T) {
+	const restart = "worker one 1 say soft forget keys.c=free=forget,idle=1m identity=i generation=g incarnation="
+	started := func(options string) string {
+		return `workflow soft SOFT a:retries=1;backoff=2 b<a
+			` + restart + `p1
+			trigger r1 say sticky=c/1
+			complete r1.a
+			trigger r2 soft sticky=c/1 ` + options + `
+			worker two 1 say soft forget
+			drain-keys one KEEP
+		`
+	}
+	playChats(t, []scenario{
+		{"its next task runs elsewhere, and the key stays", started("") + `
+			complete r2.a
+			? worker one => lost epoch=1 draining drained
+			? gets r2.b => two away 0
+			complete r2.b
+			trigger r3 say sticky=c/1
+			` + restart + `p2
+			? gets r3.a => one warm 2`},
+		{"the key stays whatever on_lost says", started("on-lost=repin") + `
+			complete r2.a
+			? key c/1 => one busy`},
+		{"the key stays if a task is queued later", started("") + `
+			fail r2.a
+			? worker one => lost epoch=1 draining drained
+			sleep 10s
+			? gets r2.a => two away 0
+			? key c/1 => one busy`},
+		{"the key moves if the worker stays away for the idle time", started("") + `
+			complete r2.a
+			complete r2.b
+			trigger r3 say sticky=c/1
+			sleep 59s
+			? key c/1 => one busy
+			sleep 1s
+			? gets r3.a => two cold ...`},
+		{"the restart waits for a run that releases the key", started("release") + `
+			complete r2.a
+			? worker one => live epoch=1 draining
+			complete r2.b
+			? frees => c/1:1:released:QUEUED
+			free c/1
+			? worker one => lost epoch=1 draining drained`},
+	})
+	t.Run("before level 9, the key moves", func(t *testing.T) {
+		p := &scenarioPlayer{testCluster: newTestClusterAt(t, 8)}
+		p.playText(chatWorkflows + started("release") + `
+			complete r2.a
+			? gets r2.b => two cold 2`)
+	})
+}
+
 // All slots of the worker belong to a parent, and its child has another key.
 func TestParentLendsItsSlotForKeyOfChild(t *testing.T) {
 	given := func(label string) string {

@@ -6,7 +6,7 @@
 //
 //	if s.Has(feature.Cleanup) { ... }
 //
-// Clusters are at level 2, 5, 6, 7 or 8. No release knew level 3 or 4.
+// Clusters are at level 2, 5, 6, 7, 8 or 9. No release knew level 3 or 4.
 package feature
 
 import (
@@ -189,7 +189,7 @@ var (
 	// was ahead before starts no runs until the real time has caught up.
 	TickGaps = Feature{7, "ticks of a cron after a pause and a clock that was set back"}
 
-	// Level 8. No release has it, so new rows belong here.
+	// Level 8. Release 0.2.0 supports no later level.
 
 	// ReturningAncestors lets a new child use the extra place at a limit of an ancestor that is between two attempts.
 	ReturningAncestors = Feature{8, "extra places below ancestors that wait for another attempt"}
@@ -234,6 +234,11 @@ var (
 	CallTimeoutReasons = Feature{8, "reasons for the start timeouts of calls"}
 	// ImpliedClaims stores no claim for a run that is alone at the limit of its sticky key.
 	ImpliedClaims = Feature{8, "implied claims"}
+
+	// Level 9. No release has it, so new rows belong here.
+
+	// SoftRunsInRestarts keeps a started SOFT run from taking its key away, unsaved, from a worker that restarts with its keys.
+	SoftRunsInRestarts = Feature{9, "keys that stay during a restart despite SOFT runs"}
 
 	// Unsupported stands for options of workflows that no level of this build has.
 	Unsupported = Feature{math.MaxInt, "unsupported options"}

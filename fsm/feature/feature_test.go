@@ -34,6 +34,12 @@ func TestReleasedFeaturesKeepTheirLevel(t *testing.T) {
 			WorkerVersions, NamedWorkers, ReassignmentLimits, LoanChains, Topics, CallerKeys, RunRetries,
 			FewerQueueChecks, TickGaps,
 		},
+		8: {
+			ReturningAncestors, ValueHints, QuotedCallerKeys, CompactCallerKeys, FenceRenewal, GuardedFreeRuns,
+			OwnCallsInOrder, ChildrenInDrain, StoredClasses, UnrecordedRuns, SharedMethods, WorkerClasses, NewInstances,
+			CallsAtMostOnce, RemovedMethods, StreamedValues, KeyEvents, Tickets, CallTimes, CallTimeoutReasons,
+			ImpliedClaims,
+		},
 	} {
 		if rows := strings.Count(string(table), fmt.Sprintf("= Feature{%d,", level)); rows != len(features) {
 			t.Errorf("level %d has %d features, but was released with %d: add new features to the newest level", level, rows, len(features))
