@@ -146,6 +146,11 @@ func plantedKeyHistories() []plantedHistory {
 		{"an operator discards the state", "I33", "", append(history.History{{Kind: history.Invoke, Op: history.OpDiscardState, Run: "f"}}, ending(history.Cancelled)...)},
 		{"a key leaves a lost worker", "I33", "", inEntries(onA, lost, unbound)},
 		{"a drain ends before the free run", "I33", "unsaved", inLastEntry(inEntries(onA, drained), unbound)},
+		{"a key leaves during a restart", "I33", "unsaved", inEntries(onA, drained, ev{Kind: history.KeyUnbound, Key: "k", Worker: "a", Mode: history.MustAwaitRestart})},
+		{
+			"a key is released during a restart", "I33", "",
+			inLastEntry(inEntries(onA, drained), ev{Kind: history.KeyUnbound, Key: "k", Worker: "a", Mode: history.MayLeaveRestart}),
+		},
 
 		{"calls start in order", "I34", "", inEntries(first, second, start("1"), start("2"))},
 		{"a call overtakes", "I34", "before the earlier call 1", inEntries(first, second, start("2"))},

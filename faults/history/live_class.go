@@ -20,6 +20,14 @@ const (
 // has an older version of the class than another worker.
 const OutdatedProcess = "outdated process"
 
+// Values of Mode in a KeyUnbound event if the worker has drained for a restart that keeps its keys.
+const (
+	// MayLeaveRestart is for a key that was released, whose idle time is over, or whose cluster has an earlier level.
+	MayLeaveRestart = "may leave the restart"
+	// MustAwaitRestart is for all other keys.
+	MustAwaitRestart = "must await the restart"
+)
+
 // KeyEvicted is the Cause of the events KeyClosing and KeyUnbound if another key needs the room.
 const KeyEvicted = "evicted"
 

@@ -12,6 +12,7 @@ import (
 	"github.com/limpet-dev/limpet/faults/history"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/definition"
+	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/state"
 )
 
@@ -55,7 +56,7 @@ func (d *entryDiff) recordBindings() {
 			continue
 		}
 		e := history.Event{Kind: history.KeyUnbound, Key: id.Name(), Worker: string(old.Worker), Cause: old.End.String()}
-		if d.hasOutdatedProcess(old) {
+		if e.Mode = d.restartMode(old); d.hasOutdatedProcess(old) {
 			e.Mode = history.OutdatedProcess
 		}
 		d.bindings = append(d.bindings, e)
@@ -69,6 +70,40 @@ func (d *entryDiff) recordBindings() {
 		}
 		d.previous.bindings[b.ID] = b
 	}
+}
+
+// restartMode returns the Mode of the event for an open key that has left its worker, if the worker has drained for a restart
+// that keeps its keys. It returns "" in all other cases.
+func (d *entryDiff) restartMode(b *state.Binding) string {
+	hasDrainedForRestart := func(v state.View) bool {
+		w, ok := v.Worker(b.Worker)
+		return ok && w.Drained && w.DrainKeys == limpetv1.DrainKeys_DRAIN_KEYS_KEEP && w.Identity != "" && !w.IsSuperseded()
+	}
+	switch {
+	case b.End != 0 || !hasDrainedForRestart(d.view):
+		return ""
+	case !d.before.Has(feature.SoftRunsInRestarts) || d.releasesKey(b.ID):
+		return history.MayLeaveRestart
+	case !hasDrainedForRestart(d.before):
+		return ""
+	}
+	idle := cmp.Or(keyOptionsOf(d.view, b.Worker).idle, b.TTL)
+	if d.instant >= d.before.MustWorker(b.Worker).Lease.Since.Add(idle) {
+		return history.MayLeaveRestart
+	}
+	return history.MustAwaitRestart
+}
+
+// releasesKey reports whether an operator, or the end of a run, has released a key in the log entry.
+func (d *entryDiff) releasesKey(id state.KeyID) bool {
+	for r := range d.view.Runs(true) {
+		if r.UsesKey() && r.Sticky.ID == id && r.Sticky.Release && r.FinishedAt == d.instant {
+			return true
+		}
+	}
+	return slices.ContainsFunc(d.entry.Commands, func(c fsm.Command) bool {
+		return c.GetReleaseStickyKey() != nil && c.GetReleaseStickyKey().GetKey() == id.Key()
+	})
 }
 
 // recordBindingChange records that a key begins or ceases to close, or that its worker has got a new fence.
@@ -94,6 +129,9 @@ func (d *entryDiff) recordKeyDeadline(old, b *state.Binding) {
 	e := history.Event{Kind: history.DeadlineExpired, Key: b.ID.Name(), Worker: string(b.Worker), Cause: "the age of a sticky key", Limit: o.age}
 	if b.End == state.KeyIdle {
 		e.Cause, e.Limit, since = "the idle time of a sticky key", cmp.Or(o.idle, keyTTL), old.IdleSince
+	}
+	if idleTimeAfterReturn(d.before, old) != 0 {
+		e.Due = d.at // recordOverdue finds late ones
 	}
 	var isKnown bool
 	if e.Since, isKnown = d.observer.timesByInstant[since]; isKnown && old.End == 0 && (b.End == state.KeyIdle || b.End == state.KeyAged) {
@@ -173,15 +211,25 @@ func eachKeyDeadline(v state.View, yield func(string, state.Instant) bool) bool 
 		if b.End != 0 || !ok || w.Lease.State == state.LeaseLost {
 			continue
 		}
-		o := keyOptionsOf(v, b.Worker)
-		if idle := cmp.Or(o.idle, b.TTL); idle != 0 && !v.KeyHasRuns(b.ID) && !yield("the end of the idle time of key "+b.ID.Name(), b.IdleSince.Add(idle)) {
+		o, earliest := keyOptionsOf(v, b.Worker), idleTimeAfterReturn(v, b)
+		if idle := cmp.Or(o.idle, b.TTL); idle != 0 && !v.KeyHasRuns(b.ID) && !yield("the end of the idle time of key "+b.ID.Name(), max(earliest, b.IdleSince.Add(idle))) {
 			return false
 		}
-		if o.age != 0 && !yield("the end of the age of key "+b.ID.Name(), b.Since.Add(o.age)) {
+		if o.age != 0 && !yield("the end of the age of key "+b.ID.Name(), max(earliest, b.Since.Add(o.age))) {
 			return false
 		}
 	}
 	return true
+}
+
+// idleTimeAfterReturn returns the end of one idle time after the return of a key's worker, or 0 unless the key has been idle
+// since before the return. A key whose deadline passes while its worker is lost may stay until then.
+func idleTimeAfterReturn(v state.View, b *state.Binding) state.Instant {
+	w, ok := v.Worker(b.Worker)
+	if !ok || w.Lease.Epoch == 1 || b.Phase != state.BindingIdle || b.IdleSince > w.Lease.Since {
+		return 0
+	}
+	return w.Lease.Since.Add(cmp.Or(keyOptionsOf(v, b.Worker).idle, b.TTL))
 }
 
 // workerForNewKey returns a worker that could get the unbound key of a task run, at once or after the eviction of an idle

@@ -72,7 +72,7 @@ func (d randomizer) addClasses(p *Plan) {
 	}
 	switch {
 	case !d.chance(shareOfStoredClasses):
-	case p.Seed/16%2 == 1 && p.OldLevel == 0: // older builds refuse the workers of a live class
+	case p.Seed/16%2 == 1 && (p.OldLevel == 0 || p.OldLevel >= feature.WorkerClasses.Level()): // older builds refuse the workers of a live class
 		d.makeClassLive(p)
 		p.Steps[use].Operation = UseLiveClass
 	default:

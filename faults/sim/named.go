@@ -4,6 +4,8 @@ import (
 	"math/rand/v2"
 	"slices"
 	"time"
+
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 )
 
 // Named is a scenario whose faults are fixed and don't depend on the seed.
@@ -151,7 +153,20 @@ func rareCasePlans() []Named {
 	for _, worker := range []string{"w1", "w2", "w3"} {
 		allDrain = append(allDrain, Step{At: 4 * s, For: 14 * s, Operation: Drain, Targets: []string{worker}, Amount: 13 * s})
 	}
+	shortLeaderships := []Step{{At: 2 * s, For: 20 * s, Operation: WorkerCrash, Targets: []string{"w1"}}}
+	for i := range 6 {
+		shortLeaderships = append(shortLeaderships, Step{At: time.Duration(3+3*i) * s, Operation: TransferLeader})
+	}
+	// The second task of each run is queued when its worker has drained.
+	keep, softRunsInRestart := limpetv1.DrainKeys_DRAIN_KEYS_KEEP.String(), []Step{{At: s, For: s, Operation: UseStickyKeys}}
+	for i, worker := range []string{"w1", "w2", "w3"} {
+		softRunsInRestart = append(softRunsInRestart,
+			Step{At: 6 * s, Operation: Trigger, Targets: []string{"key-soft", stickyKey(keyCount - 1 - i)}},
+			Step{At: 6*s + 20*ms, For: 6 * s, Operation: Drain, Targets: []string{worker, keep}, Amount: 5 * s})
+	}
 	return []Named{
+		{"soft-runs-while-workers-restart", softRunsInRestart},
+		{"dead-worker-under-short-leaderships", shortLeaderships},
 		{"class-while-all-workers-drain", allDrain},
 		{"cancel-and-replay-in-one-entry", cancelsAndReplays},
 		{"leader-keeps-one-of-four-followers", minorities},
@@ -213,7 +228,8 @@ func diskPlans() []Named {
 
 // Plan returns a plan with the steps of the named scenario. The seed determines the other calls, the workers and the
 // timings of Raft. The cluster has three nodes, or five if a step names n5. If a step is UseBranches, the first two
-// workers use SDKs. If a step uses a class, there are three workers, which serve the class.
+// workers use SDKs. If a step uses a class, there are three workers, which serve the class. If a drain keeps keys,
+// there are three workers with identities and a free workflow.
 func (n Named) Plan(seed uint64) *Plan {
 	p := newPlanWithoutClasses(seed)
 	p.Nodes = 3
@@ -242,6 +258,12 @@ func (n Named) Plan(seed uint64) *Plan {
 			p.Workers[1].Identity, p.Workers[2].Identity = true, true               // their keys outlast a restart
 			randomizer{rand.New(rand.NewPCG(seed, 9))}.makeClassLive(p)             //nolint:gosec // repeatable on purpose
 			p.Workers[0].Class.Version, p.Workers[0].Class.KeepsUntilIdle = 1, true // the scenarios drain this worker first
+		}
+		if slices.Contains(s.Targets, limpetv1.DrainKeys_DRAIN_KEYS_KEEP.String()) {
+			p.useOnlyThreeWorkers()
+			for i := range p.Workers {
+				p.Workers[i].Identity, p.Workers[i].Keys = true, keyOptions{idle: 10 * time.Second, free: forgetFlow}.String()
+			}
 		}
 		if s.Operation == UseBranches { // only workers with an SDK execute them
 			p.Workers[0].SDK, p.Workers[1].SDK = "python", "typescript"

@@ -100,7 +100,7 @@ type Operation string
 
 // Calls of clients and operators.
 const (
-	Trigger    Operation = "trigger"
+	Trigger    Operation = "trigger" // start the workflow Targets[0], with the sticky key Targets[1] if there is one
 	Cancel     Operation = "cancel"
 	Replay     Operation = "replay"
 	PushEvent  Operation = "push-event"

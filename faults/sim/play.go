@@ -65,7 +65,11 @@ func (w *world) callFuncs() map[Operation]func(Step) {
 	}
 	callFuncs := map[Operation]func(Step){
 		Trigger: func(s Step) {
-			run, ok := c.trigger(w.ctx, host, w.runSpecs(s.Targets[0])...)
+			specs := w.runSpecs(s.Targets[0])
+			if len(s.Targets) > 1 {
+				specs = []*limpetv1.RunSpec{{Workflow: s.Targets[0], Metadata: w.encodeMetadata(map[string]string{keySpace: s.Targets[1]})}}
+			}
+			run, ok := c.trigger(w.ctx, host, specs...)
 			if ok && w.chance(0.8) {
 				c.subscribe(host, run)
 			}
