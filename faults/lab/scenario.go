@@ -76,7 +76,7 @@ func Scenarios() []Scenario {
 		{Name: "strangers", Times: 1, measure: sendBadInputToCluster, About: "Sends invalid input with the SDKs and the command line. No worker loses its stream. Needs the repository."},
 		{Name: "gossip", Times: 1, Workers: 500, measure: measureManyGossipingWorkers, About: "Measures the nodes with 500 gossiping workers, and how fast they notice lost workers."},
 		{Name: "gossip-loss", Times: 1, Workers: 100, needsNetwork: true, measure: observeGossipWithLoss, About: "Loses 5 % of all packets between nodes and 100 gossiping workers. No worker loses its lease."},
-		{Name: "upgrade", Times: 1, measure: upgradeAllNodes, About: "Upgrades the nodes from --bin to --newer under load, and one of them back in between. No run fails."},
+		{Name: "upgrade", Times: 1, measure: upgradeAllNodes, About: "Upgrades the nodes from --bin to --newer under load, and one of them back in between. No run fails, and stored keys lose nothing."},
 	}
 }
 
