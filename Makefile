@@ -329,7 +329,7 @@ drill: build ## save a cluster under load, destroy it with all its disks, and re
 	bin/limpet lab run --scenario restore --dir $(CACHE)/drill $(ARGS)
 
 # The latest release whose nodes don't support the newest level of the rules.
-UPGRADE_FROM ?= 0.1.0
+UPGRADE_FROM ?= 0.2.0
 
 # $(call commit-of,RELEASE) is the commit of a release in the table of docs/upgrade.md. Other names stay unchanged.
 commit-of = $(or $(shell awk -v release='$(1)' '$$1 == "|" && $$2 == release { gsub(/`/, "", $$4); print $$4 }' docs/upgrade.md),$(1))
@@ -364,6 +364,10 @@ older-libraries: build probes ## test the Python and TypeScript libraries, nodes
 	@$(REQUIRE_RELEASE)
 	$(MAKE) --no-print-directory deps DEBIAN="node=nodejs npm=npm python3=python3-venv"
 	scripts/older-libraries.sh $(call commit-of,$(UPGRADE_FROM))
+
+.PHONY: record-release
+record-release: ## record the interfaces and the data of a release, which later builds must keep: RELEASE=0.2.0
+	@scripts/record-release.sh "$(RELEASE)" "$(call commit-of,$(RELEASE))"
 
 .PHONY: model
 model: ## check the formal model of pins and leases, and its broken variants (about 2 min); ARGS="show NAME" for the steps to one, ARGS=deep for more

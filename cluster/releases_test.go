@@ -11,6 +11,7 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"reflect"
 	"slices"
 	"strings"
 	"testing"
@@ -18,6 +19,7 @@ import (
 	"time"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/cluster/backup"
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/clusterapi"
@@ -33,18 +35,39 @@ type savedCluster struct {
 		StickyKey   string `json:"sticky_key"`
 		NamedWorker string `json:"named_worker"`
 		Retried     bool
+		Timer, User string // empty for releases before 0.2.0
 	}
 	Logs map[string][]string
 	// The next fields are empty for releases before 0.0.3.
 	Workflows  map[string]savedWorkflow
 	Webhooks   []string
 	RateLimits map[string]int64 `json:"rate_limits"`
-	// The other fields are empty for releases before 0.1.0.
+	// The next fields are empty for releases before 0.1.0.
 	Stopped      time.Time
 	StickyKeys   map[string]savedKey            `json:"sticky_keys"`
 	Topics       map[string]map[string][]string // messages by namespace and topic
 	CallerKeys   map[string]string              `json:"caller_keys"`   // runs by the stored form of their Idempotency-Key
 	ScopedEvents map[string][]string            `json:"scoped_events"` // payloads by scope, the oldest first
+	// The other fields are empty for releases before 0.2.0.
+	Level      int
+	StateHash  string                    `json:"state_hash"` // of the backup
+	StoredKeys map[string]savedStoredKey `json:"stored_keys"`
+	KeyEvents  map[string][]string       `json:"key_events"` // by key, the oldest first
+}
+
+// savedStoredKey is the state of a key of a stored class, with its timers. Times are in Unix milliseconds.
+type savedStoredKey struct {
+	Version string
+	Updated int64
+	Expires bool
+	Fields  map[string]string // JSON by name
+	Timers  []savedTimer
+}
+
+type savedTimer struct {
+	Name, Method, Argument string
+	Due                    int64
+	Running                bool
 }
 
 type savedTask struct {
@@ -74,13 +97,19 @@ type savedWorkflow struct {
 
 // Each archive contains the data directories of a cluster with three nodes, as the release left them. Two nodes have a
 // snapshot. The third node was killed earlier, so the nodes replay the log from different points. The cluster in the
-// archive with two releases in its name was upgraded once, so its nodes have different states.
+// archive with two releases in its name was upgraded once, so its nodes have different states. tests/record writes
+// the archive of a new release.
 func TestDataOfEarlierReleasesIsComplete(t *testing.T) {
-	for _, release := range []string{"0.0.1", "0.0.2", "0.0.1-then-0.0.2", "0.0.3", "0.1.0"} {
+	archives, err := filepath.Glob("testdata/releases/*.tar.gz")
+	if err != nil || len(archives) == 0 {
+		t.Fatal(archives, err)
+	}
+	for _, archive := range archives {
+		release := strings.TrimSuffix(filepath.Base(archive), ".tar.gz")
 		t.Run(release, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				dir := t.TempDir()
-				unpack(t, filepath.Join("testdata/releases", release+".tar.gz"), dir)
+				unpack(t, archive, dir)
 				var saved savedCluster
 				readJSON(t, filepath.Join(dir, "expected.json"), &saved)
 				// Continue soon after the archive was made, so that no run has expired.
@@ -103,6 +132,7 @@ func TestDataOfEarlierReleasesIsComplete(t *testing.T) {
 					compareRuns(t, b.nodes[name], saved, !strings.Contains(release, "then"))
 					compareObjects(t, b.nodes[name], saved)
 					compareKeysAndMessages(t, b.nodes[name], saved)
+					compareStoredKeys(t, b.nodes[name], saved)
 				}
 				b.await(3*time.Minute, func() error {
 					if s := b.status(); s.Level != state.NewestLevel {
@@ -121,11 +151,7 @@ func TestDataOfEarlierReleasesIsComplete(t *testing.T) {
 					checkRestoreAndRestart(t, b, b.createBackup(b.follower()), saved)
 				}
 				if !saved.Stopped.IsZero() { // the release has saved its backup right before it stopped
-					raw, err := os.ReadFile(filepath.Join("backup/testdata", release+".backup"))
-					if err != nil {
-						t.Fatal(err)
-					}
-					checkRestoreAndRestart(t, b, raw, saved)
+					checkRestoreAndRestart(t, b, readReleasedBackup(t, release, saved), saved)
 				}
 				checkRunsReturn(t, b)
 			})
@@ -133,8 +159,28 @@ func TestDataOfEarlierReleasesIsComplete(t *testing.T) {
 	}
 }
 
+// readReleasedBackup returns the backup of a release. Its state must have the hash that the release has reported.
+func readReleasedBackup(t *testing.T, release string, want savedCluster) []byte {
+	t.Helper()
+	path := filepath.Join("backup/testdata", release+".backup")
+	raw, readErr := os.ReadFile(path)
+	file, openErr := backup.Open(path)
+	if err := errors.Join(readErr, openErr); err != nil {
+		t.Fatal(err)
+	}
+	defer func() { _ = file.Close() }()
+	s, err := file.State(state.Stamp{}, 0)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if hash := fmt.Sprintf("%016x", s.Hash()); want.StateHash != "" && (hash != want.StateHash || s.Level() != want.Level) {
+		t.Errorf("the backup has the hash %s at level %d, want %s at level %d", hash, s.Level(), want.StateHash, want.Level)
+	}
+	return raw
+}
+
 // checkRunsReturn retries the failed and cancelled runs in the history of an earlier release, and replays the others. Each
-// must start again, or be refused because its workflow or the state on its worker is gone.
+// must start again, or be refused because its workflow or the state on its worker is gone, or because it has committed.
 func checkRunsReturn(t *testing.T, b *testCluster) {
 	t.Helper()
 	n := b.leader()
@@ -147,7 +193,7 @@ func checkRunsReturn(t *testing.T, b *testCluster) {
 		_, hasReturned := n.View().Run(a.Run.ID)
 		return a.Run.FreesKey() || hasReturned && a.Run.Status == state.Failed
 	})
-	started := 0
+	started, committed := 0, 0
 	for _, a := range past {
 		res, err := n.Propose(t.Context(), &limpetv1.Command{Kind: &limpetv1.Command_ReplayTasks{ReplayTasks: &limpetv1.ReplayTasks{
 			TenantId: string(a.Run.Tenant), Ids: []string{string(a.Run.ID)}, KeepCompleted: a.Run.Status != state.Completed,
@@ -156,21 +202,23 @@ func checkRunsReturn(t *testing.T, b *testCluster) {
 		switch no := res.Refusal; {
 		case err == nil && no == nil:
 			started++
+		case err == nil && a.Run.Status == state.Completed && (no.Why.Code == cause.CommitNotRepeated || no.Why.Code == cause.RunNotRecorded):
+			committed++
 		case err != nil || no.Why.Code != cause.RunWorkflowGone && no.Why.Code.Name() != cause.StateOnLostWorker.Name():
 			t.Errorf("run %s: %v, %v", a.Run.ID, no, err)
 		}
 	}
 	t.Logf("%d of %d runs have started again", started, len(past))
-	if wrong := n.View().Check(); len(wrong) > 0 || started < len(past)/2 {
+	if wrong := n.View().Check(); len(wrong) > 0 || started < (len(past)-committed)/2 {
 		t.Errorf("%d of %d runs have started again, and the state has the problems %q", started, len(past), wrong)
 	}
 }
 
 // checkRestoreAndRestart checks that all runs and objects survive a restore of a backup of the cluster, and a restart
 // from the snapshot that the restore has written.
-func checkRestoreAndRestart(t *testing.T, b *testCluster, backup []byte, want savedCluster) {
+func checkRestoreAndRestart(t *testing.T, b *testCluster, file []byte, want savedCluster) {
 	t.Helper()
-	if err := b.restore(backup, clusterapi.Restore{Replace: true}); err != nil {
+	if err := b.restore(file, clusterapi.Restore{Replace: true}); err != nil {
 		t.Fatal(err)
 	}
 	b.awaitEqualStates(3)
@@ -183,6 +231,7 @@ func checkRestoreAndRestart(t *testing.T, b *testCluster, backup []byte, want sa
 		compareRuns(t, n, want, true)
 		compareObjects(t, n, want)
 		compareKeysAndMessages(t, n, want)
+		compareStoredKeys(t, n, want)
 		if wrong := n.View().Check(); len(wrong) > 0 {
 			t.Errorf("%s: the state is inconsistent: %q", n.Name(), wrong)
 		}
@@ -218,9 +267,12 @@ func compareRuns(t *testing.T, n *Node, want savedCluster, isComplete bool) {
 		if p, ok := view.Pin(r.ID); w.PinnedTo != "" && (!ok || string(p.Worker) != w.PinnedTo) {
 			t.Errorf("%s: run %s: got pin %+v, want worker %s", n.Name(), id, p, w.PinnedTo)
 		}
-		stickyKey := ""
+		var stickyKey, timer, user string
 		if r.Sticky != nil {
-			stickyKey = r.Sticky.ID.Name()
+			stickyKey, timer, user = r.Sticky.ID.Name(), r.Sticky.Timer, r.Sticky.User
+		}
+		if timer != w.Timer || user != w.User {
+			t.Errorf("%s: run %s: got the timer %q and the user %q, want %q and %q", n.Name(), id, timer, user, w.Timer, w.User)
 		}
 		if stickyKey != w.StickyKey || r.NamedWorker != w.NamedWorker || (r.ReplayedWall != 0) != w.Retried {
 			t.Errorf("%s: run %s: got the key %q, the worker %q and a retry at %d, want %+v", n.Name(), id, stickyKey, r.NamedWorker, r.ReplayedWall, w)
@@ -312,13 +364,7 @@ func compareKeysAndMessages(t *testing.T, n *Node, want savedCluster) {
 	}
 	for namespace, topics := range want.Topics {
 		for name, saved := range topics {
-			var got []string
-			if topic, ok := view.Topic(state.PublishedTopicID(tenant.ID, namespace, name)); ok {
-				for m := range view.Messages(topic, 0) {
-					got = append(got, string(m.Message))
-				}
-			}
-			if !slices.Equal(got, saved) {
+			if got := messagesOf(view, state.PublishedTopicID(tenant.ID, namespace, name)); !slices.Equal(got, saved) {
 				t.Errorf("%s: topic %s: got %q, want %q", n.Name(), name, got, saved)
 			}
 		}
@@ -330,6 +376,51 @@ func compareKeysAndMessages(t *testing.T, n *Node, want savedCluster) {
 	for scope, saved := range want.ScopedEvents {
 		if !slices.Equal(events[scope], saved) {
 			t.Errorf("%s: events with the scope %s: got %q, want %q", n.Name(), scope, events[scope], saved)
+		}
+	}
+}
+
+func messagesOf(view state.View, id state.TopicID) (messages []string) {
+	if topic, ok := view.Topic(id); ok {
+		for m := range view.Messages(topic, 0) {
+			messages = append(messages, string(m.Message))
+		}
+	}
+	return messages
+}
+
+// compareStoredKeys checks that a node has the stored keys of the earlier release, with their timers and events, and no others.
+func compareStoredKeys(t *testing.T, n *Node, want savedCluster) {
+	t.Helper()
+	view := n.View()
+	tenant, _ := view.FirstTenant()
+	idOf := func(name string) state.KeyID {
+		space, key, _ := strings.Cut(name, "/")
+		return state.NewKeyID(tenant.ID, space, key)
+	}
+	if got := view.StoredTotal().Keys; got != len(want.StoredKeys) {
+		t.Errorf("%s: got %d stored keys, want %d", n.Name(), got, len(want.StoredKeys))
+	}
+	for name, saved := range want.StoredKeys {
+		k, ok := view.StoredKey(idOf(name))
+		if !ok {
+			t.Errorf("%s: stored key %s is missing", n.Name(), name)
+			continue
+		}
+		got := savedStoredKey{Version: k.Version, Updated: time.Unix(0, k.UpdatedWall).UnixMilli(), Expires: k.ExpiresAt != 0, Fields: map[string]string{}}
+		for _, f := range k.Values {
+			got.Fields[f.Name] = f.JSON()
+		}
+		for _, x := range k.Timers {
+			got.Timers = append(got.Timers, savedTimer{x.Name, x.Method, x.Argument, time.Unix(0, x.DueWall).UnixMilli(), x.IsRunning})
+		}
+		if !reflect.DeepEqual(got, saved) {
+			t.Errorf("%s: stored key %s: got %+v, want %+v", n.Name(), name, got, saved)
+		}
+	}
+	for name, saved := range want.KeyEvents {
+		if got := messagesOf(view, state.KeyTopicID(idOf(name))); !slices.Equal(got, saved) {
+			t.Errorf("%s: events of the key %s: got %q, want %q", n.Name(), name, got, saved)
 		}
 	}
 }

@@ -55,7 +55,8 @@ func readBackup(path string) (*state.State, error) {
 }
 
 // Each release saved its backup from a cluster with paused, pinned and durable runs. Its nodes reported the expected
-// hash. TestDataOfEarlierReleasesIsComplete in package cluster restores the backup of 0.1.0, and compares its contents.
+// hash. TestDataOfEarlierReleasesIsComplete in package cluster restores the backups from 0.1.0 on, and compares their
+// contents. It also has the hashes from 0.2.0 on.
 func TestBackupOfEarlierReleaseIsRead(t *testing.T) {
 	for release, want := range map[string]struct {
 		hash  uint64

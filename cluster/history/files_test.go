@@ -5,6 +5,7 @@ package history_test
 import (
 	"bytes"
 	"compress/gzip"
+	"fmt"
 	"io"
 	"maps"
 	"os"
@@ -299,6 +300,42 @@ func TestIndexOfEarlierReleaseIsUsed(t *testing.T) {
 			t.Errorf("counted %v completed, failed and cancelled runs, want %v", got, want)
 		}
 	})
+}
+
+// From 0.2.0 on, tests/record writes the file of each release. Its index is complete, and it has the calls of classes.
+func TestFilesWithCallsOfEarlierReleasesAreRead(t *testing.T) {
+	files, _ := filepath.Glob("testdata/*.history.gz")
+	files = slices.DeleteFunc(files, func(name string) bool { return filepath.Base(name) < "0.1.1" })
+	if len(files) == 0 {
+		t.Fatal("no files")
+	}
+	for _, file := range files {
+		testkit.AtOnce(t, func(t *testing.T) {
+			s := open(t, history.Config{Dir: unpackReleasedFile(t, strings.TrimSuffix(filepath.Base(file), ".history.gz"))})
+			if !s.IsIndexed() {
+				t.Errorf("%s: the store builds the index again", file)
+			}
+			found := map[string]bool{}
+			err := s.VisitRows(state.RunEnd{}, nil, func(row *runindex.Row, read func() (*state.Archived, error)) bool {
+				a, err := read()
+				if err != nil || a == nil || *row != runindex.RowOfRecord(a) {
+					t.Fatalf("%s: got the row %+v for the record %+v, %v", file, row, a, err)
+				}
+				checkSameRun(t, get(t, s, string(a.Run.ID)), a)
+				if key := a.Run.Sticky; key != nil {
+					found[fmt.Sprintf("%s %s timer=%s user=%s", row.Status, key.ID.Space(), key.Timer, key.User)] = true
+				}
+				return true
+			})
+			for _, want := range []string{
+				"COMPLETED cart timer= user=", "COMPLETED cart timer=soon user=", "COMPLETED cart timer= user=ann", "FAILED cart timer= user=", "COMPLETED secret timer= user=",
+			} {
+				if !found[want] || err != nil {
+					t.Errorf("%s: got the calls %v, %v; want %q among them", file, found, err, want)
+				}
+			}
+		})
+	}
 }
 
 func TestIndexOfEarlierReleaseGetsTags(t *testing.T) {

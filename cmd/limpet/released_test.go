@@ -2,6 +2,7 @@ package main
 
 import (
 	"encoding/json"
+	"errors"
 	"fmt"
 	"go/ast"
 	"go/parser"
@@ -25,6 +26,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"google.golang.org/protobuf/reflect/protoregistry"
 
+	limpet "github.com/limpet-dev/limpet/client"
 	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 	"github.com/limpet-dev/limpet/transport/auth"
 )
@@ -66,14 +68,24 @@ func sampleValues() map[string][]string {
 // Each line of commands.txt is `COMMAND` or `COMMAND --FLAG SHORTHAND TYPE DEFAULT`.
 func TestCommandsAndFlagsOfEarlierReleasesAreAccepted(t *testing.T) {
 	t.Setenv("TMPDIR", "/tmp") // the default of `limpet lab run --dir` depends on it
-	for release, lines := range readReleased(t, "commands.txt") {
+	newCommands := func() *cobra.Command {
+		root := newRoot(stdio{strings.NewReader(""), &strings.Builder{}, &strings.Builder{}})
+		root.InitDefaultHelpCmd()
+		root.InitDefaultCompletionCmd()
+		return root
+	}
+	records := readReleased(t, "commands.txt")
+	records["this build"] = describeCommands(newCommands()) // so each new type of flag gets its samples before the release
+	writeRecord(t, "commands.txt", records["this build"])
+	tried := map[string]bool{} // most lines are in all records
+	for release, lines := range records {
+		lines = slices.DeleteFunc(lines, func(line string) bool { return tried[line] })
 		var root *cobra.Command
 		for i, line := range lines {
+			tried[line] = true
 			name, flag, hasFlag := strings.Cut(line, " --")
 			if i == 0 || !strings.HasPrefix(lines[i-1], name+" --") { // each command gets new flags, because the test changes them
-				root = newRoot(stdio{strings.NewReader(""), &strings.Builder{}, &strings.Builder{}})
-				root.InitDefaultHelpCmd()
-				root.InitDefaultCompletionCmd()
+				root = newCommands()
 			}
 			cmd, rest, err := root.Find(strings.Fields(name)[1:])
 			if err != nil || len(rest) > 0 {
@@ -211,6 +223,7 @@ func checkDefault(f *pflag.Flag, now string) error {
 // list describes the present program in the format of the records.
 func requireRecordedLines(t *testing.T, file string, now []string) {
 	t.Helper()
+	writeRecord(t, file, slices.Sorted(slices.Values(now)))
 	for release, lines := range readReleased(t, file) {
 		for _, line := range lines {
 			if !slices.Contains(now, line) {
@@ -279,14 +292,17 @@ func TestGoProgramsOfEarlierReleasesCompile(t *testing.T) {
 	private := regexp.MustCompile(`\(\*[a-z]\w*\)$`)
 	normalize := func(line string) string { return withoutParameterNames(private.ReplaceAllString(line, "(*private)")) }
 	now := map[string]bool{}
-	for _, line := range exportedDeclarations(t, "../..") {
+	declarations := exportedDeclarations(t, "../..")
+	writeRecord(t, "go.txt", declarations)
+	for _, line := range declarations {
 		now[normalize(line)] = true
 	}
 	// Programs implement these interfaces, so a new method would break them too.
-	implemented := regexp.MustCompile(`^client: (Loader|Saver|Propagator)[. ]`)
+	implemented := regexp.MustCompile(`^client: (Loader|Saver|Propagator|RollbackHandler)[. ]`)
 	records := readReleased(t, "go.txt")
+	released := slices.Concat(slices.Collect(maps.Values(records))...)
 	for line := range now {
-		if implemented.MatchString(line) && !slices.Contains(records["0.1.0"], line) {
+		if implemented.MatchString(line) && !slices.Contains(released, line) && *recordDir == "" {
 			t.Errorf("%q is new in an interface that programs implement: add another interface instead", line)
 		}
 	}
@@ -407,19 +423,28 @@ func TestJSONOfEarlierReleasesKeepsItsMembers(t *testing.T) {
 	hideClusters(t) // changes the current directory
 	t.Setenv("LIMPET_TOKEN", "x")
 	at := (&fakeNode{value: uniqueValue}).start(t)
+	paths, problems, now := map[string]map[string]bool{}, map[string]string{}, []string{}
+	for _, command := range commandsWithJSON(records) {
+		code, out, errs := runCLI(t, append(strings.Fields(command), "-o", "json", "--addr", at)...)
+		var answer any
+		if err := json.Unmarshal([]byte(out), &answer); err != nil {
+			problems[command] = fmt.Sprintf("exits with %d: %v: %s", code, err, errs)
+			continue
+		}
+		paths[command] = map[string]bool{}
+		addJSONPaths(answer, "", paths[command])
+		now = append(now, command+": "+strings.Join(slices.Sorted(maps.Keys(paths[command])), " "))
+	}
+	writeRecord(t, "json.txt", now)
 	for release, lines := range records {
 		for _, line := range lines {
 			command, want, _ := strings.Cut(line, ": ")
-			code, out, errs := runCLI(t, append(strings.Fields(command), "-o", "json", "--addr", at)...)
-			var answer any
-			if err := json.Unmarshal([]byte(out), &answer); err != nil {
-				t.Errorf("%s: `%s` exits with %d: %v: %s", release, command, code, err, errs)
+			if problem, ok := problems[command]; ok {
+				t.Errorf("%s: `%s` %s", release, command, problem)
 				continue
 			}
-			got := map[string]bool{}
-			addJSONPaths(answer, "", got)
 			for path := range strings.FieldsSeq(want) {
-				if !got[path] {
+				if !paths[command][path] {
 					t.Errorf("%s: `%s -o json` printed %s, which is gone", release, command, path)
 				}
 			}
@@ -481,9 +506,11 @@ func TestANodeServesEarlierReleases(t *testing.T) { //nolint:tparallel // the su
 		t.Helper()
 		runSuccessfully(t, append(strings.Fields(line), "--addr", addr, "--token-file", tokenFile)...)
 	}
+	serveStoredClass(t, addr, h.token)
 	t.Run("metrics", func(t *testing.T) { // each line is `NAME TYPE LABEL...`
-		// Some metrics exist only while a task is queued or a worker has a sticky key, or after a key has left.
+		// Some metrics exist only while a task is queued or a worker has a sticky key, or after a key has left or a call has ended.
 		for _, line := range []string{
+			"call cart/ann add lamp",
 			"worker pause spare", "run trigger idle", "workflow set chat key=input.chat",
 			`run trigger chat --wait --input {"chat":"stays"}`,
 			`run trigger chat --wait --input {"chat":"leaves"} --metadata {"limpet.release":"true"}`,
@@ -493,7 +520,8 @@ func TestANodeServesEarlierReleases(t *testing.T) { //nolint:tparallel // the su
 		var page string
 		testkit.WaitFor(t, "the metrics of queues and sticky keys", func() bool {
 			_, page = h.do(t, "GET /metrics")
-			return strings.Contains(page, `workflow="idle"`) && strings.Contains(page, `limpet_sticky_keys{space="chat"}`)
+			return strings.Contains(page, `workflow="idle"`) && strings.Contains(page, `limpet_sticky_keys{space="chat"}`) &&
+				strings.Contains(page, `step="wait"`)
 		})
 		requireRecordedLines(t, "metrics.txt", parseMetrics(page))
 	})
@@ -515,6 +543,36 @@ func TestANodeServesEarlierReleases(t *testing.T) { //nolint:tparallel // the su
 			}
 		}
 	})
+}
+
+type releasedCart struct {
+	limpet.Stored[struct{ Lines []string }]
+}
+
+// serveStoredClass starts a worker with the stored class "cart", whose method "add" takes a text.
+func serveStoredClass(t *testing.T, addr, token string) {
+	t.Helper()
+	c, err := limpet.New(limpet.WithToken(token), limpet.WithEndpoints(addr))
+	if err != nil {
+		t.Fatal(err)
+	}
+	class := limpet.NewClass(c, "cart", func() *releasedCart { return &releasedCart{} }, limpet.ClassOptions{})
+	limpet.NewMethod(class, "add", func(x *releasedCart, _ limpet.Context, line string) (int, error) {
+		x.State.Lines = append(x.State.Lines, line)
+		return len(x.State.Lines), nil
+	})
+	w, err := limpet.NewWorker(c, "carts", limpet.WithClasses(class), limpet.WithoutGossip())
+	if err != nil {
+		t.Fatal(err)
+	}
+	ended := make(chan error, 1)
+	go func() { ended <- w.Run(t.Context()) }()
+	t.Cleanup(func() {
+		if err := errors.Join(<-ended, c.Close()); err != nil {
+			t.Log(err)
+		}
+	})
+	testkit.WaitFor(t, "the worker of the class", func() bool { return w.ID() != "" })
 }
 
 // parseMetrics returns a line for each metric of a metrics page, in the format of metrics.txt.

@@ -97,11 +97,16 @@ func TestOldLinksLeadToTheNewPlace(t *testing.T) {
 	}
 }
 
-// Each line of the record has a page that nodes have served, and its headings.
+// Each line of the records has a page that nodes have served, and its headings.
 func TestOldLinksFindTheirHeading(t *testing.T) {
-	record, err := os.ReadFile("testdata/old-links.txt")
-	if err != nil {
-		t.Fatal(err)
+	var record []byte
+	files, _ := fs.Glob(os.DirFS("."), "testdata/links-*.txt")
+	for _, file := range append(files, "testdata/old-links.txt") {
+		lines, err := os.ReadFile(file)
+		if err != nil {
+			t.Fatal(err)
+		}
+		record = append(record, lines...)
 	}
 	h := handbook.New(docs.Pages)
 	for line := range strings.Lines(string(record)) {

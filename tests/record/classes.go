@@ -1,0 +1,174 @@
+package main
+
+import (
+	"context"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"net/http"
+	"strconv"
+	"strings"
+	"time"
+
+	limpet "github.com/limpet-dev/limpet/client"
+)
+
+const (
+	cartClass   = "cart"
+	secretClass = "secret" // its calls are not recorded
+	// heldMethod is paused, so the call of its timer stays unfinished.
+	heldMethod = "held"
+	// sharedKey gets calls in all rounds.
+	sharedKey = "all/rounds"
+)
+
+// chat is a class whose state is only in memory.
+type chat struct {
+	limpet.Instance
+
+	count int
+}
+
+type cartState struct {
+	Lines  []string       `json:"lines"`
+	Counts map[string]int `json:"counts"`
+	Photo  []byte         `json:"photo"`
+	Rings  int            `json:"rings"`
+}
+
+type cart struct{ limpet.Stored[cartState] }
+
+// classes has the methods of the recording's classes.
+type classes struct {
+	all []limpet.AnyClass
+
+	say                        *limpet.Method[string, int]
+	add, ring, held, hold, pay *limpet.Method[string, int]
+	countRings, clear, whisper *limpet.Method[string, int]
+}
+
+func newClasses(sdk *limpet.Client) (c classes) {
+	chats := limpet.NewClass(sdk, "chat", func() *chat { return &chat{} }, limpet.ClassOptions{Idle: 24 * time.Hour, NeverEvict: true, MaxKeys: 100})
+	c.say = limpet.NewMethod(chats, "say", func(x *chat, ctx limpet.Context, text string) (int, error) {
+		x.count++
+		return x.count, errors.Join(ctx.Stream([]byte(text)), limpet.StreamValue(ctx, message{Text: text}))
+	})
+
+	carts := limpet.NewClass(sdk, cartClass, func() *cart { return &cart{} }, limpet.ClassOptions{Idle: 24 * time.Hour, Version: 3})
+	c.ring = limpet.NewMethod(carts, "ring", func(x *cart, _ limpet.Context, _ string) (int, error) {
+		x.State.Rings++
+		return x.State.Rings, nil
+	})
+	c.add = limpet.NewMethod(carts, "add", func(x *cart, ctx limpet.Context, line string) (int, error) {
+		x.State.Lines, x.State.Counts, x.State.Photo = append(x.State.Lines, line), map[string]int{line: 1}, []byte{0, 255}
+		return len(x.State.Lines), errors.Join(
+			x.Publish(ctx, line), c.ring.SetTimer(ctx, "soon", time.Millisecond, line), c.ring.SetTimer(ctx, "later "+line, distant, line))
+	})
+	c.held = limpet.NewMethod(carts, heldMethod, func(*cart, limpet.Context, string) (int, error) { return 0, nil })
+	c.hold = limpet.NewMethod(carts, "hold", func(_ *cart, ctx limpet.Context, text string) (int, error) {
+		return 0, c.held.SetTimer(ctx, "due", time.Millisecond, text)
+	})
+	c.pay = limpet.NewMethod(carts, "pay", func(*cart, limpet.Context, string) (int, error) {
+		return 0, &limpet.AppError{Code: "sold_out", Message: "no lamps"}
+	}, limpet.WithAtMostOnce())
+	c.countRings = limpet.NewMethod(carts, "count-rings", func(x *cart, ctx limpet.Context, _ string) (int, error) {
+		state, err := x.CopyState(ctx)
+		if err != nil {
+			return 0, err
+		}
+		return state.Rings, nil
+	}, limpet.WithShared())
+	c.clear = limpet.NewMethod(carts, "clear", func(x *cart, ctx limpet.Context, _ string) (int, error) { return 0, x.Destroy(ctx) })
+
+	secrets := limpet.NewClass(sdk, secretClass, func() *cart { return &cart{} }, limpet.ClassOptions{Idle: 24 * time.Hour, Keep: distant, Unrecorded: true})
+	c.whisper = limpet.NewMethod(secrets, "whisper", func(x *cart, _ limpet.Context, line string) (int, error) {
+		x.State.Lines = append(x.State.Lines, line)
+		return len(x.State.Lines), nil
+	})
+	c.all = []limpet.AnyClass{chats, carts, secrets}
+	return c
+}
+
+// callChats makes a call with an idempotency key, and one that releases its key.
+func (w *work) callChats(ctx context.Context, n int, text string) error {
+	request := "request-" + strconv.Itoa(n)
+	call, err := w.say.Start(ctx, sharedKey, text, limpet.WithIdempotencyKey(request))
+	if err != nil {
+		return err
+	}
+	scope := sha256.Sum256([]byte("chat.say\x00" + sharedKey)) // the stored form; see StartOnce in transport/call
+	w.expected.CallerKeys[fmt.Sprintf("call/%x/%s", scope[:12], request)] = call.RunID()
+	_, callErr := call.Result(ctx)
+	_, releaseErr := w.say.Call(ctx, "released", text, limpet.WithRunRelease())
+	return errors.Join(callErr, releaseErr)
+}
+
+// addLine adds a line to a cart, and waits until its first timer has fired.
+func (w *work) addLine(ctx context.Context, key, line string) error {
+	lines, err := w.add.Call(ctx, key, line)
+	if err != nil {
+		return err
+	}
+	return w.expectLine(ctx, key, line, lines)
+}
+
+// expectLine records the event of a new line, and waits until the cart's timers have rung for each of its lines.
+func (w *work) expectLine(ctx context.Context, key, line string, lines int) error {
+	name := cartClass + "/" + key
+	w.expected.KeyEvents[name] = append(w.expected.KeyEvents[name], `"`+line+`"`)
+	return waitFor(ctx, "the timer of "+name, func() (bool, error) {
+		rings, err := w.countRings.Call(ctx, key, "")
+		return rings == lines, err
+	})
+}
+
+// callCarts stores state, timers and events. One key destroys itself, and one has only a timer whose call can't start.
+func (w *work) callCarts(ctx context.Context, n int, text string) error {
+	own, destroyed := "schlüssel-"+strconv.Itoa(n), "destroyed-"+strconv.Itoa(n)
+	for _, key := range []string{sharedKey, own, destroyed} {
+		if err := w.addLine(ctx, key, text); err != nil {
+			return err
+		}
+	}
+	w.expected.KeyEvents[cartClass+"/"+destroyed] = nil
+	_, clearErr := w.clear.Call(ctx, destroyed, "")
+	_, holdErr := w.hold.Call(ctx, "held-"+strconv.Itoa(n), text)
+	_, whisperErr := w.whisper.Call(ctx, own, text)
+	if _, err := w.pay.Call(ctx, own, text); err == nil {
+		return errors.New("the method pay has completed")
+	}
+	return errors.Join(clearErr, holdErr, whisperErr)
+}
+
+// importAndDeleteCarts imports two keys, and deletes one of them.
+func (w *work) importAndDeleteCarts(ctx context.Context, n int, text string) error {
+	due, keys := time.Now().Add(distant).UTC().Format(time.RFC3339), []string{"imported-" + strconv.Itoa(n), "deleted-" + strconv.Itoa(n)}
+	var lines strings.Builder
+	for _, key := range keys {
+		fmt.Fprintf(&lines, `{"class":"cart","key":"%s","state":{"lines":["%s"],"unknown":{"big":9007199254740993}},`, key, text)
+		fmt.Fprintf(&lines, `"timers":[{"name":"imported","method":"ring","argument":"%s","due":"%s"}]}`+"\n", text, due)
+	}
+	return inOrder(ctx, w.commandWithInput(lines.String(), "key", "import"), w.command("key", "delete", cartClass+"/"+keys[1], "--yes"))
+}
+
+// callWithTicket adds a line as a browser does.
+func (w *work) callWithTicket(ctx context.Context, n int, text string) error {
+	key := "browser-" + strconv.Itoa(n)
+	ticket, err := w.sdk.CreateTicket(ctx, cartClass, key, limpet.TicketOptions{User: "ann", Methods: []limpet.AnyMethod{w.add}})
+	if err != nil {
+		return err
+	}
+	req, err := http.NewRequestWithContext(ctx, http.MethodPost, w.cluster.BrowserPort(0)+"/api/v1/call/cart/"+key+"/add", strings.NewReader(`"`+text+`"`))
+	if err != nil {
+		return err
+	}
+	req.Header.Set("Authorization", "Bearer "+ticket)
+	res, err := http.DefaultClient.Do(req)
+	if err != nil {
+		return err
+	}
+	if err := res.Body.Close(); err != nil || res.StatusCode != http.StatusOK {
+		return errors.Join(fmt.Errorf("the call with a ticket has the status %d", res.StatusCode), err)
+	}
+	return w.expectLine(ctx, key, text, 1)
+}
