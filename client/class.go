@@ -314,8 +314,9 @@ func executeOnce(run handler) handler {
 func NewMethod[T Stateful, In, Out any](c *Class[T], name string, fn func(T, Context, In) (Out, error), opts ...MethodOption) *Method[In, Out] {
 	m := &methodSettings{workflow: newWorkflow(c.client, c.name+"."+name)}
 	WithStickyKey(c.name, "input.key").applyToWorkflow(m.workflow)
+	warn := c.client.changeWarning(m.workflow.request.GetName())
 	m.task = addTask(m.workflow, name, func(ctx Context, call callInput) (callOutput, error) {
-		in, err := decodeArgument[In](call)
+		in, err := decodeArgument[In](call, warn)
 		if err != nil {
 			return callOutput{}, badArgumentError{fmt.Errorf("invalid argument of %s.%s: %w", c.name, name, err)}
 		}
@@ -326,7 +327,7 @@ func NewMethod[T Stateful, In, Out any](c *Class[T], name string, fn func(T, Con
 				return callOutput{}, err
 			}
 			// The result can point into the state, so it is encoded before the key's next call starts.
-			return w.encodeResult(c.name+"."+name, out)
+			return w.encodeResult(c.name+"."+name, out, warn)
 		}
 		if m.isShared {
 			return w.instances[c.name].callShared(ctx, method)
@@ -340,7 +341,7 @@ func NewMethod[T Stateful, In, Out any](c *Class[T], name string, fn func(T, Con
 	m.workflow.request.Tasks = append(m.workflow.request.Tasks, m.task)
 	c.addMethod(name, m)
 	m.checkArgument = func(call callInput) error {
-		_, err := decodeArgument[In](call)
+		_, err := decodeArgument[In](call, nil)
 		return err
 	}
 	return NewCaller[In, Out](c.client, c.name, name)
@@ -383,8 +384,8 @@ func (c *class) checkMethodOptions(m *methodSettings) error {
 }
 
 // encodeResult encodes the result of a method. It fails now for a result that the cluster would refuse after Save.
-func (w *Worker) encodeResult(method string, result any) (out callOutput, err error) {
-	if out.Output, out.Hints, err = encodeValue("output", result); err != nil {
+func (w *Worker) encodeResult(method string, result any, warn warnFunc) (out callOutput, err error) {
+	if out.Output, out.Hints, err = encodeValue("output", result, warn); err != nil {
 		return out, NonRetryable(fmt.Errorf("could not encode the result of %s as JSON: %w", method, err))
 	}
 	cluster := w.member.Cluster()

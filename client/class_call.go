@@ -101,7 +101,7 @@ func (m *Method[In, Out]) Attach(ctx context.Context, key, runID string) (*Call[
 	if err != nil {
 		return nil, fmt.Errorf("limpet: attach to run %.100q: %w", runID, err)
 	}
-	return &Call[Out]{&RunRef{client: m.workflow.client, id: strings.ToLower(runID)}, m.class, key}, nil
+	return &Call[Out]{&RunRef{client: m.workflow.client, id: strings.ToLower(runID)}, m.class, m.workflow.request.GetName(), key}, nil
 }
 
 // Start starts a call, and returns when the cluster has stored it. The key has 1 to 256 bytes. In a task or a method, pass
@@ -109,7 +109,7 @@ func (m *Method[In, Out]) Attach(ctx context.Context, key, runID string) (*Call[
 // runs of the earlier attempt. A method or hook can start a call of its own key, which runs after the key's waiting calls. If
 // it waits for that call, it gets [ErrOwnKey].
 func (m *Method[In, Out]) Start(ctx context.Context, key string, in In, opts ...RunOption) (*Call[Out], error) {
-	argument, hints, err := encodeValue("input", in)
+	argument, hints, err := encodeValue("input", in, m.workflow.client.changeWarning(m.workflow.request.GetName()))
 	if err := errors.Join(m.problem, cmp.Or(checkKey(key), err)); err != nil {
 		return nil, fmt.Errorf("limpet: call %s: %w", m.workflow.request.GetName(), err)
 	}
@@ -127,7 +127,7 @@ func (m *Method[In, Out]) Start(ctx context.Context, key string, in In, opts ...
 	if err != nil {
 		return nil, err
 	}
-	return &Call[Out]{run, m.class, key}, nil
+	return &Call[Out]{run, m.class, m.workflow.request.GetName(), key}, nil
 }
 
 func checkKey(key string) error {
@@ -160,8 +160,8 @@ func (c *callCounter) nextKey(workflow, key string, argument []byte) string {
 
 // Call is a call of a method that was started.
 type Call[Out any] struct {
-	run        *RunRef
-	class, key string
+	run                  *RunRef
+	class, workflow, key string
 }
 
 // RunID returns the id of the call's run, for example for [Method.Attach].
@@ -190,7 +190,7 @@ func (c *Call[Out]) Result(ctx context.Context) (out Out, err error) {
 		if err := res.Into(task, &result); err != nil || len(result.Output) == 0 {
 			return out, err
 		}
-		if out, err = decodeResult[Out](result); err != nil {
+		if out, err = decodeResult[Out](result, c.run.client.changeWarning(c.workflow)); err != nil {
 			return out, fmt.Errorf("limpet: could not decode the result of run %s as %T: %w", c.run.id, out, err)
 		}
 		return out, nil

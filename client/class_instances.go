@@ -110,6 +110,7 @@ type lastCall struct {
 // classScope is one execution of a method or hook. Goroutines that it starts can outlive it, and keep its context.
 type classScope struct {
 	class, key string
+	isHook     bool
 	hasEnded   atomic.Bool
 	call       *storedCall // nil except in the ordinary methods of stored classes
 	shared     *sharedCall // nil except in shared methods
@@ -300,8 +301,8 @@ func runInScope(task *taskContext, instance Stateful, method func(Context, State
 		out, err = method(task, instance)
 		return err
 	})
-	if err == nil && task.streamed.endsInsideCharacter() {
-		err = NonRetryable(errors.New("the streamed text ends inside a character"))
+	if err == nil {
+		err = task.endText()
 	}
 	return out, err
 }
@@ -479,6 +480,7 @@ func (s *instanceSet) runHook(task *taskContext, e *instanceEntry, name string, 
 	const firstNumber, numbers = 1 << 20, 1 << 30
 	scope := s.openScope(task, e)
 	defer scope.scope.hasEnded.Store(true)
+	scope.scope.isHook = true
 	scope.childCount = new(atomic.Int32)
 	scope.childCount.Store(firstNumber + rand.Int32N(numbers)) //nolint:gosec // needs no secure random number
 	scope.classCalls = &callCounter{prefix: uuid.NewString()}

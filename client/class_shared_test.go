@@ -625,7 +625,6 @@ func TestValuesAreStreamedInOrderWithText(t *testing.T) {
 				wantText(t, fmt.Sprint(limpet.StreamValue(ctx, value)), want)
 			}
 			wantNoError(t, ctx.Stream([]byte("ä")[:1]))
-			wantText(t, fmt.Sprint(limpet.StreamValue(ctx, 1)), "inside a character")
 			wantNoError(t, ctx.Stream([]byte("ä")[1:]))
 			for _, value := range []any{amount{1}, "1", 0, false, json.RawMessage(` "x"`)} {
 				err = errors.Join(err, limpet.StreamValue(ctx, value))

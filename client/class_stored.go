@@ -158,7 +158,7 @@ func (m *Method[In, Out]) SetTimerAt(ctx context.Context, name string, at time.T
 }
 
 func (m *Method[In, Out]) setTimer(ctx context.Context, timer *limpetv1.TimerSetting, in In) error {
-	argument, hints, err := encodeValue("input", in)
+	argument, hints, err := encodeValue("input", in, nil)
 	return changeCall(ctx, "set a timer", func(call *storedCall) error {
 		if err := cmp.Or(m.problem, checkTimerName(timer.GetName()), err); err != nil {
 			return err

@@ -20,7 +20,9 @@ import (
 	"github.com/limpet-dev/limpet/client/internal/jsontype"
 )
 
-// This file encodes the arguments and results of methods. A value arrives equal, or an error names its field.
+// This file encodes the arguments and results of methods. Text that isn't UTF-8 gets replacement characters, as
+// encoding/json makes them, and its method warns once. Events and the arguments of timers are stored, so for them such text
+// is an error. Any other change of a value is an error that names the field.
 //
 // Each language has its own JSON for bytes. Go's is a Base64 string, and Python's is a plain string if the bytes are UTF-8.
 // Hints beside the value have the paths of such strings. All other bytes are an object with the member jsontype.BytesMember.
@@ -60,13 +62,25 @@ func (p valuePath) name(root string) string {
 	return strings.Join(parts, ".")
 }
 
+// warnFunc reports a change of a value. Functions that accept nil for it return an error instead.
+type warnFunc func(problem string)
+
+// changeWarning returns a function that logs the first change of a value of the method with this workflow.
+func (c *Client) changeWarning(workflow string) warnFunc {
+	return func(problem string) {
+		if _, hasWarned := c.changedMethods.LoadOrStore(workflow, true); !hasWarned {
+			c.cfg.warningLogger().Warn("limpet: a value changes on its way: "+problem, "method", workflow)
+		}
+	}
+}
+
 // encodeValue encodes an argument or a result. It returns nil for struct{}, which stands for no value. root begins the names
-// of fields in errors.
-func encodeValue(root string, v any) (json.RawMessage, *valueHints, error) {
+// of fields in errors. warn can be nil.
+func encodeValue(root string, v any, warn warnFunc) (json.RawMessage, *valueHints, error) {
 	if _, isEmpty := v.(struct{}); isEmpty {
 		return nil, nil, nil
 	}
-	check := &sentValue{root: root}
+	check := &sentValue{root: root, warn: warn}
 	if err := check.walk(reflect.ValueOf(v), nil); err != nil {
 		return nil, nil, err
 	}
@@ -101,6 +115,7 @@ func hasString(decoded any, path valuePath) bool {
 // sentValue searches a value for the parts that JSON would change, and collects the paths of its bytes.
 type sentValue struct {
 	root  string
+	warn  warnFunc
 	bytes []valuePath
 }
 
@@ -114,7 +129,10 @@ func (s *sentValue) walk(v reflect.Value, path valuePath) error {
 	switch kind := v.Kind(); {
 	case !v.IsValid() || jsontype.Implements[json.Marshaler](v.Type()) || jsontype.Implements[encoding.TextMarshaler](v.Type()):
 	case kind == reflect.String && !utf8.ValidString(v.String()):
-		return fmt.Errorf("%s is %.100q: must be UTF-8 text, or else a []byte", path.name(s.root), v.String())
+		if s.warn == nil {
+			return fmt.Errorf("%s is %.100q: must be UTF-8 text, or else a []byte", path.name(s.root), v.String())
+		}
+		s.warn(path.name(s.root) + " isn't UTF-8, so its invalid bytes arrive as U+FFFD")
 	case v.CanFloat() && (math.IsNaN(v.Float()) || math.IsInf(v.Float(), 0)):
 		return fmt.Errorf("%s is %v: must be a finite number", path.name(s.root), v.Float())
 	case jsontype.IsBytes(v.Type()):
@@ -154,12 +172,16 @@ func (s *sentValue) walkParts(v reflect.Value, path valuePath) (err error) {
 var mayChange = regexp.MustCompile(`\$limpet\.bytes|\d{16}`)
 
 // adaptValue returns JSON that encoding/json decodes correctly into a value of the type t.
-func adaptValue(root string, raw json.RawMessage, hints *valueHints, t reflect.Type) (json.RawMessage, error) {
+func adaptValue(root string, raw json.RawMessage, hints *valueHints, t reflect.Type, warn warnFunc) (json.RawMessage, error) {
 	if jsontype.Implements[json.Unmarshaler](jsontype.WithoutPointers(t)) {
 		return raw, nil
 	}
 	if escape := jsontype.FindHalfCharacter(string(raw)); escape != "" {
-		return nil, fmt.Errorf("%s contains %s, which is half of a character", root, escape)
+		problem := fmt.Sprintf("%s contains %s, which is half of a character", root, escape)
+		if warn == nil {
+			return nil, errors.New(problem)
+		}
+		warn(problem + ", and arrives as U+FFFD")
 	}
 	r := &receivedValue{root: root, utf8: map[string]bool{}}
 	for _, path := range cmp.Or(hints, &valueHints{}).UTF8 {
@@ -191,7 +213,8 @@ func (p valuePath) parts() (texts []string) {
 	return texts
 }
 
-// receivedValue converts the bytes of other languages to Base64, and finds numbers that would lose digits.
+// receivedValue converts the bytes of other languages to Base64, and finds numbers that would lose digits although
+// no float type asks for that.
 type receivedValue struct {
 	root       string
 	utf8       map[string]bool // by quoted path
@@ -205,8 +228,8 @@ func (r *receivedValue) adapt(value any, t reflect.Type, path valuePath) any {
 	}
 	switch v := value.(type) {
 	case json.Number:
-		if f, _ := v.Float64(); (t.Kind() == reflect.Interface || t.Kind() == reflect.Float64) && !strings.ContainsAny(v.String(), ".eE") && strconv.FormatFloat(f, 'f', -1, 64) != v.String() {
-			r.err = cmp.Or(r.err, fmt.Errorf("%s is %s: must be at most 2^53 for the types any and float64; send it as a string, or use an int64", path.name(r.root), v))
+		if f, _ := v.Float64(); t.Kind() == reflect.Interface && !strings.ContainsAny(v.String(), ".eE") && strconv.FormatFloat(f, 'f', -1, 64) != v.String() {
+			r.err = cmp.Or(r.err, fmt.Errorf("%s is %s: must be at most 2^53 for the type any; send it as a string, or use an int64", path.name(r.root), v))
 		}
 	case string:
 		if jsontype.IsBytes(t) && r.utf8[fmt.Sprintf("%q", path.parts())] {
@@ -251,7 +274,7 @@ func partType(t reflect.Type, member string) reflect.Type {
 
 // decodeArgument decodes the argument of a call. It is stricter than [json.Unmarshal], which would turn a missing argument
 // or a misspelled field into a zero value.
-func decodeArgument[In any](call callInput) (in In, err error) {
+func decodeArgument[In any](call callInput, warn warnFunc) (in In, err error) {
 	t := reflect.TypeFor[In]()
 	if len(call.Input) == 0 || string(call.Input) == "null" {
 		switch t.Kind() {
@@ -263,7 +286,7 @@ func decodeArgument[In any](call callInput) (in In, err error) {
 		}
 		return in, err
 	}
-	raw, err := adaptValue("input", call.Input, call.Hints, t)
+	raw, err := adaptValue("input", call.Input, call.Hints, t, warn)
 	if err != nil {
 		return in, err
 	}
@@ -276,8 +299,8 @@ func decodeArgument[In any](call callInput) (in In, err error) {
 }
 
 // decodeResult decodes the result of a call.
-func decodeResult[Out any](result callOutput) (out Out, err error) {
-	raw, err := adaptValue("output", result.Output, result.Hints, reflect.TypeFor[Out]())
+func decodeResult[Out any](result callOutput, warn warnFunc) (out Out, err error) {
+	raw, err := adaptValue("output", result.Output, result.Hints, reflect.TypeFor[Out](), warn)
 	if err == nil && len(raw) > 0 {
 		err = json.Unmarshal(raw, &out)
 	}

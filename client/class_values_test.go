@@ -2,6 +2,7 @@ package limpet_test
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"math"
@@ -30,7 +31,7 @@ func sendAs[In any](t *testing.T, value any) (arrived any, err error) {
 	return arrived, err
 }
 
-func TestValueArrivesEqualOrIsRefused(t *testing.T) {
+func TestValueArrivesOrIsRefused(t *testing.T) {
 	type file struct {
 		Data []byte `json:"data"`
 	}
@@ -46,9 +47,11 @@ func TestValueArrivesEqualOrIsRefused(t *testing.T) {
 		{send: sendAs[[]int64], value: []int64{1<<53 + 1}, want: []int64{1<<53 + 1}},
 		{send: sendAs[any], value: []int64{1 << 53}, want: []any{float64(1 << 53)}},
 		{send: sendAs[any], value: []int64{1<<53 + 1}, problem: "input.0 is 9007199254740993"},
-		{send: sendAs[float64], value: 1<<53 + 1, problem: "input is 9007199254740993"},
+		{send: sendAs[float64], value: 1<<53 + 1, want: float64(1 << 53)},
 		{send: sendAs[any], value: members{"x": math.Inf(1)}, problem: "input.x is +Inf"},
-		{send: sendAs[any], value: []string{"\xff"}, problem: `input.0 is "\xff": must be UTF-8`},
+		{send: sendAs[any], value: []string{"\xff"}, want: []any{"\ufffd"}},
+		{send: sendAs[map[string]int], value: map[string]int{"\xff": 1}, want: map[string]int{"\ufffd": 1}},
+		{send: sendAs[string], value: json.RawMessage(`"a\ud83d"`), want: "a\ufffd"},
 	} {
 		testkit.AtOnce(t, func(t *testing.T) {
 			got, err := c.send(t, c.value)

@@ -1,6 +1,7 @@
 package limpet
 
 import (
+	"bytes"
 	"context"
 	"encoding/json"
 	"errors"
@@ -54,6 +55,7 @@ type Context interface {
 	Log(format string, args ...any)
 	// Stream sends a chunk of output to the subscribers of the run. It returns when a node has
 	// accepted the chunk. The chunks of a method are UTF-8 text, and one of them can end inside a character.
+	// Bytes that form no character arrive as a question mark.
 	// [StreamValue] sends other values.
 	Stream(chunk []byte) error
 	// RefreshTimeout extends the execution timeout of the attempt by the given time.
@@ -139,7 +141,7 @@ type streamedText struct {
 
 // add returns the index and the bytes of the next chunk. For text, it keeps an incomplete character for the next call, and
 // returns no bytes if there is nothing else.
-func (s *streamedText) add(chunk []byte, isText bool) (index int64, whole []byte, err error) {
+func (s *streamedText) add(chunk []byte, isText bool) (index int64, whole []byte) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if isText {
@@ -150,32 +152,20 @@ func (s *streamedText) add(chunk []byte, isText bool) (index int64, whole []byte
 				end = i
 			}
 		}
-		if !utf8.Valid(chunk[:end]) {
-			return 0, nil, fmt.Errorf("limpet: the chunk is %.100q: must be UTF-8 text", chunk)
-		}
 		if chunk, s.tail = chunk[:end], chunk[end:]; end == 0 {
-			return 0, nil, nil
+			return 0, nil
 		}
 	}
 	s.next++
-	return s.next - 1, chunk, nil
+	return s.next - 1, chunk
 }
 
-// addValue returns the index of the next chunk, which is a JSON value.
-func (s *streamedText) addValue() (index int64, _ error) {
+// takeTail removes and returns the incomplete character at the end of the text.
+func (s *streamedText) takeTail() (tail []byte) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if len(s.tail) > 0 {
-		return 0, errors.New("the text before the value ends inside a character")
-	}
-	s.next++
-	return s.next - 1, nil
-}
-
-func (s *streamedText) endsInsideCharacter() bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return len(s.tail) > 0
+	tail, s.tail = s.tail, nil
+	return tail
 }
 
 // assignmentPayload is the JSON payload of an assignment.
@@ -220,13 +210,37 @@ func decodeMetadata(text string) map[string]json.RawMessage {
 }
 
 func (c *taskContext) Stream(chunk []byte) error {
-	if c.scope != nil && c.scope.hasEnded.Load() {
+	if c.scope == nil {
+		return c.putChunk(c.streamed.add(chunk, false))
+	}
+	// A goroutine that a hook has started can stream for as long as the hook's call runs.
+	if c.scope.hasEnded.Load() && (!c.scope.isHook || c.TaskRunID() == "") {
 		return errors.New("limpet: the method or hook of this context has returned, so the chunk is discarded")
 	}
-	index, chunk, err := c.streamed.add(chunk, c.scope != nil)
-	if err != nil || c.scope != nil && len(chunk) == 0 {
-		return err
+	return c.putText(c.streamed.add(chunk, true))
+}
+
+// endText sends the beginning of a character that no later chunk will complete.
+func (c *taskContext) endText() error {
+	if tail := c.streamed.takeTail(); len(tail) > 0 {
+		return c.putText(c.streamed.add(tail, false))
 	}
+	return nil
+}
+
+// putText sends a chunk of a class unless it is empty. Like a node, it replaces invalid bytes with a question mark.
+func (c *taskContext) putText(index int64, text []byte) error {
+	if len(text) == 0 {
+		return nil
+	}
+	if !utf8.Valid(text) {
+		c.worker.client.changeWarning(c.workflow)("the streamed text isn't UTF-8, so its invalid bytes arrive as ?")
+		text = bytes.ToValidUTF8(text, []byte("?"))
+	}
+	return c.putChunk(index, text)
+}
+
+func (c *taskContext) putChunk(index int64, chunk []byte) error {
 	c.start.sendNow() // so that subscribers usually see the start of the task before its output
 	r := &compat.PutStreamEventRequest{
 		TaskRunExternalId: c.TaskRunID(), CreatedAt: timestamppb.Now(), Message: chunk, Metadata: "{}", EventIndex: &index,
@@ -252,7 +266,7 @@ func StreamValue(ctx context.Context, value any) error {
 }
 
 func (c *taskContext) streamValue(value any) error {
-	raw, _, err := encodeValue("value", value)
+	raw, _, err := encodeValue("value", value, c.worker.client.changeWarning(c.workflow))
 	switch {
 	case err != nil:
 		return err
@@ -265,10 +279,10 @@ func (c *taskContext) streamValue(value any) error {
 		_ = json.Unmarshal(raw, &text) // it was encoded just now
 		return c.Stream([]byte(text))
 	}
-	index, err := c.streamed.addValue()
-	if err != nil {
+	if err := c.endText(); err != nil {
 		return err
 	}
+	index, _ := c.streamed.add(raw, false)
 	c.start.sendNow()
 	r := &limpetv1.PutTextRequest{TaskRunId: c.TaskRunID(), Attempt: c.RetryCount(), Chunks: []*limpetv1.TextChunk{{Index: index, Text: string(raw), IsJson: true}}}
 	return explainOldCluster(c.worker.client.call(c, "send the chunk", func(ctx context.Context, conn grpc.ClientConnInterface) error {

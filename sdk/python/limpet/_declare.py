@@ -12,7 +12,7 @@ from typing import Any, TypeVar
 
 from pydantic import PydanticUserError, ValidationError
 
-from limpet import _options
+from limpet import _log, _options
 from limpet._errors import BadArgumentError, NonRetryableError
 from limpet._state_type import StateType
 from limpet._values import ChangedValueError, Codec, Encoded, explain
@@ -111,6 +111,7 @@ class Method:
         self.options = options
         self.description = inspect.getdoc(function)
         self._function = function
+        self._has_warned = False
         options.check(title)
         _options.name(f"the name of {title} in lower case", self.name.lower())
         if not inspect.iscoroutinefunction(function):
@@ -150,14 +151,24 @@ class Method:
                 f"the types of {self.title} must be defined in its module, and pydantic must support them: {error}"
             ) from error
 
-    def encode_argument(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> dict[str, Any]:
-        """Returns the envelope of an argument. It is empty if the caller has passed none."""
+    def warn_of_change(self, problem: str) -> None:
+        """Logs the first change of an argument, a result or a streamed value that the program hasn't requested."""
+        if not self._has_warned:
+            self._has_warned = True
+            _log.warning(f"a value of {self.title} changes on its way: {problem}")
+
+    def encode_argument(self, args: tuple[Any, ...], kwargs: dict[str, Any], *, exact: bool = False) -> dict[str, Any]:
+        """Returns the envelope of an argument. It is empty if the caller has passed none.
+
+        With `exact`, any change of the argument is an error.
+        """
         try:
             given = list(self._signature.bind(*args, **kwargs).arguments.values())
         except TypeError as error:
             raise TypeError(f"{self.title}: {error}") from None
+        warn = None if exact else self.warn_of_change
         try:  # the worker judges the type, because the caller's class may only be a stub
-            return _envelope("input", self._codecs[0].encode(given[0], must_be_valid=False)) if given else {}
+            return _envelope("input", self._codecs[0].encode(given[0], must_be_valid=False, warn=warn)) if given else {}
         except ChangedValueError as error:
             raise ValueError(f"can't send the argument of {self.title}: {error}") from None
 
@@ -183,7 +194,7 @@ class Method:
     def encode_result(self, result: Any) -> dict[str, Any]:
         """Returns the envelope of a result. It raises now for a result that would fail later, after `save`."""
         try:
-            return _envelope("output", self._codecs[1].encode(result, must_be_valid=True))
+            return _envelope("output", self._codecs[1].encode(result, must_be_valid=True, warn=self.warn_of_change))
         except ChangedValueError as error:
             raise NonRetryableError(f"can't send the result of {self.title}: {error}") from None
         except ValidationError as error:
@@ -221,6 +232,17 @@ def _inherit_options(classes: Sequence[type[Any]], name: str) -> MethodOptions:
         for option in _KEPT_OPTIONS
     }
     return replace(found[0] if found else MethodOptions(), **kept)
+
+
+def _warn_of_inherited_options(found: Method, function: Any) -> None:
+    """Warns because an override had the default options in release 0.1.0, and may not be safe to repeat."""
+    options, default = found.options, MethodOptions()
+    if not hasattr(function, "_limpet_options") and (options.retries or options.timeout != default.timeout):
+        stated = f'retries={options.retries}, timeout="{options.timeout.total_seconds():.0f}s"'
+        _log.warning(
+            f"{found.title} inherits {stated} from the method that it overrides: to confirm that, decorate it with "
+            f"@limpet.method({stated}), or else with @limpet.method()"
+        )
 
 
 @dataclass(frozen=True, eq=False)
@@ -271,6 +293,7 @@ def find_methods(cls: type[Any], base: type[Any], *, is_stored: bool) -> dict[st
             raise TypeError(f"{found.title} has save=True: remove it, because each call of a stored class commits")
         if found.options.save and cls.save is base.save:
             raise TypeError(f"{found.title} has save=True, but the class has no hook: add async def save(self)")
+        _warn_of_inherited_options(found, function)
         methods[name] = found
     if not methods:
         raise TypeError(f"{cls.__name__} has no method to call: add a public async method")

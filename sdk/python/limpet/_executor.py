@@ -86,6 +86,7 @@ class Attempt:
         self.executor = executor
         self.assignment = assignment
         self.target = target
+        self.method = target.method
         self.run_id: str = action.workflow_run_id
         self.task_run_id: str = action.task_run_external_id
         self.is_last_attempt: bool = action.retry_count >= target.retries

@@ -3,6 +3,7 @@
 import dataclasses
 import functools
 import json
+import math
 from collections import deque
 from collections.abc import Iterable
 from datetime import datetime, time
@@ -150,7 +151,9 @@ def _describe(kept: Any, read: Any) -> str:
         advice = "store get_secret_value(), or keep the secret outside the state"
     else:
         advice = "give the field this value's type, or store its JSON form"
-    return f" is {kept!r:.100}, but would be read as {read!r:.100}: {advice}"
+    # The caller gets this text, so it must not show a value that a serializer masks, or a field that the type omits.
+    shown = repr(kept) if type(kept) is float and not math.isfinite(kept) else f"a {type(kept).__name__}"
+    return f" is {shown}, but would be read as {read!r:.100}: {advice}"
 
 
 def _encode_members(plain: Any) -> Fields:

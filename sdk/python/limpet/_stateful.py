@@ -78,16 +78,19 @@ class Stateful:
     async def stream(self, text: Any) -> None:
         """Sends a text, or any other JSON value except None, to the callers that stream the current call.
 
-        The call ends only after all of them have been sent.
+        The call ends only after all of them have been sent. A background task that `load` has started streams to the
+        running call. A task that has outlived its method can't stream, because its text belongs to no later call.
         """
-        text, is_json = encode_streamed(text)
-        scope = current_scope()
-        if scope and not scope.is_open and scope.key == self.key and isinstance(self, scope.cls.type):
+        task, scope = _current_task(self), current_scope()
+        text, is_json = encode_streamed(text, task.method.warn_of_change if task.method else _log.warn_once)
+        is_own_scope = scope and scope.key == self.key and isinstance(self, scope.cls.type)
+        if scope and is_own_scope and not scope.is_open and not scope.is_hook:
             _log.warn_once(
-                f"{type(self).__name__} streams from a task that has outlived its call; the text is discarded"
+                f"{type(self).__name__} streams from a task that has outlived its call; the text is discarded. "
+                "To stream to later calls, start the task in load"
             )
         elif text:
-            await _current_task(self).stream(text, is_json)
+            await task.stream(text, is_json)
 
     async def load(self) -> None:
         """Runs before the first call, when the key has arrived at this worker."""

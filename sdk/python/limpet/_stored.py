@@ -133,7 +133,7 @@ class _TimerTarget:
             )
 
         def choose(*args: Any, **kwargs: Any) -> Awaitable[None]:
-            envelope = method.encode_argument(args, kwargs)
+            envelope = method.encode_argument(args, kwargs, exact=True)
             try:  # otherwise, the timer would fail for ever
                 method.decode_argument(envelope)
             except BadArgumentError as error:

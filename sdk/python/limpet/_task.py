@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Literal, Protocol
 from limpet._times import CallTimes
 
 if TYPE_CHECKING:
-    from limpet._declare import Class
+    from limpet._declare import Class, Method
     from limpet._key_state import Commit, StateView
 
 
@@ -75,6 +75,7 @@ class Task(Protocol):
     key: str
     fence: int
     run_id: str
+    method: "Method | None"  # None for a free run
     is_last_attempt: bool
     stored_version: str | None  # of the key's state when the task was assigned; None unless the class is stored
     cursor: str  # belongs to `stored_version`

@@ -1,7 +1,14 @@
-"""Turns arguments and results into JSON and back. A value arrives equal, or its sender gets an error with the field.
+"""Turns arguments and results into JSON and back.
 
-The sender decodes its own JSON, and compares the outcome with the value. Two kinds of changes are allowed, because the
-annotation asks for them: a value such as a date can arrive as its JSON, and JSON such as a dict can arrive as a model.
+The sender decodes its own JSON, and compares the outcome with the value. There are four kinds of differences:
+
+    equivalent   A date arrives as its JSON, or a dict as a model. These always pass.
+    requested    The annotation converts the value, for example with a serializer, or to a base class.
+    unrequested  The value changes in another way, for example from NaN to None. The sender gets a warning.
+    wrong        The receiver would be misled, for example by another class of a union. The sender gets an error.
+
+Values that the cluster stores must be equivalent: state, events and the arguments of timers. Messages name fields and
+types but no values, because a serializer may have to hide a value from the caller and from logs.
 
 Bytes that aren't UTF-8 become {"$limpet.bytes": BASE64}. Hints beside the value add facts that JSON can't express:
 
@@ -16,6 +23,7 @@ import contextlib
 import copy
 import dataclasses
 import functools
+import itertools
 import json
 import math
 import uuid
@@ -28,7 +36,10 @@ from typing import Any, NamedTuple
 from pydantic import BaseModel, TypeAdapter, ValidationError
 from pydantic_core import to_jsonable_python
 
+from limpet._schema import SchemaFacts
+
 Hints = dict[str, Any]
+Warn = Callable[[str], object]
 
 BYTES_MEMBER = "$limpet.bytes"
 _SCALARS = (str, int, bool, type(None))
@@ -50,6 +61,12 @@ class Encoded(NamedTuple):
     hints: Hints
 
 
+class _Change(NamedTuple):
+    text: str
+    is_requested: bool = False
+    is_not_finite: bool = False
+
+
 class Codec:
     """Encodes the values of one annotation. `root` begins the names of fields in errors."""
 
@@ -58,22 +75,53 @@ class Codec:
         self._annotation = annotation
         self._root = root
 
-    def encode(self, value: Any, *, must_be_valid: bool) -> Encoded:
-        """Raises `ChangedValueError`, or `ValidationError` if the value must be valid and isn't."""
+    @functools.cached_property
+    def facts(self) -> SchemaFacts:
+        return SchemaFacts(self._adapter.core_schema)
+
+    def encode(self, value: Any, *, must_be_valid: bool, warn: Warn | None = None) -> Encoded:
+        """Raises `ChangedValueError`, or `ValidationError` if the value must be valid and isn't.
+
+        With `warn`, the value may be converted, and `warn` gets the first change that the annotation hasn't requested.
+        """
         if self._is_own_json(value):
             return Encoded(value, {})
-        errors: list[Exception] = []
-        for encoded in self._forms(value):
-            if encoded.hints.get("plain") and not isinstance(errors[0], ChangedValueError):
+        encoded, changes = self._choose_form(value, must_be_valid)
+        if changes and warn is None:
+            raise ChangedValueError(changes[0].text)
+        if warn and (text := next((change.text for change in changes if not change.is_requested), None)):
+            warn(text)
+        return encoded
+
+    def _choose_form(self, value: Any, must_be_valid: bool) -> tuple[Encoded, list[_Change]]:
+        """Returns the first of the forms that arrive with the fewest changes."""
+        forms = self._forms(value)
+        usual = next(forms)
+        usable: list[tuple[Encoded, list[_Change]]] = []
+        errors: dict[int, Exception] = {}
+        for place, encoded in enumerate(itertools.chain([usual], forms)):
+            if encoded.hints.get("plain") and 0 in errors and not isinstance(errors[0], ChangedValueError):
                 break  # this form would let an invalid value pass a strict type
             try:
-                return self._check(value, encoded, self.decode(*encoded))
-            except (ValueError, TypeError) as error:
-                errors.append(error)
-        first = self._check(value, next(self._forms(value)), _UNKNOWN)
-        if must_be_valid or isinstance(errors[0], ChangedValueError):
+                usable.append(checked := self._check(value, encoded, self.decode(*encoded)))
+            except Exception as error:  # the user's validators can raise anything
+                errors[place] = error
+            else:
+                if not checked[1]:
+                    return checked
+        if usable:
+            return min(usable, key=lambda checked: len(checked[1]))
+        if isinstance(errors[0], ChangedValueError):
             raise errors[0]
-        return first
+        unchecked = self._check(value, usual, _UNKNOWN)
+        # A parameter with a default would take a null that doesn't fit its type for a missing argument.
+        if must_be_valid or usual.json is None:
+            for change in unchecked[1]:
+                if change.is_not_finite:
+                    raise ChangedValueError(change.text)
+        if must_be_valid:
+            raise errors[0]
+        return unchecked
 
     def decode(self, data: Any, hints: Hints) -> Any:
         if not hints and self._is_own_json(data):
@@ -122,24 +170,36 @@ class Codec:
             hidden[name := uuid.uuid4().hex] = bytes(data)
             return name.encode()
 
-        try:
+        # The annotation can leave out the part through which a value contains itself.
+        with contextlib.suppress(ValueError, RecursionError):
             masked = _map_bytes(value, hide)
             if hidden:
-                with contextlib.suppress(ValueError):
-                    paths: list[list[str | int]] = []
-                    data = _restore_bytes(dump(masked), [], hidden, paths)
-                    if not hidden:  # otherwise, the type has its own form for bytes
-                        return Encoded(data, {"utf8": paths} if paths else {})
+                paths: list[list[str | int]] = []
+                data = _restore_bytes(dump(masked), [], hidden, paths)
+                if not hidden:  # otherwise, the type has its own form for bytes
+                    return Encoded(data, {"utf8": paths} if paths else {})
+        try:
             return Encoded(dump(value), {})
-        except RecursionError:
-            raise ChangedValueError(f"{self._root} contains itself, or is nested too deeply") from None
         except ValueError as error:
-            raise ChangedValueError(f"{_find_unsendable(value, self._root)} can't be sent as JSON: {error}") from None
+            try:
+                problem = f"{_find_unsendable(value, self._root)} can't be sent as JSON: {error}"
+            except RecursionError:
+                problem = f"{self._root} contains itself, or is nested too deeply"
+        except RecursionError:
+            problem = f"{self._root} is nested too deeply"
+        raise ChangedValueError(problem)
 
-    def _check(self, value: Any, encoded: Encoded, arrived: Any) -> Encoded:
-        comparison = _Comparison(self._root)
-        comparison.compare_typed(value, arrived, "", lambda: self._adapter)
-        return Encoded(encoded.json, {**encoded.hints, "unset": comparison.unset}) if comparison.unset else encoded
+    def _check(self, value: Any, encoded: Encoded, arrived: Any) -> tuple[Encoded, list[_Change]]:
+        """Raises `ChangedValueError` if the value would arrive wrong."""
+        comparison = _Comparison(self._root, self)
+        try:
+            comparison.compare_typed(value, arrived, "", lambda: self._adapter)
+        except ChangedValueError:
+            raise
+        except Exception:  # for example, a custom type has arrived as an array, whose == returns no bool
+            comparison.note("", "can't be compared with its JSON", is_requested=True)
+        hints = {**encoded.hints, "unset": comparison.unset} if comparison.unset else encoded.hints
+        return Encoded(encoded.json, hints), comparison.changes
 
 
 @functools.cache
@@ -147,9 +207,9 @@ def _streamed() -> Codec:
     return Codec(Any, "value")
 
 
-def encode_streamed(value: Any) -> tuple[str, bool]:
+def encode_streamed(value: Any, warn: Warn) -> tuple[str, bool]:
     """Returns the text of a chunk, and whether it is JSON. A value whose JSON is a string, such as a date, is text."""
-    data = value if isinstance(value, str) else _streamed().encode(value, must_be_valid=True).json
+    data = value if isinstance(value, str) else _streamed().encode(value, must_be_valid=True, warn=warn).json
     if data is None:
         raise TypeError(f"can't stream {value!r:.100}: must be a text, or a JSON value other than None")
     is_json = not isinstance(data, str)
@@ -201,17 +261,23 @@ def _parts(value: Any) -> list[tuple[Any, Any]]:
 
 
 class _Comparison:
-    def __init__(self, root: str) -> None:
+    """Collects the changes of a value. It raises `ChangedValueError` if the value would arrive wrong."""
+
+    def __init__(self, root: str, codec: Codec) -> None:
         self.unset: dict[str, list[str]] = {}
+        self.changes: list[_Change] = []
         self._root = root
+        self._codec = codec
+
+    def note(self, path: str, problem: str, *, is_requested: bool = False, is_not_finite: bool = False) -> None:
+        self.changes.append(_Change(f"{self._root}{path} {problem}", is_requested, is_not_finite))
 
     def compare_typed(self, sent: Any, got: Any, path: str, adapter: Callable[[], TypeAdapter[Any]]) -> None:
-        """Compares a value that has an annotation. It may only be converted if it doesn't have the annotated type."""
-        try:
-            self.compare(sent, got, path, is_validated=True)
-        except ChangedValueError:
-            if _has_type(sent, adapter):
-                raise
+        """Compares a value that has an annotation. If it doesn't have the annotated type, a conversion is no change."""
+        known = len(self.changes)
+        self.compare(sent, got, path, is_validated=True)
+        if len(self.changes) > known and not _has_type(sent, adapter):
+            del self.changes[known:]
             self.compare(sent, got, path, is_validated=False)
 
     def compare(self, sent: Any, got: Any, path: str, *, is_validated: bool) -> None:
@@ -219,60 +285,87 @@ class _Comparison:
         must_match = is_validated and got is not _UNKNOWN
         if type(sent) in _SCALARS or (type(sent) is float and math.isfinite(sent)):
             if must_match and got != sent:
-                raise self._differs(path, sent, got)
+                self._note_difference(path, sent, got)
         elif isinstance(sent, float) and not math.isfinite(sent):
             if str(got) != str(float(sent)):
-                raise self._changed(path, f"is {sent}: must be a finite number, because JSON has no others")
+                self.note(path, "is not a finite number, and would arrive as null", is_not_finite=True)
+        elif isinstance(sent, Mapping) and BYTES_MEMBER in sent:
+            raise self._wrong(path, f"has the key {BYTES_MEMBER}, and would arrive as bytes")
         elif hasattr(type(sent), "get_secret_value"):
-            if not hasattr(got, "get_secret_value") or got.get_secret_value() != sent.get_secret_value():
-                raise self._changed(
-                    path, "is a secret, and would arrive as asterisks: send a str, which runs will show"
-                )
+            self._compare_secret(sent, got, path)
         elif _has_named_class(sent) and _has_named_class(got) and _class_name(got) != _class_name(sent):
-            raise self._changed(
-                path,
-                f"is a {type(sent).__name__}, but would arrive as a {type(got).__name__}: "
-                "annotate its own class, and give the classes of a union a field that tells them apart",
-            )
+            self._note_other_class(sent, got, path)
         elif must_match and not _has_same_shape(sent, got):
-            raise self._differs(path, sent, got)
+            self._note_difference(path, sent, got)
         elif (fields := _fields(sent)) is not None:
             self._compare_fields(sent, fields, got, path)
         elif isinstance(sent, _CONTAINERS):
             self._compare_items(sent, got, path, is_validated=is_validated)
         elif (must_match or type(got) is type(sent)) and not is_equal(sent, got):
-            raise self._differs(path, sent, got)
+            self._note_difference(path, sent, got)
+
+    def _compare_secret(self, sent: Any, got: Any, path: str) -> None:
+        is_secret = hasattr(got, "get_secret_value")
+        if is_secret and got.get_secret_value() == sent.get_secret_value():
+            return
+        problem = "is a secret, and would arrive as asterisks: send a str, which runs will show"
+        # A result with a secret is a usual way to mask it. But a method would take the asterisks for the secret.
+        if is_secret and self._root == "input" and not self._codec.facts.has_serializer:
+            raise self._wrong(path, problem)
+        self.note(path, problem)
+
+    def _note_other_class(self, sent: Any, got: Any, path: str) -> None:
+        problem = f"is a {type(sent).__name__}, but would arrive as a {type(got).__name__}"
+        if self._codec.facts.has_closer_choice(type(sent), type(got)):
+            raise self._wrong(path, f"{problem}: give the classes of the union a field that tells them apart")
+        is_base = _class_name(got) in map(_name_of, type(sent).__mro__)
+        self.note(path, f"{problem}: annotate its own class", is_requested=is_base and type(got) is not BaseModel)
+        if is_base and (fields := _fields(sent)) and (arrived := _fields(got)):
+            self._compare_fields(sent, {name: item for name, item in fields.items() if name in arrived}, got, path)
 
     def _compare_fields(self, sent: Any, fields: dict[str, Any], got: Any, path: str) -> None:
         arrived = _fields(got)
         if arrived is not None and isinstance(sent, BaseModel) and (unset := fields.keys() - sent.model_fields_set):
             self.unset[path] = sorted(unset)
+        model: type = type(sent)
         for name, item in fields.items():  # pydantic validates neither defaults nor assignments
-            adapter = functools.partial(_field_adapter, sent, name)
+            adapter, known = functools.partial(_field_adapter, model, name), len(self.changes)
             self.compare_typed(item, (arrived or {}).get(name, _UNKNOWN), f"{path}.{name}", adapter)
+            if len(self.changes) > known and _gets_default(sent, got, name) and not self._codec.facts.has_serializer:
+                raise self._wrong(f"{path}.{name}", "would arrive as its default: let the model read its own JSON")
 
     def _compare_items(self, sent: Any, got: Any, path: str, *, is_validated: bool) -> None:
-        if isinstance(sent, Mapping) and BYTES_MEMBER in sent:
-            raise self._changed(path, f"has the key {BYTES_MEMBER}, and would arrive as bytes")
         parts = _parts(sent)
-        arrived = [_UNKNOWN] * len(parts)
+        arrived = [(name, _UNKNOWN) for name, _ in parts]
         if isinstance(sent, Mapping) and isinstance(got, Mapping):
-            keys = list(got)
-            if lost := len(keys) != len(parts) and [name for name in sent if name not in got][:1]:
-                raise self._changed(f"{path}.{lost[0]}", "would be lost")
-            if len(keys) == len(parts):  # keys such as numbers can arrive as text
-                arrived = [got[name if name in got else key] for (name, _), key in zip(parts, keys, strict=True)]
+            if len(got) == len(parts):  # keys such as numbers can arrive as text
+                keys = [name if name in got else key for name, key in zip(sent, got, strict=True)]
+                arrived = [(key, got[key]) for key in keys]
+            elif any(name not in got for name in sent):
+                if len(to_jsonable_python(dict.fromkeys(sent), serialize_unknown=True)) < len(sent):
+                    raise self._wrong(path, "has keys that are equal in JSON, so an entry would be lost")
+                self.note(path, "would lose the keys that its type doesn't have", is_requested=True)
+                parts = [(name, item) for name, item in parts if name in got]
+                arrived = [(name, got[name]) for name, _ in parts]
         elif isinstance(sent, _SEQUENCES) and isinstance(got, _SEQUENCES) and len(got) == len(parts):
-            arrived = list(got)
-        for (name, item), other in zip(parts, arrived, strict=True):
+            arrived = list(enumerate(got))
+        for (_, item), (name, other) in zip(parts, arrived, strict=True):
             if type(item) not in _SCALARS or is_validated:
                 self.compare(item, other, f"{path}.{name}", is_validated=is_validated)
 
-    def _differs(self, path: str, sent: Any, got: Any) -> ChangedValueError:
-        return self._changed(path, f"is {sent!r:.100}, but would arrive as {got!r:.100}")
+    def _note_difference(self, path: str, sent: Any, got: Any) -> None:
+        ours, theirs = type(sent).__name__, type(got).__name__
+        problem = f"is a {ours}, but would arrive as {'another' if ours == theirs else 'a'} {theirs}"
+        self.note(path, problem, is_requested=self._codec.facts.has_serializer)
 
-    def _changed(self, path: str, problem: str) -> ChangedValueError:
+    def _wrong(self, path: str, problem: str) -> ChangedValueError:
         return ChangedValueError(f"{self._root}{path} {problem}")
+
+
+def _gets_default(sent: Any, got: Any, name: str) -> bool:
+    """Reports whether the receiver would miss a field that the sender has set."""
+    are_models = isinstance(sent, BaseModel) and isinstance(got, BaseModel)
+    return are_models and name in sent.model_fields_set and name not in got.model_fields_set
 
 
 def _has_type(value: Any, adapter: Callable[[], TypeAdapter[Any]]) -> bool:
@@ -282,8 +375,9 @@ def _has_type(value: Any, adapter: Callable[[], TypeAdapter[Any]]) -> bool:
         return False
 
 
+@functools.lru_cache(maxsize=1000)
 def _field_adapter(model: Any, name: str) -> TypeAdapter[Any]:
-    field = (getattr(type(model), "model_fields", None) or model.__pydantic_fields__).get(name)
+    field = (getattr(model, "model_fields", None) or model.__pydantic_fields__).get(name)
     return TypeAdapter(field.annotation if field else Any)
 
 
@@ -303,8 +397,12 @@ def _has_same_shape(sent: Any, got: Any) -> bool:
 
 
 def _class_name(value: Any) -> tuple[str, str]:
+    return _name_of(type(value))
+
+
+def _name_of(kind: type) -> tuple[str, str]:
     """Ignores the parameters of a generic model, and that a notebook has defined a class again."""
-    return type(value).__module__, type(value).__name__.partition("[")[0]
+    return kind.__module__, kind.__name__.partition("[")[0]
 
 
 def is_equal(sent: Any, got: Any) -> bool:

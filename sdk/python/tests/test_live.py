@@ -516,7 +516,7 @@ async def test_values_arrive_in_order_with_the_text() -> None:
 
 
 @pytest.mark.parametrize(
-    ("value", "words"), [(None, "other than None"), ({"r": math.nan}, "value.r is nan"), ([object()], "value.0")]
+    ("value", "words"), [(None, "other than None"), (math.nan, "other than None"), ([object()], "value.0")]
 )
 async def test_value_that_json_cannot_carry_is_refused(value: Any, words: str) -> None:
     actions["stream"] = lambda self: self.stream(value)

@@ -1,4 +1,4 @@
-"""A value arrives equal, or its sender gets an error that names the field."""
+"""A value arrives equal or converted, or its sender gets an error that names the field."""
 
 import enum
 import math
@@ -145,6 +145,7 @@ async def test_value_arrives_equal(annotation, value):
         (Any, {"day": date(2030, 1, 2), 1: (b"text", Colour.RED)}, {"day": "2030-01-02", "1": ["text", "red"]}),
         (Any, [Deposit(amount=1), timedelta(days=1), {2}], [{"amount": 1}, "P1D", [2]]),
         (Deposit, {"amount": 1}, Deposit(amount=1)),
+        (Deposit, Loan(amount=5, rate=2), Deposit(amount=5)),
         (
             History,
             History.model_construct(deposits=[{"amount": 1}]),
@@ -195,20 +196,16 @@ async def test_fields_that_nobody_has_set_stay_unset():
     ("annotation", "value", "problem"),
     [
         (Deposit | Withdraw, Withdraw(amount=5), " is a Withdraw, but would arrive as a Deposit"),
-        (Deposit, Loan(amount=5, rate=2), " is a Loan, but would arrive as a Deposit"),
         (Colour | Light, Light.RED, " is a Light, but would arrive as a Colour"),
-        (Loose, Loose(x=math.inf), ".x is inf: must be a finite number"),
-        (Login, Login(password="hunter2"), ".password is a secret"),
-        (Scaled, Scaled(x=math.inf), ".x is inf: must be a finite number"),
+        (float, math.inf, " is not a finite number"),
         (str, "\ud800", " can't be sent as JSON"),
-        (Any, {"a": [math.nan]}, ".a.0 is nan"),
         (Any, {"a": object()}, ".a can't be sent as JSON"),
         (Any, {"$limpet.bytes": "AA=="}, " has the key $limpet.bytes"),
-        (Any, {1: "number", "1": "text"}, ".1 would be lost"),
+        (Any, {1: "number", "1": "text"}, " has keys that are equal in JSON"),
     ],
     ids=lambda item: item if isinstance(item, str) else "",
 )
-async def test_value_that_would_change_is_refused(annotation, value, problem):
+async def test_value_that_would_arrive_wrong_is_refused(annotation, value, problem):
     app, echo, received = echo_class(annotation, value)
     async with FakeCluster(app):
         with pytest.raises(ValueError) as refusal:
@@ -217,5 +214,24 @@ async def test_value_that_would_change_is_refused(annotation, value, problem):
             await echo.key("k").give()
     assert f"input{problem}" in str(refusal.value)
     assert f"output{problem}" in failure.value.reason
-    assert "hunter2" not in f"{refusal.value} {failure.value}"
+    assert received == []
+
+
+@pytest.mark.parametrize("value", [Loose(x=math.inf), Scaled(x=math.inf)], ids=repr)
+async def test_infinity_fails_in_a_field_that_cannot_be_none(value):
+    app, echo, received = echo_class(type(value), value)
+    async with FakeCluster(app):
+        with pytest.raises(limpet.CallError, match=r"input\.x is None"):
+            await echo.key("k").take(value)
+        with pytest.raises(limpet.CallError, match=r"output\.x is not a finite number"):
+            await echo.key("k").give()
+    assert received == []
+
+
+async def test_secret_in_an_argument_is_refused():
+    app, echo, received = echo_class(Login)
+    async with FakeCluster(app):
+        with pytest.raises(ValueError, match=r"input\.password is a secret") as refusal:
+            await echo.key("k").take(Login(password="hunter2"))
+    assert "hunter2" not in str(refusal.value)
     assert received == []

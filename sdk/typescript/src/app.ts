@@ -1,5 +1,6 @@
 import { type Backend, type Caller, type CallOptions, checkKey, createCaller } from './caller.js';
 import { type ClassOptions, type Definition, define, type MethodName } from './definition.js';
+import { createLog } from './log.js';
 import { aWholeNumber, checkOptions, invalid, isText, type Rule, show } from './options.js';
 import type { HatchetClient } from './sdk-types.js';
 import { createState } from './state-type.js';
@@ -78,7 +79,8 @@ export class App {
   stateful<T extends Stored<object>>(type: new () => T, options: ClassOptions<NoInfer<T>>): StoredClass<T>;
   stateful<T extends Stateful>(type: new () => T, options?: ClassOptions<NoInfer<T>>): StatefulClass<T>;
   stateful<T extends Stateful>(type: new () => T, options: ClassOptions<T> = {}): StatefulClass<T> {
-    const definition = define<T>(type, options);
+    const warn = (message: string) => (this.fake ? createLog() : this.target.createLog('Limpet')).warn(message);
+    const definition = define<T>(type, options, warn);
     const { name, title, stateType } = definition;
     if (this.definitions.some((other) => other.name === name)) {
       throw new TypeError(`${type.name}: the app already has a class with the name ${name}; set the option name`);

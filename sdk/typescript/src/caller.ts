@@ -145,7 +145,7 @@ export function createCaller<T>(
       );
     };
     const request = (args: unknown[]): Request => {
-      const input = encodeArgument(method, args);
+      const input = encodeArgument(method, args, method.warnOfChange);
       signal?.throwIfAborted();
       return { ...address, input };
     };

@@ -76,7 +76,7 @@ export class ClusterBackend implements Backend {
   }
 
   async call(request: Request): Promise<unknown> {
-    const step = currentScope() ? undefined : adapterIfUsed()?.callAsStep(this.#workflowOf(request), request);
+    const step = currentScope() ? undefined : adapterIfUsed()?.callAsStep(this.#workflowOf(request), request, this.log);
     if (step) return decodeResult(await step, request);
     const [runId, result] = await this.#start(request, true);
     try {

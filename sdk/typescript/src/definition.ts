@@ -1,3 +1,4 @@
+import { createLog } from './log.js';
 import {
   aBoolean,
   aDuration,
@@ -118,6 +119,8 @@ export interface Method {
   readonly shared: boolean;
   readonly atMostOnce: boolean;
   readonly input: Schema | undefined;
+  /** Logs the first loss in an argument, a result or a streamed value of this method. */
+  readonly warnOfChange: (problem: string) => void;
 }
 
 /** Definition is a class with its checked options. */
@@ -186,7 +189,11 @@ const methodRules: Record<keyof MethodOptions, Rule> = {
 };
 
 /** define checks a class and its options. It throws a TypeError for the first mistake. */
-export function define<T extends Stateful>(type: new () => T, options: ClassOptions<T>): Definition {
+export function define<T extends Stateful>(
+  type: new () => T,
+  options: ClassOptions<T>,
+  warn: Warn = createLog().warn,
+): Definition {
   if (typeof type !== 'function' || !(type.prototype instanceof Stateful)) {
     throw invalid('stateful', 'the class', type, 'a subclass of Stateful');
   }
@@ -209,7 +216,7 @@ export function define<T extends Stateful>(type: new () => T, options: ClassOpti
     throw new TypeError(`${where}: fenced is true: remove it, because the cluster stores the class's state`);
   }
   const stateType = isStored ? new StateType(where, options.state) : undefined;
-  const methods = defineMethods(where, membersOf(type), options.methods ?? {}, inheritedMethods(type), isStored);
+  const methods = defineMethods(where, membersOf(type), options.methods ?? {}, inheritedMethods(type), isStored, warn);
   declaredMethods.set(type, methods);
   return {
     type,
@@ -232,6 +239,8 @@ export function define<T extends Stateful>(type: new () => T, options: ClassOpti
 function secondsOf(duration: string | undefined): number | undefined {
   return duration === undefined ? undefined : toSeconds(duration);
 }
+
+type Warn = (message: string) => unknown;
 
 const declaredMethods = new WeakMap<object, readonly Method[]>();
 
@@ -259,6 +268,7 @@ function defineMethods(
   options: Record<string, unknown>,
   inherited: readonly Method[],
   isStored: boolean,
+  warn: Warn,
 ): Method[] {
   const methods: Method[] = [];
   for (const [name, fn] of members) {
@@ -274,6 +284,7 @@ function defineMethods(
       `${where}.${name}`,
       name,
       fn as Method['fn'],
+      warn,
       new Map(Object.entries(options)).get(name),
       inherited.find((other) => other.name === name),
     );
@@ -297,7 +308,14 @@ function defineMethods(
   return methods;
 }
 
-function defineMethod(where: string, name: string, fn: Method['fn'], given: unknown = {}, base?: Method): Method {
+function defineMethod(
+  where: string,
+  name: string,
+  fn: Method['fn'],
+  warn: Warn,
+  given: unknown = {},
+  base?: Method,
+): Method {
   const ifPrivate = 'if it is private, start its name with # or _';
   if (!aName.accepts(name.toLowerCase())) {
     throw invalid(where, 'the name in lower case', name.toLowerCase(), `${aName.allowed}; ${ifPrivate}`);
@@ -327,6 +345,7 @@ function defineMethod(where: string, name: string, fn: Method['fn'], given: unkn
   // fn.length doesn't count a parameter with a default value, so only the source shows that there is no parameter.
   const hasParameter = !/^[\w\s]*\(\s*\)/.test(String(fn)) || /\barguments\b|\[native code\]/.test(String(fn));
   if (input && !hasParameter) throw new TypeError(`${where} has the option input, but no parameter`);
+  let hasWarned = false;
   return {
     name,
     title: where,
@@ -340,5 +359,9 @@ function defineMethod(where: string, name: string, fn: Method['fn'], given: unkn
     shared,
     atMostOnce,
     input,
+    warnOfChange(problem) {
+      if (!hasWarned) warn(`a value of ${where} changes on its way: ${problem}`);
+      hasWarned = true;
+    },
   };
 }

@@ -42,8 +42,6 @@ export class Attempt implements Task {
   readonly assignment: Assignment;
   #context: Context<unknown> | undefined;
   #unconfirmed = 0;
-  /** The first half of a character, with which the latest text has ended. */
-  #half = '';
 
   constructor(
     private readonly executor: Executor,
@@ -74,13 +72,8 @@ export class Attempt implements Task {
 
   async stream(text: string, isJson = false): Promise<void> {
     if (this.signal.aborted) return;
-    if (isJson && this.#half) this.assignment.textError ||= halfCharacter;
-    const joined = this.#half + text;
-    this.#half = /[\ud800-\udbff]/.test(joined.slice(-1)) ? joined.slice(-1) : '';
-    const whole = this.#half ? joined.slice(0, -1) : joined;
-    if (/\p{Cs}/u.test(whole)) this.assignment.textError ||= halfCharacter;
-    else if (whole) this.assignment.addText(whole, isJson);
-    this.#unconfirmed += Math.max(whole.length, maxUnconfirmedLength / 1000);
+    if (text) this.assignment.addText(text, isJson);
+    this.#unconfirmed += Math.max(text.length, maxUnconfirmedLength / 1000);
     // The text leaves only when the event loop runs, and a loop that only streams must not starve the other keys.
     await (this.#unconfirmed >= maxUnconfirmedLength || this.assignment.textError
       ? this.#confirmText()
@@ -103,7 +96,6 @@ export class Attempt implements Task {
   }
 
   encodeOutput(envelope: unknown): string {
-    if (this.#half) throw new NonRetryableError(halfCharacter);
     const text = JSON.stringify(envelope);
     const [size, limit] = [Buffer.byteLength(text), this.executor.link.nodes.maxMessage];
     if (size > limit) throw new NonRetryableError(describeTooLarge(size, `max-message is ${limit}`));
@@ -122,8 +114,6 @@ export class Attempt implements Task {
     if (this.assignment.textError) throw new NonRetryableError(this.assignment.textError);
   }
 }
-
-const halfCharacter = 'the streamed text has half of a character, and the next chunk has not completed it';
 
 /** Executor executes the attempts that a worker gets. It passes those of ordinary workflows to the adapter. */
 export class Executor {

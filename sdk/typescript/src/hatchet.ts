@@ -13,6 +13,8 @@ import type { Request } from './caller.js';
 import type { Parent } from './cluster-backend.js';
 import { guessError, messageOf, NonRetryableError } from './errors.js';
 import type { Attempt } from './executor.js';
+import type { Log } from './log.js';
+import { inputOfStep, mayRepeatOlderStep } from './older-steps.js';
 import { invalid } from './options.js';
 import type { Scope } from './scope.js';
 import { parseAddresses, type Settings, type Tls } from './settings.js';
@@ -157,7 +159,7 @@ export function asParent<T>({ action, signal }: Attempt, scope: Scope, workerId:
 }
 
 /** callAsStep makes a call as a step of the current durable task. Outside of such a task, it returns undefined. */
-export function callAsStep(workflow: string, request: Request): Promise<Envelope> | undefined {
+export function callAsStep(workflow: string, request: Request, log: Log): Promise<Envelope> | undefined {
   const durable = parents.getContext()?.durableContext;
   if (!durable) return undefined;
   const { method, key, input, signal, idempotencyKey, metadata } = request;
@@ -171,7 +173,10 @@ export function callAsStep(workflow: string, request: Request): Promise<Envelope
     );
   }
   // Each attempt must send the same request, so it has no random ID.
-  const step = durable.spawnChild(workflow, { key, input } as never, { additionalMetadata: { ...metadata } });
+  const spawn = (sent: object) => durable.spawnChild(workflow, sent as never, { additionalMetadata: { ...metadata } });
+  const step = mayRepeatOlderStep(durable, input)
+    ? inputOfStep(durable, workflow, { key, input }, log).then(spawn)
+    : spawn({ key, input });
   return (step as Promise<Envelope>).catch((error) => {
     // Other errors, such as an eviction, are meant for the SDK.
     throw error?.constructor === sdk.errors.default ? guessError(undefined, error.message) : error;

@@ -14,8 +14,9 @@ import { stackOf } from './stack.js';
 import type { StateType } from './state-type.js';
 import { type Binding, construct, type Stateful } from './stateful.js';
 import type { Stored } from './stored.js';
+import { withText } from './streamed-text.js';
 import { timed } from './times.js';
-import { type Envelope, encodeValue, parseArgument } from './values.js';
+import { type Envelope, encodeResult, parseArgument } from './values.js';
 import { pause, untilAborted } from './wire/waiting.js';
 
 /** freeRetries is how often a failed free run is tried again. */
@@ -141,7 +142,12 @@ export class Instances {
 
   /** call runs a method, after loading the instance if necessary, and returns the envelope of the result. */
   call(method: Method, input: Envelope, task: Task): Promise<Envelope> {
-    if (method.shared) return this.#shared.call(method, input, task);
+    return withText(task, method, () =>
+      method.shared ? this.#shared.call(method, input, task) : this.#callInTurn(method, input, task),
+    );
+  }
+
+  #callInTurn(method: Method, input: Envelope, task: Task): Promise<Envelope> {
     return this.#inTurn(task, 'call', async () => {
       task.signal.throwIfAborted();
       const argument = await parseArgument(method, input);
@@ -154,7 +160,7 @@ export class Instances {
         entry.latestCall = undefined;
         try {
           const result = await this.#during(entry, task, method, () => method.fn.call(instance, argument));
-          return encodeValue(result, 'output', `the result of ${method.title}`);
+          return encodeResult(method, result);
         } finally {
           // A method that the stop has interrupted has done half of its work, and starts again on another worker.
           entry.needsRescue = !entry.isGivenUp && !(this.isStopping && task.signal.aborted);
@@ -339,7 +345,10 @@ export class Instances {
     task.times?.end(); // after an error, the report ends the step
     this.#isDrained = false; // if the drain goes on, the free run of this key says so
     const dropText = () =>
-      warnOnce(this.log, `${this.definition.title} streams outside of its call; the text is discarded`);
+      warnOnce(
+        this.log,
+        `${this.definition.title} streams outside of its call; the text is discarded. Only work that load has started can stream to later calls`,
+      );
     const unused = { task: undefined, instance: undefined, running: undefined };
     const flags = { isOpen: false, wasLoaded: false, isGivenUp: false, hasChanges: false, needsRescue: false };
     const entry: Entry = { key, fence, lastUsed: Date.now(), dropText, ...unused, ...flags };

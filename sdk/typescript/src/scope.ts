@@ -105,12 +105,14 @@ export function outsideOfScopes<T>(fn: () => T): T {
 }
 
 /**
- * isLateWork reports whether the calling code is a timer or a promise of a method or hook of this key that has returned.
+ * isLateWork reports whether the calling code is a timer or a promise of a method of this key that has returned. The
+ * work of a hook belongs to the instance, and not to one call.
  * A callback of a socket or a process doesn't count: it has the scope that opened its source, whoever has registered it.
  */
 export function isLateWork(instance: object, key: string): boolean {
   const scope = currentScope();
-  if (!scope?.hasEnded || scope.key !== key || !(instance instanceof scope.definition.type)) return false;
+  if (!scope?.hasEnded || scope.isHook || scope.key !== key || !(instance instanceof scope.definition.type))
+    return false;
   return (
     executionAsyncId() === 0 || ['Promise', 'Timeout', 'Immediate'].includes(executionAsyncResource().constructor?.name)
   );

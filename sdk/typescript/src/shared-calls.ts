@@ -4,7 +4,7 @@ import type { Log } from './log.js';
 import { show } from './options.js';
 import { Scope, storeOf, type Task } from './scope.js';
 import type { Binding, Stateful } from './stateful.js';
-import { type Envelope, encodeValue, parseArgument } from './values.js';
+import { type Envelope, encodeResult, parseArgument } from './values.js';
 import { pause, untilAborted, within } from './wire/waiting.js';
 
 /** Running shared calls have this time to return before their instance is closed. */
@@ -126,7 +126,7 @@ export class SharedCalls {
     task.times?.end(); // after an error, the report ends the step
     task.signal.throwIfAborted();
     state?.checkUnchanged(method);
-    const output = encodeValue(result, 'output', `the result of ${method.title}`);
+    const output = encodeResult(method, result);
     void task.store?.attach({ ...emptyCommit, isShared: true });
     return { output };
   }

@@ -1,7 +1,7 @@
 import type { KeyState } from './key-state.js';
 import { isLateWork, type Scope, sharedScopeOf, type Task } from './scope.js';
 import type { Context } from './sdk-types.js';
-import { encodeChunk } from './values.js';
+import { streamChunk } from './streamed-text.js';
 
 /** Binding connects an instance to its key, and to the task that has the key's turn. Shared calls have only scopes. */
 export interface Binding {
@@ -92,12 +92,14 @@ export abstract class Stateful {
     return context;
   }
 
-  /** Sends text, or any other JSON value except null, to the caller. The call ends only after all chunks have been sent. */
+  /**
+   * Sends text, or any other JSON value except null, to the caller. The call ends only after all chunks have been sent.
+   * Background work that `load` has started streams to the running call.
+   */
   stream(chunk: string | number | boolean | object): Promise<void> {
-    const [text, isJson] = encodeChunk(chunk);
-    const task = this.#currentTask;
-    if (!task || isLateWork(this, this.key)) return Promise.resolve(this.#binding.dropText());
-    const sending = task.stream(text, isJson);
+    const task = isLateWork(this, this.key) ? undefined : this.#currentTask;
+    const sending = streamChunk(task, chunk);
+    if (!task) this.#binding.dropText();
     sending.catch(() => {}); // the error also fails the call, so a method needn't await this promise
     return sending;
   }

@@ -4,7 +4,9 @@ import type { Method, SchemaIssue } from './definition.js';
 import { BadArgumentError, messageOf, NonRetryableError } from './errors.js';
 import { invalid, isObject, show } from './options.js';
 
-// A value arrives equal, or an error names its field. The exception is an object with toJSON: a Date arrives as a string.
+// Arguments, results and streamed values are converted as by JSON.stringify. If a value loses something without having
+// toJSON, as NaN or a function does, its method warns once. A value that would mislead its receiver is an error: a Map
+// that would arrive empty, or a rounded ID. Events and the arguments of timers are stored, so for them any loss is an error.
 //
 // Binary data has these forms:
 //
@@ -38,18 +40,25 @@ export class Digits {
   }
 }
 
+/** Warn gets the description of a loss. Without it, a loss is an error. */
+type Warn = (problem: string) => void;
+
 /** encodeArgument returns the JSON values for the argument of a method, or undefined if there is none. */
-export function encodeArgument(method: Method, [argument, ...more]: unknown[]): unknown {
+export function encodeArgument(method: Method, [argument, ...more]: unknown[], warn?: Warn): unknown {
   if (more.length > 0) throw new TypeError(`${method.title} accepts one argument, but got ${more.length + 1}`);
-  return argument === undefined ? undefined : encodeValue(argument, 'input', `the argument of ${method.title}`);
+  return argument === undefined ? undefined : encodeValue(argument, 'input', `the argument of ${method.title}`, warn);
+}
+
+export function encodeResult(method: Method, result: unknown): unknown {
+  return encodeValue(result, 'output', `the result of ${method.title}`, method.warnOfChange);
 }
 
 /** SentChunk is a chunk as it travels. With isJson, its text is the JSON of a value. */
 export type SentChunk = Chunk & { readonly isJson?: true };
 
 /** encodeChunk returns the text for an argument of `stream`. A value that is sent as a string, such as a Date, is text. */
-export function encodeChunk(chunk: unknown): [text: string, isJson: boolean] {
-  const json = typeof chunk === 'string' ? chunk : encodeValue(chunk, 'value', 'the argument of stream');
+export function encodeChunk(chunk: unknown, warn: Warn): [text: string, isJson: boolean] {
+  const json = typeof chunk === 'string' ? chunk : encodeValue(chunk, 'value', 'the argument of stream', warn);
   if (json === null) throw invalid('stream', 'the argument', chunk, 'a string, or another JSON value except null');
   return typeof json === 'string' ? [json, false] : [JSON.stringify(json), true];
 }
@@ -71,7 +80,7 @@ export function encodeBase64(bytes: Uint8Array): object {
 }
 
 /** encodeValue returns the JSON values for an argument or a result. `root` begins the names of fields in errors. */
-export function encodeValue(value: unknown, root: string, what: string): unknown {
+export function encodeValue(value: unknown, root: string, what: string, warn?: Warn): unknown {
   const paths = new Map<unknown, string>();
   function replace(this: Record<string, unknown>, field: string, item: unknown): unknown {
     if (typeof item === 'string' || typeof item === 'boolean' || Number.isFinite(item)) return item;
@@ -80,9 +89,17 @@ export function encodeValue(value: unknown, root: string, what: string): unknown
     if (Buffer.isBuffer(original) && original.length <= maxListedBytes)
       return { ...(item as object), [bytesKey]: true };
     if (types.isUint8Array(original)) return encodeBase64(original);
+    if (isObject(item) && bytesKey in item)
+      throw new TypeError(`${path} has the key ${bytesKey}, and would arrive as bytes`);
+    if (typeof item === 'bigint') throw new TypeError(`${path} is a BigInt: send it as a string`);
     const isGap = item === undefined && Array.isArray(this);
-    const problem = isGap ? 'is undefined, and would arrive as null' : findProblem(item, original);
-    if (problem) throw new TypeError(`${path} ${problem}`);
+    const loss = isGap ? 'is undefined, and would arrive as null' : findLoss(item, original);
+    if (loss) {
+      // A caller may never read a field such as the headers of a response. But it does need the value as a whole.
+      const isWrong = types.isMap(item) || types.isSet(item) || (path === root && arrivesEmpty(item));
+      if (isWrong || !warn) throw new TypeError(`${path} ${loss}`);
+      warn(`${path} ${loss}`);
+    }
     paths.set(item, path);
     return item;
   }
@@ -93,21 +110,27 @@ export function encodeValue(value: unknown, root: string, what: string): unknown
   }
 }
 
-/** findProblem says why a value would change. `item` is the result of its method toJSON, if it has one. */
-function findProblem(item: unknown, original: unknown): string | undefined {
-  if (typeof item === 'number') return `is ${item}: must be a finite number`;
-  if (typeof item === 'bigint') return 'is a BigInt: send it as a string';
+/** findLoss says what JSON would drop from a value. `item` is the result of its method toJSON, if it has one. */
+function findLoss(item: unknown, original: unknown): string | undefined {
+  if (typeof item === 'number') return `is ${item}, and would arrive as null`;
   if (typeof item === 'function' || typeof item === 'symbol') return `is a ${typeof item}, which JSON doesn't have`;
-  if (item === null) return types.isDate(original) ? 'is an invalid Date' : undefined;
-  if (types.isNumberObject(item) && !Number.isFinite(+item)) return findProblem(+item, item);
+  if (item === null) return types.isDate(original) ? 'is an invalid Date, and would arrive as null' : undefined;
+  if (types.isNumberObject(item) && !Number.isFinite(+item)) return findLoss(+item, item);
   if (!isObject(item) || types.isBoxedPrimitive(item)) return undefined;
-  if (bytesKey in item) return `has the key ${bytesKey}, and would arrive as bytes`;
   const type = Object.prototype.toString.call(item).slice('[object '.length, -1);
-  const hasHiddenContent = Object.keys(item).length === 0 && (type !== 'Object' || hasGetters(item));
   if (ArrayBuffer.isView(item) || types.isAnyArrayBuffer(item)) return `is a ${type}: binary data must be a Uint8Array`;
-  return hasHiddenContent || types.isNativeError(item)
+  if (types.isNativeError(item)) return 'is an Error, whose message would be lost';
+  const hasHiddenContent = Object.keys(item).length === 0 && (type !== 'Object' || hasGetters(item));
+  return hasHiddenContent
     ? `is a ${type === 'Object' ? item.constructor.name : type}, whose entries would be lost`
     : undefined;
+}
+
+/** arrivesEmpty reports whether a value is a collection or binary data whose JSON is {}. */
+function arrivesEmpty(item: unknown): boolean {
+  if (!isObject(item) || Object.keys(item).length > 0) return false;
+  if (ArrayBuffer.isView(item) || types.isAnyArrayBuffer(item)) return item.byteLength > 0;
+  return Symbol.iterator in item || Symbol.asyncIterator in item || item instanceof Blob;
 }
 
 function hasGetters(item: object): boolean {
@@ -130,21 +153,29 @@ export function parseJson<T>(text: string, fits = (digits: string) => String(Num
 }
 
 /** decodeValue returns the argument or the result in an envelope. It throws a TypeError if it would change. */
-export function decodeValue(envelope: Envelope, root: 'input' | 'output'): unknown {
+export function decodeValue(envelope: Envelope, root: 'input' | 'output', onDigits?: () => void): unknown {
   const base64 = new Set(envelope.hints?.base64?.map((path) => JSON.stringify(path.map(String))));
-  return decodeJson(envelope[root], root, { base64 });
+  return decodeJson(envelope[root], root, { base64, onDigits });
 }
 
-/** decodeJson restores the binary data in a result of parseJson. `base64` has the paths of Go's bytes, as JSON. */
-export function decodeJson(json: unknown, root: string, { base64 = new Set<string>(), keepsDigits = false }): unknown {
+/**
+ * decodeJson restores the binary data in a result of parseJson. `base64` has the paths of Go's bytes, as JSON. With
+ * `onDigits`, it reports and keeps Digits instead of throwing.
+ */
+export function decodeJson(
+  json: unknown,
+  root: string,
+  { base64 = new Set(), onDigits }: { base64?: Set<string>; onDigits?: (() => void) | undefined },
+): unknown {
   const path: string[] = [];
   const decode = (value: unknown): unknown => {
     if (typeof value === 'string' && base64.size > 0 && base64.has(JSON.stringify(path))) return toBytes(value);
     if (typeof value !== 'object' || value === null) return value;
     const where = () => [root, ...path].join('.');
     if (value instanceof Digits) {
-      if (keepsDigits) return value;
-      throw new TypeError(`${where()} ${value.problem}`);
+      if (!onDigits) throw new TypeError(`${where()} ${value.problem}`);
+      onDigits();
+      return value;
     }
     const enter = (item: unknown, field: string | number) => {
       path.push(String(field));
@@ -172,8 +203,10 @@ function toBytes(base64: string): Uint8Array {
 /** parseArgument returns the argument for a method. It throws if the input doesn't match the method's schema. */
 export async function parseArgument(method: Method, envelope: Envelope): Promise<unknown> {
   let input: unknown;
+  let hasDigits = false;
   try {
-    input = decodeValue(envelope, 'input');
+    // A schema can ignore the field of a large number, or read the number as a string.
+    input = decodeValue(envelope, 'input', method.input && (() => (hasDigits = true)));
   } catch (error) {
     throw new BadArgumentError(`invalid argument of ${method.title}: ${messageOf(error)}`);
   }
@@ -188,8 +221,23 @@ export async function parseArgument(method: Method, envelope: Envelope): Promise
   if (result.issues && input === null) result = await schema.validate(undefined);
   // The schema may expect Go's bytes as Base64.
   if (result.issues && envelope.hints?.base64) return parseArgument(method, { input: envelope.input });
-  if (!result.issues) return result.value;
-  throw new BadArgumentError(`invalid argument of ${method.title}: ${describeIssues('input', result.issues, input)}`);
+  const problem = result.issues
+    ? describeIssues('input', result.issues, input)
+    : hasDigits && describeDigits('input', result.value, new Set());
+  if (!result.issues && !problem) return result.value;
+  throw new BadArgumentError(`invalid argument of ${method.title}: ${problem}`);
+}
+
+/** describeDigits names the first Digits that a schema has passed on to its output. */
+function describeDigits(path: string, value: unknown, visited: Set<object>): string | undefined {
+  if (value instanceof Digits) return `${path} ${value.problem}`;
+  if (typeof value !== 'object' || value === null || ArrayBuffer.isView(value) || visited.has(value)) return undefined;
+  visited.add(value);
+  for (const [name, item] of Object.entries(types.isMap(value) || types.isSet(value) ? [...value] : value)) {
+    const problem = describeDigits(`${path}.${name}`, item, visited);
+    if (problem) return problem;
+  }
+  return undefined;
 }
 
 /** describeIssues names the first fields of a value that a schema has refused. `root` begins their paths. */

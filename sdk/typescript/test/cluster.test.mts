@@ -249,6 +249,34 @@ describe('with a cluster', { concurrency: 4, timeout: 200_000 }, () => {
     assert.deepEqual(await run('durable'), { total: 12, reason: 'refused' });
   });
 
+  test('a durable task repeats each step with a Buffer in its earlier form', async (t) => {
+    class Files extends Stateful {
+      take(data: unknown) {
+        return Buffer.isBuffer(data);
+      }
+    }
+    const app = newApp();
+    const files = app.stateful(Files);
+    const data = Buffer.from([0, 255]);
+    const durable = app.hatchet.durableTask({
+      name: 'upload',
+      retries: 2,
+      fn: async (_, context) => {
+        if (context.retryCount() === 0) {
+          await context.spawnChild('files.take', { key: 'k', input: data } as never); // as release 0.1.0 sends it
+          throw new Error('again');
+        }
+        const areBuffers = [await files.key('k').take(data), await files.key('k').take(data)];
+        if (context.retryCount() === 1) throw new Error('again');
+        return { areBuffers };
+      },
+    });
+    await startWorker(t, app, { workflows: [durable] });
+    const url = `${cluster.url}/api/v1/call/${app.hatchet.config.namespace}upload`;
+    const answer = await fetch(url, { method: 'POST', headers: { Authorization: `Bearer ${cluster.token}` } });
+    assert.deepEqual(((await answer.json()) as { output: unknown }).output, { areBuffers: [false, true] });
+  });
+
   test('hooks start new runs in each attempt, and a method gets its own runs again', async (t) => {
     const runs: string[] = [];
     class Log extends Stateful {

@@ -306,14 +306,11 @@ test('binary data arrives equal, and a Buffer keeps its class', async (t) => {
 });
 
 for (const [value, problem] of [
-  [{ a: [Number.NaN] }, 'input.a.0 is NaN'],
-  [[1, undefined], 'input.1 is undefined'],
-  [{ when: new Date('never') }, 'input.when is an invalid Date'],
-  [{ samples: Float32Array.of(1) }, 'input.samples is a Float32Array'],
-  [{ pattern: /a/ }, 'input.pattern is a RegExp'],
+  [{ a: [new Set([1])] }, 'input.a.0 is a Set'],
+  [new ArrayBuffer(1), 'input is a ArrayBuffer'],
   [{ '$limpet.bytes': '' }, 'input has the key $limpet.bytes'],
 ] as const) {
-  test(`the sender refuses a value that would change: ${problem}`, async (t) => {
+  test(`the sender refuses a value that would arrive wrong: ${problem}`, async (t) => {
     const { counter, steps } = setUp(t);
     await assert.rejects(counter.echo(value), (error: Error) => error.message.includes(problem));
     assert.deepEqual(steps, []);
@@ -337,15 +334,19 @@ test('an idempotency key starts one run, to which a caller of the same key can a
   await assert.rejects(counters.key('other').add.attach(runId), /is not a call of/);
 });
 
-test('a method can stream from a process that load has started, but a timer of load can not stream', async (t) => {
+test('a method can stream from a process that load has started, but the timer of an earlier method can not', async (t) => {
   const { counter, actions } = setUp(t);
   let child!: ChildProcessWithoutNullStreams;
   let ticked = new Gate();
-  actions.load.push((self) => {
+  actions.load.push(() => {
     child = spawn('cat');
-    const timer = setInterval(() => self.stream('late').then(() => ticked.open()), 1);
-    t.after(() => [child.kill(), clearInterval(timer)]);
+    t.after(() => child.kill());
   });
+  actions.add.push((self) => {
+    const timer = setInterval(() => self.stream('late').then(() => ticked.open()), 1);
+    t.after(() => clearInterval(timer));
+  });
+  await counter.add(1);
   actions.add.push(async (self) => {
     child.stdin.write('echo');
     await new Promise((resolve) => child.stdout.once('data', (data) => resolve(self.stream(String(data)))));

@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any, Literal, Self, TypeVar, cast
 from limpet import _failure, _options, _shared_calls
 from limpet._app import App
 from limpet._call import Call, Feed, Request, TicketRequest, declaration_of
-from limpet._declare import Class, MethodOptions
+from limpet._declare import Class, Method, MethodOptions
 from limpet._errors import TIMEOUT, WORKER_LOST, CallError, ClusterError, StateError
 from limpet._instances import FREE_RETRIES, Instances
 from limpet._key_state import Commit
@@ -99,6 +99,8 @@ class _Attempt:
     user: str | None = field(init=False)
     times: CallTimes = field(default_factory=CallTimes)
     commit: Commit | None = None
+    method: Method | None = None
+    has_ended: bool = False
     is_cancelled: bool = False
     is_taken_back: bool = False  # true for a shared attempt that has outlasted its key's stay at the worker
 
@@ -112,7 +114,7 @@ class _Attempt:
         return self.given_context
 
     async def stream(self, text: str, is_json: bool) -> None:
-        if not self.is_cancelled:
+        if not (self.is_cancelled or self.has_ended):
             self.run.add(chunk := Chunk("", value=decode_streamed(text)) if is_json else Chunk(text))
             self.run.show(self.events, "chunk", text=chunk.text, value=chunk.value)
 
@@ -344,7 +346,7 @@ class FakeCluster:
         async def run_attempts() -> Any:
             run.method, status = method.name.lower(), "CANCELLED"
             try:
-                output = await self._retry(run, cls, key, call, method.options)
+                output = await self._retry(run, cls, key, call, method)
                 status = "COMPLETED"
                 return output
             except CallError:
@@ -386,7 +388,7 @@ class FakeCluster:
                     await asyncio.wait(shared, timeout=_shared_calls.GRACE_SECONDS)
                 for task, attempt in shared.items():
                     attempt.is_taken_back = attempt.is_cancelled = task.cancel()
-                await self._retry(_Run(), cls, key, Instances.free, _FREE_RUN)
+                await self._retry(_Run(), cls, key, Instances.free, None)
             finally:
                 self._fences[cls].pop(key, None)
                 self._leaving.remove((cls, key))
@@ -397,8 +399,9 @@ class FakeCluster:
         cls: Class,
         key: str,
         function: Callable[[Instances, _Attempt], Awaitable[Any]],
-        options: MethodOptions,
+        method: Method | None,
     ) -> Any:
+        options = method.options if method else _FREE_RUN
         retries = options.retries
         while True:
             fence = await self._bind(cls, key, is_shared=bool(options.shared))
@@ -410,6 +413,7 @@ class FakeCluster:
             attempt = _Attempt(
                 run, key, fence, run.id, is_last, self._context, bound, peers, read_row, events, version, events.cursor
             )
+            attempt.method = method
             run.show(events, "call")
             instances = self._instances_of(cls)
             task = asyncio.ensure_future(function(instances, attempt))
@@ -420,7 +424,7 @@ class FakeCluster:
             try:
                 await asyncio.wait([task], timeout=options.timeout.total_seconds())
             finally:
-                attempt.is_cancelled = task.cancel()
+                attempt.is_cancelled, attempt.has_ended = task.cancel(), True
                 if self._shared[cls, key].pop(task, None):
                     self._keys_changed.set()
             if instances is self._instances.get(cls) and not attempt.is_taken_back:

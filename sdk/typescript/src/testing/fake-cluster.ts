@@ -396,7 +396,7 @@ export class FakeCluster {
     const events = this.#store.eventsOf(definition, key);
     events.beginAttempt(call);
     const stream = async (text: string, isJson = false) => {
-      if (signal.aborted) return;
+      if (signal.aborted || !text) return;
       call.add({ text, restart: false, ...(isJson && { isJson }) });
       events.addChunk(call, text, isJson);
     };
