@@ -4,7 +4,7 @@ import json
 import time
 
 import pytest
-from differences import ERROR_TYPE, REFUSES_LARGE_NUMBERS, SAVES_STALLED_KEY, STREAM_THROWS
+from differences import ERROR_TYPE, REFUSES_LARGE_NUMBERS, REFUSES_NAN, SAVES_STALLED_KEY, STREAM_THROWS
 from driver import WAIT_SECONDS, step
 
 
@@ -235,10 +235,16 @@ def test_binary_data_arrives_equal(caller, key, data):
     assert caller.ask("reverse", key.request("reverse") | {"argument": data.hex()}) == data[::-1].hex()
 
 
-def test_sender_refuses_nan(caller, key):
-    assert "ratio" in caller.failure("nan", key.request("echo")).reason
-    assert key.events() == []
-    assert "ratio" in caller.failure("call", key.request("run", step("nan"))).reason
+def test_nan_arrives_as_null_unless_the_sender_refuses_it(language, other, caller, key):
+    if other in REFUSES_NAN:
+        assert "ratio" in caller.failure("nan", key.request("echo")).reason
+        assert key.events() == []
+    else:
+        assert caller.ask("nan", key.request("echo")) == {"ratio": None}
+    if language in REFUSES_NAN:
+        assert "ratio" in caller.failure("call", key.request("run", step("nan"))).reason
+    else:
+        assert caller.ask("call", key.request("run", step("nan"))).get("ratio") is None
 
 
 def test_large_whole_number_keeps_its_digits_or_is_refused(bed, language, key):
