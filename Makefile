@@ -360,10 +360,9 @@ upgrade: build ## upgrade a cluster of an older build node by node under load, w
 	bin/limpet lab run --scenario upgrade --bin $(CACHE)/limpet-older --newer $(CURDIR)/bin/limpet --dir $(CACHE)/upgrade $(ARGS)
 
 .PHONY: older-libraries
-older-libraries: build probes ## test the Python and TypeScript libraries, nodes and agent of the last release together with this build; UPGRADE_FROM=COMMIT for others
-	@$(REQUIRE_RELEASE)
-	$(MAKE) --no-print-directory deps DEBIAN="node=nodejs npm=npm python3=python3-venv"
-	scripts/older-libraries.sh $(call commit-of,$(UPGRADE_FROM))
+older-libraries: build probes ## test the libraries, nodes and agent of each release since 0.1.0 together with this build; ARGS=0.2.0 for one release
+	@$(MAKE) --no-print-directory deps DEBIAN="node=nodejs npm=npm python3=python3-venv"
+	scripts/older-libraries.sh $(ARGS)
 
 .PHONY: record-release
 record-release: ## record the interfaces and the data of a release, which later builds must keep: RELEASE=0.2.0

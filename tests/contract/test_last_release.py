@@ -1,4 +1,8 @@
-"""Scenarios with the last release. scripts/older-libraries.sh runs them, and puts that release into LIMPET_RELEASE."""
+"""Scenarios with an earlier release. scripts/older-libraries.sh runs them, and puts its folder into LIMPET_RELEASE.
+
+The script selects the scenarios whose names end with of_0_1_0 only for that release, which lacks their features, and
+those whose names end with since_0_2_0 for all others.
+"""
 
 import json
 import os
@@ -63,7 +67,7 @@ def test_retry_after_an_upgrade_gets_the_call_of_the_old_worker(bed, language, o
     assert caller.lines(inner, "run") == ["é", "é"]
 
 
-def test_old_worker_does_not_misread_binary_data(bed, language, old_probe):
+def test_binary_data_is_not_misread_by_a_worker_of_0_1_0(bed, language, old_probe):
     key = bed.key_of(unique_class())
     with bed.worker(language, key.cls, command=old_probe):
         assert bed.caller("typescript").failure("reverse", key.request("reverse") | {"argument": "00ff"}).kind == "call"
@@ -89,20 +93,30 @@ def test_new_library_works_with_old_nodes_and_agents(new_bed, language, release,
         assert caller.failure("call", key.request("short", step("wait", "never"))).code == "limpet.timeout"
         assert "bytes" in caller.failure("call", key.request("run", step("large"))).reason
         assert caller.failure("call", key.request("run", step("value", "[1]"))).kind == "call"
-        assert caller.failure("instance", run=run).kind == "other"
-        assert "too old" in caller.failure("call", key.request("run"), idempotency_key="1").reason
-        key.file("late-save").touch()
-        caller.failure("call", key.request("saved"))
-        assert caller.lines(key, "saved") == ["1"] and "too old to renew a fence" in worker.output()
-        # These nodes let a client start the free workflow.
-        free = {"space": inner.cls, "key": inner.key, "fence": str(2**53 - 1), "reason": "idle"}
-        assert "only the cluster" in bed.http("POST", "call/both-free", json.dumps(free))[1]["error"]
+        if release.name == "0.1.0":
+            check_missing_features(bed, worker, caller, key, inner, run)
+        else:
+            assert caller.ask("instance", run=run)["is_new"]
+            once = key.request("run", step("add", "once")) | {"idempotency_key": "1"}
+            assert caller.ask("call", once) == caller.ask("call", once)
         assert worker.stop() == 0
         assert inner.stored() == ["inner"]
 
 
+def check_missing_features(bed, worker, caller, key, inner, run):
+    """Checks how today's library copes with the features that nodes of release 0.1.0 lack."""
+    assert caller.failure("instance", run=run).kind == "other"
+    assert "too old" in caller.failure("call", key.request("run"), idempotency_key="1").reason
+    key.file("late-save").touch()
+    caller.failure("call", key.request("saved"))
+    assert caller.lines(key, "saved") == ["1"] and "too old to renew a fence" in worker.output()
+    # These nodes let a client start the free workflow.
+    free = {"space": inner.cls, "key": inner.key, "fence": str(2**53 - 1), "reason": "idle"}
+    assert "only the cluster" in bed.http("POST", "call/both-free", json.dumps(free))[1]["error"]
+
+
 @pytest.mark.parametrize("cls", ["stored", "stored-unrecorded", "live"])
-def test_old_nodes_refuse_a_class_with_new_features(new_bed, language, release, cls, monkeypatch):
+def test_class_with_new_features_is_refused_by_nodes_of_0_1_0(new_bed, language, release, cls, monkeypatch):
     monkeypatch.setenv("LIMPET_BIN", str(release / "limpet"))
     with new_bed() as bed:
         command, env = [*probe(language), "worker", cls, "1"], {"PATH": os.environ["PATH"], **bed.cluster.env}
@@ -110,6 +124,14 @@ def test_old_nodes_refuse_a_class_with_new_features(new_bed, language, release, 
         assert worker.returncode != 0 and "newer nodes" in worker.stdout + worker.stderr
         assert bed.ask("worker", "list") == []
         assert bed.caller(language).failure("state", bed.key_of(cls).request("run")).kind == "other"
+
+
+def test_old_and_new_workers_share_a_stored_key_since_0_2_0(bed, language, old_probe):
+    key, caller = bed.key_of(f"stored{unique_class()}"), bed.caller(language)
+    for number, command in enumerate([old_probe, probe(language), old_probe]):
+        with bed.worker(language, key.cls, command=command):
+            lines = caller.ask("call", key.request("run", step("add", str(number))))["lines"]
+    assert lines == ["0", "1", "2"]
 
 
 def test_deploy_makes_a_class_of_the_last_release_stored(bed, language, old_probe):
