@@ -92,11 +92,12 @@ def test_new_library_works_with_old_nodes_and_agents(new_bed, language, release,
         assert bed.post(key, "run", '[{"do": "refuse", "text": "no"}]')[1]["error"] == "no"
         assert caller.failure("call", key.request("short", step("wait", "never"))).code == "limpet.timeout"
         assert "bytes" in caller.failure("call", key.request("run", step("large"))).reason
-        assert caller.failure("call", key.request("run", step("value", "[1]"))).kind == "call"
         if release.name == "0.1.0":
             check_missing_features(bed, worker, caller, key, inner, run)
         else:
             assert caller.ask("instance", run=run)["is_new"]
+            run = caller.ask("start", key.request("run", step("value", "[1]")))
+            assert caller.ask("stream", run=run) == [{"value": [1]}]
             once = key.request("run", step("add", "once")) | {"idempotency_key": "1"}
             assert caller.ask("call", once) == caller.ask("call", once)
         assert worker.stop() == 0
@@ -105,6 +106,7 @@ def test_new_library_works_with_old_nodes_and_agents(new_bed, language, release,
 
 def check_missing_features(bed, worker, caller, key, inner, run):
     """Checks how today's library copes with the features that nodes of release 0.1.0 lack."""
+    assert caller.failure("call", key.request("run", step("value", "[1]"))).kind == "call"
     assert caller.failure("instance", run=run).kind == "other"
     assert "too old" in caller.failure("call", key.request("run"), idempotency_key="1").reason
     key.file("late-save").touch()
