@@ -12,6 +12,7 @@ import (
 	"log"
 	"math"
 	"os"
+	"strings"
 	"time"
 
 	limpet "github.com/limpet-dev/limpet/client"
@@ -32,6 +33,8 @@ type shell struct {
 	output chan string
 	sent   chan error
 }
+
+var _ limpet.Loader = (*shell)(nil)
 
 func (s *shell) Load(ctx limpet.Context) error {
 	s.output, s.sent = make(chan string), make(chan error)
@@ -77,19 +80,20 @@ func (t *table) addStream(name, want string, stream func(*shell, limpet.Context)
 	method := limpet.NewMethod(t.class, t.nextMethod(), func(s *shell, ctx limpet.Context, _ struct{}) (struct{}, error) {
 		return struct{}{}, stream(s, ctx)
 	})
-	t.rows = append(t.rows, row{name, want, func(ctx context.Context) (text string, _ error) {
+	t.rows = append(t.rows, row{name, want, func(ctx context.Context) (string, error) {
 		call, err := method.Start(ctx, name, struct{}{})
 		if err != nil {
 			return "", err
 		}
+		var text strings.Builder
 		for chunk, err := range call.Stream(ctx) {
 			if err != nil {
 				return "", err
 			}
-			text += chunk.Text
+			text.WriteString(chunk.Text)
 		}
 		_, err = call.Result(ctx)
-		return text, err
+		return text.String(), err
 	}})
 }
 
@@ -150,7 +154,7 @@ func run(ctx context.Context, file string) error {
 	if err != nil {
 		return err
 	}
-	return os.WriteFile(file, text, 0o600)
+	return os.WriteFile(file, text, 0o600) //nolint:gosec // the test chooses the file
 }
 
 func main() {

@@ -116,6 +116,10 @@ class Habits extends limpet.Stateful {
   async say(chunks) {
     for (const codes of chunks) await this.stream(String.fromCharCode(...codes));
   }
+  // Each method warns only once, so the second row with a warning needs its own.
+  sayMore(chunks) {
+    return this.say(chunks);
+  }
   fail(type) {
     throw new globalThis[type]('declined');
   }
@@ -187,7 +191,12 @@ const habitRows = [
   },
   { name: 'character in two chunks', run: say([a, high], [low]), want: 'a😀' },
   { name: 'stream that ends inside a character', run: say([a, high]), want: 'a\ufffd', warns: true },
-  { name: 'halves inside a stream', run: say([high], [a, low, a]), want: '\ufffda\ufffda' },
+  {
+    name: 'halves inside a stream',
+    run: (key) => textOf(key.sayMore.start([[high], [a, low, a]])),
+    want: '\ufffda\ufffda',
+    warns: true,
+  },
   { name: 'reason of an Error', run: reasonOf('Error'), want: 'declined' },
   { name: 'reason of a RangeError', run: reasonOf('RangeError'), want: 'RangeError: declined' },
   { name: 'no result', run: (key) => key.nothing(), want: null },
