@@ -73,7 +73,7 @@ func (n *Node) startLeading(p *propose.Proposer) (duties []func(context.Context)
 		}
 		p.Propose(first)
 	}
-	l := &leader{p, n.newLeaseWatch(p.Propose)}
+	l := &leader{p, n.newLeaseWatch(p)}
 	n.leader.Store(l)
 	duties = []func(context.Context) error{l.leaseWatch.Run, n.nodes.ManageServers}
 	if n.cfg.Memory != nil {

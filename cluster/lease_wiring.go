@@ -6,15 +6,15 @@ import (
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/cluster/lease"
-	"github.com/limpet-dev/limpet/fsm"
+	"github.com/limpet-dev/limpet/cluster/propose"
 	"github.com/limpet-dev/limpet/internal/clusterapi"
 )
 
 // newLeaseWatch creates the object with which a new leader checks the leases of all workers.
-func (n *Node) newLeaseWatch(propose func(fsm.Command)) *lease.Watch {
+func (n *Node) newLeaseWatch(p *propose.Proposer) *lease.Watch {
 	return lease.NewWatch(lease.Leader{
 		Config: n.cfg.Lease, Name: n.Name(), Now: n.awakeClock.Now, View: n.View, Gossip: n.nodeRequests, Nodes: n.nodeRequests,
-		Propose: propose, Go: n.wg.Go, Probes: &n.nodeRequests.Probes,
+		Began: p.StartTime(), Propose: p.Propose, Go: n.wg.Go, Probes: &n.nodeRequests.Probes,
 	})
 }
 

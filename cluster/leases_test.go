@@ -252,3 +252,28 @@ func TestClusterKeyCanBeReplacedWhileRunning(t *testing.T) {
 		}
 	})
 }
+
+// No leader lasts for a TTL, and none has a reason to write an entry.
+func TestDeadWorkerLosesItsLeaseWhileLeadersKeepChanging(t *testing.T) {
+	testkit.Within(t, 2*time.Minute, func(t *testing.T) {
+		const ttl, grace, leadership = 15 * time.Second, 5 * time.Second, 8 * time.Second
+		b := startTestCluster(t, 3, func(c *Config) { c.Lease = LeaseConfig{TTL: ttl, Grace: grace} })
+		at := b.nodes["node-1"]
+		mustApply(t, at, clustertest.RegisterWorker(1))
+		mustApply(t, at, newAttachSessionCommand(at))
+		mustApply(t, at, newDetachSessionCommand(at))
+		died := time.Now()
+		for changed := (time.Time{}); time.Since(died) < time.Minute; time.Sleep(100 * time.Millisecond) {
+			if w, _ := at.View().Worker(clustertest.WorkerID(1)); w.Lease.State == state.LeaseLost {
+				break
+			}
+			if time.Since(changed) >= leadership {
+				b.changeLeader()
+				changed = time.Now()
+			}
+		}
+		if took := time.Since(died); took < 2*ttl || took > 2*ttl+grace+time.Second {
+			t.Errorf("the lease has lasted %v, want %v and at most the grace time more", took, 2*ttl)
+		}
+	})
+}

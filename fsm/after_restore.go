@@ -45,11 +45,14 @@ func (m *Machine) ContinueAfterRestore(by RestoreOptions) {
 		m.declareAllTriggers()
 	}
 	m.forgetStepStreams()
-	var live []*state.Worker
+	var live, suspect []*state.Worker
 	var held []state.TaskRunID
 	for w := range s.Workers() {
 		if w.Lease.State == state.LeaseLive {
 			live = append(live, w)
+		}
+		if w.Lease.State == state.LeaseSuspect && s.Has(feature.RestoredSuspects) {
+			suspect = append(suspect, w)
 		}
 		for t := range s.Assignments(w.ID) {
 			held = append(held, t.ID)
@@ -57,6 +60,11 @@ func (m *Machine) ContinueAfterRestore(by RestoreOptions) {
 	}
 	for _, w := range live {
 		m.markLeaseSuspect(w, m.reportedLeaseEndReason(cause.NodeGone, say.Stored(by.Why), ReasonToProto(by.Why)))
+	}
+	for _, w := range suspect {
+		next := *w
+		next.Lease.Since, next.Lease.SinceWall = s.Now(), s.Wall() // leaders count the time without a stream from here
+		m.storeWorker(&next)
 	}
 	for _, id := range held {
 		if t, ok := s.TaskRun(id); ok && t.Status.Held() { // this task run may have ended together with another one in this loop

@@ -47,6 +47,7 @@ func TestContinueFromBackup(t *testing.T) {
 		before, after string
 		now           time.Duration // the cluster time of the cluster that continues from the backup
 	}{
+		{"a disconnected worker gets the full time to return", "trigger r w\nstart r.a\ndetach one\nsleep 25s", "? lease one => suspect since 1h0m0s...", time.Hour},
 		{
 			"a HARD run restarts its task on its worker", "trigger r w\nstart r.a", `
 			? r.a => QUEUED attempt=1

@@ -49,7 +49,8 @@ const proposeRetryPause = 2 * time.Second
 //     heartbeats, and workers that lost their node together with the old leader need time to return. A leadership also
 //     starts again after a pause of the proposals, such as for raising the level, because heartbeats were missed.
 //   - The last row needs no heartbeats, so it ends the lease of a dead worker even if no leader lasts for a TTL. The
-//     time under earlier leaders is cluster time, which stands still while a worker has no leader to connect to.
+//     time under earlier leaders is cluster time, which stands still while a worker has no leader to connect to. Each
+//     leader still waits for Grace, so that workers can return after an outage.
 //   - Gossip can be wrong, so it never ends a lease on its own. A probe ends a lease only if the process has said
 //     goodbye, or if no living node can reach it; see [probe].
 //   - The result of a probe applies to the lease as it was when the probe started. A change of the lease or a later
@@ -271,8 +272,9 @@ func (c *checker) leaseLossCause(lease *trackedLease, heardAt, now time.Time) (l
 		return cause.ProcessGone, lease.goneReason.From(earlierReason)
 	}
 	underEarlierLeaders := max(0, c.beganInCluster.Sub(lease.stateSince))
-	if limit := 2 * c.cfg.TTL; lease.state == state.LeaseSuspect && underEarlierLeaders+now.Sub(lease.seenAt) >= limit {
-		return cause.NoStream, cause.Because(cause.NoStreamFor, limit.String())
+	hasNoStreamForLong := lease.state == state.LeaseSuspect && underEarlierLeaders+now.Sub(lease.seenAt) >= 2*c.cfg.TTL
+	if hasNoStreamForLong && now.Sub(c.began) >= c.cfg.Grace {
+		return cause.NoStream, cause.Because(cause.NoStreamFor, (2 * c.cfg.TTL).String())
 	}
 	if now.Sub(c.began) < c.cfg.TTL {
 		return cause.LeaseNone, reason

@@ -301,6 +301,13 @@ func TestLeasesEndAtTheirDeadlines(t *testing.T) {
 				b.electLeaderAt(at*time.Second, time.Second)
 			}
 		}, 21*time.Second + 2*ttl + 3*time.Second, cause.NoStream, noStream},
+		{"each leader waits for the grace time", func(b *simulation) {
+			b.attach("s")
+			b.detach()
+			for _, at := range []time.Duration{10, 20, 29} {
+				b.electLeaderAt(at*time.Second, 0)
+			}
+		}, 29*time.Second + grace, cause.NoStream, noStream},
 		{"time without a leader doesn't count", func(b *simulation) {
 			b.sendHeartbeatsUntil(21 * time.Second)
 			b.detach()

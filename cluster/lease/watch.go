@@ -23,6 +23,8 @@ type Leader struct {
 	Name state.NodeID
 	// Now returns the time of a clock that excludes pauses of the process.
 	Now func() time.Time
+	// Began is the cluster time at the start of the leadership.
+	Began state.Instant
 	// View returns the current state of the leader.
 	View func() state.View
 	// Gossip and Nodes find out which nodes and workers are dead.
@@ -62,7 +64,7 @@ type probeResult struct {
 // leases because they are silent.
 func NewWatch(leader Leader) *Watch {
 	return &Watch{
-		leader: leader, checker: newChecker(leader.Config, leader.Name, leader.Now(), leader.View().Now()),
+		leader: leader, checker: newChecker(leader.Config, leader.Name, leader.Now(), leader.Began),
 		probeSlots: make(chan struct{}, maxProbes), results: make(chan probeResult, maxProbes),
 		wake: make(chan struct{}, 1), changedWorkers: map[state.WorkerID]struct{}{},
 	}

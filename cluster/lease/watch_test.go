@@ -190,7 +190,7 @@ func TestNumberOfProbesIsLimited(t *testing.T) {
 func TestBatchesAreRecordedWithLeaseClock(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var clock awake.Clock
-		w := NewWatch(Leader{Now: clock.Now, View: fsm.NewMachine().View})
+		w := NewWatch(Leader{Now: clock.Now})
 		time.Sleep(time.Hour)
 		w.RecordBatch("node-1", Batch{"w": 0})
 		if ahead := w.checker.lastHeartbeat("w").Sub(clock.Now()); ahead != 0 {
@@ -285,7 +285,7 @@ func TestIsNodeDead(t *testing.T) {
 			{"1", NodeUnknown, time.Hour, false},
 			{"0", NodeDead, time.Hour, false}, // the leader itself is never dead
 		} {
-			w := NewWatch(Leader{Name: "0", Now: time.Now, View: fsm.NewMachine().View, Gossip: fixedGossip(c.says)})
+			w := NewWatch(Leader{Name: "0", Now: time.Now, Gossip: fixedGossip(c.says)})
 			if time.Sleep(c.silent); w.isNodeDead(c.node) != c.want {
 				t.Errorf("%+v: got dead %v", c, !c.want)
 			}

@@ -189,6 +189,10 @@ func (p *Proposer) Propose(cmd fsm.Command) {
 // linearizable read must wait until this entry is applied.
 func (p *Proposer) Newest() state.Instant { return state.Instant(p.newestInstant.Load()) }
 
+// StartTime returns the cluster time, including the time in which earlier leaders have written no entry. It must be called
+// before Run.
+func (p *Proposer) StartTime() state.Instant { return p.cfg.Clock.Now() }
+
 // Run proposes entries until ctx ends or an entry cannot be encoded.
 func (p *Proposer) Run(ctx context.Context) error {
 	undecided := true // Decide has not seen the initial state yet

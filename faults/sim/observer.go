@@ -44,7 +44,9 @@ type observer struct {
 	lastChange  leaderChange
 	heartbeats  map[[2]string]time.Duration // {node, worker} -> time of the latest heartbeat
 	// leaseChanges contains the time at which each worker's lease last changed before it was lost.
-	leaseChanges   map[string]time.Duration
+	leaseChanges map[string]time.Duration
+	// lossCauses contains why each worker has last lost its lease.
+	lossCauses     map[state.WorkerID]cause.Lease
 	slowUntil      time.Duration // the latest time at which any disk was slow
 	lastIndex      uint64
 	indexes        map[string]uint64 // node -> index of its newest entry
@@ -69,7 +71,7 @@ func newObserver(rec *history.Recorder, lease cluster.LeaseConfig, fail func(for
 	return &observer{
 		rec: rec, clocks: map[string]clockError{}, wallReads: map[wallKey]time.Duration{}, proposers: map[[2]uint64]string{},
 		termStarts: map[uint64]time.Duration{}, indexes: map[string]uint64{}, heartbeats: map[[2]string]time.Duration{}, leaseChanges: map[string]time.Duration{}, timesByInstant: map[state.Instant]time.Duration{},
-		lastSeen: newLastSeen(), commands: map[string]int{}, unchecked: map[string]bool{}, fail: fail, lease: lease,
+		lossCauses: map[state.WorkerID]cause.Lease{}, lastSeen: newLastSeen(), commands: map[string]int{}, unchecked: map[string]bool{}, fail: fail, lease: lease,
 	}
 }
 
@@ -331,6 +333,11 @@ func (d *entryDiff) recordWorker(old, w *state.Worker) {
 	if w.Lease.State != state.LeaseLost && (old == nil || !reflect.DeepEqual(old.Lease, w.Lease)) {
 		d.observer.leaseChanges[e.Worker] = d.at
 	}
+	if w.Lease.State == state.LeaseLost {
+		d.observer.lossCauses[w.ID] = w.Lease.Cause
+	} else if old != nil && old.Lease.State != state.LeaseLost && old.Lease.Epoch < w.Lease.Epoch {
+		delete(d.observer.lossCauses, w.ID) // the lease was lost and renewed in one entry, so the cause is unknown
+	}
 	if old == nil {
 		d.leases = append(d.leases, e)
 		return
@@ -356,8 +363,8 @@ func (d *entryDiff) recordWorker(old, w *state.Worker) {
 
 // recordLossDeadlines records deadlines for a lease that ended because of missing heartbeats. A leader may end such a
 // lease only after it has received no heartbeat of the worker for the TTL of the lease, or for the shorter grace time
-// if the worker's stream has ended. A new leader must also wait for the TTL after its election, unless the worker has had
-// no stream for twice the TTL.
+// if the worker's stream has ended. A new leader must also wait for the TTL after its election, or for the grace time if
+// the worker has had no stream for twice the TTL.
 func (d *entryDiff) recordLossDeadlines(old, w *state.Worker) {
 	why := w.Lease.Cause
 	if !why.MissedHeartbeats() {
@@ -366,6 +373,8 @@ func (d *entryDiff) recordLossDeadlines(old, w *state.Worker) {
 	fired := history.Event{Kind: history.DeadlineExpired, Worker: string(w.ID), Cause: "the loss of a lease after an election (" + why.String() + ")", Detail: say.Lease(w.Lease.Because())}
 	fired.Since, fired.Limit, fired.Due = d.observer.termStarts[d.term], d.observer.lease.TTL, d.lossDue(w)
 	if why == cause.NoStream {
+		fired.Limit = d.observer.lease.Grace
+		d.recordDeadline(fired)
 		fired.Cause, fired.Limit = "the loss of a lease without a stream", 2*d.observer.lease.TTL
 		fired.Since = d.observer.timesByInstant[old.Lease.Since] // 0 if it is from before a restore
 		d.recordDeadline(fired)
