@@ -11,6 +11,7 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/faults/history"
 	"github.com/limpet-dev/limpet/fsm"
+	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/definition"
 	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/state"
@@ -82,7 +83,7 @@ func (d *entryDiff) restartMode(b *state.Binding) string {
 	switch {
 	case b.End != 0 || !hasDrainedForRestart(d.view):
 		return ""
-	case !d.before.Has(feature.SoftRunsInRestarts) || d.releasesKey(b.ID):
+	case !d.before.Has(feature.SoftRunsInRestarts) || d.releasesKey(b):
 		return history.MayLeaveRestart
 	case !hasDrainedForRestart(d.before):
 		return ""
@@ -94,15 +95,21 @@ func (d *entryDiff) restartMode(b *state.Binding) string {
 	return history.MustAwaitRestart
 }
 
-// releasesKey reports whether an operator, or the end of a run, has released a key in the log entry.
-func (d *entryDiff) releasesKey(id state.KeyID) bool {
+// releasesKey reports whether the log entry has released a key in a way for which no drain must wait: by an operator, by the end
+// of a run that has not started, or after the deadline of the drain.
+func (d *entryDiff) releasesKey(b *state.Binding) bool {
+	id := b.ID
 	for r := range d.view.Runs(true) {
-		if r.UsesKey() && r.Sticky.ID == id && r.Sticky.Release && r.FinishedAt == d.instant {
+		if !r.UsesKey() || r.Sticky.ID != id || !r.Sticky.Release || r.FinishedAt != d.instant {
+			continue
+		}
+		earlier, ok := d.before.Run(r.ID)
+		if !ok || earlier.Sticky.Stage != state.KeyStaying || d.observer.lossCauses[b.Worker] != cause.Drained {
 			return true
 		}
 	}
 	return slices.ContainsFunc(d.entry.Commands, func(c fsm.Command) bool {
-		return c.GetReleaseStickyKey() != nil && c.GetReleaseStickyKey().GetKey() == id.Key()
+		return c.GetReleaseStickyKey().GetSpace() == id.Space() && c.GetReleaseStickyKey().GetKey() == id.Key()
 	})
 }
 

@@ -161,7 +161,7 @@ func rareCasePlans() []Named {
 	keep, softRunsInRestart := limpetv1.DrainKeys_DRAIN_KEYS_KEEP.String(), []Step{{At: s, For: s, Operation: UseStickyKeys}}
 	for i, worker := range []string{"w1", "w2", "w3"} {
 		softRunsInRestart = append(softRunsInRestart,
-			Step{At: 6 * s, Operation: Trigger, Targets: []string{"key-soft", stickyKey(keyCount - 1 - i)}},
+			Step{At: 6 * s, Operation: Trigger, Targets: []string{"key-soft", stickyKey(keyCount - 1 - i)}, Keep: i > 0},
 			Step{At: 6*s + 20*ms, For: 6 * s, Operation: Drain, Targets: []string{worker, keep}, Amount: 5 * s})
 	}
 	return []Named{
@@ -263,6 +263,7 @@ func (n Named) Plan(seed uint64) *Plan {
 			p.useOnlyThreeWorkers()
 			for i := range p.Workers {
 				p.Workers[i].Identity, p.Workers[i].Keys = true, keyOptions{idle: 10 * time.Second, free: forgetFlow}.String()
+				p.Workers[i].Slots = 8 // so that runs start at once
 			}
 		}
 		if s.Operation == UseBranches { // only workers with an SDK execute them

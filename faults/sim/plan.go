@@ -100,7 +100,7 @@ type Operation string
 
 // Calls of clients and operators.
 const (
-	Trigger    Operation = "trigger" // start the workflow Targets[0], with the sticky key Targets[1] if there is one
+	Trigger    Operation = "trigger" // start the workflow Targets[0], with the sticky key Targets[1] if there is one; it releases the key unless Keep is set
 	Cancel     Operation = "cancel"
 	Replay     Operation = "replay"
 	PushEvent  Operation = "push-event"

@@ -8,6 +8,7 @@ import (
 	"maps"
 	"math/rand/v2"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -67,7 +68,9 @@ func (w *world) callFuncs() map[Operation]func(Step) {
 		Trigger: func(s Step) {
 			specs := w.runSpecs(s.Targets[0])
 			if len(s.Targets) > 1 {
-				specs = []*limpetv1.RunSpec{{Workflow: s.Targets[0], Metadata: w.encodeMetadata(map[string]string{keySpace: s.Targets[1]})}}
+				specs = []*limpetv1.RunSpec{{Workflow: s.Targets[0], Metadata: w.encodeMetadata(map[string]string{
+					keySpace: s.Targets[1], limpetv1.MetadataRelease: strconv.FormatBool(!s.Keep),
+				})}}
 			}
 			run, ok := c.trigger(w.ctx, host, specs...)
 			if ok && w.chance(0.8) {
