@@ -14,7 +14,11 @@ import (
 // The recorder must work with this build, which may become the next release.
 func TestThisBuildCanBeRecorded_Release(t *testing.T) {
 	root := t.TempDir()
-	if err := record(t.Context(), testkit.BuildProgram(t), "9.9.9", root); err != nil {
+	program, err := testkit.BuildProgram(t.Context(), root)
+	if err == nil {
+		err = record(t.Context(), program, "9.9.9", root)
+	}
+	if err != nil {
 		t.Fatal(err)
 	}
 	if files, err := filepath.Glob(filepath.Join(root, "cluster/*/testdata/9.9.9.*")); len(files) != 2 {
