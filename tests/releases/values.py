@@ -26,6 +26,7 @@ from zoneinfo import ZoneInfo
 import limpet
 from pydantic import (
     AfterValidator,
+    AliasPath,
     BaseModel,
     Field,
     PlainSerializer,
@@ -155,6 +156,29 @@ class Limits(BaseModel):
 
 class Unreadable(BaseModel):
     size: int = Field(1, validation_alias="theSize")
+
+
+class Dated(BaseModel):
+    """Its serializer and its excluded field must not change the outcome of the fields of a subclass."""
+
+    day: Annotated[date, PlainSerializer(lambda day: day.isoformat())] = date(2030, 1, 2)
+    token: str = Field("", exclude=True)
+
+
+class DatedSize(Dated):
+    size: int = Field(0, validation_alias=AliasPath("sizes", 0))
+
+
+class DatedCents(Dated):
+    cents: Annotated[int, AfterValidator(lambda amount: amount * 100)]
+
+
+class DatedLogin(Dated):
+    password: SecretStr
+
+
+class Rounded(BaseModel):
+    size: Annotated[float, PlainSerializer(lambda size: round(size))] = Field(0, validation_alias="theSize")
 
 
 class Open(BaseModel, extra="allow"):
@@ -292,6 +316,14 @@ VALUES = [
     Value("number keys", dict[int, str], {1: "a"}),
     Value("number keys in Any", Any, {1: "a"}, {"1": "a"}),
     Value("keys that are equal in JSON", Any, {1: "a", "1": "b"}, ERROR),
+    Value(
+        "keys that a validator makes equal",
+        dict[Annotated[str, AfterValidator(str.lower)], int],
+        {"A": 1, "a": 2},
+        {"a": 2},
+        warns=True,
+    ),
+    Value("keys that are equal as numbers", dict[int, int], {1: 1, "01": 2}, {1: 2}, warns=True),
     Value("defaultdict", dict[str, int], defaultdict(int, a=1), {"a": 1}),
     Value("Counter in Any", Any, Counter("aa"), {"a": 2}),
     Value("OrderedDict", Mapping[str, int], OrderedDict(b=1, a=2), {"b": 1, "a": 2}),
@@ -342,6 +374,17 @@ VALUES = [
     Value("validator that runs again", Greeting, Greeting(text="hi"), Greeting(text="hi!"), warns=True),
     Value("secret", Login, Login(password=HIDDEN), Login(password="*" * 10), warns=True, want_as_argument=ERROR),
     Value("secret in Any", Any, {"key": SecretStr(HIDDEN)}, {"key": "*" * 10}, warns=True),
+    Value("alias path beside a serializer", DatedSize, DatedSize(sizes=[5]), ERROR),
+    Value("validation alias with a serializer", Rounded, Rounded(theSize=5), ERROR),
+    Value("validator beside a serializer", DatedCents, DatedCents(cents=1), DatedCents(cents=100), warns=True),
+    Value(
+        "secret beside a serializer",
+        DatedLogin,
+        DatedLogin(password=HIDDEN),
+        DatedLogin(password="*" * 10),
+        warns=True,
+        want_as_argument=ERROR,
+    ),
     Value("dataclass", Item, Item("a")),
     Value("subclass of a dataclass", Item, StockItem("a"), Item("a")),
     Value("excluded field of a dataclass", Cached, Cached("a", [1]), Cached("a")),

@@ -36,7 +36,7 @@ from typing import Any, NamedTuple
 from pydantic import BaseModel, TypeAdapter, ValidationError
 from pydantic_core import to_jsonable_python
 
-from limpet._schema import SchemaFacts
+from limpet._schema import Route, SchemaFacts
 
 Hints = dict[str, Any]
 Warn = Callable[[str], object]
@@ -193,11 +193,11 @@ class Codec:
         """Raises `ChangedValueError` if the value would arrive wrong."""
         comparison = _Comparison(self._root, self)
         try:
-            comparison.compare_typed(value, arrived, "", lambda: self._adapter)
+            comparison.compare_typed(value, arrived, (), lambda: self._adapter)
         except ChangedValueError:
             raise
         except Exception:  # for example, a custom type has arrived as an array, whose == returns no bool
-            comparison.note("", "can't be compared with its JSON", is_requested=True)
+            comparison.note((), "can't be compared with its JSON", is_requested=True)
         hints = {**encoded.hints, "unset": comparison.unset} if comparison.unset else encoded.hints
         return Encoded(encoded.json, hints), comparison.changes
 
@@ -269,72 +269,76 @@ class _Comparison:
         self._root = root
         self._codec = codec
 
-    def note(self, path: str, problem: str, *, is_requested: bool = False, is_not_finite: bool = False) -> None:
-        self.changes.append(_Change(f"{self._root}{path} {problem}", is_requested, is_not_finite))
+    def note(self, route: Route, problem: str, *, is_requested: bool = False, is_not_finite: bool = False) -> None:
+        self.changes.append(_Change(f"{self._root}{_path_of(route)} {problem}", is_requested, is_not_finite))
 
-    def compare_typed(self, sent: Any, got: Any, path: str, adapter: Callable[[], TypeAdapter[Any]]) -> None:
+    def compare_typed(self, sent: Any, got: Any, route: Route, adapter: Callable[[], TypeAdapter[Any]]) -> None:
         """Compares a value that has an annotation. If it doesn't have the annotated type, a conversion is no change."""
         known = len(self.changes)
-        self.compare(sent, got, path, is_validated=True)
+        self.compare(sent, got, route, is_validated=True)
         if len(self.changes) > known and not _has_type(sent, adapter):
             del self.changes[known:]
-            self.compare(sent, got, path, is_validated=False)
+            self.compare(sent, got, route, is_validated=False)
 
-    def compare(self, sent: Any, got: Any, path: str, *, is_validated: bool) -> None:
+    def compare(self, sent: Any, got: Any, route: Route, *, is_validated: bool) -> None:
         """If the value isn't validated yet, the receiver's annotation may convert it."""
         must_match = is_validated and got is not _UNKNOWN
         if type(sent) in _SCALARS or (type(sent) is float and math.isfinite(sent)):
             if must_match and got != sent:
-                self._note_difference(path, sent, got)
+                self._note_difference(route, sent, got)
         elif isinstance(sent, float) and not math.isfinite(sent):
             if str(got) != str(float(sent)):
-                self.note(path, "is not a finite number, and would arrive as null", is_not_finite=True)
+                self.note(route, "is not a finite number, and would arrive as null", is_not_finite=True)
         elif isinstance(sent, Mapping) and BYTES_MEMBER in sent:
-            raise self._wrong(path, f"has the key {BYTES_MEMBER}, and would arrive as bytes")
+            raise self._wrong(route, f"has the key {BYTES_MEMBER}, and would arrive as bytes")
         elif hasattr(type(sent), "get_secret_value"):
-            self._compare_secret(sent, got, path)
+            self._compare_secret(sent, got, route)
         elif _has_named_class(sent) and _has_named_class(got) and _class_name(got) != _class_name(sent):
-            self._note_other_class(sent, got, path)
+            self._note_other_class(sent, got, route)
         elif must_match and not _has_same_shape(sent, got):
-            self._note_difference(path, sent, got)
+            self._note_difference(route, sent, got)
         elif (fields := _fields(sent)) is not None:
-            self._compare_fields(sent, fields, got, path)
+            self._compare_fields(sent, fields, got, route)
         elif isinstance(sent, _CONTAINERS):
-            self._compare_items(sent, got, path, is_validated=is_validated)
+            self._compare_items(sent, got, route, is_validated=is_validated)
         elif (must_match or type(got) is type(sent)) and not is_equal(sent, got):
-            self._note_difference(path, sent, got)
+            self._note_difference(route, sent, got)
 
-    def _compare_secret(self, sent: Any, got: Any, path: str) -> None:
+    def _compare_secret(self, sent: Any, got: Any, route: Route) -> None:
         is_secret = hasattr(got, "get_secret_value")
         if is_secret and got.get_secret_value() == sent.get_secret_value():
             return
         problem = "is a secret, and would arrive as asterisks: send a str, which runs will show"
         # A result with a secret is a usual way to mask it. But a method would take the asterisks for the secret.
-        if is_secret and self._root == "input" and not self._codec.facts.has_serializer:
-            raise self._wrong(path, problem)
-        self.note(path, problem)
+        if is_secret and self._root == "input" and not self._has_serializer(route, sent):
+            raise self._wrong(route, problem)
+        self.note(route, problem)
 
-    def _note_other_class(self, sent: Any, got: Any, path: str) -> None:
-        problem = f"is a {type(sent).__name__}, but would arrive as a {type(got).__name__}"
+    def _note_other_class(self, sent: Any, got: Any, route: Route) -> None:
+        problem = _describe_change(sent, got)
         if self._codec.facts.has_closer_choice(type(sent), type(got)):
-            raise self._wrong(path, f"{problem}: give the classes of the union a field that tells them apart")
+            raise self._wrong(route, f"{problem}: give the classes of the union a field that tells them apart")
         is_base = _class_name(got) in map(_name_of, type(sent).__mro__)
-        self.note(path, f"{problem}: annotate its own class", is_requested=is_base and type(got) is not BaseModel)
+        self.note(route, f"{problem}: annotate its own class", is_requested=is_base and type(got) is not BaseModel)
         if is_base and (fields := _fields(sent)) and (arrived := _fields(got)):
-            self._compare_fields(sent, {name: item for name, item in fields.items() if name in arrived}, got, path)
+            self._compare_fields(sent, {name: item for name, item in fields.items() if name in arrived}, got, route)
 
-    def _compare_fields(self, sent: Any, fields: dict[str, Any], got: Any, path: str) -> None:
+    def _compare_fields(self, sent: Any, fields: dict[str, Any], got: Any, route: Route) -> None:
         arrived = _fields(got)
         if arrived is not None and isinstance(sent, BaseModel) and (unset := fields.keys() - sent.model_fields_set):
-            self.unset[path] = sorted(unset)
+            self.unset[_path_of(route)] = sorted(unset)
         model: type = type(sent)
         for name, item in fields.items():  # pydantic validates neither defaults nor assignments
             adapter, known = functools.partial(_field_adapter, model, name), len(self.changes)
-            self.compare_typed(item, (arrived or {}).get(name, _UNKNOWN), f"{path}.{name}", adapter)
-            if len(self.changes) > known and _gets_default(sent, got, name) and not self._codec.facts.has_serializer:
-                raise self._wrong(f"{path}.{name}", "would arrive as its default: let the model read its own JSON")
+            inner = (*route, (sent, name))
+            self.compare_typed(item, (arrived or {}).get(name, _UNKNOWN), inner, adapter)
+            if len(self.changes) > known and _gets_default(sent, got, name):
+                # The field's own serializer can change the field, but can't leave it out.
+                is_excluded = self._codec.facts.describe_part(inner, item).is_excluded
+                if not is_excluded and not self._has_serializer(route, sent):
+                    raise self._wrong(inner, "would arrive as its default: let the model read its own JSON")
 
-    def _compare_items(self, sent: Any, got: Any, path: str, *, is_validated: bool) -> None:
+    def _compare_items(self, sent: Any, got: Any, route: Route, *, is_validated: bool) -> None:
         parts = _parts(sent)
         arrived = [(name, _UNKNOWN) for name, _ in parts]
         if isinstance(sent, Mapping) and isinstance(got, Mapping):
@@ -343,23 +347,50 @@ class _Comparison:
                 arrived = [(key, got[key]) for key in keys]
             elif any(name not in got for name in sent):
                 if len(to_jsonable_python(dict.fromkeys(sent), serialize_unknown=True)) < len(sent):
-                    raise self._wrong(path, "has keys that are equal in JSON, so an entry would be lost")
-                self.note(path, "would lose the keys that its type doesn't have", is_requested=True)
+                    raise self._wrong(route, "has keys that are equal in JSON, so an entry would be lost")
+                self._note_lost_keys(route, sent, got)
                 parts = [(name, item) for name, item in parts if name in got]
                 arrived = [(name, got[name]) for name, _ in parts]
         elif isinstance(sent, _SEQUENCES) and isinstance(got, _SEQUENCES) and len(got) == len(parts):
             arrived = list(enumerate(got))
         for (_, item), (name, other) in zip(parts, arrived, strict=True):
             if type(item) not in _SCALARS or is_validated:
-                self.compare(item, other, f"{path}.{name}", is_validated=is_validated)
+                self.compare(item, other, (*route, (sent, name)), is_validated=is_validated)
 
-    def _note_difference(self, path: str, sent: Any, got: Any) -> None:
-        ours, theirs = type(sent).__name__, type(got).__name__
-        problem = f"is a {ours}, but would arrive as {'another' if ours == theirs else 'a'} {theirs}"
-        self.note(path, problem, is_requested=self._codec.facts.has_serializer)
+    def _note_difference(self, route: Route, sent: Any, got: Any) -> None:
+        is_requested = self._has_serializer(route, sent)
+        if isinstance(sent, set | frozenset) and not is_requested:  # its items aren't compared one by one
+            is_requested = any(self._has_serializer((*route, (sent, 0)), item) for item in itertools.islice(sent, 1))
+        self.note(route, _describe_change(sent, got), is_requested=is_requested)
 
-    def _wrong(self, path: str, problem: str) -> ChangedValueError:
-        return ChangedValueError(f"{self._root}{path} {problem}")
+    def _note_lost_keys(self, route: Route, sent: Any, got: Mapping[Any, Any]) -> None:
+        facts = self._codec.facts.describe_part(route, sent)
+        if any(keys.issuperset(got) for keys in facts.typed_dicts):
+            self.note(route, "would lose the keys that its type doesn't have", is_requested=True)
+        else:
+            problem = "would lose entries, because its type makes keys equal or removes them"
+            self.note(route, problem, is_requested=facts.has_serializer)
+
+    def _has_serializer(self, route: Route, sent: Any) -> bool:
+        return self._codec.facts.describe_part(route, sent).has_serializer
+
+    def _wrong(self, route: Route, problem: str) -> ChangedValueError:
+        return ChangedValueError(f"{self._root}{_path_of(route)} {problem}")
+
+
+def _path_of(route: Route) -> str:
+    return "".join(f".{name}" for _, name in route)
+
+
+def _describe_change(sent: Any, got: Any) -> str:
+    ours, theirs = type(sent).__name__, type(got).__name__
+    if ours == theirs:
+        return f"would arrive as a different {ours}"
+    return f"is {_with_article(ours)}, but would arrive as {_with_article(theirs)}"
+
+
+def _with_article(name: str) -> str:
+    return f"{'an' if name.lower().startswith(tuple('aeio')) else 'a'} {name}"
 
 
 def _gets_default(sent: Any, got: Any, name: str) -> bool:

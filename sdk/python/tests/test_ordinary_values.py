@@ -4,13 +4,18 @@ import asyncio
 import importlib.util
 import math
 import sys
+from collections import deque
+from collections.abc import Sequence
 from pathlib import Path
-from typing import Any
+from typing import Annotated, Any, NamedTuple
 
 import limpet
 import pytest
+from limpet._values import Codec
 from limpet.testing import FakeCluster
-from pydantic import BaseModel
+from pydantic import AfterValidator, BaseModel, PlainSerializer, RootModel
+from pydantic.dataclasses import dataclass
+from typing_extensions import TypedDict
 
 spec = importlib.util.spec_from_file_location("table", Path(__file__).parents[3] / "tests/releases/values.py")
 table = sys.modules["table"] = importlib.util.module_from_spec(spec)
@@ -33,6 +38,82 @@ async def test_outcome_and_warning(case: Any, caplog: pytest.LogCaptureFixture) 
     assert got == case.want, error
     assert len(warnings_in(caplog)) == case.warns, caplog.messages
     assert table.HIDDEN not in error + caplog.text
+
+
+Rounded = Annotated[float, PlainSerializer(lambda number: round(number, 1))]
+Cents = Annotated[int, AfterValidator(lambda amount: amount * 100)]
+
+
+class Bill(BaseModel):
+    amount: Cents
+
+
+class Tree(BaseModel):
+    size: Rounded
+    children: list["Tree"] = []
+
+
+class Reading(TypedDict):
+    size: Rounded
+
+
+class Span(NamedTuple):
+    count: int
+    size: Rounded
+
+
+@dataclass
+class Plank:
+    size: Rounded
+    bill: Bill | None = None
+
+
+@pytest.mark.parametrize(
+    ("annotation", "value"),
+    [
+        (Rounded | None, 0.25),
+        (Sequence[Rounded], [0.25]),
+        (deque[Rounded], deque([0.25])),
+        (set[Rounded], {0.25}),
+        (tuple[Rounded, ...], (1.0, 0.25)),
+        (dict[str, list[Rounded]], {"a.b": [0.25]}),
+        (RootModel[list[Rounded]], RootModel[list[Rounded]]([0.25])),
+        (Tree, Tree(size=1, children=[Tree(size=0.25)])),
+        (Reading, {"size": 0.25}),
+        (Span, Span(1, 0.25)),
+        (Plank, Plank(0.25)),
+        (table.Click | table.Price, table.Price(amount=1 / 3)),
+        (Annotated[dict[str, int], PlainSerializer(lambda _: {})], {"a": 1}),
+        (Annotated[Bill, PlainSerializer(lambda _: {"amount": 7})], Bill(amount=1)),
+    ],
+)
+def test_serializer_of_a_part_or_around_it_requests_its_change(annotation: Any, value: Any) -> None:
+    codec, warnings = Codec(annotation, "input"), []
+    assert codec.decode(*codec.encode(value, must_be_valid=True, warn=warnings.append)) != value
+    assert warnings == []
+    with pytest.raises(ValueError, match="would"):  # a stored value stays strict
+        codec.encode(value, must_be_valid=True)
+
+
+@pytest.mark.parametrize(
+    ("annotation", "value", "warning"),
+    [
+        (table.DatedCents, table.DatedCents(cents=1), "input.cents would arrive as a different int"),
+        (tuple[Rounded, Bill], (0.25, Bill(amount=1)), "input.1.amount would arrive as a different int"),
+        (Plank, Plank(0.25, Bill(amount=1)), "input.bill.amount would arrive as a different int"),
+        (Bill | table.Price, Bill(amount=1), "input.amount would arrive as a different int"),
+        (table.User, table.Item("a"), "input is an Item, but would arrive as a User: annotate its own class"),
+        (
+            tuple[table.Point, dict[int, int]],
+            ({"x": 1, "y": 2}, {1: 1, "01": 2}),
+            "input.1 would lose entries, because its type makes keys equal or removes them",
+        ),
+    ],
+)
+def test_other_parts_do_not_hide_a_warning(annotation: Any, value: Any, warning: str) -> None:
+    warnings = []
+    Codec(annotation, "input").encode(value, must_be_valid=True, warn=warnings.append)
+    assert warnings == [warning]
 
 
 class Wallet(BaseModel):
