@@ -14,7 +14,7 @@ import type { Parent } from './cluster-backend.js';
 import { guessError, messageOf, NonRetryableError } from './errors.js';
 import type { Attempt } from './executor.js';
 import type { Log } from './log.js';
-import { inputOfStep, mayRepeatOlderStep } from './older-steps.js';
+import { spawnInEarlierForm } from './older-steps.js';
 import { invalid } from './options.js';
 import type { Scope } from './scope.js';
 import { parseAddresses, type Settings, type Tls } from './settings.js';
@@ -24,7 +24,7 @@ import type { AssignedAction } from './wire/generated.js';
 import type { Link, Offer } from './wire/link.js';
 import { encode } from './wire/protobuf.js';
 
-// The adapter for Hatchet's SDK. No other file knows the SDK's insides, and sdk.ts loads this one only when needed.
+// The adapter for Hatchet's SDK. Only it and older-steps.ts know the SDK's insides, and sdk.ts loads it only when needed.
 //
 // It gives methods the SDK's context, makes them the parents of the runs that they start with the SDK, and passes the
 // assignments of ordinary workflows to the SDK's executor. So a worker has one ID and one stream for both.
@@ -65,6 +65,7 @@ const parents = sdk.parents.parentRunContextManager;
 requireMembers('the manager of parents', parents, ['getContext', 'runWithContext', 'incrementChildIndex']);
 requireMembers('InternalWorker', sdk.workers.InternalWorker?.prototype, ['handleAction']);
 requireMembers('Context', sdk.Context?.prototype, ['_incrementStreamIndex', 'abortController']);
+requireMembers('DurableContext', sdk.DurableContext?.prototype, ['_buildTriggerOpts', '_serializeSendEvent']);
 requireMembers('the module of actions', sdk.actions, ['createAction']);
 requireMembers('the protocol', sdk.protocol, ['AssignedAction']);
 requireMembers('the module of terminations', sdk.terminations, ['TaskRunTerminatedError']);
@@ -173,10 +174,9 @@ export function callAsStep(workflow: string, request: Request, log: Log): Promis
     );
   }
   // Each attempt must send the same request, so it has no random ID.
-  const spawn = (sent: object) => durable.spawnChild(workflow, sent as never, { additionalMetadata: { ...metadata } });
-  const step = mayRepeatOlderStep(durable, input)
-    ? inputOfStep(durable, workflow, { key, input }, log).then(spawn)
-    : spawn({ key, input });
+  const sent = { key, input };
+  const spawn = () => durable.spawnChild(workflow, sent as never, { additionalMetadata: { ...metadata } });
+  const step = spawnInEarlierForm(durable, workflow, sent, log, spawn);
   return (step as Promise<Envelope>).catch((error) => {
     // Other errors, such as an eviction, are meant for the SDK.
     throw error?.constructor === sdk.errors.default ? guessError(undefined, error.message) : error;

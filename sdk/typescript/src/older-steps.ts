@@ -5,60 +5,87 @@ import { type Log, warnOnce } from './log.js';
 import { bytesKey, decodeJson } from './values.js';
 
 // A durable task must repeat each step with the same input, or its run is held. Release 0.1.0 sent binary data as
-// JSON.stringify writes it, and later releases mark it. So a task that starts again reads the inputs of its earlier calls,
-// and repeats each of them in the form that it had.
+// JSON.stringify writes it, and later releases mark it. So a task that starts again searches its earlier calls for the old
+// form. Steps of release 0.1.0 come first in a run, so the first search that finds nothing is the attempt's last one.
 
 type Durable = DurableContext<unknown, unknown>;
 
+/** Internals has the private methods with which the SDK builds a step, and sends the steps of a task in order. */
+interface Internals {
+  _buildTriggerOpts(...args: unknown[]): { triggerOpts: { input: string } };
+  _serializeSendEvent(send: () => Promise<void>): Promise<void>;
+}
+
+interface Step {
+  readonly nodeId: number;
+  readonly waitData?: readonly { readonly workflowName?: string }[];
+  readonly childWorkflowRunId?: string;
+}
+
 const pageSize = 1000;
-const request = { timeout: 10_000 };
+/** searchMs limits all requests of one search together. */
+const searchMs = 3000;
 
-/** For each attempt and workflow, the inputs of the steps without marks that the attempt hasn't repeated yet. */
-const unrepeated = new WeakMap<Durable, Map<string, Promise<unknown[]>>>();
+/** For each attempt, the steps that no search has passed yet. The list is empty after the last search. */
+const unsearched = new WeakMap<Durable, Step[]>();
 
-export function mayRepeatOlderStep(durable: Durable, input: unknown): boolean {
-  return durable.invocationCount > 1 && hasMark(input);
-}
-
-/** inputOfStep returns the input for a call with binary data: without marks if it repeats a step of release 0.1.0. */
-export async function inputOfStep(durable: Durable, workflow: string, marked: object, log: Log): Promise<object> {
-  const byWorkflow = unrepeated.get(durable) ?? new Map<string, Promise<unknown[]>>();
-  const reading = byWorkflow.get(workflow) ?? readUnmarkedInputs(durable, workflow, log);
-  unrepeated.set(durable, byWorkflow.set(workflow, reading));
-  const inputs = await reading;
-  if (inputs.length === 0) return marked;
-  const unmarked: object = JSON.parse(JSON.stringify(decodeJson(marked, 'input', {})));
-  const index = inputs.findIndex((input) => isDeepStrictEqual(input, unmarked));
-  if (index < 0) return marked;
-  inputs.splice(index, 1);
-  return unmarked;
-}
-
-/** readUnmarkedInputs returns the inputs of the task's calls of a workflow, up to the first input with a mark. */
-async function readUnmarkedInputs(durable: Durable, workflow: string, log: Log): Promise<unknown[]> {
-  const { api, tenantId } = durable.v1;
-  const byNumber = new Map<number, unknown>(); // a replay repeats the number of a step on another branch
+/** spawnInEarlierForm calls spawn, which must start one step with the input `marked`. It removes marks that the step lacked. */
+export function spawnInEarlierForm<T>(durable: Durable, workflow: string, marked: object, log: Log, spawn: () => T): T {
+  if (durable.invocationCount <= 1 || unsearched.get(durable)?.length === 0 || !hasMark(marked)) return spawn();
+  // The step takes its place in the SDK's queue at once. Otherwise, steps that start during the search would overtake it.
+  const internals = durable as unknown as Internals;
+  const build = internals._buildTriggerOpts;
+  internals._buildTriggerOpts = (...args) => {
+    const built = build.apply(durable, args);
+    const chooseForm = async () => {
+      const unmarked = JSON.stringify(decodeJson(marked, 'input', {}));
+      if (await findStep(durable, workflow, JSON.parse(unmarked), log)) built.triggerOpts.input = unmarked;
+      else unsearched.set(durable, []);
+    };
+    internals._serializeSendEvent(chooseForm).catch(() => {}); // the step itself reports a cancellation
+    return built;
+  };
   try {
-    for (let offset = 0, hasMore = true; hasMore; offset += pageSize) {
-      const page = { offset, limit: pageSize };
-      const { data: steps } = await api.v1DurableTaskEventLogList(tenantId, durable.taskRunExternalId(), page, request);
-      hasMore = steps.length === pageSize;
-      for (const { nodeId, waitData, childWorkflowRunId } of steps as ((typeof steps)[0] & {
-        childWorkflowRunId?: string;
-      })[]) {
-        if (!childWorkflowRunId || !waitData?.some(({ workflowName }) => workflowName === workflow)) continue;
-        // A run that has left the history has the status 404.
-        const options = { ...request, validateStatus: (status: number) => status === 200 || status === 404 };
-        const input = (await api.v1WorkflowRunGet(childWorkflowRunId, undefined, options)).data.run?.input;
-        if (hasMark(input)) return [...byNumber.values()];
-        byNumber.set(nodeId, input);
-      }
+    return spawn();
+  } finally {
+    internals._buildTriggerOpts = build;
+  }
+}
+
+/** findStep reports whether one of the next steps has called a workflow with an input. It stops at an input with a mark. */
+async function findStep(durable: Durable, workflow: string, unmarked: unknown, log: Log): Promise<boolean> {
+  const signal = AbortSignal.timeout(searchMs);
+  // A run that has left the history has the status 404.
+  const options = { signal, validateStatus: (status: number) => status === 200 || status === 404 };
+  try {
+    const steps = unsearched.get(durable) ?? (await listSteps(durable, signal));
+    unsearched.set(durable, steps);
+    for (let step = steps.shift(); step; step = steps.shift()) {
+      if (!step.childWorkflowRunId || !step.waitData?.some(({ workflowName }) => workflowName === workflow)) continue;
+      const input = (await durable.v1.api.v1WorkflowRunGet(step.childWorkflowRunId, undefined, options)).data.run
+        ?.input;
+      if (hasMark(input)) return false;
+      if (isDeepStrictEqual(input, unmarked)) return true;
     }
   } catch (error) {
     // Only a run of release 0.1.0 needs the answer. It is held, and its next attempt asks again.
-    warnOnce(log, `can't read the steps of a durable task, so a run of release 0.1.0 may be held: ${messageOf(error)}`);
+    const reason = signal.aborted ? `no answer within ${searchMs / 1000}s` : messageOf(error);
+    warnOnce(log, `can't read the steps of a durable task, so a run of release 0.1.0 may be held: ${reason}`);
   }
-  return [...byNumber.values()];
+  return false;
+}
+
+async function listSteps(durable: Durable, signal: AbortSignal): Promise<Step[]> {
+  const { api, tenantId } = durable.v1;
+  const byNumber = new Map<number, Step>(); // a replay repeats the number of a step on another branch
+  for (let offset = 0; ; offset += pageSize) {
+    const page = { offset, limit: pageSize };
+    const { data: steps } = await api.v1DurableTaskEventLogList(tenantId, durable.taskRunExternalId(), page, {
+      signal,
+    });
+    for (const step of steps) byNumber.set(step.nodeId, step);
+    if (steps.length < pageSize) return [...byNumber.values()];
+  }
 }
 
 function hasMark(json: unknown): boolean {

@@ -89,7 +89,7 @@ function encodeNumber(value: number): string {
 export function decodeField(name: string, json: string): unknown {
   if (!json.includes(bytesKey) && !/\d{16}/.test(json)) return JSON.parse(json);
   const parsed = parseJson(json, (digits) => Number.isSafeInteger(Number(digits)));
-  return decodeJson(parsed, `state.${name}`, { onDigits: () => {} });
+  return decodeJson(parsed, `state.${name}`, { onDigits: (digits) => digits });
 }
 
 export function decodeState(fields: Fields, decode = decodeField): Record<string, unknown> {

@@ -1,4 +1,4 @@
-import { types } from 'node:util';
+import { isDeepStrictEqual, types } from 'node:util';
 import type { Chunk } from './caller.js';
 import type { Method, SchemaIssue } from './definition.js';
 import { BadArgumentError, messageOf, NonRetryableError } from './errors.js';
@@ -152,20 +152,23 @@ export function parseJson<T>(text: string, fits = (digits: string) => String(Num
   );
 }
 
+/** OnDigits returns the value that takes the place of a large number. */
+type OnDigits = (digits: Digits, path: string) => unknown;
+
 /** decodeValue returns the argument or the result in an envelope. It throws a TypeError if it would change. */
-export function decodeValue(envelope: Envelope, root: 'input' | 'output', onDigits?: () => void): unknown {
+export function decodeValue(envelope: Envelope, root: 'input' | 'output', onDigits?: OnDigits): unknown {
   const base64 = new Set(envelope.hints?.base64?.map((path) => JSON.stringify(path.map(String))));
   return decodeJson(envelope[root], root, { base64, onDigits });
 }
 
 /**
- * decodeJson restores the binary data in a result of parseJson. `base64` has the paths of Go's bytes, as JSON. With
- * `onDigits`, it reports and keeps Digits instead of throwing.
+ * decodeJson restores the binary data in a result of parseJson. `base64` has the paths of Go's bytes, as JSON. Without
+ * `onDigits`, it throws for Digits.
  */
 export function decodeJson(
   json: unknown,
   root: string,
-  { base64 = new Set(), onDigits }: { base64?: Set<string>; onDigits?: (() => void) | undefined },
+  { base64 = new Set(), onDigits }: { base64?: Set<string>; onDigits?: OnDigits | undefined },
 ): unknown {
   const path: string[] = [];
   const decode = (value: unknown): unknown => {
@@ -174,8 +177,7 @@ export function decodeJson(
     const where = () => [root, ...path].join('.');
     if (value instanceof Digits) {
       if (!onDigits) throw new TypeError(`${where()} ${value.problem}`);
-      onDigits();
-      return value;
+      return onDigits(value, where());
     }
     const enter = (item: unknown, field: string | number) => {
       path.push(String(field));
@@ -203,10 +205,14 @@ function toBytes(base64: string): Uint8Array {
 /** parseArgument returns the argument for a method. It throws if the input doesn't match the method's schema. */
 export async function parseArgument(method: Method, envelope: Envelope): Promise<unknown> {
   let input: unknown;
-  let hasDigits = false;
+  const large = new Map<string, Digits>();
+  const keep: OnDigits = (digits, path) => {
+    large.set(path, digits);
+    return digits;
+  };
   try {
     // A schema can ignore the field of a large number, or read the number as a string.
-    input = decodeValue(envelope, 'input', method.input && (() => (hasDigits = true)));
+    input = decodeValue(envelope, 'input', method.input && keep);
   } catch (error) {
     throw new BadArgumentError(`invalid argument of ${method.title}: ${messageOf(error)}`);
   }
@@ -217,27 +223,52 @@ export async function parseArgument(method: Method, envelope: Envelope): Promise
   // Callers can send null for a missing argument, but default values of parameters and schemas apply only to undefined.
   if (!method.input) return input === null && method.fn.length === 0 ? undefined : input;
   const schema = method.input['~standard'];
+  const validateRounded = () => schema.validate(decodeValue(envelope, 'input', ({ text }) => Number(text)));
+  const before = large.size > 0 ? await validateRounded() : undefined;
   let result = await schema.validate(input);
   if (result.issues && input === null) result = await schema.validate(undefined);
   // The schema may expect Go's bytes as Base64.
   if (result.issues && envelope.hints?.base64) return parseArgument(method, { input: envelope.input });
-  const problem = result.issues
-    ? describeIssues('input', result.issues, input)
-    : hasDigits && describeDigits('input', result.value, new Set());
-  if (!result.issues && !problem) return result.value;
-  throw new BadArgumentError(`invalid argument of ${method.title}: ${problem}`);
+  const refuse = (problem: string) => new BadArgumentError(`invalid argument of ${method.title}: ${problem}`);
+  if (result.issues) throw refuse(describeIssues('input', result.issues, input));
+  if (!before) return result.value;
+  const after = await validateRounded();
+  const changed =
+    before.issues || after.issues ? 'input' : findChange('input', [result.value, before.value, after.value]);
+  if (!changed) return result.value;
+  const suspects = [...large].filter(([path]) => `${path}.`.startsWith(`${changed}.`));
+  const problems = (suspects.length > 0 ? suspects : [...large]).map(([path, { problem }]) => `${path} ${problem}`);
+  throw refuse(problems.slice(0, 5).join('; '));
 }
 
-/** describeDigits names the first Digits that a schema has passed on to its output. */
-function describeDigits(path: string, value: unknown, visited: Set<object>): string | undefined {
-  if (value instanceof Digits) return `${path} ${value.problem}`;
-  if (typeof value !== 'object' || value === null || ArrayBuffer.isView(value) || visited.has(value)) return undefined;
-  visited.add(value);
-  for (const [name, item] of Object.entries(types.isMap(value) || types.isSet(value) ? [...value] : value)) {
-    const problem = describeDigits(`${path}.${name}`, item, visited);
-    if (problem) return problem;
+/**
+ * findChange returns the first path at which a schema's output depends on a large number, except for the number's exact
+ * digits in a string. `exact` is the output for Digits. `before` and `after` are the outputs for rounded numbers, from an
+ * earlier and a later validation. Where these two differ, the schema generates a value, such as an ID or the time.
+ */
+function findChange(path: string, [exact, before, after]: unknown[], visited = new Set<unknown>()): string | undefined {
+  if (exact instanceof Digits) return path;
+  if (visited.has(exact) || isDeepStrictEqual(exact, before)) return undefined;
+  if (typeof exact === 'string') {
+    const round = (text: string) => text.replace(/\d{16,}/g, (digits) => String(Number(digits)));
+    if (typeof before === 'string' && round(exact) === round(before)) return undefined;
+  }
+  const [ours, earlier, later] = [exact, before, after].map(partsOf);
+  if (!ours || !earlier || !later || isDeepStrictEqual(ours, earlier)) {
+    return isDeepStrictEqual(before, after) ? path : undefined;
+  }
+  visited.add(exact);
+  for (const name of Object.keys({ ...ours, ...earlier })) {
+    const changed = findChange(`${path}.${name}`, [ours[name], earlier[name], later[name]], visited);
+    if (changed) return changed;
   }
   return undefined;
+}
+
+/** partsOf returns the fields or items of an object by name, or undefined for other values. */
+function partsOf(value: unknown): Record<string, unknown> | undefined {
+  if (typeof value !== 'object' || value === null) return undefined;
+  return { ...(types.isMap(value) || types.isSet(value) ? [...value] : value) };
 }
 
 /** describeIssues names the first fields of a value that a schema has refused. `root` begins their paths. */

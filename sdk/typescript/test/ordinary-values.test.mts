@@ -1,11 +1,14 @@
 // Checks the table of programs/values.mjs with a fake cluster, and the rules for values that the table can't show.
 import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
+import { setTimeout as sleep } from 'node:timers/promises';
+import { DurableContext } from '@hatchet-dev/typescript-sdk/v1/index.js';
 import { App, Stateful, Stored } from 'limpet';
 import { FakeCluster } from 'limpet/testing';
 import { z } from 'zod';
 import { define } from '../dist/definition.js';
-import { parseArgument, parseJson } from '../dist/values.js';
+import { spawnInEarlierForm } from '../dist/older-steps.js';
+import { encodeValue, parseArgument, parseJson } from '../dist/values.js';
 
 interface Row {
   readonly name: string;
@@ -74,4 +77,82 @@ test('a large whole number is refused unless the schema ignores it, or reads it 
   for (const schema of [undefined, z.any(), z.object({ ids: z.array(z.number()) }), z.object({ ids: asSet })]) {
     await assert.rejects(parse(schema), /input\.ids\.0 is 9007199254740993/);
   }
+  for (const id of [
+    z.number().catch(0),
+    z.any().transform((id) => id + 1),
+    z.any().transform((id) => JSON.stringify(id)),
+    z.any().transform((id) => new Date(id / 1e6)),
+    z.union([z.number(), z.object({ a: z.string().optional() })]),
+    z.looseObject({}),
+  ]) {
+    await assert.rejects(parse(z.object({ ids: z.array(id) })), /input\.ids\.0 is 9007199254740993/);
+  }
+  // Values that differ with each validation don't come from the number.
+  const generated = z.object({
+    serial: z.number().default(Math.random),
+    at: z.date().default(() => new Date(Math.random() * 1e12)),
+  });
+  assert.deepEqual(Object.keys((await parse(generated)) as object), ['serial', 'at']);
+});
+
+const buffer = Buffer.from([0, 255]);
+const [marked, unmarked] = [encodeValue({ input: buffer }, 'input', 'a step'), { input: buffer.toJSON() }] as const;
+const text = { input: 'text' };
+
+/** resume starts steps at once in the SDK's context of a second attempt. Without `earlier`, HTTP never answers. */
+async function resume(inputs: unknown[], earlier?: unknown[]) {
+  const outcome = { sent: [] as unknown[], requests: 0, warnings: 0 };
+  const answer = async (data: unknown, { signal }: { signal: AbortSignal }) => {
+    outcome.requests++;
+    if (!earlier) await sleep(60_000, undefined, { signal });
+    return { data };
+  };
+  const steps = earlier?.map((_, nodeId) => ({
+    nodeId,
+    childWorkflowRunId: String(nodeId),
+    waitData: [{ workflowName: 'take' }],
+  }));
+  const api = {
+    v1DurableTaskEventLogList: (_tenant: string, _id: string, _page: object, options: never) => answer(steps, options),
+    v1WorkflowRunGet: (id: string, _query: never, options: never) =>
+      answer({ run: { input: earlier?.[+id] } }, options),
+  };
+  const sendEvent = async (_id: string, _count: number, { triggerOpts }: { triggerOpts: [{ input: string }] }) => {
+    outcome.sent.push(JSON.parse(triggerOpts[0].input));
+    return { runEntries: [] };
+  };
+  const members = {
+    v1: { api },
+    action: { durableTaskInvocationCount: 2 },
+    runtime: {},
+    supportsEviction: true,
+    throwIfCancelled: () => {},
+    nextChildIndex: () => 0,
+    _sendEventLock: Promise.resolve(),
+    _durableListener: { sendEvent },
+  };
+  const durable = Object.create(DurableContext.prototype, Object.getOwnPropertyDescriptors(members));
+  const log = { warn: () => outcome.warnings++ } as never;
+  await Promise.all(
+    inputs.map((input) =>
+      spawnInEarlierForm(durable, 'take', input as object, log, () => durable.spawnChild('take', input)),
+    ),
+  );
+  return outcome;
+}
+
+test('a resumed durable task repeats the steps of release 0.1.0 in their form and order', async () => {
+  const { sent } = await resume([marked, text, marked, marked], [unmarked, text, unmarked]);
+  assert.deepEqual(sent, [unmarked, text, unmarked, marked]);
+});
+
+test('a resumed durable task of a later release reads only up to its first step with binary data', async () => {
+  const inputs = [marked, text, marked, marked];
+  assert.deepEqual(await resume(inputs, inputs), { sent: inputs, requests: 2, warnings: 0 });
+  assert.equal((await resume([text], [text])).requests, 0);
+});
+
+test('a silent HTTP port delays a resumed durable task only once, and keeps its steps in order', async () => {
+  const inputs = [marked, text, marked, marked];
+  assert.deepEqual(await resume(inputs), { sent: inputs, requests: 1, warnings: 1 });
 });

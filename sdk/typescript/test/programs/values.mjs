@@ -141,6 +141,15 @@ class Habits extends limpet.Stateful {
   }
 }
 
+const schemasOfId = {
+  catching: z.number().catch(0),
+  adding: z.any().transform((id) => id + 1),
+  choosing: z.union([z.number(), z.object({ a: z.string().optional() })]),
+  spreading: z.looseObject({}),
+  coercing: z.coerce.string(),
+};
+for (const name of Object.keys(schemasOfId)) Habits.prototype[name] = (argument) => argument;
+
 export const app = new limpet.App();
 const declaredValues = app.stateful(Values, { name: `values${suffix}` });
 const habits = app.stateful(Habits, {
@@ -149,6 +158,7 @@ const habits = app.stateful(Habits, {
     ignoring: { input: z.object({ name: z.string() }) },
     reading: { input: z.object({ id: z.number() }) },
     passing: { input: z.looseObject({ name: z.string() }) },
+    ...Object.fromEntries(Object.entries(schemasOfId).map(([name, id]) => [name, { input: z.object({ id }) }])),
   },
 });
 
@@ -204,6 +214,16 @@ const habitRows = [
   { name: 'large number that the schema ignores', run: post('ignoring'), want: { name: 'ann' }, needsCluster: true },
   { name: 'large number that the schema reads', run: post('reading'), want: error, needsCluster: true },
   { name: 'large number that the schema passes on', run: post('passing'), want: error, needsCluster: true },
+  { name: 'large number that the schema catches', run: post('catching'), want: error, needsCluster: true },
+  { name: 'large number that the schema adds to', run: post('adding'), want: error, needsCluster: true },
+  { name: 'large number in a union', run: post('choosing'), want: error, needsCluster: true },
+  { name: 'large number as an object', run: post('spreading'), want: error, needsCluster: true },
+  {
+    name: 'large number that the schema coerces',
+    run: post('coercing'),
+    want: { id: '9007199254740993' },
+    needsCluster: true,
+  },
   { name: 'large number without a schema', run: post('unchecked'), want: error, needsCluster: true },
 ];
 
@@ -233,7 +253,8 @@ function declareDurableTask() {
     name: `durable${suffix}`,
     fn: async (_, context) => {
       const key = habits.key('durable');
-      const before = [await key.measure(buffer), await key.measure({ bytes })];
+      // The step without binary data must not overtake the others.
+      const before = await Promise.all([key.measure(buffer), key.measure({ bytes }), key.measure('text')]);
       await context.waitFor({ eventKey: `go${suffix}` });
       return { before, after: await key.measure(buffer) };
     },
