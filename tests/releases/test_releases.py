@@ -107,9 +107,10 @@ def test_durable_run_with_binary_data_goes_on_after_an_upgrade(cluster, release)
 
     with worker_of(release):
         run = ask("run", "trigger", f"durable{suffix}")["id"]
-        wait_until(lambda: len(ask("run", "steps", run)) == 3)
+        wait_until(lambda: len(ask("run", "steps", run)) == 4)
     with worker_of(TODAY):
         cluster.run("event", "push", f"go{suffix}")
         wait_until(lambda: ask("run", "get", run)["run"]["status"] == "COMPLETED")
     before = "JSON" if release == "0.1.0" else "Buffer"
-    assert json.loads(ask("run", "get", run)["tasks"][0]["output"]) == {"before": [before, "JSON"], "after": "Buffer"}
+    output = json.loads(ask("run", "get", run)["tasks"][0]["output"])
+    assert output == {"before": [before, "JSON", "JSON"], "after": "Buffer"}
