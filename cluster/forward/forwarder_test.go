@@ -46,6 +46,12 @@ func (r *fakeRoute) Send(batch []Offer) ([]Refusal, error) {
 	return []Refusal{refused}, r.err
 }
 
+func (r *fakeRoute) setError(err error) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.err = err
+}
+
 func (r *fakeRoute) sentIDs() string {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -423,6 +429,45 @@ func TestCommandsAreSentWithoutWaitingForATick(t *testing.T) {
 			t.Errorf("got %q after ResendAll, want abcabc", got)
 		}
 	})
+}
+
+// The leader may have lost a command while it couldn't be reached. So the forwarder sends the command again as soon as
+// it can, and not only after ResendAfter, even if the route is the same as before.
+func TestCommandsAreResentSoonAfterAnInterruption(t *testing.T) {
+	for name, c := range map[string]struct {
+		interrupt func(*fakeLeader, *fakeRoute)
+		maxDelay  time.Duration
+	}{
+		"no route":      {func(leader *fakeLeader, _ *fakeRoute) { leader.setRoute(nil) }, refusalPause},
+		"sending fails": {func(_ *fakeLeader, route *fakeRoute) { route.setError(errors.New("the connection broke")) }, pollInterval},
+	} {
+		t.Run(name, func(t *testing.T) {
+			testkit.Within(t, 2*(time.Second+c.maxDelay), func(t *testing.T) {
+				route := &fakeRoute{}
+				leader := &fakeLeader{route: route}
+				f := New(Config{Find: leader.find, ResendAfter: time.Hour, MaxWaiting: 100})
+				go f.Run(t.Context())
+				propose := func(id string) {
+					go func() { _, _ = f.Propose(t.Context(), Forever, withID(id, newCancel())) }() // the test never answers
+					synctest.Wait()
+				}
+				propose("a")
+				for _, step := range []struct{ id, want string }{{"b", "a" + "ab"}, {"c", "a" + "ab" + "abc"}} {
+					c.interrupt(leader, route)
+					propose(step.id)
+					time.Sleep(time.Second)
+					synctest.Wait()
+					leader.setRoute(route)
+					route.setError(nil)
+					time.Sleep(c.maxDelay)
+					synctest.Wait()
+					if got := route.sentIDs(); got != step.want {
+						t.Errorf("the leader got %q, want %q", got, step.want)
+					}
+				}
+			})
+		})
+	}
 }
 
 func TestIdleNodeDoesNotLookForTheLeader(t *testing.T) {

@@ -223,6 +223,36 @@ func TestLeaderWithVerySlowEntriesIsSaturated(t *testing.T) {
 	}
 }
 
+// Entries count as late only if all entries of a sample are late. A sample has five entries here. The reports are
+// fast, so only the entries can show an overload.
+func TestOneEntryInTimePreventsSaturation(t *testing.T) {
+	const late, inTime = lateEntryWait, lateEntryWait - time.Nanosecond
+	for name, c := range map[string]struct {
+		waits         [5]time.Duration
+		wantSaturated bool
+	}{
+		"all are late":            {[5]time.Duration{late, late, late, late, late}, true},
+		"only the first is late":  {[5]time.Duration{time.Second}, false},
+		"only the third is late":  {[5]time.Duration{2: time.Second}, false},
+		"only the last is late":   {[5]time.Duration{4: time.Second}, false},
+		"the first is in time":    {[5]time.Duration{inTime, late, late, late, late}, false},
+		"the first hasn't waited": {[5]time.Duration{0, late, late, late, late}, false},
+		"the third is in time":    {[5]time.Duration{late, late, inTime, late, late}, false},
+		"the last is in time":     {[5]time.Duration{late, late, late, late, inTime}, false},
+	} {
+		l := newLeaderModel(10, Config{})
+		l.reports, l.reportTime = 1, time.Millisecond
+		for range 2 { // a saturation needs two overloaded samples
+			for _, l.oldestWait = range c.waits {
+				l.makeEntry(20, 1)
+			}
+		}
+		if l.decision.saturated != c.wantSaturated {
+			t.Errorf("%s: saturated after two samples: %t, want %t", name, l.decision.saturated, c.wantSaturated)
+		}
+	}
+}
+
 func TestMandatoryRunsAreAccepted(t *testing.T) {
 	l := overloadedLeader()
 	l.simulateSeconds(5, 600, 100)
