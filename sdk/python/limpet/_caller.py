@@ -343,7 +343,7 @@ class _Client:
 
     async def _describe_failure(self, run_id: str, text: str) -> Exception:
         try:
-            run = await self._nodes.call("GetCall", patience=0, run_id=run_id)
+            run = await self._nodes.call("GetCall", patience=_START_SECONDS, run_id=run_id)
         except RpcError as error:
             return ClusterError(str(error)) if error.code == Code.NOT_FOUND else guess_error(run_id, text)
         if not run.code:  # it has been retried, or its result is too large for the stream

@@ -255,7 +255,8 @@ export class ClusterBackend implements Backend {
 
   async #describeFailure(runId: string, text: string): Promise<Error> {
     try {
-      const { status, error, code } = await keepAlive(this.#nodes.call('GetCall', { runId }, { patienceMs: 0 }));
+      const asking = this.#nodes.call('GetCall', { runId }, { patienceMs: startMs });
+      const { status, error, code } = await keepAlive(asking);
       // Otherwise, the run has been retried, or its result is too large for the stream.
       if (code) return new CallError(runId, status as CallError['status'], error, code);
     } catch (error) {
