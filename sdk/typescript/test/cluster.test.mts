@@ -97,8 +97,15 @@ describe('with a cluster', { concurrency: 4, timeout: 200_000 }, () => {
     frozen.child.kill('SIGCONT');
     other.child.kill('SIGTERM');
     assert.equal(await other.status, 0, other.output);
-    await tallies.key('b').add(1);
-    await waitFor('the close', () => frozen.output.includes('closed a'));
+    const count = (text: string) => frozen.output.split(text).length - 1;
+    const ended = frozen.status.then((status) => assert.fail(`the worker has ended with ${status}`));
+    // If no node answers within 3 s, the worker logs that and loads the key anyway. The next load must then ask again.
+    for (let loads = 1; count('closed a') === 0; loads++) {
+      await Promise.race([tallies.key('b', { release: true }).add(1), ended]);
+      await waitFor('the release', () => count('closed b') === loads);
+      await waitFor('the close or a warning', () => count('closed a') > 0 || count("can't check which keys") === loads);
+    }
+    assert.match(frozen.output, /closed a\n.*closed b\n/s);
   });
 
   test('a program with only classes loads nothing of the SDK, and a caller exits by itself', async (t) => {
