@@ -13,15 +13,17 @@ A class whose name begins with "fenced" has that option, and its store checks th
 exists, the next save fails, and its write reaches the store when KEY.deliver exists. Then it creates KEY.delivered.
 
 A class whose name begins with "stored" is a stored class, unless the variable NOT_STORED is set. With "unrecorded" in
-its name, it has record=False. Its state is {"lines": [], LANGUAGE: 0, "nested": {LANGUAGE: ""}}, so each probe knows
-only the fields of its own language. Its hooks load, rollback and close append to KEY.events. Its methods return
-{"lines": ...}: run, retried (1 retry), short (timeout 1s), paused (2 retries, backoff 2s) and hasty (start timeout 1s).
-The caller's operation "state" returns the state of a key or null, and "keys" lists the keys of a class, with prefix,
-after and limit.
+its name, it has record=False. It has keep 30d, idle 2h and age 3d. Its state is {"lines": [], LANGUAGE: 0, "nested":
+{LANGUAGE: ""}, LANGUAGE_blobs: []}, so each probe knows only the fields of its own language. Its hooks load, rollback
+and close append to KEY.events. Its methods return {"lines": ...}: run, camelCase, retried (1 retry), short (timeout
+1s), paused (2 retries, backoff 2s) and hasty (start timeout 1s). The caller's operation "state" returns the state of a
+key or null, and "keys" lists the keys of a class, optionally with prefix, after and limit.
 
 The operation "watch" opens a watcher with after and with_calls, and returns a number. With this number in "watcher",
 "next" returns an update with the fields of Python's `Update`, and "unwatch" closes the watcher. The operation "ticket"
-returns a ticket for user, methods and watch.
+returns a ticket for user, methods and watch, optionally with ttl, requests_per_second and max_argument_bytes.
+
+The variable HATCHET_CLIENT_NAMESPACE sets the namespace of a worker or caller. Go's probe adds it to the names itself.
 
 A class with "live" in its name, plain or stored, has room for three keys and two more methods like run: peek (shared)
 and once (at_most_once). Its worker has 2 slots, and lacks once if the variable WITHOUT_ONCE is set. With
@@ -88,6 +90,11 @@ def step(do, text="", call=None):
     own N           sets the language's two fields       cancel-timer NAME   removes it
     note TEXT       appends the text to KEY.events       destroy             deletes the key
     publish JSON    publishes the value                  cursor              puts the cursor into the result
+    edit TEXT       replaces the first line              remove N            removes the line at this index
+    blob HEX        appends binary data to the blobs     timer-at "NAME DATE"  sets a timer for a date in ISO 8601
+    invert N        inverts the blob at this index       blobs               puts the blobs into the result, in hex
+
+    TypeScript's blobs are alternately a Buffer and a Uint8Array. TypeScript and Go invert a blob in place.
     """
     return {"do": do, "text": text, **({"call": call} if call else {})}
 
@@ -196,7 +203,14 @@ class Bed:
     def __init__(self, cluster, store, cleanup):
         self.cluster, self.store, self._cleanup = cluster, store, cleanup
         self.env = {"STORE": str(store)}
-        self._callers, self._workers = {}, {}
+        self._callers, self._workers, self._namespaces = {}, {}, {}
+
+    def in_namespace(self, name):
+        """Returns a bed with the same cluster and store, whose workers and callers have a namespace."""
+        if name not in self._namespaces:
+            self._namespaces[name] = Bed(self.cluster, self.store, self._cleanup)
+            self._namespaces[name].env["HATCHET_CLIENT_NAMESPACE"] = name
+        return self._namespaces[name]
 
     def caller(self, language):
         """Returns the shared caller of a language."""

@@ -3,6 +3,7 @@
 import asyncio
 import ctypes
 import dataclasses
+import datetime
 import functools
 import json
 import logging
@@ -192,6 +193,7 @@ class State:
     lines: list[str] = dataclasses.field(default_factory=list)
     python: int = 0
     nested: Nested = dataclasses.field(default_factory=Nested)
+    python_blobs: list[bytes] = dataclasses.field(default_factory=list)
 
 
 def define_stored_probe():
@@ -229,10 +231,23 @@ def define_stored_probe():
         async def hasty(self, steps: list[Any]) -> dict[str, Any]:
             return await self.run(steps)
 
+        async def camelCase(self, steps: list[Any]) -> dict[str, Any]:
+            return await self.run(steps)
+
         async def _do(self, do, text, call, result):
             match do:
                 case "add" | "grow":
                     self.state.lines.append(text if do == "add" else "x" * int(text))
+                case "edit":
+                    self.state.lines[0] = text
+                case "remove":
+                    del self.state.lines[int(text)]
+                case "blob":
+                    self.state.python_blobs.append(bytes.fromhex(text))
+                case "invert":
+                    self.state.python_blobs[int(text)] = bytes(255 - b for b in self.state.python_blobs[int(text)])
+                case "blobs":
+                    result["blobs"] = [blob.hex() for blob in self.state.python_blobs]
                 case "own":
                     self.state.python, self.state.nested.python = int(text), text
                 case "stream" | "value":
@@ -256,6 +271,10 @@ def define_stored_probe():
                 case "timer":
                     name, after = text.split()
                     getattr(self.timer(name, after=after), call["method"])(call["argument"])
+                case "timer-at":
+                    name, date = text.split()
+                    timer = self.timer(name, at=datetime.datetime.fromisoformat(date))
+                    getattr(timer, call["method"])(call["argument"])
                 case "cancel-timer":
                     self.cancel_timer(text)
                 case "destroy":
@@ -299,6 +318,7 @@ def add_live_methods(base, version):
 def declare(name):
     if name.startswith("stored") and "NOT_STORED" not in os.environ:
         base, options = define_stored_probe(), {"record": "unrecorded" not in name}
+        options |= {"keep": "30d", "idle": "2h", "age": "3d"}
     else:  # the last release has only max_keys
         base, options = Probe, {"max_keys": 3} | ({"fenced": True} if name.startswith("fenced") else {})
     if "live" in name:
@@ -333,7 +353,7 @@ async def answer(request):
             state = await limpet.read_state(declare(request["class"]), request["key"])
             return state and dataclasses.asdict(state)
         case "keys":
-            page = {name: request[name] for name in ("prefix", "after", "limit")}
+            page = {name: request[name] for name in ("prefix", "after", "limit") if name in request}
             return await limpet.list_keys(declare(request["class"]), **page)
         case "watch":
             options = {"after": request["after"], "calls": request["with_calls"]}
@@ -345,7 +365,8 @@ async def answer(request):
         case "unwatch":
             return await watchers.pop(request["watcher"]).__aexit__(None, None, None)
         case "ticket":
-            options = {name: request[name] for name in ("user", "methods", "watch")}
+            names = "user", "methods", "watch", "ttl", "requests_per_second", "max_argument_bytes"
+            options = {name: request[name] for name in names if name in request}
             return await limpet.create_ticket(declare(request["class"]), request["key"], **options)
         case "start" | "attach":
             if request["op"] == "start":

@@ -9,7 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from driver import LANGUAGES, WAIT_SECONDS, probe, step, unique_class, wait_until
-from test_stored import add, hold, slow, stored_lines
+from test_stored import add, hold, slow, stored_data, stored_lines, timer
 
 
 @pytest.fixture
@@ -122,15 +122,61 @@ def test_timer_can_call_a_shared_method_but_none_with_at_most_once(one_caller, s
     assert key.events().count("tick") == 1
 
 
-def test_shared_call_reaches_the_long_call_of_a_stopping_worker(bed, language, one_caller):
+def test_stopping_worker_keeps_its_limits_and_answers_shared_calls(bed, language, one_caller):
+    """Two long calls have all slots, so the free run of the idle key must wait for one of them."""
     key = new_key(bed)
-    with bed.worker(language, key.cls) as worker:
+    idle, large = bed.key_of(key.cls), bed.key_of(key.cls)
+    with bed.worker(language, key.cls, drain_seconds=3600) as worker:
+        one_caller.lines(idle, "run", add("1"))
         run = start_long_call(one_caller, key, add("1"))
+        too_large = one_caller.ask("start", large.request("run", add("1"), *hold(), step("large")))
+        large.wait_for("in")
         begin_stop(bed, worker)
+        assert 3400 < bed.ask("worker", "get", worker.id)["drain"]["deadline_seconds"] <= 3600
+        assert idle.events() == ["load"]
+        assert one_caller.lines(large, "peek", step("mark", "go")) == ["1"]
+        assert "bytes" in one_caller.failure("result", run=too_large).reason
+        idle.wait_for_event("close")
         assert one_caller.lines(key, "peek", step("mark", "go")) == ["1"]
         assert one_caller.ask("result", run=run)["lines"] == ["1"]
         assert worker.process.wait(WAIT_SECONDS) == 0
-    assert (key.events(), key.stored()) == (["load", "save", "close"], ["1"])
+    for one in key, idle, large:
+        assert (one.events(), one.stored()) == (["load", "save", "close"], ["1"])
+
+
+def test_stopping_worker_commits_one_call_and_refuses_another_at_a_limit(bed, language, one_caller):
+    key = new_key(bed, "storedlive")
+    full = bed.key_of(key.cls)
+    with bed.worker(language, key.cls) as worker:
+        one_caller.lines(full, "run", add("1"))
+        timers = [timer(full, str(number), "1h") for number in range(17)]
+        refused = start_long_call(one_caller, full, add("x"), *timers)
+        run = start_long_call(one_caller, key, add("1"), step("publish", "1"), timer(key, "t", "1h"))
+        with one_caller.watch(key) as updates:
+            begin_stop(bed, worker)
+            assert [one_caller.lines(one, "peek", step("mark", "go")) for one in (full, key)] == [["1"], []]
+            assert (one_caller.ask("result", run=run)["lines"], next(updates)["value"]) == (["1"], 1)
+        assert one_caller.failure("result", run=refused).code == "limpet.state_limit"
+        assert worker.process.wait(WAIT_SECONDS) == 0
+    for one, timer_count in (key, 1), (full, 0):
+        data = stored_data(bed, one)
+        assert (data["state"]["lines"], len(data.get("timers", [])), one.events()[-1]) == (["1"], timer_count, "close")
+
+
+@slow
+def test_fenced_key_is_saved_before_the_drain_timeout_although_no_slot_is_free(bed, language, one_caller):
+    idle = new_key(bed, "fencedlive")
+    busy = [bed.key_of(idle.cls) for _ in range(2)]
+    with bed.worker(language, idle.cls, drain_seconds=36) as worker:
+        one_caller.lines(idle, "run", add("1"))
+        for key in busy:
+            start_long_call(one_caller, key, add("1"))
+        begin_stop(bed, worker)
+        idle.wait_for("json")
+        for key in busy:
+            key.file("go").touch()
+        assert worker.process.wait(WAIT_SECONDS) == 0
+    assert [key.stored() for key in (idle, *busy)] == [["1"]] * 3
 
 
 @slow

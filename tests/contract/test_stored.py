@@ -1,6 +1,8 @@
 """Scenarios for stored classes. Those that need workers of their own, or wait for seconds, are slow."""
 
+import json
 import time
+from datetime import UTC, datetime, timedelta, timezone
 
 import pytest
 from driver import LANGUAGES, probe, step, unique_class, wait_until
@@ -28,6 +30,24 @@ def state_of(caller, key):
 def stored_lines(caller, key):
     state = state_of(caller, key)
     return state and state["lines"]
+
+
+def stored_data(bed, key):
+    """Returns the state, the timers and the times of a key, as the cluster has them."""
+    return bed.ask("key", "get", f"{key.cls}/{key.key}")["stored"]
+
+
+def after_commit(data, duration):
+    """Returns the approximate Unix time at a duration after the latest commit. `data` is from `stored_data`."""
+    return close_to(datetime.fromisoformat(data["updated"]) + duration)
+
+
+def to_seconds(date):
+    return datetime.fromisoformat(date).timestamp()
+
+
+def close_to(date):
+    return pytest.approx(date.timestamp(), rel=0, abs=0.0025)  # the cluster rounds each date to milliseconds
 
 
 def wait_for_lines(caller, key, count):
@@ -64,6 +84,92 @@ def test_keys_are_listed_in_pages(bed, caller, key):
     page = {"class": key.cls, "prefix": f"{key.key}/", "limit": 2}
     assert caller.ask("keys", page, after="") == names[:2]
     assert caller.ask("keys", page, after=names[1]) == names[2:]
+    assert caller.ask("keys", page, after=names[0]) == names[1:]
+    assert caller.ask("keys", page, after=names[2]) in ([], None)  # Go has a nil slice
+
+
+def test_list_of_keys_has_a_default_limit(bed, language, tmp_path):
+    caller, cls, names = bed.caller(language), unique_class("stored"), [f"{number:03}" for number in range(102)]
+    import_keys(bed, tmp_path, *({"class": cls, "key": name, "state": {"lines": []}} for name in names))
+    assert caller.ask("keys", {"class": cls}) == names[:100]
+    assert caller.ask("keys", {"class": cls}, after=names[0], limit=1000) == names[1:]
+
+
+def test_each_change_of_a_list_is_stored(one_caller, key):
+    """A library sends only the new items if a list has only grown."""
+    for steps, lines in [
+        ([add("a"), add("b")], ["a", "b"]),
+        ([add("c")], ["a", "b", "c"]),
+        ([add("d"), add("e")], ["a", "b", "c", "d", "e"]),
+        ([step("edit", "A")], ["A", "b", "c", "d", "e"]),
+        ([step("edit", "a"), add("f")], ["a", "b", "c", "d", "e", "f"]),
+        ([step("remove", "5")], ["a", "b", "c", "d", "e"]),
+        ([step("remove", "4"), add('e","f')], ["a", "b", "c", "d", 'e","f']),
+        ([step("remove", "0"), add("g")], ["b", "c", "d", 'e","f', "g"]),
+        ([step("remove", "0")] * 5, []),
+        ([add("h")], ["h"]),
+        ([add("h")], ["h", "h"]),
+    ]:
+        assert one_caller.lines(key, "run", *steps) == stored_lines(one_caller, key) == lines
+    assert key.events() == ["load"]
+
+
+@pytest.mark.parametrize("index", [0, 1])
+def test_binary_data_that_changes_in_place_is_stored_or_rolled_back(one_caller, key, index):
+    def blobs_after(*steps, **options):
+        return one_caller.ask("call", key.request("run", *steps, step("blobs")), **options)["blobs"]
+
+    invert, first = step("invert", str(index)), ["00ff", "0180"]
+    inverted = [["ff00", "0180"], ["00ff", "fe7f"]][index]
+    assert blobs_after(*(step("blob", blob) for blob in first)) == first
+    assert blobs_after(invert, release=True) == inverted  # the method has created this blob
+    assert blobs_after() == inverted
+    assert blobs_after(invert, release=True) == first  # the library has decoded this blob
+    assert blobs_after() == first
+    for want in inverted, first, inverted:
+        assert blobs_after(invert) == want
+        one_caller.failure("call", key.request("run", invert, step("fail", "no")))
+        assert blobs_after() == want
+    assert blobs_after(release=True) == blobs_after() == inverted
+
+
+def import_keys(bed, directory, *lines):
+    (file := directory / "keys.jsonl").write_text("".join(json.dumps(line) + "\n" for line in lines))
+    bed.cluster.run("key", "import", "--replace", str(file))
+
+
+def test_instance_follows_an_import_and_a_deletion_and_keeps_unknown_fields(bed, language, one_caller, key, tmp_path):
+    one_caller.lines(key, "run", add("before"))
+    for number in 1, 2:
+        inner, outer = {"list": [{"a": None}, number]}, {"large": 2**80 + number}
+        state = {"lines": [f"import {number}"], "nested": {language: "old", **inner}, **outer}
+        import_keys(bed, tmp_path, {"class": key.cls, "key": key.key, "state": state})
+        for own in "7", "8":
+            one_caller.lines(key, "run", step("own", own), add(own))
+        want = {"lines": [f"import {number}", "7", "8"], language: 8, "nested": {language: "8", **inner}, **outer}
+        assert stored_data(bed, key)["state"] == want | {f"{language}_blobs": []}
+    bed.cluster.run("key", "delete", f"{key.cls}/{key.key}", "--yes")
+    assert one_caller.lines(key, "run", add("after")) == ["after"]
+    assert "large" not in stored_data(bed, key)["state"]
+    assert key.events() == ["load", "close"] * 3 + ["load"]
+
+
+def test_state_that_does_not_fit_fails_calls_and_reads(bed, language, key, tmp_path):
+    import_keys(bed, tmp_path, {"class": key.cls, "key": key.key, "state": {"lines": "many"}})
+    caller = bed.caller(language)
+    for _ in range(2):
+        error = caller.failure("call", key.request("run", add("x")))
+        assert error.code == "limpet.bad_state" and "state.lines" in error.reason
+    assert "state.lines" in caller.failure("state", key.request("run")).reason
+    assert (stored_data(bed, key)["state"], key.events()) == ({"lines": "many"}, [])
+
+
+def test_options_of_the_class_and_its_methods_reach_the_cluster(bed, language, key):
+    [label] = bed.ask("worker", "get", bed.shared_worker(language, "stored").id)["worker"]["labels"]
+    assert f"={'idle=2h0m0s age=72h0m0s' if language == 'go' else 'idle=7200s age=259200s'} " in label
+    for method, want in {"run": (0, "1m0s"), "paused": (2, "1m0s"), "short": (0, "1s")}.items():
+        [task] = bed.ask("workflow", "get", f"{key.cls}.{method}")["definition"]
+        assert (task["retries"], task["timeout"]) == want
 
 
 def test_failed_call_leaves_nothing_and_keeps_the_instance(one_caller, key):
@@ -71,7 +177,10 @@ def test_failed_call_leaves_nothing_and_keeps_the_instance(one_caller, key):
     steps = add("x"), step("destroy"), timer(key, "t", "0s", add("timer")), step("fail", "no")
     assert one_caller.failure("call", key.request("run", *steps)).reason.endswith("no")
     assert one_caller.lines(key, "run", add("2")) == stored_lines(one_caller, key) == ["1", "2"]
-    assert key.events() == ["load", "rollback"]
+    for text in "y", "z":  # a rollback returns to the latest commit, also directly after another rollback
+        one_caller.failure("call", key.request("run", step("edit", text), add(text), step("fail", "no")))
+    assert one_caller.lines(key, "run", add("3")) == stored_lines(one_caller, key) == ["1", "2", "3"]
+    assert key.events() == ["load", "rollback", "rollback", "rollback"]
 
 
 def test_cancelled_call_leaves_nothing(one_caller, key):
@@ -90,6 +199,62 @@ def test_timers_fire_once_are_replaced_and_are_cancelled(one_caller, key):
     assert wait_for_lines(one_caller, key, 2) == one_caller.lines(key, "run") == ["c", "a"]
 
 
+DELAYS = {
+    "600000ms": timedelta(minutes=10),
+    "700.25s": timedelta(seconds=700.25),
+    "20m": timedelta(minutes=20),
+    "1.5h": timedelta(minutes=90),
+    "25h": timedelta(hours=25),
+    "3d": timedelta(days=3),
+    "4d5h6m7s8ms": timedelta(days=4, hours=5, minutes=6, seconds=7, milliseconds=8),
+    "30d": timedelta(days=30),  # more milliseconds than 31 bits can hold
+    "3650d": timedelta(days=3650),
+}
+
+
+def test_timers_and_keep_reach_the_cluster_with_their_times(bed, one_caller, key):
+    date = (datetime.now(UTC) + timedelta(days=40)).replace(microsecond=123_000)
+    zones = {"utc": UTC, "east": timezone(timedelta(hours=5, minutes=30))}
+    steps = [timer(key, delay, delay, add(delay)) for delay in DELAYS]
+    for name, zone in zones.items():
+        steps.append(step("timer-at", f"{name} {date.astimezone(zone).isoformat()}", key.request("run", add(name))))
+    one_caller.lines(key, "run", *steps)
+    first = stored_data(bed, key)
+    want = {name: after_commit(first, delay) for name, delay in DELAYS.items()} | dict.fromkeys(zones, close_to(date))
+    assert {one["name"]: to_seconds(one["due"]) for one in first["timers"]} == want
+    assert all((one["method"], one["argument"]) == ("run", [add(one["name"])]) for one in first["timers"])
+    assert to_seconds(first["expires"]) == after_commit(first, timedelta(days=30))
+
+    # A later call changes only the timers that it names, and its last word about each name counts.
+    replace, cancel = (lambda name: timer(key, name, "2d")), (lambda name: step("cancel-timer", name))
+    steps = replace("3d"), cancel("20m"), replace("20m"), replace("25h"), cancel("25h"), cancel("30d"), cancel("other")
+    one_caller.lines(key, "run", *steps, add("1"))
+    second = stored_data(bed, key)
+    timers = {one["name"]: one["due"] for one in second["timers"]}
+    assert timers.keys() == want.keys() - {"25h", "30d"}
+    assert [to_seconds(timers[name]) for name in ("3d", "20m")] == [after_commit(second, timedelta(days=2))] * 2
+    assert to_seconds(second["expires"]) == after_commit(second, timedelta(days=30))
+    one_caller.lines(key, "run", add("2"))
+    third = stored_data(bed, key)
+    assert {one["name"]: one["due"] for one in third["timers"]} == timers
+
+
+def test_timers_that_are_due_together_start_in_the_order_of_the_method(one_caller, key):
+    steps = [timer(key, name, "0s", add(name)) for name in "bcab"]
+    past = step("timer-at", "d 1960-01-01T00:00:00Z", key.request("camelCase", add("d")))
+    one_caller.lines(key, "run", *steps)
+    assert wait_for_lines(one_caller, key, 3) == ["c", "a", "b"]
+    one_caller.lines(key, "run", past)
+    assert wait_for_lines(one_caller, key, 4) == one_caller.lines(key, "run") == ["c", "a", "b", "d"]
+
+
+def test_timer_sets_itself_again(bed, one_caller, key):
+    third = timer(key, "t", "0s", add("3"), timer(key, "t", "1h"))
+    one_caller.lines(key, "run", timer(key, "t", "0s", add("1"), timer(key, "t", "0s", add("2"), third)))
+    assert wait_for_lines(one_caller, key, 3) == ["1", "2", "3"]
+    assert [(one["name"], one["argument"]) for one in stored_data(bed, key)["timers"]] == [("t", [])]
+
+
 @pytest.mark.parametrize("ending", [[], [step("cancel-timer", "t")]], ids=["fired", "cancelled"])
 def test_key_with_only_a_timer_ends_with_it(one_caller, key, ending):
     one_caller.lines(key, "run", timer(key, "t", "1h"))
@@ -98,13 +263,17 @@ def test_key_with_only_a_timer_ends_with_it(one_caller, key, ending):
     wait_until(lambda: state_of(one_caller, key) is None, "the key had no timer")
 
 
-def test_destroy_removes_state_and_timers(one_caller, key):
+def test_destroy_removes_state_and_timers(bed, one_caller, key):
     one_caller.lines(key, "run", add("1"), timer(key, "t", "1h"))
     assert one_caller.lines(key, "run", step("destroy")) == []
     assert state_of(one_caller, key) is None
     assert one_caller.lines(key, "run", add("2")) == ["2"]
     assert one_caller.lines(key, "run", step("destroy"), add("3")) == stored_lines(one_caller, key) == ["3"]
     assert key.events()[:3] == ["load", "close", "load"]
+    destroy = step("destroy")
+    steps = timer(key, "a", "1h"), destroy, add("x"), timer(key, "b", "1h"), destroy, add("4"), timer(key, "c", "1h")
+    assert one_caller.lines(key, "run", *steps) == stored_lines(one_caller, key) == ["4"]
+    assert [one["name"] for one in stored_data(bed, key)["timers"]] == ["c"]
 
 
 def test_limits_fail_only_the_call(bed, language, one_caller, key):
@@ -117,6 +286,28 @@ def test_limits_fail_only_the_call(bed, language, one_caller, key):
     assert key.events() == ["load", "rollback", "rollback"]
     if language != "go":  # Go logs failed calls only with WithLogger, which the probe doesn't set.
         assert "store of your own" in bed.shared_worker(language, "stored").output()[logged:]
+
+
+def test_full_key_accepts_calls_that_make_room(bed, one_caller, key):
+    def refuse(*steps):
+        assert one_caller.failure("call", key.request("run", *steps)).code == "limpet.state_limit"
+
+    timers = [timer(key, str(number), "1h") for number in range(17)]
+    one_caller.lines(key, "run", *timers[:16])
+    refuse(timers[16])
+    one_caller.lines(key, "run", timers[16], step("cancel-timer", "0"), timers[1])
+    one_caller.lines(key, "run", step("destroy"), *timers[:16])
+    assert len(stored_data(bed, key)["timers"]) == 16
+
+    one_caller.lines(key, "run", step("destroy"), add("é"))
+    room = 2**20 - stored_data(bed, key)["bytes"] - len(',""')
+    refuse(step("grow", str(room + 1)))
+    assert key.events()[-1] == "rollback"  # only the library's own check causes it before the next call
+    assert len(one_caller.lines(key, "run", step("grow", str(room)))) == 2
+    refuse(step("edit", "€"))
+    assert one_caller.lines(key, "run", step("edit", "ö"))[0] == "ö"
+    assert len(one_caller.lines(key, "run", step("destroy"), step("grow", str(room)))) == 1
+    one_caller.lines(key, "run", step("destroy"))
 
 
 def test_call_back_during_the_call_sees_its_commit(bed, one_caller, key):

@@ -3,6 +3,7 @@
 import itertools
 import json
 import signal
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from differences import LACKS_LARGE_EVENT_NUMBERS
@@ -60,8 +61,8 @@ def users(key):
     return [event.removeprefix("user=") for event in key.events() if event.startswith("user=")]
 
 
-def create_ticket(caller, key, user, *methods, watch=False):
-    return caller.ask("ticket", key.request("run"), user=user, methods=methods, watch=watch)
+def create_ticket(caller, key, user, *methods, watch=False, **limits):
+    return caller.ask("ticket", key.request("run"), user=user, methods=methods, watch=watch, **limits)
 
 
 # Events
@@ -107,9 +108,14 @@ def test_timer_publishes(one_caller, key):
 def test_limits_fail_only_the_call(one_caller, key, values):
     steps = [publish(value) for value in values]
     with one_caller.watch(key) as updates:
-        assert one_caller.failure("call", key.request("run", add("x"), *steps, publish(1))).code == "limpet.state_limit"
+        for between in add("x"), DESTROY:  # the events before destroy count too
+            error = one_caller.failure(
+                "call", key.request("run", *steps, between, publish(1), step("note", "unreached"))
+            )
+            assert error.code == "limpet.state_limit" and "unreached" not in key.events()
         assert one_caller.lines(key, "run", add("1"), *steps) == ["1"]
         assert rest_of(one_caller, key, updates) == values
+    assert one_caller.lines(key, "run", add("2"), *steps) == ["1", "2"]
 
 
 def test_shared_method_cannot_publish(one_caller, live_key):
@@ -126,6 +132,18 @@ def test_destroy_without_events_resets_the_watchers(one_caller, key):
         one_caller.lines(key, "run", *say("2"))
         assert take(updates, 1) == ["2"]
     assert seen_after(one_caller, key, cursor) == ["reset"]
+
+
+def test_watcher_continues_after_the_cursor_of_each_reset(caller, key):
+    with caller.watch(key) as updates:
+        for text in "1", "2":
+            caller.lines(key, "run", *say(text))
+            assert take(updates, 1) == [text]
+            cursor = cursor_after(caller, key)
+            caller.lines(key, "run", DESTROY)
+            reset = next(updates)
+            assert reset["kind"] == "reset" and reset["cursor"] not in ("", cursor)
+    assert seen_after(caller, key, reset["cursor"]) == []
 
 
 @pytest.mark.parametrize("values", [[], ["missed"]], ids=["quiet", "published"])
@@ -167,6 +185,16 @@ def test_watcher_continues_after_the_cursor_of_a_state(caller, key):
     assert seen_after(caller, key, latest) == []
 
 
+def test_each_call_has_the_cursor_of_its_last_event(one_caller, key):
+    """A library adds the number of the call's events to the number at the end of a cursor."""
+    with one_caller.watch(key) as updates:
+        for count in 9, 1, 9, 2, 80, 3:
+            one_caller.failure("call", key.request("run", publish("failed"), step("fail", "no")))
+            cursor = cursor_after(one_caller, key, *map(publish, range(count)))
+            *_, last = itertools.islice(updates, count)
+            assert (last["value"], last["cursor"], cursor_after(one_caller, key)) == (count - 1, cursor, cursor)
+
+
 def test_cursor_of_a_shared_method_lacks_the_running_call(one_caller, live_key):
     key = live_key
     one_caller.lines(key, "run", *say("1"))
@@ -174,7 +202,21 @@ def test_cursor_of_a_shared_method_lacks_the_running_call(one_caller, live_key):
     seen = one_caller.ask("call", key.request("peek", CURSOR))
     key.file("go").touch()
     one_caller.ask("result", run=run)
+    later = one_caller.ask("call", key.request("peek", CURSOR))
+    assert (later["lines"], later["cursor"]) == (["1", "2"], cursor_after(one_caller, key))
     assert (seen["lines"], seen_after(one_caller, key, seen["cursor"])) == (["1"], ["2"])
+
+
+def test_shared_method_keeps_its_state_and_its_cursor_during_later_commits(one_caller, live_key):
+    key = live_key
+    one_caller.lines(key, "run", *say("1"))
+    run = one_caller.ask("start", key.request("peek", *hold(), CURSOR))
+    key.wait_for("in")
+    for text in "2", "3":
+        one_caller.lines(key, "run", *say(text))
+    key.file("go").touch()
+    seen = one_caller.ask("result", run=run)
+    assert (seen["lines"], seen_after(one_caller, key, seen["cursor"])) == (["1"], ["2", "3"])
 
 
 def test_cursor_of_a_call_back_follows_a_call_that_only_publishes(bed, one_caller, key):
@@ -274,6 +316,42 @@ def test_ticket_allows_only_its_key_its_methods_and_watching(bed, one_caller, ke
     calls = (key, "retried"), (key, "run"), (bed.key_of(key.cls), "retried")
     assert [bed.post_with_ticket(ticket, *call) for call in calls] == [200, 403, 403]
     assert bed.watch_with_ticket(ticket, key) == (200 if watch else 403)
+
+
+def test_options_of_a_ticket_reach_the_cluster(bed, caller, key):
+    defaults = read_claims(create_ticket(caller, key, "ada", watch=True))
+    assert (defaults["requests_per_second"], defaults["max_argument_bytes"], "methods" in defaults) == (
+        10,
+        65536,
+        False,
+    )
+    limits = {"requests_per_second": 700, "max_argument_bytes": 300}
+    ticket = create_ticket(caller, key, "bob", "run", "camelCase", ttl="2m30s", **limits)
+    claims = read_claims(ticket)
+    assert (sorted(claims["methods"]), "watch" in claims) == (["camelcase", "run"], False)
+    assert limits.items() <= claims.items() and claims["exp"] - claims["iat"] in (150, 151)
+    assert bed.post_with_ticket(ticket, key, "camelcase", USER) == 200
+    assert (
+        bed.post_with_ticket(create_ticket(caller, key, "cy", "retried"), key, "retried", USER, step("fail-once"))
+        == 200
+    )
+    assert users(key) == ["bob", "cy", "cy"]
+
+
+def test_overlapping_calls_keep_their_users(bed, one_caller, live_key):
+    key = live_key
+    with ThreadPoolExecutor() as threads:
+        answers = []
+        for user, method in ("ada", "run"), ("bob", "peek"):
+            ticket = create_ticket(one_caller, key, user, method)
+            steps = step("mark", user), step("wait", f"{user}-go")
+            answers.append(threads.submit(bed.post_with_ticket, ticket, key, method, *steps, USER))
+            key.wait_for(user)
+        one_caller.lines(key, "peek", USER)
+        for user, answer in zip(("ada", "bob"), answers, strict=True):
+            key.file(f"{user}-go").touch()
+            assert answer.result() == 200
+    assert users(key) == ["", "ada", "bob"]
 
 
 # Nodes that fail. The caller has the worker's language.

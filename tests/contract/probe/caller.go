@@ -9,6 +9,7 @@ import (
 	"log"
 	"math"
 	"os"
+	"strings"
 	"sync"
 
 	limpet "github.com/limpet-dev/limpet/client"
@@ -34,6 +35,22 @@ type request struct {
 	User           string          `json:"user,omitempty"`
 	Methods        []string        `json:"methods,omitempty"`
 	Watch          bool            `json:"watch,omitempty"`
+
+	TTL               string `json:"ttl,omitempty"`
+	RequestsPerSecond int    `json:"requests_per_second,omitempty"`
+	MaxArgumentBytes  int    `json:"max_argument_bytes,omitempty"`
+}
+
+// qualify adds the namespace to the name of a class. The other libraries do this themselves.
+func qualify(class string) string {
+	if namespace := os.Getenv("HATCHET_CLIENT_NAMESPACE"); namespace != "" {
+		return namespace + "_" + class
+	}
+	return class
+}
+
+func newCaller[In, Out any](c *limpet.Client, r request) *limpet.Method[In, Out] {
+	return limpet.NewCaller[In, Out](c, qualify(r.Class), strings.ToLower(r.Method))
 }
 
 type startedCall struct {
@@ -59,7 +76,7 @@ func (r request) options() []limpet.RunOption {
 }
 
 func (c *caller) method(r request) *limpet.Method[json.RawMessage, json.RawMessage] {
-	return limpet.NewCaller[json.RawMessage, json.RawMessage](c.client, r.Class, r.Method)
+	return newCaller[json.RawMessage, json.RawMessage](c.client, r)
 }
 
 func (c *caller) answer(ctx context.Context, r request) (any, error) {
@@ -72,15 +89,15 @@ func (c *caller) answer(ctx context.Context, r request) (any, error) {
 		return c.many(ctx, r.Calls)
 	case "reverse":
 		data, err := hex.DecodeString(string(r.Argument[1 : len(r.Argument)-1]))
-		out, callErr := limpet.NewCaller[blob, blob](c.client, r.Class, r.Method).Call(ctx, r.Key, blob{data})
+		out, callErr := newCaller[blob, blob](c.client, r).Call(ctx, r.Key, blob{data})
 		return hex.EncodeToString(out.Data), errors.Join(err, callErr)
 	case "nan":
-		return limpet.NewCaller[result, any](c.client, r.Class, r.Method).Call(ctx, r.Key, result{Ratio: math.NaN()})
+		return newCaller[result, any](c.client, r).Call(ctx, r.Key, result{Ratio: math.NaN()})
 	case "state":
-		state, exists, err := limpet.ReadState[storedState](ctx, c.client, r.Class, r.Key)
+		state, exists, err := limpet.ReadState[storedState](ctx, c.client, qualify(r.Class), r.Key)
 		return map[bool]any{true: state}[exists], err
 	case "keys":
-		return c.client.ListKeys(ctx, r.Class, limpet.KeyRange{Prefix: r.Prefix, After: r.After, Limit: r.Limit})
+		return c.client.ListKeys(ctx, qualify(r.Class), limpet.KeyRange{Prefix: r.Prefix, After: r.After, Limit: r.Limit})
 	case "watch":
 		return r.ID, c.watch(ctx, r)
 	case "next":

@@ -1,8 +1,10 @@
 package main
 
 import (
+	"encoding/hex"
 	"encoding/json"
 	"errors"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -16,6 +18,7 @@ type storedState struct {
 	Nested struct {
 		Own string `json:"go"`
 	} `json:"nested"`
+	Blobs [][]byte `json:"go_blobs"`
 }
 
 type storedProbe struct {
@@ -28,6 +31,7 @@ type storedProbe struct {
 type storedResult struct {
 	Lines  []string `json:"lines"`
 	Cursor string   `json:"cursor,omitempty"`
+	Blobs  []string `json:"blobs,omitempty"`
 	// Version is nil unless the class is live.
 	Version *int `json:"version,omitempty"`
 }
@@ -69,15 +73,35 @@ func (p *storedProbe) do(ctx limpet.Context, state *storedState, s step, out *st
 		state.Lines = append(state.Lines, s.Text)
 	case "grow":
 		state.Lines = append(state.Lines, strings.Repeat("x", int(number)))
+	case "edit":
+		state.Lines[0] = s.Text
+	case "remove":
+		state.Lines = slices.Delete(state.Lines, int(number), int(number)+1)
+	case "blob":
+		blob, err := hex.DecodeString(s.Text)
+		state.Blobs = append(state.Blobs, blob)
+		return err
+	case "invert":
+		for i := range state.Blobs[number] {
+			state.Blobs[number][i] ^= 255
+		}
+	case "blobs":
+		for _, blob := range state.Blobs {
+			out.Blobs = append(out.Blobs, hex.EncodeToString(blob))
+		}
 	case "own":
 		state.Own, state.Nested.Own = number, s.Text
 	case "note":
 		return p.plain().record(s.Text)
 	case "timer":
 		name, delay, _ := strings.Cut(s.Text, " ")
-		after, err := time.ParseDuration(delay)
-		method := limpet.NewCaller[json.RawMessage, result](p.client, s.Call.Class, s.Call.Method)
+		after, err := parseDuration(delay)
+		method := newCaller[json.RawMessage, result](p.client, *s.Call)
 		return errors.Join(err, method.SetTimer(ctx, name, after, s.Call.Argument))
+	case "timer-at":
+		name, date, _ := strings.Cut(s.Text, " ")
+		at, err := time.Parse(time.RFC3339, date)
+		return errors.Join(err, newCaller[json.RawMessage, result](p.client, *s.Call).SetTimerAt(ctx, name, at, s.Call.Argument))
 	case "cancel-timer":
 		return p.CancelTimer(ctx, s.Text)
 	case "destroy":
@@ -92,11 +116,27 @@ func (p *storedProbe) do(ctx limpet.Context, state *storedState, s step, out *st
 	return err
 }
 
+const day = 24 * time.Hour
+
+// parseDuration is like [time.ParseDuration], but the text can begin with a number of days, as in the other libraries.
+func parseDuration(text string) (time.Duration, error) {
+	days, rest, hasDays := strings.Cut(text, "d")
+	if !hasDays {
+		return time.ParseDuration(text)
+	}
+	count, countErr := strconv.Atoi(days)
+	duration, err := time.ParseDuration("0s" + rest)
+	return time.Duration(count)*day + duration, errors.Join(countErr, err)
+}
+
 func declareStored(c *limpet.Client, name string) limpet.AnyClass {
-	options, version := liveOptions(name, limpet.ClassOptions{Unrecorded: strings.Contains(name, "unrecorded")})
-	class := limpet.NewClass(c, name, func() *storedProbe { return &storedProbe{client: c, version: version} }, options)
+	options, version := liveOptions(name, limpet.ClassOptions{
+		Unrecorded: strings.Contains(name, "unrecorded"), Keep: 30 * day, Idle: 2 * time.Hour, Age: 3 * day,
+	})
+	class := limpet.NewClass(c, qualify(name), func() *storedProbe { return &storedProbe{client: c, version: version} }, options)
 	addLiveMethods(class, (*storedProbe).run, (*storedProbe).peek)
 	limpet.NewMethod(class, "run", (*storedProbe).run)
+	limpet.NewMethod(class, "camelcase", (*storedProbe).run)
 	limpet.NewMethod(class, "retried", (*storedProbe).run, limpet.WithRetries(1))
 	limpet.NewMethod(class, "short", (*storedProbe).run, limpet.WithExecutionTimeout(time.Second))
 	limpet.NewMethod(class, "paused", (*storedProbe).run, limpet.WithRetries(2), limpet.WithBackoff(2, 2*time.Second))

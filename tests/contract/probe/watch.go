@@ -15,7 +15,7 @@ type watcher struct {
 }
 
 func (c *caller) watch(ctx context.Context, r request) error {
-	updates, err := c.client.Watch(ctx, r.Class, r.Key, limpet.WatchOptions{After: r.After, Calls: r.WithCalls})
+	updates, err := c.client.Watch(ctx, qualify(r.Class), r.Key, limpet.WatchOptions{After: r.After, Calls: r.WithCalls})
 	if err != nil {
 		return err
 	}
@@ -39,9 +39,13 @@ func (w watcher) nextUpdate() (map[string]any, error) {
 }
 
 func (c *caller) createTicket(ctx context.Context, r request) (string, error) {
-	options := limpet.TicketOptions{User: r.User, Watch: r.Watch}
+	ttl, err := parseDuration(cmp.Or(r.TTL, "0s"))
+	if err != nil {
+		return "", err
+	}
+	options := limpet.TicketOptions{User: r.User, Watch: r.Watch, TTL: ttl, RequestsPerSecond: r.RequestsPerSecond, MaxArgumentBytes: r.MaxArgumentBytes}
 	for _, name := range r.Methods {
 		options.Methods = append(options.Methods, c.method(request{Class: r.Class, Method: name}))
 	}
-	return c.client.CreateTicket(ctx, r.Class, r.Key, options)
+	return c.client.CreateTicket(ctx, qualify(r.Class), r.Key, options)
 }

@@ -255,7 +255,7 @@ func chunksOf(s step, number int) (chunks [][]byte) {
 }
 
 func (p *probe) call(ctx context.Context, s step, out *result) error {
-	method := limpet.NewCaller[json.RawMessage, result](p.client, s.Call.Class, s.Call.Method)
+	method := newCaller[json.RawMessage, result](p.client, *s.Call)
 	if s.Do == "call" {
 		inner, err := method.Call(ctx, s.Call.Key, s.Call.Argument)
 		out.Inner = inner.Lines
@@ -312,7 +312,7 @@ func declare(c *limpet.Client, name string) limpet.AnyClass {
 		return declareStored(c, name)
 	}
 	options, version := liveOptions(name, limpet.ClassOptions{MaxKeys: 3, Fenced: strings.HasPrefix(name, "fenced")})
-	class := limpet.NewClass(c, name, func() *probe { return &probe{client: c, isFenced: options.Fenced, version: version} }, options)
+	class := limpet.NewClass(c, qualify(name), func() *probe { return &probe{client: c, isFenced: options.Fenced, version: version} }, options)
 	addLiveMethods(class, (*probe).run, (*probe).run)
 	limpet.NewMethod(class, "run", (*probe).run)
 	limpet.NewMethod(class, "saved", (*probe).run, limpet.WithSave())

@@ -175,12 +175,28 @@ class StoredProbe extends (limpet.Stored ?? Object) {
   hasty(steps) {
     return this.run(steps);
   }
+  camelCase(steps) {
+    return this.run(steps);
+  }
 
   #steps = {
     add: (text) => this.state.lines.push(text),
     stream: (text) => this.stream(text),
     value: (json) => this.stream(JSON.parse(json)),
     grow: (count) => this.state.lines.push('x'.repeat(Number(count))),
+    edit: (text) => this.state.lines.fill(text, 0, 1),
+    remove: (index) => this.state.lines.splice(Number(index), 1),
+    blob: (hex) => {
+      const [blobs, blob] = [this.state.typescript_blobs, Buffer.from(hex, 'hex')];
+      blobs.push(blobs.length % 2 ? new Uint8Array(blob) : blob);
+    },
+    invert: (index) => {
+      const blob = this.state.typescript_blobs[index];
+      blob.set(blob.map((byte) => 255 - byte));
+    },
+    blobs: (_text, _call, result) => {
+      result.blobs = this.state.typescript_blobs.map((blob) => Buffer.from(blob).toString('hex'));
+    },
     own: (text) => {
       this.state.typescript = Number(text);
       this.state.nested.typescript = text;
@@ -202,6 +218,10 @@ class StoredProbe extends (limpet.Stored ?? Object) {
       const [timer, after] = text.split(' ');
       this.timer(timer, { after })[call.method](call.argument);
     },
+    'timer-at': (text, call) => {
+      const [timer, date] = text.split(' ');
+      this.timer(timer, { at: new Date(date) })[call.method](call.argument);
+    },
     'cancel-timer': (timer) => this.cancelTimer(timer),
     destroy: () => this.destroy(),
     publish: (json) => this.publish(JSON.parse(json)),
@@ -215,7 +235,10 @@ class StoredProbe extends (limpet.Stored ?? Object) {
 }
 
 const storedOptions = {
-  state: { lines: [], typescript: 0, nested: { typescript: '' } },
+  state: { lines: [], typescript: 0, nested: { typescript: '' }, typescript_blobs: [] },
+  keep: '30d',
+  idle: '2h',
+  age: '3d',
   methods: {
     retried: { retries: 1 },
     short: { timeout: '1s' },
@@ -296,7 +319,10 @@ const operations = {
     return { value: null, cursor: '', run_id: runId ?? '', method: '', text: '', missing: 0, status: '', ...update };
   },
   unwatch: ({ watcher }) => watchers.get(watcher).close(),
-  ticket: ({ class: name, key, user, methods, watch }) => declare(name).createTicket(key, { user, methods, watch }),
+  ticket({ class: name, key, user, methods, watch, ttl, ...request }) {
+    const limits = { requestsPerSecond: request.requests_per_second, maxArgumentBytes: request.max_argument_bytes };
+    return declare(name).createTicket(key, { user, methods, watch, ttl, ...limits });
+  },
   nan: (request) => methodOf(request)({ ratio: Number.NaN }),
   start: async (request) => remember(await methodOf(request).start(request.argument), request.key),
   attach: async (request) => remember(await methodOf(request).attach(request.run), request.key),
