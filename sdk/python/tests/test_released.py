@@ -21,15 +21,15 @@ import pytest
 
 RECORDS = sorted(Path(__file__).with_name("released").glob("*.txt"))
 # Programs get the instances of these classes from the library, so their constructors aren't public.
-CREATED_BY_LIBRARY = ("Call", "Updates", "Worker", "WorkerProcess")
-PROTOCOLS = ("__aiter__", "__enter__", "__exit__", "__aenter__", "__aexit__")
+CREATED_BY_LIBRARY = ("Call", "FakeTimer", "Updates", "Worker", "WorkerProcess")
+PROTOCOLS = ("__iter__", "__next__", "__aiter__", "__anext__", "__enter__", "__exit__", "__aenter__", "__aexit__")
 POSITIONAL = (Parameter.POSITIONAL_ONLY, Parameter.POSITIONAL_OR_KEYWORD)
 VARIADIC = (Parameter.VAR_POSITIONAL, Parameter.VAR_KEYWORD)
 
 
 def public_names() -> Iterator[tuple[str, str, Signature | None]]:
     """Yields the kind, the path and the signature of each public name."""
-    for module in (limpet, limpet.testing):
+    for module in (limpet, limpet.blocking, limpet.testing):
         for name in module.__all__:
             path, value = f"{module.__name__}.{name}", getattr(module, name)
             if not inspect.isclass(value):
@@ -97,10 +97,11 @@ def test_names_and_signatures_are_kept(record: Path) -> None:
     assert breaks == []
 
 
-def test_stateful_gets_no_public_names() -> None:
+@pytest.mark.parametrize("base", ["Stateful", "Stored"])
+def test_base_class_gets_no_public_names(base: str) -> None:
     """The subclasses in released programs may have a member with any other name."""
     released = {line.split()[1] for record in RECORDS for line in record.read_text().splitlines()}
-    assert {path for _, path, _ in public_names() if path.startswith("limpet.Stateful.")} <= released
+    assert {path for _, path, _ in public_names() if path.startswith(f"limpet.{base}.")} <= released
 
 
 @pytest.mark.parametrize(
