@@ -377,6 +377,111 @@ func TestKeysAreListedInPages(t *testing.T) {
 	})
 }
 
+func TestListOfKeysGoesOnAfterAShortPage(t *testing.T) {
+	// Each character of keys is a key.
+	type page struct {
+		after      string
+		limit      int32
+		keys, next string
+	}
+	for name, c := range map[string]struct {
+		limit int
+		pages []page
+	}{
+		"full":               {5, []page{{"0", 5, "abcde", "e"}}},
+		"last":               {5, []page{{"0", 5, "ab", ""}}},
+		"short and full":     {5, []page{{"0", 5, "ab", "b"}, {"b", 3, "cde", "e"}}},
+		"two short and last": {5, []page{{"0", 5, "a", "a"}, {"a", 4, "bc", "c"}, {"c", 2, "d", ""}}},
+		"two short and full": {5, []page{{"0", 5, "a", "a"}, {"a", 4, "bcd", "d"}, {"d", 1, "e", "e"}}},
+		"the default limit":  {0, []page{{"0", 100, "a", "a"}, {"a", 99, "b", ""}}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			testkit.AtOnce(t, func(t *testing.T) {
+				var want []string
+				pages := c.pages
+				cluster := limpettest.New(t, intercept(func(request, reply any, send func() error) error {
+					out, isList := reply.(*limpetv1.ListStatesResponse)
+					if !isList {
+						return send()
+					}
+					if len(pages) == 0 {
+						return status.Error(codes.InvalidArgument, "no page is left")
+					}
+					p := pages[0]
+					wantRequest := &limpetv1.ListStatesRequest{Space: "chat", Prefix: "p", After: p.after, Limit: p.limit}
+					if got, _ := request.(proto.Message); !proto.Equal(got, wantRequest) {
+						t.Errorf("got the request %v, want %v", got, wantRequest)
+					}
+					for _, key := range p.keys {
+						out.Keys, want = append(out.Keys, &limpetv1.StoredKeyInfo{Key: string(key)}), append(want, string(key))
+					}
+					out.Next, pages = p.next, pages[1:]
+					return nil
+				}))
+				got, err := cluster.Client().ListKeys(t.Context(), "chat", limpet.KeyRange{Prefix: "p", After: "0", Limit: c.limit})
+				if !slices.Equal(got, want) || len(pages) > 0 || err != nil {
+					t.Errorf("got %q and the error %v, with %d unread pages; want %q from all pages", got, err, len(pages), want)
+				}
+			})
+		})
+	}
+}
+
+func TestTimesOfACommitOnTheWire(t *testing.T) {
+	const day = 24 * time.Hour
+	testkit.AtOnce(t, func(t *testing.T) {
+		var got *limpetv1.Commit
+		s := startChats(t, intercept(func(request, _ any, send func() error) error {
+			if r, ok := request.(*limpetv1.CommitCallRequest); ok {
+				got = r.GetCommit()
+			}
+			return send()
+		}))
+		now := time.Now()
+		for delay, ms := range map[time.Duration]int64{
+			time.Second + 1: 1001, 90 * time.Minute: 5_400_000, 30 * day: 2_592_000_000, 3650 * day: 315_360_000_000,
+		} {
+			at := func(ctx limpet.Context) error {
+				return s.say.SetTimerAt(ctx, "at", now.Add(delay).In(time.FixedZone("east", 19800)), "b")
+			}
+			wantNoError(t, s.run("", s.timer("after", delay, "a"), at))
+			want := []*limpetv1.TimerSetting{
+				{Name: "after", Method: "say", Argument: `"a"`, AfterMs: ms}, {Name: "at", Method: "say", Argument: `"b"`, AtUnixMs: now.UnixMilli() + ms},
+			}
+			isEqual := slices.EqualFunc(got.GetTimers(), want, func(a, b *limpetv1.TimerSetting) bool { return proto.Equal(a, b) })
+			if !isEqual || got.GetKeepMs() != day.Milliseconds() {
+				t.Errorf("got the commit %v for the delay %v, want the timers %v, and a day for keep", got, delay, want)
+			}
+		}
+		if wantNoError(t, s.run("")); len(got.GetTimers()) > 0 || got.GetKeepMs() != day.Milliseconds() {
+			t.Errorf("got the commit %v for a call without changes, want only a day for keep", got)
+		}
+	})
+}
+
+func TestFullKeyAcceptsCallsThatMakeRoom(t *testing.T) {
+	testChats(t, func(t *testing.T, s *chatService) {
+		t.Helper()
+		room := limpetv1.MaxStoredKeyBytes - len(`lines["é",""]ratio0`)
+		s.wantAnswer("é", "[é]")
+		wantCode(t, s.run(strings.Repeat("x", room+1)), limpet.CodeStateLimit, "store of your own")
+		wantNoError(t, s.run(strings.Repeat("x", room)))
+		wantNoError(t, s.run("", s.destroy, s.addLine))
+		s.wantStored("[added]")
+
+		var timers []func(limpet.Context) error
+		for i := range limpetv1.MaxKeyTimers {
+			timers = append(timers, s.timer(strconv.Itoa(i), time.Hour, ""))
+		}
+		wantNoError(t, s.run("", timers...))
+		wantNoError(t, s.run("", s.timer("new", time.Hour, ""), s.cancelTimer("0"), timers[1]))
+		wantNoError(t, s.run("", s.timer("before", time.Hour, ""), s.destroy, s.timer("between", time.Hour, ""), s.destroy, timers[0]))
+		if got := s.cluster.Timers("chat", "k"); len(got) != 1 || got[0].Name != "0" {
+			t.Errorf("got the timers %v, want only the timer after the second Destroy", got)
+		}
+	})
+}
+
 func TestInterceptorThatRepeatsOrFailsAStoredCall(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
 		var failure atomic.Pointer[error]

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
 	"slices"
 	"strings"
 	"sync"
@@ -869,6 +870,62 @@ func TestFencedClassIsSavedAgainAfterFailureWithoutFreeRun(t *testing.T) {
 		})
 		wantNoError(t, stop())
 		s.wantSteps("load a, add a, save a, save a, close a")
+	})
+}
+
+// The cluster answers, but sends no free runs. The worker saves up to 100 instances at once, and begins when a third of
+// its drain timeout is left.
+func TestAllInstancesAreRescuedBeforeTheDrainTimeout(t *testing.T) {
+	const keys, drainTimeout, saveTime = 250, 90 * time.Second, time.Second
+	testkit.Within(t, drainTimeout+time.Second, func(t *testing.T) {
+		s, w := newCounterService(t), newFakeCluster(t)
+		w.answer = func(_ fakeCall, reply any) error {
+			if out, ok := reply.(*limpetv1.DrainWorkerResponse); ok {
+				out.Drain = &limpetv1.DrainInfo{Keys: keys}
+			}
+			return nil
+		}
+		stream, stop := w.startWorker(t, s.declare(w.client, limpet.ClassOptions{Fenced: true}), limpet.WithDrainTimeout(drainTimeout))
+		for i := range keys {
+			stream.send(counterTask(addAction, fmt.Sprint(i), i+1))
+		}
+		began, starts := time.Now(), make(chan time.Duration, keys)
+		s.on("save", slices.Repeat([]func(limpet.Context) error{func(limpet.Context) error {
+			starts <- time.Since(began)
+			time.Sleep(saveTime)
+			return nil
+		}}, keys)...)
+		wantNoError(t, stop())
+		got := map[time.Duration]int{}
+		for len(starts) > 0 {
+			got[<-starts]++
+		}
+		if want := map[time.Duration]int{time.Minute: 100, time.Minute + saveTime: 100, time.Minute + 2*saveTime: 50}; !maps.Equal(got, want) {
+			t.Errorf("got these numbers of saves by their start: %v, want %v", got, want)
+		}
+	})
+}
+
+func TestSweepAsksAboutManyKeysInSeveralCalls(t *testing.T) {
+	const keys = 1002
+	testkit.Within(t, time.Second, func(t *testing.T) {
+		s, w := newCounterService(t), newFakeCluster(t)
+		var sizes []int
+		w.answer = func(c fakeCall, reply any) error {
+			if r, ok := c.request.(*limpetv1.FindStaleKeysRequest); ok {
+				sizes = append(sizes, len(r.GetKeys()))
+				reply.(*limpetv1.FindStaleKeysResponse).Keys = r.GetKeys() //nolint:forcetypeassert // the reply to this request has this type
+			}
+			return nil
+		}
+		stream, stop := w.startWorker(t, s.declare(w.client, limpet.ClassOptions{MaxKeys: keys}))
+		for i := range keys + 1 {
+			stream.send(counterTask(addAction, fmt.Sprint(i), i+1))
+		}
+		if !slices.Equal(sizes, []int{1000, 2}) {
+			t.Errorf("got questions about %v keys, want [1000 2]", sizes)
+		}
+		wantText(t, fmt.Sprint(stop()), "not saved: 1 ")
 	})
 }
 

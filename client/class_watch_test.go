@@ -178,6 +178,7 @@ func TestLimitsOfEvents(t *testing.T) {
 		most, largest := s.publish(make([]any, limpetv1.MaxCallEvents)...), s.publish(strings.Repeat("<", limpetv1.MaxCallEventBytes-len(`""`)))
 		for _, full := range []func(limpet.Context) error{most, largest} {
 			wantCode(t, s.run("x", full, s.publish(1)), limpet.CodeStateLimit, "250 events")
+			wantCode(t, s.run("x", full, s.destroy, s.publish(1)), limpet.CodeStateLimit, "would publish")
 			for range 4 {
 				wantNoError(t, s.run("", func(ctx limpet.Context) error {
 					if old == "" {
@@ -291,13 +292,15 @@ func TestWrongWatchIsRefused(t *testing.T) {
 type scriptedWatch struct {
 	grpc.ClientStream
 
-	ctx    context.Context //nolint:containedctx // as in a real stream
-	script []any
-	after  string
+	ctx       context.Context //nolint:containedctx // as in a real stream
+	script    []any
+	after     string
+	withCalls bool
 }
 
 func (s *scriptedWatch) SendMsg(request any) error {
-	s.after = request.(*limpetv1.WatchKeyRequest).GetAfter() //nolint:forcetypeassert // the method has this request
+	r := request.(*limpetv1.WatchKeyRequest) //nolint:forcetypeassert // the method has this request
+	s.after, s.withCalls = r.GetAfter(), r.GetWithCalls()
 	return nil
 }
 
@@ -381,6 +384,33 @@ func TestWatcherContinuesAfterTemporaryErrors(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestEachReconnectEndsOnlyTheCallsThatAreOpenThen(t *testing.T) {
+	call := func(run string) *limpetv1.WatchItem {
+		return &limpetv1.WatchItem{Kind: limpetv1.WatchItem_CALL, RunId: run, Method: run}
+	}
+	full := status.Error(codes.ResourceExhausted, "injected")
+	testkit.Within(t, 10*time.Second, func(t *testing.T) {
+		var streams []*scriptedWatch
+		updates, err := watchScripts(t.Context(), t, &streams,
+			[]any{startItem("s.1"), call("a"), call("b"), call("c"), full},
+			[]any{startItem("s.2"), call("b"), full},
+			[]any{startItem("s.3"), full},
+			[]any{startItem("s.4"), call("d"), full},
+			[]any{startItem("s.5"), status.Error(codes.Unauthenticated, "revoked")},
+		)
+		wantNoError(t, err)
+		got, err := readUntilError(updates)
+		if want := "call a, call b, call c, end a, end b, end c, call b, end b, call d, end d"; got != want || status.Code(err) != codes.Unauthenticated {
+			t.Errorf("got %q and the error %v, want %q and the refusal", got, err, want)
+		}
+		for i, stream := range streams[1:] {
+			if want := fmt.Sprint("s.", i+1); stream.after != want || !stream.withCalls {
+				t.Errorf("stream %d begins after %q, with calls: %t; want %q, with calls", i+2, stream.after, stream.withCalls, want)
+			}
+		}
+	})
 }
 
 func TestNewWatcherIsRefusedAtOnce(t *testing.T) {

@@ -246,3 +246,30 @@ async def test_rescued_instance_stays_and_is_saved_again_after_a_call() -> None:
         assert worker.instances.has_nothing_to_lose and not worker.instances.start_rescues()
     await worker.instances.close_all()
     assert (worker.events, worker.instances.unsaved) == (["load a1", "save a1", "save a1", "close a1"], 0)
+
+
+async def test_each_failed_save_renews_the_fence() -> None:
+    worker = Worker()
+    for fence in 1, 1, 11:
+        await cancel_during_save(worker, Task("a", fence))
+    for fence in 1, 11, 21, 31:
+        await worker.call(Task("a", fence))
+    failures = [f"{hook} a{fence}" for fence in (1, 11, 21) for hook in ("load", "save", "close")]
+    assert worker.events == [*failures, "load a31"]
+
+
+async def test_all_instances_are_rescued_although_only_100_are_saved_at_once() -> None:
+    worker, may_end = Worker(), asyncio.Event()
+    keys = [f"{number}-" for number in range(250)]
+    for key in keys:
+        await worker.call(Task(key, 1))
+    worker.events.clear()
+    worker.while_saving = may_end.wait
+    rescues = worker.instances.start_rescues()
+    for _ in range(10):
+        await asyncio.sleep(0)
+    assert (len(worker.events), worker.instances.start_rescues()) == (100, rescues)
+    may_end.set()
+    await asyncio.wait(rescues)
+    assert sorted(worker.events) == sorted(f"save {key}1" for key in keys)
+    assert worker.instances.has_nothing_to_lose

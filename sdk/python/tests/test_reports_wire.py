@@ -184,3 +184,26 @@ async def test_listener_thread_ends_with_the_connection(settings: Settings, is_o
     with pytest.raises(RpcError, match="the client has stopped"):
         await listening
     await wait_until(lambda: not reader.is_alive())
+
+
+async def test_question_about_many_keys_is_split(settings: Settings, monkeypatch: pytest.MonkeyPatch) -> None:
+    link, asked = Link(settings), []
+
+    async def call(name: str, patience: float, keys: list[dict[str, Any]]) -> Message:
+        asked.append(keys)
+        return rpc(name).response(keys=[keys[0], keys[-1]])
+
+    monkeypatch.setattr(link, "call", call)
+    fences = {f"k{number}": number + 1 for number in range(2002)}
+    assert await link.find_stale("ns_room", fences) == ["k0", "k999", "k1000", "k1999", "k2000", "k2001"]
+    assert [len(keys) for keys in asked] == [1000, 1000, 2]
+    assert [tuple(one.values()) for keys in asked for one in keys] == [("ns_room", *item) for item in fences.items()]
+
+
+def test_repeated_assignment_is_recognized_after_many_others(settings: Settings) -> None:
+    link = Link(settings)
+    actions = [action(str(number)) for number in range(25_000)]
+    for number, one in enumerate(actions):
+        assert link._is_new(one) and not link._is_new(actions[max(0, number - 9999)])
+    for change in {"retry_count": 1}, {"job_run_id": "restored"}:
+        assert link._is_new(rpc("Listen").response(task_run_external_id="24999", **change))

@@ -14,7 +14,7 @@ from zoneinfo import ZoneInfo
 
 import limpet
 import pytest
-from limpet._key_state import APPEND, REMOVE, SET, Commit, KeyState
+from limpet._key_state import APPEND, REMOVE, SET, Commit, KeyState, Timer
 from limpet._state_type import StateType
 from limpet.testing import FakeCluster
 from pydantic import BaseModel, Field, SecretStr, model_validator
@@ -331,6 +331,24 @@ async def test_delay_of_a_timer_can_have_a_fraction(delay: str) -> None:
         assert not await lines()
         await cluster.advance("1ms")
         assert await lines() == ["a"]
+
+
+@pytest.mark.parametrize(
+    ("after", "milliseconds"),
+    [
+        (timedelta(), 0),
+        (timedelta(microseconds=1), 1),
+        (timedelta(seconds=1, microseconds=1), 1001),
+        (timedelta(days=3), 259_200_000),
+        (timedelta(days=3650), 315_360_000_000),
+    ],
+    ids=str,
+)
+def test_delay_of_a_timer_is_rounded_up_to_milliseconds(after: timedelta, milliseconds: int) -> None:
+    date = datetime(2030, 1, 1, tzinfo=UTC)
+    timers: Any = {"after": Timer(after, "run"), "at": Timer(date + after, "run")}
+    sent = Commit("", "", False, [], timers, None).as_message()["timers"]
+    assert [sent[0]["after_ms"], sent[1]["at_unix_ms"] - 1_893_456_000_000] == [milliseconds] * 2
 
 
 async def test_keep_counts_from_the_last_call_and_waits_for_timers() -> None:

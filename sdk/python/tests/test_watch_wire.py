@@ -5,6 +5,7 @@ import itertools
 import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from types import SimpleNamespace
 from typing import Any
 
 import grpc
@@ -33,18 +34,22 @@ def event(number: int, value: str = "null") -> dict[str, Any]:
 
 
 class Node:
-    """Each stream plays the next script. A script has items and status codes, and then stays silent."""
+    """Each stream plays the next script. It has items, lists of items and status codes, and then stays silent."""
 
     def __init__(self) -> None:
         self.scripts: Iterator[Any] = iter(())
-        self.cursors: list[str] = []
+        self.requests: list[Any] = []
         self.sent = self.closed = 0
+
+    @property
+    def cursors(self) -> list[str]:
+        return [request.after for request in self.requests]
 
     def play(self, *scripts: Any) -> None:
         self.scripts = iter(scripts)
 
     def watch(self, request: bytes, context: Any) -> Iterator[bytes]:
-        self.cursors.append(rpc("WatchKey").request.FromString(request).after)
+        self.requests.append(rpc("WatchKey").request.FromString(request))
         context.add_callback((has_ended := threading.Event()).set)
         try:
             for step in next(self.scripts):
@@ -52,7 +57,7 @@ class Node:
                     return
                 if isinstance(step, grpc.StatusCode):
                     context.abort(step, "as scripted")
-                yield rpc("WatchKey").response(items=[step]).SerializeToString()
+                yield rpc("WatchKey").response(items=step if isinstance(step, list) else [step]).SerializeToString()
                 self.sent += 1
             has_ended.wait()
         finally:
@@ -94,6 +99,66 @@ async def test_reconnect_continues_at_the_cursor_and_ends_the_open_calls(node: N
             Update("event", cursor="p.6"),
         ]
     assert node.cursors == ["", "", "p.4", "p.5"]
+
+
+@pytest.mark.parametrize("code", ["OK", "UNAVAILABLE", "RESOURCE_EXHAUSTED"])
+async def test_each_reconnect_ends_only_the_calls_that_are_open_then(node: Node, code: str) -> None:
+    def item(kind: int, run_id: str, **fields: Any) -> dict[str, Any]:
+        return {"kind": kind, "run_id": run_id, "method": f"of-{run_id}", **fields}
+
+    call, chunk, end, fault = 4, 5, 6, grpc.StatusCode[code]
+    node.play(
+        [[start(1), item(call, "a"), item(call, "b"), item(call, "a"), item(call, "c")], fault],
+        [fault],
+        [[start(1), item(call, "b"), item(call, "c"), event(2), event(3), item(end, "c", status="FAILED")], fault],
+        [[start(3), {"kind": 3, "cursor": "q.0"}, {"kind": 99}], [], fault],
+        [[start(0) | {"cursor": "q.0"}, item(call, "d"), item(chunk, "d", text="x", missing=2)], fault],
+        [start(0), event(9)],
+    )
+
+    def of_call(kind: Any, run_ids: str, **fields: Any) -> list[Update]:
+        return [Update(kind, run_id=run_id, method=f"of-{run_id}", **fields) for run_id in run_ids]
+
+    want = [
+        *of_call("call", "abac"),
+        *of_call("end", "abc"),
+        *of_call("call", "bc"),
+        *(Update("event", cursor=cursor) for cursor in ("p.2", "p.3")),
+        *of_call("end", "c", status="FAILED"),
+        *of_call("end", "b"),
+        Update("reset", cursor="q.0"),
+        *of_call("call", "d"),
+        *of_call("chunk", "d", text="x", missing=2),
+        *of_call("end", "d"),
+        Update("event", cursor="p.9"),
+    ]
+    async with limpet.watch(Room, "k", after="p.0", calls=True) as updates:
+        assert [await anext(updates) for _ in want] == want
+    assert node.cursors == ["p.0", "p.1", "p.1", "p.3", "q.0", "q.0"]
+    assert {(one.space, one.key, one.with_calls) for one in node.requests} == {("room", "k", True)}
+
+
+async def test_each_outage_gets_the_whole_patience(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Each stream that works lasts for an hour, and a limit refuses the next stream."""
+    clock, full = SimpleNamespace(now=0.0), grpc.StatusCode.RESOURCE_EXHAUSTED
+    monkeypatch.setattr(watcher, "time", SimpleNamespace(monotonic=lambda: clock.now))
+
+    def script(number: int) -> Iterator[Any]:
+        clock.now += 3600
+        yield from [start(number), event(number + 1), full]
+
+    node.play(script(0), [full], script(1), [full], script(2))
+    async with limpet.watch(Room, "k") as updates:
+        assert [(await anext(updates)).cursor for _ in range(3)] == ["p.1", "p.2", "p.3"]
+
+
+def test_blocking_watcher_sends_its_options(node: Node) -> None:
+    node.play([start(7)], [start(7)])
+    with limpet.blocking.watch(Room, 17, after="p.7", calls=True), limpet.blocking.watch(Room, "k"):
+        assert [(one.key, one.after, one.with_calls) for one in node.requests] == [
+            ("17", "p.7", True),
+            ("k", "", False),
+        ]
 
 
 async def test_silent_stream_is_replaced(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:

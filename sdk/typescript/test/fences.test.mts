@@ -11,7 +11,7 @@ function setUp(findStale: FindStale = async () => []) {
   const steps: string[] = [];
   const logged: string[] = [];
   const gate = new Gate();
-  const store = { isDown: false };
+  const store: { isDown: boolean; answered?: Promise<void> } = { isDown: false };
   class Room extends Stateful {
     override load() {
       steps.push(`load ${this.key}${this.fence}`);
@@ -19,6 +19,7 @@ function setUp(findStale: FindStale = async () => []) {
     override save() {
       steps.push(`save ${this.key}${this.fence}`);
       if (store.isDown) throw new Error('down');
+      return store.answered;
     }
     override close() {
       steps.push(`close ${this.key}${this.fence}`);
@@ -165,4 +166,27 @@ test('a rescued instance stays, and is saved again after a call', async () => {
   }
   await instances.closeAll();
   assert.deepEqual([steps, instances.unsaved], [['load a1', 'save a1', 'save a1', 'close a1'], 0]);
+});
+
+test('each failed save renews the fence', async () => {
+  const { steps, store, call, commit } = setUp();
+  store.isDown = true;
+  for (const fence of [1, 1, 11]) await assert.rejects(commit('a', fence), /down/);
+  for (const fence of [1, 11, 21, 31]) await call('a', fence);
+  const failures = [1, 11, 21].flatMap((fence) => ['load', 'save', 'close'].map((hook) => `${hook} a${fence}`));
+  assert.deepEqual(steps, [...failures, 'load a31']);
+});
+
+test('all instances are rescued, although only 100 are saved at once', async () => {
+  const { steps, gate, store, instances, call } = setUp();
+  const keys = Array.from({ length: 250 }, (_, number) => `${number}-`);
+  for (const key of keys) await call(key, 1);
+  steps.length = 0;
+  store.answered = gate.opened;
+  const rescues = instances.startRescues();
+  await settle();
+  assert.deepEqual([steps.length, instances.startRescues()], [100, rescues]);
+  gate.open();
+  await Promise.all(rescues);
+  assert.deepEqual([steps.sort(), instances.hasNothingToLose], [keys.map((key) => `save ${key}1`).sort(), true]);
 });

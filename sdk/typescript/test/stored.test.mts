@@ -347,6 +347,42 @@ for (const option of [{}, z.object({ list: z.any().default([]) })]) {
   });
 }
 
+for (const [kind, create] of Object.entries({
+  Buffer: (byte: number) => Buffer.from([byte]),
+  Uint8Array: (byte: number) => new Uint8Array([byte]),
+  'plain array': (byte: number) => [byte],
+  'plain object': (byte: number) => ({ 0: byte }),
+})) {
+  for (const [place, wrap, find] of [
+    ['a field', (value: unknown) => value, (field: Loose) => field],
+    ['a member', (value: unknown) => ({ a: { b: value } }), (field: Loose) => field.a.b],
+    ['the first item', (value: unknown) => [value, 0], (field: Loose) => field[0]],
+    ['an appended item', (value: unknown) => [0, value], (field: Loose) => field[1]],
+  ] as const) {
+    test(`each change of a ${kind} in ${place} is stored or rolled back`, async (t) => {
+      const { chats, cluster, run, failureOf } = setUp(
+        t,
+        z.object({ lines: z.any().default([]), loose: z.any().default([0]) }),
+      );
+      const assertByte = async (byte: number) => {
+        const want = wrap(create(byte));
+        assert.deepEqual(((await chats.readState('k')) as Loose).loose, want);
+        await run((c) => assert.deepEqual(c.state.loose, want));
+      };
+      await run((c) => c.say('stores the defaults'));
+      await run((c) => Object.assign(c.state, { loose: wrap(create(0)) }));
+      for (const byte of [1, 2, 3, 4]) {
+        if (byte === 3) cluster.killWorker();
+        await run((c) => find(c.state.loose)[0]++);
+        await assertByte(byte);
+        await failureOf((c) => [find(c.state.loose)[0]++, fail()]);
+        await assertByte(byte);
+      }
+      assert.deepEqual(cluster.errors, []);
+    });
+  }
+}
+
 test('a call that appends to a list encodes and parses none of its old items', (t) => {
   const Line = z.object({ role: z.string(), text: z.string() });
   for (const option of [{ lines: [] }, z.object({ lines: z.array(Line).max(3).default([]) })]) {

@@ -1,20 +1,29 @@
-// These tests play the node, so that they decide what a watcher receives, and when its stream breaks.
+// These tests play the node, so that they decide what a watcher or caller receives, and when its stream breaks.
 import assert from 'node:assert/strict';
 import { on, once } from 'node:events';
 import { createServer, type Http2Session, type ServerHttp2Stream } from 'node:http2';
 import type { AddressInfo } from 'node:net';
-import { buffer } from 'node:stream/consumers';
 import { type TestContext, test } from 'node:test';
 import { App, Stored, type WatchOptions } from 'limpet';
 import { readVariables } from '../dist/settings.js';
 import { Target } from '../dist/target.js';
 import { itemKinds } from '../dist/watch.js';
-import { withPrefix } from '../dist/wire/connection.js';
+import { type Name, withPrefix } from '../dist/wire/connection.js';
 import { methods, type WatchItem, type WatchKeyRequest } from '../dist/wire/generated.js';
 import { decode, encode } from '../dist/wire/protobuf.js';
 import { take, takeValues, waitFor } from './support.mjs';
 
 const codes = { ok: 0, invalid: 3, notFound: 5, denied: 7, exhausted: 8, unfit: 9, unimplemented: 12, unavailable: 14 };
+
+const played: Name[] = [
+  'WatchKey',
+  'CreateTicket',
+  'ListStates',
+  'GetCall',
+  'SubscribeToWorkflowRuns',
+  'SubscribeToWorkflowEvents',
+];
+const runId = '00000000-0000-0000-0000-000000000001';
 
 const start = (index: number) => ({ kind: itemKinds.start, cursor: `c.${index}` });
 const event = (index: number, value = String(index)) => ({ kind: itemKinds.event, cursor: `c.${index}`, value });
@@ -36,6 +45,11 @@ class MockCall {
     return new Promise((resolve) => this.stream.write(withPrefix(encode('WatchKeyResponse', { items })), resolve));
   }
 
+  /** reply sends responses of another method than WatchKey. */
+  reply(name: Name, ...responses: object[]): void {
+    for (const response of responses) this.stream.write(withPrefix(encode(methods[name][2], response)));
+  }
+
   end(code: number): void {
     this.stream.once('wantTrailers', () => this.stream.sendTrailers({ 'grpc-status': code, 'grpc-message': 'no' }));
     this.stream.end();
@@ -53,9 +67,9 @@ async function setUp(t: TestContext) {
   server.on('session', (session) => sessions.push(session.on('error', () => {})));
   server.on('stream', async (stream, { ':path': path }) => {
     stream.on('error', () => {});
-    const method = [methods.WatchKey, methods.CreateTicket].find(([known]) => known === path);
+    const method = played.map((name) => methods[name]).find(([known]) => known === path);
     if (!method) return stream.respond({ ':status': 404 }, { endStream: true });
-    const data = await buffer(stream.iterator({ destroyOnReturn: false }));
+    const data: Buffer = await new Promise((resolve) => stream.once('data', resolve)); // all requests are small
     server.emit('call', new MockCall(stream, decode(method[1], data.subarray(5))));
   });
   await once(server.listen(0, '127.0.0.1'), 'listening');
@@ -82,11 +96,16 @@ async function setUp(t: TestContext) {
     t.after(() => updates.close());
     return { updates, call };
   };
+  const attach = async () => {
+    const attaching = rooms.key('k').sayHello.attach(runId);
+    (await nextCall()).reply('GetCall', { workflow: 'ns_room.sayhello', key: 'k' });
+    return attaching;
+  };
   t.after(() => {
     for (const session of sessions) session.destroy();
     server.close();
   });
-  return { server, rooms, nextCall, open };
+  return { server, rooms, nextCall, open, attach };
 }
 
 /** fakeLongTimers returns a function that moves the clock of new timers with 40 s or more. Shorter timers stay real. */
@@ -171,6 +190,53 @@ test('a reconnect ends the open calls without a status', async (t) => {
     { kind: 'end', runId: 'b', method: 'm', status: '' },
     { kind: 'call', runId: 'b', method: 'm' },
   ]);
+});
+
+test('each reconnect ends only the calls that are open then', async (t) => {
+  const { nextCall, open } = await setUp(t);
+  const items = (kind: 'call' | 'end', runIds: string, status = '') =>
+    [...runIds].map((runId) => ({ kind: itemKinds[kind], runId, method: `of-${runId}`, status }));
+  let { updates, call } = await open({ calls: true });
+  const streams: [items: Partial<WatchItem>[], want: string, after: string][] = [
+    [items('call', 'abac'), 'call a,call b,call a,call c', 'c.0'],
+    [[], '', 'c.0'],
+    [
+      [start(0), ...items('call', 'bc'), event(1), event(2), ...items('end', 'c', 'FAILED')],
+      'end a,end b,end c,call b,call c,event,event,end c FAILED',
+      'c.2',
+    ],
+    [[start(2), { kind: itemKinds.reset, cursor: 'c.7' }], 'end b,reset', 'c.7'],
+    [[start(8), ...items('call', 'd')], 'call d', 'c.8'],
+    [[start(8), event(9)], 'end d,event', 'c.9'],
+  ];
+  for (const [sent, want, after] of streams) {
+    if (sent.length > 0) void call.send(...sent);
+    const got = (await take(updates, want ? want.split(',').length : 0)).map((update) => {
+      if (!('runId' in update)) return update.kind;
+      assert.equal(update.method, `of-${update.runId}`);
+      return `${update.kind} ${update.runId} ${'status' in update ? update.status : ''}`.trim();
+    });
+    assert.equal(got.join(), want);
+    call.end(after === 'c.0' ? codes.exhausted : codes.unavailable);
+    call = await nextCall();
+    assert.deepEqual(call.request, { space: 'ns_room', key: 'k', after, withCalls: true });
+  }
+});
+
+test('short outages of a watcher do not add up', async (t) => {
+  const { server, open } = await setUp(t);
+  const { updates, call } = await open();
+  const now = performance.now.bind(performance);
+  let skippedMs = 0;
+  t.mock.method(performance, 'now', () => now() + skippedMs);
+  server.on('call', (call: MockCall) => {
+    const index = Number(call.request.after.slice(2));
+    skippedMs += 15_000;
+    void call.send(start(index), event(index + 1));
+    call.end(codes.exhausted);
+  });
+  call.end(codes.exhausted);
+  assert.deepEqual(await takeValues(updates, 10), [1, 2, 3, 4, 5, 6, 7, 8, 9, 10]);
 });
 
 test('a stream is replaced after 45 s without a response, and an empty response counts', async (t) => {
@@ -328,3 +394,66 @@ test('createTicket sends its options, and reports a refusal', async (t) => {
   void nextCall().then((call) => call.end(codes.unfit));
   await assert.rejects(rooms.createTicket('k', { user: 'ada', watch: true }), { name: 'ClusterError', status: 409 });
 });
+
+test('listKeys goes on after a short page', async (t) => {
+  const { rooms, nextCall } = await setUp(t);
+  type Page = [after: string, limit: number, keys: string, next: string];
+  const page = (...fields: Page) => fields;
+  for (const pages of [
+    [page('0', 5, 'abcde', 'e')],
+    [page('0', 5, 'ab', '')],
+    [page('0', 5, 'ab', 'b'), page('b', 3, 'cde', 'e')],
+    [page('0', 5, 'a', 'a'), page('a', 4, 'bc', 'c'), page('c', 2, 'd', '')],
+    [page('0', 5, 'a', 'a'), page('a', 4, 'bcd', 'd'), page('d', 1, 'e', 'e')],
+  ]) {
+    const listing = rooms.listKeys({ prefix: 'p', after: '0', limit: 5 });
+    for (const [after, limit, keys, next] of pages) {
+      const call = await Promise.race([nextCall(), listing.then((keys) => assert.fail(`the list ends with ${keys}`))]);
+      assert.deepEqual(call.request, { ...call.request, space: 'ns_room', prefix: 'p', after, limit });
+      call.reply('ListStates', { keys: [...keys].map((key) => ({ key })), next });
+    }
+    assert.deepEqual(await listing, [...pages.map(([, , keys]) => keys).join('')]);
+  }
+});
+
+test('a completed call without a result is recognized after failed tries', async (t) => {
+  const { server, attach } = await setUp(t);
+  const call = await attach();
+  let failedTries = 0;
+  server.on('call', (asked: MockCall) => {
+    if ('workflowRunId' in asked.request) {
+      asked.reply('SubscribeToWorkflowRuns', { workflowRunId: runId, results: [{ error: 'gone' }] });
+    } else if (++failedTries <= 2) asked.end(codes.unavailable);
+    else asked.reply('GetCall', { status: 'COMPLETED', code: 'limpet.not_recorded', error: 'gone' });
+  });
+  await assert.rejects(call.result(), { status: 'COMPLETED', code: 'limpet.not_recorded', hasCompleted: true });
+});
+
+/** chunks returns an event for each character. A dot stands for a lost chunk. */
+function chunks(retryCount: number, ...texts: string[]): object[] {
+  const events = texts.flatMap((text) => [...text].map((eventPayload, eventIndex) => ({ eventPayload, eventIndex })));
+  return events.filter(({ eventPayload }) => eventPayload !== '.').map((one) => ({ ...one, eventType: 6, retryCount }));
+}
+
+for (const [second, third, want] of [
+  [chunks(0, 'abc'), chunks(0, 'abcd'), 'abcd'],
+  [chunks(0, 'a'), chunks(0, 'abc'), 'abc'],
+  [chunks(0, 'ab.d'), chunks(0, 'ab.d..g'), 'ab.d..g'],
+  [chunks(1, 'ab', 'x'), chunks(1, 'ab', 'xy'), 'ab|xy'],
+  [chunks(1, 'ab', 'x'), chunks(2, 'ab', 'xy', '.z'), 'ab|x|.z'],
+] as const) {
+  test(`the text ${want} arrives once after two reconnects`, async (t) => {
+    const { server, attach } = await setUp(t);
+    const call = await attach();
+    const streams = [chunks(0, 'ab'), second, [...third, { hangup: true }]];
+    server.on('call', (asked: MockCall) => {
+      const events = streams.shift();
+      if (!events) return asked.reply('SubscribeToWorkflowRuns', { workflowRunId: runId, results: [{ output: '{}' }] });
+      asked.reply('SubscribeToWorkflowEvents', ...events);
+      asked.end(streams.length > 0 ? codes.unavailable : codes.ok);
+    });
+    let got = '';
+    for await (const { restart, missing = 0, text } of call) got += restart ? '|' : '.'.repeat(missing) + text;
+    assert.equal(got, want);
+  });
+}

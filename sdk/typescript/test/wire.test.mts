@@ -8,6 +8,7 @@ import { fileURLToPath } from 'node:url';
 import { AssignedAction, StepActionEvent } from '@hatchet-dev/typescript-sdk/protoc/dispatcher/index.js';
 import { readVariables } from '../dist/settings.js';
 import { Connection } from '../dist/wire/connection.js';
+import { Link } from '../dist/wire/link.js';
 import { decode, encode } from '../dist/wire/protobuf.js';
 
 test("the protobuf encoding agrees with that of the SDK's generated code", () => {
@@ -70,4 +71,21 @@ test('a wrong variable is refused with its name', () => {
   assert.throws(() => readVariables({ ...own, LIMPET_URL: 'node:8888' }), /LIMPET_URL is .node:8888.: must begin/);
   assert.throws(() => readVariables({ ...own, LIMPET_ADDR: 'node:99999' }), /must be host:port/);
   assert.throws(() => readVariables({ ...own, LIMPET_TLS: 'perhaps' }), /must be true or false/);
+});
+
+test('a question about many keys is split', async (t) => {
+  const link = new Link(readVariables(own), console);
+  const asked: unknown[][] = [];
+  t.mock.method(link.nodes, 'call', async (_name: string, { keys }: { keys: unknown[] }) => {
+    asked.push(keys);
+    return { keys: [keys[0], keys.at(-1)] };
+  });
+  const keys = Array.from({ length: 2002 }, (_, number) => ({
+    space: 'ns_room',
+    key: `k${number}`,
+    fence: number + 1,
+  }));
+  const stale = await link.findStale('ns_room', keys);
+  assert.equal(stale.map(({ key }) => key).join(), 'k0,k999,k1000,k1999,k2000,k2001');
+  assert.deepEqual(asked, [keys.slice(0, 1000), keys.slice(1000, 2000), keys.slice(2000)]);
 });
