@@ -39,15 +39,16 @@ def stored_data(bed, key):
 
 def after_commit(data, duration):
     """Returns the approximate Unix time at a duration after the latest commit. `data` is from `stored_data`."""
-    return close_to(datetime.fromisoformat(data["updated"]) + duration)
+    return close_to(to_seconds(data["updated"]) + duration.total_seconds())
 
 
 def to_seconds(date):
     return datetime.fromisoformat(date).timestamp()
 
 
-def close_to(date):
-    return pytest.approx(date.timestamp(), rel=0, abs=0.0025)  # the cluster rounds each date to milliseconds
+def close_to(seconds, tolerance=0.0025):
+    """The default allows for the cluster's rounding of each date to milliseconds."""
+    return pytest.approx(seconds, rel=0, abs=tolerance)
 
 
 def wait_for_lines(caller, key, count):
@@ -213,14 +214,16 @@ DELAYS = {
 
 
 def test_timers_and_keep_reach_the_cluster_with_their_times(bed, one_caller, key):
-    date = (datetime.now(UTC) + timedelta(days=40)).replace(microsecond=123_000)
+    date = (datetime.now(UTC) + timedelta(days=40)).replace(microsecond=0)
     zones = {"utc": UTC, "east": timezone(timedelta(hours=5, minutes=30))}
     steps = [timer(key, delay, delay, add(delay)) for delay in DELAYS]
     for name, zone in zones.items():
         steps.append(step("timer-at", f"{name} {date.astimezone(zone).isoformat()}", key.request("run", add(name))))
     one_caller.lines(key, "run", *steps)
     first = stored_data(bed, key)
-    want = {name: after_commit(first, delay) for name, delay in DELAYS.items()} | dict.fromkeys(zones, close_to(date))
+    want = {name: after_commit(first, delay) for name, delay in DELAYS.items()}
+    # A pause of the node moves all dates, so only the differences within one answer are exact.
+    want |= dict.fromkeys(zones, close_to(date.timestamp(), tolerance=300))
     assert {one["name"]: to_seconds(one["due"]) for one in first["timers"]} == want
     assert all((one["method"], one["argument"]) == ("run", [add(one["name"])]) for one in first["timers"])
     assert to_seconds(first["expires"]) == after_commit(first, timedelta(days=30))
@@ -235,8 +238,9 @@ def test_timers_and_keep_reach_the_cluster_with_their_times(bed, one_caller, key
     assert [to_seconds(timers[name]) for name in ("3d", "20m")] == [after_commit(second, timedelta(days=2))] * 2
     assert to_seconds(second["expires"]) == after_commit(second, timedelta(days=30))
     one_caller.lines(key, "run", add("2"))
-    third = stored_data(bed, key)
-    assert {one["name"]: one["due"] for one in third["timers"]} == timers
+    third = {one["name"]: to_seconds(one["due"]) for one in stored_data(bed, key)["timers"]}
+    pause = third["3650d"] - to_seconds(timers["3650d"])
+    assert third == {name: close_to(to_seconds(due) + pause) for name, due in timers.items()}
 
 
 def test_timers_that_are_due_together_start_in_the_order_of_the_method(one_caller, key):

@@ -1,14 +1,18 @@
 """Classes in real clusters. Each test uses its own keys."""
 
 import asyncio
+import itertools
 import json
 import socket
 import sys
+import time
 from collections.abc import Iterator
+from types import SimpleNamespace
 
 import limpet
 import pytest
 import service
+from limpet import _worker
 from limpet.testing import DevCluster, WorkerProcess
 from service import Board, Desk, Notes, app, path, wait_for_file
 
@@ -90,6 +94,33 @@ class TestOneWorker:
         failure = await durable.aio_run({"key": "tasks", "line": 3})
         assert (failure["code"], failure["error"].count("\n")) == ("limpet.bad_argument", 0)
         assert "input is 3" in failure["error"]
+
+
+async def test_fenced_key_is_saved_in_the_last_third_of_a_hand_over(
+    limpet_cluster: DevCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A long call has the only slot, so no free run can start."""
+    own, has_started, was_saved = limpet.App(), asyncio.Event(), asyncio.Event()
+
+    @own.stateful(fenced=True)
+    class Rescued(limpet.Stateful):
+        async def save(self) -> None:
+            was_saved.set()
+
+        async def visit(self, waits: bool) -> None:
+            if waits:
+                has_started.set()
+                await was_saved.wait()
+
+    with limpet_cluster.connect(own):
+        async with own.worker("rescuer", slots=1, drain_timeout="3h"):
+            await Rescued.key("idle").visit(False)
+            long = await limpet.start(Rescued.key("busy").visit, True)
+            await has_started.wait()
+            # The stop reads the clock first for its deadline, so two of its three hours are over at once.
+            offsets = itertools.chain([-2 * 3600], itertools.repeat(0))
+            monkeypatch.setattr(_worker, "time", SimpleNamespace(monotonic=lambda: time.monotonic() + next(offsets)))
+        assert await long.result() is None
 
 
 def test_ports_stay_reserved(limpet_cluster: DevCluster) -> None:

@@ -599,3 +599,29 @@ def test_only_new_options_need_new_nodes() -> None:
     assert (one.shared_methods, one.at_most_once_methods) == (["peek"], ["once"])
     assert (other.shared_methods, other.at_most_once_methods) == ([], ["book", "pay"])
     assert (one.space, one.version, one.never_evicts, one.keeps_until_idle) == ("b", 7, True, True)
+
+
+def test_options_of_a_method_are_registered() -> None:
+    @limpet.App().stateful(record=False)
+    class Vault(limpet.Stored):
+        @limpet.method(retries=4, timeout="1d1s", backoff="1d", start_timeout="1d3s")
+        async def slow(self) -> None: ...
+
+        async def plain(self) -> None: ...
+
+    cls = declaration_of(Vault).cls
+    for name, want in {"slow": (4, "86401s", 2, 86400, "86403s"), "plain": (0, "60s", 0, 0, "")}.items():
+        workflow = _definitions.method_workflow("s", cls.methods[name])
+        request = rpc("PutClassWorkflow").request.FromString(
+            _definitions.register(cls, workflow, cls.methods[name])[0].request
+        )
+        [task] = rpc("PutWorkflow").request.FromString(request.workflow).tasks
+        assert (
+            task.retries,
+            task.timeout,
+            task.backoff_factor,
+            task.backoff_max_seconds,
+            task.schedule_timeout,
+        ) == want
+        assert not task.HasField("max_reassignments_allowed")
+        assert (request.options.stored, request.options.unrecorded, request.options.shared) == (True, True, False)

@@ -4,10 +4,14 @@ import asyncio
 import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from datetime import timedelta
+from types import SimpleNamespace
 from typing import Any
 
 import grpc
 import pytest
+from limpet import RetryAfterError
+from limpet._executor import Attempt, Executor
 from limpet._settings import Settings
 from limpet._wire import assignment, generated
 from limpet._wire.assignment import Assignment, DelayedStarts
@@ -207,3 +211,23 @@ def test_repeated_assignment_is_recognized_after_many_others(settings: Settings)
         assert link._is_new(one) and not link._is_new(actions[max(0, number - 9999)])
     for change in {"retry_count": 1}, {"job_run_id": "restored"}:
         assert link._is_new(rpc("Listen").response(task_run_external_id="24999", **change))
+
+
+def new_attempt(link: Any, **members: Any) -> Attempt:
+    assignment: Any = SimpleNamespace(action=action("a"), times=None, **members)
+    return Attempt(SimpleNamespace(link=link), assignment, SimpleNamespace(retries=0, workflow="room.say"))
+
+
+async def test_loaded_state_replaces_the_version_and_the_cursor_of_the_assignment() -> None:
+    attempt = new_attempt(SimpleNamespace(load_state=lambda _: asyncio.sleep(0, ("new", "loaded.7", {"a": b"1"}))))
+    attempt.stored_version, attempt.cursor = "old", "assigned.3"
+    assert await attempt.load_state() == ("new", {"a": b"1"})
+    assert (attempt.stored_version, attempt.cursor) == ("new", "loaded.7")
+
+
+@pytest.mark.parametrize(("after", "milliseconds"), [(timedelta(days=1, seconds=1.5), 86_401_500), (timedelta(-1), 0)])
+async def test_delay_of_a_retry_is_reported(settings: Settings, after: timedelta, milliseconds: int) -> None:
+    reported = {}
+    attempt = new_attempt(None, finish=lambda kind, _, **fields: reported.update(fields, kind=kind))
+    Executor(Link(settings), {}, object)._report_failure(attempt, RetryAfterError(after=after))
+    assert reported == {"kind": FAILED, "should_not_retry": False, "retry_after_ms": milliseconds}

@@ -404,6 +404,32 @@ describe('with a cluster', { concurrency: 4, timeout: 200_000 }, () => {
     assert.deepEqual(await takeValues(later, 1), [null]);
   });
 
+  test('a fenced key is saved in the last third of a hand-over, although no free run gets a slot', async (t) => {
+    const [started, mayEnd] = [new Gate(), new Gate()];
+    const saved: string[] = [];
+    class Room extends Stateful {
+      override save() {
+        saved.push(this.key);
+      }
+      async visit(waits: boolean) {
+        if (waits) await Promise.all([started.open(), mayEnd.opened]);
+      }
+    }
+    const app = newApp();
+    const rooms = app.stateful(Room, { fenced: true, methods: { visit: { timeout: '1h' } } });
+    const worker = await startWorker(t, app, { slots: 1, drainTimeout: '3h' });
+    await rooms.key('idle').visit(false);
+    const long = await rooms.key('busy').visit.start(true);
+    await started.opened;
+    // The stop reads the clock first for its deadline, so two of its three hours are over at once.
+    const twoHoursAgo = performance.now() - 2 * 3_600_000;
+    t.mock.method(performance, 'now', () => twoHoursAgo, { times: 1 });
+    const stopping = worker.stop();
+    await waitFor('the save', () => saved.length > 0).finally(mayEnd.open);
+    assert.deepEqual([saved[0], await long.result()], ['idle', null]);
+    await stopping;
+  });
+
   test('a worker refuses wrong options', () => {
     const app = newApp();
     assert.throws(() => app.worker('w'), /no classes/);

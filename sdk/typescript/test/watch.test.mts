@@ -170,6 +170,7 @@ test('a call has the cursor of its assignment, unless it loads the state', async
   assert.deepEqual(await ring('first.0'), { output: 'first.1' });
   assert.deepEqual(await ring('second.0'), { output: 'second.1' });
   assert.deepEqual(await ring('second.1', 'v'), { output: 'loaded.8' });
+  assert.deepEqual(await ring('outdated.3', 'older'), { output: 'loaded.8' }); // the instance has the loaded version
   await assert.rejects(ring('', 'v'), /no cursor/);
 });
 

@@ -6,10 +6,14 @@ import type { AddressInfo } from 'node:net';
 import { test } from 'node:test';
 import { fileURLToPath } from 'node:url';
 import { AssignedAction, StepActionEvent } from '@hatchet-dev/typescript-sdk/protoc/dispatcher/index.js';
+import { Stored } from 'limpet';
+import { define } from '../dist/definition.js';
 import { readVariables } from '../dist/settings.js';
 import { Connection } from '../dist/wire/connection.js';
+import type { CreateWorkflowVersionRequest } from '../dist/wire/generated.js';
 import { Link } from '../dist/wire/link.js';
 import { decode, encode } from '../dist/wire/protobuf.js';
+import { registrationOf } from '../dist/workflows.js';
 
 test("the protobuf encoding agrees with that of the SDK's generated code", () => {
   for (const retryCount of [0, 127, 128, 2 ** 31 - 1, -1]) {
@@ -88,4 +92,28 @@ test('a question about many keys is split', async (t) => {
   const stale = await link.findStale('ns_room', keys);
   assert.equal(stale.map(({ key }) => key).join(), 'k0,k999,k1000,k1999,k2000,k2001');
   assert.deepEqual(asked, [keys.slice(0, 1000), keys.slice(1000, 2000), keys.slice(2000)]);
+});
+
+test('the options of a method are registered', () => {
+  class Vault extends Stored<object> {
+    slow() {}
+    once() {}
+    plain() {}
+  }
+  const slow = { retries: 4, timeout: '1d1s', backoff: '1d', startTimeout: '1d3s' };
+  const definition = define(Vault, { state: {}, record: false, methods: { slow, once: { atMostOnce: true } } });
+  const registered = definition.methods.map((method) => {
+    const [name, request] = registrationOf('s', definition, method);
+    assert.ok(name === 'PutClassWorkflow');
+    assert.deepEqual(request.options, { stored: true, unrecorded: true, shared: false });
+    const { tasks } = decode<CreateWorkflowVersionRequest>('CreateWorkflowVersionRequest', request.workflow as Buffer);
+    const task = tasks[0] ?? assert.fail();
+    const { retries, timeout, backoffFactor, backoffMaxSeconds, scheduleTimeout, maxReassignmentsAllowed } = task;
+    return [retries, timeout, backoffFactor, backoffMaxSeconds, scheduleTimeout, maxReassignmentsAllowed];
+  });
+  assert.deepEqual(registered, [
+    [4, '86401s', 2, 86400, '86403s', undefined],
+    [0, '60s', undefined, undefined, undefined, 0],
+    [0, '60s', undefined, undefined, undefined, undefined],
+  ]);
 });
