@@ -25,7 +25,7 @@ out=$source/.records interfaces=cmd/limpet/testdata/released/$version
 git archive "$commit" | tar -x -C "$source"
 rm -rf "$source/tests/record"
 git ls-files --cached --others --exclude-standard tests/record 'cmd/limpet/released*_test.go' cmd/limpet/testdata/released \
-	transport/handbook/released_test.go | tar -c -T - | tar -x -C "$source"
+	transport/handbook/released_test.go sdk/python/tests/test_released.py | tar -c -T - | tar -x -C "$source"
 mkdir -p "$out/$interfaces" "$out/transport/handbook/testdata" "$out/sdk/python/tests/released"
 
 cd "$source"
