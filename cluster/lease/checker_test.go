@@ -297,15 +297,15 @@ func TestLeasesEndAtTheirDeadlines(t *testing.T) {
 		{"time without a stream adds up over leaders that don't last for a TTL", func(b *simulation) {
 			b.sendHeartbeatsUntil(21 * time.Second)
 			b.detach()
-			for _, at := range []time.Duration{23, 33, 43} {
-				b.electLeaderAt(at*time.Second, time.Second)
+			for _, at := range []time.Duration{23 * time.Second, 33 * time.Second, 43 * time.Second} {
+				b.electLeaderAt(at, time.Second)
 			}
 		}, 21*time.Second + 2*ttl + 3*time.Second, cause.NoStream, noStream},
 		{"each leader waits for the grace time", func(b *simulation) {
 			b.attach("s")
 			b.detach()
-			for _, at := range []time.Duration{10, 20, 29} {
-				b.electLeaderAt(at*time.Second, 0)
+			for _, at := range []time.Duration{10 * time.Second, 20 * time.Second, 29 * time.Second} {
+				b.electLeaderAt(at, 0)
 			}
 		}, 29*time.Second + grace, cause.NoStream, noStream},
 		{"time without a leader doesn't count", func(b *simulation) {

@@ -17,7 +17,7 @@ import (
 // writeFiles writes the records of the stopped cluster below root. backup is the path of its backup.
 func (r *recording) writeFiles(root, version, backup string) error {
 	archive, archiveErr := r.archive()
-	saved, backupErr := os.ReadFile(backup) //nolint:gosec // in the temporary directory
+	saved, backupErr := os.ReadFile(backup)
 	history, historyErr := os.ReadFile(r.cluster.Path(r.cluster.Name(0), "history", "0000000001.history"))
 	if err := errors.Join(archiveErr, backupErr, historyErr); err != nil {
 		return err

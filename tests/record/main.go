@@ -54,7 +54,7 @@ func main() {
 	stop()
 	if err != nil {
 		fmt.Fprintln(os.Stderr, "record:", err)
-		os.Exit(1) //nolint:forbidigo // this is main
+		os.Exit(1)
 	}
 }
 
@@ -182,7 +182,7 @@ func (r *recording) command(args ...string) step { return r.commandWithInput("",
 
 func (r *recording) commandWithInput(input string, args ...string) step {
 	return func(ctx context.Context) error {
-		cmd := exec.CommandContext(ctx, r.cluster.Program, args...) //nolint:gosec // the program of the release
+		cmd := exec.CommandContext(ctx, r.cluster.Program, args...)
 		cmd.Env, cmd.Stdin = []string{"LIMPET_ADDR=" + r.cluster.HostPort(), "LIMPET_TOKEN=" + r.token}, strings.NewReader(input)
 		if out, err := cmd.CombinedOutput(); err != nil {
 			return fmt.Errorf("limpet %s: %w: %s", strings.Join(args, " "), err, out)
