@@ -215,7 +215,7 @@ def test_repeated_assignment_is_recognized_after_many_others(settings: Settings)
 
 def new_attempt(link: Any, **members: Any) -> Attempt:
     assignment: Any = SimpleNamespace(action=action("a"), times=None, **members)
-    return Attempt(SimpleNamespace(link=link), assignment, SimpleNamespace(retries=0, workflow="room.say"))
+    return Attempt(SimpleNamespace(link=link), assignment, SimpleNamespace(retries=0, workflow="room.say", method=None))
 
 
 async def test_loaded_state_replaces_the_version_and_the_cursor_of_the_assignment() -> None:
