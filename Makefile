@@ -29,6 +29,7 @@ TOOLS := $(CURDIR)/.tools
 BIN := $(TOOLS)/bin
 CACHE := $(CURDIR)/.cache
 TYPESCRIPT_TOOLS := sdk/typescript/node_modules/.limpet-stamp
+TYPESCRIPT_LIBRARY := sdk/typescript/dist/index.js
 
 # Programs that tests and generators need, and their Debian packages.
 DEBIAN := curl=curl gcc=gcc g++=g++ git=git protoc=protobuf-compiler node=nodejs npm=npm python3=python3-venv ruby=ruby-full ip=iproute2
@@ -47,6 +48,9 @@ export GOFLAGS := $(GOFLAGS) -trimpath -tags=grpcnotrace
 
 # Without cgo, limpet is a static program. Linters and tests use the same setting, so that no library is compiled twice.
 export CGO_ENABLED := 0
+
+# Tests start hundreds of Python processes, which must not all compile their libraries again.
+unexport PYTHONDONTWRITEBYTECODE
 
 COMMON_TARGETS := run demo build test go-test lint long-test release-test
 
@@ -254,8 +258,11 @@ $(TYPESCRIPT_TOOLS): sdk/typescript/package-lock.json
 	touch $@
 
 .PHONY: typescript-library
-typescript-library: $(TYPESCRIPT_TOOLS)
+typescript-library: $(TYPESCRIPT_LIBRARY)
+
+$(TYPESCRIPT_LIBRARY): $(TYPESCRIPT_TOOLS) $(shell find sdk/typescript/src sdk/typescript/browser sdk/typescript/*.json)
 	@npm run --prefix sdk/typescript --silent build -- --noCheck
+	touch $@
 
 # Builds what the probes of tests/contract need.
 .PHONY: probes
@@ -429,10 +436,9 @@ speed: ## compare runs per second and processor time with a release: RELEASE=0.0
 	"$$new" bench throughput --compare "self:$$old" "self:$$new" --restart --dir $(CACHE) --loads $(LOADS) --rounds $(PAIRS) --duration $(or $(SECONDS),5)s $(ARGS)
 
 .PHONY: sdk-speed
-sdk-speed: build $(TYPESCRIPT_TOOLS) ## measure runs with the Python and TypeScript SDKs, and calls of stateful classes, on three nodes (about 2 min); ARGS=--help for its flags
+sdk-speed: build typescript-library ## measure runs with the Python and TypeScript SDKs, and calls of stateful classes, on three nodes (about 2 min); ARGS=--help for its flags
 	@$(MAKE) --no-print-directory deps DEBIAN="python3=python3-venv"
 	scripts/install-sdks.sh
-	npm run --prefix sdk/typescript --silent build -- --noCheck
 	LIMPET_BIN=$${LIMPET_BIN:-bin/limpet} PYTHONPATH=sdk/python $(CACHE)/venv/bin/python sdk/python/speed/measure.py $(ARGS)
 
 .PHONY: reload-speed
@@ -466,9 +472,12 @@ $(CACHE)/venv-restate/.limpet-stamp: bench/peers/workers/requirements.txt
 # The linter and the compiler are faster if they collect garbage less often.
 LESS_GC := GOGC=400 GOMEMLIMIT=6GiB
 
+# golangci-lint run also checks the format, but only of the files that this module builds on this platform.
+UNBUILT_GO = $$(go list -f '{{range .IgnoredGoFiles}}{{$$.Dir}}/{{.}} {{end}}' ./...) $(dir $(wildcard */*/go.mod */*/*/go.mod))
+
 .PHONY: lint
 lint: $(TOOLS)/golangci-lint@$(GOLANGCI_LINT) ## check the format, run the linters, and check the module file
-	@$(BIN)/golangci-lint fmt --diff
+	@$(BIN)/golangci-lint fmt --diff $(UNBUILT_GO)
 	$(LESS_GC) $(BIN)/golangci-lint run --allow-parallel-runners
 	go mod tidy -diff
 	$(MAKE) --no-print-directory python-lint typescript-lint web-check peer-lint
@@ -484,6 +493,9 @@ peer-lint: $(TOOLS)/golangci-lint@$(GOLANGCI_LINT) $(TYPESCRIPT_TOOLS)
 	$(LESS_GC) $(BIN)/golangci-lint run --allow-parallel-runners
 	go mod tidy -diff
 
+# All checkouts share this cache, as they share those of Go and golangci-lint.
+MYPY_CACHE = $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/limpet/mypy
+
 # ruff.toml selects the files. mypy checks those of them that are not tests, with the types of the SDK 2.
 .PHONY: python-lint
 python-lint: $(TOOLS)/ruff@$(RUFF) $(TOOLS)/mypy@$(MYPY) ## run ruff and the type checker on the Python files that ruff.toml doesn't exclude
@@ -492,7 +504,7 @@ python-lint: $(TOOLS)/ruff@$(RUFF) $(TOOLS)/mypy@$(MYPY) ## run ruff and the typ
 	sources=$$($(TOOLS)/ruff/bin/ruff check --show-files | sed 's|^$(CURDIR)/||' | awk '/\.py$$/ && !/^tests\/|(^|\/)test_/')
 	[ -n "$$sources" ] || exit 0
 	scripts/install-sdks.sh
-	MYPYPATH=$(CACHE)/pytest $(TOOLS)/mypy/bin/mypy --strict --cache-dir $(CACHE)/mypy --python-executable $(CACHE)/venv/bin/python --follow-imports silent $$sources
+	MYPYPATH=$(CACHE)/pytest $(TOOLS)/mypy/bin/mypy --strict --cache-dir $(MYPY_CACHE) --python-executable $(CACHE)/venv/bin/python --follow-imports silent $$sources
 
 .PHONY: fmt
 fmt: $(TOOLS)/golangci-lint@$(GOLANGCI_LINT) ## format the Go code
@@ -630,7 +642,7 @@ define install-python
 	$(MAKE) --no-print-directory deps DEBIAN="python3=python3-venv"
 	rm -rf $(TOOLS)/$(1) $(TOOLS)/$(1)@*
 	python3 -m venv $(TOOLS)/$(1)
-	$(TOOLS)/$(1)/bin/pip install --quiet --disable-pip-version-check $(1)==$*
+	$(TOOLS)/$(1)/bin/pip install --quiet --disable-pip-version-check --no-compile $(1)==$*
 	touch $@
 endef
 

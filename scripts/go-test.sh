@@ -11,7 +11,7 @@
 # These options can follow one of the first four:
 #
 #	--only GROUP     only one group of packages: virtual-time, real-time or alone
-#	--sample SEED    only a sixteenth of the tests; the text SEED determines which
+#	--sample SEED    only a quarter of the tests in a quarter of the packages; the text SEED determines which
 #	--module DIR     the tests of another Go module
 #
 # gotestsum prints the failed tests. The numbers of passed, failed and skipped tests are written to .cache/counts, the
@@ -128,7 +128,10 @@ elif [ $# -gt 0 ]; then
 else
 	tests=$(list_tests)
 	if [ -n "$sample_seed" ]; then
-		tests=$(awk -v first="$(cksum <<<"$sample_seed" | cut -d ' ' -f 1)" -v omit="$not_in_samples" '(NR + first) % 16 == 0 && $0 !~ omit' <<<"$tests")
+		# Linking a package's tests takes longer than most of them run, so a sample has few packages.
+		tests=$(awk -v first="$(cksum <<<"$sample_seed" | cut -d ' ' -f 1)" -v omit="$not_in_samples" '
+			$1 != package { package = $1; packages++ }
+			(packages + first) % 4 == 0 && (NR + int(first / 4)) % 4 == 0 && $0 !~ omit' <<<"$tests")
 	fi
 	# Tests also wait for the disk or for other processes, so test one more package at a time than there are cores.
 	at_a_time=$(($(getconf _NPROCESSORS_ONLN) + 1))

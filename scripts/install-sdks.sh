@@ -31,7 +31,8 @@ install_python() {
 	echo "python environment in $1"
 	rm -rf "$1"
 	python3 -m venv "$1"
-	"$1/bin/python" -m pip install -q --disable-pip-version-check "${files[@]/#/--requirement=}"
+	"$1/bin/python" -m pip install -q --disable-pip-version-check --no-compile "${files[@]/#/--requirement=}"
+	PYTHONDONTWRITEBYTECODE='' "$1/bin/python" -c 'import hatchet_sdk' # compiles only the modules that the SDK uses
 	cat "${files[@]}" | sha256sum >"$stamp"
 }
 
