@@ -106,7 +106,7 @@ test: build ## run the quick tests: Go, the TypeScript library, and sticky runs 
 # The parts in the background need only processor time, and use what the others leave. The SDK suites come first,
 # because they install the SDKs that the examples of the pages need.
 .PHONY: long-test
-long-test: build deps $(TOOLS)/gotestsum@$(GOTESTSUM) ## run the other tests of .ci/run: SDK suites, pages, examples, dashboard, an upgrade, and samples of bugs and races
+long-test: build deps $(TOOLS)/gotestsum@$(GOTESTSUM) ## run the other tests of .ci/run: SDK suites, pages, dashboard, an upgrade, and samples of bugs and races
 	@$(PARTS)
 	in_background() {
 		part race-test ARGS="--only virtual-time --sample $(SAMPLE)"
@@ -115,7 +115,6 @@ long-test: build deps $(TOOLS)/gotestsum@$(GOTESTSUM) ## run the other tests of 
 	start_background in_background
 	part sdk-test ARGS=--long
 	part go-test ARGS=--long
-	part example-test
 	part ui-tour
 	part upgrade
 	await_background
@@ -123,7 +122,7 @@ long-test: build deps $(TOOLS)/gotestsum@$(GOTESTSUM) ## run the other tests of 
 	results
 
 .PHONY: release-test
-release-test: build deps lab-libraries package-tools $(TOOLS)/gotestsum@$(GOTESTSUM) ## run the slow tests that rarely fail: conformance, packages, the language model, all bugs, races and screens
+release-test: build deps lab-libraries package-tools $(TOOLS)/gotestsum@$(GOTESTSUM) ## run the slow tests that rarely fail: conformance, packages, examples, more seeds, all bugs, races and screens
 	@$(PARTS)
 	rm -rf $(CACHE)/counts $(CACHE)/skipped
 	in_background() { part bugs; }
@@ -131,6 +130,7 @@ release-test: build deps lab-libraries package-tools $(TOOLS)/gotestsum@$(GOTEST
 	part sdk-test ARGS=--release
 	part conformance
 	part older-libraries
+	part example-test
 	part example-test ARGS=--model
 	part tabs-test
 	part conversation-test

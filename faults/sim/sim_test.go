@@ -48,8 +48,8 @@ func playScenario(t *testing.T, p *sim.Plan) (out *sim.Outcome) {
 
 func TestScenarios(t *testing.T) { playSeeds(t, *firstSeed, seedCount()) }
 
-// TestMoreScenarios_Long continues after the seeds of TestScenarios, up to the 100th.
-func TestMoreScenarios_Long(t *testing.T) { playSeeds(t, *firstSeed+quickSeeds, 100-quickSeeds) }
+// TestMoreScenarios_Release continues after the seeds of TestScenarios, up to the 100th.
+func TestMoreScenarios_Release(t *testing.T) { playSeeds(t, *firstSeed+quickSeeds, 100-quickSeeds) }
 
 // playSeeds plays the random scenarios of count seeds, beginning with first.
 func playSeeds(t *testing.T, first, count uint64) {

@@ -49,7 +49,13 @@ cd $out; afterwards >> output
 
 // TestExamples runs the programs in examples. The last line of each output that a page shows must be part of the real
 // output. The lines before it can be incomplete, because the TypeScript SDK doesn't wait until streamed output is sent.
-func TestExamples(t *testing.T) {
+func TestExamples(t *testing.T) { runExamples(t, false) }
+
+func TestExamples_Release(t *testing.T) { runExamples(t, true) }
+
+// runExamples runs either the first workflow and the class in Go, or the other examples.
+func runExamples(t *testing.T, others bool) {
+	t.Helper()
 	repository, err := filepath.Abs(root)
 	if err != nil {
 		t.Fatal(err)
@@ -69,7 +75,7 @@ func TestExamples(t *testing.T) {
 	words := func(text string) string { return strings.Join(strings.Fields(text), " ") }
 	for _, e := range examples {
 		for _, l := range languages {
-			if !slices.Contains(e.languages, l.name) {
+			if isOther := e.program != "order" && e.program != "cart"; isOther != others || !slices.Contains(e.languages, l.name) {
 				continue
 			}
 			t.Run(e.program+"/"+l.name, func(t *testing.T) {

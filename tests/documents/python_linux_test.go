@@ -30,6 +30,8 @@ type pythonProgram struct {
 	use string
 	// want is part of the output of use.
 	want string
+	// isForRelease is true if the program shows an option of the published SDK, which rarely changes.
+	isForRelease bool
 }
 
 // pythonPrograms lists the Python blocks that TestExamples doesn't run. The slowest come first.
@@ -54,15 +56,15 @@ var pythonPrograms = []pythonProgram{
 		limpet lab kill leader
 		limpet call chat/conv-17 say "still there?"
 		limpet key get chat/conv-17`},
-	{page: "docs/durable-tasks.md", want: "Limpet 1.0 is here", use: `
+	{page: "docs/durable-tasks.md", isForRelease: true, want: "Limpet 1.0 is here", use: `
 		run=$(limpet run trigger publish)
 		limpet event push decided --scope $run --payload '{"ok": true}'
 		result $run`},
-	{page: "docs/durable-tasks.md", block: 1, want: "hello", use: `
+	{page: "docs/durable-tasks.md", isForRelease: true, block: 1, want: "hello", use: `
 		run=$(limpet run trigger chat)
 		for text in hello bye; do limpet event push message --scope $run --payload '{"text": "'$text'"}' > /dev/null; done
 		result $run`},
-	{page: "docs/durable-tasks.md", block: 2, want: "released", use: `
+	{page: "docs/durable-tasks.md", isForRelease: true, block: 2, want: "released", use: `
 		paid=$(limpet run trigger payment)
 		limpet event push paid --scope $paid --payload '{"card": "visa"}'
 		result $paid | grep visa
@@ -99,22 +101,22 @@ var pythonPrograms = []pythonProgram{
 		curl -sf -H "Authorization: Bearer $ticket" -H 'Origin: http://localhost:8000' $url/api/v1/call/room/lobby/say -d '"hi"'
 		curl -sf -H "Authorization: Bearer $ticket" -X POST $url/api/v1/call/room/lobby/show`},
 	{page: "docs/web-backend.md", chatPage: "docs/classes.md", usesChat: true, use: `python $REPOSITORY/tests/documents/testdata/call_backend.py`, want: `{"history": ["hello", "again"]}`},
-	{page: "docs/batch.md", use: `limpet run trigger embed --input '{"model": "small", "words": "four"}' --wait`, want: "length"},
-	{page: "docs/concurrency.md", use: `limpet run trigger answer --input '{"user_id": "a", "text": "why"}' --wait`, want: "You asked: why"},
-	{page: "docs/events.md", want: "minimum", use: `
+	{page: "docs/batch.md", isForRelease: true, use: `limpet run trigger embed --input '{"model": "small", "words": "four"}' --wait`, want: "length"},
+	{page: "docs/concurrency.md", isForRelease: true, use: `limpet run trigger answer --input '{"user_id": "a", "text": "why"}' --wait`, want: "You asked: why"},
+	{page: "docs/events.md", isForRelease: true, want: "minimum", use: `
 		limpet event push order:placed --payload '{"amount": 250}' --scope eu > /dev/null
 		result $(await_run --workflow invoice)`},
-	{page: "docs/idempotency.md", want: "paid", use: `
+	{page: "docs/idempotency.md", isForRelease: true, want: "paid", use: `
 		result $(python -c 'from program import pay_once; (run,) = {pay_once("17"), pay_once("17")}; print(run)')`},
-	{page: "docs/rate-limits.md", continuation: 1, want: "42", use: `
+	{page: "docs/rate-limits.md", isForRelease: true, continuation: 1, want: "42", use: `
 		limpet run trigger ask --input '{"user_id": "a", "tokens": 1, "paid": false}' --wait
 		python -c "from program import *; $(cat continuation.py)"`},
-	{page: "docs/schedules.md", use: `limpet run trigger report --wait`, want: "scheduled_at"},
-	{page: "docs/sdk-compatibility.md", want: "the API is busy", use: `
+	{page: "docs/schedules.md", isForRelease: true, use: `limpet run trigger report --wait`, want: "scheduled_at"},
+	{page: "docs/sdk-compatibility.md", isForRelease: true, want: "the API is busy", use: `
 		run=$(limpet run trigger sync)
 		until limpet run get $run --events | grep busy; do sleep 0.1; done`},
-	{page: "docs/streams.md", use: `python program.py`, want: "first reader: Hello\nsecond reader: How can I help?\nsecond reader: Goodbye"},
-	{page: "docs/webhooks.md", use: `limpet webhook list`, want: "STRIPE"},
+	{page: "docs/streams.md", isForRelease: true, use: `python program.py`, want: "first reader: Hello\nsecond reader: How can I help?\nsecond reader: Goodbye"},
+	{page: "docs/webhooks.md", isForRelease: true, use: `limpet webhook list`, want: "STRIPE"},
 }
 
 // pythonShell is shell code at the beginning of each script of TestPythonPrograms.
@@ -152,7 +154,13 @@ func TestEveryPythonBlockIsTested(t *testing.T) {
 
 // TestPythonPrograms runs the Python programs of the pages with the SDK 2. Each has its own node, because several pages
 // use the same names for workflows.
-func TestPythonPrograms(t *testing.T) {
+func TestPythonPrograms(t *testing.T) { runPythonPrograms(t, false) }
+
+func TestPythonPrograms_Release(t *testing.T) { runPythonPrograms(t, true) }
+
+// runPythonPrograms runs the programs whose field isForRelease has the given value.
+func runPythonPrograms(t *testing.T, isForRelease bool) {
+	t.Helper()
 	venv, err := filepath.Abs(filepath.Join(root, ".cache/venv/bin"))
 	if err != nil {
 		t.Fatal(err)
@@ -175,6 +183,9 @@ func TestPythonPrograms(t *testing.T) {
 	slots := make(chan struct{}, 4)
 	var wg sync.WaitGroup
 	for _, p := range pythonPrograms {
+		if p.isForRelease != isForRelease {
+			continue
+		}
 		slots <- struct{}{}
 		wg.Go(func() {
 			defer func() { <-slots }()
