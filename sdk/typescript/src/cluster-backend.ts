@@ -231,7 +231,7 @@ export class ClusterBackend implements Backend {
       ? decodeResponse('SubscribeToWorkflowRuns', encoded)
       : await this.#awaitEnd(runId, address);
     const { error, output } = event.results[0] ?? {};
-    if (error !== undefined) throw readMarkedError(runId, error) ?? (await this.#describeFailure(runId, error));
+    if (error !== undefined) throw readMarkedError(runId, error) ?? (await this.#describeFailure(runId, address, error));
     return decodeResult(parseJson(output || '{}'), address);
   }
 
@@ -253,10 +253,10 @@ export class ClusterBackend implements Backend {
     return undefined;
   }
 
-  async #describeFailure(runId: string, text: string): Promise<Error> {
+  async #describeFailure(runId: string, address: Address, text: string): Promise<Error> {
     try {
       const asking = this.#nodes.call('GetCall', { runId }, { patienceMs: startMs });
-      const { status, error, code } = await keepAlive(asking);
+      const { status, error, code } = await keepAlive(untilAborted(asking, signalsOf(address)));
       // Otherwise, the run has been retried, or its result is too large for the stream.
       if (code) return new CallError(runId, status as CallError['status'], error, code);
     } catch (error) {

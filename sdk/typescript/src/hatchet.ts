@@ -65,7 +65,6 @@ const parents = sdk.parents.parentRunContextManager;
 requireMembers('the manager of parents', parents, ['getContext', 'runWithContext', 'incrementChildIndex']);
 requireMembers('InternalWorker', sdk.workers.InternalWorker?.prototype, ['handleAction']);
 requireMembers('Context', sdk.Context?.prototype, ['_incrementStreamIndex', 'abortController']);
-requireMembers('DurableContext', sdk.DurableContext?.prototype, ['_buildTriggerOpts', '_serializeSendEvent']);
 requireMembers('the module of actions', sdk.actions, ['createAction']);
 requireMembers('the protocol', sdk.protocol, ['AssignedAction']);
 requireMembers('the module of terminations', sdk.terminations, ['TaskRunTerminatedError']);

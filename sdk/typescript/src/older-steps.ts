@@ -35,6 +35,10 @@ export function spawnInEarlierForm<T>(durable: Durable, workflow: string, marked
   // The step takes its place in the SDK's queue at once. Otherwise, steps that start during the search would overtake it.
   const internals = durable as unknown as Internals;
   const build = internals._buildTriggerOpts;
+  if (typeof build !== 'function' || typeof internals._serializeSendEvent !== 'function') {
+    warnOnce(log, 'with this version of the SDK, a durable run of release 0.1.0 with binary data may be held');
+    return spawn();
+  }
   internals._buildTriggerOpts = (...args) => {
     const built = build.apply(durable, args);
     const chooseForm = async () => {

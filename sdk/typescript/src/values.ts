@@ -223,7 +223,13 @@ export async function parseArgument(method: Method, envelope: Envelope): Promise
   // Callers can send null for a missing argument, but default values of parameters and schemas apply only to undefined.
   if (!method.input) return input === null && method.fn.length === 0 ? undefined : input;
   const schema = method.input['~standard'];
-  const validateRounded = () => schema.validate(decodeValue(envelope, 'input', ({ text }) => Number(text)));
+  const validateRounded = async () => {
+    try {
+      return await schema.validate(decodeValue(envelope, 'input', ({ text }) => Number(text)));
+    } catch (error) {
+      return { issues: [{ message: messageOf(error) }] };
+    }
+  };
   const before = large.size > 0 ? await validateRounded() : undefined;
   let result = await schema.validate(input);
   if (result.issues && input === null) result = await schema.validate(undefined);
@@ -250,7 +256,7 @@ function findChange(path: string, [exact, before, after]: unknown[], visited = n
   if (exact instanceof Digits) return path;
   if (visited.has(exact) || isDeepStrictEqual(exact, before)) return undefined;
   if (typeof exact === 'string') {
-    const round = (text: string) => text.replace(/\d{16,}/g, (digits) => String(Number(digits)));
+    const round = (text: string) => text.replace(/(?<![\d.])\d{16,}/g, (digits) => String(Number(digits)));
     if (typeof before === 'string' && round(exact) === round(before)) return undefined;
   }
   const [ours, earlier, later] = [exact, before, after].map(partsOf);

@@ -67,12 +67,16 @@ test('a large whole number is refused unless the schema ignores it, or reads it 
   class Hook extends Stateful {
     take(_event: unknown) {}
   }
-  const parse = (input?: z.ZodType) => {
+  const parse = (input?: z.ZodType, id = '9007199254740993') => {
     const [method = assert.fail()] = define(Hook, { methods: { take: input ? { input } : {} } }).methods;
-    return parseArgument(method, parseJson('{"input": {"name": "ann", "ids": [9007199254740993]}}'));
+    return parseArgument(method, parseJson(`{"input": {"name": "ann", "ids": [${id}]}}`));
   };
   assert.deepEqual(await parse(z.object({ name: z.string() })), { name: 'ann' });
   assert.deepEqual(await parse(z.object({ ids: z.array(z.coerce.string()) })), { ids: ['9007199254740993'] });
+  const long = String(2n ** 103n);
+  assert.deepEqual(await parse(z.object({ ids: z.array(z.coerce.string()) }), long), { ids: [long] });
+  const asBigInt = z.coerce.string().transform((id) => BigInt(id));
+  await assert.rejects(parse(z.object({ ids: z.array(asBigInt) }), long), /invalid argument.*input\.ids\.0/);
   const asSet = z.array(z.unknown()).transform((ids) => new Set(ids));
   for (const schema of [undefined, z.any(), z.object({ ids: z.array(z.number()) }), z.object({ ids: asSet })]) {
     await assert.rejects(parse(schema), /input\.ids\.0 is 9007199254740993/);
