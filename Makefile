@@ -29,7 +29,7 @@ TOOLS := $(CURDIR)/.tools
 BIN := $(TOOLS)/bin
 CACHE := $(CURDIR)/.cache
 TYPESCRIPT_TOOLS := sdk/typescript/node_modules/.limpet-stamp
-TYPESCRIPT_LIBRARY := sdk/typescript/dist/index.js
+TYPESCRIPT_LIBRARY := sdk/typescript/node_modules/.limpet-library-stamp
 
 # Programs that tests and generators need, and their Debian packages.
 DEBIAN := curl=curl gcc=gcc g++=g++ git=git protoc=protobuf-compiler node=nodejs npm=npm python3=python3-venv ruby=ruby-full ip=iproute2
@@ -260,9 +260,11 @@ $(TYPESCRIPT_TOOLS): sdk/typescript/package-lock.json
 .PHONY: typescript-library
 typescript-library: $(TYPESCRIPT_LIBRARY)
 
-$(TYPESCRIPT_LIBRARY): $(TYPESCRIPT_TOOLS) $(shell find sdk/typescript/src sdk/typescript/browser sdk/typescript/*.json)
+$(TYPESCRIPT_LIBRARY): $(TYPESCRIPT_TOOLS) $(shell find sdk/typescript/src sdk/typescript/browser sdk/typescript/*.json) $(if $(wildcard sdk/typescript/dist),,typescript-dist-is-missing)
 	@npm run --prefix sdk/typescript --silent build -- --noCheck
 	touch $@
+
+.PHONY: typescript-dist-is-missing
 
 # Builds what the probes of tests/contract need.
 .PHONY: probes

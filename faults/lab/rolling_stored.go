@@ -99,8 +99,10 @@ func (t *tallyLoad) stop() (calls int, err error) {
 
 // useKey calls a key until the load stops, and then checks its state and timers. It checks each event after its call.
 func (t *tallyLoad) useKey(ctx context.Context, key string) (calls int, err error) {
-	ctx, cancel := context.WithTimeout(ctx, resultTimeout)
+	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
+	stalled := time.AfterFunc(resultTimeout, cancel)
+	defer stalled.Stop()
 	updates, err := t.sdk.Watch(ctx, tallyClass, key, limpet.WatchOptions{})
 	if err == nil {
 		err = t.call(ctx, key, 0)
@@ -113,6 +115,7 @@ func (t *tallyLoad) useKey(ctx context.Context, key string) (calls int, err erro
 		if err != nil || update.JSON != strconv.Itoa(calls) {
 			return calls, errors.Join(fmt.Errorf("the watcher got %+v instead of the event %d", update, calls), err)
 		}
+		stalled.Reset(resultTimeout)
 		if calls++; isLast {
 			break
 		}

@@ -70,9 +70,11 @@ def test_full_worker_closes_only_the_instance_whose_key_has_left(bed, team, lang
         return team.shared_worker(language, "storedlive").output().count("check which keys")
 
     # If no node answers in time, the worker logs that and loads the key anyway. The next load must then ask again.
-    new, has_checked = bed.key_of(key.cls), False
-    while not has_checked:
+    def load_with_check():
         failed_checks = count_failed_checks()
         caller.lines(new, "run", release=True)
-        has_checked = count_failed_checks() == failed_checks
+        return count_failed_checks() == failed_checks
+
+    new = bed.key_of(key.cls)
+    wait_until(load_with_check, "a node has answered the worker's check")
     assert [one.events() for one in (key, *busy)] == [["load", "close"], ["load"], ["load"]]

@@ -89,7 +89,7 @@ func newClasses(sdk *limpet.Client) (c classes) {
 	return c
 }
 
-// callChats makes a call with an idempotency key, and one that releases its key.
+// callChats makes a call with an idempotency key, and a call that releases its sticky key.
 func (w *work) callChats(ctx context.Context, n int, text string) error {
 	request := "request-" + strconv.Itoa(n)
 	call, err := w.say.Start(ctx, sharedKey, text, limpet.WithIdempotencyKey(request))

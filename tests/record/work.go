@@ -161,7 +161,7 @@ func (w *work) retry(run string) step {
 	}
 }
 
-// leaveRunsUnfinished starts a run that is paused, one that waits with a sticky key, and one that waits with a pin.
+// leaveRunsUnfinished starts three runs that keep waiting: a plain run, a run with a sticky key, and a run with a pin.
 func (w *work) leaveRunsUnfinished(ctx context.Context, _ int, text string) error {
 	in := message{Text: text, Waits: true}
 	_, pausedErr := w.paused.RunNoWait(ctx, in)
@@ -173,7 +173,8 @@ func (w *work) leaveRunsUnfinished(ctx context.Context, _ int, text string) erro
 	return w.awaitRun(pinned.ID(), func(r *limpetv1.GetRunResponse) bool { return r.GetTasks()[1].GetAttempt() > 0 })(ctx)
 }
 
-// useInboxes sends events with scopes: for a durable task that completes, for one that is evicted, and for none.
+// useInboxes sends events with three scopes. One durable task reads its events and completes, and a second task keeps waiting.
+// No task reads the third scope.
 func (w *work) useInboxes(ctx context.Context, n int, _ string) error {
 	payloads := []string{`{"text":"1"}`, `{"text":"2"}`}
 	for _, kind := range []string{"done", "open", "unread"} {
