@@ -478,11 +478,17 @@ LESS_GC := GOGC=400 GOMEMLIMIT=6GiB
 UNBUILT_GO = $$(go list -f '{{range .IgnoredGoFiles}}{{$$.Dir}}/{{.}} {{end}}' ./...) $(dir $(wildcard */*/go.mod */*/*/go.mod))
 
 .PHONY: lint
-lint: $(TOOLS)/golangci-lint@$(GOLANGCI_LINT) ## check the format, run the linters, and check the module file
+lint: ## check the format, run the linters, and check the module file
+	@$(MAKE) --no-print-directory deps DEBIAN="node=nodejs npm=npm python3=python3-venv"
+	# Most of these parts use one core. peer-lint comes last, because it installs the same SDKs as python-lint.
+	$(MAKE) --no-print-directory --jobs 3 --output-sync --keep-going python-lint typescript-lint go-lint web-check
+	$(MAKE) --no-print-directory peer-lint
+
+.PHONY: go-lint
+go-lint: $(TOOLS)/golangci-lint@$(GOLANGCI_LINT)
 	@$(BIN)/golangci-lint fmt --diff $(UNBUILT_GO)
 	$(LESS_GC) $(BIN)/golangci-lint run --allow-parallel-runners
 	go mod tidy -diff
-	$(MAKE) --no-print-directory python-lint typescript-lint web-check peer-lint
 
 # Checks the parts of make peer-bench that need the SDKs of the peers. It installs no server.
 .PHONY: peer-lint

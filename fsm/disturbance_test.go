@@ -113,15 +113,25 @@ var disturbedWorkers = []string{"one", "two", "three"}
 // TestFeaturesSurviveTwoDisturbances disturbs each feature in each way, and then again in each way, which includes the
 // same way twice. The test cluster checks after each command that no effect or follow-up is missing. Afterwards all runs
 // must end without waiting for a timeout, and must leave nothing reserved.
-func TestFeaturesSurviveTwoDisturbances(t *testing.T) {
-	for _, f := range featuresInUse() {
+//
+// The test for releases has three quarters of the pairs of two different ways.
+func TestFeaturesSurviveTwoDisturbances(t *testing.T) { disturbFeaturesTwice(t, false) }
+
+func TestFeaturesSurviveTwoDisturbances_Release(t *testing.T) { disturbFeaturesTwice(t, true) }
+
+func disturbFeaturesTwice(t *testing.T, forRelease bool) {
+	t.Helper()
+	for n, f := range featuresInUse() {
 		t.Run(f.name, func(t *testing.T) {
 			start := startFeature(t, f)
-			for _, first := range disturbances(start.m.Peek()) {
+			for i, first := range disturbances(start.m.Peek()) {
 				once := start.branch(t, first.name)
 				once.disturb(first)
 				once.restore()
-				for _, second := range disturbances(start.m.Peek()) {
+				for j, second := range disturbances(start.m.Peek()) {
+					if isForRelease := i != j && (n+i+j)%4 != 0; isForRelease != forRelease {
+						continue
+					}
 					twice := once.branch(t, first.name+", then "+second.name)
 					twice.disturb(second)
 					twice.finishRuns(f.wait)

@@ -4,7 +4,7 @@
 #	scripts/go-test.sh                   all tests
 #	scripts/go-test.sh --short           the tests of `make test`: all that the next two options leave out
 #	scripts/go-test.sh --long            the tests whose names end with _Long, and the commands of all pages
-#	scripts/go-test.sh --release         the tests whose names end with _Release, and the packages
+#	scripts/go-test.sh --release         the tests whose names end with _Release, the attacks and the packages
 #	scripts/go-test.sh --race            the short tests of the packages that start goroutines, with the race detector
 #	scripts/go-test.sh -run Pin ./fsm    the tests that these arguments of `go test` select; --short or --race can come first
 #
@@ -29,7 +29,7 @@ alone='/tests/(attack|packages)$'
 
 # All tests of these packages belong to --long or to --release, whatever their names.
 long_package='/tests/documents$'
-release_package='/tests/packages$'
+release_package='/tests/(attack|packages)$'
 
 # These packages take longest. They start first, so that no core is idle at the end.
 slowest='/(fsm|faults/sim|cluster|cmd/limpet|tests/documents)$'

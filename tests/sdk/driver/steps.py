@@ -11,17 +11,14 @@ from runner import Step, counts_file, run_steps, select
 from sdks import CACHE, GO, PYTHON, PYTHON_1, TYPESCRIPT
 
 # The steps of --short and --long, the longest first. All other steps belong to --release.
-SHORT = ["python/leader-kill", "typescript/leader-kill", "failover/python-1", "failover/typescript"]
+SHORT = ["python/leader-kill", "typescript/leader-kill", "failover/python-1"]
 LONG = [
-    "programs/python",
     "contract/typescript",
     "contract/python",
     "conformance/typescript",
     "conformance/python",
     "library/python",
-    "features/contracts",
     "keys/python",
-    "mtls/python",
     "check/typescript",
     "check/examples",
     "check/python",
