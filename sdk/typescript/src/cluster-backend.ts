@@ -231,7 +231,8 @@ export class ClusterBackend implements Backend {
       ? decodeResponse('SubscribeToWorkflowRuns', encoded)
       : await this.#awaitEnd(runId, address);
     const { error, output } = event.results[0] ?? {};
-    if (error !== undefined) throw readMarkedError(runId, error) ?? (await this.#describeFailure(runId, address, error));
+    if (error !== undefined)
+      throw readMarkedError(runId, error) ?? (await this.#describeFailure(runId, address, error));
     return decodeResult(parseJson(output || '{}'), address);
   }
 
