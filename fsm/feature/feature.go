@@ -239,7 +239,8 @@ var (
 
 	// SoftRunsInRestarts keeps a started SOFT run from taking its key away, unsaved, from a worker that restarts with its keys.
 	SoftRunsInRestarts = Feature{9, "keys that stay during a restart despite SOFT runs"}
-	// RestoredSuspects gives workers that were disconnected in a backup as much time to return as the others.
+	// RestoredSuspects restarts the time without a stream after a restore or a recovery. Otherwise, a worker that was
+	// already disconnected in the saved state would lose its lease earlier than the other workers.
 	RestoredSuspects = Feature{9, "the full time to return after a restore"}
 
 	// Unsupported stands for options of workflows that no level of this build has.
