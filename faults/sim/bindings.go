@@ -229,14 +229,21 @@ func eachKeyDeadline(v state.View, yield func(string, state.Instant) bool) bool 
 	return true
 }
 
-// idleTimeAfterReturn returns the end of one idle time after the return of a key's worker, or 0 unless the key has been idle
-// since before the return. A key whose deadline passes while its worker is lost may stay until then.
+// idleTimeAfterReturn returns the end of one idle time after the return of a key's worker, or 0 unless the idle time or
+// the age of the idle key had ended before the return. A key whose deadline passes while its worker is lost may stay until then.
 func idleTimeAfterReturn(v state.View, b *state.Binding) state.Instant {
 	w, ok := v.Worker(b.Worker)
 	if !ok || w.Lease.Epoch == 1 || b.Phase != state.BindingIdle || b.IdleSince > w.Lease.Since {
 		return 0
 	}
-	return w.Lease.Since.Add(cmp.Or(keyOptionsOf(v, b.Worker).idle, b.TTL))
+	o := keyOptionsOf(v, b.Worker)
+	idle := cmp.Or(o.idle, b.TTL)
+	wasIdleTooLong := b.IdleSince.Add(idle) <= w.Lease.Since
+	wasTooOld := o.age != 0 && b.Since.Add(o.age) <= w.Lease.Since
+	if !wasIdleTooLong && !wasTooOld {
+		return 0
+	}
+	return w.Lease.Since.Add(idle)
 }
 
 // workerForNewKey returns a worker that could get the unbound key of a task run, at once or after the eviction of an idle

@@ -46,6 +46,16 @@ func playScenario(t *testing.T, p *sim.Plan) (out *sim.Outcome) {
 	return out
 }
 
+// playUntilFailure plays a scenario up to -repeat times. It returns the first outcome with a violation, or the last one.
+func playUntilFailure(t *testing.T, p *sim.Plan) *sim.Outcome {
+	t.Helper()
+	out := playScenario(t, p)
+	for n := 1; n < *playsPerSeed && !out.Failed(); n++ {
+		out = playInSubtest(t, p)
+	}
+	return out
+}
+
 func TestScenarios(t *testing.T) { playSeeds(t, *firstSeed, seedCount()) }
 
 // TestMoreScenarios_Release continues after the seeds of TestScenarios, up to the 100th.
@@ -68,10 +78,7 @@ func playSeeds(t *testing.T, first, count uint64) {
 				}
 				t.Run(fmt.Sprint(seed), func(t *testing.T) {
 					p := sim.NewPlan(seed)
-					out := playScenario(t, p)
-					for n := 1; n < *playsPerSeed && !out.Failed(); n++ {
-						t.Run("again", func(t *testing.T) { out = playScenario(t, p) })
-					}
+					out := playUntilFailure(t, p)
 					played.Add(1)
 					virtual.Add(int64(out.VirtualDuration))
 					seen.count(out)
@@ -103,7 +110,7 @@ func TestNamedScenarios(t *testing.T) {
 		for seed := *firstSeed; seed < *firstSeed+uint64(*seedsPerNamedPlan); seed++ {
 			t.Run(fmt.Sprintf("%s/%d", n.Name, seed), func(t *testing.T) {
 				p := n.Plan(seed)
-				out := playScenario(t, p)
+				out := playUntilFailure(t, p)
 				if out.Failed() {
 					reportOutcome(t, p, out)
 				}
