@@ -277,29 +277,31 @@ typescript-test: build typescript-library ## test the TypeScript library, also w
 
 .PHONY: typescript-lint
 typescript-lint: $(TYPESCRIPT_TOOLS) ## run Biome and the type checker on the TypeScript library and its tests, and Biome on examples/conversation
-	@npm run --prefix sdk/typescript --silent lint
+	@rm -f $(TYPESCRIPT_LIBRARY)
+	npm run --prefix sdk/typescript --silent lint
+	touch $(TYPESCRIPT_LIBRARY) # the type checker has also built the library
 	sdk/typescript/node_modules/.bin/biome ci --error-on-warnings --indent-style space --line-width 120 \
 		--javascript-formatter-quote-style single examples/conversation/*.mts
 
 .PHONY: example-test
-example-test: build $(TOOLS)/uv@$(UV) ## test the examples chat, browser, interpreter and postgres; ARGS="-k browser" for a part, ARGS=--model for the language model (installs 6 GB)
+example-test: build uv ## test the examples chat, browser, interpreter and postgres; ARGS="-k browser" for a part, ARGS=--model for the language model (installs 6 GB)
 	@$(MAKE) --no-print-directory deps DEBIAN="curl=curl pg_lsclusters=postgresql $(BROWSER_PACKAGE)"
 	scripts/example-test.sh $(ARGS)
 
 .PHONY: tabs-test
-tabs-test: build $(TOOLS)/uv@$(UV) ## watch a key in three tabs of Chromium through a deploy, a killed worker and killed nodes; ARGS=-s prints the pauses
+tabs-test: build uv ## watch a key in three tabs of Chromium through a deploy, a killed worker and killed nodes; ARGS=-s prints the pauses
 	@$(MAKE) --no-print-directory deps DEBIAN="$(BROWSER_PACKAGE)"
 	scripts/example-test.sh --tabs $(ARGS)
 
 .PHONY: conversation-test
-conversation-test: build typescript-library $(TOOLS)/uv@$(UV) ## check the types of examples/conversation, and use it in two tabs of Chromium; ARGS="-k python" for one language
+conversation-test: build typescript-library uv ## check the types of examples/conversation, and use it in two tabs of Chromium; ARGS="-k python" for one language
 	@$(MAKE) --no-print-directory deps DEBIAN="$(BROWSER_PACKAGE)"
 	scripts/install-sdks.sh examples/conversation
 	examples/conversation/node_modules/.bin/tsc -p examples/conversation
 	scripts/example-test.sh --conversation $(ARGS)
 
 .PHONY: chat-trial
-chat-trial: build $(TOOLS)/uv@$(UV) ## send 500 messages to examples/chat through a deploy, a drain, killed workers and a killed leader; ARGS=--help for its flags
+chat-trial: build uv ## send 500 messages to examples/chat through a deploy, a drain, killed workers and a killed leader; ARGS=--help for its flags
 	@$(MAKE) --no-print-directory deps DEBIAN="curl=curl"
 	scripts/example-test.sh --trial $(ARGS)
 
@@ -465,10 +467,9 @@ peer-bench: $(if $(LIMPET_BIN),,build) typescript-library $(TOOLS)/restate-serve
 	# bench/peers/network.go has the reason for the namespace.
 	exec unshare --net --map-root-user sh -c 'ip link set lo up && exec "$$@"' sh $(CACHE)/peer-bench -program $(or $(LIMPET_BIN),bin/limpet) $(ARGS)
 
-$(CACHE)/venv-restate/.limpet-stamp: bench/peers/workers/requirements.txt
-	@$(MAKE) --no-print-directory deps DEBIAN="python3=python3-venv"
-	python3 -m venv --clear $(@D)
-	$(@D)/bin/pip install --quiet --disable-pip-version-check --requirement $<
+$(CACHE)/venv-restate/.limpet-stamp: bench/peers/workers/requirements.txt | uv
+	@python3 -m venv --clear --without-pip $(@D)
+	$(TOOLS)/uv/bin/uv pip install --quiet --python $(@D) --requirement $<
 	touch $@
 
 # The linter and the compiler are faster if they collect garbage less often.
@@ -644,29 +645,37 @@ $(TOOLS)/kubernetes@%:
 		kubernetes-server=$(KUBERNETES) kubernetes-client=$(KUBERNETES) kubernetes-helm=$(HELM) etcd=$(ETCD)
 	touch $@
 
+# uv installs the other Python packages. Unlike pip, it keeps them unpacked in a cache that all checkouts share.
+.PHONY: uv
+uv: $(TOOLS)/uv@$(UV)
+
+$(TOOLS)/uv@$(UV):
+	@echo "installing $(@F)"
+	$(MAKE) --no-print-directory deps DEBIAN="python3=python3-venv"
+	rm -rf $(TOOLS)/uv $(TOOLS)/uv@*
+	python3 -m venv $(TOOLS)/uv
+	$(TOOLS)/uv/bin/pip install --quiet --disable-pip-version-check uv==$(UV)
+	touch $@
+
 # Each Python tool gets its own virtual environment.
 define install-python
 	@echo "installing $(@F)"
-	$(MAKE) --no-print-directory deps DEBIAN="python3=python3-venv"
 	rm -rf $(TOOLS)/$(1) $(TOOLS)/$(1)@*
-	python3 -m venv $(TOOLS)/$(1)
-	$(TOOLS)/$(1)/bin/pip install --quiet --disable-pip-version-check --no-compile $(1)==$*
+	python3 -m venv --without-pip $(TOOLS)/$(1)
+	$(TOOLS)/uv/bin/uv pip install --quiet --python $(TOOLS)/$(1) $(1)==$*
 	touch $@
 endef
 
-$(TOOLS)/hatchling@%:
+$(TOOLS)/hatchling@%: | uv
 	$(call install-python,hatchling)
 
-$(TOOLS)/twine@%:
+$(TOOLS)/twine@%: | uv
 	$(call install-python,twine)
 
-$(TOOLS)/ruff@%:
+$(TOOLS)/ruff@%: | uv
 	$(call install-python,ruff)
 
-$(TOOLS)/uv@%:
-	$(call install-python,uv)
-
-$(TOOLS)/mypy@%:
+$(TOOLS)/mypy@%: | uv
 	$(call install-python,mypy)
 
 .PHONY: deps

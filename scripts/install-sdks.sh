@@ -24,14 +24,14 @@ install_node() {
 	cat "${files[@]}" | sha256sum >"$stamp"
 }
 
-# install_python DIRECTORY REQUIREMENTS...: creates a virtual environment. pip fails if the files name different versions.
+# install_python DIRECTORY REQUIREMENTS...: creates a virtual environment. uv fails if the files name different versions.
 install_python() {
 	local files=("${@:2}") stamp=$1/.limpet-stamp
 	fresh "$stamp" "${files[@]}" && return 0
 	echo "python environment in $1"
 	rm -rf "$1"
-	python3 -m venv "$1"
-	"$1/bin/python" -m pip install -q --disable-pip-version-check --no-compile "${files[@]/#/--requirement=}"
+	python3 -m venv --without-pip "$1"
+	.tools/uv/bin/uv pip install --quiet --python "$1" "${files[@]/#/--requirement=}"
 	PYTHONDONTWRITEBYTECODE='' "$1/bin/python" -c 'import hatchet_sdk' # compiles only the modules that the SDK uses
 	cat "${files[@]}" | sha256sum >"$stamp"
 }
@@ -41,14 +41,11 @@ install_pytest() {
 	local file=sdk/python/tests/requirements.txt stamp=.cache/pytest/.limpet-stamp
 	fresh "$stamp" "$file" && return 0
 	rm -rf .cache/pytest
-	.cache/venv/bin/python -m pip install -q --disable-pip-version-check --target .cache/pytest --requirement "$file"
+	.tools/uv/bin/uv pip install --quiet --python .cache/venv --target .cache/pytest --requirement "$file"
 	sha256sum <"$file" >"$stamp"
 }
 
-if ! python3 -c 'import ensurepip, venv' 2>/dev/null && [ "$(id -u)" -eq 0 ] && command -v apt-get >/dev/null; then
-	apt-get update -qq
-	DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends python3-venv
-fi
+MAKEFLAGS='' make --silent uv
 
 pids=()
 trap 'kill "${pids[@]}" 2>/dev/null; exit 130' INT TERM HUP

@@ -31,7 +31,8 @@ func testPip(t *testing.T, b builtPackages) {
 	// Each script runs in an empty directory, and installs into its subdirectory site.
 	const prelude = `
 		sdk1=$CHECKOUT/.cache/venv-1/bin/python sdk2=$CHECKOUT/.cache/venv/bin/python
-		install() { "$CHECKOUT/.tools/hatchling/bin/python" -m pip install --no-index --no-deps --no-build-isolation --no-cache-dir --no-compile --target site "$@"; }
+		pip_of() { "$CHECKOUT/.tools/uv/bin/python" -m pip --python "$@"; } # only the environment of uv contains pip
+		install() { pip_of "$CHECKOUT/.tools/hatchling/bin/python" install --no-index --no-deps --no-build-isolation --no-cache-dir --no-compile --target site "$@"; }
 		run_test() { PYTHONPATH=site:$CHECKOUT/.cache/pytest PATH=$PWD/site/bin "$1" -m pytest -q test_user.py; }
 		only_git() { mkdir path && ln -s "$(command -v git)" path && echo "$PWD/path"; }
 	`
@@ -49,7 +50,7 @@ func testPip(t *testing.T, b builtPackages) {
 		// pip must keep the SDK 1, with which only the library's workflows fail.
 		{
 			"beside the SDK 1", `
-			$sdk1 -m pip install --no-index --dry-run $WHEEL
+			pip_of $sdk1 install --no-index --dry-run $WHEEL
 			install "git+file://$CHECKOUT"
 			echo 'def test_workflows(limpet_cluster): limpet_cluster.client()' >> test_user.py
 			! run_test $sdk1`,
