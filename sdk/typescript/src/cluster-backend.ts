@@ -261,6 +261,7 @@ export class ClusterBackend implements Backend {
       // Otherwise, the run has been retried, or its result is too large for the stream.
       if (code) return new CallError(runId, status as CallError['status'], error, code);
     } catch (error) {
+      for (const signal of signalsOf(address)) signal.throwIfAborted();
       if (hasCode(error, 'NOT_FOUND')) return cannotWait(runId, error);
     }
     return guessError(runId, text);

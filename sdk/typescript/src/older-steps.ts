@@ -36,7 +36,7 @@ export function spawnInEarlierForm<T>(durable: Durable, workflow: string, marked
   const internals = durable as unknown as Internals;
   const build = internals._buildTriggerOpts;
   if (typeof build !== 'function' || typeof internals._serializeSendEvent !== 'function') {
-    warnOnce(log, 'with this version of the SDK, a durable run of release 0.1.0 with binary data may be held');
+    warnOnce(log, 'a durable run of release 0.1.0 with binary data may be held; finish such runs with the SDK 1.33.2');
     return spawn();
   }
   internals._buildTriggerOpts = (...args) => {

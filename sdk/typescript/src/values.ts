@@ -1,6 +1,6 @@
 import { isDeepStrictEqual, types } from 'node:util';
 import type { Chunk } from './caller.js';
-import type { Method, SchemaIssue } from './definition.js';
+import type { Method, Schema, SchemaIssue, SchemaResult } from './definition.js';
 import { BadArgumentError, messageOf, NonRetryableError } from './errors.js';
 import { invalid, isObject, show } from './options.js';
 
@@ -222,20 +222,23 @@ export async function parseArgument(method: Method, envelope: Envelope): Promise
   }
   // Callers can send null for a missing argument, but default values of parameters and schemas apply only to undefined.
   if (!method.input) return input === null && method.fn.length === 0 ? undefined : input;
-  const schema = method.input['~standard'];
-  const validateRounded = async () => {
-    try {
-      return await schema.validate(decodeValue(envelope, 'input', ({ text }) => Number(text)));
-    } catch (error) {
-      return { issues: [{ message: messageOf(error) }] };
-    }
+  const schema = method.input;
+  const round: OnDigits = ({ text }) => Number(text);
+  const validateRounded = () => tryValidate(schema, decodeValue(envelope, 'input', round));
+  const refuse = (problem: string) => new BadArgumentError(`invalid argument of ${method.title}: ${problem}`);
+  const refuseNumbers = (numbers: [string, Digits][]) => {
+    const problems = numbers.slice(0, 5).map(([path, { problem }]) => `${path} ${problem}`);
+    return refuse(problems.join('; '));
   };
   const before = large.size > 0 ? await validateRounded() : undefined;
-  let result = await schema.validate(input);
-  if (result.issues && input === null) result = await schema.validate(undefined);
+  let result = await (before ? tryValidate(schema, input) : schema['~standard'].validate(input));
+  if ('thrown' in result) {
+    // If the schema throws for rounded numbers too, the cause can be another one, such as a service that is down.
+    throw before && 'thrown' in before ? result.thrown : refuseNumbers([...large]);
+  }
+  if (result.issues && input === null) result = await schema['~standard'].validate(undefined);
   // The schema may expect Go's bytes as Base64.
   if (result.issues && envelope.hints?.base64) return parseArgument(method, { input: envelope.input });
-  const refuse = (problem: string) => new BadArgumentError(`invalid argument of ${method.title}: ${problem}`);
   if (result.issues) throw refuse(describeIssues('input', result.issues, input));
   if (!before) return result.value;
   const after = await validateRounded();
@@ -243,8 +246,25 @@ export async function parseArgument(method: Method, envelope: Envelope): Promise
     before.issues || after.issues ? 'input' : findChange('input', [result.value, before.value, after.value]);
   if (!changed) return result.value;
   const suspects = [...large].filter(([path]) => `${path}.`.startsWith(`${changed}.`));
-  const problems = (suspects.length > 0 ? suspects : [...large]).map(([path, { problem }]) => `${path} ${problem}`);
-  throw refuse(problems.slice(0, 5).join('; '));
+  throw refuseNumbers(suspects.length > 0 ? suspects : [...large]);
+}
+
+type Validation = SchemaResult<unknown> | { issues: []; thrown: unknown };
+
+interface ZodSchema {
+  safeParseAsync(value: unknown): Promise<{ data?: unknown; error?: { issues: readonly SchemaIssue[] } }>;
+}
+
+/** tryValidate validates a value with replaced numbers. It returns an exception of the schema in the field `thrown`. */
+async function tryValidate(schema: Schema & Partial<ZodSchema>, value: unknown): Promise<Validation> {
+  try {
+    if (!schema.safeParseAsync) return await schema['~standard'].validate(value);
+    // Zod's validate first runs an async transform without awaiting it. Its rejection would end the process.
+    const { data, error } = await schema.safeParseAsync(value);
+    return error ? { issues: error.issues } : { value: data };
+  } catch (thrown) {
+    return { issues: [], thrown };
+  }
 }
 
 /**
@@ -256,7 +276,7 @@ function findChange(path: string, [exact, before, after]: unknown[], visited = n
   if (exact instanceof Digits) return path;
   if (visited.has(exact) || isDeepStrictEqual(exact, before)) return undefined;
   if (typeof exact === 'string') {
-    const round = (text: string) => text.replace(/(?<![\d.])\d{16,}/g, (digits) => String(Number(digits)));
+    const round = (text: string) => text.replace(/\d\.\d+e\+\d+|\d{16,}/g, (digits) => String(Number(digits)));
     if (typeof before === 'string' && round(exact) === round(before)) return undefined;
   }
   const [ours, earlier, later] = [exact, before, after].map(partsOf);

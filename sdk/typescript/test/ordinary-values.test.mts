@@ -77,6 +77,16 @@ test('a large whole number is refused unless the schema ignores it, or reads it 
   assert.deepEqual(await parse(z.object({ ids: z.array(z.coerce.string()) }), long), { ids: [long] });
   const asBigInt = z.coerce.string().transform((id) => BigInt(id));
   await assert.rejects(parse(z.object({ ids: z.array(asBigInt) }), long), /invalid argument.*input\.ids\.0/);
+  const asName = z.coerce.string().transform((id) => `user.${id}`);
+  for (const id of ['9007199254740993', long]) {
+    assert.deepEqual(await parse(z.object({ ids: z.array(asName) }), id), { ids: [`user.${id}`] });
+  }
+  for (const item of [z.any().transform((id) => BigInt(id)), z.coerce.string().transform(async (id) => BigInt(id))]) {
+    await assert.rejects(parse(z.object({ ids: z.array(item) }), long), /invalid argument.*input\.ids\.0/);
+  }
+  const outage = new Error('the directory of users is down');
+  const lookedUp = z.string().transform(() => Promise.reject(outage));
+  await assert.rejects(parse(z.object({ name: lookedUp })), outage);
   const asSet = z.array(z.unknown()).transform((ids) => new Set(ids));
   for (const schema of [undefined, z.any(), z.object({ ids: z.array(z.number()) }), z.object({ ids: asSet })]) {
     await assert.rejects(parse(schema), /input\.ids\.0 is 9007199254740993/);

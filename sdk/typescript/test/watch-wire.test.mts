@@ -96,8 +96,8 @@ async function setUp(t: TestContext) {
     t.after(() => updates.close());
     return { updates, call };
   };
-  const attach = async () => {
-    const attaching = rooms.key('k').sayHello.attach(runId);
+  const attach = async (options: { signal?: AbortSignal } = {}) => {
+    const attaching = rooms.key('k', options).sayHello.attach(runId);
     (await nextCall()).reply('GetCall', { workflow: 'ns_room.sayhello', key: 'k' });
     return attaching;
   };
@@ -427,6 +427,21 @@ test('a completed call without a result is recognized after failed tries', async
     else asked.reply('GetCall', { status: 'COMPLETED', code: 'limpet.not_recorded', error: 'gone' });
   });
   await assert.rejects(call.result(), { status: 'COMPLETED', code: 'limpet.not_recorded', hasCompleted: true });
+});
+
+test('a signal ends the wait for the cause of a failure with its own reason', async (t) => {
+  const { server, attach } = await setUp(t);
+  const [stop, reason] = [new AbortController(), new Error('the user has left')];
+  const call = await attach({ signal: stop.signal });
+  server.on('call', (asked: MockCall) => {
+    if ('workflowRunId' in asked.request) {
+      asked.reply('SubscribeToWorkflowRuns', { workflowRunId: runId, results: [{ error: 'gone' }] });
+    } else {
+      stop.abort(reason);
+      asked.reply('GetCall', { status: 'FAILED', code: 'late', error: 'gone' });
+    }
+  });
+  await assert.rejects(call.result(), reason);
 });
 
 /** chunks returns an event for each character. A dot stands for a lost chunk. */
