@@ -2,6 +2,9 @@ module github.com/limpet-dev/limpet
 
 go 1.26.0
 
+// npm can change these directories while Go looks for packages.
+ignore node_modules
+
 require (
 	cel.dev/cel-go v0.33.2
 	charm.land/bubbletea/v2 v2.1.1
