@@ -114,7 +114,7 @@ var disturbedWorkers = []string{"one", "two", "three"}
 // same way twice. The test cluster checks after each command that no effect or follow-up is missing. Afterwards all runs
 // must end without waiting for a timeout, and must leave nothing reserved.
 //
-// The test for releases has three quarters of the pairs of two different ways.
+// The _Release test runs three quarters of the pairs of different disturbances, and this test runs the rest.
 func TestFeaturesSurviveTwoDisturbances(t *testing.T) { disturbFeaturesTwice(t, false) }
 
 func TestFeaturesSurviveTwoDisturbances_Release(t *testing.T) { disturbFeaturesTwice(t, true) }

@@ -229,8 +229,8 @@ func eachKeyDeadline(v state.View, yield func(string, state.Instant) bool) bool 
 	return true
 }
 
-// idleTimeAfterReturn returns the end of one idle time after the return of a key's worker, or 0 unless the idle time or
-// the age of the idle key had ended before the return. A key whose deadline passes while its worker is lost may stay until then.
+// idleTimeAfterReturn returns the end of one idle time after the return of a key's worker. An idle key whose deadline
+// passes while its worker is lost may stay until then. It returns 0 if the key has reached no deadline before the return.
 func idleTimeAfterReturn(v state.View, b *state.Binding) state.Instant {
 	w, ok := v.Worker(b.Worker)
 	if !ok || w.Lease.Epoch == 1 || b.Phase != state.BindingIdle || b.IdleSince > w.Lease.Since {
