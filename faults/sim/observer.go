@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"reflect"
+	"runtime/debug"
 	"slices"
 	"strconv"
 	"strings"
@@ -154,6 +155,7 @@ func (t *observer) checkState(node string, index uint64, v state.View) {
 func (t *observer) recordApplied(node string, index, term uint64, e *fsm.Entry, v state.View) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+	defer t.failOnPanic()
 	t.indexes[node] = index
 	t.checkState(node, index, v)
 	if index%hashInterval == 0 {
@@ -184,6 +186,14 @@ func (t *observer) recordApplied(node string, index, term uint64, e *fsm.Entry, 
 		d.recordStoredKeys(before.view)
 	}
 	d.recordChanges()
+}
+
+// failOnPanic turns a panic into a failure of the scenario. Functions that inspect a state defer it, because a bug can break
+// their assumptions about the state. The panic would end all scenarios, and would name no seed.
+func (t *observer) failOnPanic() {
+	if p := recover(); p != nil {
+		t.fail("panic while inspecting a state: %v\n%s", p, debug.Stack())
+	}
 }
 
 func (t *observer) latest() latestState {

@@ -35,6 +35,7 @@ type waitingTask struct {
 // an effect, and task runs that stay queued although a worker could execute them. It also checks that something can
 // wake each task run.
 func (w *world) recordOverdue() {
+	defer w.observer.failOnPanic()
 	idle := map[waitingTask]time.Duration{} // since when each queued task run could have been executed
 	known := map[state.Instant]bool{}       // the deadlines of the previous search
 	for sleep(w.ctx, overdueInterval) == nil {

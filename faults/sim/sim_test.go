@@ -16,6 +16,8 @@ import (
 
 	"github.com/limpet-dev/limpet/faults/history"
 	"github.com/limpet-dev/limpet/faults/sim"
+	"github.com/limpet-dev/limpet/fsm"
+	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 )
 
@@ -136,6 +138,16 @@ func TestPauseOfWorkerEndsWithTheFaults(t *testing.T) {
 	}}
 	if out := playScenario(t, p); out.Failed() {
 		reportOutcome(t, p, out)
+	}
+}
+
+func TestPanicOfTheObserverFailsOnlyItsScenario(t *testing.T) {
+	var once sync.Once
+	p := &sim.Plan{Seed: 1, Nodes: 3, Length: time.Second}
+	p.OnApplied = func(*fsm.Entry, state.View) { once.Do(func() { panic("an impossible state") }) }
+	got := playScenario(t, p).Violations
+	if len(got) != 1 || got[0].Invariant != "process" || !strings.Contains(got[0].Text, "an impossible state") {
+		t.Errorf("got the violations %v, want only the panic", got)
 	}
 }
 

@@ -61,8 +61,10 @@ func (d *entryDiff) recordSteps(id state.TaskRunID) {
 			e.Task += fmt.Sprint(" after ", l.Forks[x.Branch-2])
 		}
 		for i := range x.Conds {
+			// A bug can replace a step by one with more conditions. The checker of I21 reports that.
+			wasMet := known && i < len(old.step.Conds) && old.step.Conds[i].State == state.CondMet
 			switch c := &x.Conds[i]; {
-			case c.State != state.CondMet || known && old.step.Conds[i].State == state.CondMet:
+			case c.State != state.CondMet || wasMet:
 			case c.IsSleep():
 				length, _ := time.ParseDuration(c.Text)
 				d.recordDeadline(history.Event{Kind: history.DeadlineExpired, TaskRun: string(id), Cause: "the sleep of a durable task", Since: old.since, Limit: length})
