@@ -121,23 +121,25 @@ long-test: build deps $(TOOLS)/gotestsum@$(GOTESTSUM) ## run the other tests of 
 	part race-test ARGS="--only real-time"
 	results
 
+# The long suites of the SDKs come last, so that failures of the other parts show early.
 .PHONY: release-test
 release-test: build deps lab-libraries package-tools $(TOOLS)/gotestsum@$(GOTESTSUM) ## run the slow tests that rarely fail: conformance, packages, examples, more seeds, all bugs, races and screens
 	@$(PARTS)
 	rm -rf $(CACHE)/counts $(CACHE)/skipped
 	in_background() { part bugs; }
 	start_background in_background
-	part sdk-test ARGS=--release
-	part conformance
-	part older-libraries
+	part sdk-test ARGS=--set-up
+	part go-test ARGS=--release
+	part race-test
+	part ui-test
 	part example-test
 	part example-test ARGS=--model
 	part tabs-test
 	part conversation-test
-	part ui-test
 	part deploy-test
-	part go-test ARGS=--release
-	part race-test
+	part older-libraries
+	part conformance
+	part sdk-test ARGS=--release
 	await_background
 	part count-tests
 	results
