@@ -230,7 +230,7 @@ func eachKeyDeadline(v state.View, yield func(string, state.Instant) bool) bool 
 }
 
 // idleTimeAfterReturn returns the end of one idle time after the return of a key's worker. An idle key whose deadline
-// passes while its worker is lost may stay until then. It returns 0 if the key has reached no deadline before the return.
+// passes while its worker is lost may stay until then. The result is 0 if no deadline passed before the worker returned.
 func idleTimeAfterReturn(v state.View, b *state.Binding) state.Instant {
 	w, ok := v.Worker(b.Worker)
 	if !ok || w.Lease.Epoch == 1 || b.Phase != state.BindingIdle || b.IdleSince > w.Lease.Since {

@@ -189,7 +189,7 @@ func (t *observer) recordApplied(node string, index, term uint64, e *fsm.Entry, 
 }
 
 // failOnPanic turns a panic into a failure of the scenario. Functions that inspect a state defer it, because a bug can break
-// their assumptions about the state. The panic would end all scenarios, and would name no seed.
+// their assumptions about the state. An unrecovered panic would end all scenarios, and would name no seed.
 func (t *observer) failOnPanic() {
 	if p := recover(); p != nil {
 		t.fail("panic while inspecting a state: %v\n%s", p, debug.Stack())

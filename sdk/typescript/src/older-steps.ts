@@ -36,7 +36,10 @@ export function spawnInEarlierForm<T>(durable: Durable, workflow: string, marked
   const internals = durable as unknown as Internals;
   const build = internals._buildTriggerOpts;
   if (typeof build !== 'function' || typeof internals._serializeSendEvent !== 'function') {
-    warnOnce(log, 'a durable run of release 0.1.0 with binary data may be held; finish such runs with the SDK 1.33.2');
+    warnOnce(
+      log,
+      'this version of @hatchet-dev/typescript-sdk may hold durable runs of release 0.1.0 with binary data; finish them with version 1.33.2',
+    );
     return spawn();
   }
   internals._buildTriggerOpts = (...args) => {

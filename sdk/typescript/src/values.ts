@@ -233,8 +233,9 @@ export async function parseArgument(method: Method, envelope: Envelope): Promise
   const before = large.size > 0 ? await validateRounded() : undefined;
   let result = await (before ? tryValidate(schema, input) : schema['~standard'].validate(input));
   if ('thrown' in result) {
-    // If the schema throws for rounded numbers too, the cause can be another one, such as a service that is down.
-    throw before && 'thrown' in before ? result.thrown : refuseNumbers([...large]);
+    // A service that the schema calls may be down. Blame the numbers only if a second try throws for them alone.
+    const isDueToNumbers = !('thrown' in (await validateRounded())) && 'thrown' in (await tryValidate(schema, input));
+    throw isDueToNumbers ? refuseNumbers([...large]) : result.thrown;
   }
   if (result.issues && input === null) result = await schema['~standard'].validate(undefined);
   // The schema may expect Go's bytes as Base64.
@@ -242,6 +243,9 @@ export async function parseArgument(method: Method, envelope: Envelope): Promise
   if (result.issues) throw refuse(describeIssues('input', result.issues, input));
   if (!before) return result.value;
   const after = await validateRounded();
+  // Both had the same input, so the numbers can't be the cause if only one has thrown.
+  if ('thrown' in before && !('thrown' in after)) throw before.thrown;
+  if ('thrown' in after && !('thrown' in before)) throw after.thrown;
   const changed =
     before.issues || after.issues ? 'input' : findChange('input', [result.value, before.value, after.value]);
   if (!changed) return result.value;
@@ -259,7 +263,7 @@ interface ZodSchema {
 async function tryValidate(schema: Schema & Partial<ZodSchema>, value: unknown): Promise<Validation> {
   try {
     if (!schema.safeParseAsync) return await schema['~standard'].validate(value);
-    // Zod's validate first runs an async transform without awaiting it. Its rejection would end the process.
+    // Zod's validate first runs an async transform without awaiting it. A rejected transform would end the process.
     const { data, error } = await schema.safeParseAsync(value);
     return error ? { issues: error.issues } : { value: data };
   } catch (thrown) {

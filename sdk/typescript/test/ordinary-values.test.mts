@@ -85,8 +85,13 @@ test('a large whole number is refused unless the schema ignores it, or reads it 
     await assert.rejects(parse(z.object({ ids: z.array(item) }), long), /invalid argument.*input\.ids\.0/);
   }
   const outage = new Error('the directory of users is down');
-  const lookedUp = z.string().transform(() => Promise.reject(outage));
-  await assert.rejects(parse(z.object({ name: lookedUp })), outage);
+  for (const failing of [[1], [2], [3], [2, 3, 4], [1, 2, 3, 4]]) {
+    let lookups = 0;
+    const lookedUp = z
+      .string()
+      .transform(async (name) => (failing.includes(++lookups) ? Promise.reject(outage) : name));
+    await assert.rejects(parse(z.object({ name: lookedUp })), outage);
+  }
   const asSet = z.array(z.unknown()).transform((ids) => new Set(ids));
   for (const schema of [undefined, z.any(), z.object({ ids: z.array(z.number()) }), z.object({ ids: asSet })]) {
     await assert.rejects(parse(schema), /input\.ids\.0 is 9007199254740993/);
