@@ -231,13 +231,14 @@ export async function parseArgument(method: Method, envelope: Envelope): Promise
     return refuse(problems.join('; '));
   };
   const before = large.size > 0 ? await validateRounded() : undefined;
-  let result = await (before ? tryValidate(schema, input) : schema['~standard'].validate(input));
+  let result = await tryValidate(schema, input);
+  if (result.issues && !('thrown' in result) && input === null) result = await tryValidate(schema, undefined);
   if ('thrown' in result) {
+    if (!before) throw result.thrown;
     // A service that the schema calls may be down. Blame the numbers only if a second try throws for them alone.
     const isDueToNumbers = !('thrown' in (await validateRounded())) && 'thrown' in (await tryValidate(schema, input));
     throw isDueToNumbers ? refuseNumbers([...large]) : result.thrown;
   }
-  if (result.issues && input === null) result = await schema['~standard'].validate(undefined);
   // The schema may expect Go's bytes as Base64.
   if (result.issues && envelope.hints?.base64) return parseArgument(method, { input: envelope.input });
   if (result.issues) throw refuse(describeIssues('input', result.issues, input));
@@ -259,7 +260,7 @@ interface ZodSchema {
   safeParseAsync(value: unknown): Promise<{ data?: unknown; error?: { issues: readonly SchemaIssue[] } }>;
 }
 
-/** tryValidate validates a value with replaced numbers. It returns an exception of the schema in the field `thrown`. */
+/** tryValidate validates a value once. It returns an exception of the schema in the field `thrown`. */
 async function tryValidate(schema: Schema & Partial<ZodSchema>, value: unknown): Promise<Validation> {
   try {
     if (!schema.safeParseAsync) return await schema['~standard'].validate(value);

@@ -63,6 +63,26 @@ test('a streamed value is converted, but an event and the argument of a timer ar
   await assert.rejects(meter.plan(), { reason: /input is NaN/ });
 });
 
+test('an async schema runs once, and its exception fails only the call', async () => {
+  class Hook extends Stateful {
+    take(_name: unknown) {}
+  }
+  const outage = new Error('the directory of users is down');
+  for (const name of ['ann', null]) {
+    let lookups = 0;
+    const input = z
+      .string()
+      .optional()
+      .transform(async () => {
+        lookups++;
+        throw outage;
+      });
+    const [method = assert.fail()] = define(Hook, { methods: { take: { input } } }).methods;
+    await assert.rejects(parseArgument(method, { input: name }), outage);
+    assert.equal(lookups, 1);
+  }
+});
+
 test('a large whole number is refused unless the schema ignores it, or reads it as a string', async () => {
   class Hook extends Stateful {
     take(_event: unknown) {}
