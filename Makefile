@@ -123,7 +123,7 @@ long-test: build deps $(TOOLS)/gotestsum@$(GOTESTSUM) ## run the other tests of 
 
 # The long suites of the SDKs come last, so that failures of the other parts show early.
 .PHONY: release-test
-release-test: build deps lab-libraries package-tools $(TOOLS)/gotestsum@$(GOTESTSUM) ## run the slow tests that rarely fail: conformance, packages, examples, more seeds, all bugs, races and screens
+release-test: build deps lab-libraries package-tools $(TOOLS)/gotestsum@$(GOTESTSUM) ## run the tests that a release must pass in addition to .ci/run: conformance, packages, examples, more seeds, all bugs, races and screens (root; over 1 h)
 	@$(PARTS)
 	rm -rf $(CACHE)/counts $(CACHE)/skipped
 	in_background() { part bugs; }

@@ -135,8 +135,8 @@ else
 	fi
 	# Tests also wait for the disk or for other processes, so test one more package at a time than there are cores.
 	at_a_time=$(($(getconf _NPROCESSORS_ONLN) + 1))
-	# With fewer garbage collections, the linker and the tests need about a fifth less processor time. The other groups
-	# start real nodes, which would inherit the setting.
+	# With fewer garbage collections, the tests need less processor time. The other groups start real nodes, which
+	# would inherit the setting.
 	GOGC=${GOGC:-400} run_group virtual-time -p "$at_a_time" < <(awk -v real="$real_time" '$1 !~ real' <<<"$tests")
 	# Go can't see everything that the other tests depend on, so it must not reuse their results.
 	run_group real-time -p "$at_a_time" -count=1 < <(awk -v real="$real_time" -v alone="$alone" '$1 ~ real && $1 !~ alone' <<<"$tests")
