@@ -6,6 +6,7 @@ import os
 import shutil
 import signal
 import ssl
+import subprocess
 import time
 import urllib.request
 import uuid
@@ -85,7 +86,12 @@ class Cluster:
 
     def restart(self, node: int) -> None:
         """Starts a node that was killed, and waits up to three seconds until it is ready."""
-        self._dev.run("dev", "start-node", str(node), "--data-dir", str(self._dev.data_dir))
+        command = [self.program, "dev", "start-node", str(node), "--data-dir", str(self._dev.data_dir)]
+        env = {name: value for name, value in os.environ.items() if not name.startswith(("LIMPET_", "HATCHET_"))}
+        # Linux can divide processor time equally between sessions ("autogroup" in sched(7)), and each worker has its
+        # own. In the driver's session, the restarted nodes of all steps would share the time of one worker, which is
+        # too little to elect a leader while many workers start.
+        subprocess.run(command, env=env | self._dev.env, stdout=subprocess.DEVNULL, start_new_session=True, check=True)
 
     def ask_text(self, *args: str) -> str:
         """Runs a limpet command and returns its output. It raises limpet.ClusterError if the command fails."""
