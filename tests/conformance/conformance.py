@@ -67,7 +67,8 @@ def all_steps(proxies: Iterable[str]) -> list[Step]:
 def main(parts: list[str]) -> int:
     proxies = [proxy for proxy in PROXIES if any(proxy.removesuffix("-http") in part for part in parts)]
     steps, counts = select(all_steps(proxies), parts), counts_file("conformance")
-    reports, rows = run_steps(steps, CACHE / "conformance"), []
+    # One of these steps can fill a core. With more steps than cores, runs miss their time limits without any fault.
+    reports, rows = run_steps(steps, CACHE / "conformance", steps_per_core=1), []
     for name in (step.name for step in steps):
         report = reports[name]
         sdk, mode = name.removeprefix("durable-").removeprefix("keys-").split("/")

@@ -22,7 +22,7 @@ from processes import cleanup, end, one_line, signal_group, start
 from sdks import CACHE, TOP
 
 # Most steps wait for about half of their time. With more steps, nodes would lack the processor time for heartbeats.
-STEPS_AT_ONCE = 2 * len(os.sched_getaffinity(0))
+STEPS_PER_CORE = 2
 STEP_SECONDS = 600
 SHOWN_FAULTS = 10
 STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
@@ -65,16 +65,17 @@ def select(steps: Sequence[Step], parts: Sequence[str]) -> list[Step]:
     return [step for step in steps if not parts or any(part in step.name for part in parts)]
 
 
-def run_steps(steps: Sequence[Step], logs: Path) -> dict[str, Report]:
+def run_steps(steps: Sequence[Step], logs: Path, steps_per_core: int = STEPS_PER_CORE) -> dict[str, Report]:
     """Starts the steps in their order, prints the result of each, and returns a report for each."""
     waiting, reports = list(steps), {}
+    steps_at_once = steps_per_core * len(os.sched_getaffinity(0))
     running: dict[int, tuple[Step, float]] = {}
     for what in STOP_SIGNALS:
         signal.signal(what, lambda *_: _interrupt(SystemExit(130)))
     try:
         while waiting or running:
             wanted = [*(step for step, _ in running.values()), *waiting[:1]]
-            has_room = len(wanted) <= (1 if any(step.is_alone for step in wanted) else STEPS_AT_ONCE)
+            has_room = len(wanted) <= (1 if any(step.is_alone for step in wanted) else steps_at_once)
             if waiting and has_room:
                 step = waiting.pop(0)
                 running[_fork(step, logs)] = step, time.monotonic()
