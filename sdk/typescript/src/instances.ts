@@ -16,7 +16,8 @@ import { type Binding, construct, type Stateful } from './stateful.js';
 import type { Stored } from './stored.js';
 import { withText } from './streamed-text.js';
 import { timed } from './times.js';
-import { type Envelope, encodeResult, parseArgument } from './values.js';
+import { parseArgument } from './validation.js';
+import { type Envelope, encodeResult } from './values.js';
 import { pause, untilAborted } from './wire/waiting.js';
 
 /** freeRetries is how often a failed free run is tried again. */

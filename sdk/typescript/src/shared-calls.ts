@@ -4,7 +4,8 @@ import type { Log } from './log.js';
 import { show } from './options.js';
 import { Scope, storeOf, type Task } from './scope.js';
 import type { Binding, Stateful } from './stateful.js';
-import { type Envelope, encodeResult, parseArgument } from './values.js';
+import { parseArgument } from './validation.js';
+import { type Envelope, encodeResult } from './values.js';
 import { pause, untilAborted, within } from './wire/waiting.js';
 
 /** Running shared calls have this time to return before their instance is closed. */

@@ -3,7 +3,8 @@ import { messageOf, StateError } from './errors.js';
 import { aSchema, isText, show } from './options.js';
 import { StateCache } from './state-cache.js';
 import { decodeField, decodeState, encodeField, encodeState, type Fields } from './state-json.js';
-import { bytesKey, describeIssues } from './values.js';
+import { describeIssues } from './validation.js';
+import { bytesKey } from './values.js';
 
 /** Reading is stored state as this code sees it: with defaults, and without the members that it doesn't know. */
 export interface Reading {

@@ -8,7 +8,8 @@ import { FakeCluster } from 'limpet/testing';
 import { z } from 'zod';
 import { define } from '../dist/definition.js';
 import { spawnInEarlierForm } from '../dist/older-steps.js';
-import { encodeValue, parseArgument, parseJson } from '../dist/values.js';
+import { parseArgument } from '../dist/validation.js';
+import { encodeValue, parseJson } from '../dist/values.js';
 
 interface Row {
   readonly name: string;
