@@ -13,7 +13,7 @@ from processes import one_line, until
 from results import Results
 from sdks import Sdk
 from testbed import PATIENCE, CallError, Testbed
-from timeouts import explain_timeouts
+from timeouts import dropped_children, explain_timeouts
 
 
 @dataclass(frozen=True)
@@ -62,7 +62,7 @@ class Judge:
         except (CallError, TimeoutError) as err:
             shown = self.show(run)
             if shown["run"]["status"] != "COMPLETED" or not self.is_lenient:
-                timeouts = explain_timeouts(shown["tasks"], self.bed.evidence.lines(run), self.bed.killed_at)
+                timeouts = explain_timeouts(shown["tasks"], self.bed.evidence.lines(), self.bed.killed_at)
                 return Ended(run, None, ": ".join([shown["run"]["status"], *timeouts, one_line(err)]))
         self.repeated_calls += 1
         return Ended(run, {task["name"]: json.loads(task.get("output") or "null") for task in shown["tasks"]})
@@ -98,8 +98,9 @@ class Judge:
                 self.results.miss(promise, one_line(err))
 
     def is_dropped(self, run: str) -> bool:
-        """Reports whether the SDK lost a completion of this run before a node acknowledged it."""
-        return run in dropped_runs(self.bed.evidence.lines(run))
+        """Reports whether the SDK lost a completion of this run, or of a child that the run waited for."""
+        lines = self.bed.evidence.lines()
+        return run in dropped_runs(lines) or any(dropped_children(task, lines) for task in self.show(run)["tasks"])
 
     def wait_for_begin(self, runs: list[str]) -> None:
         patience = 15 if self.results.has_kills else PATIENCE

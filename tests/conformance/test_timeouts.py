@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 from evidence import Line
-from timeouts import explain_timeouts
+from timeouts import dropped_children, explain_timeouts
 
 TASK = {"id": "t", "name": "first", "attempt": 1, "finished_ms": 140_000, "error": "TIMED_OUT: Task exceeded timeout"}
 BEGIN = Line("begin", 100, 7, "w1", "id-1", "t", "run", "first", 1, "move")
@@ -28,3 +28,29 @@ END, DROPPED, ACKNOWLEDGED = (replace(BEGIN, event=event, at=101) for event in (
 def test_cause_of_a_timeout(lines, killed_at, cause) -> None:
     (sentence,) = explain_timeouts([TASK, {"id": "u", "name": "second", "error": "cancelled"}], lines, killed_at)
     assert cause in sentence
+
+
+PARENT = TASK | {"children": [{"id": "run-2", "status": "RUNNING"}]}
+CHILD_DROPPED = replace(DROPPED, run="run-2", task_run="c")
+
+
+def test_parent_that_waits_for_a_dropped_completion_names_its_child() -> None:
+    assert explain_timeouts([PARENT], [BEGIN, CHILD_DROPPED], {}) == [
+        "task first timed out because it waited for its child run-2, whose completion the SDK dropped"
+    ]
+
+
+@pytest.mark.parametrize(
+    ("change", "lines"),
+    [
+        ({}, []),
+        ({}, [replace(CHILD_DROPPED, run="unrelated")]),
+        ({}, [replace(CHILD_DROPPED, at=141)]),
+        ({}, [CHILD_DROPPED, replace(CHILD_DROPPED, event="acknowledged")]),
+        ({}, [CHILD_DROPPED, END]),
+        ({"children": [{"id": "run-2", "status": "COMPLETED"}]}, [CHILD_DROPPED]),
+        ({"error": "cancelled"}, [CHILD_DROPPED]),
+    ],
+)
+def test_child_does_not_excuse_other_failures_of_its_parent(change, lines) -> None:
+    assert dropped_children(PARENT | change, [BEGIN, *lines]) == []
