@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Any
 
 from limpet.testing import DevCluster
+from limpet.testing._dev_cluster import _unrelated_env
 from processes import cleanup, is_ours, signal_if_there, until
 
 NODES = (1, 2, 3)
@@ -87,11 +88,11 @@ class Cluster:
     def restart(self, node: int) -> None:
         """Starts a node that was killed, and waits up to three seconds until it is ready."""
         command = [self.program, "dev", "start-node", str(node), "--data-dir", str(self._dev.data_dir)]
-        env = {name: value for name, value in os.environ.items() if not name.startswith(("LIMPET_", "HATCHET_"))}
+        env = _unrelated_env() | self._dev.env
         # Linux can divide processor time equally between sessions ("autogroup" in sched(7)), and each worker has its
         # own. In the driver's session, the restarted nodes of all steps would share the time of one worker, which is
         # too little to elect a leader while many workers start.
-        subprocess.run(command, env=env | self._dev.env, stdout=subprocess.DEVNULL, start_new_session=True, check=True)
+        subprocess.run(command, env=env, stdout=subprocess.DEVNULL, start_new_session=True, check=True)
 
     def ask_text(self, *args: str) -> str:
         """Runs a limpet command and returns its output. It raises limpet.ClusterError if the command fails."""
