@@ -126,9 +126,11 @@ long-test: build deps $(TOOLS)/gotestsum@$(GOTESTSUM) ## run the other tests of 
 release-test: build deps lab-libraries package-tools $(TOOLS)/gotestsum@$(GOTESTSUM) ## run the tests that a release must pass in addition to .ci/run: conformance, packages, examples, more seeds, all bugs, races and screens (root; over 1 h)
 	@$(PARTS)
 	rm -rf $(CACHE)/counts $(CACHE)/skipped
+	# These two kill nodes and have time limits in real time, so nothing runs beside them.
+	part conformance
+	part sdk-test ARGS=--release
 	in_background() { part bugs; }
 	start_background in_background
-	part sdk-test ARGS=--set-up
 	part go-test ARGS=--release
 	part race-test
 	part ui-test
@@ -138,8 +140,6 @@ release-test: build deps lab-libraries package-tools $(TOOLS)/gotestsum@$(GOTEST
 	part conversation-test
 	part deploy-test
 	part older-libraries
-	part conformance
-	part sdk-test ARGS=--release
 	await_background
 	part count-tests
 	results
