@@ -229,7 +229,7 @@ func (r *receivedValue) adapt(value any, t reflect.Type, path valuePath) any {
 	switch v := value.(type) {
 	case json.Number:
 		if f, _ := v.Float64(); t.Kind() == reflect.Interface && !strings.ContainsAny(v.String(), ".eE") && strconv.FormatFloat(f, 'f', -1, 64) != v.String() {
-			r.err = cmp.Or(r.err, fmt.Errorf("%s is %s: must be at most 2^53 for the type any; send it as a string, or use an int64", path.name(r.root), v))
+			r.err = cmp.Or(r.err, fmt.Errorf("%s is %s: must be between -2^53 and 2^53 for the type any; send it as a string, or use an int64", path.name(r.root), v))
 		}
 	case string:
 		if jsontype.IsBytes(t) && r.utf8[fmt.Sprintf("%q", path.parts())] {

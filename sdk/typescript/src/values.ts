@@ -31,7 +31,7 @@ export class Digits {
   constructor(readonly text: string) {}
 
   get problem(): string {
-    return `is ${this.text}: must be at most 2^53 for JavaScript; send it as a string`;
+    return `is ${this.text}: must be between -2^53 and 2^53 for JavaScript; send it as a string`;
   }
 
   /** A schema that coerces values gets the exact text, and no rounded number. */
