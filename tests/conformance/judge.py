@@ -8,12 +8,12 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Any
 
-from evidence import Line, dropped_runs
+from evidence import Line
 from processes import one_line, until
 from results import Results
 from sdks import Sdk
 from testbed import PATIENCE, CallError, Testbed
-from timeouts import dropped_children, explain_timeouts
+from timeouts import explain_timeouts, is_timeout_of_sdk
 
 
 @dataclass(frozen=True)
@@ -98,9 +98,9 @@ class Judge:
                 self.results.miss(promise, one_line(err))
 
     def is_dropped(self, run: str) -> bool:
-        """Reports whether the SDK lost a completion of this run, or of a child that the run waited for."""
+        """Reports whether a run has timed out because the SDK dropped a completion of it, or of a child."""
         lines = self.bed.evidence.lines()
-        return run in dropped_runs(lines) or any(dropped_children(task, lines) for task in self.show(run)["tasks"])
+        return any(is_timeout_of_sdk(task, lines) for task in self.show(run)["tasks"])
 
     def wait_for_begin(self, runs: list[str]) -> None:
         patience = 15 if self.results.has_kills else PATIENCE

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 from evidence import Line
-from timeouts import dropped_children, explain_timeouts
+from timeouts import explain_timeouts, is_timeout_of_sdk
 
 TASK = {"id": "t", "name": "first", "attempt": 1, "finished_ms": 140_000, "error": "TIMED_OUT: Task exceeded timeout"}
 BEGIN = Line("begin", 100, 7, "w1", "id-1", "t", "run", "first", 1, "move")
@@ -30,7 +30,7 @@ def test_cause_of_a_timeout(lines, killed_at, cause) -> None:
     assert cause in sentence
 
 
-PARENT = TASK | {"children": [{"id": "run-2", "status": "RUNNING"}]}
+PARENT = TASK | {"children": [{"id": "run-2"}]}
 CHILD_DROPPED = replace(DROPPED, run="run-2", task_run="c")
 
 
@@ -41,16 +41,23 @@ def test_parent_that_waits_for_a_dropped_completion_names_its_child() -> None:
 
 
 @pytest.mark.parametrize(
-    ("change", "lines"),
+    ("change", "lines", "want"),
     [
-        ({}, []),
-        ({}, [replace(CHILD_DROPPED, run="unrelated")]),
-        ({}, [replace(CHILD_DROPPED, at=141)]),
-        ({}, [CHILD_DROPPED, replace(CHILD_DROPPED, event="acknowledged")]),
-        ({}, [CHILD_DROPPED, END]),
-        ({"children": [{"id": "run-2", "status": "COMPLETED"}]}, [CHILD_DROPPED]),
-        ({"error": "cancelled"}, [CHILD_DROPPED]),
+        ({}, [END, DROPPED], True),
+        ({}, [END], False),
+        ({}, [END, DROPPED, ACKNOWLEDGED], False),
+        ({"error": ""}, [END, DROPPED], False),
+        ({}, [CHILD_DROPPED], True),
+        ({}, [], False),
+        ({}, [replace(CHILD_DROPPED, run="unrelated")], False),
+        ({}, [replace(CHILD_DROPPED, at=141)], False),
+        ({}, [CHILD_DROPPED, replace(CHILD_DROPPED, event="acknowledged")], False),
+        ({}, [CHILD_DROPPED, END], False),
+        ({}, [CHILD_DROPPED, replace(END, attempt=0)], True),
+        ({"attempt": 2}, [CHILD_DROPPED], False),
+        ({"children": [{"id": "run-2", "finished_ms": 139_000}]}, [CHILD_DROPPED], False),
+        ({"children": [{"id": "run-2", "finished_ms": 141_000}]}, [CHILD_DROPPED], True),
     ],
 )
-def test_child_does_not_excuse_other_failures_of_its_parent(change, lines) -> None:
-    assert dropped_children(PARENT | change, [BEGIN, *lines]) == []
+def test_sdk_is_blamed_only_for_a_completion_that_the_task_needed(change, lines, want) -> None:
+    assert is_timeout_of_sdk(PARENT | change, [BEGIN, *lines]) is want
