@@ -121,7 +121,6 @@ long-test: build deps $(TOOLS)/gotestsum@$(GOTESTSUM) ## run the other tests of 
 	part race-test ARGS="--only real-time"
 	results
 
-# The long suites of the SDKs come last, so that failures of the other parts show early.
 .PHONY: release-test
 release-test: build deps lab-libraries package-tools $(TOOLS)/gotestsum@$(GOTESTSUM) ## run the tests that a release must pass in addition to .ci/run: conformance, packages, examples, more seeds, all bugs, races and screens (root; over 1 h)
 	@$(PARTS)
