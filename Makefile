@@ -122,7 +122,7 @@ long-test: build deps $(TOOLS)/gotestsum@$(GOTESTSUM) ## run the other tests of 
 	results
 
 .PHONY: release-test
-release-test: build deps lab-libraries package-tools $(TOOLS)/gotestsum@$(GOTESTSUM) ## run the tests that a release must pass in addition to .ci/run: conformance, packages, examples, more seeds, all bugs, races and screens (root; over 1 h)
+release-test: build deps lab-libraries package-tools $(TOOLS)/gotestsum@$(GOTESTSUM) ## run the tests that a release must pass in addition to .ci/run: SDKs, older libraries, packages, deployments, examples, more seeds, deliberate bugs, the race detector and the dashboard (root; over 1 h)
 	@$(PARTS)
 	rm -rf $(CACHE)/counts $(CACHE)/skipped
 	# These two kill nodes and have time limits in real time, so nothing runs beside them.
