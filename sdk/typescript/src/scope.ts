@@ -3,6 +3,7 @@ import { randomInt } from 'node:crypto';
 import type { Definition } from './definition.js';
 import { NonRetryableError } from './errors.js';
 import type { LoadedState, SharedState } from './key-state.js';
+import { show } from './options.js';
 import type { Context } from './sdk-types.js';
 import type { CallTimes } from './times.js';
 import type { Commit } from './wire/generated.js';
@@ -87,10 +88,23 @@ export class Scope {
   }
 }
 
-const storage = new AsyncLocalStorage<Scope>();
+/** A string names a user's code that is neither a method nor a hook. A second storage would slow down each promise. */
+const storage = new AsyncLocalStorage<Scope | string>();
 
 export function currentScope(): Scope | undefined {
-  return storage.getStore();
+  const origin = storage.getStore();
+  return typeof origin === 'string' ? undefined : origin;
+}
+
+/** withOrigin calls a user's code, and names it for currentOrigin. A current scope stays in effect. */
+export function withOrigin<T>(name: string, fn: () => T): T {
+  return storage.run(currentScope() ?? name, fn);
+}
+
+/** currentOrigin names the key or schema whose code has started the calling code, if there is one. */
+export function currentOrigin(): string | undefined {
+  const origin = storage.getStore();
+  return origin instanceof Scope ? `${origin.definition.title} ${show(origin.key)}` : origin;
 }
 
 /** sharedScopeOf returns the current scope if it belongs to an unfinished shared method of the instance with this binding. */

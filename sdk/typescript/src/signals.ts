@@ -1,7 +1,6 @@
 import { reasonOf } from './errors.js';
 import type { Log } from './log.js';
-import { show } from './options.js';
-import { currentScope } from './scope.js';
+import { currentOrigin } from './scope.js';
 import { stackOf } from './stack.js';
 
 // This file handles the events that end a process, so that its workers can hand their keys over first.
@@ -68,10 +67,10 @@ function reportRemaining(): void {
 
 /** handleUncaught also gets the rejections that nobody handles. It runs in the context of the code that has failed. */
 async function handleUncaught(error: unknown): Promise<void> {
-  const [scope, [worker]] = [currentScope(), workers];
+  const [origin, [worker]] = [currentOrigin(), workers];
   const text = `${reasonOf(error)}\n${stackOf(error)}`.trimEnd();
-  if (scope) {
-    worker?.log.error(`nobody has handled an error of ${scope.definition.title} ${show(scope.key)}: ${text}`);
+  if (origin) {
+    worker?.log.error(`nobody has handled an error of ${origin}: ${text}`);
   } else if (process.listenerCount('uncaughtException') === 1 && !hasCrashed) {
     hasCrashed = true;
     console.error(`limpet: the process ends after the hand-over, because of an uncaught error: ${text}`);

@@ -2,6 +2,7 @@ import { isDeepStrictEqual, types } from 'node:util';
 import type { Method, Schema, SchemaIssue, SchemaResult } from './definition.js';
 import { BadArgumentError, messageOf } from './errors.js';
 import { isObject, show } from './options.js';
+import { withOrigin } from './scope.js';
 import { Digits, decodeValue, type Envelope, type OnDigits } from './values.js';
 
 /** parseArgument returns the argument for a method. It throws if the input doesn't match the method's schema. */
@@ -25,20 +26,22 @@ export async function parseArgument(method: Method, envelope: Envelope): Promise
   // Callers can send null for a missing argument, but default values of parameters and schemas apply only to undefined.
   if (!method.input) return input === null && method.fn.length === 0 ? undefined : input;
   const schema = method.input;
+  // If several transforms throw, Zod leaves a rejection unhandled. Without an origin, that would end the worker.
+  const validate = (value: unknown) => withOrigin(`the schema of ${method.title}`, () => tryValidate(schema, value));
   const round: OnDigits = ({ text }) => Number(text);
-  const validateRounded = () => tryValidate(schema, decodeValue(envelope, 'input', round));
+  const validateRounded = () => validate(decodeValue(envelope, 'input', round));
   const refuse = (problem: string) => new BadArgumentError(`invalid argument of ${method.title}: ${problem}`);
   const refuseNumbers = (numbers: [string, Digits][]) => {
     const problems = numbers.slice(0, 5).map(([path, { problem }]) => `${path} ${problem}`);
     return refuse(problems.join('; '));
   };
   const before = large.size > 0 ? await validateRounded() : undefined;
-  let result = await tryValidate(schema, input);
-  if (result.issues && !('thrown' in result) && input === null) result = await tryValidate(schema, undefined);
+  let result = await validate(input);
+  if (result.issues && !('thrown' in result) && input === null) result = await validate(undefined);
   if ('thrown' in result) {
     if (!before) throw result.thrown;
     // A service that the schema calls may be down. Blame the numbers only if a second try throws for them alone.
-    const isDueToNumbers = !('thrown' in (await validateRounded())) && 'thrown' in (await tryValidate(schema, input));
+    const isDueToNumbers = !('thrown' in (await validateRounded())) && 'thrown' in (await validate(input));
     throw isDueToNumbers ? refuseNumbers([...large]) : result.thrown;
   }
   // The schema may expect Go's bytes as Base64.
@@ -65,8 +68,9 @@ interface ZodSchema {
 /** tryValidate validates a value once. It returns an exception of the schema in the field `thrown`. */
 async function tryValidate(schema: Schema & Partial<ZodSchema>, value: unknown): Promise<Validation> {
   try {
-    if (!schema.safeParseAsync) return await schema['~standard'].validate(value);
-    // Zod's validate first runs an async transform without awaiting it. A rejected transform would end the process.
+    // Only Zod 4 has `_zod`. In Zod 3, safeParseAsync runs all options of a union, and one after the match may throw.
+    if (!('_zod' in schema && schema.safeParseAsync)) return await schema['~standard'].validate(value);
+    // Zod's validate runs an async transform twice, and doesn't await the first run.
     const { data, error } = await schema.safeParseAsync(value);
     return error ? { issues: error.issues } : { value: data };
   } catch (thrown) {

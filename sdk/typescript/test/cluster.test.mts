@@ -118,6 +118,19 @@ describe('with a cluster', { concurrency: 4, timeout: 200_000 }, () => {
     assert.match(worker.output, /modules of the SDK: 0/);
   });
 
+  for (const zodModule of ['zod/v3', 'zod/v4']) {
+    test(`a rejection that a schema of ${zodModule} leaves unhandled is logged, and the worker goes on`, async (t) => {
+      const { tallies, startWorker } = setUpTally(t);
+      const worker = await startWorker({ ZOD: zodModule });
+      await tallies.key('k').add(2);
+      await assert.rejects(tallies.key('k').add({ user: 'ann', data: '{' } as never), { code: 'limpet.crash' });
+      await waitFor('the log line', () => /nobody has handled|the process ends/.test(worker.output));
+      assert.match(worker.output, /nobody has handled an error of the schema of Tally.add: .*no such user/);
+      assert.equal(await tallies.key('k').add(1), 3);
+      assert.doesNotMatch(worker.output, /closed k/);
+    });
+  }
+
   test('an uncaught error outside of the classes ends the process after the hand-over', async (t) => {
     const { tallies, stored, startWorker } = setUpTally(t);
     const worker = await startWorker();

@@ -6,6 +6,7 @@ import { DurableContext } from '@hatchet-dev/typescript-sdk/v1/index.js';
 import { App, Stateful, Stored } from 'limpet';
 import { FakeCluster } from 'limpet/testing';
 import { z } from 'zod';
+import { z as zod3 } from 'zod/v3';
 import { define } from '../dist/definition.js';
 import { spawnInEarlierForm } from '../dist/older-steps.js';
 import { parseArgument } from '../dist/validation.js';
@@ -81,6 +82,18 @@ test('an async schema runs once, and its exception fails only the call', async (
     const [method = assert.fail()] = define(Hook, { methods: { take: { input } } }).methods;
     await assert.rejects(parseArgument(method, { input: name }), outage);
     assert.equal(lookups, 1);
+  }
+});
+
+test('a union of Zod 3 or Zod 4 stops at the first option that matches', async () => {
+  class Hook extends Stateful {
+    take(_link: unknown) {}
+  }
+  const toUrl = (text: string) => new URL(text);
+  const schemas = [zod3.literal('').or(zod3.string().transform(toUrl)), z.literal('').or(z.string().transform(toUrl))];
+  for (const input of schemas) {
+    const [method = assert.fail()] = define(Hook, { methods: { take: { input } } }).methods;
+    assert.equal(await parseArgument(method, { input: '' }), '');
   }
 });
 

@@ -28,9 +28,17 @@ class Tally extends Stateful {
   }
 }
 
+/** Zod doesn't await the first transform if the second one throws. */
+function schemaWithTwoFailures(zodModule) {
+  const { z } = require(zodModule);
+  const user = z.string().transform(() => Promise.reject(new Error('no such user')));
+  return z.number().or(z.object({ user, data: z.string().transform((text) => JSON.parse(text)) }));
+}
+
 const app = new App();
 const tallies = app.stateful(Tally, {
   maxKeys: Number(process.env.MAX_KEYS ?? 10),
+  ...(process.env.ZOD && { methods: { add: { input: schemaWithTwoFailures(process.env.ZOD) } } }),
 });
 
 if (process.argv[2]) {
