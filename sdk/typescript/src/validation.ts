@@ -26,7 +26,7 @@ export async function parseArgument(method: Method, envelope: Envelope): Promise
   // Callers can send null for a missing argument, but default values of parameters and schemas apply only to undefined.
   if (!method.input) return input === null && method.fn.length === 0 ? undefined : input;
   const schema = method.input;
-  // If several transforms throw, Zod leaves a rejection unhandled. Without an origin, that would end the worker.
+  // Zod can leave the rejection of a transform unhandled. Without an origin, that would end the worker.
   const validate = (value: unknown) => withOrigin(`the schema of ${method.title}`, () => tryValidate(schema, value));
   const round: OnDigits = ({ text }) => Number(text);
   const validateRounded = () => validate(decodeValue(envelope, 'input', round));
