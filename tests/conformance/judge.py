@@ -99,6 +99,9 @@ class Judge:
 
     def is_dropped(self, run: str) -> bool:
         """Reports whether a run has timed out because the SDK dropped a completion of it, or of a child."""
+        # The caller may have given up before the timeout. A run that never ends has no excuse.
+        with contextlib.suppress(TimeoutError):
+            until("the end of the run", PATIENCE, lambda: int(self.show(run)["run"].get("finished_ms", 0)) > 0, 1)
         lines = self.bed.evidence.lines()
         return any(is_timeout_of_sdk(task, lines) for task in self.show(run)["tasks"])
 
