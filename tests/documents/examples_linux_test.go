@@ -49,7 +49,10 @@ cd $out; afterwards >> output
 
 // TestExamples runs the programs in examples. The last line of each output that a page shows must be part of the real
 // output. The lines before it can be incomplete, because the TypeScript SDK doesn't wait until streamed output is sent.
-func TestExamples(t *testing.T) { runExamples(t, false) }
+func TestExamples(t *testing.T) {
+	t.Parallel() // no other parallel test uses the default ports
+	runExamples(t, false)
+}
 
 func TestExamples_Release(t *testing.T) { runExamples(t, true) }
 

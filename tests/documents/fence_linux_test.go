@@ -17,6 +17,7 @@ import (
 // TestFrozenWorkerCannotOverwriteTheRow runs the program of docs/worker-state.md that fences a SQL row. A worker is frozen
 // just before it saves a conversation, and wakes after another worker has continued this conversation.
 func TestFrozenWorkerCannotOverwriteTheRow(t *testing.T) {
+	t.Parallel()
 	repository, err := filepath.Abs(root)
 	if err != nil {
 		t.Fatal(err)

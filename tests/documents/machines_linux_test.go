@@ -39,6 +39,7 @@ done
 
 // TestThreeMachines follows docs/install.md on three hosts, which are network namespaces with separate disks.
 func TestThreeMachines(t *testing.T) {
+	t.Parallel()
 	if _, err := exec.LookPath("ip"); err != nil || os.Geteuid() != 0 {
 		t.Skip("needs root and the program ip")
 	}

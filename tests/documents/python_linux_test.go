@@ -154,7 +154,10 @@ func TestEveryPythonBlockIsTested(t *testing.T) {
 
 // TestPythonPrograms runs the Python programs of the pages with the SDK 2. Each has its own node, because several pages
 // use the same names for workflows.
-func TestPythonPrograms(t *testing.T) { runPythonPrograms(t, false) }
+func TestPythonPrograms(t *testing.T) {
+	t.Parallel()
+	runPythonPrograms(t, false)
+}
 
 func TestPythonPrograms_Release(t *testing.T) { runPythonPrograms(t, true) }
 
