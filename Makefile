@@ -95,26 +95,30 @@ SAMPLE ?= $(shell git rev-parse HEAD 2>/dev/null || date +%F)
 # Recipes with the functions of scripts/parts.sh use the program that `make build` has built.
 PARTS := export LIMPET_BIN=$(CURDIR)/bin/limpet && . scripts/parts.sh
 
+# The parts in the background need only processor time, and use what the others leave while they wait for real clusters.
 .PHONY: test
-test: build ## run the quick tests: Go, the TypeScript library, and sticky runs with the SDKs while the leader is killed
+test: build $(TOOLS)/gotestsum@$(GOTESTSUM) ## run the quick tests: Go, the TypeScript library, and sticky runs with the SDKs while the leader is killed
 	@$(PARTS)
-	part go-test ARGS=--short
+	in_background() { part go-test ARGS="--short --only pure"; }
+	start_background in_background
+	part go-test ARGS="--short --except pure"
 	part sdk-test ARGS=--short
 	part typescript-test
+	await_background
 	results
 
-# The parts in the background need only processor time, and use what the others leave. The SDK suites come first,
-# because they install the SDKs that the examples of the pages need.
+# The SDK suites come first, because they install the SDKs that the examples of the pages need.
 .PHONY: long-test
-long-test: build deps $(TOOLS)/gotestsum@$(GOTESTSUM) ## run the other tests of .ci/run: SDK suites, pages, dashboard, an upgrade, and samples of bugs and races
+long-test: build deps $(TOOLS)/gotestsum@$(GOTESTSUM) ## run the other tests of .ci/run: long Go tests, SDK suites, pages, dashboard, an upgrade, and samples of bugs and races
 	@$(PARTS)
 	in_background() {
+		part go-test ARGS="--long --except real-time"
 		part race-test ARGS="--only virtual-time --sample $(SAMPLE)"
 		part bugs ARGS="-sample 3 -sample-seed $(SAMPLE)"
 	}
 	start_background in_background
 	part sdk-test ARGS=--long
-	part go-test ARGS=--long
+	part go-test ARGS="--long --only real-time"
 	part ui-tour
 	part upgrade
 	await_background
@@ -605,7 +609,7 @@ define install
 	@echo "installing $(@F)"
 	rm -f $(TOOLS)/$(firstword $(subst @, ,$(@F)))@*
 	mkdir -p $(BIN)
-	$(LESS_GC) GOBIN=$(BIN) GOFLAGS=-trimpath go install $(1)@$(lastword $(subst @, ,$(@F)))
+	$(LESS_GC) GOBIN=$(BIN) GOFLAGS=-trimpath go install -ldflags "-s -w" $(1)@$(lastword $(subst @, ,$(@F)))
 	touch $@
 endef
 

@@ -22,7 +22,7 @@ type operation struct {
 	do   func(*operatedCluster)
 }
 
-// operations lists all operations. TestOperationsFollowEachOther combines each of them with itself and with the others.
+// operations lists all operations. TestOperationsFollowEachOther_Long combines each of them with itself and with the others.
 var operations = []operation{
 	{"restore", (*operatedCluster).restoreBackup},
 	{"recovery", (*operatedCluster).recoverFromOneNode},
@@ -40,7 +40,7 @@ var operations = []operation{
 // isn't released, or an id, term or index that the next operation takes for granted.
 //
 // Here each operation follows itself, and a restore and a recovery follow each other. The test for releases has the rest.
-func TestOperationsFollowEachOther(t *testing.T) {
+func TestOperationsFollowEachOther_Long(t *testing.T) {
 	runPairsOfOperations(t, func(i, j int) bool { return i == j || max(i, j) <= 1 })
 }
 

@@ -5,13 +5,14 @@
 #	scripts/go-test.sh --short           the tests of `make test`: all that the next two options leave out
 #	scripts/go-test.sh --long            the tests whose names end with _Long, and the commands of all pages
 #	scripts/go-test.sh --release         the tests whose names end with _Release, the attacks and the packages
-#	scripts/go-test.sh --race            the short tests of the packages that start goroutines, with the race detector
+#	scripts/go-test.sh --race            the short and long tests of the packages that start goroutines, with the race detector
 #	scripts/go-test.sh -run Pin ./fsm    the tests that these arguments of `go test` select; --short or --race can come first
 #
 # These options can follow one of the first four:
 #
-#	--only GROUP     only one group of packages: virtual-time, real-time or alone
-#	--sample SEED    only a quarter of the tests in a quarter of the packages; the text SEED determines which
+#	--only GROUP     only one group of packages: pure, virtual-time, real-time or alone
+#	--except GROUP   all other groups
+#	--sample SEED    only a quarter of the short tests in a quarter of the packages; the text SEED determines which
 #	--module DIR     the tests of another Go module
 #
 # gotestsum prints the failed tests. The numbers of passed, failed and skipped tests are written to .cache/counts, the
@@ -20,6 +21,9 @@
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 root=$PWD
+
+# The tests of these packages need only processor time, so `make test` runs them in the background.
+pure='/(fsm|scheduler)(/|$)'
 
 # The tests of these packages start processes or use real time. They run after the other tests, which fill all cores.
 real_time='/(cmd/limpet|tests/.*|faults/lab|client/agent|client/internal/member|bench/ceiling|internal/(devcluster|gossipnet|tlsfiles))$'
@@ -38,8 +42,8 @@ slowest='/(fsm|faults/sim|cluster|cmd/limpet|tests/documents)$'
 # goroutines, or because their tests start nodes as separate processes.
 without_race='/(fsm|scheduler|tests|cmd|faults/bugs|faults/lab|internal/testtools/(lint|mutate)|internal/cronexpr)(/|$)'
 
-# With the race detector, each of these tests takes minutes. Samples leave them to `make release-test`.
-not_in_samples='/faults/sim Test(Named)?Scenarios$'
+# With the race detector, these tests can take minutes. Samples leave them to `make release-test`.
+not_in_samples='(_Long|/faults/sim Test(Named)?Scenarios|/cluster TestDataOfEarlierReleasesIsComplete)$'
 
 flags=(-json -vet=off -timeout 30m)
 if [ -n "${CI:-}" ]; then flags+=(-shuffle=on); fi # without -shuffle, go test doesn't repeat the tests of unchanged packages
@@ -47,24 +51,27 @@ if [ -n "${CI:-}" ]; then flags+=(-shuffle=on); fi # without -shuffle, go test d
 export CGO_ENABLED=0
 export GORACE="atexit_sleep_ms=0 ${GORACE:-}" # by default, the race detector waits a second at the end of each package
 
-suite=all only= sample_seed= module=
+suite=all only= except= sample_seed= module=
 while [[ ${1:-} == --* ]]; do
 	case $1 in
 	--short | --long | --release | --race) suite=${1#--} ;;
 	--only) only=${2:?--only needs a group} && shift ;;
+	--except) except=${2:?--except needs a group} && shift ;;
 	--sample) sample_seed=${2:?--sample needs a seed} && shift ;;
 	--module) module=${2:?--module needs a directory} && shift ;;
-	*) echo "unknown option $1: must be --short, --long, --release, --race, --only, --sample or --module" >&2 && exit 2 ;;
+	*) echo "unknown option $1: must be --short, --long, --release, --race, --only, --except, --sample or --module" >&2 && exit 2 ;;
 	esac
 	shift
 done
 
-if [[ ! $only =~ ^(virtual-time|real-time|alone)?$ ]]; then
-	echo "--only is $only: must be virtual-time, real-time or alone" >&2
-	exit 2
-fi
-if [ $# -gt 0 ] && [[ $suite == long || $suite == release || -n $only$sample_seed ]]; then
-	echo "--long, --release, --only and --sample select the tests themselves, so they take no arguments: $*" >&2
+for option in only except; do
+	if [[ ! ${!option} =~ ^(pure|virtual-time|real-time|alone)?$ ]]; then
+		echo "--$option is ${!option}: must be pure, virtual-time, real-time or alone" >&2
+		exit 2
+	fi
+done
+if [ $# -gt 0 ] && [[ $suite == long || $suite == release || -n $only$except$sample_seed ]]; then
+	echo "--long, --release, --only, --except and --sample select the tests themselves, so they take no arguments: $*" >&2
 	exit 2
 fi
 
@@ -72,7 +79,7 @@ case $suite in
 short) flags+=(-skip '_(Long|Release)$') ;;
 # With several threads, the race detector of Go 1.26 can crash in virtual time (golang/go#78156). It also finds races
 # with one thread, because it looks for missing synchronization, and not for accesses at the same moment.
-race) flags+=(-skip '_(Long|Release)$' -race -cpu 1) CGO_ENABLED=1 ;;
+race) flags+=(-skip '_Release$' -race -cpu 1) CGO_ENABLED=1 ;;
 esac
 
 # Prints a line "PACKAGE TEST" for each test of the suite.
@@ -85,7 +92,7 @@ list_tests() {
 		$1 ~ long || $2 ~ /_Long$/ { home = "long" }
 		$1 ~ release || $2 ~ /_Release$/ { home = "release" }
 		$2 == "TestMain" { next }
-		suite == "all" || suite == home || suite == "race" && home == "short" && $1 !~ without_race'
+		suite == "all" || suite == home || suite == "race" && home != "release" && $1 !~ without_race'
 }
 
 # run_tests PART ARGUMENT...: runs go test, and writes the counts and the skipped and failed tests to files for this part.
@@ -104,11 +111,11 @@ run_tests() {
 	if [ "$(cat "$counts")" != "0 0 0" ]; then has_run=yes; fi
 }
 
-# run_group GROUP FLAG...: runs the tests in the lines of stdin, unless --only names another group.
+# run_group GROUP FLAG...: runs the tests in the lines of stdin, unless --only or --except leaves the group out.
 run_group() {
 	local tests packages selection=()
 	tests=$(cat)
-	if [ -z "$tests" ] || [ "${only:-$1}" != "$1" ]; then return 0; fi
+	if [ -z "$tests" ] || [ "${only:-$1}" != "$1" ] || [ "$except" = "$1" ]; then return 0; fi
 	packages=$(cut -d ' ' -f 1 <<<"$tests" | uniq)
 	packages=$(grep -E "$slowest" <<<"$packages" || true; grep -vE "$slowest" <<<"$packages" || true)
 	if [ "$suite" = long ] || [ "$suite" = release ] || [ -n "$sample_seed" ]; then
@@ -137,7 +144,8 @@ else
 	at_a_time=$(($(getconf _NPROCESSORS_ONLN) + 1))
 	# With fewer garbage collections, the tests need less processor time. The other groups start real nodes, which
 	# would inherit the setting.
-	GOGC=${GOGC:-400} run_group virtual-time -p "$at_a_time" < <(awk -v real="$real_time" '$1 !~ real' <<<"$tests")
+	GOGC=${GOGC:-400} run_group pure -p "$at_a_time" < <(awk -v pure="$pure" '$1 ~ pure' <<<"$tests")
+	GOGC=${GOGC:-400} run_group virtual-time -p "$at_a_time" < <(awk -v pure="$pure" -v real="$real_time" '$1 !~ pure && $1 !~ real' <<<"$tests")
 	# Go can't see everything that the other tests depend on, so it must not reuse their results.
 	run_group real-time -p "$at_a_time" -count=1 < <(awk -v real="$real_time" -v alone="$alone" '$1 ~ real && $1 !~ alone' <<<"$tests")
 	run_group alone -p 1 -count=1 < <(awk -v alone="$alone" '$1 ~ alone' <<<"$tests")

@@ -374,7 +374,7 @@ func (d *tenantEnv) checkNotStored(r badinput.Request, send func()) {
 // A bad value can break more than its own call. For example, Latin-1 text in one field once ended the streams of all
 // workers. So this test sends every bad value in every field of every call. Each call must succeed or return an error
 // that names the field, and other callers must not be affected.
-func TestEveryCallHandlesBadInput(t *testing.T) {
+func TestEveryCallHandlesBadInput_Long(t *testing.T) {
 	testkit.SkipSlow(t)
 	testkit.Within(t, 10*time.Millisecond, func(t *testing.T) { // the node waits this long for an unknown run
 		d := newClusterEnv(t)

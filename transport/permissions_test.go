@@ -182,7 +182,7 @@ func (d *tenantEnv) revokeToken(t *testing.T, token string) {
 
 // The gRPC API and the HTTP API must both enforce the policy. A caller without permission must not learn whether the
 // objects in its call exist.
-func TestPolicyAppliesToEveryCaller(t *testing.T) {
+func TestPolicyAppliesToEveryCaller_Long(t *testing.T) {
 	testkit.SkipSlow(t)
 	var withRealClock []func() // the profilers of the runtime crash in virtual time
 	defer func() {

@@ -110,7 +110,7 @@ func (b *runGenerator) startRuns(n int, end bool) {
 
 // While a thousand runs end per second, the state must contain fewer runs than end within a minute. The same applies to
 // the runs that wait for the disk.
-func TestManyRunsDoNotGrowTheState(t *testing.T) {
+func TestManyRunsDoNotGrowTheState_Long(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
 		testkit.SkipSlow(t)
 		b := newRunGenerator(t, history.Config{Dir: t.TempDir(), Bounds: history.Bounds{MaxAge: day, MaxBytes: largeSize}})

@@ -268,7 +268,7 @@ func withRandomInput(a *state.Archived, n int) *state.Archived {
 }
 
 // If runs arrive faster than the disk can write, Add blocks, so that memory use is limited.
-func TestSlowDiskLimitsWaitingRuns(t *testing.T) {
+func TestSlowDiskLimitsWaitingRuns_Long(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
 		const payload, runs = 1 << 20, 200
 		s := open(t, history.Config{Dir: t.TempDir()})

@@ -182,7 +182,7 @@ func permutations(list []string) (out [][]string) {
 
 // A node is behind (b), has lost its disk (e), or has all confirmed commands (c). The nodes return one by one, and clients
 // try to write at each step. This test plays all orders of three nodes, and a tenth of the orders of five nodes.
-func TestNoConfirmedCommandIsLostInAnyOrderOfRestarts(t *testing.T) {
+func TestNoConfirmedCommandIsLostInAnyOrderOfRestarts_Long(t *testing.T) {
 	playOrdersOfRestarts(t, func(nodes, order int) bool { return nodes == 3 || order%10 == 1 })
 }
 

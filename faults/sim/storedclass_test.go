@@ -11,7 +11,7 @@ import (
 	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 )
 
-func TestStoredClassReachesAllCases(t *testing.T) {
+func TestStoredClassReachesAllCases_Long(t *testing.T) {
 	testkit.SkipSlow(t)
 	playUntilReached(t, plansOf(t, "stored-class-during-faults"), storedCases, []string{
 		"state " + sim.StateKept, "state " + sim.StateAdopted, "state " + sim.StateRolledBack, "state " + sim.StateLoaded,

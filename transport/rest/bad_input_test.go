@@ -223,7 +223,7 @@ var fieldPrefix = regexp.MustCompile(`^[A-Za-z_]\S*( key)? ".*": `)
 
 // In an earlier build, one member was accepted although it was not valid UTF-8, and nobody could list the runs
 // afterwards. So this test tries each bad value in every parameter and member of every route.
-func TestEveryRouteHandlesBadInput(t *testing.T) {
+func TestEveryRouteHandlesBadInput_Long(t *testing.T) {
 	testkit.SkipSlow(t)
 	testkit.AtOnce(t, func(t *testing.T) {
 		b := newTestCluster(t)

@@ -127,7 +127,7 @@ func TestTicketCallsItsMethodAsItsUser(t *testing.T) {
 	})
 }
 
-// TestTicketAtEveryRoute has a row for each HTTP route. TestPolicyAppliesToEveryCaller also tries a ticket at the gRPC port and the dashboard.
+// TestTicketAtEveryRoute has a row for each HTTP route. TestPolicyAppliesToEveryCaller_Long also tries a ticket at the gRPC port and the dashboard.
 func TestTicketAtEveryRoute(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
 		b := newBrowserCluster(t)

@@ -145,7 +145,7 @@ var callDependentPattern = regexp.MustCompile(`\d{4}-\d\d-\d\dT[0-9:.]+|[0-9a-f]
 
 // This test calls each route with the IDs and names of another tenant's objects: in its path, in each parameter of its
 // query, and in its body. The answer must be the same as for an object that does not exist.
-func TestRoutesRevealNothingAboutOtherTenants(t *testing.T) {
+func TestRoutesRevealNothingAboutOtherTenants_Long(t *testing.T) {
 	testkit.SkipSlow(t)
 	testkit.AtOnce(t, func(t *testing.T) {
 		b := newTestCluster(t)
