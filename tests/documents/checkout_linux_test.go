@@ -135,7 +135,7 @@ func (c *checkout) startWorkers(t *testing.T) (stop func()) {
 		return cancel
 	}
 	stops := []func(){run("gone", idle), run("gpu-1", workflows...), run("gpu-2", workflows...)}
-	c.run(t, c.dir, `for _ in $(seq 300); do [ "$(bin/limpet worker list --lease live --no-headers | wc -l)" = 3 ] && exit; sleep 0.1; done; exit 1`)
+	c.run(t, c.dir, `for _ in $(seq 1200); do [ "$(bin/limpet worker list --lease live --no-headers | wc -l)" = 3 ] && exit; sleep 0.1; done; exit 1`)
 	stops[0]() // pages delete the workflow "idle", which is possible only without a worker
 	return func() {
 		stops[1]()

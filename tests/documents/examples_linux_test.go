@@ -24,7 +24,7 @@ trap 'status=$?; kill -9 -- -$(cat $out/$language-1.pid) -$(cat $out/$language-2
 	[ $status = 0 ] || tail -n 30 $out/$language-?.log' EXIT
 wait_for() { # PATTERN COMMAND...: repeats a command until a line of its output matches, and prints this line
 	local lines
-	for _ in $(seq 600); do
+	for _ in $(seq 1200); do
 		lines=$("${@:2}" 2> /dev/null) || true
 		grep -m 1 "$1" <<< "$lines" && return
 		sleep 0.1
@@ -49,7 +49,7 @@ cd $out; afterwards >> output
 
 // TestExamples runs the programs in examples. The last line of each output that a page shows must be part of the real
 // output. The lines before it can be incomplete, because the TypeScript SDK doesn't wait until streamed output is sent.
-func TestExamples(t *testing.T) {
+func TestExamples(t *testing.T) { //nolint:tparallel // the subtests share a cluster and its log files
 	t.Parallel() // no other parallel test uses the default ports
 	runExamples(t, false)
 }

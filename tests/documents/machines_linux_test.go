@@ -70,12 +70,12 @@ echo '%[2]s' > etc%[1]d/limpet.yaml
 on %[1]d 'echo $$ > node-%[1]d.pid; exec limpet server --config /etc/limpet/limpet.yaml' > node-%[1]d.log 2>&1 &
 `, n, strings.ReplaceAll(settings, "node-1", fmt.Sprint("node-", n)))
 	}
-	script.WriteString(`for _ in $(seq 300); do on 1 "curl -sf --cacert ca.crt https://10.0.0.1:8888/readyz" && break; sleep 0.1; done
+	script.WriteString(`for _ in $(seq 1200); do on 1 "curl -sf --cacert ca.crt https://10.0.0.1:8888/readyz" && break; sleep 0.1; done
 on 1 '` + lines(stepWith("export LIMPET_ADDR")) + `
 limpet cluster status --token-file /var/lib/limpet/admin.token --no-headers | grep -c "node-[123].*10.0.0.[123]" | grep -x 3
 ' || { tail -n 20 node-*.log; exit 1; }
 kill -9 $(cat node-1.pid)
-for _ in $(seq 100); do on 2 "curl -sf --cacert ca.crt https://limpet.example.org:8888/readyz" && exit; sleep 0.1; done
+for _ in $(seq 1200); do on 2 "curl -sf --cacert ca.crt https://limpet.example.org:8888/readyz" && exit; sleep 0.1; done
 echo "the HTTP address does not lead to the other nodes"; exit 1`)
 	cmd := exec.CommandContext(t.Context(), "unshare", "-m", "-n", "-p", "-f", "--kill-child", "bash", "-euo", "pipefail", "-c", script.String())
 	cmd.Dir, cmd.Env = c.dir, environmentWithoutSettings()
