@@ -11,7 +11,7 @@
 # These options can follow one of the first four:
 #
 #	--only GROUP     only one group of packages: pure, virtual-time, real-time or alone
-#	--except GROUP   all other groups
+#	--except GROUP   all groups except GROUP
 #	--sample SEED    only a quarter of the short tests in a quarter of the packages; the text SEED determines which
 #	--module DIR     the tests of another Go module
 #
@@ -25,7 +25,7 @@ root=$PWD
 # The tests of these packages need only processor time, so `make test` runs them in the background.
 pure='/(fsm|scheduler)(/|$)'
 
-# The tests of these packages start processes or use real time. They run after the other tests, which fill all cores.
+# The tests of these packages start processes or use real time. Only tests in the background run beside them.
 real_time='/(cmd/limpet|tests/.*|faults/lab|client/agent|client/internal/member|bench/ceiling|internal/(devcluster|gossipnet|tlsfiles))$'
 
 # These packages use real time too, but their floods of calls or their builds fill all cores. They run alone.
@@ -144,7 +144,7 @@ else
 	at_a_time=$(($(getconf _NPROCESSORS_ONLN) + 1))
 	# With fewer garbage collections, the tests need less processor time. The other groups start real nodes, which
 	# would inherit the setting.
-	GOGC=${GOGC:-400} run_group pure -p "$at_a_time" < <(awk -v pure="$pure" '$1 ~ pure' <<<"$tests")
+	GOGC=${GOGC:-400} run_group pure -p "$at_a_time" < <(awk -v pure="$pure" -v real="$real_time" '$1 ~ pure && $1 !~ real' <<<"$tests")
 	GOGC=${GOGC:-400} run_group virtual-time -p "$at_a_time" < <(awk -v pure="$pure" -v real="$real_time" '$1 !~ pure && $1 !~ real' <<<"$tests")
 	# Go can't see everything that the other tests depend on, so it must not reuse their results.
 	run_group real-time -p "$at_a_time" -count=1 < <(awk -v real="$real_time" -v alone="$alone" '$1 ~ real && $1 !~ alone' <<<"$tests")

@@ -99,7 +99,7 @@ class Judge:
 
     def is_dropped(self, run: str) -> bool:
         """Reports whether a run has timed out because the SDK dropped a completion of it, or of a child."""
-        # The caller may have given up before the timeout. A run that never ends has no excuse.
+        # The caller may give up before the task times out, so wait for the run's end.
         with contextlib.suppress(TimeoutError):
             until("the end of the run", PATIENCE, lambda: int(self.show(run)["run"].get("finished_ms", 0)) > 0, 1)
         lines = self.bed.evidence.lines()

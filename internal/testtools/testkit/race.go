@@ -2,10 +2,10 @@ package testkit
 
 import "testing"
 
-// SkipSlow skips a test if the race detector is enabled, as in `make race-test`. `make go-test` runs it without.
+// SkipSlow skips a test if the race detector is enabled, as in `make race-test`.
 func SkipSlow(tb testing.TB) {
 	tb.Helper()
 	if RaceEnabled {
-		tb.Skip("too slow with the race detector; make go-test runs it without")
+		tb.Skip("too slow with the race detector; make go-test runs it without the detector")
 	}
 }
