@@ -95,7 +95,7 @@ SAMPLE ?= $(shell git rev-parse HEAD 2>/dev/null || date +%F)
 # Recipes with the functions of scripts/parts.sh use the program that `make build` has built.
 PARTS := export LIMPET_BIN=$(CURDIR)/bin/limpet && . scripts/parts.sh
 
-# The background parts of test and long-test use the cores while the other parts wait for real clusters.
+# The background parts of `make test` and `make long-test` use the cores while other parts wait for real clusters.
 .PHONY: test
 test: build $(TOOLS)/gotestsum@$(GOTESTSUM) ## run the quick tests: Go, the TypeScript library, and sticky runs with the SDKs while the leader is killed
 	@$(PARTS)

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Runs Go tests. No test gets a second try.
+# Runs Go tests. No test gets a second try. `make go-test ARGS=...` installs gotestsum and calls this script.
 #
 #	scripts/go-test.sh                   all tests
 #	scripts/go-test.sh --short           the tests of `make test`: all that the next two options leave out
@@ -8,11 +8,11 @@
 #	scripts/go-test.sh --race            the short and long tests of the packages that start goroutines, with the race detector
 #	scripts/go-test.sh -run Pin ./fsm    the tests that these arguments of `go test` select; --short or --race can come first
 #
-# These options can follow one of the first four:
+# These options narrow the selection. The variables below define the groups.
 #
 #	--only GROUP     only one group of packages: pure, virtual-time, real-time or alone
 #	--except GROUP   all groups except GROUP
-#	--sample SEED    only a quarter of the short tests in a quarter of the packages; the text SEED determines which
+#	--sample SEED    only a quarter of the tests in a quarter of the packages; the text SEED determines which
 #	--module DIR     the tests of another Go module
 #
 # gotestsum prints the failed tests. The numbers of passed, failed and skipped tests are written to .cache/counts, the
@@ -21,11 +21,12 @@
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 root=$PWD
+trap 'exit 130' INT # gotestsum handles Ctrl-C itself, so bash would go on with the next group
 
 # The tests of these packages need only processor time, so `make test` runs them in the background.
 pure='/(fsm|scheduler)(/|$)'
 
-# The tests of these packages start processes or use real time. Only tests in the background run beside them.
+# The tests of these packages start processes or use real time. Other groups run beside them only with a low priority.
 real_time='/(cmd/limpet|tests/.*|faults/lab|client/agent|client/internal/member|bench/ceiling|internal/(devcluster|gossipnet|tlsfiles))$'
 
 # These packages use real time too, but their floods of calls or their builds fill all cores. They run alone.
@@ -42,7 +43,7 @@ slowest='/(fsm|faults/sim|cluster|cmd/limpet|tests/documents)$'
 # goroutines, or because their tests start nodes as separate processes.
 without_race='/(fsm|scheduler|tests|cmd|faults/bugs|faults/lab|internal/testtools/(lint|mutate)|internal/cronexpr)(/|$)'
 
-# With the race detector, these tests can take minutes. Samples leave them to `make release-test`.
+# With the race detector, these tests can take minutes. Samples of --race leave them to `make release-test`.
 not_in_samples='(_Long|/faults/sim Test(Named)?Scenarios|/cluster TestDataOfEarlierReleasesIsComplete)$'
 
 flags=(-json -vet=off -timeout 30m)
@@ -55,8 +56,8 @@ suite=all only= except= sample_seed= module=
 while [[ ${1:-} == --* ]]; do
 	case $1 in
 	--short | --long | --release | --race) suite=${1#--} ;;
-	--only) only=${2:?--only needs a group} && shift ;;
-	--except) except=${2:?--except needs a group} && shift ;;
+	--only) only+=${only:+ and }${2:?--only needs a group} && shift ;;
+	--except) except+=${except:+ and }${2:?--except needs a group} && shift ;;
 	--sample) sample_seed=${2:?--sample needs a seed} && shift ;;
 	--module) module=${2:?--module needs a directory} && shift ;;
 	*) echo "unknown option $1: must be --short, --long, --release, --race, --only, --except, --sample or --module" >&2 && exit 2 ;;
@@ -66,12 +67,12 @@ done
 
 for option in only except; do
 	if [[ ! ${!option} =~ ^(pure|virtual-time|real-time|alone)?$ ]]; then
-		echo "--$option is ${!option}: must be pure, virtual-time, real-time or alone" >&2
+		echo "--$option is ${!option}: must be one of pure, virtual-time, real-time and alone" >&2
 		exit 2
 	fi
 done
-if [ $# -gt 0 ] && [[ $suite == long || $suite == release || -n $only$except$sample_seed ]]; then
-	echo "--long, --release, --only, --except and --sample select the tests themselves, so they take no arguments: $*" >&2
+if [ -n "$module$*" ] && [[ $suite == long || $suite == release || -n $only$except$sample_seed ]]; then
+	echo "--long, --release, --only, --except and --sample select the tests themselves, so they take neither --module nor arguments: ${module:+--module $module }$*" >&2
 	exit 2
 fi
 
@@ -136,9 +137,9 @@ else
 	tests=$(list_tests)
 	if [ -n "$sample_seed" ]; then
 		# Linking a package's tests takes longer than most of them run, so a sample has few packages.
-		tests=$(awk -v first="$(cksum <<<"$sample_seed" | cut -d ' ' -f 1)" -v omit="$not_in_samples" '
+		tests=$(awk -v first="$(cksum <<<"$sample_seed" | cut -d ' ' -f 1)" -v suite="$suite" -v omit="$not_in_samples" '
 			$1 != package { package = $1; packages++ }
-			(packages + first) % 4 == 0 && (NR + int(first / 4)) % 4 == 0 && $0 !~ omit' <<<"$tests")
+			(packages + first) % 4 == 0 && (NR + int(first / 4)) % 4 == 0 && !(suite == "race" && $0 ~ omit)' <<<"$tests")
 	fi
 	# Tests also wait for the disk or for other processes, so test one more package at a time than there are cores.
 	at_a_time=$(($(getconf _NPROCESSORS_ONLN) + 1))
@@ -151,7 +152,7 @@ else
 	run_group alone -p 1 -count=1 < <(awk -v alone="$alone" '$1 ~ alone' <<<"$tests")
 fi
 if [ -z "$has_run" ]; then
-	echo "no test matches ${*:-the options}; -run takes a part of a test's name" >&2
+	echo "no test matches ${*:-the options}${1:+; -run takes a part of the name of a test}" >&2
 	exit 1
 fi
 exit "$status"

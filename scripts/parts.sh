@@ -7,15 +7,16 @@ background_pid=
 trap '[ -z "$background_pid" ] || kill -- -"$background_pid" 2>/dev/null; rm -rf "$parts_dir"' EXIT
 trap 'exit 130' INT TERM HUP
 
-# part ARGUMENT...: calls make, and records the result. The recipe goes on if make fails.
+# part TARGET [VARIABLE=VALUE]: calls make, and records the result. The recipe goes on if make fails.
 part() {
 	local began=$SECONDS result=passed
 	nice -n "${niceness:-0}" make --no-print-directory "$@" || result=FAILED
-	printf '%s %5d s  make %s%s\n' $result $((SECONDS - began)) "$*" "${niceness:+ (in the background)}" >>"$parts_dir/results"
+	printf '%s %5d s  make %s%s\n' $result $((SECONDS - began)) "$1${2:+ ${2%%=*}=\"${2#*=}\"}" "${niceness:+ (in the background)}" >>"$parts_dir/results"
 }
 
 # start_background FUNCTION: runs the parts in a function with the lowest priority, while the recipe goes on.
 start_background() {
+	echo "some parts run in the background; their output comes at the end"
 	set -m # The function gets its own process group, so that the trap can stop all its processes.
 	niceness=19 "$1" </dev/null >"$parts_dir/background.log" 2>&1 &
 	background_pid=$!

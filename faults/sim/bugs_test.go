@@ -26,7 +26,7 @@ var (
 )
 
 const (
-	// bugSeedsFile has a line for each bug, with its name and the first seed that has found it. The search begins with this
+	// bugSeedsFile has a line for each bug, with its name and a seed that has found it. The search begins with this
 	// seed. If random scenarios rarely find the bug, the line ends with the named scenario that does.
 	bugSeedsFile = "testdata/bug-seeds.txt"
 	// playsOfRecordedSeed is more than 1, because a seed doesn't determine the order of goroutines.
