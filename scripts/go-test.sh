@@ -7,13 +7,13 @@
 #	scripts/go-test.sh --release         the tests whose names end with _Release, the attacks and the packages
 #	scripts/go-test.sh --race            the short and long tests of the packages that start goroutines, with the race detector
 #	scripts/go-test.sh -run Pin ./fsm    the tests that these arguments of `go test` select; --short or --race can come first
+#	scripts/go-test.sh --module DIR      the tests of another Go module; --short or --race can come first
 #
-# These options narrow the selection. The variables below define the groups.
+# These options narrow the selection, unless it has arguments or --module. The variables below define the groups.
 #
 #	--only GROUP     only one group of packages: pure, virtual-time, real-time or alone
 #	--except GROUP   all groups except GROUP
 #	--sample SEED    only a quarter of the tests in a quarter of the packages; the text SEED determines which
-#	--module DIR     the tests of another Go module
 #
 # gotestsum prints the failed tests. The numbers of passed, failed and skipped tests are written to .cache/counts, the
 # skipped tests to .cache/skipped, and the commands that repeat the failed tests to .cache/failed.
@@ -52,12 +52,17 @@ if [ -n "${CI:-}" ]; then flags+=(-shuffle=on); fi # without -shuffle, go test d
 export CGO_ENABLED=0
 export GORACE="atexit_sleep_ms=0 ${GORACE:-}" # by default, the race detector waits a second at the end of each package
 
-suite=all only= except= sample_seed= module=
+suite=all only= except= sample_seed= module= given=
 while [[ ${1:-} == --* ]]; do
+	if [[ $given == *"$1 "* || $suite != all && $1 =~ ^--(short|long|release|race)$ ]]; then
+		echo "the options are $given$1: use each option once, and only one of --short, --long, --release and --race" >&2
+		exit 2
+	fi
+	given+="$1 "
 	case $1 in
 	--short | --long | --release | --race) suite=${1#--} ;;
-	--only) only+=${only:+ and }${2:?--only needs a group} && shift ;;
-	--except) except+=${except:+ and }${2:?--except needs a group} && shift ;;
+	--only) only=${2:?--only needs a group} && shift ;;
+	--except) except=${2:?--except needs a group} && shift ;;
 	--sample) sample_seed=${2:?--sample needs a seed} && shift ;;
 	--module) module=${2:?--module needs a directory} && shift ;;
 	*) echo "unknown option $1: must be --short, --long, --release, --race, --only, --except, --sample or --module" >&2 && exit 2 ;;
