@@ -22,7 +22,7 @@ type operation struct {
 	do   func(*operatedCluster)
 }
 
-// operations lists all operations. TestOperationsFollowEachOther_Long combines each of them with itself and with the others.
+// operations lists all operations. The tests below combine each of them with itself and with the others.
 var operations = []operation{
 	{"restore", (*operatedCluster).restoreBackup},
 	{"recovery", (*operatedCluster).recoverFromOneNode},

@@ -9,7 +9,7 @@
 #	scripts/go-test.sh -run Pin ./fsm    the tests that these arguments of `go test` select; --short or --race can come first
 #	scripts/go-test.sh --module DIR      the tests of another Go module; --short or --race can come first
 #
-# These options narrow the selection, unless it has arguments or --module. The variables below define the groups.
+# These options select fewer tests, and work only without arguments and --module. The variables below define the groups.
 #
 #	--only GROUP     only one group of packages: pure, virtual-time, real-time or alone
 #	--except GROUP   all groups except GROUP
