@@ -118,8 +118,8 @@ func CheckStream(w *state.Worker, c state.Caller) *Refusal {
 	return nil
 }
 
-// reportExit ends the lease of a worker whose process has exited. The agent that started the process sends this
-// command.
+// reportExit ends the lease of a worker whose process has exited. The agent or the companion of the process sends
+// this command.
 func (m *Machine) reportExit(c *limpetv1.ReportExit) (Result, *Refusal) {
 	w, refusal := m.findWorker(c.GetTenantId(), c.GetWorkerId())
 	if refusal != nil {

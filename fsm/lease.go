@@ -8,6 +8,7 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/definition"
+	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/ids"
 	"github.com/limpet-dev/limpet/fsm/label"
 	"github.com/limpet-dev/limpet/fsm/state"
@@ -37,9 +38,9 @@ import (
 // of a worker (active, paused or draining) is independent of its lease. But a worker that unsubscribes (removeWorker)
 // is both suspect and draining.
 //
-// A lease ends if the leader finds the worker silent or dead (loseLease), if its agent reports the exit of the process
-// (reportExit), if its drain is complete or has reached its deadline (drain.go), if a process with its identity has lost
-// the local state (identity.go), or if its tenant is deleted.
+// A lease ends if the leader finds the worker silent or dead (loseLease), if its agent or companion reports the exit of
+// the process (reportExit), if its drain is complete or has reached its deadline (drain.go), if a process with its identity
+// has lost the local state (identity.go), or if its tenant is deleted.
 //
 // # Invariants
 //
@@ -80,6 +81,7 @@ func (m *Machine) registerWorker(c *limpetv1.RegisterWorker) (Result, *Refusal) 
 		RegisteredAt: s.Now(), RegisteredWall: s.Wall(),
 		Identity: c.GetIdentity(), Incarnation: c.GetIncarnation(), Generation: c.GetGeneration(),
 		Token: c.GetToken(), Member: c.GetMember(), Classes: workerClassesFrom(s.View, c),
+		HasCompanion: c.GetCompanion() && s.Has(feature.Companions),
 	}
 	m.setLeaseState(&w.Lease, state.LeaseSuspect, m.newLeaseEndReason(cause.Registered))
 	// A process with another generation replaces no worker: it becomes a new one, and the state keeps the old one too.

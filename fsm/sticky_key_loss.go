@@ -2,7 +2,9 @@ package fsm
 
 import (
 	"slices"
+	"strings"
 
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/definition"
 	"github.com/limpet-dev/limpet/fsm/feature"
@@ -41,7 +43,8 @@ func (m *Machine) deleteBindingIfLost(b *state.Binding, w *state.Worker, host ke
 			case len(queued) == 0:
 			case host.restarts && r.Sticky.Strategy == definition.StrategySoft && s.Has(feature.SoftRunsInRestarts):
 				// Its tasks can run on other workers without the key.
-			case w.Identity == "", r.Sticky.Strategy == definition.StrategySoft, policy == definition.OnLostRepin, policy == definition.OnLostRestart:
+			case w.Identity == "", r.Sticky.Strategy == definition.StrategySoft, policy == definition.OnLostRepin, policy == definition.OnLostRestart,
+				hasNothingToWaitFor(s.View, r, w):
 				m.deleteLostBinding(b)
 				return true
 			case policy == definition.OnLostFail:
@@ -53,6 +56,15 @@ func (m *Machine) deleteBindingIfLost(b *state.Binding, w *state.Worker, host ke
 		m.failForLostWorker(t.ID, pinReasons(s.View, t, s.MustPin(t.Run))[0])
 	}
 	return false
+}
+
+// hasNothingToWaitFor reports whether r is a call that gains nothing from a restart of the lost worker w: the state of its
+// key is in the cluster, or has ended with the process. It is false if somebody has chosen an on_lost policy for the call.
+func hasNothingToWaitFor(s state.View, r *state.Run, w *state.Worker) bool {
+	if !s.Has(feature.ClassesLeaveLostWorkers) || !s.MustVersion(r.Version).IsMethod() || s.ChosenOnLost(r) != definition.OnLostUnset {
+		return false
+	}
+	return mustCommit(s, r, w) || strings.HasPrefix(w.Generation, limpetv1.MemoryGenerationPrefix)
 }
 
 // deleteLostBinding deletes a binding, which the caller owns, without a free run.

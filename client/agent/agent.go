@@ -17,6 +17,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/keepalive"
 
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/client/internal/member"
 	"github.com/limpet-dev/limpet/client/internal/nodes"
 	"github.com/limpet-dev/limpet/internal/agentdev"
@@ -173,7 +174,7 @@ func (a *Agent) environment() []string {
 func (a *Agent) startProgram() (*process, error) {
 	incarnation, generation := uuid.NewString(), a.dataDir.generation
 	if a.cfg.State == StateMemory {
-		generation = uuid.NewString()
+		generation = limpetv1.MemoryGenerationPrefix + uuid.NewString()
 	}
 	if err := a.dataDir.recordStart(incarnation); err != nil {
 		return nil, err

@@ -105,6 +105,7 @@ func (c *client) showWorker(res *limpetv1.GetWorkerResponse) error {
 	c.printField("identity", w.GetIdentity())
 	c.printField("generation", w.GetGeneration())
 	c.printField("gossip", w.GetMember())
+	c.printField("companion", formatCompanion(w))
 	if w.GetQuietSeconds() > 0 {
 		c.printField("avoided", "for "+formatSeconds(w.GetQuietSeconds())+", because its lease was lost too often")
 	}
@@ -132,6 +133,13 @@ func (c *client) showWorker(res *limpetv1.GetWorkerResponse) error {
 		return err
 	}
 	return c.printNote("... more pins found; to list them, use `limpet pin list --worker %s`", w.GetId())
+}
+
+func formatCompanion(w *limpetv1.WorkerInfo) string {
+	if w.GetCompanion() {
+		return "yes"
+	}
+	return ""
 }
 
 func formatSlots(w *limpetv1.WorkerInfo) string {
@@ -169,7 +177,8 @@ func newListWorkers(c *client) *cobra.Command {
 
 The status of a worker with a lost lease is "stopped" if its program shut down, "drained" if an operator drained it, and
 otherwise "lost". The column LEASE shows the status. --lease lost selects all three, and --status selects one.
-The column VERSION appears if a worker has a class with the option version.
+The column VERSION appears if a worker has a class with the option version. The column COMPANION appears if a Python or
+TypeScript worker has a companion: a small process that lets the cluster notice the worker's death at once.
 
 A worker gets a new ID whenever it starts, and its earlier IDs stay in the list for an hour. Tables omit such a worker if it holds
 no runs or keys and a newer worker has its name, unless you set --all, --lease or --status. Output for programs contains all workers.`,
@@ -183,11 +192,12 @@ no runs or keys and a newer worker has its name, unless you set --all, --lease o
 			}
 			return workers, note, err
 		},
-		header: "ID NAME LEASE MODE NODE SLOTS RUNNING PINS KEYS ?VERSION +IDENTITY +ACTIONS +SDK +LABELS REASON",
+		header: "ID NAME LEASE MODE NODE SLOTS RUNNING PINS KEYS ?VERSION ?COMPANION +IDENTITY +ACTIONS +SDK +LABELS REASON",
 		row: func(w *limpetv1.WorkerInfo) []string {
 			return []string{
 				w.GetId(), w.GetName(), output.WorkerStatus(w) + " " + formatSeconds(w.GetLeaseSeconds()), output.WorkerMode(w), orDash(w.GetNode()), orDash(formatSlots(w)), fmt.Sprint(w.GetRunning()), fmt.Sprint(w.GetPins()),
-				fmt.Sprint(w.GetKeys()), orDash(formatClassVersions(w)), orDash(w.GetIdentity()), fmt.Sprint(len(w.GetActions())), orDash(w.GetSdk()), orDash(strings.Join(w.GetLabels(), ",")), orDash(w.GetReason()),
+				fmt.Sprint(w.GetKeys()), orDash(formatClassVersions(w)), orDash(formatCompanion(w)),
+				orDash(w.GetIdentity()), fmt.Sprint(len(w.GetActions())), orDash(w.GetSdk()), orDash(strings.Join(w.GetLabels(), ",")), orDash(w.GetReason()),
 			}
 		},
 	}

@@ -242,6 +242,14 @@ var (
 	// RestoredSuspects restarts the time without a stream after a restore or a recovery. Otherwise, a worker that was
 	// already disconnected in the saved state would lose its lease earlier than the other workers.
 	RestoredSuspects = Feature{9, "the full time to return after a restore"}
+	// ClassesLeaveLostWorkers lets a call take its key from a lost worker with an identity, if the key's state is stored or
+	// has ended with the worker's process.
+	ClassesLeaveLostWorkers = Feature{9, "keys of classes that don't wait for a lost worker"}
+	// Companions take part in gossip for the workers of the libraries.
+	Companions = Feature{9, "companions of workers"}
+	// ContinuedLeaseClocks lets a new leader continue to count the silence of workers, because all nodes keep a copy of the
+	// leader's clocks, and remember the heartbeats that they have reported.
+	ContinuedLeaseClocks = Feature{9, "clocks of leases that continue after an election"}
 
 	// Unsupported stands for options of workflows that no level of this build has.
 	Unsupported = Feature{math.MaxInt, "unsupported options"}

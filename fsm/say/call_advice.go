@@ -21,6 +21,11 @@ const (
 	keyWorkerGone   = "Worker of key gone"
 	addWorkerClears = "you add a worker or raise max_keys, or one of their keys "
 	noWorkerClears  = "a worker of the class starts"
+
+	agentReturnsClears = "its agent (`limpet agent --identity {6}`) is started again, or you use `limpet key release`. " +
+		"A key waits if its class isn't stored and the agent runs without --state memory, or if on_lost was set to wait"
+	identityReturnsClears = "a worker with the identity {6q} starts, or you use `limpet key release`. " +
+		"A key waits for a worker with an identity if its class isn't stored, or if on_lost was set to wait"
 )
 
 var callGuides = map[cause.Code]callGuide{ //nolint:gochecknoglobals // a table that is never changed
@@ -50,11 +55,11 @@ var callGuides = map[cause.Code]callGuide{ //nolint:gochecknoglobals // a table 
 	cause.PinLabelsUnmet:     {label: "Worker of key unsuitable"},
 	cause.PinWorkerTooSmall:  {label: "Worker of key unsuitable"},
 	cause.PinWorkerLost:      {label: keyWorkerGone},
-	cause.PinAgentLost:       {label: keyWorkerGone},
-	cause.PinPlaceEmpty:      {label: keyWorkerGone},
+	cause.PinAgentLost:       {label: keyWorkerGone, clears: agentReturnsClears},
+	cause.PinPlaceEmpty:      {label: keyWorkerGone, clears: identityReturnsClears},
 	cause.PinWorkerStopped:   {label: keyWorkerGone},
-	cause.PinAgentStopped:    {label: keyWorkerGone},
-	cause.PinPlaceStopped:    {label: keyWorkerGone},
+	cause.PinAgentStopped:    {label: keyWorkerGone, clears: agentReturnsClears},
+	cause.PinPlaceStopped:    {label: keyWorkerGone, clears: identityReturnsClears},
 	cause.PinWorkerForgotten: {label: keyWorkerGone},
 	cause.PinStateGone:       {label: keyWorkerGone},
 }

@@ -12,9 +12,14 @@ func (w *Workflow) Policy() definition.OnLost { return cmp.Or(w.OnLost, definiti
 // OnLost returns what happens to a run when its worker is lost. The policy of the run comes before the policy of its
 // workflow. Without either, the run waits.
 func (v View) OnLost(r *Run) definition.OnLost {
+	return cmp.Or(v.ChosenOnLost(r), definition.OnLostWait)
+}
+
+// ChosenOnLost is like [View.OnLost], but returns OnLostUnset if neither the run nor its workflow has a policy.
+func (v View) ChosenOnLost(r *Run) definition.OnLost {
 	w, ok := tablesOf(v).workflows.Get(r.Workflow)
 	if !ok {
-		return cmp.Or(r.OnLost, definition.OnLostWait)
+		return r.OnLost
 	}
-	return cmp.Or(r.OnLost, w.OnLost, definition.OnLostWait)
+	return cmp.Or(r.OnLost, w.OnLost)
 }

@@ -87,6 +87,8 @@ type Worker struct {
 	Generation string
 	// Member is the name of the process in gossip, or empty if it does not take part.
 	Member string
+	// HasCompanion is true if Member is another process than the worker's, so that it can die alone.
+	HasCompanion bool
 
 	// DrainBy is the time at which a draining worker loses its lease even if it still holds task runs. It is 0 if the
 	// drain has no deadline.
@@ -183,6 +185,7 @@ func (w *Worker) Fields(c *codec.Codec) {
 	codec.Subs(c, 39, &w.Classes)
 	codec.Flag(c, 40, &w.KeepsKeys)
 	codec.Num(c, 41, &w.HandOverAt)
+	codec.Flag(c, 42, &w.HasCompanion)
 }
 
 // EndOwnMode ends a mode that the worker's process has set itself, or a drain that is over. If an operator had paused

@@ -20,7 +20,7 @@ func workerInfo(v state.View, w *state.Worker, labels *labelChecker) *limpetv1.W
 		Id: string(w.ID), Name: w.Name, Lease: w.Lease.State.String(), Mode: w.StatusMode().String(), Epoch: w.Lease.Epoch,
 		Node: string(w.Lease.Node), Session: string(w.Lease.Session), LeaseSeconds: v.Now().Sub(w.Lease.Since).Seconds(),
 		Reason: say.Lease(w.StatusReason()), Actions: w.Actions, Sdk: w.SDK, Identity: w.Identity, Generation: w.Generation, Member: w.Member, Drained: w.Drained,
-		Status: string(w.Status()),
+		Status: string(w.Status()), Companion: w.HasCompanion,
 	}
 	if w.QuietUntil > v.Now() {
 		out.QuietSeconds = w.QuietUntil.Sub(v.Now()).Seconds()

@@ -2,6 +2,7 @@ package rpc
 
 import (
 	"context"
+	"time"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
@@ -23,6 +24,10 @@ import (
 // workers of the Python SDK 2 don't start below a minimum. The value is high, so that new SDKs can raise their minimum.
 // SDKs check for 0.78.23 (slot types), 0.80.0 (durable tasks), 0.88.1 (batches) and 0.111.0 (time of a retry).
 const protocolVersion = "v0.200.0"
+
+// pingCheckInterval is how often a node looks for new pings of a worker. A ping counts as a heartbeat at that moment, so this
+// is also how long a dead worker can seem alive. It must be shorter than the time that gossip needs to notice a death.
+const pingCheckInterval = time.Second
 
 // GetVersion returns the version of the SDK protocol. SDKs use it to decide which calls they can make.
 func (d *dispatcherService) GetVersion(context.Context, *compat.GetVersionRequest) (*compat.GetVersionResponse, error) {
@@ -57,11 +62,12 @@ func (d *dispatcherService) listen(r *compat.WorkerListenRequest, stream grpc.Se
 		return gate.Reason(err)
 	}
 	var isAlive func() bool
+	var aliveInterval time.Duration
 	if vouches {
 		isAlive = func() bool { return true }
 		// An agent passes the header on, but not the pings.
 		if request.Header(ctx, limpetv1.HeaderPings) != "" && request.Header(ctx, limpetv1.HeaderUserAgent) == "" {
-			isAlive = netlimit.ConnOfCall(ctx).WatchReads()
+			isAlive, aliveInterval = netlimit.ConnOfCall(ctx).WatchReads(), pingCheckInterval
 		}
 	}
 	return d.cfg.Hub.Serve(stream.Context(), session.Stream{
@@ -69,6 +75,7 @@ func (d *dispatcherService) listen(r *compat.WorkerListenRequest, stream grpc.Se
 		Caller:         request.Caller(stream.Context()),
 		Send:           stream.Send,
 		IsAlive:        isAlive,
+		AliveInterval:  aliveInterval,
 		FiltersRepeats: request.Header(ctx, limpetv1.HeaderFiltersRepeats) != "",
 		Opened: func() {
 			// The headers tell the caller that the stream is open. If they can't be sent, the stream's context ends.

@@ -7,6 +7,7 @@ import (
 
 	"github.com/limpet-dev/limpet/api/compat"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/input"
 	"github.com/limpet-dev/limpet/internal/naming"
@@ -39,6 +40,9 @@ func (d *dispatcherService) Register(ctx context.Context, r *compat.WorkerRegist
 	}
 	by := request.Caller(ctx)
 	cmd.Token, cmd.Incarnation, cmd.Member = by.Token, by.Incarnation, request.Header(ctx, limpetv1.HeaderMember)
+	if name := request.Header(ctx, limpetv1.HeaderCompanion); name != "" && cmd.GetMember() == "" && d.cfg.Backend.View().Has(feature.Companions) {
+		cmd.Member, cmd.Companion = name, true
+	}
 	res, err := d.registerWhenFree(ctx, cmd)
 	if err != nil {
 		return nil, err

@@ -1,6 +1,7 @@
 package session
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"maps"
@@ -59,6 +60,8 @@ type Stream struct {
 	// IsAlive is nil unless the open stream itself counts as the worker's heartbeat. The session calls it regularly, and
 	// records a heartbeat if it returns true.
 	IsAlive func() bool
+	// AliveInterval is the time between two calls of IsAlive. If it is 0, heartbeatInterval applies.
+	AliveInterval time.Duration
 	// FiltersRepeats is true if the worker ignores an assignment that it has received before.
 	FiltersRepeats bool
 }
@@ -226,7 +229,7 @@ func (s *session) attachToLease(ctx context.Context) error {
 func (s *session) run(ctx context.Context) error {
 	var tick <-chan time.Time
 	if s.stream.IsAlive != nil {
-		ticker := time.NewTicker(heartbeatInterval)
+		ticker := time.NewTicker(cmp.Or(s.stream.AliveInterval, heartbeatInterval))
 		defer ticker.Stop()
 		tick = ticker.C
 	}

@@ -1079,7 +1079,9 @@ type WorkerInfo struct {
 	// The same for up to 100 spaces, ordered by name. It includes empty spaces for which the worker has a label.
 	KeySpaces []*WorkerKeySpace `protobuf:"bytes,23,rep,name=key_spaces,json=keySpaces,proto3" json:"key_spaces,omitempty"`
 	// Warnings about labels that are meant for the cluster, but probably have no effect.
-	Warnings      []string `protobuf:"bytes,24,rep,name=warnings,proto3" json:"warnings,omitempty"`
+	Warnings []string `protobuf:"bytes,24,rep,name=warnings,proto3" json:"warnings,omitempty"`
+	// True if the worker has registered with a companion: a process that reports its end, and takes part in gossip for it.
+	Companion     bool `protobuf:"varint,25,opt,name=companion,proto3" json:"companion,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1280,6 +1282,13 @@ func (x *WorkerInfo) GetWarnings() []string {
 		return x.Warnings
 	}
 	return nil
+}
+
+func (x *WorkerInfo) GetCompanion() bool {
+	if x != nil {
+		return x.Companion
+	}
+	return false
 }
 
 type GetWorkerRequest struct {
@@ -11347,7 +11356,7 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\x13ListWorkersResponse\x12/\n" +
 	"\aworkers\x18\x01 \x03(\v2\x15.limpet.v1.WorkerInfoR\aworkers\x12\x12\n" +
 	"\x04more\x18\x02 \x01(\bR\x04more\x12\x12\n" +
-	"\x04next\x18\x03 \x01(\tR\x04next\"\x8d\x05\n" +
+	"\x04next\x18\x03 \x01(\tR\x04next\"\xab\x05\n" +
 	"\n" +
 	"WorkerInfo\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
@@ -11377,7 +11386,8 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\x04keys\x18\x16 \x01(\x03R\x04keys\x128\n" +
 	"\n" +
 	"key_spaces\x18\x17 \x03(\v2\x19.limpet.v1.WorkerKeySpaceR\tkeySpaces\x12\x1a\n" +
-	"\bwarnings\x18\x18 \x03(\tR\bwarnings\"*\n" +
+	"\bwarnings\x18\x18 \x03(\tR\bwarnings\x12\x1c\n" +
+	"\tcompanion\x18\x19 \x01(\bR\tcompanion\"*\n" +
 	"\x10GetWorkerRequest\x12\x16\n" +
 	"\x06worker\x18\x01 \x01(\tR\x06worker\"\xb3\x01\n" +
 	"\x11GetWorkerResponse\x12-\n" +

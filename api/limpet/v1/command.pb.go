@@ -4944,7 +4944,9 @@ type RegisterWorker struct {
 	// ID of the token that the worker registered with. It identifies processes that send no incarnation.
 	Token string `protobuf:"bytes,15,opt,name=token,proto3" json:"token,omitempty"`
 	// Sorted by space, without duplicates. Classes without such options can be missing.
-	Classes       []*WorkerClass `protobuf:"bytes,16,rep,name=classes,proto3" json:"classes,omitempty"`
+	Classes []*WorkerClass `protobuf:"bytes,16,rep,name=classes,proto3" json:"classes,omitempty"`
+	// True if member is the name of a companion, and not of the worker's own process. Since level 9.
+	Companion     bool `protobuf:"varint,17,opt,name=companion,proto3" json:"companion,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5089,6 +5091,13 @@ func (x *RegisterWorker) GetClasses() []*WorkerClass {
 		return x.Classes
 	}
 	return nil
+}
+
+func (x *RegisterWorker) GetCompanion() bool {
+	if x != nil {
+		return x.Companion
+	}
+	return false
 }
 
 // AttachSession records that a worker has opened its assignment stream to a node.
@@ -10582,7 +10591,7 @@ const file_limpet_v1_command_proto_rawDesc = "" +
 	"expression\x18\x01 \x01(\tR\n" +
 	"expression\x12\x10\n" +
 	"\x03ttl\x18\x02 \x01(\x03R\x03ttl\x12\x16\n" +
-	"\x06method\x18\x03 \x01(\x05R\x06method\"\xfc\x03\n" +
+	"\x06method\x18\x03 \x01(\x05R\x06method\"\x9a\x04\n" +
 	"\x0eRegisterWorker\x12\x1b\n" +
 	"\ttenant_id\x18\x01 \x01(\tR\btenantId\x12\x1b\n" +
 	"\tworker_id\x18\x02 \x01(\tR\bworkerId\x12\x12\n" +
@@ -10603,7 +10612,8 @@ const file_limpet_v1_command_proto_rawDesc = "" +
 	"generation\x12\x16\n" +
 	"\x06member\x18\x0e \x01(\tR\x06member\x12\x14\n" +
 	"\x05token\x18\x0f \x01(\tR\x05token\x120\n" +
-	"\aclasses\x18\x10 \x03(\v2\x16.limpet.v1.WorkerClassR\aclasses\"\xa8\x01\n" +
+	"\aclasses\x18\x10 \x03(\v2\x16.limpet.v1.WorkerClassR\aclasses\x12\x1c\n" +
+	"\tcompanion\x18\x11 \x01(\bR\tcompanion\"\xa8\x01\n" +
 	"\rAttachSession\x12\x1b\n" +
 	"\tworker_id\x18\x01 \x01(\tR\bworkerId\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\tR\x04node\x12\x18\n" +

@@ -16,6 +16,9 @@ const (
 	HeaderCallTimes = "limpet-call-times"
 	// HeaderMember contains the name of the worker's process in gossip. It is sent with Register.
 	HeaderMember = "limpet-member"
+	// HeaderCompanion replaces HeaderMember if another process takes part in gossip for the worker. It is ignored below
+	// level 9, because older nodes would take the death of a companion for the death of its worker.
+	HeaderCompanion = "limpet-companion"
 	// HeaderRequestID contains a UUID that the client chooses for a call. If the result of the call is unknown, the client
 	// can repeat it with the same UUID. It is then applied only once.
 	HeaderRequestID = "limpet-request-id"
@@ -59,6 +62,10 @@ const (
 	// state was lost, and the process gets a new worker id.
 	LabelGeneration = "limpet.generation"
 )
+
+// MemoryGenerationPrefix begins the value of [LabelGeneration] if the worker's state ends with its process. The keys of
+// classes don't wait for such a worker when it is lost.
+const MemoryGenerationPrefix = "memory-"
 
 // MetadataOnLost is a key in the metadata of a run. Its value decides what happens to the run if it is pinned HARD and its
 // worker is lost. It is a value of [OnLost], written like "wait".

@@ -128,7 +128,7 @@ func (x MembershipRequest_Action) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use MembershipRequest_Action.Descriptor instead.
 func (MembershipRequest_Action) EnumDescriptor() ([]byte, []int) {
-	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{19, 0}
+	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{23, 0}
 }
 
 type MembershipAnswer_Fault int32
@@ -185,7 +185,7 @@ func (x MembershipAnswer_Fault) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use MembershipAnswer_Fault.Descriptor instead.
 func (MembershipAnswer_Fault) EnumDescriptor() ([]byte, []int) {
-	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{20, 0}
+	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{24, 0}
 }
 
 type ProbeAnswer_Verdict int32
@@ -240,7 +240,7 @@ func (x ProbeAnswer_Verdict) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use ProbeAnswer_Verdict.Descriptor instead.
 func (ProbeAnswer_Verdict) EnumDescriptor() ([]byte, []int) {
-	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{22, 0}
+	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{26, 0}
 }
 
 // GossipMeta is the data that each member publishes in gossip. A proof follows it (see internal/gossipnet). Together
@@ -416,6 +416,8 @@ type PeerFrame struct {
 	//	*PeerFrame_HistoryCopyAnswer
 	//	*PeerFrame_WaitsRequest
 	//	*PeerFrame_WaitsAnswer
+	//	*PeerFrame_LeaseClocksRequest
+	//	*PeerFrame_LeaseClocksAnswer
 	//	*PeerFrame_Traced
 	Body          isPeerFrame_Body `protobuf_oneof:"body"`
 	unknownFields protoimpl.UnknownFields
@@ -671,6 +673,24 @@ func (x *PeerFrame) GetWaitsAnswer() *ReportWaitsResponse {
 	return nil
 }
 
+func (x *PeerFrame) GetLeaseClocksRequest() *LeaseClocksRequest {
+	if x != nil {
+		if x, ok := x.Body.(*PeerFrame_LeaseClocksRequest); ok {
+			return x.LeaseClocksRequest
+		}
+	}
+	return nil
+}
+
+func (x *PeerFrame) GetLeaseClocksAnswer() *LeaseClocksAnswer {
+	if x != nil {
+		if x, ok := x.Body.(*PeerFrame_LeaseClocksAnswer); ok {
+			return x.LeaseClocksAnswer
+		}
+	}
+	return nil
+}
+
 func (x *PeerFrame) GetTraced() *PeerTraced {
 	if x != nil {
 		if x, ok := x.Body.(*PeerFrame_Traced); ok {
@@ -772,6 +792,14 @@ type PeerFrame_WaitsAnswer struct {
 	WaitsAnswer *ReportWaitsResponse `protobuf:"bytes,37,opt,name=waits_answer,json=waitsAnswer,proto3,oneof"`
 }
 
+type PeerFrame_LeaseClocksRequest struct {
+	LeaseClocksRequest *LeaseClocksRequest `protobuf:"bytes,38,opt,name=lease_clocks_request,json=leaseClocksRequest,proto3,oneof"`
+}
+
+type PeerFrame_LeaseClocksAnswer struct {
+	LeaseClocksAnswer *LeaseClocksAnswer `protobuf:"bytes,39,opt,name=lease_clocks_answer,json=leaseClocksAnswer,proto3,oneof"`
+}
+
 type PeerFrame_Traced struct {
 	Traced *PeerTraced `protobuf:"bytes,40,opt,name=traced,proto3,oneof"`
 }
@@ -819,6 +847,10 @@ func (*PeerFrame_HistoryCopyAnswer) isPeerFrame_Body() {}
 func (*PeerFrame_WaitsRequest) isPeerFrame_Body() {}
 
 func (*PeerFrame_WaitsAnswer) isPeerFrame_Body() {}
+
+func (*PeerFrame_LeaseClocksRequest) isPeerFrame_Body() {}
+
+func (*PeerFrame_LeaseClocksAnswer) isPeerFrame_Body() {}
 
 func (*PeerFrame_Traced) isPeerFrame_Body() {}
 
@@ -1243,6 +1275,246 @@ func (x *Voucher) GetAgeMillis() int64 {
 	return 0
 }
 
+// LeaseClocks says since when a leader has counted each worker as silent. All times are cluster times.
+type LeaseClocks struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Time at which the leader has read the clocks.
+	ReadAt        int64         `protobuf:"varint,1,opt,name=read_at,json=readAt,proto3" json:"read_at,omitempty"`
+	Clocks        []*LeaseClock `protobuf:"bytes,2,rep,name=clocks,proto3" json:"clocks,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LeaseClocks) Reset() {
+	*x = LeaseClocks{}
+	mi := &file_limpet_v1_peer_proto_msgTypes[9]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LeaseClocks) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LeaseClocks) ProtoMessage() {}
+
+func (x *LeaseClocks) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_peer_proto_msgTypes[9]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LeaseClocks.ProtoReflect.Descriptor instead.
+func (*LeaseClocks) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{9}
+}
+
+func (x *LeaseClocks) GetReadAt() int64 {
+	if x != nil {
+		return x.ReadAt
+	}
+	return 0
+}
+
+func (x *LeaseClocks) GetClocks() []*LeaseClock {
+	if x != nil {
+		return x.Clocks
+	}
+	return nil
+}
+
+type LeaseClock struct {
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	WorkerId string                 `protobuf:"bytes,1,opt,name=worker_id,json=workerId,proto3" json:"worker_id,omitempty"`
+	// Time of the lease's latest change. It is 0 if the worker has no lease any more.
+	LeaseSince    int64 `protobuf:"varint,2,opt,name=lease_since,json=leaseSince,proto3" json:"lease_since,omitempty"`
+	SilentSince   int64 `protobuf:"varint,3,opt,name=silent_since,json=silentSince,proto3" json:"silent_since,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LeaseClock) Reset() {
+	*x = LeaseClock{}
+	mi := &file_limpet_v1_peer_proto_msgTypes[10]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LeaseClock) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LeaseClock) ProtoMessage() {}
+
+func (x *LeaseClock) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_peer_proto_msgTypes[10]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LeaseClock.ProtoReflect.Descriptor instead.
+func (*LeaseClock) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{10}
+}
+
+func (x *LeaseClock) GetWorkerId() string {
+	if x != nil {
+		return x.WorkerId
+	}
+	return ""
+}
+
+func (x *LeaseClock) GetLeaseSince() int64 {
+	if x != nil {
+		return x.LeaseSince
+	}
+	return 0
+}
+
+func (x *LeaseClock) GetSilentSince() int64 {
+	if x != nil {
+		return x.SilentSince
+	}
+	return 0
+}
+
+// LeaseClocksRequest comes from the leader. Since level 9.
+type LeaseClocksRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Clocks for the node's copy. Without them, the leader is new, and asks for the copy and for recent heartbeats.
+	Store *LeaseClocks `protobuf:"bytes,1,opt,name=store,proto3" json:"store,omitempty"`
+	// If it isn't 0, store contains only the clocks that differ from the copy with this read_at.
+	Base          int64 `protobuf:"varint,2,opt,name=base,proto3" json:"base,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LeaseClocksRequest) Reset() {
+	*x = LeaseClocksRequest{}
+	mi := &file_limpet_v1_peer_proto_msgTypes[11]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LeaseClocksRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LeaseClocksRequest) ProtoMessage() {}
+
+func (x *LeaseClocksRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_peer_proto_msgTypes[11]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LeaseClocksRequest.ProtoReflect.Descriptor instead.
+func (*LeaseClocksRequest) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{11}
+}
+
+func (x *LeaseClocksRequest) GetStore() *LeaseClocks {
+	if x != nil {
+		return x.Store
+	}
+	return nil
+}
+
+func (x *LeaseClocksRequest) GetBase() int64 {
+	if x != nil {
+		return x.Base
+	}
+	return 0
+}
+
+type LeaseClocksAnswer struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// True if the node has updated its copy.
+	Stored bool `protobuf:"varint,1,opt,name=stored,proto3" json:"stored,omitempty"`
+	// The node's copy, if it has one, and the time since its last update.
+	Copy          *LeaseClocks  `protobuf:"bytes,2,opt,name=copy,proto3" json:"copy,omitempty"`
+	CopyAgeMillis int64         `protobuf:"varint,3,opt,name=copy_age_millis,json=copyAgeMillis,proto3" json:"copy_age_millis,omitempty"`
+	Heartbeats    *PeerVouchers `protobuf:"bytes,4,opt,name=heartbeats,proto3" json:"heartbeats,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LeaseClocksAnswer) Reset() {
+	*x = LeaseClocksAnswer{}
+	mi := &file_limpet_v1_peer_proto_msgTypes[12]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LeaseClocksAnswer) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LeaseClocksAnswer) ProtoMessage() {}
+
+func (x *LeaseClocksAnswer) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_peer_proto_msgTypes[12]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LeaseClocksAnswer.ProtoReflect.Descriptor instead.
+func (*LeaseClocksAnswer) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{12}
+}
+
+func (x *LeaseClocksAnswer) GetStored() bool {
+	if x != nil {
+		return x.Stored
+	}
+	return false
+}
+
+func (x *LeaseClocksAnswer) GetCopy() *LeaseClocks {
+	if x != nil {
+		return x.Copy
+	}
+	return nil
+}
+
+func (x *LeaseClocksAnswer) GetCopyAgeMillis() int64 {
+	if x != nil {
+		return x.CopyAgeMillis
+	}
+	return 0
+}
+
+func (x *LeaseClocksAnswer) GetHeartbeats() *PeerVouchers {
+	if x != nil {
+		return x.Heartbeats
+	}
+	return nil
+}
+
 type ReadIndexRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
@@ -1251,7 +1523,7 @@ type ReadIndexRequest struct {
 
 func (x *ReadIndexRequest) Reset() {
 	*x = ReadIndexRequest{}
-	mi := &file_limpet_v1_peer_proto_msgTypes[9]
+	mi := &file_limpet_v1_peer_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1263,7 +1535,7 @@ func (x *ReadIndexRequest) String() string {
 func (*ReadIndexRequest) ProtoMessage() {}
 
 func (x *ReadIndexRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_peer_proto_msgTypes[9]
+	mi := &file_limpet_v1_peer_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1276,7 +1548,7 @@ func (x *ReadIndexRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadIndexRequest.ProtoReflect.Descriptor instead.
 func (*ReadIndexRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{9}
+	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{13}
 }
 
 // ReadIndexAnswer contains the cluster time of the latest committed entry. A linearizable read must wait until the node
@@ -1291,7 +1563,7 @@ type ReadIndexAnswer struct {
 
 func (x *ReadIndexAnswer) Reset() {
 	*x = ReadIndexAnswer{}
-	mi := &file_limpet_v1_peer_proto_msgTypes[10]
+	mi := &file_limpet_v1_peer_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1303,7 +1575,7 @@ func (x *ReadIndexAnswer) String() string {
 func (*ReadIndexAnswer) ProtoMessage() {}
 
 func (x *ReadIndexAnswer) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_peer_proto_msgTypes[10]
+	mi := &file_limpet_v1_peer_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1316,7 +1588,7 @@ func (x *ReadIndexAnswer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadIndexAnswer.ProtoReflect.Descriptor instead.
 func (*ReadIndexAnswer) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{10}
+	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *ReadIndexAnswer) GetInstant() int64 {
@@ -1344,7 +1616,7 @@ type NodeStatusRequest struct {
 
 func (x *NodeStatusRequest) Reset() {
 	*x = NodeStatusRequest{}
-	mi := &file_limpet_v1_peer_proto_msgTypes[11]
+	mi := &file_limpet_v1_peer_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1356,7 +1628,7 @@ func (x *NodeStatusRequest) String() string {
 func (*NodeStatusRequest) ProtoMessage() {}
 
 func (x *NodeStatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_peer_proto_msgTypes[11]
+	mi := &file_limpet_v1_peer_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1369,7 +1641,7 @@ func (x *NodeStatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeStatusRequest.ProtoReflect.Descriptor instead.
 func (*NodeStatusRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{11}
+	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *NodeStatusRequest) GetWaitInstant() int64 {
@@ -1436,7 +1708,7 @@ type NodeStatusAnswer struct {
 
 func (x *NodeStatusAnswer) Reset() {
 	*x = NodeStatusAnswer{}
-	mi := &file_limpet_v1_peer_proto_msgTypes[12]
+	mi := &file_limpet_v1_peer_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1448,7 +1720,7 @@ func (x *NodeStatusAnswer) String() string {
 func (*NodeStatusAnswer) ProtoMessage() {}
 
 func (x *NodeStatusAnswer) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_peer_proto_msgTypes[12]
+	mi := &file_limpet_v1_peer_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1461,7 +1733,7 @@ func (x *NodeStatusAnswer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeStatusAnswer.ProtoReflect.Descriptor instead.
 func (*NodeStatusAnswer) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{12}
+	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *NodeStatusAnswer) GetState() string {
@@ -1688,7 +1960,7 @@ type ProgressReport struct {
 
 func (x *ProgressReport) Reset() {
 	*x = ProgressReport{}
-	mi := &file_limpet_v1_peer_proto_msgTypes[13]
+	mi := &file_limpet_v1_peer_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1700,7 +1972,7 @@ func (x *ProgressReport) String() string {
 func (*ProgressReport) ProtoMessage() {}
 
 func (x *ProgressReport) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_peer_proto_msgTypes[13]
+	mi := &file_limpet_v1_peer_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1713,7 +1985,7 @@ func (x *ProgressReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProgressReport.ProtoReflect.Descriptor instead.
 func (*ProgressReport) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{13}
+	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *ProgressReport) GetClusterId() string {
@@ -1804,7 +2076,7 @@ type ProgressAnswer struct {
 
 func (x *ProgressAnswer) Reset() {
 	*x = ProgressAnswer{}
-	mi := &file_limpet_v1_peer_proto_msgTypes[14]
+	mi := &file_limpet_v1_peer_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1816,7 +2088,7 @@ func (x *ProgressAnswer) String() string {
 func (*ProgressAnswer) ProtoMessage() {}
 
 func (x *ProgressAnswer) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_peer_proto_msgTypes[14]
+	mi := &file_limpet_v1_peer_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1829,7 +2101,7 @@ func (x *ProgressAnswer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProgressAnswer.ProtoReflect.Descriptor instead.
 func (*ProgressAnswer) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{14}
+	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *ProgressAnswer) GetTerm() uint64 {
@@ -1879,7 +2151,7 @@ type NodeLimit struct {
 
 func (x *NodeLimit) Reset() {
 	*x = NodeLimit{}
-	mi := &file_limpet_v1_peer_proto_msgTypes[15]
+	mi := &file_limpet_v1_peer_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1891,7 +2163,7 @@ func (x *NodeLimit) String() string {
 func (*NodeLimit) ProtoMessage() {}
 
 func (x *NodeLimit) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_peer_proto_msgTypes[15]
+	mi := &file_limpet_v1_peer_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1904,7 +2176,7 @@ func (x *NodeLimit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeLimit.ProtoReflect.Descriptor instead.
 func (*NodeLimit) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{15}
+	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *NodeLimit) GetName() string {
@@ -1944,7 +2216,7 @@ type ServerHealth struct {
 
 func (x *ServerHealth) Reset() {
 	*x = ServerHealth{}
-	mi := &file_limpet_v1_peer_proto_msgTypes[16]
+	mi := &file_limpet_v1_peer_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1956,7 +2228,7 @@ func (x *ServerHealth) String() string {
 func (*ServerHealth) ProtoMessage() {}
 
 func (x *ServerHealth) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_peer_proto_msgTypes[16]
+	mi := &file_limpet_v1_peer_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1969,7 +2241,7 @@ func (x *ServerHealth) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServerHealth.ProtoReflect.Descriptor instead.
 func (*ServerHealth) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{16}
+	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *ServerHealth) GetName() string {
@@ -2011,7 +2283,7 @@ type BootstrapRequest struct {
 
 func (x *BootstrapRequest) Reset() {
 	*x = BootstrapRequest{}
-	mi := &file_limpet_v1_peer_proto_msgTypes[17]
+	mi := &file_limpet_v1_peer_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2023,7 +2295,7 @@ func (x *BootstrapRequest) String() string {
 func (*BootstrapRequest) ProtoMessage() {}
 
 func (x *BootstrapRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_peer_proto_msgTypes[17]
+	mi := &file_limpet_v1_peer_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2036,7 +2308,7 @@ func (x *BootstrapRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BootstrapRequest.ProtoReflect.Descriptor instead.
 func (*BootstrapRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{17}
+	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *BootstrapRequest) GetNames() []string {
@@ -2064,7 +2336,7 @@ type BootstrapAnswer struct {
 
 func (x *BootstrapAnswer) Reset() {
 	*x = BootstrapAnswer{}
-	mi := &file_limpet_v1_peer_proto_msgTypes[18]
+	mi := &file_limpet_v1_peer_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2076,7 +2348,7 @@ func (x *BootstrapAnswer) String() string {
 func (*BootstrapAnswer) ProtoMessage() {}
 
 func (x *BootstrapAnswer) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_peer_proto_msgTypes[18]
+	mi := &file_limpet_v1_peer_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2089,7 +2361,7 @@ func (x *BootstrapAnswer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BootstrapAnswer.ProtoReflect.Descriptor instead.
 func (*BootstrapAnswer) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{18}
+	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *BootstrapAnswer) GetPromised() bool {
@@ -2119,7 +2391,7 @@ type MembershipRequest struct {
 
 func (x *MembershipRequest) Reset() {
 	*x = MembershipRequest{}
-	mi := &file_limpet_v1_peer_proto_msgTypes[19]
+	mi := &file_limpet_v1_peer_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2131,7 +2403,7 @@ func (x *MembershipRequest) String() string {
 func (*MembershipRequest) ProtoMessage() {}
 
 func (x *MembershipRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_peer_proto_msgTypes[19]
+	mi := &file_limpet_v1_peer_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2144,7 +2416,7 @@ func (x *MembershipRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MembershipRequest.ProtoReflect.Descriptor instead.
 func (*MembershipRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{19}
+	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *MembershipRequest) GetAction() MembershipRequest_Action {
@@ -2179,7 +2451,7 @@ type MembershipAnswer struct {
 
 func (x *MembershipAnswer) Reset() {
 	*x = MembershipAnswer{}
-	mi := &file_limpet_v1_peer_proto_msgTypes[20]
+	mi := &file_limpet_v1_peer_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2191,7 +2463,7 @@ func (x *MembershipAnswer) String() string {
 func (*MembershipAnswer) ProtoMessage() {}
 
 func (x *MembershipAnswer) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_peer_proto_msgTypes[20]
+	mi := &file_limpet_v1_peer_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2204,7 +2476,7 @@ func (x *MembershipAnswer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MembershipAnswer.ProtoReflect.Descriptor instead.
 func (*MembershipAnswer) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{20}
+	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *MembershipAnswer) GetError() string {
@@ -2231,7 +2503,7 @@ type ProbeRequest struct {
 
 func (x *ProbeRequest) Reset() {
 	*x = ProbeRequest{}
-	mi := &file_limpet_v1_peer_proto_msgTypes[21]
+	mi := &file_limpet_v1_peer_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2243,7 +2515,7 @@ func (x *ProbeRequest) String() string {
 func (*ProbeRequest) ProtoMessage() {}
 
 func (x *ProbeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_peer_proto_msgTypes[21]
+	mi := &file_limpet_v1_peer_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2256,7 +2528,7 @@ func (x *ProbeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProbeRequest.ProtoReflect.Descriptor instead.
 func (*ProbeRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{21}
+	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *ProbeRequest) GetMember() string {
@@ -2275,7 +2547,7 @@ type ProbeAnswer struct {
 
 func (x *ProbeAnswer) Reset() {
 	*x = ProbeAnswer{}
-	mi := &file_limpet_v1_peer_proto_msgTypes[22]
+	mi := &file_limpet_v1_peer_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2287,7 +2559,7 @@ func (x *ProbeAnswer) String() string {
 func (*ProbeAnswer) ProtoMessage() {}
 
 func (x *ProbeAnswer) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_peer_proto_msgTypes[22]
+	mi := &file_limpet_v1_peer_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2300,7 +2572,7 @@ func (x *ProbeAnswer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProbeAnswer.ProtoReflect.Descriptor instead.
 func (*ProbeAnswer) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{22}
+	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *ProbeAnswer) GetVerdict() ProbeAnswer_Verdict {
@@ -2326,7 +2598,7 @@ type HistoryRequest struct {
 
 func (x *HistoryRequest) Reset() {
 	*x = HistoryRequest{}
-	mi := &file_limpet_v1_peer_proto_msgTypes[23]
+	mi := &file_limpet_v1_peer_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2338,7 +2610,7 @@ func (x *HistoryRequest) String() string {
 func (*HistoryRequest) ProtoMessage() {}
 
 func (x *HistoryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_peer_proto_msgTypes[23]
+	mi := &file_limpet_v1_peer_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2351,7 +2623,7 @@ func (x *HistoryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HistoryRequest.ProtoReflect.Descriptor instead.
 func (*HistoryRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{23}
+	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *HistoryRequest) GetId() string {
@@ -2389,7 +2661,7 @@ type HistoryAnswer struct {
 
 func (x *HistoryAnswer) Reset() {
 	*x = HistoryAnswer{}
-	mi := &file_limpet_v1_peer_proto_msgTypes[24]
+	mi := &file_limpet_v1_peer_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2401,7 +2673,7 @@ func (x *HistoryAnswer) String() string {
 func (*HistoryAnswer) ProtoMessage() {}
 
 func (x *HistoryAnswer) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_peer_proto_msgTypes[24]
+	mi := &file_limpet_v1_peer_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2414,7 +2686,7 @@ func (x *HistoryAnswer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HistoryAnswer.ProtoReflect.Descriptor instead.
 func (*HistoryAnswer) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{24}
+	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *HistoryAnswer) GetRecord() []byte {
@@ -2457,7 +2729,7 @@ type HistoryCopyRequest struct {
 
 func (x *HistoryCopyRequest) Reset() {
 	*x = HistoryCopyRequest{}
-	mi := &file_limpet_v1_peer_proto_msgTypes[25]
+	mi := &file_limpet_v1_peer_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2469,7 +2741,7 @@ func (x *HistoryCopyRequest) String() string {
 func (*HistoryCopyRequest) ProtoMessage() {}
 
 func (x *HistoryCopyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_peer_proto_msgTypes[25]
+	mi := &file_limpet_v1_peer_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2482,7 +2754,7 @@ func (x *HistoryCopyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HistoryCopyRequest.ProtoReflect.Descriptor instead.
 func (*HistoryCopyRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{25}
+	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *HistoryCopyRequest) GetWaitInstant() int64 {
@@ -2567,7 +2839,7 @@ type HistoryCopyAnswer struct {
 
 func (x *HistoryCopyAnswer) Reset() {
 	*x = HistoryCopyAnswer{}
-	mi := &file_limpet_v1_peer_proto_msgTypes[26]
+	mi := &file_limpet_v1_peer_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2579,7 +2851,7 @@ func (x *HistoryCopyAnswer) String() string {
 func (*HistoryCopyAnswer) ProtoMessage() {}
 
 func (x *HistoryCopyAnswer) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_peer_proto_msgTypes[26]
+	mi := &file_limpet_v1_peer_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2592,7 +2864,7 @@ func (x *HistoryCopyAnswer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HistoryCopyAnswer.ProtoReflect.Descriptor instead.
 func (*HistoryCopyAnswer) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{26}
+	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *HistoryCopyAnswer) GetError() string {
@@ -2648,7 +2920,7 @@ type HistoryPosition struct {
 
 func (x *HistoryPosition) Reset() {
 	*x = HistoryPosition{}
-	mi := &file_limpet_v1_peer_proto_msgTypes[27]
+	mi := &file_limpet_v1_peer_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2660,7 +2932,7 @@ func (x *HistoryPosition) String() string {
 func (*HistoryPosition) ProtoMessage() {}
 
 func (x *HistoryPosition) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_peer_proto_msgTypes[27]
+	mi := &file_limpet_v1_peer_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2673,7 +2945,7 @@ func (x *HistoryPosition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HistoryPosition.ProtoReflect.Descriptor instead.
 func (*HistoryPosition) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{27}
+	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *HistoryPosition) GetInstant() int64 {
@@ -2701,7 +2973,7 @@ type HistoryDigest struct {
 
 func (x *HistoryDigest) Reset() {
 	*x = HistoryDigest{}
-	mi := &file_limpet_v1_peer_proto_msgTypes[28]
+	mi := &file_limpet_v1_peer_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2713,7 +2985,7 @@ func (x *HistoryDigest) String() string {
 func (*HistoryDigest) ProtoMessage() {}
 
 func (x *HistoryDigest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_peer_proto_msgTypes[28]
+	mi := &file_limpet_v1_peer_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2726,7 +2998,7 @@ func (x *HistoryDigest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HistoryDigest.ProtoReflect.Descriptor instead.
 func (*HistoryDigest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{28}
+	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *HistoryDigest) GetCount() uint64 {
@@ -2754,7 +3026,7 @@ type HistoryCopyRequest_Digests struct {
 
 func (x *HistoryCopyRequest_Digests) Reset() {
 	*x = HistoryCopyRequest_Digests{}
-	mi := &file_limpet_v1_peer_proto_msgTypes[30]
+	mi := &file_limpet_v1_peer_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2766,7 +3038,7 @@ func (x *HistoryCopyRequest_Digests) String() string {
 func (*HistoryCopyRequest_Digests) ProtoMessage() {}
 
 func (x *HistoryCopyRequest_Digests) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_peer_proto_msgTypes[30]
+	mi := &file_limpet_v1_peer_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2779,7 +3051,7 @@ func (x *HistoryCopyRequest_Digests) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HistoryCopyRequest_Digests.ProtoReflect.Descriptor instead.
 func (*HistoryCopyRequest_Digests) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{25, 0}
+	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{29, 0}
 }
 
 func (x *HistoryCopyRequest_Digests) GetShift() uint32 {
@@ -2802,7 +3074,7 @@ type HistoryCopyRequest_Records struct {
 
 func (x *HistoryCopyRequest_Records) Reset() {
 	*x = HistoryCopyRequest_Records{}
-	mi := &file_limpet_v1_peer_proto_msgTypes[31]
+	mi := &file_limpet_v1_peer_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2814,7 +3086,7 @@ func (x *HistoryCopyRequest_Records) String() string {
 func (*HistoryCopyRequest_Records) ProtoMessage() {}
 
 func (x *HistoryCopyRequest_Records) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_peer_proto_msgTypes[31]
+	mi := &file_limpet_v1_peer_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2827,7 +3099,7 @@ func (x *HistoryCopyRequest_Records) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HistoryCopyRequest_Records.ProtoReflect.Descriptor instead.
 func (*HistoryCopyRequest_Records) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{25, 1}
+	return file_limpet_v1_peer_proto_rawDescGZIP(), []int{29, 1}
 }
 
 func (x *HistoryCopyRequest_Records) GetKnown() []uint64 {
@@ -2865,7 +3137,7 @@ const file_limpet_v1_peer_proto_rawDesc = "" +
 	" \x01(\rR\x06format\x12\x14\n" +
 	"\x05level\x18\v \x01(\rR\x05level\x12\x1f\n" +
 	"\vleft_behind\x18\f \x01(\bR\n" +
-	"leftBehind\"\xde\f\n" +
+	"leftBehind\"\x81\x0e\n" +
 	"\tPeerFrame\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x14\n" +
 	"\x05group\x18\x02 \x01(\rR\x05group\x12,\n" +
@@ -2891,7 +3163,9 @@ const file_limpet_v1_peer_proto_rawDesc = "" +
 	"\x14history_copy_request\x18\" \x01(\v2\x1d.limpet.v1.HistoryCopyRequestH\x00R\x12historyCopyRequest\x12N\n" +
 	"\x13history_copy_answer\x18# \x01(\v2\x1c.limpet.v1.HistoryCopyAnswerH\x00R\x11historyCopyAnswer\x12D\n" +
 	"\rwaits_request\x18$ \x01(\v2\x1d.limpet.v1.ReportWaitsRequestH\x00R\fwaitsRequest\x12C\n" +
-	"\fwaits_answer\x18% \x01(\v2\x1e.limpet.v1.ReportWaitsResponseH\x00R\vwaitsAnswer\x12/\n" +
+	"\fwaits_answer\x18% \x01(\v2\x1e.limpet.v1.ReportWaitsResponseH\x00R\vwaitsAnswer\x12Q\n" +
+	"\x14lease_clocks_request\x18& \x01(\v2\x1d.limpet.v1.LeaseClocksRequestH\x00R\x12leaseClocksRequest\x12N\n" +
+	"\x13lease_clocks_answer\x18' \x01(\v2\x1c.limpet.v1.LeaseClocksAnswerH\x00R\x11leaseClocksAnswer\x12/\n" +
 	"\x06traced\x18( \x01(\v2\x15.limpet.v1.PeerTracedH\x00R\x06tracedB\x06\n" +
 	"\x04body\"=\n" +
 	"\n" +
@@ -2930,7 +3204,26 @@ const file_limpet_v1_peer_proto_rawDesc = "" +
 	"\aVoucher\x12\x1b\n" +
 	"\tworker_id\x18\x01 \x01(\tR\bworkerId\x12\x1d\n" +
 	"\n" +
-	"age_millis\x18\x02 \x01(\x03R\tageMillis\"\x12\n" +
+	"age_millis\x18\x02 \x01(\x03R\tageMillis\"U\n" +
+	"\vLeaseClocks\x12\x17\n" +
+	"\aread_at\x18\x01 \x01(\x03R\x06readAt\x12-\n" +
+	"\x06clocks\x18\x02 \x03(\v2\x15.limpet.v1.LeaseClockR\x06clocks\"m\n" +
+	"\n" +
+	"LeaseClock\x12\x1b\n" +
+	"\tworker_id\x18\x01 \x01(\tR\bworkerId\x12\x1f\n" +
+	"\vlease_since\x18\x02 \x01(\x03R\n" +
+	"leaseSince\x12!\n" +
+	"\fsilent_since\x18\x03 \x01(\x03R\vsilentSince\"V\n" +
+	"\x12LeaseClocksRequest\x12,\n" +
+	"\x05store\x18\x01 \x01(\v2\x16.limpet.v1.LeaseClocksR\x05store\x12\x12\n" +
+	"\x04base\x18\x02 \x01(\x03R\x04base\"\xb8\x01\n" +
+	"\x11LeaseClocksAnswer\x12\x16\n" +
+	"\x06stored\x18\x01 \x01(\bR\x06stored\x12*\n" +
+	"\x04copy\x18\x02 \x01(\v2\x16.limpet.v1.LeaseClocksR\x04copy\x12&\n" +
+	"\x0fcopy_age_millis\x18\x03 \x01(\x03R\rcopyAgeMillis\x127\n" +
+	"\n" +
+	"heartbeats\x18\x04 \x01(\v2\x17.limpet.v1.PeerVouchersR\n" +
+	"heartbeats\"\x12\n" +
 	"\x10ReadIndexRequest\"A\n" +
 	"\x0fReadIndexAnswer\x12\x18\n" +
 	"\ainstant\x18\x01 \x01(\x03R\ainstant\x12\x14\n" +
@@ -3089,7 +3382,7 @@ func file_limpet_v1_peer_proto_rawDescGZIP() []byte {
 }
 
 var file_limpet_v1_peer_proto_enumTypes = make([]protoimpl.EnumInfo, 4)
-var file_limpet_v1_peer_proto_msgTypes = make([]protoimpl.MessageInfo, 32)
+var file_limpet_v1_peer_proto_msgTypes = make([]protoimpl.MessageInfo, 36)
 var file_limpet_v1_peer_proto_goTypes = []any{
 	(PeerRefused_Reason)(0),            // 0: limpet.v1.PeerRefused.Reason
 	(MembershipRequest_Action)(0),      // 1: limpet.v1.MembershipRequest.Action
@@ -3104,77 +3397,87 @@ var file_limpet_v1_peer_proto_goTypes = []any{
 	(*PeerMemory)(nil),                 // 10: limpet.v1.PeerMemory
 	(*PeerVouchers)(nil),               // 11: limpet.v1.PeerVouchers
 	(*Voucher)(nil),                    // 12: limpet.v1.Voucher
-	(*ReadIndexRequest)(nil),           // 13: limpet.v1.ReadIndexRequest
-	(*ReadIndexAnswer)(nil),            // 14: limpet.v1.ReadIndexAnswer
-	(*NodeStatusRequest)(nil),          // 15: limpet.v1.NodeStatusRequest
-	(*NodeStatusAnswer)(nil),           // 16: limpet.v1.NodeStatusAnswer
-	(*ProgressReport)(nil),             // 17: limpet.v1.ProgressReport
-	(*ProgressAnswer)(nil),             // 18: limpet.v1.ProgressAnswer
-	(*NodeLimit)(nil),                  // 19: limpet.v1.NodeLimit
-	(*ServerHealth)(nil),               // 20: limpet.v1.ServerHealth
-	(*BootstrapRequest)(nil),           // 21: limpet.v1.BootstrapRequest
-	(*BootstrapAnswer)(nil),            // 22: limpet.v1.BootstrapAnswer
-	(*MembershipRequest)(nil),          // 23: limpet.v1.MembershipRequest
-	(*MembershipAnswer)(nil),           // 24: limpet.v1.MembershipAnswer
-	(*ProbeRequest)(nil),               // 25: limpet.v1.ProbeRequest
-	(*ProbeAnswer)(nil),                // 26: limpet.v1.ProbeAnswer
-	(*HistoryRequest)(nil),             // 27: limpet.v1.HistoryRequest
-	(*HistoryAnswer)(nil),              // 28: limpet.v1.HistoryAnswer
-	(*HistoryCopyRequest)(nil),         // 29: limpet.v1.HistoryCopyRequest
-	(*HistoryCopyAnswer)(nil),          // 30: limpet.v1.HistoryCopyAnswer
-	(*HistoryPosition)(nil),            // 31: limpet.v1.HistoryPosition
-	(*HistoryDigest)(nil),              // 32: limpet.v1.HistoryDigest
-	nil,                                // 33: limpet.v1.NodeStatusAnswer.ServersEntry
-	(*HistoryCopyRequest_Digests)(nil), // 34: limpet.v1.HistoryCopyRequest.Digests
-	(*HistoryCopyRequest_Records)(nil), // 35: limpet.v1.HistoryCopyRequest.Records
-	(*ReportWaitsRequest)(nil),         // 36: limpet.v1.ReportWaitsRequest
-	(*ReportWaitsResponse)(nil),        // 37: limpet.v1.ReportWaitsResponse
+	(*LeaseClocks)(nil),                // 13: limpet.v1.LeaseClocks
+	(*LeaseClock)(nil),                 // 14: limpet.v1.LeaseClock
+	(*LeaseClocksRequest)(nil),         // 15: limpet.v1.LeaseClocksRequest
+	(*LeaseClocksAnswer)(nil),          // 16: limpet.v1.LeaseClocksAnswer
+	(*ReadIndexRequest)(nil),           // 17: limpet.v1.ReadIndexRequest
+	(*ReadIndexAnswer)(nil),            // 18: limpet.v1.ReadIndexAnswer
+	(*NodeStatusRequest)(nil),          // 19: limpet.v1.NodeStatusRequest
+	(*NodeStatusAnswer)(nil),           // 20: limpet.v1.NodeStatusAnswer
+	(*ProgressReport)(nil),             // 21: limpet.v1.ProgressReport
+	(*ProgressAnswer)(nil),             // 22: limpet.v1.ProgressAnswer
+	(*NodeLimit)(nil),                  // 23: limpet.v1.NodeLimit
+	(*ServerHealth)(nil),               // 24: limpet.v1.ServerHealth
+	(*BootstrapRequest)(nil),           // 25: limpet.v1.BootstrapRequest
+	(*BootstrapAnswer)(nil),            // 26: limpet.v1.BootstrapAnswer
+	(*MembershipRequest)(nil),          // 27: limpet.v1.MembershipRequest
+	(*MembershipAnswer)(nil),           // 28: limpet.v1.MembershipAnswer
+	(*ProbeRequest)(nil),               // 29: limpet.v1.ProbeRequest
+	(*ProbeAnswer)(nil),                // 30: limpet.v1.ProbeAnswer
+	(*HistoryRequest)(nil),             // 31: limpet.v1.HistoryRequest
+	(*HistoryAnswer)(nil),              // 32: limpet.v1.HistoryAnswer
+	(*HistoryCopyRequest)(nil),         // 33: limpet.v1.HistoryCopyRequest
+	(*HistoryCopyAnswer)(nil),          // 34: limpet.v1.HistoryCopyAnswer
+	(*HistoryPosition)(nil),            // 35: limpet.v1.HistoryPosition
+	(*HistoryDigest)(nil),              // 36: limpet.v1.HistoryDigest
+	nil,                                // 37: limpet.v1.NodeStatusAnswer.ServersEntry
+	(*HistoryCopyRequest_Digests)(nil), // 38: limpet.v1.HistoryCopyRequest.Digests
+	(*HistoryCopyRequest_Records)(nil), // 39: limpet.v1.HistoryCopyRequest.Records
+	(*ReportWaitsRequest)(nil),         // 40: limpet.v1.ReportWaitsRequest
+	(*ReportWaitsResponse)(nil),        // 41: limpet.v1.ReportWaitsResponse
 }
 var file_limpet_v1_peer_proto_depIdxs = []int32{
 	7,  // 0: limpet.v1.PeerFrame.hello:type_name -> limpet.v1.PeerHello
 	8,  // 1: limpet.v1.PeerFrame.commands:type_name -> limpet.v1.PeerCommands
 	11, // 2: limpet.v1.PeerFrame.vouchers:type_name -> limpet.v1.PeerVouchers
 	9,  // 3: limpet.v1.PeerFrame.refused:type_name -> limpet.v1.PeerRefused
-	13, // 4: limpet.v1.PeerFrame.read_index_request:type_name -> limpet.v1.ReadIndexRequest
-	14, // 5: limpet.v1.PeerFrame.read_index_answer:type_name -> limpet.v1.ReadIndexAnswer
-	15, // 6: limpet.v1.PeerFrame.node_status_request:type_name -> limpet.v1.NodeStatusRequest
-	16, // 7: limpet.v1.PeerFrame.node_status_answer:type_name -> limpet.v1.NodeStatusAnswer
-	21, // 8: limpet.v1.PeerFrame.bootstrap_request:type_name -> limpet.v1.BootstrapRequest
-	22, // 9: limpet.v1.PeerFrame.bootstrap_answer:type_name -> limpet.v1.BootstrapAnswer
-	23, // 10: limpet.v1.PeerFrame.membership_request:type_name -> limpet.v1.MembershipRequest
-	24, // 11: limpet.v1.PeerFrame.membership_answer:type_name -> limpet.v1.MembershipAnswer
-	25, // 12: limpet.v1.PeerFrame.probe_request:type_name -> limpet.v1.ProbeRequest
-	26, // 13: limpet.v1.PeerFrame.probe_answer:type_name -> limpet.v1.ProbeAnswer
-	27, // 14: limpet.v1.PeerFrame.history_request:type_name -> limpet.v1.HistoryRequest
-	28, // 15: limpet.v1.PeerFrame.history_answer:type_name -> limpet.v1.HistoryAnswer
-	17, // 16: limpet.v1.PeerFrame.progress_report:type_name -> limpet.v1.ProgressReport
-	18, // 17: limpet.v1.PeerFrame.progress_answer:type_name -> limpet.v1.ProgressAnswer
-	29, // 18: limpet.v1.PeerFrame.history_copy_request:type_name -> limpet.v1.HistoryCopyRequest
-	30, // 19: limpet.v1.PeerFrame.history_copy_answer:type_name -> limpet.v1.HistoryCopyAnswer
-	36, // 20: limpet.v1.PeerFrame.waits_request:type_name -> limpet.v1.ReportWaitsRequest
-	37, // 21: limpet.v1.PeerFrame.waits_answer:type_name -> limpet.v1.ReportWaitsResponse
-	6,  // 22: limpet.v1.PeerFrame.traced:type_name -> limpet.v1.PeerTraced
-	0,  // 23: limpet.v1.PeerRefused.reason:type_name -> limpet.v1.PeerRefused.Reason
-	10, // 24: limpet.v1.PeerRefused.memory:type_name -> limpet.v1.PeerMemory
-	12, // 25: limpet.v1.PeerVouchers.vouchers:type_name -> limpet.v1.Voucher
-	10, // 26: limpet.v1.PeerVouchers.memory:type_name -> limpet.v1.PeerMemory
-	33, // 27: limpet.v1.NodeStatusAnswer.servers:type_name -> limpet.v1.NodeStatusAnswer.ServersEntry
-	20, // 28: limpet.v1.NodeStatusAnswer.health:type_name -> limpet.v1.ServerHealth
-	19, // 29: limpet.v1.NodeStatusAnswer.limits:type_name -> limpet.v1.NodeLimit
-	1,  // 30: limpet.v1.MembershipRequest.action:type_name -> limpet.v1.MembershipRequest.Action
-	2,  // 31: limpet.v1.MembershipAnswer.fault:type_name -> limpet.v1.MembershipAnswer.Fault
-	3,  // 32: limpet.v1.ProbeAnswer.verdict:type_name -> limpet.v1.ProbeAnswer.Verdict
-	31, // 33: limpet.v1.HistoryCopyRequest.before:type_name -> limpet.v1.HistoryPosition
-	34, // 34: limpet.v1.HistoryCopyRequest.digests:type_name -> limpet.v1.HistoryCopyRequest.Digests
-	35, // 35: limpet.v1.HistoryCopyRequest.records:type_name -> limpet.v1.HistoryCopyRequest.Records
-	32, // 36: limpet.v1.HistoryCopyAnswer.digests:type_name -> limpet.v1.HistoryDigest
-	31, // 37: limpet.v1.HistoryCopyAnswer.skipped:type_name -> limpet.v1.HistoryPosition
-	31, // 38: limpet.v1.HistoryCopyAnswer.next:type_name -> limpet.v1.HistoryPosition
-	39, // [39:39] is the sub-list for method output_type
-	39, // [39:39] is the sub-list for method input_type
-	39, // [39:39] is the sub-list for extension type_name
-	39, // [39:39] is the sub-list for extension extendee
-	0,  // [0:39] is the sub-list for field type_name
+	17, // 4: limpet.v1.PeerFrame.read_index_request:type_name -> limpet.v1.ReadIndexRequest
+	18, // 5: limpet.v1.PeerFrame.read_index_answer:type_name -> limpet.v1.ReadIndexAnswer
+	19, // 6: limpet.v1.PeerFrame.node_status_request:type_name -> limpet.v1.NodeStatusRequest
+	20, // 7: limpet.v1.PeerFrame.node_status_answer:type_name -> limpet.v1.NodeStatusAnswer
+	25, // 8: limpet.v1.PeerFrame.bootstrap_request:type_name -> limpet.v1.BootstrapRequest
+	26, // 9: limpet.v1.PeerFrame.bootstrap_answer:type_name -> limpet.v1.BootstrapAnswer
+	27, // 10: limpet.v1.PeerFrame.membership_request:type_name -> limpet.v1.MembershipRequest
+	28, // 11: limpet.v1.PeerFrame.membership_answer:type_name -> limpet.v1.MembershipAnswer
+	29, // 12: limpet.v1.PeerFrame.probe_request:type_name -> limpet.v1.ProbeRequest
+	30, // 13: limpet.v1.PeerFrame.probe_answer:type_name -> limpet.v1.ProbeAnswer
+	31, // 14: limpet.v1.PeerFrame.history_request:type_name -> limpet.v1.HistoryRequest
+	32, // 15: limpet.v1.PeerFrame.history_answer:type_name -> limpet.v1.HistoryAnswer
+	21, // 16: limpet.v1.PeerFrame.progress_report:type_name -> limpet.v1.ProgressReport
+	22, // 17: limpet.v1.PeerFrame.progress_answer:type_name -> limpet.v1.ProgressAnswer
+	33, // 18: limpet.v1.PeerFrame.history_copy_request:type_name -> limpet.v1.HistoryCopyRequest
+	34, // 19: limpet.v1.PeerFrame.history_copy_answer:type_name -> limpet.v1.HistoryCopyAnswer
+	40, // 20: limpet.v1.PeerFrame.waits_request:type_name -> limpet.v1.ReportWaitsRequest
+	41, // 21: limpet.v1.PeerFrame.waits_answer:type_name -> limpet.v1.ReportWaitsResponse
+	15, // 22: limpet.v1.PeerFrame.lease_clocks_request:type_name -> limpet.v1.LeaseClocksRequest
+	16, // 23: limpet.v1.PeerFrame.lease_clocks_answer:type_name -> limpet.v1.LeaseClocksAnswer
+	6,  // 24: limpet.v1.PeerFrame.traced:type_name -> limpet.v1.PeerTraced
+	0,  // 25: limpet.v1.PeerRefused.reason:type_name -> limpet.v1.PeerRefused.Reason
+	10, // 26: limpet.v1.PeerRefused.memory:type_name -> limpet.v1.PeerMemory
+	12, // 27: limpet.v1.PeerVouchers.vouchers:type_name -> limpet.v1.Voucher
+	10, // 28: limpet.v1.PeerVouchers.memory:type_name -> limpet.v1.PeerMemory
+	14, // 29: limpet.v1.LeaseClocks.clocks:type_name -> limpet.v1.LeaseClock
+	13, // 30: limpet.v1.LeaseClocksRequest.store:type_name -> limpet.v1.LeaseClocks
+	13, // 31: limpet.v1.LeaseClocksAnswer.copy:type_name -> limpet.v1.LeaseClocks
+	11, // 32: limpet.v1.LeaseClocksAnswer.heartbeats:type_name -> limpet.v1.PeerVouchers
+	37, // 33: limpet.v1.NodeStatusAnswer.servers:type_name -> limpet.v1.NodeStatusAnswer.ServersEntry
+	24, // 34: limpet.v1.NodeStatusAnswer.health:type_name -> limpet.v1.ServerHealth
+	23, // 35: limpet.v1.NodeStatusAnswer.limits:type_name -> limpet.v1.NodeLimit
+	1,  // 36: limpet.v1.MembershipRequest.action:type_name -> limpet.v1.MembershipRequest.Action
+	2,  // 37: limpet.v1.MembershipAnswer.fault:type_name -> limpet.v1.MembershipAnswer.Fault
+	3,  // 38: limpet.v1.ProbeAnswer.verdict:type_name -> limpet.v1.ProbeAnswer.Verdict
+	35, // 39: limpet.v1.HistoryCopyRequest.before:type_name -> limpet.v1.HistoryPosition
+	38, // 40: limpet.v1.HistoryCopyRequest.digests:type_name -> limpet.v1.HistoryCopyRequest.Digests
+	39, // 41: limpet.v1.HistoryCopyRequest.records:type_name -> limpet.v1.HistoryCopyRequest.Records
+	36, // 42: limpet.v1.HistoryCopyAnswer.digests:type_name -> limpet.v1.HistoryDigest
+	35, // 43: limpet.v1.HistoryCopyAnswer.skipped:type_name -> limpet.v1.HistoryPosition
+	35, // 44: limpet.v1.HistoryCopyAnswer.next:type_name -> limpet.v1.HistoryPosition
+	45, // [45:45] is the sub-list for method output_type
+	45, // [45:45] is the sub-list for method input_type
+	45, // [45:45] is the sub-list for extension type_name
+	45, // [45:45] is the sub-list for extension extendee
+	0,  // [0:45] is the sub-list for field type_name
 }
 
 func init() { file_limpet_v1_peer_proto_init() }
@@ -3206,9 +3509,11 @@ func file_limpet_v1_peer_proto_init() {
 		(*PeerFrame_HistoryCopyAnswer)(nil),
 		(*PeerFrame_WaitsRequest)(nil),
 		(*PeerFrame_WaitsAnswer)(nil),
+		(*PeerFrame_LeaseClocksRequest)(nil),
+		(*PeerFrame_LeaseClocksAnswer)(nil),
 		(*PeerFrame_Traced)(nil),
 	}
-	file_limpet_v1_peer_proto_msgTypes[25].OneofWrappers = []any{
+	file_limpet_v1_peer_proto_msgTypes[29].OneofWrappers = []any{
 		(*HistoryCopyRequest_Digests_)(nil),
 		(*HistoryCopyRequest_Records_)(nil),
 	}
@@ -3218,7 +3523,7 @@ func file_limpet_v1_peer_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_limpet_v1_peer_proto_rawDesc), len(file_limpet_v1_peer_proto_rawDesc)),
 			NumEnums:      4,
-			NumMessages:   32,
+			NumMessages:   36,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

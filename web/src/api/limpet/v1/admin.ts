@@ -244,6 +244,8 @@ export interface WorkerInfo {
   keySpaces: WorkerKeySpace[];
   /** Warnings about labels that are meant for the cluster, but probably have no effect. */
   warnings: string[];
+  /** True if the worker has registered with a companion: a process that reports its end, and takes part in gossip for it. */
+  companion: boolean;
 }
 
 export interface GetWorkerRequest {

@@ -896,6 +896,8 @@ export interface RegisterWorker {
   token: string;
   /** Sorted by space, without duplicates. Classes without such options can be missing. */
   classes: WorkerClass[];
+  /** True if member is the name of a companion, and not of the worker's own process. Since level 9. */
+  companion: boolean;
 }
 
 /** AttachSession records that a worker has opened its assignment stream to a node. */

@@ -1,0 +1,31 @@
+package fsm_test
+
+import "testing"
+
+// keyOnWorkerWithIdentity leaves the idle key c/1 on the worker one, beside the empty worker two. end is the line that ends a call.
+func keyOnWorkerWithIdentity(methods, generation, end string) string {
+	return methods + "worker one 5 identity=i incarnation=p1 generation=" + generation + storedWorker +
+		"trigger first c.a sticky=c/1\n" + end + "\nworker two 5" + storedWorker
+}
+
+func TestCallTakesItsKeyFromALostWorkerWithAnIdentity(t *testing.T) {
+	const (
+		call  = "trigger r c.a sticky=c/1\n"
+		lose  = "lose one\n"
+		moved = "? gets r.a => two cold 2"
+		waits = "? why r.a => PIN_WORKER_LOST..."
+	)
+	stored := keyOnWorkerWithIdentity(storedMethods, "g", "commit first.a n=1")
+	inMemory := keyOnWorkerWithIdentity(oldMethods, "memory-g", "complete first.a")
+	playWithRestores(t, "", []scenario{
+		{"a new call of a stored key", stored + lose + call + moved},
+		{"a running call of a stored key", stored + call + lose + moved},
+		{"a key whose state has ended with the process", inMemory + lose + call + moved},
+		{"a key whose state may be on the worker's disk waits", keyOnWorkerWithIdentity(oldMethods, "g", "complete first.a") + lose + call + waits},
+		{"a run that is no call waits", keyOnWorkerWithIdentity(oldMethods+"workflow c.a HARD a\n", "memory-g", "complete first.a") + lose + call + waits},
+		{"the method's policy wait", stored + "on-lost c.a wait\n" + lose + call + waits},
+		{"the call's policy wait", inMemory + lose + "trigger r c.a sticky=c/1 on-lost=wait\n" + waits},
+		{"the policy fail", stored + "on-lost c.a fail\n" + lose + call + "? r => FAILED"},
+		{"an idle key stays for the worker's return", stored + lose + "attach one p1\n" + call + "? gets r.a => one warm 1"},
+	})
+}
