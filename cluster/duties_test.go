@@ -31,6 +31,9 @@ func (b *testCluster) changeLeader() {
 	b.awaitNewLeader()
 }
 
+// handOverTime is how long a new leader ends no lease if it has the clocks of the old one.
+const handOverTime = 1500 * time.Millisecond
+
 // withShortLeases shortens the leases, so that tests need less time.
 func withShortLeases(c *Config) { c.Lease = LeaseConfig{TTL: 3 * time.Second, Grace: time.Second} }
 
@@ -45,8 +48,8 @@ func TestLeaseLastsExactlyAsLongAsItsHeartbeatsAcrossLeaders(t *testing.T) {
 		for change := range 4 {
 			if change > 0 {
 				b.changeLeader()
-				if got := b.leader().Settles(); got < ttl-callTime || got > ttl || b.follower().Settles() != 0 {
-					t.Errorf("change %d: the leader settles for %v, and a follower for %v; want %v and 0", change, got, b.follower().Settles(), ttl)
+				if got := b.leader().Settles(); got < handOverTime-callTime || got > handOverTime || b.follower().Settles() != 0 {
+					t.Errorf("change %d: the leader settles for %v, and a follower for %v; want %v and 0", change, got, b.follower().Settles(), handOverTime)
 				}
 			}
 			for range 5 { // longer than the time in which a new leader ends no lease
@@ -61,9 +64,46 @@ func TestLeaseLastsExactlyAsLongAsItsHeartbeatsAcrossLeaders(t *testing.T) {
 	})
 }
 
-func TestNewLeaderGivesASilentWorkerAFullLease(t *testing.T) {
+func TestNewLeadersContinueToCountTheSilenceOfAWorker(t *testing.T) {
 	testkit.Within(t, time.Minute, func(t *testing.T) {
-		b := startTestCluster(t, 3, withShortLeases)
+		b := startTestCluster(t, 3, nil)
+		at := b.follower()
+		ttl := at.cfg.Lease.TTL
+		mustApply(t, at, clustertest.RegisterWorker(1))
+		mustApply(t, at, newAttachSessionCommand(at))
+		testkit.TakesBetween(t, ttl, ttl+time.Second, func() {
+			for range 4 {
+				time.Sleep(ttl / 5)
+				b.changeLeader()
+			}
+			awaitLostLease(b, at)
+		})
+	})
+}
+
+func TestWorkerThatDiesJustAfterTheLeaderIsLostImmediately(t *testing.T) {
+	testkit.Within(t, time.Minute, func(t *testing.T) {
+		b := startTestCluster(t, 3, withLongLeases)
+		at := b.follower()
+		f := startGossipingWorker(t, b, at)
+		b.kill(string(b.leader().Name()))
+		b.awaitNewLeader()
+		if err := f.memberList.Shutdown(); err != nil {
+			t.Fatal(err)
+		}
+		testkit.TakesBetween(t, 0, time.Second, func() {
+			mustPropose(t, at, newDetachSessionCommand(at))
+			awaitLostLease(b, at)
+		})
+	})
+}
+
+func TestNewLeaderGivesASilentWorkerAFullLeaseAtLevel8(t *testing.T) {
+	testkit.Within(t, time.Minute, func(t *testing.T) {
+		b := startTestCluster(t, 3, func(c *Config) {
+			withShortLeases(c)
+			c.Level = 8
+		})
 		at := b.follower()
 		ttl := at.cfg.Lease.TTL
 		mustApply(t, at, clustertest.RegisterWorker(1))

@@ -165,7 +165,7 @@ func TestWorkerThatLeavesIsLostImmediately(t *testing.T) {
 			t.Fatal(err)
 		}
 		b.await(maxWait, func() error {
-			if !b.leader().nodes.Workers().IsGone(f.id.Name()) {
+			if _, isGone := b.leader().nodes.Workers().GoneFor(f.id.Name()); !isGone {
 				return errors.New("the worker is still alive in the leader's gossip")
 			}
 			return nil
@@ -255,9 +255,15 @@ func TestClusterKeyCanBeReplacedWhileRunning(t *testing.T) {
 
 // No leader lasts for a TTL, and none has a reason to write an entry.
 func TestDeadWorkerLosesItsLeaseWhileLeadersKeepChanging(t *testing.T) {
+	t.Run("with the clocks of earlier leaders", func(t *testing.T) { testLeaseUnderShortLeaderships(t, state.NewestLevel, 15*time.Second) })
+	t.Run("level 8", func(t *testing.T) { testLeaseUnderShortLeaderships(t, 8, 30*time.Second) })
+}
+
+func testLeaseUnderShortLeaderships(t *testing.T, level int, want time.Duration) {
+	t.Helper()
 	testkit.Within(t, 2*time.Minute, func(t *testing.T) {
 		const ttl, grace, leadership = 15 * time.Second, 5 * time.Second, 8 * time.Second
-		b := startTestCluster(t, 3, func(c *Config) { c.Lease = LeaseConfig{TTL: ttl, Grace: grace} })
+		b := startTestCluster(t, 3, func(c *Config) { c.Level, c.Lease = level, LeaseConfig{TTL: ttl, Grace: grace} })
 		at := b.nodes["node-1"]
 		mustApply(t, at, clustertest.RegisterWorker(1))
 		mustApply(t, at, newAttachSessionCommand(at))
@@ -272,8 +278,8 @@ func TestDeadWorkerLosesItsLeaseWhileLeadersKeepChanging(t *testing.T) {
 				changed = time.Now()
 			}
 		}
-		if took := time.Since(died); took < 2*ttl || took > 2*ttl+grace+time.Second {
-			t.Errorf("the lease has lasted %v, want %v and at most the grace time more", took, 2*ttl)
+		if took := time.Since(died); took < want || took > want+grace+time.Second {
+			t.Errorf("the lease has lasted %v, want %v and at most the grace time more", took, want)
 		}
 	})
 }

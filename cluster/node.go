@@ -183,7 +183,7 @@ func (n *Node) open(ctx context.Context) (err error) {
 	if err = n.openMembership(ctx); err != nil {
 		return err
 	}
-	n.nodeRequests = &nodeRequests{Name: n.Name(), Members: n.nodes, Processes: n.nodes.Workers(), Calls: n.peerCalls}
+	n.nodeRequests = &nodeRequests{Heartbeats: &n.heartbeats, Name: n.Name(), Members: n.nodes, Processes: n.nodes.Workers(), Calls: n.peerCalls}
 	n.historySearch = history.NewSearch(n.history, n.nodeRequests)
 	return nil
 }

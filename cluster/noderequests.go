@@ -24,7 +24,7 @@ type memberList interface {
 
 // workerProcesses provides access to the worker processes in this node's gossip. [workergossip.Ring] implements it.
 type workerProcesses interface {
-	IsGone(name string) bool
+	GoneFor(name string) (d time.Duration, isGone bool)
 	Probe(ctx context.Context, name string) limpetv1.ProbeAnswer_Verdict
 	Count() (inState [3]int64, deaths int64)
 }
@@ -51,6 +51,9 @@ type nodeRequests struct {
 	Calls     peerCaller
 	// Probes counts the finished probes.
 	Probes lease.Probes
+	// Heartbeats and LeaseClocks are this node's part of the hand-over to a new leader.
+	Heartbeats  *lease.Heartbeats
+	LeaseClocks lease.Copy
 }
 
 // NodeState implements [lease.Gossip].
@@ -67,8 +70,10 @@ func (n *nodeRequests) NodeState(name state.NodeID) lease.NodeState {
 	return lease.NodeAlive
 }
 
-// IsGone implements [lease.Gossip].
-func (n *nodeRequests) IsGone(process string) bool { return n.Processes.IsGone(process) }
+// GoneFor implements [lease.Gossip].
+func (n *nodeRequests) GoneFor(process string) (time.Duration, bool) {
+	return n.Processes.GoneFor(process)
+}
 
 // Servers implements [lease.Nodes].
 func (n *nodeRequests) Servers() []lease.Server {
@@ -95,6 +100,23 @@ func (n *nodeRequests) Probe(ctx context.Context, s lease.Server, process string
 // ProbeLocally pings a worker's process and returns the result of this node alone.
 func (n *nodeRequests) ProbeLocally(ctx context.Context, process string) *limpetv1.ProbeAnswer {
 	return &limpetv1.ProbeAnswer{Verdict: n.Processes.Probe(ctx, process)}
+}
+
+// AskClocks implements [lease.Nodes].
+func (n *nodeRequests) AskClocks(ctx context.Context, s lease.Server, r *limpetv1.LeaseClocksRequest) *limpetv1.LeaseClocksAnswer {
+	if s.Name == n.Name {
+		return n.AnswerClocks(r)
+	}
+	f, _, err := n.Calls.Ask(ctx, string(s.Name), s.Addr, &limpetv1.PeerFrame{Body: &limpetv1.PeerFrame_LeaseClocksRequest{LeaseClocksRequest: r}})
+	if err != nil {
+		return nil
+	}
+	return f.GetLeaseClocksAnswer()
+}
+
+// AnswerClocks handles a request of the leader about this node's copy of its clocks.
+func (n *nodeRequests) AnswerClocks(r *limpetv1.LeaseClocksRequest) *limpetv1.LeaseClocksAnswer {
+	return n.LeaseClocks.Answer(r, n.Heartbeats, time.Now())
 }
 
 // WorkerGossip returns counts of the worker processes in this node's gossip, and of the probes.

@@ -52,8 +52,8 @@ func (fakeMembers) PeerAddrOf(s raft.Server) string {
 // fakeProcesses implements workerProcesses. It contains the processes that are gone.
 type fakeProcesses map[string]bool
 
-// IsGone implements workerProcesses.
-func (p fakeProcesses) IsGone(name string) bool { return p[name] }
+// GoneFor implements workerProcesses.
+func (p fakeProcesses) GoneFor(name string) (time.Duration, bool) { return 0, p[name] }
 
 // Probe implements workerProcesses.
 func (p fakeProcesses) Probe(_ context.Context, name string) limpetv1.ProbeAnswer_Verdict {
@@ -95,7 +95,8 @@ func TestGossipForLeases(t *testing.T) {
 			t.Errorf("%s: got %v, want %v", name, got, want)
 		}
 	}
-	if !n.IsGone("gone") || n.IsGone("here") {
+	_, isGone := n.GoneFor("gone")
+	if _, isOtherGone := n.GoneFor("here"); !isGone || isOtherGone {
 		t.Error("the process that is gone isn't the one in gossip")
 	}
 	n.Probes[lease.Alive].Store(5)

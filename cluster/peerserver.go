@@ -90,6 +90,11 @@ func (h peerHandler) Answer(ctx context.Context, from string, f *limpetv1.PeerFr
 		return &limpetv1.PeerFrame{Body: &limpetv1.PeerFrame_ProgressAnswer{ProgressAnswer: n.voter.Answer(ctx, from, body.ProgressReport)}}
 	case *limpetv1.PeerFrame_ProbeRequest:
 		return &limpetv1.PeerFrame{Body: &limpetv1.PeerFrame_ProbeAnswer{ProbeAnswer: n.nodeRequests.ProbeLocally(ctx, body.ProbeRequest.GetMember())}}
+	case *limpetv1.PeerFrame_LeaseClocksRequest:
+		if _, leader := n.group.Raft().LeaderWithID(); string(leader) != from && body.LeaseClocksRequest.GetStore() != nil {
+			return &limpetv1.PeerFrame{} // a leader that was replaced has missed heartbeats
+		}
+		return &limpetv1.PeerFrame{Body: &limpetv1.PeerFrame_LeaseClocksAnswer{LeaseClocksAnswer: n.nodeRequests.AnswerClocks(body.LeaseClocksRequest)}}
 	case *limpetv1.PeerFrame_WaitsRequest:
 		return &limpetv1.PeerFrame{Body: &limpetv1.PeerFrame_WaitsAnswer{WaitsAnswer: n.waits.Report(n.View(), body.WaitsRequest)}}
 	case *limpetv1.PeerFrame_HistoryRequest:

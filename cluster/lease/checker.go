@@ -45,14 +45,17 @@ const proposeRetryPause = 2 * time.Second
 //
 // # Invariants
 //
-//   - In the first TTL of a leadership, only the first and the last row of the table apply. A new leader has no earlier
-//     heartbeats, and workers that lost their node together with the old leader need time to return. A leadership also
-//     starts again after a pause of the proposals, such as for raising the level, because heartbeats were missed.
+//   - A new leader continues to count the silence of workers; see clocks.go. If it can't, only the first and the last row
+//     of the table apply in its first TTL, because it has no earlier heartbeats. A leadership also starts again after a pause
+//     of the proposals, such as for raising the level.
+//   - In the first TTL, Grace applies only to streams that break under this leader. Nodes end streams themselves when they
+//     stop or have no leader, and those workers need time to return.
 //   - The last row needs no heartbeats, so it ends the lease of a dead worker even if no leader lasts for a TTL. The
 //     time under earlier leaders is cluster time, which stands still while a worker has no leader to connect to. Each
 //     leader still waits for Grace, so that workers can return after an outage.
 //   - Gossip can be wrong, so it never ends a lease on its own. A probe ends a lease only if the process has said
-//     goodbye, or if no living node can reach it; see [probe].
+//     goodbye, or if no living node can reach it; see [probe]. A companion can die or become unreachable alone, so its
+//     silence doesn't count if its worker has sent a heartbeat since gossip reported that.
 //   - The result of a probe applies to the lease as it was when the probe started. A change of the lease or a later
 //     heartbeat outweighs it.
 //   - If a command has no effect, a later check proposes it again. So a lost command causes a delay of two seconds.
@@ -64,7 +67,7 @@ const proposeRetryPause = 2 * time.Second
 // # Goroutines and locks
 //
 // The goroutine of Watch.Run makes all checks, and owns leases and suspectProposedAt. Probes return their results to it
-// through a channel. mu protects lastHeartbeats and lastBatches, because batches arrive on other goroutines. Watch.mu
+// through a channel. mu protects lastHeartbeats, lastBatches and inherited, which arrive on other goroutines. Watch.mu
 // protects the list of changed workers, to which the state machine adds while it holds its own lock. No other lock is
 // taken while one of these two is held.
 type checker struct {
@@ -77,6 +80,7 @@ type checker struct {
 	mu             sync.Mutex
 	lastHeartbeats map[state.WorkerID]time.Time // latest heartbeat of each worker
 	lastBatches    map[state.NodeID]time.Time   // time of each node's latest batch of heartbeats
+	inherited      inheritance
 
 	// The fields below are used only by the goroutine that calls checkLeases.
 	leases map[state.WorkerID]*trackedLease
@@ -87,6 +91,7 @@ type checker struct {
 // trackedLease describes the lease of a worker since the lease last changed. After the next change, the checker creates
 // a new trackedLease.
 type trackedLease struct {
+	worker         state.WorkerID
 	state          state.LeaseState
 	epoch          int64
 	session        state.SessionID
@@ -98,6 +103,8 @@ type trackedLease struct {
 	lossProposedAt time.Time     // when the loss of the lease was last proposed
 	probedAt       time.Time     // when the worker's process was last probed
 	goneReason     *cause.Reason // why the worker's process is gone, if a probe has found that; nil otherwise
+	// whileLive is the lease before its stream ended, if that happened in the first TTL of the leadership.
+	whileLive *trackedLease
 	// seenInCurrentCheck is true if the running check has found the worker. Workers that it doesn't find were deleted.
 	seenInCurrentCheck bool
 }
@@ -113,7 +120,8 @@ func newChecker(cfg Config, self state.NodeID, now time.Time, clusterTime state.
 	return &checker{
 		cfg: cfg, ownName: self, began: now, beganInCluster: clusterTime,
 		lastHeartbeats: map[state.WorkerID]time.Time{}, lastBatches: map[state.NodeID]time.Time{},
-		leases: map[state.WorkerID]*trackedLease{}, suspectProposedAt: map[state.NodeID]time.Time{},
+		inherited: inheritance{nodes: map[state.NodeID]bool{}, clocks: map[state.WorkerID]clock{}},
+		leases:    map[state.WorkerID]*trackedLease{}, suspectProposedAt: map[state.NodeID]time.Time{},
 	}
 }
 
@@ -178,7 +186,9 @@ func (c *checker) checkLeases(
 			continue
 		}
 		heardAt := c.lastHeartbeat(w.ID)
-		if c.shouldProbe(w, lease, heardAt, now, gossip) {
+		if hasOutlivedCompanion(w, heardAt, now, gossip) {
+			lease.goneReason = nil
+		} else if c.shouldProbe(w, lease, heardAt, now, gossip) {
 			suspects = append(suspects, probeCandidate{w.ID, w.Member, lease})
 		}
 		loss, reason := c.leaseLossCause(lease, heardAt, now)
@@ -196,9 +206,14 @@ func (c *checker) checkLeases(
 func (c *checker) trackLease(w *state.Worker, now time.Time) *trackedLease {
 	lease := c.leases[w.ID]
 	if lease == nil || !lease.describes(&w.Lease) {
+		earlier := lease
 		lease = &trackedLease{
-			state: w.Lease.State, epoch: w.Lease.Epoch, session: w.Lease.Session, stateSince: w.Lease.Since,
+			worker: w.ID, state: w.Lease.State, epoch: w.Lease.Epoch, session: w.Lease.Session, stateSince: w.Lease.Since,
 			node: w.Lease.Node, cause: w.Lease.Cause, reason: w.Lease.Because(), seenAt: now,
+		}
+		wasLive := earlier != nil && earlier.state == state.LeaseLive && earlier.session == lease.session
+		if wasLive && lease.state == state.LeaseSuspect && now.Sub(c.began) < c.cfg.TTL {
+			lease.whileLive = earlier
 		}
 		c.leases[w.ID] = lease
 	}
@@ -235,8 +250,20 @@ func (c *checker) shouldProbe(w *state.Worker, lease *trackedLease, heardAt, now
 	if lease.state != state.LeaseLive {
 		return true
 	}
-	silent := now.Sub(laterTime(heardAt, lease.seenAt))
-	return silent >= c.cfg.Grace && gossip.IsGone(w.Member)
+	if now.Sub(laterTime(heardAt, lease.seenAt)) < c.cfg.Grace {
+		return false
+	}
+	_, isGone := gossip.GoneFor(w.Member)
+	return isGone
+}
+
+// hasOutlivedCompanion reports whether gossip says that a worker's companion is gone, and the worker has been heard since.
+func hasOutlivedCompanion(w *state.Worker, heardAt, now time.Time, gossip Gossip) bool {
+	if !w.HasCompanion {
+		return false
+	}
+	goneFor, isGone := gossip.GoneFor(w.Member)
+	return isGone && heardAt.After(now.Add(-goneFor))
 }
 
 // recordProbe records that a probe has found a process gone. It ignores the result if the lease has changed or a
@@ -276,17 +303,10 @@ func (c *checker) leaseLossCause(lease *trackedLease, heardAt, now time.Time) (l
 	if hasNoStreamForLong && now.Sub(c.began) >= c.cfg.Grace {
 		return cause.NoStream, cause.Because(cause.NoStreamFor, (2 * c.cfg.TTL).String())
 	}
-	if now.Sub(c.began) < c.cfg.TTL {
+	if now.Sub(c.began) < c.cfg.TTL && !c.canContinueClock(lease, now) {
 		return cause.LeaseNone, reason
 	}
-	silentSince := lease.seenAt
-	if lease.cause == cause.NodeGone {
-		// The node's death was noticed late. The worker has had no node since the node sent its last report.
-		if lastBatchAt := c.lastBatchTime(lease.node); lastBatchAt.Before(silentSince) {
-			silentSince = lastBatchAt
-		}
-	}
-	silent := now.Sub(laterTime(heardAt, silentSince))
+	silent := now.Sub(c.silentSince(lease, heardAt))
 	switch lease.state {
 	case state.LeaseLive:
 		if silent >= c.cfg.TTL {
@@ -305,10 +325,12 @@ func (c *checker) leaseLossWithoutStream(
 	lease *trackedLease, heardAt time.Time, silent time.Duration, now time.Time,
 ) (loss cause.Lease, reason cause.Reason) {
 	ttl, grace := c.cfg.TTL, c.cfg.Grace
+	brokeUnderThisLeader := lease.stateSince >= c.beganInCluster && lease.streamEndReason().Code == cause.StreamBroke
+	mayBeDueToElection := now.Sub(c.began) < ttl && !brokeUnderThisLeader
 	switch {
 	case lease.session == "" && silent >= ttl:
 		return cause.Silent, cause.Because(cause.NeverAttached, ttl.String())
-	case lease.session == "" || heardAt.After(lease.seenAt) || lease.cause == cause.NodeGone:
+	case lease.session == "" || heardAt.After(lease.seenAt) || lease.cause == cause.NodeGone || mayBeDueToElection:
 		if silent >= ttl {
 			return cause.Silent, cause.Because(cause.SilentEverywhere, ttl.String()).From(lease.streamEndReason())
 		}
@@ -327,19 +349,13 @@ func (t *trackedLease) streamEndReason() cause.Reason {
 	return *t.reason
 }
 
-func laterTime(a, b time.Time) time.Time {
-	if a.After(b) {
-		return a
-	}
-	return b
-}
-
 // Gossip reports the state of nodes and workers. It can be wrong, so it never ends a lease on its own.
 type Gossip interface {
 	// NodeState returns the state of a node.
 	NodeState(name state.NodeID) NodeState
-	// IsGone reports whether the process of a worker is dead or has left. member is its name in gossip.
-	IsGone(member string) bool
+	// GoneFor reports whether the process of a worker is dead or has left, and for how long this has been known. member is
+	// its name in gossip.
+	GoneFor(member string) (d time.Duration, isGone bool)
 }
 
 // NodeState is the state of a node according to gossip.
@@ -390,7 +406,9 @@ func (c *checker) isSilent(node state.NodeID, now time.Time) bool {
 	return now.Sub(c.lastBatchTime(node)) >= nodeSilenceTimeout
 }
 
-// timeUntilSilenceCounts returns how long silent workers will still keep their leases because the leadership is new.
-func (c *checker) timeUntilSilenceCounts(now time.Time) time.Duration {
-	return max(0, c.cfg.TTL-now.Sub(c.began))
+// isMissing reports whether another node has sent nothing to this leader so far, like a previous leader that has died.
+func (c *checker) isMissing(node state.NodeID) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return node != c.ownName && c.lastBatches[node].IsZero()
 }

@@ -36,6 +36,7 @@ type simulation struct {
 	nodeSilent        bool          // node-2 sends no batches
 	gossip            NodeState     // state of node-2 in gossip
 	processGone       bool          // whether gossip reports the worker's process as gone
+	processGoneAt     time.Duration
 	finding           func() Finding
 	probeCount        int
 
@@ -54,8 +55,10 @@ func newSimulation() *simulation {
 // NodeState implements Gossip.
 func (b *simulation) NodeState(state.NodeID) NodeState { return b.gossip }
 
-// IsGone implements Gossip.
-func (b *simulation) IsGone(string) bool { return b.processGone }
+// GoneFor implements Gossip.
+func (b *simulation) GoneFor(string) (time.Duration, bool) {
+	return b.elapsed - b.processGoneAt, b.processGone
+}
 
 func (b *simulation) now() time.Time { return b.began.Add(b.elapsed) }
 
@@ -136,7 +139,7 @@ func (b *simulation) checkLease() {
 				b.lossCause, b.reason = cause.Lease(cmd.GetLoseLease().GetCause()), cmd.GetLoseLease().GetWhy()
 				l.State = state.LeaseLost
 			}
-			l.Since++
+			l.Since = max(l.Since+1, b.clusterTime())
 			again = true
 		}
 		nobody := cause.Because(cause.ProcessAnswersNobody, "3")

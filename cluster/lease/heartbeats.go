@@ -2,6 +2,7 @@ package lease
 
 import (
 	"context"
+	"maps"
 	"sync"
 	"time"
 
@@ -32,32 +33,51 @@ func ReadBatch(sent *limpetv1.PeerVouchers) Batch {
 	return b
 }
 
-// Heartbeats collects the heartbeats that a node has received since its last report to the leader. The zero value is
-// empty. The methods are safe for concurrent use.
+// keepHeartbeatsFor is how long a node remembers a heartbeat that it has reported, for its hand-over to the next leader.
+const keepHeartbeatsFor = 30 * time.Second
+
+// Heartbeats collects the latest heartbeat that a node has received from each worker. The zero value is empty. The methods
+// are safe for concurrent use.
 type Heartbeats struct {
-	mu             sync.Mutex
-	lastHeartbeats map[state.WorkerID]time.Time
+	mu         sync.Mutex
+	latest     map[state.WorkerID]time.Time
+	unreported map[state.WorkerID]time.Time
 }
 
 // Record adds a heartbeat. It never blocks.
 func (h *Heartbeats) Record(worker state.WorkerID, at time.Time) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if h.lastHeartbeats == nil {
-		h.lastHeartbeats = map[state.WorkerID]time.Time{}
+	if h.latest == nil {
+		h.latest, h.unreported = map[state.WorkerID]time.Time{}, map[state.WorkerID]time.Time{}
 	}
-	if at.After(h.lastHeartbeats[worker]) {
-		h.lastHeartbeats[worker] = at
-	}
+	at = laterTime(at, h.latest[worker])
+	h.latest[worker], h.unreported[worker] = at, at
 }
 
-// takeAll returns all heartbeats and removes them.
+// takeAll returns the heartbeats since its last call, and forgets old ones.
 func (h *Heartbeats) takeAll() map[state.WorkerID]time.Time {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	taken := h.lastHeartbeats
-	h.lastHeartbeats = nil
+	taken, oldest := h.unreported, time.Now().Add(-keepHeartbeatsFor)
+	h.unreported = map[state.WorkerID]time.Time{}
+	maps.DeleteFunc(h.latest, func(_ state.WorkerID, at time.Time) bool { return at.Before(oldest) })
 	return taken
+}
+
+// recent returns all heartbeats that the node remembers, including the reported ones.
+func (h *Heartbeats) recent(now time.Time) Batch {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return newBatch(h.latest, now)
+}
+
+func newBatch(heartbeats map[state.WorkerID]time.Time, now time.Time) Batch {
+	batch := make(Batch, len(heartbeats))
+	for worker, at := range heartbeats {
+		batch[worker] = now.Sub(at)
+	}
+	return batch
 }
 
 // Run calls report with a new batch at each interval, until ctx ends. Empty batches are reported too, because they show
@@ -65,12 +85,8 @@ func (h *Heartbeats) takeAll() map[state.WorkerID]time.Time {
 // age.
 func (h *Heartbeats) Run(ctx context.Context, interval time.Duration, report func(context.Context, Batch) bool) {
 	for range awake.Ticks(ctx, interval) {
-		taken, now := h.takeAll(), time.Now()
-		batch := make(Batch, len(taken))
-		for worker, at := range taken {
-			batch[worker] = now.Sub(at)
-		}
-		if report(ctx, batch) {
+		taken := h.takeAll()
+		if report(ctx, newBatch(taken, time.Now())) {
 			continue
 		}
 		for worker, at := range taken {

@@ -2,6 +2,7 @@ package lease
 
 import (
 	"context"
+	"slices"
 	"strconv"
 	"sync"
 	"sync/atomic"
@@ -49,59 +50,64 @@ type Nodes interface {
 	// Probe lets a node ping the process of a worker. member is the worker's name in gossip. It returns nil if the node
 	// doesn't answer.
 	Probe(ctx context.Context, s Server, member string) *limpetv1.ProbeAnswer
+	// AskClocks sends a request to the [Copy] of a node. It returns nil if the node doesn't answer.
+	AskClocks(ctx context.Context, s Server, r *limpetv1.LeaseClocksRequest) *limpetv1.LeaseClocksAnswer
 }
 
 // probe asks all living nodes about the process of a worker. The process is alive if a node reaches it. It is gone if
 // all living nodes answer, none reaches it, and one of them has reached it before or knows that it left gossip.
-// Otherwise, or if the living nodes have no majority of the voters, the finding is Unsure. isDead reports whether a
-// node is certainly dead.
-func probe(ctx context.Context, nodes Nodes, isDead func(state.NodeID) bool, member string) (Finding, *cause.Reason) {
+// Otherwise, or if these nodes have no majority of the voters, the finding is Unsure.
+//
+// isDead reports whether a node is certainly dead. Gossip needs seconds for that, so the answer of a node for which
+// isMissing is true isn't needed either. Such a node is still asked.
+func probe(ctx context.Context, nodes Nodes, isDead, isMissing func(state.NodeID) bool, member string) (Finding, *cause.Reason) {
 	var asking sync.WaitGroup
 	defer asking.Wait()
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 	servers := nodes.Servers()
-	answers := make(chan *limpetv1.ProbeAnswer, len(servers))
-	asked, voters, askedVoters := 0, 0, 0
-	for _, s := range servers {
-		if s.Voter {
-			voters++
-		}
-		if isDead(s.Name) {
+	majority := countVoters(servers)/2 + 1
+	unanswered := slices.DeleteFunc(slices.Clone(servers), func(s Server) bool { return isDead(s.Name) })
+	if countVoters(unanswered) < majority {
+		return Unsure, nil
+	}
+	type reply struct {
+		from   Server
+		answer *limpetv1.ProbeAnswer
+	}
+	replies := make(chan reply, len(unanswered))
+	for _, s := range unanswered {
+		asking.Go(func() { replies <- reply{s, nodes.Probe(ctx, s, member)} })
+	}
+	var answered []Server
+	verdicts := map[limpetv1.ProbeAnswer_Verdict]bool{}
+	for range cap(replies) {
+		r := <-replies
+		if r.answer == nil {
 			continue
 		}
-		asked++
-		if s.Voter {
-			askedVoters++
-		}
-		asking.Go(func() { answers <- nodes.Probe(ctx, s, member) })
-	}
-	if askedVoters < voters/2+1 {
-		return Unsure, nil
-	}
-	unanswered, silent, left := 0, 0, 0
-	for range asked {
-		answer := <-answers
+		verdicts[r.answer.GetVerdict()] = true
+		answered = append(answered, r.from)
+		unanswered = slices.DeleteFunc(unanswered, func(s Server) bool { return s == r.from })
+		needsMoreAnswers := countVoters(answered) < majority || slices.ContainsFunc(unanswered, func(s Server) bool { return !isMissing(s.Name) })
 		switch {
-		case answer == nil:
-			unanswered++
-		case answer.GetVerdict() == limpetv1.ProbeAnswer_ALIVE:
+		case verdicts[limpetv1.ProbeAnswer_ALIVE]:
 			return Alive, nil
-		case answer.GetVerdict() == limpetv1.ProbeAnswer_SILENT:
-			silent++
-		case answer.GetVerdict() == limpetv1.ProbeAnswer_LEFT:
-			left++
+		case needsMoreAnswers:
+		case verdicts[limpetv1.ProbeAnswer_LEFT]:
+			return Gone, new(cause.Because(cause.ProcessSaidGoodbye))
+		case verdicts[limpetv1.ProbeAnswer_SILENT]:
+			return Gone, new(cause.Because(cause.ProcessAnswersNobody, strconv.Itoa(len(answered))))
 		}
-	}
-	switch {
-	case unanswered > 0:
-		return Unsure, nil
-	case left > 0:
-		reason := cause.Because(cause.ProcessSaidGoodbye)
-		return Gone, &reason
-	case silent > 0:
-		reason := cause.Because(cause.ProcessAnswersNobody, strconv.Itoa(asked))
-		return Gone, &reason
 	}
 	return Unsure, nil
+}
+
+func countVoters(servers []Server) (n int) {
+	for _, s := range servers {
+		if s.Voter {
+			n++
+		}
+	}
+	return n
 }

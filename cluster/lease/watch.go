@@ -33,7 +33,7 @@ type Leader struct {
 	// Propose proposes a command. The command may be lost if the leadership ends. Then the next leader finds the same
 	// reason for it, and proposes it again.
 	Propose func(fsm.Command)
-	// Go runs a function in the background. Watch uses it for probes, which may end shortly after the leadership.
+	// Go runs a function in the background. Watch uses it for requests to nodes, which may end shortly after the leadership.
 	Go func(func())
 	// Probes counts the finished probes.
 	Probes *Probes
@@ -45,6 +45,7 @@ type Watch struct {
 	checker    *checker
 	probeSlots chan struct{} // limits the number of running probes
 	results    chan probeResult
+	copies     map[state.NodeID]*remoteCopy // used only by Run
 
 	wake           chan struct{} // capacity 1; receives a value to start a check before the next tick
 	mu             sync.Mutex
@@ -60,14 +61,18 @@ type probeResult struct {
 	reason    *cause.Reason
 }
 
-// NewWatch returns a Watch for a new leadership. During the first TTL of the leadership, workers don't lose their
-// leases because they are silent.
+// NewWatch returns a Watch for a new leadership.
 func NewWatch(leader Leader) *Watch {
-	return &Watch{
+	w := &Watch{
 		leader: leader, checker: newChecker(leader.Config, leader.Name, leader.Now(), leader.Began),
 		probeSlots: make(chan struct{}, maxProbes), results: make(chan probeResult, maxProbes),
 		wake: make(chan struct{}, 1), changedWorkers: map[state.WorkerID]struct{}{},
 	}
+	// The first entries of the leadership may change leases before the first check, and clocks belong to the unchanged ones.
+	for worker := range leader.View().Workers() {
+		w.checker.trackLease(worker, w.checker.began)
+	}
+	return w
 }
 
 // RecordBatch records a node's report about the heartbeats of its workers.
@@ -120,10 +125,16 @@ func (w *Watch) hasNewSuspect() bool {
 func (w *Watch) Run(ctx context.Context) error {
 	tick := time.NewTicker(Tick)
 	defer tick.Stop()
+	copyTick := time.NewTicker(copyInterval)
+	defer copyTick.Stop()
+	w.updateCopies(ctx)
 	for {
 		select {
 		case <-ctx.Done():
 			return context.Cause(ctx)
+		case <-copyTick.C:
+			w.updateCopies(ctx)
+			continue
 		case <-tick.C:
 		case r := <-w.results:
 			w.checker.recordProbe(r)
@@ -168,7 +179,7 @@ func (w *Watch) probeSuspects(ctx context.Context, suspects []probeCandidate) {
 
 // Probe asks all nodes about the process of a worker. member is the worker's name in gossip. Probe takes at most 1.5 s.
 func (w *Watch) Probe(ctx context.Context, member string) (finding Finding, reason *cause.Reason) {
-	return probe(ctx, w.leader.Nodes, w.isNodeDead, member)
+	return probe(ctx, w.leader.Nodes, w.isNodeDead, w.checker.isMissing, member)
 }
 
 // isNodeDead reports whether a node is certainly dead: according to gossip, it is dead or has left, and it has reported

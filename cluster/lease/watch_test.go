@@ -92,8 +92,8 @@ func (l *testLeader) lease(id string) state.LeaseState {
 // NodeState implements Gossip.
 func (*testLeader) NodeState(state.NodeID) NodeState { return NodeAlive }
 
-// IsGone implements Gossip.
-func (*testLeader) IsGone(string) bool { return false }
+// GoneFor implements Gossip.
+func (*testLeader) GoneFor(string) (time.Duration, bool) { return 0, false }
 
 // Probe implements Nodes. It takes a millisecond.
 func (l *testLeader) Probe(ctx context.Context, s Server, member string) *limpetv1.ProbeAnswer {
@@ -190,7 +190,7 @@ func TestNumberOfProbesIsLimited(t *testing.T) {
 func TestBatchesAreRecordedWithLeaseClock(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var clock awake.Clock
-		w := NewWatch(Leader{Now: clock.Now})
+		w := NewWatch(Leader{View: fsm.NewMachine().View, Now: clock.Now})
 		time.Sleep(time.Hour)
 		w.RecordBatch("node-1", Batch{"w": 0})
 		if ahead := w.checker.lastHeartbeat("w").Sub(clock.Now()); ahead != 0 {
@@ -265,8 +265,8 @@ type fixedGossip NodeState
 // NodeState implements Gossip.
 func (w fixedGossip) NodeState(state.NodeID) NodeState { return NodeState(w) }
 
-// IsGone implements Gossip.
-func (fixedGossip) IsGone(string) bool { return false }
+// GoneFor implements Gossip.
+func (fixedGossip) GoneFor(string) (time.Duration, bool) { return 0, false }
 
 // A probe may ignore only nodes that are certainly dead. If any other node doesn't answer, the probe has no result.
 func TestIsNodeDead(t *testing.T) {
@@ -285,7 +285,7 @@ func TestIsNodeDead(t *testing.T) {
 			{"1", NodeUnknown, time.Hour, false},
 			{"0", NodeDead, time.Hour, false}, // the leader itself is never dead
 		} {
-			w := NewWatch(Leader{Name: "0", Now: time.Now, Gossip: fixedGossip(c.says)})
+			w := NewWatch(Leader{View: fsm.NewMachine().View, Name: "0", Now: time.Now, Gossip: fixedGossip(c.says)})
 			if time.Sleep(c.silent); w.isNodeDead(c.node) != c.want {
 				t.Errorf("%+v: got dead %v", c, !c.want)
 			}

@@ -1,5 +1,5 @@
-// Package workergossip runs the ring of workers: a gossip network that nodes share with agents and workers of the Go
-// SDK.
+// Package workergossip runs the ring of workers: a gossip network that nodes share with agents, companions and workers
+// of the Go SDK.
 //
 // Anyone with a worker's token can get the key of this ring. So its messages never end a lease. They only name worker
 // processes. Each process proves its name and its address with its own key, and the nodes ping it directly to find out
@@ -11,6 +11,8 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"net"
+	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/hashicorp/memberlist"
@@ -25,11 +27,13 @@ const Label = "limpet"
 
 const (
 	roleNode   = "node"
-	roleWorker = "worker" // an agent, or a worker of the Go SDK
+	roleWorker = "worker" // an agent, a companion, or a worker of the Go SDK
 	metaFormat = 1
 	// maxPings is how many times a node pings a worker's process before it treats the process as silent. Each ping
 	// waits for memberlist's probe timeout.
 	maxPings = 3
+	// maxFirstPings limits how many new processes are pinged at the same time. Unreachable ones must not delay the others.
+	maxFirstPings = 32
 	// joinInterval is the average pause between two searches for other nodes.
 	joinInterval = 2 * time.Second
 )
@@ -88,6 +92,9 @@ func (r *Ring) Join(ctx context.Context, nodes func() []string) {
 // PingNew pings each worker's process when it joins, until ctx ends. This shows whether the node can reach the process
 // at all. If it can't, for example because of a firewall, later failed pings don't mean that the process is gone.
 func (r *Ring) PingNew(ctx context.Context) {
+	var pinging sync.WaitGroup
+	defer pinging.Wait()
+	slots := make(chan struct{}, maxFirstPings)
 	for {
 		select {
 		case <-ctx.Done():
@@ -95,11 +102,15 @@ func (r *Ring) PingNew(ctx context.Context) {
 		case <-r.table.newProcesses:
 		}
 		for _, name := range r.table.takeUnpinged() {
-			for range maxPings {
-				if ctx.Err() != nil || r.ping(name) {
-					break
+			slots <- struct{}{}
+			pinging.Go(func() {
+				defer func() { <-slots }()
+				for range maxPings {
+					if ctx.Err() != nil || r.ping(name) {
+						break
+					}
 				}
-			}
+			})
 		}
 	}
 }
@@ -135,10 +146,12 @@ func AnswersAt(list *memberlist.Memberlist, addr string) bool {
 	return false
 }
 
-// IsGone reports whether a worker's process is dead or has left according to gossip.
-func (r *Ring) IsGone(name string) bool {
-	m, ok := r.table.get(name)
-	return ok && m.state != processAlive
+// GoneFor reports whether a worker's process is dead or has left according to gossip, and since how long.
+func (r *Ring) GoneFor(name string) (d time.Duration, isGone bool) {
+	if m, ok := r.table.get(name); ok && m.state != processAlive {
+		return time.Since(m.changedAt), true
+	}
+	return 0, false
 }
 
 // Reached reports whether a worker's process has ever answered this node.
@@ -156,15 +169,24 @@ func (r *Ring) Probe(ctx context.Context, name string) limpetv1.ProbeAnswer_Verd
 	case m.state == processLeft:
 		return limpetv1.ProbeAnswer_LEFT
 	}
-	for range maxPings {
+	var answersOverTCP atomic.Bool
+	for i := range maxPings {
 		if ctx.Err() != nil {
 			return limpetv1.ProbeAnswer_UNKNOWN
+		}
+		if i == 1 && m.hasAnswered {
+			// UDP may be blocked by now. Join is the only exchange over TCP that memberlist offers. It doesn't say which member
+			// has answered, and it ends after memberlist's timeout for TCP.
+			go func() {
+				_, err := r.list.Join([]string{m.addr.String()})
+				answersOverTCP.Store(err == nil)
+			}()
 		}
 		if r.ping(name) {
 			return limpetv1.ProbeAnswer_ALIVE
 		}
 	}
-	if !m.hasAnswered {
+	if !m.hasAnswered || answersOverTCP.Load() {
 		return limpetv1.ProbeAnswer_UNKNOWN
 	}
 	return limpetv1.ProbeAnswer_SILENT

@@ -39,12 +39,13 @@ func (w *worker) NodeMeta(int) []byte {
 // testNetwork is a network in memory with a node, a worker that the node has reached, and an attacker who has the key
 // for the gossip with workers.
 type testNetwork struct {
-	t        *testing.T
-	network  memberlist.MockNetwork
-	ports    []*gossipnet.Port
-	node     *Ring
-	worker   *worker
-	attacker *memberlist.MockTransport
+	t         *testing.T
+	network   memberlist.MockNetwork
+	ports     []*gossipnet.Port
+	node      *Ring
+	worker    *worker
+	attacker  *memberlist.MockTransport
+	blocksUDP atomic.Bool
 }
 
 func newMemberlistConfig() *memberlist.Config {
@@ -68,7 +69,7 @@ func newTestNetwork(t *testing.T) *testNetwork {
 	keys, err := gossipnet.NewKeys([][]byte{testKey})
 	must(err)
 	for _, name := range []string{"node", "worker", "other"} { // MockNetwork accepts no new transports after the first message
-		w.ports = append(w.ports, gossipnet.Share(w.network.NewTransport(name), nil))
+		w.ports = append(w.ports, gossipnet.Share(firewall{w.network.NewTransport(name), &w.blocksUDP}, nil))
 	}
 	w.node, err = Open(w.ports[0], keys, newMemberlistConfig(), strings.Repeat("v", memberlist.MetaMaxSize)) // memberlist panics if the metadata is too long
 	must(err)
@@ -90,6 +91,26 @@ func newTestNetwork(t *testing.T) *testNetwork {
 		t.Fatal("the node has not reached the worker")
 	}
 	return w
+}
+
+func (w *testNetwork) isGone(name string) bool {
+	_, isGone := w.node.GoneFor(name)
+	return isGone
+}
+
+// firewall is a transport that can drop the packets that it should send.
+type firewall struct {
+	memberlist.Transport
+
+	blocksUDP *atomic.Bool
+}
+
+// WriteTo implements memberlist.Transport.
+func (f firewall) WriteTo(b []byte, addr string) (time.Time, error) {
+	if f.blocksUDP.Load() {
+		return time.Now(), nil
+	}
+	return f.Transport.WriteTo(b, addr)
 }
 
 func (w *testNetwork) stop() {
@@ -213,8 +234,8 @@ func TestProbeOfSilentProcess(t *testing.T) {
 		w.send(gossiptest.Alive, gossiptest.MemberMessage{
 			Incarnation: 1, Node: stranger.Name(), Addr: []byte{127, 0, 0, 1}, Port: 9, Meta: stranger.Sign("127.0.0.1:9", said), Vsn: gossiptest.Version(),
 		})
-		if w.node.IsGone(name) || w.node.IsGone("nobody") || w.node.Reached(stranger.Name()) {
-			t.Errorf("got gone %v for a worker that answers", w.node.IsGone(name))
+		if w.isGone(name) || w.isGone("nobody") || w.node.Reached(stranger.Name()) {
+			t.Errorf("got gone %v for a worker that answers", w.isGone(name))
 		}
 		if err := w.worker.list.Shutdown(); err != nil { // the worker doesn't announce that it leaves
 			t.Fatal(err)
@@ -238,7 +259,7 @@ func TestProbeOfSilentProcess(t *testing.T) {
 			}
 		}
 		time.Sleep(time.Minute)
-		if !w.node.IsGone(name) {
+		if !w.isGone(name) {
 			t.Error("the stopped worker isn't gone in gossip")
 		}
 	})
@@ -274,6 +295,17 @@ func TestNodesFindEachOther(t *testing.T) {
 		}
 		if asked < 4 || asked > 11 { // there is one search every one to three seconds
 			t.Errorf("got %d searches in ten seconds, want 4 to 11", asked)
+		}
+	})
+}
+
+func TestWorkerIsNotSilentIfOnlyUDPIsBlocked(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newTestNetwork(t)
+		defer w.stop()
+		w.blocksUDP.Store(true)
+		if got := w.node.Probe(t.Context(), w.worker.id.Name()); got != limpetv1.ProbeAnswer_UNKNOWN {
+			t.Errorf("got %s, want UNKNOWN", got)
 		}
 	})
 }
