@@ -194,6 +194,7 @@ func (r *classRun) startWorkers(ctx context.Context, storeURL string) error {
 			default:
 				w.Count, w.Slots, w.Class, w.Store = 1, workerSlots, r.kind.name, storeURL
 			}
+			w.env = append(w.env, "LIMPET_BIN="+l.cfg.Bin) // for the companion
 			for _, file := range needed {
 				if _, err := os.Stat(file); err != nil {
 					return fmt.Errorf("%s is missing: run `make lab-libraries` in the repository and start this scenario there, or use --languages go", file)

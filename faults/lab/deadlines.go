@@ -3,10 +3,12 @@ package lab
 import (
 	"encoding/json"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/limpet-dev/limpet/faults/check"
 	"github.com/limpet-dev/limpet/faults/history"
+	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/state"
 )
 
@@ -33,17 +35,19 @@ const (
 // recordedTimes contains times that clients, workers and nodes have recorded. The lab uses them to check whether
 // deadlines expired too early.
 type recordedTimes struct {
-	callTimes       map[string]time.Duration      // call -> time at which the client made it
-	attemptStarts   map[string]time.Duration      // name of an attempt -> time at which a worker started it
-	leadershipTimes map[uint64][]time.Duration    // term -> times at which the leader started its duties; it can stop and restart them
-	assignmentTimes map[state.TaskRunID]time.Time // task run -> time of its newest assignment
-	hashed          map[uint64]bool               // indexes of the entries after which a node recorded its hash
+	callTimes       map[string]time.Duration         // call -> time at which the client made it
+	attemptStarts   map[string]time.Duration         // name of an attempt -> time at which a worker started it
+	leadershipTimes map[uint64][]time.Duration       // term -> times at which the leader started its duties; it can stop and restart them
+	assignmentTimes map[state.TaskRunID]time.Time    // task run -> time of its newest assignment
+	attachTimes     map[state.WorkerID]time.Duration // worker -> time at which it last opened a stream
+	killsOfAllNodes []time.Duration
+	hashed          map[uint64]bool // indexes of the entries after which a node recorded its hash
 }
 
 func newRecordedTimes() recordedTimes {
 	return recordedTimes{
 		callTimes: map[string]time.Duration{}, attemptStarts: map[string]time.Duration{}, leadershipTimes: map[uint64][]time.Duration{},
-		assignmentTimes: map[state.TaskRunID]time.Time{}, hashed: map[uint64]bool{},
+		assignmentTimes: map[state.TaskRunID]time.Time{}, hashed: map[uint64]bool{}, attachTimes: map[state.WorkerID]time.Duration{},
 	}
 }
 
@@ -56,6 +60,8 @@ func (r *replayer) indexRecords(h history.History, hashes []logRecord) {
 			r.times.callTimes[e.Call] = e.At
 		case e.Kind == history.TaskBegin:
 			r.times.attemptStarts[attemptName(e.TaskRun, e.Attempt)] = e.At
+		case e.Kind == history.FaultBegin && e.Op == allNodesKill:
+			r.times.killsOfAllNodes = append(r.times.killsOfAllNodes, e.At)
 		case e.Kind == history.Leader:
 			r.times.leadershipTimes[e.Term] = append(r.times.leadershipTimes[e.Term], e.At)
 		}
@@ -127,23 +133,43 @@ func (r *replayer) recordAttachOrDetach(w *state.Worker) {
 	kind := history.WorkerAttach
 	if session == "" {
 		kind = history.WorkerDetach
+	} else {
+		r.times.attachTimes[w.ID] = r.output.Since(r.appliedAt)
 	}
 	r.add(history.Event{Kind: kind, Worker: string(w.ID), Node: string(w.Lease.Node)})
 }
 
-// recordLostLease records that a worker has lost its lease because it was silent. A new leader must not end such a
-// lease before it has waited for the full duration of a lease.
-func (r *replayer) recordLostLease(w *state.Worker) {
-	if !w.Lease.Cause.MissedHeartbeats() {
+// recordLostLease records that a worker has lost its lease because it was silent. The lab sees no heartbeats, so it checks
+// only how long leaders have listened. Unless they continue the clocks of earlier leaders, each must wait for a whole lease.
+func (r *replayer) recordLostLease(w *state.Worker, continuesClocks bool) {
+	why := w.Lease.Cause
+	since, ok := r.leaderSince()
+	if !ok || !why.MissedHeartbeats() {
 		return
 	}
-	led, ok := r.leaderSince()
-	if !ok {
-		return
+	limit := leaseTTL
+	switch {
+	case why == cause.NoStream:
+		limit = leaseGrace
+	case !continuesClocks:
+	case why == cause.Silent:
+		since = max(r.times.attachTimes[w.ID], r.lastKillOfAllNodes(since))
+	case slices.ContainsFunc(w.Lease.Because().Causes, func(c cause.Reason) bool { return c.Code == cause.StreamBroke }):
+		limit = leaseGrace
 	}
 	r.add(history.Event{
-		Kind: history.DeadlineExpired, Worker: string(w.ID), Cause: "the loss of a lease after an election (" + w.Lease.Cause.String() + ")", Since: led, Limit: leaseTTL - leaseSlack,
+		Kind: history.DeadlineExpired, Worker: string(w.ID), Cause: "the loss of a lease after an election (" + why.String() + ")", Since: since, Limit: limit - leaseSlack,
 	})
+}
+
+// lastKillOfAllNodes returns when all nodes were last killed before the given time, or 0.
+func (r *replayer) lastKillOfAllNodes(before time.Duration) (last time.Duration) {
+	for _, at := range r.times.killsOfAllNodes {
+		if at < before {
+			last = max(last, at)
+		}
+	}
+	return last
 }
 
 // leaderSince returns the latest time at which the leader started its duties before it wrote the current log entry.

@@ -9,6 +9,7 @@ import (
 	"github.com/limpet-dev/limpet/faults/history"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/cause"
+	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/say"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/transport/call"
@@ -111,7 +112,7 @@ func (r *replayer) recordLease(v state.View, id state.WorkerID) {
 		Kind: history.Lease, Worker: string(id), Tenant: string(w.Tenant), Epoch: w.Lease.Epoch, Status: w.Lease.State.String(), Mode: w.Mode.String(), Detail: say.Lease(w.Lease.Because()),
 	})
 	if w.Lease.State == state.LeaseLost {
-		r.recordLostLease(w)
+		r.recordLostLease(w, v.Has(feature.ContinuedLeaseClocks))
 	}
 }
 

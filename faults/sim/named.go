@@ -157,6 +157,14 @@ func rareCasePlans() []Named {
 	for i := range 6 {
 		shortLeaderships = append(shortLeaderships, Step{At: time.Duration(3+3*i) * s, Operation: TransferLeader})
 	}
+	// The first leaders transfer the leadership, and the later ones crash. w2 pauses for less than a lease.
+	frozenWorkers := []Step{
+		{At: 2 * s, For: 22 * s, Operation: WorkerFreeze, Targets: []string{"w1"}},
+		{At: 17 * s, For: 2 * s, Operation: WorkerFreeze, Targets: []string{"w2"}},
+		{At: 19 * s, For: 10 * s, Operation: WorkerFreeze, Targets: []string{"w3"}},
+		{At: 21 * s, For: s, Operation: CrashLeader},
+		{At: 24 * s, For: s, Operation: CrashLeader},
+	}
 	// The second task of each run is queued when its worker has drained.
 	keep, softRunsInRestart := limpetv1.DrainKeys_DRAIN_KEYS_KEEP.String(), []Step{{At: s, For: s, Operation: UseStickyKeys}}
 	for i, worker := range []string{"w1", "w2", "w3"} {
@@ -167,6 +175,12 @@ func rareCasePlans() []Named {
 	return []Named{
 		{"soft-runs-while-workers-restart", softRunsInRestart},
 		{"dead-worker-under-short-leaderships", shortLeaderships},
+		{"frozen-workers-under-short-leaderships", append(frozenWorkers, shortLeaderships[1:]...)},
+		{"silent-worker-during-an-outage", []Step{
+			{At: 3 * s, For: 22 * s, Operation: WorkerCut, Targets: []string{"w1", "n1", "n2", "n3"}},
+			{At: 3 * s, For: 22 * s, Operation: WorkerCrash, Targets: []string{"w2"}},
+			{At: 4500 * ms, For: 10 * s, Operation: Crash, Targets: []string{"n1", "n2"}},
+		}},
 		{"class-while-all-workers-drain", allDrain},
 		{"cancel-and-replay-in-one-entry", cancelsAndReplays},
 		{"leader-keeps-one-of-four-followers", minorities},

@@ -32,6 +32,8 @@ const hashInterval = 64
 // observer records which node wrote each log entry, and which changes each entry made to the state. All nodes apply the
 // same entries, so it records the changes only when the first node applies an entry.
 type observer struct {
+	leaseHistory
+
 	rec *history.Recorder
 
 	mu         sync.Mutex
@@ -43,7 +45,6 @@ type observer struct {
 	// such as ending leases.
 	dutiesStart time.Duration
 	lastChange  leaderChange
-	heartbeats  map[[2]string]time.Duration // {node, worker} -> time of the latest heartbeat
 	// leaseChanges contains the time at which each worker's lease last changed before it was lost.
 	leaseChanges map[string]time.Duration
 	// lossCauses contains why each worker has last lost its lease.
@@ -71,7 +72,7 @@ type wallKey struct {
 func newObserver(rec *history.Recorder, lease cluster.LeaseConfig, fail func(format string, args ...any)) *observer {
 	return &observer{
 		rec: rec, clocks: map[string]clockError{}, wallReads: map[wallKey]time.Duration{}, proposers: map[[2]uint64]string{},
-		termStarts: map[uint64]time.Duration{}, indexes: map[string]uint64{}, heartbeats: map[[2]string]time.Duration{}, leaseChanges: map[string]time.Duration{}, timesByInstant: map[state.Instant]time.Duration{},
+		termStarts: map[uint64]time.Duration{}, indexes: map[string]uint64{}, leaseHistory: newLeaseHistory(), leaseChanges: map[string]time.Duration{}, timesByInstant: map[state.Instant]time.Duration{},
 		lossCauses: map[state.WorkerID]cause.Lease{}, lastSeen: newLastSeen(), commands: map[string]int{}, unchecked: map[string]bool{}, fail: fail, lease: lease,
 	}
 }
@@ -82,13 +83,6 @@ func (t *observer) markSlowDisks() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.slowUntil = t.rec.Since(time.Now())
-}
-
-// recordHeartbeat records that a node received a heartbeat of a worker.
-func (t *observer) recordHeartbeat(node, worker string) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	t.heartbeats[[2]string{node, worker}] = t.rec.Since(time.Now())
 }
 
 // recordWrite records that a node begins to write an entry to its disk. The first node that writes an entry is the
@@ -103,9 +97,13 @@ func (t *observer) recordWrite(node string, l *raft.Log) {
 	t.proposers[key] = node
 	if l.Type == raft.LogBarrier {
 		t.dutiesStart = t.rec.Since(time.Now())
+		t.ledAt = t.dutiesStart
 	}
 	if _, ok := t.termStarts[l.Term]; !ok {
 		t.termStarts[l.Term] = t.rec.Since(time.Now())
+		if t.listeningSince <= t.outageAt {
+			t.listeningSince = t.termStarts[l.Term]
+		}
 		before := t.wallTime(t.lastChange.node, time.Now())
 		if before.Before(t.lastChange.wallBefore) { // a command can wait through several elections
 			before = t.lastChange.wallBefore
@@ -124,6 +122,7 @@ func (t *observer) recordStart(node string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	delete(t.indexes, node)
+	t.startedAt[node] = t.rec.Since(time.Now())
 }
 
 // recordRestore records that a node has restored its state from a snapshot.
@@ -369,58 +368,6 @@ func (d *entryDiff) recordWorker(old, w *state.Worker) {
 	case !reflect.DeepEqual(old.Lease, w.Lease) || old.Mode != w.Mode:
 		d.leases = append(d.leases, e)
 	}
-}
-
-// recordLossDeadlines records deadlines for a lease that ended because of missing heartbeats. A leader may end such a
-// lease only after it has received no heartbeat of the worker for the TTL of the lease, or for the shorter grace time
-// if the worker's stream has ended. A new leader must also wait for the TTL after its election, or for the grace time if
-// the worker has had no stream for twice the TTL.
-func (d *entryDiff) recordLossDeadlines(old, w *state.Worker) {
-	why := w.Lease.Cause
-	if !why.MissedHeartbeats() {
-		return
-	}
-	fired := history.Event{Kind: history.DeadlineExpired, Worker: string(w.ID), Cause: "the loss of a lease after an election (" + why.String() + ")", Detail: say.Lease(w.Lease.Because())}
-	fired.Since, fired.Limit, fired.Due = d.observer.termStarts[d.term], d.observer.lease.TTL, d.lossDue(w)
-	if why == cause.NoStream {
-		fired.Limit = d.observer.lease.Grace
-		d.recordDeadline(fired)
-		fired.Cause, fired.Limit = "the loss of a lease without a stream", 2*d.observer.lease.TTL
-		fired.Since = d.observer.timesByInstant[old.Lease.Since] // 0 if it is from before a restore
-		d.recordDeadline(fired)
-		return
-	}
-	d.recordDeadline(fired)
-	// The leader may have decided to end the lease before it received the newest heartbeat. So ignore a loss that
-	// follows within a second of a heartbeat.
-	heard, ok := d.observer.heartbeats[[2]string{d.proposer, string(w.ID)}]
-	if !ok || heard > d.at-time.Second || d.observer.slowUntil > d.at-3*d.observer.lease.TTL {
-		return
-	}
-	fired.Cause, fired.Limit = "the loss of a lease by silence ("+why.String()+")", d.observer.lease.TTL
-	if why == cause.SilentAfterStream {
-		fired.Limit = d.observer.lease.Grace
-	}
-	fired.Since = heard
-	d.recordDeadline(fired)
-}
-
-// lossDue returns the time by which the leader must have ended the lease of a silent worker. A leader may start its
-// duties again without an election, for example before the cluster's level rises. Then it waits for the TTL again.
-func (d *entryDiff) lossDue(w *state.Worker) time.Duration {
-	silentSince, began, ttl := d.observer.leaseChanges[string(w.ID)], d.observer.dutiesStart, d.observer.lease.TTL
-	if w.Lease.Cause == cause.NoStream {
-		return max(silentSince, began) + 2*ttl
-	}
-	if w.Lease.Cause == cause.SilentAfterStream {
-		return max(silentSince+d.observer.lease.Grace, began+ttl)
-	}
-	for at, heard := range d.observer.heartbeats {
-		if at[1] == string(w.ID) {
-			silentSince = max(silentSince, heard)
-		}
-	}
-	return max(silentSince, began) + ttl
 }
 
 // recordDeadline records that a deadline has expired. The checkers report a violation if it expired too early.

@@ -41,6 +41,8 @@ func (w *world) recordOverdue() {
 	for sleep(w.ctx, overdueInterval) == nil {
 		n, now := w.observer.latest(), w.recorder.Since(time.Now())
 		w.recordWakers(n.view)
+		w.checkSilentWorkers(n.view, now)
+		w.checkCallsOfLostWorkers(n.view)
 		deadlines := map[state.Instant]bool{}
 		check := func(of string, due state.Instant) {
 			// The latest entry may have set a deadline in the past, such as the expiry of a key that has waited for a run.

@@ -69,7 +69,7 @@ func newWorld(p *Plan, log io.Writer) *world {
 	}
 	w.ctx, w.stopAll = context.WithCancel(context.Background())
 	w.observer = newObserver(w.recorder, p.lease(), w.fail)
-	w.observer.onApplied = p.OnApplied
+	w.observer.onApplied, w.observer.sharesHeartbeats = p.OnApplied, p.onlyStopsProcesses()
 	w.clients = &clients{world: w, subscriptions: map[string]bool{}, sdks: map[string]*sdk{}}
 	w.key = &limpetv1.PutKey{Id: "key-0", Private: []byte("not a real key"), Public: []byte("nor this")}
 	if p.usesSDKs() {
