@@ -450,6 +450,10 @@ sdk-speed: build typescript-library ## measure runs with the Python and TypeScri
 	scripts/install-sdks.sh
 	LIMPET_BIN=$${LIMPET_BIN:-bin/limpet} PYTHONPATH=sdk/python $(CACHE)/venv/bin/python sdk/python/speed/measure.py $(ARGS)
 
+.PHONY: loss-speed
+loss-speed: build lab-libraries probes ## measure how long a key waits when its worker is killed or frozen (about 35 min); ARGS="--only kills --times 3" for a part
+	@LIMPET_BIN=$${LIMPET_BIN:-bin/limpet} PYTHONPATH=sdk/python $(CACHE)/venv/bin/python tests/contract/measure_lost_workers.py $(ARGS)
+
 .PHONY: reload-speed
 reload-speed: build lab-libraries ## measure the time from saving a file to the first answer of the new code under limpet dev (half a minute); ARGS=--help for its flags
 	@LIMPET_BIN=$${LIMPET_BIN:-bin/limpet} $(CACHE)/venv/bin/python sdk/python/speed/measure_reload.py $(ARGS)
