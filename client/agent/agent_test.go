@@ -324,7 +324,11 @@ func TestGenerationDependsOnState(t *testing.T) {
 				if got := labels[limpetv1.LabelIdentity].GetStrValue(); got != "gpu-1/w" {
 					t.Errorf("the worker has the identity %q, want gpu-1/w", got)
 				}
-				generations[labels[limpetv1.LabelGeneration].GetStrValue()] = true
+				generation := labels[limpetv1.LabelGeneration].GetStrValue()
+				generations[generation] = true
+				if strings.HasPrefix(generation, limpetv1.MemoryGenerationPrefix) != (state == StateMemory) {
+					t.Errorf("got the generation %q; only state in memory must have the prefix", generation)
+				}
 				life := c.Header.Get(limpetv1.HeaderIncarnation)[0]
 				lives[life] = true
 				if r := node.Next(t, "ReportExit").Request.(*limpetv1.ReportExitRequest); r.GetIncarnation() != life { //nolint:forcetypeassert // requests of ReportExit have this type

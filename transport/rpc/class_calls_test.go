@@ -129,7 +129,7 @@ func TestListenWithPingsCountsAsHeartbeatOnlyWhileDataArrives(t *testing.T) {
 			if _, err := f.client.Dispatcher.Listen(metadata.AppendToOutgoingContext(t.Context(), c.headers...), &compat.WorkerListenRequest{WorkerId: string(id)}); err != nil {
 				t.Fatal(err)
 			}
-			time.Sleep(5 * time.Second)
+			time.Sleep(1500 * time.Millisecond)
 			before := f.node.HeartbeatCount(id)
 			time.Sleep(4 * time.Second)
 			if isAlive := f.node.HeartbeatCount(id) > before; isAlive != c.isWantAlive {

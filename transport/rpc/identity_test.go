@@ -290,3 +290,19 @@ func TestOnLostMetadata(t *testing.T) {
 		transporttest.WantError(t, start(`{"limpet.on_lost":3}`), transporttest.Invalid("additional_metadata.limpet.on_lost", "wait", "fail", "repin", "restart"))
 	})
 }
+
+func TestCompanionIsInGossipForItsWorkerFromLevel9(t *testing.T) {
+	for level, want := range map[int32]string{8: "", 9: "member-1"} {
+		testkit.AtOnce(t, func(t *testing.T) {
+			cluster := transporttest.New(t, transporttest.Config{Level: level})
+			ctx := metadata.AppendToOutgoingContext(transporttest.Context(t), limpetv1.HeaderCompanion, "member-1")
+			res, err := cluster.Nodes[0].Client(t).Dispatcher.Register(ctx, workerRequest("w:w"))
+			if err != nil {
+				t.Fatal(err)
+			}
+			if w := cluster.View().MustWorker(state.WorkerID(res.GetWorkerId())); w.Member != want || w.HasCompanion != (want != "") {
+				t.Errorf("level %d: got member %q and companion %v, want member %q", level, w.Member, w.HasCompanion, want)
+			}
+		})
+	}
+}
