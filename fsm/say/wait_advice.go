@@ -289,7 +289,7 @@ var guides = map[cause.Code]guide{ //nolint:gochecknoglobals // a table that is 
 	},
 	cause.LeaderSettling: {
 		Wait, "the leader is new, and gives workers {1} more to reconnect before they count as lost", "this time has passed, or the worker sends a sign of life", diagnosticCommand("limpet cluster status"),
-		"After an election, workers have one lease time to reconnect to the new leader. After that, silent workers count as lost, and their tasks are assigned again. A worker can be lost sooner if gossip finds its process gone, or if it has had no connection for two lease times. Time under earlier leaders counts too.",
+		"A new leader needs a moment to learn which workers are silent. After a restart of all nodes or a longer outage, it gives workers one lease time to reconnect. After that, silent workers count as lost, and their tasks are assigned again. A worker can be lost sooner if gossip finds its process gone, or if it has had no connection for two lease times. Time under earlier leaders counts too.",
 	},
 	cause.NodeUnreachable: {
 		Blocked, "the other nodes cannot reach this node", "the node runs and can be reached", diagnosticCommand("limpet cluster status"),
