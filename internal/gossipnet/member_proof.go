@@ -85,6 +85,17 @@ func NewIdentity() (Identity, error) {
 	return Identity{key}, nil
 }
 
+// IdentityFromSeed returns the identity whose [Identity.Seed] is given, for a process that replaces a dead one.
+func IdentityFromSeed(seed []byte) (Identity, error) {
+	if len(seed) != ed25519.SeedSize {
+		return Identity{}, fmt.Errorf("the seed of a gossip identity has %d bytes: must have %d", len(seed), ed25519.SeedSize)
+	}
+	return Identity{ed25519.NewKeyFromSeed(seed)}, nil
+}
+
+// Seed returns the private key, which must stay secret.
+func (i Identity) Seed() []byte { return i.key.Seed() }
+
 // Name returns the member's name in gossip.
 func (i Identity) Name() string { return nameOf(i.key.Public().(ed25519.PublicKey)) } //nolint:forcetypeassert // ed25519 keys have public keys of this type
 

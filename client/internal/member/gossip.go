@@ -45,7 +45,9 @@ func openGossip(cfg *Config, node string, res *limpetv1.GetNodesResponse) (*goss
 		meta: &limpetv1.GossipMeta{Role: roleWorker, Version: gossipnet.ShortVersion(cfg.Version), ClusterId: res.GetClusterId(), Format: metadataVersion},
 	}
 	var err error
-	if g.id, err = gossipnet.NewIdentity(); err != nil {
+	if cfg.Identity != nil {
+		g.id = *cfg.Identity
+	} else if g.id, err = gossipnet.NewIdentity(); err != nil {
 		return nil, err
 	}
 	if g.keys, err = gossipnet.NewKeys(res.GetGossipKeys()); err != nil {

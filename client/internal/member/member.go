@@ -21,6 +21,7 @@ import (
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/client/internal/nodes"
+	"github.com/limpet-dev/limpet/internal/gossipnet"
 )
 
 const (
@@ -48,6 +49,11 @@ type Config struct {
 	// Version is the version of the program, which the process publishes in gossip.
 	Version string
 	Logger  *slog.Logger
+	// Identity is the identity in gossip. By default, the member creates a new one.
+	Identity *gossipnet.Identity
+	// OnUpdate, if set, gets the gossip address and each answer of a node, for a later [Resume]. The first call comes
+	// before any node learns the address.
+	OnUpdate func(addr string, res *limpetv1.GetNodesResponse)
 }
 
 // Member keeps the list of nodes up to date and takes part in gossip. Call Leave or Close to stop
@@ -194,6 +200,12 @@ func (m *Member) refresh(ctx context.Context) bool {
 		}
 		return false
 	}
+	m.setNodes(res)
+	m.updateGossip(conn.Addr, res)
+	return true
+}
+
+func (m *Member) setNodes(res *limpetv1.GetNodesResponse) {
 	var addrs []string
 	for _, n := range res.GetNodes() {
 		if n.GetGrpc() != "" {
@@ -202,30 +214,40 @@ func (m *Member) refresh(ctx context.Context) bool {
 	}
 	slices.Sort(addrs)
 	m.cfg.Nodes.SetAddrs(addrs)
-	m.updateGossip(conn.Addr, res)
-	return true
 }
 
 // updateGossip starts gossip if it is not running, updates its keys, and joins the nodes.
 func (m *Member) updateGossip(node string, res *limpetv1.GetNodesResponse) {
+	g := m.ensureGossip(node, res)
+	if g == nil {
+		return
+	}
+	if m.cfg.OnUpdate != nil {
+		m.cfg.OnUpdate(g.addr, res)
+	}
+	if err := errors.Join(g.keys.Set(res.GetGossipKeys()), g.join(res.GetNodes())); err != nil {
+		m.cfg.Logger.Debug("gossip", "error", err)
+	}
+}
+
+// ensureGossip stores the answer of a node, and starts gossip if it is not running. It returns nil without gossip.
+func (m *Member) ensureGossip(node string, res *limpetv1.GetNodesResponse) *gossip {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.lastResponse = res
 	if m.cfg.Disabled || m.gossipDisabled || len(res.GetNodes()) == 0 {
-		return
+		return nil
 	}
 	if m.gossip == nil {
 		g, err := openGossip(&m.cfg, node, res)
 		if err != nil {
 			m.gossipDisabled = true
 			m.cfg.Logger.Warn("failed to join gossip; if this process crashes, the cluster will notice it later", "error", err)
-			return
+			return nil
 		}
 		m.gossip = g
 	}
-	if err := errors.Join(m.gossip.keys.Set(res.GetGossipKeys()), m.gossip.join(res.GetNodes())); err != nil {
-		m.cfg.Logger.Debug("gossip", "error", err)
-	}
+	return m.gossip
 }
 
 // disableGossip logs the reason once and disables gossip.

@@ -181,10 +181,15 @@ func (s *Set) Abandon(c *Conn, err error) {
 }
 
 // Configured returns the connections to the addresses that were passed to New. It returns none after Close.
-func (s *Set) Configured() (conns []*Conn) {
+func (s *Set) Configured() []*Conn { return s.connsTo(s.configuredAddrs) }
+
+// All returns the connections to all known nodes. It returns none after Close.
+func (s *Set) All() []*Conn { return s.connsTo(s.Addrs()) }
+
+func (s *Set) connsTo(addrs []string) (conns []*Conn) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for _, addr := range s.configuredAddrs {
+	for _, addr := range addrs {
 		if c, err := s.connTo(addr); err == nil {
 			conns = append(conns, c)
 		}

@@ -1,0 +1,166 @@
+// Package companion implements the hidden command `limpet companion`. It is not an API for other programs.
+//
+// The Python and TypeScript libraries start a companion as a child process of each worker. It reports the end of its parent
+// to the cluster, and answers pings in gossip, so that the nodes also notice when both processes die together. It carries no
+// calls.
+//
+// The library and the companion exchange lines of JSON over standard input and output:
+//
+//	library:   {"parent": PID, "addresses": [...], "token": ..., "tls": {...}, "incarnation": ..., "resume": ...}
+//	companion: {"name": ..., "resume": ...}    before any network call; the worker registers with this name
+//	library:   {"worker": ID, "node": ...}     after each registration; the first line can contain these fields too
+//	companion: {"resume": ...}                 whenever the text changes
+//	companion: {"warning": ...}                for the library's log
+//	library:   {"stop": true}                  after the worker has left
+//
+// Both sides ignore unknown fields, because their versions can differ. If the companion dies, the library starts another one
+// with the latest resume text. The new companion has the same name and port, so the nodes don't take the worker for dead.
+//
+// Only the operating system decides whether the parent has ended. The input can end while the parent lives (exec, closed
+// descriptors), and can stay open after its death (forked children).
+package companion
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"io"
+	"log/slog"
+	"time"
+
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/client/internal/member"
+	"github.com/limpet-dev/limpet/client/internal/nodes"
+)
+
+const (
+	// pollInterval is the time between checks of the parent. After the end of the input, quickPollInterval applies.
+	pollInterval      = 100 * time.Millisecond
+	quickPollInterval = 2 * time.Millisecond
+	// abandonedAfter is how long the companion stays after the end of the input, if its parent lives.
+	abandonedAfter = 2 * time.Second
+	// lastLinesTimeout limits the wait for lines that the parent has written just before its end.
+	lastLinesTimeout = 10 * time.Millisecond
+	// goodbyeTimeout limits how long a frozen node can delay the stop of a worker.
+	goodbyeTimeout = 200 * time.Millisecond
+)
+
+// Run serves the library at the other end of in and out, until the worker has stopped or its process has ended. It publishes
+// version in gossip. An error is also sent as a warning. The process must exit afterwards, because goroutines can remain.
+func Run(ctx context.Context, in io.Reader, out io.Writer, version string) error {
+	library := &output{lines: json.NewEncoder(out)}
+	err := run(ctx, json.NewDecoder(in), library, version, watchParent)
+	if err != nil {
+		library.send(message{Warning: err.Error()})
+	}
+	return err
+}
+
+func run(ctx context.Context, in *json.Decoder, library *output, version string, watch func(pid int) (func() bool, error)) error {
+	var cfg config
+	if err := in.Decode(&cfg); err != nil {
+		return fmt.Errorf("read the settings from the worker: %w", err)
+	}
+	hasEnded, err := watch(cfg.Parent)
+	if err != nil {
+		return err
+	}
+	state, err := parseResume(cfg.Resume)
+	if err != nil {
+		return err
+	}
+	log := slog.New(library)
+	set, err := cfg.newNodes(log)
+	if err != nil {
+		return err
+	}
+	defer set.Close()
+	latest := state.text()
+	library.send(message{Name: state.identity.Name(), Resume: latest})
+	gossip := member.Resume(ctx, member.Config{
+		Nodes: set, Token: cfg.Token, Version: version, Logger: log, Identity: &state.identity, Bind: state.addr,
+		OnUpdate: func(addr string, cluster *limpetv1.GetNodesResponse) {
+			if text := (resumeState{state.identity, addr, cluster}).text(); text != latest {
+				latest = text
+				library.send(message{Resume: text})
+			}
+		},
+	}, state.cluster)
+
+	w := &worker{nodes: set}
+	w.apply(cfg.update)
+	switch w.waitForEnd(readUpdates(in), hasEnded) {
+	case workerStopped:
+		goodbye, done := context.WithTimeout(ctx, goodbyeTimeout)
+		defer done()
+		go func() { gossip.LeaveNow(); done() }()
+		<-goodbye.Done()
+	case parentEnded:
+		go gossip.CloseNow()
+		if w.id != "" {
+			reportExit(ctx, set, cfg.Token, &limpetv1.ReportExitRequest{WorkerId: w.id, Incarnation: cfg.Incarnation})
+		}
+	case abandoned:
+		gossip.CloseNow() // without a goodbye, because a living library starts another companion with this name
+	}
+	return nil
+}
+
+// ending is the reason why a companion exits.
+type ending int
+
+const (
+	workerStopped ending = iota
+	parentEnded
+	abandoned // the input has ended, but the parent lives
+)
+
+// worker is the worker in the parent process.
+type worker struct {
+	id    string // empty until the first registration
+	nodes *nodes.Set
+}
+
+func (w *worker) apply(u update) {
+	if u.Worker != "" {
+		w.id = u.Worker
+	}
+	if u.Node != "" {
+		w.nodes.SetAddrs(append(w.nodes.Addrs(), withPort(u.Node)))
+	}
+}
+
+// waitForEnd applies updates until the companion must exit.
+func (w *worker) waitForEnd(updates <-chan update, hasEnded func() bool) ending {
+	poll := time.NewTicker(pollInterval)
+	defer poll.Stop()
+	var giveUp, lastLines <-chan time.Time
+	for {
+		select {
+		case u, isOpen := <-updates:
+			if u.Stop {
+				return workerStopped
+			}
+			w.apply(u)
+			if !isOpen {
+				updates, giveUp = nil, time.After(abandonedAfter)
+				poll.Reset(quickPollInterval)
+			}
+		case <-poll.C:
+			if !hasEnded() {
+				continue
+			}
+			if updates == nil {
+				return parentEnded
+			}
+			lastLines = time.After(lastLinesTimeout)
+		case <-lastLines:
+			return parentEnded
+		case <-giveUp:
+			if hasEnded() {
+				return parentEnded
+			}
+			return abandoned
+		}
+	}
+}

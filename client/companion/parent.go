@@ -1,0 +1,32 @@
+package companion
+
+import (
+	"fmt"
+	"os"
+	"runtime"
+	"sync/atomic"
+)
+
+// watchParent returns a function that reports whether the process pid has ended. It refuses any process but the parent,
+// because the end of a wrapper would look like the end of the worker.
+func watchParent(pid int) (hasEnded func() bool, err error) {
+	if parent := os.Getppid(); parent != pid {
+		return nil, fmt.Errorf("its parent is process %d, not the worker (%d); set LIMPET_BIN to the program limpet itself, not to a wrapper", parent, pid)
+	}
+	if !keepsParentID {
+		return func() bool { return os.Getppid() != pid }, nil
+	}
+	process, err := os.FindProcess(pid)
+	if err != nil {
+		return nil, fmt.Errorf("open the process of the worker: %w", err)
+	}
+	var ended atomic.Bool
+	go func() {
+		_, err := process.Wait()
+		ended.Store(err == nil)
+	}()
+	return ended.Load, nil
+}
+
+// keepsParentID is true where Getppid still returns a parent that has ended. There, Wait works with the handle of any process.
+const keepsParentID = runtime.GOOS == "windows"

@@ -1,0 +1,139 @@
+package companion
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"log/slog"
+	"sync"
+
+	"google.golang.org/protobuf/proto"
+
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/internal/gossipnet"
+)
+
+// config is the first line from the library.
+type config struct {
+	update
+
+	Parent      int          `json:"parent"`
+	Addresses   []string     `json:"addresses"`
+	Token       string       `json:"token"`
+	TLS         *tlsSettings `json:"tls"` // nil for plain text
+	Incarnation string       `json:"incarnation"`
+	Resume      string       `json:"resume"`
+}
+
+// tlsSettings contains absolute paths, and the name in the certificates of the nodes. All fields are optional.
+type tlsSettings struct {
+	CA         string `json:"ca"`
+	Cert       string `json:"cert"`
+	Key        string `json:"key"`
+	ServerName string `json:"server_name"`
+}
+
+// update is a later line from the library.
+type update struct {
+	Worker string `json:"worker"`
+	// Node is the address at which the worker has registered. The library may have found it over HTTP.
+	Node string `json:"node"`
+	Stop bool   `json:"stop"`
+}
+
+// readUpdates returns a channel that is closed at the end of the input, or at a malformed line.
+func readUpdates(in *json.Decoder) <-chan update {
+	updates := make(chan update)
+	go func() {
+		defer close(updates)
+		for {
+			var u update
+			if in.Decode(&u) != nil {
+				return
+			}
+			updates <- u
+		}
+	}()
+	return updates
+}
+
+// message is a line for the library.
+type message struct {
+	Name    string `json:"name,omitempty"`
+	Resume  string `json:"resume,omitempty"`
+	Warning string `json:"warning,omitempty"`
+}
+
+// output sends messages to the library. As a handler of a logger, it sends the warnings. The library drops repeated ones.
+type output struct {
+	mu    sync.Mutex
+	lines *json.Encoder
+}
+
+func (o *output) send(m message) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	_ = o.lines.Encode(m) // a closed pipe proves nothing about the parent
+}
+
+// Enabled implements slog.Handler.
+func (*output) Enabled(_ context.Context, level slog.Level) bool { return level >= slog.LevelWarn }
+
+// Handle implements slog.Handler.
+func (o *output) Handle(_ context.Context, r slog.Record) error {
+	text := r.Message
+	r.Attrs(func(a slog.Attr) bool {
+		text += "; " + a.String()
+		return true
+	})
+	o.send(message{Warning: text})
+	return nil
+}
+
+// WithAttrs implements slog.Handler.
+func (o *output) WithAttrs([]slog.Attr) slog.Handler { return o }
+
+// WithGroup implements slog.Handler.
+func (o *output) WithGroup(string) slog.Handler { return o }
+
+// resumeState lets a new companion replace a dead one in gossip, without a call to a node.
+type resumeState struct {
+	identity gossipnet.Identity
+	addr     string                     // empty until gossip has started
+	cluster  *limpetv1.GetNodesResponse // nil until gossip has started
+}
+
+// resumeJSON is the format of the resume text. An upgrade can replace the program while a worker runs, so later releases
+// must be able to read it.
+type resumeJSON struct {
+	Seed    []byte `json:"seed"`
+	Addr    string `json:"addr"`
+	Cluster []byte `json:"cluster"`
+}
+
+// errMalformedResume does not quote the text, which contains keys.
+var errMalformedResume = errors.New("the resume text is malformed")
+
+func (s resumeState) text() string {
+	cluster, _ := proto.Marshal(s.cluster) // the message was decoded before, so it is valid
+	text, _ := json.Marshal(resumeJSON{s.identity.Seed(), s.addr, cluster})
+	return string(text)
+}
+
+// parseResume decodes a resume text. For an empty text, it returns a state with a new identity.
+func parseResume(text string) (s resumeState, err error) {
+	if text == "" {
+		s.identity, err = gossipnet.NewIdentity()
+		return s, err
+	}
+	var fields resumeJSON
+	cluster := &limpetv1.GetNodesResponse{}
+	if json.Unmarshal([]byte(text), &fields) != nil || proto.Unmarshal(fields.Cluster, cluster) != nil {
+		return s, errMalformedResume
+	}
+	if fields.Addr != "" {
+		s.addr, s.cluster = fields.Addr, cluster
+	}
+	s.identity, err = gossipnet.IdentityFromSeed(fields.Seed)
+	return s, err
+}
