@@ -94,6 +94,11 @@ def read_environment() -> Settings:
     return read_variables(found)
 
 
+def wants_companion(settings: Settings) -> bool:
+    """LIMPET_COMPANION concerns the process, so it also applies to settings that don't come from the environment."""
+    return _parse(all_variables(), "LIMPET_COMPANION", bool, True) and not settings.is_under_agent
+
+
 def parse_dev_file(text: str) -> dict[str, str]:
     pairs = (word.partition("=") for word in shlex.split(text, comments=True))
     return {name: value for name, _, value in pairs if value}

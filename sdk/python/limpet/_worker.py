@@ -17,7 +17,7 @@ from limpet._declare import Class
 from limpet._errors import ClusterError
 from limpet._executor import Executor, Target
 from limpet._instances import Instances
-from limpet._settings import Settings
+from limpet._settings import Settings, wants_companion
 from limpet._signals import Log, stop_on_signal
 from limpet._wire import thread
 from limpet._wire.link import Link, Offer, Registration
@@ -83,6 +83,7 @@ class Worker:
             if number is not None:
                 _options.whole_number(field, number, 1, 1_000_000)
         self._settings = settings
+        self._wants_companion = wants_companion(settings)
         self._sdk_client = sdk_client
         self._name = settings.qualify(name)
         self._classes = {settings.qualify(cls.name): cls for cls in classes}
@@ -200,6 +201,11 @@ class Worker:
             cleanup.callback(link.post, link.nodes.close)
             # The lifespan ends last, so that close can still use its resources.
             value = await cleanup.enter_async_context(_open_lifespan(self._lifespan))
+            if self._wants_companion:
+                link.post(link.companion.start)
+                cleanup.push_async_callback(
+                    lambda: asyncio.shield(asyncio.wrap_future(thread.submit(link.companion.stop())))
+                )
             bridge = functools.cache(
                 lambda: _sdk.adapter().Bridge(self._sdk_client(), link, self._labels, value, self._slots)
             )

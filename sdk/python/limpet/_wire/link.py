@@ -16,6 +16,7 @@ from limpet._errors import ClusterError, describe_too_large, mark_error
 from limpet._settings import Settings
 from limpet._wire.addresses import Addresses
 from limpet._wire.call_stream import Kind
+from limpet._wire.companion import Companion
 from limpet._wire.connection import Code, Connection, RpcError
 from limpet._wire.listener import listen
 from limpet._wire.messages import Message, rpc
@@ -75,6 +76,7 @@ class Link:
         self.nodes = Nodes(Addresses(settings))
         self.worker_id = ""
         self.incarnation = str(uuid.uuid4())
+        self.companion = Companion(settings, self.incarnation)
         self.is_listening = False
         self.drain_answered_at = 0.0  # by time.monotonic
         self.post = Mailbox(wire_loop()).post
@@ -269,12 +271,15 @@ class Link:
             await self.report(action, FAILED, mark_error(f"the cluster has refused the commit: {error}"), times)
 
     async def _register(self, offer: Offer) -> None:
+        headers = [("limpet-classes-bin", base64.b64encode(offer.classes).decode())] if offer.classes else []
+        if name := await self.companion.name():
+            headers.append(("limpet-companion", name))
         answer = await self.nodes.call(
             "Register",
             patience=math.inf,
             try_seconds=_REGISTER_SECONDS,
             incarnation=self.incarnation,
-            headers=[("limpet-classes-bin", base64.b64encode(offer.classes).decode())] if offer.classes else [],
+            headers=headers,
             worker_name=offer.name,
             actions=offer.actions,
             slot_config=offer.slots,
@@ -287,6 +292,7 @@ class Link:
             },
         )
         self.worker_id = answer.worker_id
+        self.companion.set_worker(self.worker_id, self.nodes.address)
 
     async def _send_heartbeats(self, connection: Connection) -> None:
         """The lease needs them while no stream opens during an election, and behind proxies that answer pings."""

@@ -53,6 +53,11 @@ class Nodes:
         self._last_use = 0.0
         self._has_warned_of_outage = False
 
+    @property
+    def address(self) -> str:
+        """The address of the latest connection, or "" before the first one."""
+        return self._current.endpoint.address if self._current else ""
+
     async def call(
         self,
         name: str,

@@ -5,13 +5,11 @@ import json
 import os
 import random
 import shlex
-import shutil
 import signal
 import socket
 import ssl
 import subprocess
 import sys
-import sysconfig
 import tempfile
 import time
 import urllib.request
@@ -22,6 +20,7 @@ from typing import TYPE_CHECKING, Literal, Self
 from limpet import _settings
 from limpet._app import App, Target
 from limpet._errors import ClusterError
+from limpet._program import find_program
 
 if TYPE_CHECKING:
     from hatchet_sdk import Hatchet
@@ -102,7 +101,7 @@ class DevCluster:
     data_dir: Path
 
     def __init__(self, *, nodes: Literal[1, 3, 5] = 1, tls: Literal["tls", "mtls"] | None = None) -> None:
-        self.program = _find_program()
+        self.program = find_program()
         self._nodes = nodes
         self._tls = tls
 
@@ -155,7 +154,7 @@ class DevCluster:
         log = Path(tempfile.mkdtemp(dir=self._directory)) / "worker.log"
         variables = {**_unrelated_env(), **self.env, "PYTHONUNBUFFERED": "1", "PYTHONPATH": os.pathsep.join(sys.path)}
         command = command or [sys.executable, "-m", "limpet.testing._run_worker", *_locate(app)]
-        worker = WorkerProcess(command, {**variables, **(env or {})}, log)
+        worker = WorkerProcess(command, {**variables, "LIMPET_BIN": self.program, **(env or {})}, log)
         try:
             worker.wait_until(lambda: self._ready_workers() - known, "the worker has connected")
             worker.id = min(self._ready_workers() - known)
@@ -208,25 +207,13 @@ class DevCluster:
             return False
 
 
-def _find_program() -> str:
-    if given := os.environ.get("LIMPET_BIN"):
-        if program := shutil.which(given):
-            return os.path.abspath(program)
-        raise FileNotFoundError(f"LIMPET_BIN is {given!r}: must be the path of the program limpet")
-    if program := shutil.which("limpet", path=sysconfig.get_path("scripts")) or shutil.which("limpet"):
-        return program
-    raise FileNotFoundError(
-        "the program limpet is not installed; pip builds it from the sources only if Go is there. "
-        "Install Go and reinstall the package, install a wheel with the program, or set LIMPET_BIN to its path"
-    )
-
-
 def _unrelated_env() -> dict[str, str]:
     """Returns the environment without the variables that could lead to another cluster."""
     return {
         name: value
         for name, value in os.environ.items()
-        if not name.startswith(("LIMPET_", "HATCHET_CLIENT_")) or name == "HATCHET_CLIENT_NAMESPACE"
+        if not name.startswith(("LIMPET_", "HATCHET_CLIENT_"))
+        or name in ("HATCHET_CLIENT_NAMESPACE", "LIMPET_COMPANION")
     }
 
 

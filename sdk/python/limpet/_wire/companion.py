@@ -1,0 +1,209 @@
+"""Keeps `limpet companion` running beside a worker. The Go package client/companion describes its job and its lines."""
+
+import asyncio
+import contextlib
+import contextvars
+import json
+import os
+import signal
+import subprocess
+import sys
+import threading
+import time
+from collections.abc import Iterator, Mapping
+from typing import Any
+
+from limpet import _log
+from limpet._program import find_program
+from limpet._settings import Settings
+from limpet._wire.thread import wire_loop
+
+_NAME_SECONDS = 3
+_STOP_SECONDS = 1
+# After this many short lives in a row, each restart follows a pause.
+_QUICK_RESTARTS = 5
+_SHORT_LIFE_SECONDS = 1
+_MIN_PAUSE_SECONDS = 0.05
+_MAX_PAUSE_SECONDS = 30
+_KILLED = -9
+_F_SETNOSIGPIPE = 73  # of macOS
+
+
+class Companion:
+    """Only the wire thread calls the public methods. Another thread starts the process, and reads its lines."""
+
+    def __init__(self, settings: Settings, incarnation: str) -> None:
+        self._settings = settings
+        self._name = ""
+        self._is_started = False
+        self._may_register = asyncio.Event()
+        self._has_ended = asyncio.Event()
+        self._must_stop = threading.Event()
+        self._lock = threading.Lock()  # for the following fields
+        self._process: subprocess.Popen[bytes] | None = None
+        self._input: _Descriptor | None = None
+        self._first_line: dict[str, object] = {
+            "parent": os.getpid(),
+            "addresses": settings.addresses,
+            "token": settings.token,
+            "incarnation": incarnation,
+        }
+
+    def start(self) -> None:
+        try:
+            if tls := self._settings.tls:
+                files = {"ca": tls.ca_file, "cert": tls.cert_file, "key": tls.key_file}
+                paths = {name: os.path.abspath(file) for name, file in files.items() if file}
+                self._first_line["tls"] = {**paths, "server_name": tls.server_name}
+            arguments = find_program(), {**os.environ, "GOMAXPROCS": "1"}
+            thread = threading.Thread(target=self._supervise, args=arguments, name="limpet-companion", daemon=True)
+            contextvars.Context().run(thread.start)
+        except (OSError, RuntimeError) as error:
+            _log_absence(error)
+        else:
+            self._is_started = True
+            wire_loop().call_later(_NAME_SECONDS, self._may_register.set)
+
+    async def name(self) -> str:
+        """Returns the name in gossip, or "" if there is no companion, or if it starts too slowly."""
+        if self._is_started:
+            await self._may_register.wait()
+        return self._name
+
+    def set_worker(self, worker_id: str, node: str) -> None:
+        self._send({"worker": worker_id, "node": node})
+
+    async def stop(self) -> None:
+        """Lets the companion leave gossip, and waits for its end."""
+        if not self._is_started:
+            return
+        self._must_stop.set()
+        self._send({"stop": True})
+        killing = wire_loop().call_later(_STOP_SECONDS, self._kill)
+        with contextlib.suppress(TimeoutError):
+            await asyncio.wait_for(self._has_ended.wait(), 2 * _STOP_SECONDS)
+        killing.cancel()
+
+    def _send(self, line: Mapping[str, object]) -> None:
+        with self._lock:
+            self._first_line |= line
+            if self._input:
+                self._input.write_line(line)
+
+    def _kill(self) -> None:
+        if self._process:
+            with contextlib.suppress(OSError):  # the program may have changed its user
+                self._process.kill()
+
+    def _supervise(self, program: str, env: Mapping[str, str]) -> None:
+        short_lives, pause = 0, 0.0
+        try:
+            while not self._must_stop.wait(pause):
+                began, status = time.monotonic(), None
+                try:
+                    status = self._run_once(program, env)
+                    reason = f"`{program} companion` has ended with status {status}"
+                except Exception as error:  # an audit hook can forbid the start with any exception
+                    reason = f"can't run {program}: {error}"
+                if self._must_stop.is_set():
+                    return
+                if not self._name:
+                    _log_absence(reason)
+                    return
+                short_lives = short_lives + 1 if time.monotonic() - began < _SHORT_LIFE_SECONDS else 0
+                if short_lives <= _QUICK_RESTARTS:
+                    pause = 0
+                elif status == _KILLED:
+                    pause = _MIN_PAUSE_SECONDS
+                else:
+                    pause = min(max(2 * pause, _MIN_PAUSE_SECONDS), _MAX_PAUSE_SECONDS)
+                    _log.warn_once(f"the companion keeps failing: {reason}")
+        finally:
+            for event in self._may_register, self._has_ended:
+                wire_loop().call_soon_threadsafe(event.set)
+
+    def _run_once(self, program: str, env: Mapping[str, str]) -> int:
+        """Runs one process, and returns its exit status."""
+        with contextlib.ExitStack() as cleanup:
+            stdin, to_child = (cleanup.enter_context(contextlib.closing(_Descriptor(end))) for end in os.pipe())
+            from_child, stdout = (cleanup.enter_context(contextlib.closing(_Descriptor(end))) for end in os.pipe())
+            process = subprocess.Popen(
+                [program, "companion"],
+                stdin=stdin.number,
+                stdout=stdout.number,
+                stderr=subprocess.DEVNULL,
+                env=env,
+                cwd=os.path.dirname(program),
+                start_new_session=True,
+                creationflags=getattr(subprocess, "DETACHED_PROCESS", 0),
+            )
+            stdin.close()
+            stdout.close()
+            try:
+                with self._lock:
+                    self._process, self._input = process, to_child
+                    if self._must_stop.is_set():
+                        return 0
+                    to_child.write_line(self._first_line)
+                for line in from_child.read_lines():
+                    with contextlib.suppress(ValueError, TypeError):  # another program can print anything
+                        self._receive(dict(json.loads(line)))
+            finally:
+                with self._lock:
+                    self._input = None
+                self._kill()
+                process.wait()
+            return process.returncode
+
+    def _receive(self, line: dict[str, Any]) -> None:
+        if "resume" in line:
+            with self._lock:
+                self._first_line["resume"] = line["resume"]
+        if "name" in line:
+            self._name = str(line["name"])
+            wire_loop().call_soon_threadsafe(self._may_register.set)
+        if "warning" in line:
+            _log.warn_once(f"companion: {line['warning']}")
+
+
+class _Descriptor:
+    """An end of a pipe. The program may close it and reuse its number, so each operation first checks the file."""
+
+    def __init__(self, number: int) -> None:
+        self.number = number
+        self._file: os.stat_result | None = os.fstat(number)
+
+    def read_lines(self) -> Iterator[bytes]:
+        rest = b""
+        with contextlib.suppress(OSError):
+            while self._is_open() and (data := os.read(self.number, 1 << 16)):
+                *lines, rest = (rest + data).split(b"\n")
+                yield from lines
+
+    def write_line(self, line: Mapping[str, object]) -> None:
+        """Ignores a closed pipe. Only threads of the library may call it, because it blocks SIGPIPE in the thread."""
+        data = json.dumps(line).encode() + b"\n"
+        with contextlib.suppress(OSError):
+            while data and self._is_open():
+                if sys.platform == "darwin":  # it would send the signal to another thread
+                    import fcntl
+
+                    fcntl.fcntl(self.number, _F_SETNOSIGPIPE, 1)
+                elif sys.platform != "win32":
+                    signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGPIPE])
+                data = data[os.write(self.number, data) :]
+
+    def close(self) -> None:
+        if self._is_open():
+            self._file = None
+            os.close(self.number)
+
+    def _is_open(self) -> bool:
+        try:
+            return self._file is not None and os.path.samestat(self._file, os.fstat(self.number))
+        except OSError:
+            return False
+
+
+def _log_absence(reason: object) -> None:
+    _log.info(f"the worker has no companion, so the cluster needs some seconds to notice a crash: {reason}")
