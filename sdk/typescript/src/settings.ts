@@ -48,6 +48,14 @@ export function readEnvironment(): Settings {
   return readVariables(!env.LIMPET_URL || env.LIMPET_URL === dev.LIMPET_URL ? { ...env, ...dev } : env);
 }
 
+/** wantsCompanion reads LIMPET_COMPANION, which also applies to settings that don't come from the environment. */
+export function wantsCompanion({ isUnderAgent }: Settings): boolean {
+  const text = process.env.LIMPET_COMPANION?.trim() ?? '';
+  if (/^(0|f|false|n|no|off)$/i.test(text)) return false;
+  if (/^(|1|t|true|y|yes|on)$/i.test(text)) return !isUnderAgent;
+  throw new ClusterError(`LIMPET_COMPANION is ${show(text)}: must be true or false`);
+}
+
 /** parseDevFile reads lines of the form NAME=VALUE, in which the value can be in a shell's single quotes. */
 export function parseDevFile(text: string): Record<string, string> {
   const lines = [...text.matchAll(/^(\w+)='?(.*?)'?$/gm)];

@@ -7,7 +7,7 @@ import type { Log } from './log.js';
 import { aBoolean, aDuration, anArray, aWholeNumber, checkOptions, invalid, isObject, toSeconds } from './options.js';
 import { adapter, adapterIfUsed } from './sdk.js';
 import type { CreateWorkerOpts } from './sdk-types.js';
-import { qualify } from './settings.js';
+import { qualify, wantsCompanion } from './settings.js';
 import { guardProcess, isExiting } from './signals.js';
 import type { Stateful } from './stateful.js';
 import type { Target } from './target.js';
@@ -75,6 +75,7 @@ export class Worker {
   readonly #sdkOptions: CreateWorkerOpts | undefined;
   readonly #drainSeconds: number;
   readonly #handlesSignals: boolean;
+  readonly #wantsCompanion: boolean;
   #offer: Offer;
   #bridge: Bridge | undefined;
   #stopHealthServer: (() => Promise<void>) | undefined;
@@ -102,6 +103,7 @@ export class Worker {
     this.#link = new Link(settings, this.#log);
     this.#drainSeconds = toSeconds(drainTimeout);
     this.#handlesSignals = handleSignals;
+    this.#wantsCompanion = wantsCompanion(settings);
     this.#sdkOptions = workflows.length > 0 ? { ...slots, workflows } : undefined;
     const allLabels = { ...labels };
     for (const definition of definitions) {
@@ -183,6 +185,7 @@ export class Worker {
 
   async #serve(): Promise<never> {
     adapterIfUsed(); // fails now if the SDK doesn't fit
+    this.#link.start(this.#wantsCompanion);
     await this.#link.putWorkflows(this.#registrations);
     if (this.#sdkOptions) {
       this.#bridge = await adapter().Bridge.withWorkflows(
@@ -240,7 +243,7 @@ export class Worker {
     if (unsaved > 0) this.#log.error(message);
     await this.#waitFor('stopping the tasks', Promise.all([this.#bridge?.stop(), this.#stopHealthServer?.()]));
     if (isReachable) await this.#link.leave();
-    this.#link.nodes.close();
+    await this.#link.close();
     if (unsaved > 0) throw new Error(`the worker ${this.#offer.name} has stopped; ${message}`);
   }
 

@@ -1,11 +1,10 @@
 import { type ChildProcess, spawn } from 'node:child_process';
 import { once } from 'node:events';
-import { existsSync } from 'node:fs';
 import { mkdtemp, readFile, rm } from 'node:fs/promises';
 import { tmpdir } from 'node:os';
-import { delimiter, join } from 'node:path';
+import { join } from 'node:path';
 import { messageOf } from '../errors.js';
-import { findProgram } from '../program.js';
+import { searchProgram } from '../program.js';
 import { parseDevFile } from '../settings.js';
 import { reservePorts } from './ports.js';
 
@@ -23,7 +22,7 @@ export interface DevProcess {
 export const startTimeoutMs = 60_000;
 
 /** startDevProcess starts `limpet dev` on free ports, with a temporary directory. It ends with this process at the latest. */
-export async function startDevProcess(flags: string[], program = defaultProgram()): Promise<DevProcess> {
+export async function startDevProcess(flags: string[], program = searchProgram()): Promise<DevProcess> {
   const { basePort, reservation } = await reservePorts();
   const dataDir = await mkdtemp(join(tmpdir(), 'limpet-test-'));
   const args = ['dev', '--base-port', String(basePort), '--data-dir', dataDir, ...flags];
@@ -47,19 +46,6 @@ export async function startDevProcess(flags: string[], program = defaultProgram(
   } catch (error) {
     await stop();
     throw new Error(`can't start ${program} dev: ${messageOf(error)}`, { cause: error });
-  }
-}
-
-function defaultProgram(): string {
-  if (process.env.LIMPET_BIN) return process.env.LIMPET_BIN;
-  try {
-    return findProgram();
-  } catch (error) {
-    // npm puts the launcher of this package into the PATH, and it would fail for the same reason.
-    const folders = (process.env.PATH ?? '').split(delimiter).filter((folder) => !folder.includes('node_modules'));
-    const found = folders.map((folder) => join(folder, 'limpet')).find((file) => existsSync(file));
-    if (found) return found;
-    throw new Error(`${messageOf(error)}; or set LIMPET_BIN to the path of the program`);
   }
 }
 

@@ -1,15 +1,17 @@
 import { Worker } from 'node:worker_threads';
 import { messageOf } from '../errors.js';
 import type { Log } from '../log.js';
+import type { Companion } from './companion.js';
+import { supervise } from './companion-thread.js';
 import { type Connection, callHeaders, encodeRequest, type Headers, withPrefix } from './connection.js';
 import type { Nodes } from './nodes.js';
 
 const intervalMs = 4000;
 
 // The program of the thread is text, because a bundler would not copy a file for it. It sends a heartbeat whenever the
-// main thread has missed one.
+// main thread has missed one. It also runs the companion, which saves the memory of another thread.
 const threadProgram = `
-const { parentPort, workerData: sent } = require('node:worker_threads');
+const { parentPort, workerData: { sent, companion } } = require('node:worker_threads');
 let target, seen;
 parentPort.on('message', (message) => { target = message; });
 setInterval(() => {
@@ -26,6 +28,12 @@ setInterval(() => {
   session.request(headers).on('error', () => {}).on('close', () => setImmediate(() => session.close())).resume().end(body);
   setTimeout(() => session.destroy(), ${intervalMs});
 }, ${intervalMs});
+try {
+  if (companion) (${supervise})(require, companion.port, companion.launch);
+} catch (error) {
+  companion.port.postMessage({ absence: String(error) });
+  companion.port.close();
+}
 `;
 
 /** Heartbeats keeps the lease of a worker, also while a method blocks the event loop. */
@@ -37,13 +45,16 @@ export class Heartbeats {
   constructor(
     private readonly nodes: Nodes,
     log: Log,
+    companion: Companion['forThread'] | undefined,
   ) {
     const warn = (error: unknown) => log.warn(`a blocked event loop will lose the lease: ${messageOf(error)}`);
     try {
-      this.#thread = new Worker(threadProgram, { eval: true, workerData: this.#sent, execArgv: [], env: {} });
+      const data = { workerData: { sent: this.#sent, companion }, transferList: companion ? [companion.port] : [] };
+      this.#thread = new Worker(threadProgram, { eval: true, ...data, execArgv: [], env: {} });
       this.#thread.on('error', warn).unref();
     } catch (error) {
       warn(error);
+      companion?.port.close();
     }
   }
 

@@ -6,6 +6,7 @@ import type { Log } from '../log.js';
 import type { Settings } from '../settings.js';
 import { Addresses } from './addresses.js';
 import { kinds } from './call-stream.js';
+import { Companion } from './companion.js';
 import {
   type Connection,
   encodeRequest,
@@ -83,13 +84,29 @@ export class Link {
   #seen: [Set<string>, Set<string>] = [new Set(), new Set()];
   readonly #unsent = new Set<Promise<unknown>>();
   readonly #lines: LogLines;
+  #heartbeats: Heartbeats | undefined;
+  #companion: Companion | undefined;
 
   constructor(
-    settings: Settings,
+    private readonly settings: Settings,
     private readonly log: Log,
   ) {
     this.nodes = new Nodes(new Addresses(settings), log);
     this.#lines = new LogLines((line) => this.nodes.call('PutLog', line, { patienceMs: leaveMs }, this.#headers), log);
+  }
+
+  /** start starts the thread of the heartbeats, and the companion if it is wanted. The caller must call close. */
+  start(wantsCompanion: boolean): void {
+    if (wantsCompanion)
+      this.#companion = Companion.create(this.settings, this.#headers['limpet-incarnation'], this.log);
+    this.#heartbeats = new Heartbeats(this.nodes, this.log, this.#companion?.forThread);
+  }
+
+  /** close fails all calls, and ends the companion and the thread. */
+  async close(): Promise<void> {
+    this.nodes.close();
+    await this.#companion?.stop();
+    this.#heartbeats?.close();
   }
 
   async putWorkflows(registrations: readonly Registration[]): Promise<void> {
@@ -104,21 +121,16 @@ export class Link {
 
   /** serve registers the worker, and receives its assignments. It throws if the cluster refuses it, or after close. */
   async serve(offer: Offer, listener: Listener): Promise<never> {
-    const heartbeats = new Heartbeats(this.nodes, this.log);
-    try {
-      for (;;) {
-        await this.#register(offer);
-        await within(1000, this.nodes.describe());
-        try {
-          await this.nodes.retry((connection) => this.#listen(connection, heartbeats, listener), forever);
-        } catch (error) {
-          if (!(error instanceof RpcError) || finalCodes.includes(error.code)) throw error;
-          this.log.warn(`the stream of tasks has ended, so the worker registers again: ${error.message}`);
-          await pause(1000);
-        }
+    for (;;) {
+      await this.#register(offer);
+      await within(1000, this.nodes.describe());
+      try {
+        await this.nodes.retry((connection) => this.#listen(connection, listener), forever);
+      } catch (error) {
+        if (!(error instanceof RpcError) || finalCodes.includes(error.code)) throw error;
+        this.log.warn(`the stream of tasks has ended, so the worker registers again: ${error.message}`);
+        await pause(1000);
       }
-    } finally {
-      heartbeats.close();
     }
   }
 
@@ -245,14 +257,17 @@ export class Link {
       runtimeInfo: { sdkVersion, language: typeScript, languageVersion: process.version, os: process.platform },
     };
     const tries = { ...forever, tryMs: registerMs };
+    const companion = await this.#companion?.name();
     const headers = {
       ...this.#headers,
+      ...(companion && { 'limpet-companion': companion }),
       ...(classes.length > 0 && { 'limpet-classes-bin': encode('WorkerClasses', { classes }).toString('base64') }),
     };
     ({ workerId: this.workerId } = await this.nodes.call('Register', request, tries, headers));
+    this.#companion?.setWorker(this.workerId, this.nodes.address);
   }
 
-  async #listen(connection: Connection, heartbeats: Heartbeats, listener: Listener): Promise<never> {
+  async #listen(connection: Connection, listener: Listener): Promise<never> {
     const stream = connection.start('ListenV2', {
       headers: { ...this.#headers, 'limpet-filters-repeats': 'true' },
       onOpen: () => {
@@ -263,9 +278,9 @@ export class Link {
         (action.actionType === actionTypes.cancel || this.#isNew(action)) && listener.onAction(action),
     });
     stream.sendLast({ workerId: this.workerId });
-    const stopHeartbeats = heartbeats.sendTo(connection, this.workerId, this.#headers);
+    const stopHeartbeats = this.#heartbeats?.sendTo(connection, this.workerId, this.#headers);
     const reason = await stream.ended;
-    stopHeartbeats();
+    stopHeartbeats?.();
     this.isListening = false;
     throw reason;
   }

@@ -70,6 +70,11 @@ export class Nodes {
     this.#addresses = addresses;
   }
 
+  /** The address of the latest connection, or '' before the first one. */
+  get address(): string {
+    return this.#current?.connection.dial.endpoint.address ?? '';
+  }
+
   /** call calls a gRPC method, so that it takes effect once. */
   call<N extends Name>(name: N, request: Request<N>, tries: Tries, headers?: Headers): Promise<Response<N>> {
     const data = encodeRequest(name, request);
