@@ -14,6 +14,7 @@ def pytest_addoption(parser):
 def pytest_configure(config):
     config.addinivalue_line("markers", "slow: a scenario that waits for long, and belongs to the tests of a release")
     config.addinivalue_line("markers", "last_release: a scenario that needs the programs of the last release")
+    config.addinivalue_line("markers", "languages: a scenario only for the workers of the given languages")
 
 
 def pytest_generate_tests(metafunc):
@@ -24,6 +25,14 @@ def pytest_generate_tests(metafunc):
         metafunc.parametrize(("language", "other"), pairs)
     elif "language" in metafunc.fixturenames:
         metafunc.parametrize("language", languages)
+
+
+def pytest_collection_modifyitems(items):
+    def applies(item):
+        marker = item.get_closest_marker("languages")
+        return marker is None or item.callspec.params["language"] in marker.args
+
+    items[:] = filter(applies, items)
 
 
 @pytest.fixture(scope="session")
