@@ -31,8 +31,8 @@ func (b *testCluster) changeLeader() {
 	b.awaitNewLeader()
 }
 
-// handOverTime is how long a new leader ends no lease if it has the clocks of the old one.
-const handOverTime = 1500 * time.Millisecond
+// clockReportTime is how long a new leader ends no lease if it has the clocks of the old one.
+const clockReportTime = 1500 * time.Millisecond
 
 // withShortLeases shortens the leases, so that tests need less time.
 func withShortLeases(c *Config) { c.Lease = LeaseConfig{TTL: 3 * time.Second, Grace: time.Second} }
@@ -48,8 +48,8 @@ func TestLeaseLastsExactlyAsLongAsItsHeartbeatsAcrossLeaders(t *testing.T) {
 		for change := range 4 {
 			if change > 0 {
 				b.changeLeader()
-				if got := b.leader().Settles(); got < handOverTime-callTime || got > handOverTime || b.follower().Settles() != 0 {
-					t.Errorf("change %d: the leader settles for %v, and a follower for %v; want %v and 0", change, got, b.follower().Settles(), handOverTime)
+				if got := b.leader().Settles(); got < clockReportTime-callTime || got > clockReportTime || b.follower().Settles() != 0 {
+					t.Errorf("change %d: the leader settles for %v, and a follower for %v; want %v and 0", change, got, b.follower().Settles(), clockReportTime)
 				}
 			}
 			for range 5 { // longer than the time in which a new leader ends no lease

@@ -51,7 +51,7 @@ type nodeRequests struct {
 	Calls     peerCaller
 	// Probes counts the finished probes.
 	Probes lease.Probes
-	// Heartbeats and LeaseClocks are this node's part of the hand-over to a new leader.
+	// Heartbeats and LeaseClocks are this node's part of the clock report to a new leader.
 	Heartbeats  *lease.Heartbeats
 	LeaseClocks lease.Copy
 }

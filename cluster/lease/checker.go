@@ -2,6 +2,7 @@ package lease
 
 import (
 	"iter"
+	"slices"
 	"sync"
 	"time"
 
@@ -83,7 +84,8 @@ type checker struct {
 	inherited      inheritance
 
 	// The fields below are used only by the goroutine that calls checkLeases.
-	leases map[state.WorkerID]*trackedLease
+	leases    map[state.WorkerID]*trackedLease
+	nodeCount int // number of nodes that are asked for their clocks
 	// suspectProposedAt is when the checker last proposed to record that a node's worker sessions have ended.
 	suspectProposedAt map[state.NodeID]time.Time
 }
@@ -186,7 +188,7 @@ func (c *checker) checkLeases(
 			continue
 		}
 		heardAt := c.lastHeartbeat(w.ID)
-		if hasOutlivedCompanion(w, heardAt, now, gossip) {
+		if c.mayHaveOutlivedCompanion(w, heardAt, now, gossip) {
 			lease.goneReason = nil
 		} else if c.shouldProbe(w, lease, heardAt, now, gossip) {
 			suspects = append(suspects, probeCandidate{w.ID, w.Member, lease})
@@ -199,6 +201,8 @@ func (c *checker) checkLeases(
 		cmds = append(cmds, newLoseLeaseCommand(w, loss, reason))
 	}
 	c.removeDeleted()
+	// Otherwise, repeated probes of unreachable processes could use all slots.
+	slices.SortStableFunc(suspects, func(a, b probeCandidate) int { return a.lease.probedAt.Compare(b.lease.probedAt) })
 	return cmds, suspects
 }
 
@@ -257,13 +261,14 @@ func (c *checker) shouldProbe(w *state.Worker, lease *trackedLease, heardAt, now
 	return isGone
 }
 
-// hasOutlivedCompanion reports whether gossip says that a worker's companion is gone, and the worker has been heard since.
-func hasOutlivedCompanion(w *state.Worker, heardAt, now time.Time, gossip Gossip) bool {
+// mayHaveOutlivedCompanion reports whether gossip says that a worker's companion is gone, and the worker has been heard since.
+// An earlier leader may have been the only one to hear it.
+func (c *checker) mayHaveOutlivedCompanion(w *state.Worker, heardAt, now time.Time, gossip Gossip) bool {
 	if !w.HasCompanion {
 		return false
 	}
 	goneFor, isGone := gossip.GoneFor(w.Member)
-	return isGone && heardAt.After(now.Add(-goneFor))
+	return isGone && laterTime(heardAt, c.began).After(now.Add(-goneFor))
 }
 
 // recordProbe records that a probe has found a process gone. It ignores the result if the lease has changed or a
@@ -303,10 +308,10 @@ func (c *checker) leaseLossCause(lease *trackedLease, heardAt, now time.Time) (l
 	if hasNoStreamForLong && now.Sub(c.began) >= c.cfg.Grace {
 		return cause.NoStream, cause.Because(cause.NoStreamFor, (2 * c.cfg.TTL).String())
 	}
-	if now.Sub(c.began) < c.cfg.TTL && !c.canContinueClock(lease, now) {
+	silent := now.Sub(c.silentSince(lease, heardAt))
+	if now.Sub(c.began) < c.cfg.TTL && !c.canContinueClock(lease, silent, now) {
 		return cause.LeaseNone, reason
 	}
-	silent := now.Sub(c.silentSince(lease, heardAt))
 	switch lease.state {
 	case state.LeaseLive:
 		if silent >= c.cfg.TTL {
@@ -325,7 +330,8 @@ func (c *checker) leaseLossWithoutStream(
 	lease *trackedLease, heardAt time.Time, silent time.Duration, now time.Time,
 ) (loss cause.Lease, reason cause.Reason) {
 	ttl, grace := c.cfg.TTL, c.cfg.Grace
-	brokeUnderThisLeader := lease.stateSince >= c.beganInCluster && lease.streamEndReason().Code == cause.StreamBroke
+	// The first entries of a leader contain the streams that broke while there was none.
+	brokeUnderThisLeader := lease.stateSince >= c.beganInCluster.Add(clockReportTime) && lease.streamEndReason().Code == cause.StreamBroke
 	mayBeDueToElection := now.Sub(c.began) < ttl && !brokeUnderThisLeader
 	switch {
 	case lease.session == "" && silent >= ttl:
@@ -406,9 +412,9 @@ func (c *checker) isSilent(node state.NodeID, now time.Time) bool {
 	return now.Sub(c.lastBatchTime(node)) >= nodeSilenceTimeout
 }
 
-// isMissing reports whether another node has sent nothing to this leader so far, like a previous leader that has died.
-func (c *checker) isMissing(node state.NodeID) bool {
+// isMissing reports whether another node has sent nothing to this new leader, like a previous leader that has died.
+func (c *checker) isMissing(node state.NodeID, now time.Time) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return node != c.ownName && c.lastBatches[node].IsZero()
+	return node != c.ownName && c.lastBatches[node].IsZero() && now.Sub(c.began) < unknownNodeTimeout
 }

@@ -12,10 +12,10 @@ import (
 // frequent elections would keep the lease of a dead worker for ever. So from level 9 on, a new leader continues the clocks.
 //
 //	old leader --its clocks, twice a second--> a Copy on each node --+
-//	                                                                 +--hand-over--> new leader
+//	                                                                 +--clock report--> new leader
 //	workers ----------heartbeats----------> Heartbeats on each node -+
 //
-// This file has the rules, and copy.go the messages. The heartbeats are part of the hand-over because the latest ones are in
+// This file has the rules, and copy.go the messages. The heartbeats are part of the clock report because the latest ones are in
 // no copy yet.
 //
 // # Invariants
@@ -24,20 +24,22 @@ import (
 //   - In doubt, a clock begins with the leadership. This is the case without a recent copy, as after a restart of all nodes
 //     or a long time without a majority, when workers need time to return. It is also the case if the lease has changed
 //     since the copy. If copies differ, the shortest silence counts.
-//   - A continued clock ends no lease before the nodes have had time for their hand-over, and no live lease before the
-//     worker's own node has made it.
+//   - A continued clock ends no lease before the nodes have had time for their clock report, and no live lease before the
+//     worker's own node has reported a copy.
 //   - A node that has died may have been the only one to know a heartbeat. So its workers count as heard at its death.
 //     While the leader is new, this adds at most usualSilence, or a third of a longer TTL. So a worker that has missed no
 //     heartbeat gets a whole TTL, but a frozen worker doesn't get a second lease.
+//   - Heartbeats can also go to another node than the stream. So unless all nodes have reported a copy, every worker gets
+//     up to usualSilence more, in which it can send its next heartbeat.
 
 const (
-	// maxCopyAge limits the real time between the last update of a copy and its hand-over.
+	// maxCopyAge limits the real time between the last update of a copy and its clock report.
 	maxCopyAge = 5 * time.Second
 	// maxCopyLag limits the cluster time between a copy and the start of the next leadership. Heartbeats that the old leader
 	// has received in this time may be lost with it.
 	maxCopyLag = 2 * time.Second
-	// handOverTime is how long a new leader waits for the hand-overs of the nodes.
-	handOverTime = nodeSilenceTimeout
+	// clockReportTime is how long a new leader waits for the clock reports of the nodes.
+	clockReportTime = nodeSilenceTimeout
 	// usualSilence is the age that a healthy worker's latest heartbeat can have in a copy. SDKs send one every four seconds.
 	usualSilence = 5 * time.Second
 )
@@ -51,25 +53,25 @@ type clocks struct {
 	byWorker map[state.WorkerID]clock
 }
 
-// inheritance contains the hand-overs that a leader has received.
+// inheritance contains the clock reports that a leader has received.
 type inheritance struct {
-	nodes  map[state.NodeID]bool // the nodes that have made their hand-over
+	nodes  map[state.NodeID]bool // the nodes that have reported a recent copy, and so have not just restarted
 	clocks map[state.WorkerID]clock
 	// withoutLeader is the time between the end of the previous leadership and the start of this one.
 	withoutLeader time.Duration
 }
 
-// recordHandOver records the recent heartbeats of a node, and adopts its copy of the clocks unless that is too old.
-func (c *checker) recordHandOver(node state.NodeID, answer *limpetv1.LeaseClocksAnswer, now time.Time) {
+// recordClockReport records the recent heartbeats of a node, and adopts its copy of the clocks unless that is too old.
+func (c *checker) recordClockReport(node state.NodeID, answer *limpetv1.LeaseClocksAnswer, now time.Time) {
 	c.recordHeartbeatBatch(node, ReadBatch(answer.GetHeartbeats()), now)
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.inherited.nodes[node] = true
 	age := time.Duration(answer.GetCopyAgeMillis()) * time.Millisecond
 	lag := c.beganInCluster.Sub(state.Instant(answer.GetCopy().GetReadAt()))
 	if answer.GetCopy() == nil || age > maxCopyAge || lag > maxCopyLag {
 		return
 	}
+	c.inherited.nodes[node] = true
 	c.inherited.withoutLeader = max(c.inherited.withoutLeader, age-now.Sub(c.began)-max(0, lag))
 	for _, sent := range answer.GetCopy().GetClocks() {
 		id, next := readClock(sent)
@@ -82,13 +84,18 @@ func (c *checker) recordHandOver(node state.NodeID, answer *limpetv1.LeaseClocks
 	}
 }
 
-// canContinueClock reports whether a new leader knows enough to end a lease because its worker is silent.
-func (c *checker) canContinueClock(lease *trackedLease, now time.Time) bool {
+// canContinueClock reports whether a new leader knows enough to end a lease because its worker has been silent for the
+// given time.
+func (c *checker) canContinueClock(lease *trackedLease, silent time.Duration, now time.Time) bool {
 	if c.timeUntilSilenceCounts(now) > 0 {
 		return false
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	mayLackHeartbeats := len(c.inherited.nodes) < c.nodeCount && now.Sub(c.began) < usualSilence
+	if mayLackHeartbeats && silent < c.cfg.TTL+usualSilence {
+		return false
+	}
 	return lease.state != state.LeaseLive || c.inherited.nodes[lease.node]
 }
 
@@ -98,7 +105,7 @@ func (c *checker) timeUntilSilenceCounts(now time.Time) time.Duration {
 	defer c.mu.Unlock()
 	wait := c.cfg.TTL
 	if len(c.inherited.clocks) > 0 {
-		wait = min(wait, handOverTime)
+		wait = min(wait, clockReportTime)
 	}
 	return max(0, wait-now.Sub(c.began))
 }

@@ -17,13 +17,13 @@ func (b *simulation) copyClocks() *Copy {
 	return c
 }
 
-// handOver gives the leader the copy of a node, and the worker's heartbeats at these times.
-func (b *simulation) handOver(node state.NodeID, c *Copy, heartbeats ...time.Duration) {
+// reportClocks gives the leader the copy of a node, and the worker's heartbeats at these times.
+func (b *simulation) reportClocks(node state.NodeID, c *Copy, heartbeats ...time.Duration) {
 	var h Heartbeats
 	for _, at := range heartbeats {
 		h.Record("w", b.began.Add(at))
 	}
-	b.checker.recordHandOver(node, c.Answer(&limpetv1.LeaseClocksRequest{}, &h, b.now()), b.now())
+	b.checker.recordClockReport(node, c.Answer(&limpetv1.LeaseClocksRequest{}, &h, b.now()), b.now())
 }
 
 // continueAt is like electLeaderAt, but the new leader gets a copy of the clocks from the given node.
@@ -31,13 +31,17 @@ func (b *simulation) continueAt(at, pause time.Duration, from state.NodeID) {
 	b.advanceTo(at)
 	c := b.copyClocks()
 	b.electLeaderAt(at, pause)
-	b.handOver(from, c)
+	b.reportClocks(from, c)
 }
 
 // In each story, the worker has a stream to node-2, and its last regular heartbeat comes at 20 s.
 func TestNewLeadersContinueTheClockOfALease(t *testing.T) {
 	const s = time.Second
 	endStream := func(b *simulation, why cause.Code) { b.setLease(state.LeaseSuspect, new(cause.Because(why))) }
+	continueWithoutANodeAt := func(b *simulation, at time.Duration) {
+		b.continueAt(at, 0, "node-2")
+		b.checker.nodeCount = 2
+	}
 	nodeDiesWithLeaderAt := func(b *simulation, at time.Duration) {
 		b.continueAt(at, 0, "node-3")
 		b.nodeSilent, b.gossip = true, NodeDead
@@ -57,43 +61,43 @@ func TestNewLeadersContinueTheClockOfALease(t *testing.T) {
 		{"a longer outage restarts the clock", func(b *simulation) { b.continueAt(26*s, 6*s, "node-2") }, 32*s + ttl},
 		{"nodes that have restarted have no copy", func(b *simulation) {
 			b.electLeaderAt(26*s, 0)
-			b.handOver("node-2", &Copy{})
+			b.reportClocks("node-2", &Copy{})
 		}, 26*s + ttl},
-		{"the leader waits for the hand-overs", func(b *simulation) { b.continueAt(34*s, 0, "node-2") }, 34*s + handOverTime},
-		{"the worker's node makes no hand-over", func(b *simulation) { b.continueAt(26*s, 0, "node-3") }, 26*s + ttl},
+		{"the leader waits for the clock reports", func(b *simulation) { b.continueAt(34*s, 0, "node-2") }, 34*s + clockReportTime},
+		{"the worker's node makes no clock report", func(b *simulation) { b.continueAt(26*s, 0, "node-3") }, 26*s + ttl},
 		{"a heartbeat that is in no copy", func(b *simulation) {
-			b.continueAt(26*s, 2*s, "node-3")
-			b.handOver("node-2", &Copy{}, 25*s)
+			b.continueAt(26*s, 2*s, "node-2")
+			b.reportClocks("node-3", &Copy{}, 25*s)
 		}, 25*s + 2*s + ttl},
 		{"a heartbeat during the election", func(b *simulation) {
-			b.continueAt(26*s, 2*s, "node-3")
-			b.handOver("node-2", &Copy{}, 27*s)
+			b.continueAt(26*s, 2*s, "node-2")
+			b.reportClocks("node-3", &Copy{}, 27*s)
 		}, 28*s + ttl},
 		{"a copy that has missed updates", func(b *simulation) {
 			old := b.copyClocks()
 			b.electLeaderAt(23*s, 0)
-			b.handOver("node-2", old)
+			b.reportClocks("node-2", old)
 		}, 23*s + ttl},
 		{"an older copy arrives last", func(b *simulation) {
 			old := b.copyClocks()
 			b.advanceTo(21 * s)
 			b.recordHeartbeat(0)
 			b.continueAt(22*s, 0, "node-3")
-			b.handOver("node-2", old)
+			b.reportClocks("node-2", old)
 		}, 21*s + ttl},
 		{"a new stream since the copy", func(b *simulation) {
 			b.advanceTo(30 * s)
 			old := b.copyClocks()
 			b.attach("t")
 			b.electLeaderAt(31*s, 0)
-			b.handOver("node-2", old)
+			b.reportClocks("node-2", old)
 		}, 31*s + ttl},
 		{"the new leader's cluster time is behind the copy", func(b *simulation) {
 			b.advanceTo(26 * s)
 			old := b.copyClocks()
 			b.withoutLeader = 10 * s
 			b.electLeaderAt(26*s, 0)
-			b.handOver("node-2", old)
+			b.reportClocks("node-2", old)
 		}, 35 * s},
 		{"a punctual worker counts as heard at its node's death", func(b *simulation) { nodeDiesWithLeaderAt(b, 24*s) }, 24*s + ttl},
 		{"an overdue worker gets no second lease at its node's death", func(b *simulation) { nodeDiesWithLeaderAt(b, 34*s) }, 40 * s},
@@ -103,10 +107,30 @@ func TestNewLeadersContinueTheClockOfALease(t *testing.T) {
 		}, 40 * s},
 		{"a stream that breaks under the new leader gets the grace time", func(b *simulation) {
 			b.continueAt(21*s, 0, "node-2")
+			b.advanceTo(23 * s)
 			endStream(b, cause.StreamBroke)
-		}, 21*s + grace},
-		{"a stream that its node ends gets the TTL", func(b *simulation) {
+		}, 23*s + grace},
+		{"a stream that broke during the election gets the TTL", func(b *simulation) {
 			b.continueAt(21*s, 0, "node-2")
+			endStream(b, cause.StreamBroke)
+		}, 21*s + ttl},
+		{"the worker's node has restarted", func(b *simulation) {
+			b.continueAt(34*s, 0, "node-3")
+			b.reportClocks("node-2", &Copy{})
+		}, 34*s + ttl},
+		{"another node may have died with a heartbeat", func(b *simulation) { continueWithoutANodeAt(b, 34*s) }, 34*s + usualSilence},
+		{"nodes that keep dying add that time once", func(b *simulation) {
+			continueWithoutANodeAt(b, 34*s)
+			continueWithoutANodeAt(b, 37*s)
+		}, 35*s + usualSilence},
+		{"only the dead leader knew that the worker has outlived its companion", func(b *simulation) {
+			b.joinGossip(Gone)
+			b.worker.HasCompanion, b.processGone, b.processGoneAt = true, true, 5*s
+			nodeDiesWithLeaderAt(b, 21*s)
+		}, 21*s + ttl},
+		{"a stream that its node ends gets the leader's first TTL", func(b *simulation) {
+			b.continueAt(21*s, 0, "node-2")
+			b.advanceTo(23 * s)
 			endStream(b, cause.StreamEndedBy)
 		}, 21*s + ttl},
 		{"a stream that broke under the old leader gets the TTL", func(b *simulation) {

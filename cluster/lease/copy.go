@@ -22,7 +22,7 @@ type Copy struct {
 	updatedAt time.Time
 }
 
-// Answer handles a request of the leader: it updates the copy, or hands it over together with this node's heartbeats.
+// Answer handles a request of the leader: it updates the copy, or reports it together with this node's heartbeats.
 func (c *Copy) Answer(r *limpetv1.LeaseClocksRequest, heartbeats *Heartbeats, now time.Time) *limpetv1.LeaseClocksAnswer {
 	if r.GetStore() != nil {
 		return &limpetv1.LeaseClocksAnswer{Stored: c.update(state.Instant(r.GetBase()), r.GetStore(), now)}
@@ -80,9 +80,9 @@ func readClock(sent *limpetv1.LeaseClock) (state.WorkerID, clock) {
 // remoteCopy is the leader's record of a node's [Copy].
 type remoteCopy struct {
 	// isBusy is true during a request to the node. The goroutine of that request owns the other fields.
-	isBusy        atomic.Bool
-	hasHandedOver bool
-	confirmed     clocks // empty if the content of the copy is unknown
+	isBusy      atomic.Bool
+	hasReported bool
+	confirmed   clocks // empty if the content of the copy is unknown
 }
 
 // updateCopies starts the next request to each node that has answered the previous one, including this node.
@@ -105,16 +105,17 @@ func (w *Watch) updateCopies(ctx context.Context) {
 			})
 		}
 	}
+	w.checker.nodeCount = len(w.copies)
 }
 
-// updateCopy sends the current clocks to a node. If the node has not made its hand-over, it asks for that instead.
+// updateCopy sends the current clocks to a node. If the node has not made its clock report, it asks for that instead.
 func (w *Watch) updateCopy(ctx context.Context, s Server, remote *remoteCopy, current clocks) {
 	ctx, cancel := context.WithTimeout(ctx, maxCopyLag)
 	defer cancel()
-	if !remote.hasHandedOver {
+	if !remote.hasReported {
 		if answer := w.leader.Nodes.AskClocks(ctx, s, &limpetv1.LeaseClocksRequest{}); answer != nil {
-			w.checker.recordHandOver(s.Name, answer, w.leader.Now())
-			remote.hasHandedOver = true
+			w.checker.recordClockReport(s.Name, answer, w.leader.Now())
+			remote.hasReported = true
 		}
 		return
 	}

@@ -33,7 +33,7 @@ func ReadBatch(sent *limpetv1.PeerVouchers) Batch {
 	return b
 }
 
-// keepHeartbeatsFor is how long a node remembers a heartbeat that it has reported, for its hand-over to the next leader.
+// keepHeartbeatsFor is how long a node remembers a heartbeat that it has reported, for its clock report to the next leader.
 const keepHeartbeatsFor = 30 * time.Second
 
 // Heartbeats collects the latest heartbeat that a node has received from each worker. The zero value is empty. The methods

@@ -179,7 +179,8 @@ func (w *Watch) probeSuspects(ctx context.Context, suspects []probeCandidate) {
 
 // Probe asks all nodes about the process of a worker. member is the worker's name in gossip. Probe takes at most 1.5 s.
 func (w *Watch) Probe(ctx context.Context, member string) (finding Finding, reason *cause.Reason) {
-	return probe(ctx, w.leader.Nodes, w.isNodeDead, w.checker.isMissing, member)
+	isMissing := func(node state.NodeID) bool { return w.checker.isMissing(node, w.leader.Now()) }
+	return probe(ctx, w.leader.Nodes, w.isNodeDead, isMissing, member)
 }
 
 // isNodeDead reports whether a node is certainly dead: according to gossip, it is dead or has left, and it has reported

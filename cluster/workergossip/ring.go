@@ -146,7 +146,7 @@ func AnswersAt(list *memberlist.Memberlist, addr string) bool {
 	return false
 }
 
-// GoneFor reports whether a worker's process is dead or has left according to gossip, and since how long.
+// GoneFor reports whether a worker's process is dead or has left according to gossip, and for how long.
 func (r *Ring) GoneFor(name string) (d time.Duration, isGone bool) {
 	if m, ok := r.table.get(name); ok && m.state != processAlive {
 		return time.Since(m.changedAt), true
@@ -179,7 +179,7 @@ func (r *Ring) Probe(ctx context.Context, name string) limpetv1.ProbeAnswer_Verd
 			// has answered, and it ends after memberlist's timeout for TCP.
 			go func() {
 				_, err := r.list.Join([]string{m.addr.String()})
-				answersOverTCP.Store(err == nil)
+				answersOverTCP.Store(err == nil && !r.table.hasSuccessor(m))
 			}()
 		}
 		if r.ping(name) {

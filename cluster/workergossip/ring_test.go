@@ -307,5 +307,11 @@ func TestWorkerIsNotSilentIfOnlyUDPIsBlocked(t *testing.T) {
 		if got := w.node.Probe(t.Context(), w.worker.id.Name()); got != limpetv1.ProbeAnswer_UNKNOWN {
 			t.Errorf("got %s, want UNKNOWN", got)
 		}
+		successor := *w.worker.list.LocalNode()
+		successor.Name = "successor"
+		w.node.table.recordMember(&successor, processAlive, time.Now())
+		if got := w.node.Probe(t.Context(), w.worker.id.Name()); got != limpetv1.ProbeAnswer_SILENT {
+			t.Errorf("with a later process at its address: got %s, want SILENT", got)
+		}
 	})
 }

@@ -47,6 +47,7 @@ type processTable struct {
 type processEntry struct {
 	state     processState
 	addr      net.Addr
+	joinedAt  time.Time
 	changedAt time.Time
 	// hasAnswered reports whether the process has ever answered a ping of this node. Only then does its silence mean
 	// that it is gone.
@@ -69,7 +70,7 @@ func (t *processTable) recordMember(n *memberlist.Node, s processState, now time
 		if len(t.byName) >= 2*gossipnet.MaxMembers {
 			return // this is probably a flood of invented names; the leases of unknown workers depend on heartbeats only
 		}
-		m = &processEntry{}
+		m = &processEntry{joinedAt: now}
 		t.byName[n.Name] = m
 		t.unpinged = append(t.unpinged, n.Name)
 		select {
@@ -103,6 +104,18 @@ func (t *processTable) get(name string) (processEntry, bool) {
 		return processEntry{}, false
 	}
 	return *m, true
+}
+
+// hasSuccessor reports whether a process that has joined later has the address of m.
+func (t *processTable) hasSuccessor(m processEntry) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for _, other := range t.byName {
+		if other.joinedAt.After(m.joinedAt) && other.addr.String() == m.addr.String() {
+			return true
+		}
+	}
+	return false
 }
 
 func (t *processTable) setAnswered(name string) {

@@ -91,8 +91,9 @@ func TestTableFollowsMembers(t *testing.T) {
 		}
 	}
 	at := time.Unix(1000, 0)
+	joined, _ := table.get("worker")
 	table.recordMember(worker, processDead, at)
-	if got, _ := table.get("worker"); !reflect.DeepEqual(got, processEntry{state: processDead, changedAt: at, addr: &net.UDPAddr{IP: worker.Addr, Port: 2}}) {
+	if got, _ := table.get("worker"); !reflect.DeepEqual(got, processEntry{state: processDead, joinedAt: joined.joinedAt, changedAt: at, addr: &net.UDPAddr{IP: worker.Addr, Port: 2}}) {
 		t.Errorf("got %+v, want a dead member with its address", got)
 	}
 }
