@@ -52,7 +52,10 @@ func (p *proxy) forwardAssignments(stream grpc.ServerStream, method string) erro
 		return status.Error(codes.Unavailable, "the program of this stream has exited")
 	}
 	if len(metadata.ValueFromIncomingContext(ctx, limpetv1.HeaderPings)) > 0 {
-		go stopIfSilent(ctx, stop)
+		// With Listen, the node would take the agent's open stream for heartbeats, even after the machine has lost power.
+		method = methodListenV2
+		hasRead := netlimit.ConnOfCall(ctx).WatchReads()
+		go p.sendHeartbeatsForPings(outgoingContext(ctx, limpetv1.HeaderIncarnation, incarnation), r.GetWorkerId(), hasRead)
 	}
 	l := &assignmentStream{proxy: p, stream: stream, method: method, request: first, worker: r.GetWorkerId(), forwarded: nodes.NewRecentKeys[assignment](minRememberedAssignments)}
 	var b backoff
@@ -91,22 +94,22 @@ func (p *proxy) forwardAssignments(stream grpc.ServerStream, method string) erro
 	}
 }
 
-// stopIfSilent ends the stream of a program that has stopped sending pings, for example because it is frozen. The node only
-// sees the agent's connection, and would keep the lease for ever.
-func stopIfSilent(ctx context.Context, stop context.CancelFunc) {
-	const interval, maxSilentIntervals = time.Second, 10
-	hasRead := netlimit.ConnOfCall(ctx).WatchReads()
-	for silent := 0; silent < maxSilentIntervals; silent++ {
+// sendHeartbeatsForPings sends a heartbeat for a worker whenever hasRead reports new data from its program, until ctx ends.
+// Python's gRPC library sends pings even while the interpreter is blocked, but they don't reach the node.
+func (p *proxy) sendHeartbeatsForPings(ctx context.Context, worker string, hasRead func() bool) {
+	request, _ := proto.Marshal(&compat.HeartbeatRequest{WorkerId: worker}) // the ID was decoded before, so it is valid
+	for {
 		select {
 		case <-ctx.Done():
 			return
-		case <-time.After(interval):
+		case <-time.After(time.Second):
 		}
 		if hasRead() {
-			silent = 0
+			try, cancel := context.WithTimeout(context.WithoutCancel(ctx), heartbeatTimeout)                                      // a cancelled call would count as a failure of the node
+			_ = p.invoke(try, &call{method: methodHeartbeat, request: rawMessage{data: request}, attemptTimeout: attemptTimeout}) // the stream gets the same error
+			cancel()
 		}
 	}
-	stop()
 }
 
 // replaceStream stops the worker's previous assignment stream. It stores the function stop, which stops the new one.

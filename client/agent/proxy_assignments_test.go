@@ -4,12 +4,16 @@ import (
 	"context"
 	"slices"
 	"testing"
+	"time"
 
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/limpet-dev/limpet/api/compat"
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/client/internal/nodetest"
 	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 )
 
@@ -153,6 +157,40 @@ func TestWorkerIsActiveAfterNewStream(t *testing.T) {
 		}
 		if _, workers := b.proxy.activeWorkers(); len(workers) != 1 {
 			t.Errorf("the workers are %v, want one worker", workers)
+		}
+	})
+}
+
+func TestPingsOfAProgramBecomeHeartbeats(t *testing.T) {
+	testkit.Within(t, 5*time.Second, func(t *testing.T) {
+		var heartbeats []time.Duration
+		began := time.Now()
+		set := nodetest.AnsweringNodes(t, func(string, any, any) error {
+			heartbeats = append(heartbeats, time.Since(began))
+			return nil
+		}, "a:1")
+		defer set.Close()
+		ctx, cancel := context.WithTimeout(t.Context(), 4500*time.Millisecond)
+		defer cancel()
+		hasRead := func() bool { return time.Since(began) == 2*time.Second }
+		(&proxy{nodes: set}).sendHeartbeatsForPings(ctx, "w", hasRead)
+		if !slices.Equal(heartbeats, []time.Duration{2 * time.Second}) {
+			t.Errorf("got heartbeats at %v, want one at 2s", heartbeats)
+		}
+	})
+}
+
+func TestStreamWithPingsCausesHeartbeatsOfItsProcess(t *testing.T) {
+	testkit.Within(t, time.Second, func(t *testing.T) {
+		b := newTestBed(t)
+		b.registerWorker(t)
+		ctx := metadata.AppendToOutgoingContext(t.Context(), limpetv1.HeaderPings, "true")
+		if _, err := b.program.Listen(ctx, &compat.WorkerListenRequest{WorkerId: "w"}); err != nil {
+			t.Fatal(err)
+		}
+		got := b.nodes[0].Next(t, "Heartbeat")
+		if !slices.Equal(got.Header.Get(limpetv1.HeaderIncarnation), []string{"incarnation-1"}) {
+			t.Errorf("got a heartbeat with %v, want the program's incarnation", got.Header)
 		}
 	})
 }

@@ -65,7 +65,7 @@ func (d *dispatcherService) listen(r *compat.WorkerListenRequest, stream grpc.Se
 	var aliveInterval time.Duration
 	if vouches {
 		isAlive = func() bool { return true }
-		// An agent passes the header on, but not the pings.
+		// An agent of release 0.2.0 or earlier passes the header on, but not the pings.
 		if request.Header(ctx, limpetv1.HeaderPings) != "" && request.Header(ctx, limpetv1.HeaderUserAgent) == "" {
 			isAlive, aliveInterval = netlimit.ConnOfCall(ctx).WatchReads(), pingCheckInterval
 		}
