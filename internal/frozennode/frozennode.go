@@ -161,7 +161,7 @@ func (w *Watch) checkNode(cc *grpc.ClientConn, seen int64) {
 	defer cancel()
 	isSilent := func() bool { return w.reads.Load() == seen }
 	// The last check for silence is for a client that was frozen itself, and has not read the answer yet.
-	if checkHealth(ctx, cc) != codes.DeadlineExceeded || !isSilent() || !w.leave() || !isSilent() {
+	if checkHealth(ctx, cc) != codes.DeadlineExceeded || !isSilent() || !w.findOtherNode(cc) || !isSilent() {
 		return
 	}
 	w.mu.Lock()
@@ -173,8 +173,23 @@ func (w *Watch) checkNode(cc *grpc.ClientConn, seen int64) {
 	}
 }
 
-func checkHealth(ctx context.Context, conn grpc.ClientConnInterface) codes.Code {
-	_, err := healthv1.NewHealthClient(conn).Check(ctx, &healthv1.HealthCheckRequest{})
+// findOtherNode calls leave, and repeats that while cc is connecting. Its address may be behind a firewall, so that the only
+// way to the cluster is a proxy that is restarting.
+func (w *Watch) findOtherNode(cc *grpc.ClientConn) bool {
+	for {
+		began := time.Now()
+		if w.leave() {
+			return true
+		}
+		hasWaited := time.Since(began) >= checkTimeout // otherwise, there is no node to wait for
+		if !hasWaited || !w.isInUse() || cc.GetState() != connectivity.Connecting {
+			return false
+		}
+	}
+}
+
+func checkHealth(ctx context.Context, conn grpc.ClientConnInterface, opts ...grpc.CallOption) codes.Code {
+	_, err := healthv1.NewHealthClient(conn).Check(ctx, &healthv1.HealthCheckRequest{}, opts...)
 	return status.Code(err)
 }
 
@@ -186,7 +201,7 @@ func FirstAnswering[C grpc.ClientConnInterface](nodes []C) (int, bool) {
 	answers := make(chan int, len(nodes))
 	for i, conn := range nodes {
 		go func() {
-			if code := checkHealth(ctx, conn); code == codes.Unavailable || code == codes.DeadlineExceeded || code == codes.Canceled {
+			if code := checkHealth(ctx, conn, grpc.WaitForReady(true)); code == codes.Unavailable || code == codes.DeadlineExceeded || code == codes.Canceled {
 				i = -1
 			}
 			answers <- i

@@ -14,6 +14,7 @@ import (
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/connectivity"
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/status"
 
@@ -128,12 +129,13 @@ func (s *Set) connTo(addr string) (*Conn, error) {
 }
 
 // leave looks for a node that answers, because the node at addr doesn't. It reports whether there is one, and makes it
-// the current node if addr was.
+// the current node unless another connected node already is.
 func (s *Set) leave(addr string) bool {
 	var others []*Conn
 	s.mu.Lock()
 	for _, other := range s.addrs {
 		if c, err := s.connTo(other); err == nil && other != addr {
+			c.ResetConnectBackoff()
 			others = append(others, c)
 		}
 	}
@@ -144,7 +146,10 @@ func (s *Set) leave(addr string) bool {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if at := slices.Index(s.addrs, others[i].Addr); at >= 0 && s.addrs[s.current] == addr {
+	// A call that has timed out meanwhile may have chosen the next node blindly.
+	current := s.conns[s.addrs[s.current]]
+	hasWorkingNode := current != nil && current.Addr != addr && current.GetState() == connectivity.Ready
+	if at := slices.Index(s.addrs, others[i].Addr); at >= 0 && !hasWorkingNode {
 		s.current = at
 	}
 	return true

@@ -154,3 +154,34 @@ func TestAbandonEndsRunningTriesIfThereIsAnotherNode(t *testing.T) {
 		})
 	}
 }
+
+// A firewall drops all packets to the addresses that the cluster has named.
+func TestRestartedProxyIsFoundWhileOtherAddressesGiveNoAnswer(t *testing.T) {
+	for _, outage := range []time.Duration{time.Second, 2 * time.Second, 3 * time.Second} {
+		synctest.Test(t, func(t *testing.T) {
+			listener, server, began := bufconn.Listen(1<<10), grpc.NewServer(), time.Now()
+			go func() { _ = server.Serve(listener) }()
+			defer server.Stop()
+			s, err := New([]string{"proxy:1"}, insecure.NewCredentials(), grpc.WithContextDialer(func(ctx context.Context, addr string) (net.Conn, error) {
+				if addr != "proxy:1" {
+					<-ctx.Done()
+				} else if time.Since(began) >= outage {
+					return listener.DialContext(ctx)
+				}
+				return nil, net.ErrClosed
+			}))
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer s.Close()
+			s.SetAddrs([]string{"a:1", "b:1", "c:1"})
+			time.AfterFunc(outage/2, func() { s.MarkFailed(get(t, s)) }) // as after the timeout of another call
+			for conn := get(t, s); status.Code(conn.Invoke(t.Context(), "/Any/Call", &emptypb.Empty{}, &emptypb.Empty{})) == codes.Unavailable; conn = get(t, s) {
+				s.MarkFailed(conn)
+			}
+			if took := time.Since(began); took > outage+time.Second {
+				t.Errorf("after an outage of %v, the proxy answered after %v", outage, took)
+			}
+		})
+	}
+}

@@ -2,13 +2,14 @@ import assert from 'node:assert/strict';
 import { execFileSync } from 'node:child_process';
 import { once } from 'node:events';
 import { createServer } from 'node:http2';
-import type { AddressInfo } from 'node:net';
+import { type AddressInfo, createServer as createTcpServer } from 'node:net';
 import { test } from 'node:test';
 import { fileURLToPath } from 'node:url';
 import { AssignedAction, StepActionEvent } from '@hatchet-dev/typescript-sdk/protoc/dispatcher/index.js';
 import { Stored } from 'limpet';
 import { define } from '../dist/definition.js';
 import { readVariables } from '../dist/settings.js';
+import { Addresses } from '../dist/wire/addresses.js';
 import { Connection } from '../dist/wire/connection.js';
 import type { CreateWorkflowVersionRequest } from '../dist/wire/generated.js';
 import { Link } from '../dist/wire/link.js';
@@ -116,4 +117,20 @@ test('the options of a method are registered', () => {
     [0, '60s', undefined, undefined, undefined, 0],
     [0, '60s', undefined, undefined, undefined, undefined],
   ]);
+});
+
+test('a restarted proxy is found while another address gives no answer', async (t) => {
+  const [node, mute] = [createServer(), createTcpServer((socket) => socket.on('error', () => {}).resume())];
+  let accepted = 0;
+  const proxy = createTcpServer((socket) => (++accepted === 1 ? socket.destroy() : node.emit('connection', socket)));
+  const addresses: string[] = [];
+  for (const server of [proxy, mute]) {
+    await once(server.listen(0, '127.0.0.1'), 'listening');
+    t.after(() => void server.close());
+    addresses.push(`127.0.0.1:${(server.address() as AddressInfo).port}`);
+  }
+  const settings = readVariables({ LIMPET_TOKEN: 'e30.e30.', LIMPET_ADDR: addresses.join() });
+  const connection = await new Addresses(settings).connect();
+  connection.close('the test is over');
+  assert.deepEqual([connection.dial.endpoint.address, accepted], [addresses[0], 2]);
 });

@@ -19,6 +19,8 @@ from limpet._wire.thread import in_thread
 # The next address is tried after this time, while the earlier tries go on.
 _STAGGER_SECONDS = 0.2
 _CONNECT_SECONDS = 5
+# While other tries wait for an answer, a failed address is tried again after this time. It may be a restarting proxy.
+_REPEAT_SECONDS = 0.5
 # A node that has failed is tried last for this time.
 _AVOID_SECONDS = 30
 
@@ -54,21 +56,36 @@ class Addresses:
         endpoints = await self._resolve([*self._given, *self._learned], errors)
         endpoints.sort(key=lambda endpoint: self._failed_at.get(endpoint, 0))
         tries: set[asyncio.Task[Connection | None]] = set()
+        repeats: set[asyncio.Task[Connection | None]] = set()  # they don't prolong the search
         has_asked_url = False
+
+        async def repeat(endpoint: Endpoint) -> Connection | None:
+            while True:
+                await asyncio.sleep(_REPEAT_SECONDS)
+                if connection := await self._open(endpoint, tls, errors):
+                    return connection
+
+        async def try_first(endpoint: Endpoint) -> Connection | None:
+            if not (connection := await self._open(endpoint, tls, errors)):
+                repeats.add(asyncio.create_task(repeat(endpoint)))
+            return connection
+
         try:
             while endpoints or tries or not has_asked_url:
                 if endpoints:
-                    tries.add(asyncio.create_task(self._open(endpoints.pop(0), tls, errors)))
+                    tries.add(asyncio.create_task(try_first(endpoints.pop(0))))
                 elif not has_asked_url:
                     has_asked_url = True
                     tries.add(asyncio.create_task(self._ask_url(endpoints, errors)))
-                done, _ = await asyncio.wait(tries, timeout=_STAGGER_SECONDS, return_when=asyncio.FIRST_COMPLETED)
+                pending = tries | repeats
+                done, _ = await asyncio.wait(pending, timeout=_STAGGER_SECONDS, return_when=asyncio.FIRST_COMPLETED)
                 for finished in done:
-                    tries.remove(finished)
+                    tries.discard(finished)
+                    repeats.discard(finished)
                     if connection := finished.result():
                         return connection
         finally:
-            for unused in tries:
+            for unused in tries | repeats:
                 if not unused.cancel() and (spare := unused.result()):
                     spare.close("another node was faster")
         raise RpcError(Code.UNAVAILABLE, "; ".join(f"{address}: {error}" for address, error in errors.items()))

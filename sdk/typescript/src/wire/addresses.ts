@@ -7,6 +7,8 @@ import { pause } from './waiting.js';
 /** The next address is tried after this time, while the earlier tries go on. */
 const staggerMs = 200;
 const connectMs = 5000;
+/** While other tries wait for an answer, a failed address is tried again after this time. It may be a restarting proxy. */
+const repeatMs = 500;
 /** A node that has failed is tried last for this time. */
 const avoidMs = 30_000;
 
@@ -62,11 +64,19 @@ export class Addresses {
       const tracked: Promise<unknown> = work.then(() => tries.delete(tracked));
       tries.add(tracked);
     };
+    const search = { opened, found, errors };
+    // Repeats aren't among the tries, so they don't prolong the search.
+    const repeat = async (dial: Dial) => {
+      for (await pause(repeatMs); found.length === 0 && tries.size > 0; await pause(repeatMs)) {
+        await this.#open(dial, search);
+      }
+    };
     let hasAskedUrl = false;
     while (found.length === 0 && (endpoints.length > 0 || tries.size > 0 || !hasAskedUrl)) {
       const endpoint = endpoints.shift();
       if (endpoint) {
-        add(this.#open({ endpoint, token: this.settings.token, tls }, { opened, found, errors }));
+        const dial = { endpoint, token: this.settings.token, tls };
+        add(this.#open(dial, search).then(() => void repeat(dial)));
       } else if (!hasAskedUrl) {
         hasAskedUrl = true;
         add(this.#askUrl(errors).then((more) => endpoints.push(...more)));
