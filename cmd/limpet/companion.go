@@ -14,6 +14,9 @@ import (
 func newCompanion(io stdio) *cobra.Command {
 	return &cobra.Command{
 		Use: "companion", Hidden: true, Args: cobra.NoArgs, Short: "Report the end of a Python or TypeScript worker",
+		Long: `Report the end of a Python or TypeScript worker, and take part in gossip for it.
+
+The libraries start this command beside each worker, unless LIMPET_COMPANION is false. Don't run it yourself.`,
 		// All settings come from the library, so the user's settings for the command line are not checked.
 		PersistentPreRun: func(*cobra.Command, []string) {},
 		RunE: func(cmd *cobra.Command, _ []string) error {

@@ -106,7 +106,7 @@ func newListWorkflows(c *client) *cobra.Command {
 // although its workflows have the default setting, wait.
 func onLostCell(w *limpetv1.WorkflowInfo) string {
 	switch {
-	case w.GetClassName() == "" || w.GetOnLost() != definition.OnLostWait.String():
+	case w.GetClassName() == "" || w.GetOnLostIsSet() || w.GetOnLost() != definition.OnLostWait.String():
 		return w.GetOnLost()
 	case freesKeysOfClass(w):
 		return "-"

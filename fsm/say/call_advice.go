@@ -22,9 +22,9 @@ const (
 	addWorkerClears = "you add a worker or raise max_keys, or one of their keys "
 	noWorkerClears  = "a worker of the class starts"
 
-	agentReturnsClears = "its agent (`limpet agent --identity {6}`) is started again, or you use `limpet key release`. " +
+	agentReturnsClears = "its agent starts again with the same --data-dir, or you use `limpet key release CLASS/KEY`. " +
 		"A key waits if its class isn't stored and the agent runs without --state memory, or if on_lost was set to wait"
-	identityReturnsClears = "a worker with the identity {6q} starts, or you use `limpet key release`. " +
+	identityReturnsClears = "a worker with the identity {6q} starts, or you use `limpet key release CLASS/KEY`. " +
 		"A key waits for a worker with an identity if its class isn't stored, or if on_lost was set to wait"
 )
 

@@ -127,7 +127,7 @@ def elections(bed, languages, times):
                 call(bed, key)
             for _ in range(times):
                 spares = start_all()
-                waits = {case: threads.submit(hit_later, keys[case], faults[case[1]][0], holders[case]) for case in cases}
+                waits = {c: threads.submit(hit_later, keys[c], faults[c[1]][0], holders[c]) for c in cases}
                 while not all(wait.done() for wait in waits.values()):
                     next_change = time.monotonic() + LEADERSHIP_SECONDS
                     change_leader()

@@ -159,6 +159,7 @@ func (s *Service) DeleteWorkflow(ctx context.Context, r *limpetv1.DeleteWorkflow
 
 func workflowInfo(v state.View, w *state.Workflow) *limpetv1.WorkflowInfo {
 	out := &limpetv1.WorkflowInfo{Id: string(w.ID), Name: w.Name, Versions: w.Versions, OnLost: w.Policy().String(), Cleanup: w.Cleanup}
+	out.OnLostIsSet = w.OnLost != definition.OnLostUnset
 	if out.Cancelled = cancelledAsEmptyText; w.Cancelled == limpetv1.Cancelled_CANCELLED_ERROR {
 		out.Cancelled = cancelledAsError
 	}

@@ -1720,7 +1720,9 @@ type WorkflowInfo struct {
 	// How the runs of the workflow get their sticky key; unset if neither its code nor an operator has a setting.
 	StickyKey *WorkflowKey `protobuf:"bytes,14,opt,name=sticky_key,json=stickyKey,proto3" json:"sticky_key,omitempty"`
 	// Name of the class, if the workflow is one of its methods or frees its keys.
-	ClassName     string `protobuf:"bytes,15,opt,name=class_name,json=className,proto3" json:"class_name,omitempty"`
+	ClassName string `protobuf:"bytes,15,opt,name=class_name,json=className,proto3" json:"class_name,omitempty"`
+	// True if an operator has set on_lost. Only then does a stored key wait for a lost worker.
+	OnLostIsSet   bool `protobuf:"varint,16,opt,name=on_lost_is_set,json=onLostIsSet,proto3" json:"on_lost_is_set,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1858,6 +1860,13 @@ func (x *WorkflowInfo) GetClassName() string {
 		return x.ClassName
 	}
 	return ""
+}
+
+func (x *WorkflowInfo) GetOnLostIsSet() bool {
+	if x != nil {
+		return x.OnLostIsSet
+	}
+	return false
 }
 
 // WorkflowKey contains the settings for sticky keys that apply to new runs of a workflow.
@@ -11412,7 +11421,7 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\x14ListWorkflowsRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\"N\n" +
 	"\x15ListWorkflowsResponse\x125\n" +
-	"\tworkflows\x18\x01 \x03(\v2\x17.limpet.v1.WorkflowInfoR\tworkflows\"\xf2\x03\n" +
+	"\tworkflows\x18\x01 \x03(\v2\x17.limpet.v1.WorkflowInfoR\tworkflows\"\x97\x04\n" +
 	"\fWorkflowInfo\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x16\n" +
@@ -11433,7 +11442,8 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\n" +
 	"sticky_key\x18\x0e \x01(\v2\x16.limpet.v1.WorkflowKeyR\tstickyKey\x12\x1d\n" +
 	"\n" +
-	"class_name\x18\x0f \x01(\tR\tclassName\"\x8d\x01\n" +
+	"class_name\x18\x0f \x01(\tR\tclassName\x12#\n" +
+	"\x0eon_lost_is_set\x18\x10 \x01(\bR\vonLostIsSet\"\x8d\x01\n" +
 	"\vWorkflowKey\x12\x1e\n" +
 	"\n" +
 	"expression\x18\x01 \x01(\tR\n" +

@@ -337,6 +337,8 @@ export interface WorkflowInfo {
     | undefined;
   /** Name of the class, if the workflow is one of its methods or frees its keys. */
   className: string;
+  /** True if an operator has set on_lost. Only then does a stored key wait for a lost worker. */
+  onLostIsSet: boolean;
 }
 
 /** WorkflowKey contains the settings for sticky keys that apply to new runs of a workflow. */
