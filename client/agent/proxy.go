@@ -63,9 +63,11 @@ type proxy struct {
 
 	mu              sync.Mutex
 	programHasEnded bool // the program has ended, so no more streams may be opened
-	incarnation     string
-	generation      string
-	workers         map[string]*localWorker
+	// heardAt is the time of the latest heartbeat since the start of the program. It is zero for SDKs that send none.
+	heardAt     time.Time
+	incarnation string
+	generation  string
+	workers     map[string]*localWorker
 	// usedNumbers contains the numbers of the program's current workers: by the name of the worker, then by its number.
 	// The values are the labels, actions and slots with which the worker has registered.
 	usedNumbers map[string]map[int][]string
@@ -118,6 +120,7 @@ func (p *proxy) server() *grpc.Server {
 func (p *proxy) recordStart(incarnation, generation string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+	p.heardAt = time.Time{}
 	p.programHasEnded, p.incarnation, p.generation = false, incarnation, generation
 	p.workers, p.usedNumbers = map[string]*localWorker{}, map[string]map[int][]string{}
 }

@@ -88,8 +88,37 @@ func (p *proxy) forwardAssignments(stream grpc.ServerStream, method string) erro
 		l.accepted = false
 		p.log.Log(ctx, level, "assignment stream failed, connecting to another node", "worker", l.worker, "node", conn.Addr, "error", status.Convert(err).Message())
 		p.nodes.MarkFailed(conn)
-		if !b.wait(ctx) {
+		if !b.wait(ctx) || !p.waitWhileFrozen(ctx) {
 			return status.Error(codes.Unavailable, "the stream has ended")
+		}
+	}
+}
+
+// frozenAfter is the time without a heartbeat after which the agent takes its program for frozen. With the grace time of a
+// broken stream, it adds up to a lease.
+const frozenAfter = 10 * time.Second
+
+func (p *proxy) recordHeartbeat() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.heardAt = time.Now()
+}
+
+// waitWhileFrozen waits until a program that has stopped sending heartbeats sends one again. A new stream would renew its
+// lease, and bring it tasks that it can't start. It returns false if ctx ends first.
+func (p *proxy) waitWhileFrozen(ctx context.Context) bool {
+	const pollInterval = 100 * time.Millisecond
+	for {
+		p.mu.Lock()
+		heardAt := p.heardAt
+		p.mu.Unlock()
+		if heardAt.IsZero() || time.Since(heardAt) < frozenAfter {
+			return true
+		}
+		select {
+		case <-ctx.Done():
+			return false
+		case <-time.After(pollInterval):
 		}
 	}
 }
@@ -105,6 +134,7 @@ func (p *proxy) sendHeartbeatsForPings(ctx context.Context, worker string, hasRe
 		case <-time.After(time.Second):
 		}
 		if hasRead() {
+			p.recordHeartbeat()
 			try, cancel := context.WithTimeout(context.WithoutCancel(ctx), heartbeatTimeout)                                      // a cancelled call would count as a failure of the node
 			_ = p.invoke(try, &call{method: methodHeartbeat, request: rawMessage{data: request}, attemptTimeout: attemptTimeout}) // the stream gets the same error
 			cancel()

@@ -194,3 +194,29 @@ func TestStreamWithPingsCausesHeartbeatsOfItsProcess(t *testing.T) {
 		}
 	})
 }
+
+func TestFrozenProgramGetsNoNewStreamUntilItsNextHeartbeat(t *testing.T) {
+	testkit.Within(t, frozenAfter+time.Minute+100*time.Millisecond, func(t *testing.T) {
+		b := newTestBed(t)
+		b.registerWorker(t)
+		sendHeartbeat := func() {
+			if _, err := b.program.Heartbeat(t.Context(), &compat.HeartbeatRequest{WorkerId: "w"}); err != nil {
+				t.Fatal(err)
+			}
+		}
+		if _, err := b.program.ListenV2(t.Context(), &compat.WorkerListenRequest{WorkerId: "w"}); err != nil {
+			t.Fatal(err)
+		}
+		first := b.nodes[0].Stream(t)
+		sendHeartbeat()
+		time.Sleep(frozenAfter)
+		first.End(nodetest.UnavailableError())
+		select {
+		case <-b.nodes[1].Streams:
+			t.Fatal("the agent has opened a stream for the frozen program")
+		case <-time.After(time.Minute):
+		}
+		sendHeartbeat()
+		b.nodes[1].Stream(t)
+	})
+}

@@ -68,6 +68,7 @@ func (p *proxy) forwardUnary(stream grpc.ServerStream, method string) error {
 		extra = append(extra, limpetv1.HeaderMember, p.gossipName())
 		c.attemptTimeout = registerTimeout
 	case methodHeartbeat:
+		p.recordHeartbeat()
 		limit = heartbeatTimeout
 	}
 	ctx, cancel := context.WithTimeout(outgoingContext(stream.Context(), extra...), limit)
