@@ -36,7 +36,7 @@ func reportExit(ctx context.Context, set *nodes.Set, token string, report *limpe
 		calls.Go(func() {
 			var backoff nodes.Backoff
 			for {
-				conn.ResetConnectBackoff()
+				conn.ReconnectNow()
 				_, err := limpetv1.NewMemberClient(conn).ReportExit(ctx, report)
 				if err == nil {
 					cancel()

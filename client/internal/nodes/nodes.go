@@ -68,6 +68,14 @@ func (c *Conn) Try(ctx context.Context, limit time.Duration, do func(context.Con
 	return err
 }
 
+// ReconnectNow ends the pause after a failed attempt to connect. It leaves other connections alone, because
+// ResetConnectBackoff isn't safe during the first use of a connection.
+func (c *Conn) ReconnectNow() {
+	if c.GetState() == connectivity.TransientFailure {
+		c.ResetConnectBackoff()
+	}
+}
+
 // ErrClosed is returned by Get after Close.
 var ErrClosed = errors.New("the client is closed")
 
@@ -135,7 +143,7 @@ func (s *Set) leave(addr string) bool {
 	s.mu.Lock()
 	for _, other := range s.addrs {
 		if c, err := s.connTo(other); err == nil && other != addr {
-			c.ResetConnectBackoff()
+			c.ReconnectNow()
 			others = append(others, c)
 		}
 	}
