@@ -49,14 +49,15 @@ const proposeRetryPause = 2 * time.Second
 //   - A new leader continues to count the silence of workers; see clocks.go. If it can't, only the first and the last row
 //     of the table apply in its first TTL, because it has no earlier heartbeats. A leadership also starts again after a pause
 //     of the proposals, such as for raising the level.
-//   - In the first TTL, Grace applies only to streams that break under this leader. Nodes end streams themselves when they
-//     stop or have no leader, and those workers need time to return.
+//   - In the first TTL, Grace applies only to streams that break after clockReportTime. Nodes end streams themselves when
+//     they stop or have no leader, and those workers need time to return.
 //   - The last row needs no heartbeats, so it ends the lease of a dead worker even if no leader lasts for a TTL. The
 //     time under earlier leaders is cluster time, which stands still while a worker has no leader to connect to. Each
 //     leader still waits for Grace, so that workers can return after an outage.
 //   - Gossip can be wrong, so it never ends a lease on its own. A probe ends a lease only if the process has said
 //     goodbye, or if no living node can reach it; see [probe]. A companion can die or become unreachable alone, so its
-//     silence doesn't count if its worker has sent a heartbeat since gossip reported that.
+//     silence doesn't count if its worker has sent a heartbeat since gossip reported that, or if the report is older
+//     than the leadership.
 //   - The result of a probe applies to the lease as it was when the probe started. A change of the lease or a later
 //     heartbeat outweighs it.
 //   - If a command has no effect, a later check proposes it again. So a lost command causes a delay of two seconds.
@@ -105,6 +106,8 @@ type trackedLease struct {
 	lossProposedAt time.Time     // when the loss of the lease was last proposed
 	probedAt       time.Time     // when the worker's process was last probed
 	goneReason     *cause.Reason // why the worker's process is gone, if a probe has found that; nil otherwise
+	// liveSince is when the checker first saw the stream that has now ended. It is zero if it has seen none.
+	liveSince time.Time
 	// whileLive is the lease before its stream ended, if that happened in the first TTL of the leadership.
 	whileLive *trackedLease
 	// seenInCurrentCheck is true if the running check has found the worker. Workers that it doesn't find were deleted.
@@ -216,8 +219,11 @@ func (c *checker) trackLease(w *state.Worker, now time.Time) *trackedLease {
 			node: w.Lease.Node, cause: w.Lease.Cause, reason: w.Lease.Because(), seenAt: now,
 		}
 		wasLive := earlier != nil && earlier.state == state.LeaseLive && earlier.session == lease.session
-		if wasLive && lease.state == state.LeaseSuspect && now.Sub(c.began) < c.cfg.TTL {
-			lease.whileLive = earlier
+		if wasLive && lease.state == state.LeaseSuspect {
+			lease.liveSince = earlier.seenAt
+			if now.Sub(c.began) < c.cfg.TTL {
+				lease.whileLive = earlier
+			}
 		}
 		c.leases[w.ID] = lease
 	}

@@ -186,6 +186,13 @@ func TestLeasesEndAtTheirDeadlines(t *testing.T) {
 			b.advanceTo(40 * time.Second)
 			b.nodeSilent, b.gossip = true, NodeDead
 		}, 40*time.Second + ttl, cause.Silent, silentEverywhere.From(nodeDead)},
+		{"new stream gets a full TTL, even if its node dies before its next batch", func(b *simulation) {
+			b.sendHeartbeatsUntil(20 * time.Second)
+			b.nodeSilent = true
+			b.advanceTo(30 * time.Second)
+			b.attach("t")
+			b.gossip = NodeDead
+		}, 30*time.Second + ttl, cause.Silent, silentEverywhere.From(nodeDead)},
 		{"TTL starts with the last heartbeat", func(b *simulation) {
 			b.sendHeartbeatsUntil(21 * time.Second)
 		}, 20*time.Second + ttl, cause.Silent, silent},

@@ -123,7 +123,7 @@ func (c *checker) silentSince(lease *trackedLease, heardAt time.Time) time.Time 
 		since = c.began.Add(inherited.silentSince.Sub(c.beganInCluster))
 	case lease.cause == cause.NodeGone:
 		// The node's death was noticed late. The worker has had no node since the node sent its last report.
-		since = earlierTime(since, c.lastBatchTime(lease.node))
+		since = earlierTime(since, laterTime(c.lastBatchTime(lease.node), lease.liveSince))
 	}
 	if hasClock && lease.whileLive != nil {
 		since = earlierTime(since, c.silentSince(lease.whileLive, heardAt).Add(max(usualSilence, c.cfg.TTL/3)))

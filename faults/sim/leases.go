@@ -74,7 +74,7 @@ func (w *world) checkSilentWorkers(v state.View, now time.Duration) {
 	for name, p := range running {
 		t.nodeSeenAt[name] = now
 		if p.node.Leading() {
-			t.ledAt = now
+			t.ledAt, t.listeningSince = now, max(t.listeningSince, t.outageAt+1) // its term may have begun during the outage
 		}
 	}
 	if len(running) == 0 || now-t.ledAt > longOutage {
