@@ -127,7 +127,9 @@ func requireAllFieldsSet(t *testing.T, samples ...any) {
 func TestWorkerSurvivesRestore(t *testing.T) {
 	p := &scenarioPlayer{testCluster: newTestCluster(t)}
 	p.advance(1e9)
-	p.registerWorker(registration(p))
+	first := registration(p)
+	first.Companion = true
+	p.registerWorker(first)
 	p.playLines("workflow w HARD a", "attach one")
 	p.apply(&limpetv1.Command{Kind: &limpetv1.Command_PutWorkflow{PutWorkflow: putDefinition(p.testCluster, &limpetv1.WorkflowDefinition{
 		Name: "cpu", Tasks: []*limpetv1.TaskDefinition{{Name: "a", Action: "w:a", Slots: []*limpetv1.SlotRequest{{Type: "cpu", Units: 1}}}},

@@ -67,15 +67,20 @@ def files_of(pid):
     return files
 
 
-def gossip_address(pid):
+def find_gossip_address(pid):
+    """The table can miss a row while other sockets close. A connected socket only looks up a route."""
     files, rows = files_of(pid).values(), map(str.split, read_proc("net/udp").splitlines())
-    return next((row[1] for row in rows if f"socket:[{row[9]}]" in files), None)
+    return next((row[1] for row in rows if f"socket:[{row[9]}]" in files and row[2].endswith(":0000")), None)
+
+
+def gossip_address(pid):
+    return wait_until(lambda: find_gossip_address(pid), "the companion listened")
 
 
 def companion_of(worker, *, after=None):
     """Waits for a companion that listens for gossip, other than `after`, and returns its process ID."""
     return wait_until(
-        lambda: next((pid for pid in children_of(worker) if pid != after and gossip_address(pid)), None),
+        lambda: next((pid for pid in children_of(worker) if pid != after and find_gossip_address(pid)), None),
         "a companion listened",
     )
 
@@ -179,16 +184,18 @@ def test_gossip_finds_a_worker_that_dies_with_its_companion(new_bed, language):
         assert UNREACHABLE in reason_of_loss(bed, worker)
 
 
-def test_killed_companion_returns_while_the_loop_is_blocked(bed, language, key, probe_with):
+def test_killed_companion_returns_while_the_loop_is_blocked(new_bed, language, key, probe_with):
     blocked = str(key.file("blocked"))
     command = probe_with(
         python=f"open({blocked!r}, 'w'); time.sleep(100)",
         typescript=f"fs.writeFileSync({blocked!r}, ''); Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0)",
     )
     with (
+        new_bed() as bed,
         contextlib.closing(Proxy(bed)) as proxy,
         bed.worker(language, key.cls, command=command, env=proxy.env) as worker,
     ):
+        wait_for_gossip(bed)
         address = gossip_address(companion_of(worker))
         worker.process.send_signal(signal.SIGUSR2)
         key.wait_for("blocked")

@@ -8,6 +8,8 @@ import (
 	"sync"
 	"time"
 
+	"google.golang.org/grpc/metadata"
+
 	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	limpet "github.com/limpet-dev/limpet/client"
@@ -82,7 +84,8 @@ func (w *work) startWorkers(ctx context.Context) (stop func(), err error) {
 		}
 		w.workers = append(w.workers, worker)
 	}
-	ctx, cancel := context.WithCancel(ctx)
+	// The workers name a companion, as workers of the other libraries do, so that the data contains this field.
+	ctx, cancel := context.WithCancel(metadata.AppendToOutgoingContext(ctx, limpetv1.HeaderCompanion, "member-recorded"))
 	var running sync.WaitGroup
 	for _, worker := range w.workers {
 		running.Go(func() { _ = worker.Run(ctx) }) // it ends without a cluster, and so with an error

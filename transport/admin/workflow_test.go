@@ -35,7 +35,7 @@ func TestSetWorkflowPolicy(t *testing.T) {
 			if want.Id = got.GetWorkflow().GetId(); c.cancelled != "" {
 				want.Cancelled = c.cancelled
 			} else {
-				want.OnLost = c.onLost
+				want.OnLost, want.OnLostIsSet = c.onLost, true
 			}
 			wantMessage(t, "the workflow", got.GetWorkflow(), want)
 		}

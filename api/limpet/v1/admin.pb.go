@@ -1721,7 +1721,7 @@ type WorkflowInfo struct {
 	StickyKey *WorkflowKey `protobuf:"bytes,14,opt,name=sticky_key,json=stickyKey,proto3" json:"sticky_key,omitempty"`
 	// Name of the class, if the workflow is one of its methods or frees its keys.
 	ClassName string `protobuf:"bytes,15,opt,name=class_name,json=className,proto3" json:"class_name,omitempty"`
-	// True if an operator has set on_lost. Only then does a stored key wait for a lost worker.
+	// True if an operator has set on_lost. For classes, the default differs from a chosen wait.
 	OnLostIsSet   bool `protobuf:"varint,16,opt,name=on_lost_is_set,json=onLostIsSet,proto3" json:"on_lost_is_set,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

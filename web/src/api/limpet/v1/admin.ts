@@ -337,7 +337,7 @@ export interface WorkflowInfo {
     | undefined;
   /** Name of the class, if the workflow is one of its methods or frees its keys. */
   className: string;
-  /** True if an operator has set on_lost. Only then does a stored key wait for a lost worker. */
+  /** True if an operator has set on_lost. For classes, the default differs from a chosen wait. */
   onLostIsSet: boolean;
 }
 
