@@ -181,6 +181,11 @@ func rareCasePlans() []Named {
 			{At: 3 * s, For: 22 * s, Operation: WorkerCrash, Targets: []string{"w2"}},
 			{At: 4500 * ms, For: 10 * s, Operation: Crash, Targets: []string{"n1", "n2"}},
 		}},
+		{"stored-keys-of-workers-that-stay-away", []Step{
+			{At: s, For: 8 * s, Operation: UseLiveClass},
+			{At: 4 * s, For: 9 * s, Operation: WorkerCrash, Targets: []string{"w2"}},
+			{At: 5 * s, For: 9 * s, Operation: WorkerCrash, Targets: []string{"w3"}},
+		}},
 		{"class-while-all-workers-drain", allDrain},
 		{"cancel-and-replay-in-one-entry", cancelsAndReplays},
 		{"leader-keeps-one-of-four-followers", minorities},
