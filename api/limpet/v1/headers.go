@@ -122,6 +122,9 @@ const (
 	MetadataPinCursor = "limpet.pin.cursor"
 	// MetadataPinUser is the user in the ticket that has started the call. It is missing for other calls.
 	MetadataPinUser = "limpet.pin.user"
+	// MetadataPinCall is a UUID that is the same in all tries of a timer, each of which is a new run. Only the calls of timers
+	// have this entry.
+	MetadataPinCall = "limpet.pin.call"
 )
 
 // StoredActionSuffix follows the action of a method in a stored class; see [ClassOptions].

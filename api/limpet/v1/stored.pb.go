@@ -468,8 +468,10 @@ type TimerSetting struct {
 	Argument string `protobuf:"bytes,3,opt,name=argument,proto3" json:"argument,omitempty"`
 	Hints    string `protobuf:"bytes,4,opt,name=hints,proto3" json:"hints,omitempty"`
 	// The time from the commit to the call. It must be 0 if at_unix_ms isn't.
-	AfterMs       int64 `protobuf:"varint,5,opt,name=after_ms,json=afterMs,proto3" json:"after_ms,omitempty"`
-	AtUnixMs      int64 `protobuf:"varint,6,opt,name=at_unix_ms,json=atUnixMs,proto3" json:"at_unix_ms,omitempty"`
+	AfterMs  int64 `protobuf:"varint,5,opt,name=after_ms,json=afterMs,proto3" json:"after_ms,omitempty"`
+	AtUnixMs int64 `protobuf:"varint,6,opt,name=at_unix_ms,json=atUnixMs,proto3" json:"at_unix_ms,omitempty"`
+	// As in TimerInfo. An import sets it; if it is empty, the timer gets a new ID.
+	CallId        string `protobuf:"bytes,7,opt,name=call_id,json=callId,proto3" json:"call_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -544,6 +546,13 @@ func (x *TimerSetting) GetAtUnixMs() int64 {
 		return x.AtUnixMs
 	}
 	return 0
+}
+
+func (x *TimerSetting) GetCallId() string {
+	if x != nil {
+		return x.CallId
+	}
+	return ""
 }
 
 // StoredKeyInfo describes the stored data of a key.
@@ -727,7 +736,9 @@ type TimerInfo struct {
 	// The time of the next try after a failure; otherwise 0.
 	RetryUnixMs int64 `protobuf:"varint,9,opt,name=retry_unix_ms,json=retryUnixMs,proto3" json:"retry_unix_ms,omitempty"`
 	// Why the latest try could not start a run; otherwise empty.
-	Problem       string `protobuf:"bytes,10,opt,name=problem,proto3" json:"problem,omitempty"`
+	Problem string `protobuf:"bytes,10,opt,name=problem,proto3" json:"problem,omitempty"`
+	// A UUID that the method gets in all tries of the timer.
+	CallId        string `protobuf:"bytes,11,opt,name=call_id,json=callId,proto3" json:"call_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -828,6 +839,13 @@ func (x *TimerInfo) GetRetryUnixMs() int64 {
 func (x *TimerInfo) GetProblem() string {
 	if x != nil {
 		return x.Problem
+	}
+	return ""
+}
+
+func (x *TimerInfo) GetCallId() string {
+	if x != nil {
+		return x.CallId
 	}
 	return ""
 }
@@ -1006,7 +1024,7 @@ const file_limpet_v1_stored_proto_rawDesc = "" +
 	"\n" +
 	"\x06APPEND\x10\x02\x12\n" +
 	"\n" +
-	"\x06REMOVE\x10\x03\"\xa5\x01\n" +
+	"\x06REMOVE\x10\x03\"\xbe\x01\n" +
 	"\fTimerSetting\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06method\x18\x02 \x01(\tR\x06method\x12\x1a\n" +
@@ -1014,7 +1032,8 @@ const file_limpet_v1_stored_proto_rawDesc = "" +
 	"\x05hints\x18\x04 \x01(\tR\x05hints\x12\x19\n" +
 	"\bafter_ms\x18\x05 \x01(\x03R\aafterMs\x12\x1c\n" +
 	"\n" +
-	"at_unix_ms\x18\x06 \x01(\x03R\batUnixMs\"\x94\x02\n" +
+	"at_unix_ms\x18\x06 \x01(\x03R\batUnixMs\x12\x17\n" +
+	"\acall_id\x18\a \x01(\tR\x06callId\"\x94\x02\n" +
 	"\rStoredKeyInfo\x12\x14\n" +
 	"\x05space\x18\x01 \x01(\tR\x05space\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\tR\x03key\x12\x18\n" +
@@ -1027,7 +1046,7 @@ const file_limpet_v1_stored_proto_rawDesc = "" +
 	"\n" +
 	"StateField\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value\"\x99\x02\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value\"\xb2\x02\n" +
 	"\tTimerInfo\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06method\x18\x02 \x01(\tR\x06method\x12\x1a\n" +
@@ -1040,7 +1059,8 @@ const file_limpet_v1_stored_proto_rawDesc = "" +
 	"\bfailures\x18\b \x01(\x05R\bfailures\x12\"\n" +
 	"\rretry_unix_ms\x18\t \x01(\x03R\vretryUnixMs\x12\x18\n" +
 	"\aproblem\x18\n" +
-	" \x01(\tR\aproblem\"\x88\x01\n" +
+	" \x01(\tR\aproblem\x12\x17\n" +
+	"\acall_id\x18\v \x01(\tR\x06callId\"\x88\x01\n" +
 	"\vImportedKey\x12\x14\n" +
 	"\x05space\x18\x01 \x01(\tR\x05space\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\tR\x03key\x12)\n" +

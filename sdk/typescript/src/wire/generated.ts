@@ -595,6 +595,7 @@ export interface TimerSetting {
   hints: string;
   afterMs: number;
   atUnixMs: number;
+  callId: string;
 }
 
 export interface CommitCallResponse {
@@ -647,6 +648,7 @@ export interface TimerInfo {
   failures: number;
   retryUnixMs: number;
   problem: string;
+  callId: string;
 }
 
 export interface ListStatesRequest {
@@ -682,6 +684,16 @@ export interface WatchItem {
   text: string;
   missing: number;
   status: string;
+}
+
+export interface DeleteStoredKeysRequest {
+  space: string;
+  keys: string[];
+  operation: string;
+}
+
+export interface DeleteStoredKeysResponse {
+  deleted: string[];
 }
 
 export interface CreateTicketRequest {
@@ -733,6 +745,7 @@ export interface Methods {
   GetState: [GetStateRequest, GetStateResponse];
   ListStates: [ListStatesRequest, ListStatesResponse];
   WatchKey: [WatchKeyRequest, WatchKeyResponse];
+  DeleteStoredKeys: [DeleteStoredKeysRequest, DeleteStoredKeysResponse];
   CreateTicket: [CreateTicketRequest, CreateTicketResponse];
 }
 
@@ -768,6 +781,7 @@ export const methods = {
   GetState: ['/limpet.v1.Member/GetState', 'GetStateRequest', 'GetStateResponse'],
   ListStates: ['/limpet.v1.Member/ListStates', 'ListStatesRequest', 'ListStatesResponse'],
   WatchKey: ['/limpet.v1.Member/WatchKey', 'WatchKeyRequest', 'WatchKeyResponse'],
+  DeleteStoredKeys: ['/limpet.v1.Admin/DeleteStoredKeys', 'DeleteStoredKeysRequest', 'DeleteStoredKeysResponse'],
   CreateTicket: ['/limpet.v1.Member/CreateTicket', 'CreateTicketRequest', 'CreateTicketResponse'],
 } as const;
 
@@ -1303,6 +1317,7 @@ export const fields: Record<string, [number: number, name: string, kind: string,
     [4, 'hints', 'string', 'single'],
     [5, 'afterMs', 'int', 'single'],
     [6, 'atUnixMs', 'int', 'single'],
+    [7, 'callId', 'string', 'single'],
   ],
   CommitCallResponse: [
   ],
@@ -1347,6 +1362,7 @@ export const fields: Record<string, [number: number, name: string, kind: string,
     [8, 'failures', 'int', 'single'],
     [9, 'retryUnixMs', 'int', 'single'],
     [10, 'problem', 'string', 'single'],
+    [11, 'callId', 'string', 'single'],
   ],
   ListStatesRequest: [
     [1, 'space', 'string', 'single'],
@@ -1377,6 +1393,14 @@ export const fields: Record<string, [number: number, name: string, kind: string,
     [6, 'text', 'string', 'single'],
     [7, 'missing', 'int', 'single'],
     [8, 'status', 'string', 'single'],
+  ],
+  DeleteStoredKeysRequest: [
+    [1, 'space', 'string', 'single'],
+    [2, 'keys', 'string', 'repeated'],
+    [3, 'operation', 'string', 'single'],
+  ],
+  DeleteStoredKeysResponse: [
+    [1, 'deleted', 'string', 'repeated'],
   ],
   CreateTicketRequest: [
     [1, 'space', 'string', 'single'],

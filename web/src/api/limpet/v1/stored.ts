@@ -104,6 +104,8 @@ export interface TimerSetting {
   /** The time from the commit to the call. It must be 0 if at_unix_ms isn't. */
   afterMs: string;
   atUnixMs: string;
+  /** As in TimerInfo. An import sets it; if it is empty, the timer gets a new ID. */
+  callId: string;
 }
 
 /** StoredKeyInfo describes the stored data of a key. */
@@ -151,6 +153,8 @@ export interface TimerInfo {
   retryUnixMs: string;
   /** Why the latest try could not start a run; otherwise empty. */
   problem: string;
+  /** A UUID that the method gets in all tries of the timer. */
+  callId: string;
 }
 
 /**
