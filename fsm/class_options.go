@@ -126,12 +126,13 @@ func hasOutdatedProcess(s state.View, b *state.Binding, w *state.Worker) bool {
 	return w != nil && b.Process != w.Process && s.IsOutdated(w, b.ID.Space())
 }
 
-// needsMethodCheck reports whether a queued task run fails early if no worker has its method. The call of a timer waits
-// instead, because it would only start again.
+// needsMethodCheck reports whether a queued task run fails early if no worker has its method.
 func needsMethodCheck(s state.View, t *state.TaskRun) bool {
 	r := s.MustRun(t.Run)
-	return r.UsesKey() && r.Sticky.Strategy == definition.StrategyHard && !r.IsTimerCall() &&
-		s.Has(feature.RemovedMethods) && s.MustVersion(t.Version).IsMethod()
+	if r.IsTimerCall() && !s.Has(feature.TimerFailures) {
+		return false
+	}
+	return r.UsesKey() && r.Sticky.Strategy == definition.StrategyHard && s.Has(feature.RemovedMethods) && s.MustVersion(t.Version).IsMethod()
 }
 
 // isMethodGone reports whether workers serve the class of a call, but none that has or can get its key has the method.

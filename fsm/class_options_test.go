@@ -222,11 +222,12 @@ func TestCallOfARemovedMethodFailsEarly(t *testing.T) {
 			complete busy.b
 			? gets r.b => old cold...`},
 		{"not if the worker has it, but isn't stored yet", "worker old 1" + classWorker + "\nworkflow c.b NONE b:key=input.key;turns;stored" + call + waits},
-		{"not for a timer", storedMethods + "worker new 1" + withoutB + `
+		{"also for a timer", storedMethods + "worker new 1" + withoutB + `
 			import c/1 timer:t=b/1s
 			sleep 1s
 			name-timer c/1 t r
-			` + waits},
+			sleep 2s
+			? error r.b => NO_METHOD...`},
 		{"not without any worker", call + waits + "\nsleep 4m\n? error r.b => SCHEDULE_TIMEOUT..."},
 		{"not while a worker with the method reconnects", "register old 1" + classWorker + "\nworker new 1" + withoutB + call + waits},
 		{"not for an ordinary workflow", "worker new 1" + withoutB + "trigger r task sticky=c/1\nsleep 1m\n? r => QUEUED"},
@@ -234,13 +235,17 @@ func TestCallOfARemovedMethodFailsEarly(t *testing.T) {
 }
 
 func TestParentDoesNotRepeatACallThatRunsAtMostOnce(t *testing.T) {
-	const given = classWorkflows + "workflow c.a NONE a:key=input.key;turns;reassignments=0\nworker one 5" + classWorker + `
+	const given = classWorkflows + "workflow c.a NONE a:key=input.key;turns;timeout=5s;reassignments=0\nworker one 5" + classWorker + `
 		trigger r plain
 		trigger kid c.a sticky=c/1 parent=r.a key=k
 	`
 	const again = "lose one\nworker two 5" + classWorker + "\ntrigger again c.a sticky=c/1 parent=r.a key=k\n"
 	playWithRestores(t, given, []scenario{
 		{"after a lost worker", again + "? error again.a => REQUEUES/AT_MOST_ONCE..."},
+		{"after a timeout", "start kid.a\nsleep 5s\n? kid => FAILED\n" + again + "? same again kid => true"},
+		{"after a timeout, and after the call has left the state", "start kid.a\nsleep 5s\narchive\n" + again + "? same again kid => true"},
+		{"after a cancellation", "cancel kid\n" + again + "? same again kid => true"},
+		{"after an error that forbids a retry", "fail-finally kid.a\n" + again + "? same again kid => true"},
 		{"but after an error", "fail kid.a\n" + again + "? again.a => ASSIGNED attempt=0 on two..."},
 		{"after the call has left the state", "lose one\narchive\n" + strings.TrimPrefix(again, "lose one") + "? same again kid => true"},
 	})
@@ -272,6 +277,12 @@ func TestOptionsOfAMethodFollowTheCodeOfItsWorker(t *testing.T) {
 		{"a call from before the deploy runs once too", plainMethods + "trigger r c.a sticky=c/1\nworker live 5 class.c=0" + liveWorker + `
 			lose live
 			? error r.a => REQUEUES/AT_MOST_ONCE...`},
+		{"and loses the retries of the older code", `
+			workflow c.a NONE a:key=input.key;turns;retries=3
+			trigger r c.a sticky=c/1
+			worker live 5 class.c=0` + liveWorker + `
+			fail r.a
+			? r => FAILED`},
 		{"a worker without shared methods gets its calls in turn", "worker old 5" + classWorker + calls + `
 			? p.b => QUEUED attempt=0
 			complete r.a

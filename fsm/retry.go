@@ -15,8 +15,16 @@ func (m *Machine) failAttempt(t *state.TaskRun, why endReason, noRetry bool, ret
 	def := s.Task(t)
 	started := *t
 	started.MarkStarted(s.Wall())
+	if m.runsAtMostOnce(t) {
+		// An ordinary error is the method's own statement that it has failed, so a parent can ask again. The definition can have
+		// retries if it comes from other code than the worker's.
+		started.IsSpent, noRetry = noRetry || why.cause == cause.ExecutionTimeout, true
+	}
 	if noRetry || t.Failures >= def.Retries {
 		m.endTaskRun(&started, state.Failed, why)
+		if retryAfter != nil {
+			m.setTimerPause(s.MustRun(t.Run), time.Duration(*retryAfter))
+		}
 		return
 	}
 	delay := RetryDelay(def.BackoffFactor, def.BackoffMax, t.Failures+1)
@@ -55,6 +63,20 @@ func (m *Machine) reassignmentLimit(t *state.TaskRun) (limit int32, has bool) {
 		return *own, true
 	}
 	return 0, false
+}
+
+// runsAtMostOnce reports whether t is a call that has had a worker, and whose method must not run twice.
+func (m *Machine) runsAtMostOnce(t *state.TaskRun) bool {
+	s := m.st
+	if t.Worker == "" || !s.Has(feature.SpentCalls) || !IsCall(s.View, t) {
+		return false
+	}
+	if w, known := s.Worker(t.Worker); known && runsAtMostOnceAt(w, s.MustVersion(t.Version)) {
+		return true
+	}
+	// A method with retries has only a limit on lost attempts.
+	limit, has := m.reassignmentLimit(t)
+	return has && limit == 0 && s.Task(t).Retries == 0
 }
 
 // countReassignment returns the task run with a lost attempt counted towards the task's own limit, if it has one. The

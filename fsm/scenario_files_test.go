@@ -25,6 +25,7 @@ import (
 //	worker NAME SLOTS [label=value] WORKFLOW ...   register and attach
 //	trigger RUN WORKFLOW [parent=RUN.TASK] [desired=WORKER] [key=K] [label=k:v]
 //	start|complete|fail|give-up RUN.TASK [ATTEMPT] [output=JSON]
+//	fail-finally RUN.TASK | fail-for RUN.TASK 5s   fail without a retry, or ask for this delay
 //	detach|attach|lose|pause|resume|drain|leave WORKER
 //	cancel RUN[.TASK] | release RUN | sleep 5s
 //	replay|retry RUN[.TASK] ... [latest] [restart|continue] | archive   archive moves all finished runs to the history
@@ -151,6 +152,12 @@ func (p *scenarioPlayer) play(verb string, args []string) {
 			}
 		}
 		p.reportTaskRun(name, args[0], attempt, text)
+	case "fail-finally", "fail-for":
+		report := reportCommand("failed", string(p.task(args[0]).ID), -1, "boom")
+		if report.GetReportFailed().NoRetry = verb == "fail-finally"; verb == "fail-for" {
+			report.GetReportFailed().RetryAfter = new(int64(parseDuration(p.t, args[1])))
+		}
+		p.apply(report)
 	case "detach":
 		p.detach(args[0])
 	case "attach":

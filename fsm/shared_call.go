@@ -8,8 +8,10 @@ import (
 	"github.com/limpet-dev/limpet/fsm/state"
 )
 
-// A shared call runs on the worker of its key beside the key's other calls. Its workflow has the key without the limit, and
-// uses slots of its own type. So it is an ordinary run with a sticky key, except for three rules:
+// A shared call runs on the worker of its key beside the key's other calls. Its workflow uses slots of its own type, and has a
+// wide limit of its own instead of the key's, so that a few keys can't take all these slots.
+//
+// So it is an ordinary run with a sticky key, except for three rules:
 //
 //   - It doesn't wait in the line of its key. It stays with a closing key too, as long as another run does, because it may be
 //     the call that ends this run.

@@ -41,7 +41,7 @@ import (
 //
 // A run is Deferred while its key is closing or its worker restarts. It is also Deferred behind maxReadyRuns older runs, so no
 // change of a binding has to pin or defer more runs than that. A run is Staying from its first assignment on, or earlier if
-// deferring it could block something for ever.
+// deferring it could block something for ever. Some calls become Ready again between two attempts; see mustYieldTurn.
 //
 // # Settling
 //
@@ -270,6 +270,7 @@ func (m *Machine) updateOpenBinding(b *state.Binding, w *state.Worker, options d
 // caller owns, the fence and the state. It returns true if the caller must pin the other runs of the key.
 func (m *Machine) useKey(r *state.Run, t *state.TaskRun, w *state.Worker) (hasBound bool) {
 	s, id := m.st, r.Sticky.ID
+	m.markIfUnrecorded(r.ID)
 	if r.Sticky.Stage != state.KeyStaying {
 		m.setKeyStage(r.ID, state.KeyStaying)
 		m.noteKey(id)

@@ -18,9 +18,12 @@ import (
 // old worker that starts again doesn't change the class back while it has stored keys or a connected new worker. If it has
 // changed the class back, the first commit makes it stored again.
 
-// checkClassOptions refuses a stored or shared version unless it has the shape that the rules for it need.
-func checkClassOptions(v *state.Version) *Refusal {
-	if v.SharedMethod && (!v.IsMethod() || v.Tasks[0].Limited()) {
+// checkClassOptions refuses a stored or shared version unless it has the shape that the rules for it need. If
+// allowsSharedLimit is true, a shared method can have one limit that no other workflow has.
+func checkClassOptions(v *state.Version, allowsSharedLimit bool) *Refusal {
+	hasSharedLimit := allowsSharedLimit && len(v.Limits) == 1 && len(v.Shared()) == 0 && len(v.Tasks[0].Limits) == 0
+	hasOtherLimits := v.Tasks[0].Limited() && !hasSharedLimit
+	if v.SharedMethod && (!v.IsMethod() || hasOtherLimits) {
 		return refuse(CodeInvalid, "name", v.Name, cause.SharedWorkflowUnfit)
 	}
 	if v.Stored && (!v.IsMethod() || len(v.Limits) != 1 && !v.SharedMethod || v.Idempotency != nil || !strings.HasSuffix(v.Tasks[0].Action, limpetv1.StoredActionSuffix)) {
@@ -77,6 +80,19 @@ func checkMethodIsStored(s state.View, v *state.Version) *Refusal {
 // earlier version, so the latest version counts too.
 func isUnrecorded(s state.View, v *state.Version) bool {
 	return s.Has(feature.UnrecordedRuns) && (v.Unrecorded || s.MustVersion(s.MustWorkflow(v.Workflow).Latest).Unrecorded)
+}
+
+// markIfUnrecorded is called when a run with a key is assigned. The run can be older than the registration of its worker, for
+// example after a restore has brought back the definitions of older code.
+func (m *Machine) markIfUnrecorded(id state.RunID) {
+	s, r := m.st, m.st.MustRun(id)
+	flow, exists := s.WorkflowByID(r.Workflow)
+	hasNewerVersion := exists && flow.Latest != r.Version
+	if hasNewerVersion && s.MustVersion(flow.Latest).Unrecorded && s.Has(feature.UnrecordedWaitingCalls) {
+		marked := *r
+		marked.Unrecorded = true
+		s.SetRun(&marked)
+	}
 }
 
 // recordForHistory returns what the history keeps of a run that has left the state.

@@ -154,6 +154,16 @@ func TestOldWorkerDoesNotMakeCallsRecorded(t *testing.T) {
 	}
 }
 
+func TestWaitingCallBecomesUnrecordedWithItsMethod(t *testing.T) {
+	p := newStoredPlayer(t, storedMethods+`
+		trigger r c.a sticky=c/1
+		workflow c.a NONE a:key=input.key;turns;stored;unrecorded
+		worker one 5`+storedWorker)
+	if r := p.m.Peek().MustRun(state.RunID(p.id("r"))); !r.Unrecorded {
+		t.Errorf("the run %+v is recorded", r)
+	}
+}
+
 func TestDurableParentDoesNotRepeatACallWhoseResultIsGone(t *testing.T) {
 	newStoredPlayer(t, unrecordedClass+durableParent+`
 		fail r.a

@@ -7,6 +7,7 @@ import (
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/cause"
+	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/ids"
 	"github.com/limpet-dev/limpet/fsm/state"
 )
@@ -22,13 +23,15 @@ import (
 //	  no run can start
 //
 // Another commit, an import or a deletion can remove a timer in any state, and then cancels its run. So a timer has at most
-// one unfinished run, and each such run has its timer. The run has no schedule timeout, and can't be replayed.
+// one unfinished run, and each such run has its timer. The run has no schedule timeout, and can't be replayed. So it must not
+// hold its key between two attempts; see yieldTurn. A timer whose method runs at most once stays paused after its first try.
 //
 // Schedules can't carry timers: they change in commands of their own, and count a run as done when it has started.
 
 // The pause of a timer doubles with each failure, from two seconds to ten minutes. These constants are part of the log's meaning.
 const (
 	timerBackoffFactor = 2000
+	minTimerPause      = 2 * time.Second
 	maxTimerPause      = 10 * time.Minute
 )
 
@@ -44,6 +47,12 @@ func changeTimers(s state.View, timers []state.KeyTimer, c *limpetv1.Commit, run
 	next := slices.DeleteFunc(slices.Clone(timers), isRemoved)
 	for _, x := range c.GetTimers() {
 		t := state.KeyTimer{Name: x.GetName(), Method: x.GetMethod(), Argument: x.GetArgument(), Hints: x.GetHints()}
+		if s.Has(feature.TimerCallIDs) {
+			// The ID exists before the first try, so a timer that runs again after a restore has it too.
+			if t.CallID = x.GetCallId(); run != "" {
+				t.CallID = ids.Derive(string(run), "timer/"+t.Name)
+			}
+		}
 		if t.DueWall = x.GetAtUnixMs() * int64(time.Millisecond); t.DueWall == 0 {
 			delay := time.Duration(x.GetAfterMs()) * time.Millisecond
 			t.DueWall, t.DueAt = max(1, s.Wall()+int64(delay)), max(1, s.Now().Add(delay))
@@ -103,6 +112,9 @@ func (m *Machine) startTimer(id state.KeyID, i int, t state.KeyTimer) {
 		m.setKeyTimer(id, i, t)
 		return
 	}
+	if m.st.Has(feature.TimerCallIDs) {
+		t.CallID = cmp.Or(t.CallID, string(t.Run), p.spec.GetRunId())
+	}
 	t.Run, t.IsRunning, t.Problem = state.RunID(p.spec.GetRunId()), true, nil
 	m.setKeyTimer(id, i, t) // first, because the run can end at once
 	m.startRun(id.Tenant(), &p)
@@ -147,6 +159,35 @@ func (m *Machine) planTimerRun(id state.KeyID, t *state.KeyTimer) (runPlan, *Ref
 func pauseTimer(s state.View, t *state.KeyTimer) {
 	t.Failures++
 	t.IsRunning, t.DueAt = false, s.Now().Add(RetryDelay(timerBackoffFactor, maxTimerPause, t.Failures))
+}
+
+// setTimerPause lets the timer of the failed run r try again after the pause that its method has asked for. It ignores other runs.
+func (m *Machine) setTimerPause(r *state.Run, pause time.Duration) {
+	s := m.st
+	if !r.IsTimerCall() || !s.Has(feature.TimerFailures) {
+		return
+	}
+	k, ok := s.StoredKey(r.Sticky.ID)
+	if !ok {
+		return
+	}
+	if i := slices.IndexFunc(k.Timers, func(t state.KeyTimer) bool { return t.Run == r.ID && !t.IsHalted() }); i >= 0 {
+		t := k.Timers[i]
+		t.DueAt = s.Now().Add(min(max(pause, minTimerPause), MaxRetryDelay))
+		m.setKeyTimer(k.ID, i, t)
+	}
+}
+
+// TimerCallID returns the ID that the unfinished run r shares with the other tries of its timer, or an empty string.
+func TimerCallID(v state.View, r *state.Run) string {
+	if !r.IsTimerCall() {
+		return ""
+	}
+	k, _ := v.StoredKey(r.Sticky.ID)
+	if i := findTimerOfRun(k, r.ID); i >= 0 {
+		return k.Timers[i].CallID
+	}
+	return ""
 }
 
 // setKeyTimer replaces the timer at position i of a stored key.

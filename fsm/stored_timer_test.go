@@ -44,6 +44,9 @@ func TestKeyTimersFireOnTime(t *testing.T) {
 		due("set by its own call", s, firedTimer+"commit fired.a timer:t=a/1s", "t set"),
 		due("after a failure", 2*s, firedTimer+"fail fired.a", "t failed 1..."),
 		due("after a failure, whatever the wall clock does", 2*s, firedTimer+"fail fired.a\njump 1h", "t failed 1..."),
+		due("after the pause that its method asks for", time.Hour, firedTimer+"fail-for fired.a 1h", "t failed 1..."),
+		due("after the shortest pause, if its method asks for none", 2*s, firedTimer+"fail-for fired.a 0s", "t failed 1..."),
+		due("after the longest pause that a method can ask for", 24*time.Hour, firedTimer+"fail-for fired.a 100h", "t failed 1..."),
 		due("after a cancellation", 2*s, firedTimer+"cancel fired", "t failed 1..."),
 		due("after a timeout", 2*s, firedTimer+"start fired.a\nsleep 1h", "t failed 1..."),
 		due("after a commit beyond a limit", 2*s, firedTimer+"commit fired.a a="+jsonText(1<<20), "t failed 1..."),
@@ -170,6 +173,90 @@ func TestKeyTimerStaysUntilItsCallCommits(t *testing.T) {
 	})
 }
 
+func TestCallBetweenAttemptsDoesNotBlockItsKeyWithoutAnEnd(t *testing.T) {
+	const (
+		timerRuns = settingCall + "commit r.a timer:t=b/0s\nsleep 1ms\nname-timer c/1 t first\n"
+		callRuns  = storedClass + "trigger first c.b sticky=c/1\n"
+		next      = "trigger next c.a sticky=c/1\n"
+		passes    = "? next.a => ASSIGNED attempt=0...\n"
+		// The first call gets the next turn, although another call waits too.
+		resumes = `
+			trigger last c.a sticky=c/1
+			sleep 5s
+			? first.b => QUEUED attempt=1
+			complete next.a
+			? first.b => ASSIGNED attempt=1...
+			? last.a => QUEUED attempt=0`
+		plainCallRuns = classWorkflows + "workflow c.b NONE b:key=input.key;turns;timeout=10s;retries=1;backoff=5\nworker one 5" + classWorker +
+			"\ntrigger first c.b sticky=c/1\n" + next
+		olderCode = "lose one\nworker two 5 c.a c-free keys.c=free=c-free,state=memory\n"
+	)
+	playWithRestores(t, "", []scenario{
+		{"a timer in its backoff", timerRuns + "fail first.b\n" + next + passes + resumes},
+		{"a timer in its backoff, with a call behind it", timerRuns + next + "fail first.b\n" + passes + resumes},
+		{"a timer in its backoff lets its key leave", timerRuns + `
+			fail first.b
+			worker two 5` + storedWorker + `
+			drain one
+			name-free c/1
+			complete free.a
+			sleep 5s
+			? first.b => ASSIGNED attempt=1 on two...`},
+		{"a timer keeps its order through a lost worker", timerRuns + next + "lose one\nworker two 5" + storedWorker + `
+			? first.b => ASSIGNED attempt=1 on two...
+			? next.a => QUEUED attempt=0`},
+		{"a timer whose method a rollback has removed", timerRuns + olderCode + next + passes + `
+			sleep 1999ms
+			? timers c/1 => t running
+			sleep 1ms
+			? timers c/1 => t failed 1...
+			? error first.b => NO_METHOD...`},
+		{"an ordinary call keeps its turn in its backoff", callRuns + next + "fail first.b\n? next.a => QUEUED attempt=0"},
+		{"paused in its backoff", callRuns + next + "fail first.b\nhold c.b\n" + passes + "let-go c.b" + resumes},
+		{"paused before it fails", callRuns + "hold c.b\n" + next + "? next.a => QUEUED attempt=0\nfail first.b\n" + passes + "let-go c.b" + resumes},
+		{"paused after an error, in a class that isn't stored", plainCallRuns + "fail first.b\nhold c.b\n" + passes + "let-go c.b" + resumes},
+		{"a call that may have saved its result ignores the pause", plainCallRuns + "lose one\nhold c.b\nworker two 5" + classWorker + `
+			? first.b => ASSIGNED attempt=1...
+			? next.a => QUEUED attempt=0`},
+		{"also after its timeout", plainCallRuns + `
+			start first.b
+			hold c.b
+			sleep 15s
+			? first.b => ASSIGNED attempt=1...
+			? next.a => QUEUED attempt=0`},
+		{"paused after its worker was lost", callRuns + next + "lose one\nhold c.b\nworker two 5" + storedWorker + passes + "let-go c.b" + resumes},
+	})
+}
+
+func TestTimerDoesNotRepeatAMethodThatRunsAtMostOnce(t *testing.T) {
+	const given = storedMethods + "workflow c.a NONE a:key=input.key;turns;stored;reassignments=0\nworker one 5" + storedWorker
+	const fires, isHalted = "import c/1 replace timer:t=a/0s\nsleep 1ms\nname-timer c/1 t fired\n", "\nsleep 1h\n? timers c/1 => t refused 1: TIMER_HALTED\n"
+	playWithRestores(t, given, []scenario{
+		{"after a lost worker", fires + "lose one\nworker two 5" + storedWorker + isHalted},
+		{"after an error", fires + "fail fired.a" + isHalted},
+		{"whatever pause the method asks for", fires + "fail-for fired.a 3s" + isHalted},
+		{"after a cancellation", fires + "cancel fired" + isHalted},
+		{"but after a cancellation before its start", "pause one\n" + fires + "cancel fired\nsleep 2s\n? timers c/1 => t running"},
+		{"but after a new import", fires + "fail fired.a\nimport c/1 replace timer:t=a/0s\nsleep 1ms\n? timers c/1 => t running"},
+	})
+}
+
+func TestAllTriesOfATimerHaveOneCallID(t *testing.T) {
+	for name, given := range map[string]string{"set by a call": settingCall + "commit r.a timer:t=a/1s", "imported": storedClass + "import c/1 timer:t=a/1s"} {
+		p := newStoredPlayer(t, given)
+		try := func(run, end string) string {
+			p.playText("sleep 2s\nname-timer c/1 t " + run)
+			id := fsm.TimerCallID(p.m.Peek(), p.m.Peek().MustRun(state.RunID(p.id(run))))
+			p.playText(end)
+			return id
+		}
+		first, second, ofNextTimer := try("first", "fail first.a"), try("second", "commit second.a timer:t=a/1s"), try("third", "complete third.a")
+		if first == "" || second != first || ofNextTimer == first || ofNextTimer == "" {
+			t.Errorf("%s: the tries have the IDs %q and %q, and the next timer has %q", name, first, second, ofNextTimer)
+		}
+	}
+}
+
 func TestPausesOfAKeyTimerGrow(t *testing.T) {
 	p := newStoredPlayer(t, firedTimer)
 	for i, pause := range strings.Fields("2s 4s 8s 16s 32s 1m4s 2m8s 4m16s 8m32s 10m0s 10m0s") {
@@ -252,7 +339,7 @@ func TestKeyTimersNeedNoIdleEntries(t *testing.T) {
 		"a key without timers":      {"import c/1 n=1", 0},
 		"a date":                    {"import c/1 timer:t=a/@2h", time.Hour - 1},
 		"a clock that went back":    {"import c/1 timer:t=a/@2h\njump -1h", 2*time.Hour - 1},
-		"a run without a worker":    {"import c/1 keep=1s timer:t=a/0s\nsleep 5m", 5 * time.Minute},
+		"a run without a worker":    {"import c/1 keep=1s timer:t=a/0s\nsleep 20m", 5 * time.Minute},
 		"an expired key with a run": {"import c/1 keep=1s n=1\nworker one 1" + storedWorker + "trigger r c.a sticky=c/1\nstart r.a\nsleep 1m", 59 * time.Minute},
 		"a pause after a past date": {"import c/1 timer:t=a/@1s\nsleep 0s\nname-timer c/1 t r\ncancel r", 2 * time.Second},
 	} {

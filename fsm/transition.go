@@ -42,7 +42,7 @@ import (
 //	transition          follow-ups, in order
 //	-----------------   ----------------------------------------------------------------------------------------
 //	enqueue             request places; set the deadline; mark for on_lost
-//	pauseRun            leave the queue; mark for on_lost; give up places
+//	pauseRun            leave the queue; mark for on_lost; give up places; a started call yields its turn
 //	deferRun            leave the queue; give up places; dropKeyPin
 //	admitRun            pinRun if the key is bound; request places; mark for on_lost
 //	assignTaskRun       take places; fill the batch; a later attempt forgets its failed children; borrow the
@@ -59,7 +59,8 @@ import (
 //
 // These two steps are shared:
 //
-//	endAttempt          releaseSlots; tell the limiter about a retry or an eviction; store or enqueue;
+//	endAttempt          releaseSlots; tell the limiter about a retry or an eviction; the call of a timer or of a
+//	                    paused method yields its turn; store or enqueue;
 //	                    after an end or a reset, give up all places; check the drain of the worker
 //	releaseSlots        pass the slots on in the batch, or free them and return a loan; after the run's last
 //	                    active task, mark its queued task runs for on_lost
@@ -235,9 +236,13 @@ func (m *Machine) pauseRun(r *state.Run, p *state.Pause) {
 	for _, id := range r.Tasks {
 		t := m.st.MustTaskRun(id)
 		hasThisPause := t.Paused && t.Deadline == p.Until(t.QueuedAt)
-		if t.Status == state.Queued && !hasThisPause && (t.Paused || !m.st.IsGuarded(r)) {
+		if t.Status == state.Queued && !hasThisPause && !m.st.IgnoresPause(r, t) {
 			m.pauseTask(new(*t), p)
 			m.limits.TaskPaused(t)
+		}
+		isBetweenAttempts := t.Worker != "" && (t.Status == state.Queued || t.Status == state.Backoff)
+		if isBetweenAttempts && mustYieldTurn(m.st.View, t) {
+			m.yieldTurn(r.ID)
 		}
 	}
 	if !m.st.IsGuarded(r) {
@@ -405,6 +410,9 @@ func (m *Machine) endAttempt(ended, next *state.TaskRun, how attemptEnd) {
 		m.limits.TaskEvicted(ended)
 	}
 
+	if how != attemptFinal && mustYieldTurn(m.st.View, next) {
+		m.yieldTurn(ended.Run)
+	}
 	if next.Status == state.Queued {
 		m.enqueue(next)
 	} else {
@@ -418,6 +426,17 @@ func (m *Machine) endAttempt(ended, next *state.TaskRun, how attemptEnd) {
 	}
 	if ended.Worker != "" {
 		m.endLeaseIfDrained(ended.Worker)
+	}
+}
+
+// yieldTurn makes a call between two attempts wait like a call that has not started. Other calls can then pass it, and its
+// key can leave the worker. The caller must queue or pause its task run, unless that waits for its backoff.
+func (m *Machine) yieldTurn(id state.RunID) {
+	r := m.st.MustRun(id)
+	m.limits.TurnYielded(r)
+	if r.Sticky.Stage == state.KeyStaying {
+		m.setKeyStage(id, state.KeyReady)
+		m.noteKey(r.Sticky.ID)
 	}
 }
 

@@ -30,7 +30,7 @@ func (m *Machine) putWorkflow(c *limpetv1.PutWorkflow) (Result, *Refusal) {
 	if refusal := validateDefinition(v); refusal != nil {
 		return Result{}, refusal
 	}
-	if refusal := checkClassOptions(v); refusal != nil && s.Has(feature.StoredClasses) {
+	if refusal := checkClassOptions(v, s.Has(feature.SharedCallLimits)); refusal != nil && s.Has(feature.StoredClasses) {
 		return Result{}, refusal
 	}
 	w := &state.Workflow{ID: state.WorkflowID(c.GetWorkflowId()), Tenant: tenant, Name: v.Name, CreatedWall: s.Wall()}
@@ -137,7 +137,7 @@ func CheckDefinition(definition []byte) *Refusal {
 	if refusal := checkSharedLimits(&d); refusal != nil {
 		return refusal
 	}
-	if refusal := checkClassOptions(v); refusal != nil {
+	if refusal := checkClassOptions(v, true); refusal != nil {
 		return refusal
 	}
 	return checkTaskNames(v)

@@ -17,12 +17,18 @@ type keyedRun struct {
 	openReplays int
 	// isShared is true for a shared call, which follows a closing key; see [SharedCalls].
 	isShared bool
+	// isTimerCall is true for the call of a timer, which follows a closing key between its attempts.
+	isTimerCall bool
 }
 
 func (r *keyedRun) record(e history.Event) {
 	switch {
 	case e.Kind == history.RunCreated:
 		r.isShared = e.Mode == history.SharedMethod
+	case e.Kind == history.TimerStarted:
+		r.isTimerCall = true
+	case e.Kind == history.Ended && r.isTimerCall:
+		r.assignedAt = 0
 	case e.Kind == history.Assigned:
 		r.assignedAt = e.Index
 	case e.Kind == history.Ended && e.Status == history.Completed, e.Kind == history.StepStored && e.From != "" && !r.hasOldSteps:

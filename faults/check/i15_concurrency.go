@@ -8,7 +8,7 @@ import (
 
 // Concurrency checks invariant I15: no more runs or task runs are in progress than a concurrency limit allows. Within
 // one log entry, a run may end and another run may take its place, in any order. So the checker compares the numbers
-// only after each log entry.
+// only after each log entry. The call of a timer counts only during its attempts.
 func Concurrency(h history.History) []Violation {
 	f := violationList{invariant: "I15"}
 	unfinished := map[string]map[string]bool{} // limit -> its unfinished runs or task runs
@@ -24,6 +24,7 @@ func Concurrency(h history.History) []Violation {
 		begun = begun[:0]
 	}
 	var index uint64
+	isTimerCall := map[string]bool{}
 	for _, e := range h {
 		if e.Index != index && e.Index != 0 {
 			count()
@@ -40,10 +41,12 @@ func Concurrency(h history.History) []Violation {
 			if len(e.Limits) > 0 {
 				begun = append(begun, e)
 			}
+		case history.TimerStarted:
+			isTimerCall[e.Run] = true
 		case history.Ended:
 			for limit, all := range unfinished {
-				if countsTasks(limit) {
-					delete(all, e.TaskRun)
+				if countsTasks(limit) || isTimerCall[e.Run] {
+					delete(all, countedID(limit, e))
 				}
 			}
 		case history.RunFinal, history.EndedAndReplayed:

@@ -43,6 +43,7 @@ func (w *world) recordOverdue() {
 		w.recordWakers(n.view)
 		w.checkSilentWorkers(n.view, now)
 		w.checkCallsOfLostWorkers(n.view)
+		w.checkTimersInBackoff(n.view)
 		deadlines := map[state.Instant]bool{}
 		check := func(of string, due state.Instant) {
 			// The latest entry may have set a deadline in the past, such as the expiry of a key that has waited for a run.
@@ -83,6 +84,18 @@ func (w *world) recordOverdue() {
 			}
 		}
 		idle = seen
+	}
+}
+
+// checkTimersInBackoff fails the scenario if the call of a timer keeps the turn of its key while it waits for its next attempt.
+func (w *world) checkTimersInBackoff(v state.View) {
+	for r := range v.Runs(false) {
+		if w.plan.OldLevel != 0 || !r.IsTimerCall() || v.MustTaskRun(r.Tasks[0]).Status != state.Backoff {
+			continue
+		}
+		if claim, ok := v.ClaimOfRun(r); ok && claim.Taken > 0 {
+			w.fail("the call %s of a timer blocks the key %s between two attempts", r.ID, r.Sticky.ID.Name())
+		}
 	}
 }
 

@@ -49,7 +49,7 @@ func keepOf(key string) time.Duration {
 // storedMethods returns all methods of the stored class. The first is the method of the timers.
 func storedMethods() []workflow {
 	all := append([]workflow{
-		inTurn(ringMethod, task{name: "ring", failureRate: 0.3}),
+		inTurn(ringMethod, task{name: "ring", failureRate: 0.4, retries: 1, backoff: 1000}),
 		inTurn(callBackMethod, task{name: "callback"}),
 	}, classWorkflows()...)
 	all = slices.DeleteFunc(all, func(f workflow) bool { return !isMethod(f.name) })
@@ -122,6 +122,9 @@ func (w *world) registerStored(host string, methods []workflow) bool {
 		task := &compatv1.CreateTaskOpts{ReadableId: s.name, Action: f.name + ":" + s.name + limpetv1.StoredActionSuffix, Retries: s.retries, MaxReassignmentsAllowed: s.reassignments}
 		if s.timeout != 0 {
 			task.Timeout = s.timeout.String()
+		}
+		if s.backoff != 0 {
+			task.BackoffFactor = new(float32(s.backoff) / 1000)
 		}
 		encoded, err := proto.Marshal(&compatv1.CreateWorkflowVersionRequest{
 			Name:  f.name,

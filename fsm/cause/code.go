@@ -439,6 +439,7 @@ const (
 	StoredWorkflowUnfit Code = "STORED_WORKFLOW_UNFIT"
 	SharedWorkflowUnfit Code = "SHARED_WORKFLOW_UNFIT"
 	ResultNotRecorded   Code = "RESULT_NOT_RECORDED"
+	TimerHalted         Code = "TIMER_HALTED"
 	TimerRemoved        Code = "TIMER_REMOVED"
 	CommitNotRepeated   Code = "CALL_NOT_REPEATED/COMMITTED"
 	TimerNotRepeated    Code = "CALL_NOT_REPEATED/TIMER"

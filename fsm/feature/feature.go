@@ -250,6 +250,18 @@ var (
 	// ContinuedLeaseClocks lets a new leader continue to count the silence of workers, because all nodes keep a copy of the
 	// leader's clocks, and remember the heartbeats that they have reported.
 	ContinuedLeaseClocks = Feature{9, "clocks of leases that continue after an election"}
+	// SpentCalls keeps a parent or a timer from starting a call again that runs at most once, and has an unknown outcome.
+	SpentCalls = Feature{9, "calls that run at most once despite timeouts and timers"}
+	// TimerCallIDs gives all tries of a timer one ID.
+	TimerCallIDs = Feature{9, "IDs of the calls of timers"}
+	// TimerFailures fails the call of a timer whose method no worker has, and lets a method choose the pause after a failure.
+	TimerFailures = Feature{9, "timers that fail without their method, or choose their pause"}
+	// YieldedTurns lets other calls of a key pass between two attempts of a timer's call, or of a paused method.
+	YieldedTurns = Feature{9, "calls that give up their turn between attempts"}
+	// SharedCallLimits limits the running calls of a shared method for each key.
+	SharedCallLimits = Feature{9, "limits of shared calls for each key"}
+	// UnrecordedWaitingCalls applies record=False also to calls that were triggered before their worker registered it.
+	UnrecordedWaitingCalls = Feature{9, "waiting calls that become unrecorded"}
 
 	// Unsupported stands for options of workflows that no level of this build has.
 	Unsupported = Feature{math.MaxInt, "unsupported options"}

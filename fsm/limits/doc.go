@@ -47,7 +47,7 @@
 //	the leader has evaluated a key     KeyEvaluated
 //	a task run is queued               RequestPlaces, then TaskQueued
 //	it is assigned to a worker         TakePlaces; for batches also FillBatch and AssignedBatchMember
-//	it needs another attempt           TaskRetried, TaskEvicted
+//	it needs another attempt           TaskRetried, TaskEvicted, TurnYielded
 //	its workflow is paused             TaskPaused, RunPaused
 //	it ends                            TaskEnded, RunEnded
 //	a timer fires                      BatchTimerFired, RateTimerFired

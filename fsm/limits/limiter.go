@@ -166,6 +166,13 @@ func (l *Limiter) TaskPaused(t *state.TaskRun) {
 // RunPaused ends the wait of a run for places. Call it after [Limiter.TaskPaused] for the queued task runs.
 func (l *Limiter) RunPaused(id state.RunID) { l.withdrawRunClaim(id, 0) }
 
+// TurnYielded releases the place of a call between two attempts. The call requests it again when it is queued.
+func (l *Limiter) TurnYielded(r *state.Run) {
+	if c, ok := l.st.ClaimOfRun(r); ok && c.Stage == limitstate.Holding {
+		l.makeIdle(c)
+	}
+}
+
 // TaskEnded releases the places of a task run that has ended, or that a replay has reset. If the worker never started
 // the attempt, the task run also returns its units.
 func (l *Limiter) TaskEnded(t *state.TaskRun, started bool) {

@@ -89,10 +89,11 @@ func (v View) IsSharedCall(r *Run) bool {
 	return ok && version.SharedMethod && r.UsesKey() && v.Has(feature.SharedMethods)
 }
 
-// MustNotStartAgain reports whether a call has failed because it may run only once. A later attempt of its parent then gets
-// this failure, instead of a new run.
+// MustNotStartAgain reports whether a call that may run only once has failed with an unknown outcome. A later attempt of its
+// parent then gets this failure, instead of a new run.
 func (t *TaskRun) MustNotStartAgain() bool {
-	return t.Status == Failed && t.Why != nil && t.Why.Code == cause.RanAtMostOnce
+	hasLostWorker := t.Why != nil && t.Why.Code == cause.RanAtMostOnce
+	return t.Status == Failed && (t.IsSpent || hasLostWorker)
 }
 
 // IsStoredMethod reports whether the latest version of a workflow is a method of a stored class.

@@ -6,6 +6,8 @@ import (
 	"time"
 
 	"github.com/limpet-dev/limpet/fsm/definition"
+	"github.com/limpet-dev/limpet/fsm/cause"
+	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/state/codec"
 )
 
@@ -56,7 +58,7 @@ func (v View) PauseOf(t *TaskRun) *Pause {
 	if tablesOf(v).pausedWorkflows == 0 {
 		return nil
 	}
-	if r, ok := v.Run(t.Run); ok && v.IsGuarded(r) && !t.Paused {
+	if r, ok := v.Run(t.Run); ok && v.IgnoresPause(r, t) {
 		return nil
 	}
 	if version, ok := v.Version(t.Version); ok {
@@ -65,6 +67,15 @@ func (v View) PauseOf(t *TaskRun) *Pause {
 		}
 	}
 	return nil
+}
+
+// IgnoresPause reports whether the task run t of the run r goes on while its workflow is paused. Besides free runs, that applies
+// to a call that may have saved its result in a store of the user, and hasn't reported it. It would block its key, because no
+// other call may pass it: the store remembers only the latest call.
+func (v View) IgnoresPause(r *Run, t *TaskRun) bool {
+	hasUnknownOutcome := !t.Commits && (t.Requeues > 0 || t.Cause == cause.ExecutionTimeout)
+	mustKeepTurn := hasUnknownOutcome && v.Has(feature.YieldedTurns) && r.UsesKey() && v.MustVersion(r.Version).IsMethod() && !v.IsSharedCall(r)
+	return !t.Paused && (v.IsGuarded(r) || mustKeepTurn)
 }
 
 // WantsWorker reports whether the task run is queued, and neither a pause nor its key holds it back. It may still have to

@@ -92,7 +92,12 @@ type KeyTimer struct {
 	// latest try has started none.
 	Failures int32
 	Problem  *cause.Reason
+	// CallID is the same in all tries. An imported timer, or a timer from below level 9, gets it with its next try.
+	CallID string
 }
+
+// IsHalted reports whether the timer has no further try, because its method runs at most once.
+func (t *KeyTimer) IsHalted() bool { return t.Problem != nil && t.Problem.Code == cause.TimerHalted }
 
 // Fields implements codec.Object.
 func (t *KeyTimer) Fields(c *codec.Codec) {
@@ -106,6 +111,7 @@ func (t *KeyTimer) Fields(c *codec.Codec) {
 	codec.Flag(c, 8, &t.IsRunning)
 	codec.Num(c, 9, &t.Failures)
 	codec.Opt(c, 10, &t.Problem)
+	codec.Str(c, 11, &t.CallID)
 }
 
 // deadlines returns the cluster time and the date at which the timer must start a run. Each is 0 if it doesn't apply.

@@ -37,6 +37,8 @@ type TaskRun struct {
 	Commits bool
 	// HasNewFence is true if no run had completed with Fence before the latest attempt; see [Binding.HasNewFence].
 	HasNewFence bool
+	// IsSpent is true if a call that runs at most once has failed, although its method may have had its effect.
+	IsSpent bool
 	// KeyState tells the latest attempt whether its worker has the state of the sticky key. It is 0 without a key.
 	KeyState KeyState
 	// Cause is the reason why the task run has failed, or was cancelled or skipped.
@@ -168,6 +170,7 @@ func (t *TaskRun) Fields(c *codec.Codec) {
 	codec.Flag(c, 42, &t.Commits)
 	codec.Flag(c, 43, &t.HasNewFence)
 	codec.Opt(c, 44, &t.Times)
+	codec.Flag(c, 45, &t.IsSpent)
 }
 
 // Task returns the definition of the task that a task run executes.
