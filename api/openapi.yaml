@@ -1841,6 +1841,7 @@ components:
         argument: {description: The argument of the method.}
         hints: {description: Data with which the libraries decode the argument.}
         due: {type: string, format: date-time}
+        call_id: {type: string, description: The ID that the method gets in all tries. It is missing before the first try.}
         run_id: {$ref: "#/components/schemas/ID"}
         running: {type: boolean, description: True while the run is unfinished.}
         failures: {type: integer, description: "How often its run has failed, was cancelled, or could not start."}

@@ -52,6 +52,8 @@ func timerRow(t *limpetv1.TimerInfo) []string {
 		note = "its run is unfinished"
 	case t.GetRetryUnixMs() != 0:
 		note = "next try in " + formatSeconds(max(0, time.Until(time.UnixMilli(t.GetRetryUnixMs())).Seconds()))
+	case t.GetFailures() > 0:
+		note = "no further try"
 	}
 	if t.GetProblem() != "" {
 		note += "; " + t.GetProblem()

@@ -40,6 +40,7 @@ type timerSetting struct {
 	Argument json.RawMessage `json:"argument,omitempty"`
 	Hints    json.RawMessage `json:"hints,omitempty"`
 	Due      string          `json:"due"`
+	CallID   string          `json:"call_id,omitempty"`
 }
 
 // Describe converts a key. withValues must be true if k was read with its values.
@@ -59,7 +60,7 @@ func Describe(k *limpetv1.StoredKeyInfo, withValues bool) Key {
 
 func settingOf(t *limpetv1.TimerInfo) timerSetting {
 	// A date of 0 would mean that the timer has none.
-	return timerSetting{t.GetName(), t.GetMethod(), optionalValue(t.GetArgument()), optionalValue(t.GetHints()), formatTime(max(1, t.GetDueUnixMs()))}
+	return timerSetting{t.GetName(), t.GetMethod(), optionalValue(t.GetArgument()), optionalValue(t.GetHints()), formatTime(max(1, t.GetDueUnixMs())), t.GetCallId()}
 }
 
 // stateOf returns the fields of a key as one object.

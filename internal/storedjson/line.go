@@ -105,7 +105,7 @@ func parseTimers(value string) (out []*limpetv1.TimerSetting, _ error) {
 	for i, item := range jsontext.Split(value) {
 		path := fmt.Sprintf("timers[%d].", i)
 		// Answers of the HTTP API also describe the tries of a timer. An imported timer begins again.
-		m, err := readMembers(path, item, "name", "method", "argument", "hints", "due", "run_id", "running", "failures", "retry", "problem")
+		m, err := readMembers(path, item, "name", "method", "argument", "hints", "due", "call_id", "run_id", "running", "failures", "retry", "problem")
 		if err != nil {
 			return nil, err
 		}
@@ -115,7 +115,13 @@ func parseTimers(value string) (out []*limpetv1.TimerSetting, _ error) {
 		if err := cmp.Or(nameErr, methodErr, dueErr); err != nil {
 			return nil, err
 		}
-		out = append(out, &limpetv1.TimerSetting{Name: name, Method: strings.ToLower(method), Argument: m["argument"], Hints: m["hints"], AtUnixMs: due})
+		timer := &limpetv1.TimerSetting{Name: name, Method: strings.ToLower(method), Argument: m["argument"], Hints: m["hints"], AtUnixMs: due}
+		if isSet(m["call_id"]) {
+			if timer.CallId, err = parseText(path+"call_id", m["call_id"]); err != nil {
+				return nil, err
+			}
+		}
+		out = append(out, timer)
 	}
 	return out, nil
 }

@@ -4,12 +4,15 @@ import (
 	"cmp"
 	"context"
 	"crypto/rand"
+	"errors"
 	"fmt"
 	"strings"
 
 	"google.golang.org/protobuf/proto"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/fsm"
+	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/input"
 	"github.com/limpet-dev/limpet/transport/call"
@@ -47,6 +50,12 @@ func (s *Service) ImportStoredKeys(ctx context.Context, r *limpetv1.ImportStored
 	_, err = s.calls.Propose(ctx, "import the keys", &limpetv1.Command{Kind: &limpetv1.Command_ImportStoredKeys{ImportStoredKeys: &limpetv1.ImportStoredKeys{
 		TenantId: string(tenant), Keys: r.GetKeys(), Replace: r.GetReplace(), Actor: call.CallerActor(ctx), Operation: operation,
 	}}})
+	if no, ok := errors.AsType[*fsm.Refusal](err); ok && no.Why.Code == cause.NoRoomForImport {
+		// The state machine names the number of keys, which reads like a key. Its refusals are stored, so they can't change.
+		named, first := *no, r.GetKeys()[0]
+		named.Field, named.Got = "key", first.GetSpace()+"/"+first.GetKey()
+		return nil, fmt.Errorf("import the keys: %w", &named)
+	}
 	if err != nil {
 		return nil, err
 	}

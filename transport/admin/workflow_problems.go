@@ -63,8 +63,8 @@ func (s *Service) findWorkflowProblems(ctx context.Context, v state.View) (out [
 }
 
 // findTimerProblems returns a problem for each method whose timers keep failing or wait for a worker, up to one more than
-// maxProblems. The method may not be registered. unserved contains the stored methods that no connected worker has, for example
-// because a deploy has removed them. Their timers never fail.
+// maxProblems. The method may not be registered. unserved contains the stored methods that no connected worker has. Their timers
+// don't fail while the class has no worker at all.
 func findTimerProblems(v state.View, unserved map[state.KeyID]bool) (out []*limpetv1.WorkflowProblem) {
 	left, isReported := v.StoredTotal().FailingTimers, map[state.KeyID]bool{}
 	mayWait := len(unserved) > 0 && v.StoredTotal().Timers > 0
@@ -78,13 +78,14 @@ func findTimerProblems(v state.View, unserved map[state.KeyID]bool) (out []*limp
 				left--
 			}
 			isLate := timer.IsRunning && timer.DueWall < v.Wall()-int64(minTimerWait)
-			if timer.Failures < minTimerFailures && !isLate {
+			keepsFailing := timer.Failures >= minTimerFailures || timer.IsHalted()
+			if !keepsFailing && !isLate {
 				continue
 			}
 			method := state.NewKeyID(k.ID.Tenant(), k.ID.Space(), timer.Method)
 			if isLate && unserved[method] {
 				code = limpetv1.ProblemTimerWaits
-			} else if timer.Failures < minTimerFailures {
+			} else if !keepsFailing {
 				continue
 			}
 			if t, ok := v.LiveTenant(k.ID.Tenant()); ok && !isReported[method] {

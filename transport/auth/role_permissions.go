@@ -144,18 +144,19 @@ var policy = map[string]callRule{ //nolint:gochecknoglobals // a table that is n
 	"/v1.AdminService/BranchDurableTask":  {run, Cheap},
 
 	// GetNodes needs the permission work, because its answer contains the key with which workers join the gossip.
-	"/limpet.v1.Member/GetNodes":        {work, Cheap},
-	"/limpet.v1.Member/ReportExit":      {work, Cheap},
-	"/limpet.v1.Member/DrainWorker":     {work, Cheap},
-	"/limpet.v1.Member/GetPlace":        {work, Cheap},
-	"/limpet.v1.Member/FindStaleKeys":   {work, Sized},
-	"/limpet.v1.Member/PutText":         {work, Sized},
-	"/limpet.v1.Member/RenewFence":      {work, Cheap},
-	"/limpet.v1.Member/ReportWaits":     {work, Sized},
-	"/limpet.v1.Member/DescribeCluster": {run, Cheap},
-	"/limpet.v1.Member/StartCall":       {run, Sized},
-	"/limpet.v1.Member/GetCall":         {inspect, Sized},
-	"/limpet.v1.Member/StreamCalls":     {AnyToken, Cheap}, // the row of its method applies to each call in the stream
+	"/limpet.v1.Member/GetNodes":          {work, Cheap},
+	"/limpet.v1.Member/ReportExit":        {work, Cheap},
+	"/limpet.v1.Member/DrainWorker":       {work, Cheap},
+	"/limpet.v1.Member/GetPlace":          {work, Cheap},
+	"/limpet.v1.Member/FindStaleAttempts": {work, Sized},
+	"/limpet.v1.Member/FindStaleKeys":     {work, Sized},
+	"/limpet.v1.Member/PutText":           {work, Sized},
+	"/limpet.v1.Member/RenewFence":        {work, Cheap},
+	"/limpet.v1.Member/ReportWaits":       {work, Sized},
+	"/limpet.v1.Member/DescribeCluster":   {run, Cheap},
+	"/limpet.v1.Member/StartCall":         {run, Sized},
+	"/limpet.v1.Member/GetCall":           {inspect, Sized},
+	"/limpet.v1.Member/StreamCalls":       {AnyToken, Cheap}, // the row of its method applies to each call in the stream
 
 	// Stored state needs the permission run, so a token that only monitors the cluster can't read it. A worker can read only
 	// the keys whose calls it executes.

@@ -200,7 +200,8 @@ func checkFieldChange(c *limpetv1.FieldChange) (err error) {
 
 func checkTimer(t *limpetv1.TimerSetting) error {
 	field := "timers." + t.GetName() + "."
-	var argumentErr, hintsErr error
+	var argumentErr, hintsErr, idErr error
+	t.CallId, idErr = input.OptionalID(field+"call_id", t.GetCallId())
 	t.Argument, argumentErr = compactJSON(field+"argument", t.GetArgument())
 	t.Hints, hintsErr = compactJSON(field+"hints", t.GetHints())
 	switch at := t.GetAtUnixMs(); {
@@ -209,7 +210,7 @@ func checkTimer(t *limpetv1.TimerSetting) error {
 	case at != 0 && t.GetAfterMs() != 0:
 		return input.Invalid(field+"after_ms", fmt.Sprint(t.GetAfterMs()), "must be 0, because the timer has a date", "")
 	}
-	return cmp.Or(checkDate(field+"due", t.GetAtUnixMs()), argumentErr, hintsErr, input.Range(field+"after_ms", t.GetAfterMs(), 0, maxStoredMillis))
+	return cmp.Or(checkDate(field+"due", t.GetAtUnixMs()), argumentErr, hintsErr, idErr, input.Range(field+"after_ms", t.GetAfterMs(), 0, maxStoredMillis))
 }
 
 // compactJSON checks a JSON text, and removes the white space between its tokens. An empty text stays empty.

@@ -51,6 +51,9 @@ func (m *memberService) StartCall(ctx context.Context, r *limpetv1.StartCallRequ
 	}
 	key := call.IdempotencyKey{Field: "idempotency_key", Text: r.GetIdempotencyKey(), StickyKey: envelope.Key, TTL: call.DefaultIdempotencyTTL}
 	id, err := m.cluster.StartOnce(ctx, t, spec, key)
+	if err == nil {
+		m.warnOfChangedCall(ctx, spec)
+	}
 	return &limpetv1.StartCallResponse{RunId: string(id)}, err
 }
 

@@ -64,7 +64,7 @@ func (f *classFixture) registerWithClasses(header []byte) (state.WorkerID, error
 	ctx := metadata.AppendToOutgoingContext(asProcess(transporttest.Context(f.t)), limpetv1.HeaderClasses, string(header))
 	res, err := f.client.Dispatcher.Register(ctx, &compat.WorkerRegisterRequest{
 		WorkerName: "w", Actions: []string{"chat.say:say", "chat.peek:peek", "chat-free:free"},
-		SlotConfig: map[string]int32{"default": 2, limpetv1.SharedSlotType: 2},
+		SlotConfig: map[string]int32{"default": 2, limpetv1.SharedSlotType: limpetv1.SharedSlots},
 		Labels:     map[string]*compat.WorkerLabels{"limpet.key.chat": {StrValue: new("free=chat-free state=memory")}},
 	})
 	return state.WorkerID(res.GetWorkerId()), err
@@ -96,6 +96,25 @@ func TestWorkerIsToldToEndASharedCallBeforeTheFreeRun(t *testing.T) {
 		cancel, free := f.worker.Next(t), f.worker.Next(t)
 		if cancel.GetActionType() != compat.ActionType_CANCEL_STEP_RUN || cancel.GetActionId() != "chat.peek:peek" || free.GetActionId() != "chat-free:free" {
 			t.Errorf("the worker has got %v, and then %v", cancel, free)
+		}
+	})
+}
+
+func TestLongSharedCallsHoldUpOnlyTheirOwnKey(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		f, _ := newLiveFixture(t)
+		var first *compat.AssignedAction
+		for range limpetv1.SharedSlots {
+			f.call("peek", "busy")
+			first = f.worker.Next(t)
+		}
+		excess, other := f.call("peek", "busy"), f.call("peek", "other")
+		if got := f.worker.Next(t).GetWorkflowRunId(); got != other {
+			t.Errorf("the worker has got the run %s, want the call %s of the other key", got, other)
+		}
+		f.worker.Completed(t, first, "{}")
+		if got := f.worker.Next(t).GetWorkflowRunId(); got != excess {
+			t.Errorf("the worker has got the run %s, want the waiting call %s", got, excess)
 		}
 	})
 }

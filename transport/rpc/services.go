@@ -8,6 +8,7 @@ package rpc
 import (
 	"context"
 	"strconv"
+	"strings"
 	"time"
 
 	"github.com/hashicorp/go-hclog"
@@ -16,6 +17,7 @@ import (
 	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
+	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/clusterapi"
 	"github.com/limpet-dev/limpet/internal/input"
@@ -136,10 +138,23 @@ func (s *Services) ownWorker(ctx context.Context, id state.WorkerID) (*state.Wor
 	if w, err = s.worker(ctx, id); err != nil {
 		return nil, err
 	}
-	if no := fsm.CheckProcess(w, by); no != nil {
-		return nil, no
+	no := fsm.CheckProcess(w, by)
+	switch {
+	case no == nil:
+		return w, nil
+	case no.Code == fsm.CodeFenced && mayBeOlderThanCaller(w):
+		return nil, &fsm.Refusal{
+			Code: fsm.CodeNotFound, Field: "worker_id", Got: string(id), Want: "belongs to another process in the restored backup", Hint: "register again",
+		}
 	}
-	return w, nil
+	return nil, no
+}
+
+// mayBeOlderThanCaller reports whether a restore has brought back the record of a worker, whose process hasn't connected since.
+// A caller with another incarnation is then most likely its successor. Only Limpet's own libraries can register again.
+func mayBeOlderThanCaller(w *state.Worker) bool {
+	isRestored := w.Lease.State == state.LeaseSuspect && w.Lease.Why != nil && w.Lease.Why.Code == cause.ClusterRestored
+	return isRestored && strings.HasPrefix(w.SDKVersion, limpetv1.OwnSDKVersion)
 }
 
 func itoa[T ~int | ~int32 | ~int64](n T) string { return strconv.FormatInt(int64(n), 10) }

@@ -51,6 +51,11 @@ func (m *memberService) PutClassWorkflow(ctx context.Context, r *limpetv1.PutCla
 	}
 	if options.GetShared() {
 		d.Concurrency = slices.DeleteFunc(d.GetConcurrency(), isKeyLimit)
+		if m.cfg.Backend.View().Has(feature.SharedCallLimits) {
+			d.Concurrency = append(d.Concurrency, &limpetv1.Concurrency{
+				Expression: state.MethodKeyExpression, MaxRuns: limpetv1.SharedSlots, Strategy: int32(compatv1.ConcurrencyLimitStrategy_GROUP_ROUND_ROBIN),
+			})
+		}
 		d.Tasks[0].Slots = []*limpetv1.SlotRequest{{Type: limpetv1.SharedSlotType, Units: 1}}
 	}
 	markUnknownOptions(d, &registration)
@@ -59,6 +64,18 @@ func (m *memberService) PutClassWorkflow(ctx context.Context, r *limpetv1.PutCla
 		m.cluster.Warn(ctx, workflowWarnings(m.cfg.Backend.View(), d, version, &registration)...)
 	}
 	return &limpetv1.PutClassWorkflowResponse{}, err
+}
+
+// sharedSlotsOfWorker lets a hundred keys of one worker reach the limit of a shared method.
+const sharedSlotsOfWorker = 100 * limpetv1.SharedSlots
+
+// widenSharedSlots raises the slots for shared calls in a registration, if PutClassWorkflow limits these calls for each key.
+func widenSharedSlots(v state.View, slots []*limpetv1.SlotRequest) {
+	for _, x := range slots {
+		if x.GetType() == limpetv1.SharedSlotType && x.GetUnits() == limpetv1.SharedSlots && v.Has(feature.SharedCallLimits) {
+			x.Units = sharedSlotsOfWorker
+		}
+	}
 }
 
 // CommitCall is like a report of completion with SendStepActionEvent, for a call of a stored class.

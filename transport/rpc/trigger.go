@@ -63,7 +63,11 @@ func (s *Services) triggerRun(ctx context.Context, spec *limpetv1.RunSpec) (stri
 	if err := s.prepareChildren(ctx, t, spec); err != nil {
 		return "", err
 	}
-	return s.cluster.Trigger(ctx, t, spec)
+	id, err := s.cluster.Trigger(ctx, t, spec)
+	if err == nil {
+		s.warnOfChangedCall(ctx, spec)
+	}
+	return id, err
 }
 
 // prepareChildren prepares runs that tasks start as their children. It checks that the caller runs the parent task, and

@@ -35,6 +35,7 @@ func (d *dispatcherService) Register(ctx context.Context, r *compat.WorkerRegist
 	if cmd.Classes, err = readWorkerClasses(ctx, cmd.GetLabels()); err != nil {
 		return nil, err
 	}
+	widenSharedSlots(d.cfg.Backend.View(), cmd.GetSlots())
 	if cmd.WorkerId, err = call.NewID(); err != nil {
 		return nil, err
 	}

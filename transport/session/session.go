@@ -44,6 +44,7 @@ var (
 	ErrNotConfirmed   = errors.New("the cluster did not confirm the connection in time")
 	ErrReplaced       = errors.New("a newer stream has replaced this stream")
 	ErrLeaseLost      = errors.New("its lease was lost")
+	ErrNotRestored    = errors.New("the restored backup is older than its registration")
 	ErrWorkerLeft     = errors.New("it has left the cluster; open a new stream to return")
 	ErrWorkerReturned = errors.New("it accepts tasks again; open a new stream")
 )
@@ -266,6 +267,8 @@ func (s *session) sendTaskChanges(ctx context.Context) error {
 	view := s.hub.cfg.Backend.View()
 	w, ok := view.Worker(s.stream.Worker)
 	switch {
+	case !ok && view.Era() != s.era:
+		return apierror.Unavailable("worker %q: %w", s.stream.Worker, ErrNotRestored)
 	case !ok:
 		return s.waitForClose(ctx)
 	case w.Lease.Session != s.id:

@@ -13,6 +13,7 @@ import (
 
 	"github.com/limpet-dev/limpet/api/compat"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/definition"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/keymeta"
@@ -130,10 +131,13 @@ func newTaskMessage(view state.View, run *state.Run, task *definition.Task, t *s
 // taskMetadata returns the metadata of the run, with the entries of the sticky key and the user of a ticket. It leaves out limpet.key,
 // limpet.release and limpet.worker, because some SDKs copy the metadata to the children of the task.
 func taskMetadata(view state.View, run *state.Run, t *state.TaskRun) []byte {
-	const maxPinEntries = 6
+	const maxPinEntries = 7
 	pin := make([]keymeta.Entry, 0, maxPinEntries)
 	add := func(name, value string) { pin = append(pin, keymeta.Entry{Name: name, Value: value}) }
 	if run.UsesKey() && t.KeyState != 0 { // the entries are sorted by name
+		if id := fsm.TimerCallID(view, run); id != "" {
+			add(limpetv1.MetadataPinCall, id)
+		}
 		if t.Commits {
 			add(limpetv1.MetadataPinCursor, call.CursorForCall(view, run).String())
 		}

@@ -131,7 +131,8 @@ const (
 const StoredActionSuffix = ":stored"
 
 // A worker with shared methods has SharedSlots slots of the type SharedSlotType, so that long calls can't take them. At
-// other workers, shared calls use the default slots.
+// other workers, shared calls use the default slots. From level 9 on, nodes apply this number to each shared method of each key,
+// and give the worker many more slots.
 const (
 	SharedSlotType = "limpet.shared"
 	SharedSlots    = 100

@@ -88,7 +88,7 @@ func (x StreamedCall_Kind) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use StreamedCall_Kind.Descriptor instead.
 func (StreamedCall_Kind) EnumDescriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{18, 0}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{21, 0}
 }
 
 type GetNodesRequest struct {
@@ -961,6 +961,157 @@ func (x *FindStaleKeysResponse) GetKeys() []*FencedKey {
 	return nil
 }
 
+type FindStaleAttemptsRequest struct {
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	WorkerId string                 `protobuf:"bytes,1,opt,name=worker_id,json=workerId,proto3" json:"worker_id,omitempty"`
+	// Up to 1,000 attempts that the worker executes. Durable tasks number their attempts differently, so they don't belong here.
+	Attempts      []*RunningAttempt `protobuf:"bytes,2,rep,name=attempts,proto3" json:"attempts,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FindStaleAttemptsRequest) Reset() {
+	*x = FindStaleAttemptsRequest{}
+	mi := &file_limpet_v1_member_proto_msgTypes[13]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FindStaleAttemptsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FindStaleAttemptsRequest) ProtoMessage() {}
+
+func (x *FindStaleAttemptsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_member_proto_msgTypes[13]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FindStaleAttemptsRequest.ProtoReflect.Descriptor instead.
+func (*FindStaleAttemptsRequest) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{13}
+}
+
+func (x *FindStaleAttemptsRequest) GetWorkerId() string {
+	if x != nil {
+		return x.WorkerId
+	}
+	return ""
+}
+
+func (x *FindStaleAttemptsRequest) GetAttempts() []*RunningAttempt {
+	if x != nil {
+		return x.Attempts
+	}
+	return nil
+}
+
+type RunningAttempt struct {
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	TaskRunId string                 `protobuf:"bytes,1,opt,name=task_run_id,json=taskRunId,proto3" json:"task_run_id,omitempty"`
+	// The retry_count of the assignment.
+	Attempt       int32 `protobuf:"varint,2,opt,name=attempt,proto3" json:"attempt,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RunningAttempt) Reset() {
+	*x = RunningAttempt{}
+	mi := &file_limpet_v1_member_proto_msgTypes[14]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RunningAttempt) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RunningAttempt) ProtoMessage() {}
+
+func (x *RunningAttempt) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_member_proto_msgTypes[14]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RunningAttempt.ProtoReflect.Descriptor instead.
+func (*RunningAttempt) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{14}
+}
+
+func (x *RunningAttempt) GetTaskRunId() string {
+	if x != nil {
+		return x.TaskRunId
+	}
+	return ""
+}
+
+func (x *RunningAttempt) GetAttempt() int32 {
+	if x != nil {
+		return x.Attempt
+	}
+	return 0
+}
+
+type FindStaleAttemptsResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// In the order of the request.
+	Attempts      []*RunningAttempt `protobuf:"bytes,1,rep,name=attempts,proto3" json:"attempts,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FindStaleAttemptsResponse) Reset() {
+	*x = FindStaleAttemptsResponse{}
+	mi := &file_limpet_v1_member_proto_msgTypes[15]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FindStaleAttemptsResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FindStaleAttemptsResponse) ProtoMessage() {}
+
+func (x *FindStaleAttemptsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_member_proto_msgTypes[15]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FindStaleAttemptsResponse.ProtoReflect.Descriptor instead.
+func (*FindStaleAttemptsResponse) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{15}
+}
+
+func (x *FindStaleAttemptsResponse) GetAttempts() []*RunningAttempt {
+	if x != nil {
+		return x.Attempts
+	}
+	return nil
+}
+
 type RenewFenceRequest struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	WorkerId string                 `protobuf:"bytes,1,opt,name=worker_id,json=workerId,proto3" json:"worker_id,omitempty"`
@@ -974,7 +1125,7 @@ type RenewFenceRequest struct {
 
 func (x *RenewFenceRequest) Reset() {
 	*x = RenewFenceRequest{}
-	mi := &file_limpet_v1_member_proto_msgTypes[13]
+	mi := &file_limpet_v1_member_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -986,7 +1137,7 @@ func (x *RenewFenceRequest) String() string {
 func (*RenewFenceRequest) ProtoMessage() {}
 
 func (x *RenewFenceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[13]
+	mi := &file_limpet_v1_member_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -999,7 +1150,7 @@ func (x *RenewFenceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewFenceRequest.ProtoReflect.Descriptor instead.
 func (*RenewFenceRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{13}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *RenewFenceRequest) GetWorkerId() string {
@@ -1033,7 +1184,7 @@ type RenewFenceResponse struct {
 
 func (x *RenewFenceResponse) Reset() {
 	*x = RenewFenceResponse{}
-	mi := &file_limpet_v1_member_proto_msgTypes[14]
+	mi := &file_limpet_v1_member_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1045,7 +1196,7 @@ func (x *RenewFenceResponse) String() string {
 func (*RenewFenceResponse) ProtoMessage() {}
 
 func (x *RenewFenceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[14]
+	mi := &file_limpet_v1_member_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1058,7 +1209,7 @@ func (x *RenewFenceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewFenceResponse.ProtoReflect.Descriptor instead.
 func (*RenewFenceResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{14}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *RenewFenceResponse) GetFence() int64 {
@@ -1080,7 +1231,7 @@ type GetPlaceRequest struct {
 
 func (x *GetPlaceRequest) Reset() {
 	*x = GetPlaceRequest{}
-	mi := &file_limpet_v1_member_proto_msgTypes[15]
+	mi := &file_limpet_v1_member_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1092,7 +1243,7 @@ func (x *GetPlaceRequest) String() string {
 func (*GetPlaceRequest) ProtoMessage() {}
 
 func (x *GetPlaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[15]
+	mi := &file_limpet_v1_member_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1105,7 +1256,7 @@ func (x *GetPlaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPlaceRequest.ProtoReflect.Descriptor instead.
 func (*GetPlaceRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{15}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *GetPlaceRequest) GetIdentity() string {
@@ -1140,7 +1291,7 @@ type GetPlaceResponse struct {
 
 func (x *GetPlaceResponse) Reset() {
 	*x = GetPlaceResponse{}
-	mi := &file_limpet_v1_member_proto_msgTypes[16]
+	mi := &file_limpet_v1_member_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1152,7 +1303,7 @@ func (x *GetPlaceResponse) String() string {
 func (*GetPlaceResponse) ProtoMessage() {}
 
 func (x *GetPlaceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[16]
+	mi := &file_limpet_v1_member_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1165,7 +1316,7 @@ func (x *GetPlaceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPlaceResponse.ProtoReflect.Descriptor instead.
 func (*GetPlaceResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{16}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *GetPlaceResponse) GetHeld() bool {
@@ -1227,7 +1378,7 @@ type StreamCallsRequest struct {
 
 func (x *StreamCallsRequest) Reset() {
 	*x = StreamCallsRequest{}
-	mi := &file_limpet_v1_member_proto_msgTypes[17]
+	mi := &file_limpet_v1_member_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1239,7 +1390,7 @@ func (x *StreamCallsRequest) String() string {
 func (*StreamCallsRequest) ProtoMessage() {}
 
 func (x *StreamCallsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[17]
+	mi := &file_limpet_v1_member_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1252,7 +1403,7 @@ func (x *StreamCallsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamCallsRequest.ProtoReflect.Descriptor instead.
 func (*StreamCallsRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{17}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *StreamCallsRequest) GetCalls() []*StreamedCall {
@@ -1280,7 +1431,7 @@ type StreamedCall struct {
 
 func (x *StreamedCall) Reset() {
 	*x = StreamedCall{}
-	mi := &file_limpet_v1_member_proto_msgTypes[18]
+	mi := &file_limpet_v1_member_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1292,7 +1443,7 @@ func (x *StreamedCall) String() string {
 func (*StreamedCall) ProtoMessage() {}
 
 func (x *StreamedCall) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[18]
+	mi := &file_limpet_v1_member_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1305,7 +1456,7 @@ func (x *StreamedCall) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamedCall.ProtoReflect.Descriptor instead.
 func (*StreamedCall) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{18}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *StreamedCall) GetId() uint64 {
@@ -1363,7 +1514,7 @@ type StreamCallsResponse struct {
 
 func (x *StreamCallsResponse) Reset() {
 	*x = StreamCallsResponse{}
-	mi := &file_limpet_v1_member_proto_msgTypes[19]
+	mi := &file_limpet_v1_member_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1375,7 +1526,7 @@ func (x *StreamCallsResponse) String() string {
 func (*StreamCallsResponse) ProtoMessage() {}
 
 func (x *StreamCallsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[19]
+	mi := &file_limpet_v1_member_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1388,7 +1539,7 @@ func (x *StreamCallsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamCallsResponse.ProtoReflect.Descriptor instead.
 func (*StreamCallsResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{19}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *StreamCallsResponse) GetAnswers() []*StreamedAnswer {
@@ -1430,7 +1581,7 @@ type StreamedAnswer struct {
 
 func (x *StreamedAnswer) Reset() {
 	*x = StreamedAnswer{}
-	mi := &file_limpet_v1_member_proto_msgTypes[20]
+	mi := &file_limpet_v1_member_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1442,7 +1593,7 @@ func (x *StreamedAnswer) String() string {
 func (*StreamedAnswer) ProtoMessage() {}
 
 func (x *StreamedAnswer) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[20]
+	mi := &file_limpet_v1_member_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1455,7 +1606,7 @@ func (x *StreamedAnswer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamedAnswer.ProtoReflect.Descriptor instead.
 func (*StreamedAnswer) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{20}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *StreamedAnswer) GetId() uint64 {
@@ -1505,7 +1656,7 @@ type StartCallRequest struct {
 
 func (x *StartCallRequest) Reset() {
 	*x = StartCallRequest{}
-	mi := &file_limpet_v1_member_proto_msgTypes[21]
+	mi := &file_limpet_v1_member_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1517,7 +1668,7 @@ func (x *StartCallRequest) String() string {
 func (*StartCallRequest) ProtoMessage() {}
 
 func (x *StartCallRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[21]
+	mi := &file_limpet_v1_member_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1530,7 +1681,7 @@ func (x *StartCallRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartCallRequest.ProtoReflect.Descriptor instead.
 func (*StartCallRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{21}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *StartCallRequest) GetTrigger() []byte {
@@ -1556,7 +1707,7 @@ type StartCallResponse struct {
 
 func (x *StartCallResponse) Reset() {
 	*x = StartCallResponse{}
-	mi := &file_limpet_v1_member_proto_msgTypes[22]
+	mi := &file_limpet_v1_member_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1568,7 +1719,7 @@ func (x *StartCallResponse) String() string {
 func (*StartCallResponse) ProtoMessage() {}
 
 func (x *StartCallResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[22]
+	mi := &file_limpet_v1_member_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1581,7 +1732,7 @@ func (x *StartCallResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartCallResponse.ProtoReflect.Descriptor instead.
 func (*StartCallResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{22}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *StartCallResponse) GetRunId() string {
@@ -1600,7 +1751,7 @@ type GetCallRequest struct {
 
 func (x *GetCallRequest) Reset() {
 	*x = GetCallRequest{}
-	mi := &file_limpet_v1_member_proto_msgTypes[23]
+	mi := &file_limpet_v1_member_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1612,7 +1763,7 @@ func (x *GetCallRequest) String() string {
 func (*GetCallRequest) ProtoMessage() {}
 
 func (x *GetCallRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[23]
+	mi := &file_limpet_v1_member_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1625,7 +1776,7 @@ func (x *GetCallRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetCallRequest.ProtoReflect.Descriptor instead.
 func (*GetCallRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{23}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *GetCallRequest) GetRunId() string {
@@ -1657,7 +1808,7 @@ type GetCallResponse struct {
 
 func (x *GetCallResponse) Reset() {
 	*x = GetCallResponse{}
-	mi := &file_limpet_v1_member_proto_msgTypes[24]
+	mi := &file_limpet_v1_member_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1669,7 +1820,7 @@ func (x *GetCallResponse) String() string {
 func (*GetCallResponse) ProtoMessage() {}
 
 func (x *GetCallResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[24]
+	mi := &file_limpet_v1_member_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1682,7 +1833,7 @@ func (x *GetCallResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetCallResponse.ProtoReflect.Descriptor instead.
 func (*GetCallResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{24}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *GetCallResponse) GetWorkflow() string {
@@ -1746,7 +1897,7 @@ type PutTextRequest struct {
 
 func (x *PutTextRequest) Reset() {
 	*x = PutTextRequest{}
-	mi := &file_limpet_v1_member_proto_msgTypes[25]
+	mi := &file_limpet_v1_member_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1758,7 +1909,7 @@ func (x *PutTextRequest) String() string {
 func (*PutTextRequest) ProtoMessage() {}
 
 func (x *PutTextRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[25]
+	mi := &file_limpet_v1_member_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1771,7 +1922,7 @@ func (x *PutTextRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutTextRequest.ProtoReflect.Descriptor instead.
 func (*PutTextRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{25}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *PutTextRequest) GetTaskRunId() string {
@@ -1808,7 +1959,7 @@ type TextChunk struct {
 
 func (x *TextChunk) Reset() {
 	*x = TextChunk{}
-	mi := &file_limpet_v1_member_proto_msgTypes[26]
+	mi := &file_limpet_v1_member_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1820,7 +1971,7 @@ func (x *TextChunk) String() string {
 func (*TextChunk) ProtoMessage() {}
 
 func (x *TextChunk) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[26]
+	mi := &file_limpet_v1_member_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1833,7 +1984,7 @@ func (x *TextChunk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TextChunk.ProtoReflect.Descriptor instead.
 func (*TextChunk) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{26}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *TextChunk) GetIndex() int64 {
@@ -1865,7 +2016,7 @@ type PutTextResponse struct {
 
 func (x *PutTextResponse) Reset() {
 	*x = PutTextResponse{}
-	mi := &file_limpet_v1_member_proto_msgTypes[27]
+	mi := &file_limpet_v1_member_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1877,7 +2028,7 @@ func (x *PutTextResponse) String() string {
 func (*PutTextResponse) ProtoMessage() {}
 
 func (x *PutTextResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[27]
+	mi := &file_limpet_v1_member_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1890,7 +2041,7 @@ func (x *PutTextResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutTextResponse.ProtoReflect.Descriptor instead.
 func (*PutTextResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{27}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{30}
 }
 
 type ReportWaitsRequest struct {
@@ -1904,7 +2055,7 @@ type ReportWaitsRequest struct {
 
 func (x *ReportWaitsRequest) Reset() {
 	*x = ReportWaitsRequest{}
-	mi := &file_limpet_v1_member_proto_msgTypes[28]
+	mi := &file_limpet_v1_member_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1916,7 +2067,7 @@ func (x *ReportWaitsRequest) String() string {
 func (*ReportWaitsRequest) ProtoMessage() {}
 
 func (x *ReportWaitsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[28]
+	mi := &file_limpet_v1_member_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1929,7 +2080,7 @@ func (x *ReportWaitsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportWaitsRequest.ProtoReflect.Descriptor instead.
 func (*ReportWaitsRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{28}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *ReportWaitsRequest) GetWorkerId() string {
@@ -1960,7 +2111,7 @@ type CallWait struct {
 
 func (x *CallWait) Reset() {
 	*x = CallWait{}
-	mi := &file_limpet_v1_member_proto_msgTypes[29]
+	mi := &file_limpet_v1_member_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1972,7 +2123,7 @@ func (x *CallWait) String() string {
 func (*CallWait) ProtoMessage() {}
 
 func (x *CallWait) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[29]
+	mi := &file_limpet_v1_member_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1985,7 +2136,7 @@ func (x *CallWait) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CallWait.ProtoReflect.Descriptor instead.
 func (*CallWait) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{29}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *CallWait) GetTaskRunId() string {
@@ -2018,7 +2169,7 @@ type ReportWaitsResponse struct {
 
 func (x *ReportWaitsResponse) Reset() {
 	*x = ReportWaitsResponse{}
-	mi := &file_limpet_v1_member_proto_msgTypes[30]
+	mi := &file_limpet_v1_member_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2030,7 +2181,7 @@ func (x *ReportWaitsResponse) String() string {
 func (*ReportWaitsResponse) ProtoMessage() {}
 
 func (x *ReportWaitsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[30]
+	mi := &file_limpet_v1_member_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2043,7 +2194,7 @@ func (x *ReportWaitsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportWaitsResponse.ProtoReflect.Descriptor instead.
 func (*ReportWaitsResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{30}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *ReportWaitsResponse) GetCircles() []*Circle {
@@ -2065,7 +2216,7 @@ type Circle struct {
 
 func (x *Circle) Reset() {
 	*x = Circle{}
-	mi := &file_limpet_v1_member_proto_msgTypes[31]
+	mi := &file_limpet_v1_member_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2077,7 +2228,7 @@ func (x *Circle) String() string {
 func (*Circle) ProtoMessage() {}
 
 func (x *Circle) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[31]
+	mi := &file_limpet_v1_member_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2090,7 +2241,7 @@ func (x *Circle) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Circle.ProtoReflect.Descriptor instead.
 func (*Circle) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{31}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *Circle) GetWait() *CallWait {
@@ -2118,7 +2269,7 @@ type PutClassWorkflowRequest struct {
 
 func (x *PutClassWorkflowRequest) Reset() {
 	*x = PutClassWorkflowRequest{}
-	mi := &file_limpet_v1_member_proto_msgTypes[32]
+	mi := &file_limpet_v1_member_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2130,7 +2281,7 @@ func (x *PutClassWorkflowRequest) String() string {
 func (*PutClassWorkflowRequest) ProtoMessage() {}
 
 func (x *PutClassWorkflowRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[32]
+	mi := &file_limpet_v1_member_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2143,7 +2294,7 @@ func (x *PutClassWorkflowRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutClassWorkflowRequest.ProtoReflect.Descriptor instead.
 func (*PutClassWorkflowRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{32}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *PutClassWorkflowRequest) GetWorkflow() []byte {
@@ -2168,7 +2319,7 @@ type PutClassWorkflowResponse struct {
 
 func (x *PutClassWorkflowResponse) Reset() {
 	*x = PutClassWorkflowResponse{}
-	mi := &file_limpet_v1_member_proto_msgTypes[33]
+	mi := &file_limpet_v1_member_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2180,7 +2331,7 @@ func (x *PutClassWorkflowResponse) String() string {
 func (*PutClassWorkflowResponse) ProtoMessage() {}
 
 func (x *PutClassWorkflowResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[33]
+	mi := &file_limpet_v1_member_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2193,7 +2344,7 @@ func (x *PutClassWorkflowResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutClassWorkflowResponse.ProtoReflect.Descriptor instead.
 func (*PutClassWorkflowResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{33}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{36}
 }
 
 type CommitCallRequest struct {
@@ -2211,7 +2362,7 @@ type CommitCallRequest struct {
 
 func (x *CommitCallRequest) Reset() {
 	*x = CommitCallRequest{}
-	mi := &file_limpet_v1_member_proto_msgTypes[34]
+	mi := &file_limpet_v1_member_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2223,7 +2374,7 @@ func (x *CommitCallRequest) String() string {
 func (*CommitCallRequest) ProtoMessage() {}
 
 func (x *CommitCallRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[34]
+	mi := &file_limpet_v1_member_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2236,7 +2387,7 @@ func (x *CommitCallRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CommitCallRequest.ProtoReflect.Descriptor instead.
 func (*CommitCallRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{34}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *CommitCallRequest) GetTaskRunId() string {
@@ -2282,7 +2433,7 @@ type CommitCallResponse struct {
 
 func (x *CommitCallResponse) Reset() {
 	*x = CommitCallResponse{}
-	mi := &file_limpet_v1_member_proto_msgTypes[35]
+	mi := &file_limpet_v1_member_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2294,7 +2445,7 @@ func (x *CommitCallResponse) String() string {
 func (*CommitCallResponse) ProtoMessage() {}
 
 func (x *CommitCallResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[35]
+	mi := &file_limpet_v1_member_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2307,7 +2458,7 @@ func (x *CommitCallResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CommitCallResponse.ProtoReflect.Descriptor instead.
 func (*CommitCallResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{35}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{38}
 }
 
 type LoadStateRequest struct {
@@ -2320,7 +2471,7 @@ type LoadStateRequest struct {
 
 func (x *LoadStateRequest) Reset() {
 	*x = LoadStateRequest{}
-	mi := &file_limpet_v1_member_proto_msgTypes[36]
+	mi := &file_limpet_v1_member_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2332,7 +2483,7 @@ func (x *LoadStateRequest) String() string {
 func (*LoadStateRequest) ProtoMessage() {}
 
 func (x *LoadStateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[36]
+	mi := &file_limpet_v1_member_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2345,7 +2496,7 @@ func (x *LoadStateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadStateRequest.ProtoReflect.Descriptor instead.
 func (*LoadStateRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{36}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *LoadStateRequest) GetWorkerId() string {
@@ -2375,7 +2526,7 @@ type LoadStateResponse struct {
 
 func (x *LoadStateResponse) Reset() {
 	*x = LoadStateResponse{}
-	mi := &file_limpet_v1_member_proto_msgTypes[37]
+	mi := &file_limpet_v1_member_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2387,7 +2538,7 @@ func (x *LoadStateResponse) String() string {
 func (*LoadStateResponse) ProtoMessage() {}
 
 func (x *LoadStateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[37]
+	mi := &file_limpet_v1_member_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2400,7 +2551,7 @@ func (x *LoadStateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadStateResponse.ProtoReflect.Descriptor instead.
 func (*LoadStateResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{37}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *LoadStateResponse) GetVersion() string {
@@ -2435,7 +2586,7 @@ type GetStateRequest struct {
 
 func (x *GetStateRequest) Reset() {
 	*x = GetStateRequest{}
-	mi := &file_limpet_v1_member_proto_msgTypes[38]
+	mi := &file_limpet_v1_member_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2447,7 +2598,7 @@ func (x *GetStateRequest) String() string {
 func (*GetStateRequest) ProtoMessage() {}
 
 func (x *GetStateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[38]
+	mi := &file_limpet_v1_member_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2460,7 +2611,7 @@ func (x *GetStateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetStateRequest.ProtoReflect.Descriptor instead.
 func (*GetStateRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{38}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *GetStateRequest) GetSpace() string {
@@ -2487,7 +2638,7 @@ type GetStateResponse struct {
 
 func (x *GetStateResponse) Reset() {
 	*x = GetStateResponse{}
-	mi := &file_limpet_v1_member_proto_msgTypes[39]
+	mi := &file_limpet_v1_member_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2499,7 +2650,7 @@ func (x *GetStateResponse) String() string {
 func (*GetStateResponse) ProtoMessage() {}
 
 func (x *GetStateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[39]
+	mi := &file_limpet_v1_member_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2512,7 +2663,7 @@ func (x *GetStateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetStateResponse.ProtoReflect.Descriptor instead.
 func (*GetStateResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{39}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *GetStateResponse) GetStored() *StoredKeyInfo {
@@ -2539,7 +2690,7 @@ type ListStatesRequest struct {
 
 func (x *ListStatesRequest) Reset() {
 	*x = ListStatesRequest{}
-	mi := &file_limpet_v1_member_proto_msgTypes[40]
+	mi := &file_limpet_v1_member_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2551,7 +2702,7 @@ func (x *ListStatesRequest) String() string {
 func (*ListStatesRequest) ProtoMessage() {}
 
 func (x *ListStatesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[40]
+	mi := &file_limpet_v1_member_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2564,7 +2715,7 @@ func (x *ListStatesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListStatesRequest.ProtoReflect.Descriptor instead.
 func (*ListStatesRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{40}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *ListStatesRequest) GetSpace() string {
@@ -2613,7 +2764,7 @@ type ListStatesResponse struct {
 
 func (x *ListStatesResponse) Reset() {
 	*x = ListStatesResponse{}
-	mi := &file_limpet_v1_member_proto_msgTypes[41]
+	mi := &file_limpet_v1_member_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2625,7 +2776,7 @@ func (x *ListStatesResponse) String() string {
 func (*ListStatesResponse) ProtoMessage() {}
 
 func (x *ListStatesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[41]
+	mi := &file_limpet_v1_member_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2638,7 +2789,7 @@ func (x *ListStatesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListStatesResponse.ProtoReflect.Descriptor instead.
 func (*ListStatesResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{41}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *ListStatesResponse) GetKeys() []*StoredKeyInfo {
@@ -2726,7 +2877,15 @@ const file_limpet_v1_member_proto_rawDesc = "" +
 	"\tworker_id\x18\x01 \x01(\tR\bworkerId\x12(\n" +
 	"\x04keys\x18\x02 \x03(\v2\x14.limpet.v1.FencedKeyR\x04keys\"A\n" +
 	"\x15FindStaleKeysResponse\x12(\n" +
-	"\x04keys\x18\x01 \x03(\v2\x14.limpet.v1.FencedKeyR\x04keys\"f\n" +
+	"\x04keys\x18\x01 \x03(\v2\x14.limpet.v1.FencedKeyR\x04keys\"n\n" +
+	"\x18FindStaleAttemptsRequest\x12\x1b\n" +
+	"\tworker_id\x18\x01 \x01(\tR\bworkerId\x125\n" +
+	"\battempts\x18\x02 \x03(\v2\x19.limpet.v1.RunningAttemptR\battempts\"J\n" +
+	"\x0eRunningAttempt\x12\x1e\n" +
+	"\vtask_run_id\x18\x01 \x01(\tR\ttaskRunId\x12\x18\n" +
+	"\aattempt\x18\x02 \x01(\x05R\aattempt\"R\n" +
+	"\x19FindStaleAttemptsResponse\x125\n" +
+	"\battempts\x18\x01 \x03(\v2\x19.limpet.v1.RunningAttemptR\battempts\"f\n" +
 	"\x11RenewFenceRequest\x12\x1b\n" +
 	"\tworker_id\x18\x01 \x01(\tR\bworkerId\x12\x1e\n" +
 	"\vtask_run_id\x18\x02 \x01(\tR\ttaskRunId\x12\x14\n" +
@@ -2846,13 +3005,14 @@ const file_limpet_v1_member_proto_rawDesc = "" +
 	"withValues\"V\n" +
 	"\x12ListStatesResponse\x12,\n" +
 	"\x04keys\x18\x01 \x03(\v2\x18.limpet.v1.StoredKeyInfoR\x04keys\x12\x12\n" +
-	"\x04next\x18\x02 \x01(\tR\x04next2\x9a\v\n" +
+	"\x04next\x18\x02 \x01(\tR\x04next2\xfa\v\n" +
 	"\x06Member\x12C\n" +
 	"\bGetNodes\x12\x1a.limpet.v1.GetNodesRequest\x1a\x1b.limpet.v1.GetNodesResponse\x12I\n" +
 	"\n" +
 	"ReportExit\x12\x1c.limpet.v1.ReportExitRequest\x1a\x1d.limpet.v1.ReportExitResponse\x12L\n" +
 	"\vDrainWorker\x12\x1d.limpet.v1.DrainWorkerRequest\x1a\x1e.limpet.v1.DrainWorkerResponse\x12R\n" +
-	"\rFindStaleKeys\x12\x1f.limpet.v1.FindStaleKeysRequest\x1a .limpet.v1.FindStaleKeysResponse\x12I\n" +
+	"\rFindStaleKeys\x12\x1f.limpet.v1.FindStaleKeysRequest\x1a .limpet.v1.FindStaleKeysResponse\x12^\n" +
+	"\x11FindStaleAttempts\x12#.limpet.v1.FindStaleAttemptsRequest\x1a$.limpet.v1.FindStaleAttemptsResponse\x12I\n" +
 	"\n" +
 	"RenewFence\x12\x1c.limpet.v1.RenewFenceRequest\x1a\x1d.limpet.v1.RenewFenceResponse\x12C\n" +
 	"\bGetPlace\x12\x1a.limpet.v1.GetPlaceRequest\x1a\x1b.limpet.v1.GetPlaceResponse\x12P\n" +
@@ -2885,125 +3045,132 @@ func file_limpet_v1_member_proto_rawDescGZIP() []byte {
 }
 
 var file_limpet_v1_member_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_limpet_v1_member_proto_msgTypes = make([]protoimpl.MessageInfo, 42)
+var file_limpet_v1_member_proto_msgTypes = make([]protoimpl.MessageInfo, 45)
 var file_limpet_v1_member_proto_goTypes = []any{
-	(StreamedCall_Kind)(0),           // 0: limpet.v1.StreamedCall.Kind
-	(*GetNodesRequest)(nil),          // 1: limpet.v1.GetNodesRequest
-	(*GetNodesResponse)(nil),         // 2: limpet.v1.GetNodesResponse
-	(*MemberNode)(nil),               // 3: limpet.v1.MemberNode
-	(*ReportExitRequest)(nil),        // 4: limpet.v1.ReportExitRequest
-	(*ReportExitResponse)(nil),       // 5: limpet.v1.ReportExitResponse
-	(*DrainWorkerRequest)(nil),       // 6: limpet.v1.DrainWorkerRequest
-	(*DrainWorkerResponse)(nil),      // 7: limpet.v1.DrainWorkerResponse
-	(*DrainInfo)(nil),                // 8: limpet.v1.DrainInfo
-	(*DrainKey)(nil),                 // 9: limpet.v1.DrainKey
-	(*DrainBlocker)(nil),             // 10: limpet.v1.DrainBlocker
-	(*FencedKey)(nil),                // 11: limpet.v1.FencedKey
-	(*FindStaleKeysRequest)(nil),     // 12: limpet.v1.FindStaleKeysRequest
-	(*FindStaleKeysResponse)(nil),    // 13: limpet.v1.FindStaleKeysResponse
-	(*RenewFenceRequest)(nil),        // 14: limpet.v1.RenewFenceRequest
-	(*RenewFenceResponse)(nil),       // 15: limpet.v1.RenewFenceResponse
-	(*GetPlaceRequest)(nil),          // 16: limpet.v1.GetPlaceRequest
-	(*GetPlaceResponse)(nil),         // 17: limpet.v1.GetPlaceResponse
-	(*StreamCallsRequest)(nil),       // 18: limpet.v1.StreamCallsRequest
-	(*StreamedCall)(nil),             // 19: limpet.v1.StreamedCall
-	(*StreamCallsResponse)(nil),      // 20: limpet.v1.StreamCallsResponse
-	(*StreamedAnswer)(nil),           // 21: limpet.v1.StreamedAnswer
-	(*StartCallRequest)(nil),         // 22: limpet.v1.StartCallRequest
-	(*StartCallResponse)(nil),        // 23: limpet.v1.StartCallResponse
-	(*GetCallRequest)(nil),           // 24: limpet.v1.GetCallRequest
-	(*GetCallResponse)(nil),          // 25: limpet.v1.GetCallResponse
-	(*PutTextRequest)(nil),           // 26: limpet.v1.PutTextRequest
-	(*TextChunk)(nil),                // 27: limpet.v1.TextChunk
-	(*PutTextResponse)(nil),          // 28: limpet.v1.PutTextResponse
-	(*ReportWaitsRequest)(nil),       // 29: limpet.v1.ReportWaitsRequest
-	(*CallWait)(nil),                 // 30: limpet.v1.CallWait
-	(*ReportWaitsResponse)(nil),      // 31: limpet.v1.ReportWaitsResponse
-	(*Circle)(nil),                   // 32: limpet.v1.Circle
-	(*PutClassWorkflowRequest)(nil),  // 33: limpet.v1.PutClassWorkflowRequest
-	(*PutClassWorkflowResponse)(nil), // 34: limpet.v1.PutClassWorkflowResponse
-	(*CommitCallRequest)(nil),        // 35: limpet.v1.CommitCallRequest
-	(*CommitCallResponse)(nil),       // 36: limpet.v1.CommitCallResponse
-	(*LoadStateRequest)(nil),         // 37: limpet.v1.LoadStateRequest
-	(*LoadStateResponse)(nil),        // 38: limpet.v1.LoadStateResponse
-	(*GetStateRequest)(nil),          // 39: limpet.v1.GetStateRequest
-	(*GetStateResponse)(nil),         // 40: limpet.v1.GetStateResponse
-	(*ListStatesRequest)(nil),        // 41: limpet.v1.ListStatesRequest
-	(*ListStatesResponse)(nil),       // 42: limpet.v1.ListStatesResponse
-	(DrainKeys)(0),                   // 43: limpet.v1.DrainKeys
-	(*ClassOptions)(nil),             // 44: limpet.v1.ClassOptions
-	(*Commit)(nil),                   // 45: limpet.v1.Commit
-	(*StateField)(nil),               // 46: limpet.v1.StateField
-	(*StoredKeyInfo)(nil),            // 47: limpet.v1.StoredKeyInfo
-	(*WatchKeyRequest)(nil),          // 48: limpet.v1.WatchKeyRequest
-	(*CreateTicketRequest)(nil),      // 49: limpet.v1.CreateTicketRequest
-	(*WatchKeyResponse)(nil),         // 50: limpet.v1.WatchKeyResponse
-	(*CreateTicketResponse)(nil),     // 51: limpet.v1.CreateTicketResponse
+	(StreamedCall_Kind)(0),            // 0: limpet.v1.StreamedCall.Kind
+	(*GetNodesRequest)(nil),           // 1: limpet.v1.GetNodesRequest
+	(*GetNodesResponse)(nil),          // 2: limpet.v1.GetNodesResponse
+	(*MemberNode)(nil),                // 3: limpet.v1.MemberNode
+	(*ReportExitRequest)(nil),         // 4: limpet.v1.ReportExitRequest
+	(*ReportExitResponse)(nil),        // 5: limpet.v1.ReportExitResponse
+	(*DrainWorkerRequest)(nil),        // 6: limpet.v1.DrainWorkerRequest
+	(*DrainWorkerResponse)(nil),       // 7: limpet.v1.DrainWorkerResponse
+	(*DrainInfo)(nil),                 // 8: limpet.v1.DrainInfo
+	(*DrainKey)(nil),                  // 9: limpet.v1.DrainKey
+	(*DrainBlocker)(nil),              // 10: limpet.v1.DrainBlocker
+	(*FencedKey)(nil),                 // 11: limpet.v1.FencedKey
+	(*FindStaleKeysRequest)(nil),      // 12: limpet.v1.FindStaleKeysRequest
+	(*FindStaleKeysResponse)(nil),     // 13: limpet.v1.FindStaleKeysResponse
+	(*FindStaleAttemptsRequest)(nil),  // 14: limpet.v1.FindStaleAttemptsRequest
+	(*RunningAttempt)(nil),            // 15: limpet.v1.RunningAttempt
+	(*FindStaleAttemptsResponse)(nil), // 16: limpet.v1.FindStaleAttemptsResponse
+	(*RenewFenceRequest)(nil),         // 17: limpet.v1.RenewFenceRequest
+	(*RenewFenceResponse)(nil),        // 18: limpet.v1.RenewFenceResponse
+	(*GetPlaceRequest)(nil),           // 19: limpet.v1.GetPlaceRequest
+	(*GetPlaceResponse)(nil),          // 20: limpet.v1.GetPlaceResponse
+	(*StreamCallsRequest)(nil),        // 21: limpet.v1.StreamCallsRequest
+	(*StreamedCall)(nil),              // 22: limpet.v1.StreamedCall
+	(*StreamCallsResponse)(nil),       // 23: limpet.v1.StreamCallsResponse
+	(*StreamedAnswer)(nil),            // 24: limpet.v1.StreamedAnswer
+	(*StartCallRequest)(nil),          // 25: limpet.v1.StartCallRequest
+	(*StartCallResponse)(nil),         // 26: limpet.v1.StartCallResponse
+	(*GetCallRequest)(nil),            // 27: limpet.v1.GetCallRequest
+	(*GetCallResponse)(nil),           // 28: limpet.v1.GetCallResponse
+	(*PutTextRequest)(nil),            // 29: limpet.v1.PutTextRequest
+	(*TextChunk)(nil),                 // 30: limpet.v1.TextChunk
+	(*PutTextResponse)(nil),           // 31: limpet.v1.PutTextResponse
+	(*ReportWaitsRequest)(nil),        // 32: limpet.v1.ReportWaitsRequest
+	(*CallWait)(nil),                  // 33: limpet.v1.CallWait
+	(*ReportWaitsResponse)(nil),       // 34: limpet.v1.ReportWaitsResponse
+	(*Circle)(nil),                    // 35: limpet.v1.Circle
+	(*PutClassWorkflowRequest)(nil),   // 36: limpet.v1.PutClassWorkflowRequest
+	(*PutClassWorkflowResponse)(nil),  // 37: limpet.v1.PutClassWorkflowResponse
+	(*CommitCallRequest)(nil),         // 38: limpet.v1.CommitCallRequest
+	(*CommitCallResponse)(nil),        // 39: limpet.v1.CommitCallResponse
+	(*LoadStateRequest)(nil),          // 40: limpet.v1.LoadStateRequest
+	(*LoadStateResponse)(nil),         // 41: limpet.v1.LoadStateResponse
+	(*GetStateRequest)(nil),           // 42: limpet.v1.GetStateRequest
+	(*GetStateResponse)(nil),          // 43: limpet.v1.GetStateResponse
+	(*ListStatesRequest)(nil),         // 44: limpet.v1.ListStatesRequest
+	(*ListStatesResponse)(nil),        // 45: limpet.v1.ListStatesResponse
+	(DrainKeys)(0),                    // 46: limpet.v1.DrainKeys
+	(*ClassOptions)(nil),              // 47: limpet.v1.ClassOptions
+	(*Commit)(nil),                    // 48: limpet.v1.Commit
+	(*StateField)(nil),                // 49: limpet.v1.StateField
+	(*StoredKeyInfo)(nil),             // 50: limpet.v1.StoredKeyInfo
+	(*WatchKeyRequest)(nil),           // 51: limpet.v1.WatchKeyRequest
+	(*CreateTicketRequest)(nil),       // 52: limpet.v1.CreateTicketRequest
+	(*WatchKeyResponse)(nil),          // 53: limpet.v1.WatchKeyResponse
+	(*CreateTicketResponse)(nil),      // 54: limpet.v1.CreateTicketResponse
 }
 var file_limpet_v1_member_proto_depIdxs = []int32{
 	3,  // 0: limpet.v1.GetNodesResponse.nodes:type_name -> limpet.v1.MemberNode
-	43, // 1: limpet.v1.DrainWorkerRequest.keys:type_name -> limpet.v1.DrainKeys
+	46, // 1: limpet.v1.DrainWorkerRequest.keys:type_name -> limpet.v1.DrainKeys
 	8,  // 2: limpet.v1.DrainWorkerResponse.drain:type_name -> limpet.v1.DrainInfo
 	10, // 3: limpet.v1.DrainInfo.blockers:type_name -> limpet.v1.DrainBlocker
 	9,  // 4: limpet.v1.DrainInfo.key_blockers:type_name -> limpet.v1.DrainKey
-	43, // 5: limpet.v1.DrainInfo.key_mode:type_name -> limpet.v1.DrainKeys
+	46, // 5: limpet.v1.DrainInfo.key_mode:type_name -> limpet.v1.DrainKeys
 	11, // 6: limpet.v1.FindStaleKeysRequest.keys:type_name -> limpet.v1.FencedKey
 	11, // 7: limpet.v1.FindStaleKeysResponse.keys:type_name -> limpet.v1.FencedKey
-	19, // 8: limpet.v1.StreamCallsRequest.calls:type_name -> limpet.v1.StreamedCall
-	0,  // 9: limpet.v1.StreamedCall.kind:type_name -> limpet.v1.StreamedCall.Kind
-	21, // 10: limpet.v1.StreamCallsResponse.answers:type_name -> limpet.v1.StreamedAnswer
-	27, // 11: limpet.v1.PutTextRequest.chunks:type_name -> limpet.v1.TextChunk
-	30, // 12: limpet.v1.ReportWaitsRequest.waits:type_name -> limpet.v1.CallWait
-	32, // 13: limpet.v1.ReportWaitsResponse.circles:type_name -> limpet.v1.Circle
-	30, // 14: limpet.v1.Circle.wait:type_name -> limpet.v1.CallWait
-	44, // 15: limpet.v1.PutClassWorkflowRequest.options:type_name -> limpet.v1.ClassOptions
-	45, // 16: limpet.v1.CommitCallRequest.commit:type_name -> limpet.v1.Commit
-	46, // 17: limpet.v1.LoadStateResponse.fields:type_name -> limpet.v1.StateField
-	47, // 18: limpet.v1.GetStateResponse.stored:type_name -> limpet.v1.StoredKeyInfo
-	47, // 19: limpet.v1.ListStatesResponse.keys:type_name -> limpet.v1.StoredKeyInfo
-	1,  // 20: limpet.v1.Member.GetNodes:input_type -> limpet.v1.GetNodesRequest
-	4,  // 21: limpet.v1.Member.ReportExit:input_type -> limpet.v1.ReportExitRequest
-	6,  // 22: limpet.v1.Member.DrainWorker:input_type -> limpet.v1.DrainWorkerRequest
-	12, // 23: limpet.v1.Member.FindStaleKeys:input_type -> limpet.v1.FindStaleKeysRequest
-	14, // 24: limpet.v1.Member.RenewFence:input_type -> limpet.v1.RenewFenceRequest
-	16, // 25: limpet.v1.Member.GetPlace:input_type -> limpet.v1.GetPlaceRequest
-	18, // 26: limpet.v1.Member.StreamCalls:input_type -> limpet.v1.StreamCallsRequest
-	1,  // 27: limpet.v1.Member.DescribeCluster:input_type -> limpet.v1.GetNodesRequest
-	22, // 28: limpet.v1.Member.StartCall:input_type -> limpet.v1.StartCallRequest
-	24, // 29: limpet.v1.Member.GetCall:input_type -> limpet.v1.GetCallRequest
-	26, // 30: limpet.v1.Member.PutText:input_type -> limpet.v1.PutTextRequest
-	29, // 31: limpet.v1.Member.ReportWaits:input_type -> limpet.v1.ReportWaitsRequest
-	33, // 32: limpet.v1.Member.PutClassWorkflow:input_type -> limpet.v1.PutClassWorkflowRequest
-	35, // 33: limpet.v1.Member.CommitCall:input_type -> limpet.v1.CommitCallRequest
-	37, // 34: limpet.v1.Member.LoadState:input_type -> limpet.v1.LoadStateRequest
-	39, // 35: limpet.v1.Member.GetState:input_type -> limpet.v1.GetStateRequest
-	41, // 36: limpet.v1.Member.ListStates:input_type -> limpet.v1.ListStatesRequest
-	48, // 37: limpet.v1.Member.WatchKey:input_type -> limpet.v1.WatchKeyRequest
-	49, // 38: limpet.v1.Member.CreateTicket:input_type -> limpet.v1.CreateTicketRequest
-	2,  // 39: limpet.v1.Member.GetNodes:output_type -> limpet.v1.GetNodesResponse
-	5,  // 40: limpet.v1.Member.ReportExit:output_type -> limpet.v1.ReportExitResponse
-	7,  // 41: limpet.v1.Member.DrainWorker:output_type -> limpet.v1.DrainWorkerResponse
-	13, // 42: limpet.v1.Member.FindStaleKeys:output_type -> limpet.v1.FindStaleKeysResponse
-	15, // 43: limpet.v1.Member.RenewFence:output_type -> limpet.v1.RenewFenceResponse
-	17, // 44: limpet.v1.Member.GetPlace:output_type -> limpet.v1.GetPlaceResponse
-	20, // 45: limpet.v1.Member.StreamCalls:output_type -> limpet.v1.StreamCallsResponse
-	2,  // 46: limpet.v1.Member.DescribeCluster:output_type -> limpet.v1.GetNodesResponse
-	23, // 47: limpet.v1.Member.StartCall:output_type -> limpet.v1.StartCallResponse
-	25, // 48: limpet.v1.Member.GetCall:output_type -> limpet.v1.GetCallResponse
-	28, // 49: limpet.v1.Member.PutText:output_type -> limpet.v1.PutTextResponse
-	31, // 50: limpet.v1.Member.ReportWaits:output_type -> limpet.v1.ReportWaitsResponse
-	34, // 51: limpet.v1.Member.PutClassWorkflow:output_type -> limpet.v1.PutClassWorkflowResponse
-	36, // 52: limpet.v1.Member.CommitCall:output_type -> limpet.v1.CommitCallResponse
-	38, // 53: limpet.v1.Member.LoadState:output_type -> limpet.v1.LoadStateResponse
-	40, // 54: limpet.v1.Member.GetState:output_type -> limpet.v1.GetStateResponse
-	42, // 55: limpet.v1.Member.ListStates:output_type -> limpet.v1.ListStatesResponse
-	50, // 56: limpet.v1.Member.WatchKey:output_type -> limpet.v1.WatchKeyResponse
-	51, // 57: limpet.v1.Member.CreateTicket:output_type -> limpet.v1.CreateTicketResponse
-	39, // [39:58] is the sub-list for method output_type
-	20, // [20:39] is the sub-list for method input_type
-	20, // [20:20] is the sub-list for extension type_name
-	20, // [20:20] is the sub-list for extension extendee
-	0,  // [0:20] is the sub-list for field type_name
+	15, // 8: limpet.v1.FindStaleAttemptsRequest.attempts:type_name -> limpet.v1.RunningAttempt
+	15, // 9: limpet.v1.FindStaleAttemptsResponse.attempts:type_name -> limpet.v1.RunningAttempt
+	22, // 10: limpet.v1.StreamCallsRequest.calls:type_name -> limpet.v1.StreamedCall
+	0,  // 11: limpet.v1.StreamedCall.kind:type_name -> limpet.v1.StreamedCall.Kind
+	24, // 12: limpet.v1.StreamCallsResponse.answers:type_name -> limpet.v1.StreamedAnswer
+	30, // 13: limpet.v1.PutTextRequest.chunks:type_name -> limpet.v1.TextChunk
+	33, // 14: limpet.v1.ReportWaitsRequest.waits:type_name -> limpet.v1.CallWait
+	35, // 15: limpet.v1.ReportWaitsResponse.circles:type_name -> limpet.v1.Circle
+	33, // 16: limpet.v1.Circle.wait:type_name -> limpet.v1.CallWait
+	47, // 17: limpet.v1.PutClassWorkflowRequest.options:type_name -> limpet.v1.ClassOptions
+	48, // 18: limpet.v1.CommitCallRequest.commit:type_name -> limpet.v1.Commit
+	49, // 19: limpet.v1.LoadStateResponse.fields:type_name -> limpet.v1.StateField
+	50, // 20: limpet.v1.GetStateResponse.stored:type_name -> limpet.v1.StoredKeyInfo
+	50, // 21: limpet.v1.ListStatesResponse.keys:type_name -> limpet.v1.StoredKeyInfo
+	1,  // 22: limpet.v1.Member.GetNodes:input_type -> limpet.v1.GetNodesRequest
+	4,  // 23: limpet.v1.Member.ReportExit:input_type -> limpet.v1.ReportExitRequest
+	6,  // 24: limpet.v1.Member.DrainWorker:input_type -> limpet.v1.DrainWorkerRequest
+	12, // 25: limpet.v1.Member.FindStaleKeys:input_type -> limpet.v1.FindStaleKeysRequest
+	14, // 26: limpet.v1.Member.FindStaleAttempts:input_type -> limpet.v1.FindStaleAttemptsRequest
+	17, // 27: limpet.v1.Member.RenewFence:input_type -> limpet.v1.RenewFenceRequest
+	19, // 28: limpet.v1.Member.GetPlace:input_type -> limpet.v1.GetPlaceRequest
+	21, // 29: limpet.v1.Member.StreamCalls:input_type -> limpet.v1.StreamCallsRequest
+	1,  // 30: limpet.v1.Member.DescribeCluster:input_type -> limpet.v1.GetNodesRequest
+	25, // 31: limpet.v1.Member.StartCall:input_type -> limpet.v1.StartCallRequest
+	27, // 32: limpet.v1.Member.GetCall:input_type -> limpet.v1.GetCallRequest
+	29, // 33: limpet.v1.Member.PutText:input_type -> limpet.v1.PutTextRequest
+	32, // 34: limpet.v1.Member.ReportWaits:input_type -> limpet.v1.ReportWaitsRequest
+	36, // 35: limpet.v1.Member.PutClassWorkflow:input_type -> limpet.v1.PutClassWorkflowRequest
+	38, // 36: limpet.v1.Member.CommitCall:input_type -> limpet.v1.CommitCallRequest
+	40, // 37: limpet.v1.Member.LoadState:input_type -> limpet.v1.LoadStateRequest
+	42, // 38: limpet.v1.Member.GetState:input_type -> limpet.v1.GetStateRequest
+	44, // 39: limpet.v1.Member.ListStates:input_type -> limpet.v1.ListStatesRequest
+	51, // 40: limpet.v1.Member.WatchKey:input_type -> limpet.v1.WatchKeyRequest
+	52, // 41: limpet.v1.Member.CreateTicket:input_type -> limpet.v1.CreateTicketRequest
+	2,  // 42: limpet.v1.Member.GetNodes:output_type -> limpet.v1.GetNodesResponse
+	5,  // 43: limpet.v1.Member.ReportExit:output_type -> limpet.v1.ReportExitResponse
+	7,  // 44: limpet.v1.Member.DrainWorker:output_type -> limpet.v1.DrainWorkerResponse
+	13, // 45: limpet.v1.Member.FindStaleKeys:output_type -> limpet.v1.FindStaleKeysResponse
+	16, // 46: limpet.v1.Member.FindStaleAttempts:output_type -> limpet.v1.FindStaleAttemptsResponse
+	18, // 47: limpet.v1.Member.RenewFence:output_type -> limpet.v1.RenewFenceResponse
+	20, // 48: limpet.v1.Member.GetPlace:output_type -> limpet.v1.GetPlaceResponse
+	23, // 49: limpet.v1.Member.StreamCalls:output_type -> limpet.v1.StreamCallsResponse
+	2,  // 50: limpet.v1.Member.DescribeCluster:output_type -> limpet.v1.GetNodesResponse
+	26, // 51: limpet.v1.Member.StartCall:output_type -> limpet.v1.StartCallResponse
+	28, // 52: limpet.v1.Member.GetCall:output_type -> limpet.v1.GetCallResponse
+	31, // 53: limpet.v1.Member.PutText:output_type -> limpet.v1.PutTextResponse
+	34, // 54: limpet.v1.Member.ReportWaits:output_type -> limpet.v1.ReportWaitsResponse
+	37, // 55: limpet.v1.Member.PutClassWorkflow:output_type -> limpet.v1.PutClassWorkflowResponse
+	39, // 56: limpet.v1.Member.CommitCall:output_type -> limpet.v1.CommitCallResponse
+	41, // 57: limpet.v1.Member.LoadState:output_type -> limpet.v1.LoadStateResponse
+	43, // 58: limpet.v1.Member.GetState:output_type -> limpet.v1.GetStateResponse
+	45, // 59: limpet.v1.Member.ListStates:output_type -> limpet.v1.ListStatesResponse
+	53, // 60: limpet.v1.Member.WatchKey:output_type -> limpet.v1.WatchKeyResponse
+	54, // 61: limpet.v1.Member.CreateTicket:output_type -> limpet.v1.CreateTicketResponse
+	42, // [42:62] is the sub-list for method output_type
+	22, // [22:42] is the sub-list for method input_type
+	22, // [22:22] is the sub-list for extension type_name
+	22, // [22:22] is the sub-list for extension extendee
+	0,  // [0:22] is the sub-list for field type_name
 }
 
 func init() { file_limpet_v1_member_proto_init() }
@@ -3020,7 +3187,7 @@ func file_limpet_v1_member_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_limpet_v1_member_proto_rawDesc), len(file_limpet_v1_member_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   42,
+			NumMessages:   45,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

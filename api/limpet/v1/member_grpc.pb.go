@@ -22,25 +22,26 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	Member_GetNodes_FullMethodName         = "/limpet.v1.Member/GetNodes"
-	Member_ReportExit_FullMethodName       = "/limpet.v1.Member/ReportExit"
-	Member_DrainWorker_FullMethodName      = "/limpet.v1.Member/DrainWorker"
-	Member_FindStaleKeys_FullMethodName    = "/limpet.v1.Member/FindStaleKeys"
-	Member_RenewFence_FullMethodName       = "/limpet.v1.Member/RenewFence"
-	Member_GetPlace_FullMethodName         = "/limpet.v1.Member/GetPlace"
-	Member_StreamCalls_FullMethodName      = "/limpet.v1.Member/StreamCalls"
-	Member_DescribeCluster_FullMethodName  = "/limpet.v1.Member/DescribeCluster"
-	Member_StartCall_FullMethodName        = "/limpet.v1.Member/StartCall"
-	Member_GetCall_FullMethodName          = "/limpet.v1.Member/GetCall"
-	Member_PutText_FullMethodName          = "/limpet.v1.Member/PutText"
-	Member_ReportWaits_FullMethodName      = "/limpet.v1.Member/ReportWaits"
-	Member_PutClassWorkflow_FullMethodName = "/limpet.v1.Member/PutClassWorkflow"
-	Member_CommitCall_FullMethodName       = "/limpet.v1.Member/CommitCall"
-	Member_LoadState_FullMethodName        = "/limpet.v1.Member/LoadState"
-	Member_GetState_FullMethodName         = "/limpet.v1.Member/GetState"
-	Member_ListStates_FullMethodName       = "/limpet.v1.Member/ListStates"
-	Member_WatchKey_FullMethodName         = "/limpet.v1.Member/WatchKey"
-	Member_CreateTicket_FullMethodName     = "/limpet.v1.Member/CreateTicket"
+	Member_GetNodes_FullMethodName          = "/limpet.v1.Member/GetNodes"
+	Member_ReportExit_FullMethodName        = "/limpet.v1.Member/ReportExit"
+	Member_DrainWorker_FullMethodName       = "/limpet.v1.Member/DrainWorker"
+	Member_FindStaleKeys_FullMethodName     = "/limpet.v1.Member/FindStaleKeys"
+	Member_FindStaleAttempts_FullMethodName = "/limpet.v1.Member/FindStaleAttempts"
+	Member_RenewFence_FullMethodName        = "/limpet.v1.Member/RenewFence"
+	Member_GetPlace_FullMethodName          = "/limpet.v1.Member/GetPlace"
+	Member_StreamCalls_FullMethodName       = "/limpet.v1.Member/StreamCalls"
+	Member_DescribeCluster_FullMethodName   = "/limpet.v1.Member/DescribeCluster"
+	Member_StartCall_FullMethodName         = "/limpet.v1.Member/StartCall"
+	Member_GetCall_FullMethodName           = "/limpet.v1.Member/GetCall"
+	Member_PutText_FullMethodName           = "/limpet.v1.Member/PutText"
+	Member_ReportWaits_FullMethodName       = "/limpet.v1.Member/ReportWaits"
+	Member_PutClassWorkflow_FullMethodName  = "/limpet.v1.Member/PutClassWorkflow"
+	Member_CommitCall_FullMethodName        = "/limpet.v1.Member/CommitCall"
+	Member_LoadState_FullMethodName         = "/limpet.v1.Member/LoadState"
+	Member_GetState_FullMethodName          = "/limpet.v1.Member/GetState"
+	Member_ListStates_FullMethodName        = "/limpet.v1.Member/ListStates"
+	Member_WatchKey_FullMethodName          = "/limpet.v1.Member/WatchKey"
+	Member_CreateTicket_FullMethodName      = "/limpet.v1.Member/CreateTicket"
 )
 
 // MemberClient is the client API for Member service.
@@ -57,6 +58,9 @@ type MemberClient interface {
 	// Returns the sticky keys of the request that the worker no longer has with the given fence. A worker that was lost
 	// gets no free runs, so it uses this call to find the state that it can drop.
 	FindStaleKeys(ctx context.Context, in *FindStaleKeysRequest, opts ...grpc.CallOption) (*FindStaleKeysResponse, error)
+	// Returns the attempts of the request that the cluster has ended or taken back, so that the worker can cancel them. A node
+	// sends no cancellation for an attempt that has ended while the worker had no stream.
+	FindStaleAttempts(ctx context.Context, in *FindStaleAttemptsRequest, opts ...grpc.CallOption) (*FindStaleAttemptsResponse, error)
 	// Gives the sticky key of a running task a higher fence. A worker calls it after a write to its store has failed, and
 	// before it loads the state again, so that the store refuses this write if it arrives late. A repeated call is safe.
 	RenewFence(ctx context.Context, in *RenewFenceRequest, opts ...grpc.CallOption) (*RenewFenceResponse, error)
@@ -136,6 +140,16 @@ func (c *memberClient) FindStaleKeys(ctx context.Context, in *FindStaleKeysReque
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(FindStaleKeysResponse)
 	err := c.cc.Invoke(ctx, Member_FindStaleKeys_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *memberClient) FindStaleAttempts(ctx context.Context, in *FindStaleAttemptsRequest, opts ...grpc.CallOption) (*FindStaleAttemptsResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(FindStaleAttemptsResponse)
+	err := c.cc.Invoke(ctx, Member_FindStaleAttempts_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -318,6 +332,9 @@ type MemberServer interface {
 	// Returns the sticky keys of the request that the worker no longer has with the given fence. A worker that was lost
 	// gets no free runs, so it uses this call to find the state that it can drop.
 	FindStaleKeys(context.Context, *FindStaleKeysRequest) (*FindStaleKeysResponse, error)
+	// Returns the attempts of the request that the cluster has ended or taken back, so that the worker can cancel them. A node
+	// sends no cancellation for an attempt that has ended while the worker had no stream.
+	FindStaleAttempts(context.Context, *FindStaleAttemptsRequest) (*FindStaleAttemptsResponse, error)
 	// Gives the sticky key of a running task a higher fence. A worker calls it after a write to its store has failed, and
 	// before it loads the state again, so that the store refuses this write if it arrives late. A repeated call is safe.
 	RenewFence(context.Context, *RenewFenceRequest) (*RenewFenceResponse, error)
@@ -374,6 +391,9 @@ func (UnimplementedMemberServer) DrainWorker(context.Context, *DrainWorkerReques
 }
 func (UnimplementedMemberServer) FindStaleKeys(context.Context, *FindStaleKeysRequest) (*FindStaleKeysResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method FindStaleKeys not implemented")
+}
+func (UnimplementedMemberServer) FindStaleAttempts(context.Context, *FindStaleAttemptsRequest) (*FindStaleAttemptsResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method FindStaleAttempts not implemented")
 }
 func (UnimplementedMemberServer) RenewFence(context.Context, *RenewFenceRequest) (*RenewFenceResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method RenewFence not implemented")
@@ -509,6 +529,24 @@ func _Member_FindStaleKeys_Handler(srv interface{}, ctx context.Context, dec fun
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(MemberServer).FindStaleKeys(ctx, req.(*FindStaleKeysRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Member_FindStaleAttempts_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(FindStaleAttemptsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(MemberServer).FindStaleAttempts(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Member_FindStaleAttempts_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(MemberServer).FindStaleAttempts(ctx, req.(*FindStaleAttemptsRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -787,6 +825,10 @@ var Member_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "FindStaleKeys",
 			Handler:    _Member_FindStaleKeys_Handler,
+		},
+		{
+			MethodName: "FindStaleAttempts",
+			Handler:    _Member_FindStaleAttempts_Handler,
 		},
 		{
 			MethodName: "RenewFence",

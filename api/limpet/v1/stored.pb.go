@@ -85,7 +85,7 @@ type ClassOptions struct {
 	// True if the history keeps no inputs, results, errors, text and logs of the runs.
 	Unrecorded bool `protobuf:"varint,2,opt,name=unrecorded,proto3" json:"unrecorded,omitempty"`
 	// True if the calls of the method run beside the other calls of their key. The workflow has the usual shape of a method. The
-	// node removes its limit, and lets it use the slots of the type "limpet.shared".
+	// node replaces its limit, and lets it use the slots of the type "limpet.shared".
 	Shared        bool `protobuf:"varint,3,opt,name=shared,proto3" json:"shared,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -737,7 +737,7 @@ type TimerInfo struct {
 	RetryUnixMs int64 `protobuf:"varint,9,opt,name=retry_unix_ms,json=retryUnixMs,proto3" json:"retry_unix_ms,omitempty"`
 	// Why the latest try could not start a run; otherwise empty.
 	Problem string `protobuf:"bytes,10,opt,name=problem,proto3" json:"problem,omitempty"`
-	// A UUID that the method gets in all tries of the timer.
+	// A UUID that the method gets in all tries of the timer. It is empty before the first try.
 	CallId        string `protobuf:"bytes,11,opt,name=call_id,json=callId,proto3" json:"call_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

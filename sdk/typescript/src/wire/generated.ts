@@ -686,6 +686,20 @@ export interface WatchItem {
   status: string;
 }
 
+export interface FindStaleAttemptsRequest {
+  workerId: string;
+  attempts: RunningAttempt[];
+}
+
+export interface RunningAttempt {
+  taskRunId: string;
+  attempt: number;
+}
+
+export interface FindStaleAttemptsResponse {
+  attempts: RunningAttempt[];
+}
+
 export interface DeleteStoredKeysRequest {
   space: string;
   keys: string[];
@@ -745,6 +759,7 @@ export interface Methods {
   GetState: [GetStateRequest, GetStateResponse];
   ListStates: [ListStatesRequest, ListStatesResponse];
   WatchKey: [WatchKeyRequest, WatchKeyResponse];
+  FindStaleAttempts: [FindStaleAttemptsRequest, FindStaleAttemptsResponse];
   DeleteStoredKeys: [DeleteStoredKeysRequest, DeleteStoredKeysResponse];
   CreateTicket: [CreateTicketRequest, CreateTicketResponse];
 }
@@ -781,6 +796,7 @@ export const methods = {
   GetState: ['/limpet.v1.Member/GetState', 'GetStateRequest', 'GetStateResponse'],
   ListStates: ['/limpet.v1.Member/ListStates', 'ListStatesRequest', 'ListStatesResponse'],
   WatchKey: ['/limpet.v1.Member/WatchKey', 'WatchKeyRequest', 'WatchKeyResponse'],
+  FindStaleAttempts: ['/limpet.v1.Member/FindStaleAttempts', 'FindStaleAttemptsRequest', 'FindStaleAttemptsResponse'],
   DeleteStoredKeys: ['/limpet.v1.Admin/DeleteStoredKeys', 'DeleteStoredKeysRequest', 'DeleteStoredKeysResponse'],
   CreateTicket: ['/limpet.v1.Member/CreateTicket', 'CreateTicketRequest', 'CreateTicketResponse'],
 } as const;
@@ -1393,6 +1409,17 @@ export const fields: Record<string, [number: number, name: string, kind: string,
     [6, 'text', 'string', 'single'],
     [7, 'missing', 'int', 'single'],
     [8, 'status', 'string', 'single'],
+  ],
+  FindStaleAttemptsRequest: [
+    [1, 'workerId', 'string', 'single'],
+    [2, 'attempts', 'RunningAttempt', 'repeated'],
+  ],
+  RunningAttempt: [
+    [1, 'taskRunId', 'string', 'single'],
+    [2, 'attempt', 'int', 'single'],
+  ],
+  FindStaleAttemptsResponse: [
+    [1, 'attempts', 'RunningAttempt', 'repeated'],
   ],
   DeleteStoredKeysRequest: [
     [1, 'space', 'string', 'single'],

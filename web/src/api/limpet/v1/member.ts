@@ -136,6 +136,23 @@ export interface FindStaleKeysResponse {
   keys: FencedKey[];
 }
 
+export interface FindStaleAttemptsRequest {
+  workerId: string;
+  /** Up to 1,000 attempts that the worker executes. Durable tasks number their attempts differently, so they don't belong here. */
+  attempts: RunningAttempt[];
+}
+
+export interface RunningAttempt {
+  taskRunId: string;
+  /** The retry_count of the assignment. */
+  attempt: number;
+}
+
+export interface FindStaleAttemptsResponse {
+  /** In the order of the request. */
+  attempts: RunningAttempt[];
+}
+
 export interface RenewFenceRequest {
   workerId: string;
   /** A task run that the worker holds, and that has the key. */
@@ -399,6 +416,11 @@ export interface Member {
    * gets no free runs, so it uses this call to find the state that it can drop.
    */
   FindStaleKeys(request: FindStaleKeysRequest): Promise<FindStaleKeysResponse>;
+  /**
+   * Returns the attempts of the request that the cluster has ended or taken back, so that the worker can cancel them. A node
+   * sends no cancellation for an attempt that has ended while the worker had no stream.
+   */
+  FindStaleAttempts(request: FindStaleAttemptsRequest): Promise<FindStaleAttemptsResponse>;
   /**
    * Gives the sticky key of a running task a higher fence. A worker calls it after a write to its store has failed, and
    * before it loads the state again, so that the store refuses this write if it arrives late. A repeated call is safe.

@@ -16,7 +16,7 @@ export interface ClassOptions {
   unrecorded: boolean;
   /**
    * True if the calls of the method run beside the other calls of their key. The workflow has the usual shape of a method. The
-   * node removes its limit, and lets it use the slots of the type "limpet.shared".
+   * node replaces its limit, and lets it use the slots of the type "limpet.shared".
    */
   shared: boolean;
 }
@@ -153,7 +153,7 @@ export interface TimerInfo {
   retryUnixMs: string;
   /** Why the latest try could not start a run; otherwise empty. */
   problem: string;
-  /** A UUID that the method gets in all tries of the timer. */
+  /** A UUID that the method gets in all tries of the timer. It is empty before the first try. */
   callId: string;
 }
 
