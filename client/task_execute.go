@@ -43,7 +43,9 @@ type execution struct {
 	run, action string
 	metadata    string // JSON
 	cancel      context.CancelCauseFunc
+	cancelled   <-chan struct{}
 	done        chan struct{} // closed when the attempt has returned
+	isReporting atomic.Bool   // true once the task's function has returned
 	logs        logOrder
 	times       *callTimes // nil unless the task belongs to a class
 }
@@ -64,7 +66,7 @@ func (w *Worker) start(a *compat.AssignedAction) {
 	}
 	e := &execution{
 		attempt: key.attempt, invocation: key.invocation, run: a.GetWorkflowRunId(), action: a.GetActionId(),
-		metadata: a.GetAdditionalMetadata(), cancel: cancel, done: make(chan struct{}),
+		metadata: a.GetAdditionalMetadata(), cancel: cancel, cancelled: ctx.Done(), done: make(chan struct{}),
 	}
 	if w.isClassAction(e.action) {
 		e.times = new(callTimes)
@@ -103,6 +105,7 @@ func (w *Worker) cancel(a *compat.AssignedAction) {
 func (w *Worker) execute(ctx context.Context, a *compat.AssignedAction, durable *durableAttempt, e *execution) {
 	start := w.reportStart(a, durable == nil)
 	out, err := w.callHandler(ctx, a, durable, start, e)
+	e.isReporting.Store(true)
 	var raw []byte
 	if err == nil {
 		if raw, err = json.Marshal(out); err != nil {

@@ -251,6 +251,9 @@ func (w *Worker) Run(ctx context.Context) error {
 	if len(w.durableTasks) > 0 {
 		loops.Go(func() { w.steps.run(workerCtx) })
 	}
+	if len(w.instances) > 0 {
+		loops.Go(func() { w.checkAttemptsRegularly(workerCtx) })
+	}
 	for _, set := range w.instances {
 		loops.Go(func() { set.sweepRegularly(workerCtx) })
 	}
@@ -278,13 +281,28 @@ func (w *Worker) Run(ctx context.Context) error {
 	return cmp.Or(err, classes.closeInstances())
 }
 
-func (w *Worker) registerWithWorkflows(ctx context.Context) error {
+func (w *Worker) registerDefinitions(ctx context.Context) error {
 	for _, d := range w.definitions {
 		if err := d.registerDefinition(ctx); err != nil {
 			return err
 		}
 	}
-	var err error
+	return nil
+}
+
+// registerAgain is for a cluster that doesn't know the worker. After a restore, it can lack the workflows too.
+func (w *Worker) registerAgain(ctx context.Context) error {
+	if err := w.registerDefinitions(ctx); err != nil {
+		return err
+	}
+	return w.register(ctx)
+}
+
+func (w *Worker) registerWithWorkflows(ctx context.Context) error {
+	err := w.registerDefinitions(ctx)
+	if err != nil {
+		return err
+	}
 	isDisabled := w.noGossip || os.Getenv("LIMPET_AGENT") == "dev" // `limpet dev` reports each exit, and leaving gossip would delay restarts
 	w.member, err = member.Start(ctx, member.Config{
 		Nodes: w.client.nodes, Token: w.client.cfg.token, Bind: w.gossip.Bind, Advertise: w.gossip.Advertise, Disabled: isDisabled,

@@ -35,7 +35,7 @@ func (w *Worker) listen(ctx context.Context) error {
 			return fmt.Errorf("%w: %w", ErrFenced, err)
 		case codes.NotFound:
 			w.log.Warn("the cluster does not know this worker, registering again", "error", err)
-			if err := w.register(ctx); err != nil && ctx.Err() == nil {
+			if err := w.registerAgain(ctx); err != nil && ctx.Err() == nil {
 				return err
 			}
 			continue

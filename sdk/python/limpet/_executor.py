@@ -46,6 +46,7 @@ _UNCONFIRMED_CHARACTERS = 1 << 20
 # With the published SDK, a method can poll its context, and gets this time to return before it is interrupted.
 _SDK_GRACE_SECONDS = 1
 _FREE_RUN_PRIORITY = 3
+_ATTEMPT_CHECK_SECONDS = 5
 
 _worker_loops: weakref.WeakSet[asyncio.AbstractEventLoop] = weakref.WeakSet()
 
@@ -200,11 +201,20 @@ class Executor:
 
     async def cancel_ended_attempts(self) -> None:
         """Asks about the running attempts, because a node doesn't repeat a cancellation that was lost."""
+        running = {task_run_id: attempt for task_run_id, attempt in self._latest.items() if not attempt.is_cancelled}
         with contextlib.suppress(ClusterError):
-            for attempt in list(self._latest.values()):
-                run = await self.link.nodes.call("GetCall", patience=0, run_id=attempt.run_id)
-                if run.status in ("FAILED", "CANCELLED"):
+            for task_run_id in await self.link.find_stale_attempts([one.assignment.action for one in running.values()]):
+                attempt = running[task_run_id]
+                if not attempt.has_ended and not attempt.is_cancelled:
+                    title = f"{attempt.target.workflow} for the key {attempt.key!r}, in run {attempt.run_id}"
+                    _log.warning(f"cancelling {title}, because the cluster has taken this attempt back")
                     self._cancel(attempt)
+
+    async def check_attempts_regularly(self) -> None:
+        """The worker can't rely on a new stream for its checks, because an agent hides the breaks of a stream."""
+        while True:
+            await asyncio.sleep(_ATTEMPT_CHECK_SECONDS)
+            await self.cancel_ended_attempts()
 
     async def cancel_all(self) -> None:
         """Cancels all attempts, and accepts no more. It runs in the thread of the connections."""

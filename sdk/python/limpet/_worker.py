@@ -232,7 +232,11 @@ class Worker:
 
         async def serve() -> None:
             await link.put_workflows(definitions)
-            await link.serve(offer, opened, executor.receive)
+            checking = thread.spawn(executor.check_attempts_regularly())
+            try:
+                await link.serve(offer, opened, executor.receive)
+            finally:
+                checking.cancel()
 
         self._is_registering = True
         # It is no task, so it goes on when asyncio.run cancels all tasks, for example after sys.exit.

@@ -147,12 +147,18 @@ export class Executor {
   /** cancelEndedAttempts asks about the running attempts, because a node doesn't repeat a cancellation that was lost. */
   async cancelEndedAttempts(): Promise<void> {
     try {
-      for (const attempt of [...this.#latest.values()]) {
-        const { status } = await this.link.nodes.call('GetCall', { runId: attempt.runId }, { patienceMs: 0 });
-        if (status === 'FAILED' || status === 'CANCELLED') cancel(attempt);
+      const running = [...this.#latest.values()].filter((attempt) => !attempt.signal.aborted);
+      const stale = await this.link.findStaleAttempts(running.map((attempt) => attempt.action));
+      for (const attempt of running) {
+        const id = attempt.action.taskRunExternalId;
+        const isStillRunning = this.#latest.get(id) === attempt && !attempt.signal.aborted;
+        if (!isStillRunning || !stale.has(id)) continue;
+        const title = `the run ${attempt.runId} of the key ${JSON.stringify(attempt.key)}`;
+        this.log.warn(`cancelling ${title}, because the cluster has taken this attempt back`);
+        cancel(attempt);
       }
     } catch {
-      // The next stream asks again.
+      // The next check asks again.
     }
   }
 

@@ -216,7 +216,12 @@ export class Worker {
       this.#isReady = true;
       this.#markReady();
     };
-    return this.#link.serve(this.#offer, { onOpen, onAction: (action) => this.#executor.receive(action) });
+    const onForgotten = () => this.#link.putWorkflows(this.#registrations);
+    // An agent hides the breaks of a stream, so the check for each new stream isn't enough.
+    const checks = setInterval(() => void this.#executor.cancelEndedAttempts(), 5000).unref();
+    return this.#link
+      .serve(this.#offer, { onOpen, onForgotten, onAction: (action) => this.#executor.receive(action) })
+      .finally(() => clearInterval(checks));
   }
 
   #getBridge(): Bridge {

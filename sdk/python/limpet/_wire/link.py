@@ -82,6 +82,7 @@ class Link:
         self.post = Mailbox(wire_loop()).post
         self.waits = Waits(lambda waits: self.call("ReportWaits", 0, waits=waits))
         self._settings = settings
+        self._definitions: Sequence[Registration] = ()
         self._seen: tuple[set[object], set[object]] = set(), set()  # the newer and the older assignments
         self._unsent: set[asyncio.Future[None]] = set()  # reports and log lines
         self._latest_logs: dict[str, asyncio.Task[None]] = {}  # the last unsent line of each task run
@@ -93,6 +94,8 @@ class Link:
         return await self.nodes.call(name, patience=patience, incarnation=self.incarnation, **fields)
 
     async def put_workflows(self, definitions: Sequence[Registration]) -> None:
+        self._definitions = definitions
+
         async def put(definition: Registration) -> None:
             await self.nodes.retry(
                 lambda connection: self.nodes.call_separately(connection, definition.method, definition.request),
@@ -137,6 +140,8 @@ class Link:
                     raise
                 _log.warning(f"the stream of tasks has ended, so the worker registers again: {error}")
                 await asyncio.sleep(1)
+                if error.code == Code.NOT_FOUND:  # after a restore, the cluster can lack the worker's methods too
+                    await self.put_workflows(self._definitions)
 
     def send_later(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         """Starts work that the worker waits for before it leaves."""
@@ -236,6 +241,23 @@ class Link:
         for first in range(0, len(keys), _KEYS_PER_REQUEST):
             answer = await self.call("FindStaleKeys", 3, keys=keys[first : first + _KEYS_PER_REQUEST])
             stale += [item.key for item in answer.keys]
+        return stale
+
+    async def find_stale_attempts(self, actions: Sequence[Message]) -> list[str]:
+        """Returns the task runs of those assignments whose attempts the worker no longer holds."""
+        attempts = [{"task_run_id": one.task_run_external_id, "attempt": one.retry_count} for one in actions]
+        stale: list[str] = []
+        try:
+            for first in range(0, len(attempts), _KEYS_PER_REQUEST):
+                answer = await self.call("FindStaleAttempts", 0, attempts=attempts[first : first + _KEYS_PER_REQUEST])
+                stale += [item.task_run_id for item in answer.attempts]
+        except RpcError as error:
+            if error.code != Code.UNIMPLEMENTED:
+                raise
+            for action in actions:  # nodes of release 0.2.0 only know whether a run has ended
+                run = await self.nodes.call("GetCall", patience=0, run_id=action.workflow_run_id)
+                if run.status in ("COMPLETED", "FAILED", "CANCELLED"):
+                    stale.append(action.task_run_external_id)
         return stale
 
     async def leave(self, *, is_reachable: bool) -> None:

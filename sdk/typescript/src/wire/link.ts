@@ -58,6 +58,8 @@ export type Registration =
 
 export interface Listener {
   onOpen(): void;
+  /** Registers the workflows again. After a restore, a cluster that doesn't know the worker can lack them too. */
+  onForgotten(): Promise<void>;
   onAction(action: AssignedAction): void;
 }
 
@@ -130,8 +132,29 @@ export class Link {
         if (!(error instanceof RpcError) || finalCodes.includes(error.code)) throw error;
         this.log.warn(`the stream of tasks has ended, so the worker registers again: ${error.message}`);
         await pause(1000);
+        if (error.code === 'NOT_FOUND') await listener.onForgotten();
       }
     }
+  }
+
+  /** findStaleAttempts returns the task runs of those assignments whose attempts the worker no longer holds. */
+  async findStaleAttempts(actions: readonly AssignedAction[]): Promise<Set<string>> {
+    const all = actions.map((action) => ({ taskRunId: action.taskRunExternalId, attempt: action.retryCount }));
+    const stale = new Set<string>();
+    try {
+      while (all.length > 0) {
+        const { attempts } = await this.#call('FindStaleAttempts', { attempts: all.splice(0, keysPerRequest) }, 0);
+        for (const { taskRunId } of attempts) stale.add(taskRunId);
+      }
+    } catch (error) {
+      if (!hasCode(error, 'UNIMPLEMENTED')) throw error;
+      // Nodes of release 0.2.0 only know whether a run has ended.
+      for (const action of actions) {
+        const { status } = await this.nodes.call('GetCall', { runId: action.workflowRunId }, { patienceMs: 0 });
+        if (['COMPLETED', 'FAILED', 'CANCELLED'].includes(status)) stale.add(action.taskRunExternalId);
+      }
+    }
+    return stale;
   }
 
   /** sendLater makes the worker wait for some work before it leaves. The work must not reject. */
