@@ -112,7 +112,9 @@ type GetClusterStatusResponse struct {
 	// Keys of stored classes that have state or timers.
 	StoredKeys int64 `protobuf:"varint,17,opt,name=stored_keys,json=storedKeys,proto3" json:"stored_keys,omitempty"`
 	// Time of the latest backup in a node's backup-dir or in the audit log; 0 if there is none. Only with with_problems.
-	BackupMs      int64 `protobuf:"varint,18,opt,name=backup_ms,json=backupMs,proto3" json:"backup_ms,omitempty"`
+	BackupMs int64 `protobuf:"varint,18,opt,name=backup_ms,json=backupMs,proto3" json:"backup_ms,omitempty"`
+	// Up to 10 stored keys that are closest to a limit for one key, the fullest first. Only with with_problems.
+	FullestKeys   []*KeyLimitUse `protobuf:"bytes,19,rep,name=fullest_keys,json=fullestKeys,proto3" json:"fullest_keys,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -266,6 +268,13 @@ func (x *GetClusterStatusResponse) GetBackupMs() int64 {
 	return 0
 }
 
+func (x *GetClusterStatusResponse) GetFullestKeys() []*KeyLimitUse {
+	if x != nil {
+		return x.FullestKeys
+	}
+	return nil
+}
+
 // WorkflowProblem is a fault of a workflow that no caller notices.
 type WorkflowProblem struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -276,9 +285,13 @@ type WorkflowProblem struct {
 	// PLAIN_KEY_LIMIT if a node of an older release has stored the workflow's sticky key as a plain concurrency limit.
 	// TIMER_FAILS if a timer that calls this method has failed three times or more.
 	// TIMER_WAITS if such a timer has been due for a minute, and no connected worker has the method.
+	// CLASS_WITHOUT_WORKER if a class has stored keys, but no worker has it as a stored class. workflow is then the class.
 	Code string `protobuf:"bytes,3,opt,name=code,proto3" json:"code,omitempty"`
 	// ID of such a schedule; empty for the other codes.
-	Schedule      string `protobuf:"bytes,4,opt,name=schedule,proto3" json:"schedule,omitempty"`
+	Schedule string `protobuf:"bytes,4,opt,name=schedule,proto3" json:"schedule,omitempty"`
+	// For CLASS_WITHOUT_WORKER: the numbers of the class's stored keys, and of their timers.
+	StoredKeys    int64 `protobuf:"varint,5,opt,name=stored_keys,json=storedKeys,proto3" json:"stored_keys,omitempty"`
+	Timers        int64 `protobuf:"varint,6,opt,name=timers,proto3" json:"timers,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -339,6 +352,20 @@ func (x *WorkflowProblem) GetSchedule() string {
 		return x.Schedule
 	}
 	return ""
+}
+
+func (x *WorkflowProblem) GetStoredKeys() int64 {
+	if x != nil {
+		return x.StoredKeys
+	}
+	return 0
+}
+
+func (x *WorkflowProblem) GetTimers() int64 {
+	if x != nil {
+		return x.Timers
+	}
+	return 0
 }
 
 // LimitUse says how much of a limit is in use.
@@ -2663,7 +2690,7 @@ func (x *DeleteWorkflowResponse) GetWorkflow() *WorkflowInfo {
 type ListRunsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Return only runs with one of these statuses, separated by commas; empty for all. The word waiting selects unfinished
-	// runs that have waits_for.
+	// runs that have waits_for, and the word refused selects the failed runs that have a refusal.
 	Status   string `protobuf:"bytes,1,opt,name=status,proto3" json:"status,omitempty"`
 	Workflow string `protobuf:"bytes,2,opt,name=workflow,proto3" json:"workflow,omitempty"`
 	// Maximum number of runs, newest first; 0 for 50.
@@ -2690,9 +2717,11 @@ type ListRunsRequest struct {
 	// Return only runs with a failed task whose error contains this text, in upper or lower case.
 	Error string `protobuf:"bytes,14,opt,name=error,proto3" json:"error,omitempty"`
 	// Return only the failed runs of this group; see FailureGroup.id.
-	Group         string `protobuf:"bytes,15,opt,name=group,proto3" json:"group,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Group string `protobuf:"bytes,15,opt,name=group,proto3" json:"group,omitempty"`
+	// Leave out the failed runs that have a refusal; see RunInfo.refusal. It has no effect if status contains refused.
+	WithoutRefused bool `protobuf:"varint,16,opt,name=without_refused,json=withoutRefused,proto3" json:"without_refused,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *ListRunsRequest) Reset() {
@@ -2828,6 +2857,13 @@ func (x *ListRunsRequest) GetGroup() string {
 		return x.Group
 	}
 	return ""
+}
+
+func (x *ListRunsRequest) GetWithoutRefused() bool {
+	if x != nil {
+		return x.WithoutRefused
+	}
+	return false
 }
 
 type CountRunsResponse struct {
@@ -3014,7 +3050,11 @@ type ListFailuresResponse struct {
 	TotalRuns   int64 `protobuf:"varint,2,opt,name=total_runs,json=totalRuns,proto3" json:"total_runs,omitempty"`
 	TotalGroups int64 `protobuf:"varint,3,opt,name=total_groups,json=totalGroups,proto3" json:"total_groups,omitempty"`
 	// True if the call could not check all runs, so that there can be more.
-	More          bool `protobuf:"varint,4,opt,name=more,proto3" json:"more,omitempty"`
+	More bool `protobuf:"varint,4,opt,name=more,proto3" json:"more,omitempty"`
+	// Number of the matching calls that have a refusal, and their most frequent codes. without_refused removes these calls only
+	// from the other fields.
+	TotalRefused  int64           `protobuf:"varint,5,opt,name=total_refused,json=totalRefused,proto3" json:"total_refused,omitempty"`
+	Refusals      []*RefusalCount `protobuf:"bytes,6,rep,name=refusals,proto3" json:"refusals,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3075,6 +3115,20 @@ func (x *ListFailuresResponse) GetMore() bool {
 		return x.More
 	}
 	return false
+}
+
+func (x *ListFailuresResponse) GetTotalRefused() int64 {
+	if x != nil {
+		return x.TotalRefused
+	}
+	return 0
+}
+
+func (x *ListFailuresResponse) GetRefusals() []*RefusalCount {
+	if x != nil {
+		return x.Refusals
+	}
+	return nil
 }
 
 type GetRunStatsRequest struct {
@@ -3658,7 +3712,10 @@ type RunInfo struct {
 	// Text to show instead of waits_for and waits_detail, as in ExplainedReason.label. It is usually empty.
 	WaitsLabel string `protobuf:"bytes,25,opt,name=waits_label,json=waitsLabel,proto3" json:"waits_label,omitempty"`
 	// If the run is a call that waits for its turn: the method of the call at the front of its key's line.
-	WaitsBehind   string `protobuf:"bytes,26,opt,name=waits_behind,json=waitsBehind,proto3" json:"waits_behind,omitempty"`
+	WaitsBehind string `protobuf:"bytes,26,opt,name=waits_behind,json=waitsBehind,proto3" json:"waits_behind,omitempty"`
+	// The code of the AppError with which a method has refused this call; otherwise empty. The status is then FAILED. It is
+	// limpet.not_recorded in the history of a class that doesn't record its calls.
+	Refusal       string `protobuf:"bytes,27,opt,name=refusal,proto3" json:"refusal,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3871,6 +3928,13 @@ func (x *RunInfo) GetWaitsLabel() string {
 func (x *RunInfo) GetWaitsBehind() string {
 	if x != nil {
 		return x.WaitsBehind
+	}
+	return ""
+}
+
+func (x *RunInfo) GetRefusal() string {
+	if x != nil {
+		return x.Refusal
 	}
 	return ""
 }
@@ -6678,7 +6742,14 @@ type DescribeKeyResponse struct {
 	// Number of the key's events that watchers can still get.
 	Events int64 `protobuf:"varint,7,opt,name=events,proto3" json:"events,omitempty"`
 	// The name to use in other calls, such as chat/17 for Chat/17. It is empty unless it differs from the name in the request.
-	ExactName     string `protobuf:"bytes,8,opt,name=exact_name,json=exactName,proto3" json:"exact_name,omitempty"`
+	ExactName string `protobuf:"bytes,8,opt,name=exact_name,json=exactName,proto3" json:"exact_name,omitempty"`
+	// The limits of which the key uses at least 80%.
+	NearLimits []*KeyLimitUse `protobuf:"bytes,9,rep,name=near_limits,json=nearLimits,proto3" json:"near_limits,omitempty"`
+	// Number of the open streams that watch the key, at all nodes. lacks_watchers is true if a node has not reported its number.
+	Watchers      int64 `protobuf:"varint,10,opt,name=watchers,proto3" json:"watchers,omitempty"`
+	LacksWatchers bool  `protobuf:"varint,11,opt,name=lacks_watchers,json=lacksWatchers,proto3" json:"lacks_watchers,omitempty"`
+	// Up to 10 of the events, the newest first. Empty if the caller's role must not read stored data.
+	LatestEvents  []*KeyEventInfo `protobuf:"bytes,12,rep,name=latest_events,json=latestEvents,proto3" json:"latest_events,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6767,6 +6838,34 @@ func (x *DescribeKeyResponse) GetExactName() string {
 		return x.ExactName
 	}
 	return ""
+}
+
+func (x *DescribeKeyResponse) GetNearLimits() []*KeyLimitUse {
+	if x != nil {
+		return x.NearLimits
+	}
+	return nil
+}
+
+func (x *DescribeKeyResponse) GetWatchers() int64 {
+	if x != nil {
+		return x.Watchers
+	}
+	return 0
+}
+
+func (x *DescribeKeyResponse) GetLacksWatchers() bool {
+	if x != nil {
+		return x.LacksWatchers
+	}
+	return false
+}
+
+func (x *DescribeKeyResponse) GetLatestEvents() []*KeyEventInfo {
+	if x != nil {
+		return x.LatestEvents
+	}
+	return nil
 }
 
 // KeyDeparture says when and why a key has left its last worker.
@@ -11287,7 +11386,7 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\x15limpet/v1/admin.proto\x12\tlimpet.v1\x1a\x15limpet/v1/class.proto\x1a\x17limpet/v1/command.proto\x1a\x17limpet/v1/explain.proto\x1a\x16limpet/v1/member.proto\x1a\x18limpet/v1/overview.proto\x1a\x18limpet/v1/settings.proto\x1a\x16limpet/v1/stored.proto\"e\n" +
 	"\x17GetClusterStatusRequest\x12%\n" +
 	"\x0ewithout_hashes\x18\x01 \x01(\bR\rwithoutHashes\x12#\n" +
-	"\rwith_problems\x18\x02 \x01(\bR\fwithProblems\"\xa8\x04\n" +
+	"\rwith_problems\x18\x02 \x01(\bR\fwithProblems\"\xe3\x04\n" +
 	"\x18GetClusterStatusResponse\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x16\n" +
@@ -11309,12 +11408,16 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\rmore_problems\x18\x10 \x01(\bR\fmoreProblems\x12\x1f\n" +
 	"\vstored_keys\x18\x11 \x01(\x03R\n" +
 	"storedKeys\x12\x1b\n" +
-	"\tbackup_ms\x18\x12 \x01(\x03R\bbackupMs\"u\n" +
+	"\tbackup_ms\x18\x12 \x01(\x03R\bbackupMs\x129\n" +
+	"\ffullest_keys\x18\x13 \x03(\v2\x16.limpet.v1.KeyLimitUseR\vfullestKeys\"\xae\x01\n" +
 	"\x0fWorkflowProblem\x12\x16\n" +
 	"\x06tenant\x18\x01 \x01(\tR\x06tenant\x12\x1a\n" +
 	"\bworkflow\x18\x02 \x01(\tR\bworkflow\x12\x12\n" +
 	"\x04code\x18\x03 \x01(\tR\x04code\x12\x1a\n" +
-	"\bschedule\x18\x04 \x01(\tR\bschedule\"p\n" +
+	"\bschedule\x18\x04 \x01(\tR\bschedule\x12\x1f\n" +
+	"\vstored_keys\x18\x05 \x01(\x03R\n" +
+	"storedKeys\x12\x16\n" +
+	"\x06timers\x18\x06 \x01(\x03R\x06timers\"p\n" +
 	"\bLimitUse\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06tenant\x18\x02 \x01(\tR\x06tenant\x12\x12\n" +
@@ -11509,7 +11612,7 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\bworkflow\x18\x01 \x01(\tR\bworkflow\x12\x14\n" +
 	"\x05force\x18\x02 \x01(\bR\x05force\"M\n" +
 	"\x16DeleteWorkflowResponse\x123\n" +
-	"\bworkflow\x18\x01 \x01(\v2\x17.limpet.v1.WorkflowInfoR\bworkflow\"\x99\x03\n" +
+	"\bworkflow\x18\x01 \x01(\v2\x17.limpet.v1.WorkflowInfoR\bworkflow\"\xc2\x03\n" +
 	"\x0fListRunsRequest\x12\x16\n" +
 	"\x06status\x18\x01 \x01(\tR\x06status\x12\x1a\n" +
 	"\bworkflow\x18\x02 \x01(\tR\bworkflow\x12\x14\n" +
@@ -11527,7 +11630,8 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\buntil_ms\x18\f \x01(\x03R\auntilMs\x12\x15\n" +
 	"\x06by_end\x18\r \x01(\bR\x05byEnd\x12\x14\n" +
 	"\x05error\x18\x0e \x01(\tR\x05error\x12\x14\n" +
-	"\x05group\x18\x0f \x01(\tR\x05group\"=\n" +
+	"\x05group\x18\x0f \x01(\tR\x05group\x12'\n" +
+	"\x0fwithout_refused\x18\x10 \x01(\bR\x0ewithoutRefused\"=\n" +
 	"\x11CountRunsResponse\x12\x14\n" +
 	"\x05count\x18\x01 \x01(\x03R\x05count\x12\x12\n" +
 	"\x04more\x18\x02 \x01(\bR\x04more\"\x99\x02\n" +
@@ -11544,13 +11648,15 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\rexample_error\x18\t \x01(\tR\fexampleError\x12\x1f\n" +
 	"\vexample_key\x18\n" +
 	" \x01(\tR\n" +
-	"exampleKey\"\x9d\x01\n" +
+	"exampleKey\"\xf7\x01\n" +
 	"\x14ListFailuresResponse\x12/\n" +
 	"\x06groups\x18\x01 \x03(\v2\x17.limpet.v1.FailureGroupR\x06groups\x12\x1d\n" +
 	"\n" +
 	"total_runs\x18\x02 \x01(\x03R\ttotalRuns\x12!\n" +
 	"\ftotal_groups\x18\x03 \x01(\x03R\vtotalGroups\x12\x12\n" +
-	"\x04more\x18\x04 \x01(\bR\x04more\"D\n" +
+	"\x04more\x18\x04 \x01(\bR\x04more\x12#\n" +
+	"\rtotal_refused\x18\x05 \x01(\x03R\ftotalRefused\x123\n" +
+	"\brefusals\x18\x06 \x03(\v2\x17.limpet.v1.RefusalCountR\brefusals\"D\n" +
 	"\x12GetRunStatsRequest\x12\x12\n" +
 	"\x04span\x18\x01 \x01(\tR\x04span\x12\x1a\n" +
 	"\bworkflow\x18\x02 \x01(\tR\bworkflow\"\x90\x01\n" +
@@ -11590,7 +11696,7 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\x10ListRunsResponse\x12&\n" +
 	"\x04runs\x18\x01 \x03(\v2\x12.limpet.v1.RunInfoR\x04runs\x12\x12\n" +
 	"\x04more\x18\x02 \x01(\bR\x04more\x12\x12\n" +
-	"\x04next\x18\x03 \x01(\tR\x04next\"\x9b\x06\n" +
+	"\x04next\x18\x03 \x01(\tR\x04next\"\xb5\x06\n" +
 	"\aRunInfo\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1a\n" +
 	"\bworkflow\x18\x02 \x01(\tR\bworkflow\x12\x16\n" +
@@ -11626,7 +11732,8 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\x04call\x18\x18 \x01(\v2\x13.limpet.v1.CallInfoR\x04call\x12\x1f\n" +
 	"\vwaits_label\x18\x19 \x01(\tR\n" +
 	"waitsLabel\x12!\n" +
-	"\fwaits_behind\x18\x1a \x01(\tR\vwaitsBehind\"\xb2\x01\n" +
+	"\fwaits_behind\x18\x1a \x01(\tR\vwaitsBehind\x12\x18\n" +
+	"\arefusal\x18\x1b \x01(\tR\arefusal\"\xb2\x01\n" +
 	"\bCallInfo\x12\x16\n" +
 	"\x06method\x18\x01 \x01(\tR\x06method\x12\x1f\n" +
 	"\vfree_reason\x18\x02 \x01(\tR\n" +
@@ -11861,7 +11968,7 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\rfree_workflow\x18\x04 \x01(\tR\ffreeWorkflow\x12\x1b\n" +
 	"\tnot_saved\x18\x05 \x01(\tR\bnotSaved\"(\n" +
 	"\x12DescribeKeyRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\"\xc8\x02\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\"\x82\x04\n" +
 	"\x13DescribeKeyResponse\x126\n" +
 	"\x06in_use\x18\x01 \x01(\v2\x1f.limpet.v1.GetStickyKeyResponseR\x05inUse\x12+\n" +
 	"\x04left\x18\x02 \x01(\v2\x17.limpet.v1.KeyDepartureR\x04left\x120\n" +
@@ -11871,7 +11978,13 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\x0fis_stored_class\x18\x06 \x01(\bR\risStoredClass\x12\x16\n" +
 	"\x06events\x18\a \x01(\x03R\x06events\x12\x1d\n" +
 	"\n" +
-	"exact_name\x18\b \x01(\tR\texactName\"\xb9\x01\n" +
+	"exact_name\x18\b \x01(\tR\texactName\x127\n" +
+	"\vnear_limits\x18\t \x03(\v2\x16.limpet.v1.KeyLimitUseR\n" +
+	"nearLimits\x12\x1a\n" +
+	"\bwatchers\x18\n" +
+	" \x01(\x03R\bwatchers\x12%\n" +
+	"\x0elacks_watchers\x18\v \x01(\bR\rlacksWatchers\x12<\n" +
+	"\rlatest_events\x18\f \x03(\v2\x17.limpet.v1.KeyEventInfoR\flatestEvents\"\xb9\x01\n" +
 	"\fKeyDeparture\x12\x16\n" +
 	"\x06reason\x18\x01 \x01(\tR\x06reason\x12\x12\n" +
 	"\x04text\x18\x02 \x01(\tR\x04text\x12\x13\n" +
@@ -12446,267 +12559,274 @@ var file_limpet_v1_admin_proto_goTypes = []any{
 	(*UploadSnapshotResponse)(nil),     // 151: limpet.v1.UploadSnapshotResponse
 	(*RestoreSnapshotRequest)(nil),     // 152: limpet.v1.RestoreSnapshotRequest
 	(*RestoreSnapshotResponse)(nil),    // 153: limpet.v1.RestoreSnapshotResponse
-	(*DrainInfo)(nil),                  // 154: limpet.v1.DrainInfo
-	(WorkerMode)(0),                    // 155: limpet.v1.WorkerMode
-	(DrainKeys)(0),                     // 156: limpet.v1.DrainKeys
-	(*RunPoint)(nil),                   // 157: limpet.v1.RunPoint
-	(*CallTimes)(nil),                  // 158: limpet.v1.CallTimes
-	(*StoredKeyInfo)(nil),              // 159: limpet.v1.StoredKeyInfo
-	(*ImportedKey)(nil),                // 160: limpet.v1.ImportedKey
-	(*TenantLimits)(nil),               // 161: limpet.v1.TenantLimits
-	(*ListSettingsRequest)(nil),        // 162: limpet.v1.ListSettingsRequest
-	(*ChangeSettingsRequest)(nil),      // 163: limpet.v1.ChangeSettingsRequest
-	(*GetOverviewRequest)(nil),         // 164: limpet.v1.GetOverviewRequest
-	(*ListEventsRequest)(nil),          // 165: limpet.v1.ListEventsRequest
-	(*ListLogsRequest)(nil),            // 166: limpet.v1.ListLogsRequest
-	(*ListClassesRequest)(nil),         // 167: limpet.v1.ListClassesRequest
-	(*GetClassRequest)(nil),            // 168: limpet.v1.GetClassRequest
-	(*ExplainRequest)(nil),             // 169: limpet.v1.ExplainRequest
-	(*ListWaitingRequest)(nil),         // 170: limpet.v1.ListWaitingRequest
-	(*PlanDrainRequest)(nil),           // 171: limpet.v1.PlanDrainRequest
-	(*PlanRunRequest)(nil),             // 172: limpet.v1.PlanRunRequest
-	(*ListSettingsResponse)(nil),       // 173: limpet.v1.ListSettingsResponse
-	(*ChangeSettingsResponse)(nil),     // 174: limpet.v1.ChangeSettingsResponse
-	(*GetOverviewResponse)(nil),        // 175: limpet.v1.GetOverviewResponse
-	(*ListEventsResponse)(nil),         // 176: limpet.v1.ListEventsResponse
-	(*ListLogsResponse)(nil),           // 177: limpet.v1.ListLogsResponse
-	(*ListClassesResponse)(nil),        // 178: limpet.v1.ListClassesResponse
-	(*GetClassResponse)(nil),           // 179: limpet.v1.GetClassResponse
-	(*Explanation)(nil),                // 180: limpet.v1.Explanation
-	(*ListWaitingResponse)(nil),        // 181: limpet.v1.ListWaitingResponse
-	(*PlanDrainResponse)(nil),          // 182: limpet.v1.PlanDrainResponse
-	(*PlanRunResponse)(nil),            // 183: limpet.v1.PlanRunResponse
+	(*KeyLimitUse)(nil),                // 154: limpet.v1.KeyLimitUse
+	(*DrainInfo)(nil),                  // 155: limpet.v1.DrainInfo
+	(WorkerMode)(0),                    // 156: limpet.v1.WorkerMode
+	(DrainKeys)(0),                     // 157: limpet.v1.DrainKeys
+	(*RefusalCount)(nil),               // 158: limpet.v1.RefusalCount
+	(*RunPoint)(nil),                   // 159: limpet.v1.RunPoint
+	(*CallTimes)(nil),                  // 160: limpet.v1.CallTimes
+	(*StoredKeyInfo)(nil),              // 161: limpet.v1.StoredKeyInfo
+	(*KeyEventInfo)(nil),               // 162: limpet.v1.KeyEventInfo
+	(*ImportedKey)(nil),                // 163: limpet.v1.ImportedKey
+	(*TenantLimits)(nil),               // 164: limpet.v1.TenantLimits
+	(*ListSettingsRequest)(nil),        // 165: limpet.v1.ListSettingsRequest
+	(*ChangeSettingsRequest)(nil),      // 166: limpet.v1.ChangeSettingsRequest
+	(*GetOverviewRequest)(nil),         // 167: limpet.v1.GetOverviewRequest
+	(*ListEventsRequest)(nil),          // 168: limpet.v1.ListEventsRequest
+	(*ListLogsRequest)(nil),            // 169: limpet.v1.ListLogsRequest
+	(*ListClassesRequest)(nil),         // 170: limpet.v1.ListClassesRequest
+	(*GetClassRequest)(nil),            // 171: limpet.v1.GetClassRequest
+	(*ExplainRequest)(nil),             // 172: limpet.v1.ExplainRequest
+	(*ListWaitingRequest)(nil),         // 173: limpet.v1.ListWaitingRequest
+	(*PlanDrainRequest)(nil),           // 174: limpet.v1.PlanDrainRequest
+	(*PlanRunRequest)(nil),             // 175: limpet.v1.PlanRunRequest
+	(*ListSettingsResponse)(nil),       // 176: limpet.v1.ListSettingsResponse
+	(*ChangeSettingsResponse)(nil),     // 177: limpet.v1.ChangeSettingsResponse
+	(*GetOverviewResponse)(nil),        // 178: limpet.v1.GetOverviewResponse
+	(*ListEventsResponse)(nil),         // 179: limpet.v1.ListEventsResponse
+	(*ListLogsResponse)(nil),           // 180: limpet.v1.ListLogsResponse
+	(*ListClassesResponse)(nil),        // 181: limpet.v1.ListClassesResponse
+	(*GetClassResponse)(nil),           // 182: limpet.v1.GetClassResponse
+	(*Explanation)(nil),                // 183: limpet.v1.Explanation
+	(*ListWaitingResponse)(nil),        // 184: limpet.v1.ListWaitingResponse
+	(*PlanDrainResponse)(nil),          // 185: limpet.v1.PlanDrainResponse
+	(*PlanRunResponse)(nil),            // 186: limpet.v1.PlanRunResponse
 }
 var file_limpet_v1_admin_proto_depIdxs = []int32{
 	4,   // 0: limpet.v1.GetClusterStatusResponse.nodes:type_name -> limpet.v1.NodeInfo
 	3,   // 1: limpet.v1.GetClusterStatusResponse.limits:type_name -> limpet.v1.LimitUse
 	2,   // 2: limpet.v1.GetClusterStatusResponse.problems:type_name -> limpet.v1.WorkflowProblem
-	13,  // 3: limpet.v1.ListWorkersResponse.workers:type_name -> limpet.v1.WorkerInfo
-	16,  // 4: limpet.v1.WorkerInfo.slots:type_name -> limpet.v1.SlotInfo
-	75,  // 5: limpet.v1.WorkerInfo.key_spaces:type_name -> limpet.v1.WorkerKeySpace
-	13,  // 6: limpet.v1.GetWorkerResponse.worker:type_name -> limpet.v1.WorkerInfo
-	154, // 7: limpet.v1.GetWorkerResponse.drain:type_name -> limpet.v1.DrainInfo
-	66,  // 8: limpet.v1.GetWorkerResponse.pins:type_name -> limpet.v1.PinInfo
-	155, // 9: limpet.v1.SetModeRequest.mode:type_name -> limpet.v1.WorkerMode
-	156, // 10: limpet.v1.SetModeRequest.keys:type_name -> limpet.v1.DrainKeys
-	154, // 11: limpet.v1.SetModeResponse.drain:type_name -> limpet.v1.DrainInfo
-	21,  // 12: limpet.v1.ListWorkflowsResponse.workflows:type_name -> limpet.v1.WorkflowInfo
-	25,  // 13: limpet.v1.WorkflowInfo.pause:type_name -> limpet.v1.WorkflowPause
-	23,  // 14: limpet.v1.WorkflowInfo.definition:type_name -> limpet.v1.WorkflowTask
-	24,  // 15: limpet.v1.WorkflowInfo.history:type_name -> limpet.v1.WorkflowVersion
-	22,  // 16: limpet.v1.WorkflowInfo.sticky_key:type_name -> limpet.v1.WorkflowKey
-	21,  // 17: limpet.v1.PauseWorkflowResponse.workflow:type_name -> limpet.v1.WorkflowInfo
-	21,  // 18: limpet.v1.UnpauseWorkflowResponse.workflow:type_name -> limpet.v1.WorkflowInfo
-	21,  // 19: limpet.v1.SetWorkflowPolicyResponse.workflow:type_name -> limpet.v1.WorkflowInfo
-	21,  // 20: limpet.v1.DeleteWorkflowResponse.workflow:type_name -> limpet.v1.WorkflowInfo
-	36,  // 21: limpet.v1.ListFailuresResponse.groups:type_name -> limpet.v1.FailureGroup
-	157, // 22: limpet.v1.GetRunStatsResponse.points:type_name -> limpet.v1.RunPoint
-	157, // 23: limpet.v1.GetRunStatsResponse.total:type_name -> limpet.v1.RunPoint
-	34,  // 24: limpet.v1.RetryRunsRequest.filter:type_name -> limpet.v1.ListRunsRequest
-	42,  // 25: limpet.v1.RetryRunsResponse.workflows:type_name -> limpet.v1.WorkflowRuns
-	43,  // 26: limpet.v1.RetryRunsResponse.skipped:type_name -> limpet.v1.RetryNote
-	43,  // 27: limpet.v1.RetryRunsResponse.notes:type_name -> limpet.v1.RetryNote
-	45,  // 28: limpet.v1.ListRunsResponse.runs:type_name -> limpet.v1.RunInfo
-	46,  // 29: limpet.v1.RunInfo.call:type_name -> limpet.v1.CallInfo
-	158, // 30: limpet.v1.CallInfo.times:type_name -> limpet.v1.CallTimes
-	45,  // 31: limpet.v1.GetRunResponse.run:type_name -> limpet.v1.RunInfo
-	66,  // 32: limpet.v1.GetRunResponse.pin:type_name -> limpet.v1.PinInfo
-	49,  // 33: limpet.v1.GetRunResponse.tasks:type_name -> limpet.v1.TaskRunInfo
-	50,  // 34: limpet.v1.TaskRunInfo.events:type_name -> limpet.v1.TaskEventInfo
-	45,  // 35: limpet.v1.TaskRunInfo.children:type_name -> limpet.v1.RunInfo
-	59,  // 36: limpet.v1.ListStepsResponse.steps:type_name -> limpet.v1.StepInfo
-	66,  // 37: limpet.v1.ListPinsResponse.pins:type_name -> limpet.v1.PinInfo
-	73,  // 38: limpet.v1.ListStickyKeysResponse.keys:type_name -> limpet.v1.StickyKeyInfo
-	74,  // 39: limpet.v1.ListStickyKeysResponse.spaces:type_name -> limpet.v1.KeySpaceCount
-	75,  // 40: limpet.v1.ListStickyKeysResponse.workers:type_name -> limpet.v1.WorkerKeySpace
-	73,  // 41: limpet.v1.GetStickyKeyResponse.key:type_name -> limpet.v1.StickyKeyInfo
-	45,  // 42: limpet.v1.GetStickyKeyResponse.runs:type_name -> limpet.v1.RunInfo
-	77,  // 43: limpet.v1.DescribeKeyResponse.in_use:type_name -> limpet.v1.GetStickyKeyResponse
-	80,  // 44: limpet.v1.DescribeKeyResponse.left:type_name -> limpet.v1.KeyDeparture
-	159, // 45: limpet.v1.DescribeKeyResponse.stored:type_name -> limpet.v1.StoredKeyInfo
-	73,  // 46: limpet.v1.ReleaseStickyKeyResponse.key:type_name -> limpet.v1.StickyKeyInfo
-	160, // 47: limpet.v1.ImportStoredKeysRequest.keys:type_name -> limpet.v1.ImportedKey
-	91,  // 48: limpet.v1.ListFiltersResponse.filters:type_name -> limpet.v1.FilterInfo
-	91,  // 49: limpet.v1.CreateFilterResponse.filter:type_name -> limpet.v1.FilterInfo
-	91,  // 50: limpet.v1.DeleteFilterResponse.filter:type_name -> limpet.v1.FilterInfo
-	98,  // 51: limpet.v1.ListWebhooksResponse.webhooks:type_name -> limpet.v1.WebhookInfo
-	98,  // 52: limpet.v1.CreateWebhookResponse.webhook:type_name -> limpet.v1.WebhookInfo
-	98,  // 53: limpet.v1.DeleteWebhookResponse.webhook:type_name -> limpet.v1.WebhookInfo
-	105, // 54: limpet.v1.ListSchedulesResponse.schedules:type_name -> limpet.v1.ScheduleInfo
-	105, // 55: limpet.v1.CreateScheduleResponse.schedule:type_name -> limpet.v1.ScheduleInfo
-	105, // 56: limpet.v1.SetScheduleResponse.schedule:type_name -> limpet.v1.ScheduleInfo
-	105, // 57: limpet.v1.DeleteScheduleResponse.schedule:type_name -> limpet.v1.ScheduleInfo
-	114, // 58: limpet.v1.ListTopicsResponse.topics:type_name -> limpet.v1.TopicInfo
-	114, // 59: limpet.v1.DeleteTopicResponse.topic:type_name -> limpet.v1.TopicInfo
-	119, // 60: limpet.v1.ListRateLimitsResponse.rate_limits:type_name -> limpet.v1.RateLimitInfo
-	119, // 61: limpet.v1.PutRateLimitResponse.rate_limit:type_name -> limpet.v1.RateLimitInfo
-	119, // 62: limpet.v1.DeleteRateLimitResponse.rate_limit:type_name -> limpet.v1.RateLimitInfo
-	119, // 63: limpet.v1.PauseRateLimitResponse.rate_limit:type_name -> limpet.v1.RateLimitInfo
-	128, // 64: limpet.v1.ListAuditResponse.acts:type_name -> limpet.v1.AuditInfo
-	135, // 65: limpet.v1.ListTokensResponse.tokens:type_name -> limpet.v1.TokenInfo
-	135, // 66: limpet.v1.GetCallerResponse.token:type_name -> limpet.v1.TokenInfo
-	140, // 67: limpet.v1.ListTenantsResponse.tenants:type_name -> limpet.v1.TenantInfo
-	161, // 68: limpet.v1.TenantInfo.limits:type_name -> limpet.v1.TenantLimits
-	161, // 69: limpet.v1.CreateTenantRequest.limits:type_name -> limpet.v1.TenantLimits
-	140, // 70: limpet.v1.CreateTenantResponse.tenant:type_name -> limpet.v1.TenantInfo
-	161, // 71: limpet.v1.SetTenantRequest.limits:type_name -> limpet.v1.TenantLimits
-	140, // 72: limpet.v1.SetTenantResponse.tenant:type_name -> limpet.v1.TenantInfo
-	140, // 73: limpet.v1.DeleteTenantResponse.tenant:type_name -> limpet.v1.TenantInfo
-	149, // 74: limpet.v1.SaveSnapshotResponse.info:type_name -> limpet.v1.SnapshotInfo
-	149, // 75: limpet.v1.UploadSnapshotResponse.info:type_name -> limpet.v1.SnapshotInfo
-	0,   // 76: limpet.v1.Admin.GetClusterStatus:input_type -> limpet.v1.GetClusterStatusRequest
-	5,   // 77: limpet.v1.Admin.RemoveNode:input_type -> limpet.v1.RemoveNodeRequest
-	7,   // 78: limpet.v1.Admin.LeaveCluster:input_type -> limpet.v1.LeaveClusterRequest
-	9,   // 79: limpet.v1.Admin.TransferLeadership:input_type -> limpet.v1.TransferLeadershipRequest
-	162, // 80: limpet.v1.Admin.ListSettings:input_type -> limpet.v1.ListSettingsRequest
-	163, // 81: limpet.v1.Admin.ChangeSettings:input_type -> limpet.v1.ChangeSettingsRequest
-	164, // 82: limpet.v1.Admin.GetOverview:input_type -> limpet.v1.GetOverviewRequest
-	165, // 83: limpet.v1.Admin.ListEvents:input_type -> limpet.v1.ListEventsRequest
-	11,  // 84: limpet.v1.Admin.ListWorkers:input_type -> limpet.v1.ListWorkersRequest
-	14,  // 85: limpet.v1.Admin.GetWorker:input_type -> limpet.v1.GetWorkerRequest
-	17,  // 86: limpet.v1.Admin.SetMode:input_type -> limpet.v1.SetModeRequest
-	19,  // 87: limpet.v1.Admin.ListWorkflows:input_type -> limpet.v1.ListWorkflowsRequest
-	30,  // 88: limpet.v1.Admin.SetWorkflowPolicy:input_type -> limpet.v1.SetWorkflowPolicyRequest
-	32,  // 89: limpet.v1.Admin.DeleteWorkflow:input_type -> limpet.v1.DeleteWorkflowRequest
-	26,  // 90: limpet.v1.Admin.PauseWorkflow:input_type -> limpet.v1.PauseWorkflowRequest
-	28,  // 91: limpet.v1.Admin.UnpauseWorkflow:input_type -> limpet.v1.UnpauseWorkflowRequest
-	34,  // 92: limpet.v1.Admin.ListRuns:input_type -> limpet.v1.ListRunsRequest
-	34,  // 93: limpet.v1.Admin.CountRuns:input_type -> limpet.v1.ListRunsRequest
-	34,  // 94: limpet.v1.Admin.ListFailures:input_type -> limpet.v1.ListRunsRequest
-	38,  // 95: limpet.v1.Admin.GetRunStats:input_type -> limpet.v1.GetRunStatsRequest
-	47,  // 96: limpet.v1.Admin.GetRun:input_type -> limpet.v1.GetRunRequest
-	47,  // 97: limpet.v1.Admin.WaitRun:input_type -> limpet.v1.GetRunRequest
-	166, // 98: limpet.v1.Admin.ListLogs:input_type -> limpet.v1.ListLogsRequest
-	51,  // 99: limpet.v1.Admin.TriggerRun:input_type -> limpet.v1.TriggerRunRequest
-	53,  // 100: limpet.v1.Admin.CancelRun:input_type -> limpet.v1.CancelRunRequest
-	55,  // 101: limpet.v1.Admin.ReplayRun:input_type -> limpet.v1.ReplayRunRequest
-	40,  // 102: limpet.v1.Admin.RetryRuns:input_type -> limpet.v1.RetryRunsRequest
-	57,  // 103: limpet.v1.Admin.ListSteps:input_type -> limpet.v1.ListStepsRequest
-	60,  // 104: limpet.v1.Admin.RestoreRun:input_type -> limpet.v1.RestoreRunRequest
-	62,  // 105: limpet.v1.Admin.ReleaseKey:input_type -> limpet.v1.ReleaseKeyRequest
-	64,  // 106: limpet.v1.Admin.ListPins:input_type -> limpet.v1.ListPinsRequest
-	67,  // 107: limpet.v1.Admin.ReleaseRunPin:input_type -> limpet.v1.ReleaseRunPinRequest
-	69,  // 108: limpet.v1.Admin.MoveRunPin:input_type -> limpet.v1.MoveRunPinRequest
-	71,  // 109: limpet.v1.Admin.ListStickyKeys:input_type -> limpet.v1.ListStickyKeysRequest
-	76,  // 110: limpet.v1.Admin.GetStickyKey:input_type -> limpet.v1.GetStickyKeyRequest
-	83,  // 111: limpet.v1.Admin.ReleaseStickyKey:input_type -> limpet.v1.ReleaseStickyKeyRequest
-	78,  // 112: limpet.v1.Admin.DescribeKey:input_type -> limpet.v1.DescribeKeyRequest
-	81,  // 113: limpet.v1.Admin.CallMethod:input_type -> limpet.v1.CallMethodRequest
-	167, // 114: limpet.v1.Admin.ListClasses:input_type -> limpet.v1.ListClassesRequest
-	168, // 115: limpet.v1.Admin.GetClass:input_type -> limpet.v1.GetClassRequest
-	85,  // 116: limpet.v1.Admin.ImportStoredKeys:input_type -> limpet.v1.ImportStoredKeysRequest
-	87,  // 117: limpet.v1.Admin.DeleteStoredKeys:input_type -> limpet.v1.DeleteStoredKeysRequest
-	169, // 118: limpet.v1.Admin.Explain:input_type -> limpet.v1.ExplainRequest
-	170, // 119: limpet.v1.Admin.ListWaiting:input_type -> limpet.v1.ListWaitingRequest
-	171, // 120: limpet.v1.Admin.PlanDrain:input_type -> limpet.v1.PlanDrainRequest
-	172, // 121: limpet.v1.Admin.PlanRun:input_type -> limpet.v1.PlanRunRequest
-	103, // 122: limpet.v1.Admin.ListSchedules:input_type -> limpet.v1.ListSchedulesRequest
-	106, // 123: limpet.v1.Admin.CreateSchedule:input_type -> limpet.v1.CreateScheduleRequest
-	108, // 124: limpet.v1.Admin.SetSchedule:input_type -> limpet.v1.SetScheduleRequest
-	110, // 125: limpet.v1.Admin.DeleteSchedule:input_type -> limpet.v1.DeleteScheduleRequest
-	89,  // 126: limpet.v1.Admin.ListFilters:input_type -> limpet.v1.ListFiltersRequest
-	92,  // 127: limpet.v1.Admin.CreateFilter:input_type -> limpet.v1.CreateFilterRequest
-	94,  // 128: limpet.v1.Admin.DeleteFilter:input_type -> limpet.v1.DeleteFilterRequest
-	96,  // 129: limpet.v1.Admin.ListWebhooks:input_type -> limpet.v1.ListWebhooksRequest
-	99,  // 130: limpet.v1.Admin.CreateWebhook:input_type -> limpet.v1.CreateWebhookRequest
-	101, // 131: limpet.v1.Admin.DeleteWebhook:input_type -> limpet.v1.DeleteWebhookRequest
-	117, // 132: limpet.v1.Admin.ListRateLimits:input_type -> limpet.v1.ListRateLimitsRequest
-	120, // 133: limpet.v1.Admin.PutRateLimit:input_type -> limpet.v1.PutRateLimitRequest
-	122, // 134: limpet.v1.Admin.DeleteRateLimit:input_type -> limpet.v1.DeleteRateLimitRequest
-	124, // 135: limpet.v1.Admin.PauseRateLimit:input_type -> limpet.v1.PauseRateLimitRequest
-	112, // 136: limpet.v1.Admin.ListTopics:input_type -> limpet.v1.ListTopicsRequest
-	115, // 137: limpet.v1.Admin.DeleteTopic:input_type -> limpet.v1.DeleteTopicRequest
-	126, // 138: limpet.v1.Admin.ListAudit:input_type -> limpet.v1.ListAuditRequest
-	129, // 139: limpet.v1.Admin.CreateToken:input_type -> limpet.v1.CreateTokenRequest
-	131, // 140: limpet.v1.Admin.RevokeToken:input_type -> limpet.v1.RevokeTokenRequest
-	138, // 141: limpet.v1.Admin.ListTenants:input_type -> limpet.v1.ListTenantsRequest
-	141, // 142: limpet.v1.Admin.CreateTenant:input_type -> limpet.v1.CreateTenantRequest
-	143, // 143: limpet.v1.Admin.SetTenant:input_type -> limpet.v1.SetTenantRequest
-	145, // 144: limpet.v1.Admin.DeleteTenant:input_type -> limpet.v1.DeleteTenantRequest
-	133, // 145: limpet.v1.Admin.ListTokens:input_type -> limpet.v1.ListTokensRequest
-	136, // 146: limpet.v1.Admin.GetCaller:input_type -> limpet.v1.GetCallerRequest
-	147, // 147: limpet.v1.Admin.SaveSnapshot:input_type -> limpet.v1.SaveSnapshotRequest
-	150, // 148: limpet.v1.Admin.UploadSnapshot:input_type -> limpet.v1.UploadSnapshotRequest
-	152, // 149: limpet.v1.Admin.RestoreSnapshot:input_type -> limpet.v1.RestoreSnapshotRequest
-	1,   // 150: limpet.v1.Admin.GetClusterStatus:output_type -> limpet.v1.GetClusterStatusResponse
-	6,   // 151: limpet.v1.Admin.RemoveNode:output_type -> limpet.v1.RemoveNodeResponse
-	8,   // 152: limpet.v1.Admin.LeaveCluster:output_type -> limpet.v1.LeaveClusterResponse
-	10,  // 153: limpet.v1.Admin.TransferLeadership:output_type -> limpet.v1.TransferLeadershipResponse
-	173, // 154: limpet.v1.Admin.ListSettings:output_type -> limpet.v1.ListSettingsResponse
-	174, // 155: limpet.v1.Admin.ChangeSettings:output_type -> limpet.v1.ChangeSettingsResponse
-	175, // 156: limpet.v1.Admin.GetOverview:output_type -> limpet.v1.GetOverviewResponse
-	176, // 157: limpet.v1.Admin.ListEvents:output_type -> limpet.v1.ListEventsResponse
-	12,  // 158: limpet.v1.Admin.ListWorkers:output_type -> limpet.v1.ListWorkersResponse
-	15,  // 159: limpet.v1.Admin.GetWorker:output_type -> limpet.v1.GetWorkerResponse
-	18,  // 160: limpet.v1.Admin.SetMode:output_type -> limpet.v1.SetModeResponse
-	20,  // 161: limpet.v1.Admin.ListWorkflows:output_type -> limpet.v1.ListWorkflowsResponse
-	31,  // 162: limpet.v1.Admin.SetWorkflowPolicy:output_type -> limpet.v1.SetWorkflowPolicyResponse
-	33,  // 163: limpet.v1.Admin.DeleteWorkflow:output_type -> limpet.v1.DeleteWorkflowResponse
-	27,  // 164: limpet.v1.Admin.PauseWorkflow:output_type -> limpet.v1.PauseWorkflowResponse
-	29,  // 165: limpet.v1.Admin.UnpauseWorkflow:output_type -> limpet.v1.UnpauseWorkflowResponse
-	44,  // 166: limpet.v1.Admin.ListRuns:output_type -> limpet.v1.ListRunsResponse
-	35,  // 167: limpet.v1.Admin.CountRuns:output_type -> limpet.v1.CountRunsResponse
-	37,  // 168: limpet.v1.Admin.ListFailures:output_type -> limpet.v1.ListFailuresResponse
-	39,  // 169: limpet.v1.Admin.GetRunStats:output_type -> limpet.v1.GetRunStatsResponse
-	48,  // 170: limpet.v1.Admin.GetRun:output_type -> limpet.v1.GetRunResponse
-	48,  // 171: limpet.v1.Admin.WaitRun:output_type -> limpet.v1.GetRunResponse
-	177, // 172: limpet.v1.Admin.ListLogs:output_type -> limpet.v1.ListLogsResponse
-	52,  // 173: limpet.v1.Admin.TriggerRun:output_type -> limpet.v1.TriggerRunResponse
-	54,  // 174: limpet.v1.Admin.CancelRun:output_type -> limpet.v1.CancelRunResponse
-	56,  // 175: limpet.v1.Admin.ReplayRun:output_type -> limpet.v1.ReplayRunResponse
-	41,  // 176: limpet.v1.Admin.RetryRuns:output_type -> limpet.v1.RetryRunsResponse
-	58,  // 177: limpet.v1.Admin.ListSteps:output_type -> limpet.v1.ListStepsResponse
-	61,  // 178: limpet.v1.Admin.RestoreRun:output_type -> limpet.v1.RestoreRunResponse
-	63,  // 179: limpet.v1.Admin.ReleaseKey:output_type -> limpet.v1.ReleaseKeyResponse
-	65,  // 180: limpet.v1.Admin.ListPins:output_type -> limpet.v1.ListPinsResponse
-	68,  // 181: limpet.v1.Admin.ReleaseRunPin:output_type -> limpet.v1.ReleaseRunPinResponse
-	70,  // 182: limpet.v1.Admin.MoveRunPin:output_type -> limpet.v1.MoveRunPinResponse
-	72,  // 183: limpet.v1.Admin.ListStickyKeys:output_type -> limpet.v1.ListStickyKeysResponse
-	77,  // 184: limpet.v1.Admin.GetStickyKey:output_type -> limpet.v1.GetStickyKeyResponse
-	84,  // 185: limpet.v1.Admin.ReleaseStickyKey:output_type -> limpet.v1.ReleaseStickyKeyResponse
-	79,  // 186: limpet.v1.Admin.DescribeKey:output_type -> limpet.v1.DescribeKeyResponse
-	82,  // 187: limpet.v1.Admin.CallMethod:output_type -> limpet.v1.CallMethodResponse
-	178, // 188: limpet.v1.Admin.ListClasses:output_type -> limpet.v1.ListClassesResponse
-	179, // 189: limpet.v1.Admin.GetClass:output_type -> limpet.v1.GetClassResponse
-	86,  // 190: limpet.v1.Admin.ImportStoredKeys:output_type -> limpet.v1.ImportStoredKeysResponse
-	88,  // 191: limpet.v1.Admin.DeleteStoredKeys:output_type -> limpet.v1.DeleteStoredKeysResponse
-	180, // 192: limpet.v1.Admin.Explain:output_type -> limpet.v1.Explanation
-	181, // 193: limpet.v1.Admin.ListWaiting:output_type -> limpet.v1.ListWaitingResponse
-	182, // 194: limpet.v1.Admin.PlanDrain:output_type -> limpet.v1.PlanDrainResponse
-	183, // 195: limpet.v1.Admin.PlanRun:output_type -> limpet.v1.PlanRunResponse
-	104, // 196: limpet.v1.Admin.ListSchedules:output_type -> limpet.v1.ListSchedulesResponse
-	107, // 197: limpet.v1.Admin.CreateSchedule:output_type -> limpet.v1.CreateScheduleResponse
-	109, // 198: limpet.v1.Admin.SetSchedule:output_type -> limpet.v1.SetScheduleResponse
-	111, // 199: limpet.v1.Admin.DeleteSchedule:output_type -> limpet.v1.DeleteScheduleResponse
-	90,  // 200: limpet.v1.Admin.ListFilters:output_type -> limpet.v1.ListFiltersResponse
-	93,  // 201: limpet.v1.Admin.CreateFilter:output_type -> limpet.v1.CreateFilterResponse
-	95,  // 202: limpet.v1.Admin.DeleteFilter:output_type -> limpet.v1.DeleteFilterResponse
-	97,  // 203: limpet.v1.Admin.ListWebhooks:output_type -> limpet.v1.ListWebhooksResponse
-	100, // 204: limpet.v1.Admin.CreateWebhook:output_type -> limpet.v1.CreateWebhookResponse
-	102, // 205: limpet.v1.Admin.DeleteWebhook:output_type -> limpet.v1.DeleteWebhookResponse
-	118, // 206: limpet.v1.Admin.ListRateLimits:output_type -> limpet.v1.ListRateLimitsResponse
-	121, // 207: limpet.v1.Admin.PutRateLimit:output_type -> limpet.v1.PutRateLimitResponse
-	123, // 208: limpet.v1.Admin.DeleteRateLimit:output_type -> limpet.v1.DeleteRateLimitResponse
-	125, // 209: limpet.v1.Admin.PauseRateLimit:output_type -> limpet.v1.PauseRateLimitResponse
-	113, // 210: limpet.v1.Admin.ListTopics:output_type -> limpet.v1.ListTopicsResponse
-	116, // 211: limpet.v1.Admin.DeleteTopic:output_type -> limpet.v1.DeleteTopicResponse
-	127, // 212: limpet.v1.Admin.ListAudit:output_type -> limpet.v1.ListAuditResponse
-	130, // 213: limpet.v1.Admin.CreateToken:output_type -> limpet.v1.CreateTokenResponse
-	132, // 214: limpet.v1.Admin.RevokeToken:output_type -> limpet.v1.RevokeTokenResponse
-	139, // 215: limpet.v1.Admin.ListTenants:output_type -> limpet.v1.ListTenantsResponse
-	142, // 216: limpet.v1.Admin.CreateTenant:output_type -> limpet.v1.CreateTenantResponse
-	144, // 217: limpet.v1.Admin.SetTenant:output_type -> limpet.v1.SetTenantResponse
-	146, // 218: limpet.v1.Admin.DeleteTenant:output_type -> limpet.v1.DeleteTenantResponse
-	134, // 219: limpet.v1.Admin.ListTokens:output_type -> limpet.v1.ListTokensResponse
-	137, // 220: limpet.v1.Admin.GetCaller:output_type -> limpet.v1.GetCallerResponse
-	148, // 221: limpet.v1.Admin.SaveSnapshot:output_type -> limpet.v1.SaveSnapshotResponse
-	151, // 222: limpet.v1.Admin.UploadSnapshot:output_type -> limpet.v1.UploadSnapshotResponse
-	153, // 223: limpet.v1.Admin.RestoreSnapshot:output_type -> limpet.v1.RestoreSnapshotResponse
-	150, // [150:224] is the sub-list for method output_type
-	76,  // [76:150] is the sub-list for method input_type
-	76,  // [76:76] is the sub-list for extension type_name
-	76,  // [76:76] is the sub-list for extension extendee
-	0,   // [0:76] is the sub-list for field type_name
+	154, // 3: limpet.v1.GetClusterStatusResponse.fullest_keys:type_name -> limpet.v1.KeyLimitUse
+	13,  // 4: limpet.v1.ListWorkersResponse.workers:type_name -> limpet.v1.WorkerInfo
+	16,  // 5: limpet.v1.WorkerInfo.slots:type_name -> limpet.v1.SlotInfo
+	75,  // 6: limpet.v1.WorkerInfo.key_spaces:type_name -> limpet.v1.WorkerKeySpace
+	13,  // 7: limpet.v1.GetWorkerResponse.worker:type_name -> limpet.v1.WorkerInfo
+	155, // 8: limpet.v1.GetWorkerResponse.drain:type_name -> limpet.v1.DrainInfo
+	66,  // 9: limpet.v1.GetWorkerResponse.pins:type_name -> limpet.v1.PinInfo
+	156, // 10: limpet.v1.SetModeRequest.mode:type_name -> limpet.v1.WorkerMode
+	157, // 11: limpet.v1.SetModeRequest.keys:type_name -> limpet.v1.DrainKeys
+	155, // 12: limpet.v1.SetModeResponse.drain:type_name -> limpet.v1.DrainInfo
+	21,  // 13: limpet.v1.ListWorkflowsResponse.workflows:type_name -> limpet.v1.WorkflowInfo
+	25,  // 14: limpet.v1.WorkflowInfo.pause:type_name -> limpet.v1.WorkflowPause
+	23,  // 15: limpet.v1.WorkflowInfo.definition:type_name -> limpet.v1.WorkflowTask
+	24,  // 16: limpet.v1.WorkflowInfo.history:type_name -> limpet.v1.WorkflowVersion
+	22,  // 17: limpet.v1.WorkflowInfo.sticky_key:type_name -> limpet.v1.WorkflowKey
+	21,  // 18: limpet.v1.PauseWorkflowResponse.workflow:type_name -> limpet.v1.WorkflowInfo
+	21,  // 19: limpet.v1.UnpauseWorkflowResponse.workflow:type_name -> limpet.v1.WorkflowInfo
+	21,  // 20: limpet.v1.SetWorkflowPolicyResponse.workflow:type_name -> limpet.v1.WorkflowInfo
+	21,  // 21: limpet.v1.DeleteWorkflowResponse.workflow:type_name -> limpet.v1.WorkflowInfo
+	36,  // 22: limpet.v1.ListFailuresResponse.groups:type_name -> limpet.v1.FailureGroup
+	158, // 23: limpet.v1.ListFailuresResponse.refusals:type_name -> limpet.v1.RefusalCount
+	159, // 24: limpet.v1.GetRunStatsResponse.points:type_name -> limpet.v1.RunPoint
+	159, // 25: limpet.v1.GetRunStatsResponse.total:type_name -> limpet.v1.RunPoint
+	34,  // 26: limpet.v1.RetryRunsRequest.filter:type_name -> limpet.v1.ListRunsRequest
+	42,  // 27: limpet.v1.RetryRunsResponse.workflows:type_name -> limpet.v1.WorkflowRuns
+	43,  // 28: limpet.v1.RetryRunsResponse.skipped:type_name -> limpet.v1.RetryNote
+	43,  // 29: limpet.v1.RetryRunsResponse.notes:type_name -> limpet.v1.RetryNote
+	45,  // 30: limpet.v1.ListRunsResponse.runs:type_name -> limpet.v1.RunInfo
+	46,  // 31: limpet.v1.RunInfo.call:type_name -> limpet.v1.CallInfo
+	160, // 32: limpet.v1.CallInfo.times:type_name -> limpet.v1.CallTimes
+	45,  // 33: limpet.v1.GetRunResponse.run:type_name -> limpet.v1.RunInfo
+	66,  // 34: limpet.v1.GetRunResponse.pin:type_name -> limpet.v1.PinInfo
+	49,  // 35: limpet.v1.GetRunResponse.tasks:type_name -> limpet.v1.TaskRunInfo
+	50,  // 36: limpet.v1.TaskRunInfo.events:type_name -> limpet.v1.TaskEventInfo
+	45,  // 37: limpet.v1.TaskRunInfo.children:type_name -> limpet.v1.RunInfo
+	59,  // 38: limpet.v1.ListStepsResponse.steps:type_name -> limpet.v1.StepInfo
+	66,  // 39: limpet.v1.ListPinsResponse.pins:type_name -> limpet.v1.PinInfo
+	73,  // 40: limpet.v1.ListStickyKeysResponse.keys:type_name -> limpet.v1.StickyKeyInfo
+	74,  // 41: limpet.v1.ListStickyKeysResponse.spaces:type_name -> limpet.v1.KeySpaceCount
+	75,  // 42: limpet.v1.ListStickyKeysResponse.workers:type_name -> limpet.v1.WorkerKeySpace
+	73,  // 43: limpet.v1.GetStickyKeyResponse.key:type_name -> limpet.v1.StickyKeyInfo
+	45,  // 44: limpet.v1.GetStickyKeyResponse.runs:type_name -> limpet.v1.RunInfo
+	77,  // 45: limpet.v1.DescribeKeyResponse.in_use:type_name -> limpet.v1.GetStickyKeyResponse
+	80,  // 46: limpet.v1.DescribeKeyResponse.left:type_name -> limpet.v1.KeyDeparture
+	161, // 47: limpet.v1.DescribeKeyResponse.stored:type_name -> limpet.v1.StoredKeyInfo
+	154, // 48: limpet.v1.DescribeKeyResponse.near_limits:type_name -> limpet.v1.KeyLimitUse
+	162, // 49: limpet.v1.DescribeKeyResponse.latest_events:type_name -> limpet.v1.KeyEventInfo
+	73,  // 50: limpet.v1.ReleaseStickyKeyResponse.key:type_name -> limpet.v1.StickyKeyInfo
+	163, // 51: limpet.v1.ImportStoredKeysRequest.keys:type_name -> limpet.v1.ImportedKey
+	91,  // 52: limpet.v1.ListFiltersResponse.filters:type_name -> limpet.v1.FilterInfo
+	91,  // 53: limpet.v1.CreateFilterResponse.filter:type_name -> limpet.v1.FilterInfo
+	91,  // 54: limpet.v1.DeleteFilterResponse.filter:type_name -> limpet.v1.FilterInfo
+	98,  // 55: limpet.v1.ListWebhooksResponse.webhooks:type_name -> limpet.v1.WebhookInfo
+	98,  // 56: limpet.v1.CreateWebhookResponse.webhook:type_name -> limpet.v1.WebhookInfo
+	98,  // 57: limpet.v1.DeleteWebhookResponse.webhook:type_name -> limpet.v1.WebhookInfo
+	105, // 58: limpet.v1.ListSchedulesResponse.schedules:type_name -> limpet.v1.ScheduleInfo
+	105, // 59: limpet.v1.CreateScheduleResponse.schedule:type_name -> limpet.v1.ScheduleInfo
+	105, // 60: limpet.v1.SetScheduleResponse.schedule:type_name -> limpet.v1.ScheduleInfo
+	105, // 61: limpet.v1.DeleteScheduleResponse.schedule:type_name -> limpet.v1.ScheduleInfo
+	114, // 62: limpet.v1.ListTopicsResponse.topics:type_name -> limpet.v1.TopicInfo
+	114, // 63: limpet.v1.DeleteTopicResponse.topic:type_name -> limpet.v1.TopicInfo
+	119, // 64: limpet.v1.ListRateLimitsResponse.rate_limits:type_name -> limpet.v1.RateLimitInfo
+	119, // 65: limpet.v1.PutRateLimitResponse.rate_limit:type_name -> limpet.v1.RateLimitInfo
+	119, // 66: limpet.v1.DeleteRateLimitResponse.rate_limit:type_name -> limpet.v1.RateLimitInfo
+	119, // 67: limpet.v1.PauseRateLimitResponse.rate_limit:type_name -> limpet.v1.RateLimitInfo
+	128, // 68: limpet.v1.ListAuditResponse.acts:type_name -> limpet.v1.AuditInfo
+	135, // 69: limpet.v1.ListTokensResponse.tokens:type_name -> limpet.v1.TokenInfo
+	135, // 70: limpet.v1.GetCallerResponse.token:type_name -> limpet.v1.TokenInfo
+	140, // 71: limpet.v1.ListTenantsResponse.tenants:type_name -> limpet.v1.TenantInfo
+	164, // 72: limpet.v1.TenantInfo.limits:type_name -> limpet.v1.TenantLimits
+	164, // 73: limpet.v1.CreateTenantRequest.limits:type_name -> limpet.v1.TenantLimits
+	140, // 74: limpet.v1.CreateTenantResponse.tenant:type_name -> limpet.v1.TenantInfo
+	164, // 75: limpet.v1.SetTenantRequest.limits:type_name -> limpet.v1.TenantLimits
+	140, // 76: limpet.v1.SetTenantResponse.tenant:type_name -> limpet.v1.TenantInfo
+	140, // 77: limpet.v1.DeleteTenantResponse.tenant:type_name -> limpet.v1.TenantInfo
+	149, // 78: limpet.v1.SaveSnapshotResponse.info:type_name -> limpet.v1.SnapshotInfo
+	149, // 79: limpet.v1.UploadSnapshotResponse.info:type_name -> limpet.v1.SnapshotInfo
+	0,   // 80: limpet.v1.Admin.GetClusterStatus:input_type -> limpet.v1.GetClusterStatusRequest
+	5,   // 81: limpet.v1.Admin.RemoveNode:input_type -> limpet.v1.RemoveNodeRequest
+	7,   // 82: limpet.v1.Admin.LeaveCluster:input_type -> limpet.v1.LeaveClusterRequest
+	9,   // 83: limpet.v1.Admin.TransferLeadership:input_type -> limpet.v1.TransferLeadershipRequest
+	165, // 84: limpet.v1.Admin.ListSettings:input_type -> limpet.v1.ListSettingsRequest
+	166, // 85: limpet.v1.Admin.ChangeSettings:input_type -> limpet.v1.ChangeSettingsRequest
+	167, // 86: limpet.v1.Admin.GetOverview:input_type -> limpet.v1.GetOverviewRequest
+	168, // 87: limpet.v1.Admin.ListEvents:input_type -> limpet.v1.ListEventsRequest
+	11,  // 88: limpet.v1.Admin.ListWorkers:input_type -> limpet.v1.ListWorkersRequest
+	14,  // 89: limpet.v1.Admin.GetWorker:input_type -> limpet.v1.GetWorkerRequest
+	17,  // 90: limpet.v1.Admin.SetMode:input_type -> limpet.v1.SetModeRequest
+	19,  // 91: limpet.v1.Admin.ListWorkflows:input_type -> limpet.v1.ListWorkflowsRequest
+	30,  // 92: limpet.v1.Admin.SetWorkflowPolicy:input_type -> limpet.v1.SetWorkflowPolicyRequest
+	32,  // 93: limpet.v1.Admin.DeleteWorkflow:input_type -> limpet.v1.DeleteWorkflowRequest
+	26,  // 94: limpet.v1.Admin.PauseWorkflow:input_type -> limpet.v1.PauseWorkflowRequest
+	28,  // 95: limpet.v1.Admin.UnpauseWorkflow:input_type -> limpet.v1.UnpauseWorkflowRequest
+	34,  // 96: limpet.v1.Admin.ListRuns:input_type -> limpet.v1.ListRunsRequest
+	34,  // 97: limpet.v1.Admin.CountRuns:input_type -> limpet.v1.ListRunsRequest
+	34,  // 98: limpet.v1.Admin.ListFailures:input_type -> limpet.v1.ListRunsRequest
+	38,  // 99: limpet.v1.Admin.GetRunStats:input_type -> limpet.v1.GetRunStatsRequest
+	47,  // 100: limpet.v1.Admin.GetRun:input_type -> limpet.v1.GetRunRequest
+	47,  // 101: limpet.v1.Admin.WaitRun:input_type -> limpet.v1.GetRunRequest
+	169, // 102: limpet.v1.Admin.ListLogs:input_type -> limpet.v1.ListLogsRequest
+	51,  // 103: limpet.v1.Admin.TriggerRun:input_type -> limpet.v1.TriggerRunRequest
+	53,  // 104: limpet.v1.Admin.CancelRun:input_type -> limpet.v1.CancelRunRequest
+	55,  // 105: limpet.v1.Admin.ReplayRun:input_type -> limpet.v1.ReplayRunRequest
+	40,  // 106: limpet.v1.Admin.RetryRuns:input_type -> limpet.v1.RetryRunsRequest
+	57,  // 107: limpet.v1.Admin.ListSteps:input_type -> limpet.v1.ListStepsRequest
+	60,  // 108: limpet.v1.Admin.RestoreRun:input_type -> limpet.v1.RestoreRunRequest
+	62,  // 109: limpet.v1.Admin.ReleaseKey:input_type -> limpet.v1.ReleaseKeyRequest
+	64,  // 110: limpet.v1.Admin.ListPins:input_type -> limpet.v1.ListPinsRequest
+	67,  // 111: limpet.v1.Admin.ReleaseRunPin:input_type -> limpet.v1.ReleaseRunPinRequest
+	69,  // 112: limpet.v1.Admin.MoveRunPin:input_type -> limpet.v1.MoveRunPinRequest
+	71,  // 113: limpet.v1.Admin.ListStickyKeys:input_type -> limpet.v1.ListStickyKeysRequest
+	76,  // 114: limpet.v1.Admin.GetStickyKey:input_type -> limpet.v1.GetStickyKeyRequest
+	83,  // 115: limpet.v1.Admin.ReleaseStickyKey:input_type -> limpet.v1.ReleaseStickyKeyRequest
+	78,  // 116: limpet.v1.Admin.DescribeKey:input_type -> limpet.v1.DescribeKeyRequest
+	81,  // 117: limpet.v1.Admin.CallMethod:input_type -> limpet.v1.CallMethodRequest
+	170, // 118: limpet.v1.Admin.ListClasses:input_type -> limpet.v1.ListClassesRequest
+	171, // 119: limpet.v1.Admin.GetClass:input_type -> limpet.v1.GetClassRequest
+	85,  // 120: limpet.v1.Admin.ImportStoredKeys:input_type -> limpet.v1.ImportStoredKeysRequest
+	87,  // 121: limpet.v1.Admin.DeleteStoredKeys:input_type -> limpet.v1.DeleteStoredKeysRequest
+	172, // 122: limpet.v1.Admin.Explain:input_type -> limpet.v1.ExplainRequest
+	173, // 123: limpet.v1.Admin.ListWaiting:input_type -> limpet.v1.ListWaitingRequest
+	174, // 124: limpet.v1.Admin.PlanDrain:input_type -> limpet.v1.PlanDrainRequest
+	175, // 125: limpet.v1.Admin.PlanRun:input_type -> limpet.v1.PlanRunRequest
+	103, // 126: limpet.v1.Admin.ListSchedules:input_type -> limpet.v1.ListSchedulesRequest
+	106, // 127: limpet.v1.Admin.CreateSchedule:input_type -> limpet.v1.CreateScheduleRequest
+	108, // 128: limpet.v1.Admin.SetSchedule:input_type -> limpet.v1.SetScheduleRequest
+	110, // 129: limpet.v1.Admin.DeleteSchedule:input_type -> limpet.v1.DeleteScheduleRequest
+	89,  // 130: limpet.v1.Admin.ListFilters:input_type -> limpet.v1.ListFiltersRequest
+	92,  // 131: limpet.v1.Admin.CreateFilter:input_type -> limpet.v1.CreateFilterRequest
+	94,  // 132: limpet.v1.Admin.DeleteFilter:input_type -> limpet.v1.DeleteFilterRequest
+	96,  // 133: limpet.v1.Admin.ListWebhooks:input_type -> limpet.v1.ListWebhooksRequest
+	99,  // 134: limpet.v1.Admin.CreateWebhook:input_type -> limpet.v1.CreateWebhookRequest
+	101, // 135: limpet.v1.Admin.DeleteWebhook:input_type -> limpet.v1.DeleteWebhookRequest
+	117, // 136: limpet.v1.Admin.ListRateLimits:input_type -> limpet.v1.ListRateLimitsRequest
+	120, // 137: limpet.v1.Admin.PutRateLimit:input_type -> limpet.v1.PutRateLimitRequest
+	122, // 138: limpet.v1.Admin.DeleteRateLimit:input_type -> limpet.v1.DeleteRateLimitRequest
+	124, // 139: limpet.v1.Admin.PauseRateLimit:input_type -> limpet.v1.PauseRateLimitRequest
+	112, // 140: limpet.v1.Admin.ListTopics:input_type -> limpet.v1.ListTopicsRequest
+	115, // 141: limpet.v1.Admin.DeleteTopic:input_type -> limpet.v1.DeleteTopicRequest
+	126, // 142: limpet.v1.Admin.ListAudit:input_type -> limpet.v1.ListAuditRequest
+	129, // 143: limpet.v1.Admin.CreateToken:input_type -> limpet.v1.CreateTokenRequest
+	131, // 144: limpet.v1.Admin.RevokeToken:input_type -> limpet.v1.RevokeTokenRequest
+	138, // 145: limpet.v1.Admin.ListTenants:input_type -> limpet.v1.ListTenantsRequest
+	141, // 146: limpet.v1.Admin.CreateTenant:input_type -> limpet.v1.CreateTenantRequest
+	143, // 147: limpet.v1.Admin.SetTenant:input_type -> limpet.v1.SetTenantRequest
+	145, // 148: limpet.v1.Admin.DeleteTenant:input_type -> limpet.v1.DeleteTenantRequest
+	133, // 149: limpet.v1.Admin.ListTokens:input_type -> limpet.v1.ListTokensRequest
+	136, // 150: limpet.v1.Admin.GetCaller:input_type -> limpet.v1.GetCallerRequest
+	147, // 151: limpet.v1.Admin.SaveSnapshot:input_type -> limpet.v1.SaveSnapshotRequest
+	150, // 152: limpet.v1.Admin.UploadSnapshot:input_type -> limpet.v1.UploadSnapshotRequest
+	152, // 153: limpet.v1.Admin.RestoreSnapshot:input_type -> limpet.v1.RestoreSnapshotRequest
+	1,   // 154: limpet.v1.Admin.GetClusterStatus:output_type -> limpet.v1.GetClusterStatusResponse
+	6,   // 155: limpet.v1.Admin.RemoveNode:output_type -> limpet.v1.RemoveNodeResponse
+	8,   // 156: limpet.v1.Admin.LeaveCluster:output_type -> limpet.v1.LeaveClusterResponse
+	10,  // 157: limpet.v1.Admin.TransferLeadership:output_type -> limpet.v1.TransferLeadershipResponse
+	176, // 158: limpet.v1.Admin.ListSettings:output_type -> limpet.v1.ListSettingsResponse
+	177, // 159: limpet.v1.Admin.ChangeSettings:output_type -> limpet.v1.ChangeSettingsResponse
+	178, // 160: limpet.v1.Admin.GetOverview:output_type -> limpet.v1.GetOverviewResponse
+	179, // 161: limpet.v1.Admin.ListEvents:output_type -> limpet.v1.ListEventsResponse
+	12,  // 162: limpet.v1.Admin.ListWorkers:output_type -> limpet.v1.ListWorkersResponse
+	15,  // 163: limpet.v1.Admin.GetWorker:output_type -> limpet.v1.GetWorkerResponse
+	18,  // 164: limpet.v1.Admin.SetMode:output_type -> limpet.v1.SetModeResponse
+	20,  // 165: limpet.v1.Admin.ListWorkflows:output_type -> limpet.v1.ListWorkflowsResponse
+	31,  // 166: limpet.v1.Admin.SetWorkflowPolicy:output_type -> limpet.v1.SetWorkflowPolicyResponse
+	33,  // 167: limpet.v1.Admin.DeleteWorkflow:output_type -> limpet.v1.DeleteWorkflowResponse
+	27,  // 168: limpet.v1.Admin.PauseWorkflow:output_type -> limpet.v1.PauseWorkflowResponse
+	29,  // 169: limpet.v1.Admin.UnpauseWorkflow:output_type -> limpet.v1.UnpauseWorkflowResponse
+	44,  // 170: limpet.v1.Admin.ListRuns:output_type -> limpet.v1.ListRunsResponse
+	35,  // 171: limpet.v1.Admin.CountRuns:output_type -> limpet.v1.CountRunsResponse
+	37,  // 172: limpet.v1.Admin.ListFailures:output_type -> limpet.v1.ListFailuresResponse
+	39,  // 173: limpet.v1.Admin.GetRunStats:output_type -> limpet.v1.GetRunStatsResponse
+	48,  // 174: limpet.v1.Admin.GetRun:output_type -> limpet.v1.GetRunResponse
+	48,  // 175: limpet.v1.Admin.WaitRun:output_type -> limpet.v1.GetRunResponse
+	180, // 176: limpet.v1.Admin.ListLogs:output_type -> limpet.v1.ListLogsResponse
+	52,  // 177: limpet.v1.Admin.TriggerRun:output_type -> limpet.v1.TriggerRunResponse
+	54,  // 178: limpet.v1.Admin.CancelRun:output_type -> limpet.v1.CancelRunResponse
+	56,  // 179: limpet.v1.Admin.ReplayRun:output_type -> limpet.v1.ReplayRunResponse
+	41,  // 180: limpet.v1.Admin.RetryRuns:output_type -> limpet.v1.RetryRunsResponse
+	58,  // 181: limpet.v1.Admin.ListSteps:output_type -> limpet.v1.ListStepsResponse
+	61,  // 182: limpet.v1.Admin.RestoreRun:output_type -> limpet.v1.RestoreRunResponse
+	63,  // 183: limpet.v1.Admin.ReleaseKey:output_type -> limpet.v1.ReleaseKeyResponse
+	65,  // 184: limpet.v1.Admin.ListPins:output_type -> limpet.v1.ListPinsResponse
+	68,  // 185: limpet.v1.Admin.ReleaseRunPin:output_type -> limpet.v1.ReleaseRunPinResponse
+	70,  // 186: limpet.v1.Admin.MoveRunPin:output_type -> limpet.v1.MoveRunPinResponse
+	72,  // 187: limpet.v1.Admin.ListStickyKeys:output_type -> limpet.v1.ListStickyKeysResponse
+	77,  // 188: limpet.v1.Admin.GetStickyKey:output_type -> limpet.v1.GetStickyKeyResponse
+	84,  // 189: limpet.v1.Admin.ReleaseStickyKey:output_type -> limpet.v1.ReleaseStickyKeyResponse
+	79,  // 190: limpet.v1.Admin.DescribeKey:output_type -> limpet.v1.DescribeKeyResponse
+	82,  // 191: limpet.v1.Admin.CallMethod:output_type -> limpet.v1.CallMethodResponse
+	181, // 192: limpet.v1.Admin.ListClasses:output_type -> limpet.v1.ListClassesResponse
+	182, // 193: limpet.v1.Admin.GetClass:output_type -> limpet.v1.GetClassResponse
+	86,  // 194: limpet.v1.Admin.ImportStoredKeys:output_type -> limpet.v1.ImportStoredKeysResponse
+	88,  // 195: limpet.v1.Admin.DeleteStoredKeys:output_type -> limpet.v1.DeleteStoredKeysResponse
+	183, // 196: limpet.v1.Admin.Explain:output_type -> limpet.v1.Explanation
+	184, // 197: limpet.v1.Admin.ListWaiting:output_type -> limpet.v1.ListWaitingResponse
+	185, // 198: limpet.v1.Admin.PlanDrain:output_type -> limpet.v1.PlanDrainResponse
+	186, // 199: limpet.v1.Admin.PlanRun:output_type -> limpet.v1.PlanRunResponse
+	104, // 200: limpet.v1.Admin.ListSchedules:output_type -> limpet.v1.ListSchedulesResponse
+	107, // 201: limpet.v1.Admin.CreateSchedule:output_type -> limpet.v1.CreateScheduleResponse
+	109, // 202: limpet.v1.Admin.SetSchedule:output_type -> limpet.v1.SetScheduleResponse
+	111, // 203: limpet.v1.Admin.DeleteSchedule:output_type -> limpet.v1.DeleteScheduleResponse
+	90,  // 204: limpet.v1.Admin.ListFilters:output_type -> limpet.v1.ListFiltersResponse
+	93,  // 205: limpet.v1.Admin.CreateFilter:output_type -> limpet.v1.CreateFilterResponse
+	95,  // 206: limpet.v1.Admin.DeleteFilter:output_type -> limpet.v1.DeleteFilterResponse
+	97,  // 207: limpet.v1.Admin.ListWebhooks:output_type -> limpet.v1.ListWebhooksResponse
+	100, // 208: limpet.v1.Admin.CreateWebhook:output_type -> limpet.v1.CreateWebhookResponse
+	102, // 209: limpet.v1.Admin.DeleteWebhook:output_type -> limpet.v1.DeleteWebhookResponse
+	118, // 210: limpet.v1.Admin.ListRateLimits:output_type -> limpet.v1.ListRateLimitsResponse
+	121, // 211: limpet.v1.Admin.PutRateLimit:output_type -> limpet.v1.PutRateLimitResponse
+	123, // 212: limpet.v1.Admin.DeleteRateLimit:output_type -> limpet.v1.DeleteRateLimitResponse
+	125, // 213: limpet.v1.Admin.PauseRateLimit:output_type -> limpet.v1.PauseRateLimitResponse
+	113, // 214: limpet.v1.Admin.ListTopics:output_type -> limpet.v1.ListTopicsResponse
+	116, // 215: limpet.v1.Admin.DeleteTopic:output_type -> limpet.v1.DeleteTopicResponse
+	127, // 216: limpet.v1.Admin.ListAudit:output_type -> limpet.v1.ListAuditResponse
+	130, // 217: limpet.v1.Admin.CreateToken:output_type -> limpet.v1.CreateTokenResponse
+	132, // 218: limpet.v1.Admin.RevokeToken:output_type -> limpet.v1.RevokeTokenResponse
+	139, // 219: limpet.v1.Admin.ListTenants:output_type -> limpet.v1.ListTenantsResponse
+	142, // 220: limpet.v1.Admin.CreateTenant:output_type -> limpet.v1.CreateTenantResponse
+	144, // 221: limpet.v1.Admin.SetTenant:output_type -> limpet.v1.SetTenantResponse
+	146, // 222: limpet.v1.Admin.DeleteTenant:output_type -> limpet.v1.DeleteTenantResponse
+	134, // 223: limpet.v1.Admin.ListTokens:output_type -> limpet.v1.ListTokensResponse
+	137, // 224: limpet.v1.Admin.GetCaller:output_type -> limpet.v1.GetCallerResponse
+	148, // 225: limpet.v1.Admin.SaveSnapshot:output_type -> limpet.v1.SaveSnapshotResponse
+	151, // 226: limpet.v1.Admin.UploadSnapshot:output_type -> limpet.v1.UploadSnapshotResponse
+	153, // 227: limpet.v1.Admin.RestoreSnapshot:output_type -> limpet.v1.RestoreSnapshotResponse
+	154, // [154:228] is the sub-list for method output_type
+	80,  // [80:154] is the sub-list for method input_type
+	80,  // [80:80] is the sub-list for extension type_name
+	80,  // [80:80] is the sub-list for extension extendee
+	0,   // [0:80] is the sub-list for field type_name
 }
 
 func init() { file_limpet_v1_admin_proto_init() }

@@ -271,7 +271,9 @@ type KeyRoom struct {
 	Waiting int64 `protobuf:"varint,6,opt,name=waiting,proto3" json:"waiting,omitempty"`
 	// Number of the waiting keys, and of the keys at these workers that can't make room for them: keys with calls, and idle
 	// keys that are never evicted. If it exceeds max, the class needs more workers.
-	Needed        int64 `protobuf:"varint,7,opt,name=needed,proto3" json:"needed,omitempty"`
+	Needed int64 `protobuf:"varint,7,opt,name=needed,proto3" json:"needed,omitempty"`
+	// Number of keys whose worker is lost, has stopped or has drained. They don't count as in memory.
+	Away          int64 `protobuf:"varint,8,opt,name=away,proto3" json:"away,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -355,6 +357,13 @@ func (x *KeyRoom) GetNeeded() int64 {
 	return 0
 }
 
+func (x *KeyRoom) GetAway() int64 {
+	if x != nil {
+		return x.Away
+	}
+	return 0
+}
+
 // CallStats describes the calls that have ended within a window of time.
 type CallStats struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -368,9 +377,11 @@ type CallStats struct {
 	Wait *TimeStats `protobuf:"bytes,5,opt,name=wait,proto3" json:"wait,omitempty"`
 	// The parts of CallTimes. load and save count only the calls that had such a step. For a whole class, save includes the
 	// saves of keys that leave their worker.
-	Load          *TimeStats `protobuf:"bytes,6,opt,name=load,proto3" json:"load,omitempty"`
-	Method        *TimeStats `protobuf:"bytes,7,opt,name=method,proto3" json:"method,omitempty"`
-	Save          *TimeStats `protobuf:"bytes,8,opt,name=save,proto3" json:"save,omitempty"`
+	Load   *TimeStats `protobuf:"bytes,6,opt,name=load,proto3" json:"load,omitempty"`
+	Method *TimeStats `protobuf:"bytes,7,opt,name=method,proto3" json:"method,omitempty"`
+	Save   *TimeStats `protobuf:"bytes,8,opt,name=save,proto3" json:"save,omitempty"`
+	// Number of the failed calls that a method has refused with an AppError.
+	Refused       int64 `protobuf:"varint,9,opt,name=refused,proto3" json:"refused,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -459,6 +470,13 @@ func (x *CallStats) GetSave() *TimeStats {
 		return x.Save
 	}
 	return nil
+}
+
+func (x *CallStats) GetRefused() int64 {
+	if x != nil {
+		return x.Refused
+	}
+	return 0
 }
 
 // TimeStats summarizes durations. A percentile can be off by up to an eighth.
@@ -596,9 +614,13 @@ type GetClassResponse struct {
 	// True if the statistics lack calls of the tenant, because more than 100 classes or 500 methods had calls.
 	LacksCalls bool `protobuf:"varint,11,opt,name=lacks_calls,json=lacksCalls,proto3" json:"lacks_calls,omitempty"`
 	// Up to 10 keys whose oldest unfinished call has arrived at least a second ago, the oldest first.
-	Unfinished    []*RankedKey `protobuf:"bytes,12,rep,name=unfinished,proto3" json:"unfinished,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Unfinished []*RankedKey `protobuf:"bytes,12,rep,name=unfinished,proto3" json:"unfinished,omitempty"`
+	// The most frequent codes of the refused calls; up to 10.
+	Refusals []*RefusalCount `protobuf:"bytes,13,rep,name=refusals,proto3" json:"refusals,omitempty"`
+	// Like failing, but refused calls don't count.
+	FailingWithoutRefused []*RankedKey `protobuf:"bytes,14,rep,name=failing_without_refused,json=failingWithoutRefused,proto3" json:"failing_without_refused,omitempty"`
+	unknownFields         protoimpl.UnknownFields
+	sizeCache             protoimpl.SizeCache
 }
 
 func (x *GetClassResponse) Reset() {
@@ -715,6 +737,20 @@ func (x *GetClassResponse) GetUnfinished() []*RankedKey {
 	return nil
 }
 
+func (x *GetClassResponse) GetRefusals() []*RefusalCount {
+	if x != nil {
+		return x.Refusals
+	}
+	return nil
+}
+
+func (x *GetClassResponse) GetFailingWithoutRefused() []*RankedKey {
+	if x != nil {
+		return x.FailingWithoutRefused
+	}
+	return nil
+}
+
 // CapacityAdvice says whether more workers would shorten the waits of a class.
 type CapacityAdvice struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -773,9 +809,11 @@ func (x *CapacityAdvice) GetText() string {
 type CallMinute struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The end of the minute. The last minute ends in the future.
-	EndMs         int64 `protobuf:"varint,1,opt,name=end_ms,json=endMs,proto3" json:"end_ms,omitempty"`
-	Calls         int64 `protobuf:"varint,2,opt,name=calls,proto3" json:"calls,omitempty"`
-	Failed        int64 `protobuf:"varint,3,opt,name=failed,proto3" json:"failed,omitempty"`
+	EndMs  int64 `protobuf:"varint,1,opt,name=end_ms,json=endMs,proto3" json:"end_ms,omitempty"`
+	Calls  int64 `protobuf:"varint,2,opt,name=calls,proto3" json:"calls,omitempty"`
+	Failed int64 `protobuf:"varint,3,opt,name=failed,proto3" json:"failed,omitempty"`
+	// As in CallStats.
+	Refused       int64 `protobuf:"varint,4,opt,name=refused,proto3" json:"refused,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -827,6 +865,13 @@ func (x *CallMinute) GetCalls() int64 {
 func (x *CallMinute) GetFailed() int64 {
 	if x != nil {
 		return x.Failed
+	}
+	return 0
+}
+
+func (x *CallMinute) GetRefused() int64 {
+	if x != nil {
+		return x.Refused
 	}
 	return 0
 }
@@ -1043,6 +1088,237 @@ func (x *RankedKey) GetError() string {
 	return ""
 }
 
+// RefusalCount counts the calls that a method has refused with the same code of an AppError.
+type RefusalCount struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The workflow behind the method, such as chat.say.
+	Workflow string `protobuf:"bytes,1,opt,name=workflow,proto3" json:"workflow,omitempty"`
+	// As in RunInfo.refusal.
+	Code          string `protobuf:"bytes,2,opt,name=code,proto3" json:"code,omitempty"`
+	Calls         int64  `protobuf:"varint,3,opt,name=calls,proto3" json:"calls,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RefusalCount) Reset() {
+	*x = RefusalCount{}
+	mi := &file_limpet_v1_class_proto_msgTypes[12]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RefusalCount) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RefusalCount) ProtoMessage() {}
+
+func (x *RefusalCount) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_class_proto_msgTypes[12]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RefusalCount.ProtoReflect.Descriptor instead.
+func (*RefusalCount) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_class_proto_rawDescGZIP(), []int{12}
+}
+
+func (x *RefusalCount) GetWorkflow() string {
+	if x != nil {
+		return x.Workflow
+	}
+	return ""
+}
+
+func (x *RefusalCount) GetCode() string {
+	if x != nil {
+		return x.Code
+	}
+	return ""
+}
+
+func (x *RefusalCount) GetCalls() int64 {
+	if x != nil {
+		return x.Calls
+	}
+	return 0
+}
+
+// KeyLimitUse says how much of a limit for one stored key is in use.
+type KeyLimitUse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The name of the tenant; empty for the caller's own. For other tenants, key and largest_field are empty.
+	Tenant string `protobuf:"bytes,1,opt,name=tenant,proto3" json:"tenant,omitempty"`
+	// The name of the class, with its namespace.
+	Space string `protobuf:"bytes,2,opt,name=space,proto3" json:"space,omitempty"`
+	Key   string `protobuf:"bytes,3,opt,name=key,proto3" json:"key,omitempty"`
+	// bytes, fields or timers.
+	Limit string `protobuf:"bytes,4,opt,name=limit,proto3" json:"limit,omitempty"`
+	Used  int64  `protobuf:"varint,5,opt,name=used,proto3" json:"used,omitempty"`
+	Max   int64  `protobuf:"varint,6,opt,name=max,proto3" json:"max,omitempty"`
+	// For bytes: the name of the largest field. Empty if the caller's role must not read stored data.
+	LargestField  string `protobuf:"bytes,7,opt,name=largest_field,json=largestField,proto3" json:"largest_field,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KeyLimitUse) Reset() {
+	*x = KeyLimitUse{}
+	mi := &file_limpet_v1_class_proto_msgTypes[13]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KeyLimitUse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KeyLimitUse) ProtoMessage() {}
+
+func (x *KeyLimitUse) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_class_proto_msgTypes[13]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KeyLimitUse.ProtoReflect.Descriptor instead.
+func (*KeyLimitUse) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_class_proto_rawDescGZIP(), []int{13}
+}
+
+func (x *KeyLimitUse) GetTenant() string {
+	if x != nil {
+		return x.Tenant
+	}
+	return ""
+}
+
+func (x *KeyLimitUse) GetSpace() string {
+	if x != nil {
+		return x.Space
+	}
+	return ""
+}
+
+func (x *KeyLimitUse) GetKey() string {
+	if x != nil {
+		return x.Key
+	}
+	return ""
+}
+
+func (x *KeyLimitUse) GetLimit() string {
+	if x != nil {
+		return x.Limit
+	}
+	return ""
+}
+
+func (x *KeyLimitUse) GetUsed() int64 {
+	if x != nil {
+		return x.Used
+	}
+	return 0
+}
+
+func (x *KeyLimitUse) GetMax() int64 {
+	if x != nil {
+		return x.Max
+	}
+	return 0
+}
+
+func (x *KeyLimitUse) GetLargestField() string {
+	if x != nil {
+		return x.LargestField
+	}
+	return ""
+}
+
+// KeyEventInfo describes an event that a call has published for the watchers of its key.
+type KeyEventInfo struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The number at the end of the event's cursor.
+	Index int64 `protobuf:"varint,1,opt,name=index,proto3" json:"index,omitempty"`
+	AtMs  int64 `protobuf:"varint,2,opt,name=at_ms,json=atMs,proto3" json:"at_ms,omitempty"`
+	// The beginning of the event's JSON, and its whole size.
+	Value         string `protobuf:"bytes,3,opt,name=value,proto3" json:"value,omitempty"`
+	Bytes         int64  `protobuf:"varint,4,opt,name=bytes,proto3" json:"bytes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KeyEventInfo) Reset() {
+	*x = KeyEventInfo{}
+	mi := &file_limpet_v1_class_proto_msgTypes[14]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KeyEventInfo) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KeyEventInfo) ProtoMessage() {}
+
+func (x *KeyEventInfo) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_class_proto_msgTypes[14]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KeyEventInfo.ProtoReflect.Descriptor instead.
+func (*KeyEventInfo) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_class_proto_rawDescGZIP(), []int{14}
+}
+
+func (x *KeyEventInfo) GetIndex() int64 {
+	if x != nil {
+		return x.Index
+	}
+	return 0
+}
+
+func (x *KeyEventInfo) GetAtMs() int64 {
+	if x != nil {
+		return x.AtMs
+	}
+	return 0
+}
+
+func (x *KeyEventInfo) GetValue() string {
+	if x != nil {
+		return x.Value
+	}
+	return ""
+}
+
+func (x *KeyEventInfo) GetBytes() int64 {
+	if x != nil {
+		return x.Bytes
+	}
+	return 0
+}
+
 var File_limpet_v1_class_proto protoreflect.FileDescriptor
 
 const file_limpet_v1_class_proto_rawDesc = "" +
@@ -1067,7 +1343,7 @@ const file_limpet_v1_class_proto_rawDesc = "" +
 	"\fstored_bytes\x18\b \x01(\x03R\vstoredBytes\x12*\n" +
 	"\x05calls\x18\t \x01(\v2\x14.limpet.v1.CallStatsR\x05calls\x12)\n" +
 	"\x10unfinished_calls\x18\n" +
-	" \x01(\x03R\x0funfinishedCalls\"\xae\x01\n" +
+	" \x01(\x03R\x0funfinishedCalls\"\xc2\x01\n" +
 	"\aKeyRoom\x12\x14\n" +
 	"\x05space\x18\x01 \x01(\tR\x05space\x12\x12\n" +
 	"\x04keys\x18\x02 \x01(\x03R\x04keys\x12\x12\n" +
@@ -1075,7 +1351,8 @@ const file_limpet_v1_class_proto_rawDesc = "" +
 	"\x03max\x18\x04 \x01(\x03R\x03max\x12!\n" +
 	"\fis_unlimited\x18\x05 \x01(\bR\visUnlimited\x12\x18\n" +
 	"\awaiting\x18\x06 \x01(\x03R\awaiting\x12\x16\n" +
-	"\x06needed\x18\a \x01(\x03R\x06needed\"\xa2\x02\n" +
+	"\x06needed\x18\a \x01(\x03R\x06needed\x12\x12\n" +
+	"\x04away\x18\b \x01(\x03R\x04away\"\xbc\x02\n" +
 	"\tCallStats\x12\x14\n" +
 	"\x05calls\x18\x01 \x01(\x03R\x05calls\x12\x16\n" +
 	"\x06failed\x18\x02 \x01(\x03R\x06failed\x12\x1c\n" +
@@ -1085,14 +1362,15 @@ const file_limpet_v1_class_proto_rawDesc = "" +
 	"\x04wait\x18\x05 \x01(\v2\x14.limpet.v1.TimeStatsR\x04wait\x12(\n" +
 	"\x04load\x18\x06 \x01(\v2\x14.limpet.v1.TimeStatsR\x04load\x12,\n" +
 	"\x06method\x18\a \x01(\v2\x14.limpet.v1.TimeStatsR\x06method\x12(\n" +
-	"\x04save\x18\b \x01(\v2\x14.limpet.v1.TimeStatsR\x04save\"l\n" +
+	"\x04save\x18\b \x01(\v2\x14.limpet.v1.TimeStatsR\x04save\x12\x18\n" +
+	"\arefused\x18\t \x01(\x03R\arefused\"l\n" +
 	"\tTimeStats\x12\x14\n" +
 	"\x05count\x18\x01 \x01(\x03R\x05count\x12\x1b\n" +
 	"\tmedian_ms\x18\x02 \x01(\x01R\bmedianMs\x12\x15\n" +
 	"\x06p99_ms\x18\x03 \x01(\x01R\x05p99Ms\x12\x15\n" +
 	"\x06max_ms\x18\x04 \x01(\x01R\x05maxMs\"%\n" +
 	"\x0fGetClassRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\"\xad\x04\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\"\xb0\x05\n" +
 	"\x10GetClassResponse\x12(\n" +
 	"\x04info\x18\x01 \x01(\v2\x14.limpet.v1.ClassInfoR\x04info\x12%\n" +
 	"\x0ewindow_seconds\x18\x02 \x01(\x01R\rwindowSeconds\x12/\n" +
@@ -1109,15 +1387,18 @@ const file_limpet_v1_class_proto_rawDesc = "" +
 	"lacksCalls\x124\n" +
 	"\n" +
 	"unfinished\x18\f \x03(\v2\x14.limpet.v1.RankedKeyR\n" +
-	"unfinished\"8\n" +
+	"unfinished\x123\n" +
+	"\brefusals\x18\r \x03(\v2\x17.limpet.v1.RefusalCountR\brefusals\x12L\n" +
+	"\x17failing_without_refused\x18\x0e \x03(\v2\x14.limpet.v1.RankedKeyR\x15failingWithoutRefused\"8\n" +
 	"\x0eCapacityAdvice\x12\x12\n" +
 	"\x04code\x18\x01 \x01(\tR\x04code\x12\x12\n" +
-	"\x04text\x18\x02 \x01(\tR\x04text\"Q\n" +
+	"\x04text\x18\x02 \x01(\tR\x04text\"k\n" +
 	"\n" +
 	"CallMinute\x12\x15\n" +
 	"\x06end_ms\x18\x01 \x01(\x03R\x05endMs\x12\x14\n" +
 	"\x05calls\x18\x02 \x01(\x03R\x05calls\x12\x16\n" +
-	"\x06failed\x18\x03 \x01(\x03R\x06failed\"\xf5\x01\n" +
+	"\x06failed\x18\x03 \x01(\x03R\x06failed\x12\x18\n" +
+	"\arefused\x18\x04 \x01(\x03R\arefused\"\xf5\x01\n" +
 	"\n" +
 	"MethodInfo\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
@@ -1136,7 +1417,24 @@ const file_limpet_v1_class_proto_rawDesc = "" +
 	"\x06method\x18\x05 \x01(\tR\x06method\x12\x0e\n" +
 	"\x02ms\x18\x06 \x01(\x01R\x02ms\x12!\n" +
 	"\fslowest_part\x18\a \x01(\tR\vslowestPart\x12\x14\n" +
-	"\x05error\x18\b \x01(\tR\x05errorB5Z3github.com/limpet-dev/limpet/api/limpet/v1;limpetv1b\x06proto3"
+	"\x05error\x18\b \x01(\tR\x05error\"T\n" +
+	"\fRefusalCount\x12\x1a\n" +
+	"\bworkflow\x18\x01 \x01(\tR\bworkflow\x12\x12\n" +
+	"\x04code\x18\x02 \x01(\tR\x04code\x12\x14\n" +
+	"\x05calls\x18\x03 \x01(\x03R\x05calls\"\xae\x01\n" +
+	"\vKeyLimitUse\x12\x16\n" +
+	"\x06tenant\x18\x01 \x01(\tR\x06tenant\x12\x14\n" +
+	"\x05space\x18\x02 \x01(\tR\x05space\x12\x10\n" +
+	"\x03key\x18\x03 \x01(\tR\x03key\x12\x14\n" +
+	"\x05limit\x18\x04 \x01(\tR\x05limit\x12\x12\n" +
+	"\x04used\x18\x05 \x01(\x03R\x04used\x12\x10\n" +
+	"\x03max\x18\x06 \x01(\x03R\x03max\x12#\n" +
+	"\rlargest_field\x18\a \x01(\tR\flargestField\"e\n" +
+	"\fKeyEventInfo\x12\x14\n" +
+	"\x05index\x18\x01 \x01(\x03R\x05index\x12\x13\n" +
+	"\x05at_ms\x18\x02 \x01(\x03R\x04atMs\x12\x14\n" +
+	"\x05value\x18\x03 \x01(\tR\x05value\x12\x14\n" +
+	"\x05bytes\x18\x04 \x01(\x03R\x05bytesB5Z3github.com/limpet-dev/limpet/api/limpet/v1;limpetv1b\x06proto3"
 
 var (
 	file_limpet_v1_class_proto_rawDescOnce sync.Once
@@ -1150,7 +1448,7 @@ func file_limpet_v1_class_proto_rawDescGZIP() []byte {
 	return file_limpet_v1_class_proto_rawDescData
 }
 
-var file_limpet_v1_class_proto_msgTypes = make([]protoimpl.MessageInfo, 12)
+var file_limpet_v1_class_proto_msgTypes = make([]protoimpl.MessageInfo, 15)
 var file_limpet_v1_class_proto_goTypes = []any{
 	(*ListClassesRequest)(nil),  // 0: limpet.v1.ListClassesRequest
 	(*ListClassesResponse)(nil), // 1: limpet.v1.ListClassesResponse
@@ -1164,6 +1462,9 @@ var file_limpet_v1_class_proto_goTypes = []any{
 	(*CallMinute)(nil),          // 9: limpet.v1.CallMinute
 	(*MethodInfo)(nil),          // 10: limpet.v1.MethodInfo
 	(*RankedKey)(nil),           // 11: limpet.v1.RankedKey
+	(*RefusalCount)(nil),        // 12: limpet.v1.RefusalCount
+	(*KeyLimitUse)(nil),         // 13: limpet.v1.KeyLimitUse
+	(*KeyEventInfo)(nil),        // 14: limpet.v1.KeyEventInfo
 }
 var file_limpet_v1_class_proto_depIdxs = []int32{
 	2,  // 0: limpet.v1.ListClassesResponse.classes:type_name -> limpet.v1.ClassInfo
@@ -1182,12 +1483,14 @@ var file_limpet_v1_class_proto_depIdxs = []int32{
 	8,  // 13: limpet.v1.GetClassResponse.advice:type_name -> limpet.v1.CapacityAdvice
 	9,  // 14: limpet.v1.GetClassResponse.minutes:type_name -> limpet.v1.CallMinute
 	11, // 15: limpet.v1.GetClassResponse.unfinished:type_name -> limpet.v1.RankedKey
-	4,  // 16: limpet.v1.MethodInfo.calls:type_name -> limpet.v1.CallStats
-	17, // [17:17] is the sub-list for method output_type
-	17, // [17:17] is the sub-list for method input_type
-	17, // [17:17] is the sub-list for extension type_name
-	17, // [17:17] is the sub-list for extension extendee
-	0,  // [0:17] is the sub-list for field type_name
+	12, // 16: limpet.v1.GetClassResponse.refusals:type_name -> limpet.v1.RefusalCount
+	11, // 17: limpet.v1.GetClassResponse.failing_without_refused:type_name -> limpet.v1.RankedKey
+	4,  // 18: limpet.v1.MethodInfo.calls:type_name -> limpet.v1.CallStats
+	19, // [19:19] is the sub-list for method output_type
+	19, // [19:19] is the sub-list for method input_type
+	19, // [19:19] is the sub-list for extension type_name
+	19, // [19:19] is the sub-list for extension extendee
+	0,  // [0:19] is the sub-list for field type_name
 }
 
 func init() { file_limpet_v1_class_proto_init() }
@@ -1201,7 +1504,7 @@ func file_limpet_v1_class_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_limpet_v1_class_proto_rawDesc), len(file_limpet_v1_class_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   12,
+			NumMessages:   15,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -91,10 +91,11 @@ const StickyKeyPrefix = "limpet.key."
 // ProblemPlainKeyLimit is a code of [WorkflowProblem].
 const ProblemPlainKeyLimit = "PLAIN_KEY_LIMIT"
 
-// The codes of [WorkflowProblem] for the timers of stored classes.
+// The codes of [WorkflowProblem] for stored classes.
 const (
-	ProblemTimerFails = "TIMER_FAILS"
-	ProblemTimerWaits = "TIMER_WAITS"
+	ProblemTimerFails         = "TIMER_FAILS"
+	ProblemTimerWaits         = "TIMER_WAITS"
+	ProblemClassWithoutWorker = "CLASS_WITHOUT_WORKER"
 )
 
 // Keys in the metadata of a trigger that concern sticky keys. Tasks and child runs don't receive them.

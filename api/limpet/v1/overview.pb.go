@@ -77,7 +77,7 @@ type GetOverviewResponse struct {
 	Series []*SeriesPoint `protobuf:"bytes,7,rep,name=series,proto3" json:"series,omitempty"`
 	// Runs of the last hour, oldest first.
 	RunSeries []*RunPoint `protobuf:"bytes,8,rep,name=run_series,json=runSeries,proto3" json:"run_series,omitempty"`
-	// Latest failed runs of the same time, newest first (up to 6).
+	// Latest failed runs of the same time, newest first (up to 6), without refused calls.
 	Failures []*FailedRun `protobuf:"bytes,9,rep,name=failures,proto3" json:"failures,omitempty"`
 	// The room for the keys of up to 20 classes that have a worker or a waiting key, the fullest first.
 	KeyRoom       []*KeyRoom `protobuf:"bytes,10,rep,name=key_room,json=keyRoom,proto3" json:"key_room,omitempty"`
@@ -284,8 +284,10 @@ type RunPoint struct {
 	Failed    int32 `protobuf:"varint,5,opt,name=failed,proto3" json:"failed,omitempty"`
 	Cancelled int32 `protobuf:"varint,6,opt,name=cancelled,proto3" json:"cancelled,omitempty"`
 	// Time from the first start of a task to the end of the completed and failed runs: the median, and the value that 95% of them did not exceed.
-	MedianMs      float64 `protobuf:"fixed64,7,opt,name=median_ms,json=medianMs,proto3" json:"median_ms,omitempty"`
-	P95Ms         float64 `protobuf:"fixed64,8,opt,name=p95_ms,json=p95Ms,proto3" json:"p95_ms,omitempty"`
+	MedianMs float64 `protobuf:"fixed64,7,opt,name=median_ms,json=medianMs,proto3" json:"median_ms,omitempty"`
+	P95Ms    float64 `protobuf:"fixed64,8,opt,name=p95_ms,json=p95Ms,proto3" json:"p95_ms,omitempty"`
+	// Number of the failed runs that are calls which a method has refused with an AppError.
+	Refused       int32 `protobuf:"varint,9,opt,name=refused,proto3" json:"refused,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -372,6 +374,13 @@ func (x *RunPoint) GetMedianMs() float64 {
 func (x *RunPoint) GetP95Ms() float64 {
 	if x != nil {
 		return x.P95Ms
+	}
+	return 0
+}
+
+func (x *RunPoint) GetRefused() int32 {
+	if x != nil {
+		return x.Refused
 	}
 	return 0
 }
@@ -1380,7 +1389,7 @@ const file_limpet_v1_overview_proto_rawDesc = "" +
 	"\x04task\x18\x04 \x01(\tR\x04task\x12\x14\n" +
 	"\x05error\x18\x05 \x01(\tR\x05error\x12\x1d\n" +
 	"\n" +
-	"sticky_key\x18\x06 \x01(\tR\tstickyKey\"\xdb\x01\n" +
+	"sticky_key\x18\x06 \x01(\tR\tstickyKey\"\xf5\x01\n" +
 	"\bRunPoint\x12\x13\n" +
 	"\x05at_ms\x18\x01 \x01(\x03R\x04atMs\x12\x18\n" +
 	"\arunning\x18\x02 \x01(\x05R\arunning\x12\x18\n" +
@@ -1389,7 +1398,8 @@ const file_limpet_v1_overview_proto_rawDesc = "" +
 	"\x06failed\x18\x05 \x01(\x05R\x06failed\x12\x1c\n" +
 	"\tcancelled\x18\x06 \x01(\x05R\tcancelled\x12\x1b\n" +
 	"\tmedian_ms\x18\a \x01(\x01R\bmedianMs\x12\x15\n" +
-	"\x06p95_ms\x18\b \x01(\x01R\x05p95Ms\"\xb5\x02\n" +
+	"\x06p95_ms\x18\b \x01(\x01R\x05p95Ms\x12\x18\n" +
+	"\arefused\x18\t \x01(\x05R\arefused\"\xb5\x02\n" +
 	"\fNodeOverview\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05state\x18\x02 \x01(\tR\x05state\x12\x14\n" +

@@ -1608,8 +1608,10 @@ func (x *ReadIndexAnswer) GetError() string {
 type NodeStatusRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Answer when the node has applied this cluster time; 0 to answer immediately.
-	WaitInstant   int64 `protobuf:"varint,1,opt,name=wait_instant,json=waitInstant,proto3" json:"wait_instant,omitempty"`
-	WithHash      bool  `protobuf:"varint,2,opt,name=with_hash,json=withHash,proto3" json:"with_hash,omitempty"`
+	WaitInstant int64 `protobuf:"varint,1,opt,name=wait_instant,json=waitInstant,proto3" json:"wait_instant,omitempty"`
+	WithHash    bool  `protobuf:"varint,2,opt,name=with_hash,json=withHash,proto3" json:"with_hash,omitempty"`
+	// ID of a key whose watchers the node must count; usually empty.
+	WatchedKey    string `protobuf:"bytes,3,opt,name=watched_key,json=watchedKey,proto3" json:"watched_key,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1658,6 +1660,13 @@ func (x *NodeStatusRequest) GetWithHash() bool {
 	return false
 }
 
+func (x *NodeStatusRequest) GetWatchedKey() string {
+	if x != nil {
+		return x.WatchedKey
+	}
+	return ""
+}
+
 type NodeStatusAnswer struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	State   string                 `protobuf:"bytes,1,opt,name=state,proto3" json:"state,omitempty"`
@@ -1701,7 +1710,9 @@ type NodeStatusAnswer struct {
 	// Warning about the node's data, as words that follow its name; empty if there is none.
 	DataWarning string `protobuf:"bytes,41,opt,name=data_warning,json=dataWarning,proto3" json:"data_warning,omitempty"`
 	// Unix time in seconds of the latest backup in the node's backup-dir; 0 if there is none.
-	LatestBackup  int64 `protobuf:"varint,42,opt,name=latest_backup,json=latestBackup,proto3" json:"latest_backup,omitempty"`
+	LatestBackup int64 `protobuf:"varint,42,opt,name=latest_backup,json=latestBackup,proto3" json:"latest_backup,omitempty"`
+	// Number of the watchers of watched_key at this node. Releases up to 0.2.0 leave it unset.
+	Watchers      *int64 `protobuf:"varint,43,opt,name=watchers,proto3,oneof" json:"watchers,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1928,6 +1939,13 @@ func (x *NodeStatusAnswer) GetDataWarning() string {
 func (x *NodeStatusAnswer) GetLatestBackup() int64 {
 	if x != nil {
 		return x.LatestBackup
+	}
+	return 0
+}
+
+func (x *NodeStatusAnswer) GetWatchers() int64 {
+	if x != nil && x.Watchers != nil {
+		return *x.Watchers
 	}
 	return 0
 }
@@ -3227,10 +3245,12 @@ const file_limpet_v1_peer_proto_rawDesc = "" +
 	"\x10ReadIndexRequest\"A\n" +
 	"\x0fReadIndexAnswer\x12\x18\n" +
 	"\ainstant\x18\x01 \x01(\x03R\ainstant\x12\x14\n" +
-	"\x05error\x18\x02 \x01(\tR\x05error\"S\n" +
+	"\x05error\x18\x02 \x01(\tR\x05error\"t\n" +
 	"\x11NodeStatusRequest\x12!\n" +
 	"\fwait_instant\x18\x01 \x01(\x03R\vwaitInstant\x12\x1b\n" +
-	"\twith_hash\x18\x02 \x01(\bR\bwithHash\"\xb6\a\n" +
+	"\twith_hash\x18\x02 \x01(\bR\bwithHash\x12\x1f\n" +
+	"\vwatched_key\x18\x03 \x01(\tR\n" +
+	"watchedKey\"\xe4\a\n" +
 	"\x10NodeStatusAnswer\x12\x14\n" +
 	"\x05state\x18\x01 \x01(\tR\x05state\x12\x16\n" +
 	"\x06leader\x18\x02 \x01(\tR\x06leader\x12\x12\n" +
@@ -3264,10 +3284,12 @@ const file_limpet_v1_peer_proto_rawDesc = "" +
 	"\x06limits\x18\x1e \x03(\v2\x14.limpet.v1.NodeLimitR\x06limits\x12\x1a\n" +
 	"\babstains\x18( \x01(\bR\babstains\x12!\n" +
 	"\fdata_warning\x18) \x01(\tR\vdataWarning\x12#\n" +
-	"\rlatest_backup\x18* \x01(\x03R\flatestBackup\x1a:\n" +
+	"\rlatest_backup\x18* \x01(\x03R\flatestBackup\x12\x1f\n" +
+	"\bwatchers\x18+ \x01(\x03H\x00R\bwatchers\x88\x01\x01\x1a:\n" +
 	"\fServersEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xca\x02\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\v\n" +
+	"\t_watchers\"\xca\x02\n" +
 	"\x0eProgressReport\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x1b\n" +
@@ -3513,6 +3535,7 @@ func file_limpet_v1_peer_proto_init() {
 		(*PeerFrame_LeaseClocksAnswer)(nil),
 		(*PeerFrame_Traced)(nil),
 	}
+	file_limpet_v1_peer_proto_msgTypes[16].OneofWrappers = []any{}
 	file_limpet_v1_peer_proto_msgTypes[29].OneofWrappers = []any{
 		(*HistoryCopyRequest_Digests_)(nil),
 		(*HistoryCopyRequest_Records_)(nil),

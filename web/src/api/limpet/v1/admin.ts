@@ -2,7 +2,15 @@
 // source: limpet/v1/admin.proto
 
 /* eslint-disable */
-import type { GetClassRequest, GetClassResponse, ListClassesRequest, ListClassesResponse } from "./class";
+import type {
+  GetClassRequest,
+  GetClassResponse,
+  KeyEventInfo,
+  KeyLimitUse,
+  ListClassesRequest,
+  ListClassesResponse,
+  RefusalCount,
+} from "./class";
 import type { DrainKeys, TenantLimits, WorkerMode } from "./command";
 import type {
   ExplainRequest,
@@ -80,6 +88,8 @@ export interface GetClusterStatusResponse {
   storedKeys: string;
   /** Time of the latest backup in a node's backup-dir or in the audit log; 0 if there is none. Only with with_problems. */
   backupMs: string;
+  /** Up to 10 stored keys that are closest to a limit for one key, the fullest first. Only with with_problems. */
+  fullestKeys: KeyLimitUse[];
 }
 
 /** WorkflowProblem is a fault of a workflow that no caller notices. */
@@ -92,10 +102,14 @@ export interface WorkflowProblem {
    * PLAIN_KEY_LIMIT if a node of an older release has stored the workflow's sticky key as a plain concurrency limit.
    * TIMER_FAILS if a timer that calls this method has failed three times or more.
    * TIMER_WAITS if such a timer has been due for a minute, and no connected worker has the method.
+   * CLASS_WITHOUT_WORKER if a class has stored keys, but no worker has it as a stored class. workflow is then the class.
    */
   code: string;
   /** ID of such a schedule; empty for the other codes. */
   schedule: string;
+  /** For CLASS_WITHOUT_WORKER: the numbers of the class's stored keys, and of their timers. */
+  storedKeys: string;
+  timers: string;
 }
 
 /** LimitUse says how much of a limit is in use. */
@@ -475,7 +489,7 @@ export interface DeleteWorkflowResponse {
 export interface ListRunsRequest {
   /**
    * Return only runs with one of these statuses, separated by commas; empty for all. The word waiting selects unfinished
-   * runs that have waits_for.
+   * runs that have waits_for, and the word refused selects the failed runs that have a refusal.
    */
   status: string;
   workflow: string;
@@ -504,6 +518,8 @@ export interface ListRunsRequest {
   error: string;
   /** Return only the failed runs of this group; see FailureGroup.id. */
   group: string;
+  /** Leave out the failed runs that have a refusal; see RunInfo.refusal. It has no effect if status contains refused. */
+  withoutRefused: boolean;
 }
 
 export interface CountRunsResponse {
@@ -542,6 +558,12 @@ export interface ListFailuresResponse {
   totalGroups: string;
   /** True if the call could not check all runs, so that there can be more. */
   more: boolean;
+  /**
+   * Number of the matching calls that have a refusal, and their most frequent codes. without_refused removes these calls only
+   * from the other fields.
+   */
+  totalRefused: string;
+  refusals: RefusalCount[];
 }
 
 export interface GetRunStatsRequest {
@@ -695,6 +717,11 @@ export interface RunInfo {
   waitsLabel: string;
   /** If the run is a call that waits for its turn: the method of the call at the front of its key's line. */
   waitsBehind: string;
+  /**
+   * The code of the AppError with which a method has refused this call; otherwise empty. The status is then FAILED. It is
+   * limpet.not_recorded in the history of a class that doesn't record its calls.
+   */
+  refusal: string;
 }
 
 /** CallInfo describes a run in the terms of classes. */
@@ -1167,6 +1194,13 @@ export interface DescribeKeyResponse {
   events: string;
   /** The name to use in other calls, such as chat/17 for Chat/17. It is empty unless it differs from the name in the request. */
   exactName: string;
+  /** The limits of which the key uses at least 80%. */
+  nearLimits: KeyLimitUse[];
+  /** Number of the open streams that watch the key, at all nodes. lacks_watchers is true if a node has not reported its number. */
+  watchers: string;
+  lacksWatchers: boolean;
+  /** Up to 10 of the events, the newest first. Empty if the caller's role must not read stored data. */
+  latestEvents: KeyEventInfo[];
 }
 
 /** KeyDeparture says when and why a key has left its last worker. */

@@ -62,6 +62,8 @@ export interface KeyRoom {
    * keys that are never evicted. If it exceeds max, the class needs more workers.
    */
   needed: string;
+  /** Number of keys whose worker is lost, has stopped or has drained. They don't count as in memory. */
+  away: string;
 }
 
 /** CallStats describes the calls that have ended within a window of time. */
@@ -82,7 +84,11 @@ export interface CallStats {
    */
   load?: TimeStats | undefined;
   method?: TimeStats | undefined;
-  save?: TimeStats | undefined;
+  save?:
+    | TimeStats
+    | undefined;
+  /** Number of the failed calls that a method has refused with an AppError. */
+  refused: string;
 }
 
 /** TimeStats summarizes durations. A percentile can be off by up to an eighth. */
@@ -125,6 +131,10 @@ export interface GetClassResponse {
   lacksCalls: boolean;
   /** Up to 10 keys whose oldest unfinished call has arrived at least a second ago, the oldest first. */
   unfinished: RankedKey[];
+  /** The most frequent codes of the refused calls; up to 10. */
+  refusals: RefusalCount[];
+  /** Like failing, but refused calls don't count. */
+  failingWithoutRefused: RankedKey[];
 }
 
 /** CapacityAdvice says whether more workers would shorten the waits of a class. */
@@ -140,6 +150,8 @@ export interface CallMinute {
   endMs: string;
   calls: string;
   failed: string;
+  /** As in CallStats. */
+  refused: string;
 }
 
 /** MethodInfo describes the latest version of a method. */
@@ -178,4 +190,38 @@ export interface RankedKey {
   slowestPart: string;
   /** For failing: the first line of the error. */
   error: string;
+}
+
+/** RefusalCount counts the calls that a method has refused with the same code of an AppError. */
+export interface RefusalCount {
+  /** The workflow behind the method, such as chat.say. */
+  workflow: string;
+  /** As in RunInfo.refusal. */
+  code: string;
+  calls: string;
+}
+
+/** KeyLimitUse says how much of a limit for one stored key is in use. */
+export interface KeyLimitUse {
+  /** The name of the tenant; empty for the caller's own. For other tenants, key and largest_field are empty. */
+  tenant: string;
+  /** The name of the class, with its namespace. */
+  space: string;
+  key: string;
+  /** bytes, fields or timers. */
+  limit: string;
+  used: string;
+  max: string;
+  /** For bytes: the name of the largest field. Empty if the caller's role must not read stored data. */
+  largestField: string;
+}
+
+/** KeyEventInfo describes an event that a call has published for the watchers of its key. */
+export interface KeyEventInfo {
+  /** The number at the end of the event's cursor. */
+  index: string;
+  atMs: string;
+  /** The beginning of the event's JSON, and its whole size. */
+  value: string;
+  bytes: string;
 }

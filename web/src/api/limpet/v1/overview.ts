@@ -29,7 +29,7 @@ export interface GetOverviewResponse {
   series: SeriesPoint[];
   /** Runs of the last hour, oldest first. */
   runSeries: RunPoint[];
-  /** Latest failed runs of the same time, newest first (up to 6). */
+  /** Latest failed runs of the same time, newest first (up to 6), without refused calls. */
   failures: FailedRun[];
   /** The room for the keys of up to 20 classes that have a worker or a waiting key, the fullest first. */
   keyRoom: KeyRoom[];
@@ -60,6 +60,8 @@ export interface RunPoint {
   /** Time from the first start of a task to the end of the completed and failed runs: the median, and the value that 95% of them did not exceed. */
   medianMs: number;
   p95Ms: number;
+  /** Number of the failed runs that are calls which a method has refused with an AppError. */
+  refused: number;
 }
 
 export interface NodeOverview {
