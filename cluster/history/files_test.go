@@ -310,11 +310,13 @@ func TestFilesWithCallsOfEarlierReleasesAreRead(t *testing.T) {
 		t.Fatal("no files")
 	}
 	for _, file := range files {
-		testkit.AtOnce(t, func(t *testing.T) {
+		testkit.Within(t, 2*time.Second, func(t *testing.T) {
 			s := open(t, history.Config{Dir: unpackReleasedFile(t, strings.TrimSuffix(filepath.Base(file), ".history.gz"))})
 			if !s.IsIndexed() {
 				t.Errorf("%s: the store builds the index again", file)
 			}
+			time.Sleep(2 * time.Second) // the store adds the refusals
+			var refused runindex.Row
 			found := map[string]bool{}
 			err := s.VisitRows(state.RunEnd{}, nil, func(row *runindex.Row, read func() (*state.Archived, error)) bool {
 				a, err := read()
@@ -322,6 +324,9 @@ func TestFilesWithCallsOfEarlierReleasesAreRead(t *testing.T) {
 					t.Fatalf("%s: got the row %+v for the record %+v, %v", file, row, a, err)
 				}
 				checkSameRun(t, get(t, s, string(a.Run.ID)), a)
+				if row.Refusal == "sold_out" {
+					refused = *row
+				}
 				if key := a.Run.Sticky; key != nil {
 					found[fmt.Sprintf("%s %s timer=%s user=%s", row.Status, key.ID.Space(), key.Timer, key.User)] = true
 				}
@@ -333,6 +338,10 @@ func TestFilesWithCallsOfEarlierReleasesAreRead(t *testing.T) {
 				if !found[want] || err != nil {
 					t.Errorf("%s: got the calls %v, %v; want %q among them", file, found, err, want)
 				}
+			}
+			sum, err := s.Summary(runindex.Query{Tenant: refused.Tenant})
+			if err != nil || sum.At(runindex.MinuteOf(refused.FinishedWall)).Refused != 1 {
+				t.Errorf("%s: the refused call %+v isn't counted once: %v", file, refused, err)
 			}
 		})
 	}

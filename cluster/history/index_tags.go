@@ -20,6 +20,7 @@ import (
 // Release 0.1.0 ignores the trailer, and drops it when it rewrites the page. The rows of such a page have unknown keys, so
 // searches read their records. That release also drops [indexState.untaggedUpTo] in each of its transactions. The store
 // then checks all pages of the file in small steps, and adds the missing tags. The index stays in use meanwhile.
+// The same steps add [runindex.Row.Refusal] after release 0.2.0 has written to the file.
 
 const (
 	// trailerMark can't be the last byte of a page without a trailer, because such a page ends with a varint.
@@ -115,28 +116,36 @@ func (r *fileReader) skipPages(b bound, wants runindex.TagFilter) bound {
 
 func isUnknown(tag runindex.KeyTag) bool { return tag.Hash == runindex.UnknownKey }
 
-// addTags adds the missing tags to the latest pages of a file that the store has not checked yet. If a record can't be read,
-// its key stays unknown, so that searches report the error.
+func mayHaveKey(tag runindex.KeyTag) bool { return tag.Hash != runindex.NoKey }
+
+func mayLackRefusal(e *entry) bool {
+	return e.Status == state.Failed && e.Refusal == "" && mayHaveKey(e.Tag)
+}
+
+// addTags adds the missing tags and refusals to the latest pages of a file that the store has not checked yet. If a record
+// can't be read, its key stays unknown, so that searches report the error.
 func (d *databaseFiles) addTags(f *historyFile) error {
 	rows, rest, err := findUntaggedRows(f, d.runsPerStep)
 	if err != nil {
 		return err
 	}
 	var block blockCache
+	refusals := make([]string, len(rows))
 	for i, size := 0, 0; i < len(rows); i++ {
 		if size >= indexStepBytes {
 			rows, rest = rows[:i], rows[i].End
 			break
 		}
 		if record, _ := f.readRecord(rows[i].End, &block); record.run != nil {
-			rows[i].Tag = runindex.TagOf(record.run)
+			rows[i].Tag, refusals[i] = runindex.TagOf(record.run), state.RefusalOf(record.run.Run, record.run.Tasks)
 			size += record.run.Size()
 		}
 	}
 	return d.update(f, func(w *indexWriter) error {
 		w.state.untaggedUpTo = rest
-		for _, e := range slices.Backward(rows) {
+		for i, e := range slices.Backward(rows) {
 			if w.state.unindexedUpTo.Before(e.End) { // the update may have deleted a stale index
+				w.setRefusal(&e, refusals[i])
 				w.rows = append(w.rows, e)
 			}
 		}
@@ -144,19 +153,30 @@ func (d *databaseFiles) addTags(f *historyFile) error {
 	})
 }
 
-// findUntaggedRows checks about limit rows; skipped pages don't count. It returns the rows with unknown keys, the
-// latest first, and the next value of [indexState.untaggedUpTo].
+// setRefusal adds a missing code to a stored row, and corrects the counts. It does nothing if code is empty.
+func (w *indexWriter) setRefusal(e *entry, code string) {
+	if code == "" || e.Refusal != "" {
+		return
+	}
+	e.Refusal = code
+	if !e.isReplaced {
+		w.countsOf(&e.Row).At(runindex.MinuteOf(e.FinishedWall)).Refused++
+	}
+}
+
+// findUntaggedRows checks about limit rows; skipped pages don't count. It returns the rows that may lack a tag or a refusal,
+// the latest first, and the next value of [indexState.untaggedUpTo].
 func findUntaggedRows(f *historyFile, limit int) (rows []entry, rest state.RunEnd, err error) {
 	g := newReading([]*historyFile{f})
 	defer g.close()
 	r, b := g.reader(0), upTo(f.content().untaggedUpTo)
 	for checked := 0; checked < limit; {
-		c := r.lastChunk(r.skipPages(b, isUnknown))
+		c := r.lastChunk(r.skipPages(b, mayHaveKey))
 		if len(c.rows) == 0 || c.runs != nil { // there are no more pages
 			return rows, state.RunEnd{}, g.err()
 		}
 		for _, e := range slices.Backward(c.rows) {
-			if isUnknown(e.Tag) {
+			if isUnknown(e.Tag) || mayLackRefusal(&e) {
 				rows = append(rows, e)
 			}
 		}

@@ -38,8 +38,8 @@ func dropTags(tb testing.TB, path string, isRewritten func() bool) {
 		s := f.content().indexState
 		s.txID, s.untaggedUpTo = tx.ID(), state.RunEnd{}
 		value := s.encode()
-		const emptyPositionBytes = 2
-		return cmp.Or(err, tx.Bucket([]byte(stateBucket)).Put([]byte(stateKey), seal(value[:len(value)-emptyPositionBytes])))
+		const newerBytes = 3 // an empty position, and knowsRefusalsMark
+		return cmp.Or(err, tx.Bucket([]byte(stateBucket)).Put([]byte(stateKey), seal(value[:len(value)-newerBytes])))
 	}))
 }
 

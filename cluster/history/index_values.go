@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"fmt"
 	"hash/crc32"
+	"math"
 	"math/bits"
 	"slices"
 	"strings"
@@ -29,7 +30,13 @@ const (
 	rowHasFailure
 	// rowHasNames is missing if the tenant, the workflow and the version are the same as in the previous row.
 	rowHasNames
+	// rowHasRefusal means that the row has a code in the list after the last row. Releases up to 0.2.0 ignore the flag and the list.
+	rowHasRefusal
 )
+
+// refusedClass marks the number of refused calls among the encoded durations. No duration has this class. The entry has no
+// runs, so it doesn't change the percentiles in releases up to 0.2.0.
+const refusedClass = math.MaxUint16
 
 // entry is a row as the index stores it.
 type entry struct {
@@ -181,7 +188,8 @@ func encodeID(id string) []byte {
 }
 
 // encodePage encodes rows that are ordered by position. A page contains the total length of its texts, a dictionary of
-// the texts that rows share, the rows, and a trailer with their tags. Times are differences from a related time.
+// the texts that rows share, the rows, the codes of their refusals, and a trailer with their tags.
+// Times are differences from a related time.
 func encodePage(rows []entry) []byte {
 	var dictionary []string
 	body := binary.AppendUvarint(make([]byte, 0, 56*len(rows)), uint64(len(rows)))
@@ -217,6 +225,11 @@ func encodePage(rows []entry) []byte {
 		}
 		previous = r
 	}
+	for i := range rows {
+		if rows[i].Refusal != "" {
+			appendShared(rows[i].Refusal)
+		}
+	}
 	body = appendTrailer(body, rows)
 	value := binary.AppendUvarint(newValue(len(body)+32*len(dictionary)+8), uint64(textBytes))
 	value = binary.AppendUvarint(value, uint64(len(dictionary)))
@@ -235,6 +248,7 @@ func flagsOf(r, previous *entry) (flags byte) {
 	set(rowIsReplaced, r.isReplaced)
 	set(rowHasStarted, r.StartedWall != 0)
 	set(rowHasFailure, r.FailedTask != 0 || r.Error != "")
+	set(rowHasRefusal, r.Refusal != "")
 	set(rowHasNames, r.Tenant != previous.Tenant || r.Workflow != previous.Workflow || r.Version != previous.Version)
 	return flags
 }
@@ -262,6 +276,7 @@ func decodePage(value []byte, buffer []entry) ([]entry, error) {
 	}
 	rows := slices.Grow(buffer[:0], n)[:n]
 	previous, tags := &entry{}, tagsOf(value)
+	refused := make([]*entry, 0, rowsPerPage)
 	for i := range rows {
 		r := &rows[i]
 		r.End.Run = state.RunID(d.text(&texts))
@@ -271,7 +286,10 @@ func decodePage(value []byte, buffer []entry) ([]entry, error) {
 		r.End.At = previous.End.At + state.Instant(d.signed())
 		r.FinishedWall = previous.FinishedWall + d.signed()
 		r.CreatedWall = r.FinishedWall - d.signed()
-		r.StartedWall, r.FailedTask, r.Error = 0, 0, ""
+		r.StartedWall, r.FailedTask, r.Error, r.Refusal = 0, 0, "", ""
+		if flags&rowHasRefusal != 0 {
+			refused = append(refused, r)
+		}
 		if flags&rowHasStarted != 0 {
 			r.StartedWall = r.CreatedWall + d.signed()
 		}
@@ -284,6 +302,9 @@ func decodePage(value []byte, buffer []entry) ([]entry, error) {
 			r.FailedTask, r.Error = int(d.signed()), shared()
 		}
 		previous = r
+	}
+	for _, r := range refused {
+		r.Refusal = shared()
 	}
 	return rows, d.err()
 }
@@ -309,19 +330,31 @@ func encodeCounts(c *runindex.Counts) []byte {
 	}
 	for _, d := range c.Durations {
 		if d.Runs != 0 {
-			value = binary.AppendVarint(binary.AppendVarint(binary.AppendUvarint(value, uint64(d.Class)), d.Runs), d.Micro)
+			value = appendDurations(value, d)
 		}
 	}
+	if c.Refused != 0 {
+		value = appendDurations(value, runindex.Durations{Class: refusedClass, Micro: c.Refused})
+	}
 	return seal(value)
+}
+
+func appendDurations(value []byte, d runindex.Durations) []byte {
+	return binary.AppendVarint(binary.AppendVarint(binary.AppendUvarint(value, uint64(d.Class)), d.Runs), d.Micro)
 }
 
 // decodeCounts overwrites c, and reuses the memory of its durations.
 func decodeCounts(value []byte, c *runindex.Counts) error {
 	d := decoderOf(value)
 	c.Completed, c.Failed, c.Cancelled, c.Active, c.Running = d.signed(), d.signed(), d.signed(), d.signed(), d.signed()
-	c.Durations = c.Durations[:0]
+	c.Durations, c.Refused = c.Durations[:0], 0
 	for len(d.rest()) > 0 {
-		c.Durations = append(c.Durations, runindex.Durations{Class: uint16(d.unsigned()), Runs: d.signed(), Micro: d.signed()})
+		next := runindex.Durations{Class: uint16(d.unsigned()), Runs: d.signed(), Micro: d.signed()}
+		if next.Class == refusedClass {
+			c.Refused = next.Micro
+		} else {
+			c.Durations = append(c.Durations, next)
+		}
 	}
 	return d.err()
 }
@@ -338,9 +371,12 @@ type indexState struct {
 	latestWall int64
 	// keptFrom is the value of [coverage.keptFrom] at the time of the transaction.
 	keptFrom state.Instant
-	// untaggedUpTo is a position after which all rows have their tags, or zero if all rows have them.
+	// untaggedUpTo is a position after which all rows have their tags and refusals, or zero if all rows have them.
 	untaggedUpTo state.RunEnd
 }
+
+// knowsRefusalsMark ends an encoded [indexState]. Release 0.2.0 drops it.
+const knowsRefusalsMark byte = 1
 
 func (s indexState) encode() []byte {
 	value := appendText(newValue(64), string(s.unindexedUpTo.Run))
@@ -352,7 +388,7 @@ func (s indexState) encode() []byte {
 		value = binary.AppendVarint(value, n)
 	}
 	value = appendText(value, string(s.untaggedUpTo.Run))
-	return seal(binary.AppendVarint(value, int64(s.untaggedUpTo.At)))
+	return seal(append(binary.AppendVarint(value, int64(s.untaggedUpTo.At)), knowsRefusalsMark))
 }
 
 func decodeIndexState(value []byte) (s indexState, err error) {
@@ -366,5 +402,8 @@ func decodeIndexState(value []byte) (s indexState, err error) {
 	}
 	s.untaggedUpTo.Run = state.RunID(d.text(&strings.Builder{}))
 	s.untaggedUpTo.At = state.Instant(d.signed())
+	if len(d.rest()) == 0 { // knowsRefusalsMark is missing
+		s.untaggedUpTo = maxPosition()
+	}
 	return s, d.err()
 }

@@ -84,7 +84,7 @@ func (s summing) addFile(files *reading, i int) {
 }
 
 func (s summing) addRecord(a *state.Archived, isReplaced bool) {
-	if row := runindex.RowOf(a.Run, nil); s.selects(&row) {
+	if row := runindex.RowOf(a.Run, a.Tasks); s.selects(&row) {
 		s.out.AddActivity(a.Run, a.Tasks)
 		if !isReplaced {
 			s.out.AddEnd(&row, 1)

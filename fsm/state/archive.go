@@ -66,10 +66,14 @@ func (a *Archived) WithoutContents(input []byte) *Archived {
 		r.Sticky = new(*r.Sticky)
 		r.Sticky.User = ""
 	}
+	why := cause.Because(cause.ResultNotRecorded)
+	if RefusalOf(a.Run, a.Tasks) != "" {
+		why.Args = []string{refusedMark}
+	}
 	out := &Archived{Run: &r, Pin: a.Pin}
 	for _, whole := range a.Tasks {
 		t := *whole
-		t.Output, t.Error, t.Why, t.Past, t.Conds = nil, "", new(cause.Because(cause.ResultNotRecorded)), nil, nil
+		t.Output, t.Error, t.Why, t.Past, t.Conds = nil, "", &why, nil, nil
 		out.Tasks = append(out.Tasks, &t)
 	}
 	return out

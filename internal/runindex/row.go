@@ -23,6 +23,8 @@ type Row struct {
 	// If the run has failed, FailedTask is the index of the task that failed first, and Error is the first line of its error.
 	FailedTask int
 	Error      string
+	// Refusal is the result of [state.RefusalOf]. The history adds it to the rows of older releases in the background.
+	Refusal string
 	// Tag is zero, which means an unknown key, in the result of [RowOf].
 	Tag KeyTag
 }
@@ -40,6 +42,7 @@ func RowOf(r *state.Run, tasks []*state.TaskRun) Row {
 	if r.Status != state.Failed {
 		return row
 	}
+	row.Refusal = state.RefusalOf(r, tasks)
 	var first *state.TaskRun
 	for _, t := range tasks {
 		if t.Status == state.Failed && (first == nil || t.FinishedWall < first.FinishedWall) {

@@ -34,6 +34,8 @@ func (m Minute) Wall() int64 { return int64(m) * int64(time.Minute) }
 type Counts struct {
 	// Completed, Failed and Cancelled count the runs that ended in this minute.
 	Completed, Failed, Cancelled int64
+	// Refused counts the failed runs with a [Row.Refusal].
+	Refused int64
 	// Active is the change in the number of unfinished runs during this minute. Running is the change in the number of runs
 	// with a task on a worker. So the number of such runs at a time is minus the sum of all later minutes.
 	Active, Running int64
@@ -44,6 +46,7 @@ type Counts struct {
 // Add adds other to c.
 func (c *Counts) Add(other *Counts) {
 	c.Completed, c.Failed, c.Cancelled = c.Completed+other.Completed, c.Failed+other.Failed, c.Cancelled+other.Cancelled
+	c.Refused += other.Refused
 	c.Active, c.Running = c.Active+other.Active, c.Running+other.Running
 	c.Durations.Merge(other.Durations)
 }
@@ -74,7 +77,7 @@ func (s *Summary) At(m Minute) *Counts {
 
 // AddRun counts a finished run if q selects it, and advances Last.
 func (s *Summary) AddRun(q Query, a *state.Archived) {
-	row := RowOf(a.Run, nil)
+	row := RowOf(a.Run, a.Tasks)
 	if s.Last.Before(row.End) {
 		s.Last = row.End
 	}
@@ -95,6 +98,9 @@ func (s *Summary) AddEnd(row *Row, sign int64) {
 		c.Completed += sign
 	case state.Failed:
 		c.Failed += sign
+		if row.Refusal != "" {
+			c.Refused += sign
+		}
 	default:
 		c.Cancelled += sign
 		return

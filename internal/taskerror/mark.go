@@ -68,6 +68,9 @@ func Code(text string) string {
 	return Crash
 }
 
+// IsAppCode reports whether a code comes from the AppError of a method.
+func IsAppCode(code string) bool { return code != "" && !strings.HasPrefix(code, OwnPrefix) }
+
 // IsMarked reports whether a library for classes has reported the error, so that its code and message are exact.
 func IsMarked(text string) bool {
 	_, ok := cutMark(text)

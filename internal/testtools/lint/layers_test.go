@@ -35,7 +35,7 @@ var layers = []layer{
 	{dir: "api", deniedLibs: []string{raftLib, memberlistLib}},
 	// Scenario tests apply the decisions of the scheduler to the state machine, like the leader
 	// does.
-	{dir: "fsm", allowedDirs: []string{"api", "internal/callinput", "internal/choice", "internal/invariant", "internal/naming", "internal/shell"}, deniedLibs: []string{raftLib, memberlistLib, grpcLib, metricsLib}, testOnlyDirs: []string{"scheduler", "internal/triggerexpr"}},
+	{dir: "fsm", allowedDirs: []string{"api", "internal/callinput", "internal/choice", "internal/invariant", "internal/naming", "internal/shell", "internal/taskerror"}, deniedLibs: []string{raftLib, memberlistLib, grpcLib, metricsLib}, testOnlyDirs: []string{"scheduler", "internal/triggerexpr"}},
 	// The scheduler also explains its decisions with types of the API.
 	{dir: "scheduler", allowedDirs: []string{"api", "fsm", "internal/expression", "internal/invariant", "internal/taskerror"}, deniedLibs: []string{raftLib, memberlistLib, grpcLib, metricsLib}},
 	{dir: "cluster", allowedDirs: []string{"api", "fsm", "cluster", "internal"}, deniedLibs: []string{grpcLib, metricsLib}},
