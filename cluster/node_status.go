@@ -45,6 +45,11 @@ func (n *Node) QuickStatus(ctx context.Context) []clusterapi.NodeStatus {
 	return n.nodes.QuickStatus(ctx, n.NodeStatus)
 }
 
+// CountWatchers adds up the watchers of a key at all nodes. isIncomplete is true if a node has not reported its number.
+func (n *Node) CountWatchers(ctx context.Context, key state.KeyID) (watchers int64, isIncomplete bool) {
+	return n.nodes.CountWatchers(ctx, key, n.NodeStatus)
+}
+
 // NodeStatus returns the status of this node.
 func (n *Node) NodeStatus(ctx context.Context, asked *limpetv1.NodeStatusRequest) *limpetv1.NodeStatusAnswer {
 	soon, cancel := context.WithTimeout(ctx, statusApplyWait)
@@ -73,6 +78,9 @@ func (n *Node) NodeStatus(ctx context.Context, asked *limpetv1.NodeStatusRequest
 	}
 	if n.cfg.LatestBackup != nil {
 		a.LatestBackup = n.cfg.LatestBackup()
+	}
+	if key := asked.GetWatchedKey(); key != "" && n.cfg.Watchers != nil {
+		a.Watchers = new(int64(n.cfg.Watchers(state.KeyID(key))))
 	}
 	ports := n.Ports()
 	if a.Insecure = ports.Insecure; !ports.CertificateEnds.IsZero() {

@@ -60,6 +60,18 @@ func (n *Nodes) QuickStatus(ctx context.Context, own OwnStatus) []clusterapi.Nod
 	return n.fillStatuses(list, n.askAllStatuses(ctx, list, &limpetv1.NodeStatusRequest{}, own))
 }
 
+// CountWatchers adds up the watchers of a key at all known nodes. isIncomplete is true if a node doesn't answer, or is too
+// old to count them.
+func (n *Nodes) CountWatchers(ctx context.Context, key state.KeyID, own OwnStatus) (watchers int64, isIncomplete bool) {
+	for _, a := range n.askAllStatuses(ctx, n.knownNodes(), &limpetv1.NodeStatusRequest{WatchedKey: string(key)}, own) {
+		if a.status == nil || a.status.Watchers == nil {
+			isIncomplete = true
+		}
+		watchers += a.status.GetWatchers()
+	}
+	return watchers, isIncomplete
+}
+
 func (n *Nodes) fillStatuses(list []clusterapi.NodeStatus, answers []nodeAnswer) []clusterapi.NodeStatus {
 	servers := n.Servers()
 	health := serverHealthByName(answers)

@@ -22,7 +22,7 @@ const (
 	// readBatch limits the runs that are read while the lock is held.
 	readBatch = 2048
 	// A tenant has statistics for up to maxClasses classes with maxMethods methods, and all tenants together for tenantShares
-	// times as many. A class needs up to about 1 MB, and a method about 10 kB.
+	// times as many. A class needs up to about 2 MB, and a method about 10 kB.
 	maxClasses, maxMethods = 100, 500
 	tenantShares           = 4
 )
@@ -65,8 +65,9 @@ type classRecord struct {
 }
 
 type keyLists struct {
-	busiest, failing keyCounter
-	slowest          TopKeys
+	busiest, failing, failingWithoutRefused keyCounter
+	refusals                                RefusalCounts
+	slowest                                 TopKeys
 }
 
 type methodRecord struct {
@@ -144,7 +145,10 @@ func (r *Recorder) record(v state.View, run *state.Run, c Call) {
 	if method == nil {
 		return
 	}
-	counts := countsOf(run)
+	counts, refusal := countsOf(run), v.Refusal(run)
+	if refusal != "" {
+		counts.Refused = 1
+	}
 	method.latest = at
 	method.periods.at(at).add(c, counts)
 	method.seconds.at(at).merge(counts)
@@ -157,8 +161,15 @@ func (r *Recorder) record(v state.View, run *state.Run, c Call) {
 	if _, total := c.LongestPart(); total > 0 {
 		lists.slowest.Offer(RankedKey{Key: key, Score: int64(total), Run: run.ID, Call: c})
 	}
-	if run.Status == state.Failed {
-		lists.failing.add(key, &RankedKey{Key: key, Run: run.ID, Call: c, Error: errorToKeep(v, run)})
+	if run.Status != state.Failed {
+		return
+	}
+	latest := &RankedKey{Key: key, Run: run.ID, Call: c, Error: errorToKeep(v, run)}
+	lists.failing.add(key, latest)
+	if refusal == "" {
+		lists.failingWithoutRefused.add(key, latest)
+	} else {
+		lists.refusals.Add(Refusal{Workflow: key.Space() + "." + c.Method, Code: refusal}, 1)
 	}
 }
 
@@ -268,14 +279,18 @@ func (r *Recorder) Stats(tenant state.TenantID, className string, withDetails bo
 }
 
 func (c *classRecord) addDetails(out *Stats, start, now time.Time) {
-	var busiest, failing []*keyCounter
+	var busiest, failing, withoutRefused []*keyCounter
 	for _, lists := range c.keys.until(now) {
 		busiest, failing = append(busiest, &lists.busiest), append(failing, &lists.failing)
+		withoutRefused = append(withoutRefused, &lists.failingWithoutRefused)
+		for refusal, calls := range lists.refusals {
+			out.Refusals.Add(refusal, calls)
+		}
 		for _, k := range lists.slowest {
 			out.Slowest.Offer(k)
 		}
 	}
-	out.Busiest, out.Failing = mostFrequent(busiest), mostFrequent(failing)
+	out.Busiest, out.Failing, out.FailingWithoutRefused = mostFrequent(busiest), mostFrequent(failing), mostFrequent(withoutRefused)
 	for at := start.Truncate(time.Minute); !at.After(now); at = at.Add(time.Minute) {
 		minute := Minute{End: at.Add(time.Minute)}
 		if counts := c.minutes.find(at); counts != nil {

@@ -13,9 +13,11 @@ type Room struct {
 	// IsUnlimited is true and Max is 0.
 	Workers, Max int
 	IsUnlimited  bool
-	// Keys counts the keys in the memory of any worker, and Idle the keys among them without an unfinished run. Waiting counts the
+	// Keys counts the keys that any worker holds, and Idle the keys among them without an unfinished run. Waiting counts the
 	// keys that have runs, but no worker.
 	Keys, Idle, Waiting int
+	// Away and AwayIdle are the parts of Keys and Idle whose worker is away; see [IsAway].
+	Away, AwayIdle int
 	// Needed counts the waiting keys, and the keys that can't be evicted from the workers that can get new keys.
 	Needed int
 }
@@ -28,6 +30,8 @@ func (r *Room) Add(other Room) {
 	r.Keys += other.Keys
 	r.Idle += other.Idle
 	r.Waiting += other.Waiting
+	r.Away += other.Away
+	r.AwayIdle += other.AwayIdle
 	r.Needed += other.Needed
 }
 
@@ -36,6 +40,9 @@ func AcceptsKeys(v state.View, w *state.Worker, class string) bool {
 	return w.Lease.State == state.LeaseLive && w.Mode == state.ModeActive && !v.IsOutdated(w, class)
 }
 
+// IsAway reports whether a worker is lost, has stopped or has drained. It can still hold keys, but serves no calls.
+func IsAway(w *state.Worker) bool { return w.Lease.State == state.LeaseLost || w.Drained }
+
 // RoomOf returns the room for the keys of a class.
 func RoomOf(v state.View, tenant state.TenantID, class string) Room {
 	room := Room{Keys: v.CountKeysOf(tenant, class), Waiting: countWaitingKeys(v, tenant, class)}
@@ -43,6 +50,10 @@ func RoomOf(v state.View, tenant state.TenantID, class string) Room {
 	for w := range v.WorkersOfClass(tenant, class) {
 		idle := v.CountInPhase(w.ID, state.BindingIdle, class)
 		room.Idle += idle
+		if IsAway(w) {
+			room.Away += v.CountKeysOn(w.ID, class)
+			room.AwayIdle += idle
+		}
 		if !AcceptsKeys(v, w, class) {
 			continue
 		}

@@ -13,7 +13,8 @@ type Stats struct {
 	Total    CallStats
 	ByMethod map[string]*CallStats
 	// These lists and Minutes are empty unless the caller has asked for details.
-	Busiest, Slowest, Failing TopKeys
+	Busiest, Slowest, Failing, FailingWithoutRefused TopKeys
+	Refusals                                         RefusalCounts
 	// Minutes is ordered by time.
 	Minutes []Minute
 }
@@ -34,16 +35,19 @@ type CallStats struct {
 type Counts struct {
 	// Calls includes the failed and the cancelled calls. Evictions counts the runs that have freed a key to make room.
 	Calls, Failed, Cancelled, Evictions int64
+	// Refused counts the failed calls that have ended with an AppError.
+	Refused int64
 }
 
 func (c *Counts) merge(other Counts) {
 	c.Calls += other.Calls
 	c.Failed += other.Failed
+	c.Refused += other.Refused
 	c.Cancelled += other.Cancelled
 	c.Evictions += other.Evictions
 }
 
-// countsOf returns the counts of one finished run.
+// countsOf returns the counts of one finished run, except for Refused.
 func countsOf(r *state.Run) (c Counts) {
 	switch {
 	case !r.FreesKey():

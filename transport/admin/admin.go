@@ -41,6 +41,8 @@ type Config struct {
 	// nil.
 	Timeline *timeline.Timeline
 	Nodes    func(context.Context) []clusterapi.NodeStatus
+	// CountWatchers returns the number of a key's watchers at all nodes, and whether a node has not reported its number. It can be nil.
+	CountWatchers func(context.Context, state.KeyID) (watchers int64, isIncomplete bool)
 	// Calls records the statistics of classes. If it is nil, they count only the calls that are in memory during requests.
 	Calls *classes.Recorder
 	// GRPCAddress and ServerURL are the default addresses in new tokens.

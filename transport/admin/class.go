@@ -18,7 +18,8 @@ import (
 )
 
 const (
-	maxListedClasses = 200
+	maxListedClasses  = 200
+	maxListedRefusals = 10
 	// maxOverviewRooms limits the classes in the overview.
 	maxOverviewRooms = 20
 	// maxStoredSizeAge limits how long the sizes of stored keys are reused.
@@ -106,12 +107,13 @@ func (s *Service) GetClass(ctx context.Context, r *limpetv1.GetClassRequest) (*l
 	out := &limpetv1.GetClassResponse{
 		Info: c.classInfo(class, room, backlog, stats), WindowSeconds: c.window.Length.Seconds(), LacksCalls: c.window.LacksCalls,
 		Evictions: stats.Total.Evictions, Advice: &limpetv1.CapacityAdvice{Code: advice.Code, Text: advice.Text},
+		Refusals: mostFrequentRefusals(stats.Refusals, maxListedRefusals),
 	}
 	for _, m := range class.Methods {
 		out.Methods = append(out.Methods, c.methodInfo(class, m, stats.ByMethod[m.Name]))
 	}
 	for _, m := range stats.Minutes {
-		out.Minutes = append(out.Minutes, &limpetv1.CallMinute{EndMs: m.End.UnixMilli(), Calls: m.Calls, Failed: m.Failed})
+		out.Minutes = append(out.Minutes, &limpetv1.CallMinute{EndMs: m.End.UnixMilli(), Calls: m.Calls, Failed: m.Failed, Refused: m.Refused})
 	}
 	for _, k := range backlog.Oldest {
 		out.Unfinished = append(out.Unfinished, &limpetv1.RankedKey{
@@ -166,7 +168,7 @@ func (c *classCensus) methodInfo(class classes.Class, m classes.Method, stats *c
 func (c *classCensus) callStats(s *classes.CallStats) *limpetv1.CallStats {
 	lastMinute := min(max(c.window.Length, time.Second), time.Minute)
 	return &limpetv1.CallStats{
-		Calls: s.Calls, Failed: s.Failed, Cancelled: s.Cancelled, PerSecond: float64(s.LastMinute.Calls) / lastMinute.Seconds(),
+		Calls: s.Calls, Failed: s.Failed, Refused: s.Refused, Cancelled: s.Cancelled, PerSecond: float64(s.LastMinute.Calls) / lastMinute.Seconds(),
 		Wait: timeStats(&s.Wait), Load: timeStats(&s.Load), Method: timeStats(&s.Method), Save: timeStats(&s.Save),
 	}
 }
@@ -177,7 +179,7 @@ func timeStats(t *classes.Times) *limpetv1.TimeStats {
 
 func exactMillis(d time.Duration) float64 { return float64(d.Microseconds()) / 1000 }
 
-// addNotableKeys adds the four lists of keys. size is nil if the class has no stored keys.
+// addNotableKeys adds the lists of keys. size is nil if the class has no stored keys.
 func addNotableKeys(out *limpetv1.GetClassResponse, stats *classes.Stats, size *classes.StoredSize) {
 	for _, k := range stats.Busiest {
 		out.Busiest = append(out.Busiest, &limpetv1.RankedKey{Name: k.Key.Name(), Calls: k.Score})
@@ -186,17 +188,23 @@ func addNotableKeys(out *limpetv1.GetClassResponse, stats *classes.Stats, size *
 		part, total := k.Call.LongestPart()
 		out.Slowest = append(out.Slowest, &limpetv1.RankedKey{Name: k.Key.Name(), RunId: string(k.Run), Method: k.Call.Method, Ms: exactMillis(total), SlowestPart: part})
 	}
-	for _, k := range stats.Failing {
-		out.Failing = append(out.Failing, &limpetv1.RankedKey{Name: k.Key.Name(), Calls: k.Score, RunId: string(k.Run), Method: k.Call.Method, Error: k.Error})
-	}
+	out.Failing, out.FailingWithoutRefused = failingKeys(stats.Failing), failingKeys(stats.FailingWithoutRefused)
 	for _, k := range cmp.Or(size, &classes.StoredSize{}).Largest {
 		out.Largest = append(out.Largest, &limpetv1.RankedKey{Name: k.Key.Name(), Bytes: k.Score})
 	}
 }
 
+func failingKeys(keys classes.TopKeys) (out []*limpetv1.RankedKey) {
+	for _, k := range keys {
+		out = append(out, &limpetv1.RankedKey{Name: k.Key.Name(), Calls: k.Score, RunId: string(k.Run), Method: k.Call.Method, Error: k.Error})
+	}
+	return out
+}
+
 func keyRoom(class string, r classes.Room) *limpetv1.KeyRoom {
 	return &limpetv1.KeyRoom{
-		Space: class, Keys: int64(r.Keys), Idle: int64(r.Idle), Max: int64(r.Max), IsUnlimited: r.IsUnlimited, Waiting: int64(r.Waiting), Needed: int64(r.Needed),
+		Space: class, Keys: int64(r.Keys - r.Away), Idle: int64(r.Idle - r.AwayIdle), Away: int64(r.Away),
+		Max: int64(r.Max), IsUnlimited: r.IsUnlimited, Waiting: int64(r.Waiting), Needed: int64(r.Needed),
 	}
 }
 

@@ -56,6 +56,9 @@ func (s *Service) GetClusterStatus(ctx context.Context, r *limpetv1.GetClusterSt
 	if r.GetWithProblems() {
 		out.Problems, out.MoreProblems = s.findWorkflowProblems(ctx, v)
 		out.BackupMs = latestBackupMillis(v, tenant, st.Nodes)
+		if out.FullestKeys, err = findFullestKeys(ctx, v, tenant); err != nil {
+			return nil, err
+		}
 	}
 	return out, nil
 }

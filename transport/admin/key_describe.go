@@ -2,17 +2,24 @@ package admin
 
 import (
 	"context"
+	"slices"
 	"strings"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/classes"
+	"github.com/limpet-dev/limpet/internal/cpubudget"
+	"github.com/limpet-dev/limpet/internal/input"
 	"github.com/limpet-dev/limpet/transport/auth"
 	"github.com/limpet-dev/limpet/transport/call"
 	"github.com/limpet-dev/limpet/transport/request"
 )
 
-// DescribeKey returns where a key is or why it has left its worker, its stored data, and the methods of its class.
+// These constants limit the events on the page of a key.
+const maxListedKeyEvents, maxListedEventBytes = 10, 1000
+
+// DescribeKey returns where a key is or why it has left its worker, its stored data, its watchers and events, and the
+// methods of its class.
 func (s *Service) DescribeKey(ctx context.Context, r *limpetv1.DescribeKeyRequest) (*limpetv1.DescribeKeyResponse, error) {
 	tenant, err := call.Tenant(ctx)
 	if err != nil {
@@ -39,12 +46,21 @@ func (s *Service) DescribeKey(ctx context.Context, r *limpetv1.DescribeKeyReques
 	}
 	if events, ok := v.Topic(state.KeyTopicID(id)); ok {
 		out.Events = events.CountMessages()
+		if mayReadStoredState(ctx) {
+			out.LatestEvents = latestKeyEvents(v, events)
+		}
 	}
-	switch stored, isStored := v.StoredKey(id); {
-	case isStored && mayReadStoredState(ctx):
-		out.Stored = call.DescribeStoredKey(v, stored, true)
-	case isStored:
-		out.HidesStored = true
+	stored, hasData := v.StoredKey(id)
+	if hasData {
+		out.NearLimits, out.HidesStored = nearLimitsOf(ctx, stored), !mayReadStoredState(ctx)
+		if !out.GetHidesStored() {
+			out.Stored = call.DescribeStoredKey(v, stored, true)
+		}
+	}
+	if hasData || class.IsStored {
+		if err := s.addWatchers(ctx, id, out); err != nil {
+			return nil, err
+		}
 	}
 	if _, isBound := v.Binding(id); !isBound {
 		if out.Left, err = s.findDeparture(ctx, v, id, isClass, class.IsStored); err != nil {
@@ -52,6 +68,26 @@ func (s *Service) DescribeKey(ctx context.Context, r *limpetv1.DescribeKeyReques
 		}
 	}
 	return out, nil
+}
+
+func latestKeyEvents(v state.View, events *state.Topic) (out []*limpetv1.KeyEventInfo) {
+	for e := range v.Messages(events, max(events.Removed, events.Last-maxListedKeyEvents)) {
+		out = append(out, &limpetv1.KeyEventInfo{
+			Index: e.Index, AtMs: nanosToMillis(e.Wall), Value: input.Cut(string(e.Message), maxListedEventBytes), Bytes: int64(len(e.Message)),
+		})
+	}
+	slices.Reverse(out)
+	return out
+}
+
+func (s *Service) addWatchers(ctx context.Context, id state.KeyID, out *limpetv1.DescribeKeyResponse) error {
+	if s.cfg.CountWatchers == nil {
+		return nil
+	}
+	return cpubudget.Wait(ctx, func() error {
+		out.Watchers, out.LacksWatchers = s.cfg.CountWatchers(ctx, id)
+		return nil
+	})
 }
 
 // exactKey corrects the case of a class: users may write Chat, as in their code, but the libraries register chat. The spaces

@@ -52,7 +52,7 @@ func runInfo(v state.View, r *state.Run) *limpetv1.RunInfo {
 	if r.Status != state.Completed {
 		tasks := v.TasksOf(r)
 		if row := runindex.RowOf(r, tasks); r.Status == state.Failed {
-			out.FailedTask, out.Error = runfilter.FailedTaskName(v, &row), row.Error
+			out.FailedTask, out.Error, out.Refusal = runfilter.FailedTaskName(v, &row), row.Error, row.Refusal
 		}
 		out.Completed = int32(len(slices.DeleteFunc(tasks, func(t *state.TaskRun) bool { return t.Status.Simple() != state.Completed })))
 	}

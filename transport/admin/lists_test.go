@@ -252,6 +252,9 @@ func TestEveryFieldOfAListIsTested(t *testing.T) {
 		for field := range strings.FieldsSeq("status workflow limit worker metadata id_prefix since_seconds parent cursor sticky_key since_ms until_ms by_end error group") {
 			tested["ListFailures"] = append(tested["ListFailures"], field) // see TestCountsAndFailuresHaveTheFiltersOfTheList
 		}
+		for _, method := range []string{"ListRuns", "ListFailures"} {
+			tested[method] = append(tested[method], "without_refused") // see TestRefusedCallsStayApartInTheHistory
+		}
 		for _, l := range newSampleCluster(t).lists() {
 			queries := []string{"limit&cursor", l.options}
 			for _, f := range l.filters {

@@ -81,11 +81,12 @@ func (s *Service) recentRuns(ctx context.Context, tenant state.TenantID) (out re
 		return out, err
 	}
 	out.points = stats.GetPoints()
-	wanted := min(maxLatestFailures, int(stats.GetTotal().GetFailed()))
+	wanted := min(maxLatestFailures, int(stats.GetTotal().GetFailed()-stats.GetTotal().GetRefused()))
 	if wanted == 0 {
 		return out, nil // the search would read the rows of the whole hour
 	}
 	f := runfilter.New(tenant)
+	f.Refusals = runfilter.WithoutRefused
 	f.Statuses, f.ByEnd, f.Since = []state.Status{state.Failed}, true, now.Add(-time.Hour).UnixNano()
 	_, err = s.visitEndedRuns(ctx, v, f, state.RunEnd{}, func(row *runindex.Row) bool {
 		out.failures = append(out.failures, &limpetv1.FailedRun{

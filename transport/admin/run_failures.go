@@ -9,6 +9,7 @@ import (
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/classes"
 	"github.com/limpet-dev/limpet/internal/cpubudget"
 	"github.com/limpet-dev/limpet/internal/input"
 	"github.com/limpet-dev/limpet/internal/runindex"
@@ -19,7 +20,7 @@ import (
 // maxFailureGroups limits the memory of a call, in case that errors differ in more than numbers and IDs.
 const maxFailureGroups = 50_000
 
-// ListFailures groups the matching failed runs by workflow, task and error.
+// ListFailures groups the matching failed runs by workflow, task and error. It also counts the refused calls by their codes.
 func (s *Service) ListFailures(ctx context.Context, r *limpetv1.ListRunsRequest) (*limpetv1.ListFailuresResponse, error) {
 	v := s.view()
 	page, err := s.newRunPage(ctx, v, r)
@@ -31,7 +32,19 @@ func (s *Service) ListFailures(ctx context.Context, r *limpetv1.ListRunsRequest)
 		return nil, input.Invalid("status", r.GetStatus(), "must be failed, or empty", "")
 	}
 	out, groups := &limpetv1.ListFailuresResponse{}, map[runfilter.Failure]*limpetv1.FailureGroup{}
+	var refusals classes.RefusalCounts
+	omitsRefused := f.Refusals == runfilter.WithoutRefused
+	if omitsRefused {
+		f.Refusals = "" // the visit must still count them
+	}
 	resume, err := s.visitEndedRuns(ctx, v, f, state.RunEnd{}, func(row *runindex.Row) bool {
+		if row.Refusal != "" {
+			out.TotalRefused++
+			refusals.Add(classes.Refusal{Workflow: runfilter.WorkflowName(v, row.Workflow, row.Version), Code: row.Refusal}, 1)
+			if omitsRefused {
+				return true
+			}
+		}
 		failure, at := runfilter.FailureOf(v, row), nanosToMillis(row.FinishedWall)
 		g := groups[failure]
 		if g == nil {
@@ -51,6 +64,7 @@ func (s *Service) ListFailures(ctx context.Context, r *limpetv1.ListRunsRequest)
 	if err != nil {
 		return nil, err
 	}
+	out.Refusals = mostFrequentRefusals(refusals, page.limit)
 	sorted := slices.SortedFunc(maps.Values(groups), func(a, b *limpetv1.FailureGroup) int {
 		return cmp.Or(cmp.Compare(b.GetCount(), a.GetCount()), cmp.Compare(b.GetLastMs(), a.GetLastMs()), cmp.Compare(a.GetId(), b.GetId()))
 	})
@@ -62,6 +76,17 @@ func (s *Service) ListFailures(ctx context.Context, r *limpetv1.ListRunsRequest)
 		g.ExampleKey = s.keyOfEndedRun(ctx, v, f.Tenant, g.GetExampleRun())
 	}
 	return out, nil
+}
+
+// mostFrequentRefusals returns up to limit counts, the highest first.
+func mostFrequentRefusals(counts classes.RefusalCounts, limit int) (out []*limpetv1.RefusalCount) {
+	for r, calls := range counts {
+		out = append(out, &limpetv1.RefusalCount{Workflow: r.Workflow, Code: r.Code, Calls: calls})
+	}
+	slices.SortFunc(out, func(a, b *limpetv1.RefusalCount) int {
+		return cmp.Or(cmp.Compare(b.GetCalls(), a.GetCalls()), cmp.Compare(a.GetWorkflow(), b.GetWorkflow()), cmp.Compare(a.GetCode(), b.GetCode()))
+	})
+	return out[:min(len(out), limit)]
 }
 
 // keyOfEndedRun returns the name of a run's sticky key, which the rows of the history don't contain. It returns "" if the run

@@ -31,7 +31,7 @@ const (
 func runFilter(ctx context.Context, v state.View, tenant state.TenantID, r *limpetv1.ListRunsRequest, now time.Time) (*runfilter.Filter, error) {
 	request.WarnOfUnknownWorkflow(ctx, v, tenant, r.GetWorkflow())
 	f := runfilter.New(tenant)
-	f.ByEnd = r.GetByEnd()
+	f.ByEnd, f.Refusals = r.GetByEnd(), refusalFilter(r)
 	f.WorkflowName, f.IDPrefix, f.Parent = r.GetWorkflow(), strings.ToLower(r.GetIdPrefix()), r.GetParent()
 	if r.GetWorker() != "" {
 		w, err := findWorker(v, tenant, r.GetWorker())
@@ -206,7 +206,7 @@ func (s *Service) newRunPage(ctx context.Context, v state.View, r *limpetv1.List
 	if err != nil {
 		return nil, err
 	}
-	statuses, waiting, err := parseStatuses(r.GetStatus())
+	statuses, waiting, err := parseStatuses(refusedAsFailed(r.GetStatus()))
 	if err != nil {
 		return nil, err
 	}

@@ -58,6 +58,22 @@ type retryPart struct {
 	ids     []string
 	cursors []retryCursor // cursors[i] continues after ids[i]
 	next    *retryCursor  // continues after the part; nil if it is the last one
+	// refusals contains the code of each refused call that a filter has selected, by the ID of its run.
+	refusals map[string]string
+}
+
+// noteRefusals adds a note if a retry includes refused calls, which their callers don't expect to run later.
+func (p *retryPart) noteRefusals(res *limpetv1.RetryRunsResponse) {
+	note := &limpetv1.RetryNote{Code: "REFUSED"}
+	for _, id := range res.GetRuns() {
+		if code := p.refusals[id]; code != "" {
+			note.Runs++
+			note.ExampleRun, note.Text = id, "its method has refused the call with the code "+code+", and may accept it now"
+		}
+	}
+	if note.GetRuns() > 0 {
+		res.Notes = append(res.Notes, note)
+	}
 }
 
 // RetryRuns retries or replays the next part of the selected runs, or previews this.
@@ -103,6 +119,7 @@ func (s *Service) RetryRuns(ctx context.Context, r *limpetv1.RetryRunsRequest) (
 	case part.next != nil:
 		replay.Result.Next = part.next.String()
 	}
+	part.noteRefusals(replay.Result)
 	return replay.Result, nil
 }
 
@@ -162,6 +179,7 @@ func (s *Service) selectByFilter(
 			return part, err
 		}
 	}
+	part.refusals = map[string]string{}
 	resume, err := s.visitEndedRuns(ctx, v, f, cmp.Or(cursor.before, state.RunEnd{At: cursor.endedBy + 1}), func(row *runindex.Row) bool {
 		if row.End.Before(stop.before) {
 			return false
@@ -169,6 +187,9 @@ func (s *Service) selectByFilter(
 		if len(part.ids) == limit {
 			part.next = new(cursor)
 			return false
+		}
+		if row.Refusal != "" {
+			part.refusals[string(row.End.Run)] = row.Refusal
 		}
 		cursor.before = row.End
 		part.ids, part.cursors = append(part.ids, string(row.End.Run)), append(part.cursors, cursor)
@@ -187,7 +208,7 @@ func retryStatuses(r *limpetv1.RetryRunsRequest) ([]state.Status, error) {
 		allowed, fallback = append(allowed, state.Completed), nil
 	}
 	text := r.GetFilter().GetStatus()
-	statuses, waiting, err := parseStatuses(text)
+	statuses, waiting, err := parseStatuses(refusedAsFailed(text))
 	if err != nil || waiting || slices.ContainsFunc(statuses, func(s state.Status) bool { return !slices.Contains(allowed, s) }) {
 		return nil, input.Invalid("status", text, "must be "+choice.Or(choice.Lower(choice.Names(allowed))), "")
 	}

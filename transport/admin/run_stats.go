@@ -76,8 +76,11 @@ func (s *Service) runStats(ctx context.Context, v state.View, q runindex.Query, 
 		if r.Status.Final() && !sum.Last.Before(state.EndOf(r)) {
 			continue // the run has moved to the history since the view was taken
 		}
-		if sum.AddActivity(r, v.TasksOf(r)); r.Status.Final() {
-			sum.AddEnd(new(runindex.RowOf(r, nil)), 1)
+		tasks := v.TasksOf(r)
+		if sum.AddActivity(r, tasks); r.Status.Final() {
+			row := runindex.RowOf(r, nil)
+			row.Refusal = state.RefusalOf(r, tasks)
+			sum.AddEnd(&row, 1)
 		}
 	}
 	return statsOf(sum, q.Since, present, span.step, now), nil
@@ -124,6 +127,7 @@ func runPoint(c *runindex.Counts, at, active, running int64) *limpetv1.RunPoint 
 	return &limpetv1.RunPoint{
 		AtMs: nanosToMillis(at), Running: int32(running), Waiting: int32(active - running),
 		Completed: int32(c.Completed), Failed: int32(c.Failed), Cancelled: int32(c.Cancelled),
+		Refused:  int32(max(0, min(c.Refused, c.Failed))), // an older release may have changed the history without this number
 		MedianMs: millis(c.Percentile(median)), P95Ms: millis(c.Percentile(high)),
 	}
 }

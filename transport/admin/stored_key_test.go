@@ -68,9 +68,9 @@ func TestTimersThatFailOrHaveNoWorkerAreProblems(t *testing.T) {
 				t.Errorf("got the problems %q, want %q", got, want)
 			}
 		}
-		want(41*time.Second, "")
-		want(18*time.Second, "chat.unknown TIMER_FAILS")
-		want(2*time.Second, "chat.say TIMER_WAITS, chat.unknown TIMER_FAILS")
+		want(41*time.Second, "chat CLASS_WITHOUT_WORKER")
+		want(18*time.Second, "chat CLASS_WITHOUT_WORKER, chat.unknown TIMER_FAILS")
+		want(2*time.Second, "chat CLASS_WITHOUT_WORKER, chat.say TIMER_WAITS, chat.unknown TIMER_FAILS")
 
 		runs, err := b.admin.ListRuns(b.ctx, &limpetv1.ListRunsRequest{Workflow: "chat.say"})
 		if err != nil || len(runs.GetRuns()) != 1 || !runs.GetRuns()[0].GetRefusesRetry() {

@@ -25,6 +25,7 @@ func (f *Filter) Describe(v state.View) string {
 		words = append(words, name+"="+value)
 	}
 	add("status", strings.Join(choice.Lower(choice.Names(f.Statuses)), ","))
+	add("refused", string(f.Refusals))
 	add("workflow", f.WorkflowName)
 	var names []string
 	for _, id := range f.Workflows {

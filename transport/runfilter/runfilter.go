@@ -47,6 +47,7 @@ type Filter struct {
 	Error        string // a text in lower case that the error of a failed task contains
 	Group        string // the ID of a [Failure]
 	Running      RunningFilter
+	Refusals     RefusalFilter
 	Search       Search // conditions for the metadata
 
 	// MinLastLine lets a search for StickyKey skip runs in the history that have no log line with at least this number. The
@@ -67,6 +68,22 @@ const (
 	// Evicted selects evicted task runs, and runs with such a task run.
 	Evicted RunningFilter = "EVICTED"
 )
+
+// RefusalFilter selects failed runs by whether a method has refused them; see [state.RefusalOf]. It ignores other runs.
+type RefusalFilter string
+
+// The values of a [RefusalFilter]. The empty value selects all failed runs.
+const (
+	OnlyRefused    RefusalFilter = "only"
+	WithoutRefused RefusalFilter = "none"
+)
+
+func (f RefusalFilter) matches(status state.Status, refusal string) bool {
+	if f == "" || status != state.Failed {
+		return true
+	}
+	return (refusal != "") == (f == OnlyRefused)
+}
 
 // New returns a filter that matches all runs of a tenant.
 func New(tenant state.TenantID) *Filter { return &Filter{Tenant: tenant, Until: math.MaxInt64} }
@@ -169,6 +186,9 @@ func (f *Filter) HasFinalStatus() bool {
 
 // MatchesRow reports whether a finished run meets the conditions that its row can answer. v contains the workflows.
 func (f *Filter) MatchesRow(v state.View, row *runindex.Row) bool {
+	if !f.Refusals.matches(row.Status, row.Refusal) {
+		return false
+	}
 	return (f.StickyKey == "" || f.mayMatchTag(row.Tag)) && f.HasStatus(row.Status) && f.matchesRowExceptStatus(v, row) && f.Running == "" &&
 		(f.Error == "" || row.Status == state.Failed) && (f.Group == "" || row.Status == state.Failed && FailureOf(v, row).ID() == f.Group)
 }
@@ -240,6 +260,9 @@ func (f *Filter) matchesExceptStatus(v state.View, r *state.Run) bool {
 		return false
 	}
 	if (f.Error != "" || f.Group != "") && !f.matchesFailure(v, r) {
+		return false
+	}
+	if f.Refusals != "" && !f.Refusals.matches(r.Status, v.Refusal(r)) {
 		return false
 	}
 	if f.PinnedTo != "" {

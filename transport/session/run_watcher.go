@@ -65,6 +65,14 @@ func (h *Hub) WatchKey(id state.KeyID, withCalls bool) *Watcher {
 	return w
 }
 
+// CountKeyWatchers returns the number of open watchers from [Hub.WatchKey].
+func (h *Hub) CountKeyWatchers(id state.KeyID) int {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	set := h.watchers[watchKeyOf(state.KeyTopicID(id))]
+	return set.len()
+}
+
 // watchKeyOf returns the key of a topic or a sticky key among the watched runs. No run has this ID, because it is not a UUID.
 func watchKeyOf[T state.TopicID | state.KeyID](id T) state.RunID { return state.RunID(id) }
 
