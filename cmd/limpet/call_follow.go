@@ -174,6 +174,8 @@ func (c *client) reportFailedCall(ctx context.Context, m methodCall, failed *lim
 		answer.Status, exit = state.Cancelled.String(), &exitError{code: exitRunCancelled, err: fmt.Errorf("the call was cancelled (run %s)", failed.RunID)}
 	case failed.Code == limpet.CodeBadArgument && m.argument != nil && !slices.Contains([]byte(`"{[`), m.argument[0]):
 		exit.err = fmt.Errorf("%w\n%s was sent as JSON; if the method takes a text, use --text", exit.err, m.argument)
+	case taskerror.IsAppCode(failed.Code):
+		exit.err = fmt.Errorf("%s.%s refused the call (%s): %s", m.class, m.method, failed.Code, failed.Message)
 	case failed.Code == limpet.CodeCrash:
 		if answer.StackTrace = c.readStackTrace(ctx, failed.RunID); answer.StackTrace != "" && !c.isForPrograms() {
 			exit.err = fmt.Errorf("%s.%s failed: %s", m.class, m.method, answer.StackTrace)

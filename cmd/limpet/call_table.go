@@ -14,13 +14,13 @@ import (
 // printRuns prints the table of `limpet run list`.
 func (c *client) printRuns(runs []*limpetv1.RunInfo) error {
 	if !c.showsAsCalls(runs) {
-		return c.printTable(runHeader, rows(runs, runRow))
+		return c.printTable(runHeader, rows(runs, c.runRow))
 	}
 	const otherColumns, minKeyColumn = 78, 20
 	keyWidth := max(minKeyColumn, c.tableStyle().Width-otherColumns)
 	return c.printCallTable("CALL KEY METHOD STATUS ~AGE ?DETAILS", rows(runs, func(r *limpetv1.RunInfo) []string {
 		key := output.Cut(output.Key(r.GetStickyKey()), keyWidth)
-		return []string{r.GetId(), key, cmp.Or(r.GetCall().GetMethod(), "(leaves)"), r.GetStatus(), formatAge(r.GetCreatedMs()), callDetails(r)}
+		return []string{r.GetId(), key, cmp.Or(r.GetCall().GetMethod(), "(leaves)"), c.statusOf(r), formatAge(r.GetCreatedMs()), c.callDetails(r)}
 	}))
 }
 
@@ -29,10 +29,10 @@ func (c *client) showsAsCalls(runs []*limpetv1.RunInfo) bool {
 }
 
 // callDetails returns the error of a call, the reason why it waits, or the reason why its key leaves memory.
-func callDetails(r *limpetv1.RunInfo) string {
+func (c *client) callDetails(r *limpetv1.RunInfo) string {
 	switch {
-	case r.GetError() != "":
-		return r.GetError()
+	case r.GetError() != "", r.GetRefusal() != "":
+		return c.errorOf(r)
 	case r.GetWaitsBehind() != "":
 		return "waits behind " + r.GetWaitsBehind()
 	}

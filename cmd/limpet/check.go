@@ -26,7 +26,7 @@ func newCheck(c *client) *cobra.Command {
 	var node, healthcheck bool
 	cmd := &cobra.Command{
 		Use: "check", Short: "Check the health of the cluster, for Nagios and other monitoring", Args: cobra.NoArgs,
-		Long: "Check the health of the cluster, and print the result in one line. The command checks the leader, the number of nodes that\nanswer, disks, certificates, load, versions, and the limits at which the cluster refuses work. It also warns about\nschedules that can't start runs, timers that keep failing or have no worker, stored state without a recent backup, and\nsticky keys that a node of an older release has ignored.\n\n" +
+		Long: "Check the health of the cluster, and print the result in one line. The command checks the leader, the number of nodes that\nanswer, disks, certificates, load, versions, and the limits at which the cluster refuses work. It also warns about\nschedules that can't start runs, timers that keep failing or have no worker, stored keys that are nearly full or whose class\nhas no worker, stored state without a recent backup, and sticky keys that a node of an older release has ignored.\n\n" +
 			"If you set only one of --limit-warning and --limit-critical, the default of the other follows it where necessary.\n\n" +
 			"The exit codes are those of Nagios plugins: 0 OK, 1 warning, 2 critical, 3 unknown.",
 		Annotations: map[string]string{gradeAnnotation: ""},
@@ -219,7 +219,7 @@ func findClusterProblems(st *limpetv1.GetClusterStatusResponse, limits threshold
 	if st.GetSaturated() {
 		out = append(out, finding{gradeWarning, "saturated: clients start more runs than the cluster can finish"})
 	}
-	return slices.Concat(out, checkLimits(st.GetLimits(), limits), checkVersions(st), checkWorkflows(st), checkBackup(st, time.Now())), fmt.Sprintf("leader %s, %d of %d nodes answer, %d%% free space on the fullest disk", cmp.Or(st.GetLeader(), "-"), len(answering), voters, free)
+	return slices.Concat(out, checkLimits(st.GetLimits(), limits), checkKeyLimits(st.GetFullestKeys(), limits), checkVersions(st), checkWorkflows(st), checkBackup(st, time.Now())), fmt.Sprintf("leader %s, %d of %d nodes answer, %d%% free space on the fullest disk", cmp.Or(st.GetLeader(), "-"), len(answering), voters, free)
 }
 
 // checkBackup returns a finding if the cluster has the only recent copy of stored state.

@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/cmd/limpet/internal/output"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/internal/clusterapi"
 )
@@ -77,4 +78,46 @@ func limitAdvice(u *limpetv1.LimitUse) string {
 		return "delete rate limits that are not needed"
 	}
 	return "reduce the use of this limit"
+}
+
+// checkKeyLimits returns one finding for the stored keys that are nearly full. It is never critical, because other keys work.
+func checkKeyLimits(fullestFirst []*limpetv1.KeyLimitUse, at thresholds) []finding {
+	const maxNamedKeys = 5
+	var texts []string
+	for _, u := range fullestFirst {
+		if percentOfKeyLimit(u) < at.LimitWarning {
+			break
+		}
+		if len(texts) == maxNamedKeys {
+			texts = append(texts, "more keys are nearly full")
+			break
+		}
+		name := "key " + output.Key(u.GetSpace()+"/"+u.GetKey())
+		if u.GetTenant() != "" {
+			name = fmt.Sprintf("a key of class %q of tenant %s", u.GetSpace(), u.GetTenant())
+		}
+		texts = append(texts, name+" "+describeKeyLimit(u))
+	}
+	if len(texts) == 0 {
+		return nil
+	}
+	return []finding{{gradeWarning, strings.Join(append(texts, keyLimitAdvice), "; ")}}
+}
+
+const keyLimitAdvice = "a call that exceeds the limit fails, so remove old data, or spread it over more keys"
+
+func percentOfKeyLimit(u *limpetv1.KeyLimitUse) int {
+	return fsm.LimitUse{Used: int(u.GetUsed()), Max: int(u.GetMax())}.Percent()
+}
+
+// describeKeyLimit returns words that follow the name of a key, as in "is 90% full (900 of 1000 fields)".
+func describeKeyLimit(u *limpetv1.KeyLimitUse) string {
+	amount := fmt.Sprintf("%d of %d %s", u.GetUsed(), u.GetMax(), u.GetLimit())
+	if u.GetLimit() == "bytes" {
+		amount = formatBytes(u.GetUsed()) + " of " + formatBytes(u.GetMax())
+	}
+	if u.GetLargestField() != "" {
+		amount += fmt.Sprintf(", largest field %q", u.GetLargestField())
+	}
+	return fmt.Sprintf("is %d%% full (%s)", percentOfKeyLimit(u), amount)
 }

@@ -43,3 +43,22 @@ func TestDefaultThresholdsFollowTheFlags(t *testing.T) {
 		}
 	}
 }
+
+func TestCheckWarnsAboutKeysFromTheThreshold(t *testing.T) {
+	keys := []*limpetv1.KeyLimitUse{
+		{Space: "cart", Key: "ann", Limit: "fields", Used: 990, Max: 1000},
+		{Space: "cart", Tenant: "shop", Limit: "fields", Used: 800, Max: 1000},
+		{Space: "cart", Key: "bob", Limit: "fields", Used: 799, Max: 1000},
+	}
+	for threshold, want := range map[int]int{79: 3, 80: 2, 99: 1, 100: 0} {
+		named := 0
+		for _, f := range checkKeyLimits(keys, thresholds{LimitWarning: threshold, LimitCritical: threshold}) {
+			if f.Grade == gradeWarning {
+				named += strings.Count(f.Text, "cart")
+			}
+		}
+		if named != want {
+			t.Errorf("from %d%%: got warnings about %d keys, want %d", threshold, named, want)
+		}
+	}
+}

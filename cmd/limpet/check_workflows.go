@@ -12,12 +12,28 @@ import (
 // continues to serve the other workflows.
 func checkWorkflows(st *limpetv1.GetClusterStatusResponse) (out []finding) {
 	for _, p := range st.GetProblems() {
+		if p.GetCode() == limpetv1.ProblemClassWithoutWorker {
+			out = append(out, finding{gradeWarning, describeClassWithoutWorker(p)})
+			continue
+		}
 		out = append(out, finding{gradeWarning, fmt.Sprintf("workflow %q of tenant %s %s", p.GetWorkflow(), p.GetTenant(), describeWorkflowProblem(p))})
 	}
 	if st.GetMoreProblems() {
 		out = append(out, finding{gradeWarning, "more workflows have problems"})
 	}
 	return out
+}
+
+// describeClassWithoutWorker suggests no pipeline, because `limpet check` can't print the character "|".
+func describeClassWithoutWorker(p *limpetv1.WorkflowProblem) string {
+	class := p.GetWorkflow()
+	data := fmt.Sprintf("%d stored key(s)", p.GetStoredKeys())
+	if p.GetTimers() > 0 {
+		data += fmt.Sprintf(" with %d timer(s)", p.GetTimers())
+	}
+	return fmt.Sprintf("class %q of tenant %s has %s, but no worker has a stored class of this name; start its worker, or if you have renamed it, "+
+		"use `%s`, change \"class\" in each line, and use `limpet key import keys.jsonl`; `%s` deletes the old keys", class, p.GetTenant(), data,
+		commandWithValue("limpet key export {} > keys.jsonl", class), commandWithValue("limpet key delete --all {}", class))
 }
 
 func describeWorkflowProblem(p *limpetv1.WorkflowProblem) string {

@@ -31,7 +31,8 @@ func newListClasses(c *client) *cobra.Command {
 
 IN-MEMORY compares the keys in the memory of workers with the sum of their max_keys. WAITING counts the keys that have calls,
 but no worker, and OPEN the calls that run or wait. CALLS/S is the rate of the last minute. FAILED and the medians of WAIT and
-METHOD cover 10 to 15 minutes, or the time since the start of the node that answers.`,
+METHOD cover 10 to 15 minutes, or the time since the start of the node that answers. Calls that end with an AppError count
+as REFUSED, not as FAILED.`,
 		fetch: func(ctx context.Context, a limpetv1.AdminClient) ([]*limpetv1.ClassInfo, string, error) {
 			res, err := a.ListClasses(ctx, &limpetv1.ListClassesRequest{})
 			switch {
@@ -40,10 +41,10 @@ METHOD cover 10 to 15 minutes, or the time since the start of the node that answ
 			case res.GetLacksCalls():
 				return res.GetClasses(), lacksCallsNote, err
 			}
-			return res.GetClasses(), "", err
+			return res.GetClasses(), c.refusedClassesNote(res.GetClasses()), err
 		},
 		emptyText: "no classes found; a class appears when its first worker starts, for example with `" + quickstartFor(programName()).worker + "`",
-		header:    "CLASS WORKERS IN-MEMORY WAITING +STORED-KEYS STORED OPEN CALLS/S FAILED WAIT +LOAD METHOD +SAVE +VERSIONS +METHODS",
+		header:    "CLASS WORKERS IN-MEMORY WAITING +STORED-KEYS STORED OPEN CALLS/S FAILED *REFUSED WAIT +LOAD METHOD +SAVE +VERSIONS +METHODS",
 		row: func(x *limpetv1.ClassInfo) []string {
 			storedKeys, storedBytes, calls := "-", "-", x.GetCalls()
 			if x.GetStored() || x.GetStoredKeys() > 0 {
@@ -55,7 +56,7 @@ METHOD cover 10 to 15 minutes, or the time since the start of the node that answ
 			}
 			return []string{
 				x.GetName(), fmt.Sprint(x.GetWorkers()), inMemory, fmt.Sprint(x.GetRoom().GetWaiting()), storedKeys, storedBytes,
-				fmt.Sprint(x.GetUnfinishedCalls()), formatRate(calls), fmt.Sprint(calls.GetFailed()),
+				fmt.Sprint(x.GetUnfinishedCalls()), formatRate(calls), fmt.Sprint(countFailures(calls)), refusedCell(calls),
 				formatMedian(calls.GetWait()), formatMedian(calls.GetLoad()), formatMedian(calls.GetMethod()), formatMedian(calls.GetSave()),
 				orDash(joinVersions(x.GetVersions(), ",")), orDash(strings.Join(x.GetMethods(), ",")),
 			}
@@ -109,7 +110,8 @@ func (c *client) showClass(class *limpetv1.GetClassResponse, workers []*limpetv1
 		c.printField("stored", fmt.Sprintf("%s in %d key(s)", formatBytes(info.GetStoredBytes()), info.GetStoredKeys()))
 	}
 	c.printField("calls", fmt.Sprintf("%d run or wait now; %s per second in the last minute", info.GetUnfinishedCalls(), formatRate(calls)))
-	c.printField("finished", fmt.Sprintf("%d in the last %s (%d failed, %d cancelled)", calls.GetCalls(), window, calls.GetFailed(), calls.GetCancelled()))
+	c.printField("finished", fmt.Sprintf("%d in the last %s (%d failed, %d cancelled)", calls.GetCalls(), window, countFailures(calls), calls.GetCancelled()))
+	c.printField("refused", describeRefusals(class.GetRefusals(), calls.GetRefused()))
 	if n := class.GetEvictions(); n > 0 {
 		c.printField("evictions", fmt.Sprintf("%d in the same time", n))
 	}
@@ -143,9 +145,13 @@ func classTables(class *limpetv1.GetClassResponse, workers []*limpetv1.WorkerKey
 			return append([]string{output.Key(k.GetName())}, cells(k)...)
 		})}
 	}
+	failing := class.GetFailing() // older nodes have only this list
+	if class.GetInfo().GetCalls().GetRefused() > 0 {
+		failing = class.GetFailingWithoutRefused()
+	}
 	return []classTable{
 		{"TIME COUNT MEDIAN P99 MAX", timeRows(class.GetInfo().GetCalls())},
-		{"METHOD WORKERS CALLS/S CALLS FAILED MEDIAN P99 MAX +WAIT-P99 +TIMEOUT +RETRIES NOTE", rows(class.GetMethods(), methodRow)},
+		{"METHOD WORKERS CALLS/S CALLS FAILED *REFUSED MEDIAN P99 MAX +WAIT-P99 +TIMEOUT +RETRIES NOTE", rows(class.GetMethods(), methodRow)},
 		{"WORKER STATUS KEYS IDLE MAX-KEYS VERSION +WORKER-ID", rows(workers, classWorkerRow)},
 		keyTable("UNFINISHED CALLS OLDEST AGE +RUN", class.GetUnfinished(), func(k *limpetv1.RankedKey) []string {
 			return []string{fmt.Sprint(k.GetCalls()), orDash(k.GetMethod()), formatExactMillis(k.GetMs()), k.GetRunId()}
@@ -155,7 +161,7 @@ func classTables(class *limpetv1.GetClassResponse, workers []*limpetv1.WorkerKey
 			return []string{formatExactMillis(k.GetMs()), k.GetSlowestPart(), orDash(k.GetMethod()), k.GetRunId()}
 		}),
 		keyTable("LARGEST STORED", class.GetLargest(), func(k *limpetv1.RankedKey) []string { return []string{formatBytes(k.GetBytes())} }),
-		keyTable("FAILING FAILED METHOD +RUN LATEST-ERROR", class.GetFailing(), func(k *limpetv1.RankedKey) []string {
+		keyTable("FAILING FAILED METHOD +RUN LATEST-ERROR", failing, func(k *limpetv1.RankedKey) []string {
 			return []string{fmt.Sprint(k.GetCalls()), orDash(k.GetMethod()), k.GetRunId(), k.GetError()}
 		}),
 	}
@@ -192,7 +198,7 @@ func methodRow(m *limpetv1.MethodInfo) []string {
 	}
 	calls := m.GetCalls()
 	return slices.Concat(
-		[]string{m.GetName(), fmt.Sprint(m.GetWorkers()), formatRate(calls), fmt.Sprint(calls.GetCalls()), fmt.Sprint(calls.GetFailed())},
+		[]string{m.GetName(), fmt.Sprint(m.GetWorkers()), formatRate(calls), fmt.Sprint(calls.GetCalls()), fmt.Sprint(countFailures(calls)), refusedCell(calls)},
 		timeCells(calls.GetMethod()),
 		[]string{timeCells(calls.GetWait())[1], formatTimeLimit(m.GetTimeoutSeconds()), fmt.Sprint(m.GetRetries()), orDash(strings.Join(notes, ", "))},
 	)
@@ -211,7 +217,11 @@ func describeKeyRoom(r *limpetv1.KeyRoom) string {
 	if r.GetIsUnlimited() {
 		limit = "no limit"
 	}
-	return fmt.Sprintf("%d in memory (%d idle), %s, %d waiting for a worker", r.GetKeys(), r.GetIdle(), limit, r.GetWaiting())
+	text := fmt.Sprintf("%d in memory (%d idle), %s, %d waiting for a worker", r.GetKeys(), r.GetIdle(), limit, r.GetWaiting())
+	if r.GetAway() > 0 {
+		text += fmt.Sprintf(", %d whose worker is away", r.GetAway())
+	}
+	return text
 }
 
 func joinVersions(versions []int32, separator string) string {

@@ -63,7 +63,7 @@ func (c *client) pushEvent(ctx context.Context, req *compat.PushEventRequest) er
 			c.printLine("sent event %s; the command could not list the runs that it started", e.GetEventId())
 		case len(runs) > 0:
 			c.printLine("sent event %s, which started:", e.GetEventId())
-			if err := c.printTable(runHeader, rows(runs, runRow)); err != nil {
+			if err := c.printTable(runHeader, rows(runs, c.runRow)); err != nil {
 				return err
 			}
 		case len(waiting) > 0 && len(missed) == 0: // the list of waiting tasks follows

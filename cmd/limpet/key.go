@@ -31,8 +31,8 @@ func newListKeys(c *client) *cobra.Command {
 name of the class is the space of its keys.
 
 A key is busy while it has unfinished runs, and idle otherwise. A closing key is leaving its worker. An unbound key waits for
-a worker. REASON says why a key is closing or unbound. A key is warm if one of its tasks has completed on this worker. STARTED
-and WAITING count its unfinished runs. Names are quoted for the shell if necessary.
+a worker. REASON says why a key is closing or unbound. A key is warm if one of its tasks has completed on this worker, unless
+the worker is away. STARTED and WAITING count its unfinished runs. Names are quoted for the shell if necessary.
 
 With --stored, list the keys of a stored class that have state or timers instead, also if no worker holds them.`,
 		example: "  limpet key list --space chat --worker gpu-1\n  limpet key list --state unbound\n  limpet key list --stored chat/user-",
@@ -98,7 +98,7 @@ func formatTimeLimit(seconds float64) string {
 }
 
 func warmOrCold(k *limpetv1.StickyKeyInfo) string {
-	if k.GetWarm() {
+	if k.GetWarm() && !k.GetWorkerLost() {
 		return "warm"
 	}
 	return "cold"

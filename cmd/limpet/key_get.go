@@ -140,7 +140,7 @@ func (p *keyPage) usage() *limpetv1.GetStickyKeyResponse {
 func (p *keyPage) facts() map[string]any {
 	facts := messageToMap(p.usage())
 	described := messageToMap(p.DescribeKeyResponse)
-	for _, name := range []string{"left", "methods", "is_stored_class", "hides_stored", "events"} {
+	for _, name := range []string{"left", "methods", "is_stored_class", "hides_stored", "events", "latest_events", "watchers", "lacks_watchers", "near_limits"} {
 		facts[name] = described[name]
 	}
 	facts["finished_runs"] = messageToMap(&limpetv1.ListRunsResponse{Runs: p.finished})["runs"]

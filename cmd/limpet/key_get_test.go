@@ -65,6 +65,10 @@ func TestKeyGetChoosesItsPageAndExitCode(t *testing.T) {
 		"hidden state":       {keyNode{described: &described{HidesStored: true}}, "chat/1", "json", exitOK, `"hides_stored": true`},
 		"never called":       {keyNode{described: &described{Methods: methods}}, "chat/1", "wide", exitNotFound, `^$`},
 		"left, for programs": {keyNode{described: left, finished: calls}, "chat/1", "json", exitNotFound, `^$`},
+		"lost worker": {
+			node: keyNode{described: &described{InUse: &limpetv1.GetStickyKeyResponse{Key: &limpetv1.StickyKeyInfo{State: "idle", Worker: "w", Warm: true, WorkerLost: true}}}},
+			key:  "chat/1", format: "wide", stdout: `state +idle, worker away\n`,
+		},
 		"left": {
 			node: keyNode{described: left, finished: calls}, key: "Chat/1", format: "wide", code: exitNotFound,
 			stdout: `(?s)^key +chat/1.*worker one.*evicted: text.*full.*\(left: evicted\) +FAILED.*say +COMPLETED.* 1.2ms +25ms +3s +- +user ada`,

@@ -29,6 +29,10 @@ func (c *client) showKeyPage(p *keyPage) error {
 	if p.GetEvents() > 0 {
 		c.printField("events", fmt.Sprint(p.GetEvents(), " kept for watchers"))
 	}
+	c.printField("watchers", describeWatchers(p))
+	for _, u := range p.GetNearLimits() {
+		c.printField("warning", "the key "+describeKeyLimit(u)+"; "+keyLimitAdvice)
+	}
 	if err := c.showUnfinishedRuns(p); err != nil {
 		return err
 	}
@@ -37,7 +41,29 @@ func (c *client) showKeyPage(p *keyPage) error {
 			return err
 		}
 	}
-	return c.showFinishedRuns(p)
+	if err := c.showFinishedRuns(p); err != nil {
+		return err
+	}
+	return c.showKeyEvents(p.GetLatestEvents())
+}
+
+// describeWatchers returns "" if no node has reported a watcher.
+func describeWatchers(p *keyPage) string {
+	if p.GetWatchers() == 0 {
+		return ""
+	}
+	return fmt.Sprint(atLeast(p.GetLacksWatchers()), p.GetWatchers())
+}
+
+func (c *client) showKeyEvents(events []*limpetv1.KeyEventInfo) error {
+	if len(events) == 0 {
+		return nil
+	}
+	c.printLine("")
+	c.printLine("latest events:")
+	return c.printTable("NUMBER AGE SIZE VALUE", rows(events, func(e *limpetv1.KeyEventInfo) []string {
+		return []string{fmt.Sprint(e.GetIndex()), formatAge(e.GetAtMs()), formatBytes(e.GetBytes()), e.GetValue()}
+	}))
 }
 
 func (c *client) showBoundKey(p *keyPage) {
@@ -76,6 +102,9 @@ func describeKeyState(k *limpetv1.StickyKeyInfo) string {
 		text += " (" + k.GetClosingReason() + ")"
 	} else if k.GetIdleSeconds() > 0 {
 		text += " for " + formatSeconds(k.GetIdleSeconds())
+	}
+	if k.GetWorkerLost() {
+		return text + ", worker away"
 	}
 	return text + ", " + warmOrCold(k)
 }
@@ -127,10 +156,10 @@ func (c *client) nounForRuns(p *keyPage) string {
 func (c *client) printUnfinishedRuns(runs []*limpetv1.RunInfo) error {
 	if c.showsAsCalls(runs) {
 		return c.printCallTable("CALL METHOD STATUS AGE ?STARTED-BY ?DETAILS", rows(runs, func(r *limpetv1.RunInfo) []string {
-			return []string{r.GetId(), cmp.Or(r.GetCall().GetMethod(), "(leaves)"), r.GetStatus(), formatAge(r.GetCreatedMs()), starterOf(r.GetCall()), callDetails(r)}
+			return []string{r.GetId(), cmp.Or(r.GetCall().GetMethod(), "(leaves)"), r.GetStatus(), formatAge(r.GetCreatedMs()), starterOf(r.GetCall()), c.callDetails(r)}
 		}))
 	}
-	row := func(r *limpetv1.RunInfo) []string { return append(runRow(r), starterOf(r.GetCall())) }
+	row := func(r *limpetv1.RunInfo) []string { return append(c.runRow(r), starterOf(r.GetCall())) }
 	return c.printTable(runHeader+" *STARTED-BY", rows(runs, row))
 }
 
@@ -138,9 +167,9 @@ func (c *client) showFinishedRuns(p *keyPage) error {
 	if len(p.finished) == 0 {
 		return nil
 	}
-	noun, header, row, printTable := "runs", runHeader, runRow, c.printTable
+	noun, header, row, printTable := "runs", runHeader, c.runRow, c.printTable
 	if p.isOfClass() {
-		noun, row, printTable = "calls", finishedCallRow, c.printCallTable
+		noun, row, printTable = "calls", c.finishedCallRow, c.printCallTable
 		header = "CALL METHOD STATUS ENDED ~WAIT ~LOAD ~IN-METHOD ~SAVE ?STARTED-BY ?ERROR"
 	}
 	c.printLine("")
@@ -155,7 +184,7 @@ func (c *client) showFinishedRuns(p *keyPage) error {
 	return c.printNote("for the key's log, use `%s`%s", commandWithValue("limpet key logs {}", p.name), more)
 }
 
-func finishedCallRow(r *limpetv1.RunInfo) []string {
+func (c *client) finishedCallRow(r *limpetv1.RunInfo) []string {
 	call := r.GetCall()
 	method := cmp.Or(call.GetMethod(), r.GetWorkflow()) // other workflows can use the keys of a class
 	if r.GetFreesKey() {
@@ -166,8 +195,8 @@ func finishedCallRow(r *limpetv1.RunInfo) []string {
 		wait = formatExactMillis(float64(call.GetWaitUs()) / 1000)
 	}
 	return []string{
-		r.GetId(), method, r.GetStatus(), formatAge(r.GetFinishedMs()) + " ago", wait,
-		formatMicros(times.GetLoadUs()), formatMicros(times.GetMethodUs()), formatMicros(times.GetSaveUs()), starterOf(call), orDash(r.GetError()),
+		r.GetId(), method, c.statusOf(r), formatAge(r.GetFinishedMs()) + " ago", wait,
+		formatMicros(times.GetLoadUs()), formatMicros(times.GetMethodUs()), formatMicros(times.GetSaveUs()), starterOf(call), c.errorOf(r),
 	}
 }
 

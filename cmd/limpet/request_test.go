@@ -35,7 +35,7 @@ func TestCommandsSendExpectedRequests(t *testing.T) {
 		"run retry --group g --error e --by-end --since 1970-01-02T00:00Z --until 1970-01-03T00:00Z --rate 5 --limit 1 --dry-run": {
 			`RetryRuns filter:{group:"g" error:"e" by_end:true since_ms:86400000 until_ms:172859999 limit:1} preview:true rate:5`,
 		},
-		"run failures --workflow w --since 1h":          {`ListFailures workflow:"w" since_seconds:3600 by_end:true limit:50`},
+		"run failures --workflow w --since 1h":          {`ListFailures workflow:"w" since_seconds:3600 by_end:true limit:50 without_refused:true`},
 		"run list --count --status failed":              {`CountRuns status:"failed" limit:50`},
 		"worker pause w --reason lunch":                 {`SetMode worker:"w" mode:WORKER_MODE_PAUSED reason:"lunch"`, `GetWorker worker:"x"`},
 		"worker resume w --reason back":                 {`SetMode worker:"w" mode:WORKER_MODE_ACTIVE reason:"back"`, `GetWorker worker:"x"`},

@@ -190,7 +190,8 @@ func (c *client) getRun(ctx context.Context, id string, events bool) error {
 			return err
 		}
 		run := res.GetRun()
-		canRetry := run.GetStatus() == state.Failed.String() && !run.GetFreesKey() && !run.GetRefusesRetry()
+		hasFailed := run.GetStatus() == state.Failed.String() && run.GetRefusal() == ""
+		canRetry := hasFailed && !run.GetFreesKey() && !run.GetRefusesRetry()
 		if err := c.showRun(res); err != nil || c.isForPrograms() || !canRetry {
 			return err
 		}
@@ -207,7 +208,7 @@ func (c *client) showRun(res *limpetv1.GetRunResponse) error {
 		return c.printValue(messageToMap(res))
 	}
 	r := res.GetRun()
-	c.printLine("run %s   workflow %s   %s   age %s", r.GetId(), r.GetWorkflow(), r.GetStatus(), formatAge(r.GetCreatedMs()))
+	c.printLine("run %s   workflow %s   %s   age %s", r.GetId(), r.GetWorkflow(), c.statusOf(r), formatAge(r.GetCreatedMs()))
 	if r.GetCall() != nil {
 		c.showCall(res)
 	} else {
@@ -242,7 +243,11 @@ func (c *client) showRun(res *limpetv1.GetRunResponse) error {
 		case state.Blocked.String(), state.Queued.String(), state.Backoff.String(), state.Evicted.String(): // the task waits, and the response contains the worker of its last attempt
 			worker, because = "", ""
 		}
-		rows = append(rows, []string{t.GetName(), t.GetStatus(), attemptNumber(t.GetAttempt()), orDash(worker), orDash(because), orDash(note)})
+		taskStatus := t.GetStatus()
+		if r.GetRefusal() != "" { // a call has only this task
+			taskStatus = c.statusOf(r)
+		}
+		rows = append(rows, []string{t.GetName(), taskStatus, attemptNumber(t.GetAttempt()), orDash(worker), orDash(because), orDash(note)})
 	}
 	c.printLine("")
 	if err := c.printTable("TASK STATUS ATTEMPT WORKER PLACEMENT DETAILS", rows); err != nil {

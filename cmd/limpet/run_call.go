@@ -21,6 +21,9 @@ func (c *client) showCall(res *limpetv1.GetRunResponse) {
 	} else {
 		c.printLine("call of the method %s on the key %s", call.GetMethod(), key)
 	}
+	if code := res.GetRun().GetRefusal(); code != "" {
+		c.printLine("refused with the code %s", code)
+	}
 	if argument := envelopeField(res.GetInput(), "input"); argument != "" && call.GetMethod() != "" {
 		c.printLine("argument: %s", output.Cut(argument, maxArgumentWidth))
 	}

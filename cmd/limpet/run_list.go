@@ -47,7 +47,7 @@ func (f *runFilter) bind(cmd *cobra.Command) {
 	if !f.byEnd {
 		event = "started"
 		statuses := strings.Join(choice.Lower(choice.Names(runfilter.AllStatuses())), ", ")
-		flags.StringVar(&f.status, "status", "", "select runs by status: "+statuses+", waiting, or several")
+		flags.StringVar(&f.status, "status", "", "select runs by status: "+statuses+", waiting, refused, or several")
 		flags.BoolVar(&f.byEnd, "by-end", false, "apply --since and --until to the end of runs, not to their start")
 	}
 	flags.StringVar(&f.workflow, "workflow", "", "select runs of this workflow")
@@ -167,7 +167,7 @@ func (f *runFilter) list(ctx context.Context, a limpetv1.AdminClient) (out []*li
 
 const runHeader = "RUN WORKFLOW STATUS STICKY PINNED-TO DONE AGE WAITING-FOR +DURATION +WORKER-ID +PARENT-TASK +*KEY FAILED-TASK ERROR"
 
-func runRow(r *limpetv1.RunInfo) []string {
+func (c *client) runRow(r *limpetv1.RunInfo) []string {
 	took := "-"
 	if r.GetFinishedMs() > 0 && r.GetStartedMs() > 0 {
 		took = formatSeconds(float64(r.GetFinishedMs()-r.GetStartedMs()) / 1000)
@@ -177,8 +177,8 @@ func runRow(r *limpetv1.RunInfo) []string {
 		done = r.GetCompleted()
 	}
 	return []string{
-		r.GetId(), r.GetWorkflow(), r.GetStatus(), r.GetSticky(), orDash(r.GetPinnedName()),
+		r.GetId(), r.GetWorkflow(), c.statusOf(r), r.GetSticky(), orDash(r.GetPinnedName()),
 		fmt.Sprintf("%d/%d", done, r.GetTasks()), formatAge(r.GetCreatedMs()), output.WaitsFor(r), took, orDash(r.GetPinnedTo()), orDash(r.GetParentTaskRun()),
-		output.Key(r.GetStickyKey()), orDash(r.GetFailedTask()), orDash(r.GetError()),
+		output.Key(r.GetStickyKey()), orDash(r.GetFailedTask()), c.errorOf(r),
 	}
 }

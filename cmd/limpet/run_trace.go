@@ -63,7 +63,7 @@ func (c *client) showTrace(res *limpetv1.GetRunResponse, now int64) error {
 	if p := res.GetPin(); p != nil {
 		where = "   pinned " + p.GetStrategy() + " to " + orDash(p.GetWorkerName())
 	}
-	c.printLine("run %s   workflow %s   %s   %s%s\n", r.GetId(), r.GetWorkflow(), r.GetStatus(), formatShortDuration(end-r.GetCreatedMs()), where)
+	c.printLine("run %s   workflow %s   %s   %s%s\n", r.GetId(), r.GetWorkflow(), c.statusOf(r), formatShortDuration(end-r.GetCreatedMs()), where)
 	width := 30
 	if c.output == output.Wide {
 		width = 100

@@ -25,6 +25,9 @@ var rewriteScreens = flag.Bool("rewrite-screens", false, "write what commands pr
 func uniqueValue(f protoreflect.FieldDescriptor) any {
 	const many = 9000
 	n := 1000 + int(crc32.ChecksumIEEE([]byte(f.FullName()))%many)
+	if f.Name() == "refused" { // a part of the failed calls
+		n /= 10
+	}
 	switch f.Kind() {
 	case protoreflect.StringKind:
 		return string(f.Name())
@@ -58,6 +61,7 @@ func uniqueValue(f protoreflect.FieldDescriptor) any {
 func isOnlyForClasses(f protoreflect.FieldDescriptor) bool {
 	return slices.Contains([]protoreflect.FullName{
 		"Explanation.class_name", "Explanation.method", "ExplainedReason.label", "WaitingGroup.label", "WaitingGroup.subject", "WaitingTask.label",
+		"RunInfo.refusal", "ListFailuresResponse.total_refused",
 		"RunInfo.call", "RunInfo.waits_label", "RunInfo.waits_behind", "TaskRunInfo.why_label", "PinInfo.why_label", "WorkflowInfo.class_name",
 	}, f.FullName()[len("limpet.v1."):])
 }

@@ -132,6 +132,13 @@ func (l *hubSink) currentHub() *session.Hub {
 	return l.hub
 }
 
+func (l *hubSink) countWatchers(key state.KeyID) int {
+	if h := l.currentHub(); h != nil {
+		return h.CountKeyWatchers(key)
+	}
+	return 0
+}
+
 func (l *hubSink) setHub(h *session.Hub) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -178,6 +185,7 @@ func newProgram(s *settings, labOptions *labFlags, tail *logs.Tail, log hclog.Lo
 	p.conns = netlimit.New(netlimit.Config{Connections: min(cmp.Or(s.MaxConnections, connections), connections), Unauthenticated: p.settings.MaxUnauthenticated, Logger: p.log})
 	cfg.Ports, cfg.Connections, cfg.LatestBackup = p.portSecurity, p.conns.AuthenticatedUse, p.latestBackup.Load
 	cfg.Decide, cfg.Sink, cfg.Logger = scheduler.Decide, &p.effectSink, log
+	cfg.Watchers = p.effectSink.countWatchers
 	cfg.BootstrapCommand = p.bootstrapCommand
 	cfg.OnIsolated = func(isolated bool) {
 		if h := p.effectSink.currentHub(); h != nil {
@@ -253,7 +261,7 @@ func (p *program) createServers() {
 	operators := admin.New(admin.Config{
 		Backend: b, Hub: p.hub, Leaver: p.node, Snapshots: p.node, GRPCAddress: p.settings.Broadcast, ServerURL: p.settings.ServerURL, Version: version(), Now: p.wallClock, Keys: p.keys,
 		Explainer: scheduler.Explainer{}, LeaderSettles: p.node.Settles, Timeline: p.timeline, Nodes: p.node.QuickStatus, Logger: p.log.Named("admin"),
-		Calls: p.calls,
+		Calls: p.calls, CountWatchers: p.node.CountWatchers,
 	})
 	limpetv1.RegisterAdminServer(p.grpc, operators)
 	p.grpc.RegisterHealth(p.node.Ready)

@@ -30,6 +30,9 @@ func KeyRoom(r *limpetv1.KeyRoom) string {
 	if r.GetIdle() > 0 {
 		text += fmt.Sprintf(", %d idle", r.GetIdle())
 	}
+	if r.GetAway() > 0 {
+		text += fmt.Sprintf(", %d away", r.GetAway())
+	}
 	if r.GetWaiting() > 0 {
 		text += fmt.Sprintf(", %d waiting", r.GetWaiting())
 	}
@@ -43,4 +46,12 @@ func IsCall(e *limpetv1.Explanation) bool { return e.GetMethod() != "" && e.GetK
 func ShortID(id string) string {
 	const length = 18
 	return id[:min(length, len(id))]
+}
+
+// RunStatus returns the status of a run for people, which is REFUSED instead of FAILED if its method has refused it.
+func RunStatus(r *limpetv1.RunInfo) string {
+	if r.GetRefusal() != "" {
+		return "REFUSED"
+	}
+	return r.GetStatus()
 }

@@ -30,7 +30,7 @@ func statusColour(word string) string {
 		return green
 	case "running", "assigned", "started", "busy":
 		return cyan
-	case "cancelled", "skipped", "stopped", "drained", "-":
+	case "cancelled", "refused", "skipped", "stopped", "drained", "-":
 		return dim
 	}
 	return ""

@@ -62,6 +62,9 @@ func Headline(e *limpetv1.Explanation) string {
 	if e.GetStateSeconds() >= 0 {
 		text += " for " + Seconds(e.GetStateSeconds())
 	}
+	if code := taskerror.Code(e.GetError()); IsCall(e) && taskerror.IsAppCode(code) {
+		text += "   refused with the code " + code
+	}
 	if d := e.GetDeadline(); d != nil {
 		text += "   " + deadlineName(e) + " in " + Seconds(d.GetInSeconds())
 	}

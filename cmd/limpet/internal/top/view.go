@@ -233,7 +233,7 @@ func (m Model) matchingRows() (l listContent) {
 	case Runs:
 		l.header = m.header("RUN WORKFLOW STATUS STICKY WORKER AGE ?KEY", "?WAITING-FOR TASKS")
 		for _, r := range m.cluster.Runs {
-			add(r.GetId(), shortenID(r.GetId(), m.width), m.shortenName(r.GetWorkflow()), r.GetStatus(), r.GetSticky(), orDash(m.shortenName(r.GetPinnedName())), formatAge(r.GetCreatedMs()),
+			add(r.GetId(), shortenID(r.GetId(), m.width), m.shortenName(r.GetWorkflow()), strings.TrimSpace(output.RunStatus(r)+" "+m.shortenName(r.GetRefusal())), r.GetSticky(), orDash(m.shortenName(r.GetPinnedName())), formatAge(r.GetCreatedMs()),
 				m.shortenName(output.Key(r.GetStickyKey())), output.WaitsFor(r), fmt.Sprintf("%d unfinished of %d", r.GetOpen(), r.GetTasks()))
 		}
 	case Pins:
