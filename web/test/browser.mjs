@@ -5,7 +5,7 @@ import { createRequire } from 'node:module';
 import { after, before, test } from 'node:test';
 import assert from 'node:assert/strict';
 import { launchChromium, shown } from './chromium.mjs';
-import { busyKey, failedCall, freeRun, hostile, hostileKey, largeKey, leftKey, slowCall, waitingCall } from './sample-classes.mjs';
+import { busyKey, failedCall, freeRun, hostile, hostileKey, largeKey, leftKey, refusedCall, slowCall, waitingCall } from './sample-classes.mjs';
 import { durableRun, failedRun, keyedRun, lostKey, lostRun, oddKey, shownRun, workers } from './sample.mjs';
 import { serve } from './server.mjs';
 
@@ -23,7 +23,7 @@ const screens = {
   keys: '#/keys', key: '#/keys/chat%2F17', 'key-long': `#/keys/chat%2F${'x'.repeat(256)}`, 'run-keyed': `#/runs/${keyedRun}`,
   classes: '#/classes', class: '#/classes/assistant', 'class-full': '#/classes/kernel', 'class-unknown': '#/classes/nope', method: '#/workflows/assistant.ask',
   'key-busy': keyPath(busyKey), 'key-left': keyPath(leftKey), 'key-large': keyPath(largeKey), 'key-hostile': keyPath(hostileKey), 'key-new': '#/keys/assistant/new', 'key-unknown': keyPath('nope/1'),
-  call: `#/runs/${slowCall}`, 'call-failed': `#/runs/${failedCall}`, 'call-waits': `#/runs/${waitingCall}`, 'call-frees': `#/runs/${freeRun}`,
+  call: `#/runs/${slowCall}`, 'call-failed': `#/runs/${failedCall}`, 'call-refused': `#/runs/${refusedCall}`, 'call-waits': `#/runs/${waitingCall}`, 'call-frees': `#/runs/${freeRun}`,
   lab: '#/lab', members: '#/settings', tokens: '#/settings?tab=tokens', about: '#/settings?tab=about',
 };
 
@@ -429,7 +429,7 @@ test('the retry of a group is previewed with each option, and keeps the filters 
   await dialog.getByRole('button', { name: 'Retry 300 runs' }).click();
   await dialog.getByText('300 runs started again.', { exact: true }).waitFor();
   await page.screenshot({ path: `${out}/retry-done-390-dark.png` });
-  const filter = { status: 'FAILED', error: 'cuda', group: '9f2c51aa0d33e780', sinceSeconds: '604800', byEnd: true };
+  const filter = { status: 'FAILED', error: 'cuda', group: '9f2c51aa0d33e780', sinceSeconds: '604800', byEnd: true, withoutRefused: true };
   assert.deepEqual(sent('RetryRuns').filter((r) => !r.preview), ['run-0', 'run-1', 'run-2'].map((cursor) => ({ filter, latest: true, ifStateGone: 'restart', preview: false, cursor })));
   await dialog.locator('footer').getByRole('button', { name: 'Close' }).click();
   await page.getByRole('link', { name: '1,204' }).click();
@@ -682,6 +682,33 @@ test('a tab that is open for a long time does not use more and more memory', asy
   t.diagnostic(`${own.now.looks} updates; ${Math.round(early / 1000)} kB after a third of them, ${Math.round(late / 1000)} kB at the end`);
   // If the tab kept the data of all updates, it would use 30 MB more by now.
   assert.ok(late < early + 4_000_000, `the used memory grew from ${early} to ${late} bytes`);
+});
+
+test('refused calls are shown apart from failures, with their code and without a retry', async (t) => {
+  const { page, faults } = await open(t, { path: '#/classes/assistant' });
+  await page.getByText('61 of 38,200 calls; 747 refused').waitFor();
+  await page.goto(`${node.url}#/failures`);
+  await page.getByText('in 5 groups').waitFor();
+  const refusals = page.getByRole('table', { name: 'Refused calls' });
+  assert.match(await refusals.getByRole('link', { name: 'too_fast' }).getAttribute('href'), /status=REFUSED/);
+  assert.equal(await refusals.getByRole('button').count(), 0);
+  await page.goto(`${node.url}#/runs/${refusedCall}`);
+  await page.getByText('refused: too_fast').waitFor();
+  assert.equal(await page.getByRole('button', { name: 'Retry' }).count(), 0);
+  assert.deepEqual(faults, []);
+});
+
+test('a key shows its watchers, its events, and a limit that it has nearly reached', async (t) => {
+  const { page } = await open(t, { path: keyPath(busyKey) });
+  await page.getByText('3 watchers').waitFor();
+  await page.getByText('{"typing":"ann"}').waitFor();
+  await page.goto(node.url + keyPath(largeKey));
+  await page.getByText('This key is 82% full').waitFor();
+});
+
+test('the chart of runs has a line for completed runs', async (t) => {
+  const { page } = await open(t);
+  await page.locator('.chart').getByText('completed').waitFor();
 });
 
 test('charts change their colors when the system switches to the dark theme', async (t) => {

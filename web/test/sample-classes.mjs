@@ -19,10 +19,11 @@ const stats = (calls, failed, methodMs, waitMs = 0.8) => ({
 });
 const room = (space, keys, idle, max, waiting) => ({ space, keys: String(keys), idle: String(idle), max: String(max), isUnlimited: !max, waiting: String(waiting), needed: String(keys - idle + waiting) });
 const classes = [
-  { name: 'assistant', stored: true, methods: ['ask', 'history', 'summarize'], workers: 3, versions: [3, 2], room: room('assistant', 212, 187, 300, 0), unfinishedCalls: '26', storedKeys: '10412', storedBytes: '88200000', calls: stats(38_200, 61, 310) },
+  { name: 'assistant', stored: true, methods: ['ask', 'history', 'summarize'], workers: 3, versions: [3, 2], room: room('assistant', 212, 187, 300, 0), unfinishedCalls: '26', storedKeys: '10412', storedBytes: '88200000', calls: { ...stats(38_200, 61 + 747, 310), refused: '747' } },
   { name: 'cart', stored: true, methods: ['add'], workers: 2, versions: [0], room: room('cart', 1840, 1838, 0, 0), unfinishedCalls: '2', storedKeys: '52007', storedBytes: '9100000', calls: stats(9100, 0, 0.4) },
   { name: 'kernel', stored: false, methods: ['run'], workers: 1, versions: [0], room: room('kernel', 3, 0, 3, 2), unfinishedCalls: '5', storedKeys: '0', storedBytes: '0', calls: stats(140, 9, 4200, 2900) },
 ];
+export const refusals = [{ workflow: 'assistant.ask', code: 'too_fast', calls: '700' }, { workflow: 'assistant.history', code: 'not_yours', calls: '47' }];
 export const keyRoom = [classes[2].room, classes[0].room, classes[1].room];
 export const classWorkflows = classes.flatMap((c) => [...c.methods.map((m) => `${c.name}.${m}`), `${c.name}-free`]
   .map((name) => ({ id: name, name, className: c.name, sticky: 'HARD', versions: '1', tasks: 1, onLost: 'wait', workers: c.workers, notes: [] })));
@@ -50,10 +51,11 @@ const finishedCalls = () => [
   ...Array.from({ length: 9 }, (_, n) => call(10 + n, busyKey, 'ask', 5000 + n * 70, [0.8, 0, 380 + n * 41, 0.5])),
   call(30, leftKey, '', 2400, [0.5, 0, 0, 31], { freeReason: 'evicted' }),
   call(31, leftKey, 'ask', 2700, [0.7, 38, 710, 0.4]),
+  call(33, leftKey, 'ask', 2800, [0.7, 0, 0.2, 0], { error: 'try again in 3 seconds', refusal: 'too_fast' }),
   call(32, hostileKey, 'ask', 50, [1, 2, 3, 0], { error: hostile, user: hostile }),
 ];
 export const calls = () => [...openCalls(), ...finishedCalls()];
-export const [waitingCall, failedCall, slowCall, freeRun] = [2, 4, 6, 7].map(id);
+export const [waitingCall, failedCall, slowCall, freeRun, refusedCall] = [2, 4, 6, 7, 33].map(id);
 
 export function listCalls(q) {
   const runs = calls().filter((r) => (q.stickyKey ? r.stickyKey === q.stickyKey : r.workflow === q.workflow) && (!q.status || q.status.includes(r.status)));
@@ -67,7 +69,7 @@ export function callDetails(runId) {
   const answers = run.status === 'COMPLETED' && !run.freesKey;
   const task = {
     id: id(800), name: run.call.method || 'free', status: run.status, attempt: 0, ...holder, parents: [], children: [], events: [], streamedOmitted: '0',
-    error: run.error && `${run.error}\nTraceback (most recent call last):\n  File "assistant.py", line 31, in summarize\n    summary = await model.complete(self.state.lines)`,
+    error: run.refusal ? run.error : run.error && `${run.error}\nTraceback (most recent call last):\n  File "assistant.py", line 31, in summarize\n    summary = await model.complete(self.state.lines)`,
     output: answers ? '{"output":{"tokens":9007199254740993,"sources":["orders/1204"]}}' : '', streamed: answers ? 'Your order left the warehouse today.' : '',
   };
   return { run, tasks: [task], pin: null, input: JSON.stringify({ key: 'conv-17', input: 'Where is my order?' }), metadata: '' };
@@ -90,15 +92,19 @@ const inMemory = (name, runs) => ({
   key: { name, ...holder, state: runs.length ? 'busy' : 'idle', sinceMs: ago(182), idleSeconds: 49, idleLimitSeconds: 1800, closingReason: '', startedRuns: '1', waitingRuns: '1' }, runs, freeWorkflow: 'assistant-free', notSaved: '',
 });
 
+const published = (values) => ({
+  watchers: '3', events: '41', latestEvents: values.map((x) => JSON.stringify(x)).map((value, n) => ({ index: String(41 - n), atMs: ago(39 + n * 60), value, bytes: String(value.length) })),
+});
+
 export function describeKey(name) {
   const known = classes.find((c) => name.startsWith(`${c.name}/`));
   const data = {
-    [busyKey]: { inUse: inMemory(name, openCalls()), stored: stored(conversation, [timer('digest', 'summarize', { failures: 3, retryUnixMs: ago(-16), runId: failedCall }), timer('goodbye', 'ask', { argument: '"Anything else?"' })]) },
+    [busyKey]: { ...published([{ typing: 'ann' }, { line: 'It left the warehouse today.' }]), inUse: inMemory(name, openCalls()), stored: stored(conversation, [timer('digest', 'summarize', { failures: 3, retryUnixMs: ago(-16), runId: failedCall }), timer('goodbye', 'ask', { argument: '"Anything else?"' })]) },
     [leftKey]: { left: { reason: 'evicted', text: 'it made room for another key', atMs: ago(2399), ...holder, freeRun: id(30), error: '' }, stored: stored(conversation) },
-    [largeKey]: { stored: stored(largeState) },
-    [hostileKey]: { inUse: inMemory(name, []), stored: stored({ [hostile]: hostile }, [timer(hostile, 'ask', { argument: JSON.stringify(hostile), problem: hostile })]) },
+    [largeKey]: { stored: stored(largeState), nearLimits: [{ limit: 'bytes', used: '860000', max: '1048576', largestField: 'lines' }] },
+    [hostileKey]: { ...published([hostile]), inUse: inMemory(name, []), stored: stored({ [hostile]: hostile }, [timer(hostile, 'ask', { argument: JSON.stringify(hostile), problem: hostile })]) },
   }[name];
-  return { inUse: null, left: null, stored: null, hidesStored: false, methods: known?.methods ?? [], isStoredClass: Boolean(known?.stored), ...data };
+  return { inUse: null, left: null, stored: null, hidesStored: false, nearLimits: [], latestEvents: [], methods: known?.methods ?? [], isStoredClass: Boolean(known?.stored), ...data };
 }
 
 /** The reasons in the answer of Explain for the key with waiting calls. */
@@ -116,7 +122,8 @@ function getClass({ name }) {
     unfinished: isFull ? [] : [{ name: busyKey, calls: '2', runId: slowCall, method: 'ask', ms: 9900 }],
     slowest: rank(busyKey, (n) => ({ ms: 3920 / n, slowestPart: n === 1 ? 'load' : 'method' })),
     largest: info.stored ? rank(largeKey, (n) => ({ bytes: String(Math.round(860_000 / n ** 2)) })) : [],
-    failing: rank(busyKey, (n) => ({ calls: String(Math.ceil(21 / n ** 2)), runId: failedCall, method: 'summarize', error: 'TimeoutError: the model did not answer' })).slice(0, 4)
+    refusals,
+    failingWithoutRefused: rank(busyKey, (n) => ({ calls: String(Math.ceil(21 / n ** 2)), runId: failedCall, method: 'summarize', error: 'TimeoutError: the model did not answer' })).slice(0, 4)
       .concat(isFull ? [{ name: hostileKey, calls: '1', runId: failedCall, method: 'run', error: hostile }] : []),
     advice: isFull ? { code: 'NO_ROOM', text: 'Add 1 worker, or raise max_keys. The workers have room for 3 keys, and 2 keys wait for room.' } : { code: 'ENOUGH', text: 'No further worker is needed: 275 more keys can start at once.' },
     minutes: Array.from({ length: 15 }, (_, n) => ({ endMs: ago(840 - n * 60), calls: String(Math.round(2400 + 500 * Math.sin(n / 2))), failed: String(n % 5 === 3 ? 16 : 1) })),

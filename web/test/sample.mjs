@@ -1,5 +1,5 @@
 // Sample data of a busy cluster, for the tests of the dashboard. All times are relative to the current time.
-import { busyKey, callDetails, calls, classAnswers, classWorkers, classWorkflows, describeKey, hostile, keyLog, keyRoom, lineReasons, listCalls } from './sample-classes.mjs';
+import { busyKey, callDetails, calls, classAnswers, classWorkers, classWorkflows, describeKey, hostile, keyLog, keyRoom, lineReasons, listCalls, refusals } from './sample-classes.mjs';
 
 const id = (n) => `${(0x7c1e4a00 + n * 7919).toString(16)}-52d1-7a3b-9f10-${String(n).padStart(12, '0')}`;
 // Returns a pseudo-random number that only depends on n, so that the screenshots of two test runs can be compared.
@@ -330,7 +330,7 @@ export const answers = {
     return { runs: runs.slice(0, q.limit || 50), more: true, next: 'c1' };
   },
   CountRuns: (q) => ({ count: q.status ? '1512' : '1000000', more: !q.status }),
-  ListFailures: listFailures,
+  ListFailures: (q) => ({ ...listFailures(q), totalRefused: '747', refusals }),
   GetRunStats: runStats,
   RetryRuns: retryRuns,
   GetRun: (q) => callDetails(q?.id) ?? (q?.id === failedRun ? failedDetails() : q?.id === lostRun ? lostDetails() : q?.id === durableRun ? durableDetails() : q?.id === keyedRun ? keyedDetails() : details()),

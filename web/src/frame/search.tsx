@@ -4,6 +4,7 @@ import { call, may } from '../lib/api';
 import { runTitle } from '../lib/calls';
 import { shortId } from '../lib/format';
 import { href } from '../lib/route';
+import { shownStatus } from '../lib/runs';
 import type { ClassInfo, RunInfo, WorkerInfo, WorkflowInfo } from '../lib/types';
 import { Dialog } from '../ui/dialog';
 import { Icon, type IconName } from '../ui/icons';
@@ -88,7 +89,7 @@ async function find(text: string): Promise<Found[]> {
   ]);
   return [
     ...classes.filter(matches).slice(0, 6).map((c): Found => ({ icon: 'classes', title: c.name, note: 'class', to: href(['classes', c.name]) })),
-    ...runs.runs.map((r): Found => ({ icon: 'runs', title: runTitle(r), note: `${shortId(r.id)} ${r.status.toLowerCase()}`, to: href(['runs', r.id]) })),
+    ...runs.runs.map((r): Found => ({ icon: 'runs', title: runTitle(r), note: `${shortId(r.id)} ${shownStatus(r).toLowerCase()}`, to: href(['runs', r.id]) })),
     ...workers.workers.map((w): Found => ({ icon: 'workers', title: w.name, note: w.status ?? w.lease, to: href(['workers', w.id]) })),
     ...workflows.workflows.filter(matches).slice(0, 6)
       .map((w): Found => ({ icon: 'workflows', title: w.name, note: w.className ? `part of the class ${w.className}` : 'workflow', to: href(['workflows', w.name]) })),

@@ -1,11 +1,17 @@
 // Functions for runs and task runs.
 import { num } from './format';
-import type { ListRunsRequest, RunInfo } from './types';
+import type { CallMinute, CallStats, ListRunsRequest, RunInfo, RunPoint } from './types';
 
 const final = new Set(['COMPLETED', 'FAILED', 'CANCELLED', 'SKIPPED']);
 
 /** Reports whether a run or task run with this status has ended. */
 export const isFinal = (status: string): boolean => final.has(status);
+
+/** Returns the status that a run is shown with. A call that has ended with an AppError is REFUSED, not FAILED. */
+export const shownStatus = (r: RunInfo): string => (r.refusal ? 'REFUSED' : r.status);
+
+/** Returns the number of failed runs without the refused calls, which the node counts among them. */
+export const countFailures = (counts?: CallMinute | CallStats | RunPoint | null): number => num(counts?.failed) - num(counts?.refused);
 
 /** Returns how long a run took, in ms. If it has not finished, this is the time until now. */
 export const runTime = (r: RunInfo, now = 0): number => (num(r.finishedMs) || now) - (num(r.startedMs) || num(r.createdMs));
@@ -28,6 +34,7 @@ function timeMs(text = ''): string | undefined {
 export const runFilter = (q: Query): ListRunsRequest => ({
   status: q.status, workflow: q.workflow, worker: q.worker, stickyKey: q.key, metadata: q.metadata, idPrefix: q.id, error: q.error, group: q.group,
   sinceSeconds: ages[q.since ?? '']?.toString(), sinceMs: timeMs(q.from), untilMs: timeMs(q.until), byEnd: q.by === 'end' || undefined,
+  withoutRefused: q.status === 'FAILED' || undefined,
 }) as ListRunsRequest;
 
 /** Returns the value of the flag --since for the query of an address. */

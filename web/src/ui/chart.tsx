@@ -1,12 +1,12 @@
 import { useEffect, useRef } from 'preact/hooks';
 import uPlot from 'uplot';
-import { clock, duration, stamp } from '../lib/format';
+import { brief, clock, duration, stamp } from '../lib/format';
 import { dark } from '../lib/prefs';
 
 const colour = (name: string): string => getComputedStyle(document.documentElement).getPropertyValue(name).trim();
 
-export interface Series { label: string; values: (number | null)[]; tone?: string; unit?: 'ms' | ''; /** Whether some times have no value. */ dots?: boolean }
-interface Props { times: number[]; series: Series[]; height?: number; label: string; marks?: { at: number; text: string }[] }
+export interface Series { label: string; values: (number | null)[]; tone?: string; unit?: 'ms' | ''; /** Whether some times have no value. */ dots?: boolean; /** Whether the line is dashed, and uses the right axis. */ isRight?: boolean }
+interface Props { times: number[]; series: Series[]; height?: number; label: string; /** The title of the right axis, if there is one. */ rightLabel?: string; marks?: { at: number; text: string }[] }
 
 /** If a chart has fewer values than this, each value is marked, because a line through a single value is invisible. */
 const few = 15;
@@ -18,7 +18,7 @@ function timeLabels(u: uPlot, times: number[]): string[] {
 }
 
 /** A chart of values over time. Vertical lines mark events. Times are in ms. */
-export function Chart({ times, series, height = 190, label, marks = [] }: Props) {
+export function Chart({ times, series, height = 190, label, rightLabel, marks = [] }: Props) {
   const box = useRef<HTMLDivElement>(null);
   const plot = useRef<uPlot | null>(null);
   const now = useRef(marks);
@@ -33,13 +33,16 @@ export function Chart({ times, series, height = 190, label, marks = [] }: Props)
     // While the pointer is outside of the chart, the legend shows the latest values.
     const value = (u: uPlot, v: number | null, series: number, index: number | null): string => show(index === null ? u.data[series].at(-1) ?? null : v);
     const axis = { stroke: colour('--muted'), grid: { stroke: colour('--line'), width: 1 }, ticks: { show: false }, font: '11px system-ui, sans-serif' };
+    const rightAxis: uPlot.Axis = { ...axis, scale: 'right', side: 1, size: 44, grid: { show: false }, label: rightLabel, labelSize: 16, labelFont: axis.font, values: (_, v) => v.map((n) => (Number.isInteger(n) ? brief(n) : '')) };
+    const range: uPlot.Scale.Range = (_, __, max) => [0, Math.max(max * 1.1, unit === 'ms' ? 10 : 1)];
     const p = new uPlot({
       width: b.clientWidth, height, cursor: { points: { size: 6 } }, legend: { live: true },
       series: [{ label: 'Time', value: (_, v, __, index) => (index === null ? 'latest' : (Date.now() - v * 1000 > 7_200_000 ? stamp : clock)(v * 1000)) }, ...series.map((s) => ({
         label: s.label, stroke: colour(s.tone ?? '--accent'), width: 1.5, points: { show: (u: uPlot, i: number): boolean => Boolean(s.dots) && [...u.data[i]].filter((v) => v !== null).length < few, size: 5 }, spanGaps: Boolean(s.dots), value,
+        ...(s.isRight && { scale: 'right', dash: [5, 3] }),
       }))],
-      axes: [{ ...axis, size: 28, values: timeLabels, space: 90 }, { ...axis, size: 52, values: (_, v) => v.map(show) }],
-      scales: { y: { range: (_, __, max) => [0, Math.max(max * 1.1, unit === 'ms' ? 10 : 1)] } },
+      axes: [{ ...axis, size: 28, values: timeLabels, space: 90 }, { ...axis, size: 52, values: (_, v) => v.map(show) }, ...(rightLabel ? [rightAxis] : [])],
+      scales: { y: { range }, right: { range } },
       hooks: { draw: [(u) => draw(u, now.current)] },
     }, data, b);
     plot.current = p;

@@ -31,7 +31,7 @@ export function KeyHolder({ k }: { k: StickyKeyInfo | WorkerKeySpace }) {
 
 function Usage({ room }: { room: Room }) {
   const waiting = num(room.waiting);
-  return <>{count(num(room.keys) - num(room.idle))} busy, {count(room.idle)} idle{waiting > 0 && <>, <b class="status wait">{count(waiting)} waiting</b></>}</>;
+  return <>{count(num(room.keys) - num(room.idle))} busy, {count(room.idle)} idle{num(room.away) > 0 && `, ${count(room.away)} away`}{waiting > 0 && <>, <b class="status wait">{count(waiting)} waiting</b></>}</>;
 }
 
 /** The keys of a class in the memory of all its workers, and the room for them. */

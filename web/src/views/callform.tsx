@@ -66,7 +66,7 @@ function Answer({ id }: { id: string }) {
       {live.error && <Pending error={live.error} />}
       {task.streamed && <><h3>Streamed text{num(task.streamedOmitted) > 0 && `, without the first ${bytes(task.streamedOmitted)}`}</h3><LongText text={task.streamed} /></>}
       {result && <><h3>Result</h3><LongText text={result} /></>}
-      {task.error && <><h3>Error</h3><LongText text={errorText(task.error)} class="error" /></>}
+      {task.error && <><h3>{run.refusal ? 'Reason' : 'Error'}</h3><LongText text={errorText(task.error)} class={run.refusal ? '' : 'error'} /></>}
       {hasEnded && <CallTimes call={run.call} />}
     </section>
   );

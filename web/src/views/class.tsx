@@ -6,6 +6,7 @@ import { cli } from '../lib/cli';
 import { bytes, count, duration, fineDuration, num, percent, plural, rate } from '../lib/format';
 import { useLive } from '../lib/live';
 import { go, href } from '../lib/route';
+import { countFailures } from '../lib/runs';
 import type { CallStats, CapacityAdvice, ClassInfo, GetClassResponse, MethodInfo, RankedKey } from '../lib/types';
 import { Spark } from '../ui/chart';
 import { Icon } from '../ui/icons';
@@ -14,6 +15,7 @@ import { Card, Empty, Figure, Head, Pending } from '../ui/parts';
 import { Status } from '../ui/status';
 import { Table, type Column } from '../ui/table';
 import { partTitles, statsColumns, timesLegend, versionsText, windowText } from './classes';
+import { Refusals, refusedNote } from './refusals';
 import { RunTable } from './runtable';
 
 export function Class({ name }: { name: string }) {
@@ -45,11 +47,12 @@ export function Class({ name }: { name: string }) {
       <div class="grid ranks">
         <Ranking title="Slowest keys" keys={data.slowest} none="No finished calls" value={(k) => fineDuration(k.ms)}
           note={(k) => <a href={href(['runs', k.runId])}>{k.method || 'leaving memory'}: mostly in {k.slowestPart === 'method' ? 'the method' : k.slowestPart}</a>} />
-        <Ranking title="Failing keys" keys={data.failing} none="No failed calls" value={(k) => `${count(k.calls)} failed`}
+        <Ranking title="Failing keys" keys={data.failingWithoutRefused} none="No failed calls" value={(k) => `${count(k.calls)} failed`}
           note={(k) => <a href={href(['runs', k.runId])} title={k.error}>{k.method || 'leaving memory'}: {k.error}</a>} />
         <Ranking title="Busiest keys" keys={data.busiest} none="No finished calls" value={(k) => plural(num(k.calls), 'call')} />
         <Ranking title="Largest keys" keys={data.largest} none={info.stored ? 'No stored keys' : 'The cluster stores no state of this class'} value={(k) => bytes(k.bytes)} />
       </div>
+      <Refusals refusals={data.refusals} total={num(info.calls?.refused)} query={{ since: '15m', by: 'end' }} />
       {data.methods.length > 0 && (
         <>
           <Card class="flush stats" title="Methods" note={covered}>
@@ -83,13 +86,13 @@ function Advice({ advice: { code, text } }: { advice: CapacityAdvice }) {
 }
 
 function Figures({ data, info }: { data: GetClassResponse; info: ClassInfo }) {
-  const [calls, failed] = [num(info.calls?.calls), num(info.calls?.failed)];
+  const [calls, failed] = [num(info.calls?.calls), countFailures(info.calls)];
   const minutes = data.minutes.slice(0, -1); // the last minute is incomplete, and would look like a drop
   return (
     <div class="figures">
       {info.room && <RoomFigure label="Keys in memory" room={info.room} to={href(['keys'], { space: info.name })} />}
       <Figure label="Calls per second" value={rate(info.calls?.perSecond ?? 0)} note={`in the last minute; ${count(info.unfinishedCalls)} unfinished`}><Spark values={minutes.map((m) => num(m.calls))} /></Figure>
-      <Figure label="Failed calls" value={calls ? percent(failed, calls) : '–'} note={calls ? `${count(failed)} of ${plural(calls, 'call')}` : 'no finished calls'}><Spark values={minutes.map((m) => num(m.failed))} tone="bad" /></Figure>
+      <Figure label="Failed calls" value={calls ? percent(failed, calls) : '–'} note={calls ? `${count(failed)} of ${plural(calls, 'call')}${refusedNote(info.calls)}` : 'no finished calls'}><Spark values={minutes.map(countFailures)} tone="bad" /></Figure>
       {(info.stored || num(info.storedKeys) > 0) && <Figure label="Stored" value={bytes(info.storedBytes)} note={`in ${plural(num(info.storedKeys), 'key')}`} />}
     </div>
   );

@@ -3,6 +3,7 @@ import { cli } from '../lib/cli';
 import { bytes, count, duration, fineDuration, num, percent, plural, rate } from '../lib/format';
 import { useLive } from '../lib/live';
 import { href } from '../lib/route';
+import { countFailures } from '../lib/runs';
 import type { CallStats, ClassInfo } from '../lib/types';
 import { ClassRoom } from '../ui/key';
 import { Card, Empty, Head, Pending } from '../ui/parts';
@@ -21,7 +22,8 @@ export function statsColumns<R extends { calls?: CallStats | null }>(): Column<R
   const none = <span class="muted">–</span>;
   return [
     { title: 'Calls/s', from: 'medium', right: true, cell: ({ calls }) => <>{rate(calls?.perSecond ?? 0)}<small class="muted">{plural(num(calls?.calls), 'call')}</small></> },
-    { title: 'Failed', right: true, cell: ({ calls }) => (num(calls?.failed) ? <><b class="status bad">{percent(num(calls?.failed), num(calls?.calls))}</b><small class="muted">{count(calls?.failed)}</small></> : none) },
+    { title: 'Failed', right: true, cell: ({ calls }) => (countFailures(calls) ? <><b class="status bad">{percent(countFailures(calls), num(calls?.calls))}</b><small class="muted">{count(countFailures(calls))}</small></> : none) },
+    { title: 'Refused', from: 'medium', right: true, cell: ({ calls }) => (num(calls?.refused) ? <>{percent(num(calls?.refused), num(calls?.calls))}<small class="muted">{count(calls?.refused)}</small></> : none) },
     ...parts.map((part): Column<R> => ({
       title: part === 'method' ? 'In method' : partTitles[part], from: part === 'method' ? 'medium' : 'wide', right: true,
       cell: ({ calls }) => {

@@ -11,6 +11,7 @@ import { KeyName } from '../ui/key';
 import { Ago, Card, Empty, Head, Pending, Tabs } from '../ui/parts';
 import { Table, type Column } from '../ui/table';
 import { TextFilter, WorkflowFilter } from './filters';
+import { Refusals } from './refusals';
 import { retry } from './retry';
 import { spans } from './stats';
 
@@ -66,6 +67,7 @@ export function Failures() {
           <Table label="Failures" columns={columns} rows={data.groups} id={(g) => g.id} href={runsOf} />
         </Card>
       )}
+      {data && <Refusals refusals={data.refusals} total={num(data.totalRefused)} query={query} />}
     </>
   );
 }

@@ -14,8 +14,9 @@ import { Status } from '../ui/status';
 import { sentence, Why } from '../ui/why';
 import { WorkerName } from '../ui/worker';
 import { CallForm } from './callform';
+import { KeyEvents } from './keyevents';
 import { FinishedRuns, KeyRuns } from './keyruns';
-import { StoredState, Timers } from './keystate';
+import { NearLimit, StoredState, Timers } from './keystate';
 import { Logs } from './logs';
 
 /** Polls DescribeKey, because a state can exceed the size of a live update. A large state is requested less often. */
@@ -52,6 +53,7 @@ export function Key({ name }: { name: string }) {
         {hasData && may('operate') && <button type="button" onClick={() => remove(name)}>Delete…</button>}
       </Head>
       {error && <Pending error={error} />}
+      {data.nearLimits.map((use) => <NearLimit key={use.limit} use={use} />)}
       <div class={isClass ? 'split key-page' : 'stack'}>
         <Card class="whereabouts">
           {isUnknown ? <Empty icon="search" title={`No class is named ${space}`}>No worker holds this key either. Check the spelling, or start the worker of the class. <a href={href(['classes'])}>Show all classes</a></Empty>
@@ -64,6 +66,7 @@ export function Key({ name }: { name: string }) {
             {methods.length > 0 && may('operate') && <CallForm name={name} methods={methods} />}
             {(hasData || data.isStoredClass) && <StoredState stored={stored} isHidden={data.hidesStored} />}
             {stored && stored.timers.length > 0 && <Timers timers={stored.timers} />}
+            {(hasData || data.isStoredClass) && <KeyEvents data={data} />}
           </div>
         )}
         <div class="stack">
@@ -99,7 +102,7 @@ function Holder({ k, inUse, isClass, at }: { k: StickyKeyInfo; inUse: GetStickyK
     <Facts rows={[
       ['Worker', <KeyHolder k={k} />],
       [isClass && !k.workerLost ? 'In memory for' : 'Held for', <Ago ms={num(k.sinceMs)} />],
-      ['Warm', !isClass && (k.warm ? 'yes' : 'not until a task has completed on this worker')],
+      ['Warm', !isClass && !k.workerLost && (k.warm ? 'yes' : 'not until a task has completed on this worker')],
       ['Fence', !isClass && <code>{k.fence}</code>],
       ['Idle for', k.state === 'idle' && <Lasting seconds={k.idleSeconds} at={at} />],
       ['Leaves after', !k.closingReason && `${duration(k.idleLimitSeconds * 1000)} without ${k.workerLost ? `its worker, or when a ${run} can’t wait` : `${run}s`}`],

@@ -5,6 +5,7 @@ import { runTitle, startedBy, totalTime } from '../lib/calls';
 import { num } from '../lib/format';
 import { useLive, type Feed } from '../lib/live';
 import { href } from '../lib/route';
+import { runFilter } from '../lib/runs';
 import type { ListRunsRequest, ListRunsResponse, RunInfo } from '../lib/types';
 import { Ago, Card, Pending, Tabs } from '../ui/parts';
 import { Pages, Table, type Column } from '../ui/table';
@@ -53,20 +54,21 @@ function useRunPage(request: Partial<ListRunsRequest>): Omit<Feed<ListRunsRespon
 }
 
 const filters = [{ id: 'COMPLETED,FAILED,CANCELLED', title: 'All' }, { id: 'FAILED', title: 'Failed' }];
+const callFilters = [...filters, { id: 'REFUSED', title: 'Refused' }];
 
 export function FinishedRuns({ name, noun }: { name: string; noun: 'calls' | 'runs' }) {
   const [status, setStatus] = useState(filters[0].id);
   const [cursors, setCursors] = useState<string[]>([]);
-  const { data, error } = useRunPage({ stickyKey: name, status, limit: 10, cursor: cursors.at(-1) });
+  const { data, error } = useRunPage({ ...runFilter({ key: name, status }), limit: 10, cursor: cursors.at(-1) });
   const pick = (id: string): void => {
     setStatus(id);
     setCursors([]);
   };
   return (
-    <Card class="flush" title={`Finished ${noun}`} note={<Tabs label="State" tabs={filters} value={status} onPick={pick} />}>
+    <Card class="flush" title={`Finished ${noun}`} note={<Tabs label="State" tabs={noun === 'calls' ? callFilters : filters} value={status} onPick={pick} />}>
       {(error || !data) && <Pending error={error} />}
       {data && (data.runs.length ? <KeyRuns label={`Finished ${noun}`} runs={data.runs} />
-        : <p class="inset muted">The history has no {cursors.length ? 'earlier' : status === 'FAILED' ? 'failed' : 'finished'} {noun} of this key.</p>)}
+        : <p class="inset muted">The history has no {cursors.length ? 'earlier' : status === filters[0].id ? 'finished' : status.toLowerCase()} {noun} of this key.</p>)}
       {(data?.next || cursors.length > 0) && <Pages cursors={cursors} next={data?.next ?? ''} onMove={setCursors} shown={`Page ${cursors.length + 1}, newest first`} />}
     </Card>
   );

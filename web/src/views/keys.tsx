@@ -14,7 +14,7 @@ const columns: Column<StickyKeyInfo>[] = [
   { title: 'Key', class: 'main', cell: (k) => <KeyName name={k.name} /> },
   { title: 'State', cell: (k) => (k.waitsFor || k.closingReason ? <span class="state"><Status value={k.state} /><small class="muted">{k.closingReason || reasonLabel(k.waitsFor)}</small></span> : <Status value={k.state} />) },
   { title: 'Worker', cell: (k) => <KeyHolder k={k} /> },
-  { title: 'Warm', from: 'wide', cell: (k) => (k.warm ? 'yes' : k.worker ? 'no' : '–') },
+  { title: 'Warm', from: 'wide', cell: (k) => (k.warm && !k.workerLost ? 'yes' : k.worker ? 'no' : '–') },
   { title: 'Unfinished runs', from: 'medium', right: true, cell: (k) => count(num(k.startedRuns) + num(k.waitingRuns)) },
   { title: 'Held for', from: 'medium', right: true, cell: (k) => <Ago ms={num(k.sinceMs)} /> },
 ];

@@ -3,13 +3,27 @@ import { useMemo, useState } from 'preact/hooks';
 import { bytes, count, duration, num, plural, pretty, stamp } from '../lib/format';
 import { now } from '../lib/live';
 import { href } from '../lib/route';
-import type { StateField, StoredKeyInfo, TimerInfo } from '../lib/types';
+import type { KeyLimitUse, StateField, StoredKeyInfo, TimerInfo } from '../lib/types';
+import { Icon } from '../ui/icons';
 import { Ago, Card, Copy, Facts } from '../ui/parts';
 import { Status } from '../ui/status';
 import { LongText } from '../ui/text';
 
 const shownFields = 30;
 const shownTimers = 20;
+
+export function NearLimit({ use: { limit, used, max, largestField } }: { use: KeyLimitUse }) {
+  const amount = limit === 'bytes' ? `${bytes(used)} of ${bytes(max)}` : `${count(used)} of ${count(max)} ${limit}`;
+  return (
+    <p class="notice">
+      <Icon name="alert" />
+      <span>
+        <b>This key is {Math.floor((100 * num(used)) / num(max))}% full:</b> {amount}.{largestField && <> Its largest field is <bdi class="key"><code>{largestField}</code></bdi>.</>}
+        {' '}A call that exceeds the limit fails, so remove old data, or spread it over more keys.
+      </span>
+    </p>
+  );
+}
 
 export function StoredState({ stored, isHidden }: { stored?: StoredKeyInfo | null; isHidden: boolean }) {
   const [search, setSearch] = useState('');

@@ -4,6 +4,7 @@ import { node as standing, useLive } from '../lib/live';
 import { column } from '../lib/overview';
 import { groupLabel, isPlanned, mergeGroups } from '../lib/reasons';
 import { href } from '../lib/route';
+import { countFailures } from '../lib/runs';
 import type { DockedWorker, FailedRun, GetOverviewResponse, KeyRoom, NodeOverview, WaitingGroup } from '../lib/types';
 import { Spark } from '../ui/chart';
 import { Icon } from '../ui/icons';
@@ -12,6 +13,7 @@ import { Ago, Card, Empty, Figure, Head, Pending, Slots } from '../ui/parts';
 import { Status } from '../ui/status';
 import { WorkerName } from '../ui/worker';
 import { EventList } from './events';
+import { refusedNote } from './refusals';
 import { RunCharts, SpanTabs, useRunStats, type RunStats } from './stats';
 import { NoWorkers, stateOf } from './workers';
 
@@ -56,7 +58,7 @@ function Figures({ o, stats: { span, points, total, failures } }: { o: GetOvervi
       <Figure label="Running" value={<a href={href(['runs'], { status: 'RUNNING' })}>{brief(now?.running ?? 0)}</a>} note={`${count(o.slotsUsed)} of ${count(o.slotsTotal)} slots in use`}><Spark values={points.map((p) => p.running)} /></Figure>
       {fullest && <RoomFigure label={`Keys in memory: ${fullest.space}${o.keyRoom.length > 1 ? ' (fullest class)' : ''}`} room={fullest} to={href(['classes', fullest.space])} />}
       <Figure label="Waiting" value={<a href={href(['runs'], { status: 'WAITING' })}>{brief(now?.waiting ?? 0)}</a>} note={oldest ? `oldest queued task: ${duration(oldest)}` : p99 ? `99% of tasks start within ${duration(p99)}` : 'no queued tasks'}><Spark values={points.map((p) => p.waiting)} tone="wait" /></Figure>
-      <Figure label={`Failed in the last ${span}`} value={total ? <a href={failures}>{brief(total.failed)}</a> : '–'} note={total && `of ${plural(total.failed + total.completed, 'finished run')}`}><Spark values={points.map((p) => p.failed)} tone="bad" /></Figure>
+      <Figure label={`Failed in the last ${span}`} value={total ? <a href={failures}>{brief(countFailures(total))}</a> : '–'} note={total && `of ${plural(total.failed + total.completed, 'finished run')}${refusedNote(total)}`}><Spark values={points.map(countFailures)} tone="bad" /></Figure>
     </div>
   );
 }

@@ -7,6 +7,7 @@ import { useLarge, useLive, type Feed } from '../lib/live';
 import { workerStatusOf } from '../lib/pins';
 import { isLoss, isPlanned } from '../lib/reasons';
 import { href, route, setQuery } from '../lib/route';
+import { shownStatus } from '../lib/runs';
 import { attempts } from '../lib/timeline';
 import type { GetRunResponse, RunInfo, TaskRunInfo } from '../lib/types';
 import { ask } from '../ui/dialog';
@@ -149,7 +150,7 @@ function Acts({ data }: { data: RunDetails }) {
   return over ? (<>
     {free}
     {!run.freesKey && !run.call && <button type="button" onClick={() => replay(run)}><Icon name="play" size={12} /> Replay</button>}
-    {!run.freesKey && !run.refusesRetry && run.status !== 'COMPLETED' && (
+    {!run.freesKey && !run.refusesRetry && !run.refusal && run.status !== 'COMPLETED' && (
       <button type="button" class="primary" onClick={() => retry({ subject: 'this run', request: { ids: [run.id] } })}><Icon name="retry" size={14} /> Retry</button>
     )}
   </>) : (
@@ -204,7 +205,7 @@ function Call({ data: { run, input }, t }: { data: RunDetails; t: TaskRunInfo })
     <div class="split">
       <div class="stack">
         {isUnrecorded && <p class="notice info"><Icon name="info" /><span>The class doesn’t record its calls, so the history keeps no argument, result, error or log.</span></p>}
-        {t.error && <TextCard title="Error" text={errorText(t.error)} class="error" />}
+        {t.error && <TextCard title={run.refusal ? 'Reason' : 'Error'} text={errorText(t.error)} class={run.refusal ? '' : 'error'} />}
         {hasEnded ? <Card title="Time" note={<Took r={run} />} class="all-times"><CallTimes call={run.call} /></Card>
           : run.waitsFor && <Card title="Why the call waits"><Why id={t.id} kind="task" /></Card>}
         {method && (argument || !isUnrecorded) && <TextCard title="Argument" text={argument} />}
@@ -233,7 +234,7 @@ function Children({ runs }: { runs: RunInfo[] }) {
     <div>
       <h3>Child runs</h3>
       <ul class="plain">
-        {runs.map((c) => <li key={c.id}><Status value={c.status} bare /> <a href={href(['runs', c.id])}>{runTitle(c)}</a> {c.stickyKey ? <KeyName name={c.stickyKey} /> : <code class="muted">{shortId(c.id)}</code>}</li>)}
+        {runs.map((c) => <li key={c.id}><Status value={shownStatus(c)} bare /> <a href={href(['runs', c.id])}>{runTitle(c)}</a> {c.stickyKey ? <KeyName name={c.stickyKey} /> : <code class="muted">{shortId(c.id)}</code>}</li>)}
       </ul>
     </div>
   );

@@ -15,8 +15,8 @@ import { retry } from './retry';
 import { RunTable } from './runtable';
 import { startRun } from './start';
 
-const states = ['', 'RUNNING', 'WAITING', 'FAILED', 'COMPLETED', 'CANCELLED'];
-const titles: Record<string, string> = { '': 'All', RUNNING: 'Running', WAITING: 'Waiting', FAILED: 'Failed', COMPLETED: 'Completed', CANCELLED: 'Cancelled' };
+const states = ['', 'RUNNING', 'WAITING', 'FAILED', 'REFUSED', 'COMPLETED', 'CANCELLED'];
+const titles: Record<string, string> = { '': 'All', RUNNING: 'Running', WAITING: 'Waiting', FAILED: 'Failed', REFUSED: 'Refused', COMPLETED: 'Completed', CANCELLED: 'Cancelled' };
 const textFilters = { error: 'Search errors', worker: 'Worker', key: 'Key', metadata: 'Metadata k=v', id: 'Run ID' };
 
 export function Runs() {

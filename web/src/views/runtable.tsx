@@ -19,6 +19,7 @@ export function Took({ r }: { r: RunInfo }) {
 
 /** The state of a run. If the run waits, this is the reason. */
 export function RunState({ r }: { r: RunInfo }) {
+  if (r.refusal) return <Status value="REFUSED" label={`refused: ${r.refusal}`} />;
   if (!r.waitsFor || isPlanned(r.waitsFor)) return <Status value={r.status} />;
   const [label, detail] = waitText(r);
   return (
@@ -34,7 +35,7 @@ export function RunResult({ r }: { r: RunInfo }) {
   if (!r.failedTask && !r.error) return <RunState r={r} />;
   return (
     <span class="state failed" title={r.error}>
-      <Status value={r.status} label={r.failedTask && !r.call ? `failed in ${r.failedTask}` : undefined} />
+      {r.refusal ? <RunState r={r} /> : <Status value={r.status} label={r.failedTask && !r.call ? `failed in ${r.failedTask}` : undefined} />}
       <small class="muted clamp">{r.error}</small>
     </span>
   );

@@ -2,7 +2,9 @@
 import { duration, num } from '../lib/format';
 import { useLive } from '../lib/live';
 import { href, route, setQuery } from '../lib/route';
-import { Chart } from '../ui/chart';
+import { countFailures } from '../lib/runs';
+import type { RunPoint } from '../lib/types';
+import { Chart, type Series } from '../ui/chart';
 import { Card, Tabs } from '../ui/parts';
 
 /** The spans of GetRunStats. `since` is the same span as a filter of a list. */
@@ -29,13 +31,16 @@ export function RunCharts({ stats: { points: all, stepMs, workflow } }: { stats:
   const points = all.slice(Math.max(0, Math.min(first < 0 ? all.length : first - 1, all.length - 10)));
   if (points.length < 2) return null;
   const times = points.map((p) => num(p.atMs));
+  // Finished runs have their own axis, because they can outnumber the unfinished runs by far.
+  const finished = (word: string, tone: string, countOf: (p: RunPoint) => number): Series => ({ label: word, values: points.map(countOf), tone, isRight: true });
   const ended = points.map((p) => p.completed + p.failed > 0);
   return (
     <div class="grid two">
       <Card title="Runs" note={<a href={href(['runs'], { workflow })}>Show all</a>}>
-        <Chart key={stepMs} label="Running, waiting and failed runs" times={times} series={[
+        <Chart key={stepMs} label="Running, waiting and finished runs" rightLabel={`finished in ${duration(stepMs)} (dashed)`} times={times} series={[
           { label: 'running', values: points.map((p) => p.running) }, { label: 'waiting', values: points.map((p) => p.waiting), tone: '--wait' },
-          { label: `failed in ${duration(stepMs)}`, values: points.map((p) => p.failed), tone: '--bad' },
+          finished('completed', '--ok', (p) => p.completed), finished('failed', '--bad', countFailures),
+          ...(points.some((p) => p.refused > 0) ? [finished('refused', '--muted', (p) => p.refused)] : []),
         ]} />
       </Card>
       <Card title="Duration of finished runs" note="from the first start to the end">

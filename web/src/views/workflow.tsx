@@ -2,11 +2,13 @@ import { cli } from '../lib/cli';
 import { count, duration, num, percent, plural, shortId, stamp } from '../lib/format';
 import { useLive } from '../lib/live';
 import { href } from '../lib/route';
+import { countFailures } from '../lib/runs';
 import type { WorkflowVersion } from '../lib/types';
 import { Ago, Card, Empty, Facts, Figure, Head, Pending } from '../ui/parts';
 import { Sticky } from '../ui/status';
 import { Table, type Column } from '../ui/table';
 import { WorkflowGraph } from './graph';
+import { refusedNote } from './refusals';
 import { RunTable } from './runtable';
 import { RunCharts, SpanTabs, useRunStats, type RunStats } from './stats';
 import { onLostLabel, WorkflowActs } from './workflows';
@@ -61,12 +63,13 @@ export function Workflow({ name }: { name: string }) {
 
 function Rates({ stats: { span, total, failures, error }, name }: { stats: RunStats; name: string }) {
   if (!total) return <Pending error={error} />;
-  const { failed, waiting } = total;
-  const ended = total.completed + failed;
+  const { waiting } = total;
+  const failed = countFailures(total);
+  const ended = total.completed + total.failed;
   return (
     <div class="figures">
       <Figure label={`Failure rate in the last ${span}`} value={ended ? percent(failed, ended) : '–'}
-        note={failed ? <a href={failures}>{count(failed)} of {plural(ended, 'run')} failed</a> : ended ? `none of ${plural(ended, 'run')} failed` : 'no finished runs'} />
+        note={<>{failed ? <a href={failures}>{count(failed)} of {plural(ended, 'run')} failed</a> : ended ? `none of ${plural(ended, 'run')} failed` : 'no finished runs'}{refusedNote(total)}</>} />
       <Figure label="Duration (median)" value={ended ? duration(total.medianMs) : '–'} note={ended > 0 && `95% within ${duration(total.p95Ms)}`} />
       <Figure label="Unfinished" value={count(total.running + waiting)} note={waiting ? <a href={href(['runs'], { workflow: name, status: 'WAITING' })}>{count(waiting)} waiting</a> : 'none waiting'} />
     </div>
