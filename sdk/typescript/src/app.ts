@@ -2,8 +2,8 @@ import { type Backend, type Caller, type CallOptions, checkKey, createCaller } f
 import { type ClassOptions, type Definition, define, type MethodName } from './definition.js';
 import { createLog } from './log.js';
 import { aWholeNumber, checkOptions, invalid, isText, type Rule, show } from './options.js';
+import { isInsideKey } from './scope.js';
 import type { HatchetClient } from './sdk-types.js';
-import { createState } from './state-type.js';
 import type { Stateful } from './stateful.js';
 import type { StateOf, Stored } from './stored.js';
 import { Target } from './target.js';
@@ -29,6 +29,11 @@ export interface StoredClass<T extends Stored<object>> extends StatefulClass<T> 
   readState(key: string | number): Promise<StateOf<T> | undefined>;
   /** Returns stored keys, ordered by their bytes. */
   listKeys(options?: ListOptions): Promise<string[]>;
+  /**
+   * Deletes the state, the timers and the events of a key, even if the state doesn't fit its type. Returns whether the key
+   * had state or timers. It needs the permission of `limpet key delete`. For its own key, a method uses `destroy`.
+   */
+  deleteKey(key: string | number): Promise<boolean>;
   /**
    * Returns the updates of a key. It resolves when their position is fixed, so they include the events of all later
    * calls. The stream reconnects by itself. It throws a ClusterError for a refusal, and after two minutes in which no
@@ -100,12 +105,21 @@ export class App {
       async readState(givenKey: unknown) {
         const key = checkKey(definition, givenKey);
         const stored = await backend().readState(definition, key);
-        return stored && createState(stateType.readKey(`${title} ${show(key)}`, stored));
+        return stored && stateType.createState(stateType.readKey(`${title} ${show(key)}`, stored));
       },
       async listKeys(listOptions: ListOptions = {}) {
         checkOptions(`listKeys of ${title}`, listOptions, listRules);
         const { prefix = '', after = '', limit = 100 } = listOptions;
         return backend().listKeys(definition, { prefix, after, limit });
+      },
+      async deleteKey(givenKey: unknown) {
+        const key = checkKey(definition, givenKey);
+        if (isInsideKey(definition, key)) {
+          throw new Error(
+            `${title} ${show(key)} can't delete its own key, because its call would start again; use this.destroy()`,
+          );
+        }
+        return backend().deleteKey(definition, key);
       },
       async watch(key: unknown, watchOptions: WatchOptions = {}) {
         return watchKey(definition, checkKey(definition, key), watchOptions, backend);

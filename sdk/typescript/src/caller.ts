@@ -93,6 +93,8 @@ export interface Backend {
   /** Returns the stored fields of a key, or undefined if it has neither state nor timers. */
   readState(definition: Definition, key: string): Promise<Fields | undefined>;
   listKeys(definition: Definition, page: Page): Promise<string[]>;
+  /** Returns whether the key had state or timers. */
+  deleteKey(definition: Definition, key: string): Promise<boolean>;
   /** Passes the items of a key to the sink, until the sink's signal aborts or the backend gives up. */
   watch(request: WatchRequest, sink: ItemSink): Promise<void>;
   createTicket(definition: Definition, request: TicketRequest): Promise<string>;

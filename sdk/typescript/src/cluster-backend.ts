@@ -1,5 +1,6 @@
-import { createHash, randomUUID } from 'node:crypto';
+import { randomUUID } from 'node:crypto';
 import type { Address, Backend, Call, Chunk, InstanceInfo, Page, Request } from './caller.js';
+import { nextChildKey } from './child-key.js';
 import type { Definition } from './definition.js';
 import { CallError, CircleError, ClusterError, guessError, messageOf, readMarkedError } from './errors.js';
 import { Attempt } from './executor.js';
@@ -117,6 +118,14 @@ export class ClusterBackend implements Backend {
       next = page.next;
       if (!next || keys.length >= limit) return keys;
     }
+  }
+
+  async deleteKey({ name, title }: Definition, key: string): Promise<boolean> {
+    const request = { space: qualify(this.settings, name), keys: [key] };
+    // With the same ID in all tries, a repeated request doesn't delete newer data.
+    const headers = { 'limpet-request-id': randomUUID() };
+    const deleting = this.#nodes.call('DeleteStoredKeys', request, { patienceMs: startMs }, headers);
+    return (await publicly(`can't delete a key of ${title}`, deleting)).deleted.length > 0;
   }
 
   async watch({ definition, ...request }: WatchRequest, sink: ItemSink): Promise<void> {
@@ -358,20 +367,4 @@ function signalsOf({ signal }: Address): AbortSignal[] {
 function watch<T>(runId: string, address: Address, work: (signals: AbortSignal[]) => Promise<T>): Promise<T> {
   const signals = signalsOf(address);
   return currentAttempt()?.watch(runId, (circle) => work([...signals, circle])) ?? work(signals);
-}
-
-const callCounts = new WeakMap<object, Map<string, number>>();
-
-/**
- * nextChildKey identifies a call among the children of a task, so that a retry of the task gets the same run for the
- * same call. The key must stay the same in all releases, because an attempt can be repeated after an upgrade.
- * Calls in hooks don't use it: each `load` must read the store again, and each `save` must write again.
- */
-function nextChildKey(execution: object, { definition, method, key, input, idempotencyKey }: Request): string {
-  const call = JSON.stringify([definition.name, method.name, key, input]) + (idempotencyKey ?? '');
-  const hash = createHash('sha256').update(call).digest('base64url');
-  const counts = callCounts.get(execution) ?? new Map<string, number>();
-  const count = (counts.get(hash) ?? 0) + 1;
-  callCounts.set(execution, counts.set(hash, count));
-  return `${hash}-${count}`;
 }

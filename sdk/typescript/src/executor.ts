@@ -35,6 +35,7 @@ export class Attempt implements Task {
   key = '';
   fence = 0;
   user: string | undefined;
+  callId: string | undefined;
   store: TaskStore | undefined;
   readonly runId: string;
   readonly controller = new AbortController();
@@ -135,7 +136,10 @@ export class Executor {
   receive(action: AssignedAction): void {
     const earlier = this.#latest.get(action.taskRunExternalId);
     const isCancellation = action.actionType === actionTypes.cancel;
-    if (earlier && (!isCancellation || earlier.action.retryCount === action.retryCount)) cancel(earlier);
+    if (earlier && !isCancellation) this.#takeBack(earlier, 'the cluster has sent another attempt');
+    else if (earlier && earlier.action.retryCount <= action.retryCount) {
+      this.#takeBack(earlier, 'the cluster has taken it back');
+    }
     const handler = this.handlers.get(action.actionId.toLowerCase());
     if (this.#hasStopped || (isCancellation && (handler || earlier))) return;
     outsideOfScopes(() => {
@@ -151,15 +155,33 @@ export class Executor {
       const stale = await this.link.findStaleAttempts(running.map((attempt) => attempt.action));
       for (const attempt of running) {
         const id = attempt.action.taskRunExternalId;
-        const isStillRunning = this.#latest.get(id) === attempt && !attempt.signal.aborted;
-        if (!isStillRunning || !stale.has(id)) continue;
-        const title = `the run ${attempt.runId} of the key ${JSON.stringify(attempt.key)}`;
-        this.log.warn(`cancelling ${title}, because the cluster has taken this attempt back`);
-        cancel(attempt);
+        const isStillRunning = this.#latest.get(id) === attempt;
+        if (isStillRunning && stale.has(id)) this.#takeBack(attempt, 'the cluster has taken this attempt back');
       }
     } catch {
       // The next check asks again.
     }
+  }
+
+  /** cancelOutdated cancels the attempts that have or await the turn of a key from before the key left this worker. */
+  #cancelOutdated(newer: Attempt): void {
+    const { instances } = newer.handler;
+    const fence = instances.findOutdatedFence(newer);
+    if (fence === undefined) return;
+    for (const attempt of this.#latest.values()) {
+      const hasKey = attempt.handler.instances === instances && attempt.key === newer.key;
+      // Closing the instance interrupts its shared calls.
+      if (!hasKey || attempt.handler.method?.shared) continue;
+      if (attempt.fence <= fence) this.#takeBack(attempt, 'its key has returned with a higher fence');
+    }
+  }
+
+  #takeBack(attempt: Attempt, reason: string): void {
+    const { handler, key, runId, signal } = attempt;
+    if (signal.aborted) return;
+    const name = workflowName(handler.space, handler.method);
+    this.log.warn(`an attempt of ${name} is cancelled for the key ${show(key)}, in run ${runId}: ${reason}`);
+    cancel(attempt);
   }
 
   /** cancelAll cancels all attempts, and accepts no more. */
@@ -196,6 +218,8 @@ export class Executor {
       throw new NonRetryableError('the task has no fence: a class needs a Limpet cluster, and the key strategy HARD');
     }
     Object.assign(attempt, { key, fence: Number(fence), user: metadata['limpet.pin.user'] || undefined });
+    attempt.callId = metadata['limpet.pin.call'] || undefined;
+    this.#cancelOutdated(attempt);
     const version = metadata['limpet.pin.version'];
     if (version !== undefined) {
       const { signal, assignment } = attempt;

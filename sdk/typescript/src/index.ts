@@ -12,6 +12,7 @@ export type { Call, Caller, CallOptions, Chunk, InstanceInfo } from './caller.js
 export type { ClassOptions, MethodOptions, Schema } from './definition.js';
 export { AppError, CallError, ClusterError, NonRetryableError, RetryAfterError, StateError } from './errors.js';
 export { log } from './run-log.js';
+export { currentCallId } from './scope.js';
 export { Stateful } from './stateful.js';
 export { Stored, type TimerOptions, type TimerTarget } from './stored.js';
 export { currentUser, type TicketOptions } from './tickets.js';

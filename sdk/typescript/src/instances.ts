@@ -141,6 +141,12 @@ export class Instances {
     return this.#entries.get(key)?.instance;
   }
 
+  /** findOutdatedFence returns the fence of the key's instance, if the task shows that the key has left since then. */
+  findOutdatedFence(task: Task): number | undefined {
+    const entry = this.#entries.get(task.key);
+    return entry && entry.fence < this.#fences.ofTask(task) ? entry.fence : undefined;
+  }
+
   /** call runs a method, after loading the instance if necessary, and returns the envelope of the result. */
   call(method: Method, input: Envelope, task: Task): Promise<Envelope> {
     return withText(task, method, () =>
@@ -386,7 +392,7 @@ export class Instances {
     task.times?.begin('load');
     try {
       current ??= store.version ? await store.load() : { version: '', cursor: store.cursor, stored: new Map() };
-      entry.state = new KeyState(type, this.#name(task.key), current);
+      entry.state = new KeyState(type, this.#name(task.key), current, this.log);
       entry.state.events.begin(current.cursor);
       return entry;
     } catch (error) {
@@ -400,7 +406,7 @@ export class Instances {
   /** callStored runs a method, and attaches its commit to the task, or rolls the state back. */
   async #callStored(entry: Entry, state: KeyState, task: Task, invoke: () => Promise<unknown>): Promise<unknown> {
     timed(task.times, 'save', () => this.#discardStrayChange(state, background));
-    state.timers.clear();
+    state.beginCall(entry.instance as Stateful);
     try {
       const output = await invoke();
       for (const [name, timer] of state.timers) {

@@ -1,16 +1,22 @@
 import { randomUUID } from 'node:crypto';
-import { types } from 'node:util';
 import { CallEvents } from './call-events.js';
 import type { Method } from './definition.js';
 import { codes, messageOf, StateError } from './errors.js';
+import type { Log } from './log.js';
+import { isContainer } from './object-content.js';
 import { show } from './options.js';
 import { StateCache } from './state-cache.js';
-import { type Fields, findDifference, keepUnknownMembers } from './state-json.js';
-import { checkNames, createState, type Reading, type StateType } from './state-type.js';
-import type { Commit, FieldChange, TimerSetting } from './wire/generated.js';
+import { type Base, ChangePlanner, listChanges } from './state-changes.js';
+import { StateCopy } from './state-copy.js';
+import { type Fields, findChangedFields } from './state-json.js';
+import { describeNearlyFull, maxKeyBytes, sizeOf } from './state-limits.js';
+import { StateObjects } from './state-objects.js';
+import { StateOwner } from './state-owner.js';
+import type { Reading, StateType } from './state-type.js';
+import type { Commit, TimerSetting } from './wire/generated.js';
 
-export const operations = { set: 1, append: 2, remove: 3 } as const;
-export const maxKeyBytes = 1 << 20;
+/** The names of fields can come from data, so a class logs a limited number of warnings about them. */
+const maxWarnings = 20;
 
 export const emptyCommit: Commit = {
   baseVersion: '',
@@ -41,11 +47,8 @@ export interface Timer extends Pick<TimerSetting, 'afterMs' | 'atUnixMs'> {
   readonly call?: { readonly method: Method; readonly input: unknown };
 }
 
-interface Snapshot extends StoredState, Reading {
-  /** True if a commit has shown that `stored` is read as `seen` again. */
-  readonly isExact: boolean;
-  /** Gives the objects of the state their content of that time, and returns the state. */
-  readonly restore: () => object;
+interface Snapshot extends StoredState, Reading, Base {
+  objects: StateObjects;
 }
 
 /**
@@ -61,7 +64,6 @@ interface Snapshot extends StoredState, Reading {
  * change the state in the middle of a method. The object, the copy and the copy before it are checked for stray changes.
  */
 export class KeyState {
-  value: object;
   /** The timers of the running method, in the order in which they were set. Undefined cancels a timer. */
   readonly timers = new Map<string, Timer | undefined>();
   readonly events = new CallEvents();
@@ -71,9 +73,16 @@ export class KeyState {
   #pending: Snapshot | undefined;
   /** Set from a call of destroy until its outcome is known. */
   #cleared: Snapshot | undefined;
-  #copy: object | undefined;
-  /** Finds a change in the previous copy, which background work may have kept during a commit. */
-  #findChangeInOldCopy: (() => string | undefined) | undefined;
+  #value: object;
+  #copy: StateCopy | undefined;
+  /** The previous copy, which background work may have kept during a commit. */
+  #oldCopy: StateCopy | undefined;
+  /** A copy with the changes of the running method. */
+  #liveCopy: StateCopy | undefined;
+  /** True until the method can have run again, so that a loop in a listener compares the state only once. */
+  #isLiveCopyCurrent = false;
+  #hasWarnedOfSize = false;
+  readonly #owner: StateOwner;
   readonly #cache = new StateCache();
 
   /** Throws a StateError if the state doesn't fit its type. `title` names the class and the key. */
@@ -81,18 +90,68 @@ export class KeyState {
     private readonly type: StateType,
     private readonly title: string,
     state: StoredState,
+    private readonly log?: Pick<Log, 'warn'>,
   ) {
-    [this.value, this.#committed] = this.#read(state);
+    this.#owner = new StateOwner(type.shape, title);
+    this.#committed = this.#read(state);
+    this.#value = this.#committed.objects.root;
   }
 
   get #latest(): Snapshot {
     return this.#pending ?? this.#committed;
   }
 
-  /** The state after the latest method that has returned, for code outside of methods and hooks. */
+  /** The state for methods and hooks. Using it throws a StateError if a method has taken another key's data. */
+  get value(): object {
+    this.#isLiveCopyCurrent = false;
+    if (this.#owner.isInMethod && isContainer(this.#value)) this.#value = this.#owner.scan(this.#value);
+    return this.#value;
+  }
+
+  set value(value: object) {
+    this.#isLiveCopyCurrent = false;
+    this.#value = isContainer(value) ? this.#owner.admitState(value) : value;
+  }
+
+  /** The state after the latest method that has returned, for work that has outlived its method. */
   get copy(): object {
-    this.#copy ??= createState(this.#latest);
-    return this.#copy;
+    const { seen, unreadable } = this.#latest;
+    this.#copy ??= new StateCopy(this.type, { seen, unreadable });
+    return this.#copy.value;
+  }
+
+  /** Like copy, but with the changes that the running method has made so far, because it may be waiting for the reader. */
+  get liveCopy(): object {
+    if (this.#owner.isInMethod && !this.#isLiveCopyCurrent) {
+      this.#updateLiveCopy();
+      this.#isLiveCopyCurrent = true;
+      queueMicrotask(() => {
+        this.#isLiveCopyCurrent = false;
+      });
+    }
+    return this.#liveCopy?.value ?? this.copy;
+  }
+
+  #updateLiveCopy(): void {
+    let seen: Fields;
+    try {
+      seen = this.#cache.encode(this.#value);
+    } catch {
+      return; // the method can still repair the value, and otherwise fails
+    }
+    const shown = this.#liveCopy?.reading ?? this.#latest;
+    // A changed copy stays, so that the end of the call finds the change.
+    if (findChangedFields(seen, shown.seen).length === 0 || this.#liveCopy?.findChange()) return;
+    this.#liveCopy = new StateCopy(this.type, { seen, unreadable: shown.unreadable });
+  }
+
+  /** beginCall prepares the state for a method of the instance. Stray changes must have been discarded. */
+  beginCall(instance: object): void {
+    this.timers.clear();
+    this.#owner.instance = instance;
+    if (this.#owner.hasLostObjects) this.#restore('other code');
+    this.#owner.pruneLinks(this.#latest.objects.entries);
+    this.#owner.beginMethod();
   }
 
   /** adopt continues with the state in memory if it has this version. After destroy, the instance must go instead. */
@@ -117,46 +176,52 @@ export class KeyState {
     if (this.#pending) this.#retireCopy();
     this.#pending = undefined;
     this.#cleared = undefined;
-    this.#restore();
+    this.#retireLiveCopy();
+    this.#owner.undoMethod();
+    this.#restore('method');
   }
 
   /** discardStrayChange undoes a change that no method has made, and describes it. */
   discardStrayChange(culprit: string): string | undefined {
-    const [inCopy, own] = [this.#takeChangeInCopy(), this.#findChange(this.value)];
-    if (own) this.#restore();
-    const inOldCopy = this.#findChangeInOldCopy?.();
-    if (inOldCopy) this.#findChangeInOldCopy = undefined;
+    const [inCopy, own] = [this.#takeChangeInCopy(), this.#findChange(this.#value)];
+    if (own) this.#restore('other code');
+    const inOldCopy = this.#oldCopy?.findChange();
+    if (inOldCopy) this.#oldCopy = undefined;
     const name = own ?? inCopy ?? inOldCopy;
     return name && `${culprit} has changed ${name} of ${this.title}; this is discarded, as only methods can`;
   }
 
   /** takeChangeInCopy returns the name of a field that has changed in the copy, and then forgets the copy. */
   #takeChangeInCopy(): string | undefined {
-    const name = this.#copy && this.#findChange(this.#copy);
+    const name = this.#copy?.findChange(this.#cache);
     if (name) this.#copy = undefined;
     return name;
   }
 
   /** retireCopy is called before the latest snapshot is replaced. */
   #retireCopy(): void {
-    if (!this.#copy) return;
-    const [copy, seen, cache] = [this.#copy, this.#latest.seen, new StateCache()];
-    this.#findChangeInOldCopy = () => findChange(copy, seen, cache);
+    this.#oldCopy = this.#copy ?? this.#oldCopy;
     this.#copy = undefined;
   }
 
+  #retireLiveCopy(): void {
+    if (this.#liveCopy && !this.#liveCopy.findChange()) this.#oldCopy = this.#liveCopy;
+    this.#liveCopy = undefined;
+  }
+
   #findChange(state: object): string | undefined {
-    return findChange(state, this.#latest.seen, this.#cache);
+    return this.type.findChange(state, this.#latest.seen, this.#cache);
   }
 
   destroy(): void {
-    [this.value, this.#cleared] = this.#read({ version: '', stored: new Map() });
+    this.#cleared = { ...this.#read({ version: '', stored: new Map() }), isExact: true };
+    this.#value = this.#cleared.objects.root;
     this.timers.clear();
   }
 
   /** endCall returns the commit for a method that has returned. After a StateError, the caller must roll back. */
   endCall(keepMs: number): Commit {
-    const stray = this.#takeChangeInCopy();
+    const stray = this.#takeChangeInCopy() ?? this.#liveCopy?.findChange();
     if (stray) {
       throw new StateError(
         `code outside of the method has changed ${stray} of ${this.title}; nothing is stored, because only methods ` +
@@ -166,156 +231,89 @@ export class KeyState {
     const timers = [...this.timers].flatMap(([name, timer]) => (timer ? [settingOf(name, timer)] : []));
     const cancelledTimers = [...this.timers].filter(([, timer]) => !timer).map(([name]) => name);
     const base = this.#cleared ?? this.#committed;
-    const [seen, changes] = this.#findChanges(base);
-    const stored = storedAfter(base, seen, changes);
-    const size = sizeOf(stored);
-    if (size > maxKeyBytes) {
-      const message = `the state of ${this.title} would have ${size} bytes, but the limit is ${maxKeyBytes}`;
-      throw new StateError(`${message}; keep larger data in a store of your own`, codes.stateLimit);
-    }
+    const { stored, seen, objects } = this.#prepareToStore(base);
+    this.#checkSize(stored);
+    const changes = listChanges(base.stored, stored);
     const [baseVersion, destroy] = [this.#committed.version, this.#cleared !== undefined];
     const version = changes.length > 0 ? randomUUID().replaceAll('-', '') : '';
     const unreadable = new Map([...base.unreadable].filter(([name]) => !seen.has(name)));
-    const next = { version, stored, seen, unreadable, isExact: true, restore: remember(this.value) };
+    const isMigrated = base.isMigrated || changes.length > 0;
+    const next = { version, stored, seen, unreadable, objects, isExact: true, isMigrated };
     if (version || destroy) {
       this.#retireCopy();
       this.#pending = next;
     } else {
       this.#committed = { ...next, version: baseVersion };
     }
+    this.#retireLiveCopy();
+    this.#owner.endMethod();
     const events = this.events.take();
     return { baseVersion, version, destroy, changes, timers, cancelledTimers, keepMs, isShared: false, events };
   }
 
-  /** read returns a new state, and its snapshot. */
-  #read({ version, stored }: StoredState): [object, Snapshot] {
+  /** read returns the snapshot of a new state. */
+  #read({ version, stored }: StoredState): Snapshot {
     const reading = this.type.readKey(this.title, stored);
-    const [value, seen] = [createState(reading), share(reading.seen, stored)];
-    this.#cache.fill(value, seen);
-    return [value, { ...reading, version, stored, seen, isExact: false, restore: remember(value) }];
+    const [value, seen] = [this.type.createState(reading), share(reading.seen, stored)];
+    if (!this.#hasGetters) this.#cache.fill(value, seen);
+    const objects = StateObjects.record(this.#owner, value);
+    return { ...reading, version, stored, seen, objects, isExact: false, isMigrated: false };
   }
 
-  /** findChanges returns the fields of the state in memory, and the changes after which another worker reads them. */
-  #findChanges(base: Snapshot): [Fields, FieldChange[]] {
+  /** The result of a getter can differ from its stored value. */
+  get #hasGetters(): boolean {
+    return this.type.shape.computedPaths.size > 0;
+  }
+
+  /** prepareToStore returns the stored form of the state, and makes the state in memory equal to a load of that form. */
+  #prepareToStore(base: Snapshot): Pick<Snapshot, 'stored' | 'seen' | 'objects'> {
     try {
-      const seen = this.#cache.encode(this.value);
-      const hasChanged = findChangedField(seen, base.seen) !== undefined;
-      if (!hasChanged && (base.isExact || base === this.#cleared)) return [seen, []];
-      checkNames(seen);
-      const removals = [...base.stored.keys()]
-        .filter((name) => base.seen.has(name) && !seen.has(name))
-        .map((name) => ({ name, operation: operations.remove, value: '' }));
-      // Missing fields are stored too, so that readers without the class see the defaults.
-      const changed = [...seen].filter(([name, json]) => json !== base.seen.get(name) || !base.stored.has(name));
-      const small = hasChanged ? [...changed.map(([name, json]) => changeOf(name, base, json)), ...removals] : [];
-      if (!this.#findProblem(base, seen, small)) return [seen, small];
-      // A schema may convert an old shape, or a default may differ each time. Then fields are stored as seen.
-      let whole = [...seen]
-        .filter(([name, json]) => json !== base.stored.get(name))
-        .map(([name, value]): FieldChange => ({ name, operation: operations.set, value }))
-        .concat(removals);
-      const problem = this.#findProblem(base, seen, whole);
-      if (problem) throw new Error(problem);
-      // That would drop unknown members, so a field with objects gets its small change back unless it is the cause.
-      for (const [name] of [...base.stored].filter(
-        ([name, json]) => json !== base.seen.get(name) && json.includes('{'),
-      )) {
-        const mixed = [...whole.filter((one) => one.name !== name), ...small.filter((one) => one.name === name)];
-        if (!this.#findProblem(base, seen, mixed)) whole = mixed;
-      }
-      return [seen, whole];
+      this.#owner.followOriginals();
+      let seen = this.#cache.encode(this.#value);
+      let hasLostTraits = false;
+      const objects = base.objects.normalize(this.#value, this.type.shape, (topic, problem) => {
+        hasLostTraits = true;
+        this.#warnOnce(topic, problem);
+      });
+      this.#value = objects.root;
+      if (hasLostTraits || this.#hasGetters) seen = this.#cache.encode(this.#value);
+      const { stored, order } = new ChangePlanner(this.type, this.#cache, base, this.#value, seen).plan();
+      objects.orderFields(order);
+      const ordered = order.filter((name) => seen.has(name)).map((name) => [name, ''] as const);
+      return { stored, seen: new Map([...ordered, ...seen]), objects };
     } catch (error) {
+      if (error instanceof StateError) throw error;
       throw new StateError(`the state of ${this.title} can't be stored exactly: ${messageOf(error)}`);
     }
   }
 
-  /** findProblem says why another worker would not read `seen` after the changes. */
-  #findProblem(base: Snapshot, seen: Fields, changes: readonly FieldChange[]): string | undefined {
-    try {
-      return findDifference(seen, this.type.read(storedAfter(base, seen, changes), this.#cache).seen);
-    } catch (error) {
-      return messageOf(error);
+  #checkSize(stored: Fields): void {
+    const size = sizeOf(stored);
+    if (size > maxKeyBytes) {
+      const message = `the state of ${this.title} would have ${size} bytes, but the limit is ${maxKeyBytes}`;
+      throw new StateError(`${message}; keep larger data in a store of your own`, codes.stateLimit);
     }
+    const warning = !this.#hasWarnedOfSize && describeNearlyFull(this.title, stored, size);
+    if (!warning) return;
+    this.#hasWarnedOfSize = true;
+    this.log?.warn(warning);
+  }
+
+  #warnOnce(topic: string, problem: string): void {
+    const { warnedOf } = this.type;
+    if (warnedOf.has(topic) || warnedOf.size >= maxWarnings) return;
+    warnedOf.add(topic);
+    this.log?.warn(`the state of ${this.title} is stored as JSON: ${problem}`);
   }
 
   /** restore keeps the objects if it can, so that a reference like `this.lines = this.state.lines` holds. */
-  #restore(): void {
-    const value = this.#latest.restore();
-    this.value = this.#findChange(value) ? createState(this.#latest) : value;
+  #restore(changedBy: 'method' | 'other code'): void {
+    const latest = this.#latest;
+    const value = latest.objects.restore(changedBy);
+    this.#value = this.#findChange(value) ? this.type.createState(latest) : value;
+    latest.objects = StateObjects.record(this.#owner, this.#value);
+    this.#owner.updateOriginals();
   }
-}
-
-/** SharedState is the private copy of the committed state that one shared call sees. It is decoded on first use. */
-export class SharedState {
-  #copy: { readonly value: object; readonly seen: Fields } | undefined;
-
-  /** `title` names the class and the key. */
-  constructor(
-    private readonly title: string,
-    readonly cursor: string,
-    private readonly read: () => Reading,
-  ) {}
-
-  get value(): object {
-    if (!this.#copy) {
-      const reading = this.read();
-      this.#copy = { value: createState(reading), seen: reading.seen };
-    }
-    return this.#copy.value;
-  }
-
-  /** checkUnchanged throws a StateError if the method has changed its copy. */
-  checkUnchanged(method: Method): void {
-    const name = this.#copy && findChange(this.#copy.value, this.#copy.seen, new StateCache());
-    if (!name) return;
-    throw new StateError(
-      `${method.title} has changed ${name} of ${this.title}; nothing is stored, because a shared method can only read the state`,
-    );
-  }
-}
-
-/** findChange returns the path of a field in which a state differs from `seen`. */
-function findChange(state: object, seen: Fields, cache: StateCache): string | undefined {
-  try {
-    const name = findChangedField(cache.encode(state), seen);
-    return name === undefined ? undefined : `state.${name}`;
-  } catch {
-    return 'state';
-  }
-}
-
-/** applyChanges returns the fields that the cluster has after the changes. */
-export function applyChanges(fields: Fields, changes: readonly FieldChange[]): Fields {
-  const result = new Map(fields);
-  for (const { name, operation, value } of changes) {
-    if (operation === operations.remove) result.delete(name);
-    else if (operation === operations.append) result.set(name, `${fields.get(name)?.slice(0, -1)},${value.slice(1)}`);
-    else result.set(name, value);
-  }
-  return result;
-}
-
-/** storedAfter is like applyChanges. If a longer list is stored as it is seen, it avoids a second copy of the text. */
-function storedAfter(base: Snapshot, seen: Fields, changes: readonly FieldChange[]): Fields {
-  const asSeen = (change: FieldChange): FieldChange => {
-    const { name, operation } = change;
-    if (operation !== operations.append || base.stored.get(name) !== base.seen.get(name)) return change;
-    return { name, operation: operations.set, value: seen.get(name) as string };
-  };
-  return applyChanges(base.stored, changes.map(asSeen));
-}
-
-export function sizeOf(fields: Iterable<readonly [string, string]>): number {
-  return [...fields].reduce((sum, [name, json]) => sum + Buffer.byteLength(name) + Buffer.byteLength(json), 0);
-}
-
-function changeOf(name: string, base: Snapshot, json: string): FieldChange {
-  const [stored, seen] = [base.stored.get(name), base.seen.get(name)];
-  const isList = stored?.startsWith('[') && stored !== '[]' && seen?.startsWith('[');
-  if (isList && seen && json[seen.length - 1] === ',' && json.slice(0, seen.length - 1) === seen.slice(0, -1)) {
-    return { name, operation: operations.append, value: `[${json.slice(seen.length)}` };
-  }
-  return { name, operation: operations.set, value: keepUnknownMembers(stored, seen, json) };
 }
 
 function settingOf(name: string, { call, afterMs, atUnixMs }: Timer): TimerSetting {
@@ -325,40 +323,10 @@ function settingOf(name: string, { call, afterMs, atUnixMs }: Timer): TimerSetti
     );
   }
   const argument = JSON.stringify(call.input) ?? '';
-  return { name, method: call.method.name.toLowerCase(), argument, hints: '', afterMs, atUnixMs };
+  return { name, method: call.method.name.toLowerCase(), argument, hints: '', afterMs, atUnixMs, callId: '' };
 }
 
 /** share saves the memory of a second copy of each text. */
 function share(seen: Fields, stored: Fields): Fields {
   return new Map([...seen].map(([name, json]) => [name, (stored.get(name) === json && stored.get(name)) || json]));
-}
-
-function findChangedField(now: Fields, before: Fields): string | undefined {
-  return [...now.keys(), ...before.keys()].find((name) => now.get(name) !== before.get(name));
-}
-
-/** remember returns a function that gives all objects in a state their present content again, unless they are frozen. */
-function remember(state: object): () => object {
-  const contents = new Map<object, object>();
-  const visit = (value: unknown) => {
-    if (typeof value !== 'object' || value === null) return;
-    const copy = types.isUint8Array(value) ? new Uint8Array(value) : Array.isArray(value) ? [...value] : { ...value };
-    contents.set(value, copy);
-    if (!types.isUint8Array(copy)) Object.values(copy).forEach(visit);
-  };
-  visit(state);
-  return () => {
-    for (const [value, copy] of contents) {
-      if (types.isUint8Array(value)) {
-        if (value.length === (copy as Uint8Array).length) value.set(copy as Uint8Array);
-      } else if (Object.isExtensible(value)) {
-        for (const name of Object.keys(value)) Reflect.deleteProperty(value, name);
-        // An assignment would treat a member named __proto__ as the prototype.
-        for (const [name, member] of Object.entries(Object.getOwnPropertyDescriptors(copy))) {
-          Reflect.defineProperty(value, name, member);
-        }
-      }
-    }
-    return state;
-  };
 }

@@ -2,9 +2,10 @@ import { AsyncLocalStorage, executionAsyncId, executionAsyncResource } from 'nod
 import { randomInt } from 'node:crypto';
 import type { Definition } from './definition.js';
 import { NonRetryableError } from './errors.js';
-import type { LoadedState, SharedState } from './key-state.js';
+import type { LoadedState } from './key-state.js';
 import { show } from './options.js';
 import type { Context } from './sdk-types.js';
+import type { SharedState } from './state-copy.js';
 import type { CallTimes } from './times.js';
 import type { Commit } from './wire/generated.js';
 
@@ -13,6 +14,8 @@ export interface Task {
   readonly key: string;
   readonly fence: number;
   readonly runId: string;
+  /** Only the call of a timer has it. It is the same in all tries of the timer. */
+  readonly callId?: string | undefined;
   readonly signal: AbortSignal;
   /** The user in the ticket that has started the call. */
   readonly user?: string | undefined;
@@ -94,6 +97,16 @@ const storage = new AsyncLocalStorage<Scope | string>();
 export function currentScope(): Scope | undefined {
   const origin = storage.getStore();
   return typeof origin === 'string' ? undefined : origin;
+}
+
+/**
+ * currentCallId returns an ID for the idempotency keys of the running call. It is the same in all tries of a timer, each
+ * of which is a new run. In other calls, it equals `runId`. It throws outside of a call.
+ */
+export function currentCallId(): string {
+  const scope = currentScope();
+  if (!scope?.task || scope.hasEnded) throw new Error('currentCallId is available only during a call, load or save');
+  return scope.task.callId ?? scope.task.runId;
 }
 
 /** withOrigin calls a user's code, and names it for currentOrigin. A current scope stays in effect. */

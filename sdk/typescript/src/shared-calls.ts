@@ -1,8 +1,9 @@
 import type { Definition, Method } from './definition.js';
-import { emptyCommit, SharedState } from './key-state.js';
+import { emptyCommit } from './key-state.js';
 import type { Log } from './log.js';
 import { show } from './options.js';
 import { Scope, storeOf, type Task } from './scope.js';
+import { SharedState } from './state-copy.js';
 import type { Binding, Stateful } from './stateful.js';
 import { parseArgument } from './validation.js';
 import { type Envelope, encodeResult } from './values.js';
@@ -152,9 +153,9 @@ export class SharedCalls {
     if (!stateType) return undefined;
     const [store, title] = [storeOf(task, this.definition), this.#name(task.key)];
     const known = state?.findReading(store.version);
-    if (known) return new SharedState(title, store.cursor, () => known);
+    if (known) return new SharedState(stateType, title, store.cursor, () => known);
     const { cursor, stored } = await untilAborted(store.load(), [task.signal]);
-    return new SharedState(title, cursor, () => stateType.readKey(title, stored));
+    return new SharedState(stateType, title, cursor, () => stateType.readKey(title, stored));
   }
 
   #name(key: string): string {

@@ -45,6 +45,11 @@ export class StateCache {
     return this.#entries.get(name)?.json === json;
   }
 
+  /** view is like decode, but the caller must not change the result. */
+  view(name: string, json: string): unknown {
+    return this.has(name, json) ? this.#entries.get(name)?.value : decodeField(name, json);
+  }
+
   /** decode is like decodeField. */
   decode(name: string, json: string): unknown {
     return this.has(name, json) ? copyOf(this.#entries.get(name)?.value) : decodeField(name, json);

@@ -97,7 +97,7 @@ export function decodeState(fields: Fields, decode = decodeField): Record<string
 }
 
 /** splitJson returns the JSON of the items of a list, or alternately that of the names and values of an object. */
-function splitJson(json: string): string[] {
+export function splitJson(json: string): string[] {
   const parts: string[] = [];
   let [depth, start] = [0, 1];
   for (const { 0: token, index } of json.matchAll(/"[^"\\]*(?:\\.[^"\\]*)*"|[[\]{},:]/g)) {
@@ -111,51 +111,56 @@ function splitJson(json: string): string[] {
 }
 
 /** membersOf returns the members of an object by name, or the items of a list by position. */
-function membersOf(json: string): Fields {
+export function membersOf(json: string): Fields {
   const parts = splitJson(json);
   if (json.startsWith('[')) return new Map(parts.map((item, index) => [String(index), item]));
   return new Map(parts.flatMap((name, index) => (index % 2 ? [] : [[JSON.parse(name), parts[index + 1] ?? '']])));
 }
 
-/**
- * keepUnknownMembers returns `changed` with the members that only `stored` has. `seen` is `stored` as this code reads it.
- * An item of a list has no name, so it keeps its unknown members only if it is unchanged. All work is done on the text,
- * so unchanged numbers keep their digits.
- */
-export function keepUnknownMembers(stored: string | undefined, seen: string | undefined, changed: string): string {
-  if (stored === undefined || seen === undefined || stored === seen) return changed;
-  if (seen === changed) return stored;
-  const allBeginWith = (bracket: string) => [stored, seen, changed].every((json) => json.startsWith(bracket));
-  if (allBeginWith('{')) {
-    const [old, known] = [membersOf(stored), membersOf(seen)];
-    const members = new Map([...old].filter(([name]) => !known.has(name)));
-    for (const [name, json] of membersOf(changed)) {
-      members.set(name, keepUnknownMembers(old.get(name), known.get(name), json));
-    }
-    return `{${[...members].map(([name, json]) => `${JSON.stringify(name)}:${json}`)}}`;
-  }
-  if (!allBeginWith('[')) return changed;
-  const [old, known] = [splitJson(stored), splitJson(seen)];
-  if (old.length !== known.length) return changed;
-  const originals = new Map<string, string[]>();
-  for (const item of known.reverse()) {
-    const equal = originals.get(item) ?? [];
-    equal.push(old.pop() ?? item);
-    originals.set(item, equal);
-  }
-  return `[${splitJson(changed).map((item) => originals.get(item)?.pop() ?? item)}]`;
+export function joinMembers(members: Fields): string {
+  return `{${[...members].map(([name, json]) => `${JSON.stringify(name)}:${json}`)}}`;
 }
 
-/** findDifference describes the innermost value that differs. It ignores the order of members. */
-export function findDifference(ours: Fields, theirs: Fields, path = 'state'): string | undefined {
-  for (const name of new Set([...ours.keys(), ...theirs.keys()])) {
+/** isObjectJson is false for binary data. */
+export function isObjectJson(json: string): boolean {
+  return json.startsWith('{') && !json.startsWith(`{"${bytesKey}":`);
+}
+
+/** orderLike returns a value whose objects have their members in the order of a model. Further members come last. */
+export function orderLike(value: unknown, model: unknown): unknown {
+  if (isPlainArray(value) && Array.isArray(model)) return value.map((item, index) => orderLike(item, model[index]));
+  if (!isPlainObject(value) || !isPlainObject(model)) return value;
+  const names = Object.keys({ ...model, ...value }).filter((name) => Object.hasOwn(value, name));
+  return Object.fromEntries(names.map((name) => [name, orderLike(value[name], model[name])]));
+}
+
+export function findChangedFields(now: Fields, before: Fields): string[] {
+  return [...new Set([...now.keys(), ...before.keys()])].filter((name) => now.get(name) !== before.get(name));
+}
+
+/** findDifference describes the innermost value that differs. It ignores the order of members, and the given paths. */
+export function findDifference(
+  ours: Fields,
+  theirs: Fields,
+  ignored: ReadonlySet<string>,
+  path = 'state',
+): string | undefined {
+  for (const name of findChangedFields(ours, theirs)) {
+    if (ignored.has(`${path}.${name}`)) continue;
     const [a = 'missing', b = 'missing'] = [ours.get(name), theirs.get(name)];
-    if (a === b) continue;
     const problem =
       a[0] === b[0] && /^[[{]/.test(a)
-        ? findDifference(membersOf(a), membersOf(b), `${path}.${name}`)
-        : `${path}.${name} is ${a.slice(0, 100)}, but would be read as ${b.slice(0, 100)}`;
+        ? findDifference(membersOf(a), membersOf(b), ignored, `${path}.${name}`)
+        : `${path}.${name} is ${excerptOf(a, b)}, but would be read as ${excerptOf(b, a)}`;
     if (problem) return problem;
   }
   return undefined;
+}
+
+/** excerptOf returns up to 100 characters of a text, around its first difference from another text. */
+function excerptOf(text: string, other: string): string {
+  let common = 0;
+  while (common < text.length && text[common] === other[common]) common++;
+  const start = common < 80 ? 0 : common - 40;
+  return `${start > 0 ? '...' : ''}${text.slice(start, start + 100)}${text.length > start + 100 ? '...' : ''}`;
 }

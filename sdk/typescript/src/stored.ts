@@ -2,7 +2,7 @@ import { types } from 'node:util';
 import { NonRetryableError, StateError } from './errors.js';
 import type { KeyState } from './key-state.js';
 import { aDelay, checkOptions, invalid, isText, maxStoredDays, type Rule, show, toMilliseconds } from './options.js';
-import { currentScope, type Scope, sharedScopeOf } from './scope.js';
+import { currentScope, isLateWork, type Scope, sharedScopeOf } from './scope.js';
 import { bindingOf, Stateful } from './stateful.js';
 import { encodeArgument, encodeValue } from './values.js';
 
@@ -41,12 +41,14 @@ export abstract class Stored<State extends object> extends Stateful {
   rollback?(): unknown;
 
   /**
-   * The state of this key. Only methods can change it. Background work and callbacks of older sources get a copy, and a
-   * shared method gets a copy of the committed state.
+   * The state of this key. Only methods can change it. Listeners and background work get a copy, which includes the
+   * changes of the running method. A shared method, and work that has outlived its method, don't see these changes.
    */
   get state(): State {
     if (this.#ownScope) return this.#keyState.value as State;
-    return (sharedScopeOf(bindingOf(this))?.shared?.state?.value ?? this.#keyState.copy) as State;
+    const shared = sharedScopeOf(bindingOf(this))?.shared?.state;
+    if (shared) return shared.value as State;
+    return (isLateWork(this, this.key) ? this.#keyState.copy : this.#keyState.liveCopy) as State;
   }
 
   set state(value: State) {

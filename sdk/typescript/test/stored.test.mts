@@ -7,12 +7,11 @@ import { FakeCluster } from 'limpet/testing';
 import { z } from 'zod';
 import { define } from '../dist/definition.js';
 import { Instances } from '../dist/instances.js';
-import { KeyState, operations } from '../dist/key-state.js';
+import { KeyState } from '../dist/key-state.js';
+import { operations } from '../dist/state-changes.js';
 import { StateType } from '../dist/state-type.js';
+import { captureWarnings, fail, type Loose } from './scripted.mjs';
 import { Gate } from './support.mjs';
-
-// biome-ignore lint/suspicious/noExplicitAny: the tests make mistakes that the types prevent
-type Loose = any;
 
 function setUp(t: TestContext, state: Loose = { lines: [], count: 0, loose: null }) {
   const events: string[] = [];
@@ -60,10 +59,6 @@ function setUp(t: TestContext, state: Loose = { lines: [], count: 0, loose: null
   };
   const lines = async () => (await chats.readState('k'))?.lines;
   return { events, during, chats, chat, cluster, run, failureOf, lines };
-}
-
-function fail(): never {
-  throw new Error('no');
 }
 
 test('state survives a killed worker', async (t) => {
@@ -174,6 +169,20 @@ test('changes outside of methods are noticed', async (t) => {
   during.load = (c) => c.say('x');
   assert.match((await failureOf(() => {})).reason, /load has changed state\.lines/);
   assert.deepEqual(await lines(), ['a']);
+});
+
+test('each instance warns once when its state is nearly full', async (t) => {
+  const warnings = captureWarnings(t);
+  const { cluster, run } = setUp(t);
+  const grow = (length: number) => run((c) => c.say('x'.repeat(length)));
+  await grow(838_000);
+  assert.equal(warnings.length, 0);
+  for (const length of [1000, 1]) await grow(length);
+  assert.equal(warnings.length, 1);
+  assert.match(warnings.join(), /'k'.* 839\d{3} of 1048576 bytes.*state\.lines/);
+  cluster.killWorker();
+  await run((c) => Object.assign(c.state, Array(797).fill(0), { lines: [] }));
+  assert.match(warnings.join(), /800 of 1000/);
 });
 
 test('timers fire once and in order', async (t) => {

@@ -1,12 +1,13 @@
 import { randomUUID } from 'node:crypto';
 import { EventEmitter, once } from 'node:events';
 import type { Call, Chunk, InstanceInfo, Request } from '../caller.js';
-import { CallError } from '../errors.js';
+import { CallError, codes } from '../errors.js';
 import { decodeChunk, decodeValue, type Envelope, type SentChunk } from '../values.js';
 
-/** FakeRequest is a call that can have the user of a ticket. */
+/** FakeRequest is a call that can have the user of a ticket, or the ID of a timer. */
 export interface FakeRequest extends Request {
   readonly user?: string;
+  readonly callId?: string;
 }
 
 /** FakeCall is a call in a test without a cluster. It keeps the streamed text and the outcome, as a cluster does. */
@@ -36,6 +37,14 @@ export class FakeCall implements Call<unknown> {
   /** Undefined until the call has ended. */
   get status(): string | undefined {
     return this.#outcome instanceof CallError ? this.#outcome.status : this.#outcome && 'COMPLETED';
+  }
+
+  /** True if the call has failed before its method began, or by the method's own error. */
+  get canStartAgain(): boolean {
+    if (!(this.#outcome instanceof CallError)) return false;
+    const interruptions: string[] = [codes.timeout, codes.cancelled, codes.workerLost];
+    const hasBegun = this.instanceInfo !== undefined;
+    return !hasBegun || !interruptions.includes(this.#outcome.code);
   }
 
   /** beginAttempt returns the controller that aborts the new attempt. */

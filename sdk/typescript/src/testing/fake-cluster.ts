@@ -11,11 +11,13 @@ import {
   checkKey,
   createCaller,
 } from '../caller.js';
+import { nextChildKey } from '../child-key.js';
 import type { Definition, Method } from '../definition.js';
 import { CallError, ClusterError, codes } from '../errors.js';
 import { describeFailure } from '../failure.js';
 import { KeyQueue } from '../key-queue.js';
 import { aDelay, anObject, checkOptions, invalid, show, toMilliseconds } from '../options.js';
+import { currentScope } from '../scope.js';
 import type { Context } from '../sdk-types.js';
 import { encodeState } from '../state-json.js';
 import { checkNames } from '../state-type.js';
@@ -59,6 +61,8 @@ export class FakeCluster {
   readonly errors: string[] = [];
 
   readonly #calls = new Map<string, FakeCall>();
+  /** The calls with the option atMostOnce that methods have made, by the caller's run and the child key. */
+  readonly #children = new Map<string, FakeCall>();
   readonly #queue = new KeyQueue();
   readonly #previousBackend: Backend | undefined;
   readonly #context: Context<unknown> | undefined;
@@ -89,6 +93,13 @@ export class FakeCluster {
       readState: async (definition, key) => {
         const row = this.#store.get(definition, key);
         return hasData(row) ? row.stored : undefined;
+      },
+      deleteKey: async (definition, key) => {
+        if (!hasData(this.#store.get(definition, key))) return false;
+        const isBusy = this.#isBusy(definition, key);
+        const closing = this.#replace(definition, key, {}).catch(() => {}); // the error is in this.errors
+        if (!isBusy) await closing; // a running call may be waiting for the caller
+        return true;
       },
       listKeys: async (definition, { prefix, after, limit }) => {
         const compare = (a: string, b: string) => Buffer.compare(Buffer.from(a), Buffer.from(b));
@@ -252,7 +263,19 @@ export class FakeCluster {
     if (earlier && !isDeepStrictEqual(earlier.request.input, request.input)) {
       throw new ClusterError(`an earlier call with the idempotencyKey ${show(idempotencyKey)} had another input`, 409);
     }
-    return earlier ?? this.#start(new FakeCall(request));
+    return earlier ?? this.#startOrFindChild(request);
+  }
+
+  /** startOrFindChild starts a call. With the option atMostOnce, a method's next attempt gets its earlier call. */
+  #startOrFindChild(request: FakeRequest): FakeCall {
+    const scope = currentScope();
+    const isInMethod = scope !== undefined && !scope.isHook && !scope.hasEnded;
+    if (!isInMethod || !request.method.atMostOnce) return this.#start(new FakeCall(request));
+    const name = `${scope.task?.runId}/${nextChildKey(scope, request)}`;
+    const earlier = this.#children.get(name);
+    const call = earlier && !earlier.canStartAgain ? earlier : this.#start(new FakeCall(request));
+    this.#children.set(name, call);
+    return call;
   }
 
   #find(runId: string, { method, key }: Address): FakeCall {
@@ -298,7 +321,7 @@ export class FakeCluster {
       if (timer.dueMs > this.#store.nowMs || this.#isStopping) return;
       const { definition, key } = row;
       const method = definition.methods.find(({ name }) => name.toLowerCase() === timer.method) as Method;
-      const options = { metadata: {}, signal: undefined, idempotencyKey: undefined };
+      const options = { metadata: {}, signal: undefined, idempotencyKey: undefined, callId: timer.callId };
       timer.call = new FakeCall({ definition, method, key, input: inputOf(timer), ...options });
       void this.#enqueue(timer.call, timer);
     }
@@ -387,7 +410,7 @@ export class FakeCluster {
 
   /** attempt rejects as soon as the attempt is aborted, even if the method continues. */
   #attempt(call: FakeCall, binding: FakeBinding): Promise<Envelope> {
-    const { definition, method, key, input, user } = call.request;
+    const { definition, method, key, input, user, callId } = call.request;
     const { instances } = this.#spaceOf(definition);
     const { fence } = binding;
     binding.noteInstance(call);
@@ -423,7 +446,19 @@ export class FakeCluster {
         resolve(output);
       };
       const { runId } = call;
-      const task = { key, fence, runId, user, signal, stream, interrupt, renewFence, store, context: this.#context };
+      const task = {
+        key,
+        fence,
+        runId,
+        callId,
+        user,
+        signal,
+        stream,
+        interrupt,
+        renewFence,
+        store,
+        context: this.#context,
+      };
       instances.call(method, { input }, task).then(complete).catch(reject);
     }).finally(() => clearTimeout(timer));
   }

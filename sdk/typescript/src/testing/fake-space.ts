@@ -2,6 +2,7 @@ import { randomUUID } from 'node:crypto';
 import type { Definition } from '../definition.js';
 import { describeFailure } from '../failure.js';
 import { freeRetries, Instances, stalledSeconds } from '../instances.js';
+import { createLog } from '../log.js';
 import type { Context } from '../sdk-types.js';
 import { sharedGraceMs } from '../shared-calls.js';
 import { within } from '../wire/waiting.js';
@@ -45,7 +46,7 @@ export class FakeSpace {
     private readonly definition: Definition,
     logError: (message: string) => void,
   ) {
-    this.instances = new Instances(definition, { warn: () => {}, error: logError }, async () => []);
+    this.instances = new Instances(definition, { warn: createLog().warn, error: logError }, async () => []);
   }
 
   /** hasRoomFor reports whether a key is on the worker, or can arrive without an eviction. */

@@ -1,15 +1,17 @@
 import { randomUUID } from 'node:crypto';
 import type { Definition } from '../definition.js';
-import { type CallError, codes, StateError } from '../errors.js';
-import { applyChanges, maxKeyBytes, type StoredState, sizeOf } from '../key-state.js';
+import { type CallError, codes, RetryAfterError, StateError } from '../errors.js';
+import type { StoredState } from '../key-state.js';
 import { show } from '../options.js';
+import { applyChanges } from '../state-changes.js';
 import type { Fields } from '../state-json.js';
+import { maxFields, maxKeyBytes, sizeOf } from '../state-limits.js';
 import type { Commit, TimerSetting } from '../wire/generated.js';
 import type { FakeCall } from './fake-call.js';
 import { FakeEvents } from './fake-events.js';
 
-const maxFields = 1000;
 const maxTimers = 16;
+const minPauseMs = 2000;
 const maxPauseSeconds = 600;
 
 /** StoredTimer is a timer whose call hasn't completed. */
@@ -63,6 +65,7 @@ export class FakeStore {
     const kept = old.timers.filter((timer) => timer.call !== call && !names.includes(timer.name));
     const added = commit.timers.map((one) => ({
       ...one,
+      callId: randomUUID(),
       dueMs: one.atUnixMs || this.nowMs + one.afterMs,
       failures: 0,
     }));
@@ -94,7 +97,9 @@ export class FakeStore {
   pause(timer: StoredTimer, error: CallError): void {
     timer.call = undefined;
     timer.error = error;
-    timer.dueMs = this.nowMs + Math.min(2 ** ++timer.failures, maxPauseSeconds) * 1000;
+    const doubledMs = Math.min(2 ** ++timer.failures, maxPauseSeconds) * 1000;
+    const pauseMs = error.cause instanceof RetryAfterError ? error.cause.afterMs : doubledMs;
+    timer.dueMs = this.nowMs + Math.max(pauseMs, minPauseMs);
   }
 
   /** put cancels the calls of removed timers, except for the call that commits. */

@@ -146,6 +146,8 @@ class Probe extends limpet.Stateful {
   }
 }
 
+const constant = ['start'];
+
 // The last release lacks the base class.
 class StoredProbe extends (limpet.Stored ?? Object) {
   load() {
@@ -221,6 +223,17 @@ class StoredProbe extends (limpet.Stored ?? Object) {
     'timer-at': (text, call) => {
       const [timer, date] = text.split(' ');
       this.timer(timer, { at: new Date(date) })[call.method](call.argument);
+    },
+    constant: () => Object.assign(this.state, { lines: constant }),
+    twice: () => Object.assign(this.state, { other: this.state.lines }),
+    charge: (_, call) => {
+      this.#note(`id=${limpet.currentCallId()}`);
+      return methodOf({ ...call, idempotency_key: limpet.currentCallId() })(call.argument);
+    },
+    'retry-after': (seconds) => Promise.reject(new limpet.RetryAfterError('not yet', { after: `${seconds}s` })),
+    unordered: (_, call) => {
+      const names = [...'abcdefgh'].sort(() => Math.random() - 0.5);
+      return methodOf(call)([{ do: 'add', text: 'once', tags: Object.fromEntries(names.map((tag) => [tag, true])) }]);
     },
     'cancel-timer': (timer) => this.cancelTimer(timer),
     destroy: () => this.destroy(),
@@ -309,6 +322,7 @@ const operations = {
     return bytesOf(data).toString('hex');
   },
   state: async (request) => (await declare(request.class).readState(request.key)) ?? null,
+  delete: (request) => declare(request.class).deleteKey(request.key),
   keys: ({ class: name, prefix, after, limit }) => declare(name).listKeys({ prefix, after, limit }),
   async watch({ id, class: name, key, after, with_calls: calls }) {
     watchers.set(id, await declare(name).watch(key, { after, calls }));

@@ -1,0 +1,317 @@
+import { StateError } from './errors.js';
+import {
+  type Content,
+  contentOf,
+  createObject,
+  hasContent,
+  mapChildren,
+  type Place,
+  pathOf,
+  repeatChange,
+  rootPlace,
+  setContent,
+} from './object-content.js';
+import type { Shape } from './state-shape.js';
+
+/** Holder identifies an instance in its claims, without keeping its state in memory. */
+interface Holder {
+  readonly shape: Shape;
+  readonly title: string;
+  isInMethod: boolean;
+  /** True if an object of the state has become shared. */
+  hasLostObjects: boolean;
+  /** Why the running method must fail. */
+  problem: string | undefined;
+}
+
+/** Claim describes an object that has been in a state, or in the defaults of a class. */
+interface Claim {
+  holder: Holder | undefined;
+  /**
+   *     private    the library has created the object for its holder
+   *     assigned   a method has put it into the state; it can be a new object, or a constant of the program
+   *     replaced   the holder's state has a copy instead
+   *     shared     several keys can reach it, so each state gets a copy
+   */
+  kind: 'private' | 'assigned' | 'replaced' | 'shared';
+  /** The content when the library first saw the object. A private object has none. */
+  first: Content | undefined;
+  /** The content after the holder's latest call. */
+  latest: Content;
+}
+
+/** Link connects an original with the copy that has taken its place in the state. */
+interface Link {
+  readonly copy: object;
+  readonly path: string;
+  /** The content of the original at the latest check. */
+  content: Content;
+  /** True once a method has written to the original. From then on, the original follows the copy. */
+  isInUse: boolean;
+}
+
+const claims = new WeakMap<object, Claim>();
+
+/** These limits keep `this.state` cheap in a loop. The end of the call checks all objects. */
+const scanLimits = { membersPerCall: 4000, objectsPerScan: 32, membersPerObject: 64 };
+
+/** markAsShared makes each key copy an object, and the objects in it, when a method puts them into the state. */
+export function markAsShared(object: object): object {
+  const content = mapChildren(contentOf(object), markAsShared);
+  claims.set(object, { holder: undefined, kind: 'shared', first: content, latest: content });
+  return object;
+}
+
+/**
+ * StateOwner makes sure that each object in the state of an instance belongs to no other key.
+ *
+ * A constant of a module looks like a new object to which a private field refers. The constant needs a copy, but the new
+ * object must keep its identity. So the first key keeps an object, unless the object is a part of the class's defaults or
+ * of a reset. When a second key takes it, both get copies. If it has changed by then, it can contain the first key's data,
+ * and the call fails.
+ *
+ * A method can still write to an original. If no other key has taken it, the copy gets the change. Otherwise, the call fails.
+ */
+export class StateOwner {
+  instance: object = {};
+  readonly #holder: Holder;
+  /** By original. */
+  readonly #links = new Map<object, Link>();
+  /** The objects that the running method has assigned. */
+  #assigned: object[] = [];
+  #membersToScan = 0;
+  #objectsToScan = 0;
+
+  constructor(shape: Shape, title: string) {
+    this.#holder = { shape, title, isInMethod: false, hasLostObjects: false, problem: undefined };
+  }
+
+  get isInMethod(): boolean {
+    return this.#holder.isInMethod;
+  }
+
+  get hasLostObjects(): boolean {
+    return this.#holder.hasLostObjects;
+  }
+
+  owns(object: object): boolean {
+    const claim = claims.get(object);
+    return claim?.holder === this.#holder && (claim.kind === 'private' || claim.kind === 'assigned');
+  }
+
+  mayBeConstant(object: object): boolean {
+    return claims.get(object)?.kind !== 'private' && this.#fieldsWith(object).length === 0;
+  }
+
+  beginMethod(): void {
+    Object.assign(this.#holder, { isInMethod: true, hasLostObjects: false, problem: undefined });
+    this.#membersToScan = scanLimits.membersPerCall;
+    for (const [original, link] of this.#links) link.content = contentOf(original, link.content);
+    this.updateOriginals();
+  }
+
+  endMethod(): void {
+    this.#holder.isInMethod = false;
+    this.#assigned = [];
+  }
+
+  /** undoMethod ends a failed method, and undoes its changes in the objects that it has assigned. */
+  undoMethod(): void {
+    for (const object of this.#assigned) {
+      const first = claims.get(object)?.first;
+      if (first && this.owns(object) && Object.isExtensible(object)) setContent(object, first);
+    }
+    for (const [original, link] of this.#links) {
+      link.isInUse ||= this.isInMethod && this.#hasReplaced(original) && !hasContent(original, link.content);
+    }
+    this.endMethod();
+  }
+
+  /** scan admits the objects that the method has assigned near the root, before it changes them. It returns the state. */
+  scan(state: object): object {
+    if (this.#membersToScan <= 0) return state;
+    this.followOriginals();
+    this.#objectsToScan = scanLimits.objectsPerScan;
+    try {
+      return this.owns(state) ? this.#admitChildren(state, rootPlace) : this.admit(state, rootPlace);
+    } finally {
+      this.#objectsToScan = 0;
+    }
+  }
+
+  /** admitState returns the state for `this.state = value`. Parts that equal their defaults count as a reset. */
+  admitState(value: object): object {
+    this.followOriginals();
+    this.#membersToScan = scanLimits.membersPerCall;
+    const copyResets = (object: object, place: Place, shape: Shape | undefined): object => {
+      if (claims.has(object) || !this.mayBeConstant(object)) return object;
+      const content = contentOf(object);
+      const isReset = shape?.isDefault(object) || (content.values.length === 0 && !content.bytes);
+      const hasDefaults = shape && (isReset || content.names);
+      const visit = (child: object, name: string | number) =>
+        copyResets(child, { parent: place, name }, shape?.at(name));
+      const copied = hasDefaults ? mapChildren(content, visit) : content;
+      if (!isReset && copied === content) return object;
+      this.#claim(object, 'replaced');
+      return this.#admitChildren(this.#link(object, this.create(copied), place), place);
+    };
+    return this.admit(copyResets(value, rootPlace, this.#holder.shape), rootPlace);
+  }
+
+  /** admit returns the object or its copy for a place in the state. It throws if the object can have another key's data. */
+  admit(object: object, place: Place): object {
+    const claim = claims.get(object);
+    if (!claim) {
+      this.#claim(object, 'assigned');
+      this.#assigned.push(object);
+      return this.#admitChildren(object, place);
+    }
+    const isOfThisKey = claim.holder?.shape === this.#holder.shape && claim.holder.title === this.#holder.title;
+    if (isOfThisKey) claim.holder = this.#holder;
+    else this.#share(object, claim, place);
+    if (isOfThisKey && claim.kind !== 'replaced') {
+      const isSmall = claim.latest.values.length <= scanLimits.membersPerObject;
+      return isSmall && this.#objectsToScan-- > 0 ? this.#admitChildren(object, place) : object;
+    }
+    const link = this.#links.get(object);
+    if (link?.isInUse) return link.copy;
+    return this.#admitChildren(this.#link(object, this.create(contentOf(object)), place), place);
+  }
+
+  /** followOriginals repeats the method's changes of originals in their copies. It throws if other keys are involved. */
+  followOriginals(): void {
+    if (this.#holder.problem) throw new StateError(this.#holder.problem);
+    for (const [original, link] of this.#links) {
+      this.#membersToScan -= link.content.values.length + 1;
+      const content = contentOf(original, link.content);
+      if (content === link.content) continue;
+      if (!this.#hasReplaced(original)) throw new StateError(describeSharing(link.path, this.#holder));
+      const copyOf = (child: object) => this.#links.get(child)?.copy ?? child;
+      const changed = repeatChange(mapChildren(link.content, copyOf), mapChildren(content, copyOf), link.copy);
+      if (!changed) {
+        throw new StateError(
+          `${link.path} of ${this.#holder.title} is a copy of the assigned object, and both have been changed; ` +
+            'nothing is stored. Take references from this.state after the assignment',
+        );
+      }
+      setContent(link.copy, changed);
+      Object.assign(link, { content, isInUse: true });
+      this.#membersToScan = scanLimits.membersPerCall;
+    }
+    this.updateOriginals();
+  }
+
+  /** updateOriginals writes the content of each copy to its original, if the instance uses the original. */
+  updateOriginals(): void {
+    for (const [original, link] of this.#links) {
+      if (!link.isInUse || !this.#hasReplaced(original) || hasContent(link.copy, link.content)) continue;
+      link.content = contentOf(link.copy);
+      setContent(original, link.content);
+    }
+  }
+
+  /** pruneLinks forgets the copies that have left the state, and the originals that another key may go on changing. */
+  pruneLinks(inState: ReadonlyMap<object, unknown>): void {
+    for (const [original, { copy }] of this.#links) {
+      if (!inState.has(copy) || claims.get(original)?.kind === 'private') this.#links.delete(original);
+    }
+  }
+
+  /** create returns a new private object. */
+  create(content: Content): object {
+    const object = createObject(content);
+    this.#claim(object, 'private');
+    return object;
+  }
+
+  /** replace returns a new object for the place of an original that must stay as it is. The instance's fields follow. */
+  replace(original: object, content: Content, place: Place): object {
+    const copy = this.create(content);
+    if (this.owns(original)) (claims.get(original) as Claim).kind = 'replaced';
+    if (Object.isFrozen(original)) return copy;
+    for (const name of this.#fieldsWith(original)) Reflect.set(this.instance, name, copy);
+    return this.#link(original, copy, place);
+  }
+
+  /** rewrite sets the content of an own object on behalf of the library, which doesn't count as a change by the key. */
+  rewrite(object: object, content: Content): void {
+    const claim = claims.get(object) as Claim;
+    const isUnchanged = claim.first && hasContent(object, claim.first);
+    setContent(object, content);
+    if (!isUnchanged) return;
+    const earlier = new Set(claim.first?.values);
+    mapChildren(content, (child) => (earlier.has(child) ? child : markAsReachable(child)));
+    claim.first = contentOf(object);
+    claim.latest = claim.first;
+  }
+
+  /** record returns the present content of an own object, or of an object that the library has just decoded. */
+  record(object: object): Content {
+    const claim = claims.get(object);
+    if (!claim) return this.#claim(object, 'private');
+    claim.latest = contentOf(object, claim.latest);
+    return claim.latest;
+  }
+
+  #claim(object: object, kind: Claim['kind']): Content {
+    const latest = contentOf(object);
+    claims.set(object, { holder: this.#holder, kind, first: kind === 'private' ? undefined : latest, latest });
+    return latest;
+  }
+
+  #admitChildren(object: object, place: Place): object {
+    if (ArrayBuffer.isView(object)) return object;
+    const content = contentOf(object, claims.get(object)?.latest);
+    if (this.#objectsToScan > 0) this.#membersToScan -= content.values.length + 1;
+    const admitted = mapChildren(content, (child, name) => this.admit(child, { parent: place, name }));
+    if (admitted === content) return object;
+    if (content.isIrregular || !Object.isExtensible(object)) return this.replace(object, admitted, place);
+    this.rewrite(object, admitted);
+    return object;
+  }
+
+  /** share notes that this key takes an object that another key has had. It throws if the object has changed. */
+  #share(object: object, claim: Claim, place: Place): void {
+    const { holder, first, latest } = claim;
+    // Either of the two running methods can have made this change.
+    const isContested = holder?.isInMethod && !hasContent(object, latest);
+    if (isContested) holder.problem = describeSharing(pathOf(place), holder);
+    const hasChanged = first && !hasContent(object, first);
+    if (isContested || hasChanged) throw new StateError(describeSharing(pathOf(place), this.#holder));
+    if (claim.kind === 'private') return;
+    if (holder && claim.kind === 'assigned') holder.hasLostObjects = true;
+    Object.assign(claim, { holder: undefined, kind: 'shared' });
+  }
+
+  #link(original: object, copy: object, place: Place): object {
+    this.#links.set(original, { copy, path: pathOf(place), content: contentOf(original), isInUse: false });
+    return copy;
+  }
+
+  #hasReplaced(original: object): boolean {
+    const claim = claims.get(original);
+    return claim?.holder === this.#holder && claim.kind === 'replaced';
+  }
+
+  #fieldsWith(object: object): string[] {
+    const { instance } = this;
+    return Object.keys(instance).filter((name) => Object.getOwnPropertyDescriptor(instance, name)?.value === object);
+  }
+}
+
+/** markAsReachable notes that a private object is now inside an assigned object, where other keys may find it. */
+function markAsReachable(object: object): object {
+  const claim = claims.get(object);
+  if (claim?.kind !== 'private') return object;
+  claim.kind = 'assigned';
+  claim.first = contentOf(object, claim.latest);
+  mapChildren(claim.first, markAsReachable);
+  return object;
+}
+
+function describeSharing(path: string, { title }: Holder): string {
+  return (
+    `${path} of ${title} is an object that other keys use too, and it has been changed; nothing is stored. ` +
+    'Assign a copy of such an object, for example with structuredClone'
+  );
+}

@@ -1,0 +1,106 @@
+import assert from 'node:assert/strict';
+import { once } from 'node:events';
+import { test } from 'node:test';
+import { AppError, currentCallId, RetryAfterError, Stateful } from 'limpet';
+import { nextChildKey } from '../dist/child-key.js';
+import { define } from '../dist/definition.js';
+import { Executor } from '../dist/executor.js';
+import { Instances } from '../dist/instances.js';
+import { actionTypes } from '../dist/wire/link.js';
+import { fail, type Loose, scripted } from './scripted.mjs';
+import { Gate, waitFor } from './support.mjs';
+
+test('the tries of a timer share their call ID, and obey RetryAfterError', async () => {
+  const { run, register, cluster } = scripted({});
+  const errors = [
+    new RetryAfterError('', { after: '1h' }),
+    new RetryAfterError('', { after: '1s' }),
+    new AppError('no', ''),
+  ];
+  const [began, ids, seconds] = [+cluster.now, [] as string[], [] as number[]];
+  const remind = register(() => {
+    ids.push(currentCallId());
+    seconds.push((+cluster.now - began) / 1000);
+    if (errors.length > 0) throw errors.shift();
+  });
+  for (let round = 0; round < 2; round++) {
+    await run('k', (self) => self.timer('t').run(remind));
+    await cluster.advance('2h');
+  }
+  assert.deepEqual(seconds, [0, 3600, 3602, 3610, 7200]);
+  assert.deepEqual(
+    ids.map((id) => ids.indexOf(id)),
+    [0, 0, 0, 0, 4],
+  );
+  await run('k', (self) => assert.equal(currentCallId(), self.runId));
+  assert.throws(currentCallId, /only during a call/);
+});
+
+test("a method's next attempt doesn't start a cancelled call with atMostOnce again", async () => {
+  const { register, carts } = scripted({});
+  const started = new Gate();
+  let payments = 0;
+  const pay = register((self) => [payments++, started.open(), once(self.signal, 'abort').then(fail)].at(-1));
+  const runs = new Set<string>();
+  const order = register(async () => {
+    const call = await carts.key('bank').once.start(pay);
+    runs.add(call.runId);
+    await started.opened;
+    await call.cancel();
+    await call.result();
+  });
+  await assert.rejects(carts.key('k').retried(order));
+  assert.deepEqual([payments, runs.size], [1, 1]);
+});
+
+test('the child key ignores the order of members, but not of items', () => {
+  const keyOf = (input: unknown) =>
+    nextChildKey({}, { definition: { name: 'c' }, method: { name: 'm' }, key: 'k', input } as Loose);
+  assert.equal(keyOf([{ a: 1, b: { c: 2, d: 3 } }]), keyOf([{ b: { d: 3, c: 2 }, a: 1 }]));
+  assert.notEqual(keyOf([1, 2]), keyOf([2, 1]));
+});
+
+function actionOf(runId: string, fence: number, fields: object = {}): Loose {
+  const additionalMetadata = JSON.stringify({
+    'limpet.pin.key': 'k',
+    'limpet.pin.fence': String(fence),
+    'limpet.pin.call': 'timer',
+  });
+  const ids = { actionId: 'hang', workflowRunId: runId, taskRunExternalId: runId };
+  return { ...ids, retryCount: 0, actionPayload: '{"input":{}}', additionalMetadata, ...fields };
+}
+
+for (const [cause, takeBack] of Object.entries<(executor: Executor) => unknown>({
+  'a higher fence': (executor) => executor.receive(actionOf('third', 2)),
+  'a later attempt': (executor) => executor.receive(actionOf('first', 1, { retryCount: 1 })),
+  'the cancellation of a later attempt': (executor) =>
+    executor.receive(actionOf('first', 1, { retryCount: 1, actionType: actionTypes.cancel })),
+  'a run that has completed elsewhere': (executor) => executor.cancelEndedAttempts(),
+})) {
+  test(`${cause} cancels a running attempt, with a line in the log`, async () => {
+    const [seen, lines] = [[] as { signal: AbortSignal; callId: string }[], [] as string[]];
+    class Slow extends Stateful {
+      async hang() {
+        seen.push({ signal: this.signal, callId: currentCallId() });
+        await once(this.signal, 'abort');
+      }
+    }
+    const definition = define(Slow, {});
+    const log = { info: fail, warn: (line: string) => lines.push(line), error: fail };
+    const handler = {
+      space: 'slow',
+      instances: new Instances(definition, log, async () => []),
+      method: definition.methods[0],
+    };
+    const link: Loose = { sendLater() {}, async report() {}, findStaleAttempts: async () => new Set(['first']) };
+    const executor = new Executor(link, new Map([['hang', handler]]), log, fail, () => false);
+    executor.receive(actionOf('first', 1));
+    await waitFor('the method', () => seen.length > 0);
+    executor.receive(actionOf('second', 1));
+    assert.deepEqual([seen[0]?.signal.aborted, seen[0]?.callId], [false, 'timer']);
+    await takeBack(executor);
+    assert.equal(seen[0]?.signal.aborted, true);
+    assert.match(lines.join(), /'k', in run first/);
+    executor.cancelAll();
+  });
+}

@@ -1,0 +1,202 @@
+import assert from 'node:assert/strict';
+import { randomUUID } from 'node:crypto';
+import { EventEmitter, once } from 'node:events';
+import { test } from 'node:test';
+import { inspect } from 'node:util';
+import { z } from 'zod';
+import { type Action, captureWarnings, fail, type Loose, scripted } from './scripted.mjs';
+import { Gate } from './support.mjs';
+
+type Choose = <T>(choices: readonly T[]) => T;
+
+function chooser(seed: number): Choose {
+  let state = Math.imul(seed, 0x9e3779b1);
+  return (choices) => {
+    state = (Math.imul(state, 1664525) + 1013904223) >>> 0;
+    return choices[Math.floor((state / 2 ** 32) * choices.length)] as never;
+  };
+}
+
+function generateJson(choose: Choose, depth = 2): unknown {
+  const next = () => generateJson(choose, depth - 1);
+  const leaf = () => choose([0, -0, 1.5, 2 ** 60, '', 'é', null, true, new Uint8Array([1])]);
+  return depth === 0 ? leaf() : choose([leaf, () => [], () => [next(), next()], () => ({ z: next(), a: next() })])();
+}
+
+/** pickObject returns a list or an object inside the field `any`. */
+function pickObject(choose: Choose, parent: Loose): Loose {
+  const isObject = (value: unknown) => Object(value) === value && !ArrayBuffer.isView(value);
+  const chosen = choose([parent, ...Object.values(parent).filter(isObject)]);
+  return chosen === parent ? parent : pickObject(choose, chosen);
+}
+
+function put(choose: Choose, self: Loose, value: unknown): void {
+  const target = pickObject(choose, self.state.any);
+  if (Array.isArray(target)) target[choose(['push', 'unshift'] as const)](value);
+  else target[choose(['z', 'a', '7', 'm'])] = value;
+}
+
+const defaultsOf = () => ({ any: {}, items: [], nested: { z: 0, a: 0 } });
+
+const changes: Record<string, (choose: Choose, self: Loose, constant: object) => unknown> = {
+  'JSON values': (choose, self) => put(choose, self, generateJson(choose)),
+  'one object in two places': (choose, self) => put(choose, self, pickObject(choose, self.state.any)),
+  'undefined members': (choose, self) => put(choose, self, { a: undefined }),
+  'frozen objects': (choose, self) =>
+    put(choose, self, choose<Loose>([Object.freeze, Object.seal])(choose([[], { a: [] }]))),
+  'objects without a prototype': (choose, self) => put(choose, self, Object.create(null)),
+  getters: (choose, self) =>
+    put(choose, self, {
+      get size() {
+        return Object.keys(this).length;
+      },
+    }),
+  'hidden members': (choose, self) => put(choose, self, Object.defineProperty({}, 'a', { value: 1 })),
+  'the order of fields': (choose, self) => Object.assign(self.state, { [choose(['y', 'b', '3'])]: 1 }),
+  'the order of members': (choose, self) =>
+    self.state.items.push(
+      choose([
+        { a: 1, z: 2 },
+        { z: 1, a: 2 },
+      ]),
+    ),
+  deletions: (choose, self) => delete choose([self.state.nested, self.state.any, self.state])[choose(['z', 'a', 'y'])],
+  'a reset to a constant': (choose, self, constant) =>
+    Object.assign(self, { state: choose([constant, { ...constant }]) }),
+  destroy: (_, self) => self.destroy(),
+};
+
+const Pair = z.object({ z: z.number().optional(), a: z.number().optional() });
+const Schema = z.looseObject({
+  any: z.any().default(() => ({})),
+  items: z.array(Pair).default([]),
+  nested: Pair.default({ z: 0, a: 0 }),
+});
+
+/** play makes generated calls of two keys, and returns all that the calls and readers have seen. */
+async function play(seed: number, kinds: string[], reloads: boolean): Promise<string[]> {
+  const choose = chooser(seed);
+  const { run, peek, read, carts, cluster } = scripted(seed % 2 ? defaultsOf() : Schema);
+  const [constant, history] = [defaultsOf(), [] as string[]];
+  const show = (value: unknown) => inspect(value, { depth: null, showHidden: true, breakLength: Infinity });
+  await cluster.setState(carts, 'ann', { any: { a: generateJson(choose) } });
+  for (let step = 0; step < 16; step++) {
+    const key = choose(['ann', 'ann', 'bob']);
+    const change: Action = (self) => changes[choose([...kinds, 'JSON values'])]?.(choose, self, constant);
+    const actions = choose([[], [change], [change], [change, change], [change, fail]]);
+    const call = choose([run, run, run, run, peek])(key, (self) => {
+      history.push(show(self.state));
+      for (const action of actions) action(self);
+    });
+    history.push(await call.catch(({ code }) => code), show(await read(key)));
+    if (reloads) await cluster.release(carts, key);
+  }
+  return [...history, ...cluster.errors];
+}
+
+for (const kinds of [...Object.keys(changes).map((kind) => [kind]), Object.keys(changes)]) {
+  test(`a key behaves the same with and without reloads: ${kinds[1] ? 'all changes' : kinds}`, async (t) => {
+    captureWarnings(t);
+    const seeds = Number(process.env.SEEDS ?? (kinds[1] ? 20 : 4));
+    for (let seed = 1; seed <= seeds; seed++) {
+      assert.deepEqual([seed, ...(await play(seed, kinds, false))], [seed, ...(await play(seed, kinds, true))]);
+    }
+  });
+}
+
+test('an object in two places stays in its older place, with one warning', async (t) => {
+  const warnings = captureWarnings(t);
+  const { run, read } = scripted({ backup: [], lines: [] }, (self) => (self.lines = self.state.lines));
+  for (const line of ['a', 'b']) {
+    await run('k', ({ state }) => (state.backup = state.lines));
+    await run('k', (self) => self.lines.push(line));
+  }
+  assert.deepEqual([await read('k'), warnings.length], [{ backup: ['a'], lines: ['a', 'b'] }, 1]);
+  assert.match(warnings.join(), /state\.lines and state\.backup/);
+});
+
+test('the getters and missing prototypes of the defaults survive a reload and a spread', async (t) => {
+  const warnings = captureWarnings(t);
+  const { run, peek, stored, carts, cluster } = scripted({
+    counts: Object.create(null),
+    get total() {
+      return Object.values<number>(this.counts).reduce((sum, count) => sum + count, 0);
+    },
+  });
+  const count =
+    (word: string): Action =>
+    ({ state }) => {
+      state.counts[word] = (state.counts[word] ?? 0) + 1;
+      return state.total;
+    };
+  await cluster.setState(carts, 'k', { counts: { a: 1 }, total: 0 });
+  assert.deepEqual([await peek('k', ({ state }) => state.total), await run('k', count('constructor'))], [1, 2]);
+  await run('k', (self) => (self.state = { ...self.state, counts: { ...self.state.counts } }));
+  assert.equal(await run('k', count('toString')), 3);
+  cluster.killWorker();
+  assert.equal(await run('k', count('valueOf')), 4);
+  assert.deepEqual([(await stored('k')).total, warnings, cluster.errors], [4, [], []]);
+});
+
+test('other getters and missing prototypes cause warnings with their paths', async (t) => {
+  const warnings = captureWarnings(t);
+  await scripted({}).run('k', ({ state }) =>
+    Object.assign(state, {
+      counts: Object.create(null),
+      item: {
+        get total() {
+          return 1;
+        },
+      },
+    }),
+  );
+  assert.match(warnings.join(), /state\.counts has no prototype.*state\.item\.total is a getter/);
+});
+
+test('a generated default of a stored item stays the same', async () => {
+  let day = 1;
+  for (const generate of [randomUUID, () => `day ${day}`]) {
+    const items = z.array(z.object({ id: z.string().default(generate) })).default([]);
+    const { run, peek, stored, carts, cluster } = scripted(z.object({ items, count: z.number().default(0) }));
+    await cluster.setState(carts, 'k', { items: [{ unknown: 1 }] });
+    const idOf: Action = ({ state }) => state.items[0].id;
+    const id = await peek('k', idOf);
+    assert.deepEqual([await peek('k', idOf), await run('k', idOf)], [id, id]);
+    await run('k', ({ state }) => state.count++);
+    day++;
+    cluster.killWorker();
+    assert.deepEqual([await peek('k', idOf), (await stored('k')).items], [id, [{ unknown: 1, id }]]);
+  }
+});
+
+test("a listener that load has added sees the running method's changes, but can't make any", async () => {
+  const source = new EventEmitter();
+  const listen: Action = async (self) => {
+    for (;;) {
+      const [action, answer] = await once(source, 'ask');
+      answer(action(self));
+    }
+  };
+  const ask = (action: Action) => new Promise((resolve) => source.emit('ask', action, resolve));
+  const { run } = scripted({ count: 0 }, listen);
+  const countOf: Action = (self) => self.state.count;
+  await run('k', async ({ state }) => {
+    for (state.count of [1, 2]) assert.equal(await ask(countOf), state.count);
+  });
+  const change = run('k', (self) => Promise.all([self.state.count++, ask((same) => same.state.count++)]));
+  await assert.rejects(change, { code: 'limpet.bad_state', reason: /state\.count/ });
+  assert.equal(await ask(countOf), 2);
+});
+
+test("work that has outlived its method doesn't see the changes of a running method", async () => {
+  const { run } = scripted({ count: 0 });
+  const gate = new Gate();
+  await run('k', (self) => void Object.assign(self, { late: gate.opened.then(() => self.state.count) }));
+  assert.equal(await run('k', (self) => [self.state.count++, gate.open(), self.late][2]), 0);
+});
+
+test('an infinite default is refused when the class is declared', () => {
+  for (const state of [{ best: Infinity }, z.object({ best: z.number().default(Infinity) })]) {
+    assert.throws(() => scripted(state), /state\.best is Infinity/);
+  }
+});

@@ -1,0 +1,183 @@
+// biome-ignore-all lint/suspicious/noAssignInExpressions: a list of expressions is the body of a method
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import { z } from 'zod';
+import { type Action, fail, type Loose, scripted } from './scripted.mjs';
+import { Gate } from './support.mjs';
+
+const refusal = { code: 'limpet.bad_state', reason: /state\.lines/ };
+const add =
+  (line: string): Action =>
+  (self) =>
+    self.state.lines.push(line);
+
+const resets: Record<string, (self: Loose, initial: Loose) => unknown> = {
+  'a spread': (self, initial) => (self.state = { ...initial }),
+  'the object itself': (self, initial) => (self.state = initial),
+  'a spread of the state': (self, initial) => (self.state = { ...self.state, lines: initial.lines }),
+  'a field': (self, initial) => (self.state.lines = initial.lines),
+  'Object.assign': (self, initial) => Object.assign(self.state, initial),
+};
+const options: Record<string, (initial: object) => unknown> = {
+  'the same defaults': (initial) => initial,
+  'equal defaults': (initial) => structuredClone(initial),
+  'a schema': () => z.object({ lines: z.array(z.string()).default([]) }),
+};
+
+for (const [resetName, reset] of Object.entries(resets)) {
+  for (const [optionName, optionOf] of Object.entries(options)) {
+    const title = `a reset by ${resetName}, with ${optionName}`;
+    const isRecognized = optionName === 'the same defaults' || !['a field', 'Object.assign'].includes(resetName);
+    const setUp = () => {
+      const initial = { lines: [] };
+      const cluster = scripted(optionOf(initial));
+      const linesOf = (...keys: string[]) => Promise.all(keys.map(async (key) => (await cluster.read(key))?.lines));
+      return { ...cluster, initial, linesOf, clear: (self: Loose) => reset(self, initial) };
+    };
+
+    test(`${title}: overlapping calls keep their own lines`, async () => {
+      const { run, clear, linesOf, initial, cluster } = setUp();
+      for (const key of ['ann', 'bob']) await run(key, clear);
+      await run('ann', add('a1'));
+      const [started, gate] = [new Gate(), new Gate()];
+      const slow = run('ann', (self) => [add('a2')(self), started.open(), gate.opened].at(-1));
+      await started.opened;
+      await run('bob', add('b'));
+      await assert.rejects(
+        run('bob', (self) => [clear(self), add('x')(self), fail()]),
+        { reason: 'no' },
+      );
+      await run('cat', (self) => [clear(self), add('c')(self)]);
+      gate.open();
+      await slow;
+      assert.deepEqual(await linesOf('ann', 'bob', 'cat'), [['a1', 'a2'], ['b'], ['c']]);
+      assert.deepEqual([initial, cluster.errors], [{ lines: [] }, []]);
+    });
+
+    test(`${title}: a later key never gets the lines of the first`, async () => {
+      for (const order of ['later call', 'same call', 'released']) {
+        const { run, clear, linesOf, carts, cluster } = setUp();
+        if (order === 'same call') await run('ann', (self) => [clear(self), add('a')(self)]);
+        else for (const action of [clear, add('a')]) await run('ann', action);
+        if (order === 'released') await cluster.release(carts, 'ann');
+        const bob = run('bob', (self) => [clear(self), add('b')(self)]);
+        await (isRecognized ? bob : assert.rejects(bob, refusal));
+        await run('ann', add('a2'));
+        assert.deepEqual(await linesOf('ann', 'bob'), [['a', 'a2'], isRecognized ? ['b'] : undefined]);
+        if (!isRecognized) continue;
+        await run('ann', clear);
+        assert.deepEqual(await linesOf('ann'), [[]]);
+      }
+    });
+
+    test(`${title}: a failed call leaves the constant unchanged`, async () => {
+      const { run, clear, linesOf } = setUp();
+      await assert.rejects(
+        run('ann', (self) => [clear(self), add('a')(self), fail()]),
+        { reason: 'no' },
+      );
+      await run('bob', (self) => [clear(self), add('b')(self)]);
+      assert.deepEqual(await linesOf('bob'), [['b']]);
+    });
+  }
+}
+
+test('keys of two classes get their own copies of a nested constant', async () => {
+  const template = Object.freeze({ tags: ['new'], bytes: Buffer.from([0]), more: { note: undefined } });
+  const classes = [scripted({ lines: [] }), scripted({ lines: [] })];
+  for (const { run } of classes) await run('k', (self) => self.state.lines.push(template));
+  for (const [index, { run, read }] of classes.entries()) {
+    await run('k', ({ state }) => [state.lines[0].tags.push(index), state.lines[0].bytes[0]++]);
+    assert.deepEqual(await read('k'), { lines: [{ tags: ['new', index], bytes: Buffer.from([1]), more: {} }] });
+  }
+  assert.deepEqual([template.tags, template.bytes[0]], [['new'], 0]);
+});
+
+test('a write through a reference to a shared object fails, and reaches no key', async () => {
+  const { run, read } = scripted({ lines: [] });
+  const shared = ['start'];
+  for (const key of ['ann', 'bob']) await run(key, (self) => (self.state.lines = shared));
+  await assert.rejects(
+    run('bob', () => shared.push('b')),
+    refusal,
+  );
+  await assert.rejects(
+    run('cat', (self) => (self.state.lines = shared)),
+    refusal,
+  );
+  for (const key of ['ann', 'bob']) {
+    await run(key, add(key));
+    assert.deepEqual(await read(key), { lines: ['start', key] });
+  }
+});
+
+test("a running call doesn't store a line that another key has written into its list", async () => {
+  const { run } = scripted({ lines: [] });
+  const shared: string[] = [];
+  await run('ann', (self) => (self.state.lines = shared));
+  const intrude = () => run('bob', ({ state }) => [Object.assign(state, { lines: shared }), state.lines.push('b')]);
+  await assert.rejects(
+    run('ann', () => assert.rejects(intrude(), refusal)),
+    refusal,
+  );
+  assert.deepEqual(await run('ann', (self) => self.state.lines), []);
+});
+
+test('discarding a stray change leaves an object of the program alone', async () => {
+  const { run, cluster } = scripted({ lines: [] });
+  const prices = [1];
+  await run('ann', (self) => (self.state.lines = prices));
+  prices.push(2);
+  assert.deepEqual([await run('ann', (self) => self.state.lines), prices, cluster.errors.length], [[1], [1, 2], 1]);
+});
+
+const references: Record<string, (self: Loose, holder: Loose) => unknown> = {
+  'after a reset': (self, holder) => [(self.state = { lines: [] }), (holder.lines = self.state.lines)],
+  'before a reset': (self, holder) => [(holder.lines = []), (self.state = { lines: holder.lines })],
+  'in an assignment': (self, holder) => (holder.lines = self.state.lines = []),
+};
+for (const [name, take] of Object.entries(references)) {
+  for (const where of ['field', 'closure']) {
+    test(`a reference that a ${where} has got ${name} stays valid`, async () => {
+      const { run, read, cluster } = scripted({ lines: [] });
+      const closure = {};
+      const holderOf = (self: Loose): Loose => (where === 'field' ? self : closure);
+      await run('k', (self) => take(self, holderOf(self)));
+      await assert.rejects(run('k', (self) => [holderOf(self).lines.push('x'), fail()]));
+      await run('k', (self) => [add('a')(self), holderOf(self).lines.push('b'), add('c')(self)]);
+      await assert.rejects(run('k', (self) => [holderOf(self).lines.push('x'), fail()]));
+      assert.deepEqual(await run('k', (self) => holderOf(self).lines), ['a', 'b', 'c']);
+      assert.deepEqual([await read('k'), cluster.errors], [{ lines: ['a', 'b', 'c'] }, []]);
+    });
+  }
+}
+
+test('a method can fill a new state after assigning it', async () => {
+  const { run, read } = scripted({ lines: [], count: 0 });
+  await run('k', (self) => {
+    const next: Loose = { lines: [], count: 0 };
+    self.state = next;
+    for (const line of ['a', 'b']) {
+      next.lines.push(line);
+      next.count++;
+      self.state.lines.push('-');
+    }
+  });
+  assert.deepEqual(await read('k'), { lines: ['a', '-', 'b', '-'], count: 2 });
+  const next = { lines: [], count: 0 };
+  await assert.rejects(
+    run('k', (self) => [(self.state = next), self.state.count++, next.count++]),
+    { code: refusal.code },
+  );
+});
+
+test('a field with a reference follows when its key gets a copy of a constant', async () => {
+  const { run, read } = scripted({ lines: [] });
+  const empty: string[] = [];
+  for (const key of ['ann', 'bob'])
+    await run(key, (self) => [(self.state.lines = empty), (self.lines = self.state.lines)]);
+  for (const key of ['ann', 'bob']) {
+    await run(key, (self) => self.lines.push(key));
+    assert.deepEqual(await read(key), { lines: [key] });
+  }
+});
