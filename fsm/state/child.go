@@ -35,6 +35,11 @@ func (x *ChildKey) Unmarked() string {
 	return parent + "/" + strings.TrimPrefix(rest, failedMark)
 }
 
+// GivenChildKey returns the part of a run's dedupe key that its parent has chosen.
+func (r *Run) GivenChildKey() string {
+	return strings.TrimPrefix(r.ChildKey, string(r.ParentTaskRun)+"/"+string(r.Workflow)+"/")
+}
+
 // markedChildKey returns the key of a failed child run after it has left the state.
 func markedChildKey(key string) string { return strings.Replace(key, "/", "/"+failedMark, 1) }
 

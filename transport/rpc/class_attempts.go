@@ -1,6 +1,7 @@
 package rpc
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"fmt"
@@ -9,7 +10,9 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/callinput"
 	"github.com/limpet-dev/limpet/internal/input"
+	"github.com/limpet-dev/limpet/transport/runfilter"
 )
 
 // This file handles what an earlier attempt of a call leaves behind: code that still runs, and calls of other keys.
@@ -58,48 +61,62 @@ func staleAttempts(v state.View, worker state.WorkerID, attempts []*limpetv1.Run
 	return stale
 }
 
-// warnOfChangedCall is called after the trigger of spec. If an earlier attempt of its parent has made another call at the same
-// position, it adds a line to the parent's log, and so to the log of its key.
-func (s *Services) warnOfChangedCall(ctx context.Context, spec *limpetv1.RunSpec) {
-	if spec.GetParentTaskRunId() == "" {
-		return
+// findReplacedCall returns the call that an earlier attempt of the parent has made at the position of spec, if spec has a new
+// child key. It ignores failed calls, because each attempt starts these anew, and calls that have left the memory.
+func findReplacedCall(v state.View, tenant state.TenantID, spec *limpetv1.RunSpec) *state.Run {
+	if spec.GetChildKey() == "" {
+		return nil
 	}
-	view := s.cfg.Backend.View()
-	parent, hasParent := view.TaskRun(state.TaskRunID(spec.GetParentTaskRunId()))
-	child, isNew := view.Run(state.RunID(spec.GetRunId()))
-	if !hasParent || !isNew || parent.Attempt == 0 || parent.Tenant != child.Tenant || !fsm.IsCall(view, view.MustTaskRun(child.Tasks[0])) {
-		return
+	parent, ok := v.TaskRun(state.TaskRunID(spec.GetParentTaskRunId()))
+	if !ok || parent.Attempt == 0 || parent.Tenant != tenant || len(v.ChildRunsWithKey(parent.ID, spec.GetChildKey())) > 0 {
+		return nil
 	}
-	earlier := findReplacedCall(view, parent, child)
-	if earlier == nil {
-		return
-	}
-	line := &limpetv1.LogLine{
-		TaskRunId: string(parent.ID), Attempt: parent.Attempt, Wall: time.Now().UnixNano(), Level: "WARN",
-		Message: fmt.Sprintf("this attempt makes another call than an earlier one, so both can take effect: %s instead of %s. "+
-			"To get the earlier result, use the same order, key and argument in each attempt", describeCall(view, child), describeCall(view, earlier)),
-	}
-	by := callerForTaskRun(ctx, view, string(parent.ID))
-	// The call has started, so a lost warning must not fail it.
-	_, _ = s.cluster.Propose(ctx, "store a warning for task run "+string(parent.ID), &limpetv1.Command{Kind: &limpetv1.Command_PutLogs{
-		PutLogs: &limpetv1.PutLogs{TenantId: string(parent.Tenant), Lines: []*limpetv1.LogLine{line}, Token: by.Token, Incarnation: by.Incarnation},
-	}})
-}
-
-// findReplacedCall returns another call of parent at the position of child, or nil. It ignores failed calls, because each
-// attempt starts these anew, and calls that have left the memory.
-func findReplacedCall(v state.View, parent *state.TaskRun, child *state.Run) *state.Run {
 	r := v.NextChildRun(parent.ID, "")
 	for examined := 0; r != nil && examined < maxComparedChildren; examined++ {
-		hasSamePosition := r.ChildIndex == child.ChildIndex && r.Tenant == child.Tenant && r.Seq < child.Seq
-		if kept, _ := v.ChildRun(r.ChildKey); hasSamePosition && kept == r.ID && r.UsesKey() {
-			return r
+		if r.ChildIndex == spec.GetChildIndex() && r.Tenant == tenant && r.CreatedWall <= parent.AssignedWall {
+			if kept, _ := v.ChildRun(r.ChildKey); kept == r.ID && fsm.IsCall(v, v.MustTaskRun(r.Tasks[0])) {
+				return r
+			}
 		}
 		r = v.NextChildRun(parent.ID, r.ID)
 	}
 	return nil
 }
 
+// adoptIfReordered gives spec the child key of the earlier call, which can be nil, if their inputs differ only in the order of
+// members. TypeScript's child keys depend on this order. With identical inputs, the caller has chosen another key on purpose.
+func adoptIfReordered(v state.View, spec *limpetv1.RunSpec, earlier *state.Run) {
+	if earlier == nil || earlier.Key != "" || v.MustVersion(earlier.Version).Name != spec.GetWorkflow() {
+		return
+	}
+	if !bytes.Equal(earlier.Input, spec.GetInput()) && callinput.Equal(earlier.Input, spec.GetInput(), false) {
+		spec.ChildKey = earlier.GivenChildKey()
+	}
+}
+
+// warnOfChangedCall is called after the trigger of spec. If that has started a call in the place of the earlier call, which can
+// be nil, it adds a line to the log of their parent, and so to the log of its key.
+func (s *Services) warnOfChangedCall(ctx context.Context, spec *limpetv1.RunSpec, earlier *state.Run) {
+	if earlier == nil {
+		return
+	}
+	view, parent := s.cfg.Backend.View(), spec.GetParentTaskRunId()
+	child, isNew := view.Run(state.RunID(spec.GetRunId()))
+	if !isNew || !child.UsesKey() {
+		return
+	}
+	line := &limpetv1.LogLine{
+		TaskRunId: parent, Attempt: unnumberedAttempt, Wall: time.Now().UnixNano(), Level: "WARN",
+		Message: fmt.Sprintf("this attempt makes another call than an earlier one, so both can take effect: %s instead of %s. "+
+			"To get the earlier result, use the same order, key and argument in each attempt", describeCall(view, child), describeCall(view, earlier)),
+	}
+	by := callerForTaskRun(ctx, view, parent)
+	// The call has started, so a lost warning must not fail it.
+	_, _ = s.cluster.Propose(ctx, "store a warning for task run "+parent, &limpetv1.Command{Kind: &limpetv1.Command_PutLogs{
+		PutLogs: &limpetv1.PutLogs{TenantId: string(child.Tenant), Lines: []*limpetv1.LogLine{line}, Token: by.Token, Incarnation: by.Incarnation},
+	}})
+}
+
 func describeCall(v state.View, r *state.Run) string {
-	return fmt.Sprintf("%s of the key %q (run %s)", v.MustVersion(r.Version).Name, r.Sticky.ID.Key(), r.ID)
+	return fmt.Sprintf("%s of the key %q (run %s)", runfilter.WorkflowName(v, r.Workflow, r.Version), r.Sticky.ID.Key(), r.ID)
 }

@@ -1,6 +1,7 @@
 package rpc_test
 
 import (
+	"cmp"
 	"slices"
 	"strings"
 	"testing"
@@ -35,11 +36,13 @@ func TestWorkerFindsTheAttemptsThatItNoLongerHolds(t *testing.T) {
 
 func TestLaterAttemptThatMakesAnotherCallGetsAWarning(t *testing.T) {
 	for name, c := range map[string]struct {
-		position           int32
-		childKey           string
-		hasFailed, isNoted bool
+		position                   int32
+		childKey, argument         string
+		hasFailed, isNoted, isSame bool
 	}{
-		"the same call":                {childKey: "first"},
+		"the same call":                {childKey: "first", isSame: true},
+		"another order of members":     {childKey: "second", argument: `{"b":2,"a":1}`, isSame: true},
+		"another argument":             {childKey: "second", argument: `{"b":1,"a":2}`, isNoted: true},
 		"another call":                 {childKey: "second", isNoted: true},
 		"a further call":               {childKey: "second", position: 1},
 		"a failed call again":          {childKey: "first", hasFailed: true},
@@ -50,22 +53,22 @@ func TestLaterAttemptThatMakesAnotherCallGetsAWarning(t *testing.T) {
 				f, _ := newLiveFixture(t)
 				f.call("peek", "a")
 				parent := f.worker.Next(t).GetTaskRunExternalId()
-				call := func(position int32, childKey string) string {
-					request := triggerRequest("chat.say", `{"key":"b"}`)
+				call := func(position int32, childKey, argument string) string {
+					request := triggerRequest("chat.say", `{"key":"b","input":`+cmp.Or(argument, `{"a":1,"b":2}`)+`}`)
 					request.ParentTaskRunExternalId, request.ChildIndex, request.ChildKey = &parent, &position, &childKey
 					return string(f.client.Trigger(t, request))
 				}
-				first := call(0, "first")
+				first := call(0, "first", "")
 				if c.hasFailed {
 					f.worker.Failed(t, f.worker.Next(t), "declined")
 				} else {
 					f.worker.Completed(t, f.worker.Next(t), "{}")
 				}
 				f.cluster.Advance(f.cluster.View().Settings().DeliveryTimeout) // the parent starts again
-				second := call(c.position, c.childKey)
+				second := call(c.position, c.childKey, c.argument)
 				lines := slices.Collect(f.cluster.View().Logs(state.TaskRunID(parent)))
-				if (len(lines) > 0) != c.isNoted {
-					t.Fatalf("the log has the lines %v", lines)
+				if (len(lines) > 0) != c.isNoted || (first == second) != c.isSame {
+					t.Fatalf("got the runs %s and %s, and the log has the lines %v", first, second, lines)
 				}
 				for _, line := range lines {
 					if !strings.Contains(line.Message, first) || !strings.Contains(line.Message, second) {

@@ -50,9 +50,10 @@ func (m *memberService) StartCall(ctx context.Context, r *limpetv1.StartCallRequ
 		spec.Workflow = w.Name
 	}
 	key := call.IdempotencyKey{Field: "idempotency_key", Text: r.GetIdempotencyKey(), StickyKey: envelope.Key, TTL: call.DefaultIdempotencyTTL}
+	earlier := findReplacedCall(m.cfg.Backend.View(), t, spec)
 	id, err := m.cluster.StartOnce(ctx, t, spec, key)
 	if err == nil {
-		m.warnOfChangedCall(ctx, spec)
+		m.warnOfChangedCall(ctx, spec, earlier)
 	}
 	return &limpetv1.StartCallResponse{RunId: string(id)}, err
 }

@@ -63,9 +63,12 @@ func (s *Services) triggerRun(ctx context.Context, spec *limpetv1.RunSpec) (stri
 	if err := s.prepareChildren(ctx, t, spec); err != nil {
 		return "", err
 	}
+	view := s.cfg.Backend.View()
+	earlier := findReplacedCall(view, t, spec)
+	adoptIfReordered(view, spec, earlier)
 	id, err := s.cluster.Trigger(ctx, t, spec)
 	if err == nil {
-		s.warnOfChangedCall(ctx, spec)
+		s.warnOfChangedCall(ctx, spec, earlier)
 	}
 	return id, err
 }

@@ -161,7 +161,7 @@ func taskMetadata(view state.View, run *state.Run, t *state.TaskRun) []byte {
 
 // childKey returns the key that the parent gave to its child, or nil if it gave only an index or nothing.
 func childKey(run *state.Run) *string {
-	key := strings.TrimPrefix(run.ChildKey, string(run.ParentTaskRun)+"/"+string(run.Workflow)+"/")
+	key := run.GivenChildKey()
 	if key == "#"+strconv.Itoa(int(run.ChildIndex)) || key == string(run.ID) || key == "" {
 		return nil
 	}

@@ -2,7 +2,6 @@ import assert from 'node:assert/strict';
 import { once } from 'node:events';
 import { test } from 'node:test';
 import { AppError, currentCallId, RetryAfterError, Stateful } from 'limpet';
-import { nextChildKey } from '../dist/child-key.js';
 import { define } from '../dist/definition.js';
 import { Executor } from '../dist/executor.js';
 import { Instances } from '../dist/instances.js';
@@ -51,13 +50,6 @@ test("a method's next attempt doesn't start a cancelled call with atMostOnce aga
   });
   await assert.rejects(carts.key('k').retried(order));
   assert.deepEqual([payments, runs.size], [1, 1]);
-});
-
-test('the child key ignores the order of members, but not of items', () => {
-  const keyOf = (input: unknown) =>
-    nextChildKey({}, { definition: { name: 'c' }, method: { name: 'm' }, key: 'k', input } as Loose);
-  assert.equal(keyOf([{ a: 1, b: { c: 2, d: 3 } }]), keyOf([{ b: { d: 3, c: 2 }, a: 1 }]));
-  assert.notEqual(keyOf([1, 2]), keyOf([2, 1]));
 });
 
 function actionOf(runId: string, fence: number, fields: object = {}): Loose {
