@@ -88,7 +88,7 @@ func (m *Machine) commitCall(t *state.TaskRun, report *limpetv1.ReportCompleted)
 		}
 		m.commitEvents(id, lastEvent, next, c, r.ID)
 		m.setStoredKey(id, next)
-		m.completeTaskRun(t, report.GetOutput())
+		m.completeTaskRun(t, bindFirstCursor(s.View, r, lastEvent, report.GetOutput()))
 		m.cancelRunsOfRemovedTimers(old, next)
 		if c.GetDestroy() {
 			m.releaseIfBound(id)

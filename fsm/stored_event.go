@@ -1,10 +1,13 @@
 package fsm
 
 import (
+	"bytes"
+	"fmt"
 	"time"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/cause"
+	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/state"
 )
 
@@ -69,6 +72,23 @@ func (m *Machine) commitEvents(id state.KeyID, last state.EventPosition, next *s
 			next.LastEvent = state.PositionWithoutEvents(run)
 		}
 	}
+}
+
+// bindFirstCursor returns the output of a run that has just committed. before is its key's position before the commit.
+//
+// A call of a key without a position gets an open cursor, which fits any later stream, because the call may store nothing. If the
+// call does begin a stream, that cursor would miss the stream's end, and a deleted key leaves no record of it. So the cursor in the
+// output is replaced with the start of this stream. The cursor has a hash of the run's ID, so no other text matches it.
+func bindFirstCursor(v state.View, r *state.Run, before state.EventPosition, output []byte) []byte {
+	if before.Stream != "" || !v.Has(feature.FirstCallCursors) {
+		return output
+	}
+	begun := v.LastKeyEvent(r.Sticky.ID).Stream
+	open := fmt.Appendf(nil, "%s%x.0", state.OpenCursorMark, state.HashStream(state.StreamOfRun(r.ID)))
+	if begun == "" || !bytes.Contains(output, open) {
+		return output
+	}
+	return bytes.ReplaceAll(output, open, fmt.Appendf(nil, "%s%x.0", state.BoundCursorMark, state.HashStream(begun)))
 }
 
 // appendKeyEvents stores events after the position last, and returns the index of the last one.

@@ -245,6 +245,8 @@ var (
 	// ClassesLeaveLostWorkers lets a call take its key from a lost worker with an identity, if the key's state is stored or
 	// has ended with the worker's process.
 	ClassesLeaveLostWorkers = Feature{9, "keys of classes that don't wait for a lost worker"}
+	// FirstCallCursors binds the cursor in the result of a key's first call to the stream that this call begins.
+	FirstCallCursors = Feature{9, "cursors of first calls that end with their key"}
 	// Companions take part in gossip for the workers of the libraries.
 	Companions = Feature{9, "companions of workers"}
 	// ContinuedLeaseClocks lets a new leader continue to count the silence of workers, because all nodes keep a copy of the

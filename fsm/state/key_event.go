@@ -4,6 +4,8 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"github.com/cespare/xxhash/v2"
 )
 
 // This file finds the events of stored keys. fsm/stored_event.go explains the rules.
@@ -25,6 +27,16 @@ type EventPosition struct {
 func StreamOfRun(run RunID) TaskRunID { return TaskRunID(eventStreamMark + run) }
 
 const eventStreamMark = "k"
+
+// A cursor ends with one of these marks, [HashStream] in hexadecimal, a dot and an index. An open cursor fits any stream while its
+// index is 0.
+const (
+	OpenCursorMark  = "_"
+	BoundCursorMark = "-"
+)
+
+// HashStream returns the number that stands for a stream in cursors.
+func HashStream(stream TaskRunID) uint64 { return xxhash.Sum64String(string(stream)) }
 
 // BeganWithEvent reports whether the position is in a [StreamOfRun]. The key had no position before the first event of such a stream.
 func (p EventPosition) BeganWithEvent() bool {

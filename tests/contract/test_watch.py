@@ -158,6 +158,13 @@ def test_cursor_of_a_state_without_events_ends_with_the_state(one_caller, key, v
     assert seen_after(one_caller, key, cursor) == ["reset"]
 
 
+def test_cursor_of_the_first_call_ends_with_the_state(one_caller, key):
+    cursor = cursor_after(one_caller, key, add("1"))
+    assert seen_after(one_caller, key, cursor) == []
+    one_caller.lines(key, "run", DESTROY)
+    assert seen_after(one_caller, key, cursor) == ["reset"]
+
+
 def test_destroy_keeps_only_the_events_of_its_call(one_caller, key):
     behind, latest = cursor_after(one_caller, key, *say("1")), cursor_after(one_caller, key, *say("2"))
     with one_caller.watch(key) as updates:

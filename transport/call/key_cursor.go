@@ -24,16 +24,13 @@ type KeyCursor struct {
 	Index int64
 }
 
-// openMark replaces the hyphen between the two hashes if [KeyCursor.isOpen] is set.
-const openMark = "_"
-
 var keyCursorPattern = regexp.MustCompile(`^([0-9a-f]{1,8})([-_])([0-9a-f]{1,16})\.(\d{1,18})$`)
 
 // NewKeyCursor returns the cursor after the event of a key at a position.
 func NewKeyCursor(v state.View, id state.KeyID, at state.EventPosition) KeyCursor {
 	const half = 32
 	key := uint32(xxhash.Sum64String(string(id))>>half) + uint32(v.Era()) // any 32 bits of the era will do
-	return KeyCursor{key, xxhash.Sum64String(string(at.Stream)), at.Stream == "" || at.BeganWithEvent(), at.Index}
+	return KeyCursor{key, state.HashStream(at.Stream), at.Stream == "" || at.BeganWithEvent(), at.Index}
 }
 
 // CursorOfState returns the cursor that belongs to the stored state of a key.
@@ -60,14 +57,14 @@ func ParseKeyCursor(field, text string) (KeyCursor, error) {
 	key, _ := strconv.ParseUint(parts[1], 16, 32) // the pattern allows only numbers that fit
 	stream, _ := strconv.ParseUint(parts[3], 16, 64)
 	index, _ := strconv.ParseInt(parts[4], 10, 64)
-	return KeyCursor{uint32(key), stream, parts[2] == openMark, index}, nil
+	return KeyCursor{uint32(key), stream, parts[2] == state.OpenCursorMark, index}, nil
 }
 
 // String returns the cursor as a text that needs no escaping in URLs.
 func (c KeyCursor) String() string {
-	mark := "-"
+	mark := state.BoundCursorMark
 	if c.isOpen {
-		mark = openMark
+		mark = state.OpenCursorMark
 	}
 	return strconv.FormatUint(uint64(c.key), 16) + mark + strconv.FormatUint(c.stream, 16) + "." + strconv.FormatInt(c.Index, 10)
 }

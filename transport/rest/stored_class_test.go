@@ -67,8 +67,13 @@ func (b *classCluster) must(_ any, err error) {
 
 func (b *classCluster) commit(task *compat.AssignedAction, c *limpetv1.Commit) {
 	b.t.Helper()
+	b.commitOutput(task, c, `{"output":1}`)
+}
+
+func (b *classCluster) commitOutput(task *compat.AssignedAction, c *limpetv1.Commit, output string) {
+	b.t.Helper()
 	b.must(b.member.CommitCall(b.t.Context(), &limpetv1.CommitCallRequest{
-		TaskRunId: task.GetTaskRunExternalId(), Attempt: task.GetRetryCount(), Proof: task.GetJobRunId(), Output: `{"output":1}`, Commit: c,
+		TaskRunId: task.GetTaskRunExternalId(), Attempt: task.GetRetryCount(), Proof: task.GetJobRunId(), Output: output, Commit: c,
 	}))
 }
 

@@ -2,6 +2,7 @@ package rest_test
 
 import (
 	"net/http"
+	"strconv"
 	"testing"
 	"testing/synctest"
 
@@ -74,4 +75,36 @@ func TestWatcherIsResetWhenTheLastTimerOfAKeyWithoutStateEnds(t *testing.T) {
 		b.publish("1")
 		s.wantPublished("1")
 	})
+}
+
+func TestCursorThatAFirstCallReturnsEndsWithTheDataOfThisCall(t *testing.T) {
+	withEvent := setField("", "v1", "1")
+	withEvent.Events = []string{"1"}
+	reset := []string{"reset"}
+	for name, c := range map[string]struct {
+		commit                 *limpetv1.Commit
+		deleted, publishedAnew []string
+	}{
+		"state":              {setField("", "v1", "1"), reset, reset},
+		"state and an event": {withEvent, reset, reset},
+		"a timer":            {&limpetv1.Commit{Timers: []*limpetv1.TimerSetting{{Name: "t", Method: "say", AfterMs: 60_000}}}, reset, reset},
+		"nothing":            {&limpetv1.Commit{}, nil, []string{"2"}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			testkit.AtOnce(t, func(t *testing.T) {
+				b := newRoomCluster(t)
+				address := b.post(ownCall, "").Header().Get("Location")
+				task := b.nextTask()
+				b.commitOutput(task, c.commit, `{"output":`+strconv.Quote(pinEntry(t, task, limpetv1.MetadataPinCursor))+"}")
+				var answer struct{ Output string }
+				b.read(http.MethodGet, address, "", &answer)
+				path := watchPath + "?after=" + answer.Output
+				b.watchAt(b.handler, path).wantPublished(c.commit.GetEvents()...)
+				b.deleteKey()
+				b.watchAt(b.handler, path).wantPublished(c.deleted...)
+				b.publish("2")
+				b.watchAt(b.handler, path).wantPublished(c.publishedAnew...)
+			})
+		})
+	}
 }

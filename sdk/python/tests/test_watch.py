@@ -232,11 +232,11 @@ async def test_only_an_import_resets_a_key_without_data() -> None:
 async def test_cursor_of_a_state_without_events_ends_with_the_state() -> None:
     async with FakeCluster(app) as cluster, limpet.watch(Room, "k") as updates:
         without_state = await run(publish())
-        await run(lambda self: self.state.lines.append("quiet"))
+        of_first_call = await run(lambda self: self.state.lines.append("quiet") or self.cursor)
         with_state = await run(publish())
         await cluster.delete(Room, "k")
         assert await rest_of(updates) == ["reset"]
-        assert await seen_after(with_state) == ["reset"]
+        assert await seen_after(with_state) == await seen_after(of_first_call) == ["reset"]
         assert (await anext(aiter(limpet.watch(Room, "k", after=without_state)))).value == "the last"
 
 

@@ -223,12 +223,13 @@ test('the cursor of a state without events ends with the state', async (t) => {
   const { rooms, room, cluster, run, firstAfter } = setUp(t);
   const updates = await rooms.watch('k');
   const withoutState = String(await run((self) => self.cursor));
-  await run((self) => self.state.lines.push('quiet'));
+  const ofFirstCall = String(await run((self) => self.state.lines.push('quiet') && self.cursor));
   const withState = String(await run((self) => self.cursor));
   await cluster.delete(rooms, 'k');
   await room.say('a');
   assert.deepEqual(await takeValues(updates, 2), ['<reset>', 'a']);
   assert.deepEqual([await firstAfter(withState), await firstAfter(withoutState)], ['<reset>', 'a']);
+  assert.equal(await firstAfter(ofFirstCall), '<reset>');
 });
 
 test('the stream of a key without data ends with its last event', async (t) => {

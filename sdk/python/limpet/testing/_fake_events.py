@@ -23,6 +23,8 @@ class FakeEvents:
         self._key = uuid.uuid4().hex[:8]
         self._stream = 0
         self._is_open = True  # the stream began without data, so its cursor with the number 0 fits any later stream
+        # The open cursor of a call that has begun a stream fits only that stream. Keys and values are prefixes.
+        self._begun_streams: dict[str, str] = {}
         self._has_data = False  # state or timers
         self._number = 0  # of the latest event, which may have been removed
         self._kept: deque[tuple[str, datetime]] = deque()  # with the times of their commits
@@ -43,6 +45,7 @@ class FakeEvents:
     def commit(self, events: Sequence[str], *, destroys: bool, has_data: bool) -> None:
         """Publishes the events of a completed call. `has_data` says whether the call has left state or timers."""
         self._has_data = has_data
+        had_position, prefix = self._has_position, self._prefix
         if destroys:
             (self._clear if events else self._begin_stream)()
         for event in events:
@@ -52,6 +55,10 @@ class FakeEvents:
             for feed in self.feeds:
                 feed.add(Update("event", value=decode_streamed(event), cursor=self.cursor))
         self.remove_old_events()
+        if not self._has_position:
+            self._stream += 1  # the next call gets a cursor of its own
+        elif not had_position:
+            self._begun_streams[prefix] = self._prefix
 
     def _clear(self) -> None:
         self._kept.clear()
@@ -79,7 +86,8 @@ class FakeEvents:
         if not (parts := re.fullmatch(r"(.+)\.([0-9]+)", cursor)):
             raise ClusterError(f"after is {cursor!r}: must be a cursor of this key")
         first, after = self._number - len(self._kept) + 1, int(parts[2])
-        fits_stream = parts[1] == self._prefix or (after == 0 and parts[1].startswith(f"{self._key}_"))
+        is_open = after == 0 and parts[1].startswith(f"{self._key}_") and parts[1] not in self._begun_streams
+        fits_stream = is_open or self._begun_streams.get(parts[1], parts[1]) == self._prefix
         if not fits_stream or not first - 1 <= after <= self._number:
             return [Update("reset", cursor=self.cursor)]
         return [

@@ -17,6 +17,8 @@ export class FakeEvents {
   #streams = 0;
   /** True if the stream began without data. Then its cursor with the index 0 fits any later stream. */
   #isOpen = true;
+  /** The open cursor of a call that has begun a stream fits only that stream. */
+  readonly #begunStreams = new Map<string, string>();
   /** True if the key has state or timers. */
   #hasData = false;
   /** The index of the latest event, which may have been removed. */
@@ -36,6 +38,7 @@ export class FakeEvents {
   /** commit publishes the events of a completed call. `hasData` says whether the call has left state or timers. */
   commit({ destroy, events }: Commit, hasData: boolean): void {
     this.#hasData = hasData;
+    const [hadPosition, stream] = [this.#hasPosition, this.#stream];
     if (destroy && events.length === 0) this.#beginStream();
     else if (destroy) this.#removeEvents();
     for (const value of events) {
@@ -45,6 +48,9 @@ export class FakeEvents {
       this.#send({ ...emptyItem, kind: itemKinds.event, value, cursor: this.cursor });
     }
     this.removeOldEvents();
+    // Without a position, each call gets a cursor of its own.
+    if (!this.#hasPosition) this.#streams++;
+    else if (!hadPosition) this.#begunStreams.set(stream, this.#stream);
   }
 
   /** replace ends the stream after a deletion or an import. As in a node, an import counts as an event that is gone. */
@@ -104,7 +110,8 @@ export class FakeEvents {
     const [, stream, digits] = /^(.+)\.(\d+)$/.exec(after) ?? [];
     if (!stream) throw new ClusterError(`can't watch ${title}: after is ${show(after)}: must be a cursor`, 400);
     const [index, removed] = [Number(digits), this.#last - this.#kept.length];
-    const fitsStream = stream === this.#stream || (index === 0 && stream.startsWith(`${this.#key}_`));
+    const isOpen = index === 0 && stream.startsWith(`${this.#key}_`) && !this.#begunStreams.has(stream);
+    const fitsStream = isOpen || (this.#begunStreams.get(stream) ?? stream) === this.#stream;
     if (!fitsStream || index < removed || index > this.#last) return [this.#resetItem];
     const cursorOf = (i: number) => `${this.#stream}.${index + i + 1}`;
     return this.#kept
