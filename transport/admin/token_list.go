@@ -44,7 +44,8 @@ func (s *Service) GetCaller(ctx context.Context, _ *limpetv1.GetCallerRequest) (
 
 func (s *Service) describeToken(view state.View, t *state.Token) *limpetv1.TokenInfo {
 	out := &limpetv1.TokenInfo{
-		Id: t.ID, Name: t.Name, Role: t.Role, TenantId: string(t.Tenant), MadeMs: nanosToMillis(t.CreatedWall), MadeBy: t.Creator, ExpiresMs: nanosToMillis(t.ExpiresWall), State: "holds",
+		Id: t.ID, Name: t.Name, Role: t.Role, TenantId: string(t.Tenant), MadeMs: nanosToMillis(t.CreatedWall), MadeBy: t.Creator, ExpiresMs: nanosToMillis(t.ExpiresWall),
+		State: s.tokenState(view, t),
 	}
 	if tenant, ok := view.Tenant(t.Tenant); ok {
 		out.Tenant = tenant.Name
@@ -52,11 +53,27 @@ func (s *Service) describeToken(view state.View, t *state.Token) *limpetv1.Token
 	if maker, ok := view.Token(t.Tenant, call.ActorTokenID(t.Creator)); ok {
 		out.MadeByName = maker.Name
 	}
-	switch {
-	case view.IsRevoked(t.Tenant, t.ID):
-		out.State = "revoked"
-	case t.ExpiresWall <= s.cfg.Now().UnixNano():
-		out.State = "expired"
-	}
 	return out
+}
+
+// validTokenState is the state of a token that the nodes accept.
+const validTokenState = "holds"
+
+func (s *Service) tokenState(view state.View, t *state.Token) string {
+	switch {
+	case view.IsRevoked(t.Tenant, t.ID), hasRetiredKey(view, t):
+		return "revoked"
+	case t.ExpiresWall <= s.cfg.Now().UnixNano():
+		return "expired"
+	}
+	return validTokenState
+}
+
+// hasRetiredKey reports whether a token is older than all signing keys. Its record doesn't name its key.
+func hasRetiredKey(view state.View, t *state.Token) bool {
+	founder, ok := view.FirstTenant()
+	return ok && !slices.ContainsFunc(view.Keys(), func(k *state.Key) bool {
+		isFirstKey := k.CreatedWall == founder.CreatedWall // it precedes all tokens, even if the clock was set back
+		return isFirstKey || k.CreatedWall <= t.CreatedWall
+	})
 }

@@ -51,9 +51,12 @@ func (s *Service) RevokeToken(ctx context.Context, r *limpetv1.RevokeTokenReques
 	// The list of tokens that were created with the revoked token is complete, because this node has applied the
 	// revocation, and the revoked token can't create any more.
 	out := &limpetv1.RevokeTokenResponse{Id: cmd.GetTokenId(), Already: len(res.IDs) == 0}
-	made := tokensCreatedBy(s.cfg.Backend.View(), tenant, cmd.GetTokenId())
+	view := s.cfg.Backend.View()
+	made := tokensCreatedBy(view, tenant, cmd.GetTokenId())
 	for _, t := range made {
-		out.Made = append(out.Made, t.ID)
+		if r.GetWithMade() || s.tokenState(view, t) == validTokenState {
+			out.Made = append(out.Made, t.ID)
+		}
 	}
 	if !r.GetWithMade() {
 		return out, nil
@@ -126,7 +129,7 @@ func (s *Service) checkTokenOfOtherTenant(caller, tenant state.TenantID, text st
 	return input.Invalid("token", text, "belongs to tenant "+of.Name, "use --tenant "+of.Name)
 }
 
-// findTokenByName returns the id of the token with this name, or "" if there is none. Revoked tokens
+// findTokenByName returns the id of the token with this name, or "" if there is none. Revoked and expired tokens
 // count only if no valid token has the name. If several valid tokens have it, findTokenByName returns an error.
 func (s *Service) findTokenByName(tenant state.TenantID, name string) (string, error) {
 	view := s.cfg.Backend.View()
@@ -137,7 +140,7 @@ func (s *Service) findTokenByName(tenant state.TenantID, name string) (string, e
 			continue
 		}
 		last = t.ID
-		if !view.IsRevoked(tenant, t.ID) {
+		if s.tokenState(view, t) == validTokenState {
 			hold = append(hold, t.ID)
 		}
 	}

@@ -262,3 +262,29 @@ func TestRevokeOldKeysKeepsCallersSession(t *testing.T) {
 		transporttest.WantError(t, err, refusal(codes.FailedPrecondition, "old_keys", "true", "limpet token create"))
 	})
 }
+
+func TestTokensOfRetiredKeysCountAsRevoked(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newTestCluster(t)
+		b.createToken(t, b.createToken(t, "", "old", auth.RoleAdmin), "ci", auth.RoleSDK)
+		b.cluster.Advance(time.Second)
+		key, err := auth.NewKey(nil)
+		must(t)(key, err)
+		b.propose(t, &limpetv1.Command{Kind: &limpetv1.Command_PutKey{PutKey: key}})
+		newCI := b.createToken(t, b.createToken(t, "", "new", auth.RoleAdmin), "ci", auth.RoleSDK)
+		if got := b.tokenStates(t); got["old"] != "holds" {
+			t.Errorf("before the old key is retired, got the states %v", got)
+		}
+		api := limpetv1.NewAdminClient(b.node.Dial(t, b.node.Token(t, auth.RoleAdmin)))
+		must(t)(api.RevokeToken(t.Context(), &limpetv1.RevokeTokenRequest{OldKeys: true}))
+		if got := b.tokenStates(t); got["old"] != "revoked" || got["new"] != "holds" {
+			t.Errorf("got the states %v", got)
+		}
+		if res, err := b.admin.RevokeToken(b.ctx, &limpetv1.RevokeTokenRequest{Token: "ci"}); err != nil || res.GetId() != newCI {
+			t.Errorf("got %v and the error %v, want the only valid token with this name", res, err)
+		}
+		if res, err := b.admin.RevokeToken(b.ctx, &limpetv1.RevokeTokenRequest{Token: "old"}); err != nil || len(res.GetMade()) > 0 {
+			t.Errorf("got %v and the error %v, want no tokens that are still valid", res, err)
+		}
+	})
+}
