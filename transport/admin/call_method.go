@@ -2,11 +2,14 @@ package admin
 
 import (
 	"context"
+	"encoding/json"
 
 	"google.golang.org/protobuf/proto"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/input"
+	"github.com/limpet-dev/limpet/transport/auth"
 	"github.com/limpet-dev/limpet/transport/call"
 	"github.com/limpet-dev/limpet/transport/request"
 )
@@ -59,18 +62,62 @@ func (s *Service) CallMethod(ctx context.Context, r *limpetv1.CallMethodRequest)
 func (s *Service) recordAndStart(ctx context.Context, id state.KeyID, method string, spec *limpetv1.RunSpec) (string, error) {
 	// If a request ID is used again for another call, that call must get a record of its own.
 	ctx = request.WithPart(ctx, []string{call.CallerActor(ctx), spec.GetWorkflow(), id.Key()})
+	err := s.recordCall(ctx, id, method, func(ctx context.Context, planner *call.Cluster) (string, error) {
+		return planner.Trigger(ctx, id.Tenant(), proto.CloneOf(spec))
+	})
+	if err != nil {
+		return "", err
+	}
+	return s.calls.Trigger(ctx, id.Tenant(), spec)
+}
+
+// recordTriggeredCall adds an audit record if an operator triggers the workflow of a method, as `limpet call` does.
+func (s *Service) recordTriggeredCall(ctx context.Context, r *limpetv1.TriggerRunRequest) error {
+	claims, ok := auth.FromContext(ctx)
+	if !ok || !claims.Operates() {
+		return nil
+	}
+	v, flow, ok, err := call.Find(ctx, s.calls, func(v state.View) (*state.Workflow, bool) { return v.Workflow(claims.Tenant, r.GetWorkflow()) })
+	if !ok {
+		return err
+	}
+	version := v.MustVersion(flow.Latest)
+	if !call.IsMethod(version) {
+		return nil
+	}
+	if err := s.calls.WaitUpToDate(ctx); err != nil {
+		return err
+	}
+	id := state.NewKeyID(claims.Tenant, version.KeySpace, keyOfInput(r.GetInput()))
+	// The run keeps its own request ID, which the nodes of earlier releases use for a repeat.
+	ctx = request.WithPart(ctx, []string{"record"})
+	return s.recordCall(ctx, id, call.MethodName(version), func(ctx context.Context, planner *call.Cluster) (string, error) {
+		return s.trigger(ctx, planner, r)
+	})
+}
+
+// keyOfInput returns the key in the input of a method's run. A key that is no string is returned as JSON.
+func keyOfInput(text string) (key string) {
+	var members map[string]json.RawMessage
+	_ = json.Unmarshal([]byte(text), &members) // the plan refuses an invalid input
+	if json.Unmarshal(members["key"], &key) != nil {
+		return input.Shorten(string(members["key"]))
+	}
+	return key
+}
+
+// recordCall adds the audit record of a call, unless plan fails. plan must trigger the call's run with the given planner.
+func (s *Service) recordCall(ctx context.Context, id state.KeyID, method string, plan func(context.Context, *call.Cluster) (string, error)) error {
 	record := auditCommand(ctx, id.Tenant(), "key call", id.Name(), "method "+method)
 	request.SetID(ctx, record)
 	// A repeated request has no plan, because the run of its first try may have taken the last room.
 	if _, isRepeat := s.view().StoredResult(string(record.GetRequestId())); !isRepeat {
 		planner := &call.Cluster{Backend: &planningBackend{Backend: s.cfg.Backend, service: s}}
 		planCtx := request.WithPart(ctx, []string{"plan"}) // the plan must not use up the request ID of the run
-		if _, err := planner.Trigger(planCtx, id.Tenant(), proto.CloneOf(spec)); err != nil {
-			return "", err
+		if _, err := plan(planCtx, planner); err != nil {
+			return err
 		}
 	}
-	if _, err := s.calls.ProposeFor(ctx, "record the call in the audit log", call.LeaderTimeout, record); err != nil {
-		return "", err
-	}
-	return s.calls.Trigger(ctx, id.Tenant(), spec)
+	_, err := s.calls.ProposeFor(ctx, "record the call in the audit log", call.LeaderTimeout, record)
+	return err
 }

@@ -9,6 +9,7 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/testtools/testkit"
+	"github.com/limpet-dev/limpet/transport/auth"
 	"github.com/limpet-dev/limpet/transport/transporttest"
 )
 
@@ -74,5 +75,25 @@ func TestRefusedCallOfAMethodLeavesNoRecord(t *testing.T) {
 		}
 		transporttest.WantError(t, callMethod("2", "chat/2", "say", ""), transporttest.Error{Code: codes.ResourceExhausted})
 		b.wantCallRecords(t, "chat/1")
+	})
+}
+
+func TestOperatorsTriggerOfAMethodIsRecordedOnce(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newTestCluster(t)
+		putChat(t, b.node.Client(t).Conn, &limpetv1.ClassOptions{})
+		r := &limpetv1.TriggerRunRequest{Workflow: "chat.say", Input: `{"key":"a/B","KEY":"other","input":"secret"}`}
+		for _, requestID := range []string{"1", "1", "2"} {
+			must(t)(b.admin.TriggerRun(b.withRequestID("TriggerRun", requestID), r))
+		}
+		_, err := b.admin.TriggerRun(b.ctx, &limpetv1.TriggerRunRequest{Workflow: "chat.say", Input: "{"})
+		transporttest.WantError(t, err, transporttest.Invalid("input"))
+		b.wantCallRecords(t, "chat/a/B", "chat/a/B")
+
+		before := len(b.cluster.View().Audits(b.cluster.Tenant, 0))
+		must(t)(b.admin.TriggerRun(auth.WithClaims(t.Context(), &auth.Claims{Tenant: b.cluster.Tenant, Role: auth.RoleClient}), r))
+		if len(b.cluster.View().Audits(b.cluster.Tenant, 0)) != before {
+			t.Error("a token without the role operate has added a record, so it could displace the audit log")
+		}
 	})
 }

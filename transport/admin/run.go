@@ -316,7 +316,11 @@ func conflictError(field, got string, err error) error {
 }
 
 // TriggerRun starts a run. The desired worker can be given by id, by a prefix of the id, or by name.
+// The audit log records an operator's call of a method.
 func (s *Service) TriggerRun(ctx context.Context, r *limpetv1.TriggerRunRequest) (*limpetv1.TriggerRunResponse, error) {
+	if err := s.recordTriggeredCall(ctx, r); err != nil {
+		return nil, err
+	}
 	id, err := s.trigger(ctx, s.calls, r)
 	if err != nil {
 		return nil, err
