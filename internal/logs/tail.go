@@ -3,14 +3,19 @@ package logs
 import (
 	"bytes"
 	"io"
+	"regexp"
 	"sync"
 )
 
 // minKeptBytes is the minimum number of bytes that are kept of a long log.
 const minKeptBytes = 256 << 10
 
-// Tail passes the log to another writer, and keeps its end. It is safe for use by multiple
-// goroutines.
+// tokenPattern matches a token, a ticket or a session of the dashboard, also if it is cut short or its dots are escaped. All are
+// JWTs, which begin with {"alg" in Base64.
+var tokenPattern = regexp.MustCompile(`eyJhbGci[\w.%-]*`)
+
+// Tail passes the log to another writer, and keeps its end. It hides tokens, because a client's mistake can put them into any
+// path, name or error. It is safe for use by multiple goroutines.
 type Tail struct {
 	writing sync.Mutex // not mu, so that Lines works while the other writer blocks
 	to      io.Writer
@@ -22,8 +27,9 @@ type Tail struct {
 // NewTail returns a Tail that passes the log to a writer.
 func NewTail(to io.Writer) *Tail { return &Tail{to: to} }
 
-// Write implements [io.Writer].
-func (t *Tail) Write(b []byte) (int, error) {
+// Write implements [io.Writer]. Each call must have whole lines.
+func (t *Tail) Write(lines []byte) (int, error) {
+	b := tokenPattern.ReplaceAllLiteral(lines, []byte("HIDDEN-TOKEN"))
 	t.mu.Lock()
 	t.text = append(t.text, b...)
 	if excess := len(t.text) - minKeptBytes; excess > minKeptBytes { // copies the text only after each 256 KiB
@@ -32,7 +38,10 @@ func (t *Tail) Write(b []byte) (int, error) {
 	t.mu.Unlock()
 	t.writing.Lock()
 	defer t.writing.Unlock()
-	return t.to.Write(b)
+	if _, err := t.to.Write(b); err != nil {
+		return 0, err
+	}
+	return len(lines), nil
 }
 
 // Detach stops passing the log to the other writer. What the caller writes there afterwards is the end of the output,
