@@ -1781,7 +1781,7 @@ components:
       content: {application/json: {schema: {$ref: "#/components/schemas/Call"}}}
     FailedCall:
       description: The run has failed or was cancelled. If the body has "errors" instead, the cluster doesn't support the workflow, and no run exists.
-      content: {application/json: {schema: {$ref: "#/components/schemas/Call"}}}
+      content: {application/json: {schema: {oneOf: [{$ref: "#/components/schemas/Call"}, {$ref: "#/components/schemas/Errors"}]}}}
     Error:
       description: >-
         400: an argument is wrong; the text names the field, its value and what
@@ -1814,6 +1814,11 @@ components:
         instance_id: {type: string, description: "Identifies the instance that a call of a method has met, once a worker has got the call."}
         new_instance: {type: boolean, description: "True if no call had completed on this instance before. Shared calls don't count."}
         url: {type: string, description: "The path at which any node serves this answer, or the stream."}
+        base64:
+          type: array
+          items: {type: array, items: {}}
+          description: Only with a ticket. The paths of the strings in output that are binary data of a Go worker.
+        waits_for_worker: {type: boolean, description: Only with a ticket. True if the key has no connected worker for this unfinished call.}
     StoredKeyList:
       type: object
       required: [rows]

@@ -81,8 +81,27 @@ func (s *server) sendError(w http.ResponseWriter, r *http.Request, err error) {
 		w.Header().Set("WWW-Authenticate", "Bearer")
 	case http.StatusServiceUnavailable, http.StatusTooManyRequests:
 		w.Header().Set("Retry-After", retryAfter(err))
+	case http.StatusRequestEntityTooLarge:
+		s.refuseBody(w, r, errorAnswer{[]errorItem{item}})
+		return
 	}
 	s.writeJSON(w, status, errorAnswer{[]errorItem{item}})
+}
+
+// refuseBody sends a complete answer with status 413, without waiting for the rest of the request's body.
+func (s *server) refuseBody(w http.ResponseWriter, r *http.Request, answer errorAnswer) {
+	body, _ := json.Marshal(answer) //nolint:errchkjson // it has only strings
+	body = append(body, '\n')
+	w.Header().Set("Content-Type", "application/json")
+	w.Header().Set("Content-Length", strconv.Itoa(len(body)))
+	w.Header().Set("Connection", "close") // otherwise net/http would wait for the body before it answers
+	w.WriteHeader(http.StatusRequestEntityTooLarge)
+	_, _ = w.Write(body)
+	_ = http.NewResponseController(w).Flush()
+	if !s.isForBrowsers {
+		// Many clients send the whole body before they read the answer. limitRequests limits its size.
+		_, _ = io.Copy(io.Discard, r.Body)
+	}
 }
 
 // retryAfter returns the value of the Retry-After header, in seconds. It rounds up, so that clients do not retry too

@@ -20,7 +20,7 @@ import (
 // The port for browsers is public. It accepts only tickets, and serves four routes with the handlers of the HTTP port.
 //
 // This file checks the origin and the ticket of a request. browser_limits.go limits each user, browser_rights.go checks what
-// the ticket allows, and browser_errors.go removes internal details from errors.
+// the ticket allows, and browser_errors.go and browser_answer.go remove internal details.
 //
 // If the origin, the ticket or the user's limits refuse a request, the node closes its connection. So a flood needs new
 // connections, and package netlimit slows these down.
@@ -167,6 +167,8 @@ func (b *browserServer) admit(route browserRoute) http.HandlerFunc {
 		}
 		if err == nil {
 			out, err = route.handler(r, claims.Tenant)
+		} else if r.ContentLength != 0 {
+			w.Header().Set("Connection", "close") // otherwise net/http would wait for the body before it answers
 		}
 		b.sendAnswer(w, r, out, err)
 		return nil

@@ -5,9 +5,7 @@ import (
 	"errors"
 	"net/http"
 	"slices"
-	"strings"
 
-	"github.com/limpet-dev/limpet/internal/taskerror"
 	"github.com/limpet-dev/limpet/transport/apierror"
 	"github.com/limpet-dev/limpet/transport/auth"
 )
@@ -57,13 +55,4 @@ func publicError(ctx context.Context, err error) error {
 		text += " (" + no.Reason() + ")"
 	}
 	return &httpError{status, text}
-}
-
-// public returns the answer that a browser may see. Only an error with a code of the class keeps its message.
-func (a callAnswer) public() callAnswer {
-	out := callAnswer{Run: a.Run, Status: a.Status, Output: a.Output, Code: a.Code, Error: a.Error, URL: a.URL}
-	if strings.HasPrefix(a.Code, taskerror.OwnPrefix) { // each error has a code
-		out.Error = "the call has ended with " + a.Code + "; the details are in run " + a.Run
-	}
-	return out
 }

@@ -30,6 +30,9 @@ type callAnswer struct {
 	Instance      string `json:"instance_id,omitempty"`
 	IsNewInstance *bool  `json:"new_instance,omitempty"`
 	URL           string `json:"url"`
+	// Base64 and WaitsForWorker are only for browsers; see browser_answer.go.
+	Base64         json.RawMessage `json:"base64,omitempty"`
+	WaitsForWorker bool            `json:"waits_for_worker,omitempty"`
 }
 
 // newCallAnswer describes a run. It returns an error if the outputs are too large for an answer.

@@ -189,7 +189,7 @@ func (s *server) describeCall(ctx context.Context, view state.View, run *state.R
 	}
 	answer, err := newCallAnswer(view, run)
 	if s.isForBrowsers {
-		answer = answer.public()
+		answer = answer.forBrowser(view, run)
 	}
 	return answer, err
 }

@@ -61,8 +61,9 @@ type schema struct {
 	Properties map[string]*schema
 	Additional yaml.Node `yaml:"additionalProperties"`
 	Items      *schema
-	MinItems   int  `yaml:"minItems"`
-	MaxItems   *int `yaml:"maxItems"`
+	OneOf      []*schema `yaml:"oneOf"`
+	MinItems   int       `yaml:"minItems"`
+	MaxItems   *int      `yaml:"maxItems"`
 }
 
 // readContract returns the contract. All tests share it, so they must not change it.
@@ -123,7 +124,7 @@ func (c *apiContract) check(tb testing.TB, r *http.Request, w *httptest.Response
 	if w.Code == http.StatusOK && w.Body.Len() == 0 && pattern == webhookCall {
 		return // a webhook's answer can be empty with status 200, which senders such as Linear need instead of 204
 	}
-	if shared := op.Responses[strconv.Itoa(w.Code)].Ref; shared != "" && !strings.HasPrefix(w.Body.String(), `{"errors"`) {
+	if shared := op.Responses[strconv.Itoa(w.Code)].Ref; shared != "" {
 		want = c.Components.Responses[path.Base(shared)].Content["application/json"].Schema
 	}
 	if _, said := op.Responses["200"].Content["text/event-stream"]; said && w.Header().Get("Content-Type") == "text/event-stream" {
@@ -159,6 +160,16 @@ func (c *apiContract) schemaMismatches(at string, want *schema, got any) (out []
 	if want.Ref != "" {
 		name := strings.TrimPrefix(want.Ref, "#/components/schemas/")
 		return c.schemaMismatches(at, c.Components.Schemas[name], got)
+	}
+	for _, choice := range want.OneOf {
+		mismatches := c.schemaMismatches(at, choice, got)
+		if len(mismatches) == 0 {
+			return nil
+		}
+		out = append(out, mismatches...)
+	}
+	if len(out) > 0 {
+		return out
 	}
 	if want.Type == "" { // any value
 		return nil
@@ -358,5 +369,16 @@ func TestContractCheckFindsFaults(t *testing.T) {
 		if test.want == "" && faults != "" || !strings.Contains(faults, test.want) {
 			t.Errorf("%s: got the faults %q, want %q", test.text, faults, test.want)
 		}
+	}
+}
+
+func TestContractAllowsErrorsWithTheStatusOfAFailedCall(t *testing.T) {
+	c := readContract(t)
+	want := c.Components.Responses["FailedCall"].Content["application/json"].Schema
+	if faults := c.schemaMismatches("answer", want, map[string]any{"errors": []any{map[string]any{"description": "no"}}}); len(faults) > 0 {
+		t.Error(faults)
+	}
+	if len(c.schemaMismatches("answer", want, map[string]any{})) == 0 {
+		t.Error("the schema allows an empty object")
 	}
 }

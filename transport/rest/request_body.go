@@ -105,6 +105,9 @@ func (s *server) readBody(r *http.Request, limit int64) ([]byte, error) {
 
 // readOptionalBody is like readBody, but accepts an empty body.
 func (s *server) readOptionalBody(r *http.Request, limit int64) ([]byte, error) {
+	if r.ContentLength > limit {
+		return nil, s.bodyError(&http.MaxBytesError{Limit: limit}, limit)
+	}
 	body, err := io.ReadAll(http.MaxBytesReader(nil, r.Body, limit))
 	if err != nil {
 		return nil, s.bodyError(err, limit)

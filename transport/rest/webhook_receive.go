@@ -171,6 +171,10 @@ func (s *server) readUnverifiedBody(r *http.Request) (body []byte, release func(
 		next = min(n, step)
 	}
 	release = func() { s.unverifiedBodies.Release(reserved) }
+	if r.ContentLength > s.maxWebhookBodySize() {
+		s.Metrics.Oversized.Inc()
+		return nil, release, newTooLargeRefusal("body", s.maxWebhookBodySize())
+	}
 	from := http.MaxBytesReader(nil, r.Body, s.maxWebhookBodySize())
 	var all bytes.Buffer
 	for {
