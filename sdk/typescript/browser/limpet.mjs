@@ -9,6 +9,10 @@ const maxRepeatMs = 240_000;
 const maxWaitingCalls = 2;
 /** How long a node holds a request for a result: of a waiting call (less than silenceMs), and of a polling call. */
 const [longWait, shortWait] = ['30s', '500ms'];
+/** While a watcher has onStatus, a new call gets its run's ID after firstWait, and one unfinished call is checked every checkMs. */
+const [firstWait, checkMs, maxCheckedCalls] = ['1s', 2000, 20];
+/** The member of the JSON object that stands for binary data. */
+const bytesKey = '$limpet.bytes';
 
 /** @type {Record<number, string>} */
 const codesByStatus = {
@@ -78,9 +82,10 @@ const temporaryCallCodes = /^limpet\.(not_started|timeout|worker_lost|cancelled|
  * @property {(call: WatchedCall) => void} [onCall] Runs when a call of one of the ticket's methods starts, streams or ends.
  * @property {() => void} [onReset] Runs if events are missing, or the key was deleted, imported or restored.
  * @property {(problem: Error | undefined) => void} [onStatus] Gets the reason whenever an attempt to load or connect has
- *   failed, and undefined when the watcher has connected for the first time or after such a failure.
- * @property {(error: Error) => void} [onError] Gets the refusal or the handler's exception that has ended the watcher.
- *   The default is `console.error`.
+ *   failed, and undefined when the watcher has connected for the first time or after such a failure. It also gets
+ *   the code "limpet.no_worker" if a call of this client waits for a worker, and undefined afterwards. The call goes on.
+ * @property {(error: Error) => void} [onError] Gets the error that has ended the watcher: a refusal, a handler's
+ *   exception, or a TypeError for a value that would arrive wrong. The default is `console.error`.
  * @property {boolean} [whileHidden] Keeps the connection while the page is hidden. By default, a hidden page leaves the
  *   connection to other tabs, and gets the missed events when it is shown again.
  */
@@ -146,13 +151,14 @@ export function connect(getTicket, options = {}) {
     throw invalid('connect', 'retryForMs', retryForMs, `from 0 to ${maxRepeatMs}`);
   }
   const tickets = new Tickets(getTicket);
-  const calls = new Calls(tickets, retryForMs);
+  const workerCheck = new WorkerCheck(tickets);
+  const calls = new Calls(tickets, workerCheck, retryForMs);
   return {
     call: async (method, argument, options = {}) =>
       outputOf(await calls.finish(await calls.submit(method, argument, options, true), options.signal)),
     start: async (method, argument, options = {}) =>
       calls.follow(await calls.submit(method, argument, options, false), options.signal),
-    watch: (options) => new KeyWatcher(tickets, options).start(),
+    watch: (options) => new KeyWatcher(tickets, workerCheck, options).start(),
   };
 }
 
@@ -169,7 +175,7 @@ function parseTicket(text) {
   const token = String(text).trim();
   try {
     const payload = /^[\w-]+\.([\w-]+)\.[\w-]+$/.exec(token)?.[1] ?? '';
-    const bytes = Uint8Array.from(atob(payload.replaceAll('-', '+').replaceAll('_', '/')), (c) => c.charCodeAt(0));
+    const bytes = fromBase64(payload.replaceAll('-', '+').replaceAll('_', '/'));
     const { url, class: name, key, user, iat, exp } = JSON.parse(new TextDecoder().decode(bytes));
     if (url && name && key && exp >= iat) {
       const keyPath = `${encodeURIComponent(name)}/${encodeURIComponent(key)}`;
@@ -335,7 +341,7 @@ async function* parseEvents(texts) {
       const data = fields.get('data');
       fields.set(name, name === 'data' && data ? `${data}\n${value}` : value);
       if (line) continue;
-      if (data) yield { event: fields.get('event') || 'message', id: fields.get('id') ?? '', data: JSON.parse(data) };
+      if (data) yield { event: fields.get('event') || 'message', id: fields.get('id') ?? '', data: parseJson(data) };
       fields.clear();
     }
   }
@@ -382,20 +388,119 @@ class Backoff {
   }
 }
 
-/** @typedef {{run_id: string, status: string, output?: any, code?: string, error?: string}} RunState */
+/** @typedef {{run_id: string, status: string, output?: any, base64?: Path[], code?: string, error?: string}} RunState */
+
+/** WorkerCheck finds out whether the calls of a client wait for a worker. Without listeners, it sends no requests. */
+class WorkerCheck {
+  #tickets;
+  /** @type {Set<() => void>} */
+  #listeners = new Set();
+  /** @type {string[]} The runs that aren't known to have ended. The first is checked next. */
+  #runIds = [];
+  /** @type {AbortController | undefined} */
+  #checking;
+  /** @type {LimpetError | undefined} Names a run that waits for a worker. */
+  problem;
+
+  /** @param {Tickets} tickets */
+  constructor(tickets) {
+    this.#tickets = tickets;
+  }
+
+  get hasListeners() {
+    return this.#listeners.size > 0;
+  }
+
+  /**
+   * Calls the listener after each change of `problem`, until the returned function is called.
+   * @param {() => void} listener
+   */
+  listen(listener) {
+    this.#listeners.add(listener);
+    this.#startOrStop();
+    return () => {
+      this.#listeners.delete(listener);
+      this.#startOrStop();
+    };
+  }
+
+  /** @param {RunState} run */
+  track(run) {
+    if (hasEnded(run)) return this.#forget(run.run_id);
+    this.#runIds = [...new Set([run.run_id, ...this.#runIds])].slice(0, maxCheckedCalls);
+    this.#startOrStop();
+  }
+
+  /** @param {string} runId */
+  #forget(runId) {
+    this.#runIds = this.#runIds.filter((other) => other !== runId);
+    if (this.problem?.runId === runId) this.#setProblem(undefined);
+    this.#startOrStop();
+  }
+
+  #startOrStop() {
+    if (!this.hasListeners || this.#runIds.length === 0) {
+      this.#checking?.abort();
+      this.#checking = undefined;
+      this.#setProblem(undefined);
+    } else if (!this.#checking) {
+      this.#checking = new AbortController();
+      void this.#checkUntil(this.#checking.signal);
+    }
+  }
+
+  /** @param {AbortSignal} signal */
+  async #checkUntil(signal) {
+    while (!signal.aborted) {
+      await sleep(checkMs, signal).catch(() => {});
+      const runId = this.problem?.runId ?? this.#runIds[0];
+      if (runId && !signal.aborted) await this.#check(runId, signal);
+    }
+  }
+
+  /**
+   * @param {string} runId
+   * @param {AbortSignal} signal
+   */
+  async #check(runId, signal) {
+    this.#runIds = [...this.#runIds.filter((other) => other !== runId), runId];
+    try {
+      for await (const { data } of send(this.#tickets, { method: 'GET', path: `calls/${runId}?wait=0s` }, signal)) {
+        if (hasEnded(data) || !this.#runIds.includes(runId)) return this.#forget(runId);
+        if (!data.waits_for_worker) return this.#setProblem(undefined);
+        return this.#setProblem(new LimpetError('limpet.no_worker', 'a call is waiting for a worker', { runId }));
+      }
+    } catch (error) {
+      // The call and the watcher report their own failures.
+      if (error instanceof LimpetError && !temporaryCodes.test(error.code)) this.#forget(runId);
+    }
+  }
+
+  /** @param {LimpetError | undefined} problem */
+  #setProblem(problem) {
+    if (problem?.runId === this.problem?.runId) return;
+    this.problem = problem;
+    for (const listener of [...this.#listeners]) listener();
+  }
+}
 
 /** Calls sends the requests about the calls of a client. */
 class Calls {
   #tickets;
+  #workerCheck;
   #retryForMs;
+  /** @type {Set<string>} */
+  #warnedMethods = new Set();
   /** The number of requests that hold a connection until a call ends. */
   #waiting = 0;
 
   /**
    * @param {Tickets} tickets
+   * @param {WorkerCheck} workerCheck
    * @param {number} retryForMs
    */
-  constructor(tickets, retryForMs) {
+  constructor(tickets, workerCheck, retryForMs) {
+    this.#workerCheck = workerCheck;
     this.#tickets = tickets;
     this.#retryForMs = retryForMs;
   }
@@ -416,8 +521,10 @@ class Calls {
     if (!/^[!-~]{1,255}$/.test(idempotencyKey)) {
       throw invalid(method, 'idempotencyKey', idempotencyKey, '1 to 255 ASCII characters without spaces');
     }
-    const body = argument === undefined ? '' : JSON.stringify(argument);
-    if (body === undefined) throw invalid(method, 'the argument', argument, 'a JSON value');
+    const body = encodeArgument(method, argument, (problem) => {
+      if (!this.#warnedMethods.has(method)) console.warn(`limpet: a value of ${method} changes on its way: ${problem}`);
+      this.#warnedMethods.add(method);
+    });
     const headers = { 'Content-Type': 'application/json', 'Idempotency-Key': idempotencyKey };
     const path = `call/{key}/${encodeURIComponent(method)}`;
     return this.#ask({ method: 'POST', path, headers, body }, mayWait, signal);
@@ -455,7 +562,8 @@ class Calls {
       },
       async *[Symbol.asyncIterator]() {
         run = yield* calls.#stream(runId, signal);
-        outputOf(run);
+        calls.#workerCheck.track(run);
+        throwIfFailed(run);
       },
     };
   }
@@ -471,13 +579,17 @@ class Calls {
   async #ask(route, mayWait, signal, runId) {
     const backoff = new Backoff(this.#retryForMs);
     const ageMs = stopwatch();
+    const fullWait = route.method === 'POST' && this.#workerCheck.hasListeners ? firstWait : longWait;
     // Repeats wait only briefly, so that they get the run's ID while the nodes remember the Idempotency-Key.
     for (let waits = mayWait && this.#waiting < maxWaitingCalls; ; waits = false) {
-      const query = route.method === 'DELETE' ? '' : `?wait=${waits ? longWait : mayWait ? shortWait : '0s'}`;
+      const query = route.method === 'DELETE' ? '' : `?wait=${waits ? fullWait : mayWait ? shortWait : '0s'}`;
       let failure;
       if (waits) this.#waiting++;
       try {
-        for await (const { data } of send(this.#tickets, { ...route, path: route.path + query }, signal)) return data;
+        for await (const { data } of send(this.#tickets, { ...route, path: route.path + query }, signal)) {
+          this.#workerCheck.track(data);
+          return data;
+        }
       } catch (error) {
         failure = error;
       } finally {
@@ -512,7 +624,7 @@ class Calls {
           yield {
             text: data.text ?? '',
             restart: event === 'attempt',
-            ...('value' in data && { value: data.value }),
+            ...('value' in data && { value: streamedValueOf(data, runId) }),
             ...(data.missing && { missing: data.missing }),
           };
         }
@@ -551,8 +663,22 @@ function hasEnded(run) {
  * Returns the result of a run that has ended, or throws its error.
  * @param {RunState} run
  */
-function outputOf({ run_id: runId, status, output, code, error }) {
-  if (status === 'COMPLETED' && !code) return output;
+function outputOf(run) {
+  throwIfFailed(run);
+  return decodeValue(run.output, 'output', `result of run ${run.run_id}`, run.base64);
+}
+
+/**
+ * @param {{value: unknown}} chunk
+ * @param {string} runId
+ */
+function streamedValueOf(chunk, runId) {
+  return decodeValue(chunk.value, 'value', `streamed value of run ${runId}`);
+}
+
+/** @param {RunState} run */
+function throwIfFailed({ run_id: runId, status, code, error }) {
+  if (status === 'COMPLETED' && !code) return;
   code ||= status === 'CANCELLED' ? 'limpet.cancelled' : 'limpet.crash';
   throw new LimpetError(code, error || `run ${runId} has ended with ${code}`, { runId });
 }
@@ -560,8 +686,11 @@ function outputOf({ run_id: runId, status, output, code, error }) {
 /** KeyWatcher follows a key over one connection after the other. */
 class KeyWatcher {
   #tickets;
+  #workerCheck;
   #options;
   #closing = new AbortController();
+  /** Whether the page has closed the watcher. An exception of onStatus aborts #closing too. */
+  #isClosed = false;
   #backoff = new Backoff(Infinity);
   /** @type {string | undefined} */
   #cursor;
@@ -573,19 +702,22 @@ class KeyWatcher {
 
   /**
    * @param {Tickets} tickets
+   * @param {WorkerCheck} workerCheck
    * @param {WatchOptions} options
    */
-  constructor(tickets, options) {
+  constructor(tickets, workerCheck, options) {
     const handlers = ['load', 'onEvent', 'onCall', 'onReset', 'onStatus', 'onError'].map((name) => [name, 'function']);
     checkOptions('watch', options, { ...Object.fromEntries(handlers), after: 'string', whileHidden: 'boolean' });
     if (options.load && options.after !== undefined) throw new TypeError('watch: got load and after; pass only one');
     this.#tickets = tickets;
+    this.#workerCheck = workerCheck;
     this.#options = options;
     this.#cursor = options.after;
   }
 
   /** @returns {Watcher} */
   start() {
+    const stopListening = this.#options.onStatus && this.#workerCheck.listen(() => this.#showWorkerProblem());
     /** @type {Promise<void>} */
     const ready = new Promise((resolve, reject) => {
       this.#markReady = resolve;
@@ -593,12 +725,28 @@ class KeyWatcher {
       Promise.resolve()
         .then(() => this.#run())
         .catch((error) => {
+          stopListening?.();
           reject(error);
-          if (!this.#closing.signal.aborted) (this.#options.onError ?? console.error)(error);
+          if (!this.#isClosed) (this.#options.onError ?? console.error)(error);
         });
     });
     ready.catch(() => {}); // onError reports the error, so callers needn't await the promise
-    return { ready, close: () => this.#closing.abort() };
+    const close = () => {
+      this.#isClosed = true;
+      this.#closing.abort();
+    };
+    return { ready, close };
+  }
+
+  #showWorkerProblem() {
+    const { problem } = this.#workerCheck;
+    if (this.#closing.signal.aborted) return;
+    if (!problem && this.#status !== 'connected') return; // undefined means that the watcher is connected
+    try {
+      this.#options.onStatus?.(problem);
+    } catch (error) {
+      this.#closing.abort(error);
+    }
   }
 
   async #run() {
@@ -686,17 +834,20 @@ class KeyWatcher {
     if (event === 'start') {
       this.#backoff.markConnected();
       for (const earlier of this.#running.values()) this.#showCall({ ...earlier, status: '' });
-      if (this.#status !== 'connected' && !this.#closing.signal.aborted) onStatus?.(undefined);
+      if (this.#status !== 'connected' && !this.#closing.signal.aborted) {
+        onStatus?.(undefined);
+        this.#showWorkerProblem();
+      }
       this.#status = 'connected';
       this.#markReady();
     } else if (event === 'message') {
-      await onEvent?.(data, id);
+      await onEvent?.(decodeValue(data, 'value', `event with the cursor ${id}`), id);
     } else if (event === 'reset') {
       onReset?.();
     } else if (event === 'call') {
       this.#showCall({ runId: data.run_id, method: data.method, status: 'RUNNING', text: '', values: [], missing: 0 });
     } else if (event === 'chunk' && call) {
-      const values = 'value' in data ? [...call.values, data.value] : call.values;
+      const values = 'value' in data ? [...call.values, streamedValueOf(data, call.runId)] : call.values;
       this.#showCall({
         ...call,
         text: call.text + (data.text ?? ''),
@@ -721,6 +872,154 @@ class KeyWatcher {
     this.#options.onStatus?.(problem);
     return problem;
   }
+}
+
+// Values follow the rules of the library for Node.js. They are converted as by JSON.stringify, with a warning if they lose
+// something. A value that would mislead its receiver is a TypeError. Binary data is a Uint8Array.
+
+/** @typedef {(string | number)[]} Path */
+
+/**
+ * Returns the body of a call.
+ * @param {string} method
+ * @param {unknown} argument
+ * @param {(problem: string) => void} warn
+ */
+function encodeArgument(method, argument, warn) {
+  if (argument === undefined) return '';
+  /** @type {Map<unknown, string>} */
+  const paths = new Map();
+  /** @type {(this: any, field: string, item: any) => unknown} */
+  const replace = function (field, item) {
+    if (typeof item === 'string' || typeof item === 'boolean' || Number.isFinite(item)) return item;
+    const original = this[field];
+    const path = paths.has(this) ? `${paths.get(this)}.${field}` : 'input';
+    /** @param {string} problem */
+    const refusal = (problem) => new TypeError(`the argument of ${method} can't be sent as JSON: ${path} ${problem}`);
+    if (typeOf(original) === 'Uint8Array') {
+      return item?.type === 'Buffer' ? { ...item, [bytesKey]: true } : { [bytesKey]: toBase64(original) };
+    }
+    if (typeof item === 'bigint') throw refusal('is a BigInt: send it as a string');
+    const isGap = item === undefined && Array.isArray(this);
+    const loss = isGap ? 'is undefined, and would arrive as null' : findLoss(item, original);
+    if (loss) {
+      const isWrong = ['Map', 'Set'].includes(typeOf(item)) || (path === 'input' && arrivesEmpty(item));
+      if (isWrong) throw refusal(loss);
+      warn(`${path} ${loss}`);
+    }
+    paths.set(item, path);
+    return item; // it may have bytesKey, with which pages for release 0.2.0 send binary data
+  };
+  const body = JSON.stringify(argument, replace);
+  if (body === undefined) throw invalid(method, 'the argument', argument, 'a JSON value');
+  return body;
+}
+
+/**
+ * Describes the part of a value that JSON would drop, if any.
+ * @param {any} item The result of the original's method toJSON, or else the original.
+ * @param {unknown} original
+ */
+function findLoss(item, original) {
+  const type = typeOf(item);
+  if (type === 'Number') return Number.isFinite(+item) ? undefined : `is ${item}, and would arrive as null`;
+  if (typeof item === 'function' || typeof item === 'symbol') return `is a ${typeof item}, which JSON doesn't have`;
+  if (item === null && typeOf(original) === 'Date') return 'is an invalid Date, and would arrive as null';
+  if (['Null', 'Undefined', 'Array', 'String', 'Boolean'].includes(type)) return undefined;
+  if (isBinary(item) || item instanceof Blob) return `is a ${type}: binary data must be a Uint8Array`;
+  if (type === 'Error') return 'is an Error, whose message would be lost';
+  const hasHiddenContent = Object.keys(item).length === 0 && (type !== 'Object' || hasGetters(item));
+  if (!hasHiddenContent) return undefined;
+  return `is a ${type === 'Object' ? item.constructor.name : type}, whose entries would be lost`;
+}
+
+/**
+ * Reports whether a value is a collection or binary data whose JSON is {}.
+ * @param {any} item
+ */
+function arrivesEmpty(item) {
+  if (typeof item !== 'object' || !item || Object.keys(item).length > 0) return false;
+  if (isBinary(item)) return item.byteLength > 0;
+  return Symbol.iterator in item || Symbol.asyncIterator in item || item instanceof Blob;
+}
+
+/** @param {unknown} item */
+function isBinary(item) {
+  return ArrayBuffer.isView(item) || typeOf(item).endsWith('ArrayBuffer');
+}
+
+/**
+ * @param {object} item
+ * @returns {boolean}
+ */
+function hasGetters(item) {
+  const parent = Object.getPrototypeOf(item);
+  if (!parent || !Object.getPrototypeOf(parent)) return false;
+  return Object.values(Object.getOwnPropertyDescriptors(parent)).some(({ get }) => get) || hasGetters(parent);
+}
+
+/**
+ * Returns a name such as "Map". Unlike instanceof, this works for the values of another frame.
+ * @param {unknown} value
+ */
+function typeOf(value) {
+  return Object.prototype.toString.call(value).slice('[object '.length, -1);
+}
+
+/**
+ * Is like JSON.parse, but returns a BigInt for a whole number that would be rounded, so that decodeValue can refuse it.
+ * @param {string} text
+ */
+function parseJson(text) {
+  if (!/\d{16}/.test(text)) return JSON.parse(text);
+  const mark = `digits ${Math.random()} `;
+  const marked = text.replace(/"[^"\\]*(?:\\.[^"\\]*)*"|-?\d[\d.eE+-]*/g, (token) =>
+    /^-?\d{16,}$/.test(token) && String(Number(token)) !== token ? `"${mark}${token}"` : token,
+  );
+  return JSON.parse(marked, (_, item) =>
+    typeof item === 'string' && item.startsWith(mark) ? BigInt(item.slice(mark.length)) : item,
+  );
+}
+
+/**
+ * Restores the binary data in a result of parseJson. It throws a TypeError if the value would change.
+ * @param {unknown} json
+ * @param {string} root Begins the names of fields in errors.
+ * @param {string} subject
+ * @param {Path[]} [base64] The strings that are Go's bytes.
+ */
+function decodeValue(json, root, subject, base64) {
+  const base64Paths = new Set(base64?.map((path) => JSON.stringify(path.map(String))));
+  /** @type {(path: string[], problem: string) => TypeError} */
+  const refusal = (path, problem) => new TypeError(`invalid ${subject}: ${[root, ...path].join('.')} ${problem}`);
+  /** @type {(value: any, path: string[]) => any} */
+  const decode = (value, path) => {
+    if (typeof value === 'bigint') {
+      throw refusal(path, `is ${value}: must be between -2^53 and 2^53 for JavaScript; send it as a string`);
+    }
+    if (base64 && typeof value === 'string' && base64Paths.has(JSON.stringify(path))) return fromBase64(value);
+    if (typeof value !== 'object' || value === null) return value;
+    if (Array.isArray(value)) return value.map((item, index) => decode(item, [...path, String(index)]));
+    if (!(bytesKey in value)) {
+      return Object.fromEntries(Object.entries(value).map(([field, item]) => [field, decode(item, [...path, field])]));
+    }
+    const text = value[bytesKey];
+    if (text === true && Array.isArray(value.data)) return Uint8Array.from(value.data); // a Buffer
+    const isBase64 = typeof text === 'string' && text.length % 4 === 0 && /^[A-Za-z0-9+/]*={0,2}$/.test(text);
+    if (!isBase64) throw refusal([...path, bytesKey], `is ${show(text)}: must be Base64`);
+    return fromBase64(text);
+  };
+  return decode(json, []);
+}
+
+/** @param {Uint8Array} bytes */
+function toBase64(bytes) {
+  return btoa(Array.from(bytes, (byte) => String.fromCharCode(byte)).join(''));
+}
+
+/** @param {string} text */
+function fromBase64(text) {
+  return Uint8Array.from(atob(text), (c) => c.charCodeAt(0));
 }
 
 /**
@@ -825,7 +1124,7 @@ function messageOf(error) {
 /** @param {string} text */
 function parseOrUndefined(text) {
   try {
-    return JSON.parse(text);
+    return parseJson(text);
   } catch {
     return undefined;
   }

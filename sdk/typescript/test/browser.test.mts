@@ -465,3 +465,76 @@ test('the third failure in a row explains itself in the console, once', async (t
   assert.deepEqual(counts, [0, 0, 1, 1]);
   assert.match(String(warn.mock.calls[0]?.arguments[0]), /browser-origins/);
 });
+
+const waiting = { run_id: 'r1', status: 'QUEUED', waits_for_worker: true };
+const recordStatus = (b: Bench) => (problem: Error | undefined) => b.seen.push((problem as LimpetError)?.code);
+
+test('onStatus reports that load waits for a worker, and undefined only once the watcher has connected', async (t) => {
+  const b = new Bench(t);
+  b.watch({ load: () => b.client.call('show'), onStatus: recordStatus(b) });
+  const post = await b.next();
+  assert.match(post.line, /show\?wait=1s$/);
+  await post.answer(waiting, 202);
+  const result = await b.next();
+  await (await b.next(2000)).answer(waiting, 202);
+  const lateCheck = await b.next(2000);
+  await result.answer({ ...completed, output: 'c.1' });
+  await lateCheck.answer(waiting, 202);
+  assert.deepEqual(b.seen, ['limpet.no_worker']);
+  await (await b.next()).write(start('c.1'));
+  assert.deepEqual(b.seen, ['limpet.no_worker', undefined]);
+});
+
+test('onStatus reports each wait for a worker once, also for a call that nobody awaits', async (t) => {
+  const b = new Bench(t);
+  const watcher = b.watch({ onStatus: recordStatus(b) });
+  await (await b.next()).write(start('c.1'));
+  const other = { ...running, run_id: 'r2' };
+  for (const run of [waiting, other]) {
+    void b.client.start('say');
+    await (await b.next()).answer(run, 202);
+  }
+  assert.deepEqual(b.seen.splice(0), [undefined]);
+  for (const [run, want] of [
+    [other, []],
+    [waiting, ['limpet.no_worker']],
+    [waiting, []],
+    [running, [undefined]],
+    [{ ...other, status: 'COMPLETED' }, []],
+    [{ ...running, status: 'QUEUED' }, []],
+    [waiting, ['limpet.no_worker']],
+  ] as const) {
+    const check = await b.next(2000);
+    await check.answer(run);
+    assert.deepEqual([check.line, b.seen.splice(0)], [`GET calls/${run.run_id}?wait=0s`, want]);
+  }
+  await (await b.next(2000)).refuse(503);
+  await b.next(2000);
+  watcher.close();
+  await b.expectNoRequests();
+  assert.deepEqual(b.seen, []);
+});
+
+test('an exception of onStatus ends its watcher, but not the waiting call', async (t) => {
+  const b = new Bench(t);
+  const mistake = new Error('a mistake');
+  b.watch({ onStatus: (problem) => problem && assert.fail(mistake) });
+  await (await b.next()).write(start('c.1'));
+  const result = b.client.call('say');
+  await (await b.next()).answer(waiting, 202);
+  const get = await b.next();
+  await (await b.next(2000)).answer(waiting, 202);
+  await get.answer(completed);
+  assert.deepEqual([await result, b.seen], [42, [mistake]]);
+  await b.expectNoRequests();
+});
+
+test('a page can still encode binary data itself, and each method warns once of a loss', async (t) => {
+  const b = new Bench(t);
+  const warn = t.mock.method(console, 'warn', () => {});
+  for (const method of ['say', 'say', 'show']) {
+    void b.client.start(method, [{ '$limpet.bytes': 'AP8=' }, Number.NaN]);
+    assert.equal((await b.next()).init.body, '[{"$limpet.bytes":"AP8="},null]');
+  }
+  assert.equal(warn.mock.callCount(), 2);
+});

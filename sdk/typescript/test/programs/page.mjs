@@ -1,0 +1,33 @@
+// Plays a page for tests/contract/test_browser.py, as a caller that tests/contract/driver.py describes.
+import { createInterface } from 'node:readline';
+import { connect } from 'limpet/browser';
+
+const statuses = [];
+
+const operations = {
+  async reverse(client, { argument }) {
+    const request = { data: Uint8Array.from(argument) };
+    const streamed = await client.start('reverse', request);
+    for await (const _ of streamed); // the result then comes from the stream's last event
+    const results = [await client.call('reverse', request), await streamed.result()];
+    return results.map(({ data }) => (data instanceof Uint8Array ? [...data] : data));
+  },
+  /** Makes a call, and returns the first event. */
+  event(client, { method, argument }) {
+    let watcher;
+    return new Promise((onEvent, onError) => {
+      watcher = client.watch({ onEvent, onError, onStatus: (problem) => statuses.push(problem?.code) });
+      watcher.ready.then(() => client.call(method, argument)).catch(onError);
+    }).finally(() => watcher.close());
+  },
+  statuses: async () => statuses,
+};
+
+for await (const line of createInterface({ input: process.stdin })) {
+  const { id, op, ticket, ...request } = JSON.parse(line);
+  const client = connect(() => ticket);
+  operations[op](client, request).then(
+    (value) => console.log(JSON.stringify({ id, value })),
+    (error) => console.log(JSON.stringify({ id, error: { kind: 'other', reason: String(error) } })),
+  );
+}
