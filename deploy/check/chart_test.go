@@ -71,6 +71,8 @@ type kubernetes struct {
 	version  string
 	existing []runtime.Object
 	name     string // of the release and of its namespace; the defaults are limpet and work
+	// lacksValues lets the templates read missing values, as Helm does. It removes a value that the user has left empty.
+	lacksValues bool
 }
 
 // GetClientFor implements engine.ClientProvider for the chart's lookups.
@@ -91,7 +93,7 @@ func (k kubernetes) render(t *testing.T, c *chart.Chart, values string) (objects
 	if err != nil {
 		return nil, "", fmt.Errorf("values: %w", err)
 	}
-	if _, err := (engine.Engine{Strict: true}).Render(c, all); err != nil { // a strict engine can't look up objects
+	if _, err := (engine.Engine{Strict: !k.lacksValues}).Render(c, all); err != nil { // a strict engine can't look up objects
 		return nil, "", fmt.Errorf("templates: %w", err)
 	}
 	files, err := engine.RenderWithClientProvider(c, all, k)
@@ -291,6 +293,24 @@ func TestInvalidValuesAreRefused(t *testing.T) {
 	} {
 		if _, _, err := render(t, values); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%s: got the error %v, want one that names the value", values, err)
+		}
+	}
+}
+
+func TestEmptyValueWorksOrIsNamed(t *testing.T) {
+	required := []string{"replicas", "image", "repository", "clusterKey", "secret", "tls", "enabled", "storage", "size"}
+	check := func(name, values string) {
+		_, _, err := kubernetes{version: "v1.34.0", lacksValues: true}.render(t, load(t), values)
+		isNamed := err != nil && strings.HasPrefix(err.Error(), "values:") && strings.Contains(err.Error(), name)
+		if isRequired := slices.Contains(required, name); isRequired && !isNamed || !isRequired && err != nil {
+			t.Errorf("%s: got the error %v; the value is required: %t", values, err, isRequired)
+		}
+	}
+	for name, value := range load(t).Values {
+		check(name, name+":")
+		members, _ := value.(map[string]any)
+		for member := range members {
+			check(member, name+": {"+member+": null}")
 		}
 	}
 }

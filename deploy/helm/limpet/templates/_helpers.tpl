@@ -66,5 +66,5 @@ parameterNotFoundAction: Allow
 
 {{/* The number of the port for browsers, or nothing if it is off. */}}
 {{- define "limpet.browserPort" -}}
-{{- get .Values.settings "browser" | default "" | splitList ":" | last }}
+{{- get (.Values.settings | default dict) "browser" | default "" | splitList ":" | last }}
 {{- end }}
