@@ -34,7 +34,7 @@ func (w *Worker) cancelStaleAttempts(ctx context.Context) {
 	executions := map[string]*execution{}
 	w.mu.Lock()
 	for id, e := range w.running {
-		if w.isClassAction(e.action) && e.isActive() {
+		if w.isClassAction(e.action) && !e.isOver.Load() {
 			attempts, executions[id] = append(attempts, &limpetv1.RunningAttempt{TaskRunId: id, Attempt: e.attempt}), e
 		}
 	}
@@ -52,21 +52,46 @@ func (w *Worker) cancelStaleAttempts(ctx context.Context) {
 			return
 		}
 		for _, a := range stale.GetAttempts() {
-			if e := executions[a.GetTaskRunId()]; e != nil && e.isActive() {
-				w.client.cfg.warningLogger().Warn("limpet: cancelling a call, because the cluster has taken this attempt back",
-					"worker", w.name, "task", e.action, "run", e.run)
-				e.cancel(ErrCancelled)
+			if e := executions[a.GetTaskRunId()]; e != nil {
+				w.takeBack(e, ErrCancelled)
 			}
 		}
 	}
 }
 
-// isActive reports whether the task's function is running, and hasn't been cancelled.
-func (e *execution) isActive() bool {
-	select {
-	case <-e.cancelled:
-		return false
-	default:
-		return !e.isReporting.Load()
+// keyAttempt is an attempt that may hold the lock of a key or wait for it, with the fence of its assignment.
+type keyAttempt struct {
+	task  *taskContext
+	fence int64
+}
+
+// cancelOutdatedAttempts cancels the attempts from before a key has left this worker and returned with this fence. The cluster
+// has taken them back, but a frozen or disconnected worker can miss the cancellations. Shared methods end with the old instance.
+func (s *instanceSet) cancelOutdatedAttempts(key string, fence int64) {
+	s.mu.Lock()
+	attempts := slices.Clone(s.attempts[key])
+	s.mu.Unlock()
+	for _, a := range attempts {
+		if a.task.Err() == nil && s.renewals.hasMoved(key, a.fence, fence) {
+			s.log.Warn("limpet: an attempt is cancelled, because "+reasonHigherFence, "key", key, "run", a.task.RunID(), "attempt", a.task.RetryCount())
+			a.task.cancel(ErrSuperseded)
+		}
+	}
+}
+
+// beginAttempt cancels the key's outdated attempts, and records this attempt until the caller calls end.
+func (s *instanceSet) beginAttempt(task *taskContext, key string, fence int64) (end func()) {
+	s.cancelOutdatedAttempts(key, fence)
+	attempt := &keyAttempt{task, fence}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.attempts[key] = append(s.attempts[key], attempt)
+	return func() {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		s.attempts[key] = slices.DeleteFunc(s.attempts[key], func(other *keyAttempt) bool { return other == attempt })
+		if len(s.attempts[key]) == 0 {
+			delete(s.attempts, key)
+		}
 	}
 }

@@ -5,6 +5,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
+	"slices"
 	"time"
 
 	"google.golang.org/grpc"
@@ -91,8 +93,9 @@ func (s *instanceSet) fetchState(task *taskContext, key *assignedKey) (keystate.
 	return fieldsOf(res.GetFields())
 }
 
-// attachState connects a new instance with its state. state is nil unless the class is stored.
-func attachState(instance Stateful, state *keystate.State) error {
+// attachState connects a new instance with its state, if the class is stored.
+func (s *instanceSet) attachState(e *instanceEntry) error {
+	instance, state := e.instance, e.state
 	stored, isStored := instance.(storedInstance)
 	switch {
 	case !isStored:
@@ -100,7 +103,27 @@ func attachState(instance Stateful, state *keystate.State) error {
 	case state == nil:
 		return NonRetryable(fmt.Errorf("a %T embeds Stored, but newInstance is declared with an interface: must return the type itself", instance))
 	}
-	return stored.attach(state)
+	warn := func(topic, text string) {
+		if _, hasWarned := s.stateWarnings.LoadOrStore(topic, true); !hasWarned {
+			s.log.Warn("limpet: "+text, "key", e.key)
+		}
+	}
+	e.hasWarnedSize = false
+	return stored.attach(state, keystate.Owner{Name: s.title(e), MayKeepReferences: mayKeepReferences(instance), Warn: warn})
+}
+
+// warnIfAlmostFull logs a state that is near a limit of its key, once for each instance.
+func (s *instanceSet) warnIfAlmostFull(e *instanceEntry) {
+	const warningShare = 0.8
+	fields := e.state.Fields()
+	isAlmostFull := float64(fields.Size()) >= warningShare*limpetv1.MaxStoredKeyBytes || len(fields) >= warningShare*limpetv1.MaxStoredFields
+	if !isAlmostFull || e.hasWarnedSize {
+		return
+	}
+	e.hasWarnedSize = true
+	largest := slices.MaxFunc(slices.Sorted(maps.Keys(fields)), func(a, b string) int { return cmp.Compare(len(fields[a]), len(fields[b])) })
+	s.log.Warn("limpet: the state of a key is almost full; remove data, or keep it in a store of your own", "key", e.key,
+		"bytes", fields.Size(), "max_bytes", limpetv1.MaxStoredKeyBytes, "fields", len(fields), "max_fields", limpetv1.MaxStoredFields, "largest_field", largest)
 }
 
 // checkStateAfterLoad returns an error if Load has changed the state.
@@ -133,6 +156,7 @@ func (s *instanceSet) callAndCommit(task *taskContext, e *instanceEntry, cursor 
 		s.rollBack(task, e)
 		return callOutput{}, err
 	}
+	s.warnIfAlmostFull(e)
 	out.commit.Timers, out.commit.CancelledTimers, out.commit.KeepMs = call.timers, call.cancelledTimers, s.class.options.Keep.Milliseconds()
 	out.commit.Events, e.reported = call.events, task.reported
 	return out, nil
@@ -175,7 +199,7 @@ func (s *instanceSet) logStrayChange(key string, state *keystate.State, culprit 
 		s.log.Error("limpet: "+culprit+" has changed the state; this is discarded, because only methods can change it", "key", key, "field", path)
 	}
 	if err != nil {
-		s.log.Error("limpet: failed to restore the state", "key", key, "error", err)
+		s.log.Error("limpet: failed to restore the state, so the instance is closed", "key", key, "error", err)
 	}
 	return err == nil
 }

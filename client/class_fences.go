@@ -27,6 +27,8 @@ type fenceRenewal struct {
 	// Tasks that were assigned before a renewal have a fence from first to current.
 	first, current          int64
 	isNeeded, hasFailedSave bool
+	// isRequested is true while the cluster may have renewed the fence without the worker knowing the result.
+	isRequested bool
 }
 
 // find returns the record that applies to a task with this fence. Without a record, the task's own fence is the current one.
@@ -37,6 +39,12 @@ func (f *fenceRenewals) find(key string, fence int64) fenceRenewal {
 		return r
 	}
 	return fenceRenewal{first: fence, current: fence}
+}
+
+// hasMoved reports whether the fence of a key has grown from older to newer for another reason than this worker's renewal.
+func (f *fenceRenewals) hasMoved(key string, older, newer int64) bool {
+	r := f.find(key, older)
+	return newer > r.current && !r.isRequested
 }
 
 // store sets the record of a key, unless the key has a record with a higher fence.
@@ -79,6 +87,8 @@ func (s *instanceSet) fenceForLoad(task *taskContext, key string, fence int64) (
 	if !r.isNeeded {
 		return r.current, nil
 	}
+	r.isRequested = true
+	s.renewals.store(key, r)
 	w, old := s.worker, r.current
 	err := w.client.call(task, "get a fence for a new instance", func(ctx context.Context, conn grpc.ClientConnInterface) error {
 		request := &limpetv1.RenewFenceRequest{WorkerId: w.ID(), TaskRunId: task.TaskRunID(), Fence: r.current}
@@ -92,7 +102,7 @@ func (s *instanceSet) fenceForLoad(task *taskContext, key string, fence int64) (
 	if r.current == old && r.hasFailedSave {
 		s.log.Warn("limpet: the cluster is too old to renew a fence, so the write of a failed Save can still arrive and erase later calls; upgrade its nodes", "key", key)
 	}
-	r.isNeeded, r.hasFailedSave = false, false
+	r.isNeeded, r.hasFailedSave, r.isRequested = false, false, false
 	s.renewals.store(key, r)
 	return r.current, nil
 }

@@ -63,6 +63,8 @@ type instanceSet struct {
 	sweeping    chan struct{}
 	rescueSlots chan struct{}
 	renewals    fenceRenewals
+	// stateWarnings contains the topics of the logged warnings about states.
+	stateWarnings sync.Map
 	// unsaved counts the instances that were dropped with changes, and unsavedInStop only the drops during the stop. An agent
 	// drains the worker before it passes a signal on, so the time while isDrained is true counts as a part of the stop.
 	unsaved, unsavedInStop atomic.Int64
@@ -70,7 +72,9 @@ type instanceSet struct {
 
 	mu      sync.Mutex // never held while waiting for another lock
 	entries map[string]*instanceEntry
-	stopped bool
+	// attempts contains the attempts of each key that may need its lock.
+	attempts map[string][]*keyAttempt
+	stopped  bool
 }
 
 // instanceEntry exists while a key has an instance or users.
@@ -91,6 +95,8 @@ type instanceEntry struct {
 	// commit has ended its report. The lock protects both.
 	state    *keystate.State
 	reported <-chan struct{}
+	// hasWarnedSize is true if the instance has logged that its state is almost full. The lock protects it.
+	hasWarnedSize bool
 	// times belongs to the attempt that holds the lock. It is nil at other times.
 	times *callTimes
 	// callFence is the fence of the latest call that has got the lock.
@@ -119,7 +125,7 @@ type classScope struct {
 func newInstanceSet(w *Worker, c *class) *instanceSet {
 	return &instanceSet{
 		worker: w, class: c, log: w.client.cfg.warningLogger().With("worker", w.name, "class", c.name),
-		sweeping: make(chan struct{}, 1), entries: map[string]*instanceEntry{},
+		sweeping: make(chan struct{}, 1), entries: map[string]*instanceEntry{}, attempts: map[string][]*keyAttempt{},
 		rescueSlots: make(chan struct{}, rescuesAtOnce), renewals: fenceRenewals{byKey: map[string]fenceRenewal{}},
 	}
 }
@@ -156,6 +162,7 @@ func (s *instanceSet) call(ctx Context, save bool, method func(Context, Stateful
 	if err != nil {
 		return out, err
 	}
+	defer s.beginAttempt(parentOf(ctx), key.Key, key.Fence)()
 	err = s.withLock(ctx, key.Key, func(task *taskContext, e *instanceEntry) (err error) {
 		if err := s.prepareInstance(task, e, &key, save); err != nil {
 			return err
@@ -322,6 +329,7 @@ func (s *instanceSet) free(ctx context.Context, key FreedKey) error {
 	}
 	key.Fence = s.renewals.find(key.Key, key.Fence).current
 	s.interruptSharedAttempts(key)
+	defer s.beginAttempt(parentOf(ctx), key.Key, key.Fence)()
 	if key.Reason == "drained" {
 		s.isDrained.Store(true)
 	}
@@ -442,7 +450,7 @@ func (s *instanceSet) load(task *taskContext, e *instanceEntry, fence int64, sta
 		instance := s.class.newInstance()
 		instance.instance().Key, instance.instance().Fence = e.key, fence
 		e.instance, e.fence, e.state = instance, fence, state
-		if err := attachState(instance, state); err != nil {
+		if err := s.attachState(e); err != nil {
 			return err
 		}
 		if loader, ok := instance.(Loader); ok {

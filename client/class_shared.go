@@ -125,6 +125,7 @@ func (s *instanceSet) runOrAbandon(task *taskContext, instance Stateful, method 
 
 // awaitAdmission waits until the gate has admitted a call. It loads an instance if no other call can.
 func (s *instanceSet) awaitAdmission(task *taskContext, e *instanceEntry, key assignedKey, call *sharedCall) error {
+	defer s.beginAttempt(task, key.Key, key.Fence)()
 	for task.Err() == nil {
 		changed, err := s.tryAdmission(e, key, call)
 		if changed == nil {
@@ -275,6 +276,5 @@ func (c *sharedCall) findChange() string {
 	if c.copied == nil {
 		return ""
 	}
-	path, _ := c.copied.DiscardStrayChange() // the copy needn't be usable afterwards
-	return path
+	return c.copied.FindChange()
 }

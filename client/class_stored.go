@@ -7,6 +7,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
 	"reflect"
 	"slices"
 	"sync"
@@ -16,6 +17,7 @@ import (
 	"google.golang.org/grpc"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/client/internal/jsontype"
 	"github.com/limpet-dev/limpet/client/internal/keystate"
 	"github.com/limpet-dev/limpet/internal/input"
 )
@@ -36,7 +38,11 @@ const (
 //
 //   - A field that isn't stored yet gets its default. That is the zero value, unless its struct has a method SetDefaults()
 //     with a pointer receiver. Slices and maps are read as empty, never as nil.
-//   - Stored fields that S lacks are kept, also in nested structs, except in an item of a list that a method changes.
+//   - Stored fields that S lacks are kept, also in nested structs, except in a changed item of a list that has no ID.
+//   - To rename a field of a nested struct, let its UnmarshalJSON read the old name. A name in another case is read by
+//     itself. The next change removes the old name.
+//   - After a call, State is as a load would make it: a map, slice or pointer that is in two places becomes two values.
+//     Don't assign a package variable to State. If two keys take it and it changes, a call can fail with [CodeBadState].
 //   - A call fails with [CodeBadState] if the stored state doesn't fit S, or if another worker would read a different value.
 //     Examples are NaN, a string that isn't UTF-8, a changed field that is unexported, and an int or a struct in an any.
 //     A [time.Time] keeps only the offset of its location. A type with its own MarshalJSON answers for its unexported fields.
@@ -56,19 +62,18 @@ type Stored[S any] struct {
 type storedInstance interface {
 	// stateType can be called with a nil receiver.
 	stateType() reflect.Type
-	attach(state *keystate.State) error
+	attach(state *keystate.State, owner keystate.Owner) error
 }
 
 func (*Stored[S]) stateType() reflect.Type { return reflect.TypeFor[S]() }
 
-func (s *Stored[S]) attach(state *keystate.State) error {
+func (s *Stored[S]) attach(state *keystate.State, owner keystate.Owner) error {
 	variable := reflect.ValueOf(&s.State).Elem()
 	if !variable.IsZero() {
 		return NonRetryable(fmt.Errorf("newInstance has set State, which the stored state replaces: add a method SetDefaults() to *%v instead", variable.Type()))
 	}
-	state.MoveTo(variable)
 	s.state = state
-	return nil
+	return state.MoveTo(variable, owner)
 }
 
 // stateTypeOf returns the type of the state for instances of the type t, or nil if they don't embed [Stored].
@@ -81,6 +86,29 @@ func stateTypeOf(t reflect.Type) reflect.Type {
 		return stored.stateType()
 	}
 	return nil
+}
+
+// mayKeepReferences reports whether an instance can refer to a part of its state between calls: in a field, or in a variable
+// that its hooks maintain.
+func mayKeepReferences(instance Stateful) bool {
+	switch instance.(type) {
+	case Loader, Saver, RollbackHandler, io.Closer:
+		return true
+	}
+	return hasReferences(jsontype.WithoutPointers(reflect.TypeOf(instance)))
+}
+
+// hasReferences reports whether a value of the type t can refer to a state. The types of this package don't count.
+func hasReferences(t reflect.Type) bool {
+	isOwnStruct := jsontype.WithoutPointers(t).Kind() == reflect.Struct && jsontype.WithoutPointers(t).PkgPath() == reflect.TypeFor[Instance]().PkgPath()
+	switch kind := t.Kind(); {
+	case isOwnStruct, t == reflect.TypeFor[time.Time]():
+		return false
+	case kind == reflect.Struct:
+		return slices.ContainsFunc(slices.Collect(t.Fields()), func(f reflect.StructField) bool { return hasReferences(f.Type) })
+	default:
+		return kind > reflect.Complex128 && kind != reflect.String
+	}
 }
 
 // RollbackHandler is an instance of a stored class that has data in memory which depends on its state.
@@ -141,7 +169,7 @@ func (s *Stored[S]) Destroy(ctx context.Context) error {
 // same stored class. The timer is set for the key of that call, if and when the call completes.
 //
 // The timer replaces a timer with the same name, which has 1 to 256 bytes. It stays until its own call completes, and is
-// tried again with growing pauses. A key can have 16 timers.
+// tried again with growing pauses, or after the delay of [RetryAfter]. All tries have one [CallID]. A key can have 16 timers.
 func (m *Method[In, Out]) SetTimer(ctx context.Context, name string, after time.Duration, in In) error {
 	if after < 0 || after > maxStoredTime {
 		return fmt.Errorf("limpet: set a timer: the delay is %v: must be from 0 to %d days", after, limpetv1.MaxStoredDays)
@@ -290,6 +318,25 @@ func fieldsOf(list []*limpetv1.StateField) (keystate.Fields, error) {
 		fields[f.GetName()] = text.String()
 	}
 	return fields, nil
+}
+
+// DeleteKey deletes the state, the timers and the events of a key, and reports whether the key had data. It needs no worker,
+// so it also works if the state doesn't fit its type. The token needs the permission for `limpet key delete`.
+//
+// The key's instance is closed, and its running call starts again. So a method deletes its own key with [Stored.Destroy].
+func (c *Client) DeleteKey(ctx context.Context, class, key string) (hadData bool, _ error) {
+	if err := errors.Join(checkName("the name of the class", class), checkKey(key)); err != nil {
+		return false, fmt.Errorf("limpet: delete the key: %w", err)
+	}
+	if refuseOwnKey(ctx, class, key) != nil {
+		return false, NonRetryable(errors.New("limpet: a method or hook can't delete its own key with DeleteKey: use Destroy in a method"))
+	}
+	var res *limpetv1.DeleteStoredKeysResponse
+	err := c.call(ctx, "delete the key", func(ctx context.Context, conn grpc.ClientConnInterface) (err error) {
+		res, err = limpetv1.NewAdminClient(conn).DeleteStoredKeys(ctx, &limpetv1.DeleteStoredKeysRequest{Space: class, Keys: []string{key}})
+		return err
+	})
+	return len(res.GetDeleted()) > 0, explainOldCluster(err)
 }
 
 // KeyRange selects a page of stored keys.

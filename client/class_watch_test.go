@@ -219,16 +219,18 @@ func TestChangesWithoutEventsResetWatchers(t *testing.T) {
 func TestCursorOfAStateWithoutEventsEndsWithTheState(t *testing.T) {
 	testChats(t, func(t *testing.T, s *chatService) {
 		t.Helper()
-		var withoutState, withState string
+		var withoutState, ofFirstCall, withState string
 		wantUpdates := s.watch("")
 		wantNoError(t, s.run("", s.readCursor(&withoutState)))
-		wantNoError(t, s.run("a"))
+		wantNoError(t, s.run("a", s.readCursor(&ofFirstCall)))
 		wantNoError(t, s.run("", s.readCursor(&withState)))
+		s.watch(ofFirstCall)("")
 		wantUpdates("")
 		s.cluster.DeleteState("chat", "k")
 		wantNoError(t, s.run("", s.publish(1)))
 		wantUpdates("reset, event 1")
 		s.watch(withState)("reset")
+		s.watch(ofFirstCall)("reset")
 		s.watch(withoutState)("event 1")
 		s.cluster.Advance(time.Hour) // the key has no data, so its stream ends with the event
 		wantUpdates("reset")

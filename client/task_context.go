@@ -2,6 +2,7 @@ package limpet
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -65,6 +66,14 @@ type Context interface {
 	ReleaseSlot() error
 }
 
+// CallID returns an ID that is the same in all attempts of a call, and in all tries of a timer. Use it as an idempotency key for
+// other services. It is the ID of the run, except in the call of a timer, each of whose tries is a new run.
+func CallID(ctx Context) string {
+	var id string
+	_ = json.Unmarshal(ctx.Metadata()[limpetv1.MetadataPinCall], &id) // only the calls of timers have the entry
+	return cmp.Or(id, ctx.RunID())
+}
+
 // WorkerRef gives a task access to the worker that executes it.
 type WorkerRef struct{ worker *Worker }
 
@@ -112,6 +121,7 @@ type taskContext struct {
 	workflow   string
 	durable    *durableAttempt // nil if the task is not durable
 	start      *startReport
+	cancel     context.CancelCauseFunc // ends the context of the whole attempt
 	childCount *atomic.Int32
 	classCalls *callCounter
 	streamed   *streamedText

@@ -43,9 +43,8 @@ type execution struct {
 	run, action string
 	metadata    string // JSON
 	cancel      context.CancelCauseFunc
-	cancelled   <-chan struct{}
 	done        chan struct{} // closed when the attempt has returned
-	isReporting atomic.Bool   // true once the task's function has returned
+	isOver      atomic.Bool   // the handler has returned, or the attempt was taken back
 	logs        logOrder
 	times       *callTimes // nil unless the task belongs to a class
 }
@@ -62,11 +61,11 @@ func (w *Worker) start(a *compat.AssignedAction) {
 	}
 	ctx, cancel := context.WithCancelCause(w.reportContext)
 	if old := w.running[key.taskRun]; old != nil {
-		old.cancel(ErrSuperseded)
+		w.takeBack(old, ErrSuperseded)
 	}
 	e := &execution{
 		attempt: key.attempt, invocation: key.invocation, run: a.GetWorkflowRunId(), action: a.GetActionId(),
-		metadata: a.GetAdditionalMetadata(), cancel: cancel, cancelled: ctx.Done(), done: make(chan struct{}),
+		metadata: a.GetAdditionalMetadata(), cancel: cancel, done: make(chan struct{}),
 	}
 	if w.isClassAction(e.action) {
 		e.times = new(callTimes)
@@ -94,8 +93,18 @@ func (w *Worker) cancel(a *compat.AssignedAction) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if e := w.running[a.GetTaskRunExternalId()]; e != nil && e.attempt == a.GetRetryCount() && e.invocation == a.GetDurableTaskInvocationCount() {
-		e.cancel(ErrCancelled)
+		w.takeBack(e, ErrCancelled)
 	}
+}
+
+// takeBack cancels an attempt that the cluster has ended. It logs the attempt of a class that may still block its key.
+func (w *Worker) takeBack(e *execution, cause error) {
+	if w.isClassAction(e.action) && !e.isOver.Swap(true) {
+		key, _ := decodeStickyKey(decodeMetadata(e.metadata))
+		w.client.cfg.warningLogger().Info("limpet: an attempt is cancelled, because the cluster has taken it back",
+			"action", e.action, "key", key.Key, "run", e.run, "attempt", e.attempt, "cause", cause)
+	}
+	e.cancel(cause)
 }
 
 // execute executes an attempt, and reports its start and its end. Nodes accept the reports in any order, so the
@@ -105,7 +114,7 @@ func (w *Worker) cancel(a *compat.AssignedAction) {
 func (w *Worker) execute(ctx context.Context, a *compat.AssignedAction, durable *durableAttempt, e *execution) {
 	start := w.reportStart(a, durable == nil)
 	out, err := w.callHandler(ctx, a, durable, start, e)
-	e.isReporting.Store(true)
+	e.isOver.Store(true)
 	var raw []byte
 	if err == nil {
 		if raw, err = json.Marshal(out); err != nil {
@@ -149,7 +158,7 @@ func (w *Worker) callHandler(ctx context.Context, a *compat.AssignedAction, dura
 		return nil, NonRetryable(fmt.Errorf("worker %q has no task %q", w.name, a.GetActionId()))
 	}
 	task := &taskContext{
-		worker: w, action: a, durable: durable, start: start, reported: e.done, logs: &e.logs, times: e.times, workflow: w.workflowByAction[action],
+		worker: w, action: a, durable: durable, start: start, cancel: e.cancel, reported: e.done, logs: &e.logs, times: e.times, workflow: w.workflowByAction[action],
 		childCount: new(atomic.Int32), classCalls: new(callCounter), streamed: new(streamedText),
 	}
 	if err := json.Unmarshal([]byte(a.GetActionPayload()), &task.payload); err != nil {

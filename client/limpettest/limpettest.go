@@ -17,7 +17,8 @@
 //
 // For stored classes, it has the state, the timers and the limits of each key. Its clock for timers and for
 // [limpet.ClassOptions.Keep] moves only in [Cluster.Advance]. [limpet.ReadState] and [limpet.Client.ListKeys] work with its
-// client, and so do [limpet.Client.Watch] and [limpet.Client.CreateTicket]. It has no port for browsers: use [AsUser] instead.
+// client, and so do [limpet.Client.DeleteKey], [limpet.Client.Watch] and [limpet.Client.CreateTicket]. It has no port for
+// browsers: use [AsUser] instead.
 package limpettest
 
 import (

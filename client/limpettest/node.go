@@ -84,6 +84,7 @@ type run struct {
 	hasEnded          bool
 	output            *string
 	failure           string
+	retryAfter        *time.Duration // set if the latest attempt has asked for a delay
 }
 
 func newNode() *node {
@@ -261,6 +262,7 @@ func (n *node) renewFence(key keyName) {
 }
 
 func (n *node) start(r *run) {
+	r.retryAfter = nil
 	metadata := maps.Clone(r.metadata)
 	if r.key != (keyName{}) && !r.freesKey {
 		if n.fences[r.key] == 0 {
@@ -337,7 +339,7 @@ func (n *node) end(r *run) {
 	n.announceEnd(r)
 	n.unfinished = slices.DeleteFunc(n.unfinished, func(other *run) bool { return other == r })
 	if r.timer != nil && r.output == nil {
-		r.timer.pause(n.now, r.failure)
+		r.timer.pause(n.now, r)
 	}
 	if r.output != nil && r.fence != 0 && !r.isShared {
 		n.warmFences[r.key] = r.fence

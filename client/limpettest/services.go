@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
@@ -32,6 +33,7 @@ func (n *node) newServer() *grpc.Server {
 	compat.RegisterEventsServiceServer(s, eventsService{node: n})
 	compatv1.RegisterAdminServiceServer(s, adminService{node: n})
 	limpetv1.RegisterMemberServer(s, memberService{node: n})
+	limpetv1.RegisterAdminServer(s, operatorService{node: n})
 	return s
 }
 
@@ -50,6 +52,10 @@ type (
 	}
 	adminService struct {
 		compatv1.UnimplementedAdminServiceServer
+		*node
+	}
+	operatorService struct {
+		limpetv1.UnimplementedAdminServer
 		*node
 	}
 	memberService struct {
@@ -199,6 +205,9 @@ func (s dispatcherService) SendStepActionEvent(_ context.Context, e *compat.Step
 		switch r := s.runs[e.GetTaskRunExternalId()]; {
 		case !r.isExecuting(e.GetRetryCount()), e.GetEventType() == compat.StepActionEventType_STEP_EVENT_TYPE_STARTED:
 		case e.GetEventType() == compat.StepActionEventType_STEP_EVENT_TYPE_FAILED:
+			if e.RetryAfterMs != nil {
+				r.retryAfter = new(time.Duration(e.GetRetryAfterMs()) * time.Millisecond)
+			}
 			s.fail(r, e.GetEventPayload(), e.GetShouldNotRetry())
 		default:
 			s.complete(r, e.GetEventPayload(), nil)
@@ -348,6 +357,19 @@ func (s memberService) GetState(_ context.Context, request *limpetv1.GetStateReq
 	s.update(func() {
 		if k := s.stored[keyName{request.GetSpace(), request.GetKey()}]; k != nil {
 			res.Stored = &limpetv1.StoredKeyInfo{Version: k.version, Fields: k.stateFields()}
+		}
+	})
+	return res, nil
+}
+
+func (s operatorService) DeleteStoredKeys(_ context.Context, request *limpetv1.DeleteStoredKeysRequest) (*limpetv1.DeleteStoredKeysResponse, error) {
+	res := &limpetv1.DeleteStoredKeysResponse{}
+	s.update(func() {
+		for _, key := range request.GetKeys() {
+			if name := (keyName{request.GetSpace(), key}); s.stored[name] != nil {
+				res.Deleted = append(res.Deleted, key)
+				s.deleteKey(name)
+			}
 		}
 	})
 	return res, nil

@@ -10,6 +10,8 @@ import (
 	"slices"
 	"time"
 
+	"github.com/google/uuid"
+
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/client/internal/keystate"
 	"github.com/limpet-dev/limpet/internal/taskerror"
@@ -17,7 +19,7 @@ import (
 
 // This file has the stored keys of the fake cluster, with the rules and limits of a real one.
 
-const maxTimerPause = 10 * time.Minute
+const minTimerPause, maxTimerPause = 2 * time.Second, 10 * time.Minute
 
 // Timer is a timer whose call hasn't completed.
 type Timer struct {
@@ -105,16 +107,20 @@ type storedKey struct {
 type keyTimer struct {
 	Timer
 
-	hints json.RawMessage
-	run   *run // set while its call is unfinished
+	callID string
+	hints  json.RawMessage
+	run    *run // set while its call is unfinished
 }
 
 // pause counts a call of the timer that has ended without a commit.
-func (t *keyTimer) pause(now time.Time, failure string) {
+func (t *keyTimer) pause(now time.Time, failed *run) {
 	const maxDoublings = 10
 	t.Failures++
-	t.run, t.Error = nil, cmp.Or(taskerror.Message(failure), "the call was cancelled")
+	t.run, t.Error = nil, cmp.Or(taskerror.Message(failed.failure), "the call was cancelled")
 	t.Due = now.Add(min(time.Second<<min(t.Failures, maxDoublings), maxTimerPause))
+	if failed.retryAfter != nil {
+		t.Due = now.Add(max(*failed.retryAfter, minTimerPause))
+	}
 }
 
 func (k *storedKey) hasData() bool { return k.version != "" || len(k.timers) > 0 }
@@ -204,7 +210,10 @@ func (n *node) changeTimers(timers []*keyTimer, r *run, c *limpetv1.Commit) []*k
 		if x.GetAtUnixMs() != 0 {
 			due = time.UnixMilli(x.GetAtUnixMs())
 		}
-		timers = append(timers, &keyTimer{Timer: Timer{Name: x.GetName(), Method: x.GetMethod(), Argument: []byte(x.GetArgument()), Due: due}, hints: []byte(x.GetHints())})
+		timers = append(timers, &keyTimer{
+			Timer:  Timer{Name: x.GetName(), Method: x.GetMethod(), Argument: []byte(x.GetArgument()), Due: due},
+			callID: uuid.NewString(), hints: []byte(x.GetHints()),
+		})
 	}
 	return timers
 }
@@ -241,6 +250,7 @@ func (n *node) startDueTimers() {
 					Hints json.RawMessage `json:"hints,omitempty"`
 				}{key.key, t.Argument, t.hints}))
 				t.run.key, t.run.timer = key, t
+				t.run.metadata[limpetv1.MetadataPinCall] = t.callID
 				due = append(due, t.run)
 			}
 		}

@@ -42,6 +42,8 @@ type eventLog struct {
 	last     int  // the number of the latest event
 	events   []keptEvent
 	watchers []*watcher
+	// begunStreams maps the open cursor of a call that has begun a stream to that stream. The cursor fits no other.
+	begunStreams map[string]int
 }
 
 type keptEvent struct {
@@ -57,7 +59,7 @@ type watcher struct {
 
 func (n *node) eventLog(key keyName) *eventLog {
 	if n.eventLogs[key] == nil {
-		n.eventLogs[key] = &eventLog{isOpen: true}
+		n.eventLogs[key] = &eventLog{isOpen: true, begunStreams: map[string]int{}}
 	}
 	return n.eventLogs[key]
 }
@@ -99,6 +101,7 @@ func (l *eventLog) send(item *limpetv1.WatchItem) {
 // commit publishes the events of a completed call. hasData says whether the call has left state or timers.
 func (l *eventLog) commit(c *limpetv1.Commit, hasData bool, now time.Time) {
 	l.hasData = hasData
+	hadPosition, cursor := l.hasPosition(), l.cursor()
 	if c.GetDestroy() {
 		if l.events = nil; len(c.GetEvents()) == 0 {
 			l.beginStream(0)
@@ -116,6 +119,11 @@ func (l *eventLog) commit(c *limpetv1.Commit, hasData bool, now time.Time) {
 		}
 	}
 	l.updatePosition()
+	if !l.hasPosition() {
+		l.stream++ // the next call gets a cursor of its own
+	} else if !hadPosition {
+		l.begunStreams[cursor] = l.stream
+	}
 }
 
 // replace ends the stream after a deletion or an import. An import counts as an event that is gone.
@@ -145,6 +153,9 @@ func (l *eventLog) itemsAfter(cursor string) ([]*limpetv1.WatchItem, error) {
 	var isOpen bool
 	if _, err := fmt.Sscanf(cursor, cursorFormat, &stream, &isOpen, &number); err != nil {
 		return nil, status.Errorf(codes.InvalidArgument, "limpettest: after is %.100q: must be a cursor of this cluster", cursor)
+	}
+	if begun, ok := l.begunStreams[cursor]; ok {
+		stream, isOpen = begun, false
 	}
 	items := []*limpetv1.WatchItem{{Kind: limpetv1.WatchItem_START, Cursor: cursor}}
 	if fitsStream := stream == l.stream || isOpen && number == 0; !fitsStream || number > l.last || number < l.last-len(l.events) {

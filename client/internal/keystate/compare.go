@@ -8,6 +8,7 @@ import (
 	"reflect"
 	"strings"
 	"time"
+	"unicode/utf8"
 
 	"github.com/limpet-dev/limpet/client/internal/jsontype"
 )
@@ -35,10 +36,30 @@ func checkExact(state, read reflect.Value) error {
 		return nil
 	}
 	d.text = fmt.Sprintf("is %s, but would be read as %s", describe(d.a), describe(d.b))
+	if start := startOfExcerpt(d.a, d.b); start > 0 {
+		d.text = fmt.Sprintf("has %.100q from byte %d on, but would be read with %.100q", d.a.String()[start:], start, d.b.String()[start:])
+	}
 	if d.isOmitted {
 		d.text = `would be lost, because the field is unexported or has the tag json:"-"; keep such data in the instance instead`
 	}
 	return &d.problem
+}
+
+// startOfExcerpt returns a position shortly before the first difference of two strings. It returns 0 for other values.
+func startOfExcerpt(a, b reflect.Value) int {
+	if a.Kind() != reflect.String || b.Kind() != reflect.String || a.Type() != b.Type() {
+		return 0
+	}
+	const contextBytes = 40
+	x, y, same := a.String(), b.String(), 0
+	for same < min(len(x), len(y)) && x[same] == y[same] {
+		same++
+	}
+	start := max(0, same-contextBytes)
+	for start > 0 && !utf8.RuneStart(x[start]) {
+		start--
+	}
+	return start
 }
 
 func describe(v reflect.Value) string {
@@ -65,13 +86,15 @@ func findDifference(a, b reflect.Value, depth int) *difference {
 	case a.Type() != b.Type() || depth > 2*maxDepth:
 	case kind == reflect.String:
 		isSame = a.String() == b.String()
-	case kind == reflect.Pointer && a.Pointer() == b.Pointer():
+	case a.CanInt():
+		isSame = a.Int() == b.Int()
+	case kind == reflect.Pointer && a.UnsafePointer() == b.UnsafePointer():
 		isSame = true
 	case kind == reflect.Pointer || kind == reflect.Interface:
 		return findDifference(a.Elem(), b.Elem(), depth+1)
 	case kind == reflect.Struct:
 		return findDifferenceInStruct(a, b, depth)
-	case jsontype.IsBytes(a.Type()):
+	case kind == reflect.Slice && jsontype.IsBytes(a.Type()):
 		isSame = bytes.Equal(a.Bytes(), b.Bytes()) || infoOf(a.Type()).hasOwnJSON && hasSameJSON(a, b)
 	case kind == reflect.Slice || kind == reflect.Array || kind == reflect.Map:
 		return findDifferenceInItems(a, b, depth)
@@ -91,6 +114,9 @@ func findDifference(a, b reflect.Value, depth int) *difference {
 func findDifferenceInItems(a, b reflect.Value, depth int) *difference {
 	if a.Len() != b.Len() {
 		return &difference{a: a, b: b}
+	}
+	if a.Kind() != reflect.Array && a.UnsafePointer() == b.UnsafePointer() {
+		return nil
 	}
 	if a.Kind() == reflect.Map {
 		for entry := a.MapRange(); entry.Next(); {

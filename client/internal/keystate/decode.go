@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"errors"
 	"reflect"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -11,8 +12,8 @@ import (
 	"github.com/limpet-dev/limpet/internal/jsontext"
 )
 
-// Decoding is stricter than in encoding/json, which would drop stored data without an error: the case of a name matters, null
-// fits only types that can be nil, an array must have its length, and a number must keep its digits.
+// Decoding is stricter than in encoding/json, which would drop stored data without an error: null fits only types that can be
+// nil, an array must have its length, and a number must keep its digits.
 
 // Decode returns a new state of the type t. Missing fields get their defaults. An error has the path of the unfit field.
 func Decode(t reflect.Type, stored Fields) (_ reflect.Value, err error) {
@@ -58,8 +59,7 @@ func decode(text string, v reflect.Value) *problem {
 	case kind == reflect.Interface:
 		return decodeAny(text, v)
 	case infoOf(t).hasOwnJSON:
-		v.Set(newValue(t))
-		return unmarshal(text, v)
+		return decodeOwnJSON(text, v)
 	case jsontype.IsBytes(t):
 		return decodeBytes(text, v)
 	case kind == reflect.Slice && isNull:
@@ -84,6 +84,15 @@ func decode(text string, v reflect.Value) *problem {
 	p := unmarshal(text, v)
 	if p == nil && v.CanFloat() && !strings.ContainsAny(text, ".eE") && strconv.FormatFloat(v.Float(), 'f', -1, t.Bits()) != text {
 		return newProblem("is %.100s: a %v would lose digits of it, so use an int64 or a string", text, t)
+	}
+	return p
+}
+
+func decodeOwnJSON(text string, v reflect.Value) *problem {
+	v.Set(newPrivateValue(v.Type()))
+	p := unmarshal(text, v)
+	if p == nil && !infoOf(v.Type()).isOpaque() {
+		copyObjects(v, false, 0) // UnmarshalJSON may have used package variables, but the identity of a pointer can matter
 	}
 	return p
 }
@@ -178,6 +187,9 @@ func decodeMembers(members Fields, v reflect.Value) *problem {
 	info := infoOf(v.Type())
 	if info.unfit != "" {
 		return &problem{text: info.unfit}
+	}
+	if slices.ContainsFunc(info.names, func(name string) bool { return members[name] == "" }) {
+		members = withCurrentNames(v.Type(), members)
 	}
 	for _, f := range info.fields {
 		text, value := members[f.name], v.FieldByIndex(f.index)

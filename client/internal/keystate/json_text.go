@@ -27,42 +27,10 @@ func unquote(text string) (plain string) {
 	return plain
 }
 
-// keepUnknownMembers returns the value changed together with the members that only stored has. seen is stored as this program
-// reads it. An item of a list has no name, so it keeps its unknown members only if it is unchanged.
-func keepUnknownMembers(stored, seen, changed string) string {
-	if stored == "" || seen == "" || stored == seen || stored[0] != seen[0] || stored[0] != changed[0] {
-		return changed
+func objectOf(members Fields) string {
+	out := []byte("{")
+	for i, name := range slices.Sorted(maps.Keys(members)) {
+		out = append(appendName(out, i, name), members[name]...)
 	}
-	switch stored[0] {
-	case '{':
-		old, known, members := membersOf(stored), membersOf(seen), membersOf(changed)
-		for name, text := range old {
-			if value, exists := members[name]; exists {
-				members[name] = keepUnknownMembers(text, known[name], value)
-			} else if known[name] == "" {
-				members[name] = text
-			}
-		}
-		out := []byte("{")
-		for i, name := range slices.Sorted(maps.Keys(members)) {
-			out = append(appendName(out, i, name), members[name]...)
-		}
-		return string(out) + "}"
-	case '[':
-		old, known, items := jsontext.Split(stored), jsontext.Split(seen), jsontext.Split(changed)
-		if len(old) != len(known) {
-			return changed
-		}
-		originals := map[string][]string{}
-		for i, item := range known {
-			originals[item] = append(originals[item], old[i])
-		}
-		for i, item := range items {
-			if same := originals[item]; len(same) > 0 {
-				items[i], originals[item] = same[0], same[1:]
-			}
-		}
-		return "[" + strings.Join(items, ",") + "]"
-	}
-	return changed
+	return string(out) + "}"
 }

@@ -8,7 +8,8 @@
 //
 // A snapshot has the JSON of each top-level field, and the Go value that another worker would read from this JSON. A
 // comparison with that value finds the changes of a method, so only these are encoded. The same comparison with the next
-// snapshot proves that the changes can be stored exactly.
+// snapshot proves that the changes can be stored exactly. Then the state is settled, so that the next method finds it as after a
+// load; see objects.go and settle.go.
 package keystate
 
 import (
@@ -65,6 +66,8 @@ type State struct {
 	cleared *snapshot
 	// shared is the latest snapshot, and sharedCommitted the committed one, for other goroutines.
 	shared, sharedCommitted atomic.Pointer[snapshot]
+	// objects is nil until an instance has the state.
+	objects *objectSet
 }
 
 type snapshot struct {
@@ -75,14 +78,43 @@ type snapshot struct {
 	value reflect.Value
 	// varying contains the fields that have got a default such as a random ID. The next commit must store them.
 	varying map[string]bool
+	// outdated contains the JSON of the fields that this program writes differently than they are stored, for example with new
+	// defaults or names. The next change stores these fields too.
+	outdated Fields
 	// references is a shallow copy of the instance's variable from the time when it had this content.
 	references reflect.Value
+}
+
+// visibleFields returns the fields with the defaults that the instance has got.
+func (s *snapshot) visibleFields() Fields {
+	if len(s.outdated) == 0 {
+		return s.stored
+	}
+	fields := Fields{}
+	maps.Copy(fields, s.stored)
+	maps.Copy(fields, s.outdated)
+	return fields
+}
+
+// findOutdatedFields sets outdated. It must be called before other goroutines use the snapshot.
+func (s *snapshot) findOutdatedFields() {
+	s.outdated = Fields{}
+	for _, name := range memberNames(s.value) {
+		stored := s.stored[name]
+		if isPlain := stored != "" && !s.varying[name] && !strings.Contains(stored, "{"); isPlain {
+			continue
+		}
+		if seen, p := encodeMember(s.value, name); p == nil && seen != stored {
+			s.outdated[name] = seen
+		}
+	}
 }
 
 // CheckType returns an error unless t can be the type of a state, and its defaults can be stored.
 func CheckType(t reflect.Type) error {
 	if isMap := t.Kind() == reflect.Map && t.Key().Kind() == reflect.String; !isMap && t.Kind() != reflect.Struct || infoOf(t).hasOwnJSON {
-		return fmt.Errorf("the state is a %v: must be a struct or a map with string keys, without its own methods for JSON or text", t)
+		return fmt.Errorf("the state is a %v: must be a struct or a map with string keys, without its own methods for JSON or text; "+
+			"only the types of its fields can have such methods", t)
 	}
 	_, err := Load(t, "", nil)
 	return err
@@ -105,7 +137,7 @@ func readSnapshot(t reflect.Type, version string, stored Fields) (value reflect.
 	if value, err = Decode(t, stored); err != nil {
 		return value, nil, err
 	}
-	read := &snapshot{version: version, stored: stored, references: shallowCopy(value)}
+	read := &snapshot{version: version, stored: stored}
 	if read.value, err = Decode(t, stored); err != nil || isEqual(value, read.value) {
 		return value, read, err
 	}
@@ -121,20 +153,38 @@ func readSnapshot(t reflect.Type, version string, stored Fields) (value reflect.
 }
 
 // MoveTo moves the state into the variable of an instance.
-func (s *State) MoveTo(variable reflect.Value) {
+func (s *State) MoveTo(variable reflect.Value, owner Owner) (err error) {
+	defer catchPanic(&err)
 	variable.Set(s.value)
 	s.value = variable
+	s.committed.findOutdatedFields()
+	s.objects = &objectSet{Owner: owner, isMap: variable.Kind() == reflect.Map, byMemory: map[memory]*object{}, callBegan: conflictClock.Load()}
+	return s.settle(s.committed, afterDecoding)
 }
 
+// settle makes the instance's variable behave as if it was loaded from a snapshot, which must have the same content.
+func (s *State) settle(to *snapshot, when occasion) error {
+	if err := s.objects.settle(s.value, to.value, when); err != nil {
+		return err
+	}
+	to.references = shallowCopy(s.value)
+	return nil
+}
+
+// Fields returns the stored fields after the latest method that has returned. The caller must not change them.
+func (s *State) Fields() Fields { return s.shared.Load().stored }
+
 // Copy returns a new value with the state after the latest method that has returned.
-func (s *State) Copy() (reflect.Value, error) { return Decode(s.stateType, s.shared.Load().stored) }
+func (s *State) Copy() (reflect.Value, error) {
+	return Decode(s.stateType, s.shared.Load().visibleFields())
+}
 
 // FieldsOf returns the fields of a version that the cluster has named, unless it is neither the committed nor the pending one.
 // The caller must not change them.
 func (s *State) FieldsOf(version string) (_ Fields, isKnown bool) {
 	for _, known := range []*snapshot{s.shared.Load(), s.sharedCommitted.Load()} {
 		if known.version == version {
-			return known.stored, true
+			return known.visibleFields(), true
 		}
 	}
 	return nil, false
@@ -165,65 +215,6 @@ func (s *State) CanReturnTo(version string) bool {
 	return version == s.committed.version && (s.pending == nil || version != s.pending.version)
 }
 
-// RollBack returns to the committed state.
-func (s *State) RollBack() (err error) {
-	defer catchPanic(&err)
-	s.pending, s.cleared = nil, nil
-	s.shared.Store(s.committed)
-	return s.restore(s.committed)
-}
-
-// DiscardStrayChange undoes a change that no method has made. It returns the path of the changed field, or "" if nothing has changed.
-func (s *State) DiscardStrayChange() (path string, err error) {
-	defer catchPanic(&err)
-	d := findDifference(s.value, s.latest().value, 0)
-	if d == nil {
-		return "", nil
-	}
-	return d.pathText(), s.restore(s.latest())
-}
-
-// restore copies a snapshot into the instance's variable.
-func (s *State) restore(to *snapshot) error {
-	s.value.Set(to.references) // the method may have replaced a map with an equal one, or with nil
-	if isEqual(s.value, to.value) {
-		return nil
-	}
-	fresh, err := deepCopy(to.value)
-	if err != nil {
-		return err
-	}
-	refill(s.value, shallowCopy(fresh))
-	if !isEqual(s.value, to.value) { // two fields may share a map
-		s.value.Set(fresh)
-	}
-	to.references = shallowCopy(s.value)
-	return nil
-}
-
-// refill copies the content of fresh into old. It reuses the maps and pointers in the fields of old, because the instance may
-// refer to them.
-func refill(old, fresh reflect.Value) {
-	switch kind := old.Kind(); {
-	case isEqual(old, fresh):
-	case kind == reflect.Map && !old.IsNil():
-		old.Clear()
-		for key, value := range fresh.Seq2() {
-			old.SetMapIndex(key, value)
-		}
-	case kind == reflect.Pointer && !old.IsNil() && !fresh.IsNil():
-		old.Elem().Set(fresh.Elem())
-	case kind == reflect.Struct && !infoOf(old.Type()).hasOwnJSON:
-		for _, f := range infoOf(old.Type()).fields {
-			refill(old.FieldByIndex(f.index), fresh.FieldByIndex(f.index))
-			fresh.FieldByIndex(f.index).Set(old.FieldByIndex(f.index))
-		}
-		old.Set(fresh)
-	default:
-		old.Set(fresh)
-	}
-}
-
 // Destroy sets the state to its defaults, and makes the next commit remove all stored data first.
 func (s *State) Destroy() (err error) {
 	defer catchPanic(&err)
@@ -238,32 +229,30 @@ func (s *State) Destroy() (err error) {
 // EndCall returns the commit for a method that has returned, without timers. After an error, the caller must roll back.
 func (s *State) EndCall() (_ *limpetv1.Commit, err error) {
 	defer catchPanic(&err)
-	replaceNil(s.value)
 	commit := &limpetv1.Commit{BaseVersion: s.committed.version, Destroy: s.cleared != nil}
 	base := s.committed
 	if s.cleared != nil {
 		base = s.cleared
 	}
 	if len(base.varying) == 0 && isEqual(s.value, base.value) {
-		base.references = shallowCopy(s.value)
+		if err := s.settle(base, afterCall); err != nil {
+			return nil, err
+		}
 		s.pending = s.cleared
 		s.shared.Store(base)
 		return commit, nil
 	}
-	next := &snapshot{version: rand.Text(), stored: Fields{}, value: shallowCopy(base.value), references: shallowCopy(s.value)}
-	maps.Copy(next.stored, base.stored)
-	if commit.Changes, err = s.findChanges(base, next); err != nil {
+	next, changes, err := s.nextSnapshot(base, base.outdated)
+	if err != nil && len(base.outdated) > 0 {
+		next, changes, err = s.nextSnapshot(base, nil) // unchanged fields must not fail a call, for example if the key is almost full
+	}
+	if err != nil {
 		return nil, err
 	}
-	for _, change := range commit.GetChanges() {
-		next.stored.Apply(change)
-	}
-	if err := checkExact(s.value, next.value); err != nil {
+	if err := s.settle(next, afterCall); err != nil {
 		return nil, err
 	}
-	if size := next.stored.Size(); size > limpetv1.MaxStoredKeyBytes {
-		return nil, TooLargeError(size)
-	}
+	commit.Changes = changes
 	if len(commit.GetChanges()) > 0 {
 		commit.Version, s.pending = next.version, next
 		s.shared.Store(next)
@@ -271,34 +260,44 @@ func (s *State) EndCall() (_ *limpetv1.Commit, err error) {
 	return commit, nil
 }
 
-// replaceNil makes the nil maps and slices in the fields of v empty, as another worker would read them. It doesn't follow
-// pointers, maps and slices, because other goroutines may be reading their content.
-func replaceNil(v reflect.Value) {
-	switch kind := v.Kind(); {
-	case infoOf(v.Type()).hasOwnJSON:
-	case kind == reflect.Map && v.IsNil():
-		v.Set(reflect.MakeMap(v.Type()))
-	case kind == reflect.Slice && v.IsNil():
-		v.Set(reflect.MakeSlice(v.Type(), 0, 0))
-	case kind == reflect.Struct:
-		for _, f := range infoOf(v.Type()).fields {
-			replaceNil(v.FieldByIndex(f.index))
-		}
+// nextSnapshot returns a snapshot of the instance's variable, and its changes since base. They include the outdated fields.
+func (s *State) nextSnapshot(base *snapshot, outdated Fields) (*snapshot, []*limpetv1.FieldChange, error) {
+	next := &snapshot{version: rand.Text(), stored: Fields{}, value: shallowCopy(base.value)}
+	maps.Copy(next.stored, base.stored)
+	changes, err := s.findChanges(base, next, outdated)
+	if err != nil {
+		return nil, nil, err
 	}
+	for _, change := range changes {
+		next.stored.Apply(change)
+	}
+	if size := next.stored.Size(); size > limpetv1.MaxStoredKeyBytes {
+		return nil, nil, TooLargeError(size)
+	}
+	return next, changes, nil
 }
 
 // findChanges returns the changes since base, and makes them in next.value. Fields that aren't stored yet count as changed, so
 // that readers without the class see their defaults.
-func (s *State) findChanges(base, next *snapshot) (changes []*limpetv1.FieldChange, _ error) {
+// It returns an error unless the changes can be stored exactly.
+func (s *State) findChanges(base, next *snapshot, outdated Fields) (changes []*limpetv1.FieldChange, _ error) {
 	isMap := s.value.Kind() == reflect.Map
 	if isMap {
 		next.value.Set(reflect.MakeMap(s.stateType))
 	}
+	// unchecked shares the fields that are known to be exact with next, so that the final comparison skips their content.
+	unchecked := shallowCopy(s.value)
+	copyObject(unchecked)
+	current := withCurrentNames(s.stateType, base.stored)
 	for _, name := range memberNames(s.value) {
-		value, old, stored := member(s.value, name), member(base.value, name), base.stored[name]
-		isKnown := stored != "" && !base.varying[name]
+		value, old, stored := member(s.value, name), member(base.value, name), current[name]
+		if seen := outdated[name]; seen != "" {
+			stored = merger{isOutdated: true}.merge(value.Type(), stored, seen, seen)
+		}
+		isKnown := stored != "" && stored == base.stored[name] && !base.varying[name]
 		if isKnown && isEqual(value, old) {
 			setMember(next.value, name, old)
+			setMember(unchecked, name, old)
 			continue
 		}
 		if name == "" || input.Text("name", name, limpetv1.MaxStoredNameBytes) != nil {
@@ -309,24 +308,30 @@ func (s *State) findChanges(base, next *snapshot) (changes []*limpetv1.FieldChan
 		if isKnown && strings.HasPrefix(stored, "[") && stored != "[]" {
 			change.Value, read = encodeNewItems(value, old)
 		}
-		if !read.IsValid() {
+		if read.IsValid() {
+			setMember(unchecked, name, read)
+		} else {
 			var p *problem
 			change.Operation = limpetv1.FieldChange_SET
-			if change.Value, read, p = s.encodeField(base, name); p != nil {
+			if change.Value, read, p = s.encodeField(base, name, stored); p != nil {
 				return nil, p.in(name)
 			}
 		}
 		setMember(next.value, name, read)
 		changes = append(changes, change)
 	}
-	if isMap {
-		for _, name := range memberNames(base.value) {
-			if !member(s.value, name).IsValid() {
-				changes = append(changes, &limpetv1.FieldChange{Name: name, Operation: limpetv1.FieldChange_REMOVE})
-			}
+	var removed []string
+	for name := range base.stored {
+		isRenamed := current[name] == ""
+		if isRenamed || isMap && !member(s.value, name).IsValid() {
+			removed = append(removed, name)
 		}
 	}
-	return changes, nil
+	slices.Sort(removed)
+	for _, name := range removed {
+		changes = append(changes, &limpetv1.FieldChange{Name: name, Operation: limpetv1.FieldChange_REMOVE})
+	}
+	return changes, checkExact(unchecked, next.value)
 }
 
 // encodeNewItems returns the items that the list value has after all items of old, and the whole list as other workers would
@@ -339,23 +344,24 @@ func encodeNewItems(value, old reflect.Value) (text string, read reflect.Value) 
 		value.Len() <= old.Len() || !isEqual(value.Slice(0, old.Len()), old) {
 		return "", read
 	}
-	encoded, p := encode(nil, value.Slice(old.Len(), value.Len()), 0)
+	added := value.Slice(old.Len(), value.Len())
+	encoded, p := encode(nil, added, 0)
 	text, items := string(encoded), reflect.New(value.Type()).Elem()
-	if p != nil || decode(text, items) != nil {
+	if p != nil || decode(text, items) != nil || !isEqual(added, items) {
 		return "", read
 	}
-	return text, reflect.AppendSlice(old, items) // the snapshot of old never looks at its spare capacity
+	return text, reflect.AppendSlice(old.Slice3(0, old.Len(), old.Len()), items) // a claim may refer to the spare capacity of old
 }
 
 // encodeField returns the new JSON of a top-level field, and the value that other workers would read from it.
-func (s *State) encodeField(base *snapshot, name string) (text string, read reflect.Value, p *problem) {
+func (s *State) encodeField(base *snapshot, name, stored string) (text string, read reflect.Value, p *problem) {
 	if text, p = encodeMember(s.value, name); p != nil {
 		return "", read, p
 	}
-	if stored := base.stored[name]; strings.Contains(stored, "{") {
+	if strings.Contains(stored, "{") {
 		if seen, p := encodeMember(base.value, name); p == nil && seen != stored {
 			// With the members of an old shape, a type's own UnmarshalJSON may read another value.
-			merged := keepUnknownMembers(stored, seen, text)
+			merged := merger{}.merge(partType(s.stateType, name), stored, seen, text)
 			if read, p := decodeMember(s.stateType, name, merged); p == nil && isEqual(member(s.value, name), read) {
 				return merged, read, nil
 			}

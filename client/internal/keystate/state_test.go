@@ -73,21 +73,38 @@ type memory struct {
 type key[S any] struct {
 	*keystate.State
 
-	tb     testing.TB
-	value  S
-	fields keystate.Fields
+	tb                testing.TB
+	value             S
+	fields            keystate.Fields
+	warnings          []string
+	name              string
+	mayKeepReferences bool
 }
 
 func load[S any](tb testing.TB, fields keystate.Fields) *key[S] {
 	tb.Helper()
-	state, err := keystate.Load(reflect.TypeFor[S](), "v1", fields)
-	if err != nil {
-		tb.Fatal(err)
-	}
-	k := &key[S]{State: state, tb: tb, fields: keystate.Fields{}}
+	return loadFor[S](tb, fields, true)
+}
+
+func loadFor[S any](tb testing.TB, fields keystate.Fields, mayKeepReferences bool) *key[S] {
+	tb.Helper()
+	k := &key[S]{tb: tb, name: rand.Text(), fields: keystate.Fields{}, mayKeepReferences: mayKeepReferences}
 	maps.Copy(k.fields, fields)
-	state.MoveTo(reflect.ValueOf(&k.value).Elem())
+	k.reload()
 	return k
+}
+
+// reload replaces the instance of the key.
+func (k *key[S]) reload() {
+	k.tb.Helper()
+	var err error
+	if k.State, err = keystate.Load(reflect.TypeFor[S](), "v1", maps.Clone(k.fields)); err != nil {
+		k.tb.Fatal(err)
+	}
+	owner := keystate.Owner{Name: k.name, MayKeepReferences: k.mayKeepReferences, Warn: func(_, text string) { k.warnings = append(k.warnings, text) }}
+	if err := k.MoveTo(reflect.ValueOf(&k.value).Elem(), owner); err != nil {
+		k.tb.Fatal(err)
+	}
 }
 
 // commit ends a call, lets its commit count, and describes the changes.
@@ -202,7 +219,7 @@ func TestUnfitStateIsRefusedWithItsPath(t *testing.T) {
 }
 
 func TestMissingFieldsGetTheirDefaults(t *testing.T) {
-	k := load[memory](t, keystate.Fields{"more": `[{"tags":[]},{"volume":0}]`, "Ratio": "1"})
+	k := load[memory](t, keystate.Fields{"more": `[{"tags":[]},{"volume":0}]`, "Ratio": `"unfit"`})
 	if got := fmt.Sprint(k.value.Options, k.value.More, k.value.Ratio); got != "{5 [new]} [{5 []} {0 [new]}] 0" {
 		t.Errorf("got %s", got)
 	}
@@ -332,6 +349,21 @@ func TestUnfitTypesAreRefused(t *testing.T) {
 	} {
 		if keystate.CheckType(reflect.TypeOf(state)) == nil {
 			t.Errorf("%T is accepted", state)
+		}
+	}
+}
+
+// BenchmarkCallWithManyObjects is like BenchmarkCall, for 500 kB of small items that have a slice each.
+func BenchmarkCallWithManyObjects(b *testing.B) {
+	type many struct{ Items []*options }
+	fields, _ := keystate.Encode(reflect.ValueOf(many{slices.Repeat([]*options{{Tags: []string{strings.Repeat("x", 26)}}}, 10_000)}))
+	k := load[many](b, fields)
+	b.ReportAllocs()
+	for b.Loop() {
+		_, _ = k.DiscardStrayChange()
+		k.value.Items = append(k.value.Items, &options{})
+		if commit, err := k.EndCall(); err != nil || !k.Adopt(commit.GetVersion()) {
+			b.Fatal(err)
 		}
 	}
 }

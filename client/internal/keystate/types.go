@@ -23,12 +23,23 @@ type typeInfo struct {
 	// isList is true for a slice that is stored item by item.
 	isList         bool
 	hasSetDefaults bool
+	// isFlat is true if a value contains no references and no hidden data of a type with its own JSON.
+	isFlat bool
 	// The other fields are for structs. unfit explains why the struct can't be stored, or is empty.
 	fields []field
 	names  []string
 	byName map[string]field
 	unfit  string
+	// deepFields contains the fields that aren't flat.
+	deepFields []field
+	// hasHiddenData is true if the struct has data outside of fields, such as an unexported field.
+	hasHiddenData bool
 }
+
+// isOpaque reports whether only the struct's own methods can copy it.
+func (info *typeInfo) isOpaque() bool { return info.hasOwnJSON && info.hasHiddenData }
+
+func isScalar(kind reflect.Kind) bool { return kind <= reflect.Complex128 || kind == reflect.String }
 
 type field struct {
 	name  string
@@ -51,11 +62,23 @@ func infoOf(t reflect.Type) *typeInfo {
 		hasSetDefaults: reflect.PointerTo(t).Implements(reflect.TypeFor[defaulter]()),
 	}
 	info.isList = t.Kind() == reflect.Slice && !info.hasOwnJSON && !jsontype.IsBytes(t)
-	if t.Kind() == reflect.Struct && !info.hasOwnJSON {
+	switch t.Kind() {
+	case reflect.Struct:
 		info.addFields(t)
+		info.hasHiddenData = info.unfit != "" || slices.ContainsFunc(reflect.VisibleFields(t), isHidden)
+		info.isFlat = len(info.deepFields) == 0 && !info.isOpaque()
+	case reflect.Array:
+		info.isFlat = infoOf(t.Elem()).isFlat
+	default:
+		info.isFlat = isScalar(t.Kind())
 	}
 	typeInfos.Store(t, info)
 	return info
+}
+
+func isHidden(f reflect.StructField) bool {
+	isEmbeddedStruct := f.Anonymous && f.Type.Kind() == reflect.Struct
+	return f.Tag.Get("json") == "-" || !f.IsExported() && !isEmbeddedStruct
 }
 
 func (info *typeInfo) addFields(t reflect.Type) {
@@ -68,9 +91,11 @@ func (info *typeInfo) addFields(t reflect.Type) {
 		if _, exists := info.byName[f.Name]; exists {
 			info.unfit = fmt.Sprintf("is a %v, which has two fields with the name %q", t, f.Name)
 		}
-		isScalar := jsontype.WithoutPointers(f.Type).Kind() <= reflect.Float64 || jsontype.WithoutPointers(f.Type).Kind() == reflect.String
-		one := field{f.Name, f.Index, isScalar && slices.Contains(strings.Split(f.Tag.Get("json"), ",")[1:], "string")}
+		one := field{f.Name, f.Index, isScalar(jsontype.WithoutPointers(f.Type).Kind()) && slices.Contains(strings.Split(f.Tag.Get("json"), ",")[1:], "string")}
 		info.fields, info.names, info.byName[f.Name] = append(info.fields, one), append(info.names, f.Name), one
+		if !infoOf(f.Type).isFlat {
+			info.deepFields = append(info.deepFields, one)
+		}
 	}
 }
 
@@ -81,14 +106,23 @@ func newValue(t reflect.Type) reflect.Value {
 	return v
 }
 
+// newPrivateValue is like newValue, for encoding/json, which would write into the package variables that SetDefaults has used.
+func newPrivateValue(t reflect.Type) reflect.Value {
+	v := newValue(t)
+	copyObjects(v, true, 0)
+	return v
+}
+
 // setDefaults calls SetDefaults of a zero struct. It begins with the structs in its fields, so the outer struct decides.
 func setDefaults(v reflect.Value) {
 	if v.Kind() != reflect.Struct {
 		return
 	}
 	info := infoOf(v.Type())
-	for _, f := range info.fields {
-		setDefaults(v.FieldByIndex(f.index))
+	if !info.hasOwnJSON {
+		for _, f := range info.fields {
+			setDefaults(v.FieldByIndex(f.index))
+		}
 	}
 	if info.hasSetDefaults {
 		v.Addr().Interface().(defaulter).SetDefaults() //nolint:forcetypeassert // see hasSetDefaults

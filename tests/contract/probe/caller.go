@@ -96,6 +96,8 @@ func (c *caller) answer(ctx context.Context, r request) (any, error) {
 	case "state":
 		state, exists, err := limpet.ReadState[storedState](ctx, c.client, qualify(r.Class), r.Key)
 		return map[bool]any{true: state}[exists], err
+	case "delete":
+		return c.client.DeleteKey(ctx, qualify(r.Class), r.Key)
 	case "keys":
 		return c.client.ListKeys(ctx, qualify(r.Class), limpet.KeyRange{Prefix: r.Prefix, After: r.After, Limit: r.Limit})
 	case "watch":

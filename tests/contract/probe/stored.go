@@ -28,6 +28,29 @@ type storedProbe struct {
 	version *int
 }
 
+var constantLines = slices.Grow([]string{"start"}, 10) //nolint:gochecknoglobals // keys share it on purpose
+
+// twiceProbe can put its lines into a second field.
+type twiceProbe struct {
+	limpet.Stored[struct {
+		storedState
+
+		Other []string `json:"other"`
+	}]
+}
+
+func (p *twiceProbe) run(ctx limpet.Context, steps []step) (out storedResult, err error) {
+	for _, s := range steps {
+		if s.Do == "twice" {
+			p.State.Other = p.State.Lines
+		} else {
+			err = errors.Join(err, new(storedProbe).do(ctx, &p.State.storedState, s, &out))
+		}
+	}
+	out.Lines = p.State.Lines
+	return out, err
+}
+
 type storedResult struct {
 	Lines  []string `json:"lines"`
 	Cursor string   `json:"cursor,omitempty"`
@@ -89,6 +112,17 @@ func (p *storedProbe) do(ctx limpet.Context, state *storedState, s step, out *st
 		for _, blob := range state.Blobs {
 			out.Blobs = append(out.Blobs, hex.EncodeToString(blob))
 		}
+	case "constant":
+		state.Lines = constantLines
+	case "charge":
+		err := p.plain().record("id=" + limpet.CallID(ctx))
+		_, callErr := newCaller[json.RawMessage, result](p.client, *s.Call).Call(ctx, s.Call.Key, s.Call.Argument, limpet.WithIdempotencyKey(limpet.CallID(ctx)))
+		return errors.Join(err, callErr)
+	case "retry-after":
+		return limpet.RetryAfter(errors.New("later"), time.Duration(number)*time.Second)
+	case "unordered":
+		tags := map[string]bool{"a": true, "b": true, "c": true, "d": true, "e": true, "f": true, "g": true, "h": true}
+		_, err = newCaller[[]step, result](p.client, *s.Call).Call(ctx, s.Call.Key, []step{{Do: "add", Text: "once", Tags: tags}})
 	case "own":
 		state.Own, state.Nested.Own = number, s.Text
 	case "note":
@@ -130,6 +164,11 @@ func parseDuration(text string) (time.Duration, error) {
 }
 
 func declareStored(c *limpet.Client, name string) limpet.AnyClass {
+	if strings.Contains(name, "twice") {
+		class := limpet.NewClass(c, qualify(name), func() *twiceProbe { return &twiceProbe{} }, limpet.ClassOptions{})
+		limpet.NewMethod(class, "run", (*twiceProbe).run)
+		return class
+	}
 	options, version := liveOptions(name, limpet.ClassOptions{
 		Unrecorded: strings.Contains(name, "unrecorded"), Keep: 30 * day, Idle: 2 * time.Hour, Age: 3 * day,
 	})

@@ -27,6 +27,7 @@ type step struct {
 	Do   string   `json:"do"`
 	Text string   `json:"text"`
 	Call *request `json:"call,omitempty"`
+	Tags any      `json:"tags,omitempty"`
 }
 
 type result struct {

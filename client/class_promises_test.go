@@ -1,0 +1,157 @@
+package limpet_test
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/limpet-dev/limpet/api/compat"
+	limpet "github.com/limpet-dev/limpet/client"
+	"github.com/limpet-dev/limpet/client/limpettest"
+	"github.com/limpet-dev/limpet/internal/testtools/testkit"
+)
+
+func TestUnreadableKeyIsDeleted(t *testing.T) {
+	testChats(t, func(t *testing.T, s *chatService) {
+		t.Helper()
+		deleteOwnKey := func(ctx limpet.Context) error { _, err := s.client.DeleteKey(ctx, "chat", "k"); return err }
+		wantCode(t, s.run("x", deleteOwnKey), limpet.CodeCrash, "Destroy")
+		s.cluster.SetState("chat", "k", map[string]int{"lines": 5})
+		wantCode(t, s.run("x"), limpet.CodeBadState)
+		for _, want := range []bool{true, false} {
+			if hadData, err := s.client.DeleteKey(t.Context(), "chat", "k"); hadData != want || err != nil {
+				t.Errorf("got %t and the error %v, want %t", hadData, err, want)
+			}
+		}
+		s.wantStored("none")
+		s.wantAnswer("a", "[a]")
+	})
+}
+
+func TestTriesOfATimerHaveOneIDAndObeyRetryAfter(t *testing.T) {
+	testChats(t, func(t *testing.T, s *chatService) {
+		t.Helper()
+		var ids []string
+		try := func(err error) func(limpet.Context) error {
+			return func(ctx limpet.Context) error { ids = append(ids, limpet.CallID(ctx)); return err }
+		}
+		var runID string
+		wantNoError(t, s.run("", s.timer("t", time.Second, "a"), try(nil), func(ctx limpet.Context) error { runID = ctx.RunID(); return nil }))
+		s.on("say", try(limpet.RetryAfter(errInjected, time.Hour)), try(limpet.RetryAfter(errInjected, 0)), try(&limpet.AppError{Code: "no"}),
+			s.timer("t", 0, "b"), try(nil))
+		for _, want := range []time.Duration{time.Second, time.Hour, 2 * time.Second, 8 * time.Second} {
+			if got := s.cluster.Timers("chat", "k")[0].Due.Sub(s.cluster.Now()); got != want {
+				t.Fatalf("got the pause %v, want %v", got, want)
+			}
+			s.cluster.Advance(want)
+		}
+		if ids[0] != runID || ids[1] == runID || ids[1] != ids[2] || ids[1] != ids[3] || ids[1] == ids[4] {
+			t.Errorf("got the IDs %q after the run %s", ids, runID)
+		}
+	})
+}
+
+func TestAlmostFullKeyIsLoggedOnceForEachInstance(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		s := &chatService{counterService: newCounterService(t)}
+		s.cluster = limpettest.New(t, limpet.WithLogger(slog.New(slog.NewTextHandler(s, nil))))
+		s.cluster.StartWorker(s.declareChat(s.cluster.Client(), limpet.ClassOptions{}))
+		grow := func(bytes, wantLines int) {
+			wantNoError(t, s.run(strings.Repeat("x", bytes)))
+			synctest.Wait()
+			if got := strings.Count(s.log.String(), "largest_field=lines"); got != wantLines {
+				t.Errorf("after %d more bytes: got %d warnings, want %d", bytes, got, wantLines)
+			}
+		}
+		grow(838_000, 0)
+		grow(1000, 1)
+		grow(1, 1)
+		fields := map[string]int{}
+		for i := range 798 {
+			fields[fmt.Sprint(i)] = 0
+		}
+		s.cluster.SetState("chat", "k", fields)
+		grow(2, 2)
+	})
+}
+
+func TestNextAttemptDoesNotRepeatATimedOutCallWithAtMostOnce(t *testing.T) {
+	testkit.Within(t, time.Second, func(t *testing.T) {
+		s, cluster := newCounterService(t), limpettest.New(t)
+		classes := s.declare(cluster.Client(), limpet.ClassOptions{}, limpet.WithAtMostOnce(), limpet.WithExecutionTimeout(time.Second))
+		order := limpet.NewMethod(s.class, "order", func(_ *counter, ctx limpet.Context, a amount) (int, error) {
+			return s.add.Call(ctx, "pay", a)
+		}, limpet.WithRetries(1))
+		cluster.StartWorker(classes)
+		s.on("add", func(ctx limpet.Context) error { <-ctx.Done(); return context.Cause(ctx) })
+		_, err := order.Call(t.Context(), "k", amount{})
+		wantCode(t, err, limpet.CodeCrash, "TIMED_OUT")
+		s.wantSteps("load k, load pay, add pay")
+	})
+}
+
+func TestHigherFenceCancelsAHangingAttempt(t *testing.T) {
+	testLiveWorker(t, time.Second, func(s *liveCounters, w *fakeCluster, send func(*compat.AssignedAction)) {
+		hang := func(ctx limpet.Context) error { <-ctx.Done(); return context.Cause(ctx) }
+		s.on("add", hang, hang)
+		send(counterTask(addAction, "a", 1))
+		send(counterTask(addAction, "b", 2))
+		s.wantSteps("load a, add a, load b, add b")
+		send(counterTask(addAction, "a", 3))
+		s.wantSteps("close a, load a, add a")
+		send(counterTask(freeAction, "b", 4))
+		s.wantSteps("close b")
+		send(counterTask(freeAction, "a", 3))
+		wantFailedReports(s.t, w, 0, "")
+	})
+}
+
+type (
+	stock      struct{ Counts map[string]int }
+	plainStock struct{ limpet.Stored[stock] }
+	// countingStock refers to its state only in a closure.
+	countingStock struct {
+		limpet.Stored[stock]
+
+		count func(string)
+	}
+)
+
+func TestStateGetsACopyUnlessTheInstanceCanReferToIt(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		cluster, initial := limpettest.New(t), stock{map[string]int{}}
+		plain := limpet.NewClass(cluster.Client(), "plain", func() *plainStock { return &plainStock{} }, limpet.ClassOptions{})
+		counting := limpet.NewClass(cluster.Client(), "counting", func() *countingStock { return &countingStock{} }, limpet.ClassOptions{})
+		methods := []*limpet.Method[string, stock]{
+			limpet.NewMethod(plain, "add", func(s *plainStock, _ limpet.Context, item string) (stock, error) {
+				if s.State.Counts[item]++; item == "reset" {
+					s.State = initial
+				}
+				return s.State, nil
+			}),
+			limpet.NewMethod(counting, "add", func(s *countingStock, _ limpet.Context, item string) (stock, error) {
+				if item == "reset" {
+					counts := map[string]int{}
+					s.State.Counts, s.count = counts, func(item string) { counts[item]++ }
+				} else {
+					s.count(item)
+				}
+				return s.State, nil
+			}),
+		}
+		cluster.StartWorker(limpet.WithClasses(plain, counting))
+		for _, add := range methods {
+			for _, key := range []string{"ann", "bob", "ann"} {
+				_, err := add.Call(t.Context(), key, "reset")
+				wantNoError(t, err)
+				if got, err := add.Call(t.Context(), key, key); fmt.Sprint(got.Counts) != "map["+key+":1]" {
+					t.Errorf("%s: got %v and the error %v", key, got, err)
+				}
+			}
+		}
+	})
+}

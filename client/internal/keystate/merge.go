@@ -1,0 +1,182 @@
+package keystate
+
+import (
+	"cmp"
+	"encoding/json"
+	"maps"
+	"reflect"
+	"slices"
+	"strings"
+
+	"github.com/limpet-dev/limpet/client/internal/jsontype"
+	"github.com/limpet-dev/limpet/internal/jsontext"
+)
+
+// merger adds the stored members that a type doesn't know to a changed value, because other versions of the program need them.
+// It leaves out the old members that the type has read under a new name.
+//
+// Its methods get three forms of a value: stored, seen (the stored form as this program reads it), and changed.
+type merger struct {
+	// isOutdated is true if unchanged parts can have new defaults or old names too.
+	isOutdated bool
+	// inOwnJSON is true inside of a type with its own JSON, where encoding/json reads the values.
+	inOwnJSON bool
+}
+
+func (m merger) merge(t reflect.Type, stored, seen, changed string) string {
+	if stored == "" || seen == "" || stored == seen {
+		return changed
+	}
+	t = jsontype.WithoutPointers(t)
+	m.inOwnJSON = m.inOwnJSON || infoOf(t).hasOwnJSON
+	// Other languages have other forms for the same number, time or bytes.
+	isBytes := strings.HasPrefix(seen, `{"`+jsontype.BytesMember+`":`)
+	mayBeOutdated := m.isOutdated && !isBytes && (seen[0] == '{' || seen[0] == '[')
+	switch {
+	case seen == changed && !mayBeOutdated:
+		return stored
+	case stored[0] != seen[0] || stored[0] != changed[0], isBytes:
+		return changed
+	case stored[0] == '{':
+		return m.mergeObject(t, stored, membersOf(seen), membersOf(changed))
+	case stored[0] == '[':
+		return m.mergeList(partType(t, ""), jsontext.Split(stored), jsontext.Split(seen), jsontext.Split(changed))
+	}
+	return changed
+}
+
+// partType returns the type of a member or an item, or the type any if t doesn't show it.
+func partType(t reflect.Type, name string) reflect.Type {
+	if kind := t.Kind(); kind == reflect.Map || kind == reflect.Slice || kind == reflect.Array {
+		return t.Elem()
+	}
+	if f, exists := infoOf(t).byName[name]; exists {
+		return t.FieldByIndex(f.index).Type
+	}
+	return reflect.TypeFor[any]()
+}
+
+func (m merger) mergeObject(t reflect.Type, storedText string, seen, changed Fields) string {
+	stored, merged := membersOf(storedText), maps.Clone(changed)
+	current := withCurrentNames(t, stored)
+	for name, text := range current {
+		switch {
+		case changed[name] != "":
+			merged[name] = m.merge(partType(t, name), text, seen[name], changed[name])
+		case seen[name] != "": // the method has removed it
+		case !m.isConsumed(t, name, current, changed):
+			merged[name] = text
+		}
+	}
+	if maps.Equal(merged, stored) {
+		return storedText
+	}
+	return objectOf(merged)
+}
+
+// isConsumed reports whether a stored member affects the value that a type with its own JSON reads. It also tries the member
+// alone, because UnmarshalJSON may prefer the new name if both are stored.
+func (m merger) isConsumed(t reflect.Type, name string, stored, changed Fields) bool {
+	if !m.inOwnJSON || t.Kind() == reflect.Interface {
+		return false
+	}
+	return slices.ContainsFunc([]Fields{stored, changed, {}}, func(others Fields) bool {
+		with, without := maps.Clone(others), maps.Clone(others)
+		with[name] = stored[name]
+		delete(without, name)
+		a, b := readBack(t, with), readBack(t, without)
+		if maps.Equal(a, b) {
+			return false
+		}
+		for other, text := range readBack(t, without) {
+			if isRandom := b[other] != text; isRandom {
+				delete(a, other)
+				delete(b, other)
+			}
+		}
+		return !maps.Equal(a, b)
+	})
+}
+
+// readBack decodes an object with encoding/json, and returns the members of the result. It returns nil after an error.
+func readBack(t reflect.Type, members Fields) Fields {
+	defer func() { _ = recover() }() // UnmarshalJSON may rely on a member that this trial lacks
+	v := newPrivateValue(t)
+	if json.Unmarshal([]byte(objectOf(members)), v.Addr().Interface()) != nil {
+		return nil
+	}
+	read, _ := Encode(v)
+	return read
+}
+
+// mergeList recognizes an item if it is unchanged, or by its ID. Its position could belong to another item by now.
+func (m merger) mergeList(itemType reflect.Type, stored, seen, changed []string) string {
+	merged := make([]string, len(changed))
+	isUsed := make([]bool, len(seen))
+	mergeBy := func(identify func(item string) string, mustBeUnique bool) {
+		positions := map[string][]int{}
+		for i, item := range seen {
+			if !isUsed[i] {
+				id := identify(item)
+				positions[id] = append(positions[id], i)
+			}
+		}
+		delete(positions, "")
+		for i, item := range changed {
+			if merged[i] != "" {
+				continue
+			}
+			id := identify(item)
+			if same := positions[id]; len(same) == 1 || len(same) > 1 && !mustBeUnique {
+				merged[i] = m.merge(itemType, stored[same[0]], seen[same[0]], item)
+				positions[id], isUsed[same[0]] = same[1:], true
+			}
+		}
+	}
+	if len(stored) == len(seen) {
+		mergeBy(func(item string) string { return item }, false)
+		mergeBy(idOf, true)
+	}
+	for i, item := range changed {
+		merged[i] = cmp.Or(merged[i], item)
+	}
+	return "[" + strings.Join(merged, ",") + "]"
+}
+
+// idOf returns the JSON of an item's ID, or "" if the ID is missing or empty.
+func idOf(item string) string {
+	if item[0] != '{' {
+		return ""
+	}
+	members := membersOf(item)
+	if id := cmp.Or(members["id"], members["ID"]); !slices.Contains([]string{`""`, "0", "null"}, id) {
+		return id
+	}
+	return ""
+}
+
+// withCurrentNames returns the members of a stored struct, with the names of their fields. Like encoding/json, it accepts a
+// name in another case, but only for a field that is missing, and only if the value fits. It doesn't change stored.
+func withCurrentNames(t reflect.Type, stored Fields) Fields {
+	info := infoOf(t)
+	if info.hasOwnJSON {
+		return stored
+	}
+	for _, f := range info.fields {
+		if stored[f.name] != "" {
+			continue
+		}
+		var old string
+		for name := range stored {
+			if strings.EqualFold(name, f.name) && !slices.Contains(info.names, name) {
+				old = max(old, name)
+			}
+		}
+		if old != "" && decodeField(stored[old], newValue(partType(t, f.name)), f) == nil {
+			stored = maps.Clone(stored)
+			stored[f.name] = stored[old]
+			delete(stored, old)
+		}
+	}
+	return stored
+}

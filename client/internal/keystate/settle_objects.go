@@ -1,0 +1,136 @@
+package keystate
+
+import (
+	"reflect"
+	"slices"
+)
+
+// This file decides which objects a walk keeps, copies or refuses.
+
+// maxInnerClaims limits the claims of one call for objects inside of other new objects, because a claim takes microseconds.
+const maxInnerClaims = 256
+
+// takeObject records the object of v, or replaces it with a copy. It changes at into the position inside of the object.
+func (w *walk) takeObject(v, read reflect.Value, found memory, at *position, hasSpareCapacity bool) (isCopied bool) {
+	if len(w.separations) > 0 && w.isSeparated(at.place) || at.needsCopy {
+		at.needsCopy = true
+		w.replaceObject(v, at, nil)
+		return true
+	}
+	o, isKnown := w.findObject(found)
+	if !isKnown {
+		o = w.newObject(v, read, *at, hasSpareCapacity)
+		o.memory, at.inNew = found, true
+	}
+	w.addUse(found, o, at.place, isKnown)
+	isDisputed := isKnown && o.claim != nil && o.claim.disputedAt.Load() > w.callBegan
+	if w.when == afterCall && (isDisputed || o.original.hasChanged()) {
+		w.refuse()
+	}
+	switch {
+	case o.isForeign && !w.MayKeepReferences:
+		w.replaceObject(v, at, nil)
+	case o.claim != nil && o.claim.isShared.Load():
+		at.needsCopy = true
+		w.replaceObject(v, at, &original{shallowCopy(v), shallowCopy(read)})
+	default:
+		if !isKnown {
+			w.byMemory[found] = o
+		}
+		w.keepObject(o, at)
+		return false
+	}
+	return true
+}
+
+// isSeparated reports whether the object at the current place needs a copy. It collects the path if a warning needs it.
+func (w *walk) isSeparated(place uint64) bool {
+	if _, isWanted := w.paths[place]; isWanted {
+		w.paths[place] = slices.Clone(w.path)
+	}
+	_, isSeparated := w.separations[place]
+	return isSeparated
+}
+
+// findObject looks an object up. Most objects keep their order, which is much faster to follow than a large map.
+func (w *walk) findObject(found memory) (o *object, isKnown bool) {
+	if w.expected < len(w.formerOrder) && w.formerOrder[w.expected].memory == found {
+		o = w.formerOrder[w.expected]
+	} else if o = w.byMemory[found]; o == nil {
+		return nil, false
+	}
+	w.expected = int(o.index) + 1
+	return o, true
+}
+
+func (w *walk) addUse(found memory, o *object, place uint64, isKnown bool) {
+	isFirst := o.lastWalk != w.walks
+	if isFirst {
+		o.formerPlace = o.place
+	}
+	u := use{found, place, int32(len(w.path)), int32(len(w.known) + len(w.added)), isKnown && place == o.formerPlace}
+	wasChecked := isKnown && isFirst && !w.mayOverlap
+	if wasChecked || w.isFirstWalk() {
+		w.known = append(w.known, u)
+	} else {
+		w.added = append(w.added, u)
+	}
+}
+
+func (w *walk) replaceObject(v reflect.Value, at *position, shared *original) {
+	copyObject(v)
+	o := &object{memory: memoryOf(v), original: shared}
+	w.byMemory[o.memory] = o
+	w.keepObject(o, at)
+}
+
+func (w *walk) keepObject(o *object, at *position) {
+	at.inForeign = o.isForeign
+	if isFirst := o.lastWalk != w.walks; !isFirst {
+		if at.place == o.formerPlace {
+			o.place = at.place
+		}
+		return
+	}
+	o.place, o.lastWalk = at.place, w.walks
+	o.index, w.order = int32(len(w.order)), append(w.order, o)
+	if o.claim != nil || o.original != nil {
+		w.watched = append(w.watched, o)
+	}
+}
+
+// newObject describes an object that the state didn't have before. It claims the object, or checks another key's claim.
+func (w *walk) newObject(v, read reflect.Value, at position, hasSpareCapacity bool) *object {
+	c := findClaim(v)
+	switch {
+	case c != nil:
+	case w.when == afterDecoding:
+		return &object{}
+	case !at.inNew:
+		c = addClaim(v, read, w.Name)
+	case w.innerClaims < maxInnerClaims:
+		w.innerClaims++
+		c = addClaim(v, read, w.Name)
+	}
+	if c != nil && (c.owner != w.Name || c.isShared.Load()) {
+		w.checkSharedObject(c, read, hasSpareCapacity)
+	}
+	return &object{isForeign: true, claim: c}
+}
+
+func (w *walk) checkSharedObject(c *claim, read reflect.Value, hasSpareCapacity bool) {
+	c.isShared.Store(true)
+	hasChanged := !c.hasContent(read)
+	if hasChanged {
+		c.disputedAt.Store(conflictClock.Add(1))
+	}
+	// Keys that append to one slice overwrite each other's items, so they don't inherit them.
+	mayHaveOtherData := hasChanged && !hasSpareCapacity
+	mayHaveLostData := c.restoredAt.Load() > w.callBegan
+	if w.when == afterCall && (mayHaveOtherData || mayHaveLostData) {
+		w.refuse()
+		return
+	}
+	w.warn("shared", w.path, "is a value that another key has used too; it is a separate copy from now on, but includes "+
+		"any change that the other key has made before; "+sharingAdvice)
+}
