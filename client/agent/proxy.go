@@ -55,6 +55,8 @@ type proxy struct {
 	gossipName func() string
 	// onServing is called when a worker can get tasks. It is nil, except in `limpet dev`.
 	onServing func(workerName string)
+	// onAttempt is called when an attempt starts or ends. It is nil, except in `limpet dev`.
+	onAttempt func(taskRun string, isRunning bool)
 	// streamingMethods contains the full names of all streaming methods. The proxy forwards all other calls as unary
 	// calls.
 	streamingMethods map[string]bool
@@ -163,6 +165,9 @@ func (p *proxy) handle(_ any, stream grpc.ServerStream) error {
 	method, ok := grpc.MethodFromServerStream(stream)
 	if !ok {
 		return status.Error(codes.Internal, "the agent could not find the name of the called method")
+	}
+	if p.onAttempt != nil {
+		stream = observedStream{stream, method, p.onAttempt}
 	}
 	switch {
 	case method == methodListenV2 || method == methodListen:

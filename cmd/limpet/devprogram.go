@@ -14,6 +14,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/client/agent"
 	"github.com/limpet-dev/limpet/cmd/limpet/internal/reload"
 	"github.com/limpet-dev/limpet/internal/agentdev"
@@ -25,8 +26,9 @@ changes, running calls finish, keys are saved, the program gets SIGTERM, and the
 program ends by itself, for example because of a syntax error, the next save starts it again.
 
 Source files are .py, .ts, .mts, .cts, .tsx, .js, .mjs, .cjs, .jsx, .go, .rb, .sh, .env, go.mod, package.json, tsconfig.json and
-pyproject.toml. Hidden folders, virtual environments, node_modules, vendor, dist and build are left out. --watch replaces the
-current folder with other folders, files of any kind, or patterns. A pattern without a slash applies in all subfolders.`
+pyproject.toml. Hidden folders, virtual environments, node_modules, and the output of tools in vendor, dist and build are left
+out. So are files that a method creates. --watch replaces the current folder with other folders, files of any kind, or patterns.
+A pattern without a slash applies in all subfolders.`
 
 // devProgram is the program that `limpet dev` runs beside the cluster.
 type devProgram struct {
@@ -100,6 +102,7 @@ func (d *devCommand) startProgram(ctx context.Context, token string) (stop func(
 		},
 		Env:   programEnvironment(os.Environ(), devenv.Read(d.cluster.Path("env"))),
 		Files: d.program.files, Messages: d.io.out, Interrupts: withoutCopies(filtering, signals),
+		FindProblems: func(ctx context.Context) []string { return describeUnservedClasses(d.cluster.Problems(ctx, token)) },
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	ended := make(chan struct{})
@@ -113,6 +116,15 @@ func (d *devCommand) startProgram(ctx context.Context, token string) (stop func(
 		stopFilter()
 		signal.Stop(signals)
 	}, nil
+}
+
+// describeUnservedClasses returns a sentence for each class that has stored keys but no worker, for example after a renaming.
+func describeUnservedClasses(problems []*limpetv1.WorkflowProblem) (texts []string) {
+	problems = slices.DeleteFunc(problems, func(p *limpetv1.WorkflowProblem) bool { return p.GetCode() != "CLASS_WITHOUT_WORKER" })
+	for _, f := range checkWorkflows(&limpetv1.GetClusterStatusResponse{Problems: problems}) {
+		texts = append(texts, f.Text)
+	}
+	return texts
 }
 
 // programEnvironment returns the inherited variables, with the settings of other clusters replaced by the variables in cluster.

@@ -157,6 +157,8 @@ func TestDevHandsStateOverToNewCode(t *testing.T) {
 	p.save("hold", "yes")
 	running := p.call()
 	running.out.await(t, ".")
+	p.save("solution.py", "") // as the method might do
+	p.out.await(t, "no restart for solution.py")
 	p.save("run.sh", workerScript("bb"))
 	p.out.await(t, "version 1 hands over")
 	p.save("run.sh", workerScript("ccc"))

@@ -18,6 +18,8 @@ type Mode struct {
 	Env []string
 	// OnServing is called when a worker of the program can get tasks, and again after each reconnection.
 	OnServing func(workerName string)
+	// OnAttempt is called before the program gets a task, and when the attempt is reported as ended or is cancelled.
+	OnAttempt func(taskRun string, isRunning bool)
 	// OnDraining is called repeatedly while a drain waits.
 	OnDraining func(*limpetv1.DrainInfo)
 	// OnDrained is called when the drain is over, just before the program is asked to exit.

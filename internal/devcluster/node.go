@@ -238,6 +238,21 @@ func (d *Cluster) leaderKnownTo(ctx context.Context, n int, token string) (leade
 	return leader
 }
 
+// Problems returns the problems of workflows and classes, or nil if no node answers.
+func (d *Cluster) Problems(ctx context.Context, token string) (problems []*limpetv1.WorkflowProblem) {
+	for n := range d.Nodes {
+		err := d.callAdmin(ctx, n, token, func(ctx context.Context, c limpetv1.AdminClient) error {
+			st, err := c.GetClusterStatus(ctx, &limpetv1.GetClusterStatusRequest{WithProblems: true, WithoutHashes: true})
+			problems = st.GetProblems()
+			return err
+		})
+		if err == nil {
+			break
+		}
+	}
+	return problems
+}
+
 // callAdmin calls the API for operators at node n.
 func (d *Cluster) callAdmin(ctx context.Context, n int, token string, call func(context.Context, limpetv1.AdminClient) error) error {
 	secure, err := d.TLSConfig()

@@ -2,23 +2,12 @@ package reload
 
 import (
 	"fmt"
-	"io/fs"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
 
 	"github.com/limpet-dev/limpet/internal/input"
-)
-
-// Changes are found by comparing scans of the files. Unlike notifications of the kernel, scans need no state for each folder,
-// see no difference between the ways in which editors save, and also work on mounts of containers and virtual machines.
-
-// A scan reads folders in the order of their depth, and skips folders that exceed a limit. So it stays cheap in a folder
-// such as $HOME.
-const (
-	maxEntriesPerScan   = 20_000
-	maxEntriesPerFolder = 5_000
 )
 
 // isSource reports whether a file contains code or the settings of a project. Other JSON and YAML files don't count, because
@@ -40,24 +29,57 @@ func isHidden(name string) bool {
 	return strings.HasPrefix(name, ".") || strings.HasPrefix(name, "#") || strings.HasSuffix(name, "~")
 }
 
-// hasNoSources reports whether a folder contains only libraries, caches or the results of a build.
-func hasNoSources(name string) bool {
-	return isHidden(name) || slices.Contains([]string{"node_modules", "__pycache__", "site-packages", "venv", "vendor", "dist", "build"}, name)
+// isResource reports whether a program may read a file at its start, although the file isn't watched by default.
+func isResource(name string) bool {
+	switch filepath.Ext(name) {
+	case ".json", ".yaml", ".yml", ".toml", ".ini", ".cfg", ".txt", ".md", ".sql", ".html", ".j2", ".jinja", ".tmpl", ".proto", ".graphql",
+		".pyx", ".c", ".h", ".cpp", ".rs", ".work":
+		return !isHidden(name)
+	case ".swp", ".swo", ".swx":
+		return false
+	}
+	return strings.HasPrefix(name, ".env.") && !strings.HasSuffix(name, "~")
 }
+
+// hasNoSources reports whether a folder contains only libraries, caches or old versions.
+func hasNoSources(name string) bool {
+	isCache := isHidden(name) && strings.HasSuffix(name, "cache")
+	return isCache || slices.Contains([]string{"node_modules", "__pycache__", "site-packages", ".git", ".hg", ".jj", ".history", ".next"}, name)
+}
+
+// isOutputName reports whether tools give this name to a folder of a project. A package of the user can have the name too.
+func isOutputName(name string) bool {
+	return slices.Contains([]string{"build", "dist", "vendor", "venv"}, name)
+}
+
+// isHandWritten reports whether a file is a source of a kind that builds don't put directly into their folder.
+func isHandWritten(name string) bool {
+	isDeclaration := strings.Contains(name, ".d.")
+	return slices.Contains([]string{".py", ".go", ".rb", ".ts", ".mts", ".cts", ".tsx"}, filepath.Ext(name)) && !isDeclaration
+}
+
+func marksProject(name string) bool {
+	return slices.Contains([]string{"package.json", "tsconfig.json", "go.mod", "pyproject.toml", "setup.py", "Gemfile"}, name)
+}
+
+// marksEnvironment recognizes an environment of Python, which can have any name, by one of its entries.
+func marksEnvironment(name string) bool { return name == "pyvenv.cfg" || name == "conda-meta" }
 
 // Files selects the files whose changes restart the program. Create it with [NewFiles].
 type Files struct {
 	// paths are files, folders, or patterns for them. names are patterns for files in the current folder and below it.
 	paths, names []string
 	ignored      []string
-	workingDir   string
-	dataDir      string
+	// commandFiles are the files that the command names. The program may import files from importFolders, watched or not.
+	commandFiles, importFolders []string
+	workingDir                  string
+	dataDir                     string
 }
 
 // NewFiles checks the values of --watch and --ignore. Source files that the command names are always watched, and the files in
 // dataDir never.
 func NewFiles(watched, ignored, command []string, dataDir string) (*Files, error) {
-	f := &Files{}
+	f := &Files{importFolders: append([]string{"."}, filepath.SplitList(os.Getenv("PYTHONPATH"))...)}
 	var err error
 	if f.workingDir, err = os.Getwd(); err != nil {
 		return nil, fmt.Errorf("find the current folder: %w", err)
@@ -91,6 +113,8 @@ func NewFiles(watched, ignored, command []string, dataDir string) (*Files, error
 		isLocalProgram := i == 0 && filepath.Base(word) != word && !filepath.IsAbs(word)
 		if info, err := os.Stat(word); err == nil && !info.IsDir() && (isLocalProgram || isSource(info.Name())) {
 			f.paths = append(f.paths, word)
+			f.commandFiles = append(f.commandFiles, filepath.Clean(word))
+			f.importFolders = append(f.importFolders, filepath.Dir(word), filepath.Dir(f.realPath(word)))
 		}
 	}
 	return f, nil
@@ -110,6 +134,13 @@ func (f *Files) absolute(path string) string {
 	return filepath.Join(f.workingDir, path)
 }
 
+func (f *Files) realPath(path string) string {
+	if resolved, err := filepath.EvalSymlinks(f.absolute(path)); err == nil {
+		return resolved
+	}
+	return f.absolute(path)
+}
+
 func matchesAny(patterns []string, name string) bool {
 	return slices.ContainsFunc(patterns, func(pattern string) bool {
 		matches, _ := filepath.Match(pattern, name) // NewFiles has checked the pattern
@@ -119,46 +150,6 @@ func matchesAny(patterns []string, name string) bool {
 
 func (f *Files) isIgnored(path string) bool {
 	return matchesAny(f.ignored, path) || matchesAny(f.ignored, filepath.Base(path))
-}
-
-// snapshot is the result of a scan.
-type snapshot struct {
-	files map[string]fs.FileInfo
-	// leftOut contains the folders that exceeded a limit.
-	leftOut map[string]bool
-}
-
-// folder is a folder that a scan must read, with the test for the names of its watched files.
-type folder struct {
-	path      string
-	isWatched func(name string) bool
-}
-
-func (f *Files) scan() snapshot {
-	s := snapshot{files: map[string]fs.FileInfo{}, leftOut: map[string]bool{}}
-	var queue []folder
-	for _, path := range f.expandPaths() {
-		switch info, err := os.Stat(path); {
-		case err != nil, f.isIgnored(path) && path != ".":
-		case info.IsDir():
-			queue = append(queue, folder{path, isSource})
-		default:
-			s.files[path] = info
-		}
-	}
-	if len(f.names) > 0 {
-		queue = append(queue, folder{".", func(name string) bool { return !isHidden(name) && matchesAny(f.names, name) }})
-	}
-	for budget := maxEntriesPerScan; len(queue) > 0; queue = queue[1:] {
-		entries, isComplete := readFolder(queue[0].path, min(budget, maxEntriesPerFolder))
-		budget -= len(entries)
-		if !isComplete {
-			s.leftOut[queue[0].path] = true
-			continue
-		}
-		queue = append(queue, f.addEntries(s, queue[0], entries)...)
-	}
-	return s
 }
 
 func (f *Files) expandPaths() (paths []string) {
@@ -177,81 +168,17 @@ func (f *Files) expandPaths() (paths []string) {
 	return paths
 }
 
-// addEntries adds the watched files of a folder to s, and returns the subfolders to read. It follows links only to files.
-func (f *Files) addEntries(s snapshot, in folder, entries []fs.DirEntry) (subfolders []folder) {
-	if in.path != "." && slices.ContainsFunc(entries, func(e fs.DirEntry) bool { return e.Name() == "pyvenv.cfg" }) {
-		return nil // a virtual environment of Python can have any name
-	}
-	for _, e := range entries {
-		switch path := filepath.Join(in.path, e.Name()); {
-		case f.isIgnored(path):
-		case e.IsDir():
-			if !hasNoSources(e.Name()) && f.absolute(path) != f.dataDir {
-				subfolders = append(subfolders, folder{path, in.isWatched})
-			}
-		case in.isWatched(e.Name()):
-			if info, err := os.Stat(path); err == nil && !info.IsDir() {
-				s.files[path] = info
-			}
-		}
-	}
-	return subfolders
-}
-
-// readFolder returns up to limit entries of a folder, and whether these are all. A folder that can't be read is empty.
-func readFolder(path string, limit int) (entries []fs.DirEntry, isComplete bool) {
-	if limit == 0 {
-		return nil, false
-	}
-	dir, err := os.Open(path)
-	if err != nil {
-		return nil, true
-	}
-	defer func() { _ = dir.Close() }()
-	entries, _ = dir.ReadDir(limit)
-	slices.SortFunc(entries, func(a, b fs.DirEntry) int { return strings.Compare(a.Name(), b.Name()) })
-	return entries, len(entries) < limit
-}
-
-// changesSince returns the sorted paths of the files that were written, replaced, created or deleted since an earlier scan.
-func (s snapshot) changesSince(before snapshot) (paths []string) {
-	for path, now := range s.files {
-		old, existed := before.files[path]
-		if existed && !isSameVersion(old, now) || !existed && !before.hasLeftOut(path) {
-			paths = append(paths, path)
-		}
-	}
-	for path := range before.files {
-		if _, exists := s.files[path]; !exists && !s.hasLeftOut(path) {
-			paths = append(paths, path)
-		}
-	}
-	slices.Sort(paths)
-	return paths
-}
-
-func isSameVersion(a, b fs.FileInfo) bool {
-	return a.ModTime().Equal(b.ModTime()) && a.Size() == b.Size()
-}
-
-// hasLeftOut reports whether the scan has not read the folder of a file.
-func (s snapshot) hasLeftOut(path string) bool {
-	for ; path != filepath.Dir(path); path = filepath.Dir(path) {
-		if s.leftOut[filepath.Dir(path)] {
-			return true
-		}
-	}
-	return false
-}
-
 // removeBytecode deletes Python's compiled copies of a changed file. Python compares only the size and whole seconds, so it
-// would run the old code after two saves within a second.
+// would run the old code after two saves within a second. The path must be absolute.
 func removeBytecode(path string) {
 	module, isPython := strings.CutSuffix(filepath.Base(path), ".py")
 	if !isPython {
 		return
 	}
 	cache := filepath.Join(filepath.Dir(path), "__pycache__")
+	if prefix := os.Getenv("PYTHONPYCACHEPREFIX"); prefix != "" {
+		cache = filepath.Join(prefix, strings.TrimPrefix(filepath.Dir(path), filepath.VolumeName(path)))
+	}
 	entries, _ := os.ReadDir(cache) // empty if there is no cache
 	for _, e := range entries {
 		if strings.HasPrefix(e.Name(), module+".") && strings.HasSuffix(e.Name(), ".pyc") {

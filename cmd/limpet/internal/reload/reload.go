@@ -13,6 +13,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"slices"
 	"strings"
 	"syscall"
 	"time"
@@ -31,6 +32,8 @@ const (
 	// The user gets a notice if a stop takes longer than stopNoticeTime, or a start longer than startNoticeTime.
 	stopNoticeTime  = time.Second
 	startNoticeTime = 10 * time.Second
+	// problemCheckDelay lets the program's other workers register first.
+	problemCheckDelay = time.Second
 )
 
 // Config describes a program and its cluster.
@@ -44,12 +47,16 @@ type Config struct {
 	Messages io.Writer
 	// Interrupts receives the user's Ctrl-C. The first value belongs to the end of the context, and the second kills the program.
 	Interrupts <-chan os.Signal
+	// FindProblems returns warnings about the cluster. It is called soon after a version has begun to serve.
+	FindProblems func(context.Context) []string
 }
 
 type reloader struct {
 	Config
 	watcher    *watcher
 	interrupts int
+	// problems is the latest result of FindProblems.
+	problems []string
 }
 
 // Run runs the program until ctx is done. It returns when the program has handed its keys over and has exited.
@@ -68,6 +75,7 @@ func Run(ctx context.Context, cfg Config) {
 		case !v.hasEnded():
 			r.say("version %d hands its keys over; a second Ctrl-C kills it", number)
 		}
+		r.watcher.calls.beginStop()
 		r.stop(v)
 		r.watcher.changes() // the next version contains the saves during the stop
 	}
@@ -119,6 +127,7 @@ func (r *reloader) start(ctx context.Context, number int) *version {
 	mode := &agentdev.Mode{
 		Env:        r.Env,
 		OnServing:  func(name string) { offer(v.serving, name) },
+		OnAttempt:  r.watcher.calls.record,
 		OnDraining: func(d *limpetv1.DrainInfo) { offer(v.draining, d) },
 		OnDrained:  func() { close(v.drained) },
 		OnExit:     func(how string) { v.outcome = how },
@@ -126,6 +135,7 @@ func (r *reloader) start(ctx context.Context, number int) *version {
 	r.watcher.beginStart()
 	go func() {
 		defer close(v.ended)
+		defer r.watcher.calls.endVersion()
 		var err error
 		if v.code, err = runAgent(context.WithoutCancel(ctx), cfg, mode); err != nil {
 			v.code, v.outcome = 1, "failed: "+err.Error()
@@ -149,6 +159,7 @@ func runAgent(ctx context.Context, cfg agent.Config, mode *agentdev.Mode) (code 
 func (r *reloader) awaitChange(ctx context.Context, v *version) []string {
 	ended, announced := v.ended, map[string]bool{}
 	scan, slowStart := time.After(r.watcher.pause), time.After(startNoticeTime)
+	var problemCheck <-chan time.Time
 	for {
 		select {
 		case <-ctx.Done():
@@ -156,15 +167,18 @@ func (r *reloader) awaitChange(ctx context.Context, v *version) []string {
 		case name := <-v.serving:
 			r.watcher.endStart()
 			if !announced[name] && ended != nil {
-				r.say("version %d serves now (worker %s, code of %s)", v.number, name, r.watcher.startBegan.Format(time.TimeOnly))
+				r.say("version %d serves now (worker %s, code of %s)", v.number, name, r.watcher.start.began.Format(time.TimeOnly))
+				problemCheck = time.After(problemCheckDelay)
 			}
 			announced[name], slowStart = true, nil
+		case <-problemCheck:
+			r.printNewProblems(ctx)
 		case <-slowStart:
 			r.say("version %d runs, but has not started a worker yet; calls wait", v.number)
 		case <-ended:
 			r.watcher.endStart()
 			r.say("version %d %s; no code serves, and calls wait; save a file to start again", v.number, v.outcome)
-			ended, slowStart = nil, nil
+			ended, slowStart, problemCheck = nil, nil, nil
 		case <-scan:
 			if changed := r.watcher.changes(); len(changed) > 0 {
 				r.awaitQuiet()
@@ -173,6 +187,16 @@ func (r *reloader) awaitChange(ctx context.Context, v *version) []string {
 			scan = time.After(r.watcher.pause)
 		}
 	}
+}
+
+func (r *reloader) printNewProblems(ctx context.Context) {
+	problems := r.FindProblems(ctx)
+	for _, text := range problems {
+		if !slices.Contains(r.problems, text) {
+			r.say("warning: %s", text)
+		}
+	}
+	r.problems = problems
 }
 
 func (r *reloader) awaitQuiet() {
