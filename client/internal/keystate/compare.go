@@ -9,8 +9,6 @@ import (
 	"strings"
 	"time"
 	"unicode/utf8"
-
-	"github.com/limpet-dev/limpet/client/internal/jsontype"
 )
 
 // difference is the first place at which two values differ. Its problem has only the path.
@@ -79,22 +77,31 @@ func describe(v reflect.Value) string {
 // findDifference returns nil if a and b are equal. Unlike in [reflect.DeepEqual], a nil slice or map equals an empty one, and
 // times need only the same instant and offset. If a type has its own JSON, this JSON stands for its unexported data.
 func findDifference(a, b reflect.Value, depth int) *difference {
+	switch {
+	case !a.IsValid() && !b.IsValid():
+		return nil
+	case !a.IsValid() || !b.IsValid() || a.Type() != b.Type():
+		return &difference{a: a, b: b}
+	}
+	return findDifferenceInType(a, b, depth)
+}
+
+// findDifferenceInType is findDifference for two valid values of one type.
+func findDifferenceInType(a, b reflect.Value, depth int) *difference {
 	isSame := false
 	switch kind := a.Kind(); {
-	case !a.IsValid() || !b.IsValid():
-		isSame = a.IsValid() == b.IsValid()
-	case a.Type() != b.Type() || depth > 2*maxDepth:
+	case depth > 2*maxDepth:
 	case kind == reflect.String:
 		isSame = a.String() == b.String()
 	case a.CanInt():
 		isSame = a.Int() == b.Int()
+	case kind == reflect.Struct:
+		return findDifferenceInStruct(a, b, depth)
 	case kind == reflect.Pointer && a.UnsafePointer() == b.UnsafePointer():
 		isSame = true
 	case kind == reflect.Pointer || kind == reflect.Interface:
 		return findDifference(a.Elem(), b.Elem(), depth+1)
-	case kind == reflect.Struct:
-		return findDifferenceInStruct(a, b, depth)
-	case kind == reflect.Slice && jsontype.IsBytes(a.Type()):
+	case kind == reflect.Slice && hasBytes(a, b):
 		isSame = bytes.Equal(a.Bytes(), b.Bytes()) || infoOf(a.Type()).hasOwnJSON && hasSameJSON(a, b)
 	case kind == reflect.Slice || kind == reflect.Array || kind == reflect.Map:
 		return findDifferenceInItems(a, b, depth)
@@ -109,6 +116,14 @@ func findDifference(a, b reflect.Value, depth int) *difference {
 		return nil
 	}
 	return &difference{a: a, b: b}
+}
+
+// hasBytes reports whether one of two slices of the same type contains bytes. That is faster than a look at the type.
+func hasBytes(a, b reflect.Value) bool {
+	if a.Len() == 0 {
+		a = b
+	}
+	return a.Len() > 0 && a.Index(0).Kind() == reflect.Uint8
 }
 
 func findDifferenceInItems(a, b reflect.Value, depth int) *difference {
@@ -128,7 +143,7 @@ func findDifferenceInItems(a, b reflect.Value, depth int) *difference {
 		return nil
 	}
 	for i := range a.Len() {
-		if d := findDifference(a.Index(i), b.Index(i), depth+1); d != nil {
+		if d := findDifferenceInType(a.Index(i), b.Index(i), depth+1); d != nil {
 			return d.at(i)
 		}
 	}
@@ -147,7 +162,7 @@ func findDifferenceInStruct(a, b reflect.Value, depth int) *difference {
 		return &difference{a: a, b: b}
 	}
 	for i := range a.NumField() {
-		d := findDifference(a.Field(i), b.Field(i), depth+1)
+		d := findDifferenceInType(a.Field(i), b.Field(i), depth+1)
 		if d == nil {
 			continue
 		}

@@ -126,7 +126,7 @@ func (set *objectSet) settle(state, read reflect.Value, when occasion) error {
 		if when == afterFailure {
 			return nil
 		}
-		set.forgetRemovedObjects()
+		set.forgetRemovedObjects(w.formerOrder)
 		if separations = findSeparations(overlapCandidates(w.known, w.added)); len(separations) == 0 {
 			set.mayOverlap = false
 			return nil
@@ -134,8 +134,13 @@ func (set *objectSet) settle(state, read reflect.Value, when occasion) error {
 	}
 }
 
-func (set *objectSet) forgetRemovedObjects() {
-	if len(set.byMemory) > len(set.order) {
+func (set *objectSet) forgetRemovedObjects(formerOrder []*object) {
+	for i := 0; i < len(formerOrder) && len(set.byMemory) > len(set.order); i++ {
+		if o := formerOrder[i]; o.lastWalk != set.walks {
+			delete(set.byMemory, o.memory)
+		}
+	}
+	if len(set.byMemory) > len(set.order) { // a failed call has left older records
 		maps.DeleteFunc(set.byMemory, func(_ memory, o *object) bool { return o.lastWalk != set.walks })
 	}
 }

@@ -203,7 +203,7 @@ func hashShallow(hash uint64, v reflect.Value) uint64 {
 }
 
 func (w *walk) visitItems(v, read reflect.Value, at position) (isAssigned bool) {
-	if item := v.Type().Elem(); isScalar(item.Kind()) || infoOf(item).isFlat {
+	if v.Len() == 0 || isScalar(v.Index(0).Kind()) || infoOf(v.Type().Elem()).isFlat {
 		return false
 	}
 	for i := range v.Len() {
@@ -230,7 +230,7 @@ func (w *walk) visitEntries(v, read reflect.Value, at position) {
 
 func (w *walk) visitReference(v, read reflect.Value, at position) (isAssigned bool) {
 	kind := v.Kind()
-	hasOtherBytes := kind == reflect.Slice && jsontype.IsBytes(v.Type()) && !bytes.Equal(v.Bytes(), read.Bytes()) // as in a json.RawMessage
+	hasOtherBytes := kind == reflect.Slice && hasBytes(v, read) && !bytes.Equal(v.Bytes(), read.Bytes()) // as in a json.RawMessage
 	if v.IsNil() != read.IsNil() || hasOtherBytes {
 		v.Set(read)
 		isAssigned, at.needsCopy = true, true
