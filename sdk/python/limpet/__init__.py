@@ -18,7 +18,7 @@ from limpet._call import Call, attach, start
 from limpet._declare import method
 from limpet._errors import AppError, CallError, ClusterError, HookError, NonRetryableError, RetryAfterError, StateError
 from limpet._stateful import Stateful
-from limpet._stored import Stored, list_keys, read_state
+from limpet._stored import Stored, delete_key, list_keys, read_state
 from limpet._task import Chunk, InstanceInfo, Update
 from limpet._threads import to_thread
 from limpet._tickets import create_ticket, current_user
@@ -46,6 +46,7 @@ __all__ = [
     "attach",
     "create_ticket",
     "current_user",
+    "delete_key",
     "list_keys",
     "method",
     "read_state",

@@ -1,6 +1,7 @@
 """The side of the caller: `Chat.key("k").say(...)`, `limpet.start` and `limpet.attach`."""
 
 import asyncio
+import json
 from collections import deque
 from collections.abc import AsyncGenerator, Callable, Coroutine, Mapping
 from dataclasses import dataclass
@@ -21,6 +22,11 @@ class Request:
     input: dict[str, Any]  # the key, and the envelope of the argument
     metadata: dict[str, str]
     idempotency_key: str | None = None
+
+    def identity(self) -> str:
+        """Returns a text that is the same for equal calls of a method, in all processes and releases."""
+        text = json.dumps({name: value for name, value in self.input.items() if name != "hints"}, sort_keys=True)
+        return text + (self.idempotency_key or "")
 
 
 class TicketRequest(NamedTuple):
@@ -74,6 +80,8 @@ class Transport(Protocol):
 
     async def read_state(self, cls: Class, key: str) -> dict[str, bytes] | None:
         """Returns the stored fields of a key, or None if it has neither state nor timers."""
+
+    async def delete_key(self, cls: Class, key: str) -> bool: ...
 
     async def list_keys(self, cls: Class, prefix: str, after: str, limit: int) -> list[str]: ...
 

@@ -110,6 +110,12 @@ class ClusterTransport:
         answer = await thread.on_wire(self._client().ask("GetState", space=self._settings.qualify(cls.name), key=key))
         return {one.name: one.value.encode() for one in answer.stored.fields} if answer.HasField("stored") else None
 
+    async def delete_key(self, cls: Class, key: str) -> bool:
+        headers = [("limpet-request-id", str(uuid.uuid4()))]  # a repeated request must not delete newer data
+        space = self._settings.qualify(cls.name)
+        answer = await thread.on_wire(self._client().ask("DeleteStoredKeys", headers=headers, space=space, keys=[key]))
+        return bool(answer.deleted)
+
     async def list_keys(self, cls: Class, prefix: str, after: str, limit: int) -> list[str]:
         keys: list[str] = []
         while True:  # a node can end a page early
@@ -220,9 +226,7 @@ def _child_key(parent: Parent, request: Request) -> str:
     """
     if parent.is_hook:  # only some attempts run a hook, so its calls are always new
         return str(uuid.uuid4())
-    text = json.dumps({name: value for name, value in request.input.items() if name != "hints"}, sort_keys=True)
-    text += request.idempotency_key or ""
-    return f"{parent.child_index}-{hashlib.sha256(text.encode()).hexdigest()[:32]}"
+    return f"{parent.child_index}-{hashlib.sha256(request.identity().encode()).hexdigest()[:32]}"
 
 
 class _Client:

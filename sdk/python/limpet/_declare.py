@@ -14,6 +14,7 @@ from pydantic import PydanticUserError, ValidationError
 
 from limpet import _log, _options
 from limpet._errors import BadArgumentError, NonRetryableError
+from limpet._generics import TypeArguments, arguments_of, substitute
 from limpet._state_type import StateType
 from limpet._values import ChangedValueError, Codec, Encoded, explain
 
@@ -105,12 +106,13 @@ def method(
 class Method:
     """A method that callers can call. Its values travel in envelopes, with "input" or "output" and "hints"."""
 
-    def __init__(self, title: str, function: Any, options: MethodOptions) -> None:
+    def __init__(self, title: str, function: Any, options: MethodOptions, type_arguments: TypeArguments) -> None:
         self.title = title  # such as Chat.say
         self.name = title.rpartition(".")[2]
         self.options = options
         self.description = inspect.getdoc(function)
         self._function = function
+        self._type_arguments = type_arguments
         self._has_warned = False
         options.check(title)
         _options.name(f"the name of {title} in lower case", self.name.lower())
@@ -144,12 +146,19 @@ class Method:
         named = {str(place): Any if given is signature.empty else given for place, given in enumerate(annotations)}
         try:
             names = getattr(inspect.unwrap(self._function), "__globals__", {})
+            names = {variable.__name__: variable for variable in self._type_arguments} | names
             hints = typing.get_type_hints(types.SimpleNamespace(__annotations__=named), names, include_extras=True)
-            return Codec(hints["0"], "input"), Codec(hints["1"], "output")
+            return self._new_codec(hints["0"], "input"), self._new_codec(hints["1"], "output")
         except (NameError, PydanticUserError) as error:
             raise TypeError(
                 f"the types of {self.title} must be defined in its module, and pydantic must support them: {error}"
             ) from error
+
+    def _new_codec(self, annotation: Any, root: str) -> Codec:
+        try:
+            return Codec(substitute(annotation, self._type_arguments), root)
+        except PydanticUserError:  # the variable can stand for a protocol, for example
+            return Codec(annotation, root)
 
     def warn_of_change(self, problem: str) -> None:
         """Logs the first change of an argument, a result or a streamed value that the program hasn't requested."""
@@ -173,7 +182,10 @@ class Method:
             raise ValueError(f"can't send the argument of {self.title}: {error}") from None
 
     def decode_argument(self, envelope: dict[str, Any]) -> Callable[[object], Coroutine[Any, Any, Any]]:
-        """Returns a function that calls the method of an instance with the argument in an envelope."""
+        """Returns a function that calls the method of an instance with the argument in an envelope.
+
+        The function works once, and then drops the argument, so that `_ownership` doesn't find an outside reference.
+        """
         value, parameter = envelope.get("input"), self._parameter
         if parameter is None:
             if value not in (None, {}):  # many HTTP clients send {} if they have no data
@@ -181,14 +193,14 @@ class Method:
         elif "input" in envelope or parameter.default is parameter.empty:
             codec = self._codecs[0]
             try:
-                argument = codec.decode(value, envelope.get("hints") or {})
+                arguments = [codec.decode(value, envelope.get("hints") or {})]
             except (ValueError, TypeError, LookupError, AttributeError, RecursionError) as error:
                 if value is not None or parameter.default is parameter.empty:
                     raise BadArgumentError(f"invalid argument of {self.title}: {_describe('input', error)}") from None
             else:
                 if parameter.kind is parameter.KEYWORD_ONLY:
-                    return lambda instance: getattr(instance, self.name)(**{parameter.name: argument})
-                return lambda instance: getattr(instance, self.name)(argument)
+                    return lambda instance: getattr(instance, self.name)(**{parameter.name: arguments.pop()})
+                return lambda instance: getattr(instance, self.name)(arguments.pop())
         return lambda instance: getattr(instance, self.name)()
 
     def encode_result(self, result: Any) -> dict[str, Any]:
@@ -286,7 +298,8 @@ def find_methods(cls: type[Any], base: type[Any], *, is_stored: bool) -> dict[st
         function = inspect.getattr_static(cls, name)
         if name.startswith("_") or name in hooks + reserved or not inspect.isfunction(function):
             continue
-        found = Method(f"{cls.__name__}.{name}", function, _inherit_options(cls.__mro__, name))
+        type_arguments = arguments_of(cls, next(owner for owner in cls.__mro__ if name in vars(owner)))
+        found = Method(f"{cls.__name__}.{name}", function, _inherit_options(cls.__mro__, name), type_arguments)
         if twin := next((other for other in methods if other.lower() == name.lower()), None):
             raise TypeError(f"{found.title} and {twin} differ only in case: rename one of them")
         if found.options.save and is_stored:

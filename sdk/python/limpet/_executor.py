@@ -89,6 +89,7 @@ class Attempt:
         self.target = target
         self.method = target.method
         self.run_id: str = action.workflow_run_id
+        self.call_id = self.run_id
         self.task_run_id: str = action.task_run_external_id
         self.is_last_attempt: bool = action.retry_count >= target.retries
         self.times = assignment.times
@@ -152,7 +153,14 @@ class Attempt:
     def watch(self, run_id: str, work: Awaitable[T]) -> Awaitable[T]:
         return self.executor.link.waits.watch(self.task_run_id, f"{self.target.space}/{self.key}", run_id, work)
 
-    def interrupt(self) -> None:
+    def cancel(self, reason: str) -> None:
+        if not self.assignment.is_cancelled:
+            self.assignment.is_cancelled = True
+            self.interrupt(reason)
+
+    def interrupt(self, reason: str) -> None:
+        if self.task:
+            _log.info(f"{self.target.workflow} is cancelled for the key {self.key!r}, in run {self.run_id}: {reason}")
         if self.task and self.sdk_context is not None:
             self.executor.bridge().mark_cancelled(self)
             asyncio.get_running_loop().call_later(_SDK_GRACE_SECONDS, self.task.cancel)
@@ -185,8 +193,10 @@ class Executor:
         """Handles an action, in the thread of the connections."""
         earlier = self._latest.get(action.task_run_external_id)
         is_cancellation = action.action_type == CANCEL
-        if earlier and (not is_cancellation or earlier.assignment.action.retry_count == action.retry_count):
-            self._cancel(earlier)
+        if earlier and not is_cancellation:
+            self._cancel(earlier, "a later attempt has arrived")
+        elif earlier and earlier.assignment.action.retry_count == action.retry_count:
+            self._cancel(earlier, "the cluster has taken the attempt back")
         target = self._targets.get(action.action_id.lower())
         if self._has_stopped or (is_cancellation and (target or earlier)):
             return
@@ -204,11 +214,7 @@ class Executor:
         running = {task_run_id: attempt for task_run_id, attempt in self._latest.items() if not attempt.is_cancelled}
         with contextlib.suppress(ClusterError):
             for task_run_id in await self.link.find_stale_attempts([one.assignment.action for one in running.values()]):
-                attempt = running[task_run_id]
-                if not attempt.has_ended and not attempt.is_cancelled:
-                    title = f"{attempt.target.workflow} for the key {attempt.key!r}, in run {attempt.run_id}"
-                    _log.warning(f"cancelling {title}, because the cluster has taken this attempt back")
-                    self._cancel(attempt)
+                self._cancel(running[task_run_id], "the cluster has taken this attempt back")
 
     async def check_attempts_regularly(self) -> None:
         """The worker can't rely on a new stream for its checks, because an agent hides the breaks of a stream."""
@@ -220,7 +226,7 @@ class Executor:
         """Cancels all attempts, and accepts no more. It runs in the thread of the connections."""
         self._has_stopped = True
         for attempt in self._latest.values():
-            self._cancel(attempt)
+            self._cancel(attempt, "the worker is stopping")
 
     def find_log_sink(self) -> _log.Sink | None:
         if scope := current_scope():
@@ -231,10 +237,10 @@ class Executor:
             return functools.partial(self.link.log, *found)
         return None
 
-    def _cancel(self, attempt: Attempt) -> None:
+    def _cancel(self, attempt: Attempt, reason: str) -> None:
         if not attempt.assignment.is_cancelled:
             attempt.assignment.is_cancelled = True
-            self._mailbox.post(attempt.interrupt)
+            self._mailbox.post(attempt.interrupt, reason)
 
     def _forget(self, attempt: Attempt) -> None:
         if self._latest.get(attempt.task_run_id) is attempt:
@@ -278,6 +284,7 @@ class Executor:
         if key is None or fence is None:
             raise NonRetryableError("the task has no fence: a class needs a Limpet cluster, and the key strategy HARD")
         attempt.key, attempt.fence = key, int(fence)
+        attempt.call_id = metadata.get("limpet.pin.call") or attempt.run_id
         attempt.stored_version = metadata.get("limpet.pin.version")
         attempt.cursor, attempt.user = metadata.get("limpet.pin.cursor", ""), metadata.get("limpet.pin.user") or None
         attributes = {"limpet.run_id": attempt.run_id, "limpet.key": key}

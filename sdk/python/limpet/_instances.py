@@ -59,6 +59,7 @@ FindStale = Callable[[dict[str, int]], Awaitable[list[str]]]
 class _Entry:
     lock: asyncio.Lock = field(default_factory=asyncio.Lock)
     users: int = 0  # tasks that hold the lock or wait for it
+    attempts: list[Task] = field(default_factory=list)  # the calls and free runs among these tasks
     shared: SharedCalls = field(default_factory=SharedCalls)
     instance: Any = None
     state: KeyState | None = None  # set while the instance of a stored class exists
@@ -120,9 +121,10 @@ class Instances:
         invoke = method.decode_argument(run_input)
         if self._class.state_type and task.stored_version is None:
             raise NonRetryableError(f"{method.title} is stored, but the task has no version: upgrade the nodes")
+        self._cancel_outdated_work(task)
         if method.options.shared:
             return await self._call_shared(task, method, invoke)
-        async with self._lock(task.key) as entry:
+        async with self._lock(task.key, task) as entry:
             fence = self._check_attempt(entry, task)
             if entry.instance is not None and entry.instance.fence < fence:
                 await self._drop(entry, task, _HIGHER_FENCE)
@@ -162,6 +164,17 @@ class Instances:
                 await self._close(entry, task)
                 raise
             return output
+
+    def _cancel_outdated_work(self, task: Task) -> None:
+        """Cancels the work from an earlier stay of the key at this worker, whose cancellation may have been lost."""
+        if (entry := self._entries.get(task.key)) is None:
+            return
+        for older in [*entry.attempts, *(shared.task for shared in entry.shared.attempts)]:
+            # The higher fence can also be a renewal whose answer hasn't arrived yet.
+            if self._fences.of_task(older) < task.fence and not self._fences.needs_renewal(older):
+                older.cancel(_HIGHER_FENCE)
+        if entry.loading and entry.instance is not None and entry.instance.fence < task.fence:
+            entry.loading.cancel()
 
     def _check_attempt(self, entry: _Entry, task: Task) -> int:
         """Returns the fence of an attempt. It raises an error if the attempt is cancelled or outdated."""
@@ -284,6 +297,7 @@ class Instances:
         """Executes one attempt of a free run. After a failed `save`, it keeps the instance if an attempt follows."""
         fence = self._fences.of_task(task)
         self._is_drained |= reason == "drained"
+        self._cancel_outdated_work(task)
 
         def take_back_shared_attempts(entry: _Entry) -> None:
             entry.shared.interrupt(lambda attempt: self._fences.of_task(attempt.task) <= fence)
@@ -294,7 +308,7 @@ class Instances:
                 busy.loading.cancel()
             if reason in ("released", "moved"):
                 await self._drop_if_stalled(busy, task, fence)
-        async with self._lock(task.key) as entry:
+        async with self._lock(task.key, task) as entry:
             instance = entry.instance
             if instance is not None and instance.fence > fence:  # a late free run must not drop newer state
                 return
@@ -354,14 +368,17 @@ class Instances:
         await asyncio.gather(*map(close, list(self._entries)))
 
     @contextlib.asynccontextmanager
-    async def _lock(self, key: str) -> AsyncIterator[_Entry]:
+    async def _lock(self, key: str, task: Task | None = None) -> AsyncIterator[_Entry]:
         entry = self._entry(key)
         entry.users += 1
+        if task:
+            entry.attempts.append(task)
         try:
             async with entry.lock:
                 yield entry
         finally:
             entry.users -= 1
+            entry.attempts = [other for other in entry.attempts if other is not task]
             entry.shared.notify()
             self._leave(key, entry)
 

@@ -1,6 +1,5 @@
-"""The base class of stored classes, and the functions that read their keys without a worker."""
+"""The base class of stored classes, and the functions that read and delete their keys without a worker."""
 
-import typing
 from collections.abc import Awaitable, Callable, Coroutine, Generator
 from datetime import datetime, timedelta
 from typing import Any, Generic, TypeVar, cast
@@ -8,10 +7,11 @@ from typing import Any, Generic, TypeVar, cast
 from limpet import _options
 from limpet._call import Transport, declaration_of
 from limpet._errors import BadArgumentError, NonRetryableError, StateError
+from limpet._generics import arguments_of
 from limpet._key_state import KeyState, Timer
 from limpet._state_type import Fields
 from limpet._stateful import Stateful
-from limpet._task import Scope, current_scope
+from limpet._task import Scope, current_scope, holds_key
 from limpet._values import encode_event
 
 S = TypeVar("S")
@@ -147,19 +147,7 @@ class _TimerTarget:
 
 def find_state_annotation(cls: type[Any]) -> Any:
     """Returns the type argument of Stored, also through generic base classes. Without one, the state is a dict."""
-
-    def resolve(owner: type[Any]) -> Any:
-        if owner is Stored:
-            return S
-        for base in vars(owner).get("__orig_bases__", owner.__bases__):
-            origin = typing.get_origin(base) or base
-            if isinstance(origin, type) and issubclass(origin, Stored):
-                found = resolve(origin)
-                arguments = dict(zip(getattr(origin, "__parameters__", ()), typing.get_args(base), strict=False))
-                return arguments.get(found, found) if isinstance(found, TypeVar) else found
-        return S
-
-    found = resolve(cls)
+    found = next(iter(arguments_of(cls, Stored).values()), S)
     return dict[str, Any] if isinstance(found, TypeVar) else found
 
 
@@ -185,6 +173,25 @@ async def read_state(cls: type[Stored[S]], key: str | int, /) -> S | None:
     """Returns the state after all completed calls of a key, or None if it has neither state nor timers."""
     _, reading, decode = prepare_read(cls, key)
     return cast(S | None, decode(await reading))
+
+
+async def delete_key(cls: type[Stored[Any]], key: str | int, /) -> bool:
+    """Deletes the state and the timers of a key, even if they are unreadable, and returns whether it had any.
+
+    Like `limpet key delete`, it needs the role operate. It takes effect at once, also if a calling method fails later.
+    """
+    return await prepare_deletion(cls, key)[1]
+
+
+def prepare_deletion(owner: type[Any], key: str | int) -> tuple[Transport, Coroutine[Any, Any, bool]]:
+    """Checks the arguments of `delete_key` in the caller's context, and returns the remaining work."""
+    declaration, key = declaration_of(owner), _options.key(key)
+    if declaration.cls.state_type is None:
+        raise TypeError(f"{owner.__name__} has no stored keys: inherit from limpet.Stored")
+    if holds_key(declaration.cls, key):
+        raise RuntimeError(f"{owner.__name__} {key!r} can't delete its own key with delete_key: use self.destroy()")
+    transport = declaration.transport()
+    return transport, transport.delete_key(declaration.cls, key)
 
 
 async def list_keys(cls: type[Stored[Any]], /, *, prefix: str = "", after: str = "", limit: int = 100) -> list[str]:

@@ -75,6 +75,7 @@ class Task(Protocol):
     key: str
     fence: int
     run_id: str
+    call_id: str
     method: "Method | None"  # None for a free run
     is_last_attempt: bool
     stored_version: str | None  # of the key's state when the task was assigned; None unless the class is stored
@@ -88,6 +89,9 @@ class Task(Protocol):
     @property
     def context(self) -> Any:
         """The SDK's context."""
+
+    def cancel(self, reason: str) -> None:
+        """Interrupts an attempt that the cluster has taken back. Its end isn't reported."""
 
     async def stream(self, text: str, is_json: bool) -> None: ...
 

@@ -37,6 +37,7 @@ from pydantic import BaseModel, TypeAdapter, ValidationError
 from pydantic_core import to_jsonable_python
 
 from limpet._schema import Route, SchemaFacts
+from limpet._set_order import in_fixed_order
 
 Hints = dict[str, Any]
 Warn = Callable[[str], object]
@@ -152,6 +153,9 @@ class Codec:
 
     def _forms(self, value: Any) -> Iterator[Encoded]:
         """Yields the usual JSON, and then other forms, such as those for models that can't read their own aliases."""
+        if self._root == "input":
+            with contextlib.suppress(RecursionError, TypeError):  # a cycle, or a container that can't be rebuilt
+                value = _map_parts(value, (set, frozenset), in_fixed_order)
         yield (by_alias := self._dump(value, by_alias=True))
         if (by_name := self._dump(value, by_alias=False)).json != by_alias.json:
             yield Encoded(_merge(by_name.json, by_alias.json), by_alias.hints)
@@ -473,19 +477,24 @@ def _find_unsendable(value: Any, path: str) -> str:
 
 
 def _map_bytes(value: Any, change: Callable[[bytes], bytes]) -> Any:
-    """Returns a value with other bytes. It copies only the parts that contain bytes."""
+    return _map_parts(value, (bytes, bytearray), lambda found: change(bytes(found)))
+
+
+def _map_parts(value: Any, kinds: tuple[type, ...], change: Callable[[Any], Any]) -> Any:
+    """Returns a value whose parts of the given kinds are changed. It copies only the containers around them."""
     if type(value) in _SCALARS or type(value) is float:
         return value
-    if isinstance(value, bytes | bytearray):
-        return change(bytes(value))
     parts = _parts(value)
-    changed = {name: new for name, item in parts if (new := _map_bytes(item, change)) is not item}
-    if not changed:
-        return value
+    if changed := {name: new for name, item in parts if (new := _map_parts(item, kinds, change)) is not item}:
+        value = _with_parts(value, parts, changed)
+    return change(value) if isinstance(value, kinds) else value
+
+
+def _with_parts(value: Any, parts: list[tuple[Any, Any]], changed: dict[Any, Any]) -> Any:
     if isinstance(value, Mapping):
         return {**value, **changed}
     if _fields(value) is None:
-        return getattr(value, "_make", type(value))(changed.get(index, item) for index, item in parts)
+        return getattr(value, "_make", type(value))([changed.get(index, item) for index, item in parts])
     duplicate = copy.copy(value)
     for name, item in changed.items():
         if name in (extra := getattr(duplicate, "model_extra", None) or {}):

@@ -61,6 +61,8 @@ class _Run:
     user: str | None = None
     method: str = ""  # in lower case; empty for a free run
     shown: list[Update] = field(default_factory=list)  # the updates of the latest attempt, while the call runs
+    timer_call_id: str = ""
+    children: dict[tuple[int, str, str], str] = field(default_factory=dict)  # run IDs by position, method and input
 
     def add(self, chunk: Chunk) -> None:
         self.chunks.append(chunk)
@@ -97,6 +99,7 @@ class _Attempt:
     stored_version: str | None
     cursor: str
     user: str | None = field(init=False)
+    call_id: str = field(init=False)
     times: CallTimes = field(default_factory=CallTimes)
     commit: Commit | None = None
     method: Method | None = None
@@ -106,6 +109,10 @@ class _Attempt:
 
     def __post_init__(self) -> None:
         self.user = self.run.user
+        self.call_id = self.run.timer_call_id or self.run_id
+
+    def cancel(self, reason: str) -> None:
+        pass  # the fake cancels each attempt when it takes the attempt back
 
     @property
     def context(self) -> Any:
@@ -166,7 +173,7 @@ class FakeCluster:
         self._making_room: set[Key] = set()  # new keys for which another key is being evicted
         self._used_instances: set[str] = set()  # the IDs of the instances on which a call has completed
         self._keys_changed = asyncio.Event()
-        self._releases: set[asyncio.Task[None]] = set()  # that shared calls have asked for
+        self._releases: set[asyncio.Task[None]] = set()  # that shared calls and deletions have asked for
         self._runs: dict[str, tuple[Request, _Run, asyncio.Task[Any]]] = {}
         self._attempts: dict[asyncio.Future[Any], _Attempt] = {}
         self._store = FakeStore()
@@ -302,7 +309,7 @@ class FakeCluster:
                 return
             method = next(one for one in cls.methods.values() if one.name.lower() == timer.method)
             request, run = Request(cls, method, {"key": key, **timer._envelope}, {}), _Run()
-            timer._run_id = run.id
+            timer._run_id, run.timer_call_id = run.id, timer._call_id
             task = self._start(request, run)
             self._timer_calls[task] = cls, key
             task.add_done_callback(partial(self._end_timer_call, timer))
@@ -359,11 +366,8 @@ class FakeCluster:
             try:
                 return await run_attempts()
             finally:
-                if releases and self._is_idle((cls, key)):
-                    await self._release_quietly(cls, key)
-                elif releases:  # the result must not wait for the key's other calls
-                    self._releases.add(release := asyncio.create_task(self._release_quietly(cls, key)))
-                    release.add_done_callback(self._releases.discard)
+                if releases:
+                    await self._release_soon(cls, key)
         async with self._turn(cls, key):
             try:
                 output = await run_attempts()
@@ -374,6 +378,14 @@ class FakeCluster:
                 if run.has_destroyed or releases:
                     with contextlib.suppress(CallError):  # a failed save is logged, and doesn't fail the call
                         await self._free(cls, key)
+
+    async def _release_soon(self, cls: Class, key: str) -> None:
+        """Releases a key without waiting for its unfinished calls."""
+        if self._is_idle((cls, key)):
+            await self._release_quietly(cls, key)
+        else:
+            self._releases.add(release := asyncio.create_task(self._release_quietly(cls, key)))
+            release.add_done_callback(self._releases.discard)
 
     async def _release_quietly(self, cls: Class, key: str) -> None:
         with contextlib.suppress(CallError):  # a failed save is logged
@@ -510,6 +522,36 @@ class _Transport:
         return await self.output(await self.start(request))
 
     async def start(self, request: Request) -> str:
+        run_id = self._find_or_start(request)
+        await asyncio.sleep(0)  # lets the run take its place in the queue of its key
+        return run_id
+
+    def _find_or_start(self, request: Request) -> str:
+        """Returns the run that an earlier attempt of the calling method has started, if it still counts."""
+        scope = current_scope()
+        if scope is None or not isinstance(scope.task, _Attempt):
+            return self._start(request)
+        if scope.is_hook or not scope.is_open:
+            return self._start(request)
+        children = scope.task.run.children
+        child = scope.next_child_index(), request.cls.workflow_name(request.method), request.identity()
+        if child not in children or self._may_start_anew(children[child]):
+            children[child] = self._start(request)
+        return children[child]
+
+    def _may_start_anew(self, run_id: str) -> bool:
+        request, run, task = self._cluster._runs[run_id]
+        if not task.done():
+            return False
+        if task.cancelled():
+            is_outcome_unknown = run.instance is not None
+        elif isinstance(error := task.exception(), CallError):
+            is_outcome_unknown = error.code in (TIMEOUT, WORKER_LOST)
+        else:
+            return False
+        return not (request.method.options.at_most_once and is_outcome_unknown)
+
+    def _start(self, request: Request) -> str:
         run = _Run(user=None if current_scope() else _user.get())  # the calls of a method don't inherit its user
         if request.idempotency_key:
             scope = request.cls.workflow_name(request.method), request.input["key"], request.idempotency_key, run.user
@@ -518,7 +560,6 @@ class _Transport:
                     raise ClusterError(f"an earlier call with the idempotency_key {scope[2]!r} had another input")
                 return earlier
         self._cluster._start(request, run)
-        await asyncio.sleep(0)  # lets the run take its place in the queue of its key
         return run.id
 
     async def check_run(self, run_id: str, request: Request) -> None:
@@ -546,6 +587,15 @@ class _Transport:
     async def read_state(self, cls: Class, key: str) -> Fields | None:
         row = self._cluster._store.rows.get((cls, key))
         return row.fields if row else None
+
+    async def delete_key(self, cls: Class, key: str) -> bool:
+        cluster = self._cluster
+        if (cls, key) not in cluster._store.rows:
+            return False
+        for run_id in cluster._store.replace((cls, key), Row()):
+            await self.cancel(run_id)
+        await cluster._release_soon(cls, key)
+        return True
 
     async def list_keys(self, cls: Class, prefix: str, after: str, limit: int) -> list[str]:
         keys = (key for owner, key in self._cluster._store.rows if owner is cls)

@@ -9,6 +9,7 @@ from typing import Any
 
 from pydantic_core import to_json
 
+from limpet import _failure
 from limpet._declare import Class
 from limpet._errors import STATE_LIMIT, StateError
 from limpet._key_state import MAX_KEY_BYTES, Commit, apply_changes
@@ -21,6 +22,7 @@ _MAX_FIELDS = 1000
 _MAX_NAME_BYTES = 256
 _MAX_TIMERS = 16
 _MAX_PAUSE_SECONDS = 600
+_MIN_PAUSE = timedelta(seconds=2)
 
 
 @dataclass(eq=False)
@@ -33,6 +35,7 @@ class FakeTimer:
     error: BaseException | None = None
     _envelope: dict[str, Any] = field(default_factory=dict, repr=False)
     _run_id: str | None = field(default=None, repr=False)  # set while its call is unfinished
+    _call_id: str = field(default_factory=lambda: str(uuid.uuid4()), repr=False)
 
     @property
     def argument(self) -> Any:
@@ -104,7 +107,10 @@ class FakeStore:
     def pause(self, timer: FakeTimer, error: BaseException | None) -> None:
         """Counts a call of a timer that has ended without a commit."""
         timer._run_id, timer.error, timer.failures = None, error, timer.failures + 1
-        timer.due = self.now + timedelta(seconds=min(2**timer.failures, _MAX_PAUSE_SECONDS))
+        pause = _failure.describe(error.__cause__).retry_after if error and error.__cause__ else None
+        if pause is None:
+            pause = timedelta(seconds=min(2**timer.failures, _MAX_PAUSE_SECONDS))
+        timer.due = self.now + max(pause, _MIN_PAUSE)
 
     def timers_of(self, key: Key) -> dict[str, FakeTimer]:
         return {name: dataclasses.replace(timer) for name, timer in self.get(key).timers.items()}
