@@ -20,6 +20,7 @@ waits for such a task.
 
 import asyncio
 import contextlib
+import functools
 import json
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
@@ -28,9 +29,10 @@ from typing import Any
 
 from limpet import _failure, _log
 from limpet._declare import Class, Method
-from limpet._errors import AppError, ClusterError, HookError, NonRetryableError, StateError
+from limpet._errors import AppError, ClusterError, HookError, NonRetryableError
 from limpet._fences import Fences
 from limpet._key_state import SHARED_COMMIT, KeyState, StateView
+from limpet._ownership import Constants
 from limpet._shared_calls import GRACE_SECONDS, SharedCalls, run_or_abandon
 from limpet._stack import stack_of
 from limpet._stateful import Stateful
@@ -112,6 +114,12 @@ class Instances:
     def has_save(self) -> bool:
         return self._class.type.save is not Stateful.save
 
+    @functools.cached_property
+    def _constants(self) -> Constants:
+        """Searches at the first load, when the program has defined all its names."""
+        state_type = self._class.state_type
+        return Constants(self._class.type, state_type.code if state_type else ())
+
     def loaded(self) -> dict[str, Any]:
         """Returns the instances by key."""
         return {key: entry.instance for key, entry in self._entries.items() if entry.instance is not None}
@@ -169,7 +177,7 @@ class Instances:
         """Cancels the work from an earlier stay of the key at this worker, whose cancellation may have been lost."""
         if (entry := self._entries.get(task.key)) is None:
             return
-        for older in [*entry.attempts, *(shared.task for shared in entry.shared.attempts)]:
+        for older in entry.attempts:  # shared attempts end when their instance is closed
             # The higher fence can also be a renewal whose answer hasn't arrived yet.
             if self._fences.of_task(older) < task.fence and not self._fences.needs_renewal(older):
                 older.cancel(_HIGHER_FENCE)
@@ -219,13 +227,13 @@ class Instances:
     ) -> dict[str, Any]:
         with task.times.save:
             self._discard_stray_change(entry, "a hook or a background task")
-        state.begin_call()
+        state.begin_call(entry.instance)
         try:
             with self._method_code(entry, task):
                 output = method.encode_result(await invoke(entry.instance))
             _raise_if_cancelled(task)
             with task.times.save:
-                state.wait_for_report = task.attach_commit(state.end_call(self._class.keep))
+                state.wait_for_report = task.attach_commit(state.end_call(self._class.keep, entry.instance))
         except GeneratorExit:
             raise
         except BaseException:
@@ -257,7 +265,7 @@ class Instances:
         await self._drop_for_reload(entry, task, "its stored state was replaced or deleted")
         task.times.load.microseconds += reading.microseconds
         with task.times.load:
-            return KeyState(state_type, self._title(task.key), version, fields)
+            return KeyState(state_type, self._title(task.key), version, fields, self._constants)
 
     async def _roll_back(self, entry: _Entry, state: KeyState, task: Task) -> None:
         """Returns to the committed state, and lets the instance follow. If that fails, it closes the instance."""
@@ -268,9 +276,9 @@ class Instances:
             if type(instance).rollback is not Stored.rollback:
                 instance._limpet_task = task
                 await finish(self._run_hook("rollback", instance.rollback, task.key, task))
+                self._discard_stray_change(entry, "rollback")
         except Exception:
             await self._drop_for_reload(entry, task, "rollback has failed")
-        self._discard_stray_change(entry, "rollback")
 
     def _discard_stray_change(self, entry: _Entry, culprit: str) -> None:
         if entry.state and (problem := entry.state.discard_stray_change(culprit)):
@@ -435,7 +443,8 @@ class Instances:
             instance = object.__new__(self._class.type)
             vars(instance).update(key=task.key, fence=fence, _limpet_task=task)
             if state:
-                instance._limpet_state = state
+                instance._limpet_state, state.shared_calls = state, entry.shared.attempts
+                state.ownership.begin_call(instance)
             instance.__init__()
             entry.instance, entry.state = instance, state
             await instance.load()
@@ -444,8 +453,8 @@ class Instances:
             try:
                 with task.times.load:
                     await self._run_hook("load", create, task.key, task)
-                    if state and (problem := state.discard_stray_change("load")):
-                        raise StateError(problem)
+                    if state:
+                        state.end_load(entry.instance)
                 entry.needs_rescue = True
                 entry.shared.open(fence)
             except BaseException:
@@ -596,10 +605,9 @@ class Instances:
         return f"{self._class.type.__name__} {key!r}"
 
 
-async def _view_committed(state: KeyState, task: Task) -> StateView:
+async def _view_committed(state: KeyState, task: Task) -> StateView | None:
     """Returns the state for a shared method. Only the assignment or a node can say which commit has counted."""
-    fields = state.fields_of(task.stored_version or "")
-    return state.view((await task.load_state())[1] if fields is None else fields)
+    return state.view(task.stored_version or "") or state.view(*await task.load_state())
 
 
 def _raise_if_cancelled(task: Task) -> None:

@@ -9,35 +9,38 @@ A worker doesn't learn whether its commit has counted, so it keeps two snapshots
 Methods and hooks run one at a time, and share one object. All other code gets a copy, so that a background task can't
 change the state in the middle of a method. The object, the copy and the copy before it are checked for stray changes.
 Each call of a shared method gets a `StateView` of its own, and never touches these objects.
+
+After a method, `_ownership` separates the state from other keys, `_changes` finds the changes for the commit, and
+`_read_back` makes the object like the state that a reload would return.
 """
 
 import contextlib
-import dataclasses
 import itertools
 import math
 import os
-from collections import deque
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence, Sized
 from datetime import datetime, timedelta
 from typing import Any, NamedTuple
 
-from pydantic import BaseModel
 from pydantic_core import to_json
 
+from limpet import _log
+from limpet._changes import Change, Planner, Snapshot
 from limpet._errors import STATE_LIMIT, StateError
-from limpet._state_type import Fields, StateType, members_of, with_unknown_members
+from limpet._objects import Places, name_of
+from limpet._ownership import Constants, Lookout, Ownership
+from limpet._state_type import Fields, StateType
+from limpet._unknown_members import load_json, loses_text, pair_parts
 
-SET, APPEND, REMOVE = 1, 2, 3
+MAX_FIELDS = 1000
 MAX_KEY_BYTES = 1 << 20
+_NEARLY_FULL = 0.8
+# Each read of a thread or listener encodes the state. After this many bytes, its copy stays the same until the
+# method uses `self.state` again.
+_FOLLOWED_BYTES = 10 << 20
 _MAX_CALL_EVENTS = 250
 _MAX_CALL_EVENT_BYTES = 256 << 10
 _MILLISECOND = timedelta(milliseconds=1)
-
-
-class Change(NamedTuple):
-    name: str
-    operation: int
-    value: bytes = b""
 
 
 class Timer(NamedTuple):
@@ -89,37 +92,24 @@ def _timer_message(name: str, timer: Timer) -> dict[str, Any]:
     return message | {"after_ms": math.ceil(timer.when / _MILLISECOND)}
 
 
-def apply_changes(fields: Fields, changes: list[Change]) -> Fields:
-    """Returns the fields that the cluster has after the changes, in its order."""
-    result = dict(fields)
-    for name, operation, value in changes:
-        if operation == REMOVE:
-            del result[name]
-        else:
-            result[name] = b"%b,%b" % (result[name][:-1], value[1:]) if operation == APPEND else value
-    return result if result.keys() <= fields.keys() else dict(sorted(result.items()))
-
-
-class _Snapshot(NamedTuple):
-    version: str
-    stored: Fields  # as the cluster has them, including fields that this code doesn't know
-    seen: Fields  # as this code encodes the state that it has read from them
-
-
 class StateView:
     """The private copy of the committed state that one call of a shared method reads."""
 
-    def __init__(self, state_type: StateType, title: str, fields: Fields) -> None:
+    def __init__(
+        self, state_type: StateType, title: str, fields: Fields, seen: Fields | None, lookout: Lookout
+    ) -> None:
         self._type = state_type
         self._title = title
         self._fields = fields
+        self._seen = seen
+        self._lookout = lookout
         self._copy: tuple[Any, Fields] | None = None  # with its first content, once the method has read the state
 
     @property
     def value(self) -> Any:
         if self._copy is None:
-            value = self._type.decode(self._fields)
-            self._copy = value, self._type.encode(value)
+            self._copy = _decode_again(self._type, self._fields, self._seen)
+        self._lookout.protect_constants(self._copy[0])
         return self._copy[0]
 
     def check_unchanged(self, method: str) -> None:
@@ -131,40 +121,84 @@ class StateView:
 
 
 class KeyState:
-    def __init__(self, state_type: StateType, title: str, version: str, fields: Fields) -> None:
+    def __init__(
+        self, state_type: StateType, title: str, version: str, fields: Fields, constants: Constants | None = None
+    ) -> None:
         self._type = state_type
         self._title = title
+        self._constants = constants or Constants(object)
         # No other instance makes the same versions. os.urandom releases the GIL, which is too slow for each commit.
         self._version_prefix, self._version_numbers = os.urandom(12).hex(), itertools.count()
         try:
-            self.value = state_type.decode(fields)
+            self.ownership = Ownership(title, state_type.decode(fields), self._constants)
             self._committed = self._snapshot(version, fields)
         except StateError as error:
             raise StateError(f"the stored state of {title} doesn't fit its type: {error}") from error.__cause__
-        self._pending: _Snapshot | None = None
-        self._cleared: _Snapshot | None = None  # set from a call of destroy until its outcome is known
+        self._pending: Snapshot | None = None
+        self._cleared: Snapshot | None = None  # set from a call of destroy until its outcome is known
         self._copy: tuple[Any, Fields] | None = None  # for code outside of methods and hooks, with its first content
         self._old_copy: tuple[Any, Fields] | None = None  # a background task may have kept it during a commit
-        self._originals = self.value, dict(members_of(self.value))
+        self._earlier = self.ownership.places  # before the latest call
+        self.is_in_call = False
+        self._draft: tuple[Any, Fields] | None = None  # like `_copy`, but with the changes of the running method
+        self._draft_source: Fields = {}
+        self._followed_bytes = 0
+        self._warned: set[str] = set()
+        self.shared_calls: Sized = ()  # that are unfinished
         self.timers: dict[str, Timer | None] = {}
         self.events: list[str] = []
         self._event_bytes = 0
         self.wait_for_report: Callable[[], Awaitable[object]] | None = None
+        self._warn_of_lost_text()
+
+    @property
+    def value(self) -> Any:
+        return self.ownership.value
+
+    def value_for_method(self, instance: Any) -> Any:
+        self._followed_bytes = 0
+        self.ownership.copy_constants_early(instance)
+        return self.ownership.value
 
     def copy(self) -> Any:
         """Returns the state after the latest method that has returned."""
-        if self._copy is None:
-            value = self._type.decode((self._pending or self._committed).stored)
-            self._copy = value, self._type.encode(value)
-        return self._copy[0]
+        if (found := self._copy) is None:
+            latest = self._pending or self._committed
+            found = self._copy = _decode_again(self._type, latest.stored, latest.seen)
+        return found[0]
 
-    def fields_of(self, version: str) -> Fields | None:
-        """Returns the fields of a version that the cluster has named, or None if they aren't in memory."""
-        known = (snapshot for snapshot in (self._committed, self._pending) if snapshot and snapshot.version == version)
-        return next((snapshot.stored for snapshot in known), None) if version else {}
+    def copy_with_changes(self) -> Any:
+        """Like `copy`, but with the changes of a running method, for the threads and listeners that work for it."""
+        if not self.is_in_call:
+            return self.copy()
+        found = self._draft
+        if found and self._followed_bytes > _FOLLOWED_BYTES:
+            return found[0]
+        try:
+            fields = self._type.encode(self.value)
+            self._followed_bytes += _size_of(fields)
+            # A changed draft stays, so that it fails the call.
+            if found is None or (fields != self._draft_source and not _find_change(self._type, *found)):
+                found = _decode_again(self._type, fields, None)
+                self._draft, self._draft_source = found, fields
+        except StateError as error:
+            self.warn_once("draft", f"a thread or listener gets the state from before the running call: {error}")
+            return self.copy()
+        return found[0]
 
-    def view(self, fields: Fields) -> StateView:
-        return StateView(self._type, self._title, fields)
+    def view(self, version: str, fields: Fields | None = None) -> StateView | None:
+        """Returns a view of a version that the cluster has named, or None if its fields are unknown."""
+        for snapshot in self._committed, self._pending:
+            if snapshot and snapshot.version == version:
+                return StateView(self._type, self._title, snapshot.stored, snapshot.seen, Lookout(self._constants))
+        if version and fields is None:
+            return None
+        return StateView(self._type, self._title, fields or {}, None, Lookout(self._constants))
+
+    def warn_once(self, kind: str, problem: str) -> None:
+        if kind not in self._warned:
+            self._warned.add(kind)
+            _log.warning(f"{self._title}: {problem}")
 
     def adopt(self, version: str) -> bool:
         """Continues with the state in memory if it has this version. After `destroy`, the instance must go instead."""
@@ -179,10 +213,10 @@ class KeyState:
         return version == self._committed.version and (self._pending is None or version != self._pending.version)
 
     def roll_back(self) -> None:
-        self._restore(self._committed)
+        self._end_draft()
+        self._committed = self._restore(self._committed, self._earlier)
         self._pending, self._cleared = None, None
         self._retire_copy()
-        self._committed = self._snapshot(self._committed.version, self._committed.stored)
 
     def discard_stray_change(self, culprit: str) -> str | None:
         """Undoes a change that no method has made, and describes it."""
@@ -191,8 +225,7 @@ class KeyState:
             self._old_copy = None
         latest = self._pending or self._committed
         if own := _find_change(self._type, self.value, latest.seen):
-            self._restore(latest)
-            fresh = self._snapshot(latest.version, latest.stored)  # a default such as the current time can differ now
+            fresh = self._restore(latest, self.ownership.places)
             if self._pending:
                 self._pending = fresh
             else:
@@ -201,9 +234,17 @@ class KeyState:
             return f"{culprit} has changed {own or name} of {self._title}; this is discarded, as only methods can"
         return None
 
-    def begin_call(self) -> None:
+    def begin_call(self, instance: Any = None) -> None:
         self.timers, self.events, self._event_bytes = {}, [], 0
-        self._originals = self.value, dict(members_of(self.value))
+        self._earlier, self.is_in_call, self._draft = self.ownership.places, True, None
+        self.ownership.begin_call(instance)
+
+    def end_load(self, instance: Any) -> None:
+        """Raises `StateError` if `load` has changed the state. It can also have assigned an equal constant."""
+        if problem := self.discard_stray_change("load"):
+            raise StateError(problem)
+        self.ownership.end_call(instance)
+        self._earlier = self.ownership.places
 
     def publish(self, event: str) -> None:
         size = self._event_bytes + len(event.encode())
@@ -218,12 +259,12 @@ class KeyState:
         self._event_bytes = size
 
     def destroy(self) -> None:
-        self.value, self.timers = self._type.decode({}), {}
+        self.ownership.value, self.timers = self._type.decode({}), {}
         self._cleared = self._snapshot("", {})
 
-    def end_call(self, keep: timedelta | None) -> Commit:
+    def end_call(self, keep: timedelta | None, instance: Any = None) -> Commit:
         """Returns the commit for a method that has returned. After a `StateError`, the caller must roll back."""
-        if name := self._find_change_in_copy():
+        if name := self._end_draft() or self._find_change_in_copy():
             raise StateError(
                 f"code outside of the method has changed {name} of {self._title}; nothing is stored, "
                 "because only methods can change the state. For a thread, use limpet.to_thread"
@@ -233,45 +274,63 @@ class KeyState:
                 raise StateError(f"the timer {name!r} has no method: write self.timer({name!r}, ...).METHOD(argument)")
         base = self._cleared or self._committed
         try:
-            seen = self._type.encode(self.value)
-            changes, stored = self._find_changes(base, seen)
+            self.ownership.end_call(instance)
+            changes, stored, seen = self._find_changes(base)
         except StateError as error:
             raise StateError(f"the state of {self._title} can't be stored exactly: {error}") from error.__cause__
-        if (size := len("".join(stored).encode()) + sum(map(len, stored.values()))) > MAX_KEY_BYTES:
-            message = f"the state of {self._title} would have {size} bytes, but the limit is {MAX_KEY_BYTES}"
-            raise StateError(f"{message}; keep larger data in a store of your own", STATE_LIMIT)
+        self._check_size(stored)
         version = f"{self._version_prefix}{next(self._version_numbers)}" if changes else ""
         if changes or self._cleared:
-            self._pending = _Snapshot(version, stored, _share(seen, stored))
+            self._pending = Snapshot(version, stored, _share(seen, stored), is_own=True)
             self._retire_copy()
+        elif seen != base.seen:
+            self._committed = base._replace(seen=seen)
         events, self.events = self.events, []  # an idle instance must not keep them in memory
         return Commit(self._committed.version, version, self._cleared is not None, changes, self.timers, keep, events)
 
-    def _find_changes(self, base: _Snapshot, seen: Fields) -> tuple[list[Change], Fields]:
-        """Returns the changes, and the fields after them."""
-        if base is self._cleared and seen == base.seen:
-            return [], {}
-        removals = [Change(name, REMOVE) for name in base.stored if name in base.seen and name not in seen]
-        changes: list[Change] = []
-        if seen != base.seen:  # missing fields are stored too, so that readers without the class see the defaults
-            names = [name for name in seen if seen[name] != base.seen.get(name) or name not in base.stored]
-            changes = [_change_of(name, base, seen[name]) for name in names] + removals
-        with contextlib.suppress(StateError):
-            self._type.check_exact(self.value, stored := apply_changes(base.stored, changes))
-            return changes, stored
-        # A validator may convert an old shape, or a default may differ each time. Then fields are stored as seen.
-        stored = apply_changes(base.stored, [*(Change(name, SET, value) for name, value in seen.items()), *removals])
-        self._type.check_exact(self.value, stored)
-        for name, value in seen.items():
-            if (whole := with_unknown_members(base.stored.get(name), base.seen.get(name), value)) != value:
-                with contextlib.suppress(StateError):  # the unknown members may be the old shape
-                    self._type.check_exact(self.value, stored | {name: whole})
-                    stored[name] = whole
-        changes = [Change(name, SET, stored[name]) for name in seen if stored[name] != base.stored.get(name)]
-        return changes + removals, stored
+    def _find_changes(self, base: Snapshot) -> tuple[list[Change], Fields, Fields]:
+        """Returns the changes, and the stored and the seen fields after them."""
+        planner = Planner(self._type, base, self.ownership, self._earlier)
+        if base is self._cleared and planner.seen == base.seen:
+            return [], {}, planner.seen
+        changes, stored, read_back = planner.plan()
+        for kind, problem in read_back.warnings.items():
+            self.warn_once(kind, problem)
+        self.ownership.value = read_back.apply()
+        if not read_back.changes_form:
+            return changes, stored, planner.seen
+        self.ownership.claim()
+        return changes, stored, self._type.encode(self.value)
 
-    def _snapshot(self, version: str, stored: Fields) -> _Snapshot:
-        return _Snapshot(version, stored, _share(self._type.encode(self.value), stored))
+    def _check_size(self, stored: Fields) -> None:
+        advice = "keep larger data in a store of your own"
+        if (size := _size_of(stored)) > MAX_KEY_BYTES:
+            message = f"the state of {self._title} would have {size} bytes, but the limit is {MAX_KEY_BYTES}"
+            raise StateError(f"{message}; {advice}", STATE_LIMIT)
+        for count, limit, unit in (size, MAX_KEY_BYTES, "bytes"), (len(stored), MAX_FIELDS, "top-level fields"):
+            if _NEARLY_FULL * limit <= count <= limit:
+                largest = max(stored, key=lambda name: len(stored[name]))
+                problem = f"the state has {count} {unit}, and the limit is {limit}"
+                self.warn_once("full", f"{problem}; its largest field is state.{largest}; {advice}")
+
+    def _warn_of_lost_text(self) -> None:
+        _, stored, seen, _ = self._committed
+        for name in (name for name in seen if stored.get(name, seen[name]) != seen[name]):
+            for path, text, number in pair_parts(load_json(stored[name]), load_json(seen[name]), (name,)):
+                if loses_text(text, number):
+                    problem = "is stored as a text, and loses characters such as leading zeros as a number"
+                    self.warn_once("text", f"{name_of(path)} {problem}; declare it as str, or add another field")
+
+    def _end_draft(self) -> str | None:
+        """Returns the name of a field that a thread or listener has changed."""
+        draft, self._draft, self._draft_source, self.is_in_call = self._draft, None, {}, False
+        if draft and (name := _find_change(self._type, *draft)):
+            return name
+        self._old_copy = draft or self._old_copy
+        return None
+
+    def _snapshot(self, version: str, stored: Fields) -> Snapshot:
+        return Snapshot(version, stored, _share(self._type.encode(self.value), stored))
 
     def _retire_copy(self) -> None:
         self._old_copy, self._copy = self._copy or self._old_copy, None
@@ -282,14 +341,30 @@ class KeyState:
             return name
         return None
 
-    def _restore(self, snapshot: _Snapshot) -> None:
-        """Refills the objects from before the call, so that a reference like `self.lines = self.state.lines` holds."""
-        fresh = self._type.decode(snapshot.stored)
-        root, originals = self._originals if snapshot is self._committed else (self.value, dict(members_of(self.value)))
-        for name, member in list(members_of(fresh).items()):
-            if _refill(originals.get(name), member):
-                _set_member(fresh, name, originals[name])
-        self.value = root if _refill(root, fresh) else fresh
+    def _restore(self, snapshot: Snapshot, places: Places) -> Snapshot:
+        if snapshot.seen is snapshot.stored:  # no default is needed
+            fresh = self._type.decode(snapshot.stored)
+        else:
+            fresh = _decode_again(self._type, snapshot.stored, snapshot.seen)[0]
+        self.ownership.restore(fresh, places)
+        if snapshot is self._committed:
+            self._earlier = self.ownership.places
+        return snapshot._replace(seen=_share(self._type.encode(self.value), snapshot.stored))
+
+
+def _decode_again(state_type: StateType, stored: Fields, seen: Fields | None) -> tuple[Any, Fields]:
+    """Returns a new state and its JSON. Defaults that differ each time, such as random IDs, come from `seen`."""
+    value = state_type.decode(stored)
+    content = state_type.encode(value)
+    if seen is not None and content != seen:
+        with contextlib.suppress(StateError):
+            value = state_type.decode(seen)
+        content = state_type.encode(value)
+    return value, content
+
+
+def _size_of(fields: Fields) -> int:
+    return len("".join(fields).encode()) + sum(map(len, fields.values()))
 
 
 def _find_change(state_type: StateType, value: Any, before: Fields) -> str | None:
@@ -303,41 +378,8 @@ def _find_change(state_type: StateType, value: Any, before: Fields) -> str | Non
     return next(f"state.{name}" for name in now | before if now.get(name) != before.get(name))
 
 
-def _change_of(name: str, base: _Snapshot, value: bytes) -> Change:
-    stored, seen = base.stored.get(name, b""), base.seen.get(name, b"")
-    is_list = stored.startswith(b"[") and stored != b"[]" and seen.startswith(b"[")
-    if is_list and value.startswith(b",", len(seen) - 1) and value.startswith(memoryview(seen)[:-1]):
-        return Change(name, APPEND, b"[" + value[len(seen) :])
-    return Change(name, SET, with_unknown_members(stored, seen, value))
-
-
 def _share(seen: Fields, stored: Fields) -> Fields:
     """Saves the memory of a second copy."""
     if seen == stored:
         return stored
     return {name: stored[name] if stored.get(name) == value else value for name, value in seen.items()}
-
-
-def _set_member(value: Any, name: str, member: Any) -> None:
-    if isinstance(value, dict):
-        value[name] = member
-    else:
-        object.__setattr__(value, name, member)
-
-
-def _refill(old: Any, new: Any) -> bool:
-    """Gives a container or a model the content of another. It returns False for other values."""
-    if type(old) is not type(new):
-        return False
-    if isinstance(old, list | deque | dict | set):
-        old.clear()
-        (old.extend if isinstance(old, list | deque) else old.update)(new)
-    elif isinstance(old, BaseModel):
-        old.__setstate__(new.__getstate__())
-    elif dataclasses.is_dataclass(old):
-        getattr(old, "__dict__", {}).clear()  # it can have undeclared attributes and cached properties
-        for name, member in members_of(new).items():
-            _set_member(old, name, member)
-    else:
-        return False
-    return True

@@ -22,7 +22,7 @@ class PartFacts(NamedTuple):
 
 class SchemaFacts:
     def __init__(self, schema: Any) -> None:
-        nodes = list(_walk(schema, lambda _: True))
+        self.nodes = nodes = list(_walk(schema, lambda _: True))
         self._by_ref = {node["ref"]: node for node in nodes if isinstance(node.get("ref"), str)}
         self._schema = schema
         self._unions = [

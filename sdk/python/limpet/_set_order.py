@@ -42,4 +42,5 @@ def in_fixed_order(items: set[Any] | frozenset[Any]) -> Any:
 def _has_fixed_hash(item: Any) -> bool:
     if isinstance(item, tuple):
         return all(map(_has_fixed_hash, item))
-    return type(item).__hash__ in (int.__hash__, float.__hash__, Decimal.__hash__, UUID.__hash__)
+    function: object = type(item).__hash__
+    return function in (int.__hash__, float.__hash__, Decimal.__hash__, UUID.__hash__)

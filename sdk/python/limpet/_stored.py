@@ -1,5 +1,6 @@
 """The base class of stored classes, and the functions that read and delete their keys without a worker."""
 
+import asyncio
 from collections.abc import Awaitable, Callable, Coroutine, Generator
 from datetime import datetime, timedelta
 from typing import Any, Generic, TypeVar, cast
@@ -39,13 +40,14 @@ class Stored(Stateful, Generic[S]):
 
         A shared method gets a copy of the committed state, and must not change it.
         """
+        state = self._limpet_state
         if (scope := current_scope()) and scope.is_open_in(self):
-            return cast(S, (scope.view or self._limpet_state).value)
-        return cast(S, self._limpet_state.copy())
+            return cast(S, scope.view.value if scope.view else state.value_for_method(self))
+        return cast(S, state.copy_with_changes() if _may_work_for_method(self, scope) else state.copy())
 
     @state.setter
     def state(self, value: S) -> None:
-        _state_in_method(self, "replace the state").value = value
+        _state_in_method(self, "replace the state").ownership.value = value
 
     def timer(self, name: str, *, after: _options.Duration | None = None, at: datetime | None = None) -> Any:
         """Sets a timer that calls a method of this key: `self.timer("nudge", after="10m").remind(text)`.
@@ -99,6 +101,19 @@ class Stored(Stateful, Generic[S]):
 
     async def rollback(self) -> None:
         """Runs after `state` has lost the changes of a call that hasn't completed, so that the instance can follow."""
+
+
+def _may_work_for_method(instance: Stored[Any], scope: Scope | None) -> bool:
+    """Reports whether the current code is a listener that a hook has added, or a thread as in `run_in_executor`."""
+    if scope:
+        return scope.is_hook and (scope.key, scope.cls.type) == (instance.key, type(instance))
+    if asyncio._get_running_loop():
+        return False
+    state = instance._limpet_state
+    if state.shared_calls and state.is_in_call:  # a shared method must never see uncommitted changes
+        problem = "a thread gets the state from before the running call, because it may belong to a shared call"
+        state.warn_once("thread", f"{problem}; start it with limpet.to_thread")
+    return not state.shared_calls
 
 
 def _method_scope(instance: Stored[Any], action: str) -> Scope:

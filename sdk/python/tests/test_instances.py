@@ -22,6 +22,9 @@ class Task:
 
     def enter(self, scope: object) -> None: ...
 
+    def cancel(self, reason: str) -> None:
+        self.is_cancelled = True
+
     async def check_completion(self, output: object) -> None: ...
 
     async def renew_fence(self, fence: int) -> int:
@@ -273,3 +276,20 @@ async def test_all_instances_are_rescued_although_only_100_are_saved_at_once() -
     await asyncio.wait(rescues)
     assert sorted(worker.events) == sorted(f"save {key}1" for key in keys)
     assert worker.instances.has_nothing_to_lose
+
+
+@pytest.mark.parametrize(("fence", "is_cancelled"), [(1, False), (2, True)])
+async def test_higher_fence_cancels_the_attempt_that_holds_the_key(fence: int, is_cancelled: bool) -> None:
+    worker, older, meeting = Worker(), Task("a", 1), asyncio.Barrier(2)
+
+    async def hang() -> None:
+        await meeting.wait()
+        await meeting.wait()
+
+    worker.while_saving = hang
+    hanging = asyncio.create_task(worker.call(older, "commit"))
+    await meeting.wait()
+    newer = asyncio.create_task(worker.call(Task("a", fence)))
+    await asyncio.sleep(0)
+    assert older.is_cancelled == is_cancelled
+    await asyncio.gather(meeting.wait(), hanging, newer)

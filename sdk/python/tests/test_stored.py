@@ -14,7 +14,8 @@ from zoneinfo import ZoneInfo
 
 import limpet
 import pytest
-from limpet._key_state import APPEND, REMOVE, SET, Commit, KeyState, Timer
+from limpet._changes import APPEND, REMOVE, SET
+from limpet._key_state import Commit, KeyState, Timer
 from limpet._state_type import StateType
 from limpet.testing import FakeCluster
 from pydantic import BaseModel, Field, SecretStr, model_validator

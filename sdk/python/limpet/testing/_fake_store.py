@@ -10,15 +10,15 @@ from typing import Any
 from pydantic_core import to_json
 
 from limpet import _failure
+from limpet._changes import apply_changes
 from limpet._declare import Class
 from limpet._errors import STATE_LIMIT, StateError
-from limpet._key_state import MAX_KEY_BYTES, Commit, apply_changes
+from limpet._key_state import MAX_FIELDS, MAX_KEY_BYTES, Commit
 from limpet._state_type import Fields
 from limpet.testing._fake_events import FakeEvents
 
 Key = tuple[Class, str]
 
-_MAX_FIELDS = 1000
 _MAX_NAME_BYTES = 256
 _MAX_TIMERS = 16
 _MAX_PAUSE_SECONDS = 600
@@ -126,7 +126,7 @@ def _check_limits(key: str, row: Row) -> None:
     )
     for count, limit, unit in [
         (size, MAX_KEY_BYTES, "bytes of state and timers"),
-        (len(row.fields), _MAX_FIELDS, "top-level fields"),
+        (len(row.fields), MAX_FIELDS, "top-level fields"),
         (len(row.timers), _MAX_TIMERS, "timers"),
     ]:
         if count > limit:

@@ -1,0 +1,214 @@
+"""Walks and edits the containers, models and dataclasses that make up a state."""
+
+import copy
+import dataclasses
+import functools
+import sys
+from collections import defaultdict, deque
+from collections.abc import Container, Iterable
+from typing import Any
+
+from pydantic import BaseModel
+
+PLAIN_TYPES = frozenset([str, int, float, bool, bytes, type(None)])
+
+# An object, the place of its parent, and its name or index there. Named tuples would be too slow for large states.
+Place = tuple[Any, Any, Any]
+Places = dict[int, Place]  # by the ID of the object
+Path = tuple[Any, ...]
+
+
+@dataclasses.dataclass(frozen=True, slots=True)
+class Shape:
+    kind: str  # "sequence", "dict", "set", "model" or "dataclass"
+    is_mutable: bool = True
+    field_names: tuple[str, ...] = ()  # of a dataclass
+
+
+@functools.lru_cache(maxsize=1000)  # pydantic's classes are slow to inspect
+def _shape_of_class(cls: Any) -> Shape | None:
+    if issubclass(cls, list | deque | tuple):
+        return Shape("sequence", not issubclass(cls, tuple))
+    if issubclass(cls, dict | set):
+        return Shape("dict" if issubclass(cls, dict) else "set")
+    if issubclass(cls, BaseModel):
+        return Shape("model", not cls.model_config.get("frozen"))
+    if (options := getattr(cls, "__dataclass_params__", None)) and not hasattr(cls, "__members__"):  # no enum
+        return Shape("dataclass", not options.frozen, tuple(field.name for field in dataclasses.fields(cls)))
+    return None
+
+
+def shape_of(value: Any) -> Shape | None:
+    """Returns None for a value without parts, such as a number or a date."""
+    cls: Any = type(value)
+    return _shape_of_class(cls)
+
+
+def parts_of(value: Any, shape: Shape) -> dict[Any, Any]:
+    """Returns the items or the stored fields of an object, but no items of a set. The caller must not change them."""
+    parts: dict[Any, Any]
+    if shape.kind == "model":
+        parts = value.__dict__ | extra if (extra := value.__pydantic_extra__) else value.__dict__
+    elif shape.kind == "dict":
+        parts = value
+    elif shape.kind == "sequence":
+        parts = dict(enumerate(value))
+    else:
+        parts = {name: getattr(value, name, None) for name in shape.field_names}
+    return parts
+
+
+def members_of(value: Any, shape: Shape) -> dict[Any, Any]:
+    """Like `parts_of`, but with private and undeclared attributes."""
+    if shape.kind == "model":
+        extra, private = value.__pydantic_extra__, value.__pydantic_private__
+        members: dict[str, Any] = value.__dict__
+        return {**members, **(extra or {}), **(private or {})} if extra or private else members
+    if shape.kind == "dataclass":
+        return parts_of(value, shape) | getattr(value, "__dict__", {})
+    return parts_of(value, shape)
+
+
+def find_places(root: Any, earlier: Places | None = None) -> Places:
+    """Returns the outermost place of each mutable object in a value. Parents come before their parts.
+
+    It reuses the unchanged places in `earlier`, which saves memory and runs of the garbage collector.
+    """
+    places: Places = {}
+    immutable: Places = {}
+    find_earlier = (earlier or {}).get
+    queue = [place_of_root(root, earlier or {})]
+    for place in queue:
+        value = place[0]
+        if (shape := shape_of(value)) is None:
+            continue
+        if (places if shape.is_mutable else immutable).setdefault(id(value), place) is not place:
+            continue
+        parts = None if shape.kind == "sequence" else parts_of(value, shape)
+        if PLAIN_TYPES.issuperset(map(type, value if parts is None else parts.values())):
+            continue
+        # A thread may be changing the parts, so they are copied.
+        for name, part in enumerate(list(value)) if parts is None else dict(parts).items():
+            if type(part) not in PLAIN_TYPES:
+                old = find_earlier(id(part))
+                queue.append(old if old and old[1] is place and old[2] == name else (part, place, name))
+    return places
+
+
+def place_of_root(root: Any, earlier: Places) -> Place:
+    old = earlier.get(id(root))
+    return old if old and old[1] is None else (root, None, "state")
+
+
+def path_of(place: Place) -> Path:
+    return () if place[1] is None else (*path_of(place[1]), place[2])
+
+
+def name_of(path: Iterable[Any]) -> str:
+    return ".".join(["state", *map(str, path)])
+
+
+def _count_references(place: Place) -> int:
+    return sys.getrefcount(place[0])
+
+
+_USUAL_REFERENCES = _count_references(([], None, None)) + 1
+
+
+def count_other_references(place: Place) -> int:
+    """Counts the references to an object, except from this place and from one parent."""
+    return _count_references(place) - _USUAL_REFERENCES
+
+
+def is_referenced_elsewhere(place: Place) -> bool:
+    """Reports whether other code can reach an object, directly or through the immutable objects around it."""
+    while not count_other_references(place):
+        place = place[1]
+        if place is None or (shape := shape_of(place[0])) is None or shape.is_mutable:
+            return False
+    return True
+
+
+def with_member(value: Any, shape: Shape, name: Any, member: Any) -> Any:
+    """Sets a member without validation, and returns the object. For an immutable object, it returns a copy."""
+    if isinstance(value, tuple):
+        return getattr(value, "_make", type(value))([*value[:name], member, *value[name + 1 :]])
+    if not shape.is_mutable:
+        value = copy.copy(value)
+    if shape.kind == "model":
+        stores = value.__dict__, value.__pydantic_extra__, value.__pydantic_private__
+        next(store for store in stores if store and name in store)[name] = member
+    elif shape.kind == "dataclass":
+        object.__setattr__(value, name, member)
+    else:
+        value[name] = member
+    return value
+
+
+def replace_with_copies(value: Any, chosen: Container[int], results: dict[int, Any]) -> Any:
+    """Replaces the objects with the chosen IDs inside a value, and returns it. `results` gets the outcome by ID."""
+    if (shape := shape_of(value)) is None:
+        return value
+    if id(value) not in results:
+        results[id(value)] = copy.copy(value) if id(value) in chosen else value
+        for name, part in list(parts_of(value, shape).items()):
+            if (new := replace_with_copies(part, chosen, results)) is not part:
+                results[id(value)] = with_member(results[id(value)], shape, name, new)
+    return results[id(value)]
+
+
+def move_into(targets: dict[Path, Any], fresh: Any) -> Any:
+    """Moves the content of a decoded state into the objects that are given for some paths. It returns the state."""
+    pairs: dict[int, tuple[Any, Any, Shape]] = {}
+    for path, old in targets.items():
+        new = _find_part(fresh, path)
+        if type(new) is type(old) and (shape := shape_of(new)):
+            pairs[id(new)] = old, new, shape
+    root = _redirect(fresh, pairs, {})
+    for pair in pairs.values():
+        _refill(*pair)
+    return root
+
+
+def _find_part(value: Any, path: Path) -> Any:
+    try:
+        for name in path:
+            if (shape := shape_of(value)) is None:
+                return None
+            value = value[name] if shape.kind == "sequence" else parts_of(value, shape).get(name)
+    except (IndexError, TypeError):
+        return None
+    return value
+
+
+def _redirect(value: Any, pairs: dict[int, tuple[Any, Any, Shape]], visited: dict[int, Any]) -> Any:
+    """Replaces each reference to the new object of a pair with the old object, also in private attributes."""
+    key = id(value)
+    if key not in visited and (shape := shape_of(value)):
+        members = members_of(value, shape)
+        if PLAIN_TYPES.issuperset(map(type, members.values())):
+            return pairs[key][0] if key in pairs else value
+        visited[key] = value
+        for name in [name for name, member in members.items() if type(member) not in PLAIN_TYPES]:
+            if (target := _redirect(members[name], pairs, visited)) is not members[name]:
+                visited[key] = with_member(visited[key], shape, name, target)
+    return pairs[key][0] if key in pairs else visited.get(key, value)
+
+
+def _refill(old: Any, new: Any, shape: Shape) -> None:
+    """Gives a mutable object the content of another object of its class."""
+    if shape.kind == "model":
+        old.__setstate__(new.__getstate__())
+    elif shape.kind == "dataclass":
+        getattr(old, "__dict__", {}).clear()  # it can have undeclared attributes and cached properties
+        for name, member in members_of(new, shape).items():
+            object.__setattr__(old, name, member)
+    elif isinstance(old, deque):
+        deque.__init__(old, new, new.maxlen)
+    elif isinstance(old, list):
+        old[:] = new
+    else:
+        old.clear()
+        old.update(new)
+        if isinstance(old, defaultdict):
+            old.default_factory = new.default_factory

@@ -1,0 +1,118 @@
+"""Finds the unknown members of a stored state that a validator or an alias consumes.
+
+pydantic doesn't report which members it has used. So this module reads a small sample of the state with and without a
+member, and with another value in its place. If the outcomes differ, the member is the old form of a field.
+"""
+
+import itertools
+from collections import defaultdict
+from typing import Any
+
+from limpet._errors import StateError
+from limpet._objects import Path, name_of
+from limpet._state_type import Fields, StateType
+from limpet._unknown_members import dump_json, load_json, pair_parts
+
+_MAX_TRIALS = 100  # for different members; the same member in all items of a list needs only one trial
+_CONFIRMATIONS = 16
+_SMALL_DICT = 20
+_OTHER_VALUE = "limpet tests whether this field is read"
+
+
+def remove_consumed(state_type: StateType, stored: Fields, seen: Fields) -> tuple[Fields, list[str]]:
+    """Returns the stored fields without the consumed members, and the names of these members."""
+    if stored == seen or not state_type.can_convert:
+        return stored, []
+    document = _load(stored)
+    groups = defaultdict(list)
+    for path, holder, known in pair_parts(document, _load(seen), ()):
+        if isinstance(holder, dict) and isinstance(known, dict):
+            pattern = tuple(step if step in state_type.field_names else None for step in path)
+            for name in sorted(holder.keys() - known.keys()):
+                groups[pattern, name, tuple(state_type.field_names & known.keys())].append((path, holder))
+    consumed = [
+        (name, holders)
+        for (_, name, _), holders in itertools.islice(groups.items(), _MAX_TRIALS)
+        if _is_consumed(state_type, document, holders[0][0], name)
+    ]
+    for name, holders in consumed:
+        for _, holder in holders:
+            del holder[name]
+    return _dump(document) if consumed else stored, [name_of([*holders[0][0], name]) for name, holders in consumed]
+
+
+def _is_consumed(state_type: StateType, document: Any, path: Path, name: str) -> bool:
+    sample, sample_path = _shrink(state_type, document, (*path, name)), tuple(0 if type(s) is int else s for s in path)
+    if _read(state_type, sample) is None:  # the type needs more items
+        sample, sample_path = _load(_dump(document)), path
+    holder = sample
+    for step in sample_path:
+        holder = holder[step]
+    members = dict(holder)
+
+    def read_with(content: dict[str, Any]) -> Any:
+        holder.clear()
+        holder.update(content)
+        return _read(state_type, sample)
+
+    def makes_difference(first: dict[str, Any], second: dict[str, Any]) -> bool:
+        """Repeats the comparison, because a default such as a random ID differs by itself."""
+        expected = read_with(first)
+        paths = _find_differences(expected, read_with(second))
+        for _ in range(_CONFIRMATIONS):
+            if not paths:
+                break
+            paths -= _find_differences(expected, read_with(first))
+            paths &= _find_differences(expected, read_with(second))
+        return bool(paths)
+
+    # If the new field is stored too, it can hide the old one.
+    for hidden in [None, *sorted(state_type.field_names & members.keys() - {name})]:
+        content = _without(members, hidden)
+        if makes_difference(content, _without(content, name)):
+            return True
+        if makes_difference(content, content | {name: _OTHER_VALUE}):
+            return True
+    return False
+
+
+def _shrink(state_type: StateType, value: Any, path: Path) -> Any:
+    """Returns a copy whose lists and large dicts have only one item: the item on the path, or else the first."""
+    if isinstance(value, list):
+        return [_shrink(state_type, value[path[0] if path else 0], path[1:])] if value else []
+    if not isinstance(value, dict):
+        return value
+    names = list(value)
+    if len(names) > _SMALL_DICT:
+        names = [name for name in names if name in state_type.field_names or name == (path or names)[0]]
+    return {name: _shrink(state_type, value[name], path[1:] if path[:1] == (name,) else ()) for name in names}
+
+
+def _find_differences(first: Any, second: Any) -> set[Path]:
+    """Returns the paths of the differing values, but not of the containers around them."""
+    return {path for path, ours, theirs in pair_parts(first, second, ()) if _outline(ours) != _outline(theirs)}
+
+
+def _outline(value: Any) -> Any:
+    if isinstance(value, list):
+        return range(len(value))
+    return value.keys() if isinstance(value, dict) else value
+
+
+def _read(state_type: StateType, document: Any) -> Any:
+    try:
+        return _load(state_type.encode(state_type.decode(_dump(document))))
+    except StateError:
+        return None
+
+
+def _without(members: dict[str, Any], removed: str | None) -> dict[str, Any]:
+    return {name: member for name, member in members.items() if name != removed}
+
+
+def _load(fields: Fields) -> dict[str, Any]:
+    return {name: load_json(text) for name, text in fields.items()}
+
+
+def _dump(document: dict[str, Any]) -> Fields:
+    return {name: dump_json(value) for name, value in document.items()}

@@ -1,0 +1,179 @@
+"""Keeps the stored members that this code doesn't know, because other versions of the code need them.
+
+Three forms of a value matter: `stored` is its JSON in the cluster, `seen` is `stored` as this code reads and encodes
+it, and `changed` is its JSON after a call. A member is unknown if only `stored` has it.
+"""
+
+import json
+from collections import defaultdict
+from collections.abc import Iterator
+from typing import Any
+
+from pydantic_core import to_json
+
+from limpet._objects import Path, Places, parts_of, path_of, shape_of
+
+_Member = tuple[dict[str, Any], str]  # a JSON object, and a name in it
+
+
+def load_json(text: bytes) -> Any:
+    """Fractions stay bytes, so that they keep all their digits."""
+    return json.loads(text, parse_float=str.encode)
+
+
+def dump_json(value: Any) -> bytes:
+    if isinstance(value, dict):
+        return b"{%b}" % b",".join([b"%b:%b" % (dump_json(name), dump_json(item)) for name, item in value.items()])
+    if isinstance(value, list):
+        return b"[%b]" % b",".join(map(dump_json, value))
+    return value if isinstance(value, bytes) else to_json(value)
+
+
+def pair_parts(stored: Any, seen: Any, path: Path) -> Iterator[tuple[Path, Any, Any]]:
+    """Yields the parts that both forms have and that differ, at any depth."""
+    if stored == seen:
+        return
+    yield path, stored, seen
+    if isinstance(stored, dict) and isinstance(seen, dict):
+        for name in stored:
+            if name in seen:
+                yield from pair_parts(stored[name], seen[name], (*path, name))
+    elif isinstance(stored, list) and isinstance(seen, list):
+        for index, pair in enumerate(zip(stored, seen, strict=False)):
+            yield from pair_parts(*pair, (*path, index))
+
+
+def loses_text(stored: Any, seen: Any) -> bool:
+    """Reports whether a text such as "00501" was read as a number that doesn't spell it."""
+    if not isinstance(stored, str) or type(seen) not in (int, bytes):
+        return False
+    try:
+        return float(stored) == float(seen) and dump_json(seen).decode() not in (stored, f"{stored}.0")
+    except (ValueError, OverflowError):
+        return False
+
+
+class Merger:
+    """Adds the unknown members to the changed fields of a state. `earlier` has its objects' places before the call.
+
+    Unchanged items of lists keep their stored form, unless `rewrites` is true.
+    """
+
+    def __init__(self, state: Any, earlier: Places, *, rewrites: bool) -> None:
+        self._state = state
+        self._earlier = earlier
+        self._rewrites = rewrites
+
+    def merge_field(self, name: str, stored: bytes | None, seen: bytes | None, changed: bytes) -> bytes:
+        if not stored or not seen or stored == seen:
+            return changed
+        attribute, value = _parts_by_json_name(self._state).get(name, (name, None))
+        return dump_json(self._merge(load_json(stored), load_json(seen), load_json(changed), value, (attribute,)))
+
+    def _merge(self, stored: Any, seen: Any, changed: Any, value: Any, path: Path) -> Any:
+        """`value` is the object whose JSON is `changed`, if it is known. `path` leads to its place before the call."""
+        if stored == seen:
+            return changed
+        kinds = {type(stored), type(seen), type(changed)}
+        if kinds == {dict}:
+            merged = {name: member for name, member in stored.items() if name not in seen}
+            parts = _parts_by_json_name(value)
+            for name, member in changed.items():
+                attribute, part = parts.get(name, (name, None))
+                merged[name] = self._merge(stored.get(name), seen.get(name), member, part, (*path, attribute))
+            return merged
+        if kinds == {list} and len(stored) == len(seen):
+            return self._merge_items(stored, seen, changed, value, path)
+        return stored if seen == changed and loses_text(stored, seen) else changed
+
+    def _merge_items(self, stored: list[Any], seen: list[Any], changed: list[Any], value: Any, path: Path) -> Any:
+        if isinstance(value, set | frozenset):  # its items are read in another order
+            return changed
+        shape = shape_of(value)
+        items = parts_of(value, shape) if shape else {}
+        merged = list(changed)
+        for index, origin in self._find_origins(seen, changed, items, path).items():
+            original, before, after = stored[origin], seen[origin], changed[index]
+            if not self._rewrites and dump_json(before) == dump_json(after):
+                merged[index] = original
+            elif _is_same_item(original, before):
+                merged[index] = self._merge(original, before, after, items.get(index), (*path, origin))
+        return merged
+
+    def _find_origins(self, seen: list[Any], changed: list[Any], items: dict[int, Any], path: Path) -> dict[int, int]:
+        """Maps the indexes of items to their earlier ones. It tries the object, then the content, then the "id"."""
+        origins: dict[int, int] = {}
+        for index in range(len(changed)):
+            place = self._earlier.get(id(items.get(index)))
+            if place and path_of(place)[:-1] == path and place[2] in range(len(seen)):
+                origins[index] = place[2]
+        for identify in dump_json, _id_of:
+            unused = defaultdict(list)
+            for origin in sorted(set(range(len(seen))) - set(origins.values()), reverse=True):
+                unused[identify(seen[origin])].append(origin)
+            unused.pop(b"", None)
+            for index, item in enumerate(changed):
+                if index not in origins and (candidates := unused.get(identify(item))):
+                    origins[index] = candidates.pop()
+        return origins
+
+
+def _id_of(item: Any) -> bytes:
+    return dump_json(item["id"]) if isinstance(item, dict) and item.get("id") else b""
+
+
+def _is_same_item(stored: Any, seen: Any) -> bool:
+    """Reports whether two items at one index belong together. A validator may have sorted the list."""
+    if not isinstance(stored, dict) or not isinstance(seen, dict):
+        return True
+    scalars = {name: member for name, member in stored.items() if isinstance(member, str | int | bytes)}
+    return all(seen[name] == member for name, member in scalars.items() if type(seen.get(name)) is type(member))
+
+
+def _parts_by_json_name(value: Any) -> dict[str, tuple[Any, Any]]:
+    """Returns the name in Python and the value of each part."""
+    if (shape := shape_of(value)) is None:
+        return {}
+    fields = type(value).model_fields if shape.kind == "model" else {}
+    return {
+        getattr(fields.get(name), "serialization_alias", None) or str(name): (name, part)
+        for name, part in parts_of(value, shape).items()
+    }
+
+
+def find_forbidden(data: Any, errors: list[Any], depth: int = 0) -> list[_Member] | None:
+    """Returns the unknown members that a strict type has refused, or None if pydantic's errors have other causes too.
+
+    The first `depth` steps of the errors' locations lead to `data`. A step can also name a choice of a union, or a
+    field that a validator has renamed.
+    """
+    members: list[_Member] = []
+    by_step = defaultdict(list)
+    parts = dict(enumerate(data)) if isinstance(data, list) else data
+    if not isinstance(parts, dict):
+        return None
+    for error in errors:
+        if len(error["loc"]) == depth:
+            return None
+        by_step[error["loc"][depth]].append(error)
+    choices = []
+    has_other_errors = False
+    for step, group in by_step.items():
+        if step in parts and all(_forbids(error, depth, parts[step]) for error in group):
+            members.append((parts, step))
+        elif step in parts and (inner := find_forbidden(parts[step], group, depth + 1)):
+            members += inner
+        elif found := next(
+            filter(None, (find_forbidden(one, group, depth + 1) for one in [data, *parts.values()])), None
+        ):
+            choices.append(found)
+        else:
+            has_other_errors = True
+    if choices:
+        return members + min(choices, key=len)
+    return None if has_other_errors else members
+
+
+def _forbids(error: Any, depth: int, member: Any) -> bool:
+    is_forbidden = error["type"] in ("extra_forbidden", "unexpected_keyword_argument")
+    return is_forbidden and len(error["loc"]) == depth + 1 and bool(error["input"] == member)

@@ -1,0 +1,252 @@
+"""A key behaves the same with and without a reload between any two calls."""
+
+import asyncio
+import enum
+import functools
+import math
+import random
+import re
+import uuid
+from collections import Counter, OrderedDict, defaultdict, deque
+from dataclasses import dataclass, field
+from datetime import datetime
+from typing import Annotated, Any, Generic, TypeVar
+
+import limpet
+import pytest
+from limpet.testing import FakeCluster
+from pydantic import BaseModel, Field, PrivateAttr, create_model
+from scripted import keys_of
+from typing_extensions import TypedDict
+
+
+class Color(enum.StrEnum):
+    RED = "red"
+
+
+class Item(BaseModel):
+    count: int = 0
+    tags: list[int] = []
+
+    @functools.cached_property
+    def total(self) -> int:
+        return sum(self.tags)
+
+
+@dataclass(frozen=True)
+class Frozen:
+    ratio: float = 0.0
+    tags: list[int] = field(default_factory=list)
+
+
+class Pair(TypedDict, total=False):
+    x: int
+    y: int
+
+
+Queue = Annotated[deque[int], Field(default_factory=deque)]
+
+# The type of a field, its default, and statements. A and B stand for two such fields, and n is a random number.
+KINDS: dict[str, tuple[Any, Any, list[str]]] = {
+    "list": (list[int], list, ["A.append(n)", "A = A[1:]", "A.reverse()"]),
+    "constant": (list[int], list, ["A = self.EMPTY", "A.append(n)"]),
+    "twice": (list[list[int]], list, ["A = B", "A = [[n]] * 2", "A.extend(B[:1])", "A[0].append(n)"]),
+    "deque": (deque[int], lambda: deque(maxlen=2), ["A.extend([n, n])", "A.appendleft(n)", "A = deque()"]),
+    "factory": (defaultdict[int, int], lambda: defaultdict(lambda: 100), ["A[n] += 1", "A.clear()"]),
+    "nested": (defaultdict[int, Queue], lambda: defaultdict(lambda: deque(maxlen=1)), ["A[n % 2].append(n)"]),
+    "number": (float, float, ["A = n", "A = -0.0", "A = True", "A *= 2"]),
+    "infinity": (float, lambda: math.inf, ["A = min(A, n + 0.5)", "A = -B"]),
+    "enum": (dict[str, str], dict, ["A[Color.RED] = 'a'", "A[str(n)] = Color.RED", "A.popitem()"]),
+    "set": (set[int], set, ["A.add(8 * n)", "A.update(range(n))", "out(A.pop())"]),
+    "unset": (Item, Item, ["A = Item(count=n)", "out(A.model_dump(exclude_unset=True))"]),
+    "cached": (Item, Item, ["A.tags.append(n)", "out(A.total)"]),
+    "frozen": (tuple[Frozen, ...], tuple, ["A = (Frozen(n), *B[:2])", "A[0].tags.append(n)"]),
+    "order": (Pair, dict, ["A['y'] = n", "A['x'] = n", "A.clear()"]),
+    "ordered": (OrderedDict[int, int], OrderedDict, ["A[n % 3] = n", "A.move_to_end(n % 3)"]),
+    "counter": (Counter[str], Counter, ["A[str(n)] += 1", "A[Color.RED] += 2", "A -= B"]),
+    "date": (datetime | None, lambda: None, ["A = datetime(2030, 1, 1, n, tzinfo=UTC, fold=n % 2)"]),
+    "any": (Any, dict, ["A = {'k': [B, n]}", "A = (n,)", "A = float(n)", "A = b'\\xff'"]),
+}
+Call = tuple[str, str, str, int]  # the key, the method, the code and n
+
+
+def generate(dice: random.Random, kinds: list[str]) -> tuple[Any, list[Call]]:
+    fields: Any = {
+        f"{kind}{number}": (KINDS[kind][0], Field(default_factory=KINDS[kind][1])) for kind in kinds for number in "12"
+    }
+
+    def statement() -> str:
+        kind = dice.choice(kinds)
+        first, second = (f"self.state.{kind}{number}" for number in dice.sample("12", 2))
+        return dice.choice(KINDS[kind][2]).replace("A", first).replace("B", second)
+
+    calls = []
+    for _ in range(25):
+        ending = dice.choices(["pass", "1 / 0", "self.destroy()"], [20, 4, 1])[0]
+        code = "; ".join([*(statement() for _ in range(dice.randrange(4))), ending])
+        calls.append((dice.choice(["ann", "bob"]), dice.choice(["run"] * 5 + ["peek"]), code, dice.randrange(10)))
+    return create_model("State", **fields), calls
+
+
+def show(state: Any) -> str:
+    return re.sub("<function .*? at .*?>", "", repr(state))
+
+
+async def observe(state_type: Any, calls: list[Call], reloads: list[bool]) -> dict[str, list[Any]]:
+    seen = defaultdict(list)
+    async with keys_of(state_type, EMPTY=[]) as keys:
+        for (key, method, code, n), reload in zip(calls, reloads, strict=False):
+            if reload:
+                await keys.reload(key)
+            try:
+                await keys.do(f"out(show(self.state)); {code}", key, method, **globals(), n=n, out=seen[key].append)
+            except limpet.CallError as error:
+                seen[key].append(error.code)
+            seen[key].append((code, keys.stored(key)))
+    return seen
+
+
+@pytest.mark.parametrize("seed", range(2))
+@pytest.mark.parametrize("kind", KINDS)
+async def test_key_depends_neither_on_reloads_nor_on_other_keys(kind: str, seed: int) -> None:
+    dice = random.Random(f"{kind}{seed}")
+    state_type, calls = generate(dice, [kind, *dice.sample(list(KINDS), seed % 3)])
+    expected = await observe(state_type, calls, [False] * len(calls))
+    assert await observe(state_type, calls, [True] * len(calls)) == expected
+    alone = await observe(
+        state_type, [call for call in calls if call[0] == "ann"], [dice.random() < 0.3 for _ in calls]
+    )
+    assert alone["ann"] == expected["ann"]
+
+
+@dataclass
+class Limits:
+    recent: deque[int] = field(default_factory=lambda: deque(maxlen=3))
+    credit: defaultdict[str, int] = field(default_factory=lambda: defaultdict(lambda: 100))
+    best: float = math.inf
+    plain: deque[int] = field(default_factory=deque)
+    queues: dict[str, deque[int]] = field(default_factory=dict)
+
+
+async def test_declared_limit_factory_and_infinity_survive() -> None:
+    async with keys_of(dict[str, Limits]) as keys:
+        await keys.do("self.state['a'] = Limits()", Limits=Limits)
+        for n in range(5):
+            await keys.reload()
+            await keys.do(f"a = self.state['a']; a.recent.append({n}); a.credit['{n % 2}'] -= 1")
+        state = await limpet.read_state(keys.cls, "ann")
+        assert state["a"] == Limits(deque([2, 3, 4]), {"0": 97, "1": 98})
+
+
+async def test_undeclared_limit_and_factory() -> None:
+    names = {"deque": deque, "defaultdict": defaultdict}
+    async with keys_of(Limits, {"recent": [1, 2, 3, 4]}) as keys:
+        assert "state.queues.a" in await keys.refusal("self.state.queues['a'] = deque([1], maxlen=2)", **names)
+        assert "state.credit" in await keys.refusal("self.state.credit = defaultdict(lambda: 5)", **names)
+        await keys.do("self.state.credit = defaultdict(lambda: 100); self.state.recent.append(5)", **names)
+        for n in range(3):
+            await keys.do(f"self.state.plain = deque([*self.state.plain, {n}], maxlen=2)", **names)
+        assert (keys.stored()["plain"], keys.stored()["recent"]) == ([1, 2], [2, 3, 4, 5])
+
+
+async def test_object_in_two_places_is_separated_with_one_warning(caplog: pytest.LogCaptureFixture) -> None:
+    async with keys_of(dict[str, Any]) as keys:
+        for _ in range(2):
+            await keys.do("self.state['b'] = self.state['a'] = []")
+        await keys.do("self.state['a'].append(1)")
+        assert await keys.run(lambda self: list(self.state.items())) == [("a", [1]), ("b", [])]
+    assert ["state.a" in line and "state.b" in line for line in caplog.messages] == [True]
+
+
+async def test_links_that_the_type_makes_stay(caplog: pytest.LogCaptureFixture) -> None:
+    class Indexed(BaseModel):
+        items: list[Item] = [Item()]
+        _first: Item = PrivateAttr()
+
+        def model_post_init(self, context: Any) -> None:
+            self._first = self.items[0]
+
+    async with keys_of(Indexed) as keys:
+        for end in keys.do, keys.fail, keys.do, keys.do:
+            await end("self.state._first.count += 1")
+        assert (keys.stored()["items"][0]["count"], caplog.messages) == (3, [])
+
+
+async def test_random_default_of_a_stored_item_stays_the_same() -> None:
+    class Identified(BaseModel):
+        id: uuid.UUID = Field(default_factory=uuid.uuid4)
+
+    def read(self: Any) -> str:
+        return str(self.state["items"][0].id)
+
+    async with keys_of(dict[str, list[Identified]], {"items": [{"unknown": 1}]}) as keys:
+        first = await keys.run(read, method="peek")
+        await keys.fail("self.state.clear()")
+        assert [await keys.run(read, method=method) for method in ("peek", "run", "peek")] == [first] * 3
+        assert keys.stored() == {"items": [{"id": first, "unknown": 1}]}
+
+
+async def test_thread_and_listener_see_the_changes_of_the_running_method() -> None:
+    questions: asyncio.Queue[asyncio.Future[int]] = asyncio.Queue()
+
+    async def listen(self: Any) -> None:
+        while True:
+            (await questions.get()).set_result(self.state.count)
+
+    async def load(self: Any) -> None:
+        self.listener = asyncio.create_task(listen(self))
+
+    def ask_listener() -> asyncio.Future[int]:
+        questions.put_nowait(answer := asyncio.Future())
+        return answer
+
+    def ask_thread(self: Any) -> asyncio.Future[int]:
+        return asyncio.get_running_loop().run_in_executor(None, lambda: self.state.count)
+
+    async def change(self: Any) -> None:
+        state = self.state
+        for state.count in 1, 2:
+            assert [await ask_thread(self), await ask_listener()] == [state.count] * 2
+        await meeting.wait()
+        await meeting.wait()
+        raise limpet.AppError("undo", "undo")
+
+    async with keys_of(Item, load=load) as keys, asyncio.timeout(60):
+        meeting, changing = asyncio.Barrier(2), asyncio.create_task(keys.run(change))
+        await meeting.wait()
+        assert await keys.run(ask_thread, method="peek") == 0
+        await meeting.wait()
+        with pytest.raises(limpet.CallError, match="undo"):
+            await changing
+        assert await ask_listener() == 0
+
+
+T, U = TypeVar("T"), TypeVar("U")
+
+
+class Page(BaseModel, Generic[T]):
+    items: list[T] = []
+
+
+class Store(limpet.Stored[Page[T]], Generic[T]):
+    async def add(self, item: T) -> "list[Page[T]] | None":
+        self.state.items.append(item)
+        return [self.state]
+
+
+class ListStore(Store[list[U]]):
+    pass
+
+
+async def test_generic_bases_get_their_type_arguments() -> None:
+    app = limpet.App()
+
+    @app.stateful
+    class Items(ListStore[Item]):
+        pass
+
+    async with FakeCluster(app) as cluster:
+        await Items.key("k").add([Item(count=1)])
+        await cluster.release(Items, "k")
+        [page] = await Items.key("k").add([Item(count=2)])
+        assert [item.count for [item] in page.items] == [1, 2]

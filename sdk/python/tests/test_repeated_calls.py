@@ -1,0 +1,111 @@
+"""A repeated attempt or timer doesn't repeat its effects."""
+
+import asyncio
+import contextlib
+from datetime import timedelta
+from typing import Any
+
+import limpet
+import pytest
+from limpet._values import Codec
+from limpet.testing import FakeCluster
+from pydantic import BaseModel, Field
+
+
+class Tagged(BaseModel, frozen=True):
+    tags: frozenset[str] = Field(alias="Tags")
+
+
+LETTERS = list("abcdefgh")
+
+
+@pytest.mark.parametrize(
+    ("annotation", "value", "want"),
+    [
+        (set[str], set(LETTERS), LETTERS),
+        (list[str], set(LETTERS), LETTERS),
+        (set[str] | int, set(LETTERS), LETTERS),
+        (set[bytes], {letter.encode() for letter in LETTERS}, LETTERS),
+        (Any, {"a": [frozenset(LETTERS)]}, {"a": [LETTERS]}),
+        (set[Tagged], {Tagged(Tags=LETTERS[1:]), Tagged(Tags=LETTERS)}, [{"Tags": LETTERS}, {"Tags": LETTERS[1:]}]),
+        (set[int], {8, 0}, [0, 8]),
+        (set[int], {1, 8}, [8, 1]),  # as earlier releases have sent it
+    ],
+)
+def test_sets_in_arguments_have_a_fixed_order(annotation: Any, value: Any, want: Any) -> None:
+    assert Codec(annotation, "input").encode(value, must_be_valid=True).json == want
+
+
+async def test_tries_of_a_timer_share_an_id_and_obey_the_delay() -> None:
+    app, tries, delays = limpet.App(), [], [3600, 0]
+
+    @app.stateful
+    class Job(limpet.Stored):
+        async def plan(self) -> None:
+            assert self.call_id == self.run_id
+            self.timer("t").work()
+
+        async def work(self) -> None:
+            tries.append((self.call_id, (cluster.now - began).total_seconds()))
+            if delays:
+                raise limpet.RetryAfterError(after=timedelta(seconds=delays.pop(0)))
+
+    async with FakeCluster(app) as cluster:
+        began = cluster.now
+        for _ in range(2):
+            await Job.key("k").plan()
+            await cluster.advance("2h")
+    assert [(one == tries[0][0], at) for one, at in tries] == [(True, 0), (True, 3600), (True, 3602), (False, 7200)]
+
+
+async def test_class_keeps_its_own_call_id() -> None:
+    app = limpet.App()
+
+    class Mixin:
+        async def call_id(self) -> str:
+            return "method"
+
+    @app.stateful
+    class WithMethod(limpet.Stored, Mixin):
+        pass
+
+    @app.stateful
+    class WithAttribute(limpet.Stateful):
+        async def get(self) -> str:
+            self.call_id = "attribute"
+            return self.call_id
+
+    async with FakeCluster(app):
+        assert [await WithMethod.key("k").call_id(), await WithAttribute.key("k").get()] == ["method", "attribute"]
+
+
+@pytest.mark.parametrize(("end", "starts"), [("return", 1), ("raise", 2), ("cancel", 1), ("timeout", 1)])
+async def test_next_attempt_starts_a_child_again_only_after_its_own_error(end: str, starts: int) -> None:
+    app, started, has_begun = limpet.App(), [], asyncio.Event()
+
+    @app.stateful
+    class Shop(limpet.Stateful):
+        @limpet.method(at_most_once=True, timeout="1s" if end == "timeout" else "1m")
+        async def pay(self) -> None:
+            started.append(self.run_id)
+            has_begun.set()
+            assert end != "raise"
+            if end != "return":
+                await asyncio.Event().wait()
+
+        async def prepare(self) -> None: ...
+
+        @limpet.method(retries=1)
+        async def order(self) -> None:
+            call = await limpet.start(Shop.key("bank").pay)
+            await has_begun.wait()
+            if end == "cancel":
+                await call.cancel()
+            await call.result()
+            raise ValueError
+
+    async with FakeCluster(app):
+        await Shop.key("bank").prepare()
+        with contextlib.suppress(limpet.CallError):
+            await Shop.key("k").order()
+    assert len(started) == starts

@@ -1,0 +1,204 @@
+"""No key changes the state of another key through an object that both have."""
+
+import asyncio
+import gc
+import weakref
+from dataclasses import dataclass, field
+from typing import Any
+
+import limpet
+import pytest
+from limpet.testing import FakeCluster
+from pydantic import BaseModel, Field
+from scripted import keys_of
+
+
+class Cart(BaseModel):
+    lines: list[str] = []
+    groups: dict[str, list[str]] = {}
+
+
+EMPTY: list[str] = []
+INITIAL = Cart(groups={"g": []})
+
+
+def initial_groups() -> dict[str, list[str]]:
+    return {**INITIAL.groups}
+
+
+@pytest.mark.parametrize("way", ["field", "nested", "whole", "shallow"])
+@pytest.mark.parametrize("in_one_call", [False, True])
+async def test_keys_of_two_classes_get_copies_of_a_global(way: str, in_one_call: bool) -> None:
+    class Base(limpet.Stored[Cart]):
+        async def clear(self, line: str | None = None) -> None:
+            if way == "field":
+                self.state.lines = EMPTY
+                self.state.groups["g"] = EMPTY
+            elif way == "nested":
+                self.state.groups = initial_groups()
+            else:
+                self.state = INITIAL if way == "whole" else INITIAL.model_copy()
+            if line:
+                await self.add(line)
+
+        async def add(self, line: str) -> None:
+            self.state.lines.append(line)
+            await asyncio.sleep(0)
+            self.state.groups["g"].append(line)
+            assert line != "bad"
+
+    app = limpet.App()
+    first, second = (app.stateful(type(name, (Base,), {})) for name in "AB")
+
+    async def fill(cls: Any, key: str) -> None:
+        with pytest.raises(limpet.CallError):
+            await cls.key(key).clear("bad")
+        await cls.key(key).clear(key if in_one_call else None)
+        if not in_one_call:
+            await cls.key(key).add(key)
+        await cluster.release(cls, key)
+        assert await limpet.read_state(cls, key) == Cart(lines=[key], groups={"g": [key]})
+
+    async with FakeCluster(app) as cluster:
+        await asyncio.gather(fill(first, "ann"), fill(first, "bob"), fill(second, "eve"))
+        await fill(first, "joe")
+    assert [[], Cart(groups={"g": []})] == [EMPTY, INITIAL]
+
+
+@pytest.mark.parametrize("ends", ["do", "fail"])
+async def test_constant_that_was_changed_through_a_variable_is_refused(ends: str) -> None:
+    async with keys_of(Cart, EMPTY=[]) as keys:
+
+        def change(self: Any) -> None:
+            lines = self.state.lines = self.EMPTY
+            self.state.groups.clear()
+            lines.append("a")
+
+        await getattr(keys, ends)("change(self)", change=change)
+        await keys.reload()
+        assert keys.stored().get("lines") == (["a"] if ends == "do" else None)
+        assert "state.lines" in await keys.refusal("self.state.lines = self.EMPTY", "bob")
+        keys.cls.EMPTY.clear()
+        await keys.do("self.state.lines = self.EMPTY", "bob")
+
+
+async def test_overlapping_changes_of_a_constant_store_nothing() -> None:
+    meeting = asyncio.Barrier(2)
+
+    async def change(self: Any) -> None:
+        lines = self.state.lines = self.EMPTY
+        lines.append(self.key)
+        await meeting.wait()
+
+    async with keys_of(Cart, EMPTY=[]) as keys:
+        errors = await asyncio.gather(keys.run(change), keys.run(change, "bob"), return_exceptions=True)
+        assert all("state.lines" in error.reason for error in errors)
+
+
+async def test_global_that_the_program_fills_and_changes_can_be_taken() -> None:
+    async with keys_of(Cart, CACHE=[]) as keys:
+        for key in "abc":
+            await keys.do("self.CACHE.append(self.key); self.state.lines = self.CACHE", key)
+        await keys.fail("self.state.lines.clear()", "a")
+        assert ["".join(keys.stored(key)["lines"]) for key in "abc"] == ["a", "ab", "abc"]
+        assert list("abc") == keys.cls.CACHE
+
+
+async def test_object_of_unknown_origin_belongs_to_its_first_key() -> None:
+    groups, take = {"g": ["start"]}, "self.state.groups = {**groups}"
+    async with keys_of(Cart) as keys:
+        for key in "ann", "bob":
+            await keys.do(take, key, groups=groups)
+        for key in "ann", "bob", "ann":
+            await keys.do("self.state.groups['g'].append(self.key)", key)
+        assert [keys.stored(key)["groups"]["g"][1:] for key in ("ann", "bob")] == [["ann", "ann"], ["bob"]]
+        await keys.reload()
+        gc.collect()
+        assert "state.groups.g" in await keys.refusal(take, "eve", groups=groups)
+
+
+async def test_stray_assignment_is_discarded_without_touching_the_object() -> None:
+    async with keys_of(Cart) as keys:
+        await keys.do("self.root = self.state; self.state.lines.append('a')")
+        outside = keys.cluster.instance(keys.cls, "ann").root.lines = ["outside"]
+        await keys.reload()
+        assert (outside, keys.stored()["lines"]) == (["outside"], ["a"])
+
+
+class SharedDefault(BaseModel):
+    lines: list[str] = Field(default_factory=lambda: EMPTY)
+
+
+@dataclass(slots=True)
+class SharedDataclassDefault:
+    lines: list[str] = field(default_factory=lambda: EMPTY)
+
+
+@pytest.mark.parametrize("state_type", [SharedDefault, SharedDataclassDefault])
+async def test_defaults_are_private(state_type: Any) -> None:
+    async with keys_of(state_type) as keys:
+        with pytest.raises(limpet.CallError):
+            await keys.do("self.state.lines.append('x')", method="peek")
+        await keys.do("self.state.lines.append('a')")
+        await keys.do("self.destroy(); self.state.lines.append('b')", "bob")
+        assert (keys.stored()["lines"], keys.stored("bob")["lines"], EMPTY) == (["a"], ["b"], [])
+
+
+@pytest.mark.parametrize(
+    "take",
+    [
+        "self.state.groups['g'] = []; self.add = self.state.groups['g'].append",
+        "self.state.groups['g'] = self.EMPTY; self.add = self.state.groups['g'].append",
+        "self.own = self.state.groups['g'] = self.EMPTY; self.add = lambda line: self.own.append(line)",
+    ],
+)
+async def test_reference_of_the_instance_stays_valid(take: str) -> None:
+    async with keys_of(Cart, EMPTY=[]) as keys:
+        for key in "ann", "bob":
+            await keys.do(take, key)
+            await keys.do("self.add('1'); self.state.lines = self.state.groups['g']", key)
+            await keys.fail("self.add('x'); self.state.groups = {}", key)
+            keys.cluster.instance(keys.cls, key).add("stray")
+            await keys.do("self.add('2')", key)
+            assert keys.stored(key) == {"lines": ["1"], "groups": {"g": ["1", "2"]}}
+
+
+async def test_change_through_a_reference_that_cannot_follow_the_copy_fails() -> None:
+    async with keys_of(Cart, EMPTY=[]) as keys:
+        await keys.do("self.add = self.EMPTY.append; self.state.lines = self.EMPTY")
+        assert "state.lines" in await keys.refusal("self.add('a')")
+
+
+async def test_constant_in_a_method_of_the_state_or_in_an_attribute_is_copied() -> None:
+    class Clearable(Cart):
+        def clear(self) -> None:
+            self.lines = EMPTY
+
+    async with keys_of(Clearable) as keys:
+        await keys.do("self.empty = EMPTY", EMPTY=EMPTY)
+        for clear in ["self.state.clear()", "self.state.lines = self.empty"] * 2:
+            await keys.do(f"{clear}; self.state.lines.append('a')")
+            assert (keys.stored()["lines"], EMPTY) == (["a"], [])
+
+
+async def test_shared_method_and_load_cannot_change_a_constant() -> None:
+    async def load(self: Any) -> None:
+        self.state.lines = self.EMPTY
+        if self.key == "bob":
+            self.state.lines.append("x")
+
+    async with keys_of(Cart, EMPTY=[], load=load) as keys:
+        await keys.refusal("pass", "bob")
+        await keys.refusal("self.state.lines = self.EMPTY; self.state.lines.append('x')", method="peek")
+        await keys.do("self.state.lines.append('a')")
+        assert (keys.stored()["lines"], keys.cls.EMPTY) == (["a"], [])
+
+
+async def test_removed_objects_leave_memory() -> None:
+    async with keys_of(dict[str, Cart]) as keys:
+        await keys.do("self.cart = self.state['c'] = Cart()", Cart=Cart)
+        cart = await keys.run(lambda self: weakref.ref(self.cart))
+        await keys.do("del self.cart, self.state['c']")
+        await keys.do("self.state.update({str(n): Cart() for n in range(500)})", Cart=Cart)
+        gc.collect()
+        assert cart() is None
