@@ -17,7 +17,8 @@ its name, it has record=False. It has keep 30d, idle 2h and age 3d. Its state is
 {LANGUAGE: ""}, LANGUAGE_blobs: []}, so each probe knows only the fields of its own language. Its hooks load, rollback
 and close append to KEY.events. Its methods return {"lines": ...}: run, camelCase, retried (1 retry), short (timeout
 1s), paused (2 retries, backoff 2s) and hasty (start timeout 1s). The caller's operation "state" returns the state of a
-key or null, and "keys" lists the keys of a class, optionally with prefix, after and limit.
+key or null, and "keys" lists the keys of a class, optionally with prefix, after and limit. "delete" deletes a key,
+and returns whether it had data. With "twice" in the name of the class, the state also has the list "other".
 
 The operation "watch" opens a watcher with after and with_calls, and returns a number. With this number in "watcher",
 "next" returns an update with the fields of Python's `Update`, and "unwatch" closes the watcher. The operation "ticket"
@@ -93,6 +94,9 @@ def step(do, text="", call=None):
     edit TEXT       replaces the first line              remove N            removes the line at this index
     blob HEX        appends binary data to the blobs     timer-at "NAME DATE"  sets a timer for a date in ISO 8601
     invert N        inverts the blob at this index       blobs               puts the blobs into the result, in hex
+    constant        sets the lines to a global ["start"] twice               assigns the lines to the field "other"
+    retry-after N   asks for a retry in N seconds        unordered           calls "add once" with unordered "tags"
+    charge          appends "id=CALL_ID" to KEY.events, and awaits a call with this ID as its idempotency key
 
     TypeScript's blobs are alternately a Buffer and a Uint8Array. TypeScript and Go invert a blob in place.
     """

@@ -17,6 +17,7 @@ import limpet
 
 app = limpet.App()
 background = set()
+CONSTANT = ["start"]
 log = logging.getLogger("probe")
 logging.root.setLevel(logging.INFO)
 
@@ -196,10 +197,15 @@ class State:
     python_blobs: list[bytes] = dataclasses.field(default_factory=list)
 
 
-def define_stored_probe():
+@dataclasses.dataclass
+class StateWithOther(State):
+    other: list[str] = dataclasses.field(default_factory=list)
+
+
+def define_stored_probe(state_type):
     """The last release lacks the base class."""
 
-    class StoredProbe(limpet.Stored[State]):
+    class StoredProbe(limpet.Stored[state_type]):
         async def load(self) -> None:
             self._note("load")
 
@@ -238,6 +244,17 @@ def define_stored_probe():
             match do:
                 case "add" | "grow":
                     self.state.lines.append(text if do == "add" else "x" * int(text))
+                case "constant":
+                    self.state.lines = CONSTANT
+                case "twice":
+                    self.state.other = self.state.lines
+                case "charge":
+                    self._note(f"id={self.call_id}")
+                    await method_of(call | {"idempotency_key": self.call_id})(call["argument"])
+                case "retry-after":
+                    raise limpet.RetryAfterError("later", after=datetime.timedelta(seconds=int(text)))
+                case "unordered":
+                    await method_of(call)([{"do": "add", "text": "once", "tags": set("abcdefgh")}])
                 case "edit":
                     self.state.lines[0] = text
                 case "remove":
@@ -317,8 +334,8 @@ def add_live_methods(base, version):
 @functools.cache
 def declare(name):
     if name.startswith("stored") and "NOT_STORED" not in os.environ:
-        base, options = define_stored_probe(), {"record": "unrecorded" not in name}
-        options |= {"keep": "30d", "idle": "2h", "age": "3d"}
+        base = define_stored_probe(StateWithOther if "twice" in name else State)
+        options = {"record": "unrecorded" not in name, "keep": "30d", "idle": "2h", "age": "3d"}
     else:  # the last release has only max_keys
         base, options = Probe, {"max_keys": 3} | ({"fenced": True} if name.startswith("fenced") else {})
     if "live" in name:
@@ -352,6 +369,8 @@ async def answer(request):
         case "state":
             state = await limpet.read_state(declare(request["class"]), request["key"])
             return state and dataclasses.asdict(state)
+        case "delete":
+            return await limpet.delete_key(declare(request["class"]), request["key"])
         case "keys":
             page = {name: request[name] for name in ("prefix", "after", "limit") if name in request}
             return await limpet.list_keys(declare(request["class"]), **page)
