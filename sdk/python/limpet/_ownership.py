@@ -265,10 +265,8 @@ class Ownership:
                 self._changed.add(key)
                 name = name_of(path_of(places[key]))
                 _log.warning(f"{self._title} has changed a global object through {name}; {_ADVICE}")
-            elif (
-                key in places and key not in self._changed
-            ):  # two calls have the object, and either may have changed it
-                self._refuse(places[key])
+            elif key in places and key not in self._changed:
+                self._refuse(places[key])  # two calls have the object, and either may have changed it
             elif key in self._taken:
                 record.title = record.title or self._title
                 self._problem = f"{self._taken[key]} was taken from a global object, which has then changed: {_ADVICE}"
@@ -320,6 +318,10 @@ class Ownership:
                 elif key in constants:  # the program has undone the change
                     record.title = ""
             self._taken[key] = name_of(path_of(place))
+        if adopted := next((place for key, place in foreign.items() if key in _adopted), None):
+            # The record dates from the end of the first key's call, so it can't show changes during that call.
+            problem = "is an object that another key has had in its state, and may have changed"
+            _log.warn_once(f"{name_of(path_of(adopted))} {problem}: {_ADVICE}")
         self._constants.watch_again([constants[key] for key in foreign if key in constants])
         copies: dict[int, Any] = {}
         self.value = replace_with_copies(self.value, foreign, copies)

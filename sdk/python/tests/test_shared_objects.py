@@ -104,11 +104,12 @@ async def test_global_that_the_program_fills_and_changes_can_be_taken() -> None:
         assert list("abc") == keys.cls.CACHE
 
 
-async def test_object_of_unknown_origin_belongs_to_its_first_key() -> None:
+async def test_object_of_unknown_origin_belongs_to_its_first_key(caplog: pytest.LogCaptureFixture) -> None:
     groups, take = {"g": ["start"]}, "self.state.groups = {**groups}"
     async with keys_of(Cart) as keys:
         for key in "ann", "bob":
             await keys.do(take, key, groups=groups)
+        assert "state.groups.g" in caplog.text
         for key in "ann", "bob", "ann":
             await keys.do("self.state.groups['g'].append(self.key)", key)
         assert [keys.stored(key)["groups"]["g"][1:] for key in ("ann", "bob")] == [["ann", "ann"], ["bob"]]
