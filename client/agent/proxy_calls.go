@@ -55,7 +55,9 @@ func (p *proxy) forwardUnary(stream grpc.ServerStream, method string) error {
 	if err := stream.RecvMsg(&c.request); err != nil {
 		return err
 	}
-	extra := []string{limpetv1.HeaderRequestID, uuid.NewString(), limpetv1.HeaderIncarnation, p.currentIncarnation()}
+	// The program's own ID comes first, because the program can repeat the call too.
+	requestID := append(metadata.ValueFromIncomingContext(stream.Context(), limpetv1.HeaderRequestID), uuid.NewString())[0]
+	extra := []string{limpetv1.HeaderRequestID, requestID, limpetv1.HeaderIncarnation, p.currentIncarnation()}
 	limit := callTimeout
 	switch method {
 	case methodRegister:

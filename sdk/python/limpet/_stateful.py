@@ -49,13 +49,6 @@ class _Key:
         return functools.partial(Proxy, owner)
 
 
-class _CallId:
-    """Unlike a property, it lets an instance have its own attribute `call_id`, as older programs may."""
-
-    def __get__(self, instance: "Stateful | None", owner: type[Any]) -> str:
-        return cast(str, self) if instance is None else _current_task(instance).call_id
-
-
 class Stateful:
     """The base class of a class with one instance for each key. Each public async method can be called.
 
@@ -70,16 +63,7 @@ class Stateful:
     last_call: str | None = None
     """The record of the latest call of a method with `save=True`. Store it in `save`, and restore it in `load`."""
 
-    call_id = _CallId()
-    """An ID for idempotency keys. It is the same in all tries of a timer. In other calls, it equals `run_id`."""
-
     _limpet_task: Task
-
-    def __init_subclass__(cls, **options: Any) -> None:
-        super().__init_subclass__(**options)
-        members = [vars(base)["call_id"] for base in cls.__mro__ if "call_id" in vars(base)]
-        if isinstance(members[0], _CallId) and len(members) > 1:
-            cls.call_id = members[1]  # a mixin keeps its member, even if it comes after this class
 
     @property
     def run_id(self) -> str:

@@ -101,7 +101,6 @@ def test_names_and_signatures_are_kept(record: Path) -> None:
 def test_base_class_gets_no_public_names(base: str) -> None:
     """The subclasses in released programs may have a member with any other name."""
     released = {line.split()[1] for record in RECORDS for line in record.read_text().splitlines()}
-    released.add(f"limpet.{base}.call_id")  # it gives way to such a member: see test_class_keeps_its_own_call_id
     assert {path for _, path, _ in public_names() if path.startswith(f"limpet.{base}.")} <= released
 
 
