@@ -101,7 +101,7 @@ func (w *Worker) cancel(a *compat.AssignedAction) {
 func (w *Worker) takeBack(e *execution, cause error) {
 	if w.isClassAction(e.action) && !e.isOver.Swap(true) {
 		key, _ := decodeStickyKey(decodeMetadata(e.metadata))
-		w.client.cfg.warningLogger().Info("limpet: an attempt is cancelled, because the cluster has taken it back",
+		w.client.cfg.warningLogger().Info("limpet: cancelling, because the cluster has taken this attempt back",
 			"action", e.action, "key", key.Key, "run", e.run, "attempt", e.attempt, "cause", cause)
 	}
 	e.cancel(cause)

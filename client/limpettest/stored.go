@@ -19,7 +19,7 @@ import (
 
 // This file has the stored keys of the fake cluster, with the rules and limits of a real one.
 
-const minTimerPause, maxTimerPause = 2 * time.Second, 10 * time.Minute
+const minTimerPause, maxTimerPause, maxChosenPause = 2 * time.Second, 10 * time.Minute, 24 * time.Hour
 
 // Timer is a timer whose call hasn't completed.
 type Timer struct {
@@ -119,7 +119,7 @@ func (t *keyTimer) pause(now time.Time, failed *run) {
 	t.run, t.Error = nil, cmp.Or(taskerror.Message(failed.failure), "the call was cancelled")
 	t.Due = now.Add(min(time.Second<<min(t.Failures, maxDoublings), maxTimerPause))
 	if failed.retryAfter != nil {
-		t.Due = now.Add(max(*failed.retryAfter, minTimerPause))
+		t.Due = now.Add(min(max(*failed.retryAfter, minTimerPause), maxChosenPause))
 	}
 }
 

@@ -120,7 +120,7 @@ func (d *devCommand) startProgram(ctx context.Context, token string) (stop func(
 
 // describeUnservedClasses returns a sentence for each class that has stored keys but no worker, for example after a renaming.
 func describeUnservedClasses(problems []*limpetv1.WorkflowProblem) (texts []string) {
-	problems = slices.DeleteFunc(problems, func(p *limpetv1.WorkflowProblem) bool { return p.GetCode() != "CLASS_WITHOUT_WORKER" })
+	problems = slices.DeleteFunc(problems, func(p *limpetv1.WorkflowProblem) bool { return p.GetCode() != limpetv1.ProblemClassWithoutWorker })
 	for _, f := range checkWorkflows(&limpetv1.GetClusterStatusResponse{Problems: problems}) {
 		texts = append(texts, f.Text)
 	}

@@ -249,8 +249,8 @@ def define_stored_probe(state_type):
                 case "twice":
                     self.state.other = self.state.lines
                 case "charge":
-                    self._note(f"id={self.call_id}")
-                    await method_of(call | {"idempotency_key": self.call_id})(call["argument"])
+                    self._note(f"id={limpet.current_call_id()}")
+                    await method_of(call | {"idempotency_key": limpet.current_call_id()})(call["argument"])
                 case "retry-after":
                     raise limpet.RetryAfterError("later", after=datetime.timedelta(seconds=int(text)))
                 case "unordered":

@@ -38,7 +38,7 @@ func parseStatuses(got string) (out []state.Status, waiting bool, err error) {
 		}
 		status, ok := runfilter.ParseStatus(strings.TrimSpace(name))
 		if !ok {
-			return nil, false, input.Invalid("status", name, "must be one of queued, running, completed, failed, cancelled, waiting", "")
+			return nil, false, input.Invalid("status", name, "must be one of queued, running, completed, failed, cancelled, waiting, refused", "")
 		}
 		out = append(out, status)
 	}

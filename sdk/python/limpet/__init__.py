@@ -19,7 +19,7 @@ from limpet._declare import method
 from limpet._errors import AppError, CallError, ClusterError, HookError, NonRetryableError, RetryAfterError, StateError
 from limpet._stateful import Stateful
 from limpet._stored import Stored, delete_key, list_keys, read_state
-from limpet._task import Chunk, InstanceInfo, Update
+from limpet._task import Chunk, InstanceInfo, Update, current_call_id
 from limpet._threads import to_thread
 from limpet._tickets import create_ticket, current_user
 from limpet._watch import Updates, watch
@@ -45,6 +45,7 @@ __all__ = [
     "WorkerLabel",
     "attach",
     "create_ticket",
+    "current_call_id",
     "current_user",
     "delete_key",
     "list_keys",

@@ -158,6 +158,14 @@ def open_scope(
             _scope.reset(token)
 
 
+def current_call_id() -> str:
+    """Returns an ID for idempotency keys. All tries of a timer share it. In other calls, it equals `run_id`."""
+    scope = current_scope()
+    if scope is None or not scope.is_open or scope.task is None:
+        raise RuntimeError("current_call_id is available only during a call, load or save")
+    return scope.task.call_id
+
+
 def holds_key(cls: "Class", key: str) -> bool:
     """Reports whether the current code runs in a method or hook of this key."""
     scope = current_scope()

@@ -8,7 +8,18 @@ from limpet import _call, _options, _stored, _tickets, _watch
 from limpet._executor import is_in_worker_loop
 from limpet._task import Chunk, InstanceInfo, Update
 
-__all__ = ["Call", "Updates", "attach", "call", "create_ticket", "list_keys", "read_state", "start", "watch"]
+__all__ = [
+    "Call",
+    "Updates",
+    "attach",
+    "call",
+    "create_ticket",
+    "delete_key",
+    "list_keys",
+    "read_state",
+    "start",
+    "watch",
+]
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -113,6 +124,11 @@ def read_state(cls: type[_stored.Stored[R]], key: str | int, /) -> R | None:
     """Like `limpet.read_state`."""
     transport, reading, decode = _stored.prepare_read(cls, key)
     return cast(R | None, decode(_wait(transport, reading)))
+
+
+def delete_key(cls: type[_stored.Stored[Any]], key: str | int, /) -> bool:
+    """Like `limpet.delete_key`."""
+    return _wait(*_stored.prepare_deletion(cls, key))
 
 
 def list_keys(cls: type[_stored.Stored[Any]], /, *, prefix: str = "", after: str = "", limit: int = 100) -> list[str]:

@@ -128,7 +128,7 @@ async def test_unreadable_key_can_be_deleted_but_not_by_itself() -> None:
         await keys.do("self.state.id += 1; self.timer('t', after='1h').run(0)")
         with pytest.raises(limpet.CallError, match="destroy"):
             await keys.run(lambda _: limpet.delete_key(keys.cls, "ann"))
-        assert await limpet.delete_key(keys.cls, "ann") is True
+        assert await limpet.to_thread(limpet.blocking.delete_key, keys.cls, "ann") is True
         assert (await keys.run(lambda self: self.state.id), keys.cluster.timers(keys.cls, "ann")) == (0, {})
 
 

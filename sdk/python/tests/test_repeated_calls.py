@@ -42,11 +42,11 @@ async def test_tries_of_a_timer_share_an_id_and_obey_the_delay() -> None:
     @app.stateful
     class Job(limpet.Stored):
         async def plan(self) -> None:
-            assert self.call_id == self.run_id
+            assert limpet.current_call_id() == self.run_id
             self.timer("t").work()
 
         async def work(self) -> None:
-            tries.append((self.call_id, (cluster.now - began).total_seconds()))
+            tries.append((limpet.current_call_id(), (cluster.now - began).total_seconds()))
             if delays:
                 raise limpet.RetryAfterError(after=timedelta(seconds=delays.pop(0)))
 
@@ -56,27 +56,6 @@ async def test_tries_of_a_timer_share_an_id_and_obey_the_delay() -> None:
             await Job.key("k").plan()
             await cluster.advance("2h")
     assert [(one == tries[0][0], at) for one, at in tries] == [(True, 0), (True, 3600), (True, 3602), (False, 7200)]
-
-
-async def test_class_keeps_its_own_call_id() -> None:
-    app = limpet.App()
-
-    class Mixin:
-        async def call_id(self) -> str:
-            return "method"
-
-    @app.stateful
-    class WithMethod(limpet.Stored, Mixin):
-        pass
-
-    @app.stateful
-    class WithAttribute(limpet.Stateful):
-        async def get(self) -> str:
-            self.call_id = "attribute"
-            return self.call_id
-
-    async with FakeCluster(app):
-        assert [await WithMethod.key("k").call_id(), await WithAttribute.key("k").get()] == ["method", "attribute"]
 
 
 @pytest.mark.parametrize(("end", "starts"), [("return", 1), ("raise", 2), ("cancel", 1), ("timeout", 1)])

@@ -19,7 +19,7 @@ from limpet import _failure, _options, _shared_calls
 from limpet._app import App
 from limpet._call import Call, Feed, Request, TicketRequest, declaration_of
 from limpet._declare import Class, Method, MethodOptions
-from limpet._errors import TIMEOUT, WORKER_LOST, CallError, ClusterError, StateError
+from limpet._errors import CRASH, TIMEOUT, WORKER_LOST, CallError, ClusterError, StateError
 from limpet._instances import FREE_RETRIES, Instances
 from limpet._key_state import Commit
 from limpet._state_type import Fields
@@ -540,16 +540,11 @@ class _Transport:
         return children[child]
 
     def _may_start_anew(self, run_id: str) -> bool:
-        request, run, task = self._cluster._runs[run_id]
-        if not task.done():
+        request, _, task = self._cluster._runs[run_id]
+        if not task.done() or task.cancelled() or not isinstance(error := task.exception(), CallError):
             return False
-        if task.cancelled():
-            is_outcome_unknown = run.instance is not None
-        elif isinstance(error := task.exception(), CallError):
-            is_outcome_unknown = error.code in (TIMEOUT, WORKER_LOST)
-        else:
-            return False
-        return not (request.method.options.at_most_once and is_outcome_unknown)
+        is_ordinary = error.code == CRASH and not _failure.describe(error.__cause__ or error).is_final
+        return is_ordinary or not request.method.options.at_most_once
 
     def _start(self, request: Request) -> str:
         run = _Run(user=None if current_scope() else _user.get())  # the calls of a method don't inherit its user

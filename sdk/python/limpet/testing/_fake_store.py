@@ -22,7 +22,7 @@ Key = tuple[Class, str]
 _MAX_NAME_BYTES = 256
 _MAX_TIMERS = 16
 _MAX_PAUSE_SECONDS = 600
-_MIN_PAUSE = timedelta(seconds=2)
+_MIN_PAUSE, _MAX_CHOSEN_PAUSE = timedelta(seconds=2), timedelta(days=1)
 
 
 @dataclass(eq=False)
@@ -110,7 +110,7 @@ class FakeStore:
         pause = _failure.describe(error.__cause__).retry_after if error and error.__cause__ else None
         if pause is None:
             pause = timedelta(seconds=min(2**timer.failures, _MAX_PAUSE_SECONDS))
-        timer.due = self.now + max(pause, _MIN_PAUSE)
+        timer.due = self.now + min(max(pause, _MIN_PAUSE), _MAX_CHOSEN_PAUSE)
 
     def timers_of(self, key: Key) -> dict[str, FakeTimer]:
         return {name: dataclasses.replace(timer) for name, timer in self.get(key).timers.items()}

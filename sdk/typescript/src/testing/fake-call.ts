@@ -2,6 +2,7 @@ import { randomUUID } from 'node:crypto';
 import { EventEmitter, once } from 'node:events';
 import type { Call, Chunk, InstanceInfo, Request } from '../caller.js';
 import { CallError, codes } from '../errors.js';
+import { describeFailure } from '../failure.js';
 import { decodeChunk, decodeValue, type Envelope, type SentChunk } from '../values.js';
 
 /** FakeRequest is a call that can have the user of a ticket, or the ID of a timer. */
@@ -39,12 +40,10 @@ export class FakeCall implements Call<unknown> {
     return this.#outcome instanceof CallError ? this.#outcome.status : this.#outcome && 'COMPLETED';
   }
 
-  /** True if the call has failed before its method began, or by the method's own error. */
+  /** True if the call has failed by an ordinary error, which allows a retry. */
   get canStartAgain(): boolean {
     if (!(this.#outcome instanceof CallError)) return false;
-    const interruptions: string[] = [codes.timeout, codes.cancelled, codes.workerLost];
-    const hasBegun = this.instanceInfo !== undefined;
-    return !hasBegun || !interruptions.includes(this.#outcome.code);
+    return this.#outcome.code === codes.crash && !describeFailure(this.#outcome.cause).isFinal;
   }
 
   /** beginAttempt returns the controller that aborts the new attempt. */

@@ -12,6 +12,7 @@ import { FakeEvents } from './fake-events.js';
 
 const maxTimers = 16;
 const minPauseMs = 2000;
+const maxChosenPauseMs = 24 * 3600 * 1000;
 const maxPauseSeconds = 600;
 
 /** StoredTimer is a timer whose call hasn't completed. */
@@ -99,7 +100,7 @@ export class FakeStore {
     timer.error = error;
     const doubledMs = Math.min(2 ** ++timer.failures, maxPauseSeconds) * 1000;
     const pauseMs = error.cause instanceof RetryAfterError ? error.cause.afterMs : doubledMs;
-    timer.dueMs = this.nowMs + Math.max(pauseMs, minPauseMs);
+    timer.dueMs = this.nowMs + Math.min(Math.max(pauseMs, minPauseMs), maxChosenPauseMs);
   }
 
   /** put cancels the calls of removed timers, except for the call that commits. */
