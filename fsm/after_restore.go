@@ -1,6 +1,8 @@
 package fsm
 
 import (
+	"slices"
+
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/say"
@@ -75,10 +77,22 @@ func (m *Machine) ContinueAfterRestore(by RestoreOptions) {
 	}
 	m.finishCommand()
 	m.skipAttempts()
+	m.markRestoredIdentities()
 	if t, ok := s.FirstTenant(); ok {
 		m.addAuditRecord(&state.Audit{Tenant: t.ID, Actor: by.Actor, Action: by.Action, Why: &by.Why})
 	}
 	m.effects = nil // the nodes read the whole state after this
+}
+
+// markRestoredIdentities lets nodes tell a process that has started after the backup from a process that was replaced.
+func (m *Machine) markRestoredIdentities() {
+	for _, w := range slices.Collect(m.st.Workers()) {
+		if w.Identity != "" && m.st.Has(feature.RestoredIdentities) {
+			marked := *w
+			marked.Lease.IsRestored = true
+			m.st.SetWorker(&marked)
+		}
+	}
 }
 
 // KeepRevoked is called after the cluster has continued from an older state, such as a backup. It copies the

@@ -246,6 +246,12 @@ func TestParentDoesNotRepeatACallThatRunsAtMostOnce(t *testing.T) {
 		{"after a timeout, and after the call has left the state", "start kid.a\nsleep 5s\narchive\n" + again + "? same again kid => true"},
 		{"after a cancellation", "cancel kid\n" + again + "? same again kid => true"},
 		{"after an error that forbids a retry", "fail-finally kid.a\n" + again + "? same again kid => true"},
+		{"nor the call in between", `
+			trigger middle c.b sticky=c/2 parent=r.a key=m
+			trigger inner c.a sticky=c/3 parent=middle.b key=k
+			fail-finally inner.a
+			fail-finally middle.b
+			` + again + "trigger second c.b sticky=c/2 parent=r.a key=m\n? same second middle => true"},
 		{"but after an error", "fail kid.a\n" + again + "? again.a => ASSIGNED attempt=0 on two..."},
 		{"after the call has left the state", "lose one\narchive\n" + strings.TrimPrefix(again, "lose one") + "? same again kid => true"},
 	})

@@ -208,6 +208,7 @@ func (m *Machine) endLease(w *state.Worker, why leaseEndReason) {
 // setLeaseState changes the state of a lease that the caller owns, together with its time and its reason.
 func (m *Machine) setLeaseState(l *state.Lease, to state.LeaseState, why leaseEndReason) {
 	l.State, l.Since, l.SinceWall = to, m.st.Now(), m.st.Wall()
+	l.IsRestored = l.IsRestored && to != state.LeaseLive
 	why.storeIn(l)
 }
 

@@ -1,9 +1,11 @@
 package fsm
 
 import (
+	"slices"
 	"time"
 
 	"github.com/limpet-dev/limpet/fsm/cause"
+	"github.com/limpet-dev/limpet/fsm/definition"
 	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/state"
 )
@@ -74,9 +76,18 @@ func (m *Machine) runsAtMostOnce(t *state.TaskRun) bool {
 	if w, known := s.Worker(t.Worker); known && runsAtMostOnceAt(w, s.MustVersion(t.Version)) {
 		return true
 	}
-	// A method with retries has only a limit on lost attempts.
-	limit, has := m.reassignmentLimit(t)
-	return has && limit == 0 && s.Task(t).Retries == 0
+	return isDeclaredAtMostOnce(s.Task(t))
+}
+
+// isDeclaredAtMostOnce reports whether the definition of a method allows neither a lost nor a failed attempt.
+func isDeclaredAtMostOnce(method *definition.Task) bool {
+	return method.MaxReassignments != nil && *method.MaxReassignments == 0 && method.Retries == 0
+}
+
+// hasSpentChild reports whether t is a call with a child that must not start again. A new run in the place of t would start it.
+func hasSpentChild(s state.View, t *state.TaskRun) bool {
+	return s.Has(feature.SpentCalls) && IsCall(s, t) && s.MustRun(t.Run).ParentTaskRun != "" &&
+		slices.ContainsFunc(s.SpawnedTaskRuns(t.ID), (*state.TaskRun).MustNotStartAgain)
 }
 
 // countReassignment returns the task run with a lost attempt counted towards the task's own limit, if it has one. The

@@ -87,8 +87,14 @@ func MustMoveKey(v state.View, t *state.TaskRun) bool {
 	if w, known := v.Worker(b.Worker); !known || CanRunAll(v, w, t) || oldestOrdinaryRun(v, b.ID, state.KeyStaying) != nil {
 		return false
 	}
-	next := oldestOrdinaryRun(v, b.ID, state.KeyReady)
-	return next == nil || next.Seq >= r.Seq
+	for next := range v.KeyRuns(b.ID, state.KeyReady) {
+		first := v.MustTaskRun(next.Tasks[0])
+		letsOthersPass := !first.WantsWorker() && mustYieldTurn(v, first)
+		if !v.IsSharedCall(next) && !letsOthersPass {
+			return next.Seq >= r.Seq
+		}
+	}
+	return true
 }
 
 // closeBinding starts to close a binding. It returns false if nothing has changed, because the binding was already

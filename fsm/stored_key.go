@@ -69,9 +69,10 @@ func (m *Machine) leaveStoredKey(r *state.Run) {
 	}
 	if i := findTimerOfRun(k, r.ID); i >= 0 {
 		t := k.Timers[i]
-		pauseTimer(s.View, &t)
 		if m.runsAtMostOnce(s.MustTaskRun(r.Tasks[0])) {
-			t.DueAt, t.Problem = 0, new(cause.Because(cause.TimerHalted))
+			haltTimer(&t)
+		} else {
+			pauseTimer(s.View, &t)
 		}
 		m.setKeyTimer(k.ID, i, t)
 	} else if k.IsOverdue && !s.KeyHasRuns(k.ID) {

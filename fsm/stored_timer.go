@@ -48,8 +48,9 @@ func changeTimers(s state.View, timers []state.KeyTimer, c *limpetv1.Commit, run
 	for _, x := range c.GetTimers() {
 		t := state.KeyTimer{Name: x.GetName(), Method: x.GetMethod(), Argument: x.GetArgument(), Hints: x.GetHints()}
 		if s.Has(feature.TimerCallIDs) {
-			// The ID exists before the first try, so a timer that runs again after a restore has it too.
-			if t.CallID = x.GetCallId(); run != "" {
+			if run == "" {
+				t.CallID, t.WasTriedBeforeImport = x.GetCallId(), x.GetCallId() != ""
+			} else { // the ID exists before the first try, so a timer that runs again after a restore has it too
 				t.CallID = ids.Derive(string(run), "timer/"+t.Name)
 			}
 		}
@@ -112,6 +113,11 @@ func (m *Machine) startTimer(id state.KeyID, i int, t state.KeyTimer) {
 		m.setKeyTimer(id, i, t)
 		return
 	}
+	if t.WasTriedBeforeImport && isDeclaredAtMostOnce(&p.version.Tasks[0]) {
+		haltTimer(&t)
+		m.setKeyTimer(id, i, t)
+		return
+	}
 	if m.st.Has(feature.TimerCallIDs) {
 		t.CallID = cmp.Or(t.CallID, string(t.Run), p.spec.GetRunId())
 	}
@@ -159,6 +165,12 @@ func (m *Machine) planTimerRun(id state.KeyID, t *state.KeyTimer) (runPlan, *Ref
 func pauseTimer(s state.View, t *state.KeyTimer) {
 	t.Failures++
 	t.IsRunning, t.DueAt = false, s.Now().Add(RetryDelay(timerBackoffFactor, maxTimerPause, t.Failures))
+}
+
+// haltTimer is like pauseTimer, but sets no next try.
+func haltTimer(t *state.KeyTimer) {
+	t.Failures++
+	t.IsRunning, t.DueAt, t.Problem = false, 0, new(cause.Because(cause.TimerHalted))
 }
 
 // setTimerPause lets the timer of the failed run r try again after the pause that its method has asked for. It ignores other runs.

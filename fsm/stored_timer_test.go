@@ -202,6 +202,14 @@ func TestCallBetweenAttemptsDoesNotBlockItsKeyWithoutAnEnd(t *testing.T) {
 			complete free.a
 			sleep 5s
 			? first.b => ASSIGNED attempt=1 on two...`},
+		{"a timer in its backoff lets its key move for a new method", timerRuns + `
+			fail first.b
+			workflow c.new NONE new:key=input.key;turns;stored
+			worker two 5 c.new` + storedWorker + `
+			trigger next c.new sticky=c/1
+			name-free c/1
+			complete free.a
+			? next.new => ASSIGNED attempt=0 on two...`},
 		{"a timer keeps its order through a lost worker", timerRuns + next + "lose one\nworker two 5" + storedWorker + `
 			? first.b => ASSIGNED attempt=1 on two...
 			? next.a => QUEUED attempt=0`},

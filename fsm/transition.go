@@ -538,6 +538,9 @@ func (m *Machine) endTaskRunWithOutput(t *state.TaskRun, status state.Status, wh
 		if final.Status == state.Completed {
 			final.MarkStarted(s.Wall())
 		}
+		if final.Status == state.Failed && hasSpentChild(s.View, end.task) {
+			final.IsSpent = true
+		}
 		m.endAttempt(end.task, &final, attemptFinal)
 		m.noteKeysOfAbandonedCalls(final.ID)
 		m.countEndedTask(&final)

@@ -171,6 +171,19 @@ func TestRepeatedCallsHaveSameRequestID(t *testing.T) {
 	})
 }
 
+func TestCallKeepsTheRequestIDOfItsProgram(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newTestBed(t)
+		ctx := metadata.AppendToOutgoingContext(t.Context(), limpetv1.HeaderRequestID, "own")
+		if _, err := b.program.SendStepActionEvent(ctx, &compat.StepActionEvent{WorkerId: "w"}); err != nil {
+			t.Fatal(err)
+		}
+		if ids := b.nodes[0].Next(t, "SendStepActionEvent").Header.Get(limpetv1.HeaderRequestID); len(ids) != 1 || ids[0] != "own" {
+			t.Errorf("the call has the request IDs %v", ids)
+		}
+	})
+}
+
 func TestRefusalIsNotRepeated(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
 		b := newTestBed(t)

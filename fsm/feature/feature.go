@@ -252,6 +252,8 @@ var (
 	// ContinuedLeaseClocks lets a new leader continue to count the silence of workers, because all nodes keep a copy of the
 	// leader's clocks, and remember the heartbeats that they have reported.
 	ContinuedLeaseClocks = Feature{9, "clocks of leases that continue after an election"}
+	// RestoredIdentities lets a process register again whose identity has an older process in a restored backup.
+	RestoredIdentities = Feature{9, "processes that are newer than a backup"}
 	// SpentCalls keeps a parent or a timer from starting a call again that runs at most once, and has an unknown outcome.
 	SpentCalls = Feature{9, "calls that run at most once despite timeouts and timers"}
 	// TimerCallIDs gives all tries of a timer one ID.

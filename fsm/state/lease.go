@@ -40,6 +40,9 @@ type Lease struct {
 	// reports from the time before are refused.
 	Epoch int64
 	State LeaseState
+	// IsRestored is true if the worker has an identity, and hasn't connected since a restore. Its latest process may then be
+	// newer than this record.
+	IsRestored bool
 	// Node and Session identify the newest stream of the worker. They are kept after its end.
 	Node    NodeID
 	Session SessionID
@@ -82,4 +85,5 @@ func (l *Lease) Fields(c *codec.Codec) {
 	codec.Num(c, 8, &l.Cause)
 	codec.Strs(c, 9, &l.Args)
 	codec.Opt(c, 10, &l.Why)
+	codec.Flag(c, 11, &l.IsRestored)
 }

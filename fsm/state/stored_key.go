@@ -94,6 +94,8 @@ type KeyTimer struct {
 	Problem  *cause.Reason
 	// CallID is the same in all tries. An imported timer, or a timer from below level 9, gets it with its next try.
 	CallID string
+	// WasTriedBeforeImport is true if the timer was exported after its first try.
+	WasTriedBeforeImport bool
 }
 
 // IsHalted reports whether the timer has no further try, because its method runs at most once.
@@ -112,6 +114,7 @@ func (t *KeyTimer) Fields(c *codec.Codec) {
 	codec.Num(c, 9, &t.Failures)
 	codec.Opt(c, 10, &t.Problem)
 	codec.Str(c, 11, &t.CallID)
+	codec.Flag(c, 12, &t.WasTriedBeforeImport)
 }
 
 // deadlines returns the cluster time and the date at which the timer must start a run. Each is 0 if it doesn't apply.

@@ -37,7 +37,8 @@ type TaskRun struct {
 	Commits bool
 	// HasNewFence is true if no run had completed with Fence before the latest attempt; see [Binding.HasNewFence].
 	HasNewFence bool
-	// IsSpent is true if a call that runs at most once has failed, although its method may have had its effect.
+	// IsSpent is true if a call that runs at most once has failed, although its method may have had its effect. The calls
+	// above it inherit this when they fail.
 	IsSpent bool
 	// KeyState tells the latest attempt whether its worker has the state of the sticky key. It is 0 without a key.
 	KeyState KeyState

@@ -11,6 +11,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm/say"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/runindex"
+	"github.com/limpet-dev/limpet/internal/taskerror"
 )
 
 const (
@@ -148,6 +149,9 @@ func (r *Recorder) record(v state.View, run *state.Run, c Call) {
 	counts, refusal := countsOf(run), v.Refusal(run)
 	if refusal != "" {
 		counts.Refused = 1
+		if run.Unrecorded {
+			refusal = taskerror.NotRecorded
+		}
 	}
 	method.latest = at
 	method.periods.at(at).add(c, counts)

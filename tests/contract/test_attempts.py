@@ -7,7 +7,7 @@ import signal
 import pytest
 from driver import probe, step, wait_until
 from test_live import new_key, start_long_call
-from test_stored import add, hold, slow, stored_data, stored_lines
+from test_stored import add, import_keys, slow, stored_data, stored_lines
 
 TAKEN_BACK = "has taken this attempt back"
 
@@ -46,19 +46,17 @@ def test_worker_registers_its_methods_again_after_a_restore(new_bed, language, h
 
 def test_imported_timer_does_not_repeat_a_method_with_at_most_once(bed, language, one_caller, tmp_path):
     bed.shared_worker(language, "storedlive")
-    key, file = bed.key_of(f"storedlive{language}"), tmp_path / "keys.jsonl"
+    key = bed.key_of(f"storedlive{language}")
     steps = [step("note", "paid"), step("fail-once"), add("paid")]
     timer = {"name": "t", "method": "once", "argument": steps, "due": "2020-01-01T00:00:00Z"}
-    file.write_text(json.dumps({"class": key.cls, "key": key.key, "timers": [timer]}))
-    bed.cluster.run("key", "import", str(file))
-    [halted] = wait_until(lambda: [t for t in stored_data(bed, key)["timers"] if t["failures"]], "the timer failed")
-    assert "at most once" in halted["problem"] and "retry" not in halted and key.events().count("paid") == 1
-
-    line = json.loads(bed.cluster.run("key", "export", f"{key.cls}/{key.key}").splitlines()[0])
-    line["timers"][0]["argument"] += hold()
-    file.write_text(json.dumps(line))
-    bed.cluster.run("key", "import", "--replace", str(file))
-    key.wait_for("in")
-    assert stored_data(bed, key)["timers"][0]["call_id"] == halted["call_id"]
-    key.file("go").touch()
+    line, call_ids = {"class": key.cls, "key": key.key, "timers": [timer]}, set()
+    for _ in range(2):
+        import_keys(bed, tmp_path, line)
+        [halted] = wait_until(lambda: [t for t in stored_data(bed, key)["timers"] if t["failures"]], "it failed")
+        assert "at most once" in halted["problem"] and "retry" not in halted and key.events().count("paid") == 1
+        call_ids.add(halted["call_id"])
+        line = json.loads(bed.cluster.run("key", "export", f"{key.cls}/{key.key}"))
+        one_caller.ask("delete", key.request("run"))
+    assert call_ids == {line["timers"][0].pop("call_id")}
+    import_keys(bed, tmp_path, line)
     wait_until(lambda: stored_lines(one_caller, key) == ["paid"], "the timer completed")

@@ -111,7 +111,7 @@ func DescribeStoredKey(view state.View, k *state.StoredKey, withValues bool) *li
 		if withValues {
 			info.Argument, info.Hints = t.Argument, t.Hints
 		}
-		if t.Run != "" { // before that, copies of an exported line must not share an ID
+		if t.Run != "" || t.WasTriedBeforeImport { // before the first try, copies of an exported line must not share an ID
 			info.CallId = t.CallID
 		}
 		if t.Failures > 0 && !t.IsRunning && !t.IsHalted() {

@@ -71,6 +71,9 @@ func findReplacedCall(v state.View, tenant state.TenantID, spec *limpetv1.RunSpe
 	if !ok || parent.Attempt == 0 || parent.Tenant != tenant || len(v.ChildRunsWithKey(parent.ID, spec.GetChildKey())) > 0 {
 		return nil
 	}
+	if flow, ok := v.Workflow(tenant, spec.GetWorkflow()); !ok || !v.MustVersion(flow.Latest).IsMethod() {
+		return nil
+	}
 	r := v.NextChildRun(parent.ID, "")
 	for examined := 0; r != nil && examined < maxComparedChildren; examined++ {
 		if r.ChildIndex == spec.GetChildIndex() && r.Tenant == tenant && r.CreatedWall <= parent.AssignedWall {

@@ -17,7 +17,6 @@ import (
 	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
-	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/clusterapi"
 	"github.com/limpet-dev/limpet/internal/input"
@@ -153,8 +152,7 @@ func (s *Services) ownWorker(ctx context.Context, id state.WorkerID) (*state.Wor
 // mayBeOlderThanCaller reports whether a restore has brought back the record of a worker, whose process hasn't connected since.
 // A caller with another incarnation is then most likely its successor. Only Limpet's own libraries can register again.
 func mayBeOlderThanCaller(w *state.Worker) bool {
-	isRestored := w.Lease.State == state.LeaseSuspect && w.Lease.Why != nil && w.Lease.Why.Code == cause.ClusterRestored
-	return isRestored && strings.HasPrefix(w.SDKVersion, limpetv1.OwnSDKVersion)
+	return w.Lease.IsRestored && !w.IsSuperseded() && strings.HasPrefix(w.SDKVersion, limpetv1.OwnSDKVersion)
 }
 
 func itoa[T ~int | ~int32 | ~int64](n T) string { return strconv.FormatInt(int64(n), 10) }

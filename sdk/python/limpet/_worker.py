@@ -342,6 +342,8 @@ class Worker:
         used[_definitions.SHARED_SLOT_TYPE] = len(executor.shared_tasks)
         status = "HEALTHY" if executor.link.is_listening else "UNHEALTHY" if self._is_ready.is_set() else "STARTING"
         slots = {pool: {"used": used.get(pool, 0), "limit": limit} for pool, limit in self._slots.items()}
+        if shared := slots.get(_definitions.SHARED_SLOT_TYPE):  # nodes can give the worker more than it has offered
+            shared["limit"] = max(shared.values())
         return status, slots, sum(one.unsaved for one in self._instances)
 
 

@@ -1,5 +1,6 @@
 import { createHash } from 'node:crypto';
 import type { Request } from './caller.js';
+import { isObject } from './options.js';
 
 const callCounts = new WeakMap<object, Map<string, number>>();
 
@@ -10,10 +11,21 @@ const callCounts = new WeakMap<object, Map<string, number>>();
  * Calls in hooks don't use it: each `load` must read the store again, and each `save` must write again.
  */
 export function nextChildKey(execution: object, { definition, method, key, input, idempotencyKey }: Request): string {
-  const call = JSON.stringify([definition.name, method.name, key, input]) + (idempotencyKey ?? '');
-  const hash = createHash('sha256').update(call).digest('base64url');
+  const hashOf = (argument: unknown) =>
+    createHash('sha256')
+      .update(JSON.stringify([definition.name, method.name, key, argument]) + (idempotencyKey ?? ''))
+      .digest('base64url');
+  // Two such calls of one attempt need different numbers, or a node could give the first one the key of the second.
+  const sorted = hashOf(sortMembers(input));
   const counts = callCounts.get(execution) ?? new Map<string, number>();
-  const count = (counts.get(hash) ?? 0) + 1;
-  callCounts.set(execution, counts.set(hash, count));
-  return `${hash}-${count}`;
+  const count = (counts.get(sorted) ?? 0) + 1;
+  callCounts.set(execution, counts.set(sorted, count));
+  return `${hashOf(input)}-${count}`;
+}
+
+function sortMembers(value: unknown): unknown {
+  if (Array.isArray(value)) return value.map(sortMembers);
+  if (!isObject(value)) return value;
+  const names = Object.keys(value).sort();
+  return Object.fromEntries(names.map((name) => [name, sortMembers(value[name])]));
 }

@@ -2,6 +2,7 @@ import assert from 'node:assert/strict';
 import { once } from 'node:events';
 import { test } from 'node:test';
 import { AppError, currentCallId, RetryAfterError, Stateful } from 'limpet';
+import { nextChildKey } from '../dist/child-key.js';
 import { define } from '../dist/definition.js';
 import { Executor } from '../dist/executor.js';
 import { Instances } from '../dist/instances.js';
@@ -50,6 +51,13 @@ test("a method's next attempt doesn't start a cancelled call with atMostOnce aga
   });
   await assert.rejects(carts.key('k').retried(order));
   assert.deepEqual([payments, runs.size], [1, 1]);
+});
+
+test('calls that differ only in the order of members get different numbers', () => {
+  const execution = {};
+  const numberOf = (input: unknown) =>
+    nextChildKey(execution, { definition: { name: 'c' }, method: { name: 'm' }, key: 'k', input } as Loose).at(-1);
+  assert.deepEqual([{ a: 1, b: 2 }, { b: 2, a: 1 }, { a: 2 }].map(numberOf), ['1', '2', '1']);
 });
 
 function actionOf(runId: string, fence: number, fields: object = {}): Loose {

@@ -183,7 +183,7 @@ class DevCluster:
 
     def _ready_workers(self) -> set[str]:
         workers = json.loads(self.run("worker", "list", "-o", "json"))
-        return {worker["id"] for worker in workers if worker.get("session")}
+        return {worker["id"] for worker in workers if worker.get("session") and worker["lease"] != "lost"}
 
     def _read_env(self) -> None:
         self.env = _settings.parse_dev_file((self.data_dir / "env").read_text())
