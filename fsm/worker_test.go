@@ -157,7 +157,9 @@ func TestWorkerSurvivesRestore(t *testing.T) {
 	worded.apply(&limpetv1.Command{Kind: &limpetv1.Command_DetachSession{DetachSession: &limpetv1.DetachSession{
 		WorkerId: worded.id("one"), Session: string(worded.worker("one").Lease.Session), Reason: "it broke",
 	}}})
-	requireAllFieldsSet(t, p.worker("one").Lease, p.worker("three").Lease, p.worker("four").Lease, p.worker("six").Lease, worded.worker("one").Lease)
+	backup := fsm.Fork(p.m.View())
+	backup.ContinueAfterRestore(fsm.RestoreOptions{Era: 1})
+	requireAllFieldsSet(t, backup.View().MustWorker(p.worker("seven").ID).Lease, p.worker("one").Lease, p.worker("three").Lease, p.worker("four").Lease, p.worker("six").Lease, worded.worker("one").Lease)
 	verifyReplay(t, p.testCluster) // compares all fields with the live state
 	verifyReplay(t, worded.testCluster)
 }
