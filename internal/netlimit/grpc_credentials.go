@@ -23,7 +23,8 @@ type callerCredentials struct {
 // connAuthInfo adds the connection to the information from the credentials.
 type connAuthInfo struct {
 	credentials.AuthInfo
-	conn *Conn
+	conn   *Conn
+	frames *countingConn
 }
 
 // ServerHandshake implements [credentials.TransportCredentials].
@@ -34,10 +35,11 @@ func (c callerCredentials) ServerHandshake(raw net.Conn) (net.Conn, credentials.
 	}
 	own, _ := raw.(*Conn)
 	own.LimitAnswers(maxAnswers)
-	if own != nil {
-		conn = newCountingConn(conn, own)
+	if own == nil {
+		return conn, &connAuthInfo{AuthInfo: info}, nil
 	}
-	return conn, &connAuthInfo{info, own}, nil
+	frames := newCountingConn(conn, own)
+	return frames, &connAuthInfo{info, own, frames}, nil
 }
 
 // Clone implements [credentials.TransportCredentials].
@@ -47,13 +49,17 @@ func (c callerCredentials) Clone() credentials.TransportCredentials {
 
 // ConnOfCall returns the connection of a gRPC call, or nil if it belongs to no pool.
 func ConnOfCall(ctx context.Context) *Conn {
+	if info := authInfoOfCall(ctx); info != nil {
+		return info.conn
+	}
+	return nil
+}
+
+func authInfoOfCall(ctx context.Context) *connAuthInfo {
 	p, ok := peer.FromContext(ctx)
 	if !ok {
 		return nil
 	}
-	info, ok := p.AuthInfo.(*connAuthInfo)
-	if !ok {
-		return nil
-	}
-	return info.conn
+	info, _ := p.AuthInfo.(*connAuthInfo)
+	return info
 }

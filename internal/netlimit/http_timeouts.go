@@ -13,7 +13,7 @@ func NewHTTP(handler http.Handler, log hclog.Logger) *http.Server {
 	return &http.Server{
 		Handler:           handler,
 		ReadHeaderTimeout: 10 * time.Second,
-		ReadTimeout:       30 * time.Second,
+		ReadTimeout:       45 * time.Second, // the largest body needs 35 s at 1 Mbit/s
 		WriteTimeout:      time.Minute,
 		// A load balancer reuses connections, and answers 502 if the node closes one at that moment. So the node must wait
 		// longer than the balancer. Google's load balancer, for example, closes idle connections after 600 seconds. If there

@@ -1,9 +1,12 @@
 package netlimit
 
 import (
-	"encoding/binary"
 	"net"
 	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/limpet-dev/limpet/internal/grpcframe"
 )
 
 const (
@@ -44,14 +47,18 @@ type countingConn struct {
 	net.Conn
 	owner *Conn
 
+	writing     sync.Mutex // keeps pings out of the frames of gRPC; out changes only under both locks
+	isReporting atomic.Bool
+
 	mu          sync.Mutex
 	prefaceLeft int // bytes of the connection preface that are still missing
-	in, out     frameReader
-	open        map[uint32]message // latest message by stream, until either side has ended the stream
+	in, out     grpcframe.Reader
+	open        map[uint32]grpcframe.Message // latest message by stream, until either side has ended the stream
+	reportedAt  time.Time                    // of the latest ping about a slow message
 }
 
 func newCountingConn(conn net.Conn, of *Conn) *countingConn {
-	return &countingConn{Conn: conn, owner: of, prefaceLeft: prefaceSize, open: map[uint32]message{}}
+	return &countingConn{Conn: conn, owner: of, prefaceLeft: grpcframe.PrefaceSize, open: map[uint32]grpcframe.Message{}}
 }
 
 // Read implements [net.Conn].
@@ -63,6 +70,8 @@ func (c *countingConn) Read(b []byte) (int, error) {
 
 // Write implements [net.Conn].
 func (c *countingConn) Write(b []byte) (int, error) {
+	c.writing.Lock()
+	defer c.writing.Unlock()
 	c.count(c.countSent(b))
 	return c.Conn.Write(b)
 }
@@ -82,22 +91,26 @@ func (c *countingConn) countReceived(b []byte) (more int64) {
 	for b = b[skip:]; len(b) > 0; {
 		var content []byte
 		var ended bool
-		content, b, ended = c.in.next(b)
-		id := c.in.stream()
+		content, b, ended = c.in.Next(b)
+		id := c.in.Stream()
 		switch m, known := c.open[id]; {
-		case ended && c.in.endsStream():
-			more -= m.kept
+		case ended && c.in.EndsStream():
+			more -= m.Kept
 			delete(c.open, id)
-		case ended && c.in.kind() == headersFrame && !known:
-			c.open[id] = message{}
-		case known && c.in.kind() == dataFrame:
-			before := m.kept
-			m.endUnknown = m.endUnknown || c.in.hasFlag(paddedFlag)
-			if m.add(content); ended {
-				m.kept += frameOverhead(c.in.size)
+		case ended && c.in.Kind() == grpcframe.Headers && !known:
+			c.open[id] = grpcframe.Message{}
+		case known && c.in.Kind() == grpcframe.Data:
+			before := m.Kept
+			m.EndUnknown = m.EndUnknown || c.in.HasFlag(grpcframe.Padded)
+			if m.Add(content); ended {
+				m.Kept += frameOverhead(c.in.Size)
 			}
-			more += m.kept - before
+			more += m.Kept - before
 			c.open[id] = m
+			if m.IsSlow() && time.Since(c.reportedAt) >= progressInterval {
+				c.reportedAt = time.Now()
+				c.reportProgress()
+			}
 		}
 	}
 	return more
@@ -110,51 +123,10 @@ func (c *countingConn) countSent(b []byte) (more int64) {
 	defer c.mu.Unlock()
 	for len(b) > 0 {
 		var ended bool
-		if _, b, ended = c.out.next(b); ended && c.out.endsStream() {
-			more -= c.open[c.out.stream()].kept
-			delete(c.open, c.out.stream())
+		if _, b, ended = c.out.Next(b); ended && c.out.EndsStream() {
+			more -= c.open[c.out.Stream()].Kept
+			delete(c.open, c.out.Stream())
 		}
 	}
 	return more
-}
-
-// messageHeaderSize is the length of the header before each gRPC message. It contains a flag for compression and the
-// length of the message.
-const messageHeaderSize = 5
-
-// message is the latest message of a stream. The server keeps its data in memory. It keeps even a complete message
-// until the next one starts or the stream ends.
-type message struct {
-	head       [messageHeaderSize]byte
-	headRead   int   // bytes of the header that have arrived
-	left       int64 // bytes of the message that are still missing
-	kept       int64 // bytes that the server keeps in memory
-	endUnknown bool  // set after a padded frame, because the end of the message is then unknown; gRPC clients send no such frames
-}
-
-func (m *message) isComplete() bool {
-	return m.headRead == messageHeaderSize && m.left == 0 && !m.endUnknown
-}
-
-// add counts data of the stream. The data can contain the end of this message, and further messages.
-func (m *message) add(b []byte) {
-	for len(b) > 0 {
-		if m.isComplete() {
-			*m = message{}
-		}
-		n := len(b)
-		switch {
-		case m.endUnknown:
-		case m.headRead < messageHeaderSize:
-			n = copy(m.head[m.headRead:], b)
-			if m.headRead += n; m.headRead == messageHeaderSize {
-				m.left = int64(binary.BigEndian.Uint32(m.head[1:]))
-			}
-		default:
-			n = int(min(m.left, int64(n)))
-			m.left -= int64(n)
-		}
-		m.kept += int64(n)
-		b = b[n:]
-	}
 }

@@ -1,0 +1,75 @@
+// Package grpcframe follows the HTTP/2 frames and the gRPC messages in the data of a connection, because the gRPC library
+// shows only complete messages.
+package grpcframe
+
+import "encoding/binary"
+
+// Constants of HTTP/2; see RFC 9113, sections 4.1 and 6.
+const (
+	PrefaceSize     = len("PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n")
+	frameHeaderSize = 9
+
+	Data, Headers, resetFrame = 0, 1, 3
+	endStreamFlag, Padded     = 1, 8
+
+	pingFrame, continuationFrame = 6, 9
+	endHeadersFlag               = 4
+)
+
+// ProgressPing is the frame that a server sends while a message arrives slowly. The client's own pings wait behind that
+// message, so it would otherwise take the server for dead. Clients that don't know the content answer it like any ping.
+const ProgressPing = "\x00\x00\x08\x06\x00\x00\x00\x00\x00progress"
+
+// Reader splits the data of a connection into HTTP/2 frames. The data may arrive in pieces of any size.
+type Reader struct {
+	head     [frameHeaderSize]byte // header of the latest frame
+	headRead int                   // bytes of the header that have arrived
+	Size     int                   // length of the frame's content
+	left     int                   // bytes of the content that are still missing
+}
+
+// Next returns the part of b that belongs to the content of the current frame, and the rest of b. It also reports
+// whether the frame is complete.
+func (f *Reader) Next(b []byte) (content, rest []byte, ended bool) {
+	if f.headRead < frameHeaderSize {
+		n := copy(f.head[f.headRead:], b)
+		if f.headRead, b = f.headRead+n, b[n:]; f.headRead < frameHeaderSize {
+			return nil, nil, false
+		}
+		f.Size = int(f.head[0])<<16 | int(f.head[1])<<8 | int(f.head[2])
+		f.left = f.Size
+	}
+	n := min(f.left, len(b))
+	if f.left -= n; f.left == 0 {
+		f.headRead = 0
+	}
+	return b[:n], b[n:], f.left == 0
+}
+
+// Kind returns the type of the current frame.
+func (f *Reader) Kind() byte { return f.head[3] }
+
+// HasFlag reports whether the current frame has a flag.
+func (f *Reader) HasFlag(flag byte) bool { return f.head[4]&flag != 0 }
+
+// Stream returns the stream ID of the current frame.
+func (f *Reader) Stream() uint32 { return binary.BigEndian.Uint32(f.head[5:]) &^ (1 << 31) }
+
+// IsProgressPing reports whether the current frame, which has the given content, is [ProgressPing].
+func (f *Reader) IsProgressPing(content []byte) bool {
+	return f.Kind() == pingFrame && string(content) == ProgressPing[frameHeaderSize:]
+}
+
+// AllowsAnyFrame reports whether the data so far ends with a complete frame that needs no continuation.
+func (f *Reader) AllowsAnyFrame() bool {
+	if f.headRead > 0 {
+		return false
+	}
+	hasHeaders := f.Kind() == Headers || f.Kind() == continuationFrame
+	return !hasHeaders || f.HasFlag(endHeadersFlag)
+}
+
+// EndsStream reports whether the sender of the frame closes the stream with it.
+func (f *Reader) EndsStream() bool {
+	return f.Kind() == resetFrame || f.Kind() <= Headers && f.HasFlag(endStreamFlag)
+}
