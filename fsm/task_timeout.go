@@ -45,7 +45,9 @@ func (m *Machine) handleTaskDeadline(t *state.TaskRun) {
 		}
 		m.endTaskRun(t, state.Failed, m.scheduleTimeoutReason(t))
 	case state.Assigned:
-		m.requeue(t, m.newEndReason(cause.NotStarted, s.Settings().DeliveryTimeout.String()))
+		if !m.extendDelivery(t) {
+			m.requeue(t, m.newEndReason(cause.NotStarted, s.Settings().DeliveryTimeout.String()))
+		}
 	case state.Running:
 		if !m.holdStalledAttempt(t) {
 			m.failAttempt(t, m.executionTimeoutReason(t), false, nil)

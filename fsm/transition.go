@@ -325,7 +325,7 @@ func (m *Machine) storeAssigned(accepted acceptedTask, a *assignment, batch []ac
 	next := *t
 	next.Status, next.Worker, next.Epoch, next.Reason = state.Assigned, a.worker.ID, a.worker.Lease.Epoch, a.reason
 	next.AssignedWall, next.StartedWall = s.Wall(), 0
-	next.Deadline = s.Now().Add(s.Settings().DeliveryTimeout)
+	next.Deadline = deliveryDeadline(s.View, t, a.worker.ID)
 	next.Output, next.Error, next.Cause, next.Why = nil, "", cause.EndNone, nil
 	// A durable task forgets its failed children in retryTaskRun instead, because not each of its attempts is a retry.
 	// The first attempt after a retry of the run must get the results of the children that were retried with it.
