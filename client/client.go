@@ -85,7 +85,7 @@ func WithTLS(cfg *tls.Config) Option { return func(c *config) { c.tls = cfg } }
 func WithoutTLS() Option { return func(c *config) { c.tls, c.ignoresTLSVariables = nil, true } }
 
 // WithLogger sets the logger of the SDK. By default, the SDK logs only a few warnings, to
-// [slog.Default]: that the token is sent without encryption, that no node answers, and that a part
+// [slog.Default]: that the token is sent without encryption, that nodes don't answer, and that a part
 // of a request has no effect.
 func WithLogger(log *slog.Logger) Option { return func(c *config) { c.log = log } }
 
@@ -119,6 +119,9 @@ func New(opts ...Option) (*Client, error) {
 	var err error
 	if c.nodes, err = nodes.New(c.cfg.endpoints, tlsfiles.Credentials(c.cfg.tlsConfig), c.cfg.dialOptions(&c.streams)...); err != nil {
 		return nil, fmt.Errorf("limpet: %w", err)
+	}
+	c.nodes.OnLeft = func(addr string) {
+		c.cfg.warningLogger().Warn("limpet: replacing the connection, because the node doesn't answer", "node", addr)
 	}
 	c.results = newResultReceiver(c)
 	return c, nil

@@ -43,7 +43,6 @@ type fakeCall struct {
 	request      proto.Message
 	header       metadata.MD
 	at           time.Time
-	timeLeft     time.Duration // time until the deadline of the call
 }
 
 // fakeStream is the server side of a stream.
@@ -76,8 +75,7 @@ func newFakeCluster(t *testing.T, opts ...limpet.Option) *fakeCluster {
 
 func newFakeCall(ctx context.Context, cc *grpc.ClientConn, method string) fakeCall {
 	md, _ := metadata.FromOutgoingContext(ctx)
-	until, _ := ctx.Deadline()
-	return fakeCall{node: strings.TrimPrefix(cc.Target(), "passthrough:///"), method: path.Base(method), header: md, at: time.Now(), timeLeft: time.Until(until)}
+	return fakeCall{node: strings.TrimPrefix(cc.Target(), "passthrough:///"), method: path.Base(method), header: md, at: time.Now()}
 }
 
 func (w *fakeCluster) unary(ctx context.Context, method string, request, reply any, cc *grpc.ClientConn, _ grpc.UnaryInvoker, _ ...grpc.CallOption) error {

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"time"
 
+	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
@@ -97,7 +98,13 @@ func (w *Worker) sendHeartbeats(ctx context.Context) {
 
 // sendHeartbeat sends one heartbeat. It tries each node once, until a node answers.
 func (w *Worker) sendHeartbeat(ctx context.Context) {
-	const timeout = time.Second
+	w.client.nodes.CopyHeartbeat(w.withIncarnation(ctx), func(ctx context.Context, conn grpc.ClientConnInterface) {
+		_, _ = compat.NewDispatcherClient(conn).Heartbeat(ctx, &compat.HeartbeatRequest{WorkerId: w.ID()})
+	})
+	timeout := time.Second
+	if w.client.nodes.Transfers.IsLinkFull() {
+		timeout = heartbeatInterval // a full link delays all packets
+	}
 	for range w.client.nodes.Count() {
 		conn, err := w.client.nodes.Get()
 		if err != nil || ctx.Err() != nil {

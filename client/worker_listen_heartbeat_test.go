@@ -1,11 +1,15 @@
 package limpet_test
 
 import (
+	"context"
+	"path"
 	"slices"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
@@ -135,20 +139,33 @@ func TestHeartbeatsContinueWhileNodesAreDown(t *testing.T) {
 // A node holds a registration until the identity is free, and holds other calls during an election.
 // Heartbeats and the last calls of a worker must not take long.
 func TestTimeoutsOfCalls(t *testing.T) {
-	testkit.AtOnce(t, func(t *testing.T) {
-		w := newFakeCluster(t)
-		stream, stop := w.startWorker(t, withIdleTask(w), limpet.WithIdentity("gpu-1"))
-		stream.send(newAssignment("x:x", 0))
-		if err := stop(); err != nil {
-			t.Error(err)
-		}
-		const s = time.Second
-		for method, want := range map[string]time.Duration{
-			"PutWorkflow": 12 * s, "GetPlace": s, "Register": 28 * s, "Heartbeat": s, "SendStepActionEvent": 12 * s, "DrainWorker": 12 * s, "Unsubscribe": 5 * s,
-		} {
-			if got := w.takeCalls(method); len(got) == 0 || got[0].timeLeft != want {
-				t.Errorf("%s: got timeouts %v, want %v", method, got, want)
-			}
-		}
-	})
+	const s = time.Second
+	for method, want := range map[string]time.Duration{
+		"PutWorkflow": 12 * s, "GetPlace": s, "Register": 28 * s, "Heartbeat": s, "SendStepActionEvent": 12 * s, "DrainWorker": 12 * s, "Unsubscribe": 5 * s,
+	} {
+		t.Run(method, func(t *testing.T) {
+			testkit.Within(t, time.Minute, func(t *testing.T) {
+				var hasHeld atomic.Bool
+				waited := make(chan time.Duration, 1)
+				var w *fakeCluster
+				holdFirst := func(ctx context.Context, called string, request, reply any, cc *grpc.ClientConn, _ grpc.UnaryInvoker, _ ...grpc.CallOption) error {
+					if began := time.Now(); path.Base(called) == method && !hasHeld.Swap(true) {
+						<-ctx.Done()
+						waited <- time.Since(began)
+					}
+					return w.unary(ctx, called, request, reply, cc, nil)
+				}
+				w = newFakeCluster(t, limpet.WithDialOptions(grpc.WithUnaryInterceptor(holdFirst)))
+				stream, stop := w.startWorker(t, withIdleTask(w), limpet.WithIdentity("gpu-1"))
+				stream.send(newAssignment("x:x", 0))
+				time.Sleep(want + s)
+				if err := stop(); err != nil {
+					t.Error(err)
+				}
+				if got := <-waited; got != want {
+					t.Errorf("got the timeout %v, want %v", got, want)
+				}
+			})
+		})
+	}
 }

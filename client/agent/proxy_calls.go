@@ -16,6 +16,7 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/client/internal/member"
 	"github.com/limpet-dev/limpet/client/internal/nodes"
+	"github.com/limpet-dev/limpet/internal/netlimit"
 )
 
 const (
@@ -24,6 +25,8 @@ const (
 	// attemptTimeout limits one attempt. During an election, a node can hold a call for up to 8 s, and a node of an older
 	// release for up to 10 s.
 	attemptTimeout = 12 * time.Second
+	// progressInterval is how often a program with a waiting call learns that the agent is transferring data.
+	progressInterval = 2 * time.Second
 	// registerTimeout limits one attempt to register. The node holds the call until the identity of the worker is free.
 	registerTimeout = 28 * time.Second
 	// heartbeatTimeout limits how long a heartbeat tries to find a node that answers.
@@ -55,10 +58,11 @@ func (p *proxy) forwardUnary(stream grpc.ServerStream, method string) error {
 	if err := stream.RecvMsg(&c.request); err != nil {
 		return err
 	}
-	// The program's own ID comes first, because the program can repeat the call too.
-	requestID := append(metadata.ValueFromIncomingContext(stream.Context(), limpetv1.HeaderRequestID), uuid.NewString())[0]
-	extra := []string{limpetv1.HeaderRequestID, requestID, limpetv1.HeaderIncarnation, p.currentIncarnation()}
-	limit := callTimeout
+	extra := []string{limpetv1.HeaderIncarnation, p.currentIncarnation()}
+	if len(metadata.ValueFromIncomingContext(stream.Context(), limpetv1.HeaderRequestID)) == 0 { // the program can repeat a call too
+		extra = append(extra, limpetv1.HeaderRequestID, uuid.NewString())
+	}
+	limit, withTimeout := callTimeout, p.nodes.Transfers.WithTimeout
 	switch method {
 	case methodRegister:
 		if err := p.addIdentity(c); err != nil {
@@ -71,10 +75,14 @@ func (p *proxy) forwardUnary(stream grpc.ServerStream, method string) error {
 		c.attemptTimeout = registerTimeout
 	case methodHeartbeat:
 		p.recordHeartbeat()
-		limit = heartbeatTimeout
+		p.nodes.CopyHeartbeat(outgoingContext(context.WithoutCancel(stream.Context()), extra...), func(ctx context.Context, conn grpc.ClientConnInterface) {
+			_ = conn.Invoke(ctx, method, &c.request, &rawMessage{}, grpc.ForceCodecV2(rawCodec{}))
+		})
+		limit, withTimeout = heartbeatTimeout, context.WithTimeout
 	}
-	ctx, cancel := context.WithTimeout(outgoingContext(stream.Context(), extra...), limit)
+	ctx, cancel := withTimeout(outgoingContext(stream.Context(), extra...), limit)
 	defer cancel()
+	defer time.AfterFunc(progressInterval, func() { p.forwardProgress(ctx) }).Stop()
 	err := p.invoke(ctx, c)
 	if err != nil && method == methodRegister {
 		p.releaseWorkerNumber(c.incarnation, c.name, c.number) // free the number, so that the worker gets it again when the program repeats the registration
@@ -100,6 +108,20 @@ func (p *proxy) forwardUnary(stream grpc.ServerStream, method string) error {
 	return stream.SendMsg(&c.reply)
 }
 
+// forwardProgress reports transfers to the program until the call of ctx ends, so that the program doesn't repeat the call.
+func (p *proxy) forwardProgress(ctx context.Context) {
+	for {
+		if p.nodes.Transfers.IsActive() {
+			netlimit.ReportProgress(ctx)
+		}
+		select {
+		case <-ctx.Done():
+			return
+		case <-time.After(progressInterval):
+		}
+	}
+}
+
 // invoke makes the call to one node after another, until one of them answers or ctx is done.
 func (p *proxy) invoke(ctx context.Context, c *call) error {
 	var b backoff
@@ -121,10 +143,10 @@ func (p *proxy) invoke(ctx context.Context, c *call) error {
 }
 
 func (c *call) tryNode(ctx context.Context, conn *nodes.Conn) error {
-	ctx, cancel := context.WithTimeout(ctx, c.attemptTimeout)
-	defer cancel()
 	c.header, c.trailer = nil, nil
-	return conn.Invoke(ctx, c.method, &c.request, &c.reply, grpc.ForceCodecV2(rawCodec{}), grpc.Header(&c.header), grpc.Trailer(&c.trailer))
+	return conn.Try(ctx, c.attemptTimeout, func(ctx context.Context, to grpc.ClientConnInterface) error {
+		return to.Invoke(ctx, c.method, &c.request, &c.reply, grpc.ForceCodecV2(rawCodec{}), grpc.Header(&c.header), grpc.Trailer(&c.trailer))
+	})
 }
 
 // addIdentity adds two labels to the registration of a worker, unless the program has set them: the identity, which

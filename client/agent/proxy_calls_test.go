@@ -15,6 +15,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/limpet-dev/limpet/api/compat"
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/client/internal/nodes"
 	"github.com/limpet-dev/limpet/client/internal/nodetest"
 	"github.com/limpet-dev/limpet/internal/testtools/testkit"
@@ -107,9 +108,9 @@ func TestCallTimeouts(t *testing.T) {
 					if len(tries) == 0 {
 						began = time.Now()
 					}
-					until, _ := ctx.Deadline()
-					tries = append(tries, time.Until(until))
+					tried := time.Now()
 					<-ctx.Done()
+					tries = append(tries, time.Since(tried))
 					return status.FromContextError(ctx.Err()).Err()
 				})
 				program := &programCall{ctx: t.Context()}
@@ -147,6 +148,21 @@ func TestProgramReceivesWholeResponse(t *testing.T) {
 			if status.Code(err) != status.Code(fails) || string(program.reply) != want || !slices.Equal(program.header.Get("h"), []string{"1"}) || !slices.Equal(program.trailer.Get("t"), []string{"2"}) {
 				t.Errorf("got the error %v, the response %q, the header %v and the trailer %v", err, program.reply, program.header, program.trailer)
 			}
+		}
+	})
+}
+
+func TestUnaryCallKeepsTheRequestIDOfTheProgram(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var sent metadata.MD
+		p := newTestProxy(t, func(ctx context.Context, _ string, _, _ any, _ *grpc.ClientConn, _ grpc.UnaryInvoker, _ ...grpc.CallOption) error {
+			sent, _ = metadata.FromOutgoingContext(ctx)
+			return nil
+		})
+		ctx := metadata.NewIncomingContext(t.Context(), metadata.Pairs(limpetv1.HeaderRequestID, "own"))
+		err := p.forwardUnary(&programCall{ctx: ctx}, "/Dispatcher/SendStepActionEvent")
+		if ids := sent.Get(limpetv1.HeaderRequestID); err != nil || len(ids) != 1 || ids[0] != "own" {
+			t.Errorf("got the request IDs %q and the error %v, want the program's ID", ids, err)
 		}
 	})
 }

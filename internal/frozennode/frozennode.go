@@ -6,6 +6,8 @@
 // another node does answer, the Watch closes the socket. All calls and streams then end with Unavailable, as if the node
 // had died, and their callers repeat them elsewhere. If no other node answers, the client's own network may be the
 // cause, and leaving would not help.
+//
+// On a slow link, a health check waits behind large messages. So it gets more time while the link is full; see [Transfers].
 package frozennode
 
 import (
@@ -32,15 +34,27 @@ const (
 	streamIntervals = 4
 	// checkTimeout limits the wait for the answer to a health check.
 	checkTimeout = time.Second
+	// lateAfter is the time from which the answer to a health check shows a full link.
+	lateAfter = 400 * time.Millisecond
+	// downloadIntervals is the number of intervals between two health checks during a transfer. A node closes the
+	// connection of a silent client, and its ping can wait behind a download for too long.
+	downloadIntervals = 10
 )
 
 // Watch watches one gRPC connection. It has no timer and sends nothing while no call is open.
 type Watch struct {
+	// Transfers can be replaced before the first connection, so that the connections of a client share it. They
+	// usually share the slow link too.
+	Transfers *Transfers
+	// OnLeft is called when the Watch has closed a socket. It may be nil.
+	OnLeft func()
+
 	leave func() bool
 
-	calls, streams atomic.Int64 // open unary calls and streams
-	reads          atomic.Int64 // reads from the socket that returned bytes
-	isTimerSet     atomic.Bool
+	calls, streams    atomic.Int64 // open unary calls and streams
+	reads             atomic.Int64 // reads from the socket that returned bytes
+	isTimerSet        atomic.Bool
+	transferIntervals atomic.Int64
 
 	mu      sync.Mutex
 	sockets map[*socket]struct{}
@@ -52,7 +66,7 @@ type Watch struct {
 // NewWatch returns a Watch that calls leave when its node doesn't answer. leave reports whether the client has another
 // node that answers; see [FirstAnswering].
 func NewWatch(leave func() bool) *Watch {
-	w := &Watch{leave: leave, sockets: map[*socket]struct{}{}}
+	w := &Watch{Transfers: &Transfers{}, leave: leave, sockets: map[*socket]struct{}{}}
 	w.left, w.markLeft = context.WithCancel(context.Background())
 	return w
 }
@@ -141,6 +155,9 @@ func (w *Watch) lookLater(cc *grpc.ClientConn, seen int64, silent int) {
 			w.checkNode(cc, seen)
 			silent = 0
 		}
+		if w.Transfers.IsActive() && w.transferIntervals.Add(1)%downloadIntervals == 0 {
+			go w.checkHealthInTime(cc)
+		}
 		if w.isInUse() {
 			w.lookLater(cc, w.reads.Load(), silent)
 			return
@@ -157,11 +174,17 @@ func (w *Watch) isInUse() bool { return w.calls.Load()+w.streams.Load() > 0 }
 // checkNode leaves the node if it doesn't answer a health check. Any new byte counts as an answer, because the check may
 // be queued behind a large message.
 func (w *Watch) checkNode(cc *grpc.ClientConn, seen int64) {
-	ctx, cancel := context.WithTimeout(context.Background(), checkTimeout)
-	defer cancel()
 	isSilent := func() bool { return w.reads.Load() == seen }
-	// The last check for silence is for a client that was frozen itself, and has not read the answer yet.
-	if checkHealth(ctx, cc) != codes.DeadlineExceeded || !isSilent() || !w.findOtherNode(cc) || !isSilent() {
+	if w.checkHealthInTime(cc) != codes.DeadlineExceeded {
+		return
+	}
+	hasOtherNode := isSilent() && w.findOtherNode(cc)
+	// This check for silence is also for a client that was frozen itself, and has not read the answer yet.
+	if !isSilent() {
+		w.Transfers.recordLateAnswer()
+		return
+	}
+	if !hasOtherNode {
 		return
 	}
 	w.mu.Lock()
@@ -171,6 +194,24 @@ func (w *Watch) checkNode(cc *grpc.ClientConn, seen int64) {
 	for s := range w.sockets {
 		_ = s.Conn.Close()
 	}
+	if w.OnLeft != nil && len(w.sockets) > 0 {
+		go w.OnLeft()
+	}
+}
+
+func (w *Watch) checkHealthInTime(cc *grpc.ClientConn) codes.Code {
+	limit := checkTimeout
+	if w.Transfers.IsLinkFull() {
+		limit = transferPause
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), limit)
+	defer cancel()
+	began := time.Now()
+	code := checkHealth(ctx, cc)
+	if code == codes.OK && time.Since(began) > lateAfter {
+		w.Transfers.recordLateAnswer()
+	}
+	return code
 }
 
 // findOtherNode calls leave, and repeats that while cc is connecting. Its address may be behind a firewall, so that the only
@@ -231,8 +272,9 @@ func (c watchedCredentials) ClientHandshake(ctx context.Context, authority strin
 	conn, info, err := c.TransportCredentials.ClientHandshake(ctx, authority, s)
 	if err != nil {
 		_ = s.Close()
+		return nil, nil, err
 	}
-	return conn, info, err
+	return newTransferConn(conn, c.watch.Transfers), info, nil
 }
 
 // Clone implements [credentials.TransportCredentials].

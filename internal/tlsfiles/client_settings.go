@@ -113,6 +113,9 @@ func (s Settings) Config() (func() *tls.Config, error) {
 	} else if !on {
 		return nil, nil
 	}
+	if s.Key == "" && containsKey(s.Cert) {
+		s.Key = s.Cert
+	}
 	if (s.Cert == "") != (s.Key == "") {
 		return nil, fmt.Errorf("setting tls-cert is %q and tls-key is %q: set both, or none", s.Cert, s.Key)
 	}
@@ -158,4 +161,10 @@ func (s Settings) loadConfig() (*tls.Config, error) {
 	}
 	c.Certificates = []tls.Certificate{p}
 	return c, nil
+}
+
+// containsKey reports whether the file of a certificate also contains a key.
+func containsKey(file string) bool {
+	content, err := readPEM("tls-cert", file)
+	return err == nil && strings.Contains(string(content), "PRIVATE KEY-----")
 }

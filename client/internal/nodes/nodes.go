@@ -27,6 +27,11 @@ import (
 //
 // A Set is safe for use by multiple goroutines. Close closes its connections.
 type Set struct {
+	// Transfers contains the progress of slow messages on all connections.
+	Transfers frozennode.Transfers
+	// OnLeft is called when the set has closed the connection to a silent node. It may be set before the first call.
+	OnLeft func(addr string)
+
 	creds credentials.TransportCredentials
 	opts  []grpc.DialOption
 
@@ -44,13 +49,17 @@ type Conn struct {
 	// Addr is the host:port of the node.
 	Addr string
 
+	transfers *frozennode.Transfers
+	spare     *grpc.ClientConn // for CopyHeartbeat; it connects only when it is used
+
 	mu sync.Mutex
 	// tries ends when the running tries are abandoned. Then it is nil until the next try.
 	tries   context.Context //nolint:containedctx // it belongs to the connection
 	abandon context.CancelFunc
 }
 
-// Try calls do with a context that ends if the node is abandoned. It then fails with Unavailable.
+// Try calls do with a context that ends if the node is abandoned. It then fails with Unavailable. The limit counts
+// from the latest progress of a transfer.
 func (c *Conn) Try(ctx context.Context, limit time.Duration, do func(context.Context, grpc.ClientConnInterface) error) error {
 	c.mu.Lock()
 	if c.tries == nil {
@@ -58,15 +67,22 @@ func (c *Conn) Try(ctx context.Context, limit time.Duration, do func(context.Con
 	}
 	tries := c.tries
 	c.mu.Unlock()
-	ctx, cancel := context.WithTimeout(ctx, limit)
+	ctx, cancel := c.transfers.WithTimeout(ctx, limit)
 	defer cancel()
 	defer context.AfterFunc(tries, cancel)() //nolint:contextcheck // tries belongs to the connection
 	err := do(ctx, c.ClientConn)
-	if tries.Err() != nil && status.Code(err) == codes.Canceled {
+	switch {
+	case status.Code(err) != codes.Canceled:
+	case tries.Err() != nil:
 		return status.Errorf(codes.Unavailable, "the node %s has ended a stream", c.Addr)
+	case errors.Is(context.Cause(ctx), context.DeadlineExceeded):
+		return status.Errorf(codes.DeadlineExceeded, "the node %s has not answered in time", c.Addr)
 	}
 	return err
 }
+
+// Close closes both connections to the node.
+func (c *Conn) Close() error { return errors.Join(c.ClientConn.Close(), c.spare.Close()) }
 
 // ReconnectNow ends the pause after a failed attempt to connect. It leaves other connections alone, because
 // ResetConnectBackoff isn't safe during the first use of a connection.
@@ -127,11 +143,20 @@ func (s *Set) connTo(addr string) (*Conn, error) {
 		return c, nil
 	}
 	watch := frozennode.NewWatch(func() bool { return s.leave(addr) })
+	watch.Transfers = &s.Transfers
+	if s.OnLeft != nil {
+		watch.OnLeft = func() { s.OnLeft(addr) }
+	}
 	cc, err := grpc.NewClient("passthrough:///"+addr, slices.Concat(watch.DialOptions(s.creds), s.opts, []grpc.DialOption{watch.StreamOption()})...)
 	if err != nil {
 		return nil, fmt.Errorf("connect to node %q: %w", addr, err)
 	}
-	c := &Conn{ClientConn: cc, Addr: addr}
+	spareOptions := []grpc.DialOption{grpc.WithTransportCredentials(s.creds), grpc.WithIdleTimeout(time.Minute)}
+	spare, err := grpc.NewClient("passthrough:///"+addr, slices.Concat(spareOptions, s.opts)...)
+	if err != nil {
+		return nil, errors.Join(fmt.Errorf("connect to node %q: %w", addr, err), cc.Close())
+	}
+	c := &Conn{ClientConn: cc, Addr: addr, transfers: &s.Transfers, spare: spare}
 	s.conns[addr] = c
 	return c, nil
 }
