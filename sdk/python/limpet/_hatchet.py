@@ -77,7 +77,7 @@ def create_client(settings: Settings) -> sdk.Hatchet:
             strategy=strategy,
             root_ca_file=tls.ca_file or None,
             cert_file=tls.cert_file or None,
-            key_file=tls.key_file or None,
+            key_file=tls.key_file or tls.cert_file or None,
             server_name=tls.server_name or _settings.split_address(first)[0],
         ),
     )

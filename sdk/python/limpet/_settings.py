@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import Any
 
 from limpet._errors import ClusterError
+from limpet._pem import pem_file
 
 _SDK = "HATCHET_CLIENT_"
 _ENV_FILES = (".env", ".env.hatchet", ".env.dev", ".env.local")  # those of the SDK; a later one wins
@@ -32,13 +33,19 @@ class Tls:
 
     def context(self, *, http2: bool) -> ssl.SSLContext:
         try:
-            context = ssl.create_default_context(cafile=self.ca_file or None)
+            if self.ca_file:
+                with pem_file(self.ca_file) as authorities:
+                    context = ssl.create_default_context(cafile=authorities)
+            else:
+                context = ssl.create_default_context()
             if self.cert_file:
-                context.load_cert_chain(self.cert_file, self.key_file or None)
+                with pem_file(self.cert_file) as certificate, pem_file(self.key_file or self.cert_file) as key:
+                    context.load_cert_chain(certificate, key)
         except OSError as error:
             files = ", ".join(filter(None, [self.ca_file, self.cert_file, self.key_file]))
             raise ClusterError(f"can't use the TLS files {files}: {error}") from error
         context.verify_flags &= ~ssl.VERIFY_X509_STRICT  # gRPC's libraries accept more certificates
+        context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # like Go, trust a listed intermediate authority
         context.set_alpn_protocols(["h2" if http2 else "http/1.1"])
         return context
 

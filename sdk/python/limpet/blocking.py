@@ -7,6 +7,7 @@ from typing import Any, Generic, ParamSpec, Self, TypeVar, cast
 from limpet import _call, _options, _stored, _tickets, _watch
 from limpet._executor import is_in_worker_loop
 from limpet._task import Chunk, InstanceInfo, Update
+from limpet._wire.thread import is_in_loop
 
 __all__ = [
     "Call",
@@ -27,7 +28,7 @@ R = TypeVar("R")
 
 def _wait(transport: _call.Transport, work: Coroutine[Any, Any, R]) -> R:
     loop = transport.loop()
-    if is_in_worker_loop() or loop is asyncio._get_running_loop():
+    if is_in_worker_loop() or is_in_loop(loop):
         work.close()
         raise RuntimeError("limpet.blocking would stop the event loop that executes the calls: use await instead")
     future = asyncio.run_coroutine_threadsafe(work, loop)

@@ -124,6 +124,14 @@ async def test_refused_commit_fails_the_attempt(node: Node, settings: Settings) 
     link.nodes.close()
 
 
+async def test_large_completion_also_reports_the_start(node: Node, settings: Settings) -> None:
+    link = await connect(settings)
+    link.send_report(action("a"), COMPLETED, "x" * 100_000)
+    await asyncio.wait(link._unsent)
+    assert sorted(node.reports) == [("a", STARTED), ("a", COMPLETED)]
+    link.nodes.close()
+
+
 async def test_failing_log_handler_loses_no_answer(
     node: Node, settings: Settings, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -181,7 +189,8 @@ async def test_listener_thread_ends_with_the_connection(settings: Settings, is_o
     link, received = await connect(settings), []
     others = set(threading.enumerate())
     listening = asyncio.create_task(listen(link.nodes._current, settings, ("w", "i"), lambda: None, received.append))
-    await asyncio.sleep(0)
+    for _ in range(2):  # one turn for this task, and one for the task that it starts
+        await asyncio.sleep(0)
     (reader,) = (thread for thread in set(threading.enumerate()) - others if thread.name == "limpet-assignments")
     await wait_until(lambda: received or not is_open)
     link.nodes.close()

@@ -57,6 +57,10 @@ class CallStream:
             and (kind != Kind.TEXT or self._accepts_text)
         )
 
+    @property
+    def has_open_calls(self) -> bool:
+        return bool(self._open_calls)
+
     def longest_wait(self) -> float:
         """Returns the age of the oldest call without an answer, in seconds."""
         for began, _ in self._open_calls.values():

@@ -38,7 +38,6 @@ _REFUSALS = (
     Code.INVALID_ARGUMENT,
     Code.UNIMPLEMENTED,
 )
-_HEARTBEAT_SECONDS = 4
 _DRAIN_POLL_SECONDS = 0.1
 _LEAVE_SECONDS = 5
 _RENEW_SECONDS = 15
@@ -46,6 +45,8 @@ _REMEMBERED_ASSIGNMENTS = 10_000
 _KEYS_PER_REQUEST = 1000
 _MAX_UNSENT_LOGS = 1000
 _LOG_WAIT_SECONDS = 2
+# A larger completion follows a report of the start, because it may arrive after the delivery timeout.
+_SLOW_REPORT_BYTES = 64 << 10
 # Every node reads a message of this size, whatever its limit is.
 _ALWAYS_ACCEPTED_BYTES = 64 << 10
 
@@ -123,12 +124,10 @@ class Link:
                 on_action(action)
 
         async def listen_at(connection: Connection) -> None:
-            heartbeats = spawn(self._send_heartbeats(connection))
             try:
                 await listen(connection, self._settings, (self.worker_id, self.incarnation), opened, received)
             finally:
                 self.is_listening = False
-                heartbeats.cancel()
 
         while True:
             await self._register(offer)
@@ -160,6 +159,8 @@ class Link:
             call_kind, request = Kind.REPORT, self._encode_report(action, kind, payload)
         else:
             call_kind, request = Kind.COMMIT, _encode_commit(action, payload, commit)
+        if len(request) > _SLOW_REPORT_BYTES:
+            self.send_report(action, STARTED)
         self._unsent.add(sent := asyncio.get_running_loop().create_future())
 
         def finish(_: object = None) -> None:
@@ -316,15 +317,6 @@ class Link:
         self.worker_id = answer.worker_id
         self.companion.set_worker(self.worker_id, self.nodes.address)
 
-    async def _send_heartbeats(self, connection: Connection) -> None:
-        """The lease needs them while no stream opens during an election, and behind proxies that answer pings."""
-        request = rpc("Heartbeat").request(worker_id=self.worker_id).SerializeToString()
-        while True:
-            with contextlib.suppress(RpcError, TimeoutError):  # the stream of assignments gets the same error
-                async with asyncio.timeout(_HEARTBEAT_SECONDS):
-                    await self.nodes.call_separately(connection, "Heartbeat", request, self.incarnation)
-            await asyncio.sleep(_HEARTBEAT_SECONDS)
-
     def _is_new(self, action: Message) -> bool:
         """A node repeats an assignment until its start is reported. After a restore, a new one has another job ID."""
         proof = action.job_run_id or action.job_id
@@ -369,6 +361,8 @@ def _encode_commit(action: Message, output: str, commit: dict[str, Any]) -> byte
     return encoded
 
 
-def _encode_labels(labels: Mapping[str, str | int]) -> Iterator[tuple[str, dict[str, str | int]]]:
+def _encode_labels(labels: Mapping[str, str | int]) -> Iterator[tuple[str, Message]]:
+    """Before version 6, protobuf doesn't accept a dict as the value in a map."""
+    label = type(rpc("Register").request().labels[""])
     for name, value in labels.items():
-        yield name, {"str_value" if isinstance(value, str) else "int_value": value}
+        yield name, label(str_value=value) if isinstance(value, str) else label(int_value=value)

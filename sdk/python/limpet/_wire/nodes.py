@@ -16,6 +16,7 @@ from limpet._wire.call_stream import CallStream, Kind
 from limpet._wire.connection import Code, Connection, Headers, RpcError, StreamEndedError
 from limpet._wire.messages import Message, rpc
 from limpet._wire.thread import spawn
+from limpet._wire.time_limit import seconds_left, within
 
 T = TypeVar("T")
 
@@ -25,13 +26,20 @@ _RETRYABLE = (Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED, Code.ABORTED, Code.CANCE
 _MAX_PAUSE_SECONDS = 0.5
 _WARN_AFTER_SECONDS = 3
 _LASTING_STREAM_SECONDS = 5
+_REPEATED_TRANSFERS = 2  # the time of this many long transfers doesn't use up the patience of a call
 
 # Nodes close a connection that pings more than once a second.
 _PING_AFTER_SECONDS = 1.1
 _PONG_SECONDS = 0.7
+# On a link that is full, a ping waits behind other data, and lost packets are repeated late.
+_SLOW_PONG_SECONDS = 5
+_TRANSFER_PAUSE_SECONDS = 5  # the longest pause between two signs of progress of one transfer
 _DEAD_AFTER_SECONDS = 20
 _CLOSE_IDLE_SECONDS = 30
 _DESCRIBE_SECONDS = 30
+# A node closes the connection of a silent client, and its ping can wait behind a download for too long.
+_DESCRIBE_IN_TRANSFER_SECONDS = 5
+_IDLE = "the connection was idle"
 
 
 class Nodes:
@@ -40,6 +48,8 @@ class Nodes:
     A frozen or cut-off node doesn't close its connection. So while calls are open and no data arrives, the connection
     gets a ping. Without an answer, it is replaced, but only if a new connection works. Otherwise, the client's own
     network or load may be the cause, and a worker would lose its lease sooner by leaving.
+
+    After a GOAWAY, new calls use a new connection. The old one is closed when its calls have their answers.
     """
 
     def __init__(self, addresses: Addresses) -> None:
@@ -52,6 +62,7 @@ class Nodes:
         self._users = 0
         self._last_use = 0.0
         self._has_warned_of_outage = False
+        self._logged_at = -math.inf
 
     @property
     def address(self) -> str:
@@ -98,7 +109,7 @@ class Nodes:
         It saves the task and the timer of `call_quickly`, which cost more than the call. `_watch` limits the wait.
         """
         connection = self._current
-        if connection is None or connection.closed.is_set() or not self._calls[connection].accepts(kind, request):
+        if connection is None or not connection.accepts_calls or not self._calls[connection].accepts(kind, request):
             on_end(False)
             return
 
@@ -117,9 +128,13 @@ class Nodes:
         if incarnation:
             headers = [*headers, ("limpet-incarnation", incarnation)]
         stream = await connection.start(rpc(name).path, headers)
-        with contextlib.closing(stream):
+        connection.unary_calls += 1
+        try:
             stream.send(request, is_last=True)
             response = await stream.receive()
+        finally:
+            connection.unary_calls -= 1
+            stream.close()
         for warning in stream.warnings:
             _log.warn_once(warning)
         return rpc(name).response.FromString(response)
@@ -132,17 +147,18 @@ class Nodes:
         Without `try_seconds`, the attempt is a stream, and `patience` counts from the end of the last one that worked.
         """
         failing_since, pause = time.monotonic(), 0.01
+        broken_transfers = 0
         self._users += 1
         try:
             while True:
                 connection, began = self._current, time.monotonic()
                 try:
-                    if connection is None or connection.closed.is_set():
+                    if connection is None or not connection.accepts_calls:
                         connection = None
                         connection = await self._connect()
                         began = time.monotonic()
-                    async with asyncio.timeout(try_seconds):
-                        return await attempt(connection)
+                    work = attempt(connection)
+                    return await (work if try_seconds is None else within(connection, try_seconds, work))
                 except TimeoutError:
                     error = RpcError(Code.DEADLINE_EXCEEDED, f"no answer within {try_seconds} s")
                 except RpcError as raised:
@@ -150,6 +166,10 @@ class Nodes:
                 now = time.monotonic()
                 if connection and try_seconds is None and now - began > _LASTING_STREAM_SECONDS:
                     failing_since, pause = connection.last_read, 0.01
+                elif connection and connection.progress_at - began > _LASTING_STREAM_SECONDS:
+                    broken_transfers += 1
+                    if broken_transfers <= _REPEATED_TRANSFERS:
+                        failing_since = connection.progress_at
                 self._handle_failure(connection, error, now - failing_since)
                 if now - failing_since >= patience:
                     detail = f"no node has answered for {now - failing_since:.0f} s: {error.detail}"
@@ -181,8 +201,8 @@ class Nodes:
     def close(self) -> None:
         if self._connecting:
             self._connecting.cancel()
-        if self._current:
-            self._current.close("the client has stopped")
+        for connection in self._calls:
+            connection.close("the client has stopped")
 
     def _end_use(self) -> None:
         self._users -= 1
@@ -195,7 +215,9 @@ class Nodes:
         if error.code not in _RETRYABLE and not is_stranger:
             raise error
         if connection and not isinstance(error, StreamEndedError):
-            self.leave(connection, error.detail)
+            self._addresses.mark_failed(connection.endpoint)
+            if connection.accepts_calls:  # otherwise, its other calls may finish
+                connection.close(error.detail)
         if connection is None and outage_seconds > _WARN_AFTER_SECONDS and not self._has_warned_of_outage:
             self._has_warned_of_outage = True
             _log.warning(f"no node answers, trying again: {error.detail}")
@@ -212,34 +234,53 @@ class Nodes:
         old = self._current
         last_read = old.last_read if old else 0
         new = await self._addresses.connect()
-        if old and not old.closed.is_set() and old.last_read != last_read:
+        if old and old.accepts_calls and old.last_read != last_read:
             new.close("the old connection works again")
             return
         self._current, self._calls[new], self._has_warned_of_outage = new, CallStream(new), False
-        if old:
-            old.close("the node doesn't answer")
         spawn(self._watch(new))
+        if old and old.accepts_calls:
+            old.close("the node doesn't answer")
+        if old:
+            self._log_replacement(old, new)
+
+    def _log_replacement(self, old: Connection, new: Connection) -> None:
+        if old.reason == _IDLE or old.is_retired or time.monotonic() - self._logged_at < _WARN_AFTER_SECONDS:
+            return
+        self._logged_at = time.monotonic()
+        text = f"replacing the connection to {old.endpoint.address} with one to {new.endpoint.address}: {old.reason}"
+        asyncio.get_running_loop().call_soon(_log.warning, text)  # an exception in a log handler must not fail calls
 
     async def _watch(self, connection: Connection) -> None:
         described_at = pinged_at = -math.inf
+        calls = self._calls[connection]
         while not connection.closed.is_set():
             now = time.monotonic()
+            is_transferring = now - connection.progress_at < _TRANSFER_PAUSE_SECONDS
+            is_busy = is_transferring or connection.unary_calls or calls.has_open_calls
             if not self._users and now - self._last_use > _CLOSE_IDLE_SECONDS:
-                connection.close("the connection was idle")
-            elif self._calls[connection].longest_wait() > _TRY_SECONDS:
+                connection.close(_IDLE)
+            elif connection.is_retired and not is_busy:
+                connection.close(connection.reason)
+            elif seconds_left(connection, _TRY_SECONDS, calls.longest_wait()) < 0:
                 self.leave(connection, f"no answer within {_TRY_SECONDS} s")
-            elif pinged_at > connection.last_read:  # the ping has no answer yet
-                if now - pinged_at > _DEAD_AFTER_SECONDS:
-                    self.leave(connection, "the node doesn't answer")
-                elif now - pinged_at > _PONG_SECONDS:
-                    self._addresses.mark_failed(connection.endpoint)
-                    with contextlib.suppress(ClusterError):
-                        await self._connect()
+            elif pinged_at > connection.last_read:
+                await self._handle_missing_pong(connection, pinged_at)
             elif self._users and now - connection.last_read > _PING_AFTER_SECONDS:
                 pinged_at = now
                 connection.ping()
-            elif now - described_at > _DESCRIBE_SECONDS:
+            elif now - described_at > (_DESCRIBE_IN_TRANSFER_SECONDS if is_transferring else _DESCRIBE_SECONDS):
                 described_at = now
                 spawn(self.describe())
             await asyncio.sleep(0.1)
         del self._calls[connection]
+
+    async def _handle_missing_pong(self, connection: Connection, pinged_at: float) -> None:
+        waited = time.monotonic() - pinged_at
+        is_link_full = pinged_at - max(connection.progress_at, connection.late_pong_at) < _TRANSFER_PAUSE_SECONDS
+        if waited > _DEAD_AFTER_SECONDS:
+            self.leave(connection, "the node doesn't answer")
+        elif connection.accepts_calls and waited > (_SLOW_PONG_SECONDS if is_link_full else _PONG_SECONDS):
+            self._addresses.mark_failed(connection.endpoint)
+            with contextlib.suppress(ClusterError):
+                await self._connect()

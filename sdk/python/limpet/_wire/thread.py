@@ -41,6 +41,12 @@ def wire_loop() -> asyncio.AbstractEventLoop:
         return _loop
 
 
+def is_in_loop(loop: asyncio.AbstractEventLoop) -> bool:
+    """With gevent, threads are greenlets, and all of them see the running loop of one. Only their IDs differ."""
+    own_id = threading.get_ident()
+    return loop is asyncio._get_running_loop() and getattr(loop, "_thread_id", own_id) == own_id
+
+
 def submit(work: Coroutine[Any, Any, T]) -> concurrent.futures.Future[T]:
     """Starts work in the thread, in the order of the calls. The work doesn't get the caller's context variables."""
     return contextvars.Context().run(asyncio.run_coroutine_threadsafe, work, wire_loop())

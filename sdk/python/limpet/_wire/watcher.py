@@ -14,6 +14,7 @@ from limpet._wire.connection import Code, Connection, RpcError
 from limpet._wire.messages import Message, rpc
 from limpet._wire.nodes import Nodes
 from limpet._wire.results import PATIENCE_SECONDS
+from limpet._wire.time_limit import within
 
 _START, _EVENT, _RESET, _CALL, _CHUNK, _END = range(1, 7)
 # Nodes send a response at least every 15 s.
@@ -77,8 +78,7 @@ class Watcher:
             stream.send(self._request.SerializeToString(), is_last=True)
             while True:
                 try:
-                    async with asyncio.timeout(_SILENCE_SECONDS):
-                        response = await stream.receive()
+                    response = await within(connection, _SILENCE_SECONDS, stream.receive())
                 except TimeoutError:
                     detail = f"no response within {_SILENCE_SECONDS} s"
                     if self._has_lost_patience:  # `retry` would never give up while the connection answers pings

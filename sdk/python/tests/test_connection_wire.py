@@ -1,0 +1,103 @@
+"""The end and the time limits of connections, against an HTTP/2 server that each test controls."""
+
+import asyncio
+import contextlib
+from collections.abc import AsyncIterator
+from types import SimpleNamespace
+from typing import Any, NamedTuple
+
+import h2.config
+import h2.connection
+import h2.events
+import pytest
+from hyperframe.frame import GoAwayFrame
+from limpet._settings import Settings
+from limpet._wire import time_limit
+from limpet._wire.addresses import Addresses
+from limpet._wire.nodes import Nodes
+
+
+class Request(NamedTuple):
+    peer: h2.connection.H2Connection
+    writer: asyncio.StreamWriter
+    id: int
+
+    def answer(self) -> None:
+        self.peer.send_headers(self.id, [(":status", "200")])
+        self.peer.send_data(self.id, bytes(5))
+        self.writer.write(self.peer.data_to_send())
+
+
+@contextlib.asynccontextmanager
+async def connect() -> AsyncIterator[tuple[Nodes, asyncio.Queue[Request]]]:
+    """Yields a client, and its heartbeats as they arrive. The server refuses all other calls."""
+    requests: asyncio.Queue[Request] = asyncio.Queue()
+
+    async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        peer = h2.connection.H2Connection(h2.config.H2Configuration(client_side=False))
+        peer.initiate_connection()
+        with contextlib.suppress(OSError, asyncio.CancelledError), contextlib.closing(writer):
+            while data := await reader.read(1 << 16):
+                for event in peer.receive_data(data):
+                    if not isinstance(event, h2.events.RequestReceived):
+                        continue
+                    if dict(event.headers)[b":path"].endswith(b"Heartbeat"):
+                        requests.put_nowait(Request(peer, writer, event.stream_id))
+                    else:
+                        peer.send_headers(event.stream_id, [(":status", "403")], end_stream=True)
+                writer.write(peer.data_to_send())
+
+    with contextlib.closing(await asyncio.start_server(serve, "127.0.0.1", 0)) as server:
+        settings = Settings("token", (f"127.0.0.1:{server.sockets[0].getsockname()[1]}",), "", None)
+        with contextlib.closing(Nodes(Addresses(settings))) as nodes:
+            yield nodes, requests
+
+
+def call(nodes: Nodes, patience: float = 60) -> asyncio.Task[Any]:
+    return asyncio.create_task(nodes.call("Heartbeat", patience=patience))
+
+
+@pytest.mark.parametrize("end", ["GOAWAY", "last stream ID"])
+async def test_accepted_call_finishes_while_others_use_a_new_connection(end: str) -> None:
+    async with connect() as (nodes, requests):
+        first, accepted, old = call(nodes, patience=0), await requests.get(), nodes._current
+        second = call(nodes)
+        if end == "GOAWAY":
+            await requests.get()
+            accepted.writer.write(GoAwayFrame(last_stream_id=accepted.id).serialize())
+        else:
+            old._h2.highest_outbound_stream_id = 2**31 - 1
+        repeated = await requests.get()
+        assert repeated.peer is not accepted.peer
+        await asyncio.sleep(0.15)  # the old connection is checked meanwhile
+        repeated.answer()
+        accepted.answer()
+        await asyncio.gather(first, second, old.closed.wait())
+
+
+async def test_replaced_connection_is_logged(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("limpet._log.warning", (lines := []).append)
+    async with connect() as (nodes, requests):
+        calling = call(nodes)
+        (await requests.get()).writer.close()
+        (await requests.get()).answer()
+        await calling
+        assert len([line for line in lines if nodes.address in line]) == 1
+
+
+@pytest.mark.parametrize(("content", "is_progress"), [(b"progress", True), (bytes(8), False)])
+async def test_only_a_ping_about_progress_extends_limits(content: bytes, is_progress: bool) -> None:
+    async with connect() as (nodes, requests):
+        calling, request = call(nodes), await requests.get()
+        request.peer.ping(content)
+        request.answer()
+        await calling
+        assert (time_limit.seconds_left(nodes._current, 200, waited=300) > 0) == is_progress
+
+
+@pytest.mark.parametrize(("waited", "since_progress", "left"), [(5, 100, 7), (50, 2, 10), (50, 13, -1), (613, 0, -1)])
+def test_limit_counts_from_the_latest_progress(
+    waited: int, since_progress: int, left: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(time_limit, "time", SimpleNamespace(monotonic=lambda: since_progress))
+    assert time_limit.seconds_left(SimpleNamespace(progress_at=0), 12, waited) == left
