@@ -84,7 +84,7 @@ export function createClient({ token, addresses, url, tls, logLevel }: Settings)
       tls_strategy: !tls ? 'none' : tls.certFile ? 'mtls' : 'tls',
       ca_file: tls?.caFile || undefined,
       cert_file: tls?.certFile || undefined,
-      key_file: tls?.keyFile || undefined,
+      key_file: tls?.keyFile || tls?.certFile || undefined,
       server_name: tls?.serverName || undefined,
     },
     log_level: logLevel as 'INFO' | undefined,
@@ -101,7 +101,7 @@ function createAgent(tls: Tls | undefined): Agent | undefined {
     // A load balancer for HTTP can have a certificate of another authority than the nodes.
     ca: [...rootCertificates, ...read(process.env.NODE_EXTRA_CA_CERTS), ...read(tls.caFile)],
     cert: read(tls.certFile),
-    key: read(tls.keyFile),
+    key: read(tls.keyFile || tls.certFile),
   });
   return new Agent({ keepAlive: true, secureContext });
 }

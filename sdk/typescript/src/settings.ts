@@ -6,6 +6,7 @@ import { text as readText } from 'node:stream/consumers';
 import { createSecureContext } from 'node:tls';
 import { ClusterError, messageOf } from './errors.js';
 import { show } from './options.js';
+import { defaultAuthorities, readPem } from './pem.js';
 
 // The variables of the published SDK come first, then those that begin with LIMPET_, and then the file of a `limpet dev`
 // that runs in the current folder.
@@ -137,11 +138,11 @@ export function splitAddress(address: string): { host: string; port: number } {
 
 /** readTls returns the contents of the files, as options of a connection. */
 export function readTls({ caFile, certFile, keyFile, serverName }: Tls) {
-  const read = (file: string) => (file ? readFileSync(file, 'utf8') : undefined);
+  const read = (file: string) => (file ? readPem(file) : undefined);
   try {
-    const files = { ca: read(caFile), cert: read(certFile), key: read(keyFile) };
+    const files = { ca: read(caFile), cert: read(certFile), key: read(keyFile || certFile) };
     createSecureContext(files);
-    return { ...files, serverName };
+    return { ...files, ca: files.ca ?? defaultAuthorities(), serverName };
   } catch (error) {
     const names = [caFile, certFile, keyFile].filter(Boolean).join(', ');
     throw new ClusterError(`can't use the TLS files ${names}: ${messageOf(error)}`);

@@ -1,9 +1,16 @@
-import { type ClientHttp2Session, connect, constants, type IncomingHttpHeaders } from 'node:http2';
+import {
+  type ClientHttp2Session,
+  type ClientHttp2Stream,
+  connect,
+  constants,
+  type IncomingHttpHeaders,
+} from 'node:http2';
 import { connect as connectTcp, isIP, type Socket } from 'node:net';
 import { type ConnectionOptions, checkServerIdentity, connect as connectTls } from 'node:tls';
 import { ClusterError } from '../errors.js';
 import { type Methods, methods } from './generated.js';
 import { decode, encode, type Init } from './protobuf.js';
+import { pieceBytes, Uploads } from './uploads.js';
 
 export type Name = keyof Methods;
 export type Request<N extends Name> = Init<Methods[N][0]>;
@@ -101,6 +108,13 @@ export interface StreamOptions<N extends Name> {
 
 const windowBytes = 16 << 20;
 const prefixBytes = 5; // before each message: a flag for compression, and the length
+const slowMessageMs = 250;
+/** A node sends this ping while a message arrives slowly. */
+const progressPing = 'progress';
+/** The longest pause between two signs of progress of one transfer. */
+const transferPauseMs = 5000;
+/** The transfers that extend a time limit may belong to other calls. */
+const maxExtensionMs = 600_000;
 
 export function encodeRequest<N extends Name>(name: N, request: Request<N>): Buffer {
   return encode(methods[name][1], request as object);
@@ -129,9 +143,21 @@ function afterReading(close: () => void): void {
 export class Connection {
   /** Resolves when the node has greeted, because the port of a frozen process still accepts connections. */
   readonly ready: Promise<void>;
+  /** The time of the latest progress of a transfer, which is a slow or large message. */
+  progressAt = Number.NEGATIVE_INFINITY;
+  /** The time of the latest late answer to a ping, which shows that another connection fills the link. */
+  #latePongAt = Number.NEGATIVE_INFINITY;
+  /** True after a GOAWAY or the last stream ID. Running calls can still finish. */
+  isRetired = false;
+  /** Why the connection was closed. */
+  reason = '';
   readonly #socket: Socket;
   readonly #session: ClientHttp2Session;
   readonly #enders = new Set<(error: RpcError) => void>();
+  readonly #uploads = new Uploads(
+    () => this.#askForReceipt(),
+    () => this.#noteProgress(),
+  );
   #error: RpcError | undefined;
 
   constructor(readonly dial: Dial) {
@@ -152,7 +178,11 @@ export class Connection {
     const options = { settings: { initialWindowSize: windowBytes }, maxSessionMemory: 1024 };
     this.#session = connect(url, { ...options, createConnection: () => this.#socket });
     this.#session.on('error', (error) => this.close(describeFailure(error, dial)));
-    this.#session.on('goaway', () => this.close('the node is closing the connection'));
+    this.#session.on('goaway', (code) => {
+      if (code) this.close(`the node has closed the connection with the HTTP/2 error ${code}`);
+      else this.isRetired = true;
+    });
+    this.#session.on('ping', (content) => String(content) === progressPing && this.#noteProgress());
     this.#session.on('close', () => this.close('the connection has ended'));
     this.ready = new Promise((resolve, reject) => {
       this.#enders.add(reject);
@@ -167,16 +197,44 @@ export class Connection {
     return this.#error !== undefined;
   }
 
+  get acceptsCalls(): boolean {
+    return !this.isClosed && !this.isRetired;
+  }
+
+  get isTransferring(): boolean {
+    return performance.now() - this.progressAt < transferPauseMs;
+  }
+
+  isLinkFullAt(time: number): boolean {
+    return time - Math.max(this.progressAt, this.#latePongAt) < transferPauseMs;
+  }
+
+  /** limit calls onExpiry after a time, which begins again whenever a transfer makes progress. Its result cancels it. */
+  limit(limitMs: number, onExpiry: () => void): () => void {
+    const latestStart = performance.now() + maxExtensionMs;
+    const check = () => {
+      const leftMs = Math.min(this.progressAt, latestStart) + limitMs - performance.now();
+      if (leftMs > 0) timer = setTimeout(check, leftMs).unref();
+      else onExpiry();
+    };
+    let timer = setTimeout(check, limitMs).unref();
+    return () => clearTimeout(timer);
+  }
+
   get bytesRead(): number {
     return this.#socket.bytesRead;
   }
 
   ping(): void {
-    if (!this.#session.destroyed) this.#session.ping(() => {});
+    if (this.#session.destroyed) return;
+    this.#session.ping((error, ms) => {
+      if (!error && ms > slowMessageMs) this.#latePongAt = performance.now();
+    });
   }
 
   close(reason: string): void {
     if (this.#error) return;
+    this.reason = reason;
     this.#error = new RpcError('UNAVAILABLE', `${this.dial.endpoint.address}: ${reason}`);
     for (const end of this.#enders) end(this.#error);
     afterReading(() => {
@@ -185,8 +243,9 @@ export class Connection {
     });
   }
 
-  /** start begins a call. It throws if the connection has ended. */
+  /** start begins a call. It throws if the connection accepts no calls. */
   start<N extends Name>(name: N, { headers, onOpen, onMessage }: StreamOptions<N>): Stream<N> {
+    if (this.isRetired) throw new RpcError('UNAVAILABLE', `${this.dial.endpoint.address}: the connection is closing`);
     if (this.#session.destroyed || this.#session.closed) this.close('the connection has ended');
     if (this.#error) throw this.#error;
     const stream = this.#session.request({ ...callHeaders(name, this.dial.token), ...headers });
@@ -200,7 +259,10 @@ export class Connection {
       };
     });
     this.#enders.add(end);
-    const read = splitMessages((data) => this.#enders.has(end) && onMessage(decodeResponse(name, data)));
+    const read = splitMessages(
+      (data) => this.#enders.has(end) && onMessage(decodeResponse(name, data)),
+      this.#noteProgress,
+    );
     let status: RpcError | undefined;
     stream.on('response', (found) => {
       status = statusOf(found, this.dial.endpoint.address);
@@ -212,13 +274,15 @@ export class Connection {
       status = statusOf(found, this.dial.endpoint.address);
     });
     stream.on('end', () => end(status ?? finished));
-    stream.on('error', () => {}); // close follows
+    stream.on('error', ({ code }: NodeJS.ErrnoException) => {
+      if (code === 'ERR_HTTP2_OUT_OF_STREAMS') this.isRetired = true;
+    }); // close follows
     stream.on('close', () => this.#enders.has(end) && end(status ?? new StreamEndedError()));
     const frame = (request: Request<N> | Buffer) =>
       withPrefix(Buffer.isBuffer(request) ? request : encodeRequest(name, request));
     return {
       send: (request) => stream.writable && stream.write(frame(request)),
-      sendLast: (request) => stream.end(frame(request)),
+      sendLast: (request) => this.#writeLast(stream, frame(request)),
       unsentBytes: () => stream.writableLength,
       pauseUntil: (resumed) => {
         stream.pause();
@@ -228,6 +292,26 @@ export class Connection {
       ended,
     };
   }
+
+  #writeLast(stream: ClientHttp2Stream, data: Buffer): void {
+    const began = performance.now();
+    if (data.length > pieceBytes) void this.#uploads.send(stream, data);
+    // Many small messages can fill the link too.
+    else stream.end(data, () => performance.now() - began > slowMessageMs && this.#noteProgress());
+  }
+
+  /** askForReceipt resolves after any answer. It makes no call that would wait for the stream of an upload. */
+  async #askForReceipt(): Promise<void> {
+    if (!this.acceptsCalls || this.#session.destroyed || this.#session.closed) return;
+    if (this.#enders.size >= (this.#session.remoteSettings.maxConcurrentStreams ?? 0)) return;
+    const stream = this.start('DescribeCluster', { onMessage: this.#noteProgress });
+    stream.sendLast({});
+    await stream.ended;
+  }
+
+  readonly #noteProgress = (): void => {
+    this.progressAt = performance.now();
+  };
 }
 
 /** finished is the reason for a stream that has ended without an error. Creating an error for each call would be slow. */
@@ -258,12 +342,17 @@ function statusOf(
   return code === '0' ? finished : new RpcError(Number(code), detail);
 }
 
-/** splitMessages returns a function that accepts the data of a stream, and calls onMessage for each complete message. */
-function splitMessages(onMessage: (message: Buffer) => void): (data: Buffer) => void {
+/**
+ * splitMessages returns a function that accepts the data of a stream. It calls onMessage for each complete message, and
+ * onSlowPiece for each piece of a message that arrives slowly.
+ */
+function splitMessages(onMessage: (message: Buffer) => void, onSlowPiece: () => void): (data: Buffer) => void {
+  let beganAt = 0;
   let pieces: Buffer[] = [];
   let size = 0;
   let needed = prefixBytes;
   return (data) => {
+    if (size >= prefixBytes && performance.now() - beganAt > slowMessageMs) onSlowPiece();
     pieces.push(data);
     size += data.length;
     if (size < needed) return;
@@ -276,6 +365,7 @@ function splitMessages(onMessage: (message: Buffer) => void): (data: Buffer) => 
     }
     pieces = rest.length > 0 ? [rest] : [];
     size = rest.length;
+    if (size > 0) beganAt = performance.now();
   };
 }
 

@@ -3,10 +3,12 @@ import { messageOf } from '../errors.js';
 import type { Log } from '../log.js';
 import type { Companion } from './companion.js';
 import { supervise } from './companion-thread.js';
-import { type Connection, callHeaders, encodeRequest, type Headers, withPrefix } from './connection.js';
+import { Connection, callHeaders, encodeRequest, type Headers, withPrefix } from './connection.js';
 import type { Nodes } from './nodes.js';
 
 const intervalMs = 4000;
+/** While heartbeats can wait behind an upload, or their connection accepts no calls, a second connection sends copies. */
+const copyMs = 1000;
 
 // The program of the thread is text, because a bundler would not copy a file for it. It sends a heartbeat whenever the
 // main thread has missed one. It also runs the companion, which saves the memory of another thread.
@@ -64,15 +66,31 @@ export class Heartbeats {
     const request = encodeRequest('Heartbeat', { workerId });
     const all = { ...callHeaders('Heartbeat', dial.token), ...headers };
     this.#thread?.postMessage({ dial, headers: all, body: Uint8Array.from(withPrefix(request)) });
+    // The stream of assignments gets the same errors.
+    const sendOver = (chosen: Connection) =>
+      this.nodes.callSeparately(chosen, 'Heartbeat', request, headers).catch(() => {});
     const send = () => {
       Atomics.add(this.#sent, 0, 1);
-      // The stream of assignments gets the same error.
-      this.nodes.callSeparately(connection, 'Heartbeat', request, headers).catch(() => {});
+      void sendOver(connection);
+    };
+    let spare: Connection | undefined;
+    const sendCopy = () => {
+      if (!connection.isLinkFullAt(performance.now()) && !connection.isRetired) {
+        spare?.close('the link is free again');
+        return;
+      }
+      const chosen = spare?.acceptsCalls ? spare : new Connection(dial);
+      spare = chosen;
+      chosen.ready.then(
+        () => sendOver(chosen),
+        () => {},
+      );
     };
     send();
-    const timer = setInterval(send, intervalMs).unref();
+    const timers = [setInterval(send, intervalMs).unref(), setInterval(sendCopy, copyMs).unref()];
     return () => {
-      clearInterval(timer);
+      timers.forEach(clearInterval);
+      spare?.close('the stream of assignments has ended');
       this.#thread?.postMessage(undefined);
     };
   }

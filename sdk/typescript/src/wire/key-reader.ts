@@ -54,7 +54,7 @@ export class KeyReader {
     const silence = new Promise<Error>((resolve) => {
       const check = () => {
         const detail = `the node has sent nothing for ${silenceMs / 1000} s`;
-        if (sink.room) timer?.refresh();
+        if (sink.room || connection.isTransferring) timer?.refresh();
         // Nodes would never give up, because the connection still answers pings.
         else resolve(this.#hasLostPatience ? new ClusterError(detail) : new RpcError('UNAVAILABLE', detail));
       };

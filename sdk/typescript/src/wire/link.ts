@@ -39,6 +39,8 @@ const logWaitMs = 2000;
 const renewMs = 15_000;
 const rememberedAssignments = 10_000;
 const keysPerRequest = 1000;
+/** A larger completion follows a report of the start, because it may arrive after the delivery timeout. */
+const slowReportBytes = 64 << 10;
 /** Every node reads a message of this size, whatever its limit is. */
 const alwaysAcceptedBytes = 64 << 10;
 
@@ -173,6 +175,7 @@ export class Link {
     const lines = event.eventType === reportTypes.failed && this.#lines.unsentOf(event.taskRunExternalId ?? '');
     if (lines) await within(logWaitMs, lines); // nodes refuse lines while a task waits for a retry
     const request = encodeRequest('SendStepActionEvent', event);
+    if (request.length > slowReportBytes) this.#reportStart(event);
     try {
       await this.nodes.callQuickly('SendStepActionEvent', kinds.report, request, forever, times);
     } catch (error) {
@@ -196,6 +199,7 @@ export class Link {
   async commit(completion: Init<StepActionEvent>, commit: Commit, times: string): Promise<void> {
     const { taskRunExternalId: taskRunId, retryCount: attempt, jobRunId: proof, eventPayload: output } = completion;
     const request = encodeRequest('CommitCall', { taskRunId, attempt, proof, output, commit });
+    if (request.length > slowReportBytes) this.#reportStart(completion);
     try {
       await this.nodes.callQuickly('CommitCall', kinds.commit, request, forever, times);
     } catch (error) {
@@ -261,6 +265,10 @@ export class Link {
     await within(leaveMs, Promise.all(this.#unsent));
     const leaving = this.#call('Unsubscribe', {}, leaveMs).catch(() => {});
     await within(leaveMs, leaving);
+  }
+
+  #reportStart({ jobRunId, taskRunExternalId, retryCount }: Init<StepActionEvent>): void {
+    this.sendLater(this.report({ jobRunId, taskRunExternalId, retryCount, eventType: reportTypes.started }));
   }
 
   #call<N extends Name>(name: N, request: Request<N>, patienceMs: number): Promise<Response<N>> {

@@ -22,13 +22,20 @@ const retryable = ['UNAVAILABLE', 'DEADLINE_EXCEEDED', 'ABORTED', 'CANCELLED'];
 const maxPauseMs = 500;
 const warnAfterMs = 3000;
 const lastingStreamMs = 5000;
+/** The time of this many long transfers doesn't use up the patience of a call. */
+const repeatedTransfers = 2;
 
 /** Nodes close a connection that pings more than once a second. */
 const pingAfterMs = 1100;
 const pongMs = 700;
+/** On a link that is full, a ping waits behind other data, and lost packets are repeated late. */
+const slowPongMs = 5000;
 const deadAfterMs = 20_000;
 const closeIdleMs = 30_000;
 const describeMs = 30_000;
+/** A node closes the connection of a silent client, and its ping can wait behind a download for too long. */
+const describeInTransferMs = 5000;
+const idle = 'the connection was idle';
 
 export interface Tries {
   /** The time after which the call fails if no node has answered. With 0, there is one try. */
@@ -42,6 +49,8 @@ interface Current {
   readonly connection: Connection;
   readonly calls: CallStream;
   lastRead: number;
+  /** The number of running tries, without streams. */
+  openTries: number;
 }
 
 /**
@@ -51,6 +60,8 @@ interface Current {
  * A frozen or cut-off node doesn't close its connection. So while calls are open and no data arrives, the connection gets
  * a ping. Without an answer, it is replaced, but only if a new connection works. Otherwise, the client's own network or
  * load may be the cause, and a worker would lose its lease sooner by leaving.
+ *
+ * After a GOAWAY, new calls use a new connection. The old one is closed when its calls have their answers.
  */
 export class Nodes {
   /** The size limit of results. It is infinite until a node has named it. */
@@ -61,6 +72,7 @@ export class Nodes {
   #users = 0;
   #lastUse = 0;
   #hasWarnedOfOutage = false;
+  #loggedAt = Number.NEGATIVE_INFINITY;
   #isClosed = false;
 
   constructor(
@@ -126,31 +138,35 @@ export class Nodes {
   /** retry repeats an attempt until a node answers. It throws an RpcError for a refusal, or when its patience ends. */
   async retry<T>(attempt: (connection: Connection, calls: CallStream) => Promise<T>, tries: Tries): Promise<T> {
     let failingSince = performance.now();
+    let brokenTransfers = 0;
     this.#users++;
     try {
       for (let pauseMs = 20; ; pauseMs = Math.min(2 * pauseMs, maxPauseMs)) {
-        let current = this.#current?.connection.isClosed ? undefined : this.#current;
+        let current = this.#current?.connection.acceptsCalls ? this.#current : undefined;
         let began = 0;
-        let timer: NodeJS.Timeout | undefined;
+        let endTry: (() => void) | undefined;
         try {
           current ??= await this.#connect();
           tries.signal?.throwIfAborted();
           const { connection, calls } = current;
           began = performance.now();
-          if (tries.tryMs) timer = setTimeout(() => this.#leave(connection, 'no answer in time'), tries.tryMs).unref();
+          if (tries.tryMs) endTry = this.#beginTry(current, tries.tryMs);
           return await attempt(connection, calls);
         } catch (error) {
           if (!(error instanceof RpcError) || this.#isClosed) throw error;
           const now = performance.now();
           if (current && !tries.tryMs && now - began > lastingStreamMs)
             [failingSince, pauseMs] = [current.lastRead, 20];
+          else if (current && current.connection.progressAt - began > lastingStreamMs) {
+            if (++brokenTransfers <= repeatedTransfers) failingSince = current.connection.progressAt;
+          }
           this.#handleFailure(current?.connection, error, now - failingSince);
           if (now - failingSince >= tries.patienceMs) {
             const seconds = Math.round((now - failingSince) / 1000);
             throw new RpcError('UNAVAILABLE', `no node has answered for ${seconds} s: ${error.detail}`);
           }
         } finally {
-          clearTimeout(timer);
+          endTry?.();
         }
         await pause((pauseMs * (1 + Math.random())) / 2);
         tries.signal?.throwIfAborted();
@@ -180,6 +196,16 @@ export class Nodes {
     this.#current?.connection.close('the client has stopped');
   }
 
+  /** beginTry counts a try, and limits its time. The caller must call the result when the try has ended. */
+  #beginTry(current: Current, limitMs: number): () => void {
+    const cancel = current.connection.limit(limitMs, () => this.#leave(current.connection, 'no answer in time'));
+    current.openTries++;
+    return () => {
+      current.openTries--;
+      cancel();
+    };
+  }
+
   #leave(connection: Connection, reason: string): void {
     this.#addresses.markFailed(connection.dial.endpoint);
     connection.close(reason);
@@ -191,7 +217,10 @@ export class Nodes {
     const isStranger =
       connection && error.code === 'UNAUTHENTICATED' && this.#addresses.forget(connection.dial.endpoint);
     if (!retryable.includes(error.code) && !isStranger) throw error;
-    if (connection && !(error instanceof StreamEndedError)) this.#leave(connection, error.detail);
+    if (connection && !(error instanceof StreamEndedError)) {
+      this.#addresses.markFailed(connection.dial.endpoint);
+      if (connection.acceptsCalls) connection.close(error.detail); // otherwise, its other calls may finish
+    }
     if (!connection && outageMs > warnAfterMs && !this.#hasWarnedOfOutage) {
       this.#hasWarnedOfOutage = true;
       this.log.warn(`no node answers, trying again: ${error.detail}`);
@@ -210,16 +239,32 @@ export class Nodes {
     const old = this.#current;
     const bytesRead = old?.connection.bytesRead;
     const connection = await this.#addresses.connect();
-    if (old && !old.connection.isClosed && old.connection.bytesRead !== bytesRead) {
+    if (old?.connection.acceptsCalls && old.connection.bytesRead !== bytesRead) {
       connection.close('the old connection works again');
       return old;
     }
-    this.#current = { connection, calls: new CallStream(connection), lastRead: performance.now() };
+    this.#current = { connection, calls: new CallStream(connection), lastRead: performance.now(), openTries: 0 };
     this.#hasWarnedOfOutage = false;
-    old?.connection.close("the node doesn't answer");
+    if (old?.connection.acceptsCalls) old.connection.close("the node doesn't answer");
     if (this.#isClosed) this.close();
     void this.#watch(this.#current);
+    if (old) this.#logReplacement(old.connection);
     return this.#current;
+  }
+
+  #logReplacement({ reason, isRetired, dial }: Connection): void {
+    const isRoutine = reason === idle || isRetired || this.#isClosed;
+    if (isRoutine || performance.now() - this.#loggedAt < warnAfterMs) return;
+    this.#loggedAt = performance.now();
+    this.log.warn(`replacing the connection to ${dial.endpoint.address} with one to ${this.address}: ${reason}`);
+  }
+
+  async #handleMissingPong(connection: Connection, pingedAt: number): Promise<void> {
+    const waitedMs = performance.now() - pingedAt;
+    if (waitedMs > deadAfterMs) return this.#leave(connection, "the node doesn't answer");
+    if (waitedMs <= (connection.isLinkFullAt(pingedAt) ? slowPongMs : pongMs)) return;
+    this.#addresses.markFailed(connection.dial.endpoint);
+    await this.#connect().catch(() => {});
   }
 
   async #watch(current: Current): Promise<void> {
@@ -229,18 +274,16 @@ export class Nodes {
       const now = performance.now();
       if (connection.bytesRead !== bytesRead) [bytesRead, current.lastRead] = [connection.bytesRead, now];
       if (this.#users === 0 && now - this.#lastUse > closeIdleMs) {
-        connection.close('the connection was idle');
+        connection.close(idle);
+      } else if (connection.isRetired) {
+        const isBusy = current.openTries > 0 || connection.isTransferring;
+        if (!isBusy || this.#isClosed) connection.close('the connection was replaced');
       } else if (pingedAt > current.lastRead) {
-        if (now - pingedAt > deadAfterMs) {
-          this.#leave(connection, "the node doesn't answer");
-        } else if (now - pingedAt > pongMs) {
-          this.#addresses.markFailed(connection.dial.endpoint);
-          await this.#connect().catch(() => {});
-        }
+        await this.#handleMissingPong(connection, pingedAt);
       } else if (this.#users > 0 && now - current.lastRead > pingAfterMs) {
         pingedAt = now;
         connection.ping();
-      } else if (now - describedAt > describeMs) {
+      } else if (now - describedAt > (connection.isTransferring ? describeInTransferMs : describeMs)) {
         describedAt = now;
         void this.describe();
       }

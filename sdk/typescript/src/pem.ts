@@ -1,0 +1,64 @@
+import { readdirSync, readFileSync } from 'node:fs';
+import { delimiter, join } from 'node:path';
+import * as tls from 'node:tls';
+
+// Reads certificates and keys in all forms that nodes accept.
+
+const [integer, octets, sequence] = [0x02, 0x04, 0x30]; // tags of DER
+/** A key begins with its version. The tag of the next field shows its format. */
+const keyLabels: Record<number, string> = { [integer]: 'RSA PRIVATE KEY', [octets]: 'EC PRIVATE KEY' };
+const systemFiles = [
+  '/etc/ssl/certs/ca-certificates.crt',
+  '/etc/pki/tls/certs/ca-bundle.crt',
+  '/etc/ssl/ca-bundle.pem',
+  '/etc/ssl/cert.pem',
+];
+
+/** readPem returns the content of a file as PEM. It converts DER, Windows text and indented text. */
+export function readPem(file: string): string {
+  const data = readFileSync(file);
+  if (data[0] === sequence && !data.includes('-----BEGIN')) return fromDer(data);
+  if (data[0] === 0xfe) data.swap16(); // the byte order mark of UTF-16
+  return data.toString(data[0] === 0xff ? 'utf16le' : 'utf8').replace(/^[\ufeff \t]+/gm, '');
+}
+
+/** fromDer converts certificates or a key. */
+function fromDer(data: Buffer): string {
+  if (data.length < 2) return '';
+  const lengthBytes = Math.max(0, data.readUInt8(1) - 0x80);
+  const start = 2 + lengthBytes;
+  const end = start + (lengthBytes ? data.readUIntBE(2, lengthBytes) : data.readUInt8(1));
+  const label = data[start] === integer ? (keyLabels[data.readUInt8(start + 3)] ?? 'PRIVATE KEY') : 'CERTIFICATE';
+  const lines = data.toString('base64', 0, end).replace(/.{1,64}/g, '$&\n');
+  return `-----BEGIN ${label}-----\n${lines}-----END ${label}-----\n${fromDer(data.subarray(end))}`;
+}
+
+/** defaultAuthorities returns the authorities of Node.js and of the system, or undefined if Node.js uses the system's. */
+export function defaultAuthorities(): string[] | undefined {
+  const { NODE_OPTIONS, NODE_EXTRA_CA_CERTS = '', SSL_CERT_FILE, SSL_CERT_DIR = '' } = process.env;
+  if (/--use[-_](openssl|system)[-_]ca/.test(`${NODE_OPTIONS} ${process.execArgv}`)) return undefined;
+  const { getCACertificates } = tls as { getCACertificates?: (store: string) => string[] }; // since Node.js 22.15
+  const files = [
+    NODE_EXTRA_CA_CERTS,
+    ...(SSL_CERT_FILE ? [SSL_CERT_FILE] : systemFiles),
+    ...SSL_CERT_DIR.split(delimiter).flatMap((folder) =>
+      ifReadable(() => readdirSync(folder).map((name) => join(folder, name))),
+    ),
+  ];
+  const all = [
+    ...(getCACertificates ? [...getCACertificates('default'), ...getCACertificates('system')] : tls.rootCertificates),
+    ...files.flatMap((file) =>
+      ifReadable(() => readPem(file).match(/-----BEGIN CERTIFICATE-----[^-]+-----END CERTIFICATE-----/g) ?? []),
+    ),
+  ];
+  // Most authorities are in several lists, and each connection parses all of them.
+  return [...new Map(all.map((text) => [text.replace(/\s/g, ''), text])).values()];
+}
+
+function ifReadable(read: () => string[]): string[] {
+  try {
+    return read();
+  } catch {
+    return [];
+  }
+}

@@ -1,0 +1,71 @@
+import assert from 'node:assert/strict';
+import { on, once } from 'node:events';
+import http2, { type ServerHttp2Stream } from 'node:http2';
+import type { AddressInfo } from 'node:net';
+import { type TestContext, test } from 'node:test';
+import { setTimeout } from 'node:timers/promises';
+import { readVariables } from '../dist/settings.js';
+import { Addresses } from '../dist/wire/addresses.js';
+import { Nodes } from '../dist/wire/nodes.js';
+
+/** connect starts a server that leaves heartbeats to the test, and refuses all other calls. */
+async function connect(t: TestContext) {
+  const server = http2.createServer().on('stream', (stream, headers) => {
+    stream.on('error', () => {}).resume();
+    if (headers[':path']?.endsWith('Heartbeat')) server.emit('heartbeat', stream);
+    else stream.respond({ ':status': 403 }, { endStream: true });
+  });
+  await once(server.listen(0, '127.0.0.1'), 'listening');
+  const settings = readVariables({
+    LIMPET_TOKEN: 'e30.e30.',
+    LIMPET_ADDR: `127.0.0.1:${(server.address() as AddressInfo).port}`,
+  });
+  const warnings: string[] = [];
+  const nodes = new Nodes(new Addresses(settings), { ...console, warn: (line: string) => void warnings.push(line) });
+  t.after(() => {
+    nodes.close();
+    server.close();
+  });
+  const requests = on(server, 'heartbeat');
+  const call = (patienceMs = 60_000) => nodes.call('Heartbeat', {}, { patienceMs });
+  const next = async (): Promise<ServerHttp2Stream> => (await requests.next()).value[0];
+  return { nodes, call, next, warnings };
+}
+
+function answer(stream: ServerHttp2Stream): void {
+  stream.respond({ ':status': 200 });
+  stream.end(Buffer.alloc(5));
+}
+
+for (const end of ['a GOAWAY', 'the last stream ID']) {
+  test(`after ${end}, an accepted call finishes, and others use a new connection`, async (t) => {
+    const connecting = t.mock.method(http2, 'connect');
+    const { call, next, warnings } = await connect(t);
+    const [first, accepted] = [call(0), await next()];
+    const session = connecting.mock.calls[0]?.result ?? assert.fail();
+    const closed = once(session, 'close');
+    if (end === 'a GOAWAY') {
+      accepted.session?.goaway(0, accepted.id);
+      await once(session, 'goaway');
+    } else {
+      (session as unknown as { setNextStreamID(id: number): void }).setNextStreamID(2 ** 31 - 1);
+      await Promise.all([call(), next().then(answer)]);
+    }
+    const [second, later] = [call(), await next()];
+    assert.ok(later.session !== accepted.session);
+    await setTimeout(150); // the old connection is checked meanwhile
+    answer(later);
+    answer(accepted);
+    await Promise.all([first, second, closed]);
+    assert.deepEqual(warnings, []);
+  });
+}
+
+test('a replaced connection is logged', async (t) => {
+  const { nodes, call, next, warnings } = await connect(t);
+  const calling = call();
+  (await next()).respond({ ':status': 503 });
+  answer(await next());
+  await calling;
+  assert.equal(warnings.filter((line) => line.includes(nodes.address)).length, 1);
+});
