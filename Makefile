@@ -253,7 +253,7 @@ lab-bugs: ## run the fault lab with each deliberate bug until a checker finds it
 
 .PHONY: sdk-test
 sdk-test: ## test a real cluster with the published SDKs; ARGS=--short, --long or --release for a group, ARGS="python/calm" for a part, TLS=tls or TLS=mtls to connect over TLS
-	@$(MAKE) --no-print-directory deps $(if $(filter --short,$(ARGS)),,probes) DEBIAN="node=nodejs npm=npm python3=python3-venv"
+	@$(MAKE) --no-print-directory deps $(if $(filter --short,$(ARGS)),,probes) DEBIAN="node=nodejs npm=npm python3=python3-venv $(if $(filter --short --long,$(ARGS)),,tc=iproute2 openssl=openssl)"
 	$(TLS:%=LIMPET_DEV_TLS=%) scripts/sdk-test.sh $(ARGS)
 
 # Installs the SDK, the compiler and the linter of the TypeScript library, in the versions of its lock file.

@@ -13,6 +13,7 @@ def pytest_addoption(parser):
 
 def pytest_configure(config):
     config.addinivalue_line("markers", "slow: a scenario that waits for long, and belongs to the tests of a release")
+    config.addinivalue_line("markers", "slow_link: a scenario of a release that tests all languages side by side")
     config.addinivalue_line("markers", "last_release: a scenario that needs the programs of the last release")
     config.addinivalue_line("markers", "languages: a scenario only for the workers of the given languages")
 

@@ -69,8 +69,9 @@ def all_steps() -> list[Step]:
                 partial(commands.pytest, ["tests/contract", "--worker", language, "-m", marks]),
             )
             for language in ("python", "typescript", "go")
-            for suffix, marks in [("", "not slow and not last_release"), ("-slow", "slow")]
+            for suffix, marks in [("", "not slow and not slow_link and not last_release"), ("-slow", "slow")]
         ),
+        Step("contract/slow-link", partial(commands.pytest, ["tests/contract", "-m", "slow_link"]), is_alone=True),
         Step("check/examples", partial(commands.check_types, "examples/typescript")),
         Step("check/typescript", partial(commands.check_types, "tests/sdk/typescript")),
         Step("check/python", partial(commands.pytest, ["tests/sdk/driver", "tests/conformance"])),
