@@ -254,6 +254,8 @@ var (
 	ContinuedLeaseClocks = Feature{9, "clocks of leases that continue after an election"}
 	// RestoredIdentities lets a process register again whose identity has an older process in a restored backup.
 	RestoredIdentities = Feature{9, "processes that are newer than a backup"}
+	// SlowDeliveries adds the time that large assignments need on a slow link to the delivery timeout.
+	SlowDeliveries = Feature{9, "more time for the delivery of large assignments"}
 	// SpentCalls keeps a parent or a timer from starting a call again that runs at most once, and has an unknown outcome.
 	SpentCalls = Feature{9, "calls that run at most once despite timeouts and timers"}
 	// TimerCallIDs gives all tries of a timer one ID.
