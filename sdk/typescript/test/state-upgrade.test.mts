@@ -137,3 +137,26 @@ test("deleteKey deletes a key that can't be read, but not the caller's own key",
   await run('k', () => run('other', () => carts.deleteKey('k')));
   assert.deepEqual(await carts.listKeys(), []);
 });
+
+test('an unknown member stays beside a random default with few values', async () => {
+  let seed = 1;
+  const toss = () => {
+    seed = (seed * 48271) % 0x7fffffff;
+    return seed % 2 === 0;
+  };
+  const State = z.preprocess(oldFirst, z.object({ total: count, inTrial: z.boolean().default(toss) }));
+  for (let round = 0; round < 20; round++) {
+    const stored = await upgrade(State, { old: 1, inTrial: true, unknown: 1 }, ({ state }) => state.total++);
+    assert.deepEqual(stored, { total: 2, inTrial: true, unknown: 1 });
+  }
+});
+
+test('an unknown member stays if the schema would accept it in a value of another shape', async () => {
+  const Either = z.union([z.object({ text: z.string() }), z.object({ url: z.string() })]);
+  const Wrapped = z.preprocess((x: Loose) => ('text' in x ? x : { text: x }), z.object({ text: z.any() }));
+  const items = [{ text: 'a', url: 'b' }];
+  for (const Item of [Either, Wrapped]) {
+    const State = z.object({ count, items: z.array(Item).default([]) });
+    assert.deepEqual(await upgrade(State, { items }, ({ state }) => state.count++), { count: 1, items });
+  }
+});
