@@ -110,7 +110,7 @@ export class KeyState {
 
   set value(value: object) {
     this.#isLiveCopyCurrent = false;
-    this.#value = isContainer(value) ? this.#owner.admitState(value) : value;
+    this.#value = isContainer(value) ? this.#owner.admitState(value, this.#latest.objects.entries) : value;
   }
 
   /** The state after the latest method that has returned, for work that has outlived its method. */
@@ -271,7 +271,8 @@ export class KeyState {
       this.#owner.followOriginals();
       let seen = this.#cache.encode(this.#value);
       let hasLostTraits = false;
-      const objects = base.objects.normalize(this.#value, this.type.shape, (topic, problem) => {
+      const state = this.#owner.copyReset(this.#value, base.objects.entries);
+      const objects = base.objects.normalize(state, this.type.shape, (topic, problem) => {
         hasLostTraits = true;
         this.#warnOnce(topic, problem);
       });

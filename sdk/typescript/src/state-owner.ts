@@ -53,7 +53,7 @@ interface Link {
 const claims = new WeakMap<object, Claim>();
 
 /** These limits keep `this.state` cheap in a loop. The end of the call checks all objects. */
-const scanLimits = { membersPerCall: 4000, objectsPerScan: 32, membersPerObject: 64 };
+const scanLimits = { statesPerCall: 32, membersPerCall: 4000, objectsPerScan: 32, membersPerObject: 64 };
 
 /** markAsShared makes each key copy an object, and the objects in it, when a method puts them into the state. */
 export function markAsShared(object: object): object {
@@ -79,6 +79,9 @@ export class StateOwner {
   readonly #links = new Map<object, Link>();
   /** The objects that the running method has assigned. */
   #assigned: object[] = [];
+  /** True if the method has assigned `this.state`, and hasn't read it since. */
+  #endsWithReset = false;
+  #statesToAdmit = 0;
   #membersToScan = 0;
   #objectsToScan = 0;
 
@@ -105,6 +108,8 @@ export class StateOwner {
 
   beginMethod(): void {
     Object.assign(this.#holder, { isInMethod: true, hasLostObjects: false, problem: undefined });
+    this.#endsWithReset = false;
+    this.#statesToAdmit = scanLimits.statesPerCall;
     this.#membersToScan = scanLimits.membersPerCall;
     for (const [original, link] of this.#links) link.content = contentOf(original, link.content);
     this.updateOriginals();
@@ -129,6 +134,7 @@ export class StateOwner {
 
   /** scan admits the objects that the method has assigned near the root, before it changes them. It returns the state. */
   scan(state: object): object {
+    this.#endsWithReset = false;
     if (this.#membersToScan <= 0) return state;
     this.followOriginals();
     this.#objectsToScan = scanLimits.objectsPerScan;
@@ -139,23 +145,34 @@ export class StateOwner {
     }
   }
 
-  /** admitState returns the state for `this.state = value`. Parts that equal their defaults count as a reset. */
-  admitState(value: object): object {
+  /** admitState returns the state for `this.state = value`. A value that equals the defaults is copied at once. */
+  admitState(value: object, recorded: ReadonlyMap<object, unknown>): object {
+    this.#endsWithReset = true;
+    if (this.#statesToAdmit-- <= 0) return value;
     this.followOriginals();
     this.#membersToScan = scanLimits.membersPerCall;
-    const copyResets = (object: object, place: Place, shape: Shape | undefined): object => {
-      if (claims.has(object) || !this.mayBeConstant(object)) return object;
+    const state = this.admit(value, rootPlace);
+    return this.#holder.shape.isDefault(state) ? this.copyReset(state, recorded) : state;
+  }
+
+  /**
+   * copyReset returns the state with copies of its probable constants: the new parts that are empty or equal their
+   * defaults. It copies nothing if the method has read `this.state` after its assignment, because the method may have
+   * kept references. `recorded` contains the objects of the state before the method.
+   */
+  copyReset(state: object, recorded: ReadonlyMap<object, unknown>): object {
+    if (!this.#endsWithReset) return state;
+    const visit = (object: object, place: Place, shape: Shape | undefined): object => {
+      if (recorded.has(object) || !this.owns(object) || !this.mayBeConstant(object)) return object;
       const content = contentOf(object);
       const isReset = shape?.isDefault(object) || (content.values.length === 0 && !content.bytes);
       const hasDefaults = shape && (isReset || content.names);
-      const visit = (child: object, name: string | number) =>
-        copyResets(child, { parent: place, name }, shape?.at(name));
-      const copied = hasDefaults ? mapChildren(content, visit) : content;
-      if (!isReset && copied === content) return object;
-      this.#claim(object, 'replaced');
-      return this.#admitChildren(this.#link(object, this.create(copied), place), place);
+      const visitChild = (child: object, name: string | number) =>
+        visit(child, { parent: place, name }, shape?.at(name));
+      const copied = hasDefaults ? mapChildren(content, visitChild) : content;
+      return isReset || copied !== content ? this.replace(object, copied, place) : object;
     };
-    return this.admit(copyResets(value, rootPlace, this.#holder.shape), rootPlace);
+    return visit(this.admit(state, rootPlace), rootPlace, this.#holder.shape);
   }
 
   /** admit returns the object or its copy for a place in the state. It throws if the object can have another key's data. */

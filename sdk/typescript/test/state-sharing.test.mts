@@ -181,3 +181,29 @@ test('a field with a reference follows when its key gets a copy of a constant', 
     assert.deepEqual(await read(key), { lines: [key] });
   }
 });
+
+test("a method's variables stay a part of the state that it has assigned", async () => {
+  const { run, read } = scripted({ lines: [], count: 0 });
+  const result = await run('k', (self) => {
+    const next = { lines: [], count: 1 };
+    self.state = next;
+    self.state.lines.push('a', 'b');
+    next.lines.shift();
+    self.state.count++;
+    next.count++;
+    return next;
+  });
+  for (const state of [result, await read('k')]) assert.deepEqual(state, { lines: ['b'], count: 3 });
+});
+
+test('a constant is copied after a method has reset a part of the state, once or often', async () => {
+  for (const times of [1, 100]) {
+    const initial = { lines: [], count: 0 };
+    const { run, read } = scripted(structuredClone(initial));
+    await run('k', (self) => {
+      for (let count = 1; count <= times; count++) self.state = { ...initial, count };
+    });
+    await run('k', add('a'));
+    assert.deepEqual([await read('k'), initial.lines], [{ lines: ['a'], count: times }, []]);
+  }
+});
