@@ -26,7 +26,8 @@ export class Shape {
     this.lacksPrototype = content.prototype === null;
     for (const [name, member] of membersIn(content)) {
       if (!(member instanceof Accessor && /\bthis\b/.test(String(member.descriptor.get)))) continue;
-      this.accessors.set(name, member);
+      // Without a setter, Object.assign(this.state, defaults) would throw.
+      this.accessors.set(name, new Accessor({ ...member.descriptor, set: member.descriptor.set ?? (() => {}) }));
       this.computedPaths.add(`${path}.${name}`);
     }
     const copy = mapChildren(content, (child, name) => {
@@ -58,7 +59,7 @@ export class Shape {
     for (const [name, accessor] of this.accessors) {
       const members = membersIn(content);
       const member = members.get(name);
-      if (member instanceof Accessor && member.descriptor.get === accessor.descriptor.get) continue;
+      if (member instanceof Accessor && isDeepStrictEqual(member, accessor)) continue;
       content = withMembers(content, members.set(name, accessor));
     }
     return content;

@@ -138,6 +138,20 @@ test('the getters and missing prototypes of the defaults survive a reload and a 
   assert.deepEqual([(await stored('k')).total, warnings, cluster.errors], [4, [], []]);
 });
 
+test('Object.assign resets a state whose defaults have a getter', async () => {
+  const initial = {
+    count: 0,
+    get twice() {
+      return this.count * 2;
+    },
+  };
+  const { run } = scripted(initial);
+  const reset: Action = ({ state }) => [Object.assign(state, initial), state.count++, state.twice][2];
+  assert.equal(await run('k', reset), 2);
+  await run('k', (self) => (self.state = initial));
+  assert.equal(await run('k', reset), 2);
+});
+
 test('other getters and missing prototypes cause warnings with their paths', async (t) => {
   const warnings = captureWarnings(t);
   await scripted({}).run('k', ({ state }) =>
