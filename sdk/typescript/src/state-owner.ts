@@ -1,3 +1,4 @@
+import { isDeepStrictEqual } from 'node:util';
 import { StateError } from './errors.js';
 import {
   type Content,
@@ -38,6 +39,8 @@ interface Claim {
   first: Content | undefined;
   /** The content after the holder's latest call. */
   latest: Content;
+  /** True if the object has changed during a method of a key that had taken it. */
+  mayHaveKeyData?: boolean;
 }
 
 /** Link connects an original with the copy that has taken its place in the state. */
@@ -68,7 +71,7 @@ export function markAsShared(object: object): object {
  * A constant of a module looks like a new object to which a private field refers. The constant needs a copy, but the new
  * object must keep its identity. So the first key keeps an object, unless the object is a part of the class's defaults or
  * of a reset. When a second key takes it, both get copies. If it has changed by then, it can contain the first key's data,
- * and the call fails.
+ * and the call fails. The exception is an entry of a catalogue that the program has updated between these calls.
  *
  * A method can still write to an original. If no other key has taken it, the copy gets the change. Otherwise, the call fails.
  */
@@ -127,7 +130,9 @@ export class StateOwner {
       if (first && this.owns(object) && Object.isExtensible(object)) setContent(object, first);
     }
     for (const [original, link] of this.#links) {
-      link.isInUse ||= this.isInMethod && this.#hasReplaced(original) && !hasContent(original, link.content);
+      if (!this.isInMethod || hasContent(original, link.content)) continue;
+      markAsChanged(original);
+      link.isInUse ||= this.#hasReplaced(original);
     }
     this.endMethod();
   }
@@ -202,6 +207,7 @@ export class StateOwner {
       this.#membersToScan -= link.content.values.length + 1;
       const content = contentOf(original, link.content);
       if (content === link.content) continue;
+      markAsChanged(original);
       if (!this.#hasReplaced(original)) throw new StateError(describeSharing(link.path, this.#holder));
       const copyOf = (child: object) => this.#links.get(child)?.copy ?? child;
       const changed = repeatChange(mapChildren(link.content, copyOf), mapChildren(content, copyOf), link.copy);
@@ -266,7 +272,9 @@ export class StateOwner {
   record(object: object): Content {
     const claim = claims.get(object);
     if (!claim) return this.#claim(object, 'private');
-    claim.latest = contentOf(object, claim.latest);
+    const before = claim.latest;
+    claim.latest = contentOf(object, before);
+    if (claim.latest !== before) claim.mayHaveKeyData = true;
     return claim.latest;
   }
 
@@ -293,11 +301,21 @@ export class StateOwner {
     // Either of the two running methods can have made this change.
     const isContested = holder?.isInMethod && !hasContent(object, latest);
     if (isContested) holder.problem = describeSharing(pathOf(place), holder);
-    const hasChanged = first && !hasContent(object, first);
+    const hasChanged = first && !hasContent(object, first) && !this.#isUpdatedEntry(object, claim, place);
     if (isContested || hasChanged) throw new StateError(describeSharing(pathOf(place), this.#holder));
     if (claim.kind === 'private') return;
     if (holder && claim.kind === 'assigned') holder.hasLostObjects = true;
     Object.assign(claim, { holder: undefined, kind: 'shared' });
+  }
+
+  /**
+   * isUpdatedEntry reports whether an object has only got new values, such as a price, while no key that had it ran a
+   * method. The running method could have set them too. That is likely only in a reset, whose place has a default.
+   */
+  #isUpdatedEntry(object: object, { first, mayHaveKeyData }: Claim, place: Place): boolean {
+    const shapeAt = ({ parent, name }: Place): Shape | undefined =>
+      parent ? shapeAt(parent)?.member(name) : this.#holder.shape;
+    return !mayHaveKeyData && !shapeAt(place) && isDeepStrictEqual(first?.names, Object.keys(object));
   }
 
   #link(original: object, copy: object, place: Place): object {
@@ -314,6 +332,11 @@ export class StateOwner {
     const { instance } = this;
     return Object.keys(instance).filter((name) => Object.getOwnPropertyDescriptor(instance, name)?.value === object);
   }
+}
+
+function markAsChanged(object: object): void {
+  const claim = claims.get(object);
+  if (claim) claim.mayHaveKeyData = true;
 }
 
 /** markAsReachable notes that a private object is now inside an assigned object, where other keys may find it. */

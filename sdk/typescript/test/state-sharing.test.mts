@@ -131,6 +131,23 @@ test('discarding a stray change leaves an object of the program alone', async ()
   assert.deepEqual([await run('ann', (self) => self.state.lines), prices, cluster.errors.length], [[1], [1, 2], 1]);
 });
 
+test('keys take a product that the program has updated, but not one that a key has changed', async () => {
+  const { run, read } = scripted({ lines: [] });
+  const [lamp, rug] = [{ price: 0 }, { price: 0 }];
+  for (const key of ['ann', 'bob', 'cat', 'ann']) {
+    lamp.price++;
+    await run(key, (self) => self.state.lines.push(lamp));
+  }
+  assert.deepEqual(await read('ann'), { lines: [{ price: 1 }, { price: 4 }] });
+  assert.deepEqual(await read('cat'), { lines: [{ price: 3 }] });
+  await run('dan', (self) => self.state.lines.push(rug));
+  await run('dan', (self) => self.state.lines[0].price--);
+  await assert.rejects(
+    run('eve', (self) => self.state.lines.push(rug)),
+    refusal,
+  );
+});
+
 const references: Record<string, (self: Loose, holder: Loose) => unknown> = {
   'after a reset': (self, holder) => [(self.state = { lines: [] }), (holder.lines = self.state.lines)],
   'before a reset': (self, holder) => [(holder.lines = []), (self.state = { lines: holder.lines })],
