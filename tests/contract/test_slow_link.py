@@ -38,7 +38,7 @@ class Network:
         self.env = {"PATH": os.environ["PATH"], "STORE": str(directory), "HOME": str(directory)}
         self._router = self._add_namespace()
         run(f"ip netns exec {self._router} tee /proc/sys/net/ipv4/ip_forward", input="1")
-        self._server = self.add_machine()
+        self.server = self.add_machine()
         (directory / "key").touch(0o600)
         (directory / "key").write_text(run(f"{self.program} keygen"))
         self.nodes = [self._start_node(port) for port in PORTS]
@@ -92,7 +92,7 @@ class Network:
 
     def worker_of(self, cls):
         time.sleep(0.5)  # each question starts a process
-        workers = json.loads(run(f"{' '.join(self._server)} {self.program} worker list -o json", env=self.env))
+        workers = json.loads(run(f"{' '.join(self.server)} {self.program} worker list -o json", env=self.env))
         return next((worker for worker in workers if cls in str(worker) and worker.get("session")), None)
 
     def _add_namespace(self):
@@ -105,7 +105,7 @@ class Network:
         flags = f"--name node-{port} --data-dir {port} --insecure --cluster-key-file key --bootstrap-expect 3".split()
         flags += [f"--{name}={NODE_IP}:{port + i}" for i, name in enumerate(["grpc", "http", "peer", "gossip"])]
         flags.append("--join=" + ",".join(f"{NODE_IP}:{other + 3}" for other in PORTS))
-        return self.start(f"node-{port}", [*self._server, self.program, "server", *flags])
+        return self.start(f"node-{port}", [*self.server, self.program, "server", *flags])
 
 
 @pytest.fixture
@@ -171,11 +171,22 @@ def large_states(network, machine, language):
     assert [key.events().count("ran") for key in keys] == [2, 2, 2]
 
 
+def many_calls(network, machine, language):
+    """More uploads at once than a node reads at a time. Only the caller is behind the link."""
+    cls, caller = unique_class("stored"), network.start_caller(machine, language)
+    network.start_worker(network.server, language, cls)
+    for count, size in (100, 30_000), (20, 200_000):
+        keys = [Key(network.directory, cls, f"{cls}-{size}-{i}") for i in range(count)]
+        for call in [caller.send("call", key.request("run", step("note", "x" * size))) for key in keys]:
+            call.result(CALL_SECONDS)
+        assert {key.events().count("x" * size) for key in keys} == {1}
+
+
 def test_large_messages_arrive_and_methods_run_once(network):
     cases = [(large_call, language, queue) for language in LANGUAGES for queue in QUEUES]
     cases += [
         (scenario, language, "400ms")
-        for scenario in (largest_call, large_call_under_agent, large_states)
+        for scenario in (largest_call, large_call_under_agent, large_states, many_calls)
         for language in LANGUAGES
     ]
     side_by_side(network, cases)

@@ -8,10 +8,14 @@ import { readVariables } from '../dist/settings.js';
 import { Addresses } from '../dist/wire/addresses.js';
 import { Nodes } from '../dist/wire/nodes.js';
 
+const bodies = new WeakMap<ServerHttp2Stream, Promise<Buffer>>();
+
 /** connect starts a server that leaves heartbeats to the test, and refuses all other calls. */
 async function connect(t: TestContext) {
   const server = http2.createServer().on('stream', (stream, headers) => {
-    stream.on('error', () => {}).resume();
+    const pieces: Buffer[] = [];
+    stream.on('error', () => {}).on('data', (piece: Buffer) => pieces.push(piece));
+    bodies.set(stream, new Promise((resolve) => stream.on('end', () => resolve(Buffer.concat(pieces)))));
     if (headers[':path']?.endsWith('Heartbeat')) server.emit('heartbeat', stream);
     else stream.respond({ ':status': 403 }, { endStream: true });
   });
@@ -68,4 +72,20 @@ test('a replaced connection is logged', async (t) => {
   answer(await next());
   await calling;
   assert.equal(warnings.filter((line) => line.includes(nodes.address)).length, 1);
+});
+
+test('concurrent requests of all sizes arrive complete', async (t) => {
+  const { nodes, next } = await connect(t);
+  const sizes = [0, 1019, 1020, 65_531, 65_532, 300_000, 2_000_000];
+  const calls = sizes.map((size) =>
+    nodes.retry((connection) => nodes.callSeparately(connection, 'Heartbeat', Buffer.alloc(size, 'abc')), {
+      patienceMs: 0,
+    }),
+  );
+  for (const size of sizes) {
+    const stream = await next();
+    assert.ok((await bodies.get(stream))?.subarray(5).equals(Buffer.alloc(size, 'abc')));
+    answer(stream);
+  }
+  await Promise.all(calls);
 });

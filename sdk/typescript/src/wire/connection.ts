@@ -1,16 +1,10 @@
-import {
-  type ClientHttp2Session,
-  type ClientHttp2Stream,
-  connect,
-  constants,
-  type IncomingHttpHeaders,
-} from 'node:http2';
+import { type ClientHttp2Session, connect, constants, type IncomingHttpHeaders } from 'node:http2';
 import { connect as connectTcp, isIP, type Socket } from 'node:net';
 import { type ConnectionOptions, checkServerIdentity, connect as connectTls } from 'node:tls';
 import { ClusterError } from '../errors.js';
 import { type Methods, methods } from './generated.js';
 import { decode, encode, type Init } from './protobuf.js';
-import { pieceBytes, Uploads } from './uploads.js';
+import { Uploads } from './uploads.js';
 
 export type Name = keyof Methods;
 export type Request<N extends Name> = Init<Methods[N][0]>;
@@ -91,7 +85,7 @@ export interface Dial {
 export interface Stream<N extends Name> {
   send(request: Request<N>): void;
   /** Sends the only request, or its encoding. */
-  sendLast(request: Request<N> | Buffer): void;
+  sendLast(request: Request<N> | Buffer, onWritten?: () => void): void;
   unsentBytes(): number;
   /** Stops reading until the promise resolves. Meanwhile, the node can only fill the stream's window. */
   pauseUntil(resumed: Promise<void>): void;
@@ -155,7 +149,7 @@ export class Connection {
   readonly #session: ClientHttp2Session;
   readonly #enders = new Set<(error: RpcError) => void>();
   readonly #uploads = new Uploads(
-    () => this.#askForReceipt(),
+    (onWritten) => this.#askForReceipt(onWritten),
     () => this.#noteProgress(),
   );
   #error: RpcError | undefined;
@@ -282,7 +276,7 @@ export class Connection {
       withPrefix(Buffer.isBuffer(request) ? request : encodeRequest(name, request));
     return {
       send: (request) => stream.writable && stream.write(frame(request)),
-      sendLast: (request) => this.#writeLast(stream, frame(request)),
+      sendLast: (request, onWritten) => void this.#uploads.send(stream, frame(request), onWritten),
       unsentBytes: () => stream.writableLength,
       pauseUntil: (resumed) => {
         stream.pause();
@@ -293,19 +287,14 @@ export class Connection {
     };
   }
 
-  #writeLast(stream: ClientHttp2Stream, data: Buffer): void {
-    const began = performance.now();
-    if (data.length > pieceBytes) void this.#uploads.send(stream, data);
-    // Many small messages can fill the link too.
-    else stream.end(data, () => performance.now() - began > slowMessageMs && this.#noteProgress());
-  }
-
-  /** askForReceipt resolves after any answer. It makes no call that would wait for the stream of an upload. */
-  async #askForReceipt(): Promise<void> {
+  /** askForReceipt makes no call that would wait for the stream of an upload. */
+  async #askForReceipt(onWritten: () => void): Promise<void> {
     if (!this.acceptsCalls || this.#session.destroyed || this.#session.closed) return;
     if (this.#enders.size >= (this.#session.remoteSettings.maxConcurrentStreams ?? 0)) return;
-    const stream = this.start('DescribeCluster', { onMessage: this.#noteProgress });
-    stream.sendLast({});
+    const began = performance.now();
+    const onMessage = () => performance.now() - began > slowMessageMs && this.#noteProgress();
+    const stream = this.start('DescribeCluster', { onMessage });
+    stream.sendLast({}, onWritten);
     await stream.ended;
   }
 
