@@ -120,8 +120,8 @@ func New(opts ...Option) (*Client, error) {
 	if c.nodes, err = nodes.New(c.cfg.endpoints, tlsfiles.Credentials(c.cfg.tlsConfig), c.cfg.dialOptions(&c.streams)...); err != nil {
 		return nil, fmt.Errorf("limpet: %w", err)
 	}
-	c.nodes.OnLeft = func(addr string) {
-		c.cfg.warningLogger().Warn("limpet: replacing the connection, because the node doesn't answer", "node", addr)
+	c.nodes.OnLost = func(addr string) {
+		c.cfg.warningLogger().Info("limpet: replacing the connection, because it has ended or its node doesn't answer", "node", addr)
 	}
 	c.results = newResultReceiver(c)
 	return c, nil

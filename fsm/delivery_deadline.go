@@ -30,7 +30,7 @@ func deliveryDeadline(v state.View, t *state.TaskRun, w state.WorkerID) state.In
 	return deadline.Add(time.Duration(size) * timePerByte)
 }
 
-// extendDelivery gives an overdue assignment the deadline of a large one that is ahead of it in the worker's stream. It
+// extendDelivery moves the deadline of an overdue task run to the deadline of an earlier, large assignment. It
 // reports whether there is such an assignment.
 func (m *Machine) extendDelivery(t *state.TaskRun) bool {
 	s, next := m.st, *t

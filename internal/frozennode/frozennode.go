@@ -46,8 +46,8 @@ type Watch struct {
 	// Transfers can be replaced before the first connection, so that the connections of a client share it. They
 	// usually share the slow link too.
 	Transfers *Transfers
-	// OnLeft is called when the Watch has closed a socket. It may be nil.
-	OnLeft func()
+	// OnLost is called when a socket that has worked ends while calls are open, whatever the reason. It may be nil.
+	OnLost func()
 
 	leave func() bool
 
@@ -194,9 +194,6 @@ func (w *Watch) checkNode(cc *grpc.ClientConn, seen int64) {
 	for s := range w.sockets {
 		_ = s.Conn.Close()
 	}
-	if w.OnLeft != nil && len(w.sockets) > 0 {
-		go w.OnLeft()
-	}
 }
 
 func (w *Watch) checkHealthInTime(cc *grpc.ClientConn) codes.Code {
@@ -265,12 +262,13 @@ type watchedCredentials struct {
 
 // ClientHandshake implements [credentials.TransportCredentials].
 func (c watchedCredentials) ClientHandshake(ctx context.Context, authority string, raw net.Conn) (net.Conn, credentials.AuthInfo, error) {
-	s := &socket{raw, c.watch}
+	s := &socket{Conn: raw, watch: c.watch}
 	c.watch.mu.Lock()
 	c.watch.sockets[s] = struct{}{}
 	c.watch.mu.Unlock()
 	conn, info, err := c.TransportCredentials.ClientHandshake(ctx, authority, s)
 	if err != nil {
+		s.hasRead.Store(false)
 		_ = s.Close()
 		return nil, nil, err
 	}
@@ -285,7 +283,8 @@ func (c watchedCredentials) Clone() credentials.TransportCredentials {
 // socket counts the reads of a network connection for its Watch.
 type socket struct {
 	net.Conn
-	watch *Watch
+	watch   *Watch
+	hasRead atomic.Bool
 }
 
 // Read implements [net.Conn].
@@ -293,12 +292,16 @@ func (s *socket) Read(p []byte) (int, error) {
 	n, err := s.Conn.Read(p)
 	if n > 0 {
 		s.watch.reads.Add(1)
+		s.hasRead.Store(true)
 	}
 	return n, err
 }
 
 // Close implements [net.Conn].
 func (s *socket) Close() error {
+	if s.hasRead.Swap(false) && s.watch.isInUse() && s.watch.OnLost != nil {
+		go s.watch.OnLost()
+	}
 	s.watch.mu.Lock()
 	delete(s.watch.sockets, s)
 	s.watch.mu.Unlock()

@@ -29,8 +29,8 @@ import (
 type Set struct {
 	// Transfers contains the progress of slow messages on all connections.
 	Transfers frozennode.Transfers
-	// OnLeft is called when the set has closed the connection to a silent node. It may be set before the first call.
-	OnLeft func(addr string)
+	// OnLost is called when a connection ends while calls are open. It may be set before the first call.
+	OnLost func(addr string)
 
 	creds credentials.TransportCredentials
 	opts  []grpc.DialOption
@@ -41,6 +41,7 @@ type Set struct {
 	conns           map[string]*Conn
 	current         int
 	closed          bool
+	lossReportedAt  time.Time
 }
 
 // Conn is a connection to one node.
@@ -144,9 +145,7 @@ func (s *Set) connTo(addr string) (*Conn, error) {
 	}
 	watch := frozennode.NewWatch(func() bool { return s.leave(addr) })
 	watch.Transfers = &s.Transfers
-	if s.OnLeft != nil {
-		watch.OnLeft = func() { s.OnLeft(addr) }
-	}
+	watch.OnLost = func() { s.reportLoss(addr) }
 	cc, err := grpc.NewClient("passthrough:///"+addr, slices.Concat(watch.DialOptions(s.creds), s.opts, []grpc.DialOption{watch.StreamOption()})...)
 	if err != nil {
 		return nil, fmt.Errorf("connect to node %q: %w", addr, err)
@@ -159,6 +158,20 @@ func (s *Set) connTo(addr string) (*Conn, error) {
 	c := &Conn{ClientConn: cc, Addr: addr, transfers: &s.Transfers, spare: spare}
 	s.conns[addr] = c
 	return c, nil
+}
+
+// reportLoss calls OnLost, but not after Close, and only once for losses that follow each other quickly.
+func (s *Set) reportLoss(addr string) {
+	const minPause = 3 * time.Second
+	s.mu.Lock()
+	isDue := !s.closed && time.Since(s.lossReportedAt) >= minPause
+	if isDue {
+		s.lossReportedAt = time.Now()
+	}
+	s.mu.Unlock()
+	if isDue && s.OnLost != nil {
+		s.OnLost(addr)
+	}
 }
 
 // leave looks for a node that answers, because the node at addr doesn't. It reports whether there is one, and makes it
