@@ -12,6 +12,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/limpet-dev/limpet/api/compat"
@@ -122,12 +123,13 @@ func (w *Worker) execute(ctx context.Context, a *compat.AssignedAction, durable 
 		}
 	}
 	cause := context.Cause(ctx)
-	if cause == nil && err == nil && len(raw) < limpetv1.MaxStreamedBytes {
+	call, _ := out.(callOutput)
+	if cause == nil && err == nil && len(raw)+proto.Size(call.commit) < limpetv1.MaxStreamedBytes {
 		start.drop()
 	} else {
 		start.sendNow()
 	}
-	switch call, _ := out.(callOutput); {
+	switch {
 	case errors.Is(cause, ErrEvicted):
 		return // the task continues in another attempt
 	case cause != nil && err != nil && (errors.Is(cause, ErrCancelled) || errors.Is(cause, ErrSuperseded) || errors.Is(cause, ErrFenced) || errors.Is(cause, ErrStopped)):

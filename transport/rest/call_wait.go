@@ -31,8 +31,10 @@ const (
 	// idleCheckInterval is how often the token of a waiting caller is checked if its run doesn't change. A stream then
 	// also gets a comment.
 	idleCheckInterval = 15 * time.Second
-	// callWriteTimeout limits each write to a caller.
+	// callWriteTimeout limits each write to a stream.
 	callWriteTimeout = 30 * time.Second
+	// answerWriteTimeout lets the largest result pass a link of 1 Mbit/s.
+	answerWriteTimeout = 45 * time.Second
 )
 
 // waitingCall is a caller that waits for a run. Handlers return it instead of an answer, so that the body of the request
@@ -148,7 +150,7 @@ func (c *waitingCall) serve(w http.ResponseWriter, r *http.Request) {
 	if err == nil {
 		answer, err = c.describeCall(r.Context(), view, run)
 	}
-	_ = control.SetWriteDeadline(time.Now().Add(callWriteTimeout))
+	_ = control.SetWriteDeadline(time.Now().Add(answerWriteTimeout))
 	w.Header().Set("Location", callsPath+string(c.run))
 	if err != nil {
 		c.sendError(w, r, fmt.Errorf("wait for run %s: %w", c.run, err))
