@@ -2,10 +2,23 @@
 
 import contextlib
 import functools
+import weakref
 from collections import defaultdict, deque
 from typing import Any
 
 from limpet._objects import PLAIN_TYPES, parts_of, shape_of
+
+_limited: weakref.WeakValueDictionary[int, deque[Any]] = weakref.WeakValueDictionary()  # by `set_limit`
+
+
+def set_limit(maxlen: int | None, value: deque[Any]) -> None:
+    deque.__init__(value, list(value), maxlen)
+    _limited[id(value)] = value
+
+
+def has_own_limit(value: deque[Any]) -> bool:
+    """Reports whether the program, and not the library, has set `maxlen`."""
+    return value.maxlen is not None and id(value) not in _limited
 
 
 def restore_options(value: Any, defaults: list[Any], visited: set[int]) -> None:
@@ -35,7 +48,7 @@ def _copy_option(default: Any, value: Any) -> None:
     if isinstance(value, deque):
         if value.maxlen is None and default.maxlen is not None:
             # A stored deque can be longer than its limit. Either end can have the newest items, so all are kept.
-            deque.__init__(value, list(value), max(default.maxlen, len(value)))
+            set_limit(max(default.maxlen, len(value)), value)
     elif isinstance(value, defaultdict) and default.default_factory:
         factory = value.default_factory
         if factory is None or isinstance(factory, type) or str(factory.__module__).startswith("pydantic."):

@@ -4,7 +4,7 @@ import copy
 import dataclasses
 import functools
 import sys
-from collections import defaultdict, deque
+from collections import deque
 from collections.abc import Container, Iterable
 from typing import Any
 
@@ -204,11 +204,10 @@ def _refill(old: Any, new: Any, shape: Shape) -> None:
         for name, member in members_of(new, shape).items():
             object.__setattr__(old, name, member)
     elif isinstance(old, deque):
-        deque.__init__(old, new, new.maxlen)
+        fits = old.maxlen is None or len(new) <= old.maxlen
+        deque.__init__(old, new, old.maxlen if fits else new.maxlen)
     elif isinstance(old, list):
         old[:] = new
     else:
         old.clear()
         old.update(new)
-        if isinstance(old, defaultdict):
-            old.default_factory = new.default_factory

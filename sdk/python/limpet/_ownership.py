@@ -19,6 +19,7 @@ import operator
 import sys
 import threading
 import weakref
+from collections import defaultdict, deque
 from collections.abc import Collection, Iterable, Iterator
 from typing import Any
 
@@ -240,11 +241,12 @@ class Ownership:
         with _lock:
             self._stop_running()
         now = self._find_places()
-        held = {
-            path_of(place): place[0]
-            for key, place in earlier.items()
-            if self._may_refill(key) and (now.get(key) is not place or self._is_held(key, place, self.places))
-        }
+        held = {}
+        for key, place in earlier.items():
+            has_options = type(place[0]) in (deque, defaultdict)  # a decoded object can lack them
+            must_stay = has_options or now.get(key) is not place or self._is_held(key, place, self.places)
+            if must_stay and self._may_refill(key):
+                held[path_of(place)] = place[0]
         self.value = move_into(held, fresh)
         self.claim()
 

@@ -3,6 +3,7 @@
 `==` isn't enough: it ignores time zones, subclasses such as `defaultdict`, undeclared attributes, and key order.
 A difference that loses data is an error. In the other cases, the state in memory becomes like the reloaded one: 1 in a
 float field becomes 1.0, and one object in two places becomes two objects. The objects keep their identity.
+A `maxlen` or factory that `load` or a method has set stays, because the program may set it again after a reload.
 """
 
 import copy
@@ -13,6 +14,7 @@ from collections.abc import Callable, Container, Iterable
 from datetime import datetime, time
 from typing import Any
 
+from limpet._container_options import has_own_limit, set_limit
 from limpet._errors import StateError
 from limpet._objects import (
     PLAIN_TYPES,
@@ -30,7 +32,7 @@ from limpet._objects import (
 from limpet._values import is_equal
 
 _TIMES = (datetime, time)
-_DECLARE = "declare it in the field's default, or apply it in your code"
+_DECLARE = "declare it in the field's default, or set it again in load"
 
 
 class ReadBack:
@@ -138,21 +140,23 @@ class ReadBack:
                 self._adjust(place, functools.partial(_set_keys, read_keys))
                 self.changes_form |= place[1] is not None
         if isinstance(kept, defaultdict) and kept.default_factory is not read.default_factory:
-            if not _are_alike(kept.default_factory, read.default_factory):
-                raise _error(place, f"would lose the factory of its defaultdict: {_DECLARE}")
-            if kept.default_factory is None or isinstance(kept.default_factory, type):
-                self._adjust(place, lambda value: setattr(value, "default_factory", read.default_factory))
+            self._compare_factory(place, read)
+
+    def _compare_factory(self, place: Place, read: defaultdict[Any, Any]) -> None:
+        if id(place[0]) in self._earlier:
+            return
+        factory = place[0].default_factory
+        if not _are_alike(factory, read.default_factory):
+            self._warn("factory", place, f"loses the factory of its defaultdict at the next load: {_DECLARE}")
+        elif factory is None or isinstance(factory, type):
+            self._adjust(place, lambda value: setattr(value, "default_factory", read.default_factory))
 
     def _compare_limit(self, place: Place, read: deque[Any]) -> None:
         kept = place[0]
-        if kept.maxlen is not None and id(kept) not in self._earlier:
-            problem = f"would lose maxlen={kept.maxlen}: {_DECLARE}"
-            # `state.recent = deque([*state.recent, item], maxlen=3)` is right, as each call applies the limit again.
-            may_be_rebuilt = bool(kept) and not isinstance(place[1][0], dict | list)
-            if not may_be_rebuilt:
-                raise _error(place, problem)
-            self._warn("maxlen", place, problem)
-        self._adjust(place, lambda value: deque.__init__(value, list(value), read.maxlen))
+        if not has_own_limit(kept):
+            self._adjust(place, functools.partial(set_limit, read.maxlen))
+        elif id(kept) not in self._earlier:
+            self._warn("maxlen", place, f"loses maxlen={kept.maxlen} at the next load: {_DECLARE}")
 
     def _compare_leaf(self, place: Place, read: Any) -> None:
         kept = place[0]
@@ -238,10 +242,9 @@ def _are_alike(ours: Any, theirs: Any) -> bool:
     if has_same_code and (ours.__closure__, ours.__defaults__) == (theirs.__closure__, theirs.__defaults__):
         return True
     try:
-        ReadBack([ours()], [theirs()], {}, ())
+        return not ReadBack([ours()], [theirs()], {}, ()).warnings
     except Exception:  # the user's factories can raise anything
         return False
-    return True
 
 
 def _check_zones(place: Place, values: Iterable[Any]) -> None:

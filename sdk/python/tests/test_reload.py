@@ -124,7 +124,6 @@ class Limits:
     recent: deque[int] = field(default_factory=lambda: deque(maxlen=3))
     credit: defaultdict[str, int] = field(default_factory=lambda: defaultdict(lambda: 100))
     best: float = math.inf
-    plain: deque[int] = field(default_factory=deque)
     queues: dict[str, deque[int]] = field(default_factory=dict)
 
 
@@ -138,15 +137,28 @@ async def test_declared_limit_factory_and_infinity_survive() -> None:
         assert state["a"] == Limits(deque([2, 3, 4]), {"0": 97, "1": 98})
 
 
-async def test_undeclared_limit_and_factory() -> None:
-    names = {"deque": deque, "defaultdict": defaultdict}
+@pytest.mark.parametrize("in_load", [False, True])
+async def test_undeclared_limit_and_factory_stay(in_load: bool, caplog: pytest.LogCaptureFixture) -> None:
+    async def prepare(self: Any) -> None:
+        self.state.recent = deque(self.state.recent, maxlen=4)
+        self.state.queues["a"] = deque(self.state.queues["a"], maxlen=2)
+        self.state.credit = defaultdict(lambda: 5, self.state.credit)
+
+    async with keys_of(Limits, {"queues": {"a": []}}, **({"load": prepare} if in_load else {})) as keys:
+        await (keys.do("pass") if in_load else keys.run(prepare))
+        assert [name in caplog.text for name in ("state.recent", "state.credit")] == [not in_load] * 2
+        for n in range(5):
+            for end in keys.fail, keys.do:
+                await end(f"s = self.state; s.recent.append({n}); s.queues['a'].append({n}); s.credit['{n}'] -= 1")
+        stored = keys.stored()
+        assert (stored["recent"], stored["queues"], stored["credit"]["4"]) == ([1, 2, 3, 4], {"a": [3, 4]}, 4)
+
+
+async def test_stored_deque_above_its_limit_stops_growing() -> None:
     async with keys_of(Limits, {"recent": [1, 2, 3, 4]}) as keys:
-        assert "state.queues.a" in await keys.refusal("self.state.queues['a'] = deque([1], maxlen=2)", **names)
-        assert "state.credit" in await keys.refusal("self.state.credit = defaultdict(lambda: 5)", **names)
-        await keys.do("self.state.credit = defaultdict(lambda: 100); self.state.recent.append(5)", **names)
-        for n in range(3):
-            await keys.do(f"self.state.plain = deque([*self.state.plain, {n}], maxlen=2)", **names)
-        assert (keys.stored()["plain"], keys.stored()["recent"]) == ([1, 2], [2, 3, 4, 5])
+        for change, want in ("append(5)", [2, 3, 4, 5]), ("pop()", [2, 3, 4]), ("append(6)", [3, 4, 6]):
+            await keys.do(f"self.state.recent.{change}")
+            assert keys.stored()["recent"] == want
 
 
 async def test_object_in_two_places_is_separated_with_one_warning(caplog: pytest.LogCaptureFixture) -> None:
