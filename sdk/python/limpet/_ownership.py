@@ -252,8 +252,11 @@ class Ownership:
 
     def _is_held(self, key: int, place: Place, other_places: Places) -> bool:
         """Reports whether anything but its parent and the library refers to an object that is at its place."""
+        parent = place[1] and shape_of(place[1][0])
+        if not parent or not parent.is_mutable:  # code can hold a frozen parent, which can't get a replacement
+            return True
         own_references = (key in self._objects) + (other_places.get(key, place) is not place)
-        return place[1] is None or count_other_references(place) != own_references
+        return count_other_references(place) != own_references
 
     def _may_refill(self, key: int) -> bool:
         return key in self.places or key not in _owned

@@ -203,3 +203,14 @@ async def test_removed_objects_leave_memory() -> None:
         await keys.do("self.state.update({str(n): Cart() for n in range(500)})", Cart=Cart)
         gc.collect()
         assert cart() is None
+
+
+async def test_reference_to_a_frozen_object_stays_valid() -> None:
+    class Tagged(BaseModel, frozen=True):
+        tags: set[int] = set()
+
+    async with keys_of(dict[str, Tagged], {"a": {}}) as keys:
+        await keys.do("self.tagged = self.state['a']")
+        for n, end in enumerate([keys.do, keys.fail, keys.do]):
+            await end(f"self.tagged.tags.add({n})")
+        assert keys.stored() == {"a": {"tags": [0, 2]}}
