@@ -13,10 +13,13 @@ from limpet._objects import Path, name_of
 from limpet._state_type import Fields, StateType
 from limpet._unknown_members import dump_json, load_json, pair_parts
 
-_MAX_TRIALS = 100  # for different members; the same member in all items of a list needs only one trial
+_MAX_TRIALS = 100  # for different members, and for the kinds of objects that have one member
 _CONFIRMATIONS = 16
 _SMALL_DICT = 20
+_MAX_TAG_VALUES = 16
 _OTHER_VALUE = "limpet tests whether this field is read"
+
+_Holders = list[tuple[Path, dict[str, Any]]]  # stored objects, with their paths
 
 
 def remove_consumed(state_type: StateType, stored: Fields, seen: Fields) -> tuple[Fields, list[str]]:
@@ -31,14 +34,32 @@ def remove_consumed(state_type: StateType, stored: Fields, seen: Fields) -> tupl
             for name in sorted(holder.keys() - known.keys()):
                 groups[pattern, name, tuple(state_type.field_names & known.keys())].append((path, holder))
     consumed = [
-        (name, holders)
+        (name, alike)
         for (_, name, _), holders in itertools.islice(groups.items(), _MAX_TRIALS)
         if _is_consumed(state_type, document, holders[0][0], name)
+        for alike in _split_by_tags(holders, name)[:_MAX_TRIALS]
+        if alike[0] is holders[0] or _is_consumed(state_type, document, alike[0][0], name)
     ]
+    names: dict[str, str] = {}
     for name, holders in consumed:
+        names.setdefault(name, name_of([*holders[0][0], name]))
         for _, holder in holders:
             del holder[name]
-    return _dump(document) if consumed else stored, [name_of([*holders[0][0], name]) for name, holders in consumed]
+    return _dump(document) if consumed else stored, list(names.values())
+
+
+def _split_by_tags(holders: _Holders, unknown: str) -> list[_Holders]:
+    """Groups objects by members with few values, such as "kind", because a validator may convert only some kinds."""
+    values = defaultdict(set)
+    for _, holder in holders:
+        for name, member in holder.items():
+            if name != unknown and isinstance(member, str | int):
+                values[name].add(member)
+    tags = {name for name in values if len(values[name]) <= _MAX_TAG_VALUES}
+    groups = defaultdict(list)
+    for entry in holders:
+        groups[dump_json({name: member for name, member in entry[1].items() if name in tags})].append(entry)
+    return list(groups.values())
 
 
 def _is_consumed(state_type: StateType, document: Any, path: Path, name: str) -> bool:
@@ -69,11 +90,22 @@ def _is_consumed(state_type: StateType, document: Any, path: Path, name: str) ->
     # If the new field is stored too, it can hide the old one.
     for hidden in [None, *sorted(state_type.field_names & members.keys() - {name})]:
         content = _without(members, hidden)
+        if hidden and _has_part(read_with(content), (*sample_path, name)):
+            continue  # without its tag, a union has chosen another class, in which the member is a field
         if makes_difference(content, _without(content, name)):
             return True
         if makes_difference(content, content | {name: _OTHER_VALUE}):
             return True
     return False
+
+
+def _has_part(value: Any, path: Path) -> bool:
+    try:
+        for step in path:
+            value = value[step]
+    except (LookupError, TypeError):
+        return False
+    return True
 
 
 def _shrink(state_type: StateType, value: Any, path: Path) -> Any:
