@@ -13,6 +13,7 @@ from pydantic_core import to_json
 
 from limpet._objects import Path, Places, parts_of, path_of, shape_of
 
+_FORBIDDEN = ("extra_forbidden", "unexpected_keyword_argument")
 _Member = tuple[dict[str, Any], str]  # a JSON object, and a name in it
 
 
@@ -147,6 +148,8 @@ def find_forbidden(data: Any, errors: list[Any], depth: int = 0) -> list[_Member
     The first `depth` steps of the errors' locations lead to `data`. A step can also name a choice of a union, or a
     field that a validator has renamed.
     """
+    if not any(error["type"] in _FORBIDDEN for error in errors):
+        return None
     members: list[_Member] = []
     by_step = defaultdict(list)
     parts = dict(enumerate(data)) if isinstance(data, list) else data
@@ -163,6 +166,8 @@ def find_forbidden(data: Any, errors: list[Any], depth: int = 0) -> list[_Member
             members.append((parts, step))
         elif step in parts and (inner := find_forbidden(parts[step], group, depth + 1)):
             members += inner
+        elif isinstance(data, list) and step in parts:  # an index is neither a choice nor a renamed field
+            has_other_errors = True
         elif found := next(
             filter(None, (find_forbidden(one, group, depth + 1) for one in [data, *parts.values()])), None
         ):
@@ -175,5 +180,5 @@ def find_forbidden(data: Any, errors: list[Any], depth: int = 0) -> list[_Member
 
 
 def _forbids(error: Any, depth: int, member: Any) -> bool:
-    is_forbidden = error["type"] in ("extra_forbidden", "unexpected_keyword_argument")
+    is_forbidden = error["type"] in _FORBIDDEN
     return is_forbidden and len(error["loc"]) == depth + 1 and bool(error["input"] == member)

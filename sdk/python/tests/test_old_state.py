@@ -149,3 +149,9 @@ async def test_member_stays_in_items_whose_kind_does_not_read_it() -> None:
         await keys.do("self.state.count += 1")
         assert keys.stored()["events"] == [{"kind": "a", "new": [1]}, {"kind": "b", "new": [], "old": [1]}]
         assert keys.stored()["parts"] == parts
+
+
+@pytest.mark.parametrize("item", [{"text": 1}, {"text": 1, "gone": 1}], ids=str)
+async def test_many_unreadable_items_are_refused(item: Any) -> None:
+    async with keys_of(dict[str, list[Text]], {"parts": [item] * 3000}) as keys:
+        assert "state.parts.0" in await keys.refusal("pass")
