@@ -1,6 +1,7 @@
 """Finds the mutable objects that the code of a class can take from its modules, such as `EMPTY = []`."""
 
 import gc
+import itertools
 import sys
 import sysconfig
 import types
@@ -78,6 +79,8 @@ def _search(roots: Iterable[Any], follow: Callable[[Any], Iterable[Any]], skippe
 
 
 def _referents_of(value: Any) -> list[Any]:
+    if type(value) in (list, tuple, set, dict):
+        return list(itertools.islice(value.values() if type(value) is dict else value, _MAX_ITEMS))
     return gc.get_referents(value)[:_MAX_ITEMS]
 
 

@@ -55,15 +55,18 @@ class _Record:
     def __init__(self, value: Any, title: str = "") -> None:
         self.value = value
         self.title = title  # of the key that owns the object, or that has changed the constant
-        self.content = _content_of(value)
+        # Only watched constants need their content. A global can be huge, or a cache that must free its items.
+        self.content = _content_of(value) if title else None
 
-    def refresh(self) -> None:
-        """Accepts the current content, unless a key has changed it."""
+    def forget_content(self) -> None:
+        """Lets the object change, unless a key has changed it."""
         if not self.title:
-            self.content = _content_of(self.value)
+            self.content = None
 
     @property
     def has_changed(self) -> bool:
+        if self.content is None:
+            return True
         now = _content_of(self.value)
         if len(now) != len(self.content):
             return True
@@ -85,7 +88,9 @@ class Constants:
             found = find_constants(cls, state_code, _owned)
             self.records = {key: _constants.setdefault(key, _Record(value)) for key, value in found.items()}
         for record in self.records.values():
-            record.refresh()
+            if record.has_changed:
+                record.forget_content()
+        self.has_warned = False  # of a shared object that the search has missed
         self._counted = list(found.values())[: _MAX_WATCHED_ITEMS // 4]
         self._watch(self.records.values())
 
@@ -100,6 +105,8 @@ class Constants:
         changed = {id(record.value): record for record in self._watched if record.has_changed}
         for ownership in list(_running) if changed else ():
             ownership.take_blame(changed)
+        for record in changed.values():
+            record.forget_content()
         self._watch(record for record in self._watched if id(record.value) not in changed)
 
     def watch_again(self, records: list[_Record]) -> None:
@@ -107,14 +114,17 @@ class Constants:
         watched = set(self._watched)
         if unwatched := [record for record in records if record not in watched and not record.title]:
             for record in unwatched:
-                record.refresh()
+                if record.has_changed:
+                    record.forget_content()
             self._watch(unwatched + self._watched)
 
     def _watch(self, records: Iterable[_Record]) -> None:
         chosen, room = [], _MAX_WATCHED_ITEMS
         for record in records:
-            if len(record.content) < room:
-                room -= len(record.content) + 1
+            if (size := _size_of(record.value)) < room:
+                room -= size + 1
+                if record.content is None:
+                    record.content = _content_of(record.value)
                 chosen.append(record)
         self._watched: list[_Record] = chosen
         self._containers = [_container_of(record.value) for record in chosen]
@@ -323,10 +333,12 @@ class Ownership:
                 elif key in constants:  # the program has undone the change
                     record.title = ""
             self._taken[key] = name_of(path_of(place))
-        if adopted := next((place for key, place in foreign.items() if key in _adopted), None):
+        adopted = next((place for key, place in foreign.items() if key in _adopted), None)
+        if adopted and not self._constants.has_warned:
+            self._constants.has_warned = True
             # The record dates from the end of the first key's call, so it can't show changes during that call.
             problem = "is an object that another key has had in its state, and may have changed"
-            _log.warn_once(f"{name_of(path_of(adopted))} {problem}: {_ADVICE}")
+            _log.warning(f"{name_of(path_of(adopted))} {problem}: {_ADVICE}")
         self._constants.watch_again([constants[key] for key in foreign if key in constants])
         copies: dict[int, Any] = {}
         self.value = replace_with_copies(self.value, foreign, copies)
@@ -382,7 +394,14 @@ def _content_of(value: Any) -> list[Any]:
     if shape is None or shape.kind in ("sequence", "set"):
         return list(value)
     parts = parts_of(value, shape)
-    return [*parts, *parts.values()]
+    return [*dict.keys(parts), *dict.values(parts)]  # the methods of a subclass may load its values
+
+
+def _size_of(value: Any) -> int:
+    """Returns the length of an object's content, without copying a container."""
+    if isinstance(value, dict):
+        return 2 * dict.__len__(value)
+    return len(value if isinstance(value, list | set | deque) else _content_of(value))
 
 
 def _container_of(value: Any) -> Any:

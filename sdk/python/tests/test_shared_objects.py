@@ -214,3 +214,27 @@ async def test_reference_to_a_frozen_object_stays_valid() -> None:
         for n, end in enumerate([keys.do, keys.fail, keys.do]):
             await end(f"self.tagged.tags.add({n})")
         assert keys.stored() == {"a": {"tags": [0, 2]}}
+
+
+@pytest.mark.parametrize("size", [1, 3000])
+async def test_search_for_constants_neither_loads_nor_keeps_cached_values(size: int) -> None:
+    class Lazy(dict[str, Any]):
+        def values(self) -> Any:
+            raise ImportError("an optional package is missing")
+
+    class Model:
+        pass
+
+    cache = {number: Model() for number in range(size)}
+    model = weakref.ref(cache[0])
+    async with keys_of(Cart, CACHE=cache, BACKENDS=Lazy(a=1)) as keys:
+        await keys.do("self.CACHE.clear()")
+        assert model() is None
+
+
+async def test_objects_of_unknown_origin_cause_one_warning(caplog: pytest.LogCaptureFixture) -> None:
+    shared = ["a"]
+    async with keys_of(Cart) as keys:
+        for key in "abc":
+            await keys.do("self.state.groups[self.key] = shared", key, shared=shared)
+    assert len(caplog.messages) == 1
