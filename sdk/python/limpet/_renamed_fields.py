@@ -36,9 +36,7 @@ def remove_consumed(state_type: StateType, stored: Fields, seen: Fields) -> tupl
     consumed = [
         (name, alike)
         for (_, name, _), holders in itertools.islice(groups.items(), _MAX_TRIALS)
-        if _is_consumed(state_type, document, holders[0][0], name)
-        for alike in _split_by_tags(holders, name)[:_MAX_TRIALS]
-        if alike[0] is holders[0] or _is_consumed(state_type, document, alike[0][0], name)
+        for alike in _find_consuming(state_type, document, holders, name)
     ]
     names: dict[str, str] = {}
     for name, holders in consumed:
@@ -46,6 +44,24 @@ def remove_consumed(state_type: StateType, stored: Fields, seen: Fields) -> tupl
         for _, holder in holders:
             del holder[name]
     return _dump(document) if consumed else stored, list(names.values())
+
+
+def _find_consuming(state_type: StateType, document: Any, holders: _Holders, name: str) -> list[_Holders]:
+    """Returns the groups of objects in which the member is consumed."""
+    first, *others = _split_by_tags(holders, name)
+    found = [first] if _is_consumed(state_type, document, first[0][0], name) else []
+    if not others:
+        return found
+    if not found:  # usually the member is just unknown, which one comparison shows for all groups
+        expected = _read(state_type, document)
+        members = [holder.pop(name) for _, holder in holders]
+        is_ignored = _read(state_type, document) == expected
+        for (_, holder), member in zip(holders, members, strict=True):
+            holder[name] = member
+        if is_ignored:
+            return []
+    found += [group for group in others[:_MAX_TRIALS] if _is_consumed(state_type, document, group[0][0], name)]
+    return [holders] if len(found) > _MAX_TRIALS else found
 
 
 def _split_by_tags(holders: _Holders, unknown: str) -> list[_Holders]:

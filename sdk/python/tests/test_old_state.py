@@ -139,15 +139,17 @@ async def test_warning_before_the_limit_of_fields(caplog: pytest.LogCaptureFixtu
     assert ["800 top-level fields" in line for line in caplog.messages] == [True]
 
 
-async def test_member_stays_in_items_whose_kind_does_not_read_it() -> None:
+@pytest.mark.parametrize("kinds", ["ab", "ba"])
+async def test_member_stays_in_items_whose_kind_does_not_read_it(kinds: str) -> None:
     class Event(renamed_by(lambda data: data | {"new": data["old"]} if data.get("kind") == "a" else data)):
         kind: str = ""
 
     state_type = create_model("State", events=(list[Event], []), parts=(list[Image | Text], []), count=(int, 0))
     parts = [{"kind": "text", "text": "a", "url": "unknown"}]
-    async with keys_of(state_type, {"events": [{"kind": kind, "old": [1]} for kind in "ab"], "parts": parts}) as keys:
+    async with keys_of(state_type, {"events": [{"kind": kind, "old": [1]} for kind in kinds], "parts": parts}) as keys:
         await keys.do("self.state.count += 1")
-        assert keys.stored()["events"] == [{"kind": "a", "new": [1]}, {"kind": "b", "new": [], "old": [1]}]
+        want = {"a": {"new": [1]}, "b": {"new": [], "old": [1]}}
+        assert keys.stored()["events"] == [{"kind": kind} | want[kind] for kind in kinds]
         assert keys.stored()["parts"] == parts
 
 
