@@ -182,7 +182,7 @@ func removeBytecode(path string) {
 	entries, _ := os.ReadDir(cache) // empty if there is no cache
 	for _, e := range entries {
 		if strings.HasPrefix(e.Name(), module+".") && strings.HasSuffix(e.Name(), ".pyc") {
-			_ = os.Remove(filepath.Join(cache, e.Name()))
+			_ = os.Remove(filepath.Join(cache, e.Name())) //nolint:gosec // bytecode of a source that the user watches
 		}
 	}
 }

@@ -66,7 +66,7 @@ func (f *Files) scan() snapshot {
 
 // readFolders reads the folders of a queue and their subfolders, with up to budget entries.
 func (s *scanner) readFolders(queue *[]folder, budget int, isWatched bool) {
-	for i := 0; i < len(*queue); i++ {
+	for i := 0; i < len(*queue); i++ { //nolint:intrange // the queue grows in the loop
 		in := (*queue)[i]
 		id := folder{realPath: in.realPath, byNames: in.byNames}
 		if s.seen[id] {

@@ -101,6 +101,9 @@ func (w *watcher) nameOnce(format string, paths []string) {
 func (w *watcher) beginStart() {
 	for path := range w.unserved {
 		removeBytecode(w.files.absolute(path))
+		if h := w.histories[path]; h != nil && h.isOutput { // if it is the user's code, its next ignored save needs a new message
+			delete(w.named, path)
+		}
 	}
 	clear(w.unserved)
 	clear(w.postponed)
@@ -245,8 +248,17 @@ func (w *watcher) watchImportsOf(source string) {
 		if !h.isOutput {
 			continue
 		}
-		isImported := slices.Contains(names, strings.TrimSuffix(filepath.Base(path), filepath.Ext(path)))
+		isImported := slices.Contains(names, importName(path))
 		isInGoPackage := filepath.Ext(path) == ".go" && filepath.Dir(path) == filepath.Dir(source)
 		h.isOutput = !isImported && !isInGoPackage
 	}
+}
+
+// importName returns the last part of the name by which other sources import a file.
+func importName(path string) string {
+	name := strings.TrimSuffix(filepath.Base(path), filepath.Ext(path))
+	if name == "__init__" || name == "index" {
+		return filepath.Base(filepath.Dir(path))
+	}
+	return name
 }
