@@ -50,7 +50,7 @@ func findClaim(v reflect.Value) *claim {
 func addClaim(v, content reflect.Value, owner string) *claim {
 	defer func() { _ = recover() }() // AddCleanup panics for such memory, for example a mapped file
 	id, pointer := claimID{v.Pointer(), v.Type()}, (*byte)(v.UnsafePointer())
-	c := &claim{owner: owner, content: shallowCopy(content)}
+	c := &claim{owner: owner, content: content}
 	runtime.AddCleanup(pointer, removeCollectedClaim, id)
 	c.object = weak.Make(pointer)
 	for {

@@ -3,6 +3,7 @@ package keystate
 import (
 	"fmt"
 	"reflect"
+	"strings"
 )
 
 // copyObject makes the variable v refer to a shallow copy of its object.
@@ -53,6 +54,40 @@ func copyObjects(v reflect.Value, followsPointers bool, depth int) {
 		}
 		for i := range v.Len() {
 			copyObjects(v.Index(i), followsPointers, depth+1)
+		}
+	}
+}
+
+// cloneStrings gives the variable v, which decode has filled, its own strings. It copies the objects that contain them.
+func cloneStrings(v reflect.Value) {
+	cloneOf := func(value reflect.Value) reflect.Value {
+		variable := shallowCopy(value)
+		cloneStrings(variable)
+		return variable
+	}
+	switch kind := v.Kind(); {
+	case kind == reflect.String:
+		v.SetString(strings.Clone(v.String()))
+	case isScalar(kind), v.IsZero():
+	case infoOf(v.Type()).hasOwnJSON, kind == reflect.Slice && hasBytes(v, v): // these share no memory with their JSON
+	case kind == reflect.Struct:
+		for _, f := range infoOf(v.Type()).fields {
+			cloneStrings(v.FieldByIndex(f.index))
+		}
+	case kind == reflect.Interface:
+		v.Set(cloneOf(v.Elem()))
+	case kind == reflect.Pointer && !infoOf(v.Type().Elem()).hasOwnJSON:
+		v.Set(cloneOf(v.Elem()).Addr())
+	case kind == reflect.Map:
+		cloned := reflect.MakeMapWithSize(v.Type(), v.Len())
+		for key, value := range v.Seq2() {
+			cloned.SetMapIndex(cloneOf(key), cloneOf(value))
+		}
+		v.Set(cloned)
+	case kind == reflect.Slice || kind == reflect.Array:
+		copyObject(v)
+		for i := range v.Len() {
+			cloneStrings(v.Index(i))
 		}
 	}
 }

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"math/big"
+	"runtime"
 	"slices"
 	"strings"
 	"testing"
@@ -12,6 +13,7 @@ import (
 
 	"pgregory.net/rapid"
 
+	"github.com/limpet-dev/limpet/client/internal/keystate"
 	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 )
 
@@ -293,5 +295,38 @@ func TestHiddenDataOfAConstantIsCopied(t *testing.T) {
 	k.mustCall(func(s *state) { s.Tally.counts["a"]++ })
 	if k.wantField("Tally", `{"a":1}`); len(constant.counts) > 0 {
 		t.Errorf("the constant is %v", constant)
+	}
+}
+
+func liveBytes() int {
+	var stats runtime.MemStats
+	runtime.GC()
+	runtime.ReadMemStats(&stats)
+	return int(stats.HeapAlloc)
+}
+
+func TestNewItemsDoNotKeepOldVersionsOfTheirField(t *testing.T) {
+	type state struct{ Notes map[int]*line }
+	const calls, fieldBytes = 40, 100_000
+	k := load[state](t, keystate.Fields{"Notes": `{"-1":{"text":"` + strings.Repeat("x", fieldBytes) + `"}}`})
+	before := liveBytes()
+	for i := range calls {
+		k.mustCall(func(s *state) { s.Notes[i] = &line{Text: "a"} })
+	}
+	if growth := liveBytes() - before; growth > calls*fieldBytes/2 {
+		t.Errorf("the heap has grown by %d bytes", growth)
+	}
+	runtime.KeepAlive(k)
+}
+
+func TestKeysTakeATableThatTheProgramReplaces(t *testing.T) {
+	keys := []*key[shop]{loadFor[shop](t, nil, true), loadFor[shop](t, nil, false)}
+	for price := range 20 {
+		prices := map[string]int{"tea": price}
+		for _, k := range keys {
+			k.mustCall(func(s *shop) { s.Counts = prices })
+			k.wantField("Counts", fmt.Sprintf(`{"tea":%d}`, price))
+		}
+		runtime.GC() // the next table can get the address of an earlier table
 	}
 }

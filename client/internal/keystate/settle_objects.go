@@ -32,7 +32,7 @@ func (w *walk) takeObject(v, read reflect.Value, found memory, at *position, has
 		w.replaceObject(v, at, nil)
 	case o.claim != nil && o.claim.isShared.Load():
 		at.needsCopy = true
-		w.replaceObject(v, at, &original{shallowCopy(v), shallowCopy(read)})
+		w.replaceObject(v, at, &original{shallowCopy(v), w.lastingCopy(read)})
 	default:
 		if !isKnown {
 			w.byMemory[found] = o
@@ -41,6 +41,16 @@ func (w *walk) takeObject(v, read reflect.Value, found memory, at *position, has
 		return false
 	}
 	return true
+}
+
+// lastingCopy returns a copy of read that can outlive its snapshot. Decoded strings are parts of the JSON of their top-level
+// field, so each nested object would otherwise keep another version of that whole field in memory.
+func (w *walk) lastingCopy(read reflect.Value) reflect.Value {
+	copied := shallowCopy(read)
+	if isNested := len(w.path) > 1; isNested {
+		cloneStrings(copied)
+	}
+	return copied
 }
 
 // isSeparated reports whether the object at the current place needs a copy. It collects the path if a warning needs it.
@@ -107,10 +117,10 @@ func (w *walk) newObject(v, read reflect.Value, at position, hasSpareCapacity bo
 	case w.when == afterDecoding:
 		return &object{}
 	case !at.inNew:
-		c = addClaim(v, read, w.Name)
+		c = addClaim(v, w.lastingCopy(read), w.Name)
 	case w.innerClaims < maxInnerClaims:
 		w.innerClaims++
-		c = addClaim(v, read, w.Name)
+		c = addClaim(v, w.lastingCopy(read), w.Name)
 	}
 	if c != nil && (c.owner != w.Name || c.isShared.Load()) {
 		w.checkSharedObject(c, read, hasSpareCapacity)
