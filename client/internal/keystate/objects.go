@@ -81,7 +81,7 @@ type objectSet struct {
 	order []*object
 	// watched contains the objects that have a claim or an original.
 	watched []*object
-	// opaque contains a hash for each struct with hidden data that is known to be as a load would make it.
+	// opaque contains a hash for each opaque struct that is known to be as a load would make it.
 	opaque map[uint64]bool
 	walks  int
 	// mayOverlap is true if the latest walk may have left overlapping objects in byMemory.

@@ -151,7 +151,7 @@ func (w *walk) visitStruct(v, read reflect.Value, at position) (isAssigned bool)
 	}
 	info := w.structInfo
 	if info.isOpaque() {
-		return w.visitOpaque(v, at)
+		return w.visitOpaque(v, read, at)
 	}
 	for i := range info.deepFields {
 		f := &info.deepFields[i]
@@ -175,18 +175,20 @@ func (w *walk) visitTime(v, read reflect.Value, at position) bool {
 	return true
 }
 
-// visitOpaque reads a struct with hidden data back from its JSON, unless the instance may have put something there.
-func (w *walk) visitOpaque(v reflect.Value, at position) (isAssigned bool) {
+// visitOpaque reads an opaque struct back from its JSON, unless the instance may have put something there.
+func (w *walk) visitOpaque(v, read reflect.Value, at position) (isAssigned bool) {
 	if w.MayKeepReferences && !at.needsCopy {
 		return false
 	}
 	hash := hashShallow(at.place, v)
 	isAsLoaded := w.formerOpaque[hash] || w.isFirstWalk()
 	if at.needsCopy || !isAsLoaded {
-		fresh := reflect.New(v.Type()).Elem()
-		if text, p := marshal(v); p == nil && decode(string(text), fresh) == nil && isEqual(v, fresh) {
-			v.Set(fresh)
+		// The struct is decoded in place, because it can contain pointers to itself, as a list.List does.
+		former := shallowCopy(v)
+		if text, p := marshal(v); p == nil && decode(string(text), v) == nil && isEqual(v, read) {
 			hash, isAssigned = hashShallow(at.place, v), true
+		} else {
+			v.Set(former)
 		}
 	}
 	if w.opaque == nil {

@@ -34,10 +34,14 @@ type typeInfo struct {
 	deepFields []field
 	// hasHiddenData is true if the struct has data outside of fields, such as an unexported field.
 	hasHiddenData bool
+	// mayHaveLinks is true if one field can point to the items of another, as an index does. UnmarshalJSON can restore such links.
+	mayHaveLinks bool
 }
 
 // isOpaque reports whether only the struct's own methods can copy it.
-func (info *typeInfo) isOpaque() bool { return info.hasOwnJSON && info.hasHiddenData }
+func (info *typeInfo) isOpaque() bool {
+	return info.hasOwnJSON && (info.hasHiddenData || info.mayHaveLinks)
+}
 
 func isScalar(kind reflect.Kind) bool { return kind <= reflect.Complex128 || kind == reflect.String }
 
@@ -66,6 +70,7 @@ func infoOf(t reflect.Type) *typeInfo {
 	case reflect.Struct:
 		info.addFields(t)
 		info.hasHiddenData = info.unfit != "" || slices.ContainsFunc(reflect.VisibleFields(t), isHidden)
+		info.mayHaveLinks = mayHaveLinks(t)
 		info.isFlat = len(info.deepFields) == 0 && !info.isOpaque()
 	case reflect.Array:
 		info.isFlat = infoOf(t.Elem()).isFlat
@@ -74,6 +79,31 @@ func infoOf(t reflect.Type) *typeInfo {
 	}
 	typeInfos.Store(t, info)
 	return info
+}
+
+// mayHaveLinks reports whether a struct has a list or map of structs, and another field with pointers to that type.
+func mayHaveLinks(t reflect.Type) bool {
+	for items := range t.Fields() {
+		item := itemTypeOf(items.Type)
+		target := jsontype.WithoutPointers(item)
+		if isCollection := item != items.Type; !isCollection || target.Kind() != reflect.Struct {
+			continue
+		}
+		for other := range t.Fields() {
+			if other.Name != items.Name && itemTypeOf(itemTypeOf(other.Type)) == reflect.PointerTo(target) {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+// itemTypeOf returns the type of the items of a slice or map, and otherwise t.
+func itemTypeOf(t reflect.Type) reflect.Type {
+	if t.Kind() == reflect.Slice || t.Kind() == reflect.Map {
+		return t.Elem()
+	}
+	return t
 }
 
 func isHidden(f reflect.StructField) bool {
