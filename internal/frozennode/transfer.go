@@ -10,7 +10,7 @@ import (
 )
 
 const (
-	// largeMessageBytes is the size from which sending a message counts as a transfer. It takes half a second at 1 Mbit/s.
+	// largeMessageBytes is the size from which a sent message may fill the link. It takes half a second at 1 Mbit/s.
 	largeMessageBytes = 64 << 10
 	// transferPause is the longest pause between two signs of progress of one transfer.
 	transferPause = 5 * time.Second
@@ -18,10 +18,11 @@ const (
 	maxExtension = 10 * time.Minute
 )
 
-// Transfers records when slow or large messages have last made progress. The zero value is ready to use.
+// Transfers records when slow messages have last made progress. The zero value is ready to use.
 type Transfers struct {
 	mu           sync.Mutex
 	progressAt   time.Time
+	largeWriteAt time.Time // extends no time limit, because the link may be fast
 	lateAnswerAt time.Time // of a health check
 }
 
@@ -46,11 +47,18 @@ func (t *Transfers) recordLateAnswer() {
 	t.lateAnswerAt = time.Now()
 }
 
-// IsLinkFull is like IsActive, but also notices the transfers of other programs, because they delay health checks.
+func (t *Transfers) recordLargeWrite() {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.largeWriteAt = time.Now()
+}
+
+// IsLinkFull is like IsActive, but also notices other data that can delay health checks: a large message that may still be
+// in a buffer, and the transfers of other programs.
 func (t *Transfers) IsLinkFull() bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return time.Since(t.progressAt) < transferPause || time.Since(t.lateAnswerAt) < 2*transferPause
+	return min(time.Since(t.progressAt), time.Since(t.largeWriteAt)) < transferPause || time.Since(t.lateAnswerAt) < 2*transferPause
 }
 
 // WithTimeout is like [context.WithTimeout], but the limit counts from the latest progress of a transfer. At the limit,
@@ -97,7 +105,7 @@ func (c *transferConn) Read(b []byte) (int, error) {
 	n, err := c.Conn.Read(b)
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.scan(b[:n], &c.in, c.received, func(m grpcframe.Message) bool { return m.IsSlow() })
+	c.scan(b[:n], &c.in, c.received)
 	return n, err
 }
 
@@ -112,12 +120,14 @@ func (c *transferConn) Write(b []byte) (int, error) {
 	defer c.mu.Unlock()
 	skip := min(c.prefaceLeft, n)
 	c.prefaceLeft -= skip
-	c.scan(b[skip:n], &c.out, c.sent, func(m grpcframe.Message) bool { return m.Kept > largeMessageBytes })
+	if largest := c.scan(b[skip:n], &c.out, c.sent); largest > largeMessageBytes {
+		c.transfers.recordLargeWrite()
+	}
 	return n, err
 }
 
-// scan processes the data of one direction. The caller must hold mu.
-func (c *transferConn) scan(b []byte, frames *grpcframe.Reader, open map[uint32]grpcframe.Message, isTransfer func(grpcframe.Message) bool) {
+// scan processes the data of one direction, and returns the bytes so far of the largest message in it. The caller must hold mu.
+func (c *transferConn) scan(b []byte, frames *grpcframe.Reader, open map[uint32]grpcframe.Message) (largest int64) {
 	for len(b) > 0 {
 		content, rest, ended := frames.Next(b)
 		b = rest
@@ -127,9 +137,10 @@ func (c *transferConn) scan(b []byte, frames *grpcframe.Reader, open map[uint32]
 			c.transfers.recordProgress()
 		case len(content) > 0 && frames.Kind() == grpcframe.Data:
 			m := open[id]
-			if m.Add(content); isTransfer(m) {
+			if m.Add(content); m.IsSlow() {
 				c.transfers.recordProgress()
 			}
+			largest = max(largest, m.Kept)
 			if m.IsComplete() {
 				delete(open, id)
 			} else {
@@ -140,4 +151,5 @@ func (c *transferConn) scan(b []byte, frames *grpcframe.Reader, open map[uint32]
 			delete(c.sent, id)
 		}
 	}
+	return largest
 }

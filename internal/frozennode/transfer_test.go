@@ -103,3 +103,30 @@ func TestLargeMessagesOnASlowLink(t *testing.T) {
 		})
 	}
 }
+
+func TestLargeMessagesOnAFastLinkExtendNoLimit(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const limit = 12 * time.Second
+		listener := bufconn.Listen(4 << 20)
+		server := grpc.NewServer(grpc.Creds(netlimit.Credentials(insecure.NewCredentials())), grpc.UnknownServiceHandler(echo))
+		defer server.Stop()
+		go func() { _ = server.Serve(netlimit.New(netlimit.Config{}).Listener(listener)) }()
+		dialer := grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) { return listener.DialContext(ctx) })
+		watch := frozennode.NewWatch(func() bool { return true })
+		conn, err := grpc.NewClient("passthrough:///node", append(watch.DialOptions(insecure.NewCredentials()), dialer)...)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer func() { _ = conn.Close() }()
+		limited, cancel := watch.Transfers.WithTimeout(t.Context(), limit)
+		defer cancel()
+		for began := time.Now(); time.Since(began) <= limit; time.Sleep(time.Second) {
+			if err := conn.Invoke(t.Context(), "/test/Echo", wrapperspb.String(strings.Repeat("x", 100_000)), &wrapperspb.StringValue{}); err != nil {
+				t.Fatal(err)
+			}
+		}
+		if limited.Err() == nil {
+			t.Error("the time limit has not expired")
+		}
+	})
+}

@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import time
 from collections.abc import AsyncIterator
 from types import SimpleNamespace
 from typing import Any, NamedTuple
@@ -9,6 +10,7 @@ from typing import Any, NamedTuple
 import h2.config
 import h2.connection
 import h2.events
+import h2.stream
 import pytest
 from hyperframe.frame import GoAwayFrame
 from limpet._settings import Settings
@@ -101,3 +103,23 @@ def test_limit_counts_from_the_latest_progress(
 ) -> None:
     monkeypatch.setattr(time_limit, "time", SimpleNamespace(monotonic=lambda: since_progress))
     assert time_limit.seconds_left(SimpleNamespace(progress_at=0), 12, waited) == left
+
+
+@pytest.mark.parametrize(("stalled_seconds", "is_progress"), [(0, False), (1, True)])
+async def test_only_a_slow_upload_extends_limits(
+    stalled_seconds: int, is_progress: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    now = time.monotonic() + 1000  # ahead, so that the node never seems silent
+    monkeypatch.setattr("limpet._wire.connection.time", SimpleNamespace(monotonic=lambda: now))
+    async with connect() as (nodes, requests):
+        calling = asyncio.create_task(nodes.call("Heartbeat", patience=60, worker_id="x" * 100_000))
+        request = await requests.get()
+        now += stalled_seconds
+        for stream_id in (None, request.id):
+            request.peer.increment_flow_control_window(100_000, stream_id)
+        request.writer.write(request.peer.data_to_send())
+        while request.peer.streams[request.id].state_machine.state is h2.stream.StreamState.OPEN:
+            await asyncio.sleep(0.001)
+        request.answer()
+        await calling
+        assert (time_limit.seconds_left(nodes._current, 200, waited=300) > 0) == is_progress

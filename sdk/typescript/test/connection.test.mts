@@ -89,3 +89,20 @@ test('concurrent requests of all sizes arrive complete', async (t) => {
   }
   await Promise.all(calls);
 });
+
+for (const stalledMs of [0, 1000]) {
+  test(`an upload that takes ${stalledMs} ms extends ${stalledMs ? 'the' : 'no'} time limits`, async (t) => {
+    let now = performance.now();
+    t.mock.method(performance, 'now', () => now);
+    const { nodes, next } = await connect(t);
+    const connection = await nodes.retry(async (current) => current, { patienceMs: 0 });
+    const calling = nodes.callSeparately(connection, 'Heartbeat', Buffer.alloc(1_000_000));
+    const stream = await next();
+    now += stalledMs;
+    await bodies.get(stream);
+    answer(stream);
+    await calling;
+    assert.equal(connection.isTransferring, stalledMs > 0);
+    assert.ok(connection.isLinkFullAt(now));
+  });
+}

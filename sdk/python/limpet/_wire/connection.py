@@ -84,6 +84,7 @@ class Stream:
     def __init__(self, connection: "Connection", stream_id: int) -> None:
         self.id = stream_id
         self.unsent = bytearray()
+        self.unsent_since = 0.0
         self.must_end = False  # true while the end of the requests is unsent
         self.has_large_message = False
         self.warnings: list[str] = []
@@ -104,6 +105,8 @@ class Stream:
 
     def send(self, message: bytes, *, is_last: bool = False) -> None:
         if not self._has_ended:
+            if not self.unsent:
+                self.unsent_since = time.monotonic()
             self.unsent += b"\0" + len(message).to_bytes(4, "big") + message
             self.must_end = is_last
             if len(message) > _LARGE_MESSAGE_BYTES:
@@ -171,8 +174,8 @@ class Connection(asyncio.Protocol):
         self.endpoint = endpoint
         self.tls: ssl.SSLContext | None = None
         self.last_read = time.monotonic()
-        self.progress_at = -math.inf  # the latest progress of a transfer, which is a slow or large message
-        self.late_pong_at = -math.inf  # shows that another connection fills the link, such as the listener's
+        self.progress_at = -math.inf  # the latest progress of a transfer, which is a slow message
+        self.filled_at = -math.inf  # the latest large write or late pong, after which the link may be full
         self.accepts_calls = True
         self.is_retired = False  # after a GOAWAY or the last stream ID; running calls can still finish
         self.unary_calls = 0
@@ -299,7 +302,7 @@ class Connection(asyncio.Protocol):
         self._is_buffer_full = True
 
     def resume_writing(self) -> None:
-        self._is_buffer_full, self.progress_at = False, time.monotonic()
+        self._is_buffer_full, self.filled_at = False, time.monotonic()
         self._plan_write()
 
     def data_received(self, data: bytes) -> None:
@@ -337,7 +340,7 @@ class Connection(asyncio.Protocol):
         elif isinstance(event, h2.events.PingReceived) and event.ping_data == _PROGRESS_PING:
             self.progress_at = self.last_read
         elif isinstance(event, h2.events.PingAckReceived) and self.last_read - self._pinged_at > _SLOW_MESSAGE_SECONDS:
-            self.late_pong_at = self.last_read
+            self.filled_at = self.last_read
         elif isinstance(event, h2.events.ConnectionTerminated):
             self._handle_goaway(event.error_code or 0, event.last_stream_id or 0)
 
@@ -386,8 +389,10 @@ class Connection(asyncio.Protocol):
         is_last = stream.must_end and size == len(stream.unsent)
         self._h2.send_data(stream.id, bytes(stream.unsent[:size]), end_stream=is_last)
         del stream.unsent[:size]
-        if stream.has_large_message:
-            self.progress_at = time.monotonic()
+        if (now := time.monotonic()) - stream.unsent_since > _SLOW_MESSAGE_SECONDS:
+            self.progress_at = now
+        elif stream.has_large_message:
+            self.filled_at = now
         if stream.unsent:
             self._senders[stream] = None
         return size

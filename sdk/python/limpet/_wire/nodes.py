@@ -277,7 +277,7 @@ class Nodes:
 
     async def _handle_missing_pong(self, connection: Connection, pinged_at: float) -> None:
         waited = time.monotonic() - pinged_at
-        is_link_full = pinged_at - max(connection.progress_at, connection.late_pong_at) < _TRANSFER_PAUSE_SECONDS
+        is_link_full = pinged_at - max(connection.progress_at, connection.filled_at) < _TRANSFER_PAUSE_SECONDS
         if waited > _DEAD_AFTER_SECONDS:
             self.leave(connection, "the node doesn't answer")
         elif connection.accepts_calls and waited > (_SLOW_PONG_SECONDS if is_link_full else _PONG_SECONDS):

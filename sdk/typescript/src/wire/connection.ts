@@ -137,10 +137,10 @@ function afterReading(close: () => void): void {
 export class Connection {
   /** Resolves when the node has greeted, because the port of a frozen process still accepts connections. */
   readonly ready: Promise<void>;
-  /** The time of the latest progress of a transfer, which is a slow or large message. */
+  /** The time of the latest progress of a transfer, which is a slow message. */
   progressAt = Number.NEGATIVE_INFINITY;
-  /** The time of the latest late answer to a ping, which shows that another connection fills the link. */
-  #latePongAt = Number.NEGATIVE_INFINITY;
+  /** The time of the latest large write or late answer to a ping, after which the link may be full. */
+  #filledAt = Number.NEGATIVE_INFINITY;
   /** True after a GOAWAY or the last stream ID. Running calls can still finish. */
   isRetired = false;
   /** Why the connection was closed. */
@@ -150,7 +150,10 @@ export class Connection {
   readonly #enders = new Set<(error: RpcError) => void>();
   readonly #uploads = new Uploads(
     (onWritten) => this.#askForReceipt(onWritten),
-    () => this.#noteProgress(),
+    () => {
+      this.#filledAt = performance.now();
+    },
+    (ageMs) => ageMs > slowMessageMs && this.#noteProgress(),
   );
   #error: RpcError | undefined;
 
@@ -200,7 +203,7 @@ export class Connection {
   }
 
   isLinkFullAt(time: number): boolean {
-    return time - Math.max(this.progressAt, this.#latePongAt) < transferPauseMs;
+    return time - Math.max(this.progressAt, this.#filledAt) < transferPauseMs;
   }
 
   /** limit calls onExpiry after a time, which begins again whenever a transfer makes progress. Its result cancels it. */
@@ -222,7 +225,7 @@ export class Connection {
   ping(): void {
     if (this.#session.destroyed) return;
     this.#session.ping((error, ms) => {
-      if (!error && ms > slowMessageMs) this.#latePongAt = performance.now();
+      if (!error && ms > slowMessageMs) this.#filledAt = performance.now();
     });
   }
 

@@ -22,25 +22,31 @@ export class Uploads {
   #gate: Promise<void> | undefined;
   #bytesSinceReceipt = 0;
 
-  /** askForReceipt resolves after any answer, and calls onWritten when the system has accepted the request. */
+  /**
+   * askForReceipt resolves after any answer, and calls onWritten when the system has accepted the request. onAdvance gets
+   * the age of a request before each of its pieces. onWait is called whenever a request waits for the link.
+   */
   constructor(
     private readonly askForReceipt: (onWritten: () => void) => Promise<unknown>,
-    private readonly onProgress: () => void,
+    private readonly onWait: () => void,
+    private readonly onAdvance: (ageMs: number) => void,
   ) {}
 
   /** send writes the data, and ends the stream. It gives up if the stream is closed. */
   async send(stream: Writable, data: Buffer, onWritten?: () => void): Promise<void> {
     if (data.length <= smallBytes) return void stream.end(data, onWritten);
+    const began = performance.now();
     for (let rest = data; ; rest = rest.subarray(pieceBytes)) {
       while (this.#gate) {
-        this.onProgress();
+        this.onWait();
         await this.#gate;
       }
       if (!stream.writable) return;
+      this.onAdvance(performance.now() - began);
       this.#bytesSinceReceipt += Math.min(rest.length, pieceBytes);
       if (this.#bytesSinceReceipt >= bytesPerReceipt) this.#gate = this.#waitForRoom();
       if (rest.length <= pieceBytes) return void stream.end(rest, onWritten);
-      this.onProgress();
+      this.onWait();
       await new Promise((resolve) => stream.write(rest.subarray(0, pieceBytes), resolve));
     }
   }
