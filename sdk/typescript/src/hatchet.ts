@@ -16,6 +16,7 @@ import type { Attempt } from './executor.js';
 import type { Log } from './log.js';
 import { spawnInEarlierForm } from './older-steps.js';
 import { invalid } from './options.js';
+import { keyFileOf } from './pem.js';
 import type { Scope } from './scope.js';
 import { parseAddresses, type Settings, type Tls } from './settings.js';
 import { withoutSignalListeners } from './signals.js';
@@ -84,7 +85,7 @@ export function createClient({ token, addresses, url, tls, logLevel }: Settings)
       tls_strategy: !tls ? 'none' : tls.certFile ? 'mtls' : 'tls',
       ca_file: tls?.caFile || undefined,
       cert_file: tls?.certFile || undefined,
-      key_file: tls?.keyFile || tls?.certFile || undefined,
+      key_file: (tls && keyFileOf(tls)) || undefined,
       server_name: tls?.serverName || undefined,
     },
     log_level: logLevel as 'INFO' | undefined,
@@ -101,7 +102,7 @@ function createAgent(tls: Tls | undefined): Agent | undefined {
     // A load balancer for HTTP can have a certificate of another authority than the nodes.
     ca: [...rootCertificates, ...read(process.env.NODE_EXTRA_CA_CERTS), ...read(tls.caFile)],
     cert: read(tls.certFile),
-    key: read(tls.keyFile || tls.certFile),
+    key: read(keyFileOf(tls)),
   });
   return new Agent({ keepAlive: true, secureContext });
 }

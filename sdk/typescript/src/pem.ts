@@ -22,6 +22,12 @@ export function readPem(file: string): string {
   return data.toString(data[0] === 0xff ? 'utf16le' : 'utf8').replace(/^[\ufeff \t]+/gm, '');
 }
 
+/** keyFileOf returns the file with the client's key, which can be the certificate's file, or '' if there is no key. */
+export function keyFileOf({ certFile, keyFile }: { certFile: string; keyFile: string }): string {
+  if (keyFile || !certFile) return keyFile;
+  return ifReadable(() => [readPem(certFile)])[0]?.includes('PRIVATE KEY-----') ? certFile : '';
+}
+
 /** fromDer converts certificates or a key. */
 function fromDer(data: Buffer): string {
   if (data.length < 2) return '';
@@ -33,10 +39,18 @@ function fromDer(data: Buffer): string {
   return `-----BEGIN ${label}-----\n${lines}-----END ${label}-----\n${fromDer(data.subarray(end))}`;
 }
 
-/** defaultAuthorities returns the authorities of Node.js and of the system, or undefined if Node.js uses the system's. */
+/** Reading the authorities blocks the thread for tens of milliseconds, so it happens once, as in Go and in Node.js itself. */
+let systemAuthorities: string[] | undefined;
+
+/** defaultAuthorities returns the authorities of Node.js and of the system, or undefined if a flag of Node.js chooses them. */
 export function defaultAuthorities(): string[] | undefined {
-  const { NODE_OPTIONS, NODE_EXTRA_CA_CERTS = '', SSL_CERT_FILE, SSL_CERT_DIR = '' } = process.env;
-  if (/--use[-_](openssl|system)[-_]ca/.test(`${NODE_OPTIONS} ${process.execArgv}`)) return undefined;
+  if (/use[-_](bundled|openssl|system)[-_]ca/.test(`${process.env.NODE_OPTIONS} ${process.execArgv}`)) return undefined;
+  systemAuthorities ??= readAuthorities();
+  return systemAuthorities;
+}
+
+function readAuthorities(): string[] {
+  const { NODE_EXTRA_CA_CERTS = '', SSL_CERT_FILE, SSL_CERT_DIR = '' } = process.env;
   const { getCACertificates } = tls as { getCACertificates?: (store: string) => string[] }; // since Node.js 22.15
   const files = [
     NODE_EXTRA_CA_CERTS,
@@ -51,7 +65,7 @@ export function defaultAuthorities(): string[] | undefined {
       ifReadable(() => readPem(file).match(/-----BEGIN CERTIFICATE-----[^-]+-----END CERTIFICATE-----/g) ?? []),
     ),
   ];
-  // Most authorities are in several lists, and each connection parses all of them.
+  // Most authorities are in several lists, and parsing them is slow.
   return [...new Map(all.map((text) => [text.replace(/\s/g, ''), text])).values()];
 }
 

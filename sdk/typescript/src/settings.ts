@@ -6,7 +6,7 @@ import { text as readText } from 'node:stream/consumers';
 import { createSecureContext } from 'node:tls';
 import { ClusterError, messageOf } from './errors.js';
 import { show } from './options.js';
-import { defaultAuthorities, readPem } from './pem.js';
+import { defaultAuthorities, keyFileOf, readPem } from './pem.js';
 
 // The variables of the published SDK come first, then those that begin with LIMPET_, and then the file of a `limpet dev`
 // that runs in the current folder.
@@ -140,7 +140,7 @@ export function splitAddress(address: string): { host: string; port: number } {
 export function readTls({ caFile, certFile, keyFile, serverName }: Tls) {
   const read = (file: string) => (file ? readPem(file) : undefined);
   try {
-    const files = { ca: read(caFile), cert: read(certFile), key: read(keyFile || certFile) };
+    const files = { ca: read(caFile), cert: read(certFile), key: read(keyFileOf({ certFile, keyFile })) };
     createSecureContext(files);
     return { ...files, ca: files.ca ?? defaultAuthorities(), serverName };
   } catch (error) {

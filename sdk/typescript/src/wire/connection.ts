@@ -1,6 +1,12 @@
 import { type ClientHttp2Session, connect, constants, type IncomingHttpHeaders } from 'node:http2';
 import { connect as connectTcp, isIP, type Socket } from 'node:net';
-import { type ConnectionOptions, checkServerIdentity, connect as connectTls } from 'node:tls';
+import {
+  type ConnectionOptions,
+  checkServerIdentity,
+  connect as connectTls,
+  createSecureContext,
+  type SecureContext,
+} from 'node:tls';
 import { ClusterError } from '../errors.js';
 import { type Methods, methods } from './generated.js';
 import { decode, encode, type Init } from './protobuf.js';
@@ -133,6 +139,15 @@ function afterReading(close: () => void): void {
   setImmediate(close);
 }
 
+let parsed: { text: string; context: SecureContext } | undefined;
+
+/** secureContextOf reuses its latest result, because parsing the system's authorities takes tens of milliseconds. */
+export function secureContextOf(files: Pick<ConnectionOptions, 'ca' | 'cert' | 'key'>): SecureContext {
+  const text = JSON.stringify(files);
+  if (parsed?.text !== text) parsed = { text, context: createSecureContext(files) };
+  return parsed.context;
+}
+
 /** Connection is one gRPC connection. When it ends, all its calls end with UNAVAILABLE. It keeps no process alive. */
 export class Connection {
   /** Resolves when the node has greeted, because the port of a frozen process still accepts connections. */
@@ -162,7 +177,7 @@ export class Connection {
     const name = dial.tls?.serverName || host;
     this.#socket = dial.tls
       ? connectTls({
-          ...dial.tls,
+          secureContext: secureContextOf(dial.tls),
           host: ip,
           port,
           ALPNProtocols: ['h2'],
