@@ -110,7 +110,7 @@ func (s *Services) warnOfChangedCall(ctx context.Context, spec *limpetv1.RunSpec
 	}
 	line := &limpetv1.LogLine{
 		TaskRunId: parent, Attempt: unnumberedAttempt, Wall: time.Now().UnixNano(), Level: "WARN",
-		Message: fmt.Sprintf("this attempt makes another call than an earlier one, so both can take effect: %s instead of %s. "+
+		Message: fmt.Sprintf("the method, key or argument of a call differs from an earlier attempt's, so both can take effect: %s instead of %s. "+
 			"To get the earlier result, use the same order, key and argument in each attempt", describeCall(view, child), describeCall(view, earlier)),
 	}
 	by := callerForTaskRun(ctx, view, parent)

@@ -54,7 +54,8 @@ class Keys:
 @contextlib.asynccontextmanager
 async def keys_of(state_type: Any, stored: Any = None, **members: Any) -> AsyncIterator[Keys]:
     """`stored` is the JSON of the key "ann". `members` become attributes of the class."""
-    app, actions = limpet.App(), []
+    app = limpet.App()
+    actions: list[Any] = []
     find_action = actions.__getitem__  # hides the actions from the search for constants
 
     class Base(limpet.Stored[state_type]):
@@ -65,7 +66,7 @@ async def keys_of(state_type: Any, stored: Any = None, **members: Any) -> AsyncI
         async def peek(self, index: int) -> None:
             await find_action(index)(self)
 
-    cls = app.stateful(type("Thing", (Base,), members))
+    cls: Any = app.stateful(type("Thing", (Base,), members))
     async with FakeCluster(app) as cluster:
         if stored:
             await cluster.set_state(cls, "ann", stored)
