@@ -9,8 +9,11 @@ const (
 	PrefaceSize     = len("PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n")
 	frameHeaderSize = 9
 
-	Data, Headers, resetFrame = 0, 1, 3
-	endStreamFlag, Padded     = 1, 8
+	Data          = 0
+	Headers       = 1
+	resetFrame    = 3
+	endStreamFlag = 1
+	Padded        = 8
 
 	pingFrame, continuationFrame = 6, 9
 	endHeadersFlag               = 4
