@@ -136,7 +136,7 @@ func (m merger) mergeList(itemType reflect.Type, stored, seen, changed []string)
 	if len(stored) == len(seen) {
 		mergeBy(func(item string) string { return item }, false)
 		mergeBy(idOf, true)
-	} else if slices.Equal(seen, changed) { // UnmarshalJSON may have skipped items that newer code needs
+	} else if len(stored) > len(seen) && slices.Equal(seen, changed) { // UnmarshalJSON may have skipped items that newer code needs
 		return "[" + strings.Join(stored, ",") + "]"
 	}
 	for i, item := range changed {

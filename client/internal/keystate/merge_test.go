@@ -127,3 +127,29 @@ func TestErrorShowsWhereLongTextsDiffer(t *testing.T) {
 		t.Errorf("got the error %v", err)
 	}
 }
+
+// tagged reads the single tag of older code into a list.
+type tagged struct {
+	Tags []string `json:"tags"`
+	N    int      `json:"n"`
+}
+
+func (x *tagged) UnmarshalJSON(text []byte) error {
+	var both struct {
+		Tag  string
+		Tags []string
+		N    int
+	}
+	err := json.Unmarshal(text, &both)
+	x.Tags, x.N = append(both.Tags, strings.Fields(both.Tag)...), both.N
+	return err
+}
+
+func TestMemberThatMovesIntoAListKeepsUnknownMembers(t *testing.T) {
+	type state struct{ One tagged }
+	k := load[state](t, keystate.Fields{"One": `{"tag":"a","tags":[],"extra":1}`})
+	k.mustCall(func(s *state) { s.One.N++ })
+	if got, want := k.fields["One"], `{"extra":1,"n":1,"tags":["a"]}`; !isSameJSON(got, want) {
+		t.Errorf("got %s, want %s", got, want)
+	}
+}
