@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"reflect"
 	"slices"
 	"time"
 
@@ -109,7 +110,12 @@ func (s *instanceSet) attachState(e *instanceEntry) error {
 		}
 	}
 	e.hasWarnedSize = false
-	return stored.attach(state, keystate.Owner{Name: s.title(e), MayKeepReferences: mayKeepReferences(instance), Warn: warn})
+	owner := keystate.Owner{Name: s.title(e), MayKeepReferences: mayKeepReferences(instance), Warn: warn}
+	owner.HasFieldOfType = func(t reflect.Type) bool {
+		const depth = 4 // includes the fields of a struct to which the instance points
+		return hasPartOfType(reflect.TypeOf(instance), t, depth)
+	}
+	return stored.attach(state, owner)
 }
 
 // warnIfAlmostFull logs a state that is near a limit of its key, once for each instance.

@@ -155,3 +155,33 @@ func TestStateGetsACopyUnlessTheInstanceCanReferToIt(t *testing.T) {
 		}
 	})
 }
+
+type (
+	tagged      struct{ Tags map[string][]string }
+	taggedStock struct {
+		limpet.Stored[tagged]
+
+		index *tagged
+	}
+)
+
+func TestAssignedMapStaysInTheStateIfAFieldCanHoldIt(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		cluster := limpettest.New(t)
+		class := limpet.NewClass(cluster.Client(), "tagged", func() *taggedStock { return &taggedStock{} }, limpet.ClassOptions{})
+		tag := limpet.NewMethod(class, "tag", func(s *taggedStock, _ limpet.Context, item string) (int, error) {
+			if s.index == nil {
+				s.index = &tagged{map[string][]string{}}
+				s.State = *s.index
+			}
+			s.index.Tags[item] = nil
+			return len(s.State.Tags), nil
+		})
+		cluster.StartWorker(limpet.WithClasses(class))
+		for i, item := range []string{"a", "b", "c"} {
+			if got, err := tag.Call(t.Context(), "k", item); got != i+1 {
+				t.Errorf("got %d items and the error %v, want %d", got, err, i+1)
+			}
+		}
+	})
+}

@@ -100,15 +100,34 @@ func mayKeepReferences(instance Stateful) bool {
 
 // hasReferences reports whether a value of the type t can refer to a state. The types of this package don't count.
 func hasReferences(t reflect.Type) bool {
-	isOwnStruct := jsontype.WithoutPointers(t).Kind() == reflect.Struct && jsontype.WithoutPointers(t).PkgPath() == reflect.TypeFor[Instance]().PkgPath()
 	switch kind := t.Kind(); {
-	case isOwnStruct, t == reflect.TypeFor[time.Time]():
+	case isOwnStruct(t), t == reflect.TypeFor[time.Time]():
 		return false
 	case kind == reflect.Struct:
 		return slices.ContainsFunc(slices.Collect(t.Fields()), func(f reflect.StructField) bool { return hasReferences(f.Type) })
 	default:
 		return kind > reflect.Complex128 && kind != reflect.String
 	}
+}
+
+// hasPartOfType reports whether a value of the type t has a part for the type wanted, at most depth fields or references deep.
+func hasPartOfType(t, wanted reflect.Type, depth int) bool {
+	switch kind := t.Kind(); {
+	case wanted.AssignableTo(t):
+		return true
+	case depth == 0, isOwnStruct(t):
+		return false
+	case kind == reflect.Struct:
+		return slices.ContainsFunc(slices.Collect(t.Fields()), func(f reflect.StructField) bool { return hasPartOfType(f.Type, wanted, depth-1) })
+	case kind == reflect.Pointer, kind == reflect.Slice, kind == reflect.Array, kind == reflect.Map:
+		return hasPartOfType(t.Elem(), wanted, depth-1)
+	}
+	return false
+}
+
+func isOwnStruct(t reflect.Type) bool {
+	t = jsontype.WithoutPointers(t)
+	return t.Kind() == reflect.Struct && t.PkgPath() == reflect.TypeFor[Instance]().PkgPath()
 }
 
 // RollbackHandler is an instance of a stored class that has data in memory which depends on its state.

@@ -80,6 +80,9 @@ func TestRandomDefaultOfAnItemIsTheSameInAllCalls(t *testing.T) {
 	if shared := load[state](t, fields).value; !reflect.DeepEqual(shared, k.value) || !reflect.DeepEqual(copied.Interface(), k.value) {
 		t.Errorf("got the copies %v and %v of %v", shared, copied, k.value)
 	}
+	if len(k.warnings) != 1 || !strings.HasPrefix(k.warnings[0], "state.Items ") {
+		t.Errorf("got the warnings %q, want one about the field", k.warnings)
+	}
 	k.commit()
 	k.wantField("Items", `[{"ID":"`+k.value.Items[0].ID+`","new":1}]`)
 }

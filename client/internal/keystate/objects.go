@@ -27,6 +27,8 @@ type Owner struct {
 	Name string
 	// MayKeepReferences is true if the instance can refer to a part of its state from one call to the next.
 	MayKeepReferences bool
+	// HasFieldOfType reports whether a field of the instance is declared to hold a value of a type.
+	HasFieldOfType func(reflect.Type) bool
 	// Warn reports a problem that doesn't fail the call. Repetitions of a problem have the same topic.
 	Warn func(topic, text string)
 }
@@ -65,10 +67,38 @@ type object struct {
 	original           *original // nil unless the object replaces a shared object
 }
 
-// original is a shared object to which the instance may still refer. The state would miss a change of the object.
-type original struct{ value, content reflect.Value }
+// mayBeConstant reports whether no later call has changed a foreign object. read is its content.
+func (o *object) mayBeConstant(read reflect.Value, at position) bool {
+	if o.claim == nil {
+		return at.inNew
+	}
+	return o.claim.hasContent(read)
+}
 
-func (o *original) hasChanged() bool { return o != nil && !isEqual(o.value, o.content) }
+// original is a shared object to which the instance may still refer. The state would miss a change of the object.
+type original struct {
+	value, content reflect.Value
+	// entries is the result of hashEntries. It replaces content if the state has only a shallow copy.
+	entries uint64
+}
+
+func (o *original) hasChanged() bool {
+	switch {
+	case o == nil:
+		return false
+	case o.content.IsValid():
+		return !isEqual(o.value, o.content)
+	}
+	return hashEntries(o.value) != o.entries
+}
+
+// hashEntries returns a hash of a map, without the content of the objects in it.
+func hashEntries(v reflect.Value) (hash uint64) {
+	for key, value := range v.Seq2() {
+		hash += hashShallow(hashShallow(0, shallowCopy(key)), shallowCopy(value))
+	}
+	return hash
+}
 
 // objectSet contains the objects of one state.
 type objectSet struct {

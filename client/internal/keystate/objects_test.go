@@ -174,6 +174,39 @@ func TestKeysThatTakeOneMap(t *testing.T) {
 	}
 }
 
+func TestAnAssignedMapIsNotWritten(t *testing.T) {
+	for _, hasMapField := range []bool{false, true} {
+		tags := []int{1}
+		constant := map[string]item{"a": {Tags: tags}, "b": {Tags: tags}}
+		for range 2 {
+			k := load[shop](t, nil)
+			k.hasMapField = hasMapField
+			k.mustCall(func(s *shop) { s.ByName = constant })
+			k.mustCall(func(s *shop) { delete(s.ByName, "b") })
+			k.wantField("ByName", `{"a":{"N":0,"Marks":{},"Tags":[1]}}`)
+		}
+		for _, name := range []string{"a", "b"} {
+			if entry := constant[name]; entry.Marks != nil || &entry.Tags[0] != &tags[0] {
+				t.Errorf("with a field %v: the entry %s of the constant was replaced", hasMapField, name)
+			}
+		}
+	}
+}
+
+func TestAChangeThroughAReferenceToAnAssignedMap(t *testing.T) {
+	assignAndChange := func(hasMapField bool) (*key[shop], error) {
+		k, byName := load[shop](t, nil), map[string]item{"a": {}}
+		k.hasMapField = hasMapField
+		k.mustCall(func(s *shop) { s.ByName = byName })
+		return k, k.call(func(*shop) { byName["a"] = item{N: 1} })
+	}
+	k, _ := assignAndChange(true)
+	k.wantField("ByName", `{"a":{"N":1,"Marks":{},"Tags":[]}}`)
+	if _, err := assignAndChange(false); err == nil || !strings.HasPrefix(err.Error(), "state.ByName ") {
+		t.Errorf("got the error %v, want one about the field", err)
+	}
+}
+
 var staticNumbers = []int{1, 0, 0, 0}[:1]
 
 func TestKeysAppendToOneSlice(t *testing.T) {

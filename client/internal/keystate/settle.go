@@ -53,6 +53,8 @@ type position struct {
 	inForeign, inNew bool
 	// needsCopy is true inside of an object that gets a deep copy.
 	needsCopy bool
+	// keepsForm is true inside of a map that can be neither written nor copied. Its nil values and its times stay as they are.
+	keepsForm bool
 }
 
 // mix adds a value to a hash.
@@ -171,6 +173,9 @@ func (w *walk) visitTime(v, read reflect.Value, at position) bool {
 			return false
 		}
 	}
+	if at.keepsForm {
+		return false
+	}
 	v.Set(read)
 	return true
 }
@@ -214,9 +219,15 @@ func (w *walk) visitItems(v, read reflect.Value, at position) (isAssigned bool) 
 	return isAssigned
 }
 
-func (w *walk) visitEntries(v, read reflect.Value, at position) {
+// visitEntries never writes to a map that may be a constant of the program, because Go ends the process if another goroutine
+// reads the map at that moment. The state gets a copy instead.
+func (w *walk) visitEntries(v, read reflect.Value, at position) (isAssigned bool) {
 	if v.Len() == 0 || infoOf(v.Type().Elem()).isFlat {
-		return
+		return false
+	}
+	target, isReadOnly := v, at.inForeign && w.byMemory[memoryOf(v)].mayBeConstant(read, at)
+	if isReadOnly && w.HasFieldOfType(v.Type()) {
+		at.keepsForm = true
 	}
 	key, value := reflect.New(v.Type().Key()).Elem(), reflect.New(v.Type().Elem()).Elem()
 	for entry := v.MapRange(); entry.Next(); {
@@ -224,16 +235,28 @@ func (w *walk) visitEntries(v, read reflect.Value, at position) {
 			continue
 		}
 		key.SetIterKey(entry)
-		if name := jsontype.MemberName(key); w.visitPart(value, read.MapIndex(key), at, step{name, maphash.String(placeSeed, name)}) {
-			v.SetMapIndex(key, value)
+		if name := jsontype.MemberName(key); !w.visitPart(value, read.MapIndex(key), at, step{name, maphash.String(placeSeed, name)}) {
+			continue
 		}
+		if isReadOnly && !isAssigned {
+			target, isAssigned = shallowCopy(v), true
+			copyObject(target)
+		}
+		target.SetMapIndex(key, value)
 	}
+	if isAssigned {
+		w.replaceMap(v, target, at)
+	}
+	return isAssigned
 }
 
 func (w *walk) visitReference(v, read reflect.Value, at position) (isAssigned bool) {
 	kind := v.Kind()
 	hasOtherBytes := kind == reflect.Slice && hasBytes(v, read) && !bytes.Equal(v.Bytes(), read.Bytes()) // as in a json.RawMessage
 	if v.IsNil() != read.IsNil() || hasOtherBytes {
+		if at.keepsForm {
+			return false
+		}
 		v.Set(read)
 		isAssigned, at.needsCopy = true, true
 	}
@@ -253,7 +276,7 @@ func (w *walk) visitReference(v, read reflect.Value, at position) (isAssigned bo
 	isAssigned = w.takeObject(v, read, found, &at, hasSpareCapacity) || isAssigned
 	switch kind {
 	case reflect.Map:
-		w.visitEntries(v, read, at)
+		isAssigned = w.visitEntries(v, read, at) || isAssigned
 	case reflect.Slice:
 		w.visitItems(v, read, at)
 	default:

@@ -32,7 +32,7 @@ func (w *walk) takeObject(v, read reflect.Value, found memory, at *position, has
 		w.replaceObject(v, at, nil)
 	case o.claim != nil && o.claim.isShared.Load():
 		at.needsCopy = true
-		w.replaceObject(v, at, &original{shallowCopy(v), w.lastingCopy(read)})
+		w.replaceObject(v, at, &original{value: shallowCopy(v), content: w.lastingCopy(read)})
 	default:
 		if !isKnown {
 			w.byMemory[found] = o
@@ -92,6 +92,15 @@ func (w *walk) replaceObject(v reflect.Value, at *position, shared *original) {
 	o := &object{memory: memoryOf(v), original: shared}
 	w.byMemory[o.memory] = o
 	w.keepObject(o, at)
+}
+
+// replaceMap assigns a shallow copy to the foreign map v. The copy keeps the claim, because both maps contain the same objects.
+func (w *walk) replaceMap(v, copied reflect.Value, at position) {
+	o := &object{memory: memoryOf(copied), isForeign: true, claim: w.byMemory[memoryOf(v)].claim}
+	o.original = &original{value: shallowCopy(v), entries: hashEntries(v)}
+	v.Set(copied)
+	w.byMemory[o.memory] = o
+	w.keepObject(o, &at)
 }
 
 func (w *walk) keepObject(o *object, at *position) {

@@ -179,15 +179,25 @@ func (s *State) Copy() (reflect.Value, error) {
 	return Decode(s.stateType, s.shared.Load().visibleFields())
 }
 
-// FieldsOf returns the fields of a version that the cluster has named, unless it is neither the committed nor the pending one.
+// FieldsOf returns the fields of a version for a shared call, unless it is neither the committed nor the pending one.
 // The caller must not change them.
 func (s *State) FieldsOf(version string) (_ Fields, isKnown bool) {
 	for _, known := range []*snapshot{s.shared.Load(), s.sharedCommitted.Load()} {
 		if known.version == version {
+			s.warnOfVaryingDefaults(known)
 			return known.visibleFields(), true
 		}
 	}
 	return nil, false
+}
+
+func (s *State) warnOfVaryingDefaults(known *snapshot) {
+	for name, varies := range known.varying {
+		if varies && known.version != "" && s.objects != nil {
+			s.objects.Warn("varying", "state."+name+" has a default that differs after each load, and a shared method can't store it; "+
+				"call an ordinary method of the key once")
+		}
+	}
 }
 
 // Value returns the variable that contains the state.

@@ -79,6 +79,7 @@ type key[S any] struct {
 	warnings          []string
 	name              string
 	mayKeepReferences bool
+	hasMapField       bool
 }
 
 func load[S any](tb testing.TB, fields keystate.Fields) *key[S] {
@@ -102,6 +103,7 @@ func (k *key[S]) reload() {
 		k.tb.Fatal(err)
 	}
 	owner := keystate.Owner{Name: k.name, MayKeepReferences: k.mayKeepReferences, Warn: func(_, text string) { k.warnings = append(k.warnings, text) }}
+	owner.HasFieldOfType = func(reflect.Type) bool { return k.hasMapField }
 	if err := k.MoveTo(reflect.ValueOf(&k.value).Elem(), owner); err != nil {
 		k.tb.Fatal(err)
 	}
