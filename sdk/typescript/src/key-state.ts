@@ -82,6 +82,7 @@ export class KeyState {
   /** True until the method can have run again, so that a loop in a listener compares the state only once. */
   #isLiveCopyCurrent = false;
   #hasWarnedOfSize = false;
+  #hasCheckedDefaults = false;
   readonly #owner: StateOwner;
   readonly #cache = new StateCache();
 
@@ -92,7 +93,7 @@ export class KeyState {
     state: StoredState,
     private readonly log?: Pick<Log, 'warn'>,
   ) {
-    this.#owner = new StateOwner(type.shape, title);
+    this.#owner = new StateOwner(type.shape, title, (topic, problem) => this.#warnOnce(topic, problem));
     this.#committed = this.#read(state);
     this.#value = this.#committed.objects.root;
   }
@@ -110,7 +111,7 @@ export class KeyState {
 
   set value(value: object) {
     this.#isLiveCopyCurrent = false;
-    this.#value = isContainer(value) ? this.#owner.admitState(value, this.#latest.objects.entries) : value;
+    this.#value = isContainer(value) ? this.#owner.admitState(value) : value;
   }
 
   /** The state after the latest method that has returned, for work that has outlived its method. */
@@ -162,9 +163,22 @@ export class KeyState {
     return true;
   }
 
-  /** findReading returns the state with a version that the cluster has named, if it is in memory. It changes nothing. */
+  /** findReading returns the state with a version that the cluster has named for a shared call, if it is in memory. */
   findReading(version: string): Reading | undefined {
-    return [this.#committed, this.#pending].find((snapshot) => snapshot?.version === version);
+    const found = [this.#committed, this.#pending].find((snapshot) => snapshot?.version === version);
+    if (found?.version && !found.isExact) this.#warnOfVaryingDefaults(found);
+    return found;
+  }
+
+  #warnOfVaryingDefaults({ stored, seen }: Snapshot): void {
+    if (this.#hasCheckedDefaults) return;
+    this.#hasCheckedDefaults = true;
+    if (findChangedFields(seen, stored).length === 0) return;
+    for (const name of findChangedFields(this.type.readKey(this.title, stored).seen, seen)) {
+      const problem = `state.${name} of ${this.title} has a default that differs after each load`;
+      const advice = 'call an ordinary method of the key once';
+      this.#warnOnce('varying', `${problem}, and a shared method can't store it; ${advice}`);
+    }
   }
 
   /** canReturnTo reports whether the version shows that the pending commit hasn't counted. */
@@ -271,10 +285,10 @@ export class KeyState {
       this.#owner.followOriginals();
       let seen = this.#cache.encode(this.#value);
       let hasLostTraits = false;
-      const state = this.#owner.copyReset(this.#value, base.objects.entries);
+      const state = this.#owner.copyResets(this.#value);
       const objects = base.objects.normalize(state, this.type.shape, (topic, problem) => {
         hasLostTraits = true;
-        this.#warnOnce(topic, problem);
+        this.#warnOnce(topic, `the state of ${this.title} is stored as JSON: ${problem}`);
       });
       this.#value = objects.root;
       if (hasLostTraits || this.#hasGetters) seen = this.#cache.encode(this.#value);
@@ -304,7 +318,7 @@ export class KeyState {
     const { warnedOf } = this.type;
     if (warnedOf.has(topic) || warnedOf.size >= maxWarnings) return;
     warnedOf.add(topic);
-    this.log?.warn(`the state of ${this.title} is stored as JSON: ${problem}`);
+    this.log?.warn(problem);
   }
 
   /** restore keeps the objects if it can, so that a reference like `this.lines = this.state.lines` holds. */

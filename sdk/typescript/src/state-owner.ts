@@ -1,5 +1,6 @@
 import { isDeepStrictEqual } from 'node:util';
 import { StateError } from './errors.js';
+import { mayKeepReferences } from './instance-fields.js';
 import {
   type Content,
   contentOf,
@@ -41,9 +42,13 @@ interface Claim {
   latest: Content;
   /** True if the object has changed during a method of a key that had taken it. */
   mayHaveKeyData?: boolean;
+  /** True if the object was empty or equal to its default when the library first saw it. */
+  isReset?: boolean;
+  /** The content that each running method has found when it borrowed the object. */
+  borrowers?: Map<Holder, Content>;
 }
 
-/** Link connects an original with the copy that has taken its place in the state. */
+/** Link connects an original with the copy that has taken its place in the state. A borrowed object is its own copy. */
 interface Link {
   readonly copy: object;
   readonly path: string;
@@ -55,23 +60,28 @@ interface Link {
 
 const claims = new WeakMap<object, Claim>();
 
+const sharingAdvice = 'Assign a copy of such an object, for example with structuredClone';
+
 /** These limits keep `this.state` cheap in a loop. The end of the call checks all objects. */
 const scanLimits = { statesPerCall: 32, membersPerCall: 4000, objectsPerScan: 32, membersPerObject: 64 };
 
 /** markAsShared makes each key copy an object, and the objects in it, when a method puts them into the state. */
 export function markAsShared(object: object): object {
   const content = mapChildren(contentOf(object), markAsShared);
-  claims.set(object, { holder: undefined, kind: 'shared', first: content, latest: content });
+  claims.set(object, { holder: undefined, kind: 'shared', first: content, latest: content, isReset: true });
   return object;
 }
 
 /**
  * StateOwner makes sure that each object in the state of an instance belongs to no other key.
  *
- * A constant of a module looks like a new object to which a private field refers. The constant needs a copy, but the new
- * object must keep its identity. So the first key keeps an object, unless the object is a part of the class's defaults or
- * of a reset. When a second key takes it, both get copies. If it has changed by then, it can contain the first key's data,
- * and the call fails. The exception is an entry of a catalogue that the program has updated between these calls.
+ * A constant of a module looks like a new object to which a variable refers. The constant needs a copy, but the new object
+ * must keep its identity. So the first key keeps an object. Only a reset gets a copy, after the method, and only if the
+ * instance can't refer to it. When a second key takes an object, both get copies. If it has changed by then, it can contain
+ * the first key's data, and the call fails. The exception is an entry of a catalogue that the program has updated.
+ *
+ * A shared reset, which includes the class's defaults, is copied at once, because the method may go on to fill it. Any other
+ * shared object is borrowed until the method returns, so that `===` and `indexOf` find it.
  *
  * A method can still write to an original. If no other key has taken it, the copy gets the change. Otherwise, the call fails.
  */
@@ -81,14 +91,17 @@ export class StateOwner {
   /** By original. */
   readonly #links = new Map<object, Link>();
   /** The objects that the running method has assigned. */
-  #assigned: object[] = [];
-  /** True if the method has assigned `this.state`, and hasn't read it since. */
-  #endsWithReset = false;
+  readonly #assigned = new Set<object>();
+  #mayBorrow = false;
   #statesToAdmit = 0;
   #membersToScan = 0;
   #objectsToScan = 0;
 
-  constructor(shape: Shape, title: string) {
+  constructor(
+    shape: Shape,
+    title: string,
+    private readonly warn: (topic: string, problem: string) => void,
+  ) {
     this.#holder = { shape, title, isInMethod: false, hasLostObjects: false, problem: undefined };
   }
 
@@ -111,7 +124,7 @@ export class StateOwner {
 
   beginMethod(): void {
     Object.assign(this.#holder, { isInMethod: true, hasLostObjects: false, problem: undefined });
-    this.#endsWithReset = false;
+    this.#mayBorrow = true;
     this.#statesToAdmit = scanLimits.statesPerCall;
     this.#membersToScan = scanLimits.membersPerCall;
     for (const [original, link] of this.#links) link.content = contentOf(original, link.content);
@@ -120,7 +133,9 @@ export class StateOwner {
 
   endMethod(): void {
     this.#holder.isInMethod = false;
-    this.#assigned = [];
+    this.#mayBorrow = false;
+    this.#assigned.clear();
+    for (const original of this.#links.keys()) claims.get(original)?.borrowers?.delete(this.#holder);
   }
 
   /** undoMethod ends a failed method, and undoes its changes in the objects that it has assigned. */
@@ -139,7 +154,6 @@ export class StateOwner {
 
   /** scan admits the objects that the method has assigned near the root, before it changes them. It returns the state. */
   scan(state: object): object {
-    this.#endsWithReset = false;
     if (this.#membersToScan <= 0) return state;
     this.followOriginals();
     this.#objectsToScan = scanLimits.objectsPerScan;
@@ -150,42 +164,42 @@ export class StateOwner {
     }
   }
 
-  /** admitState returns the state for `this.state = value`. A value that equals the defaults is copied at once. */
-  admitState(value: object, recorded: ReadonlyMap<object, unknown>): object {
-    this.#endsWithReset = true;
+  /** admitState returns the state for `this.state = value`. */
+  admitState(value: object): object {
     if (this.#statesToAdmit-- <= 0) return value;
     this.followOriginals();
     this.#membersToScan = scanLimits.membersPerCall;
-    const state = this.admit(value, rootPlace);
-    return this.#holder.shape.isDefault(state) ? this.copyReset(state, recorded) : state;
+    return this.admit(value, rootPlace);
   }
 
   /**
-   * copyReset returns the state with copies of its probable constants: the new parts that are empty or equal their
-   * defaults. It copies nothing if the method has read `this.state` after its assignment, because the method may have
-   * kept references. `recorded` contains the objects of the state before the method.
+   * copyResets returns the state of a method that has returned, with copies of its probable constants: the parts that
+   * were empty or equal to their defaults when the method assigned them. Only places that have a default count.
    */
-  copyReset(state: object, recorded: ReadonlyMap<object, unknown>): object {
-    if (!this.#endsWithReset) return state;
-    const visit = (object: object, place: Place, shape: Shape | undefined): object => {
-      if (recorded.has(object) || !this.owns(object) || !this.mayBeConstant(object)) return object;
-      const content = contentOf(object);
-      const isReset = shape?.isDefault(object) || (content.values.length === 0 && !content.bytes);
-      const hasDefaults = shape && (isReset || content.names);
-      const visitChild = (child: object, name: string | number) =>
-        visit(child, { parent: place, name }, shape?.at(name));
-      const copied = hasDefaults ? mapChildren(content, visitChild) : content;
-      return isReset || copied !== content ? this.replace(object, copied, place) : object;
+  copyResets(given: object): object {
+    this.#mayBorrow = false;
+    const visit = (child: object, place: Place, shape: Shape | undefined): object => {
+      if (!shape) return child;
+      const object = this.admit(child, place);
+      const claim = claims.get(object) as Claim;
+      const isNew = claim.kind === 'assigned' && this.#assigned.has(object);
+      if (!isNew && !shape.hasChildren) return object;
+      const content = contentOf(object, claim.latest);
+      const copied = mapChildren(content, (part, name) => visit(part, { parent: place, name }, shape.at(name)));
+      if (copied === content && !(isNew && claim.isReset)) return object;
+      if (isNew || !Object.isExtensible(object)) return this.replace(object, copied, place);
+      this.rewrite(object, copied);
+      return object;
     };
-    return visit(this.admit(state, rootPlace), rootPlace, this.#holder.shape);
+    return mayKeepReferences(this.instance) ? given : visit(given, rootPlace, this.#holder.shape);
   }
 
   /** admit returns the object or its copy for a place in the state. It throws if the object can have another key's data. */
   admit(object: object, place: Place): object {
     const claim = claims.get(object);
     if (!claim) {
-      this.#claim(object, 'assigned');
-      this.#assigned.push(object);
+      this.#claim(object, 'assigned').isReset = this.#isReset(object, place);
+      this.#assigned.add(object);
       return this.#admitChildren(object, place);
     }
     const isOfThisKey = claim.holder?.shape === this.#holder.shape && claim.holder.title === this.#holder.title;
@@ -196,7 +210,11 @@ export class StateOwner {
       return isSmall && this.#objectsToScan-- > 0 ? this.#admitChildren(object, place) : object;
     }
     const link = this.#links.get(object);
-    if (link?.isInUse) return link.copy;
+    const isJustReplaced = isOfThisKey && this.#assigned.has(object);
+    if (link && (link.isInUse || isJustReplaced)) return link.copy;
+    const isSpoiledReset = isOfThisKey && claim.isReset && !isJustReplaced && hasChanged(object, claim);
+    if (isSpoiledReset) throw new StateError(describeSharing(pathOf(place), this.#holder));
+    if (this.#mayBorrow && claim.kind === 'shared' && !claim.isReset) return this.#borrow(object, place);
     return this.#admitChildren(this.#link(object, this.create(contentOf(object)), place), place);
   }
 
@@ -271,17 +289,38 @@ export class StateOwner {
   /** record returns the present content of an own object, or of an object that the library has just decoded. */
   record(object: object): Content {
     const claim = claims.get(object);
-    if (!claim) return this.#claim(object, 'private');
+    if (!claim) return this.#claim(object, 'private').latest;
     const before = claim.latest;
     claim.latest = contentOf(object, before);
     if (claim.latest !== before) claim.mayHaveKeyData = true;
     return claim.latest;
   }
 
-  #claim(object: object, kind: Claim['kind']): Content {
+  #claim(object: object, kind: Claim['kind']): Claim {
     const latest = contentOf(object);
-    claims.set(object, { holder: this.#holder, kind, first: kind === 'private' ? undefined : latest, latest });
-    return latest;
+    const claim = { holder: this.#holder, kind, first: kind === 'private' ? undefined : latest, latest };
+    claims.set(object, claim);
+    return claim;
+  }
+
+  #isReset(object: object, place: Place): boolean {
+    const shapeAt = ({ parent, name }: Place): Shape | undefined =>
+      parent ? shapeAt(parent)?.at(name) : this.#holder.shape;
+    const { values, bytes } = (claims.get(object) as Claim).latest;
+    return (values.length === 0 && !bytes) || (shapeAt(place)?.isDefault(object) ?? false);
+  }
+
+  /** borrow leaves a shared object in the state for now. A change of the object or of its parts fails the method. */
+  #borrow(object: object, place: Place): object {
+    const claim = claims.get(object) ?? this.#claim(object, 'assigned');
+    if (claim.borrowers?.has(this.#holder)) return object;
+    this.#share(object, claim, place);
+    const content = contentOf(object);
+    claim.borrowers ??= new Map();
+    claim.borrowers.set(this.#holder, content);
+    this.#link(object, object, place);
+    mapChildren(content, (child, name) => this.#borrow(child, { parent: place, name }));
+    return object;
   }
 
   #admitChildren(object: object, place: Place): object {
@@ -297,13 +336,19 @@ export class StateOwner {
 
   /** share notes that this key takes an object that another key has had. It throws if the object has changed. */
   #share(object: object, claim: Claim, place: Place): void {
-    const { holder, first, latest } = claim;
+    const { holder, latest, borrowers } = claim;
+    for (const content of borrowers?.values() ?? []) if (!hasContent(object, content)) markAsChanged(object);
     // Either of the two running methods can have made this change.
     const isContested = holder?.isInMethod && !hasContent(object, latest);
     if (isContested) holder.problem = describeSharing(pathOf(place), holder);
-    const hasChanged = first && !hasContent(object, first) && !this.#isUpdatedEntry(object, claim, place);
-    if (isContested || hasChanged) throw new StateError(describeSharing(pathOf(place), this.#holder));
+    const isSpoiled = hasChanged(object, claim) && !this.#isUpdatedEntry(object, claim, place);
+    if (isContested || isSpoiled) throw new StateError(describeSharing(pathOf(place), this.#holder));
     if (claim.kind === 'private') return;
+    // The first key can have filled a constant before the library saw it, for example through a variable for this.state.
+    if (!claim.isReset && !Object.isFrozen(object) && this.#hasDefault(place)) {
+      const problem = 'is an object that another key has had in its state, and may have changed';
+      this.warn('shared', `${pathOf(place)} of ${this.#holder.title} ${problem}. ${sharingAdvice}`);
+    }
     if (holder && claim.kind === 'assigned') holder.hasLostObjects = true;
     Object.assign(claim, { holder: undefined, kind: 'shared' });
   }
@@ -313,9 +358,13 @@ export class StateOwner {
    * method. The running method could have set them too. That is likely only in a reset, whose place has a default.
    */
   #isUpdatedEntry(object: object, { first, mayHaveKeyData }: Claim, place: Place): boolean {
+    return !mayHaveKeyData && !this.#hasDefault(place) && isDeepStrictEqual(first?.names, Object.keys(object));
+  }
+
+  #hasDefault(place: Place): boolean {
     const shapeAt = ({ parent, name }: Place): Shape | undefined =>
       parent ? shapeAt(parent)?.member(name) : this.#holder.shape;
-    return !mayHaveKeyData && !shapeAt(place) && isDeepStrictEqual(first?.names, Object.keys(object));
+    return shapeAt(place) !== undefined;
   }
 
   #link(original: object, copy: object, place: Place): object {
@@ -332,6 +381,10 @@ export class StateOwner {
     const { instance } = this;
     return Object.keys(instance).filter((name) => Object.getOwnPropertyDescriptor(instance, name)?.value === object);
   }
+}
+
+function hasChanged(object: object, { first }: Claim): boolean {
+  return first !== undefined && !hasContent(object, first);
 }
 
 function markAsChanged(object: object): void {
@@ -351,7 +404,7 @@ function markAsReachable(object: object): object {
 
 function describeSharing(path: string, { title }: Holder): string {
   return (
-    `${path} of ${title} is an object that other keys use too, and it has been changed; nothing is stored. ` +
-    'Assign a copy of such an object, for example with structuredClone'
+    `${path} of ${title} is an object that other keys or calls use too, and it has been changed; nothing is stored. ` +
+    sharingAdvice
   );
 }

@@ -39,6 +39,10 @@ export class Shape {
     this.#default = createObject(copy);
   }
 
+  get hasChildren(): boolean {
+    return this.#children.size > 0;
+  }
+
   /** at returns the shape of a member or an item of the default. */
   at(name: string | number): Shape | undefined {
     return this.#children.get(name);

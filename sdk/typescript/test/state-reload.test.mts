@@ -183,6 +183,19 @@ test('a generated default of a stored item stays the same', async () => {
   }
 });
 
+test('a shared call warns of a generated default that is not stored yet', async (t) => {
+  const warnings = captureWarnings(t);
+  const { run, peek, carts, cluster } = scripted(
+    z.object({ id: z.string().default(randomUUID), n: z.number().default(0) }),
+  );
+  for (const key of ['called', 'old']) await cluster.setState(carts, key, { n: 1 });
+  await run('called', () => {});
+  await cluster.release(carts, 'called');
+  for (const key of ['new', 'called', 'old', 'old']) await peek(key, ({ state }) => state.id);
+  assert.equal(warnings.length, 1);
+  assert.match(warnings.join(), /state\.id of Cart .old./);
+});
+
 test("a listener that load has added sees the running method's changes, but can't make any", async () => {
   const source = new EventEmitter();
   const listen: Action = async (self) => {

@@ -1,8 +1,10 @@
 // biome-ignore-all lint/suspicious/noAssignInExpressions: a list of expressions is the body of a method
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
+import { App, Stored } from 'limpet';
+import { FakeCluster } from 'limpet/testing';
 import { z } from 'zod';
-import { type Action, fail, type Loose, scripted } from './scripted.mjs';
+import { type Action, captureWarnings, fail, type Loose, scripted } from './scripted.mjs';
 import { Gate } from './support.mjs';
 
 const refusal = { code: 'limpet.bad_state', reason: /state\.lines/ };
@@ -27,7 +29,6 @@ const options: Record<string, (initial: object) => unknown> = {
 for (const [resetName, reset] of Object.entries(resets)) {
   for (const [optionName, optionOf] of Object.entries(options)) {
     const title = `a reset by ${resetName}, with ${optionName}`;
-    const isRecognized = optionName === 'the same defaults' || !['a field', 'Object.assign'].includes(resetName);
     const setUp = () => {
       const initial = { lines: [] };
       const cluster = scripted(optionOf(initial));
@@ -57,6 +58,8 @@ for (const [resetName, reset] of Object.entries(resets)) {
     test(`${title}: a later key never gets the lines of the first`, async () => {
       for (const order of ['later call', 'same call', 'released']) {
         const { run, clear, linesOf, carts, cluster } = setUp();
+        // During the first call, a constant can't be told from a new object that a variable of the method holds.
+        const isRecognized = optionName === 'the same defaults' || order !== 'same call';
         if (order === 'same call') await run('ann', (self) => [clear(self), add('a')(self)]);
         else for (const action of [clear, add('a')]) await run('ann', action);
         if (order === 'released') await cluster.release(carts, 'ann');
@@ -64,9 +67,8 @@ for (const [resetName, reset] of Object.entries(resets)) {
         await (isRecognized ? bob : assert.rejects(bob, refusal));
         await run('ann', add('a2'));
         assert.deepEqual(await linesOf('ann', 'bob'), [['a', 'a2'], isRecognized ? ['b'] : undefined]);
-        if (!isRecognized) continue;
-        await run('ann', clear);
-        assert.deepEqual(await linesOf('ann'), [[]]);
+        await (isRecognized ? run('ann', clear) : assert.rejects(run('ann', clear), refusal));
+        assert.deepEqual(await linesOf('ann'), [isRecognized ? [] : ['a', 'a2']]);
       }
     });
 
@@ -182,10 +184,8 @@ test('a method can fill a new state after assigning it', async () => {
   });
   assert.deepEqual(await read('k'), { lines: ['a', '-', 'b', '-'], count: 2 });
   const next = { lines: [], count: 0 };
-  await assert.rejects(
-    run('k', (self) => [(self.state = next), self.state.count++, next.count++]),
-    { code: refusal.code },
-  );
+  await run('k', (self) => [(self.state = next), self.state.count++, next.count++]);
+  assert.deepEqual(await read('k'), { lines: [], count: 2 });
 });
 
 test('a field with a reference follows when its key gets a copy of a constant', async () => {
@@ -223,4 +223,79 @@ test('a constant is copied after a method has reset a part of the state, once or
     await run('k', add('a'));
     assert.deepEqual([await read('k'), initial.lines], [{ lines: ['a'], count: times }, []]);
   }
+});
+
+test('a private field and a helper object see the state that a reset has made of them', async () => {
+  abstract class Queue extends Stored<{ lines: string[] }> {
+    add(line: string) {
+      this.state.lines.push(line);
+    }
+  }
+  class WithPrivateField extends Queue {
+    #lines: string[] = [];
+    reset() {
+      this.#lines = [];
+      this.state = { lines: this.#lines };
+    }
+    take() {
+      return this.#lines.shift();
+    }
+  }
+  class WithHelper extends Queue {
+    helper = { lines: [] as string[] };
+    reset() {
+      this.state = { lines: this.helper.lines };
+    }
+    take() {
+      return this.helper.lines.shift();
+    }
+  }
+  for (const type of [WithPrivateField, WithHelper]) {
+    const app = new App();
+    const queues = app.stateful(type as typeof WithHelper, { state: { lines: [] } });
+    new FakeCluster(app);
+    await queues.key('k').reset();
+    for (const line of ['a', 'b']) await queues.key('k').add(line);
+    assert.deepEqual([await queues.key('k').take(), await queues.readState('k')], ['a', { lines: ['b'] }]);
+  }
+});
+
+test('each key finds a constant that its method has just put into the state', async () => {
+  const { run } = scripted({ lines: [], plan: { name: 'free' } });
+  const [lamp, pro] = [{ tags: [] }, { name: 'pro' }];
+  for (const key of ['ann', 'bob', 'cat']) {
+    const found = await run(key, (self) => {
+      self.state.lines.push(lamp);
+      self.state.plan = pro;
+      return [self.state.lines.indexOf(lamp), self.state.plan === pro];
+    });
+    assert.deepEqual(found, [0, true]);
+  }
+  await run('cat', ({ state }) => state.lines[0].tags.push('c'));
+  assert.deepEqual(lamp, { tags: [] });
+});
+
+test('a change of a borrowed constant fails its call, and each call that takes the constant meanwhile', async () => {
+  const { run } = scripted({ lines: [] });
+  const lamp = { offer: { price: 1 } };
+  const take: Action = (self) => self.state.lines.push(lamp);
+  await run('ann', take);
+  const bob = run('bob', async (self) => {
+    take(self);
+    self.state.lines[0].offer.price = 0;
+    await assert.rejects(run('cat', take), refusal);
+  });
+  await assert.rejects(bob, refusal);
+  assert.deepEqual(await run('ann', (self) => self.state.lines), [{ offer: { price: 1 } }]);
+});
+
+test('a constant that the first key has filled unseen causes a warning for the next key', async (t) => {
+  const warnings = captureWarnings(t);
+  const { run } = scripted({ lines: [] });
+  const [filled, empty] = [[], []];
+  for (const key of ['ann', 'bob']) await run(key, ({ state }) => (state.lines = empty));
+  await run('ann', ({ state }) => [(state.lines = filled), state.lines.push('a')]);
+  assert.deepEqual(warnings, []);
+  await run('bob', ({ state }) => (state.lines = filled));
+  assert.match(warnings.join(), /state\.lines of Cart .bob./);
 });
