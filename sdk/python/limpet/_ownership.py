@@ -283,7 +283,8 @@ class Ownership:
             elif key in places and key not in self._changed:
                 self._refuse(places[key])  # two calls have the object, and either may have changed it
             elif key in self._taken:
-                record.title = record.title or self._title
+                if key in self._held:  # otherwise, the program has changed a variable by its name
+                    record.title = record.title or self._title
                 self._problem = f"{self._taken[key]} was taken from a global object, which has then changed: {_ADVICE}"
 
     def _find_places(self) -> Places:

@@ -238,3 +238,10 @@ async def test_objects_of_unknown_origin_cause_one_warning(caplog: pytest.LogCap
         for key in "abc":
             await keys.do("self.state.groups[self.key] = shared", key, shared=shared)
     assert len(caplog.messages) == 1
+
+
+async def test_global_that_the_program_has_changed_during_a_call_can_be_taken_again() -> None:
+    async with keys_of(Cart, OFFERS=["tea"]) as keys:
+        await keys.refusal("self.state.lines = self.OFFERS; self.state.groups = {}; self.OFFERS.append('jam')")
+        await keys.do("self.state.lines = self.OFFERS", "bob")
+        assert keys.stored("bob")["lines"] == ["tea", "jam"]
