@@ -3,6 +3,7 @@
 import contextlib
 from typing import NamedTuple
 
+from limpet._container_options import OPTIONS_FIELD
 from limpet._errors import StateError
 from limpet._objects import Places
 from limpet._ownership import Ownership
@@ -49,6 +50,8 @@ class Planner:
 
     def __init__(self, state_type: StateType, base: Snapshot, ownership: Ownership, earlier: Places) -> None:
         self._type = state_type
+        if OPTIONS_FIELD in base.stored:  # the plan omits this field, so that `ReadBack` finds the declared options
+            base = base._replace(stored={name: text for name, text in base.stored.items() if name != OPTIONS_FIELD})
         self._base = base
         self._state = ownership.value
         self._earlier = earlier

@@ -1,24 +1,149 @@
-"""Restores `maxlen` of a deque and the factory of a defaultdict, which JSON lacks, from the declared defaults."""
+"""Keeps the options that JSON lacks: `maxlen` of a deque, and the factory of a defaultdict.
 
+Options come from the declared defaults. The field `OPTIONS_FIELD` lists the other options as pairs of a path and a
+recipe. In a path, null stands for all items. A recipe is a `maxlen`, or describes the product of a factory:
+
+    [[["recent", null], 3], [["credit"], ["value", 100]], [["queues"], ["deque", 5]]]
+"""
+
+import collections
 import contextlib
+import dis
 import functools
+import inspect
+import json
+import math
 import weakref
-from collections import defaultdict, deque
+from collections import Counter, defaultdict, deque
 from typing import Any
 
-from limpet._objects import PLAIN_TYPES, parts_of, shape_of
+from pydantic_core import to_json
 
-_limited: weakref.WeakValueDictionary[int, deque[Any]] = weakref.WeakValueDictionary()  # by `set_limit`
+from limpet._objects import PLAIN_TYPES, Path, Place, find_places, name_of, parts_of, path_of, pattern_of, shape_of
+
+OPTIONS_FIELD = "$limpet.options"
+Containers = dict[Path, tuple[Place, Any]]  # each deque and defaultdict, and the same one with its declared option
+
+_CLASSES: dict[str, Any] = {cls.__name__: cls for cls in (list, dict, set, Counter, deque, defaultdict)}
+_exceeded_limits: dict[int, int] = {}  # by the ID of a deque that has had more items than its limit
 
 
-def set_limit(maxlen: int | None, value: deque[Any]) -> None:
-    deque.__init__(value, list(value), maxlen)
-    _limited[id(value)] = value
+def settle_options(containers: Containers, *, can_store: bool, may_reset: bool) -> tuple[bytes, list[Place]]:
+    """Returns the value for `OPTIONS_FIELD`, and the places whose options can't be stored.
+
+    With `may_reset`, the containers get the options that they would have after a reload.
+    """
+    recipes: dict[Path, dict[Path, Any]] = defaultdict(dict)
+    lost = []
+    for path, (place, read) in containers.items():
+        option, declared, recipe = _option_of(place[0]), _option_of(read), None
+        if option is None:
+            option = declared if may_reset or isinstance(read, deque) else None
+        elif not _are_alike(option, declared):
+            recipe = _recipe_of(option)
+            if recipe is not None and repr(recipe) == repr(_recipe_of(declared)):  # == takes 0.0 for 0
+                recipe = None
+            elif recipe is None or not can_store:
+                recipe = None
+                lost.append(place)
+            if may_reset:
+                option = declared if recipe is None else _option_from(recipe)
+        recipes[pattern_of(place)][path] = recipe
+        for value in place[0], read:  # `read` takes the second place of an object that has two
+            _set_option(value, option)
+    entries = {}
+    for pattern, by_path in recipes.items():
+        is_uniform = len(set(map(repr, by_path.values()))) == 1
+        entries |= {pattern: by_path.popitem()[1]} if is_uniform else by_path
+    texts = sorted(_dump(entry) for entry in entries.items() if entry[1] is not None)
+    return b"[%b]" % b",".join(texts) if texts else b"", lost
 
 
-def has_own_limit(value: deque[Any]) -> bool:
-    """Reports whether the program, and not the library, has set `maxlen`."""
-    return value.maxlen is not None and id(value) not in _limited
+def describe_lost_option(place: Place, when: str) -> str:
+    is_deque = isinstance(place[0], deque)
+    option, code = ("maxlen", "deque(d, maxlen=N)") if is_deque else ("factory", "defaultdict(FACTORY, d)")
+    advice = f"declare its type as Annotated[..., AfterValidator(lambda d: {code})]"
+    return f"{name_of(path_of(place))} loses its {option} {when}: {advice}"
+
+
+def apply_stored_options(state: Any, field: bytes) -> None:
+    with contextlib.suppress(ValueError, TypeError, LookupError, OverflowError):  # an import can have any value
+        recipes = {_dump(path): recipe for path, recipe in json.loads(field)}
+        for place in find_places(state).values():
+            if isinstance(value := place[0], deque | defaultdict):
+                recipe = recipes.get(_dump(path_of(place)), recipes.get(_dump(pattern_of(place))))
+                if isinstance(recipe, int if isinstance(value, deque) else list):
+                    _set_option(value, _option_from(recipe))
+
+
+def _dump(value: Any) -> bytes:
+    return to_json(value, serialize_unknown=True)
+
+
+def _option_of(value: Any) -> Any:
+    if isinstance(value, deque):
+        return _exceeded_limits.get(id(value), value.maxlen)
+    return getattr(value, "default_factory", None)
+
+
+def _set_option(value: Any, option: Any) -> None:
+    if isinstance(value, defaultdict):
+        value.default_factory = option
+    elif isinstance(value, deque):
+        # A stored deque can be longer than its limit. Either end can have the newest items, so all are kept.
+        maxlen = None if option is None else max(option, len(value))
+        if id(value) in _exceeded_limits:
+            _exceeded_limits[id(value)] = option
+        elif maxlen != option:
+            _exceeded_limits[id(value)] = option
+            weakref.finalize(value, _exceeded_limits.pop, id(value))
+        if maxlen != value.maxlen:
+            deque.__init__(value, list(value), maxlen)
+
+
+def _are_alike(ours: Any, theirs: Any) -> bool:
+    """Compares options. A default or a validator can create its factory anew for each state."""
+    names = ("__code__", "__closure__", "__defaults__") if hasattr(ours, "__code__") else ("func", "args", "keywords")
+    return bool(ours == theirs) or all(getattr(ours, name, ours) == getattr(theirs, name, theirs) for name in names)
+
+
+def _recipe_of(option: Any) -> Any:
+    """Returns None for a factory, unless it always returns the same scalar or an empty container."""
+    if option is None or isinstance(option, int):
+        return option
+    with contextlib.suppress(Exception):  # the user's factories can raise anything, or refer to themselves
+        if _is_constant(option):
+            kind = type(product := option())
+            if kind in (str, int, bool, type(None)) or (kind is float and math.isfinite(product)):
+                return ["value", product]
+            inner = _recipe_of(_option_of(product))
+            if kind in _CLASSES.values() and not product and (inner is not None or _option_of(product) is None):
+                return [kind.__name__, inner]
+    return None
+
+
+def _is_constant(code: Any) -> bool:
+    """Reports whether code uses only scalars and the classes of containers, and so no clock or counter."""
+    if isinstance(code, functools.partial):
+        return code.func is _produce or all(map(_is_constant, [code.func, *code.args, *code.keywords.values()]))
+    if inspect.isfunction(code):
+        if any(step.opname.startswith(("STORE", "IMPORT")) for step in dis.get_instructions(code)):
+            return False
+        used = inspect.getclosurevars(code)
+        values = [*used.nonlocals.values(), *used.globals.values(), *used.builtins.values(), *(code.__defaults__ or ())]
+        return not code.__kwdefaults__ and code not in values and all(map(_is_constant, values))
+    return type(code) in PLAIN_TYPES or code in (collections, *PLAIN_TYPES, *_CLASSES.values())
+
+
+def _option_from(recipe: Any) -> Any:
+    return functools.partial(_produce, *recipe) if isinstance(recipe, list) else recipe
+
+
+def _produce(kind: str, argument: Any) -> Any:
+    if kind == "value":
+        return argument
+    _set_option(product := _CLASSES[kind](), _option_from(argument))
+    return product
 
 
 def restore_options(value: Any, defaults: list[Any], visited: set[int]) -> None:
@@ -47,8 +172,7 @@ def _copy_option(default: Any, value: Any) -> None:
     """Keeps an option that a validator has set. pydantic itself chooses no limit, and a class as the factory."""
     if isinstance(value, deque):
         if value.maxlen is None and default.maxlen is not None:
-            # A stored deque can be longer than its limit. Either end can have the newest items, so all are kept.
-            set_limit(max(default.maxlen, len(value)), value)
+            _set_option(value, default.maxlen)
     elif isinstance(value, defaultdict) and default.default_factory:
         factory = value.default_factory
         if factory is None or isinstance(factory, type) or str(factory.__module__).startswith("pydantic."):

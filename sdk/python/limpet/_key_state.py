@@ -25,7 +25,8 @@ from typing import Any, NamedTuple
 from pydantic_core import to_json
 
 from limpet import _log
-from limpet._changes import Change, Planner, Snapshot
+from limpet._changes import REMOVE, SET, Change, Planner, Snapshot, apply_changes
+from limpet._container_options import OPTIONS_FIELD, Containers, describe_lost_option, settle_options
 from limpet._errors import STATE_LIMIT, StateError
 from limpet._objects import Places, name_of
 from limpet._ownership import Constants, Lookout, Ownership
@@ -140,6 +141,7 @@ class KeyState:
         self._old_copy: tuple[Any, Fields] | None = None  # a background task may have kept it during a commit
         self._earlier = self.ownership.places  # before the latest call
         self.is_in_call = False
+        self._is_used = self._is_used_by_load = False
         self._draft: tuple[Any, Fields] | None = None  # like `_copy`, but with the changes of the running method
         self._draft_source: Fields = {}
         self._followed_bytes = 0
@@ -156,7 +158,7 @@ class KeyState:
         return self.ownership.value
 
     def value_for_method(self, instance: Any) -> Any:
-        self._followed_bytes = 0
+        self._followed_bytes, self._is_used = 0, True
         self.ownership.copy_constants_early(instance)
         return self.ownership.value
 
@@ -179,7 +181,7 @@ class KeyState:
             self._followed_bytes += _size_of(fields)
             # A changed draft stays, so that it fails the call.
             if found is None or (fields != self._draft_source and not _find_change(self._type, *found)):
-                found = _decode_again(self._type, fields, None)
+                found = _decode_again(self._type, _with_options(fields, self._committed.stored), None)
                 self._draft, self._draft_source = found, fields
         except StateError as error:
             self.warn_once("draft", f"a thread or listener gets the state from before the running call: {error}")
@@ -244,7 +246,7 @@ class KeyState:
         if problem := self.discard_stray_change("load"):
             raise StateError(problem)
         self.ownership.end_call(instance)
-        self._earlier = self.ownership.places
+        self._earlier, self._is_used_by_load = self.ownership.places, self._is_used
 
     def publish(self, event: str) -> None:
         size = self._event_bytes + len(event.encode())
@@ -296,11 +298,28 @@ class KeyState:
         changes, stored, read_back = planner.plan()
         for kind, problem in read_back.warnings.items():
             self.warn_once(kind, problem)
+        if read_back.containers or OPTIONS_FIELD in base.stored:
+            changes += self._settle_options(read_back.containers, base, has_changes=bool(changes))
+            stored = apply_changes(base.stored, changes)
         self.ownership.value = read_back.apply()
         if not read_back.changes_form:
             return changes, stored, planner.seen
         self.ownership.claim()
         return changes, stored, self._type.encode(self.value)
+
+    def _settle_options(self, containers: Containers, base: Snapshot, *, has_changes: bool) -> list[Change]:
+        """If `load` uses the state, options that can't be stored stay in memory, because `load` may set them again."""
+        may_reset = not self._is_used_by_load
+        field, lost = settle_options(containers, can_store=self._type.can_store_options, may_reset=may_reset)
+        for place in lost:
+            if may_reset or id(place[0]) not in self._earlier:
+                when = "after this call" if may_reset else "at the next load, unless load sets it again"
+                self.warn_once(type(place[0]).__name__, describe_lost_option(place, when))
+        if field == base.stored.get(OPTIONS_FIELD, b""):
+            return []
+        if not has_changes and not may_reset and all(id(place[0]) in self._earlier for place, _ in containers.values()):
+            return []  # options from `load` must not turn a read into a write
+        return [Change(OPTIONS_FIELD, SET if field else REMOVE, field)]
 
     def _check_size(self, stored: Fields) -> None:
         advice = "keep larger data in a store of your own"
@@ -358,9 +377,13 @@ def _decode_again(state_type: StateType, stored: Fields, seen: Fields | None) ->
     content = state_type.encode(value)
     if seen is not None and content != seen:
         with contextlib.suppress(StateError):
-            value = state_type.decode(seen)
+            value = state_type.decode(_with_options(seen, stored))
         content = state_type.encode(value)
     return value, content
+
+
+def _with_options(fields: Fields, stored: Fields) -> Fields:
+    return fields | {OPTIONS_FIELD: stored[OPTIONS_FIELD]} if OPTIONS_FIELD in stored else fields
 
 
 def _size_of(fields: Fields) -> int:

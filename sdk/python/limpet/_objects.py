@@ -104,6 +104,13 @@ def path_of(place: Place) -> Path:
     return () if place[1] is None else (*path_of(place[1]), place[2])
 
 
+def pattern_of(place: Place) -> Path:
+    """Like `path_of`, but with None for indexes and for the keys of dicts."""
+    if (parent := place[1]) is None:
+        return ()
+    return *pattern_of(parent), None if isinstance(parent[0], dict | list | tuple | deque) else place[2]
+
+
 def name_of(path: Iterable[Any]) -> str:
     return ".".join(["state", *map(str, path)])
 

@@ -3,7 +3,6 @@
 `==` isn't enough: it ignores time zones, subclasses such as `defaultdict`, undeclared attributes, and key order.
 A difference that loses data is an error. In the other cases, the state in memory becomes like the reloaded one: 1 in a
 float field becomes 1.0, and one object in two places becomes two objects. The objects keep their identity.
-A `maxlen` or factory that `load` or a method has set stays, because the program may set it again after a reload.
 """
 
 import copy
@@ -14,7 +13,7 @@ from collections.abc import Callable, Container, Iterable
 from datetime import datetime, time
 from typing import Any
 
-from limpet._container_options import has_own_limit, set_limit
+from limpet._container_options import Containers
 from limpet._errors import StateError
 from limpet._objects import (
     PLAIN_TYPES,
@@ -32,7 +31,6 @@ from limpet._objects import (
 from limpet._values import is_equal
 
 _TIMES = (datetime, time)
-_DECLARE = "declare it in the field's default, or set it again in load"
 
 
 class ReadBack:
@@ -44,6 +42,7 @@ class ReadBack:
     def __init__(self, state: Any, read: Any, earlier: Places, unheld_sets: Container[int]) -> None:
         self.warnings: dict[str, str] = {}  # the first one of each kind
         self.changes_form = False  # true if `apply` can change the JSON of the state, or replace an object
+        self.containers: Containers = {}  # their options aren't compared
         self._state, self._read = state, read
         self._earlier = earlier
         self._unheld_sets = unheld_sets
@@ -89,14 +88,14 @@ class ReadBack:
 
     def _compare_members(self, place: Place, read: Any, shape: Shape) -> None:
         kept = place[0]
+        if isinstance(kept, deque | defaultdict):
+            self.containers.setdefault(path_of(place), (place, read))
         if shape.kind == "set":
             self._compare_leaf(place, read)
             return
         if shape.kind == "sequence":
             if len(kept) != len(read):
                 raise _describe_loss(place, read)
-            if isinstance(kept, deque) and kept.maxlen != read.maxlen:
-                self._compare_limit(place, read)
             if _have_same_plain_types(kept, read) and kept == read:
                 return
         ours, theirs = members_of(kept, shape), members_of(read, shape)
@@ -139,24 +138,6 @@ class ReadBack:
             if keys != read_keys or list(map(type, keys)) != list(map(type, read_keys)):
                 self._adjust(place, functools.partial(_set_keys, read_keys))
                 self.changes_form |= place[1] is not None
-        if isinstance(kept, defaultdict) and kept.default_factory is not read.default_factory:
-            self._compare_factory(place, read)
-
-    def _compare_factory(self, place: Place, read: defaultdict[Any, Any]) -> None:
-        if id(place[0]) in self._earlier:
-            return
-        factory = place[0].default_factory
-        if not _are_alike(factory, read.default_factory):
-            self._warn("factory", place, f"loses the factory of its defaultdict at the next load: {_DECLARE}")
-        elif factory is None or isinstance(factory, type):
-            self._adjust(place, lambda value: setattr(value, "default_factory", read.default_factory))
-
-    def _compare_limit(self, place: Place, read: deque[Any]) -> None:
-        kept = place[0]
-        if not has_own_limit(kept):
-            self._adjust(place, functools.partial(set_limit, read.maxlen))
-        elif id(kept) not in self._earlier:
-            self._warn("maxlen", place, f"loses maxlen={kept.maxlen} at the next load: {_DECLARE}")
 
     def _compare_leaf(self, place: Place, read: Any) -> None:
         kept = place[0]
@@ -232,19 +213,6 @@ def _set_keys(keys: list[Any], value: dict[Any, Any]) -> None:
 def _have_same_plain_types(ours: Iterable[Any], theirs: Iterable[Any]) -> bool:
     kinds = list(map(type, ours))
     return PLAIN_TYPES.issuperset(kinds) and kinds == list(map(type, theirs))
-
-
-def _are_alike(ours: Any, theirs: Any) -> bool:
-    """Reports whether the factory of a reloaded defaultdict can stand in for the factory in memory."""
-    if ours is None or theirs is None:
-        return ours is None
-    has_same_code = hasattr(ours, "__code__") and ours.__code__ is getattr(theirs, "__code__", None)
-    if has_same_code and (ours.__closure__, ours.__defaults__) == (theirs.__closure__, theirs.__defaults__):
-        return True
-    try:
-        return not ReadBack([ours()], [theirs()], {}, ()).warnings
-    except Exception:  # the user's factories can raise anything
-        return False
 
 
 def _check_zones(place: Place, values: Iterable[Any]) -> None:

@@ -1,6 +1,7 @@
 """Turns the state of a stored class into the JSON of its top-level fields, and back."""
 
 import contextlib
+import functools
 import json
 import re
 from collections.abc import Hashable
@@ -9,7 +10,7 @@ from typing import Any
 from pydantic import PydanticUserError, TypeAdapter, ValidationError
 from pydantic_core import to_json
 
-from limpet._container_options import restore_options
+from limpet._container_options import OPTIONS_FIELD, apply_stored_options, restore_options
 from limpet._errors import StateError
 from limpet._objects import find_places, is_referenced_elsewhere, replace_with_copies
 from limpet._unknown_members import find_forbidden
@@ -46,9 +47,17 @@ class StateType:
         # JSON has no infinity, and other languages refuse it. But a type must be able to store its own defaults.
         self._spells_infinity = any(map(_has_infinity, [defaults, *(n["default"] for n in nodes if "default" in n)]))
 
+    @functools.cached_property
+    def can_store_options(self) -> bool:
+        """True if release 0.2.0 ignores `OPTIONS_FIELD` with this type. A dict or a strict model would fail there."""
+        with contextlib.suppress(Exception):  # the user's validators can raise anything
+            return OPTIONS_FIELD not in repr(self.encode(self._adapter.validate_json(to_json({OPTIONS_FIELD: [[]]}))))
+        return False
+
     def decode(self, fields: Fields) -> Any:
         """Returns a new state, which shares no mutable object with other code. Missing fields get their defaults."""
-        text = b"{%b}" % b",".join([b"%b:%b" % (to_json(name), value) for name, value in fields.items()])
+        members = [b"%b:%b" % (to_json(name), value) for name, value in fields.items() if name != OPTIONS_FIELD]
+        text = b"{%b}" % b",".join(members)
         state = self._validate(text)
         if self._can_share:
             places = find_places(state)
@@ -57,6 +66,8 @@ class StateType:
                 state = replace_with_copies(state, shared, {}) if shared else state
         if self._has_options:
             restore_options(state, [], set())
+        if OPTIONS_FIELD in fields:
+            apply_stored_options(state, fields[OPTIONS_FIELD])
         return state
 
     def _validate(self, text: bytes) -> Any:

@@ -15,7 +15,7 @@ from typing import Annotated, Any, Generic, TypeVar
 import limpet
 import pytest
 from limpet.testing import FakeCluster
-from pydantic import BaseModel, Field, PrivateAttr, create_model
+from pydantic import AfterValidator, BaseModel, Field, PrivateAttr, create_model
 from scripted import keys_of
 from typing_extensions import TypedDict
 
@@ -54,6 +54,21 @@ KINDS: dict[str, tuple[Any, Any, list[str]]] = {
     "deque": (deque[int], lambda: deque(maxlen=2), ["A.extend([n, n])", "A.appendleft(n)", "A = deque()"]),
     "factory": (defaultdict[int, int], lambda: defaultdict(lambda: 100), ["A[n] += 1", "A.clear()"]),
     "nested": (defaultdict[int, Queue], lambda: defaultdict(lambda: deque(maxlen=1)), ["A[n % 2].append(n)"]),
+    "own_limit": (
+        list[deque[int]],
+        lambda: [deque(maxlen=1)],
+        ["A.append(deque(maxlen=n % 3))", "A.append(deque())", "A[-1].extend([n, n])", "A.reverse()", "A += B[:1]"],
+    ),
+    "own_factory": (
+        defaultdict[int, int],
+        lambda: defaultdict(int),
+        ["A = defaultdict(lambda: n)", "A = defaultdict([n].__len__)", "A = B", "A[n] += 1"],
+    ),
+    "own_nested": (
+        defaultdict[int, Queue],
+        lambda: defaultdict(deque),
+        ["A = defaultdict(lambda: deque(maxlen=n % 3), B)", "A[n % 2].extend([n, n])"],
+    ),
     "number": (float, float, ["A = n", "A = -0.0", "A = True", "A *= 2"]),
     "infinity": (float, lambda: math.inf, ["A = min(A, n + 0.5)", "A = -B"]),
     "enum": (dict[str, str], dict, ["A[Color.RED] = 'a'", "A[str(n)] = Color.RED", "A.popitem()"]),
@@ -70,7 +85,7 @@ KINDS: dict[str, tuple[Any, Any, list[str]]] = {
 Call = tuple[str, str, str, int]  # the key, the method, the code and n
 
 
-def generate(dice: random.Random, kinds: list[str]) -> tuple[Any, list[Call]]:
+def generate(dice: random.Random, kinds: list[str], extra: Any) -> tuple[Any, list[Call]]:
     fields: Any = {
         f"{kind}{number}": (KINDS[kind][0], Field(default_factory=KINDS[kind][1])) for kind in kinds for number in "12"
     }
@@ -85,7 +100,7 @@ def generate(dice: random.Random, kinds: list[str]) -> tuple[Any, list[Call]]:
         ending = dice.choices(["pass", "1 / 0", "self.destroy()"], [20, 4, 1])[0]
         code = "; ".join([*(statement() for _ in range(dice.randrange(4))), ending])
         calls.append((dice.choice(["ann", "bob"]), dice.choice(["run"] * 5 + ["peek"]), code, dice.randrange(10)))
-    return create_model("State", **fields), calls
+    return create_model("State", __config__={"extra": extra}, **fields), calls
 
 
 def show(state: Any) -> str:
@@ -110,7 +125,7 @@ async def observe(state_type: Any, calls: list[Call], reloads: list[bool]) -> di
 @pytest.mark.parametrize("kind", KINDS)
 async def test_key_depends_neither_on_reloads_nor_on_other_keys(kind: str, seed: int) -> None:
     dice = random.Random(f"{kind}{seed}")
-    state_type, calls = generate(dice, [kind, *dice.sample(list(KINDS), seed % 3)])
+    state_type, calls = generate(dice, [kind, *dice.sample(list(KINDS), seed % 3)], "forbid" if seed % 2 else "ignore")
     expected = await observe(state_type, calls, [False] * len(calls))
     assert await observe(state_type, calls, [True] * len(calls)) == expected
     alone = await observe(
@@ -146,12 +161,57 @@ async def test_undeclared_limit_and_factory_stay(in_load: bool, caplog: pytest.L
 
     async with keys_of(Limits, {"queues": {"a": []}}, **({"load": prepare} if in_load else {})) as keys:
         await (keys.do("pass") if in_load else keys.run(prepare))
-        assert [name in caplog.text for name in ("state.recent", "state.credit")] == [not in_load] * 2
+        assert ("$limpet.options" in keys.stored(), caplog.messages) == (not in_load, [])
         for n in range(5):
             for end in keys.fail, keys.do:
                 await end(f"s = self.state; s.recent.append({n}); s.queues['a'].append({n}); s.credit['{n}'] -= 1")
+            await keys.reload()
         stored = keys.stored()
         assert (stored["recent"], stored["queues"], stored["credit"]["4"]) == ([1, 2, 3, 4], {"a": [3, 4]}, 4)
+
+
+async def test_equal_options_are_stored_once_and_removed_with_their_containers() -> None:
+    async with keys_of(Limits, {"$limpet.options": "damaged"}) as keys:
+        await keys.do("self.state.queues = {name: deque(maxlen=2) for name in 'abc'}", deque=deque)
+        assert keys.stored()["$limpet.options"] == [[["queues", None], 2]]
+        assert await keys.run(lambda self: self.state.queues["c"].maxlen, method="peek") == 2
+        await keys.do("self.state.queues.clear()")
+        assert "$limpet.options" not in keys.stored()
+
+
+@pytest.mark.parametrize("reloads", [False, True])
+@pytest.mark.parametrize("remedy", [None, "type", "load"])
+async def test_dict_stores_no_options(remedy: str | None, reloads: bool, caplog: pytest.LogCaptureFixture) -> None:
+    async def load(self: Any) -> None:
+        if remedy == "load":
+            self.state.update({name: deque(items, maxlen=1) for name, items in self.state.items()})
+
+    limited = Annotated[deque[int], AfterValidator(lambda d: deque(d, maxlen=1))]
+    async with keys_of(dict[str, limited if remedy == "type" else deque[int]], load=load) as keys:
+        await keys.do("self.state['a'] = deque([1], maxlen=1)", deque=deque)
+        if reloads:
+            await keys.reload()
+        await keys.do("self.state['a'].append(2)")
+        assert keys.stored() == {"a": [2] if remedy else [1, 2]}
+    assert ("state.a" in caplog.text) == (remedy != "type")
+
+
+@pytest.mark.parametrize("is_declared", [False, True])
+async def test_factory_that_computes_must_be_declared(is_declared: bool, caplog: pytest.LogCaptureFixture) -> None:
+    numbers = [2, 1]
+
+    def factory() -> int:
+        return numbers.pop()
+
+    plain = defaultdict[str, int]
+    declared = Annotated[plain, AfterValidator(lambda d: defaultdict(factory, d))]
+    async with keys_of(create_model("State", ids=(list[declared if is_declared else plain], []))) as keys:
+        await keys.run(lambda self: self.state.ids.append(defaultdict(factory)))
+        for name in "ab":
+            await keys.do(f"self.state.ids[0]['{name}']")
+            await keys.reload()
+        assert keys.stored() == {"ids": [{"a": 1, "b": 2} if is_declared else {"a": 0, "b": 0}]}
+    assert ("state.ids.0" in caplog.text) != is_declared
 
 
 async def test_stored_deque_above_its_limit_stops_growing() -> None:
