@@ -28,10 +28,10 @@ from limpet import _log
 from limpet._changes import REMOVE, SET, Change, Planner, Snapshot, apply_changes
 from limpet._container_options import OPTIONS_FIELD, Containers, describe_lost_option, settle_options
 from limpet._errors import STATE_LIMIT, StateError
-from limpet._objects import Places, name_of
+from limpet._objects import Places
 from limpet._ownership import Constants, Lookout, Ownership
 from limpet._state_type import Fields, StateType
-from limpet._unknown_members import load_json, loses_text, pair_parts
+from limpet._unknown_members import describe_lost_text
 
 MAX_FIELDS = 1000
 MAX_KEY_BYTES = 1 << 20
@@ -151,7 +151,8 @@ class KeyState:
         self.events: list[str] = []
         self._event_bytes = 0
         self.wait_for_report: Callable[[], Awaitable[object]] | None = None
-        self._warn_of_lost_text()
+        if problem := describe_lost_text(fields, self._committed.seen):
+            self.warn_once("text", problem)
 
     @property
     def value(self) -> Any:
@@ -331,14 +332,6 @@ class KeyState:
                 largest = max(stored, key=lambda name: len(stored[name]))
                 problem = f"the state has {count} {unit}, and the limit is {limit}"
                 self.warn_once("full", f"{problem}; its largest field is state.{largest}; {advice}")
-
-    def _warn_of_lost_text(self) -> None:
-        _, stored, seen, _ = self._committed
-        for name in (name for name in seen if stored.get(name, seen[name]) != seen[name]):
-            for path, text, number in pair_parts(load_json(stored[name]), load_json(seen[name]), (name,)):
-                if loses_text(text, number):
-                    problem = "is stored as a text, and loses characters such as leading zeros as a number"
-                    self.warn_once("text", f"{name_of(path)} {problem}; declare it as str, or add another field")
 
     def _end_draft(self) -> str | None:
         """Returns the name of a field that a thread or listener has changed."""

@@ -11,7 +11,7 @@ from typing import Any
 from limpet._errors import StateError
 from limpet._objects import Path, name_of
 from limpet._state_type import Fields, StateType
-from limpet._unknown_members import dump_json, load_json, pair_parts
+from limpet._unknown_members import dump_json, find_number_keys, load_json, pair_parts
 
 _MAX_TRIALS = 100  # for different members, and for the kinds of objects that have one member
 _CONFIRMATIONS = 16
@@ -31,7 +31,7 @@ def remove_consumed(state_type: StateType, stored: Fields, seen: Fields) -> tupl
     for path, holder, known in pair_parts(document, _load(seen), ()):
         if isinstance(holder, dict) and isinstance(known, dict):
             pattern = tuple(step if step in state_type.field_names else None for step in path)
-            for name in sorted(holder.keys() - known.keys()):
+            for name in sorted(holder.keys() - known.keys() - set(find_number_keys(holder, known).values())):
                 groups[pattern, name, tuple(state_type.field_names & known.keys())].append((path, holder))
     consumed = [
         (name, alike)

@@ -23,6 +23,7 @@ class StateType:
     """Its methods raise `StateError` with the name of the field."""
 
     def __init__(self, title: str, annotation: Any) -> None:
+        self.warned: set[str] = set()  # the kinds of warnings that are logged once for all keys
         try:
             self._adapter = TypeAdapter[Any](annotation)
             self._codec = Codec(annotation, "state")  # slower, but it knows arbitrary bytes, and names fields in errors

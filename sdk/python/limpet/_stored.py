@@ -1,11 +1,12 @@
 """The base class of stored classes, and the functions that read and delete their keys without a worker."""
 
 import asyncio
+import contextlib
 from collections.abc import Awaitable, Callable, Coroutine, Generator
 from datetime import datetime, timedelta
 from typing import Any, Generic, TypeVar, cast
 
-from limpet import _options
+from limpet import _log, _options
 from limpet._call import Transport, declaration_of
 from limpet._errors import BadArgumentError, NonRetryableError, StateError
 from limpet._generics import arguments_of
@@ -13,6 +14,7 @@ from limpet._key_state import KeyState, Timer
 from limpet._state_type import Fields
 from limpet._stateful import Stateful
 from limpet._task import Scope, current_scope, holds_key
+from limpet._unknown_members import describe_lost_text
 from limpet._values import encode_event
 
 S = TypeVar("S")
@@ -175,10 +177,17 @@ def prepare_read(
         raise TypeError(f"{owner.__name__} has no stored state: inherit from limpet.Stored")
 
     def decode(fields: Fields | None) -> Any:
+        if fields is None:
+            return None
         try:
-            return None if fields is None else state_type.decode(fields)
+            state = state_type.decode(fields)
         except StateError as error:
             raise StateError(f"the stored state of {owner.__name__} {key!r} doesn't fit its type: {error}") from None
+        with contextlib.suppress(StateError):
+            if "text" not in state_type.warned and (problem := describe_lost_text(fields, state_type.encode(state))):
+                state_type.warned.add("text")
+                _log.warning(f"{owner.__name__} {key!r}: {problem}")
+        return state
 
     transport = declaration.transport()
     return transport, transport.read_state(declaration.cls, key), decode

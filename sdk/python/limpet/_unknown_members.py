@@ -4,16 +4,22 @@ Three forms of a value matter: `stored` is its JSON in the cluster, `seen` is `s
 it, and `changed` is its JSON after a call. A member is unknown if only `stored` has it.
 """
 
+import contextlib
 import json
-from collections import defaultdict
-from collections.abc import Iterator
+from collections import defaultdict, deque
+from collections.abc import Iterable, Iterator
+from decimal import Decimal
 from typing import Any
 
 from pydantic_core import to_json
 
-from limpet._objects import Path, Places, parts_of, path_of, shape_of
+from limpet._objects import Path, Places, name_of, parts_of, path_of, shape_of
 
 _FORBIDDEN = ("extra_forbidden", "unexpected_keyword_argument")
+_LOST_TEXT = (
+    "is stored as a text, and loses characters such as leading zeros as a number; "
+    "declare it as str, or add another field"
+)
 _Member = tuple[dict[str, Any], str]  # a JSON object, and a name in it
 
 
@@ -44,14 +50,60 @@ def pair_parts(stored: Any, seen: Any, path: Path) -> Iterator[tuple[Path, Any, 
             yield from pair_parts(*pair, (*path, index))
 
 
-def loses_text(stored: Any, seen: Any) -> bool:
-    """Reports whether a text such as "00501" was read as a number that doesn't spell it."""
-    if not isinstance(stored, str) or type(seen) not in (int, bytes):
-        return False
-    try:
-        return float(stored) == float(seen) and dump_json(seen).decode() not in (stored, f"{stored}.0")
-    except (ValueError, OverflowError):
-        return False
+def describe_lost_text(stored: dict[str, bytes], seen: dict[str, bytes]) -> str | None:
+    """Returns a warning about a text such as "00501" that was read as a number that doesn't spell it."""
+    for name in (name for name in seen if stored.get(name, seen[name]) != seen[name]):
+        for path, ours, theirs in pair_parts(load_json(stored[name]), load_json(seen[name]), (name,)):
+            if isinstance(ours, dict) and isinstance(theirs, dict):
+                if find_number_keys(ours, theirs):
+                    return f"a key of {name_of(path)} {_LOST_TEXT}"
+                continue
+            # The items of a set are read in another order.
+            texts, read = (ours, theirs) if isinstance(ours, list) and isinstance(theirs, list) else ([ours], [theirs])
+            numbers = {_number_of(item): dump_json(item).decode() for item in read if type(item) in (int, bytes)}
+            if any(numbers.get(_number_of(t), t) not in (t, f"{t}.0") for t in texts if isinstance(t, str)):
+                return f"{name_of(path)} {_LOST_TEXT}"
+    return None
+
+
+def find_number_keys(stored: dict[str, Any], seen: dict[str, Any]) -> dict[str, str]:
+    """Maps the keys that were read as numbers to their stored texts, such as "501" to "00501"."""
+    texts = {number: name for name in stored if name not in seen and (number := _number_of(name)) is not None}
+    return {name: texts[number] for name in seen if name not in stored and (number := _number_of(name)) in texts}
+
+
+def _number_of(value: Any) -> Decimal | None:
+    if type(value) in (str, int, bytes):
+        with contextlib.suppress(ArithmeticError):
+            number = Decimal(value.decode() if isinstance(value, bytes) else value)
+            return number if number.is_finite() else None
+    return None
+
+
+def _find_numbers(holder: Any, steps: Iterable[Any], names: Path = ()) -> Iterator[tuple[Any, Any, Any]]:
+    """Yields the numbers and numeric texts in some items: the holder, the step, and the number with its field."""
+    for step in steps:
+        if isinstance(item := holder[step], dict):
+            for name in item:
+                yield from _find_numbers(item, [name], (*names, name))
+        elif isinstance(item, list):
+            yield from _find_numbers(item, range(len(item)), names)
+        elif (number := _number_of(item)) is not None:
+            yield holder, step, (names, number)
+
+
+def _keep_texts(stored: Any, seen: Any, removed: Iterable[Any], merged: Any, added: Iterable[Any]) -> None:
+    """Gives the numbers in added items the texts that they had in removed items, which a method may have rebuilt."""
+    forms = defaultdict[Any, deque[Any]](deque)
+    for holder, step, key in _find_numbers(stored, removed):
+        forms[key].append(holder[step])
+    steps = seen if isinstance(seen, dict) else range(len(seen))
+    for holder, step, key in _find_numbers(seen, steps) if forms else ():
+        if isinstance(holder[step], str):  # the type allows a text here, so only a method can have made it a number
+            forms.pop(key, None)
+    for holder, step, key in _find_numbers(merged, added) if forms else ():
+        if not isinstance(holder[step], str) and forms[key] and isinstance(form := forms[key].popleft(), str):
+            holder[step] = form
 
 
 class Merger:
@@ -77,23 +129,32 @@ class Merger:
             return changed
         kinds = {type(stored), type(seen), type(changed)}
         if kinds == {dict}:
-            merged = {name: member for name, member in stored.items() if name not in seen}
+            keys = find_number_keys(stored, seen)
+            known = {keys.get(name, name) for name in seen}
+            merged = {name: member for name, member in stored.items() if name not in known}
             parts = _parts_by_json_name(value)
             for name, member in changed.items():
                 attribute, part = parts.get(name, (name, None))
-                merged[name] = self._merge(stored.get(name), seen.get(name), member, part, (*path, attribute))
+                key = keys.get(name, name)
+                merged[key] = self._merge(stored.get(key), seen.get(name), member, part, (*path, attribute))
+            removed = [name for name in stored if name not in merged and stored[name] != seen.get(name)]
+            _keep_texts(stored, seen, removed, merged, [name for name in changed if name not in seen])
             return merged
-        if kinds == {list} and len(stored) == len(seen):
+        if kinds == {list}:
             return self._merge_items(stored, seen, changed, value, path)
-        return stored if seen == changed and loses_text(stored, seen) else changed
+        is_number = isinstance(stored, str) and type(seen) in (int, bytes) and _number_of(stored) == _number_of(seen)
+        return stored if is_number and seen == changed else changed
 
     def _merge_items(self, stored: list[Any], seen: list[Any], changed: list[Any], value: Any, path: Path) -> Any:
-        if isinstance(value, set | frozenset):  # its items are read in another order
-            return changed
         shape = shape_of(value)
         items = parts_of(value, shape) if shape else {}
         merged = list(changed)
-        for index, origin in self._find_origins(seen, changed, items, path).items():
+        is_aligned = len(stored) == len(seen) and not isinstance(value, set | frozenset)
+        origins = self._find_origins(seen, changed, items, path) if is_aligned else {}
+        removed = sorted(set(range(len(stored))) - set(origins.values()))
+        converted = [index for index in removed if not is_aligned or stored[index] != seen[index]]
+        _keep_texts(stored, seen, converted, merged, [index for index in range(len(merged)) if index not in origins])
+        for index, origin in origins.items():
             original, before, after = stored[origin], seen[origin], changed[index]
             if not self._rewrites and dump_json(before) == dump_json(after):
                 merged[index] = original

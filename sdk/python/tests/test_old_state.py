@@ -120,6 +120,30 @@ async def test_text_that_is_read_as_a_number_is_reported_and_kept(caplog: pytest
     assert ["state.zip.id" in line for line in caplog.messages] == [True]
 
 
+@pytest.mark.parametrize(
+    ("kind", "stored", "code", "want"),
+    [
+        (list[int], ["00501", "7", "08"], "a[2] += 1; a.reverse(); a.append(501)", [9, "7", "00501", 501]),
+        (set[int], ["02", "01"], "a.add(3)", ["01", "02", 3]),
+        (list[tuple[int, int]], [["00501", 1]], "a[0] = a[0][0], 2", [["00501", 2]]),
+        (list[tuple[int, Any]], [["00501", "01"]], "a[0] = a[0][0], 1", [["00501", 1]]),
+        (list[dict[str, int]], [{"zip": "00501"}], "a[0] = {'n': 501} | a[0]", [{"zip": "00501", "n": 501}]),
+        (dict[str, int], {"x": "00501", "y": "7"}, "a['z'] = a.pop('x')", {"y": "7", "z": "00501"}),
+        (dict[int, int], {"00501": 1, "02": 1}, "a[501] += 1; del a[2]", {"00501": 2}),
+    ],
+)
+async def test_text_stays_in_a_changed_container(
+    kind: Any, stored: Any, code: str, want: Any, caplog: pytest.LogCaptureFixture
+) -> None:
+    async with keys_of(dict[str, Annotated[kind, AfterValidator(lambda a: a)]], {"a": stored}) as keys:
+        for _ in range(2):
+            await limpet.read_state(keys.cls, "ann")
+        warnings = list(caplog.messages)
+        await keys.do(f"a = self.state['a']; {code}")
+        assert keys.stored() == {"a": want}
+        assert ["state.a" in line for line in warnings] == [True]
+
+
 async def test_unreadable_key_can_be_deleted_but_not_by_itself() -> None:
     async with keys_of(Line, {"id": "many"}) as keys:
         await keys.refusal("pass")
