@@ -5,9 +5,10 @@ from typing import NamedTuple
 
 from limpet._container_options import OPTIONS_FIELD
 from limpet._errors import StateError
+from limpet._links import Links
 from limpet._objects import Places
 from limpet._ownership import Ownership
-from limpet._read_back import ReadBack
+from limpet._read_back import MayLink, ReadBack
 from limpet._renamed_fields import remove_consumed
 from limpet._state_type import Fields, StateType
 from limpet._unknown_members import Merger
@@ -37,6 +38,7 @@ class Snapshot(NamedTuple):
     stored: Fields  # as the cluster has them, including fields that this code doesn't know
     seen: Fields  # as this code encodes the state that it has read from them
     is_own: bool = False  # true if this instance has written them, and so has already removed renamed fields
+    links: Links = ()  # for a rollback
 
 
 class Plan(NamedTuple):
@@ -48,13 +50,16 @@ class Plan(NamedTuple):
 class Planner:
     """Tries several forms of the changes, until another worker would read the same state from the result."""
 
-    def __init__(self, state_type: StateType, base: Snapshot, ownership: Ownership, earlier: Places) -> None:
+    def __init__(
+        self, state_type: StateType, base: Snapshot, ownership: Ownership, earlier: Places, may_link: MayLink
+    ) -> None:
         self._type = state_type
         if OPTIONS_FIELD in base.stored:  # the plan omits this field, so that `ReadBack` finds the declared options
             base = base._replace(stored={name: text for name, text in base.stored.items() if name != OPTIONS_FIELD})
         self._base = base
         self._state = ownership.value
         self._earlier = earlier
+        self._may_link = may_link
         self._unheld_sets = ownership.find_unheld_sets(earlier)
         self.seen = state_type.encode(self._state)
 
@@ -115,7 +120,8 @@ class Planner:
 
     def _check(self, changes: list[Change]) -> Plan:
         stored = apply_changes(self._base.stored, changes)
-        return Plan(changes, stored, ReadBack(self._state, self._type.decode(stored), self._earlier, self._unheld_sets))
+        read = self._type.decode(stored)
+        return Plan(changes, stored, ReadBack(self._state, read, self._earlier, self._unheld_sets, self._may_link))
 
 
 def _has_only_grown(stored: bytes, seen: bytes, value: bytes) -> bool:

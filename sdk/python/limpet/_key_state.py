@@ -15,6 +15,7 @@ After a method, `_ownership` separates the state from other keys, `_changes` fin
 """
 
 import contextlib
+import functools
 import itertools
 import math
 import os
@@ -28,8 +29,10 @@ from limpet import _log
 from limpet._changes import REMOVE, SET, Change, Planner, Snapshot, apply_changes
 from limpet._container_options import OPTIONS_FIELD, Containers, describe_lost_option, settle_options
 from limpet._errors import STATE_LIMIT, StateError
-from limpet._objects import Places
+from limpet._links import Links, field_of, find_links, is_linked_by_load, restore_link
+from limpet._objects import Places, name_of, path_of
 from limpet._ownership import Constants, Lookout, Ownership
+from limpet._read_back import MayLink
 from limpet._state_type import Fields, StateType
 from limpet._unknown_members import describe_lost_text
 
@@ -142,6 +145,7 @@ class KeyState:
         self._earlier = self.ownership.places  # before the latest call
         self.is_in_call = False
         self._is_used = self._is_used_by_load = False
+        self._may_link: MayLink = lambda *_: False
         self._draft: tuple[Any, Fields] | None = None  # like `_copy`, but with the changes of the running method
         self._draft_source: Fields = {}
         self._followed_bytes = 0
@@ -248,6 +252,10 @@ class KeyState:
             raise StateError(problem)
         self.ownership.end_call(instance)
         self._earlier, self._is_used_by_load = self.ownership.places, self._is_used
+        if self._is_used_by_load:
+            self._committed = self._committed._replace(links=find_links(self._earlier))
+            fields = {field_of(place) for link in self._committed.links for place in link}
+            self._may_link = functools.partial(is_linked_by_load, type(instance).load, fields)
 
     def publish(self, event: str) -> None:
         size = self._event_bytes + len(event.encode())
@@ -278,35 +286,38 @@ class KeyState:
         base = self._cleared or self._committed
         try:
             self.ownership.end_call(instance)
-            changes, stored, seen = self._find_changes(base)
+            changes, stored, seen, links = self._find_changes(base)
         except StateError as error:
             raise StateError(f"the state of {self._title} can't be stored exactly: {error}") from error.__cause__
         self._check_size(stored)
         version = f"{self._version_prefix}{next(self._version_numbers)}" if changes else ""
         if changes or self._cleared:
-            self._pending = Snapshot(version, stored, _share(seen, stored), is_own=True)
+            self._pending = Snapshot(version, stored, _share(seen, stored), is_own=True, links=links)
             self._retire_copy()
-        elif seen != base.seen:
-            self._committed = base._replace(seen=seen)
+        elif seen != base.seen or links or base.links:
+            self._committed = base._replace(seen=seen, links=links)
         events, self.events = self.events, []  # an idle instance must not keep them in memory
         return Commit(self._committed.version, version, self._cleared is not None, changes, self.timers, keep, events)
 
-    def _find_changes(self, base: Snapshot) -> tuple[list[Change], Fields, Fields]:
-        """Returns the changes, and the stored and the seen fields after them."""
-        planner = Planner(self._type, base, self.ownership, self._earlier)
+    def _find_changes(self, base: Snapshot) -> tuple[list[Change], Fields, Fields, Links]:
+        """Returns the changes, and the stored fields, the seen fields and the links after them."""
+        planner = Planner(self._type, base, self.ownership, self._earlier, self._may_link)
         if base is self._cleared and planner.seen == base.seen:
-            return [], {}, planner.seen
+            return [], {}, planner.seen, ()
         changes, stored, read_back = planner.plan()
-        for kind, problem in read_back.warnings.items():
-            self.warn_once(kind, problem)
+        if read_back.separated:
+            names = " and ".join(name_of(path_of(place)) for place in read_back.separated)
+            advice = 'assign a copy, or link them in a model_validator(mode="after") of the state'
+            self.warn_once("twice", f"{names} are one object, and now become two: {advice}")
         if read_back.containers or OPTIONS_FIELD in base.stored:
             changes += self._settle_options(read_back.containers, base, has_changes=bool(changes))
             stored = apply_changes(base.stored, changes)
         self.ownership.value = read_back.apply()
         if not read_back.changes_form:
-            return changes, stored, planner.seen
+            return changes, stored, planner.seen, ()
         self.ownership.claim()
-        return changes, stored, self._type.encode(self.value)
+        links = find_links(self.ownership.places) if read_back.has_links else ()
+        return changes, stored, self._type.encode(self.value), links
 
     def _settle_options(self, containers: Containers, base: Snapshot, *, has_changes: bool) -> list[Change]:
         """If `load` uses the state, options that can't be stored stay in memory, because `load` may set them again."""
@@ -359,6 +370,10 @@ class KeyState:
         else:
             fresh = _decode_again(self._type, snapshot.stored, snapshot.seen)[0]
         self.ownership.restore(fresh, places)
+        if snapshot.links:
+            for link in snapshot.links:
+                self.ownership.value = restore_link(self.value, *link)
+            self.ownership.claim()
         if snapshot is self._committed:
             self._earlier = self.ownership.places
         return snapshot._replace(seen=_share(self._type.encode(self.value), snapshot.stored))

@@ -5,7 +5,7 @@ import dataclasses
 import functools
 import sys
 from collections import deque
-from collections.abc import Container, Iterable
+from collections.abc import Callable, Container, Iterable
 from typing import Any
 
 from pydantic import BaseModel
@@ -168,7 +168,7 @@ def move_into(targets: dict[Path, Any], fresh: Any) -> Any:
     """Moves the content of a decoded state into the objects that are given for some paths. It returns the state."""
     pairs: dict[int, tuple[Any, Any, Shape]] = {}
     for path, old in targets.items():
-        new = _find_part(fresh, path)
+        new = find_part(fresh, path)
         if type(new) is type(old) and (shape := shape_of(new)):
             pairs[id(new)] = old, new, shape
     root = _redirect(fresh, pairs, {})
@@ -177,7 +177,15 @@ def move_into(targets: dict[Path, Any], fresh: Any) -> Any:
     return root
 
 
-def _find_part(value: Any, path: Path) -> Any:
+def edit(value: Any, path: Path, fix: Callable[[Any], Any]) -> Any:
+    if not path or (shape := shape_of(value)) is None:
+        return fix(value)
+    old = (value if shape.kind == "sequence" else members_of(value, shape))[path[0]]
+    new = edit(old, path[1:], fix)
+    return value if new is old else with_member(value, shape, path[0], new)
+
+
+def find_part(value: Any, path: Path) -> Any:
     try:
         for name in path:
             if (shape := shape_of(value)) is None:

@@ -17,19 +17,19 @@ from limpet._container_options import Containers
 from limpet._errors import StateError
 from limpet._objects import (
     PLAIN_TYPES,
-    Path,
     Place,
     Places,
     Shape,
+    edit,
     members_of,
     name_of,
     path_of,
     place_of_root,
     shape_of,
-    with_member,
 )
 from limpet._values import is_equal
 
+MayLink = Callable[[Place, Place], bool]  # reports whether an object may stay in two places
 _TIMES = (datetime, time)
 
 
@@ -39,12 +39,14 @@ class ReadBack:
     `earlier` has the places of the objects before the call. `unheld_sets` has the IDs of sets that may be replaced.
     """
 
-    def __init__(self, state: Any, read: Any, earlier: Places, unheld_sets: Container[int]) -> None:
-        self.warnings: dict[str, str] = {}  # the first one of each kind
+    def __init__(self, state: Any, read: Any, earlier: Places, unheld_sets: Container[int], may_link: MayLink) -> None:
+        self.separated: tuple[Place, Place] | None = None  # the first object that becomes two
+        self.has_links = False
         self.changes_form = False  # true if `apply` can change the JSON of the state, or replace an object
         self.containers: Containers = {}  # their options aren't compared
         self._state, self._read = state, read
         self._earlier = earlier
+        self._may_link = may_link
         self._unheld_sets = unheld_sets
         self._places: Places = {}
         self._partners: dict[int, Any] = {}  # the object in memory for the ID of each object that was read
@@ -58,7 +60,7 @@ class ReadBack:
     def apply(self) -> Any:
         """Adjusts the state, and returns it."""
         for place, fix in self._fixes:
-            self._state = _edit(self._state, path_of(place), fix)
+            self._state = edit(self._state, path_of(place), fix)
         return self._state
 
     def _compare(self, place: Place, read: Any) -> None:
@@ -77,9 +79,11 @@ class ReadBack:
             if partner is not kept:  # a validator links the two places
                 self._check_and_replace(place, read, partner)
         elif shape.is_mutable and (first := self._places.setdefault(id(kept), place)) is not place:
-            self._warn(
-                "twice", first, f"and {name_of(path_of(place))} are one object, and now become two: assign a copy"
-            )
+            if self._may_link(first, place):
+                self.has_links = True
+                self._check_and_replace(place, read, kept)
+                return
+            self.separated = self.separated or (first, place)
             self._check_and_replace(place, read, read)
             self._compare((read, *place[1:]), read)
         else:
@@ -182,22 +186,11 @@ class ReadBack:
         if self._checked is None:
             self._fixes.append((place, fix))
 
-    def _warn(self, kind: str, place: Place, problem: str) -> None:
-        self.warnings.setdefault(kind, f"{name_of(path_of(place))} {problem}")
-
 
 def _has_moved(earlier: Place, parent: Any, name: Any, shape: Shape) -> bool:
     if earlier[1] is None or earlier[1][0] is not parent:
         return True
     return shape.kind != "sequence" and bool(earlier[2] != name)
-
-
-def _edit(value: Any, path: Path, fix: Callable[[Any], Any]) -> Any:
-    if not path or (shape := shape_of(value)) is None:
-        return fix(value)
-    old = (value if shape.kind == "sequence" else members_of(value, shape))[path[0]]
-    new = _edit(old, path[1:], fix)
-    return value if new is old else with_member(value, shape, path[0], new)
 
 
 def _set_fields_set(names: set[str], model: Any) -> None:

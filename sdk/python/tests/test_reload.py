@@ -15,7 +15,7 @@ from typing import Annotated, Any, Generic, TypeVar
 import limpet
 import pytest
 from limpet.testing import FakeCluster
-from pydantic import AfterValidator, BaseModel, Field, PrivateAttr, create_model
+from pydantic import AfterValidator, BaseModel, Field, PrivateAttr, create_model, model_validator
 from scripted import keys_of
 from typing_extensions import TypedDict
 
@@ -242,6 +242,51 @@ async def test_links_that_the_type_makes_stay(caplog: pytest.LogCaptureFixture) 
         for end in keys.do, keys.fail, keys.do, keys.do:
             await end("self.state._first.count += 1")
         assert (keys.stored()["items"][0]["count"], caplog.messages) == (3, [])
+
+
+class Selection(BaseModel):
+    items: list[Item] = []
+    current: Item | None = None
+
+    def link(self) -> "Selection":
+        self.current = self.items[-1] if self.items else None
+        return self
+
+
+@pytest.mark.parametrize("reloads", [False, True])
+@pytest.mark.parametrize("way", ["load", "helper", "validator"])
+async def test_links_that_each_load_makes_stay(way: str, reloads: bool, caplog: pytest.LogCaptureFixture) -> None:
+    async def load(self: Any) -> None:
+        if self.state.items:
+            self.state.current = self.state.items[-1]
+
+    async def load_with_helper(self: Any) -> None:
+        self.state.link()
+
+    class Validated(Selection):
+        _link = model_validator(mode="after")(Selection.link)
+
+    add, change = "s = self.state; s.items.append(Item()); s.link()", "self.state.current.count += 1"
+    async with {
+        "load": keys_of(Selection, load=load),
+        "helper": keys_of(Selection, {"items": [{}], "current": {}}, load=load_with_helper),
+        "validator": keys_of(Validated),
+    }[way] as keys:
+        for code in "pass" if way == "helper" else add, change, change, add, change:
+            await keys.fail(code, Item=Item)
+            await keys.do(code, Item=Item)
+            if reloads:
+                await keys.reload()
+        assert ([item["count"] for item in keys.stored()["items"]], caplog.messages) == ([2, 1], [])
+
+
+async def test_load_that_only_reads_keeps_no_link() -> None:
+    async def load(self: Any) -> None:
+        self.items, self.current = self.state.items, self.state.current
+
+    async with keys_of(Selection, {"items": [{}]}, load=load) as keys:
+        await keys.do("self.state.link()")
+        assert await keys.run(lambda self: self.state.current is not self.state.items[0])
 
 
 async def test_random_default_of_a_stored_item_stays_the_same() -> None:
