@@ -33,6 +33,7 @@ from limpet._links import Links, field_of, find_links, is_linked_by_load, restor
 from limpet._objects import Places, name_of, path_of
 from limpet._ownership import Constants, Lookout, Ownership
 from limpet._read_back import MayLink
+from limpet._renamed_fields import describe_unreadable
 from limpet._state_type import Fields, StateType
 from limpet._unknown_members import describe_lost_text
 
@@ -137,7 +138,8 @@ class KeyState:
             self.ownership = Ownership(title, state_type.decode(fields), self._constants)
             self._committed = self._snapshot(version, fields)
         except StateError as error:
-            raise StateError(f"the stored state of {title} doesn't fit its type: {error}") from error.__cause__
+            reason = describe_unreadable(state_type, fields, error)
+            raise StateError(f"the stored state of {title} doesn't fit its type: {reason}") from error.__cause__
         self._pending: Snapshot | None = None
         self._cleared: Snapshot | None = None  # set from a call of destroy until its outcome is known
         self._copy: tuple[Any, Fields] | None = None  # for code outside of methods and hooks, with its first content

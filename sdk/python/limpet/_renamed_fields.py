@@ -8,12 +8,15 @@ import itertools
 from collections import defaultdict
 from typing import Any
 
+from pydantic import ValidationError
+
 from limpet._errors import StateError
 from limpet._objects import Path, name_of
 from limpet._state_type import Fields, StateType
 from limpet._unknown_members import dump_json, find_number_keys, load_json, pair_parts
 
 _MAX_TRIALS = 100  # for different members, and for the kinds of objects that have one member
+_MAX_ERROR_TRIALS = 20  # each one reads the whole state
 _CONFIRMATIONS = 16
 _SMALL_DICT = 20
 _MAX_TAG_VALUES = 16
@@ -44,6 +47,42 @@ def remove_consumed(state_type: StateType, stored: Fields, seen: Fields) -> tupl
         for _, holder in holders:
             del holder[name]
     return _dump(document) if consumed else stored, list(names.values())
+
+
+def describe_unreadable(state_type: StateType, stored: Fields, error: StateError) -> str:
+    """Returns the text of an error of `decode`. It adds the old field if the error goes away without that field."""
+    if not state_type.can_convert:
+        return str(error)
+    document, problem = _load(stored), _problems_of(error)[0]
+    location = problem[0]
+    candidates: dict[str, _Holders] = defaultdict(list)
+    parts: list[tuple[Path, Any]] = [((), document)]
+    for path, part in parts:
+        for step in part if isinstance(part, dict) else range(len(part)) if isinstance(part, list) else ():
+            if not location or step in location:
+                parts.append(((*path, step), part[step]))
+            if isinstance(step, str) and step not in location:
+                candidates[step].append((path, part))
+    # Unknown and inner members come first, because the error also goes away without the members around them.
+    for name in sorted(reversed(candidates), key=state_type.field_names.__contains__)[:_MAX_ERROR_TRIALS]:
+        removed = [(holder, holder.pop(name)) for _, holder in candidates[name]]
+        try:
+            state_type.decode(_dump(document))
+        except StateError as other:
+            if problem in _problems_of(other):
+                for holder, member in removed:
+                    holder[name] = member
+                continue
+        shown = name_of([*candidates[name][0][0], name]) if len(removed) == 1 else repr(name)
+        return f"{error}; this error depends on the stored field {shown}"
+    return str(error)
+
+
+def _problems_of(error: StateError) -> list[tuple[Path, str]]:
+    if isinstance(cause := error.__context__, ValidationError):
+        problems = sorted(cause.errors(), key=lambda problem: problem["type"] == "extra_forbidden")
+        return [(problem["loc"], problem["type"]) for problem in problems]
+    return [((), str(error))]
 
 
 def _find_consuming(state_type: StateType, document: Any, holders: _Holders, name: str) -> list[_Holders]:

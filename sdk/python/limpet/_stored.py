@@ -11,6 +11,7 @@ from limpet._call import Transport, declaration_of
 from limpet._errors import BadArgumentError, NonRetryableError, StateError
 from limpet._generics import arguments_of
 from limpet._key_state import KeyState, Timer
+from limpet._renamed_fields import describe_unreadable
 from limpet._state_type import Fields
 from limpet._stateful import Stateful
 from limpet._task import Scope, current_scope, holds_key
@@ -182,7 +183,8 @@ def prepare_read(
         try:
             state = state_type.decode(fields)
         except StateError as error:
-            raise StateError(f"the stored state of {owner.__name__} {key!r} doesn't fit its type: {error}") from None
+            reason = describe_unreadable(state_type, fields, error)
+            raise StateError(f"the stored state of {owner.__name__} {key!r} doesn't fit its type: {reason}") from None
         with contextlib.suppress(StateError):
             if "text" not in state_type.warned and (problem := describe_lost_text(fields, state_type.encode(state))):
                 state_type.warned.add("text")

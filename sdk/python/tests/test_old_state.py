@@ -67,6 +67,17 @@ async def test_error_names_the_old_field() -> None:
         assert "state.before" in await keys.refusal("self.state.new += 1")
 
 
+@pytest.mark.parametrize("way", [*RENAMED, "raises"])
+async def test_unreadable_old_field_is_named(way: str) -> None:
+    model = RENAMED.get(way) or renamed_by(lambda data: {"new": data["old"].split()})
+    old = {"before": 1, "old": ["many"], "other": 1}
+    for kind, stored, name in (model, old, "state.old"), (dict[str, list[model]], {"a": [{}, old]}, "state.a.1.old"):
+        async with keys_of(kind, stored) as keys:
+            assert name in await keys.refusal("pass")
+            with pytest.raises(limpet.StateError, match=name):
+                await limpet.read_state(keys.cls, "ann")
+
+
 async def test_error_shows_where_long_values_differ() -> None:
     async with keys_of(dict[str, Annotated[str, AfterValidator(str.lower)]]) as keys:
         assert "index 500 on as 'end'" in await keys.refusal("self.state['a'] = 'x' * 500 + 'End'")
