@@ -33,7 +33,7 @@ from limpet._links import Links, field_of, find_links, is_linked_by_load, restor
 from limpet._objects import Places, name_of, path_of
 from limpet._ownership import Constants, Lookout, Ownership
 from limpet._read_back import MayLink
-from limpet._renamed_fields import describe_unreadable
+from limpet._renamed_fields import describe_unreadable, find_changing_default
 from limpet._state_type import Fields, StateType
 from limpet._unknown_members import describe_lost_text
 
@@ -113,9 +113,18 @@ class StateView:
     @property
     def value(self) -> Any:
         if self._copy is None:
-            self._copy = _decode_again(self._type, self._fields, self._seen)
+            self._copy = _decode_again(self._type, self._fields, self._seen, self._warn_of_default)
         self._lookout.protect_constants(self._copy[0])
         return self._copy[0]
+
+    def _warn_of_default(self, first: Fields, second: Fields) -> None:
+        may_warn = self._fields and "default" not in self._type.warned
+        if may_warn and (name := find_changing_default(self._fields, first, second)):
+            self._type.warned.add("default")
+            _log.warning(
+                f"{self._title}: {name} isn't stored yet, so shared calls see another default after each load; "
+                "to store it, call a method that isn't shared on each such key"
+            )
 
     def check_unchanged(self, method: str) -> None:
         if self._copy and (name := _find_change(self._type, *self._copy)):
@@ -381,11 +390,18 @@ class KeyState:
         return snapshot._replace(seen=_share(self._type.encode(self.value), snapshot.stored))
 
 
-def _decode_again(state_type: StateType, stored: Fields, seen: Fields | None) -> tuple[Any, Fields]:
+def _decode_again(
+    state_type: StateType,
+    stored: Fields,
+    seen: Fields | None,
+    on_difference: Callable[[Fields, Fields], None] | None = None,
+) -> tuple[Any, Fields]:
     """Returns a new state and its JSON. Defaults that differ each time, such as random IDs, come from `seen`."""
     value = state_type.decode(stored)
     content = state_type.encode(value)
     if seen is not None and content != seen:
+        if on_difference:
+            on_difference(content, seen)
         with contextlib.suppress(StateError):
             value = state_type.decode(_with_options(seen, stored))
         content = state_type.encode(value)

@@ -85,6 +85,13 @@ def _problems_of(error: StateError) -> list[tuple[Path, str]]:
     return [((), str(error))]
 
 
+def find_changing_default(stored: Fields, first: Fields, second: Fields) -> str | None:
+    """Returns the name of a field that isn't stored, and differs between two readings of the stored fields."""
+    document = _load(stored)
+    paths = _find_differences(_load(first), _load(second))
+    return min((name_of(path) for path in paths if not _has_part(document, path)), default=None)
+
+
 def _find_consuming(state_type: StateType, document: Any, holders: _Holders, name: str) -> list[_Holders]:
     """Returns the groups of objects in which the member is consumed."""
     first, *others = _split_by_tags(holders, name)

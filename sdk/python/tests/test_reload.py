@@ -303,6 +303,20 @@ async def test_random_default_of_a_stored_item_stays_the_same() -> None:
         assert keys.stored() == {"items": [{"id": first, "unknown": 1}]}
 
 
+@pytest.mark.parametrize(("key", "first", "warnings"), [("ann", "peek", 1), ("ann", "run", 0), ("new", "peek", 0)])
+async def test_shared_call_warns_of_a_random_default_that_is_not_stored(
+    key: str, first: str, warnings: int, caplog: pytest.LogCaptureFixture
+) -> None:
+    class Identified(Item):
+        uid: uuid.UUID = Field(default_factory=uuid.uuid4)
+
+    async with keys_of(Identified, {"count": 1}) as keys:
+        for method in first, "peek":
+            await keys.do("self.state", key, method)
+            await keys.reload(key)
+    assert ["state.uid" in line for line in caplog.messages] == [True] * warnings
+
+
 async def test_thread_and_listener_see_the_changes_of_the_running_method() -> None:
     questions: asyncio.Queue[asyncio.Future[int]] = asyncio.Queue()
 
