@@ -6,6 +6,8 @@ from collections.abc import Sequence
 from datetime import timedelta
 from typing import Literal
 
+from limpet import _options
+
 BAD_ARGUMENT = "limpet.bad_argument"
 BAD_STATE = "limpet.bad_state"
 CANCELLED = "limpet.cancelled"
@@ -57,9 +59,11 @@ class NonRetryableError(Exception):
 class RetryAfterError(Exception):
     """Fails an attempt, and delays the next one. It uses one of the method's retries."""
 
-    def __init__(self, message: str = "", *, after: timedelta) -> None:
+    def __init__(self, message: str = "", *, after: _options.Duration) -> None:
+        if isinstance(after, str):
+            after = _options.delay("after", after)
         if not isinstance(after, timedelta):
-            raise TypeError(f"after is {after!r}: must be a timedelta")
+            raise TypeError(f'after is {after!r}: must be a timedelta, or a text such as "7s"')
         super().__init__(message)
         self.after = after
 

@@ -234,8 +234,10 @@ async def test_loaded_state_replaces_the_version_and_the_cursor_of_the_assignmen
     assert (attempt.stored_version, attempt.cursor) == ("new", "loaded.7")
 
 
-@pytest.mark.parametrize(("after", "milliseconds"), [(timedelta(days=1, seconds=1.5), 86_401_500), (timedelta(-1), 0)])
-async def test_delay_of_a_retry_is_reported(settings: Settings, after: timedelta, milliseconds: int) -> None:
+@pytest.mark.parametrize(
+    ("after", "milliseconds"), [(timedelta(days=1, seconds=1.5), 86_401_500), (timedelta(-1), 0), ("7s", 7000)]
+)
+async def test_delay_of_a_retry_is_reported(settings: Settings, after: timedelta | str, milliseconds: int) -> None:
     reported = {}
     attempt = new_attempt(None, finish=lambda kind, _, **fields: reported.update(fields, kind=kind))
     Executor(Link(settings), {}, object)._report_failure(attempt, RetryAfterError(after=after))
