@@ -19,7 +19,18 @@ from typing import Any
 
 from pydantic_core import to_json
 
-from limpet._objects import PLAIN_TYPES, Path, Place, find_places, name_of, parts_of, path_of, pattern_of, shape_of
+from limpet._objects import (
+    PLAIN_TYPES,
+    Path,
+    Place,
+    find_part,
+    find_places,
+    name_of,
+    parts_of,
+    path_of,
+    pattern_of,
+    shape_of,
+)
 
 OPTIONS_FIELD = "$limpet.options"
 Containers = dict[Path, tuple[Place, Any]]  # each deque and defaultdict, and the same one with its declared option
@@ -28,13 +39,15 @@ _CLASSES: dict[str, Any] = {cls.__name__: cls for cls in (list, dict, set, Count
 _exceeded_limits: dict[int, int] = {}  # by the ID of a deque that has had more items than its limit
 
 
-def settle_options(containers: Containers, *, can_store: bool, may_reset: bool) -> tuple[bytes, list[Place]]:
+def settle_options(
+    state: Any, containers: Containers, *, can_store: bool, may_reset: bool
+) -> tuple[bytes, list[Place]]:
     """Returns the value for `OPTIONS_FIELD`, and the places whose options can't be stored.
 
     With `may_reset`, the containers get the options that they would have after a reload.
     """
     recipes: dict[Path, dict[Path, Any]] = defaultdict(dict)
-    lost = []
+    options, lost = {}, []
     for path, (place, read) in containers.items():
         option, declared, recipe = _option_of(place[0]), _option_of(read), None
         if option is None:
@@ -49,14 +62,24 @@ def settle_options(containers: Containers, *, can_store: bool, may_reset: bool) 
             if may_reset:
                 option = declared if recipe is None else _option_from(recipe)
         recipes[pattern_of(place)][path] = recipe
-        for value in place[0], read:  # `read` takes the second place of an object that has two
-            _set_option(value, option)
-    entries = {}
+        options[path] = option
+    set_options(state, options)
+    entries: dict[Path, Any] = {}
     for pattern, by_path in recipes.items():
         is_uniform = len(set(map(repr, by_path.values()))) == 1
         entries |= {pattern: by_path.popitem()[1]} if is_uniform else by_path
     texts = sorted(_dump(entry) for entry in entries.items() if entry[1] is not None)
     return b"[%b]" % b",".join(texts) if texts else b"", lost
+
+
+def find_options(state: Any) -> dict[Path, Any]:
+    places = find_places(state).values()
+    return {path_of(place): _option_of(place[0]) for place in places if isinstance(place[0], deque | defaultdict)}
+
+
+def set_options(state: Any, options: dict[Path, Any]) -> None:
+    for path, option in options.items():
+        _set_option(find_part(state, path), option)
 
 
 def describe_lost_option(place: Place, when: str) -> str:

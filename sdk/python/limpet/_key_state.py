@@ -27,7 +27,14 @@ from pydantic_core import to_json
 
 from limpet import _log
 from limpet._changes import REMOVE, SET, Change, Planner, Snapshot, apply_changes
-from limpet._container_options import OPTIONS_FIELD, Containers, describe_lost_option, settle_options
+from limpet._container_options import (
+    OPTIONS_FIELD,
+    Containers,
+    describe_lost_option,
+    find_options,
+    set_options,
+    settle_options,
+)
 from limpet._errors import STATE_LIMIT, StateError
 from limpet._links import Links, field_of, find_links, is_linked_by_load, restore_link
 from limpet._objects import Places, name_of, path_of
@@ -320,10 +327,10 @@ class KeyState:
             names = " and ".join(name_of(path_of(place)) for place in read_back.separated)
             advice = 'assign a copy, or link them in a model_validator(mode="after") of the state'
             self.warn_once("twice", f"{names} are one object, and now become two: {advice}")
+        self.ownership.value = read_back.apply()
         if read_back.containers or OPTIONS_FIELD in base.stored:
             changes += self._settle_options(read_back.containers, base, has_changes=bool(changes))
             stored = apply_changes(base.stored, changes)
-        self.ownership.value = read_back.apply()
         if not read_back.changes_form:
             return changes, stored, planner.seen, ()
         self.ownership.claim()
@@ -333,7 +340,9 @@ class KeyState:
     def _settle_options(self, containers: Containers, base: Snapshot, *, has_changes: bool) -> list[Change]:
         """If `load` uses the state, options that can't be stored stay in memory, because `load` may set them again."""
         may_reset = not self._is_used_by_load
-        field, lost = settle_options(containers, can_store=self._type.can_store_options, may_reset=may_reset)
+        field, lost = settle_options(
+            self.value, containers, can_store=self._type.can_store_options, may_reset=may_reset
+        )
         for place in lost:
             if may_reset or id(place[0]) not in self._earlier:
                 when = "after this call" if may_reset else "at the next load, unless load sets it again"
@@ -380,7 +389,9 @@ class KeyState:
             fresh = self._type.decode(snapshot.stored)
         else:
             fresh = _decode_again(self._type, snapshot.stored, snapshot.seen)[0]
+        options = find_options(fresh) if self._type.has_options and not self._is_used_by_load else {}
         self.ownership.restore(fresh, places)
+        set_options(self.value, options)
         if snapshot.links:
             for link in snapshot.links:
                 self.ownership.value = restore_link(self.value, *link)

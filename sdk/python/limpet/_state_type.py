@@ -44,7 +44,7 @@ class StateType:
         self.code = [node[name] for node in nodes for name in ("cls", "default_factory") if name in node]
         self.field_names = {name for node in nodes for name in _field_names_of(node)}
         self._can_share = runs_code or any(map(_can_share_default, nodes))
-        self._has_options = bool(re.search("deque|default.?dict", repr(self._adapter.core_schema)))
+        self.has_options = bool(re.search("deque|default.?dict", repr(self._adapter.core_schema)))
         # JSON has no infinity, and other languages refuse it. But a type must be able to store its own defaults.
         self._spells_infinity = any(map(_has_infinity, [defaults, *(n["default"] for n in nodes if "default" in n)]))
 
@@ -65,7 +65,7 @@ class StateType:
             if any(map(is_referenced_elsewhere, places.values())):  # the reference can also be inside the state
                 shared = places.keys() & find_places(self._validate(text)).keys()
                 state = replace_with_copies(state, shared, {}) if shared else state
-        if self._has_options:
+        if self.has_options:
             restore_options(state, [], set())
         if OPTIONS_FIELD in fields:
             apply_stored_options(state, fields[OPTIONS_FIELD])

@@ -135,7 +135,7 @@ async def test_text_that_is_read_as_a_number_is_reported_and_kept(caplog: pytest
     ("kind", "stored", "code", "want"),
     [
         (list[int], ["00501", "7", "08"], "a[2] += 1; a.reverse(); a.append(501)", [9, "7", "00501", 501]),
-        (set[int], ["02", "01"], "a.add(3)", ["01", "02", 3]),
+        (set[int], ["02", "01"], "a ^= {2, 3}", ["01", 3]),
         (list[tuple[int, int]], [["00501", 1]], "a[0] = a[0][0], 2", [["00501", 2]]),
         (list[tuple[int, Any]], [["00501", "01"]], "a[0] = a[0][0], 1", [["00501", 1]]),
         (list[dict[str, int]], [{"zip": "00501"}], "a[0] = {'n': 501} | a[0]", [{"zip": "00501", "n": 501}]),

@@ -62,7 +62,7 @@ KINDS: dict[str, tuple[Any, Any, list[str]]] = {
     "own_factory": (
         defaultdict[int, int],
         lambda: defaultdict(int),
-        ["A = defaultdict(lambda: n)", "A = defaultdict([n].__len__)", "A = B", "A[n] += 1"],
+        ["A = defaultdict(lambda: n)", "A = defaultdict([n].__len__)", "A.default_factory = int", "A = B", "A[n] += 1"],
     ),
     "own_nested": (
         defaultdict[int, Queue],
