@@ -110,10 +110,10 @@ func hasReferences(t reflect.Type) bool {
 	}
 }
 
-// hasPartOfType reports whether a value of the type t has a part for the type wanted, at most depth fields or references deep.
+// hasPartOfType reports whether a value of the type t can have a part of the type wanted, at most depth fields or references deep.
 func hasPartOfType(t, wanted reflect.Type, depth int) bool {
 	switch kind := t.Kind(); {
-	case wanted.AssignableTo(t):
+	case wanted.AssignableTo(t), kind == reflect.Interface, kind == reflect.Func:
 		return true
 	case depth == 0, isOwnStruct(t):
 		return false

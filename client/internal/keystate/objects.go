@@ -27,7 +27,7 @@ type Owner struct {
 	Name string
 	// MayKeepReferences is true if the instance can refer to a part of its state from one call to the next.
 	MayKeepReferences bool
-	// HasFieldOfType reports whether a field of the instance is declared to hold a value of a type.
+	// HasFieldOfType reports whether a field of the instance can hold a value of a type.
 	HasFieldOfType func(reflect.Type) bool
 	// Warn reports a problem that doesn't fail the call. Repetitions of a problem have the same topic.
 	Warn func(topic, text string)
@@ -64,7 +64,7 @@ type object struct {
 	index              int32 // in the order of its set
 	isForeign          bool
 	claim              *claim    // nil unless the object is foreign
-	original           *original // nil unless the object replaces a shared object
+	original           *original // nil unless the object is shared, or replaces an object that may be
 }
 
 // mayBeConstant reports whether no later call has changed a foreign object. read is its content.

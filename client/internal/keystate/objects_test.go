@@ -202,8 +202,38 @@ func TestAChangeThroughAReferenceToAnAssignedMap(t *testing.T) {
 	}
 	k, _ := assignAndChange(true)
 	k.wantField("ByName", `{"a":{"N":1,"Marks":{},"Tags":[]}}`)
+	if len(k.warnings) != 1 || !strings.HasPrefix(k.warnings[0], "state.ByName.a.Marks ") {
+		t.Errorf("got the warnings %q, want one about the nil map", k.warnings)
+	}
 	if _, err := assignAndChange(false); err == nil || !strings.HasPrefix(err.Error(), "state.ByName ") {
 		t.Errorf("got the error %v, want one about the field", err)
+	}
+}
+
+func TestAFieldKeepsItsMapWhenAnEntryIsShared(t *testing.T) {
+	tags := []int{1}
+	for range 2 {
+		k, byName := load[shop](t, nil), map[string]item{"a": {Tags: tags}}
+		k.hasMapField = true
+		k.mustCall(func(s *shop) { s.ByName = byName })
+		k.mustCall(func(*shop) { clear(byName) })
+		k.wantField("ByName", `{}`)
+	}
+}
+
+func TestASharedEntryOfAKeptMapCannotBeChanged(t *testing.T) {
+	tags := []int{1}
+	ann, bob := load[shop](t, nil), load[shop](t, nil)
+	for _, k := range []*key[shop]{ann, bob} {
+		k.hasMapField = true
+		k.mustCall(func(s *shop) { s.ByName = map[string]item{"a": {Tags: tags}} })
+	}
+	if err := bob.call(func(s *shop) { s.ByName["a"].Tags[0]++ }); err == nil || !strings.HasPrefix(err.Error(), "state.ByName.a.Tags ") {
+		t.Errorf("got the error %v, want one about the field", err)
+	}
+	for _, k := range []*key[shop]{ann, bob} {
+		k.mustCall(func(s *shop) { s.ByName["a"].Tags[0] *= 10 })
+		k.wantField("ByName", `{"a":{"N":0,"Marks":{},"Tags":[10]}}`)
 	}
 }
 

@@ -53,7 +53,8 @@ type position struct {
 	inForeign, inNew bool
 	// needsCopy is true inside of an object that gets a deep copy.
 	needsCopy bool
-	// keepsForm is true inside of a map that can be neither written nor copied. Its nil values and its times stay as they are.
+	// keepsForm is true inside of a map that may be a constant, and that a field may hold. Its nil values, times and shared
+	// objects stay as they are.
 	keepsForm bool
 }
 
@@ -255,6 +256,9 @@ func (w *walk) visitReference(v, read reflect.Value, at position) (isAssigned bo
 	hasOtherBytes := kind == reflect.Slice && hasBytes(v, read) && !bytes.Equal(v.Bytes(), read.Bytes()) // as in a json.RawMessage
 	if v.IsNil() != read.IsNil() || hasOtherBytes {
 		if at.keepsForm {
+			if kind == reflect.Map {
+				w.warn("nil", w.path, "is a nil map inside of an assigned map, and becomes empty only at the next load; create it with make")
+			}
 			return false
 		}
 		v.Set(read)

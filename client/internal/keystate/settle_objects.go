@@ -27,13 +27,17 @@ func (w *walk) takeObject(v, read reflect.Value, found memory, at *position, has
 	if w.when == afterCall && (isDisputed || o.original.hasChanged()) {
 		w.refuse()
 	}
+	isShared := o.claim != nil && o.claim.isShared.Load()
 	switch {
 	case o.isForeign && !w.MayKeepReferences:
 		w.replaceObject(v, at, nil)
-	case o.claim != nil && o.claim.isShared.Load():
+	case isShared && !at.keepsForm:
 		at.needsCopy = true
 		w.replaceObject(v, at, &original{value: shallowCopy(v), content: w.lastingCopy(read)})
 	default:
+		if isShared && o.original == nil { // a change must fail the call
+			o.original = &original{value: shallowCopy(v), content: w.lastingCopy(read)}
+		}
 		if !isKnown {
 			w.byMemory[found] = o
 		}
@@ -150,6 +154,6 @@ func (w *walk) checkSharedObject(c *claim, read reflect.Value, hasSpareCapacity 
 		w.refuse()
 		return
 	}
-	w.warn("shared", w.path, "is a value that another key has used too; it is a separate copy from now on, but includes "+
+	w.warn("shared", w.path, "is a value that another key has used too; it includes "+
 		"any change that the other key has made before; "+sharingAdvice)
 }
