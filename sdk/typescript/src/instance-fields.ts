@@ -1,15 +1,37 @@
+import { types } from 'node:util';
+
 /** Matches the use of a private field, also after a compiler or the program has moved the field into a map. */
 const hiddenField = /\.#|private(Field|Get|Set|Add)|\.[gs]et\(this\b/i;
 
 const hasHiddenFieldsByPrototype = new WeakMap<object, boolean>();
 
-/** mayKeepReferences reports whether an instance has a field that can refer to a part of its state. */
-export function mayKeepReferences(instance: object): boolean {
-  const holdsObject = (name: string | symbol) => {
-    const value = Object.getOwnPropertyDescriptor(instance, name)?.value;
-    return Object(value) === value;
-  };
-  return Reflect.ownKeys(instance).some(holdsObject) || hasHiddenFields(Object.getPrototypeOf(instance));
+const maxVisits = 1000;
+
+/**
+ * mayReferTo reports whether an instance can refer to one of the objects that its method has just assigned. After a plain
+ * reset, only visible references count. Otherwise, any helper may have got one, and so may a variable that `load` maintains.
+ */
+export function mayReferTo(instance: object, assigned: ReadonlySet<object>, isPlainReset: boolean): boolean {
+  if (hasHiddenFields(Object.getPrototypeOf(instance))) return true;
+  const found = new Set(objectsIn(instance));
+  if (!isPlainReset) return found.size > 0 || Reflect.get(instance, 'load') !== undefined;
+  for (const object of found) {
+    if (assigned.has(object)) return true;
+    if (found.size < maxVisits) for (const part of objectsIn(object)) found.add(part);
+  }
+  return false;
+}
+
+/** objectsIn returns the objects and functions among the first members of an object. It calls no getter. */
+function objectsIn(object: object): object[] {
+  if (types.isProxy(object) || ArrayBuffer.isView(object)) return [];
+  const isCollection = Array.isArray(object) || types.isMap(object) || types.isSet(object);
+  const read = (name: string | symbol) => Object.getOwnPropertyDescriptor(object, name)?.value;
+  const members: unknown[] = [];
+  for (const member of isCollection ? object.values() : Reflect.ownKeys(object).map(read)) {
+    if (members.push(member) === maxVisits) break;
+  }
+  return members.filter((member): member is object => Object(member) === member);
 }
 
 /** hasHiddenFields reads the source of the program's classes, because reflection doesn't show private fields. */

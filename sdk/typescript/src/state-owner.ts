@@ -1,6 +1,6 @@
 import { isDeepStrictEqual } from 'node:util';
 import { StateError } from './errors.js';
-import { mayKeepReferences } from './instance-fields.js';
+import { mayReferTo } from './instance-fields.js';
 import {
   type Content,
   contentOf,
@@ -92,6 +92,8 @@ export class StateOwner {
   readonly #links = new Map<object, Link>();
   /** The objects that the running method has assigned. */
   readonly #assigned = new Set<object>();
+  /** True if the method has assigned `this.state`, and hasn't read it since. */
+  #endsWithReset = false;
   #mayBorrow = false;
   #statesToAdmit = 0;
   #membersToScan = 0;
@@ -125,6 +127,7 @@ export class StateOwner {
   beginMethod(): void {
     Object.assign(this.#holder, { isInMethod: true, hasLostObjects: false, problem: undefined });
     this.#mayBorrow = true;
+    this.#endsWithReset = false;
     this.#statesToAdmit = scanLimits.statesPerCall;
     this.#membersToScan = scanLimits.membersPerCall;
     for (const [original, link] of this.#links) link.content = contentOf(original, link.content);
@@ -154,6 +157,7 @@ export class StateOwner {
 
   /** scan admits the objects that the method has assigned near the root, before it changes them. It returns the state. */
   scan(state: object): object {
+    this.#endsWithReset = false;
     if (this.#membersToScan <= 0) return state;
     this.followOriginals();
     this.#objectsToScan = scanLimits.objectsPerScan;
@@ -166,6 +170,7 @@ export class StateOwner {
 
   /** admitState returns the state for `this.state = value`. */
   admitState(value: object): object {
+    this.#endsWithReset = true;
     if (this.#statesToAdmit-- <= 0) return value;
     this.followOriginals();
     this.#membersToScan = scanLimits.membersPerCall;
@@ -191,7 +196,10 @@ export class StateOwner {
       this.rewrite(object, copied);
       return object;
     };
-    return mayKeepReferences(this.instance) ? given : visit(given, rootPlace, this.#holder.shape);
+    const state = this.admit(given, rootPlace);
+    const lacksReset = this.#endsWithReset && ![...this.#assigned].some((object) => claims.get(object)?.isReset);
+    if (lacksReset || mayReferTo(this.instance, this.#assigned, this.#endsWithReset)) return state;
+    return visit(state, rootPlace, this.#holder.shape);
   }
 
   /** admit returns the object or its copy for a place in the state. It throws if the object can have another key's data. */
@@ -215,6 +223,7 @@ export class StateOwner {
     const isSpoiledReset = isOfThisKey && claim.isReset && !isJustReplaced && hasChanged(object, claim);
     if (isSpoiledReset) throw new StateError(describeSharing(pathOf(place), this.#holder));
     if (this.#mayBorrow && claim.kind === 'shared' && !claim.isReset) return this.#borrow(object, place);
+    if (link?.copy === object) return this.#admitChildren(this.replace(object, contentOf(object), place), place);
     return this.#admitChildren(this.#link(object, this.create(contentOf(object)), place), place);
   }
 

@@ -28,6 +28,7 @@ export function scripted(state: Loose, load?: Action) {
       return this.run(index);
     }
   }
+  if (!load) Reflect.deleteProperty(Cart.prototype, 'load');
   const app = new App();
   const methods = { peek: { shared: true }, once: { atMostOnce: true }, retried: { retries: 1 } };
   const carts = app.stateful(Cart, { state, methods });

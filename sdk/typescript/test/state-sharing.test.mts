@@ -299,3 +299,30 @@ test('a constant that the first key has filled unseen causes a warning for the n
   await run('bob', ({ state }) => (state.lines = filled));
   assert.match(warnings.join(), /state\.lines of Cart .bob./);
 });
+
+test('a reset is copied although the instance has other objects', async () => {
+  const initial = { lines: [] };
+  const { run, read } = scripted({ lines: [] }, (self) => (self.client = { started: new Date(), send() {} }));
+  for (const key of ['ann', 'ann', 'bob']) {
+    await run(key, (self) => (self.state = { ...initial }));
+    await run(key, add(key));
+    assert.deepEqual([await read(key), initial], [{ lines: [key] }, { lines: [] }]);
+  }
+});
+
+test('a variable that load maintains follows a new list', async () => {
+  let lines: string[] = [];
+  const remember: Action = (self) => (lines = self.state.lines);
+  const { run } = scripted({ lines: [] }, remember);
+  await run('k', (self) => [(self.state.lines = []), remember(self)]);
+  await run('k', add('a'));
+  assert.deepEqual(lines, ['a']);
+});
+
+test('a field follows the copy of a borrowed constant', async () => {
+  const { run, read } = scripted({ plan: null });
+  const pro = { seats: 5 };
+  for (const key of ['ann', 'bob']) await run(key, (self) => [(self.state.plan = pro), (self.plan = self.state.plan)]);
+  await run('bob', (self) => self.plan.seats++);
+  assert.deepEqual([await read('bob'), pro], [{ plan: { seats: 6 } }, { seats: 5 }]);
+});
