@@ -109,7 +109,7 @@ func (s *instanceSet) attachState(e *instanceEntry) error {
 			s.log.Warn("limpet: "+text, "key", e.key)
 		}
 	}
-	e.hasWarnedSize = false
+	e.hasWarnedSize, e.calls = false, 0
 	owner := keystate.Owner{Name: s.title(e), MayKeepReferences: mayKeepReferences(instance), Warn: warn}
 	owner.HasFieldOfType = func(t reflect.Type) bool {
 		const depth = 4 // includes the fields of a struct to which the instance points
@@ -143,6 +143,14 @@ func (s *instanceSet) checkStateAfterLoad(e *instanceEntry) error {
 
 // callAndCommit calls a method of a stored class, and returns its result together with its commit.
 func (s *instanceSet) callAndCommit(task *taskContext, e *instanceEntry, cursor string, method func(Context, Stateful) (callOutput, error)) (callOutput, error) {
+	e.calls++
+	if isDue := s.worker.isReloadDue; isDue != nil && isDue(e.instance, e.calls) {
+		decoded, err := e.state.Copy()
+		if err != nil {
+			return callOutput{}, newUnfitStateError(s.class.name, e.key, err)
+		}
+		e.state.Value().Set(decoded)
+	}
 	call := &storedCall{class: s.class, state: e.state, cursor: cursor}
 	out, err := s.runMethod(task, e, call, method)
 	call.end()

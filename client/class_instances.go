@@ -97,6 +97,8 @@ type instanceEntry struct {
 	reported <-chan struct{}
 	// hasWarnedSize is true if the instance has logged that its state is almost full. The lock protects it.
 	hasWarnedSize bool
+	// calls counts the calls of a stored class's instance, without shared calls. The lock protects it.
+	calls int
 	// times belongs to the attempt that holds the lock. It is nil at other times.
 	times *callTimes
 	// callFence is the fence of the latest call that has got the lock.

@@ -146,8 +146,10 @@ func TestStateGetsACopyUnlessTheInstanceCanReferToIt(t *testing.T) {
 		cluster.StartWorker(limpet.WithClasses(plain, counting))
 		for _, add := range methods {
 			for _, key := range []string{"ann", "bob", "ann"} {
-				_, err := add.Call(t.Context(), key, "reset")
-				wantNoError(t, err)
+				for range 2 { // a reload before the key's second call would hide a shared map
+					_, err := add.Call(t.Context(), key, "reset")
+					wantNoError(t, err)
+				}
 				if got, err := add.Call(t.Context(), key, key); fmt.Sprint(got.Counts) != "map["+key+":1]" {
 					t.Errorf("%s: got %v and the error %v", key, got, err)
 				}
@@ -182,6 +184,49 @@ func TestAssignedMapStaysInTheStateIfAFieldCanHoldIt(t *testing.T) {
 			if got, err := tag.Call(t.Context(), "k", item); got != i+1 {
 				t.Errorf("got %d items and the error %v, want %d", got, err, i+1)
 			}
+		}
+	})
+}
+
+type loadingStock struct{ plainStock }
+
+func (*loadingStock) Load(limpet.Context) error { return nil }
+
+func TestFakeReloadsStateUnlessTheInstanceCanReferToIt(t *testing.T) {
+	const reloaded, kept = "[1 1 1 1 1]", "[1 2 3 4 5]" // the end of a call copies a reloaded map, like any new map
+	wantCountsThroughOldMap(t, reloaded, func(s *plainStock) stock { return s.State })
+	wantCountsThroughOldMap(t, reloaded, func(s *struct{ plainStock }) stock { return s.State })
+	wantCountsThroughOldMap(t, kept, func(s *countingStock) stock { return s.State })
+	wantCountsThroughOldMap(t, kept, func(s *loadingStock) stock { return s.State })
+}
+
+// wantCountsThroughOldMap makes five calls, which each count in the map that the previous call has found in the state.
+func wantCountsThroughOldMap[T any, P interface {
+	*T
+	limpet.Stateful
+}](t *testing.T, want string, stateOf func(P) stock) {
+	t.Helper()
+	testkit.AtOnce(t, func(t *testing.T) {
+		cluster := limpettest.New(t)
+		class := limpet.NewClass(cluster.Client(), "stock", func() P { return new(T) }, limpet.ClassOptions{})
+		var old map[string]int
+		count := limpet.NewMethod(class, "count", func(s P, _ limpet.Context, item string) (int, error) {
+			if old == nil {
+				old = stateOf(s).Counts
+			}
+			old[item]++
+			old = stateOf(s).Counts
+			return old[item], nil
+		})
+		cluster.StartWorker(limpet.WithClasses(class))
+		got := make([]int, 5)
+		for i := range got {
+			var err error
+			got[i], err = count.Call(t.Context(), "ann", "lamp")
+			wantNoError(t, err)
+		}
+		if fmt.Sprint(got) != want {
+			t.Errorf("%T: got %v, want %s", P(nil), got, want)
 		}
 	})
 }

@@ -55,6 +55,9 @@ type Worker struct {
 	drainTimeout     time.Duration
 	incarnation      string
 
+	// isReloadDue is nil except in a fake cluster; see [member.ReloadsKey].
+	isReloadDue func(instance any, callNumber int) bool
+
 	// reportContext is the context of reports. It outlives the contexts of tasks, because nodes may
 	// accept a report only after the task has ended.
 	reportContext  context.Context //nolint:containedctx // cancelled when the worker has stopped
@@ -223,6 +226,7 @@ func (w *Worker) Run(ctx context.Context) error {
 	w.mu.Unlock()
 	defer w.stopReporting()
 	// The worker continues after the end of ctx, until it is drained.
+	w.isReloadDue, _ = ctx.Value(member.ReloadsKey{}).(func(any, int) bool)
 	workerCtx, end := context.WithCancelCause(context.WithoutCancel(ctx))
 	defer end(nil)
 	setUp, cancel := context.WithCancel(ctx)

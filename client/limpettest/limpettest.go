@@ -18,7 +18,8 @@
 // For stored classes, it has the state, the timers and the limits of each key. Its clock for timers and for
 // [limpet.ClassOptions.Keep] moves only in [Cluster.Advance]. [limpet.ReadState] and [limpet.Client.ListKeys] work with its
 // client, and so do [limpet.Client.DeleteKey], [limpet.Client.Watch] and [limpet.Client.CreateTicket]. It has no port for
-// browsers: use [AsUser] instead.
+// browsers: use [AsUser] instead. If an instance has no hooks and no fields of its own, its state is decoded again from the
+// stored JSON before every second call.
 package limpettest
 
 import (
@@ -108,7 +109,7 @@ func (c *Cluster) runWorker(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		err = worker.Run(ctx)
+		err = worker.Run(context.WithValue(ctx, member.ReloadsKey{}, isReloadDue))
 		if !errors.Is(err, member.ErrKilledByTest) || ctx.Err() != nil || c.node.read(func() bool { return c.node.isShutDown }) {
 			return err
 		}

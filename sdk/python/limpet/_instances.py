@@ -65,6 +65,7 @@ class _Entry:
     shared: SharedCalls = field(default_factory=SharedCalls)
     instance: Any = None
     state: KeyState | None = None  # set while the instance of a stored class exists
+    calls: int = 0  # of a stored class's instance, without shared calls
     loading: asyncio.Task[None] | None = None
     last_used: float = 0
     has_changes: bool = False  # a method has started since the last load or save
@@ -86,6 +87,8 @@ class Instances:
         self._fences = Fences()
         self._rescues: dict[str, asyncio.Task[None]] = {}
         self._rescue_slots = asyncio.Semaphore(_RESCUES_AT_ONCE)
+        # A fake cluster sets it. It accepts an instance and the number of its call, which begins at 1.
+        self.is_reload_due: Callable[[Any, int], bool] | None = None
         self.is_stopping = False
         self.unsaved = 0  # instances that were dropped with changes
         self.unsaved_in_stop = 0
@@ -227,6 +230,11 @@ class Instances:
     ) -> dict[str, Any]:
         with task.times.save:
             self._discard_stray_change(entry, "a hook or a background task")
+        entry.calls += 1
+        if self.is_reload_due and self.is_reload_due(entry.instance, entry.calls):
+            assert self._class.state_type
+            _, fields = await task.load_state()
+            state.ownership.restore(self._class.state_type.decode(fields), {})
         state.begin_call(entry.instance)
         try:
             with self._method_code(entry, task):
@@ -446,7 +454,7 @@ class Instances:
                 instance._limpet_state, state.shared_calls = state, entry.shared.attempts
                 state.ownership.begin_call(instance)
             instance.__init__()
-            entry.instance, entry.state = instance, state
+            entry.instance, entry.state, entry.calls = instance, state, 0
             await instance.load()
 
         async def load() -> None:

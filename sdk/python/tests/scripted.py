@@ -59,6 +59,9 @@ async def keys_of(state_type: Any, stored: Any = None, **members: Any) -> AsyncI
     find_action = actions.__getitem__  # hides the actions from the search for constants
 
     class Base(limpet.Stored[state_type]):
+        async def close(self) -> None:
+            """With a hook, the fake reloads the state only when the test asks for it."""
+
         async def run(self, index: int) -> None:
             await find_action(index)(self)
 

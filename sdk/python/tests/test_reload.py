@@ -381,3 +381,32 @@ async def test_generic_bases_get_their_type_arguments() -> None:
         await cluster.release(Items, "k")
         [page] = await Items.key("k").add([Item(count=2)])
         assert [item.count for [item] in page.items] == [1, 2]
+
+
+class Recent(BaseModel):
+    numbers: deque[int] = deque()
+
+
+@pytest.mark.parametrize("extra", [None, "attribute", "slot", "cache", "load", "save", "rollback", "close"])
+async def test_fake_reloads_state_unless_the_instance_can_refer_to_it(extra: str | None) -> None:
+    class Base(limpet.Stored[Recent]):
+        async def add(self, number: int) -> bool:
+            had_limit = self.state.numbers.maxlen is not None
+            self.state.numbers = deque([*self.state.numbers, number], maxlen=9)
+            if extra in ("attribute", "slot"):
+                self.numbers = self.state.numbers
+            return had_limit
+
+    async def hook(self: Any) -> None:
+        pass
+
+    members = {name: {name: hook} for name in ("load", "save", "rollback", "close")}
+    members |= {"slot": {"__slots__": ["numbers"]}, "cache": {"_find": functools.cache(lambda self: self.state)}}
+    app = limpet.App()
+    cls = app.stateful(type("Log", (Base,), members.get(extra, {})))
+    async with FakeCluster(app) as cluster:
+        await cls.key("ann").add(0)
+        instance = cluster.instance(cls, "ann")
+        assert [await cls.key("ann").add(number) for number in range(1, 5)] == [bool(extra), True] * 2
+        assert cluster.instance(cls, "ann") is instance
+        assert list(instance.state.numbers) == [0, 1, 2, 3, 4]

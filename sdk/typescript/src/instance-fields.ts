@@ -1,7 +1,7 @@
 import { types } from 'node:util';
 
 /** Matches the use of a private field, also after a compiler or the program has moved the field into a map. */
-const hiddenField = /\.#|private(Field|Get|Set|Add)|\.[gs]et\(this\b/i;
+const hiddenField = /\.#|(?<!__name)\(\s*this\s*[,)]|\.[gs]et\(this\.key\b/; // tsx calls __name in every class
 
 const hasHiddenFieldsByPrototype = new WeakMap<object, boolean>();
 
@@ -35,7 +35,7 @@ function objectsIn(object: object): object[] {
 }
 
 /** hasHiddenFields reads the source of the program's classes, because reflection doesn't show private fields. */
-function hasHiddenFields(prototype: object | null): boolean {
+export function hasHiddenFields(prototype: object | null): boolean {
   const isOfProgram = prototype !== null && !Object.hasOwn(prototype, 'state');
   if (!isOfProgram) return false;
   let found = hasHiddenFieldsByPrototype.get(prototype);

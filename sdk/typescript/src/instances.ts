@@ -43,6 +43,8 @@ interface Entry extends Binding {
   /** Undefined until the constructor has returned. */
   instance: Stateful | undefined;
   lastUsed: number;
+  /** The calls of a stored class's instance, without shared calls. */
+  calls: number;
   running: Running | undefined;
   /** True from the end of load until the instance begins to leave. Only then can shared calls enter. */
   isOpen: boolean;
@@ -104,6 +106,8 @@ export class Instances {
     readonly definition: Definition,
     private readonly log: Pick<Log, 'warn' | 'error'>,
     private readonly findStale: FindStale,
+    /** A fake cluster passes it. The first call of an instance has the number 1. */
+    private readonly isReloadDue?: (instance: Stateful, callNumber: number) => boolean,
   ) {
     this.#fences = new Fences(log);
     this.#shared = new SharedCalls(definition, log, {
@@ -173,6 +177,7 @@ export class Instances {
           entry.needsRescue = !entry.isGivenUp && !(this.isStopping && task.signal.aborted);
         }
       };
+      if (entry.state && this.isReloadDue?.(instance, ++entry.calls)) await this.#reloadState(entry, task);
       if (entry.state) return { output: await this.#callStored(entry, entry.state, task, invoke) };
       const findRecorded = () => {
         const { run_id: runId, ...recorded } = parseLastCall(instance.lastCall) ?? {};
@@ -358,7 +363,7 @@ export class Instances {
       );
     const unused = { task: undefined, instance: undefined, running: undefined };
     const flags = { isOpen: false, wasLoaded: false, isGivenUp: false, hasChanges: false, needsRescue: false };
-    const entry: Entry = { key, fence, lastUsed: Date.now(), dropText, ...unused, ...flags };
+    const entry: Entry = { key, fence, lastUsed: Date.now(), calls: 0, dropText, ...unused, ...flags };
     this.#entries.set(key, entry);
     return entry;
   }
@@ -401,6 +406,15 @@ export class Instances {
     } finally {
       task.times?.end();
     }
+  }
+
+  /** reloadState gives an instance a newly decoded state. */
+  async #reloadState(entry: Entry, task: Task): Promise<void> {
+    const current = await storeOf(task, this.definition).load();
+    if (!entry.state?.adopt(current.version)) return; // the state was replaced, so the commit must fail
+    this.#discardStrayChange(entry.state, background);
+    entry.state = new KeyState(this.definition.stateType as StateType, this.#name(task.key), current, this.log);
+    entry.state.events.begin(current.cursor);
   }
 
   /** callStored runs a method, and attaches its commit to the task, or rolls the state back. */

@@ -15,6 +15,7 @@ export function scripted(state: Loose, load?: Action) {
     override load() {
       load?.(this);
     }
+    override close() {} // with a hook, the fake reloads the state only when a test asks for it
     run(index: number) {
       return actions[index]?.(this);
     }

@@ -3,6 +3,8 @@ import { randomUUID } from 'node:crypto';
 import { EventEmitter, once } from 'node:events';
 import { test } from 'node:test';
 import { inspect } from 'node:util';
+import { App, Stored } from 'limpet';
+import { FakeCluster } from 'limpet/testing';
 import { z } from 'zod';
 import { type Action, captureWarnings, fail, type Loose, scripted } from './scripted.mjs';
 import { Gate } from './support.mjs';
@@ -225,5 +227,47 @@ test("work that has outlived its method doesn't see the changes of a running met
 test('an infinite default is refused when the class is declared', () => {
   for (const state of [{ best: Infinity }, z.object({ best: z.number().default(Infinity) })]) {
     assert.throws(() => scripted(state), /state\.best is Infinity/);
+  }
+});
+
+test('the fake reloads the state before every second call, unless the instance can refer to it', async () => {
+  const [seen, caches] = [new WeakSet<object>(), new WeakMap<object, object>()];
+  class Plain extends Stored<{ numbers: number[] }> {
+    add(number: number) {
+      const wasSeen = seen.has(this.state.numbers);
+      seen.add(this.state.numbers);
+      this.state.numbers.push(number);
+      return wasSeen;
+    }
+  }
+  class WithField extends Plain {
+    numbers = this.state.numbers;
+  }
+  class WithPrivateField extends Plain {
+    readonly #numbers = this.state.numbers;
+    list() {
+      return this.#numbers;
+    }
+  }
+  class Inheriting extends WithPrivateField {}
+  class WithWeakMap extends Plain {
+    remember() {
+      caches.set(this, this.state);
+    }
+  }
+  class WithHook extends Plain {
+    override load() {}
+  }
+  for (const type of [Plain, WithField, WithPrivateField, Inheriting, WithWeakMap, WithHook]) {
+    const app = new App();
+    const logs = app.stateful(type, { state: { numbers: [] } });
+    const cluster = new FakeCluster(app);
+    await logs.key('ann').add(0);
+    const instance = cluster.instance(logs, 'ann');
+    const results = await Promise.all([1, 2, 3, 4].map((number) => logs.key('ann').add(number)));
+    assert.deepEqual(results, [type !== Plain, true, type !== Plain, true], type.name);
+    assert.equal(cluster.instance(logs, 'ann'), instance);
+    assert.deepEqual(instance?.state.numbers, [0, 1, 2, 3, 4]);
+    await cluster.stop();
   }
 });

@@ -28,6 +28,7 @@ from limpet._times import CallTimes
 from limpet._values import decode_streamed
 from limpet.testing._fake_events import FakeEvents, FakeFeed
 from limpet.testing._fake_store import FakeStore, FakeTimer, Key, Row
+from limpet.testing._reloads import is_reload_due
 
 if TYPE_CHECKING:
     from hatchet_sdk import Context
@@ -491,6 +492,7 @@ class FakeCluster:
     def _instances_of(self, cls: Class) -> Instances:
         if cls not in self._instances:
             self._instances[cls] = Instances(cls, partial(self._find_stale, cls))
+            self._instances[cls].is_reload_due = is_reload_due
         return self._instances[cls]
 
     async def _find_stale(self, cls: Class, fences: dict[str, int]) -> list[str]:

@@ -7,6 +7,7 @@ import type { Context } from '../sdk-types.js';
 import { sharedGraceMs } from '../shared-calls.js';
 import { within } from '../wire/waiting.js';
 import type { FakeCall } from './fake-call.js';
+import { isReloadDue } from './reloads.js';
 
 /** keyLeft aborts the attempts of shared calls that the cluster takes back before a free run. */
 export const keyLeft = new Error('the key has left the worker');
@@ -46,7 +47,12 @@ export class FakeSpace {
     private readonly definition: Definition,
     logError: (message: string) => void,
   ) {
-    this.instances = new Instances(definition, { warn: createLog().warn, error: logError }, async () => []);
+    this.instances = new Instances(
+      definition,
+      { warn: createLog().warn, error: logError },
+      async () => [],
+      isReloadDue,
+    );
   }
 
   /** hasRoomFor reports whether a key is on the worker, or can arrive without an eviction. */
