@@ -2,11 +2,13 @@
 
 import asyncio
 import contextlib
+import socket
 import time
 from collections.abc import AsyncIterator
 from types import SimpleNamespace
 from typing import Any, NamedTuple
 
+import grpc
 import h2.config
 import h2.connection
 import h2.events
@@ -14,8 +16,9 @@ import h2.stream
 import pytest
 from hyperframe.frame import GoAwayFrame
 from limpet._settings import Settings
-from limpet._wire import time_limit
+from limpet._wire import listener, time_limit
 from limpet._wire.addresses import Addresses
+from limpet._wire.connection import Code, RpcError
 from limpet._wire.nodes import Nodes
 
 
@@ -32,7 +35,7 @@ class Request(NamedTuple):
 
 @contextlib.asynccontextmanager
 async def connect() -> AsyncIterator[tuple[Nodes, asyncio.Queue[Request]]]:
-    """Yields a client, and its heartbeats as they arrive. The server refuses all other calls."""
+    """Yields a client, and its calls of Heartbeat and Listen as they arrive. The server refuses all other calls."""
     requests: asyncio.Queue[Request] = asyncio.Queue()
 
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -43,7 +46,7 @@ async def connect() -> AsyncIterator[tuple[Nodes, asyncio.Queue[Request]]]:
                 for event in peer.receive_data(data):
                     if not isinstance(event, h2.events.RequestReceived):
                         continue
-                    if dict(event.headers)[b":path"].endswith(b"Heartbeat"):
+                    if dict(event.headers)[b":path"].endswith((b"Heartbeat", b"Listen")):
                         requests.put_nowait(Request(peer, writer, event.stream_id))
                     else:
                         peer.send_headers(event.stream_id, [(":status", "403")], end_stream=True)
@@ -75,6 +78,17 @@ async def test_accepted_call_finishes_while_others_use_a_new_connection(end: str
         repeated.answer()
         accepted.answer()
         await asyncio.gather(first, second, old.closed.wait())
+
+
+async def test_node_that_freezes_after_a_goaway_is_left_without_a_pong(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("limpet._wire.nodes._DEAD_AFTER_SECONDS", 1000)
+    async with connect() as (nodes, requests):
+        calling = asyncio.create_task(nodes.call("Heartbeat", patience=60, try_seconds=1000))
+        frozen = await requests.get()
+        frozen.writer.write(GoAwayFrame(last_stream_id=frozen.id).serialize())
+        frozen.writer.transport.pause_reading()
+        (await asyncio.wait_for(requests.get(), 30)).answer()
+        await calling
 
 
 async def test_replaced_connection_is_logged(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -123,3 +137,48 @@ async def test_only_a_slow_upload_extends_limits(
         request.answer()
         await calling
         assert (time_limit.seconds_left(nodes._current, 200, waited=300) > 0) == is_progress
+
+
+async def listen(nodes: Nodes, tls: object = None) -> RpcError:
+    """Returns the error that ends a stream of assignments."""
+    settings = SimpleNamespace(token="token", tls=tls)
+    with pytest.raises(RpcError) as caught:
+        await listener.listen(nodes._current, settings, ("worker", "one"), lambda: None, print)
+    return caught.value
+
+
+async def test_stalled_listener_ends_although_the_other_connection_works(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("limpet._wire.nodes._CLOSE_IDLE_SECONDS", 1000)
+    async with connect() as (nodes, requests):
+        calling, other = call(nodes), await requests.get()
+        other.answer()
+        await calling
+        listening = asyncio.create_task(listen(nodes))
+        while (request := await requests.get()).peer is other.peer:
+            request.answer()
+        request.writer.transport.pause_reading()
+        assert (await asyncio.wait_for(listening, 60)).code == Code.UNAVAILABLE
+        assert nodes._current.accepts_calls
+
+
+@pytest.mark.parametrize("is_lasting", [False, True])
+async def test_only_a_lasting_failure_of_grpcio_warns(is_lasting: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("limpet._log.warn_once", (lines := []).append)
+    async with connect() as (nodes, requests):
+
+        async def answer_all() -> None:
+            while True:
+                (await requests.get()).answer()
+
+        answering = asyncio.create_task(answer_all())
+        await call(nodes)
+        with socket.socket() as refusing:
+            refusing.bind(("127.0.0.1", 0))
+            dead = f"127.0.0.1:{refusing.getsockname()[1]}"
+            targets = iter([dead, dead if is_lasting else nodes.address])
+            monkeypatch.setattr(
+                listener, "_open_channel", lambda *_: grpc.insecure_channel(next(targets), listener._OPTIONS)
+            )
+            await listen(nodes, SimpleNamespace(server_name=""))
+        answering.cancel()
+        assert len(lines) == is_lasting

@@ -31,7 +31,7 @@ _CONNECT_SECONDS = 5
 _OPTIONS = [
     ("grpc.keepalive_time_ms", 2000),
     ("grpc.keepalive_timeout_ms", 10_000),
-    ("grpc.http2.ping_timeout_ms", 120_000),  # the answer can wait behind a large assignment
+    ("grpc.http2.ping_timeout_ms", 10_000),  # grpcio sends no ping while a large assignment is arriving
     ("grpc.http2.max_pings_without_data", 0),
     ("grpc.http2.bdp_probe", 0),  # otherwise, each assignment causes a ping
     ("grpc.http2.lookahead_bytes", 16 << 20),
@@ -131,7 +131,7 @@ class _Listener:
         return await in_thread(send)
 
     async def _listen_without_grpcio(self, native_error: RpcError) -> RpcError:
-        """Returns the given error if Python can't reach the node either."""
+        """Returns the given error if Python can't reach the node either, or if grpcio now can."""
         assert self._settings.tls
         first, name = self._connection, self._settings.tls.server_name
         if not await self._send_heartbeat(first):
@@ -145,6 +145,9 @@ class _Listener:
                 own.close("the node doesn't answer")
 
         try:
+            with _open_channel(first, self._settings.tls) as channel:  # the old channel pauses after its failure
+                if await self._send_natively(channel) != Code.UNAVAILABLE or not await self._send_heartbeat(own):
+                    return native_error
             _log.warn_once(
                 f"grpcio can't connect to {first.endpoint.address}, so native code that holds the interpreter's lock "
                 f"for long will end the worker's lease; let the proxy offer h2 with ALPN: {native_error.detail}"

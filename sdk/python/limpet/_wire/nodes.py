@@ -49,7 +49,8 @@ class Nodes:
     gets a ping. Without an answer, it is replaced, but only if a new connection works. Otherwise, the client's own
     network or load may be the cause, and a worker would lose its lease sooner by leaving.
 
-    After a GOAWAY, new calls use a new connection. The old one is closed when its calls have their answers.
+    After a GOAWAY, new calls use a new connection. The old one is closed when its calls have their answers, or a
+    ping has no answer.
     """
 
     def __init__(self, addresses: Addresses) -> None:
@@ -278,9 +279,10 @@ class Nodes:
     async def _handle_missing_pong(self, connection: Connection, pinged_at: float) -> None:
         waited = time.monotonic() - pinged_at
         is_link_full = pinged_at - max(connection.progress_at, connection.filled_at) < _TRANSFER_PAUSE_SECONDS
-        if waited > _DEAD_AFTER_SECONDS:
+        is_late = waited > (_SLOW_PONG_SECONDS if is_link_full else _PONG_SECONDS)
+        if waited > _DEAD_AFTER_SECONDS or (is_late and connection.is_retired):
             self.leave(connection, "the node doesn't answer")
-        elif connection.accepts_calls and waited > (_SLOW_PONG_SECONDS if is_link_full else _PONG_SECONDS):
+        elif is_late:
             self._addresses.mark_failed(connection.endpoint)
             with contextlib.suppress(ClusterError):
                 await self._connect()
