@@ -1,7 +1,7 @@
 import assert from 'node:assert/strict';
 import { on, once } from 'node:events';
 import http2, { type ServerHttp2Stream } from 'node:http2';
-import type { AddressInfo } from 'node:net';
+import { type AddressInfo, createConnection, createServer, type Socket } from 'node:net';
 import { type TestContext, test } from 'node:test';
 import { setTimeout } from 'node:timers/promises';
 import { readVariables } from '../dist/settings.js';
@@ -20,20 +20,30 @@ async function connect(t: TestContext) {
     else stream.respond({ ':status': 403 }, { endStream: true });
   });
   await once(server.listen(0, '127.0.0.1'), 'listening');
+  const links: Socket[] = [];
+  const proxy = createServer({ noDelay: true }, (client) => {
+    const link = createConnection((server.address() as AddressInfo).port, '127.0.0.1').on('error', () => {});
+    client.on('error', () => {}).on('close', () => link.destroy());
+    client.pipe(link).pipe(client);
+    links.push(link);
+  });
+  await once(proxy.listen(0, '127.0.0.1'), 'listening');
+  const freeze = () => links[0]?.unpipe();
   const settings = readVariables({
     LIMPET_TOKEN: 'e30.e30.',
-    LIMPET_ADDR: `127.0.0.1:${(server.address() as AddressInfo).port}`,
+    LIMPET_ADDR: `127.0.0.1:${(proxy.address() as AddressInfo).port}`,
   });
   const warnings: string[] = [];
   const nodes = new Nodes(new Addresses(settings), { ...console, warn: (line: string) => void warnings.push(line) });
   t.after(() => {
     nodes.close();
     server.close();
+    proxy.close();
   });
   const requests = on(server, 'heartbeat');
   const call = (patienceMs = 60_000) => nodes.call('Heartbeat', {}, { patienceMs });
   const next = async (): Promise<ServerHttp2Stream> => (await requests.next()).value[0];
-  return { nodes, call, next, warnings };
+  return { nodes, call, next, warnings, freeze };
 }
 
 function answer(stream: ServerHttp2Stream): void {
@@ -64,6 +74,19 @@ for (const end of ['a GOAWAY', 'the last stream ID']) {
     assert.deepEqual(warnings, []);
   });
 }
+
+test('after a GOAWAY, a node keeps its calls while it answers, and is left when it freezes', async (t) => {
+  const { nodes, next, freeze } = await connect(t);
+  const connection = await nodes.retry(async (current) => current, { patienceMs: 0 });
+  const [calling, accepted] = [nodes.call('Heartbeat', {}, { patienceMs: 60_000, tryMs: 15_000 }), await next()];
+  accepted.session?.goaway(0, accepted.id);
+  for (let checks = 0; checks < 2; checks++) await once(accepted.session ?? assert.fail(), 'remoteSettings');
+  assert.ok(connection.isRetired && !connection.isClosed);
+  freeze();
+  answer(await next());
+  await calling;
+  assert.equal(connection.reason, "the node doesn't answer");
+});
 
 test('a replaced connection is logged', async (t) => {
   const { nodes, call, next, warnings } = await connect(t);

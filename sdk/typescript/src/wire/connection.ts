@@ -239,6 +239,10 @@ export class Connection {
 
   ping(): void {
     if (this.#session.destroyed) return;
+    if (this.#session.closed) {
+      this.#session.settings({}); // node:http2 sends no ping after a GOAWAY, but a node acknowledges settings too
+      return;
+    }
     this.#session.ping((error, ms) => {
       if (!error && ms > slowMessageMs) this.#filledAt = performance.now();
     });

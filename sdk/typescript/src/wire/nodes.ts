@@ -61,7 +61,8 @@ interface Current {
  * a ping. Without an answer, it is replaced, but only if a new connection works. Otherwise, the client's own network or
  * load may be the cause, and a worker would lose its lease sooner by leaving.
  *
- * After a GOAWAY, new calls use a new connection. The old one is closed when its calls have their answers.
+ * After a GOAWAY, new calls use a new connection. The old one is closed when its calls have their answers, or a ping
+ * has no answer.
  */
 export class Nodes {
   /** The size limit of results. It is infinite until a node has named it. */
@@ -88,8 +89,8 @@ export class Nodes {
   }
 
   /** call calls a gRPC method, so that it takes effect once. */
-  call<N extends Name>(name: N, request: Request<N>, tries: Tries, headers?: Headers): Promise<Response<N>> {
-    const data = encodeRequest(name, request);
+  call<N extends Name>(name: N, request: Request<N> | Buffer, tries: Tries, headers?: Headers): Promise<Response<N>> {
+    const data = Buffer.isBuffer(request) ? request : encodeRequest(name, request);
     const all = name === 'Register' || name === 'PutLog' ? { ...headers, 'limpet-request-id': randomUUID() } : headers;
     return this.retry((connection) => this.callSeparately(connection, name, data, all), {
       tryMs: defaultTryMs,
@@ -261,8 +262,8 @@ export class Nodes {
 
   async #handleMissingPong(connection: Connection, pingedAt: number): Promise<void> {
     const waitedMs = performance.now() - pingedAt;
-    if (waitedMs > deadAfterMs) return this.#leave(connection, "the node doesn't answer");
     if (waitedMs <= (connection.isLinkFullAt(pingedAt) ? slowPongMs : pongMs)) return;
+    if (waitedMs > deadAfterMs || connection.isRetired) return this.#leave(connection, "the node doesn't answer");
     this.#addresses.markFailed(connection.dial.endpoint);
     await this.#connect().catch(() => {});
   }
@@ -273,11 +274,11 @@ export class Nodes {
     for (; !connection.isClosed; await pause(100)) {
       const now = performance.now();
       if (connection.bytesRead !== bytesRead) [bytesRead, current.lastRead] = [connection.bytesRead, now];
+      const isBusy = current.openTries > 0 || connection.isTransferring;
       if (this.#users === 0 && now - this.#lastUse > closeIdleMs) {
         connection.close(idle);
-      } else if (connection.isRetired) {
-        const isBusy = current.openTries > 0 || connection.isTransferring;
-        if (!isBusy || this.#isClosed) connection.close('the connection was replaced');
+      } else if (connection.isRetired && (!isBusy || this.#isClosed)) {
+        connection.close('the connection was replaced');
       } else if (pingedAt > current.lastRead) {
         await this.#handleMissingPong(connection, pingedAt);
       } else if (this.#users > 0 && now - current.lastRead > pingAfterMs) {
