@@ -3,6 +3,7 @@ import { Agent } from 'node:https';
 import { createSecureContext, rootCertificates } from 'node:tls';
 import type * as Actions from '@hatchet-dev/typescript-sdk/clients/dispatcher/action';
 import type * as Protocol from '@hatchet-dev/typescript-sdk/protoc/dispatcher';
+import type * as Definitions from '@hatchet-dev/typescript-sdk/protoc/v1/workflows';
 import type * as Errors from '@hatchet-dev/typescript-sdk/util/errors/hatchet-error';
 import type * as Terminations from '@hatchet-dev/typescript-sdk/util/errors/task-run-terminated-error';
 import type * as Sdk from '@hatchet-dev/typescript-sdk/v1';
@@ -22,7 +23,7 @@ import { parseAddresses, type Settings, type Tls } from './settings.js';
 import { withoutSignalListeners } from './signals.js';
 import type { Envelope } from './values.js';
 import type { AssignedAction } from './wire/generated.js';
-import type { Link, Offer } from './wire/link.js';
+import type { Link, Offer, Registration } from './wire/link.js';
 import { encode } from './wire/protobuf.js';
 
 // The adapter for Hatchet's SDK. Only it and older-steps.ts know the SDK's insides, and sdk.ts loads it only when needed.
@@ -37,6 +38,7 @@ function loadSdk() {
       ...(require('@hatchet-dev/typescript-sdk/v1') as typeof Sdk),
       actions: require('@hatchet-dev/typescript-sdk/clients/dispatcher/action') as typeof Actions,
       protocol: require('@hatchet-dev/typescript-sdk/protoc/dispatcher') as typeof Protocol,
+      definitions: require('@hatchet-dev/typescript-sdk/protoc/v1/workflows') as typeof Definitions,
       errors: require('@hatchet-dev/typescript-sdk/util/errors/hatchet-error') as typeof Errors,
       terminations: require('@hatchet-dev/typescript-sdk/util/errors/task-run-terminated-error') as typeof Terminations,
       health: require('@hatchet-dev/typescript-sdk/v1/client/worker/health-server') as typeof Health,
@@ -68,6 +70,7 @@ requireMembers('InternalWorker', sdk.workers.InternalWorker?.prototype, ['handle
 requireMembers('Context', sdk.Context?.prototype, ['_incrementStreamIndex', 'abortController']);
 requireMembers('the module of actions', sdk.actions, ['createAction']);
 requireMembers('the protocol', sdk.protocol, ['AssignedAction']);
+requireMembers('the protocol', sdk.definitions, ['CreateWorkflowVersionRequest']);
 requireMembers('the module of terminations', sdk.terminations, ['TaskRunTerminatedError']);
 requireMembers('the module of the health server', sdk.health, ['HealthServer']);
 
@@ -183,6 +186,11 @@ export function callAsStep(workflow: string, request: Request, log: Log): Promis
   });
 }
 
+/** withMember returns a view of a client in which one member is replaced. */
+function withMember(client: Sdk.HatchetClient, name: string, value: unknown): Sdk.HatchetClient {
+  return new Proxy(client, { get: (_, member) => (member === name ? value : Reflect.get(client, member)) });
+}
+
 /** Bridge connects one worker with the SDK's executor. */
 export class Bridge {
   readonly #executor: Workers.InternalWorker;
@@ -215,21 +223,25 @@ export class Bridge {
       return sending;
     };
     const dispatcher = Object.assign(Object.create(client.dispatcher), { sendStepActionEvent });
-    const own = {
-      get: (_: unknown, member: string) => (member === 'dispatcher' ? dispatcher : Reflect.get(client, member)),
-    };
-    Object.assign(this.#executor, { labels, engineVersion, client: new Proxy(client, own) });
+    Object.assign(this.#executor, { labels, engineVersion, client: withMember(client, 'dispatcher', dispatcher) });
     Object.defineProperty(this.#executor, 'workerId', { get: () => link.workerId });
   }
 
-  /** withWorkflows registers ordinary workflows, and returns a bridge that can execute them. */
+  /** withWorkflows registers ordinary workflows, adds them to `registrations`, and returns a bridge that can execute them. */
   static async withWorkflows(
     client: Sdk.HatchetClient,
     link: Link,
     offer: Offer,
     options: Sdk.CreateWorkerOpts,
+    registrations: Registration[],
   ): Promise<Bridge> {
-    const worker = await withoutSignalListeners(() => client.worker(offer.name, options));
+    const putWorkflow = (workflow: Definitions.CreateWorkflowVersionRequest) => {
+      const type = sdk.definitions.CreateWorkflowVersionRequest;
+      registrations.push(['PutWorkflow', Buffer.from(type.encode(type.fromPartial(workflow)).finish())]);
+      return client.admin.putWorkflow(workflow);
+    };
+    const recording = withMember(client, 'admin', Object.assign(Object.create(client.admin), { putWorkflow }));
+    const worker = await withoutSignalListeners(() => recording.worker(offer.name, options));
     requireMembers('Worker', worker, ['_internal']);
     return new Bridge(client, link, offer, worker._internal);
   }

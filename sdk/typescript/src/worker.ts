@@ -193,6 +193,7 @@ export class Worker {
         this.#link,
         this.#offer,
         this.#sdkOptions,
+        this.#registrations,
       );
       const { actions, slots } = this.#offer;
       const twice = this.#bridge.actions.find((action) => actions.includes(action));

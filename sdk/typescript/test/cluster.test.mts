@@ -460,6 +460,19 @@ describe('with a cluster', { concurrency: 4, timeout: 200_000 }, () => {
   });
 });
 
+test('a worker registers its workflows again after a restore', async (t) => {
+  const own = await DevCluster.start();
+  t.after(() => own.stop());
+  const backup = join(own.dataDir, 'backup');
+  await own.run('snapshot', 'save', backup);
+  const greet = own.hatchet.task({ name: 'greet', fn: () => ({ text: 'hello' }) });
+  const worker = await own.startWorker(new App(), { workflows: [greet] });
+  const { id } = worker;
+  await own.run('snapshot', 'restore', backup, '--yes');
+  await waitFor('the new registration', () => worker.id !== id);
+  assert.match(await own.run('run', 'trigger', 'greet', '--wait'), /hello/);
+});
+
 test('DevCluster stops its nodes if the test is killed', async (t) => {
   const script = `require('limpet/testing').DevCluster.start().then((c) => console.log(JSON.stringify([c.url, c.dataDir])))`;
   const child = spawn(process.execPath, ['--eval', script], { cwd: dirname(tallyProgram) });

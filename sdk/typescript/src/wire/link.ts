@@ -56,7 +56,8 @@ export interface Offer {
 
 /** Registration is the gRPC method and the request that register a workflow, and the features that need new nodes. */
 export type Registration =
-  ['PutWorkflow', Request<'PutWorkflow'>] | ['PutClassWorkflow', Request<'PutClassWorkflow'>, features: string];
+  | ['PutWorkflow', Request<'PutWorkflow'> | Buffer]
+  | ['PutClassWorkflow', Request<'PutClassWorkflow'>, features: string];
 
 export interface Listener {
   onOpen(): void;
