@@ -1,7 +1,8 @@
 """Keeps the options that JSON lacks: `maxlen` of a deque, and the factory of a defaultdict.
 
-Options come from the declared defaults. The field `OPTIONS_FIELD` lists the other options as pairs of a path and a
-recipe. In a path, null stands for all items. A recipe is a `maxlen`, or describes the product of a factory:
+An option comes from a validator, or else from the field `OPTIONS_FIELD`, or else from the declared default.
+That field has pairs of a path and a recipe.
+In a path, null stands for all items. A recipe is a `maxlen`, or describes the product of a factory:
 
     [[["recent", null], 3], [["credit"], ["value", 100]], [["queues"], ["deque", 5]]]
 """
@@ -15,6 +16,7 @@ import json
 import math
 import weakref
 from collections import Counter, defaultdict, deque
+from collections.abc import Callable, Container
 from typing import Any
 
 from pydantic_core import to_json
@@ -40,10 +42,11 @@ _exceeded_limits: dict[int, int] = {}  # by the ID of a deque that has had more 
 
 
 def settle_options(
-    state: Any, containers: Containers, *, can_store: bool, may_reset: bool
+    state: Any, containers: Containers, find_fixed: Callable[[], Container[Path]], *, can_store: bool, may_reset: bool
 ) -> tuple[bytes, list[Place]]:
     """Returns the value for `OPTIONS_FIELD`, and the places whose options can't be stored.
 
+    `find_fixed` returns the paths whose options a validator sets.
     With `may_reset`, the containers get the options that they would have after a reload.
     """
     recipes: dict[Path, dict[Path, Any]] = defaultdict(dict)
@@ -54,9 +57,10 @@ def settle_options(
             option = declared if may_reset or isinstance(read, deque) else None
         elif not _are_alike(option, declared):
             recipe = _recipe_of(option)
-            if recipe is not None and repr(recipe) == repr(_recipe_of(declared)):  # == takes 0.0 for 0
+            is_declared = recipe is not None and repr(recipe) == repr(_recipe_of(declared))  # == takes 0.0 for 0
+            if is_declared or path in find_fixed():
                 recipe = None
-            elif recipe is None or not can_store:
+            elif not can_store or not _fits(recipe, read):
                 recipe = None
                 lost.append(place)
             if may_reset:
@@ -77,26 +81,46 @@ def find_options(state: Any) -> dict[Path, Any]:
     return {path_of(place): _option_of(place[0]) for place in places if isinstance(place[0], deque | defaultdict)}
 
 
+def find_chosen_options(state: Any) -> set[Path]:
+    return {path for path, option in find_options(state).items() if _is_chosen(option)}
+
+
 def set_options(state: Any, options: dict[Path, Any]) -> None:
     for path, option in options.items():
-        _set_option(find_part(state, path), option)
+        current = _option_of(value := find_part(state, path))
+        # A factory such as `lambda: self.start` must not give way to its twin, which reads another copy of the state.
+        is_twin = callable(option) and _code_of(current) == _code_of(option)
+        if not is_twin or (current is not option and _recipe_of(option)):
+            _set_option(value, option)
+
+
+def _code_of(factory: Any) -> Any:
+    return getattr(factory, "__code__", factory.__qualname__ if hasattr(factory, "__self__") else factory)
 
 
 def describe_lost_option(place: Place, when: str) -> str:
     is_deque = isinstance(place[0], deque)
     option, code = ("maxlen", "deque(d, maxlen=N)") if is_deque else ("factory", "defaultdict(FACTORY, d)")
-    advice = f"declare its type as Annotated[..., AfterValidator(lambda d: {code})]"
+    advice = f"declare it in the field's default, or for items with Annotated[..., AfterValidator(lambda d: {code})]"
     return f"{name_of(path_of(place))} loses its {option} {when}: {advice}"
 
 
-def apply_stored_options(state: Any, field: bytes) -> None:
+def apply_stored_options(state: Any, field: bytes, fixed: Container[Path]) -> None:
     with contextlib.suppress(ValueError, TypeError, LookupError, OverflowError):  # an import can have any value
         recipes = {_dump(path): recipe for path, recipe in json.loads(field)}
         for place in find_places(state).values():
             if isinstance(value := place[0], deque | defaultdict):
                 recipe = recipes.get(_dump(path_of(place)), recipes.get(_dump(pattern_of(place))))
-                if isinstance(recipe, int if isinstance(value, deque) else list):
+                if recipe is not None and path_of(place) not in fixed and _fits(recipe, value):
                     _set_option(value, _option_from(recipe))
+
+
+def _fits(recipe: Any, read: Any) -> bool:
+    """Compares a recipe with a decoded container, because new code can declare another type of items."""
+    if isinstance(read, deque):
+        return isinstance(recipe, int)
+    declared = _recipe_of(read.default_factory) if read.default_factory else recipe
+    return isinstance(recipe, list) and declared is not None and declared[0] == recipe[0]
 
 
 def _dump(value: Any) -> bytes:
@@ -152,6 +176,8 @@ def _is_constant(code: Any) -> bool:
     if inspect.isfunction(code):
         if any(step.opname.startswith(("STORE", "IMPORT")) for step in dis.get_instructions(code)):
             return False
+        if any(inspect.iscode(inner) and inner.co_name != "<lambda>" for inner in code.__code__.co_consts):
+            return False  # getclosurevars misses the names in a generator
         used = inspect.getclosurevars(code)
         values = [*used.nonlocals.values(), *used.globals.values(), *used.builtins.values(), *(code.__defaults__ or ())]
         return not code.__kwdefaults__ and code not in values and all(map(_is_constant, values))
@@ -175,8 +201,10 @@ def restore_options(value: Any, defaults: list[Any], visited: set[int]) -> None:
         return
     visited.add(id(value))
     defaults = [default for default in defaults if type(default) is type(value)]
-    if defaults:
-        _copy_option(defaults[0], value)
+    if defaults and isinstance(value, deque | defaultdict):
+        option = _option_of(defaults[0])
+        if option is not None and not _is_chosen(_option_of(value)):
+            _set_option(value, option)
     parts = {name: part for name, part in parts_of(value, shape).items() if type(part) not in PLAIN_TYPES}
     declared = [parts_of(default, shape) for default in defaults]
     cls: Any = type(value)
@@ -186,20 +214,20 @@ def restore_options(value: Any, defaults: list[Any], visited: set[int]) -> None:
         inner = [members[name] for members in declared if name in members]
         if shape.kind in ("model", "dataclass"):
             inner.append(_default_of(cls, name))
-        elif isinstance(value, defaultdict):
+        elif isinstance(value, defaultdict) and (
+            isinstance(part, deque | defaultdict) or not _may_change_state(value.default_factory)
+        ):
             inner.append(_product_of(value.default_factory))
         restore_options(part, inner, visited)
 
 
-def _copy_option(default: Any, value: Any) -> None:
-    """Keeps an option that a validator has set. pydantic itself chooses no limit, and a class as the factory."""
-    if isinstance(value, deque):
-        if value.maxlen is None and default.maxlen is not None:
-            _set_option(value, default.maxlen)
-    elif isinstance(value, defaultdict) and default.default_factory:
-        factory = value.default_factory
-        if factory is None or isinstance(factory, type) or str(factory.__module__).startswith("pydantic."):
-            value.default_factory = default.default_factory
+def _is_chosen(option: Any) -> bool:
+    """pydantic itself chooses no limit, and a class or one of its own functions as the factory."""
+    return not isinstance(option, type | None) and not str(getattr(option, "__module__", "")).startswith("pydantic.")
+
+
+def _may_change_state(factory: Any) -> bool:
+    return hasattr(factory, "__self__") or bool(getattr(factory, "__closure__", None))
 
 
 @functools.lru_cache(maxsize=1000)
@@ -212,8 +240,12 @@ def _default_of(cls: Any, name: str) -> Any:
     return _product_of(field.default_factory) if callable(field.default_factory) else field.default
 
 
-@functools.lru_cache(maxsize=1000)
 def _product_of(factory: Any) -> Any:
-    with contextlib.suppress(Exception):  # the factory may need the other fields
-        return factory()
+    with contextlib.suppress(Exception):  # the factory may need the other fields, or lack a hash
+        return _call_once(factory)
     return None
+
+
+@functools.lru_cache(maxsize=1000)
+def _call_once(factory: Any) -> Any:
+    return factory()

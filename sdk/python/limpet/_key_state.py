@@ -329,7 +329,7 @@ class KeyState:
             self.warn_once("twice", f"{names} are one object, and now become two: {advice}")
         self.ownership.value = read_back.apply()
         if read_back.containers or OPTIONS_FIELD in base.stored:
-            changes += self._settle_options(read_back.containers, base, has_changes=bool(changes))
+            changes += self._settle_options(read_back.containers, stored, base, has_changes=bool(changes))
             stored = apply_changes(base.stored, changes)
         if not read_back.changes_form:
             return changes, stored, planner.seen, ()
@@ -337,12 +337,16 @@ class KeyState:
         links = find_links(self.ownership.places) if read_back.has_links else ()
         return changes, stored, self._type.encode(self.value), links
 
-    def _settle_options(self, containers: Containers, base: Snapshot, *, has_changes: bool) -> list[Change]:
+    def _settle_options(
+        self, containers: Containers, stored: Fields, base: Snapshot, *, has_changes: bool
+    ) -> list[Change]:
         """If `load` uses the state, options that can't be stored stay in memory, because `load` may set them again."""
         may_reset = not self._is_used_by_load
-        field, lost = settle_options(
-            self.value, containers, can_store=self._type.can_store_options, may_reset=may_reset
-        )
+        find_fixed = functools.cache(lambda: self._type.find_fixed_options(self.value))
+        settle = functools.partial(settle_options, self.value, containers, find_fixed, may_reset=may_reset)
+        field, lost = settle(can_store=self._type.can_store_options)
+        if field and OPTIONS_FIELD not in base.stored and _size_of(stored | {OPTIONS_FIELD: field}) > MAX_KEY_BYTES:
+            field, lost = settle(can_store=False)  # a key of release 0.2.0 may have no room for options
         for place in lost:
             if may_reset or id(place[0]) not in self._earlier:
                 when = "after this call" if may_reset else "at the next load, unless load sets it again"

@@ -10,9 +10,9 @@ from typing import Any
 from pydantic import PydanticUserError, TypeAdapter, ValidationError
 from pydantic_core import to_json
 
-from limpet._container_options import OPTIONS_FIELD, apply_stored_options, restore_options
+from limpet._container_options import OPTIONS_FIELD, apply_stored_options, find_chosen_options, restore_options
 from limpet._errors import StateError
-from limpet._objects import find_places, is_referenced_elsewhere, replace_with_copies
+from limpet._objects import Path, find_places, is_referenced_elsewhere, replace_with_copies
 from limpet._unknown_members import find_forbidden
 from limpet._values import BYTES_MEMBER, Codec, explain
 
@@ -57,8 +57,7 @@ class StateType:
 
     def decode(self, fields: Fields) -> Any:
         """Returns a new state, which shares no mutable object with other code. Missing fields get their defaults."""
-        members = [b"%b:%b" % (to_json(name), value) for name, value in fields.items() if name != OPTIONS_FIELD]
-        text = b"{%b}" % b",".join(members)
+        text = _join(fields)
         state = self._validate(text)
         if self._can_share:
             places = find_places(state)
@@ -68,8 +67,15 @@ class StateType:
         if self.has_options:
             restore_options(state, [], set())
         if OPTIONS_FIELD in fields:
-            apply_stored_options(state, fields[OPTIONS_FIELD])
+            apply_stored_options(state, fields[OPTIONS_FIELD], self.find_fixed_options(state))
         return state
+
+    def find_fixed_options(self, state: Any) -> set[Path]:
+        """Returns the paths whose options a validator sets. It reads all fields again, so that no default is used."""
+        with contextlib.suppress(StateError):
+            if self.can_convert:
+                return find_chosen_options(self._validate(_join(self.encode(state))))
+        return set()
 
     def _validate(self, text: bytes) -> Any:
         try:
@@ -103,6 +109,11 @@ class StateType:
         if self._spells_infinity:
             return {name: _spell_infinity(to_json(value)) for name, value in plain.items()}
         return {name: to_json(value, inf_nan_mode="null") for name, value in plain.items()}
+
+
+def _join(fields: Fields) -> bytes:
+    members = [b"%b:%b" % (to_json(name), value) for name, value in fields.items() if name != OPTIONS_FIELD]
+    return b"{%b}" % b",".join(members)
 
 
 def _without_forbidden(text: bytes, error: ValidationError) -> bytes:

@@ -214,6 +214,73 @@ async def test_factory_that_computes_must_be_declared(is_declared: bool, caplog:
     assert ("state.ids.0" in caplog.text) != is_declared
 
 
+@dataclass
+class Computed:
+    n: int = 1
+    recent: deque[int] = field(default_factory=deque)
+    ids: defaultdict[str, int] = field(default_factory=defaultdict)
+    credit: defaultdict[str, int] = field(default_factory=defaultdict)
+    tickets: defaultdict[str, list[int]] = field(default_factory=defaultdict)
+
+    def __post_init__(self) -> None:
+        self.recent = deque(self.recent, maxlen=self.n)
+        self.ids.default_factory = self.ids.__len__
+        self.credit.default_factory = lambda: self.n
+        self.tickets.default_factory = self.next_ticket
+
+    def next_ticket(self) -> list[int]:
+        self.n += 1
+        return [self.n]
+
+
+@pytest.mark.parametrize("reloads", [False, True])
+async def test_options_of_a_validator_follow_the_state(reloads: bool, caplog: pytest.LogCaptureFixture) -> None:
+    code = "s = self.state; s.tickets[k], s.credit[k], s.ids[k], s.ids[k * 2]; s.recent.append(s.n)"
+    async with keys_of(Computed, {"$limpet.options": [[["recent"], 0]]}) as keys:
+        for name in "ab":
+            await keys.fail(code, k=name)
+            await keys.do(code, k=name)
+            if reloads:
+                await keys.reload()
+        assert keys.stored() == {
+            "n": 3,
+            "recent": [2, 3],
+            "ids": {"a": 0, "aa": 1, "b": 2, "bb": 3},
+            "credit": {"a": 2, "b": 3},
+            "tickets": {"a": [2], "b": [3]},
+        }
+    assert caplog.messages == []
+
+
+@dataclass
+class UnhashableFactory:
+    def __call__(self) -> list[int]:
+        return []
+
+
+@pytest.mark.parametrize("factory", [list, UnhashableFactory()])
+async def test_stored_factory_ends_with_its_type_of_items(factory: Any) -> None:
+    model = create_model("State", a=(defaultdict[str, list[int]], defaultdict(factory)))
+    async with keys_of(model, {"a": {"x": []}, "$limpet.options": [[["a"], ["deque", 3]]]}) as keys:
+        await keys.do("self.state.a['y'].append(1)")
+        assert keys.stored() == {"a": {"x": [], "y": [1]}}
+
+
+async def test_random_factory_is_not_stored_as_a_constant() -> None:
+    async with keys_of(create_model("State", a=(defaultdict[str, str], defaultdict(str)))) as keys:
+        await keys.do("self.state.a.default_factory = lambda: ''.join(r.choice('ab') for _ in 'xx')", r=random)
+        assert keys.stored() == {}
+
+
+async def test_old_key_without_room_for_options_can_change() -> None:
+    async def load(self: Any) -> None:
+        self.state.queues = {name: deque(maxlen=int(name[0])) for name in self.state.queues}
+
+    async with keys_of(Limits, {"queues": {digit * 300_000: [] for digit in "12"}}, load=load) as keys:
+        await keys.do("self.state.best = 1")
+        assert keys.stored()["best"] == 1
+
+
 async def test_stored_deque_above_its_limit_stops_growing() -> None:
     async with keys_of(Limits, {"recent": [1, 2, 3, 4]}) as keys:
         for change, want in ("append(5)", [2, 3, 4, 5]), ("pop()", [2, 3, 4]), ("append(6)", [3, 4, 6]):
