@@ -36,10 +36,9 @@ from limpet._container_options import (
     settle_options,
 )
 from limpet._errors import STATE_LIMIT, StateError
-from limpet._links import Links, field_of, find_links, is_linked_by_load, restore_link
-from limpet._objects import Places, name_of, path_of
+from limpet._links import Links, field_of, find_links, may_be_linked_by_load, restore_link
+from limpet._objects import Path, Place, Places, name_of, path_of
 from limpet._ownership import Constants, Lookout, Ownership
-from limpet._read_back import MayLink
 from limpet._renamed_fields import describe_unreadable, find_changing_default
 from limpet._state_type import Fields, StateType
 from limpet._unknown_members import describe_lost_text
@@ -163,7 +162,8 @@ class KeyState:
         self._earlier = self.ownership.places  # before the latest call
         self.is_in_call = False
         self._is_used = self._is_used_by_load = False
-        self._may_link: MayLink = lambda *_: False
+        self._linked_fields: set[Path] = set()  # by `load`
+        self._loaded_fields: set[Path] = set()  # that had an object after `load`
         self._draft: tuple[Any, Fields] | None = None  # like `_copy`, but with the changes of the running method
         self._draft_source: Fields = {}
         self._followed_bytes = 0
@@ -272,8 +272,17 @@ class KeyState:
         self._earlier, self._is_used_by_load = self.ownership.places, self._is_used
         if self._is_used_by_load:
             self._committed = self._committed._replace(links=find_links(self._earlier))
-            fields = {field_of(place) for link in self._committed.links for place in link}
-            self._may_link = functools.partial(is_linked_by_load, type(instance).load, fields)
+            self._linked_fields = {field_of(place) for link in self._committed.links for place in link}
+            self._loaded_fields = set(map(field_of, self._earlier.values()))
+
+    def _may_link(self, *places: Place) -> bool:
+        if not self._is_used_by_load or not may_be_linked_by_load(self._linked_fields, self._loaded_fields, *places):
+            return False
+        if "link" not in self._type.warned and not self._linked_fields.issuperset(map(field_of, places)):
+            self._type.warned.add("link")
+            names = " and ".join(name_of(path_of(place)) for place in places)
+            self.warn_once("link", f"{names} are one object until the next load: unless load links them, assign a copy")
+        return True
 
     def publish(self, event: str) -> None:
         size = self._event_bytes + len(event.encode())

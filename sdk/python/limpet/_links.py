@@ -1,8 +1,5 @@
-"""Keeps one object in two places of the state if `load` links these places, as it does again after each reload."""
+"""Keeps one object in two places of the state if `load` may link these places again after each reload."""
 
-import dis
-import inspect
-import itertools
 from typing import Any
 
 from limpet._objects import Path, Place, Places, edit, find_part, parts_of, path_of, pattern_of, shape_of
@@ -26,17 +23,14 @@ def restore_link(state: Any, first: Place, second: Place) -> Any:
     return edit(state, path_of(second), lambda _: target) if is_equal else state
 
 
-def is_linked_by_load(load: Any, fields: set[Path], first: Place, second: Place) -> bool:
-    """`fields` has the fields that `load` has linked in this instance."""
-    if {field_of(first), field_of(second)} <= fields:
-        return True
-    # A new key has had nothing to link. So it also counts if the code assigns one field, and names the other.
-    if (code := getattr(inspect.unwrap(load), "__code__", None)) is None:
-        return False
-    steps = itertools.pairwise(dis.get_instructions(code))
-    assigned = {step.argval for owner, step in steps if step.opname == "STORE_ATTR" and owner.argval == "state"}
-    names = {*path_of(first)[:1], *path_of(second)[:1]}
-    return len(names) > 1 and names <= set(code.co_names) and len(names & assigned) == 1
+def may_be_linked_by_load(linked: set[Path], present: set[Path], first: Place, second: Place) -> bool:
+    """`linked` has the fields that `load` has linked in this instance, and `present` the fields that had an object.
+
+    `load` may have had nothing to link, as in a new key. In doubt the link stays: if the two objects began to differ,
+    each later `load` would change the state, and so fail.
+    """
+    fields = {field_of(first), field_of(second)}
+    return bool(fields & linked) or (len(fields) > 1 and any(None in field or field not in present for field in fields))
 
 
 def field_of(place: Place) -> Path:

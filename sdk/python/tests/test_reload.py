@@ -321,7 +321,7 @@ class Selection(BaseModel):
 
 
 @pytest.mark.parametrize("reloads", [False, True])
-@pytest.mark.parametrize("way", ["load", "helper", "validator"])
+@pytest.mark.parametrize("way", ["load", "helper", "new_helper", "validator"])
 async def test_links_that_each_load_makes_stay(way: str, reloads: bool, caplog: pytest.LogCaptureFixture) -> None:
     async def load(self: Any) -> None:
         if self.state.items:
@@ -337,6 +337,7 @@ async def test_links_that_each_load_makes_stay(way: str, reloads: bool, caplog: 
     async with {
         "load": keys_of(Selection, load=load),
         "helper": keys_of(Selection, {"items": [{}], "current": {}}, load=load_with_helper),
+        "new_helper": keys_of(Selection, load=load_with_helper),
         "validator": keys_of(Validated),
     }[way] as keys:
         for code in "pass" if way == "helper" else add, change, change, add, change:
@@ -344,16 +345,17 @@ async def test_links_that_each_load_makes_stay(way: str, reloads: bool, caplog: 
             await keys.do(code, Item=Item)
             if reloads:
                 await keys.reload()
-        assert ([item["count"] for item in keys.stored()["items"]], caplog.messages) == ([2, 1], [])
+        assert [item["count"] for item in keys.stored()["items"]] == [2, 1]
+        assert ["state.current" in line for line in caplog.messages] == [True] * (way in ("load", "new_helper"))
 
 
-async def test_load_that_only_reads_keeps_no_link() -> None:
+async def test_fields_that_load_has_left_apart_keep_no_link() -> None:
     async def load(self: Any) -> None:
-        self.items, self.current = self.state.items, self.state.current
+        self.items = self.state["a"]
 
-    async with keys_of(Selection, {"items": [{}]}, load=load) as keys:
-        await keys.do("self.state.link()")
-        assert await keys.run(lambda self: self.state.current is not self.state.items[0])
+    async with keys_of(dict[str, list[int]], {"a": [], "b": []}, load=load) as keys:
+        await keys.do("self.state['b'] = self.items")
+        assert await keys.run(lambda self: self.state["a"] is not self.state["b"])
 
 
 async def test_random_default_of_a_stored_item_stays_the_same() -> None:
