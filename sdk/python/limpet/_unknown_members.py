@@ -227,8 +227,8 @@ def find_forbidden(data: Any, errors: list[Any], depth: int = 0) -> list[_Member
             members.append((parts, step))
         elif step in parts and (inner := find_forbidden(parts[step], group, depth + 1)):
             members += inner
-        elif isinstance(data, list) and step in parts:  # an index is neither a choice nor a renamed field
-            has_other_errors = True
+        elif step in parts and (isinstance(data, list) or any(_is_inside(parts[step], one, depth) for one in group)):
+            has_other_errors = True  # the step is neither a choice nor a renamed field, so the slow search is needless
         elif found := next(
             filter(None, (find_forbidden(one, group, depth + 1) for one in [data, *parts.values()])), None
         ):
@@ -238,6 +238,15 @@ def find_forbidden(data: Any, errors: list[Any], depth: int = 0) -> list[_Member
     if choices:
         return members + min(choices, key=len)
     return None if has_other_errors else members
+
+
+def _is_inside(part: Any, error: Any, depth: int) -> bool:
+    """Reports whether the steps after `depth` lead from a part to the forbidden member of an error."""
+    *steps, name = error["loc"]
+    for step in steps[depth + 1 :]:
+        with contextlib.suppress(LookupError, TypeError):  # the step can name a choice of a union
+            part = part[step]
+    return error["type"] in _FORBIDDEN and isinstance(part, dict) and name in part and part[name] == error["input"]
 
 
 def _forbids(error: Any, depth: int, member: Any) -> bool:

@@ -192,3 +192,5 @@ async def test_member_stays_in_items_whose_kind_does_not_read_it(kinds: str) -> 
 async def test_many_unreadable_items_are_refused(item: Any) -> None:
     async with keys_of(dict[str, list[Text]], {"parts": [item] * 3000}) as keys:
         assert "state.parts.0" in await keys.refusal("pass")
+    async with keys_of(dict[str, dict[int, Text]], {"parts": dict.fromkeys(map(str, range(3000)), item)}) as keys:
+        assert "state.parts.0" in await keys.refusal("pass")
