@@ -431,11 +431,14 @@ func (w *Worker) declareClasses(ctx context.Context, r *compat.WorkerRegisterReq
 		if options != nil {
 			declared.Classes = append(declared.Classes, options)
 		}
+		if c.options.Unrecorded {
+			declared.Unrecorded = append(declared.Unrecorded, c.name)
+		}
 		if len(options.GetSharedMethods()) > 0 {
 			r.SlotConfig[limpetv1.SharedSlotType] = limpetv1.SharedSlots
 		}
 	}
-	if len(declared.GetClasses()) == 0 {
+	if proto.Size(&declared) == 0 {
 		return ctx, nil
 	}
 	encoded, err := proto.Marshal(&declared)

@@ -21,6 +21,7 @@ import (
 //	KeepsUntilIdle    a drain hands the keys over only shortly before its deadline          keyHostFor, setDrainDeadline
 //	SharedMethods     a call gets a definition that agrees with the worker of its key       planStickyKey
 //	AtMostOnceMethods the same, and a lost attempt isn't repeated, whatever its definition  reassignmentLimit
+//	Unrecorded        the same, and the worker's runs are never recorded                    markIfUnrecorded
 //
 // A key stays with an outdated worker until it leaves for another reason, so a new version costs no instance. The newest
 // version isn't stored, but follows the workers. That makes stopping the newer workers a rollback.
@@ -46,6 +47,7 @@ func workerClassesFrom(s state.View, c *limpetv1.RegisterWorker) (out []state.Wo
 		out = append(out, state.WorkerClass{
 			Space: x.GetSpace(), Version: x.GetVersion(), NeverEvicts: x.GetNeverEvicts(), KeepsUntilIdle: x.GetKeepsUntilIdle(),
 			SharedMethods: x.GetSharedMethods(), AtMostOnceMethods: x.GetAtMostOnceMethods(),
+			Unrecorded: x.GetUnrecorded() && s.Has(feature.UnrecordedWorkers),
 		})
 	}
 	return out
@@ -64,6 +66,9 @@ func runsAtMostOnceAt(w *state.Worker, v *state.Version) bool {
 // agreesWithWorker reports whether a definition has the options that a worker has declared for its method. A limit on lost
 // attempts is never given up, because workers of release 0.1.0 can set one without declaring it.
 func agreesWithWorker(v *state.Version, w *state.Worker) bool {
+	if !v.Unrecorded && w.Class(v.KeySpace).Unrecorded {
+		return false
+	}
 	limit := v.Tasks[0].MaxReassignments
 	return v.SharedMethod == isSharedAt(w, v) && (!runsAtMostOnceAt(w, v) || limit != nil && *limit == 0)
 }

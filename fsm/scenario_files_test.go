@@ -355,6 +355,7 @@ func (p *scenarioPlayer) playWorker(args []string, attach bool) {
 			words := strings.Split(v, ",")
 			reg.Classes = append(reg.Classes, &limpetv1.WorkerClass{
 				Space: space, Version: int32(atoi(p.t, words[0])), NeverEvicts: slices.Contains(words, "no-evict"), KeepsUntilIdle: slices.Contains(words, "keeps"),
+				Unrecorded: slices.Contains(words, "unrecorded"),
 			})
 			for class, i := reg.GetClasses()[len(reg.GetClasses())-1], 1; i < len(words); i++ {
 				if name, isShared := strings.CutPrefix(words[i], "shared/"); isShared {

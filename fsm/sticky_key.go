@@ -270,7 +270,6 @@ func (m *Machine) updateOpenBinding(b *state.Binding, w *state.Worker, options d
 // caller owns, the fence and the state. It returns true if the caller must pin the other runs of the key.
 func (m *Machine) useKey(r *state.Run, t *state.TaskRun, w *state.Worker) (hasBound bool) {
 	s, id := m.st, r.Sticky.ID
-	m.markIfUnrecorded(r.ID)
 	if r.Sticky.Stage != state.KeyStaying {
 		m.setKeyStage(r.ID, state.KeyStaying)
 		m.noteKey(id)

@@ -82,13 +82,15 @@ func isUnrecorded(s state.View, v *state.Version) bool {
 	return s.Has(feature.UnrecordedRuns) && (v.Unrecorded || s.MustVersion(s.MustWorkflow(v.Workflow).Latest).Unrecorded)
 }
 
-// markIfUnrecorded is called when a run with a key is assigned. The run can be older than the registration of its worker, for
-// example after a restore has brought back the definitions of older code.
-func (m *Machine) markIfUnrecorded(id state.RunID) {
-	s, r := m.st, m.st.MustRun(id)
+// markIfUnrecorded is called when a run with a key is assigned to w. The run can have the definition of older code than the
+// worker's, for example because a restore has brought it back, or because an older worker has registered it later.
+func (m *Machine) markIfUnrecorded(r *state.Run, w *state.Worker) {
+	s := m.st
 	flow, exists := s.WorkflowByID(r.Workflow)
 	hasNewerVersion := exists && flow.Latest != r.Version
-	if hasNewerVersion && s.MustVersion(flow.Latest).Unrecorded && s.Has(feature.UnrecordedWaitingCalls) {
+	isLatestUnrecorded := hasNewerVersion && s.MustVersion(flow.Latest).Unrecorded && s.Has(feature.UnrecordedWaitingCalls)
+	isWorkerUnrecorded := w.Class(r.Sticky.ID.Space()).Unrecorded && (r.FreesKey() || s.MustVersion(r.Version).IsMethod())
+	if !r.Unrecorded && (isLatestUnrecorded || isWorkerUnrecorded) {
 		marked := *r
 		marked.Unrecorded = true
 		s.SetRun(&marked)

@@ -164,6 +164,28 @@ func TestWaitingCallBecomesUnrecordedWithItsMethod(t *testing.T) {
 	}
 }
 
+func TestLaterRegistrationOfOlderCodeDoesNotMakeCallsRecorded(t *testing.T) {
+	p := newStoredPlayer(t, storedMethods+`
+		trigger early c.a sticky=c/1
+		workflow c.a NONE a:key=input.key;turns;stored;unrecorded`+storedMethods+`
+		worker new 5 class.c=0,unrecorded`+storedWorker+`
+		trigger waiting c.a sticky=c/1
+		worker old 5`+storedWorker+`
+		drain new
+		commit early.a n=1
+		trigger rolledBack c.a sticky=c/2`)
+	v := p.m.Peek()
+	run := func(name string) *state.Run { return v.MustRun(state.RunID(p.id(name))) }
+	for name, want := range map[string]bool{"early": true, "waiting": true, "rolledBack": false} {
+		if got := run(name).Unrecorded; got != want {
+			t.Errorf("%s: Unrecorded is %v, want %v", name, got, want)
+		}
+	}
+	if b, _ := v.Binding(run("early").Sticky.ID); !v.MustRun(b.FreeRun).Unrecorded {
+		t.Error("the free run is recorded")
+	}
+}
+
 func TestDurableParentDoesNotRepeatACallWhoseResultIsGone(t *testing.T) {
 	newStoredPlayer(t, unrecordedClass+durableParent+`
 		fail r.a

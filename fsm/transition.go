@@ -341,6 +341,9 @@ func (m *Machine) storeAssigned(accepted acceptedTask, a *assignment, batch []ac
 		next.Batch = limits.AssignedBatchMember(t, leader, len(batch))
 	}
 	r := s.MustRun(t.Run)
+	if r.Sticky != nil {
+		m.markIfUnrecorded(r, a.worker)
+	}
 	hasBoundKey := r.UsesKey() && m.useKey(r, &next, a.worker)
 	overflows := pin != nil && pin.Worker != next.Worker
 	switch {

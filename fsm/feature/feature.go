@@ -268,6 +268,8 @@ var (
 	SharedCallLimits = Feature{9, "limits of shared calls for each key"}
 	// UnrecordedWaitingCalls applies record=False also to calls that were triggered before their worker registered it.
 	UnrecordedWaitingCalls = Feature{9, "waiting calls that become unrecorded"}
+	// UnrecordedWorkers applies a worker's record=False even if older code has registered the class later.
+	UnrecordedWorkers = Feature{9, "workers whose calls are not recorded"}
 
 	// Unsupported stands for options of workflows that no level of this build has.
 	Unsupported = Feature{math.MaxInt, "unsupported options"}

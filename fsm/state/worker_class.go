@@ -15,6 +15,7 @@ type WorkerClass struct {
 	Space                            string
 	Version                          int32
 	NeverEvicts, KeepsUntilIdle      bool
+	Unrecorded                       bool
 	SharedMethods, AtMostOnceMethods []string
 }
 
@@ -26,6 +27,7 @@ func (x *WorkerClass) Fields(c *codec.Codec) {
 	codec.Flag(c, 4, &x.KeepsUntilIdle)
 	codec.Strs(c, 5, &x.SharedMethods)
 	codec.Strs(c, 6, &x.AtMostOnceMethods)
+	codec.Flag(c, 7, &x.Unrecorded)
 }
 
 func (x *WorkerClass) cost() int {

@@ -13,7 +13,8 @@ A class whose name begins with "fenced" has that option, and its store checks th
 exists, the next save fails, and its write reaches the store when KEY.deliver exists. Then it creates KEY.delivered.
 
 A class whose name begins with "stored" is a stored class, unless the variable NOT_STORED is set. With "unrecorded" in
-its name, it has record=False. It has keep 30d, idle 2h and age 3d. Its state is {"lines": [], LANGUAGE: 0, "nested":
+its name, it has record=False, unless Python's probe has the variable RECORDED.
+It has keep 30d, idle 2h and age 3d. Its state is {"lines": [], LANGUAGE: 0, "nested":
 {LANGUAGE: ""}, LANGUAGE_blobs: []}, so each probe knows only the fields of its own language. Its hooks load, rollback
 and close append to KEY.events. Its methods return {"lines": ...}: run, camelCase, retried (1 retry), short (timeout
 1s), paused (2 retries, backoff 2s) and hasty (start timeout 1s). The caller's operation "state" returns the state of a

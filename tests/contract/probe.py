@@ -335,7 +335,8 @@ def add_live_methods(base, version):
 def declare(name):
     if name.startswith("stored") and "NOT_STORED" not in os.environ:
         base = define_stored_probe(StateWithOther if "twice" in name else State)
-        options = {"record": "unrecorded" not in name, "keep": "30d", "idle": "2h", "age": "3d"}
+        is_recorded = "unrecorded" not in name or "RECORDED" in os.environ
+        options = {"record": is_recorded, "keep": "30d", "idle": "2h", "age": "3d"}
     else:  # the last release has only max_keys
         base, options = Probe, {"max_keys": 3} | ({"fenced": True} if name.startswith("fenced") else {})
     if "live" in name:

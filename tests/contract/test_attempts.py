@@ -44,6 +44,17 @@ def test_worker_registers_its_methods_again_after_a_restore(new_bed, language, h
             assert caller.lines(key, "once", add("new")) == ["saved", "new"]
 
 
+@slow
+def test_older_worker_that_registers_last_does_not_make_calls_recorded(new_bed, language):
+    with new_bed() as bed, bed.worker(language, "stored-unrecorded"):
+        key = bed.key_of("stored-unrecorded")
+        with bed.worker("python", key.cls, env={"RECORDED": "1"}):
+            pass
+        bed.caller(language).lines(key, "run", add("secret"))
+        [call] = json.loads(bed.cluster.run("run", "list", "--workflow", f"{key.cls}.run", "-o", "json"))
+        assert call["refuses_retry"]  # only because it isn't recorded
+
+
 def test_imported_timer_does_not_repeat_a_method_with_at_most_once(bed, language, one_caller, tmp_path):
     bed.shared_worker(language, "storedlive")
     key = bed.key_of(f"storedlive{language}")

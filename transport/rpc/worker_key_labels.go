@@ -62,6 +62,16 @@ func readWorkerClasses(ctx context.Context, labels []*limpetv1.Label) ([]*limpet
 		return nil, input.Invalid(field, itoa(len(header))+" bytes", "must be an encoded WorkerClasses", "")
 	}
 	classes := declared.GetClasses()
+	if err := input.Range(field+": unrecorded.length", len(declared.GetUnrecorded()), 0, len(labels)); err != nil {
+		return nil, err
+	}
+	for _, space := range declared.GetUnrecorded() {
+		if i := slices.IndexFunc(classes, func(c *limpetv1.WorkerClass) bool { return c.GetSpace() == space }); i >= 0 {
+			classes[i].Unrecorded = true
+		} else {
+			classes = append(classes, &limpetv1.WorkerClass{Space: space, Unrecorded: true})
+		}
+	}
 	slices.SortFunc(classes, func(a, b *limpetv1.WorkerClass) int { return strings.Compare(a.GetSpace(), b.GetSpace()) })
 	for i, c := range classes {
 		key := limpetv1.StickyKeyPrefix + c.GetSpace()

@@ -144,8 +144,11 @@ func (x *ClassOptions) GetShared() bool {
 
 // WorkerClasses is the value of the header limpet-classes-bin.
 type WorkerClasses struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Classes       []*WorkerClass         `protobuf:"bytes,1,rep,name=classes,proto3" json:"classes,omitempty"`
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Classes []*WorkerClass         `protobuf:"bytes,1,rep,name=classes,proto3" json:"classes,omitempty"`
+	// The names of the classes whose calls are not recorded. Nodes of release 0.2.0 ignore this field, but they would refuse
+	// WorkerClass.unrecorded.
+	Unrecorded    []string `protobuf:"bytes,2,rep,name=unrecorded,proto3" json:"unrecorded,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -187,6 +190,13 @@ func (x *WorkerClasses) GetClasses() []*WorkerClass {
 	return nil
 }
 
+func (x *WorkerClasses) GetUnrecorded() []string {
+	if x != nil {
+		return x.Unrecorded
+	}
+	return nil
+}
+
 // WorkerClass contains the options that a class has in the code of one worker.
 type WorkerClass struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -202,8 +212,10 @@ type WorkerClass struct {
 	// code can register them later.
 	SharedMethods     []string `protobuf:"bytes,5,rep,name=shared_methods,json=sharedMethods,proto3" json:"shared_methods,omitempty"`
 	AtMostOnceMethods []string `protobuf:"bytes,6,rep,name=at_most_once_methods,json=atMostOnceMethods,proto3" json:"at_most_once_methods,omitempty"`
-	unknownFields     protoimpl.UnknownFields
-	sizeCache         protoimpl.SizeCache
+	// True if the worker's calls are not recorded. The node sets it from WorkerClasses.unrecorded.
+	Unrecorded    bool `protobuf:"varint,7,opt,name=unrecorded,proto3" json:"unrecorded,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *WorkerClass) Reset() {
@@ -276,6 +288,13 @@ func (x *WorkerClass) GetAtMostOnceMethods() []string {
 		return x.AtMostOnceMethods
 	}
 	return nil
+}
+
+func (x *WorkerClass) GetUnrecorded() bool {
+	if x != nil {
+		return x.Unrecorded
+	}
+	return false
 }
 
 // Commit contains what a call changes. All of it takes effect together with the result, or nothing.
@@ -994,16 +1013,22 @@ const file_limpet_v1_stored_proto_rawDesc = "" +
 	"\n" +
 	"unrecorded\x18\x02 \x01(\bR\n" +
 	"unrecorded\x12\x16\n" +
-	"\x06shared\x18\x03 \x01(\bR\x06shared\"A\n" +
+	"\x06shared\x18\x03 \x01(\bR\x06shared\"a\n" +
 	"\rWorkerClasses\x120\n" +
-	"\aclasses\x18\x01 \x03(\v2\x16.limpet.v1.WorkerClassR\aclasses\"\xe2\x01\n" +
+	"\aclasses\x18\x01 \x03(\v2\x16.limpet.v1.WorkerClassR\aclasses\x12\x1e\n" +
+	"\n" +
+	"unrecorded\x18\x02 \x03(\tR\n" +
+	"unrecorded\"\x82\x02\n" +
 	"\vWorkerClass\x12\x14\n" +
 	"\x05space\x18\x01 \x01(\tR\x05space\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\x05R\aversion\x12!\n" +
 	"\fnever_evicts\x18\x03 \x01(\bR\vneverEvicts\x12(\n" +
 	"\x10keeps_until_idle\x18\x04 \x01(\bR\x0ekeepsUntilIdle\x12%\n" +
 	"\x0eshared_methods\x18\x05 \x03(\tR\rsharedMethods\x12/\n" +
-	"\x14at_most_once_methods\x18\x06 \x03(\tR\x11atMostOnceMethods\"\xbb\x02\n" +
+	"\x14at_most_once_methods\x18\x06 \x03(\tR\x11atMostOnceMethods\x12\x1e\n" +
+	"\n" +
+	"unrecorded\x18\a \x01(\bR\n" +
+	"unrecorded\"\xbb\x02\n" +
 	"\x06Commit\x12!\n" +
 	"\fbase_version\x18\x01 \x01(\tR\vbaseVersion\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\tR\aversion\x12\x18\n" +

@@ -35,7 +35,8 @@ def worker_classes(classes: dict[str, Class]) -> bytes:
         for space, c in classes.items()
         if _worker_options(c)
     ]
-    return bytes(message_type("WorkerClasses")(classes=declared).SerializeToString())
+    unrecorded = [space for space, c in classes.items() if not c.is_recorded]
+    return bytes(message_type("WorkerClasses")(classes=declared, unrecorded=unrecorded).SerializeToString())
 
 
 def _worker_options(cls: Class) -> list[str]:

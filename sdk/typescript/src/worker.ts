@@ -129,6 +129,7 @@ export class Worker {
       },
       labels: allLabels,
       classes: definitions.flatMap((definition) => workerClassOf(qualify(settings, definition.name), definition) ?? []),
+      unrecorded: definitions.filter((one) => !one.isRecorded).map((one) => qualify(settings, one.name)),
     };
     const hasMiddleware = () => !!this.#target.usedClient?.config.middleware;
     this.#executor = new Executor(this.#link, this.#handlers, this.#log, () => this.#getBridge(), hasMiddleware);

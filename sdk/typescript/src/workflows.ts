@@ -39,7 +39,7 @@ export function labelOf(space: string, { maxKeys, idleSeconds, ageSeconds }: Def
 }
 
 /** workerClassOf returns the options of a class that a worker declares, or undefined if all have their defaults. */
-export function workerClassOf(space: string, definition: Definition): WorkerClass | undefined {
+export function workerClassOf(space: string, definition: Definition): Partial<WorkerClass> | undefined {
   if (workerFeaturesOf(definition).length === 0) return undefined;
   const { version, neverEvicts, keepsUntilIdle, methods } = definition;
   const namesWith = (option: 'shared' | 'atMostOnce') =>

@@ -13,6 +13,7 @@ export interface Any {
 
 export interface WorkerClasses {
   classes: WorkerClass[];
+  unrecorded: string[];
 }
 
 export interface WorkerClass {
@@ -22,6 +23,7 @@ export interface WorkerClass {
   keepsUntilIdle: boolean;
   sharedMethods: string[];
   atMostOnceMethods: string[];
+  unrecorded: boolean;
 }
 
 export interface HeartbeatRequest {
@@ -813,6 +815,7 @@ export const fields: Record<string, [number: number, name: string, kind: string,
   ],
   WorkerClasses: [
     [1, 'classes', 'WorkerClass', 'repeated'],
+    [2, 'unrecorded', 'string', 'repeated'],
   ],
   WorkerClass: [
     [1, 'space', 'string', 'single'],
@@ -821,6 +824,7 @@ export const fields: Record<string, [number: number, name: string, kind: string,
     [4, 'keepsUntilIdle', 'bool', 'single'],
     [5, 'sharedMethods', 'string', 'repeated'],
     [6, 'atMostOnceMethods', 'string', 'repeated'],
+    [7, 'unrecorded', 'bool', 'single'],
   ],
   HeartbeatRequest: [
     [1, 'workerId', 'string', 'single'],

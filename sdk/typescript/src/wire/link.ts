@@ -51,7 +51,9 @@ export interface Offer {
   readonly slots: Readonly<Record<string, number>>;
   readonly labels: Readonly<Record<string, string | number | undefined>>;
   /** The classes that have options for the cluster. */
-  readonly classes: readonly WorkerClass[];
+  readonly classes: readonly Partial<WorkerClass>[];
+  /** The names of the classes with `record: false`. */
+  readonly unrecorded: readonly string[];
 }
 
 /** Registration is the gRPC method and the request that register a workflow, and the features that need new nodes. */
@@ -277,7 +279,7 @@ export class Link {
     return this.nodes.call(name, own, { patienceMs }, this.#headers);
   }
 
-  async #register({ name, actions, slots, labels, classes }: Offer): Promise<void> {
+  async #register({ name, actions, slots, labels, classes, unrecorded }: Offer): Promise<void> {
     const encodedLabels = Object.entries(labels)
       .filter(([, value]) => value !== undefined)
       .map(([label, value]) => [label, typeof value === 'number' ? { intValue: value } : { strValue: value }]);
@@ -290,10 +292,11 @@ export class Link {
     };
     const tries = { ...forever, tryMs: registerMs };
     const companion = await this.#companion?.name();
+    const declared = encode('WorkerClasses', { classes, unrecorded }).toString('base64');
     const headers = {
       ...this.#headers,
       ...(companion && { 'limpet-companion': companion }),
-      ...(classes.length > 0 && { 'limpet-classes-bin': encode('WorkerClasses', { classes }).toString('base64') }),
+      ...(declared && { 'limpet-classes-bin': declared }),
     };
     ({ workerId: this.workerId } = await this.nodes.call('Register', request, tries, headers));
     this.#companion?.setWorker(this.workerId, this.nodes.address);

@@ -24,6 +24,11 @@ export interface ClassOptions {
 /** WorkerClasses is the value of the header limpet-classes-bin. */
 export interface WorkerClasses {
   classes: WorkerClass[];
+  /**
+   * The names of the classes whose calls are not recorded. Nodes of release 0.2.0 ignore this field, but they would refuse
+   * WorkerClass.unrecorded.
+   */
+  unrecorded: string[];
 }
 
 /** WorkerClass contains the options that a class has in the code of one worker. */
@@ -42,6 +47,8 @@ export interface WorkerClass {
    */
   sharedMethods: string[];
   atMostOnceMethods: string[];
+  /** True if the worker's calls are not recorded. The node sets it from WorkerClasses.unrecorded. */
+  unrecorded: boolean;
 }
 
 /** Commit contains what a call changes. All of it takes effect together with the result, or nothing. */
