@@ -77,7 +77,7 @@ type streamLife struct {
 
 	mu          sync.Mutex // protects the fields below; no other lock of the stream is taken while it is held
 	doubts      map[state.TaskRunID]*doubt
-	lastStep    time.Time // when the latest frame other than a status arrived
+	lastStep    time.Time // when the latest frame other than a status arrived, or the stream began to read steps
 	losesFrames bool      // the SDK drops frames between two streams
 	hasStatus   bool      // a status frame has arrived
 }
@@ -142,6 +142,10 @@ func (s *durableStream) recordStart(id state.WorkerID) {
 	if l.worker == "" && id != "" && caller.Incarnation == "" {
 		l.worker, l.session = id, s.cfg.Hub.NewStepSession(id, caller)
 		s.record()
+		// Steps may have arrived meanwhile, so handOver must not take the stream for quiet.
+		l.mu.Lock()
+		defer l.mu.Unlock()
+		l.lastStep = time.Now()
 	}
 }
 

@@ -381,10 +381,19 @@ func TestNoStepIsStoredAfterLostValueOfMemo(t *testing.T) {
 }
 
 func TestStoppingNodeAnswersItsSteps(t *testing.T) {
+	t.Run("recorded stream", func(t *testing.T) { stopNodeDuringStep(t, func(*durableWorker) {}) })
+	t.Run("stream that waits for its record", func(t *testing.T) { stopNodeDuringStep(t, (*durableWorker).reconnect) })
+}
+
+// stopNodeDuringStep calls beforeStep when the cluster has lost its leader.
+func stopNodeDuringStep(t *testing.T, beforeStep func(*durableWorker)) {
+	t.Helper()
 	testkit.Within(t, time.Second, func(t *testing.T) {
 		w := newDurableWorker(t, compat.SDKS_PYTHON)
 		a := w.runningTask()
+		synctest.Wait()
 		w.cluster.SetLeader(false)
+		beforeStep(w)
 		w.send(sleepsFrame(a, 1, "1h"))
 		synctest.Wait()
 		defer time.AfterFunc(500*time.Millisecond, func() { w.cluster.SetLeader(true) }).Stop()
