@@ -6,6 +6,7 @@ import (
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/cause"
+	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/say"
 	"github.com/limpet-dev/limpet/fsm/state"
 )
@@ -129,13 +130,21 @@ func frontReason(v state.View, t *state.TaskRun) cause.Reason {
 	return cause.Because(cause.FrontWaitsToStart)
 }
 
+// reasonForCall replaces the concurrency limit of a shared method, which its users haven't declared. It keeps other reasons.
+func reasonForCall(v state.View, t *state.TaskRun, why cause.Reason) cause.Reason {
+	if why.Code == cause.LimitFull && v.IsSharedCall(v.MustRun(t.Run)) && v.Has(feature.SharedCallLimits) {
+		return cause.Because(cause.SharedCallsFull, why.Args[1], why.Args[4])
+	}
+	return why
+}
+
 // GuideTo returns the guide to a reason why the task run t waits. For a call, it has the words of classes.
 func GuideTo(v state.View, t *state.TaskRun, why cause.Reason) say.Guide {
 	if front := CallAhead(v, t, why); front != nil {
 		return say.GuideToTurn(LineReason(v, front))
 	}
 	if BelongsToClass(v, t) {
-		return say.GuideToCall(why, string(t.Run), string(t.Worker))
+		return say.GuideToCall(reasonForCall(v, t, why), string(t.Run), string(t.Worker))
 	}
 	return say.GuideTo(why, string(t.Run), string(t.Worker))
 }
@@ -145,6 +154,6 @@ func callTimeoutReason(v state.View, t *state.TaskRun, timeout cause.Reason) cau
 	if front := CallAhead(v, t, timeout.Causes[0]); front != nil {
 		return cause.Because(cause.CallMissedTurn, append(timeout.Args, v.Task(front).Name, string(front.Run))...)
 	}
-	timeout.Code = cause.CallNotStarted
+	timeout.Code, timeout.Causes[0] = cause.CallNotStarted, reasonForCall(v, t, timeout.Causes[0])
 	return timeout
 }

@@ -96,6 +96,15 @@ func factsForCall(v *tenantWorkers, t *state.TaskRun, why cause.Reason) []string
 	return slices.Concat(out, []string{say.Reason(line)}, say.LineAdvice(line))
 }
 
+// objectionsTo is like [fsm.Objections]. A call has one task, so an objection to all its tasks would only repeat the others.
+func objectionsTo(v state.View, w *state.Worker, t *state.TaskRun) []cause.Reason {
+	all := fsm.Objections(v, w, t)
+	if len(all) < 2 || !fsm.IsCall(v, t) {
+		return all
+	}
+	return slices.DeleteFunc(all, func(why cause.Reason) bool { return why.Code == cause.WorkerNotForAll })
+}
+
 // callsFact describes the unfinished calls of a key.
 func callsFact(v state.View, id state.KeyID) string {
 	inLine := fsm.CountCallsInLine(v, id)

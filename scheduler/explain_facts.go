@@ -115,7 +115,7 @@ func workerFacts(v *tenantWorkers, t *state.TaskRun, onlyBusy bool) []string {
 			if onlyBusy && !able(w) {
 				continue
 			}
-			reasons := fsm.Objections(v.View, w, t)
+			reasons := objectionsTo(v.View, w, t)
 			if len(reasons) > 0 && reasons[0].Code == cause.ActionMissing {
 				continue
 			}

@@ -11,12 +11,15 @@ import (
 	"github.com/limpet-dev/limpet/fsm/state"
 )
 
-// Key explains a sticky key that a worker holds or that has unfinished runs: when it leaves its worker, and why its first
-// waiting run waits. The caller sets the state.
+// Key explains a sticky key: when it leaves its worker, and why its first waiting run waits.
+// The caller sets the state.
 func (x Explainer) Key(v state.View, id state.KeyID) *limpetv1.Explanation {
 	e := &limpetv1.Explanation{Kind: kindKey, Id: id.Name(), Name: id.Name()}
 	setStateAge(e, unknownDuration)
 	kind := classKinds(v, id.Tenant())[id.Space()]
+	if _, isStored := v.StoredKey(id); isStored { // its class may not be registered
+		kind = storedClass
+	}
 	if kind != noClass {
 		e.ClassName = id.Space()
 	}

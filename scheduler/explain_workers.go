@@ -117,7 +117,7 @@ func (c *tenantWorkers) compareWorkers(t *state.TaskRun) iter.Seq[verdict] {
 	lender, _ := c.SlotLender(t)
 	pin, pinned := c.Pin(t.Run)
 	of := func(w *state.Worker) (x verdict) {
-		x.objections = fsm.Objections(c.View, w, t)
+		x.objections = objectionsTo(c.View, w, t)
 		x.score, _ = labelScore(wishes, w.Labels)
 		return x
 	}

@@ -385,15 +385,18 @@ func (l *waitlist) groupMessage(g *waitGroup) *limpetv1.WaitingGroup {
 	switch g.detail {
 	case key.Space(), limpetv1.StickyKeyPrefix + key.Space():
 		out.Subject = key.Space()
-	case version.Name, l.view.Task(t).Action:
+	case version.Name, l.view.Task(t).Action, state.MethodKeyExpression:
 		out.Subject = version.Name
 	default: // the group is about a worker, which can have several classes and workflows
 		return out
 	}
 	why := l.workers.waitReasons(t)[0]
-	out.ExampleKey, out.ExampleWhy = key.Name(), fsm.GuideTo(l.view, t, why).Summary
+	guide := fsm.GuideTo(l.view, t, why)
+	out.ExampleKey, out.ExampleWhy = key.Name(), guide.Summary
 	if fsm.CallAhead(l.view, t, why) != nil {
 		out.Label = "Waiting for their turn"
+	} else if why.Code == cause.LimitFull {
+		out.Label = guide.Label
 	}
 	return out
 }

@@ -440,6 +440,7 @@ const (
 	SharedWorkflowUnfit Code = "SHARED_WORKFLOW_UNFIT"
 	ResultNotRecorded   Code = "RESULT_NOT_RECORDED"
 	TimerHalted         Code = "TIMER_HALTED"
+	SharedCallsFull     Code = "CONCURRENCY_LIMIT/SHARED"
 	TimerRemoved        Code = "TIMER_REMOVED"
 	CommitNotRepeated   Code = "CALL_NOT_REPEATED/COMMITTED"
 	TimerNotRepeated    Code = "CALL_NOT_REPEATED/TIMER"

@@ -21,6 +21,7 @@ const (
 	keyWorkerGone   = "Worker of key gone"
 	addWorkerClears = "you add a worker or raise max_keys, or one of their keys "
 	noWorkerClears  = "a worker of the class starts"
+	renameAdvice    = ". If you have renamed the class, call it by its new name; `limpet check` shows how to move its stored keys"
 
 	agentReturnsClears = "its agent starts again with the same --data-dir, or you use `limpet key release CLASS/KEY`. " +
 		"A key waits if its class isn't stored and the agent runs without --state memory, or if on_lost was set to wait"
@@ -39,12 +40,13 @@ var callGuides = map[cause.Code]callGuide{ //nolint:gochecknoglobals // a table 
 		summary: "there is no room for its key: {2 worker has|workers have} reached max_keys of the class {1q}, which evicts no keys",
 		clears:  addWorkerClears + "reaches its idle time or is released",
 	},
-	cause.NoWorkerRegistered:  {summary: "no worker has this method", clears: "a worker with this method starts"},
-	cause.NoWorkerAlive:       {summary: "all workers with this method have stopped, or are lost, paused or draining", clears: noWorkerClears + ", reconnects or is resumed"},
+	cause.NoWorkerRegistered:  {summary: "no worker has this method", clears: "a worker with this method starts" + renameAdvice},
+	cause.NoWorkerAlive:       {summary: "all workers with this method have stopped, or are lost, paused or draining", clears: noWorkerClears + ", reconnects or is resumed" + renameAdvice},
 	cause.NoWorkerFree:        {summary: "no worker accepted the call"},
 	cause.NoWorkerForAllTasks: {summary: "no live worker can run the call: {*; }", clears: noWorkerClears},
 	cause.SlotsFull:           {clears: "a call on one of them ends, or you add a worker"},
 
+	cause.SharedCallsFull:    {label: "Waiting for shared calls"},
 	cause.BehindInQueue:      {label: "Next on its worker", summary: keyOnWorkerText + ", and the call is among the next to start there"},
 	cause.PinWorkerFull:      {label: "Waiting for a slot", clears: "a call of any key ends on that worker; its option slots limits how many run at once"},
 	cause.PinStreamDown:      {label: "Worker of key disconnected", clears: "the worker reconnects, or counts as lost"},

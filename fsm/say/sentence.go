@@ -97,6 +97,7 @@ var sentences = map[cause.Code]sentence{ //nolint:gochecknoglobals // a table th
 	cause.MethodNotStored:     {"is not registered as a stored method, but the class {1q} has stored keys", "start a worker whose class is stored and has this method, or delete the keys with `limpet key delete`"},
 	cause.StoredWorkflowUnfit: {text: "can't be stored: it must be the method of a class, with an action that ends with {1q}"},
 	cause.ResultNotRecorded:   {text: "the call has ended, but its class doesn't record results and errors"},
+	cause.SharedCallsFull:     {text: "a shared method runs up to {1} calls of one key at once; the oldest of them is {2}"},
 	cause.TimerHalted:         {text: "the method runs at most once, and may have begun already; cancel or replace the timer in a method, or import it without its call_id"},
 	cause.TimerRemoved:        {text: "the timer {1q} was cancelled or replaced"},
 	cause.CommitNotRepeated:   {"is a completed call of a stored class, whose changes must take effect only once", "make a new call"},

@@ -164,7 +164,11 @@ var guides = map[cause.Code]guide{ //nolint:gochecknoglobals // a table that is 
 
 	cause.LimitFull: {
 		Wait, "the concurrency limit {1q} is reached for the key {3q}: {4} of {2} in use", "run {5} or another run with this key finishes", diagnosticCommand("limpet run get {5}"),
-		"The workflow or the task has a concurrency limit, and the maximum number of runs with the same key is in progress. When one of them finishes, the waiting task with the highest priority continues, and the oldest among equals. `max_runs` of the latest registration also applies to runs that already wait. For the call of a class, this code only means that it waits for its turn, because a key runs one call at a time.",
+		"The workflow or the task has a concurrency limit, and the maximum number of runs with the same key is in progress. When one of them finishes, the waiting task with the highest priority continues, and the oldest among equals. `max_runs` of the latest registration also applies to runs that already wait. For the call of a class, this code only means that it waits for its turn, because a key runs one call at a time, and up to 100 calls of each shared method.",
+	},
+	cause.SharedCallsFull: {
+		Wait, "a shared method runs up to {1} calls of one key at once, and has reached this limit",
+		"one of these calls ends; to wait less, let the method return sooner, or spread its calls over more keys", diagnosticCommand("limpet explain {2}"), "",
 	},
 	cause.BatchPending: {
 		Wait, "waiting for more runs for the batch: {1} of {2} are ready", "the batch is full, or {3} have passed", diagnosticCommand(getRunCommand),

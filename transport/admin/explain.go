@@ -1,8 +1,10 @@
 package admin
 
 import (
+	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 	"strings"
 	"time"
@@ -163,8 +165,9 @@ func (s *Service) explainKey(v state.View, tenant state.TenantID, name string) (
 	if err != nil {
 		return nil, err
 	}
+	timers := failingTimerFacts(v, id)
 	switch {
-	case v.HasStickyKey(id):
+	case v.HasStickyKey(id), len(timers) > 0:
 	case hasClass(v, tenant, id.Space()):
 		command := shell.Fill("limpet key get {}", func(string) string { return name })
 		return nil, notFoundError("id", name, "the key is not in memory, and no call waits for it", "see `"+command+"`")
@@ -172,8 +175,34 @@ func (s *Service) explainKey(v state.View, tenant state.TenantID, name string) (
 		return nil, unusedKeyError("id", name)
 	}
 	out := s.cfg.Explainer.Key(v, id)
-	out.State = keyState(v, id)
+	out.State, out.Facts = keyState(v, id), append(out.Facts, timers...)
 	return out, nil
+}
+
+// failingTimerFacts describes the first timers of a key that have failed.
+func failingTimerFacts(v state.View, id state.KeyID) (out []*limpetv1.ExplainedFact) {
+	const maxListedTimers = 5
+	k, ok := v.StoredKey(id)
+	if !ok {
+		return nil
+	}
+	for _, t := range call.DescribeStoredKey(v, k, false).GetTimers() {
+		if t.GetFailures() == 0 {
+			continue
+		}
+		if len(out) == maxListedTimers {
+			return append(out, &limpetv1.ExplainedFact{Topic: "timers", Text: "more timers have failed; `limpet key get` lists all"})
+		}
+		next, details := "has no further try", "see `limpet explain "+t.GetRunId()+"`"
+		if t.GetIsRunning() {
+			next = "is trying again"
+		} else if t.GetRetryUnixMs() != 0 {
+			next = "tries again in " + max(0, time.UnixMilli(t.GetRetryUnixMs()).Sub(time.Unix(0, v.Wall()))).Round(time.Second).String()
+		}
+		text := fmt.Sprintf("%q (method `%s`) has failed %d time(s), and %s; %s", t.GetName(), t.GetMethod(), t.GetFailures(), next, cmp.Or(t.GetProblem(), details))
+		out = append(out, &limpetv1.ExplainedFact{Topic: "timers", Text: text})
+	}
+	return out
 }
 
 func hasClass(v state.View, tenant state.TenantID, name string) bool {

@@ -106,7 +106,7 @@ func newWaitReason(v state.View, t *state.TaskRun, why cause.Reason) waitReason 
 	if front := fsm.CallAhead(v, t, why); front != nil {
 		out.label, out.behind = say.TurnLabel, v.Task(front).Name
 	} else if fsm.BelongsToClass(v, t) {
-		out.label = say.GuideToCall(why, "", "").Label
+		out.label = fsm.GuideTo(v, t, why).Label
 	}
 	return out
 }
