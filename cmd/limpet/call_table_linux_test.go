@@ -79,3 +79,16 @@ func TestTablesOfCallsFitTerminalsAndKeepTheirColumnsInPipes(t *testing.T) {
 		}
 	}
 }
+
+func TestCheckListsProblemsOnlyOnATerminal(t *testing.T) {
+	problems := []*limpetv1.WorkflowProblem{{Workflow: "cart.a", Code: limpetv1.ProblemTimerFails}, {Workflow: "cart.b", Code: limpetv1.ProblemTimerWaits}}
+	for width, lines := range map[uint16]int{0: 1, 80: 3} {
+		got := printAtWidth(t, width, func(c *client) error {
+			_ = c.reportGrade(checkWorkflows(&limpetv1.GetClusterStatusResponse{Problems: problems}), "summary") // only an exit code
+			return nil
+		})
+		if strings.Count(got, "\n") != lines || strings.Count(got, `method "cart.`) != 2 {
+			t.Errorf("width %d: got %q, want both methods in %d line(s)", width, got, lines)
+		}
+	}
+}

@@ -27,6 +27,7 @@ func newCheck(c *client) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "check", Short: "Check the health of the cluster, for Nagios and other monitoring", Args: cobra.NoArgs,
 		Long: "Check the health of the cluster, and print the result in one line. The command checks the leader, the number of nodes that\nanswer, disks, certificates, load, versions, and the limits at which the cluster refuses work. It also warns about\nschedules that can't start runs, timers that keep failing or have no worker, stored keys that are nearly full or whose class\nhas no worker, stored state without a recent backup, and sticky keys that a node of an older release has ignored.\n\n" +
+			"On a terminal, each problem has its own line.\n\n" +
 			"If you set only one of --limit-warning and --limit-critical, the default of the other follows it where necessary.\n\n" +
 			"The exit codes are those of Nagios plugins: 0 OK, 1 warning, 2 critical, 3 unknown.",
 		Annotations: map[string]string{gradeAnnotation: ""},
@@ -113,8 +114,8 @@ func (c *client) checkCluster(ctx context.Context, limits thresholds) error {
 	return c.reportGrade(findings, summary)
 }
 
-// reportGrade prints all findings, the worst first: in one line, or in the format of --output for programs. It returns
-// an error with the grade of the worst finding as exit code, or nil if there are no findings.
+// reportGrade prints all findings, the worst first: as a list on a terminal, in the format of --output, or else in one line.
+// It returns an error with the grade of the worst finding as exit code, or nil if there are no findings.
 func (c *client) reportGrade(findings []finding, summary string) error {
 	slices.SortStableFunc(findings, func(a, b finding) int { return cmp.Compare(b.Grade, a.Grade) })
 	worst, texts := gradeOK, []string{}
@@ -122,11 +123,17 @@ func (c *client) reportGrade(findings []finding, summary string) error {
 		worst = max(worst, f.Grade)
 		texts = append(texts, f.Text)
 	}
-	if c.isForPrograms() {
+	switch {
+	case c.isForPrograms():
 		if err := c.printValue(map[string]any{"grade": worst.String(), "findings": texts, "summary": summary}); err != nil {
 			return err
 		}
-	} else {
+	case c.width() > 0 && len(texts) > 0 && summary != "":
+		c.printLine("LIMPET %s: %s", worst.String(), summary)
+		for _, text := range texts {
+			c.printLine("  - %s", text) // not wrapped, so that its commands can be copied
+		}
+	default:
 		if summary != "" {
 			texts = append(texts, summary)
 		}

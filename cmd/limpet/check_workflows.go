@@ -16,10 +16,14 @@ func checkWorkflows(st *limpetv1.GetClusterStatusResponse) (out []finding) {
 			out = append(out, finding{gradeWarning, describeClassWithoutWorker(p)})
 			continue
 		}
-		out = append(out, finding{gradeWarning, fmt.Sprintf("workflow %q of tenant %s %s", p.GetWorkflow(), p.GetTenant(), describeWorkflowProblem(p))})
+		noun := "workflow"
+		if p.GetCode() == limpetv1.ProblemTimerFails || p.GetCode() == limpetv1.ProblemTimerWaits {
+			noun = "method"
+		}
+		out = append(out, finding{gradeWarning, fmt.Sprintf("%s %q of tenant %s %s", noun, p.GetWorkflow(), p.GetTenant(), describeWorkflowProblem(p))})
 	}
 	if st.GetMoreProblems() {
-		out = append(out, finding{gradeWarning, "more workflows have problems"})
+		out = append(out, finding{gradeWarning, "more classes or workflows have problems"})
 	}
 	return out
 }
@@ -45,7 +49,7 @@ func describeWorkflowProblem(p *limpetv1.WorkflowProblem) string {
 		class := p.GetWorkflow()[:max(0, strings.LastIndexByte(p.GetWorkflow(), '.'))]
 		return "has timers that keep failing; see `" + commandWithValue("limpet key list --stored {} --failing", class) + "`"
 	case limpetv1.ProblemTimerWaits:
-		return "has timers that are due, but no connected worker has this method; start one, or cancel the timers in your code"
+		return "has timers that are due, but no connected worker has this method; start one, or delete their keys if the class is gone"
 	case cause.Unserved.String():
 		why = "the cluster lacks a feature of the workflow"
 	case cause.NoKey.String():
