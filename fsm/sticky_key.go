@@ -285,6 +285,7 @@ func (m *Machine) useKey(r *state.Run, t *state.TaskRun, w *state.Worker) (hasBo
 			b.Warm = s.IsWarm(&b)
 			b.Fence, b.Era, b.Process = s.NextFence(), s.Era(), w.Process
 			b.HasNewFence = s.Has(feature.NewInstances)
+			b.Interrupted, b.SeemsBlocked = "", false
 		}
 		t.HasNewFence = b.HasNewFence
 		if t.KeyState, t.Fence, b.TTL = state.KeyCold, b.Fence, r.Sticky.TTL; b.Warm {

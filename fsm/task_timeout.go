@@ -111,6 +111,16 @@ func (m *Machine) executionTimeoutReason(t *state.TaskRun) endReason {
 			return m.newStoredEndReason(cause.ExecutionTimeout, cause.Because(cause.TimeoutInStep, limit).From(waits...))
 		}
 	}
+	var notes []cause.Reason
+	if m.runsAtMostOnce(t) {
+		notes = append(notes, cause.Because(cause.EffectUnknown))
+	}
+	if why := InterruptionBefore(s.View, t); why != nil {
+		notes = append(notes, *why)
+	}
+	if len(notes) > 0 {
+		return m.newStoredEndReason(cause.ExecutionTimeout, cause.Because(cause.TimeoutOfCall, limit).From(notes...))
+	}
 	return m.newEndReason(cause.ExecutionTimeout, limit)
 }
 

@@ -427,6 +427,9 @@ func (m *Machine) endAttempt(ended, next *state.TaskRun, how attemptEnd) {
 		hasStarted := ended.StartedWall != 0 || next.StartedWall != 0
 		m.limits.TaskEnded(next, hasStarted)
 	}
+	if ended.Status.Held() && (how == attemptFinal || how == attemptFailed) {
+		m.noteInterruption(ended, next)
+	}
 	if ended.Worker != "" {
 		m.endLeaseIfDrained(ended.Worker)
 	}

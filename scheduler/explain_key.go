@@ -7,6 +7,7 @@ import (
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
+	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/say"
 	"github.com/limpet-dev/limpet/fsm/state"
 )
@@ -27,6 +28,9 @@ func (x Explainer) Key(v state.View, id state.KeyID) *limpetv1.Explanation {
 	if b, ok := v.Binding(id); ok {
 		if e.Facts = x.bindingFacts(v, b, kind); b.Phase == state.BindingIdle {
 			setStateAge(e, v.Now().Sub(b.IdleSince))
+		}
+		if b.SeemsBlocked || b.Interrupted != "" && v.KeyHasRuns(id) {
+			e.Facts = append(e.Facts, facts("warning", say.Reason(cause.Because(cause.KeyMayBeBlocked, string(b.Interrupted))))...)
 		}
 		if free, ok := v.Run(b.FreeRun); ok {
 			runs[0] = free // a key with a free run has no started runs

@@ -17,8 +17,11 @@ func checkWorkflows(st *limpetv1.GetClusterStatusResponse) (out []finding) {
 			continue
 		}
 		noun := "workflow"
-		if p.GetCode() == limpetv1.ProblemTimerFails || p.GetCode() == limpetv1.ProblemTimerWaits {
+		switch p.GetCode() {
+		case limpetv1.ProblemTimerFails, limpetv1.ProblemTimerWaits:
 			noun = "method"
+		case limpetv1.ProblemCallsTimeOut:
+			noun = "class"
 		}
 		out = append(out, finding{gradeWarning, fmt.Sprintf("%s %q of tenant %s %s", noun, p.GetWorkflow(), p.GetTenant(), describeWorkflowProblem(p))})
 	}
@@ -50,6 +53,9 @@ func describeWorkflowProblem(p *limpetv1.WorkflowProblem) string {
 		return "has timers that keep failing; see `" + commandWithValue("limpet key list --stored {} --failing", class) + "`"
 	case limpetv1.ProblemTimerWaits:
 		return "has timers that are due, but no connected worker has this method; start one, or delete their keys if the class is gone"
+	case limpetv1.ProblemCallsTimeOut:
+		return "has a key whose calls time out, perhaps behind a method that ignores its cancellation; `" + commandWithValue("limpet explain {}", p.GetRun()) +
+			"` shows the method and the key, and `limpet key release CLASS/KEY` replaces the instance"
 	case cause.Unserved.String():
 		why = "the cluster lacks a feature of the workflow"
 	case cause.NoKey.String():

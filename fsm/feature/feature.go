@@ -270,6 +270,8 @@ var (
 	UnrecordedWaitingCalls = Feature{9, "waiting calls that become unrecorded"}
 	// UnrecordedWorkers applies a worker's record=False even if older code has registered the class later.
 	UnrecordedWorkers = Feature{9, "workers whose calls are not recorded"}
+	// InterruptedCalls remembers a call that has ended before its method returned, and names it when later calls time out.
+	InterruptedCalls = Feature{9, "calls that may still hold their key"}
 
 	// Unsupported stands for options of workflows that no level of this build has.
 	Unsupported = Feature{math.MaxInt, "unsupported options"}

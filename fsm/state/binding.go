@@ -27,6 +27,10 @@ type Binding struct {
 	Warm bool
 	// HasNewFence is true until a run has completed with the current fence. Shared calls don't count.
 	HasNewFence bool
+	// Interrupted is the first call that was cancelled or timed out on the worker since a method last returned, or empty.
+	// SeemsBlocked is true if a later attempt has timed out too. Shared calls don't count.
+	SeemsBlocked bool
+	Interrupted  RunID
 	// Since is the time at which the key was bound. IdleSince is the end of its last run, or 0 if it has unfinished runs.
 	// LastUse is the number of the command that ended this run.
 	Since, IdleSince Instant
@@ -60,6 +64,8 @@ func (b *Binding) Fields(c *codec.Codec) {
 	codec.Str(c, 14, &b.FreeRun)
 	codec.Flag(c, 15, &b.HasNewFence)
 	codec.Num(c, 16, &b.SharedUntil)
+	codec.Str(c, 17, &b.Interrupted)
+	codec.Flag(c, 18, &b.SeemsBlocked)
 }
 
 // IdleTime returns how long the key stays without runs on a worker with the given options.

@@ -34,6 +34,20 @@ func findClassesWithoutWorker(v state.View) (out []*limpetv1.WorkflowProblem) {
 	return out
 }
 
+// findBlockedKeys returns a problem for each class with a key that an interrupted method seems to block.
+func findBlockedKeys(v state.View) (out []*limpetv1.WorkflowProblem) {
+	for _, t := range v.Tenants() {
+		reported := "" // the keys of a class are adjacent
+		for b := range v.Bindings(t.ID, "") {
+			if b.SeemsBlocked && b.ID.Space() != reported {
+				reported = b.ID.Space()
+				out = append(out, &limpetv1.WorkflowProblem{Tenant: t.Name, Workflow: reported, Code: limpetv1.ProblemCallsTimeOut, Run: string(b.Interrupted)})
+			}
+		}
+	}
+	return out
+}
+
 func firstStoredKey(v state.View, from state.KeyID) (state.KeyID, bool) {
 	for k := range v.StoredKeys("", from) {
 		return k.ID, true

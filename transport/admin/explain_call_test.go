@@ -60,3 +60,35 @@ func TestExplainHidesTheConcurrencyLimitOfASharedMethod(t *testing.T) {
 		}
 	})
 }
+
+func TestKeyWhoseCallsTimeOutIsAProblemUntilACallReturns(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		c := newServedClass(t)
+		w := c.addWorker("a", 0, 10, &limpetv1.WorkerClass{})
+		var runs []string
+		want := func(count int) {
+			t.Helper()
+			status, err := c.admin.GetClusterStatus(c.ctx, &limpetv1.GetClusterStatusRequest{WithProblems: true})
+			must(t)(status, err)
+			problems, warnings := status.GetProblems(), factsAbout(c.explain("chat/k"), "warning")
+			if len(problems) != count || len(warnings) != count || count > 0 && (problems[0].GetRun() != runs[0] || !strings.Contains(warnings[0], runs[0])) {
+				t.Errorf("after the timeouts of %q, got %v and %q, want %d of each, with the first call", runs, problems, warnings, count)
+			}
+		}
+		for _, count := range []int{0, 1, 1} {
+			c.say("k")
+			a := w.Next(t)
+			w.Started(t, a)
+			runs = append(runs, a.GetWorkflowRunId())
+			if got := factsAbout(c.explain(a.GetWorkflowRunId()), "warning"); len(got) != count {
+				t.Errorf("the running call has the warnings %q, want %d", got, count)
+			}
+			c.cluster.Advance(c.cluster.View().Settings().ExecutionTimeout)
+			w.Next(t) // the cancellation
+			want(count)
+		}
+		c.say("k")
+		c.end(w, "0,0,0", "")
+		want(0)
+	})
+}

@@ -33,7 +33,7 @@ func (s *Service) findWorkflowProblems(ctx context.Context, v state.View) (out [
 			out = append(out, &limpetv1.WorkflowProblem{Tenant: t.Name, Workflow: w.Name, Code: code, Schedule: string(schedule)})
 		}
 	}
-	out = findClassesWithoutWorker(v)
+	out = append(findClassesWithoutWorker(v), findBlockedKeys(v)...)
 	unserved := map[state.KeyID]bool{}
 	for _, t := range v.Tenants() {
 		for w := range v.Workflows(t.ID) {

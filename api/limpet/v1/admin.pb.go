@@ -286,12 +286,15 @@ type WorkflowProblem struct {
 	// TIMER_FAILS if a timer that calls this method has failed three times or more.
 	// TIMER_WAITS if such a timer has been due for a minute, and no connected worker has the method.
 	// CLASS_WITHOUT_WORKER if a class has stored keys, but no worker has it as a stored class. workflow is then the class.
+	// CALLS_TIME_OUT if a call has timed out after an interrupted call of its key, and none has returned since. workflow is the class.
 	Code string `protobuf:"bytes,3,opt,name=code,proto3" json:"code,omitempty"`
 	// ID of such a schedule; empty for the other codes.
 	Schedule string `protobuf:"bytes,4,opt,name=schedule,proto3" json:"schedule,omitempty"`
 	// For CLASS_WITHOUT_WORKER: the numbers of the class's stored keys, and of their timers.
-	StoredKeys    int64 `protobuf:"varint,5,opt,name=stored_keys,json=storedKeys,proto3" json:"stored_keys,omitempty"`
-	Timers        int64 `protobuf:"varint,6,opt,name=timers,proto3" json:"timers,omitempty"`
+	StoredKeys int64 `protobuf:"varint,5,opt,name=stored_keys,json=storedKeys,proto3" json:"stored_keys,omitempty"`
+	Timers     int64 `protobuf:"varint,6,opt,name=timers,proto3" json:"timers,omitempty"`
+	// For CALLS_TIME_OUT: ID of the interrupted call.
+	Run           string `protobuf:"bytes,7,opt,name=run,proto3" json:"run,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -366,6 +369,13 @@ func (x *WorkflowProblem) GetTimers() int64 {
 		return x.Timers
 	}
 	return 0
+}
+
+func (x *WorkflowProblem) GetRun() string {
+	if x != nil {
+		return x.Run
+	}
+	return ""
 }
 
 // LimitUse says how much of a limit is in use.
@@ -11313,10 +11323,12 @@ func (x *RestoreSnapshotRequest) GetOtherCluster() bool {
 type RestoreSnapshotResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Numbers of the restored state.
-	LiveRuns      int64  `protobuf:"varint,1,opt,name=live_runs,json=liveRuns,proto3" json:"live_runs,omitempty"`
-	Pins          int64  `protobuf:"varint,2,opt,name=pins,proto3" json:"pins,omitempty"`
-	Workers       int64  `protobuf:"varint,3,opt,name=workers,proto3" json:"workers,omitempty"`
-	Seq           uint64 `protobuf:"varint,4,opt,name=seq,proto3" json:"seq,omitempty"`
+	LiveRuns int64  `protobuf:"varint,1,opt,name=live_runs,json=liveRuns,proto3" json:"live_runs,omitempty"`
+	Pins     int64  `protobuf:"varint,2,opt,name=pins,proto3" json:"pins,omitempty"`
+	Workers  int64  `protobuf:"varint,3,opt,name=workers,proto3" json:"workers,omitempty"`
+	Seq      uint64 `protobuf:"varint,4,opt,name=seq,proto3" json:"seq,omitempty"`
+	// Nodes of release 0.2.0 and earlier leave it at 0.
+	StoredKeys    int64 `protobuf:"varint,5,opt,name=stored_keys,json=storedKeys,proto3" json:"stored_keys,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -11379,6 +11391,13 @@ func (x *RestoreSnapshotResponse) GetSeq() uint64 {
 	return 0
 }
 
+func (x *RestoreSnapshotResponse) GetStoredKeys() int64 {
+	if x != nil {
+		return x.StoredKeys
+	}
+	return 0
+}
+
 var File_limpet_v1_admin_proto protoreflect.FileDescriptor
 
 const file_limpet_v1_admin_proto_rawDesc = "" +
@@ -11409,7 +11428,7 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\vstored_keys\x18\x11 \x01(\x03R\n" +
 	"storedKeys\x12\x1b\n" +
 	"\tbackup_ms\x18\x12 \x01(\x03R\bbackupMs\x129\n" +
-	"\ffullest_keys\x18\x13 \x03(\v2\x16.limpet.v1.KeyLimitUseR\vfullestKeys\"\xae\x01\n" +
+	"\ffullest_keys\x18\x13 \x03(\v2\x16.limpet.v1.KeyLimitUseR\vfullestKeys\"\xc0\x01\n" +
 	"\x0fWorkflowProblem\x12\x16\n" +
 	"\x06tenant\x18\x01 \x01(\tR\x06tenant\x12\x1a\n" +
 	"\bworkflow\x18\x02 \x01(\tR\bworkflow\x12\x12\n" +
@@ -11417,7 +11436,8 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\bschedule\x18\x04 \x01(\tR\bschedule\x12\x1f\n" +
 	"\vstored_keys\x18\x05 \x01(\x03R\n" +
 	"storedKeys\x12\x16\n" +
-	"\x06timers\x18\x06 \x01(\x03R\x06timers\"p\n" +
+	"\x06timers\x18\x06 \x01(\x03R\x06timers\x12\x10\n" +
+	"\x03run\x18\a \x01(\tR\x03run\"p\n" +
 	"\bLimitUse\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06tenant\x18\x02 \x01(\tR\x06tenant\x12\x12\n" +
@@ -12300,12 +12320,14 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\x16RestoreSnapshotRequest\x12\x16\n" +
 	"\x06sha256\x18\x01 \x01(\fR\x06sha256\x12\x18\n" +
 	"\areplace\x18\x02 \x01(\bR\areplace\x12#\n" +
-	"\rother_cluster\x18\x03 \x01(\bR\fotherCluster\"v\n" +
+	"\rother_cluster\x18\x03 \x01(\bR\fotherCluster\"\x97\x01\n" +
 	"\x17RestoreSnapshotResponse\x12\x1b\n" +
 	"\tlive_runs\x18\x01 \x01(\x03R\bliveRuns\x12\x12\n" +
 	"\x04pins\x18\x02 \x01(\x03R\x04pins\x12\x18\n" +
 	"\aworkers\x18\x03 \x01(\x03R\aworkers\x12\x10\n" +
-	"\x03seq\x18\x04 \x01(\x04R\x03seq2\xe6-\n" +
+	"\x03seq\x18\x04 \x01(\x04R\x03seq\x12\x1f\n" +
+	"\vstored_keys\x18\x05 \x01(\x03R\n" +
+	"storedKeys2\xe6-\n" +
 	"\x05Admin\x12[\n" +
 	"\x10GetClusterStatus\x12\".limpet.v1.GetClusterStatusRequest\x1a#.limpet.v1.GetClusterStatusResponse\x12I\n" +
 	"\n" +

@@ -96,6 +96,7 @@ const (
 	ProblemTimerFails         = "TIMER_FAILS"
 	ProblemTimerWaits         = "TIMER_WAITS"
 	ProblemClassWithoutWorker = "CLASS_WITHOUT_WORKER"
+	ProblemCallsTimeOut       = "CALLS_TIME_OUT"
 )
 
 // Keys in the metadata of a trigger that concern sticky keys. Tasks and child runs don't receive them.

@@ -103,6 +103,7 @@ export interface WorkflowProblem {
    * TIMER_FAILS if a timer that calls this method has failed three times or more.
    * TIMER_WAITS if such a timer has been due for a minute, and no connected worker has the method.
    * CLASS_WITHOUT_WORKER if a class has stored keys, but no worker has it as a stored class. workflow is then the class.
+   * CALLS_TIME_OUT if a call has timed out after an interrupted call of its key, and none has returned since. workflow is the class.
    */
   code: string;
   /** ID of such a schedule; empty for the other codes. */
@@ -110,6 +111,8 @@ export interface WorkflowProblem {
   /** For CLASS_WITHOUT_WORKER: the numbers of the class's stored keys, and of their timers. */
   storedKeys: string;
   timers: string;
+  /** For CALLS_TIME_OUT: ID of the interrupted call. */
+  run: string;
 }
 
 /** LimitUse says how much of a limit is in use. */
@@ -1786,6 +1789,8 @@ export interface RestoreSnapshotResponse {
   pins: string;
   workers: string;
   seq: string;
+  /** Nodes of release 0.2.0 and earlier leave it at 0. */
+  storedKeys: string;
 }
 
 /**
