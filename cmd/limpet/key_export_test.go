@@ -64,7 +64,7 @@ func TestStoredKeysSurviveImportBackupAndRestore(t *testing.T) {
 	want(exitOK, "stored keys: 1002, with 1002 timers", "", "snapshot", "inspect", file)
 	want(exitOK, "deleted 1000 key", "", "key", "delete", "--all", "chat/0", "--yes")
 	want(exitConflict, "2 stored keys", "", "snapshot", "restore", file)
-	want(exitOK, "restored", "", "snapshot", "restore", file, "--yes")
+	want(exitOK, " stored keys, ", "", "snapshot", "restore", file, "--yes")
 	if got := want(exitOK, "exported 1002 key", "", "key", "export", "chat"); got != all {
 		t.Errorf("the export differs from the import: %.300s", got)
 	}

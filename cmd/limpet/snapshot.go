@@ -264,9 +264,14 @@ func (c *client) restoreSnapshot(ctx context.Context, path string, req *limpetv1
 		if err != nil {
 			return err
 		}
-		return c.printResult(map[string]any{"restored": path, "live_runs": res.GetLiveRuns(), "pins": res.GetPins(), "workers": res.GetWorkers(), "seq": res.GetSeq()},
-			"restored %s: %d unfinished runs, %d pins, %d workers. Only tokens of cluster %s are valid now. Within seconds, each node writes a new admin token to its data directory: %s",
-			path, res.GetLiveRuns(), res.GetPins(), res.GetWorkers(), f.ClusterID, c.adminTokenPath())
+		facts := map[string]any{"restored": path, "live_runs": res.GetLiveRuns(), "pins": res.GetPins(), "workers": res.GetWorkers(), "seq": res.GetSeq()}
+		stored := ""
+		if n := res.GetStoredKeys(); n > 0 { // older nodes always report 0
+			facts["stored_keys"], stored = n, fmt.Sprintf("%d stored keys, ", n)
+		}
+		return c.printResult(facts,
+			"restored %s: %s%d unfinished runs, %d pins, %d workers. Only tokens of cluster %s are valid now. Within seconds, each node writes a new admin token to its data directory: %s",
+			path, stored, res.GetLiveRuns(), res.GetPins(), res.GetWorkers(), f.ClusterID, c.adminTokenPath())
 	})
 }
 

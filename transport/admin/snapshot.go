@@ -149,7 +149,9 @@ func (s *Service) RestoreSnapshot(ctx context.Context, r *limpetv1.RestoreSnapsh
 	}
 	v := s.cfg.Backend.View()
 	n := v.Counts()
-	return &limpetv1.RestoreSnapshotResponse{LiveRuns: int64(n.LiveRuns), Pins: int64(n.Pins), Workers: int64(n.Workers), Seq: uint64(v.Seq())}, nil
+	return &limpetv1.RestoreSnapshotResponse{
+		LiveRuns: int64(n.LiveRuns), Pins: int64(n.Pins), Workers: int64(n.Workers), Seq: uint64(v.Seq()), StoredKeys: int64(v.StoredTotal().Keys),
+	}, nil
 }
 
 // messageWriter is a writer that sends its data in messages of maxSnapshotPieceSize bytes.
