@@ -17,6 +17,7 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/definition"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/expression"
 	"github.com/limpet-dev/limpet/internal/input"
 )
 
@@ -111,6 +112,9 @@ func parseCallArgument(typed string, isText bool, stdin io.Reader) (json.RawMess
 	value, err := input.JSON("ARGUMENT", []byte(text))
 	if err != nil {
 		return nil, fmt.Errorf("%w; to send it as text, use --text", err)
+	}
+	if number := expression.FindOversizedNumber(value); number != "" {
+		return nil, input.Invalid("ARGUMENT", number, "has a number that is too large for a 64-bit float", "send it as a text")
 	}
 	return value, nil
 }

@@ -308,3 +308,9 @@ func TestCallEscapesTextOnlyForTerminals(t *testing.T) {
 		}
 	}
 }
+
+func TestCallRefusesANumberThatIsTooLarge(t *testing.T) {
+	if code, _, errs := runCLI(t, "call", "chat/1", "say", `{"id":1e400}`); code != exitUsage || !strings.Contains(errs, `ARGUMENT "1e400"`) {
+		t.Errorf("got exit %d with %q, want a usage error with the number", code, errs)
+	}
+}

@@ -1,6 +1,7 @@
 package expression
 
 import (
+	"bytes"
 	"encoding/json"
 	"strings"
 	"unicode/utf8"
@@ -122,6 +123,27 @@ func scanObject(text []byte, name string) (value []byte, ok bool) {
 		}
 	}
 	return value, true
+}
+
+// FindOversizedNumber returns the first number in a valid JSON text that is too large for expressions, or "". Such a number fails
+// every expression over the text.
+func FindOversizedNumber(text []byte) string {
+	for i := 0; i < len(text); i++ {
+		switch c := text[i]; {
+		case c == '"':
+			content, _ := stringAt(text, i)
+			i += len(content) + 1
+		case c == '-' || c >= '0' && c <= '9':
+			number := text[i : len(text)-len(bytes.TrimLeft(text[i:], "+-.0123456789eE"))]
+			if len(number) > maxPlainDigits || bytes.ContainsAny(number, "eE") {
+				if _, err := parseNumber(string(number)); err != nil {
+					return string(number)
+				}
+			}
+			i += len(number) - 1
+		}
+	}
+	return ""
 }
 
 // stringAt returns the text between the quote at start and its closing quote. The text must be valid JSON.

@@ -12,6 +12,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm/definition"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/cpubudget"
+	"github.com/limpet-dev/limpet/internal/expression"
 	"github.com/limpet-dev/limpet/internal/input"
 	"github.com/limpet-dev/limpet/transport/apierror"
 )
@@ -58,6 +59,9 @@ func MethodInput(field, key string, argument []byte) ([]byte, error) {
 	}
 	if argument, err = input.JSON(field, argument); err != nil {
 		return nil, err
+	}
+	if number := expression.FindOversizedNumber(argument); number != "" { // the trigger would blame the sticky key
+		return nil, input.Invalid(field, number, "has a number that is too large for a 64-bit float", "send it as a text")
 	}
 	return slices.Concat([]byte(`{"key":`), quoted, []byte(`,"input":`), argument, []byte("}")), nil
 }

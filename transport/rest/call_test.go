@@ -298,6 +298,7 @@ func TestBadCallsStartNothing(t *testing.T) {
 			{"/api/v1/call/w", "[1]", nil, invalid("body")},
 			{sayPath, `1, "key": "18"`, nil, invalid("body")},
 			{sayPath, strings.Repeat(" ", 5<<20), nil, withStatus(http.StatusRequestEntityTooLarge)},
+			{sayPath, `{"text":"\"1e999","fits":[1e300,1e-400],"id":-1e400}`, nil, invalid("body").naming(`"-1e400"`)},
 			{sayPath + "?wait=5", "", nil, invalid("wait").naming("unit")},
 			{sayPath, "hello", nil, invalid("body").naming(`'"hello"'`)},
 			{sayPath + "?wait=61m", "", nil, invalid("wait")},
