@@ -20,6 +20,8 @@ const (
 	heldMethod = "held"
 	// sharedKey gets calls in all rounds.
 	sharedKey = "all/rounds"
+
+	importedCallID = "0190a5c2-7b1e-7c3a-9d4e-5f6a7b8c9d0e"
 )
 
 // chat is a class whose state is only in memory.
@@ -44,6 +46,7 @@ type classes struct {
 
 	say                        *limpet.Method[string, int]
 	add, ring, held, hold, pay *limpet.Method[string, int]
+	stall                      *limpet.Method[string, int]
 	countRings, clear, whisper *limpet.Method[string, int]
 }
 
@@ -71,6 +74,10 @@ func newClasses(sdk *limpet.Client) (c classes) {
 	c.pay = limpet.NewMethod(carts, "pay", func(*cart, limpet.Context, string) (int, error) {
 		return 0, &limpet.AppError{Code: "sold_out", Message: "no lamps"}
 	}, limpet.WithAtMostOnce())
+	c.stall = limpet.NewMethod(carts, "stall", func(_ *cart, ctx limpet.Context, _ string) (int, error) {
+		<-ctx.Done()
+		return 0, ctx.Err()
+	}, limpet.WithAtMostOnce(), limpet.WithExecutionTimeout(time.Second))
 	c.countRings = limpet.NewMethod(carts, "count-rings", func(x *cart, ctx limpet.Context, _ string) (int, error) {
 		state, err := x.CopyState(ctx)
 		if err != nil {
@@ -140,13 +147,23 @@ func (w *work) callCarts(ctx context.Context, n int, text string) error {
 	return errors.Join(clearErr, holdErr, whisperErr)
 }
 
-// importAndDeleteCarts imports two keys, and deletes one of them.
+// timeOutCalls leaves two spent calls, and a key that seems blocked.
+func (w *work) timeOutCalls(ctx context.Context, n int, text string) error {
+	for range 2 {
+		if _, err := w.stall.Call(ctx, "stalled-"+strconv.Itoa(n), text); err == nil {
+			return errors.New("the method stall has completed")
+		}
+	}
+	return nil
+}
+
+// importAndDeleteCarts imports two keys whose timers were tried before, and deletes one of them.
 func (w *work) importAndDeleteCarts(ctx context.Context, n int, text string) error {
 	due, keys := time.Now().Add(distant).UTC().Format(time.RFC3339), []string{"imported-" + strconv.Itoa(n), "deleted-" + strconv.Itoa(n)}
 	var lines strings.Builder
 	for _, key := range keys {
 		fmt.Fprintf(&lines, `{"class":"cart","key":"%s","state":{"lines":["%s"],"unknown":{"big":9007199254740993}},`, key, text)
-		fmt.Fprintf(&lines, `"timers":[{"name":"imported","method":"ring","argument":"%s","due":"%s"}]}`+"\n", text, due)
+		fmt.Fprintf(&lines, `"timers":[{"name":"imported","method":"ring","argument":"%s","due":"%s","call_id":"%s"}]}`+"\n", text, due, importedCallID)
 	}
 	return inOrder(ctx, w.commandWithInput(lines.String(), "key", "import"), w.command("key", "delete", cartClass+"/"+keys[1], "--yes"))
 }

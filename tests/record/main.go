@@ -120,6 +120,9 @@ func (r *recording) start(ctx context.Context) error {
 // fill does the four rounds of work, saves a backup at the given path, and kills the nodes.
 func (r *recording) fill(ctx context.Context, backup string) error {
 	w := newWork(r)
+	if err := w.restoreAbsentWorker(ctx, backup); err != nil {
+		return err
+	}
 	stopWorkers, err := w.startWorkers(ctx)
 	if err != nil {
 		return err

@@ -8,6 +8,8 @@ import (
 	"path/filepath"
 	"testing"
 
+	"github.com/limpet-dev/limpet/cluster/backup"
+	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 )
 
@@ -24,6 +26,7 @@ func TestThisBuildCanBeRecorded_Release(t *testing.T) {
 	if files, err := filepath.Glob(filepath.Join(root, "cluster/*/testdata/9.9.9.*")); len(files) != 2 {
 		t.Errorf("got the files %q, %v; want a backup and a file of the history", files, err)
 	}
+	checkRareFields(t, filepath.Join(root, "cluster/backup/testdata/9.9.9.backup"))
 	packed, err := os.ReadFile(filepath.Join(root, "cluster/testdata/releases/9.9.9.tar.gz"))
 	if err != nil {
 		t.Fatal(err)
@@ -36,6 +39,40 @@ func TestThisBuildCanBeRecorded_Release(t *testing.T) {
 	for _, want := range []string{"node-3/snapshots/", `"cart/schlüssel-4"`, `"later Grüße 4 🦪"`, `"user": "ann"`} {
 		if err != nil || !bytes.Contains(archive, []byte(want)) {
 			t.Errorf("the archive lacks %s (%v)", want, err)
+		}
+	}
+}
+
+// checkRareFields checks that a backup has the fields that expected.json covers only with the hash of the state.
+func checkRareFields(t *testing.T, path string) {
+	t.Helper()
+	file, err := backup.Open(path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer func() { _ = file.Close() }()
+	s, err := file.State(state.Stamp{}, 0)
+	if err != nil {
+		t.Fatal(err)
+	}
+	var isRestored, isUnrecorded bool
+	for w := range s.Workers() {
+		isRestored, isUnrecorded = isRestored || w.Lease.IsRestored, isUnrecorded || w.Class(secretClass).Unrecorded
+	}
+	tenant, _ := s.FirstTenant()
+	imported, isImported := s.StoredKey(state.NewKeyID(tenant.ID, cartClass, "imported-4"))
+	stalled, isBound := s.Binding(state.NewKeyID(tenant.ID, cartClass, "stalled-4"))
+	isBlocked := isBound && stalled.SeemsBlocked
+	for field, isSet := range map[string]bool{
+		"Lease.IsRestored":              isRestored,
+		"WorkerClass.Unrecorded":        isUnrecorded,
+		"KeyTimer.CallID":               isImported && imported.Timers[0].CallID == importedCallID,
+		"KeyTimer.WasTriedBeforeImport": isImported && imported.Timers[0].WasTriedBeforeImport,
+		"Binding.SeemsBlocked":          isBlocked,
+		"TaskRun.IsSpent":               isBlocked && s.MustTaskRun(s.MustRun(stalled.Interrupted).Tasks[0]).IsSpent,
+	} {
+		if !isSet {
+			t.Errorf("the backup lacks %s", field)
 		}
 	}
 }

@@ -74,6 +74,23 @@ func readInbox(ctx limpet.DurableContext, in message) (message, error) {
 	return in, err
 }
 
+// restoreAbsentWorker restores a backup with a worker that has an identity, and never connects again. It saves the backup at path.
+func (w *work) restoreAbsentWorker(ctx context.Context, path string) error {
+	worker, err := limpet.NewWorker(w.sdk, "absent", limpet.WithWorkflows(w.echo), limpet.WithIdentity("absent"), limpet.WithoutGossip())
+	if err != nil {
+		return err
+	}
+	running, stop := context.WithCancel(ctx)
+	ended := make(chan error, 1)
+	go func() { ended <- worker.Run(running) }()
+	err = w.awaitLiveWorkers(ctx, 1)
+	stop()
+	if err := errors.Join(err, <-ended); err != nil {
+		return err
+	}
+	return inOrder(ctx, w.command("snapshot", "save", path), w.command("snapshot", "restore", path, "--yes"))
+}
+
 // startWorkers starts two workers in this process. The caller must call stop after the nodes have ended.
 func (w *work) startWorkers(ctx context.Context) (stop func(), err error) {
 	for _, name := range []string{"worker-1", "worker-2"} {
@@ -95,6 +112,10 @@ func (w *work) startWorkers(ctx context.Context) (stop func(), err error) {
 
 // awaitWorkers waits until both workers are connected.
 func (w *work) awaitWorkers(ctx context.Context) error {
+	return w.awaitLiveWorkers(ctx, len(w.workers))
+}
+
+func (w *work) awaitLiveWorkers(ctx context.Context, want int) error {
 	return waitFor(ctx, "the workers", func() (bool, error) {
 		list, err := w.admin.ListWorkers(w.withToken(ctx), &limpetv1.ListWorkersRequest{})
 		live := 0
@@ -103,7 +124,7 @@ func (w *work) awaitWorkers(ctx context.Context) error {
 				live++
 			}
 		}
-		return live == len(w.workers), err
+		return live == want, err
 	})
 }
 
@@ -130,6 +151,7 @@ func (w *work) doRound(ctx context.Context, n int) error {
 	}
 	for _, do := range []func(ctx context.Context, n int, text string) error{
 		w.runWorkflows, w.leaveRunsUnfinished, w.useInboxes, w.publishMessages, w.callChats, w.callCarts, w.importAndDeleteCarts, w.callWithTicket,
+		w.timeOutCalls,
 	} {
 		if err := do(ctx, n, text); err != nil {
 			return fmt.Errorf("round %d: %w", n, err)

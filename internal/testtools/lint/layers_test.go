@@ -78,7 +78,8 @@ var layers = []layer{
 	{dir: "tests/attack", allowedDirs: []string{"api", "client", "internal/gossipnet", "internal/tlsfiles"}, deniedLibs: []string{raftLib, memberlistLib}},
 	// This program runs the measured scenarios of the fault lab.
 	{dir: "tests/liveness", allowedDirs: []string{"faults/lab"}, deniedLibs: []string{raftLib, memberlistLib}},
-	{dir: "tests/record", allowedDirs: []string{"api", "client", "internal/devcluster"}, deniedLibs: []string{raftLib, memberlistLib}},
+	// Its test reads the recorded backup, because the API hides some stored fields.
+	{dir: "tests/record", allowedDirs: []string{"api", "client", "cluster/backup", "fsm/state", "internal/devcluster"}, deniedLibs: []string{raftLib, memberlistLib}},
 	{dir: "tests/retry", allowedDirs: []string{"client", "internal/devcluster"}, deniedLibs: []string{raftLib, memberlistLib}},
 	// The benchmark can measure any server with the same API, so it imports only the API.
 	// bench/ceiling compares it with a plain replicated log, and bench/gosdk and bench/watchers measure with the Go SDK.
