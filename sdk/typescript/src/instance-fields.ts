@@ -1,9 +1,16 @@
 import { types } from 'node:util';
 
 /** Matches the use of a private field, also after a compiler or the program has moved the field into a map. */
-const hiddenField = /\.#|(?<!__name)\(\s*this\s*[,)]|\.[gs]et\(this\.key\b/; // tsx calls __name in every class
+const hiddenField = /\.#[\w$]+(?![\w$(])|private(Field|Get|Set|Add)|\.[gs]et\(this(\.key)?\s*[,)]/i;
 
-const hasHiddenFieldsByPrototype = new WeakMap<object, boolean>();
+/** Source describes the code of a class and its bases, because reflection doesn't show private fields. */
+interface Source {
+  readonly hasHiddenFields: boolean;
+  /** True if `this.state` is assigned only in methods that have no argument, and use nothing else of `this`. */
+  readonly hasIsolatedResets: boolean;
+}
+
+const sources = new WeakMap<object, Source>();
 
 const maxVisits = 1000;
 
@@ -12,7 +19,8 @@ const maxVisits = 1000;
  * reset, only visible references count. Otherwise, any helper may have got one, and so may a variable that `load` maintains.
  */
 export function mayReferTo(instance: object, assigned: ReadonlySet<object>, isPlainReset: boolean): boolean {
-  if (hasHiddenFields(Object.getPrototypeOf(instance))) return true;
+  const { hasHiddenFields, hasIsolatedResets } = sourceOf(Object.getPrototypeOf(instance));
+  if (hasHiddenFields && !(isPlainReset && hasIsolatedResets)) return true;
   const found = new Set(objectsIn(instance));
   if (!isPlainReset) return found.size > 0 || Reflect.get(instance, 'load') !== undefined;
   for (const object of found) {
@@ -34,14 +42,22 @@ function objectsIn(object: object): object[] {
   return members.filter((member): member is object => Object(member) === member);
 }
 
-/** hasHiddenFields reads the source of the program's classes, because reflection doesn't show private fields. */
-export function hasHiddenFields(prototype: object | null): boolean {
+export function sourceOf(prototype: object | null): Source {
   const isOfProgram = prototype !== null && !Object.hasOwn(prototype, 'state');
-  if (!isOfProgram) return false;
-  let found = hasHiddenFieldsByPrototype.get(prototype);
-  if (found === undefined) {
-    found = hiddenField.test(String(prototype.constructor)) || hasHiddenFields(Object.getPrototypeOf(prototype));
-    hasHiddenFieldsByPrototype.set(prototype, found);
-  }
-  return found;
+  if (!isOfProgram) return { hasHiddenFields: false, hasIsolatedResets: true };
+  const known = sources.get(prototype);
+  if (known) return known;
+  const textOf = (code: unknown) => Function.prototype.toString.call(code);
+  const [base, text] = [sourceOf(Object.getPrototypeOf(prototype)), textOf(prototype.constructor)];
+  const otherCode = objectsIn(prototype)
+    .filter((method) => typeof method === 'function' && method.length === 0 && method !== prototype.constructor)
+    .map(textOf)
+    .filter((method) => !/\bthis\b(?!\.state\b)/.test(method))
+    .reduce((rest, method) => rest.replace(method, ''), text);
+  const source = {
+    hasHiddenFields: base.hasHiddenFields || hiddenField.test(text),
+    hasIsolatedResets: base.hasIsolatedResets && !/\.state\s*=[^=]/.test(otherCode),
+  };
+  sources.set(prototype, source);
+  return source;
 }

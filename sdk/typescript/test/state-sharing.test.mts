@@ -326,3 +326,24 @@ test('a field follows the copy of a borrowed constant', async () => {
   await run('bob', (self) => self.plan.seats++);
   assert.deepEqual([await read('bob'), pro], [{ plan: { seats: 6 } }, { seats: 5 }]);
 });
+
+test('a reset is copied although other methods use a private field', async () => {
+  const initial = { lines: [] };
+  class Cart extends Stored<{ lines: string[] }> {
+    readonly #seen = new Set<string>();
+    clear() {
+      this.state = { ...initial };
+    }
+    add(line: string) {
+      this.#seen.add(line);
+      return this.state.lines.push(line);
+    }
+  }
+  const app = new App();
+  const carts = app.stateful(Cart, { state: { lines: [] } });
+  new FakeCluster(app);
+  for (const key of ['ann', 'ann', 'bob']) {
+    await carts.key(key).clear();
+    assert.equal(await carts.key(key).add(key), 1);
+  }
+});
