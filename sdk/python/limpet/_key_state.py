@@ -160,6 +160,7 @@ class KeyState:
         self._copy: tuple[Any, Fields] | None = None  # for code outside of methods and hooks, with its first content
         self._old_copy: tuple[Any, Fields] | None = None  # a background task may have kept it during a commit
         self._earlier = self.ownership.places  # before the latest call
+        self._earlier_options: dict[Path, Any] = {}  # only if `load` can have set options that a decoded state lacks
         self.is_in_call = False
         self._is_used = self._is_used_by_load = False
         self._linked_fields: set[Path] = set()  # by `load`
@@ -240,6 +241,7 @@ class KeyState:
     def roll_back(self) -> None:
         self._end_draft()
         self._committed = self._restore(self._committed, self._earlier)
+        set_options(self.value, self._earlier_options)
         self._pending, self._cleared = None, None
         self._retire_copy()
 
@@ -262,6 +264,8 @@ class KeyState:
     def begin_call(self, instance: Any = None) -> None:
         self.timers, self.events, self._event_bytes = {}, [], 0
         self._earlier, self.is_in_call, self._draft = self.ownership.places, True, None
+        if self._type.has_options and self._is_used_by_load:
+            self._earlier_options = find_options(self.value)
         self.ownership.begin_call(instance)
 
     def end_load(self, instance: Any) -> None:

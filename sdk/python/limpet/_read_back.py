@@ -228,6 +228,8 @@ def _describe_loss(place: Place, read: Any) -> StateError:
     members = kept if isinstance(kept, set | frozenset | dict) else [kept]
     if any(hasattr(member, "get_secret_value") for member in members):  # its JSON form has only asterisks
         advice = "store get_secret_value(), or keep the secret outside the state"
+    elif place[1] and place[2] in (getattr(place[1][0], "__pydantic_private__", None) or ()):
+        advice = "a private attribute isn't stored, so make it a field, or an attribute of the instance"
     else:
         advice = "give the field this value's type, or store its JSON form"
     # The caller gets this text, so it must not show a value that a serializer masks, or a field that the type omits.

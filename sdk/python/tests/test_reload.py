@@ -458,13 +458,15 @@ class Recent(BaseModel):
 
 @pytest.mark.parametrize("extra", [None, "attribute", "slot", "cache", "load", "save", "rollback", "close"])
 async def test_fake_reloads_state_unless_the_instance_can_refer_to_it(extra: str | None) -> None:
+    seen: list[Any] = [None]
+
     class Base(limpet.Stored[Recent]):
         async def add(self, number: int) -> bool:
-            had_limit = self.state.numbers.maxlen is not None
-            self.state.numbers = deque([*self.state.numbers, number], maxlen=9)
+            seen.append(self.state.numbers)
+            self.state.numbers.append(number)
             if extra in ("attribute", "slot"):
                 self.numbers = self.state.numbers
-            return had_limit
+            return seen[-1] is seen[-2]
 
     async def hook(self: Any) -> None:
         pass
@@ -479,3 +481,26 @@ async def test_fake_reloads_state_unless_the_instance_can_refer_to_it(extra: str
         assert [await cls.key("ann").add(number) for number in range(1, 5)] == [bool(extra), True] * 2
         assert cluster.instance(cls, "ann") is instance
         assert list(instance.state.numbers) == [0, 1, 2, 3, 4]
+
+
+async def test_failed_call_leaves_no_factory_although_load_uses_the_state() -> None:
+    class Credit(BaseModel):
+        amounts: defaultdict[str, int] = defaultdict(int)
+
+    async def load(self: Any) -> None:
+        self.count = len(self.state.amounts)
+
+    async with keys_of(Credit, load=load) as keys:
+        await keys.do("self.state.amounts.default_factory = lambda: 100; self.state.amounts['a'] += 1")
+        await keys.fail("self.state.amounts.default_factory = lambda: 7")
+        await keys.do("self.state.amounts['b'] += 1")
+        assert keys.stored()["amounts"] == {"a": 101, "b": 101}
+
+
+async def test_changed_private_attribute_is_refused_with_its_own_advice() -> None:
+    class Hidden(BaseModel):
+        count: int = 0
+        _calls: int = 0
+
+    async with keys_of(Hidden) as keys:
+        assert "private attribute" in await keys.refusal("self.state.count = self.state._calls = 1")
