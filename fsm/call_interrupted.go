@@ -32,7 +32,8 @@ func (m *Machine) noteInterruption(ended, next *state.TaskRun) {
 	b := *old
 	switch {
 	case next.Cause == cause.ExecutionTimeout:
-		b.Interrupted, b.SeemsBlocked = cmp.Or(b.Interrupted, ended.Run), b.Interrupted != ""
+		b.Interrupted = cmp.Or(b.Interrupted, ended.Run)
+		b.SeemsBlocked = b.Interrupted != ended.Run
 	case next.Status == state.Cancelled:
 		b.Interrupted = cmp.Or(b.Interrupted, ended.Run)
 	default:
@@ -43,9 +44,9 @@ func (m *Machine) noteInterruption(ended, next *state.TaskRun) {
 	}
 }
 
-// InterruptionBefore names the earlier call that may keep the running call t from beginning. It returns nil if there is none.
+// InterruptionBefore names the earlier call that may keep the running call t from beginning. It returns nil without such a call.
 func InterruptionBefore(v state.View, t *state.TaskRun) *cause.Reason {
-	if b := bindingForTurn(v, t); b != nil && b.Interrupted != "" && t.Status == state.Running {
+	if b := bindingForTurn(v, t); b != nil && b.Interrupted != "" && b.Interrupted != t.Run && t.Status == state.Running {
 		return new(cause.Because(cause.KeyMayBeBlocked, string(b.Interrupted)))
 	}
 	return nil

@@ -22,6 +22,8 @@ func TestTimeoutOfACallNamesAnInterruptedCall(t *testing.T) {
 		{"not after a completion", "sleep 5s\n" + second + "complete second.a" + plain},
 		{"not after an error", "sleep 5s\n" + second + "fail second.a" + plain},
 		{"not after the cancellation of a waiting call", second + "cancel second\nsleep 5s\n? error first.a => EXECUTION_TIMEOUT(5s)"},
+		{"not the call itself", "workflow c.a NONE a:key=input.key;turns;timeout=5s;retries=1\ntrigger r c.a sticky=c/2\n" +
+			"start r.a\nsleep 5s\nstart r.a\nsleep 5s\n? error r.a => EXECUTION_TIMEOUT(5s)"},
 		{"at most once", "trigger r c.b sticky=c/2\nstart r.b\nsleep 5s\n? error r.b => EXECUTION_TIMEOUT/CALL(5s)[EFFECT_UNKNOWN]"},
 	})
 }

@@ -28,7 +28,7 @@ type Binding struct {
 	// HasNewFence is true until a run has completed with the current fence. Shared calls don't count.
 	HasNewFence bool
 	// Interrupted is the first call that was cancelled or timed out on the worker since a method last returned, or empty.
-	// SeemsBlocked is true if a later attempt has timed out too. Shared calls don't count.
+	// SeemsBlocked is true if another call has then timed out too. Shared calls don't count.
 	SeemsBlocked bool
 	Interrupted  RunID
 	// Since is the time at which the key was bound. IdleSince is the end of its last run, or 0 if it has unfinished runs.

@@ -3,6 +3,7 @@ package admin
 import (
 	"slices"
 	"strings"
+	"time"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/state"
@@ -35,11 +36,13 @@ func findClassesWithoutWorker(v state.View) (out []*limpetv1.WorkflowProblem) {
 }
 
 // findBlockedKeys returns a problem for each class with a key that an interrupted method seems to block.
+// It ignores keys without recent calls, because only a call can show that the method has returned.
 func findBlockedKeys(v state.View) (out []*limpetv1.WorkflowProblem) {
+	isInUse := func(b *state.Binding) bool { return b.IdleSince == 0 || v.Now().Sub(b.IdleSince) < time.Minute }
 	for _, t := range v.Tenants() {
 		reported := "" // the keys of a class are adjacent
 		for b := range v.Bindings(t.ID, "") {
-			if b.SeemsBlocked && b.ID.Space() != reported {
+			if b.SeemsBlocked && isInUse(b) && b.ID.Space() != reported {
 				reported = b.ID.Space()
 				out = append(out, &limpetv1.WorkflowProblem{Tenant: t.Name, Workflow: reported, Code: limpetv1.ProblemCallsTimeOut, Run: string(b.Interrupted)})
 			}

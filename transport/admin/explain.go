@@ -85,7 +85,7 @@ func (s *Service) isUpToDate(ctx context.Context, timeout time.Duration) bool {
 func (s *Service) explain(ctx context.Context, v state.View, tenant state.TenantID, r *limpetv1.ExplainRequest) (*limpetv1.Explanation, error) {
 	x, id, kind := s.cfg.Explainer, r.GetId(), r.GetKind()
 	if kind == "key" {
-		return s.explainKey(v, tenant, id)
+		return s.explainKey(ctx, v, tenant, id)
 	}
 	if strings.Contains(id, "/") && (kind == "" || kind == "task") {
 		return s.explainTaskOrKey(ctx, v, tenant, id, kind == "")
@@ -151,7 +151,7 @@ func (s *Service) explainTaskOrKey(ctx context.Context, v state.View, tenant sta
 		return nil, err
 	}
 	_, invalidKey := call.ParseKeyName("id", tenant, name)
-	if out, noKey := s.explainKey(v, tenant, name); noKey == nil || invalidKey == nil && hasClass(v, tenant, id) {
+	if out, noKey := s.explainKey(ctx, v, tenant, name); noKey == nil || invalidKey == nil && hasClass(v, tenant, id) {
 		return out, noKey
 	}
 	if looksLikeID := strings.Trim(id, "0123456789abcdefABCDEF-") == ""; looksLikeID {
@@ -160,12 +160,12 @@ func (s *Service) explainTaskOrKey(ctx context.Context, v state.View, tenant sta
 	return nil, notFoundError("id", name, "is neither a task of a run nor a sticky key that is in use", earlierRunsOfKeyHint)
 }
 
-func (s *Service) explainKey(v state.View, tenant state.TenantID, name string) (*limpetv1.Explanation, error) {
+func (s *Service) explainKey(ctx context.Context, v state.View, tenant state.TenantID, name string) (*limpetv1.Explanation, error) {
 	id, err := call.ParseKeyName("id", tenant, name)
 	if err != nil {
 		return nil, err
 	}
-	timers := failingTimerFacts(v, id)
+	timers := failingTimerFacts(ctx, v, id)
 	switch {
 	case v.HasStickyKey(id), len(timers) > 0:
 	case hasClass(v, tenant, id.Space()):
@@ -179,11 +179,11 @@ func (s *Service) explainKey(v state.View, tenant state.TenantID, name string) (
 	return out, nil
 }
 
-// failingTimerFacts describes the first timers of a key that have failed.
-func failingTimerFacts(v state.View, id state.KeyID) (out []*limpetv1.ExplainedFact) {
+// failingTimerFacts describes the first timers of a key that have failed, if the caller may read stored state.
+func failingTimerFacts(ctx context.Context, v state.View, id state.KeyID) (out []*limpetv1.ExplainedFact) {
 	const maxListedTimers = 5
 	k, ok := v.StoredKey(id)
-	if !ok {
+	if !ok || !mayReadStoredState(ctx) {
 		return nil
 	}
 	for _, t := range call.DescribeStoredKey(v, k, false).GetTimers() {

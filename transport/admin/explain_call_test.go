@@ -10,6 +10,7 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/internal/testtools/testkit"
+	"github.com/limpet-dev/limpet/transport/auth"
 )
 
 func (c *servedClass) explain(id string) *limpetv1.Explanation {
@@ -29,6 +30,10 @@ func TestExplainListsFailingTimersOfAKeyThatIsNotInMemory(t *testing.T) {
 		e := c.explain("cart/k")
 		if got := factsAbout(e, "timers"); len(got) != 1 || !strings.HasPrefix(got[0], `"due"`) || e.GetClassName() != "cart" {
 			t.Errorf("got %v, want the class and only the timer that was due", e)
+		}
+		reader := auth.WithClaims(t.Context(), &auth.Claims{Tenant: c.cluster.Tenant, Role: auth.RoleRead})
+		if e, _ := c.admin.Explain(reader, &limpetv1.ExplainRequest{Id: "cart/k"}); len(factsAbout(e, "timers")) > 0 {
+			t.Errorf("the role read got %v, want no timers", e)
 		}
 	})
 }
@@ -87,7 +92,12 @@ func TestKeyWhoseCallsTimeOutIsAProblemUntilACallReturns(t *testing.T) {
 			w.Next(t) // the cancellation
 			want(count)
 		}
+		c.cluster.Advance(2 * time.Minute)
+		if status, err := c.admin.GetClusterStatus(c.ctx, &limpetv1.GetClusterStatusRequest{WithProblems: true}); err != nil || len(status.GetProblems()) > 0 {
+			t.Errorf("without calls, got the problems %v and the error %v", status.GetProblems(), err)
+		}
 		c.say("k")
+		want(1)
 		c.end(w, "0,0,0", "")
 		want(0)
 	})
