@@ -92,3 +92,10 @@ func TestCheckListsProblemsOnlyOnATerminal(t *testing.T) {
 		}
 	}
 }
+
+func TestWrappedLineKeepsThePaddingOfItsLabel(t *testing.T) {
+	got := printAtWidth(t, 20, func(c *client) error { c.printWrapped(12, "  timers    one two three"); return nil })
+	if want := "  timers    one two\n            three\n"; strings.ReplaceAll(got, "\r", "") != want {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}

@@ -215,8 +215,11 @@ func (c *client) printWrapped(indent int, format string, args ...any) {
 		return
 	}
 	line := text[:len(text)-len(strings.TrimLeft(text, " "))]
+	if hasLabel := indent > len(line) && text[indent-1] == ' '; hasLabel {
+		line = text[:indent] // with its padding
+	}
 	empty := true
-	for word := range strings.FieldsSeq(text) {
+	for word := range strings.FieldsSeq(text[len(line):]) {
 		if !empty && utf8.RuneCountInString(line)+1+utf8.RuneCountInString(word) > most {
 			c.printLine("%s", line)
 			line, empty = strings.Repeat(" ", indent), true
