@@ -214,7 +214,8 @@ func upgradeAllNodes(ctx context.Context, l *Lab, c *client) (string, error) {
 		summary += fmt.Sprintf("; %d calls of %d stored keys, each with a timer and an event: none was lost or repeated", calls, tallyKeys)
 		failed = errors.Join(failed, wrong)
 	}
-	return summary, errors.Join(err, failed, l.checkEndedOnce())
+	// The state is largest now. Under load, busy nodes may omit its hash, or never be at the same entry.
+	return summary, errors.Join(err, failed, l.checkEndedOnce(), l.checkEqualStates(ctx))
 }
 
 // upgradeNodes upgrades the nodes, and returns the time from the last upgrade until the cluster was at the new level.
@@ -245,7 +246,7 @@ func (l *Lab) upgradeNodes(ctx context.Context) (time.Duration, error) {
 		now, newest := l.levels(ctx)
 		return now > 0 && now == newest
 	})
-	return time.Since(began), errors.Join(err, l.checkEqualStates(ctx))
+	return time.Since(began), err
 }
 
 // clusterStatus requests the status of the cluster from the first node. It returns nil if the node doesn't answer.
