@@ -1,12 +1,12 @@
 import { types } from 'node:util';
 
 /** Matches the use of a private field, also after a compiler or the program has moved the field into a map. */
-const hiddenField = /\.#[\w$]+(?![\w$(])|private(Field|Get|Set|Add)|\.[gs]et\(this(\.key)?\s*[,)]/i;
+const hiddenField = /\.#[\w$]+(?![\w$(])|(?<!__name)\(this,|\.[gs]et\(this(\.key)?\s*[,)]/; // tsx adds __name
 
 /** Source describes the code of a class and its bases, because reflection doesn't show private fields. */
 interface Source {
   readonly hasHiddenFields: boolean;
-  /** True if `this.state` is assigned only in methods that have no argument, and use nothing else of `this`. */
+  /** True if `this.state` is assigned only in methods without an argument or a result that use nothing else of `this`. */
   readonly hasIsolatedResets: boolean;
 }
 
@@ -50,9 +50,9 @@ export function sourceOf(prototype: object | null): Source {
   const textOf = (code: unknown) => Function.prototype.toString.call(code);
   const [base, text] = [sourceOf(Object.getPrototypeOf(prototype)), textOf(prototype.constructor)];
   const otherCode = objectsIn(prototype)
-    .filter((method) => typeof method === 'function' && method.length === 0 && method !== prototype.constructor)
+    .filter((method) => typeof method === 'function' && method !== prototype.constructor)
     .map(textOf)
-    .filter((method) => !/\bthis\b(?!\.state\b)/.test(method))
+    .filter((method) => /^[^(]*\(\s*\)/.test(method) && !/\breturn\b|\bthis\b(?!\.state\b)/.test(method))
     .reduce((rest, method) => rest.replace(method, ''), text);
   const source = {
     hasHiddenFields: base.hasHiddenFields || hiddenField.test(text),

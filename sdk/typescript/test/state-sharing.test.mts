@@ -235,7 +235,10 @@ test('a private field and a helper object see the state that a reset has made of
     #lines: string[] = [];
     reset() {
       this.#lines = [];
-      this.state = { lines: this.#lines };
+      this._assign(this.#lines);
+    }
+    _assign(lines: string[] = []) {
+      this.state = { lines };
     }
     take() {
       return this.#lines.shift();
