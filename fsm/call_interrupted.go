@@ -33,7 +33,7 @@ func (m *Machine) noteInterruption(ended, next *state.TaskRun) {
 	switch {
 	case next.Cause == cause.ExecutionTimeout:
 		b.Interrupted = cmp.Or(b.Interrupted, ended.Run)
-		b.SeemsBlocked = b.Interrupted != ended.Run
+		b.SeemsBlocked = b.SeemsBlocked || b.Interrupted != ended.Run
 	case next.Status == state.Cancelled:
 		b.Interrupted = cmp.Or(b.Interrupted, ended.Run)
 	default:
