@@ -5,6 +5,7 @@ import (
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/scheduler"
+	"github.com/limpet-dev/limpet/scheduler/schedulertest"
 )
 
 // BenchmarkFirstAssignments assigns 100 runs that have no worker yet. Every worker can run all of them.
@@ -14,16 +15,16 @@ func BenchmarkFirstAssignments(b *testing.B) {
 	} {
 		b.Run(name, func(b *testing.B) {
 			const runs = 100
-			w := newTestMachine(b)
-			w.registerWorkflow("w", sticky, &limpetv1.TaskDefinition{Name: "a"},
+			w := schedulertest.NewMachine(b)
+			w.RegisterWorkflow("w", sticky, &limpetv1.TaskDefinition{Name: "a"},
 				&limpetv1.TaskDefinition{Name: "b", Parents: []string{"a"}}, &limpetv1.TaskDefinition{Name: "c", Parents: []string{"b"}})
 			for range 50 {
-				w.addWorker(10, nil, "w:a", "w:b", "w:c")
+				w.AddWorker(10, nil, "w:a", "w:b", "w:c")
 			}
 			for range runs {
-				w.trigger("w")
+				w.Trigger("w")
 			}
-			v := w.machine.View()
+			v := w.FSM.View()
 			for b.Loop() {
 				if n := len(scheduler.Plan(v)); n != runs {
 					b.Fatalf("got %d assignments, want %d", n, runs)

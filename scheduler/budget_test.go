@@ -14,35 +14,36 @@ import (
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 	"github.com/limpet-dev/limpet/scheduler"
+	"github.com/limpet-dev/limpet/scheduler/schedulertest"
 )
 
 // randomCluster returns a state with many runs that need different workers, and many different workers. Some workers
 // are lost while runs are pinned to them.
-func randomCluster(tb testing.TB, t *rapid.T) *testMachine {
+func randomCluster(tb testing.TB, t *rapid.T) *schedulertest.Machine {
 	tb.Helper()
-	w := newTestMachine(tb)
+	w := schedulertest.NewMachine(tb)
 	for i, sticky := range []limpetv1.Strategy{limpetv1.Strategy_STRATEGY_NONE, limpetv1.Strategy_STRATEGY_SOFT, limpetv1.Strategy_STRATEGY_HARD} {
-		w.registerWorkflow(fmt.Sprint("w", i), sticky, &limpetv1.TaskDefinition{Name: "a"}, &limpetv1.TaskDefinition{Name: "b"})
+		w.RegisterWorkflow(fmt.Sprint("w", i), sticky, &limpetv1.TaskDefinition{Name: "a"}, &limpetv1.TaskDefinition{Name: "b"})
 	}
 	kind := rapid.IntRange(0, rapid.IntRange(0, 5).Draw(t, "kinds"))
 	workers := rapid.IntRange(1, 12).Draw(t, "workers")
 	var ids []string
 	for range workers {
-		ids = append(ids, w.addWorker(int32(rapid.SampledFrom([]int{1, 2, 50}).Draw(t, "slots")), []*limpetv1.Label{newLabel("kind", fmt.Sprint(kind.Draw(t, "have")))},
+		ids = append(ids, w.AddWorker(int32(rapid.SampledFrom([]int{1, 2, 50}).Draw(t, "slots")), []*limpetv1.Label{schedulertest.NewLabel("kind", fmt.Sprint(kind.Draw(t, "have")))},
 			"w0:a", "w0:b", "w1:a", "w1:b", "w2:a", "w2:b"))
 	}
 	for range rapid.IntRange(1, 60).Draw(t, "runs") {
-		w.trigger(fmt.Sprint("w", rapid.IntRange(0, 2).Draw(t, "workflow")), func(s *limpetv1.RunSpec) {
+		w.Trigger(fmt.Sprint("w", rapid.IntRange(0, 2).Draw(t, "workflow")), func(s *limpetv1.RunSpec) {
 			s.Priority = int32(rapid.IntRange(1, 3).Draw(t, "priority"))
 			if rapid.Bool().Draw(t, "wishes") {
-				s.Labels = []*limpetv1.LabelWish{newWish("kind", fmt.Sprint(kind.Draw(t, "want")), 1, rapid.Bool().Draw(t, "required"))}
+				s.Labels = []*limpetv1.LabelWish{schedulertest.NewWish("kind", fmt.Sprint(kind.Draw(t, "want")), 1, rapid.Bool().Draw(t, "required"))}
 			}
 		})
 	}
 	for range rapid.IntRange(0, 2).Draw(t, "lost") {
-		w.assignAll()
-		if lost, _ := w.machine.View().Worker(state.WorkerID(rapid.SampledFrom(ids).Draw(t, "which"))); lost.Lease.State == state.LeaseLive {
-			w.apply(&limpetv1.Command{Kind: &limpetv1.Command_LoseLease{LoseLease: &limpetv1.LoseLease{
+		w.AssignAll()
+		if lost, _ := w.FSM.View().Worker(state.WorkerID(rapid.SampledFrom(ids).Draw(t, "which"))); lost.Lease.State == state.LeaseLive {
+			w.Apply(&limpetv1.Command{Kind: &limpetv1.Command_LoseLease{LoseLease: &limpetv1.LoseLease{
 				WorkerId: string(lost.ID), Epoch: lost.Lease.Epoch, Session: string(lost.Lease.Session), Reason: "test",
 			}}})
 		}
@@ -56,7 +57,7 @@ func TestShortPassesAssignEverything(t *testing.T) {
 	testkit.Check(t, func(r *rapid.T) {
 		w := randomCluster(t, r)
 		steps := rapid.SampledFrom([]int{70, 300, 1e9}).Draw(r, "steps")
-		draft := w.machine.Draft(w.machine.Stamp())
+		draft := w.FSM.Draft(w.FSM.Stamp())
 		var at state.Cursor
 		for passes := 0; passes == 0 || at != (state.Cursor{}); passes++ {
 			if passes > 1000 {
@@ -64,7 +65,7 @@ func TestShortPassesAssignEverything(t *testing.T) {
 			}
 			at = scheduler.DecideWithin(draft, at, steps)
 		}
-		if left := scheduler.Plan(w.machine.View()); len(left) > 0 {
+		if left := scheduler.Plan(w.FSM.View()); len(left) > 0 {
 			r.Errorf("%d task runs could still be assigned, such as %v", len(left), left[0])
 		}
 	})
@@ -74,25 +75,25 @@ func TestShortPassesAssignEverything(t *testing.T) {
 // of them for one log entry, because other commands wait for the entry.
 func TestPassLimitsLabelComparisons(t *testing.T) {
 	const many = 600
-	w := newTestMachine(t)
-	w.registerWorkflow("w", limpetv1.Strategy_STRATEGY_NONE, &limpetv1.TaskDefinition{Name: "a"})
-	w.registerWorkflow("honest", limpetv1.Strategy_STRATEGY_NONE, &limpetv1.TaskDefinition{Name: "a"})
+	w := schedulertest.NewMachine(t)
+	w.RegisterWorkflow("w", limpetv1.Strategy_STRATEGY_NONE, &limpetv1.TaskDefinition{Name: "a"})
+	w.RegisterWorkflow("honest", limpetv1.Strategy_STRATEGY_NONE, &limpetv1.TaskDefinition{Name: "a"})
 	for i := range many {
-		w.addWorker(1, []*limpetv1.Label{newLabel("k", fmt.Sprint(i))}, "w:a")
-		w.trigger("w", func(s *limpetv1.RunSpec) {
+		w.AddWorker(1, []*limpetv1.Label{schedulertest.NewLabel("k", fmt.Sprint(i))}, "w:a")
+		w.Trigger("w", func(s *limpetv1.RunSpec) {
 			s.Priority = 3
-			s.Labels = []*limpetv1.LabelWish{newWish("k", fmt.Sprint("none ", i), 0, true)}
+			s.Labels = []*limpetv1.LabelWish{schedulertest.NewWish("k", fmt.Sprint("none ", i), 0, true)}
 		})
 	}
-	w.addWorker(1, nil, "honest:a")
-	w.trigger("honest")
+	w.AddWorker(1, nil, "honest:a")
+	w.Trigger("honest")
 	var at state.Cursor
 	passes, placed := 0, 0
 	for ; passes == 0 || at != (state.Cursor{}); passes++ {
 		if passes > 100 {
 			t.Fatalf("not finished after %d passes, at %+v", passes, at)
 		}
-		draft := w.machine.Draft(w.machine.Stamp())
+		draft := w.FSM.Draft(w.FSM.Stamp())
 		at = scheduler.Decide(draft, at)
 		placed += draft.Len()
 	}
@@ -108,13 +109,13 @@ func TestPassLimitsLabelComparisons(t *testing.T) {
 func TestHighestPriorityFirstAmongManyClasses(t *testing.T) {
 	const many = 6000
 	for _, urgent := range []int{0, many / 2, many - 1} {
-		w := newTestMachine(t)
-		w.registerWorkflow("w", limpetv1.Strategy_STRATEGY_NONE, &limpetv1.TaskDefinition{Name: "a"})
+		w := schedulertest.NewMachine(t)
+		w.RegisterWorkflow("w", limpetv1.Strategy_STRATEGY_NONE, &limpetv1.TaskDefinition{Name: "a"})
 		want := ""
 		for i := range many {
-			id := w.trigger("w", func(s *limpetv1.RunSpec) {
+			id := w.Trigger("w", func(s *limpetv1.RunSpec) {
 				s.Priority = 1
-				s.Labels = []*limpetv1.LabelWish{newWish("user", fmt.Sprint(i), 10, false)}
+				s.Labels = []*limpetv1.LabelWish{schedulertest.NewWish("user", fmt.Sprint(i), 10, false)}
 				if i == urgent {
 					s.Priority = 2
 				}
@@ -127,9 +128,9 @@ func TestHighestPriorityFirstAmongManyClasses(t *testing.T) {
 				want = id
 			}
 		}
-		w.addWorker(1, nil, "w:a")
-		run, _ := w.machine.View().Run(state.RunID(want))
-		placed := w.decide()
+		w.AddWorker(1, nil, "w:a")
+		run, _ := w.FSM.View().Run(state.RunID(want))
+		placed := w.Decide()
 		if len(placed) != 1 {
 			t.Fatalf("got %d assignments, want 1", len(placed))
 		}
@@ -144,15 +145,17 @@ func TestHighestPriorityFirstAmongManyClasses(t *testing.T) {
 // one of the previous call.
 func TestClassesExaminedByPass(t *testing.T) {
 	const each = 50 // number of steps for a class without free workers; the first class needs one more for the worker
-	w := newTestMachine(t)
-	w.registerWorkflow("w", limpetv1.Strategy_STRATEGY_NONE, &limpetv1.TaskDefinition{Name: "a"})
-	w.addWorker(1, nil, "w:a")
-	w.trigger("w")
-	w.assignAll()
+	w := schedulertest.NewMachine(t)
+	w.RegisterWorkflow("w", limpetv1.Strategy_STRATEGY_NONE, &limpetv1.TaskDefinition{Name: "a"})
+	w.AddWorker(1, nil, "w:a")
+	w.Trigger("w")
+	w.AssignAll()
 	for i := range 10 {
-		w.trigger("w", func(s *limpetv1.RunSpec) { s.Labels = []*limpetv1.LabelWish{newWish("k", fmt.Sprint(i), 0, false)} })
+		w.Trigger("w", func(s *limpetv1.RunSpec) {
+			s.Labels = []*limpetv1.LabelWish{schedulertest.NewWish("k", fmt.Sprint(i), 0, false)}
+		})
 	}
-	draft := w.machine.Draft(w.machine.Stamp())
+	draft := w.FSM.Draft(w.FSM.Stamp())
 	all, _, _ := scheduler.Heads(draft, state.QueueHead{}, 1e9)
 	if len(all) != 10 {
 		t.Fatalf("got %d classes, want 10", len(all))
@@ -203,9 +206,9 @@ func TestClassesExaminedByPass(t *testing.T) {
 // assignments of one call of Decide.
 func TestPassLimitsAssignments(t *testing.T) {
 	for _, sticky := range []string{"NONE", "SOFT", "HARD"} {
-		s := newScriptedMachine(t)
-		s.play("flow w " + sticky + " a\nworker one 100 w\n" + strings.Repeat("run r w\n", 100))
-		draft := s.machine.Draft(s.machine.Stamp())
+		s := schedulertest.NewScript(t)
+		s.Play("flow w " + sticky + " a\nworker one 100 w\n" + strings.Repeat("run r w\n", 100))
+		draft := s.FSM.Draft(s.FSM.Stamp())
 		if next := scheduler.DecideWithin(draft, state.Cursor{}, 1000); draft.Len() < 5 || draft.Len() > 20 || next == (state.Cursor{}) {
 			t.Errorf("%s: assigned %d of 100 runs in 1000 steps, want about one in 50 to 100 steps; next pass starts at %+v", sticky, draft.Len(), next)
 		}
@@ -217,34 +220,36 @@ func TestPassLimitsAssignments(t *testing.T) {
 func TestTaskRunsWaitWithoutCostForTheirWorker(t *testing.T) {
 	for _, others := range []int{0, 1, 31, 32, 40} {
 		t.Run(fmt.Sprint(others, " other workers"), func(t *testing.T) {
-			w := newTestMachine(t)
+			w := schedulertest.NewMachine(t)
 			expect := func(when string, hasWork bool, assignments int) {
 				t.Helper()
-				v := w.machine.View()
-				if got := len(w.decide()); v.HasWork() != hasWork || got != assignments {
+				v := w.FSM.View()
+				if got := len(w.Decide()); v.HasWork() != hasWork || got != assignments {
 					t.Errorf("%s: got work %t and %d assignments, want %t and %d", when, v.HasWork(), got, hasWork, assignments)
 				}
 				if problems := v.Check(); len(problems) > 0 {
 					t.Errorf("%s: %v", when, problems)
 				}
 			}
-			w.registerWorkflow("w", limpetv1.Strategy_STRATEGY_NONE, &limpetv1.TaskDefinition{Name: "a", ScheduleTimeout: int64(24 * time.Hour)})
-			w.trigger("w", func(s *limpetv1.RunSpec) { s.Labels = []*limpetv1.LabelWish{newWish("k", "wanted", 0, true)} })
+			w.RegisterWorkflow("w", limpetv1.Strategy_STRATEGY_NONE, &limpetv1.TaskDefinition{Name: "a", ScheduleTimeout: int64(24 * time.Hour)})
+			w.Trigger("w", func(s *limpetv1.RunSpec) {
+				s.Labels = []*limpetv1.LabelWish{schedulertest.NewWish("k", "wanted", 0, true)}
+			})
 			for i := range others {
-				w.addWorker(1, []*limpetv1.Label{newLabel("k", fmt.Sprint(i))}, "w:a")
+				w.AddWorker(1, []*limpetv1.Label{schedulertest.NewLabel("k", fmt.Sprint(i))}, "w:a")
 			}
 			expect("without the worker", others > 32, 0) // the state compares labels with up to 32 groups of workers
 
-			id := w.addWorker(1, []*limpetv1.Label{newLabel("k", "wanted")}, "w:a")
+			id := w.AddWorker(1, []*limpetv1.Label{schedulertest.NewLabel("k", "wanted")}, "w:a")
 			expect("with the worker", true, 1)
 
-			worker, _ := w.machine.View().Worker(state.WorkerID(id))
-			w.apply(&limpetv1.Command{Kind: &limpetv1.Command_LoseLease{LoseLease: &limpetv1.LoseLease{
+			worker, _ := w.FSM.View().Worker(state.WorkerID(id))
+			w.Apply(&limpetv1.Command{Kind: &limpetv1.Command_LoseLease{LoseLease: &limpetv1.LoseLease{
 				WorkerId: id, Epoch: worker.Lease.Epoch, Session: string(worker.Lease.Session), Reason: "test",
 			}}})
 			expect("after its loss", others+1 > 32, 0)
 
-			w.machine.Draft(state.Stamp{Instant: w.machine.Stamp().Instant.Add(2 * time.Hour)})
+			w.FSM.Draft(state.Stamp{Instant: w.FSM.Stamp().Instant.Add(2 * time.Hour)})
 			expect("after the lost worker was deleted", others > 32, 0)
 		})
 	}

@@ -7,6 +7,7 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	labels "github.com/limpet-dev/limpet/fsm/label"
 	"github.com/limpet-dev/limpet/scheduler"
+	"github.com/limpet-dev/limpet/scheduler/schedulertest"
 )
 
 // Workers that don't meet a required label wish are excluded, for every comparator. If the wish is optional, the
@@ -28,10 +29,10 @@ func TestLabelComparators(t *testing.T) {
 				holds := meets.Holds(labels.All(its))
 				for _, required := range []bool{false, true} {
 					wish.Required = required
-					w := newTestMachine(t)
-					w.registerWorkflow("w", limpetv1.Strategy_STRATEGY_NONE, &limpetv1.TaskDefinition{Name: "a"})
-					w.addWorker(1, its, "w:a")
-					w.trigger("w", func(s *limpetv1.RunSpec) { s.Labels = []*limpetv1.LabelWish{wish} })
+					w := schedulertest.NewMachine(t)
+					w.RegisterWorkflow("w", limpetv1.Strategy_STRATEGY_NONE, &limpetv1.TaskDefinition{Name: "a"})
+					w.AddWorker(1, its, "w:a")
+					w.Trigger("w", func(s *limpetv1.RunSpec) { s.Labels = []*limpetv1.LabelWish{wish} })
 					want := ""
 					switch {
 					case holds:
@@ -40,7 +41,7 @@ func TestLabelComparators(t *testing.T) {
 						want = scheduler.ReasonLeastLoaded
 					}
 					got := ""
-					for _, a := range w.decide() {
+					for _, a := range w.Decide() {
 						got = a.GetReason()
 					}
 					if got != want {
@@ -57,17 +58,17 @@ func TestLabelComparators(t *testing.T) {
 func TestBlockedTasksNeedNoSlots(t *testing.T) {
 	for _, sticky := range []limpetv1.Strategy{limpetv1.Strategy_STRATEGY_SOFT, limpetv1.Strategy_STRATEGY_HARD} {
 		for free := int32(1); free <= 3; free++ {
-			w := newTestMachine(t)
-			w.registerWorkflow("fill", limpetv1.Strategy_STRATEGY_NONE, &limpetv1.TaskDefinition{Name: "a"})
-			w.registerWorkflow("chain", sticky, &limpetv1.TaskDefinition{Name: "a"},
+			w := schedulertest.NewMachine(t)
+			w.RegisterWorkflow("fill", limpetv1.Strategy_STRATEGY_NONE, &limpetv1.TaskDefinition{Name: "a"})
+			w.RegisterWorkflow("chain", sticky, &limpetv1.TaskDefinition{Name: "a"},
 				&limpetv1.TaskDefinition{Name: "b", Parents: []string{"a"}}, &limpetv1.TaskDefinition{Name: "c", Parents: []string{"b"}})
-			w.addWorker(3, nil, "chain:a", "chain:b", "chain:c", "fill:a")
+			w.AddWorker(3, nil, "chain:a", "chain:b", "chain:c", "fill:a")
 			for range 3 - free {
-				w.trigger("fill")
+				w.Trigger("fill")
 			}
-			w.assignAll()
-			w.trigger("chain")
-			if got := w.decide(); len(got) != 1 {
+			w.AssignAll()
+			w.Trigger("chain")
+			if got := w.Decide(); len(got) != 1 {
 				t.Errorf("%s with %d of 3 slots free: got %d assignments, want 1 for the first task", sticky, free, len(got))
 			}
 		}
@@ -78,25 +79,25 @@ func TestBlockedTasksNeedNoSlots(t *testing.T) {
 // Workers without assignments come first, by ID. This also holds if the workers have different labels.
 func TestEquallyLoadedWorkersAlternate(t *testing.T) {
 	for _, alike := range []bool{true, false} {
-		w := newTestMachine(t)
-		w.registerWorkflow("w", limpetv1.Strategy_STRATEGY_NONE, &limpetv1.TaskDefinition{Name: "a"})
+		w := schedulertest.NewMachine(t)
+		w.RegisterWorkflow("w", limpetv1.Strategy_STRATEGY_NONE, &limpetv1.TaskDefinition{Name: "a"})
 		var workers []string
 		for i := range 3 {
 			var group []*limpetv1.Label
 			if !alike {
 				group = []*limpetv1.Label{{Key: "group", Text: fmt.Sprint(i * 2 % 3)}}
 			}
-			workers = append(workers, w.addWorker(9, group, "w:a"))
+			workers = append(workers, w.AddWorker(9, group, "w:a"))
 		}
 		for turn := range 9 {
-			id := w.trigger("w")
-			got := w.decide()
+			id := w.Trigger("w")
+			got := w.Decide()
 			if len(got) != 1 || got[0].GetWorkerId() != workers[turn%3] {
 				t.Fatalf("alike %t, turn %d: %v, want worker %s", alike, turn, got, workers[turn%3])
 			}
-			w.assignAll()
+			w.AssignAll()
 			// Make the worker idle again, so that only the time of its last assignment differs.
-			w.apply(&limpetv1.Command{Kind: &limpetv1.Command_ReportCompleted{ReportCompleted: &limpetv1.ReportCompleted{TenantId: testTenant, TaskRunId: id}}})
+			w.Apply(&limpetv1.Command{Kind: &limpetv1.Command_ReportCompleted{ReportCompleted: &limpetv1.ReportCompleted{TenantId: schedulertest.Tenant, TaskRunId: id}}})
 		}
 	}
 }
@@ -104,23 +105,23 @@ func TestEquallyLoadedWorkersAlternate(t *testing.T) {
 // The worker with the best label score wins, in whatever order the scheduler examines the workers.
 func TestBestLabelScoreWins(t *testing.T) {
 	for best := range 6 {
-		w := newTestMachine(t)
+		w := schedulertest.NewMachine(t)
 		wishes := []*limpetv1.LabelWish{}
 		for i := range 6 {
-			wishes = append(wishes, newWish(fmt.Sprint("group", i), "yes", int32(1+(i-best+6)%6), false))
+			wishes = append(wishes, schedulertest.NewWish(fmt.Sprint("group", i), "yes", int32(1+(i-best+6)%6), false))
 		}
-		w.registerWorkflow("w", limpetv1.Strategy_STRATEGY_NONE, &limpetv1.TaskDefinition{Name: "a", Labels: wishes})
+		w.RegisterWorkflow("w", limpetv1.Strategy_STRATEGY_NONE, &limpetv1.TaskDefinition{Name: "a", Labels: wishes})
 		var workers []string
 		for i := range 6 {
-			workers = append(workers, w.addWorker(1, []*limpetv1.Label{newLabel(fmt.Sprint("group", i), "yes")}, "w:a"))
+			workers = append(workers, w.AddWorker(1, []*limpetv1.Label{schedulertest.NewLabel(fmt.Sprint("group", i), "yes")}, "w:a"))
 		}
 		for turn := range 6 {
-			w.trigger("w")
+			w.Trigger("w")
 			want := workers[(best+5-turn)%6]
-			if got := w.decide(); len(got) != 1 || got[0].GetWorkerId() != want {
+			if got := w.Decide(); len(got) != 1 || got[0].GetWorkerId() != want {
 				t.Errorf("turn %d: got assignments %v, want one to the best free worker %s", turn, got, want)
 			}
-			w.assignAll()
+			w.AssignAll()
 		}
 	}
 }

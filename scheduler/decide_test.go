@@ -11,112 +11,86 @@ import (
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/scheduler"
+	"github.com/limpet-dev/limpet/scheduler/schedulertest"
 )
 
-const testTenant = "11111111-1111-4111-8111-111111111111"
-
-// testMachine is a state machine that only the test writes to. The method decide returns what the scheduler would
-// assign, and assignAll applies it.
-type testMachine struct {
-	tb      testing.TB
-	machine *fsm.Machine
-	lastID  int
+// placementCase is a test case: commands for a schedulertest.Script, and the assignments that the scheduler should make
+// after them.
+type placementCase struct {
+	name  string
+	given string
+	want  string // in the format of the function assignments
 }
 
-func newTestMachine(tb testing.TB) *testMachine {
-	tb.Helper()
-	w := &testMachine{tb: tb, machine: fsm.NewMachine()}
-	w.apply(&limpetv1.Command{Kind: &limpetv1.Command_Bootstrap{Bootstrap: &limpetv1.Bootstrap{TenantId: testTenant, ClusterId: "c", KeyId: "k", Key: []byte{1}, Level: state.NewestLevel}}})
-	return w
+// checkPlacements runs each test case as a subtest. Each subtest runs the commands in before first.
+func checkPlacements(t *testing.T, before string, all []placementCase) {
+	t.Helper()
+	for _, c := range all {
+		t.Run(c.name, func(t *testing.T) {
+			s := schedulertest.NewScript(t)
+			s.Play(before + "\n" + c.given)
+			if got := assignments(s); got != c.want {
+				t.Errorf("got\n  %q, want\n  %q", got, c.want)
+			}
+		})
+	}
 }
 
-func (w *testMachine) newID() string {
-	w.lastID++
-	return fmt.Sprintf("00000000-0000-7000-8000-%012x", w.lastID)
-}
-
-func (w *testMachine) apply(cmds ...fsm.Command) []fsm.Result {
-	w.tb.Helper()
-	out := w.machine.ApplyCommands(cmds).Results
-	for _, r := range out {
-		if r.Refusal != nil {
-			w.tb.Fatal(r.Refusal)
+// assignments lists the assignments that the scheduler would make now, as RUN.TASK on WORKER REASON.
+func assignments(s *schedulertest.Script) string {
+	var out []string
+	v := s.FSM.View()
+	for _, c := range scheduler.Plan(v) {
+		a := c.GetAssign()
+		if a == nil {
+			out = append(out, "a verdict")
+			continue
 		}
+		t, _ := v.TaskRun(state.TaskRunID(a.GetTaskRunId()))
+		text := fmt.Sprintf("%s.%s on %s %s", s.NameOf(string(t.Run)), v.Task(t).Name, s.NameOf(a.GetWorkerId()), a.GetReason())
+		if a.GetBorrow() {
+			text += " borrowed"
+		}
+		if a.GetMovePin() != (a.GetReason() == scheduler.ReasonPinMoved) {
+			text += " with the wrong pin"
+		}
+		out = append(out, text)
 	}
-	return out
+	return strings.Join(out, ", ")
 }
 
-func (w *testMachine) registerWorkflow(name string, sticky limpetv1.Strategy, tasks ...*limpetv1.TaskDefinition) {
-	w.tb.Helper()
-	w.registerWorkflowOf(testTenant, name, sticky, tasks...)
-}
-
-func (w *testMachine) registerWorkflowOf(tenant, name string, sticky limpetv1.Strategy, tasks ...*limpetv1.TaskDefinition) {
-	w.tb.Helper()
-	for _, t := range tasks {
-		t.Action = name + ":" + t.GetName()
+// decideWithSteps calls Decide with the given number of steps until nothing is left to do, and returns the runs that
+// were assigned.
+func decideWithSteps(s *schedulertest.Script, steps int) (runs []string) {
+	s.TB.Helper()
+	draft := s.FSM.Draft(s.FSM.Stamp())
+	var at state.Cursor
+	for n := 0; n == 0 || at != (state.Cursor{}); n++ {
+		if n > 1000 {
+			s.TB.Fatalf("not finished after %d passes", n)
+		}
+		at = scheduler.DecideWithin(draft, at, steps)
 	}
-	raw, err := proto.Marshal(&limpetv1.WorkflowDefinition{Name: name, Sticky: sticky, Tasks: tasks})
-	if err != nil {
-		w.tb.Fatal(err)
+	for _, c := range draft.Entry().Commands {
+		t, _ := draft.View().TaskRun(state.TaskRunID(c.GetAssign().GetTaskRunId()))
+		runs = append(runs, s.NameOf(string(t.Run)))
 	}
-	w.apply(&limpetv1.Command{Kind: &limpetv1.Command_PutWorkflow{PutWorkflow: &limpetv1.PutWorkflow{TenantId: tenant, WorkflowId: w.newID(), VersionId: w.newID(), Definition: raw}}})
-}
-
-func (w *testMachine) addWorker(slots int32, labels []*limpetv1.Label, actions ...string) string {
-	w.tb.Helper()
-	id := w.newID()
-	w.apply(
-		&limpetv1.Command{Kind: &limpetv1.Command_RegisterWorker{RegisterWorker: &limpetv1.RegisterWorker{
-			TenantId: testTenant, WorkerId: id, Name: id, Actions: actions, Labels: labels, Slots: []*limpetv1.SlotRequest{{Type: "default", Units: slots}},
-		}}},
-		&limpetv1.Command{Kind: &limpetv1.Command_AttachSession{AttachSession: &limpetv1.AttachSession{WorkerId: id, Node: "node-1", Session: "s" + id}}},
-	)
-	return id
-}
-
-func (w *testMachine) trigger(workflow string, change ...func(*limpetv1.RunSpec)) string {
-	w.tb.Helper()
-	spec := &limpetv1.RunSpec{RunId: w.newID(), Workflow: workflow, Input: []byte(`{}`)}
-	for _, f := range change {
-		f(spec)
-	}
-	return w.apply(&limpetv1.Command{Kind: &limpetv1.Command_TriggerRuns{TriggerRuns: &limpetv1.TriggerRuns{TenantId: testTenant, Runs: []*limpetv1.RunSpec{spec}}}})[0].IDs[0]
-}
-
-func (w *testMachine) decide() []*limpetv1.Assign {
-	w.tb.Helper()
-	var out []*limpetv1.Assign
-	for _, c := range scheduler.Plan(w.machine.View()) {
-		out = append(out, c.GetAssign())
-	}
-	return out
-}
-
-func (w *testMachine) assignAll() {
-	w.tb.Helper()
-	w.apply(scheduler.Plan(w.machine.View())...)
-}
-
-func newLabel(key, text string) *limpetv1.Label { return &limpetv1.Label{Key: key, Text: text} }
-
-func newWish(key, text string, weight int32, required bool) *limpetv1.LabelWish {
-	return &limpetv1.LabelWish{Label: newLabel(key, text), Weight: weight, Required: required}
+	return runs
 }
 
 func TestRequiredLabelsThenWeightThenLoad(t *testing.T) {
-	w := newTestMachine(t)
-	w.registerWorkflow("w", limpetv1.Strategy_STRATEGY_NONE, &limpetv1.TaskDefinition{
-		Name: "a", Labels: []*limpetv1.LabelWish{newWish("gpu", "yes", 100, true), newWish("zone", "b", 50, false)},
+	w := schedulertest.NewMachine(t)
+	w.RegisterWorkflow("w", limpetv1.Strategy_STRATEGY_NONE, &limpetv1.TaskDefinition{
+		Name: "a", Labels: []*limpetv1.LabelWish{schedulertest.NewWish("gpu", "yes", 100, true), schedulertest.NewWish("zone", "b", 50, false)},
 	})
-	w.addWorker(9, []*limpetv1.Label{newLabel("zone", "b")}, "w:a") // idle and in the preferred zone, but without a GPU
-	far := w.addWorker(9, []*limpetv1.Label{newLabel("gpu", "yes")}, "w:a")
-	near := w.addWorker(2, []*limpetv1.Label{newLabel("gpu", "yes"), newLabel("zone", "b")}, "w:a")
+	w.AddWorker(9, []*limpetv1.Label{schedulertest.NewLabel("zone", "b")}, "w:a") // idle and in the preferred zone, but without a GPU
+	far := w.AddWorker(9, []*limpetv1.Label{schedulertest.NewLabel("gpu", "yes")}, "w:a")
+	near := w.AddWorker(2, []*limpetv1.Label{schedulertest.NewLabel("gpu", "yes"), schedulertest.NewLabel("zone", "b")}, "w:a")
 	want := []string{near, near, far, far}
 	for range want {
-		w.trigger("w")
+		w.Trigger("w")
 	}
-	got := w.decide()
+	got := w.Decide()
 	if len(got) != len(want) {
 		t.Fatalf("got %d assignments, want %d", len(got), len(want))
 	}
@@ -128,14 +102,14 @@ func TestRequiredLabelsThenWeightThenLoad(t *testing.T) {
 }
 
 func TestLeastLoadedWorkerFirst(t *testing.T) {
-	w := newTestMachine(t)
-	w.registerWorkflow("w", limpetv1.Strategy_STRATEGY_NONE, &limpetv1.TaskDefinition{Name: "a"})
-	one, two := w.addWorker(4, nil, "w:a"), w.addWorker(4, nil, "w:a")
+	w := schedulertest.NewMachine(t)
+	w.RegisterWorkflow("w", limpetv1.Strategy_STRATEGY_NONE, &limpetv1.TaskDefinition{Name: "a"})
+	one, two := w.AddWorker(4, nil, "w:a"), w.AddWorker(4, nil, "w:a")
 	for range 6 {
-		w.trigger("w")
+		w.Trigger("w")
 	}
 	count := map[string]int{}
-	for _, a := range w.decide() {
+	for _, a := range w.Decide() {
 		count[a.GetWorkerId()]++
 	}
 	if count[one] != 3 || count[two] != 3 {
@@ -144,22 +118,22 @@ func TestLeastLoadedWorkerFirst(t *testing.T) {
 }
 
 func TestParallelRootsStartTogether(t *testing.T) {
-	w := newTestMachine(t)
+	w := schedulertest.NewMachine(t)
 	for _, s := range []limpetv1.Strategy{limpetv1.Strategy_STRATEGY_SOFT, limpetv1.Strategy_STRATEGY_HARD} {
 		name := strings.ToLower(s.String())
-		w.registerWorkflow(name, s, &limpetv1.TaskDefinition{Name: "a"}, &limpetv1.TaskDefinition{Name: "b"})
+		w.RegisterWorkflow(name, s, &limpetv1.TaskDefinition{Name: "a"}, &limpetv1.TaskDefinition{Name: "b"})
 	}
 	soft, hard := "strategy_soft", "strategy_hard"
-	small := w.addWorker(1, nil, hard+":a", hard+":b", soft+":a", soft+":b")
-	large := w.addWorker(9, nil, hard+":a", hard+":b", soft+":a", soft+":b")
-	w.trigger(soft)
-	w.trigger(hard)
-	for _, a := range w.decide() {
+	small := w.AddWorker(1, nil, hard+":a", hard+":b", soft+":a", soft+":b")
+	large := w.AddWorker(9, nil, hard+":a", hard+":b", soft+":a", soft+":b")
+	w.Trigger(soft)
+	w.Trigger(hard)
+	for _, a := range w.Decide() {
 		if a.GetWorkerId() == small {
 			t.Errorf("a first task went to the worker that has no room for both")
 		}
 	}
-	if n := len(w.decide()); n != 4 {
+	if n := len(w.Decide()); n != 4 {
 		t.Errorf("got %d assignments, want 4 on %s", n, large)
 	}
 }
@@ -169,16 +143,16 @@ func TestParallelRootsStartTogether(t *testing.T) {
 // entry.
 func TestMovedRunIsAssignedInOnePass(t *testing.T) {
 	for lost := range 2 {
-		w := newTestMachine(t)
-		w.registerWorkflow("w", limpetv1.Strategy_STRATEGY_SOFT, &limpetv1.TaskDefinition{Name: "a"}, &limpetv1.TaskDefinition{Name: "b"})
-		ids := []string{w.addWorker(2, nil, "w:a", "w:b"), w.addWorker(2, nil, "w:a", "w:b")}
-		w.trigger("w", func(s *limpetv1.RunSpec) { s.DesiredWorker = ids[lost] })
-		w.assignAll()
-		at, _ := w.machine.View().Worker(state.WorkerID(ids[lost]))
-		w.apply(&limpetv1.Command{Kind: &limpetv1.Command_LoseLease{LoseLease: &limpetv1.LoseLease{
+		w := schedulertest.NewMachine(t)
+		w.RegisterWorkflow("w", limpetv1.Strategy_STRATEGY_SOFT, &limpetv1.TaskDefinition{Name: "a"}, &limpetv1.TaskDefinition{Name: "b"})
+		ids := []string{w.AddWorker(2, nil, "w:a", "w:b"), w.AddWorker(2, nil, "w:a", "w:b")}
+		w.Trigger("w", func(s *limpetv1.RunSpec) { s.DesiredWorker = ids[lost] })
+		w.AssignAll()
+		at, _ := w.FSM.View().Worker(state.WorkerID(ids[lost]))
+		w.Apply(&limpetv1.Command{Kind: &limpetv1.Command_LoseLease{LoseLease: &limpetv1.LoseLease{
 			WorkerId: ids[lost], Epoch: at.Lease.Epoch, Session: string(at.Lease.Session), Reason: "test",
 		}}})
-		if got := w.decide(); len(got) != 2 {
+		if got := w.Decide(); len(got) != 2 {
 			t.Errorf("got %d assignments after the loss of worker %d, want 2: %v", len(got), lost, got)
 		}
 	}
@@ -186,72 +160,72 @@ func TestMovedRunIsAssignedInOnePass(t *testing.T) {
 
 // A run whose pin moves can have a task run that no worker can take yet. The runs behind it must still be assigned.
 func TestMovedRunDoesNotBlockOthers(t *testing.T) {
-	w := newTestMachine(t)
-	w.registerWorkflow("w", limpetv1.Strategy_STRATEGY_SOFT, &limpetv1.TaskDefinition{Name: "a"},
-		&limpetv1.TaskDefinition{Name: "b", Labels: []*limpetv1.LabelWish{newWish("gpu", "yes", 1, true)}})
-	w.registerWorkflow("x", limpetv1.Strategy_STRATEGY_SOFT, &limpetv1.TaskDefinition{Name: "a"})
-	first := w.addWorker(9, []*limpetv1.Label{newLabel("gpu", "yes")}, "w:a", "w:b", "x:a")
-	w.trigger("w")
-	w.trigger("x")
-	w.assignAll()
-	w.addWorker(9, nil, "w:a", "w:b", "x:a")
-	lost, _ := w.machine.View().Worker(state.WorkerID(first))
-	w.apply(&limpetv1.Command{Kind: &limpetv1.Command_LoseLease{LoseLease: &limpetv1.LoseLease{
+	w := schedulertest.NewMachine(t)
+	w.RegisterWorkflow("w", limpetv1.Strategy_STRATEGY_SOFT, &limpetv1.TaskDefinition{Name: "a"},
+		&limpetv1.TaskDefinition{Name: "b", Labels: []*limpetv1.LabelWish{schedulertest.NewWish("gpu", "yes", 1, true)}})
+	w.RegisterWorkflow("x", limpetv1.Strategy_STRATEGY_SOFT, &limpetv1.TaskDefinition{Name: "a"})
+	first := w.AddWorker(9, []*limpetv1.Label{schedulertest.NewLabel("gpu", "yes")}, "w:a", "w:b", "x:a")
+	w.Trigger("w")
+	w.Trigger("x")
+	w.AssignAll()
+	w.AddWorker(9, nil, "w:a", "w:b", "x:a")
+	lost, _ := w.FSM.View().Worker(state.WorkerID(first))
+	w.Apply(&limpetv1.Command{Kind: &limpetv1.Command_LoseLease{LoseLease: &limpetv1.LoseLease{
 		WorkerId: first, Epoch: lost.Lease.Epoch, Session: string(lost.Lease.Session), Reason: "test",
 	}}})
-	if got := w.decide(); len(got) != 2 {
+	if got := w.Decide(); len(got) != 2 {
 		t.Errorf("got %d assignments, want 2: %v", len(got), got)
 	}
 }
 
 func TestSmallWorkersCauseNoDelay(t *testing.T) {
-	w := newTestMachine(t)
-	w.registerWorkflow("w", limpetv1.Strategy_STRATEGY_SOFT, &limpetv1.TaskDefinition{Name: "a"}, &limpetv1.TaskDefinition{Name: "b"})
-	w.addWorker(1, nil, "w:a", "w:b")
-	w.trigger("w")
-	if n := len(w.decide()); n != 1 {
+	w := schedulertest.NewMachine(t)
+	w.RegisterWorkflow("w", limpetv1.Strategy_STRATEGY_SOFT, &limpetv1.TaskDefinition{Name: "a"}, &limpetv1.TaskDefinition{Name: "b"})
+	w.AddWorker(1, nil, "w:a", "w:b")
+	w.Trigger("w")
+	if n := len(w.Decide()); n != 1 {
 		t.Errorf("got %d assignments, want 1 without a delay", n)
 	}
 }
 
 func TestHigherPriorityAndOlderRunsGoFirst(t *testing.T) {
-	w := newTestMachine(t)
-	w.registerWorkflow("w", limpetv1.Strategy_STRATEGY_NONE, &limpetv1.TaskDefinition{Name: "a"})
-	w.registerWorkflow("x", limpetv1.Strategy_STRATEGY_NONE, &limpetv1.TaskDefinition{Name: "a"})
-	w.trigger("w")
-	first := w.trigger("x", func(s *limpetv1.RunSpec) { s.Priority = 3 })
-	second := w.trigger("w", func(s *limpetv1.RunSpec) { s.Priority = 3 })
-	w.addWorker(2, nil, "w:a", "x:a")
-	got := w.decide()
+	w := schedulertest.NewMachine(t)
+	w.RegisterWorkflow("w", limpetv1.Strategy_STRATEGY_NONE, &limpetv1.TaskDefinition{Name: "a"})
+	w.RegisterWorkflow("x", limpetv1.Strategy_STRATEGY_NONE, &limpetv1.TaskDefinition{Name: "a"})
+	w.Trigger("w")
+	first := w.Trigger("x", func(s *limpetv1.RunSpec) { s.Priority = 3 })
+	second := w.Trigger("w", func(s *limpetv1.RunSpec) { s.Priority = 3 })
+	w.AddWorker(2, nil, "w:a", "x:a")
+	got := w.Decide()
 	if len(got) != 2 || got[0].GetTaskRunId() != first || got[1].GetTaskRunId() != second {
 		t.Errorf("got %v, want %s then %s", got, first, second)
 	}
 }
 
 func TestHardRunsOfFullWorkerAreIgnored(t *testing.T) {
-	w := newTestMachine(t)
-	w.registerWorkflow("w", limpetv1.Strategy_STRATEGY_HARD, &limpetv1.TaskDefinition{Name: "a"})
-	gone := w.addWorker(1, nil, "w:a")
+	w := schedulertest.NewMachine(t)
+	w.RegisterWorkflow("w", limpetv1.Strategy_STRATEGY_HARD, &limpetv1.TaskDefinition{Name: "a"})
+	gone := w.AddWorker(1, nil, "w:a")
 	for range 50 {
-		w.trigger("w", func(s *limpetv1.RunSpec) { s.DesiredWorker = gone })
+		w.Trigger("w", func(s *limpetv1.RunSpec) { s.DesiredWorker = gone })
 	}
-	w.assignAll()
-	if _, ok := w.machine.View().NextWorkerToVisit(""); ok || w.machine.View().HasWork() {
+	w.AssignAll()
+	if _, ok := w.FSM.View().NextWorkerToVisit(""); ok || w.FSM.View().HasWork() {
 		t.Error("the scheduler examines HARD runs of a full worker, want it to ignore them until a slot is free")
 	}
-	if n := len(w.decide()); n != 0 {
+	if n := len(w.Decide()); n != 0 {
 		t.Errorf("got %d assignments, want none", n)
 	}
 }
 
 func TestDecideIsPureAndLimited(t *testing.T) {
-	w := newTestMachine(t)
-	w.registerWorkflow("w", limpetv1.Strategy_STRATEGY_SOFT, &limpetv1.TaskDefinition{Name: "a"})
-	w.addWorker(5000, nil, "w:a")
+	w := schedulertest.NewMachine(t)
+	w.RegisterWorkflow("w", limpetv1.Strategy_STRATEGY_SOFT, &limpetv1.TaskDefinition{Name: "a"})
+	w.AddWorker(5000, nil, "w:a")
 	for range scheduler.MaxAssignments + 10 {
-		w.trigger("w")
+		w.Trigger("w")
 	}
-	v := w.machine.View()
+	v := w.FSM.View()
 	before := v.Hash()
 	pass := func() []fsm.Command {
 		draft := fsm.Fork(v).Draft(state.Stamp{Instant: v.Now(), Wall: v.Wall()})
@@ -279,18 +253,18 @@ func TestDecideIsPureAndLimited(t *testing.T) {
 func BenchmarkDecide(b *testing.B) {
 	for _, c := range []struct{ parked, workers int }{{0, 1}, {10_000, 1}, {100_000, 1}, {0, 1_000}, {0, 10_000}} {
 		b.Run(fmt.Sprintf("parked=%d/workers=%d", c.parked, c.workers), func(b *testing.B) {
-			w := newTestMachine(b)
-			w.registerWorkflow("w", limpetv1.Strategy_STRATEGY_HARD, &limpetv1.TaskDefinition{Name: "a"})
-			gone := w.addWorker(1, nil, "w:a")
+			w := schedulertest.NewMachine(b)
+			w.RegisterWorkflow("w", limpetv1.Strategy_STRATEGY_HARD, &limpetv1.TaskDefinition{Name: "a"})
+			gone := w.AddWorker(1, nil, "w:a")
 			for range c.parked {
-				w.trigger("w", func(s *limpetv1.RunSpec) { s.DesiredWorker = gone })
+				w.Trigger("w", func(s *limpetv1.RunSpec) { s.DesiredWorker = gone })
 			}
-			w.assignAll()
+			w.AssignAll()
 			for range c.workers {
-				w.addWorker(4, nil, "w:a")
+				w.AddWorker(4, nil, "w:a")
 			}
-			w.trigger("w")
-			v := w.machine.View()
+			w.Trigger("w")
+			v := w.FSM.View()
 			for b.Loop() {
 				if n := len(scheduler.Plan(v)); n != 1 {
 					b.Fatalf("got %d assignments, want 1", n)
@@ -306,19 +280,19 @@ func BenchmarkAbsentWorkers(b *testing.B) {
 	for _, missing := range []string{"action", "label"} {
 		for _, waiting := range []int{0, 20, 200, 2000} {
 			b.Run(fmt.Sprintf("missing=%s/waiting=%d", missing, waiting), func(b *testing.B) {
-				w := newTestMachine(b)
-				w.registerWorkflow("w", limpetv1.Strategy_STRATEGY_NONE, &limpetv1.TaskDefinition{Name: "a"})
-				w.addWorker(4, nil, "w:a")
+				w := schedulertest.NewMachine(b)
+				w.RegisterWorkflow("w", limpetv1.Strategy_STRATEGY_NONE, &limpetv1.TaskDefinition{Name: "a"})
+				w.AddWorker(4, nil, "w:a")
 				for i := range waiting {
 					if name := fmt.Sprint("other-", i); missing == "action" {
-						w.registerWorkflow(name, limpetv1.Strategy_STRATEGY_NONE, &limpetv1.TaskDefinition{Name: "a"})
-						w.trigger(name)
+						w.RegisterWorkflow(name, limpetv1.Strategy_STRATEGY_NONE, &limpetv1.TaskDefinition{Name: "a"})
+						w.Trigger(name)
 					} else {
-						w.trigger("w", func(s *limpetv1.RunSpec) { s.Labels = []*limpetv1.LabelWish{newWish("k", name, 0, true)} })
+						w.Trigger("w", func(s *limpetv1.RunSpec) { s.Labels = []*limpetv1.LabelWish{schedulertest.NewWish("k", name, 0, true)} })
 					}
 				}
-				w.trigger("w")
-				v := w.machine.View()
+				w.Trigger("w")
+				v := w.FSM.View()
 				for b.Loop() {
 					if n := len(scheduler.Plan(v)); n != 1 {
 						b.Fatalf("got %d assignments, want 1", n)
@@ -333,19 +307,19 @@ func BenchmarkAbsentWorkers(b *testing.B) {
 // workers that have other labels. The scheduler must not compare each task run with each worker.
 func BenchmarkManyWishes(b *testing.B) {
 	const many = 1000
-	w := newTestMachine(b)
-	w.registerWorkflow("w", limpetv1.Strategy_STRATEGY_NONE, &limpetv1.TaskDefinition{Name: "a"})
+	w := schedulertest.NewMachine(b)
+	w.RegisterWorkflow("w", limpetv1.Strategy_STRATEGY_NONE, &limpetv1.TaskDefinition{Name: "a"})
 	label := func(i int) *limpetv1.Label { return &limpetv1.Label{Key: "k", Text: fmt.Sprint(i)} }
 	for i := range many {
-		w.apply(&limpetv1.Command{Kind: &limpetv1.Command_RegisterWorker{RegisterWorker: &limpetv1.RegisterWorker{
-			TenantId: testTenant, WorkerId: w.newID(), Name: "w", Actions: []string{"w:a"}, Labels: []*limpetv1.Label{label(i)},
+		w.Apply(&limpetv1.Command{Kind: &limpetv1.Command_RegisterWorker{RegisterWorker: &limpetv1.RegisterWorker{
+			TenantId: schedulertest.Tenant, WorkerId: w.NewID(), Name: "w", Actions: []string{"w:a"}, Labels: []*limpetv1.Label{label(i)},
 			Slots: []*limpetv1.SlotRequest{{Type: "default", Units: 1}},
 		}}})
-		w.trigger("w", func(s *limpetv1.RunSpec) {
+		w.Trigger("w", func(s *limpetv1.RunSpec) {
 			s.Labels = []*limpetv1.LabelWish{{Label: label(-i - 1), Required: true}}
 		})
 	}
-	v := w.machine.View()
+	v := w.FSM.View()
 	for b.Loop() {
 		if n := len(scheduler.Plan(v)); n != 0 {
 			b.Fatalf("got %d assignments, want none", n)
@@ -358,13 +332,15 @@ func BenchmarkManyWishes(b *testing.B) {
 func BenchmarkManyClasses(b *testing.B) {
 	for _, waiting := range []int{100, 10_000, 100_000} {
 		b.Run(fmt.Sprint("waiting=", waiting), func(b *testing.B) {
-			w := newTestMachine(b)
-			w.registerWorkflow("w", limpetv1.Strategy_STRATEGY_NONE, &limpetv1.TaskDefinition{Name: "a"})
-			w.addWorker(4, nil, "w:a")
+			w := schedulertest.NewMachine(b)
+			w.RegisterWorkflow("w", limpetv1.Strategy_STRATEGY_NONE, &limpetv1.TaskDefinition{Name: "a"})
+			w.AddWorker(4, nil, "w:a")
 			for i := range waiting {
-				w.trigger("w", func(s *limpetv1.RunSpec) { s.Labels = []*limpetv1.LabelWish{newWish("k", fmt.Sprint(i), 0, true)} })
+				w.Trigger("w", func(s *limpetv1.RunSpec) {
+					s.Labels = []*limpetv1.LabelWish{schedulertest.NewWish("k", fmt.Sprint(i), 0, true)}
+				})
 			}
-			draft := w.machine.Draft(w.machine.Stamp())
+			draft := w.FSM.Draft(w.FSM.Stamp())
 			for b.Loop() {
 				scheduler.Decide(draft, state.Cursor{})
 			}
@@ -377,28 +353,28 @@ func BenchmarkManyClasses(b *testing.B) {
 func TestEntryLimitsAssignments(t *testing.T) {
 	for _, c := range []struct{ name, sticky, on string }{{"new runs", "NONE", ""}, {"SOFT runs with a worker", "SOFT", " on=one"}, {"HARD runs with a worker", "HARD", " on=one"}, {"children", "SOFT", ""}} {
 		t.Run(c.name, func(t *testing.T) {
-			s, many := newScriptedMachine(t), scheduler.MaxAssignments+10
-			s.play(fmt.Sprintf("flow p NONE a\nflow w %s a\nworker zero 1 w\nworker one %d p w\n", c.sticky, many))
+			s, many := schedulertest.NewScript(t), scheduler.MaxAssignments+10
+			s.Play(fmt.Sprintf("flow p NONE a\nflow w %s a\nworker zero 1 w\nworker one %d p w\n", c.sticky, many))
 			if c.name != "children" {
-				s.play(strings.Repeat("run r w"+c.on+"\n", many))
+				s.Play(strings.Repeat("run r w"+c.on+"\n", many))
 			} else { // the children borrow their parents' slots
-				s.play(strings.Repeat("run r p\n", many) + "settle\nsettle")
-				for p := range s.machine.View().Runs(false) {
-					s.trigger("w", func(spec *limpetv1.RunSpec) {
+				s.Play(strings.Repeat("run r p\n", many) + "settle\nsettle")
+				for p := range s.FSM.View().Runs(false) {
+					s.Trigger("w", func(spec *limpetv1.RunSpec) {
 						spec.ParentRunId, spec.ParentTaskRunId = string(p.ID), string(p.Tasks[0])
 					})
 				}
-				s.play("run z w on=zero")
+				s.Play("run z w on=zero")
 				many++
 			}
-			if got := len(s.decide()); got != scheduler.MaxAssignments {
+			if got := len(s.Decide()); got != scheduler.MaxAssignments {
 				t.Errorf("plan has %d assignments, want %d", got, scheduler.MaxAssignments)
 			}
-			draft := fsm.Fork(s.machine.View()).Draft(s.machine.Stamp())
+			draft := fsm.Fork(s.FSM.View()).Draft(s.FSM.Stamp())
 			if scheduler.Decide(draft, state.Cursor{}); draft.Len() != scheduler.MaxAssignments {
 				t.Errorf("entry has %d assignments, want %d", draft.Len(), scheduler.MaxAssignments)
 			}
-			if got := len(s.decideWithSteps(1e6)); got != many {
+			if got := len(decideWithSteps(s, 1e6)); got != many {
 				t.Errorf("got %d assignments in all entries, want %d", got, many)
 			}
 		})
@@ -415,13 +391,13 @@ func TestClassesTakeTurns(t *testing.T) {
 
 // A command that the state machine rejects is not added to the entry and does not count as a decision.
 func TestRejectedCommandDoesNotCount(t *testing.T) {
-	s := newScriptedMachine(t)
-	s.play("flow w NONE a\nworker one 1 w\nrun r w")
-	v := s.machine.View()
-	task, _ := v.TaskRun(state.TaskRunID(s.taskRunIDOf("r.a")))
-	w, _ := v.Worker(state.WorkerID(s.idsByName["one"]))
+	s := schedulertest.NewScript(t)
+	s.Play("flow w NONE a\nworker one 1 w\nrun r w")
+	v := s.FSM.View()
+	task, _ := v.TaskRun(state.TaskRunID(s.TaskRunIDOf("r.a")))
+	w, _ := v.Worker(state.WorkerID(s.IDsByName["one"]))
 	for i, want := range []bool{true, false} { // the second command is refused, because the task run is already assigned
-		draft := s.machine.Draft(s.machine.Stamp())
+		draft := s.FSM.Draft(s.FSM.Stamp())
 		taken, counted := scheduler.Try(draft, fsm.NewAssign(task, w, "", false))
 		if taken != want || counted != draft.Len() || (counted == 1) != want {
 			t.Errorf("attempt %d: accepted %t, counted %d, but the entry has %d commands", i+1, taken, counted, draft.Len())

@@ -14,11 +14,12 @@ import (
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 	"github.com/limpet-dev/limpet/scheduler"
+	"github.com/limpet-dev/limpet/scheduler/schedulertest"
 )
 
 // randomMachine is a test machine with random workers and runs. The method applyRandomEvent changes it at random.
 type randomMachine struct {
-	*testMachine
+	*schedulertest.Machine
 	r             *rapid.T
 	now           state.Instant
 	workers       []string
@@ -27,7 +28,7 @@ type randomMachine struct {
 
 func newRandomMachine(tb testing.TB, r *rapid.T) *randomMachine {
 	tb.Helper()
-	c := &randomMachine{testMachine: newTestMachine(tb), r: r, workflowCount: 3}
+	c := &randomMachine{Machine: schedulertest.NewMachine(tb), r: r, workflowCount: 3}
 	var actions []string
 	for i := range c.workflowCount {
 		name := fmt.Sprint("w", i)
@@ -44,21 +45,21 @@ func newRandomMachine(tb testing.TB, r *rapid.T) *randomMachine {
 			}
 			tasks, actions = append(tasks, task), append(actions, name+":"+task.GetName())
 		}
-		c.registerWorkflow(name, limpetv1.Strategy(i), tasks...)
+		c.RegisterWorkflow(name, limpetv1.Strategy(i), tasks...)
 	}
 	slices.Sort(actions)
 	for range rapid.IntRange(1, 5).Draw(r, "workers") {
-		id := c.newID()
-		w := &limpetv1.RegisterWorker{TenantId: testTenant, WorkerId: id, Name: id, Slots: c.randomSlots(3)}
+		id := c.NewID()
+		w := &limpetv1.RegisterWorker{TenantId: schedulertest.Tenant, WorkerId: id, Name: id, Slots: c.randomSlots(3)}
 		for _, a := range actions {
 			if rapid.IntRange(0, 5).Draw(r, "has") > 0 {
 				w.Actions = append(w.Actions, a)
 			}
 		}
 		if rapid.Bool().Draw(r, "is labelled") {
-			w.Labels = []*limpetv1.Label{newLabel("kind", fmt.Sprint(rapid.IntRange(0, 1).Draw(r, "kind")))}
+			w.Labels = []*limpetv1.Label{schedulertest.NewLabel("kind", fmt.Sprint(rapid.IntRange(0, 1).Draw(r, "kind")))}
 		}
-		c.apply(&limpetv1.Command{Kind: &limpetv1.Command_RegisterWorker{RegisterWorker: w}})
+		c.Apply(&limpetv1.Command{Kind: &limpetv1.Command_RegisterWorker{RegisterWorker: w}})
 		c.attachWorker(id)
 		c.workers = append(c.workers, id)
 	}
@@ -75,51 +76,51 @@ func (c *randomMachine) randomSlots(most int) []*limpetv1.SlotRequest {
 }
 
 func (c *randomMachine) randomWish() *limpetv1.LabelWish {
-	out := newWish("kind", fmt.Sprint(rapid.IntRange(0, 1).Draw(c.r, "kind")), 10, rapid.Bool().Draw(c.r, "required"))
+	out := schedulertest.NewWish("kind", fmt.Sprint(rapid.IntRange(0, 1).Draw(c.r, "kind")), 10, rapid.Bool().Draw(c.r, "required"))
 	out.Comparator = limpetv1.Comparator(rapid.IntRange(0, 1).Draw(c.r, "comparator"))
 	return out
 }
 
 func (c *randomMachine) attachWorker(id string) {
-	c.apply(&limpetv1.Command{Kind: &limpetv1.Command_AttachSession{AttachSession: &limpetv1.AttachSession{WorkerId: id, Node: "node-1", Session: c.newID()}}})
+	c.Apply(&limpetv1.Command{Kind: &limpetv1.Command_AttachSession{AttachSession: &limpetv1.AttachSession{WorkerId: id, Node: "node-1", Session: c.NewID()}}})
 }
 
 // applyRandomEvent applies one random event, such as a new run, a lost worker or a completed task run.
 func (c *randomMachine) applyRandomEvent() {
 	id := rapid.SampledFrom(c.workers).Draw(c.r, "worker")
-	w, _ := c.machine.Peek().Worker(state.WorkerID(id))
+	w, _ := c.FSM.Peek().Worker(state.WorkerID(id))
 	switch rapid.SampledFrom([]string{"trigger", "trigger", "trigger", "report", "report", "settle", "settle", "sleep", "mode", "detach", "lose", "attach", "release"}).Draw(c.r, "verb") {
 	case "trigger":
 		c.triggerRandomRun(id)
 	case "report":
 		c.completeRandomTask(w)
 	case "settle":
-		c.assignAll()
+		c.AssignAll()
 	case "sleep":
 		c.now = c.now.Add(time.Duration(rapid.IntRange(1, 700).Draw(c.r, "ms")) * time.Millisecond)
-		c.machine.Apply(&fsm.Entry{Stamp: state.Stamp{Instant: c.now, Wall: int64(c.now)}})
+		c.FSM.Apply(&fsm.Entry{Stamp: state.Stamp{Instant: c.now, Wall: int64(c.now)}})
 	case "mode":
-		c.apply(&limpetv1.Command{Kind: &limpetv1.Command_SetWorkerMode{SetWorkerMode: &limpetv1.SetWorkerMode{
-			TenantId: testTenant, WorkerId: id, Mode: limpetv1.WorkerMode(rapid.IntRange(0, 2).Draw(c.r, "mode")),
+		c.Apply(&limpetv1.Command{Kind: &limpetv1.Command_SetWorkerMode{SetWorkerMode: &limpetv1.SetWorkerMode{
+			TenantId: schedulertest.Tenant, WorkerId: id, Mode: limpetv1.WorkerMode(rapid.IntRange(0, 2).Draw(c.r, "mode")),
 		}}})
 	case "detach":
-		c.apply(&limpetv1.Command{Kind: &limpetv1.Command_DetachSession{DetachSession: &limpetv1.DetachSession{WorkerId: id, Session: string(w.Lease.Session)}}})
+		c.Apply(&limpetv1.Command{Kind: &limpetv1.Command_DetachSession{DetachSession: &limpetv1.DetachSession{WorkerId: id, Session: string(w.Lease.Session)}}})
 	case "lose":
 		if w.Lease.State != state.LeaseLost {
-			c.apply(&limpetv1.Command{Kind: &limpetv1.Command_LoseLease{LoseLease: &limpetv1.LoseLease{WorkerId: id, Epoch: w.Lease.Epoch, Session: string(w.Lease.Session)}}})
+			c.Apply(&limpetv1.Command{Kind: &limpetv1.Command_LoseLease{LoseLease: &limpetv1.LoseLease{WorkerId: id, Epoch: w.Lease.Epoch, Session: string(w.Lease.Session)}}})
 		}
 	case "attach":
 		c.attachWorker(id)
 	case "release":
-		for p := range c.machine.View().Pins() { // the state machine may reject this command, which changes nothing
-			c.machine.ApplyCommands([]fsm.Command{{Kind: &limpetv1.Command_ReleasePin{ReleasePin: &limpetv1.ReleasePin{TenantId: testTenant, RunId: string(p.Run), Reason: "test"}}}})
+		for p := range c.FSM.View().Pins() { // the state machine may reject this command, which changes nothing
+			c.FSM.ApplyCommands([]fsm.Command{{Kind: &limpetv1.Command_ReleasePin{ReleasePin: &limpetv1.ReleasePin{TenantId: schedulertest.Tenant, RunId: string(p.Run), Reason: "test"}}}})
 			break
 		}
 	}
 }
 
 func (c *randomMachine) triggerRandomRun(worker string) {
-	spec := &limpetv1.RunSpec{RunId: c.newID(), Workflow: fmt.Sprint("w", rapid.IntRange(0, c.workflowCount-1).Draw(c.r, "flow")), Input: []byte(`{}`)}
+	spec := &limpetv1.RunSpec{RunId: c.NewID(), Workflow: fmt.Sprint("w", rapid.IntRange(0, c.workflowCount-1).Draw(c.r, "flow")), Input: []byte(`{}`)}
 	spec.Priority = int32(rapid.IntRange(1, 3).Draw(c.r, "priority"))
 	if rapid.IntRange(0, 3).Draw(c.r, "wishes") == 0 {
 		spec.Labels = []*limpetv1.LabelWish{c.randomWish()}
@@ -127,23 +128,23 @@ func (c *randomMachine) triggerRandomRun(worker string) {
 	if rapid.IntRange(0, 3).Draw(c.r, "desired") == 0 {
 		spec.DesiredWorker = worker
 	}
-	for t := range c.machine.Peek().Assignments(state.WorkerID(worker)) {
+	for t := range c.FSM.Peek().Assignments(state.WorkerID(worker)) {
 		if spec.GetDesiredWorker() == "" && rapid.Bool().Draw(c.r, "child") {
 			spec.ParentRunId, spec.ParentTaskRunId = string(t.Run), string(t.ID)
 		}
 		break
 	}
 	// The state machine rejects a run if the desired worker can't run it.
-	c.machine.ApplyCommands([]fsm.Command{{Kind: &limpetv1.Command_TriggerRuns{TriggerRuns: &limpetv1.TriggerRuns{TenantId: testTenant, Runs: []*limpetv1.RunSpec{spec}}}}})
+	c.FSM.ApplyCommands([]fsm.Command{{Kind: &limpetv1.Command_TriggerRuns{TriggerRuns: &limpetv1.TriggerRuns{TenantId: schedulertest.Tenant, Runs: []*limpetv1.RunSpec{spec}}}}})
 }
 
 func (c *randomMachine) completeRandomTask(w *state.Worker) {
-	held := slices.Collect(c.machine.Peek().Assignments(w.ID))
+	held := slices.Collect(c.FSM.Peek().Assignments(w.ID))
 	if len(held) == 0 {
 		return
 	}
 	t := rapid.SampledFrom(held).Draw(c.r, "task")
-	c.apply(&limpetv1.Command{Kind: &limpetv1.Command_ReportCompleted{ReportCompleted: &limpetv1.ReportCompleted{TenantId: testTenant, TaskRunId: string(t.ID), Attempt: t.Attempt}}})
+	c.Apply(&limpetv1.Command{Kind: &limpetv1.Command_ReportCompleted{ReportCompleted: &limpetv1.ReportCompleted{TenantId: schedulertest.Tenant, TaskRunId: string(t.ID), Attempt: t.Attempt}}})
 }
 
 // After a call of Decide that did not reach its limits, a second call must add nothing. No task run may stay queued if
@@ -154,14 +155,14 @@ func TestDecideLeavesNothingToAssign(t *testing.T) {
 		for range rapid.IntRange(1, 30).Draw(r, "steps") {
 			c.applyRandomEvent()
 		}
-		before := c.machine.View()
-		c.assignAll()
-		for _, more := range scheduler.Plan(c.machine.View()) {
+		before := c.FSM.View()
+		c.AssignAll()
+		for _, more := range scheduler.Plan(c.FSM.View()) {
 			if t, _ := before.TaskRun(state.TaskRunID(more.GetAssign().GetTaskRunId())); !waitsBehindClass(before, t) {
 				r.Fatalf("second pass added %v", more)
 			}
 		}
-		v := c.machine.View()
+		v := c.FSM.View()
 		for run := range v.Runs(false) {
 			for _, id := range run.Tasks {
 				if t, _ := v.TaskRun(id); t.Status == state.Queued {
@@ -179,7 +180,7 @@ func (c *randomMachine) checkWaitReason(v state.View, run *state.Run, t *state.T
 	need := c.slotsOfQueuedTasks(v, run)
 	if p, ok := v.TaskRun(run.ParentTaskRun); ok && p.Status.Held() {
 		w, _ := v.Worker(p.Worker)
-		if fsm.RejectReason(v, w, t) != "" && fsm.Fork(v).Draft(c.machine.Stamp()).Try(fsm.NewBorrow(t, w, "")) == nil {
+		if fsm.RejectReason(v, w, t) != "" && fsm.Fork(v).Draft(c.FSM.Stamp()).Try(fsm.NewBorrow(t, w, "")) == nil {
 			c.r.Fatalf("task %s of run %s waits, but could borrow the slots of its parent %s", v.Task(t).Name, run.ID, p.ID)
 		}
 	}
@@ -261,20 +262,20 @@ func (c *randomMachine) canRunWhenIdle(v state.View, t *state.TaskRun, need []de
 // If an assignment moves a run, a cleanup run starts on the worker that the run has left. The scheduler has already
 // visited this worker, but must not leave the cleanup run for the next unrelated entry. The same holds for the move back.
 func TestTaskRunThatAnAssignmentQueuesIsAssignedToo(t *testing.T) {
-	s := newScriptedMachine(t)
-	s.play("flow w HARD a b<a c<b\nflow free HARD f\nworker one 2 w free\nworker two 2 w free\nrun r w on=one\nsettle")
-	s.apply(&limpetv1.Command{Kind: &limpetv1.Command_SetWorkflow{SetWorkflow: &limpetv1.SetWorkflow{TenantId: testTenant, Workflow: "w", Cleanup: new("free")}}})
+	s := schedulertest.NewScript(t)
+	s.Play("flow w HARD a b<a c<b\nflow free HARD f\nworker one 2 w free\nworker two 2 w free\nrun r w on=one\nsettle")
+	s.Apply(&limpetv1.Command{Kind: &limpetv1.Command_SetWorkflow{SetWorkflow: &limpetv1.SetWorkflow{TenantId: schedulertest.Tenant, Workflow: "w", Cleanup: new("free")}}})
 	for _, move := range []struct{ after, from, to string }{{"r.a", "one", "two"}, {"r.b", "two", "one"}} {
-		s.play("done " + move.after + "\nrun load free on=" + move.from)
-		s.apply(&limpetv1.Command{Kind: &limpetv1.Command_ReleasePin{ReleasePin: &limpetv1.ReleasePin{TenantId: testTenant, RunId: s.idsByName["r"], Reason: "test"}}})
-		s.decideWithSteps(100_000)
-		v := s.machine.View()
-		run, _ := v.Run(state.RunID(s.idsByName["r"]))
+		s.Play("done " + move.after + "\nrun load free on=" + move.from)
+		s.Apply(&limpetv1.Command{Kind: &limpetv1.Command_ReleasePin{ReleasePin: &limpetv1.ReleasePin{TenantId: schedulertest.Tenant, RunId: s.IDsByName["r"], Reason: "test"}}})
+		decideWithSteps(s, 100_000)
+		v := s.FSM.View()
+		run, _ := v.Run(state.RunID(s.IDsByName["r"]))
 		cleanup, ok := v.TaskRun(state.TaskRunID(run.CleanupRun))
-		if !ok || cleanup.Status != state.Assigned || s.nameOf(string(cleanup.Worker)) != move.from {
+		if !ok || cleanup.Status != state.Assigned || s.NameOf(string(cleanup.Worker)) != move.from {
 			t.Fatalf("after the move to %s, the cleanup run is %+v, want it assigned to %s", move.to, cleanup, move.from)
 		}
-		s.idsByName["cleanup"] = string(run.CleanupRun)
-		s.play("done cleanup.f\ndone load.f")
+		s.IDsByName["cleanup"] = string(run.CleanupRun)
+		s.Play("done cleanup.f\ndone load.f")
 	}
 }

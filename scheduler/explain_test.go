@@ -9,16 +9,17 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/scheduler"
+	"github.com/limpet-dev/limpet/scheduler/schedulertest"
 )
 
 // explain returns the explanation of a task run. path has the form RUN.TASK.
-func (s *scriptedMachine) explain(path string) *limpetv1.Explanation {
-	s.tb.Helper()
-	t, ok := s.machine.View().TaskRun(state.TaskRunID(s.taskRunIDOf(path)))
+func explainTask(s *schedulertest.Script, path string) *limpetv1.Explanation {
+	s.TB.Helper()
+	t, ok := s.FSM.View().TaskRun(state.TaskRunID(s.TaskRunIDOf(path)))
 	if !ok {
-		s.tb.Fatalf("no task run %s", path)
+		s.TB.Fatalf("no task run %s", path)
 	}
-	return scheduler.Explainer{}.TaskRun(s.machine.View(), t)
+	return scheduler.Explainer{}.TaskRun(s.FSM.View(), t)
 }
 
 // reasonsOf returns the codes and classes of all reasons in an explanation.
@@ -60,9 +61,9 @@ func TestReasonCodes(t *testing.T) {
 		{"pin without a stream", "flow f HARD a\nworker w 1 f\nrun r f on=w\ndetach w\nsettle", "r.a", "PIN_STREAM_DOWN blocked", "w rejected LEASE_NOT_LIVE"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			s := newScriptedMachine(t)
-			s.play(c.given)
-			e := s.explain(c.task)
+			s := schedulertest.NewScript(t)
+			s.Play(c.given)
+			e := explainTask(s, c.task)
 			if got := reasonsOf(e); got != c.reasons {
 				t.Errorf("got reasons\n  %s, want\n  %s", got, c.reasons)
 			}
@@ -81,14 +82,14 @@ func TestReasonCodes(t *testing.T) {
 // Task runs that wait for a concurrency limit are in no worker's queue. The list of waiting task runs must include them
 // nevertheless.
 func TestWaitingListIncludesConcurrencyLimits(t *testing.T) {
-	s := newScriptedMachine(t)
-	s.play("flow f HARD a most=1\nflow g NONE a most=1\nworker w 9 f g\nrun x f\nrun y f\nrun z f priority=3\nrun u g\nsettle")
-	v := s.machine.View()
-	l := scheduler.Explainer{}.Waiting(v, testTenant, "CONCURRENCY_LIMIT", 10)
+	s := schedulertest.NewScript(t)
+	s.Play("flow f HARD a most=1\nflow g NONE a most=1\nworker w 9 f g\nrun x f\nrun y f\nrun z f priority=3\nrun u g\nsettle")
+	v := s.FSM.View()
+	l := scheduler.Explainer{}.Waiting(v, schedulertest.Tenant, "CONCURRENCY_LIMIT", 10)
 	if len(l.GetGroups()) != 1 || l.GetGroups()[0].GetCount() != 2 || l.GetGroups()[0].GetDetail() != "f" || len(l.GetTasks()) != 2 {
 		t.Errorf("got list %v", l)
 	}
-	if q := s.explain("y.a").GetQueue(); q.GetPosition() != 2 || q.GetAheadByPriority() != 1 || q.GetOf() != "CONCURRENCY_LIMIT" {
+	if q := explainTask(s, "y.a").GetQueue(); q.GetPosition() != 2 || q.GetAheadByPriority() != 1 || q.GetOf() != "CONCURRENCY_LIMIT" {
 		t.Errorf("got position %v", q)
 	}
 }
@@ -96,9 +97,9 @@ func TestWaitingListIncludesConcurrencyLimits(t *testing.T) {
 // The list shows only some task runs of a large group, those with the highest priority first. The longest wait must
 // include the task runs that are not shown.
 func TestWaitingListReportsLongestWait(t *testing.T) {
-	s := newScriptedMachine(t)
-	s.play("flow f NONE a\nworker w 1 f\nrun x f\nsettle\nrun old f\nsleep 20s\nrun u f priority=3\nrun v f priority=3\nrun y f priority=3\nsleep 1s")
-	l := scheduler.Explainer{}.Waiting(s.machine.View(), testTenant, "SLOTS_FULL", 1)
+	s := schedulertest.NewScript(t)
+	s.Play("flow f NONE a\nworker w 1 f\nrun x f\nsettle\nrun old f\nsleep 20s\nrun u f priority=3\nrun v f priority=3\nrun y f priority=3\nsleep 1s")
+	l := scheduler.Explainer{}.Waiting(s.FSM.View(), schedulertest.Tenant, "SLOTS_FULL", 1)
 	if g := l.GetGroups(); len(g) != 1 || g[0].GetCount() != 4 || g[0].GetOldestMs() != 21_000 || len(l.GetTasks()) != 1 {
 		t.Errorf("got list %v", l)
 	}
@@ -109,21 +110,21 @@ func TestWaitingListReportsLongestWait(t *testing.T) {
 func TestExplanationListsBestWorkers(t *testing.T) {
 	kinds := []struct{ name, has string }{{"stranger", "g"}, {"full", "f g"}, {"plain", "f"}, {"near", "zone=b f"}}
 	for _, backwards := range []bool{false, true} {
-		s := newScriptedMachine(t)
-		s.play("flow f NONE a most=1 like=zone:b:50\nflow g NONE a need=full:yes\nworker holder 1 f\nrun x f\nsettle\nrun waits f")
+		s := schedulertest.NewScript(t)
+		s.Play("flow f NONE a most=1 like=zone:b:50\nflow g NONE a need=full:yes\nworker holder 1 f\nrun x f\nsettle\nrun waits f")
 		if backwards {
 			slices.Reverse(kinds)
 		}
 		for _, kind := range kinds {
 			for i := range map[string]int{"stranger": 3, "full": 12, "plain": 10, "near": 2}[kind.name] {
-				s.play(fmt.Sprintf("worker %s%d 1 %s %s", kind.name, i, map[bool]string{true: "full=yes"}[kind.name == "full"], kind.has))
+				s.Play(fmt.Sprintf("worker %s%d 1 %s %s", kind.name, i, map[bool]string{true: "full=yes"}[kind.name == "full"], kind.has))
 				if kind.name == "full" {
-					s.play("run y g\nsettle")
+					s.Play("run y g\nsettle")
 				}
 			}
 		}
-		s.play("pause stranger0\npause stranger1\npause stranger2")
-		e := s.explain("waits.a")
+		s.Play("pause stranger0\npause stranger1\npause stranger2")
+		e := explainTask(s, "waits.a")
 		var told []string
 		for _, w := range e.GetWorkers() {
 			told = append(told, strings.TrimRight(w.GetName(), "0123456789"))
@@ -144,19 +145,19 @@ func TestExplanationListsBestWorkers(t *testing.T) {
 
 // The explanation of a failed run or task run must contain the error, not only the status FAILED.
 func TestExplanationContainsError(t *testing.T) {
-	s := newScriptedMachine(t)
-	s.play("flow f NONE a b\nflow g SOFT b<a a\nworker w 9 f g\nrun r f\nrun well f\nrun gone g\nsettle\nstart r.a\ndone r.a\nstart r.b\nfail r.b\ndone well.a\ndone well.b\nstart gone.a\ncancel gone.a")
-	v := s.machine.View()
+	s := schedulertest.NewScript(t)
+	s.Play("flow f NONE a b\nflow g SOFT b<a a\nworker w 9 f g\nrun r f\nrun well f\nrun gone g\nsettle\nstart r.a\ndone r.a\nstart r.b\nfail r.b\ndone well.a\ndone well.b\nstart gone.a\ncancel gone.a")
+	v := s.FSM.View()
 	for name, want := range map[string]string{"r": "no luck", "well": "", "gone": "cancelled on request"} { // for gone, this is the reason of the cancelled task, and not "its parent ended"
-		run, _ := v.Run(state.RunID(s.idsByName[name]))
+		run, _ := v.Run(state.RunID(s.IDsByName[name]))
 		if e := (scheduler.Explainer{}).Run(v, run); e.GetError() != want || !run.Status.Final() {
 			t.Errorf("run %s with status %s: got error %q, want %q", name, run.Status, e.GetError(), want)
 		}
 	}
-	if e := s.explain("r.b"); e.GetError() != "no luck" {
+	if e := explainTask(s, "r.b"); e.GetError() != "no luck" {
 		t.Errorf("task run: got error %q", e.GetError())
 	}
-	pin, ok := v.Pin(state.RunID(s.idsByName["gone"]))
+	pin, ok := v.Pin(state.RunID(s.IDsByName["gone"]))
 	if e := (scheduler.Explainer{}).Pin(v, pin); !ok || e.GetError() != "" {
 		t.Errorf("pin exists = %t, with error %q; want a pin without an error", ok, e.GetError())
 	}
@@ -165,10 +166,10 @@ func TestExplanationContainsError(t *testing.T) {
 // If several tasks fail, the explanation shows the first failure in time, whatever the order of the tasks in the
 // workflow. Failed tasks are listed before completed ones.
 func TestExplanationShowsFirstFailure(t *testing.T) {
-	s := newScriptedMachine(t)
-	s.play("flow f NONE a b c\nworker w 9 f\nrun r f\nsettle\nsleep 1s\nfail r.c early\nsleep 1s\ndone r.a\nsleep 1s\nfail r.b late")
-	v := s.machine.View()
-	run, _ := v.Run(state.RunID(s.idsByName["r"]))
+	s := schedulertest.NewScript(t)
+	s.Play("flow f NONE a b c\nworker w 9 f\nrun r f\nsettle\nsleep 1s\nfail r.c early\nsleep 1s\ndone r.a\nsleep 1s\nfail r.b late")
+	v := s.FSM.View()
+	run, _ := v.Run(state.RunID(s.IDsByName["r"]))
 	e := scheduler.Explainer{}.Run(v, run)
 	if e.GetError() != "early" || e.GetTasks()[2].GetName() != "a" {
 		t.Errorf("run with status %s: got error %q, and %s as the last task", run.Status, e.GetError(), e.GetTasks()[2].GetName())

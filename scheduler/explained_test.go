@@ -15,11 +15,12 @@ import (
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/scheduler"
+	"github.com/limpet-dev/limpet/scheduler/schedulertest"
 )
 
 var rewriteExplanations = flag.Bool("rewrite", false, "rewrite the expected answers in testdata/explained; check each difference before you commit it")
 
-// Each file in testdata/explained contains commands for a test cluster, in the language of scriptedMachine. A line that
+// Each file in testdata/explained contains commands for a test cluster, in the language of schedulertest.Script. A line that
 // begins with `?` asks for an explanation. The complete answer follows, one message a line:
 //
 //	? task RUN.TASK | ? run RUN | ? pin RUN | ? worker W | ? waiting [CODE] | ? plan FLOW [W] | ? drain W
@@ -34,7 +35,7 @@ func TestExplanationFiles(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			got := playExplained(newScriptedMachine(t), string(text))
+			got := playExplained(schedulertest.NewScript(t), string(text))
 			if *rewriteExplanations {
 				if err := os.WriteFile(f, []byte(got), 0o600); err != nil {
 					t.Fatal(err)
@@ -47,8 +48,8 @@ func TestExplanationFiles(t *testing.T) {
 }
 
 // playExplained runs the commands in text, and returns text with the current answers.
-func playExplained(s *scriptedMachine, text string) string {
-	s.tb.Helper()
+func playExplained(s *schedulertest.Script, text string) string {
+	s.TB.Helper()
 	var out strings.Builder
 	for line := range strings.Lines(text) {
 		if strings.HasPrefix(line, "\t") {
@@ -57,23 +58,23 @@ func playExplained(s *scriptedMachine, text string) string {
 		out.WriteString(line)
 		if question, asks := strings.CutPrefix(line, "? "); asks {
 			out.WriteString("\tanswer:")
-			writeMessage(&out, s.answerQuestion(strings.Fields(question)).ProtoReflect(), "\t", s.nameReplacer())
+			writeMessage(&out, answerQuestion(s, strings.Fields(question)).ProtoReflect(), "\t", nameReplacer(s))
 		} else if !strings.HasPrefix(line, "#") {
-			s.play(line)
+			s.Play(line)
 		}
 	}
 	return out.String()
 }
 
-func (s *scriptedMachine) answerQuestion(f []string) proto.Message {
-	s.tb.Helper()
-	v, x := s.machine.View(), scheduler.Explainer{}
+func answerQuestion(s *schedulertest.Script, f []string) proto.Message {
+	s.TB.Helper()
+	v, x := s.FSM.View(), scheduler.Explainer{}
 	of := func(i int) string { return append(f, "", "")[i] }
-	run, _ := v.Run(state.RunID(s.idsByName[of(1)]))
-	worker, _ := v.Worker(state.WorkerID(s.idsByName[of(1)]))
+	run, _ := v.Run(state.RunID(s.IDsByName[of(1)]))
+	worker, _ := v.Worker(state.WorkerID(s.IDsByName[of(1)]))
 	switch f[0] {
 	case "task":
-		return s.explain(of(1))
+		return explainTask(s, of(1))
 	case "run":
 		return x.Run(v, run)
 	case "pin":
@@ -84,15 +85,15 @@ func (s *scriptedMachine) answerQuestion(f []string) proto.Message {
 	case "drain":
 		return x.PlanDrain(v, worker, 0)
 	case "waiting":
-		return x.Waiting(v, testTenant, of(1), 10)
+		return x.Waiting(v, schedulertest.Tenant, of(1), 10)
 	case "plan":
-		plan, res := s.planRun(v, s.newStartCommand(of(1), of(2), 0))
+		plan, res := planRun(s, v, newStartCommand(s, of(1), of(2), 0))
 		if res.Refusal != nil {
 			return &limpetv1.Explanation{Error: res.Refusal.Error()}
 		}
 		return plan
 	}
-	s.tb.Fatalf("unknown question %q", f)
+	s.TB.Fatalf("unknown question %q", f)
 	return nil
 }
 
@@ -101,28 +102,28 @@ const plannedRunID = "99999999-9999-7999-8999-999999999999"
 
 // newStartCommand returns a command that starts a run. The run requests the worker with the name on, or no worker if on
 // is empty.
-func (s *scriptedMachine) newStartCommand(flow, on string, priority int32) fsm.Command {
-	spec := &limpetv1.RunSpec{RunId: plannedRunID, Workflow: flow, Input: []byte(`{}`), Priority: priority, DesiredWorker: s.idsByName[on]}
-	return &limpetv1.Command{Kind: &limpetv1.Command_TriggerRuns{TriggerRuns: &limpetv1.TriggerRuns{TenantId: testTenant, Runs: []*limpetv1.RunSpec{spec}}}}
+func newStartCommand(s *schedulertest.Script, flow, on string, priority int32) fsm.Command {
+	spec := &limpetv1.RunSpec{RunId: plannedRunID, Workflow: flow, Input: []byte(`{}`), Priority: priority, DesiredWorker: s.IDsByName[on]}
+	return &limpetv1.Command{Kind: &limpetv1.Command_TriggerRuns{TriggerRuns: &limpetv1.TriggerRuns{TenantId: schedulertest.Tenant, Runs: []*limpetv1.RunSpec{spec}}}}
 }
 
 // planRun returns the plan of a run that is not started. start is the command that would start it, from
 // newStartCommand.
-func (s *scriptedMachine) planRun(v state.View, start fsm.Command) (*limpetv1.PlanRunResponse, fsm.Result) {
-	s.tb.Helper()
+func planRun(s *schedulertest.Script, v state.View, start fsm.Command) (*limpetv1.PlanRunResponse, fsm.Result) {
+	s.TB.Helper()
 	plan, res := scheduler.Explainer{}.PlanRun(v, start)
 	if text := fmt.Sprint(plan); strings.Contains(text, plannedRunID[:24]) {
-		s.tb.Errorf("the plan contains an ID that users can't look up: %s", text)
+		s.TB.Errorf("the plan contains an ID that users can't look up: %s", text)
 	}
 	return plan, res
 }
 
 // nameReplacer returns a replacer that replaces the IDs of workers, runs and task runs with the names that the test
 // uses.
-func (s *scriptedMachine) nameReplacer() *strings.Replacer {
+func nameReplacer(s *schedulertest.Script) *strings.Replacer {
 	var pairs []string
-	v := s.machine.View()
-	for name, id := range s.idsByName {
+	v := s.FSM.View()
+	for name, id := range s.IDsByName {
 		pairs = append(pairs, id, "<"+name+">")
 		if r, ok := v.Run(state.RunID(id)); ok {
 			for _, task := range r.Tasks {

@@ -10,6 +10,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/scheduler"
+	"github.com/limpet-dev/limpet/scheduler/schedulertest"
 )
 
 // A task of a pinned run normally goes to the pinned worker; see "Pins" in docs/reference/rules.md. A SOFT task leaves a paused
@@ -77,19 +78,19 @@ func TestTaskRunStartsBehindAnyNumberOfBlockedOnes(t *testing.T) {
 	for _, sticky := range []string{"HARD", "SOFT"} {
 		for _, before := range []int{0, 63, 64, 65, 300} {
 			for _, areEqual := range []bool{true, false} {
-				s := newScriptedMachine(t)
-				s.play("flow large " + sticky + " a*2\nflow w " + sticky + " a\nworker one 2 large w\nrun p w\nsettle")
+				s := schedulertest.NewScript(t)
+				s.Play("flow large " + sticky + " a*2\nflow w " + sticky + " a\nworker one 2 large w\nrun p w\nsettle")
 				for i := range before {
-					s.play("run q large on=one" + map[bool]string{false: fmt.Sprintf(" like=zone:%d:1", i)}[areEqual])
+					s.Play("run q large on=one" + map[bool]string{false: fmt.Sprintf(" like=zone:%d:1", i)}[areEqual])
 				}
-				s.play("run r w on=one")
-				if got, want := s.assignments(), "r.a on one PINNED"; got != want {
+				s.Play("run r w on=one")
+				if got, want := assignments(s), "r.a on one PINNED"; got != want {
 					t.Errorf("%s, behind %d task runs (equal: %t): got %q, want %q", sticky, before, areEqual, got, want)
 				}
-				if got := s.decideWithSteps(200); !slices.Equal(got, []string{"r"}) {
+				if got := decideWithSteps(s, 200); !slices.Equal(got, []string{"r"}) {
 					t.Errorf("%s, behind %d task runs (equal: %t): short passes assigned %v, want r", sticky, before, areEqual, got)
 				}
-				if bad := s.machine.View().Check(); len(bad) > 0 {
+				if bad := s.FSM.View().Check(); len(bad) > 0 {
 					t.Error(bad)
 				}
 			}
@@ -99,35 +100,35 @@ func TestTaskRunStartsBehindAnyNumberOfBlockedOnes(t *testing.T) {
 
 // Behind the blocked task runs, the order of the queue still applies.
 func TestOrderBehindBlockedTaskRuns(t *testing.T) {
-	s := newScriptedMachine(t)
-	s.play("flow large HARD a*4\nflow v HARD a\nflow w HARD a\nworker one 4 large v w\nrun p w\nsettle\n" + strings.Repeat("run q large on=one\n", 70) +
+	s := schedulertest.NewScript(t)
+	s.Play("flow large HARD a*4\nflow v HARD a\nflow w HARD a\nworker one 4 large v w\nrun p w\nsettle\n" + strings.Repeat("run q large on=one\n", 70) +
 		"run first w on=one\nrun second v on=one\nrun third w on=one\nrun fourth v on=one")
-	if got, want := s.decideWithSteps(1e6), []string{"first", "second", "third"}; !slices.Equal(got, want) {
+	if got, want := decideWithSteps(s, 1e6), []string{"first", "second", "third"}; !slices.Equal(got, want) {
 		t.Errorf("assigned %v, want %v", got, want)
 	}
 }
 
 // A SOFT task run leaves its lost worker although no worker can run the task runs before it.
 func TestSoftTaskRunMovesFromBehindBlockedOnes(t *testing.T) {
-	s := newScriptedMachine(t)
-	s.play("flow rare SOFT a\nflow w SOFT a\nworker one 1 rare w\n" + strings.Repeat("run q rare on=one\n", 70) + "run r w on=one\nlose one\nworker two 1 w")
-	if got, want := s.assignments(), "r.a on two PIN_MOVED"; got != want {
+	s := schedulertest.NewScript(t)
+	s.Play("flow rare SOFT a\nflow w SOFT a\nworker one 1 rare w\n" + strings.Repeat("run q rare on=one\n", 70) + "run r w on=one\nlose one\nworker two 1 w")
+	if got, want := assignments(s), "r.a on two PIN_MOVED"; got != want {
 		t.Errorf("got %q, want %q", got, want)
 	}
 }
 
 // A child gets the slots of its parent although many older children, each with other requirements, can't use them.
 func TestSlotsAreLentBehindManyUnsuitableChildren(t *testing.T) {
-	s := newScriptedMachine(t)
-	s.play("flow p NONE a\nflow elsewhere SOFT a\nflow c SOFT a\nworker one 1 p c\nrun p p\nsettle")
+	s := schedulertest.NewScript(t)
+	s.Play("flow p NONE a\nflow elsewhere SOFT a\nflow c SOFT a\nworker one 1 p c\nrun p p\nsettle")
 	for i := range 100 {
-		s.play(fmt.Sprintf("run q elsewhere child=p.a like=zone:%d:1", i))
+		s.Play(fmt.Sprintf("run q elsewhere child=p.a like=zone:%d:1", i))
 	}
-	s.play("run r c child=p.a")
-	if got := s.assignments(); !strings.HasPrefix(got, "r.a on one") {
+	s.Play("run r c child=p.a")
+	if got := assignments(s); !strings.HasPrefix(got, "r.a on one") {
 		t.Errorf("got %q, want r.a on one", got)
 	}
-	if got := s.decideWithSteps(1); !slices.Equal(got, []string{"r"}) {
+	if got := decideWithSteps(s, 1); !slices.Equal(got, []string{"r"}) {
 		t.Errorf("short passes assigned %v, want r", got)
 	}
 }
@@ -135,9 +136,9 @@ func TestSlotsAreLentBehindManyUnsuitableChildren(t *testing.T) {
 // More than 64 task runs that fit on no worker must neither keep the scheduler busy forever, nor hide the task runs of
 // other workers.
 func TestPassEndsWithManyUnplaceableTaskRuns(t *testing.T) {
-	s := newScriptedMachine(t)
-	s.play("flow large SOFT a*2\nflow w SOFT a\nworker one 2 large w\nworker two 1 w\n" + strings.Repeat("run q large on=one\n", 70) + "run r w on=two\nlose one\nlose two\nworker three 1 large w")
-	if got := s.decideWithSteps(1e6); len(got) != 1 || got[0] != "r" {
+	s := schedulertest.NewScript(t)
+	s.Play("flow large SOFT a*2\nflow w SOFT a\nworker one 2 large w\nworker two 1 w\n" + strings.Repeat("run q large on=one\n", 70) + "run r w on=two\nlose one\nlose two\nworker three 1 large w")
+	if got := decideWithSteps(s, 1e6); len(got) != 1 || got[0] != "r" {
 		t.Errorf("assigned runs %v, want r", got)
 	}
 }
@@ -145,13 +146,13 @@ func TestPassEndsWithManyUnplaceableTaskRuns(t *testing.T) {
 // One call of Decide with enough steps assigns the task runs of all pinned workers. Several calls with few steps do so
 // too.
 func TestPassServesAllWorkers(t *testing.T) {
-	s := newScriptedMachine(t)
-	s.play("flow w SOFT a\nworker one 1 w\nworker two 1 w\nworker three 1 w\nrun r w on=one\nrun q w on=two\nrun p w on=three")
-	draft := fsm.Fork(s.machine.View()).Draft(s.machine.Stamp())
+	s := schedulertest.NewScript(t)
+	s.Play("flow w SOFT a\nworker one 1 w\nworker two 1 w\nworker three 1 w\nrun r w on=one\nrun q w on=two\nrun p w on=three")
+	draft := fsm.Fork(s.FSM.View()).Draft(s.FSM.Stamp())
 	if scheduler.DecideWithin(draft, state.Cursor{}, 1e6); draft.Len() != 3 {
 		t.Errorf("got %d assignments in one pass, want 3", draft.Len())
 	}
-	if got := s.decideWithSteps(1); len(got) != 3 {
+	if got := decideWithSteps(s, 1); len(got) != 3 {
 		t.Errorf("short passes assigned %v, want all three runs", got)
 	}
 }
@@ -159,9 +160,9 @@ func TestPassServesAllWorkers(t *testing.T) {
 // All tasks of a large run are assigned, even if one call of Decide has too few steps for them.
 func TestLargeRunIsAssignedInSeveralPasses(t *testing.T) {
 	for _, sticky := range []string{"SOFT", "HARD"} {
-		s := newScriptedMachine(t)
-		s.play("flow w " + sticky + " a b c d e f g h i j\nworker one 10 w\nrun r w")
-		if got := len(s.decideWithSteps(30)); got != 10 {
+		s := schedulertest.NewScript(t)
+		s.Play("flow w " + sticky + " a b c d e f g h i j\nworker one 10 w\nrun r w")
+		if got := len(decideWithSteps(s, 30)); got != 10 {
 			t.Errorf("%s: assigned %d of 10 tasks", sticky, got)
 		}
 	}
@@ -170,9 +171,9 @@ func TestLargeRunIsAssignedInSeveralPasses(t *testing.T) {
 // HARD task runs can only go to their own worker, which is cheap to check. So even a call of Decide with few steps must
 // assign all of them.
 func TestShortPassAssignsAllHardTaskRuns(t *testing.T) {
-	s := newScriptedMachine(t)
-	s.play("flow w HARD a\nworker one 100 w\n" + strings.Repeat("run r w on=one\n", 100))
-	if got := len(s.decideWithSteps(10)); got != 100 {
+	s := schedulertest.NewScript(t)
+	s.Play("flow w HARD a\nworker one 100 w\n" + strings.Repeat("run r w on=one\n", 100))
+	if got := len(decideWithSteps(s, 10)); got != 100 {
 		t.Errorf("assigned %d of 100 task runs", got)
 	}
 }
@@ -181,18 +182,18 @@ func TestShortPassAssignsAllHardTaskRuns(t *testing.T) {
 // earlier ones were assigned or not.
 func TestParkedTaskRunsAreExaminedInSeveralPasses(t *testing.T) {
 	for _, steps := range []int{1, 60, 200, 1e6} {
-		s := newScriptedMachine(t)
-		s.play("flow w SOFT a\nflow gpu SOFT a*1+1\nworker one 90+90 gpu w\n")
+		s := schedulertest.NewScript(t)
+		s.Play("flow w SOFT a\nflow gpu SOFT a*1+1\nworker one 90+90 gpu w\n")
 		var want []string
 		for i := range 20 {
 			flow := []string{"w", "gpu"}[i%2]
-			s.play(fmt.Sprintf("run r%d %s on=one", i, flow))
+			s.Play(fmt.Sprintf("run r%d %s on=one", i, flow))
 			if flow == "w" {
 				want = append(want, fmt.Sprintf("r%d", i))
 			}
 		}
-		s.play("lose one\nworker two 90 gpu w")
-		if got := s.decideWithSteps(steps); strings.Join(got, " ") != strings.Join(want, " ") {
+		s.Play("lose one\nworker two 90 gpu w")
+		if got := decideWithSteps(s, steps); strings.Join(got, " ") != strings.Join(want, " ") {
 			t.Errorf("passes of %d steps assigned %v, want %v", steps, got, want)
 		}
 	}
@@ -200,15 +201,15 @@ func TestParkedTaskRunsAreExaminedInSeveralPasses(t *testing.T) {
 
 // Free slots of another type must neither attract the scheduler nor hide a task run that can use them.
 func TestHardRunsWaitForTheirTypeOfSlot(t *testing.T) {
-	s := newScriptedMachine(t)
-	s.play("flow w HARD a\nworker one 1+2 w g:a\nrun r w on=one\nrun q w on=one\nsettle")
-	if s.machine.View().HasWork() {
+	s := schedulertest.NewScript(t)
+	s.Play("flow w HARD a\nworker one 1+2 w g:a\nrun r w on=one\nrun q w on=one\nsettle")
+	if s.FSM.View().HasWork() {
 		t.Error("the scheduler examines a run that waits for a default slot, although only other slots are free")
 	}
-	s.registerWorkflow("g", limpetv1.Strategy_STRATEGY_HARD, &limpetv1.TaskDefinition{Name: "a", Slots: []*limpetv1.SlotRequest{{Type: "gpu", Units: 1}}})
+	s.RegisterWorkflow("g", limpetv1.Strategy_STRATEGY_HARD, &limpetv1.TaskDefinition{Name: "a", Slots: []*limpetv1.SlotRequest{{Type: "gpu", Units: 1}}})
 	for _, step := range [][2]string{{"run p g on=one", "p.a on one PINNED"}, {"settle\ndone r.a", "q.a on one PINNED"}} {
-		if s.play(step[0]); s.assignments() != step[1] {
-			t.Errorf("after %q: got %q, want %q", step[0], s.assignments(), step[1])
+		if s.Play(step[0]); assignments(s) != step[1] {
+			t.Errorf("after %q: got %q, want %q", step[0], assignments(s), step[1])
 		}
 	}
 }
@@ -226,23 +227,23 @@ func BenchmarkFullWorkers(b *testing.B) {
 	for _, sticky := range []string{"HARD", "NONE"} {
 		for _, workers := range []int{10, 100, 1000} {
 			b.Run(fmt.Sprintf("sticky=%s/workers=%d", sticky, workers), func(b *testing.B) {
-				s, flows := newScriptedMachine(b), []string{}
+				s, flows := schedulertest.NewScript(b), []string{}
 				for i := range 20 {
-					s.play(fmt.Sprintf("flow w%d %s a", i, sticky))
+					s.Play(fmt.Sprintf("flow w%d %s a", i, sticky))
 					flows = append(flows, fmt.Sprint("w", i))
 				}
 				for i := range workers {
-					s.play(fmt.Sprintf("worker n%d 1+1 %s", i, strings.Join(flows, " ")))
+					s.Play(fmt.Sprintf("worker n%d 1+1 %s", i, strings.Join(flows, " ")))
 					for k := range 65 {
-						s.trigger(fmt.Sprint("w", k%20), func(r *limpetv1.RunSpec) {
+						s.Trigger(fmt.Sprint("w", k%20), func(r *limpetv1.RunSpec) {
 							if sticky == "HARD" {
-								r.DesiredWorker = s.idsByName[fmt.Sprint("n", i)]
+								r.DesiredWorker = s.IDsByName[fmt.Sprint("n", i)]
 							}
 						})
 					}
 				}
-				s.assignAll()
-				v := s.machine.View()
+				s.AssignAll()
+				v := s.FSM.View()
 				for b.Loop() {
 					scheduler.Decide(fsm.Fork(v).Draft(state.Stamp{Instant: v.Now()}), state.Cursor{})
 				}

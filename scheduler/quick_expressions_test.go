@@ -9,6 +9,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm/definition"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/scheduler"
+	"github.com/limpet-dev/limpet/scheduler/schedulertest"
 )
 
 // While the leader builds a log entry, it evaluates only cheap conditions. The others stay open, and must not delay the
@@ -28,23 +29,23 @@ func TestOnlyCheapConditionsAreEvaluatedInEntry(t *testing.T) {
 		{"a long output", "output.n == 1.0", `{"n":1,"s":"` + strings.Repeat("x", 10_000) + `"}`, 1},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			w := newTestMachine(t)
-			w.registerWorkflow("w", limpetv1.Strategy_STRATEGY_NONE, &limpetv1.TaskDefinition{Name: "a"}, &limpetv1.TaskDefinition{
+			w := schedulertest.NewMachine(t)
+			w.RegisterWorkflow("w", limpetv1.Strategy_STRATEGY_NONE, &limpetv1.TaskDefinition{Name: "a"}, &limpetv1.TaskDefinition{
 				Name: "b", Parents: []string{"a"}, Conditions: []*limpetv1.Condition{{Parent: "a", Expression: c.expression}},
 			})
-			w.registerWorkflow("other", limpetv1.Strategy_STRATEGY_NONE, &limpetv1.TaskDefinition{Name: "a"})
-			w.addWorker(9, nil, "other:a", "w:a", "w:b")
-			id := w.trigger("w")
-			run, _ := w.machine.View().Run(state.RunID(id))
-			w.assignAll()
-			draft := w.machine.Draft(w.machine.Stamp())
-			other := &limpetv1.RunSpec{RunId: w.newID(), Workflow: "other"}
+			w.RegisterWorkflow("other", limpetv1.Strategy_STRATEGY_NONE, &limpetv1.TaskDefinition{Name: "a"})
+			w.AddWorker(9, nil, "other:a", "w:a", "w:b")
+			id := w.Trigger("w")
+			run, _ := w.FSM.View().Run(state.RunID(id))
+			w.AssignAll()
+			draft := w.FSM.Draft(w.FSM.Stamp())
+			other := &limpetv1.RunSpec{RunId: w.NewID(), Workflow: "other"}
 			for _, r := range draft.Add(
 				&limpetv1.Command{Kind: &limpetv1.Command_ReportCompleted{ReportCompleted: &limpetv1.ReportCompleted{
-					TenantId:  testTenant,
+					TenantId:  schedulertest.Tenant,
 					TaskRunId: string(run.Tasks[0]), Output: []byte(c.output),
 				}}},
-				&limpetv1.Command{Kind: &limpetv1.Command_TriggerRuns{TriggerRuns: &limpetv1.TriggerRuns{TenantId: testTenant, Runs: []*limpetv1.RunSpec{other}}}},
+				&limpetv1.Command{Kind: &limpetv1.Command_TriggerRuns{TriggerRuns: &limpetv1.TriggerRuns{TenantId: schedulertest.Tenant, Runs: []*limpetv1.RunSpec{other}}}},
 			) {
 				if r.Refusal != nil {
 					t.Fatal(r.Refusal)
@@ -65,22 +66,22 @@ func TestOnlyCheapConditionsAreEvaluatedInEntry(t *testing.T) {
 
 // The time for evaluating conditions is limited per entry, however many conditions the entry opens.
 func TestEntryLimitsConditionSteps(t *testing.T) {
-	w := newTestMachine(t)
+	w := schedulertest.NewMachine(t)
 	const tasks = 500
 	defs := []*limpetv1.TaskDefinition{{Name: "a"}}
 	for range tasks {
 		defs = append(defs, &limpetv1.TaskDefinition{
-			Name: w.newID(), Parents: []string{"a"}, Conditions: []*limpetv1.Condition{{Parent: "a", Expression: "output.l.all(x, x == 1.0)"}},
+			Name: w.NewID(), Parents: []string{"a"}, Conditions: []*limpetv1.Condition{{Parent: "a", Expression: "output.l.all(x, x == 1.0)"}},
 		})
 	}
-	w.registerWorkflow("w", limpetv1.Strategy_STRATEGY_NONE, defs...)
-	w.addWorker(9, nil, "w:a")
-	id := w.trigger("w")
-	run, _ := w.machine.View().Run(state.RunID(id))
-	w.assignAll()
-	draft := w.machine.Draft(w.machine.Stamp())
+	w.RegisterWorkflow("w", limpetv1.Strategy_STRATEGY_NONE, defs...)
+	w.AddWorker(9, nil, "w:a")
+	id := w.Trigger("w")
+	run, _ := w.FSM.View().Run(state.RunID(id))
+	w.AssignAll()
+	draft := w.FSM.Draft(w.FSM.Stamp())
 	draft.Add(&limpetv1.Command{Kind: &limpetv1.Command_ReportCompleted{ReportCompleted: &limpetv1.ReportCompleted{
-		TenantId:  testTenant,
+		TenantId:  schedulertest.Tenant,
 		TaskRunId: string(run.Tasks[0]), Output: []byte(`{"l":[` + strings.Repeat("1,", 80) + `1]}`),
 	}}})
 	scheduler.Decide(draft, state.Cursor{})
@@ -107,17 +108,17 @@ func TestSizeLimitsOfConditionsInEntry(t *testing.T) {
 		{"payload too large", 20, about, 20, false},
 		{"metadata too large", 20, 20, about - 19, false},
 	} {
-		w := newTestMachine(t)
+		w := schedulertest.NewMachine(t)
 		expression := "payload.n == 1.0"
 		expression += strings.Repeat(" ", c.expression-len(expression))
-		w.registerWorkflow("w", limpetv1.Strategy_STRATEGY_NONE, &limpetv1.TaskDefinition{Name: "a", Conditions: []*limpetv1.Condition{{
+		w.RegisterWorkflow("w", limpetv1.Strategy_STRATEGY_NONE, &limpetv1.TaskDefinition{Name: "a", Conditions: []*limpetv1.Condition{{
 			Kind: limpetv1.ConditionKind_CONDITION_KIND_EVENT, EventKey: "k", Expression: expression,
 		}}})
-		w.addWorker(1, nil, "w:a")
-		w.trigger("w")
-		draft := w.machine.Draft(w.machine.Stamp())
+		w.AddWorker(1, nil, "w:a")
+		w.Trigger("w")
+		draft := w.FSM.Draft(w.FSM.Stamp())
 		draft.Add(&limpetv1.Command{Kind: &limpetv1.Command_PushEvents{PushEvents: &limpetv1.PushEvents{
-			TenantId: testTenant, Events: []*limpetv1.Event{{Id: w.newID(), Key: "k", Payload: text(c.payload), Metadata: text(c.metadata)}},
+			TenantId: schedulertest.Tenant, Events: []*limpetv1.Event{{Id: w.NewID(), Key: "k", Payload: text(c.payload), Metadata: text(c.metadata)}},
 		}}})
 		scheduler.Decide(draft, state.Cursor{})
 		if v := draft.View(); (v.Counts().Held == 1) != c.judged || (v.Counts().Cases == 0) != c.judged {
@@ -134,48 +135,48 @@ func TestVariablesOfConditionsInEntry(t *testing.T) {
 		"payload.n == 1.0": true, "payload == {}": false,
 		"additional_metadata.m == 2.0": true, "additional_metadata == {}": false,
 	} {
-		w := newTestMachine(t)
-		w.registerWorkflow("w", limpetv1.Strategy_STRATEGY_NONE, &limpetv1.TaskDefinition{Name: "a", Conditions: []*limpetv1.Condition{{
+		w := schedulertest.NewMachine(t)
+		w.RegisterWorkflow("w", limpetv1.Strategy_STRATEGY_NONE, &limpetv1.TaskDefinition{Name: "a", Conditions: []*limpetv1.Condition{{
 			Kind: limpetv1.ConditionKind_CONDITION_KIND_EVENT, EventKey: "k", Expression: expression,
 		}}})
-		w.addWorker(1, nil, "w:a")
-		w.trigger("w")
-		draft := w.machine.Draft(w.machine.Stamp())
+		w.AddWorker(1, nil, "w:a")
+		w.Trigger("w")
+		draft := w.FSM.Draft(w.FSM.Stamp())
 		draft.Add(&limpetv1.Command{Kind: &limpetv1.Command_PushEvents{PushEvents: &limpetv1.PushEvents{
-			TenantId: testTenant, Events: []*limpetv1.Event{{Id: w.newID(), Key: "k", Payload: []byte(`{"n":1}`), Metadata: []byte(`{"m":2}`)}},
+			TenantId: schedulertest.Tenant, Events: []*limpetv1.Event{{Id: w.NewID(), Key: "k", Payload: []byte(`{"n":1}`), Metadata: []byte(`{"m":2}`)}},
 		}}})
 		scheduler.Decide(draft, state.Cursor{})
 		if v := draft.View(); v.Counts().Cases != 0 || (v.Counts().Held == 1) != holds {
 			t.Errorf("%s: %d conditions are open and %d task runs assigned, want a result of %t", expression, v.Counts().Cases, v.Counts().Held, holds)
 		}
 	}
-	w := newTestMachine(t)
-	w.registerWorkflow("w", limpetv1.Strategy_STRATEGY_NONE, &limpetv1.TaskDefinition{Name: "a", Concurrency: []*limpetv1.Concurrency{{Expression: "workflow_run_id", MaxRuns: 1, Strategy: int32(definition.GroupRoundRobin)}}})
-	w.addWorker(9, nil, "w:a")
+	w := schedulertest.NewMachine(t)
+	w.RegisterWorkflow("w", limpetv1.Strategy_STRATEGY_NONE, &limpetv1.TaskDefinition{Name: "a", Concurrency: []*limpetv1.Concurrency{{Expression: "workflow_run_id", MaxRuns: 1, Strategy: int32(definition.GroupRoundRobin)}}})
+	w.AddWorker(9, nil, "w:a")
 	for range 3 {
-		w.trigger("w")
+		w.Trigger("w")
 	}
-	w.assignAll()
-	w.assignAll()
-	if got := w.machine.View().Counts().Held; got != 3 {
+	w.AssignAll()
+	w.AssignAll()
+	if got := w.FSM.View().Counts().Held; got != 3 {
 		t.Errorf("%d of 3 runs were assigned, want 3 because each has its own key", got)
 	}
 }
 
 // A condition that is too costly stays open, but the cheap ones after it are evaluated in the same entry.
 func TestCostlyConditionDoesNotDelayOthers(t *testing.T) {
-	w := newTestMachine(t)
+	w := schedulertest.NewMachine(t)
 	defs := []*limpetv1.TaskDefinition{{Name: "a"}}
 	for _, expression := range []string{"true", strings.Repeat(" ", 300) + "true", "true"} {
-		defs = append(defs, &limpetv1.TaskDefinition{Name: w.newID(), Parents: []string{"a"}, Conditions: []*limpetv1.Condition{{Parent: "a", Expression: expression}}})
+		defs = append(defs, &limpetv1.TaskDefinition{Name: w.NewID(), Parents: []string{"a"}, Conditions: []*limpetv1.Condition{{Parent: "a", Expression: expression}}})
 	}
-	w.registerWorkflow("w", limpetv1.Strategy_STRATEGY_NONE, defs...)
-	w.addWorker(9, nil, "w:a")
-	id := w.trigger("w")
-	w.assignAll()
-	run, _ := w.machine.View().Run(state.RunID(id))
-	draft := w.machine.Draft(w.machine.Stamp())
-	draft.Add(&limpetv1.Command{Kind: &limpetv1.Command_ReportCompleted{ReportCompleted: &limpetv1.ReportCompleted{TenantId: testTenant, TaskRunId: string(run.Tasks[0])}}})
+	w.RegisterWorkflow("w", limpetv1.Strategy_STRATEGY_NONE, defs...)
+	w.AddWorker(9, nil, "w:a")
+	id := w.Trigger("w")
+	w.AssignAll()
+	run, _ := w.FSM.View().Run(state.RunID(id))
+	draft := w.FSM.Draft(w.FSM.Stamp())
+	draft.Add(&limpetv1.Command{Kind: &limpetv1.Command_ReportCompleted{ReportCompleted: &limpetv1.ReportCompleted{TenantId: schedulertest.Tenant, TaskRunId: string(run.Tasks[0])}}})
 	scheduler.Decide(draft, state.Cursor{})
 	if open := draft.View().Counts().Cases; open != 1 {
 		t.Errorf("%d conditions are open, want only the costly one", open)
@@ -190,14 +191,14 @@ func TestResultsOfConditions(t *testing.T) {
 		"output.n == 2.0": "CANCELLED CONDITION_UNMET",
 		"output.m == 1.0": "FAILED CONDITION_BROKEN",
 	} {
-		s := newScriptedMachine(t)
-		s.registerWorkflow("w", limpetv1.Strategy_STRATEGY_NONE, &limpetv1.TaskDefinition{Name: "a"}, &limpetv1.TaskDefinition{
+		s := schedulertest.NewScript(t)
+		s.RegisterWorkflow("w", limpetv1.Strategy_STRATEGY_NONE, &limpetv1.TaskDefinition{Name: "a"}, &limpetv1.TaskDefinition{
 			Name: "b", Parents: []string{"a"}, Conditions: []*limpetv1.Condition{{Parent: "a", Expression: expression}},
 		})
-		s.play("worker one 9 w:a w:b\nrun r w\nsettle")
-		s.apply(&limpetv1.Command{Kind: &limpetv1.Command_ReportCompleted{ReportCompleted: &limpetv1.ReportCompleted{TenantId: testTenant, TaskRunId: s.taskRunIDOf("r.a"), Output: []byte(`{"n":1}`)}}})
-		s.assignAll() // also evaluates conditions that are already open
-		task, _ := s.machine.View().TaskRun(state.TaskRunID(s.taskRunIDOf("r.b")))
+		s.Play("worker one 9 w:a w:b\nrun r w\nsettle")
+		s.Apply(&limpetv1.Command{Kind: &limpetv1.Command_ReportCompleted{ReportCompleted: &limpetv1.ReportCompleted{TenantId: schedulertest.Tenant, TaskRunId: s.TaskRunIDOf("r.a"), Output: []byte(`{"n":1}`)}}})
+		s.AssignAll() // also evaluates conditions that are already open
+		task, _ := s.FSM.View().TaskRun(state.TaskRunID(s.TaskRunIDOf("r.b")))
 		if got := task.Status.String() + " " + task.Cause.String(); got != want {
 			t.Errorf("%s: got %s, want %s", expression, got, want)
 		}
@@ -206,21 +207,21 @@ func TestResultsOfConditions(t *testing.T) {
 
 // The results of conditions count towards the limit on commands that the scheduler adds to one entry.
 func TestEntryLimitsConditionResults(t *testing.T) {
-	w := newTestMachine(t)
+	w := schedulertest.NewMachine(t)
 	defs := []*limpetv1.TaskDefinition{{Name: "a"}}
 	for range 400 {
-		defs = append(defs, &limpetv1.TaskDefinition{Name: w.newID(), Parents: []string{"a"}, Conditions: []*limpetv1.Condition{{Parent: "a", Expression: "true"}}})
+		defs = append(defs, &limpetv1.TaskDefinition{Name: w.NewID(), Parents: []string{"a"}, Conditions: []*limpetv1.Condition{{Parent: "a", Expression: "true"}}})
 	}
-	w.registerWorkflow("w", limpetv1.Strategy_STRATEGY_NONE, defs...)
-	w.addWorker(9, nil, "w:a")
+	w.RegisterWorkflow("w", limpetv1.Strategy_STRATEGY_NONE, defs...)
+	w.AddWorker(9, nil, "w:a")
 	var reports []fsm.Command
 	for range 3 {
-		id := w.trigger("w")
-		run, _ := w.machine.View().Run(state.RunID(id))
-		reports = append(reports, &limpetv1.Command{Kind: &limpetv1.Command_ReportCompleted{ReportCompleted: &limpetv1.ReportCompleted{TenantId: testTenant, TaskRunId: string(run.Tasks[0])}}})
+		id := w.Trigger("w")
+		run, _ := w.FSM.View().Run(state.RunID(id))
+		reports = append(reports, &limpetv1.Command{Kind: &limpetv1.Command_ReportCompleted{ReportCompleted: &limpetv1.ReportCompleted{TenantId: schedulertest.Tenant, TaskRunId: string(run.Tasks[0])}}})
 	}
-	w.assignAll()
-	draft := w.machine.Draft(w.machine.Stamp())
+	w.AssignAll()
+	draft := w.FSM.Draft(w.FSM.Stamp())
 	draft.Add(reports...)
 	scheduler.Decide(draft, state.Cursor{})
 	if got, open := draft.Len()-len(reports), draft.View().Counts().Cases; got != scheduler.MaxAssignments || open != 1200-got {

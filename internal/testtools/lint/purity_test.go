@@ -52,7 +52,7 @@ func TestPurePackagesAreDeterministic(t *testing.T) {
 	for _, p := range list {
 		layer, _, _ := strings.Cut(p.rel(), "/")
 		allowed, pure := pureImports[layer]
-		if !pure || !strings.HasPrefix(p.ImportPath, module+"/") {
+		if !pure || hasTestHelpers(p.rel()) || !strings.HasPrefix(p.ImportPath, module+"/") {
 			continue
 		}
 		for _, name := range p.IgnoredGoFiles {
