@@ -90,7 +90,7 @@ func (d *decider) canFitWhenIdle(t *state.TaskRun, need []definition.Slots) bool
 		if p.Serving == 0 || !p.Worker().CouldFit(need) {
 			continue
 		}
-		if _, ok := labelScore(wishes, p.Labels); ok {
+		if _, ok := LabelScore(wishes, p.Labels); ok {
 			return true
 		}
 	}
@@ -153,12 +153,12 @@ func (d *decider) compareAllProfiles(
 		d.spend((2 + len(wishes)) * len(among.profiles))
 	}
 	for _, p := range among.profiles {
-		profileScore, ok := labelScore(wishes, p.Labels)
+		profileScore, ok := LabelScore(wishes, p.Labels)
 		if !ok || (best != nil && profileScore < bestScore) {
 			continue
 		}
 		w := d.leastLoadedWorker(p, t, need, among)
-		if w == nil || (best != nil && profileScore == bestScore && !lessLoaded(w, best)) {
+		if w == nil || (best != nil && profileScore == bestScore && !LessLoaded(w, best)) {
 			continue
 		}
 		best, bestScore = w, profileScore
@@ -243,9 +243,9 @@ func hasMostFreeSlots(w *state.Worker) bool {
 	return len(w.Slots) == 1 && w.Slots[0].Units <= state.FullLoad
 }
 
-// labelScore returns the label score of a worker with the given labels: the total weight of the wishes that they meet.
+// LabelScore returns the label score of a worker with the given labels: the total weight of the wishes that they meet.
 // ok is false if the labels don't meet a required wish.
-func labelScore(wishes []state.LabelWish, labels []state.Label) (score int64, ok bool) {
+func LabelScore(wishes []state.LabelWish, labels []state.Label) (score int64, ok bool) {
 	for i := range wishes {
 		switch {
 		case identifiesWorker(wishes[i]):
@@ -266,4 +266,5 @@ func identifiesWorker(w state.LabelWish) bool {
 	return strings.HasPrefix(w.Label.Key, state.IdentityPrefix)
 }
 
-func lessLoaded(a, b *state.Worker) bool { return loadRankOf(a).before(loadRankOf(b)) }
+// LessLoaded reports whether the scheduler prefers worker a to worker b if their label scores are equal.
+func LessLoaded(a, b *state.Worker) bool { return loadRankOf(a).before(loadRankOf(b)) }

@@ -38,12 +38,12 @@ func (d *decider) bestWorkerForKey(run *state.Run, t, next *state.TaskRun) (*sta
 	var bestScore int64
 	bestIsCrowded := false
 	for _, p := range among.profiles {
-		score, ok := labelScore(d.view.Wishes(t), p.Labels)
+		score, ok := LabelScore(d.view.Wishes(t), p.Labels)
 		if !ok || best != nil && score < bestScore || next != nil && !fsm.CanRunAll(d.view, p.Worker(), next) {
 			continue
 		}
 		w, isCrowded := d.leastLoadedWorkerForKey(p, run, t, fairShare)
-		if w != nil && (best == nil || score > bestScore || bestIsCrowded && !isCrowded || bestIsCrowded == isCrowded && lessLoaded(w, best)) {
+		if w != nil && (best == nil || score > bestScore || bestIsCrowded && !isCrowded || bestIsCrowded == isCrowded && LessLoaded(w, best)) {
 			best, bestScore, bestIsCrowded = w, score, isCrowded
 		}
 	}

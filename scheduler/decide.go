@@ -43,13 +43,13 @@ func Decide(draft *fsm.Draft, from state.Cursor) (next state.Cursor) {
 // then calls [Decide] until nothing is left to do or about MaxAssignments commands were added.
 func Plan(v state.View) []fsm.Command {
 	draft := fsm.Fork(v).Draft(state.Stamp{Instant: v.Now(), Wall: v.Wall()})
-	assignUntilDone(draft, func() bool { return draft.Len() >= MaxAssignments })
+	AssignUntilDone(draft, func() bool { return draft.Len() >= MaxAssignments })
 	return draft.Entry().Commands
 }
 
-// assignUntilDone evaluates the open conditions, and then assigns task runs in several passes until nothing is left to
+// AssignUntilDone evaluates the open conditions, and then assigns task runs in several passes until nothing is left to
 // do. It calls shouldStop after each pass, and stops early if the result is true.
-func assignUntilDone(draft *fsm.Draft, shouldStop func() bool) {
+func AssignUntilDone(draft *fsm.Draft, shouldStop func() bool) {
 	questions := draft.View().Questions(MaxAssignments, func(*state.Case) bool { return true })
 	cursor := decide(draft, state.Cursor{}, maxDecideSteps, questions)
 	for cursor != (state.Cursor{}) && !shouldStop() {

@@ -340,7 +340,7 @@ func explainPlacement(v state.View, t *state.TaskRun) *limpetv1.Placement {
 		}
 	}
 	if w, ok := v.Worker(t.Worker); ok {
-		out.LabelScore, _ = labelScore(v.Wishes(t), w.Labels)
+		out.LabelScore, _ = LabelScore(v.Wishes(t), w.Labels)
 	}
 	pin, ok := v.Pin(t.Run)
 	if ok {
@@ -448,6 +448,6 @@ func workerName(v state.View, id state.WorkerID) string {
 }
 
 func meetsWishes(wishes []state.LabelWish, labels []state.Label) bool {
-	_, ok := labelScore(wishes, labels)
+	_, ok := LabelScore(wishes, labels)
 	return ok
 }

@@ -118,7 +118,7 @@ func (c *tenantWorkers) compareWorkers(t *state.TaskRun) iter.Seq[verdict] {
 	pin, pinned := c.Pin(t.Run)
 	of := func(w *state.Worker) (x verdict) {
 		x.objections = objectionsTo(c.View, w, t)
-		x.score, _ = labelScore(wishes, w.Labels)
+		x.score, _ = LabelScore(wishes, w.Labels)
 		return x
 	}
 	return func(yield func(verdict) bool) {

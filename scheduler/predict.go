@@ -97,7 +97,7 @@ func findDestination(v state.View, w *state.Worker, t *state.TaskRun) (out desti
 		if r.UsesKey() && (!v.HasRoomForKey(x.worker, r.Sticky.ID.Space()) || staysOutdated(v, x.worker, w, r.Sticky.ID.Space())) {
 			continue
 		}
-		if x.worker.Fits(v.Task(t).Slots) && (best.worker == nil || x.score > best.score || x.score == best.score && lessLoaded(x.worker, best.worker)) {
+		if x.worker.Fits(v.Task(t).Slots) && (best.worker == nil || x.score > best.score || x.score == best.score && LessLoaded(x.worker, best.worker)) {
 			best = x
 		}
 	}
@@ -234,7 +234,7 @@ func (Explainer) PlanRun(v state.View, trigger fsm.Command) (*limpetv1.PlanRunRe
 	run := draft.View().MustRun(state.RunID(res.IDs[0]))
 	version := draft.View().MustVersion(run.Version)
 	before, passes := newTenantWorkers(m.View(), run.Tenant), 0
-	assignUntilDone(draft, func() bool {
+	AssignUntilDone(draft, func() bool {
 		passes++
 		return passes == maxPlanPasses || !slices.ContainsFunc(run.Tasks, func(id state.TaskRunID) bool {
 			return draft.View().MustTaskRun(id).WantsWorker()

@@ -91,7 +91,7 @@ func (d *decider) rankingFor(t *state.TaskRun, c *candidates, need []definition.
 	}
 	r := &ranking{candidates: c, need: need}
 	for _, p := range c.profiles {
-		if score, ok := labelScore(wishes, p.Labels); ok {
+		if score, ok := LabelScore(wishes, p.Labels); ok {
 			if w := d.leastLoadedWorker(p, t, need, c); w != nil {
 				r.entries = append(r.entries, rankedProfile{p, score, loadRankOf(w)})
 			}
