@@ -179,7 +179,7 @@ search: sim-test ## run long searches: more scenarios and random cases, and the 
 	done
 
 # .cache/sim-missed lists the branches that no scenario executed. contributing/fault-tests.md gives the reasons.
-SIM_JUDGES := ./fsm/...,./scheduler,./cluster/...,./transport/session
+SIM_JUDGES := ./fsm/...,./scheduler,./scheduler/explain,./cluster/...,./transport/session
 
 SIM_BOUND ?= 4m
 
@@ -221,7 +221,7 @@ bugs: ## add each deliberate bug to the code, and count the simulated scenarios 
 	$(CACHE)/bugs.test -test.run TestEveryBugIsCaught -test.timeout 3h -tries 1000 $(ARGS) -test.v 2>&1 | grep -v -e '^ *--- PASS: .*/' -e '^=== '
 
 # Each package is tested by its own tests. The output contains the line of each change that no test notices.
-MUTATE ?= ./scheduler ./fsm/...
+MUTATE ?= ./scheduler ./scheduler/explain ./fsm/...
 
 .PHONY: mutate
 mutate: ## change the code in small ways, one at a time, and list the changes that no test notices; MUTATE=./fsm/state ARGS="-by fsm" for other packages, ARGS="-diff main" for changed lines, ARGS="-sim 400 -sample 60" to test with the simulator

@@ -7,7 +7,7 @@ import (
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
-	"github.com/limpet-dev/limpet/scheduler"
+	"github.com/limpet-dev/limpet/scheduler/explain"
 )
 
 // smallWorker is like classWorker, with room for one key that is idle after a minute.
@@ -327,7 +327,7 @@ func TestPlanOfADrainKnowsWhichVersionGetsTheKeys(t *testing.T) {
 		"another one is paused":                   {"worker other 1 class.c=2" + classWorker + "\npause other", ""},
 	} {
 		p := newStoredPlayer(t, given+c.text)
-		runs := scheduler.Explainer{}.PlanDrain(p.m.View(), p.worker("new"), 0).GetRuns()
+		runs := explain.Explainer{}.PlanDrain(p.m.View(), p.worker("new"), 0).GetRuns()
 		i := slices.IndexFunc(runs, func(r *limpetv1.PlannedRun) bool { return r.GetRunId() == p.id("next") })
 		if i < 0 || runs[i].GetToWorkerName() != c.want {
 			t.Errorf("%s: the plan has the runs %v, want the waiting call on the worker %q", name, runs, c.want)

@@ -1,4 +1,5 @@
-// Package scheduler assigns task runs to workers, and explains why task runs wait. It has no state of its own.
+// Package scheduler assigns task runs to workers. It has no state of its own. The package explain below it
+// reports why task runs wait.
 //
 // The leader calls [Decide] while it makes a log entry. Decide is a pure function of the replicated state, and adds its
 // choices as commands to the entry. docs/reference/rules.md describes the results for users.
@@ -11,7 +12,4 @@
 //	choose_worker.go           the choice among free workers; ranking.go speeds it up
 //	choose_worker_for_run.go   runs that need one worker for all their tasks
 //	quick_expressions.go       expressions that are cheap to evaluate
-//	explain*.go                why a task run, run or worker waits (limpet explain)
-//	waitlist.go                all waiting task runs, grouped by reason
-//	predict.go                 what would happen to a new run, or to the runs of a drained worker
 package scheduler

@@ -27,7 +27,7 @@ import (
 	"github.com/limpet-dev/limpet/internal/cpubudget"
 	"github.com/limpet-dev/limpet/internal/testtools/badinput"
 	"github.com/limpet-dev/limpet/internal/testtools/testkit"
-	"github.com/limpet-dev/limpet/scheduler"
+	"github.com/limpet-dev/limpet/scheduler/explain"
 	"github.com/limpet-dev/limpet/transport/admin"
 	"github.com/limpet-dev/limpet/transport/auth"
 	"github.com/limpet-dev/limpet/transport/grpcserver"
@@ -81,7 +81,7 @@ func newClusterEnv(t testing.TB) *tenantEnv { //nolint:thelper // the parameter 
 	c := transporttest.New(t, transporttest.Config{
 		RegisterTimeout: time.Millisecond, Budget: budget,
 		Services: func(n *transporttest.Node, to grpc.ServiceRegistrar) {
-			limpetv1.RegisterAdminServer(to, admin.New(admin.Config{Backend: n, Hub: n.Hub, Now: time.Now, Leaver: nodeThatCannotLeave{}, Explainer: scheduler.Explainer{}}))
+			limpetv1.RegisterAdminServer(to, admin.New(admin.Config{Backend: n, Hub: n.Hub, Now: time.Now, Leaver: nodeThatCannotLeave{}, Explainer: explain.Explainer{}}))
 			if s, ok := to.(*grpcserver.Server); ok {
 				s.RegisterHealth(n.Ready)
 			}

@@ -19,7 +19,7 @@ import (
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/internal/testtools/testkit"
-	"github.com/limpet-dev/limpet/scheduler"
+	"github.com/limpet-dev/limpet/scheduler/explain"
 	"github.com/limpet-dev/limpet/transport/admin"
 	"github.com/limpet-dev/limpet/transport/auth"
 	"github.com/limpet-dev/limpet/transport/dashboard"
@@ -224,7 +224,7 @@ func TestPolicyAppliesToEveryCaller_Long(t *testing.T) {
 		}
 		page := dashboard.New(dashboard.Config{Node: d.node, Calls: d.node.Server(), Verifier: d.node.Verifier, Now: d.cluster.Wall})
 		defer page.Stop()
-		operators := admin.New(admin.Config{Backend: d.node, Hub: d.node.Hub, Now: time.Now, Explainer: scheduler.Explainer{}})
+		operators := admin.New(admin.Config{Backend: d.node, Hub: d.node.Hub, Now: time.Now, Explainer: explain.Explainer{}})
 		door := rest.New(rest.Config{Backend: d.node, Verifier: d.node.Verifier, Metrics: d.node.Metrics, Dashboard: page, Explain: operators.Explain})
 		for call := range auth.Calls() {
 			if strings.HasPrefix(call, "/") {

@@ -40,6 +40,7 @@ import (
 	"github.com/limpet-dev/limpet/internal/timerslack"
 	"github.com/limpet-dev/limpet/internal/tlsfiles"
 	"github.com/limpet-dev/limpet/scheduler"
+	"github.com/limpet-dev/limpet/scheduler/explain"
 	"github.com/limpet-dev/limpet/transport/admin"
 	"github.com/limpet-dev/limpet/transport/auth"
 	"github.com/limpet-dev/limpet/transport/call"
@@ -260,7 +261,7 @@ func (p *program) createServers() {
 	p.calls = classes.NewRecorder(p.node, p.wallClock(), p.node.Wall, p.metrics.CountCall)
 	operators := admin.New(admin.Config{
 		Backend: b, Hub: p.hub, Leaver: p.node, Snapshots: p.node, GRPCAddress: p.settings.Broadcast, ServerURL: p.settings.ServerURL, Version: version(), Now: p.wallClock, Keys: p.keys,
-		Explainer: scheduler.Explainer{}, LeaderSettles: p.node.Settles, Timeline: p.timeline, Nodes: p.node.QuickStatus, Logger: p.log.Named("admin"),
+		Explainer: explain.Explainer{}, LeaderSettles: p.node.Settles, Timeline: p.timeline, Nodes: p.node.QuickStatus, Logger: p.log.Named("admin"),
 		Calls: p.calls, CountWatchers: p.node.CountWatchers,
 	})
 	limpetv1.RegisterAdminServer(p.grpc, operators)

@@ -11,7 +11,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/definition"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/scheduler"
+	"github.com/limpet-dev/limpet/scheduler/explain"
 )
 
 // This file finds what can wake each unfinished task run, for invariant I27. It reads only the objects of the state, and
@@ -43,7 +43,7 @@ func checkWakers(v state.View, t *state.TaskRun) (history.Event, bool) {
 	if len(all) == 0 {
 		return e, true
 	}
-	explanation, named := scheduler.Explainer{}.TaskRun(v, t), 0
+	explanation, named := explain.Explainer{}.TaskRun(v, t), 0
 	for _, w := range all {
 		if w.isNamedBy(explanation) && (!w.isSleep || namesSleep(v, t)) {
 			named++

@@ -20,7 +20,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/cpubudget"
 	"github.com/limpet-dev/limpet/internal/testtools/testkit"
-	"github.com/limpet-dev/limpet/scheduler"
+	"github.com/limpet-dev/limpet/scheduler/explain"
 	"github.com/limpet-dev/limpet/transport/admin"
 	"github.com/limpet-dev/limpet/transport/auth"
 	"github.com/limpet-dev/limpet/transport/timeline"
@@ -50,12 +50,12 @@ func newTestClusterAt(t *testing.T, level int32) *testCluster {
 	t.Helper()
 	line, budget := timeline.New(time.Now), cpubudget.New(cpubudget.Config{})
 	c := transporttest.New(t, transporttest.Config{Level: level, Budget: budget, Services: func(n *transporttest.Node, to grpc.ServiceRegistrar) {
-		limpetv1.RegisterAdminServer(to, admin.New(admin.Config{Backend: n, Hub: n.Hub, Now: n.Wall, Explainer: scheduler.Explainer{}, Timeline: line}))
+		limpetv1.RegisterAdminServer(to, admin.New(admin.Config{Backend: n, Hub: n.Hub, Now: n.Wall, Explainer: explain.Explainer{}, Timeline: line}))
 	}})
 	synctest.Wait() // a server must not be stopped before it has started
 	n := c.Nodes[0]
 	return &testCluster{
-		cluster: c, node: n, timeline: line, budget: budget, admin: admin.New(admin.Config{Backend: n, Hub: n.Hub, Now: c.Wall, Explainer: scheduler.Explainer{}}),
+		cluster: c, node: n, timeline: line, budget: budget, admin: admin.New(admin.Config{Backend: n, Hub: n.Hub, Now: c.Wall, Explainer: explain.Explainer{}}),
 		ctx: auth.WithClaims(t.Context(), &auth.Claims{Tenant: c.Tenant, Role: auth.RoleAdmin, TokenID: "t-1"}),
 	}
 }

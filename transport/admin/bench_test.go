@@ -13,7 +13,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/clusterapi"
-	"github.com/limpet-dev/limpet/scheduler"
+	"github.com/limpet-dev/limpet/scheduler/explain"
 	"github.com/limpet-dev/limpet/transport/admin"
 	"github.com/limpet-dev/limpet/transport/auth"
 	"github.com/limpet-dev/limpet/transport/transporttest"
@@ -29,7 +29,7 @@ func BenchmarkLists(b *testing.B) {
 	s := admin.New(admin.Config{Backend: n, Hub: n.Hub, Now: c.Wall})
 	for name, call := range map[string]func() (proto.Message, error){
 		"overview": func() (proto.Message, error) {
-			return admin.New(admin.Config{Backend: n, Hub: n.Hub, Now: c.Wall, Explainer: scheduler.Explainer{}, Nodes: func(context.Context) []clusterapi.NodeStatus { return nil }}).GetOverview(ctx, &limpetv1.GetOverviewRequest{})
+			return admin.New(admin.Config{Backend: n, Hub: n.Hub, Now: c.Wall, Explainer: explain.Explainer{}, Nodes: func(context.Context) []clusterapi.NodeStatus { return nil }}).GetOverview(ctx, &limpetv1.GetOverviewRequest{})
 		},
 		"runs": func() (proto.Message, error) { return s.ListRuns(ctx, &limpetv1.ListRunsRequest{Limit: 100}) },
 		"runs/none": func() (proto.Message, error) {

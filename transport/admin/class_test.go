@@ -19,6 +19,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 	"github.com/limpet-dev/limpet/scheduler"
+	"github.com/limpet-dev/limpet/scheduler/explain"
 	"github.com/limpet-dev/limpet/transport/admin"
 	"github.com/limpet-dev/limpet/transport/auth"
 	"github.com/limpet-dev/limpet/transport/metrics"
@@ -40,7 +41,7 @@ func newServedClass(t *testing.T) *servedClass {
 	synctest.Wait()
 	n := cluster.Nodes[0]
 	c := &servedClass{
-		t: t, cluster: cluster, client: n.Client(t), admin: admin.New(admin.Config{Backend: n, Hub: n.Hub, Now: cluster.Wall, Explainer: scheduler.Explainer{}}),
+		t: t, cluster: cluster, client: n.Client(t), admin: admin.New(admin.Config{Backend: n, Hub: n.Hub, Now: cluster.Wall, Explainer: explain.Explainer{}}),
 		ctx: auth.WithClaims(t.Context(), &auth.Claims{Tenant: cluster.Tenant, Role: auth.RoleAdmin, TokenID: "t-1"}),
 	}
 	putChat(t, c.client.Conn, &limpetv1.ClassOptions{})

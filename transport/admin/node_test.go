@@ -21,7 +21,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/clusterapi"
 	"github.com/limpet-dev/limpet/internal/testtools/testkit"
-	"github.com/limpet-dev/limpet/scheduler"
+	"github.com/limpet-dev/limpet/scheduler/explain"
 	"github.com/limpet-dev/limpet/transport/admin"
 	"github.com/limpet-dev/limpet/transport/apierror"
 	"github.com/limpet-dev/limpet/transport/transporttest"
@@ -114,7 +114,7 @@ func TestExplainNode(t *testing.T) {
 			{Name: "newer", State: "unreachable", Gossip: "left", Error: "refused"},
 			{Name: "full", State: "follower", Voter: true, DiskFails: true},
 		}}}
-		s := admin.New(admin.Config{Backend: node, Hub: b.node.Hub, Now: b.cluster.Wall, Explainer: scheduler.Explainer{}})
+		s := admin.New(admin.Config{Backend: node, Hub: b.node.Hub, Now: b.cluster.Wall, Explainer: explain.Explainer{}})
 		quorum := explainedReason(cause.Because(cause.NoQuorum), "2 of 4 voting nodes are reachable, and 3 are needed")
 		for _, leader := range []state.NodeID{"well", ""} {
 			node.status.Leader = leader
@@ -177,13 +177,13 @@ func TestExplainAddsLeaderReasons(t *testing.T) {
 		} {
 			b.cluster.SetLeader(c.ctx != gone)
 			node := &statusNode{Node: b.node, status: clusterapi.ClusterStatus{Leader: c.leader, Nodes: []clusterapi.NodeStatus{{Voter: true}, {Voter: true, Error: "away"}}}}
-			s := admin.New(admin.Config{Backend: node, Hub: b.node.Hub, Now: b.cluster.Wall, Explainer: scheduler.Explainer{}, LeaderSettles: func() time.Duration { return c.settles }})
+			s := admin.New(admin.Config{Backend: node, Hub: b.node.Hub, Now: b.cluster.Wall, Explainer: explain.Explainer{}, LeaderSettles: func() time.Duration { return c.settles }})
 			got, err := s.Explain(c.ctx, &limpetv1.ExplainRequest{Id: c.run})
 			if err != nil {
 				t.Fatal(c.name, err)
 			}
 			run, _ := b.cluster.View().Run(state.RunID(c.run))
-			want := scheduler.Explainer{}.Run(b.cluster.View(), run)
+			want := explain.Explainer{}.Run(b.cluster.View(), run)
 			want.Node, want.Seq, want.Current = "n1", uint64(b.cluster.View().Seq()), c.ctx != gone
 			want.Reasons = slices.Concat(c.before, want.GetReasons(), c.after)
 			want.Primary = want.GetReasons()[0].GetCode()

@@ -12,7 +12,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/testtools/testkit"
-	"github.com/limpet-dev/limpet/scheduler"
+	"github.com/limpet-dev/limpet/scheduler/explain"
 	"github.com/limpet-dev/limpet/transport/admin"
 	"github.com/limpet-dev/limpet/transport/auth"
 	"github.com/limpet-dev/limpet/transport/timeline"
@@ -63,7 +63,7 @@ func TestCallersSeeOnlyTheirEvents(t *testing.T) {
 }
 
 // slowExplainer is an explainer that takes a second for each list, so that the lists are cached.
-type slowExplainer struct{ scheduler.Explainer }
+type slowExplainer struct{ explain.Explainer }
 
 func (slowExplainer) Waiting(_ state.View, tenant state.TenantID, code string, limit int) *limpetv1.ListWaitingResponse {
 	time.Sleep(time.Second)

@@ -18,7 +18,7 @@ import (
 	"google.golang.org/grpc"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
-	"github.com/limpet-dev/limpet/scheduler"
+	"github.com/limpet-dev/limpet/scheduler/explain"
 	"github.com/limpet-dev/limpet/transport/admin"
 	"github.com/limpet-dev/limpet/transport/auth"
 	"github.com/limpet-dev/limpet/transport/call"
@@ -55,7 +55,7 @@ func newTestClusterWith(t *testing.T, change func(*dashboard.Config)) *testClust
 	b := &testCluster{t: t, cluster: transporttest.New(t, transporttest.Config{
 		Nodes: 2,
 		Services: func(n *transporttest.Node, to grpc.ServiceRegistrar) {
-			limpetv1.RegisterAdminServer(to, admin.New(admin.Config{Backend: n, Hub: n.Hub, Now: time.Now, Leaver: nodeThatCannotLeave{}, Explainer: scheduler.Explainer{}}))
+			limpetv1.RegisterAdminServer(to, admin.New(admin.Config{Backend: n, Hub: n.Hub, Now: time.Now, Leaver: nodeThatCannotLeave{}, Explainer: explain.Explainer{}}))
 		},
 	})}
 	for _, n := range b.cluster.Nodes {

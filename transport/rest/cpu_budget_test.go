@@ -18,7 +18,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/cpubudget"
 	"github.com/limpet-dev/limpet/internal/testtools/testkit"
-	"github.com/limpet-dev/limpet/scheduler"
+	"github.com/limpet-dev/limpet/scheduler/explain"
 	"github.com/limpet-dev/limpet/transport/admin"
 	"github.com/limpet-dev/limpet/transport/auth"
 	"github.com/limpet-dev/limpet/transport/rest"
@@ -51,7 +51,7 @@ func TestExpensiveCallsWaitForBudget(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
 		budget := cpubudget.New(cpubudget.Config{Processors: 2})
 		c := transporttest.New(t, transporttest.Config{Budget: budget, Services: func(n *transporttest.Node, s grpc.ServiceRegistrar) {
-			limpetv1.RegisterAdminServer(s, admin.New(admin.Config{Backend: n, Hub: n.Hub, Now: n.Wall, Explainer: scheduler.Explainer{}}))
+			limpetv1.RegisterAdminServer(s, admin.New(admin.Config{Backend: n, Hub: n.Hub, Now: n.Wall, Explainer: explain.Explainer{}}))
 		}})
 		node := c.Nodes[0]
 		other := c.AddTenant(t, "other")

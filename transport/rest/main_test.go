@@ -15,7 +15,7 @@ import (
 	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/internal/cpubudget"
-	"github.com/limpet-dev/limpet/scheduler"
+	"github.com/limpet-dev/limpet/scheduler/explain"
 	"github.com/limpet-dev/limpet/transport/admin"
 	"github.com/limpet-dev/limpet/transport/rest"
 	"github.com/limpet-dev/limpet/transport/transporttest"
@@ -55,7 +55,7 @@ func newTestClusterWith(tb testing.TB, cfg transporttest.Config, i int, ready fu
 	node, budget := cluster.Nodes[i], cpubudget.New(cpubudget.Config{})
 	return &testCluster{tb: tb, cluster: cluster, node: node, token: cluster.Token, budget: budget, contract: readContract(tb), handler: rest.New(rest.Config{
 		Backend: node, Hub: node.Hub, Verifier: node.Verifier, Metrics: node.Metrics, Ready: ready, Budget: budget, Version: "v1.2.3", MaxMessage: cfg.MaxMessage,
-		Explain: admin.New(admin.Config{Backend: node, Hub: node.Hub, Now: cluster.Wall, Explainer: scheduler.Explainer{}}).Explain,
+		Explain: admin.New(admin.Config{Backend: node, Hub: node.Hub, Now: cluster.Wall, Explainer: explain.Explainer{}}).Explain,
 	})}
 }
 

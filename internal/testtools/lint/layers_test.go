@@ -35,7 +35,7 @@ var layers = []layer{
 	{dir: "api", deniedLibs: []string{raftLib, memberlistLib}},
 	// Scenario tests apply the decisions of the scheduler to the state machine, like the leader
 	// does.
-	{dir: "fsm", allowedDirs: []string{"api", "internal/callinput", "internal/choice", "internal/invariant", "internal/naming", "internal/shell", "internal/taskerror"}, deniedLibs: []string{raftLib, memberlistLib, grpcLib, metricsLib}, testOnlyDirs: []string{"scheduler", "internal/triggerexpr"}},
+	{dir: "fsm", allowedDirs: []string{"api", "internal/callinput", "internal/choice", "internal/invariant", "internal/naming", "internal/shell", "internal/taskerror"}, deniedLibs: []string{raftLib, memberlistLib, grpcLib, metricsLib}, testOnlyDirs: []string{"scheduler", "scheduler/explain", "internal/triggerexpr"}},
 	// The scheduler also explains its decisions with types of the API.
 	{dir: "scheduler", allowedDirs: []string{"api", "fsm", "internal/expression", "internal/invariant", "internal/taskerror"}, deniedLibs: []string{raftLib, memberlistLib, grpcLib, metricsLib}},
 	{dir: "cluster", allowedDirs: []string{"api", "fsm", "cluster", "internal"}, deniedLibs: []string{grpcLib, metricsLib}},
@@ -49,7 +49,7 @@ var layers = []layer{
 	{dir: "cluster/propose", allowedDirs: []string{"api", "fsm", "cluster/clustertest", "cluster/forward", "cluster/compress", "internal/clusterapi"}, deniedLibs: []string{raftLib, memberlistLib, grpcLib, metricsLib}},
 	{dir: "cluster/raftnet", allowedDirs: []string{"cluster/quorum", "internal/clusterapi"}, deniedLibs: []string{memberlistLib, grpcLib, metricsLib}},
 	// The external tests of transport need the explanations of the scheduler, and the leader's search for circles.
-	{dir: "transport", allowedDirs: []string{"api", "fsm", "web", "docs", "internal", "transport/metrics"}, deniedLibs: []string{raftLib, memberlistLib, metricsLib}, testOnlyDirs: []string{"scheduler", "cluster/circles"}},
+	{dir: "transport", allowedDirs: []string{"api", "fsm", "web", "docs", "internal", "transport/metrics"}, deniedLibs: []string{raftLib, memberlistLib, metricsLib}, testOnlyDirs: []string{"scheduler", "scheduler/explain", "cluster/circles"}},
 	// All other packages of transport import transport/metrics, so it can't import them.
 	// Its external tests create runs and workers through the API.
 	{dir: "transport/metrics", allowedDirs: []string{"api", "fsm", "internal"}, deniedLibs: []string{raftLib, memberlistLib}, testOnlyDirs: []string{"transport/auth", "transport/transporttest"}},

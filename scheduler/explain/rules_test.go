@@ -1,4 +1,4 @@
-package scheduler_test
+package explain_test
 
 import (
 	"fmt"
@@ -18,6 +18,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 	"github.com/limpet-dev/limpet/scheduler"
+	"github.com/limpet-dev/limpet/scheduler/explain"
 	"github.com/limpet-dev/limpet/scheduler/schedulertest"
 )
 
@@ -101,7 +102,7 @@ func TestExplanationsMatchStateMachine(t *testing.T) {
 		v := s.FSM.View()
 		waiting := map[string]int{}
 		for task := range v.TaskRuns() {
-			e := scheduler.Explainer{}.TaskRun(v, task)
+			e := explain.Explainer{}.TaskRun(v, task)
 			waits := !task.Status.Final() && task.Status != state.Running
 			if w, ok := v.Worker(task.Worker); ok && task.Status == state.Running && w.Lease.State == state.LeaseSuspect {
 				if e.GetPrimary() != cause.WorkerSuspect.Name() {
@@ -132,7 +133,7 @@ func TestExplanationsMatchStateMachine(t *testing.T) {
 			}
 		}
 		listed := map[string]int{}
-		for _, g := range (scheduler.Explainer{}).Waiting(v, schedulertest.Tenant, "", 1000).GetGroups() {
+		for _, g := range (explain.Explainer{}).Waiting(v, schedulertest.Tenant, "", 1000).GetGroups() {
 			listed[g.GetCode()] += int(g.GetCount())
 		}
 		if fmt.Sprint(listed) != fmt.Sprint(waiting) {
@@ -287,7 +288,7 @@ func TestPlanDrainOutcomes(t *testing.T) {
 			s := schedulertest.NewScript(t)
 			s.Play(c.given)
 			w, _ := s.FSM.View().Worker(state.WorkerID(s.IDsByName["w"]))
-			plan := scheduler.Explainer{}.PlanDrain(s.FSM.View(), w, 0)
+			plan := explain.Explainer{}.PlanDrain(s.FSM.View(), w, 0)
 			if len(plan.GetRuns()) != 1 || plan.GetRuns()[0].GetOutcome()+" "+plan.GetRuns()[0].GetToWorkerName() != c.want {
 				t.Errorf("got plan %v, want %s", plan, c.want)
 			}
@@ -305,7 +306,7 @@ func TestPlanDrainDuringPause(t *testing.T) {
 	s.Apply(&limpetv1.Command{Kind: &limpetv1.Command_PauseWorkflow{PauseWorkflow: &limpetv1.PauseWorkflow{TenantId: schedulertest.Tenant, Workflow: "s", Paused: true}}})
 	s.Play("done r.a\nsettle")
 	w, _ := s.FSM.View().Worker(state.WorkerID(s.IDsByName["w"]))
-	plan := scheduler.Explainer{}.PlanDrain(s.FSM.View(), w, 0)
+	plan := explain.Explainer{}.PlanDrain(s.FSM.View(), w, 0)
 	if runs := plan.GetRuns(); len(runs) != 1 || runs[0].GetOutcome() != "times_out" || runs[0].GetWithinMs() != -1 {
 		t.Errorf("got plan %v, want one run with within_ms -1", plan)
 	}
@@ -317,7 +318,7 @@ func TestPlanDrainOfSeveralClasses(t *testing.T) {
 	s := schedulertest.NewScript(t)
 	s.Play("flow s SOFT a b<a\nflow q SOFT a b<a\nworker w 4 s q\nrun r1 s\nrun r2 q\nrun r3 s\nrun r4 q\nsettle\nworker v 1 s")
 	w, _ := s.FSM.View().Worker(state.WorkerID(s.IDsByName["w"]))
-	plan := scheduler.Explainer{}.PlanDrain(s.FSM.View(), w, 0)
+	plan := explain.Explainer{}.PlanDrain(s.FSM.View(), w, 0)
 	for _, r := range plan.GetRuns() {
 		if want := map[string]string{"s": "moves v", "q": "times_out "}[r.GetWorkflow()]; r.GetOutcome()+" "+r.GetToWorkerName() != want {
 			t.Errorf("run of %s: got %v, want %s", r.GetWorkflow(), r, want)
@@ -345,7 +346,7 @@ func TestWaitingListCountsAllPinnedTaskRuns(t *testing.T) {
 	w.AssignAll()
 	now := state.Instant(time.Second)
 	w.FSM.Apply(&fsm.Entry{Stamp: state.Stamp{Instant: now, Wall: int64(now)}})
-	l := scheduler.Explainer{}.Waiting(w.FSM.View(), schedulertest.Tenant, "PIN_WORKER_FULL", 1000)
+	l := explain.Explainer{}.Waiting(w.FSM.View(), schedulertest.Tenant, "PIN_WORKER_FULL", 1000)
 	if n := len(l.GetGroups()); n != workers {
 		t.Errorf("got %d groups, want one for each of %d workers", n, workers)
 	}
@@ -406,7 +407,7 @@ func BenchmarkExplain(b *testing.B) {
 	for name, t := range map[string]*state.TaskRun{"open": open, "pinned": pinned} {
 		b.Run(name, func(b *testing.B) {
 			for b.Loop() {
-				if e := (scheduler.Explainer{}).TaskRun(v, t); e.GetPrimary() == "" || e.GetQueue().GetPosition() < 2 {
+				if e := (explain.Explainer{}).TaskRun(v, t); e.GetPrimary() == "" || e.GetQueue().GetPosition() < 2 {
 					b.Fatal(e)
 				}
 			}
@@ -422,7 +423,7 @@ func BenchmarkExplain(b *testing.B) {
 	})
 	b.Run("waiting", func(b *testing.B) {
 		for b.Loop() {
-			if l := (scheduler.Explainer{}).Waiting(v, schedulertest.Tenant, "", 50); len(l.GetGroups()) < 2 {
+			if l := (explain.Explainer{}).Waiting(v, schedulertest.Tenant, "", 50); len(l.GetGroups()) < 2 {
 				b.Fatal(l)
 			}
 		}

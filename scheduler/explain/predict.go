@@ -1,4 +1,4 @@
-package scheduler
+package explain
 
 import (
 	"cmp"
@@ -11,6 +11,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/definition"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/scheduler"
 )
 
 // These limits keep the plan of a drain cheap. maxListedRuns limits the runs and tasks that it lists, maxExaminedRuns
@@ -97,7 +98,7 @@ func findDestination(v state.View, w *state.Worker, t *state.TaskRun) (out desti
 		if r.UsesKey() && (!v.HasRoomForKey(x.worker, r.Sticky.ID.Space()) || staysOutdated(v, x.worker, w, r.Sticky.ID.Space())) {
 			continue
 		}
-		if x.worker.Fits(v.Task(t).Slots) && (best.worker == nil || x.score > best.score || x.score == best.score && LessLoaded(x.worker, best.worker)) {
+		if x.worker.Fits(v.Task(t).Slots) && (best.worker == nil || x.score > best.score || x.score == best.score && scheduler.LessLoaded(x.worker, best.worker)) {
 			best = x
 		}
 	}
@@ -234,7 +235,7 @@ func (Explainer) PlanRun(v state.View, trigger fsm.Command) (*limpetv1.PlanRunRe
 	run := draft.View().MustRun(state.RunID(res.IDs[0]))
 	version := draft.View().MustVersion(run.Version)
 	before, passes := newTenantWorkers(m.View(), run.Tenant), 0
-	AssignUntilDone(draft, func() bool {
+	scheduler.AssignUntilDone(draft, func() bool {
 		passes++
 		return passes == maxPlanPasses || !slices.ContainsFunc(run.Tasks, func(id state.TaskRunID) bool {
 			return draft.View().MustTaskRun(id).WantsWorker()
@@ -254,7 +255,7 @@ func (Explainer) PlanRun(v state.View, trigger fsm.Command) (*limpetv1.PlanRunRe
 			switch {
 			case e.GetMethod() == "":
 				e.Workers, e.MoreWorkers = workerVerdicts(before, t)
-			case t.Reason != ReasonPinned:
+			case t.Reason != scheduler.ReasonPinned:
 				e.Workers, e.MoreWorkers = workerVerdicts(before.forCall(t), t)
 			}
 		}

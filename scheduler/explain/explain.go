@@ -1,4 +1,13 @@
-package scheduler
+// Package explain reports why task runs, runs and sticky keys wait, and predicts the results of a new run or a drain. Like
+// the scheduler, it is a pure function of the replicated state. It changes nothing.
+//
+//	explain.go    the explanations of task runs, runs, pins and workers (limpet explain)
+//	key.go        the explanations of sticky keys; call.go words them for the calls of classes
+//	workers.go    the objections to each worker; queue.go finds the position in the queue
+//	facts.go      the evidence for each reason; history.go lists the earlier reasons
+//	waitlist.go   all waiting task runs, grouped by reason
+//	predict*.go   what would happen to a new run, or to the runs of a drained worker
+package explain
 
 import (
 	"cmp"
@@ -11,6 +20,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/say"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/scheduler"
 )
 
 // Explainer reports why a task run waits, why a run has its worker, and what a worker is doing. It applies the rules
@@ -340,7 +350,7 @@ func explainPlacement(v state.View, t *state.TaskRun) *limpetv1.Placement {
 		}
 	}
 	if w, ok := v.Worker(t.Worker); ok {
-		out.LabelScore, _ = LabelScore(v.Wishes(t), w.Labels)
+		out.LabelScore, _ = scheduler.LabelScore(v.Wishes(t), w.Labels)
 	}
 	pin, ok := v.Pin(t.Run)
 	if ok {
@@ -352,7 +362,7 @@ func explainPlacement(v state.View, t *state.TaskRun) *limpetv1.Placement {
 
 func placementSummary(v state.View, t *state.TaskRun, pin *state.Pin, p *limpetv1.Placement) string {
 	switch t.Reason {
-	case ReasonPinned:
+	case scheduler.ReasonPinned:
 		if fsm.IsCall(v, t) {
 			return onWorkerOfKey
 		}
@@ -360,15 +370,15 @@ func placementSummary(v state.View, t *state.TaskRun, pin *state.Pin, p *limpetv
 			return "the run was pinned to " + p.GetWorkerName()
 		}
 		return fmt.Sprintf("the run is pinned %s to %s: %s", pin.Strategy, p.GetWorkerName(), pinReason(v, pin))
-	case ReasonPinMoved:
+	case scheduler.ReasonPinMoved:
 		return "the run moved to this worker because its previous worker was gone or draining"
-	case ReasonOverflow:
+	case scheduler.ReasonOverflow:
 		return "the worker that the run is pinned to was full or paused, so only this task ran here"
-	case ReasonParent:
+	case scheduler.ReasonParent:
 		return "a task on this worker started the run, and such runs stay on the same worker if it has room"
-	case ReasonLabels:
+	case scheduler.ReasonLabels:
 		return fmt.Sprintf("this worker had the best score for the preferred labels of the task: %d", p.GetLabelScore())
-	case ReasonLeastLoaded:
+	case scheduler.ReasonLeastLoaded:
 		return "this worker had the lowest share of slots in use"
 	}
 	return ""
@@ -430,7 +440,7 @@ func pinPlacement(v state.View, r *state.Run) *limpetv1.Placement {
 		return nil
 	}
 	out := &limpetv1.Placement{
-		Worker: string(p.Worker), WorkerName: workerName(v, p.Worker), Code: ReasonPinned, Pin: pinOrigin(v, p),
+		Worker: string(p.Worker), WorkerName: workerName(v, p.Worker), Code: scheduler.ReasonPinned, Pin: pinOrigin(v, p),
 		Summary: fmt.Sprintf("pinned %s to %s: %s", p.Strategy, workerName(v, p.Worker), pinReason(v, p)),
 	}
 	if class, _ := v.CallOf(r); class != "" {
@@ -448,6 +458,6 @@ func workerName(v state.View, id state.WorkerID) string {
 }
 
 func meetsWishes(wishes []state.LabelWish, labels []state.Label) bool {
-	_, ok := LabelScore(wishes, labels)
+	_, ok := scheduler.LabelScore(wishes, labels)
 	return ok
 }

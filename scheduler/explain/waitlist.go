@@ -1,4 +1,4 @@
-package scheduler
+package explain
 
 import (
 	"cmp"

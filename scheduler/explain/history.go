@@ -1,4 +1,4 @@
-package scheduler
+package explain
 
 import (
 	"cmp"
@@ -8,6 +8,7 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/scheduler"
 )
 
 // maxHistorySpans limits the number of periods in the history of a wait. No history is returned for a wait that is
@@ -24,7 +25,7 @@ type waitSpan struct {
 }
 
 // unpinnedAssignmentReasons contains the scheduler's reasons for assignments of unpinned runs, which could use any worker.
-var unpinnedAssignmentReasons = map[string]bool{ReasonParent: true, ReasonLabels: true, ReasonLeastLoaded: true} //nolint:gochecknoglobals // never changed
+var unpinnedAssignmentReasons = map[string]bool{scheduler.ReasonParent: true, scheduler.ReasonLabels: true, scheduler.ReasonLeastLoaded: true} //nolint:gochecknoglobals // never changed
 
 // waitHistory returns the reasons why the latest attempt of a task run had to wait for a worker, and for how long each
 // reason applied. Task runs don't store this, because too many of them may wait. The result is derived from the state

@@ -1,4 +1,4 @@
-package scheduler_test
+package explain_test
 
 import (
 	"fmt"
@@ -8,14 +8,14 @@ import (
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/scheduler"
+	"github.com/limpet-dev/limpet/scheduler/explain"
 	"github.com/limpet-dev/limpet/scheduler/schedulertest"
 )
 
 // groupsOf lists the groups in the tenant's list of waiting task runs, with their sizes.
 func groupsOf(s *schedulertest.Script, tenant string) string {
 	s.TB.Helper()
-	l := scheduler.Explainer{}.Waiting(s.FSM.View(), state.TenantID(tenant), "", 100)
+	l := explain.Explainer{}.Waiting(s.FSM.View(), state.TenantID(tenant), "", 100)
 	var out []string
 	for _, g := range l.GetGroups() {
 		out = append(out, fmt.Sprintf("%s %s %d", g.GetCode(), g.GetDetail(), g.GetCount()))
@@ -54,7 +54,7 @@ func TestWaitingListIncludesEachPausedWorkflow(t *testing.T) {
 	if got, want := groupsOf(s, schedulertest.Tenant), "WORKFLOW_PAUSED f 2, WORKFLOW_PAUSED g 1"; got != want {
 		t.Errorf("got %s, want %s", got, want)
 	}
-	if l := (scheduler.Explainer{}).Waiting(s.FSM.View(), schedulertest.Tenant, "WORKFLOW_PAUSED", 10); len(l.GetTasks()) != 3 || l.GetMore() {
+	if l := (explain.Explainer{}).Waiting(s.FSM.View(), schedulertest.Tenant, "WORKFLOW_PAUSED", 10); len(l.GetTasks()) != 3 || l.GetMore() {
 		t.Errorf("got the list %v, want all three task runs", l)
 	}
 	if got := groupsOf(s, "22222222-2222-4222-8222-222222222222"); got != "" {

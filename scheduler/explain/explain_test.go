@@ -1,4 +1,4 @@
-package scheduler_test
+package explain_test
 
 import (
 	"fmt"
@@ -8,7 +8,7 @@ import (
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/scheduler"
+	"github.com/limpet-dev/limpet/scheduler/explain"
 	"github.com/limpet-dev/limpet/scheduler/schedulertest"
 )
 
@@ -19,7 +19,7 @@ func explainTask(s *schedulertest.Script, path string) *limpetv1.Explanation {
 	if !ok {
 		s.TB.Fatalf("no task run %s", path)
 	}
-	return scheduler.Explainer{}.TaskRun(s.FSM.View(), t)
+	return explain.Explainer{}.TaskRun(s.FSM.View(), t)
 }
 
 // reasonsOf returns the codes and classes of all reasons in an explanation.
@@ -85,7 +85,7 @@ func TestWaitingListIncludesConcurrencyLimits(t *testing.T) {
 	s := schedulertest.NewScript(t)
 	s.Play("flow f HARD a most=1\nflow g NONE a most=1\nworker w 9 f g\nrun x f\nrun y f\nrun z f priority=3\nrun u g\nsettle")
 	v := s.FSM.View()
-	l := scheduler.Explainer{}.Waiting(v, schedulertest.Tenant, "CONCURRENCY_LIMIT", 10)
+	l := explain.Explainer{}.Waiting(v, schedulertest.Tenant, "CONCURRENCY_LIMIT", 10)
 	if len(l.GetGroups()) != 1 || l.GetGroups()[0].GetCount() != 2 || l.GetGroups()[0].GetDetail() != "f" || len(l.GetTasks()) != 2 {
 		t.Errorf("got list %v", l)
 	}
@@ -99,7 +99,7 @@ func TestWaitingListIncludesConcurrencyLimits(t *testing.T) {
 func TestWaitingListReportsLongestWait(t *testing.T) {
 	s := schedulertest.NewScript(t)
 	s.Play("flow f NONE a\nworker w 1 f\nrun x f\nsettle\nrun old f\nsleep 20s\nrun u f priority=3\nrun v f priority=3\nrun y f priority=3\nsleep 1s")
-	l := scheduler.Explainer{}.Waiting(s.FSM.View(), schedulertest.Tenant, "SLOTS_FULL", 1)
+	l := explain.Explainer{}.Waiting(s.FSM.View(), schedulertest.Tenant, "SLOTS_FULL", 1)
 	if g := l.GetGroups(); len(g) != 1 || g[0].GetCount() != 4 || g[0].GetOldestMs() != 21_000 || len(l.GetTasks()) != 1 {
 		t.Errorf("got list %v", l)
 	}
@@ -150,7 +150,7 @@ func TestExplanationContainsError(t *testing.T) {
 	v := s.FSM.View()
 	for name, want := range map[string]string{"r": "no luck", "well": "", "gone": "cancelled on request"} { // for gone, this is the reason of the cancelled task, and not "its parent ended"
 		run, _ := v.Run(state.RunID(s.IDsByName[name]))
-		if e := (scheduler.Explainer{}).Run(v, run); e.GetError() != want || !run.Status.Final() {
+		if e := (explain.Explainer{}).Run(v, run); e.GetError() != want || !run.Status.Final() {
 			t.Errorf("run %s with status %s: got error %q, want %q", name, run.Status, e.GetError(), want)
 		}
 	}
@@ -158,7 +158,7 @@ func TestExplanationContainsError(t *testing.T) {
 		t.Errorf("task run: got error %q", e.GetError())
 	}
 	pin, ok := v.Pin(state.RunID(s.IDsByName["gone"]))
-	if e := (scheduler.Explainer{}).Pin(v, pin); !ok || e.GetError() != "" {
+	if e := (explain.Explainer{}).Pin(v, pin); !ok || e.GetError() != "" {
 		t.Errorf("pin exists = %t, with error %q; want a pin without an error", ok, e.GetError())
 	}
 }
@@ -170,7 +170,7 @@ func TestExplanationShowsFirstFailure(t *testing.T) {
 	s.Play("flow f NONE a b c\nworker w 9 f\nrun r f\nsettle\nsleep 1s\nfail r.c early\nsleep 1s\ndone r.a\nsleep 1s\nfail r.b late")
 	v := s.FSM.View()
 	run, _ := v.Run(state.RunID(s.IDsByName["r"]))
-	e := scheduler.Explainer{}.Run(v, run)
+	e := explain.Explainer{}.Run(v, run)
 	if e.GetError() != "early" || e.GetTasks()[2].GetName() != "a" {
 		t.Errorf("run with status %s: got error %q, and %s as the last task", run.Status, e.GetError(), e.GetTasks()[2].GetName())
 	}

@@ -1,4 +1,4 @@
-package scheduler
+package explain
 
 import (
 	"cmp"
@@ -9,6 +9,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/scheduler"
 )
 
 // tenantWorkers is a view of the state with a cache of the workers of one tenant. It reads the workers once for a whole
@@ -118,7 +119,7 @@ func (c *tenantWorkers) compareWorkers(t *state.TaskRun) iter.Seq[verdict] {
 	pin, pinned := c.Pin(t.Run)
 	of := func(w *state.Worker) (x verdict) {
 		x.objections = objectionsTo(c.View, w, t)
-		x.score, _ = LabelScore(wishes, w.Labels)
+		x.score, _ = scheduler.LabelScore(wishes, w.Labels)
 		return x
 	}
 	return func(yield func(verdict) bool) {

@@ -1,4 +1,4 @@
-package scheduler_test
+package explain_test
 
 import (
 	"flag"
@@ -14,7 +14,7 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/scheduler"
+	"github.com/limpet-dev/limpet/scheduler/explain"
 	"github.com/limpet-dev/limpet/scheduler/schedulertest"
 )
 
@@ -68,7 +68,7 @@ func playExplained(s *schedulertest.Script, text string) string {
 
 func answerQuestion(s *schedulertest.Script, f []string) proto.Message {
 	s.TB.Helper()
-	v, x := s.FSM.View(), scheduler.Explainer{}
+	v, x := s.FSM.View(), explain.Explainer{}
 	of := func(i int) string { return append(f, "", "")[i] }
 	run, _ := v.Run(state.RunID(s.IDsByName[of(1)]))
 	worker, _ := v.Worker(state.WorkerID(s.IDsByName[of(1)]))
@@ -111,7 +111,7 @@ func newStartCommand(s *schedulertest.Script, flow, on string, priority int32) f
 // newStartCommand.
 func planRun(s *schedulertest.Script, v state.View, start fsm.Command) (*limpetv1.PlanRunResponse, fsm.Result) {
 	s.TB.Helper()
-	plan, res := scheduler.Explainer{}.PlanRun(v, start)
+	plan, res := explain.Explainer{}.PlanRun(v, start)
 	if text := fmt.Sprint(plan); strings.Contains(text, plannedRunID[:24]) {
 		s.TB.Errorf("the plan contains an ID that users can't look up: %s", text)
 	}
