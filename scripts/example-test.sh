@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Tests the examples chat, browser, interpreter, postgres and conversation. `make example-test`, `make tabs-test`,
-# `make conversation-test` and `make chat-trial` install the tools for this script.
+# Tests the examples chat, browser, interpreter, postgres and conversation. suite.sh and trial.sh install the tools for
+# this script.
 #
 #	scripts/example-test.sh [ARGUMENT ...]                 the tests that need no language model; the arguments go to pytest
 #	scripts/example-test.sh --model [ARGUMENT ...]         the tests with the model, which installs 6 GB

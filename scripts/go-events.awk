@@ -26,4 +26,4 @@ action == "skip" {
 	print package " " test ": " reason >skipped
 }
 
-action == "fail" && test !~ /\// { print "failed: make " target " ARGS=\"" options "-run " test " " package "\"" >failed }
+action == "fail" && test !~ /\// { print "failed: make go-test ARGS=\"" options "-run " test " " package "\"" >failed }

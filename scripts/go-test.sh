@@ -103,14 +103,14 @@ list_tests() {
 
 # run_tests PART ARGUMENT...: runs go test, and writes the counts and the skipped and failed tests to files for this part.
 run_tests() {
-	local part=go-$suite-$1 target=go-test
+	local part=go-$suite-$1 race=
 	local events=$root/.cache/$part.json counts=$root/.cache/counts/$part
-	if [ "$suite" = race ]; then target=race-test; fi
+	if [ "$suite" = race ]; then race="--race "; fi
 	echo "running the Go tests ($1); each package is listed when it has finished"
 	"$root/.tools/bin/gotestsum" --format pkgname-and-test-fails --format-hide-empty-pkg --hide-summary=skipped --jsonfile "$events" \
 		--post-run-command "bash -c 'echo \$((TESTS_TOTAL - TESTS_FAILED - TESTS_SKIPPED)) \$((TESTS_FAILED + TESTS_ERRORS)) \$TESTS_SKIPPED >\"$counts\"'" \
 		-- "${flags[@]}" "${@:2}" || status=1
-	awk -v module="$(go list -m)" -v target="$target" -v options="${module:+--module $module }" \
+	awk -v module="$(go list -m)" -v options="$race${module:+--module $module }" \
 		-v failed="$root/.cache/failed/$part" -v skipped="$root/.cache/skipped/$part" -f "$root/scripts/go-events.awk" "$events"
 	grep -vE "$(grep -vE '^(#|$)' "$root/scripts/expected-skips.txt")" "$root/.cache/skipped/$part" | sed 's/^/skipped: /' || true
 	cat "$root/.cache/failed/$part"

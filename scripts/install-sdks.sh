@@ -45,7 +45,7 @@ install_pytest() {
 	sha256sum <"$file" >"$stamp"
 }
 
-MAKEFLAGS='' make --silent uv
+scripts/deps.sh uv
 
 pids=()
 trap 'kill "${pids[@]}" 2>/dev/null; exit 130' INT TERM HUP

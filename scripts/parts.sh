@@ -3,15 +3,16 @@
 
 parts_dir=$(mktemp -d)
 background_pid=
-[ "${MAKELEVEL:-1}" -gt 1 ] || rm -rf .cache/failed # make test-all lists the failed tests of all its parts
+rm -rf .cache/failed
 trap '[ -z "$background_pid" ] || kill -- -"$background_pid" 2>/dev/null; rm -rf "$parts_dir"' EXIT
 trap 'exit 130' INT TERM HUP
 
-# part TARGET [VARIABLE=VALUE]: calls make, and records the result. The recipe goes on if make fails.
+# part COMMAND...: runs a command, and records the result. The recipe goes on if the command fails.
 part() {
-	local began=$SECONDS result=passed
-	nice -n "${niceness:-0}" make --no-print-directory "$@" || result=FAILED
-	printf '%s %5d s  make %s%s\n' $result $((SECONDS - began)) "$1${2:+ ${2%%=*}=\"${2#*=}\"}" "${niceness:+ (in the background)}" >>"$parts_dir/results"
+	local began=$SECONDS result=passed command
+	nice -n "${niceness:-0}" "$@" || result=FAILED
+	command=$(sed -E 's/ARGS=(.*)/ARGS="\1"/' <<<"$*")
+	printf '%s %5d s  %s%s\n' $result $((SECONDS - began)) "$command" "${niceness:+ (in the background)}" >>"$parts_dir/results"
 }
 
 # start_background FUNCTION: runs the parts in a function with the lowest priority, while the recipe goes on.

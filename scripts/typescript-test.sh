@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Runs the tests of the TypeScript library with the program in LIMPET_BIN or bin/limpet. `make typescript-test` builds
-# both first. Arguments are flags of `node --test`.
+# Runs the tests of the TypeScript library with the program in LIMPET_BIN or bin/limpet. `make suite NAME=typescript`
+# builds both first. Arguments are flags of `node --test`.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 

@@ -235,7 +235,7 @@ func TestDevChecksTheProgramBeforeTheClusterStarts(t *testing.T) {
 	}
 }
 
-// The measurement fails if state is lost, or if old code answers. It needs `make lab-libraries`.
+// The measurement fails if state is lost, or if old code answers. It needs `make deps NAME=libraries`.
 func TestDevRestartsPythonAndTypeScript_Release(t *testing.T) {
 	t.Parallel()
 	program, err := testkit.BuildProgram(t.Context(), t.TempDir())

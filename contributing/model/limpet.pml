@@ -1,6 +1,6 @@
 /*
  * Pins, leases, epochs and leader change, as a model for Spin. README.md beside
- * this file says what each part stands for in the code. `make model` runs it.
+ * this file says what each part stands for in the code. `make trial NAME=model` runs it.
  *
  * One run with two task runs that are ready at the same time; two workers with one
  * slot each; each worker may have two starts of its process (incarnations). The

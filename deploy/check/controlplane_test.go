@@ -30,7 +30,7 @@ func startControlPlane(t *testing.T, namespace string) *controlPlane {
 	t.Helper()
 	c := &controlPlane{t: t, bin: os.Getenv("KUBERNETES_BIN"), dir: secrets(t), namespace: namespace}
 	if c.bin == "" {
-		t.Skip("KUBERNETES_BIN is not set; `make deploy-test` installs Kubernetes and sets it")
+		t.Skip("KUBERNETES_BIN is not set; `make suite NAME=deploy` installs Kubernetes and sets it")
 	}
 	ports, token := freePorts(t, 3), rand.Text()
 	etcd, server := "http://127.0.0.1:"+ports[0], "https://127.0.0.1:"+ports[2]

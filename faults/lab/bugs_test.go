@@ -44,7 +44,7 @@ var scenariosByBug = map[string][]string{
 // The lab must find each deliberate bug within a few runs.
 func TestEveryBugIsCaught(t *testing.T) {
 	if *labProgram == "" || *buggyProgram == "" {
-		t.Skip("this test needs -judge and -buggy; run `make lab-bugs`")
+		t.Skip("this test needs -judge and -buggy; run `make trial NAME=lab-bugs`")
 	}
 	if why := lab.Namespaces(); why != nil {
 		t.Skipf("the lab can't create namespaces: %v", why)

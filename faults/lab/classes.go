@@ -197,7 +197,7 @@ func (r *classRun) startWorkers(ctx context.Context, storeURL string) error {
 			w.env = append(w.env, "LIMPET_BIN="+l.cfg.Bin) // for the companion
 			for _, file := range needed {
 				if _, err := os.Stat(file); err != nil {
-					return fmt.Errorf("%s is missing: run `make lab-libraries` in the repository and start this scenario there, or use --languages go", file)
+					return fmt.Errorf("%s is missing: run `make deps NAME=libraries` in the repository and start this scenario there, or use --languages go", file)
 				}
 			}
 			if err := errors.Join(l.addWorkerProcess(w), l.startWorkerProcess(w)); err != nil {

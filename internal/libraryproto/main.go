@@ -161,7 +161,7 @@ func kindAndType(f protoreflect.FieldDescriptor) (kind, typ string) {
 
 func write(root, file, text string) error {
 	file = filepath.Join(root, file)
-	return errors.Join(os.MkdirAll(filepath.Dir(file), 0o750), os.WriteFile(file, []byte(text), 0o600)) //nolint:gosec // the Makefile names the file
+	return errors.Join(os.MkdirAll(filepath.Dir(file), 0o750), os.WriteFile(file, []byte(text), 0o600)) //nolint:gosec // scripts/generate.sh names the file
 }
 
 func main() {

@@ -1,7 +1,7 @@
 // Measures the dashboard of a large cluster: 10,000 workers and 100,000 unfinished runs. The page is served by a follower, and the
 // leader is killed after half of the time.
 //
-//   node web/test/load.mjs bin/limpet      SECONDS=180 WORKERS=10000 RUNS=100000 for other sizes
+//   node web/test/load.mjs bin/limpet [SECONDS]      WORKERS=10000 RUNS=100000 for other sizes
 //
 // The script prints the time until each screen appears, the data rate of the event stream, and the memory that the browser tab uses.
 // It fails if one of them exceeds its limit.
@@ -9,7 +9,8 @@ import { writeFile } from 'node:fs/promises';
 import { launchChromium, shown } from './chromium.mjs';
 import { sleep, startCluster, until } from './cluster.mjs';
 
-const { SECONDS = 180, WORKERS = 10_000, RUNS = 100_000, PICTURES, REPORT } = process.env;
+const SECONDS = process.argv[3] ?? 180;
+const { WORKERS = 10_000, RUNS = 100_000, PICTURES, REPORT } = process.env;
 const limits = { paintMs: 2000, bytesPerSecond: 100_000, growthBytes: 10_000_000 };
 const screens = ['', 'runs', 'workers', 'pins', 'queue', 'events'];
 

@@ -99,17 +99,11 @@ func TestPagesOnClassesAvoidTheTermsOfOperators(t *testing.T) {
 	}
 }
 
-func TestMakeTargetsInREADMEExist(t *testing.T) {
-	readme, err := os.ReadFile(filepath.Join(root, "README.md"))
-	if os.IsNotExist(err) {
-		t.Skip("no README.md yet")
-	}
-	makefile, err2 := os.ReadFile(filepath.Join(root, "Makefile"))
-	if err != nil || err2 != nil {
-		t.Fatal(err, err2)
-	}
-	for _, text := range checkTargets(string(readme), string(makefile)) {
-		t.Error("README.md: ", text)
+func TestMakeTargetsInDocumentsExist(t *testing.T) {
+	for _, name := range documents(t, root) {
+		for _, text := range checkTargets(os.DirFS(root), name) {
+			t.Error(name, ": ", text)
+		}
 	}
 }
 
@@ -129,12 +123,9 @@ func TestDocsRulesFindMistakes(t *testing.T) {
 	if got := checkLinks(testFiles, "sub/page.md"); len(got) != 0 {
 		t.Errorf("got findings %q for valid links", got)
 	}
-	readme, err := fs.ReadFile(testFiles, "README.md")
-	if err != nil {
-		t.Fatal(err)
-	}
-	got = checkTargets(string(readme), "build: ## x\n\tgo build\ntest lint: build\n.PHONY: vanish\n")
-	if want := []string{"make tset: no such target", "make vanish: no such target"}; !slices.Equal(got, want) {
+	got = checkTargets(testFiles, "README.md")
+	want = []string{"make tset: no such target", "make vanish: no such target", "make lint NAME=perl: no such name"}
+	if !slices.Equal(got, want) {
 		t.Errorf("got %q, want %q", got, want)
 	}
 }
@@ -240,25 +231,32 @@ func slug(title string) string {
 
 var (
 	codeText   = regexp.MustCompile("(?s)```.*?```|`[^`\n]*`")
-	makeCall   = regexp.MustCompile(`\bmake ((?:[a-z][a-z0-9-]*[ \t]*)+)`)
+	makeCall   = regexp.MustCompile(`\bmake ((?:[a-z][a-z0-9-]*[ \t]*)+)(?:NAME=([a-z-]+))?`)
 	makeTarget = regexp.MustCompile(`(?m)^([a-zA-Z][\w /-]*?)\s*:([^=]|$)`)
 )
 
-// checkTargets returns a message for each call of make in the code of a document whose target does
-// not exist.
-func checkTargets(doc, makefile string) (out []string) {
+// checkTargets returns a message for each call of make in the code of a document whose target or NAME does not exist.
+func checkTargets(repo fs.FS, document string) (out []string) {
+	read := func(name string) string {
+		text, _ := fs.ReadFile(repo, name) // a missing file has no targets and no names
+		return string(text)
+	}
 	known := map[string]bool{}
-	for _, m := range makeTarget.FindAllStringSubmatch(makefile, -1) {
+	for _, m := range makeTarget.FindAllStringSubmatch(read("Makefile"), -1) {
 		for name := range strings.FieldsSeq(m[1]) {
 			known[name] = true
 		}
 	}
-	for _, code := range codeText.FindAllString(doc, -1) {
+	for _, code := range codeText.FindAllString(read(document), -1) {
 		for _, m := range makeCall.FindAllStringSubmatch(code, -1) {
 			for name := range strings.FieldsSeq(m[1]) {
 				if !known[name] {
 					out = append(out, "make "+name+": no such target")
 				}
+			}
+			target, name := strings.Fields(m[1])[0], m[2]
+			if name != "" && !strings.Contains(read("scripts/"+target+".sh"), name+") # ") {
+				out = append(out, m[0]+": no such name")
 			}
 		}
 	}

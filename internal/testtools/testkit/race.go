@@ -2,7 +2,7 @@ package testkit
 
 import "testing"
 
-// SkipSlow skips a test if the race detector is enabled, as in `make race-test`.
+// SkipSlow skips a test if the race detector is enabled, as in `make go-test ARGS=--race`.
 func SkipSlow(tb testing.TB) {
 	tb.Helper()
 	if RaceEnabled {

@@ -1,4 +1,4 @@
-"""The types that a caller sees. `make python-lint` checks this file, and fails if an ignored error doesn't occur."""
+"""The types that a caller sees. `make lint NAME=python` checks them, and fails if an ignored error is gone."""
 
 from typing import assert_type
 

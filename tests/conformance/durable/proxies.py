@@ -45,7 +45,7 @@ class Proxy:
         path.write_text(text)
         program = shutil.which(kind.removesuffix("-http"), path=os.environ["PATH"] + ":/usr/sbin")
         if program is None:
-            raise FileNotFoundError(f"{kind} is not installed: make proxy-test installs it")
+            raise FileNotFoundError(f"{kind} is not installed: make trial NAME=proxy installs it")
         self._process = start(directory / f"{kind}.log", os.environ, program, *arguments)
         until(f"{kind} to listen", 10, lambda: socket.create_connection(("127.0.0.1", port)).close() is None)
 

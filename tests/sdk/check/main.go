@@ -34,7 +34,7 @@ func main() {
 // run compares the SDKs in the description files with Limpet, and returns the results of [report].
 func run(answersFile string, descriptions []string) (text string, ok bool, err error) {
 	if answersFile == "" || len(descriptions) == 0 {
-		return "", false, errors.New("-answers and at least one description of an SDK are required; use make sdk-check")
+		return "", false, errors.New("-answers and at least one description of an SDK are required; use make suite NAME=sdk-gaps")
 	}
 	limpet, err := readLimpet("api")
 	if err != nil {

@@ -1,7 +1,7 @@
 """Tests every public method of the Python SDK's feature clients against a cluster of three nodes.
 
 It finds the methods by reflection, and fails if one of them has no check. It writes the logs of the processes, and the
-answers for `make sdk-check`, to the directory. LIMPET_BIN is the program to test.
+answers for `make suite NAME=sdk-gaps`, to the directory. LIMPET_BIN is the program to test.
 """
 
 import argparse

@@ -1,4 +1,4 @@
-"""Records answers of the cluster, which `make sdk-check` compares with the models of all SDKs."""
+"""Records answers of the cluster, which `make suite NAME=sdk-gaps` compares with the models of all SDKs."""
 
 import importlib
 import json

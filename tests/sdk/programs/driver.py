@@ -162,7 +162,7 @@ class Trial:
     def report(self, sdk: str) -> str:
         errors = Counter(entry.value[:300] for entry in self.journal() if entry.event == "error")
         lines = [
-            f"repeat it: make durable-programs SDK={sdk} SEED={self.program.seed} COUNT=1 TIMES=30",
+            f'repeat it: make trial NAME=programs ARGS="--sdk {sdk} --seed {self.program.seed} --count 1 --times 30"',
             *(f"{code}: {text}" for code, text in self.faults),
             *(f"{count} attempts raised {error}" for error, count in errors.items()),
             f"journal: the tag {self.tag} in {self.worker.journal_path}",

@@ -1,0 +1,4 @@
+build: ## x
+	go build
+test lint: build
+.PHONY: vanish

@@ -1,0 +1,60 @@
+#!/usr/bin/env bash
+# Runs one of the suites of `make test`, `make long-test` and `make release-test` that have no target of their own:
+# `make suite NAME=... ARGS=...`. CONTRIBUTING.md and tests/README.md describe the suites and their arguments.
+set -euo pipefail
+cd "$(dirname "${BASH_SOURCE[0]}")/.."
+. scripts/names.sh
+
+name=${1:-}
+shift || true
+
+tour_dashboard() {
+	need limpet typescript chromium
+	scripts/lint.sh web
+	rm -rf .cache/ui-test
+	go run ./web/build -tests "$PWD/.cache/ui-test"
+	scripts/node-test.sh dashboard-units "$PWD/.cache/ui-test"
+	scripts/node-test.sh dashboard-tour web/test/tour.mjs
+}
+
+case $name in
+typescript) # the TypeScript library, also with real clusters
+	need limpet typescript
+	scripts/typescript-test.sh "$@"
+	;;
+older-libraries) # this build with each release since 0.1.0, or ARGS=0.2.0
+	need limpet node python probes
+	scripts/older-libraries.sh "$@"
+	;;
+dashboard-tour) # the dashboard's unit tests, and its main screens
+	tour_dashboard
+	;;
+dashboard) # the tour, all actions, and pictures into .cache/ui
+	tour_dashboard
+	scripts/node-test.sh dashboard --test-concurrency 1 web/test/browser.mjs web/test/actions.mjs
+	;;
+examples) # the examples chat, browser, interpreter and postgres
+	need limpet uv curl=curl pg_lsclusters=postgresql chromium
+	scripts/example-test.sh "$@"
+	;;
+tabs) # three tabs under faults; ARGS=-s prints their pauses
+	need limpet uv chromium
+	scripts/example-test.sh --tabs "$@"
+	;;
+conversation) # the types of examples/conversation, and its use in two tabs
+	need limpet typescript uv chromium
+	scripts/install-sdks.sh examples/conversation
+	examples/conversation/node_modules/.bin/tsc -p examples/conversation
+	scripts/example-test.sh --conversation "$@"
+	;;
+deploy) # the files in deploy, and the chart; needs micromamba
+	need gotestsum kubernetes
+	KUBERNETES_BIN=$PWD/.tools/kubernetes/bin scripts/go-test.sh --module deploy/check
+	scripts/go-test.sh --module deploy/prometheus/check
+	;;
+sdk-gaps) # the parts of the published SDKs that Limpet doesn't serve
+	need limpet node python
+	scripts/sdk-check.sh
+	;;
+*) refuse_name "$name" ;;
+esac
