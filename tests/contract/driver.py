@@ -53,7 +53,7 @@ from pathlib import Path
 from urllib.parse import quote
 
 import limpet
-from limpet._settings import read_claims
+from limpet._base._settings import read_claims
 from limpet.testing._dev_cluster import _HTTP_PORT_OFFSET
 
 ROOT = Path(__file__).parents[2]

@@ -2,7 +2,7 @@
 
 import pytest
 from driver import step, wait_until
-from limpet._settings import read_claims
+from limpet._base._settings import read_claims
 from test_live import start_long_call
 from test_stored import add, stored_lines, timer, wait_for_lines
 from test_watch import create_ticket, publish, rest_of

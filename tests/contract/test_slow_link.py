@@ -14,7 +14,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from driver import LANGUAGES, Caller, Key, probe, step, unique_class, wait_until
-from limpet._program import find_program
+from limpet._base._program import find_program
 
 pytestmark = pytest.mark.slow_link
 

@@ -8,7 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 from differences import LACKS_LARGE_EVENT_NUMBERS
 from driver import Failure, step, wait_until
-from limpet._settings import read_claims
+from limpet._base._settings import read_claims
 from test_live import start_long_call
 from test_nodes import signal_node
 from test_stored import add, hold, slow, timer

@@ -4,7 +4,7 @@
 
 const { spawn } = require('node:child_process');
 const { constants } = require('node:os');
-const { findProgram } = require('../../../sdk/typescript/dist/program.js');
+const { findProgram } = require('../../../sdk/typescript/dist/base/program.js');
 
 let program;
 try {

@@ -9,7 +9,7 @@ serve it with `App.worker`. Sticky workflows use Hatchet's SDK unchanged; `App.h
 """
 
 # This import raises a clear error if Python is too old, so it must come first.
-from limpet import _requirements as _requirements
+from limpet._base import _requirements as _requirements
 
 # isort: split
 from limpet import blocking as blocking

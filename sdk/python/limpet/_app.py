@@ -5,12 +5,13 @@ import sys
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, Literal, TypeVar, cast, get_args, overload
 
-from limpet import _options, _sdk
+from limpet._adapter import _sdk
+from limpet._base import _options
+from limpet._base._settings import Settings, read_environment
 from limpet._call import Declaration, Transport, declaration_of
-from limpet._caller import ClusterTransport
+from limpet._cluster._transport import ClusterTransport
 from limpet._declare import Class, find_methods
-from limpet._settings import Settings, read_environment
-from limpet._state_type import StateType
+from limpet._state._state_type import StateType
 from limpet._stateful import Stateful
 from limpet._stored import Stored, find_state_annotation
 from limpet._worker import Label, Lifespan, Worker

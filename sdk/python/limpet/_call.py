@@ -7,7 +7,7 @@ from collections.abc import AsyncGenerator, Callable, Coroutine, Mapping
 from dataclasses import dataclass
 from typing import Any, Generic, NamedTuple, ParamSpec, Protocol, TypeVar, cast
 
-from limpet import _options
+from limpet._base import _options
 from limpet._declare import Class, Method
 from limpet._task import Chunk, InstanceInfo, Update, holds_key
 

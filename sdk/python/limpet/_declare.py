@@ -12,11 +12,11 @@ from typing import Any, TypeVar
 
 from pydantic import PydanticUserError, ValidationError
 
-from limpet import _log, _options
+from limpet._base import _log, _options
+from limpet._base._generics import TypeArguments, arguments_of, substitute
+from limpet._base._values import ChangedValueError, Codec, Encoded, explain
 from limpet._errors import BadArgumentError, NonRetryableError
-from limpet._generics import TypeArguments, arguments_of, substitute
-from limpet._state_type import StateType
-from limpet._values import ChangedValueError, Codec, Encoded, explain
+from limpet._state._state_type import StateType
 
 F = TypeVar("F", bound=Callable[..., Coroutine[Any, Any, Any]])
 

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from datetime import timedelta
 from typing import Literal
 
-from limpet import _options
+from limpet._base import _options
 
 BAD_ARGUMENT = "limpet.bad_argument"
 BAD_STATE = "limpet.bad_state"

@@ -4,10 +4,10 @@ import functools
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar, cast, overload
 
-from limpet import _log
+from limpet._base import _log
+from limpet._base._values import encode_streamed
 from limpet._call import Proxy
 from limpet._task import Task, current_scope
-from limpet._values import encode_streamed
 
 if TYPE_CHECKING:
     from hatchet_sdk import Context

@@ -6,17 +6,17 @@ from collections.abc import Awaitable, Callable, Coroutine, Generator
 from datetime import datetime, timedelta
 from typing import Any, Generic, TypeVar, cast
 
-from limpet import _log, _options
+from limpet._base import _log, _options
+from limpet._base._generics import arguments_of
+from limpet._base._values import encode_event
 from limpet._call import Transport, declaration_of
 from limpet._errors import BadArgumentError, NonRetryableError, StateError
-from limpet._generics import arguments_of
-from limpet._key_state import KeyState, Timer
-from limpet._renamed_fields import describe_unreadable
-from limpet._state_type import Fields
+from limpet._state._key_state import KeyState, Timer
+from limpet._state._renamed_fields import describe_unreadable
+from limpet._state._state_type import Fields
+from limpet._state._unknown_members import describe_lost_text
 from limpet._stateful import Stateful
 from limpet._task import Scope, current_scope, holds_key
-from limpet._unknown_members import describe_lost_text
-from limpet._values import encode_event
 
 S = TypeVar("S")
 

@@ -9,11 +9,11 @@ from contextvars import ContextVar
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Literal, Protocol
 
-from limpet._times import CallTimes
+from limpet._base._times import CallTimes
 
 if TYPE_CHECKING:
     from limpet._declare import Class, Method
-    from limpet._key_state import Commit, StateView
+    from limpet._state._key_state import Commit, StateView
 
 
 @dataclass(frozen=True, repr=False)

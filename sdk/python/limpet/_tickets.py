@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from datetime import timedelta
 from typing import Any
 
-from limpet import _options
+from limpet._base import _options
 from limpet._call import TicketRequest, declaration_of
 from limpet._task import current_scope
 

@@ -3,7 +3,7 @@
 from collections.abc import AsyncIterator
 from typing import Any, Self
 
-from limpet import _options
+from limpet._base import _options
 from limpet._call import Feed, Transport, declaration_of
 from limpet._stored import Stored
 from limpet._task import Update

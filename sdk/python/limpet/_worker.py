@@ -12,13 +12,16 @@ from dataclasses import dataclass
 from datetime import timedelta
 from typing import Any, Protocol, Self
 
-from limpet import _definitions, _log, _options, _sdk, _shared_calls
+from limpet._adapter import _sdk
+from limpet._base import _log, _options
+from limpet._base._settings import Settings, wants_companion
+from limpet._cluster import _workflows
+from limpet._cluster._executor import Executor, Target
+from limpet._cluster._signals import Log, stop_on_signal
 from limpet._declare import Class
 from limpet._errors import ClusterError
-from limpet._executor import Executor, Target
-from limpet._instances import Instances
-from limpet._settings import Settings, wants_companion
-from limpet._signals import Log, stop_on_signal
+from limpet._instances import _shared_calls
+from limpet._instances._instances import Instances
 from limpet._wire import thread
 from limpet._wire.link import Link, Offer, Registration
 
@@ -90,7 +93,7 @@ class Worker:
         self._workflows = list(workflows)
         self._slots = {"default": slots or _DEFAULT_SLOTS, **({"durable": durable_slots} if durable_slots else {})}
         if any(method.options.shared for cls in classes for method in cls.methods.values()):
-            self._slots[_definitions.SHARED_SLOT_TYPE] = _definitions.SHARED_SLOTS
+            self._slots[_workflows.SHARED_SLOT_TYPE] = _workflows.SHARED_SLOTS
         if workflows:
             self._slots = _sdk.adapter().slots_for(
                 self._workflows, slots, durable_slots, self._slots if classes else {}
@@ -99,7 +102,7 @@ class Worker:
         for space, cls in self._classes.items():
             for method in cls.methods.values():
                 method.check_types()
-            label, value = _definitions.label(space, cls)
+            label, value = _workflows.label(space, cls)
             if self._labels.setdefault(label, value) is not value:
                 raise ValueError(f"labels contains {label!r}: set max_keys, idle and age in @app.stateful instead")
         self._lifespan = lifespan
@@ -193,8 +196,8 @@ class Worker:
         by_action: dict[str, Target] = {}
         for space, cls in self._classes.items():
             for method in [*cls.methods.values(), None]:
-                workflow = _definitions.method_workflow(space, method) if method else _definitions.free_workflow(space)
-                registration, actions = _definitions.register(cls, workflow, method)
+                workflow = _workflows.method_workflow(space, method) if method else _workflows.free_workflow(space)
+                registration, actions = _workflows.register(cls, workflow, method)
                 definitions.append(registration)
                 by_action |= dict.fromkeys(actions, Target(space, instances[space], method))
         async with contextlib.AsyncExitStack() as cleanup:
@@ -217,10 +220,10 @@ class Worker:
             if self._settings.captured_logger:
                 cleanup.enter_context(_log.capture(self._settings.captured_logger, executor.find_log_sink))
             if self._settings.health:
-                from limpet._health import serve_health
+                from limpet._cluster._health import serve_health
 
                 await cleanup.enter_async_context(serve_health(self._settings.health, lambda: self._inspect(executor)))
-            offer = Offer(self._name, actions, self._slots, self._labels, _definitions.worker_classes(self._classes))
+            offer = Offer(self._name, actions, self._slots, self._labels, _workflows.worker_classes(self._classes))
             return await self._serve(executor, definitions, offer)
 
     async def _serve(self, executor: Executor, definitions: list[Registration], offer: Offer) -> int:
@@ -339,10 +342,10 @@ class Worker:
     def _inspect(self, executor: Executor) -> tuple[str, dict[str, dict[str, int]], int]:
         used = executor.bridge().used_slots() if self._workflows else {}
         used["default"] = used.get("default", 0) + len(executor.tasks)
-        used[_definitions.SHARED_SLOT_TYPE] = len(executor.shared_tasks)
+        used[_workflows.SHARED_SLOT_TYPE] = len(executor.shared_tasks)
         status = "HEALTHY" if executor.link.is_listening else "UNHEALTHY" if self._is_ready.is_set() else "STARTING"
         slots = {pool: {"used": used.get(pool, 0), "limit": limit} for pool, limit in self._slots.items()}
-        if shared := slots.get(_definitions.SHARED_SLOT_TYPE):  # nodes can give the worker more than it has offered
+        if shared := slots.get(_workflows.SHARED_SLOT_TYPE):  # nodes can give the worker more than it has offered
             shared["limit"] = max(shared.values())
         return status, slots, sum(one.unsaved for one in self._instances)
 

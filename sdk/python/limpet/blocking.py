@@ -4,8 +4,9 @@ import asyncio
 from collections.abc import Callable, Coroutine, Iterator, Sequence
 from typing import Any, Generic, ParamSpec, Self, TypeVar, cast
 
-from limpet import _call, _options, _stored, _tickets, _watch
-from limpet._executor import is_in_worker_loop
+from limpet import _call, _stored, _tickets, _watch
+from limpet._base import _options
+from limpet._cluster._executor import is_in_worker_loop
 from limpet._task import Chunk, InstanceInfo, Update
 from limpet._wire.thread import is_in_loop
 

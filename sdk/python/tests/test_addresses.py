@@ -3,7 +3,7 @@
 import asyncio
 import socket
 
-from limpet._settings import Settings
+from limpet._base._settings import Settings
 from limpet._wire.addresses import Addresses
 
 EMPTY_SETTINGS_FRAME = bytes([0, 0, 0, 4, 0, 0, 0, 0, 0])

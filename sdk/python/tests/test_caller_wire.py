@@ -11,7 +11,7 @@ import grpc
 import limpet
 import pytest
 from limpet._app import Target
-from limpet._settings import Settings
+from limpet._base._settings import Settings
 from limpet._wire import generated
 from limpet._wire.messages import Message, rpc
 

@@ -15,7 +15,7 @@ import h2.events
 import h2.stream
 import pytest
 from hyperframe.frame import GoAwayFrame
-from limpet._settings import Settings
+from limpet._base._settings import Settings
 from limpet._wire import listener, time_limit
 from limpet._wire.addresses import Addresses
 from limpet._wire.connection import Code, RpcError
@@ -92,7 +92,7 @@ async def test_node_that_freezes_after_a_goaway_is_left_without_a_pong(monkeypat
 
 
 async def test_replaced_connection_is_logged(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("limpet._log.warning", (lines := []).append)
+    monkeypatch.setattr("limpet._base._log.warning", (lines := []).append)
     async with connect() as (nodes, requests):
         calling = call(nodes)
         (await requests.get()).writer.close()
@@ -163,7 +163,7 @@ async def test_stalled_listener_ends_although_the_other_connection_works(monkeyp
 
 @pytest.mark.parametrize("is_lasting", [False, True])
 async def test_only_a_lasting_failure_of_grpcio_warns(is_lasting: bool, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("limpet._log.warn_once", (lines := []).append)
+    monkeypatch.setattr("limpet._base._log.warn_once", (lines := []).append)
     async with connect() as (nodes, requests):
 
         async def answer_all() -> None:

@@ -6,9 +6,9 @@ from typing import Any
 
 import limpet
 import pytest
+from limpet._base._times import CallTimes
 from limpet._call import declaration_of
-from limpet._instances import Instances
-from limpet._times import CallTimes
+from limpet._instances._instances import Instances
 
 
 @dataclass

@@ -11,9 +11,11 @@ from typing import Any
 
 import limpet
 import pytest
-from limpet import _definitions, _log, _shared_calls
+from limpet._base import _log
 from limpet._call import declaration_of
-from limpet._instances import Instances
+from limpet._cluster import _workflows
+from limpet._instances import _shared_calls
+from limpet._instances._instances import Instances
 from limpet._wire.messages import message_type, rpc
 from limpet.testing import FakeCluster
 from pydantic import BaseModel
@@ -585,8 +587,8 @@ def test_only_new_options_need_new_nodes() -> None:
 
     def register(cls: Any, name: str | None) -> Any:
         method = cls.methods.get(name)
-        workflow = _definitions.method_workflow("s", method) if method else _definitions.free_workflow("s")
-        return _definitions.register(cls, workflow, method)[0]
+        workflow = _workflows.method_workflow("s", method) if method else _workflows.free_workflow("s")
+        return _workflows.register(cls, workflow, method)[0]
 
     assert {register(plain, name).method for name in ("run", None)} == {"PutWorkflow"}
     once = rpc("PutWorkflow").request.FromString(register(kept, "once").request).tasks[0]
@@ -594,7 +596,7 @@ def test_only_new_options_need_new_nodes() -> None:
     assert rpc("PutClassWorkflow").request.FromString(register(kept, "peek").request).options.shared
     assert register(only_once, None)[::2] == ("PutClassWorkflow", ["at_most_once=True"])
     assert register(kept, None).features == ["evict=False", "on_stop", "version", "shared=True", "at_most_once=True"]
-    header = _definitions.worker_classes({"a": plain, "b": kept, "c": only_once})
+    header = _workflows.worker_classes({"a": plain, "b": kept, "c": only_once})
     one, other = message_type("WorkerClasses").FromString(header).classes
     assert (one.shared_methods, one.at_most_once_methods) == (["peek"], ["once"])
     assert (other.shared_methods, other.at_most_once_methods) == ([], ["book", "pay"])
@@ -611,9 +613,9 @@ def test_options_of_a_method_are_registered() -> None:
 
     cls = declaration_of(Vault).cls
     for name, want in {"slow": (4, "86401s", 2, 86400, "86403s"), "plain": (0, "60s", 0, 0, "")}.items():
-        workflow = _definitions.method_workflow("s", cls.methods[name])
+        workflow = _workflows.method_workflow("s", cls.methods[name])
         request = rpc("PutClassWorkflow").request.FromString(
-            _definitions.register(cls, workflow, cls.methods[name])[0].request
+            _workflows.register(cls, workflow, cls.methods[name])[0].request
         )
         [task] = rpc("PutWorkflow").request.FromString(request.workflow).tasks
         assert (

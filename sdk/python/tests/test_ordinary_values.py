@@ -11,7 +11,7 @@ from typing import Annotated, Any, NamedTuple
 
 import limpet
 import pytest
-from limpet._values import Codec
+from limpet._base._values import Codec
 from limpet.testing import FakeCluster
 from pydantic import AfterValidator, BaseModel, PlainSerializer, RootModel
 from pydantic.dataclasses import dataclass

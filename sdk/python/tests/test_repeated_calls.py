@@ -7,7 +7,7 @@ from typing import Any
 
 import limpet
 import pytest
-from limpet._values import Codec
+from limpet._base._values import Codec
 from limpet.testing import FakeCluster
 from pydantic import BaseModel, Field
 

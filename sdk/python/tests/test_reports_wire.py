@@ -11,8 +11,8 @@ from typing import Any
 import grpc
 import pytest
 from limpet import RetryAfterError
-from limpet._executor import Attempt, Executor
-from limpet._settings import Settings
+from limpet._base._settings import Settings
+from limpet._cluster._executor import Attempt, Executor
 from limpet._wire import assignment, generated
 from limpet._wire.assignment import Assignment, DelayedStarts
 from limpet._wire.call_stream import Kind
@@ -140,7 +140,7 @@ async def test_failing_log_handler_loses_no_answer(
 
     errors: list[str] = []
     asyncio.get_running_loop().set_exception_handler(lambda _, context: errors.append(str(context["exception"])))
-    monkeypatch.setattr("limpet._log.warn_once", fail)
+    monkeypatch.setattr("limpet._base._log.warn_once", fail)
     link, node.warnings = await connect(settings), ["old option"]
     await asyncio.gather(link.send_report(action("a"), COMPLETED), link.send_report(action("b"), COMPLETED))
     assert node.reports == [("a", COMPLETED), ("b", COMPLETED)]

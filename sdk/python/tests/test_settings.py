@@ -6,7 +6,7 @@ import os
 
 import pytest
 from limpet import ClusterError
-from limpet._settings import Tls, read_environment
+from limpet._base._settings import Tls, read_environment
 
 
 def token(address):

@@ -8,7 +8,7 @@ from typing import Any
 
 import limpet
 import pytest
-from limpet._stack import stack_of
+from limpet._base._stack import stack_of
 from limpet.testing import FakeCluster
 
 app = limpet.App()

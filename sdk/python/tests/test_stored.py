@@ -14,9 +14,9 @@ from zoneinfo import ZoneInfo
 
 import limpet
 import pytest
-from limpet._changes import APPEND, REMOVE, SET
-from limpet._key_state import Commit, KeyState, Timer
-from limpet._state_type import StateType
+from limpet._state._changes import APPEND, REMOVE, SET
+from limpet._state._key_state import Commit, KeyState, Timer
+from limpet._state._state_type import StateType
 from limpet.testing import FakeCluster
 from pydantic import BaseModel, Field, SecretStr, model_validator
 

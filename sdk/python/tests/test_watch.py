@@ -9,7 +9,7 @@ from typing import Any
 import limpet
 import pytest
 from limpet import Update
-from limpet._settings import read_claims
+from limpet._base._settings import read_claims
 from limpet.testing import FakeCluster
 from pydantic import BaseModel
 

@@ -13,7 +13,7 @@ import limpet
 import pytest
 from limpet import Update
 from limpet._app import Target
-from limpet._settings import Settings
+from limpet._base._settings import Settings
 from limpet._wire import connection, nodes, watcher
 from limpet._wire.messages import rpc
 

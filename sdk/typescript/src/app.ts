@@ -1,12 +1,12 @@
+import { createLog } from './base/log.js';
+import { aWholeNumber, checkOptions, invalid, isText, type Rule, show } from './base/options.js';
+import type { HatchetClient } from './base/sdk-types.js';
 import { type Backend, type Caller, type CallOptions, checkKey, createCaller } from './caller.js';
+import { Target } from './cluster/target.js';
 import { type ClassOptions, type Definition, define, type MethodName } from './definition.js';
-import { createLog } from './log.js';
-import { aWholeNumber, checkOptions, invalid, isText, type Rule, show } from './options.js';
 import { isInsideKey } from './scope.js';
-import type { HatchetClient } from './sdk-types.js';
 import type { Stateful } from './stateful.js';
 import type { StateOf, Stored } from './stored.js';
-import { Target } from './target.js';
 import { checkTicket, type TicketOptions } from './tickets.js';
 import { type Updates, type WatchOptions, watchKey } from './watch.js';
 import { Worker, type WorkerOptions } from './worker.js';

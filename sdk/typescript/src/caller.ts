@@ -1,9 +1,9 @@
+import { aBoolean, aSignal, checkOptions, invalid, isObject, isText, type Rule, show } from './base/options.js';
+import { encodeArgument } from './base/values.js';
 import type { Definition, Method, MethodName } from './definition.js';
-import { aBoolean, aSignal, checkOptions, invalid, isObject, isText, type Rule, show } from './options.js';
 import { isInsideKey } from './scope.js';
-import type { Fields } from './state-json.js';
+import type { Fields } from './state/json.js';
 import type { TicketRequest } from './tickets.js';
-import { encodeArgument } from './values.js';
 import type { ItemSink, WatchRequest } from './watch.js';
 
 export interface CallOptions {

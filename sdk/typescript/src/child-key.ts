@@ -1,6 +1,6 @@
 import { createHash } from 'node:crypto';
+import { isObject } from './base/options.js';
 import type { Request } from './caller.js';
-import { isObject } from './options.js';
 
 const callCounts = new WeakMap<object, Map<string, number>>();
 

@@ -1,4 +1,4 @@
-import { createLog } from './log.js';
+import { createLog } from './base/log.js';
 import {
   aBoolean,
   aDuration,
@@ -12,8 +12,8 @@ import {
   maxStoredDays,
   type Rule,
   toSeconds,
-} from './options.js';
-import { StateType } from './state-type.js';
+} from './base/options.js';
+import { StateType } from './state/state-type.js';
 import { Stateful } from './stateful.js';
 import { type StateOf, Stored } from './stored.js';
 

@@ -1,5 +1,5 @@
 import { inspect, types } from 'node:util';
-import { aDuration, invalid, isObject, toSeconds } from './options.js';
+import { aDuration, invalid, isObject, toSeconds } from './base/options.js';
 
 // The errors of the library, and the text with which an error travels through the cluster.
 

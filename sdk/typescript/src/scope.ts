@@ -1,12 +1,12 @@
 import { AsyncLocalStorage, executionAsyncId, executionAsyncResource } from 'node:async_hooks';
 import { randomInt } from 'node:crypto';
+import { show } from './base/options.js';
+import type { Context } from './base/sdk-types.js';
+import type { CallTimes } from './base/times.js';
 import type { Definition } from './definition.js';
 import { NonRetryableError } from './errors.js';
-import type { LoadedState } from './key-state.js';
-import { show } from './options.js';
-import type { Context } from './sdk-types.js';
-import type { SharedState } from './state-copy.js';
-import type { CallTimes } from './times.js';
+import type { SharedState } from './state/copy.js';
+import type { LoadedState } from './state/key-state.js';
 import type { Commit } from './wire/generated.js';
 
 /** Task is one attempt of a call or of a free run. Workers and tests without a cluster implement it. */

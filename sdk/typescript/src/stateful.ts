@@ -1,6 +1,6 @@
-import type { KeyState } from './key-state.js';
+import type { Context } from './base/sdk-types.js';
 import { isLateWork, type Scope, sharedScopeOf, type Task } from './scope.js';
-import type { Context } from './sdk-types.js';
+import type { KeyState } from './state/key-state.js';
 import { streamChunk } from './streamed-text.js';
 
 /** Binding connects an instance to its key, and to the task that has the key's turn. Shared calls have only scopes. */

@@ -1,10 +1,19 @@
 import { types } from 'node:util';
+import {
+  aDelay,
+  checkOptions,
+  invalid,
+  isText,
+  maxStoredDays,
+  type Rule,
+  show,
+  toMilliseconds,
+} from './base/options.js';
+import { encodeArgument, encodeValue } from './base/values.js';
 import { NonRetryableError, StateError } from './errors.js';
-import type { KeyState } from './key-state.js';
-import { aDelay, checkOptions, invalid, isText, maxStoredDays, type Rule, show, toMilliseconds } from './options.js';
 import { currentScope, isLateWork, type Scope, sharedScopeOf } from './scope.js';
+import type { KeyState } from './state/key-state.js';
 import { bindingOf, Stateful } from './stateful.js';
-import { encodeArgument, encodeValue } from './values.js';
 
 /** TimerOptions sets the time of a timer. Without one, the timer is due as soon as the current call has completed. */
 export type TimerOptions =

@@ -1,6 +1,6 @@
+import { encodeChunk } from './base/values.js';
 import type { Method } from './definition.js';
 import type { Task } from './scope.js';
-import { encodeChunk } from './values.js';
 
 // A chunk can end with the first half of a character, which then waits for the next chunk. A half that nothing
 // completes becomes U+FFFD, as in any conversion to UTF-8.

@@ -1,5 +1,14 @@
+import {
+  aBoolean,
+  anArray,
+  aWholeNumber,
+  checkOptions,
+  invalid,
+  isText,
+  type Rule,
+  toSeconds,
+} from './base/options.js';
 import type { Definition } from './definition.js';
-import { aBoolean, anArray, aWholeNumber, checkOptions, invalid, isText, type Rule, toSeconds } from './options.js';
 import { currentScope } from './scope.js';
 import type { CreateTicketRequest } from './wire/generated.js';
 

@@ -1,9 +1,9 @@
 import { isDeepStrictEqual, types } from 'node:util';
+import { isObject, show } from './base/options.js';
+import { Digits, decodeValue, type Envelope, type OnDigits } from './base/values.js';
 import type { Method, Schema, SchemaIssue, SchemaResult } from './definition.js';
 import { BadArgumentError, messageOf } from './errors.js';
-import { isObject, show } from './options.js';
 import { withOrigin } from './scope.js';
-import { Digits, decodeValue, type Envelope, type OnDigits } from './values.js';
 
 /** parseArgument returns the argument for a method. It throws if the input doesn't match the method's schema. */
 export async function parseArgument(method: Method, envelope: Envelope): Promise<unknown> {

@@ -1,10 +1,10 @@
+import { aBoolean, aSignal, checkOptions, isText, type Rule, show } from './base/options.js';
+import { decodeJson, parseJson } from './base/values.js';
+import { keepAlive, untilAborted } from './base/waiting.js';
 import type { Backend } from './caller.js';
 import type { Definition } from './definition.js';
 import { messageOf } from './errors.js';
-import { aBoolean, aSignal, checkOptions, isText, type Rule, show } from './options.js';
-import { decodeJson, parseJson } from './values.js';
 import type { WatchItem } from './wire/generated.js';
-import { keepAlive, untilAborted } from './wire/waiting.js';
 
 export interface WatchOptions {
   /** The cursor after which the events begin. By default, they begin now. */

@@ -1,19 +1,28 @@
+import type { Bridge } from './adapter/hatchet.js';
+import { adapter, adapterIfUsed } from './adapter/sdk.js';
 import type { App, StatefulClass } from './app.js';
+import type { Log } from './base/log.js';
+import {
+  aBoolean,
+  aDuration,
+  anArray,
+  aWholeNumber,
+  checkOptions,
+  invalid,
+  isObject,
+  toSeconds,
+} from './base/options.js';
+import type { CreateWorkerOpts } from './base/sdk-types.js';
+import { qualify, wantsCompanion } from './base/settings.js';
+import { keepAlive, within } from './base/waiting.js';
+import { Executor, type Handler } from './cluster/executor.js';
+import { guardProcess, isExiting } from './cluster/signals.js';
+import type { Target } from './cluster/target.js';
+import { actionsOf, labelOf, registrationOf, workerClassOf } from './cluster/workflows.js';
 import { ClusterError, messageOf } from './errors.js';
-import { Executor, type Handler } from './executor.js';
-import type { Bridge } from './hatchet.js';
-import { Instances } from './instances.js';
-import type { Log } from './log.js';
-import { aBoolean, aDuration, anArray, aWholeNumber, checkOptions, invalid, isObject, toSeconds } from './options.js';
-import { adapter, adapterIfUsed } from './sdk.js';
-import type { CreateWorkerOpts } from './sdk-types.js';
-import { qualify, wantsCompanion } from './settings.js';
-import { guardProcess, isExiting } from './signals.js';
+import { Instances } from './instances/instances.js';
 import type { Stateful } from './stateful.js';
-import type { Target } from './target.js';
 import { Link, type Offer, type Registration } from './wire/link.js';
-import { keepAlive, within } from './wire/waiting.js';
-import { actionsOf, labelOf, registrationOf, workerClassOf } from './workflows.js';
 
 export interface WorkerOptions {
   /** Ordinary workflows of the published SDK. */

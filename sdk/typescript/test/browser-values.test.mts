@@ -4,7 +4,7 @@ import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
 import { runInNewContext } from 'node:vm';
 import { connect } from 'limpet/browser';
-import { decodeValue, encodeValue, parseJson } from '../dist/values.js';
+import { decodeValue, encodeValue, parseJson } from '../dist/base/values.js';
 
 class Hidden {
   get size() {

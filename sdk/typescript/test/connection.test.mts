@@ -4,7 +4,7 @@ import http2, { type ServerHttp2Stream } from 'node:http2';
 import { type AddressInfo, createConnection, createServer, type Socket } from 'node:net';
 import { type TestContext, test } from 'node:test';
 import { setTimeout } from 'node:timers/promises';
-import { readVariables } from '../dist/settings.js';
+import { readVariables } from '../dist/base/settings.js';
 import { Addresses } from '../dist/wire/addresses.js';
 import { Nodes } from '../dist/wire/nodes.js';
 

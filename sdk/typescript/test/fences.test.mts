@@ -4,7 +4,7 @@ import { test } from 'node:test';
 import { setImmediate as settle } from 'node:timers/promises';
 import { Stateful } from 'limpet';
 import { define } from '../dist/definition.js';
-import { type FindStale, Instances } from '../dist/instances.js';
+import { type FindStale, Instances } from '../dist/instances/instances.js';
 import { Gate } from './support.mjs';
 
 function setUp(findStale: FindStale = async () => []) {

@@ -7,10 +7,10 @@ import { App, Stateful, Stored } from 'limpet';
 import { FakeCluster } from 'limpet/testing';
 import { z } from 'zod';
 import { z as zod3 } from 'zod/v3';
+import { spawnInEarlierForm } from '../dist/adapter/older-steps.js';
+import { encodeValue, parseJson } from '../dist/base/values.js';
 import { define } from '../dist/definition.js';
-import { spawnInEarlierForm } from '../dist/older-steps.js';
 import { parseArgument } from '../dist/validation.js';
-import { encodeValue, parseJson } from '../dist/values.js';
 
 interface Row {
   readonly name: string;

@@ -5,11 +5,11 @@ import { once } from 'node:events';
 import { type TestContext, test } from 'node:test';
 import { setImmediate as settle } from 'node:timers/promises';
 import { Stateful, Stored } from 'limpet';
+import { registrationOf, workerClassOf } from '../dist/cluster/workflows.js';
 import { type Definition, define } from '../dist/definition.js';
-import { Instances } from '../dist/instances.js';
+import { Instances } from '../dist/instances/instances.js';
 import type { Task, TaskStore } from '../dist/scope.js';
 import type { Commit } from '../dist/wire/generated.js';
-import { registrationOf, workerClassOf } from '../dist/workflows.js';
 import { Gate } from './support.mjs';
 
 type Work<T> = (self: T) => unknown;

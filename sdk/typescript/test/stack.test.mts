@@ -1,10 +1,10 @@
 import assert from 'node:assert/strict';
 import { readFileSync } from 'node:fs';
 import { test } from 'node:test';
+import { stackOf } from '../dist/base/stack.js';
+import { timed } from '../dist/base/times.js';
+import { parseJson } from '../dist/base/values.js';
 import { outsideOfScopes } from '../dist/scope.js';
-import { stackOf } from '../dist/stack.js';
-import { timed } from '../dist/times.js';
-import { parseJson } from '../dist/values.js';
 
 /** Returns the error of a function that the library calls. */
 function errorOf(fn: () => unknown): unknown {

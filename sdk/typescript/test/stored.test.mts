@@ -6,10 +6,10 @@ import { App, CallError, type ClassOptions, Stateful, Stored } from 'limpet';
 import { FakeCluster } from 'limpet/testing';
 import { z } from 'zod';
 import { define } from '../dist/definition.js';
-import { Instances } from '../dist/instances.js';
-import { KeyState } from '../dist/key-state.js';
-import { operations } from '../dist/state-changes.js';
-import { StateType } from '../dist/state-type.js';
+import { Instances } from '../dist/instances/instances.js';
+import { operations } from '../dist/state/changes.js';
+import { KeyState } from '../dist/state/key-state.js';
+import { StateType } from '../dist/state/state-type.js';
 import { captureWarnings, fail, type Loose } from './scripted.mjs';
 import { Gate } from './support.mjs';
 

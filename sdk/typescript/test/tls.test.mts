@@ -4,7 +4,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { test } from 'node:test';
 import tls from 'node:tls';
-import { readTls } from '../dist/settings.js';
+import { readTls } from '../dist/base/settings.js';
 import { secureContextOf } from '../dist/wire/connection.js';
 
 const noFiles = { caFile: '', certFile: '', keyFile: '', serverName: '' };

@@ -5,8 +5,8 @@ import { createServer, type Http2Session, type ServerHttp2Stream } from 'node:ht
 import type { AddressInfo } from 'node:net';
 import { type TestContext, test } from 'node:test';
 import { App, Stored, type WatchOptions } from 'limpet';
-import { readVariables } from '../dist/settings.js';
-import { Target } from '../dist/target.js';
+import { readVariables } from '../dist/base/settings.js';
+import { Target } from '../dist/cluster/target.js';
 import { itemKinds } from '../dist/watch.js';
 import { type Name, withPrefix } from '../dist/wire/connection.js';
 import { methods, type WatchItem, type WatchKeyRequest } from '../dist/wire/generated.js';

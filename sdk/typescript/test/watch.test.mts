@@ -3,7 +3,7 @@ import { type TestContext, test } from 'node:test';
 import { App, currentUser, Stateful, Stored } from 'limpet';
 import { FakeCluster } from 'limpet/testing';
 import { define } from '../dist/definition.js';
-import { Instances } from '../dist/instances.js';
+import { Instances } from '../dist/instances/instances.js';
 import { Gate, take, takeValues } from './support.mjs';
 
 // biome-ignore lint/suspicious/noExplicitAny: the tests make mistakes that the types prevent

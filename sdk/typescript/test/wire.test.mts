@@ -7,14 +7,14 @@ import { test } from 'node:test';
 import { fileURLToPath } from 'node:url';
 import { AssignedAction, StepActionEvent } from '@hatchet-dev/typescript-sdk/protoc/dispatcher/index.js';
 import { Stored } from 'limpet';
+import { readVariables } from '../dist/base/settings.js';
+import { registrationOf } from '../dist/cluster/workflows.js';
 import { define } from '../dist/definition.js';
-import { readVariables } from '../dist/settings.js';
 import { Addresses } from '../dist/wire/addresses.js';
 import { Connection } from '../dist/wire/connection.js';
 import type { CreateWorkflowVersionRequest } from '../dist/wire/generated.js';
 import { Link } from '../dist/wire/link.js';
 import { decode, encode } from '../dist/wire/protobuf.js';
-import { registrationOf } from '../dist/workflows.js';
 
 test("the protobuf encoding agrees with that of the SDK's generated code", () => {
   for (const retryCount of [0, 127, 128, 2 ** 31 - 1, -1]) {

@@ -11,8 +11,8 @@ import urllib.request
 from collections.abc import Iterable
 from http.client import HTTPException
 
+from limpet._base._settings import Settings, split_address
 from limpet._errors import ClusterError
-from limpet._settings import Settings, split_address
 from limpet._wire.connection import Code, Connection, Endpoint, RpcError
 from limpet._wire.thread import in_thread
 

@@ -8,8 +8,8 @@ from collections import deque
 from collections.abc import Callable, Coroutine
 from typing import Any
 
+from limpet._base._times import CallTimes
 from limpet._errors import ClusterError, mark_error
-from limpet._times import CallTimes
 from limpet._wire.call_stream import Kind
 from limpet._wire.connection import Code, RpcError
 from limpet._wire.link import COMPLETED, FAILED, STARTED, Link

@@ -6,7 +6,7 @@ import itertools
 import time
 from collections.abc import Callable
 
-from limpet import _log
+from limpet._base import _log
 from limpet._wire.connection import Code, Connection, RpcError, Stream, StreamEndedError
 from limpet._wire.messages import Message, message_type, rpc
 from limpet._wire.thread import spawn

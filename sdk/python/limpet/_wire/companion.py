@@ -13,9 +13,9 @@ import time
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-from limpet import _log
-from limpet._program import find_program
-from limpet._settings import Settings
+from limpet._base import _log
+from limpet._base._program import find_program
+from limpet._base._settings import Settings
 from limpet._wire.thread import wire_loop
 
 _NAME_SECONDS = 3

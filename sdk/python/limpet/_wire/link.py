@@ -11,9 +11,9 @@ from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
-from limpet import _log
+from limpet._base import _log
+from limpet._base._settings import Settings
 from limpet._errors import ClusterError, describe_too_large, mark_error
-from limpet._settings import Settings
 from limpet._wire.addresses import Addresses
 from limpet._wire.call_stream import Kind
 from limpet._wire.companion import Companion

@@ -18,9 +18,9 @@ from typing import Any
 
 import grpc  # type: ignore[import-untyped, unused-ignore]
 
-from limpet import _log
-from limpet._pem import from_der, read_pem
-from limpet._settings import Settings, Tls
+from limpet._base import _log
+from limpet._base._pem import from_der, read_pem
+from limpet._base._settings import Settings, Tls
 from limpet._wire.connection import Code, Connection, Headers, RpcError, StreamEndedError
 from limpet._wire.messages import Message, rpc
 from limpet._wire.thread import Mailbox, in_thread, spawn

@@ -9,7 +9,7 @@ import uuid
 from collections.abc import Awaitable, Callable
 from typing import Any, TypeVar
 
-from limpet import _log
+from limpet._base import _log
 from limpet._errors import ClusterError
 from limpet._wire.addresses import Addresses
 from limpet._wire.call_stream import CallStream, Kind

@@ -4,9 +4,9 @@ import asyncio
 import contextlib
 from collections.abc import Callable
 
+from limpet._base._values import decode_streamed
 from limpet._errors import ClusterError
 from limpet._task import Chunk
-from limpet._values import decode_streamed
 from limpet._wire.connection import Connection, Stream
 from limpet._wire.messages import Message, rpc
 from limpet._wire.nodes import Nodes

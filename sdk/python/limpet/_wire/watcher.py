@@ -7,9 +7,9 @@ import time
 from collections import deque
 from typing import Any
 
+from limpet._base._values import decode_streamed
 from limpet._errors import ClusterError
 from limpet._task import Update
-from limpet._values import decode_streamed
 from limpet._wire.connection import Code, Connection, RpcError
 from limpet._wire.messages import Message, rpc
 from limpet._wire.nodes import Nodes

@@ -17,10 +17,10 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Literal, Self
 
-from limpet import _settings
 from limpet._app import App, Target
+from limpet._base import _settings
+from limpet._base._program import find_program
 from limpet._errors import ClusterError
-from limpet._program import find_program
 
 if TYPE_CHECKING:
     from hatchet_sdk import Hatchet

@@ -15,17 +15,18 @@ from datetime import datetime, timedelta
 from functools import partial
 from typing import TYPE_CHECKING, Any, Literal, Self, TypeVar, cast
 
-from limpet import _failure, _options, _shared_calls
 from limpet._app import App
+from limpet._base import _options
+from limpet._base._times import CallTimes
+from limpet._base._values import decode_streamed
 from limpet._call import Call, Feed, Request, TicketRequest, declaration_of
 from limpet._declare import Class, Method, MethodOptions
 from limpet._errors import CRASH, TIMEOUT, WORKER_LOST, CallError, ClusterError, StateError
-from limpet._instances import FREE_RETRIES, Instances
-from limpet._key_state import Commit
-from limpet._state_type import Fields
+from limpet._instances import _failure, _shared_calls
+from limpet._instances._instances import FREE_RETRIES, Instances
+from limpet._state._key_state import Commit
+from limpet._state._state_type import Fields
 from limpet._task import Chunk, InstanceInfo, Scope, Update, current_scope
-from limpet._times import CallTimes
-from limpet._values import decode_streamed
 from limpet.testing._fake_events import FakeEvents, FakeFeed
 from limpet.testing._fake_store import FakeStore, FakeTimer, Key, Row
 from limpet.testing._reloads import is_reload_due

@@ -7,9 +7,9 @@ from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from datetime import datetime, timedelta
 
+from limpet._base._values import decode_streamed
 from limpet._errors import ClusterError
 from limpet._task import Update
-from limpet._values import decode_streamed
 
 _MAX_EVENTS = 1000
 _MAX_BYTES = 1 << 20

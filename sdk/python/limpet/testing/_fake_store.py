@@ -9,12 +9,12 @@ from typing import Any
 
 from pydantic_core import to_json
 
-from limpet import _failure
-from limpet._changes import apply_changes
 from limpet._declare import Class
 from limpet._errors import STATE_LIMIT, StateError
-from limpet._key_state import MAX_FIELDS, MAX_KEY_BYTES, Commit
-from limpet._state_type import Fields
+from limpet._instances import _failure
+from limpet._state._changes import apply_changes
+from limpet._state._key_state import MAX_FIELDS, MAX_KEY_BYTES, Commit
+from limpet._state._state_type import Fields
 from limpet.testing._fake_events import FakeEvents
 
 Key = tuple[Class, str]

@@ -2,11 +2,11 @@ import { execFile } from 'node:child_process';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { promisify } from 'node:util';
 import type { App } from '../app.js';
+import { checkOptions, type Rule } from '../base/options.js';
+import type { HatchetClient } from '../base/sdk-types.js';
+import { getOverHttp, readClaims, readVariables } from '../base/settings.js';
+import { Target } from '../cluster/target.js';
 import { messageOf } from '../errors.js';
-import { checkOptions, type Rule } from '../options.js';
-import type { HatchetClient } from '../sdk-types.js';
-import { getOverHttp, readClaims, readVariables } from '../settings.js';
-import { Target } from '../target.js';
 import type { Worker, WorkerOptions } from '../worker.js';
 import { type DevProcess, startDevProcess, startTimeoutMs } from './dev-process.js';
 

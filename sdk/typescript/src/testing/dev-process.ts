@@ -3,9 +3,9 @@ import { once } from 'node:events';
 import { mkdtemp, readFile, rm } from 'node:fs/promises';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
+import { searchProgram } from '../base/program.js';
+import { parseDevFile } from '../base/settings.js';
 import { messageOf } from '../errors.js';
-import { searchProgram } from '../program.js';
-import { parseDevFile } from '../settings.js';
 import { reservePorts } from './ports.js';
 
 /** DevProcess is a `limpet dev` that has printed "Ready". */

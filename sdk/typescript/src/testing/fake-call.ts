@@ -1,9 +1,9 @@
 import { randomUUID } from 'node:crypto';
 import { EventEmitter, once } from 'node:events';
+import { decodeChunk, decodeValue, type Envelope, type SentChunk } from '../base/values.js';
 import type { Call, Chunk, InstanceInfo, Request } from '../caller.js';
 import { CallError, codes } from '../errors.js';
-import { describeFailure } from '../failure.js';
-import { decodeChunk, decodeValue, type Envelope, type SentChunk } from '../values.js';
+import { describeFailure } from '../instances/failure.js';
 
 /** FakeRequest is a call that can have the user of a ticket, or the ID of a timer. */
 export interface FakeRequest extends Request {

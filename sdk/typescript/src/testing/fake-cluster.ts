@@ -2,6 +2,10 @@ import { EventEmitter, once } from 'node:events';
 import { setImmediate as yieldToLoop } from 'node:timers/promises';
 import { isDeepStrictEqual } from 'node:util';
 import { App, type StatefulClass, type StoredClass } from '../app.js';
+import { KeyQueue } from '../base/key-queue.js';
+import { aDelay, anObject, checkOptions, invalid, show, toMilliseconds } from '../base/options.js';
+import type { Context } from '../base/sdk-types.js';
+import { decodeValue, type Envelope } from '../base/values.js';
 import {
   type Address,
   type Backend,
@@ -14,17 +18,13 @@ import {
 import { nextChildKey } from '../child-key.js';
 import type { Definition, Method } from '../definition.js';
 import { CallError, ClusterError, codes } from '../errors.js';
-import { describeFailure } from '../failure.js';
-import { KeyQueue } from '../key-queue.js';
-import { aDelay, anObject, checkOptions, invalid, show, toMilliseconds } from '../options.js';
+import { describeFailure } from '../instances/failure.js';
 import { currentScope } from '../scope.js';
-import type { Context } from '../sdk-types.js';
-import { encodeState } from '../state-json.js';
-import { checkNames } from '../state-type.js';
+import { encodeState } from '../state/json.js';
+import { checkNames } from '../state/state-type.js';
 import type { Stateful } from '../stateful.js';
 import type { Stored } from '../stored.js';
 import { aUser, type TicketRequest } from '../tickets.js';
-import { decodeValue, type Envelope } from '../values.js';
 import type { Commit } from '../wire/generated.js';
 import { FakeCall, type FakeRequest } from './fake-call.js';
 import { type FakeBinding, FakeSpace, keyLeft } from './fake-space.js';

@@ -1,10 +1,10 @@
 import { randomUUID } from 'node:crypto';
+import { show } from '../base/options.js';
+import { untilAborted } from '../base/waiting.js';
 import type { Definition } from '../definition.js';
 import { ClusterError } from '../errors.js';
-import { show } from '../options.js';
 import { emptyItem, type ItemSink, itemKinds, type WatchRequest } from '../watch.js';
 import type { Commit, WatchItem } from '../wire/generated.js';
-import { untilAborted } from '../wire/waiting.js';
 import type { FakeCall } from './fake-call.js';
 
 const maxEvents = 1000;

@@ -1,11 +1,11 @@
 import { randomUUID } from 'node:crypto';
+import { createLog } from '../base/log.js';
+import type { Context } from '../base/sdk-types.js';
+import { within } from '../base/waiting.js';
 import type { Definition } from '../definition.js';
-import { describeFailure } from '../failure.js';
-import { freeRetries, Instances, stalledSeconds } from '../instances.js';
-import { createLog } from '../log.js';
-import type { Context } from '../sdk-types.js';
-import { sharedGraceMs } from '../shared-calls.js';
-import { within } from '../wire/waiting.js';
+import { describeFailure } from '../instances/failure.js';
+import { freeRetries, Instances, stalledSeconds } from '../instances/instances.js';
+import { sharedGraceMs } from '../instances/shared-calls.js';
 import type { FakeCall } from './fake-call.js';
 import { isReloadDue } from './reloads.js';
 

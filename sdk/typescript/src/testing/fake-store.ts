@@ -1,11 +1,11 @@
 import { randomUUID } from 'node:crypto';
+import { show } from '../base/options.js';
 import type { Definition } from '../definition.js';
 import { type CallError, codes, RetryAfterError, StateError } from '../errors.js';
-import type { StoredState } from '../key-state.js';
-import { show } from '../options.js';
-import { applyChanges } from '../state-changes.js';
-import type { Fields } from '../state-json.js';
-import { maxFields, maxKeyBytes, sizeOf } from '../state-limits.js';
+import { applyChanges } from '../state/changes.js';
+import type { Fields } from '../state/json.js';
+import type { StoredState } from '../state/key-state.js';
+import { maxFields, maxKeyBytes, sizeOf } from '../state/limits.js';
 import type { Commit, TimerSetting } from '../wire/generated.js';
 import type { FakeCall } from './fake-call.js';
 import { FakeEvents } from './fake-events.js';

@@ -1,4 +1,4 @@
-import { sourceOf } from '../instance-fields.js';
+import { sourceOf } from '../state/instance-fields.js';
 import type { Stateful } from '../stateful.js';
 
 // Reloads let tests notice a method that relies on more than the stored JSON. The three libraries have the same rule.

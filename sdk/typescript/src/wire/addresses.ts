@@ -1,8 +1,8 @@
 import { lookup } from 'node:dns/promises';
+import { getOverHttp, readTls, type Settings, splitAddress } from '../base/settings.js';
+import { pause } from '../base/waiting.js';
 import { messageOf } from '../errors.js';
-import { getOverHttp, readTls, type Settings, splitAddress } from '../settings.js';
 import { Connection, type Dial, type Endpoint, RpcError } from './connection.js';
-import { pause } from './waiting.js';
 
 /** The next address is tried after this time, while the earlier tries go on. */
 const staggerMs = 200;

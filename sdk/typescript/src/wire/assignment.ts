@@ -1,5 +1,5 @@
+import { CallTimes } from '../base/times.js';
 import { markError, messageOf } from '../errors.js';
-import { CallTimes } from '../times.js';
 import { kinds } from './call-stream.js';
 import { encodeRequest, hasCode } from './connection.js';
 import type { AssignedAction, Commit, StepActionEvent, TextChunk } from './generated.js';

@@ -1,11 +1,11 @@
 import { dirname, resolve } from 'node:path';
 import { MessageChannel, type MessagePort } from 'node:worker_threads';
+import { type Log, warnOnce } from '../base/log.js';
+import { searchProgram } from '../base/program.js';
+import type { Settings } from '../base/settings.js';
+import { pause, within } from '../base/waiting.js';
 import { messageOf } from '../errors.js';
-import { type Log, warnOnce } from '../log.js';
-import { searchProgram } from '../program.js';
-import type { Settings } from '../settings.js';
 import type { Launch, Notice } from './companion-thread.js';
-import { pause, within } from './waiting.js';
 
 const nameMs = 3000;
 /** The thread kills the companion after half of this time. */

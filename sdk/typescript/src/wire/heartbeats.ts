@@ -1,6 +1,6 @@
 import { Worker } from 'node:worker_threads';
+import type { Log } from '../base/log.js';
 import { messageOf } from '../errors.js';
-import type { Log } from '../log.js';
 import type { Companion } from './companion.js';
 import { supervise } from './companion-thread.js';
 import { Connection, callHeaders, encodeRequest, type Headers, withPrefix } from './connection.js';

@@ -1,10 +1,10 @@
+import { pause, untilAborted } from '../base/waiting.js';
 import { ClusterError } from '../errors.js';
 import type { ItemSink } from '../watch.js';
 import { type Connection, hasCode, RpcError } from './connection.js';
 import type { WatchKeyRequest, WatchKeyResponse } from './generated.js';
 import type { Nodes } from './nodes.js';
 import { patienceMs } from './results.js';
-import { pause, untilAborted } from './waiting.js';
 
 /** A node sends a response at least every 15 s. */
 const silenceMs = 45_000;

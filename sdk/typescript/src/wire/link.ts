@@ -1,9 +1,10 @@
 import { randomUUID } from 'node:crypto';
+import type { Log } from '../base/log.js';
+import type { Settings } from '../base/settings.js';
+import { pause, within } from '../base/waiting.js';
 import { ClusterError, describeTooLarge, markError, messageOf } from '../errors.js';
-import type { FencedKey } from '../fences.js';
-import type { LoadedState } from '../key-state.js';
-import type { Log } from '../log.js';
-import type { Settings } from '../settings.js';
+import type { FencedKey } from '../instances/fences.js';
+import type { LoadedState } from '../state/key-state.js';
 import { Addresses } from './addresses.js';
 import { kinds } from './call-stream.js';
 import { Companion } from './companion.js';
@@ -21,7 +22,6 @@ import { Heartbeats } from './heartbeats.js';
 import { LogLines } from './log-lines.js';
 import { Nodes } from './nodes.js';
 import { encode, type Init } from './protobuf.js';
-import { pause, within } from './waiting.js';
 import { Waits } from './waits.js';
 
 export const actionTypes = { start: 0, cancel: 1 } as const;

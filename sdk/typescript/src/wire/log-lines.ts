@@ -1,5 +1,5 @@
+import { type Log, warnOnce } from '../base/log.js';
 import { messageOf } from '../errors.js';
-import { type Log, warnOnce } from '../log.js';
 import { type Request, RpcError } from './connection.js';
 
 const maxUnsentLines = 1000;

@@ -1,5 +1,6 @@
 import { randomUUID } from 'node:crypto';
-import { type Log, warnOnce } from '../log.js';
+import { type Log, warnOnce } from '../base/log.js';
+import { pause } from '../base/waiting.js';
 import type { Addresses } from './addresses.js';
 import { CallStream, type Kind } from './call-stream.js';
 import {
@@ -14,7 +15,6 @@ import {
   RpcError,
   StreamEndedError,
 } from './connection.js';
-import { pause } from './waiting.js';
 
 /** During an election, a node holds a call for up to 8 s, and a node of an older release for up to 10 s. */
 const defaultTryMs = 12_000;

@@ -1,9 +1,9 @@
+import type { SentChunk } from '../base/values.js';
+import { untilAborted } from '../base/waiting.js';
 import { ClusterError, messageOf } from '../errors.js';
-import type { SentChunk } from '../values.js';
 import type { Connection, Stream } from './connection.js';
 import type { WorkflowEvent, WorkflowRunEvent } from './generated.js';
 import type { Nodes } from './nodes.js';
-import { untilAborted } from './waiting.js';
 
 /** A caller gives up if no node has answered for this time. */
 export const patienceMs = 120_000;

@@ -1,6 +1,6 @@
 import type { Writable } from 'node:stream';
 import { setImmediate } from 'node:timers/promises';
-import { pause } from './waiting.js';
+import { pause } from '../base/waiting.js';
 
 /** Smaller requests, such as heartbeats, never wait. */
 const smallBytes = 1024;

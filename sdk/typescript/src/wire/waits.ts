@@ -1,7 +1,7 @@
+import { pause } from '../base/waiting.js';
 import { CircleError } from '../errors.js';
 import { hasCode } from './connection.js';
 import type { CallWait, ReportWaitsResponse } from './generated.js';
-import { pause } from './waiting.js';
 
 /** Most waits are shorter than a tick, and are never reported. */
 const tickMs = 100;

@@ -1,0 +1,1 @@
+"""Helpers that know nothing about classes: options, values, settings and logs."""

@@ -1,0 +1,318 @@
+"""Executes the attempts that a worker gets, in the event loop of the user's code.
+
+    node --> listener's thread --> Executor.receive --> mailbox --> Executor._execute --> Instances
+    node <-- Assignment <-- mailbox <--------------------------------'
+
+`receive` and `Assignment` belong to the thread of the connections, so the cluster learns of a start even while a method
+blocks the user's loop.
+"""
+
+import asyncio
+import contextlib
+import contextvars
+import functools
+import json
+import weakref
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
+from typing import Any, TypeVar
+
+from limpet._adapter import _sdk
+from limpet._base import _log, _tracing
+from limpet._base._stack import stack_of
+from limpet._base._values import dump_compactly
+from limpet._declare import Method
+from limpet._errors import (
+    BAD_STATE,
+    CRASH,
+    STATE_LIMIT,
+    BadArgumentError,
+    ClusterError,
+    NonRetryableError,
+    describe_too_large,
+    mark_error,
+)
+from limpet._instances import _failure
+from limpet._instances._instances import FREE_RETRIES, Instances
+from limpet._state._key_state import Commit
+from limpet._task import Scope, current_scope
+from limpet._wire import thread
+from limpet._wire.assignment import Assignment, DelayedStarts
+from limpet._wire.link import CANCEL, COMPLETED, FAILED, START, STARTED, Link
+from limpet._wire.messages import Message
+
+T = TypeVar("T")
+
+# `stream` waits for the cluster after this much text. Each chunk counts as at least a thousandth of it.
+_UNCONFIRMED_CHARACTERS = 1 << 20
+# With the published SDK, a method can poll its context, and gets this time to return before it is interrupted.
+_SDK_GRACE_SECONDS = 1
+_FREE_RUN_PRIORITY = 3
+_ATTEMPT_CHECK_SECONDS = 5
+
+_worker_loops: weakref.WeakSet[asyncio.AbstractEventLoop] = weakref.WeakSet()
+
+
+def is_in_worker_loop() -> bool:
+    return asyncio._get_running_loop() in _worker_loops
+
+
+@dataclass(frozen=True)
+class Target:
+    """What an action executes: a method, or else the free run of the class."""
+
+    space: str
+    instances: Instances
+    method: Method | None
+
+    @functools.cached_property
+    def workflow(self) -> str:
+        return f"{self.space}.{self.method.name.lower()}" if self.method else f"{self.space}-free"
+
+    @property
+    def retries(self) -> int:
+        return self.method.options.retries if self.method else FREE_RETRIES
+
+
+class Attempt:
+    """Implements `Task`."""
+
+    key = ""
+    fence = 0
+    stored_version: str | None = None
+    cursor = ""
+    user: str | None = None
+    commit: dict[str, Any] | None = None
+
+    def __init__(self, executor: "Executor", assignment: Assignment, target: Target) -> None:
+        action = assignment.action
+        self.executor = executor
+        self.assignment = assignment
+        self.target = target
+        self.method = target.method
+        self.run_id: str = action.workflow_run_id
+        self.call_id = self.run_id
+        self.task_run_id: str = action.task_run_external_id
+        self.is_last_attempt: bool = action.retry_count >= target.retries
+        self.times = assignment.times
+        self.sdk_context: Any = None
+        self.task: asyncio.Task[None] | None = None
+        self.has_ended = False
+        self.has_discarded_text = False
+        self._unconfirmed = 0
+
+    @property
+    def is_cancelled(self) -> bool:
+        return self.assignment.is_cancelled or (self.sdk_context is not None and self.sdk_context.is_cancelled)
+
+    @property
+    def context(self) -> Any:
+        _sdk.adapter()
+        if (scope := current_scope()) and scope.is_open and scope.task is self:
+            self.enter(scope)  # the program may have imported the SDK only now
+        return self.executor.bridge().context_of(self)
+
+    def enter(self, scope: Scope) -> None:
+        if _sdk.adapter_if_used():
+            self.executor.bridge().enter(self, scope)
+
+    async def stream(self, text: str, is_json: bool) -> None:
+        if self.is_cancelled or self.has_ended:
+            self.has_discarded_text = True
+            return
+        self.assignment.add_text(text, is_json)
+        self._unconfirmed += max(len(text), _UNCONFIRMED_CHARACTERS // 1000)
+        if self._unconfirmed >= _UNCONFIRMED_CHARACTERS or self.assignment.text_error:
+            await self._confirm_text()
+        else:
+            await asyncio.sleep(0)  # a loop that only streams must not starve the other keys
+
+    async def check_completion(self, output: dict[str, Any]) -> None:
+        self.encode_output(output)
+        await self._confirm_text()
+
+    async def renew_fence(self, fence: int) -> int:
+        return await thread.on_wire(self.executor.link.renew_fence(self.task_run_id, fence))
+
+    async def load_state(self) -> tuple[str, dict[str, bytes]]:
+        version, cursor, fields = await thread.on_wire(self.executor.link.load_state(self.task_run_id))
+        self.stored_version, self.cursor = version, cursor
+        return version, fields
+
+    def attach_commit(self, commit: Commit) -> Callable[[], Awaitable[object]]:
+        self.commit, wait = commit.as_message(), self.assignment.report_waiter()
+        return lambda: thread.on_wire(wait())
+
+    def encode_output(self, output: dict[str, Any]) -> str:
+        nodes = self.executor.link.nodes
+        if not nodes.accepts_hints:
+            output = {"output": output["output"]}
+        text = dump_compactly(output)
+        if (size := len(text.encode())) > nodes.max_message:
+            raise NonRetryableError(describe_too_large(size, f"max-message is {nodes.max_message}"))
+        return text
+
+    def watch(self, run_id: str, work: Awaitable[T]) -> Awaitable[T]:
+        return self.executor.link.waits.watch(self.task_run_id, f"{self.target.space}/{self.key}", run_id, work)
+
+    def cancel(self, reason: str) -> None:
+        if not self.assignment.is_cancelled:
+            self.assignment.is_cancelled = True
+            self.interrupt(reason)
+
+    def interrupt(self, reason: str) -> None:
+        if self.task:
+            _log.info(f"{self.target.workflow} is cancelled for the key {self.key!r}, in run {self.run_id}: {reason}")
+        if self.task and self.sdk_context is not None:
+            self.executor.bridge().mark_cancelled(self)
+            asyncio.get_running_loop().call_later(_SDK_GRACE_SECONDS, self.task.cancel)
+        elif self.task:
+            asyncio.get_running_loop().call_soon(self.task.cancel)  # a task that never starts wouldn't clean up
+
+    async def _confirm_text(self) -> None:
+        if self._unconfirmed:
+            self._unconfirmed = 0
+            await thread.on_wire(self.assignment.flush())
+        if self.assignment.text_error:
+            raise NonRetryableError(self.assignment.text_error)
+
+
+class Executor:
+    def __init__(self, link: Link, targets: dict[str, Target], bridge: Callable[[], Any]) -> None:
+        self.link = link
+        self.bridge = bridge  # returns the adapter's `Bridge`
+        self.tasks: set[asyncio.Task[None]] = set()
+        self.shared_tasks: set[asyncio.Task[None]] = set()
+        self._targets = targets
+        self._starts = DelayedStarts(link)
+        self._mailbox = thread.Mailbox(asyncio.get_running_loop())
+        self._latest: dict[str, Attempt] = {}  # by task run; it belongs to the thread of the connections
+        self._has_stopped = False
+        self._context = contextvars.copy_context()  # what the program and its lifespan have set
+        _worker_loops.add(asyncio.get_running_loop())
+
+    def receive(self, action: Message) -> None:
+        """Handles an action, in the thread of the connections."""
+        earlier = self._latest.get(action.task_run_external_id)
+        is_cancellation = action.action_type == CANCEL
+        if earlier and not is_cancellation:
+            self._cancel(earlier, "a later attempt has arrived")
+        elif earlier and earlier.assignment.action.retry_count == action.retry_count:
+            self._cancel(earlier, "the cluster has taken the attempt back")
+        target = self._targets.get(action.action_id.lower())
+        if self._has_stopped or (is_cancellation and (target or earlier)):
+            return
+        if target is None:
+            if action.action_type == START:
+                self.link.send_later(self.link.report(action, STARTED))
+            self._mailbox.post(self._context.copy().run, lambda: self.bridge().execute(action))
+            return
+        attempt = Attempt(self, Assignment(self.link, self._starts, action), target)
+        self._latest[attempt.task_run_id] = attempt
+        self._mailbox.post(self._start, attempt)
+
+    async def cancel_ended_attempts(self) -> None:
+        """Asks about the running attempts, because a node doesn't repeat a cancellation that was lost."""
+        running = {task_run_id: attempt for task_run_id, attempt in self._latest.items() if not attempt.is_cancelled}
+        with contextlib.suppress(ClusterError):
+            for task_run_id in await self.link.find_stale_attempts([one.assignment.action for one in running.values()]):
+                self._cancel(running[task_run_id], "the cluster has taken this attempt back")
+
+    async def check_attempts_regularly(self) -> None:
+        """The worker can't rely on a new stream for its checks, because an agent hides the breaks of a stream."""
+        while True:
+            await asyncio.sleep(_ATTEMPT_CHECK_SECONDS)
+            await self.cancel_ended_attempts()
+
+    async def cancel_all(self) -> None:
+        """Cancels all attempts, and accepts no more. It runs in the thread of the connections."""
+        self._has_stopped = True
+        for attempt in self._latest.values():
+            self._cancel(attempt, "the worker is stopping")
+
+    def find_log_sink(self) -> _log.Sink | None:
+        if scope := current_scope():
+            task = scope.task
+            if scope.is_open and isinstance(task, Attempt) and task.executor is self:
+                return functools.partial(self.link.log, task.task_run_id, task.assignment.action.retry_count)
+        elif (sdk := _sdk.adapter_if_used()) and (found := sdk.current_attempt(self.link.worker_id)):
+            return functools.partial(self.link.log, *found)
+        return None
+
+    def _cancel(self, attempt: Attempt, reason: str) -> None:
+        if not attempt.assignment.is_cancelled:
+            attempt.assignment.is_cancelled = True
+            self._mailbox.post(attempt.interrupt, reason)
+
+    def _forget(self, attempt: Attempt) -> None:
+        if self._latest.get(attempt.task_run_id) is attempt:
+            del self._latest[attempt.task_run_id]
+
+    def _start(self, attempt: Attempt) -> None:
+        attempt.task = asyncio.get_running_loop().create_task(self._execute(attempt), context=self._context.copy())
+        method = attempt.target.method
+        tasks = self.shared_tasks if method and method.options.shared else self.tasks
+        tasks.add(attempt.task)
+        attempt.task.add_done_callback(tasks.discard)
+
+    async def _execute(self, attempt: Attempt) -> None:
+        try:
+            output = await self._run(attempt)
+            attempt.assignment.finish(None if attempt.has_discarded_text else COMPLETED, output, attempt.commit)
+        except GeneratorExit:
+            raise
+        except BaseException as error:
+            if attempt.is_cancelled:
+                attempt.assignment.finish(None)
+            else:
+                self._report_failure(attempt, error)
+        attempt.has_ended, attempt.task, attempt.commit = True, None, None
+        self.link.post(self._forget, attempt)
+
+    async def _run(self, attempt: Attempt) -> str:
+        action, target = attempt.assignment.action, attempt.target
+        try:
+            run_input = json.loads(action.action_payload)["input"]
+        except (ValueError, RecursionError) as error:
+            raise BadArgumentError(f"can't read the input of {target.workflow}: {error}") from None
+        metadata = json.loads(action.additional_metadata or "{}")
+        if not target.method and not _is_free_run(action, run_input, target.space):
+            raise NonRetryableError(f"only the cluster can start {target.workflow}: use `limpet key release` instead")
+        key, fence = (
+            (metadata.get("limpet.pin.key"), metadata.get("limpet.pin.fence"))
+            if target.method
+            else (run_input.get("key"), run_input.get("fence"))
+        )
+        if key is None or fence is None:
+            raise NonRetryableError("the task has no fence: a class needs a Limpet cluster, and the key strategy HARD")
+        attempt.key, attempt.fence = key, int(fence)
+        attempt.call_id = metadata.get("limpet.pin.call") or attempt.run_id
+        attempt.stored_version = metadata.get("limpet.pin.version")
+        attempt.cursor, attempt.user = metadata.get("limpet.pin.cursor", ""), metadata.get("limpet.pin.user") or None
+        attributes = {"limpet.run_id": attempt.run_id, "limpet.key": key}
+        with _tracing.span(target.workflow, metadata, attributes, is_recorded=target.instances.is_recorded):
+            if target.method:
+                return attempt.encode_output(await target.instances.call(target.method, run_input, attempt))
+            await target.instances.free(attempt, run_input["reason"])
+            return "{}"
+
+    def _report_failure(self, attempt: Attempt, error: BaseException) -> None:
+        failure = _failure.describe(error)
+        stack = stack_of(error) if failure.code == CRASH else ""
+        if failure.code in (CRASH, BAD_STATE, STATE_LIMIT):  # the class's author must act, not the caller
+            title = f"{attempt.target.workflow} has failed for the key {attempt.key!r}, in run {attempt.run_id}"
+            _log.warning(f"{title}\n{stack or failure.reason}")
+        fields: dict[str, Any] = {"should_not_retry": failure.is_final}
+        if failure.retry_after is not None:
+            fields["retry_after_ms"] = max(0, round(failure.retry_after.total_seconds() * 1000))
+        attempt.assignment.finish(FAILED, mark_error(failure.reason, failure.code, stack), **fields)
+
+
+def _is_free_run(action: Message, run_input: Any, space: str) -> bool:
+    """Nodes of release 0.1.0 let clients trigger the free workflow. Only the priority and the input mark a free run."""
+    return (
+        action.priority == _FREE_RUN_PRIORITY
+        and isinstance(run_input, dict)
+        and run_input.get("space") == space
+        and all(isinstance(run_input.get(name), str) for name in ("key", "fence", "reason"))
+    )

@@ -1,0 +1,102 @@
+"""Turns a class into the workflows and the label that the cluster needs. All libraries use the same names and JSON."""
+
+from typing import Any
+
+from limpet._declare import Class, Method
+from limpet._instances._instances import FREE_RETRIES
+from limpet._wire.link import Registration
+from limpet._wire.messages import Message, message_type, rpc
+
+SHARED_SLOT_TYPE = "limpet.shared"
+SHARED_SLOTS = 100
+
+_GROUP_ROUND_ROBIN = 3
+_STORED_SUFFIX = ":stored"
+_FEATURES = {"stored": "limpet.Stored", "unrecorded": "record=False", "shared": "shared=True"}
+
+
+def label(space: str, cls: Class) -> tuple[str, str]:
+    options = [f"max={cls.max_keys}"] if cls.max_keys else []
+    options += [f"{name}={d.total_seconds():.0f}s" for name, d in [("idle", cls.idle), ("age", cls.age)] if d]
+    return f"limpet.key.{space}", " ".join([*options, f"free={space}-free", "state=memory"])
+
+
+def worker_classes(classes: dict[str, Class]) -> bytes:
+    """Returns the options that a worker declares for its classes, which are given by space. It is empty for none."""
+    declared = [
+        {
+            "space": space,
+            "version": c.version,
+            "never_evicts": not c.evicts,
+            "keeps_until_idle": c.keeps_until_idle,
+            "shared_methods": _methods_with(c, "shared"),
+            "at_most_once_methods": _methods_with(c, "at_most_once"),
+        }
+        for space, c in classes.items()
+        if _worker_options(c)
+    ]
+    unrecorded = [space for space, c in classes.items() if not c.is_recorded]
+    return bytes(message_type("WorkerClasses")(classes=declared, unrecorded=unrecorded).SerializeToString())
+
+
+def _worker_options(cls: Class) -> list[str]:
+    options = {"evict=False": not cls.evicts, "on_stop": cls.keeps_until_idle, "version": cls.version > 0}
+    options |= {f"{name}=True": bool(_methods_with(cls, name)) for name in ("shared", "at_most_once")}
+    return [name for name, is_set in options.items() if is_set]
+
+
+def _methods_with(cls: Class, option: str) -> list[str]:
+    return sorted(method.name.lower() for method in cls.methods.values() if getattr(method.options, option))
+
+
+def method_workflow(space: str, method: Method) -> Message:
+    name = method.name.lower()
+    timeout = f"{method.options.timeout.total_seconds():.0f}s"
+    workflow = _workflow(f"{space}.{name}", name, retries=method.options.retries, timeout=timeout)
+    task = workflow.tasks[0]
+    if backoff := method.options.backoff:
+        task.backoff_factor, task.backoff_max_seconds = 2, int(backoff.total_seconds())
+    if start_timeout := method.options.start_timeout:
+        task.schedule_timeout = f"{start_timeout.total_seconds():.0f}s"
+    if method.options.at_most_once:
+        task.max_reassignments_allowed = 0
+    workflow.description = method.description or ""
+    workflow.concurrency_arr.add(
+        name=f"limpet.key.{space}",
+        is_tenant_scoped=True,
+        expression="input.key",
+        max_runs=1,
+        limit_strategy=_GROUP_ROUND_ROBIN,
+    )
+    return workflow
+
+
+def free_workflow(space: str) -> Message:
+    # The factor 1 puts one second between attempts.
+    options = {"retries": FREE_RETRIES, "backoff_factor": 1, "timeout": "600s", "schedule_timeout": "86400s"}
+    return _workflow(f"{space}-free", "free", **options)
+
+
+def register(cls: Class, workflow: Message, method: Method | None) -> tuple[Registration, list[str]]:
+    """Returns the request that registers a workflow of a class, and the actions that its worker must offer."""
+    actions = [workflow.tasks[0].action]
+    options = {
+        "stored": method is not None and cls.state_type is not None,
+        "unrecorded": not cls.is_recorded,
+        "shared": method is not None and bool(method.options.shared),
+    }
+    features = [_FEATURES[name] for name, is_set in options.items() if is_set]
+    if method is None:  # nodes of release 0.1.0 would ignore the worker's options, so they must refuse this workflow
+        features += _worker_options(cls)
+    if options["stored"]:  # the plain action serves calls from before the class was stored
+        workflow.tasks[0].action += _STORED_SUFFIX
+        actions.append(workflow.tasks[0].action)
+    encoded = workflow.SerializeToString()
+    if not features:  # nodes of release 0.1.0 know only this method
+        return Registration("PutWorkflow", encoded), actions
+    request = rpc("PutClassWorkflow").request(workflow=encoded, options=options)
+    return Registration("PutClassWorkflow", request.SerializeToString(), features), actions
+
+
+def _workflow(name: str, task: str, **options: Any) -> Message:
+    return rpc("PutWorkflow").request(name=name, tasks=[{"readable_id": task, "action": f"{name}:{task}", **options}])

@@ -1,0 +1,44 @@
+"""Decides what an exception of a method means for its call."""
+
+from datetime import timedelta
+from typing import NamedTuple
+
+from limpet._adapter import _sdk
+from limpet._errors import (
+    BAD_ARGUMENT,
+    CRASH,
+    AppError,
+    BadArgumentError,
+    NonRetryableError,
+    RetryAfterError,
+    StateError,
+)
+
+
+class Failure(NamedTuple):
+    code: str
+    reason: str
+    is_final: bool
+    retry_after: timedelta | None = None
+
+
+def describe(error: BaseException) -> Failure:
+    if isinstance(error, AppError | StateError):
+        return Failure(error.code, str(error), is_final=True)
+    if isinstance(error, BadArgumentError):
+        return Failure(BAD_ARGUMENT, str(error), is_final=True)
+    sdk = _sdk.adapter_if_used()
+    is_final = isinstance(error, (NonRetryableError, sdk.NonRetryableError) if sdk else NonRetryableError)
+    has_delay = isinstance(error, (RetryAfterError, sdk.RetryAfterError) if sdk else RetryAfterError)
+    return Failure(CRASH, reason_of(error), is_final, getattr(error, "after", None) if has_delay else None)
+
+
+def reason_of(error: BaseException) -> str:
+    """Returns the type and the whole message. For a group of exceptions, it adds the reasons of the members."""
+    try:
+        message = str(error)
+    except Exception:
+        message = ""
+    if isinstance(error, BaseExceptionGroup):
+        message += ": " + "; ".join(map(reason_of, error.exceptions))
+    return f"{type(error).__name__}: {message}" if message else type(error).__name__

@@ -1,0 +1,462 @@
+"""The state of one instance of a stored class, and the commits that its methods make.
+
+A worker doesn't learn whether its commit has counted, so it keeps two snapshots until the next call names the version:
+
+    committed --a method returns--> committed and pending --the pending version is named--> adopt
+                                                          --the committed one is named----> roll back
+                                                          --another one is named----------> load again
+
+Methods and hooks run one at a time, and share one object. All other code gets a copy, so that a background task can't
+change the state in the middle of a method. The object, the copy and the copy before it are checked for stray changes.
+Each call of a shared method gets a `StateView` of its own, and never touches these objects.
+
+After a method, `_ownership` separates the state from other keys, `_changes` finds the changes for the commit, and
+`_read_back` makes the object like the state that a reload would return.
+"""
+
+import contextlib
+import functools
+import itertools
+import math
+import os
+from collections.abc import Awaitable, Callable, Sequence, Sized
+from datetime import datetime, timedelta
+from typing import Any, NamedTuple
+
+from pydantic_core import to_json
+
+from limpet._base import _log
+from limpet._errors import STATE_LIMIT, StateError
+from limpet._state._changes import REMOVE, SET, Change, Planner, Snapshot, apply_changes
+from limpet._state._container_options import (
+    OPTIONS_FIELD,
+    Containers,
+    describe_lost_option,
+    find_options,
+    set_options,
+    settle_options,
+)
+from limpet._state._links import Links, field_of, find_links, may_be_linked_by_load, restore_link
+from limpet._state._objects import Path, Place, Places, name_of, path_of
+from limpet._state._ownership import Constants, Lookout, Ownership
+from limpet._state._renamed_fields import describe_unreadable, find_changing_default
+from limpet._state._state_type import Fields, StateType
+from limpet._state._unknown_members import describe_lost_text
+
+MAX_FIELDS = 1000
+MAX_KEY_BYTES = 1 << 20
+_NEARLY_FULL = 0.8
+# Each read of a thread or listener encodes the state. After this many bytes, its copy stays the same until the
+# method uses `self.state` again.
+_FOLLOWED_BYTES = 10 << 20
+_MAX_CALL_EVENTS = 250
+_MAX_CALL_EVENT_BYTES = 256 << 10
+_MILLISECOND = timedelta(milliseconds=1)
+
+
+class Timer(NamedTuple):
+    """`method` is None until the code has chosen one. `envelope` has the argument."""
+
+    when: timedelta | datetime
+    method: str | None = None
+    envelope: dict[str, Any] = {}  # noqa: RUF012
+
+
+class Commit(NamedTuple):
+    base_version: str
+    version: str
+    destroys: bool
+    changes: list[Change]
+    timers: dict[str, Timer | None]  # None cancels a timer
+    keep: timedelta | None
+    events: Sequence[str] = ()  # as JSON
+    is_shared: bool = False
+
+    def as_message(self) -> dict[str, Any]:
+        if self.is_shared:
+            return {"is_shared": True}
+        message = {
+            "base_version": self.base_version,
+            "version": self.version,
+            "destroy": self.destroys,
+            "changes": [{"name": name, "operation": how, "value": value} for name, how, value in self.changes],
+            "keep_ms": self.keep // _MILLISECOND if self.keep else 0,
+        }
+        if self.timers:
+            message["timers"] = [_timer_message(name, timer) for name, timer in self.timers.items() if timer]
+            message["cancelled_timers"] = [name for name, timer in self.timers.items() if timer is None]
+        if self.events:
+            message["events"] = self.events
+        return message
+
+
+SHARED_COMMIT = Commit("", "", False, [], {}, None, is_shared=True)
+
+
+def _timer_message(name: str, timer: Timer) -> dict[str, Any]:
+    message: dict[str, Any] = {"name": name, "method": timer.method}
+    for field, member in [("argument", "input"), ("hints", "hints")]:
+        if member in timer.envelope:
+            message[field] = to_json(timer.envelope[member])
+    if isinstance(timer.when, datetime):
+        return message | {"at_unix_ms": max(1, math.ceil(timer.when.timestamp() * 1000))}
+    return message | {"after_ms": math.ceil(timer.when / _MILLISECOND)}
+
+
+class StateView:
+    """The private copy of the committed state that one call of a shared method reads."""
+
+    def __init__(
+        self, state_type: StateType, title: str, fields: Fields, seen: Fields | None, lookout: Lookout
+    ) -> None:
+        self._type = state_type
+        self._title = title
+        self._fields = fields
+        self._seen = seen
+        self._lookout = lookout
+        self._copy: tuple[Any, Fields] | None = None  # with its first content, once the method has read the state
+
+    @property
+    def value(self) -> Any:
+        if self._copy is None:
+            self._copy = _decode_again(self._type, self._fields, self._seen, self._warn_of_default)
+        self._lookout.protect_constants(self._copy[0])
+        return self._copy[0]
+
+    def _warn_of_default(self, first: Fields, second: Fields) -> None:
+        may_warn = self._fields and "default" not in self._type.warned
+        if may_warn and (name := find_changing_default(self._fields, first, second)):
+            self._type.warned.add("default")
+            _log.warning(
+                f"{self._title}: {name} isn't stored yet, so shared calls see another default after each load; "
+                "to store it, call a method that isn't shared on each such key"
+            )
+
+    def check_unchanged(self, method: str) -> None:
+        if self._copy and (name := _find_change(self._type, *self._copy)):
+            raise StateError(
+                f"the shared method {method} has changed {name} of {self._title}; nothing is stored, "
+                "because a shared method can only read the state"
+            )
+
+
+class KeyState:
+    def __init__(
+        self, state_type: StateType, title: str, version: str, fields: Fields, constants: Constants | None = None
+    ) -> None:
+        self._type = state_type
+        self._title = title
+        self._constants = constants or Constants(object)
+        # No other instance makes the same versions. os.urandom releases the GIL, which is too slow for each commit.
+        self._version_prefix, self._version_numbers = os.urandom(12).hex(), itertools.count()
+        try:
+            self.ownership = Ownership(title, state_type.decode(fields), self._constants)
+            self._committed = self._snapshot(version, fields)
+        except StateError as error:
+            reason = describe_unreadable(state_type, fields, error)
+            raise StateError(f"the stored state of {title} doesn't fit its type: {reason}") from error.__cause__
+        self._pending: Snapshot | None = None
+        self._cleared: Snapshot | None = None  # set from a call of destroy until its outcome is known
+        self._copy: tuple[Any, Fields] | None = None  # for code outside of methods and hooks, with its first content
+        self._old_copy: tuple[Any, Fields] | None = None  # a background task may have kept it during a commit
+        self._earlier = self.ownership.places  # before the latest call
+        self._earlier_options: dict[Path, Any] = {}  # only if `load` can have set options that a decoded state lacks
+        self.is_in_call = False
+        self._is_used = self._is_used_by_load = False
+        self._linked_fields: set[Path] = set()  # by `load`
+        self._loaded_fields: set[Path] = set()  # that had an object after `load`
+        self._draft: tuple[Any, Fields] | None = None  # like `_copy`, but with the changes of the running method
+        self._draft_source: Fields = {}
+        self._followed_bytes = 0
+        self._warned: set[str] = set()
+        self.shared_calls: Sized = ()  # that are unfinished
+        self.timers: dict[str, Timer | None] = {}
+        self.events: list[str] = []
+        self._event_bytes = 0
+        self.wait_for_report: Callable[[], Awaitable[object]] | None = None
+        if problem := describe_lost_text(fields, self._committed.seen):
+            self.warn_once("text", problem)
+
+    @property
+    def value(self) -> Any:
+        return self.ownership.value
+
+    def value_for_method(self, instance: Any) -> Any:
+        self._followed_bytes, self._is_used = 0, True
+        self.ownership.copy_constants_early(instance)
+        return self.ownership.value
+
+    def copy(self) -> Any:
+        """Returns the state after the latest method that has returned."""
+        if (found := self._copy) is None:
+            latest = self._pending or self._committed
+            found = self._copy = _decode_again(self._type, latest.stored, latest.seen)
+        return found[0]
+
+    def copy_with_changes(self) -> Any:
+        """Like `copy`, but with the changes of a running method, for the threads and listeners that work for it."""
+        if not self.is_in_call:
+            return self.copy()
+        found = self._draft
+        if found and self._followed_bytes > _FOLLOWED_BYTES:
+            return found[0]
+        try:
+            fields = self._type.encode(self.value)
+            self._followed_bytes += _size_of(fields)
+            # A changed draft stays, so that it fails the call.
+            if found is None or (fields != self._draft_source and not _find_change(self._type, *found)):
+                found = _decode_again(self._type, _with_options(fields, self._committed.stored), None)
+                self._draft, self._draft_source = found, fields
+        except StateError as error:
+            self.warn_once("draft", f"a thread or listener gets the state from before the running call: {error}")
+            return self.copy()
+        return found[0]
+
+    def view(self, version: str, fields: Fields | None = None) -> StateView | None:
+        """Returns a view of a version that the cluster has named, or None if its fields are unknown."""
+        for snapshot in self._committed, self._pending:
+            if snapshot and snapshot.version == version:
+                return StateView(self._type, self._title, snapshot.stored, snapshot.seen, Lookout(self._constants))
+        if version and fields is None:
+            return None
+        return StateView(self._type, self._title, fields or {}, None, Lookout(self._constants))
+
+    def warn_once(self, kind: str, problem: str) -> None:
+        if kind not in self._warned:
+            self._warned.add(kind)
+            _log.warning(f"{self._title}: {problem}")
+
+    def adopt(self, version: str) -> bool:
+        """Continues with the state in memory if it has this version. After `destroy`, the instance must go instead."""
+        latest = self._pending or self._committed
+        if latest.version != version or self._cleared:
+            return False
+        self._committed, self._pending = latest, None
+        return True
+
+    def can_return_to(self, version: str) -> bool:
+        """Reports whether the version shows that the pending commit hasn't counted."""
+        return version == self._committed.version and (self._pending is None or version != self._pending.version)
+
+    def roll_back(self) -> None:
+        self._end_draft()
+        self._committed = self._restore(self._committed, self._earlier)
+        set_options(self.value, self._earlier_options)
+        self._pending, self._cleared = None, None
+        self._retire_copy()
+
+    def discard_stray_change(self, culprit: str) -> str | None:
+        """Undoes a change that no method has made, and describes it."""
+        name = self._find_change_in_copy()
+        if not name and self._old_copy and (name := _find_change(self._type, *self._old_copy)):
+            self._old_copy = None
+        latest = self._pending or self._committed
+        if own := _find_change(self._type, self.value, latest.seen):
+            fresh = self._restore(latest, self.ownership.places)
+            if self._pending:
+                self._pending = fresh
+            else:
+                self._committed = fresh
+        if own or name:
+            return f"{culprit} has changed {own or name} of {self._title}; this is discarded, as only methods can"
+        return None
+
+    def begin_call(self, instance: Any = None) -> None:
+        self.timers, self.events, self._event_bytes = {}, [], 0
+        self._earlier, self.is_in_call, self._draft = self.ownership.places, True, None
+        if self._type.has_options and self._is_used_by_load:
+            self._earlier_options = find_options(self.value)
+        self.ownership.begin_call(instance)
+
+    def end_load(self, instance: Any) -> None:
+        """Raises `StateError` if `load` has changed the state. It can also have assigned an equal constant."""
+        if problem := self.discard_stray_change("load"):
+            raise StateError(problem)
+        self.ownership.end_call(instance)
+        self._earlier, self._is_used_by_load = self.ownership.places, self._is_used
+        if self._is_used_by_load:
+            self._committed = self._committed._replace(links=find_links(self._earlier))
+            self._linked_fields = {field_of(place) for link in self._committed.links for place in link}
+            self._loaded_fields = set(map(field_of, self._earlier.values()))
+
+    def _may_link(self, *places: Place) -> bool:
+        if not self._is_used_by_load or not may_be_linked_by_load(self._linked_fields, self._loaded_fields, *places):
+            return False
+        if "link" not in self._type.warned and not self._linked_fields.issuperset(map(field_of, places)):
+            self._type.warned.add("link")
+            names = " and ".join(name_of(path_of(place)) for place in places)
+            self.warn_once("link", f"{names} are one object until the next load: unless load links them, assign a copy")
+        return True
+
+    def publish(self, event: str) -> None:
+        size = self._event_bytes + len(event.encode())
+        for count, limit, unit in [
+            (len(self.events) + 1, _MAX_CALL_EVENTS, "events"),
+            (size, _MAX_CALL_EVENT_BYTES, "bytes of events"),
+        ]:
+            if count > limit:
+                message = f"a call of {self._title} would publish {count} {unit}, but the limit is {limit}"
+                raise StateError(message, STATE_LIMIT)
+        self.events.append(event)
+        self._event_bytes = size
+
+    def destroy(self) -> None:
+        self.ownership.value, self.timers = self._type.decode({}), {}
+        self._cleared = self._snapshot("", {})
+
+    def end_call(self, keep: timedelta | None, instance: Any = None) -> Commit:
+        """Returns the commit for a method that has returned. After a `StateError`, the caller must roll back."""
+        if name := self._end_draft() or self._find_change_in_copy():
+            raise StateError(
+                f"code outside of the method has changed {name} of {self._title}; nothing is stored, "
+                "because only methods can change the state. For a thread, use limpet.to_thread"
+            )
+        for name, timer in self.timers.items():
+            if timer and not timer.method:
+                raise StateError(f"the timer {name!r} has no method: write self.timer({name!r}, ...).METHOD(argument)")
+        base = self._cleared or self._committed
+        try:
+            self.ownership.end_call(instance)
+            changes, stored, seen, links = self._find_changes(base)
+        except StateError as error:
+            raise StateError(f"the state of {self._title} can't be stored exactly: {error}") from error.__cause__
+        self._check_size(stored)
+        version = f"{self._version_prefix}{next(self._version_numbers)}" if changes else ""
+        if changes or self._cleared:
+            self._pending = Snapshot(version, stored, _share(seen, stored), is_own=True, links=links)
+            self._retire_copy()
+        elif seen != base.seen or links or base.links:
+            self._committed = base._replace(seen=seen, links=links)
+        events, self.events = self.events, []  # an idle instance must not keep them in memory
+        return Commit(self._committed.version, version, self._cleared is not None, changes, self.timers, keep, events)
+
+    def _find_changes(self, base: Snapshot) -> tuple[list[Change], Fields, Fields, Links]:
+        """Returns the changes, and the stored fields, the seen fields and the links after them."""
+        planner = Planner(self._type, base, self.ownership, self._earlier, self._may_link)
+        if base is self._cleared and planner.seen == base.seen:
+            return [], {}, planner.seen, ()
+        changes, stored, read_back = planner.plan()
+        if read_back.separated:
+            names = " and ".join(name_of(path_of(place)) for place in read_back.separated)
+            advice = 'assign a copy, or link them in a model_validator(mode="after") of the state'
+            self.warn_once("twice", f"{names} are one object, and now become two: {advice}")
+        self.ownership.value = read_back.apply()
+        if read_back.containers or OPTIONS_FIELD in base.stored:
+            changes += self._settle_options(read_back.containers, stored, base, has_changes=bool(changes))
+            stored = apply_changes(base.stored, changes)
+        if not read_back.changes_form:
+            return changes, stored, planner.seen, ()
+        self.ownership.claim()
+        links = find_links(self.ownership.places) if read_back.has_links else ()
+        return changes, stored, self._type.encode(self.value), links
+
+    def _settle_options(
+        self, containers: Containers, stored: Fields, base: Snapshot, *, has_changes: bool
+    ) -> list[Change]:
+        """If `load` uses the state, options that can't be stored stay in memory, because `load` may set them again."""
+        may_reset = not self._is_used_by_load
+        find_fixed = functools.cache(lambda: self._type.find_fixed_options(self.value))
+        settle = functools.partial(settle_options, self.value, containers, find_fixed, may_reset=may_reset)
+        field, lost = settle(can_store=self._type.can_store_options)
+        if field and OPTIONS_FIELD not in base.stored and _size_of(stored | {OPTIONS_FIELD: field}) > MAX_KEY_BYTES:
+            field, lost = settle(can_store=False)  # a key of release 0.2.0 may have no room for options
+        for place in lost:
+            if may_reset or id(place[0]) not in self._earlier:
+                when = "after this call" if may_reset else "at the next load, unless load sets it again"
+                self.warn_once(type(place[0]).__name__, describe_lost_option(place, when))
+        if field == base.stored.get(OPTIONS_FIELD, b""):
+            return []
+        if not has_changes and not may_reset and all(id(place[0]) in self._earlier for place, _ in containers.values()):
+            return []  # options from `load` must not turn a read into a write
+        return [Change(OPTIONS_FIELD, SET if field else REMOVE, field)]
+
+    def _check_size(self, stored: Fields) -> None:
+        advice = "keep larger data in a store of your own"
+        if (size := _size_of(stored)) > MAX_KEY_BYTES:
+            message = f"the state of {self._title} would have {size} bytes, but the limit is {MAX_KEY_BYTES}"
+            raise StateError(f"{message}; {advice}", STATE_LIMIT)
+        for count, limit, unit in (size, MAX_KEY_BYTES, "bytes"), (len(stored), MAX_FIELDS, "top-level fields"):
+            if _NEARLY_FULL * limit <= count <= limit:
+                largest = max(stored, key=lambda name: len(stored[name]))
+                problem = f"the state has {count} {unit}, and the limit is {limit}"
+                self.warn_once("full", f"{problem}; its largest field is state.{largest}; {advice}")
+
+    def _end_draft(self) -> str | None:
+        """Returns the name of a field that a thread or listener has changed."""
+        draft, self._draft, self._draft_source, self.is_in_call = self._draft, None, {}, False
+        if draft and (name := _find_change(self._type, *draft)):
+            return name
+        self._old_copy = draft or self._old_copy
+        return None
+
+    def _snapshot(self, version: str, stored: Fields) -> Snapshot:
+        return Snapshot(version, stored, _share(self._type.encode(self.value), stored))
+
+    def _retire_copy(self) -> None:
+        self._old_copy, self._copy = self._copy or self._old_copy, None
+
+    def _find_change_in_copy(self) -> str | None:
+        if self._copy and (name := _find_change(self._type, *self._copy)):
+            self._copy = None
+            return name
+        return None
+
+    def _restore(self, snapshot: Snapshot, places: Places) -> Snapshot:
+        if snapshot.seen is snapshot.stored:  # no default is needed
+            fresh = self._type.decode(snapshot.stored)
+        else:
+            fresh = _decode_again(self._type, snapshot.stored, snapshot.seen)[0]
+        options = find_options(fresh) if self._type.has_options and not self._is_used_by_load else {}
+        self.ownership.restore(fresh, places)
+        set_options(self.value, options)
+        if snapshot.links:
+            for link in snapshot.links:
+                self.ownership.value = restore_link(self.value, *link)
+            self.ownership.claim()
+        if snapshot is self._committed:
+            self._earlier = self.ownership.places
+        return snapshot._replace(seen=_share(self._type.encode(self.value), snapshot.stored))
+
+
+def _decode_again(
+    state_type: StateType,
+    stored: Fields,
+    seen: Fields | None,
+    on_difference: Callable[[Fields, Fields], None] | None = None,
+) -> tuple[Any, Fields]:
+    """Returns a new state and its JSON. Defaults that differ each time, such as random IDs, come from `seen`."""
+    value = state_type.decode(stored)
+    content = state_type.encode(value)
+    if seen is not None and content != seen:
+        if on_difference:
+            on_difference(content, seen)
+        with contextlib.suppress(StateError):
+            value = state_type.decode(_with_options(seen, stored))
+        content = state_type.encode(value)
+    return value, content
+
+
+def _with_options(fields: Fields, stored: Fields) -> Fields:
+    return fields | {OPTIONS_FIELD: stored[OPTIONS_FIELD]} if OPTIONS_FIELD in stored else fields
+
+
+def _size_of(fields: Fields) -> int:
+    return len("".join(fields).encode()) + sum(map(len, fields.values()))
+
+
+def _find_change(state_type: StateType, value: Any, before: Fields) -> str | None:
+    """Returns the path of the first field that differs from its earlier JSON."""
+    try:
+        now = state_type.encode(value)
+    except StateError:
+        return "state"
+    if now == before:
+        return None
+    return next(f"state.{name}" for name in now | before if now.get(name) != before.get(name))
+
+
+def _share(seen: Fields, stored: Fields) -> Fields:
+    """Saves the memory of a second copy."""
+    if seen == stored:
+        return stored
+    return {name: stored[name] if stored.get(name) == value else value for name, value in seen.items()}

@@ -1,0 +1,419 @@
+"""Keeps each mutable object in the state of at most one key of the process.
+
+A method can put any object into its state. Each new object there is of one of three kinds:
+
+    a constant       The class's code can reach it through a global name; see `_constants`. The key gets a copy: at
+                     the next use of `self.state`, or at the end of the call if the method or the instance holds it.
+    another key's    The key gets a copy at the end of the call.
+    any other        The key owns it from now on, so all references to it stay valid.
+
+A copy comes too late if a key has already changed the object. So constants have a `_Record` of their content, and so
+do other new objects that something outside of the state refers to. A call that takes a changed object fails. The
+library never writes to a constant.
+"""
+
+import contextlib
+import inspect
+import itertools
+import operator
+import sys
+import threading
+import weakref
+from collections import defaultdict, deque
+from collections.abc import Collection, Iterable, Iterator
+from typing import Any
+
+from limpet._base import _log
+from limpet._errors import StateError
+from limpet._state._constants import find_constants, find_held
+from limpet._state._objects import (
+    Place,
+    Places,
+    count_other_references,
+    find_places,
+    is_referenced_elsewhere,
+    move_into,
+    name_of,
+    parts_of,
+    path_of,
+    replace_with_copies,
+    shape_of,
+)
+
+# These limits bound the cost of a call. Constants beyond them are still copied when the call ends.
+_MAX_WATCHED_ITEMS = 2000
+_MAX_CHECKS_PER_CALL = 32
+_OBJECTS_PER_CHECK = 500  # a search in a larger state counts as several checks
+_SMALL_STATE = 16  # objects
+_MAX_RECORDS = 20_000
+_ADVICE = "assign a copy, such as copy.deepcopy(value)"
+
+
+class _Record:
+    """The content of an object before a key could change it."""
+
+    def __init__(self, value: Any, title: str = "") -> None:
+        self.value = value
+        self.title = title  # of the key that owns the object, or that has changed the constant
+        # Only watched constants need their content. A global can be huge, or a cache that must free its items.
+        self.content = _content_of(value) if title else None
+
+    def forget_content(self) -> None:
+        """Lets the object change, unless a key has changed it."""
+        if not self.title:
+            self.content = None
+
+    @property
+    def has_changed(self) -> bool:
+        if self.content is None:
+            return True
+        now = _content_of(self.value)
+        if len(now) != len(self.content):
+            return True
+        return not all(map(operator.is_, now, self.content)) and not _are_equal(now, self.content)
+
+
+_lock = threading.RLock()  # the threads of methods use `self.state` too
+_owned: set[int] = set()  # the IDs of the objects in all states
+_running: weakref.WeakSet["Ownership"] = weakref.WeakSet()
+_constants: weakref.WeakValueDictionary[int, _Record] = weakref.WeakValueDictionary()
+_adopted: dict[int, _Record] = {}  # the records of other objects, which outlive their keys' instances
+
+
+class Constants:
+    """The constants of one class."""
+
+    def __init__(self, cls: type[Any], state_code: Iterable[Any] = ()) -> None:
+        with _lock:
+            found = find_constants(cls, state_code, _owned)
+            self.records = {key: _constants.setdefault(key, _Record(value)) for key, value in found.items()}
+        for record in self.records.values():
+            if record.has_changed:
+                record.forget_content()
+        self.has_warned = False  # of a shared object that the search has missed
+        self._counted = list(found.values())[: _MAX_WATCHED_ITEMS // 4]
+        self._watch(self.records.values())
+
+    def count_references(self) -> list[int]:
+        """Returns numbers that grow when code takes a constant. That is much quicker than a search in a state."""
+        return list(map(sys.getrefcount, self._counted))
+
+    def check(self) -> None:
+        """Blames the running calls for the changed constants in their states. Other changed objects are variables."""
+        if _are_equal(self._containers, self._copies):
+            return
+        changed = {id(record.value): record for record in self._watched if record.has_changed}
+        for ownership in list(_running) if changed else ():
+            ownership.take_blame(changed)
+        for record in changed.values():
+            record.forget_content()
+        self._watch(record for record in self._watched if id(record.value) not in changed)
+
+    def watch_again(self, records: list[_Record]) -> None:
+        """Watches objects that a state has taken. The program may have filled them only after its start."""
+        watched = set(self._watched)
+        if unwatched := [record for record in records if record not in watched and not record.title]:
+            for record in unwatched:
+                if record.has_changed:
+                    record.forget_content()
+            self._watch(unwatched + self._watched)
+
+    def _watch(self, records: Iterable[_Record]) -> None:
+        chosen, room = [], _MAX_WATCHED_ITEMS
+        for record in records:
+            if (size := _size_of(record.value)) < room:
+                room -= size + 1
+                if record.content is None:
+                    record.content = _content_of(record.value)
+                chosen.append(record)
+        self._watched: list[_Record] = chosen
+        self._containers = [_container_of(record.value) for record in chosen]
+        self._copies = [container.copy() for container in self._containers]
+
+
+class Lookout:
+    """Decides at which uses of `self.state` a call searches its state for constants."""
+
+    def __init__(self, constants: Constants) -> None:
+        self.checks_left = _MAX_CHECKS_PER_CALL if constants.records else 0
+        self._constants = constants
+        self._counts = constants.count_references()
+
+    def find_taken(self, state: Any, earlier: Places) -> Places:
+        """Returns the places of all objects in the state if one of them is a constant, and otherwise nothing."""
+        if self.checks_left <= 0:
+            return {}
+        self.checks_left -= 1
+        # The counts miss a new reference if other code has just dropped one, so a small state is always searched.
+        is_small = 0 < len(earlier) <= _SMALL_STATE
+        if not is_small and self._constants.count_references() == self._counts:
+            return {}
+        places = find_places(state, earlier)
+        self.checks_left -= len(places) // _OBJECTS_PER_CHECK
+        return {} if places.keys().isdisjoint(self._constants.records.keys()) else places
+
+    def protect_constants(self, view: Any) -> None:
+        """Replaces the constants in the state of a shared call. Its changes fail the call, so none can be lost."""
+        if self.find_taken(view, {}):
+            replace_with_copies(view, self._constants.records, {})
+
+
+class _Content:
+    """Lets any object be copied and compared like a list."""
+
+    def __init__(self, value: Any) -> None:
+        self._value = value
+
+    def copy(self) -> list[Any]:
+        return _content_of(self._value)
+
+    def __eq__(self, other: object) -> bool:
+        return self.copy() == other
+
+
+class Ownership:
+    """The objects in the state of one key."""
+
+    def __init__(self, title: str, value: Any, constants: Constants) -> None:
+        self.value = value
+        self.places: Places = {}  # as of the latest load, call or rollback
+        self._title = title
+        self._constants = constants
+        self._objects: dict[int, Any] = {}  # keeps the IDs in `_owned` valid until the finalizer has run
+        self._taken: dict[int, str] = {}  # the constants that this call has got copies of, with the fields' names
+        self._held: dict[int, str] = {}  # copied constants that the instance still refers to
+        self._changed: set[int] = set()  # the constants that this call has changed
+        self._attributes: dict[str, Any] = {}  # of the instance, before the call
+        self._problem = ""
+        self._lookout: Lookout | None = None  # set during a call
+        weakref.finalize(self, _owned.difference_update, self._objects)
+        self.claim()
+
+    def begin_call(self, instance: Any) -> None:
+        self._attributes = dict(getattr(instance, "__dict__", {}))
+        with _lock:
+            self._constants.check()
+            _running.add(self)
+        self._taken, self._changed, self._problem = dict(self._held), set(), ""
+        self._lookout = Lookout(self._constants)
+
+    def copy_constants_early(self, instance: Any) -> None:
+        """Replaces the constants that a method has just assigned, before it can change them through `self.state`."""
+        if (lookout := self._lookout) is None or lookout.checks_left <= 0:
+            return
+        with _lock:
+            self._constants.check()
+            if places := lookout.find_taken(self.value, self.places):
+                taken = self._with_parts(places, places.keys() & self._constants.records.keys())
+                self._copy(self._without_held(taken, instance))
+
+    def end_call(self, instance: Any) -> None:
+        """Copies or adopts the new objects in the state. After a `StateError`, the caller must call `restore`."""
+        with _lock:
+            self._stop_running()
+            places = self._find_places()
+            self._refuse_disputed(places)
+            new = places.keys() - self.places.keys()
+            if foreign := self._with_parts(places, filter(self._is_foreign, new)):
+                self._rebind(instance, foreign, self._copy(foreign))
+                places = self._find_places()
+                new = places.keys() - self.places.keys()
+            self._attributes = {}
+            if self._problem:
+                raise StateError(self._problem)
+            shared = [key for key in new if is_referenced_elsewhere(places[key])]
+            for key, place in self._with_parts(places, shared).items():
+                if key not in _adopted:
+                    _adopted[key] = _Record(place[0], self._title)
+            _prune_records(2 * len(new) + 2)
+            self.claim(places)
+
+    def claim(self, places: Places | None = None) -> None:
+        """Declares that the key owns exactly the objects that its state has now."""
+        self.places = self._find_places() if places is None else places
+        for key in self._objects.keys() - self.places.keys():
+            _owned.discard(key)
+            del self._objects[key]
+        if len(self._objects) < len(self.places):
+            self._objects.update({key: place[0] for key, place in self.places.items()})
+            _owned.update(self._objects)
+
+    def find_unheld_sets(self, earlier: Places) -> set[int]:
+        """Returns the IDs of the sets that only the state and the library refer to."""
+        sets = [key for key, place in self.places.items() if type(place[0]) is set]
+        return {key for key in sets if not self._is_held(key, self.places[key], earlier)}
+
+    def restore(self, fresh: Any, earlier: Places) -> None:
+        """Continues with a decoded state. Earlier objects that other code refers to get their content from it.
+
+        So a reference like `self.lines = self.state.lines` stays valid.
+        """
+        with _lock:
+            self._stop_running()
+        now = self._find_places()
+        held = {}
+        for key, place in earlier.items():
+            has_options = type(place[0]) in (deque, defaultdict)  # a decoded object can lack them
+            must_stay = has_options or now.get(key) is not place or self._is_held(key, place, self.places)
+            if must_stay and self._may_refill(key):
+                held[path_of(place)] = place[0]
+        self.value = move_into(held, fresh)
+        self.claim()
+
+    def _is_held(self, key: int, place: Place, other_places: Places) -> bool:
+        """Reports whether anything but its parent and the library refers to an object that is at its place."""
+        parent = place[1] and shape_of(place[1][0])
+        if not parent or not parent.is_mutable:  # code can hold a frozen parent, which can't get a replacement
+            return True
+        own_references = (key in self._objects) + (other_places.get(key, place) is not place)
+        return count_other_references(place) != own_references
+
+    def _may_refill(self, key: int) -> bool:
+        return key in self.places or key not in _owned
+
+    def take_blame(self, changed: dict[int, _Record]) -> None:
+        """Marks the changed constants that the running call has in its state, or has got a copy of."""
+        places = self._find_places()
+        for key, record in changed.items():
+            if key in places and not record.title:
+                record.title = self._title
+                self._changed.add(key)
+                name = name_of(path_of(places[key]))
+                _log.warning(f"{self._title} has changed a global object through {name}; {_ADVICE}")
+            elif key in places and key not in self._changed:
+                self._refuse(places[key])  # two calls have the object, and either may have changed it
+            elif key in self._taken:
+                if key in self._held:  # otherwise, the program has changed a variable by its name
+                    record.title = record.title or self._title
+                self._problem = f"{self._taken[key]} was taken from a global object, which has then changed: {_ADVICE}"
+
+    def _find_places(self) -> Places:
+        return find_places(self.value, self.places)
+
+    def _stop_running(self) -> None:
+        self._constants.check()
+        _running.discard(self)
+        self._lookout = None
+
+    def _refuse_disputed(self, places: Places) -> None:
+        """Fails the call if it has changed a constant that another running call may have changed too."""
+        if changed := self._changed & places.keys():
+            for other in list(_running):
+                for key in changed & other._find_places().keys():
+                    self._refuse(places[key])
+
+    def _is_foreign(self, key: int) -> bool:
+        if key in _owned or key in self._constants.records:
+            return True
+        return key in _adopted and _adopted[key].title != self._title
+
+    def _with_parts(self, places: Places, keys: Iterable[int]) -> Places:
+        """Returns the places of some objects and of all objects inside them, except for the key's own objects."""
+        objects = tuple(places[key][0] for key in keys)
+        inside = find_places(objects) if objects else {}
+        return {key: places[key] for key in inside if key in places and key not in self.places}
+
+    def _without_held(self, taken: Places, instance: Any) -> Places:
+        """Returns nothing if the method can change an object through a variable, as a copy would miss that change."""
+        variables = [value for value in _local_variables() if value is not instance]
+        held = self._find_held([*self._assigned_attributes(instance).values(), *variables])
+        return {} if held & taken.keys() else taken
+
+    def _find_held(self, holders: list[Any]) -> set[int]:
+        """Ignores references through the state's own objects, because these get the copies."""
+        return set(find_held(holders, self._constants.records.keys() | self._find_places().keys()))
+
+    def _copy(self, foreign: Places) -> dict[int, Any]:
+        """Replaces objects in the state, and returns their copies by the IDs of the originals."""
+        constants = self._constants.records
+        for key, place in foreign.items():
+            record = constants.get(key) or _adopted.get(key)
+            if record and record.title and key not in self._changed:
+                if record.has_changed:
+                    self._refuse(place)
+                elif key in constants:  # the program has undone the change
+                    record.title = ""
+            self._taken[key] = name_of(path_of(place))
+        adopted = next((place for key, place in foreign.items() if key in _adopted), None)
+        if adopted and not self._constants.has_warned:
+            self._constants.has_warned = True
+            # The record dates from the end of the first key's call, so it can't show changes during that call.
+            problem = "is an object that another key has had in its state, and may have changed"
+            _log.warning(f"{name_of(path_of(adopted))} {problem}: {_ADVICE}")
+        self._constants.watch_again([constants[key] for key in foreign if key in constants])
+        copies: dict[int, Any] = {}
+        self.value = replace_with_copies(self.value, foreign, copies)
+        return copies
+
+    def _refuse(self, place: Place) -> None:
+        """Fails this call, and the other running calls that have the object. The caller must not learn their keys."""
+        key = id(place[0])
+        self._problem = f"{name_of(path_of(place))} is an object that keys share, and a call has changed it: {_ADVICE}"
+        for other in _running:
+            if key in other.places or key in other._changed:
+                other._problem = f"{other._name_of(key)} is an object that another key has taken too: {_ADVICE}"
+
+    def _name_of(self, key: int) -> str:
+        place = self._find_places().get(key)
+        return name_of(path_of(place) if place else ())
+
+    def _assigned_attributes(self, instance: Any) -> dict[str, Any]:
+        attributes = dict(getattr(instance, "__dict__", {}))
+        return {name: value for name, value in attributes.items() if value is not self._attributes.get(name)}
+
+    def _rebind(self, instance: Any, foreign: Places, copies: dict[int, Any]) -> None:
+        """Lets the attributes that the call has assigned follow the copies, and notes the other references."""
+        for name, value in self._assigned_attributes(instance).items():
+            if id(value) in foreign:
+                vars(instance)[name] = copies[id(value)]
+        for key in self._find_held([instance]) & foreign.keys():
+            self._held[key] = name_of(path_of(foreign[key]))
+
+
+def _local_variables() -> Iterator[Any]:
+    """Yields the variables of the program's functions that have led to the use of `self.state`."""
+    frame = inspect.currentframe()
+    while frame and not (module := frame.f_globals.get("__name__", "")).startswith("limpet._instances."):
+        if module.startswith("asyncio."):
+            return
+        if not module.startswith("limpet."):
+            yield from map(frame.f_locals.get, frame.f_code.co_varnames + frame.f_code.co_cellvars)
+        frame = frame.f_back
+
+
+def _prune_records(count: int) -> None:
+    """Examines the next records, and drops a record if no code can reach its object any more."""
+    for key in list(itertools.islice(_adopted, count)):
+        record = _adopted.pop(key)
+        is_reachable = count_other_references((record.value, None, None)) > 0
+        if is_reachable and len(_adopted) < _MAX_RECORDS:
+            _adopted[key] = record
+
+
+def _content_of(value: Any) -> list[Any]:
+    shape = shape_of(value)
+    if shape is None or shape.kind in ("sequence", "set"):
+        return list(value)
+    parts = parts_of(value, shape)
+    return [*dict.keys(parts), *dict.values(parts)]  # the methods of a subclass may load its values
+
+
+def _size_of(value: Any) -> int:
+    """Returns the length of an object's content, without copying a container."""
+    if isinstance(value, dict):
+        return 2 * dict.__len__(value)
+    return len(value if isinstance(value, list | set | deque) else _content_of(value))
+
+
+def _container_of(value: Any) -> Any:
+    """Returns an object that follows the content of a value, and can be compared with its `copy()`."""
+    if type(value) in (list, dict, set):
+        return value
+    is_container = isinstance(value, Collection)
+    return _Content(value) if is_container or not hasattr(value, "__dict__") else vars(value)
+
+
+def _are_equal(first: list[Any], second: list[Any]) -> bool:
+    with contextlib.suppress(Exception):  # for example, == of arrays returns no bool
+        return first == second
+    return False

@@ -1,0 +1,272 @@
+import { setImmediate as yieldToLoop } from 'node:timers/promises';
+import type { Bridge } from '../adapter/hatchet.js';
+import { adapterIfUsed } from '../adapter/sdk.js';
+import type { Log } from '../base/log.js';
+import { show } from '../base/options.js';
+import type { Context } from '../base/sdk-types.js';
+import { stackOf } from '../base/stack.js';
+import type { CallTimes } from '../base/times.js';
+import { withSpan } from '../base/tracing.js';
+import { type Envelope, parseJson } from '../base/values.js';
+import { untilAborted } from '../base/waiting.js';
+import type { Method } from '../definition.js';
+import { codes, describeTooLarge, markError, NonRetryableError } from '../errors.js';
+import { describeFailure } from '../instances/failure.js';
+import { freeRetries, type Instances } from '../instances/instances.js';
+import { outsideOfScopes, type Scope, type Task, type TaskStore } from '../scope.js';
+import { Assignment } from '../wire/assignment.js';
+import type { AssignedAction } from '../wire/generated.js';
+import { actionTypes, type Link, reportTypes } from '../wire/link.js';
+import { workflowName } from './workflows.js';
+
+/** `stream` waits for the cluster after this much text. Each chunk counts as at least a thousandth of it. */
+const maxUnconfirmedLength = 1 << 20;
+const freeRunPriority = 3;
+
+/** Handler maps an action to a method, or to the free run of the class. */
+export interface Handler {
+  readonly space: string;
+  readonly instances: Instances;
+  readonly method: Method | undefined;
+}
+
+/** Attempt is the Task of a real worker. */
+export class Attempt implements Task {
+  key = '';
+  fence = 0;
+  user: string | undefined;
+  callId: string | undefined;
+  store: TaskStore | undefined;
+  readonly runId: string;
+  readonly controller = new AbortController();
+  readonly signal = this.controller.signal;
+  readonly assignment: Assignment;
+  #context: Context<unknown> | undefined;
+  #unconfirmed = 0;
+
+  constructor(
+    private readonly executor: Executor,
+    readonly action: AssignedAction,
+    readonly handler: Handler,
+  ) {
+    this.runId = action.workflowRunId;
+    this.assignment = new Assignment(executor.link, action, this.signal);
+  }
+
+  get context(): Context<unknown> {
+    this.#context ??= this.executor.bridge().createContext(this);
+    return this.#context;
+  }
+
+  get times(): CallTimes {
+    return this.assignment.times;
+  }
+
+  log(level: string, line: string): void {
+    this.executor.link.storeLine(this.action, level, line);
+  }
+
+  enter<T>(scope: Scope, fn: () => T): T {
+    const sdk = adapterIfUsed();
+    return sdk ? sdk.asParent(this, scope, this.executor.link.workerId, fn) : fn();
+  }
+
+  async stream(text: string, isJson = false): Promise<void> {
+    if (this.signal.aborted) return;
+    if (text) this.assignment.addText(text, isJson);
+    this.#unconfirmed += Math.max(text.length, maxUnconfirmedLength / 1000);
+    // The text leaves only when the event loop runs, and a loop that only streams must not starve the other keys.
+    await (this.#unconfirmed >= maxUnconfirmedLength || this.assignment.textError
+      ? this.#confirmText()
+      : yieldToLoop());
+  }
+
+  interrupt(reason: Error): void {
+    if (this.signal.aborted) return;
+    this.executor.reportFailure(this, reason);
+    cancel(this, reason);
+  }
+
+  async checkCompletion(output: unknown): Promise<void> {
+    this.encodeOutput({ output });
+    await this.#confirmText();
+  }
+
+  renewFence(fence: number): Promise<number> {
+    return untilAborted(this.executor.link.renewFence(this.action.taskRunExternalId, fence), [this.signal]);
+  }
+
+  encodeOutput(envelope: unknown): string {
+    const text = JSON.stringify(envelope);
+    const [size, limit] = [Buffer.byteLength(text), this.executor.link.nodes.maxMessage];
+    if (size > limit) throw new NonRetryableError(describeTooLarge(size, `max-message is ${limit}`));
+    return text;
+  }
+
+  /** watch waits for a run on behalf of this attempt's key. */
+  watch<T>(runId: string, work: (signal: AbortSignal) => Promise<T>): Promise<T> {
+    const wait = { taskRunId: this.action.taskRunExternalId, key: `${this.handler.space}/${this.key}`, runId };
+    return this.executor.link.waits.watch(wait, work);
+  }
+
+  async #confirmText(): Promise<void> {
+    this.#unconfirmed = 0;
+    await this.assignment.flush();
+    if (this.assignment.textError) throw new NonRetryableError(this.assignment.textError);
+  }
+}
+
+/** Executor executes the attempts that a worker gets. It passes those of ordinary workflows to the adapter. */
+export class Executor {
+  /** The number of attempts whose code is running. */
+  running = 0;
+  /** The latest attempt of each task run. */
+  readonly #latest = new Map<string, Attempt>();
+  #hasStopped = false;
+
+  constructor(
+    readonly link: Link,
+    private readonly handlers: ReadonlyMap<string, Handler>,
+    private readonly log: Log,
+    /** Returns the adapter's side of this worker, and creates it if necessary. */
+    readonly bridge: () => Bridge,
+    private readonly hasMiddleware: () => boolean,
+  ) {}
+
+  receive(action: AssignedAction): void {
+    const earlier = this.#latest.get(action.taskRunExternalId);
+    const isCancellation = action.actionType === actionTypes.cancel;
+    if (earlier && !isCancellation) this.#takeBack(earlier, 'the cluster has sent another attempt');
+    else if (earlier && earlier.action.retryCount <= action.retryCount) {
+      this.#takeBack(earlier, 'the cluster has taken it back');
+    }
+    const handler = this.handlers.get(action.actionId.toLowerCase());
+    if (this.#hasStopped || (isCancellation && (handler || earlier))) return;
+    outsideOfScopes(() => {
+      if (handler) void this.#execute(new Attempt(this, action, handler));
+      else this.bridge().execute(action);
+    });
+  }
+
+  /** cancelEndedAttempts asks about the running attempts, because a node doesn't repeat a cancellation that was lost. */
+  async cancelEndedAttempts(): Promise<void> {
+    try {
+      const running = [...this.#latest.values()].filter((attempt) => !attempt.signal.aborted);
+      const stale = await this.link.findStaleAttempts(running.map((attempt) => attempt.action));
+      for (const attempt of running) {
+        const id = attempt.action.taskRunExternalId;
+        const isStillRunning = this.#latest.get(id) === attempt;
+        if (isStillRunning && stale.has(id)) this.#takeBack(attempt, 'the cluster has taken this attempt back');
+      }
+    } catch {
+      // The next check asks again.
+    }
+  }
+
+  /** cancelOutdated cancels the attempts that have or await the turn of a key from before the key left this worker. */
+  #cancelOutdated(newer: Attempt): void {
+    const { instances } = newer.handler;
+    const fence = instances.findOutdatedFence(newer);
+    if (fence === undefined) return;
+    for (const attempt of this.#latest.values()) {
+      const hasKey = attempt.handler.instances === instances && attempt.key === newer.key;
+      // Closing the instance interrupts its shared calls.
+      if (!hasKey || attempt.handler.method?.shared) continue;
+      if (attempt.fence <= fence) this.#takeBack(attempt, 'its key has returned with a higher fence');
+    }
+  }
+
+  #takeBack(attempt: Attempt, reason: string): void {
+    const { handler, key, runId, signal } = attempt;
+    if (signal.aborted) return;
+    const name = workflowName(handler.space, handler.method);
+    this.log.warn(`an attempt of ${name} is cancelled for the key ${show(key)}, in run ${runId}: ${reason}`);
+    cancel(attempt);
+  }
+
+  /** cancelAll cancels all attempts, and accepts no more. */
+  cancelAll(): void {
+    this.#hasStopped = true;
+    for (const attempt of this.#latest.values()) cancel(attempt);
+  }
+
+  async #execute(attempt: Attempt): Promise<void> {
+    const { action, assignment } = attempt;
+    this.#latest.set(action.taskRunExternalId, attempt);
+    this.running++;
+    try {
+      const eventPayload = attempt.encodeOutput(await this.#run(attempt));
+      assignment.finish(attempt.signal.aborted ? undefined : { eventType: reportTypes.completed, eventPayload });
+    } catch (error) {
+      if (attempt.signal.aborted) assignment.finish();
+      else this.reportFailure(attempt, cancellations.has(error as object) ? new Error(staleCancellation) : error);
+    }
+    this.running--;
+    if (this.#latest.get(action.taskRunExternalId) === attempt) this.#latest.delete(action.taskRunExternalId);
+  }
+
+  #run(attempt: Attempt): Promise<unknown> {
+    const { action, runId, handler } = attempt;
+    const { space, instances, method } = handler;
+    const { input } = parseJson<{ input: Envelope & FreeInput }>(action.actionPayload);
+    const metadata: Record<string, string> = JSON.parse(action.additionalMetadata || '{}');
+    if (!method && !isFreeRun(action, input, space)) {
+      throw new NonRetryableError(`only the cluster can start ${space}-free: use \`limpet key release\` instead`);
+    }
+    const [key, fence] = method ? [metadata['limpet.pin.key'], metadata['limpet.pin.fence']] : [input.key, input.fence];
+    if (!key || !(Number(fence) > 0)) {
+      throw new NonRetryableError('the task has no fence: a class needs a Limpet cluster, and the key strategy HARD');
+    }
+    Object.assign(attempt, { key, fence: Number(fence), user: metadata['limpet.pin.user'] || undefined });
+    attempt.callId = metadata['limpet.pin.call'] || undefined;
+    this.#cancelOutdated(attempt);
+    const version = metadata['limpet.pin.version'];
+    if (version !== undefined) {
+      const { signal, assignment } = attempt;
+      const load = () => untilAborted(this.link.loadState(action.taskRunExternalId, signal), [signal]);
+      const cursor = metadata['limpet.pin.cursor'] ?? '';
+      attempt.store = { version, cursor, load, attach: (commit) => assignment.attach(commit) };
+    }
+    const execute = async (envelope: Envelope) =>
+      method
+        ? instances.call(method, envelope, attempt)
+        : instances.free(attempt, action.retryCount >= freeRetries, input.reason).then(() => ({}));
+    const attributes = { 'limpet.run_id': runId, 'limpet.key': key };
+    return withSpan(workflowName(space, method), metadata, attributes, instances.definition.isRecorded, () =>
+      this.hasMiddleware() ? this.bridge().withMiddleware(attempt.context, input, execute) : execute(input),
+    );
+  }
+
+  reportFailure({ assignment, handler, key, runId }: Attempt, error: unknown): void {
+    const { code, reason, isFinal, retryAfterMs } = describeFailure(error);
+    const stack = code === codes.crash ? stackOf(error) : '';
+    // For these codes, the class's author must act, and not the caller.
+    if (code === codes.crash || code === codes.badState || code === codes.stateLimit) {
+      const what = `${workflowName(handler.space, handler.method)} has failed for the key ${show(key)}, in run ${runId}`;
+      this.log.warn(`${what}\n${reason}\n${stack}`.trimEnd());
+    }
+    const eventPayload = markError(reason, code, stack);
+    assignment.finish({ eventType: reportTypes.failed, eventPayload, shouldNotRetry: isFinal, retryAfterMs });
+  }
+}
+
+type FreeInput = Partial<Record<'space' | 'key' | 'fence' | 'reason', string>>;
+
+/** Nodes of release 0.1.0 let clients trigger the free workflow. Only the priority and the input mark a free run. */
+function isFreeRun({ priority }: AssignedAction, input: FreeInput | null, space: string): boolean {
+  const hasTexts = [input?.key, input?.fence, input?.reason].every((value) => typeof value === 'string');
+  return priority === freeRunPriority && input?.space === space && hasTexts;
+}
+
+/** The reasons with which attempts were aborted. A later call can await a promise that has failed with one of them. */
+const cancellations = new WeakSet<object>();
+const staleCancellation = 'the method has awaited a promise that failed when another task was cancelled';
+
+function cancel(
+  attempt: Attempt,
+  reason = adapterIfUsed()?.cancellation() ??
+    new DOMException('the call was cancelled, or has timed out', 'AbortError'),
+): void {
+  cancellations.add(reason);
+  attempt.controller.abort(reason);
+}

@@ -1,0 +1,104 @@
+import type { Definition, Method } from '../definition.js';
+import { freeRetries } from '../instances/instances.js';
+import { encodeRequest, type Request } from '../wire/connection.js';
+import type { CreateTaskOpts, WorkerClass } from '../wire/generated.js';
+import type { Registration } from '../wire/link.js';
+import type { Init } from '../wire/protobuf.js';
+
+// This file maps a class to workflows and a worker's label. The libraries of all languages use the same names and JSON.
+// The space of a class's keys is its name with the namespace.
+
+const groupRoundRobin = 3;
+const storedSuffix = ':stored';
+
+/** workflowName returns the name for a method, or without one the name of the free workflow. */
+export function workflowName(space: string, method: Method | undefined): string {
+  return method ? `${space}.${method.name.toLowerCase()}` : `${space}-free`;
+}
+
+/** actionsOf returns the workflow's action first. A stored method also serves calls from before its class was stored. */
+export function actionsOf(space: string, { stateType }: Definition, method: Method | undefined): string[] {
+  const action = `${workflowName(space, method)}:${taskName(method)}`;
+  return method && stateType ? [action + storedSuffix, action] : [action];
+}
+
+function taskName(method: Method | undefined): string {
+  return method?.name.toLowerCase() ?? 'free';
+}
+
+/** labelOf returns the name and the value of the label that offers a worker's room for the keys of a class. */
+export function labelOf(space: string, { maxKeys, idleSeconds, ageSeconds }: Definition): [string, string] {
+  const options = [
+    maxKeys && `max=${maxKeys}`,
+    idleSeconds && `idle=${idleSeconds}s`,
+    ageSeconds && `age=${ageSeconds}s`,
+    `free=${space}-free`,
+    'state=memory', // otherwise an agent would stop the program without free runs
+  ];
+  return [`limpet.key.${space}`, options.filter(Boolean).join(' ')];
+}
+
+/** workerClassOf returns the options of a class that a worker declares, or undefined if all have their defaults. */
+export function workerClassOf(space: string, definition: Definition): Partial<WorkerClass> | undefined {
+  if (workerFeaturesOf(definition).length === 0) return undefined;
+  const { version, neverEvicts, keepsUntilIdle, methods } = definition;
+  const namesWith = (option: 'shared' | 'atMostOnce') =>
+    methods
+      .filter((method) => method[option])
+      .map(taskName)
+      .sort();
+  const [sharedMethods, atMostOnceMethods] = [namesWith('shared'), namesWith('atMostOnce')];
+  return { space, version, neverEvicts, keepsUntilIdle, sharedMethods, atMostOnceMethods };
+}
+
+/** workerFeaturesOf describes the options that a worker must declare for a class. */
+function workerFeaturesOf({ version, neverEvicts, keepsUntilIdle, methods }: Definition): string[] {
+  return [
+    (version > 0 || neverEvicts || keepsUntilIdle) && 'the options evict, onStop and version',
+    methods.some(({ shared }) => shared) && 'shared methods',
+    methods.some(({ atMostOnce }) => atMostOnce) && 'methods with atMostOnce',
+  ].filter((feature) => feature !== false);
+}
+
+/** registrationOf returns the request that registers the workflow of a method, or without one the free workflow. */
+export function registrationOf(space: string, definition: Definition, method: Method | undefined): Registration {
+  const workflow = workflowOf(space, definition, method);
+  const options = {
+    stored: !!(method && definition.stateType),
+    unrecorded: !definition.isRecorded,
+    shared: !!method?.shared,
+  };
+  // Nodes of release 0.1.0 know only PutWorkflow. They must refuse a class whose options they would ignore.
+  const features = [
+    (options.stored || options.unrecorded) && 'stored classes and the option record',
+    options.shared && 'shared methods',
+    ...(method ? [] : workerFeaturesOf(definition)),
+  ].filter(Boolean);
+  if (features.length === 0) return ['PutWorkflow', workflow];
+  return ['PutClassWorkflow', { workflow: encodeRequest('PutWorkflow', workflow), options }, features.join(', and ')];
+}
+
+function workflowOf(space: string, definition: Definition, method: Method | undefined): Request<'PutWorkflow'> {
+  const options: Init<CreateTaskOpts> = method
+    ? {
+        retries: method.retries,
+        timeout: `${method.timeoutSeconds}s`,
+        ...(method.atMostOnce && { maxReassignmentsAllowed: 0 }),
+        ...(method.backoffSeconds && { backoffFactor: 2, backoffMaxSeconds: method.backoffSeconds }),
+        ...(method.startTimeoutSeconds && { scheduleTimeout: `${method.startTimeoutSeconds}s` }),
+      }
+    : // The factor 1 puts one second between attempts.
+      { retries: freeRetries, backoffFactor: 1, timeout: '600s', scheduleTimeout: '86400s' };
+  const oneAtATime = {
+    name: `limpet.key.${space}`,
+    isTenantScoped: true,
+    expression: 'input.key',
+    maxRuns: 1,
+    limitStrategy: groupRoundRobin,
+  };
+  return {
+    name: workflowName(space, method),
+    tasks: [{ readableId: taskName(method), action: actionsOf(space, definition, method)[0], ...options }],
+    concurrencyArr: method ? [oneAtATime] : [],
+  };
+}

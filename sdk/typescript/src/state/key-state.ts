@@ -1,0 +1,347 @@
+import { randomUUID } from 'node:crypto';
+import type { Log } from '../base/log.js';
+import { show } from '../base/options.js';
+import type { Method } from '../definition.js';
+import { codes, messageOf, StateError } from '../errors.js';
+import type { Commit, TimerSetting } from '../wire/generated.js';
+import { StateCache } from './cache.js';
+import { CallEvents } from './call-events.js';
+import { type Base, ChangePlanner, listChanges } from './changes.js';
+import { StateCopy } from './copy.js';
+import { type Fields, findChangedFields } from './json.js';
+import { describeNearlyFull, maxKeyBytes, sizeOf } from './limits.js';
+import { isContainer } from './object-content.js';
+import { StateObjects } from './objects.js';
+import { StateOwner } from './owner.js';
+import type { Reading, StateType } from './state-type.js';
+
+/** The names of fields can come from data, so a class logs a limited number of warnings about them. */
+const maxWarnings = 20;
+
+export const emptyCommit: Commit = {
+  baseVersion: '',
+  version: '',
+  destroy: false,
+  changes: [],
+  timers: [],
+  cancelledTimers: [],
+  keepMs: 0,
+  isShared: false,
+  events: [],
+};
+
+/** StoredState is the state of a key as the cluster has it. The version is empty if there is none. */
+export interface StoredState {
+  readonly version: string;
+  /** Includes the fields that this code doesn't know. */
+  readonly stored: Fields;
+}
+
+/** LoadedState is a state together with the cursor for its watchers. */
+export interface LoadedState extends StoredState {
+  readonly cursor: string;
+}
+
+/** Timer is a timer that the running method has set. It has no call until the code has chosen a method. */
+export interface Timer extends Pick<TimerSetting, 'afterMs' | 'atUnixMs'> {
+  readonly call?: { readonly method: Method; readonly input: unknown };
+}
+
+interface Snapshot extends StoredState, Reading, Base {
+  objects: StateObjects;
+}
+
+/**
+ * KeyState is the state of one instance of a stored class, and makes the commits of its methods.
+ *
+ * A worker doesn't learn whether its commit has counted, so it keeps two snapshots until the next call names the version:
+ *
+ *     committed --a method returns--> committed and pending --the pending version is named--> adopt
+ *                                                           --the committed one is named----> roll back
+ *                                                           --another one is named----------> load again
+ *
+ * Methods and hooks run one at a time, and share one object. All other code gets a copy, so that background work can't
+ * change the state in the middle of a method. The object, the copy and the copy before it are checked for stray changes.
+ */
+export class KeyState {
+  /** The timers of the running method, in the order in which they were set. Undefined cancels a timer. */
+  readonly timers = new Map<string, Timer | undefined>();
+  readonly events = new CallEvents();
+  /** Resolves when the cluster has applied or ignored the latest commit. */
+  reported: Promise<void> = Promise.resolve();
+  #committed: Snapshot;
+  #pending: Snapshot | undefined;
+  /** Set from a call of destroy until its outcome is known. */
+  #cleared: Snapshot | undefined;
+  #value: object;
+  #copy: StateCopy | undefined;
+  /** The previous copy, which background work may have kept during a commit. */
+  #oldCopy: StateCopy | undefined;
+  /** A copy with the changes of the running method. */
+  #liveCopy: StateCopy | undefined;
+  /** True until the method can have run again, so that a loop in a listener compares the state only once. */
+  #isLiveCopyCurrent = false;
+  #hasWarnedOfSize = false;
+  #hasCheckedDefaults = false;
+  readonly #owner: StateOwner;
+  readonly #cache = new StateCache();
+
+  /** Throws a StateError if the state doesn't fit its type. `title` names the class and the key. */
+  constructor(
+    private readonly type: StateType,
+    private readonly title: string,
+    state: StoredState,
+    private readonly log?: Pick<Log, 'warn'>,
+  ) {
+    this.#owner = new StateOwner(type.shape, title, (topic, problem) => this.#warnOnce(topic, problem));
+    this.#committed = this.#read(state);
+    this.#value = this.#committed.objects.root;
+  }
+
+  get #latest(): Snapshot {
+    return this.#pending ?? this.#committed;
+  }
+
+  /** The state for methods and hooks. Using it throws a StateError if a method has taken another key's data. */
+  get value(): object {
+    this.#isLiveCopyCurrent = false;
+    if (this.#owner.isInMethod && isContainer(this.#value)) this.#value = this.#owner.scan(this.#value);
+    return this.#value;
+  }
+
+  set value(value: object) {
+    this.#isLiveCopyCurrent = false;
+    this.#value = isContainer(value) ? this.#owner.admitState(value) : value;
+  }
+
+  /** The state after the latest method that has returned, for work that has outlived its method. */
+  get copy(): object {
+    const { seen, unreadable } = this.#latest;
+    this.#copy ??= new StateCopy(this.type, { seen, unreadable });
+    return this.#copy.value;
+  }
+
+  /** Like copy, but with the changes that the running method has made so far, because it may be waiting for the reader. */
+  get liveCopy(): object {
+    if (this.#owner.isInMethod && !this.#isLiveCopyCurrent) {
+      this.#updateLiveCopy();
+      this.#isLiveCopyCurrent = true;
+      queueMicrotask(() => {
+        this.#isLiveCopyCurrent = false;
+      });
+    }
+    return this.#liveCopy?.value ?? this.copy;
+  }
+
+  #updateLiveCopy(): void {
+    let seen: Fields;
+    try {
+      seen = this.#cache.encode(this.#value);
+    } catch {
+      return; // the method can still repair the value, and otherwise fails
+    }
+    const shown = this.#liveCopy?.reading ?? this.#latest;
+    // A changed copy stays, so that the end of the call finds the change.
+    if (findChangedFields(seen, shown.seen).length === 0 || this.#liveCopy?.findChange()) return;
+    this.#liveCopy = new StateCopy(this.type, { seen, unreadable: shown.unreadable });
+  }
+
+  /** beginCall prepares the state for a method of the instance. Stray changes must have been discarded. */
+  beginCall(instance: object): void {
+    this.timers.clear();
+    this.#owner.instance = instance;
+    if (this.#owner.hasLostObjects) this.#restore('other code');
+    this.#owner.pruneLinks(this.#latest.objects.entries);
+    this.#owner.beginMethod();
+  }
+
+  /** adopt continues with the state in memory if it has this version. After destroy, the instance must go instead. */
+  adopt(version: string): boolean {
+    if (this.#latest.version !== version || this.#cleared) return false;
+    this.#committed = this.#latest;
+    this.#pending = undefined;
+    return true;
+  }
+
+  /** findReading returns the state with a version that the cluster has named for a shared call, if it is in memory. */
+  findReading(version: string): Reading | undefined {
+    const found = [this.#committed, this.#pending].find((snapshot) => snapshot?.version === version);
+    if (found?.version && !found.isExact) this.#warnOfVaryingDefaults(found);
+    return found;
+  }
+
+  #warnOfVaryingDefaults({ stored, seen }: Snapshot): void {
+    if (this.#hasCheckedDefaults) return;
+    this.#hasCheckedDefaults = true;
+    if (findChangedFields(seen, stored).length === 0) return;
+    for (const name of findChangedFields(this.type.readKey(this.title, stored).seen, seen)) {
+      const problem = `state.${name} of ${this.title} has a default that differs after each load`;
+      const advice = 'call an ordinary method of the key once';
+      this.#warnOnce('varying', `${problem}, and a shared method can't store it; ${advice}`);
+    }
+  }
+
+  /** canReturnTo reports whether the version shows that the pending commit hasn't counted. */
+  canReturnTo(version: string): boolean {
+    return version === this.#committed.version && version !== this.#pending?.version;
+  }
+
+  rollBack(): void {
+    if (this.#pending) this.#retireCopy();
+    this.#pending = undefined;
+    this.#cleared = undefined;
+    this.#retireLiveCopy();
+    this.#owner.undoMethod();
+    this.#restore('method');
+  }
+
+  /** discardStrayChange undoes a change that no method has made, and describes it. */
+  discardStrayChange(culprit: string): string | undefined {
+    const [inCopy, own] = [this.#takeChangeInCopy(), this.#findChange(this.#value)];
+    if (own) this.#restore('other code');
+    const inOldCopy = this.#oldCopy?.findChange();
+    if (inOldCopy) this.#oldCopy = undefined;
+    const name = own ?? inCopy ?? inOldCopy;
+    return name && `${culprit} has changed ${name} of ${this.title}; this is discarded, as only methods can`;
+  }
+
+  /** takeChangeInCopy returns the name of a field that has changed in the copy, and then forgets the copy. */
+  #takeChangeInCopy(): string | undefined {
+    const name = this.#copy?.findChange(this.#cache);
+    if (name) this.#copy = undefined;
+    return name;
+  }
+
+  /** retireCopy is called before the latest snapshot is replaced. */
+  #retireCopy(): void {
+    this.#oldCopy = this.#copy ?? this.#oldCopy;
+    this.#copy = undefined;
+  }
+
+  #retireLiveCopy(): void {
+    if (this.#liveCopy && !this.#liveCopy.findChange()) this.#oldCopy = this.#liveCopy;
+    this.#liveCopy = undefined;
+  }
+
+  #findChange(state: object): string | undefined {
+    return this.type.findChange(state, this.#latest.seen, this.#cache);
+  }
+
+  destroy(): void {
+    this.#cleared = { ...this.#read({ version: '', stored: new Map() }), isExact: true };
+    this.#value = this.#cleared.objects.root;
+    this.timers.clear();
+  }
+
+  /** endCall returns the commit for a method that has returned. After a StateError, the caller must roll back. */
+  endCall(keepMs: number): Commit {
+    const stray = this.#takeChangeInCopy() ?? this.#liveCopy?.findChange();
+    if (stray) {
+      throw new StateError(
+        `code outside of the method has changed ${stray} of ${this.title}; nothing is stored, because only methods ` +
+          'can change the state. Let a callback resolve a promise, and change the state after awaiting it',
+      );
+    }
+    const timers = [...this.timers].flatMap(([name, timer]) => (timer ? [settingOf(name, timer)] : []));
+    const cancelledTimers = [...this.timers].filter(([, timer]) => !timer).map(([name]) => name);
+    const base = this.#cleared ?? this.#committed;
+    const { stored, seen, objects } = this.#prepareToStore(base);
+    this.#checkSize(stored);
+    const changes = listChanges(base.stored, stored);
+    const [baseVersion, destroy] = [this.#committed.version, this.#cleared !== undefined];
+    const version = changes.length > 0 ? randomUUID().replaceAll('-', '') : '';
+    const unreadable = new Map([...base.unreadable].filter(([name]) => !seen.has(name)));
+    const isMigrated = base.isMigrated || changes.length > 0;
+    const next = { version, stored, seen, unreadable, objects, isExact: true, isMigrated };
+    if (version || destroy) {
+      this.#retireCopy();
+      this.#pending = next;
+    } else {
+      this.#committed = { ...next, version: baseVersion };
+    }
+    this.#retireLiveCopy();
+    this.#owner.endMethod();
+    const events = this.events.take();
+    return { baseVersion, version, destroy, changes, timers, cancelledTimers, keepMs, isShared: false, events };
+  }
+
+  /** read returns the snapshot of a new state. */
+  #read({ version, stored }: StoredState): Snapshot {
+    const reading = this.type.readKey(this.title, stored);
+    const [value, seen] = [this.type.createState(reading), share(reading.seen, stored)];
+    if (!this.#hasGetters) this.#cache.fill(value, seen);
+    const objects = StateObjects.record(this.#owner, value);
+    return { ...reading, version, stored, seen, objects, isExact: false, isMigrated: false };
+  }
+
+  /** The result of a getter can differ from its stored value. */
+  get #hasGetters(): boolean {
+    return this.type.shape.computedPaths.size > 0;
+  }
+
+  /** prepareToStore returns the stored form of the state, and makes the state in memory equal to a load of that form. */
+  #prepareToStore(base: Snapshot): Pick<Snapshot, 'stored' | 'seen' | 'objects'> {
+    try {
+      this.#owner.followOriginals();
+      let seen = this.#cache.encode(this.#value);
+      let hasLostTraits = false;
+      const state = this.#owner.copyResets(this.#value);
+      const objects = base.objects.normalize(state, this.type.shape, (topic, problem) => {
+        hasLostTraits = true;
+        this.#warnOnce(topic, `the state of ${this.title} is stored as JSON: ${problem}`);
+      });
+      this.#value = objects.root;
+      if (hasLostTraits || this.#hasGetters) seen = this.#cache.encode(this.#value);
+      const { stored, order } = new ChangePlanner(this.type, this.#cache, base, this.#value, seen).plan();
+      objects.orderFields(order);
+      const ordered = order.filter((name) => seen.has(name)).map((name) => [name, ''] as const);
+      return { stored, seen: new Map([...ordered, ...seen]), objects };
+    } catch (error) {
+      if (error instanceof StateError) throw error;
+      throw new StateError(`the state of ${this.title} can't be stored exactly: ${messageOf(error)}`);
+    }
+  }
+
+  #checkSize(stored: Fields): void {
+    const size = sizeOf(stored);
+    if (size > maxKeyBytes) {
+      const message = `the state of ${this.title} would have ${size} bytes, but the limit is ${maxKeyBytes}`;
+      throw new StateError(`${message}; keep larger data in a store of your own`, codes.stateLimit);
+    }
+    const warning = !this.#hasWarnedOfSize && describeNearlyFull(this.title, stored, size);
+    if (!warning) return;
+    this.#hasWarnedOfSize = true;
+    this.log?.warn(warning);
+  }
+
+  #warnOnce(topic: string, problem: string): void {
+    const { warnedOf } = this.type;
+    if (warnedOf.has(topic) || warnedOf.size >= maxWarnings) return;
+    warnedOf.add(topic);
+    this.log?.warn(problem);
+  }
+
+  /** restore keeps the objects if it can, so that a reference like `this.lines = this.state.lines` holds. */
+  #restore(changedBy: 'method' | 'other code'): void {
+    const latest = this.#latest;
+    const value = latest.objects.restore(changedBy);
+    this.#value = this.#findChange(value) ? this.type.createState(latest) : value;
+    latest.objects = StateObjects.record(this.#owner, this.#value);
+    this.#owner.updateOriginals();
+  }
+}
+
+function settingOf(name: string, { call, afterMs, atUnixMs }: Timer): TimerSetting {
+  if (!call) {
+    throw new StateError(
+      `the timer ${show(name)} has no method: write this.timer(${show(name)}, ...).METHOD(argument)`,
+    );
+  }
+  const argument = JSON.stringify(call.input) ?? '';
+  return { name, method: call.method.name.toLowerCase(), argument, hints: '', afterMs, atUnixMs, callId: '' };
+}
+
+/** share saves the memory of a second copy of each text. */
+function share(seen: Fields, stored: Fields): Fields {
+  return new Map([...seen].map(([name, json]) => [name, (stored.get(name) === json && stored.get(name)) || json]));
+}

@@ -1,0 +1,22 @@
+import type { Fields } from './json.js';
+
+export const maxKeyBytes = 1 << 20;
+export const maxFields = 1000;
+const nearlyFull = 0.8;
+
+export function sizeOf(fields: Iterable<readonly [string, string]>): number {
+  return [...fields].reduce((sum, [name, json]) => sum + Buffer.byteLength(name) + Buffer.byteLength(json), 0);
+}
+
+/** describeNearlyFull returns a warning if a state with `size` bytes is close to a limit. `title` names the key. */
+export function describeNearlyFull(title: string, stored: Fields, size: number): string | undefined {
+  const isLarge = size >= nearlyFull * maxKeyBytes;
+  if (!isLarge && stored.size < nearlyFull * maxFields) return undefined;
+  const usage = isLarge ? `${size} of ${maxKeyBytes} bytes` : `${stored.size} of ${maxFields} top-level fields`;
+  const sizes = [...stored].map((field) => ({ name: field[0], bytes: sizeOf([field]) }));
+  const { name, bytes } = sizes.reduce((largest, field) => (field.bytes > largest.bytes ? field : largest));
+  return (
+    `the state of ${title} is nearly full: it has ${usage}, and its largest field is state.${name} with ${bytes} bytes; ` +
+    'remove old data, or keep it in a store of your own'
+  );
+}
