@@ -7,13 +7,11 @@ import random
 from collections.abc import Awaitable, Callable, Iterator
 from contextvars import ContextVar
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, Literal, Protocol
+from typing import Any, Literal, Protocol
 
 from limpet._base._times import CallTimes
-
-if TYPE_CHECKING:
-    from limpet._declare import Class, Method
-    from limpet._state._key_state import Commit, StateView
+from limpet._declare import Class, Method
+from limpet._state._key_state import Commit, StateView
 
 
 @dataclass(frozen=True, repr=False)
@@ -76,7 +74,7 @@ class Task(Protocol):
     fence: int
     run_id: str
     call_id: str
-    method: "Method | None"  # None for a free run
+    method: Method | None  # None for a free run
     is_last_attempt: bool
     stored_version: str | None  # of the key's state when the task was assigned; None unless the class is stored
     cursor: str  # belongs to `stored_version`
@@ -104,7 +102,7 @@ class Task(Protocol):
     async def load_state(self) -> tuple[str, dict[str, bytes]]:
         """Returns the current version and the fields of the key's state. `stored_version` and `cursor` follow."""
 
-    def attach_commit(self, commit: "Commit") -> Callable[[], Awaitable[object]]:
+    def attach_commit(self, commit: Commit) -> Callable[[], Awaitable[object]]:
         """Adds a commit to the completion. The result waits until the cluster has applied or ignored it."""
 
     def enter(self, scope: "Scope") -> None:
@@ -115,13 +113,13 @@ class Task(Protocol):
 class Scope:
     """One execution of a method or hook. Tasks and threads that it starts inherit the scope, and can outlive it."""
 
-    cls: "Class"
+    cls: Class
     key: str
     task: Task | None  # None while save or close runs outside of a task
     is_hook: bool
     next_child_index: Callable[[], int]
     is_shared: bool = False
-    view: "StateView | None" = None  # set in a shared method of a stored class
+    view: StateView | None = None  # set in a shared method of a stored class
     sdk_action: str = ""  # the adapter for the published SDK sets it
     _pid: int | None = field(default_factory=os.getpid)
 
@@ -141,7 +139,7 @@ current_scope = _scope.get
 
 @contextlib.contextmanager
 def open_scope(
-    cls: "Class", key: str, task: Task | None, *, is_hook: bool, is_shared: bool, view: "StateView | None"
+    cls: Class, key: str, task: Task | None, *, is_hook: bool, is_shared: bool, view: StateView | None
 ) -> Iterator[None]:
     # The cluster recognizes a child run by its number, and only some attempts run a hook. With shared numbers, the
     # method would get the children of load in the next attempt.
@@ -166,7 +164,7 @@ def current_call_id() -> str:
     return scope.task.call_id
 
 
-def holds_key(cls: "Class", key: str) -> bool:
+def holds_key(cls: Class, key: str) -> bool:
     """Reports whether the current code runs in a method or hook of this key."""
     scope = current_scope()
     return scope is not None and scope.is_open and scope.cls is cls and scope.key == key

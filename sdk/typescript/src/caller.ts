@@ -1,10 +1,66 @@
-import { aBoolean, aSignal, checkOptions, invalid, isObject, isText, type Rule, show } from './base/options.js';
-import { encodeArgument } from './base/values.js';
-import type { Definition, Method, MethodName } from './definition.js';
+import { createHash } from 'node:crypto';
+import {
+  aBoolean,
+  aSignal,
+  aWholeNumber,
+  checkOptions,
+  invalid,
+  isObject,
+  isText,
+  type Rule,
+  show,
+} from './base/options.js';
+import type { Chunk } from './base/values.js';
+import type { MethodName } from './declare.js';
+import { type Definition, encodeArgument, type Method } from './definition.js';
 import { isInsideKey } from './scope.js';
 import type { Fields } from './state/json.js';
-import type { TicketRequest } from './tickets.js';
-import type { ItemSink, WatchRequest } from './watch.js';
+import type { Stateful } from './stateful.js';
+import type { StateOf, Stored } from './stored.js';
+import { checkTicket, type TicketOptions, type TicketRequest } from './tickets.js';
+import { type ItemSink, type Updates, type WatchOptions, type WatchRequest, watchKey } from './watch.js';
+
+// The side of the caller: `Chat.key('k').say(...)`, and the other members of a declared class. A Backend executes them.
+
+/** StatefulClass is a class that an app has declared. */
+export interface StatefulClass<T extends Stateful> {
+  readonly name: string;
+  /** Returns an object with the methods of the class. They call the instance of the key, at whichever worker has it. */
+  key(key: string | number, options?: CallOptions): Caller<T>;
+  /** Returns a ticket, with which a browser can reach this key at the port for browsers. It needs no worker. */
+  createTicket(key: string | number, options: TicketOptions<MethodName<T>>): Promise<string>;
+}
+
+/** StoredClass is a stored class that an app has declared. Reading its keys needs no worker. */
+export interface StoredClass<T extends Stored<object>> extends StatefulClass<T> {
+  /**
+   * Returns the state after all completed calls of a key, or undefined if the key has neither state nor timers. Throws a
+   * StateError if the state doesn't fit its type.
+   */
+  readState(key: string | number): Promise<StateOf<T> | undefined>;
+  /** Returns stored keys, ordered by their bytes. */
+  listKeys(options?: ListOptions): Promise<string[]>;
+  /**
+   * Deletes the state, the timers and the events of a key, even if the state doesn't fit its type. Returns whether the key
+   * had state or timers. It needs the permission of `limpet key delete`. For its own key, a method uses `destroy`.
+   */
+  deleteKey(key: string | number): Promise<boolean>;
+  /**
+   * Returns the updates of a key. It resolves when their position is fixed, so they include the events of all later
+   * calls. The stream reconnects by itself. It throws a ClusterError for a refusal, and after two minutes in which no
+   * node has answered or has had room for another watcher.
+   */
+  watch(key: string | number, options?: WatchOptions): Promise<Updates>;
+}
+
+export interface ListOptions {
+  /** Selects the keys that begin with this text. */
+  prefix?: string | undefined;
+  /** The last key of the previous page. */
+  after?: string | undefined;
+  /** The maximum number of keys, up to 1000. The default is 100. */
+  limit?: number | undefined;
+}
 
 export interface CallOptions {
   /** Ends the session: after the call, the instance is saved and closed. */
@@ -15,17 +71,6 @@ export interface CallOptions {
   signal?: AbortSignal;
   /** Within an hour, calls of one method and key with the same text share one run. */
   idempotencyKey?: string;
-}
-
-/** Chunk is a piece of streamed text, a streamed value, or the mark of a new attempt. */
-export interface Chunk {
-  readonly text: string;
-  /** Present if the method has streamed a JSON value other than a string. The text of this chunk is empty. */
-  readonly value?: unknown;
-  /** True if the method starts again: discard the earlier text. The text of this chunk is empty. */
-  readonly restart: boolean;
-  /** The number of chunks before this one that were lost, if any. */
-  readonly missing?: number;
 }
 
 /** InstanceInfo describes the instance that a call has met. */
@@ -85,6 +130,17 @@ export interface Request extends Address {
   readonly input: unknown;
 }
 
+/** Parent is the task whose child a call is. */
+export interface Parent {
+  readonly runId: string;
+  readonly taskRunId: string;
+  /** Stays the same during one execution of the task, method or hook. */
+  readonly execution: object;
+  readonly isHook: boolean;
+  readonly signal: AbortSignal | undefined;
+  takeChildIndex(): number;
+}
+
 /** Backend executes calls: in a cluster, or in the process of a test. */
 export interface Backend {
   start(request: Request): Promise<Call<unknown>>;
@@ -117,6 +173,53 @@ const callRules: Record<keyof CallOptions, Rule> = {
   idempotencyKey: { allowed: 'a text of 1 to 255 bytes without NUL', accepts: (value) => isText(value, 255) },
 };
 
+const aPartOfAKey: Rule = {
+  allowed: 'a text of up to 256 bytes without NUL',
+  accepts: (value) => value === '' || isText(value, 256),
+};
+
+const listRules = { prefix: aPartOfAKey, after: aPartOfAKey, limit: aWholeNumber(1, 1000) };
+
+/** createClass returns the result of `App.stateful`. It asks for the backend at each call, because tests replace it. */
+export function createClass<T extends Stateful>(definition: Definition, backend: () => Backend): StatefulClass<T> {
+  const { name, title, stateType } = definition;
+  const declared: StatefulClass<T> = {
+    name,
+    key: (key, callOptions = {}) => createCaller(definition, key, callOptions, backend),
+    async createTicket(key, ticketOptions) {
+      const request = checkTicket(definition, checkKey(definition, key), ticketOptions);
+      return backend().createTicket(definition, request);
+    },
+  };
+  if (!stateType) return declared;
+  return Object.assign(declared, {
+    async readState(givenKey: unknown) {
+      const key = checkKey(definition, givenKey);
+      const stored = await backend().readState(definition, key);
+      return stored && stateType.createState(stateType.readKey(`${title} ${show(key)}`, stored));
+    },
+    async listKeys(listOptions: ListOptions = {}) {
+      checkOptions(`listKeys of ${title}`, listOptions, listRules);
+      const { prefix = '', after = '', limit = 100 } = listOptions;
+      return backend().listKeys(definition, { prefix, after, limit });
+    },
+    async deleteKey(givenKey: unknown) {
+      const key = checkKey(definition, givenKey);
+      if (isInsideKey(definition, key)) {
+        throw new Error(
+          `${title} ${show(key)} can't delete its own key, because its call would start again; use this.destroy()`,
+        );
+      }
+      return backend().deleteKey(definition, key);
+    },
+    async watch(key: unknown, watchOptions: WatchOptions = {}) {
+      return watchKey(definition, checkKey(definition, key), watchOptions, (request, sink) =>
+        backend().watch(request, sink),
+      );
+    },
+  });
+}
+
 /** checkKey returns a key as text. It throws a TypeError for a key that the cluster would refuse. */
 export function checkKey(definition: Definition, key: unknown): string {
   const text = Number.isSafeInteger(key) ? String(key) : key;
@@ -124,7 +227,7 @@ export function checkKey(definition: Definition, key: unknown): string {
   throw invalid(definition.title, 'key', key, 'a whole number, or a text of 1 to 256 bytes without NUL');
 }
 
-/** createCaller returns the caller for a key. It asks for the backend at each call, because tests replace it. */
+/** createCaller returns the caller for a key. */
 export function createCaller<T>(
   definition: Definition,
   givenKey: unknown,
@@ -182,4 +285,32 @@ export function createCaller<T>(
     return [method.name, Object.assign(call, { start, attach })];
   });
   return Object.fromEntries(entries);
+}
+
+const callCounts = new WeakMap<object, Map<string, number>>();
+
+/**
+ * nextChildKey identifies a call among the children of a task, so that a retry of the task gets the same run for the
+ * same call. The key must stay the same in all releases, because an attempt can be repeated after an upgrade. So it
+ * depends on the order of an object's members, and nodes recognize a call that differs only in that order.
+ * Calls in hooks don't use it: each `load` must read the store again, and each `save` must write again.
+ */
+export function nextChildKey(execution: object, { definition, method, key, input, idempotencyKey }: Request): string {
+  const hashOf = (argument: unknown) =>
+    createHash('sha256')
+      .update(JSON.stringify([definition.name, method.name, key, argument]) + (idempotencyKey ?? ''))
+      .digest('base64url');
+  // Two such calls of one attempt need different numbers, or a node could give the first one the key of the second.
+  const sorted = hashOf(sortMembers(input));
+  const counts = callCounts.get(execution) ?? new Map<string, number>();
+  const count = (counts.get(sorted) ?? 0) + 1;
+  callCounts.set(execution, counts.set(sorted, count));
+  return `${hashOf(input)}-${count}`;
+}
+
+function sortMembers(value: unknown): unknown {
+  if (Array.isArray(value)) return value.map(sortMembers);
+  if (!isObject(value)) return value;
+  const names = Object.keys(value).sort();
+  return Object.fromEntries(names.map((name) => [name, sortMembers(value[name])]));
 }

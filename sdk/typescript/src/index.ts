@@ -7,9 +7,11 @@
  * @packageDocumentation
  */
 
-export { App, type ListOptions, type StatefulClass, type StoredClass } from './app.js';
-export type { Call, Caller, CallOptions, Chunk, InstanceInfo } from './caller.js';
-export type { ClassOptions, MethodOptions, Schema } from './definition.js';
+export { App } from './app.js';
+export type { Schema } from './base/schema.js';
+export type { Chunk } from './base/values.js';
+export type { Call, Caller, CallOptions, InstanceInfo, ListOptions, StatefulClass, StoredClass } from './caller.js';
+export type { ClassOptions, MethodOptions } from './declare.js';
 export { AppError, CallError, ClusterError, NonRetryableError, RetryAfterError, StateError } from './errors.js';
 export { log } from './run-log.js';
 export { currentCallId } from './scope.js';

@@ -9,10 +9,14 @@ import type { SharedState } from './state/copy.js';
 import type { LoadedState } from './state/key-state.js';
 import type { Commit } from './wire/generated.js';
 
-/** Task is one attempt of a call or of a free run. Workers and tests without a cluster implement it. */
-export interface Task {
+/** FencedKey is a key with the fence of one stay at a worker. */
+export interface FencedKey {
   readonly key: string;
   readonly fence: number;
+}
+
+/** Task is one attempt of a call or of a free run. Workers and tests without a cluster implement it. */
+export interface Task extends FencedKey {
   readonly runId: string;
   /** Only the call of a timer has it. It is the same in all tries of the timer. */
   readonly callId?: string | undefined;

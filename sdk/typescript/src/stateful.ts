@@ -23,10 +23,10 @@ let nextBinding: Binding | undefined;
 export let bindingOf: (instance: Stateful) => Binding;
 
 /** construct creates an instance whose field initializers can already read the key and the fence. */
-export function construct(type: new () => Stateful, binding: Binding): Stateful {
+export function construct(type: new () => object, binding: Binding): Stateful {
   nextBinding = binding;
   try {
-    return new type();
+    return new type() as Stateful;
   } finally {
     nextBinding = undefined;
   }

@@ -9,7 +9,8 @@ import {
   show,
   toMilliseconds,
 } from './base/options.js';
-import { encodeArgument, encodeValue } from './base/values.js';
+import { encodeValue } from './base/values.js';
+import { encodeArgument } from './definition.js';
 import { NonRetryableError, StateError } from './errors.js';
 import { currentScope, isLateWork, type Scope, sharedScopeOf } from './scope.js';
 import type { KeyState } from './state/key-state.js';
@@ -87,7 +88,7 @@ export abstract class Stored<State extends object> extends Stateful {
         if (method.atMostOnce) {
           throw new TypeError(`${where} can't call ${method.title}: it has the option atMostOnce, but timers repeat`);
         }
-        timers.set(name, { ...time, call: { method, input: encodeArgument(method, args) } });
+        timers.set(name, { ...time, call: { method: method.name, input: encodeArgument(method, args) } });
       };
       return [method.name, choose];
     });

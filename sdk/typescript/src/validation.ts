@@ -1,7 +1,8 @@
 import { isDeepStrictEqual, types } from 'node:util';
 import { isObject, show } from './base/options.js';
+import { describeIssues, type Schema, type SchemaIssue, type SchemaResult } from './base/schema.js';
 import { Digits, decodeValue, type Envelope, type OnDigits } from './base/values.js';
-import type { Method, Schema, SchemaIssue, SchemaResult } from './definition.js';
+import type { Method } from './definition.js';
 import { BadArgumentError, messageOf } from './errors.js';
 import { withOrigin } from './scope.js';
 
@@ -106,15 +107,4 @@ function findChange(path: string, [exact, before, after]: unknown[], visited = n
 function partsOf(value: unknown): Record<string, unknown> | undefined {
   if (typeof value !== 'object' || value === null) return undefined;
   return { ...(types.isMap(value) || types.isSet(value) ? [...value] : value) };
-}
-
-/** describeIssues names the first fields of a value that a schema has refused. `root` begins their paths. */
-export function describeIssues(root: string, issues: readonly SchemaIssue[], value: unknown): string {
-  const problems = issues.slice(0, 5).map(({ path = [], message }) => {
-    const names = path.map((part) => String(typeof part === 'object' ? part.key : part));
-    const field = [root, ...names].join('.');
-    const found = names.reduce((parent, name) => Object(parent)[name], value);
-    return found instanceof Digits ? `${field} ${found.problem}` : `${field}: ${message}`;
-  });
-  return problems.join('; ');
 }

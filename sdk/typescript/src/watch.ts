@@ -1,7 +1,6 @@
 import { aBoolean, aSignal, checkOptions, isText, type Rule, show } from './base/options.js';
 import { decodeJson, parseJson } from './base/values.js';
 import { keepAlive, untilAborted } from './base/waiting.js';
-import type { Backend } from './caller.js';
 import type { Definition } from './definition.js';
 import { messageOf } from './errors.js';
 import type { WatchItem } from './wire/generated.js';
@@ -104,18 +103,18 @@ const watchRules: Record<keyof WatchOptions, Rule> = {
 const maxUnreadLength = 1 << 20;
 const itemOverhead = 256;
 
-/** watchKey resolves when the position of the new watcher is fixed. */
+/** watchKey resolves when the position of the new watcher is fixed. `read` is the method watch of a backend. */
 export async function watchKey(
   definition: Definition,
   key: string,
   options: WatchOptions,
-  backend: () => Backend,
+  read: (request: WatchRequest, sink: ItemSink) => Promise<void>,
 ): Promise<Updates> {
   checkOptions(`watch of ${definition.title}`, options, watchRules);
   const { after = '', calls = false, signal } = options;
   signal?.throwIfAborted();
   const watcher = new Watcher(`${definition.title} ${show(key)}`, signal);
-  await watcher.open(backend().watch({ definition, key, after, withCalls: calls }, watcher));
+  await watcher.open(read({ definition, key, after, withCalls: calls }, watcher));
   const updates: Updates = {
     next: () => watcher.next(),
     close: () => watcher.close(),

@@ -1,6 +1,5 @@
 import type { Bridge } from './adapter/hatchet.js';
 import { adapter, adapterIfUsed } from './adapter/sdk.js';
-import type { App, StatefulClass } from './app.js';
 import type { Log } from './base/log.js';
 import {
   aBoolean,
@@ -15,10 +14,12 @@ import {
 import type { CreateWorkerOpts } from './base/sdk-types.js';
 import { qualify, wantsCompanion } from './base/settings.js';
 import { keepAlive, within } from './base/waiting.js';
+import type { StatefulClass } from './caller.js';
 import { Executor, type Handler } from './cluster/executor.js';
 import { guardProcess, isExiting } from './cluster/signals.js';
 import type { Target } from './cluster/target.js';
 import { actionsOf, labelOf, registrationOf, workerClassOf } from './cluster/workflows.js';
+import type { Definition } from './definition.js';
 import { ClusterError, messageOf } from './errors.js';
 import { Instances } from './instances/instances.js';
 import type { Stateful } from './stateful.js';
@@ -98,17 +99,22 @@ export class Worker {
   #stopping: Promise<void> | undefined;
 
   /** @internal */
-  constructor(app: App, name: string, options: WorkerOptions) {
+  constructor(
+    target: Target,
+    findDefinitions: (classes?: StatefulClass<Stateful>[]) => Definition[],
+    name: string,
+    options: WorkerOptions,
+  ) {
     if (typeof name !== 'string' || name === '') throw invalid('worker', 'name', name, 'a string that is not empty');
     checkOptions('worker', options, workerRules);
     const { classes, drainTimeout = '30s', handleSignals = true, workflows = [], labels = {}, ...slots } = options;
-    const definitions = [...new Set(classes?.map((declared) => app.definitionOf(declared)) ?? app.definitions)];
+    const definitions = [...new Set(findDefinitions(classes))];
     if (definitions.length + workflows.length === 0) {
       throw new TypeError('worker: it has no classes and no workflows');
     }
-    const { settings } = app.target;
-    this.#target = app.target;
-    this.#log = app.target.createLog(`Limpet/${name}`);
+    const { settings } = target;
+    this.#target = target;
+    this.#log = target.createLog(`Limpet/${name}`);
     this.#link = new Link(settings, this.#log);
     this.#drainSeconds = toSeconds(drainTimeout);
     this.#handlesSignals = handleSignals;

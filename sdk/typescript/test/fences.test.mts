@@ -3,7 +3,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { setImmediate as settle } from 'node:timers/promises';
 import { Stateful } from 'limpet';
-import { define } from '../dist/definition.js';
+import { define } from '../dist/declare.js';
 import { type FindStale, Instances } from '../dist/instances/instances.js';
 import { Gate } from './support.mjs';
 

@@ -9,7 +9,7 @@ import { z } from 'zod';
 import { z as zod3 } from 'zod/v3';
 import { spawnInEarlierForm } from '../dist/adapter/older-steps.js';
 import { encodeValue, parseJson } from '../dist/base/values.js';
-import { define } from '../dist/definition.js';
+import { define } from '../dist/declare.js';
 import { parseArgument } from '../dist/validation.js';
 
 interface Row {

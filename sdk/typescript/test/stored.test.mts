@@ -5,7 +5,7 @@ import { setImmediate as yieldToLoop } from 'node:timers/promises';
 import { App, CallError, type ClassOptions, Stateful, Stored } from 'limpet';
 import { FakeCluster } from 'limpet/testing';
 import { z } from 'zod';
-import { define } from '../dist/definition.js';
+import { define } from '../dist/declare.js';
 import { Instances } from '../dist/instances/instances.js';
 import { operations } from '../dist/state/changes.js';
 import { KeyState } from '../dist/state/key-state.js';

@@ -2,7 +2,7 @@ import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
 import { App, currentUser, Stateful, Stored } from 'limpet';
 import { FakeCluster } from 'limpet/testing';
-import { define } from '../dist/definition.js';
+import { define } from '../dist/declare.js';
 import { Instances } from '../dist/instances/instances.js';
 import { Gate, take, takeValues } from './support.mjs';
 

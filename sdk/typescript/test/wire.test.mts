@@ -9,7 +9,7 @@ import { AssignedAction, StepActionEvent } from '@hatchet-dev/typescript-sdk/pro
 import { Stored } from 'limpet';
 import { readVariables } from '../dist/base/settings.js';
 import { registrationOf } from '../dist/cluster/workflows.js';
-import { define } from '../dist/definition.js';
+import { define } from '../dist/declare.js';
 import { Addresses } from '../dist/wire/addresses.js';
 import { Connection } from '../dist/wire/connection.js';
 import type { CreateWorkflowVersionRequest } from '../dist/wire/generated.js';

@@ -12,21 +12,19 @@ import uuid
 import weakref
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from importlib import metadata
-from typing import TYPE_CHECKING, Any
+from typing import Any
 from weakref import WeakKeyDictionary
 
 import grpc  # type: ignore[import-untyped, unused-ignore]
 
 from limpet._base import _log, _settings
 from limpet._base._settings import Health, Settings, Tls
+from limpet._call import Request
 from limpet._errors import CallError, ClusterError, guess_error
 from limpet._task import Scope, current_scope
 from limpet._wire import link as wire
+from limpet._wire.assignment import Assignment
 from limpet._wire.messages import Message
-
-if TYPE_CHECKING:
-    from limpet._call import Request
-    from limpet._cluster._executor import Attempt
 
 
 def _unsupported(problem: object) -> ImportError:
@@ -158,12 +156,12 @@ def is_in_durable_task() -> bool:
     return variables.ctx_durable_context.get() is not None
 
 
-async def call_as_step(client: sdk.Hatchet, request: "Request") -> Any:
+async def call_as_step(client: sdk.Hatchet, request: Request) -> Any:
     with _translate_errors():  # a durable task gets the output of a run's only task without the task's name
         return await _stub(client, request).aio_run(_step_input(request), additional_metadata=request.metadata)
 
 
-async def start_as_step(client: sdk.Hatchet, request: "Request") -> str:
+async def start_as_step(client: sdk.Hatchet, request: Request) -> str:
     with _translate_errors():
         run = await _stub(client, request).aio_run(
             _step_input(request), wait_for_result=False, additional_metadata=request.metadata
@@ -171,7 +169,7 @@ async def start_as_step(client: sdk.Hatchet, request: "Request") -> str:
     return run.workflow_run_id
 
 
-def _step_input(request: "Request") -> dict[str, Any]:
+def _step_input(request: Request) -> dict[str, Any]:
     """A step must have the same input in every attempt, also after an upgrade. So it has no hints."""
     if request.idempotency_key:
         raise ValueError("idempotency_key is set: a call in a durable task is a step, which runs once anyway")
@@ -182,7 +180,7 @@ def _step_input(request: "Request") -> dict[str, Any]:
 _stubs: WeakKeyDictionary[asyncio.AbstractEventLoop, dict[tuple[str, str], Any]] = WeakKeyDictionary()
 
 
-def _stub(client: sdk.Hatchet, request: "Request") -> sdk.Workflow[dict[str, Any]]:
+def _stub(client: sdk.Hatchet, request: Request) -> sdk.Workflow[dict[str, Any]]:
     name, known = request.cls.workflow_name(request.method), _stubs.setdefault(asyncio.get_running_loop(), {})
     key = client.config.token, client.config.apply_namespace(name)
     if key not in known:
@@ -276,36 +274,32 @@ class Bridge:
             await self._runner.durable_event_listener.stop()
         await asyncio.gather(*self._runner.running_tasks, return_exceptions=True)
 
-    def context_of(self, attempt: "Attempt") -> sdk.Context:
-        if attempt.sdk_context is None:
-            action, runner = attempt.assignment.action, self._runner
-            context = sdk.Context(
-                action=self._convert(action),
-                dispatcher_client=runner.dispatcher_client,
-                admin_client=runner.admin_client,
-                event_client=runner.event_client,
-                durable_event_listener=None,
-                runs_client=runner.runs_client,
-                lifespan_context=runner.lifespan_context,
-                log_sender=runner.log_sender,
-                max_attempts=attempt.target.retries + 1,
-                task_name=action.task_name,
-                workflow_name=attempt.target.workflow,
-                worker_labels=runner.worker_labels,
-            )
-            vars(context)["_increment_stream_index"] = attempt.assignment.next_index  # put_stream shares the text
-            if attempt.is_cancelled:
-                context._set_cancellation_flag()
-            attempt.sdk_context = context
-        found: sdk.Context = attempt.sdk_context
-        return found
+    def create_context(self, assignment: Assignment, workflow: str, retries: int) -> sdk.Context:
+        action, runner = assignment.action, self._runner
+        context = sdk.Context(
+            action=self._convert(action),
+            dispatcher_client=runner.dispatcher_client,
+            admin_client=runner.admin_client,
+            event_client=runner.event_client,
+            durable_event_listener=None,
+            runs_client=runner.runs_client,
+            lifespan_context=runner.lifespan_context,
+            log_sender=runner.log_sender,
+            max_attempts=retries + 1,
+            task_name=action.task_name,
+            workflow_name=workflow,
+            worker_labels=runner.worker_labels,
+        )
+        vars(context)["_increment_stream_index"] = assignment.next_index  # put_stream shares the text
+        if assignment.is_cancelled:
+            context._set_cancellation_flag()
+        return context
 
-    def mark_cancelled(self, attempt: "Attempt") -> None:
-        self.context_of(attempt)._set_cancellation_flag()
+    def mark_cancelled(self, context: sdk.Context) -> None:
+        context._set_cancellation_flag()
 
-    def enter(self, attempt: "Attempt", scope: Scope) -> None:
+    def enter(self, context: sdk.Context, assignment: Assignment, scope: Scope) -> None:
         """Sets the variables by which the SDK finds the current task, and shares the numbers of children with it."""
-        context = self.context_of(attempt)
         if not scope.sdk_action:
             scope.sdk_action = action = f"limpet/{uuid.uuid4()}"
             variables.workflow_spawn_indices[action] = scope.next_child_index()
@@ -314,8 +308,8 @@ class Bridge:
             weakref.finalize(scope, variables.workflow_spawn_indices.pop, action, None)
         variables.ctx_action_key.set(scope.sdk_action)
         variables.ctx_hatchet_context.set(context)
-        variables.ctx_workflow_run_id.set(attempt.run_id)
-        variables.ctx_task_run_external_id.set(attempt.task_run_id)
+        variables.ctx_workflow_run_id.set(assignment.action.workflow_run_id)
+        variables.ctx_task_run_external_id.set(assignment.action.task_run_external_id)
         variables.ctx_worker_id.set(self._link.worker_id)
         variables.ctx_task_retry_count.set(context.retry_count)
         variables.ctx_additional_metadata.set(context.additional_metadata)

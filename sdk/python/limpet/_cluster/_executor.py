@@ -110,11 +110,11 @@ class Attempt:
         _sdk.adapter()
         if (scope := current_scope()) and scope.is_open and scope.task is self:
             self.enter(scope)  # the program may have imported the SDK only now
-        return self.executor.bridge().context_of(self)
+        return self._get_sdk_context()
 
     def enter(self, scope: Scope) -> None:
         if _sdk.adapter_if_used():
-            self.executor.bridge().enter(self, scope)
+            self.executor.bridge().enter(self._get_sdk_context(), self.assignment, scope)
 
     async def stream(self, text: str, is_json: bool) -> None:
         if self.is_cancelled or self.has_ended:
@@ -164,10 +164,16 @@ class Attempt:
         if self.task:
             _log.info(f"{self.target.workflow} is cancelled for the key {self.key!r}, in run {self.run_id}: {reason}")
         if self.task and self.sdk_context is not None:
-            self.executor.bridge().mark_cancelled(self)
+            self.executor.bridge().mark_cancelled(self.sdk_context)
             asyncio.get_running_loop().call_later(_SDK_GRACE_SECONDS, self.task.cancel)
         elif self.task:
             asyncio.get_running_loop().call_soon(self.task.cancel)  # a task that never starts wouldn't clean up
+
+    def _get_sdk_context(self) -> Any:
+        if self.sdk_context is None:
+            target = self.target
+            self.sdk_context = self.executor.bridge().create_context(self.assignment, target.workflow, target.retries)
+        return self.sdk_context
 
     async def _confirm_text(self) -> None:
         if self._unconfirmed:

@@ -15,12 +15,10 @@ import { invalid } from '../base/options.js';
 import { keyFileOf } from '../base/pem.js';
 import { parseAddresses, type Settings, type Tls } from '../base/settings.js';
 import type { Envelope } from '../base/values.js';
-import type { Request } from '../caller.js';
-import type { Parent } from '../cluster/backend.js';
-import type { Attempt } from '../cluster/executor.js';
-import { withoutSignalListeners } from '../cluster/signals.js';
+import type { Parent, Request } from '../caller.js';
 import { guessError, messageOf, NonRetryableError } from '../errors.js';
 import type { Scope } from '../scope.js';
+import type { Assignment } from '../wire/assignment.js';
 import type { AssignedAction } from '../wire/generated.js';
 import type { Link, Offer, Registration } from '../wire/link.js';
 import { encode } from '../wire/protobuf.js';
@@ -148,7 +146,7 @@ function takeChildIndex(parent: Parents.ParentRunContext): number {
 }
 
 /** asParent calls a method or hook so that the SDK finds its task. The SDK and the scope number their children together. */
-export function asParent<T>({ action, signal }: Attempt, scope: Scope, workerId: string, fn: () => T): T {
+export function asParent<T>({ action, signal }: Assignment, scope: Scope, workerId: string, fn: () => T): T {
   const ids = { parentId: action.workflowRunId, parentTaskRunExternalId: action.taskRunExternalId };
   const fields = { ...ids, desiredWorkerId: workerId, signal, childIndex: scope.takeChildIndex() };
   return parents.runWithContext(fields, () => {
@@ -189,6 +187,24 @@ export function callAsStep(workflow: string, request: Request, log: Log): Promis
 /** withMember returns a view of a client in which one member is replaced. */
 function withMember(client: Sdk.HatchetClient, name: string, value: unknown): Sdk.HatchetClient {
   return new Proxy(client, { get: (_, member) => (member === name ? value : Reflect.get(client, member)) });
+}
+
+/**
+ * withoutSignalListeners calls fn, and removes the listeners that fn has added synchronously. The SDK has no option to
+ * ignore signals, and its listeners stop taking tasks at once, so no free run could save a key.
+ */
+function withoutSignalListeners<T>(fn: () => T): T {
+  const stopSignals = ['SIGTERM', 'SIGINT'] as const;
+  const before = new Set(stopSignals.flatMap((signal) => process.listeners(signal)));
+  try {
+    return fn();
+  } finally {
+    for (const signal of stopSignals) {
+      for (const listener of process.listeners(signal)) {
+        if (!before.has(listener)) process.off(signal, listener);
+      }
+    }
+  }
 }
 
 /** Bridge connects one worker with the SDK's executor. */
@@ -262,8 +278,8 @@ export class Bridge {
     void this.#executor.handleAction(convert(action)).catch((error) => this.#executor.logger.error(messageOf(error)));
   }
 
-  createContext({ action, controller, assignment }: Attempt): Sdk.Context<unknown> {
-    const context = new sdk.Context<unknown>(convert(action), this.client, this.#executor);
+  createContext(assignment: Assignment, controller: AbortController): Sdk.Context<unknown> {
+    const context = new sdk.Context<unknown>(convert(assignment.action), this.client, this.#executor);
     requireMembers('Context', context, ['controller']);
     return Object.assign(context, { controller, _incrementStreamIndex: () => assignment.takeIndex() });
   }

@@ -1,5 +1,4 @@
 import { inspect } from 'node:util';
-import type { Schema } from '../definition.js';
 
 /** Rule describes the allowed values of an option. */
 export interface Rule {
@@ -65,11 +64,6 @@ export const anObject: Rule = { allowed: 'an object', accepts: isObject };
 export const aSignal: Rule = { allowed: 'an AbortSignal', accepts: (value) => value instanceof AbortSignal };
 
 export const anArray: Rule = { allowed: 'an array', accepts: Array.isArray };
-
-export const aSchema: Rule = {
-  allowed: 'a Standard Schema, for example from zod',
-  accepts: (value) => typeof (value as Partial<Schema> | null)?.['~standard']?.validate === 'function',
-};
 
 export const aDuration = aDurationUpTo(7);
 

@@ -1,6 +1,4 @@
 import { types } from 'node:util';
-import type { Chunk } from '../caller.js';
-import type { Method } from '../definition.js';
 import { messageOf, NonRetryableError } from '../errors.js';
 import { invalid, isObject, show } from './options.js';
 
@@ -41,16 +39,17 @@ export class Digits {
 }
 
 /** Warn gets the description of a loss. Without it, a loss is an error. */
-type Warn = (problem: string) => void;
+export type Warn = (problem: string) => void;
 
-/** encodeArgument returns the JSON values for the argument of a method, or undefined if there is none. */
-export function encodeArgument(method: Method, [argument, ...more]: unknown[], warn?: Warn): unknown {
-  if (more.length > 0) throw new TypeError(`${method.title} accepts one argument, but got ${more.length + 1}`);
-  return argument === undefined ? undefined : encodeValue(argument, 'input', `the argument of ${method.title}`, warn);
-}
-
-export function encodeResult(method: Method, result: unknown): unknown {
-  return encodeValue(result, 'output', `the result of ${method.title}`, method.warnOfChange);
+/** Chunk is a piece of streamed text, a streamed value, or the mark of a new attempt. */
+export interface Chunk {
+  readonly text: string;
+  /** Present if the method has streamed a JSON value other than a string. The text of this chunk is empty. */
+  readonly value?: unknown;
+  /** True if the method starts again: discard the earlier text. The text of this chunk is empty. */
+  readonly restart: boolean;
+  /** The number of chunks before this one that were lost, if any. */
+  readonly missing?: number;
 }
 
 /** SentChunk is a chunk as it travels. With isJson, its text is the JSON of a value. */
@@ -61,17 +60,6 @@ export function encodeChunk(chunk: unknown, warn: Warn): [text: string, isJson: 
   const json = typeof chunk === 'string' ? chunk : encodeValue(chunk, 'value', 'the argument of stream', warn);
   if (json === null) throw invalid('stream', 'the argument', chunk, 'a string, or another JSON value except null');
   return typeof json === 'string' ? [json, false] : [JSON.stringify(json), true];
-}
-
-/** decodeChunk returns a chunk for a caller. It throws a TypeError if its value would change. */
-export function decodeChunk(sent: SentChunk, method: Method): Chunk {
-  if (!sent.isJson) return sent;
-  const { isJson: _, text, ...rest } = sent;
-  try {
-    return { text: '', ...rest, value: decodeJson(parseJson(text), 'value', {}) };
-  } catch (error) {
-    throw new TypeError(`invalid streamed value of ${method.title}: ${messageOf(error)}`);
-  }
 }
 
 export function encodeBase64(bytes: Uint8Array): object {

@@ -4,11 +4,19 @@ import { KeyQueue } from '../base/key-queue.js';
 import type { Log } from '../base/log.js';
 import { qualify, type Settings } from '../base/settings.js';
 import { traceMetadata } from '../base/tracing.js';
-import { decodeChunk, decodeValue, type Envelope, parseJson, type SentChunk } from '../base/values.js';
+import { type Chunk, decodeValue, type Envelope, parseJson, type SentChunk } from '../base/values.js';
 import { keepAlive, pause, untilAborted } from '../base/waiting.js';
-import type { Address, Backend, Call, Chunk, InstanceInfo, Page, Request } from '../caller.js';
-import { nextChildKey } from '../child-key.js';
-import type { Definition } from '../definition.js';
+import {
+  type Address,
+  type Backend,
+  type Call,
+  type InstanceInfo,
+  nextChildKey,
+  type Page,
+  type Parent,
+  type Request,
+} from '../caller.js';
+import { type Definition, decodeChunk } from '../definition.js';
 import { CallError, CircleError, ClusterError, guessError, messageOf, readMarkedError } from '../errors.js';
 import { currentScope } from '../scope.js';
 import type { Fields } from '../state/json.js';
@@ -31,17 +39,6 @@ const smallTriggerBytes = 4 << 20;
 /** The streams of text and of watchers on one connection. Proxies allow about 100 streams, and calls need some too. */
 const maxReaders = 80;
 const tooOld = 'the cluster is too old for this feature; upgrade its nodes';
-
-/** Parent is the task whose child a call is. */
-export interface Parent {
-  readonly runId: string;
-  readonly taskRunId: string;
-  /** Stays the same during one execution of the task, method or hook. */
-  readonly execution: object;
-  readonly isHook: boolean;
-  readonly signal: AbortSignal | undefined;
-  takeChildIndex(): number;
-}
 
 /** Started has the ID of a run. If the caller awaits a short run, it also has the encoded result. */
 type Started = [runId: string, result?: Uint8Array | undefined];

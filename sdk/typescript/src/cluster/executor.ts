@@ -54,7 +54,7 @@ export class Attempt implements Task {
   }
 
   get context(): Context<unknown> {
-    this.#context ??= this.executor.bridge().createContext(this);
+    this.#context ??= this.executor.bridge().createContext(this.assignment, this.controller);
     return this.#context;
   }
 
@@ -68,7 +68,7 @@ export class Attempt implements Task {
 
   enter<T>(scope: Scope, fn: () => T): T {
     const sdk = adapterIfUsed();
-    return sdk ? sdk.asParent(this, scope, this.executor.link.workerId, fn) : fn();
+    return sdk ? sdk.asParent(this.assignment, scope, this.executor.link.workerId, fn) : fn();
   }
 
   async stream(text: string, isJson = false): Promise<void> {

@@ -23,23 +23,6 @@ const workers = new Set<Stoppable>();
 let firstSignalAt: number | undefined;
 let hasCrashed = false;
 
-/**
- * withoutSignalListeners calls fn, and removes the listeners that fn has added synchronously. The SDK has no option to
- * ignore signals, and its listeners stop taking tasks at once, so no free run could save a key.
- */
-export function withoutSignalListeners<T>(fn: () => T): T {
-  const before = new Set(stopSignals.flatMap((signal) => process.listeners(signal)));
-  try {
-    return fn();
-  } finally {
-    for (const signal of stopSignals) {
-      for (const listener of process.listeners(signal)) {
-        if (!before.has(listener)) process.off(signal, listener);
-      }
-    }
-  }
-}
-
 /** guardProcess stops a worker before a signal or an uncaught error ends the process. Its result undoes this. */
 export function guardProcess(worker: Stoppable): () => void {
   const update = () => {

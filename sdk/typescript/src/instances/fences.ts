@@ -1,10 +1,5 @@
 import type { Log } from '../base/log.js';
-import type { Task } from '../scope.js';
-
-export interface FencedKey {
-  readonly key: string;
-  readonly fence: number;
-}
+import type { FencedKey, Task } from '../scope.js';
 
 interface Renewal {
   /** Tasks that were assigned before a renewal have a fence from first to current. */

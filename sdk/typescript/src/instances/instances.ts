@@ -5,11 +5,12 @@ import { type Log, warnOnce } from '../base/log.js';
 import { isObject, show } from '../base/options.js';
 import { stackOf } from '../base/stack.js';
 import { timed } from '../base/times.js';
-import { type Envelope, encodeResult } from '../base/values.js';
+import type { Envelope } from '../base/values.js';
 import { pause, untilAborted } from '../base/waiting.js';
-import { type Definition, type Method, reservedInStored } from '../definition.js';
+import { reservedInStored } from '../declare.js';
+import { type Definition, encodeResult, type Method } from '../definition.js';
 import { AppError, messageOf, NonRetryableError, reasonOf, StateError } from '../errors.js';
-import { Scope, storeOf, type Task } from '../scope.js';
+import { type FencedKey, Scope, storeOf, type Task } from '../scope.js';
 import { KeyState, type LoadedState } from '../state/key-state.js';
 import type { StateType } from '../state/state-type.js';
 import { type Binding, construct, type Stateful } from '../stateful.js';
@@ -17,7 +18,7 @@ import type { Stored } from '../stored.js';
 import { withText } from '../streamed-text.js';
 import { parseArgument } from '../validation.js';
 import { describeFailure } from './failure.js';
-import { type FencedKey, Fences } from './fences.js';
+import { Fences } from './fences.js';
 import { SharedCalls, sharedGraceMs } from './shared-calls.js';
 
 /** freeRetries is how often a failed free run is tried again. */
@@ -424,9 +425,10 @@ export class Instances {
     try {
       const output = await invoke();
       for (const [name, timer] of state.timers) {
+        const target = this.definition.methods.find((method) => method.name === timer?.call?.method);
         // Otherwise, the timer would fail for ever.
-        await (timer?.call &&
-          parseArgument(timer.call.method, timer.call).catch((error: unknown) => {
+        await (target &&
+          parseArgument(target, { input: timer?.call?.input }).catch((error: unknown) => {
             throw new TypeError(`the timer ${show(name)} can't make its call: ${messageOf(error)}`);
           }));
       }

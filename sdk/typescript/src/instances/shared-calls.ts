@@ -1,8 +1,8 @@
 import type { Log } from '../base/log.js';
 import { show } from '../base/options.js';
-import { type Envelope, encodeResult } from '../base/values.js';
+import type { Envelope } from '../base/values.js';
 import { pause, untilAborted, within } from '../base/waiting.js';
-import type { Definition, Method } from '../definition.js';
+import { type Definition, encodeResult, type Method } from '../definition.js';
 import { Scope, storeOf, type Task } from '../scope.js';
 import { SharedState } from '../state/copy.js';
 import { emptyCommit } from '../state/key-state.js';
@@ -127,7 +127,7 @@ export class SharedCalls {
     const result = await this.#awaitOrAbandon(run(), method, task);
     task.times?.end(); // after an error, the report ends the step
     task.signal.throwIfAborted();
-    state?.checkUnchanged(method);
+    state?.checkUnchanged(method.title);
     const output = encodeResult(method, result);
     void task.store?.attach({ ...emptyCommit, isShared: true });
     return { output };

@@ -1,4 +1,3 @@
-import type { Method } from '../definition.js';
 import { StateError } from '../errors.js';
 import { StateCache } from './cache.js';
 import type { Reading, StateType } from './state-type.js';
@@ -38,12 +37,12 @@ export class SharedState {
     return this.#copy.value;
   }
 
-  /** checkUnchanged throws a StateError if the method has changed its copy. */
-  checkUnchanged(method: Method): void {
+  /** checkUnchanged throws a StateError if the method with this title has changed its copy. */
+  checkUnchanged(method: string): void {
     const name = this.#copy?.findChange();
     if (!name) return;
     throw new StateError(
-      `${method.title} has changed ${name} of ${this.title}; nothing is stored, because a shared method can only read the state`,
+      `${method} has changed ${name} of ${this.title}; nothing is stored, because a shared method can only read the state`,
     );
   }
 }

@@ -1,7 +1,6 @@
 import { randomUUID } from 'node:crypto';
 import type { Log } from '../base/log.js';
 import { show } from '../base/options.js';
-import type { Method } from '../definition.js';
 import { codes, messageOf, StateError } from '../errors.js';
 import type { Commit, TimerSetting } from '../wire/generated.js';
 import { StateCache } from './cache.js';
@@ -44,7 +43,7 @@ export interface LoadedState extends StoredState {
 
 /** Timer is a timer that the running method has set. It has no call until the code has chosen a method. */
 export interface Timer extends Pick<TimerSetting, 'afterMs' | 'atUnixMs'> {
-  readonly call?: { readonly method: Method; readonly input: unknown };
+  readonly call?: { readonly method: string; readonly input: unknown };
 }
 
 interface Snapshot extends StoredState, Reading, Base {
@@ -338,7 +337,7 @@ function settingOf(name: string, { call, afterMs, atUnixMs }: Timer): TimerSetti
     );
   }
   const argument = JSON.stringify(call.input) ?? '';
-  return { name, method: call.method.name.toLowerCase(), argument, hints: '', afterMs, atUnixMs, callId: '' };
+  return { name, method: call.method.toLowerCase(), argument, hints: '', afterMs, atUnixMs, callId: '' };
 }
 
 /** share saves the memory of a second copy of each text. */

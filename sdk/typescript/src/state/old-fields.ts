@@ -1,5 +1,5 @@
 import { isDeepStrictEqual } from 'node:util';
-import type { Schema } from '../definition.js';
+import type { Schema } from '../base/schema.js';
 import { decodeState, type Fields, isObjectJson, isPlainObject, joinMembers, membersOf, splitJson } from './json.js';
 import { validateState } from './schema.js';
 

@@ -1,5 +1,4 @@
-import type { Schema, SchemaIssue, SchemaResult } from '../definition.js';
-import { describeIssues } from '../validation.js';
+import { describeIssues, type Schema, type SchemaIssue, type SchemaResult } from '../base/schema.js';
 import { isPlainObject } from './json.js';
 
 type Path = readonly PropertyKey[];

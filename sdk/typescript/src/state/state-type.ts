@@ -1,6 +1,6 @@
-import { aSchema, isText, show } from '../base/options.js';
+import { isText, show } from '../base/options.js';
+import { aSchema, type Schema } from '../base/schema.js';
 import { bytesKey } from '../base/values.js';
-import type { Schema } from '../definition.js';
 import { messageOf, StateError } from '../errors.js';
 import { StateCache } from './cache.js';
 import {

@@ -1,7 +1,8 @@
 import { randomUUID } from 'node:crypto';
 import { EventEmitter, once } from 'node:events';
-import { decodeChunk, decodeValue, type Envelope, type SentChunk } from '../base/values.js';
-import type { Call, Chunk, InstanceInfo, Request } from '../caller.js';
+import { type Chunk, decodeValue, type Envelope, type SentChunk } from '../base/values.js';
+import type { Call, InstanceInfo, Request } from '../caller.js';
+import { decodeChunk } from '../definition.js';
 import { CallError, codes } from '../errors.js';
 import { describeFailure } from '../instances/failure.js';
 

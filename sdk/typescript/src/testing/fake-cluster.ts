@@ -1,7 +1,7 @@
 import { EventEmitter, once } from 'node:events';
 import { setImmediate as yieldToLoop } from 'node:timers/promises';
 import { isDeepStrictEqual } from 'node:util';
-import { App, type StatefulClass, type StoredClass } from '../app.js';
+import { App } from '../app.js';
 import { KeyQueue } from '../base/key-queue.js';
 import { aDelay, anObject, checkOptions, invalid, show, toMilliseconds } from '../base/options.js';
 import type { Context } from '../base/sdk-types.js';
@@ -14,8 +14,10 @@ import {
   type CallOptions,
   checkKey,
   createCaller,
+  nextChildKey,
+  type StatefulClass,
+  type StoredClass,
 } from '../caller.js';
-import { nextChildKey } from '../child-key.js';
 import type { Definition, Method } from '../definition.js';
 import { CallError, ClusterError, codes } from '../errors.js';
 import { describeFailure } from '../instances/failure.js';

@@ -33,7 +33,7 @@ export class Assignment {
   constructor(
     private readonly link: Link,
     readonly action: AssignedAction,
-    private readonly signal: AbortSignal,
+    readonly signal: AbortSignal,
   ) {}
 
   takeIndex(): number {

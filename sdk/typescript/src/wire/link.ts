@@ -3,7 +3,7 @@ import type { Log } from '../base/log.js';
 import type { Settings } from '../base/settings.js';
 import { pause, within } from '../base/waiting.js';
 import { ClusterError, describeTooLarge, markError, messageOf } from '../errors.js';
-import type { FencedKey } from '../instances/fences.js';
+import type { FencedKey } from '../scope.js';
 import type { LoadedState } from '../state/key-state.js';
 import { Addresses } from './addresses.js';
 import { kinds } from './call-stream.js';

@@ -1,0 +1,314 @@
+import { createLog } from './base/log.js';
+import {
+  aBoolean,
+  aDuration,
+  aDurationUpTo,
+  anObject,
+  aWholeNumber,
+  checkOptions,
+  invalid,
+  isObject,
+  maxStoredDays,
+  type Rule,
+  toSeconds,
+} from './base/options.js';
+import { aSchema, type Schema } from './base/schema.js';
+import type { Definition, Method } from './definition.js';
+import { StateType } from './state/state-type.js';
+import { Stateful } from './stateful.js';
+import { type StateOf, Stored } from './stored.js';
+
+export interface MethodOptions<Argument = unknown> {
+  /** How often a failed call is tried again. The default is 0. */
+  retries?: number;
+  /** The time limit of an attempt, including `load`. The default is '60s'. */
+  timeout?: string;
+  /** Makes the pause between attempts double from 2 seconds up to this time. It needs `retries`. */
+  backoff?: string;
+  /** How long each attempt waits for its start. The default is '5m'. */
+  startTimeout?: string;
+  /** Saves the instance before the call is answered, so that the call takes effect once even if a worker is killed. */
+  save?: boolean;
+  /**
+   * Runs the method at once, beside the other calls of its key. It can use the instance's memory. In a stored class, it
+   * sees the committed state, and can't change it. If it goes on for 2 s after its signal has aborted, it is abandoned.
+   */
+  shared?: boolean;
+  /** If the worker is lost, the call fails with the code 'limpet.worker_lost', and doesn't run again. */
+  atMostOnce?: boolean;
+  /** Checks the argument. Without a schema, the method receives any JSON that a caller sends. */
+  input?: Schema<Argument>;
+}
+
+/** MethodName is the union of the methods of T that callers can call. */
+export type MethodName<T> = {
+  [K in keyof T]-?: K extends keyof Stateful | `_${string}`
+    ? never
+    : T[K] extends (...args: never[]) => unknown
+      ? K extends keyof Stored<object>
+        ? T extends Stored<object>
+          ? never
+          : K
+        : K
+      : never;
+}[keyof T];
+
+export interface ClassOptions<T> {
+  /** The name for callers, and the space of the keys. The default is the name of the class in lower case. */
+  name?: string;
+  /** The number of instances that a worker has room for. By default, there is no limit. */
+  maxKeys?: number;
+  /** The time without a call, after which a key is saved and freed. The default is '15m'. */
+  idle?: string;
+  /** The time after which even a busy key is saved and freed. By default, there is no limit. */
+  age?: string;
+  /** With false, a full worker keeps its keys until their idle time, and new keys wait. */
+  evict?: boolean;
+  /**
+   * With 'keep_until_idle', a stopping worker serves its keys until they are idle, or its `drainTimeout` ends. The default
+   * is 'hand_over'.
+   */
+  onStop?: 'hand_over' | 'keep_until_idle';
+  /** While a worker with a higher version is live and not draining, no key goes to this worker. The default is 0. */
+  version?: number;
+  /**
+   * Declares that the store refuses a `save` after a `load` with a higher fence. A stopping worker then saves its instances
+   * even if it can't reach the cluster.
+   */
+  fenced?: boolean;
+  /**
+   * A stored class needs the state of a new key, or a synchronous schema with a default for each field. Without a schema,
+   * a stored field must be of the same JSON kind as its default, unless that is null.
+   */
+  state?: T extends Stored<object> ? StateOf<T> | Schema<StateOf<T>> : never;
+  /** A key of a stored class is deleted this long after its latest completed call. By default, it is kept for ever. */
+  keep?: T extends Stored<object> ? string : never;
+  /** With false, the history of runs keeps no arguments, results, errors, text and logs of the calls. */
+  record?: boolean;
+  /** Options of single methods. The others have the defaults, or the options of a declared base class except `input`. */
+  methods?: {
+    [K in MethodName<T>]?: T[K] extends (...args: infer A) => unknown ? MethodOptions<A[0]> : never;
+  };
+}
+
+const hooks = ['load', 'save', 'close'];
+
+// A caller with a method `then` would be mistaken for a promise.
+const reservedNames = ['key', 'fence', 'runId', 'signal', 'context', 'stream', 'lastCall', 'then'];
+
+export const reservedInStored = ['state', 'timer', 'cancelTimer', 'destroy', 'publish', 'cursor'];
+
+const aName: Rule = {
+  allowed: '1 to 100 of the characters a-z, 0-9, _ and -, and not begin with _ or -',
+  accepts: (value) => typeof value === 'string' && /^[a-z0-9][a-z0-9_-]{0,99}$/.test(value),
+};
+
+const classRules = {
+  name: aName,
+  maxKeys: aWholeNumber(1, 1e6),
+  idle: aDuration,
+  age: aDuration,
+  evict: aBoolean,
+  onStop: {
+    allowed: "'hand_over' or 'keep_until_idle'",
+    accepts: (value: unknown) => value === 'hand_over' || value === 'keep_until_idle',
+  },
+  version: aWholeNumber(0, 2 ** 31 - 1),
+  fenced: aBoolean,
+  state: {
+    allowed: 'an object with the defaults, or a Standard Schema',
+    accepts: (value: unknown) => isObject(value) || aSchema.accepts(value),
+  },
+  keep: aDurationUpTo(maxStoredDays),
+  record: aBoolean,
+  methods: anObject,
+};
+
+const methodRules: Record<keyof MethodOptions, Rule> = {
+  retries: aWholeNumber(0, 1000),
+  timeout: aDuration,
+  backoff: aDurationUpTo(1),
+  startTimeout: aDurationUpTo(365),
+  save: aBoolean,
+  shared: aBoolean,
+  atMostOnce: aBoolean,
+  input: aSchema,
+};
+
+/** define checks a class and its options. It throws a TypeError for the first mistake. */
+export function define<T extends Stateful>(
+  type: new () => T,
+  options: ClassOptions<T>,
+  warn: Warn = createLog().warn,
+): Definition {
+  if (typeof type !== 'function' || !(type.prototype instanceof Stateful)) {
+    throw invalid('stateful', 'the class', type, 'a subclass of Stateful');
+  }
+  const where = type.name || options?.name || 'the class';
+  checkOptions(where, options, classRules);
+  const name = options.name ?? type.name.toLowerCase();
+  if (!aName.accepts(name)) throw invalid(where, 'name', name, `${aName.allowed}; set the option name`);
+  if (options.name === undefined && type.name.length <= 2) {
+    const advice =
+      'if a minifier has renamed the class, other builds and HTTP callers will not find it; set the option name';
+    process.emitWarning(`the class ${type.name} gets the name "${name}": ${advice}`, { code: 'LIMPET_SHORT_NAME' });
+  }
+  if (type.length > 0) throw new TypeError(`${where}: the constructor must have no parameters`);
+  const isStored = type.prototype instanceof Stored;
+  for (const field of ['state', 'keep'] as const) {
+    if (isStored || options[field] === undefined) continue;
+    throw new TypeError(`${where} has the option ${field}, but stores nothing: extend Stored instead of Stateful`);
+  }
+  if (isStored && options.fenced) {
+    throw new TypeError(`${where}: fenced is true: remove it, because the cluster stores the class's state`);
+  }
+  const stateType = isStored ? new StateType(where, options.state) : undefined;
+  const methods = defineMethods(where, membersOf(type), options.methods ?? {}, inheritedMethods(type), isStored, warn);
+  declaredMethods.set(type, methods);
+  return {
+    type,
+    title: where,
+    name,
+    maxKeys: options.maxKeys,
+    idleSeconds: secondsOf(options.idle),
+    ageSeconds: secondsOf(options.age),
+    neverEvicts: options.evict === false,
+    keepsUntilIdle: options.onStop === 'keep_until_idle',
+    version: options.version ?? 0,
+    isFenced: options.fenced ?? false,
+    stateType,
+    keepSeconds: secondsOf(options.keep),
+    isRecorded: options.record ?? true,
+    methods,
+  };
+}
+
+function secondsOf(duration: string | undefined): number | undefined {
+  return duration === undefined ? undefined : toSeconds(duration);
+}
+
+type Warn = (message: string) => unknown;
+
+const declaredMethods = new WeakMap<object, readonly Method[]>();
+
+/** inheritedMethods returns the methods of the nearest base class that has been declared. */
+function inheritedMethods(type: object): readonly Method[] {
+  const base: object | null = Object.getPrototypeOf(type);
+  return base ? (declaredMethods.get(base) ?? inheritedMethods(base)) : [];
+}
+
+/** membersOf returns the methods and accessors of a class, including those of its own base classes. */
+function membersOf(type: new () => Stateful): Map<string, unknown> {
+  const members = new Map<string, unknown>();
+  const ours: object[] = [Stateful.prototype, Stored.prototype];
+  for (let level = type.prototype; !ours.includes(level); level = Object.getPrototypeOf(level)) {
+    for (const [name, { value }] of Object.entries(Object.getOwnPropertyDescriptors(level))) {
+      if (name !== 'constructor' && !name.startsWith('_') && !members.has(name)) members.set(name, value);
+    }
+  }
+  return members;
+}
+
+function defineMethods(
+  where: string,
+  members: Map<string, unknown>,
+  options: Record<string, unknown>,
+  inherited: readonly Method[],
+  isStored: boolean,
+  warn: Warn,
+): Method[] {
+  const methods: Method[] = [];
+  for (const [name, fn] of members) {
+    if (reservedNames.includes(name) || (isStored && reservedInStored.includes(name))) {
+      throw new TypeError(`${where}.${name}: this name is reserved; choose another`);
+    }
+    if (hooks.includes(name) || (isStored && name === 'rollback')) {
+      if (typeof fn === 'function' && fn.length === 0) continue;
+      throw new TypeError(`${where}.${name}: a hook must be a method without parameters`);
+    }
+    if (typeof fn !== 'function') continue;
+    const method = defineMethod(
+      `${where}.${name}`,
+      name,
+      fn as Method['fn'],
+      warn,
+      new Map(Object.entries(options)).get(name),
+      inherited.find((other) => other.name === name),
+    );
+    if (method.save && isStored) {
+      throw new TypeError(`${where}.${name}: save is true: remove it, because each call of a stored class commits`);
+    }
+    if (method.save && !members.has('save')) {
+      throw new TypeError(`${where}.${name}: save is true, but the class has no save hook`);
+    }
+    const twin = methods.find((other) => other.name.toLowerCase() === name.toLowerCase());
+    if (twin) throw new TypeError(`${where}: the methods ${twin.name} and ${name} differ only in case; rename one`);
+    methods.push(method);
+  }
+  const names = methods.map((method) => method.name);
+  if (names.length === 0) {
+    throw new TypeError(`${where} has no method to call; hooks and fields with arrow functions don't count`);
+  }
+  for (const name of Object.keys(options)) {
+    if (!names.includes(name)) throw invalid(where, 'a name in methods', name, `one of ${names.join(', ')}`);
+  }
+  return methods;
+}
+
+function defineMethod(
+  where: string,
+  name: string,
+  fn: Method['fn'],
+  warn: Warn,
+  given: unknown = {},
+  base?: Method,
+): Method {
+  const ifPrivate = 'if it is private, start its name with # or _';
+  if (!aName.accepts(name.toLowerCase())) {
+    throw invalid(where, 'the name in lower case', name.toLowerCase(), `${aName.allowed}; ${ifPrivate}`);
+  }
+  if (fn.length > 1) {
+    throw new TypeError(`${where} has ${fn.length} parameters, but a method can have at most one; ${ifPrivate}`);
+  }
+  if (fn.constructor.name.endsWith('GeneratorFunction')) {
+    throw new TypeError(`${where} is a generator; send text with this.stream, or, ${ifPrivate}`);
+  }
+  checkOptions(where, given, methodRules);
+  const {
+    retries = base?.retries ?? 0,
+    timeout = `${base?.timeoutSeconds ?? 60}s`,
+    save = base?.save ?? false,
+    shared = base?.shared ?? false,
+    atMostOnce = base?.atMostOnce ?? false,
+    backoff,
+    startTimeout,
+    input,
+  } = given as MethodOptions;
+  if (backoff && retries === 0) throw new TypeError(`${where} has the option backoff, but no retries: set retries too`);
+  if (shared && save) {
+    throw new TypeError(`${where}: shared and save are both true: set one to false, because a shared call can't save`);
+  }
+  if (atMostOnce && retries > 0) throw invalid(where, 'retries', retries, '0, because atMostOnce is true');
+  // fn.length doesn't count a parameter with a default value, so only the source shows that there is no parameter.
+  const hasParameter = !/^[\w\s]*\(\s*\)/.test(String(fn)) || /\barguments\b|\[native code\]/.test(String(fn));
+  if (input && !hasParameter) throw new TypeError(`${where} has the option input, but no parameter`);
+  let hasWarned = false;
+  return {
+    name,
+    title: where,
+    hasParameter,
+    fn,
+    retries,
+    timeoutSeconds: toSeconds(timeout),
+    backoffSeconds: secondsOf(backoff) ?? base?.backoffSeconds,
+    startTimeoutSeconds: secondsOf(startTimeout) ?? base?.startTimeoutSeconds,
+    save,
+    shared,
+    atMostOnce,
+    input,
+    warnOfChange(problem) {
+      if (!hasWarned) warn(`a value of ${where} changes on its way: ${problem}`);
+      hasWarned = true;
+    },
+  };
+}
