@@ -1,4 +1,7 @@
-"""The ways in which the libraries differ. Each row has its reason, and the scenarios that it concerns read it."""
+"""The ways in which the libraries differ from each other, and their fake clusters from real ones.
+
+Each row has its reason, and the scenarios that it concerns read it. They assert both results, so an outdated row fails.
+"""
 
 # Iterating a failed call throws its error. In the other languages, only the result reports it. Released programs rely
 # on both.
@@ -29,3 +32,55 @@ FINDS_NODES = ("python", "typescript")
 
 # The hook close can store log lines with the run. In Go, it implements io.Closer, and so has no context.
 LOGS_IN_CLOSE = ("python", "typescript")
+
+
+# The fake clusters in the following rows differ from a real cluster. Scenarios read them with `bed.differs`.
+
+ALL = ("python", "typescript", "go")
+
+# The option release of a call has no effect, because the fake doesn't read it from the metadata.
+FAKE_IGNORES_RELEASE = ("go",)
+
+# A call with the option release answers only after its key was saved and closed, so that a test needn't wait. A real
+# cluster answers first.
+FAKE_RELEASES_BEFORE_THE_ANSWER = ("python", "typescript")
+
+# A full worker keeps all keys. The fake reads the limit only for classes that never evict.
+FAKE_NEVER_EVICTS = ("go",)
+
+# Each attempt of a method starts its calls again. The fake remembers only calls of methods with at_most_once.
+FAKE_REPEATS_CALLS_OF_A_METHOD = ("typescript",)
+
+# Calls that wait for each other end by their timeout. Only nodes search for such circles.
+FAKE_MISSES_CIRCLES = ALL
+
+# A result can have more than 4 MB. That is a limit of gRPC's messages, which only Go's fake uses.
+FAKE_ACCEPTS_LARGE_RESULTS = ("python", "typescript")
+
+# A call whose result is too large fails only after its save, because the fake doesn't tell the worker its limit.
+FAKE_SAVES_LARGE_RESULTS = ("go",)
+
+# A call can stream more than 8 MiB. Only nodes count these bytes.
+FAKE_ACCEPTS_LONG_STREAMS = ALL
+
+# Each call with the same limpet.request_id in its metadata starts a run. Only nodes remember these IDs.
+FAKE_IGNORES_REQUEST_IDS = ALL
+
+# The next attempt of a method starts at once, so that a test needn't wait.
+FAKE_IGNORES_BACKOFF = ALL
+
+# Each class of the app can be called and watched, because the fake has no list of the worker's classes.
+FAKE_SERVES_ALL_CLASSES = ("python", "typescript")
+
+# A failed call isn't logged, because the fake replaces the part of the worker that receives and reports calls.
+FAKE_LOGS_NO_FAILED_CALLS = ("python", "typescript")
+
+# The end of the fake reports each save that has failed. A real worker counts only instances with unsaved changes.
+FAKE_REPORTS_HARMLESS_FAILED_SAVES = ("python", "typescript")
+
+# A killed worker closes its instances, so that the test leaks no goroutines or files.
+FAKE_CLOSES_AFTER_A_KILL = ("go",)
+
+# The fake's tool for a lost result kills the worker before the commit, so the call of a stored class runs again. The
+# other fakes kill it after the commit. A real worker can die at both moments.
+FAKE_LOSES_THE_COMMIT = ("go",)

@@ -1,13 +1,15 @@
 """Starts the probes of the three libraries, and lets scenarios talk to them.
 
-A probe is one small program with two modes:
+A probe is one small program with three modes:
 
     probe worker CLASS DRAIN_SECONDS   serves a class whose methods execute a list of steps; see `step`
     probe caller                       reads one request from each line of its input, and prints one answer for each
+    probe fake                         is a caller whose library's fake cluster executes the calls; see fake_bed.py
 
 The store of the class is the directory in STORE. Each hook appends its name to KEY.events. The file KEY.fail-HOOK makes
-a hook fail, and the hook waits while KEY.hold-HOOK exists. The next save executes the steps in KEY.save-steps.
-If KEY.log exists, each hook logs "in HOOK".
+a hook fail: always if it is empty, or else once for each of its words, which are "error", "final" (it allows no retry)
+and "crash" (like this step). The hook waits while KEY.hold-HOOK exists. The next load or save
+executes the steps in KEY.load-steps or KEY.save-steps. If KEY.log exists, each hook logs "in HOOK".
 
 A class whose name begins with "fenced" has that option, and its store checks the fence in KEY.fence. If KEY.late-save
 exists, the next save fails, and its write reaches the store when KEY.deliver exists. Then it creates KEY.delivered.
@@ -16,7 +18,8 @@ A class whose name begins with "stored" is a stored class, unless the variable N
 its name, it has record=False, unless Python's probe has the variable RECORDED.
 It has keep 30d, idle 2h and age 3d. Its state is {"lines": [], LANGUAGE: 0, "nested":
 {LANGUAGE: ""}, LANGUAGE_blobs: []}, so each probe knows only the fields of its own language. Its hooks load, rollback
-and close append to KEY.events. Its methods return {"lines": ...}: run, camelCase, retried (1 retry), short (timeout
+and close append to KEY.events, and the first two write the lines that they see to KEY.seen.
+Its methods return {"lines": ...}: run, camelCase, retried (1 retry), short (timeout
 1s), paused (2 retries, backoff 2s) and hasty (start timeout 1s). The caller's operation "state" returns the state of a
 key or null, and "keys" lists the keys of a class, optionally with prefix, after and limit. "delete" deletes a key,
 and returns whether it had data. With "twice" in the name of the class, the state also has the list "other".
@@ -49,6 +52,7 @@ import urllib.request
 import uuid
 from concurrent.futures import Future
 from dataclasses import dataclass
+from datetime import datetime
 from pathlib import Path
 from urllib.parse import quote
 
@@ -84,9 +88,12 @@ def step(do, text="", call=None):
     call            awaits a call, and keeps its lines   start          starts a call, and doesn't wait
     start-wait      starts a call, and then awaits it    later NAME     streams and calls when that file exists
     value JSON      streams the value                    user           appends "user=NAME" to KEY.events
-    log N           logs "line 0" and so on
+    log N           logs "line 0" and so on              run-id         streams the ID of the run
+    fail-final TEXT raises an error that allows no retry crash TEXT     raises SystemExit, throws text, or panics
+    outlast         waits for cancellation, and goes on
 
-    A stored class has add, stream, value, user, mark, wait, fail, fail-once, call and start, and these steps:
+    A stored class has add, stream, value, user, mark, wait, outlast, fail, fail-once, refuse, crash, call and start,
+    and these steps:
 
     grow N          appends a line of N bytes            timer "NAME AFTER"  sets a timer for the call
     own N           sets the language's two fields       cancel-timer NAME   removes it
@@ -97,6 +104,7 @@ def step(do, text="", call=None):
     invert N        inverts the blob at this index       blobs               puts the blobs into the result, in hex
     constant        sets the lines to a global ["start"] twice               assigns the lines to the field "other"
     retry-after N   asks for a retry in N seconds        unordered           calls "add once" with unordered "tags"
+    include NAME    executes the steps in KEY.NAME-steps, if it exists, and removes that file
     charge          appends "id=CALL_ID" to KEY.events, and awaits a call with this ID as its idempotency key
 
     TypeScript's blobs are alternately a Buffer and a Uint8Array. TypeScript and Go invert a blob in place.
@@ -132,6 +140,12 @@ class Key:
     def stored(self):
         return json.loads(self.file("json").read_text())["lines"]
 
+    def seen_by_hook(self):
+        return json.loads(self.file("seen").read_text())
+
+    def set_steps(self, name, *steps):
+        self.file(f"{name}-steps").write_text(json.dumps(steps))
+
     def wait_for(self, name):
         wait_until(self.file(name).exists, f"the file {name} existed")
 
@@ -145,17 +159,17 @@ class Failure(Exception):
     def __init__(self, error):
         super().__init__(error)
         self.kind, self.reason, self.code = error["kind"], error["reason"], error.get("code")
-        self.status = error.get("status")
+        self.status, self.type = error.get("status"), error.get("type")
 
 
 class Caller:
     """The caller of a probe. Its requests run concurrently."""
 
-    def __init__(self, language, env, *, command=None, cwd=None):
+    def __init__(self, language, env, *, command=None, mode="caller", **options):
         self._ids, self._answers, self._writing = itertools.count(), {}, threading.Lock()
-        command = [*(command or probe(language)), "caller"]
+        command = [*(command or probe(language)), mode]
         pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
-        self.process = subprocess.Popen(command, env=env, cwd=cwd, text=True, **pipes)
+        self.process = subprocess.Popen(command, env=env, text=True, **pipes, **options)
         threading.Thread(target=self._read, daemon=True).start()
 
     def send(self, op, request=None, **more):
@@ -183,6 +197,9 @@ class Caller:
         yield (self.ask("next", watcher=watcher) for _ in itertools.count())
         self.ask("unwatch", watcher=watcher)
 
+    def let_time_pass(self):
+        """Is called while a scenario waits for a timer. The clock of real nodes runs by itself."""
+
     def close(self):
         """Ends the input. The process must then exit by itself."""
         self.process.stdin.close()
@@ -204,6 +221,8 @@ class Caller:
 
 class Bed:
     """A cluster with a store, and the probes that use them."""
+
+    has_nodes = True
 
     def __init__(self, cluster, store, cleanup):
         self.cluster, self.store, self._cleanup = cluster, store, cleanup
@@ -247,6 +266,28 @@ class Bed:
         """Returns the context manager of a worker with room for three keys."""
         command = [*(command or probe(language)), "worker", cls, str(drain_seconds)]
         return self.cluster.worker(limpet.App(), command=command, env={**self.env, **(env or {})})
+
+    def differs(self, row):
+        """Reports whether this bed is one of the fakes in a row of differences.py."""
+        return False
+
+    def release(self, key):
+        self.cluster.run("key", "release", f"{key.cls}/{key.key}")
+
+    def delete(self, key):
+        self.cluster.run("key", "delete", f"{key.cls}/{key.key}", "--yes")
+
+    def import_keys(self, *lines):
+        (file := self.store / "keys.jsonl").write_text("".join(json.dumps(line) + "\n" for line in lines))
+        self.cluster.run("key", "import", "--replace", str(file))
+
+    def set_state(self, key, state):
+        self.import_keys({"class": key.cls, "key": key.key, "state": state})
+
+    def timers(self, key):
+        """Returns the timers of a key by name, with method, argument, failures, and the next try as "due"."""
+        timers = self.ask("key", "get", f"{key.cls}/{key.key}")["stored"].get("timers", [])
+        return {timer["name"]: timer | {"due": to_seconds(timer.get("retry") or timer["due"])} for timer in timers}
 
     def ask(self, *arguments):
         return json.loads(self.cluster.run(*arguments, "-o", "json"))
@@ -299,6 +340,10 @@ def _open(verb, url, token, body=None, headers=None):
 
 def _path_of(key, method):
     return f"call/{key.cls}/{quote(key.key)}/{method}"
+
+
+def to_seconds(date):
+    return datetime.fromisoformat(date).timestamp()
 
 
 def unique_class(prefix="c"):

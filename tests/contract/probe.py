@@ -1,6 +1,7 @@
 """The probe of the Python library. driver.py describes its modes and steps."""
 
 import asyncio
+import contextlib
 import ctypes
 import dataclasses
 import datetime
@@ -31,21 +32,52 @@ def file_of(key, name):
     return Path(os.environ["STORE"], f"{key.replace('/', '_')}.{name}")
 
 
+def note(key, text):
+    with file_of(key, "events").open("a") as events:
+        events.write(text + "\n")
+
+
+def begin_hook(key, hook):
+    if file_of(key, "log").exists():
+        log.info("in %s", hook)
+    note(key, hook)
+    if (file := file_of(key, f"fail-{hook}")).exists():
+        how, *later = file.read_text().split() or ["always"]
+        if how != "always":
+            file.write_text(" ".join(later)) if later else file.unlink()
+        raise {"final": limpet.NonRetryableError, "crash": SystemExit}.get(how, OSError)("the store is down")
+
+
+async def hold(key, hook):
+    while file_of(key, f"hold-{hook}").exists():
+        await asyncio.sleep(0.01)
+
+
+async def run_steps_of_hook(instance, hook):
+    if (file := file_of(instance.key, f"{hook}-steps")).exists():
+        steps = json.loads(file.read_text())
+        file.unlink()
+        await instance.run(steps)
+
+
+async def outlast():
+    with contextlib.suppress(asyncio.CancelledError):
+        await asyncio.Event().wait()
+
+
 class Probe(limpet.Stateful):
     async def load(self) -> None:
-        self._record("load")
-        await self._hold("load")
+        begin_hook(self.key, "load")
+        await hold(self.key, "load")
         if self._is_fenced and self._passes_fence():
             self._file("fence").write_text(str(self.fence))
         stored = json.loads(self._file("json").read_text()) if self._file("json").exists() else {"lines": []}
         self.lines, self.last_call = stored["lines"], stored.get("last_call")
+        await run_steps_of_hook(self, "load")
 
     async def save(self) -> None:
-        self._record("save")
-        if self._file("save-steps").exists():
-            steps = json.loads(self._file("save-steps").read_text())
-            self._file("save-steps").unlink()
-            await self.run(steps)
+        begin_hook(self.key, "save")
+        await run_steps_of_hook(self, "save")
         text = json.dumps({"lines": self.lines, "last_call": self.last_call})
         if self._file("late-save").exists():
             self._file("late-save").unlink()
@@ -53,10 +85,10 @@ class Probe(limpet.Stateful):
             raise TimeoutError("the store has not answered")
         if not self._write(text):
             raise limpet.NonRetryableError("the store has a higher fence")
-        await self._hold("save")
+        await hold(self.key, "save")
 
     async def close(self) -> None:
-        self._record("close")
+        begin_hook(self.key, "close")
 
     async def run(self, steps: list[Any]) -> dict[str, Any]:
         result = {"lines": self.lines, "fence": str(self.fence), "inner": []}
@@ -94,7 +126,15 @@ class Probe(limpet.Stateful):
             case "value":
                 await self.stream(json.loads(text))
             case "user":
-                self._record(f"user={limpet.current_user() or ''}")
+                note(self.key, f"user={limpet.current_user() or ''}")
+            case "outlast":
+                await outlast()
+            case "crash":
+                raise SystemExit(text)
+            case "run-id":
+                await self.stream(self.run_id)
+            case "fail-final":
+                raise limpet.NonRetryableError(text)
             case "count" | "flood" | "split":
                 size = 0 if do == "split" else int(text)
                 for chunk in {"count": map(str, range(size)), "flood": ["x" * 2**20] * size, "split": text}[do]:
@@ -168,18 +208,6 @@ class Probe(limpet.Stateful):
             time.sleep(0.01)
         self.lines.append("stalled")
 
-    async def _hold(self, hook):
-        while self._file(f"hold-{hook}").exists():
-            await asyncio.sleep(0.01)
-
-    def _record(self, hook):
-        if self._file("log").exists():
-            log.info("in %s", hook)
-        with self._file("events").open("a") as events:
-            events.write(hook + "\n")
-        if self._file(f"fail-{hook}").exists():
-            raise OSError("the store is down")
-
     def _file(self, name):
         return file_of(self.key, name)
 
@@ -207,13 +235,17 @@ def define_stored_probe(state_type):
 
     class StoredProbe(limpet.Stored[state_type]):
         async def load(self) -> None:
-            self._note("load")
+            file_of(self.key, "seen").write_text(json.dumps(self.state.lines))
+            begin_hook(self.key, "load")
+            await hold(self.key, "load")
+            await run_steps_of_hook(self, "load")
 
         async def rollback(self) -> None:
-            self._note("rollback")
+            file_of(self.key, "seen").write_text(json.dumps(self.state.lines))
+            begin_hook(self.key, "rollback")
 
         async def close(self) -> None:
-            self._note("close")
+            begin_hook(self.key, "close")
 
         async def run(self, steps: list[Any]) -> dict[str, Any]:
             result = {}
@@ -249,7 +281,7 @@ def define_stored_probe(state_type):
                 case "twice":
                     self.state.other = self.state.lines
                 case "charge":
-                    self._note(f"id={limpet.current_call_id()}")
+                    note(self.key, f"id={limpet.current_call_id()}")
                     await method_of(call | {"idempotency_key": limpet.current_call_id()})(call["argument"])
                 case "retry-after":
                     raise limpet.RetryAfterError("later", after=datetime.timedelta(seconds=int(text)))
@@ -270,7 +302,7 @@ def define_stored_probe(state_type):
                 case "stream" | "value":
                     await self.stream(text if do == "stream" else json.loads(text))
                 case "note":
-                    self._note(text)
+                    note(self.key, text)
                 case "mark":
                     file_of(self.key, text).touch()
                 case "wait":
@@ -301,11 +333,15 @@ def define_stored_probe(state_type):
                 case "cursor":
                     result["cursor"] = self.cursor
                 case "user":
-                    self._note(f"user={limpet.current_user() or ''}")
-
-        def _note(self, text):
-            with file_of(self.key, "events").open("a") as events:
-                events.write(text + "\n")
+                    note(self.key, f"user={limpet.current_user() or ''}")
+                case "outlast":
+                    await outlast()
+                case "crash":
+                    raise SystemExit(text)
+                case "include":
+                    await run_steps_of_hook(self, text)
+                case "refuse":
+                    raise limpet.AppError("sold_out", text)
 
     return StoredProbe
 
@@ -411,20 +447,65 @@ async def answer(request):
             return chunks
 
 
-async def serve_request(request):
+class Fake:
+    """Answers the operations in fake_bed.py."""
+
+    cluster = None
+
+    async def answer(self, request):
+        cluster, key = self.cluster, "class" in request and (declare(request["class"]), request.get("key"))
+        match request["op"]:
+            case "begin":
+                from limpet.testing import FakeCluster
+
+                if cluster:  # after an error, it saves no keys
+                    await cluster.__aexit__(RuntimeError, RuntimeError("the scenario has ended"), None)
+                self.cluster = await FakeCluster(app).__aenter__()
+            case "stop":
+                self.cluster = None
+                await cluster.__aexit__(None, None, None)
+            case "kill":
+                await cluster.kill_worker()
+            case "repeat":
+                return await cluster.repeat(await limpet.start(method_of(request), request["argument"]))
+            case "release":
+                await cluster.release(*key)
+            case "call_as":
+                with cluster.as_user(request["user"]):
+                    return await method_of(request)(request["argument"])
+            case "advance":
+                await cluster.advance(request["duration"])
+            case "now":
+                return cluster.now.timestamp()
+            case "timers":
+                return {name: describe_timer(timer) for name, timer in cluster.timers(*key).items()}
+            case "set_state":
+                await cluster.set_state(*key, request["argument"])
+            case "remove":
+                await cluster.delete(*key)
+            case _:
+                return await answer(request)
+
+
+def describe_timer(timer):
+    times = {"due": timer.due.timestamp(), "failures": timer.failures}
+    return {"method": timer.method, "argument": timer.argument, "problem": timer.error and timer.error.reason, **times}
+
+
+async def serve_request(answer, request):
     try:
         outcome = {"value": await answer(request)}
     except limpet.CallError as error:
         code = getattr(error, "code", None)
         outcome = {"error": {"kind": "call", "reason": error.reason, "status": error.status, "code": code}}
     except Exception as error:
-        outcome = {"error": {"kind": "other", "reason": str(error)}}
+        outcome = {"error": {"kind": "other", "reason": str(error), "type": type(error).__name__}}
     print(json.dumps({"id": request["id"], **outcome}), flush=True)
 
 
-async def serve_requests():
+async def serve_requests(answer):
     while line := await asyncio.to_thread(sys.stdin.readline):
-        spawn(serve_request(json.loads(line)))
+        spawn(serve_request(answer, json.loads(line)))
 
 
 if __name__ == "__main__":
@@ -432,4 +513,4 @@ if __name__ == "__main__":
         slots = 2 if "live" in sys.argv[2] else None
         app.worker("probe", classes=[declare(sys.argv[2])], slots=slots, drain_timeout=f"{sys.argv[3]}s").start()
     else:
-        asyncio.run(serve_requests())
+        asyncio.run(serve_requests(Fake().answer if sys.argv[1] == "fake" else answer))

@@ -7,7 +7,9 @@ import signal
 import pytest
 from driver import probe, step, wait_until
 from test_live import new_key, start_long_call
-from test_stored import add, import_keys, slow, stored_data, stored_lines
+from test_stored import add, slow, stored_data, stored_lines
+
+pytestmark = pytest.mark.needs_nodes
 
 TAKEN_BACK = "has taken this attempt back"
 
@@ -55,19 +57,19 @@ def test_older_worker_that_registers_last_does_not_make_calls_recorded(new_bed, 
         assert call["refuses_retry"]  # only because it isn't recorded
 
 
-def test_imported_timer_does_not_repeat_a_method_with_at_most_once(bed, language, one_caller, tmp_path):
+def test_imported_timer_does_not_repeat_a_method_with_at_most_once(bed, language, one_caller):
     bed.shared_worker(language, "storedlive")
     key = bed.key_of(f"storedlive{language}")
     steps = [step("note", "paid"), step("fail-once"), add("paid")]
     timer = {"name": "t", "method": "once", "argument": steps, "due": "2020-01-01T00:00:00Z"}
     line, call_ids = {"class": key.cls, "key": key.key, "timers": [timer]}, set()
     for _ in range(2):
-        import_keys(bed, tmp_path, line)
+        bed.import_keys(line)
         [halted] = wait_until(lambda: [t for t in stored_data(bed, key)["timers"] if t["failures"]], "it failed")
         assert "at most once" in halted["problem"] and "retry" not in halted and key.events().count("paid") == 1
         call_ids.add(halted["call_id"])
         line = json.loads(bed.cluster.run("key", "export", f"{key.cls}/{key.key}"))
         one_caller.ask("delete", key.request("run"))
     assert call_ids == {line["timers"][0].pop("call_id")}
-    import_keys(bed, tmp_path, line)
+    bed.import_keys(line)
     wait_until(lambda: stored_lines(one_caller, key) == ["paid"], "the timer completed")

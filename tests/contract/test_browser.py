@@ -4,6 +4,8 @@ import pytest
 from driver import ROOT, WAIT_SECONDS, unique_class, wait_until
 from test_watch import create_ticket, publish
 
+pytestmark = pytest.mark.needs_nodes
+
 
 @pytest.fixture
 def page(bed):

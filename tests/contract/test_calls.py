@@ -1,15 +1,43 @@
 """Scenarios for calls, with shared workers: order, hooks, retries, streams, values and errors."""
 
 import json
+import re
 import time
 
 import pytest
-from differences import ERROR_TYPE, REFUSES_LARGE_NUMBERS, REFUSES_NAN, SAVES_STALLED_KEY, STREAM_THROWS
+from differences import (
+    ERROR_TYPE,
+    FAKE_ACCEPTS_LARGE_RESULTS,
+    FAKE_ACCEPTS_LONG_STREAMS,
+    FAKE_IGNORES_RELEASE,
+    FAKE_IGNORES_REQUEST_IDS,
+    FAKE_MISSES_CIRCLES,
+    FAKE_NEVER_EVICTS,
+    FAKE_RELEASES_BEFORE_THE_ANSWER,
+    FAKE_REPEATS_CALLS_OF_A_METHOD,
+    FAKE_SAVES_LARGE_RESULTS,
+    FAKE_SERVES_ALL_CLASSES,
+    REFUSES_LARGE_NUMBERS,
+    REFUSES_NAN,
+    SAVES_STALLED_KEY,
+    STREAM_THROWS,
+)
 from driver import WAIT_SECONDS, step
 
 
 def add(text):
     return step("add", text)
+
+
+def assert_logged_failures(bed, language, key, hook, count):
+    line = f"limpet: {hook.title()} failed.*{key.key}" if language == "go" else f"{hook} of .*{key.key}' failed"
+    found = len(re.findall(line, bed.shared_worker(language).output()))
+    assert found >= count if bed.has_nodes else found == count  # a worker can log the failed task with the same text
+
+
+def has_type(failure, name):
+    """Go's probe reports no types."""
+    return failure.kind == "other" and failure.type in (name, None)
 
 
 # Order
@@ -47,12 +75,27 @@ def test_release_saves_and_closes_and_the_fence_grows(caller, key):
     assert caller.ask("call", key.request("run"))["fence"] == after["fence"]
 
 
+def test_option_release_answers_before_the_save(bed, one_caller, key):
+    key.file("hold-save").touch()
+    result = one_caller.send("call", key.request("run"), release=True)
+    if bed.differs(FAKE_RELEASES_BEFORE_THE_ANSWER):
+        key.wait_for("json")
+        assert one_caller.ask("keys", {"class": "stored"}) == [] and not result.done()
+    else:
+        result.result(WAIT_SECONDS)
+    key.file("hold-save").unlink()
+    result.result(WAIT_SECONDS)
+    one_caller.lines(key, "run")
+    assert key.events() == (["load"] if bed.differs(FAKE_IGNORES_RELEASE) else ["load", "save", "close", "load"])
+
+
 def test_full_worker_evicts_the_key_that_is_idle_longest(bed, language, one_caller, key):
-    one_caller.lines(key, "run", add("1"))
-    for _ in range(3):
-        one_caller.lines(bed.key(language), "run")
+    older = bed.key(language)
+    for one in older, key, bed.key(language), older, bed.key(language):
+        one_caller.lines(one, "run", add("1"))
+    assert older.events() == ["load"]
     assert one_caller.lines(key, "run", add("2")) == ["1", "2"]
-    assert key.events() == ["load", "save", "close", "load"]
+    assert key.events() == (["load"] if bed.differs(FAKE_NEVER_EVICTS) else ["load", "save", "close", "load"])
 
 
 def test_failing_load_closes_the_instance(bed, language, one_caller, key):
@@ -65,12 +108,44 @@ def test_failing_load_closes_the_instance(bed, language, one_caller, key):
     assert key.key in bed.shared_worker(language).output()
 
 
+def test_failing_load_is_tried_again_unless_its_error_is_final(bed, language, one_caller, key):
+    failed_load = rf"(?i)load of \w+ .{key.key}. failed: .*the store is down"
+    for failures in "crash error", "final":
+        key.file("fail-load").write_text(failures)
+        assert re.search(failed_load, one_caller.failure("call", key.request("retried")).reason)
+    assert bed.release(key) is None
+    key.file("fail-load").write_text("error")
+    assert one_caller.lines(key, "retried", add("1")) == ["1"]
+    assert key.events() == ["load", "close"] * 4 + ["load"]
+    assert_logged_failures(bed, language, key, "load", 4)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("failures", ["error crash error", "error error error crash", "final"])
+def test_failing_save_is_tried_three_more_times_with_the_same_instance(bed, language, one_caller, key, failures):
+    is_saved, saves = failures == "error crash error", 1 if failures == "final" else 4
+    one_caller.lines(key, "run", add("1"))
+    key.file("fail-save").write_text(failures)
+    key.file("fail-close").write_text("crash")
+    error = bed.release(key)
+    if bed.has_nodes or is_saved:
+        assert error is None
+    else:
+        assert re.search(rf"(?i)save of \w+ \W+{key.key}\W+ failed: .*the store is down", error.reason)
+    assert one_caller.lines(key, "run", add("2")) == (["1", "2"] if is_saved else ["2"])
+    assert key.events() == ["load", *["save"] * saves, "close", "load"]
+    assert_logged_failures(bed, language, key, "save", len(failures.split()))
+    assert_logged_failures(bed, language, key, "close", 1)
+
+
 def test_failing_close_fails_nothing(one_caller, key):
     key.file("fail-close").touch()
     one_caller.lines(key, "run", add("1"), release=True)
     assert one_caller.lines(key, "run", add("2")) == ["1", "2"]
+    assert key.events() == ["load", "save", "close", "load"]
 
 
+@pytest.mark.slow_with_fakes
 def test_load_that_outlasts_its_call_is_kept(one_caller, key):
     key.file("hold-load").touch()
     one_caller.failure("call", key.request("short", add("late")))
@@ -85,16 +160,38 @@ def test_load_that_outlasts_its_call_is_kept(one_caller, key):
 
 
 def test_save_comes_before_the_answer(caller, key):
-    assert caller.lines(key, "saved", add("1")) == key.stored() == ["1"]
+    run = caller.ask("start", key.request("saved", add("1")))
+    result = caller.ask("result", run=run)
+    assert result["lines"] == key.stored() == ["1"]
+    assert json.loads(json.loads(key.file("json").read_text())["last_call"]) == {"run_id": run, "output": result}
 
 
-@pytest.mark.parametrize("failing", ["method", "save"])
+def test_damaged_last_call_fails_the_call(one_caller, key):
+    key.file("json").write_text('{"lines": [], "last_call": "17"}')
+    assert re.search("(?i)last_?call.*17", one_caller.failure("call", key.request("saved")).reason)
+    key.file("json").unlink()
+    assert one_caller.lines(key, "saved", add("1")) == ["1"]
+
+
+@pytest.mark.parametrize("failing", ["fail", "crash", "save"])
 def test_failed_call_with_save_leaves_nothing_in_memory(one_caller, key, failing):
     one_caller.lines(key, "saved", add("1"))
     key.file(f"fail-{failing}").touch()
-    one_caller.failure("call", key.request("saved", add("2"), *([step("fail", "no")] if failing == "method" else [])))
+    steps = [] if failing == "save" else [step(failing, "the method is down")]
+    assert "is down" in one_caller.failure("call", key.request("saved", add("2"), *steps)).reason
     key.file(f"fail-{failing}").unlink()
     assert one_caller.lines(key, "run") == ["1"]
+    assert key.events() == ["load", "save", *([] if steps else ["save"]), "close", "load"]
+
+
+@pytest.mark.parametrize("how", ["wait", "outlast"])
+def test_cancelled_call_with_save_leaves_nothing_in_memory(one_caller, key, how):
+    run = one_caller.ask("start", key.request("saved", add("x"), step("mark", "in"), step(how, "never")))
+    key.wait_for("in")
+    one_caller.ask("cancel", run=run)
+    failure = one_caller.failure("result", run=run)
+    assert failure.code == "limpet.cancelled" and failure.status in ("CANCELLED", None)  # Go has no status
+    assert (one_caller.lines(key, "run"), key.events()) == ([], ["load", "close", "load"])
 
 
 def test_failed_call_with_save_keeps_the_changes_of_earlier_calls(bed, language, one_caller, key):
@@ -107,10 +204,13 @@ def test_failed_call_with_save_keeps_the_changes_of_earlier_calls(bed, language,
     assert "without being saved" in line and "has failed" in line
 
 
-def test_result_that_is_too_large_fails_at_once_and_is_not_saved(one_caller, key):
+def test_result_that_is_too_large_fails_at_once_and_is_not_saved(bed, one_caller, key):
     one_caller.lines(key, "saved", add("1"))
-    assert "bytes" in one_caller.failure("call", key.request("saved", add("2"), step("large"))).reason
-    assert one_caller.lines(key, "run") == ["1"]
+    if bed.differs(FAKE_ACCEPTS_LARGE_RESULTS):
+        assert one_caller.lines(key, "saved", add("2"), step("large")) == ["1", "2"]
+    else:
+        assert "bytes" in one_caller.failure("call", key.request("saved", add("2"), step("large"))).reason
+        assert one_caller.lines(key, "run") == (["1", "2"] if bed.differs(FAKE_SAVES_LARGE_RESULTS) else ["1"])
 
 
 # Calls between keys
@@ -121,12 +221,14 @@ def inner(bed, other):
     return bed.key(other)
 
 
-def test_retry_gets_the_run_of_its_earlier_call(one_caller, key, inner):
+def test_retry_gets_the_run_of_its_earlier_call(bed, one_caller, key, inner):
     call = step("call", call=inner.request("run", add("once")))
-    assert one_caller.ask("call", key.request("retried", call, call, step("fail-once")))["inner"] == ["once", "once"]
-    assert one_caller.lines(inner, "run") == ["once", "once"]
+    lines = ["once"] * (4 if bed.differs(FAKE_REPEATS_CALLS_OF_A_METHOD) else 2)
+    assert one_caller.ask("call", key.request("retried", call, call, step("fail-once")))["inner"] == lines
+    assert one_caller.lines(inner, "run") == lines
 
 
+@pytest.mark.needs_nodes
 def test_call_of_a_method_is_a_child(bed, one_caller, key, inner):
     run = one_caller.ask("start", key.request("run", step("call", call=inner.request("run"))))
     one_caller.ask("result", run=run)
@@ -134,8 +236,9 @@ def test_call_of_a_method_is_a_child(bed, one_caller, key, inner):
 
 
 @pytest.mark.parametrize("how", ["call", "start-wait"])
-def test_waiting_for_the_own_key_is_refused(one_caller, key, how):
-    assert "own" in one_caller.failure("call", key.request("run", step(how, call=key.request("run")))).reason
+def test_waiting_for_the_own_key_is_refused(language, one_caller, key, how):
+    reason = one_caller.failure("call", key.request("run", step(how, call=key.request("saved")))).reason
+    assert "own" in reason and (".saved" in reason or language == "go")  # Go may name only the run
 
 
 @pytest.mark.parametrize("starter", ["method", "save"])
@@ -143,7 +246,7 @@ def test_started_calls_of_the_own_key_join_the_end_of_its_line(one_caller, key, 
     starts = [step("start", call=key.request("saved", add(line))) for line in "AB"]
     steps = [step("mark", "in"), step("wait", "go"), *starts, step("block", "1"), add("first")]
     if starter == "save":
-        key.file("save-steps").write_text(json.dumps(steps))
+        key.set_steps("save", *steps)
     first = one_caller.ask("start", key.request("saved", *(steps if starter == "method" else [])))
     key.wait_for("in")
     one_caller.ask("start", key.request("run", add("waiting")))
@@ -153,13 +256,18 @@ def test_started_calls_of_the_own_key_join_the_end_of_its_line(one_caller, key, 
 
 
 @pytest.mark.parametrize("how", ["call", "start-wait"])
-def test_circle_of_waiting_calls_is_refused(one_caller, key, inner, how):
+def test_circle_of_waiting_calls_is_refused(bed, one_caller, key, inner, how):
     back = step("call", call=key.request("run", add("back")))
+    if bed.differs(FAKE_MISSES_CIRCLES):
+        failure = one_caller.failure("call", key.request("short", step(how, call=inner.request("run", back))))
+        assert failure.code == "limpet.timeout"
+        return
     reason = one_caller.failure("call", key.request("run", step(how, call=inner.request("run", back)))).reason
     assert f"{inner.cls}/{inner.key}" in reason and f"{key.cls}/{key.key}" in reason
     assert "back" not in one_caller.lines(key, "run") or how == "start-wait"  # a started call may go on
 
 
+@pytest.mark.needs_nodes
 def test_circle_of_two_separate_calls_is_refused(one_caller, key, inner):
     answers = []
     for own, called in [(key, inner), (inner, key)]:
@@ -187,7 +295,8 @@ def test_background_work_of_a_finished_call_is_an_ordinary_caller(bed, next_lang
     second = one_caller.ask("start", key.request("run", step("mark", "go"), step("wait", "later-done")))
     assert one_caller.ask("stream", run=second) == []
     assert one_caller.lines(inner, "run") == ["late"]
-    assert bed.ask("run", "list", "--parent", first) == []
+    if bed.has_nodes:
+        assert bed.ask("run", "list", "--parent", first) == []
 
 
 # Streams
@@ -199,14 +308,15 @@ def test_stream_has_every_chunk_in_order(caller, key):
 
 
 def test_stream_marks_a_new_attempt(caller, key):
-    steps = step("stream", "text"), step("wait", "read"), step("fail-once")
+    steps = step("run-id"), step("wait", "read"), step("fail-once")
     run = caller.ask("start", key.request("retried", *steps))
-    assert caller.ask("stream", run=run) == ["text", None, "text"]
+    assert caller.ask("stream", run=run) == [run, None, run]
 
 
 def test_stream_of_a_failed_call(other, caller, key):
     run = caller.ask("start", key.request("run", step("stream", "text"), step("fail", "no")))
     if other in STREAM_THROWS:
+        assert caller.failure("stream", run=run).reason == caller.failure("result", run=run).reason
         assert caller.failure("stream", run=run).kind == "call"
     else:
         assert caller.ask("stream", run=run) == ["text"]
@@ -217,8 +327,11 @@ def test_chunk_can_end_inside_a_character(one_caller, key):
     assert "".join(one_caller.ask("stream", run=run)) == "aé😀b"
 
 
-def test_stream_beyond_its_limit_fails_the_call(one_caller, key):
-    assert "limit" in one_caller.failure("call", key.request("run", step("flood", "9"))).reason
+def test_stream_beyond_its_limit_fails_the_call(bed, one_caller, key):
+    if bed.differs(FAKE_ACCEPTS_LONG_STREAMS):
+        assert one_caller.lines(key, "run", step("flood", "9")) == []
+    else:
+        assert "limit" in one_caller.failure("call", key.request("run", step("flood", "9"))).reason
 
 
 # Values
@@ -247,6 +360,7 @@ def test_nan_arrives_as_null_unless_the_sender_refuses_it(language, other, calle
         assert caller.ask("call", key.request("run", step("nan"))).get("ratio") is None
 
 
+@pytest.mark.needs_nodes
 def test_large_whole_number_keeps_its_digits_or_is_refused(bed, language, key):
     status, answer = bed.post(key, "echo", '{"id": 9007199254740993}')
     if language in REFUSES_LARGE_NUMBERS:
@@ -264,9 +378,18 @@ def test_error_has_its_type_and_whole_message(bed, language, caller, key):
     steps = add("kept"), step("fail", MESSAGE)
     failure = caller.failure("call", key.request("run", *steps))
     assert (failure.code, failure.reason) == ("limpet.crash", ERROR_TYPE[language] + MESSAGE)
-    answer = bed.post(key, "run", json.dumps(steps))[1]
-    assert (answer["code"], answer["error"]) == (failure.code, failure.reason)
-    assert caller.lines(key, "run") == ["kept", "kept"]
+    assert caller.lines(key, "run") == ["kept"]
+    if bed.has_nodes:
+        answer = bed.post(key, "run", json.dumps(steps))[1]
+        assert (answer["code"], answer["error"]) == (failure.code, failure.reason)
+        assert caller.lines(key, "run") == ["kept", "kept"]
+
+
+def test_failed_method_keeps_its_instance_and_is_retried_unless_its_error_is_final(one_caller, key):
+    for how in "fail", "crash", "fail-final":
+        failure = one_caller.failure("call", key.request("retried", add(how), step(how, "broken")))
+        assert "broken" in failure.reason and failure.status in ("FAILED", None)  # Go has no status
+    assert (one_caller.lines(key, "run"), key.events()) == (["fail", "fail", "crash", "crash", "fail-final"], ["load"])
 
 
 def test_app_error_has_its_code_and_is_not_retried(bed, caller, key):
@@ -274,8 +397,9 @@ def test_app_error_has_its_code_and_is_not_retried(bed, caller, key):
     failure = caller.failure("call", key.request("retried", *steps))
     assert (failure.code, failure.reason) == ("sold_out", steps[1]["text"])
     assert caller.lines(key, "run") == ["once"]
-    status, answer = bed.post(key, "retried", json.dumps(steps))
-    assert (status, answer["code"], answer["error"]) == (422, failure.code, failure.reason)
+    if bed.has_nodes:
+        status, answer = bed.post(key, "retried", json.dumps(steps))
+        assert (status, answer["code"], answer["error"]) == (422, failure.code, failure.reason)
 
 
 def test_app_error_of_an_inner_call_is_a_crash_of_the_outer_one(bed, next_language, one_caller, key):
@@ -301,6 +425,7 @@ def test_next_call_waits_for_a_method_that_has_timed_out(one_caller, key):
 
 
 @pytest.mark.slow
+@pytest.mark.needs_nodes
 def test_release_frees_a_key_whose_method_never_returns(bed, language, one_caller, key):
     one_caller.lines(key, "saved", add("saved"))
     one_caller.lines(key, "run", add("unsaved"))
@@ -313,13 +438,18 @@ def test_release_frees_a_key_whose_method_never_returns(bed, language, one_calle
 
 
 def test_unknown_class_is_refused(bed, language):
-    failure = bed.caller(language).failure("call", bed.key_of("unknown").request("run"))
-    assert failure.kind == "other" and "unknown.run" in failure.reason
+    caller, key = bed.caller(language), bed.key_of("unknown")
+    if bed.differs(FAKE_SERVES_ALL_CLASSES):
+        assert caller.lines(key, "run") == []
+    else:
+        failure = caller.failure("call", key.request("run"))
+        assert failure.kind == "other" and "unknown.run" in failure.reason
 
 
-def test_request_id_in_the_metadata_starts_one_run(caller, key):
+def test_request_id_in_the_metadata_starts_one_run(bed, caller, key):
     metadata = {"limpet.request_id": "0190a5c2-7b1e-7c3a-9d4e-" + key.key}
-    assert [caller.lines(key, "run", add("1"), metadata=metadata) for _ in range(2)] == [["1"], ["1"]]
+    second = ["1", "1"] if bed.differs(FAKE_IGNORES_REQUEST_IDS) else ["1"]
+    assert [caller.lines(key, "run", add("1"), metadata=metadata) for _ in range(2)] == [["1"], second]
 
 
 # What backends need
@@ -330,29 +460,39 @@ def test_idempotency_key_starts_one_run_in_all_ways_to_call(bed, language, calle
     assert caller.lines(key, "run", *steps, idempotency_key="é 1") == ["1"]
     assert bed.caller(language).lines(key, "run", *steps, idempotency_key="é 1") == ["1"]
     assert caller.lines(key, "run", *steps, idempotency_key="2") == ["1", "1"]
-    assert bed.post(key, "run", json.dumps(steps), {"Idempotency-Key": "2"})[1]["output"]["lines"] == ["1", "1"]
-    assert "another input" in caller.failure("call", key.request("run"), idempotency_key="2").reason
+    if bed.has_nodes:
+        assert bed.post(key, "run", json.dumps(steps), {"Idempotency-Key": "2"})[1]["output"]["lines"] == ["1", "1"]
+    failure = caller.failure("call", key.request("run"), idempotency_key="2")
+    assert "another input" in failure.reason and has_type(failure, "ClusterError")
     assert caller.lines(bed.key(language), "run", add("other key"), idempotency_key="2") == ["other key"]
 
 
 def test_cancel_ends_a_running_and_a_waiting_call(bed, caller, key):
-    running = caller.ask("start", key.request("run", step("mark", "in"), step("wait", "never"), add("running")))
+    request = key.request("run", step("mark", "in"), step("wait", "never"), add("running"))
+    running = caller.ask("start", request, idempotency_key="1")
+    assert caller.ask("attach", request, run=caller.ask("start", request, idempotency_key="1")) == running
     waiting = caller.ask("start", key.request("run", add("waiting")))
     key.wait_for("in")
-    status, answer = bed.http("DELETE", f"calls/{waiting}")
-    assert (status, answer["status"], answer["code"]) == (200, "CANCELLED", "limpet.cancelled")
+    if bed.has_nodes:
+        status, answer = bed.http("DELETE", f"calls/{waiting}")
+        assert (status, answer["status"], answer["code"]) == (200, "CANCELLED", "limpet.cancelled")
+    else:
+        caller.ask("cancel", run=waiting)
     caller.ask("cancel", run=running)
     assert [caller.failure("result", run=run).code for run in (running, waiting)] == ["limpet.cancelled"] * 2
     ended = caller.ask("start", key.request("run"))
     assert caller.ask("result", run=ended)["lines"] == []
     caller.ask("cancel", run=ended)
-    assert bed.http("DELETE", f"calls/{ended}")[1]["status"] == "COMPLETED"
+    assert caller.ask("result", run=ended)["lines"] == []
+    if bed.has_nodes:
+        assert bed.http("DELETE", f"calls/{ended}")[1]["status"] == "COMPLETED"
 
 
 def test_another_process_attaches_to_a_call_of_the_same_key_and_method(bed, language, caller, key):
     run = bed.caller(language).ask("start", key.request("run", step("stream", "text"), step("wait", "read"), add("1")))
     for wrong in bed.key(language).request("run"), key.request("saved"):
-        assert "not a call of" in caller.failure("attach", wrong, run=run).reason
+        failure = caller.failure("attach", wrong, run=run)
+        assert "not a call of" in failure.reason and has_type(failure, "ClusterError")
     assert caller.failure("attach", key.request("run"), run=run[:-12] + "0" * 12).kind == "other"
     assert caller.ask("attach", key.request("run"), run=run) == run
     assert caller.ask("stream", run=run) == ["text"]

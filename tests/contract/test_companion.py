@@ -14,7 +14,7 @@ from driver import ROOT, probe, step, unique_class, wait_until
 from limpet import ClusterError
 
 # A Go worker is in gossip itself.
-pytestmark = pytest.mark.languages("python", "typescript")
+pytestmark = [pytest.mark.needs_nodes, pytest.mark.languages("python", "typescript")]
 
 REPORTED = "its process exited"
 UNREACHABLE = "did not answer a ping"

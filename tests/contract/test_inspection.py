@@ -7,6 +7,8 @@ import pytest
 from differences import LOGS_IN_CLOSE
 from driver import probe, step, unique_class, wait_until
 
+pytestmark = pytest.mark.needs_nodes
+
 HOLD_MICROSECONDS = 30_000
 
 

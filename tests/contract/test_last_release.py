@@ -13,7 +13,7 @@ import pytest
 from driver import WAIT_SECONDS, probe, step, unique_class
 from test_stored import convert_to_stored
 
-pytestmark = pytest.mark.last_release
+pytestmark = [pytest.mark.needs_nodes, pytest.mark.last_release]
 
 
 @pytest.fixture

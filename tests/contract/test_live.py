@@ -3,11 +3,13 @@
 import collections
 import contextlib
 import json
+import re
 import signal
 import threading
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
+from differences import FAKE_IGNORES_RELEASE, FAKE_LOGS_NO_FAILED_CALLS, FAKE_NEVER_EVICTS
 from driver import LANGUAGES, WAIT_SECONDS, probe, step, unique_class, wait_until
 from test_stored import add, hold, slow, stored_data, stored_lines, timer
 
@@ -66,7 +68,8 @@ def test_shared_calls_answer_and_end_long_calls_that_have_all_slots(bed, caller,
         one.wait_for("in")
     queued = caller.send("call", key.request("run"))
     assert [caller.lines(one, "peek") for one in (*keys, unloaded)] == [[key.key], [keys[1].key], []]
-    assert bed.post(key, "peek", "[]")[1]["output"]["lines"] == [key.key]
+    if bed.has_nodes:
+        assert bed.post(key, "peek", "[]")[1]["output"]["lines"] == [key.key]
     assert not any(call.done() for call in [*long_calls, queued])
     for one, call in zip(keys, long_calls, strict=True):
         caller.lines(one, "peek", step("mark", "go"))
@@ -78,18 +81,65 @@ def test_overlapping_calls_keep_their_streams_and_children(bed, language, one_ca
     runs, inner = {}, bed.key(language)
     for name, method in [("a", "run"), ("b", "peek"), ("c", "peek")]:
         child = step("call", call=inner.request("run", add(name)))
-        steps = step("stream", name), step("mark", name), step("wait", "go"), step("stream", name), child
+        steps = step("stream", name), step("mark", name), step("wait", "go"), step("run-id"), child
         runs[name] = one_caller.ask("start", key.request(method, *steps))
         key.wait_for(name)
     key.file("go").touch()
     for name, run in runs.items():
-        assert one_caller.ask("stream", run=run) == [name, name]
+        assert one_caller.ask("stream", run=run) == [name, run]
         assert name in one_caller.ask("result", run=run)["inner"]
-        assert len(bed.ask("run", "list", "--parent", run)) == 1
+        if bed.has_nodes:
+            assert len(bed.ask("run", "list", "--parent", run)) == 1
 
 
-def test_shared_method_cannot_wait_for_its_own_key(one_caller, key):
-    assert "own" in one_caller.failure("call", key.request("peek", step("call", call=key.request("run")))).reason
+def test_shared_method_that_crashes_or_waits_for_its_own_key_fails_only_its_call(one_caller, key):
+    run = start_long_call(one_caller, key, add("1"))
+    for method in "run", "peek":
+        assert "own" in one_caller.failure("call", key.request("peek", step("call", call=key.request(method)))).reason
+    assert "broken" in one_caller.failure("call", key.request("peek", step("crash", "broken"))).reason
+    key.file("go").touch()
+    assert (one_caller.ask("result", run=run)["lines"], key.events()) == (["1"], ["load"])
+
+
+@pytest.mark.parametrize("first", ["run", "peek"])
+def test_shared_calls_wait_for_the_load_but_not_for_the_method(one_caller, key, first):
+    key.file("json").write_text('{"lines": ["loaded"]}')
+    key.file("hold-load").touch()
+    long = one_caller.ask("start", key.request(first, *hold()))
+    key.wait_for_event("load")
+    others = [one_caller.ask("start", key.request(one)) for one in ("peek", "peek" if first == "run" else "run")]
+    key.file("hold-load").unlink()
+    assert [one_caller.ask("result", run=run)["lines"] for run in others] == [["loaded"]] * 2
+    key.file("go").touch()
+    assert (one_caller.ask("result", run=long)["lines"], key.events()) == (["loaded"], ["load"])
+
+
+def test_shared_call_runs_beside_the_save_of_a_call(one_caller, key):
+    key.file("hold-save").touch()
+    run = one_caller.ask("start", key.request("saved", add("1")))
+    key.wait_for("json")
+    assert one_caller.lines(key, "peek") == ["1"]
+    key.file("hold-save").unlink()
+    assert one_caller.ask("result", run=run) and key.events() == ["load", "save"]
+
+
+def test_shared_call_with_release_answers_while_another_call_runs(bed, one_caller, key):
+    start_long_call(one_caller, key)
+    one_caller.ask("result", run=one_caller.ask("start", key.request("peek"), release=True))
+    assert key.events() == ["load"]
+    key.file("go").touch()
+    one_caller.lines(key, "run")
+    assert key.events() == (["load"] if bed.differs(FAKE_IGNORES_RELEASE) else ["load", "save", "close", "load"])
+
+
+def test_key_with_a_shared_call_is_not_evicted(bed, one_caller, key):
+    run, others = start_long_call(one_caller, key, method="peek"), [bed.key_of(key.cls) for _ in range(3)]
+    for other in others:
+        one_caller.lines(other, "run")
+    first = ["load"] if bed.differs(FAKE_NEVER_EVICTS) else ["load", "save", "close"]
+    assert [one.events() for one in (key, *others)] == [["load"], first, ["load"], ["load"]]
+    key.file("go").touch()
+    one_caller.ask("result", run=run)
 
 
 def test_shared_call_sees_only_committed_state_and_cannot_change_it(bed, language, one_caller, stored_key):
@@ -101,7 +151,8 @@ def test_shared_call_sees_only_committed_state_and_cannot_change_it(bed, languag
     error = caller.failure("call", key.request("peek", add("x")))
     assert error.code == "limpet.bad_state" and "lines" in error.reason.lower()
     if language != "go":  # Go logs failed calls only with WithLogger, which the probe doesn't set.
-        assert error.reason in bed.shared_worker(language, "storedlive").output()
+        is_logged = error.reason in bed.shared_worker(language, "storedlive").output()
+        assert is_logged != bed.differs(FAKE_LOGS_NO_FAILED_CALLS)
     for change in step("destroy"), step("cancel-timer", "t"), step("timer", "t 0s", key.request("run", add("x"))):
         error = caller.failure("call", key.request("peek", change))
         assert error.code == "limpet.bad_state" and "shared" in error.reason
@@ -116,12 +167,14 @@ def test_shared_call_sees_only_committed_state_and_cannot_change_it(bed, languag
 
 def test_timer_can_call_a_shared_method_but_none_with_at_most_once(one_caller, stored_key):
     key = stored_key
-    assert "timer" in one_caller.failure("call", key.request("run", step("timer", "t 0s", key.request("once")))).reason
+    reason = one_caller.failure("call", key.request("run", step("timer", "t 0s", key.request("once")))).reason
+    assert "timer" in reason and ".once" in reason and re.search("(?i)at_?most_?once", reason)
     one_caller.lines(key, "run", step("timer", "t 0s", key.request("peek", step("note", "tick"))))
     wait_until(lambda: stored_lines(one_caller, key) is None, "the timer had ended")
     assert key.events().count("tick") == 1
 
 
+@pytest.mark.needs_nodes
 def test_stopping_worker_keeps_its_limits_and_answers_shared_calls(bed, language, one_caller):
     """Two long calls have all slots, so the free run of the idle key must wait for one of them."""
     key = new_key(bed)
@@ -144,6 +197,7 @@ def test_stopping_worker_keeps_its_limits_and_answers_shared_calls(bed, language
         assert (one.events(), one.stored()) == (["load", "save", "close"], ["1"])
 
 
+@pytest.mark.needs_nodes
 def test_stopping_worker_commits_one_call_and_refuses_another_at_a_limit(bed, language, one_caller):
     key = new_key(bed, "storedlive")
     full = bed.key_of(key.cls)
@@ -164,6 +218,7 @@ def test_stopping_worker_commits_one_call_and_refuses_another_at_a_limit(bed, la
 
 
 @slow
+@pytest.mark.needs_nodes
 def test_fenced_key_is_saved_before_the_drain_timeout_although_no_slot_is_free(bed, language, one_caller):
     idle = new_key(bed, "fencedlive")
     busy = [bed.key_of(idle.cls) for _ in range(2)]
@@ -180,6 +235,7 @@ def test_fenced_key_is_saved_before_the_drain_timeout_although_no_slot_is_free(b
 
 
 @slow
+@pytest.mark.needs_nodes
 def test_endless_shared_call_does_not_block_the_hand_over(bed, language, next_language, one_caller):
     key = new_key(bed)
     with bed.worker(language, key.cls, drain_seconds=3600) as first, contextlib.ExitStack() as later:
@@ -194,6 +250,7 @@ def test_endless_shared_call_does_not_block_the_hand_over(bed, language, next_la
 
 
 @slow
+@pytest.mark.needs_nodes
 def test_shared_method_that_ignores_its_interruption_does_not_block_the_save(bed, language, one_caller):
     key = new_key(bed)
     with bed.worker(language, key.cls, drain_seconds=18) as worker:
@@ -207,6 +264,7 @@ def test_shared_method_that_ignores_its_interruption_does_not_block_the_save(bed
 
 
 @slow
+@pytest.mark.slow_with_fakes
 def test_endless_shared_call_does_not_block_the_close_after_a_failed_call(one_caller, key):
     endless = start_long_call(one_caller, key, method="peek")
     one_caller.failure("call", key.request("saved", add("x"), step("fail", "no")))
@@ -218,16 +276,19 @@ def test_endless_shared_call_does_not_block_the_close_after_a_failed_call(one_ca
 # State that can't be saved
 
 
-def test_full_worker_keeps_its_key_and_explain_says_why(bed, language, one_caller):
+@pytest.mark.parametrize("method", ["run", pytest.param("peek", marks=slow)])
+def test_full_worker_keeps_its_key_and_explain_says_why(bed, language, one_caller, method):
     first = new_key(bed, "livenoevict")
     with bed.worker(language, first.cls):
         one_caller.lines(first, "run", add("1"))
         second = bed.key_of(first.cls)
-        waiting = one_caller.ask("start", second.request("run"))
-        wait_for_reason(bed, waiting, "evicts no keys")
+        waiting = one_caller.ask("start", second.request(method))
+        if bed.has_nodes:
+            wait_for_reason(bed, waiting, "evicts no keys")
         assert (one_caller.lines(first, "run"), first.events(), second.events()) == (["1"], ["load"], [])
         one_caller.lines(first, "run", release=True)
         assert one_caller.ask("result", run=waiting)["lines"] == []
+        assert (first.events(), second.events()) == (["load", "save", "close"], ["load"])
 
 
 @slow
@@ -236,9 +297,13 @@ def test_call_with_at_most_once_fails_if_its_worker_is_killed(bed, language, nex
     with bed.worker(language, key.cls) as first:
         running = start_long_call(one_caller, key, method="once")
         waiting = one_caller.ask("start", key.request("once", add("waiting")))
+        shared = one_caller.ask("start", key.request("peek", step("user"), step("wait", "killed")))
+        key.wait_for_event("user=")
+        key.file("in").unlink()
         first.kill()
-    key.file("in").unlink()
+    key.file("killed").touch()
     with bed.worker(next_language, key.cls):
+        assert one_caller.ask("result", run=shared) and key.events().count("user=") == 2
         assert one_caller.failure("result", run=running).code == "limpet.worker_lost"
         assert one_caller.ask("result", run=waiting)["lines"] == ["waiting"]
         lost, new = (one_caller.ask("instance", run=run) for run in (running, waiting))
@@ -248,6 +313,7 @@ def test_call_with_at_most_once_fails_if_its_worker_is_killed(bed, language, nex
 
 @slow
 @pytest.mark.parametrize("launcher", ["none", "agent"])
+@pytest.mark.needs_nodes
 def test_stopping_worker_serves_its_key_until_it_is_idle(bed, language, one_caller, launcher, tmp_path):
     key = new_key(bed, "livekeeps")
     agent = [bed.cluster.program, "agent", "--data-dir", str(tmp_path), "--no-gossip", "--"]
@@ -265,6 +331,7 @@ def test_stopping_worker_serves_its_key_until_it_is_idle(bed, language, one_call
 
 
 @slow
+@pytest.mark.needs_nodes
 def test_key_that_never_gets_idle_is_saved_before_the_drain_timeout(bed, language, next_language, one_caller):
     key, lines = new_key(bed, "livekeeps"), ["0"]
     with bed.worker(language, key.cls, drain_seconds=20) as first, contextlib.ExitStack() as later:
@@ -288,8 +355,9 @@ def test_caller_learns_of_a_new_instance(bed, caller, key):
     calls = [("peek",), ("run", step("fail", "no")), ("run",), ("run",), ("peek",)]
     found = [instance_of(caller, key, *call) for call in calls]
     assert found == [{"id": found[0]["id"], "is_new": is_new} for is_new in (True, True, True, False, False)]
-    answer = bed.post(key, "run", "[]")[1]
-    assert (answer["instance_id"], answer["new_instance"]) == (found[0]["id"], False)
+    if bed.has_nodes:
+        answer = bed.post(key, "run", "[]")[1]
+        assert (answer["instance_id"], answer["new_instance"]) == (found[0]["id"], False)
 
     # The key stays at its worker, but gets another instance.
     assert instance_of(caller, key, "saved", step("fail", "no")) == found[-1]
@@ -298,6 +366,25 @@ def test_caller_learns_of_a_new_instance(bed, caller, key):
     caller.lines(key, "run", release=True)
     third = instance_of(caller, key, "run")
     assert third["is_new"] and len({found[0]["id"], second["id"], third["id"]}) == key.events().count("load") == 3
+
+
+@pytest.mark.parametrize("cause", ["release", "import", "rollback", pytest.param("kill", marks=pytest.mark.needs_fake)])
+def test_each_instance_of_a_stored_key_has_another_id(bed, language, one_caller, stored_key, cause):
+    key, fail = stored_key, step("fail", "no")
+    first = instance_of(one_caller, key, "run", add("1"))
+    if cause == "release":
+        bed.release(key)
+    elif cause == "import":
+        bed.set_state(key, {"lines": []})
+    elif cause == "rollback":
+        key.file("fail-rollback").touch()
+        assert instance_of(one_caller, key, "run", fail) == first | {"is_new": False}
+        key.file("fail-rollback").unlink()
+    else:
+        bed.shared_worker(language, "storedlive").kill()
+    found = [instance_of(one_caller, key, *call) for call in [("run", fail), ("peek",), ("run",), ("run",), ("peek",)]]
+    assert found == [{"id": found[0]["id"], "is_new": is_new} for is_new in (True, True, True, False, False)]
+    assert found[0]["id"] != first["id"] and key.events().count("load") == 2
 
 
 def test_call_that_no_worker_has_got_has_no_instance(caller, key):
@@ -312,6 +399,7 @@ def test_call_that_no_worker_has_got_has_no_instance(caller, key):
 
 
 @slow
+@pytest.mark.needs_nodes
 def test_call_of_a_removed_method_says_so(bed, language, one_caller):
     key = new_key(bed)
     with bed.worker(language, key.cls):
@@ -323,6 +411,7 @@ def test_call_of_a_removed_method_says_so(bed, language, one_caller):
         assert one_caller.lines(key, "run") == ["1"]
 
 
+@pytest.mark.needs_nodes
 def test_new_keys_wait_for_the_highest_version_until_its_workers_stop(bed, language, next_language, one_caller):
     old_key = new_key(bed, "livenoevict")
     cls, caller = old_key.cls, one_caller
@@ -338,6 +427,7 @@ def test_new_keys_wait_for_the_highest_version_until_its_workers_stop(bed, langu
 
 
 @slow
+@pytest.mark.needs_nodes
 def test_methods_keep_their_options_after_an_older_worker_has_started(bed, language, next_language, one_caller):
     key = new_key(bed)
     older = version(1) | {"WITHOUT_OPTIONS": "1"}
@@ -352,6 +442,7 @@ def test_methods_keep_their_options_after_an_older_worker_has_started(bed, langu
 
 
 @slow
+@pytest.mark.needs_nodes
 def test_rolling_deploy_under_load_returns_no_key_to_the_old_version(bed, language):
     """Six workers have room for 18 of the 30 keys, so keys move all the time. `language` is replaced first."""
     cls, must_end = unique_class("storedlive"), threading.Event()
@@ -417,6 +508,7 @@ def test_values_arrive_in_order_with_the_text(caller, key):
     assert json.dumps(chunks, sort_keys=True) == json.dumps(expected, sort_keys=True)  # in Python, 0 equals False
 
 
+@pytest.mark.needs_nodes
 def test_values_arrive_over_http(bed, stored_key):
     chunks = [data for event, data in bed.post_for_events(stored_key, "peek", mixed_steps()) if event == "chunk"]
     assert [chunk["text"] for chunk in chunks] == ["{}", *[""] * len(VALUES), "text"]

@@ -7,6 +7,8 @@ from test_live import start_long_call
 from test_stored import add, stored_lines, timer, wait_for_lines
 from test_watch import create_ticket, publish, rest_of
 
+pytestmark = pytest.mark.needs_nodes
+
 
 @pytest.fixture
 def team(bed):

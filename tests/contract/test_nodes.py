@@ -8,6 +8,8 @@ import pytest
 from differences import FINDS_NODES, GIVES_UP
 from driver import step, wait_until
 
+pytestmark = pytest.mark.needs_nodes
+
 
 def node_of(bed, worker):
     return bed.ask("worker", "get", worker.id)["worker"]["node"]

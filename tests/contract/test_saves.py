@@ -7,6 +7,7 @@ import signal
 import socket
 
 import pytest
+from differences import FAKE_REPORTS_HARMLESS_FAILED_SAVES
 from driver import probe, step, unique_class, unsaved_line
 
 
@@ -24,7 +25,9 @@ def deliver_late_write(key):
     key.wait_for("delivered")
 
 
-@pytest.mark.parametrize("has_agent", [False, pytest.param(True, marks=pytest.mark.slow)], ids=["direct", "agent"])
+@pytest.mark.parametrize(
+    "has_agent", [False, pytest.param(True, marks=[pytest.mark.slow, pytest.mark.needs_nodes])], ids=["direct", "agent"]
+)
 def test_late_write_of_a_failed_save_erases_nothing(bed, language, one_caller, key, has_agent, tmp_path):
     agent = [bed.cluster.program, "agent", "--data-dir", str(tmp_path), "--no-gossip", "--"] if has_agent else []
     with bed.worker(language, key.cls, command=[*agent, *probe(language)]) as worker:
@@ -67,10 +70,11 @@ def test_instance_without_changes_raises_no_alarm(bed, language, one_caller, key
     with bed.worker(language, key.cls, drain_seconds=1) as worker:
         one_caller.lines(key, "saved", add("1"))
         key.file("fail-save").touch()
-        assert worker.stop() == 0
+        assert worker.stop() == (1 if bed.differs(FAKE_REPORTS_HARMLESS_FAILED_SAVES) else 0)
         assert key.events()[:3] == ["load", "save", "save"] and "without being saved" not in worker.output()
 
 
+@pytest.mark.needs_nodes
 def test_saved_call_that_fails_during_the_stop_loses_nothing(bed, language, one_caller, key):
     idle = bed.key_of(key.cls)
     with bed.worker(language, key.cls) as worker:
@@ -125,6 +129,7 @@ def test_rescued_call_takes_effect_once(new_bed, language):
             assert bed.caller(language).lines(key, "run") == ["1"]
 
 
+@pytest.mark.needs_nodes
 def test_method_that_the_stop_interrupts_is_not_saved(bed, language, one_caller, key):
     with bed.worker(language, key.cls, drain_seconds=1) as worker:
         run = one_caller.ask("start", key.request("run", add("half"), step("mark", "in"), step("wait", "never")))
@@ -135,6 +140,7 @@ def test_method_that_the_stop_interrupts_is_not_saved(bed, language, one_caller,
 
 
 @pytest.mark.parametrize("calling", ["method", "save"])
+@pytest.mark.needs_nodes
 def test_only_worker_serves_the_calls_of_its_own_keys_while_it_stops(bed, language, one_caller, calling):
     cls = unique_class()
     key, known, new = (bed.key_of(cls) for _ in range(3))
@@ -147,12 +153,22 @@ def test_only_worker_serves_the_calls_of_its_own_keys_while_it_stops(bed, langua
             one_caller.ask("start", key.request("run", *steps))
             key.wait_for("in")
         else:
-            key.file("save-steps").write_text(json.dumps(steps))
+            key.set_steps("save", *steps)
         worker.send_signal(signal.SIGTERM)
         known.wait_for_event("close")
         key.file("go").touch()
         assert worker.process.wait(45) == 0
         assert [one.stored() for one in (key, known, new)] == [["1", "2"], ["1", "inner"], ["inner"]]
+
+
+@pytest.mark.slow
+def test_save_can_call_a_new_key_while_its_worker_stops(bed, language, one_caller, key):
+    inner = bed.key_of(key.cls)
+    with bed.worker(language, key.cls) as worker:
+        one_caller.lines(key, "run", add("1"))
+        key.set_steps("save", step("call", call=inner.request("run", add("inner"))))
+        assert (worker.stop(), key.stored(), inner.stored()) == (0, ["1"], ["inner"])
+        assert key.events() == inner.events() == ["load", "save", "close"]
 
 
 @pytest.mark.slow
@@ -172,6 +188,7 @@ def test_restore_leaves_instances_that_are_logged_or_rescued(new_bed, language, 
             assert fenced.stored() == ["1"]
 
 
+@pytest.mark.needs_nodes
 def test_metrics_of_a_python_worker_count_unsaved_instances(bed, key):
     """Go has no health server, and TypeScript's metrics need a package that the tests don't install."""
     with socket.create_server(("127.0.0.1", 0)) as unused:

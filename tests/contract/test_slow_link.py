@@ -16,7 +16,7 @@ import pytest
 from driver import LANGUAGES, Caller, Key, probe, step, unique_class, wait_until
 from limpet._base._program import find_program
 
-pytestmark = pytest.mark.slow_link
+pytestmark = [pytest.mark.needs_nodes, pytest.mark.slow_link]
 
 NODE_IP = "10.77.0.2"
 PORTS = (7100, 7110, 7120)

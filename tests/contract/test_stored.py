@@ -1,11 +1,11 @@
 """Scenarios for stored classes. Those that need workers of their own, or wait for seconds, are slow."""
 
-import json
 import time
 from datetime import UTC, datetime, timedelta, timezone
 
 import pytest
-from driver import LANGUAGES, probe, step, unique_class, wait_until
+from differences import FAKE_IGNORES_BACKOFF, FAKE_LOGS_NO_FAILED_CALLS
+from driver import LANGUAGES, probe, step, to_seconds, unique_class, wait_until
 
 slow = pytest.mark.slow
 
@@ -42,17 +42,17 @@ def after_commit(data, duration):
     return close_to(to_seconds(data["updated"]) + duration.total_seconds())
 
 
-def to_seconds(date):
-    return datetime.fromisoformat(date).timestamp()
-
-
 def close_to(seconds, tolerance=0.0025):
     """The default allows for the cluster's rounding of each date to milliseconds."""
     return pytest.approx(seconds, rel=0, abs=tolerance)
 
 
 def wait_for_lines(caller, key, count):
-    wait_until(lambda: len(stored_lines(caller, key) or []) >= count, f"the state had {count} lines")
+    def has_lines():
+        caller.let_time_pass()
+        return len(stored_lines(caller, key) or []) >= count
+
+    wait_until(has_lines, f"the state had {count} lines")
     return stored_lines(caller, key)
 
 
@@ -75,23 +75,26 @@ def test_commit_can_be_read_and_loaded(caller, key):
         assert caller.lines(key, "run", add(text)) == stored_lines(caller, key) == texts[:count]
     caller.lines(key, "run", release=True)
     assert caller.lines(key, "run", add("4")) == [*texts, "4"]
-    assert key.events() == ["load", "close", "load"]
+    assert (key.events(), key.seen_by_hook()) == (["load", "close", "load"], texts)
 
 
-def test_keys_are_listed_in_pages(bed, caller, key):
+def test_keys_are_listed_in_pages(bed, other, caller, key):
     names = [f"{key.key}/{name}" for name in ("a", "\uff5e", "😀")]  # UTF-16 has another order
-    for name in reversed(names):
+    for name in f"{key.key}.", f"{key.key}0", *reversed(names):  # the first two lie around the prefix
         caller.lines(bed.key_of(key.cls, name), "run", add("1"))
     page = {"class": key.cls, "prefix": f"{key.key}/", "limit": 2}
     assert caller.ask("keys", page, after="") == names[:2]
     assert caller.ask("keys", page, after=names[1]) == names[2:]
     assert caller.ask("keys", page, after=names[0]) == names[1:]
     assert caller.ask("keys", page, after=names[2]) in ([], None)  # Go has a nil slice
+    assert caller.ask("keys", {"class": key.cls}, after=names[1], limit=2) == [names[2], f"{key.key}0"]
+    for limit in [1001] if other == "go" else [1001, 0]:  # in Go, 0 means the default
+        assert f"limit is {limit}" in caller.failure("keys", page, limit=limit).reason.lower()
 
 
-def test_list_of_keys_has_a_default_limit(bed, language, tmp_path):
+def test_list_of_keys_has_a_default_limit(bed, language):
     caller, cls, names = bed.caller(language), unique_class("stored"), [f"{number:03}" for number in range(102)]
-    import_keys(bed, tmp_path, *({"class": cls, "key": name, "state": {"lines": []}} for name in names))
+    bed.import_keys(*({"class": cls, "key": name, "state": {"lines": []}} for name in names))
     assert caller.ask("keys", {"class": cls}) == names[:100]
     assert caller.ask("keys", {"class": cls}, after=names[0], limit=1000) == names[1:]
 
@@ -134,37 +137,40 @@ def test_binary_data_that_changes_in_place_is_stored_or_rolled_back(one_caller, 
     assert blobs_after(release=True) == blobs_after() == inverted
 
 
-def import_keys(bed, directory, *lines):
-    (file := directory / "keys.jsonl").write_text("".join(json.dumps(line) + "\n" for line in lines))
-    bed.cluster.run("key", "import", "--replace", str(file))
-
-
-def test_instance_follows_an_import_and_a_deletion_and_keeps_unknown_fields(bed, language, one_caller, key, tmp_path):
+def test_instance_follows_an_import_and_a_deletion_and_keeps_unknown_fields(bed, language, one_caller, key):
     one_caller.lines(key, "run", add("before"))
     for number in 1, 2:
         inner, outer = {"list": [{"a": None}, number]}, {"large": 2**80 + number}
         state = {"lines": [f"import {number}"], "nested": {language: "old", **inner}, **outer}
-        import_keys(bed, tmp_path, {"class": key.cls, "key": key.key, "state": state})
+        bed.set_state(key, state)
         for own in "7", "8":
             one_caller.lines(key, "run", step("own", own), add(own))
         want = {"lines": [f"import {number}", "7", "8"], language: 8, "nested": {language: "8", **inner}, **outer}
-        assert stored_data(bed, key)["state"] == want | {f"{language}_blobs": []}
-    bed.cluster.run("key", "delete", f"{key.cls}/{key.key}", "--yes")
+        assert stored_lines(one_caller, key) == want["lines"]
+        if bed.has_nodes:  # a library reads only its own fields
+            assert stored_data(bed, key)["state"] == want | {f"{language}_blobs": []}
+    bed.delete(key)
     assert one_caller.lines(key, "run", add("after")) == ["after"]
-    assert "large" not in stored_data(bed, key)["state"]
+    if bed.has_nodes:
+        assert "large" not in stored_data(bed, key)["state"]
     assert key.events() == ["load", "close"] * 3 + ["load"]
 
 
-def test_state_that_does_not_fit_fails_calls_and_reads(bed, language, key, tmp_path):
-    import_keys(bed, tmp_path, {"class": key.cls, "key": key.key, "state": {"lines": "many"}})
+def test_state_that_does_not_fit_fails_calls_and_reads(bed, language, key):
+    bed.set_state(key, {"lines": "many"})
     caller = bed.caller(language)
     for _ in range(2):
         error = caller.failure("call", key.request("run", add("x")))
         assert error.code == "limpet.bad_state" and "state.lines" in error.reason
-    assert "state.lines" in caller.failure("state", key.request("run")).reason
-    assert (stored_data(bed, key)["state"], key.events()) == ({"lines": "many"}, [])
+        assert "many" in error.reason or language == "typescript"
+    error = caller.failure("state", key.request("run"))
+    assert "state.lines" in error.reason and error.type in ("StateError", None)  # Go's probe reports no types
+    assert key.events() == []
+    if bed.has_nodes:
+        assert stored_data(bed, key)["state"] == {"lines": "many"}
 
 
+@pytest.mark.needs_nodes
 def test_options_of_the_class_and_its_methods_reach_the_cluster(bed, language, key):
     [label] = bed.ask("worker", "get", bed.shared_worker(language, "stored").id)["worker"]["labels"]
     assert f"={'idle=2h0m0s age=72h0m0s' if language == 'go' else 'idle=7200s age=259200s'} " in label
@@ -178,18 +184,28 @@ def test_failed_call_leaves_nothing_and_keeps_the_instance(one_caller, key):
     steps = add("x"), step("destroy"), timer(key, "t", "0s", add("timer")), step("fail", "no")
     assert one_caller.failure("call", key.request("run", *steps)).reason.endswith("no")
     assert one_caller.lines(key, "run", add("2")) == stored_lines(one_caller, key) == ["1", "2"]
-    for text in "y", "z":  # a rollback returns to the latest commit, also directly after another rollback
-        one_caller.failure("call", key.request("run", step("edit", text), add(text), step("fail", "no")))
+    for how in "fail", "crash":  # a rollback returns to the latest commit, also directly after another rollback
+        one_caller.failure("call", key.request("run", step("edit", how), add(how), step(how, "no")))
     assert one_caller.lines(key, "run", add("3")) == stored_lines(one_caller, key) == ["1", "2", "3"]
-    assert key.events() == ["load", "rollback", "rollback", "rollback"]
+    assert (key.events(), key.seen_by_hook()) == (["load", "rollback", "rollback", "rollback"], ["1", "2"])
 
 
-def test_cancelled_call_leaves_nothing(one_caller, key):
-    run = one_caller.ask("start", key.request("run", add("x"), *hold()))
+@pytest.mark.parametrize("how", ["error", "crash"])
+def test_instance_whose_rollback_fails_is_loaded_again(one_caller, key, how):
+    key.file("fail-rollback").write_text(how)
+    error = one_caller.failure("call", key.request("run", add("x"), step("fail", "no")))
+    assert error.code == "limpet.crash" and error.reason.endswith("no")
+    assert one_caller.lines(key, "run", add("1")) == ["1"]
+    assert (key.events(), key.seen_by_hook()) == (["load", "rollback", "close", "load"], [])
+
+
+@pytest.mark.parametrize("how", ["wait", "outlast"])
+def test_cancelled_call_leaves_nothing(one_caller, key, how):
+    run = one_caller.ask("start", key.request("run", add("x"), step("mark", "in"), step(how, "never")))
     key.wait_for("in")
     one_caller.ask("cancel", run=run)
     assert one_caller.lines(key, "run", add("1")) == ["1"]
-    assert key.events() == ["load", "rollback"]
+    assert (key.events(), key.seen_by_hook()) == (["load", "rollback"], [])
 
 
 def test_timers_fire_once_are_replaced_and_are_cancelled(one_caller, key):
@@ -213,6 +229,7 @@ DELAYS = {
 }
 
 
+@pytest.mark.needs_nodes
 def test_timers_and_keep_reach_the_cluster_with_their_times(bed, one_caller, key):
     date = (datetime.now(UTC) + timedelta(days=40)).replace(microsecond=0)
     zones = {"utc": UTC, "east": timezone(timedelta(hours=5, minutes=30))}
@@ -256,7 +273,7 @@ def test_timer_sets_itself_again(bed, one_caller, key):
     third = timer(key, "t", "0s", add("3"), timer(key, "t", "1h"))
     one_caller.lines(key, "run", timer(key, "t", "0s", add("1"), timer(key, "t", "0s", add("2"), third)))
     assert wait_for_lines(one_caller, key, 3) == ["1", "2", "3"]
-    assert [(one["name"], one["argument"]) for one in stored_data(bed, key)["timers"]] == [("t", [])]
+    assert [(name, one["argument"]) for name, one in bed.timers(key).items()] == [("t", [])]
 
 
 @pytest.mark.parametrize("ending", [[], [step("cancel-timer", "t")]], ids=["fired", "cancelled"])
@@ -268,8 +285,10 @@ def test_key_with_only_a_timer_ends_with_it(one_caller, key, ending):
 
 
 def test_destroy_removes_state_and_timers(bed, one_caller, key):
+    bed.set_state(key, {"lines": ["imported"], "unknown": 1})
     one_caller.lines(key, "run", add("1"), timer(key, "t", "1h"))
-    assert one_caller.lines(key, "run", step("destroy")) == []
+    assert one_caller.lines(key, "run", timer(key, "due", "0s", add("x")), step("destroy")) == []
+    key.wait_for_event("close")
     assert state_of(one_caller, key) is None
     assert one_caller.lines(key, "run", add("2")) == ["2"]
     assert one_caller.lines(key, "run", step("destroy"), add("3")) == stored_lines(one_caller, key) == ["3"]
@@ -277,22 +296,26 @@ def test_destroy_removes_state_and_timers(bed, one_caller, key):
     destroy = step("destroy")
     steps = timer(key, "a", "1h"), destroy, add("x"), timer(key, "b", "1h"), destroy, add("4"), timer(key, "c", "1h")
     assert one_caller.lines(key, "run", *steps) == stored_lines(one_caller, key) == ["4"]
-    assert [one["name"] for one in stored_data(bed, key)["timers"]] == ["c"]
+    assert list(bed.timers(key)) == ["c"]
 
 
 def test_limits_fail_only_the_call(bed, language, one_caller, key):
     one_caller.lines(key, "run", add("1"))
     logged = len(bed.shared_worker(language, "stored").output())
     # The library finds the first problem, and the cluster the second.
-    for steps in [step("grow", str(2**20))], [timer(key, str(number), "1h") for number in range(17)]:
-        assert one_caller.failure("call", key.request("run", add("x"), *steps)).code == "limpet.state_limit"
+    timers = [timer(key, str(number), "0s", add("timer")) for number in range(17)]
+    for steps, words in ([step("grow", str(2**20))], ["1048576", "store of your own"]), (timers, ["17", "timers"]):
+        error = one_caller.failure("call", key.request("run", add("x"), *steps))
+        assert error.code == "limpet.state_limit" and all(word in error.reason for word in words)
+    assert key.events() == ["load", "rollback"]  # only the next call shows the worker that the commit was refused
     assert one_caller.lines(key, "run", add("2")) == stored_lines(one_caller, key) == ["1", "2"]
-    assert key.events() == ["load", "rollback", "rollback"]
+    assert (key.events(), key.seen_by_hook()) == (["load", "rollback", "rollback"], ["1"])
     if language != "go":  # Go logs failed calls only with WithLogger, which the probe doesn't set.
-        assert "store of your own" in bed.shared_worker(language, "stored").output()[logged:]
+        is_logged = "store of your own" in bed.shared_worker(language, "stored").output()[logged:]
+        assert is_logged != bed.differs(FAKE_LOGS_NO_FAILED_CALLS)
 
 
-def test_full_key_accepts_calls_that_make_room(bed, one_caller, key):
+def test_full_key_accepts_calls_that_make_room(bed, language, one_caller, key):
     def refuse(*steps):
         assert one_caller.failure("call", key.request("run", *steps)).code == "limpet.state_limit"
 
@@ -301,19 +324,25 @@ def test_full_key_accepts_calls_that_make_room(bed, one_caller, key):
     refuse(timers[16])
     one_caller.lines(key, "run", timers[16], step("cancel-timer", "0"), timers[1])
     one_caller.lines(key, "run", step("destroy"), *timers[:16])
-    assert len(stored_data(bed, key)["timers"]) == 16
+    assert len(bed.timers(key)) == 16
 
     one_caller.lines(key, "run", step("destroy"), add("é"))
-    room = 2**20 - stored_data(bed, key)["bytes"] - len(',""')
+    size = len(f'lines["é"]{language}0nested{{"{language}":""}}{language}_blobs[]'.encode())
+    if bed.has_nodes:
+        assert stored_data(bed, key)["bytes"] == size
+    room = 2**20 - size - len(',""')
     refuse(step("grow", str(room + 1)))
     assert key.events()[-1] == "rollback"  # only the library's own check causes it before the next call
     assert len(one_caller.lines(key, "run", step("grow", str(room)))) == 2
     refuse(step("edit", "€"))
     assert one_caller.lines(key, "run", step("edit", "ö"))[0] == "ö"
+    assert one_caller.lines(key, "run", step("remove", "1")) == stored_lines(one_caller, key) == ["ö"]
+    one_caller.lines(key, "run", step("grow", str(room)))
     assert len(one_caller.lines(key, "run", step("destroy"), step("grow", str(room)))) == 1
     one_caller.lines(key, "run", step("destroy"))
 
 
+@pytest.mark.needs_nodes
 def test_call_back_during_the_call_sees_its_commit(bed, one_caller, key):
     other = bed.key_of(key.cls)
     back = step("call", call=key.request("run", step("note", "back"), add("2")))
@@ -344,13 +373,15 @@ def test_timer_is_tried_again(one_caller, key):
 
 
 @slow
-def test_backoff_delays_the_next_attempt(one_caller, key):
-    began = time.monotonic()
+def test_backoff_delays_the_next_attempt(bed, one_caller, key):
+    clock = time.monotonic if bed.has_nodes else bed.now
+    began = clock()
     assert one_caller.lines(key, "paused", add("1"), step("fail-once")) == ["1"]
-    assert time.monotonic() - began > 1.5  # a busy machine can only make it longer
+    assert (clock() - began > 1.5) != bed.differs(FAKE_IGNORES_BACKOFF)  # a busy machine can only make it longer
 
 
 @slow
+@pytest.mark.needs_nodes
 def test_start_timeout_ends_a_waiting_call(bed, language, one_caller, own_key):
     with bed.worker(language, own_key.cls):
         pass
@@ -373,6 +404,7 @@ def test_call_and_timer_count_once_although_the_worker_is_killed(bed, language, 
 
 
 @slow
+@pytest.mark.needs_nodes
 def test_each_language_keeps_the_fields_of_the_others(bed, language, one_caller, own_key):
     key, order = own_key, [language, *(other for other in LANGUAGES if other != language)]
     numbers = {"python": 2**80 + 1, "typescript": 2**53 - 1, "go": 2**63 - 1}
@@ -426,5 +458,6 @@ def convert_to_stored(bed, language, old_probe):
 
 
 @slow
+@pytest.mark.needs_nodes
 def test_deploy_makes_a_class_stored(bed, language):
     convert_to_stored(bed, language, probe(language))

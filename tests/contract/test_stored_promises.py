@@ -3,8 +3,9 @@
 import time
 
 import pytest
+from differences import FAKE_REPEATS_CALLS_OF_A_METHOD
 from driver import step, unique_class, wait_until
-from test_stored import add, hold, import_keys, stored_data, stored_lines, timer, to_seconds, wait_for_lines
+from test_stored import add, hold, stored_lines, timer, wait_for_lines
 
 slow = pytest.mark.slow
 
@@ -43,6 +44,7 @@ def test_keys_that_take_one_constant_stay_apart(bed, one_caller, key):
 
 
 @slow
+@pytest.mark.needs_nodes
 def test_object_in_two_fields_is_separated_as_by_a_reload(bed, language, one_caller):
     cls = unique_class("storedtwice")
     with bed.worker(language, cls) as worker:
@@ -56,15 +58,16 @@ def test_object_in_two_fields_is_separated_as_by_a_reload(bed, language, one_cal
                 assert len(logged_lines(worker, "state.lines", "state.other")) == 1
 
 
-def test_unreadable_key_is_deleted_with_permission_and_in_its_namespace(bed, language, key, tmp_path):
+def test_unreadable_key_is_deleted_with_permission_and_in_its_namespace(bed, language, key):
     caller, request = bed.caller(language), key.request("run")
-    import_keys(bed, tmp_path, {"class": key.cls, "key": key.key, "state": {"lines": 5}})
+    bed.set_state(key, {"lines": 5})
     assert caller.failure("call", request).code == "limpet.bad_state"
 
-    token = bed.ask("token", "create", "--role", "sdk")["token"]
-    env = {name: token if value == bed.cluster.token else value for name, value in bed.cluster.env.items()}
-    assert "role" in bed.new_caller(language, env).failure("delete", request).reason
-    assert bed.in_namespace("team").caller(language).ask("delete", request) is False
+    if bed.has_nodes:
+        token = bed.ask("token", "create", "--role", "sdk")["token"]
+        env = {name: token if value == bed.cluster.token else value for name, value in bed.cluster.env.items()}
+        assert "role" in bed.new_caller(language, env).failure("delete", request).reason
+        assert bed.in_namespace("team").caller(language).ask("delete", request) is False
 
     assert [caller.ask("delete", request) for _ in range(2)] == [True, False]
     assert caller.lines(key, "run", add("1")) == ["1"]
@@ -90,8 +93,8 @@ def test_tries_of_a_timer_charge_once_with_the_id_of_the_call(bed, one_caller, k
 def test_timer_obeys_the_delay_of_its_error(bed, one_caller, key):
     began = time.time()
     one_caller.lines(key, "run", timer(key, "t", "0s", step("retry-after", "3600")))
-    wait_until(lambda: stored_data(bed, key)["timers"][0].get("failures"), "the timer failed")
-    assert began + 3590 < to_seconds(stored_data(bed, key)["timers"][0]["retry"]) < time.time() + 3610
+    wait_until(lambda: bed.timers(key)["t"]["failures"], "the timer failed")
+    assert began + 3590 < bed.timers(key)["t"]["due"] < time.time() + 3610
 
 
 @slow
@@ -104,7 +107,7 @@ def test_unordered_argument_is_recognized_by_the_next_worker(bed, language, one_
     parent.file("go").touch()
     with bed.worker(language, parent.cls):
         one_caller.ask("result", run=run)
-    assert stored_lines(one_caller, key) == ["once"]
+    assert stored_lines(one_caller, key) == ["once"] * (2 if bed.differs(FAKE_REPEATS_CALLS_OF_A_METHOD) else 1)
 
 
 def test_worker_warns_once_before_a_key_is_full(one_caller, worker, key):

@@ -11,7 +11,7 @@ import pytest
 from driver import step, unique_class
 from limpet._wire.thread import submit, wire_loop
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.needs_nodes, pytest.mark.slow]
 
 VARIABLES = {"ca": ("ROOT_CA_FILE", "CA"), "cert": ("CERT_FILE", "CLIENT_CERT"), "key": ("KEY_FILE", "CLIENT_KEY")}
 

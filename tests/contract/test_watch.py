@@ -6,12 +6,12 @@ import signal
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from differences import LACKS_LARGE_EVENT_NUMBERS
-from driver import Failure, step, wait_until
+from differences import FAKE_SERVES_ALL_CLASSES, LACKS_LARGE_EVENT_NUMBERS
+from driver import Failure, step, unique_class, wait_until
 from limpet._base._settings import read_claims
 from test_live import start_long_call
 from test_nodes import signal_node
-from test_stored import add, hold, slow, timer
+from test_stored import add, hold, slow, state_of, timer
 
 CURSOR, USER, DESTROY = step("cursor"), step("user"), step("destroy")
 
@@ -57,6 +57,11 @@ def seen_after(caller, key, cursor):
         return rest_of(caller, key, updates)
 
 
+def first_after(caller, key, cursor):
+    with caller.watch(key, after=cursor) as updates:
+        return take(updates, 1)[0]
+
+
 def users(key):
     return [event.removeprefix("user=") for event in key.events() if event.startswith("user=")]
 
@@ -75,13 +80,14 @@ def test_events_keep_their_order_and_their_values(bed, caller, key):
         caller.lines(bed.key_of(key.cls), "run", publish("another key"))
         caller.ask("many", calls=[key.request("run", *map(publish, part)) for part in (values[:4], values[4:])])
         assert json.dumps(rest_of(caller, key, updates)) == json.dumps(values)  # in Python, False equals 0
+    assert state_of(caller, key) is None
 
 
 def test_large_whole_number_keeps_its_digits_or_is_refused(language, other, caller, key):
     event = {"id": 2**53 - 1 if language in LACKS_LARGE_EVENT_NUMBERS else 2**53 + 1}
     with caller.watch(key) as updates:
         caller.lines(key, "run", publish(event))
-        if other in LACKS_LARGE_EVENT_NUMBERS:
+        if other in LACKS_LARGE_EVENT_NUMBERS and event["id"] > 2**53:
             with pytest.raises(Failure, match=r"value\.id"):
                 next(updates)
         else:
@@ -91,11 +97,28 @@ def test_large_whole_number_keeps_its_digits_or_is_refused(language, other, call
 def test_only_the_attempt_that_completes_publishes(one_caller, key):
     with one_caller.watch(key) as updates:
         one_caller.failure("call", key.request("run", publish("failed"), step("fail", "no")))
-        one_caller.ask("cancel", run=start_long_call(one_caller, key, publish("cancelled")))
+        timers = [timer(key, str(number), "1h") for number in range(17)]
+        one_caller.failure("call", key.request("run", publish("refused"), *timers))
+        for how in "wait", "outlast":
+            run = one_caller.ask("start", key.request("run", publish("cancelled"), step("mark", how), step(how, "x")))
+            key.wait_for(how)
+            one_caller.ask("cancel", run=run)
         cursor = one_caller.ask("call", key.request("retried", publish("once"), step("fail-once"), CURSOR))["cursor"]
         first = next(updates)
         assert (first["value"], first["cursor"]) == ("once", cursor)
         assert rest_of(one_caller, key, updates) == []
+
+
+@slow
+def test_attempt_of_a_killed_worker_publishes_nothing(bed, language, one_caller):
+    key = bed.key_of(unique_class("stored"))
+    with bed.worker(language, key.cls) as first, one_caller.watch(key) as updates:
+        key.set_steps("first", publish("lost"), step("mark", "in"), step("outlast"))
+        one_caller.ask("start", key.request("run", step("include", "first"), publish("second attempt")))
+        key.wait_for("in")
+        first.kill()
+        with bed.worker(language, key.cls):
+            assert rest_of(one_caller, key, updates) == ["second attempt"]
 
 
 def test_timer_publishes(one_caller, key):
@@ -113,6 +136,7 @@ def test_limits_fail_only_the_call(one_caller, key, values):
                 "call", key.request("run", *steps, between, publish(1), step("note", "unreached"))
             )
             assert error.code == "limpet.state_limit" and "unreached" not in key.events()
+            assert "would publish" in error.reason and ("250" if len(values) == 250 else "262144") in error.reason
         assert one_caller.lines(key, "run", add("1"), *steps) == ["1"]
         assert rest_of(one_caller, key, updates) == values
     assert one_caller.lines(key, "run", add("2"), *steps) == ["1", "2"]
@@ -120,18 +144,33 @@ def test_limits_fail_only_the_call(one_caller, key, values):
 
 def test_shared_method_cannot_publish(one_caller, live_key):
     with one_caller.watch(live_key) as updates:
-        assert one_caller.failure("call", live_key.request("peek", publish("x"))).code == "limpet.bad_state"
+        error = one_caller.failure("call", live_key.request("peek", publish("x")))
+        assert error.code == "limpet.bad_state" and "shared method" in error.reason
         assert rest_of(one_caller, live_key, updates) == []
 
 
-def test_destroy_without_events_resets_the_watchers(one_caller, key):
+@pytest.mark.parametrize("how", ["destroy", "delete", "import", pytest.param("expiry", marks=pytest.mark.needs_fake)])
+def test_change_without_events_resets_the_watchers(bed, one_caller, key, how):
     cursor = cursor_after(one_caller, key, *say("1"))
     with one_caller.watch(key) as updates:
-        one_caller.lines(key, "run", DESTROY)
+        {
+            "destroy": lambda: one_caller.lines(key, "run", DESTROY),
+            "delete": lambda: bed.delete(key),
+            "import": lambda: bed.set_state(key, {"lines": []}),
+            "expiry": lambda: bed.advance("30d"),
+        }[how]()
         assert take(updates, 1) == ["reset"]
         one_caller.lines(key, "run", *say("2"))
         assert take(updates, 1) == ["2"]
     assert seen_after(one_caller, key, cursor) == ["reset"]
+
+
+def test_only_an_import_resets_a_key_without_data(bed, one_caller, key):
+    with one_caller.watch(key) as updates:
+        if not bed.has_nodes:  # the command refuses such a key
+            bed.delete(key)
+        bed.set_state(key, {"lines": []})
+        assert rest_of(one_caller, key, updates) == ["reset"]
 
 
 def test_watcher_continues_after_the_cursor_of_each_reset(caller, key):
@@ -165,14 +204,22 @@ def test_cursor_of_the_first_call_ends_with_the_state(one_caller, key):
     assert seen_after(one_caller, key, cursor) == ["reset"]
 
 
+def test_only_the_cursor_of_a_key_without_data_outlasts_a_deletion(bed, one_caller, key):
+    with one_caller.watch(key) as updates:
+        cursors = [cursor_after(one_caller, key, *steps) for steps in ([], [add("1")], [])]
+        bed.delete(key)
+        one_caller.lines(key, "run", publish("next"))
+        assert take(updates, 2) == ["reset", "next"]
+    assert [first_after(one_caller, key, cursor) for cursor in cursors] == ["next", "reset", "reset"]
+
+
 def test_destroy_keeps_only_the_events_of_its_call(one_caller, key):
+    empty = cursor_after(one_caller, key)
     behind, latest = cursor_after(one_caller, key, *say("1")), cursor_after(one_caller, key, *say("2"))
     with one_caller.watch(key) as updates:
         cursor = cursor_after(one_caller, key, publish("before"), DESTROY, publish("after"))
         assert take(updates, 2) == ["before", "after"]
-    for after, first in (behind, "reset"), (latest, "before"):
-        with one_caller.watch(key, after=after) as updates:
-            assert take(updates, 1) == [first]
+    assert [first_after(one_caller, key, after) for after in (empty, behind, latest)] == ["reset", "reset", "before"]
     assert seen_after(one_caller, key, cursor) == []
 
 
@@ -226,6 +273,7 @@ def test_shared_method_keeps_its_state_and_its_cursor_during_later_commits(one_c
     assert (seen["lines"], seen_after(one_caller, key, seen["cursor"])) == (["1"], ["2", "3"])
 
 
+@pytest.mark.needs_nodes
 def test_cursor_of_a_call_back_follows_a_call_that_only_publishes(bed, one_caller, key):
     """Such a commit keeps the version of the state, so a worker couldn't recognize an earlier assignment as old."""
     back = step("call", call=key.request("run", publish("2"), CURSOR))
@@ -244,22 +292,35 @@ def test_cursor_that_is_too_old_or_of_another_key_gets_a_reset(bed, one_caller, 
     too_old, oldest = cursor_after(one_caller, key), cursor_after(one_caller, key, publish("1"))
     one_caller.ask("many", calls=[key.request("run", *map(publish, range(250)))] * 4)
     with one_caller.watch(key, after=oldest) as updates:
-        assert take(updates, 2) == [0, 1]
+        assert take(updates, 1000) == [*range(250)] * 4
     assert seen_after(one_caller, key, too_old) == ["reset"]
     assert seen_after(one_caller, key, cursor_after(one_caller, bed.key_of(key.cls))) == ["reset"]
+
+
+def test_key_keeps_events_with_one_mebibyte(one_caller, key):
+    cursor, largest = cursor_after(one_caller, key, *say("1")), "x" * (2**18 - 2)
+    for _ in range(4):
+        one_caller.lines(key, "run", publish(largest))
+    assert first_after(one_caller, key, cursor) == largest
+    one_caller.lines(key, "run", publish(1))
+    assert seen_after(one_caller, key, cursor) == ["reset"]
 
 
 # Watchers
 
 
 def test_watcher_is_refused_for_a_bad_cursor_or_an_unknown_class(bed, one_caller, key):
-    for watched, after, word in (key, "no-cursor", "no-cursor"), (bed.key_of("storednobody"), "", "storednobody"):
-        assert word in one_caller.failure("watch", watched.request("run"), after=after, with_calls=False).reason
+    assert "no-cursor" in one_caller.failure("watch", key.request("run"), after="no-cursor", with_calls=False).reason
+    unknown = bed.key_of("storednobody")
+    if bed.differs(FAKE_SERVES_ALL_CLASSES):
+        assert seen_after(one_caller, unknown, "") == []
+    else:
+        assert unknown.cls in one_caller.failure("watch", unknown.request("run"), after="", with_calls=False).reason
 
 
-def test_call_is_shown_with_its_text_and_its_events_before_its_end(caller, key):
+def test_call_is_shown_with_its_text_and_its_events_before_its_end(bed, caller, key):
     steps = step("stream", "é\n"), publish("done"), *hold(), step("value", '{"a": [1]}')
-    with caller.watch(key, calls=True) as early:
+    with caller.watch(key, calls=True) as early, caller.watch(key) as without_calls:
         run = caller.ask("start", key.request("run", *steps))
         key.wait_for("in")
         with caller.watch(key, calls=True) as late:
@@ -268,11 +329,13 @@ def test_call_is_shown_with_its_text_and_its_events_before_its_end(caller, key):
             for first, updates in zip(seen, (early, late), strict=True):
                 call, text, *middle, end = [*first, *itertools.islice(updates, 3)]
                 chunk, event = sorted(middle, key=lambda update: update["kind"])
+                assert middle == [chunk, event] or bed.has_nodes  # text and events reach a node in different ways
                 of_call = call, text, chunk, end
                 assert [update["kind"] for update in of_call] == ["call", "chunk", "chunk", "end"]
                 assert {(one["run_id"], one["method"], one["missing"]) for one in of_call} == {(run, "run", 0)}
                 assert (text["text"], text["value"], chunk["text"], chunk["value"]) == ("é\n", None, "", {"a": [1]})
                 assert (event["value"], end["status"]) == ("done", "COMPLETED")
+        assert rest_of(caller, key, without_calls) == ["done"]
 
 
 @pytest.mark.parametrize("status", ["FAILED", "CANCELLED"])
@@ -289,10 +352,13 @@ def test_each_attempt_is_named_before_its_text(one_caller, key):
     steps = step("stream", "text"), *hold(), step("fail-once"), step("wait", "end")
     with one_caller.watch(key, calls=True) as updates:
         one_caller.ask("start", key.request("retried", *steps))
-        for name in "go", "end":
-            assert take(updates, 2) == ["call", "chunk"]
-            key.file(name).touch()
-        assert take(updates, 1) == ["end"]
+        assert take(updates, 2) == ["call", "chunk"]
+        key.file("go").touch()
+        assert take(updates, 2) == ["call", "chunk"]
+        with one_caller.watch(key, calls=True) as late:  # it gets only the second attempt
+            assert take(late, 2) == ["call", "chunk"]
+            key.file("end").touch()
+            assert take(updates, 1) == take(late, 1) == ["end"]
 
 
 # Tickets
@@ -301,11 +367,12 @@ def test_each_attempt_is_named_before_its_text(one_caller, key):
 def test_user_of_a_ticket_reaches_its_method_but_no_child_timer_or_later_call(bed, caller, key):
     child, ticket = bed.key_of(key.cls), create_ticket(caller, key, "Zoë😀", "run")
     steps = USER, step("call", call=child.request("run", USER)), timer(key, "t", "0s", USER, publish("fired"))
+    key.set_steps("load", USER)
     with caller.watch(key) as updates:
         assert bed.post_with_ticket(ticket, key, "run", *steps) == 200
         assert take(updates, 1) == ["fired"]
     caller.lines(key, "run", USER)
-    assert (users(key), users(child)) == (["Zoë😀", "", ""], [""])
+    assert (users(key), users(child)) == (["Zoë😀", "Zoë😀", "", ""], [""])
 
 
 def test_user_reaches_shared_methods_and_classes_that_are_not_stored(bed, language, one_caller, live_key):
@@ -315,6 +382,7 @@ def test_user_reaches_shared_methods_and_classes_that_are_not_stored(bed, langua
 
 
 @pytest.mark.parametrize("watch", [False, True])
+@pytest.mark.needs_nodes
 def test_ticket_allows_only_its_key_its_methods_and_watching(bed, one_caller, key, watch):
     ticket = create_ticket(one_caller, key, "ada", "retried", watch=watch)
     claims = read_claims(ticket)
@@ -325,6 +393,7 @@ def test_ticket_allows_only_its_key_its_methods_and_watching(bed, one_caller, ke
     assert bed.watch_with_ticket(ticket, key) == (200 if watch else 403)
 
 
+@pytest.mark.needs_nodes
 def test_options_of_a_ticket_reach_the_cluster(bed, caller, key):
     defaults = read_claims(create_ticket(caller, key, "ada", watch=True))
     assert (defaults["requests_per_second"], defaults["max_argument_bytes"], "methods" in defaults) == (

@@ -182,7 +182,9 @@ func checkLayers(list []pkg) (out []string) {
 				report("%s may not import %s", p.rel(), inside)
 			}
 		}
-		test := strings.HasPrefix(p.rel(), "faults") && row.dir != "faults/lab" || hasTestHelpers(p.rel())
+		isFaultTest := strings.HasPrefix(p.rel(), "faults") && row.dir != "faults/lab"
+		isProbe := p.rel() == "tests/contract/probe" // it passes a testing.TB to the fake cluster of package limpettest
+		test := isFaultTest || isProbe || hasTestHelpers(p.rel())
 		for _, imp := range p.Imports {
 			if slices.ContainsFunc(row.deniedLibs, func(d string) bool { return isWithin(imp, d) }) {
 				report("%s may not import %s", p.rel(), imp)

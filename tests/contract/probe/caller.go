@@ -39,6 +39,9 @@ type request struct {
 	TTL               string `json:"ttl,omitempty"`
 	RequestsPerSecond int    `json:"requests_per_second,omitempty"`
 	MaxArgumentBytes  int    `json:"max_argument_bytes,omitempty"`
+
+	Classes  []string `json:"classes,omitempty"`
+	Duration string   `json:"duration,omitempty"`
 }
 
 // qualify adds the namespace to the name of a class. The other libraries do this themselves.
@@ -184,8 +187,7 @@ func describe(err error) map[string]string {
 	return map[string]string{"kind": "other", "reason": err.Error()}
 }
 
-func serveRequests(client *limpet.Client) error {
-	c := &caller{client: client}
+func serveRequests(answer func(context.Context, request) (any, error)) error {
 	answers := log.New(os.Stdout, "", 0) // it writes whole lines, one at a time
 	for in := json.NewDecoder(os.Stdin); ; {
 		var r request
@@ -195,7 +197,7 @@ func serveRequests(client *limpet.Client) error {
 			return err
 		}
 		go func() {
-			value, err := c.answer(context.Background(), r)
+			value, err := answer(context.Background(), r)
 			outcome := map[string]any{"id": r.ID, "value": value}
 			if err != nil {
 				outcome["error"] = describe(err)

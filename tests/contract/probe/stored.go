@@ -62,9 +62,24 @@ type storedResult struct {
 // plain returns a probe for the steps that all classes have.
 func (p *storedProbe) plain() *probe { return &probe{Instance: p.Instance, client: p.client} }
 
-func (p *storedProbe) Load(limpet.Context) error     { return p.plain().record("load") }
-func (p *storedProbe) Rollback(limpet.Context) error { return p.plain().record("rollback") }
-func (p *storedProbe) Close() error                  { return p.plain().record("close") }
+func (p *storedProbe) beginHook(hook string) error {
+	lines, err := json.Marshal(append([]string{}, p.State.Lines...))
+	return errors.Join(err, p.plain().replace("seen", lines), p.plain().record(hook))
+}
+
+func (p *storedProbe) Load(ctx limpet.Context) error {
+	if err := p.beginHook("load"); err != nil {
+		return err
+	}
+	p.plain().hold("load")
+	return runStepsOfHook(ctx, p.Key, "load", p.run)
+}
+
+func (p *storedProbe) Rollback(ctx limpet.Context) error {
+	return errors.Join(ctx.Err(), p.beginHook("rollback")) // the hook's context must outlast a cancelled call
+}
+
+func (p *storedProbe) Close() error { return p.plain().record("close") }
 
 func (p *storedProbe) run(ctx limpet.Context, steps []step) (storedResult, error) {
 	return p.runOn(ctx, &p.State, steps)
@@ -125,6 +140,8 @@ func (p *storedProbe) do(ctx limpet.Context, state *storedState, s step, out *st
 		_, err = newCaller[[]step, result](p.client, *s.Call).Call(ctx, s.Call.Key, []step{{Do: "add", Text: "once", Tags: tags}})
 	case "own":
 		state.Own, state.Nested.Own = number, s.Text
+	case "include":
+		return runStepsOfHook(ctx, p.Key, s.Text, p.run)
 	case "note":
 		return p.plain().record(s.Text)
 	case "timer":

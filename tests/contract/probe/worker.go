@@ -96,12 +96,41 @@ func (p *probe) hold(hook string) {
 	}
 }
 
+// record appends a line to the key's events, and fails if the line names a hook that must fail.
 func (p *probe) record(hook string) error {
 	events, _ := os.ReadFile(fileOf(p.Key, "events")) // the first hook finds no file
 	if err := p.replace("events", append(events, hook+"\n"...)); err != nil || !p.has("fail-"+hook) {
 		return err
 	}
-	return errors.New("the store is down")
+	words, err := os.ReadFile(fileOf(p.Key, "fail-"+hook))
+	how, later, _ := strings.Cut(string(words), " ")
+	if later != "" {
+		err = p.replace("fail-"+hook, []byte(later))
+	} else if how != "" {
+		err = os.Remove(fileOf(p.Key, "fail-"+hook))
+	}
+	failure := errors.Join(errors.New("the store is down"), err)
+	switch how {
+	case "crash":
+		panic(failure)
+	case "final":
+		return limpet.NonRetryable(failure)
+	}
+	return failure
+}
+
+// runStepsOfHook passes the steps in the file of a hook to run, if that file exists.
+func runStepsOfHook[Out any](ctx limpet.Context, key, hook string, run func(limpet.Context, []step) (Out, error)) error {
+	text, err := os.ReadFile(fileOf(key, hook+"-steps"))
+	if errors.Is(err, os.ErrNotExist) {
+		return nil
+	}
+	var steps []step
+	if err := errors.Join(err, json.Unmarshal(text, &steps), os.Remove(fileOf(key, hook+"-steps"))); err != nil {
+		return err
+	}
+	_, err = run(ctx, steps)
+	return err
 }
 
 func (p *probe) logHook(ctx limpet.Context, hook string) {
@@ -133,7 +162,7 @@ func (p *probe) Load(ctx limpet.Context) error {
 		err = nil
 	}
 	p.lines, p.LastCall = state.Lines, state.LastCall
-	return err
+	return errors.Join(err, runStepsOfHook(ctx, p.Key, "load", p.run))
 }
 
 func (p *probe) Save(ctx limpet.Context) error {
@@ -141,14 +170,8 @@ func (p *probe) Save(ctx limpet.Context) error {
 	if err := p.record("save"); err != nil {
 		return err
 	}
-	if text, err := os.ReadFile(fileOf(p.Key, "save-steps")); err == nil {
-		var steps []step
-		if err := errors.Join(json.Unmarshal(text, &steps), os.Remove(fileOf(p.Key, "save-steps"))); err != nil {
-			return err
-		}
-		if _, err := p.run(ctx, steps); err != nil {
-			return err
-		}
+	if err := runStepsOfHook(ctx, p.Key, "save", p.run); err != nil {
+		return err
 	}
 	text, err := json.Marshal(stored{p.copyLines(), p.LastCall})
 	if err != nil {
@@ -220,6 +243,14 @@ func (p *probe) do(ctx limpet.Context, s step, out *result) error {
 		time.Sleep(time.Duration(number) * time.Second)
 	case "fail":
 		return errors.New(s.Text)
+	case "fail-final":
+		return limpet.NonRetryable(errors.New(s.Text))
+	case "crash":
+		panic(s.Text)
+	case "outlast":
+		<-ctx.Done()
+	case "run-id":
+		return ctx.Stream([]byte(ctx.RunID()))
 	case "fail-once":
 		if !p.has("failed") {
 			return errors.Join(errors.New("first attempt"), mark(p.Key, "failed"))
@@ -352,14 +383,22 @@ func serveClass(c *limpet.Client, name, drainSeconds string) error {
 	return worker.Run(ctx)
 }
 
-func main() {
-	c, err := limpet.New()
-	if err == nil && os.Args[1] == "worker" {
-		err = serveClass(c, os.Args[2], os.Args[3])
-	} else if err == nil {
-		err = serveRequests(c)
+func serve(mode string) error {
+	if mode == "fake" {
+		return serveRequests(new(fake).answer)
 	}
+	c, err := limpet.New()
 	if err != nil {
+		return err
+	}
+	if mode == "worker" {
+		return serveClass(c, os.Args[2], os.Args[3])
+	}
+	return serveRequests((&caller{client: c}).answer)
+}
+
+func main() {
+	if err := serve(os.Args[1]); err != nil {
 		log.Fatal(err)
 	}
 }

@@ -15,6 +15,7 @@ SHORT = ["python/leader-kill", "typescript/leader-kill", "failover/python-1"]
 LONG = [
     "contract/typescript",
     "contract/python",
+    "contract/fakes",
     "conformance/typescript",
     "conformance/python",
     "library/python",
@@ -70,6 +71,10 @@ def all_steps() -> list[Step]:
             )
             for language in ("python", "typescript", "go")
             for suffix, marks in [("", "not slow and not slow_link and not last_release"), ("-slow", "slow")]
+        ),
+        *(
+            Step(f"contract/fakes{suffix}", partial(commands.pytest, ["tests/contract", "--fakes", "-m", marks]))
+            for suffix, marks in [("", "not slow_with_fakes"), ("-slow", "slow_with_fakes")]
         ),
         Step("contract/slow-link", partial(commands.pytest, ["tests/contract", "-m", "slow_link"]), is_alone=True),
         Step("check/examples", partial(commands.check_types, "examples/typescript")),

@@ -1,4 +1,5 @@
 // The probe of the TypeScript library. tests/contract/driver.py describes its modes and steps.
+import { once } from 'node:events';
 import { appendFileSync, existsSync, readFileSync, renameSync, rmSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { createInterface } from 'node:readline';
@@ -10,7 +11,37 @@ const fileOf = (key, name) => join(process.env.STORE, `${key.replaceAll('/', '_'
 const isFenced = (name) => name.startsWith('fenced');
 const isLive = (name) => name.includes('live');
 const version = Number(process.env.CLASS_VERSION ?? 0);
-const versionOf = (name) => isLive(name) && { version };
+const versionOf = ({ constructor: type }) => type.isLive && { version };
+const has = (key, name) => existsSync(fileOf(key, name));
+const note = (key, text) => appendFileSync(fileOf(key, 'events'), `${text}\n`);
+
+function beginHook(key, hook) {
+  if (has(key, 'log')) limpet.log.info('in %s', hook);
+  note(key, hook);
+  const file = fileOf(key, `fail-${hook}`);
+  if (!existsSync(file)) return;
+  const [how, ...later] = readFileSync(file, 'utf8').split(' ');
+  if (later.length > 0) writeFileSync(file, later.join(' '));
+  else if (how) rmSync(file);
+  const message = 'the store is down';
+  throw how === 'crash' ? message : new (how === 'final' ? limpet.NonRetryableError : Error)(message);
+}
+
+async function hold(key, hook) {
+  while (has(key, `hold-${hook}`)) await sleep(10);
+}
+
+async function runStepsOfHook(instance, hook) {
+  const file = fileOf(instance.key, `${hook}-steps`);
+  if (!existsSync(file)) return;
+  const steps = JSON.parse(readFileSync(file, 'utf8'));
+  rmSync(file);
+  await instance.run(steps);
+}
+
+async function waitForFile(key, name, signal) {
+  while (!has(key, name)) await sleep(10, undefined, { signal });
+}
 
 // Python's bytes arrive as a string if they are UTF-8.
 const bytesOf = (data) => Buffer.from(typeof data === 'string' || data instanceof Uint8Array ? data : undefined);
@@ -19,20 +50,18 @@ class Probe extends limpet.Stateful {
   lines = [];
 
   async load() {
-    this.#record('load');
-    while (this.#has('hold-load')) await sleep(10);
-    if (isFenced(name) && this.#passesFence()) writeFileSync(this.#file('fence'), String(this.fence));
-    if (!this.#has('json')) return;
-    ({ lines: this.lines, last_call: this.lastCall } = JSON.parse(readFileSync(this.#file('json'), 'utf8')));
+    beginHook(this.key, 'load');
+    await hold(this.key, 'load');
+    if (this.constructor.isFenced && this.#passesFence()) writeFileSync(this.#file('fence'), String(this.fence));
+    if (this.#has('json')) {
+      ({ lines: this.lines, last_call: this.lastCall } = JSON.parse(readFileSync(this.#file('json'), 'utf8')));
+    }
+    await runStepsOfHook(this, 'load');
   }
 
   async save() {
-    this.#record('save');
-    if (this.#has('save-steps')) {
-      const steps = JSON.parse(readFileSync(this.#file('save-steps'), 'utf8'));
-      rmSync(this.#file('save-steps'));
-      await this.run(steps);
-    }
+    beginHook(this.key, 'save');
+    await runStepsOfHook(this, 'save');
     const text = JSON.stringify({ lines: this.lines, last_call: this.lastCall });
     if (this.#has('late-save')) {
       rmSync(this.#file('late-save'));
@@ -40,15 +69,15 @@ class Probe extends limpet.Stateful {
       throw new Error('the store has not answered');
     }
     if (!this.#write(text)) throw new limpet.NonRetryableError('the store has a higher fence');
-    while (this.#has('hold-save')) await sleep(10);
+    await hold(this.key, 'save');
   }
 
   close() {
-    this.#record('close');
+    beginHook(this.key, 'close');
   }
 
   async run(steps) {
-    const result = { lines: this.lines, fence: String(this.fence), inner: [], ...versionOf(name) };
+    const result = { lines: this.lines, fence: String(this.fence), inner: [], ...versionOf(this) };
     for (const step of steps) await this.#steps[step.do](step.text, step.call, result);
     return result;
   }
@@ -75,7 +104,11 @@ class Probe extends limpet.Stateful {
     add: (text) => this.lines.push(text),
     stream: (text) => this.stream(text),
     value: (json) => this.stream(JSON.parse(json)),
-    user: () => this.#record(`user=${limpet.currentUser() ?? ''}`),
+    user: () => note(this.key, `user=${limpet.currentUser() ?? ''}`),
+    crash: (text) => Promise.reject(text),
+    outlast: () => once(this.signal, 'abort'),
+    'run-id': () => this.stream(this.runId),
+    'fail-final': (text) => Promise.reject(new limpet.NonRetryableError(text)),
     count: (count) => this.#streamAll(Array.from({ length: Number(count) }, (_, number) => String(number))),
     flood: (count) => this.#streamAll(Array(Number(count)).fill('x'.repeat(2 ** 20))),
     split: (text) => this.#streamAll(text.split('')),
@@ -130,40 +163,43 @@ class Probe extends limpet.Stateful {
   async #streamAll(chunks) {
     for (const chunk of chunks) await this.stream(chunk);
   }
-  async #wait(name, signal) {
-    while (!this.#has(name)) await sleep(10, undefined, { signal });
-  }
-  #record(hook) {
-    if (this.#has('log')) limpet.log.info('in %s', hook);
-    appendFileSync(this.#file('events'), `${hook}\n`);
-    if (this.#has(`fail-${hook}`)) throw new Error('the store is down');
+  #wait(name, signal) {
+    return waitForFile(this.key, name, signal);
   }
   #has(name) {
-    return existsSync(this.#file(name));
+    return has(this.key, name);
   }
   #file(name) {
     return fileOf(this.key, name);
   }
 }
 
+class FencedProbe extends Probe {
+  static isFenced = true;
+}
+
 const constant = ['start'];
 
 // The last release lacks the base class.
 class StoredProbe extends (limpet.Stored ?? Object) {
-  load() {
-    this.#note('load');
+  async load() {
+    writeFileSync(fileOf(this.key, 'seen'), JSON.stringify(this.state.lines));
+    beginHook(this.key, 'load');
+    await hold(this.key, 'load');
+    await runStepsOfHook(this, 'load');
   }
   rollback() {
-    this.#note('rollback');
+    writeFileSync(fileOf(this.key, 'seen'), JSON.stringify(this.state.lines));
+    beginHook(this.key, 'rollback');
   }
   close() {
-    this.#note('close');
+    beginHook(this.key, 'close');
   }
 
   async run(steps) {
     const result = {};
     for (const step of steps) await this.#steps[step.do](step.text, step.call, result);
-    return { lines: this.state.lines, ...result, ...versionOf(name) };
+    return { lines: this.state.lines, ...result, ...versionOf(this) };
   }
   retried(steps) {
     return this.run(steps);
@@ -203,11 +239,13 @@ class StoredProbe extends (limpet.Stored ?? Object) {
       this.state.typescript = Number(text);
       this.state.nested.typescript = text;
     },
-    note: (text) => this.#note(text),
+    note: (text) => note(this.key, text),
     mark: (name) => writeFileSync(fileOf(this.key, name), ''),
-    wait: async (name) => {
-      while (!existsSync(fileOf(this.key, name))) await sleep(10, undefined, { signal: this.signal });
-    },
+    wait: (name) => waitForFile(this.key, name, this.signal),
+    crash: (text) => Promise.reject(text),
+    outlast: () => once(this.signal, 'abort'),
+    include: (name) => runStepsOfHook(this, name),
+    refuse: (text) => Promise.reject(new limpet.AppError('sold_out', text)),
     fail: (text) => Promise.reject(new RangeError(text)),
     'fail-once': () => {
       if (existsSync(fileOf(this.key, 'failed'))) return;
@@ -227,7 +265,7 @@ class StoredProbe extends (limpet.Stored ?? Object) {
     constant: () => Object.assign(this.state, { lines: constant }),
     twice: () => Object.assign(this.state, { other: this.state.lines }),
     charge: (_, call) => {
-      this.#note(`id=${limpet.currentCallId()}`);
+      note(this.key, `id=${limpet.currentCallId()}`);
       return methodOf({ ...call, idempotency_key: limpet.currentCallId() })(call.argument);
     },
     'retry-after': (seconds) => Promise.reject(new limpet.RetryAfterError('not yet', { after: `${seconds}s` })),
@@ -239,12 +277,8 @@ class StoredProbe extends (limpet.Stored ?? Object) {
     destroy: () => this.destroy(),
     publish: (json) => this.publish(JSON.parse(json)),
     cursor: (_text, _call, result) => Object.assign(result, { cursor: this.cursor }),
-    user: () => this.#note(`user=${limpet.currentUser() ?? ''}`),
+    user: () => note(this.key, `user=${limpet.currentUser() ?? ''}`),
   };
-
-  #note(text) {
-    appendFileSync(fileOf(this.key, 'events'), `${text}\n`);
-  }
 }
 
 const storedOptions = {
@@ -272,6 +306,7 @@ const classes = new Map();
 /** liveClass returns the class and the options with the methods peek and once. */
 function liveClass(Base, options) {
   class Live extends Base {
+    static isLive = true;
     peek(steps) {
       return this.run(steps);
     }
@@ -295,9 +330,11 @@ function declare(name) {
   const [type, options] =
     name.startsWith('stored') && !process.env.NOT_STORED
       ? [StoredProbe, { name, record: !name.includes('unrecorded'), ...storedOptions }]
-      : [Probe, { name, maxKeys: 3, methods, ...(isFenced(name) && { fenced: true }) }]; // the last release lacks it
+      : isFenced(name)
+        ? [FencedProbe, { name, maxKeys: 3, methods, fenced: true }]
+        : [Probe, { name, maxKeys: 3, methods }];
   // Callers know all methods, except with the last release, which has neither these options nor Stored.
-  const hasLiveMethods = mode === 'worker' ? isLive(name) : limpet.Stored;
+  const hasLiveMethods = mode === 'caller' ? limpet.Stored : isLive(name);
   classes.set(name, app.stateful(...(hasLiveMethods ? liveClass(type, options) : [type, options])));
   return classes.get(name);
 }
@@ -357,8 +394,34 @@ const operations = {
   },
 };
 
+let cluster;
+const keyOf = (request) => [declare(request.class), request.key];
+
+/** The operations in tests/contract/fake_bed.py. */
+const fakeOperations = {
+  // The earlier fake isn't stopped, because that would wait for its unfinished calls.
+  async begin() {
+    cluster = new (await import('limpet/testing')).FakeCluster(app);
+  },
+  stop: () => cluster.stop(),
+  kill: () => cluster.killWorker(),
+  repeat: async (request) => cluster.repeat(await methodOf(request).start(request.argument)),
+  release: (request) => cluster.release(...keyOf(request)),
+  call_as: (request) => cluster.asUser(request.user, ...keyOf(request))[request.method](request.argument),
+  advance: ({ duration }) => cluster.advance(duration),
+  now: () => cluster.now / 1000,
+  timers(request) {
+    const timers = Object.entries(cluster.timers(...keyOf(request)));
+    return Object.fromEntries(
+      timers.map(([name, { due, error, ...timer }]) => [name, { ...timer, due: due / 1000, problem: error?.reason }]),
+    );
+  },
+  set_state: (request) => cluster.setState(...keyOf(request), request.argument),
+  remove: (request) => cluster.delete(...keyOf(request)),
+};
+
 function describe(error) {
-  if (!(error instanceof limpet.CallError)) return { kind: 'other', reason: error.message };
+  if (!(error instanceof limpet.CallError)) return { kind: 'other', reason: error.message, type: error.name };
   return { kind: 'call', reason: error.reason, status: error.status, code: error.code };
 }
 
@@ -370,11 +433,13 @@ if (mode === 'worker') {
   for await (const line of createInterface({ input: process.stdin })) {
     const request = JSON.parse(line);
     void Promise.resolve(request)
-      .then(operations[request.op])
+      .then(operations[request.op] ?? fakeOperations[request.op])
+      .finally(() => cluster?.errors.splice(0).map((error) => console.error(error)))
       .then(
         (value) => ({ value }),
         (error) => ({ error: describe(error) }),
       )
       .then((outcome) => process.stdout.write(`${JSON.stringify({ id: request.id, ...outcome })}\n`));
   }
+  if (mode === 'fake') process.exit(); // unfinished calls keep the process alive
 }
