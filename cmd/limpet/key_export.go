@@ -20,7 +20,7 @@ import (
 	"github.com/limpet-dev/limpet/internal/input"
 	"github.com/limpet-dev/limpet/internal/storedjson"
 	"github.com/limpet-dev/limpet/internal/textfile"
-	"github.com/limpet-dev/limpet/transport/call"
+	"github.com/limpet-dev/limpet/transport/class"
 )
 
 const (
@@ -197,7 +197,7 @@ func (k *keyImport) check(ctx context.Context) error {
 	const hashBytes = 16
 	lines, expired := map[[hashBytes]byte]int{}, 0
 	err := k.read(ctx, func(line int, key *limpetv1.ImportedKey) error {
-		if err := call.CheckImportedKey(key); err != nil {
+		if err := class.CheckImportedKey(key); err != nil {
 			return lineError(line, err)
 		}
 		name := key.GetSpace() + "/" + key.GetKey()
@@ -253,7 +253,7 @@ func (k *keyImport) send(ctx context.Context) error {
 		}
 		err := k.read(ctx, func(line int, key *limpetv1.ImportedKey) error {
 			size := proto.Size(key)
-			if len(p.batch) == call.MaxStoredKeysPerCall || len(p.batch) > 0 && p.bytes+size > importBatchBytes {
+			if len(p.batch) == class.MaxStoredKeysPerCall || len(p.batch) > 0 && p.bytes+size > importBatchBytes {
 				if err := sendBatch(); err != nil {
 					return err
 				}

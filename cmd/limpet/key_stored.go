@@ -18,7 +18,7 @@ import (
 	"github.com/limpet-dev/limpet/cmd/limpet/internal/output"
 	"github.com/limpet-dev/limpet/internal/clusterapi"
 	"github.com/limpet-dev/limpet/internal/input"
-	"github.com/limpet-dev/limpet/transport/call"
+	"github.com/limpet-dev/limpet/transport/class"
 )
 
 // This file shows, lists and deletes the keys of stored classes. key_export.go exports and imports them.
@@ -78,7 +78,7 @@ func withinTimeout[Request, Response any](
 // newStatesRequest returns a request for the largest page of the keys in CLASS or CLASS/PREFIX.
 func newStatesRequest(selection string) *limpetv1.ListStatesRequest {
 	space, prefix, _ := strings.Cut(selection, "/")
-	return &limpetv1.ListStatesRequest{Space: space, Prefix: prefix, Limit: call.MaxStoredKeysPerCall}
+	return &limpetv1.ListStatesRequest{Space: space, Prefix: prefix, Limit: class.MaxStoredKeysPerCall}
 }
 
 // visitStoredKeys calls visit for the keys of all pages, until it returns false.
@@ -243,7 +243,7 @@ func (c *client) selectStoredKeys(ctx context.Context, names []string, selection
 		if key == "" {
 			return nil, "", &exitError{code: exitUsage, err: input.Invalid("CLASS/KEY", name, "must be a class, a slash and a key", "for a whole class, use --all CLASS")}
 		}
-		if err := call.CheckStoredKey(space, key); err != nil {
+		if err := class.CheckStoredKey(space, key); err != nil {
 			return nil, "", &exitError{code: exitUsage, err: err}
 		}
 		keys[space] = append(keys[space], key)
@@ -267,7 +267,7 @@ func (c *client) deleteStoredKeys(ctx context.Context, keys map[string][]string)
 	operation := uuid.NewString()
 	err = c.do(ctx, 0, func(ctx context.Context, a limpetv1.AdminClient) error {
 		for _, space := range slices.Sorted(maps.Keys(keys)) {
-			for batch := range slices.Chunk(keys[space], call.MaxStoredKeysPerCall) {
+			for batch := range slices.Chunk(keys[space], class.MaxStoredKeysPerCall) {
 				res, err := withinTimeout(ctx, c, a.DeleteStoredKeys, &limpetv1.DeleteStoredKeysRequest{Space: space, Keys: batch, Operation: operation})
 				if err != nil {
 					return err

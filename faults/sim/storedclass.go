@@ -16,6 +16,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/clusterapi"
 	"github.com/limpet-dev/limpet/transport/call"
+	"github.com/limpet-dev/limpet/transport/class"
 )
 
 // This file makes the class of classes.go a stored class, and contains what clients and operators do with its data.
@@ -228,7 +229,7 @@ func (w *world) removeStoredLimit() {
 func (w *world) getState(ctx context.Context, host, key string) (info *limpetv1.StoredKeyInfo, v state.View, err error) {
 	err = w.call(ctx, host, w.anyNode(), func(ctx context.Context, p *nodeProcess) (err error) {
 		cluster := &call.Cluster{Backend: sdkBackend{p.node, w.observer}, Logger: hclog.NewNullLogger()}
-		info, _, err = cluster.StoredKey(ctx, tenant, keySpace, key)
+		info, _, err = class.StoredKey(ctx, cluster, tenant, keySpace, key)
 		v = clusterapi.ViewNow(cluster.Backend)
 		return err
 	})
@@ -240,7 +241,7 @@ func storedKeyID(key string) state.KeyID { return state.NewKeyID(tenant, keySpac
 // describeKey returns nil if the key has no data.
 func describeKey(v state.View, key string) *limpetv1.StoredKeyInfo {
 	if k, ok := v.StoredKey(storedKeyID(key)); ok {
-		return call.DescribeStoredKey(v, k, true)
+		return class.DescribeStoredKey(v, k, true)
 	}
 	return nil
 }

@@ -42,7 +42,7 @@ func FormatLine(k *limpetv1.StoredKeyInfo) ([]byte, error) {
 	return encode(line)
 }
 
-// ParseLine reads a line of an import, which must be valid UTF-8. It checks only the form; see call.CheckImportedKey for the
+// ParseLine reads a line of an import, which must be valid UTF-8. It checks only the form; see class.CheckImportedKey for the
 // values. A member that is null counts as missing, because databases export empty columns so.
 func ParseLine(line []byte) (*limpetv1.ImportedKey, error) {
 	var compact bytes.Buffer

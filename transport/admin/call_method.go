@@ -11,6 +11,7 @@ import (
 	"github.com/limpet-dev/limpet/internal/input"
 	"github.com/limpet-dev/limpet/transport/auth"
 	"github.com/limpet-dev/limpet/transport/call"
+	"github.com/limpet-dev/limpet/transport/class"
 	"github.com/limpet-dev/limpet/transport/request"
 )
 
@@ -28,30 +29,30 @@ func (s *Service) CallMethod(ctx context.Context, r *limpetv1.CallMethodRequest)
 	if err != nil {
 		return nil, err
 	}
-	if err := call.CheckMethodCall(id.Space(), id.Key(), r.GetMethod()); err != nil {
+	if err := class.CheckMethodCall(id.Space(), id.Key(), r.GetMethod()); err != nil {
 		return nil, err
 	}
 	spec := &limpetv1.RunSpec{}
-	if spec.Input, err = call.MethodInput("argument", id.Key(), []byte(r.GetArgument())); err != nil {
+	if spec.Input, err = class.MethodInput("argument", id.Key(), []byte(r.GetArgument())); err != nil {
 		return nil, err
 	}
 	// The plan needs the present state, and a repeated request must find its record.
 	if err := s.calls.WaitUpToDate(ctx); err != nil {
 		return nil, err
 	}
-	v, flow, err := s.calls.FindMethod(ctx, tenant, id.Space(), r.GetMethod())
+	v, flow, err := class.FindMethod(ctx, s.calls, tenant, id.Space(), r.GetMethod())
 	if err != nil {
 		return nil, err
 	}
 	if flow == nil {
-		return nil, call.UnknownMethodError(ctx, v, tenant, id.Space(), r.GetMethod())
+		return nil, class.UnknownMethodError(ctx, v, tenant, id.Space(), r.GetMethod())
 	}
 	spec.Workflow = flow.Name
 	if spec.RunId, err = call.NewID(); err != nil {
 		return nil, err
 	}
 	version := v.MustVersion(flow.Latest) // the version has the exact names; the request can spell them in another case
-	runID, err := s.recordAndStart(ctx, state.NewKeyID(tenant, version.KeySpace, id.Key()), call.MethodName(version), spec)
+	runID, err := s.recordAndStart(ctx, state.NewKeyID(tenant, version.KeySpace, id.Key()), class.MethodName(version), spec)
 	if err != nil {
 		return nil, err
 	}
@@ -82,7 +83,7 @@ func (s *Service) recordTriggeredCall(ctx context.Context, r *limpetv1.TriggerRu
 		return err
 	}
 	version := v.MustVersion(flow.Latest)
-	if !call.IsMethod(version) {
+	if !class.IsMethod(version) {
 		return nil
 	}
 	if err := s.calls.WaitUpToDate(ctx); err != nil {
@@ -91,7 +92,7 @@ func (s *Service) recordTriggeredCall(ctx context.Context, r *limpetv1.TriggerRu
 	id := state.NewKeyID(claims.Tenant, version.KeySpace, keyOfInput(r.GetInput()))
 	// The run keeps its own request ID, which the nodes of earlier releases use for a repeat.
 	ctx = request.WithPart(ctx, []string{"record"})
-	return s.recordCall(ctx, id, call.MethodName(version), func(ctx context.Context, planner *call.Cluster) (string, error) {
+	return s.recordCall(ctx, id, class.MethodName(version), func(ctx context.Context, planner *call.Cluster) (string, error) {
 		return s.trigger(ctx, planner, r)
 	})
 }

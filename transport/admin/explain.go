@@ -20,6 +20,7 @@ import (
 	"github.com/limpet-dev/limpet/internal/shell"
 	"github.com/limpet-dev/limpet/transport/apierror"
 	"github.com/limpet-dev/limpet/transport/call"
+	"github.com/limpet-dev/limpet/transport/class"
 )
 
 // Explainer explains the state of task runs, runs, pins, workers and sticky keys, and predicts the effect of some
@@ -186,7 +187,7 @@ func failingTimerFacts(ctx context.Context, v state.View, id state.KeyID) (out [
 	if !ok || !mayReadStoredState(ctx) {
 		return nil
 	}
-	for _, t := range call.DescribeStoredKey(v, k, false).GetTimers() {
+	for _, t := range class.DescribeStoredKey(v, k, false).GetTimers() {
 		if t.GetFailures() == 0 {
 			continue
 		}

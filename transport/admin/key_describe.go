@@ -12,6 +12,7 @@ import (
 	"github.com/limpet-dev/limpet/internal/input"
 	"github.com/limpet-dev/limpet/transport/auth"
 	"github.com/limpet-dev/limpet/transport/call"
+	"github.com/limpet-dev/limpet/transport/class"
 	"github.com/limpet-dev/limpet/transport/request"
 )
 
@@ -35,8 +36,8 @@ func (s *Service) DescribeKey(ctx context.Context, r *limpetv1.DescribeKeyReques
 	v := s.view()
 	all := classes.All(v, tenant)
 	id := exactKey(v, all, asked)
-	class, isClass := classes.Find(all, id.Space())
-	out := &limpetv1.DescribeKeyResponse{Methods: class.MethodNames(), IsStoredClass: class.IsStored}
+	found, isClass := classes.Find(all, id.Space())
+	out := &limpetv1.DescribeKeyResponse{Methods: found.MethodNames(), IsStoredClass: found.IsStored}
 	if id != asked {
 		out.ExactName = id.Name()
 	}
@@ -54,16 +55,16 @@ func (s *Service) DescribeKey(ctx context.Context, r *limpetv1.DescribeKeyReques
 	if hasData {
 		out.NearLimits, out.HidesStored = nearLimitsOf(ctx, stored), !mayReadStoredState(ctx)
 		if !out.GetHidesStored() {
-			out.Stored = call.DescribeStoredKey(v, stored, true)
+			out.Stored = class.DescribeStoredKey(v, stored, true)
 		}
 	}
-	if hasData || class.IsStored {
+	if hasData || found.IsStored {
 		if err := s.addWatchers(ctx, id, out); err != nil {
 			return nil, err
 		}
 	}
 	if _, isBound := v.Binding(id); !isBound {
-		if out.Left, err = s.findDeparture(ctx, v, id, isClass, class.IsStored); err != nil {
+		if out.Left, err = s.findDeparture(ctx, v, id, isClass, found.IsStored); err != nil {
 			return nil, err
 		}
 	}
@@ -96,9 +97,9 @@ func exactKey(v state.View, all []classes.Class, id state.KeyID) state.KeyID {
 	if _, isClass := classes.Find(all, id.Space()); isClass || v.HasStickyKey(id) || v.HasStoredKeys(id.Tenant(), id.Space()) {
 		return id
 	}
-	for _, class := range all {
-		if strings.EqualFold(class.Name, id.Space()) {
-			return state.NewKeyID(id.Tenant(), class.Name, id.Key())
+	for _, c := range all {
+		if strings.EqualFold(c.Name, id.Space()) {
+			return state.NewKeyID(id.Tenant(), c.Name, id.Key())
 		}
 	}
 	if lower := strings.ToLower(id.Space()); v.HasStoredKeys(id.Tenant(), lower) { // no worker has registered the class yet

@@ -16,6 +16,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/input"
 	"github.com/limpet-dev/limpet/transport/call"
+	"github.com/limpet-dev/limpet/transport/class"
 )
 
 const (
@@ -32,11 +33,11 @@ func (s *Service) ImportStoredKeys(ctx context.Context, r *limpetv1.ImportStored
 		return nil, err
 	}
 	operation, err := input.OptionalID("operation", r.GetOperation())
-	if err := cmp.Or(err, input.Range("keys", len(r.GetKeys()), 1, call.MaxStoredKeysPerCall), input.Size("keys", proto.Size(r), maxImportBytes)); err != nil {
+	if err := cmp.Or(err, input.Range("keys", len(r.GetKeys()), 1, class.MaxStoredKeysPerCall), input.Size("keys", proto.Size(r), maxImportBytes)); err != nil {
 		return nil, err
 	}
 	for i, x := range r.GetKeys() {
-		if err := call.CheckImportedKey(x); err != nil {
+		if err := class.CheckImportedKey(x); err != nil {
 			return nil, fmt.Errorf("keys[%d]: %w", i, err)
 		}
 		if len(x.GetCommit().GetChanges()) > 0 {
@@ -94,9 +95,9 @@ func (s *Service) DeleteStoredKeys(ctx context.Context, r *limpetv1.DeleteStored
 		return nil, err
 	}
 	operation, err := input.OptionalID("operation", r.GetOperation())
-	err = cmp.Or(err, input.Range("keys", len(r.GetKeys()), 1, call.MaxStoredKeysPerCall))
+	err = cmp.Or(err, input.Range("keys", len(r.GetKeys()), 1, class.MaxStoredKeysPerCall))
 	for _, key := range r.GetKeys() {
-		err = cmp.Or(err, call.CheckStoredKey(r.GetSpace(), key))
+		err = cmp.Or(err, class.CheckStoredKey(r.GetSpace(), key))
 	}
 	if err != nil {
 		return nil, err

@@ -6,7 +6,6 @@ import (
 
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/definition"
-	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/refusal"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/input"
@@ -33,18 +32,4 @@ func BindingState(b *state.Binding) string {
 		return "idle"
 	}
 	return "busy"
-}
-
-// InstanceOf identifies the instance that the latest attempt of a call has met, and reports whether no call had completed on
-// it before. Each instance has a fence of its own. The ID is empty for other runs, and if no worker has got the call.
-func InstanceOf(view state.View, run *state.Run) (id string, isNew bool) {
-	v, hasVersion := view.Version(run.Version)
-	if !hasVersion || !v.IsMethod() || !view.Has(feature.NewInstances) {
-		return "", false
-	}
-	t, ok := view.TaskRun(run.Tasks[0])
-	if !ok || t.Fence == 0 {
-		return "", false
-	}
-	return strconv.FormatInt(t.Fence, 10), t.HasNewFence
 }

@@ -15,7 +15,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/input"
 	"github.com/limpet-dev/limpet/transport/auth"
-	"github.com/limpet-dev/limpet/transport/call"
+	"github.com/limpet-dev/limpet/transport/class"
 )
 
 // browserRoute is a route of the port for browsers. Its pattern must need no more than the permission to create tickets.
@@ -96,7 +96,7 @@ func (s *server) findCall(ctx context.Context, tenant state.TenantID, id state.R
 }
 
 func isCallOf(t *auth.Ticket, view state.View, run *state.Run) bool {
-	method, isMethod := call.MethodOf(view, run)
+	method, isMethod := class.MethodOf(view, run)
 	return isMethod && t.HasMethod(method) && run.UsesKey() && run.Sticky.User == t.User &&
 		run.Sticky.ID.Key() == t.Key && strings.EqualFold(run.Sticky.ID.Space(), t.Class)
 }

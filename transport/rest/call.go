@@ -15,6 +15,7 @@ import (
 	"github.com/limpet-dev/limpet/internal/input"
 	"github.com/limpet-dev/limpet/transport/apierror"
 	"github.com/limpet-dev/limpet/transport/call"
+	"github.com/limpet-dev/limpet/transport/class"
 	"github.com/limpet-dev/limpet/transport/request"
 )
 
@@ -23,7 +24,7 @@ import (
 // This file starts the run, or finds the run of a repeated call. call_wait.go waits for it, call_events.go streams its
 // output, call_answer.go describes its result, and call_headers.go parses headers. A waiting caller has no state in the
 // cluster, so after an error it can continue at any node: with the run's address, with its Idempotency-Key, or with the ID
-// of its last event. transport/call/method.go describes the runs of methods.
+// of its last event. transport/class/method.go describes the runs of methods.
 
 const (
 	idempotencyHeader = "Idempotency-Key"
@@ -71,8 +72,8 @@ func (s *server) callWorkflow(r *http.Request, tenant state.TenantID) (any, erro
 // callMethod calls a method of a stateful class for one key, with the body as its argument.
 func (s *server) callMethod(r *http.Request, tenant state.TenantID) (any, error) {
 	return s.waitFor(r, tenant, func() (state.RunID, error) {
-		class, key, method := r.PathValue("class"), r.PathValue("key"), r.PathValue("method")
-		if err := call.CheckMethodCall(class, key, method); err != nil {
+		className, key, method := r.PathValue("class"), r.PathValue("key"), r.PathValue("method")
+		if err := class.CheckMethodCall(className, key, method); err != nil {
 			return "", err
 		}
 		body, err := s.readOptionalBody(r, int64(s.MaxMessage))
@@ -83,10 +84,10 @@ func (s *server) callMethod(r *http.Request, tenant state.TenantID) (any, error)
 			return "", input.Invalid("body", string(body), "must be JSON", `a text needs double quotes, as in curl -d '"hello"'`)
 		}
 		c := callRequest{stickyKey: key}
-		if c.input, err = call.MethodInput("body", key, body); err != nil {
+		if c.input, err = class.MethodInput("body", key, body); err != nil {
 			return "", err
 		}
-		view, found, err := s.calls.FindMethod(r.Context(), tenant, class, method)
+		view, found, err := class.FindMethod(r.Context(), s.calls, tenant, className, method)
 		if err != nil {
 			return "", err
 		}
@@ -96,7 +97,7 @@ func (s *server) callMethod(r *http.Request, tenant state.TenantID) (any, error)
 		case ticket != nil: // a browser gets no hint, so the search for one would be wasted
 			return "", apierror.NotFound("method", method, "no such method is registered", "")
 		case found == nil:
-			return "", call.UnknownMethodError(r.Context(), view, tenant, class, method)
+			return "", class.UnknownMethodError(r.Context(), view, tenant, className, method)
 		}
 		c.workflow = found
 		return s.startCall(r, tenant, c)
@@ -149,12 +150,12 @@ func unknownWorkflowError(ctx context.Context, view state.View, tenant state.Ten
 	}
 	var names []string
 	for w := range view.Workflows(tenant) {
-		if method, ok := strings.CutPrefix(strings.ToLower(w.Name), strings.ToLower(name)+"."); ok && call.IsMethod(view.MustVersion(w.Latest)) {
+		if method, ok := strings.CutPrefix(strings.ToLower(w.Name), strings.ToLower(name)+"."); ok && class.IsMethod(view.MustVersion(w.Latest)) {
 			return apierror.NotFound("workflow", name, "this is a class, and not a workflow", "call a method: POST /api/v1/call/"+name+"/KEY/"+method)
 		}
 		names = append(names, w.Name)
 	}
-	return apierror.NotFound("workflow", name, "no workflow with this name is registered", call.HintForUnknownName(name, names))
+	return apierror.NotFound("workflow", name, "no workflow with this name is registered", class.HintForUnknownName(name, names))
 }
 
 // startCall starts the run of a call. If the call repeats one with the same Idempotency-Key, startCall returns the run of
@@ -167,7 +168,7 @@ func (s *server) startCall(r *http.Request, tenant state.TenantID, c callRequest
 	spec := &limpetv1.RunSpec{RunId: runID, Workflow: c.workflow.Name, Input: c.input}
 	q := newQuery(r)
 	spec.Metadata, spec.OnLost = q.runMetadata()
-	ttl := q.duration("idempotency_ttl", call.DefaultIdempotencyTTL, time.Second, maxIdempotencyTTL)
+	ttl := q.duration("idempotency_ttl", class.DefaultIdempotencyTTL, time.Second, maxIdempotencyTTL)
 	if q.err != nil {
 		return "", q.err
 	}
@@ -180,7 +181,7 @@ func (s *server) startCall(r *http.Request, tenant state.TenantID, c callRequest
 	case len(keys) == 1:
 		key := parseIdempotencyKey(keys[0])
 		key.StickyKey, key.TTL, key.ErrorIfNew = c.stickyKey, ttl, c.limitReached
-		return s.calls.StartOnce(r.Context(), tenant, spec, key)
+		return class.StartOnce(r.Context(), s.calls, tenant, spec, key)
 	case c.limitReached != nil:
 		return "", c.limitReached
 	case q.text("idempotency_ttl") != "":

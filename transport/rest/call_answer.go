@@ -10,6 +10,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/taskerror"
 	"github.com/limpet-dev/limpet/transport/call"
+	"github.com/limpet-dev/limpet/transport/class"
 )
 
 // callsPath is followed by the ID of a run.
@@ -26,7 +27,7 @@ type callAnswer struct {
 	Code       string `json:"code,omitempty"`
 	Error      string `json:"error,omitempty"`
 	FailedTask string `json:"failed_task,omitempty"`
-	// Instance and IsNewInstance are only for a method; see [call.InstanceOf].
+	// Instance and IsNewInstance are only for a method; see [class.InstanceOf].
 	Instance      string `json:"instance_id,omitempty"`
 	IsNewInstance *bool  `json:"new_instance,omitempty"`
 	URL           string `json:"url"`
@@ -38,7 +39,7 @@ type callAnswer struct {
 // newCallAnswer describes a run. It returns an error if the outputs are too large for an answer.
 func newCallAnswer(view state.View, run *state.Run) (callAnswer, error) {
 	out := callAnswer{Run: string(run.ID), Status: run.Status.Simple().String(), URL: callsPath + string(run.ID)}
-	if id, isNew := call.InstanceOf(view, run); id != "" {
+	if id, isNew := class.InstanceOf(view, run); id != "" {
 		out.Instance, out.IsNewInstance = id, &isNew
 	}
 	t := call.CauseOfEnd(view, run)
@@ -87,7 +88,7 @@ func callOutput(view state.View, run *state.Run) (json.RawMessage, error) {
 		last = jsonOfOutput(completed[len(completed)-1].Output)
 	}
 	switch v, ok := view.Version(run.Version); {
-	case ok && call.IsMethod(v):
+	case ok && class.IsMethod(v):
 		return methodResult(last), nil
 	case ok && isStandaloneTask(v):
 		return last, nil

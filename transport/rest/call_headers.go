@@ -8,7 +8,7 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/limpet-dev/limpet/transport/call"
+	"github.com/limpet-dev/limpet/transport/class"
 )
 
 // listMember matches a member of a header with a list. Commas in quoted strings separate nothing. A string without its
@@ -53,7 +53,7 @@ var structuredString = regexp.MustCompile(`^"((?:[^"\\]|\\["\\])*)"(?:; *[a-z*][
 
 // parseIdempotencyKey returns the key in the value of the header Idempotency-Key. The standard form is a quoted string, but
 // most clients send the bare text. Both forms name the same key.
-func parseIdempotencyKey(value string) call.IdempotencyKey {
+func parseIdempotencyKey(value string) class.IdempotencyKey {
 	text := value
 	if match := structuredString.FindStringSubmatch(value); match != nil {
 		text = strings.ReplaceAll(strings.ReplaceAll(match[1], `\"`, `"`), `\\`, `\`)
@@ -62,5 +62,5 @@ func parseIdempotencyKey(value string) call.IdempotencyKey {
 	if structuredString.MatchString(text) { // without its quotes, this text would be the spelling of another key
 		text = quoted
 	}
-	return call.IdempotencyKey{Field: idempotencyHeader, Text: text, Spellings: slices.Compact([]string{value, quoted})}
+	return class.IdempotencyKey{Field: idempotencyHeader, Text: text, Spellings: slices.Compact([]string{value, quoted})}
 }

@@ -32,13 +32,13 @@ import (
 	"github.com/limpet-dev/limpet/transport/apierror"
 	"github.com/limpet-dev/limpet/transport/auth"
 	"github.com/limpet-dev/limpet/transport/call"
+	"github.com/limpet-dev/limpet/transport/class"
 	"github.com/limpet-dev/limpet/transport/dashboard"
 	"github.com/limpet-dev/limpet/transport/grpcserver"
 	"github.com/limpet-dev/limpet/transport/handbook"
 	"github.com/limpet-dev/limpet/transport/metrics"
 	"github.com/limpet-dev/limpet/transport/request"
 	"github.com/limpet-dev/limpet/transport/session"
-	"github.com/limpet-dev/limpet/transport/watch"
 	"github.com/limpet-dev/limpet/transport/webhooks"
 )
 
@@ -52,10 +52,10 @@ type Config struct {
 	Membership func() clusterapi.Membership
 	// MaxWaitingCalls limits the callers that wait for runs. 0 means [DefaultMaxWaitingCalls].
 	MaxWaitingCalls int
-	// MaxWatchers limits the streams that watch keys. 0 means [watch.DefaultMaxWatchers].
+	// MaxWatchers limits the streams that watch keys. 0 means [class.DefaultMaxWatchers].
 	MaxWatchers int
 	// Tickets is empty if the cluster has no port for browsers.
-	Tickets call.TicketConfig
+	Tickets class.TicketConfig
 	// MaxMessage is the setting max-message in bytes, which the limits of bodies follow. 0 means [grpcserver.DefaultMaxMessage].
 	MaxMessage int
 	Metrics    *metrics.Metrics
@@ -103,7 +103,7 @@ type server struct {
 	// unverifiedBodies limits the memory for request bodies whose origin is not verified yet. Its unit is bytes.
 	unverifiedBodies *semaphore.Weighted
 	waitingCalls     *fairshare.Pool
-	watchers         *watch.Service
+	watchers         *class.Service
 	isForBrowsers    bool
 }
 
@@ -145,7 +145,7 @@ func newServer(cfg Config) *server {
 	s.unverifiedBodies = semaphore.NewWeighted(max(maxUnverifiedBytes, 2*s.maxWebhookBodySize()))
 	s.MaxWaitingCalls = cmp.Or(s.MaxWaitingCalls, DefaultMaxWaitingCalls)
 	s.waitingCalls = fairshare.New(s.MaxWaitingCalls)
-	s.watchers = watch.New(watch.Config{Cluster: s.calls, Hub: cfg.Hub, Metrics: cfg.Metrics, MaxWatchers: cfg.MaxWatchers})
+	s.watchers = class.New(class.Config{Cluster: s.calls, Hub: cfg.Hub, Metrics: cfg.Metrics, MaxWatchers: cfg.MaxWatchers})
 	return s
 }
 

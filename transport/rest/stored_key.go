@@ -9,7 +9,7 @@ import (
 	"github.com/limpet-dev/limpet/internal/input"
 	"github.com/limpet-dev/limpet/internal/storedjson"
 	"github.com/limpet-dev/limpet/transport/apierror"
-	"github.com/limpet-dev/limpet/transport/call"
+	"github.com/limpet-dev/limpet/transport/class"
 )
 
 const (
@@ -34,8 +34,8 @@ func (s *server) getState(r *http.Request, tenant state.TenantID) (any, error) {
 }
 
 func (s *server) describeStoredKey(r *http.Request, tenant state.TenantID, key string) (any, error) {
-	class := r.PathValue("class")
-	k, cursor, err := s.calls.StoredKey(r.Context(), tenant, class, key)
+	className := r.PathValue("class")
+	k, cursor, err := class.StoredKey(r.Context(), s.calls, tenant, className, key)
 	if err != nil {
 		return nil, err
 	}
@@ -43,10 +43,10 @@ func (s *server) describeStoredKey(r *http.Request, tenant state.TenantID, key s
 		return storedKeyAnswer{storedjson.Describe(k, true), cursor.String()}, cpubudget.YieldIfLarge(r.Context(), int(k.GetBytes()))
 	}
 	hint := "a key is stored when a call changes its state or sets a timer; GET " + statePath + "CLASS lists the stored keys"
-	if view := s.Backend.View(); !view.HasStoredKeys(tenant, call.StoredClassName(view, tenant, class)) {
+	if view := s.Backend.View(); !view.HasStoredKeys(tenant, class.StoredClassName(view, tenant, className)) {
 		hint = "the class has no stored keys at all; check its name and its namespace, and that it is a stored class"
 	}
-	return nil, apierror.NotFound("key", class+"/"+key, "nothing is stored for this key", hint)
+	return nil, apierror.NotFound("key", className+"/"+key, "nothing is stored for this key", hint)
 }
 
 // listStates returns a page of the stored keys of a class. With the parameter key, it answers like getState, because a path
@@ -61,12 +61,12 @@ func (s *server) listStates(r *http.Request, tenant state.TenantID) (any, error)
 	}
 	req := &limpetv1.ListStatesRequest{
 		Space: r.PathValue("class"), Prefix: q.text("prefix"), After: q.text("after"),
-		Limit: int32(q.number("limit", 0, 1, call.MaxStoredKeysPerCall)), WithValues: q.flag("values", false),
+		Limit: int32(q.number("limit", 0, 1, class.MaxStoredKeysPerCall)), WithValues: q.flag("values", false),
 	}
 	if q.err != nil {
 		return nil, q.err
 	}
-	page, err := s.calls.ListStoredKeys(r.Context(), tenant, req)
+	page, err := class.ListStoredKeys(r.Context(), s.calls, tenant, req)
 	out := storedKeyList{Rows: []storedjson.Key{}, Next: page.GetNext()}
 	for _, k := range page.GetKeys() {
 		out.Rows = append(out.Rows, storedjson.Describe(k, req.GetWithValues()))

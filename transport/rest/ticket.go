@@ -7,7 +7,7 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/input"
-	"github.com/limpet-dev/limpet/transport/call"
+	"github.com/limpet-dev/limpet/transport/class"
 )
 
 type ticketRequest struct {
@@ -41,12 +41,12 @@ func (s *server) createTicket(r *http.Request, _ state.TenantID) (any, error) {
 		if err != nil {
 			return nil, err
 		}
-		if ttl < time.Second || ttl > call.MaxTicketTTL {
+		if ttl < time.Second || ttl > class.MaxTicketTTL {
 			return nil, input.Invalid("ttl", in.TTL, "must be from 1s to 1h", "")
 		}
 		req.TtlMs = ttl.Milliseconds()
 	}
-	t, err := s.calls.CreateTicket(r.Context(), s.Tickets, req)
+	t, err := class.CreateTicket(r.Context(), s.calls, s.Tickets, req)
 	if err != nil {
 		return nil, err
 	}

@@ -16,6 +16,7 @@ import (
 	"github.com/limpet-dev/limpet/internal/input"
 	"github.com/limpet-dev/limpet/internal/taskerror"
 	"github.com/limpet-dev/limpet/transport/call"
+	"github.com/limpet-dev/limpet/transport/class"
 	"github.com/limpet-dev/limpet/transport/request"
 	"github.com/limpet-dev/limpet/transport/runfilter"
 )
@@ -49,9 +50,9 @@ func (m *memberService) StartCall(ctx context.Context, r *limpetv1.StartCallRequ
 	if w, ok := m.cfg.Backend.View().Workflow(t, spec.GetWorkflow()); ok {
 		spec.Workflow = w.Name
 	}
-	key := call.IdempotencyKey{Field: "idempotency_key", Text: r.GetIdempotencyKey(), StickyKey: envelope.Key, TTL: call.DefaultIdempotencyTTL}
+	key := class.IdempotencyKey{Field: "idempotency_key", Text: r.GetIdempotencyKey(), StickyKey: envelope.Key, TTL: class.DefaultIdempotencyTTL}
 	earlier := findReplacedCall(m.cfg.Backend.View(), t, spec)
-	id, err := m.cluster.StartOnce(ctx, t, spec, key)
+	id, err := class.StartOnce(ctx, m.cluster, t, spec, key)
 	if err == nil {
 		m.warnOfChangedCall(ctx, spec, earlier)
 	}
@@ -81,7 +82,7 @@ func (m *memberService) GetCall(ctx context.Context, r *limpetv1.GetCallRequest)
 	if run.UsesKey() {
 		out.Key = run.Sticky.ID.Key()
 	}
-	out.InstanceId, out.IsNewInstance = call.InstanceOf(view, run)
+	out.InstanceId, out.IsNewInstance = class.InstanceOf(view, run)
 	if task := call.CauseOfEnd(view, run); task != nil {
 		out.Code, out.Error = call.ErrorCode(task), input.Clean(taskerror.Message(call.ErrorText(task)))
 	}

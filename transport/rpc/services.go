@@ -23,11 +23,11 @@ import (
 	"github.com/limpet-dev/limpet/internal/secret"
 	"github.com/limpet-dev/limpet/transport/auth"
 	"github.com/limpet-dev/limpet/transport/call"
+	"github.com/limpet-dev/limpet/transport/class"
 	"github.com/limpet-dev/limpet/transport/grpcserver"
 	"github.com/limpet-dev/limpet/transport/metrics"
 	"github.com/limpet-dev/limpet/transport/request"
 	"github.com/limpet-dev/limpet/transport/session"
-	"github.com/limpet-dev/limpet/transport/watch"
 )
 
 // callerForTaskRun returns the caller of a gRPC call about a task run: see [request.CallerForWorker].
@@ -70,7 +70,7 @@ type Config struct {
 	// into an eighth of the memory.
 	MaxAwaitedRuns int
 	// Tickets is empty if the cluster has no port for browsers.
-	Tickets call.TicketConfig
+	Tickets class.TicketConfig
 }
 
 // Services implements the services of the SDKs.
@@ -79,7 +79,7 @@ type Services struct {
 	cluster     *call.Cluster
 	attempts    *auth.AttemptProver
 	waitLimiter *waitLimiter
-	watchers    *watch.Service
+	watchers    *class.Service
 
 	deferredCleanups deferredCleanups
 	pollHolds        pollHolds
@@ -95,7 +95,7 @@ func New(cfg Config) *Services {
 	}
 	cluster := &call.Cluster{Backend: cfg.Backend, Logger: cfg.Logger}
 	return &Services{
-		cfg: cfg, cluster: cluster, watchers: watch.New(watch.Config{Cluster: cluster, Hub: cfg.Hub, Metrics: cfg.Metrics}),
+		cfg: cfg, cluster: cluster, watchers: class.New(class.Config{Cluster: cluster, Hub: cfg.Hub, Metrics: cfg.Metrics}),
 		attempts: auth.NewAttemptProver(cfg.Backend.View, cfg.Keys), waitLimiter: newWaitLimiter(cfg.MaxAwaitedRuns),
 	}
 }

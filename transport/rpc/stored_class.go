@@ -18,6 +18,7 @@ import (
 	"github.com/limpet-dev/limpet/internal/taskerror"
 	"github.com/limpet-dev/limpet/transport/apierror"
 	"github.com/limpet-dev/limpet/transport/call"
+	"github.com/limpet-dev/limpet/transport/class"
 )
 
 // PutClassWorkflow registers a method or the free workflow of a class with options. Unlike PutWorkflow, it refuses a workflow
@@ -96,13 +97,13 @@ func (m *memberService) CommitCall(ctx context.Context, r *limpetv1.CommitCallRe
 		attempt.payload, attempt.noRetry = taskerror.Mark(code, input.Clean("nothing was stored: "+why), ""), isFinal
 		return &limpetv1.CommitCallResponse{}, dispatcher.proposeReport(ctx, t, attempt)
 	}
-	if err := call.CheckEventLimits(r.GetCommit().GetEvents()); err != nil {
+	if err := class.CheckEventLimits(r.GetCommit().GetEvents()); err != nil {
 		return fail(taskerror.StateLimit, err.Error(), true)
 	}
-	if err := call.CheckCommit(r.GetCommit()); err != nil {
+	if err := class.CheckCommit(r.GetCommit()); err != nil {
 		return fail(taskerror.BadState, err.Error(), true)
 	}
-	if size := call.AddedBytes(r.GetCommit()); size > limpetv1.MaxStoredKeyBytes {
+	if size := class.AddedBytes(r.GetCommit()); size > limpetv1.MaxStoredKeyBytes {
 		return fail(taskerror.StateLimit, fmt.Sprintf("the changes have %d bytes, but the limit for a key is %d", size, limpetv1.MaxStoredKeyBytes), true)
 	}
 	completion := attempt
@@ -136,7 +137,7 @@ func (m *memberService) LoadState(ctx context.Context, r *limpetv1.LoadStateRequ
 	run := view.MustRun(t.Run)
 	out.Cursor = call.CursorForCall(view, run).String()
 	if k, ok := view.StoredKey(run.Sticky.ID); ok {
-		out.Version, out.Fields = k.Version, call.StateFields(k)
+		out.Version, out.Fields = k.Version, class.StateFields(k)
 	}
 	return out, nil
 }
@@ -147,7 +148,7 @@ func (m *memberService) GetState(ctx context.Context, r *limpetv1.GetStateReques
 	if err != nil {
 		return nil, err
 	}
-	stored, _, err := m.cluster.StoredKey(ctx, t, r.GetSpace(), r.GetKey())
+	stored, _, err := class.StoredKey(ctx, m.cluster, t, r.GetSpace(), r.GetKey())
 	return &limpetv1.GetStateResponse{Stored: stored}, err
 }
 
@@ -157,5 +158,5 @@ func (m *memberService) ListStates(ctx context.Context, r *limpetv1.ListStatesRe
 	if err != nil {
 		return nil, err
 	}
-	return m.cluster.ListStoredKeys(ctx, t, r)
+	return class.ListStoredKeys(ctx, m.cluster, t, r)
 }

@@ -21,7 +21,7 @@ import (
 	"github.com/limpet-dev/limpet/internal/clusterapi"
 	"github.com/limpet-dev/limpet/internal/netlimit"
 	"github.com/limpet-dev/limpet/transport/auth"
-	"github.com/limpet-dev/limpet/transport/call"
+	"github.com/limpet-dev/limpet/transport/class"
 	"github.com/limpet-dev/limpet/transport/grpcserver"
 	"github.com/limpet-dev/limpet/transport/metrics"
 	"github.com/limpet-dev/limpet/transport/rpc"
@@ -333,6 +333,6 @@ func (n *Node) TransferLeadership(context.Context) error {
 }
 
 // Tickets returns the settings with which the nodes create tickets.
-func (c *Cluster) Tickets() call.TicketConfig {
-	return call.TicketConfig{URL: "http://limpet.test:8889", Now: c.Wall}
+func (c *Cluster) Tickets() class.TicketConfig {
+	return class.TicketConfig{URL: "http://limpet.test:8889", Now: c.Wall}
 }

@@ -1,4 +1,4 @@
-package call
+package class
 
 import (
 	"bytes"
@@ -10,11 +10,13 @@ import (
 	"strings"
 
 	"github.com/limpet-dev/limpet/fsm/definition"
+	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/cpubudget"
 	"github.com/limpet-dev/limpet/internal/expression"
 	"github.com/limpet-dev/limpet/internal/input"
 	"github.com/limpet-dev/limpet/transport/apierror"
+	"github.com/limpet-dev/limpet/transport/call"
 )
 
 // A method of a stateful class is an ordinary workflow with the name CLASS.METHOD, whose sticky key is input.key in the
@@ -67,8 +69,8 @@ func MethodInput(field, key string, argument []byte) ([]byte, error) {
 }
 
 // FindMethod returns the workflow of a method, and the view that it has searched. The workflow is nil if there is no such method.
-func (d *Cluster) FindMethod(ctx context.Context, t state.TenantID, class, method string) (state.View, *state.Workflow, error) {
-	view, found, ok, err := Find(ctx, d, func(v state.View) (*state.Workflow, bool) {
+func FindMethod(ctx context.Context, d *call.Cluster, t state.TenantID, class, method string) (state.View, *state.Workflow, error) {
+	view, found, ok, err := call.Find(ctx, d, func(v state.View) (*state.Workflow, bool) {
 		w, ok := v.Workflow(t, class+"."+method)
 		return w, ok && IsMethod(v.MustVersion(w.Latest))
 	})
@@ -78,7 +80,7 @@ func (d *Cluster) FindMethod(ctx context.Context, t state.TenantID, class, metho
 	return view, found, nil
 }
 
-// UnknownMethodError returns the error for a method that [Cluster.FindMethod] has not found. It lists the methods of the class.
+// UnknownMethodError returns the error for a method that [FindMethod] has not found. It lists the methods of the class.
 func UnknownMethodError(ctx context.Context, view state.View, tenant state.TenantID, class, method string) error {
 	if err := cpubudget.Acquire(ctx); err != nil { // the search for a hint reads all workflows
 		return err
@@ -107,4 +109,18 @@ func HintForUnknownName(name string, known []string) string {
 		return "did you mean " + strconv.Quote(near) + "?"
 	}
 	return "start a worker that registers it, or check the name and its namespace"
+}
+
+// InstanceOf identifies the instance that the latest attempt of a call has met, and reports whether no call had completed on
+// it before. Each instance has a fence of its own. The ID is empty for other runs, and if no worker has got the call.
+func InstanceOf(view state.View, run *state.Run) (id string, isNew bool) {
+	v, hasVersion := view.Version(run.Version)
+	if !hasVersion || !v.IsMethod() || !view.Has(feature.NewInstances) {
+		return "", false
+	}
+	t, ok := view.TaskRun(run.Tasks[0])
+	if !ok || t.Fence == 0 {
+		return "", false
+	}
+	return strconv.FormatInt(t.Fence, 10), t.HasNewFence
 }

@@ -1,4 +1,4 @@
-package call
+package class
 
 import (
 	"cmp"
@@ -17,6 +17,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/clusterapi"
 	"github.com/limpet-dev/limpet/internal/input"
+	"github.com/limpet-dev/limpet/transport/call"
 )
 
 const (
@@ -52,7 +53,7 @@ func StoredClassName(view state.View, t state.TenantID, name string) string {
 }
 
 // StoredKey returns the stored data of a key with its cursor, or nil if it has none. It includes all commits from before the call.
-func (d *Cluster) StoredKey(ctx context.Context, t state.TenantID, space, key string) (out *limpetv1.StoredKeyInfo, cursor KeyCursor, err error) {
+func StoredKey(ctx context.Context, d *call.Cluster, t state.TenantID, space, key string) (out *limpetv1.StoredKeyInfo, cursor call.KeyCursor, err error) {
 	if err = CheckStoredKey(space, key); err == nil {
 		err = d.WaitUpToDate(ctx)
 	}
@@ -61,13 +62,13 @@ func (d *Cluster) StoredKey(ctx context.Context, t state.TenantID, space, key st
 	}
 	view := clusterapi.ViewNow(d.Backend)
 	if k, ok := view.StoredKey(state.NewKeyID(t, StoredClassName(view, t, space), key)); ok {
-		out, cursor = DescribeStoredKey(view, k, true), CursorOfState(view, k.ID)
+		out, cursor = DescribeStoredKey(view, k, true), call.CursorOfState(view, k.ID)
 	}
 	return out, cursor, nil
 }
 
 // ListStoredKeys returns a page of the stored keys of a class. It includes all commits from before the call.
-func (d *Cluster) ListStoredKeys(ctx context.Context, t state.TenantID, r *limpetv1.ListStatesRequest) (*limpetv1.ListStatesResponse, error) {
+func ListStoredKeys(ctx context.Context, d *call.Cluster, t state.TenantID, r *limpetv1.ListStatesRequest) (*limpetv1.ListStatesResponse, error) {
 	prefixErr, afterErr := checkKeyPrefix(r.GetSpace(), "prefix", r.GetPrefix()), checkKeyPrefix(r.GetSpace(), "after", r.GetAfter())
 	if err := cmp.Or(prefixErr, afterErr, input.Range("limit", r.GetLimit(), 0, MaxStoredKeysPerCall)); err != nil {
 		return nil, err

@@ -1,4 +1,4 @@
-package watch
+package class
 
 import (
 	"slices"
@@ -154,7 +154,7 @@ func (r *reader) readStarts(view state.View, b *batch) bool {
 		if !t.Status.Held() || slices.ContainsFunc(r.calls, func(c *namedCall) bool { return c.run == run.ID }) {
 			continue
 		}
-		if method, ok := call.MethodOf(view, run); ok && (r.ticket == nil || r.ticket.HasMethod(method)) {
+		if method, ok := MethodOf(view, run); ok && (r.ticket == nil || r.ticket.HasMethod(method)) {
 			c := &namedCall{run: run.ID, task: t.ID, method: method, output: call.OutputCursor{Attempt: t.Attempt}}
 			r.calls = append(r.calls, c)
 			b.add(c.item(limpetv1.WatchItem_CALL))

@@ -1,4 +1,4 @@
-package call
+package class
 
 import (
 	"context"
@@ -16,6 +16,7 @@ import (
 	"github.com/limpet-dev/limpet/internal/clusterapi"
 	"github.com/limpet-dev/limpet/internal/input"
 	"github.com/limpet-dev/limpet/transport/apierror"
+	"github.com/limpet-dev/limpet/transport/call"
 )
 
 const (
@@ -42,7 +43,7 @@ type IdempotencyKey struct {
 
 // StartOnce starts a run, or returns the run of an earlier call with the same key. spec must have the exact name of its
 // workflow.
-func (d *Cluster) StartOnce(ctx context.Context, t state.TenantID, spec *limpetv1.RunSpec, key IdempotencyKey) (state.RunID, error) {
+func StartOnce(ctx context.Context, d *call.Cluster, t state.TenantID, spec *limpetv1.RunSpec, key IdempotencyKey) (state.RunID, error) {
 	if key.Text == "" {
 		return "", input.Invalid(key.Field, "", "must not be empty", "use a new UUID for each call, and the same one to repeat the call")
 	}
@@ -65,17 +66,17 @@ func (d *Cluster) StartOnce(ctx context.Context, t state.TenantID, spec *limpetv
 		spec.CallerKey = storedForms[0] // the caller may repeat the call at a node of release 0.1.0
 	}
 	// A repeated call needs no log entry, so it also succeeds while the cluster refuses new runs.
-	holder, err := d.findKeyHolder(ctx, t, storedForms)
+	holder, err := findKeyHolder(ctx, d, t, storedForms)
 	if holder == "" && err == nil && key.ErrorIfNew != nil { // another node may have started the first call, and only the leader knows
 		if err = d.WaitUpToDate(ctx); err == nil {
-			holder, err = d.findKeyHolder(ctx, t, storedForms)
+			holder, err = findKeyHolder(ctx, d, t, storedForms)
 		}
 	}
 	if err != nil {
 		return "", err
 	}
 	if holder != "" {
-		return holder, d.checkRepeatedCall(ctx, t, key, holder, spec.GetInput())
+		return holder, checkRepeatedCall(ctx, d, t, key, holder, spec.GetInput())
 	}
 	if key.ErrorIfNew != nil {
 		return "", key.ErrorIfNew
@@ -85,14 +86,14 @@ func (d *Cluster) StartOnce(ctx context.Context, t state.TenantID, spec *limpetv
 		// The run can also have met the workflow's own idempotency key, which is an error.
 		holder = state.RunID(taken.Collisions[0].HolderRunID)
 		if x, ok := d.Backend.View().KeyHold(t, spec.GetCallerKey()); ok && x.Run == holder {
-			return holder, d.checkRepeatedCall(ctx, t, key, holder, spec.GetInput())
+			return holder, checkRepeatedCall(ctx, d, t, key, holder, spec.GetInput())
 		}
 	}
 	return state.RunID(id), err
 }
 
 // findKeyHolder returns the run that holds the first of keys that is in use. It returns "" if this node knows of none.
-func (d *Cluster) findKeyHolder(ctx context.Context, t state.TenantID, keys []string) (state.RunID, error) {
+func findKeyHolder(ctx context.Context, d *call.Cluster, t state.TenantID, keys []string) (state.RunID, error) {
 	find := func(view state.View) state.RunID {
 		for _, key := range keys {
 			if x, ok := view.KeyHold(t, key); ok {
@@ -111,7 +112,7 @@ func (d *Cluster) findKeyHolder(ctx context.Context, t state.TenantID, keys []st
 }
 
 // checkRepeatedCall returns an error unless the run that holds the key has the given input.
-func (d *Cluster) checkRepeatedCall(ctx context.Context, t state.TenantID, key IdempotencyKey, holder state.RunID, in []byte) error {
+func checkRepeatedCall(ctx context.Context, d *call.Cluster, t state.TenantID, key IdempotencyKey, holder state.RunID, in []byte) error {
 	conflict := func(want, hint string) error {
 		return &fsm.Refusal{Code: fsm.CodeConflict, Field: key.Field, Got: input.Clean(input.Cut(key.Text, maxKeyInError)), Want: want, Hint: hint}
 	}

@@ -1,8 +1,4 @@
-// Package watch sends the events and the running calls of a stored key to watchers, for both gRPC and HTTP.
-//
-// A watcher stores only its position, and reads each batch from the newest state. So a slow watcher holds no events in
-// memory and delays nobody. If its events are removed before it has read them, it gets a reset.
-package watch
+package class
 
 import (
 	"cmp"
@@ -25,6 +21,11 @@ import (
 	"github.com/limpet-dev/limpet/transport/metrics"
 	"github.com/limpet-dev/limpet/transport/session"
 )
+
+// This file sends the events and the running calls of a stored key to watchers, for both gRPC and HTTP.
+//
+// A watcher stores only its position, and reads each batch from the newest state. So a slow watcher holds no events in
+// memory and delays nobody. If its events are removed before it has read them, it gets a reset.
 
 const (
 	// DefaultMaxWatchers limits the watchers at one port of a node. One key can have a fifth of them.
@@ -92,7 +93,7 @@ type Watcher struct {
 
 // Open checks a request, and fixes the position of its watcher. The watcher gets the events of all calls that complete later.
 func (s *Service) Open(ctx context.Context, claims *auth.Claims, r Request) (*Watcher, error) {
-	err := call.CheckStoredKey(r.Class, r.Key)
+	err := CheckStoredKey(r.Class, r.Key)
 	w := &Watcher{service: s, evicted: make(chan struct{}), reader: reader{withCalls: r.WithCalls, withText: r.WithText, ticket: claims.Ticket}}
 	if err == nil && r.After != "" {
 		w.reader.cursor, err = call.ParseKeyCursor(r.AfterField, r.After)
@@ -107,7 +108,7 @@ func (s *Service) Open(ctx context.Context, claims *auth.Claims, r Request) (*Wa
 		return nil, err
 	}
 	view := s.cfg.Cluster.Backend.View()
-	class := call.StoredClassName(view, claims.Tenant, r.Class)
+	class := StoredClassName(view, claims.Tenant, r.Class)
 	if !isStoredClass(view, claims.Tenant, class) {
 		return nil, apierror.NotFound("class", r.Class, "no stored class with this name is registered",
 			"only stored classes have events; start a worker that registers the class, or check its name and its namespace")

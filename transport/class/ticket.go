@@ -1,4 +1,4 @@
-package call
+package class
 
 import (
 	"cmp"
@@ -15,6 +15,7 @@ import (
 	"github.com/limpet-dev/limpet/internal/input"
 	"github.com/limpet-dev/limpet/internal/secret"
 	"github.com/limpet-dev/limpet/transport/auth"
+	"github.com/limpet-dev/limpet/transport/call"
 )
 
 // MaxTicketTTL limits the life of a ticket.
@@ -39,8 +40,8 @@ type TicketConfig struct {
 }
 
 // CreateTicket signs a ticket that belongs to the caller's token. It stores nothing, and doesn't need a registered class.
-func (d *Cluster) CreateTicket(ctx context.Context, cfg TicketConfig, r *limpetv1.CreateTicketRequest) (*limpetv1.CreateTicketResponse, error) {
-	tenant, err := Tenant(ctx)
+func CreateTicket(ctx context.Context, d *call.Cluster, cfg TicketConfig, r *limpetv1.CreateTicketRequest) (*limpetv1.CreateTicketResponse, error) {
+	tenant, err := call.Tenant(ctx)
 	if err = cmp.Or(err, checkTicketRequest(r), d.Require(feature.Tickets)); err != nil {
 		return nil, err
 	}

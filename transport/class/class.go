@@ -1,0 +1,4 @@
+// Package class serves the calls of classes, for gRPC, HTTP and operators alike.
+package class
+
+
