@@ -2,11 +2,14 @@ package call
 
 import (
 	"context"
+	"strings"
 
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/refusal"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/transport/request"
 )
 
 // Find calls look to find an object in the state. It returns the object, and the view that contains it. If look finds
@@ -88,4 +91,63 @@ func (d *Cluster) TaskRun(ctx context.Context, t state.TenantID, field string, i
 		return view, nil, err
 	}
 	return view, task, nil
+}
+
+// CallerForTaskRun returns the caller of a gRPC call about a task run: see [request.CallerForWorker].
+func CallerForTaskRun(ctx context.Context, view state.View, taskRun string) state.Caller {
+	if t, ok := view.TaskRun(state.TaskRunID(taskRun)); ok {
+		return CallerForWorker(ctx, view, string(t.Worker))
+	}
+	return request.Caller(ctx)
+}
+
+// CallerForWorker returns the caller of a gRPC call about a worker: see [request.CallerForWorker].
+func CallerForWorker(ctx context.Context, view state.View, worker string) state.Caller {
+	if w, ok := view.Worker(state.WorkerID(worker)); ok {
+		return request.CallerForWorker(ctx, w)
+	}
+	return request.Caller(ctx)
+}
+
+// WorkerOfTenant returns a worker of the caller's tenant. It reports a missing worker only after this node has confirmed that
+// it is up to date, because an SDK that gets this error stops for good.
+func (d *Cluster) WorkerOfTenant(ctx context.Context, id state.WorkerID) (*state.Worker, error) {
+	t, err := Tenant(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return d.Worker(ctx, t, "worker_id", id)
+}
+
+// OwnWorker returns the worker with the given id, which must belong to the process that makes the call. If it seems to
+// belong to another process, OwnWorker waits until this node is up to date and checks again, because the worker may
+// have just registered through another node.
+func (d *Cluster) OwnWorker(ctx context.Context, id state.WorkerID) (*state.Worker, error) {
+	by := request.Caller(ctx)
+	w, err := d.WorkerOfTenant(ctx, id)
+	if err != nil || fsm.CheckProcess(w, by) == nil {
+		return w, err
+	}
+	if err := d.WaitUpToDate(ctx); err != nil {
+		return nil, err
+	}
+	if w, err = d.WorkerOfTenant(ctx, id); err != nil {
+		return nil, err
+	}
+	no := fsm.CheckProcess(w, by)
+	switch {
+	case no == nil:
+		return w, nil
+	case no.Code == fsm.CodeFenced && mayBeOlderThanCaller(w):
+		return nil, &fsm.Refusal{
+			Code: fsm.CodeNotFound, Field: "worker_id", Got: string(id), Want: "belongs to another process in the restored backup", Hint: "register again",
+		}
+	}
+	return nil, no
+}
+
+// mayBeOlderThanCaller reports whether a restore has brought back the record of a worker, whose process hasn't connected since.
+// A caller with another incarnation is then most likely its successor. Only Limpet's own libraries can register again.
+func mayBeOlderThanCaller(w *state.Worker) bool {
+	return w.Lease.IsRestored && !w.IsSuperseded() && strings.HasPrefix(w.SDKVersion, limpetv1.OwnSDKVersion)
 }

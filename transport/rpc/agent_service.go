@@ -93,7 +93,7 @@ func (m *memberService) DrainWorker(ctx context.Context, r *limpetv1.DrainWorker
 	if by.Incarnation == "" {
 		return nil, input.Invalid("header "+limpetv1.HeaderIncarnation, "", "must not be empty", "only a worker can make this call; operators use `limpet worker drain`")
 	}
-	w, err := m.ownWorker(ctx, state.WorkerID(id))
+	w, err := m.cluster.OwnWorker(ctx, state.WorkerID(id))
 	if err != nil {
 		return nil, err
 	}
@@ -122,7 +122,7 @@ func (m *memberService) DrainWorker(ctx context.Context, r *limpetv1.DrainWorker
 		if err != nil {
 			return nil, err
 		}
-		if w, err = m.worker(ctx, state.WorkerID(id)); err != nil {
+		if w, err = m.cluster.WorkerOfTenant(ctx, state.WorkerID(id)); err != nil {
 			return nil, err
 		}
 	}

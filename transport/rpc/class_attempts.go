@@ -12,6 +12,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/callinput"
 	"github.com/limpet-dev/limpet/internal/input"
+	"github.com/limpet-dev/limpet/transport/call"
 	"github.com/limpet-dev/limpet/transport/runfilter"
 )
 
@@ -37,7 +38,7 @@ func (m *memberService) FindStaleAttempts(ctx context.Context, r *limpetv1.FindS
 			return nil, err
 		}
 	}
-	w, err := m.ownWorker(ctx, state.WorkerID(id))
+	w, err := m.cluster.OwnWorker(ctx, state.WorkerID(id))
 	if err != nil {
 		return nil, err
 	}
@@ -109,11 +110,11 @@ func (s *Services) warnOfChangedCall(ctx context.Context, spec *limpetv1.RunSpec
 		return
 	}
 	line := &limpetv1.LogLine{
-		TaskRunId: parent, Attempt: unnumberedAttempt, Wall: time.Now().UnixNano(), Level: "WARN",
+		TaskRunId: parent, Attempt: call.UnnumberedAttempt, Wall: time.Now().UnixNano(), Level: "WARN",
 		Message: fmt.Sprintf("the method, key or argument of a call differs from an earlier attempt's, so both can take effect: %s instead of %s. "+
 			"To get the earlier result, use the same order, key and argument in each attempt", describeCall(view, child), describeCall(view, earlier)),
 	}
-	by := callerForTaskRun(ctx, view, parent)
+	by := call.CallerForTaskRun(ctx, view, parent)
 	// The call has started, so a lost warning must not fail it.
 	_, _ = s.cluster.Propose(ctx, "store a warning for task run "+parent, &limpetv1.Command{Kind: &limpetv1.Command_PutLogs{
 		PutLogs: &limpetv1.PutLogs{TenantId: string(child.Tenant), Lines: []*limpetv1.LogLine{line}, Token: by.Token, Incarnation: by.Incarnation},

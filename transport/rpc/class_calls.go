@@ -96,7 +96,7 @@ func (m *memberService) RenewFence(ctx context.Context, r *limpetv1.RenewFenceRe
 	if err := cmp.Or(workerErr, taskErr); err != nil {
 		return nil, err
 	}
-	w, err := m.ownWorker(ctx, state.WorkerID(worker))
+	w, err := m.cluster.OwnWorker(ctx, state.WorkerID(worker))
 	if err != nil {
 		return nil, err
 	}
@@ -127,7 +127,7 @@ func (m *memberService) ReportWaits(ctx context.Context, r *limpetv1.ReportWaits
 			return nil, err
 		}
 	}
-	if _, err := m.ownWorker(ctx, state.WorkerID(id)); err != nil || m.cfg.ReportWaits == nil {
+	if _, err := m.cluster.OwnWorker(ctx, state.WorkerID(id)); err != nil || m.cfg.ReportWaits == nil {
 		return &limpetv1.ReportWaitsResponse{}, err
 	}
 	ctx, cancel := context.WithTimeout(ctx, waitsTimeout)

@@ -15,7 +15,6 @@ import (
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/clusterapi"
 	"github.com/limpet-dev/limpet/transport/request"
 	"github.com/limpet-dev/limpet/transport/session"
 )
@@ -343,30 +342,6 @@ func (l *streamLife) delaysResults(i *invocation) bool {
 	defer l.mu.Unlock()
 	d := l.doubts[i.task]
 	return d != nil && d.attempt == i.attempt && d.awaitsList()
-}
-
-// recordDeadStepStream is called before the failure of a task run is proposed. When a node dies, SDKs fail the steps
-// without an answer, and report that to another node long before the leader considers the node dead. So if the node of the
-// worker's stream of steps doesn't answer, this node records the end of the stream, and the failure uses no retry. If the
-// stream is still open, its node repairs the record.
-func (d *dispatcherService) recordDeadStepStream(ctx context.Context, id state.TaskRunID) {
-	view := d.cfg.Backend.View()
-	t, ok := view.TaskRun(id)
-	if !ok || !t.Status.Held() || !view.Task(t).Durable {
-		return
-	}
-	w, ok := view.Worker(t.Worker)
-	if !ok || !w.Steps.IsOpenAt(w.Steps.Node) || w.Steps.Node == d.cfg.Backend.Name() {
-		return
-	}
-	status, err := d.cluster.ClusterStatus(ctx, clusterapi.WithoutHashes)
-	isDead := func(n clusterapi.NodeStatus) bool { return n.Name == w.Steps.Node && n.Error != "" }
-	if err != nil || !slices.ContainsFunc(status.Nodes, isDead) {
-		return
-	}
-	detach := &limpetv1.DetachSession{WorkerId: string(w.ID), Session: string(w.Steps.Session), Steps: true}
-	// After an error, the report is still proposed, and gets its own answer.
-	_, _ = d.cluster.Propose(ctx, "record the end of a stream of steps", &limpetv1.Command{Kind: &limpetv1.Command_DetachSession{DetachSession: detach}})
 }
 
 // isAttemptOver reports whether this node knows that an attempt has ended.

@@ -112,7 +112,7 @@ func (d *dispatcherService) UpsertWorkerLabels(ctx context.Context, r *compat.Up
 	if err != nil {
 		return nil, err
 	}
-	by := callerForWorker(ctx, d.cfg.Backend.View(), id)
+	by := call.CallerForWorker(ctx, d.cfg.Backend.View(), id)
 	_, err = d.cluster.Propose(ctx, "label worker "+id, &limpetv1.Command{Kind: &limpetv1.Command_PutWorkerLabels{
 		PutWorkerLabels: &limpetv1.PutWorkerLabels{TenantId: string(t), WorkerId: id, Labels: labels, Token: by.Token, Incarnation: by.Incarnation},
 	}})

@@ -27,7 +27,7 @@ func (d *dispatcherService) RefreshTimeout(ctx context.Context, r *compat.Refres
 	if err != nil {
 		return nil, err
 	}
-	caller := callerForTaskRun(ctx, d.cfg.Backend.View(), id)
+	caller := call.CallerForTaskRun(ctx, d.cfg.Backend.View(), id)
 	_, err = d.cluster.Propose(ctx, "refresh the timeout of task run "+id, &limpetv1.Command{Kind: &limpetv1.Command_RefreshTimeout{
 		RefreshTimeout: &limpetv1.RefreshTimeout{TenantId: string(t), TaskRunId: id, By: by, Token: caller.Token, Incarnation: caller.Incarnation},
 	}})
@@ -52,7 +52,7 @@ func (d *dispatcherService) ReleaseSlot(ctx context.Context, r *compat.ReleaseSl
 	if err != nil {
 		return nil, err
 	}
-	by := callerForTaskRun(ctx, d.cfg.Backend.View(), id)
+	by := call.CallerForTaskRun(ctx, d.cfg.Backend.View(), id)
 	_, err = d.cluster.Propose(ctx, "release the slots of task run "+id, &limpetv1.Command{Kind: &limpetv1.Command_ReleaseSlot{
 		ReleaseSlot: &limpetv1.ReleaseSlot{TenantId: string(t), TaskRunId: id, Token: by.Token, Incarnation: by.Incarnation},
 	}})

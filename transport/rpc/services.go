@@ -8,7 +8,6 @@ package rpc
 import (
 	"context"
 	"strconv"
-	"strings"
 	"time"
 
 	"github.com/hashicorp/go-hclog"
@@ -16,8 +15,6 @@ import (
 	"github.com/limpet-dev/limpet/api/compat"
 	compatv1 "github.com/limpet-dev/limpet/api/compat/v1"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
-	"github.com/limpet-dev/limpet/fsm"
-	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/clusterapi"
 	"github.com/limpet-dev/limpet/internal/input"
 	"github.com/limpet-dev/limpet/internal/secret"
@@ -26,25 +23,8 @@ import (
 	"github.com/limpet-dev/limpet/transport/class"
 	"github.com/limpet-dev/limpet/transport/grpcserver"
 	"github.com/limpet-dev/limpet/transport/metrics"
-	"github.com/limpet-dev/limpet/transport/request"
 	"github.com/limpet-dev/limpet/transport/session"
 )
-
-// callerForTaskRun returns the caller of a gRPC call about a task run: see [request.CallerForWorker].
-func callerForTaskRun(ctx context.Context, view state.View, taskRun string) state.Caller {
-	if t, ok := view.TaskRun(state.TaskRunID(taskRun)); ok {
-		return callerForWorker(ctx, view, string(t.Worker))
-	}
-	return request.Caller(ctx)
-}
-
-// callerForWorker returns the caller of a gRPC call about a worker: see [request.CallerForWorker].
-func callerForWorker(ctx context.Context, view state.View, worker string) state.Caller {
-	if w, ok := view.Worker(state.WorkerID(worker)); ok {
-		return request.CallerForWorker(ctx, w)
-	}
-	return request.Caller(ctx)
-}
 
 // Config configures [New].
 type Config struct {
@@ -77,7 +57,7 @@ type Config struct {
 type Services struct {
 	cfg         Config
 	cluster     *call.Cluster
-	attempts    *auth.AttemptProver
+	reports     *call.Reporter
 	waitLimiter *waitLimiter
 	watchers    *class.Service
 
@@ -94,9 +74,10 @@ func New(cfg Config) *Services {
 		cfg.RegisterTimeout = DefaultRegisterTimeout
 	}
 	cluster := &call.Cluster{Backend: cfg.Backend, Logger: cfg.Logger}
+	reports := &call.Reporter{Cluster: cluster, Attempts: auth.NewAttemptProver(cfg.Backend.View, cfg.Keys), Metrics: cfg.Metrics, MaxMessage: cfg.MaxMessage}
 	return &Services{
 		cfg: cfg, cluster: cluster, watchers: class.New(class.Config{Cluster: cluster, Hub: cfg.Hub, Metrics: cfg.Metrics}),
-		attempts: auth.NewAttemptProver(cfg.Backend.View, cfg.Keys), waitLimiter: newWaitLimiter(cfg.MaxAwaitedRuns),
+		reports: reports, waitLimiter: newWaitLimiter(cfg.MaxAwaitedRuns),
 	}
 }
 
@@ -110,49 +91,6 @@ func (s *Services) Register(r *grpcserver.Server) {
 	compatv1.RegisterV1DispatcherServer(r, &durableService{Services: s})
 	compatv1.RegisterV1StreamsServer(r, &topicService{Services: s})
 	limpetv1.RegisterMemberServer(r, &memberService{Services: s, server: r})
-}
-
-// worker returns a worker of the caller's tenant. It reports a missing worker only after this node has confirmed that
-// it is up to date, because an SDK that gets this error stops for good.
-func (s *Services) worker(ctx context.Context, id state.WorkerID) (*state.Worker, error) {
-	t, err := call.Tenant(ctx)
-	if err != nil {
-		return nil, err
-	}
-	return s.cluster.Worker(ctx, t, "worker_id", id)
-}
-
-// ownWorker returns the worker with the given id, which must belong to the process that makes the call. If it seems to
-// belong to another process, ownWorker waits until this node is up to date and checks again, because the worker may
-// have just registered through another node.
-func (s *Services) ownWorker(ctx context.Context, id state.WorkerID) (*state.Worker, error) {
-	by := request.Caller(ctx)
-	w, err := s.worker(ctx, id)
-	if err != nil || fsm.CheckProcess(w, by) == nil {
-		return w, err
-	}
-	if err := s.cluster.WaitUpToDate(ctx); err != nil {
-		return nil, err
-	}
-	if w, err = s.worker(ctx, id); err != nil {
-		return nil, err
-	}
-	no := fsm.CheckProcess(w, by)
-	switch {
-	case no == nil:
-		return w, nil
-	case no.Code == fsm.CodeFenced && mayBeOlderThanCaller(w):
-		return nil, &fsm.Refusal{
-			Code: fsm.CodeNotFound, Field: "worker_id", Got: string(id), Want: "belongs to another process in the restored backup", Hint: "register again",
-		}
-	}
-	return nil, no
-}
-
-// mayBeOlderThanCaller reports whether a restore has brought back the record of a worker, whose process hasn't connected since.
-// A caller with another incarnation is then most likely its successor. Only Limpet's own libraries can register again.
-func mayBeOlderThanCaller(w *state.Worker) bool {
-	return w.Lease.IsRestored && !w.IsSuperseded() && strings.HasPrefix(w.SDKVersion, limpetv1.OwnSDKVersion)
 }
 
 func itoa[T ~int | ~int32 | ~int64](n T) string { return strconv.FormatInt(int64(n), 10) }

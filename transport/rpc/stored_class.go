@@ -89,13 +89,12 @@ func (m *memberService) CommitCall(ctx context.Context, r *limpetv1.CommitCallRe
 	if err := cmp.Or(err, input.NotNegative("attempt", r.GetAttempt())); err != nil {
 		return nil, err
 	}
-	attempt := report{kind: compat.StepActionEventType_STEP_EVENT_TYPE_FAILED, taskRun: state.TaskRunID(id), attempt: r.GetAttempt(), proof: r.GetProof()}
-	attempt.times = m.callTimes(ctx)
-	dispatcher := &dispatcherService{Services: m.Services}
+	attempt := call.Report{Kind: compat.StepActionEventType_STEP_EVENT_TYPE_FAILED, TaskRun: state.TaskRunID(id), Attempt: r.GetAttempt(), Proof: r.GetProof()}
+	attempt.Times = m.reports.CallTimes(ctx)
 	// A refused report would leave the attempt running until its timeout.
 	fail := func(code, why string, isFinal bool) (*limpetv1.CommitCallResponse, error) {
-		attempt.payload, attempt.noRetry = taskerror.Mark(code, input.Clean("nothing was stored: "+why), ""), isFinal
-		return &limpetv1.CommitCallResponse{}, dispatcher.proposeReport(ctx, t, attempt)
+		attempt.Payload, attempt.NoRetry = taskerror.Mark(code, input.Clean("nothing was stored: "+why), ""), isFinal
+		return &limpetv1.CommitCallResponse{}, m.reports.Propose(ctx, t, attempt)
 	}
 	if err := class.CheckEventLimits(r.GetCommit().GetEvents()); err != nil {
 		return fail(taskerror.StateLimit, err.Error(), true)
@@ -107,8 +106,8 @@ func (m *memberService) CommitCall(ctx context.Context, r *limpetv1.CommitCallRe
 		return fail(taskerror.StateLimit, fmt.Sprintf("the changes have %d bytes, but the limit for a key is %d", size, limpetv1.MaxStoredKeyBytes), true)
 	}
 	completion := attempt
-	completion.kind, completion.payload, completion.commit = compat.StepActionEventType_STEP_EVENT_TYPE_COMPLETED, r.GetOutput(), r.GetCommit()
-	err = dispatcher.proposeReport(ctx, t, completion)
+	completion.Kind, completion.Payload, completion.Commit = compat.StepActionEventType_STEP_EVENT_TYPE_COMPLETED, r.GetOutput(), r.GetCommit()
+	err = m.reports.Propose(ctx, t, completion)
 	if no, ok := apierror.RefusalOf(err); ok && no.Code == fsm.CodeExhausted { // a node is low on memory
 		return fail(taskerror.StateLimit, no.Want, false)
 	}
@@ -125,7 +124,7 @@ func (m *memberService) LoadState(ctx context.Context, r *limpetv1.LoadStateRequ
 	if err := m.cluster.WaitUpToDate(ctx); err != nil {
 		return nil, err
 	}
-	w, err := m.ownWorker(ctx, state.WorkerID(worker))
+	w, err := m.cluster.OwnWorker(ctx, state.WorkerID(worker))
 	if err != nil {
 		return nil, err
 	}

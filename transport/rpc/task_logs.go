@@ -28,7 +28,7 @@ func (e *eventService) PutLog(ctx context.Context, r *compat.PutLogRequest) (*co
 		return nil, err
 	}
 	l := &limpetv1.LogLine{
-		TaskRunId: id, Attempt: unnumberedAttempt, Level: input.Cut(input.Clean(r.GetLevel()), maxLogLevelSize),
+		TaskRunId: id, Attempt: call.UnnumberedAttempt, Level: input.Cut(input.Clean(r.GetLevel()), maxLogLevelSize),
 		Message: input.Cut(input.Clean(r.GetMessage()), maxLogLineSize),
 	}
 	l.Wall = call.WallTimeOrNow(r.GetCreatedAt())
@@ -38,7 +38,7 @@ func (e *eventService) PutLog(ctx context.Context, r *compat.PutLogRequest) (*co
 	if l.Metadata, err = input.JSON("metadata", []byte(r.GetMetadata())); err != nil {
 		return nil, err
 	}
-	by := callerForTaskRun(ctx, e.cfg.Backend.View(), id)
+	by := call.CallerForTaskRun(ctx, e.cfg.Backend.View(), id)
 	_, err = e.cluster.Propose(ctx, "store a log line of task run "+id, &limpetv1.Command{Kind: &limpetv1.Command_PutLogs{
 		PutLogs: &limpetv1.PutLogs{TenantId: string(t), Lines: []*limpetv1.LogLine{l}, Token: by.Token, Incarnation: by.Incarnation},
 	}})
@@ -103,7 +103,7 @@ func (m *memberService) PutText(ctx context.Context, r *limpetv1.PutTextRequest)
 }
 
 func (s *Services) putChunks(ctx context.Context, t state.TenantID, taskRun string, chunks ...*limpetv1.Chunk) error {
-	by := callerForTaskRun(ctx, s.cfg.Backend.View(), taskRun)
+	by := call.CallerForTaskRun(ctx, s.cfg.Backend.View(), taskRun)
 	cmd := &limpetv1.Command{Kind: &limpetv1.Command_PutChunks{
 		PutChunks: &limpetv1.PutChunks{TenantId: string(t), Chunks: chunks, Token: by.Token, Incarnation: by.Incarnation},
 	}}

@@ -56,7 +56,7 @@ func (d *dispatcherService) listen(r *compat.WorkerListenRequest, stream grpc.Se
 		return err
 	}
 	ctx, stop := gate.Context(stream.Context())
-	w, err := d.ownWorker(ctx, state.WorkerID(id))
+	w, err := d.cluster.OwnWorker(ctx, state.WorkerID(id))
 	stop()
 	if err != nil {
 		return gate.Reason(err)
@@ -90,7 +90,7 @@ func (d *dispatcherService) Heartbeat(ctx context.Context, r *compat.HeartbeatRe
 	if err != nil {
 		return nil, err
 	}
-	_, err = d.ownWorker(ctx, state.WorkerID(id))
+	_, err = d.cluster.OwnWorker(ctx, state.WorkerID(id))
 	switch {
 	case err == nil:
 		d.cfg.Backend.RecordHeartbeat(state.WorkerID(id))

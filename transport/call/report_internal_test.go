@@ -1,4 +1,4 @@
-package rpc
+package call
 
 import (
 	"fmt"
@@ -38,13 +38,13 @@ func TestLaggingNodeKeepsCancellation(t *testing.T) {
 			TenantId: id(1), Runs: []*limpetv1.RunSpec{{RunId: id(4), Workflow: "w"}},
 		}}},
 	}})
-	d := dispatcherService{Services: &Services{cfg: Config{Backend: laggingBackend{view: m.View()}}}}
-	of := func(attempt int32) report { return report{taskRun: state.TaskRunID(id(4)), attempt: attempt} }
-	if task, ok := m.View().TaskRun(of(0).taskRun); !ok || task.Status != state.Queued {
+	r := Reporter{Cluster: &Cluster{Backend: laggingBackend{view: m.View()}}}
+	of := func(attempt int32) Report { return Report{TaskRun: state.TaskRunID(id(4)), Attempt: attempt} }
+	if task, ok := m.View().TaskRun(of(0).TaskRun); !ok || task.Status != state.Queued {
 		t.Fatalf("got task run %+v, want it queued", task)
 	}
 	for _, attempt := range []int32{0, 1} {
-		if d.cancellationCommand(state.TenantID(id(1)), of(attempt)) == nil {
+		if r.cancellationCommand(state.TenantID(id(1)), of(attempt)) == nil {
 			t.Errorf("a node that has not applied the start of attempt %d dropped the report of its cancellation", attempt)
 		}
 	}
