@@ -103,7 +103,7 @@ func (w *work) callChats(ctx context.Context, n int, text string) error {
 	if err != nil {
 		return err
 	}
-	scope := sha256.Sum256([]byte("chat.say\x00" + sharedKey)) // the stored form; see StartOnce in transport/call
+	scope := sha256.Sum256([]byte("chat.say\x00" + sharedKey)) // the stored form; see startOnce in transport/class
 	w.expected.CallerKeys[fmt.Sprintf("call/%x/%s", scope[:12], request)] = call.RunID()
 	_, callErr := call.Result(ctx)
 	_, releaseErr := w.say.Call(ctx, "released", text, limpet.WithRunRelease())

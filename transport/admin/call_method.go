@@ -2,13 +2,11 @@ package admin
 
 import (
 	"context"
-	"encoding/json"
 
 	"google.golang.org/protobuf/proto"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/input"
 	"github.com/limpet-dev/limpet/transport/auth"
 	"github.com/limpet-dev/limpet/transport/call"
 	"github.com/limpet-dev/limpet/transport/class"
@@ -64,12 +62,12 @@ func (s *Service) recordAndStart(ctx context.Context, id state.KeyID, method str
 	// If a request ID is used again for another call, that call must get a record of its own.
 	ctx = request.WithPart(ctx, []string{call.CallerActor(ctx), spec.GetWorkflow(), id.Key()})
 	err := s.recordCall(ctx, id, method, func(ctx context.Context, planner *call.Cluster) (string, error) {
-		return planner.Trigger(ctx, id.Tenant(), proto.CloneOf(spec))
+		return class.Start(ctx, planner, id.Tenant(), proto.CloneOf(spec), nil)
 	})
 	if err != nil {
 		return "", err
 	}
-	return s.calls.Trigger(ctx, id.Tenant(), spec)
+	return class.Start(ctx, s.calls, id.Tenant(), spec, nil)
 }
 
 // recordTriggeredCall adds an audit record if an operator triggers the workflow of a method, as `limpet call` does.
@@ -89,22 +87,12 @@ func (s *Service) recordTriggeredCall(ctx context.Context, r *limpetv1.TriggerRu
 	if err := s.calls.WaitUpToDate(ctx); err != nil {
 		return err
 	}
-	id := state.NewKeyID(claims.Tenant, version.KeySpace, keyOfInput(r.GetInput()))
+	id := state.NewKeyID(claims.Tenant, version.KeySpace, class.KeyOfInput(r.GetInput()))
 	// The run keeps its own request ID, which the nodes of earlier releases use for a repeat.
 	ctx = request.WithPart(ctx, []string{"record"})
 	return s.recordCall(ctx, id, class.MethodName(version), func(ctx context.Context, planner *call.Cluster) (string, error) {
 		return s.trigger(ctx, planner, r)
 	})
-}
-
-// keyOfInput returns the key in the input of a method's run. A key that is no string is returned as JSON.
-func keyOfInput(text string) (key string) {
-	var members map[string]json.RawMessage
-	_ = json.Unmarshal([]byte(text), &members) // the plan refuses an invalid input
-	if json.Unmarshal(members["key"], &key) != nil {
-		return input.Shorten(string(members["key"]))
-	}
-	return key
 }
 
 // recordCall adds the audit record of a call, unless plan fails. plan must trigger the call's run with the given planner.

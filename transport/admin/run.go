@@ -13,10 +13,10 @@ import (
 	"github.com/limpet-dev/limpet/fsm/refusal"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/clusterapi"
-	"github.com/limpet-dev/limpet/internal/cpubudget"
 	"github.com/limpet-dev/limpet/internal/input"
 	"github.com/limpet-dev/limpet/transport/apierror"
 	"github.com/limpet-dev/limpet/transport/call"
+	"github.com/limpet-dev/limpet/transport/class"
 	"github.com/limpet-dev/limpet/transport/request"
 	"github.com/limpet-dev/limpet/transport/runfilter"
 )
@@ -205,27 +205,16 @@ func (s *Service) WaitRun(ctx context.Context, r *limpetv1.GetRunRequest) (*limp
 	if err != nil {
 		return nil, err
 	}
-	watch := s.cfg.Hub.Watch()
-	defer watch.Close()
-	watch.Add(id)
-	cpubudget.Release(ctx)
-	for {
-		v := s.view()
-		run, ok := v.Run(id)
-		if !ok { // the run has finished and moved to the history meanwhile
-			return s.GetRun(ctx, &limpetv1.GetRunRequest{Id: string(id)})
-		}
-		if run.Status.Final() {
-			return runDetails(v, run), nil
-		}
-		select {
-		case <-watch.C():
-			watch.Changed()
-		case <-gate.Done():
-			return nil, gate.Err()
-		case <-ctx.Done():
-			return nil, ctx.Err()
-		}
+	waiter := class.Waiter{Backend: s.cfg.Backend, Hub: s.cfg.Hub, Limit: class.NoLimit, NodeEnd: gate.Done()}
+	switch last, err := waiter.Wait(ctx, id); {
+	case err != nil:
+		return nil, err
+	case last.IsInterrupted:
+		return nil, gate.Err()
+	case last.Run == nil: // the run has finished and moved to the history meanwhile
+		return s.GetRun(ctx, &limpetv1.GetRunRequest{Id: string(id)})
+	default:
+		return runDetails(last.View.AtWall(s.cfg.Now()), last.Run), nil
 	}
 }
 
@@ -376,12 +365,12 @@ func (s *Service) trigger(ctx context.Context, calls *call.Cluster, r runRequest
 	if err != nil {
 		return "", err
 	}
-	id, err = calls.Trigger(ctx, tenant, &limpetv1.RunSpec{
+	id, err = class.Start(ctx, calls, tenant, &limpetv1.RunSpec{
 		RunId: id, Workflow: r.GetWorkflow(), Input: payload, Metadata: metadata,
 		Priority: r.GetPriority(), DesiredWorker: desired, OnLost: onLost,
-	})
+	}, nil)
 	if no, ok := errors.AsType[*fsm.Refusal](err); ok {
-		return "", no // without the details about a used idempotency key that calls.Trigger adds for SDKs
+		return "", no // without the details about a used idempotency key that SDKs get
 	}
 	return id, err
 }

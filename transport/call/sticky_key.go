@@ -4,6 +4,7 @@ import (
 	"strconv"
 	"strings"
 
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/definition"
 	"github.com/limpet-dev/limpet/fsm/refusal"
@@ -32,4 +33,8 @@ func BindingState(b *state.Binding) string {
 		return "idle"
 	}
 	return "busy"
+}
+
+func IsKeyLimit(l *limpetv1.Concurrency) bool {
+	return strings.HasPrefix(l.GetName(), limpetv1.StickyKeyPrefix)
 }

@@ -1,4 +1,37 @@
-// Package class serves the calls of classes, for gRPC, HTTP and operators alike.
+// Package class serves classes on a node, for gRPC, HTTP and operators alike. fsm/state/class.go defines what a class is, and
+// the files fsm/class_*.go have the rules.
+//
+// The files follow the life of a call:
+//
+//	register.go    a worker registers its classes, and their methods as workflows
+//	method.go      a caller names a method, and its key and argument become the input of a run
+//	start.go       [Start] starts the run, or finds the run of a repeated call
+//	attempt.go     the worker that executes the call loads the key's state, and checks its fence and its waits
+//	commit.go      the worker ends the call with its result and its changes
+//	wait.go        [Waiter] waits for the end of the run
+//	stored_key.go  readers get the stored data of keys, without a worker
+//	watch.go       watchers get the events and the running calls of a key
+//	ticket.go      a ticket lets a browser call and watch one key
+//
+// The packages rpc, rest and admin only decode requests and encode answers. Nothing here outlives a request, so a caller can
+// continue at any node.
 package class
 
+import (
+	"context"
 
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/transport/call"
+)
+
+// Service implements the calls of the gRPC service limpet.v1.Member that are about classes. The package rpc adds the other
+// calls, and decodes the two calls that contain messages of Hatchet's protocol: PutClassWorkflow and StartCall.
+type Service struct {
+	Cluster  *call.Cluster
+	Reporter *call.Reporter
+	Watchers *Watchers
+	// Tickets is empty if the cluster has no port for browsers.
+	Tickets TicketConfig
+	// FindCircles returns the waits of a worker that close a circle. If it is nil, none are found.
+	FindCircles func(context.Context, *limpetv1.ReportWaitsRequest) *limpetv1.ReportWaitsResponse
+}

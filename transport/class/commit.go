@@ -3,6 +3,7 @@ package class
 import (
 	"bytes"
 	"cmp"
+	"context"
 	"encoding/json"
 	"fmt"
 	"regexp"
@@ -11,8 +12,14 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/limpet-dev/limpet/api/compat"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/fsm"
+	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/input"
+	"github.com/limpet-dev/limpet/internal/taskerror"
+	"github.com/limpet-dev/limpet/transport/apierror"
+	"github.com/limpet-dev/limpet/transport/call"
 )
 
 const (
@@ -27,9 +34,45 @@ var (
 	methodPattern  = regexp.MustCompile(`^[a-z0-9][a-z0-9_-]{0,99}$`)
 )
 
-// CheckCommit returns an error unless the commit of a call or an import is well formed. It removes the white space from its JSON.
+// CommitCall ends a call of a stored class with its result and its changes. It checks the form and the size of the commit. The
+// state machine then checks it against the stored data; see fsm/stored_commit.go.
+func (s *Service) CommitCall(ctx context.Context, r *limpetv1.CommitCallRequest) (*limpetv1.CommitCallResponse, error) {
+	t, err := call.Tenant(ctx)
+	if err != nil {
+		return nil, err
+	}
+	id, err := input.ID("task_run_id", r.GetTaskRunId())
+	if err := cmp.Or(err, input.NotNegative("attempt", r.GetAttempt())); err != nil {
+		return nil, err
+	}
+	attempt := call.Report{Kind: compat.StepActionEventType_STEP_EVENT_TYPE_FAILED, TaskRun: state.TaskRunID(id), Attempt: r.GetAttempt(), Proof: r.GetProof()}
+	attempt.Times = s.Reporter.CallTimes(ctx)
+	// A refused report would leave the attempt running until its timeout.
+	fail := func(code, why string, isFinal bool) (*limpetv1.CommitCallResponse, error) {
+		attempt.Payload, attempt.NoRetry = taskerror.Mark(code, input.Clean("nothing was stored: "+why), ""), isFinal
+		return &limpetv1.CommitCallResponse{}, s.Reporter.Propose(ctx, t, attempt)
+	}
+	if err := checkEventLimits(r.GetCommit().GetEvents()); err != nil {
+		return fail(taskerror.StateLimit, err.Error(), true)
+	}
+	if err := checkCommit(r.GetCommit()); err != nil {
+		return fail(taskerror.BadState, err.Error(), true)
+	}
+	if size := addedBytes(r.GetCommit()); size > limpetv1.MaxStoredKeyBytes {
+		return fail(taskerror.StateLimit, fmt.Sprintf("the changes have %d bytes, but the limit for a key is %d", size, limpetv1.MaxStoredKeyBytes), true)
+	}
+	completion := attempt
+	completion.Kind, completion.Payload, completion.Commit = compat.StepActionEventType_STEP_EVENT_TYPE_COMPLETED, r.GetOutput(), r.GetCommit()
+	err = s.Reporter.Propose(ctx, t, completion)
+	if no, ok := apierror.RefusalOf(err); ok && no.Code == fsm.CodeExhausted { // a node is low on memory
+		return fail(taskerror.StateLimit, no.Want, false)
+	}
+	return &limpetv1.CommitCallResponse{}, err
+}
+
+// checkCommit returns an error unless the commit of a call or an import is well formed. It removes the white space from its JSON.
 // The state machine depends on these checks, and adds those that need the stored data.
-func CheckCommit(c *limpetv1.Commit) error {
+func checkCommit(c *limpetv1.Commit) error {
 	if c == nil {
 		return input.Invalid("commit", "", "must not be missing", "")
 	}
@@ -52,8 +95,8 @@ func checkEvents(events []string) (err error) {
 	return nil
 }
 
-// CheckEventLimits returns an error if a call has published too much. The state machine depends on this check.
-func CheckEventLimits(events []string) error {
+// checkEventLimits returns an error if a call has published too much. The state machine depends on this check.
+func checkEventLimits(events []string) error {
 	size := 0
 	for _, event := range events {
 		size += len(event)
@@ -94,7 +137,7 @@ func checkContents(c *limpetv1.Commit) error {
 	return nil
 }
 
-// CheckImportedKey is like [CheckCommit] for a key of an import, whose commit has no version yet. It also checks the limits
+// CheckImportedKey is like checkCommit for a key of an import, whose commit has no version yet. It also checks the limits
 // for one key, so that a client can check all its keys before it sends the first.
 func CheckImportedKey(x *limpetv1.ImportedKey) error {
 	c := x.GetCommit()
@@ -111,7 +154,7 @@ func CheckImportedKey(x *limpetv1.ImportedKey) error {
 	if err := cmp.Or(err, checkContents(c)); err != nil {
 		return err
 	}
-	size := AddedBytes(c)
+	size := addedBytes(c)
 	for _, change := range c.GetChanges() {
 		size += len(change.GetName())
 	}
@@ -137,8 +180,8 @@ func checkDate(field string, at int64) error {
 	return nil
 }
 
-// AddedBytes returns a lower bound for the size of the key after a commit.
-func AddedBytes(c *limpetv1.Commit) (n int) {
+// addedBytes returns a lower bound for the size of the key after a commit.
+func addedBytes(c *limpetv1.Commit) (n int) {
 	for _, change := range c.GetChanges() {
 		n += len(change.GetValue())
 	}

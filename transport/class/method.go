@@ -124,3 +124,31 @@ func InstanceOf(view state.View, run *state.Run) (id string, isNew bool) {
 	}
 	return strconv.FormatInt(t.Fence, 10), t.HasNewFence
 }
+
+// MethodResult returns RESULT for the output {"output": RESULT}. A workflow that only looks like a method keeps its output.
+func MethodResult(output json.RawMessage) json.RawMessage {
+	if rest, ok := bytes.CutPrefix(output, []byte(`{"output":`)); ok {
+		if result, ok := bytes.CutSuffix(rest, []byte("}")); ok && json.Valid(result) { // so no other member follows
+			return result
+		}
+	}
+	var members map[string]json.RawMessage
+	if json.Unmarshal(output, &members) != nil {
+		return output
+	}
+	result := members["output"]
+	if len(members) == 0 || result != nil && (len(members) == 1 || len(members) == 2 && members["hints"] != nil) {
+		return result
+	}
+	return output
+}
+
+// KeyOfInput returns the key in the input of a method's run. A key that is no string is returned as JSON.
+func KeyOfInput(text string) (key string) {
+	var members map[string]json.RawMessage
+	_ = json.Unmarshal([]byte(text), &members) // the trigger refuses an invalid input
+	if json.Unmarshal(members["key"], &key) != nil {
+		return input.Shorten(string(members["key"]))
+	}
+	return key
+}

@@ -1,6 +1,7 @@
 package class
 
 import (
+	"bytes"
 	"context"
 	"crypto/sha256"
 	"errors"
@@ -17,6 +18,7 @@ import (
 	"github.com/limpet-dev/limpet/internal/input"
 	"github.com/limpet-dev/limpet/transport/apierror"
 	"github.com/limpet-dev/limpet/transport/call"
+	"github.com/limpet-dev/limpet/transport/runfilter"
 )
 
 const (
@@ -24,7 +26,29 @@ const (
 	DefaultIdempotencyTTL = time.Hour
 	maxIdempotencyKey     = 255 // bytes
 	maxKeyInError         = 200 // bytes
+	// maxComparedChildren limits the search for the call that an earlier attempt has made.
+	maxComparedChildren = 1000
 )
+
+// Start starts a call, and returns its run. All callers come here: HTTP, the libraries, the published SDKs and operators. They
+// use the same requests for methods and for other workflows, so Start accepts any workflow.
+//
+// With an idempotency key, which can be nil, Start returns the run of an earlier call with the same key. If a later attempt of
+// a method makes another call than an earlier attempt, the method's log gets a warning.
+func Start(ctx context.Context, d *call.Cluster, t state.TenantID, spec *limpetv1.RunSpec, key *IdempotencyKey) (id string, err error) {
+	view := d.Backend.View()
+	earlier := findReplacedCall(view, t, spec)
+	if key != nil {
+		id, err = startOnce(ctx, d, t, spec, key)
+	} else {
+		adoptIfReordered(view, spec, earlier)
+		id, err = d.Trigger(ctx, t, spec)
+	}
+	if err == nil {
+		warnOfChangedCall(ctx, d, spec, earlier)
+	}
+	return id, err
+}
 
 // IdempotencyKey is the key with which a caller makes a call safe to repeat.
 type IdempotencyKey struct {
@@ -41,14 +65,16 @@ type IdempotencyKey struct {
 	ErrorIfNew error
 }
 
-// StartOnce starts a run, or returns the run of an earlier call with the same key. spec must have the exact name of its
-// workflow.
-func StartOnce(ctx context.Context, d *call.Cluster, t state.TenantID, spec *limpetv1.RunSpec, key IdempotencyKey) (state.RunID, error) {
+// startOnce starts a run, or returns the run of an earlier call with the same key.
+func startOnce(ctx context.Context, d *call.Cluster, t state.TenantID, spec *limpetv1.RunSpec, key *IdempotencyKey) (string, error) {
 	if key.Text == "" {
 		return "", input.Invalid(key.Field, "", "must not be empty", "use a new UUID for each call, and the same one to repeat the call")
 	}
 	if err := input.Text(key.Field, key.Text, maxIdempotencyKey); err != nil {
 		return "", err
+	}
+	if w, ok := d.Backend.View().Workflow(t, spec.GetWorkflow()); ok {
+		spec.Workflow = w.Name // the scope of the key must not depend on how the caller spells the name
 	}
 	owner := spec.GetWorkflow() + "\x00" + key.StickyKey
 	if spec.GetUser() != "" { // otherwise, a user could get the result of another one, or block a backend's key
@@ -76,7 +102,7 @@ func StartOnce(ctx context.Context, d *call.Cluster, t state.TenantID, spec *lim
 		return "", err
 	}
 	if holder != "" {
-		return holder, checkRepeatedCall(ctx, d, t, key, holder, spec.GetInput())
+		return string(holder), checkRepeatedCall(ctx, d, t, key, holder, spec.GetInput())
 	}
 	if key.ErrorIfNew != nil {
 		return "", key.ErrorIfNew
@@ -86,10 +112,10 @@ func StartOnce(ctx context.Context, d *call.Cluster, t state.TenantID, spec *lim
 		// The run can also have met the workflow's own idempotency key, which is an error.
 		holder = state.RunID(taken.Collisions[0].HolderRunID)
 		if x, ok := d.Backend.View().KeyHold(t, spec.GetCallerKey()); ok && x.Run == holder {
-			return holder, checkRepeatedCall(ctx, d, t, key, holder, spec.GetInput())
+			return string(holder), checkRepeatedCall(ctx, d, t, key, holder, spec.GetInput())
 		}
 	}
-	return state.RunID(id), err
+	return id, err
 }
 
 // findKeyHolder returns the run that holds the first of keys that is in use. It returns "" if this node knows of none.
@@ -112,7 +138,7 @@ func findKeyHolder(ctx context.Context, d *call.Cluster, t state.TenantID, keys 
 }
 
 // checkRepeatedCall returns an error unless the run that holds the key has the given input.
-func checkRepeatedCall(ctx context.Context, d *call.Cluster, t state.TenantID, key IdempotencyKey, holder state.RunID, in []byte) error {
+func checkRepeatedCall(ctx context.Context, d *call.Cluster, t state.TenantID, key *IdempotencyKey, holder state.RunID, in []byte) error {
 	conflict := func(want, hint string) error {
 		return &fsm.Refusal{Code: fsm.CodeConflict, Field: key.Field, Got: input.Clean(input.Cut(key.Text, maxKeyInError)), Want: want, Hint: hint}
 	}
@@ -131,4 +157,67 @@ func checkRepeatedCall(ctx context.Context, d *call.Cluster, t state.TenantID, k
 		return conflict("an earlier call with this key had another input, and has started run "+string(holder), "use a new key for each new call")
 	}
 	return nil
+}
+
+// findReplacedCall returns the call that an earlier attempt of the parent has made at the position of spec, if spec has a new
+// child key. It ignores failed calls, because each attempt starts these anew, and calls that have left the memory.
+func findReplacedCall(v state.View, tenant state.TenantID, spec *limpetv1.RunSpec) *state.Run {
+	if spec.GetChildKey() == "" {
+		return nil
+	}
+	parent, ok := v.TaskRun(state.TaskRunID(spec.GetParentTaskRunId()))
+	if !ok || parent.Attempt == 0 || parent.Tenant != tenant || len(v.ChildRunsWithKey(parent.ID, spec.GetChildKey())) > 0 {
+		return nil
+	}
+	if flow, ok := v.Workflow(tenant, spec.GetWorkflow()); !ok || !v.MustVersion(flow.Latest).IsMethod() {
+		return nil
+	}
+	r := v.NextChildRun(parent.ID, "")
+	for examined := 0; r != nil && examined < maxComparedChildren; examined++ {
+		if r.ChildIndex == spec.GetChildIndex() && r.Tenant == tenant && r.CreatedWall <= parent.AssignedWall {
+			if kept, _ := v.ChildRun(r.ChildKey); kept == r.ID && fsm.IsCall(v, v.MustTaskRun(r.Tasks[0])) {
+				return r
+			}
+		}
+		r = v.NextChildRun(parent.ID, r.ID)
+	}
+	return nil
+}
+
+// adoptIfReordered gives spec the child key of the earlier call, which can be nil, if their inputs differ only in the order of
+// members. TypeScript's child keys depend on this order. With identical inputs, the caller has chosen another key on purpose.
+func adoptIfReordered(v state.View, spec *limpetv1.RunSpec, earlier *state.Run) {
+	if earlier == nil || earlier.Key != "" || v.MustVersion(earlier.Version).Name != spec.GetWorkflow() {
+		return
+	}
+	if !bytes.Equal(earlier.Input, spec.GetInput()) && callinput.Equal(earlier.Input, spec.GetInput(), false) {
+		spec.ChildKey = earlier.GivenChildKey()
+	}
+}
+
+// warnOfChangedCall is called after the trigger of spec. If that has started a call in the place of the earlier call, which can
+// be nil, it adds a line to the log of their parent, and so to the log of its key.
+func warnOfChangedCall(ctx context.Context, d *call.Cluster, spec *limpetv1.RunSpec, earlier *state.Run) {
+	if earlier == nil {
+		return
+	}
+	view, parent := d.Backend.View(), spec.GetParentTaskRunId()
+	child, isNew := view.Run(state.RunID(spec.GetRunId()))
+	if !isNew || !child.UsesKey() {
+		return
+	}
+	line := &limpetv1.LogLine{
+		TaskRunId: parent, Attempt: call.UnnumberedAttempt, Wall: time.Now().UnixNano(), Level: "WARN",
+		Message: fmt.Sprintf("the method, key or argument of a call differs from an earlier attempt's, so both can take effect: %s instead of %s. "+
+			"To get the earlier result, use the same order, key and argument in each attempt", describeCall(view, child), describeCall(view, earlier)),
+	}
+	by := call.CallerForTaskRun(ctx, view, parent)
+	// The call has started, so a lost warning must not fail it.
+	_, _ = d.Propose(ctx, "store a warning for task run "+parent, &limpetv1.Command{Kind: &limpetv1.Command_PutLogs{
+		PutLogs: &limpetv1.PutLogs{TenantId: string(child.Tenant), Lines: []*limpetv1.LogLine{line}, Token: by.Token, Incarnation: by.Incarnation},
+	}})
+}
+
+func describeCall(v state.View, r *state.Run) string {
+	return fmt.Sprintf("%s of the key %q (run %s)", runfilter.WorkflowName(v, r.Workflow, r.Version), r.Sticky.ID.Key(), r.ID)
 }

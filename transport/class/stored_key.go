@@ -138,3 +138,22 @@ func StateFields(k *state.StoredKey) []*limpetv1.StateField {
 	}
 	return out
 }
+
+// GetState returns the stored data of a key.
+func (s *Service) GetState(ctx context.Context, r *limpetv1.GetStateRequest) (*limpetv1.GetStateResponse, error) {
+	t, err := call.Tenant(ctx)
+	if err != nil {
+		return nil, err
+	}
+	stored, _, err := StoredKey(ctx, s.Cluster, t, r.GetSpace(), r.GetKey())
+	return &limpetv1.GetStateResponse{Stored: stored}, err
+}
+
+// ListStates returns a page of the stored keys of a class.
+func (s *Service) ListStates(ctx context.Context, r *limpetv1.ListStatesRequest) (*limpetv1.ListStatesResponse, error) {
+	t, err := call.Tenant(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return ListStoredKeys(ctx, s.Cluster, t, r)
+}

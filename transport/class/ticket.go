@@ -97,3 +97,8 @@ func checkTicketRequest(r *limpetv1.CreateTicketRequest) error {
 		input.Range("max_argument_bytes", r.GetMaxArgumentBytes(), 0, maxTicketArgumentBytes),
 	)
 }
+
+// CreateTicket signs a ticket for a browser.
+func (s *Service) CreateTicket(ctx context.Context, r *limpetv1.CreateTicketRequest) (*limpetv1.CreateTicketResponse, error) {
+	return CreateTicket(ctx, s.Cluster, s.Tickets, r)
+}

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"golang.org/x/time/rate"
+	"google.golang.org/grpc"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/feature"
@@ -47,8 +48,8 @@ const (
 
 var errEvicted = apierror.Unavailable("this node has too many watchers, and your tenant, token or user has the most; use another node")
 
-// Config configures a [Service].
-type Config struct {
+// WatchConfig configures [Watchers].
+type WatchConfig struct {
 	Cluster *call.Cluster
 	Hub     *session.Hub
 	Metrics *metrics.Metrics
@@ -56,23 +57,23 @@ type Config struct {
 	MaxWatchers int
 }
 
-// Service has the watchers of one port, so that browsers can't take the places of backends.
-type Service struct {
-	cfg    Config
+// Watchers contains the watchers of one port, so that browsers can't take the places of backends.
+type Watchers struct {
+	cfg    WatchConfig
 	places *fairshare.Pool
 
 	mu    sync.Mutex
 	byKey map[state.KeyID]*atomic.Int64 // number of watchers; it only changes under mu
 }
 
-// New returns a service without watchers.
-func New(cfg Config) *Service {
+// NewWatchers returns an empty set of watchers.
+func NewWatchers(cfg WatchConfig) *Watchers {
 	cfg.MaxWatchers = cmp.Or(cfg.MaxWatchers, DefaultMaxWatchers)
-	return &Service{cfg: cfg, places: fairshare.New(cfg.MaxWatchers), byKey: map[state.KeyID]*atomic.Int64{}}
+	return &Watchers{cfg: cfg, places: fairshare.New(cfg.MaxWatchers), byKey: map[state.KeyID]*atomic.Int64{}}
 }
 
-// Request describes what a watcher wants.
-type Request struct {
+// WatchRequest describes what a watcher wants.
+type WatchRequest struct {
 	Class, Key string
 	// After is a cursor, or empty to begin with the next event. AfterField names it in errors.
 	After, AfterField string
@@ -82,19 +83,19 @@ type Request struct {
 
 // Watcher is an accepted request. Its method Run must be called.
 type Watcher struct {
-	service     *Service
+	all         *Watchers
 	reader      reader
 	changes     *session.Watcher
 	nodeEnd     *session.EndSignal
 	place       *fairshare.User
 	evicted     chan struct{}
-	keyWatchers *atomic.Int64 // see Service.byKey
+	keyWatchers *atomic.Int64 // see Watchers.byKey
 }
 
 // Open checks a request, and fixes the position of its watcher. The watcher gets the events of all calls that complete later.
-func (s *Service) Open(ctx context.Context, claims *auth.Claims, r Request) (*Watcher, error) {
+func (s *Watchers) Open(ctx context.Context, claims *auth.Claims, r WatchRequest) (*Watcher, error) {
 	err := CheckStoredKey(r.Class, r.Key)
-	w := &Watcher{service: s, evicted: make(chan struct{}), reader: reader{withCalls: r.WithCalls, withText: r.WithText, ticket: claims.Ticket}}
+	w := &Watcher{all: s, evicted: make(chan struct{}), reader: reader{withCalls: r.WithCalls, withText: r.WithText, ticket: claims.Ticket}}
 	if err == nil && r.After != "" {
 		w.reader.cursor, err = call.ParseKeyCursor(r.AfterField, r.After)
 	}
@@ -134,7 +135,7 @@ func isStoredClass(view state.View, t state.TenantID, class string) bool {
 }
 
 func (w *Watcher) reservePlace(groups []fairshare.Group) error {
-	s, key := w.service, w.reader.key
+	s, key := w.all, w.reader.key
 	s.mu.Lock()
 	w.keyWatchers = cmp.Or(s.byKey[key], new(atomic.Int64))
 	s.byKey[key] = w.keyWatchers
@@ -156,7 +157,7 @@ func (w *Watcher) reservePlace(groups []fairshare.Group) error {
 }
 
 func (w *Watcher) leavePlace() {
-	s := w.service
+	s := w.all
 	w.place.Leave()
 	s.cfg.Metrics.Watchers.Dec()
 	s.mu.Lock()
@@ -167,15 +168,15 @@ func (w *Watcher) leavePlace() {
 }
 
 // Run calls send with each batch, and with an empty one if nothing happens. It returns the reason for its end, which is never nil.
-func (w *Watcher) Run(ctx context.Context, send func([]Item) error) error {
+func (w *Watcher) Run(ctx context.Context, send func([]WatchItem) error) error {
 	defer w.leavePlace()
 	defer w.changes.Close()
 	keepAlive := time.NewTimer(keepAliveInterval)
 	defer keepAlive.Stop()
 	pace := rate.NewLimiter(rate.Inf, stepBurst)
-	err := send([]Item{{Kind: limpetv1.WatchItem_START, Cursor: w.reader.cursor.String()}})
+	err := send([]WatchItem{{Kind: limpetv1.WatchItem_START, Cursor: w.reader.cursor.String()}})
 	for isIdle := false; err == nil; {
-		b := w.reader.next(w.service.cfg.Cluster.Backend.View())
+		b := w.reader.next(w.all.cfg.Cluster.Backend.View())
 		steps := 1
 		if len(b.items) > 0 || isIdle {
 			if err = cpubudget.YieldIfLarge(ctx, b.size); err == nil {
@@ -219,4 +220,26 @@ func (w *Watcher) pauseAfter(pace *rate.Limiter, steps int) time.Duration {
 	}
 	pace.SetLimit(rate.Every(time.Duration(watchers) * stepInterval))
 	return pace.ReserveN(time.Now(), steps).Delay()
+}
+
+// WatchKey sends the events of a key until the caller leaves.
+func (s *Service) WatchKey(r *limpetv1.WatchKeyRequest, stream grpc.ServerStreamingServer[limpetv1.WatchKeyResponse]) error {
+	claims, _ := auth.FromContext(stream.Context()) // the method needs a token
+	watcher, err := s.Watchers.Open(stream.Context(), claims, WatchRequest{
+		Class: r.GetSpace(), Key: r.GetKey(), After: r.GetAfter(), AfterField: "after", WithCalls: r.GetWithCalls(), WithText: r.GetWithCalls(),
+	})
+	if err != nil {
+		return err
+	}
+	return watcher.Run(stream.Context(), func(items []WatchItem) error {
+		out := &limpetv1.WatchKeyResponse{Items: make([]*limpetv1.WatchItem, len(items))}
+		for i := range items {
+			x := &items[i]
+			out.Items[i] = &limpetv1.WatchItem{
+				Kind: x.Kind, Cursor: x.Cursor, Value: string(x.Value), Text: string(x.Text),
+				RunId: string(x.Run), Method: x.Method, Missing: x.Missing, Status: x.Status,
+			}
+		}
+		return stream.Send(out)
+	})
 }

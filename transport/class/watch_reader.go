@@ -17,8 +17,8 @@ const (
 	maxCalls = 64
 )
 
-// Item is a [limpetv1.WatchItem] whose contents aren't copied for each watcher.
-type Item struct {
+// WatchItem is a [limpetv1.WatchItem] whose contents aren't copied for each watcher.
+type WatchItem struct {
 	Kind   limpetv1.WatchItem_Kind
 	Cursor string
 	// Value is JSON, and Text is not. Both belong to the state, and must not be changed.
@@ -29,7 +29,7 @@ type Item struct {
 }
 
 type batch struct {
-	items []Item
+	items []WatchItem
 	size  int
 	// awaitsChunk is true if a call's text has a gap; see [call.OutputCursor.IsWaiting].
 	awaitsChunk bool
@@ -38,7 +38,7 @@ type batch struct {
 func (b *batch) isFull() bool { return b.size >= maxBatchBytes }
 
 // add appends an item, and reports whether there is room for more.
-func (b *batch) add(item Item) bool {
+func (b *batch) add(item WatchItem) bool {
 	b.items, b.size = append(b.items, item), b.size+state.MessageCost(len(item.Value)+len(item.Text))
 	return !b.isFull()
 }
@@ -61,8 +61,8 @@ type namedCall struct {
 	output call.OutputCursor
 }
 
-func (c *namedCall) item(kind limpetv1.WatchItem_Kind) Item {
-	return Item{Kind: kind, Run: c.run, Method: c.method}
+func (c *namedCall) item(kind limpetv1.WatchItem_Kind) WatchItem {
+	return WatchItem{Kind: kind, Run: c.run, Method: c.method}
 }
 
 // next returns the next items, and moves past them. The order of its steps keeps the order of a call's text, its events
@@ -89,11 +89,11 @@ func (r *reader) readEvents(view state.View, b *batch) bool {
 	}
 	topic, ok := view.Topic(state.KeyTopicID(r.key))
 	if !isValid || !ok || after < topic.Removed {
-		return b.add(Item{Kind: limpetv1.WatchItem_RESET, Cursor: last.String()})
+		return b.add(WatchItem{Kind: limpetv1.WatchItem_RESET, Cursor: last.String()})
 	}
 	for event := range view.Messages(topic, after) {
 		r.cursor.Index = event.Index
-		if !b.add(Item{Kind: limpetv1.WatchItem_EVENT, Cursor: r.cursor.String(), Value: event.Message}) {
+		if !b.add(WatchItem{Kind: limpetv1.WatchItem_EVENT, Cursor: r.cursor.String(), Value: event.Message}) {
 			return false
 		}
 	}

@@ -175,19 +175,19 @@ func (s *server) startCall(r *http.Request, tenant state.TenantID, c callRequest
 	if ticket := ticketIn(r.Context()); ticket != nil {
 		spec.User, ttl = ticket.User, ticketIdempotencyTTL
 	}
+	var key *class.IdempotencyKey
 	switch keys := r.Header.Values(idempotencyHeader); {
 	case len(keys) > 1:
 		return "", input.Invalid(idempotencyHeader, strings.Join(keys, ", "), "must be sent only once", "")
 	case len(keys) == 1:
-		key := parseIdempotencyKey(keys[0])
+		key = new(parseIdempotencyKey(keys[0]))
 		key.StickyKey, key.TTL, key.ErrorIfNew = c.stickyKey, ttl, c.limitReached
-		return class.StartOnce(r.Context(), s.calls, tenant, spec, key)
 	case c.limitReached != nil:
 		return "", c.limitReached
 	case q.text("idempotency_ttl") != "":
 		return "", input.Invalid("idempotency_ttl", q.text("idempotency_ttl"), "needs the header "+idempotencyHeader, "")
 	}
-	id, err := s.calls.Trigger(r.Context(), tenant, spec)
+	id, err := class.Start(r.Context(), s.calls, tenant, spec, key)
 	return state.RunID(id), err
 }
 

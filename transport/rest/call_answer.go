@@ -1,7 +1,6 @@
 package rest
 
 import (
-	"bytes"
 	"cmp"
 	"encoding/json"
 	"net/http"
@@ -89,7 +88,7 @@ func callOutput(view state.View, run *state.Run) (json.RawMessage, error) {
 	}
 	switch v, ok := view.Version(run.Version); {
 	case ok && class.IsMethod(v):
-		return methodResult(last), nil
+		return class.MethodResult(last), nil
 	case ok && isStandaloneTask(v):
 		return last, nil
 	}
@@ -121,24 +120,6 @@ func jsonOfOutput(output []byte) json.RawMessage {
 	}
 	quoted, _ := json.Marshal(string(output)) //nolint:errchkjson // every string can be encoded
 	return quoted
-}
-
-// methodResult returns RESULT for the output {"output": RESULT}. A workflow that only looks like a method keeps its output.
-func methodResult(output json.RawMessage) json.RawMessage {
-	if rest, ok := bytes.CutPrefix(output, []byte(`{"output":`)); ok {
-		if result, ok := bytes.CutSuffix(rest, []byte("}")); ok && json.Valid(result) { // so no other member follows
-			return result
-		}
-	}
-	var members map[string]json.RawMessage
-	if json.Unmarshal(output, &members) != nil {
-		return output
-	}
-	result := members["output"]
-	if len(members) == 0 || result != nil && (len(members) == 1 || len(members) == 2 && members["hints"] != nil) {
-		return result
-	}
-	return output
 }
 
 // taskNameOf returns the name of a task run's task. A run in the history can outlive its workflow; then it returns the ID.

@@ -15,6 +15,7 @@ import (
 	"github.com/limpet-dev/limpet/transport/apierror"
 	"github.com/limpet-dev/limpet/transport/auth"
 	"github.com/limpet-dev/limpet/transport/call"
+	"github.com/limpet-dev/limpet/transport/class"
 	"github.com/limpet-dev/limpet/transport/runfilter"
 	"github.com/limpet-dev/limpet/transport/session"
 )
@@ -23,14 +24,9 @@ const (
 	// defaultWait is shorter than the minute after which many proxies give up.
 	defaultWait = 50 * time.Second
 	maxWait     = time.Hour
-	// noWaitLimit is the default for streams, which send comments so that proxies keep them open.
-	noWaitLimit time.Duration = -1
 
 	// DefaultMaxWaitingCalls is the number of HTTP callers that can wait for runs at one node.
 	DefaultMaxWaitingCalls = 10_000
-	// idleCheckInterval is how often the token of a waiting caller is checked if its run doesn't change. A stream then
-	// also gets a comment.
-	idleCheckInterval = 15 * time.Second
 	// callWriteTimeout limits each write to a stream.
 	callWriteTimeout = 30 * time.Second
 	// answerWriteTimeout lets the largest result pass a link of 1 Mbit/s.
@@ -58,7 +54,7 @@ func (s *server) waitFor(r *http.Request, tenant state.TenantID, start func() (s
 	c.claims, _ = auth.FromContext(r.Context()) // handlers are never called without claims
 	var err error
 	if prefersEvents(r) {
-		c.limit = noWaitLimit
+		c.limit = class.NoLimit // a stream sends comments, so proxies keep it open
 		if c.events, err = newEventStream(r); err != nil {
 			return nil, err
 		}
@@ -145,10 +141,10 @@ func (c *waitingCall) serve(w http.ResponseWriter, r *http.Request) {
 		c.serveEvents(w, r)
 		return
 	}
-	view, run, _, err := c.watch(r.Context(), c.Hub.Watch(), func(state.View, *state.Run, bool) (bool, error) { return false, nil })
+	last, err := c.waiter(r.Context()).Wait(r.Context(), c.run)
 	var answer callAnswer
 	if err == nil {
-		answer, err = c.describeCall(r.Context(), view, run)
+		answer, err = c.describeCall(r.Context(), last.View, last.Run)
 	}
 	_ = control.SetWriteDeadline(time.Now().Add(answerWriteTimeout))
 	w.Header().Set("Location", callsPath+string(c.run))
@@ -156,7 +152,7 @@ func (c *waitingCall) serve(w http.ResponseWriter, r *http.Request) {
 		c.sendError(w, r, fmt.Errorf("wait for run %s: %w", c.run, err))
 		return
 	}
-	c.writeJSON(w, httpStatusOfCall(run, &answer), addWarnings(answer, w.Header()))
+	c.writeJSON(w, httpStatusOfCall(last.Run, &answer), addWarnings(answer, w.Header()))
 }
 
 // serveEvents streams the output of the run, and then its result. If the node can't continue, the stream ends without a
@@ -164,16 +160,18 @@ func (c *waitingCall) serve(w http.ResponseWriter, r *http.Request) {
 func (c *waitingCall) serveEvents(w http.ResponseWriter, r *http.Request) {
 	ctx := r.Context()
 	c.events.begin(w, c.run)
-	view, run, isInterrupted, err := c.watch(ctx, c.Hub.WatchChanges(), func(view state.View, run *state.Run, isIdle bool) (bool, error) {
+	waiter := c.waiter(ctx)
+	waiter.Follow = func(view state.View, run *state.Run, isIdle bool) (bool, error) {
 		return c.events.sendOutput(ctx, view, run, isIdle)
-	})
-	if err != nil || isInterrupted {
+	}
+	last, err := waiter.Wait(ctx, c.run)
+	if err != nil || last.IsInterrupted {
 		return
 	}
-	answer, err := c.describeCall(ctx, view, run)
+	answer, err := c.describeCall(ctx, last.View, last.Run)
 	// After an error that only this node or moment has, the caller must be able to ask again.
 	_, isTooLarge := errors.AsType[*input.Error](err)
-	c.events.isAtEnd = run.Status.Final() && (err == nil || isTooLarge)
+	c.events.isAtEnd = last.Run.Status.Final() && (err == nil || isTooLarge)
 	if err != nil {
 		c.events.send("error", errorAnswer{[]errorItem{{Description: c.errorForCaller(ctx, err).Error()}}})
 	} else {
@@ -196,55 +194,17 @@ func (s *server) describeCall(ctx context.Context, view state.View, run *state.R
 	return answer, err
 }
 
-// watch calls visit with the present state of the run, and again whenever the watcher reports a change. It also calls visit
-// every idleCheckInterval with isIdle, and soon again if visit returns true. It closes the watcher.
-//
-// watch returns the last state of the run when the run has ended or the caller's time is over. It returns earlier, with
-// isInterrupted, if the node stops, has lost the other nodes, or needs the caller's place.
-//
-//nolint:revive // callers need the four results separately, not in a struct
-func (c *waitingCall) watch(ctx context.Context, watcher *session.Watcher, visit func(view state.View, run *state.Run, isIdle bool) (isWaiting bool, err error)) (
-	_ state.View, _ *state.Run, isInterrupted bool, _ error,
-) {
-	defer watcher.Close()
-	watcher.Add(c.run)
-	var timeout <-chan time.Time
-	if c.limit != noWaitLimit {
-		timeout = time.After(c.limit)
-	}
-	idleCheck := time.NewTicker(idleCheckInterval)
-	defer idleCheck.Stop()
-	for isOver, isIdle := c.limit == 0, false; ; {
-		view, run, err := c.calls.Run(ctx, c.claims.Tenant, "run", c.run)
-		if err == nil {
-			err = c.Verifier.CheckValid(c.claims)
-		}
-		var isWaiting bool
-		if err == nil {
-			isWaiting, err = visit(view, run, isIdle)
-		}
-		if err != nil || run.Status.Final() || isOver {
-			return view, run, err == nil && isInterrupted && !run.Status.Final(), err
-		}
-		var retry <-chan time.Time
-		if isWaiting {
-			retry = time.After(call.MissingChunkCheckInterval)
-		}
-		cpubudget.Release(ctx)
-		isIdle = false
-		select {
-		case <-watcher.C():
-		case <-retry:
-		case <-idleCheck.C:
-			isIdle = true
-		case <-timeout:
-			isOver = true
-		case <-c.evicted:
-			isOver, isInterrupted = true, true
-		case <-c.nodeEnd.Done():
-			isOver, isInterrupted = true, true
-		case <-ctx.Done():
-			return state.View{}, nil, false, ctx.Err()
-		}
+// waiter returns the waiter for the caller's run. It also finds the run in the history, and ends the wait if the caller's
+// token becomes invalid.
+func (c *waitingCall) waiter(ctx context.Context) *class.Waiter {
+	return &class.Waiter{
+		Hub: c.Hub, Limit: c.limit, NodeEnd: c.nodeEnd.Done(), Evicted: c.evicted,
+		Read: func() (state.View, *state.Run, error) {
+			view, run, err := c.calls.Run(ctx, c.claims.Tenant, "run", c.run)
+			if err == nil {
+				err = c.Verifier.CheckValid(c.claims)
+			}
+			return view, run, err
+		},
 	}
 }

@@ -17,6 +17,7 @@ import (
 	"github.com/limpet-dev/limpet/internal/input"
 	"github.com/limpet-dev/limpet/transport/apierror"
 	"github.com/limpet-dev/limpet/transport/call"
+	"github.com/limpet-dev/limpet/transport/class"
 	"github.com/limpet-dev/limpet/transport/request"
 	"github.com/limpet-dev/limpet/transport/runfilter"
 )
@@ -410,10 +411,10 @@ func (s *server) startScheduledRunNow(r *http.Request, tenant state.TenantID) (a
 		if err != nil {
 			return nil, err
 		}
-		if id, err = s.calls.Trigger(r.Context(), tenant, &limpetv1.RunSpec{
+		if id, err = class.Start(r.Context(), s.calls, tenant, &limpetv1.RunSpec{
 			RunId: id, Workflow: w.Name, Input: in, Priority: x.Priority, Metadata: cronexpr.Metadata(x.Metadata, x.Cron, x.Name, time.Now()),
 			OnLost: onLost,
-		}); err != nil {
+		}, nil); err != nil {
 			return nil, err
 		}
 		return startedRunAnswer{id}, nil

@@ -103,7 +103,7 @@ type server struct {
 	// unverifiedBodies limits the memory for request bodies whose origin is not verified yet. Its unit is bytes.
 	unverifiedBodies *semaphore.Weighted
 	waitingCalls     *fairshare.Pool
-	watchers         *class.Service
+	watchers         *class.Watchers
 	isForBrowsers    bool
 }
 
@@ -145,7 +145,7 @@ func newServer(cfg Config) *server {
 	s.unverifiedBodies = semaphore.NewWeighted(max(maxUnverifiedBytes, 2*s.maxWebhookBodySize()))
 	s.MaxWaitingCalls = cmp.Or(s.MaxWaitingCalls, DefaultMaxWaitingCalls)
 	s.waitingCalls = fairshare.New(s.MaxWaitingCalls)
-	s.watchers = class.New(class.Config{Cluster: s.calls, Hub: cfg.Hub, Metrics: cfg.Metrics, MaxWatchers: cfg.MaxWatchers})
+	s.watchers = class.NewWatchers(class.WatchConfig{Cluster: s.calls, Hub: cfg.Hub, Metrics: cfg.Metrics, MaxWatchers: cfg.MaxWatchers})
 	return s
 }
 

@@ -9,6 +9,7 @@ import (
 	"github.com/limpet-dev/limpet/internal/input"
 	"github.com/limpet-dev/limpet/transport/apierror"
 	"github.com/limpet-dev/limpet/transport/call"
+	"github.com/limpet-dev/limpet/transport/class"
 	"github.com/limpet-dev/limpet/transport/request"
 )
 
@@ -51,7 +52,7 @@ func (s *server) trigger(r *http.Request, tenant state.TenantID) (any, error) {
 	if spec.RunId, err = call.NewID(); err != nil {
 		return nil, err
 	}
-	id, err := s.calls.Trigger(r.Context(), tenant, spec)
+	id, err := class.Start(r.Context(), s.calls, tenant, spec, nil)
 	if no, ok := apierror.RefusalOf(err); ok && no.Field == "desired_worker_id" {
 		return nil, renameErrorFields(err, no.Field, "desiredWorkerId")
 	} else if ok && no.Field == "additional_metadata."+limpetv1.MetadataWorker {

@@ -41,7 +41,7 @@ type watchedCallEvent struct {
 // watchKey streams the events and the calls of a key.
 func (s *server) watchKey(r *http.Request, _ state.TenantID) (any, error) {
 	q := newQuery(r)
-	req := class.Request{
+	req := class.WatchRequest{
 		Class: r.PathValue("class"), Key: r.PathValue("key"), After: q.text("after"), AfterField: "after", WithCalls: true, WithText: q.flag("text", false),
 	}
 	if q.err != nil {
@@ -62,7 +62,7 @@ func (s *server) watchKey(r *http.Request, _ state.TenantID) (any, error) {
 func (k *keyWatcher) serve(w http.ResponseWriter, r *http.Request) {
 	e := newEventWriter(w)
 	_ = e.control.SetReadDeadline(time.Time{}) // otherwise the timeout of the port would end the stream
-	_ = k.watcher.Run(r.Context(), func(items []class.Item) error {
+	_ = k.watcher.Run(r.Context(), func(items []class.WatchItem) error {
 		if r.Method == http.MethodHead {
 			return http.ErrBodyNotAllowed
 		}
@@ -79,7 +79,7 @@ func (k *keyWatcher) serve(w http.ResponseWriter, r *http.Request) {
 	})
 }
 
-func (e *eventWriter) writeItem(x *class.Item) {
+func (e *eventWriter) writeItem(x *class.WatchItem) {
 	if x.Kind == limpetv1.WatchItem_EVENT { // it has no name, so that onmessage gets it; stored events are on one line
 		e.write("id: %s\ndata: %s\n\n", x.Cursor, x.Value)
 		return

@@ -10,6 +10,7 @@ import (
 	"github.com/limpet-dev/limpet/internal/clusterapi"
 	"github.com/limpet-dev/limpet/internal/input"
 	"github.com/limpet-dev/limpet/transport/call"
+	"github.com/limpet-dev/limpet/transport/class"
 	"github.com/limpet-dev/limpet/transport/grpcserver"
 	"github.com/limpet-dev/limpet/transport/request"
 )
@@ -19,9 +20,15 @@ const maxBlockers = 50
 
 // memberService implements the service limpet.v1.Member, which Limpet's own clients use.
 type memberService struct {
-	limpetv1.UnimplementedMemberServer
+	unimplementedMember
 	*Services
+	*class.Service
 	server *grpcserver.Server // serves the calls in streams
+}
+
+// unimplementedMember embeds the default methods one level deeper, so that the methods of [class.Service] take precedence.
+type unimplementedMember struct {
+	limpetv1.UnimplementedMemberServer
 }
 
 // GetNodes returns the addresses of the nodes, and the keys and the label that a worker needs to join their gossip.

@@ -20,6 +20,7 @@ import (
 	"github.com/limpet-dev/limpet/internal/outbox"
 	"github.com/limpet-dev/limpet/transport/apierror"
 	"github.com/limpet-dev/limpet/transport/auth"
+	"github.com/limpet-dev/limpet/transport/class"
 	"github.com/limpet-dev/limpet/transport/grpcserver"
 	"github.com/limpet-dev/limpet/transport/request"
 )
@@ -209,29 +210,12 @@ func (s *callStream) awaitResult(ctx context.Context, id state.RunID) []byte {
 	if !s.claims.Role.May(auth.RequiredPermissions(compat.Dispatcher_SubscribeToWorkflowRuns_FullMethodName)) {
 		return nil
 	}
-	watcher := s.cfg.Hub.Watch()
-	defer watcher.Close()
-	watcher.Add(id)
-	timeout := time.NewTimer(maxResultWait)
-	defer timeout.Stop()
-	for {
-		view := s.cfg.Backend.View()
-		run, ok := view.Run(id)
-		if !ok {
-			return nil
-		}
-		if run.Status.Final() {
-			return s.encodeSmallResult(view, run)
-		}
-		select {
-		case <-watcher.C():
-			continue
-		case <-timeout.C:
-		case <-s.closing:
-		case <-ctx.Done():
-		}
+	waiter := class.Waiter{Backend: s.cfg.Backend, Hub: s.cfg.Hub, Limit: maxResultWait, NodeEnd: s.closing}
+	last, err := waiter.Wait(ctx, id)
+	if err != nil || last.Run == nil || !last.Run.Status.Final() {
 		return nil
 	}
+	return s.encodeSmallResult(last.View, last.Run)
 }
 
 // encodeSmallResult returns the encoded result of a run that has ended, or nil if it doesn't fit into an answer.

@@ -22,10 +22,6 @@ import (
 // named limpet.key.SPACE. The node turns this limit into the field sticky_key, from which the state machine takes the key.
 // The limit stays in the definition, and lets the runs of a key take turns.
 
-func isKeyLimit(l *limpetv1.Concurrency) bool {
-	return strings.HasPrefix(l.GetName(), limpetv1.StickyKeyPrefix)
-}
-
 // declareStickyKey sets the sticky key of the definition d, if one of its concurrency limits declares a key.
 func declareStickyKey(ctx context.Context, d *limpetv1.WorkflowDefinition) error {
 	limit, at, err := findKeyLimit(d)
@@ -47,7 +43,7 @@ func declareStickyKey(ctx context.Context, d *limpetv1.WorkflowDefinition) error
 	}
 	// SDKs put the limits of a standalone task on the task. All workflows of a space must limit the same thing: whole runs.
 	first := d.GetTasks()[0]
-	first.Concurrency = slices.DeleteFunc(first.GetConcurrency(), isKeyLimit)
+	first.Concurrency = slices.DeleteFunc(first.GetConcurrency(), call.IsKeyLimit)
 	if !slices.Contains(d.GetConcurrency(), limit) {
 		d.Concurrency = append(d.Concurrency, limit)
 	}
@@ -66,7 +62,7 @@ func declareStickyKey(ctx context.Context, d *limpetv1.WorkflowDefinition) error
 func findKeyLimit(d *limpetv1.WorkflowDefinition) (found *limpetv1.Concurrency, at string, err error) {
 	search := func(field string, limits []*limpetv1.Concurrency, coversRun bool) {
 		for i, l := range limits {
-			if !isKeyLimit(l) || err != nil {
+			if !call.IsKeyLimit(l) || err != nil {
 				continue
 			}
 			switch here := fmt.Sprintf("%s[%d]", field, i); {

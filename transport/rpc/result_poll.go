@@ -12,6 +12,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/cpubudget"
 	"github.com/limpet-dev/limpet/transport/auth"
+	"github.com/limpet-dev/limpet/transport/class"
 	"github.com/limpet-dev/limpet/transport/request"
 )
 
@@ -169,24 +170,9 @@ func (s *Services) holdPoll(ctx context.Context, id state.RunID, limit time.Dura
 	if deadline, ok := ctx.Deadline(); ok {
 		limit = min(limit, time.Until(deadline)/2)
 	}
-	timeout := time.After(limit)
-	watcher := s.cfg.Hub.Watch()
-	defer watcher.Close()
-	watcher.Add(id)
+	waiter := class.Waiter{Backend: s.cfg.Backend, Hub: s.cfg.Hub, Limit: max(limit, 0), NodeEnd: nodeEnd.Done()}
 	return cpubudget.Wait(ctx, func() error {
-		for {
-			if run, ok := s.cfg.Backend.View().Run(id); !ok || run.Status.Final() {
-				return nil
-			}
-			select {
-			case <-watcher.C():
-			case <-timeout:
-				return nil
-			case <-nodeEnd.Done():
-				return nil
-			case <-ctx.Done():
-				return ctx.Err()
-			}
-		}
+		_, err := waiter.Wait(ctx, id)
+		return err
 	})
 }

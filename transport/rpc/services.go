@@ -59,7 +59,6 @@ type Services struct {
 	cluster     *call.Cluster
 	reports     *call.Reporter
 	waitLimiter *waitLimiter
-	watchers    *class.Service
 
 	deferredCleanups deferredCleanups
 	pollHolds        pollHolds
@@ -75,10 +74,7 @@ func New(cfg Config) *Services {
 	}
 	cluster := &call.Cluster{Backend: cfg.Backend, Logger: cfg.Logger}
 	reports := &call.Reporter{Cluster: cluster, Attempts: auth.NewAttemptProver(cfg.Backend.View, cfg.Keys), Metrics: cfg.Metrics, MaxMessage: cfg.MaxMessage}
-	return &Services{
-		cfg: cfg, cluster: cluster, watchers: class.New(class.Config{Cluster: cluster, Hub: cfg.Hub, Metrics: cfg.Metrics}),
-		reports: reports, waitLimiter: newWaitLimiter(cfg.MaxAwaitedRuns),
-	}
+	return &Services{cfg: cfg, cluster: cluster, reports: reports, waitLimiter: newWaitLimiter(cfg.MaxAwaitedRuns)}
 }
 
 // Register adds the SDKs' six services and Limpet's own member service to a server. Methods that Limpet doesn't
@@ -90,7 +86,10 @@ func (s *Services) Register(r *grpcserver.Server) {
 	compatv1.RegisterAdminServiceServer(r, &adminService{Services: s})
 	compatv1.RegisterV1DispatcherServer(r, &durableService{Services: s})
 	compatv1.RegisterV1StreamsServer(r, &topicService{Services: s})
-	limpetv1.RegisterMemberServer(r, &memberService{Services: s, server: r})
+	limpetv1.RegisterMemberServer(r, &memberService{Services: s, server: r, Service: &class.Service{
+		Cluster: s.cluster, Reporter: s.reports, Tickets: s.cfg.Tickets, FindCircles: s.cfg.ReportWaits,
+		Watchers: class.NewWatchers(class.WatchConfig{Cluster: s.cluster, Hub: s.cfg.Hub, Metrics: s.cfg.Metrics}),
+	}})
 }
 
 func itoa[T ~int | ~int32 | ~int64](n T) string { return strconv.FormatInt(int64(n), 10) }

@@ -11,6 +11,7 @@ import (
 	"github.com/limpet-dev/limpet/internal/cpubudget"
 	"github.com/limpet-dev/limpet/internal/input"
 	"github.com/limpet-dev/limpet/transport/call"
+	"github.com/limpet-dev/limpet/transport/class"
 	"github.com/limpet-dev/limpet/transport/request"
 )
 
@@ -20,7 +21,7 @@ func (w *workflowService) TriggerWorkflow(ctx context.Context, r *compatv1.Trigg
 	if err != nil {
 		return nil, err
 	}
-	id, err := w.triggerRun(request.WithTriggerIDs(ctx, requestID), spec)
+	id, err := w.startRun(request.WithTriggerIDs(ctx, requestID), spec, nil)
 	if err != nil {
 		return nil, err
 	}
@@ -55,7 +56,8 @@ func (w *workflowService) BulkTriggerWorkflow(ctx context.Context, r *compat.Bul
 	return &compat.BulkTriggerWorkflowResponse{WorkflowRunIds: ids}, nil
 }
 
-func (s *Services) triggerRun(ctx context.Context, spec *limpetv1.RunSpec) (string, error) {
+// startRun starts one run, or calls a method. key can be nil.
+func (s *Services) startRun(ctx context.Context, spec *limpetv1.RunSpec, key *class.IdempotencyKey) (string, error) {
 	t, err := call.Tenant(ctx)
 	if err != nil {
 		return "", err
@@ -63,14 +65,7 @@ func (s *Services) triggerRun(ctx context.Context, spec *limpetv1.RunSpec) (stri
 	if err := s.prepareChildren(ctx, t, spec); err != nil {
 		return "", err
 	}
-	view := s.cfg.Backend.View()
-	earlier := findReplacedCall(view, t, spec)
-	adoptIfReordered(view, spec, earlier)
-	id, err := s.cluster.Trigger(ctx, t, spec)
-	if err == nil {
-		s.warnOfChangedCall(ctx, spec, earlier)
-	}
-	return id, err
+	return class.Start(ctx, s.cluster, t, spec, key)
 }
 
 // prepareChildren prepares runs that tasks start as their children. It checks that the caller runs the parent task, and
@@ -176,7 +171,7 @@ func (a *adminService) TriggerWorkflowRun(ctx context.Context, r *compatv1.Trigg
 	if spec.RunId, err = call.NewID(); err != nil {
 		return nil, err
 	}
-	id, err := a.triggerRun(request.WithTriggerIDs(ctx, requestID), spec)
+	id, err := a.startRun(request.WithTriggerIDs(ctx, requestID), spec, nil)
 	if err != nil {
 		return nil, err
 	}

@@ -1,13 +1,10 @@
 package rpc
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"slices"
 	"strings"
-
-	"google.golang.org/protobuf/proto"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
@@ -15,8 +12,6 @@ import (
 	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/label"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/input"
-	"github.com/limpet-dev/limpet/transport/request"
 )
 
 // checkKeyLabels returns an error if a label limpet.key.SPACE names a free workflow that the worker can't use, because
@@ -52,43 +47,6 @@ func (s *Services) checkKeyLabels(ctx context.Context, labels []*limpetv1.Label,
 		}
 	}
 	return nil
-}
-
-// readWorkerClasses returns the classes in the header of a registration, sorted. Each needs the label for its space.
-func readWorkerClasses(ctx context.Context, labels []*limpetv1.Label) ([]*limpetv1.WorkerClass, error) {
-	const field = "header " + limpetv1.HeaderClasses
-	var declared limpetv1.WorkerClasses
-	if header := request.Header(ctx, limpetv1.HeaderClasses); proto.Unmarshal([]byte(header), &declared) != nil {
-		return nil, input.Invalid(field, itoa(len(header))+" bytes", "must be an encoded WorkerClasses", "")
-	}
-	classes := declared.GetClasses()
-	if err := input.Range(field+": unrecorded.length", len(declared.GetUnrecorded()), 0, len(labels)); err != nil {
-		return nil, err
-	}
-	for _, space := range declared.GetUnrecorded() {
-		if i := slices.IndexFunc(classes, func(c *limpetv1.WorkerClass) bool { return c.GetSpace() == space }); i >= 0 {
-			classes[i].Unrecorded = true
-		} else {
-			classes = append(classes, &limpetv1.WorkerClass{Space: space, Unrecorded: true})
-		}
-	}
-	slices.SortFunc(classes, func(a, b *limpetv1.WorkerClass) int { return strings.Compare(a.GetSpace(), b.GetSpace()) })
-	for i, c := range classes {
-		key := limpetv1.StickyKeyPrefix + c.GetSpace()
-		switch {
-		case !slices.ContainsFunc(labels, func(l *limpetv1.Label) bool { return l.GetKey() == key }):
-			return nil, input.Invalid(field+": space", c.GetSpace(), "must be a space for which the worker has a label "+limpetv1.StickyKeyPrefix+"SPACE", "")
-		case i > 0 && classes[i-1].GetSpace() == c.GetSpace():
-			return nil, input.Invalid(field+": space", c.GetSpace(), "must occur only once", "")
-		case len(c.ProtoReflect().GetUnknown()) > 0:
-			return nil, input.Invalid(field+": space", c.GetSpace(), "has an option that this version doesn't know", "upgrade the nodes")
-		}
-		methods := slices.Concat(c.GetSharedMethods(), c.GetAtMostOnceMethods())
-		if err := cmp.Or(input.NotNegative(field+": version", c.GetVersion()), input.Names(field+": methods", methods)); err != nil {
-			return nil, err
-		}
-	}
-	return classes, nil
 }
 
 // plannedWorker returns the worker that a registration would create, as far as it decides which tasks the worker can run.

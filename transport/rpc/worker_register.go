@@ -12,6 +12,7 @@ import (
 	"github.com/limpet-dev/limpet/internal/input"
 	"github.com/limpet-dev/limpet/internal/naming"
 	"github.com/limpet-dev/limpet/transport/call"
+	"github.com/limpet-dev/limpet/transport/class"
 	"github.com/limpet-dev/limpet/transport/request"
 )
 
@@ -32,10 +33,10 @@ func (d *dispatcherService) Register(ctx context.Context, r *compat.WorkerRegist
 	if err = d.checkKeyLabels(ctx, cmd.GetLabels(), func(state.View) *state.Worker { return plannedWorker(cmd) }); err != nil {
 		return nil, err
 	}
-	if cmd.Classes, err = readWorkerClasses(ctx, cmd.GetLabels()); err != nil {
+	if cmd.Classes, err = class.ReadWorkerClasses(ctx, cmd.GetLabels()); err != nil {
 		return nil, err
 	}
-	widenSharedSlots(d.cfg.Backend.View(), cmd.GetSlots())
+	class.WidenSharedSlots(d.cfg.Backend.View(), cmd.GetSlots())
 	if cmd.WorkerId, err = call.NewID(); err != nil {
 		return nil, err
 	}
