@@ -358,7 +358,7 @@ func compareKeysAndMessages(t *testing.T, n *Node, want savedCluster) {
 		}
 	}
 	for key, run := range want.CallerKeys {
-		if hold, ok := view.KeyHold(tenant.ID, key); !ok || string(hold.Run) != run {
+		if hold, ok := view.IdempotencyRecord(tenant.ID, key); !ok || string(hold.Run) != run {
 			t.Errorf("%s: idempotency key %s: got %+v, want run %s", n.Name(), key, hold, run)
 		}
 	}

@@ -23,13 +23,13 @@ import (
 //	StepWaitsForRoom    takes a step for which there is no room       doesn't
 //
 // A hold uses no retries, and fails a task only through on_lost=fail. The timer queues the task only if a worker is ready
-// for it, and the schedule timeout doesn't apply. The pause grows with each try, so many held tasks cost little.
+// for it, and the schedule timeout doesn't apply. The pause grows with each try, so many tasks on hold cost little.
 
 const (
 	// holdPauseStep is the first pause of a hold. Each further pause is longer by this time, up to maxHoldPause.
 	holdPauseStep = 3 * time.Second
 	maxHoldPause  = 5 * time.Minute
-	// checksForPinnedWorker is how often a held task finds its pinned worker absent before it may use another one. This
+	// checksForPinnedWorker is how often a task on hold finds its pinned worker absent before it may use another one. This
 	// takes 30 seconds, in which the worker can restart with its state.
 	checksForPinnedWorker = 3
 )
@@ -101,7 +101,7 @@ func findStall(v state.View, t *state.TaskRun) *cause.Reason {
 // holdStalledAttempt is called at the execution timeout of an attempt, and at the end of a trial. If the cluster has
 // withheld a result or a step, the task gets a hold instead of an end. After a replay it doesn't, because a user waits for
 // the outcome.
-func (m *Machine) holdStalledAttempt(t *state.TaskRun) (isHeld bool) {
+func (m *Machine) holdStalledAttempt(t *state.TaskRun) (isOnHold bool) {
 	if !m.st.Has(feature.DurableHolds) {
 		return false
 	}
@@ -122,7 +122,7 @@ func (m *Machine) keepHold(t *state.TaskRun) {
 	}
 }
 
-// endHoldPause is called when the pause of a held task is over.
+// endHoldPause is called when the pause of a task on hold is over.
 func (m *Machine) endHoldPause(t *state.TaskRun) {
 	s := m.st
 	l := *s.MustDurableLog(t.ID)

@@ -152,7 +152,7 @@ func (m *Machine) planEventStarts(e *state.Event, pushed *limpetv1.Event, noRoom
 			}
 			if v.Idempotency != nil && x.Cause == cause.Started {
 				key, refusal := m.idempotencyKey(v, given)
-				holder, taken := s.KeyHold(e.Tenant, key)
+				holder, taken := s.IdempotencyRecord(e.Tenant, key)
 				switch {
 				case refusal != nil:
 					x.Cause = cause.NoKey

@@ -91,7 +91,7 @@ func hasCallerKey(c Command) bool {
 // failed child run of a withdrawn step: it takes over the key of that run.
 func (m *Machine) findRunWithSameIdempotencyKey(tenant state.TenantID, p *runPlan) {
 	if p.callerKey != "" {
-		if x, ok := m.st.KeyHold(tenant, p.callerKey); ok {
+		if x, ok := m.st.IdempotencyRecord(tenant, p.callerKey); ok {
 			p.existingRun, p.keyTaken = x.Run, true
 			return
 		}
@@ -99,7 +99,7 @@ func (m *Machine) findRunWithSameIdempotencyKey(tenant state.TenantID, p *runPla
 	if p.idempotencyKey == "" {
 		return
 	}
-	x, ok := m.st.KeyHold(tenant, p.idempotencyKey)
+	x, ok := m.st.IdempotencyRecord(tenant, p.idempotencyKey)
 	if !ok {
 		return
 	}
@@ -133,14 +133,14 @@ func checkIdempotencyKeysAreFree(plans []runPlan) *Refusal {
 
 // releaseKey releases an idempotency key before it expires, so that another run can start with it.
 func (m *Machine) releaseKey(c *limpetv1.ReleaseKey) (Result, *Refusal) {
-	x, ok := m.st.KeyHold(state.TenantID(c.GetTenantId()), c.GetKey())
+	x, ok := m.st.IdempotencyRecord(state.TenantID(c.GetTenantId()), c.GetKey())
 	switch {
 	case !ok:
 		return Result{}, refuse(CodeNotFound, "key", c.GetKey(), cause.KeyFree)
 	case c.GetRunId() != "" && c.GetRunId() != string(x.Run):
 		return Result{}, refuse(CodeConflict, "run", c.GetRunId(), cause.KeyOfAnother, truncate(x.Key, maxQuotedValue), string(x.Run))
 	}
-	m.st.DeleteKeyHold(x)
+	m.st.DeleteIdempotencyRecord(x)
 	if c.GetActor() != "" {
 		m.addAuditRecord(&state.Audit{Tenant: x.Tenant, Actor: c.GetActor(), Action: "run release-key", Target: string(x.Run), From: truncate(x.Key, maxQuotedValue)})
 	}
@@ -153,7 +153,7 @@ func checkRoomForIdempotencyKeys(s state.View, tenant state.TenantID, plans []ru
 	add := func(key string) {
 		if key != "" {
 			more++
-			bytes += (&state.KeyHold{Key: key}).Cost()
+			bytes += (&state.IdempotencyRecord{Key: key}).Cost()
 		}
 	}
 	for i := range plans {
@@ -172,7 +172,7 @@ func checkRoomForIdempotencyKeys(s state.View, tenant state.TenantID, plans []ru
 		return nil
 	}
 	used := s.UsageOf(tenant)
-	n, size := s.CountKeyHolds()
+	n, size := s.CountIdempotencyRecords()
 	if more > 0 && exceedsFairShare(s, tenant, sharedResource{n, used.Keys, more, maxIdempotencyKeys}, sharedResource{size, used.KeyBytes, bytes, maxIdempotencyKeyBytes}) {
 		return refuse(CodeExhausted, "runs", itoa(more), cause.NoRoomForKey, itoa(n), itoa(size))
 	}
@@ -191,10 +191,10 @@ func (m *Machine) reserveIdempotencyKeys(r *state.Run, p *runPlan) {
 	case s.Has(feature.CompactCallerKeys):
 		s.SetCallerKey(r.Tenant, p.callerKey, r.ID, until)
 	default:
-		s.SetKeyHold(&state.KeyHold{Tenant: r.Tenant, Key: p.callerKey, Run: r.ID, Until: until})
+		s.SetIdempotencyRecord(&state.IdempotencyRecord{Tenant: r.Tenant, Key: p.callerKey, Run: r.ID, Until: until})
 	}
 	if rule := p.version.Idempotency; p.idempotencyKey != "" {
-		s.SetKeyHold(&state.KeyHold{Tenant: r.Tenant, Key: p.idempotencyKey, Run: r.ID, Until: s.Now().Add(rule.TTL), WhileLive: rule.WhileLive})
+		s.SetIdempotencyRecord(&state.IdempotencyRecord{Tenant: r.Tenant, Key: p.idempotencyKey, Run: r.ID, Until: s.Now().Add(rule.TTL), WhileLive: rule.WhileLive})
 	}
 }
 
@@ -204,8 +204,8 @@ func (m *Machine) releaseIdempotencyKeyAtEnd(r *state.Run) {
 	if r.Key == "" {
 		return
 	}
-	if x, ok := m.st.KeyHold(r.Tenant, r.Key); ok && x.WhileLive && x.Run == r.ID {
-		m.st.DeleteKeyHold(x)
+	if x, ok := m.st.IdempotencyRecord(r.Tenant, r.Key); ok && x.WhileLive && x.Run == r.ID {
+		m.st.DeleteIdempotencyRecord(x)
 	}
 }
 

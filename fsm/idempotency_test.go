@@ -51,7 +51,7 @@ func TestAKeyIsReleased(t *testing.T) {
 		t.Errorf("after the release, a trigger returns %+v, want a new run", second)
 	}
 	b.expectRefusal(releaseKey("k", first), `CONFLICT run "...": IDEMPOTENCY_KEY_TAKEN/RELEASE(k, ...)`)
-	if x, _ := b.m.Peek().KeyHold(testTenant, "k"); string(x.Run) != second.IDs[0] {
+	if x, _ := b.m.Peek().IdempotencyRecord(testTenant, "k"); string(x.Run) != second.IDs[0] {
 		t.Errorf("the key belongs to run %s, want the second run", x.Run)
 	}
 	verifyReplay(t, b)
@@ -136,14 +136,14 @@ func TestTheEndOfARunFreesItsKey(t *testing.T) {
 	if taken() {
 		t.Error("the key is still taken after its run has ended")
 	}
-	second, _ := b.m.Peek().KeyHold(testTenant, "k")
+	second, _ := b.m.Peek().IdempotencyRecord(testTenant, "k")
 	b.advance(time.Minute)
 	if taken() {
 		t.Error("the key is still taken after its expiry, although its run is live")
 	}
-	third, _ := b.m.Peek().KeyHold(testTenant, "k")
+	third, _ := b.m.Peek().IdempotencyRecord(testTenant, "k")
 	end(string(second.Run))
-	if x, ok := b.m.Peek().KeyHold(testTenant, "k"); !ok || x.Run != third.Run {
+	if x, ok := b.m.Peek().IdempotencyRecord(testTenant, "k"); !ok || x.Run != third.Run {
 		t.Error("the end of the second run frees the key of the third")
 	}
 	verifyReplay(t, b)
@@ -252,14 +252,14 @@ func TestExpiredKeysAreRemoved(t *testing.T) {
 	for i := range 300 {
 		b.trigger(b.runSpecWithKey(v, "k"+string(rune('a'+i%26))+strings.Repeat("x", i/26)))
 	}
-	if n, _ := b.m.Peek().CountKeyHolds(); n != 300 {
+	if n, _ := b.m.Peek().CountIdempotencyRecords(); n != 300 {
 		t.Fatalf("there are %d keys, want 300", n)
 	}
 	b.advance(time.Second)
 	for range 5 {
 		b.apply()
 	}
-	if n, bytes := b.m.Peek().CountKeyHolds(); n != 0 || bytes != 0 {
+	if n, bytes := b.m.Peek().CountIdempotencyRecords(); n != 0 || bytes != 0 {
 		t.Errorf("%d expired keys with %d bytes are still stored", n, bytes)
 	}
 }

@@ -73,7 +73,7 @@ type Machine struct {
 	// settleKeys handles them at the end of the command.
 	keysToSettle    []state.KeyID
 	workersToSettle []state.WorkerID
-	// keysWithAwaitedRuns contains the keys in keysToSettle whose held runs admitAwaitedRuns must check.
+	// keysWithAwaitedRuns contains the keys in keysToSettle whose deferred runs admitAwaitedRuns must check.
 	keysWithAwaitedRuns []state.KeyID
 	keyOptions          state.KeyOptionsCache
 	lastPlannedRun      state.Run // memory for the result of plannedRun

@@ -40,10 +40,10 @@ func TestQueueOrder(t *testing.T) {
 		play []string
 		want string
 	}{
-		{"of one class, by age", []string{"trigger r1 n", "trigger r2 n", "trigger r3 n"}, "r1.a r2.a r3.a"},
-		{"of one class, by priority before age", []string{"trigger r1 n", "trigger r2 n priority=3", "trigger r3 n priority=2", "trigger r4 n priority=3"}, "r2.a r4.a r3.a r1.a"},
-		{"of two classes, by age", []string{"trigger r1 n", "trigger r2 m", "trigger r3 n", "trigger r4 m"}, "r1.a r2.a r3.a r4.a"},
-		{"of two classes, by priority before age", []string{"trigger r1 n", "trigger r2 m priority=2", "trigger r3 n priority=3", "trigger r4 m priority=3"}, "r3.a r4.a r2.a r1.a"},
+		{"of one cohort, by age", []string{"trigger r1 n", "trigger r2 n", "trigger r3 n"}, "r1.a r2.a r3.a"},
+		{"of one cohort, by priority before age", []string{"trigger r1 n", "trigger r2 n priority=3", "trigger r3 n priority=2", "trigger r4 n priority=3"}, "r2.a r4.a r3.a r1.a"},
+		{"of two cohorts, by age", []string{"trigger r1 n", "trigger r2 m", "trigger r3 n", "trigger r4 m"}, "r1.a r2.a r3.a r4.a"},
+		{"of two cohorts, by priority before age", []string{"trigger r1 n", "trigger r2 m priority=2", "trigger r3 n priority=3", "trigger r4 m priority=3"}, "r3.a r4.a r2.a r1.a"},
 		{"HARD, by priority before age", []string{"trigger r1 h desired=one", "trigger r2 h desired=one priority=3", "trigger r3 h desired=one", "trigger r4 h desired=one priority=3"}, "r2.a r4.a r1.a r3.a"},
 		{"SOFT and patient, by priority before age", []string{"trigger r1 s desired=one", "trigger r2 s desired=one priority=3", "trigger r3 s desired=one", "trigger r4 s desired=one priority=3"}, "r2.a r4.a r1.a r3.a"},
 		{"SOFT and impatient, by priority before age", []string{"trigger r1 s desired=one", "trigger r2 s desired=one priority=3", "trigger r3 s desired=one", "trigger r4 s desired=one priority=3", "sleep 1s"}, "r2.a r4.a r1.a r3.a"},

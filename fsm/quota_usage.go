@@ -74,7 +74,7 @@ type sharedLimit struct {
 
 func sharedLimits(v state.View) []sharedLimit {
 	counts := v.Counts()
-	keys, keyBytes := v.CountKeyHolds()
+	keys, keyBytes := v.CountIdempotencyRecords()
 	callerKeys, _ := v.CountCallerKeys()
 	filters, filterBytes := v.CountFilters()
 	schedules, scheduleBytes := v.CountSchedules()

@@ -12,12 +12,12 @@ import (
 
 func TestChangedCursorStartsAgain(t *testing.T) {
 	deep, fresh := state.CursorPosition{Worker: "w", RemainingRounds: 1, Done: true}, state.CursorPosition{Done: true}
-	got := state.Cursor{Workers: deep, Classes: fresh}.AfterChange()
+	got := state.Cursor{Workers: deep, Cohorts: fresh}.AfterChange()
 	if want := (state.Cursor{Workers: state.CursorPosition{Worker: "w", RemainingRounds: 2}}); got != want {
 		t.Errorf("the cursor is %+v, want %+v", got, want)
 	}
-	if got := (state.Cursor{Workers: fresh, Classes: deep}).AfterChange(); got.Classes.RemainingRounds != 2 || got.Workers != (state.CursorPosition{}) {
-		t.Errorf("with workers and classes swapped, the cursor is %+v, want two remaining rounds for the classes, and a zero position for the workers", got)
+	if got := (state.Cursor{Workers: fresh, Cohorts: deep}).AfterChange(); got.Cohorts.RemainingRounds != 2 || got.Workers != (state.CursorPosition{}) {
+		t.Errorf("with workers and cohorts swapped, the cursor is %+v, want two remaining rounds for the cohorts, and a zero position for the workers", got)
 	}
 	for turn, want := range map[state.CursorPosition]bool{{}: true, {RemainingRounds: 2, Done: true}: true, {Worker: "w"}: false, {Visit: state.VisitPosition{Skip: 1}}: false, {Head: state.QueueHead{Seq: 1}}: false} {
 		if turn.AtStart() != want {
@@ -27,7 +27,7 @@ func TestChangedCursorStartsAgain(t *testing.T) {
 }
 
 func TestOrderOfQueueHeads(t *testing.T) {
-	inOrder := []state.QueueHead{{Class: "z", Priority: 3, Seq: 9}, {Class: "y", Priority: 2, Seq: 1}, {Class: "x", Priority: 2, Seq: 2}, {Class: "a", Priority: 1}, {Class: "b", Priority: 1}}
+	inOrder := []state.QueueHead{{Cohort: "z", Priority: 3, Seq: 9}, {Cohort: "y", Priority: 2, Seq: 1}, {Cohort: "x", Priority: 2, Seq: 2}, {Cohort: "a", Priority: 1}, {Cohort: "b", Priority: 1}}
 	for i, a := range inOrder {
 		for j, b := range inOrder {
 			if a.Before(b) != (i < j) {
@@ -37,22 +37,22 @@ func TestOrderOfQueueHeads(t *testing.T) {
 	}
 }
 
-// firstRunsOfClasses returns the first run of each class, in the order in which the scheduler considers them. The runs
-// of a class have the same requirements for a worker.
-func firstRunsOfClasses(p *scenarioPlayer) string {
+// firstRunsOfCohorts returns the first run of each cohort, in the order in which the scheduler considers them. The runs
+// of a cohort have the same requirements for a worker.
+func firstRunsOfCohorts(p *scenarioPlayer) string {
 	var out []string
 	v := p.m.View()
-	for at, ok := v.NextClass(state.QueueHead{}); ok; at, ok = v.NextClass(at) {
+	for at, ok := v.NextCohort(state.QueueHead{}); ok; at, ok = v.NextCohort(at) {
 		task, _ := v.TaskRun(at.Task)
 		out = append(out, p.nameOf(string(task.Run)))
-		if head, ok := v.Class(at.Class); !ok || head != at {
-			p.t.Errorf("the head of class %q is %+v, want %+v", at.Class, head, at)
+		if head, ok := v.CohortHead(at.Cohort); !ok || head != at {
+			p.t.Errorf("the head of cohort %q is %+v, want %+v", at.Cohort, head, at)
 		}
 	}
 	return strings.Join(out, " ")
 }
 
-func TestClassesAreOrdered(t *testing.T) {
+func TestCohortsAreOrdered(t *testing.T) {
 	p := &scenarioPlayer{testCluster: newTestCluster(t)}
 	p.playLines("no-scheduler", "workflow a NONE x", "workflow b NONE x", "workflow c HARD x", "worker one 9 a b c")
 	for _, c := range []struct{ play, want string }{
@@ -68,12 +68,12 @@ func TestClassesAreOrdered(t *testing.T) {
 		{"cancel a2", "b1 red"},
 	} {
 		p.playLines(c.play)
-		if got := firstRunsOfClasses(p); got != c.want {
-			t.Errorf("after %q the classes are %q, want %q", c.play, got, c.want)
+		if got := firstRunsOfCohorts(p); got != c.want {
+			t.Errorf("after %q the cohorts are %q, want %q", c.play, got, c.want)
 		}
 	}
-	if _, ok := p.m.View().Class("none"); ok {
-		t.Error("an empty class has a head")
+	if _, ok := p.m.View().CohortHead("none"); ok {
+		t.Error("an empty cohort has a head")
 	}
 	p.playLines("cancel b1", "cancel red")
 	if p.m.View().HasWork() {
@@ -89,7 +89,7 @@ func TestClassesAreOrdered(t *testing.T) {
 	}
 	p.playLines("trigger a3 a")
 	if !p.m.View().HasWork() {
-		t.Error("the scheduler has no work, although a class has a queued run")
+		t.Error("the scheduler has no work, although a cohort has a queued run")
 	}
 }
 

@@ -111,8 +111,8 @@ func (m *Machine) reportFailed(c *limpetv1.ReportFailed) (Result, *Refusal) {
 	}
 	m.markRunStarted(t.Run)
 	t = m.withCallTimes(t, c.GetTimes())
-	isHeld := m.st.IsTrial(t) && m.holdStalledAttempt(t)
-	if !isHeld && !m.excuseFailure(t, c) {
+	isOnHold := m.st.IsTrial(t) && m.holdStalledAttempt(t)
+	if !isOnHold && !m.excuseFailure(t, c) {
 		m.failAttempt(t, m.newEndReasonWithText(cause.TaskFailed, c.GetError()), c.GetNoRetry(), c.RetryAfter)
 	}
 	return Result{IDs: []string{string(t.ID)}}, nil

@@ -133,7 +133,7 @@ func TestDefinitionIsDecodedCompletely(t *testing.T) {
 		},
 	}
 	for i := range want.Tasks {
-		want.Tasks[i].Class = string(got.ID) + "/" + strconv.Itoa(i)
+		want.Tasks[i].Cohort = string(got.ID) + "/" + strconv.Itoa(i)
 	}
 	if diff := cmp.Diff(want, got, cmpopts.IgnoreUnexported(state.Version{}, definition.Spec{}, definition.Task{})); diff != "" {
 		t.Errorf("the version differs (-want +got):\n%s", diff)

@@ -8,7 +8,7 @@ import (
 
 // The leader calls Decide again until it has examined each worker and each waiting task run since the last change.
 func TestStartOfNextPass(t *testing.T) {
-	at, to := state.QueueHead{Class: "a"}, state.QueueHead{Class: "b"}
+	at, to := state.QueueHead{Cohort: "a"}, state.QueueHead{Cohort: "b"}
 	done := state.CursorPosition{Done: true}
 	for _, c := range []struct {
 		name  string

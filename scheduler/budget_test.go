@@ -106,7 +106,7 @@ func TestPassLimitsLabelComparisons(t *testing.T) {
 }
 
 // The task run with the highest priority is assigned first, even if thousands of others wait for different workers.
-func TestHighestPriorityFirstAmongManyClasses(t *testing.T) {
+func TestHighestPriorityFirstAmongManyCohorts(t *testing.T) {
 	const many = 6000
 	for _, urgent := range []int{0, many / 2, many - 1} {
 		w := schedulertest.NewMachine(t)
@@ -140,11 +140,11 @@ func TestHighestPriorityFirstAmongManyClasses(t *testing.T) {
 	}
 }
 
-// A class is a group of task runs with the same requirements. If one call of Decide has too few steps for all classes,
-// it spends half of them on the classes with the highest priority. The other half goes to the classes after the last
+// A cohort is a group of task runs with the same requirements. If one call of Decide has too few steps for all cohorts,
+// it spends half of them on the cohorts with the highest priority. The other half goes to the cohorts after the last
 // one of the previous call.
-func TestClassesExaminedByPass(t *testing.T) {
-	const each = 50 // number of steps for a class without free workers; the first class needs one more for the worker
+func TestCohortsExaminedByPass(t *testing.T) {
+	const each = 50 // number of steps for a cohort without free workers; the first cohort needs one more for the worker
 	w := schedulertest.NewMachine(t)
 	w.RegisterWorkflow("w", limpetv1.Strategy_STRATEGY_NONE, &limpetv1.TaskDefinition{Name: "a"})
 	w.AddWorker(1, nil, "w:a")
@@ -158,7 +158,7 @@ func TestClassesExaminedByPass(t *testing.T) {
 	draft := w.FSM.Draft(w.FSM.Stamp())
 	all, _, _ := scheduler.Heads(draft, state.QueueHead{}, 1e9)
 	if len(all) != 10 {
-		t.Fatalf("got %d classes, want 10", len(all))
+		t.Fatalf("got %d cohorts, want 10", len(all))
 	}
 	for _, c := range []struct {
 		from, steps int

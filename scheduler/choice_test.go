@@ -26,7 +26,7 @@ func TestLabelComparators(t *testing.T) {
 					its = append(its, have)
 				}
 				meets := labels.Wishes([]*limpetv1.LabelWish{wish})[0]
-				holds := meets.Holds(labels.All(its))
+				holds := meets.IsMetBy(labels.All(its))
 				for _, required := range []bool{false, true} {
 					wish.Required = required
 					w := schedulertest.NewMachine(t)

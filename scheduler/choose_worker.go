@@ -251,7 +251,7 @@ func LabelScore(wishes []state.LabelWish, labels []state.Label) (score int64, ok
 		case identifiesWorker(wishes[i]):
 			// Ignore wishes for one particular worker, because labels can belong to a group of workers. RejectReason
 			// checks these wishes later for each worker.
-		case wishes[i].Holds(labels):
+		case wishes[i].IsMetBy(labels):
 			score += int64(wishes[i].Weight)
 		case wishes[i].Required:
 			return 0, false

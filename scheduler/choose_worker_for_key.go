@@ -11,7 +11,7 @@ import (
 // This file chooses the worker for a sticky key without a binding, and the keys that must make room for it. Workers of a
 // profile differ in their keys and in their max, so it examines single workers.
 
-// maxEvictionsAtOnce limits the keys that close at the same time for the task runs of one class.
+// maxEvictionsAtOnce limits the keys that close at the same time for the task runs of one cohort.
 const maxEvictionsAtOnce = 256
 
 // chooseWorkerForKey returns the worker for a task run whose key has no binding, or nil. It follows the label score and the
@@ -99,8 +99,8 @@ func (d *decider) suitsRun(w *state.Worker, run *state.Run, t *state.TaskRun) bo
 	return fsm.CanRun(d.view, w, t)
 }
 
-// makeRoomForKey is called when the first task run of a class has found no worker for its key. If all suitable workers
-// are at their max, it evicts the keys that have been idle longest, but no more than keys wait in the class. It returns
+// makeRoomForKey is called when the first task run of a cohort has found no worker for its key. If all suitable workers
+// are at their max, it evicts the keys that have been idle longest, but no more than keys wait in the cohort. It returns
 // true if a key is gone at once, because its worker has no free workflow.
 func (d *decider) makeRoomForKey(run *state.Run, t *state.TaskRun) bool {
 	space := run.Sticky.ID.Space()
@@ -139,11 +139,11 @@ func (d *decider) makeRoomForKey(run *state.Run, t *state.TaskRun) bool {
 	return !isStillBound
 }
 
-// hasMoreWaitingKeys reports whether the task runs in the class of t have more than n different keys.
+// hasMoreWaitingKeys reports whether the task runs in the cohort of t have more than n different keys.
 func (d *decider) hasMoreWaitingKeys(t *state.TaskRun, n int) bool {
 	var keys []state.KeyID
 	looked := 0
-	for waiter := range d.view.Waiters(d.view.ClassOf(t)) {
+	for waiter := range d.view.Waiters(d.view.CohortOf(t)) {
 		d.spend(1)
 		if id := d.view.MustRun(waiter.Run).Sticky.ID; !slices.Contains(keys, id) {
 			keys = append(keys, id)

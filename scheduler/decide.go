@@ -66,19 +66,19 @@ func AssignUntilDone(draft *fsm.Draft, shouldStop func() bool) {
 // The state keeps task runs that wait only for a worker in two kinds of queues:
 //
 //   - A task run of a pinned run is parked: it waits in the queue of the pinned worker.
-//   - Any other task run waits in the queue of its class. All task runs of a class have the same requirements for a
+//   - Any other task run waits in the queue of its cohort. All task runs of a cohort have the same requirements for a
 //     worker, so if the first one finds no worker, the pass skips the others.
 //
-// A pass doesn't see a class at all while no connected worker has its action and its required labels. A new rule that
-// lets such task runs start must also change isServed in fsm/state/taskclass.go.
+// A pass doesn't see a cohort at all while no connected worker has its action and its required labels. A new rule that
+// lets such task runs start must also change isServed in fsm/state/taskcohort.go.
 //
 // # Phases of a pass
 //
 //  1. evaluateConditions evaluates cheap expressions, because their results can queue more task runs.
 //  2. assignPinned visits the workers that have parked task runs. These come first, so that new runs can't take the
 //     slots that started runs need. This phase also decides that a SOFT task overflows, or that its pin moves.
-//  3. selectClasses reads the first task run of as many classes as the pass can afford.
-//  4. assignClasses serves these classes in the order of the queue. chooseWorker picks the worker for each task run.
+//  3. selectCohorts reads the first task run of as many cohorts as the pass can afford.
+//  4. assignCohorts serves these cohorts in the order of the queue. chooseWorker picks the worker for each task run.
 //     If an assignment pins a run, the other queued task runs of the run are parked, and are tried at once.
 //  5. lendSlotsOnUsedWorkers lets child runs use the slots of their waiting parents on the workers that phases 2 and 4
 //     have chosen. Draining workers also get the children of their tasks that found no other worker (drain.go).
@@ -94,7 +94,7 @@ func AssignUntilDone(draft *fsm.Draft, shouldStop func() bool) {
 // time, because a pass must not read a clock.
 //
 // A pass that reaches a limit returns a [state.Cursor] with its positions in the list of workers and in the list of
-// classes. The proposer starts the next pass there without waiting for a command. If an assignment may have helped a
+// cohorts. The proposer starts the next pass there without waiting for a command. If an assignment may have helped a
 // task run that the pass has already skipped, the pass sets incomplete, and later passes read both lists again.
 //
 // # Invariants
@@ -115,7 +115,7 @@ type decider struct {
 	budget
 	caches
 	// abandonedRuns contains each run with a task run that found no worker in this call of Decide. The other task runs
-	// with the same requirements were skipped then; see abandonClass.
+	// with the same requirements were skipped then; see abandonCohort.
 	abandonedRuns map[state.RunID]bool
 	// usedWorkers lists the workers to which this call of Decide has tried to assign something.
 	usedWorkers []state.WorkerID
@@ -137,7 +137,7 @@ type caches struct {
 	// lastRunCandidates is the entry of candidatesByRequirements that was used last, because the next run often needs
 	// the same one.
 	lastRunCandidates cachedRunCandidates
-	// rankings contains the rankings of groups of equal workers, by the class of the task runs that they are for.
+	// rankings contains the rankings of groups of equal workers, by the cohort of the task runs that they are for.
 	rankings map[string][]*ranking
 	// missingSlots records, for each group of equal workers, the latest request for slots that none of its workers had
 	// room for. Workers with several types of slots usually have some free ones, so each search would visit them all.
@@ -160,17 +160,17 @@ func decide(draft *fsm.Draft, from state.Cursor, steps int, questions []state.Qu
 	}
 	queuedAndAdded := d.countQueued() + d.addedCommands
 
-	var reachedLastWorker, reachedLastClass bool
+	var reachedLastWorker, reachedLastCohort bool
 	if !from.Workers.Done {
 		d.remainingSteps = steps
 		next.Workers, reachedLastWorker = d.assignPinned(from.Workers)
 	}
-	if !from.Classes.Done {
-		var classes classQueue
+	if !from.Cohorts.Done {
+		var cohorts cohortQueue
 		d.remainingSteps = steps
-		classes, next.Classes.Head, reachedLastClass = d.selectClasses(from.Classes.Head)
+		cohorts, next.Cohorts.Head, reachedLastCohort = d.selectCohorts(from.Cohorts.Head)
 		d.remainingSteps = steps
-		d.assignClasses(classes)
+		d.assignCohorts(cohorts)
 	}
 	d.remainingSteps = steps
 	d.lendSlotsOnUsedWorkers()
@@ -181,8 +181,8 @@ func decide(draft *fsm.Draft, from state.Cursor, steps int, questions []state.Qu
 		d.incomplete = true
 	}
 	next.Workers = d.nextPosition(from.Workers, next.Workers, reachedLastWorker)
-	next.Classes = d.nextPosition(from.Classes, next.Classes, reachedLastClass)
-	if next.Workers.Done && next.Classes.Done {
+	next.Cohorts = d.nextPosition(from.Cohorts, next.Cohorts, reachedLastCohort)
+	if next.Workers.Done && next.Cohorts.Done {
 		return state.Cursor{}
 	}
 	return next
@@ -226,11 +226,11 @@ func (d *decider) assign(t *state.TaskRun, w *state.Worker, reason string) bool 
 	return d.tryCommand(fsm.NewAssign(t, w, reason, reason == ReasonPinMoved))
 }
 
-// selectClasses returns the first task run of each class that this call of Decide can afford to examine. Half of the
-// steps are for the classes with the highest priority, and the other half for the classes after from, where the
-// previous call ended. So classes that find no worker never block the others forever. last is the last class that was
-// read. end is true if no classes follow it.
-func (d *decider) selectClasses(from state.QueueHead) (classes classQueue, last state.QueueHead, end bool) {
+// selectCohorts returns the first task run of each cohort that this call of Decide can afford to examine. Half of the
+// steps are for the cohorts with the highest priority, and the other half for the cohorts after from, where the
+// previous call ended. So cohorts that find no worker never block the others forever. last is the last cohort that was
+// read. end is true if no cohorts follow it.
+func (d *decider) selectCohorts(from state.QueueHead) (cohorts cohortQueue, last state.QueueHead, end bool) {
 	isAtStart := from == state.QueueHead{}
 	halfOfSteps := d.remainingSteps / 2
 	for {
@@ -239,86 +239,86 @@ func (d *decider) selectClasses(from state.QueueHead) (classes classQueue, last 
 		}
 		// Stop only after this call has got further than the previous one.
 		if d.remainingSteps <= 0 && (isAtStart || from.Before(last)) {
-			return classes, last, false
+			return cohorts, last, false
 		}
-		head, ok := d.view.NextServedClass(last)
+		head, ok := d.view.NextServedCohort(last)
 		if !ok {
-			return classes, state.QueueHead{}, true
+			return cohorts, state.QueueHead{}, true
 		}
 		if t, ok := d.view.TaskRun(head.Task); ok {
 			d.spend(d.searchCost(t, true))
 		}
-		classes = append(classes, head)
+		cohorts = append(cohorts, head)
 		last = head
 	}
 }
 
-// assignClasses assigns task runs of the given classes, the class with the highest priority first. classes is sorted,
+// assignCohorts assigns task runs of the given cohorts, the cohort with the highest priority first. cohorts is sorted,
 // so it already is a valid heap.
-func (d *decider) assignClasses(classes classQueue) {
-	for classes.Len() > 0 && !d.reachedMaxAssignments() && !d.isExhausted() {
-		head := classes[0]
+func (d *decider) assignCohorts(cohorts cohortQueue) {
+	for cohorts.Len() > 0 && !d.reachedMaxAssignments() && !d.isExhausted() {
+		head := cohorts[0]
 		t, ok := d.view.TaskRun(head.Task)
 		if !ok {
-			heap.Pop(&classes)
+			heap.Pop(&cohorts)
 			continue
 		}
-		// An earlier assignment may have removed the task run from its class: by pinning its run, or by taking the last
-		// place at its limit. That says nothing about the rest of the class.
+		// An earlier assignment may have removed the task run from its cohort: by pinning its run, or by taking the last
+		// place at its limit. That says nothing about the rest of the cohort.
 		if _, isPinned := d.view.Pin(t.Run); !isPinned && t.IsAssignable() {
 			if !d.assignUnpinned(t) {
-				heap.Pop(&classes)
-				d.abandonClass(t)
+				heap.Pop(&cohorts)
+				d.abandonCohort(t)
 				continue
 			}
 			if d.abandonedRuns[t.Run] {
-				// The run has left the queue of another class that this call had given up, so the next task run there
+				// The run has left the queue of another cohort that this call had given up, so the next task run there
 				// needs another try.
 				d.incomplete = true
 			}
-			// Count the search for the next task run. selectClasses has counted the first search of each class.
+			// Count the search for the next task run. selectCohorts has counted the first search of each cohort.
 			d.spend(d.searchCost(t, true))
 			d.assignSiblings(t)
 		}
-		if next, ok := d.view.Class(head.Class); ok {
-			classes[0] = next
-			heap.Fix(&classes, 0)
+		if next, ok := d.view.CohortHead(head.Cohort); ok {
+			cohorts[0] = next
+			heap.Fix(&cohorts, 0)
 		} else {
-			heap.Pop(&classes)
+			heap.Pop(&cohorts)
 		}
 	}
 }
 
-// classQueue is a heap of classes, which are groups of task runs with the same requirements. It is ordered by the first
-// task run of each class, and implements [heap.Interface].
-type classQueue []state.QueueHead
+// cohortQueue is a heap of cohorts, which are groups of task runs with the same requirements. It is ordered by the first
+// task run of each cohort, and implements [heap.Interface].
+type cohortQueue []state.QueueHead
 
-func (q *classQueue) Len() int { return len(*q) }
+func (q *cohortQueue) Len() int { return len(*q) }
 
-func (q *classQueue) Less(i, j int) bool { return (*q)[i].Before((*q)[j]) }
+func (q *cohortQueue) Less(i, j int) bool { return (*q)[i].Before((*q)[j]) }
 
-func (q *classQueue) Swap(i, j int) { (*q)[i], (*q)[j] = (*q)[j], (*q)[i] }
+func (q *cohortQueue) Swap(i, j int) { (*q)[i], (*q)[j] = (*q)[j], (*q)[i] }
 
 // Push is called by container/heap only.
-func (q *classQueue) Push(x any) {
+func (q *cohortQueue) Push(x any) {
 	if h, ok := x.(state.QueueHead); ok {
 		*q = append(*q, h)
 	}
 }
 
 // Pop is called by container/heap only.
-func (q *classQueue) Pop() any {
+func (q *cohortQueue) Pop() any {
 	old := *q
 	h := old[len(old)-1]
 	*q = old[:len(old)-1]
 	return h
 }
 
-// abandonClass is called when the first task run of a class has found no worker. The rest of the class is skipped then,
+// abandonCohort is called when the first task run of a cohort has found no worker. The rest of the cohort is skipped then,
 // because it has the same requirements. But if another task of the same run finds a worker later, the whole run is
-// pinned to it and leaves the class. Then the rest of the class needs another try. So abandonClass remembers the run,
+// pinned to it and leaves the cohort. Then the rest of the cohort needs another try. So abandonCohort remembers the run,
 // unless it has only one task.
-func (d *decider) abandonClass(t *state.TaskRun) {
+func (d *decider) abandonCohort(t *state.TaskRun) {
 	if len(d.view.MustRun(t.Run).Tasks) < 2 {
 		return
 	}

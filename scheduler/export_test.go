@@ -10,12 +10,12 @@ func DecideWithin(draft *fsm.Draft, from state.Cursor, steps int) (next state.Cu
 	return decide(draft, from, steps, nil)
 }
 
-// Heads returns the first task run of each class that a call of Decide examines with the given number of steps, if the
-// previous call ended at from. A class contains the task runs with the same requirements. Heads also returns the last
-// class, and whether no classes follow it.
+// Heads returns the first task run of each cohort that a call of Decide examines with the given number of steps, if the
+// previous call ended at from. A cohort contains the task runs with the same requirements. Heads also returns the last
+// cohort, and whether no cohorts follow it.
 func Heads(draft *fsm.Draft, from state.QueueHead, steps int) (heads []state.QueueHead, last state.QueueHead, end bool) {
 	d := &decider{draft: draft, view: draft.View(), budget: budget{remainingSteps: steps}}
-	return d.selectClasses(from)
+	return d.selectCohorts(from)
 }
 
 // Try adds a command to the draft as Decide does. It returns whether the command was accepted, and how many commands

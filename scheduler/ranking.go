@@ -13,7 +13,7 @@ import (
 // groups, it is cheaper to compare all of them for each task run.
 const minRankedProfiles = 16
 
-// ranking orders groups of equal workers by how well they suit the task runs of one class. If each worker has a label
+// ranking orders groups of equal workers by how well they suit the task runs of one cohort. If each worker has a label
 // of its own, such as its host name, each one is a group. Without a ranking, every assignment would compare all workers.
 //
 // A ranking is valid during one call of Decide. Workers only get fuller in this time, so an outdated entry can only be
@@ -73,20 +73,20 @@ func (d *decider) usesRanking(t *state.TaskRun, c *candidates) bool {
 	return len(c.profiles) >= minRankedProfiles && !c.checkEachWorker && !slices.ContainsFunc(d.view.Wishes(t), identifiesWorker)
 }
 
-// hasRanking reports whether this call of Decide has ranked the workers for the class of a task run.
+// hasRanking reports whether this call of Decide has ranked the workers for the cohort of a task run.
 func (d *decider) hasRanking(t *state.TaskRun) bool {
-	return len(d.rankings) > 0 && len(d.rankings[d.view.ClassOf(t)]) > 0
+	return len(d.rankings) > 0 && len(d.rankings[d.view.CohortOf(t)]) > 0
 }
 
 // rankingFor returns the ranking of candidates for task runs like t that need the slots in need.
 func (d *decider) rankingFor(t *state.TaskRun, c *candidates, need []definition.Slots) *ranking {
-	class := d.view.ClassOf(t)
-	known := d.rankings[class]
+	cohort := d.view.CohortOf(t)
+	known := d.rankings[cohort]
 	if at := slices.IndexFunc(known, func(r *ranking) bool { return r.candidates == c && slices.Equal(r.need, need) }); at >= 0 {
 		return known[at]
 	}
 	wishes := d.view.Wishes(t)
-	if len(known) > 0 { // searchCost includes only the first ranking of a class
+	if len(known) > 0 { // searchCost includes only the first ranking of a cohort
 		d.spend((1 + len(wishes)) * len(c.profiles))
 	}
 	r := &ranking{candidates: c, need: need}
@@ -101,7 +101,7 @@ func (d *decider) rankingFor(t *state.TaskRun, c *candidates, need []definition.
 	if d.rankings == nil {
 		d.rankings = map[string][]*ranking{}
 	}
-	d.rankings[class] = append(known, r)
+	d.rankings[cohort] = append(known, r)
 	return r
 }
 

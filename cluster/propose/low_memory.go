@@ -99,7 +99,7 @@ func hasDefinition(v state.View, c *limpetv1.PutWorkflow) bool {
 func StateBytes(v state.View) int {
 	const taskRun = 1100 // average bytes of a task run, including its part of the run
 	c := v.Counts()
-	_, keys := v.CountKeyHolds()
+	_, keys := v.CountIdempotencyRecords()
 	_, callerKeys := v.CountCallerKeys()
 	return v.PayloadBytes() + v.OutputBytes() + v.TopicBytes() + v.StoredTotal().Bytes + keys + callerKeys + c.Definitions + c.Registrations + taskRun*c.TaskRuns
 }

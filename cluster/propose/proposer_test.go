@@ -132,7 +132,7 @@ func TestUnfinishedDecisionsContinueInTheNextEntry(t *testing.T) {
 			have := int(d.View().Seq()) - 1 // number of commands so far, without the bootstrap command
 			d.Add(newCommands(have, min(full, want-have))...)
 			if have+full < want {
-				next.Classes.RemainingRounds = 1
+				next.Cohorts.RemainingRounds = 1
 			}
 			return next
 		}
@@ -160,8 +160,8 @@ func TestDecideIsCalledUntilItIsFinished(t *testing.T) {
 		var calls atomic.Int32
 		decide := func(d *fsm.Draft, from state.Cursor) (next state.Cursor) {
 			calls.Add(1)
-			if n := len(from.Classes.Head.Class); n < 9 {
-				next.Classes.Head.Class = strings.Repeat("x", n+1)
+			if n := len(from.Cohorts.Head.Cohort); n < 9 {
+				next.Cohorts.Head.Cohort = strings.Repeat("x", n+1)
 			} else if _, ok := d.View().Worker(clustertest.WorkerID(1)); !ok {
 				d.Add(clustertest.RegisterWorker(1))
 			}
@@ -198,14 +198,14 @@ func TestANewEntryRestartsAnUnfinishedDecision(t *testing.T) {
 			return state.Cursor{}
 		}
 		p := New(l.newConfig(decide))
-		p.cursor.Classes = state.CursorPosition{Head: state.QueueHead{Class: "x"}, RemainingRounds: 1}
+		p.cursor.Cohorts = state.CursorPosition{Head: state.QueueHead{Cohort: "x"}, RemainingRounds: 1}
 		p.queue.put(newOffers(newCommands(0, 1)))
 		p.inFlightSlots <- struct{}{}
 		if _, err := p.proposeNext(false); err != nil {
 			t.Fatal(err)
 		}
-		if from.Classes.RemainingRounds != 2 {
-			t.Errorf("got %d remaining passes, want 2", from.Classes.RemainingRounds)
+		if from.Cohorts.RemainingRounds != 2 {
+			t.Errorf("got %d remaining passes, want 2", from.Cohorts.RemainingRounds)
 		}
 	})
 }

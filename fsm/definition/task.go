@@ -28,9 +28,9 @@ type Task struct {
 	Limits           []Limit // concurrency limits, then rate limits, then the group key of a batch
 	Batch            *Batch  // nil if task runs are sent to workers one by one
 
-	// Class identifies the task among the tasks of all workflow versions. The scheduler uses it to find task runs with
+	// Cohort identifies the task among the tasks of all workflow versions. The scheduler uses it to find task runs with
 	// the same requirements. Package state sets it.
-	Class   string
+	Cohort  string
 	limited bool // whether the task or the workflow has limits, or the task is a batch task
 }
 

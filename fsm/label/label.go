@@ -53,9 +53,9 @@ func (w *Wish) Fields(c *codec.Codec) {
 	codec.Num(c, 4, &w.Weight)
 }
 
-// Holds reports whether labels, which must be sorted by key, meet the wish. A text never equals a number. Texts support
+// IsMetBy reports whether labels, which must be sorted by key, meet the wish. A text never equals a number. Texts support
 // only the comparators for equal and not equal.
-func (w *Wish) Holds(labels []Label) bool {
+func (w *Wish) IsMetBy(labels []Label) bool {
 	i, ok := slices.BinarySearchFunc(labels, w.Label.Key, func(l Label, key string) int { return strings.Compare(l.Key, key) })
 	if ok {
 		return w.isMetBy(&labels[i])

@@ -36,7 +36,7 @@ func TestComparators(t *testing.T) {
 				if h != nil {
 					labels = append(labels, h)
 				}
-				if got := wish.Holds(All(labels)); got != (want[i] == '+') {
+				if got := wish.IsMetBy(All(labels)); got != (want[i] == '+') {
 					t.Errorf("wish %s %s, worker with label %v: Holds() = %t, want the opposite", c.comparator, wish.Label.Value(), h, got)
 				}
 			}
@@ -51,7 +51,7 @@ func TestAllSortsLabels(t *testing.T) {
 	}
 	labels := All(in)
 	for _, l := range in {
-		if w := (Wish{Label: Label{Key: l.GetKey(), Text: "yes"}}); !w.Holds(labels) {
+		if w := (Wish{Label: Label{Key: l.GetKey(), Text: "yes"}}); !w.IsMetBy(labels) {
 			t.Errorf("label %s not found", l.GetKey())
 		}
 	}
@@ -88,7 +88,7 @@ func TestWishEncoding(t *testing.T) {
 func TestFirstLabelWithKeyCounts(t *testing.T) {
 	labels := All([]*limpetv1.Label{{Key: "b"}, {Key: "a", Text: "first"}, {Key: "a", Text: "second"}, {Key: "a", Text: "third"}})
 	for text, want := range map[string]bool{"first": true, "second": false, "third": false} {
-		if w := (Wish{Label: Label{Key: "a", Text: text}}); w.Holds(labels) != want {
+		if w := (Wish{Label: Label{Key: "a", Text: text}}); w.IsMetBy(labels) != want {
 			t.Errorf("wish for the %s value: Holds() = %t", text, !want)
 		}
 	}

@@ -74,7 +74,7 @@ var callWords = strings.NewReplacer( //nolint:gochecknoglobals // never changed
 // GuideToCall is like [GuideTo], for the call of a class.
 func GuideToCall(r cause.Reason, run, worker string) Guide {
 	g, own := guides[r.Code], callGuides[r.Code]
-	g.class = ClassOf(r.Code)
+	g.urgency = UrgencyOf(r.Code)
 	g.summary = cmp.Or(own.summary, callWords.Replace(g.summary))
 	g.clears = cmp.Or(own.clears, callWords.Replace(g.clears))
 	out := g.fill(r, run, worker)
@@ -85,7 +85,7 @@ func GuideToCall(r cause.Reason, run, worker string) Guide {
 // GuideToTurn returns the guide for a call that waits for its turn. line has the code [cause.CallsInLine].
 func GuideToTurn(line cause.Reason) Guide {
 	return Guide{
-		Class: Wait, Label: TurnLabel, Summary: Reason(line),
+		Urgency: Wait, Label: TurnLabel, Summary: Reason(line),
 		Clears: "the earlier calls have ended; a key runs one call at a time", Do: fillCommand("limpet explain {3}", line),
 	}
 }

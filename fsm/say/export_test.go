@@ -20,20 +20,20 @@ func AllStored() []cause.Code { return slices.Sorted(maps.Keys(storedSentences))
 
 // Known describes one code, for the list of all codes in the documentation.
 type Known struct {
-	Code  string
-	Class Class
-	About string
+	Code    string
+	Urgency Urgency
+	About   string
 }
 
-// AllKnown returns all codes with a description, sorted by class and name.
+// AllKnown returns all codes with a description, sorted by urgency and name.
 func AllKnown() (out []Known) {
 	for code, g := range guides { //det:ok they are sorted below
 		if g.reasonsPageText != "" {
-			out = append(out, Known{code.Name(), g.class, g.reasonsPageText})
+			out = append(out, Known{code.Name(), g.urgency, g.reasonsPageText})
 		}
 	}
 	slices.SortFunc(out, func(a, b Known) int {
-		return cmp.Or(cmp.Compare(a.Class.Rank(), b.Class.Rank()), cmp.Compare(a.Code, b.Code), cmp.Compare(a.About, b.About))
+		return cmp.Or(cmp.Compare(a.Urgency.Rank(), b.Urgency.Rank()), cmp.Compare(a.Code, b.Code), cmp.Compare(a.About, b.About))
 	})
 	return out
 }

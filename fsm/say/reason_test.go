@@ -70,7 +70,7 @@ func TestTextsMatchFile(t *testing.T) {
 			fmt.Fprintf(&now, "  hints   %s\n", hint)
 		}
 		if g := say.GuideTo(why, "RUN", "WORKER"); slices.Contains(guided, code) {
-			fmt.Fprintf(&now, "  %-7s %s\n  until   %q, do %q\n", say.ClassOf(code), g.Summary, g.Clears, g.Do)
+			fmt.Fprintf(&now, "  %-7s %s\n  until   %q, do %q\n", say.UrgencyOf(code), g.Summary, g.Clears, g.Do)
 		}
 	}
 	if *rewriteReasonsPage {

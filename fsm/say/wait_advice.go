@@ -10,25 +10,26 @@ import (
 	"github.com/limpet-dev/limpet/internal/shell"
 )
 
-// Class says whether the reason for a wait disappears by itself, or whether users must act.
-type Class string
+// Urgency says whether the reason for a wait disappears by itself, or whether users must act. The API calls it
+// the class of the reason.
+type Urgency string
 
 // The classes.
 const (
 	// Wait means that the reason disappears by itself.
-	Wait Class = "wait"
+	Wait Urgency = "wait"
 	// Blocked means that something outside of the cluster must change first. For example, a worker must reconnect.
-	Blocked Class = "blocked"
+	Blocked Urgency = "blocked"
 	// Never means that the wait never ends unless a user changes something.
-	Never Class = "never"
+	Never Urgency = "never"
 )
 
-// Rank orders classes by urgency: Never is 0, and Wait is the highest.
-func (c Class) Rank() int { return slices.Index([]Class{Never, Blocked, Wait}, c) }
+// Rank orders the urgencies: Never is 0, and Wait is the highest.
+func (c Urgency) Rank() int { return slices.Index([]Urgency{Never, Blocked, Wait}, c) }
 
 // Guide explains to users why a task run, a worker or a node waits, and what they can do.
 type Guide struct {
-	Class Class
+	Urgency Urgency
 	// Label is a short name to show instead of the code. Only some guides of [GuideToCall] have one.
 	Label string
 	// Summary is a short description. Clears completes the sentence "clears when ...".
@@ -44,7 +45,7 @@ type Guide struct {
 // guide is a template of a [Guide], with the placeholders that [fillPlaceholders] describes. {run} and {worker} stand
 // for the IDs of the run and of the worker.
 type guide struct {
-	class           Class
+	urgency         Urgency
 	summary, clears string
 	suggestion      command
 	// reasonsPageText describes the code and its remedy in docs/reference/reasons.md. It is empty for codes that share
@@ -71,7 +72,7 @@ const workersCommand = "limpet worker list"
 
 const (
 	getRunCommand          = "limpet run get {run}"
-	heldTaskClears         = "the code takes the stored steps: deploy the earlier code, or keep the new one with `limpet run replay RUN --from-step N`"
+	holdClears             = "the code takes the stored steps: deploy the earlier code, or keep the new one with `limpet run replay RUN --from-step N`"
 	stepsCommand           = "limpet run steps {run}"
 	getPinnedWorkerCommand = "limpet worker get {3}"
 	// resumeWorkerCommand lets the worker of a pinned run accept tasks again.
@@ -133,11 +134,11 @@ var guides = map[cause.Code]guide{ //nolint:gochecknoglobals // a table that is 
 		"A worker that stops, drains or loses its stream of steps gives up each durable task that waits, even if a parallel branch of the task still has work. So the task runs once more, as soon as a worker for it is connected. No timeout applies until one of its steps ends.",
 	},
 	cause.CodeChanged: {
-		Blocked, "the task is held, because its code asks for other steps than before: {*}", heldTaskClears, diagnosticCommand(stepsCommand),
+		Blocked, "the task is held, because its code asks for other steps than before: {*}", holdClears, diagnosticCommand(stepsCommand),
 		"A deploy has changed a step that the run has already taken, or the task decides by time or chance. The task has not failed. Deploy code that takes the stored steps, and it continues at its next try, or at once after `limpet run restore`. To use the new steps instead, run `limpet run replay RUN --from-step N`.",
 	},
 	cause.StepNotRepeated: {
-		Blocked, "the task has not taken step {1}, {2}, again, and gets no later result before that; it is slow, or its code has changed", heldTaskClears, diagnosticCommand(stepsCommand),
+		Blocked, "the task has not taken step {1}, {2}, again, and gets no later result before that; it is slow, or its code has changed", holdClears, diagnosticCommand(stepsCommand),
 		"Each attempt of a durable task gets its results in the same order. A slow attempt only needs time. If the reason stays, a deploy has removed or moved the step, or the task is evicted before it reaches the step. Deploy the earlier code, or use a longer `ttl` in the eviction policy.",
 	},
 	cause.StepWaitsForRoom: {
@@ -326,11 +327,11 @@ func commandFor(g guide, r cause.Reason) command {
 var flagWithValue = regexp.MustCompile(` --[a-z-]+ \{(\w+)\}`)
 
 // GuideTo returns the guide to a reason, for the run or worker with the given ID. Reasons that this build doesn't know,
-// because a newer node has sent them, have the class Wait.
+// because a newer node has sent them, have the urgency Wait.
 func GuideTo(r cause.Reason, run, worker string) Guide {
 	g, ok := guides[r.Code]
 	if !ok {
-		return Guide{Class: Wait, Summary: Reason(r)}
+		return Guide{Urgency: Wait, Summary: Reason(r)}
 	}
 	return g.fill(r, run, worker)
 }
@@ -354,7 +355,7 @@ func (g guide) fill(r cause.Reason, run, worker string) Guide {
 		return flag
 	})
 	return Guide{
-		Class: g.class, Summary: fillPlaceholders(g.summary, r), Clears: fillPlaceholders(g.clears, r),
+		Urgency: g.urgency, Summary: fillPlaceholders(g.summary, r), Clears: fillPlaceholders(g.clears, r),
 		Do: shell.Fill(line, value), Solves: do.solvesProblem, Caution: fillPlaceholders(do.caution, r),
 	}
 }
@@ -387,5 +388,5 @@ func (g Guide) ForStoppingWorker(worker string) Guide {
 	return g
 }
 
-// ClassOf returns the class of the reason with the code c.
-func ClassOf(c cause.Code) Class { return cmp.Or(guides[c].class, Wait) }
+// UrgencyOf returns the urgency of the reason with the code c.
+func UrgencyOf(c cause.Code) Urgency { return cmp.Or(guides[c].urgency, Wait) }

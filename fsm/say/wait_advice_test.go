@@ -33,7 +33,7 @@ func TestReasonsPageIsCurrent(t *testing.T) {
 	var want strings.Builder
 	want.WriteString(reasonsPageHeader)
 	for _, k := range say.AllKnown() {
-		fmt.Fprintf(&want, "| `%s` | %s | %s |\n", k.Code, k.Class, k.About)
+		fmt.Fprintf(&want, "| `%s` | %s | %s |\n", k.Code, k.Urgency, k.About)
 	}
 	if *rewriteReasonsPage {
 		if err := os.WriteFile(name, []byte(want.String()), 0o600); err != nil {
@@ -51,14 +51,14 @@ func TestGuidesAreComplete(t *testing.T) {
 	for code := range say.AllGuides() {
 		why.Code = code
 		g := say.GuideTo(why, "RUN", "WORKER")
-		if text := fmt.Sprint(g); strings.ContainsAny(strings.Trim(text, "{}"), "{}?") || g.Summary == "" || g.Class.Rank() < 0 {
-			t.Errorf("%s: %+v; want a summary, a class, and no placeholders", code, g)
+		if text := fmt.Sprint(g); strings.ContainsAny(strings.Trim(text, "{}"), "{}?") || g.Summary == "" || g.Urgency.Rank() < 0 {
+			t.Errorf("%s: %+v; want a summary, an urgency, and no placeholders", code, g)
 		}
 		if say.Reason(why) == fmt.Sprint(code)+" 1 2 3 4 5 6" {
 			t.Errorf("%s has no text", code)
 		}
 	}
-	if g := say.GuideTo(cause.Because("OF_A_NEWER_VERSION", "x"), "", ""); g.Class != say.Wait || g.Summary != "OF_A_NEWER_VERSION x" {
+	if g := say.GuideTo(cause.Because("OF_A_NEWER_VERSION", "x"), "", ""); g.Urgency != say.Wait || g.Summary != "OF_A_NEWER_VERSION x" {
 		t.Errorf("guide to an unknown reason: %+v", g)
 	}
 }
@@ -119,8 +119,8 @@ func TestGuidesToCallsHaveTheWordsOfClasses(t *testing.T) {
 	for code := range say.AllCallGuides() {
 		why := cause.Because(code, "1", "2", "3", "4", "5", "6").From(cause.Because(cause.WorkerStopped))
 		g := say.GuideToCall(why, "RUN", "WORKER").ForStickyKey("chat/1", true)
-		if text := strings.Join([]string{g.Label, g.Summary, g.Clears, g.Do, g.Caution}, "\n"); forbidden.MatchString(text) || g.Class != say.ClassOf(code) {
-			t.Errorf("%s has the class %s, and the texts:\n%s", code, g.Class, text)
+		if text := strings.Join([]string{g.Label, g.Summary, g.Clears, g.Do, g.Caution}, "\n"); forbidden.MatchString(text) || g.Urgency != say.UrgencyOf(code) {
+			t.Errorf("%s has the urgency %s, and the texts:\n%s", code, g.Urgency, text)
 		}
 	}
 }

@@ -17,7 +17,7 @@ func (t *TaskRun) IsAssignable() bool {
 //go:noinline
 func (v View) BatchQueueOf(t *TaskRun) (queue limitstate.BatchQueue) {
 	r, _ := v.Run(t.Run)
-	queue.Group, queue.Labels = v.Task(t).Class+"\x00"+t.Batch.Group, r.class
+	queue.Group, queue.Labels = v.Task(t).Cohort+"\x00"+t.Batch.Group, r.labelCohort
 	if p, ok := v.Pin(t.Run); ok && (p.Strategy == definition.StrategyHard || !t.Overflow) {
 		queue.Worker = string(p.Worker)
 	}

@@ -48,7 +48,7 @@ func (p *callerKeyPage) Fields(c *codec.Codec) {
 	codec.Raw(c, 4, &p.Entries)
 }
 
-func (p *callerKeyPage) key() string { return keyHoldKey(p.Tenant, p.From) }
+func (p *callerKeyPage) key() string { return idempotencyRecordKey(p.Tenant, p.From) }
 
 func (p *callerKeyPage) len() int { return len(p.Entries) / callerKeyEntrySize }
 
@@ -98,7 +98,7 @@ func hashCallerKey(key string) []byte {
 
 // pageForHash returns the page to which a hash belongs, or nil if it comes before all pages of the tenant.
 func (v View) pageForHash(t TenantID, hash []byte) (page *callerKeyPage) {
-	tablesOf(v).callerKeyPages.Descend(keyHoldKey(t, string(hash)), func(_ string, p *callerKeyPage) bool {
+	tablesOf(v).callerKeyPages.Descend(idempotencyRecordKey(t, string(hash)), func(_ string, p *callerKeyPage) bool {
 		if p.Tenant == t {
 			page = p
 		}
@@ -121,14 +121,14 @@ func (v View) findCallerKey(t TenantID, key string) (*callerKeyPage, int) {
 	return nil, 0
 }
 
-// callerKeyHold is [View.KeyHold] for the keys in pages.
-func (v View) callerKeyHold(t TenantID, key string) (*KeyHold, bool) {
+// callerKeyRecord is [View.IdempotencyRecord] for the keys in pages.
+func (v View) callerKeyRecord(t TenantID, key string) (*IdempotencyRecord, bool) {
 	p, i := v.findCallerKey(t, key)
 	if p == nil || p.until(i) <= v.Now() {
 		return nil, false
 	}
 	run := formatUUID(p.entry(i)[callerKeyHashSize:callerKeyUntilOffset])
-	return &KeyHold{Tenant: t, Key: key, Run: RunID(run), Until: p.until(i)}, true
+	return &IdempotencyRecord{Tenant: t, Key: key, Run: RunID(run), Until: p.until(i)}, true
 }
 
 // CountCallerKeys returns the number of keys that [State.SetCallerKey] has stored, and their approximate size in bytes.
@@ -139,7 +139,7 @@ func (v View) CountCallerKeys() (n, size int) {
 }
 
 // SetCallerKey assigns an idempotency key to a run until the given time, in the compact form. run must be a UUID in
-// lower case. [View.KeyHold] finds the key, and [State.DeleteKeyHold] frees it.
+// lower case. [View.IdempotencyRecord] finds the key, and [State.DeleteIdempotencyRecord] frees it.
 //
 //go:noinline
 func (s *State) SetCallerKey(t TenantID, key string, run RunID, until Instant) {
@@ -236,7 +236,7 @@ func (s *State) DeleteExpiredCallerKeys(limit int) {
 //go:noinline
 func (s *State) DeleteCallerKeysOf(t TenantID, limit int) bool {
 	var gone []*callerKeyPage
-	tablesOf(s.View).callerKeyPages.Ascend(keyHoldKey(t, ""), func(_ string, p *callerKeyPage) bool {
+	tablesOf(s.View).callerKeyPages.Ascend(idempotencyRecordKey(t, ""), func(_ string, p *callerKeyPage) bool {
 		if p.Tenant != t || len(gone) == limit {
 			return false
 		}

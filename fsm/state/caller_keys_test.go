@@ -21,19 +21,19 @@ func TestCallerKeysBehaveLikeAMap(t *testing.T) {
 		tenant state.TenantID
 		key    string
 	}
-	s, model, random := state.New(), map[name]state.KeyHold{}, rand.New(rand.NewPCG(1, 2))
+	s, model, random := state.New(), map[name]state.IdempotencyRecord{}, rand.New(rand.NewPCG(1, 2))
 	s.SetLevel(state.NewestLevel)
 	for step := range 30_000 {
 		n := name{[]state.TenantID{firstTenantID, otherTenantID}[random.IntN(2)], fmt.Sprint(random.IntN(1500))}
-		got, isHeld := s.KeyHold(n.tenant, n.key)
+		got, isHeld := s.IdempotencyRecord(n.tenant, n.key)
 		if want := model[n]; isHeld != (want.Until > s.Now()) || isHeld && *got != want {
 			t.Fatalf("step %d at %d: got %+v, want %+v", step, s.Now(), got, want)
 		}
 		if isHeld && random.IntN(3) == 0 {
-			s.DeleteKeyHold(got)
+			s.DeleteIdempotencyRecord(got)
 			delete(model, n)
 		} else {
-			model[n] = state.KeyHold{Tenant: n.tenant, Key: n.key, Run: numberedRun(step), Until: s.Now() + state.Instant(1+random.IntN(4000))}
+			model[n] = state.IdempotencyRecord{Tenant: n.tenant, Key: n.key, Run: numberedRun(step), Until: s.Now() + state.Instant(1+random.IntN(4000))}
 			s.SetCallerKey(n.tenant, n.key, model[n].Run, model[n].Until)
 		}
 		s.SetStamp(state.Stamp{Instant: s.Now() + 1})
@@ -90,7 +90,7 @@ func BenchmarkCallerKeys(b *testing.B) {
 				if form == "pages" {
 					s.SetCallerKey(firstTenantID, key, numberedRun(keys), until)
 				} else {
-					s.SetKeyHold(&state.KeyHold{Tenant: firstTenantID, Key: key, Run: numberedRun(keys), Until: until})
+					s.SetIdempotencyRecord(&state.IdempotencyRecord{Tenant: firstTenantID, Key: key, Run: numberedRun(keys), Until: until})
 				}
 			}
 			b.ReportMetric((heap()-before)/float64(keys), "heap-B/key")

@@ -14,7 +14,7 @@ import (
 func (v View) Check() []string {
 	c := &checker{v: v}
 	c.checkTaskRuns()
-	c.checkClasses()
+	c.checkCohorts()
 	c.checkLenders()
 	c.checkTenants()
 	c.checkWorkflows()
@@ -89,7 +89,7 @@ func (c *checker) checkTaskRuns() {
 				}
 			} else {
 				waiting++
-				checkTaskIndexed(c, t, "waiting", tablesOf(s).waiting, s.classQueueKeyOf(t))
+				checkTaskIndexed(c, t, "waiting", tablesOf(s).waiting, s.cohortQueueKeyOf(t))
 			}
 			if t.Deadline == 0 {
 				c.addProblem("I7: queued task run %s has no deadline", t.ID)
@@ -201,7 +201,7 @@ func (c *checker) checkTenants() {
 	}
 	c.checkTokens(used)
 	c.checkSchedules(used)
-	c.checkKeyHolds(used)
+	c.checkIdempotencyRecords(used)
 	c.checkCallerKeys(used)
 	c.checkBindings(used)
 	c.checkFilters(used)

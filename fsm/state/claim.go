@@ -71,7 +71,7 @@ func (r *Run) ConcurrencyKey(task string, limit *definition.Limit, result string
 // QueueName returns the name of a task's queue at a shared limit or a rate limit. All task runs in a queue can use the
 // same workers.
 func (r *Run) QueueName(task string) string {
-	return string(r.Version) + "/" + limitstate.ShortValue(task) + r.Class()
+	return string(r.Version) + "/" + limitstate.ShortValue(task) + r.LabelCohort()
 }
 
 // SetClaim stores a claim, which is the request of a run or task run for places at limits. It also updates the indexes

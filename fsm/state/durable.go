@@ -777,8 +777,8 @@ func (c *checker) checkStepPosition(x, before *DurableStep) {
 // checkEvicted checks a durable task that waits without a worker. The end of a step or of a hold must be able to wake it.
 func (c *checker) checkEvicted(t *TaskRun) {
 	l, ok := c.v.DurableLog(t.ID)
-	awaits, isHeld := ok && c.v.AwaitsStep(l), c.v.HoldOf(t) != nil
-	if !awaits && !isHeld || isHeld != (t.Deadline != 0) || t.ExecuteBy != 0 || t.LentTo != "" || t.Lender != "" || t.Released {
+	awaits, isOnHold := ok && c.v.AwaitsStep(l), c.v.HoldOf(t) != nil
+	if !awaits && !isOnHold || isOnHold != (t.Deadline != 0) || t.ExecuteBy != 0 || t.LentTo != "" || t.Lender != "" || t.Released {
 		c.addProblem("durable tasks: task run %s is evicted and waits for a step: %t, deadline %d, slots lent to %q and by %q", t.ID, awaits, t.Deadline, t.LentTo, t.Lender)
 	}
 }

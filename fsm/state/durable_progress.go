@@ -65,7 +65,7 @@ func (v View) HoldOf(t *TaskRun) *cause.Reason {
 	return nil
 }
 
-// IsTrial reports whether the current attempt of a held task tests if its code has really changed. The second, fourth,
+// IsTrial reports whether the current attempt of a task on hold tests if its code has really changed. The second, fourth,
 // eighth attempt with this hold are trials, and so on, because a trial can take long. See transport/rpc/durable_stall.go.
 func (v View) IsTrial(t *TaskRun) bool {
 	hold := v.HoldOf(t)

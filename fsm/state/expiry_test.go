@@ -20,8 +20,8 @@ func objectKinds() map[string]objectKind {
 	return map[string]objectKind{
 		"idempotency keys": {
 			func(s *state.State, t state.TenantID, i int, until state.Instant) {
-				s.SetKeyHold(&state.KeyHold{Tenant: t, Key: fmt.Sprint(i), Run: "r", Until: until})
-			}, func(u state.Usage) int { return u.Keys }, (*state.State).DeleteKeyHoldsOf, (*state.State).DeleteExpiredKeyHolds,
+				s.SetIdempotencyRecord(&state.IdempotencyRecord{Tenant: t, Key: fmt.Sprint(i), Run: "r", Until: until})
+			}, func(u state.Usage) int { return u.Keys }, (*state.State).DeleteIdempotencyRecordsOf, (*state.State).DeleteExpiredIdempotencyRecords,
 		},
 		"tokens": {
 			func(s *state.State, t state.TenantID, i int, until state.Instant) {

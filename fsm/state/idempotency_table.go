@@ -6,9 +6,9 @@ import (
 	"github.com/limpet-dev/limpet/fsm/state/codec"
 )
 
-// KeyHold records that a run has an idempotency key. As long as this record exists, no other run of the tenant starts
+// IdempotencyRecord records that a run has an idempotency key. As long as this record exists, no other run of the tenant starts
 // with the same key. Since level 8, the keys that callers choose are stored in a smaller form; see callerKeyPage.
-type KeyHold struct {
+type IdempotencyRecord struct {
 	Tenant TenantID
 	Key    string
 	Run    RunID
@@ -19,7 +19,7 @@ type KeyHold struct {
 }
 
 // Fields implements codec.Object.
-func (x *KeyHold) Fields(c *codec.Codec) {
+func (x *IdempotencyRecord) Fields(c *codec.Codec) {
 	codec.Name(c, 1, &x.Tenant)
 	codec.Str(c, 2, &x.Key)
 	codec.Str(c, 3, &x.Run)
@@ -27,48 +27,48 @@ func (x *KeyHold) Fields(c *codec.Codec) {
 	codec.Flag(c, 5, &x.WhileLive)
 }
 
-func keyHoldKey(t TenantID, key string) string { return string(t) + "/" + key }
+func idempotencyRecordKey(t TenantID, key string) string { return string(t) + "/" + key }
 
-func (x *KeyHold) key() string { return keyHoldKey(x.Tenant, x.Key) }
+func (x *IdempotencyRecord) key() string { return idempotencyRecordKey(x.Tenant, x.Key) }
 
 // Cost returns the approximate size of the record in memory, in bytes.
-func (x *KeyHold) Cost() int {
+func (x *IdempotencyRecord) Cost() int {
 	const each = 256
 	return each + 2*len(x.Key) // the index contains the key too
 }
 
-// KeyHold returns the record of an idempotency key. It returns false if the key is free or has expired.
+// IdempotencyRecord returns the record of an idempotency key. It returns false if the key is free or has expired.
 //
 //go:noinline
-func (v View) KeyHold(t TenantID, key string) (*KeyHold, bool) {
-	if x, ok := tablesOf(v).idempotencyKeys.Get(keyHoldKey(t, key)); ok && x.Until > v.Now() {
+func (v View) IdempotencyRecord(t TenantID, key string) (*IdempotencyRecord, bool) {
+	if x, ok := tablesOf(v).idempotencyKeys.Get(idempotencyRecordKey(t, key)); ok && x.Until > v.Now() {
 		return x, true
 	}
-	return v.callerKeyHold(t, key)
+	return v.callerKeyRecord(t, key)
 }
 
-// CountKeyHolds returns the number of keys that [State.SetKeyHold] has stored, and their approximate size in bytes.
+// CountIdempotencyRecords returns the number of keys that [State.SetIdempotencyRecord] has stored, and their approximate size in bytes.
 //
 //go:noinline
-func (v View) CountKeyHolds() (n, bytes int) {
+func (v View) CountIdempotencyRecords() (n, bytes int) {
 	return tablesOf(v).idempotencyKeys.Len(), tablesOf(v).holdBytes
 }
 
-// SetKeyHold assigns an idempotency key to a run, even if another run has it.
+// SetIdempotencyRecord assigns an idempotency key to a run, even if another run has it.
 //
 //go:noinline
-func (s *State) SetKeyHold(x *KeyHold) {
+func (s *State) SetIdempotencyRecord(x *IdempotencyRecord) {
 	if old, had := tablesOf(s.View).idempotencyKeys.Set(x.key(), x); had {
-		s.addKeyHoldSize(old, -1)
-		tablesOf(s.View).expiringKeyHolds.Delete(timedObjectKey{old.Until, old.key()})
+		s.addIdempotencySize(old, -1)
+		tablesOf(s.View).expiringIdempotency.Delete(timedObjectKey{old.Until, old.key()})
 	}
-	s.indexKeyHold(x)
+	s.indexIdempotencyRecord(x)
 }
 
-// DeleteKeyHold frees an idempotency key. x must be a result of [View.KeyHold].
+// DeleteIdempotencyRecord frees an idempotency key. x must be a result of [View.IdempotencyRecord].
 //
 //go:noinline
-func (s *State) DeleteKeyHold(x *KeyHold) {
+func (s *State) DeleteIdempotencyRecord(x *IdempotencyRecord) {
 	if stored, _ := tablesOf(s.View).idempotencyKeys.Get(x.key()); stored != x {
 		if p, i := s.findCallerKey(x.Tenant, x.Key); p != nil {
 			s.replacePage(p, p.splice(i, i+1, nil))
@@ -76,29 +76,31 @@ func (s *State) DeleteKeyHold(x *KeyHold) {
 		return
 	}
 	tablesOf(s.View).idempotencyKeys.Delete(x.key())
-	tablesOf(s.View).expiringKeyHolds.Delete(timedObjectKey{x.Until, x.key()})
-	s.addKeyHoldSize(x, -1)
+	tablesOf(s.View).expiringIdempotency.Delete(timedObjectKey{x.Until, x.key()})
+	s.addIdempotencySize(x, -1)
 }
 
-func (s *State) indexKeyHold(x *KeyHold) {
-	tablesOf(s.View).expiringKeyHolds.Set(timedObjectKey{x.Until, x.key()})
-	s.addKeyHoldSize(x, 1)
+func (s *State) indexIdempotencyRecord(x *IdempotencyRecord) {
+	tablesOf(s.View).expiringIdempotency.Set(timedObjectKey{x.Until, x.key()})
+	s.addIdempotencySize(x, 1)
 }
 
-func (s *State) addKeyHoldSize(x *KeyHold, sign int) {
+func (s *State) addIdempotencySize(x *IdempotencyRecord, sign int) {
 	tablesOf(s.View).holdBytes += sign * x.Cost()
 	s.addUsage(x.Tenant, x.usage(sign))
 }
 
 // usage returns the record's part of the tenant's usage. sign is 1 to add it, and -1 to subtract it.
-func (x *KeyHold) usage(sign int) Usage { return Usage{Keys: sign, KeyBytes: sign * x.Cost()} }
+func (x *IdempotencyRecord) usage(sign int) Usage {
+	return Usage{Keys: sign, KeyBytes: sign * x.Cost()}
+}
 
-// DeleteExpiredKeyHolds deletes up to limit expired idempotency keys.
+// DeleteExpiredIdempotencyRecords deletes up to limit expired idempotency keys.
 //
 //go:noinline
-func (s *State) DeleteExpiredKeyHolds(limit int) {
+func (s *State) DeleteExpiredIdempotencyRecords(limit int) {
 	for range limit {
-		k, ok := tablesOf(s.View).expiringKeyHolds.Min()
+		k, ok := tablesOf(s.View).expiringIdempotency.Min()
 		if !ok || k.at > s.Now() {
 			return
 		}
@@ -106,40 +108,40 @@ func (s *State) DeleteExpiredKeyHolds(limit int) {
 		if !there {
 			return
 		}
-		s.DeleteKeyHold(x)
+		s.DeleteIdempotencyRecord(x)
 	}
 }
 
-// DeleteKeyHoldsOf deletes up to limit idempotency keys of a deleted tenant, and reports whether there were any.
+// DeleteIdempotencyRecordsOf deletes up to limit idempotency keys of a deleted tenant, and reports whether there were any.
 //
 //go:noinline
-func (s *State) DeleteKeyHoldsOf(t TenantID, limit int) bool {
-	var gone []*KeyHold
-	tablesOf(s.View).idempotencyKeys.Ascend(keyHoldKey(t, ""), func(key string, x *KeyHold) bool {
-		if !strings.HasPrefix(key, keyHoldKey(t, "")) || len(gone) == limit {
+func (s *State) DeleteIdempotencyRecordsOf(t TenantID, limit int) bool {
+	var gone []*IdempotencyRecord
+	tablesOf(s.View).idempotencyKeys.Ascend(idempotencyRecordKey(t, ""), func(key string, x *IdempotencyRecord) bool {
+		if !strings.HasPrefix(key, idempotencyRecordKey(t, "")) || len(gone) == limit {
 			return false
 		}
 		gone = append(gone, x)
 		return true
 	})
 	for _, x := range gone {
-		s.DeleteKeyHold(x)
+		s.DeleteIdempotencyRecord(x)
 	}
 	return len(gone) > 0
 }
 
-// checkKeyHolds checks the index and the total size of idempotency keys.
-func (c *checker) checkKeyHolds(used map[TenantID]Usage) {
+// checkIdempotencyRecords checks the index and the total size of idempotency keys.
+func (c *checker) checkIdempotencyRecords(used map[TenantID]Usage) {
 	bytes := 0
-	tablesOf(c.v).idempotencyKeys.Scan(func(key string, x *KeyHold) bool {
+	tablesOf(c.v).idempotencyKeys.Scan(func(key string, x *IdempotencyRecord) bool {
 		bytes += x.Cost()
 		used[x.Tenant] = used[x.Tenant].plus(x.usage(1))
-		if _, ok := tablesOf(c.v).expiringKeyHolds.Get(timedObjectKey{x.Until, key}); !ok {
-			c.addProblem("indexes: idempotency key %q is not in \"expiringKeyHolds\"", x.Key)
+		if _, ok := tablesOf(c.v).expiringIdempotency.Get(timedObjectKey{x.Until, key}); !ok {
+			c.addProblem("indexes: idempotency key %q is not in \"expiringIdempotency\"", x.Key)
 		}
 		return true
 	})
-	if s := tablesOf(c.v); s.idempotencyKeys.Len() != s.expiringKeyHolds.Len() || bytes != s.holdBytes {
-		c.addProblem("indexes: idempotency keys %d/%d, bytes %d/%d (true/indexed)", s.idempotencyKeys.Len(), s.expiringKeyHolds.Len(), bytes, s.holdBytes)
+	if s := tablesOf(c.v); s.idempotencyKeys.Len() != s.expiringIdempotency.Len() || bytes != s.holdBytes {
+		c.addProblem("indexes: idempotency keys %d/%d, bytes %d/%d (true/indexed)", s.idempotencyKeys.Len(), s.expiringIdempotency.Len(), bytes, s.holdBytes)
 	}
 }

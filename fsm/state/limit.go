@@ -159,7 +159,7 @@ func (v View) ChooseIdempotencyKey(t TenantID, key, earlier string) string {
 	if earlier == "" {
 		return key
 	}
-	if _, held := v.KeyHold(t, earlier); held || !v.Has(feature.ExactNumbers) {
+	if _, isTaken := v.IdempotencyRecord(t, earlier); isTaken || !v.Has(feature.ExactNumbers) {
 		return earlier
 	}
 	return key

@@ -39,9 +39,9 @@ func (r Requirements) successor() Requirements {
 }
 
 func (v View) requirementsOf(t *TaskRun, isBound bool) Requirements {
-	out := Requirements{task: v.Task(t).Class, isBound: isBound}
+	out := Requirements{task: v.Task(t).Cohort, isBound: isBound}
 	if r, ok := v.Run(t.Run); ok {
-		out.labels = r.class
+		out.labels = r.labelCohort
 	}
 	return out
 }

@@ -60,7 +60,7 @@ func (s *State) indexTask(t *TaskRun) {
 }
 
 // enterQueue adds a queued task run to the queue of its pinned worker. If its run has no pin, it adds the task run to
-// the queue of its class, which contains the task runs with the same requirements for a worker. Task runs that must not
+// the queue of its cohort, which contains the task runs with the same requirements for a worker. Task runs that must not
 // be assigned yet are in neither queue; see [TaskRun.IsAssignable].
 func (s *State) enterQueue(t *TaskRun) {
 	if t.Batch != nil && !t.WaitsForLimit {
@@ -83,7 +83,7 @@ func (s *State) enterQueue(t *TaskRun) {
 		}
 		s.changeParkedCount(k, t, 1)
 	} else {
-		s.addToClass(t)
+		s.addToCohort(t)
 	}
 }
 
@@ -109,7 +109,7 @@ func (s *State) leaveQueue(t *TaskRun) {
 			s.changeParkedCount(k, t, -1)
 		}
 	} else {
-		s.removeFromClass(t)
+		s.removeFromCohort(t)
 	}
 }
 
@@ -195,8 +195,8 @@ func (v View) isAffectedByWorkerLoss(k parkedTaskKey, t *TaskRun) bool {
 	return ok && v.OnLost(r) != definition.OnLostWait
 }
 
-func (v View) classQueueKeyOf(t *TaskRun) classQueueKey {
-	return classQueueKey{v.classOf(t), v.queuePositionOf(t)}
+func (v View) cohortQueueKeyOf(t *TaskRun) cohortQueueKey {
+	return cohortQueueKey{v.cohortOf(t), v.queuePositionOf(t)}
 }
 
 func (v View) queuePositionOf(t *TaskRun) queuePosition {
@@ -207,28 +207,28 @@ func (v View) queuePositionOf(t *TaskRun) queuePosition {
 	return k
 }
 
-// classOf returns the class of a task run. Task runs of the same class have the same requirements for a worker: they
+// cohortOf returns the cohort of a task run. Task runs of the same cohort have the same requirements for a worker: they
 // execute the same task of the same version, with the same labels from the trigger and the same space of
 // sticky keys. A HARD run whose pin was cleared
-// gets a class of its own. Such a run may have fewer unfinished tasks than a new run. So a worker may exist for it,
+// gets a cohort of its own. Such a run may have fewer unfinished tasks than a new run. So a worker may exist for it,
 // even if no worker can run all tasks of a new run.
-func (v View) classOf(t *TaskRun) string {
-	class := v.Task(t).Class
+func (v View) cohortOf(t *TaskRun) string {
+	cohort := v.Task(t).Cohort
 	if r, ok := v.Run(t.Run); ok {
-		class += r.class
+		cohort += r.labelCohort
 		if r.Sticky != nil {
-			class += "/" + r.Sticky.Strategy.String() + "/" + r.Sticky.ID.Space()
+			cohort += "/" + r.Sticky.Strategy.String() + "/" + r.Sticky.ID.Space()
 		}
 		if r.Unpinned > 0 && len(r.Tasks) > 1 && v.StrategyOf(r) == definition.StrategyHard {
-			class += "/" + string(r.ID)
+			cohort += "/" + string(r.ID)
 		}
 	}
-	return class
+	return cohort
 }
 
-// classOfLabels returns the part of a task run's class that depends on the labels from the trigger. It is computed once
+// cohortOfLabels returns the part of a task run's cohort that depends on the labels from the trigger. It is computed once
 // for each run, because every change of a task run needs it.
-func classOfLabels(labels []LabelWish) string {
+func cohortOfLabels(labels []LabelWish) string {
 	if len(labels) == 0 {
 		return ""
 	}

@@ -15,12 +15,12 @@ type QueueCounts struct {
 	HigherPriority, Older, All int
 }
 
-// CountClassQueue returns the number of task runs that wait in a class, which is a queue of task runs with the same
-// requirements. It also returns how many of them are served before t. The task run t may wait in another class.
+// CountCohortQueue returns the number of task runs that wait in a cohort, which is a queue of task runs with the same
+// requirements. It also returns how many of them are served before t. The task run t may wait in another cohort.
 //
 //go:noinline
-func (v View) CountClassQueue(class string, t *TaskRun) QueueCounts {
-	at := func(k queuePosition) int { return tablesOf(v).waiting.Rank(classQueueKey{class, k}) }
+func (v View) CountCohortQueue(cohort string, t *TaskRun) QueueCounts {
+	at := func(k queuePosition) int { return tablesOf(v).waiting.Rank(cohortQueueKey{cohort, k}) }
 	return countInQueue(at, v.queuePositionOf(t))
 }
 
@@ -57,27 +57,27 @@ func countInQueue(at func(queuePosition) int, own queuePosition) QueueCounts {
 	return QueueCounts{HigherPriority: same - first, Older: at(own) - same, All: at(endOfQueue) - first}
 }
 
-// ClassOf returns the class in which the task run waits, or would wait if its run had no pin. Task runs of a class have
+// CohortOf returns the cohort in which the task run waits, or would wait if its run had no pin. Task runs of a cohort have
 // the same requirements for a worker.
 //
 //go:noinline
-func (v View) ClassOf(t *TaskRun) string { return v.classOf(t) }
+func (v View) CohortOf(t *TaskRun) string { return v.cohortOf(t) }
 
-// Waiters iterates over the queued task runs of a class, in the order in which they are served. A class contains the
+// Waiters iterates over the queued task runs of a cohort, in the order in which they are served. A cohort contains the
 // task runs with the same requirements for a worker. The state must not change during the iteration.
-func (v View) Waiters(class string) iter.Seq[*TaskRun] {
-	return func(yield func(*TaskRun) bool) { v.eachWaiter(class, yield) }
+func (v View) Waiters(cohort string) iter.Seq[*TaskRun] {
+	return func(yield func(*TaskRun) bool) { v.eachWaiter(cohort, yield) }
 }
 
-// OldestInClass returns the time since which the oldest task run of a class has been waiting. It checks only the first
+// OldestInCohort returns the time since which the oldest task run of a cohort has been waiting. It checks only the first
 // task run of each priority. These belong to the oldest runs, but another task run may have waited longer.
 //
 //go:noinline
-func (v View) OldestInClass(class string) Instant {
+func (v View) OldestInCohort(cohort string) Instant {
 	since, from := v.Now(), int32(frontPriority)
 	for {
-		k, ok := tablesOf(v).waiting.First(classQueueKey{class, queuePosition{priority: from}})
-		if !ok || k.class != class {
+		k, ok := tablesOf(v).waiting.First(cohortQueueKey{cohort, queuePosition{priority: from}})
+		if !ok || k.cohort != cohort {
 			return since
 		}
 		if t, ok := tablesOf(v).tasks().Get(k.task); ok {
@@ -87,9 +87,9 @@ func (v View) OldestInClass(class string) Instant {
 	}
 }
 
-func (v View) eachWaiter(class string, yield func(*TaskRun) bool) {
-	tablesOf(v).waiting.Ascend(classQueueKey{class: class, queuePosition: queuePosition{priority: frontPriority}}, func(k classQueueKey) bool {
-		if k.class != class {
+func (v View) eachWaiter(cohort string, yield func(*TaskRun) bool) {
+	tablesOf(v).waiting.Ascend(cohortQueueKey{cohort: cohort, queuePosition: queuePosition{priority: frontPriority}}, func(k cohortQueueKey) bool {
+		if k.cohort != cohort {
 			return false
 		}
 		t, ok := tablesOf(v).tasks().Get(k.task)

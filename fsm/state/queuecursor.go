@@ -11,10 +11,10 @@ import (
 // This file contains the methods with which the scheduler finds queued task runs and free workers.
 
 // Cursor is the position at which the next pass of the scheduler continues. In each pass, the scheduler visits two
-// lists: the workers for which pinned task runs wait, and the classes of other task runs, which have the same
+// lists: the workers for which pinned task runs wait, and the cohorts of other task runs, which have the same
 // requirements. A pass takes a limited number of steps, so it may not reach the end. A zero Cursor as the argument
 // means that the scheduler begins at the start of both lists. As the result, it means that no work is left.
-type Cursor struct{ Workers, Classes CursorPosition }
+type Cursor struct{ Workers, Cohorts CursorPosition }
 
 // CursorPosition is the position in one of the two lists of a [Cursor].
 type CursorPosition struct {
@@ -22,7 +22,7 @@ type CursorPosition struct {
 	// with the next worker.
 	Worker WorkerID
 	Visit  VisitPosition
-	// Head is the first task run of the last class that the scheduler has visited. A class contains the task runs with
+	// Head is the first task run of the last cohort that the scheduler has visited. A cohort contains the task runs with
 	// the same requirements.
 	Head QueueHead
 	// RemainingRounds is how often the scheduler must still reach the end of the list, until it has visited all
@@ -51,7 +51,7 @@ func (t CursorPosition) AtStart() bool {
 // AfterChange returns the cursor to use after a change of the state. The entries that the scheduler has already visited
 // must be visited again.
 func (c Cursor) AfterChange() Cursor {
-	for _, t := range []*CursorPosition{&c.Workers, &c.Classes} {
+	for _, t := range []*CursorPosition{&c.Workers, &c.Cohorts} {
 		if t.Done = false; !t.AtStart() {
 			t.RemainingRounds = 2
 		}
@@ -60,7 +60,7 @@ func (c Cursor) AfterChange() Cursor {
 }
 
 // HasWork reports whether the scheduler may be able to assign a queued task run. This is the case if
-// [View.NextServedClass] returns a class, or [View.NextWorkerToVisit] a worker.
+// [View.NextServedCohort] returns a cohort, or [View.NextWorkerToVisit] a worker.
 //
 //go:noinline
 func (v View) HasWork() bool {
@@ -110,10 +110,10 @@ func (v View) eachParked(w WorkerID, hard bool, yield func(*TaskRun) bool) {
 	}
 }
 
-// QueueHead is the first task run of a class, with the values that determine the order of classes. A class is a queue
+// QueueHead is the first task run of a cohort, with the values that determine the order of cohorts. A cohort is a queue
 // of task runs that have the same requirements for a worker.
 type QueueHead struct {
-	Class    string
+	Cohort   string
 	Priority int32
 	Seq      Seq
 	Task     TaskRunID
@@ -121,38 +121,38 @@ type QueueHead struct {
 
 // Before reports whether h comes before o. A higher priority comes first, then an older run.
 func (h QueueHead) Before(o QueueHead) bool {
-	return cmp.Or(cmp.Compare(o.Priority, h.Priority), cmp.Compare(h.Seq, o.Seq), strings.Compare(h.Class, o.Class)) < 0
+	return cmp.Or(cmp.Compare(o.Priority, h.Priority), cmp.Compare(h.Seq, o.Seq), strings.Compare(h.Cohort, o.Cohort)) < 0
 }
 
-// Class returns the first queued task run of a class, which contains the task runs with the same requirements for a
+// Cohort returns the first queued task run of a cohort, which contains the task runs with the same requirements for a
 // worker.
-func (v View) Class(class string) (QueueHead, bool) {
-	k, ok := v.firstOfClass(class)
+func (v View) CohortHead(cohort string) (QueueHead, bool) {
+	k, ok := v.firstOfCohort(cohort)
 	return newQueueHead(k), ok
 }
 
-// NextClass returns the first task run of the class that follows the given one in the scheduler's order. For the
-// zero QueueHead, it returns the first task run of the first class.
-func (v View) NextClass(after QueueHead) (QueueHead, bool) {
-	served, anyServed := v.NextServedClass(after)
+// NextCohort returns the first task run of the cohort that follows the given one in the scheduler's order. For the
+// zero QueueHead, it returns the first task run of the first cohort.
+func (v View) NextCohort(after QueueHead) (QueueHead, bool) {
+	served, anyServed := v.NextServedCohort(after)
 	if other, ok := nextHead(&tablesOf(v).unservedHeads, after); ok && (!anyServed || other.Before(served)) {
 		return other, true
 	}
 	return served, anyServed
 }
 
-// NextServedClass is like [View.NextClass], but skips classes whose action or required labels no connected and active
+// NextServedCohort is like [View.NextCohort], but skips cohorts whose action or required labels no connected and active
 // worker has.
-func (v View) NextServedClass(after QueueHead) (QueueHead, bool) {
+func (v View) NextServedCohort(after QueueHead) (QueueHead, bool) {
 	return nextHead(&tablesOf(v).servedHeads, after)
 }
 
-func nextHead(heads *table.Index[classQueueKey], after QueueHead) (found QueueHead, ok bool) {
-	from := classQueueKey{class: after.Class, queuePosition: queuePosition{priority: -after.Priority, seq: after.Seq}}
+func nextHead(heads *table.Index[cohortQueueKey], after QueueHead) (found QueueHead, ok bool) {
+	from := cohortQueueKey{cohort: after.Cohort, queuePosition: queuePosition{priority: -after.Priority, seq: after.Seq}}
 	if after == (QueueHead{}) {
 		from.priority = frontPriority
 	}
-	heads.Ascend(from, func(k classQueueKey) bool {
+	heads.Ascend(from, func(k cohortQueueKey) bool {
 		found = newQueueHead(k)
 		ok = after.Before(found) || after == (QueueHead{})
 		return !ok
@@ -160,7 +160,7 @@ func nextHead(heads *table.Index[classQueueKey], after QueueHead) (found QueueHe
 	return found, ok
 }
 
-func newQueueHead(k classQueueKey) QueueHead { return QueueHead{k.class, -k.priority, k.seq, k.task} }
+func newQueueHead(k cohortQueueKey) QueueHead { return QueueHead{k.cohort, -k.priority, k.seq, k.task} }
 
 // Profiles iterates over the groups of equal workers that support an action.
 func (v View) Profiles(t TenantID, action string) iter.Seq[*Profile] {

@@ -11,19 +11,19 @@ import (
 	"github.com/limpet-dev/limpet/fsm/state"
 )
 
-// queueID identifies a queue. It contains either the task runs of a class, which have the same requirements for a
+// queueID identifies a queue. It contains either the task runs of a cohort, which have the same requirements for a
 // worker, or the task runs that are pinned to a worker.
 type queueID struct {
-	class string
-	at    state.WorkerID
-	hard  bool
+	cohort string
+	at     state.WorkerID
+	hard   bool
 }
 
 // taskRunsByQueue returns the task runs in each queue, in the order in which the scheduler must try them.
 func (w *randomState) taskRunsByQueue() map[queueID][]*state.TaskRun {
 	out := map[queueID][]*state.TaskRun{}
 	for _, t := range w.queued() {
-		k := queueID{class: w.ClassOf(t)}
+		k := queueID{cohort: w.CohortOf(t)}
 		if p := w.pins[t.Run]; p != nil {
 			k = queueID{at: p.Worker, hard: p.Strategy == definition.StrategyHard}
 		}
@@ -51,7 +51,7 @@ func TestQueueSummaries(t *testing.T) {
 			for l := range w.QueueSummaries(few) {
 				k := queueID{at: l.Worker, hard: l.Hard}
 				if l.Worker == "" {
-					k.class = w.ClassOf(l.First[0])
+					k.cohort = w.CohortOf(l.First[0])
 				}
 				line := left[k]
 				delete(left, k)
@@ -90,13 +90,13 @@ func TestQueuesAreReturnedInOrder(t *testing.T) {
 		all := map[state.WorkerID]int{}
 		for k, line := range w.taskRunsByQueue() {
 			for _, most := range []int{1, 2, 1000} {
-				got := w.Waiters(k.class)
-				if k.class == "" {
+				got := w.Waiters(k.cohort)
+				if k.cohort == "" {
 					got = w.Parked(k.at, k.hard)
 				}
 				expectEqual(t, fmt.Sprintf("%d of %+v", most, k), collectUpTo(t, most, got), first(line, most))
 			}
-			if k.class == "" {
+			if k.cohort == "" {
 				all[k.at] += len(line)
 			}
 		}
@@ -111,7 +111,7 @@ func TestQueuesAreReturnedInOrder(t *testing.T) {
 	})
 }
 
-// CountClassQueue and CountParkedQueue count the task runs that are served before a given one because of a higher
+// CountCohortQueue and CountParkedQueue count the task runs that are served before a given one because of a higher
 // priority, and those that are served before it because their run is older.
 func TestCountsBeforeTaskRun(t *testing.T) {
 	forRandomStates(t, func(t *testing.T, w *randomState) {
@@ -121,7 +121,7 @@ func TestCountsBeforeTaskRun(t *testing.T) {
 				want := state.QueueCounts{All: len(line)}
 				for _, o := range line {
 					switch {
-					case k.class == "" && !k.hard && overflowOrder(o) != overflowOrder(x):
+					case k.cohort == "" && !k.hard && overflowOrder(o) != overflowOrder(x):
 						want.Older += overflowOrder(x) - min(overflowOrder(x), overflowOrder(o))
 					case w.priority(o) > w.priority(x):
 						want.HigherPriority++
@@ -129,8 +129,8 @@ func TestCountsBeforeTaskRun(t *testing.T) {
 						want.Older++
 					}
 				}
-				got := w.CountClassQueue(k.class, x)
-				if k.class == "" {
+				got := w.CountCohortQueue(k.cohort, x)
+				if k.cohort == "" {
 					got = w.CountParkedQueue(k.at, k.hard, x)
 				}
 				if got != want {
@@ -141,7 +141,7 @@ func TestCountsBeforeTaskRun(t *testing.T) {
 	})
 }
 
-// OldestInClass checks the first task run of each priority, and OldestWait the first task run of each queue. Both
+// OldestInCohort checks the first task run of each priority, and OldestWait the first task run of each queue. Both
 // return the longest wait among these.
 func TestOldestWait(t *testing.T) {
 	forRandomStates(t, func(t *testing.T, w *randomState) {
@@ -157,8 +157,8 @@ func TestOldestWait(t *testing.T) {
 					seen[p], since = true, min(since, x.QueuedAt)
 				}
 			}
-			if got := w.OldestInClass(k.class); k.class != "" && got != since {
-				t.Errorf("OldestInClass(%s) = %d, want %d", k.class, got, since)
+			if got := w.OldestInCohort(k.cohort); k.cohort != "" && got != since {
+				t.Errorf("OldestInCohort(%s) = %d, want %d", k.cohort, got, since)
 			}
 		}
 		if got, ok := w.OldestWait(); !ok || got != oldest {
@@ -166,8 +166,8 @@ func TestOldestWait(t *testing.T) {
 		}
 	})
 	w := newRandomState(t, 0)
-	if got := w.OldestInClass("nobody"); got != w.Now() {
-		t.Errorf("OldestInClass() = %d for an empty class, want the current time", got)
+	if got := w.OldestInCohort("nobody"); got != w.Now() {
+		t.Errorf("OldestInCohort() = %d for an empty cohort, want the current time", got)
 	}
 	if since, ok := state.New().OldestWait(); ok {
 		t.Errorf("OldestWait() = %d for an empty state, want false", since)
@@ -181,21 +181,21 @@ func TestSchedulerPassVisitsEachQueueOnce(t *testing.T) {
 		t.Helper()
 		var want []state.QueueHead
 		for k, line := range w.taskRunsByQueue() {
-			if k.class != "" {
-				want = append(want, state.QueueHead{Class: k.class, Priority: w.priority(line[0]), Seq: line[0].QueueSeq, Task: line[0].ID})
+			if k.cohort != "" {
+				want = append(want, state.QueueHead{Cohort: k.cohort, Priority: w.priority(line[0]), Seq: line[0].QueueSeq, Task: line[0].ID})
 			}
 		}
 		slices.SortFunc(want, func(a, b state.QueueHead) int {
-			return cmp.Or(cmp.Compare(b.Priority, a.Priority), cmp.Compare(a.Seq, b.Seq), cmp.Compare(a.Class, b.Class))
+			return cmp.Or(cmp.Compare(b.Priority, a.Priority), cmp.Compare(a.Seq, b.Seq), cmp.Compare(a.Cohort, b.Cohort))
 		})
 		var got []state.QueueHead
-		for h, ok := w.NextClass(state.QueueHead{}); ok && len(got) <= len(want); h, ok = w.NextClass(h) {
+		for h, ok := w.NextCohort(state.QueueHead{}); ok && len(got) <= len(want); h, ok = w.NextCohort(h) {
 			got = append(got, h)
-			if same, _ := w.Class(h.Class); same != h {
-				t.Errorf("NextClass returned %+v, but Class returned %+v", h, same)
+			if same, _ := w.CohortHead(h.Cohort); same != h {
+				t.Errorf("NextCohort returned %+v, but Cohort returned %+v", h, same)
 			}
 		}
-		expectEqual(t, "classes", got, want)
+		expectEqual(t, "cohorts", got, want)
 
 		var ids, awaited []state.WorkerID // the scheduler must visit these workers, because they have room for their pinned task runs
 		for x, ok := w.NextWorkerToVisit(""); ok && len(ids) <= len(w.workers); x, ok = w.NextWorkerToVisit(x.ID) {

@@ -9,7 +9,7 @@ import (
 // This file counts queued task runs and pins for statistics. It counts index entries, and reads only the first few
 // objects of each queue.
 
-// QueueSummary describes a queue of task runs. They have either the same requirements for a worker (a class), or runs
+// QueueSummary describes a queue of task runs. They have either the same requirements for a worker (a cohort), or runs
 // that are pinned to the same worker.
 type QueueSummary struct {
 	// Worker is the pinned worker. It is empty if the runs are not pinned. Hard is true if the runs are pinned HARD.
@@ -51,12 +51,12 @@ func (v View) eachQueueSummary(maxFirst int, yield func(QueueSummary) bool) {
 			}
 		}
 	}
-	class := ""
-	tablesOf(v).waiting.Scan(func(k classQueueKey) bool {
-		if k.class != class && !end(QueueSummary{}) {
+	cohort := ""
+	tablesOf(v).waiting.Scan(func(k cohortQueueKey) bool {
+		if k.cohort != cohort && !end(QueueSummary{}) {
 			return false
 		}
-		class = k.class
+		cohort = k.cohort
 		add(k.task)
 		return true
 	})

@@ -133,7 +133,7 @@ type Run struct {
 	ReplayedWall int64
 	EarlierEnd   int64
 
-	class string // derived from Labels by classOfLabels; empty without labels
+	labelCohort string // derived from Labels by cohortOfLabels; empty without labels
 }
 
 // runPayloadBytes returns the total size of the run's fields of variable length, in bytes.
@@ -196,9 +196,9 @@ func (r *Run) Fields(c *codec.Codec) {
 // unfinished tasks of one such run can also run those of the others.
 func (r *Run) RequirementsKey() (of, labels string) {
 	if int(r.Open) < len(r.Tasks) {
-		return string(r.ID), r.class
+		return string(r.ID), r.labelCohort
 	}
-	return string(r.Version), r.class
+	return string(r.Version), r.labelCohort
 }
 
 // NextRunSeq returns the position of a new run in the list of runs. Runs of the same command get different positions.
@@ -222,7 +222,7 @@ func (v View) OldestFinished() (*Run, bool) {
 func (s *State) SetRun(r *Run) {
 	old, had := tablesOf(s.View).runs().Set(r.ID, r)
 	if !had {
-		r.class = classOfLabels(r.Labels)
+		r.labelCohort = cohortOfLabels(r.Labels)
 		tablesOf(s.View).runOrder.Set(r.Seq, r.ID)
 		tablesOf(s.View).indexChildRun(r, true)
 		s.changeRunCount(r.Version, 1)
@@ -337,6 +337,6 @@ func (s *State) ReturnRun(a *Archived) {
 	}
 }
 
-// Class returns a text that identifies the worker labels from the trigger. It is a part of the class of each task run,
+// LabelCohort returns a text that identifies the worker labels from the trigger. It is a part of the cohort of each task run,
 // and is empty if the trigger contained no labels.
-func (r *Run) Class() string { return r.class }
+func (r *Run) LabelCohort() string { return r.labelCohort }

@@ -47,7 +47,7 @@ const (
 	kindRevocation
 	kindToken
 	kindSchedule
-	kindKeyHold
+	kindIdempotency
 	kindClaim
 	kindFilter
 	kindRateLimit

@@ -144,7 +144,7 @@ func (s *State) rebuild() {
 		}
 		return true
 	})
-	tablesOf(s.View).workers.Scan(func(_ WorkerID, w *Worker) bool { // before the task runs, so that each class is checked once
+	tablesOf(s.View).workers.Scan(func(_ WorkerID, w *Worker) bool { // before the task runs, so that each cohort is checked once
 		w.profile = profileOf(w)
 		s.joinProfile(w)
 		return true
@@ -183,8 +183,8 @@ func (s *State) rebuildSmallTables() {
 		s.indexSchedule(x)
 		return true
 	})
-	tablesOf(s.View).idempotencyKeys.Scan(func(_ string, x *KeyHold) bool {
-		s.indexKeyHold(x)
+	tablesOf(s.View).idempotencyKeys.Scan(func(_ string, x *IdempotencyRecord) bool {
+		s.indexIdempotencyRecord(x)
 		return true
 	})
 	s.rebuildCallerKeys()
@@ -216,7 +216,7 @@ func (s *State) rebuildRuns() {
 		s.changeRunCount(r.Version, 1)
 		tablesOf(s.View).payloadBytes += r.runPayloadBytes()
 		s.countNewRun(r)
-		r.class = classOfLabels(r.Labels)
+		r.labelCohort = cohortOfLabels(r.Labels)
 		if r.Sticky != nil {
 			s.reindexKeyRun(nil, r)
 		}

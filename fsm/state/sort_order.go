@@ -56,31 +56,31 @@ func (a queuePosition) before(b queuePosition) bool {
 	return a.task < b.task
 }
 
-// classQueueKey orders queued task runs without a pin by class. All task runs of a class have the same requirements for
+// cohortQueueKey orders queued task runs without a pin by cohort. All task runs of a cohort have the same requirements for
 // a worker.
-type classQueueKey struct {
-	class string
+type cohortQueueKey struct {
+	cohort string
 	queuePosition
 }
 
-func lessInClass(a, b classQueueKey) bool {
-	if a.class != b.class {
-		return a.class < b.class
+func lessInCohort(a, b cohortQueueKey) bool {
+	if a.cohort != b.cohort {
+		return a.cohort < b.cohort
 	}
 	return a.before(b.queuePosition)
 }
 
-// lessClassHead is the order in which the scheduler visits the classes, which are the queues of task runs with the same
-// requirements. a and b are the first task runs of two classes. The higher priority comes first, and then the older
+// lessCohortHead is the order in which the scheduler visits the cohorts, which are the queues of task runs with the same
+// requirements. a and b are the first task runs of two cohorts. The higher priority comes first, and then the older
 // run.
-func lessClassHead(a, b classQueueKey) bool {
+func lessCohortHead(a, b cohortQueueKey) bool {
 	if a.priority != b.priority {
 		return a.priority < b.priority
 	}
 	if a.seq != b.seq {
 		return a.seq < b.seq
 	}
-	return a.class < b.class
+	return a.cohort < b.cohort
 }
 
 // parkedQueue is one of the three queues of a worker for pinned task runs.

@@ -50,11 +50,11 @@ func TestIndexOrders(t *testing.T) {
 func TestQueueOrder(t *testing.T) {
 	turns := []queuePosition{{-3, 9, "z"}, {-3, 10, "a"}, {-1, 1, "z"}, {-1, 2, "a"}, {-1, 2, "b"}, {0, 0, ""}}
 	expectOrder(t, "turns", queuePosition.before, turns...)
-	var waits []classQueueKey
+	var waits []cohortQueueKey
 	var parks []parkedTaskKey
 	for _, at := range []string{"a", "b"} {
 		for _, x := range turns {
-			waits = append(waits, classQueueKey{at, x})
+			waits = append(waits, cohortQueueKey{at, x})
 		}
 		for _, l := range []parkedQueue{parkHard, parkSoft, parkOverflow} {
 			for _, x := range turns {
@@ -62,9 +62,9 @@ func TestQueueOrder(t *testing.T) {
 			}
 		}
 	}
-	expectOrder(t, "waiting", lessInClass, waits...)
+	expectOrder(t, "waiting", lessInCohort, waits...)
 	expectOrder(t, "parked", lessParkedTask, parks...)
-	expectOrder(t, "heads", lessClassHead, classQueueKey{"z", queuePosition{-3, 9, "z"}}, classQueueKey{"z", queuePosition{-1, 1, "z"}}, classQueueKey{"a", queuePosition{-1, 2, "z"}}, classQueueKey{"b", queuePosition{-1, 2, "a"}})
+	expectOrder(t, "heads", lessCohortHead, cohortQueueKey{"z", queuePosition{-3, 9, "z"}}, cohortQueueKey{"z", queuePosition{-1, 1, "z"}}, cohortQueueKey{"a", queuePosition{-1, 2, "z"}}, cohortQueueKey{"b", queuePosition{-1, 2, "a"}})
 	if a := (queuePosition{priority: frontPriority}); !a.before(queuePosition{priority: -1 << 20}) {
 		t.Error("foremost is not before the highest priority")
 	}

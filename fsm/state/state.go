@@ -37,7 +37,7 @@ type tables struct {
 	revocations     table.Map[string, *Revocation]
 	tokens          table.Map[string, *Token]
 	schedules       table.Map[ScheduleID, *Schedule]
-	idempotencyKeys table.Map[string, *KeyHold] // idempotency keys
+	idempotencyKeys table.Map[string, *IdempotencyRecord] // idempotency keys
 	callerKeyPages  table.Map[string, *callerKeyPage]
 	claims          table.CachedMap[limitstate.ClaimID, *limitstate.Claim]
 	filters         table.Map[FilterID, *Filter]
@@ -81,10 +81,10 @@ type tables struct {
 	workersByName         table.Index[workerNameKey]
 	heldTasks             table.Index[heldTaskKey]
 	pinnedRuns            table.Index[pinKey]
-	waiting               table.Index[classQueueKey]
-	servedHeads           table.Index[classQueueKey]  // the first task run of each class that a connected worker may be able to run
-	unservedHeads         table.Index[classQueueKey]  // the first task run of each other class
-	unservedClasses       table.Index[actionClassKey] // these other classes, by action
+	waiting               table.Index[cohortQueueKey]
+	servedHeads           table.Index[cohortQueueKey]  // the first task run of each cohort that a connected worker may be able to run
+	unservedHeads         table.Index[cohortQueueKey]  // the first task run of each other cohort
+	unservedCohorts       table.Index[actionCohortKey] // these other cohorts, by action
 	parked                table.Index[parkedTaskKey]
 	parkedGroups          table.Index[parkedGroupKey] // only for workers with a long queue
 	affectedByLoss        table.Index[parkedTaskKey]  // task runs of HARD runs that fail or lose their pin if the pinned worker is lost
@@ -118,7 +118,7 @@ type tables struct {
 	dueSchedules          table.Index[dueScheduleKey]      // schedules that will fire
 	schedulesOfWorkflows  table.Index[workflowScheduleKey] // schedules by workflow
 	firedSchedules        table.Index[firedScheduleKey]
-	expiringKeyHolds      table.Index[timedObjectKey]           // idempotency keys, by expiry
+	expiringIdempotency   table.Index[timedObjectKey]           // idempotency keys, by expiry
 	expiringCallerKeys    table.Index[timedObjectKey]           // pages of callers' keys, by their first expiry
 	claimEntries          table.Index[claimIndexEntry]          // requests of runs for places at limits, by limit, queue or worker
 	claimCounts           table.Trie[string, limitstate.Counts] // number of runs and task runs at each key of a limit

@@ -7,36 +7,36 @@ import (
 )
 
 // This file contains the queues of task runs without a pin. Task runs with the same requirements for a worker form a
-// class, and each class has a queue. A class is served if a connected worker may be able to run its task runs. The
-// scheduler visits only served classes, so runs that wait for an absent worker don't slow down other runs.
+// cohort, and each cohort has a queue. A cohort is served if a connected worker may be able to run its task runs. The
+// scheduler visits only served cohorts, so runs that wait for an absent worker don't slow down other runs.
 
-// maxComparedProfiles limits how many groups of equal workers are compared with the labels that a class requires. If
-// more groups have registered an action, all its classes count as served. Without the limit, workers and runs with many
+// maxComparedProfiles limits how many groups of equal workers are compared with the labels that a cohort requires. If
+// more groups have registered an action, all its cohorts count as served. Without the limit, workers and runs with many
 // different labels could make a single command very slow.
 const maxComparedProfiles = 32
 
-// actionClassKey orders classes by the action of their task runs.
-type actionClassKey struct {
-	tenant        TenantID
-	action, class string
+// actionCohortKey orders cohorts by the action of their task runs.
+type actionCohortKey struct {
+	tenant         TenantID
+	action, cohort string
 }
 
-func lessActionClass(a, b actionClassKey) bool {
-	return cmp.Or(cmp.Compare(a.tenant, b.tenant), cmp.Compare(a.action, b.action), cmp.Compare(a.class, b.class)) < 0
+func lessActionCohort(a, b actionCohortKey) bool {
+	return cmp.Or(cmp.Compare(a.tenant, b.tenant), cmp.Compare(a.action, b.action), cmp.Compare(a.cohort, b.cohort)) < 0
 }
 
-func (v View) actionClassKeyOf(t *TaskRun, class string) actionClassKey {
-	return actionClassKey{t.Tenant, v.Task(t).Action, class}
+func (v View) actionCohortKeyOf(t *TaskRun, cohort string) actionCohortKey {
+	return actionCohortKey{t.Tenant, v.Task(t).Action, cohort}
 }
 
-func (v View) firstOfClass(class string) (classQueueKey, bool) {
-	k, ok := tablesOf(v).waiting.First(classQueueKey{class: class, queuePosition: queuePosition{priority: frontPriority}})
-	return k, ok && k.class == class
+func (v View) firstOfCohort(cohort string) (cohortQueueKey, bool) {
+	k, ok := tablesOf(v).waiting.First(cohortQueueKey{cohort: cohort, queuePosition: queuePosition{priority: frontPriority}})
+	return k, ok && k.cohort == cohort
 }
 
-func (s *State) addToClass(t *TaskRun) {
-	k := s.classQueueKeyOf(t)
-	head, exists := s.firstOfClass(k.class)
+func (s *State) addToCohort(t *TaskRun) {
+	k := s.cohortQueueKeyOf(t)
+	head, exists := s.firstOfCohort(k.cohort)
 	tablesOf(s.View).waiting.Set(k)
 	switch {
 	case exists && head.before(k.queuePosition):
@@ -46,16 +46,16 @@ func (s *State) addToClass(t *TaskRun) {
 		tablesOf(s.View).servedHeads.Set(k)
 	default:
 		tablesOf(s.View).unservedHeads.Set(k)
-		tablesOf(s.View).unservedClasses.Set(s.actionClassKeyOf(t, k.class))
+		tablesOf(s.View).unservedCohorts.Set(s.actionCohortKeyOf(t, k.cohort))
 	}
 }
 
-func (s *State) removeFromClass(t *TaskRun) {
-	k := s.classQueueKeyOf(t)
+func (s *State) removeFromCohort(t *TaskRun) {
+	k := s.cohortQueueKeyOf(t)
 	if _, was := tablesOf(s.View).waiting.Delete(k); !was {
 		return
 	}
-	head, exists := s.firstOfClass(k.class)
+	head, exists := s.firstOfCohort(k.cohort)
 	switch {
 	case exists && head.before(k.queuePosition):
 	case exists:
@@ -63,13 +63,13 @@ func (s *State) removeFromClass(t *TaskRun) {
 	default:
 		if _, served := tablesOf(s.View).servedHeads.Delete(k); !served {
 			tablesOf(s.View).unservedHeads.Delete(k)
-			tablesOf(s.View).unservedClasses.Delete(s.actionClassKeyOf(t, k.class))
+			tablesOf(s.View).unservedCohorts.Delete(s.actionCohortKeyOf(t, k.cohort))
 		}
 	}
 }
 
-// replaceHead makes next the first task run of its class, instead of old.
-func (s *State) replaceHead(old, next classQueueKey) {
+// replaceHead makes next the first task run of its cohort, instead of old.
+func (s *State) replaceHead(old, next cohortQueueKey) {
 	heads := &tablesOf(s.View).servedHeads
 	if _, isUnserved := tablesOf(s.View).unservedHeads.Get(old); isUnserved { // this index is usually empty
 		heads = &tablesOf(s.View).unservedHeads
@@ -81,11 +81,11 @@ func (s *State) replaceHead(old, next classQueueKey) {
 	}
 }
 
-// eachHead visits the first task run of each class in the scheduler's order, until visit returns false.
+// eachHead visits the first task run of each cohort in the scheduler's order, until visit returns false.
 func (v View) eachHead(visit func(QueueHead) bool) {
-	head, ok := v.NextClass(QueueHead{})
+	head, ok := v.NextCohort(QueueHead{})
 	for ok && visit(head) {
-		head, ok = v.NextClass(head)
+		head, ok = v.NextCohort(head)
 	}
 }
 
@@ -110,14 +110,14 @@ func (p *Profile) meets(wishes []LabelWish) bool {
 // to a group of equal workers. A group lacks the labels that identify a single worker, so wishes for them are ignored.
 func UnmetRequirement(wishes []LabelWish, labels []Label, ofGroup bool) *LabelWish {
 	for i := range wishes {
-		if w := &wishes[i]; w.Required && (!ofGroup || !strings.HasPrefix(w.Label.Key, IdentityPrefix)) && !w.Holds(labels) {
+		if w := &wishes[i]; w.Required && (!ofGroup || !strings.HasPrefix(w.Label.Key, IdentityPrefix)) && !w.IsMetBy(labels) {
 			return w
 		}
 	}
 	return nil
 }
 
-// hasManyProfiles reports whether all classes of an action count as served, because more than maxComparedProfiles
+// hasManyProfiles reports whether all cohorts of an action count as served, because more than maxComparedProfiles
 // groups of equal workers have registered the action.
 func (v View) hasManyProfiles(t TenantID, action string) bool {
 	n := 0
@@ -128,40 +128,40 @@ func (v View) hasManyProfiles(t TenantID, action string) bool {
 	return n > maxComparedProfiles
 }
 
-// markServedClasses is called when the profile p is new, or when its first worker has begun to accept tasks. It marks
-// the classes that are served from now on.
-func (s *State) markServedClasses(p *Profile) {
-	if tablesOf(s.View).unservedClasses.Len() == 0 {
+// markServedCohorts is called when the profile p is new, or when its first worker has begun to accept tasks. It marks
+// the cohorts that are served from now on.
+func (s *State) markServedCohorts(p *Profile) {
+	if tablesOf(s.View).unservedCohorts.Len() == 0 {
 		return
 	}
 	for _, action := range p.Actions {
-		var found []actionClassKey
+		var found []actionCohortKey
 		all := s.hasManyProfiles(p.Tenant, action)
 		if !all && p.Serving == 0 {
 			continue
 		}
-		tablesOf(s.View).unservedClasses.Ascend(actionClassKey{tenant: p.Tenant, action: action}, func(k actionClassKey) bool {
+		tablesOf(s.View).unservedCohorts.Ascend(actionCohortKey{tenant: p.Tenant, action: action}, func(k actionCohortKey) bool {
 			if k.tenant != p.Tenant || k.action != action {
 				return false
 			}
-			head, _ := s.firstOfClass(k.class)
+			head, _ := s.firstOfCohort(k.cohort)
 			if t, _ := s.TaskRun(head.task); all || p.meets(s.Wishes(t)) {
 				found = append(found, k)
 			}
 			return true
 		})
 		for _, k := range found {
-			head, _ := s.firstOfClass(k.class)
-			tablesOf(s.View).unservedClasses.Delete(k)
+			head, _ := s.firstOfCohort(k.cohort)
+			tablesOf(s.View).unservedCohorts.Delete(k)
 			tablesOf(s.View).unservedHeads.Delete(head)
 			tablesOf(s.View).servedHeads.Set(head)
 		}
 	}
 }
 
-// markUnservedClasses is called when the profile p was deleted, or when its last worker has stopped accepting tasks. It
-// marks the classes that no other profile serves.
-func (s *State) markUnservedClasses(p *Profile) {
+// markUnservedCohorts is called when the profile p was deleted, or when its last worker has stopped accepting tasks. It
+// marks the cohorts that no other profile serves.
+func (s *State) markUnservedCohorts(p *Profile) {
 	if tablesOf(s.View).servedHeads.Len() == 0 {
 		return
 	}
@@ -177,17 +177,17 @@ func (s *State) markUnservedClasses(p *Profile) {
 		if _, affected := slices.BinarySearch(actions, s.Task(t).Action); affected && !s.IsServed(t) {
 			tablesOf(s.View).servedHeads.Delete(head)
 			tablesOf(s.View).unservedHeads.Set(head)
-			tablesOf(s.View).unservedClasses.Set(s.actionClassKeyOf(t, head.class))
+			tablesOf(s.View).unservedCohorts.Set(s.actionCohortKeyOf(t, head.cohort))
 		}
 	}
 }
 
-// checkClasses checks the indexes of served and unserved classes.
-func (c *checker) checkClasses() {
-	s, served, unserved, class := c.v, 0, 0, ""
-	tablesOf(s).waiting.Scan(func(k classQueueKey) bool {
-		isHead := k.class != class
-		class = k.class
+// checkCohorts checks the indexes of served and unserved cohorts.
+func (c *checker) checkCohorts() {
+	s, served, unserved, cohort := c.v, 0, 0, ""
+	tablesOf(s).waiting.Scan(func(k cohortQueueKey) bool {
+		isHead := k.cohort != cohort
+		cohort = k.cohort
 		switch t, ok := s.TaskRun(k.task); {
 		case !isHead || !ok: // checkTaskRuns reports a missing task run
 		case s.IsServed(t):
@@ -196,12 +196,12 @@ func (c *checker) checkClasses() {
 		default:
 			unserved++
 			checkTaskIndexed(c, t, "unservedHeads", tablesOf(s).unservedHeads, k)
-			checkTaskIndexed(c, t, "unservedClasses", tablesOf(s).unservedClasses, s.actionClassKeyOf(t, k.class))
+			checkTaskIndexed(c, t, "unservedCohorts", tablesOf(s).unservedCohorts, s.actionCohortKeyOf(t, k.cohort))
 		}
 		return true
 	})
-	if t := tablesOf(s); served != t.servedHeads.Len() || unserved != t.unservedClasses.Len() || unserved != t.unservedHeads.Len() {
-		c.addProblem("indexes: served classes %d/%d, classes without a worker %d/%d, their heads %d/%d (true/indexed)",
-			served, t.servedHeads.Len(), unserved, t.unservedClasses.Len(), unserved, t.unservedHeads.Len())
+	if t := tablesOf(s); served != t.servedHeads.Len() || unserved != t.unservedCohorts.Len() || unserved != t.unservedHeads.Len() {
+		c.addProblem("indexes: served cohorts %d/%d, cohorts without a worker %d/%d, their heads %d/%d (true/indexed)",
+			served, t.servedHeads.Len(), unserved, t.unservedCohorts.Len(), unserved, t.unservedHeads.Len())
 	}
 }

@@ -100,7 +100,7 @@ func (v View) NextTimer() (at Instant, ok bool) {
 //go:noinline
 func (v View) NextExpiry() (at Instant, ok bool) {
 	t := tablesOf(v)
-	for _, index := range [...]*table.Index[timedObjectKey]{&t.expiringKeyHolds, &t.expiringCallerKeys, &t.expiringTokens, &t.expiringRevocations} {
+	for _, index := range [...]*table.Index[timedObjectKey]{&t.expiringIdempotency, &t.expiringCallerKeys, &t.expiringTokens, &t.expiringRevocations} {
 		if k, found := index.Min(); found && (!ok || k.at < at) {
 			at, ok = k.at, true
 		}

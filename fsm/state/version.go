@@ -168,7 +168,7 @@ func (v *Version) parse() *refusal.Refusal {
 func (v *Version) Read(d *limpetv1.WorkflowDefinition) *refusal.Refusal {
 	no := v.Spec.Read(d)
 	for i := range v.Tasks {
-		v.Tasks[i].Class = string(v.ID) + "/" + strconv.Itoa(i)
+		v.Tasks[i].Cohort = string(v.ID) + "/" + strconv.Itoa(i)
 	}
 	return no
 }

@@ -85,7 +85,7 @@ func (s *State) joinProfile(w *Worker) {
 	joined := p.withWorker(w, 1)
 	tablesOf(s.View).profiles.Set(w.profile, joined)
 	if !ok || p.Serving == 0 && joined.Serving > 0 {
-		s.markServedClasses(joined)
+		s.markServedCohorts(joined)
 	}
 }
 
@@ -98,7 +98,7 @@ func (s *State) leaveProfile(w *Worker) {
 		left := p.withWorker(w, -1)
 		tablesOf(s.View).profiles.Set(w.profile, left)
 		if p.Serving > 0 && left.Serving == 0 {
-			s.markUnservedClasses(left)
+			s.markUnservedCohorts(left)
 		}
 		return
 	}
@@ -106,7 +106,7 @@ func (s *State) leaveProfile(w *Worker) {
 	for _, a := range w.Actions {
 		tablesOf(s.View).profilesByAction.Delete(profileActionKey{w.Tenant, a, w.profile})
 	}
-	s.markUnservedClasses(p)
+	s.markUnservedCohorts(p)
 }
 
 // ServingWorkers iterates over the connected and active workers of a tenant, even if they have no free slot. The state

@@ -157,7 +157,7 @@ func tasksByUrgency(v *tenantWorkers, r *state.Run) []*state.TaskRun {
 	rank := func(t *state.TaskRun) int {
 		switch t.Status {
 		case state.Queued:
-			return say.ClassOf(v.waitReasons(t)[0].Code).Rank()
+			return say.UrgencyOf(v.waitReasons(t)[0].Code).Rank()
 		case state.Backoff, state.Assigned:
 			return 4
 		case state.Running, state.Evicted:
@@ -300,7 +300,7 @@ func adviseOnWorker(w *state.Worker, g say.Guide) say.Guide {
 
 func explainReason(why cause.Reason, g say.Guide) *limpetv1.ExplainedReason {
 	return &limpetv1.ExplainedReason{
-		Code: why.Code.Name(), Label: g.Label, Class: string(g.Class), Summary: g.Summary, ClearsWhen: g.Clears,
+		Code: why.Code.Name(), Label: g.Label, Class: string(g.Urgency), Summary: g.Summary, ClearsWhen: g.Clears,
 		Action: g.Do, ActionSolves: g.Solves, Caution: g.Caution,
 	}
 }

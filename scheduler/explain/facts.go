@@ -159,7 +159,7 @@ func objectionText(v state.View, w *state.Worker, t *state.TaskRun, why cause.Re
 func unmetLabels(wishes []state.LabelWish, labels []state.Label) (out []string) {
 	for i := range wishes {
 		wish := &wishes[i]
-		if !wish.Required || wish.Holds(labels) {
+		if !wish.Required || wish.IsMetBy(labels) {
 			continue
 		}
 		has := "but the worker has none"

@@ -53,7 +53,7 @@ func planDrain(v state.View, w *state.Worker) *limpetv1.PlanDrainResponse {
 	}
 	var all []planned
 	seen := map[state.RunID]bool{}    // never iterated, because the order of a map is random
-	known := map[string]destination{} // by class of tasks; never iterated, because the order of a map is random
+	known := map[string]destination{} // by cohort; never iterated, because the order of a map is random
 	add := func(id state.RunID) bool {
 		if r, ok := v.Run(id); ok && !seen[id] && !r.Status.Final() {
 			seen[id] = true
@@ -132,11 +132,11 @@ func predictDrain(v state.View, w *state.Worker, r *state.Run, known map[string]
 	if next == nil {
 		return end(outcomeFinishes, "its remaining tasks are already on this worker and finish there")
 	}
-	class := v.ClassOf(next)
-	to, ok := known[class]
+	cohort := v.CohortOf(next)
+	to, ok := known[cohort]
 	if !ok {
 		to = findDestination(v, w, next)
-		known[class] = to
+		known[cohort] = to
 	}
 	name := v.Task(next).Name
 	switch {

@@ -9,11 +9,11 @@ import (
 	"github.com/limpet-dev/limpet/fsm/state"
 )
 
-// Task runs with other requirements may need the same workers as the explained one. maxOtherClasses limits how many
+// Task runs with other requirements may need the same workers as the explained one. maxOtherCohorts limits how many
 // groups of such task runs are checked, and maxSharedProfiles limits how many groups of equal workers each is compared
 // with.
 const (
-	maxOtherClasses   = 256
+	maxOtherCohorts   = 256
 	maxSharedProfiles = 64
 )
 
@@ -45,23 +45,23 @@ func queuePosition(v *tenantWorkers, t *state.TaskRun) *limpetv1.QueuePlace {
 			shared = append(shared, p.Worker())
 		}
 	}
-	own := v.ClassOf(t)
-	add := func(class string) {
-		n := v.CountClassQueue(class, t)
+	own := v.CohortOf(t)
+	add := func(cohort string) {
+		n := v.CountCohortQueue(cohort, t)
 		out.AheadByPriority += int64(n.HigherPriority)
 		out.AheadByAge += int64(n.Older)
 	}
 	add(own)
 	var at state.QueueHead
-	for range maxOtherClasses {
-		h, ok := v.NextClass(at)
+	for range maxOtherCohorts {
+		h, ok := v.NextCohort(at)
 		if !ok {
 			break
 		}
 		at = h
-		if other, ok := v.TaskRun(h.Task); ok && h.Class != own && other.Tenant == t.Tenant &&
+		if other, ok := v.TaskRun(h.Task); ok && h.Cohort != own && other.Tenant == t.Tenant &&
 			slices.ContainsFunc(shared, func(w *state.Worker) bool { return fsm.CanRun(v.View, w, other) }) {
-			add(h.Class)
+			add(h.Cohort)
 		}
 	}
 	out.Position = 1 + out.GetAheadByPriority() + out.GetAheadByAge()

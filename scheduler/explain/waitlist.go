@@ -18,12 +18,12 @@ import (
 const (
 	maxExaminedParked = 5000
 	maxExaminedTasks  = 50_000
-	// maxExaminedKeys limits the sticky keys that are searched for held runs.
+	// maxExaminedKeys limits the sticky keys that are searched for deferred runs.
 	maxExaminedKeys = 20_000
-	// maxClasses limits how often waiting task runs are compared with all workers: once for each class, which contains
-	// the task runs with the same requirements. Further classes are counted under the reason that was found for another
-	// class with the same action.
-	maxClasses = 1000
+	// maxCohorts limits how often waiting task runs are compared with all workers: once for each cohort, which contains
+	// the task runs with the same requirements. Further cohorts are counted under the reason that was found for another
+	// cohort with the same action.
+	maxCohorts = 1000
 	// maxWaitingGroups limits how many groups of waiting task runs an answer contains. Groups that need an operator come
 	// first, then the largest.
 	maxWaitingGroups = 100
@@ -38,7 +38,7 @@ type waitGroupKey struct {
 
 type waitGroup struct {
 	waitGroupKey
-	rank           int // urgency of the reason, from say.Class.Rank; 0 is the most urgent
+	rank           int // urgency of the reason, from say.Urgency.Rank; 0 is the most urgent
 	taskRunCount   int
 	countIsMinimum bool
 	longestWait    time.Duration
@@ -82,7 +82,7 @@ func workerConditionOf(w *state.Worker) workerCondition {
 // for the same reason.
 type parkedKey struct {
 	worker     state.WorkerID
-	class      string
+	cohort     string
 	isOverflow bool
 }
 
@@ -100,7 +100,7 @@ func (l *waitlist) groupFor(of waitGroupKey) *waitGroup {
 	if g, ok := l.groupsByReason[of]; ok {
 		return g
 	}
-	g := &waitGroup{waitGroupKey: of, rank: say.ClassOf(of.code).Rank()}
+	g := &waitGroup{waitGroupKey: of, rank: say.UrgencyOf(of.code).Rank()}
 	l.groupsByReason[of], l.groups = g, append(l.groups, g)
 	return g
 }
@@ -130,7 +130,7 @@ func (l *waitlist) addUnpinnedTaskRuns(workers *tenantWorkers) {
 	judged, known := 0, map[string]waitGroupKey{} // by action; never iterated, because the order of a map is random
 	var at state.QueueHead
 	for {
-		h, ok := l.view.NextClass(at)
+		h, ok := l.view.NextCohort(at)
 		if !ok {
 			return
 		}
@@ -141,14 +141,14 @@ func (l *waitlist) addUnpinnedTaskRuns(workers *tenantWorkers) {
 		}
 		action := l.view.Task(t).Action
 		of, ok := known[action]
-		if judged < maxClasses || !ok {
+		if judged < maxCohorts || !ok {
 			of = waitGroupKey{cause.Code(workers.waitReasons(t)[0].Code.Name()), action}
 			known[action] = of
 			judged++
 		}
-		g := l.countInGroup(of, l.view.CountClassQueue(h.Class, t).All)
-		g.longestWait = max(g.longestWait, l.view.Now().Sub(l.view.OldestInClass(h.Class)))
-		for w := range l.view.Waiters(h.Class) {
+		g := l.countInGroup(of, l.view.CountCohortQueue(h.Cohort, t).All)
+		g.longestWait = max(g.longestWait, l.view.Now().Sub(l.view.OldestInCohort(h.Cohort)))
+		for w := range l.view.Waiters(h.Cohort) {
 			if !l.addExample(g, w) {
 				break
 			}
@@ -248,7 +248,7 @@ func (l *waitlist) examineParkedTaskRuns(id state.WorkerID, parkedCount int) (la
 				return last
 			}
 			parkedCount--
-			k := parkedKey{id, l.view.ClassOf(t), t.Overflow}
+			k := parkedKey{id, l.view.CohortOf(t), t.Overflow}
 			of, ok := l.parkedReasons[k]
 			if !ok {
 				why := fsm.WaitReason(l.view, t)
@@ -374,7 +374,7 @@ func (l *waitlist) response(limit int) *limpetv1.ListWaitingResponse {
 
 func (l *waitlist) groupMessage(g *waitGroup) *limpetv1.WaitingGroup {
 	out := &limpetv1.WaitingGroup{
-		Code: string(g.code), Class: string(say.ClassOf(g.code)), Detail: g.detail, Count: int64(g.taskRunCount), AtLeast: g.countIsMinimum, OldestMs: g.longestWait.Milliseconds(),
+		Code: string(g.code), Class: string(say.UrgencyOf(g.code)), Detail: g.detail, Count: int64(g.taskRunCount), AtLeast: g.countIsMinimum, OldestMs: g.longestWait.Milliseconds(),
 		Label: g.label,
 	}
 	if len(g.tasks) == 0 || !fsm.IsCall(l.view, g.tasks[0]) {

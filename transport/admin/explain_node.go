@@ -56,7 +56,7 @@ func noQuorumReason(st clusterapi.ClusterStatus) (cause.Reason, string) {
 
 func nodeReason(why cause.Reason, evidence ...string) *limpetv1.ExplainedReason {
 	g := say.GuideTo(why, "", "")
-	return &limpetv1.ExplainedReason{Code: why.Code.Name(), Class: string(g.Class), Summary: g.Summary, ClearsWhen: g.Clears, Action: g.Do, ActionSolves: g.Solves, Evidence: evidence}
+	return &limpetv1.ExplainedReason{Code: why.Code.Name(), Class: string(g.Urgency), Summary: g.Summary, ClearsWhen: g.Clears, Action: g.Do, ActionSolves: g.Solves, Evidence: evidence}
 }
 
 // reasonsProlongedByElection contains the reasons for waiting that can last longer after an election. A new leader first gives

@@ -81,7 +81,7 @@ func runDetails(v state.View, r *state.Run) *limpetv1.GetRunResponse {
 	(&waitReasonCache{}).reasonFor(v, r).copyTo(out.GetRun())
 	out.IdempotencyKey = r.Key
 	out.Warnings = request.MetadataWarnings(r.Metadata, metadataUseOf(v, r))
-	if x, ok := v.KeyHold(r.Tenant, r.Key); ok && x.Run == r.ID {
+	if x, ok := v.IdempotencyRecord(r.Tenant, r.Key); ok && x.Run == r.ID {
 		out.KeyUntilMs = (v.Wall() + int64(x.Until.Sub(v.Now()))) / int64(time.Millisecond)
 	}
 	if p, ok := v.Pin(r.ID); ok {

@@ -100,7 +100,7 @@ func TestClusterStatusHasHashesUnlessTheyAreLeftOut(t *testing.T) {
 // explainedReason converts a reason to the message in which Explain returns it, with the given evidence.
 func explainedReason(r cause.Reason, evidence ...string) *limpetv1.ExplainedReason {
 	g := say.GuideTo(r, "", "")
-	return &limpetv1.ExplainedReason{Code: r.Code.Name(), Class: string(g.Class), Summary: g.Summary, ClearsWhen: g.Clears, Action: g.Do, Evidence: evidence}
+	return &limpetv1.ExplainedReason{Code: r.Code.Name(), Class: string(g.Urgency), Summary: g.Summary, ClearsWhen: g.Clears, Action: g.Do, Evidence: evidence}
 }
 
 func TestExplainNode(t *testing.T) {

@@ -82,7 +82,7 @@ func (s *waitReasonCache) reasonFor(v state.View, r *state.Run) (why waitReason)
 	case first.Status != state.Queued || first.WaitsForLimit || first.WaitsForKey || first.Paused:
 		return newWaitReason(v, first, fsm.WaitReason(v, first))
 	}
-	kind := workerNeeds{workerClass: v.ClassOf(first), overflow: first.Overflow, joinsBatch: first.Batch != nil && !first.Batch.Leads}
+	kind := workerNeeds{workerClass: v.CohortOf(first), overflow: first.Overflow, joinsBatch: first.Batch != nil && !first.Batch.Leads}
 	if p, ok := v.Pin(r.ID); ok {
 		kind.pinnedWorker = p.Worker
 	}

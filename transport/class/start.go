@@ -111,7 +111,7 @@ func startOnce(ctx context.Context, d *call.Cluster, t state.TenantID, spec *lim
 	if taken, ok := errors.AsType[*apierror.CollisionError](err); ok {
 		// The run can also have met the workflow's own idempotency key, which is an error.
 		holder = state.RunID(taken.Collisions[0].HolderRunID)
-		if x, ok := d.Backend.View().KeyHold(t, spec.GetCallerKey()); ok && x.Run == holder {
+		if x, ok := d.Backend.View().IdempotencyRecord(t, spec.GetCallerKey()); ok && x.Run == holder {
 			return string(holder), checkRepeatedCall(ctx, d, t, key, holder, spec.GetInput())
 		}
 	}
@@ -122,7 +122,7 @@ func startOnce(ctx context.Context, d *call.Cluster, t state.TenantID, spec *lim
 func findKeyHolder(ctx context.Context, d *call.Cluster, t state.TenantID, keys []string) (state.RunID, error) {
 	find := func(view state.View) state.RunID {
 		for _, key := range keys {
-			if x, ok := view.KeyHold(t, key); ok {
+			if x, ok := view.IdempotencyRecord(t, key); ok {
 				return x.Run
 			}
 		}

@@ -30,9 +30,9 @@ import (
 //
 // A step that differs can also come from unchanged code: a parallel branch reaches a new step before another branch has
 // repeated its stored ones. The node can't delay the answer until it knows, because SDKs send one step at a time. So some
-// attempts of a held task are trials. The early step gets a placeholder as its answer, which starts nothing and has no
+// attempts of a task on hold are trials. The early step gets a placeholder as its answer, which starts nothing and has no
 // result. If the attempt then repeats all stored steps, the node stores the early step too, and the task starts another
-// attempt, which finds it. Otherwise, the task is held again.
+// attempt, which finds it. Otherwise, the task is put on hold again.
 
 const (
 	// roomPatience is how long a step waits for room on its worker. Its first pause is firstRoomPause, and each further one
@@ -97,7 +97,7 @@ func roomHold(no *fsm.Refusal) *cause.Reason {
 	return new(cause.Because(cause.StepWaitsForRoom).From(why))
 }
 
-// canHold reports whether a task is held instead of getting an error. A user who has replayed a task waits for the outcome,
+// canHold reports whether a task is put on hold instead of getting an error. A user who has replayed a task waits for the outcome,
 // and the published SDKs' programs catch the error for a changed step then.
 func (s *durableStream) canHold(i *invocation, hasChanged bool) bool {
 	view := s.cfg.Backend.View()

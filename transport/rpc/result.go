@@ -205,7 +205,7 @@ func sdkRunStatus(s state.Status) compatv1.RunStatus {
 }
 
 // GetRunDetails returns the state of a run and of its task runs. If the answer would be too large for an SDK, some
-// payloads are left out: see shrinkRunDetails. The first call for a new run can wait for its end: see pollHolds.
+// payloads are left out: see shrinkRunDetails. The first call for a new run can wait for its end: see pollDelays.
 func (a *adminService) GetRunDetails(ctx context.Context, r *compatv1.GetRunDetailsRequest) (*compatv1.GetRunDetailsResponse, error) {
 	t, err := call.Tenant(ctx)
 	if err != nil {
@@ -219,8 +219,8 @@ func (a *adminService) GetRunDetails(ctx context.Context, r *compatv1.GetRunDeta
 	if err != nil {
 		return nil, err
 	}
-	if limit := a.pollHolds.recordPoll(ctx, view, run); limit > 0 {
-		if err = a.holdPoll(ctx, run.ID, limit); err != nil {
+	if limit := a.pollDelays.recordPoll(ctx, view, run); limit > 0 {
+		if err = a.delayPoll(ctx, run.ID, limit); err != nil {
 			return nil, err
 		}
 		if view, run, err = a.cluster.Run(ctx, t, "external_id", run.ID); err != nil {

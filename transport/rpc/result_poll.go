@@ -17,31 +17,31 @@ import (
 )
 
 const (
-	// pollHoldTime is the time after a trigger during which the first poll for its run can be held.
-	pollHoldTime = 500 * time.Millisecond
-	// maxStartedRuns limits how many runs a node records in one period of pollHoldTime. Polls for further runs aren't held.
+	// maxPollDelay is the time after a trigger during which the first poll for its run can be delayed.
+	maxPollDelay = 500 * time.Millisecond
+	// maxStartedRuns limits how many runs a node records in one period of maxPollDelay. Polls for further runs aren't delayed.
 	maxStartedRuns = 10_000
 	// maxSampledWorkflows limits the number of workflows whose speed a node remembers.
 	maxSampledWorkflows = 4096
 )
 
-// pollHolds decides which calls of GetRunDetails wait for the end of their run.
+// pollDelays decides which calls of GetRunDetails wait for the end of their run.
 //
 // Without async, the Python SDKs poll for a result: right after the trigger, and then once a second. So even the shortest
-// run would take a second, unless the node holds the first poll until the run has ended. But a caller that only checks
-// the status sends the same request. To delay few of these checks, a poll is held only if all of this is true:
+// run would take a second, unless the node delays the first poll until the run has ended. But a caller that only checks
+// the status sends the same request. To disturb few of these checks, a poll is delayed only if all of this is true:
 //
 //   - A Python SDK sends it, and has started the run at this node with the same token. The connection can't identify the
 //     caller, because the SDKs use one gRPC channel for triggers and another for polls.
 //   - It is the first such poll for the run.
-//   - Less than pollHoldTime has passed since the trigger. The hold ends then too, so a caller that starts many runs and
+//   - Less than maxPollDelay has passed since the trigger. The delay ends then too, so a caller that starts many runs and
 //     then checks each of them loses this time only once.
-//   - The workflow isn't known to be slow: see speedSample. Holding the poll for a slow run would only delay the next poll.
-//   - The workflow has no durable task. Callers often poll until such a run is RUNNING, and then send it an event. A held
+//   - The workflow isn't known to be slow: see speedSample. For a slow run, a delay would only postpone the next poll.
+//   - The workflow has no durable task. Callers often poll until such a run is RUNNING, and then send it an event. A delayed
 //     poll would never show this status for a short run.
 //
-// The zero value is ready to use. mu protects all fields, and no other lock is taken while it is held.
-type pollHolds struct {
+// The zero value is ready to use. mu protects all fields, and no other lock is taken while it is locked.
+type pollDelays struct {
 	mu sync.Mutex
 	// current and previous contain the triggers of the runs of the last two periods. Dropping a whole map
 	// removes the runs that nobody has polled, without a timer.
@@ -59,16 +59,16 @@ type startedRun struct {
 
 // recentTrigger is a call that has started one or more runs.
 type recentTrigger struct {
-	holdEnd time.Time
+	delayEnd time.Time
 	// lastRun serves as the sample, because the first runs of a long batch are quick although its caller waits for all.
 	lastRun state.RunID
 }
 
-// speedSample predicts whether the runs of a workflow outlast a hold. It follows one trigger at a time, also if its
-// polls weren't held, so it notices when the workflow is quick again.
+// speedSample predicts whether the runs of a workflow outlast a delay. It follows one trigger at a time, also if its
+// polls weren't delayed, so it notices when the workflow is quick again.
 type speedSample struct {
 	recentTrigger
-	isSlow bool // the previous sample has taken longer than pollHoldTime
+	isSlow bool // the previous sample has taken longer than maxPollDelay
 }
 
 // pythonToken returns the ID of the caller's token, if the caller uses a Python SDK, directly or through an agent. Unlike
@@ -89,7 +89,7 @@ func pythonToken(ctx context.Context) (token string, isPython bool) {
 }
 
 // recordTrigger records the runs that the caller has just started, if it uses a Python SDK.
-func (p *pollHolds) recordTrigger(ctx context.Context, runs ...string) {
+func (p *pollDelays) recordTrigger(ctx context.Context, runs ...string) {
 	token, isPython := pythonToken(ctx)
 	if !isPython {
 		return
@@ -97,20 +97,20 @@ func (p *pollHolds) recordTrigger(ctx context.Context, runs ...string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	now := time.Now()
-	holdEnd := now.Add(pollHoldTime)
+	delayEnd := now.Add(maxPollDelay)
 	if !now.Before(p.periodEnd) {
 		p.previous, p.current = p.current, map[startedRun]recentTrigger{}
-		p.periodEnd, p.recorded = holdEnd, 0
+		p.periodEnd, p.recorded = delayEnd, 0
 	}
 	for _, id := range runs[:min(len(runs), maxStartedRuns-p.recorded)] {
-		p.current[startedRun{state.RunID(id), token}] = recentTrigger{holdEnd, state.RunID(runs[len(runs)-1])}
+		p.current[startedRun{state.RunID(id), token}] = recentTrigger{delayEnd, state.RunID(runs[len(runs)-1])}
 		p.recorded++
 	}
 }
 
-// recordPoll records a poll for a run, and returns for how long it can be held. It returns 0 if the poll must be answered
+// recordPoll records a poll for a run, and returns for how long it can be delayed. It returns 0 if the poll must be answered
 // at once.
-func (p *pollHolds) recordPoll(ctx context.Context, view state.View, run *state.Run) time.Duration {
+func (p *pollDelays) recordPoll(ctx context.Context, view state.View, run *state.Run) time.Duration {
 	token, isPython := pythonToken(ctx)
 	if !isPython || hasDurableTask(view, run) {
 		return 0
@@ -124,7 +124,7 @@ func (p *pollHolds) recordPoll(ctx context.Context, view state.View, run *state.
 	}
 	delete(p.current, key)
 	delete(p.previous, key)
-	left := time.Until(trigger.holdEnd)
+	left := time.Until(trigger.delayEnd)
 	if left <= 0 {
 		return 0
 	}
@@ -141,13 +141,13 @@ func hasDurableTask(view state.View, run *state.Run) bool {
 
 // updateSampleLocked reports whether the workflow of a run is slow. Its trigger becomes the workflow's sample, unless the
 // present sample can still end in time. A workflow counts as quick if it has no sample, or the sample has left memory.
-func (p *pollHolds) updateSampleLocked(view state.View, run *state.Run, trigger recentTrigger) (isSlow bool) {
+func (p *pollDelays) updateSampleLocked(view state.View, run *state.Run, trigger recentTrigger) (isSlow bool) {
 	sample, hasSample := p.samples[run.Workflow]
 	if sampled, ok := view.Run(sample.lastRun); ok {
 		switch {
 		case sampled.Status.Final():
-			isSlow = time.Duration(sampled.FinishedWall-sampled.CreatedWall) > pollHoldTime
-		case time.Now().Before(sample.holdEnd):
+			isSlow = time.Duration(sampled.FinishedWall-sampled.CreatedWall) > maxPollDelay
+		case time.Now().Before(sample.delayEnd):
 			return sample.isSlow
 		default:
 			isSlow = true
@@ -160,9 +160,9 @@ func (p *pollHolds) updateSampleLocked(view state.View, run *state.Run, trigger 
 	return isSlow
 }
 
-// holdPoll waits until a run has ended, for at most limit, and has no permit for a processor meanwhile. It returns nil
+// delayPoll waits until a run has ended, for at most limit, and has no permit for a processor meanwhile. It returns nil
 // earlier if the node stops or has lost the majority, or if half of the time until the caller's deadline has passed.
-func (s *Services) holdPoll(ctx context.Context, id state.RunID, limit time.Duration) error {
+func (s *Services) delayPoll(ctx context.Context, id state.RunID, limit time.Duration) error {
 	nodeEnd, err := s.cfg.Hub.EndSignal()
 	if err != nil {
 		return nil // a node that accepts no streams still answers polls

@@ -20,7 +20,7 @@ import (
 )
 
 const (
-	pollHoldTime    = 500 * time.Millisecond
+	maxPollDelay    = 500 * time.Millisecond
 	pythonUserAgent = "grpc-python/1.85.1"
 )
 
@@ -48,8 +48,8 @@ func (f *pollFixture) poll(ctx context.Context, run state.RunID) *pendingPoll {
 	})
 }
 
-// wantHeldFor checks that a poll is answered after exactly the given time.
-func (f *pollFixture) wantHeldFor(want time.Duration, run state.RunID) {
+// wantDelayedFor checks that a poll is answered after exactly the given time.
+func (f *pollFixture) wantDelayedFor(want time.Duration, run state.RunID) {
 	f.t.Helper()
 	testkit.Takes(f.t, want, func() { f.must(f.poll(f.t.Context(), run).Wait()) })
 }
@@ -59,7 +59,7 @@ func (f *pollFixture) completeNextTask() {
 	f.stream.Completed(f.t, f.stream.Next(f.t), "{}")
 }
 
-func TestHeldPollEndsAtOnce(t *testing.T) {
+func TestDelayedPollEndsAtOnce(t *testing.T) {
 	for name, c := range map[string]struct {
 		event  func(*pollFixture, state.RunID)
 		isDone bool
@@ -79,7 +79,7 @@ func TestHeldPollEndsAtOnce(t *testing.T) {
 				f.node.Hub.Reset() // wakes all watchers, although the run hasn't ended
 				poll.WantWaiting(t)
 				if permits := f.budget.Stats().Running; permits != 0 {
-					t.Errorf("the held poll has %d permits", permits)
+					t.Errorf("the delayed poll has %d permits", permits)
 				}
 				c.event(f, run)
 				if got, err := poll.Now(t); err != nil || got.GetDone() != c.isDone {
@@ -90,7 +90,7 @@ func TestHeldPollEndsAtOnce(t *testing.T) {
 	}
 }
 
-func TestPollIsNotHeld(t *testing.T) {
+func TestPollIsNotDelayed(t *testing.T) {
 	for name, start := range map[string]func(*pollFixture) state.RunID{
 		"another SDK has started the run": func(f *pollFixture) state.RunID {
 			f.client = f.node.Client(f.t)
@@ -127,13 +127,13 @@ func TestPollIsNotHeld(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			testkit.AtOnce(t, func(t *testing.T) {
 				f := newPollFixture(t)
-				f.wantHeldFor(0, start(f))
+				f.wantDelayedFor(0, start(f))
 			})
 		})
 	}
 }
 
-func TestHeldPollIsAnsweredBeforeItsDeadline(t *testing.T) {
+func TestDelayedPollIsAnsweredBeforeItsDeadline(t *testing.T) {
 	testkit.Within(t, 50*time.Millisecond, func(t *testing.T) {
 		f := newPollFixture(t)
 		ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
@@ -144,7 +144,7 @@ func TestHeldPollIsAnsweredBeforeItsDeadline(t *testing.T) {
 	})
 }
 
-func TestPollThroughAgentIsHeld(t *testing.T) {
+func TestPollThroughAgentIsDelayed(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
 		f := newPollFixture(t)
 		f.poller = f.node.Client(t)
@@ -155,8 +155,8 @@ func TestPollThroughAgentIsHeld(t *testing.T) {
 	})
 }
 
-func TestPollsForBulkTriggerShareOneHoldTime(t *testing.T) {
-	testkit.Within(t, pollHoldTime, func(t *testing.T) {
+func TestPollsForBulkTriggerShareOneDelay(t *testing.T) {
+	testkit.Within(t, maxPollDelay, func(t *testing.T) {
 		f := newPollFixture(t)
 		requests := slices.Repeat([]*compatv1.TriggerWorkflowRequest{triggerRequest("w", "{}")}, 2)
 		started, err := f.client.Workflows.BulkTriggerWorkflow(t.Context(), &compat.BulkTriggerWorkflowRequest{
@@ -167,57 +167,57 @@ func TestPollsForBulkTriggerShareOneHoldTime(t *testing.T) {
 		first := f.poll(t.Context(), state.RunID(runs[0]))
 		time.Sleep(100 * time.Millisecond)
 		first.WantWaiting(t)
-		f.wantHeldFor(pollHoldTime-100*time.Millisecond, state.RunID(runs[1]))
-		f.wantHeldFor(0, state.RunID(runs[2]))
+		f.wantDelayedFor(maxPollDelay-100*time.Millisecond, state.RunID(runs[1]))
+		f.wantDelayedFor(0, state.RunID(runs[2]))
 	})
 }
 
-func TestPollIsHeldAfterNewPeriodHasBegun(t *testing.T) {
-	testkit.Within(t, 2*pollHoldTime, func(t *testing.T) {
+func TestPollIsDelayedAfterNewPeriodHasBegun(t *testing.T) {
+	testkit.Within(t, 2*maxPollDelay, func(t *testing.T) {
 		f := newPollFixture(t)
 		f.trigger("w")
-		time.Sleep(pollHoldTime - time.Millisecond)
+		time.Sleep(maxPollDelay - time.Millisecond)
 		run := f.trigger("w")
 		time.Sleep(time.Millisecond)
 		f.trigger("w")
-		f.wantHeldFor(pollHoldTime-time.Millisecond, run)
+		f.wantDelayedFor(maxPollDelay-time.Millisecond, run)
 	})
 }
 
-func TestPollsForSlowWorkflowAreNotHeld(t *testing.T) {
-	testkit.Within(t, pollHoldTime, func(t *testing.T) {
+func TestPollsForSlowWorkflowAreNotDelayed(t *testing.T) {
+	testkit.Within(t, maxPollDelay, func(t *testing.T) {
 		f := newPollFixture(t)
-		f.wantHeldFor(pollHoldTime, f.trigger("other"))
+		f.wantDelayedFor(maxPollDelay, f.trigger("other"))
 		for range 3 {
-			f.wantHeldFor(0, f.trigger("other"))
+			f.wantDelayedFor(0, f.trigger("other"))
 		}
 		f.poll(t.Context(), f.trigger("w")).WantWaiting(t)
 	})
 }
 
-func TestPollsAreHeldAgainAfterQuickRun(t *testing.T) {
-	testkit.Within(t, pollHoldTime, func(t *testing.T) {
+func TestPollsAreDelayedAgainAfterQuickRun(t *testing.T) {
+	testkit.Within(t, maxPollDelay, func(t *testing.T) {
 		f := newPollFixture(t)
-		f.wantHeldFor(pollHoldTime, f.trigger("w"))
-		f.cluster.Advance(pollHoldTime + time.Millisecond)
+		f.wantDelayedFor(maxPollDelay, f.trigger("w"))
+		f.cluster.Advance(maxPollDelay + time.Millisecond)
 		f.completeNextTask()
 
-		f.wantHeldFor(0, f.trigger("w"))
+		f.wantDelayedFor(0, f.trigger("w"))
 		f.completeNextTask()
 		f.poll(t.Context(), f.trigger("w")).WantWaiting(t)
 	})
 }
 
 func TestBatchIsSlowAlthoughItsFirstRunIsQuick(t *testing.T) {
-	testkit.Within(t, pollHoldTime, func(t *testing.T) {
+	testkit.Within(t, maxPollDelay, func(t *testing.T) {
 		f := newPollFixture(t)
 		requests := slices.Repeat([]*compatv1.TriggerWorkflowRequest{triggerRequest("w", "{}")}, 2)
 		started, err := f.client.Workflows.BulkTriggerWorkflow(t.Context(), &compat.BulkTriggerWorkflowRequest{Workflows: requests})
 		f.must(started, err)
 		first := started.GetWorkflowRunIds()[0]
 		f.cancel(first)
-		f.wantHeldFor(0, state.RunID(first))
-		time.Sleep(pollHoldTime)
-		f.wantHeldFor(0, f.trigger("w"))
+		f.wantDelayedFor(0, state.RunID(first))
+		time.Sleep(maxPollDelay)
+		f.wantDelayedFor(0, f.trigger("w"))
 	})
 }

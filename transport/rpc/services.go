@@ -61,7 +61,7 @@ type Services struct {
 	waitLimiter *waitLimiter
 
 	deferredCleanups deferredCleanups
-	pollHolds        pollHolds
+	pollDelays       pollDelays
 }
 
 // New returns the services. Call [Services.Register] to add them to a server.

@@ -25,7 +25,7 @@ func (w *workflowService) TriggerWorkflow(ctx context.Context, r *compatv1.Trigg
 	if err != nil {
 		return nil, err
 	}
-	w.pollHolds.recordTrigger(ctx, id)
+	w.pollDelays.recordTrigger(ctx, id)
 	return &compat.TriggerWorkflowResponse{WorkflowRunId: id}, nil
 }
 
@@ -52,7 +52,7 @@ func (w *workflowService) BulkTriggerWorkflow(ctx context.Context, r *compat.Bul
 	if err != nil {
 		return nil, err
 	}
-	w.pollHolds.recordTrigger(ctx, ids...)
+	w.pollDelays.recordTrigger(ctx, ids...)
 	return &compat.BulkTriggerWorkflowResponse{WorkflowRunIds: ids}, nil
 }
 

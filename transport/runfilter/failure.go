@@ -104,7 +104,7 @@ func ErrorPattern(line string) string {
 	}
 	for i := 0; i < len(line); {
 		end := i
-		for end < len(line) && classOfByte(line[end]) != otherByte {
+		for end < len(line) && kindOfByte(line[end]) != otherByte {
 			end++
 		}
 		switch word := line[i:end]; {
@@ -117,7 +117,7 @@ func ErrorPattern(line string) string {
 			addStar()
 		default:
 			for _, c := range []byte(word) {
-				if classOfByte(c) == digitByte {
+				if kindOfByte(c) == digitByte {
 					addStar()
 				} else {
 					out = append(out, c)
@@ -132,17 +132,17 @@ func ErrorPattern(line string) string {
 	return string(out)
 }
 
-// byteClass is the kind of an ASCII character in a word.
-type byteClass uint8
+// byteKind is the kind of an ASCII character in a word.
+type byteKind uint8
 
 const (
-	otherByte byteClass = iota
+	otherByte byteKind = iota
 	digitByte
 	lowerByte
 	upperByte
 )
 
-func classOfByte(c byte) byteClass {
+func kindOfByte(c byte) byteKind {
 	switch {
 	case c >= '0' && c <= '9':
 		return digitByte
@@ -167,9 +167,9 @@ func looksLikeID(word string, hasPrefix bool) bool {
 	}
 	changes, digitChanges := 0, 0
 	for i := 1; i < len(word); i++ {
-		if before, class := classOfByte(word[i-1]), classOfByte(word[i]); before != class {
+		if before, kind := kindOfByte(word[i-1]), kindOfByte(word[i]); before != kind {
 			changes++
-			if before == digitByte || class == digitByte {
+			if before == digitByte || kind == digitByte {
 				digitChanges++
 			}
 		}

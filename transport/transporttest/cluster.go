@@ -361,7 +361,7 @@ func firstSuitableWorker(view state.View, workers []*state.Worker, run *state.Ru
 	for _, w := range workers {
 		if w.Tenant == run.Tenant && w.HasAction(task.Action) && w.Fits(task.Slots) && (!pinned || pin.Worker == w.ID) &&
 			(!task.Durable || !w.Steps.Closed) &&
-			!slices.ContainsFunc(wishes, func(l state.LabelWish) bool { return l.Required && !l.Holds(w.Labels) }) {
+			!slices.ContainsFunc(wishes, func(l state.LabelWish) bool { return l.Required && !l.IsMetBy(w.Labels) }) {
 			return w
 		}
 	}
