@@ -29,7 +29,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm"
 	replicated "github.com/limpet-dev/limpet/fsm/settings"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/classes"
+	"github.com/limpet-dev/limpet/internal/classstats"
 	"github.com/limpet-dev/limpet/internal/clusterapi"
 	"github.com/limpet-dev/limpet/internal/cpubudget"
 	"github.com/limpet-dev/limpet/internal/gcpace"
@@ -113,7 +113,7 @@ type program struct {
 	certificate *tlsfiles.Server // for --grpc and --http; nil without TLS
 
 	timeline      *timeline.Timeline // events of the last minutes, for the dashboard
-	calls         *classes.Recorder
+	calls         *classstats.Recorder
 	devClusterDir string          // directory of the development cluster to which the node belongs, or ""
 	oidc          *dashboard.OIDC // nil if no identity provider is configured
 
@@ -258,7 +258,7 @@ func (p *program) createServers() {
 		Membership: p.node.Membership, Keys: p.keys, Tickets: tickets,
 		Leading: p.node.Leading, ReportWaits: p.node.ReportWaits,
 	}).Register(p.grpc)
-	p.calls = classes.NewRecorder(p.node, p.wallClock(), p.node.Wall, p.metrics.CountCall)
+	p.calls = classstats.NewRecorder(p.node, p.wallClock(), p.node.Wall, p.metrics.CountCall)
 	operators := admin.New(admin.Config{
 		Backend: b, Hub: p.hub, Leaver: p.node, Snapshots: p.node, GRPCAddress: p.settings.Broadcast, ServerURL: p.settings.ServerURL, Version: version(), Now: p.wallClock, Keys: p.keys,
 		Explainer: explain.Explainer{}, LeaderSettles: p.node.Settles, Timeline: p.timeline, Nodes: p.node.QuickStatus, Logger: p.log.Named("admin"),

@@ -10,7 +10,7 @@ import (
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/classes"
+	"github.com/limpet-dev/limpet/internal/classstats"
 	"github.com/limpet-dev/limpet/internal/clusterapi"
 	"github.com/limpet-dev/limpet/internal/secret"
 	"github.com/limpet-dev/limpet/internal/triggerexpr"
@@ -44,7 +44,7 @@ type Config struct {
 	// CountWatchers returns the number of a key's watchers at all nodes, and whether a node has not reported its number. It can be nil.
 	CountWatchers func(context.Context, state.KeyID) (watchers int64, isIncomplete bool)
 	// Calls records the statistics of classes. If it is nil, they count only the calls that are in memory during requests.
-	Calls *classes.Recorder
+	Calls *classstats.Recorder
 	// GRPCAddress and ServerURL are the default addresses in new tokens.
 	GRPCAddress, ServerURL string
 	// Keys decrypt the key that signs new tokens.
@@ -74,7 +74,7 @@ func New(cfg Config) *Service {
 		cfg.Timeline = timeline.New(cfg.Now)
 	}
 	if cfg.Calls == nil {
-		cfg.Calls = classes.NewRecorder(cfg.Backend, cfg.Now(), cfg.Now, nil)
+		cfg.Calls = classstats.NewRecorder(cfg.Backend, cfg.Now(), cfg.Now, nil)
 	}
 	return &Service{cfg: cfg, calls: &call.Cluster{Backend: cfg.Backend, Logger: cfg.Logger}}
 }

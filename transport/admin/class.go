@@ -11,7 +11,7 @@ import (
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/classes"
+	"github.com/limpet-dev/limpet/internal/classstats"
 	"github.com/limpet-dev/limpet/internal/cpubudget"
 	"github.com/limpet-dev/limpet/internal/input"
 	"github.com/limpet-dev/limpet/transport/call"
@@ -31,9 +31,9 @@ type classCensus struct {
 	view   state.View
 	tenant state.TenantID
 	// all is ordered by name. It includes the classes that have only stored keys.
-	all    []classes.Class
-	sizes  map[string]*classes.StoredSize
-	window classes.Window
+	all    []classstats.Class
+	sizes  map[string]*classstats.StoredSize
+	window classstats.Window
 }
 
 func (s *Service) takeClassCensus(ctx context.Context) (*classCensus, error) {
@@ -45,14 +45,14 @@ func (s *Service) takeClassCensus(ctx context.Context) (*classCensus, error) {
 	if c.sizes, err = s.storedSizes.get(ctx, c.view, tenant); err != nil {
 		return nil, err
 	}
-	withMethods := classes.All(c.view, tenant)
+	withMethods := classstats.All(c.view, tenant)
 	c.all = slices.Clone(withMethods)
 	for name := range c.sizes {
-		if _, hasMethods := classes.Find(withMethods, name); !hasMethods {
-			c.all = append(c.all, classes.Class{Name: name, IsStored: true})
+		if _, hasMethods := classstats.Find(withMethods, name); !hasMethods {
+			c.all = append(c.all, classstats.Class{Name: name, IsStored: true})
 		}
 	}
-	slices.SortFunc(c.all, func(a, b classes.Class) int { return cmp.Compare(a.Name, b.Name) })
+	slices.SortFunc(c.all, func(a, b classstats.Class) int { return cmp.Compare(a.Name, b.Name) })
 	return c, nil
 }
 
@@ -67,11 +67,11 @@ func (s *Service) ListClasses(ctx context.Context, _ *limpetv1.ListClassesReques
 		if err := cpubudget.Yield(ctx); err != nil {
 			return nil, err
 		}
-		backlog, err := classes.BacklogOf(ctx, c.view, c.tenant, class.Name)
+		backlog, err := classstats.BacklogOf(ctx, c.view, c.tenant, class.Name)
 		if err != nil {
 			return nil, err
 		}
-		room := classes.RoomOf(c.view, c.tenant, class.Name)
+		room := classstats.RoomOf(c.view, c.tenant, class.Name)
 		out.Classes = append(out.Classes, c.classInfo(class, room, backlog, s.cfg.Calls.Stats(c.tenant, class.Name, false)))
 	}
 	return out, nil
@@ -98,12 +98,12 @@ func (s *Service) GetClass(ctx context.Context, r *limpetv1.GetClassRequest) (*l
 			return nil, notFoundError("name", r.GetName(), "no class has this name", "see `limpet class list`; a class appears when its first worker starts")
 		}
 	}
-	backlog, err := classes.BacklogOf(ctx, c.view, c.tenant, class.Name)
+	backlog, err := classstats.BacklogOf(ctx, c.view, c.tenant, class.Name)
 	if err != nil {
 		return nil, err
 	}
-	room, stats := classes.RoomOf(c.view, c.tenant, class.Name), s.cfg.Calls.Stats(c.tenant, class.Name, true)
-	advice := classes.Advise(c.view, c.tenant, class, room, stats)
+	room, stats := classstats.RoomOf(c.view, c.tenant, class.Name), s.cfg.Calls.Stats(c.tenant, class.Name, true)
+	advice := classstats.Advise(c.view, c.tenant, class, room, stats)
 	out := &limpetv1.GetClassResponse{
 		Info: c.classInfo(class, room, backlog, stats), WindowSeconds: c.window.Length.Seconds(), LacksCalls: c.window.LacksCalls,
 		Evictions: stats.Total.Evictions, Advice: &limpetv1.CapacityAdvice{Code: advice.Code, Text: advice.Text},
@@ -117,7 +117,7 @@ func (s *Service) GetClass(ctx context.Context, r *limpetv1.GetClassRequest) (*l
 	}
 	for _, k := range backlog.Oldest {
 		out.Unfinished = append(out.Unfinished, &limpetv1.RankedKey{
-			Name: k.Key.Name(), Calls: int64(classes.CountUnfinished(c.view, k.Key)), RunId: string(k.Run), Method: k.Call.Method, Ms: exactMillis(time.Duration(k.Score)),
+			Name: k.Key.Name(), Calls: int64(classstats.CountUnfinished(c.view, k.Key)), RunId: string(k.Run), Method: k.Call.Method, Ms: exactMillis(time.Duration(k.Score)),
 		})
 	}
 	addNotableKeys(out, stats, c.sizes[class.Name])
@@ -125,14 +125,14 @@ func (s *Service) GetClass(ctx context.Context, r *limpetv1.GetClassRequest) (*l
 }
 
 // find prefers the exact name. Users also write a class as in their code, such as Chat.
-func (c *classCensus) find(name string) (classes.Class, bool) {
-	if class, ok := classes.Find(c.all, name); ok {
+func (c *classCensus) find(name string) (classstats.Class, bool) {
+	if class, ok := classstats.Find(c.all, name); ok {
 		return class, true
 	}
-	return classes.Find(c.all, strings.ToLower(name))
+	return classstats.Find(c.all, strings.ToLower(name))
 }
 
-func (c *classCensus) classInfo(class classes.Class, room classes.Room, backlog classes.Backlog, stats *classes.Stats) *limpetv1.ClassInfo {
+func (c *classCensus) classInfo(class classstats.Class, room classstats.Room, backlog classstats.Backlog, stats *classstats.Stats) *limpetv1.ClassInfo {
 	out := &limpetv1.ClassInfo{
 		Name: class.Name, Stored: class.IsStored, Methods: class.MethodNames(), Workers: int32(room.Workers),
 		Room: keyRoom(class.Name, room), Calls: c.callStats(&stats.Total), UnfinishedCalls: int64(backlog.Calls),
@@ -150,22 +150,22 @@ func (c *classCensus) classInfo(class classes.Class, room classes.Room, backlog 
 }
 
 // methodInfo describes a method. stats is nil if it had no calls.
-func (c *classCensus) methodInfo(class classes.Class, m classes.Method, stats *classes.CallStats) *limpetv1.MethodInfo {
+func (c *classCensus) methodInfo(class classstats.Class, m classstats.Method, stats *classstats.CallStats) *limpetv1.MethodInfo {
 	task := &m.Version.Tasks[0]
 	out := &limpetv1.MethodInfo{
 		Name: m.Name, Workflow: m.Workflow.Name, Shared: m.Version.SharedMethod, Paused: m.Workflow.Pause != nil, Retries: task.Retries,
 		TimeoutSeconds: cmp.Or(task.ExecutionTimeout, c.view.Settings().ExecutionTimeout).Seconds(),
-		Calls:          c.callStats(cmp.Or(stats, &classes.CallStats{})),
+		Calls:          c.callStats(cmp.Or(stats, &classstats.CallStats{})),
 	}
 	for w := range c.view.WorkersOfClass(c.tenant, class.Name) {
-		if classes.AcceptsKeys(c.view, w, class.Name) && w.HasAction(task.Action) {
+		if classstats.AcceptsKeys(c.view, w, class.Name) && w.HasAction(task.Action) {
 			out.Workers++
 		}
 	}
 	return out
 }
 
-func (c *classCensus) callStats(s *classes.CallStats) *limpetv1.CallStats {
+func (c *classCensus) callStats(s *classstats.CallStats) *limpetv1.CallStats {
 	lastMinute := min(max(c.window.Length, time.Second), time.Minute)
 	return &limpetv1.CallStats{
 		Calls: s.Calls, Failed: s.Failed, Refused: s.Refused, Cancelled: s.Cancelled, PerSecond: float64(s.LastMinute.Calls) / lastMinute.Seconds(),
@@ -173,14 +173,14 @@ func (c *classCensus) callStats(s *classes.CallStats) *limpetv1.CallStats {
 	}
 }
 
-func timeStats(t *classes.Times) *limpetv1.TimeStats {
+func timeStats(t *classstats.Times) *limpetv1.TimeStats {
 	return &limpetv1.TimeStats{Count: t.Count(), MedianMs: exactMillis(t.Percentile(50)), P99Ms: exactMillis(t.Percentile(99)), MaxMs: exactMillis(t.Max)}
 }
 
 func exactMillis(d time.Duration) float64 { return float64(d.Microseconds()) / 1000 }
 
 // addNotableKeys adds the lists of keys. size is nil if the class has no stored keys.
-func addNotableKeys(out *limpetv1.GetClassResponse, stats *classes.Stats, size *classes.StoredSize) {
+func addNotableKeys(out *limpetv1.GetClassResponse, stats *classstats.Stats, size *classstats.StoredSize) {
 	for _, k := range stats.Busiest {
 		out.Busiest = append(out.Busiest, &limpetv1.RankedKey{Name: k.Key.Name(), Calls: k.Score})
 	}
@@ -189,19 +189,19 @@ func addNotableKeys(out *limpetv1.GetClassResponse, stats *classes.Stats, size *
 		out.Slowest = append(out.Slowest, &limpetv1.RankedKey{Name: k.Key.Name(), RunId: string(k.Run), Method: k.Call.Method, Ms: exactMillis(total), SlowestPart: part})
 	}
 	out.Failing, out.FailingWithoutRefused = failingKeys(stats.Failing), failingKeys(stats.FailingWithoutRefused)
-	for _, k := range cmp.Or(size, &classes.StoredSize{}).Largest {
+	for _, k := range cmp.Or(size, &classstats.StoredSize{}).Largest {
 		out.Largest = append(out.Largest, &limpetv1.RankedKey{Name: k.Key.Name(), Bytes: k.Score})
 	}
 }
 
-func failingKeys(keys classes.TopKeys) (out []*limpetv1.RankedKey) {
+func failingKeys(keys classstats.TopKeys) (out []*limpetv1.RankedKey) {
 	for _, k := range keys {
 		out = append(out, &limpetv1.RankedKey{Name: k.Key.Name(), Calls: k.Score, RunId: string(k.Run), Method: k.Call.Method, Error: k.Error})
 	}
 	return out
 }
 
-func keyRoom(class string, r classes.Room) *limpetv1.KeyRoom {
+func keyRoom(class string, r classstats.Room) *limpetv1.KeyRoom {
 	return &limpetv1.KeyRoom{
 		Space: class, Keys: int64(r.Keys - r.Away), Idle: int64(r.Idle - r.AwayIdle), Away: int64(r.Away),
 		Max: int64(r.Max), IsUnlimited: r.IsUnlimited, Waiting: int64(r.Waiting), Needed: int64(r.Needed),
@@ -211,8 +211,8 @@ func keyRoom(class string, r classes.Room) *limpetv1.KeyRoom {
 // fullestKeyRooms returns the classes that have a worker or a waiting key. They are ordered by their number of waiting
 // keys and then by the used share of their room, the highest first.
 func fullestKeyRooms(v state.View, tenant state.TenantID) (out []*limpetv1.KeyRoom) {
-	for _, class := range classes.All(v, tenant) {
-		if room := classes.RoomOf(v, tenant, class.Name); room.Workers+room.Waiting+room.Keys > 0 {
+	for _, class := range classstats.All(v, tenant) {
+		if room := classstats.RoomOf(v, tenant, class.Name); room.Workers+room.Waiting+room.Keys > 0 {
 			out = append(out, keyRoom(class.Name, room))
 		}
 	}
@@ -236,10 +236,10 @@ type storedSizeCache struct {
 
 type cachedSizes struct {
 	expiresAt time.Time
-	sizes     map[string]*classes.StoredSize // shared by several callers, so it must not be changed
+	sizes     map[string]*classstats.StoredSize // shared by several callers, so it must not be changed
 }
 
-func (c *storedSizeCache) get(ctx context.Context, v state.View, tenant state.TenantID) (map[string]*classes.StoredSize, error) {
+func (c *storedSizeCache) get(ctx context.Context, v state.View, tenant state.TenantID) (map[string]*classstats.StoredSize, error) {
 	began := time.Now()
 	c.mu.Lock()
 	maps.DeleteFunc(c.byTenant, func(_ state.TenantID, old cachedSizes) bool { return !began.Before(old.expiresAt) })
@@ -248,7 +248,7 @@ func (c *storedSizeCache) get(ctx context.Context, v state.View, tenant state.Te
 	if isKept {
 		return kept.sizes, nil
 	}
-	sizes, err := classes.StoredSizes(ctx, v, tenant) // without the lock, because this can wait for the processor
+	sizes, err := classstats.StoredSizes(ctx, v, tenant) // without the lock, because this can wait for the processor
 	if took := time.Since(began); err == nil && took > minDurationToCache {
 		c.mu.Lock()
 		defer c.mu.Unlock()

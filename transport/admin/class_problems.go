@@ -7,7 +7,7 @@ import (
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/classes"
+	"github.com/limpet-dev/limpet/internal/classstats"
 	"github.com/limpet-dev/limpet/internal/naming"
 )
 
@@ -66,7 +66,7 @@ func hasStoringWorker(v state.View, tenant state.TenantID, class string) bool {
 		return strings.HasSuffix(action, limpetv1.StoredActionSuffix) && strings.HasPrefix(naming.Fold(action), prefix)
 	}
 	for w := range v.WorkersOfClass(tenant, class) {
-		if !classes.IsAway(w) && slices.ContainsFunc(w.Actions, isStoredMethod) {
+		if !classstats.IsAway(w) && slices.ContainsFunc(w.Actions, isStoredMethod) {
 			return true
 		}
 	}

@@ -13,7 +13,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/ids"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/classes"
+	"github.com/limpet-dev/limpet/internal/classstats"
 	"github.com/limpet-dev/limpet/internal/clusterapi"
 	"github.com/limpet-dev/limpet/internal/cpubudget"
 	"github.com/limpet-dev/limpet/internal/input"
@@ -207,7 +207,7 @@ func failingTimerFacts(ctx context.Context, v state.View, id state.KeyID) (out [
 }
 
 func hasClass(v state.View, tenant state.TenantID, name string) bool {
-	_, ok := classes.Find(classes.All(v, tenant), name)
+	_, ok := classstats.Find(classstats.All(v, tenant), name)
 	return ok
 }
 

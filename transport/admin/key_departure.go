@@ -8,7 +8,7 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/classes"
+	"github.com/limpet-dev/limpet/internal/classstats"
 	"github.com/limpet-dev/limpet/internal/cpubudget"
 	"github.com/limpet-dev/limpet/internal/taskerror"
 	"github.com/limpet-dev/limpet/transport/call"
@@ -143,7 +143,7 @@ func stayOf(v state.View, r *state.Run) (stay keyStay) {
 }
 
 func stayOfFreeRun(v state.View, r *state.Run) keyStay {
-	in := classes.FreeInputOf(r)
+	in := classstats.FreeInputOf(r)
 	stay := keyStay{fence: in.Fence, freedWall: r.CreatedWall, freed: &limpetv1.KeyDeparture{
 		Reason: in.Reason, Text: departureText(in.Reason), AtMs: nanosToMillis(r.FinishedWall), FreeRun: string(r.ID),
 	}}

@@ -9,7 +9,7 @@ import (
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/classes"
+	"github.com/limpet-dev/limpet/internal/classstats"
 	"github.com/limpet-dev/limpet/internal/cpubudget"
 	"github.com/limpet-dev/limpet/internal/input"
 	"github.com/limpet-dev/limpet/internal/runindex"
@@ -32,7 +32,7 @@ func (s *Service) ListFailures(ctx context.Context, r *limpetv1.ListRunsRequest)
 		return nil, input.Invalid("status", r.GetStatus(), "must be failed, or empty", "")
 	}
 	out, groups := &limpetv1.ListFailuresResponse{}, map[runfilter.Failure]*limpetv1.FailureGroup{}
-	var refusals classes.RefusalCounts
+	var refusals classstats.RefusalCounts
 	omitsRefused := f.Refusals == runfilter.WithoutRefused
 	if omitsRefused {
 		f.Refusals = "" // the visit must still count them
@@ -40,7 +40,7 @@ func (s *Service) ListFailures(ctx context.Context, r *limpetv1.ListRunsRequest)
 	resume, err := s.visitEndedRuns(ctx, v, f, state.RunEnd{}, func(row *runindex.Row) bool {
 		if row.Refusal != "" {
 			out.TotalRefused++
-			refusals.Add(classes.Refusal{Workflow: runfilter.WorkflowName(v, row.Workflow, row.Version), Code: row.Refusal}, 1)
+			refusals.Add(classstats.Refusal{Workflow: runfilter.WorkflowName(v, row.Workflow, row.Version), Code: row.Refusal}, 1)
 			if omitsRefused {
 				return true
 			}
@@ -79,7 +79,7 @@ func (s *Service) ListFailures(ctx context.Context, r *limpetv1.ListRunsRequest)
 }
 
 // mostFrequentRefusals returns up to limit counts, the highest first.
-func mostFrequentRefusals(counts classes.RefusalCounts, limit int) (out []*limpetv1.RefusalCount) {
+func mostFrequentRefusals(counts classstats.RefusalCounts, limit int) (out []*limpetv1.RefusalCount) {
 	for r, calls := range counts {
 		out = append(out, &limpetv1.RefusalCount{Workflow: r.Workflow, Code: r.Code, Calls: calls})
 	}

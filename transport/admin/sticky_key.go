@@ -7,7 +7,7 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/definition"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/classes"
+	"github.com/limpet-dev/limpet/internal/classstats"
 	"github.com/limpet-dev/limpet/transport/call"
 	"github.com/limpet-dev/limpet/transport/request"
 )
@@ -53,7 +53,7 @@ func stickyKeyInfo(v state.View, id state.KeyID, reasons *waitReasonCache) *limp
 	var options definition.KeyOptions
 	if w, ok := v.Worker(b.Worker); ok {
 		out.WorkerName, out.WorkerStatus, options = w.Name, w.StatusText(), w.KeyOptions(id.Space())
-		out.WorkerLost = classes.IsAway(w)
+		out.WorkerLost = classstats.IsAway(w)
 	}
 	out.IdleLimitSeconds = b.IdleTime(options).Seconds()
 	return out

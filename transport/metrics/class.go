@@ -9,7 +9,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/classes"
+	"github.com/limpet-dev/limpet/internal/classstats"
 )
 
 // maxMethodsOfTenant limits the methods of a tenant that have series of their own, and maxMethods is the limit for all tenants. Like a
@@ -96,7 +96,7 @@ func (s *methodSeries) countersOf(id tenantMethod) *methodCounters {
 // its first increase.
 func (s *methodSeries) addServedMethods(v state.View) {
 	for _, t := range v.Tenants() {
-		for _, class := range classes.All(v, t.ID) {
+		for _, class := range classstats.All(v, t.ID) {
 			if !hasWorker(v, t.ID, class.Name) {
 				continue
 			}
@@ -118,7 +118,7 @@ func hasWorker(v state.View, tenant state.TenantID, class string) bool {
 }
 
 // CountCall counts a finished call, or a run that has freed a key of a class. It ignores runs that the node learns of late.
-func (m *Metrics) CountCall(r *state.Run, call classes.Call) {
+func (m *Metrics) CountCall(r *state.Run, call classstats.Call) {
 	if time.Since(time.Unix(0, r.FinishedWall)) > maxChangeAge {
 		return
 	}
@@ -148,19 +148,19 @@ func (m *Metrics) CountCall(r *state.Run, call classes.Call) {
 
 // countRooms adds up the room for keys by class. The classes with the most keys have labels of their own.
 func (c *workloadStats) countRooms(v state.View) {
-	rooms, sizes := map[string]classes.Room{}, map[string]int{}
+	rooms, sizes := map[string]classstats.Room{}, map[string]int{}
 	for _, t := range v.Tenants() {
 		if !c.includesTenant(t.ID) {
 			continue
 		}
-		for _, class := range classes.All(v, t.ID) {
+		for _, class := range classstats.All(v, t.ID) {
 			sum := rooms[class.Name]
-			sum.Add(classes.RoomOf(v, t.ID, class.Name))
+			sum.Add(classstats.RoomOf(v, t.ID, class.Name))
 			rooms[class.Name], sizes[class.Name] = sum, sum.Keys+sum.Waiting+sum.Workers
 		}
 	}
 	label := keepLargestNames(sizes)
-	c.rooms = map[string]classes.Room{otherLabel: {}}
+	c.rooms = map[string]classstats.Room{otherLabel: {}}
 	for class, room := range rooms {
 		name := strings.ToValidUTF8(label(class), "?")
 		sum := c.rooms[name]

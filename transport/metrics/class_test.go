@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/classes"
+	"github.com/limpet-dev/limpet/internal/classstats"
 	"github.com/limpet-dev/limpet/internal/netlimit"
 )
 
@@ -15,15 +15,15 @@ func endedRun(tenant state.TenantID, class string, status state.Status, age time
 	return &state.Run{Tenant: tenant, Status: status, FinishedWall: time.Now().Add(-age).UnixNano(), Sticky: &state.RunKey{ID: state.NewKeyID(tenant, class, "k")}}
 }
 
-func timedCall(method string, load, inMethod, save time.Duration) classes.Call {
-	return classes.Call{Method: method, HasTimes: true, Times: state.CallTimes{Load: load, Method: inMethod, Save: save}}
+func timedCall(method string, load, inMethod, save time.Duration) classstats.Call {
+	return classstats.Call{Method: method, HasTimes: true, Times: state.CallTimes{Load: load, Method: inMethod, Save: save}}
 }
 
 func TestCallsAreCountedByMethodAndStep(t *testing.T) {
 	m := New("v")
 	m.CountCall(endedRun("t", "chat", state.Completed, 0), timedCall("say", 1, 1, 0))
 	m.CountCall(endedRun("t", "chat", state.Failed, 0), timedCall("say", 1, 0, 0))
-	m.CountCall(endedRun("t", "chat", state.Cancelled, 0), classes.Call{Method: "say"})
+	m.CountCall(endedRun("t", "chat", state.Cancelled, 0), classstats.Call{Method: "say"})
 	m.CountCall(endedRun("t", "chat", state.Completed, 0), timedCall("", 0, 0, 1))
 	m.CountCall(endedRun("t", "chat", state.Completed, time.Hour), timedCall("say", 1, 1, 1))
 	expectSeries(t, m, "limpet_method_calls_total", map[string]float64{"chat.say completed": 1, "chat.say failed": 1, "chat.say cancelled": 1})

@@ -15,7 +15,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/classes"
+	"github.com/limpet-dev/limpet/internal/classstats"
 )
 
 // pageAge is the maximum age of the page that /metrics serves. All requests within this time get the same page, because
@@ -47,7 +47,7 @@ func (n VisibleNames) nameFilter(v state.View, keys *keyCounters) func(kind, nam
 		return func(string, string) bool { return false }
 	}
 	founder, types := tenants[0].ID, map[string]bool{}
-	founderClasses := classes.All(v, founder)
+	founderClasses := classstats.All(v, founder)
 	for w := range v.Workers() {
 		if w.Tenant == founder {
 			for _, s := range w.Slots {
@@ -63,7 +63,7 @@ func (n VisibleNames) nameFilter(v state.View, keys *keyCounters) func(kind, nam
 			return keys.hasSeries(tenantSpace{founder, name}) || v.CountKeysOf(founder, name) > 0
 		}
 		if kind == "class" {
-			_, isClass := classes.Find(founderClasses, name)
+			_, isClass := classstats.Find(founderClasses, name)
 			return isClass
 		}
 		_, ok := v.Workflow(founder, name)

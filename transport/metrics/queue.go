@@ -13,7 +13,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/classes"
+	"github.com/limpet-dev/limpet/internal/classstats"
 )
 
 const (
@@ -74,8 +74,8 @@ type workloadStats struct {
 	queued     map[queueKey]*queuedTasks
 	slots      map[string]*slotCounts
 	pins       map[pinKey]int
-	keys       map[string]int          // bound sticky keys by the label of their space
-	rooms      map[string]classes.Room // by the label of their class
+	keys       map[string]int             // bound sticky keys by the label of their space
+	rooms      map[string]classstats.Room // by the label of their class
 	// idleSlots is the number of free slots on active workers. waitingForPin is the number of task runs that wait for a slot
 	// on the worker to which their run is pinned HARD.
 	idleSlots, waitingForPin map[slotKey]int

@@ -67,7 +67,7 @@ var layers = []layer{
 	{dir: "internal/clusterapi", allowedDirs: []string{"fsm", "internal/runindex"}, deniedLibs: []string{raftLib, memberlistLib, grpcLib}},
 	{dir: "internal/runindex", allowedDirs: []string{"fsm", "internal/taskerror"}, deniedLibs: []string{raftLib, memberlistLib, grpcLib}},
 	// The admin service and the metrics describe classes with this package.
-	{dir: "internal/classes", allowedDirs: []string{"fsm", "internal/cpubudget", "internal/runindex", "internal/taskerror"}, deniedLibs: []string{raftLib, memberlistLib, grpcLib}},
+	{dir: "internal/classstats", allowedDirs: []string{"fsm", "internal/cpubudget", "internal/runindex", "internal/taskerror"}, deniedLibs: []string{raftLib, memberlistLib, grpcLib}},
 	// Nodes and tests evaluate the expressions in the state with this package.
 	{dir: "internal/triggerexpr", allowedDirs: []string{"api", "fsm", "internal/cpubudget", "internal/expression", "internal/keymeta"}, deniedLibs: []string{raftLib, memberlistLib, grpcLib, metricsLib}},
 	// This package checks sticky keys with the rules of the state machine.

@@ -1,6 +1,6 @@
-// Package classes describes the classes of a tenant for operators: their methods, the room for their keys, and statistics of
+// Package classstats describes the classes of a tenant for operators: their methods, the room for their keys, and statistics of
 // their recent calls. The state has no table of classes, so this package derives them from workflows, workers and runs.
-package classes
+package classstats
 
 import (
 	"cmp"
