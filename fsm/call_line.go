@@ -59,7 +59,7 @@ func CallAhead(v state.View, t *state.TaskRun, why cause.Reason) *state.TaskRun 
 // FrontCall returns the call of a key that runs now, or else the call that runs next. It ignores shared calls, and returns
 // nil if the key has no other unfinished call.
 func FrontCall(v state.View, key state.KeyID) *state.TaskRun {
-	for _, stage := range []state.KeyStage{state.KeyStaying, state.KeyReady, state.KeyDeferred} {
+	for _, stage := range state.KeyStages() {
 		r := oldestOrdinaryRun(v, key, stage)
 		if r == nil {
 			continue
@@ -89,7 +89,7 @@ func holderOfTurn(v state.View, key state.KeyID, why cause.Reason) *state.TaskRu
 
 // CountCallsInLine returns the number of unfinished calls of a key, without the shared calls that run beside them.
 func CountCallsInLine(v state.View, key state.KeyID) int {
-	count := v.CountKeyRuns(key, state.KeyStaying) + v.CountKeyRuns(key, state.KeyReady) + v.CountKeyRuns(key, state.KeyDeferred)
+	count := v.CountUnfinishedKeyRuns(key)
 	examined := 0
 	for r := range v.KeyRuns(key, state.KeyStaying) {
 		if examined++; examined > maxReadyRuns {

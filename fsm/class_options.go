@@ -88,7 +88,7 @@ func findDisagreeingWorker(s state.View, flow *state.Workflow, v *state.Version)
 	}
 	asked := 0
 	for w := range s.WorkersOfClass(v.Tenant, v.KeySpace) {
-		if w.Lease.State != state.LeaseLost && w.Mode != state.ModeDraining && w.Class(v.KeySpace).Version == newest && hasMethod(w, &v.Tasks[0]) {
+		if !w.IsLostOrDraining() && w.Class(v.KeySpace).Version == newest && hasMethod(w, &v.Tasks[0]) {
 			if agreesWithWorker(v, w) {
 				return nil
 			}

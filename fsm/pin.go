@@ -157,7 +157,7 @@ func (c candidate) checkPinnedWorker(p *state.Pin) objection {
 // The pin of a run with a sticky key moves only with the key, so its tasks overflow instead.
 func canMoveSoftPin(s state.View, p *state.Pin) bool {
 	w, known := s.Worker(p.Worker)
-	return (!known || w.Lease.State == state.LeaseLost || w.Mode == state.ModeDraining) && s.MustRun(p.Run).Sticky == nil
+	return (!known || w.IsLostOrDraining()) && s.MustRun(p.Run).Sticky == nil
 }
 
 // restartWaitForPinnedWorker restarts the time for which the queued task runs of a SOFT run wait for the pinned worker.

@@ -269,7 +269,7 @@ func (d *decider) chooseWorkerForPinned(t *state.TaskRun, id state.WorkerID, har
 	}
 	switch {
 	case hard:
-	case !ok, w.Lease.State == state.LeaseLost, w.Mode == state.ModeDraining:
+	case !ok, w.IsLostOrDraining():
 		if d.view.MustRun(t.Run).UsesKey() {
 			return d.chooseElsewhere(t, ReasonOverflow)
 		}

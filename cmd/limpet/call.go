@@ -161,11 +161,11 @@ func (c *client) startCall(ctx context.Context, m methodCall) (runID string, err
 
 // classOf returns the class of a method's workflow, in lower case. It returns "" for other workflows.
 func classOf(w *limpetv1.WorkflowInfo) string {
-	class := strings.ToLower(w.GetStickyKey().GetSpace())
-	if w.GetStickyKey().GetExpression() != state.MethodKeyExpression || w.GetTasks() != 1 || !strings.HasPrefix(strings.ToLower(w.GetName()), class+".") {
+	key := w.GetStickyKey()
+	if _, ok := state.CallableMethod(w.GetName(), key.GetSpace(), key.GetExpression(), int(w.GetTasks())); !ok {
 		return ""
 	}
-	return class
+	return strings.ToLower(key.GetSpace())
 }
 
 // listMethods returns the sorted methods of each class. If a class has workers, it omits the methods that they no longer have.

@@ -69,7 +69,7 @@ func lessClassVersion(a, b classVersionKey) bool {
 // would otherwise go to older code whenever a node fails.
 func (w *Worker) classVersionKeys() (keys []classVersionKey) {
 	for _, c := range w.Classes {
-		if c.Version > 0 && w.Lease.State != LeaseLost && w.Mode != ModeDraining {
+		if c.Version > 0 && !w.IsLostOrDraining() {
 			keys = append(keys, classVersionKey{w.Tenant, c.Space, c.Version, w.ID})
 		}
 	}
@@ -109,4 +109,16 @@ func (v View) eachWorkerOfClass(t TenantID, space string, yield func(*Worker) bo
 		w := v.MustWorker(k.worker)
 		return !w.servesClass(space) || yield(w)
 	})
+}
+
+// servesClass reports whether the worker has the label that the libraries set for a class.
+func (w *Worker) servesClass(name string) bool {
+	options := w.KeyOptions(name)
+	return options.InMemory && options.Free == name+freeSuffix
+}
+
+// FreesClassWith reports whether a workflow frees the keys of one of the worker's classes.
+func (w *Worker) FreesClassWith(flow *Workflow) bool {
+	name, hasSuffix := FreedClass(flow.Name)
+	return hasSuffix && w.servesClass(name)
 }

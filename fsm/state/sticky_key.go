@@ -350,6 +350,17 @@ func (v View) OldestKeyRun(id KeyID, stage KeyStage) *Run {
 	return v.MustRun(first.run)
 }
 
+// KeyStages returns the stages of a key's unfinished runs, in the order in which the runs start.
+func KeyStages() [3]KeyStage { return [...]KeyStage{KeyStaying, KeyReady, KeyDeferred} }
+
+// CountUnfinishedKeyRuns returns the number of a key's runs that run or wait.
+func (v View) CountUnfinishedKeyRuns(id KeyID) (n int) {
+	for _, stage := range KeyStages() {
+		n += v.CountKeyRuns(id, stage)
+	}
+	return n
+}
+
 // CountKeyRuns returns the number of unfinished runs of a key that have a stage.
 //
 //go:noinline

@@ -167,6 +167,7 @@ func (v *Version) parse() *refusal.Refusal {
 // Read sets the fields of the version that depend on its definition, and checks them.
 func (v *Version) Read(d *limpetv1.WorkflowDefinition) *refusal.Refusal {
 	no := v.Spec.Read(d)
+	v.isMethod = v.hasShapeOfMethod()
 	for i := range v.Tasks {
 		v.Tasks[i].Cohort = string(v.ID) + "/" + strconv.Itoa(i)
 	}

@@ -242,9 +242,13 @@ func (w *Worker) Unavailable() bool {
 }
 
 // acceptsUnpinned reports whether the worker can now get task runs of runs that are not pinned.
-func (w *Worker) acceptsUnpinned() bool { return w.isServing() && w.HasFree() }
+func (w *Worker) acceptsUnpinned() bool { return w.IsServing() && w.HasFree() }
 
-func (w *Worker) isServing() bool { return w.Lease.State == LeaseLive && w.Mode == ModeActive }
+// IsServing reports whether the worker has a live lease, and is neither paused nor draining.
+func (w *Worker) IsServing() bool { return w.Lease.State == LeaseLive && w.Mode == ModeActive }
+
+// IsLostOrDraining reports whether the worker has left or is about to leave. A suspect or paused worker is expected back.
+func (w *Worker) IsLostOrDraining() bool { return w.Lease.State == LeaseLost || w.Mode == ModeDraining }
 
 // HasFree reports whether any slot of the worker is free.
 func (w *Worker) HasFree() bool {
@@ -389,7 +393,7 @@ func (s *State) SetWorker(w *Worker) {
 		tablesOf(s.View).workersByName.Delete(old.nameKey())
 		tablesOf(s.View).workersByName.Set(w.nameKey())
 	}
-	if !had || old.profile != w.profile || old.isServing() != w.isServing() {
+	if !had || old.profile != w.profile || old.IsServing() != w.IsServing() {
 		s.joinProfile(w) // must come before leaveProfile, which would delete the profile of a single worker
 		if had {
 			s.leaveProfile(old)

@@ -30,7 +30,7 @@ func (p *Profile) Count() int { return p.count }
 func (p *Profile) withWorker(w *Worker, by int) *Profile {
 	n := *p
 	n.count += by
-	if w.isServing() {
+	if w.IsServing() {
 		n.Serving += by
 	}
 	return &n
@@ -121,6 +121,6 @@ func (v View) eachServingWorker(t TenantID, yield func(*Worker) bool) {
 			return false
 		}
 		w := v.MustWorker(k.worker)
-		return !w.isServing() || yield(w)
+		return !w.IsServing() || yield(w)
 	})
 }

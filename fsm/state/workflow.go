@@ -78,7 +78,8 @@ type Version struct {
 
 	// Spec is the parsed definition.
 	definition.Spec
-	sum uint64 // checksum of the definition, from [definition.Sum]
+	sum      uint64 // checksum of the definition, from [definition.Sum]
+	isMethod bool   // see class.go
 }
 
 // Fields implements codec.Object.

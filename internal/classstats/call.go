@@ -1,3 +1,5 @@
+// Package classstats has the figures about classes for operators and metrics: the room for their keys, their unfinished calls,
+// and statistics of their recent calls.
 package classstats
 
 import (

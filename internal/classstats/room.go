@@ -1,11 +1,30 @@
 package classstats
 
 import (
+	"context"
+	"fmt"
+	"iter"
+	"time"
+
+	"github.com/limpet-dev/limpet/fsm/say"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/cpubudget"
 )
 
-// maxKeyReads limits the keys with unfinished runs that [RoomOf] reads. So Room.Waiting can be too low.
+// maxKeyReads limits the keys with unfinished runs that are read. So Room.Waiting and Backlog.Calls can be too low.
 const maxKeyReads = 100_000
+
+// keysWithRuns iterates over up to maxKeyReads keys of a class that have unfinished runs, and numbers them from 1.
+func keysWithRuns(v state.View, tenant state.TenantID, class string) iter.Seq2[int, state.KeyID] {
+	return func(yield func(int, state.KeyID) bool) {
+		reads := 0
+		for id := range v.KeysWithRuns(tenant, class+"/") {
+			if reads++; reads > maxKeyReads || id.Space() != class || !yield(reads, id) {
+				return
+			}
+		}
+	}
+}
 
 // Room compares the keys of a class with the room that its workers have for them.
 type Room struct {
@@ -37,7 +56,7 @@ func (r *Room) Add(other Room) {
 
 // AcceptsKeys reports whether a worker of a class can get new keys, as soon as it has room.
 func AcceptsKeys(v state.View, w *state.Worker, class string) bool {
-	return w.Lease.State == state.LeaseLive && w.Mode == state.ModeActive && !v.IsOutdated(w, class)
+	return w.IsServing() && !v.IsOutdated(w, class)
 }
 
 // IsAway reports whether a worker is lost, has stopped or has drained. It can still hold keys, but serves no calls.
@@ -45,7 +64,12 @@ func IsAway(w *state.Worker) bool { return w.Lease.State == state.LeaseLost || w
 
 // RoomOf returns the room for the keys of a class.
 func RoomOf(v state.View, tenant state.TenantID, class string) Room {
-	room := Room{Keys: v.CountKeysOf(tenant, class), Waiting: countWaitingKeys(v, tenant, class)}
+	room := Room{Keys: v.CountKeysOf(tenant, class)}
+	for _, id := range keysWithRuns(v, tenant, class) {
+		if _, isBound := v.Binding(id); !isBound {
+			room.Waiting++
+		}
+	}
 	room.Needed = room.Waiting
 	for w := range v.WorkersOfClass(tenant, class) {
 		idle := v.CountInPhase(w.ID, state.BindingIdle, class)
@@ -73,15 +97,118 @@ func RoomOf(v state.View, tenant state.TenantID, class string) Room {
 	return room
 }
 
-func countWaitingKeys(v state.View, tenant state.TenantID, class string) (waiting int) {
-	reads := 0
-	for id := range v.KeysWithRuns(tenant, class+"/") {
-		if reads++; reads > maxKeyReads || id.Space() != class {
-			break
+// A key is listed only if its oldest unfinished call is at least minBacklogAge old.
+const minBacklogAge = time.Second
+
+// Backlog describes the unfinished calls of a class. The statistics lack them, although they can be the slowest.
+type Backlog struct {
+	Calls int
+	// Oldest contains the keys with the oldest unfinished calls. The score is the age of that call.
+	Oldest TopKeys
+}
+
+// BacklogOf reads up to maxKeyReads keys of a class that have unfinished calls.
+func BacklogOf(ctx context.Context, v state.View, tenant state.TenantID, class string) (b Backlog, err error) {
+	for reads, id := range keysWithRuns(v, tenant, class) {
+		if reads%keysPerYield == 0 {
+			if err := cpubudget.Yield(ctx); err != nil {
+				return b, err
+			}
 		}
-		if _, isBound := v.Binding(id); !isBound {
-			waiting++
+		b.Calls += v.CountUnfinishedKeyRuns(id)
+		for _, stage := range state.KeyStages() {
+			r := v.OldestKeyRun(id, stage)
+			if r == nil {
+				continue
+			}
+			if age := v.Wall() - max(r.CreatedWall, r.ReplayedWall); age >= int64(minBacklogAge) {
+				c, _ := CallOf(v, r)
+				b.Oldest.Offer(RankedKey{Key: id, Score: age, Run: r.ID, Call: c})
+			}
 		}
 	}
-	return waiting
+	return b, nil
+}
+
+const (
+	// The advice mentions evictions only if there is at least one for every minEvictedShare calls.
+	minEvictedShare = 10
+	// If the median load takes at least slowLoad, users notice that their key was evicted.
+	slowLoad = 100 * time.Millisecond
+)
+
+// Advice states whether more workers would shorten the waits of a class.
+type Advice struct{ Code, Text string }
+
+// Advise returns the advice for a class, based on its current room and its calls in the last minute.
+func Advise(v state.View, tenant state.TenantID, c state.Class, room Room, stats *Stats) Advice {
+	recent := stats.Total.LastMinute
+	switch full := countWorkersWithoutSlot(v, tenant, c); {
+	case room.Workers == 0 && room.Waiting == 0:
+		return Advice{"NO_WORKER", "No worker accepts new keys of this class. Start one."}
+	case room.Workers == 0:
+		return Advice{"NO_WORKER", fmt.Sprintf("No worker accepts new keys of this class, and %s. Start one.", count(room.Waiting, "key waits", "keys wait"))}
+	case !room.IsUnlimited && room.Waiting > 0 && room.Needed > room.Max:
+		missing := min(room.Waiting, room.Needed-room.Max)
+		workers := (missing*room.Workers + room.Max - 1) / room.Max
+		return Advice{"NO_ROOM", fmt.Sprintf("Add %s, or raise max_keys. The workers have room for %s, and %s for room, because the keys in memory have calls, or are never evicted.",
+			count(workers, "worker", "workers"), count(room.Max, "key", "keys"), count(missing, "key waits", "keys wait"))}
+	case full > 0:
+		return Advice{"NO_SLOTS", fmt.Sprintf("Add a worker, or raise slots. All slots are in use on %d of %s, so further calls of their keys must wait.",
+			full, count(room.Workers, "worker", "workers"))}
+	case recent.Evictions > 0 && recent.Evictions*minEvictedShare >= recent.Calls && !hasFreeRoom(room):
+		return adviseOnEvictions(recent, stats.Total.Load.Percentile(50))
+	case room.IsUnlimited:
+		return Advice{"ENOUGH", "No key waits for room or for a slot. The class has no max_keys, so watch the memory and the processor of its workers."}
+	case room.Needed >= room.Max:
+		return Advice{"ENOUGH", fmt.Sprintf("No key waits yet, but the next new key will: the workers have room for %s, and none can leave.", count(room.Max, "key", "keys"))}
+	}
+	return Advice{"ENOUGH", fmt.Sprintf("No further worker is needed: %s can start at once. More workers don't speed up a single key, whose calls run one at a time.",
+		count(room.Max-room.Needed, "more key", "more keys"))}
+}
+
+func adviseOnEvictions(recent Counts, medianLoad time.Duration) Advice {
+	facts := fmt.Sprintf("In the last minute, %s to make room, during %s.",
+		count(int(recent.Evictions), "key has left memory", "keys have left memory"), count(int(recent.Calls), "call", "calls"))
+	if medianLoad < slowLoad {
+		return Advice{"ENOUGH", fmt.Sprintf("No further worker is needed, although the workers are full. %s "+
+			"A call of an evicted key waits briefly for room, but its load is quick (median %s).", facts, roughly(medianLoad))}
+	}
+	return Advice{"EVICTING", fmt.Sprintf("Add a worker, or raise max_keys, unless your keys rarely come back. %s "+
+		"An evicted key needs a load for its next call (median %s).", facts, roughly(medianLoad))}
+}
+
+// hasFreeRoom reports whether at least a tenth of the room is free, for example because a worker has just been added.
+func hasFreeRoom(room Room) bool {
+	return room.IsUnlimited || 10*(room.Max-room.Keys-room.Waiting) >= room.Max && room.Max-room.Keys > room.Waiting
+}
+
+// countWorkersWithoutSlot counts the workers that accept keys, but have no slot for an ordinary method.
+func countWorkersWithoutSlot(v state.View, tenant state.TenantID, c state.Class) (full int) {
+	for _, m := range c.Methods {
+		if m.Version.SharedMethod {
+			continue
+		}
+		for w := range v.WorkersOfClass(tenant, c.Name) {
+			if AcceptsKeys(v, w, c.Name) && !w.Fits(m.Version.Tasks[0].Slots) {
+				full++
+			}
+		}
+		break // all ordinary methods need the same slot
+	}
+	return full
+}
+
+func count(n int, singular, plural string) string {
+	if n == 1 {
+		return "1 " + singular
+	}
+	return fmt.Sprintf("%d %s", n, plural)
+}
+
+func roughly(d time.Duration) string {
+	if d < time.Millisecond {
+		return "under 1ms"
+	}
+	return say.Duration(d.Round(time.Millisecond))
 }

@@ -29,12 +29,9 @@ const (
 // classKinds returns the classes of a tenant by name. Callers must not iterate over it, because the order of a map is random.
 func classKinds(v state.View, tenant state.TenantID) map[string]classKind {
 	kinds := map[string]classKind{}
-	for flow := range v.Workflows(tenant) {
-		switch latest := v.MustVersion(flow.Latest); {
-		case latest.Stored:
-			kinds[latest.KeySpace] = storedClass
-		case latest.IsMethod():
-			kinds[latest.KeySpace] = max(kinds[latest.KeySpace], memoryClass)
+	for _, class := range v.Classes(tenant) {
+		if kinds[class.Name] = memoryClass; class.IsStored {
+			kinds[class.Name] = storedClass
 		}
 	}
 	return kinds
@@ -108,7 +105,7 @@ func objectionsTo(v state.View, w *state.Worker, t *state.TaskRun) []cause.Reaso
 // callsFact describes the unfinished calls of a key.
 func callsFact(v state.View, id state.KeyID) string {
 	inLine := fsm.CountCallsInLine(v, id)
-	shared := v.CountKeyRuns(id, state.KeyStaying) + countWaitingRuns(v, id) - inLine
+	shared := v.CountUnfinishedKeyRuns(id) - inLine
 	front := fsm.FrontCall(v, id)
 	if front == nil {
 		return fmt.Sprintf("%d shared call(s)", shared+inLine)

@@ -91,7 +91,7 @@ func findDestination(v state.View, w *state.Worker, t *state.TaskRun) (out desti
 	var best verdict
 	r := v.MustRun(t.Run)
 	for x := range newTenantWorkers(v, t.Tenant).compareWorkers(t) {
-		if x.worker.ID == w.ID || x.worker.Lease.State != state.LeaseLive || x.worker.Mode != state.ModeActive || !fsm.CanRun(v, x.worker, t) {
+		if x.worker.ID == w.ID || !x.worker.IsServing() || !fsm.CanRun(v, x.worker, t) {
 			continue
 		}
 		out.canRunLater = true
@@ -205,7 +205,7 @@ func tasksOnlyOnWorker(v state.View, w *state.Worker) (out []*limpetv1.OnlyHere)
 func canRunElsewhere(v state.View, w *state.Worker, def *definition.Task) bool {
 	for p := range v.Profiles(w.Tenant, def.Action) {
 		others := p.Serving
-		if p.Key == w.Profile() && w.Lease.State == state.LeaseLive && w.Mode == state.ModeActive {
+		if p.Key == w.Profile() && w.IsServing() {
 			others--
 		}
 		if others > 0 && fsm.CanRunTask(v, p.Worker(), def) {

@@ -69,7 +69,7 @@ func staysOutdated(v state.View, w, drained *state.Worker, space string) bool {
 		return false
 	}
 	for other := range v.WorkersOfClass(w.Tenant, space) {
-		counts := other.ID != drained.ID && other.Lease.State != state.LeaseLost && other.Mode != state.ModeDraining
+		counts := other.ID != drained.ID && !other.IsLostOrDraining()
 		if counts && other.Class(space).Version > w.Class(space).Version {
 			return true
 		}

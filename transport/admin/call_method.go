@@ -50,7 +50,8 @@ func (s *Service) CallMethod(ctx context.Context, r *limpetv1.CallMethodRequest)
 		return nil, err
 	}
 	version := v.MustVersion(flow.Latest) // the version has the exact names; the request can spell them in another case
-	runID, err := s.recordAndStart(ctx, state.NewKeyID(tenant, version.KeySpace, id.Key()), class.MethodName(version), spec)
+	method, _ := version.CallableMethod()
+	runID, err := s.recordAndStart(ctx, state.NewKeyID(tenant, version.KeySpace, id.Key()), method, spec)
 	if err != nil {
 		return nil, err
 	}
@@ -81,7 +82,8 @@ func (s *Service) recordTriggeredCall(ctx context.Context, r *limpetv1.TriggerRu
 		return err
 	}
 	version := v.MustVersion(flow.Latest)
-	if !class.IsMethod(version) {
+	method, ok := version.CallableMethod()
+	if !ok {
 		return nil
 	}
 	if err := s.calls.WaitUpToDate(ctx); err != nil {
@@ -90,7 +92,7 @@ func (s *Service) recordTriggeredCall(ctx context.Context, r *limpetv1.TriggerRu
 	id := state.NewKeyID(claims.Tenant, version.KeySpace, class.KeyOfInput(r.GetInput()))
 	// The run keeps its own request ID, which the nodes of earlier releases use for a repeat.
 	ctx = request.WithPart(ctx, []string{"record"})
-	return s.recordCall(ctx, id, class.MethodName(version), func(ctx context.Context, planner *call.Cluster) (string, error) {
+	return s.recordCall(ctx, id, method, func(ctx context.Context, planner *call.Cluster) (string, error) {
 		return s.trigger(ctx, planner, r)
 	})
 }

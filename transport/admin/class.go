@@ -31,7 +31,7 @@ type classCensus struct {
 	view   state.View
 	tenant state.TenantID
 	// all is ordered by name. It includes the classes that have only stored keys.
-	all    []classstats.Class
+	all    state.Classes
 	sizes  map[string]*classstats.StoredSize
 	window classstats.Window
 }
@@ -45,14 +45,14 @@ func (s *Service) takeClassCensus(ctx context.Context) (*classCensus, error) {
 	if c.sizes, err = s.storedSizes.get(ctx, c.view, tenant); err != nil {
 		return nil, err
 	}
-	withMethods := classstats.All(c.view, tenant)
+	withMethods := c.view.Classes(tenant)
 	c.all = slices.Clone(withMethods)
 	for name := range c.sizes {
-		if _, hasMethods := classstats.Find(withMethods, name); !hasMethods {
-			c.all = append(c.all, classstats.Class{Name: name, IsStored: true})
+		if !withMethods.Has(name) {
+			c.all = append(c.all, state.Class{Name: name, IsStored: true})
 		}
 	}
-	slices.SortFunc(c.all, func(a, b classstats.Class) int { return cmp.Compare(a.Name, b.Name) })
+	slices.SortFunc(c.all, func(a, b state.Class) int { return cmp.Compare(a.Name, b.Name) })
 	return c, nil
 }
 
@@ -117,7 +117,7 @@ func (s *Service) GetClass(ctx context.Context, r *limpetv1.GetClassRequest) (*l
 	}
 	for _, k := range backlog.Oldest {
 		out.Unfinished = append(out.Unfinished, &limpetv1.RankedKey{
-			Name: k.Key.Name(), Calls: int64(classstats.CountUnfinished(c.view, k.Key)), RunId: string(k.Run), Method: k.Call.Method, Ms: exactMillis(time.Duration(k.Score)),
+			Name: k.Key.Name(), Calls: int64(c.view.CountUnfinishedKeyRuns(k.Key)), RunId: string(k.Run), Method: k.Call.Method, Ms: exactMillis(time.Duration(k.Score)),
 		})
 	}
 	addNotableKeys(out, stats, c.sizes[class.Name])
@@ -125,14 +125,14 @@ func (s *Service) GetClass(ctx context.Context, r *limpetv1.GetClassRequest) (*l
 }
 
 // find prefers the exact name. Users also write a class as in their code, such as Chat.
-func (c *classCensus) find(name string) (classstats.Class, bool) {
-	if class, ok := classstats.Find(c.all, name); ok {
+func (c *classCensus) find(name string) (state.Class, bool) {
+	if class, ok := c.all.Find(name); ok {
 		return class, true
 	}
-	return classstats.Find(c.all, strings.ToLower(name))
+	return c.all.Find(strings.ToLower(name))
 }
 
-func (c *classCensus) classInfo(class classstats.Class, room classstats.Room, backlog classstats.Backlog, stats *classstats.Stats) *limpetv1.ClassInfo {
+func (c *classCensus) classInfo(class state.Class, room classstats.Room, backlog classstats.Backlog, stats *classstats.Stats) *limpetv1.ClassInfo {
 	out := &limpetv1.ClassInfo{
 		Name: class.Name, Stored: class.IsStored, Methods: class.MethodNames(), Workers: int32(room.Workers),
 		Room: keyRoom(class.Name, room), Calls: c.callStats(&stats.Total), UnfinishedCalls: int64(backlog.Calls),
@@ -150,7 +150,7 @@ func (c *classCensus) classInfo(class classstats.Class, room classstats.Room, ba
 }
 
 // methodInfo describes a method. stats is nil if it had no calls.
-func (c *classCensus) methodInfo(class classstats.Class, m classstats.Method, stats *classstats.CallStats) *limpetv1.MethodInfo {
+func (c *classCensus) methodInfo(class state.Class, m state.Method, stats *classstats.CallStats) *limpetv1.MethodInfo {
 	task := &m.Version.Tasks[0]
 	out := &limpetv1.MethodInfo{
 		Name: m.Name, Workflow: m.Workflow.Name, Shared: m.Version.SharedMethod, Paused: m.Workflow.Pause != nil, Retries: task.Retries,
@@ -211,7 +211,7 @@ func keyRoom(class string, r classstats.Room) *limpetv1.KeyRoom {
 // fullestKeyRooms returns the classes that have a worker or a waiting key. They are ordered by their number of waiting
 // keys and then by the used share of their room, the highest first.
 func fullestKeyRooms(v state.View, tenant state.TenantID) (out []*limpetv1.KeyRoom) {
-	for _, class := range classstats.All(v, tenant) {
+	for _, class := range v.Classes(tenant) {
 		if room := classstats.RoomOf(v, tenant, class.Name); room.Workers+room.Waiting+room.Keys > 0 {
 			out = append(out, keyRoom(class.Name, room))
 		}

@@ -13,7 +13,6 @@ import (
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/ids"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/classstats"
 	"github.com/limpet-dev/limpet/internal/clusterapi"
 	"github.com/limpet-dev/limpet/internal/cpubudget"
 	"github.com/limpet-dev/limpet/internal/input"
@@ -152,7 +151,7 @@ func (s *Service) explainTaskOrKey(ctx context.Context, v state.View, tenant sta
 		return nil, err
 	}
 	_, invalidKey := call.ParseKeyName("id", tenant, name)
-	if out, noKey := s.explainKey(ctx, v, tenant, name); noKey == nil || invalidKey == nil && hasClass(v, tenant, id) {
+	if out, noKey := s.explainKey(ctx, v, tenant, name); noKey == nil || invalidKey == nil && v.Classes(tenant).Has(id) {
 		return out, noKey
 	}
 	if looksLikeID := strings.Trim(id, "0123456789abcdefABCDEF-") == ""; looksLikeID {
@@ -169,7 +168,7 @@ func (s *Service) explainKey(ctx context.Context, v state.View, tenant state.Ten
 	timers := failingTimerFacts(ctx, v, id)
 	switch {
 	case v.HasStickyKey(id), len(timers) > 0:
-	case hasClass(v, tenant, id.Space()):
+	case v.Classes(tenant).Has(id.Space()):
 		command := shell.Fill("limpet key get {}", func(string) string { return name })
 		return nil, notFoundError("id", name, "the key is not in memory, and no call waits for it", "see `"+command+"`")
 	default:
@@ -204,11 +203,6 @@ func failingTimerFacts(ctx context.Context, v state.View, id state.KeyID) (out [
 		out = append(out, &limpetv1.ExplainedFact{Topic: "timers", Text: text})
 	}
 	return out
-}
-
-func hasClass(v state.View, tenant state.TenantID, name string) bool {
-	_, ok := classstats.Find(classstats.All(v, tenant), name)
-	return ok
 }
 
 func (s *Service) explainWorker(v state.View, w *state.Worker) *limpetv1.Explanation {

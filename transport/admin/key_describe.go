@@ -7,7 +7,6 @@ import (
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/classstats"
 	"github.com/limpet-dev/limpet/internal/cpubudget"
 	"github.com/limpet-dev/limpet/internal/input"
 	"github.com/limpet-dev/limpet/transport/auth"
@@ -34,9 +33,9 @@ func (s *Service) DescribeKey(ctx context.Context, r *limpetv1.DescribeKeyReques
 		request.Warn(ctx, nil, "the key may have changed: "+call.ErrNotUpToDate.Error())
 	}
 	v := s.view()
-	all := classstats.All(v, tenant)
+	all := v.Classes(tenant)
 	id := exactKey(v, all, asked)
-	found, isClass := classstats.Find(all, id.Space())
+	found, isClass := all.Find(id.Space())
 	out := &limpetv1.DescribeKeyResponse{Methods: found.MethodNames(), IsStoredClass: found.IsStored}
 	if id != asked {
 		out.ExactName = id.Name()
@@ -93,8 +92,8 @@ func (s *Service) addWatchers(ctx context.Context, id state.KeyID, out *limpetv1
 
 // exactKey corrects the case of a class: users may write Chat, as in their code, but the libraries register chat. The spaces
 // of other sticky keys must be written exactly.
-func exactKey(v state.View, all []classstats.Class, id state.KeyID) state.KeyID {
-	if _, isClass := classstats.Find(all, id.Space()); isClass || v.HasStickyKey(id) || v.HasStoredKeys(id.Tenant(), id.Space()) {
+func exactKey(v state.View, all state.Classes, id state.KeyID) state.KeyID {
+	if all.Has(id.Space()) || v.HasStickyKey(id) || v.HasStoredKeys(id.Tenant(), id.Space()) {
 		return id
 	}
 	for _, c := range all {

@@ -8,7 +8,6 @@ import (
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/classstats"
 	"github.com/limpet-dev/limpet/transport/call"
 	"github.com/limpet-dev/limpet/transport/request"
 	"github.com/limpet-dev/limpet/transport/runfilter"
@@ -34,7 +33,7 @@ func (s *Service) listKeyLogs(ctx context.Context, tenant state.TenantID, r *lim
 		return nil, err
 	}
 	v, f := s.view(), runfilter.New(tenant)
-	key = exactKey(v, classstats.All(v, tenant), key)
+	key = exactKey(v, v.Classes(tenant), key)
 	f.StickyKey, f.MinLastLine = key, state.Seq(min(r.GetAfter(), math.MaxInt64-1)+1)
 	log := &keyLog{filter: f, limit: rowLimit(r.GetLimit(), defaultLogLines)}
 	if _, err := visitRunsInMemory(ctx, v, f, func(run *state.Run) {

@@ -104,7 +104,7 @@ func stickyKeyDetails(v state.View, id state.KeyID) *limpetv1.GetStickyKeyRespon
 			addRun(r)
 		}
 	}
-	for _, stage := range []state.KeyStage{state.KeyStaying, state.KeyReady, state.KeyDeferred} {
+	for _, stage := range state.KeyStages() {
 		for r := range v.KeyRuns(id, stage) {
 			if len(out.GetRuns()) == maxListedKeyRuns {
 				out.MoreRuns = true

@@ -67,22 +67,17 @@ func (s *Service) ImportStoredKeys(ctx context.Context, r *limpetv1.ImportStored
 // checkImportedClasses warns about classes that aren't stored classes yet: their workers may start later. It returns an error
 // for a class in the wrong case, whose keys no worker would ever read.
 func checkImportedClasses(v state.View, tenant state.TenantID, keys []*limpetv1.ImportedKey) (warnings []string, _ error) {
-	isClass, isStored, isChecked := map[string]bool{}, map[string]bool{}, map[string]bool{}
-	for w := range v.Workflows(tenant) {
-		if latest := v.MustVersion(w.Latest); latest.IsMethod() {
-			isClass[latest.KeySpace] = true
-			isStored[latest.KeySpace] = isStored[latest.KeySpace] || latest.Stored
-		}
-	}
+	classes, isChecked := v.Classes(tenant), map[string]bool{}
 	for _, x := range keys {
-		switch class := x.GetSpace(); {
-		case isStored[class] || isChecked[class]:
-		case !isClass[class] && isClass[strings.ToLower(class)]:
-			return nil, input.Invalid("class", class, "must be written as its workers register it", "use "+strings.ToLower(class))
+		name := x.GetSpace()
+		switch found, isClass := classes.Find(name); {
+		case found.IsStored || isChecked[name]:
+		case !isClass && classes.Has(strings.ToLower(name)):
+			return nil, input.Invalid("class", name, "must be written as its workers register it", "use "+strings.ToLower(name))
 		case len(warnings) < maxClassWarnings:
-			isChecked[class] = true
+			isChecked[name] = true
 			warnings = append(warnings, fmt.Sprintf("no stored class %q is registered, so calls with this class are refused until its worker starts; "+
-				"the name includes the namespace, and is usually in lower case", class))
+				"the name includes the namespace, and is usually in lower case", name))
 		}
 	}
 	return warnings, nil

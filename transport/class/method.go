@@ -19,29 +19,21 @@ import (
 	"github.com/limpet-dev/limpet/transport/call"
 )
 
-// A method of a stateful class is an ordinary workflow with the name CLASS.METHOD, whose sticky key is input.key in the
-// space CLASS. Its input is {"key": KEY, "input": ARGUMENT}, and its output is {"output": RESULT}. Both can have the member
-// "hints", which only the libraries read.
+// A call of a method is a run of the workflow CLASS.METHOD. Its input is {"key": KEY, "input": ARGUMENT}, and its output is
+// {"output": RESULT}. Both can have the member "hints", which only the libraries read. For callers, every workflow with a
+// [state.CallableMethod] counts as a method.
 
 // maxNamesInHint limits how many methods an error lists.
 const maxNamesInHint = 20
 
-// IsMethod reports whether a version of a workflow is a method of a stateful class. Unlike
-// [state.Version.IsMethod], it ignores case and the name of the task, so callers also reach workflows that were written by hand.
-func IsMethod(v *state.Version) bool {
-	return v.KeyExpression == state.MethodKeyExpression && len(v.Tasks) == 1 && strings.HasPrefix(strings.ToLower(v.Name), strings.ToLower(v.KeySpace)+".")
-}
-
-// MethodName returns the name of the method for a version that passes [IsMethod].
-func MethodName(v *state.Version) string { return v.Name[min(len(v.Name), len(v.KeySpace)+1):] }
-
 // MethodOf returns the name of a run's method in lower case. It returns false if the run is not the call of a method.
 func MethodOf(view state.View, run *state.Run) (string, bool) {
 	v, ok := view.Version(run.Version)
-	if !ok || !IsMethod(v) {
+	if !ok {
 		return "", false
 	}
-	return strings.CutPrefix(strings.ToLower(v.Name), strings.ToLower(v.KeySpace)+".")
+	method, ok := v.CallableMethod()
+	return strings.ToLower(method), ok
 }
 
 // CheckMethodCall returns an error if one of the names in the call of a method is invalid.
@@ -72,7 +64,7 @@ func MethodInput(field, key string, argument []byte) ([]byte, error) {
 func FindMethod(ctx context.Context, d *call.Cluster, t state.TenantID, class, method string) (state.View, *state.Workflow, error) {
 	view, found, ok, err := call.Find(ctx, d, func(v state.View) (*state.Workflow, bool) {
 		w, ok := v.Workflow(t, class+"."+method)
-		return w, ok && IsMethod(v.MustVersion(w.Latest))
+		return w, ok && v.MustVersion(w.Latest).IsCallable()
 	})
 	if !ok {
 		return view, nil, err
@@ -88,12 +80,13 @@ func UnknownMethodError(ctx context.Context, view state.View, tenant state.Tenan
 	var classes, methods []string
 	for w := range view.Workflows(tenant) {
 		v := view.MustVersion(w.Latest)
-		if !IsMethod(v) {
+		name, ok := v.CallableMethod()
+		if !ok {
 			continue
 		}
 		classes = append(classes, v.KeySpace)
 		if strings.EqualFold(v.KeySpace, class) && len(methods) < maxNamesInHint {
-			methods = append(methods, MethodName(v))
+			methods = append(methods, name)
 		}
 	}
 	if len(methods) == 0 {

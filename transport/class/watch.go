@@ -110,7 +110,7 @@ func (s *Watchers) Open(ctx context.Context, claims *auth.Claims, r WatchRequest
 	}
 	view := s.cfg.Cluster.Backend.View()
 	class := StoredClassName(view, claims.Tenant, r.Class)
-	if !isStoredClass(view, claims.Tenant, class) {
+	if !view.IsStoredClass(claims.Tenant, class) {
 		return nil, apierror.NotFound("class", r.Class, "no stored class with this name is registered",
 			"only stored classes have events; start a worker that registers the class, or check its name and its namespace")
 	}
@@ -124,14 +124,6 @@ func (s *Watchers) Open(ctx context.Context, claims *auth.Claims, r WatchRequest
 	}
 	w.changes = s.cfg.Hub.WatchKey(w.reader.key, r.WithCalls)
 	return w, nil
-}
-
-func isStoredClass(view state.View, t state.TenantID, class string) bool {
-	_, hasMethod := view.FindWorkflow(t, class+".", func(w *state.Workflow) bool {
-		v := view.MustVersion(w.Latest)
-		return v.Stored && v.KeySpace == class
-	})
-	return hasMethod || view.HasStoredKeys(t, class)
 }
 
 func (w *Watcher) reservePlace(groups []fairshare.Group) error {

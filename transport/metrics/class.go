@@ -96,7 +96,7 @@ func (s *methodSeries) countersOf(id tenantMethod) *methodCounters {
 // its first increase.
 func (s *methodSeries) addServedMethods(v state.View) {
 	for _, t := range v.Tenants() {
-		for _, class := range classstats.All(v, t.ID) {
+		for _, class := range v.Classes(t.ID) {
 			if !hasWorker(v, t.ID, class.Name) {
 				continue
 			}
@@ -153,7 +153,7 @@ func (c *workloadStats) countRooms(v state.View) {
 		if !c.includesTenant(t.ID) {
 			continue
 		}
-		for _, class := range classstats.All(v, t.ID) {
+		for _, class := range v.Classes(t.ID) {
 			sum := rooms[class.Name]
 			sum.Add(classstats.RoomOf(v, t.ID, class.Name))
 			rooms[class.Name], sizes[class.Name] = sum, sum.Keys+sum.Waiting+sum.Workers

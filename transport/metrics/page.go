@@ -15,7 +15,6 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/classstats"
 )
 
 // pageAge is the maximum age of the page that /metrics serves. All requests within this time get the same page, because
@@ -47,7 +46,7 @@ func (n VisibleNames) nameFilter(v state.View, keys *keyCounters) func(kind, nam
 		return func(string, string) bool { return false }
 	}
 	founder, types := tenants[0].ID, map[string]bool{}
-	founderClasses := classstats.All(v, founder)
+	founderClasses := v.Classes(founder)
 	for w := range v.Workers() {
 		if w.Tenant == founder {
 			for _, s := range w.Slots {
@@ -63,8 +62,7 @@ func (n VisibleNames) nameFilter(v state.View, keys *keyCounters) func(kind, nam
 			return keys.hasSeries(tenantSpace{founder, name}) || v.CountKeysOf(founder, name) > 0
 		}
 		if kind == "class" {
-			_, isClass := classstats.Find(founderClasses, name)
-			return isClass
+			return founderClasses.Has(name)
 		}
 		_, ok := v.Workflow(founder, name)
 		return ok

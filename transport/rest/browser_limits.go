@@ -103,7 +103,7 @@ func (l *userLimits) sweep() {
 func checkUnfinishedCalls(view state.View, t *auth.Ticket, method *state.Workflow) error {
 	key := state.NewKeyID(method.Tenant, view.MustVersion(method.Latest).KeySpace, t.Key)
 	all, own := 0, 0
-	for _, stage := range []state.KeyStage{state.KeyStaying, state.KeyReady, state.KeyDeferred} {
+	for _, stage := range state.KeyStages() {
 		for run := range view.KeyRuns(key, stage) {
 			if run.Workflow == method.ID && run.Sticky.User == t.User {
 				own++

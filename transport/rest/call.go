@@ -150,7 +150,7 @@ func unknownWorkflowError(ctx context.Context, view state.View, tenant state.Ten
 	}
 	var names []string
 	for w := range view.Workflows(tenant) {
-		if method, ok := strings.CutPrefix(strings.ToLower(w.Name), strings.ToLower(name)+"."); ok && class.IsMethod(view.MustVersion(w.Latest)) {
+		if method, ok := strings.CutPrefix(strings.ToLower(w.Name), strings.ToLower(name)+"."); ok && view.MustVersion(w.Latest).IsCallable() {
 			return apierror.NotFound("workflow", name, "this is a class, and not a workflow", "call a method: POST /api/v1/call/"+name+"/KEY/"+method)
 		}
 		names = append(names, w.Name)

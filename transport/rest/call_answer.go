@@ -87,7 +87,7 @@ func callOutput(view state.View, run *state.Run) (json.RawMessage, error) {
 		last = jsonOfOutput(completed[len(completed)-1].Output)
 	}
 	switch v, ok := view.Version(run.Version); {
-	case ok && class.IsMethod(v):
+	case ok && v.IsCallable():
 		return class.MethodResult(last), nil
 	case ok && isStandaloneTask(v):
 		return last, nil
