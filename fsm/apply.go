@@ -26,7 +26,8 @@ func (m *Machine) applyCommand(c Command) Result {
 	r, refusal := m.callHandler(c)
 	m.finishCommand()
 	r.RequestID, r.Seq, r.Refusal = id, seq, refusal
-	if keep && (refusal == nil || refusal.Code != CodeBusy && refusal.Code != CodeExhausted) {
+	mayPassLater := refusal != nil && (refusal.Code == CodeBusy || refusal.Code == CodeExhausted)
+	if keep && !mayPassLater {
 		m.storeResult(id, r)
 	}
 	return r

@@ -28,7 +28,8 @@ func NewBorrow(t *state.TaskRun, w *state.Worker, reason string) Command {
 func (m *Machine) assign(c *limpetv1.Assign) (Result, *Refusal) {
 	s := m.st
 	t, ok := s.TaskRun(state.TaskRunID(c.GetTaskRunId()))
-	if !ok || t.Status != state.Queued || t.Attempt != c.GetAttempt() || t.Batch != nil && !t.Batch.Leads {
+	isFollowerInBatch := ok && t.Batch != nil && !t.Batch.Leads
+	if !ok || t.Status != state.Queued || t.Attempt != c.GetAttempt() || isFollowerInBatch {
 		return Result{}, refuse(CodeStale, "task_run_id", c.GetTaskRunId(), cause.TaskRunNotQueued)
 	}
 	// Pausing a workflow takes several entries, so its task runs may still be in the queue.

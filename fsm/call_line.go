@@ -37,13 +37,15 @@ func BelongsToClass(v state.View, t *state.TaskRun) bool {
 // CallAhead returns the call at the front of the key's line, if why means that the call t waits for its turn. Otherwise, it
 // returns nil.
 func CallAhead(v state.View, t *state.TaskRun, why cause.Reason) *state.TaskRun {
-	if why.Code != cause.LimitFull && why.Code != cause.KeyLineFull || !IsCall(v, t) {
+	mayBeTurn := why.Code == cause.LimitFull || why.Code == cause.KeyLineFull
+	if !mayBeTurn || !IsCall(v, t) {
 		return nil
 	}
 	r := v.MustRun(t.Run)
 	key := r.Sticky.ID
+	isOtherLimit := why.Code == cause.LimitFull && why.Args[0] != limpetv1.StickyKeyPrefix+key.Space()
 	// A shared call has no turn. The search for the front could also read all shared calls of the key, for each of them.
-	if v.IsSharedCall(r) || why.Code == cause.LimitFull && why.Args[0] != limpetv1.StickyKeyPrefix+key.Space() {
+	if v.IsSharedCall(r) || isOtherLimit {
 		return nil
 	}
 	front := holderOfTurn(v, key, why)

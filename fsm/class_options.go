@@ -70,7 +70,8 @@ func agreesWithWorker(v *state.Version, w *state.Worker) bool {
 		return false
 	}
 	limit := v.Tasks[0].MaxReassignments
-	return v.SharedMethod == isSharedAt(w, v) && (!runsAtMostOnceAt(w, v) || limit != nil && *limit == 0)
+	isAtMostOnce := limit != nil && *limit == 0
+	return v.SharedMethod == isSharedAt(w, v) && (isAtMostOnce || !runsAtMostOnceAt(w, v))
 }
 
 // findDisagreeingWorker checks the workers that can get a new key of a method's class. It returns nil if any of them agrees with
@@ -152,13 +153,16 @@ func isMethodGone(s state.View, t *state.TaskRun) bool {
 	parent, hasParent := s.TaskRun(s.MustRun(t.Run).ParentTaskRun)
 	for w := range s.WorkersOfClass(t.Tenant, key.Space()) {
 		holdsParent := hasParent && parent.Status.Held() && parent.Worker == w.ID // see drain_children.go
-		if w.Lease.State == state.LeaseLost || w.Mode == state.ModeDraining && !holdsParent || s.IsOutdated(w, key.Space()) {
+		isClosedByDrain := w.Mode == state.ModeDraining && !holdsParent
+		if w.Lease.State == state.LeaseLost || isClosedByDrain || s.IsOutdated(w, key.Space()) {
 			continue
 		}
 		if hasMethod(w, s.Task(t)) {
 			return false
 		}
-		isServed = isServed || w.Lease.State == state.LeaseLive && w.Mode != state.ModeDraining
+		if w.Lease.State == state.LeaseLive && w.Mode != state.ModeDraining {
+			isServed = true
+		}
 	}
 	return isServed
 }

@@ -225,7 +225,9 @@ func RunSpecsOf(c Command) (state.TenantID, []*limpetv1.RunSpec) {
 // FeatureOf returns the feature that a command and the values of its fields need, or the zero Feature if all builds
 // support them. While the cluster lacks the feature, a node must not propose the command.
 func FeatureOf(c Command) feature.Feature {
-	if l := c.GetPutTenant().GetLimits(); c.GetReportCompleted().GetCommit() != nil || l != nil && l.StoredBytes != nil {
+	limits := c.GetPutTenant().GetLimits()
+	setsStoredQuota := limits != nil && limits.StoredBytes != nil
+	if setsStoredQuota || c.GetReportCompleted().GetCommit() != nil {
 		return feature.StoredClasses
 	}
 	if len(c.GetRegisterWorker().GetClasses()) > 0 {

@@ -69,7 +69,8 @@ func (m *Machine) checkConditions(t *state.TaskRun) plannedEnd {
 func nextSleepEnd(s state.View, t *state.TaskRun) (end state.Instant) {
 	for i := range t.Conds {
 		c := &t.Conds[i]
-		needsTimer := c.At > s.Now() || c.At != 0 && c.State == state.CondOpen && s.Has(feature.SteadySleepTimers)
+		isOpenSleep := c.At != 0 && c.State == state.CondOpen
+		needsTimer := c.At > s.Now() || (isOpenSleep && s.Has(feature.SteadySleepTimers))
 		if needsTimer && (end == 0 || c.At < end) {
 			end = c.At
 		}

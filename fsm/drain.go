@@ -77,7 +77,8 @@ func (m *Machine) setWorkerMode(c *limpetv1.SetWorkerMode) (Result, *Refusal) {
 
 // isPausedByOperator reports whether an operator has paused a worker, even if the worker has begun a drain since then.
 func isPausedByOperator(w *state.Worker) bool {
-	return w.Paused || w.Mode == state.ModePaused && !w.OwnMode
+	hasOperatorsMode := w.Mode == state.ModePaused && !w.OwnMode
+	return w.Paused || hasOperatorsMode
 }
 
 // endLeaseIfDrained ends the lease of a draining worker that has no tasks left and needs no cleanup run. If the worker
@@ -159,7 +160,8 @@ func DrainOf(v state.View, w *state.Worker, limit int) Drain {
 	if w.DrainBy != 0 {
 		d.Deadline = max(0, w.DrainBy.Sub(v.Now()))
 	}
-	if d.Drained = w.Drained || w.Lease.State == state.LeaseLost && !v.HasPins(w.ID, definition.StrategyHard); d.Drained {
+	isLostAndUnneeded := w.Lease.State == state.LeaseLost && !v.HasPins(w.ID, definition.StrategyHard)
+	if d.Drained = w.Drained || isLostAndUnneeded; d.Drained {
 		return d
 	}
 	busy := map[state.RunID]bool{}

@@ -13,6 +13,15 @@ import (
 	"github.com/limpet-dev/limpet/fsm/state"
 )
 
+// A durable task starts child runs as steps. addChildren handles one command, which can have several runs:
+//
+//  1. matchChildren finds the position of each run: a stored step that the attempt repeats, or a new step.
+//  2. planChildren checks the runs of the new steps, and that no index names two different runs.
+//  3. refuseChildren stores a lasting refusal as a step, or starts the part of the runs that has room.
+//  4. Otherwise, repeatChildren marks the stored steps as taken, and startChildren starts the new runs.
+//
+// endChildSteps later copies the result of a run into its steps, so the result outlives the run. durable.go has the overview.
+
 // notTaken is the attempt of a stored step that no attempt has taken.
 const notTaken = -1
 
@@ -82,7 +91,9 @@ func (m *Machine) matchChildren(t *state.TaskRun, l *state.DurableLog, c *limpet
 		if old == nil {
 			if isParallel {
 				x.ChildIndex = spec.GetChildIndex()
-				l.Reordered = l.Reordered || refusal == nil && matcher.hasIndexOfFreeStep(spec)
+				if !l.Reordered && refusal == nil {
+					l.Reordered = matcher.hasIndexOfFreeStep(spec)
+				}
 			}
 			if isParallel && c.LastResult != nil {
 				x.NextOrder = min(x.NextOrder, max(0, c.GetLastResult())+1)
@@ -90,9 +101,11 @@ func (m *Machine) matchChildren(t *state.TaskRun, l *state.DurableLog, c *limpet
 			steps.all, steps.added, steps.specs = append(steps.all, x), append(steps.added, x), append(steps.specs, spec)
 		} else {
 			steps.all, steps.repeated = append(steps.all, old), append(steps.repeated, old)
-			l.Reordered = l.Reordered || isParallel && m.hasOtherIndex(old, spec)
+			if !l.Reordered && isParallel {
+				l.Reordered = m.hasOtherIndex(old, spec)
+			}
 		}
-		if refusal != nil || old != nil && old.Refused != nil {
+		if wasRefused := old != nil && old.Refused != nil; refusal != nil || wasRefused {
 			return steps, positionResult(x), refusal
 		}
 	}
@@ -197,8 +210,10 @@ func (m *Machine) childReserve(t *state.TaskRun) int {
 // start one above the limits.
 func (m *Machine) checkRoomForChildren(t *state.TaskRun, plans []runPlan) *Refusal {
 	s, refusal := m.st, m.checkRoomForRuns(t.Tenant, plans)
-	if refusal == nil || len(plans) != 1 || !s.Has(feature.RoomForChildren) ||
-		refusal.Why.Code != cause.NoRoomForRuns && refusal.Why.Code != cause.NoRoomForPayloads {
+	if refusal == nil || len(plans) != 1 || !s.Has(feature.RoomForChildren) {
+		return refusal
+	}
+	if isClusterFull := refusal.Why.Code == cause.NoRoomForRuns || refusal.Why.Code == cause.NoRoomForPayloads; !isClusterFull {
 		return refusal
 	}
 	runs, bytes, spec := s.MaxLiveRuns(), s.MaxPayloadBytes(), plans[0].spec
@@ -330,7 +345,9 @@ func (m *Machine) checkSpawnedAgain(t *state.TaskRun, steps []*state.DurableStep
 			before, again = r.Input, true
 		}
 		x := m.findChildStep(t.ID, p.existingRun)
-		if again && !bytes.Equal(before, p.spec.GetInput()) || p.existingRun != "" && x != nil && !isSameStep(x, steps[i]) {
+		hasOtherInput := again && !bytes.Equal(before, p.spec.GetInput())
+		hasOtherStep := x != nil && !isSameStep(x, steps[i]) // the run has left the memory, so only its step knows the input
+		if hasOtherInput || hasOtherStep {
 			return refuse(CodeConflict, "child_index", itoa(p.spec.GetChildIndex()), cause.ChildIndexTaken, m.st.Task(t).Name)
 		}
 		inputs[p.childKey] = p.spec.GetInput()
@@ -348,12 +365,10 @@ func (m *Machine) checkChildIndexes(t *state.TaskRun, l *state.DurableLog, plans
 			continue
 		}
 		index := p.spec.GetChildIndex()
-		key, taken := keys[index]
-		taken = taken && key != p.childKey
-		for _, run := range m.st.ChildRunsWithKey(t.ID, "#"+itoa(index)) {
-			taken = taken || run != p.existingRun && m.isChildStep(l, run)
-		}
-		if taken {
+		key, isUsed := keys[index]
+		isTakenInCommand := isUsed && key != p.childKey
+		isOtherStep := func(run state.RunID) bool { return run != p.existingRun && m.isChildStep(l, run) }
+		if isTakenInCommand || slices.ContainsFunc(m.st.ChildRunsWithKey(t.ID, "#"+itoa(index)), isOtherStep) {
 			return refuse(CodeConflict, "child_index", itoa(index), cause.ChildIndexTaken, m.st.Task(t).Name)
 		}
 		keys[index] = p.childKey

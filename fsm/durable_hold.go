@@ -92,7 +92,8 @@ func findStall(v state.View, t *state.TaskRun) *cause.Reason {
 		l = &state.DurableLog{Task: l.Task, Attempt: t.Attempt, Branch: l.Branch, Forks: l.Forks}
 	}
 	next, hold := v.NextStepToRepeat(l), v.HoldOf(t)
-	if next != nil && (hold != nil && hold.Code == cause.CodeChanged || v.WithholdsResult(l)) {
+	hasChangedCode := hold != nil && hold.Code == cause.CodeChanged
+	if next != nil && (hasChangedCode || v.WithholdsResult(l)) {
 		return new(stallReason(v, t, next))
 	}
 	return nil
@@ -166,7 +167,7 @@ func (m *Machine) hasReadyWorker(t *state.TaskRun, l *state.DurableLog) bool {
 	if policy == definition.OnLostFail && (!isKnown || !w.MayHaveState()) && m.findPinToLostWorker(t) != nil {
 		return true
 	}
-	mayMove := p.Strategy == definition.StrategySoft ||
-		(policy == definition.OnLostRepin || policy == definition.OnLostRestart) && m.findPinToLostWorker(t) != nil
+	movesIfLost := policy == definition.OnLostRepin || policy == definition.OnLostRestart
+	mayMove := p.Strategy == definition.StrategySoft || (movesIfLost && m.findPinToLostWorker(t) != nil)
 	return mayMove && s.IsServed(t)
 }

@@ -158,8 +158,9 @@ func (m *Machine) identifyEventsOfLevel6(tenant state.TenantID, x *state.Durable
 func findEventOfLevel6(stored []*state.Event, x *state.DurableStep, c *state.StepCond) state.Seq {
 	found := unknownEvent
 	for _, e := range stored {
+		isInScope := c.Scope == "" || e.Scope == c.Scope
 		switch {
-		case e.Key != c.EventKey || c.Scope != "" && e.Scope != c.Scope || !bytes.Equal(e.Payload, c.Data):
+		case e.Key != c.EventKey || !isInScope || !bytes.Equal(e.Payload, c.Data):
 		case e.Seq < x.Seq && c.Since != 0 && e.Wall >= c.Since:
 			found = e.Seq
 		case e.Seq >= x.Seq && found == unknownEvent:
@@ -283,7 +284,8 @@ func (m *Machine) deliverEvent(update *waitUpdate, task state.TaskRunID, b *mail
 	for _, r := range b.readers {
 		switch {
 		case len(accepting) > 0 && accepting[0].wait != r.wait:
-		case r.isSatisfied() || !r.Covers(e.Seq, e.Wall) || isReceived && e.Seq < r.wait.step.Seq:
+		case r.isSatisfied() || !r.Covers(e.Seq, e.Wall):
+		case isReceived && e.Seq < r.wait.step.Seq: // the task has seen the event, which is older than this wait
 		case r.Expression == "" || r.Accepted == e.Seq:
 			accepting = append(accepting, r)
 		default:
@@ -320,7 +322,8 @@ func (m *Machine) handleMailboxVerdict(q *state.Case, holds bool) {
 		// Events can be dropped while the leader evaluates.
 		_, isStored := m.st.Event(q.Event)
 		exact, _ := m.st.DroppedEvents(m.st.MustTaskRun(x.Task).Tenant, c.EventKey, c.Scope)
-		c.Dropped = c.Dropped || holds && !isStored || c.Covers(exact.Seq, exact.Wall)
+		hasLostMatch := holds && !isStored
+		c.Dropped = c.Dropped || hasLostMatch || c.Covers(exact.Seq, exact.Wall)
 	}
 	m.storeWait(&update)
 	if _, ok := m.st.TaskRun(q.Task); ok {

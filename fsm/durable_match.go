@@ -47,7 +47,7 @@ func (m *Machine) newStepMatcher(t *state.TaskRun, l *state.DurableLog) *stepMat
 func (f *stepMatcher) match(x *state.DurableStep) (*state.DurableStep, *Refusal) {
 	s := f.m.st
 	old, exists := s.StepAt(f.log, f.next)
-	for f.claimed[f.next] || exists && !f.isFree(old) {
+	for f.claimed[f.next] || (exists && !f.isFree(old)) {
 		f.next++
 		old, exists = s.StepAt(f.log, f.next)
 	}

@@ -15,7 +15,8 @@ import (
 // IsTemporaryRefusal reports whether a step that the state machine has refused can succeed later in the same form.
 func IsTemporaryRefusal(r *Refusal) bool {
 	isLimitOfTask := r.Why.Code == cause.StepsTooMany || r.Why.Code.Name() == cause.StepsTooLarge.Name()
-	return r.Code == CodeBusy || r.Code == CodeExhausted && !isLimitOfTask
+	mayGetRoom := r.Code == CodeExhausted && !isLimitOfTask
+	return r.Code == CodeBusy || mayGetRoom
 }
 
 // mustStoreRefusal reports whether the refusal of a new step is stored as a step. A log without room for another step

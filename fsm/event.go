@@ -119,7 +119,9 @@ func (m *Machine) checkVerdicts(tenant state.TenantID, events []*limpetv1.Event)
 		s.TriggeredBy(tenant, e.GetKey(), func(v *state.Version) bool {
 			given := m.findVerdict(v, e.GetVerdicts())
 			_, noKey := m.stickyKey(s.MustWorkflow(v.Workflow), v, given.GetStickyKey())
-			isOld := v.Idempotency != nil && given == nil || noKey != nil && noKey.Code == CodeBusy
+			lacksIdempotencyKey := v.Idempotency != nil && given == nil
+			hasOldStickyKey := noKey != nil && noKey.Code == CodeBusy
+			isOld := lacksIdempotencyKey || hasOldStickyKey
 			if s.EventResult(v) == cause.Started && (isOld || !m.hasCurrentFilters(v, e.GetScope(), given)) {
 				refusal = refuse(CodeBusy, "name", v.Name, cause.VerdictOld)
 			}

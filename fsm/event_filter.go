@@ -192,7 +192,7 @@ func (m *Machine) declareFilters(w *state.Workflow, v *state.Version) {
 // workflow has no filters for the scope of the event.
 func (m *Machine) hasCurrentFilters(v *state.Version, scope string, given *limpetv1.Verdict) bool {
 	w, _ := m.st.WorkflowByID(v.Workflow)
-	return len(m.st.FiltersIn(v.Workflow, scope)) == 0 || given != nil && given.GetFilters() == int64(w.FiltersChanged)
+	return len(m.st.FiltersIn(v.Workflow, scope)) == 0 || (given != nil && given.GetFilters() == int64(w.FiltersChanged))
 }
 
 // applyFilters returns the results of an event for one workflow that it triggers: a new run for each filter that the

@@ -17,7 +17,8 @@ func (m *Machine) reuseWorker(registered *state.Worker) (res Result, refusal *Re
 		return Result{}, nil, false
 	}
 	sameProcess := registered.Incarnation != "" && w.Incarnation == registered.Incarnation
-	if !sameProcess && (!w.CanBeReplaced() || w.Lease.State != state.LeaseLost && w.Token != registered.Token) {
+	isLeasedToOtherToken := w.Lease.State != state.LeaseLost && w.Token != registered.Token
+	if !sameProcess && (!w.CanBeReplaced() || isLeasedToOtherToken) {
 		holder := []string{truncate(w.Name, maxQuotedValue), string(w.ID), w.Lease.State.String()}
 		field := "labels." + limpetv1.LabelIdentity
 		return Result{}, refuse(CodeBusy, field, registered.Identity, cause.IdentityTaken, holder...), true
@@ -43,7 +44,9 @@ func (m *Machine) replaceProcess(w, registered *state.Worker, sameProcess bool) 
 	next.DrainKeys, next.Process = w.DrainKeys, w.Process
 	// The registration ends a drain that was completed or during which the worker unsubscribed. It also ends a mode that
 	// the previous process has set.
-	if w.Drained || w.HasUnsubscribed() && w.Mode == state.ModeDraining || w.OwnMode && !sameProcess {
+	hasLeftDrain := w.HasUnsubscribed() && w.Mode == state.ModeDraining
+	isModeOfOldProcess := w.OwnMode && !sameProcess
+	if w.Drained || hasLeftDrain || isModeOfOldProcess {
 		next.EndOwnMode()
 	}
 	// Count the used slots again, because the process may have other slot types than before.

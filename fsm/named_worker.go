@@ -34,7 +34,8 @@ func planNamedWorker(s state.View, p *runPlan) *Refusal {
 	name, workflow := p.spec.GetNamedWorker(), p.version.Name
 	refusal := planWorkerWithName(s, p, name)
 	for i := 0; refusal != nil && i < len(workflow); i++ {
-		if why := refusal.Why.Code; workflow[i] != namespaceEnd || why != cause.NamedWorkerUnknown && why != cause.DesiredWorkerUnfit {
+		mayLackNamespace := refusal.Why.Code == cause.NamedWorkerUnknown || refusal.Why.Code == cause.DesiredWorkerUnfit
+		if workflow[i] != namespaceEnd || !mayLackNamespace {
 			continue
 		}
 		if other := planWorkerWithName(s, p, workflow[:i+1]+name); other == nil || other.Why.Code != cause.NamedWorkerUnknown {

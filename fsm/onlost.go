@@ -118,7 +118,10 @@ func (m *Machine) findPinToLostWorker(t *state.TaskRun) *state.Pin {
 	}
 	// A drained worker accepts no more task runs, even if its process is still connected.
 	w, known := m.st.Worker(p.Worker)
-	if !known || w.Drained || w.Lease.State == state.LeaseLost && !m.waitsForWorkerToReturn(t, w) {
+	if !known || w.Drained {
+		return p
+	}
+	if w.Lease.State == state.LeaseLost && !m.waitsForWorkerToReturn(t, w) {
 		return p
 	}
 	// A worker that has returned without the task's action or a required label can't continue the run either.

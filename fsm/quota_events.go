@@ -86,7 +86,8 @@ func (m *Machine) checkRoomForEvents(tenant state.TenantID, events []*limpetv1.E
 		reached += len(s.StepListeners(tenant, e.GetKey(), e.GetScope()))
 		bytes := len(e.GetKey()) + len(e.GetPayload()) + len(e.GetMetadata())
 		size, heard = size+(starts-started)*bytes, heard+(reached-told)*bytes
-		if tasks > maxTaskRunsPerCommand || tasks+idle+reached > maxTaskRunsPerCommand && len(events) > 1 {
+		mustBeSplit := tasks+idle+reached > maxTaskRunsPerCommand && len(events) > 1
+		if tasks > maxTaskRunsPerCommand || mustBeSplit {
 			return false, refuse(CodeInvalid, "events", itoa(len(events)), cause.EventsReachTooMany, itoa(maxTaskRunsPerCommand))
 		}
 	}

@@ -24,7 +24,10 @@ type requestedRunCounts struct {
 func (m *Machine) checkTenantLimits(id state.TenantID, more requestedRunCounts) *Refusal {
 	s := m.st
 	t, ok := s.Tenant(id)
-	if !ok || more.roots == 0 || t.Limits == (state.TenantLimits{}) && s.IsOnlyTenant(id) {
+	if !ok || more.roots == 0 {
+		return nil
+	}
+	if isUnlimited := t.Limits == (state.TenantLimits{}) && s.IsOnlyTenant(id); isUnlimited {
 		return nil
 	}
 	used := s.UsageOf(id)

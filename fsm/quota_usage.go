@@ -58,7 +58,7 @@ func ClosestToLimits(uses []LimitUse, most int) (out []LimitUse) {
 		if rank++; i == 0 || u.Name != uses[i-1].Name || u.Scope() != uses[i-1].Scope() {
 			rank = 1
 		}
-		if rank == 1 || rank <= most && u.Percent() >= 50 {
+		if isClose := rank <= most && u.Percent() >= 50; rank == 1 || isClose {
 			out = append(out, u)
 		}
 	}

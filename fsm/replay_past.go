@@ -48,7 +48,8 @@ func (m *Machine) readPastRuns(tenant string, in *limpetv1.PastRuns) (pastRuns, 
 // isWhole reports whether a record contains a finished run with all its task runs, and nothing that belongs to other runs.
 func isWhole(a *state.Archived) bool {
 	r := a.Run
-	if !r.Status.Final() || len(r.Tasks) == 0 || len(a.Tasks) != len(r.Tasks) || a.Pin != nil && a.Pin.Run != r.ID {
+	hasForeignPin := a.Pin != nil && a.Pin.Run != r.ID
+	if !r.Status.Final() || len(r.Tasks) == 0 || len(a.Tasks) != len(r.Tasks) || hasForeignPin {
 		return false
 	}
 	isOwn, hasLog := map[state.TaskRunID]bool{}, map[state.TaskRunID]bool{} // never iterated, because the order of a map is random

@@ -17,6 +17,7 @@ func (p *ReplayPlan) chooseVersion(s state.View, c *limpetv1.ReplayTasks) *cause
 	own, hasOwn := s.Version(r.Version)
 	flow, exists := s.WorkflowByID(r.Workflow)
 	hasBecomeStored := hasOwn && !own.Stored && s.IsStoredMethod(r.Workflow)
+	wantsLatest := c.GetLatest() || hasBecomeStored
 	switch {
 	case !exists && (p.isPast || c.GetLatest()):
 		return new(cause.Because(cause.RunWorkflowGone))
@@ -24,7 +25,7 @@ func (p *ReplayPlan) chooseVersion(s state.View, c *limpetv1.ReplayTasks) *cause
 		return new(cause.Because(cause.RecordUnfit))
 	case !exists || flow.Latest == r.Version:
 		return nil
-	case hasOwn && (!c.GetLatest() && !hasBecomeStored || !r.Status.Final()):
+	case hasOwn && (!wantsLatest || !r.Status.Final()):
 		p.IsOutdated = true
 		return nil
 	}
@@ -80,7 +81,8 @@ func placesAlike(a *state.Archived, from, to *state.Version) bool {
 	if a.Run.Sticky != nil {
 		return batchTaskOf(to) == ""
 	}
-	isPinnedAlike := a.Pin == nil || a.Pin.Strategy == to.Sticky || a.Run.NamedWorker != "" && to.Sticky == definition.StrategyNone
+	isPinnedOnlyByName := a.Run.NamedWorker != "" && to.Sticky == definition.StrategyNone
+	isPinnedAlike := a.Pin == nil || a.Pin.Strategy == to.Sticky || isPinnedOnlyByName
 	return to.KeyExpression == "" && isPinnedAlike
 }
 
@@ -130,7 +132,7 @@ func recordInVersion(a *state.Archived, from, to *state.Version) *state.Archived
 func matchTasks(a *state.Archived, from, to *state.Version) []*state.TaskRun {
 	matches := make([]*state.TaskRun, len(to.Tasks))
 	// A single task that was renamed is still the same task.
-	if from == nil || len(a.Tasks) == 1 && len(to.Tasks) == 1 {
+	if isSingleTask := len(a.Tasks) == 1 && len(to.Tasks) == 1; from == nil || isSingleTask {
 		copy(matches, a.Tasks)
 		return matches
 	}

@@ -106,7 +106,7 @@ func (m *Machine) removeLostWorkers() {
 	looked := 0
 	for w, at := range s.LostWorkers() {
 		looked++
-		if at > s.Now() && !hasManyRegistrations(s.View) || looked > minRemovedPerEntry {
+		if isDue := at <= s.Now() || hasManyRegistrations(s.View); !isDue || looked > minRemovedPerEntry {
 			break
 		}
 		if at > s.Now() && s.Now().Sub(w.Lease.Since) < minWorkerRetention {

@@ -56,7 +56,8 @@ func skipsLine(s state.View, r *state.Run, b *state.Binding) bool {
 	if host.isLost || s.CountKeyRuns(b.ID, state.KeyStaying) >= maxReadyRuns || !canStay(s, r, b) {
 		return false
 	}
-	return b.End == 0 && host.admitsRuns() || oldestOrdinaryRun(s, b.ID, state.KeyStaying) != nil
+	isOpen := b.End == 0 && host.admitsRuns()
+	return isOpen || oldestOrdinaryRun(s, b.ID, state.KeyStaying) != nil
 }
 
 // endSharedCalls is called for a closing binding, which the caller owns. It starts the grace of the shared calls if only they

@@ -71,6 +71,6 @@ func checkSharedLimitConflicts(s state.View, v *state.Version, w state.WorkflowI
 // only one task and no key. A node of an older release leaves this limit on a standalone task, and newer nodes move it to
 // the workflow. Workers register such workflows again one by one, so both forms must be able to share the limit.
 func hasKeyLimitOnOnlyTask(s state.View, old, v *state.Version, limit string) bool {
-	hasOneTask := len(old.Tasks) == 1 || len(old.Tasks) == 2 && old.OnFailure >= 0
+	hasOneTask := len(old.Tasks) == 1 || (len(old.Tasks) == 2 && old.OnFailure >= 0)
 	return s.Has(feature.StickyKeys) && v.KeyExpression != "" && limit == limpetv1.StickyKeyPrefix+v.KeySpace && old.KeyExpression == "" && hasOneTask
 }

@@ -109,7 +109,9 @@ func (m *Machine) evictAfterClosedSteps(w *state.Worker) {
 			continue
 		}
 		// The worker may be dead although its lease has not ended yet, so this eviction counts as a reassignment.
-		if _, has := m.reassignmentLimit(t); has && (!w.HasUnsubscribed() || w.DiedAfterUnsubscribing() && s.AwaitsStep(m.copyLog(t))) {
+		_, hasLimit := m.reassignmentLimit(t)
+		diedDuringWait := hasLimit && w.DiedAfterUnsubscribing() && s.AwaitsStep(m.copyLog(t))
+		if hasLimit && (!w.HasUnsubscribed() || diedDuringWait) {
 			var mayRun bool
 			if t, mayRun = m.countReassignment(t, cause.Because(cause.StepsStayedClosed, truncate(w.Name, maxQuotedValue))); !mayRun {
 				continue

@@ -148,7 +148,9 @@ func keyHostOf(w *state.Worker) (h keyHost) {
 		h.keepsKeys = w.KeepsKeys
 	}
 	h.isLost = w.Lease.State == state.LeaseLost || w.Drained
-	h.isGone = h.isLost && (w.IsSuperseded() || h.handsOver || w.Drained && !h.restarts || w.HasUnsubscribed() && w.Identity == "")
+	hasDrainedForGood := w.Drained && !h.restarts
+	hasStoppedForGood := w.HasUnsubscribed() && w.Identity == "" // without an identity, its next process is another worker
+	h.isGone = h.isLost && (w.IsSuperseded() || h.handsOver || hasDrainedForGood || hasStoppedForGood)
 	return h
 }
 
@@ -325,7 +327,8 @@ func (m *Machine) renewFence(c *limpetv1.RenewFence) (Result, *Refusal) {
 	// A shared call can ask while another call is on its way to the worker, and that call's commit needs the new fence.
 	for _, r := range slices.Collect(s.KeyRuns(b.ID, state.KeyStaying)) {
 		isCall := s.MustVersion(r.Version).IsMethod() && s.MustVersion(t.Version).IsMethod()
-		for _, held := range taskRunsWhere(s.View, r, func(x *state.TaskRun) bool { return x.ID == t.ID || isCall && x.Status.Held() }) {
+		needsFence := func(x *state.TaskRun) bool { return x.ID == t.ID || (isCall && x.Status.Held()) }
+		for _, held := range taskRunsWhere(s.View, r, needsFence) {
 			task := *held
 			task.Fence, task.HasNewFence = renewed.Fence, true
 			s.SetTaskRun(&task)

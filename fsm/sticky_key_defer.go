@@ -41,7 +41,7 @@ func (m *Machine) joinKey(r *state.Run) state.WorkerID {
 	var worker state.WorkerID
 	b, isBound := s.Binding(id)
 	if isBound {
-		worker, mustWait = b.Worker, mustWait || b.End != 0 || !hostOfBinding(s.View, b).admitsRuns()
+		worker, mustWait = b.Worker, mustWait || defersRuns(s.View, b)
 	}
 	stage := state.KeyReady
 	switch {
@@ -61,6 +61,11 @@ func (m *Machine) joinKey(r *state.Run) state.WorkerID {
 	}
 	r.Sticky = keyInStage(r, stage)
 	return worker
+}
+
+// defersRuns reports whether new runs of a key must wait, because its binding closes or its worker admits no runs.
+func defersRuns(s state.View, b *state.Binding) bool {
+	return b.End != 0 || !hostOfBinding(s, b).admitsRuns()
 }
 
 // keyInStage returns a copy of the key of a run, with another stage.
@@ -135,9 +140,13 @@ func mayCloseCycle(s state.View, r *state.Run, b *state.Binding) bool {
 	if r.ParentTaskRun == "" || host.isLost || !canWithdrawFreeRun(s, b) {
 		return false
 	}
-	waitsForRuns := s.OldestKeyRun(b.ID, state.KeyStaying) != nil || host.restarts && reopensForRuns(b, host)
+	waitsForRestart := host.restarts && reopensForRuns(b, host)
+	waitsForRuns := waitsForRestart || s.OldestKeyRun(b.ID, state.KeyStaying) != nil
 	for parent, above := range waitingAncestors(s, r) {
-		if above.FreesKey() && b.FreeRun == "" || waitsForRuns && delaysKeyOrDrain(s, parent, above) {
+		if mayWaitForFreeRun := above.FreesKey() && b.FreeRun == ""; mayWaitForFreeRun {
+			return true
+		}
+		if waitsForRuns && delaysKeyOrDrain(s, parent, above) {
 			return true
 		}
 	}
@@ -146,7 +155,8 @@ func mayCloseCycle(s state.View, r *state.Run, b *state.Binding) bool {
 
 // delaysKeyOrDrain reports whether a closing key, a restart or a drain waits for the task run t of the run r.
 func delaysKeyOrDrain(s state.View, t *state.TaskRun, r *state.Run) bool {
-	if w, known := s.Worker(t.Worker); known && keyHostOf(w).restarts || r.FreesKey() {
+	w, known := s.Worker(t.Worker)
+	if delaysRestart := known && keyHostOf(w).restarts; delaysRestart || r.FreesKey() {
 		return true
 	}
 	if s.Has(feature.ChildrenInDrain) && isOnDrainingWorker(s, t) {
@@ -156,7 +166,7 @@ func delaysKeyOrDrain(s state.View, t *state.TaskRun, r *state.Run) bool {
 		return false
 	}
 	b, isBound := s.Binding(r.Sticky.ID)
-	return isBound && (b.End != 0 || !hostOfBinding(s, b).admitsRuns())
+	return isBound && defersRuns(s, b)
 }
 
 // canStay reports whether the worker of a binding can run all tasks of a run.
@@ -189,26 +199,33 @@ func (m *Machine) deferReadyRuns(b *state.Binding) {
 	ready := slices.Collect(s.KeyRuns(b.ID, state.KeyReady))
 	// A paused run would keep the key open until the end of the pause.
 	canFinish := func(r *state.Run) bool { return canStay(s.View, r, b) && s.PauseOf(s.MustTaskRun(r.Tasks[0])) == nil }
-	lastOutdated := -1
+	lastOutdated := -1 // the newest run that no newer code can run
 	for i, r := range slices.Backward(ready) {
-		if b.End != state.KeyMoved && !hostOfBinding(s.View, b).isLost && hasRemovedTask(s.View, s.MustVersion(r.Version)) && canFinish(r) {
+		isWorkerUsable := b.End != state.KeyMoved && !hostOfBinding(s.View, b).isLost
+		if isWorkerUsable && hasRemovedTask(s.View, s.MustVersion(r.Version)) && canFinish(r) {
 			lastOutdated = i
 			break
 		}
 	}
 	hasStayingRuns := s.OldestKeyRun(b.ID, state.KeyStaying) != nil
 	for i, r := range ready {
-		if skipsLine(s.View, r, b) {
-			m.setKeyStage(r.ID, state.KeyStaying)
-			continue
-		}
-		isAwaited := mayCloseCycle(s.View, r, b) || hasStayingRuns && keepsPlaceFromLostWorker(s.View, r)
-		if hasStayingAncestor(s.View, r) || isAwaited && canStay(s.View, r, b) || i <= lastOutdated && canFinish(r) {
+		needsThisWorker := i <= lastOutdated && canFinish(r)
+		if needsThisWorker || skipsLine(s.View, r, b) || mayBlockIfDeferred(s.View, r, b, hasStayingRuns) {
 			m.setKeyStage(r.ID, state.KeyStaying)
 		} else {
 			m.deferRun(r.ID)
 		}
 	}
+}
+
+// mayBlockIfDeferred reports whether something that the binding b waits for may wait for the ready run r. These are the first
+// three cases at the top of this file.
+func mayBlockIfDeferred(s state.View, r *state.Run, b *state.Binding, hasStayingRuns bool) bool {
+	if hasStayingAncestor(s, r) {
+		return true
+	}
+	mayHaveNeededPlace := hasStayingRuns && keepsPlaceFromLostWorker(s, r)
+	return (mayHaveNeededPlace || mayCloseCycle(s, r, b)) && canStay(s, r, b)
 }
 
 // noteKeysOfAbandonedCalls is called when a task run has ended. It notes the keys for deferAbandonedCalls.

@@ -281,7 +281,8 @@ func checkFreeVersion(s state.View, w *state.Worker, v *state.Version, name stri
 func checkNotFreeWorkflow(s state.View, flow *state.Workflow, field string, mayHaveKey bool) *Refusal {
 	w := s.FindWorkerFreeingWith(flow, func(w *state.Worker) bool {
 		v := s.MustVersion(flow.Latest)
-		return !mayHaveKey && len(v.EventTriggers)+len(v.Crons) == 0 || w.FreesClassWith(flow)
+		mayServeOtherRuns := mayHaveKey || len(v.EventTriggers)+len(v.Crons) > 0
+		return !mayServeOtherRuns || w.FreesClassWith(flow)
 	})
 	if w == nil || !s.Has(feature.GuardedFreeRuns) {
 		return nil
@@ -293,7 +294,8 @@ func checkNotFreeWorkflow(s state.View, flow *state.Workflow, field string, mayH
 func checkFreeWorkflowUnused(s state.View, flow *state.Workflow) *Refusal {
 	w := s.FindWorkerFreeingWith(flow, func(w *state.Worker) bool {
 		host := keyHostOf(w)
-		return !host.isLost || !host.isGone && s.HasBindings(w.ID)
+		mayReturnWithKeys := !host.isGone && s.HasBindings(w.ID)
+		return !host.isLost || mayReturnWithKeys
 	})
 	if w == nil || !s.Has(feature.GuardedFreeRuns) {
 		return nil

@@ -73,7 +73,7 @@ func workerForNewRun(s state.View, r *state.Run, b *state.Binding) *state.Worker
 // stickyKey returns the sticky key for a new run of the version v, or nil if the run has none.
 func (m *Machine) stickyKey(flow *state.Workflow, v *state.Version, given *limpetv1.StickyKeyVerdict) (*state.RunKey, *Refusal) {
 	rule := flow.KeyRule(v)
-	if rule.Expression == "" && given == nil || !m.st.Has(feature.StickyKeys) {
+	if hasKey := rule.Expression != "" || given != nil; !hasKey || !m.st.Has(feature.StickyKeys) {
 		return nil, nil
 	}
 	if given.GetExpression() != rule.Expression {
@@ -114,7 +114,7 @@ func versionForWorker(s state.View, flow *state.Workflow, w *state.Worker, r *st
 	latest := s.MustVersion(flow.Latest)
 	fits := func(v *state.Version) bool { return len(runObjections(s, w, v, r, 1)) == 0 }
 	agrees := func(v *state.Version) bool { return !s.Has(feature.WorkerClasses) || agreesWithWorker(v, w) }
-	if !s.Has(feature.WorkerVersions) || fits(latest) && agrees(latest) {
+	if !s.Has(feature.WorkerVersions) || (fits(latest) && agrees(latest)) {
 		return latest
 	}
 	var runnable *state.Version
@@ -249,8 +249,8 @@ func usesStickyKeys(c Command) bool {
 	hasKey := func(v *limpetv1.Verdict) bool { return v.GetStickyKey() != nil }
 	_, specs := RunSpecsOf(c)
 	limits := c.GetPutTenant().GetLimits()
-	return slices.ContainsFunc(specs, func(r *limpetv1.RunSpec) bool { return hasKey(r.GetVerdict()) }) ||
+	setsKeyQuota := limits != nil && limits.StickyKeys != nil
+	return setsKeyQuota || slices.ContainsFunc(specs, func(r *limpetv1.RunSpec) bool { return hasKey(r.GetVerdict()) }) ||
 		slices.ContainsFunc(c.GetPushEvents().GetEvents(), func(e *limpetv1.Event) bool { return slices.ContainsFunc(e.GetVerdicts(), hasKey) }) ||
-		hasKey(c.GetFireSchedule().GetVerdict()) || c.GetSetWorkflow().GetStickyKey() != nil || c.GetSetWorkerMode().GetKeys() != 0 ||
-		limits != nil && limits.StickyKeys != nil
+		hasKey(c.GetFireSchedule().GetVerdict()) || c.GetSetWorkflow().GetStickyKey() != nil || c.GetSetWorkerMode().GetKeys() != 0
 }

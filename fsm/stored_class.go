@@ -26,7 +26,9 @@ func checkClassOptions(v *state.Version, allowsSharedLimit bool) *Refusal {
 	if v.SharedMethod && (!v.IsMethod() || hasOtherLimits) {
 		return refuse(CodeInvalid, "name", v.Name, cause.SharedWorkflowUnfit)
 	}
-	if v.Stored && (!v.IsMethod() || len(v.Limits) != 1 && !v.SharedMethod || v.Idempotency != nil || !strings.HasSuffix(v.Tasks[0].Action, limpetv1.StoredActionSuffix)) {
+	hasRightLimits := v.SharedMethod || len(v.Limits) == 1
+	hasStoredSuffix := strings.HasSuffix(v.Tasks[0].Action, limpetv1.StoredActionSuffix)
+	if v.Stored && (!v.IsMethod() || !hasRightLimits || v.Idempotency != nil || !hasStoredSuffix) {
 		return refuse(CodeInvalid, "name", v.Name, cause.StoredWorkflowUnfit, limpetv1.StoredActionSuffix)
 	}
 	return nil

@@ -39,7 +39,8 @@ const (
 func changeTimers(s state.View, timers []state.KeyTimer, c *limpetv1.Commit, run state.RunID) []state.KeyTimer {
 	isRemoved := func(t state.KeyTimer) bool {
 		isReplacement := func(x *limpetv1.TimerSetting) bool { return x.GetName() == t.Name }
-		return t.IsRunning && t.Run == run || slices.Contains(c.GetCancelledTimers(), t.Name) || slices.ContainsFunc(c.GetTimers(), isReplacement)
+		hasStartedThisCall := t.IsRunning && t.Run == run
+		return hasStartedThisCall || slices.Contains(c.GetCancelledTimers(), t.Name) || slices.ContainsFunc(c.GetTimers(), isReplacement)
 	}
 	if len(c.GetTimers()) == 0 && !slices.ContainsFunc(timers, isRemoved) {
 		return timers

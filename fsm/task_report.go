@@ -71,7 +71,7 @@ func (m *Machine) reportCompleted(c *limpetv1.ReportCompleted) (Result, *Refusal
 		return Result{IDs: []string{string(t.ID)}}, nil
 	}
 	t = m.withCallTimes(t, c.GetTimes())
-	if t.Commits || c.GetCommit() != nil && m.st.Has(feature.StoredClasses) {
+	if hasCommit := c.GetCommit() != nil && m.st.Has(feature.StoredClasses); t.Commits || hasCommit {
 		m.markRunStarted(t.Run) // the commit may fail
 		m.commitCall(t, c)
 	} else {

@@ -236,7 +236,9 @@ func (m *Machine) deleteNextObjects(t state.TenantID) bool {
 // checkTenantExists refuses a command if its tenant was deleted or never existed. Commands can still arrive after the
 // deletion. The refusal is the same in both cases, so it doesn't reveal whether the tenant existed.
 func (m *Machine) checkTenantExists(id string) *Refusal {
-	if t, ok := m.st.Tenant(state.TenantID(id)); ok && t.IsDeleted() || !ok && m.st.Has(feature.Tenants) {
+	t, ok := m.st.Tenant(state.TenantID(id))
+	isDeleted, isUnknown := ok && t.IsDeleted(), !ok && m.st.Has(feature.Tenants)
+	if isDeleted || isUnknown {
 		return refuse(CodeNotFound, "tenant_id", id, cause.TenantUnknown)
 	}
 	return nil

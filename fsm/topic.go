@@ -140,8 +140,8 @@ func (m *Machine) copyOrNewTopic(tenant state.TenantID, id state.TopicID) (topic
 // repeatsRequest reports whether the messages of a request are stored already. The latest request must also have the
 // same content: after a refusal, SDKs use its numbers for other messages, which must not be dropped as repeats.
 func repeatsRequest(request, stored *state.Producer) bool {
-	return request.Next <= stored.First ||
-		request.First == stored.First && request.Next == stored.Next && request.Checksum == stored.Checksum
+	isLatest := request.First == stored.First && request.Next == stored.Next && request.Checksum == stored.Checksum
+	return isLatest || request.Next <= stored.First
 }
 
 func checksumOf(messages []*limpetv1.TopicMessage) int64 {

@@ -185,7 +185,7 @@ func (m *Machine) planPin(tenant state.TenantID, p *runPlan) *Refusal {
 	}
 	if want == "" {
 		parent := state.TaskRunID(p.spec.GetParentTaskRunId())
-		if parent == "" || p.version.Sticky == definition.StrategyNone && p.stickyKey == nil {
+		if isSticky := p.version.Sticky != definition.StrategyNone || p.stickyKey != nil; parent == "" || !isSticky {
 			return nil
 		}
 		if t, ok := s.TaskRun(parent); ok && t.Tenant == tenant && t.Status.Held() {

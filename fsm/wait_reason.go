@@ -279,7 +279,8 @@ func pinReasons(v state.View, t *state.TaskRun, p *state.Pin) (out []cause.Reaso
 	if w.Lease.State == state.LeaseSuspect {
 		add(cause.PinStreamDown, formatDuration(v.Now().Sub(w.Lease.Since))).Causes = []cause.Reason{leaseReason(v, w)}
 	}
-	if v.Has(feature.StoppedWorkerReasons) && (w.StatusMode() != w.Mode || w.Status() == state.WorkerDrained && w.Drained) {
+	hasDrained := w.Drained && w.Status() == state.WorkerDrained
+	if v.Has(feature.StoppedWorkerReasons) && (w.StatusMode() != w.Mode || hasDrained) {
 		against[modeIndex] = objection{} // the reason about the lease says everything
 	}
 	if code, ok := pinnedWorkerModeReasons[against[modeIndex].code]; ok {

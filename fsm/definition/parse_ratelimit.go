@@ -94,7 +94,8 @@ func parseRateLimits(in []*limpetv1.RateLimit) (out []Limit) {
 		}}
 		// Fixed numbers need no expression. But if they are impossible, for example more units than the limit, use an
 		// expression anyway: only the code for expressions can fail a task run with a reason.
-		if !numbered || !limited || r.GetKeyExpression() != "" || limit != Undeclared && units > limit || units < 0 {
+		exceedsLimit := limit != Undeclared && units > limit
+		if !numbered || !limited || r.GetKeyExpression() != "" || exceedsLimit || units < 0 {
 			key := strconv.Quote(r.GetKey())
 			if r.GetKeyExpression() != "" {
 				key = "(" + r.GetKeyExpression() + "\n)" // the line break ends a comment in the expression

@@ -27,7 +27,7 @@ const (
 
 // CheckKeySpace returns the reason why a text can't name a space of sticky keys, or nil.
 func CheckKeySpace(space string) *cause.Reason {
-	isForbidden := func(r rune) bool { return r == '/' || r <= ' ' || r >= 0x7f && r <= 0xa0 }
+	isForbidden := func(r rune) bool { return r == '/' || r <= ' ' || (r >= 0x7f && r <= 0xa0) }
 	if space == "" || len(space) > MaxKeySpaceBytes || !utf8.ValidString(space) || strings.ContainsFunc(space, isForbidden) {
 		return new(cause.Because(cause.KeySpaceInvalid, strconv.Itoa(MaxKeySpaceBytes)))
 	}

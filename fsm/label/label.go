@@ -68,9 +68,10 @@ func (w *Wish) isMetBy(have *Label) bool {
 		return w.Comparator == limpetv1.Comparator_COMPARATOR_NOT_EQUAL
 	}
 	if !have.IsNumber {
-		equal := have.Text == w.Label.Text
-		return w.Comparator == limpetv1.Comparator_COMPARATOR_EQUAL && equal ||
-			w.Comparator == limpetv1.Comparator_COMPARATOR_NOT_EQUAL && !equal
+		if have.Text == w.Label.Text {
+			return w.Comparator == limpetv1.Comparator_COMPARATOR_EQUAL
+		}
+		return w.Comparator == limpetv1.Comparator_COMPARATOR_NOT_EQUAL
 	}
 	a, b := have.Number, w.Label.Number
 	switch w.Comparator {

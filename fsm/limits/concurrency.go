@@ -153,7 +153,8 @@ func (l *Limiter) taskRunsToEnd(c *limitstate.Claim, withOnFailure bool) (tasks 
 	r := s.MustRun(c.Run)
 	v := s.MustVersion(r.Version)
 	for i, id := range r.Tasks {
-		if t, ok := s.TaskRun(id); ok && (c.Task == id || c.Task == "" && (withOnFailure || i != v.OnFailure)) {
+		endsWithRun := c.Task == "" && (withOnFailure || i != v.OnFailure)
+		if t, ok := s.TaskRun(id); ok && (c.Task == id || endsWithRun) {
 			tasks = append(tasks, t)
 		}
 	}

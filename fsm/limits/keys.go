@@ -194,7 +194,8 @@ func (l *Limiter) findAncestorHolder(r *state.Run, at limitstate.Key) limitstate
 	s, key := l.st, at.Key
 	countsLaterAttempts := at.Strategy == definition.GroupRoundRobin && s.Has(feature.ReturningAncestors)
 	mayWait := func(t *state.TaskRun) bool {
-		return t.Status.Held() || t.Status == state.Evicted || countsLaterAttempts && !t.Status.Final()
+		mayStartAgain := countsLaterAttempts && !t.Status.Final()
+		return t.Status.Held() || t.Status == state.Evicted || mayStartAgain
 	}
 	hasPlace := func(c *limitstate.Claim) bool {
 		keys := c.Keys[:c.Taken]

@@ -57,7 +57,9 @@ func (x *RateLimit) WindowEnd() clock.Instant {
 // is first, or 0 if there is neither. For a paused limit that tasks declare, it is always the end of the pause: such a
 // limit is deleted at the end of its window, and the pause would be lost.
 func (x *RateLimit) NextChange() clock.Instant {
-	if at := x.WindowEnd(); x.PausedUntil == 0 || at != 0 && at < x.PausedUntil && !x.DeclaredByTasks {
+	at := x.WindowEnd()
+	isWindowFirst := at != 0 && at < x.PausedUntil && !x.DeclaredByTasks
+	if x.PausedUntil == 0 || isWindowFirst {
 		return at
 	}
 	return x.PausedUntil

@@ -226,7 +226,7 @@ func (v View) HasBindings(w WorkerID) bool {
 //go:noinline
 func (v View) OldestBinding(w WorkerID, phase BindingPhase, space string) *Binding {
 	e, ok := tablesOf(v).bindingsOfWorkers.First(firstInPhase(w, phase, space))
-	if !ok || e.group.worker != w || e.binding.Phase != phase || space != "" && e.group.space != space {
+	if !ok || e.group.worker != w || e.binding.Phase != phase || (space != "" && e.group.space != space) {
 		return nil
 	}
 	return e.binding

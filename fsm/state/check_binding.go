@@ -87,7 +87,9 @@ func (c *checker) checkKeyRun(r *Run, k keyRunEntry) {
 	if p, ok := c.v.Pin(r.ID); ok {
 		got = p.Worker
 	}
-	if got != want || !isBound && k.stage == KeyStaying || isBound && b.End != 0 && k.stage == KeyReady {
+	staysWithoutBinding := !isBound && k.stage == KeyStaying
+	isReadyWhileClosing := isBound && b.End != 0 && k.stage == KeyReady
+	if got != want || staysWithoutBinding || isReadyWhileClosing {
 		c.addBreach("I28", "run %s in stage %d is pinned to %q, but its key is bound to %q", r.ID, k.stage, got, want)
 	}
 	if !isBound && k.stage == KeyDeferred && c.v.OldestKeyRun(k.key, KeyReady) == nil {

@@ -59,7 +59,7 @@ func (c *checker) checkTopics(used map[TenantID]Usage) {
 func (c *checker) checkMessages(x *Topic, references map[TopicID]int64) {
 	last, bytes, uploaded := x.Removed, 0, 0
 	for m := range c.v.Messages(x, 0) {
-		if m.Index != last+1 || last == x.Removed && m.At != x.OldestAt {
+		if hasWrongOldest := last == x.Removed && m.At != x.OldestAt; m.Index != last+1 || hasWrongOldest {
 			c.addProblem("topic %q has the message %d of the time %d after the message %d", x.ID, m.Index, m.At, last)
 		}
 		last, bytes = m.Index, bytes+MessageCost(len(m.Message))

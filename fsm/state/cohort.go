@@ -95,7 +95,7 @@ func (v View) IsServed(t *TaskRun) (served bool) {
 	wishes, compared := v.Wishes(t), 0
 	v.eachProfile(t.Tenant, v.Task(t).Action, func(p *Profile) bool {
 		compared++
-		served = compared > maxComparedProfiles || p.Serving > 0 && p.meets(wishes)
+		served = compared > maxComparedProfiles || (p.Serving > 0 && p.meets(wishes))
 		return !served
 	})
 	return served

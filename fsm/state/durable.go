@@ -718,7 +718,8 @@ func (c *checker) checkDurable(used map[TenantID]Usage) (payload int) {
 			c.addProblem("durable tasks: the log of %s has no task run", id)
 			return true
 		}
-		if _, ok := c.v.DurableStep(id, l.BranchOf(l.Node), l.Node); l.Node != 0 && !ok || l.Attempt > t.Attempt {
+		_, hasStep := c.v.DurableStep(id, l.BranchOf(l.Node), l.Node)
+		if lacksStep := l.Node != 0 && !hasStep; lacksStep || l.Attempt > t.Attempt {
 			c.addProblem("durable tasks: %s is at step %d of attempt %d, which does not exist", id, l.Node, l.Attempt)
 		}
 		if r, ok := c.v.Run(t.Run); ok && !r.Status.Final() {
@@ -769,7 +770,8 @@ func (c *checker) checkStepPosition(x, before *DurableStep) {
 			open++
 		}
 	}
-	if x.State == StepOpen && open == 0 || x.State == StepDone && open > 0 {
+	waitsForNothing, endedEarly := x.State == StepOpen && open == 0, x.State == StepDone && open > 0
+	if waitsForNothing || endedEarly {
 		c.addProblem("durable tasks: step %s of %s has the state %d, and waits for %d of its conditions", x.Position(), x.Task, x.State, open)
 	}
 }
@@ -778,7 +780,9 @@ func (c *checker) checkStepPosition(x, before *DurableStep) {
 func (c *checker) checkEvicted(t *TaskRun) {
 	l, ok := c.v.DurableLog(t.ID)
 	awaits, isOnHold := ok && c.v.AwaitsStep(l), c.v.HoldOf(t) != nil
-	if !awaits && !isOnHold || isOnHold != (t.Deadline != 0) || t.ExecuteBy != 0 || t.LentTo != "" || t.Lender != "" || t.Released {
+	canWake := awaits || isOnHold
+	looksRunning := t.ExecuteBy != 0 || t.LentTo != "" || t.Lender != "" || t.Released
+	if !canWake || isOnHold != (t.Deadline != 0) || looksRunning {
 		c.addProblem("durable tasks: task run %s is evicted and waits for a step: %t, deadline %d, slots lent to %q and by %q", t.ID, awaits, t.Deadline, t.LentTo, t.Lender)
 	}
 }

@@ -249,7 +249,7 @@ func (v View) DroppedEvents(t TenantID, key, scope string) (exact, possible Drop
 		switch {
 		case x.Key == key && x.Scope == scope:
 			exact = x
-		case x.Key == "" || x.Key == key && x.Scope == "":
+		case x.Key == "", x.Key == key && x.Scope == "":
 			possible.extend(x)
 		}
 	}

@@ -27,7 +27,10 @@ func (s *State) indexBorrower(t *TaskRun, add bool) {
 
 // reindexLender is called after a task run has changed from old to t.
 func (s *State) reindexLender(old, t *TaskRun) {
-	if tablesOf(s.View).slotBorrowers.Len() == 0 || old.TakesSlots() == t.TakesSlots() && old.Worker == t.Worker {
+	if tablesOf(s.View).slotBorrowers.Len() == 0 {
+		return
+	}
+	if old.TakesSlots() == t.TakesSlots() && old.Worker == t.Worker {
 		return
 	}
 	for _, version := range [...]*TaskRun{old, t} {

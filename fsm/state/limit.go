@@ -126,7 +126,7 @@ func (v View) LimitOf(x *Case) (l *definition.Limit, c *limitstate.Claim, at int
 // exponent, or empty if both are equal. The result is earlier while some nodes may run that release, and while other
 // runs have or want a place under this value.
 func (v View) ChooseLimitKey(t TenantID, w WorkflowID, l *definition.Limit, text, earlier string) string {
-	if earlier == "" || l == nil || l.Strategy == definition.BatchGroupKey || l.Rate != nil && v.Has(feature.ExactNumbers) {
+	if earlier == "" || l == nil || l.Strategy == definition.BatchGroupKey || (l.Rate != nil && v.Has(feature.ExactNumbers)) {
 		return text
 	}
 	if !v.Has(feature.ExactNumbers) {

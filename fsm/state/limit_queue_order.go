@@ -10,6 +10,21 @@ import (
 	"github.com/limpet-dev/limpet/fsm/limitstate"
 )
 
+// This file has the index that finds claims by limit, queue or worker. A claim is the request of a run or task run for places
+// at limits; package limits has the rules.
+//
+// The index is one ordered set, whose entries are sorted by key, role, priority and age. So each question is one search:
+//
+//	question                                key                roles
+//	which claims have a place?              the limit's key    holdingRole
+//	which claims may take one?              the limit's key    admittedRole, admittedPinnedRole
+//	which claim gets the next free place?   the limit's key    headPinnedRole, then headRole
+//	which claims wait behind that one?      the queue's name   waitingPinnedRole, waitingRole
+//	which claims depend on this worker?     the worker         hardPinnedRole
+//
+// Claims that need the same keys next share a queue. Only the first claim of a queue has an entry at the key that is full. So
+// a free place costs one look at each queue, however many claims wait. indexClaim keeps the index and the counts true.
+
 // claimEntryRole is the reason for an entry in the index of runs at limits. For example, the run has a place at a
 // limit, or waits for one. A run can have several entries. Entries with the same key are ordered by role, in the order
 // of these constants.
@@ -107,7 +122,10 @@ func (v View) FirstFullKey(c *limitstate.Claim) int {
 
 func (v View) hasRoomAtKey(c *limitstate.Claim, k limitstate.Key) bool {
 	n := v.CountsAt(k.Key)
-	return k.Units > 0 && n.HasUnits(c, k.Units, v.UnitsLeft(k)) || k.Units == 0 && n.HasPlace(c, v.MaxHolders(k.Key))
+	if isRateLimit := k.Units > 0; isRateLimit {
+		return n.HasUnits(c, k.Units, v.UnitsLeft(k))
+	}
+	return k.Units == 0 && n.HasPlace(c, v.MaxHolders(k.Key))
 }
 
 // MustQueue reports whether a run or task run must queue for places at limits, because others already wait for one of
@@ -393,7 +411,8 @@ func (s *State) indexClaimAtKey(c *limitstate.Claim, i int, as claimEntryRole, s
 //go:noinline
 func (v View) QueuesAt(place string) (out []string) {
 	next, ok := tablesOf(v).claimEntries.First(claimIndexEntry{key: place, role: math.MaxUint8})
-	if ok && limitstate.BaseKey(place) == place && next.key != place && limitstate.BaseKey(next.key) == place {
+	hasOtherQueue := ok && next.key != place && limitstate.BaseKey(next.key) == place
+	if isBaseKey := limitstate.BaseKey(place) == place; isBaseKey && hasOtherQueue {
 		v.eachQueueKey(limitstate.QueueKey(place, ""), func(key string) { out = append(out, key) })
 	}
 	return out
@@ -411,13 +430,13 @@ func (s *State) setClaimCounts(key string, n limitstate.Counts) {
 // is -1. It also updates the index entry for the first run in the queue.
 func (s *State) indexWaiter(c *limitstate.Claim, sign int) {
 	k, wants := waitingEntryOf(c), c.NextKeys()
-	before, was := s.queueHead(k)
+	before, hadHead := s.queueHead(k)
 	s.updateClaimEntry(k, sign)
-	after, is := s.queueHead(k)
-	if was && before != after {
+	after, hasHead := s.queueHead(k)
+	if hadHead && before != after {
 		tablesOf(s.View).claimEntries.Delete(before.entryAtFullKey(s.fullKeyOf(before, c)))
 	}
-	if is && (!was || before != after) {
+	if hasHead && (!hadHead || before != after) {
 		at := s.fullKeyOf(after, c)
 		tablesOf(s.View).claimEntries.Set(after.entryAtFullKey(at))
 		s.addPendingChange(at)

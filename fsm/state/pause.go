@@ -47,7 +47,10 @@ func (p *Pause) Drops(x *Schedule) bool {
 	if p == nil {
 		return false
 	}
-	return x.Cron != "" && p.DropCrons || x.Cron == "" && p.DropScheduled
+	if x.Cron != "" {
+		return p.DropCrons
+	}
+	return p.DropScheduled
 }
 
 // PauseOf returns the pause of the workflow that a task run belongs to, or nil if the workflow is not paused. A pause

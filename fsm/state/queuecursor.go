@@ -190,7 +190,8 @@ func (v View) eachFreeWorker(p *Profile, unreliableOnes bool, yield func(*Worker
 		from = unreliableWorkerLoad
 	}
 	tablesOf(v).freeWorkers.Ascend(freeWorkerKey{profile: profileKey(p.Key), load: from}, func(k freeWorkerKey) bool {
-		if string(k.profile) != p.Key || !unreliableOnes && k.load >= unreliableWorkerLoad {
+		isPastReliableOnes := !unreliableOnes && k.load >= unreliableWorkerLoad
+		if string(k.profile) != p.Key || isPastReliableOnes {
 			return false
 		}
 		w, ok := tablesOf(v).workers.Get(k.worker)

@@ -149,7 +149,7 @@ type RunEnd struct {
 func EndOf(r *Run) RunEnd { return RunEnd{r.FinishedAt, r.ID} }
 
 // Before reports whether e comes before o.
-func (e RunEnd) Before(o RunEnd) bool { return e.At < o.At || e.At == o.At && e.Run < o.Run }
+func (e RunEnd) Before(o RunEnd) bool { return e.At < o.At || (e.At == o.At && e.Run < o.Run) }
 
 // VisitEndedBefore calls visit for the runs in memory that have ended before a position, latest first, until visit returns
 // false.

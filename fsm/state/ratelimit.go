@@ -140,7 +140,8 @@ func (s *State) DeleteRateLimitsOf(t TenantID, limit int) bool {
 func (c *checker) checkRateLimits(used map[TenantID]Usage) {
 	tablesOf(c.v).rateLimits.Scan(func(id string, x *RateLimit) bool {
 		used[x.Tenant] = used[x.Tenant].plus(Usage{Rates: 1})
-		if x.Left < 0 || x.Left > x.Limit || x.WindowStart == 0 && (x.Left < x.Limit || x.DeclaredByTasks) {
+		lacksWindow := x.WindowStart == 0 && (x.Left < x.Limit || x.DeclaredByTasks)
+		if x.Left < 0 || x.Left > x.Limit || lacksWindow {
 			c.addProblem("I18: rate limit %s has %d units of %d, and its window has begun at %d", id, x.Left, x.Limit, x.WindowStart)
 		}
 		if x.NextChange() != 0 {

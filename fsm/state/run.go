@@ -272,9 +272,11 @@ func (s *State) DeleteRun(r *Run) *Archived {
 	// get the same run again, because its later steps may depend on it.
 	p, ok := s.TaskRun(r.ParentTaskRun)
 	_, durable := s.DurableLog(r.ParentTaskRun)
-	if r.ChildKey != "" && (!ok || p.Tenant != r.Tenant || r.Status == Failed && !durable && !slices.ContainsFunc(a.Tasks, (*TaskRun).MustNotStartAgain)) {
+	hasParent := ok && p.Tenant == r.Tenant
+	mayStartAgain := r.Status == Failed && !durable && !slices.ContainsFunc(a.Tasks, (*TaskRun).MustNotStartAgain)
+	if r.ChildKey != "" && (!hasParent || mayStartAgain) {
 		if child, _ := tablesOf(s.View).runsByDedupeKey.Get(r.ChildKey); child == id {
-			isMarked := ok && p.Tenant == r.Tenant && s.Has(feature.RunRetries)
+			isMarked := hasParent && s.Has(feature.RunRetries)
 			if isMarked {
 				s.deleteChildKey(markedChildKey(r.ChildKey))
 				s.AddChildKey(markedChildKey(r.ChildKey), id)

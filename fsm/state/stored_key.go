@@ -131,7 +131,9 @@ func (t *KeyTimer) deadlines() (at, date Instant) {
 // IsDue reports whether the timer must start a run now.
 func (t *KeyTimer) IsDue(v View) bool {
 	at, date := t.deadlines()
-	return at != 0 && at <= v.Now() || date != 0 && int64(date) <= v.Wall()
+	isDelayOver := at != 0 && at <= v.Now()
+	isDateReached := date != 0 && int64(date) <= v.Wall()
+	return isDelayOver || isDateReached
 }
 
 // deadlines returns the times of the key's StoredKeyTimer and KeyDateTimer. Each is 0 if the key needs no such timer.

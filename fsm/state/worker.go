@@ -506,7 +506,8 @@ func (v View) needsSchedulerAttention(w *Worker) bool {
 	n, _ := tablesOf(v).parkedCounts.Get(w.ID)
 	look := false
 	lends := false
-	if k, ok := tablesOf(v).lenders.First(heldTaskKey{worker: w.ID}); ok && k.worker == w.ID || v.HasKeyBorrowers(w.ID) {
+	k, ok := tablesOf(v).lenders.First(heldTaskKey{worker: w.ID})
+	if hasLender := ok && k.worker == w.ID; hasLender || v.HasKeyBorrowers(w.ID) {
 		lends = w.Lease.State == LeaseLive && w.Mode != ModePaused
 	}
 	switch soft := n.byQueue[parkSoft] + n.byQueue[parkOverflow]; {

@@ -84,7 +84,7 @@ func (s *State) joinProfile(w *Worker) {
 	}
 	joined := p.withWorker(w, 1)
 	tablesOf(s.View).profiles.Set(w.profile, joined)
-	if !ok || p.Serving == 0 && joined.Serving > 0 {
+	if !ok || (p.Serving == 0 && joined.Serving > 0) {
 		s.markServedCohorts(joined)
 	}
 }

@@ -60,7 +60,8 @@ func (w *Worker) skippedPythonShutdown() bool {
 		return false
 	}
 	for _, x := range slices.Backward(w.Past) {
-		if x.Lease == LeaseLive || x.Lease == LeaseSuspect && x.Mode != ModeDraining { // the last change before the worker unsubscribed
+		wasSubscribed := x.Lease == LeaseLive || (x.Lease == LeaseSuspect && x.Mode != ModeDraining)
+		if wasSubscribed { // the last change before the worker unsubscribed
 			return x.Mode == ModeActive
 		}
 	}
@@ -86,7 +87,8 @@ func (w *Worker) StatusReason() *cause.Reason {
 // gone, that mode means nothing any more, and StatusMode returns the mode that a new process would get.
 func (w *Worker) StatusMode() Mode {
 	gone := w.Lease.State == LeaseLost || w.DiedAfterUnsubscribing()
-	endsWithProcess := w.OwnMode || w.HasUnsubscribed() && w.Mode == ModeDraining
+	hasLeftDrain := w.HasUnsubscribed() && w.Mode == ModeDraining
+	endsWithProcess := w.OwnMode || hasLeftDrain
 	switch {
 	case w.Identity == "" && w.Status() == WorkerStopped:
 		return ModeActive // no new process continues as this worker
@@ -101,7 +103,7 @@ func (w *Worker) StatusMode() Mode {
 // StatusText returns the status of the worker, followed by its mode if it is paused or draining, as in "live, paused".
 func (w *Worker) StatusText() string {
 	status, mode := w.Status(), w.StatusMode()
-	if mode == ModeActive || status == WorkerDrained && mode == ModeDraining {
+	if isModeImplied := status == WorkerDrained && mode == ModeDraining; mode == ModeActive || isModeImplied {
 		return string(status)
 	}
 	if mode == ModeDraining && w.Drained { // SDKs connect again after a drain, and get no tasks
