@@ -55,7 +55,8 @@ func (s *Service) ListSteps(ctx context.Context, r *limpetv1.ListStepsRequest) (
 				continue
 			}
 			info := stepInfo(v, t, l, x)
-			if size += len(info.GetResult()) + len(info.GetError()); len(out.GetSteps()) == limit || size > maxStepsSize && len(out.GetSteps()) > 0 {
+			size += len(info.GetResult()) + len(info.GetError())
+			if isTooLarge := size > maxStepsSize && len(out.GetSteps()) > 0; isTooLarge || len(out.GetSteps()) == limit {
 				out.Next = at.String()
 				return out, nil
 			}

@@ -45,7 +45,7 @@ func (s *Service) ListEvents(ctx context.Context, r *limpetv1.ListEventsRequest)
 	_, foreign := s.calls.OperatorTenant(ctx)
 	var all []timeline.Event
 	for _, t := range eventTypes {
-		if len(r.GetTypes()) > 0 && !slices.Contains(r.GetTypes(), t) || t == pushedEventType {
+		if isWanted := len(r.GetTypes()) == 0 || slices.Contains(r.GetTypes(), t); !isWanted || t == pushedEventType {
 			continue
 		}
 		if t == auditEventType {
@@ -55,7 +55,8 @@ func (s *Service) ListEvents(ctx context.Context, r *limpetv1.ListEventsRequest)
 			continue
 		}
 		all = append(all, s.cfg.Timeline.Events(timeline.Type(t), state.Seq(r.GetAfter()), limit, func(e *timeline.Event) bool {
-			return e.Tenant == tenant || e.Tenant == "" && foreign == nil
+			isForOperator := e.Tenant == "" && foreign == nil
+			return e.Tenant == tenant || isForOperator
 		})...)
 	}
 	slices.SortStableFunc(all, func(a, b timeline.Event) int { return cmp.Or(cmp.Compare(b.Seq, a.Seq), cmp.Compare(b.Wall, a.Wall)) })

@@ -28,7 +28,9 @@ func (s *Service) ListFilters(ctx context.Context, r *limpetv1.ListFiltersReques
 	out := &limpetv1.ListFiltersResponse{}
 	for _, x := range all {
 		info := filterInfo(v, x)
-		if r.GetScope() != "" && x.Scope != r.GetScope() || r.GetWorkflow() != "" && !v.IsSameWorkflow(tenant, info.GetWorkflow(), r.GetWorkflow()) {
+		matchesScope := r.GetScope() == "" || x.Scope == r.GetScope()
+		matchesWorkflow := r.GetWorkflow() == "" || v.IsSameWorkflow(tenant, info.GetWorkflow(), r.GetWorkflow())
+		if !matchesScope || !matchesWorkflow {
 			continue
 		}
 		if out.More = len(out.GetFilters()) == limit; out.GetMore() {

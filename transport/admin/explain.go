@@ -151,7 +151,8 @@ func (s *Service) explainTaskOrKey(ctx context.Context, v state.View, tenant sta
 		return nil, err
 	}
 	_, invalidKey := call.ParseKeyName("id", tenant, name)
-	if out, noKey := s.explainKey(ctx, v, tenant, name); noKey == nil || invalidKey == nil && v.Classes(tenant).Has(id) {
+	namesKeyOfClass := func() bool { return invalidKey == nil && v.Classes(tenant).Has(id) }
+	if out, noKey := s.explainKey(ctx, v, tenant, name); noKey == nil || namesKeyOfClass() {
 		return out, noKey
 	}
 	if looksLikeID := strings.Trim(id, "0123456789abcdefABCDEF-") == ""; looksLikeID {

@@ -87,7 +87,7 @@ func (k *keyLog) addRun(v state.View, r *state.Run) {
 // trim sorts the lines, and drops the earliest ones until the rest is within the limits. It always keeps the last line.
 func (k *keyLog) trim() {
 	slices.SortStableFunc(k.lines, func(a, b *limpetv1.LoggedLine) int { return cmp.Compare(a.GetSeq(), b.GetSeq()) })
-	for len(k.lines) > k.limit || len(k.lines) > 1 && k.bytes > maxKeyLogBytes {
+	for len(k.lines) > k.limit || (len(k.lines) > 1 && k.bytes > maxKeyLogBytes) {
 		k.filter.MinLastLine = state.Seq(k.lines[0].GetSeq() + 1)
 		k.bytes -= lineBytes(k.lines[0])
 		k.lines, k.hasDropped = k.lines[1:], true

@@ -97,7 +97,8 @@ func (s *Service) tenantCounts(t state.TenantID) *limpetv1.GetOverviewResponse {
 func countTenant(v state.View, t state.TenantID) *limpetv1.GetOverviewResponse {
 	out := &limpetv1.GetOverviewResponse{}
 	for status, n := range v.CountRuns(t) {
-		if st := state.Status(status); st == state.Queued || st == state.Running || st.Final() && st != state.Skipped {
+		st := state.Status(status)
+		if isEndOfRun := st.Final() && st != state.Skipped; st == state.Queued || st == state.Running || isEndOfRun {
 			out.Runs = append(out.Runs, &limpetv1.RunCount{Status: st.String(), Count: int64(n)})
 		}
 	}

@@ -66,7 +66,8 @@ func listPins(v state.View, f pinFilter, from pinPosition, limit int) *limpetv1.
 			return false
 		}
 		meant := p.Tenant == f.tenant && matchesIgnoringCase(f.strategy, p.Strategy.String())
-		if looks++; meant && len(out.GetPins()) == limit || looks > maxListCost {
+		isPastPage := meant && len(out.GetPins()) == limit
+		if looks++; isPastPage || looks > maxListCost {
 			out.More, out.Next = true, string(last.worker)+"."+string(last.run)
 			return false
 		}

@@ -106,7 +106,7 @@ func parsePosition(text string) (p runPosition, err error) {
 	} else {
 		p.seq = state.Seq(n)
 	}
-	if err != nil || p == (runPosition{}) || isPast && !ids.Valid(id) {
+	if hasBadID := isPast && !ids.Valid(id); err != nil || p == (runPosition{}) || hasBadID {
 		return p, invalidCursor(text)
 	}
 	return p, nil
@@ -166,7 +166,7 @@ func (l *runPage) pastFilter() *runfilter.Filter {
 // has reached its cost limit.
 func (l *runPage) addInMemory(v state.View, r *state.Run) bool {
 	matches := l.matches(v, r)
-	if matches && l.isFull() || l.cost+l.filter.Cost() > maxListCost {
+	if isPastPage := matches && l.isFull(); isPastPage || l.cost+l.filter.Cost() > maxListCost {
 		l.endAt(l.lastPosition)
 		return false
 	}

@@ -56,7 +56,7 @@ func (s *Service) runStats(ctx context.Context, v state.View, q runindex.Query, 
 	q.Since = present - span.length + 1
 	var own []*state.Run
 	for r := range v.Runs(false) {
-		if r.Tenant != q.Tenant || q.Workflow != "" && r.Workflow != q.Workflow {
+		if matchesWorkflow := q.Workflow == "" || r.Workflow == q.Workflow; r.Tenant != q.Tenant || !matchesWorkflow {
 			continue
 		}
 		if own = append(own, r); r.EarlierEnd != 0 {

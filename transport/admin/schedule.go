@@ -33,7 +33,9 @@ func (s *Service) ListSchedules(ctx context.Context, r *limpetv1.ListSchedulesRe
 	out := &limpetv1.ListSchedulesResponse{}
 	for _, x := range all {
 		info := scheduleInfo(v, x)
-		if r.GetKind() != "" && (x.Cron != "") != (r.GetKind() == "cron") || r.GetWorkflow() != "" && !v.IsSameWorkflow(tenant, info.GetWorkflow(), r.GetWorkflow()) {
+		matchesKind := r.GetKind() == "" || (x.Cron != "") == (r.GetKind() == "cron")
+		matchesWorkflow := r.GetWorkflow() == "" || v.IsSameWorkflow(tenant, info.GetWorkflow(), r.GetWorkflow())
+		if !matchesKind || !matchesWorkflow {
 			continue
 		}
 		if out.More = len(out.GetSchedules()) == limit; out.GetMore() {

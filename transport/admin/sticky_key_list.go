@@ -108,7 +108,8 @@ func (f keyFilter) listKeys(ctx context.Context, v state.View, after string, lim
 			break
 		}
 		matches := f.matchesWorkerAndState(v, id)
-		if looks++; matches && len(out.GetKeys()) == limit || looks > maxListCost {
+		isPastPage := matches && len(out.GetKeys()) == limit
+		if looks++; isPastPage || looks > maxListCost {
 			out.More, out.Next = true, last
 			break
 		}

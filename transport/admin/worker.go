@@ -1,6 +1,7 @@
 package admin
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"strconv"
@@ -147,8 +148,9 @@ func findWorker(v state.View, tenant state.TenantID, id string) (*state.Worker, 
 	// come first, because they are expected to come back.
 	var present, away, lost []*state.Worker
 	for w := range v.Workers() {
+		isMeant := hasNameOrIdentity(w, id) || strings.HasPrefix(string(w.ID), id)
 		switch {
-		case id == "" || w.Tenant != tenant || !hasNameOrIdentity(w, id) && !strings.HasPrefix(string(w.ID), id):
+		case id == "" || w.Tenant != tenant || !isMeant:
 		case w.Lease.State != state.LeaseLost:
 			present = append(present, w)
 		case w.StatusMode() != state.ModeActive:
@@ -224,7 +226,7 @@ func keepNewestIfNamed(lost []*state.Worker, name string) []*state.Worker {
 		if !hasNameOrIdentity(w, name) {
 			return lost
 		}
-		if newest == nil || w.RegisteredAt > newest.RegisteredAt || w.RegisteredAt == newest.RegisteredAt && w.ID > newest.ID {
+		if newest == nil || cmp.Or(cmp.Compare(w.RegisteredAt, newest.RegisteredAt), cmp.Compare(w.ID, newest.ID)) > 0 {
 			newest = w
 		}
 	}

@@ -77,7 +77,8 @@ func (s *Service) SetWorkflowPolicy(ctx context.Context, r *limpetv1.SetWorkflow
 	if err != nil {
 		return nil, err
 	}
-	if r.Cleanup != nil && r.GetCancelled() != "" || (r.Cleanup != nil || r.GetCancelled() != "") && r.GetOnLost() != "" {
+	hasCleanup, hasCancelled, hasOnLost := r.Cleanup != nil, r.GetCancelled() != "", r.GetOnLost() != ""
+	if (hasCleanup && hasCancelled) || (hasCleanup && hasOnLost) || (hasCancelled && hasOnLost) {
 		s.calls.Warn(ctx, "SetWorkflowPolicy changes one setting in each call: the first of cleanup, cancelled and on_lost that is set")
 	}
 	res, err := s.calls.Propose(ctx, "change the policy of the workflow", &limpetv1.Command{Kind: &limpetv1.Command_SetWorkflow{SetWorkflow: set}})

@@ -70,7 +70,7 @@ func findTimerProblems(v state.View, unserved map[state.KeyID]bool) (out []*limp
 	left, isReported := v.StoredTotal().FailingTimers, map[state.KeyID]bool{}
 	mayWait := len(unserved) > 0 && v.StoredTotal().Timers > 0
 	for k := range v.StoredKeys("", "") {
-		if left == 0 && !mayWait || len(out) > maxProblems {
+		if mayFindMore := left != 0 || mayWait; !mayFindMore || len(out) > maxProblems {
 			break
 		}
 		for i := range k.Timers {

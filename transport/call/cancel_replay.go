@@ -195,7 +195,7 @@ func nextBatchSize(view state.View, ids []string) int {
 			seen[run.ID] = true
 			tasks += len(run.Tasks)
 		}
-		if i == maxIDsPerCommand || i > 0 && tasks > maxTasksPerCommand {
+		if hasTooManyTasks := i > 0 && tasks > maxTasksPerCommand; i == maxIDsPerCommand || hasTooManyTasks {
 			return i
 		}
 	}

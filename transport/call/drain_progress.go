@@ -40,7 +40,7 @@ func DrainInfo(view state.View, w *state.Worker, limit int) *limpetv1.DrainInfo 
 func drainKeys(view state.View, w *state.Worker, limit int) (out []*limpetv1.DrainKey) {
 	for _, from := range []state.BindingPhase{state.BindingBusy, state.BindingIdle} {
 		for b := range view.BindingsOn(w.ID, from) {
-			if len(out) == limit || from == state.BindingIdle && b.Phase != from {
+			if isPastIdleKeys := from == state.BindingIdle && b.Phase != from; len(out) == limit || isPastIdleKeys {
 				break
 			}
 			out = append(out, &limpetv1.DrainKey{Name: b.ID.Name(), State: BindingState(b), FreeRun: string(b.FreeRun)})

@@ -77,8 +77,10 @@ func CauseOfEnd(view state.View, run *state.Run) (found *state.TaskRun) {
 // text. If the workflow is set to report every cancelled task run as an error, the result is nil.
 func CancelledOnPurpose(view state.View, run *state.Run) map[state.TaskRunID]bool {
 	version, ok := view.Version(run.Version)
-	if w, known := view.WorkflowByID(run.Workflow); !ok || run.Status != state.Cancelled && run.Status != state.Failed ||
-		known && w.Cancelled == limpetv1.Cancelled_CANCELLED_ERROR {
+	w, known := view.WorkflowByID(run.Workflow)
+	mayHaveCancelledTasks := run.Status == state.Cancelled || run.Status == state.Failed
+	reportsAllAsErrors := known && w.Cancelled == limpetv1.Cancelled_CANCELLED_ERROR
+	if !ok || !mayHaveCancelledTasks || reportsAllAsErrors {
 		return nil
 	}
 	out := map[state.TaskRunID]bool{}
@@ -91,8 +93,8 @@ func CancelledOnPurpose(view state.View, run *state.Run) map[state.TaskRunID]boo
 		if wished, known := out[t.ID]; known {
 			return wished
 		}
-		out[t.ID] = t.Cause.CancelledOnPurpose() ||
-			t.Cause == cause.ParentEnded && !slices.ContainsFunc(version.Tasks[i].Parents, func(p int) bool { return !look(p) })
+		followsParents := t.Cause == cause.ParentEnded && !slices.ContainsFunc(version.Tasks[i].Parents, func(p int) bool { return !look(p) })
+		out[t.ID] = t.Cause.CancelledOnPurpose() || followsParents
 		return out[t.ID]
 	}
 	for i := range run.Tasks {

@@ -62,8 +62,9 @@ func (d *Cluster) HandOver(ctx context.Context, p WorkerProcess, deadline time.D
 	isDraining := w.Mode == state.ModeDraining
 	// The keys that a class keeps must leave before the process ends. Its repeated calls have about the same deadline.
 	needsDeadline := w.KeepsKeys && deadline > 0 && (w.DrainBy == 0 || w.DrainBy.Sub(view.Now()) > deadline+time.Second)
+	handsOverAlready := w.DrainKeys == limpetv1.DrainKeys_DRAIN_KEYS_HAND_OVER && !needsDeadline
 	switch {
-	case isDraining && (w.DrainKeys == limpetv1.DrainKeys_DRAIN_KEYS_HAND_OVER && !needsDeadline || w.Drained || w.HasUnsubscribed()):
+	case isDraining && (handsOverAlready || w.Drained || w.HasUnsubscribed()):
 		// There is nothing to change, or it is too late for free runs.
 	case w.Lease.State != state.LeaseLive && view.HasBindings(w.ID):
 		// A hand-over deletes the keys of a lost worker. This process is alive, and can save them once it has connected.

@@ -71,5 +71,6 @@ func (c KeyCursor) String() string {
 
 // Precedes reports whether the events after c lead to the cursor last, if they are still stored.
 func (c KeyCursor) Precedes(last KeyCursor) bool {
-	return c.key == last.key && (c.isOpen && c.Index == 0 || c.stream == last.stream) && c.Index <= last.Index
+	fitsAnyStream := c.isOpen && c.Index == 0
+	return c.key == last.key && (fitsAnyStream || c.stream == last.stream) && c.Index <= last.Index
 }

@@ -38,7 +38,8 @@ func (c *OutputCursor) Read(view state.View, run *state.Run, task state.TaskRunI
 			if x.Attempt > c.Attempt {
 				c.Attempt, c.Next = x.Attempt, 0 // a new stream begins
 			}
-			isEarly := x.Index > c.Next || x.AddedBy > c.AddedBy && !view.ContinuesStream(x)
+			beginsOtherStream := x.AddedBy > c.AddedBy && !view.ContinuesStream(x)
+			isEarly := x.Index > c.Next || beginsOtherStream
 			if isEarly && !run.Status.Final() {
 				if c.missingSince.IsZero() {
 					c.missingSince = time.Now()

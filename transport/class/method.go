@@ -130,7 +130,9 @@ func MethodResult(output json.RawMessage) json.RawMessage {
 		return output
 	}
 	result := members["output"]
-	if len(members) == 0 || result != nil && (len(members) == 1 || len(members) == 2 && members["hints"] != nil) {
+	hasOnlyResult := result != nil && len(members) == 1
+	hasResultAndHints := result != nil && len(members) == 2 && members["hints"] != nil
+	if len(members) == 0 || hasOnlyResult || hasResultAndHints {
 		return result
 	}
 	return output

@@ -116,7 +116,8 @@ func (s *Watchers) Open(ctx context.Context, claims *auth.Claims, r WatchRequest
 	}
 	w.reader.key = state.NewKeyID(claims.Tenant, class, r.Key)
 	// The first item replaces a cursor that fits any stream with the real one.
-	if last := call.CursorOfState(view, w.reader.key); r.After == "" || w.reader.cursor.Index == last.Index && w.reader.cursor.Precedes(last) {
+	last := call.CursorOfState(view, w.reader.key)
+	if isAtEnd := w.reader.cursor.Index == last.Index && w.reader.cursor.Precedes(last); r.After == "" || isAtEnd {
 		w.reader.cursor = last
 	}
 	if err := w.reservePlace(claims.Groups(view)); err != nil {

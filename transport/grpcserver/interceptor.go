@@ -133,7 +133,7 @@ func (i *interceptor) wrapUnary(
 	}
 	// Cheap calls, such as heartbeats, must not wait behind large requests. Expensive calls have their permit before
 	// they read.
-	rules := readRules{maxSize: maxSize, takesTurns: cost == auth.Sized || cost == auth.Cheap && essential}
+	rules := readRules{maxSize: maxSize, takesTurns: cost == auth.Sized || (cost == auth.Cheap && essential)}
 	return func(srv any, ctx context.Context, read func(any) error, _ grpc.UnaryServerInterceptor) (resp any, err error) {
 		growStack()
 		start := time.Now()

@@ -39,7 +39,7 @@ const (
 // "type" for slot types, or "method" for the workflow of a method.
 func (n VisibleNames) nameFilter(v state.View, keys *keyCounters) func(kind, name string) bool {
 	tenants := v.Tenants()
-	if n == NamesAll || n == NamesFounding && len(tenants) <= 1 {
+	if hasOnlyFounder := n == NamesFounding && len(tenants) <= 1; n == NamesAll || hasOnlyFounder {
 		return func(string, string) bool { return true }
 	}
 	if n == NamesNone {

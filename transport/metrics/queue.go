@@ -164,7 +164,8 @@ func (c *workloadStats) countQueue(v state.View) {
 			if _, ok := known[name]; !ok {
 				pinned := l.Worker != ""
 				w, ok := v.Worker(l.Worker)
-				costly := !pinned || !l.Hard && (!ok || w.Unavailable() || t.Overflow)
+				mayUseOtherWorkers := !l.Hard && (!ok || w.Unavailable() || t.Overflow)
+				costly := !pinned || mayUseOtherWorkers
 				if costly {
 					reasons[pinned]++
 				}

@@ -183,7 +183,8 @@ func (f *stateObserver) countLeaseChanges(v state.View, wall time.Time) {
 		old, had := f.lastLeases[w.ID]
 		now := knownLease{w.Lease.Epoch, w.Lease.State, w.Lease.Since, f.comparisonCount}
 		f.lastLeases[w.ID] = now
-		if first || had && old.epoch == now.epoch && old.state == now.state && old.since == now.since {
+		isUnchanged := had && old.epoch == now.epoch && old.state == now.state && old.since == now.since
+		if first || isUnchanged {
 			continue
 		}
 		if wall.Sub(time.Unix(0, w.Lease.SinceWall)) > maxChangeAge {

@@ -47,7 +47,8 @@ func Metadata(field string, metadata []byte) ([]byte, limpetv1.OnLost, error) {
 	}
 	before := len(m)
 	maps.DeleteFunc(m, func(k string, _ json.RawMessage) bool {
-		return k == ResumedKey || strings.HasPrefix(k, keymeta.PinPrefix) || strings.HasPrefix(k, ReservedPrefix) && !slices.Contains(eventSourceKeys, k)
+		isReserved := strings.HasPrefix(k, ReservedPrefix) && !slices.Contains(eventSourceKeys, k)
+		return k == ResumedKey || strings.HasPrefix(k, keymeta.PinPrefix) || isReserved
 	})
 	if _, err := keymeta.Parse(field, m); err != nil {
 		return nil, limpetv1.OnLost_ON_LOST_UNSET, err

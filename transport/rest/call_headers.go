@@ -44,7 +44,8 @@ func prefersEvents(r *http.Request) bool {
 		return 0
 	}
 	events, json := weightOf(eventStreamType, "text/*", "*/*"), weightOf("application/json", "application/*", "*/*")
-	return events > json || events == json && weights[eventStreamType] > 0
+	winsTie := events == json && weights[eventStreamType] > 0
+	return events > json || winsTie
 }
 
 // structuredString matches a string of a structured field with optional parameters (RFC 8941). Its group is the text

@@ -71,7 +71,7 @@ func (q *eventQuery) matchesRuns(view state.View, e *state.Event) bool {
 			return false
 		}
 		run, ok := view.Run(e.RunOf(x.Workflow, x.Filter))
-		return len(q.statuses) == 0 || ok && slices.Contains(q.statuses, run.Status)
+		return len(q.statuses) == 0 || (ok && slices.Contains(q.statuses, run.Status))
 	})
 }
 

@@ -251,8 +251,10 @@ func (f *scheduleFilter) selectAll(ctx context.Context, v state.View, tenant sta
 			return nil, err
 		}
 		w, _ := v.WorkflowByID(x.Workflow)
-		if (x.Cron != "") != cron || f.workflow != "" && x.Workflow != f.workflow || f.name != "" && (w == nil || !v.IsSameWorkflow(tenant, w.Name, f.name)) ||
-			f.run != "" && x.ParentRun != f.run || f.taskRun != "" && x.ParentTaskRun != f.taskRun || !f.search.Matches(x.Metadata) {
+		matchesWorkflow := f.workflow == "" || x.Workflow == f.workflow
+		matchesName := f.name == "" || (w != nil && v.IsSameWorkflow(tenant, w.Name, f.name))
+		matchesParent := (f.run == "" || x.ParentRun == f.run) && (f.taskRun == "" || x.ParentTaskRun == f.taskRun)
+		if (x.Cron != "") != cron || !matchesWorkflow || !matchesName || !matchesParent || !f.search.Matches(x.Metadata) {
 			continue
 		}
 		matches := f.cronName == "" || x.Name == f.cronName

@@ -172,7 +172,7 @@ func (s *server) patchWorker(r *http.Request, tenant state.TenantID) (any, error
 	by := request.CallerWithIncarnation(r.Context(), r.Header.Get(limpetv1.HeaderIncarnation))
 	// own is true if the worker itself makes the call, and not an operator. A worker can have an operator's token, but the
 	// pause with which it stops must still end with its process.
-	own := actor == "" || *patch.Paused && by.Incarnation != "" && w.IsSameProcess(by)
+	own := actor == "" || (*patch.Paused && by.Incarnation != "" && w.IsSameProcess(by))
 	if !own {
 		by = state.Caller{} // accept an operator's call without the right incarnation: the Limpet agent adds its own one to all requests that it forwards
 	}

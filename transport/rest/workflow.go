@@ -332,7 +332,8 @@ func hasNewerStrategy(l concurrencyLimitAnswer) bool {
 // mayRejectNewerStrategies reports whether a request may come from the Ruby SDK or the Python SDK 1. They reject the whole
 // answer if it contains a strategy that their models lack.
 func mayRejectNewerStrategies(r *http.Request, view state.View, tenant state.TenantID) bool {
-	return isRubySDK(r) || strings.HasSuffix(r.UserAgent(), "/python") && !call.UsesPythonSDK2(view, tenant)
+	isPythonSDK1 := strings.HasSuffix(r.UserAgent(), "/python") && !call.UsesPythonSDK2(view, tenant)
+	return isRubySDK(r) || isPythonSDK1
 }
 
 // findWorkflow returns the workflow in the path of a request.

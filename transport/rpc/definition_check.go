@@ -96,7 +96,7 @@ var indexPattern = regexp.MustCompile(`\[("(\\.|[^"\\])*"|\d+)\]`)
 // because SDKs repeat the registration after them.
 func mustRefuseRegistration(err error) bool {
 	no, ok := apierror.RefusalOf(err)
-	if !ok || no.Code != fsm.CodeInvalid && no.Code != fsm.CodeConflict {
+	if isAboutDefinition := ok && (no.Code == fsm.CodeInvalid || no.Code == fsm.CodeConflict); !isAboutDefinition {
 		return true
 	}
 	if no.Why.Code.Name() == cause.NodesTooOld.Name() { // the name of the workflow can't be stored yet
@@ -109,7 +109,8 @@ func mustRefuseRegistration(err error) bool {
 	long := len(no.Got) >= refusal.MaxGot // the value was probably refused for its length, which Hatchet doesn't limit
 	switch last := field[strings.LastIndexByte(field, '.')+1:]; last {
 	case "name": // Limpet can't store a workflow without its name, and code that declares a sticky key was written for Limpet
-		return field == "name" || field == "opts.name" || no.Code == fsm.CodeInvalid && strings.HasPrefix(no.Got, limpetv1.StickyKeyPrefix)
+		isInvalidStickyKey := no.Code == fsm.CodeInvalid && strings.HasPrefix(no.Got, limpetv1.StickyKeyPrefix)
+		return field == "name" || field == "opts.name" || isInvalidStickyKey
 	case "readable_id":
 		return strings.TrimSpace(no.Got) == "" || no.Why.Code == cause.TaskNameTaken
 	case "parents":

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"maps"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
@@ -157,7 +156,10 @@ func (s *durableStream) record() {
 	}
 	// If this node doesn't know the worker yet, checkLife tries again.
 	w := s.ownWorker(view, l.worker)
-	if w == nil || l.isRecorded && l.era == view.Era() && !w.Steps.Closed {
+	if w == nil {
+		return
+	}
+	if isRecordTrue := l.isRecorded && l.era == view.Era() && !w.Steps.Closed; isRecordTrue {
 		return
 	}
 	held, err := l.session.Attach(s.ctx)
@@ -168,10 +170,13 @@ func (s *durableStream) record() {
 		return
 	}
 	l.isRecorded, l.era = true, view.Era()
-	if !strings.EqualFold(w.SDK, compat.SDKS_PYTHON.String()) && !strings.EqualFold(w.SDK, compat.SDKS_TYPESCRIPT.String()) {
-		return
+	if hasSDK(w, compat.SDKS_PYTHON) || hasSDK(w, compat.SDKS_TYPESCRIPT) {
+		l.addDoubts(s.cfg.Backend.View(), held)
 	}
-	view = s.cfg.Backend.View()
+}
+
+// addDoubts is called at the start of a stream whose SDK drops frames. held contains the attempts that its worker holds.
+func (l *streamLife) addDoubts(view state.View, held map[state.TaskRunID]int32) {
 	wasEvicted := func(id state.TaskRunID) bool {
 		log, ok := view.DurableLog(id)
 		return ok && log.Evictions > 0
@@ -347,7 +352,11 @@ func (l *streamLife) delaysResults(i *invocation) bool {
 // isAttemptOver reports whether this node knows that an attempt has ended.
 func (s *durableStream) isAttemptOver(view state.View, task state.TaskRunID, attempt int32) bool {
 	t, ok := view.TaskRun(task)
-	return ok && t.Tenant == s.tenant && (t.Attempt > attempt || t.Attempt == attempt && t.Status.Final())
+	if !ok || t.Tenant != s.tenant {
+		return false
+	}
+	isReplaced, hasEnded := t.Attempt > attempt, t.Attempt == attempt && t.Status.Final()
+	return isReplaced || hasEnded
 }
 
 // checkLife keeps the record of the stream true, and restarts the attempts in doubt whose time is over.

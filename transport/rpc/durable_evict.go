@@ -52,7 +52,8 @@ func (s *durableStream) evict(i *invocation, r *compatv1.DurableTaskRequest) {
 	_, err := s.submit(i, r, "evict", 0, func(context.Context) (*limpetv1.Command, error) {
 		return s.evictCommand(i, request.CleanReason(r.GetEvictInvocation().GetReason())), nil
 	})
-	if no, ok := errors.AsType[*fsm.Refusal](err); err != nil && (!ok || !isOver(no) && no.Code != fsm.CodeNotFound) {
+	no, ok := errors.AsType[*fsm.Refusal](err)
+	if isAttemptGone := ok && (isOver(no) || no.Code == fsm.CodeNotFound); err != nil && !isAttemptGone {
 		s.setEvicting(i, false)
 		s.sendError(i.ref(0, 0), err)
 		return
@@ -118,7 +119,8 @@ func (s *durableStream) mayContinue(view state.View, i *invocation) (may bool, u
 		}
 	}
 	// SDKs measure the ttl from the start of the oldest wait, so it can end while another branch goes from step to step.
-	return may || isRecent(continuedAt) && continuedAt.Sub(waitsSince) >= askDelay/2, unawaited
+	hasActiveBranch := isRecent(continuedAt) && continuedAt.Sub(waitsSince) >= askDelay/2
+	return may || hasActiveBranch, unawaited
 }
 
 // judgeUnasked is called at an eviction for an ended step whose result the worker hasn't asked for. mayAsk is true if the

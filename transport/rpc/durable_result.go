@@ -287,8 +287,9 @@ func (s *durableStream) markAsked(key taskAttempt, steps []stepPosition) bool {
 			continue
 		}
 		d := i.delivery(at)
-		// Either later results may have passed the step, or the worker has not received the result.
-		if d.sent.IsZero() && !d.asked || !d.sent.IsZero() && time.Since(d.sent) > askDelay {
+		mayBePassed := d.sent.IsZero() && !d.asked // by later results
+		mayBeLost := !d.sent.IsZero() && time.Since(d.sent) > askDelay
+		if mayBePassed || mayBeLost {
 			i.sendAgain(at)
 		}
 		if !d.asked && !d.answered.IsZero() {
@@ -429,7 +430,8 @@ func (s *durableStream) returnResults(i *invocation, steps []*state.DurableStep)
 // arrive first, because programs can react only to it. stopWaitingFunction returns false if it must be called again
 // later.
 func (s *durableStream) stopWaitingFunction(view state.View, i *invocation) (done bool) {
-	if l, ok := view.DurableLog(i.task); !ok || l.Open == 0 && i.endedAt.IsZero() {
+	l, ok := view.DurableLog(i.task)
+	if mayWait := ok && (l.Open != 0 || !i.endedAt.IsZero()); !mayWait {
 		return true
 	}
 	if i.endedAt.IsZero() {
@@ -458,7 +460,7 @@ func (s *durableStream) dueResults(view state.View, l *state.DurableLog, i *invo
 	next := view.NextStepToRepeat(l)
 	for step := range view.EndedSteps(l.Task, i.handled) {
 		if l.Contains(step) {
-			if step.Attempt != i.attempt || next != nil && next.Precedes(step) {
+			if awaitsRepeat := next != nil && next.Precedes(step); step.Attempt != i.attempt || awaitsRepeat {
 				return due
 			}
 			send, wait := i.checkResult(step, w)
@@ -540,7 +542,8 @@ func (i *invocation) repeatUnconfirmed() {
 func (i *invocation) repeatedResults(view state.View, l *state.DurableLog) (due []*state.DurableStep) {
 	for at := range i.again {
 		step, ok := view.DurableStep(l.Task, at.branch, at.node)
-		if ok && step.Order != 0 && step.Order <= i.handled && step.Attempt == i.attempt && l.Contains(step) && i.delivery(at).sent.IsZero() {
+		isHandled := ok && step.Order != 0 && step.Order <= i.handled
+		if isHandled && step.Attempt == i.attempt && l.Contains(step) && i.delivery(at).sent.IsZero() {
 			i.markSent(at)
 			due = append(due, step)
 		}

@@ -102,7 +102,8 @@ func roomHold(no *fsm.Refusal) *cause.Reason {
 func (s *durableStream) canHold(i *invocation, hasChanged bool) bool {
 	view := s.cfg.Backend.View()
 	l, ok := view.DurableLog(i.task)
-	return view.Has(feature.DurableHolds) && (!hasChanged || ok && !l.Replayed)
+	isUnattended := ok && !l.Replayed
+	return view.Has(feature.DurableHolds) && (!hasChanged || isUnattended)
 }
 
 // handleChangedStep handles the command of a step that differs from the stored ones. It has the results of propose.
@@ -141,7 +142,8 @@ func (s *durableStream) endTrial(i *invocation) (hasEnded bool) {
 	}
 	s.mu.Lock()
 	// Another stream may have sent placeholders.
-	early, hasPlaceholders := i.stall.earlyStep, i.stall.earlyStep != nil || !i.beganHere && view.IsTrial(t)
+	isContinuedTrial := !i.beganHere && view.IsTrial(t)
+	early, hasPlaceholders := i.stall.earlyStep, i.stall.earlyStep != nil || isContinuedTrial
 	s.mu.Unlock()
 	if l, ok := view.DurableLog(i.task); !ok || !hasPlaceholders || l.Attempt != i.attempt || view.NextStepToRepeat(l) != nil {
 		return false
@@ -205,7 +207,8 @@ func (i *invocation) isWaiting(view state.View, l *state.DurableLog, w *state.Wo
 		if step.State != state.StepOpen || step.Kind == state.StepMemo || step.Attempt != i.attempt || !l.Contains(step) {
 			continue
 		}
-		if i.delivery(stepPosition{step.Branch, step.Node}).asked || step.Kind == state.StepWait && !asksForEach(w) {
+		waitsUnasked := step.Kind == state.StepWait && !asksForEach(w)
+		if i.delivery(stepPosition{step.Branch, step.Node}).asked || waitsUnasked {
 			return true
 		}
 	}
@@ -255,7 +258,8 @@ func (s *durableStream) endAttempt(i *invocation, cmd *limpetv1.Command, why str
 func (s *durableStream) proposeUntilAnswered(i *invocation, cmd *limpetv1.Command) bool {
 	for {
 		err := s.proposeAlone(i, "stop", &limpetv1.Command{Kind: cmd.GetKind()})
-		if no, ok := errors.AsType[*fsm.Refusal](err); err == nil || ok && !isTemporary(no) {
+		no, ok := errors.AsType[*fsm.Refusal](err)
+		if isRefusedForGood := ok && !isTemporary(no); err == nil || isRefusedForGood {
 			return true
 		}
 		select {

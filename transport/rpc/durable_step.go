@@ -187,8 +187,9 @@ func (s *durableStream) propose(i *invocation, r *compatv1.DurableTaskRequest, w
 		s.mu.Unlock()
 	}
 	no, isRefusal := apierror.RefusalOf(err)
+	isStepRefused := isRefusal && !isOver(no)
 	switch {
-	case (err == nil || isRefusal && !isOver(no)) && s.endTrial(i):
+	case (err == nil || isStepRefused) && s.endTrial(i):
 		return nil, false
 	case err == nil:
 		return res.IDs, true

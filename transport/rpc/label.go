@@ -36,7 +36,7 @@ func convertDesiredLabels(field string, in map[string]*compatv1.DesiredWorkerLab
 	out := make([]*limpetv1.LabelWish, 0, len(in))
 	for _, key := range slices.Sorted(maps.Keys(in)) {
 		w := in[key]
-		if key == "" || w.StrValue == nil && w.IntValue == nil && !w.GetRequired() {
+		if key == "" || (w.StrValue == nil && w.IntValue == nil && !w.GetRequired()) {
 			continue // ignore labels without a key, and optional labels without a value
 		}
 		l, err := convertLabel(field, key, w.StrValue, w.IntValue)

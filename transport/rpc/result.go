@@ -60,7 +60,7 @@ func runFinishedEvent(view state.View, run *state.Run, limit int) *compat.Workfl
 	long, wished := oversizedOutputs(view, run, limit), call.CancelledOnPurpose(view, run)
 	for i, id := range run.Tasks {
 		t, found := view.TaskRun(id)
-		if !ok || !found || i == version.OnFailure && t.Status == state.Skipped {
+		if !ok || !found || (i == version.OnFailure && t.Status == state.Skipped) {
 			continue // an on-failure task that didn't run has no result
 		}
 		if long[id] {

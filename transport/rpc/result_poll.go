@@ -153,7 +153,7 @@ func (p *pollDelays) updateSampleLocked(view state.View, run *state.Run, trigger
 			isSlow = true
 		}
 	}
-	if p.samples == nil || !hasSample && len(p.samples) >= maxSampledWorkflows {
+	if lacksRoom := !hasSample && len(p.samples) >= maxSampledWorkflows; p.samples == nil || lacksRoom {
 		p.samples = map[state.WorkflowID]speedSample{}
 	}
 	p.samples[run.Workflow] = speedSample{trigger, isSlow}

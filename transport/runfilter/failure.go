@@ -86,7 +86,10 @@ func (f *Filter) matchesFailure(v state.View, r *state.Run) bool {
 		text := say.End(t.Cause, t.Error, t.Why)
 		f.cost += len(text) / bytesPerCost
 		// Some SDKs send errors as JSON, which escapes a part of the text that users see.
-		return contains(text) || strings.ContainsRune(text, '\\') && (contains(taskerror.Message(text)) || contains(taskerror.WithStackTrace(text)))
+		if contains(text) {
+			return true
+		}
+		return strings.ContainsRune(text, '\\') && (contains(taskerror.Message(text)) || contains(taskerror.WithStackTrace(text)))
 	})
 }
 
@@ -174,6 +177,7 @@ func looksLikeID(word string, hasPrefix bool) bool {
 			}
 		}
 	}
-	looksRandom := len(word) >= minToken && (5*changes >= 2*len(word) || hasPrefix && changes > 0)
-	return digitChanges > 2 || looksRandom && !camelCase.MatchString(word)
+	changesOften := 5*changes >= 2*len(word)
+	looksRandom := len(word) >= minToken && (changesOften || (hasPrefix && changes > 0))
+	return digitChanges > 2 || (looksRandom && !camelCase.MatchString(word))
 }

@@ -189,8 +189,11 @@ func (f *Filter) MatchesRow(v state.View, row *runindex.Row) bool {
 	if !f.Refusals.matches(row.Status, row.Refusal) {
 		return false
 	}
+	if needsFailure := f.Error != "" || f.Group != ""; needsFailure && row.Status != state.Failed {
+		return false
+	}
 	return (f.StickyKey == "" || f.mayMatchTag(row.Tag)) && f.HasStatus(row.Status) && f.matchesRowExceptStatus(v, row) && f.Running == "" &&
-		(f.Error == "" || row.Status == state.Failed) && (f.Group == "" || row.Status == state.Failed && FailureOf(v, row).ID() == f.Group)
+		(f.Group == "" || FailureOf(v, row).ID() == f.Group)
 }
 
 // TagFilter returns the function with which the history can skip runs, or nil if the filter has no sticky key.
@@ -205,7 +208,8 @@ func (f *Filter) mayMatchTag(tag runindex.KeyTag) bool {
 	if f.keyHash == runindex.UnknownKey {
 		f.keyHash = runindex.HashKey(f.StickyKey)
 	}
-	return tag.Hash == f.keyHash && tag.LastLine >= f.MinLastLine || tag.Hash == runindex.UnknownKey
+	matches := tag.Hash == f.keyHash && tag.LastLine >= f.MinLastLine
+	return matches || tag.Hash == runindex.UnknownKey
 }
 
 // NeedsRecord reports whether [Filter.Matches] must check a run whose row matches. A row has only a hash of the sticky key.
@@ -219,8 +223,8 @@ func (f *Filter) matchesRowExceptStatus(v state.View, row *runindex.Row) bool {
 	if f.ByEnd {
 		at = row.FinishedWall
 	}
-	if row.Tenant != f.Tenant || at < f.Since || at > f.Until || f.ByEnd && !row.Status.Final() ||
-		!emptyOrContains(f.Workflows, row.Workflow) || !strings.HasPrefix(string(row.End.Run), f.IDPrefix) {
+	isInTime := at >= f.Since && at <= f.Until && (!f.ByEnd || row.Status.Final())
+	if row.Tenant != f.Tenant || !isInTime || !emptyOrContains(f.Workflows, row.Workflow) || !strings.HasPrefix(string(row.End.Run), f.IDPrefix) {
 		return false
 	}
 	if f.WorkflowName == "" {
@@ -254,9 +258,13 @@ func (f *Filter) matchesExceptStatus(v state.View, r *state.Run) bool {
 	if f.StickyKey != "" && (r.Sticky == nil || r.Sticky.ID != f.StickyKey) {
 		return false
 	}
-	if row := runindex.RowOf(r, nil); !f.matchesRowExceptStatus(v, &row) ||
-		f.Parent != "" && f.Parent != string(r.ParentTaskRun) && f.Parent != string(r.ParentRun) ||
-		f.Event != "" && f.Event != r.EventID || len(f.Keys) > 0 && (r.Key == "" || !slices.Contains(f.Keys, r.Key)) {
+	if row := runindex.RowOf(r, nil); !f.matchesRowExceptStatus(v, &row) {
+		return false
+	}
+	matchesParent := f.Parent == "" || f.Parent == string(r.ParentTaskRun) || f.Parent == string(r.ParentRun)
+	matchesEvent := f.Event == "" || f.Event == r.EventID
+	matchesKeys := len(f.Keys) == 0 || (r.Key != "" && slices.Contains(f.Keys, r.Key))
+	if !matchesParent || !matchesEvent || !matchesKeys {
 		return false
 	}
 	if (f.Error != "" || f.Group != "") && !f.matchesFailure(v, r) {

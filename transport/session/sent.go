@@ -37,7 +37,7 @@ func (l *sentAttempts) add(t *state.TaskRun) {
 func (l *sentAttempts) update(view state.View, w state.WorkerID) (unsent []*state.TaskRun, ended []sentAttempt) {
 	rest, kept := *l, (*l)[:0]
 	for id, attempt := range view.AssignedAttempts(w) {
-		for len(rest) > 0 && (rest[0].task < id || rest[0].task == id && rest[0].attempt != attempt) {
+		for len(rest) > 0 && (rest[0].task < id || (rest[0].task == id && rest[0].attempt != attempt)) {
 			ended, rest = append(ended, rest[0]), rest[1:]
 		}
 		if len(rest) > 0 && rest[0].task == id {

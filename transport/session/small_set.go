@@ -10,7 +10,7 @@ type smallSet[T comparable] struct {
 
 func (s *smallSet[T]) has(x T) bool {
 	_, isAmongOthers := s.others[x]
-	return isAmongOthers || s.hasFirst && s.first == x
+	return isAmongOthers || (s.hasFirst && s.first == x)
 }
 
 func (s *smallSet[T]) add(x T) {

@@ -100,7 +100,7 @@ func workerNameOrID(name string, id state.WorkerID) string {
 // leader, and which nodes are reachable. At the first observation, old is empty, and the only event is about the
 // current leader.
 func eventsBetweenStandings(old, now *clusterapi.Standing) (out []Event) {
-	if now.Leader != old.Leader || now.Leader != "" && now.Term != old.Term {
+	if isReelected := now.Leader != "" && now.Term != old.Term; now.Leader != old.Leader || isReelected {
 		e := Event{Type: Elections, Code: "LEADER_LOST", Text: "no leader: requests wait for an election", Kind: "node", Subject: string(old.Leader)}
 		if now.Leader != "" {
 			e.Code, e.Subject = leaderElected, string(now.Leader)

@@ -31,7 +31,7 @@ func New(name, version string, errorText bool, variable func(string) string, log
 	named := first("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT", "OTEL_EXPORTER_OTLP_ENDPOINT") != ""
 	exporters := strings.FieldsFunc(first("OTEL_TRACES_EXPORTER"), func(r rune) bool { return r == ',' || r == ' ' })
 	chosen := slices.Contains(exporters, "otlp")
-	if strings.EqualFold(first("OTEL_SDK_DISABLED"), "true") || !named && !chosen {
+	if isWanted := named || chosen; !isWanted || strings.EqualFold(first("OTEL_SDK_DISABLED"), "true") {
 		return nil
 	}
 	if len(exporters) > 0 && !chosen {

@@ -47,7 +47,7 @@ func traceOriginOf(r *state.Run, find runFinder, depth int) traceOrigin {
 			above, had := parseTraceParent(parent.Run.Metadata)
 			// Children inherit the metadata of their parents. So if both have the same trace context, it belongs to the
 			// parent.
-			if !ok || had && string(above.parent) == string(own.parent) {
+			if !ok || (had && string(above.parent) == string(own.parent)) {
 				c := traceOriginOf(parent.Run, find, depth+1)
 				c.parent = spanID(string(parent.Run.ID), "run", 0)
 				for _, t := range parent.Tasks {

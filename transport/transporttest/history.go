@@ -64,7 +64,8 @@ func (n *Node) PastRows(before state.RunEnd, wants runindex.TagFilter, visit run
 		if wants != nil && !wants(runindex.TagOf(a)) {
 			return true
 		}
-		return before != (state.RunEnd{}) && !state.EndOf(a.Run).Before(before) || VisitRow(a, visit)
+		isTooNew := before != (state.RunEnd{}) && !state.EndOf(a.Run).Before(before)
+		return isTooNew || VisitRow(a, visit)
 	})
 }
 

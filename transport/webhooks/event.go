@@ -84,7 +84,7 @@ func (c *Call) decodePayload(from limpetv1.WebhookSource) ([]byte, error) {
 			return input.Payload("payload", []byte(fields.Get("payload")))
 		}
 	}
-	if !c.isForm() || !slack && from != limpetv1.WebhookSource_WEBHOOK_SOURCE_GENERIC {
+	if sendsForms := slack || from == limpetv1.WebhookSource_WEBHOOK_SOURCE_GENERIC; !c.isForm() || !sendsForms {
 		if len(bytes.TrimSpace(c.Body)) == 0 {
 			return nil, input.Invalid("body", "", "must be a JSON object, but is empty", "")
 		}
@@ -149,7 +149,8 @@ func encodeJSON(all any) ([]byte, error) {
 func (c *Call) headersJSON(x *trigger.Webhook) []byte {
 	out := make(map[string]string, len(c.Header))
 	for name, values := range c.Header {
-		secret := name == "Authorization" || name == "Cookie" || x.Auth.Type == limpetv1.WebhookAuthType_WEBHOOK_AUTH_TYPE_API_KEY && name == http.CanonicalHeaderKey(x.Auth.Header)
+		isAPIKey := x.Auth.Type == limpetv1.WebhookAuthType_WEBHOOK_AUTH_TYPE_API_KEY && name == http.CanonicalHeaderKey(x.Auth.Header)
+		secret := name == "Authorization" || name == "Cookie" || isAPIKey
 		if !secret && len(values) > 0 {
 			out[strings.ToLower(name)] = input.Clean(values[0])
 		}
