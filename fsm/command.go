@@ -3,10 +3,14 @@ package fsm
 import (
 	"fmt"
 	"slices"
+	"strconv"
+	"time"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/feature"
+	"github.com/limpet-dev/limpet/fsm/ids"
+	"github.com/limpet-dev/limpet/fsm/settings"
 	"github.com/limpet-dev/limpet/fsm/state"
 )
 
@@ -310,4 +314,126 @@ func WasApplied(v state.View, c Command) bool {
 	}
 	_, ok := v.StoredResult(string(c.GetRequestId()))
 	return ok
+}
+
+// applyCommand gives a command the next sequence number, and applies it. If the command is a repeated request whose
+// result is stored, applyCommand returns that result and changes nothing.
+func (m *Machine) applyCommand(c Command) Result {
+	s := m.st
+	seq := s.NextSeq()
+	m.firstEffect = len(m.effects)
+	id := string(c.GetRequestId())
+	keep := isRemembered(c)
+	if keep { // the results of all other commands are never stored, so they need no lookup in this large table
+		if old, ok := s.StoredResult(id); ok {
+			r := storedResult(old)
+			r.RequestID, r.Seq, r.Ignored = id, seq, true
+			return r
+		}
+	}
+	r, refusal := m.callHandler(c)
+	m.finishCommand()
+	r.RequestID, r.Seq, r.Refusal = id, seq, refusal
+	mayPassLater := refusal != nil && (refusal.Code == CodeBusy || refusal.Code == CodeExhausted)
+	if keep && !mayPassLater {
+		m.storeResult(id, r)
+	}
+	return r
+}
+
+func (m *Machine) bootstrap(c *limpetv1.Bootstrap) (Result, *Refusal) {
+	s := m.st
+	if id := s.ClusterID(); id != "" {
+		return Result{IDs: []string{id}, Ignored: true}, nil
+	}
+	if !ids.Valid(c.GetTenantId()) {
+		return Result{}, refuse(CodeInvalid, "tenant_id", c.GetTenantId(), cause.MustBeUUID)
+	}
+	if c.GetClusterId() == "" || c.GetKeyId() == "" || len(c.GetKey()) == 0 {
+		return Result{}, refuse(CodeInvalid, "bootstrap", c.GetClusterId(), cause.BootstrapMissing)
+	}
+	if c.GetSettings() != nil {
+		if _, refusal := m.putSettings(&limpetv1.PutSettings{Settings: c.GetSettings()}); refusal != nil {
+			return Result{}, refusal
+		}
+	}
+	if level := int(c.GetLevel()); level > s.Level() {
+		s.SetLevel(level)
+	}
+	s.SetClusterID(c.GetClusterId())
+	s.SetTenant(&state.Tenant{ID: state.TenantID(c.GetTenantId()), Name: c.GetTenantName(), CreatedWall: s.Wall()})
+	s.SetKey(&state.Key{ID: c.GetKeyId(), Private: c.GetKey(), Public: c.GetPublicKey(), CreatedWall: s.Wall()})
+	return Result{IDs: []string{c.GetClusterId()}}, nil
+}
+
+func (m *Machine) putSettings(c *limpetv1.PutSettings) (Result, *Refusal) {
+	s, wrong, got := settings.Read(c.GetSettings())
+	if wrong != "" {
+		return Result{}, refuse(CodeInvalid, wrong, itoa(got), cause.NegativeSetting)
+	}
+	m.st.SetSettings(s)
+	return Result{}, nil
+}
+
+// The results of requests are stored so that a repeated request doesn't apply its command twice. A result is deleted
+// after maxStoredResultAge, or earlier if there are more than maxStoredResults results. It is kept for at least
+// minStoredResultAge, because clients repeat requests for a shorter time.
+const (
+	maxStoredResultAge = 2 * time.Minute
+	minStoredResultAge = 20 * time.Second
+	maxStoredResults   = 100_000
+)
+
+// storedResult converts the stored result of a request to a [Result].
+func storedResult(r *state.StoredResult) Result {
+	res := Result{IDs: r.IDs}
+	for _, place := range r.Taken {
+		if i, err := strconv.Atoi(place); err == nil {
+			res.Taken = append(res.Taken, i)
+		}
+	}
+	if r.Code != CodeNone {
+		res.Refusal = &Refusal{Code: r.Code, Field: r.Field, Got: r.Got, Want: r.Want, Hint: r.Hint}
+		if r.Why != nil {
+			res.Refusal.Why = *r.Why
+		}
+	}
+	return res
+}
+
+// storeResult stores the result of a request.
+func (m *Machine) storeResult(id string, res Result) {
+	s := m.st
+	r := &state.StoredResult{ID: id, Seq: s.Seq(), At: s.Now(), IDs: res.IDs}
+	for _, i := range res.Taken {
+		r.Taken = append(r.Taken, itoa(i))
+	}
+	if refusal := res.Refusal; refusal != nil {
+		why := truncateReason(refusal.Why)
+		r.Code, r.Field, r.Got, r.Why = refusal.Code, refusal.Field, refusal.Got, &why
+		if !s.Has(feature.ReasonCodes) {
+			r.Why = nil
+			r.Want, r.Hint = refusal.Stored()
+		}
+	}
+	s.AddStoredResult(r)
+}
+
+func (m *Machine) removeOldResults() {
+	s := m.st
+	for range removalLimit(s.CountStoredResults() - maxStoredResults) {
+		at, ok := s.OldestStoredResultTime()
+		if !ok || s.Now().Sub(at) < storedResultAge(s.View) {
+			return
+		}
+		s.DeleteOldestStoredResult()
+	}
+}
+
+// storedResultAge returns how long the oldest stored result is kept.
+func storedResultAge(v state.View) time.Duration {
+	if v.CountStoredResults() > maxStoredResults {
+		return minStoredResultAge
+	}
+	return maxStoredResultAge
 }

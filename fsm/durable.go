@@ -16,9 +16,9 @@ import (
 //	durable_wait.go     waits for sleeps and events
 //	durable_lookback.go events that were pushed before a wait began
 //	durable_child.go    child runs and memos
-//	durable_refusal.go  refused steps, and failed steps that a retry or a replay takes anew
+//	durable_match.go  refused steps, and failed steps that a retry or a replay takes anew
 //	durable_evict.go    a task leaves its worker, and is queued again when a step ends
-//	durable_hold.go     a task leaves its worker, and tries again after a pause
+//	durable_evict.go     a task leaves its worker, and tries again after a pause
 //	durable_output.go   streamed output that a later attempt sends again
 //
 // Each attempt has its own number, also after an eviction, so that reports and steps of an earlier one are refused.

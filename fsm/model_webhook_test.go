@@ -5,7 +5,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm"
 )
 
-// changeWebhook creates, changes or deletes a webhook. webhook_test.go covers the events of webhooks.
+// changeWebhook creates, changes or deletes a webhook. event_webhook_test.go covers the events of webhooks.
 func (m *model) changeWebhook() {
 	const name = "hook"
 	if m.oneIn(3, "delete") {

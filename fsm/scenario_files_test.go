@@ -39,7 +39,7 @@ import (
 //	restore-backup   continue from a snapshot in a new era; verifyReplay fails afterwards, because this is no log entry
 //	no-scheduler | assign RUN.TASK WORKER [move|borrow] | suspect NODE KEEP | own-mode WORKER MODE | label WORKER KEY=VALUE
 //	? worker W | ? drain W | ? audit | ? lease W | ? slots W | ? labels W | ? woken
-//	trigger ... sticky=SPACE/KEY [release] | worker ... keys.SPACE=max=2,free=forget   see sticky_key_test.go
+//	trigger ... sticky=SPACE/KEY [release] | worker ... keys.SPACE=max=2,free=forget   see key_binding_test.go
 //	worker ... shared-slots=N class.SPACE=VERSION[,no-evict][,keeps][,shared/METHOD][,once/METHOD]   for tasks with the option shared, and options of classes
 //	commit RUN.TASK CHANGE ... | ? state SPACE/KEY   see scenario_stored_test.go
 //	? cleanups   the cleanup runs with their reasons and workers, oldest first

@@ -96,7 +96,7 @@ import (
 //	                    the queued task runs, and ends with a check of the old worker's drain
 //	clearPin            schedule the cleanup run, or postpone it until the next pin; news; check the drain
 //
-// A finished run keeps its pin for replays. pin.go explains which worker a pin allows.
+// A finished run keeps its pin for replays. run_pin.go explains which worker a pin allows.
 //
 // # The end of a command
 //

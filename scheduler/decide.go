@@ -70,7 +70,7 @@ func AssignUntilDone(draft *fsm.Draft, shouldStop func() bool) {
 //     worker, so if the first one finds no worker, the pass skips the others.
 //
 // A pass doesn't see a cohort at all while no connected worker has its action and its required labels. A new rule that
-// lets such task runs start must also change isServed in fsm/state/taskcohort.go.
+// lets such task runs start must also change isServed in fsm/state/cohort.go.
 //
 // # Phases of a pass
 //
@@ -84,7 +84,7 @@ func AssignUntilDone(draft *fsm.Draft, shouldStop func() bool) {
 //     have chosen. Draining workers also get the children of their tasks that found no other worker (drain.go).
 //
 // Each choice is a command, which the draft applies at once or refuses. So later choices see the earlier ones, and the
-// scheduler can't break a rule of the state machine. fsm/eligible.go and fsm/pin.go decide which workers can run a task
+// scheduler can't break a rule of the state machine. fsm/worker_eligible.go and fsm/run_pin.go decide which workers can run a task
 // run; the scheduler only chooses among them.
 //
 // # Limits, and the cursor

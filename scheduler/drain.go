@@ -7,7 +7,7 @@ import (
 )
 
 // assignChildrenInDrain assigns child runs to the draining worker of their parent, if no other worker can run them; see
-// fsm/drain_children.go. The rest of the pass skips task runs that no active worker can run, so this search begins at the
+// fsm/worker_drain.go. The rest of the pass skips task runs that no active worker can run, so this search begins at the
 // parents. It starts again in each pass, and ends when the budget is used up.
 func (d *decider) assignChildrenInDrain(id state.WorkerID) {
 	if w := d.view.MustWorker(id); w.Mode != state.ModeDraining || !w.HasFree() || d.view.Counts().Queued == 0 || !d.view.Has(feature.ChildrenInDrain) {

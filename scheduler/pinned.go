@@ -10,7 +10,7 @@ import (
 
 // The scheduler visits each worker for which pinned task runs wait. It tries the front of the worker's queue in order.
 // If these task runs can't start and the queue is long, it tries the first task run of each group with the same
-// requirements (fsm/state/parkedgroup.go). A visit that runs out of steps continues in the next call of Decide, so no
+// requirements (fsm/state/queue_parked.go). A visit that runs out of steps continues in the next call of Decide, so no
 // task run is overlooked.
 
 // Stages of a visit to a worker, in their order; see [state.VisitPosition].

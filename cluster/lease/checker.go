@@ -17,7 +17,7 @@ const proposeRetryPause = 2 * time.Second
 
 // checker decides on the leader when a worker has lost its lease. Heartbeats are too frequent for the log, so only the
 // leader collects them, in memory, and only its conclusions become commands. The state machine stores the leases, and
-// alone changes them (fsm/lease.go). Each leadership has a new checker.
+// alone changes them (fsm/worker_lease.go). Each leadership has a new checker.
 //
 //	worker --heartbeat--> its node --Batch--> checker --LoseLease, SuspectSessions--> log
 //	                                           ^   ^

@@ -128,12 +128,12 @@ byte elections;
 #define holds(w) (holdsAt(0, w) || holdsAt(1, w))
 #define ties(w) (STICKY == HARD && pin == (w) + 1 && !allFinal)
 
-/* currentObjection of fsm/eligible.go, for one slot. */
+/* currentObjection of fsm/worker_eligible.go, for one slot. */
 #define takes(w) (!drained[w] && !holds(w) && \
 	(mode[w] == ACTIVE || (mode[w] == DRAINING && STICKY == HARD && pin == (w) + 1)))
 
 /* A pin may be taken away only while no worker that is not lost has a task of the
- * run: findMovablePin of fsm/pin_operator.go. */
+ * run: findMovablePin of fsm/run_pin.go. */
 #ifdef BUG_OPERATOR_TAKES_A_HELD_RUN
 #define loose (1)
 #else
@@ -195,7 +195,7 @@ inline lose(w) {
 #endif
 }
 
-/* endLeaseIfDrained of fsm/drain.go. */
+/* endLeaseIfDrained of fsm/worker_drain.go. */
 inline depart(w) {
 	if
 	:: mode[w] == DRAINING && !drained[w] && lease[w] != LOST && !holds(w) && !ties(w) ->
@@ -409,12 +409,12 @@ inline forget(k) {
 	pAttempt[1] = 0; pEpoch[1] = 0; pLostSince[1] = 0
 }
 
-/* restartWaitForPinnedWorker of fsm/pin.go, for the other task run. */
+/* restartWaitForPinnedWorker of fsm/run_pin.go, for the other task run. */
 inline calm(t) {
 	if :: STICKY == SOFT && status[1 - t] == QUEUED -> overflow[1 - t] = 0 :: else fi
 }
 
-/* pinAfterAssignment of fsm/pin.go: ok becomes 0 if the pin does not allow it. */
+/* pinAfterAssignment of fsm/run_pin.go: ok becomes 0 if the pin does not allow it. */
 inline pinAt(t, w, k) {
 	if
 	:: pin == 0 -> pin = w + 1; calm(t)
@@ -449,7 +449,7 @@ inline pinAt(t, w, k) {
 	lease[w] == LIVE && epoch[w] == pEpoch[k] && takes(w))
 #endif
 
-/* assign of fsm/assign.go. x is the task run, y the worker. */
+/* assign of fsm/task_assign.go. x is the task run, y the worker. */
 inline apply(k) {
 	x = pTask[k];
 	y = pWorker[k];

@@ -9,6 +9,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/state/codec"
+	"github.com/limpet-dev/limpet/internal/taskerror"
 )
 
 // This file is the only definition of a class. The state has no table of classes, but recognizes them by their workflows:
@@ -178,7 +179,7 @@ func (v View) CallOf(r *Run) (class, method string) {
 	return class, method
 }
 
-// IsSharedCall reports whether a run is a call of a shared method; see fsm/shared_call.go.
+// IsSharedCall reports whether a run is a call of a shared method; see fsm/class_shared_call.go.
 func (v View) IsSharedCall(r *Run) bool {
 	version, ok := v.Version(r.Version)
 	return ok && version.SharedMethod && r.UsesKey() && v.Has(feature.SharedMethods)
@@ -224,4 +225,32 @@ func (t *CallTimes) Fields(c *codec.Codec) {
 	codec.Num(c, 1, &t.Load)
 	codec.Num(c, 2, &t.Method)
 	codec.Num(c, 3, &t.Save)
+}
+
+// refusedMark is an argument of the reason in a record without contents. It replaces the error of a refused call.
+const refusedMark = "refused"
+
+// RefusalOf returns the code of the AppError with which a method has refused the call r, or "" for all other runs. tasks
+// contains the task runs of r. If the error was not recorded, the code is [taskerror.NotRecorded]. No rule reads the result.
+func RefusalOf(r *Run, tasks []*TaskRun) string {
+	isFailedCall := r.Status == Failed && r.UsesKey() && len(tasks) == 1
+	if !isFailedCall {
+		return ""
+	}
+	t := tasks[0]
+	if t.LacksContents() && slices.Contains(t.Why.Args, refusedMark) {
+		return taskerror.NotRecorded
+	}
+	if code := taskerror.Code(t.Error); taskerror.IsAppCode(code) {
+		return code
+	}
+	return ""
+}
+
+// Refusal is like [RefusalOf] for a run in the view.
+func (v View) Refusal(r *Run) string {
+	if r.Status != Failed {
+		return ""
+	}
+	return RefusalOf(r, v.TasksOf(r))
 }

@@ -44,7 +44,7 @@ func (p PinCause) String() string {
 	return "none"
 }
 
-// Pin binds a run to a worker. A run has at most one pin. fsm/pin.go explains its rules.
+// Pin binds a run to a worker. A run has at most one pin. fsm/run_pin.go explains its rules.
 type Pin struct {
 	Run      RunID
 	Tenant   TenantID

@@ -1,9 +1,18 @@
 package state
 
 import (
+	"slices"
+
+	"github.com/limpet-dev/limpet/fsm/clock"
+	"github.com/limpet-dev/limpet/fsm/definition"
+	"github.com/limpet-dev/limpet/fsm/feature"
+	"github.com/limpet-dev/limpet/fsm/ids"
+	"github.com/limpet-dev/limpet/fsm/label"
 	"github.com/limpet-dev/limpet/fsm/limitstate"
+	"github.com/limpet-dev/limpet/fsm/output"
 	"github.com/limpet-dev/limpet/fsm/settings"
 	"github.com/limpet-dev/limpet/fsm/table"
+	"github.com/limpet-dev/limpet/fsm/trigger"
 )
 
 // State contains the tables and their indexes. Tables are replicated, hashed and written to snapshots. Indexes are
@@ -26,7 +35,7 @@ type tables struct {
 	workflows       table.Map[WorkflowID, *Workflow]
 	versions        table.CachedMap[VersionID, *Version]
 	workers         table.CachedMap[WorkerID, *Worker]
-	runRecords      table.CachedMap[string, runRecord] // see runs, tasks and pins in run_record.go
+	runRecords      table.CachedMap[string, runRecord] // see runs, tasks and pins in run.go
 	runsByDedupeKey table.Map[string, RunID]
 	storedResults   resultTable
 	events          table.Map[string, *Event]
@@ -196,3 +205,92 @@ func (s *State) EnableCache() {
 	tablesOf(s.View).claims.EnableCache(true)
 	tablesOf(s.View).bindings.EnableCache(true)
 }
+
+// A level is a version of the state machine's rules. Package [feature] lists what differs between the levels.
+const (
+	// FirstLevel is the level of a cluster whose level was never raised.
+	FirstLevel = 2
+	// NewestLevel is the newest level that this build knows.
+	NewestLevel = 9
+)
+
+// Level returns the level of the rules by which commands are applied.
+//
+//go:noinline
+func (v View) Level() int {
+	return max(tablesOf(v).level, FirstLevel)
+}
+
+// Has reports whether the cluster has reached the level of a feature. Every rule that differs between levels calls it.
+//
+//go:noinline
+func (v View) Has(f feature.Feature) bool { return v.Level() >= f.Level() }
+
+// SetLevel switches the state to the rules of a level.
+//
+//go:noinline
+func (s *State) SetLevel(to int) { tablesOf(s.View).level = to }
+
+// Unserved returns the names of the features that a version needs and that the cluster does not support at its level.
+// No run of the version starts while there are any, because the run would ignore part of its definition.
+func (v View) Unserved(version *Version) []string {
+	if len(version.GatedFeatures) == 0 {
+		return nil
+	}
+	return slices.DeleteFunc(slices.Clone(version.GatedFeatures), func(name string) bool {
+		return v.Has(definition.GatedFeature(name))
+	})
+}
+
+type (
+	// Label is a label of a worker. Its value is either a text or a number.
+	Label = label.Label
+	// LabelWish is a label that a task requires or prefers on its worker.
+	LabelWish = label.Wish
+	// Instant is a point in cluster time, in nanoseconds.
+	Instant = clock.Instant
+	// Seq is the number of a command. It orders objects by their creation.
+	Seq = clock.Seq
+	// Stamp contains the times that the leader writes into a log entry.
+	Stamp = clock.Stamp
+)
+
+type (
+	// TenantID identifies a tenant. Package ids describes all types of IDs.
+	TenantID = ids.Tenant
+	// WorkflowID identifies a workflow.
+	WorkflowID = ids.Workflow
+	// VersionID identifies a version of a workflow.
+	VersionID = ids.Version
+	// WorkerID identifies a worker.
+	WorkerID = ids.Worker
+	// RunID identifies a run.
+	RunID = ids.Run
+	// TaskRunID identifies a task run.
+	TaskRunID = ids.TaskRun
+	// NodeID identifies a coordinator node.
+	NodeID = ids.Node
+	// SessionID identifies a stream of a worker.
+	SessionID = ids.Session
+)
+
+type (
+	// Schedule starts runs of a workflow at certain times.
+	Schedule = trigger.Schedule
+	// ScheduleID identifies a schedule.
+	ScheduleID = trigger.ScheduleID
+	// Event is an event from outside of the cluster. It can start runs, and meet the conditions of tasks.
+	Event = trigger.Event
+	// EventStart is the result of an event for one workflow.
+	EventStart = trigger.Start
+	// Filter selects the events that start runs of a workflow.
+	Filter = trigger.Filter
+	// FilterID identifies a filter.
+	FilterID = trigger.FilterID
+	// RateLimit limits the number of units that tasks may use in a window of time.
+	RateLimit = limitstate.RateLimit
+	// LogLine is a log line of a task.
+	LogLine = output.Line
+	// Chunk is a piece of the output that a task streams.
+	Chunk = output.Chunk
+)

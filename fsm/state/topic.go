@@ -341,3 +341,173 @@ func (s *State) rebuildTopics() {
 		return true
 	})
 }
+
+// Producer records how far a client has published to a topic, so that a repeated request isn't stored twice.
+type Producer struct {
+	Tenant TenantID
+	Topic  TopicID
+	ID     string
+	// The producer's latest request had the messages from First to Next-1, by the producer's own numbers. Checksum is
+	// the checksum of these messages.
+	First, Next int64
+	Checksum    int64
+	// Until is the time at which the record is deleted.
+	Until Instant
+}
+
+// Fields implements codec.Object.
+func (p *Producer) Fields(c *codec.Codec) {
+	codec.Name(c, 1, &p.Tenant)
+	codec.Str(c, 2, &p.Topic)
+	codec.Str(c, 3, &p.ID)
+	codec.Num(c, 4, &p.First)
+	codec.Num(c, 5, &p.Next)
+	codec.Num(c, 6, &p.Checksum)
+	codec.Num(c, 7, &p.Until)
+}
+
+// ProducerKey returns the key of a producer, which is also the ID of its timer.
+func ProducerKey(topic TopicID, id string) string { return string(topic) + "\x00" + id }
+
+func (p *Producer) key() string { return ProducerKey(p.Topic, p.ID) }
+
+// Cost returns the approximate size of the record in bytes. The fields, the table and the timer each have the texts.
+func (p *Producer) Cost() int { return producerOverhead + 3*(len(p.Topic)+len(p.ID)) }
+
+// Producer returns a producer by its [ProducerKey].
+//
+//go:noinline
+func (v View) Producer(key string) (*Producer, bool) { return tablesOf(v).producers.Get(key) }
+
+// SetProducer stores a producer. The caller must not change it afterwards.
+//
+//go:noinline
+func (s *State) SetProducer(p *Producer) {
+	if old, had := tablesOf(s.View).producers.Set(p.key(), p); had {
+		s.unindexProducer(old)
+	}
+	s.indexProducer(p)
+}
+
+// DeleteProducer deletes a stored producer.
+//
+//go:noinline
+func (s *State) DeleteProducer(p *Producer) {
+	tablesOf(s.View).producers.Delete(p.key())
+	s.unindexProducer(p)
+}
+
+// DeleteProducersOf deletes up to limit producers of a tenant. It returns false if the tenant has none.
+//
+//go:noinline
+func (s *State) DeleteProducersOf(t TenantID, limit int) bool {
+	var found []*Producer
+	tablesOf(s.View).producers.Ascend(string(t), func(key string, p *Producer) bool {
+		if !strings.HasPrefix(key, string(t)) {
+			return false
+		}
+		found = append(found, p)
+		return len(found) < limit
+	})
+	return deleteUpTo(found, limit, s.DeleteProducer)
+}
+
+func (s *State) indexProducer(p *Producer) {
+	s.addTopicBytes(p.Tenant, p.Cost())
+	s.setTimer(ProducerTimer, p.Until, p.key())
+}
+
+func (s *State) unindexProducer(p *Producer) {
+	s.addTopicBytes(p.Tenant, -p.Cost())
+	s.stopTimer(ProducerTimer, p.Until, p.key())
+}
+
+// checkTopics checks that topics agree with their chunks, and checks the indexes and timers of topics and producers. It
+// adds both to the usage of their tenants.
+func (c *checker) checkTopics(used map[TenantID]Usage) {
+	s := tablesOf(c.v)
+	bytes, grouped, chunks := 0, 0, 0
+	references, expiring := map[TopicID]int64{}, map[TopicGroup]bool{}
+	count := func(t TenantID, cost int) {
+		bytes += cost
+		used[t] = used[t].plus(Usage{TopicBytes: cost})
+	}
+	s.topics.Scan(func(id TopicID, x *Topic) bool {
+		count(x.Tenant, x.Cost())
+		chunks += int(x.CountMessages())
+		c.checkMessages(x, references)
+		c.checkTimer(Timer{TopicTimer, x.RemoveAt, string(id)})
+		g, expires := x.group()
+		if !expires {
+			return true
+		}
+		grouped++
+		if _, ok := s.topicsByAge.Get(topicAgeKey{g, x.OldestAt, id}); !ok {
+			c.addProblem("indexes: topic %q is not in \"topicsByAge\"", id)
+		}
+		if !expiring[g] {
+			expiring[g] = true
+			c.checkTimer(Timer{MessageTimer, c.v.nextMessageExpiry(g), string(g)})
+		}
+		return true
+	})
+	s.topics.Scan(func(id TopicID, x *Topic) bool {
+		_, expires := x.group()
+		isKept := expires || x.References > 0
+		if x.References != references[id] || isKept != (x.RemoveAt == 0) {
+			c.addProblem("topic %q has %d references, counts %d, and is removed at %d", id, references[id], x.References, x.RemoveAt)
+		}
+		return true
+	})
+	s.producers.Scan(func(key string, p *Producer) bool {
+		count(p.Tenant, p.Cost())
+		c.checkTimer(Timer{ProducerTimer, p.Until, key})
+		return true
+	})
+	withoutRun := 0
+	s.chunks.Scan(func(_ string, x *Chunk) bool {
+		if x.Run == "" {
+			withoutRun++
+		}
+		return true
+	})
+	if bytes != s.topicBytes || grouped != s.topicsByAge.Len() || withoutRun != chunks {
+		c.addProblem("indexes: bytes of topics %d/%d, expiring topics %d/%d, messages %d/%d (true/indexed)",
+			bytes, s.topicBytes, grouped, s.topicsByAge.Len(), withoutRun, chunks)
+	}
+}
+
+// checkMessages checks that the chunks of a topic have no gaps, and counts their references to uploads.
+func (c *checker) checkMessages(x *Topic, references map[TopicID]int64) {
+	last, bytes, uploaded := x.Removed, 0, 0
+	for m := range c.v.Messages(x, 0) {
+		if hasWrongOldest := last == x.Removed && m.At != x.OldestAt; m.Index != last+1 || hasWrongOldest {
+			c.addProblem("topic %q has the message %d of the time %d after the message %d", x.ID, m.Index, m.At, last)
+		}
+		last, bytes = m.Index, bytes+MessageCost(len(m.Message))
+		if !m.IsReference {
+			continue
+		}
+		upload := UploadID(x.Tenant, string(m.Message))
+		if parts, ok := c.v.Topic(upload); ok {
+			uploaded += parts.Cost()
+		} else {
+			c.addProblem("message %d of topic %q refers to the missing upload %q", m.Index, x.ID, upload)
+		}
+		references[upload]++
+	}
+	if last != x.Last || last == x.Removed || int64(bytes) != x.MessageBytes || int64(uploaded) != x.UploadBytes {
+		c.addProblem("topic %q has messages up to %d with %d bytes, and counts %+v", x.ID, last, bytes, *x)
+	}
+}
+
+// checkTimer counts a timer and checks that it is set, unless its time is 0.
+func (c *checker) checkTimer(t Timer) {
+	if t.At == 0 {
+		return
+	}
+	c.timers++
+	if _, ok := tablesOf(c.v).timers.Get(t); !ok {
+		c.addProblem("indexes: %+v is not in \"timers\"", t)
+	}
+}

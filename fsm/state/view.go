@@ -1,7 +1,9 @@
 package state
 
 import (
+	"fmt"
 	"iter"
+	"strings"
 	"time"
 
 	"github.com/limpet-dev/limpet/fsm/cause"
@@ -268,3 +270,103 @@ func (v View) MaxPayloadBytes() int {
 //
 //go:noinline
 func (v View) MaxLiveBytes() int { return tablesOf(v).settings.LiveBytes() }
+
+// The methods in this file are for IDs that another object of the same view refers to, such as the run of a task run.
+// [View.Check] verifies that these objects exist. If one is missing, the state contradicts itself, so the methods panic
+// and name the ID. Never use them for an ID from a command, a request or another view.
+
+// MustRun returns a run that must exist.
+func (v View) MustRun(id RunID) *Run {
+	r, ok := v.Run(id)
+	if !ok {
+		v.panicMissing("run", string(id))
+	}
+	return r
+}
+
+// MustTaskRun returns a task run that must exist.
+func (v View) MustTaskRun(id TaskRunID) *TaskRun {
+	t, ok := v.TaskRun(id)
+	if !ok {
+		v.panicMissing("task run", string(id))
+	}
+	return t
+}
+
+// MustVersion returns a version of a workflow that must exist.
+func (v View) MustVersion(id VersionID) *Version {
+	version, ok := v.Version(id)
+	if !ok {
+		v.panicMissing("workflow version", string(id))
+	}
+	return version
+}
+
+// MustWorkflow returns a workflow that must exist. It also finds a deleted workflow that still has runs.
+func (v View) MustWorkflow(id WorkflowID) *Workflow {
+	w, ok := v.WorkflowEvenIfDeleted(id)
+	if !ok {
+		v.panicMissing("workflow", string(id))
+	}
+	return w
+}
+
+// MustWorker returns a worker that must exist.
+func (v View) MustWorker(id WorkerID) *Worker {
+	w, ok := v.Worker(id)
+	if !ok {
+		v.panicMissing("worker", string(id))
+	}
+	return w
+}
+
+// MustPin returns the pin of a run that must have one.
+func (v View) MustPin(run RunID) *Pin {
+	p, ok := v.Pin(run)
+	if !ok {
+		v.panicMissing("pin of run", string(run))
+	}
+	return p
+}
+
+// MustDurableLog returns the log of a durable task run that must have one.
+func (v View) MustDurableLog(id TaskRunID) *DurableLog {
+	l, ok := v.DurableLog(id)
+	if !ok {
+		v.panicMissing("durable log of task run", string(id))
+	}
+	return l
+}
+
+func (v View) panicMissing(kind, id string) {
+	panic(fmt.Sprintf("state: %s %q is missing after command %d, although the state refers to it", kind, id, v.Seq()))
+}
+
+// maxPrefixMatches is the maximum number of results of a search by prefix. Two are enough to show that a prefix is
+// ambiguous.
+const maxPrefixMatches = 2
+
+// RunsWithPrefix returns up to two runs of a tenant whose IDs begin with prefix.
+//
+//go:noinline
+func (v View) RunsWithPrefix(t TenantID, prefix string) []*Run {
+	return findByPrefix(tablesOf(v).runs().Ascend, RunID(prefix), func(r *Run) bool { return r.Tenant == t })
+}
+
+// TaskRunsWithPrefix returns up to two task runs of a tenant whose IDs begin with prefix.
+//
+//go:noinline
+func (v View) TaskRunsWithPrefix(t TenantID, prefix string) []*TaskRun {
+	return findByPrefix(tablesOf(v).tasks().Ascend, TaskRunID(prefix), func(x *TaskRun) bool { return x.Tenant == t })
+}
+
+func findByPrefix[K ~string, V any](ascend func(K, func(K, *V) bool), prefix K, ours func(*V) bool) (out []*V) {
+	ascend(prefix, func(id K, x *V) bool {
+		is := strings.HasPrefix(string(id), string(prefix))
+		if is && ours(x) {
+			out = append(out, x)
+		}
+		return is && len(out) < maxPrefixMatches
+	})
+	return out
+}

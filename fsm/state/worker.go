@@ -127,7 +127,7 @@ type Worker struct {
 }
 
 // StepStream describes the latest stream through which a worker has sent the steps of its durable tasks. It is zero if
-// the process has opened none yet, or if it repeats its steps after a break. fsm/step_stream.go has the rules.
+// the process has opened none yet, or if it repeats its steps after a break. fsm/durable_stream.go has the rules.
 type StepStream struct {
 	Node    NodeID
 	Session SessionID

@@ -12,7 +12,7 @@ import (
 )
 
 // This file has the parts of explanations that differ for classes. They speak of calls, methods and keys, and leave out
-// the pins and limits behind them. fsm/call_line.go describes the line of a key's calls.
+// the pins and limits behind them. fsm/class_call_line.go describes the line of a key's calls.
 
 // onWorkerOfKey explains why a call has its worker.
 const onWorkerOfKey = "a call runs on the worker that has its key"

@@ -4,15 +4,27 @@ package call
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"slices"
+	"strings"
+	"time"
 
 	"github.com/google/uuid"
 	"github.com/hashicorp/go-hclog"
 
+	"github.com/limpet-dev/limpet/fsm"
+	"github.com/limpet-dev/limpet/fsm/cause"
+	"github.com/limpet-dev/limpet/fsm/definition"
+	"github.com/limpet-dev/limpet/fsm/feature"
+	"github.com/limpet-dev/limpet/fsm/say"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/clusterapi"
+	"github.com/limpet-dev/limpet/internal/cpubudget"
 	"github.com/limpet-dev/limpet/internal/triggerexpr"
+	"github.com/limpet-dev/limpet/transport/apierror"
 	"github.com/limpet-dev/limpet/transport/auth"
+	"github.com/limpet-dev/limpet/transport/request"
 )
 
 // Cluster proposes commands to the cluster and reads its state, through one node.
@@ -42,4 +54,110 @@ func NewID() (string, error) {
 		return "", fmt.Errorf("create an ID: %w", err)
 	}
 	return id.String(), nil
+}
+
+const (
+	// LeaderTimeout is how long a change waits for a leader, in all services. An election takes up to about 2 s, so
+	// several fit. The node must answer before its clients give up: a stopping SDK waits 10 s for its last HTTP call,
+	// SDKs give up other calls after 8 to 13 s, and the command line and the dashboard after 15 s.
+	LeaderTimeout = 8 * time.Second
+	// ReadTimeout is how long a read waits for the confirmation that this node is up to date, in all services. It is
+	// shorter, because SDKs give up a heartbeat after 5 s.
+	ReadTimeout = 3 * time.Second
+)
+
+// ErrNotUpToDate means that a node could not make sure that it has applied all committed entries.
+var ErrNotUpToDate = errors.New("this node cannot confirm that its data is up to date")
+
+// Propose proposes a command and waits for its result. If the state machine refuses the command, Propose returns the
+// refusal as the error. The parameter what describes the command in errors. If a caller repeats a call with the same
+// request id, the command is applied only once.
+func (d *Cluster) Propose(ctx context.Context, what string, cmd fsm.Command) (fsm.Result, error) {
+	// Reports of workers need no request id, because the state machine ignores a report about an attempt that has
+	// ended. Storing the ids of all reports would cost more than applying a few reports twice.
+	if fsm.TraitsOf(cmd).Report == fsm.NoReport {
+		request.SetID(ctx, cmd)
+	}
+	return d.ProposeFor(ctx, what, LeaderTimeout, cmd)
+}
+
+// ProposeFor is like Propose, for a command that already has a request id or needs none. It waits for a leader until timeout.
+func (d *Cluster) ProposeFor(ctx context.Context, what string, timeout time.Duration, cmd fsm.Command) (fsm.Result, error) {
+	cpubudget.Release(ctx)
+	res, err := d.Backend.ProposeWithin(ctx, timeout, cmd)
+	if err != nil {
+		return res, apierror.ProposalError(what, err)
+	}
+	if res.Refusal != nil {
+		return res, d.refusalError(res.Refusal)
+	}
+	d.warnAboutKeys(ctx, cmd)
+	return res, nil
+}
+
+// WaitUpToDate waits until this node has applied everything that was committed when the call began.
+func (d *Cluster) WaitUpToDate(ctx context.Context) error {
+	return cpubudget.Wait(ctx, func() error {
+		ctx, cancel := context.WithTimeout(ctx, ReadTimeout)
+		defer cancel()
+		if err := d.Backend.Barrier(ctx); err != nil {
+			return apierror.Unavailable("%w: %s", ErrNotUpToDate, err.Error())
+		}
+		return nil
+	})
+}
+
+// Require returns a refusal that names the old nodes if the cluster doesn't have a feature yet. A handler needs it only
+// if [fsm.FeatureOf] doesn't return the feature for its command, because the node checks each command before it
+// proposes it.
+func (d *Cluster) Require(f feature.Feature) error {
+	if no := d.Backend.CheckFeature(f); no != nil {
+		return no
+	}
+	return nil
+}
+
+// DescribeUnserved returns why the cluster can't run a version of a workflow, or an empty string if it can.
+func DescribeUnserved(view state.View, v *state.Version) string {
+	features := view.Unserved(v)
+	isUnsupported := func(name string) bool { return definition.GatedFeature(name) == feature.Unsupported }
+	return say.Unserved(features, !slices.ContainsFunc(features, isUnsupported))
+}
+
+// refusalError returns the error for a refused command. The rules of an older level refuse some newer features in their
+// own ways, which must never change. Callers get the same refusal for them as for all other features.
+func (d *Cluster) refusalError(no *fsm.Refusal) error {
+	f, ok := missingFeature(no.Why)
+	if !ok {
+		return no
+	}
+	err := d.Require(f)
+	switch {
+	case err == nil:
+		return no
+	case no.Why.Code == cause.WorkflowNotServed:
+		return fmt.Errorf("workflow %q: %w", no.Got, err)
+	}
+	// The caller can also avoid the feature, and the refusal of the state machine says how.
+	return fmt.Errorf("%w. Until then: %s", err, no.Error())
+}
+
+// missingFeature returns the feature with which the state machine would not have refused a command for this reason. It
+// returns false if no upgrade to this build removes the reason. All these refusals have a workflow's name as their value.
+func missingFeature(why cause.Reason) (f feature.Feature, ok bool) {
+	switch {
+	case why.Code == cause.WorkflowHasRuns:
+		return feature.DeleteWithRuns, true
+	case why.Code == cause.WorkflowNameAlike:
+		return feature.CaseSensitiveNames, true
+	case why.Code == cause.WorkflowNotServed && len(why.Args) > 0:
+		// The argument lists the stored names of the workflow's options. Runs can start when the cluster has the newest.
+		for name := range strings.SplitSeq(why.Args[0], ", ") {
+			if needs := definition.GatedFeature(name); needs.Level() > f.Level() {
+				f = needs
+			}
+		}
+		return f, f.Level() <= state.NewestLevel
+	}
+	return f, false
 }

@@ -27,7 +27,7 @@ const (
 	maxPastAttempts = 4
 )
 
-// pastCollector collects the records from the history that one command needs. fsm/replay.go explains why they are safe to use.
+// pastCollector collects the records from the history that one command needs. fsm/run_replay.go explains why they are safe to use.
 type pastCollector struct {
 	cluster *Cluster
 	tenant  state.TenantID

@@ -35,7 +35,7 @@ var (
 )
 
 // CommitCall ends a call of a stored class with its result and its changes. It checks the form and the size of the commit. The
-// state machine then checks it against the stored data; see fsm/stored_commit.go.
+// state machine then checks it against the stored data; see fsm/class_commit.go.
 func (s *Service) CommitCall(ctx context.Context, r *limpetv1.CommitCallRequest) (*limpetv1.CommitCallResponse, error) {
 	t, err := call.Tenant(ctx)
 	if err != nil {

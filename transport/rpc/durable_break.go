@@ -45,7 +45,7 @@ const (
 // streamLife deals with the breaks between the streams of a worker that doesn't repeat its frames. The agent and Limpet's
 // Go SDK repeat them. They are the callers with an incarnation, and their streams only get keep-alive frames.
 //
-// The state records whether the stream is open (fsm/step_stream.go). Until the next stream opens, TypeScript drops all
+// The state records whether the stream is open (fsm/durable_stream.go). Until the next stream opens, TypeScript drops all
 // frames, and Python drops the first one. Neither tells the task, and no frame shows what was dropped. So each attempt
 // that the worker holds when the next stream opens is in doubt:
 //

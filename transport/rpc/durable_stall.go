@@ -21,7 +21,7 @@ import (
 //
 //	case                                  the node
 //	-----------------------------------   ------------------------------------------------------------------------
-//	there is no room for a step           repeats the command for a while, and then holds the task (fsm/durable_hold.go)
+//	there is no room for a step           repeats the command for a while, and then holds the task (fsm/durable_evict.go)
 //	a step differs from the stored ones   holds the task. Only after a replay does the task get NON_DETERMINISM
 //	the SDK can't raise a step's error    fails the task
 //	the task waits on a draining worker   evicts the task

@@ -19,17 +19,17 @@ var restrictedCalls = []struct {
 }{
 	{
 		"HasAction", "fsm",
-		[]string{"fsm/eligible.go", "fsm/wait_reason.go", "fsm/workflow_delete.go", "fsm/format1/machine.go", "fsm/format1/runs.go", "fsm/format1/workers.go"},
-		"checks of workers belong into fsm/eligible.go",
+		[]string{"fsm/worker_eligible.go", "fsm/wait_reason.go", "fsm/workflow.go", "fsm/format1/machine.go", "fsm/format1/runs.go", "fsm/format1/workers.go"},
+		"checks of workers belong into fsm/worker_eligible.go",
 	},
-	{"HasAction", "scheduler", nil, "use fsm.RejectReason or fsm.CanRun: checks of workers belong into fsm/eligible.go"},
+	{"HasAction", "scheduler", nil, "use fsm.RejectReason or fsm.CanRun: checks of workers belong into fsm/worker_eligible.go"},
 	{
 		"ProposeWithin", "transport",
-		[]string{"transport/call/wait_for_leader.go", "transport/session/session.go", "transport/session/step_session.go"},
+		[]string{"transport/call/cluster.go", "transport/session/session.go", "transport/session/step_session.go"},
 		"use transport/call, which adds the request id",
 	},
 	{"Trigger", "transport", []string{"transport/class/start.go"}, "use class.Start, which starts all calls and single runs"},
-	{"Barrier", "transport", []string{"transport/call/wait_for_leader.go"}, "use transport/call to read the state"},
+	{"Barrier", "transport", []string{"transport/call/cluster.go"}, "use transport/call to read the state"},
 	{"NewV7", "transport", []string{"transport/call/cluster.go", "transport/auth/signing_key.go", "transport/auth/token_issue.go"}, "transport/call creates the ids"},
 	{"WriteFile", "client", nil, unsafeWriteReason},
 	{"WriteFile", "cluster", nil, unsafeWriteReason},

@@ -1,0 +1,149 @@
+package fsm
+
+import (
+	"cmp"
+	"time"
+
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/fsm/cause"
+	"github.com/limpet-dev/limpet/fsm/definition"
+	"github.com/limpet-dev/limpet/fsm/state"
+)
+
+// This file changes stored keys without a call: by an import, a deletion or their expiry. class_commit.go has the overview.
+
+// setStoredKey replaces the data of a key with next, or deletes it if next is nil. It wakes the key's watchers if this begins
+// or ends a stream.
+func (m *Machine) setStoredKey(id state.KeyID, next *state.StoredKey) {
+	before := m.st.LastKeyEvent(id)
+	var after state.EventPosition
+	if next == nil {
+		m.st.DeleteStoredKey(id)
+		after = m.st.LastKeyEvent(id) // the key's topic can remain
+	} else {
+		m.st.SetStoredKey(next)
+		after = next.LastEvent
+	}
+	if after.Stream != before.Stream {
+		m.addEffect(TopicChanged, string(state.KeyTopicID(id)))
+	}
+}
+
+// replaceStoredKey is like setStoredKey for a change that no instance has made. The key leaves its worker, so that the
+// instance doesn't keep the old data in memory. Its events are removed, because they no longer lead to its state.
+func (m *Machine) replaceStoredKey(id state.KeyID, next *state.StoredKey) {
+	old, _ := m.st.StoredKey(id)
+	m.removeKeyEvents(id, maxEventsRemovedWithKey)
+	m.setStoredKey(id, next)
+	m.cancelRunsOfRemovedTimers(old, next)
+	m.releaseIfBound(id)
+}
+
+func (m *Machine) releaseIfBound(id state.KeyID) {
+	if b, isBound := m.st.Binding(id); isBound {
+		m.closeBinding(b, state.KeyReleased)
+	}
+}
+
+// wakeStoredKey is called when a timer of a key is due, or when a key without timers has expired.
+func (m *Machine) wakeStoredKey(k *state.StoredKey) {
+	switch {
+	case len(k.Timers) > 0:
+		m.startDueTimers(k)
+	case m.st.KeyHasRuns(k.ID):
+		overdue := *k
+		overdue.IsOverdue = true
+		m.st.SetStoredKey(&overdue)
+	default:
+		m.replaceStoredKey(k.ID, nil)
+	}
+}
+
+// leaveStoredKey is called when a run with a sticky key has ended. A commit has removed the run's timer and renewed the key
+// by then, so only a run without a commit has anything left to do.
+func (m *Machine) leaveStoredKey(r *state.Run) {
+	s := m.st
+	k, ok := s.StoredKey(r.Sticky.ID)
+	if !ok {
+		return
+	}
+	if i := findTimerOfRun(k, r.ID); i >= 0 {
+		t := k.Timers[i]
+		if m.runsAtMostOnce(s.MustTaskRun(r.Tasks[0])) {
+			haltTimer(&t)
+		} else {
+			pauseTimer(s.View, &t)
+		}
+		m.setKeyTimer(k.ID, i, t)
+	} else if k.IsOverdue && !s.KeyHasRuns(k.ID) {
+		expired := *k
+		expired.IsOverdue = false // the next entry deletes it
+		s.SetStoredKey(&expired)
+	}
+}
+
+// importStoredKeys stores the data of several keys. The result has no IDs, because it is remembered.
+func (m *Machine) importStoredKeys(c *limpetv1.ImportStoredKeys) (Result, *Refusal) {
+	s, tenant := m.st, state.TenantID(c.GetTenantId())
+	if refusal := m.checkTenantExists(c.GetTenantId()); refusal != nil || len(c.GetKeys()) == 0 {
+		return Result{Ignored: refusal == nil}, refusal
+	}
+	var keys []state.KeyID
+	var planned []*state.StoredKey
+	more, seen := 0, map[state.KeyID]bool{} // never iterated, because the order of a map is random
+	for i, x := range c.GetKeys() {
+		id := state.NewKeyID(tenant, x.GetSpace(), x.GetKey())
+		if why := cmp.Or(definition.CheckKeySpace(x.GetSpace()), definition.CheckStickyKey(x.GetKey())); why != nil {
+			return Result{}, refuseWithReason(CodeInvalid, "key", id.Name(), *why)
+		}
+		old, exists := s.StoredKey(id)
+		next, why := planCommit(s.View, id, nil, x.GetCommit(), "")
+		switch {
+		case seen[id]:
+			return Result{}, refuse(CodeInvalid, "key", id.Name(), cause.StoredKeyTwice)
+		case exists && !c.GetReplace():
+			return Result{}, refuse(CodeConflict, "key", id.Name(), cause.StoredKeyExists)
+		case why != nil:
+			return Result{}, refuseWithReason(CodeInvalid, "key", id.Name(), *why)
+		}
+		if at := x.GetExpiresUnixMs(); at != 0 && next != nil {
+			next.ExpiresAt = max(1, s.Now().Add(max(0, time.Duration(at)*time.Millisecond-time.Duration(s.Wall()))))
+		}
+		if next != nil {
+			next.LastEvent = state.PositionAfterImport(s.Seq(), i)
+		}
+		seen[id] = true
+		keys, planned, more = append(keys, id), append(planned, next), more+next.Cost()-old.Cost()
+	}
+	if checkRoomForState(s.View, keys[0], more) != nil {
+		return Result{}, refuse(CodeExhausted, "keys", itoa(len(keys)), cause.NoRoomForImport, itoa(more))
+	}
+	for i, id := range keys {
+		m.replaceStoredKey(id, planned[i])
+	}
+	m.addToOperation(&state.Audit{Tenant: tenant, Actor: c.GetActor(), Action: "key import", Operation: c.GetOperation()}, keys[0].Name(), len(keys))
+	return Result{}, nil
+}
+
+// deleteStoredKeys deletes the data of several keys. The result lists the keys that had data.
+func (m *Machine) deleteStoredKeys(c *limpetv1.DeleteStoredKeys) (res Result, _ *Refusal) {
+	if refusal := m.checkTenantExists(c.GetTenantId()); refusal != nil {
+		return Result{}, refusal
+	}
+	if why := definition.CheckKeySpace(c.GetSpace()); why != nil {
+		return Result{}, refuseWithReason(CodeInvalid, "space", c.GetSpace(), *why)
+	}
+	tenant := state.TenantID(c.GetTenantId())
+	for _, key := range c.GetKeys() {
+		id := state.NewKeyID(tenant, c.GetSpace(), key)
+		if _, exists := m.st.StoredKey(id); exists || m.st.LastKeyEvent(id).Index > 0 {
+			m.replaceStoredKey(id, nil)
+			res.IDs = append(res.IDs, key)
+		}
+	}
+	if res.Ignored = len(res.IDs) == 0; !res.Ignored {
+		a := &state.Audit{Tenant: tenant, Actor: c.GetActor(), Action: "key delete", Operation: c.GetOperation()}
+		m.addToOperation(a, c.GetSpace()+"/"+res.IDs[0], len(res.IDs))
+	}
+	return res, nil
+}

@@ -1,0 +1,331 @@
+package state
+
+import (
+	"cmp"
+	"iter"
+	"slices"
+	"strings"
+
+	"github.com/limpet-dev/limpet/fsm/cause"
+	"github.com/limpet-dev/limpet/fsm/state/codec"
+)
+
+// StoredKey contains the state and the timers of one key of a stored class. It exists independently of the key's binding.
+// fsm/class_commit.go explains the rules.
+type StoredKey struct {
+	ID KeyID
+	// Version is the random name that the latest change of Values has given them. It is empty if there are only timers.
+	Version     string
+	Values      []StoredField // sorted by name
+	Timers      []KeyTimer    // sorted by DueWall, and then by the order in which they were set
+	UpdatedWall int64
+	// ExpiresAt is 0 if the key is kept for ever. IsOverdue is true if that time has come while the key had unfinished runs.
+	ExpiresAt Instant
+	IsOverdue bool
+	// LastEvent outlives the key's topic. Its index is 0 until the key publishes an event.
+	LastEvent EventPosition
+}
+
+// Fields implements codec.Object.
+func (k *StoredKey) Fields(c *codec.Codec) {
+	codec.Str(c, 1, &k.ID)
+	codec.Str(c, 2, &k.Version)
+	codec.Subs(c, 3, &k.Values)
+	codec.Subs(c, 4, &k.Timers)
+	codec.Num(c, 5, &k.UpdatedWall)
+	codec.Num(c, 6, &k.ExpiresAt)
+	codec.Flag(c, 7, &k.IsOverdue)
+	codec.Str(c, 8, &k.LastEvent.Stream)
+	codec.Num(c, 9, &k.LastEvent.Index)
+}
+
+// StoredField is a top-level field of a state.
+type StoredField struct {
+	Name string
+	// Parts has one element with the JSON of the value, unless IsList is true. Then each element has some items of the list,
+	// with commas and without brackets. So an append doesn't copy the earlier items.
+	Parts  []string
+	IsList bool
+}
+
+// Fields implements codec.Object.
+func (f *StoredField) Fields(c *codec.Codec) {
+	codec.Name(c, 1, &f.Name)
+	codec.Strs(c, 2, &f.Parts)
+	codec.Flag(c, 3, &f.IsList)
+}
+
+// JSON returns the value.
+func (f *StoredField) JSON() string {
+	if f.IsList {
+		return "[" + strings.Join(f.Parts, ",") + "]"
+	}
+	return f.Parts[0]
+}
+
+// size returns the length of the name and of the result of JSON.
+func (f *StoredField) size() int {
+	n := len(f.Name)
+	if f.IsList {
+		n += max(len("[]"), len(f.Parts)+1)
+	}
+	for _, part := range f.Parts {
+		n += len(part)
+	}
+	return n
+}
+
+// KeyTimer is a later call of a method. It exists until this call has committed.
+type KeyTimer struct {
+	Name, Method string
+	// Argument and Hints are JSON, or empty.
+	Argument, Hints string
+	// DueWall is the date for which the timer was set, in Unix nanoseconds. It applies only to the first try.
+	DueWall int64
+	// DueAt is the end of the timer's delay or of its pause after a failure, or 0. A timer with a delay has both times, so that
+	// neither an outage nor a wrong clock delays it.
+	DueAt Instant
+	// Run is the latest run of the timer, or empty. IsRunning is true until it has ended.
+	Run       RunID
+	IsRunning bool
+	// Failures counts the runs that have not completed, and the tries that have started no run. Problem is the reason if the
+	// latest try has started none.
+	Failures int32
+	Problem  *cause.Reason
+	// CallID is the same in all tries. An imported timer, or a timer from below level 9, gets it with its next try.
+	CallID string
+	// WasTriedBeforeImport is true if the timer was exported after its first try.
+	WasTriedBeforeImport bool
+}
+
+// IsHalted reports whether the timer has no further try, because its method runs at most once.
+func (t *KeyTimer) IsHalted() bool { return t.Problem != nil && t.Problem.Code == cause.TimerHalted }
+
+// Fields implements codec.Object.
+func (t *KeyTimer) Fields(c *codec.Codec) {
+	codec.Name(c, 1, &t.Name)
+	codec.Name(c, 2, &t.Method)
+	codec.Str(c, 3, &t.Argument)
+	codec.Str(c, 4, &t.Hints)
+	codec.Num(c, 5, &t.DueWall)
+	codec.Num(c, 6, &t.DueAt)
+	codec.Str(c, 7, &t.Run)
+	codec.Flag(c, 8, &t.IsRunning)
+	codec.Num(c, 9, &t.Failures)
+	codec.Opt(c, 10, &t.Problem)
+	codec.Str(c, 11, &t.CallID)
+	codec.Flag(c, 12, &t.WasTriedBeforeImport)
+}
+
+// deadlines returns the cluster time and the date at which the timer must start a run. Each is 0 if it doesn't apply.
+func (t *KeyTimer) deadlines() (at, date Instant) {
+	switch {
+	case t.IsRunning:
+		return 0, 0
+	case t.Failures > 0:
+		return t.DueAt, 0
+	}
+	return t.DueAt, Instant(t.DueWall)
+}
+
+// IsDue reports whether the timer must start a run now.
+func (t *KeyTimer) IsDue(v View) bool {
+	at, date := t.deadlines()
+	isDelayOver := at != 0 && at <= v.Now()
+	isDateReached := date != 0 && int64(date) <= v.Wall()
+	return isDelayOver || isDateReached
+}
+
+// deadlines returns the times of the key's StoredKeyTimer and KeyDateTimer. Each is 0 if the key needs no such timer.
+func (k *StoredKey) deadlines() (at, date Instant) {
+	if len(k.Timers) == 0 && !k.IsOverdue {
+		return k.ExpiresAt, 0
+	}
+	for i := range k.Timers {
+		ownAt, ownDate := k.Timers[i].deadlines()
+		at, date = min(cmp.Or(at, ownAt), cmp.Or(ownAt, at)), cmp.Or(date, ownDate)
+	}
+	return at, date
+}
+
+// FindField returns the position of a field in Values, or the position at which it belongs.
+func (k *StoredKey) FindField(name string) (i int, found bool) {
+	return slices.BinarySearchFunc(k.Values, name, func(f StoredField, name string) int { return strings.Compare(f.Name, name) })
+}
+
+// Size returns the bytes that count towards the limit for one key.
+func (k *StoredKey) Size() (n int) {
+	for i := range k.Values {
+		n += k.Values[i].size()
+	}
+	for i := range k.Timers {
+		n += len(k.Timers[i].Name) + len(k.Timers[i].Argument) + len(k.Timers[i].Hints)
+	}
+	return n
+}
+
+// Cost returns the approximate size of the key in memory, in bytes. It is 0 for nil. Only a commit or an import changes it.
+func (k *StoredKey) Cost() int {
+	const eachKey, eachField, eachTimer = 320, 80, 256
+	if k == nil {
+		return 0
+	}
+	return eachKey + len(k.ID) + eachField*len(k.Values) + eachTimer*len(k.Timers) + k.Size()
+}
+
+// StoredTotal describes the stored keys of all tenants.
+type StoredTotal struct {
+	// Bytes is the sum of [StoredKey.Cost]. FailingTimers counts the timers with at least one failure.
+	Keys, Bytes, Timers, FailingTimers int
+}
+
+// add counts a key if sign is 1, and removes it from the counts if sign is -1. It returns the change of the tenant's usage.
+func (t *StoredTotal) add(k *StoredKey, sign int) Usage {
+	more := Usage{StoredKeys: sign, StoredBytes: sign * k.Cost()}
+	t.Keys, t.Bytes, t.Timers = t.Keys+sign, t.Bytes+more.StoredBytes, t.Timers+sign*len(k.Timers)
+	for i := range k.Timers {
+		if k.Timers[i].Failures > 0 {
+			t.FailingTimers += sign
+		}
+	}
+	return more
+}
+
+// StoredTotal returns the number and the size of all stored keys.
+//
+//go:noinline
+func (v View) StoredTotal() StoredTotal { return tablesOf(v).storedTotal }
+
+// StoredKey returns the stored data of a key, or nil.
+//
+//go:noinline
+func (v View) StoredKey(id KeyID) (*StoredKey, bool) { return tablesOf(v).storedKeys.Get(id) }
+
+// StoredVersion returns the version of a key's state, or an empty string if it has none.
+func (v View) StoredVersion(id KeyID) string {
+	if k, ok := v.StoredKey(id); ok {
+		return k.Version
+	}
+	return ""
+}
+
+// StoredKeys iterates over the stored keys whose IDs begin with prefix, and are not less than from. The state must not change
+// during the iteration.
+func (v View) StoredKeys(prefix, from KeyID) iter.Seq[*StoredKey] {
+	return func(yield func(*StoredKey) bool) { v.eachStoredKey(prefix, from, yield) }
+}
+
+func (v View) eachStoredKey(prefix, from KeyID, yield func(*StoredKey) bool) {
+	tablesOf(v).storedKeys.Ascend(max(prefix, from), func(id KeyID, k *StoredKey) bool {
+		return strings.HasPrefix(string(id), string(prefix)) && yield(k)
+	})
+}
+
+// HasStoredKeys reports whether any key of a class has stored data.
+func (v View) HasStoredKeys(t TenantID, space string) (has bool) {
+	if v.StoredTotal().Keys > 0 {
+		v.eachStoredKey(NewKeyID(t, space, ""), "", func(*StoredKey) bool { has = true; return false })
+	}
+	return has
+}
+
+// SetStoredKey stores the data of a key. The caller must not change it afterwards.
+//
+//go:noinline
+func (s *State) SetStoredKey(k *StoredKey) {
+	old, _ := tablesOf(s.View).storedKeys.Set(k.ID, k)
+	s.reindexStoredKey(k.ID, old, k)
+}
+
+// DeleteStoredKey deletes the data of a key, if it has any.
+//
+//go:noinline
+func (s *State) DeleteStoredKey(id KeyID) {
+	old, _ := tablesOf(s.View).storedKeys.Delete(id)
+	s.reindexStoredKey(id, old, nil)
+}
+
+// DeleteStoredKeysOf deletes up to limit stored keys of a deleted tenant, and reports whether there were any.
+func (s *State) DeleteStoredKeysOf(t TenantID, limit int) bool {
+	var gone []KeyID
+	s.eachStoredKey(KeyID(t+"/"), "", func(k *StoredKey) bool {
+		gone = append(gone, k.ID)
+		return len(gone) < limit
+	})
+	return deleteUpTo(gone, limit, s.DeleteStoredKey)
+}
+
+// reindexStoredKey updates the timers and the totals after next has replaced old. Each can be nil.
+func (s *State) reindexStoredKey(id KeyID, old, next *StoredKey) {
+	var usage Usage
+	var oldAt, oldDate, at, date Instant
+	if old != nil {
+		usage = tablesOf(s.View).storedTotal.add(old, -1)
+		oldAt, oldDate = old.deadlines()
+	}
+	if next != nil {
+		usage = usage.plus(tablesOf(s.View).storedTotal.add(next, 1))
+		at, date = next.deadlines()
+	}
+	if usage != (Usage{}) {
+		s.addUsage(id.Tenant(), usage)
+	}
+	if at != oldAt {
+		s.stopTimer(StoredKeyTimer, oldAt, string(id))
+		s.setTimer(StoredKeyTimer, at, string(id))
+	}
+	if date != oldDate {
+		s.stopTimer(KeyDateTimer, oldDate, string(id))
+		s.setTimer(KeyDateTimer, date, string(id))
+	}
+}
+
+func (s *State) rebuildStoredKeys() {
+	tablesOf(s.View).storedKeys.Scan(func(id KeyID, k *StoredKey) bool {
+		s.reindexStoredKey(id, nil, k)
+		return true
+	})
+}
+
+// checkStoredKeys checks the stored keys, their timers and the runs of these timers, and adds the keys to the usage of tenants.
+func (c *checker) checkStoredKeys(used map[TenantID]Usage) {
+	s := tablesOf(c.v)
+	var total StoredTotal
+	s.storedKeys.Scan(func(id KeyID, k *StoredKey) bool {
+		used[id.Tenant()] = used[id.Tenant()].plus(total.add(k, 1))
+		at, date := k.deadlines()
+		for _, t := range []Timer{{StoredKeyTimer, at, string(id)}, {KeyDateTimer, date, string(id)}} {
+			if t.At == 0 {
+				continue
+			}
+			c.timers++
+			if _, ok := s.timers.Get(t); !ok {
+				c.addProblem("indexes: stored key %s is not in \"timers\"", id)
+			}
+		}
+		if x, ok := c.v.Topic(KeyTopicID(id)); ok && k.LastEvent != (EventPosition{x.Stream, x.Last}) {
+			c.addProblem("stored key %s has the last event %+v, but its topic ends with %s %d", id, k.LastEvent, x.Stream, x.Last)
+		}
+		if k.IsOverdue && !c.v.KeyHasRuns(id) {
+			c.addProblem("stored key %s has expired, and waits for no run", id)
+		}
+		for i := range k.Timers {
+			t := &k.Timers[i]
+			if r, ok := c.v.Run(t.Run); t.IsRunning != (ok && !r.Status.Final()) {
+				c.addProblem("timer %q of %s is wrong about the end of its run %s", t.Name, id, t.Run)
+			}
+		}
+		return true
+	})
+	if total != s.storedTotal {
+		c.addProblem("sizes: stored keys %+v/%+v (true/counted)", total, s.storedTotal)
+	}
+	s.runs().Scan(func(id RunID, r *Run) bool {
+		if r.IsTimerCall() && !r.Status.Final() {
+			if k, ok := c.v.StoredKey(r.Sticky.ID); !ok || !slices.ContainsFunc(k.Timers, func(t KeyTimer) bool { return t.Run == id }) {
+				c.addProblem("run %s is unfinished, although its timer %q is gone", id, r.Sticky.Timer)
+			}
+		}
+		return true
+	})
+}
