@@ -112,7 +112,7 @@ func hasKeyLimitOnOnlyTask(s state.View, old, v *state.Version, limit string) bo
 	return s.Has(feature.StickyKeys) && v.KeyExpression != "" && limit == limpetv1.StickyKeyPrefix+v.KeySpace && old.KeyExpression == "" && hasOneTask
 }
 
-// This file contains the commands with which operators manage rate limits. Package limits applies them to runs.
+// With the following commands, operators manage rate limits. Package limits applies them to runs.
 
 // maxRateLimitPause is the longest pause of a rate limit: 100 years.
 const maxRateLimitPause = 100 * 365 * 24 * time.Hour

@@ -30,7 +30,7 @@ const (
 //
 // # The steps of an entry
 //
-//  1. [Machine.Begin] sets the cluster time, fires the timers that are due (machine.go), and removes old objects
+//  1. [Machine.Begin] sets the cluster time, fires the timers that are due, and removes old objects
 //     (retention.go).
 //  2. Each command gets the next sequence number. If it repeats a request whose result is stored, this result is its
 //     answer. Otherwise, commandTable names its rule.

@@ -81,7 +81,7 @@ func noRoomForRuns(s state.View, field string, more int) *Refusal {
 		itoa(have.LiveRuns), itoa(s.MaxLiveRuns()), itoa(have.TaskRuns), itoa(maxTaskRuns(s)))
 }
 
-// This file contains the limits on the runs of a single tenant. They never affect runs that have already started.
+// The following limits are for the runs of a single tenant. They never affect runs that have already started.
 
 // requestedRunCounts contains the numbers and the size of the runs that a command would start.
 type requestedRunCounts struct {

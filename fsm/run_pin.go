@@ -11,8 +11,8 @@ import (
 )
 
 // A pin ([state.Pin]) binds a run to the worker that has its local state. This file decides which workers a pin allows,
-// and how an assignment changes the pin. transition.go stores the change, and run_pin.go has the commands of
-// operators.
+// and how an assignment changes the pin. transition.go stores the change. The commands of operators are at
+// the end.
 //
 // # Steps
 //
@@ -201,7 +201,7 @@ func hasActiveTask(s state.View, r *state.Run, except state.TaskRunID) bool {
 	})
 }
 
-// This file contains the commands with which operators change pins. Each command must contain a reason, which is
+// With the following commands, operators change pins. Each command must contain a reason, which is
 // written to the audit log.
 
 func (m *Machine) releasePin(c *limpetv1.ReleasePin) (Result, *Refusal) {

@@ -15,7 +15,7 @@ import (
 //
 // # Steps
 //
-//  1. readPastRuns decodes the records that the proposing node has read from its history (run_replay.go).
+//  1. readPastRuns decodes the records that the proposing node has read from its history.
 //  2. [PlanReplay] decides for each run which tasks run again, in which version and on which worker (run_replay_plan.go and
 //     run_replay_plan.go). It changes nothing, so nodes call it too, for previews.
 //  3. storePlannedRuns returns the runs from the history to the state. From here on, their age makes no difference.
@@ -277,7 +277,7 @@ func withDependentTasks(v *state.Version, from []int) (out []int) {
 	return out
 }
 
-// This file returns runs from the history to the state. run_replay.go has the overview.
+// The following functions return runs from the history to the state.
 
 // pastRuns contains the records of a command whose runs aren't in the state, by the IDs of their runs and task runs. It is
 // never iterated, because the order of a map is random.

@@ -279,7 +279,7 @@ func (m *Machine) startRootTasks(r *state.Run, v *state.Version) {
 }
 
 // The metadata limpet.worker names the worker of a new run. The node that receives a trigger or an event, or fires a
-// schedule, copies the value into the command. This file finds the worker, which then is the desired worker of the run.
+// schedule, copies the value into the command. planNamedWorker finds the worker, which then is the desired worker of the run.
 //
 // The state machine looks the name up, and not the node. So a node whose state is behind can't choose the previous
 // process of a restarted worker, and each run of a cron finds the worker that has the name at that time.

@@ -29,7 +29,7 @@ import (
 //   - A deleted topic gets another ID at once, so that its name is free.
 //   - A key of a stored class has a topic for its events (class_event.go).
 //
-// A log entry removes only a limited number of messages (topic.go), because all other commands wait for it.
+// A log entry removes only a limited number of messages, because all other commands wait for it.
 
 const (
 	// MaxMessageBytes limits the payload of a message that isn't uploaded. The SDKs have the same limit.

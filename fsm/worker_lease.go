@@ -27,7 +27,7 @@ import (
 //	                                                                          (also from Live)
 //
 // Two more changes lead to Suspect: a new process with the worker's identity, in any state and with epoch + 1
-// (worker_lease.go), and the restore of a backup (after_restore.go).
+// (replaceProcess), and the restore of a backup (after_restore.go).
 //
 //	state     task runs of the worker                 new task runs         effect on its pins
 //	Live      stay                                    if its mode allows    none
@@ -40,7 +40,7 @@ import (
 //
 // A lease ends if the leader finds the worker silent or dead (loseLease), if its agent or companion reports the exit of
 // the process (reportExit), if its drain is complete or has reached its deadline (worker_drain.go), if a process with its identity
-// has lost the local state (worker_lease.go), or if its tenant is deleted.
+// has lost the local state (supersedeWorker), or if its tenant is deleted.
 //
 // # Invariants
 //

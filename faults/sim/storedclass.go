@@ -273,7 +273,7 @@ func (w *world) recordAllStoredKeys(e history.Event, v state.View) {
 func (w *world) recordEvents(e history.Event, key string, v state.View) {
 	id := storedKeyID(key)
 	e.Kind, e.Key = history.EventsRead, id.Name()
-	e.Data = &history.KeyData{List: w.decodeList(describeKey(v, key).GetFields()), Cursor: call.CursorOfState(v, id).String()}
+	e.Data = &history.KeyData{List: w.decodeList(describeKey(v, key).GetFields()), Cursor: v.CursorOfState(id).String()}
 	if topic, ok := v.Topic(state.KeyTopicID(id)); ok {
 		for c := range v.Messages(topic, 0) {
 			e.Data.Events = append(e.Data.Events, string(c.Message))

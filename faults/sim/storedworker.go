@@ -11,7 +11,6 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/faults/history"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/transport/call"
 )
 
 // This file executes the calls of the stored class with the protocol of the libraries. A worker doesn't learn whether its
@@ -143,7 +142,7 @@ func (b *execution) requestState(key string) (*limpetv1.LoadStateResponse, error
 		return nil, err
 	}
 	info, run := describeKey(v, key), &state.Run{ID: state.RunID(b.run), Sticky: &state.RunKey{ID: storedKeyID(key)}}
-	return &limpetv1.LoadStateResponse{Version: info.GetVersion(), Fields: info.GetFields(), Cursor: call.CursorForCall(v, run).String()}, nil
+	return &limpetv1.LoadStateResponse{Version: info.GetVersion(), Fields: info.GetFields(), Cursor: v.CursorForCall(run).String()}, nil
 }
 
 // executeStoredCall is like execute for a method of the stored class. Its reports go to node first.

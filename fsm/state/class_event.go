@@ -1,6 +1,7 @@
 package state
 
 import (
+	"regexp"
 	"strconv"
 	"strings"
 	"time"
@@ -8,7 +9,7 @@ import (
 	"github.com/cespare/xxhash/v2"
 )
 
-// This file finds the events of stored keys. fsm/class_event.go explains the rules.
+// This file has the positions and cursors in the events of stored keys. fsm/class_event.go explains the rules.
 
 // KeyEventAge is how long the events of keys are stored at most. It is part of the log's meaning.
 const KeyEventAge = time.Hour
@@ -63,4 +64,69 @@ func (v View) LastKeyEvent(id KeyID) EventPosition {
 		return EventPosition{x.Stream, x.Last}
 	}
 	return EventPosition{}
+}
+
+// KeyCursor is the position of a watcher in the events of a key. It means the same at every node. Users store cursors, and the
+// libraries add to their index, so the format must not change.
+//
+// An index alone would be ambiguous: a deleted key begins with 1 again, and a restored key uses the indexes of lost events again.
+type KeyCursor struct {
+	key    uint32 // hash of the key and the era
+	stream uint64 // hash of the stream
+	// isOpen makes the cursor fit any stream while the index is 0. It marks the cursors of a key without a position. A call may
+	// add its events to such a cursor, so the cursors of a stream that began with an event have the mark too, and are equal to the call's.
+	isOpen bool
+	// Index is the index of the last event that the watcher has, or 0 at the start of a stream.
+	Index int64
+}
+
+var keyCursorPattern = regexp.MustCompile(`^([0-9a-f]{1,8})([-_])([0-9a-f]{1,16})\.(\d{1,18})$`)
+
+// KeyCursorAt returns the cursor after the event of a key at a position.
+func (v View) KeyCursorAt(id KeyID, at EventPosition) KeyCursor {
+	const half = 32
+	key := uint32(xxhash.Sum64String(string(id))>>half) + uint32(v.Era()) // any 32 bits of the era will do
+	return KeyCursor{key, HashStream(at.Stream), at.Stream == "" || at.BeganWithEvent(), at.Index}
+}
+
+// CursorOfState returns the cursor that belongs to the stored state of a key.
+func (v View) CursorOfState(id KeyID) KeyCursor {
+	return v.KeyCursorAt(id, v.LastKeyEvent(id))
+}
+
+// CursorForCall is like [View.CursorOfState] for the key of a run. The cursor is also right for the run's own events, if their
+// number is added to its index.
+func (v View) CursorForCall(run *Run) KeyCursor {
+	at := v.LastKeyEvent(run.Sticky.ID)
+	if at.Stream == "" {
+		at.Stream = StreamOfRun(run.ID)
+	}
+	return v.KeyCursorAt(run.Sticky.ID, at)
+}
+
+// ParseKeyCursor reads the result of [KeyCursor.String]. It returns false for other texts.
+func ParseKeyCursor(text string) (KeyCursor, bool) {
+	parts := keyCursorPattern.FindStringSubmatch(text)
+	if parts == nil {
+		return KeyCursor{}, false
+	}
+	key, _ := strconv.ParseUint(parts[1], 16, 32) // the pattern allows only numbers that fit
+	stream, _ := strconv.ParseUint(parts[3], 16, 64)
+	index, _ := strconv.ParseInt(parts[4], 10, 64)
+	return KeyCursor{uint32(key), stream, parts[2] == OpenCursorMark, index}, true
+}
+
+// String returns the cursor as a text that needs no escaping in URLs.
+func (c KeyCursor) String() string {
+	mark := BoundCursorMark
+	if c.isOpen {
+		mark = OpenCursorMark
+	}
+	return strconv.FormatUint(uint64(c.key), 16) + mark + strconv.FormatUint(c.stream, 16) + "." + strconv.FormatInt(c.Index, 10)
+}
+
+// Precedes reports whether the events after c lead to the cursor last, if they are still stored.
+func (c KeyCursor) Precedes(last KeyCursor) bool {
+	fitsAnyStream := c.isOpen && c.Index == 0
+	return c.key == last.key && (fitsAnyStream || c.stream == last.stream) && c.Index <= last.Index
 }

@@ -271,7 +271,7 @@ func (v View) MaxPayloadBytes() int {
 //go:noinline
 func (v View) MaxLiveBytes() int { return tablesOf(v).settings.LiveBytes() }
 
-// The methods in this file are for IDs that another object of the same view refers to, such as the run of a task run.
+// The methods that begin with Must are for IDs that another object of the same view refers to, such as the run of a task run.
 // [View.Check] verifies that these objects exist. If one is missing, the state contradicts itself, so the methods panic
 // and name the ID. Never use them for an ID from a command, a request or another view.
 

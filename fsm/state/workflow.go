@@ -134,7 +134,7 @@ func (s *State) DeleteWorkflow(w *Workflow) {
 	s.unindexName(w)
 }
 
-// This file finds workflows by name, ignoring case. If the names of several workflows differ only in case, a search
+// The following methods find workflows by name, ignoring case. If the names of several workflows differ only in case, a search
 // that ignores case finds the workflow with the smallest ID. The others are only found by their exact spelling. Below
 // level 6 the others are not found, and such names are refused, but log entries of format 1 may have created them.
 

@@ -11,7 +11,6 @@ import (
 	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/input"
-	"github.com/limpet-dev/limpet/transport/call"
 	"github.com/limpet-dev/limpet/transport/request"
 )
 
@@ -43,7 +42,7 @@ func (s *Service) LoadState(ctx context.Context, r *limpetv1.LoadStateRequest) (
 		return nil, &fsm.Refusal{Code: fsm.CodeConflict, Field: "task_run_id", Got: task, Want: "must be a call of a stored class that this worker holds"}
 	}
 	run := view.MustRun(t.Run)
-	out.Cursor = call.CursorForCall(view, run).String()
+	out.Cursor = view.CursorForCall(run).String()
 	if k, ok := view.StoredKey(run.Sticky.ID); ok {
 		out.Version, out.Fields = k.Version, StateFields(k)
 	}

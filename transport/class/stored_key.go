@@ -53,7 +53,7 @@ func StoredClassName(view state.View, t state.TenantID, name string) string {
 }
 
 // StoredKey returns the stored data of a key with its cursor, or nil if it has none. It includes all commits from before the call.
-func StoredKey(ctx context.Context, d *call.Cluster, t state.TenantID, space, key string) (out *limpetv1.StoredKeyInfo, cursor call.KeyCursor, err error) {
+func StoredKey(ctx context.Context, d *call.Cluster, t state.TenantID, space, key string) (out *limpetv1.StoredKeyInfo, cursor state.KeyCursor, err error) {
 	if err = CheckStoredKey(space, key); err == nil {
 		err = d.WaitUpToDate(ctx)
 	}
@@ -62,7 +62,7 @@ func StoredKey(ctx context.Context, d *call.Cluster, t state.TenantID, space, ke
 	}
 	view := clusterapi.ViewNow(d.Backend)
 	if k, ok := view.StoredKey(state.NewKeyID(t, StoredClassName(view, t, space), key)); ok {
-		out, cursor = DescribeStoredKey(view, k, true), call.CursorOfState(view, k.ID)
+		out, cursor = DescribeStoredKey(view, k, true), view.CursorOfState(k.ID)
 	}
 	return out, cursor, nil
 }

@@ -17,6 +17,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/cpubudget"
 	"github.com/limpet-dev/limpet/internal/fairshare"
+	"github.com/limpet-dev/limpet/internal/input"
 	"github.com/limpet-dev/limpet/transport/apierror"
 	"github.com/limpet-dev/limpet/transport/auth"
 	"github.com/limpet-dev/limpet/transport/call"
@@ -98,7 +99,10 @@ func (s *Watchers) Open(ctx context.Context, claims *auth.Claims, r WatchRequest
 	err := CheckStoredKey(r.Class, r.Key)
 	w := &Watcher{all: s, evicted: make(chan struct{}), reader: reader{withCalls: r.WithCalls, withText: r.WithText, ticket: claims.Ticket}}
 	if err == nil && r.After != "" {
-		w.reader.cursor, err = call.ParseKeyCursor(r.AfterField, r.After)
+		var isCursor bool
+		if w.reader.cursor, isCursor = state.ParseKeyCursor(r.After); !isCursor {
+			err = input.Invalid(r.AfterField, r.After, "must be the cursor of an event or a state", "omit it to begin with the next event")
+		}
 	}
 	if err == nil {
 		w.nodeEnd, err = s.cfg.Hub.EndSignal()
@@ -117,7 +121,7 @@ func (s *Watchers) Open(ctx context.Context, claims *auth.Claims, r WatchRequest
 	}
 	w.reader.key = state.NewKeyID(claims.Tenant, class, r.Key)
 	// The first item replaces a cursor that fits any stream with the real one.
-	last := call.CursorOfState(view, w.reader.key)
+	last := view.CursorOfState(w.reader.key)
 	if isAtEnd := w.reader.cursor.Index == last.Index && w.reader.cursor.Precedes(last); r.After == "" || isAtEnd {
 		w.reader.cursor = last
 	}
@@ -277,7 +281,7 @@ type reader struct {
 	withCalls, withText bool
 	ticket              *auth.Ticket // nil if the watcher may see all methods
 
-	cursor call.KeyCursor
+	cursor state.KeyCursor
 	calls  []*namedCall // the oldest first
 }
 
@@ -308,7 +312,7 @@ func (r *reader) next(view state.View) *batch {
 
 // readEvents adds the events after the cursor, or a reset. It returns false if the batch is full.
 func (r *reader) readEvents(view state.View, b *batch) bool {
-	last := call.CursorOfState(view, r.key)
+	last := view.CursorOfState(r.key)
 	isValid := r.cursor.Precedes(last)
 	after := r.cursor.Index
 	r.cursor = last // also without news: a cursor that fits any stream would hide the end of the key's stream

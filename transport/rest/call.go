@@ -23,12 +23,11 @@ import (
 	"github.com/limpet-dev/limpet/transport/request"
 )
 
-// A call starts a run, and answers with its result. It is for programs without an SDK.
+// The routes of this file start a run, and answer with its result. They are for programs without an SDK.
 //
-// This file starts the run, or finds the run of a repeated call. call_wait.go waits for it, call_events.go streams its
-// output, call_answer.go describes its result, and call.go parses headers. A waiting caller has no state in the
-// cluster, so after an error it can continue at any node: with the run's address, with its Idempotency-Key, or with the ID
-// of its last event. transport/class/method.go describes the runs of methods.
+// This file reads the request for [class.Start]. call_wait.go waits with a [class.Waiter], call_events.go streams the run's
+// output, and call_answer.go describes its result. A waiting caller has no state in the cluster, so after an error it can
+// continue at any node: with the run's address, with its Idempotency-Key, or with the ID of its last event.
 
 const (
 	idempotencyHeader = "Idempotency-Key"

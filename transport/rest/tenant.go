@@ -73,8 +73,7 @@ func slug(name string) string {
 	return strings.Join(words, "-")
 }
 
-// This file contains the calls about all tenants, for operators of the cluster. The call for a token's own tenant is in
-// tenant.go.
+// The following calls are about all tenants, and only for operators of the cluster.
 
 type tenantLimitsRequest struct {
 	LiveRuns     *int64 `json:"liveRuns"`

@@ -139,7 +139,7 @@ func taskMetadata(view state.View, run *state.Run, t *state.TaskRun) []byte {
 			add(limpetv1.MetadataPinCall, id)
 		}
 		if t.Commits {
-			add(limpetv1.MetadataPinCursor, call.CursorForCall(view, run).String())
+			add(limpetv1.MetadataPinCursor, view.CursorForCall(run).String())
 		}
 		if t.KeyState != state.KeyAway {
 			add(limpetv1.MetadataPinFence, strconv.FormatInt(t.Fence, 10))

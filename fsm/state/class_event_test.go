@@ -1,4 +1,4 @@
-package call_test
+package state_test
 
 import (
 	"net/url"
@@ -6,21 +6,20 @@ import (
 	"testing"
 
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/transport/call"
 )
 
 var cursorKey = state.NewKeyID("tenant", "chat", "k")
 
-func cursorAt(s *state.State, id state.KeyID, stream state.TaskRunID, index int64) call.KeyCursor {
-	return call.NewKeyCursor(s.View, id, state.EventPosition{Stream: stream, Index: index})
+func cursorAt(s *state.State, id state.KeyID, stream state.TaskRunID, index int64) state.KeyCursor {
+	return s.KeyCursorAt(id, state.EventPosition{Stream: stream, Index: index})
 }
 
 func TestKeyCursorIsReadAsItWasWritten(t *testing.T) {
 	for _, index := range []int64{0, 7, 1e18 - 1} {
 		for _, stream := range []state.TaskRunID{"s", state.StreamOfRun("run")} {
 			want := cursorAt(state.New(), cursorKey, stream, index)
-			if got, err := call.ParseKeyCursor("after", want.String()); got != want || err != nil || url.QueryEscape(want.String()) != want.String() {
-				t.Errorf("the cursor %s is read as %s, with the error %v", want, got, err)
+			if got, ok := state.ParseKeyCursor(want.String()); got != want || !ok || url.QueryEscape(want.String()) != want.String() {
+				t.Errorf("the cursor %s is read as %s, %t", want, got, ok)
 			}
 		}
 	}
@@ -41,8 +40,8 @@ func TestMalformedKeyCursorsAreRefused(t *testing.T) {
 		"", "7", "a-b", "a-b.", "-b.1", "a-.1", "a-b.-1", "a-b.+1", "a-b.1.2", "a-_b.1", "A-b.1", " a-b.1", "a-b.1\n", "a-b.١",
 		"123456789-b.1", "a-" + strings.Repeat("f", 17) + ".1", "a-b." + strings.Repeat("9", 19),
 	} {
-		if got, err := call.ParseKeyCursor("after", text); err == nil || !strings.Contains(err.Error(), "after") {
-			t.Errorf("%q is read as %s, with the error %v", text, got, err)
+		if got, ok := state.ParseKeyCursor(text); ok {
+			t.Errorf("%q is read as %s", text, got)
 		}
 	}
 }
@@ -52,7 +51,7 @@ func TestKeyCursorPrecedesOnlyItsOwnStream(t *testing.T) {
 	s.BeginEra(1_790_000_000_000_000_000)
 	last := cursorAt(s, cursorKey, "s", 5)
 	for name, c := range map[string]struct {
-		cursor call.KeyCursor
+		cursor state.KeyCursor
 		want   bool
 	}{
 		"the same event":                     {last, true},
@@ -84,10 +83,10 @@ func TestCursorForCallAlsoFitsTheEventsOfTheCall(t *testing.T) {
 	} {
 		s := state.New()
 		s.SetStoredKey(&state.StoredKey{ID: cursorKey, LastEvent: c.before})
-		got := call.CursorForCall(s.View, run)
+		got := s.CursorForCall(run)
 		got.Index += 2
 		s.SetStoredKey(&state.StoredKey{ID: cursorKey, LastEvent: c.after})
-		if want := call.CursorOfState(s.View, cursorKey); got != want {
+		if want := s.CursorOfState(cursorKey); got != want {
 			t.Errorf("after %+v and two events, the call has the cursor %s, want %s", c.before, got, want)
 		}
 	}
