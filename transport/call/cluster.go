@@ -1,5 +1,6 @@
-// Package call connects the handlers of calls to the cluster. It finds the caller's tenant, adds request ids to
-// commands, proposes them, and reads the state. Packages rpc, rest and admin all use it, so they follow the same rules.
+// Package call connects the handlers of gRPC and HTTP calls to the cluster. It finds the caller's tenant, adds request ids to
+// commands, proposes them, and reads the state. Packages rpc, rest, admin and class all use it, so they follow the same
+// rules. The calls of methods are in package class.
 package call
 
 import (

@@ -25,6 +25,25 @@ func TestLinksInDocumentsWork(t *testing.T) {
 	}
 }
 
+// The code map and the design documents lead newcomers by the paths of files, which a move must not leave behind.
+func TestPathsInDocumentsExist(t *testing.T) {
+	pathInCode := regexp.MustCompile("`((?:api|bench|client|cluster|cmd|faults|fsm|internal|scheduler|sdk|tests|transport)/[a-z0-9_/.*-]*[a-z])`") // no placeholders such as VERSION
+	for _, name := range documents(t, root) {
+		if !strings.HasPrefix(strings.ToLower(name), "contributing") && !strings.HasSuffix(name, "DESIGN.md") {
+			continue
+		}
+		text, err := os.ReadFile(filepath.Join(root, name))
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, m := range pathInCode.FindAllStringSubmatch(string(text), -1) {
+			if found, _ := filepath.Glob(filepath.Join(root, m[1])); len(found) == 0 {
+				t.Errorf("%s names %s, which doesn't exist", name, m[1])
+			}
+		}
+	}
+}
+
 // People don't read a long manual. The reference counts too, so that moving text there gains nothing. Generated pages don't.
 func TestManualIsShort(t *testing.T) {
 	generated := []string{"reference/cli.md", "reference/permissions.md", "reference/reasons.md", "reference/settings.md"}

@@ -28,7 +28,7 @@ var restrictedCalls = []struct {
 		[]string{"transport/call/cluster.go", "transport/session/session.go", "transport/session/step_session.go"},
 		"use transport/call, which adds the request id",
 	},
-	{"Trigger", "transport", []string{"transport/class/start.go"}, "use class.Start, which starts all calls and single runs"},
+	{"Trigger", "transport", []string{"transport/class/start.go", "transport/transporttest/durable.go", "transport/transporttest/sample.go"}, "use class.Start, which starts all calls and single runs"},
 	{"Barrier", "transport", []string{"transport/call/cluster.go"}, "use transport/call to read the state"},
 	{"NewV7", "transport", []string{"transport/call/cluster.go", "transport/auth/signing_key.go", "transport/auth/token_issue.go"}, "transport/call creates the ids"},
 	{"WriteFile", "client", nil, unsafeWriteReason},
