@@ -74,7 +74,7 @@ func benchSelfCluster(t *testing.T, flags []string) bench.Result {
 }
 
 func TestBenchReportsInvalidFlags(t *testing.T) {
-	checkWording := recordedWording(t)
+	checkWording := testkit.RecordedWording(t)
 	t.Chdir(t.TempDir())
 	for _, c := range []struct{ line, want string }{
 		{"throughput --self-cluster 2", `--self-cluster is "2"`},

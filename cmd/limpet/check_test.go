@@ -9,6 +9,7 @@ import (
 	"github.com/rogpeppe/go-internal/testscript"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 )
 
 func TestCheckReturnsNagiosExitCodes(t *testing.T) {
@@ -41,7 +42,7 @@ func TestCheckReturnsNagiosExitCodes(t *testing.T) {
 }
 
 func TestClusterGrades(t *testing.T) {
-	checkWording := recordedWording(t)
+	checkWording := testkit.RecordedWording(t)
 	node := func(name string, change func(*limpetv1.NodeInfo)) *limpetv1.NodeInfo {
 		n := &limpetv1.NodeInfo{Name: name, Voter: true, Seq: 7, StateHash: "aa", Version: "1", DiskFree: 50, DiskSize: 100}
 		if change != nil {

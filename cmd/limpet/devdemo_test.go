@@ -38,7 +38,7 @@ func TestDemoLosesNoData(t *testing.T) {
 }
 
 func TestDemoReportsInvalidFlags(t *testing.T) {
-	checkWording := recordedWording(t)
+	checkWording := testkit.RecordedWording(t)
 	t.Chdir(t.TempDir())
 	for _, c := range []struct {
 		args string

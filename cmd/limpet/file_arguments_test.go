@@ -182,7 +182,7 @@ func inputFlagValue(stdin *os.File, value string) (string, error) {
 // Files that were saved on Windows must have the same meaning as others, or the error must say to save them as UTF-8.
 // The error for an empty file must say that it is empty.
 func TestUserFilesInAllEncodings(t *testing.T) {
-	checkWording := recordedWording(t)
+	checkWording := testkit.RecordedWording(t)
 	hideClusters(t)
 	for _, x := range userFiles(t) {
 		t.Run(x.name, func(t *testing.T) {

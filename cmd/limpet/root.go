@@ -9,6 +9,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/limpet-dev/limpet/cmd/limpet/internal/flagvalue"
 	"github.com/limpet-dev/limpet/cmd/limpet/internal/output"
 	"github.com/limpet-dev/limpet/internal/input"
 )
@@ -99,4 +100,13 @@ func run(ctx context.Context, args []string, io stdio) int {
 		_, _ = fmt.Fprintln(io.err, "limpet: "+input.Lines(text))
 	}
 	return code
+}
+
+// acceptUnitsEverywhere calls [flagvalue.AcceptUnits] for all flags of a command and its subcommands.
+func acceptUnitsEverywhere(cmd *cobra.Command) {
+	flagvalue.AcceptUnits(cmd.Flags())
+	flagvalue.AcceptUnits(cmd.PersistentFlags())
+	for _, c := range cmd.Commands() {
+		acceptUnitsEverywhere(c)
+	}
 }

@@ -12,6 +12,7 @@ import (
 
 	"github.com/limpet-dev/limpet/cluster"
 	"github.com/limpet-dev/limpet/cluster/backup/bucket"
+	"github.com/limpet-dev/limpet/cmd/limpet/internal/flagvalue"
 	replicated "github.com/limpet-dev/limpet/fsm/settings"
 	"github.com/limpet-dev/limpet/internal/choice"
 	"github.com/limpet-dev/limpet/internal/weborigin"
@@ -208,7 +209,7 @@ func (s *settings) bind(f *pflag.FlagSet) {
 	f.BoolVar(&s.TraceErrorText, "trace-error-text", false, "include the errors of failed tasks in OpenTelemetry traces")
 	f.StringVar(&s.LogLevel, "log-level", s.LogLevel, "minimum level of log messages: "+choice.Or(logLevels()))
 	f.StringVar(&s.LogFormat, "log-format", s.LogFormat, "format of log messages: text or json")
-	acceptUnits(f)
+	flagvalue.AcceptUnits(f)
 }
 
 // load reads settings from environment variables and the settings file. Flags have priority over variables, and
@@ -217,8 +218,8 @@ func (s *settings) load(f *pflag.FlagSet, file string, env func(string) (string,
 	var errs []error
 	set := func(name, value, origin string) {
 		if err := f.Set(name, value); err != nil {
-			if e, ok := errors.AsType[*pflag.InvalidValueError](err); ok && expectedFlagValue(e) != "" {
-				err = errors.New(expectedFlagValue(e))
+			if e, ok := errors.AsType[*pflag.InvalidValueError](err); ok && flagvalue.Expected(e) != "" {
+				err = errors.New(flagvalue.Expected(e))
 			}
 			errs = append(errs, fmt.Errorf("%s: setting %s is %q: %w", origin, name, value, err))
 		}

@@ -15,7 +15,7 @@ import (
 
 // A node must not ignore a part of the settings file without a warning.
 func TestSettingsFileFormats(t *testing.T) {
-	checkWording := recordedWording(t)
+	checkWording := testkit.RecordedWording(t)
 	right := func(name string, lease time.Duration, join string) func(*settings) bool {
 		return func(s *settings) bool {
 			return s.Name == name && s.LeaseTTL == lease && strings.Join(s.Join, " ") == join
@@ -69,7 +69,7 @@ func TestSettingsFileFormats(t *testing.T) {
 
 // Release 0.0.1 accepted these files, so nodes must still start with them after an upgrade.
 func TestSettingsFilesOfEarlierReleasesAreRead(t *testing.T) {
-	checkWording := recordedWording(t)
+	checkWording := testkit.RecordedWording(t)
 	const two = "MDEyMzQ1Njc4OWFiY2RlZg==\nZmVkY2JhOTg3NjU0MzIxMA=="
 	for _, c := range []struct{ name, file, setting, want, warning string }{
 		{"a setting twice", "name: a\nlease-ttl: 3s\nname: b\n", "name", "a", "limpet.yaml:3:"},

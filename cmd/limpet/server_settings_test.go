@@ -17,6 +17,7 @@ import (
 	"github.com/limpet-dev/limpet/cluster"
 	"github.com/limpet-dev/limpet/internal/devcluster"
 	"github.com/limpet-dev/limpet/internal/secret"
+	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 )
 
 // loadSettings reads settings from flags, a file and variables, as `limpet server` does.
@@ -105,7 +106,7 @@ func TestAllInvalidSettingsAreReportedTogether(t *testing.T) {
 }
 
 func TestInvalidSettingsAreReported(t *testing.T) {
-	checkWording := recordedWording(t)
+	checkWording := testkit.RecordedWording(t)
 	for _, c := range []struct{ name, file, env, want string }{
 		{"unknown key", "name: x\ncolour: y\n", "", `limpet.yaml:2: unknown setting "colour"`},
 		{"nearly a key", "lease-tll: 3s\n", "", "lease-ttl"},
@@ -162,7 +163,7 @@ func runCLI(t *testing.T, args ...string) (code int, out, errs string) {
 }
 
 func TestExitCodesAndErrors(t *testing.T) {
-	checkWording := recordedWording(t)
+	checkWording := testkit.RecordedWording(t)
 	t.Chdir(t.TempDir()) // without a development cluster in the current directory
 	for _, name := range []string{"LIMPET_TOKEN", "LIMPET_ADDR", "HATCHET_CLIENT_TOKEN", "HATCHET_CLIENT_HOST_PORT"} {
 		t.Setenv(name, "")
@@ -396,7 +397,7 @@ func TestErrorsNameFlagsInsteadOfFields(t *testing.T) {
 }
 
 func TestInvalidLimitsAreReported(t *testing.T) {
-	checkWording := recordedWording(t)
+	checkWording := testkit.RecordedWording(t)
 	for _, c := range []struct{ flag, value string }{
 		{"--memory-age", "59s"},
 		{"--memory-runs", "0"},

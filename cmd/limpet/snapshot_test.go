@@ -21,6 +21,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/clusterapi"
+	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 )
 
 func TestInspectBackupWithoutNode(t *testing.T) {
@@ -67,7 +68,7 @@ func TestInspectBackupWithoutNode(t *testing.T) {
 	if err := os.WriteFile(file, raw, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	checkWording := recordedWording(t)
+	checkWording := testkit.RecordedWording(t)
 	for i, c := range []struct {
 		args []string
 		code int

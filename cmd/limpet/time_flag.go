@@ -130,3 +130,21 @@ func parseDay(text string, now time.Time) (time.Time, bool) {
 	}
 	return time.Time{}, false
 }
+
+// parseLocalTime parses a time or a duration from now. A time without a zone is in the time zone of now.
+func parseLocalTime(text string, now time.Time) (time.Time, bool) {
+	if wait, err := time.ParseDuration(text); err == nil {
+		return now.Add(wait), true
+	}
+	if wait, err := input.Duration("", text); err == nil && text != "" {
+		return now.Add(wait), true
+	}
+	for _, layout := range []string{"2006-01-02T15:04:05", "2006-01-02 15:04:05", "2006-01-02T15:04", "2006-01-02 15:04"} {
+		for _, zone := range []string{"", "Z07:00", "Z0700", " Z07:00", " Z0700"} {
+			if t, err := time.ParseInLocation(layout+zone, text, now.Location()); err == nil {
+				return t, true
+			}
+		}
+	}
+	return time.Time{}, false
+}

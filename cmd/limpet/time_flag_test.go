@@ -35,3 +35,23 @@ func TestTimesAsPeopleTypeThem(t *testing.T) {
 		}
 	}
 }
+
+func TestTimesWithoutAZoneAreLocal(t *testing.T) {
+	newYork, err := time.LoadLocation("America/New_York")
+	if err != nil {
+		t.Fatal(err)
+	}
+	now := time.Date(2026, 12, 22, 11, 0, 0, 0, newYork)
+	for text, want := range map[string]string{
+		"2026-12-22T11:45:10": "2026-12-22T16:45:10Z", "2026-12-22 11:45:10": "2026-12-22T16:45:10Z", "2026-12-22T11:45": "2026-12-22T16:45:00Z",
+		"2026-12-22 11:45": "2026-12-22T16:45:00Z", "2026-07-01T11:45:10.5": "2026-07-01T15:45:10Z", "2026-12-22T11:45:10Z": "2026-12-22T11:45:10Z",
+		"2026-12-22T11:45:10+01:00": "2026-12-22T10:45:10Z", "2026-12-22T11:45:10+0100": "2026-12-22T10:45:10Z", "2026-12-22 11:45 +01:00": "2026-12-22T10:45:00Z",
+		"90m": "2026-12-22T17:30:00Z", "2d": "2026-12-24T16:00:00Z", "1w2h": "2026-12-29T18:00:00Z",
+		"": "", "22/12/2026": "", "2026-13-01T00:00": "", "11:45": "", "tomorrow": "", "5": "",
+	} {
+		got, ok := parseLocalTime(text, now)
+		if ok != (want != "") || ok && got.UTC().Format(time.RFC3339) != want {
+			t.Errorf("%q: %s, %t, want %q", text, got, ok, want)
+		}
+	}
+}

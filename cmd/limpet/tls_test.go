@@ -18,6 +18,7 @@ import (
 
 	"github.com/limpet-dev/limpet/internal/devcluster"
 	"github.com/limpet-dev/limpet/internal/netlimit"
+	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 	"github.com/limpet-dev/limpet/internal/tlsfiles"
 )
 
@@ -192,7 +193,7 @@ func TestTLSInitWritesNothingIfALaterNodeFails(t *testing.T) {
 }
 
 func TestIncompleteTLSSettingsAreReported(t *testing.T) {
-	checkWording := recordedWording(t)
+	checkWording := testkit.RecordedWording(t)
 	hideClusters(t)
 	runSuccessfully(t, "tls", "init", "node-1=127.0.0.1")
 	server := func(more ...string) []string {

@@ -5,10 +5,11 @@ import (
 	"testing"
 
 	"github.com/limpet-dev/limpet/cluster/levels"
+	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 )
 
 func TestNextUpgradeStep(t *testing.T) {
-	checkWording := recordedWording(t)
+	checkWording := testkit.RecordedWording(t)
 	node := func(name, version string, knows int) levels.Server {
 		return levels.Server{Name: name, Version: version, Level: knows, IsAlive: true}
 	}

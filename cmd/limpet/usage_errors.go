@@ -12,6 +12,7 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
+	"github.com/limpet-dev/limpet/cmd/limpet/internal/flagvalue"
 	"github.com/limpet-dev/limpet/internal/input"
 )
 
@@ -102,7 +103,7 @@ func checkInput(cmd *cobra.Command, args []string) error {
 // accepts, which flag has a similar name, or how to list all flags.
 func flagError(cmd *cobra.Command, err error) error {
 	if e, ok := errors.AsType[*pflag.InvalidValueError](err); ok {
-		if want := expectedFlagValue(e); want != "" {
+		if want := flagvalue.Expected(e); want != "" {
 			err = fmt.Errorf("--%s is %q: %s", e.GetFlag().Name, e.GetValue(), want)
 		}
 	} else if e, ok := errors.AsType[*pflag.NotExistError](err); ok {
@@ -156,36 +157,4 @@ func replaceFieldName(cmd *cobra.Command, text, field string) string {
 		return text
 	}
 	return word + text[len(field):]
-}
-
-// expectedFlagValue describes the values that a flag accepts, for an error about an invalid value. It returns "" if the
-// error already contains this description.
-func expectedFlagValue(e *pflag.InvalidValueError) string {
-	kind := e.GetFlag().Value.Type()
-	switch allowed := describeFlagType(kind); {
-	case errors.Is(e, strconv.ErrRange) && kind == "int32":
-		return fmt.Sprintf("must be %s from %d to %d", allowed, math.MinInt32, math.MaxInt32)
-	case errors.Is(e, strconv.ErrRange):
-		return "must be a smaller number"
-	case allowed != "":
-		return "must be " + allowed
-	}
-	return ""
-}
-
-// describeFlagType describes the values of a flag type. It returns "" for types whose errors contain a description.
-func describeFlagType(kind string) string {
-	switch kind {
-	case "int", "int32", "int64":
-		return "a whole number"
-	case "uint64":
-		return "a whole number, 0 or more"
-	case "intSlice":
-		return "whole numbers, separated by commas"
-	case "bool":
-		return "true or false"
-	case "duration":
-		return "a duration, for example 500ms, 30s, 10m or 1h"
-	}
-	return ""
 }

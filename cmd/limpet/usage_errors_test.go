@@ -7,6 +7,8 @@ import (
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
+
+	"github.com/limpet-dev/limpet/cmd/limpet/internal/flagvalue"
 )
 
 func TestExpectedValue(t *testing.T) {
@@ -22,7 +24,7 @@ func TestExpectedValue(t *testing.T) {
 		{"--yes=perhaps", "must be true or false"},
 	} {
 		e, ok := errors.AsType[*pflag.InvalidValueError](f.Parse([]string{c.arg}))
-		if !ok || expectedFlagValue(e) != c.want {
+		if !ok || flagvalue.Expected(e) != c.want {
 			t.Errorf("%s: %v, want %q", c.arg, e, c.want)
 		}
 	}
