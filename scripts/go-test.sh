@@ -27,7 +27,7 @@ trap 'exit 130' INT # gotestsum handles Ctrl-C itself, so bash would go on with 
 pure='/(fsm|scheduler)(/|$)'
 
 # The tests of these packages start processes or use real time. Other groups run beside them only with a low priority.
-real_time='/(cmd/limpet|tests/.*|faults/lab|client/agent|client/companion|client/internal/member|bench/ceiling|internal/(devcluster|gossipnet|tlsfiles))$'
+real_time='/(cmd/limpet|cmd/limpet/internal/server|tests/.*|faults/lab|client/agent|client/companion|client/internal/member|bench/ceiling|internal/(devcluster|gossipnet|tlsfiles))$'
 
 # These packages use real time too, but their floods of calls or their builds fill all cores. They run alone.
 alone='/tests/(attack|packages)$'

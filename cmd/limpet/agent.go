@@ -13,6 +13,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/limpet-dev/limpet/client/agent"
+	"github.com/limpet-dev/limpet/cmd/limpet/internal/server"
 )
 
 // agentLogLevels lists the levels of log/slog. Only nodes also have the level trace.
@@ -55,7 +56,7 @@ executed. It is 0 if the program ended because the agent received SIGTERM or SIG
 			agentCtx, stopFilter := context.WithCancel(context.WithoutCancel(cmd.Context()))
 			defer stopFilter()
 			cfg.Signals = withoutCopies(agentCtx, signals)
-			if err := findServiceManager().send(serviceReady); err != nil {
+			if err := server.NotifyReady(); err != nil {
 				cfg.Logger.Warn("could not tell the service manager that the agent is ready", "error", err)
 			}
 			code, err := agent.Run(agentCtx, cfg)

@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"github.com/limpet-dev/limpet/internal/devcluster"
+	"github.com/limpet-dev/limpet/internal/tlsfiles"
 )
 
 // If there is no cluster, the error must say how to start one, and not that a token is missing.
@@ -247,5 +248,106 @@ func TestShellCompletionUsesCluster(t *testing.T) {
 		if out := runSuccessfully(t, "completion", shell); !strings.Contains(out, "__complete") {
 			t.Errorf("the script for %s is %.200s, want a call of __complete", shell, out)
 		}
+	}
+}
+
+// The token and the address must come from the same source. Otherwise, they could belong to two clusters.
+func TestTokenAndAddressHaveSameSource(t *testing.T) {
+	t.Chdir(t.TempDir())
+	if err := os.Mkdir(devcluster.DefaultDir, 0o700); err != nil {
+		t.Fatal(err)
+	}
+	for file, text := range map[string]string{"addr": "127.0.0.1:2", "token": "dev"} {
+		if err := os.WriteFile(filepath.Join(devcluster.DefaultDir, file), []byte(text+"\n"), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	for _, name := range []string{"LIMPET_TOKEN", "LIMPET_ADDR", "HATCHET_CLIENT_TOKEN", "HATCHET_CLIENT_HOST_PORT"} {
+		t.Setenv(name, "")
+	}
+	for _, c := range []struct{ prefix, addr, token string }{
+		{"", "127.0.0.1:2", "dev"}, {"HATCHET_CLIENT_", "127.0.0.1:3", "sdk"}, {"LIMPET_", "127.0.0.1:4", "own"},
+	} {
+		switch c.prefix {
+		case "HATCHET_CLIENT_":
+			t.Setenv("HATCHET_CLIENT_HOST_PORT", c.addr)
+			t.Setenv("HATCHET_CLIENT_TOKEN", c.token)
+		case "LIMPET_":
+			t.Setenv("LIMPET_ADDR", c.addr)
+			t.Setenv("LIMPET_TOKEN", c.token)
+		}
+		addrs, err := (&client{}).nodeAddrs()
+		if err != nil || strings.Join(addrs, " ") != c.addr {
+			t.Errorf("%q: address %q, %v", c.prefix, addrs, err)
+		}
+		if token, from := (&client{}).findToken(); token != c.token {
+			t.Errorf("%q: token %q from %s", c.prefix, token, from)
+		}
+	}
+}
+
+// Any user who can write to the current directory can create a file with an address there. A token that comes from
+// somewhere else must not be sent to this address.
+func TestLocalFileDoesNotRedirectToken(t *testing.T) {
+	t.Chdir(t.TempDir())
+	if err := os.Mkdir(devcluster.DefaultDir, 0o700); err != nil {
+		t.Fatal(err)
+	}
+	for file, text := range map[string]string{filepath.Join(devcluster.DefaultDir, "addr"): "127.0.0.1:2", "admin.token": "secret"} {
+		if err := os.WriteFile(file, []byte(text+"\n"), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	for _, name := range []string{"LIMPET_TOKEN", "LIMPET_ADDR", "HATCHET_CLIENT_TOKEN", "HATCHET_CLIENT_HOST_PORT"} {
+		t.Setenv(name, "")
+	}
+	for _, c := range []struct {
+		variable string
+		client   client
+	}{{"", client{token: "secret"}}, {"", client{tokenFile: "admin.token"}}, {"HATCHET_CLIENT_TOKEN", client{}}, {"LIMPET_TOKEN", client{}}} {
+		if c.variable != "" {
+			t.Setenv(c.variable, "secret")
+		}
+		if addrs, err := c.client.nodeAddrs(); err != nil || strings.Join(addrs, " ") != "127.0.0.1:7077" {
+			t.Errorf("%+v, variable %q: the token would go to %q, %v; want the local node", c.client, c.variable, addrs, err)
+		}
+	}
+}
+
+func TestAddressFormats(t *testing.T) {
+	for in, want := range map[string]string{
+		"127.0.0.1:1": "127.0.0.1:1", "a:1,b:2": "a:1 b:2", "ipv4:127.0.0.1:1,127.0.0.1:2": "127.0.0.1:1 127.0.0.1:2",
+	} {
+		got, err := (&client{addr: in}).nodeAddrs()
+		if err != nil || strings.Join(got, " ") != want {
+			t.Errorf("--addr %q: got %q, %v; want %q", in, got, err, want)
+		}
+	}
+}
+
+// A command must print a warning before it sends a token to another machine without encryption.
+func TestWarningForUnencryptedToken(t *testing.T) {
+	hideClusters(t)
+	for _, c := range []struct {
+		name, addr, tls string
+		want            int
+	}{
+		{"another machine", "192.0.2.1:7077", "", 1},
+		{"one of several", "127.0.0.1:7077,192.0.2.1:7077", "", 1},
+		{"this machine", "127.0.0.1:7077,localhost:7078", "", 0},
+		{"another machine, and it is wanted", "192.0.2.1:7077", "false", 0},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			var said strings.Builder
+			x := &client{io: stdio{err: &said}, addr: c.addr, tls: tlsfiles.Settings{TLS: c.tls}}
+			for range 2 {
+				if _, err := x.tlsConfig(); err != nil {
+					t.Fatal(err)
+				}
+			}
+			if got := strings.Count(said.String(), "without encryption"); got != c.want {
+				t.Errorf("warned %d times, want %d: %q", got, c.want, said.String())
+			}
+		})
 	}
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/limpet-dev/limpet/cmd/limpet/internal/demo"
+	"github.com/limpet-dev/limpet/cmd/limpet/internal/server"
 	"github.com/limpet-dev/limpet/internal/devcluster"
 	"github.com/limpet-dev/limpet/internal/files"
 )
@@ -116,7 +117,7 @@ func (d *devCommand) run(ctx context.Context, fixedPort bool) error {
 	if err != nil {
 		return err
 	}
-	if err := shareDevKey(d.cluster.Dir); err != nil {
+	if err := server.ShareDevKey(d.cluster.Dir); err != nil {
 		notes = append(notes, fmt.Sprintf("tokens of earlier development clusters are not valid in this one: %v", err))
 	}
 	if d.cluster.Balanced {

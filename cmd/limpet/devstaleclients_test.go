@@ -50,28 +50,3 @@ func TestFieldsAreReadFromBothFormatsOfTheLog(t *testing.T) {
 		}
 	}
 }
-
-// The token in HATCHET_CLIENT_TOKEN must stay valid if a development cluster is deleted and another one starts.
-func TestDevelopmentClustersShareAKey(t *testing.T) {
-	t.Setenv("XDG_CONFIG_HOME", t.TempDir())
-	t.Setenv("HOME", t.TempDir())
-	var keys []string
-	for range 2 {
-		dir := t.TempDir()
-		if err := shareDevKey(dir); err != nil {
-			t.Fatal(err)
-		}
-		key, err := readDevKey(filepath.Join(dir, devKeyFileName))
-		if err != nil {
-			t.Fatal(err)
-		}
-		tenant, signing, err := (&program{devClusterDir: dir}).firstTenantAndKey()
-		if err != nil || tenant != key.Tenant || signing.GetId() != key.ID || len(signing.GetPublic()) == 0 {
-			t.Errorf("the cluster got tenant %s and key %s, %v; want %s and %s", tenant, signing.GetId(), err, key.Tenant, key.ID)
-		}
-		keys = append(keys, key.Tenant+" "+key.ID)
-	}
-	if keys[0] != keys[1] {
-		t.Errorf("got different keys: %v", keys)
-	}
-}

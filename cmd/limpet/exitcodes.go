@@ -2,8 +2,14 @@ package main
 
 import (
 	"errors"
+	"fmt"
+	"syscall"
 
 	"google.golang.org/genproto/googleapis/rpc/errdetails"
+
+	"github.com/limpet-dev/limpet/cluster"
+	"github.com/limpet-dev/limpet/cmd/limpet/internal/server"
+	"github.com/limpet-dev/limpet/fsm/state"
 )
 
 // The exit codes of all commands.
@@ -47,4 +53,47 @@ func exitCodeOf(err error) int {
 		return e.code
 	}
 	return exitFailure
+}
+
+// fault is a reason for which a node stops until an operator solves the problem. The table in docs/operations.md has
+// the same rows.
+type fault struct {
+	name     string
+	exitCode int
+	causes   []error
+	nextStep string // next step for the operator; empty if the error already contains it
+}
+
+func faults() []fault {
+	return []fault{
+		{"setting", exitUsage, []error{server.ErrSettings}, ""}, // first, because the error can also wrap one of the causes below
+		{"disk-failing", exitDisk, []error{cluster.ErrDisk, syscall.EIO}, ""},
+		{"disk-full", exitDisk, []error{syscall.ENOSPC, syscall.EDQUOT}, "free space on the disk of --data-dir, then start this node again"},
+		{"disk-read-only", exitReadOnly, []error{syscall.EROFS}, "mount the disk of --data-dir with write access, or repair it, then start this node again"},
+		{"log-damaged", exitDamaged, []error{cluster.ErrDamaged}, ""},
+		{"directory-taken", exitDirectory, []error{cluster.ErrDirectory}, ""},
+		{"port-taken", exitPort, []error{server.ErrPortUnavailable, server.ErrAddressInUse, syscall.EADDRNOTAVAIL}, ""},
+		{"access-denied", exitAccess, []error{syscall.EACCES, syscall.EPERM}, "make the user of this node the owner of --data-dir with chown -R, then start this node again"},
+		{"key-refused", exitKey, []error{server.ErrKeyMismatch}, ""},
+		{"clock-wrong", exitClock, []error{server.ErrClockNotSet}, ""},
+		{"left-behind", exitBehind, []error{cluster.ErrLeftBehind}, ""},
+		{"too-old", exitTooOld, []error{state.ErrNewer, cluster.ErrNewer}, ""},
+	}
+}
+
+// addFaultExitCode adds an exit code and the next step to err if it is one of the faults. It returns other errors
+// unchanged.
+func addFaultExitCode(err error) error {
+	for _, f := range faults() {
+		for _, is := range f.causes {
+			if !errors.Is(err, is) {
+				continue
+			}
+			if f.nextStep != "" {
+				err = fmt.Errorf("%w; %s", err, f.nextStep)
+			}
+			return &exitError{code: f.exitCode, err: err}
+		}
+	}
+	return err
 }

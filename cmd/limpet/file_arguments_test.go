@@ -15,6 +15,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"github.com/limpet-dev/limpet/cluster/backup/bucket"
+	"github.com/limpet-dev/limpet/cmd/limpet/internal/server"
 	"github.com/limpet-dev/limpet/internal/devenv"
 	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 	"github.com/limpet-dev/limpet/internal/tlsfiles"
@@ -52,11 +53,11 @@ func userFiles(t *testing.T) []userFile {
 	t.Helper()
 	dir, cert, ca := pemFiles(t)
 	crt, key := filepath.Join(dir, "node.crt"), filepath.Join(dir, "node.key")
-	serves := func(change func(*settings, string)) func(*testing.T, string) (string, error) {
+	serves := func(change func(*server.Settings, string)) func(*testing.T, string) (string, error) {
 		return func(_ *testing.T, file string) (string, error) {
-			s := &settings{TLSCert: crt, TLSKey: key}
+			s := &server.Settings{TLSCert: crt, TLSKey: key}
 			change(s, file)
-			_, err := s.loadCertificate(hclog.NewNullLogger())
+			_, err := s.LoadCertificate(hclog.NewNullLogger())
 			return "", err
 		}
 	}
@@ -71,20 +72,20 @@ func userFiles(t *testing.T) []userFile {
 	const object = "{\n  \"order\": 7,\n  \"name\": \"Jürg 鍵\"\n}"
 	return []userFile{
 		{name: "settings", text: "name: n\njoin:\n  - a:1\n  - b:2", read: func(_ *testing.T, file string) (string, error) {
-			s, f := defaultSettings(), pflag.NewFlagSet("", pflag.ContinueOnError)
-			s.bind(f)
-			err := s.load(f, file, func(string) (string, bool) { return "", false })
-			if len(s.warnings) > 0 {
-				err = errors.New(strings.Join(s.warnings, "\n"))
+			s, f := server.DefaultSettings(), pflag.NewFlagSet("", pflag.ContinueOnError)
+			s.Bind(f)
+			err := s.Load(f, file, func(string) (string, bool) { return "", false })
+			if len(s.Warnings) > 0 {
+				err = errors.New(strings.Join(s.Warnings, "\n"))
 			}
 			return s.Name + fmt.Sprint(s.Join), err
 		}, refusesEmpty: true},
 		{name: "cluster key", text: "# of node-1\n" + testClusterKey + "\nZmVkY2JhOTg3NjU0MzIxMA==", read: func(_ *testing.T, file string) (string, error) {
-			primary, others, err := (&settings{ClusterKeyFile: file}).clusterKeys()
+			primary, others, err := (&server.Settings{ClusterKeyFile: file}).ClusterKeys()
 			return fmt.Sprintf("%s %s", primary, others), err
 		}, refusesEmpty: true},
 		{name: "OIDC secret", text: "geheim 鍵", read: func(_ *testing.T, file string) (string, error) {
-			c, err := (&settings{OIDCIssuer: "https://a", OIDCClientID: "c", ServerURL: "https://b", OIDCRoles: []string{"*=read"}, OIDCSecretFile: file}).oidcConfig()
+			c, err := (&server.Settings{OIDCIssuer: "https://a", OIDCClientID: "c", ServerURL: "https://b", OIDCRoles: []string{"*=read"}, OIDCSecretFile: file}).OIDCConfig()
 			if err != nil {
 				return "", err
 			}
@@ -126,9 +127,9 @@ func userFiles(t *testing.T) []userFile {
 			t.Helper()
 			return inputFlagValue(openFile(t, file), "-")
 		}, refusesEmpty: true},
-		{name: "tls-cert of a node", text: string(cert.Cert), read: serves(func(s *settings, file string) { s.TLSCert = file }), refusesEmpty: true},
-		{name: "tls-key of a node", text: string(cert.Key), read: serves(func(s *settings, file string) { s.TLSKey = file }), refusesEmpty: true},
-		{name: "tls-client-ca of a node", text: string(ca.Cert), read: serves(func(s *settings, file string) { s.TLSClientCA = file }), refusesEmpty: true},
+		{name: "tls-cert of a node", text: string(cert.Cert), read: serves(func(s *server.Settings, file string) { s.TLSCert = file }), refusesEmpty: true},
+		{name: "tls-key of a node", text: string(cert.Key), read: serves(func(s *server.Settings, file string) { s.TLSKey = file }), refusesEmpty: true},
+		{name: "tls-client-ca of a node", text: string(ca.Cert), read: serves(func(s *server.Settings, file string) { s.TLSClientCA = file }), refusesEmpty: true},
 		{name: "tls-ca of a client", text: string(ca.Cert), read: connects(func(s *tlsfiles.Settings, file string) { s.CA = file }), refusesEmpty: true},
 		{name: "tls-cert of a client", text: string(cert.Cert), read: connects(func(s *tlsfiles.Settings, file string) { s.Cert, s.Key = file, key }), refusesEmpty: true},
 		{name: "tls-key of a client", text: string(cert.Key), read: connects(func(s *tlsfiles.Settings, file string) { s.Cert, s.Key = crt, file }), refusesEmpty: true},
@@ -222,7 +223,7 @@ func TestVariablesMayEndWithACarriageReturn(t *testing.T) {
 	if err != nil || s.DataDir != "/data" || !slices.Equal(s.Join, []string{"a:1", "b:2"}) {
 		t.Errorf("got %+v, %v; want the data directory /data and two nodes to join", s, err)
 	}
-	if key, _, err := s.clusterKeys(); err != nil || base64.StdEncoding.EncodeToString(key) != testClusterKey {
+	if key, _, err := s.ClusterKeys(); err != nil || base64.StdEncoding.EncodeToString(key) != testClusterKey {
 		t.Errorf("the key is %q, %v; want the key from the variable", key, err)
 	}
 	c, err := tlsfiles.Settings{}.WithEnvironment(func(name string) string {

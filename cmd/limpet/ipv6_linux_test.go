@@ -13,31 +13,6 @@ import (
 	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 )
 
-func TestFirstAddressCanBeIPv6(t *testing.T) {
-	network := func(texts ...string) (out []net.Addr) {
-		for _, text := range texts {
-			ip, n, err := net.ParseCIDR(text)
-			if err != nil {
-				t.Fatal(err)
-			}
-			out = append(out, &net.IPNet{IP: ip, Mask: n.Mask})
-		}
-		return out
-	}
-	for _, c := range []struct {
-		addrs []net.Addr
-		want  string
-	}{
-		{network("127.0.0.1/8", "::1/128", "fe80::1/64"), ""},
-		{network("127.0.0.1/8", "::1/128", "fe80::1/64", "fd00::a/64", "fd00::b/64"), "fd00::a"},
-		{network("::1/128", "fd00::a/64", "10.0.0.1/8"), "10.0.0.1"},
-	} {
-		if got := firstAddress(c.addrs); got != c.want {
-			t.Errorf("firstAddress(%v) = %q, want %q", c.addrs, got, c.want)
-		}
-	}
-}
-
 // Manifests for Kubernetes contain $(POD_IP):7946, so there are no brackets around an IPv6 address.
 func TestThreeNodesFormAClusterOverIPv6(t *testing.T) {
 	t.Parallel()

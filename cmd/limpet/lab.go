@@ -11,7 +11,6 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/limpet-dev/limpet/cluster"
 	"github.com/limpet-dev/limpet/faults/lab"
 )
 
@@ -111,21 +110,4 @@ func newLabWorker() *cobra.Command {
 	}
 	cfg.Bind(cmd.Flags())
 	return cmd
-}
-
-// apply adds the values of the hidden flags to the configuration of a node.
-func (l *labFlags) apply(cfg *cluster.Config) (err error) {
-	if l.clockOffsetFile != "" {
-		cfg.Wall = lab.Clock(l.clockOffsetFile)
-	}
-	if l.diskFaultsFile != "" {
-		cfg.Disk.Fault = lab.Disk(l.diskFaultsFile)
-	}
-	if l.snapshotEntries > 0 {
-		cfg.Raft.SnapshotThreshold, cfg.Raft.TrailingLogs, cfg.Raft.SnapshotInterval = l.snapshotEntries, l.snapshotEntries, 2*time.Second
-	}
-	if l.journalDir != "" {
-		cfg.OnApplied, err = lab.Journal(l.journalDir, cfg.Name)
-	}
-	return err
 }

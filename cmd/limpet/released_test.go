@@ -102,39 +102,6 @@ func TestCommandsAndFlagsOfEarlierReleasesAreAccepted(t *testing.T) {
 	}
 }
 
-// Each flag of `limpet server` is a setting, and has an environment variable whose name follows from the flag.
-func TestVariablesOfEarlierReleasesAreRead(t *testing.T) {
-	for release, lines := range readReleased(t, "commands.txt") {
-		env := map[string]string{}
-		for _, line := range lines {
-			flag, ok := strings.CutPrefix(line, "limpet server --")
-			name, rest, _ := strings.Cut(flag, " ")
-			if !ok || strings.HasPrefix(name, "lab-") || name == "help" || name == "config" {
-				continue
-			}
-			value, err := strconv.Unquote(rest[strings.LastIndex(rest, ` "`)+1:])
-			if err != nil {
-				t.Fatal(line, err)
-			}
-			env["LIMPET_"+strings.ToUpper(strings.ReplaceAll(name, "-", "_"))] = strings.Trim(value, "[]")
-		}
-		s, err := loadSettings(t, nil, "", env)
-		if err != nil {
-			t.Errorf("%s: %v", release, err)
-			continue
-		}
-		var read []string
-		for _, origin := range s.valueSources {
-			read = append(read, strings.Fields(origin)[2]) // the third word of "environment variable NAME: setting ..."
-		}
-		for name := range env {
-			if !slices.Contains(read, name+":") {
-				t.Errorf("%s read the variable %s, which is ignored", release, name)
-			}
-		}
-	}
-}
-
 // Each line of variables.txt is `NAME=VALUE`: a variable that commands read, with a value that keeps them from connecting.
 // So a command that succeeds has ignored the variable.
 func TestVariablesOfCommandsOfEarlierReleasesAreRead(t *testing.T) {

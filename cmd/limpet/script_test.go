@@ -1,6 +1,7 @@
 package main
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"os"
@@ -289,4 +290,12 @@ func TestEveryCommandHasAScript(t *testing.T) {
 		}
 	}
 	look(root)
+}
+
+// runCLI runs a command line, and returns its exit code and output.
+func runCLI(t *testing.T, args ...string) (code int, out, errs string) {
+	t.Helper()
+	var o, e bytes.Buffer
+	code = run(context.Background(), args, stdio{strings.NewReader(""), &o, &e})
+	return code, o.String(), e.String()
 }

@@ -2,7 +2,6 @@ package main
 
 import (
 	"os"
-	"path/filepath"
 	"strings"
 	"testing"
 )
@@ -41,55 +40,6 @@ func TestWarningForTokenInArguments(t *testing.T) {
 	}
 }
 
-func TestWarningForReadableClusterKey(t *testing.T) {
-	dir := t.TempDir()
-	file := func(name, text string, mode os.FileMode) string {
-		path := filepath.Join(dir, name)
-		if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
-			t.Fatal(err)
-		}
-		if err := os.Chmod(path, mode); err != nil {
-			t.Fatal(err)
-		}
-		return path
-	}
-	wide, narrow := file("wide", testClusterKey, 0o644), file("narrow", testClusterKey, 0o600)
-	for _, c := range []struct {
-		name, settings string // settings is the content of the settings file
-		mode           os.FileMode
-		args           []string
-		env            map[string]string
-		want           string // "" for no warning
-	}{
-		{"in the arguments", "", 0, []string{"--cluster-key", testClusterKey}, nil, "--cluster-key"},
-		{"in the environment", "", 0, nil, map[string]string{"LIMPET_CLUSTER_KEY": testClusterKey}, ""},
-		{"in a file", "", 0, []string{"--cluster-key-file", narrow}, nil, ""},
-		{"in a file for all", "", 0, []string{"--cluster-key-file", wide}, nil, "chmod go= " + wide},
-		{"in settings", "cluster-key: " + testClusterKey, 0o600, nil, nil, ""},
-		{"in settings for all", "cluster-key: " + testClusterKey, 0o644, nil, nil, "limpet.yaml"},
-		{"settings for all without it", "name: n", 0o644, []string{"--cluster-key-file", narrow}, nil, ""},
-	} {
-		t.Run(c.name, func(t *testing.T) {
-			s, err := loadSettings(t, c.args, c.settings, c.env)
-			if err != nil {
-				t.Fatal(err)
-			}
-			if s.file != "" {
-				if err := os.Chmod(s.file, c.mode); err != nil {
-					t.Fatal(err)
-				}
-			}
-			got := strings.Join(s.securityWarnings(), "\n")
-			if c.want == "" && got != "" || !strings.Contains(got, c.want) {
-				t.Errorf("warns %q, want %q", got, c.want)
-			}
-			if strings.Contains(got, testClusterKey) {
-				t.Error("the warning contains the key")
-			}
-		})
-	}
-}
-
 // Files and shells add a line break to a token. Commands must remove it, because gRPC rejects a header with a line
 // break, and its error is unclear.
 func TestTokenCanEndWithLineBreak(t *testing.T) {
@@ -101,6 +51,37 @@ func TestTokenCanEndWithLineBreak(t *testing.T) {
 		}
 		if token, _ := (&client{token: "d.e.f" + end}).findToken(); token != "d.e.f" {
 			t.Errorf("from the flag: %q, want d.e.f", token)
+		}
+	}
+}
+
+// `limpet token create > FILE` usually creates a file that all users of the machine can read. The command must then
+// print a warning.
+func TestWarningForSecretInReadableFile(t *testing.T) {
+	hideClusters(t)
+	at := (&fakeNode{text: "x"}).start(t)
+	for _, args := range [][]string{{"keygen"}, {"token", "create", "--addr", at, "--token-file", "token"}} {
+		if err := os.WriteFile("token", []byte("x\n"), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		for mode, want := range map[os.FileMode]bool{0o644: true, 0o640: true, 0o600: false} {
+			out, err := os.OpenFile("out", os.O_CREATE|os.O_TRUNC|os.O_WRONLY, mode)
+			if err == nil {
+				err = out.Chmod(mode)
+			}
+			if err != nil {
+				t.Fatal(err)
+			}
+			var errs strings.Builder
+			if code := run(t.Context(), args, stdio{strings.NewReader(""), out, &errs}); code != exitOK {
+				t.Errorf("%q: exit %d: %s", args, code, &errs)
+			}
+			if got := strings.Contains(errs.String(), "chmod go="); got != want {
+				t.Errorf("%q into a file with mode %o: warns %q", args, mode, &errs)
+			}
+			if err := out.Close(); err != nil {
+				t.Fatal(err)
+			}
 		}
 	}
 }

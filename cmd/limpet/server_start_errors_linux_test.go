@@ -269,7 +269,7 @@ func TestStartFaultsMatchDocumentedExitCodes(t *testing.T) {
 	if len(rows) != len(faultSetups) {
 		t.Errorf("the table has %d rows, and the test has %d situations", len(rows), len(faultSetups))
 	}
-	known := map[string]fault{"setting": {exitCode: exitUsage}}
+	known := map[string]fault{}
 	for _, f := range faults() {
 		known[f.name] = f
 	}

@@ -325,3 +325,36 @@ func uploadSnapshot(ctx context.Context, a limpetv1.AdminClient, f *backup.File)
 	res, err := stream.CloseAndRecv()
 	return res.GetInfo().GetSha256(), err
 }
+
+// openBucket opens the bucket at location, which is an argument of the command line. It also returns the name of the
+// backup in location, or "" for the newest backup. The parameter staging is the directory for the temporary file of a
+// new backup. It can be "" if the caller only reads.
+func openBucket(location, staging string) (*bucket.Bucket, string, error) {
+	b, err := bucket.Open(bucket.Config{Location: location, StagingDir: staging, Getenv: os.Getenv})
+	if err != nil {
+		return nil, "", &exitError{code: exitUsage, err: errors.New("FILE is \"" + bucket.Redact(location) + "\": " + err.Error())}
+	}
+	b, name := b.Split()
+	return b, name, nil
+}
+
+// openBackup opens a backup. The parameter at is the path of a file, or a URL that begins with s3:// for a backup in a
+// bucket.
+func openBackup(ctx context.Context, at string) (*backup.File, error) {
+	if !strings.HasPrefix(at, bucket.Scheme) {
+		f, err := backup.Open(at)
+		if err != nil {
+			return nil, addSnapshotExitCode(err)
+		}
+		return f, nil
+	}
+	b, name, err := openBucket(at, "")
+	if err != nil {
+		return nil, err
+	}
+	f, err := b.Fetch(ctx, name)
+	if err != nil {
+		return nil, addSnapshotExitCode(err)
+	}
+	return f, nil
+}

@@ -16,6 +16,7 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 
+	"github.com/limpet-dev/limpet/cmd/limpet/internal/server"
 	"github.com/limpet-dev/limpet/internal/devcluster"
 	"github.com/limpet-dev/limpet/internal/netlimit"
 	"github.com/limpet-dev/limpet/internal/testtools/testkit"
@@ -56,19 +57,20 @@ func TestCertificatesAreMadeForNodesAndClients(t *testing.T) {
 			t.Errorf("%s: %v, %v; want mode 0600", f.Name(), info.Mode(), err)
 		}
 	}
-	s := &settings{TLSCert: "tls/node-1.crt", TLSKey: "tls/node-1.key", TLSClientCA: "tls/ca.crt"}
-	certificate, err := s.loadCertificate(hclog.NewNullLogger())
+	s := &server.Settings{TLSCert: "tls/node-1.crt", TLSKey: "tls/node-1.key", TLSClientCA: "tls/ca.crt"}
+	certificate, err := s.LoadCertificate(hclog.NewNullLogger())
 	if err != nil {
 		t.Fatal(err)
 	}
-	p := &program{settings: s, certificate: certificate}
 	inner, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
-	server := netlimit.NewHTTP(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { _, _ = io.WriteString(w, "served") }), hclog.NewNullLogger())
-	go func() { _ = server.Serve(p.httpListener(inner)) }()
-	defer func() { _ = server.Close() }()
+	node := netlimit.NewHTTP(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { _, _ = io.WriteString(w, "served") }), hclog.NewNullLogger())
+	go func() {
+		_ = node.Serve(tls.NewListener(inner, certificate.Config(tlsfiles.RequireCertificate, "http/1.1")))
+	}()
+	defer func() { _ = node.Close() }()
 	for _, name := range []string{"", tlsfiles.CommonName, "node-1", "node-1.example.org"} {
 		c := &client{tls: tlsfiles.Settings{CA: "tls/ca.crt", ServerName: name, Cert: "tls/gpu-1.crt", Key: "tls/gpu-1.key"}}
 		config, err := c.tlsConfig()

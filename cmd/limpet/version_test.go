@@ -2,6 +2,7 @@ package main
 
 import (
 	"runtime/debug"
+	"strings"
 	"testing"
 )
 
@@ -28,5 +29,13 @@ func TestTheVersionContainsTheCommitBetweenReleases(t *testing.T) {
 		if version, revision := versionOf(info); version != c.version || revision != c.revision {
 			t.Errorf("%s: version %q and revision %q, want %q and %q", c.name, version, revision, c.version, c.revision)
 		}
+	}
+}
+
+func TestVersionFlagMatchesCommand(t *testing.T) {
+	code, flag, errs := runCLI(t, "--version")
+	_, command, _ := runCLI(t, "version")
+	if code != exitOK || flag != command || !strings.HasPrefix(flag, "limpet "+release) {
+		t.Errorf("exit %d, %q and %q, %s; want exit 0 and the same version twice", code, flag, command, errs)
 	}
 }

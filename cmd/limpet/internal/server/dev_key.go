@@ -1,4 +1,4 @@
-package main
+package server
 
 import (
 	"encoding/json"
@@ -25,9 +25,9 @@ type devKey struct {
 	Private []byte `json:"private_key"` // PKCS #8
 }
 
-// shareDevKey copies the key that signs the tokens of the user's development clusters to dir, the directory of one of
-// them. The first leader of this cluster reads it there. If the user has no key yet, shareDevKey creates one.
-func shareDevKey(dir string) error {
+// ShareDevKey copies the key that signs the tokens of the user's development clusters to dir, the directory of one of
+// them. The first leader of this cluster reads it there. If the user has no key yet, ShareDevKey creates one.
+func ShareDevKey(dir string) error {
 	settings, err := os.UserConfigDir()
 	if err != nil {
 		return err

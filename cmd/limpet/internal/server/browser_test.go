@@ -1,9 +1,6 @@
-package main
+package server
 
 import (
-	"crypto/tls"
-	"io"
-	"net/http"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -12,8 +9,6 @@ import (
 	"github.com/hashicorp/go-hclog"
 	"google.golang.org/grpc/test/bufconn"
 
-	limpet "github.com/limpet-dev/limpet/client"
-	"github.com/limpet-dev/limpet/internal/devcluster"
 	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 	"github.com/limpet-dev/limpet/transport/rest"
 	"github.com/limpet-dev/limpet/transport/transporttest"
@@ -44,50 +39,10 @@ func TestSettingsOfThePortForBrowsers(t *testing.T) {
 	}
 }
 
-func TestPortForBrowsersNeedsNoClientCertificate(t *testing.T) {
-	t.Parallel()
-	d := prepareTestCluster(t, &devcluster.Cluster{Nodes: 1, TLS: devcluster.WithMTLS, Browsers: true})
-	formed, err := d.Start(t.Context())
-	if err != nil {
-		t.Fatal(err)
-	}
-	secure, err := d.TLSConfig()
-	if err != nil {
-		t.Fatal(err)
-	}
-	backend, err := limpet.New(limpet.WithToken(formed.Token), limpet.WithTLS(secure()))
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer func() { _ = backend.Close() }()
-	ticket, err := backend.CreateTicket(t.Context(), "chat", "a", limpet.TicketOptions{User: "ada", Watch: true})
-	if err != nil {
-		t.Fatal(err)
-	}
-	browser := &http.Client{Timeout: testkit.Patience, Transport: &http.Transport{TLSClientConfig: &tls.Config{
-		RootCAs: secure().RootCAs,
-		GetClientCertificate: func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
-			t.Error("the port has asked for a client certificate")
-			return &tls.Certificate{}, nil
-		},
-	}}}
-	for path, want := range map[string]string{"/api/v1/watch/chat/b": "only for the class", "/metrics": "no such route"} {
-		r, _ := http.NewRequestWithContext(t.Context(), http.MethodGet, d.BrowserURL()+path+"?ticket="+ticket, http.NoBody)
-		res, err := browser.Do(r)
-		if err != nil {
-			t.Fatal(err)
-		}
-		text, _ := io.ReadAll(res.Body)
-		if _ = res.Body.Close(); !strings.Contains(string(text), want) {
-			t.Errorf("%s: got %s %s, want %q", path, res.Status, text, want)
-		}
-	}
-}
-
 func TestIdleBrowserIsCountedAndHardlyDelaysTheStop(t *testing.T) {
 	testkit.Within(t, time.Second, func(t *testing.T) {
 		node := transporttest.New(t, transporttest.Config{}).Nodes[0]
-		p := &program{settings: &settings{Browser: "on"}, log: hclog.NewNullLogger(), metrics: node.Metrics}
+		p := &program{settings: &Settings{Browser: "on"}, log: hclog.NewNullLogger(), metrics: node.Metrics}
 		p.browser = p.newBrowserPort(rest.Config{Backend: node, Hub: node.Hub, Verifier: node.Verifier, Metrics: node.Metrics})
 		l := bufconn.Listen(1024)
 		go func() { _ = p.serveBrowsers(l) }()
@@ -118,9 +73,9 @@ func TestDoubtfulAddressesForBrowsersCauseAWarning(t *testing.T) {
 		{"127.0.0.1:8889", "http://a.example", 1},
 		{"", "https://a.example", 1},
 	} {
-		s := &settings{Browser: c.browser, BrowserURL: c.url, BrowserOrigins: []string{"https://a.example"}}
-		if err := s.checkBrowser(); err != nil || len(s.warnings) != c.warnings {
-			t.Errorf("%+v: got %q and the error %v", c, s.warnings, err)
+		s := &Settings{Browser: c.browser, BrowserURL: c.url, BrowserOrigins: []string{"https://a.example"}}
+		if err := s.checkBrowser(); err != nil || len(s.Warnings) != c.warnings {
+			t.Errorf("%+v: got %q and the error %v", c, s.Warnings, err)
 		}
 	}
 }

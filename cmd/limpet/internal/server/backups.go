@@ -1,8 +1,7 @@
-package main
+package server
 
 import (
 	"context"
-	"errors"
 	"os"
 	"path/filepath"
 	"strings"
@@ -13,7 +12,7 @@ import (
 )
 
 // backupStore returns the store for automatic backups: a directory or an S3 bucket.
-func (s *settings) backupStore() (backup.Store, error) {
+func (s *Settings) backupStore() (backup.Store, error) {
 	if !strings.HasPrefix(s.BackupDir, bucket.Scheme) {
 		return backup.Directory(s.BackupDir), nil
 	}
@@ -26,7 +25,7 @@ func (s *settings) backupStore() (backup.Store, error) {
 	return b.AsFolder(), nil
 }
 
-func (s *settings) checkBackups() error {
+func (s *Settings) checkBackups() error {
 	if s.BackupSecrets != "" && !strings.HasPrefix(s.BackupDir, bucket.Scheme) {
 		return s.invalidSetting("backup-credentials-file", s.BackupSecrets, "has no effect without a bucket; set backup-dir to s3://BUCKET/PREFIX, or remove this setting")
 	}
@@ -54,37 +53,4 @@ func (p *program) runBackups(ctx context.Context) {
 		},
 		Failed: p.metrics.BackupFailures.Inc, Log: p.log.Named("backup"),
 	}).Run(ctx)
-}
-
-// openBucket opens the bucket at location, which is an argument of the command line. It also returns the name of the
-// backup in location, or "" for the newest backup. The parameter staging is the directory for the temporary file of a
-// new backup. It can be "" if the caller only reads.
-func openBucket(location, staging string) (*bucket.Bucket, string, error) {
-	b, err := bucket.Open(bucket.Config{Location: location, StagingDir: staging, Getenv: os.Getenv})
-	if err != nil {
-		return nil, "", &exitError{code: exitUsage, err: errors.New("FILE is \"" + bucket.Redact(location) + "\": " + err.Error())}
-	}
-	b, name := b.Split()
-	return b, name, nil
-}
-
-// openBackup opens a backup. The parameter at is the path of a file, or a URL that begins with s3:// for a backup in a
-// bucket.
-func openBackup(ctx context.Context, at string) (*backup.File, error) {
-	if !strings.HasPrefix(at, bucket.Scheme) {
-		f, err := backup.Open(at)
-		if err != nil {
-			return nil, addSnapshotExitCode(err)
-		}
-		return f, nil
-	}
-	b, name, err := openBucket(at, "")
-	if err != nil {
-		return nil, err
-	}
-	f, err := b.Fetch(ctx, name)
-	if err != nil {
-		return nil, addSnapshotExitCode(err)
-	}
-	return f, nil
 }

@@ -1,4 +1,4 @@
-package main
+package server
 
 import (
 	"fmt"
@@ -15,8 +15,8 @@ import (
 // only cause warnings.
 
 // addMistake adds a warning about something that is certainly not meant, and for which `limpet config validate` fails.
-func (s *settings) addMistake(text string) {
-	s.warnings = append(s.warnings, text)
+func (s *Settings) addMistake(text string) {
+	s.Warnings = append(s.Warnings, text)
 	s.mistakes++
 }
 
@@ -32,7 +32,7 @@ var otherVariables = regexp.MustCompile(
 
 // checkVariableNames warns about each environment variable that has the prefix of a setting, but an unknown name. environ contains
 // texts of the form NAME=VALUE.
-func (s *settings) checkVariableNames(environ []string) {
+func (s *Settings) checkVariableNames(environ []string) {
 	names := slices.Sorted(maps.Keys(knownSettings()))
 	for _, pair := range slices.Sorted(slices.Values(environ)) {
 		variable, _, _ := strings.Cut(pair, "=")
@@ -41,17 +41,17 @@ func (s *settings) checkVariableNames(environ []string) {
 		switch text := "environment variable " + input.Line(variable) + " is ignored"; {
 		case !ok, near != "" && variable == variableName(near), otherVariables.MatchString(variable):
 		case rest == "CONFIG":
-			s.warnings = append(s.warnings, text+"; name the settings file with --config")
+			s.Warnings = append(s.Warnings, text+"; name the settings file with --config")
 		case near != "":
 			s.addMistake(text + "; did you mean " + variableName(near) + "?")
 		default:
-			s.warnings = append(s.warnings, text+", because it is no setting")
+			s.Warnings = append(s.Warnings, text+", because it is no setting")
 		}
 	}
 }
 
 // checkDependentSettings warns about each setting that has no effect without another one.
-func (s *settings) checkDependentSettings() error {
+func (s *Settings) checkDependentSettings() error {
 	for _, x := range []struct{ name, needs string }{
 		{"backup-every", "backup-dir"},
 		{"backup-keep", "backup-dir"},
@@ -60,7 +60,7 @@ func (s *settings) checkDependentSettings() error {
 		{"browser-origins", "browser"},
 	} {
 		if origin := s.valueSources[x.name]; origin != "" && s.flags.Lookup(x.needs).Value.String() == "" {
-			s.warnings = append(s.warnings, origin+" has no effect without "+x.needs)
+			s.Warnings = append(s.Warnings, origin+" has no effect without "+x.needs)
 		}
 	}
 	return nil
@@ -68,7 +68,7 @@ func (s *settings) checkDependentSettings() error {
 
 // ignoredInitialValues returns a warning for each setting that applies only to a new cluster, if it is set and the
 // cluster has another value.
-func (s *settings) ignoredInitialValues(cluster *replicated.Settings) (out []string) {
+func (s *Settings) ignoredInitialValues(cluster *replicated.Settings) (out []string) {
 	for _, x := range []struct {
 		name     string
 		own, now any

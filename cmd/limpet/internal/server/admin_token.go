@@ -1,4 +1,4 @@
-package secrets
+package server
 
 import (
 	"context"
@@ -26,8 +26,8 @@ const (
 	minRemainingLifetime = tokenLifetime / 2
 )
 
-// TokenKeeper creates and renews the admin token of one node.
-type TokenKeeper struct {
+// tokenKeeper creates and renews the admin token of one node.
+type tokenKeeper struct {
 	// Dir is the data directory. If it is empty, the node has no admin token.
 	Dir string
 	// Name is the name of the node. ServerURL and GRPCAddress are stored in the token.
@@ -39,10 +39,10 @@ type TokenKeeper struct {
 	Log  hclog.Logger
 }
 
-func (k *TokenKeeper) tokenFile() string { return filepath.Join(k.Dir, "admin.token") }
+func (k *tokenKeeper) tokenFile() string { return filepath.Join(k.Dir, "admin.token") }
 
 // readToken returns the token in the data directory, or "" if there is none.
-func (k *TokenKeeper) readToken() string {
+func (k *tokenKeeper) readToken() string {
 	text, err := os.ReadFile(k.tokenFile())
 	if err != nil {
 		return ""
@@ -53,7 +53,7 @@ func (k *TokenKeeper) readToken() string {
 // Run writes an admin token to the data directory once the cluster has formed, and adds it to the list of tokens. It
 // replaces the token if it becomes invalid, and returns when ctx is done. The file is no additional risk, because users
 // who can read the data directory control the node anyway.
-func (k *TokenKeeper) Run(ctx context.Context) {
+func (k *tokenKeeper) Run(ctx context.Context) {
 	if k.Dir == "" {
 		return
 	}
@@ -85,7 +85,7 @@ func (k *TokenKeeper) Run(ctx context.Context) {
 
 // isCurrent reports whether a token is valid and signed with the current signing key. This is no longer true after the
 // token has expired or was revoked, a backup of another cluster was restored, or the cluster key was replaced.
-func (k *TokenKeeper) isCurrent(verifier *auth.Verifier, token string) bool {
+func (k *tokenKeeper) isCurrent(verifier *auth.Verifier, token string) bool {
 	claims, err := verifier.Verify(token)
 	if err != nil {
 		return false
@@ -110,7 +110,7 @@ func pollUntil(ctx context.Context, pause time.Duration, done func() bool) bool 
 }
 
 // renew writes a new token, unless the existing token is valid for long enough and has the right content.
-func (k *TokenKeeper) renew() error {
+func (k *tokenKeeper) renew() error {
 	verifier := auth.NewVerifier(k.Node.View, k.Wall)
 	c, err := verifier.Verify(k.readToken())
 	if err == nil && k.isCurrent(verifier, k.readToken()) && c.Role == auth.RoleAdmin && c.ServerURL == k.ServerURL && c.GRPCAddress == k.GRPCAddress && c.Expires.Sub(k.Wall()) > minRemainingLifetime {
@@ -135,7 +135,7 @@ func (k *TokenKeeper) renew() error {
 
 // recordToken adds the token to the list of tokens. If the token was revoked while the node was down, a new one is
 // created first.
-func (k *TokenKeeper) recordToken(ctx context.Context) error {
+func (k *tokenKeeper) recordToken(ctx context.Context) error {
 	if err := k.Node.Barrier(ctx); err != nil {
 		return fmt.Errorf("check whether the token is valid: %w", err)
 	}

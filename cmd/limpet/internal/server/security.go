@@ -1,4 +1,4 @@
-package main
+package server
 
 import (
 	"crypto/tls"
@@ -18,7 +18,7 @@ import (
 
 // checkTLS returns an error if TLS settings contradict each other. It also returns an error if other machines can reach
 // a port without TLS, unless --insecure allows that, or the node ran like this before an upgrade.
-func (s *settings) checkTLS() error {
+func (s *Settings) checkTLS() error {
 	switch {
 	case s.TLSCert == "" && s.TLSKey != "":
 		return s.invalidSetting("tls-key", s.TLSKey, "needs tls-cert; set both, or none")
@@ -44,7 +44,7 @@ func (s *settings) checkTLS() error {
 }
 
 // checkExposed returns an error if other machines can reach --grpc or --http without TLS.
-func (s *settings) checkExposed() error {
+func (s *Settings) checkExposed() error {
 	if s.TLSCert != "" {
 		return nil
 	}
@@ -58,27 +58,27 @@ func (s *settings) checkExposed() error {
 
 // rejectClientFlags returns an error if a node is started with a flag for client commands, such as --tls-ca. Release
 // 0.0.1 ignored --addr, --token and --timeout, so rejectClientFlags only adds a warning for these.
-func (s *settings) rejectClientFlags(cmd *cobra.Command) (err error) {
+func (s *Settings) rejectClientFlags(cmd *cobra.Command) (err error) {
 	cmd.InheritedFlags().VisitAll(func(f *pflag.Flag) {
 		if !f.Changed || f.Name == "output" || err != nil {
 			return
 		}
 		if slices.Contains([]string{"addr", "token", "timeout"}, f.Name) {
-			s.warnings = append(s.warnings, "--"+f.Name+" is ignored, because it is for client commands, not for a node")
+			s.Warnings = append(s.Warnings, "--"+f.Name+" is ignored, because it is for client commands, not for a node")
 			return
 		}
 		next := "remove it"
 		if f.Name == "tls-ca" {
 			next = "for the CA of client certificates, use --tls-client-ca"
 		}
-		err = &exitError{code: exitUsage, err: fmt.Errorf("--%s is %q: this flag is for client commands, not for a node; %s", f.Name, f.Value, next)}
+		err = clusterapi.Mark(fmt.Errorf("--%s is %q: this flag is for client commands, not for a node; %s", f.Name, f.Value, next), ErrSettings)
 	})
 	return err
 }
 
 // requireClusterKey returns an error if a node without a cluster key listens for nodes on other machines. Otherwise,
 // any program could join the cluster and read its data. The parameter keyless is true if the node has no cluster key.
-func (s *settings) requireClusterKey(keyless bool) error {
+func (s *Settings) requireClusterKey(keyless bool) error {
 	if !keyless {
 		return nil
 	}
@@ -90,8 +90,8 @@ func (s *settings) requireClusterKey(keyless bool) error {
 	return nil
 }
 
-// loadCertificate loads the files for TLS on --grpc and --http. It returns nil if TLS is not configured.
-func (s *settings) loadCertificate(log hclog.Logger) (*tlsfiles.Server, error) {
+// LoadCertificate loads the files for TLS on --grpc and --http. It returns nil if TLS is not configured.
+func (s *Settings) LoadCertificate(log hclog.Logger) (*tlsfiles.Server, error) {
 	if s.TLSCert == "" {
 		return nil, nil
 	}

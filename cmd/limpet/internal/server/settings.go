@@ -1,4 +1,4 @@
-package main
+package server
 
 import (
 	"errors"
@@ -8,6 +8,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/hashicorp/go-hclog"
+	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
 	"github.com/limpet-dev/limpet/cluster"
@@ -15,14 +17,15 @@ import (
 	"github.com/limpet-dev/limpet/cmd/limpet/internal/flagvalue"
 	replicated "github.com/limpet-dev/limpet/fsm/settings"
 	"github.com/limpet-dev/limpet/internal/choice"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 	"github.com/limpet-dev/limpet/internal/weborigin"
 	"github.com/limpet-dev/limpet/transport/grpcserver"
 	"github.com/limpet-dev/limpet/transport/metrics"
 )
 
-// settings contains all settings of `limpet server`. Each setting has one name. This name is its flag, its key in the
+// Settings contains all settings of `limpet server`. Each setting has one name. This name is its flag, its key in the
 // settings file and, in upper case after LIMPET_, its environment variable.
-type settings struct {
+type Settings struct {
 	Name            string
 	DataDir         string
 	GRPC            string
@@ -81,6 +84,9 @@ type settings struct {
 	LogLevel           string
 	LogFormat          string
 
+	// Warnings lists the problems with which the node starts nevertheless.
+	Warnings []string
+
 	// valueSources contains the source of each value that is not the default: a flag, an environment variable, or a line of
 	// the settings file.
 	valueSources map[string]string
@@ -91,18 +97,17 @@ type settings struct {
 	advertiseBrowser string         // host:port for the default of BrowserURL
 
 	configuredDataDir string   // data-dir as configured; DataDir can be a subdirectory of it, see [logstore.Home]
-	warnings          []string // problems with which the node starts nevertheless
 	mistakes          int      // number of the warnings for which `limpet config validate` fails
 	passedChecks      []string // checks that these settings pass and that release 0.0.1 did not have; see enforceUnlessUpgraded
 }
 
-func defaultSettings() *settings {
+func DefaultSettings() *Settings {
 	host, err := os.Hostname()
 	if err != nil {
 		host = "node-1"
 	}
 	d, node := replicated.Default(), cluster.DefaultConfig()
-	return &settings{
+	return &Settings{
 		Name: strings.ToLower(strings.Split(host, ".")[0]), DataDir: "/var/lib/limpet",
 		GRPC: "0.0.0.0:7077", Peer: "0.0.0.0:7078", Gossip: "0.0.0.0:7946", HTTP: "0.0.0.0:8888",
 		BootstrapExpect: 1, LeaseTTL: node.Lease.TTL, LeaseGrace: node.Lease.Grace,
@@ -113,9 +118,9 @@ func defaultSettings() *settings {
 	}
 }
 
-// settingNotes explains settings whose flag descriptions have no room for all details. The help of `limpet server` and
+// SettingNotes explains settings whose flag descriptions have no room for all details. The help of `limpet server` and
 // docs/reference/settings.md contain this text.
-const settingNotes = `Settings with "(initial value)" apply when the cluster is formed. To change them later, use "limpet settings set".
+const SettingNotes = `Settings with "(initial value)" apply when the cluster is formed. To change them later, use "limpet settings set".
 
   backup-dir               The leader writes the backups. For a bucket, use s3://BUCKET/PREFIX?endpoint=URL&region=REGION.
   backup-credentials-file  Without it, the node uses the credentials of the environment or the machine.
@@ -151,8 +156,8 @@ const settingNotes = `Settings with "(initial value)" apply when the cluster is 
   tls-client-ca            Clients then need a certificate of one of these authorities.
   trace-error-text         The errors can contain inputs of runs.`
 
-// bind defines the flags of all settings.
-func (s *settings) bind(f *pflag.FlagSet) {
+// Bind defines the flags of all settings.
+func (s *Settings) Bind(f *pflag.FlagSet) {
 	f.StringVar(&s.Name, "name", s.Name, "unique name of this node; must never change")
 	f.StringVar(&s.DataDir, "data-dir", s.DataDir, "directory for the log, snapshots, history and token")
 	f.StringVar(&s.GRPC, "grpc", s.GRPC, "listen address for workers, clients and the command line")
@@ -212,9 +217,9 @@ func (s *settings) bind(f *pflag.FlagSet) {
 	flagvalue.AcceptUnits(f)
 }
 
-// load reads settings from environment variables and the settings file. Flags have priority over variables, and
+// Load reads settings from environment variables and the settings file. Flags have priority over variables, and
 // variables over the file.
-func (s *settings) load(f *pflag.FlagSet, file string, env func(string) (string, bool)) error {
+func (s *Settings) Load(f *pflag.FlagSet, file string, env func(string) (string, bool)) error {
 	var errs []error
 	set := func(name, value, origin string) {
 		if err := f.Set(name, value); err != nil {
@@ -248,26 +253,26 @@ func (s *settings) load(f *pflag.FlagSet, file string, env func(string) (string,
 	return errors.Join(errs...)
 }
 
-// withWarnings adds the warnings to an error, because one of them may explain the cause.
-func (s *settings) withWarnings(err error) error {
-	for _, text := range s.warnings {
+// withWarnings adds the warnings to an error, because one of them may explain the cause. It marks the error as [ErrSettings].
+func (s *Settings) withWarnings(err error) error {
+	for _, text := range s.Warnings {
 		err = fmt.Errorf("%w\nwarning: %s", err, text)
 	}
-	return &exitError{code: exitUsage, err: err}
+	return clusterapi.Mark(err, ErrSettings)
 }
 
 // knownSettings returns the names of all settings.
 func knownSettings() map[string]bool {
 	probe := pflag.NewFlagSet("settings", pflag.ContinueOnError)
-	(&settings{}).bind(probe)
+	(&Settings{}).Bind(probe)
 	known := map[string]bool{}
 	probe.VisitAll(func(fl *pflag.Flag) { known[fl.Name] = true })
 	return known
 }
 
-// formatSettings returns the settings in the format of a settings file, but hides the cluster key. A comment shows the
+// Format returns the settings in the format of a settings file, but hides the cluster key. A comment shows the
 // source of each value that is not the default. Settings without a source are left out, unless withDefaults is true.
-func (s *settings) formatSettings(withDefaults bool) []byte {
+func (s *Settings) Format(withDefaults bool) []byte {
 	var out strings.Builder
 	known := knownSettings()
 	s.flags.VisitAll(func(fl *pflag.Flag) {
@@ -288,4 +293,43 @@ func (s *settings) formatSettings(withDefaults bool) []byte {
 		out.WriteByte('\n')
 	})
 	return []byte(out.String())
+}
+
+// Read loads the settings of a command from its flags, the environment and the settings file.
+func (s *Settings) Read(cmd *cobra.Command, file string) error {
+	if err := s.rejectClientFlags(cmd); err != nil {
+		return err
+	}
+	s.checkVariableNames(os.Environ())
+	if err := s.Load(cmd.Flags(), file, os.LookupEnv); err != nil {
+		return s.withWarnings(err)
+	}
+	return nil
+}
+
+// Validate makes all checks that a node makes before it starts. Unlike a node, it returns an error for mistakes too.
+func (s *Settings) Validate() error {
+	if err := s.checkStrictly(); err != nil {
+		return s.withWarnings(err)
+	}
+	return nil
+}
+
+func (s *Settings) checkStrictly() error {
+	if err := s.check(); err != nil {
+		return err
+	}
+	if _, err := s.clusterConfig(); err != nil {
+		return err
+	}
+	if _, err := s.OIDCConfig(); err != nil {
+		return err
+	}
+	if _, err := s.LoadCertificate(hclog.NewNullLogger()); err != nil {
+		return err
+	}
+	if s.mistakes > 0 {
+		return fmt.Errorf("the settings have %d mistake(s); a node would start with them, but log a warning", s.mistakes)
+	}
+	return nil
 }

@@ -1,4 +1,4 @@
-package main
+package server
 
 import (
 	"cmp"
@@ -24,7 +24,7 @@ func logLevels() []string { return []string{"trace", "debug", "info", "warn", "e
 
 // invalidSetting returns an error about a setting with an invalid value. The error names the source of the value, such
 // as a flag or a line of the settings file. The parameter want describes the allowed values.
-func (s *settings) invalidSetting(name string, got any, want string) error {
+func (s *Settings) invalidSetting(name string, got any, want string) error {
 	origin := s.valueSources[name]
 	if origin == "" {
 		origin = "--" + name
@@ -36,7 +36,7 @@ func (s *settings) invalidSetting(name string, got any, want string) error {
 }
 
 // check sets defaults that depend on other settings, and returns an error for the first invalid setting.
-func (s *settings) check() error {
+func (s *Settings) check() error {
 	if s.DataDir != "" {
 		s.configuredDataDir, s.DataDir = s.DataDir, logstore.Home(s.DataDir)
 	}
@@ -54,14 +54,14 @@ func (s *settings) check() error {
 	return nil
 }
 
-func (s *settings) httpScheme() string {
+func (s *Settings) httpScheme() string {
 	if s.TLSCert != "" {
 		return "https://"
 	}
 	return "http://"
 }
 
-func (s *settings) checkAddresses() error {
+func (s *Settings) checkAddresses() error {
 	const wantPort = "must be host:port with a port from 1 to 65535, or 0 for any free port"
 	type place struct{ name, host string }
 	for i, addr := range s.Join {
@@ -132,7 +132,7 @@ func listensOn(listenHost, host string) bool {
 	return listenHost == host || configcheck.IsUnspecified(listenHost) && (v6 || listenHost != "::") && (!v6 || listenHost != "0.0.0.0")
 }
 
-func (s *settings) checkLimits() error {
+func (s *Settings) checkLimits() error {
 	const (
 		leastLive    = 1 << 20
 		leastHistory = 16 << 20
@@ -164,7 +164,7 @@ func (s *settings) checkLimits() error {
 	return nil
 }
 
-func (s *settings) checkOtherSettings() error {
+func (s *Settings) checkOtherSettings() error {
 	const leastTimeout = 50 * time.Millisecond
 	switch {
 	case s.LogFormat != "text" && s.LogFormat != "json":
@@ -208,16 +208,16 @@ func settingNamesByField() map[string]string {
 
 // clusterConfig returns the part of the cluster configuration that depends on settings. Errors use the names of the
 // settings, not of the fields in [cluster.Config].
-func (s *settings) clusterConfig() (cluster.Config, error) {
+func (s *Settings) clusterConfig() (cluster.Config, error) {
 	cfg := cluster.DefaultConfig()
-	key, others, err := s.clusterKeys()
+	key, others, err := s.ClusterKeys()
 	if err != nil {
 		return cfg, err
 	}
 	if err := s.enforceUnlessUpgraded(clusterKeyCheckName, s.requireClusterKey(len(key) == 0)); err != nil {
 		return cfg, err
 	}
-	cfg.Name, cfg.DataDir, cfg.ClusterKey, cfg.Dev, cfg.Version = s.Name, s.DataDir, key, s.Dev, version()
+	cfg.Name, cfg.DataDir, cfg.ClusterKey, cfg.Dev = s.Name, s.DataDir, key, s.Dev
 	cfg.OldKeys = others
 	cfg.PeerListen, cfg.PeerAdvertise = s.Peer, s.AdvertisePeer
 	cfg.GossipListen, cfg.GossipAdvertise = s.Gossip, s.AdvertiseGossip
@@ -246,7 +246,7 @@ func (s *settings) clusterConfig() (cluster.Config, error) {
 }
 
 // hclogLevel returns --log-level as a level of hclog.
-func (s *settings) hclogLevel() hclog.Level { return hclog.LevelFromString(s.LogLevel) }
+func (s *Settings) hclogLevel() hclog.Level { return hclog.LevelFromString(s.LogLevel) }
 
 // firstAddress returns an address at which other machines reach this one: the first IPv4 address, or the first IPv6
 // address if there is none. It returns "" if this machine has only loopback and link-local addresses.

@@ -1,4 +1,4 @@
-package main
+package server
 
 import (
 	"os"
@@ -21,7 +21,7 @@ func TestUpgradedNodeStartsWithOldSettings(t *testing.T) {
 		{"a negative time", "insecure: true\ncluster-key: " + testClusterKey + "\nsoft-patience: -1s", "soft-patience"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			start := func(dir, more string) (*settings, error) {
+			start := func(dir, more string) (*Settings, error) {
 				t.Helper()
 				s, err := loadSettings(t, nil, "advertise-peer: 10.0.0.1:7078\nadvertise-gossip: 10.0.0.1:7946\ndata-dir: "+dir+"\n"+c.file+more+"\n", nil)
 				if err == nil {
@@ -60,7 +60,7 @@ func TestPassedSettingsChecksStayEnforced(t *testing.T) {
 	if err := os.WriteFile(filepath.Join(dir, "admin.token"), []byte("x\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	start := func(args ...string) (*settings, error) {
+	start := func(args ...string) (*Settings, error) {
 		t.Helper()
 		s, err := loadSettings(t, append(args, "--data-dir", dir, "--cluster-key", testClusterKey), "", nil)
 		if err == nil {
@@ -92,33 +92,76 @@ func TestPassedSettingsChecksStayEnforced(t *testing.T) {
 	}
 }
 
-// `limpet token create > FILE` usually creates a file that all users of the machine can read. The command must then
-// print a warning.
-func TestWarningForSecretInReadableFile(t *testing.T) {
-	hideClusters(t)
-	at := (&fakeNode{text: "x"}).start(t)
-	for _, args := range [][]string{{"keygen"}, {"token", "create", "--addr", at, "--token-file", "token"}} {
-		if err := os.WriteFile("token", []byte("x\n"), 0o600); err != nil {
+func TestWarningForReadableClusterKey(t *testing.T) {
+	dir := t.TempDir()
+	file := func(name, text string, mode os.FileMode) string {
+		path := filepath.Join(dir, name)
+		if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
 			t.Fatal(err)
 		}
-		for mode, want := range map[os.FileMode]bool{0o644: true, 0o640: true, 0o600: false} {
-			out, err := os.OpenFile("out", os.O_CREATE|os.O_TRUNC|os.O_WRONLY, mode)
-			if err == nil {
-				err = out.Chmod(mode)
-			}
+		if err := os.Chmod(path, mode); err != nil {
+			t.Fatal(err)
+		}
+		return path
+	}
+	wide, narrow := file("wide", testClusterKey, 0o644), file("narrow", testClusterKey, 0o600)
+	for _, c := range []struct {
+		name, settings string // settings is the content of the settings file
+		mode           os.FileMode
+		args           []string
+		env            map[string]string
+		want           string // "" for no warning
+	}{
+		{"in the arguments", "", 0, []string{"--cluster-key", testClusterKey}, nil, "--cluster-key"},
+		{"in the environment", "", 0, nil, map[string]string{"LIMPET_CLUSTER_KEY": testClusterKey}, ""},
+		{"in a file", "", 0, []string{"--cluster-key-file", narrow}, nil, ""},
+		{"in a file for all", "", 0, []string{"--cluster-key-file", wide}, nil, "chmod go= " + wide},
+		{"in settings", "cluster-key: " + testClusterKey, 0o600, nil, nil, ""},
+		{"in settings for all", "cluster-key: " + testClusterKey, 0o644, nil, nil, "limpet.yaml"},
+		{"settings for all without it", "name: n", 0o644, []string{"--cluster-key-file", narrow}, nil, ""},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			s, err := loadSettings(t, c.args, c.settings, c.env)
 			if err != nil {
 				t.Fatal(err)
 			}
-			var errs strings.Builder
-			if code := run(t.Context(), args, stdio{strings.NewReader(""), out, &errs}); code != exitOK {
-				t.Errorf("%q: exit %d: %s", args, code, &errs)
+			if s.file != "" {
+				if err := os.Chmod(s.file, c.mode); err != nil {
+					t.Fatal(err)
+				}
 			}
-			if got := strings.Contains(errs.String(), "chmod go="); got != want {
-				t.Errorf("%q into a file with mode %o: warns %q", args, mode, &errs)
+			got := strings.Join(s.securityWarnings(), "\n")
+			if c.want == "" && got != "" || !strings.Contains(got, c.want) {
+				t.Errorf("warns %q, want %q", got, c.want)
 			}
-			if err := out.Close(); err != nil {
-				t.Fatal(err)
+			if strings.Contains(got, testClusterKey) {
+				t.Error("the warning contains the key")
 			}
+		})
+	}
+}
+
+// The token in HATCHET_CLIENT_TOKEN must stay valid if a development cluster is deleted and another one starts.
+func TestDevelopmentClustersShareAKey(t *testing.T) {
+	t.Setenv("XDG_CONFIG_HOME", t.TempDir())
+	t.Setenv("HOME", t.TempDir())
+	var keys []string
+	for range 2 {
+		dir := t.TempDir()
+		if err := ShareDevKey(dir); err != nil {
+			t.Fatal(err)
 		}
+		key, err := readDevKey(filepath.Join(dir, devKeyFileName))
+		if err != nil {
+			t.Fatal(err)
+		}
+		tenant, signing, err := (&program{devClusterDir: dir}).firstTenantAndKey()
+		if err != nil || tenant != key.Tenant || signing.GetId() != key.ID || len(signing.GetPublic()) == 0 {
+			t.Errorf("the cluster got tenant %s and key %s, %v; want %s and %s", tenant, signing.GetId(), err, key.Tenant, key.ID)
+		}
+		keys = append(keys, key.Tenant+" "+key.ID)
+	}
+	if keys[0] != keys[1] {
+		t.Errorf("got different keys: %v", keys)
 	}
 }

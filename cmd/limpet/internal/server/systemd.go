@@ -1,4 +1,4 @@
-package main
+package server
 
 import (
 	"fmt"
@@ -59,3 +59,6 @@ func (m *serviceManager) send(states ...string) error {
 	}
 	return nil
 }
+
+// NotifyReady tells the service manager, if there is one, that this process is ready. It is for programs other than a node.
+func NotifyReady() error { return findServiceManager().send(serviceReady) }

@@ -1,4 +1,4 @@
-package main
+package server
 
 import (
 	"context"
@@ -11,16 +11,13 @@ import (
 	"strings"
 	"syscall"
 
-	"github.com/spf13/cobra"
-
-	"github.com/limpet-dev/limpet/internal/devcluster"
 	"github.com/limpet-dev/limpet/internal/files"
 	"github.com/limpet-dev/limpet/internal/textfile"
 )
 
-// clusterKeys returns the primary cluster key, and the other keys that the node accepts. There are none if the node is
+// ClusterKeys returns the primary cluster key, and the other keys that the node accepts. There are none if the node is
 // a development node without a key.
-func (s *settings) clusterKeys() (primary []byte, others [][]byte, err error) {
+func (s *Settings) ClusterKeys() (primary []byte, others [][]byte, err error) {
 	text := s.ClusterKey
 	if s.ClusterKeyFile != "" {
 		raw, err := textfile.Bytes(s.ClusterKeyFile) // comments can have another encoding than UTF-8
@@ -62,8 +59,8 @@ func (s *settings) clusterKeys() (primary []byte, others [][]byte, err error) {
 
 // securityWarnings returns warnings about the settings, for example if other users of this machine can read the cluster
 // key, or if tokens cross the network unencrypted.
-func (s *settings) securityWarnings() (out []string) {
-	out = append(out, s.warnings...)
+func (s *Settings) securityWarnings() (out []string) {
+	out = append(out, s.Warnings...)
 	if s.valueSources["cluster-key"] == "--cluster-key" {
 		out = append(out, "other users of this machine can see --cluster-key in the process list; use --cluster-key-file, or the environment variable LIMPET_CLUSTER_KEY")
 	}
@@ -99,7 +96,7 @@ func (p *program) reloadOnSIGHUP(ctx context.Context) {
 		if p.certificate != nil {
 			p.certificate.Reload()
 		}
-		primary, others, err := p.settings.clusterKeys()
+		primary, others, err := p.settings.ClusterKeys()
 		if err == nil {
 			err = p.node.SetKeys(primary, others)
 		}
@@ -109,22 +106,5 @@ func (p *program) reloadOnSIGHUP(ctx context.Context) {
 			continue
 		}
 		p.keys.Set(primary, others)
-	}
-}
-
-func newKeygen(io stdio) *cobra.Command {
-	return &cobra.Command{
-		Use: "keygen", Short: "Generate a cluster key, the shared secret of all nodes", Args: cobra.NoArgs,
-		RunE: func(*cobra.Command, []string) error {
-			key, err := devcluster.NewKey()
-			if err != nil {
-				return err
-			}
-			if othersCanRead(io.out) {
-				_, _ = fmt.Fprintln(io.err, "limpet: warning: other users of this machine can read the file with the cluster key; run `chmod go= FILE`, and next time `(umask 077; limpet keygen > FILE)`")
-			}
-			_, err = fmt.Fprintln(io.out, key)
-			return err
-		},
 	}
 }

@@ -1,4 +1,4 @@
-package main
+package server
 
 import (
 	"context"
@@ -21,7 +21,7 @@ import (
 // newDashboard creates the web dashboard, which the HTTP port of the node serves.
 func (p *program) newDashboard(verifier *auth.Verifier) *dashboard.Dashboard {
 	cfg := dashboard.Config{
-		Node: p.node, Calls: p.grpc, Verifier: verifier, Keys: p.keys, Now: p.wallClock, Files: web.Dist(), URL: p.settings.ServerURL, Version: version(), OldestWait: p.timeline.OldestWait,
+		Node: p.node, Calls: p.grpc, Verifier: verifier, Keys: p.keys, Now: p.wallClock, Files: web.Dist(), URL: p.settings.ServerURL, Version: p.options.Version, OldestWait: p.timeline.OldestWait,
 		OIDC: p.oidc, Cluster: &call.Cluster{Backend: p.node}, Logger: p.log.Named("dashboard"), MaxBodySize: rest.MaxBodySize(p.settings.MaxMessage),
 	}
 	if p.devClusterDir != "" {
@@ -30,8 +30,8 @@ func (p *program) newDashboard(verifier *auth.Verifier) *dashboard.Dashboard {
 	return dashboard.New(cfg)
 }
 
-// oidcConfig returns the configuration for logins with an identity provider, or nil if none is set.
-func (s *settings) oidcConfig() (*dashboard.OIDC, error) {
+// OIDCConfig returns the configuration for logins with an identity provider, or nil if none is set.
+func (s *Settings) OIDCConfig() (*dashboard.OIDC, error) {
 	if s.OIDCIssuer == "" {
 		for name, value := range map[string]string{"oidc-client-id": s.OIDCClientID, "oidc-client-secret-file": s.OIDCSecretFile, "oidc-roles": strings.Join(s.OIDCRoles, ",")} {
 			if value != "" {
@@ -53,8 +53,8 @@ func (s *settings) oidcConfig() (*dashboard.OIDC, error) {
 	}
 	for _, pair := range s.OIDCRoles {
 		group, role, _ := strings.Cut(pair, "=")
-		if group == "" || !slices.Contains(dashboardRoles(), role) {
-			return nil, s.invalidSetting("oidc-roles", pair, "must be GROUP=ROLE, with the role "+choice.Or(dashboardRoles()))
+		if group == "" || !slices.Contains(DashboardRoles(), role) {
+			return nil, s.invalidSetting("oidc-roles", pair, "must be GROUP=ROLE, with the role "+choice.Or(DashboardRoles()))
 		}
 		out.Roles[group] = auth.Role(role)
 	}
@@ -146,8 +146,8 @@ func (l *devLab) Act(ctx context.Context, act, name string) error {
 
 func onlyError[T any](_ T, err error) error { return err }
 
-// dashboardRoles returns the names of the roles that may use the dashboard.
-func dashboardRoles() (names []string) {
+// DashboardRoles returns the names of the roles that may use the dashboard.
+func DashboardRoles() (names []string) {
 	for _, role := range auth.Roles() {
 		if role.May(auth.RequiredPermissions("GET /ui/watch")) {
 			names = append(names, string(role))

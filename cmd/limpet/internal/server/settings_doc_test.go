@@ -1,4 +1,4 @@
-package main
+package server
 
 import (
 	"flag"
@@ -14,7 +14,7 @@ var rewriteSettings = flag.Bool("rewrite-settings", false, "write the list of se
 
 // TestTheListOfSettingsIsTrue compares docs/reference/settings.md with the settings of the program.
 func TestTheListOfSettingsIsTrue(t *testing.T) {
-	const name = "../../docs/reference/settings.md"
+	const name = "../../../../docs/reference/settings.md"
 	want := settingsPage()
 	if *rewriteSettings {
 		if err := os.WriteFile(name, []byte(want), 0o644); err != nil {
@@ -22,7 +22,7 @@ func TestTheListOfSettingsIsTrue(t *testing.T) {
 		}
 	}
 	if got, err := os.ReadFile(name); err != nil || string(got) != want {
-		t.Errorf("%s differs from the settings (%v); run go test ./cmd/limpet -run TheListOfSettings -rewrite-settings", name, err)
+		t.Errorf("%s differs from the settings (%v); run go test ./cmd/limpet/internal/server -run TheListOfSettings -rewrite-settings", name, err)
 	}
 }
 
@@ -43,7 +43,7 @@ Each setting is a flag of ` + "`limpet server`" + `, an environment variable, an
 	own := map[string]string{"name": "the machine's name"}
 	flags := pflag.NewFlagSet("settings", pflag.ContinueOnError)
 	flags.SortFlags = false
-	defaultSettings().bind(flags)
+	DefaultSettings().Bind(flags)
 	flags.VisitAll(func(f *pflag.Flag) {
 		value := f.DefValue
 		if said, ok := own[f.Name]; ok {
@@ -62,9 +62,9 @@ Each setting is a flag of ` + "`limpet server`" + `, an environment variable, an
 	return out.String()
 }
 
-// parseSettingNotes returns the introduction of [settingNotes], and its notes by the name of their setting.
+// parseSettingNotes returns the introduction of [SettingNotes], and its notes by the name of their setting.
 func parseSettingNotes() (intro string, notes map[string]string) {
-	intro, list, _ := strings.Cut(settingNotes, "\n\n")
+	intro, list, _ := strings.Cut(SettingNotes, "\n\n")
 	notes, name := map[string]string{}, ""
 	for line := range strings.Lines(list) {
 		text := strings.TrimSpace(line)

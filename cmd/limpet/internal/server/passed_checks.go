@@ -1,4 +1,4 @@
-package main
+package server
 
 import (
 	"errors"
@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"github.com/limpet-dev/limpet/internal/files"
+	"github.com/limpet-dev/limpet/internal/textfile"
 	"github.com/limpet-dev/limpet/transport/auth"
 )
 
@@ -17,7 +18,7 @@ import (
 // passed.
 //
 // Release 0.0.1 did not check all settings that are checked now, but its nodes must start after an upgrade. So
-// [settings.enforceUnlessUpgraded] only warns if an existing node fails one of the new checks. Once a node has passed a
+// [Settings.enforceUnlessUpgraded] only warns if an existing node fails one of the new checks. Once a node has passed a
 // check, a failure is an error again.
 const passedChecksFile = "passed-checks"
 
@@ -30,7 +31,7 @@ const (
 // enforceUnlessUpgraded returns err, which is the result of a check that release 0.0.1 did not have. If the node was
 // already part of a cluster and has never passed this check, enforceUnlessUpgraded returns nil instead, and the node
 // starts with a warning.
-func (s *settings) enforceUnlessUpgraded(check string, err error) error {
+func (s *Settings) enforceUnlessUpgraded(check string, err error) error {
 	if err == nil {
 		s.passedChecks = append(s.passedChecks, check)
 		return nil
@@ -38,13 +39,13 @@ func (s *settings) enforceUnlessUpgraded(check string, err error) error {
 	if !s.wasClusterMember() || s.hasPassedBefore(check) {
 		return err
 	}
-	s.warnings = append(s.warnings, err.Error()+". The node starts anyway, because it ran with this setting before")
+	s.Warnings = append(s.Warnings, err.Error()+". The node starts anyway, because it ran with this setting before")
 	return nil
 }
 
 // wasClusterMember reports whether the data directory is from a node that was part of a cluster. It looks for files
 // that exist only after a successful start.
-func (s *settings) wasClusterMember() bool {
+func (s *Settings) wasClusterMember() bool {
 	if s.DataDir == "" {
 		return false
 	}
@@ -61,18 +62,22 @@ func (s *settings) wasClusterMember() bool {
 
 // hasPassedBefore reports whether the node passed a check at an earlier start. It returns true if the file
 // passed-checks exists but can't be read.
-func (s *settings) hasPassedBefore(check string) bool {
+func (s *Settings) hasPassedBefore(check string) bool {
 	checks, err := s.readPassedChecks()
 	if err != nil || slices.Contains(checks, check) {
 		return true
 	}
 	// Older releases did not write the file. If such a node served TLS, the server URL in its admin token begins with
 	// https://. A URL from the setting server-url proves nothing, because it may belong to a proxy.
-	token, err := auth.UnverifiedClaims(readLine(filepath.Join(s.DataDir, "admin.token")))
+	text, err := textfile.Value(filepath.Join(s.DataDir, "admin.token"))
+	if err != nil {
+		return false
+	}
+	token, err := auth.UnverifiedClaims(text)
 	return check == tlsCheckName && err == nil && s.valueSources["server-url"] == "" && strings.HasPrefix(token.ServerURL, "https://")
 }
 
-func (s *settings) readPassedChecks() ([]string, error) {
+func (s *Settings) readPassedChecks() ([]string, error) {
 	raw, err := os.ReadFile(filepath.Join(s.DataDir, passedChecksFile))
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, nil
@@ -84,8 +89,8 @@ func (s *settings) readPassedChecks() ([]string, error) {
 }
 
 // writePassedChecks adds the checks that the settings have passed to those in the data directory. It must run before the node
-// writes its first admin token, by which [settings.wasClusterMember] recognises a data directory.
-func (s *settings) writePassedChecks() error {
+// writes its first admin token, by which [Settings.wasClusterMember] recognises a data directory.
+func (s *Settings) writePassedChecks() error {
 	if s.DataDir == "" {
 		return nil
 	}

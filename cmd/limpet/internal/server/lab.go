@@ -1,4 +1,4 @@
-package main
+package server
 
 import (
 	"time"
@@ -6,8 +6,8 @@ import (
 	"github.com/spf13/pflag"
 )
 
-// labFlags contains the hidden flags with which the fault lab and `limpet dev` start a node.
-type labFlags struct {
+// LabFlags contains the hidden flags with which the fault lab and `limpet dev` start a node.
+type LabFlags struct {
 	clockOffsetFile, diskFaultsFile, journalDir string
 	snapshotEntries                             uint64
 	keyRetryTime                                time.Duration
@@ -15,7 +15,8 @@ type labFlags struct {
 	devClusterDir string
 }
 
-func (l *labFlags) bind(f *pflag.FlagSet) {
+// Bind defines the flags.
+func (l *LabFlags) Bind(f *pflag.FlagSet) {
 	f.StringVar(&l.clockOffsetFile, "lab-clock-offset", "", "file with a duration that is added to this node's wall clock")
 	f.StringVar(&l.diskFaultsFile, "lab-disk-faults", "", "file with the faults for writes to the log")
 	f.StringVar(&l.journalDir, "lab-journal", "", "directory for a journal of the applied log entries")

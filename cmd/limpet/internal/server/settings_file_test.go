@@ -1,4 +1,4 @@
-package main
+package server
 
 import (
 	"path/filepath"
@@ -16,14 +16,14 @@ import (
 // A node must not ignore a part of the settings file without a warning.
 func TestSettingsFileFormats(t *testing.T) {
 	checkWording := testkit.RecordedWording(t)
-	right := func(name string, lease time.Duration, join string) func(*settings) bool {
-		return func(s *settings) bool {
+	right := func(name string, lease time.Duration, join string) func(*Settings) bool {
+		return func(s *Settings) bool {
 			return s.Name == name && s.LeaseTTL == lease && strings.Join(s.Join, " ") == join
 		}
 	}
 	for _, c := range []struct {
 		name, file string
-		want       func(*settings) bool
+		want       func(*Settings) bool
 		fault      string
 	}{
 		{"aliases", "advertise-grpc: &here a:1\njoin: [*here, b:2]\nname: n\n", right("n", 15*time.Second, "a:1 b:2"), ""},
@@ -32,11 +32,11 @@ func TestSettingsFileFormats(t *testing.T) {
 		{"ends of lines as in Windows", "name: n\r\nlease-ttl: 20s\r\n", right("n", 20*time.Second, ""), ""},
 		{"a number as a name", "name: 010\n", right("010", 15*time.Second, ""), ""},
 		{"a value left out", "name: n\nlease-ttl:\njoin: ~\n", right("n", 15*time.Second, ""), ""},
-		{"numbers of all forms", "name: n\nmax-message: 0x100000\nmemory-runs: 1_000\n", func(s *settings) bool { return s.MaxMessage == 1<<20 && s.MemoryRuns == 1000 }, ""},
-		{"units", "name: n\nlease-ttl: 1d\nmax-live-bytes: 4GiB\n", func(s *settings) bool { return s.LeaseTTL == 24*time.Hour && s.MaxLiveBytes == 4<<30 }, ""},
-		{"an empty file", "", func(s *settings) bool { return s.LeaseTTL == 15*time.Second }, ""},
-		{"comments alone", "# nothing\n", func(s *settings) bool { return s.LeaseTTL == 15*time.Second }, ""},
-		{"null alone", "null\n", func(s *settings) bool { return s.LeaseTTL == 15*time.Second }, ""},
+		{"numbers of all forms", "name: n\nmax-message: 0x100000\nmemory-runs: 1_000\n", func(s *Settings) bool { return s.MaxMessage == 1<<20 && s.MemoryRuns == 1000 }, ""},
+		{"units", "name: n\nlease-ttl: 1d\nmax-live-bytes: 4GiB\n", func(s *Settings) bool { return s.LeaseTTL == 24*time.Hour && s.MaxLiveBytes == 4<<30 }, ""},
+		{"an empty file", "", func(s *Settings) bool { return s.LeaseTTL == 15*time.Second }, ""},
+		{"comments alone", "# nothing\n", func(s *Settings) bool { return s.LeaseTTL == 15*time.Second }, ""},
+		{"null alone", "null\n", func(s *Settings) bool { return s.LeaseTTL == 15*time.Second }, ""},
 
 		{"a key as in Go", "name: a\nleaseTTL: 3s\n", nil, "limpet.yaml:2:"},
 		{"a merge", "name: a\n<<: {lease-ttl: 3s}\n", nil, "limpet.yaml:2:"},
@@ -89,13 +89,13 @@ func TestSettingsFilesOfEarlierReleasesAreRead(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			if len(s.warnings) > 0 {
-				checkWording(c.name, strings.Join(s.warnings, "\n"))
+			if len(s.Warnings) > 0 {
+				checkWording(c.name, strings.Join(s.Warnings, "\n"))
 			}
 			if got := s.flags.Lookup(c.setting).Value.String(); got != c.want {
 				t.Errorf("%s is %q, want %q", c.setting, got, c.want)
 			}
-			if got := strings.Join(s.warnings, "\n"); !strings.Contains(got, c.warning) || c.warning == "" && got != "" {
+			if got := strings.Join(s.Warnings, "\n"); !strings.Contains(got, c.warning) || c.warning == "" && got != "" {
 				t.Errorf("got the warnings %q, want %q", got, c.warning)
 			}
 		})
@@ -120,7 +120,7 @@ func loadBadSettings(t *testing.T, isSelected func(isFirstOfType bool) bool) {
 	t.Helper()
 	testkit.SkipSlow(t)
 	flags, seenTypes := pflag.NewFlagSet("", pflag.ContinueOnError), map[string]bool{}
-	defaultSettings().bind(flags)
+	DefaultSettings().Bind(flags)
 	values := append(badinput.Texts(), badinput.JSON()...)
 	flags.VisitAll(func(f *pflag.Flag) {
 		isFirstOfType := !seenTypes[f.Value.Type()]

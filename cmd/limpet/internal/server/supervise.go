@@ -1,4 +1,4 @@
-package main
+package server
 
 import (
 	"context"
@@ -71,7 +71,7 @@ func (p *program) checkKeyMismatch(d *keyMismatch, now time.Time) error {
 		d.since = now
 	}
 	if isNew && now.Sub(d.since) >= p.keyRetryTime {
-		return clusterapi.Mark(fmt.Errorf("the node at %s refuses the cluster key of this node, and no other node accepts it; use the same cluster-key-file on all nodes, or remove hosts of other clusters from `join`, then start this node again", by), errKeyMismatch)
+		return clusterapi.Mark(fmt.Errorf("the node at %s refuses the cluster key of this node, and no other node accepts it; use the same cluster-key-file on all nodes, or remove hosts of other clusters from `join`, then start this node again", by), ErrKeyMismatch)
 	}
 	if !d.warned {
 		d.warned = true

@@ -1,13 +1,8 @@
 package main
 
 import (
-	"os"
-	"path/filepath"
-	"slices"
 	"strings"
 	"testing"
-
-	replicated "github.com/limpet-dev/limpet/fsm/settings"
 )
 
 func TestFlagsWithoutEffect(t *testing.T) {
@@ -59,61 +54,5 @@ func TestFlagsWithoutEffect(t *testing.T) {
 		if got := stderr.String(); !strings.Contains(got, c.warning) || strings.Count(got, "\n") != min(1, len(c.warning)) {
 			t.Errorf("%q: got the warnings %q, want one about %q", c.args, got, c.warning)
 		}
-	}
-}
-
-// A node starts with these files, and logs a warning.
-func TestValidateFailsForMistakesInTheFile(t *testing.T) {
-	for text, want := range map[string]int{
-		"log-level: INFO\nlog-format: JSON\n": exitOK,
-		"lease-ttl: 20s\n---\n":               exitOK,
-		"lease-ttl:\n":                        exitUsage,
-		"lease-ttl: ~\n":                      exitUsage,
-		"server-url: {a: b}\n":                exitUsage,
-		"---\nlease-ttl: 20s\n":               exitUsage,
-		"---\n---\nlease-ttl: 20s\n":          exitUsage,
-		"name: other\n":                       exitUsage,
-	} {
-		text = "name: node-7\n" + text
-		s, err := loadSettings(t, nil, text, nil)
-		if err != nil || (len(s.warnings) > 0) != (want != exitOK) {
-			t.Errorf("%q: a node gets the error %v and the warnings %q", text, err, s.warnings)
-		}
-		file := filepath.Join(t.TempDir(), "limpet.yaml")
-		if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
-			t.Fatal(err)
-		}
-		code, out, errs := runCLI(t, "config", "validate", "--insecure", "--cluster-key", testClusterKey, "--config", file)
-		if code != want || !strings.Contains(out, `name: "node-7" # from `+file+":1\n") || strings.Contains(out, testClusterKey) || strings.Contains(out, "raft-timeout") {
-			t.Errorf("%q: got the exit code %d, want %d and the values that were set:\n%s%s", text, code, want, out, errs)
-		}
-	}
-}
-
-func TestUnknownVariablesCauseWarnings(t *testing.T) {
-	for variable, want := range map[string]string{
-		"LIMPET_LEASE_TTL": "", "LIMPET_TOKEN": "", "LIMPET_TLS_CLIENT_CERT": "", "LIMPET_PORT_7077_TCP": "", "LIMPET_HTTP_SERVICE_HOST": "", "HOME": "",
-		"LIMPET_LEASE_TLL": "LIMPET_LEASE_TTL", "limpet_data_dir": "LIMPET_DATA_DIR",
-		"LIMPET_CONFIG": "--config", "LIMPET_MAX_WORKERS": "LIMPET_MAX_WORKERS",
-	} {
-		s := defaultSettings()
-		s.checkVariableNames([]string{variable + "=secret"})
-		if got := strings.Join(s.warnings, "\n"); !strings.Contains(got, want) || (got == "") != (want == "") || strings.Contains(got, "secret") {
-			t.Errorf("%s: got the warnings %q, want %q", variable, got, want)
-		}
-	}
-}
-
-func TestSettingsWithoutEffectCauseWarnings(t *testing.T) {
-	s, err := loadSettings(t, []string{"--backup-keep", "3", "--memory-runs", "7", "--max-live-runs", "2000000", "--soft-patience", "0s"}, "", nil)
-	if err == nil {
-		err = s.checkDependentSettings()
-	}
-	if err != nil {
-		t.Fatal(err)
-	}
-	got := slices.Concat(s.warnings, s.ignoredInitialValues(new(replicated.Default())))
-	if !slices.EqualFunc(got, []string{"--backup-keep ", "--memory-runs "}, strings.HasPrefix) {
-		t.Errorf("got the warnings %q, want one for each setting without an effect", got)
 	}
 }

@@ -1,6 +1,4 @@
-// Package secrets encrypts the key that signs API tokens, and the secrets of webhooks, with the current cluster key. It
-// also creates and renews the admin token of a node.
-package secrets
+package server
 
 import (
 	"context"
@@ -15,10 +13,10 @@ import (
 	"github.com/limpet-dev/limpet/transport/webhooks"
 )
 
-// RenewKeys encrypts secrets with the current cluster key while this node is the leader. After a change of the cluster
+// renewKeys encrypts secrets with the current cluster key while this node is the leader. After a change of the cluster
 // key, it encrypts the secrets of webhooks again, and creates a new key that signs tokens. It also encrypts a signing
 // key that an earlier release stored in plain text. It returns when ctx is done.
-func RenewKeys(ctx context.Context, node *cluster.Node, keys *secret.Keys, log hclog.Logger) {
+func renewKeys(ctx context.Context, node *cluster.Node, keys *secret.Keys, log hclog.Logger) {
 	const every = time.Second
 	tick := time.NewTicker(every)
 	defer tick.Stop()

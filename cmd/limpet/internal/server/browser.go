@@ -1,4 +1,4 @@
-package main
+package server
 
 import (
 	"context"
@@ -25,7 +25,7 @@ const (
 )
 
 // checkBrowser checks the settings of the port for browsers, and completes browser-url. checkAddresses must run first.
-func (s *settings) checkBrowser() error {
+func (s *Settings) checkBrowser() error {
 	for _, origin := range s.BrowserOrigins {
 		if err := s.origins.Add(origin); err != nil {
 			return s.invalidSetting("browser-origins", origin, err.Error())
@@ -35,7 +35,7 @@ func (s *settings) checkBrowser() error {
 		return s.invalidSetting("browser", s.Browser, "needs browser-origins; list the origins of your pages, such as https://example.com")
 	}
 	if s.BrowserURL != "" && s.Browser == "" {
-		s.warnings = append(s.warnings, "browser-url is set without browser, so this node creates tickets, but only other nodes can accept them")
+		s.Warnings = append(s.Warnings, "browser-url is set without browser, so this node creates tickets, but only other nodes can accept them")
 	}
 	if s.BrowserURL == "" && s.Browser != "" {
 		s.BrowserURL = s.httpScheme() + s.advertiseBrowser
@@ -50,7 +50,7 @@ func (s *settings) checkBrowser() error {
 	s.BrowserURL = strings.TrimRight(s.BrowserURL, "/")
 	isSecure := func(origin string) bool { return strings.HasPrefix(origin, "https://") }
 	if u.Scheme == "http" && !tlsfiles.OnLoopback(net.JoinHostPort(u.Hostname(), "0")) && slices.ContainsFunc(s.BrowserOrigins, isSecure) {
-		s.warnings = append(s.warnings, "browser-url is "+s.BrowserURL+", but browsers don't let pages with https use http; set it to a proxy with TLS")
+		s.Warnings = append(s.Warnings, "browser-url is "+s.BrowserURL+", but browsers don't let pages with https use http; set it to a proxy with TLS")
 	}
 	return nil
 }
@@ -62,7 +62,7 @@ type browserPort struct {
 }
 
 // browserConnections returns the limit for the connections of browsers, which the other ports can't use.
-func (s *settings) browserConnections() int {
+func (s *Settings) browserConnections() int {
 	if s.Browser == "" {
 		return 0
 	}
