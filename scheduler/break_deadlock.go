@@ -7,15 +7,35 @@ import (
 	"github.com/limpet-dev/limpet/fsm/state"
 )
 
-// A child with a sticky key needs a slot on the worker of this key, where its parent can't lend it one. If waiting parents
-// have all slots there, and their own children are in the same situation, no task would ever end. So two more kinds of
-// task runs lend their slots:
+// This file ends deadlocks between runs with sticky keys that call each other.
 //
-//   - An ancestor of the child lends at once, because it waits for the child. It also lends to the runs of the key that
-//     must come before the child.
-//   - If a worker is stalled, any parent on it lends whose own child needs a stalled worker too. A worker is stalled if each
-//     task run that occupies its slots has a queued child. This loan is the last resort, because the lender's child might
-//     end before the borrower, and then both would work.
+// A parent keeps its slot while it waits for a child. Usually the child can borrow this slot (lendSlots in pinned.go). But
+// a child with a sticky key must run on the worker of its key, which may not be the parent's. For example, workers A and B
+// have one slot each. A task on A waits for a child whose key is on B, and a task on B waits for a child whose key is on A.
+// Neither child gets a slot, so no task ever ends.
+//
+// # Terms
+//
+//   - A worker is stalled if each task run that occupies its slots waits for a queued child.
+//   - A parent on a stalled worker is stuck if one of its children can run only on stalled workers.
+//   - A free run is the run that saves and closes a key before the key leaves its worker.
+//
+// # Lenders
+//
+// Besides the parent, two kinds of task runs lend their slots:
+//
+//   - An ancestor of the child lends at once, because it waits for the child anyway. It also lends to the runs of the key
+//     that must come before the child.
+//   - A stuck parent lends to the children of others. This loan is the last resort: the lender's own child might end before
+//     the borrower, and then lender and borrower would both work with one slot.
+//
+// # The search
+//
+// breakDeadlock tries three kinds of borrowers, and stops at the first loan:
+//
+//  1. the children that can run on this worker, or the runs that they wait for;
+//  2. the free runs on this worker, which make room for other keys;
+//  3. a child whose key has no worker yet, on another stalled worker.
 //
 // The search has limits but no cursor. In a deadlock, almost any loan helps, so the first candidates are enough.
 
@@ -31,37 +51,56 @@ func (d *decider) breakDeadlock(id state.WorkerID) {
 	if !d.view.HasKeyBorrowers(id) || d.reachedMaxAssignments() {
 		return
 	}
-	parents := d.view.ParentsWaitingAt(id, maxExaminedCallers)
 	w, stalled := d.view.MustWorker(id), stalledWorkers{}
 	stuck := d.stuckParents(w, stalled)
-	var unbound *state.TaskRun
-	for _, parent := range parents {
+	unbound, isDone := d.lendToChildren(w, stuck)
+	if isDone || len(stuck) == 0 {
+		return
+	}
+	if d.lendToFirst(w, stuck, d.queuedFreeRuns(id)) {
+		return
+	}
+	if unbound != nil { // this worker can't take the new key, for example because it is draining
+		d.lendOnAnyStalledWorker(unbound, w.Tenant, stalled)
+	}
+}
+
+// lendToChildren looks for a loan at worker w that helps a child to start. The lenders are the ancestors of the child, and
+// the stuck parents on w. isDone is true if it has made a loan, or has no steps left. Otherwise, unbound is the first child
+// whose key has no worker, or nil.
+func (d *decider) lendToChildren(w *state.Worker, stuck []*state.TaskRun) (unbound *state.TaskRun, isDone bool) {
+	for _, parent := range d.view.ParentsWaitingAt(w.ID, maxExaminedCallers) {
 		if d.spend(2); d.hasUsedTwoBudgets() {
-			return
+			return nil, true
 		}
 		lenders := append(fsm.LendingAncestors(d.view, parent, w), stuck...)
 		if len(lenders) == 0 {
 			continue
 		}
-		for _, child := range d.childPerKey(id, parent) {
+		for _, child := range d.childPerKey(w.ID, parent) {
 			b, isBound := d.view.Binding(d.view.MustRun(child.Run).Sticky.ID)
-			if (!isBound || b.Worker == id) && d.lendToFirst(w, lenders, d.awaitedTaskRuns(child, w, len(stuck) > 0)) {
-				return
+			if isKeyElsewhere := isBound && b.Worker != w.ID; isKeyElsewhere {
+				continue
+			}
+			if d.lendToFirst(w, lenders, d.awaitedTaskRuns(child, w, len(stuck) > 0)) {
+				return nil, true
 			}
 			if !isBound && unbound == nil {
 				unbound = child
 			}
 		}
 	}
-	if len(stuck) == 0 || d.lendToFirst(w, stuck, d.queuedFreeRuns(id)) || unbound == nil {
-		return
-	}
-	// This worker can't take the new key, for example because it is draining.
-	for _, other := range slices.Collect(d.view.ServingWorkers(w.Tenant)) {
+	return unbound, false
+}
+
+// lendOnAnyStalledWorker looks for a stuck parent on any worker of a tenant that lends its slots for a child whose key has
+// no worker.
+func (d *decider) lendOnAnyStalledWorker(child *state.TaskRun, tenant state.TenantID, stalled stalledWorkers) {
+	for _, w := range slices.Collect(d.view.ServingWorkers(tenant)) {
 		if d.spend(1); d.hasUsedTwoBudgets() {
 			return
 		}
-		if stuck := d.stuckParents(other, stalled); len(stuck) > 0 && d.lendToFirst(other, stuck, d.awaitedTaskRuns(unbound, other, true)) {
+		if stuck := d.stuckParents(w, stalled); len(stuck) > 0 && d.lendToFirst(w, stuck, d.awaitedTaskRuns(child, w, true)) {
 			return
 		}
 	}
@@ -87,7 +126,7 @@ func (d *decider) childPerKey(at state.WorkerID, parent state.TaskRunID) (out []
 // reports whether it has assigned one.
 func (d *decider) lendToFirst(w *state.Worker, lenders, tasks []*state.TaskRun) bool {
 	for _, t := range tasks {
-		if !t.IsAssignable() || w.Fits(d.view.Task(t).Slots) {
+		if needsLoan := t.IsAssignable() && !w.Fits(d.view.Task(t).Slots); !needsLoan {
 			continue
 		}
 		d.spend(taskRunCost)
@@ -104,8 +143,9 @@ func (d *decider) lendToFirst(w *state.Worker, lenders, tasks []*state.TaskRun) 
 // idle and make room.
 func (d *decider) awaitedTaskRuns(child *state.TaskRun, w *state.Worker, isStalled bool) (out []*state.TaskRun) {
 	key := d.view.MustRun(child.Run).Sticky.ID
-	if _, isBound := d.view.Binding(key); isBound || d.view.HasRoomForKey(w, key.Space()) {
-		if child.IsAssignable() && !fsm.WouldOvertake(d.view, child) {
+	_, isBound := d.view.Binding(key)
+	if hasRoom := isBound || d.view.HasRoomForKey(w, key.Space()); hasRoom {
+		if isNextOfKey := child.IsAssignable() && !fsm.WouldOvertake(d.view, child); isNextOfKey {
 			return []*state.TaskRun{child}
 		}
 		return d.firstTaskRunsOfKey(key)
@@ -115,7 +155,8 @@ func (d *decider) awaitedTaskRuns(child *state.TaskRun, w *state.Worker, isStall
 	}
 	for _, phase := range []state.BindingPhase{state.BindingFinishing, state.BindingBusy} {
 		for b := range d.view.BindingsInPhase(w.ID, phase, key.Space()) {
-			if out = append(out, d.firstTaskRunsOfKey(b.ID)...); len(out) >= maxExaminedCalls || d.hasUsedTwoBudgets() {
+			out = append(out, d.firstTaskRunsOfKey(b.ID)...)
+			if len(out) >= maxExaminedCalls || d.hasUsedTwoBudgets() {
 				return out
 			}
 		}
@@ -158,8 +199,7 @@ func (d *decider) queuedTaskRuns(r *state.Run) (out []*state.TaskRun) {
 // stalledWorkers caches the results of isStalled until the next assignment. It is never iterated.
 type stalledWorkers map[state.WorkerID]bool
 
-// stuckParents returns some task runs on a stalled worker whose children need stalled workers. It returns nil if the worker
-// isn't stalled.
+// stuckParents returns the first stuck parents on a worker. It returns nil if the worker isn't stalled.
 func (d *decider) stuckParents(w *state.Worker, stalled stalledWorkers) (out []*state.TaskRun) {
 	if !d.isStalled(w.ID, stalled) {
 		return nil
@@ -183,7 +223,10 @@ func (d *decider) needsStalledWorker(t *state.TaskRun, stalled stalledWorkers) b
 		return d.isStalled(b.Worker, stalled)
 	}
 	for w := range d.view.ServingWorkers(t.Tenant) {
-		if d.spend(1 + len(w.Labels)); d.hasUsedTwoBudgets() || d.suitsRun(w, r, t) && !d.isStalled(w.ID, stalled) {
+		if d.spend(1 + len(w.Labels)); d.hasUsedTwoBudgets() {
+			return false // in doubt, make no loan
+		}
+		if d.suitsRun(w, r, t) && !d.isStalled(w.ID, stalled) {
 			return false
 		}
 	}
@@ -198,10 +241,13 @@ func (d *decider) isStalled(id state.WorkerID, stalled stalledWorkers) bool {
 		return isStalled
 	}
 	for t := range d.view.Assignments(id) {
-		if d.spend(2); !t.TakesSlots() || d.view.Task(t).Durable || d.view.IsSharedCall(d.view.MustRun(t.Run)) {
+		d.spend(2)
+		occupiesSlots := t.TakesSlots() && !d.view.Task(t).Durable && !d.view.IsSharedCall(d.view.MustRun(t.Run))
+		if !occupiesSlots {
 			continue
 		}
-		if isStalled = len(d.view.QueuedChildren(id, t.ID, 1)) > 0; !isStalled {
+		isStalled = len(d.view.QueuedChildren(id, t.ID, 1)) > 0
+		if !isStalled {
 			break
 		}
 	}

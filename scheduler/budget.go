@@ -57,7 +57,8 @@ func (d *decider) searchCost(t *state.TaskRun, willPin bool) int {
 // [state.Cursor]. This call began at from and stopped at to. reachedEnd is true if it reached the end of the list.
 func (d *decider) nextPosition(from, to state.CursorPosition, reachedEnd bool) state.CursorPosition {
 	whole := from.AtStart() && reachedEnd
-	changed := d.incomplete || d.reachedMaxAssignments() || d.addedCommands > 0 && !whole
+	mayHaveHelpedUnread := d.addedCommands > 0 && !whole // an assignment can help task runs that this call has not read
+	changed := d.incomplete || d.reachedMaxAssignments() || mayHaveHelpedUnread
 	switch {
 	case from.Done && changed:
 		return state.CursorPosition{}

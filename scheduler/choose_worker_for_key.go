@@ -39,11 +39,24 @@ func (d *decider) bestWorkerForKey(run *state.Run, t, next *state.TaskRun) (*sta
 	bestIsCrowded := false
 	for _, p := range among.profiles {
 		score, ok := LabelScore(d.view.Wishes(t), p.Labels)
-		if !ok || best != nil && score < bestScore || next != nil && !fsm.CanRunAll(d.view, p.Worker(), next) {
+		if hasLowerScore := best != nil && score < bestScore; !ok || hasLowerScore {
+			continue
+		}
+		if next != nil && !fsm.CanRunAll(d.view, p.Worker(), next) {
 			continue
 		}
 		w, isCrowded := d.leastLoadedWorkerForKey(p, run, t, fairShare)
-		if w != nil && (best == nil || score > bestScore || bestIsCrowded && !isCrowded || bestIsCrowded == isCrowded && LessLoaded(w, best)) {
+		var isBetter bool
+		switch {
+		case w == nil:
+		case best == nil, score > bestScore:
+			isBetter = true
+		case isCrowded != bestIsCrowded:
+			isBetter = !isCrowded
+		default:
+			isBetter = LessLoaded(w, best)
+		}
+		if isBetter {
 			best, bestScore, bestIsCrowded = w, score, isCrowded
 		}
 	}

@@ -101,7 +101,7 @@ func AssignUntilDone(draft *fsm.Draft, shouldStop func() bool) {
 //
 //   - A pass is a function of the state and the cursor. It uses no clock, no random numbers and no order of a Go map.
 //   - A zero cursor as the result means that nothing else can be assigned. The pass can miss one case: its assignments
-//     queue one task run, and make a limit hold back another. The next log entry then assigns the queued task run.
+//     queue one task run, and make a limit block another. The next log entry then assigns the queued task run.
 //   - A search that stops at a limit can continue there. Task runs that can't start never hide a task run that can.
 //     Only the searches in break_deadlock.go and drain.go have fixed limits.
 //   - Workers only get fuller during a pass. The caches rely on that, so they last for one pass. The exception is a

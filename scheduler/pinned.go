@@ -68,7 +68,10 @@ func (d *decider) visitWorker(id state.WorkerID, at state.VisitPosition) (next s
 // follow after, as many as its steps allow, and serves them in the order of the queue. If groups are left, all is
 // false, and last is the argument for the next call.
 func (d *decider) assignGroups(id state.WorkerID, hard bool, after state.Requirements) (last state.Requirements, all bool) {
-	if d.view.CountParked(id) <= state.LongQueue || hard && d.isFull(id) {
+	if d.view.CountParked(id) <= state.LongQueue {
+		return state.Requirements{}, true // assignParked has tried the whole queue
+	}
+	if hard && d.isFull(id) {
 		return state.Requirements{}, true
 	}
 	var heads []state.ParkedHead
@@ -126,7 +129,7 @@ func (d *decider) lendSlots(id state.WorkerID, at state.VisitPosition) (next sta
 			at.Lender, at.After = parent.ID, state.Requirements{}
 		}
 		for isLast := false; !isLast; isLast = at.After == (state.Requirements{}) {
-			if d.reachedMaxAssignments() || hasSearched && d.remainingSteps <= 0 {
+			if isOutOfSteps := hasSearched && d.remainingSteps <= 0; isOutOfSteps || d.reachedMaxAssignments() {
 				return at, false
 			}
 			var child *state.TaskRun

@@ -125,7 +125,8 @@ func callsFact(v state.View, id state.KeyID) string {
 func removeRepeatedFacts(e *limpetv1.Explanation) {
 	e.Facts = slices.DeleteFunc(e.GetFacts(), func(f *limpetv1.ExplainedFact) bool {
 		return slices.ContainsFunc(e.GetReasons(), func(r *limpetv1.ExplainedReason) bool {
-			return r.GetSummary() == f.GetText() || f.GetTopic() == "calls" && slices.Contains(r.GetEvidence(), f.GetText())
+			isEvidence := f.GetTopic() == "calls" && slices.Contains(r.GetEvidence(), f.GetText())
+			return r.GetSummary() == f.GetText() || isEvidence
 		})
 	})
 }

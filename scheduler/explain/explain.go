@@ -267,7 +267,8 @@ func explainTaskBriefly(v *tenantWorkers, t *state.TaskRun) *limpetv1.Explanatio
 // the run is unfinished.
 func firstWithStatus(tasks []*state.TaskRun, as state.Status) (found *state.TaskRun) {
 	for _, t := range tasks {
-		if as.Final() && t.Status == as && t.Cause != cause.ParentEnded && (found == nil || t.FinishedWall < found.FinishedWall) {
+		causedStatus := as.Final() && t.Status == as && t.Cause != cause.ParentEnded
+		if causedStatus && (found == nil || t.FinishedWall < found.FinishedWall) {
 			found = t
 		}
 	}
@@ -338,7 +339,7 @@ func setStateAge(e *limpetv1.Explanation, d time.Duration) {
 // explainPlacement explains why a task run was assigned to its current worker or, after its end, to its last one. It
 // returns nil if the task run is waiting.
 func explainPlacement(v state.View, t *state.TaskRun) *limpetv1.Placement {
-	if t.Worker == "" || !t.Status.Held() && !t.Status.Final() {
+	if isWaiting := !t.Status.Held() && !t.Status.Final(); t.Worker == "" || isWaiting {
 		return nil
 	}
 	out := &limpetv1.Placement{Worker: string(t.Worker), WorkerName: workerName(v, t.Worker), Code: t.Reason}

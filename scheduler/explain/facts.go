@@ -73,7 +73,8 @@ func parentFacts(v state.View, t *state.TaskRun, allUnfinished bool) []string {
 	return firstFacts(func(yield func(string) bool) {
 		for i, id := range r.Tasks {
 			p, ok := v.TaskRun(id)
-			if !ok || p.Status.Final() || p.ID == t.ID || !allUnfinished && !waits[i] {
+			isWanted := allUnfinished || waits[i]
+			if !ok || p.Status.Final() || p.ID == t.ID || !isWanted {
 				continue
 			}
 			text := v.Task(p).Name + " is " + p.Status.String()

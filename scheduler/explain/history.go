@@ -43,8 +43,11 @@ func waitHistory(v *tenantWorkers, t *state.TaskRun, primary string) []*limpetv1
 		return nil
 	}
 	var spans []waitSpan
-	switch p, ok := v.Pin(t.Run); {
-	case !ok || p.Wall >= to && p.From == "" || !waits && t.AssignedWall != 0 && unpinnedAssignmentReasons[t.Reason]:
+	p, isPinned := v.Pin(t.Run)
+	hadNoPinInWait := !isPinned || (p.Wall >= to && p.From == "")
+	wasAssignedUnpinned := !waits && t.AssignedWall != 0 && unpinnedAssignmentReasons[t.Reason]
+	switch {
+	case hadNoPinInWait, wasAssignedUnpinned:
 		spans = unpinnedWaitSpans(v, t, from, to)
 	case p.Wall >= to: // the run was pinned to this worker only after the wait
 		spans = pinnedWaitSpans(v.View, p.From, from, to)
@@ -150,7 +153,7 @@ func unpinnedWaitSpans(v *tenantWorkers, t *state.TaskRun, from, to int64) []wai
 	known, takes := 0, 0
 	for i, s := range steps {
 		known, takes = known+s.known, takes+s.takes
-		if s.at >= to || i+1 < len(steps) && steps[i+1].at == s.at {
+		if nextIsSimultaneous := i+1 < len(steps) && steps[i+1].at == s.at; s.at >= to || nextIsSimultaneous {
 			continue
 		}
 		code := cause.SlotsFull

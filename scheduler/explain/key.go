@@ -29,7 +29,7 @@ func (x Explainer) Key(v state.View, id state.KeyID) *limpetv1.Explanation {
 		if e.Facts = x.bindingFacts(v, b, kind); b.Phase == state.BindingIdle {
 			setStateAge(e, v.Now().Sub(b.IdleSince))
 		}
-		if b.SeemsBlocked || b.Interrupted != "" && v.KeyHasRuns(id) {
+		if waitsAfterInterruption := b.Interrupted != "" && v.KeyHasRuns(id); b.SeemsBlocked || waitsAfterInterruption {
 			e.Facts = append(e.Facts, facts("warning", say.Reason(cause.Because(cause.KeyMayBeBlocked, string(b.Interrupted))))...)
 		}
 		if free, ok := v.Run(b.FreeRun); ok {

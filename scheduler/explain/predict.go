@@ -98,12 +98,20 @@ func findDestination(v state.View, w *state.Worker, t *state.TaskRun) (out desti
 		if r.UsesKey() && (!v.HasRoomForKey(x.worker, r.Sticky.ID.Space()) || staysOutdated(v, x.worker, w, r.Sticky.ID.Space())) {
 			continue
 		}
-		if x.worker.Fits(v.Task(t).Slots) && (best.worker == nil || x.score > best.score || x.score == best.score && scheduler.LessLoaded(x.worker, best.worker)) {
+		if x.worker.Fits(v.Task(t).Slots) && (best.worker == nil || x.isPreferredTo(&best)) {
 			best = x
 		}
 	}
 	out.worker = best.worker
 	return out
+}
+
+// isPreferredTo reports whether the scheduler would choose the worker of x, if it and the worker of o both had room.
+func (x *verdict) isPreferredTo(o *verdict) bool {
+	if x.score != o.score {
+		return x.score > o.score
+	}
+	return scheduler.LessLoaded(x.worker, o.worker)
 }
 
 // predictDrain predicts what happens to run r if worker w is drained. rank is the index of the outcome in

@@ -19,7 +19,7 @@ func planKeys(v state.View, w *state.Worker) (out []*limpetv1.PlannedKeys) {
 		x.Saved, x.Why = predictFreeRuns(v, w, c.Space)
 		kind := kinds[c.Space]
 		x.IsClass = kind != noClass
-		if kind == storedClass || kind == memoryClass && x.GetSaved() {
+		if isSavedOnClose := kind == memoryClass && x.GetSaved(); kind == storedClass || isSavedOnClose {
 			x.Why = kind.savingText()
 		}
 		if w.Class(c.Space).KeepsUntilIdle {

@@ -12,12 +12,19 @@ import (
 	"github.com/limpet-dev/limpet/fsm/state"
 )
 
-// A list of waiting task runs must stay cheap when millions wait. So it examines only the first of all task runs with
-// the same requirements, up to maxExaminedParked task runs that wait for their pinned worker, and up to
-// maxExaminedTasks task runs in search of unfinished ones that are not queued. It only counts the others.
+// This file lists the waiting task runs of a tenant in groups, one for each reason and its subject: the worker, action, limit
+// or workflow that the task runs wait for. The state keeps waiting task runs in six places. Waiting calls one method for
+// each place, and response then sorts the groups and chooses the examples.
+//
+// The list must stay cheap when millions wait. So it finds the reason for only one of all task runs with the same
+// requirements, and only counts the others. If a search stops at one of the limits below, its counts are marked as minimums.
+
 const (
+	// maxExaminedParked limits the examined task runs that wait for their pinned worker, and also the examined runs that wait
+	// for their sticky key.
 	maxExaminedParked = 5000
-	maxExaminedTasks  = 50_000
+	// maxExaminedTasks limits the search for unfinished task runs that are not queued.
+	maxExaminedTasks = 50_000
 	// maxExaminedKeys limits the sticky keys that are searched for deferred runs.
 	maxExaminedKeys = 20_000
 	// maxCohorts limits how often waiting task runs are compared with all workers: once for each cohort, which contains
@@ -29,6 +36,27 @@ const (
 	maxWaitingGroups = 100
 )
 
+// Waiting lists the waiting task runs of a tenant, grouped by the reason for which they wait. An empty code selects all
+// reasons. The answer contains up to limit task runs, shared equally between the groups, and the number of task runs in
+// each group.
+func (Explainer) Waiting(v state.View, tenant state.TenantID, code string, limit int) *limpetv1.ListWaitingResponse {
+	l := newWaitlist(v, tenant, code, limit+1)
+	l.addUnpinnedTaskRuns()
+	l.addWaitingForLimits()
+	l.addTaskRunsOfPausedWorkflows()
+	l.addDeferredTaskRuns()
+	l.addParkedTaskRuns()
+	l.addUnqueuedTaskRuns()
+	return l.response(limit)
+}
+
+// waitingGroupsOf returns the task runs that wait for one worker, grouped by reason.
+func waitingGroupsOf(v state.View, w *state.Worker) []*limpetv1.WaitingGroup {
+	l := newWaitlist(v, w.Tenant, "", 0)
+	l.examineParkedTaskRuns(w.ID, v.CountParked(w.ID))
+	return l.response(0).GetGroups()
+}
+
 // waitGroupKey identifies a group of waiting task runs: the code of the reason for which they wait, and the name of the
 // worker, action, limit or workflow that blocks them.
 type waitGroupKey struct {
@@ -36,6 +64,12 @@ type waitGroupKey struct {
 	detail string
 }
 
+// newGroupKey returns the key for a reason. Codes with the same name share a group.
+func newGroupKey(code cause.Code, detail string) waitGroupKey {
+	return waitGroupKey{cause.Code(code.Name()), detail}
+}
+
+// waitGroup contains the number of task runs that wait for one reason, and some of them as examples.
 type waitGroup struct {
 	waitGroupKey
 	rank           int // urgency of the reason, from say.Urgency.Rank; 0 is the most urgent
@@ -59,7 +93,8 @@ type waitlist struct {
 	maxTaskRuns      int    // maximum number of task runs to keep in each group
 	groupsByReason   map[waitGroupKey]*waitGroup
 	groups           []*waitGroup
-	examinedTasks    int
+	examinedParked   int // task runs that wait for their pinned worker
+	examinedDeferred int // runs that wait for their sticky key
 	parkedReasons    map[parkedKey]parkedReason
 	conditionReasons map[workerCondition]cause.Code
 }
@@ -93,7 +128,10 @@ type parkedReason struct {
 }
 
 func newWaitlist(v state.View, tenant state.TenantID, onlyReasonCode string, maxTaskRuns int) *waitlist {
-	return &waitlist{view: v, tenant: tenant, workers: newTenantWorkers(v, tenant), onlyCode: onlyReasonCode, maxTaskRuns: maxTaskRuns, groupsByReason: map[waitGroupKey]*waitGroup{}, parkedReasons: map[parkedKey]parkedReason{}, conditionReasons: map[workerCondition]cause.Code{}}
+	return &waitlist{
+		view: v, tenant: tenant, workers: newTenantWorkers(v, tenant), onlyCode: onlyReasonCode, maxTaskRuns: maxTaskRuns,
+		groupsByReason: map[waitGroupKey]*waitGroup{}, parkedReasons: map[parkedKey]parkedReason{}, conditionReasons: map[workerCondition]cause.Code{},
+	}
 }
 
 func (l *waitlist) groupFor(of waitGroupKey) *waitGroup {
@@ -126,8 +164,9 @@ func (l *waitlist) addExample(g *waitGroup, t *state.TaskRun) bool {
 
 // addUnpinnedTaskRuns adds the queued task runs of unpinned runs. Task runs with the same requirements wait for the
 // same reason, so only one of them is examined.
-func (l *waitlist) addUnpinnedTaskRuns(workers *tenantWorkers) {
-	judged, known := 0, map[string]waitGroupKey{} // by action; never iterated, because the order of a map is random
+func (l *waitlist) addUnpinnedTaskRuns() {
+	compared := 0
+	groupByAction := map[string]waitGroupKey{} // never iterated, because the order of a map is random
 	var at state.QueueHead
 	for {
 		h, ok := l.view.NextCohort(at)
@@ -140,11 +179,11 @@ func (l *waitlist) addUnpinnedTaskRuns(workers *tenantWorkers) {
 			continue
 		}
 		action := l.view.Task(t).Action
-		of, ok := known[action]
-		if judged < maxCohorts || !ok {
-			of = waitGroupKey{cause.Code(workers.waitReasons(t)[0].Code.Name()), action}
-			known[action] = of
-			judged++
+		of, isKnown := groupByAction[action]
+		if compared < maxCohorts || !isKnown {
+			of = newGroupKey(l.workers.waitReasons(t)[0].Code, action)
+			groupByAction[action] = of
+			compared++
 		}
 		g := l.countInGroup(of, l.view.CountCohortQueue(h.Cohort, t).All)
 		g.longestWait = max(g.longestWait, l.view.Now().Sub(l.view.OldestInCohort(h.Cohort)))
@@ -161,7 +200,7 @@ func (l *waitlist) addWaitingForLimits() {
 	for summary := range l.view.LimitSummaries(max(1, l.maxTaskRuns)) {
 		if t := summary.First[0]; t.Tenant == l.tenant {
 			v := l.view.MustVersion(t.Version)
-			g := l.countInGroup(waitGroupKey{cause.Code(fsm.WaitReason(l.view, t).Code.Name()), cmp.Or(summary.Name, v.Name)}, summary.Count)
+			g := l.countInGroup(newGroupKey(fsm.WaitReason(l.view, t).Code, cmp.Or(summary.Name, v.Name)), summary.Count)
 			for _, t := range summary.First {
 				l.addExample(g, t)
 			}
@@ -181,46 +220,64 @@ func (l *waitlist) addTaskRunsOfPausedWorkflows() {
 	}
 }
 
-// addDeferredTaskRuns adds the task runs that are in no queue because their sticky key holds them back, for example
+// addDeferredTaskRuns adds the task runs that are in no queue because their sticky key defers them, for example
 // while it is closing. Their groups are named after the space of the key.
-func (l *waitlist) addDeferredTaskRuns(workers *tenantWorkers) {
-	firstGroup, looks, examined := len(l.groups), 0, 0
+func (l *waitlist) addDeferredTaskRuns() {
+	firstGroup, examinedKeys := len(l.groups), 0
 	for id := range l.view.KeysWithRuns(l.tenant, "") {
-		if looks++; looks > maxExaminedKeys || examined > maxExaminedParked {
+		if examinedKeys++; examinedKeys > maxExaminedKeys || l.examinedDeferred > maxExaminedParked {
 			for _, g := range l.groups[firstGroup:] {
 				g.countIsMinimum = true
 			}
 			return
 		}
-		var g *waitGroup // the deferred task runs of one key wait for the same reason
-		left := l.view.CountKeyRuns(id, state.KeyDeferred)
-		for r := range l.view.KeyRuns(id, state.KeyDeferred) {
-			if examined++; examined > maxExaminedParked {
-				if g != nil {
-					g.taskRunCount, g.countIsMinimum = g.taskRunCount+left, true
-				}
-				break
+		l.addDeferredOfKey(id)
+	}
+}
+
+// addDeferredOfKey adds the deferred task runs of one key. They all wait for the same reason.
+func (l *waitlist) addDeferredOfKey(id state.KeyID) {
+	var g *waitGroup
+	unexamined := l.view.CountKeyRuns(id, state.KeyDeferred)
+	for r := range l.view.KeyRuns(id, state.KeyDeferred) {
+		if l.examinedDeferred++; l.examinedDeferred > maxExaminedParked {
+			if g != nil {
+				g.taskRunCount, g.countIsMinimum = g.taskRunCount+unexamined, true
 			}
-			left--
-			for _, task := range r.Tasks {
-				if t, ok := l.view.TaskRun(task); ok && t.WaitsForKey {
-					if g == nil {
-						g = l.groupFor(waitGroupKey{cause.Code(workers.waitReasons(t)[0].Code.Name()), id.Space()})
-					}
-					g.taskRunCount++
-					l.addExample(g, t)
-				}
+			return
+		}
+		unexamined--
+		for _, task := range r.Tasks {
+			t, ok := l.view.TaskRun(task)
+			if !ok || !t.WaitsForKey {
+				continue
 			}
+			if g == nil {
+				g = l.groupFor(newGroupKey(l.workers.waitReasons(t)[0].Code, id.Space()))
+			}
+			g.taskRunCount++
+			l.addExample(g, t)
 		}
 	}
 }
 
-// addPinnedTaskRuns adds the task runs that wait for worker w because their runs are pinned to it. pinnedCount is their
-// number. If the list has already examined maxExaminedParked task runs, addPinnedTaskRuns only counts these, and
+// addParkedTaskRuns adds the task runs that wait for the worker to which their runs are pinned.
+func (l *waitlist) addParkedTaskRuns() {
+	l.workers.visitWorkersWithParked(func(id state.WorkerID, w *state.Worker, waiting int) {
+		if w != nil {
+			l.addParkedAtWorker(w, waiting)
+		} else if _, known := l.view.Worker(id); !known {
+			l.examineParkedTaskRuns(id, waiting) // the state no longer has the worker, but still has pins to it
+		}
+	})
+}
+
+// addParkedAtWorker adds the task runs that wait for worker w because their runs are pinned to it. pinnedCount is their
+// number. If the list has already examined maxExaminedParked task runs, addParkedAtWorker only counts these, and
 // assumes the reason that it found for another worker with the same workerCondition.
-func (l *waitlist) addPinnedTaskRuns(w *state.Worker, pinnedCount int) {
-	how := workerConditionOf(w)
-	if code, ok := l.conditionReasons[how]; ok && l.examinedTasks > maxExaminedParked {
+func (l *waitlist) addParkedAtWorker(w *state.Worker, pinnedCount int) {
+	condition := workerConditionOf(w)
+	if code, ok := l.conditionReasons[condition]; ok && l.examinedParked > maxExaminedParked {
 		g := l.groupFor(waitGroupKey{code, w.Name})
 		g.taskRunCount += pinnedCount
 		g.countIsMinimum = true
@@ -230,7 +287,7 @@ func (l *waitlist) addPinnedTaskRuns(w *state.Worker, pinnedCount int) {
 		return
 	}
 	if g := l.examineParkedTaskRuns(w.ID, pinnedCount); g != nil {
-		l.conditionReasons[how] = g.code
+		l.conditionReasons[condition] = g.code
 	}
 }
 
@@ -242,7 +299,7 @@ func (l *waitlist) examineParkedTaskRuns(id state.WorkerID, parkedCount int) (la
 			if t.Tenant != l.tenant {
 				return nil
 			}
-			if l.examinedTasks++; l.examinedTasks > maxExaminedParked && last != nil {
+			if l.examinedParked++; l.examinedParked > maxExaminedParked && last != nil {
 				last.taskRunCount += parkedCount // the remaining ones most likely wait for the same reason
 				last.countIsMinimum = true
 				return last
@@ -252,7 +309,7 @@ func (l *waitlist) examineParkedTaskRuns(id state.WorkerID, parkedCount int) (la
 			of, ok := l.parkedReasons[k]
 			if !ok {
 				why := fsm.WaitReason(l.view, t)
-				of = parkedReason{waitGroupKey{cause.Code(why.Code.Name()), workerName(l.view, id)}, fsm.GuideTo(l.view, t, why).Label}
+				of = parkedReason{newGroupKey(why.Code, workerName(l.view, id)), fsm.GuideTo(l.view, t, why).Label}
 				l.parkedReasons[k] = of
 			}
 			last = l.countInGroup(of.group, 1)
@@ -279,29 +336,37 @@ func (l *waitlist) addExamples(g *waitGroup) {
 // addUnqueuedTaskRuns adds unfinished task runs that are not queued: they wait for parents, for a condition, for their
 // next attempt, for a worker to start them, or for a step of a durable task.
 func (l *waitlist) addUnqueuedTaskRuns() {
-	looked := 0
+	examined := 0
 	for t := range l.view.TaskRuns() {
-		if looked++; looked > maxExaminedTasks {
+		if examined++; examined > maxExaminedTasks {
 			for _, g := range l.groups {
 				g.countIsMinimum = g.countIsMinimum || !hasQueuedTasks(g)
 			}
 			return
 		}
-		if t.Tenant != l.tenant || t.Status.Final() || t.Status == state.Queued || t.Status == state.Running && !fsm.IsStalled(l.view, t) {
+		if t.Tenant != l.tenant || t.Status.Final() || t.Status == state.Queued {
+			continue
+		}
+		if isWorking := t.Status == state.Running && !fsm.IsStalled(l.view, t); isWorking {
 			continue
 		}
 		workflow := ""
 		if v, ok := l.view.Version(t.Version); ok {
 			workflow = v.Name
 		}
-		code := fsm.WaitCode(t)
-		if hold := l.view.HoldOf(t); t.Status == state.Running {
-			code = fsm.WaitReason(l.view, t).Code
-		} else if t.Status == state.Evicted && hold != nil && hold.Code != cause.StepsInterrupted {
-			code = hold.Code
-		}
-		l.addExample(l.countInGroup(waitGroupKey{cause.Code(code.Name()), workflow}, 1), t)
+		l.addExample(l.countInGroup(newGroupKey(unqueuedWaitCode(l.view, t), workflow), 1), t)
 	}
+}
+
+// unqueuedWaitCode returns the reason why an unfinished task run waits that is not queued.
+func unqueuedWaitCode(v state.View, t *state.TaskRun) cause.Code {
+	if t.Status == state.Running { // a durable task that waits for a step
+		return fsm.WaitReason(v, t).Code
+	}
+	if hold := v.HoldOf(t); t.Status == state.Evicted && hold != nil && hold.Code != cause.StepsInterrupted {
+		return hold.Code
+	}
+	return fsm.WaitCode(t)
 }
 
 // sortKey returns a number by which groups of the same rank are sorted. Groups without queued task runs come last: they
@@ -315,38 +380,15 @@ func (g *waitGroup) sortKey() int {
 
 func hasQueuedTasks(g *waitGroup) bool { return len(g.tasks) > 0 && g.tasks[0].Status == state.Queued }
 
-// Waiting lists the waiting task runs of a tenant, grouped by the reason for which they wait. An empty code selects all
-// reasons. The answer contains up to limit task runs, shared equally between the groups, and the number of task runs in
-// each group.
-func (Explainer) Waiting(v state.View, tenant state.TenantID, code string, limit int) *limpetv1.ListWaitingResponse {
-	l := newWaitlist(v, tenant, code, limit+1)
-	workers := l.workers
-	l.addUnpinnedTaskRuns(workers)
-	l.addWaitingForLimits()
-	l.addTaskRunsOfPausedWorkflows()
-	l.addDeferredTaskRuns(workers)
-	workers.visitWorkersWithParked(func(id state.WorkerID, w *state.Worker, waiting int) {
-		if w != nil {
-			l.addPinnedTaskRuns(w, waiting)
-		} else if _, known := v.Worker(id); !known {
-			l.examineParkedTaskRuns(id, waiting) // the state no longer has the worker, but still has pins to it
-		}
-	})
-	l.addUnqueuedTaskRuns()
-	return l.response(limit)
-}
-
-// waitingGroupsOf returns the task runs that wait for one worker, grouped by reason.
-func waitingGroupsOf(v state.View, w *state.Worker) []*limpetv1.WaitingGroup {
-	l := newWaitlist(v, w.Tenant, "", 0)
-	l.examineParkedTaskRuns(w.ID, v.CountParked(w.ID))
-	return l.response(0).GetGroups()
-}
-
+// response sorts the groups, and lists up to limit of their task runs.
 func (l *waitlist) response(limit int) *limpetv1.ListWaitingResponse {
 	out := &limpetv1.ListWaitingResponse{}
 	slices.SortFunc(l.groups, func(a, b *waitGroup) int {
-		return cmp.Or(cmp.Compare(a.rank, b.rank), cmp.Compare(a.sortKey(), b.sortKey()), cmp.Compare(b.taskRunCount, a.taskRunCount), cmp.Compare(a.code, b.code), cmp.Compare(a.detail, b.detail))
+		return cmp.Or(
+			cmp.Compare(a.rank, b.rank), cmp.Compare(a.sortKey(), b.sortKey()),
+			cmp.Compare(b.taskRunCount, a.taskRunCount), // the largest first
+			cmp.Compare(a.code, b.code), cmp.Compare(a.detail, b.detail),
+		)
 	})
 	shown := l.groups
 	if l.onlyCode != "" {
@@ -372,6 +414,7 @@ func (l *waitlist) response(limit int) *limpetv1.ListWaitingResponse {
 	return out
 }
 
+// groupMessage describes a group. For a group of calls, it also names their class or method, and one of their keys.
 func (l *waitlist) groupMessage(g *waitGroup) *limpetv1.WaitingGroup {
 	out := &limpetv1.WaitingGroup{
 		Code: string(g.code), Class: string(say.UrgencyOf(g.code)), Detail: g.detail, Count: int64(g.taskRunCount), AtLeast: g.countIsMinimum, OldestMs: g.longestWait.Milliseconds(),

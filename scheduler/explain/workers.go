@@ -95,7 +95,7 @@ type verdict struct {
 	load       int64
 }
 
-// comesBefore reports whether worker x comes comesBefore worker o in an explanation. Workers with fewer objections come first,
+// comesBefore reports whether worker x comes before worker o in an explanation. Workers with fewer objections come first,
 // then those with a higher label score, then those with a lower load.
 func (x *verdict) comesBefore(o *verdict) bool {
 	if a, b := len(x.objections), len(o.objections); a != b {
@@ -127,7 +127,7 @@ func (c *tenantWorkers) compareWorkers(t *state.TaskRun) iter.Seq[verdict] {
 			var known [2]*verdict // verdicts on the group: [0] for workers without enough free slots, [1] for workers with enough
 			for _, w := range crowd.Workers {
 				var x verdict
-				if single || w.ID == lender || pinned && pin.Worker == w.ID {
+				if isPinnedWorker := pinned && pin.Worker == w.ID; single || w.ID == lender || isPinnedWorker {
 					x = of(w)
 				} else {
 					at := 0
