@@ -9,7 +9,8 @@
 //	decide.go, budget.go       the steps of a pass, the order of the queue, and the limits on its work
 //	pinned.go                  task runs of pinned runs, and slots that parents lend to their children
 //	break_deadlock.go          slots for children whose sticky key is on a worker full of waiting parents
-//	choose_worker.go           the choice among free workers; ranking.go speeds it up
-//	choose_worker_for_run.go   runs that need one worker for all their tasks
+//	choose_worker.go           the choice among free workers, for a task run or a whole run; ranking.go speeds it up
+//	choose_worker_for_key.go   the worker for a new sticky key, and the keys that make room for it
+//	drain.go                   children that only the draining worker of their parent can run
 //	quick_expressions.go       expressions that are cheap to evaluate
 package scheduler

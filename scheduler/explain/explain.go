@@ -6,7 +6,7 @@
 //	workers.go    the objections to each worker; queue.go finds the position in the queue
 //	facts.go      the evidence for each reason; history.go lists the earlier reasons
 //	waitlist.go   all waiting task runs, grouped by reason
-//	predict*.go   what would happen to a new run, or to the runs of a drained worker
+//	predict.go    what would happen to a new run, or to the runs of a drained worker
 package explain
 
 import (

@@ -287,3 +287,114 @@ func removeRunID(e *limpetv1.Explanation, id string) {
 		}
 	}
 }
+
+// describePlannedCalls explains the outcomes of a drain in the words of classes, for the runs that belong to a class.
+func describePlannedCalls(v state.View, plan *limpetv1.PlanDrainResponse, deadline time.Duration) {
+	for _, x := range plan.GetRuns() {
+		r := v.MustRun(state.RunID(x.GetRunId()))
+		class, method := v.CallOf(r)
+		switch {
+		case class == "":
+		case method == "":
+			x.Why = "the worker is closing the instance of the key"
+		default:
+			describePlannedCall(v, x, v.MustTaskRun(r.Tasks[0]), deadline)
+		}
+		if x.GetMayBeInterrupted() {
+			plan.MayBeInterrupted++
+		}
+	}
+}
+
+// describePlannedCall explains the outcome of the call t. deadline is the time until the drain ends in any case, or 0.
+func describePlannedCall(v state.View, x *limpetv1.PlannedRun, t *state.TaskRun, deadline time.Duration) {
+	const interrupted = "if the deadline interrupts it, it starts again on another worker, unless its method is at_most_once"
+	left := t.ExecuteBy.Sub(v.Now())
+	switch outcome := x.GetOutcome(); {
+	case outcome == drainOutcomes[outcomeTimesOut]:
+		x.Why = "no other live and active worker has the method, so the call fails at its start_timeout"
+	case outcome == drainOutcomes[outcomeWaits]:
+		x.Why = "the call waits until another worker has room for its key"
+	case outcome == drainOutcomes[outcomeMoves]:
+		x.Why = fmt.Sprintf("the call follows its key; %s has room now", x.GetToWorkerName())
+	case deadline > 0 && t.Status == state.Running && left > deadline:
+		x.MayBeInterrupted = true
+		x.Why = fmt.Sprintf("the call can run for another %s; %s", roundedText(left), interrupted)
+	case deadline > 0 && t.Status != state.Running:
+		x.MayBeInterrupted = true
+		x.Why = "the call waits for an attempt on this worker, and continues on another worker if the deadline comes first"
+	case v.IsSharedCall(v.MustRun(t.Run)):
+		x.Why = "the shared call runs while its key stays, and starts again on another worker if the key leaves first"
+	default:
+		x.Why = "the key stays on the worker until the call has ended"
+	}
+}
+
+// maxListedKeys limits the sticky keys of one space that the plan of a drain lists.
+const maxListedKeys = 100
+
+// planKeys describes, by space, the sticky keys that a drain would take from a worker.
+func planKeys(v state.View, w *state.Worker) (out []*limpetv1.PlannedKeys) {
+	kinds := classKinds(v, w.Tenant)
+	for _, c := range v.SpacesOn(w.ID) {
+		x := &limpetv1.PlannedKeys{Space: c.Space, Count: int64(c.Keys), FreeWorkflow: w.KeyOptions(c.Space).Free}
+		x.Saved, x.Why = predictFreeRuns(v, w, c.Space)
+		kind := kinds[c.Space]
+		x.IsClass = kind != noClass
+		if isSavedOnClose := kind == memoryClass && x.GetSaved(); kind == storedClass || isSavedOnClose {
+			x.Why = kind.savingText()
+		}
+		if w.Class(c.Space).KeepsUntilIdle {
+			x.Why = "their class keeps them until they are idle, or until shortly before the deadline; " + x.GetWhy()
+		}
+		for _, phase := range []state.BindingPhase{state.BindingBusy, state.BindingFinishing, state.BindingDueWithRuns} {
+			x.Busy += int64(v.CountInPhase(w.ID, phase, c.Space))
+			addKeyNames(v, w, phase, x)
+		}
+		for _, phase := range []state.BindingPhase{state.BindingFreeing, state.BindingDue, state.BindingIdle} {
+			addKeyNames(v, w, phase, x)
+		}
+		out = append(out, x)
+	}
+	return out
+}
+
+// addKeyNames adds the keys of one phase to the plan for a space, as far as the plan has room.
+func addKeyNames(v state.View, w *state.Worker, phase state.BindingPhase, plan *limpetv1.PlannedKeys) {
+	for b := range v.BindingsInPhase(w.ID, phase, plan.GetSpace()) {
+		if len(plan.GetKeys()) == maxListedKeys {
+			return
+		}
+		plan.Keys = append(plan.Keys, b.ID.Key())
+	}
+}
+
+// predictFreeRuns reports whether free runs can save the state of a worker's keys in a space, and explains the answer.
+func predictFreeRuns(v state.View, w *state.Worker, space string) (saved bool, why string) {
+	const lost = "their state is not saved, because "
+	free := w.KeyOptions(space).Free
+	if free == "" {
+		return false, fmt.Sprintf(lost+"the worker has no label %s with the option free", limpetv1.StickyKeyPrefix+space)
+	}
+	if w.Lease.State == state.LeaseLost {
+		return false, lost + "the worker is not connected"
+	}
+	if no := fsm.CheckFreeWorkflow(v, w, free); no != nil {
+		return false, lost + "no free run can start: " + no.Error()
+	}
+	return true, fmt.Sprintf("a run of %q saves the state of each key before the key moves", free)
+}
+
+// staysOutdated reports whether the worker w would still be outdated for a class after a drain of the worker drained.
+func staysOutdated(v state.View, w, drained *state.Worker, space string) bool {
+	if !v.IsOutdated(w, space) {
+		return false
+	}
+	for other := range v.WorkersOfClass(w.Tenant, space) {
+		counts := other.ID != drained.ID && !other.IsLostOrDraining()
+		if counts && other.Class(space).Version > w.Class(space).Version {
+			return true
+		}
+	}
+	return false
+}
