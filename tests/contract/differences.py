@@ -45,6 +45,12 @@ FAKE_IGNORES_RELEASE = ("go",)
 # cluster answers first.
 FAKE_RELEASES_BEFORE_THE_ANSWER = ("python", "typescript")
 
+# The release of a key that the worker doesn't have is no error, so a test needn't know whether the key has left.
+FAKE_RELEASES_UNKNOWN_KEYS = ("python", "typescript")
+
+# The fake's tool deletes a key without data too. `limpet key delete` refuses it, because the name may be mistyped.
+FAKE_DELETES_UNKNOWN_KEYS = ALL
+
 # A full worker keeps all keys. The fake reads the limit only for classes that never evict.
 FAKE_NEVER_EVICTS = ("go",)
 

@@ -272,10 +272,10 @@ class Bed:
         return False
 
     def release(self, key):
-        self.cluster.run("key", "release", f"{key.cls}/{key.key}")
+        return self._error_of("key", "release", f"{key.cls}/{key.key}")
 
     def delete(self, key):
-        self.cluster.run("key", "delete", f"{key.cls}/{key.key}", "--yes")
+        return self._error_of("key", "delete", f"{key.cls}/{key.key}", "--yes")
 
     def import_keys(self, *lines):
         (file := self.store / "keys.jsonl").write_text("".join(json.dumps(line) + "\n" for line in lines))
@@ -320,6 +320,14 @@ class Bed:
         with self._open("POST", _path_of(key, method), json.dumps(steps), {"Accept": "text/event-stream"}) as answer:
             events = re.findall(r"^event: (\w+)\n(?:id: .*\n)?data: (.*)$", answer.read().decode(), re.MULTILINE)
         return [(name, json.loads(data)) for name, data in events]
+
+    def _error_of(self, *arguments):
+        """Runs a command, and returns its error or None."""
+        try:
+            self.cluster.run(*arguments)
+        except limpet.ClusterError as error:
+            return error
+        return None
 
     def _open(self, verb, path, body, headers):
         return _open(verb, f"{self.cluster.url}/api/v1/{path}", self.cluster.token, body, headers)

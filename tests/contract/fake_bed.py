@@ -89,7 +89,7 @@ class FakeBed:
         return self._probe.send("release", key.request("run")).exception(WAIT_SECONDS)
 
     def delete(self, key):
-        self._probe.ask("remove", key.request("run"))
+        return self._probe.send("remove", key.request("run")).exception(WAIT_SECONDS)
 
     def import_keys(self, *lines):
         for line in lines:

@@ -14,6 +14,7 @@ from differences import (
     FAKE_MISSES_CIRCLES,
     FAKE_NEVER_EVICTS,
     FAKE_RELEASES_BEFORE_THE_ANSWER,
+    FAKE_RELEASES_UNKNOWN_KEYS,
     FAKE_REPEATS_CALLS_OF_A_METHOD,
     FAKE_SAVES_LARGE_RESULTS,
     FAKE_SERVES_ALL_CLASSES,
@@ -30,7 +31,8 @@ def add(text):
 
 
 def assert_logged_failures(bed, language, key, hook, count):
-    line = f"limpet: {hook.title()} failed.*{key.key}" if language == "go" else f"{hook} of .*{key.key}' failed"
+    line = f"limpet: {hook.title()} failed.*class={key.cls} key={key.key}"
+    line = line if language == "go" else f"{hook} of .*{key.key}' failed"
     found = len(re.findall(line, bed.shared_worker(language).output()))
     assert found >= count if bed.has_nodes else found == count  # a worker can log the failed task with the same text
 
@@ -73,6 +75,16 @@ def test_release_saves_and_closes_and_the_fence_grows(caller, key):
     assert after["lines"] == ["1", "2"]
     assert int(after["fence"]) > int(before["fence"])
     assert caller.ask("call", key.request("run"))["fence"] == after["fence"]
+
+
+def test_release_lets_only_its_key_leave(bed, language, one_caller, key):
+    second = bed.key(language)
+    for one in key, key, second:
+        one_caller.lines(one, "run", add("1"))
+    assert bed.release(key) is None
+    assert one_caller.lines(key, "run", add("2")) == ["1", "1", "2"]
+    assert (key.events(), second.events()) == (["load", "save", "close", "load"], ["load"])
+    assert (bed.release(bed.key(language)) is None) == bed.differs(FAKE_RELEASES_UNKNOWN_KEYS)
 
 
 def test_option_release_answers_before_the_save(bed, one_caller, key):

@@ -6,7 +6,7 @@ import signal
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from differences import FAKE_SERVES_ALL_CLASSES, LACKS_LARGE_EVENT_NUMBERS
+from differences import FAKE_DELETES_UNKNOWN_KEYS, FAKE_SERVES_ALL_CLASSES, LACKS_LARGE_EVENT_NUMBERS
 from driver import Failure, step, unique_class, wait_until
 from limpet._base._settings import read_claims
 from test_live import start_long_call
@@ -167,8 +167,7 @@ def test_change_without_events_resets_the_watchers(bed, one_caller, key, how):
 
 def test_only_an_import_resets_a_key_without_data(bed, one_caller, key):
     with one_caller.watch(key) as updates:
-        if not bed.has_nodes:  # the command refuses such a key
-            bed.delete(key)
+        assert (bed.delete(key) is None) == bed.differs(FAKE_DELETES_UNKNOWN_KEYS)
         bed.set_state(key, {"lines": []})
         assert rest_of(one_caller, key, updates) == ["reset"]
 

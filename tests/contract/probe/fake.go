@@ -48,9 +48,9 @@ func (f *fake) begin(classes []string) {
 func (f *fake) answer(ctx context.Context, r request) (any, error) {
 	switch s := f.current.Load(); r.Op {
 	case "begin":
-		f.begin(r.Classes) //nolint:contextcheck // the worker outlives the request
+		f.begin(r.Classes)
 	case "stop":
-		return true, s.cluster.RestartWorker() //nolint:contextcheck // as above
+		return true, s.cluster.RestartWorker()
 	case "kill":
 		s.cluster.KillWorker()
 	case "repeat":
