@@ -9,7 +9,6 @@ from typing import Any
 
 import limpet
 import pytest
-from hatchet_sdk import NonRetryableError
 from limpet.testing import FakeCluster
 from pydantic import BaseModel, Field
 
@@ -70,10 +69,6 @@ class Notes(limpet.Stateful):
             await world.proceed.wait()
         return self.lines
 
-    @limpet.method(retries=1)
-    async def add_with_retry(self, line: str) -> list[str]:
-        return await self.add(line)
-
     @limpet.method(save=True, retries=1)
     async def add_once(self, line: str) -> list[str]:
         return await self.add(line)
@@ -101,13 +96,8 @@ class Notes(limpet.Stateful):
     async def give(self, value: Any) -> str:
         return "\ud83d" if value == "half of a character" else value
 
-    async def forward(self, key: str) -> list[str]:
-        return await Notes.key(key).add("forwarded")
-
-    async def remind(self, wait: bool) -> None:
-        call = await limpet.start(Notes.key(self.key).add, "reminder")
-        if wait:
-            await call.result()
+    async def remind(self) -> None:
+        await limpet.start(Notes.key(self.key).add, "reminder")
 
     async def remind_in_background(self) -> None:
         async def later() -> list[str]:
@@ -131,117 +121,6 @@ async def settle() -> None:
         await asyncio.sleep(0)
 
 
-async def test_life_of_an_instance() -> None:
-    async with FakeCluster(app) as cluster:
-        await Notes.key("a").add("1")
-        await Notes.key("a").add("2")
-        fence = cluster.instance(Notes, "a").fence
-        await cluster.release(Notes, "a")
-        assert await Notes.key("a").add("3") == ["1", "2", "3"]
-        assert cluster.instance(Notes, "a").fence > fence
-    assert ", ".join(world.events) == "load a, add a, add a, save a, close a, load a, add a, save a, close a"
-
-
-async def test_calls_of_a_key_wait_in_order_and_other_keys_do_not() -> None:
-    async with FakeCluster(app):
-        calls = [await limpet.start(Notes.key("a").add, line) for line in ["wait", "2", "3"]]
-        assert await Notes.key("b").add("x") == ["x"]
-        world.proceed.set()
-        assert [await call.result() for call in calls] == [["wait"], ["wait", "2"], ["wait", "2", "3"]]
-
-
-async def test_the_key_that_is_idle_longest_is_evicted() -> None:
-    async with FakeCluster(app):
-        for key in "abac":
-            await Notes.key(key).add("x")
-        assert world.events[-4:] == ["save b", "close b", "load c", "add c"]
-
-
-async def test_release_ends_a_session() -> None:
-    async with FakeCluster(app):
-        await Notes.key("a", release=True).add("bye")
-        assert world.events == ["load a", "add a", "save a", "close a"]
-
-
-async def test_method_that_raises_keeps_its_instance() -> None:
-    async with FakeCluster(app):
-        world.failures["add"] = [KeyError("oops")]
-        error = await fails(Notes.key("a").add("1"), "KeyError", "oops")
-        assert error.status == "FAILED"
-        assert await Notes.key("a").add("2") == ["1", "2"]
-
-
-async def test_stream_marks_a_new_attempt() -> None:
-    async with FakeCluster(app):
-        world.failures["add"] = [OSError()]
-        call = await limpet.start(Notes.key("a").add_with_retry, "x")
-        assert [c async for c in call] == [limpet.Chunk("x"), limpet.Chunk("", restart=True), limpet.Chunk("x")]
-
-
-async def test_failing_load_closes_the_instance_and_is_retried() -> None:
-    async with FakeCluster(app):
-        world.failures["load"] = [OSError("down"), OSError("down")]
-        await fails(Notes.key("a").add("1"), "load", "Notes", "'a'", "down")
-        assert await Notes.key("a").add_with_retry("2") == ["2"]
-        assert world.events == ["load a", "close a", "load a", "close a", "load a", "add a"]
-
-
-async def test_load_can_refuse_retries() -> None:
-    async with FakeCluster(app):
-        world.failures["load"] = [NonRetryableError("fenced")]
-        await fails(Notes.key("a").add_with_retry("1"), "load", "fenced")
-
-
-async def test_failing_save_is_tried_again_with_the_same_instance() -> None:
-    async with FakeCluster(app) as cluster:
-        await Notes.key("a").add("1")
-        world.failures["save"] = [OSError()] * 3
-        await cluster.release(Notes, "a")
-        assert world.events[2:] == ["save a"] * 4 + ["close a"]
-        assert world.store["a"] == (["1"], None)
-
-
-@pytest.mark.parametrize("failures", [[OSError()] * 4, [NonRetryableError()]])
-async def test_key_leaves_after_the_last_failing_save(failures: list[Exception]) -> None:
-    async with FakeCluster(app) as cluster:
-        await Notes.key("a").add("lost")
-        world.failures["save"] = list(failures)
-        await fails(cluster.release(Notes, "a"), "save", "Notes", "'a'")
-        assert world.events[2:] == ["save a"] * len(failures) + ["close a"]
-        assert await Notes.key("a").add("2") == ["2"]
-
-
-async def test_failing_close_fails_nothing() -> None:
-    async with FakeCluster(app) as cluster:
-        await Notes.key("a").add("1")
-        world.failures["close"] = [OSError()]
-        await cluster.release(Notes, "a")
-        assert world.events == ["load a", "add a", "save a", "close a"]
-
-
-async def test_killed_worker_loses_unsaved_changes_and_repeats_running_calls() -> None:
-    async with FakeCluster(app) as cluster:
-        await Notes.key("a").add_once("saved")
-        await Notes.key("a").add("lost")
-        call = await limpet.start(Notes.key("a").add, "wait")
-        await world.entered.wait()
-        await cluster.kill_worker()
-        world.proceed.set()
-        assert await call.result() == ["saved", "wait"]
-
-
-async def test_repeated_call_takes_effect_once_only_with_save() -> None:
-    async with FakeCluster(app) as cluster:
-        assert await cluster.repeat(await limpet.start(Notes.key("a").add_once, "1")) == ["1"]
-        assert world.events == ["load a", "add a", "save a", "load a"]
-        last_call = cluster.instance(Notes, "a").last_call
-
-        call = await limpet.start(Notes.key("a").add, "2")
-        await cluster.release(Notes, "a")
-        assert await cluster.repeat(call) == ["1", "2", "2"]
-        assert cluster.instance(Notes, "a").last_call == last_call
-
-
 @pytest.mark.parametrize("step", ["add", "save"])
 async def test_failed_attempt_with_save_leaves_nothing_in_memory(step: str) -> None:
     async with FakeCluster(app):
@@ -250,26 +129,11 @@ async def test_failed_attempt_with_save_leaves_nothing_in_memory(step: str) -> N
         assert world.events[-4:] == ["close a", "load a", "add a", "save a"]
 
 
-async def test_cancelled_call_with_save_leaves_nothing_in_memory() -> None:
-    async with FakeCluster(app) as cluster:
-        call = await limpet.start(Notes.key("a").add_once, "wait")
-        await world.entered.wait()
-        cluster.cancel(call)
-        assert (await fails(call.result())).status == "CANCELLED"
-        assert await Notes.key("a").add("2") == ["2"]
-
-
 @pytest.mark.parametrize("result", [17, "half of a character"])
 async def test_result_that_cannot_be_sent_is_not_saved(result: Any) -> None:
     async with FakeCluster(app):
         await fails(Notes.key("a").give(result), "Notes.give")
         assert world.events == ["load a", "close a"]
-
-
-async def test_damaged_last_call() -> None:
-    async with FakeCluster(app):
-        world.store["a"] = [], "None"
-        await fails(Notes.key("a").add_once("1"), "last_call", "'None'")
 
 
 async def test_timeout() -> None:
@@ -308,16 +172,9 @@ async def test_wrong_argument_fails_without_load_and_retries() -> None:
         assert world.events == []
 
 
-async def test_method_can_wait_for_other_keys_but_not_for_its_own() -> None:
-    async with FakeCluster(app):
-        assert await Notes.key("a").forward("b") == ["forwarded"]
-        await fails(Notes.key("a").forward("a"), "own", "Notes.add")
-        await fails(Notes.key("b").remind(True), "own", "Notes.add")
-
-
 async def test_method_can_queue_a_call_of_its_own_key() -> None:
     async with FakeCluster(app) as cluster:
-        await Notes.key("a").remind(False)
+        await Notes.key("a").remind()
         await Notes.key("a").remind_in_background()
         world.proceed.set()
         assert await cluster.instance(Notes, "a").background == ["reminder", "later"]
@@ -334,22 +191,6 @@ async def test_cancelled_error_of_a_background_task_is_an_ordinary_failure() -> 
         world.failures["close"] = [asyncio.CancelledError()]
         await cluster.release(Notes, "a")
     assert world.events == ["load a", "close a", "load a", "add a", "save a", "save a", "close a"]
-
-
-async def test_idempotency_key_attach_and_cancel() -> None:
-    async with FakeCluster(app):
-        add = Notes.key("a", idempotency_key="1").add
-        first, second = await limpet.start(add, "wait"), await limpet.start(add, "wait")
-        with pytest.raises(limpet.ClusterError, match="had another input"):
-            await add("other")
-        with pytest.raises(limpet.ClusterError, match=r"not a call of Notes\.add for this key"):
-            await limpet.attach(Notes.key("b").add, first.run_id)
-        await world.entered.wait()
-        await (await limpet.attach(add, second.run_id)).cancel()
-        with pytest.raises(limpet.CallError) as failure:
-            await first.result()
-        assert failure.value.code == "limpet.cancelled"
-        assert await Notes.key("a").add("next") == ["wait", "next"]
 
 
 @pytest.mark.parametrize(

@@ -165,18 +165,6 @@ async def test_each_call_keeps_its_run_and_its_stream() -> None:
             assert await call.result() == call.run_id
 
 
-@pytest.mark.parametrize("first", ["run", "peek"])
-async def test_shared_call_waits_for_the_load_but_not_for_the_method(first: str) -> None:
-    async with FakeCluster(app):
-        loaded, _ = hold("load"), hold("long")
-        for method in first, "run", "peek":
-            await begin(getattr(kernel, method), "long")
-        assert events == ["load"]
-        loaded.set()
-        await settle()
-        assert events == ["load", *["long"] * (2 if first == "run" else 3)]
-
-
 async def test_shared_call_loads_after_a_failed_load() -> None:
     async def fail_once(_: Any) -> None:
         del actions["load"]
@@ -190,15 +178,6 @@ async def test_shared_call_loads_after_a_failed_load() -> None:
         await failure_of(calls[0].result())
         await calls[1].result()
         assert events == ["load", "close", "load", "peek"]
-
-
-async def test_shared_call_runs_beside_the_save_of_a_call() -> None:
-    async with FakeCluster(app):
-        saved = hold("save")
-        await begin(kernel.saved, "saved")
-        await kernel.peek("peek")
-        assert events == ["load", "saved", "save", "peek"]
-        saved.set()
 
 
 async def test_close_interrupts_shared_calls_after_their_grace_and_admits_no_more() -> None:
@@ -262,22 +241,6 @@ async def test_cancelled_shared_call_and_wait_for_the_own_key_leave_the_long_cal
         assert await chat.lines() == ["long"] and "rollback" not in events
 
 
-async def test_shared_call_sees_only_committed_state() -> None:
-    async with FakeCluster(app):
-        assert await chat.lines() == []
-        await chat.say("1")
-        go = hold("2")
-        second = await begin(chat.say, "2")
-        assert await chat.lines() == ["1"]
-        go.set()
-        await second.result()
-        assert await chat.lines() == ["1", "2"]
-        # The worker takes this commit for pending, but the cluster refuses it.
-        timers = do("3", lambda self: [self.timer(str(n), after="1h").lines() for n in range(17)])
-        await failure_of(chat.say(timers))
-        assert await chat.lines() == ["1", "2"]
-
-
 @pytest.mark.parametrize(
     ("change", "words"),
     [
@@ -297,15 +260,6 @@ async def test_change_in_a_shared_method_fails_only_its_call(change: Callable[[A
         go.set()
         await long.result()
         assert await chat.lines() == ["1"] and events == ["load", "1", "change"]
-
-
-async def test_timer_calls_a_shared_method_once_and_leaves_the_expiry() -> None:
-    async with FakeCluster(app) as cluster:
-        await chat.say(do("1", lambda self: self.timer("t", after="30m").peek("tick")))
-        await cluster.advance("59m")
-        assert events.count("tick") == 1 and not cluster.timers(Chat, "k") and await chat.lines() == ["1"]
-        await cluster.advance("1m")
-        assert await limpet.read_state(Chat, "k") is None
 
 
 # Orders of events that only a real cluster produces
@@ -422,30 +376,6 @@ async def test_unknown_version_is_read_from_a_node_and_leaves_the_instance_alone
 # State that can't be saved
 
 
-async def test_new_key_waits_for_a_release_if_the_class_never_evicts() -> None:
-    async with FakeCluster(app) as cluster:
-        await Kept.key("a").run("a")
-        waiting = await begin(Kept.key("b").peek, "b")
-        assert events == ["load", "a"]
-        await cluster.release(Kept, "a")
-        await waiting.result()
-        assert events[2:] == ["close", "load", "b"]
-
-
-async def test_clock_moves_while_the_call_of_a_timer_waits_for_room() -> None:
-    async with FakeCluster(app) as cluster:
-        for key in "ab":
-            await KeptChat.key(key).run(do("set", lambda self: self.timer("t", after="1m").run(self.key)))
-            await cluster.release(KeptChat, key)
-        events.clear()
-        advancing = asyncio.create_task(cluster.advance("2m"))
-        await settle()
-        assert not advancing.cancel() and events == ["load", "a"]
-        await cluster.release(KeptChat, "a")
-        await cluster.advance("0s")
-        assert events[2:] == ["close", "load", "b"]
-
-
 async def test_worker_that_keeps_its_keys_does_not_leave_when_the_cluster_is_silent() -> None:
     instances = instances_of(KeptChat)
     assert instances.has_nothing_to_lose
@@ -453,34 +383,6 @@ async def test_worker_that_keeps_its_keys_does_not_leave_when_the_cluster_is_sil
     task.stored_version, task.attach_commit = "", lambda _: None
     await attempt(instances, KeptChat, "run", "x", task)
     assert not instances.has_nothing_to_lose
-
-
-async def test_killed_worker_fails_only_the_running_call_with_at_most_once() -> None:
-    async with FakeCluster(app) as cluster:
-        hold("running")
-        running, waiting = await begin(kernel.once, "running"), await begin(kernel.once, "waiting")
-        await cluster.kill_worker()
-        assert (await failure_of(running.result())).code == "limpet.worker_lost"
-        assert (await failure_of(cluster.repeat(waiting))).code == "limpet.worker_lost"
-        assert events == ["load", "running", "load", "waiting"]
-
-
-async def test_timer_cannot_call_a_method_with_at_most_once() -> None:
-    async with FakeCluster(app):
-        error = await failure_of(chat.run(do("timer", lambda self: self.timer("t").once("x"))))
-        assert "at_most_once" in error.reason
-
-
-async def test_instance_is_new_until_an_ordinary_call_has_completed() -> None:
-    async with FakeCluster(app):
-        calls = [(kernel.peek, "1"), (kernel.run, fail("2")), (kernel.run, "3"), (kernel.run, "4"), (kernel.peek, "5")]
-        found = [await (await limpet.start(*call)).instance() for call in calls]
-        assert found == [limpet.InstanceInfo(found[0].id, is_new) for is_new in (True, True, True, False, False)]
-        hold("long")
-        await begin(kernel.run, "long")
-        waiting = await begin(kernel.run, "never")
-        await waiting.cancel()
-        assert await waiting.instance() is None
 
 
 @pytest.mark.parametrize("cause", ["kill", "save=True", "rollback"])

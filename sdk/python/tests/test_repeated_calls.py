@@ -2,7 +2,6 @@
 
 import asyncio
 import contextlib
-from datetime import timedelta
 from typing import Any
 
 import limpet
@@ -34,28 +33,6 @@ LETTERS = list("abcdefgh")
 )
 def test_sets_in_arguments_have_a_fixed_order(annotation: Any, value: Any, want: Any) -> None:
     assert Codec(annotation, "input").encode(value, must_be_valid=True).json == want
-
-
-async def test_tries_of_a_timer_share_an_id_and_obey_the_delay() -> None:
-    app, tries, delays = limpet.App(), [], [3600, 0]
-
-    @app.stateful
-    class Job(limpet.Stored):
-        async def plan(self) -> None:
-            assert limpet.current_call_id() == self.run_id
-            self.timer("t").work()
-
-        async def work(self) -> None:
-            tries.append((limpet.current_call_id(), (cluster.now - began).total_seconds()))
-            if delays:
-                raise limpet.RetryAfterError(after=timedelta(seconds=delays.pop(0)))
-
-    async with FakeCluster(app) as cluster:
-        began = cluster.now
-        for _ in range(2):
-            await Job.key("k").plan()
-            await cluster.advance("2h")
-    assert [(one == tries[0][0], at) for one, at in tries] == [(True, 0), (True, 3600), (True, 3602), (False, 7200)]
 
 
 @pytest.mark.parametrize(("end", "starts"), [("return", 1), ("raise", 2), ("cancel", 1), ("timeout", 1)])

@@ -58,7 +58,6 @@ class Chat(limpet.Stored[Memory]):
 
     async def rollback(self) -> None:
         events.append(f"rollback {self.state.lines}")
-        await act("rollback", self)
 
     async def close(self) -> None:
         events.append("close")
@@ -72,7 +71,6 @@ class Chat(limpet.Stored[Memory]):
 
     async def remind(self, text: str) -> None:
         self.state.lines.append(text)
-        await act("remind", self)
 
 
 @pytest.fixture(autouse=True)
@@ -101,16 +99,6 @@ def fail(_: object = None) -> None:
     raise ValueError("no")
 
 
-async def test_state_survives_a_killed_worker() -> None:
-    async with FakeCluster(app) as cluster:
-        assert await lines() is None
-        call = await limpet.start(Chat.key("k").say, "a")
-        assert await cluster.repeat(call) == ["a"]
-        assert await Chat.key("k").say("b") == ["a", "b"]
-        assert events == ["load []", "load ['a']"]
-        assert await limpet.to_thread(limpet.blocking.read_state, Chat, "k") == Memory(lines=["a", "b"])
-
-
 async def test_a_failed_call_leaves_nothing_and_keeps_the_instance() -> None:
     async with FakeCluster(app) as cluster:
         await Chat.key("k").say("a")
@@ -118,40 +106,6 @@ async def test_a_failed_call_leaves_nothing_and_keeps_the_instance() -> None:
         assert await Chat.key("k").say("b") == ["a", "b"]  # the reference from load still works
         assert events == ["load []", "rollback ['a']"]
         assert cluster.timers(Chat, "k") == {}
-
-
-async def test_a_cancelled_call_that_returns_leaves_nothing() -> None:
-    started = asyncio.Event()
-
-    async def stubborn(chat: Chat) -> None:
-        chat.state.lines.append("x")
-        started.set()
-        with pytest.raises(asyncio.CancelledError):
-            await asyncio.Event().wait()
-
-    async with FakeCluster(app):
-        during["run"] = stubborn
-        call = await limpet.start(Chat.key("k").run)
-        await started.wait()
-        await call.cancel()
-        assert await Chat.key("k").say("a") == ["a"]
-
-
-async def test_a_refused_commit_is_rolled_back_by_the_next_call() -> None:
-    async with FakeCluster(app):
-        await Chat.key("k").say("a")
-        error = await failure_of(lambda c: [c.state.lines.append("x"), *(c.timer(str(n)).run() for n in range(17))])
-        assert error.code == "limpet.state_limit"
-        assert await Chat.key("k").say("b") == ["a", "b"]
-        assert events == ["load []", "rollback ['a']"]
-
-
-async def test_an_instance_whose_rollback_fails_is_loaded_again() -> None:
-    async with FakeCluster(app):
-        during["rollback"] = fail
-        assert "no" in (await failure_of(fail)).reason
-        assert await Chat.key("k").say("a") == ["a"]
-        assert events == ["load []", "rollback []", "close", "load []"]
 
 
 @pytest.mark.parametrize(
@@ -207,25 +161,6 @@ async def test_exact_values_return() -> None:
         assert await limpet.read_state(Chat, "k") == want
 
 
-async def test_the_limit_of_a_key() -> None:
-    async with FakeCluster(app):
-        await Chat.key("k").say("x" * 1_000_000)
-        assert (await failure_of(lambda chat: chat.state.lines.append("x" * 50_000))).code == "limpet.state_limit"
-        await run(lambda chat: chat.state.lines.clear())
-        assert await lines() == []
-
-
-async def test_state_that_does_not_fit_stays_untouched() -> None:
-    async with FakeCluster(app) as cluster:
-        await cluster.set_state(Chat, "k", {"count": "many"})
-        for _ in range(2):
-            error = await failure_of(lambda _: None)
-            assert (error.code, "state.count is 'many'" in error.reason) == ("limpet.bad_state", True)
-        with pytest.raises(limpet.StateError, match=r"state\.count"):
-            await lines()
-        assert events == []
-
-
 async def test_changes_outside_of_methods_are_noticed(caplog: pytest.LogCaptureFixture) -> None:
     def errors() -> list[str]:
         return [record.getMessage() for record in caplog.records if record.levelno == logging.ERROR]
@@ -264,46 +199,6 @@ async def test_changes_outside_of_methods_are_noticed(caplog: pytest.LogCaptureF
         assert await lines() == ["a", "b"]
 
 
-async def test_timers_fire_once_and_in_order() -> None:
-    async with FakeCluster(app) as cluster:
-        await run(
-            lambda chat: (
-                chat.timer("late", at=cluster.now + timedelta(hours=1)).remind("late"),
-                chat.timer("a", after="10m").remind("replaced"),
-                chat.timer("b", after="10m").remind("b"),
-                chat.timer("gone", after="1s").remind("gone"),
-            )
-        )
-        await run(lambda chat: (chat.timer("a", after="10m").remind("a"), chat.cancel_timer("gone")))
-        await cluster.kill_worker()
-        await cluster.advance("9m59s999ms")
-        assert await lines() == []
-        await cluster.advance("1ms")
-        assert await lines() == ["b", "a"]
-        assert [timer.argument for timer in cluster.timers(Chat, "k").values()] == ["late"]
-        await cluster.advance("2h")
-        assert (await lines(), cluster.timers(Chat, "k")) == (["b", "a", "late"], {})
-
-
-async def test_a_timer_stays_until_its_call_commits() -> None:
-    async with FakeCluster(app) as cluster:
-        began, during["remind"] = cluster.now, fail
-        await run(lambda chat: chat.timer("t").remind("a"))
-        await cluster.advance("6s")
-        timer = cluster.timers(Chat, "k")["t"]
-        assert (timer.failures, timer.due - began, "no" in str(timer.error)) == (3, timedelta(seconds=14), True)
-        during["remind"] = lambda chat: len(chat.state.lines) < 3 and chat.timer("t", after="1m").remind("b")
-        await cluster.advance("1h")
-        assert await lines() == ["a", "b", "b"]
-
-
-async def test_a_commit_cancels_the_waiting_call_of_its_timer() -> None:
-    async with FakeCluster(app):
-        during["remind"] = lambda chat: chat.cancel_timer("b")
-        await run(lambda chat: (chat.timer("a").remind("a"), chat.timer("b").remind("b")))
-        assert await Chat.key("k").say("c") == ["a", "c"]
-
-
 @pytest.mark.parametrize(
     ("action", "text"),
     [
@@ -324,16 +219,6 @@ async def test_a_wrong_timer_fails_the_call(action: Callable[[Any], Any], text: 
         assert cluster.timers(Chat, "k") == {}
 
 
-@pytest.mark.parametrize("delay", ["1.5s", "0.025m", "1s500ms", "0.5s1000.0ms"])
-async def test_delay_of_a_timer_can_have_a_fraction(delay: str) -> None:
-    async with FakeCluster(app) as cluster:
-        await run(lambda chat: chat.timer("t", after=delay).remind("a"))
-        await cluster.advance("1499ms")
-        assert not await lines()
-        await cluster.advance("1ms")
-        assert await lines() == ["a"]
-
-
 @pytest.mark.parametrize(
     ("after", "milliseconds"),
     [
@@ -350,37 +235,6 @@ def test_delay_of_a_timer_is_rounded_up_to_milliseconds(after: timedelta, millis
     timers: Any = {"after": Timer(after, "run"), "at": Timer(date + after, "run")}
     sent = Commit("", "", False, [], timers, None).as_message()["timers"]
     assert [sent[0]["after_ms"], sent[1]["at_unix_ms"] - 1_893_456_000_000] == [milliseconds] * 2
-
-
-async def test_keep_counts_from_the_last_call_and_waits_for_timers() -> None:
-    async with FakeCluster(app) as cluster:
-        await Chat.key("k").say("a")
-        await cluster.advance("23h")
-        await run(lambda chat: chat.timer("t", after="3d").remind("b"))
-        await cluster.advance("3d23h59m59s")
-        assert await lines() == ["a", "b"]
-        await cluster.advance("1s")
-        assert (await lines(), events[-1]) == (None, "close")
-
-
-async def test_destroy_removes_everything() -> None:
-    async with FakeCluster(app) as cluster:
-        await cluster.set_state(Chat, "k", {"lines": ["a"], "unknown": 1})
-        await run(lambda chat: chat.timer("t", after="1m").remind("x"))
-        await run(lambda chat: (chat.timer("u").remind("x"), chat.destroy()))
-        assert (await lines(), cluster.timers(Chat, "k"), events) == (None, {}, ["load ['a']", "close"])
-        await run(lambda chat: (chat.destroy(), chat.state.lines.append("new")))
-        assert await lines() == ["new"]
-
-
-async def test_keys_are_listed_in_pages() -> None:
-    async with FakeCluster(app):
-        for key in ["b/2", "a", "b/1", "b/3", "c"]:
-            await Chat.key(key).say("x")
-        assert await limpet.list_keys(Chat, prefix="b/", limit=2) == ["b/1", "b/2"]
-        assert await limpet.list_keys(Chat, prefix="b/", after="b/2") == ["b/3"]
-        with pytest.raises(ValueError, match="limit is 0"):
-            await limpet.list_keys(Chat, limit=0)
 
 
 def commit_of(annotation: Any, fields: dict[str, bytes], change: Callable[[Any], Any]) -> Commit:

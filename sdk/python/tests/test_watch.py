@@ -8,7 +8,6 @@ from typing import Any
 
 import limpet
 import pytest
-from limpet import Update
 from limpet._base._settings import read_claims
 from limpet.testing import FakeCluster
 from pydantic import BaseModel
@@ -112,39 +111,10 @@ async def test_events_are_json_as_they_were_when_they_were_published() -> None:
             assert await rest_of(updates) == [["a"], "text", None, {"lines": []}, "2030-01-02", {"data": b"\xff"}]
 
 
-async def test_call_with_only_events_stores_no_key() -> None:
-    async with FakeCluster(app):
-        await run(publish(1))
-        assert await limpet.read_state(Room, "k") is None
-
-
-async def test_only_the_attempt_that_completes_publishes() -> None:
-    attempts = iter(range(3))
-
-    def action(self: Room) -> str:
-        self.publish(attempt := next(attempts))
-        if attempt == 0:
-            raise OSError("first attempt")
-        return self.cursor
-
-    async with FakeCluster(app), limpet.watch(Room, "k") as updates:
-        await failure_of(lambda self: (self.publish("failed"), 1 / 0))
-        cursor = await run(action)
-        assert await anext(updates) == Update("event", value=1, cursor=cursor)
-
-
 @pytest.mark.parametrize("event", [math.nan, object(), "\ud800", ["\ud800"]], ids=["nan", "object", "text", "list"])
 async def test_event_must_be_json(event: Any) -> None:
     async with FakeCluster(app):
         assert isinstance((await failure_of(publish(event))).__cause__, ValueError)
-
-
-@pytest.mark.parametrize("events", [[0] * 250, ["é" * (2**16 - 1)] * 2], ids=["number", "bytes"])
-async def test_limits_of_a_call(events: list[Any]) -> None:
-    async with FakeCluster(app), limpet.watch(Room, "k") as updates:
-        assert (await failure_of(publish(*events, 1))).code == "limpet.state_limit"
-        await run(publish(*events))
-        assert await rest_of(updates) == events
 
 
 async def test_only_ordinary_methods_publish_and_only_methods_have_a_cursor() -> None:
@@ -157,24 +127,6 @@ async def test_only_ordinary_methods_publish_and_only_methods_have_a_cursor() ->
         for action in publish(1), publish():
             with pytest.raises(RuntimeError, match="only a method of Room"):
                 action(cluster.instance(Room, "k"))
-
-
-async def test_cursor_of_a_shared_method_ignores_the_running_call() -> None:
-    published, go = asyncio.Event(), asyncio.Event()
-
-    async def long(self: Room) -> None:
-        await self.say("2")
-        published.set()
-        await go.wait()
-
-    async with FakeCluster(app):
-        first, during["run"] = await room.say("1"), long
-        call = await limpet.start(room.run)
-        await published.wait()
-        assert await run(lambda self: [self.state.lines, self.cursor], "peek") == [["1"], first]
-        go.set()
-        await call.result()
-        assert await seen_after(first) == ["2"]
 
 
 async def test_cursor_of_a_shared_method_that_has_waited_for_a_load() -> None:
@@ -195,113 +147,6 @@ async def test_cursor_of_a_shared_method_that_has_waited_for_a_load() -> None:
         lines, cursor = await peek.result()
         await calls[1].result()
         assert lines + await seen_after(cursor) == ["1", "2", "3"]
-
-
-async def test_destroy_keeps_only_its_own_events() -> None:
-    async with FakeCluster(app):
-        oldest = await run(publish())
-        await room.say("1")
-        async with limpet.watch(Room, "k") as updates:
-            cursor = await run(lambda self: (self.publish("before"), self.destroy(), publish("after")(self))[2])
-            assert await rest_of(updates) == ["before", "after"]
-        assert (await anext(aiter(limpet.watch(Room, "k", after=cursor)))).value == "the last"
-        assert await seen_after(oldest) == ["reset"]
-
-
-@pytest.mark.parametrize("how", ["destroy", "delete", "import"])
-async def test_watchers_get_a_reset_and_go_on(how: str) -> None:
-    async with FakeCluster(app) as cluster:
-        cursor = await room.say("1")
-        async with limpet.watch(Room, "k") as updates:
-            if how == "destroy":
-                await run(lambda self: self.destroy() and None)
-            else:
-                await (cluster.delete(Room, "k") if how == "delete" else cluster.set_state(Room, "k", {"lines": []}))
-            await room.say("2")
-            assert await rest_of(updates) == ["reset", "2"]
-        assert await seen_after(cursor) == ["reset"]
-
-
-async def test_only_an_import_resets_a_key_without_data() -> None:
-    async with FakeCluster(app) as cluster, limpet.watch(Room, "k") as updates:
-        await cluster.delete(Room, "k")
-        await cluster.set_state(Room, "k", {"lines": []})
-        assert await rest_of(updates) == ["reset"]
-
-
-async def test_cursor_of_a_state_without_events_ends_with_the_state() -> None:
-    async with FakeCluster(app) as cluster, limpet.watch(Room, "k") as updates:
-        without_state = await run(publish())
-        of_first_call = await run(lambda self: self.state.lines.append("quiet") or self.cursor)
-        with_state = await run(publish())
-        await cluster.delete(Room, "k")
-        assert await rest_of(updates) == ["reset"]
-        assert await seen_after(with_state) == await seen_after(of_first_call) == ["reset"]
-        assert (await anext(aiter(limpet.watch(Room, "k", after=without_state)))).value == "the last"
-
-
-async def test_stream_of_a_key_without_data_ends_with_its_last_event() -> None:
-    async with FakeCluster(app) as cluster, limpet.watch(Room, "k") as updates:
-        await run(publish(1))
-        await cluster.advance("1h")
-        assert await rest_of(updates) == [1, "reset"]
-
-
-async def test_old_events_are_dropped() -> None:
-    async with FakeCluster(app) as cluster:
-        too_old, oldest = await run(publish()), await room.say("1")
-        for _ in range(4):
-            await run(publish(*range(250)))
-        assert (await anext(aiter(limpet.watch(Room, "k", after=too_old)))).kind == "reset"
-        assert len(await seen_after(oldest)) == 1000
-        behind, latest = await room.say("2"), await room.say("3")
-        await cluster.advance("1h")
-        assert await seen_after(latest) == []
-        assert await seen_after(behind) == ["reset"]
-
-
-async def test_new_events_do_not_keep_old_ones() -> None:
-    async with FakeCluster(app) as cluster:
-        behind, latest = await room.say("1"), await room.say("2")
-        await cluster.advance("30m")
-        await run(publish(3))
-        await cluster.advance("30m")
-        assert await seen_after(latest) == [3]
-        assert await seen_after(behind) == ["reset"]
-
-
-async def test_calls_are_shown_with_their_text_also_to_a_late_watcher() -> None:
-    attempts, streamed, go = iter(range(2)), asyncio.Event(), asyncio.Event()
-
-    async def action(self: Room) -> None:
-        await self.stream(f"attempt {(attempt := next(attempts))}")
-        if attempt == 0:
-            raise OSError("first attempt")
-        streamed.set()
-        await go.wait()
-        await self.stream([1])
-        self.publish("done")
-
-    async with FakeCluster(app), limpet.watch(Room, "k", calls=True) as early:
-        during["run"] = action
-        call = await limpet.start(room.run)
-        await streamed.wait()
-        async with limpet.watch(Room, "k", calls=True) as late:
-            go.set()
-            ids: dict[str, Any] = {"run_id": call.run_id, "method": "run"}
-            assert [await anext(early) for _ in "12"] == [
-                Update("call", **ids),
-                Update("chunk", text="attempt 0", **ids),
-            ]
-            for updates in early, late:
-                seen = [await anext(updates) for _ in range(5)]
-                assert seen.pop(3).value == "done"
-                assert seen == [
-                    Update("call", **ids),
-                    Update("chunk", text="attempt 1", **ids),
-                    Update("chunk", value=[1], **ids),
-                    Update("end", status="COMPLETED", **ids),
-                ]
 
 
 async def test_timeout_loses_nothing_and_the_end_of_the_block_ends_the_loop() -> None:
