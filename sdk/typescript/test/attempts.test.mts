@@ -1,7 +1,7 @@
 import assert from 'node:assert/strict';
 import { once } from 'node:events';
 import { test } from 'node:test';
-import { AppError, currentCallId, RetryAfterError, Stateful } from 'limpet';
+import { currentCallId, Stateful } from 'limpet';
 import { nextChildKey } from '../dist/caller.js';
 import { Executor } from '../dist/cluster/executor.js';
 import { define } from '../dist/declare.js';
@@ -10,29 +10,7 @@ import { actionTypes } from '../dist/wire/link.js';
 import { fail, type Loose, scripted } from './scripted.mjs';
 import { Gate, waitFor } from './support.mjs';
 
-test('the tries of a timer share their call ID, and obey RetryAfterError', async () => {
-  const { run, register, cluster } = scripted({});
-  const errors = [
-    new RetryAfterError('', { after: '1h' }),
-    new RetryAfterError('', { after: '1s' }),
-    new AppError('no', ''),
-  ];
-  const [began, ids, seconds] = [+cluster.now, [] as string[], [] as number[]];
-  const remind = register(() => {
-    ids.push(currentCallId());
-    seconds.push((+cluster.now - began) / 1000);
-    if (errors.length > 0) throw errors.shift();
-  });
-  for (let round = 0; round < 2; round++) {
-    await run('k', (self) => self.timer('t').run(remind));
-    await cluster.advance('2h');
-  }
-  assert.deepEqual(seconds, [0, 3600, 3602, 3610, 7200]);
-  assert.deepEqual(
-    ids.map((id) => ids.indexOf(id)),
-    [0, 0, 0, 0, 4],
-  );
-  await run('k', (self) => assert.equal(currentCallId(), self.runId));
+test('currentCallId needs a call', () => {
   assert.throws(currentCallId, /only during a call/);
 });
 

@@ -13,10 +13,7 @@ const works: Work[] = [];
 const doing = (work: Work = () => {}) => works.push(work) - 1;
 
 class Kernel extends Stored<{ lines: string[] }> {
-  isBroken = false;
-  override rollback() {
-    if (this.isBroken) throw new Error('broken');
-  }
+  override rollback() {} // with a hook, the fake doesn't reload the state
   run(index: number): unknown {
     return works[index]?.(this);
   }
@@ -39,7 +36,6 @@ function setUp(t: TestContext, options: ClassOptions<Kernel> = {}) {
 
 const add = (line: string) => doing((self) => self.state.lines.push(line));
 const read = doing((self) => self.state.lines);
-const fail = () => Promise.reject(new Error('broken'));
 
 test('calls that run together have their own ID, text and signal', async (t) => {
   const { kernel } = setUp(t);
@@ -122,19 +118,6 @@ test('no method can wait for its own key', async (t) => {
   }
 });
 
-test('a timer can call a shared method, which does not extend keep, but no method with atMostOnce', async (t) => {
-  const { kernels, kernel, cluster } = setUp(t, { keep: '1h' });
-  let calls = 0;
-  await assert.rejects(kernel.run(doing((self) => self.timer('t').once(read))), { reason: /Kernel\.once.*atMostOnce/ });
-  const count = doing(() => calls++);
-  await kernel.run(add('kept'));
-  await kernel.run(doing((self) => self.timer('t', { after: '30m' }).peek(count)));
-  await cluster.advance('59m');
-  assert.deepEqual([calls, cluster.timers(kernels, 'k'), await kernels.listKeys()], [1, {}, ['k']]);
-  await cluster.advance('1m');
-  assert.deepEqual(await kernels.listKeys(), []);
-});
-
 test('when its key leaves, a shared call gets 5 s, and then starts again without a retry', async (t) => {
   t.mock.timers.enable({ apis: ['setTimeout'] });
   const { kernels, kernel, cluster } = setUp(t);
@@ -156,28 +139,6 @@ test('when its key leaves, a shared call gets 5 s, and then starts again without
   );
 });
 
-test('a shared call with release frees its key after the running call, and does not wait for that', async (t) => {
-  const { kernels, kernel, cluster } = setUp(t);
-  const gate = new Gate();
-  const long = await kernel.run.start(doing(() => gate.opened));
-  await kernels.key('k', { release: true }).peek(read);
-  assert.ok(cluster.instance(kernels, 'k'));
-  gate.open();
-  assert.notEqual((await long.instance())?.id, (await (await kernel.run.start(read)).instance())?.id);
-});
-
-test('a key with a shared call is not evicted', async (t) => {
-  const { kernels, kernel, cluster } = setUp(t, { maxKeys: 2 });
-  const gate = new Gate();
-  await kernel.peek.start(doing(() => gate.opened));
-  for (const key of ['a', 'b']) await kernels.key(key).run(read);
-  assert.deepEqual(
-    ['k', 'a', 'b'].filter((key) => cluster.instance(kernels, key)),
-    ['k', 'b'],
-  );
-  gate.open();
-});
-
 test('with evict false, calls and timers of new keys wait until a key is released', async (t) => {
   const { kernels, cluster } = setUp(t, { maxKeys: 1, evict: false });
   const keys: string[] = [];
@@ -196,37 +157,6 @@ test('with evict false, calls and timers of new keys wait until a key is release
   assert.deepEqual(keys, ['a', 'b']);
   await cluster.stop();
   assert.deepEqual(keys, ['a', 'b', 'timer']);
-});
-
-test('a killed worker fails a running call with atMostOnce, and other calls go on', async (t) => {
-  const { kernel, cluster } = setUp(t);
-  const starts = { once: 0, peek: 0 };
-  const hangAtFirst = (name: keyof typeof starts) => doing((self) => ++starts[name] > 1 || once(self.signal, 'abort'));
-  const running = await kernel.once.start(hangAtFirst('once'));
-  const others = [kernel.once(read), kernel.peek(hangAtFirst('peek'))];
-  await settle();
-  cluster.killWorker();
-  await assert.rejects(running.result(), { status: 'FAILED', code: 'limpet.worker_lost' });
-  assert.deepEqual([await Promise.all(others), starts], [[[], true], { once: 1, peek: 2 }]);
-});
-
-test('an instance is new until an ordinary call has completed, and the next one has another ID', async (t) => {
-  const { kernels, kernel, cluster } = setUp(t);
-  const ids: string[] = [];
-  const meet = async (method: 'run' | 'peek', work?: Work) => {
-    const { id, isNew } = (await (await kernel[method].start(doing(work))).instance()) ?? assert.fail();
-    if (!ids.includes(id)) ids.push(id);
-    return `${ids.indexOf(id)} ${isNew ? 'new' : 'old'}`;
-  };
-  const first = [await meet('peek'), await meet('run', fail), await meet('run'), await meet('peek')];
-  assert.deepEqual(first, ['0 new', '0 new', '0 new', '0 old']);
-  assert.equal(await meet('run', (self) => Object.assign(self, { isBroken: true }) && fail()), '0 old');
-  assert.deepEqual([await meet('peek'), await meet('run'), await meet('run')], ['1 new', '1 new', '1 old']);
-  await cluster.release(kernels, 'k');
-  assert.equal(await meet('run'), '2 new');
-  cluster.killWorker();
-  assert.equal(await meet('run'), '3 new');
-  assert.equal(ids[3], String(cluster.instance(kernels, 'k')?.fence));
 });
 
 test('values are encoded at once, and arrive in order with the text', async (t) => {

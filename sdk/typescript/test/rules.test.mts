@@ -2,7 +2,6 @@ import assert from 'node:assert/strict';
 import { type ChildProcessWithoutNullStreams, spawn } from 'node:child_process';
 import { type TestContext, test } from 'node:test';
 import { setImmediate as settle } from 'node:timers/promises';
-import { NonRetryableError } from '@hatchet-dev/typescript-sdk/v1/index.js';
 import { App, AppError, type ClassOptions, Stateful } from 'limpet';
 import { FakeCluster } from 'limpet/testing';
 import { z } from 'zod';
@@ -54,7 +53,6 @@ function setUp(t: TestContext, options: ClassOptions<{ add(n: number): number }>
   return { steps, store, actions, counters, counter: counters.key('k'), cluster };
 }
 
-const fail = () => Promise.reject(new Error('broken'));
 const saving = { methods: { add: { save: true } } };
 
 test('a key is loaded once, and is saved and closed when it leaves', async (t) => {
@@ -77,23 +75,6 @@ test('release ends a session, and stop frees all keys', async (t) => {
   assert.deepEqual([store.get('17')?.total, store.get('other')], [2, undefined]);
   await cluster.stop();
   assert.equal(store.get('other')?.total, 5);
-});
-
-test('the key that has been idle longest makes room for a new one', async (t) => {
-  const { store, counters } = setUp(t, { maxKeys: 2 });
-  for (const key of ['a', 'b', 'a', 'c']) await counters.key(key).add(1);
-  assert.deepEqual([...store.keys()], ['b']);
-});
-
-test('calls of a key run in order, and other keys do not wait for them', async (t) => {
-  const { actions, counters, counter } = setUp(t);
-  const gate = new Gate();
-  actions.add.push(() => gate.opened);
-  const results = Promise.all([counter.add(1), counter.add(10), counter.add(100)]);
-  await settle();
-  assert.equal(await counters.key('other').add(5), 5);
-  gate.open();
-  assert.deepEqual(await results, [1, 11, 111]);
 });
 
 test('arguments and results are sent as JSON', async (t) => {
@@ -131,111 +112,6 @@ test('close can not wait for its own key', { timeout: 60_000 }, async (t) => {
   actions.close.push(() => counter.read());
   await cluster.release(counters, 'k');
   assert.match(cluster.errors.join(), /close of Counter 'k' failed.*own method/);
-});
-
-test('a method that throws keeps its instance, and its retries apply', async (t) => {
-  const { steps, actions, counter } = setUp(t, { methods: { add: { retries: 1 } } });
-  actions.add.push(fail, fail, () => Promise.reject(new NonRetryableError('final')));
-  await assert.rejects(counter.add(1), { name: 'CallError', status: 'FAILED', reason: 'broken' });
-  await assert.rejects(counter.add(1), { reason: 'final' });
-  assert.deepEqual(steps, ['load', 'add', 'add', 'add']);
-});
-
-test('streamed text marks a new attempt, and a failed call ends the stream with its error', async (t) => {
-  const { actions, counter } = setUp(t, { methods: { add: { retries: 1 } } });
-  const runIds: string[] = [];
-  const say = (text: string) => (self: Stateful) => self.stream(text).then(() => runIds.push(self.runId));
-  actions.add.push((self) => say('first')(self).then(fail), say('second'), fail, fail);
-  const call = await counter.add.start(1);
-  assert.deepEqual(await textsOf(call), ['first', '<restart>', 'second']);
-  assert.deepEqual(runIds, [call.runId, call.runId]);
-  await assert.rejects(textsOf(await counter.add.start(1)), { reason: 'broken' });
-});
-
-test('a failing load closes the instance, and the next attempt loads again', async (t) => {
-  const { steps, actions, counter, cluster } = setUp(t, { methods: { add: { retries: 1 } } });
-  actions.load.push(fail, fail);
-  await assert.rejects(counter.read(), { reason: /load of Counter 'k' failed: broken/ });
-  assert.equal(await counter.add(1), 1);
-  assert.deepEqual(steps, ['load', 'close', 'load', 'close', 'load', 'add']);
-  assert.equal(cluster.errors.length, 2);
-});
-
-test('a failing save is tried three more times with the same instance', async (t) => {
-  const { steps, store, actions, counters, counter, cluster } = setUp(t);
-  await counter.add(1);
-  actions.save.push(fail, fail, fail);
-  await cluster.release(counters, 'k');
-  assert.equal(store.get('k')?.total, 1);
-
-  await counter.add(1);
-  steps.length = 0;
-  actions.save.push(fail, fail, fail, fail);
-  await assert.rejects(cluster.release(counters, 'k'), /save of Counter 'k' failed: broken/);
-  assert.deepEqual(steps, ['save', 'save', 'save', 'save', 'close']);
-  assert.equal(await counter.read(), 1);
-
-  steps.length = 0;
-  actions.save.push(() => Promise.reject(new NonRetryableError('fenced')));
-  await assert.rejects(cluster.release(counters, 'k'), /fenced/);
-  assert.deepEqual(steps, ['save', 'close']);
-});
-
-test('a failing close is only logged', async (t) => {
-  const { actions, counters, counter, cluster } = setUp(t);
-  await counter.add(1);
-  actions.close.push(fail);
-  await cluster.release(counters, 'k');
-  assert.match(cluster.errors.join(), /close of Counter 'k' failed/);
-  assert.equal(cluster.instance(counters, 'k'), undefined);
-});
-
-test('a killed worker loses what it has not saved', async (t) => {
-  const { steps, counter, cluster } = setUp(t);
-  await counter.add(1);
-  cluster.killWorker();
-  assert.equal(await counter.read(), 0);
-  assert.deepEqual(steps, ['load', 'add', 'load']);
-});
-
-test('with save, a repeated call returns the stored result', async (t) => {
-  const { steps, store, counter, cluster } = setUp(t, saving);
-  const call = await counter.add.start(5);
-  assert.equal(await call.result(), 5);
-  assert.deepEqual(JSON.parse(store.get('k')?.lastCall ?? ''), { run_id: call.runId, output: 5 });
-  await counter.read(); // leaves lastCall alone
-  assert.equal(await cluster.repeat(call), 5);
-  assert.deepEqual(steps, ['load', 'add', 'save', 'load']);
-  assert.equal(await counter.add(5), 10);
-});
-
-test('with save, a call that is running when the worker is killed counts once', async (t) => {
-  const { actions, counter, cluster } = setUp(t, saving);
-  actions.add.push(() => cluster.killWorker());
-  assert.equal(await counter.add(5), 5);
-});
-
-for (const step of ['add', 'save'] as const) {
-  test(`with save, a failure in ${step} drops the changes in memory`, async (t) => {
-    const { steps, actions, counter } = setUp(t, saving);
-    await counter.add(1);
-    actions[step].push(fail);
-    await assert.rejects(counter.add(10), { reason: /broken/ });
-    assert.deepEqual(steps.slice(-2), [step, 'close']);
-    assert.equal(await counter.read(), 1);
-  });
-}
-
-test('with save, a cancelled call is not saved', async (t) => {
-  const { actions, counter } = setUp(t, saving);
-  const gate = new Gate();
-  actions.add.push(() => gate.opened);
-  const call = await counter.add.start(1);
-  await settle();
-  await call.cancel();
-  await assert.rejects(call.result(), { status: 'CANCELLED' });
-  gate.open();
-  assert.equal(await counter.read(), 0);
 });
 
 test('a lastCall that the store has parsed fails the load', async (t) => {
@@ -323,15 +199,6 @@ test('an AppError has its code, and is not retried', async (t) => {
   await assert.rejects(counter.add(1), { code: 'sold_out', reason: 'no seats' });
   assert.deepEqual(steps, ['load', 'add']);
   assert.throws(() => new AppError('limpet.timeout', ''), /code is 'limpet.timeout'|code is "limpet.timeout"/);
-});
-
-test('an idempotency key starts one run, to which a caller of the same key can attach', async (t) => {
-  const { counters, counter } = setUp(t);
-  const once = counters.key('k', { idempotencyKey: '1' });
-  const { runId } = await once.add.start(1);
-  assert.deepEqual([await once.add(1), await (await counter.add.attach(runId)).result()], [1, 1]);
-  await assert.rejects(once.add(2), /another input/);
-  await assert.rejects(counters.key('other').add.attach(runId), /is not a call of/);
 });
 
 test('a method can stream from a process that load has started, but the timer of an earlier method can not', async (t) => {

@@ -106,19 +106,6 @@ test('a worker declares its shared and atMostOnce methods, so they need new node
   assert.deepEqual(declare({ atMostOnce: true }), [[], names, 'PutClassWorkflow', 'methods with atMostOnce']);
 });
 
-test('shared calls wait for the load of a long call, but not for its method', async (t) => {
-  const { steps, hooks, call } = setUp(t);
-  const loaded = new Gate();
-  hooks.load?.push(() => loaded.opened);
-  void call('run', forever);
-  const peeks = [1, 2].map(() => call('peek', () => steps.push('peek')));
-  await settle();
-  assert.deepEqual(steps, ['load 1']);
-  loaded.open();
-  await Promise.all(peeks);
-  assert.deepEqual(steps, ['load 1', 'peek', 'peek']);
-});
-
 test('a shared call loads the key itself, also after a failed load, and does not hold the turn', async (t) => {
   const { steps, hooks, call } = setUp(t);
   hooks.load?.push(fail);

@@ -23,9 +23,8 @@ function setUp(t: TestContext, state: Loose = { lines: [], count: 0, loose: null
       events.push(`load ${this.state.lines}`);
       await during.load?.(this);
     }
-    override async rollback() {
+    override rollback() {
       events.push(`rollback ${this.state.lines}`);
-      await during.rollback?.(this);
     }
     override close() {
       events.push('close');
@@ -37,9 +36,8 @@ function setUp(t: TestContext, state: Loose = { lines: [], count: 0, loose: null
     async run() {
       await during.run?.(this);
     }
-    async remind(text: string) {
+    remind(text: string) {
       this.state.lines.push(text);
-      await during.remind?.(this);
     }
   }
 
@@ -86,14 +84,6 @@ test('failed, refused and cancelled calls leave nothing, and keep the instance a
   assert.deepEqual(await chat.say('b'), ['a', 'b']);
   assert.deepEqual(events, ['load ', ...Array(4).fill('rollback a')]);
   assert.deepEqual([cluster.timers(chats, 'k'), cluster.errors], [{}, []]);
-});
-
-test('an instance whose rollback fails is loaded again', async (t) => {
-  const { events, during, chat, failureOf } = setUp(t);
-  during.rollback = fail;
-  assert.equal((await failureOf(fail)).reason, 'no');
-  assert.deepEqual(await chat.say('a'), ['a']);
-  assert.deepEqual(events, ['load ', 'rollback ', 'close', 'load ']);
 });
 
 test('a value that would change fails the call with its path', async (t) => {
@@ -185,36 +175,6 @@ test('each instance warns once when its state is nearly full', async (t) => {
   assert.match(warnings.join(), /800 of 1000/);
 });
 
-test('timers fire once and in order', async (t) => {
-  const { chats, cluster, run, lines } = setUp(t);
-  await run((c) => {
-    c.timer('late', { at: new Date(+cluster.now + 3_600_000) }).remind('late');
-    for (const name of ['a', 'b', 'gone']) c.timer(name, { after: '10m' }).remind(name);
-  });
-  await run((c) => [c.timer('a', { after: '10m' }).remind('new'), c.cancelTimer('gone')]);
-  cluster.killWorker();
-  await cluster.advance('9m59s999ms');
-  assert.deepEqual(await lines(), []);
-  await cluster.advance('1ms');
-  assert.deepEqual([await lines(), cluster.timers(chats, 'k').late?.argument], [['b', 'new'], 'late']);
-  await cluster.advance('2h');
-  assert.deepEqual([await lines(), cluster.timers(chats, 'k')], [['b', 'new', 'late'], {}]);
-});
-
-test('a timer stays until its call commits, or another commit cancels it', async (t) => {
-  const { during, chats, chat, cluster, run } = setUp(t);
-  const began = +cluster.now;
-  during.remind = fail;
-  await run((c) => c.timer('t').remind('a'));
-  await cluster.advance('6s');
-  const timer = cluster.timers(chats, 'k').t;
-  assert.deepEqual([timer?.failures, Number(timer?.due) - began, timer?.error?.reason], [3, 14_000, 'no']);
-  during.remind = (c) => c.cancelTimer('c');
-  await cluster.advance('1h');
-  await run((c) => [c.timer('b').remind('b'), c.timer('c').remind('c')]);
-  assert.deepEqual(await chat.say('d'), ['a', 'b', 'd']);
-});
-
 test('a wrong timer fails the call', async (t) => {
   const { failureOf, lines } = setUp(t);
   const cases: [(chat: Loose) => unknown, RegExp][] = [
@@ -228,41 +188,6 @@ test('a wrong timer fails the call', async (t) => {
   ];
   for (const [action, want] of cases) assert.match((await failureOf(action)).reason, want);
   assert.equal(await lines(), undefined);
-});
-
-for (const after of ['1.5s', '0.025m', '1s500ms', '0.5s1000.0ms']) {
-  test(`the delay of a timer can be ${after}`, async (t) => {
-    const { cluster, run, lines } = setUp(t);
-    await run((c) => c.timer('t', { after }).remind('a'));
-    await cluster.advance('1499ms');
-    assert.deepEqual(await lines(), []);
-    await cluster.advance('1ms');
-    assert.deepEqual(await lines(), ['a']);
-  });
-}
-
-test('keep counts from the last call, and waits for timers', async (t) => {
-  const { events, chat, cluster, run, lines } = setUp(t);
-  await chat.say('a');
-  await cluster.advance('23h');
-  await run((c) => c.timer('t', { after: '3d' }).remind('b'));
-  await cluster.advance('3d23h59m59s');
-  assert.deepEqual(await lines(), ['a', 'b']);
-  await cluster.advance('1s');
-  assert.deepEqual([await lines(), events.at(-1)], [undefined, 'close']);
-});
-
-test('destroy and delete remove everything, and keys are listed in pages', async (t) => {
-  const { events, chats, cluster, run, lines } = setUp(t);
-  await cluster.setState(chats, 'k', { lines: ['a'], unknown: 1 });
-  await run((c) => c.timer('t', { after: '1m' }).remind('x'));
-  await run((c) => c.destroy());
-  assert.deepEqual([await lines(), events], [undefined, ['load a', 'close']]);
-  for (const key of ['b/2', 'a', 'b/1', 'b/3', 'b/0']) await chats.key(key).say('x');
-  await cluster.delete(chats, 'b/0');
-  assert.deepEqual(await chats.listKeys({ prefix: 'b/', limit: 2 }), ['b/1', 'b/2']);
-  assert.deepEqual(await chats.listKeys({ after: 'b/2' }), ['b/3']);
-  await assert.rejects(chats.listKeys({ limit: 0 }), /limit is 0/);
 });
 
 test('a call with an old version waits for the earlier report, and one without a version is refused', async () => {

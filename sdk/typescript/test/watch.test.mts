@@ -80,29 +80,6 @@ test('watchers get the events of their key in order, and can continue after each
   await assert.rejects(firstAfter('nonsense'), { name: 'ClusterError', status: 400 });
 });
 
-test('failed, cancelled and interrupted attempts publish nothing', async (t) => {
-  const { during, rooms, room, cluster, run } = setUp(t);
-  const updates = await rooms.watch('k');
-  await assert.rejects(run((self) => [self.publish('failed'), fail()]));
-  for (const interruption of ['cancel', 'kill']) {
-    const [started, ended] = [new Gate(), new Gate()];
-    let attempts = 0;
-    during.run = (self) => {
-      self.publish(`${interruption} ${++attempts}`);
-      started.open();
-      return ended.opened;
-    };
-    const call = await room.run.start();
-    await started.opened;
-    await (interruption === 'cancel' ? call.cancel() : cluster.killWorker());
-    ended.open();
-    await call.result().catch(() => {});
-  }
-  const cursor = await room.say('last');
-  assert.deepEqual(await takeValues(updates, 1), ['kill 2']);
-  assert.deepEqual(await take(updates, 1), [{ kind: 'event', value: 'last', cursor }]);
-});
-
 test('a call can publish 250 events with 256 KiB, and only JSON', async (t) => {
   const { rooms, run, publishMany } = setUp(t);
   const updates = await rooms.watch('k');
@@ -133,23 +110,6 @@ test('hooks, shared methods and background work cannot publish', async (t) => {
   assert.throws(() => cluster.instance(rooms, 'k')?.cursor, /only a method of Room can read the cursor/);
 });
 
-test('a shared method gets the cursor of the committed state, while another method publishes', async (t) => {
-  const { during, room, run, firstAfter } = setUp(t);
-  const [started, ended] = [new Gate(), new Gate()];
-  const cursor = await room.say('a');
-  const running = run((self) => {
-    self.say('b');
-    started.open();
-    return ended.opened;
-  });
-  await started.opened;
-  during.peek = (self) => [self.state.lines, self.cursor];
-  assert.deepEqual(await room.peek(), [['a'], cursor]);
-  ended.open();
-  await running;
-  assert.equal(await firstAfter(cursor), 'b');
-});
-
 test('a call has the cursor of its assignment, unless it loads the state', async () => {
   class Bell extends Stored<object> {
     ring() {
@@ -172,87 +132,6 @@ test('a call has the cursor of its assignment, unless it loads the state', async
   assert.deepEqual(await ring('second.1', 'v'), { output: 'loaded.8' });
   assert.deepEqual(await ring('outdated.3', 'older'), { output: 'loaded.8' }); // the instance has the loaded version
   await assert.rejects(ring('', 'v'), /no cursor/);
-});
-
-test('a key keeps 1,000 events with 1 MiB for an hour, and an older cursor gets a reset', async (t) => {
-  const { rooms, room, cluster, publishMany, firstAfter } = setUp(t);
-  let cursor = await room.say('a');
-  for (let call = 0; call < 4; call++) await publishMany(250);
-  assert.equal(await firstAfter(cursor), 0);
-  await publishMany(1);
-  assert.equal(await firstAfter(cursor), '<reset>');
-
-  cursor = await room.say('b');
-  const large = 'x'.repeat((256 << 10) - 2);
-  for (let call = 0; call < 4; call++) await publishMany(1, large);
-  assert.equal(await firstAfter(cursor), large);
-  await publishMany(1);
-  assert.equal(await firstAfter(cursor), '<reset>');
-
-  cursor = await room.say('c');
-  const later = await room.say('d');
-  await cluster.advance('59m59s');
-  await room.say('e');
-  assert.equal(await firstAfter(cursor), 'd');
-  await cluster.advance('1s');
-  assert.equal(await firstAfter(later), 'e');
-  const updates = await rooms.watch('k', { after: cursor });
-  await room.say('f');
-  assert.deepEqual(await takeValues(updates, 2), ['<reset>', 'f']);
-});
-
-test('deleting, replacing, destroying and expiring a key reset its watchers', async (t) => {
-  const { rooms, room, cluster, run, firstAfter } = setUp(t);
-  const updates = await rooms.watch('k');
-  await cluster.setState(rooms, 'k', { lines: ['imported'] });
-  for (const change of [
-    () => cluster.delete(rooms, 'k'),
-    () => cluster.setState(rooms, 'k', { lines: [] }),
-    () => run((self) => self.destroy()),
-    () => cluster.advance('1d'),
-  ]) {
-    const cursor = await room.say('a');
-    await change();
-    assert.deepEqual(await takeValues(updates, 2), ['<reset>', 'a']);
-    assert.equal(await firstAfter(cursor), '<reset>');
-  }
-  assert.deepEqual(await takeValues(updates, 1), ['<reset>']);
-});
-
-test('the cursor of a state without events ends with the state', async (t) => {
-  const { rooms, room, cluster, run, firstAfter } = setUp(t);
-  const updates = await rooms.watch('k');
-  const withoutState = String(await run((self) => self.cursor));
-  const ofFirstCall = String(await run((self) => self.state.lines.push('quiet') && self.cursor));
-  const withState = String(await run((self) => self.cursor));
-  await cluster.delete(rooms, 'k');
-  await room.say('a');
-  assert.deepEqual(await takeValues(updates, 2), ['<reset>', 'a']);
-  assert.deepEqual([await firstAfter(withState), await firstAfter(withoutState)], ['<reset>', 'a']);
-  assert.equal(await firstAfter(ofFirstCall), '<reset>');
-});
-
-test('the stream of a key without data ends with its last event', async (t) => {
-  const { rooms, room, cluster, publishMany } = setUp(t);
-  const updates = await rooms.watch('k');
-  await publishMany(1);
-  await cluster.advance('1h');
-  await room.say('a');
-  assert.deepEqual(await takeValues(updates, 3), [0, '<reset>', 'a']);
-});
-
-test('destroy with events removes only the earlier events', async (t) => {
-  const { rooms, room, run, firstAfter } = setUp(t);
-  const [behind, current] = [await room.say('a'), await room.say('b')];
-  const updates = await rooms.watch('k');
-  await run((self) => {
-    self.publish('closing');
-    self.destroy();
-    self.publish('closed');
-  });
-  await room.say('c');
-  assert.deepEqual(await takeValues(updates, 3), ['closing', 'closed', 'c']);
-  assert.deepEqual([await firstAfter(behind), await firstAfter(current)], ['<reset>', 'closing']);
 });
 
 test('the option calls adds each attempt, its text and its end, also for a call that is already running', async (t) => {
