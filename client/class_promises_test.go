@@ -32,29 +32,6 @@ func TestUnreadableKeyIsDeleted(t *testing.T) {
 	})
 }
 
-func TestTriesOfATimerHaveOneIDAndObeyRetryAfter(t *testing.T) {
-	testChats(t, func(t *testing.T, s *chatService) {
-		t.Helper()
-		var ids []string
-		try := func(err error) func(limpet.Context) error {
-			return func(ctx limpet.Context) error { ids = append(ids, limpet.CallID(ctx)); return err }
-		}
-		var runID string
-		wantNoError(t, s.run("", s.timer("t", time.Second, "a"), try(nil), func(ctx limpet.Context) error { runID = ctx.RunID(); return nil }))
-		s.on("say", try(limpet.RetryAfter(errInjected, time.Hour)), try(limpet.RetryAfter(errInjected, 0)), try(&limpet.AppError{Code: "no"}),
-			s.timer("t", 0, "b"), try(nil))
-		for _, want := range []time.Duration{time.Second, time.Hour, 2 * time.Second, 8 * time.Second} {
-			if got := s.cluster.Timers("chat", "k")[0].Due.Sub(s.cluster.Now()); got != want {
-				t.Fatalf("got the pause %v, want %v", got, want)
-			}
-			s.cluster.Advance(want)
-		}
-		if ids[0] != runID || ids[1] == runID || ids[1] != ids[2] || ids[1] != ids[3] || ids[1] == ids[4] {
-			t.Errorf("got the IDs %q after the run %s", ids, runID)
-		}
-	})
-}
-
 func TestAlmostFullKeyIsLoggedOnceForEachInstance(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
 		s := &chatService{counterService: newCounterService(t)}

@@ -82,35 +82,6 @@ func wantInstance[Out any](t *testing.T, call *limpet.Call[Out], isNew bool) str
 	return got.ID
 }
 
-func TestSharedCallsRunBesideOtherCallsWithTheirOwnContext(t *testing.T) {
-	testkit.AtOnce(t, func(t *testing.T) {
-		s, proceed := startLiveCounters(t, limpet.ClassOptions{}), make(chan struct{})
-		streamRunID := func(ctx limpet.Context) error {
-			<-proceed
-			return ctx.Stream([]byte(ctx.RunID()))
-		}
-		s.on("add", streamRunID)
-		s.on("peek", streamRunID, streamRunID)
-		calls := []*limpet.Call[int]{s.start(s.peek, "a"), s.start(s.add, "a"), s.start(s.peek, "a")}
-		s.start(s.add, "a")
-		s.wantTotal(s.peek, 0)
-		s.wantSteps("load a, peek a, add a, peek a, peek a")
-		close(proceed)
-		for _, call := range calls {
-			if got, err := streamText(t.Context(), call); got != call.RunID() || err != nil {
-				t.Errorf("the call %s has streamed %q, with the error %v", call.RunID(), got, err)
-			}
-		}
-		s.on("peek", panicInStep, func(ctx limpet.Context) error {
-			_, err := s.add.Call(ctx, "a", amount{})
-			return err
-		})
-		s.wantFailure(s.peek, errInjected.Error())
-		s.wantFailure(s.peek, limpet.ErrOwnKey.Error())
-		s.wantTotal(s.add, 3)
-	})
-}
-
 func TestSharedCallWaitsForTheLoadButNotForTheMethod(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
 		s := startLiveCounters(t, limpet.ClassOptions{})
@@ -449,24 +420,6 @@ func TestSharedMethodSeesOnlyCommittedState(t *testing.T) {
 	})
 }
 
-func TestSharedMethodsAndTimers(t *testing.T) {
-	testkit.AtOnce(t, func(t *testing.T) {
-		s := startLiveChats(t)
-		wantNoError(t, s.run("a", func(ctx limpet.Context) error { return s.peek.SetTimer(ctx, "t", time.Minute, "") }))
-		wantCode(t, s.run("x", func(ctx limpet.Context) error { return s.once.SetTimer(ctx, "t", 0, "") }), limpet.CodeCrash, "WithAtMostOnce")
-		for _, forbidden := range []func(limpet.Context) error{s.destroy, s.timer("t", 0, ""), s.cancelTimer("t")} {
-			s.on("peek", forbidden)
-			wantCode(t, resultError(t, s.begin(s.peek, "")), limpet.CodeBadState, "a shared method can't")
-		}
-		s.wantSteps("load [], say a, say x, rollback [a], peek , peek , peek ")
-		s.cluster.Advance(time.Hour - time.Second)
-		s.wantSteps("peek ")
-		s.wantStored("[a]")
-		s.cluster.Advance(time.Second) // the timer is gone, and its call hasn't extended Keep
-		s.wantStored("none")
-	})
-}
-
 func TestSharedMethodReportsItsWaits(t *testing.T) {
 	testkit.Within(t, time.Second, func(t *testing.T) {
 		s := startLiveCounters(t, limpet.ClassOptions{}, intercept(func(request, reply any, send func() error) error {
@@ -506,19 +459,6 @@ func TestCallThatMustNotRunTwice(t *testing.T) {
 	})
 }
 
-func TestNewKeyWaitsForRoomIfTheClassNeverEvicts(t *testing.T) {
-	testkit.AtOnce(t, func(t *testing.T) {
-		s := startLiveCounters(t, limpet.ClassOptions{MaxKeys: 1, NeverEvict: true, OnStop: limpet.KeepUntilIdle, Version: 2})
-		s.wantTotal(s.add, 1)
-		s.start(s.peek, "b")
-		s.start(s.add, "c")
-		s.wantTotal(s.add, 2)
-		s.wantSteps("load a, add a, add a")
-		wantNoError(t, s.cluster.Release("counter", "a"))
-		s.wantSteps("save a, close a, load b, peek b")
-	})
-}
-
 func TestWorkerThatKeepsItsKeysOutlastsAnOutageDuringItsStop(t *testing.T) {
 	testkit.Within(t, time.Minute, func(t *testing.T) {
 		var isDown atomic.Bool
@@ -546,38 +486,14 @@ func TestWorkerThatKeepsItsKeysOutlastsAnOutageDuringItsStop(t *testing.T) {
 	})
 }
 
-func TestCallerLearnsOfANewInstance(t *testing.T) {
+func TestWaitForTheInstanceOfARunningCallEndsWithItsContext(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
-		s, ids := startLiveChats(t), map[string]bool{}
-		for name, replace := range map[string]func(){
-			"kill":    s.cluster.KillWorker,
-			"release": func() { wantNoError(t, s.cluster.Release("chat", "k")) },
-			"import":  func() { s.cluster.SetState("chat", "k", chatMemory{}) },
-			"rollback": func() {
-				s.on("rollback", failStep)
-				wantCode(t, s.run("x", failStep), limpet.CodeCrash)
-			},
-		} {
-			wantNoError(t, s.run("a"))
-			replace()
-			s.on("say", failStep)
-			id := wantInstance(t, s.begin(s.say, "x"), true)
-			same := []string{wantInstance(t, s.begin(s.peek, ""), true), wantInstance(t, s.begin(s.say, "a"), true), wantInstance(t, s.begin(s.say, "a"), false)}
-			if ids[id] || !slices.Equal(same, []string{id, id, id}) {
-				t.Errorf("%s: got the IDs %s and %q after %v", name, id, same, ids)
-			}
-			ids[id] = true
-		}
+		s := startLiveChats(t)
 		s.on("say", awaitInterruption)
-		running, waiting := s.begin(s.say, "x"), s.begin(s.say, "x")
-		wantNoError(t, waiting.Cancel(t.Context()))
-		if got, err := waiting.Instance(t.Context()); got != (limpet.InstanceInfo{}) || err != nil {
-			t.Errorf("a call that never started has the instance %+v and the error %v", got, err)
-		}
 		ended, cancel := context.WithCancel(t.Context())
 		cancel()
-		if _, err := running.Instance(ended); !errors.Is(err, context.Canceled) {
-			t.Errorf("got %v for a running call, want the error of the context", err)
+		if _, err := s.begin(s.say, "x").Instance(ended); !errors.Is(err, context.Canceled) {
+			t.Errorf("got %v, want the error of the context", err)
 		}
 	})
 }

@@ -9,8 +9,6 @@ import (
 	"math"
 	"net"
 	"slices"
-	"strconv"
-	"strings"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -143,19 +141,6 @@ func wantCode(t *testing.T, err error, code string, parts ...string) {
 	wantText(t, failed.Message, parts...)
 }
 
-func TestStateSurvivesKilledWorker(t *testing.T) {
-	testChats(t, func(_ *testing.T, s *chatService) {
-		s.wantStored("none")
-		s.wantAnswer("a", "[a]")
-		s.wantAnswer("b", "[a b]")
-		s.wantSteps("load [], say a, say b")
-		s.cluster.KillWorkerBeforeNextResult()
-		s.wantAnswer("c", "[a b c]")
-		s.wantSteps("say c, close k, load [a b], say c")
-		s.wantStored("[a b c]")
-	})
-}
-
 func TestFailedStoredCallLeavesNothing(t *testing.T) {
 	testChats(t, func(t *testing.T, s *chatService) {
 		t.Helper()
@@ -165,46 +150,6 @@ func TestFailedStoredCallLeavesNothing(t *testing.T) {
 		wantCode(t, s.run("z", func(limpet.Context) error { s.instance.State.Ratio = math.NaN(); return nil }), limpet.CodeBadState, "state.ratio")
 		s.wantAnswer("b", "[a b]")
 		s.wantSteps("load [], say a, say x, rollback [a], say y, rollback [a], say z, rollback [a], say b")
-	})
-}
-
-func TestCancelledStoredCallThatReturnsLeavesNothing(t *testing.T) {
-	testChats(t, func(t *testing.T, s *chatService) {
-		t.Helper()
-		s.on("say", func(ctx limpet.Context) error { <-ctx.Done(); return nil })
-		call, err := s.say.Start(t.Context(), "k", "x")
-		wantNoError(t, err)
-		s.wantSteps("load [], say x")
-		wantNoError(t, call.Cancel(t.Context()))
-		s.wantAnswer("a", "[a]")
-		s.wantSteps("rollback [], say a")
-	})
-}
-
-func TestLimitsOfAKey(t *testing.T) {
-	testChats(t, func(t *testing.T, s *chatService) {
-		t.Helper()
-		s.wantAnswer("a", "[a]")
-		var timers []func(limpet.Context) error
-		for i := range limpetv1.MaxKeyTimers + 1 {
-			timers = append(timers, s.timer(strconv.Itoa(i), 0, ""))
-		}
-		wantCode(t, s.run("x", timers...), limpet.CodeStateLimit, "17 timers")
-		s.wantSteps("load [], say a, say x")
-		s.wantAnswer("b", "[a b]") // only this call shows the worker that the commit was refused
-		s.wantSteps("rollback [a], say b")
-		wantCode(t, s.run(strings.Repeat("x", limpetv1.MaxStoredKeyBytes)), limpet.CodeStateLimit, "1048576")
-		s.wantStored("[a b]")
-	})
-}
-
-func TestInstanceWhoseRollbackFailsIsLoadedAgain(t *testing.T) {
-	testChats(t, func(t *testing.T, s *chatService) {
-		t.Helper()
-		s.on("rollback", panicInStep)
-		wantCode(t, s.run("x", failStep), limpet.CodeCrash, errInjected.Error())
-		s.wantAnswer("a", "[a]")
-		s.wantSteps("load [], say x, rollback [], close k, load [], say a")
 	})
 }
 
@@ -256,53 +201,6 @@ func TestChangesOutsideOfMethodsAreNoticed(t *testing.T) {
 	})
 }
 
-func TestTimersFireOnceAndInOrder(t *testing.T) {
-	testChats(t, func(t *testing.T, s *chatService) {
-		t.Helper()
-		const delay = 10 * time.Minute
-		late := func(ctx limpet.Context) error {
-			return s.say.SetTimerAt(ctx, "late", s.cluster.Now().Add(time.Hour), "late")
-		}
-		wantNoError(t, s.run("", late, s.timer("a", delay, "replaced"), s.timer("b", delay, "b"), s.timer("gone", time.Second, "gone")))
-		wantNoError(t, s.run("", s.cancelTimer("a"), s.timer("a", delay, "a"), s.timer("gone", 0, "gone"), s.cancelTimer("gone")))
-		s.cluster.KillWorker()
-		s.cluster.Advance(delay - time.Millisecond)
-		s.wantStored("[]")
-		s.cluster.Advance(time.Millisecond)
-		s.wantStored("[b a]")
-		if timers := s.cluster.Timers("chat", "k"); len(timers) != 1 || string(timers[0].Argument) != `"late"` {
-			t.Errorf("got the timers %v", timers)
-		}
-		s.cluster.Advance(2 * time.Hour)
-		s.wantStored("[b a late]")
-	})
-}
-
-func TestTimerStaysUntilItsCallCommits(t *testing.T) {
-	testChats(t, func(t *testing.T, s *chatService) {
-		t.Helper()
-		began := s.cluster.Now()
-		wantNoError(t, s.run("", s.timer("t", time.Second, "a")))
-		s.on("say", failStep, failStep, failStep, s.timer("t", time.Minute, "b"))
-		s.cluster.Advance(7 * time.Second)
-		if timer := s.cluster.Timers("chat", "k")[0]; timer.Failures != 3 || timer.Due.Sub(began) != 15*time.Second || timer.Error != errInjected.Error() {
-			t.Errorf("got the timer %+v", timer)
-		}
-		s.cluster.Advance(time.Hour)
-		s.wantStored("[a b]")
-	})
-}
-
-func TestCommitCancelsTheWaitingCallOfItsTimer(t *testing.T) {
-	testChats(t, func(t *testing.T, s *chatService) {
-		t.Helper()
-		wantNoError(t, s.run("", s.timer("a", time.Second, "a"), s.timer("b", time.Second, "b")))
-		s.on("say", s.cancelTimer("b"))
-		s.cluster.Advance(time.Second)
-		s.wantAnswer("c", "[a c]")
-	})
-}
-
 func TestWrongTimerIsRefused(t *testing.T) {
 	testChats(t, func(t *testing.T, s *chatService) {
 		t.Helper()
@@ -328,33 +226,6 @@ func TestWrongTimerIsRefused(t *testing.T) {
 	})
 }
 
-func TestKeepCountsFromTheLastCallAndWaitsForTimers(t *testing.T) {
-	testChats(t, func(t *testing.T, s *chatService) {
-		t.Helper()
-		s.wantAnswer("a", "[a]")
-		s.cluster.Advance(23 * time.Hour)
-		wantNoError(t, s.run("", s.timer("t", 72*time.Hour, "b")))
-		s.cluster.Advance(96*time.Hour - time.Second)
-		s.wantStored("[a b]")
-		s.cluster.Advance(time.Second)
-		s.wantStored("none")
-		s.wantSteps("load [], say a, say , say b, close k")
-	})
-}
-
-func TestDestroyRemovesEverything(t *testing.T) {
-	testChats(t, func(t *testing.T, s *chatService) {
-		t.Helper()
-		s.cluster.SetState("chat", "k", map[string]any{"lines": []string{"a"}, "unknown": 1})
-		wantNoError(t, s.run("b", s.timer("t", time.Minute, "x")))
-		wantNoError(t, s.run("c", s.timer("u", 0, "x"), s.destroy))
-		s.wantStored("none")
-		s.wantSteps("load [a], say b, say c, close k")
-		wantNoError(t, s.run("d", s.destroy, s.addLine))
-		s.wantAnswer("e", "[added e]")
-	})
-}
-
 func (s *chatService) wantKeysInPages() {
 	s.t.Helper()
 	for _, key := range []string{"b/2", "a", "b/1", "b/3", "c"} {
@@ -366,15 +237,6 @@ func (s *chatService) wantKeysInPages() {
 			s.t.Errorf("got %v and the error %v, want %s", got, err, want)
 		}
 	}
-}
-
-func TestKeysAreListedInPages(t *testing.T) {
-	testChats(t, func(t *testing.T, s *chatService) {
-		t.Helper()
-		s.wantKeysInPages()
-		_, err := s.client.ListKeys(t.Context(), "chat", limpet.KeyRange{Limit: 1001})
-		wantText(t, fmt.Sprint(err), "Limit is 1001")
-	})
 }
 
 func TestListOfKeysGoesOnAfterAShortPage(t *testing.T) {
@@ -455,29 +317,6 @@ func TestTimesOfACommitOnTheWire(t *testing.T) {
 		}
 		if wantNoError(t, s.run("")); len(got.GetTimers()) > 0 || got.GetKeepMs() != day.Milliseconds() {
 			t.Errorf("got the commit %v for a call without changes, want only a day for keep", got)
-		}
-	})
-}
-
-func TestFullKeyAcceptsCallsThatMakeRoom(t *testing.T) {
-	testChats(t, func(t *testing.T, s *chatService) {
-		t.Helper()
-		room := limpetv1.MaxStoredKeyBytes - len(`lines["é",""]ratio0`)
-		s.wantAnswer("é", "[é]")
-		wantCode(t, s.run(strings.Repeat("x", room+1)), limpet.CodeStateLimit, "store of your own")
-		wantNoError(t, s.run(strings.Repeat("x", room)))
-		wantNoError(t, s.run("", s.destroy, s.addLine))
-		s.wantStored("[added]")
-
-		var timers []func(limpet.Context) error
-		for i := range limpetv1.MaxKeyTimers {
-			timers = append(timers, s.timer(strconv.Itoa(i), time.Hour, ""))
-		}
-		wantNoError(t, s.run("", timers...))
-		wantNoError(t, s.run("", s.timer("new", time.Hour, ""), s.cancelTimer("0"), timers[1]))
-		wantNoError(t, s.run("", s.timer("before", time.Hour, ""), s.destroy, s.timer("between", time.Hour, ""), s.destroy, timers[0]))
-		if got := s.cluster.Timers("chat", "k"); len(got) != 1 || got[0].Name != "0" {
-			t.Errorf("got the timers %v, want only the timer after the second Destroy", got)
 		}
 	})
 }

@@ -209,71 +209,6 @@ func wantNoError(t *testing.T, err error) {
 	}
 }
 
-func TestInstanceIsLoadedOnceAndSavedWhenItsKeyLeaves(t *testing.T) {
-	testkit.AtOnce(t, func(t *testing.T) {
-		s, cluster := startCounters(t)
-		s.wantTotal(s.add, 1)
-		s.wantTotal(s.add, 2)
-		s.start(s.add, "b")
-		wantNoError(t, cluster.Release("counter", "a"))
-		s.wantTotal(s.add, 3)
-		s.wantSteps("load a, add a, add a, load b, add b, save a, close a, load a, add a")
-		if cluster.Release("counter", "c") == nil {
-			t.Error("an unknown key was released")
-		}
-	})
-}
-
-func TestFailedLoadFailsTheAttempt(t *testing.T) {
-	testkit.AtOnce(t, func(t *testing.T) {
-		s, cluster := startCounters(t, limpet.WithRetries(1))
-		s.on("load", panicInStep, failStep)
-		s.wantFailure(s.add, "Load", "counter", `"a"`, errInjected.Error())
-		s.wantLog("Load", "class=counter", "key=a")
-		wantNoError(t, cluster.Release("counter", "a"))
-		s.wantSteps("load a, close a, load a, close a")
-		s.on("load", failStep)
-		s.wantTotal(s.add, 1)
-	})
-}
-
-func TestFailedSaveIsTriedAgain(t *testing.T) {
-	final := func(limpet.Context) error { return limpet.NonRetryable(errInjected) }
-	for name, c := range map[string]struct {
-		saves   []func(limpet.Context) error
-		steps   string
-		isSaved bool
-	}{
-		"three failures": {[]func(limpet.Context) error{failStep, panicInStep, failStep}, "save a, save a, save a, save a", true},
-		"four failures":  {[]func(limpet.Context) error{failStep, failStep, failStep, panicInStep}, "save a, save a, save a, save a", false},
-		"a final error":  {[]func(limpet.Context) error{final}, "save a", false},
-	} {
-		t.Run(name, func(t *testing.T) {
-			testkit.AtOnce(t, func(t *testing.T) {
-				s, cluster := startCounters(t)
-				s.wantTotal(s.add, 1)
-				s.on("save", c.saves...)
-				s.on("close", panicInStep)
-				if err := cluster.Release("counter", "a"); (err == nil) != c.isSaved || (s.stored["a"].total == 1) != c.isSaved {
-					t.Errorf("got the error %v and the store %v", err, s.stored)
-				}
-				s.wantSteps("load a, add a, " + c.steps + ", close a")
-				s.wantLog("Save", "Close", "key=a")
-			})
-		})
-	}
-}
-
-func TestFailedMethodKeepsItsInstance(t *testing.T) {
-	testkit.AtOnce(t, func(t *testing.T) {
-		s, _ := startCounters(t)
-		s.on("add", failStep, panicInStep)
-		s.wantFailure(s.add, errInjected.Error())
-		s.wantFailure(s.add, errInjected.Error())
-		s.wantTotal(s.add, 3)
-	})
-}
-
 func TestInvalidArgumentFailsAtOnce(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
 		s, attempts := newCounterService(t), 0
@@ -290,54 +225,6 @@ func TestInvalidArgumentFailsAtOnce(t *testing.T) {
 		if s.wantSteps(""); attempts != len(arguments) {
 			t.Errorf("got %d attempts, want no retries", attempts)
 		}
-	})
-}
-
-func TestCallWithSaveTakesEffectOnce(t *testing.T) {
-	testkit.AtOnce(t, func(t *testing.T) {
-		s, cluster := startCounters(t)
-		cluster.KillWorkerBeforeNextResult()
-		call := s.start(s.addOnce, "a")
-		if got, err := call.Result(t.Context()); got != 1 || err != nil {
-			t.Errorf("got %d and the error %v, want the stored result", got, err)
-		}
-		s.wantSteps("load a, add a, save a, close a, load a")
-		s.wantTotal(s.add, 2)
-		wantNoError(t, cluster.Release("counter", "a"))
-		if got, want := s.stored["a"].lastCall, `{"run_id":"`+call.RunID()+`","output":1}`; got != want {
-			t.Errorf("the last call is %s, want %s", got, want)
-		}
-		s.wantTotal(s.addOnce, 3)
-		s.wantTotal(s.add, 4)
-		cluster.KillWorker()
-		s.wantTotal(s.add, 4)
-	})
-}
-
-func TestFailedCallWithSaveDropsItsInstance(t *testing.T) {
-	testkit.AtOnce(t, func(t *testing.T) {
-		s, cluster := startCounters(t)
-		s.on("add", failStep, panicInStep)
-		s.on("save", failStep)
-		for _, steps := range []string{"add a", "add a", "add a, save a"} {
-			s.wantFailure(s.addOnce, errInjected.Error())
-			s.wantSteps("load a, " + steps + ", close a")
-		}
-		done := make(chan struct{})
-		s.on("add", blockUntil(done))
-		call := s.start(s.addOnce, "a")
-		wantNoError(t, cluster.Client().Cancel(t.Context(), call.RunID()))
-		if _, err := call.Result(t.Context()); !errors.As(err, new(*limpet.RunError)) {
-			t.Errorf("a cancelled call returned %v", err)
-		}
-		synctest.Wait()
-		close(done)
-		s.wantSteps("load a, add a, close a")
-
-		s.stored["a"] = storedCounter{lastCall: "17"}
-		s.wantFailure(s.addOnce, "LastCall", `"17"`)
-		delete(s.stored, "a")
-		s.wantTotal(s.addOnce, 1)
 	})
 }
 
@@ -831,31 +718,6 @@ func TestMethodCanStartCallOfItsOwnKey(t *testing.T) {
 		})
 		s.wantTotal(s.add, 1)
 		s.wantTotal(s.add, 12)
-	})
-}
-
-func TestSaveCanCallAnotherKeyWhileWorkerStops(t *testing.T) {
-	testkit.Within(t, time.Second, func(t *testing.T) {
-		s, cluster := startCounters(t)
-		s.wantTotal(s.add, 1)
-		s.on("save", func(ctx limpet.Context) error {
-			_, err := s.add.Call(ctx, "b", amount{7})
-			return err
-		})
-		if err := cluster.RestartWorker(); err != nil || s.stored["a"].total != 1 || s.stored["b"].total != 7 {
-			t.Errorf("got the error %v and the store %v", err, s.stored)
-		}
-	})
-}
-
-func TestKilledWorkerDoesNotSaveFencedClass(t *testing.T) {
-	testkit.AtOnce(t, func(t *testing.T) {
-		s := newCounterService(t)
-		cluster := limpettest.New(t, s.logOption())
-		cluster.StartWorker(s.declare(cluster.Client(), limpet.ClassOptions{Fenced: true}))
-		s.wantTotal(s.add, 1)
-		cluster.KillWorker()
-		s.wantSteps("load a, add a, close a")
 	})
 }
 

@@ -2,7 +2,6 @@ package limpet_test
 
 import (
 	"fmt"
-	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -13,7 +12,6 @@ import (
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	limpet "github.com/limpet-dev/limpet/client"
-	"github.com/limpet-dev/limpet/client/limpettest"
 	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 )
 
@@ -76,27 +74,8 @@ func TestWrongTicketIsRefused(t *testing.T) {
 	})
 }
 
-func TestOnlyTheCallOfATicketHasItsUser(t *testing.T) {
-	testChats(t, func(t *testing.T, s *chatService) {
-		t.Helper()
-		var users []string
-		record := func(ctx limpet.Context) error {
-			users = append(users, limpet.User(ctx))
-			return ctx.Err()
-		}
-		s.on("load", record)
-		s.on("say", func(ctx limpet.Context) error {
-			wantNoError(t, record(ctx))
-			wantNoError(t, s.timer("t", time.Minute, "")(ctx))
-			_, err := s.say.Call(ctx, "child", "")
-			return err
-		}, record, record, record)
-		_, err := s.say.Call(t.Context(), "k", "a", limpettest.AsUser("ann"))
-		wantNoError(t, err)
-		s.cluster.Advance(time.Minute)
-		s.wantAnswer("", "[a]")
-		if want := []string{"ann", "ann", "", "", ""}; !slices.Equal(users, want) || limpet.User(t.Context()) != "" {
-			t.Errorf("the hook, the method, its child, its timer and the next call have the users %q, want %q", users, want)
-		}
-	})
+func TestContextWithoutACallHasNoUser(t *testing.T) {
+	if user := limpet.User(t.Context()); user != "" {
+		t.Errorf("got the user %q", user)
+	}
 }

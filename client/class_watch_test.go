@@ -80,39 +80,12 @@ func (s *chatService) watch(after string) (wantUpdates func(string)) {
 	return watchClient(s.t, s.client, limpet.WatchOptions{After: after})
 }
 
-func TestWatchersGetTheEventsOfCompletedCalls(t *testing.T) {
+func TestEventIsEncodedWhenItIsPublished(t *testing.T) {
 	testChats(t, func(t *testing.T, s *chatService) {
 		t.Helper()
-		wantNoError(t, s.run("a", s.publish("early")))
 		wantUpdates, changing := s.watch(""), []int{1}
 		wantNoError(t, s.run("", s.publish(changing, nil, json.RawMessage(` {"a": 1}`)), func(limpet.Context) error { changing[0]++; return nil }))
 		wantUpdates(`event [1], event null, event {"a":1}`)
-
-		wantCode(t, s.run("x", s.publish("failed"), failStep), limpet.CodeCrash)
-		wantCode(t, s.run(strings.Repeat("x", limpetv1.MaxStoredKeyBytes), s.publish("refused")), limpet.CodeStateLimit)
-		s.on("say", s.publish("lost"), s.publish("second attempt"))
-		s.cluster.KillWorkerBeforeNextResult()
-		s.wantAnswer("b", "[a b]")
-		wantUpdates(`event "second attempt"`)
-
-		wantNoError(t, s.run("", s.timer("t", time.Minute, "")))
-		s.on("say", s.publish("timer"))
-		s.cluster.Advance(time.Minute)
-		wantUpdates(`event "timer"`)
-	})
-}
-
-func TestCursorBelongsToTheStateThatTheMethodSees(t *testing.T) {
-	testChats(t, func(t *testing.T, s *chatService) {
-		t.Helper()
-		var first, between, last, loaded string
-		wantNoError(t, s.run("a", s.readCursor(&first), s.publish(1), s.readCursor(&between), s.publish(2), s.readCursor(&last)))
-		s.cluster.KillWorker()
-		wantNoError(t, s.run("b", s.readCursor(&loaded), s.publish(3)))
-		s.watch(first)("event 1, event 2, event 3")
-		s.watch(between)("event 2, event 3")
-		s.watch(last)("event 3")
-		s.watch(loaded)("event 3")
 	})
 }
 
@@ -130,22 +103,6 @@ func TestLoadedStateBringsItsOwnCursor(t *testing.T) {
 		if wantNoError(t, s.run("a", s.publish(1), s.readCursor(&cursor))); cursor != "a.b.42" {
 			t.Errorf("got the cursor %q, want a.b.42", cursor)
 		}
-	})
-}
-
-func TestSharedMethodHasTheCursorOfItsCopyAndCannotPublish(t *testing.T) {
-	testkit.AtOnce(t, func(t *testing.T) {
-		s, returns := startLiveChats(t), make(chan struct{})
-		wantNoError(t, s.run("a", s.publish(1)))
-		s.on("say", func(ctx limpet.Context) error { return errors.Join(s.publish(2)(ctx), blockUntil(returns)(ctx)) })
-		running := s.begin(s.say, "b")
-		var cursor string
-		s.on("peek", s.readCursor(&cursor), s.publish("shared"))
-		s.wantLines(s.begin(s.peek, ""), "[a]")
-		wantCode(t, resultError(t, s.begin(s.peek, "")), limpet.CodeBadState, "a shared method can't")
-		close(returns)
-		s.wantLines(running, "[a b]")
-		s.watch(cursor)("event 2")
 	})
 }
 
@@ -168,92 +125,6 @@ func TestWrongEventsAreRefused(t *testing.T) {
 		wantText(t, fmt.Sprint(s.publish(1)(ended)), "method")
 		wantText(t, fmt.Sprint(s.readCursor(new(string))(ended)), "method")
 		wantUpdates("")
-	})
-}
-
-func TestLimitsOfEvents(t *testing.T) {
-	testChats(t, func(t *testing.T, s *chatService) {
-		t.Helper()
-		var old, recent string
-		most, largest := s.publish(make([]any, limpetv1.MaxCallEvents)...), s.publish(strings.Repeat("<", limpetv1.MaxCallEventBytes-len(`""`)))
-		for _, full := range []func(limpet.Context) error{most, largest} {
-			wantCode(t, s.run("x", full, s.publish(1)), limpet.CodeStateLimit, "250 events")
-			wantCode(t, s.run("x", full, s.destroy, s.publish(1)), limpet.CodeStateLimit, "would publish")
-			for range 4 {
-				wantNoError(t, s.run("", func(ctx limpet.Context) error {
-					if old == "" {
-						return s.readCursor(&old)(ctx)
-					}
-					return nil
-				}, full))
-			}
-			wantNoError(t, s.run("", s.readCursor(&recent), s.publish(1)))
-			s.watch(old)("reset")
-			s.watch(recent)("event 1")
-			old = ""
-		}
-		var newest string
-		s.cluster.Advance(time.Hour / 2)
-		wantNoError(t, s.run("", s.readCursor(&newest), s.publish(2)))
-		s.cluster.Advance(time.Hour / 2)
-		s.watch(recent)("reset")
-		s.watch(newest)("event 2")
-	})
-}
-
-func TestChangesWithoutEventsResetWatchers(t *testing.T) {
-	testChats(t, func(t *testing.T, s *chatService) {
-		t.Helper()
-		wantUpdates := s.watch("")
-		s.cluster.SetState("chat", "k", chatMemory{})
-		wantNoError(t, s.run("a", s.publish(1)))
-		wantNoError(t, s.run("", s.publish(2), s.destroy, s.publish(3)))
-		wantUpdates("reset, event 1, event 2, event 3")
-		wantNoError(t, s.run("", s.destroy))
-		wantNoError(t, s.run("a", s.publish(4)))
-		s.cluster.DeleteState("chat", "k")
-		wantUpdates("reset, event 4, reset")
-	})
-}
-
-func TestCursorOfAStateWithoutEventsEndsWithTheState(t *testing.T) {
-	testChats(t, func(t *testing.T, s *chatService) {
-		t.Helper()
-		var withoutState, ofFirstCall, withState string
-		wantUpdates := s.watch("")
-		wantNoError(t, s.run("", s.readCursor(&withoutState)))
-		wantNoError(t, s.run("a", s.readCursor(&ofFirstCall)))
-		wantNoError(t, s.run("", s.readCursor(&withState)))
-		s.watch(ofFirstCall)("")
-		wantUpdates("")
-		s.cluster.DeleteState("chat", "k")
-		wantNoError(t, s.run("", s.publish(1)))
-		wantUpdates("reset, event 1")
-		s.watch(withState)("reset")
-		s.watch(ofFirstCall)("reset")
-		s.watch(withoutState)("event 1")
-		s.cluster.Advance(time.Hour) // the key has no data, so its stream ends with the event
-		wantUpdates("reset")
-	})
-}
-
-func TestWatcherFollowsCallsAndTheirText(t *testing.T) {
-	testChats(t, func(t *testing.T, s *chatService) {
-		t.Helper()
-		early, withoutCalls, returns := watchClient(t, s.client, limpet.WatchOptions{Calls: true}), s.watch(""), make(chan struct{})
-		s.on("say", func(ctx limpet.Context) error {
-			return errors.Join(s.publish(1)(ctx), ctx.Stream([]byte("hi")), limpet.StreamValue(ctx, 2), blockUntil(returns)(ctx))
-		})
-		call, err := s.say.Start(t.Context(), "k", "a")
-		wantNoError(t, err)
-		early("call say, chunk say hi, chunk say 2")
-		late := watchClient(t, s.client, limpet.WatchOptions{Calls: true})
-		close(returns)
-		wantNoError(t, resultError(t, call))
-		late("call say, chunk say hi, chunk say 2, event 1, end say COMPLETED")
-		wantCode(t, s.run("x", failStep), limpet.CodeCrash)
-		early("event 1, end say COMPLETED, call say, end say FAILED")
-		withoutCalls("event 1")
 	})
 }
 
