@@ -15,19 +15,12 @@ import (
 // names limits and pins. Users of classes know neither. They see a line of calls, with one call at its front. This file
 // describes that line, and chooses the words for a reason. Clients get the same codes for calls as for other task runs.
 
-// IsCall reports whether a task run calls the method of a class.
-func IsCall(v state.View, t *state.TaskRun) bool {
-	version, hasVersion := v.Version(t.Version)
-	r, hasRun := v.Run(t.Run)
-	return hasVersion && hasRun && r.UsesKey() && version.IsMethod()
-}
-
 // BelongsToClass reports whether a task run calls a method, or frees a key of one of its worker's classes.
 func BelongsToClass(v state.View, t *state.TaskRun) bool {
 	r, hasRun := v.Run(t.Run)
 	p, isPinned := v.Pin(t.Run)
 	if !hasRun || !isPinned || !r.FreesKey() {
-		return IsCall(v, t)
+		return v.IsCall(t)
 	}
 	w, hasWorker := v.Worker(p.Worker)
 	flow, hasWorkflow := v.WorkflowByID(r.Workflow)
@@ -38,7 +31,7 @@ func BelongsToClass(v state.View, t *state.TaskRun) bool {
 // returns nil.
 func CallAhead(v state.View, t *state.TaskRun, why cause.Reason) *state.TaskRun {
 	mayBeTurn := why.Code == cause.LimitFull || why.Code == cause.KeyLineFull
-	if !mayBeTurn || !IsCall(v, t) {
+	if !mayBeTurn || !v.IsCall(t) {
 		return nil
 	}
 	r := v.MustRun(t.Run)
@@ -165,7 +158,7 @@ func callTimeoutReason(v state.View, t *state.TaskRun, timeout cause.Reason) cau
 
 // bindingForTurn returns the binding of the key whose turn the held task run t has, or nil if t isn't an ordinary call.
 func bindingForTurn(v state.View, t *state.TaskRun) *state.Binding {
-	if t.Fence == 0 || !v.Has(feature.InterruptedCalls) || !IsCall(v, t) {
+	if t.Fence == 0 || !v.Has(feature.InterruptedCalls) || !v.IsCall(t) {
 		return nil
 	}
 	r := v.MustRun(t.Run)

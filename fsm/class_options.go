@@ -188,7 +188,7 @@ func nextMethodCheck(t *state.TaskRun, now state.Instant) state.Instant {
 	return max(t.QueuedAt.Add(wait), now.Add(1))
 }
 
-// The following functions apply the options of a definition, Stored and Unrecorded, to its runs.
+// The following functions apply the options of a definition, which are Stored, SharedMethod and Unrecorded.
 //
 // In a deploy that makes a class stored, old workers would complete calls without storing them. So a stored method has an
 // action of its own, which only new workers register. They register the old action too, for the calls that wait already. An

@@ -12,13 +12,12 @@ import (
 // If the task needs another attempt, its function runs again from the start. It receives the stored results, and so
 // continues where the last attempt has stopped. See [state.DurableLog].
 //
-//	durable_match.go    finds the stored step that a request repeats, or the position for a new step
+//	durable_match.go    the stored step that a request repeats, refused steps, and failed steps that are taken anew
 //	durable_wait.go     waits for sleeps and events
 //	durable_lookback.go events that were pushed before a wait began
 //	durable_child.go    child runs and memos
-//	durable_match.go  refused steps, and failed steps that a retry or a replay takes anew
-//	durable_evict.go    a task leaves its worker, and is queued again when a step ends
-//	durable_evict.go     a task leaves its worker, and tries again after a pause
+//	durable_evict.go    a task leaves its worker, and is queued again when a step ends or after a pause
+//	durable_stream.go   the record of a worker's stream of steps
 //	durable_output.go   streamed output that a later attempt sends again
 //
 // Each attempt has its own number, also after an eviction, so that reports and steps of an earlier one are refused.

@@ -284,7 +284,7 @@ func (m *Machine) endHoldPause(t *state.TaskRun) {
 	s.SetTaskRun(&next)
 }
 
-// hasReadyWorker reports whether a worker could run the next attempt of a held task, if it had a free slot. It also returns
+// hasReadyWorker reports whether a worker could run the next attempt of a task on hold, if it had a free slot. It also returns
 // true if the task must be queued to fail, because its worker is gone for good.
 func (m *Machine) hasReadyWorker(t *state.TaskRun, l *state.DurableLog) bool {
 	s := m.st

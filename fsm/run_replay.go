@@ -16,8 +16,8 @@ import (
 // # Steps
 //
 //  1. readPastRuns decodes the records that the proposing node has read from its history.
-//  2. [PlanReplay] decides for each run which tasks run again, in which version and on which worker (run_replay_plan.go and
-//     run_replay_plan.go). It changes nothing, so nodes call it too, for previews.
+//  2. [PlanReplay] decides for each run which tasks run again, in which version and on which worker (run_replay_plan.go).
+//     It changes nothing, so nodes call it too, for previews.
 //  3. storePlannedRuns returns the runs from the history to the state. From here on, their age makes no difference.
 //  4. replayPlannedRun resets the tasks.
 //

@@ -70,7 +70,7 @@ func (m *Machine) reassignmentLimit(t *state.TaskRun) (limit int32, has bool) {
 // runsAtMostOnce reports whether t is a call that has had a worker, and whose method must not run twice.
 func (m *Machine) runsAtMostOnce(t *state.TaskRun) bool {
 	s := m.st
-	if t.Worker == "" || !s.Has(feature.SpentCalls) || !IsCall(s.View, t) {
+	if t.Worker == "" || !s.Has(feature.SpentCalls) || !s.IsCall(t) {
 		return false
 	}
 	if w, known := s.Worker(t.Worker); known && runsAtMostOnceAt(w, s.MustVersion(t.Version)) {
@@ -86,7 +86,7 @@ func isDeclaredAtMostOnce(method *definition.Task) bool {
 
 // hasSpentChild reports whether t is a call with a child that must not start again. A new run in the place of t would start it.
 func hasSpentChild(s state.View, t *state.TaskRun) bool {
-	return s.Has(feature.SpentCalls) && IsCall(s, t) && s.MustRun(t.Run).ParentTaskRun != "" &&
+	return s.Has(feature.SpentCalls) && s.IsCall(t) && s.MustRun(t.Run).ParentTaskRun != "" &&
 		slices.ContainsFunc(s.SpawnedTaskRuns(t.ID), (*state.TaskRun).MustNotStartAgain)
 }
 

@@ -179,7 +179,7 @@ func (m *Machine) scheduleTimeoutReason(t *state.TaskRun) endReason {
 		most = maxNamedReasons
 	}
 	timeout := cause.ScheduleTimeout.Because(s.Task(t).Name, waited.String()).From(why[:min(most, len(why))]...)
-	if s.Has(feature.CallTimeoutReasons) && IsCall(s.View, t) {
+	if s.Has(feature.CallTimeoutReasons) && s.IsCall(t) {
 		timeout = callTimeoutReason(s.View, t, timeout)
 	}
 	return m.newStoredEndReason(cause.ScheduleTimeout, timeout)

@@ -353,9 +353,9 @@ func (m *Machine) replaceProcess(w, registered *state.Worker, sameProcess bool) 
 	next.DrainKeys, next.Process = w.DrainKeys, w.Process
 	// The registration ends a drain that was completed or during which the worker unsubscribed. It also ends a mode that
 	// the previous process has set.
-	hasLeftDrain := w.HasUnsubscribed() && w.Mode == state.ModeDraining
+	hasUnsubscribedInDrain := w.HasUnsubscribed() && w.Mode == state.ModeDraining
 	isModeOfOldProcess := w.OwnMode && !sameProcess
-	if w.Drained || hasLeftDrain || isModeOfOldProcess {
+	if w.Drained || hasUnsubscribedInDrain || isModeOfOldProcess {
 		next.EndOwnMode()
 	}
 	// Count the used slots again, because the process may have other slot types than before.

@@ -98,7 +98,7 @@ func TestChildBorrowsSlotsInSamePass(t *testing.T) {
 
 // Task runs with the same requirements form a queue. The first one can leave the queue without an assignment, because
 // another task has pinned its run to a worker. The scheduler must then go on with the rest of the queue.
-func TestPinnedTaskDoesNotBlockItsClass(t *testing.T) {
+func TestPinnedTaskDoesNotBlockItsCohort(t *testing.T) {
 	w := schedulertest.NewMachine(t)
 	w.RegisterWorkflow("w", limpetv1.Strategy_STRATEGY_SOFT, &limpetv1.TaskDefinition{Name: "a"}, &limpetv1.TaskDefinition{Name: "b"})
 	w.AddWorker(1, nil, "w:a")
@@ -221,7 +221,7 @@ func TestUnstableWorkerIsLastChoice(t *testing.T) {
 
 // The first of several runs with the same requirements may wait for a worker with room for all of its tasks. If another
 // of its tasks then finds a worker, the same call of Decide must try the runs behind it again.
-func TestLatePinDoesNotBlockItsClass(t *testing.T) {
+func TestLatePinDoesNotBlockItsCohort(t *testing.T) {
 	for _, c := range [][2]string{{"a", "b"}, {"b", "a"}} { // try both orders of the two tasks in the queues
 		waits, goes := c[0], c[1]
 		s := schedulertest.NewScript(t)

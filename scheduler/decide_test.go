@@ -327,9 +327,9 @@ func BenchmarkManyWishes(b *testing.B) {
 	}
 }
 
-// BenchmarkManyClasses measures one call of Decide while many task runs each require a different label. The time must
+// BenchmarkManyCohorts measures one call of Decide while many task runs each require a different label. The time must
 // stay limited as their number grows.
-func BenchmarkManyClasses(b *testing.B) {
+func BenchmarkManyCohorts(b *testing.B) {
 	for _, waiting := range []int{100, 10_000, 100_000} {
 		b.Run(fmt.Sprint("waiting=", waiting), func(b *testing.B) {
 			w := schedulertest.NewMachine(b)
@@ -383,7 +383,7 @@ func TestEntryLimitsAssignments(t *testing.T) {
 
 // After each assignment, the scheduler continues with the waiting task run that has the highest priority, even if that
 // one needs another worker.
-func TestClassesTakeTurns(t *testing.T) {
+func TestCohortsTakeTurns(t *testing.T) {
 	checkPlacements(t, "flow w NONE a\nflow x NONE a\nrun w1 w priority=3\nrun x1 x priority=2\nrun x2 x priority=1\nrun w2 w priority=2\nrun w3 w priority=1", []placementCase{
 		{"", "worker one 4 w x", "w1.a on one LEAST_LOADED, x1.a on one LEAST_LOADED, w2.a on one LEAST_LOADED, x2.a on one LEAST_LOADED"},
 	})

@@ -158,7 +158,7 @@ func TestDecideLeavesNothingToAssign(t *testing.T) {
 		before := c.FSM.View()
 		c.AssignAll()
 		for _, more := range scheduler.Plan(c.FSM.View()) {
-			if t, _ := before.TaskRun(state.TaskRunID(more.GetAssign().GetTaskRunId())); !waitsBehindClass(before, t) {
+			if t, _ := before.TaskRun(state.TaskRunID(more.GetAssign().GetTaskRunId())); !waitsBehindCohort(before, t) {
 				r.Fatalf("second pass added %v", more)
 			}
 		}
@@ -204,17 +204,17 @@ func (c *randomMachine) checkWaitReason(v state.View, run *state.Run, t *state.T
 			continue
 		case version.Sticky == definition.StrategySoft && !t.Overflow && !w.Fits(need) && c.canRunWhenIdle(v, t, need):
 			continue // the run first waits a little for a worker with room for all of its tasks
-		case waitsBehindClass(v, t):
+		case waitsBehindCohort(v, t):
 			continue
 		}
 		c.r.Fatalf("task %s of run %s (%s, pin %+v, overflow %t) waits, but worker %s could take it", v.Task(t).Name, run.ID, version.Sticky, pin, t.Overflow, w.ID)
 	}
 }
 
-// waitsBehindClass reports whether the task run is skipped because an earlier one with the same requirements found no
+// waitsBehindCohort reports whether the task run is skipped because an earlier one with the same requirements found no
 // worker. The earlier one may need more: the first task run of a SOFT run waits a little for a worker with room for the
 // whole run.
-func waitsBehindClass(v state.View, t *state.TaskRun) bool {
+func waitsBehindCohort(v state.View, t *state.TaskRun) bool {
 	mine, _ := v.Run(t.Run)
 	_, labels := mine.RequirementsKey()
 	for run := range v.Runs(false) {

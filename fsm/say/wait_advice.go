@@ -14,7 +14,7 @@ import (
 // the class of the reason.
 type Urgency string
 
-// The classes.
+// The urgencies.
 const (
 	// Wait means that the reason disappears by itself.
 	Wait Urgency = "wait"

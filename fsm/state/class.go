@@ -140,10 +140,11 @@ func (v View) IsStoredClass(t TenantID, class string) bool {
 	return v.hasMethodWhere(t, class, func(m *Version) bool { return m.Stored }) || v.HasStoredKeys(t, class)
 }
 
-// IsCall reports whether a run is a call: it runs a method, and uses a key.
-func (v View) IsCall(r *Run) bool {
-	version, ok := v.Version(r.Version)
-	return ok && version.IsMethod() && r.UsesKey()
+// IsCall reports whether a task run is a call: it runs a method, and its run uses a key.
+func (v View) IsCall(t *TaskRun) bool {
+	version, hasVersion := v.Version(t.Version)
+	r, hasRun := v.Run(t.Run)
+	return hasVersion && hasRun && r.UsesKey() && version.IsMethod()
 }
 
 // MemberOf returns the class and the method of a version of a tenant's workflow. The method is empty if the workflow frees the

@@ -57,7 +57,7 @@ func (v View) IdempotencyRecord(t TenantID, key string) (*IdempotencyRecord, boo
 //
 //go:noinline
 func (v View) CountIdempotencyRecords() (n, bytes int) {
-	return tablesOf(v).idempotencyKeys.Len(), tablesOf(v).holdBytes
+	return tablesOf(v).idempotencyKeys.Len(), tablesOf(v).idempotencyBytes
 }
 
 // SetIdempotencyRecord assigns an idempotency key to a run, even if another run has it.
@@ -92,7 +92,7 @@ func (s *State) indexIdempotencyRecord(x *IdempotencyRecord) {
 }
 
 func (s *State) addIdempotencySize(x *IdempotencyRecord, sign int) {
-	tablesOf(s.View).holdBytes += sign * x.Cost()
+	tablesOf(s.View).idempotencyBytes += sign * x.Cost()
 	s.addUsage(x.Tenant, x.usage(sign))
 }
 
@@ -147,8 +147,8 @@ func (c *checker) checkIdempotencyRecords(used map[TenantID]Usage) {
 		}
 		return true
 	})
-	if s := tablesOf(c.v); s.idempotencyKeys.Len() != s.expiringIdempotency.Len() || bytes != s.holdBytes {
-		c.addProblem("indexes: idempotency keys %d/%d, bytes %d/%d (true/indexed)", s.idempotencyKeys.Len(), s.expiringIdempotency.Len(), bytes, s.holdBytes)
+	if s := tablesOf(c.v); s.idempotencyKeys.Len() != s.expiringIdempotency.Len() || bytes != s.idempotencyBytes {
+		c.addProblem("indexes: idempotency keys %d/%d, bytes %d/%d (true/indexed)", s.idempotencyKeys.Len(), s.expiringIdempotency.Len(), bytes, s.idempotencyBytes)
 	}
 }
 

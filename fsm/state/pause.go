@@ -77,7 +77,7 @@ func (v View) PauseOf(t *TaskRun) *Pause {
 // other call may pass it: the store remembers only the latest call.
 func (v View) IgnoresPause(r *Run, t *TaskRun) bool {
 	hasUnknownOutcome := !t.Commits && (t.Requeues > 0 || t.Cause == cause.ExecutionTimeout)
-	mustKeepTurn := hasUnknownOutcome && v.Has(feature.YieldedTurns) && v.IsCall(r) && !v.IsSharedCall(r)
+	mustKeepTurn := hasUnknownOutcome && v.Has(feature.YieldedTurns) && r.UsesKey() && v.MustVersion(r.Version).IsMethod() && !v.IsSharedCall(r)
 	return !t.Paused && (v.IsGuarded(r) || mustKeepTurn)
 }
 

@@ -124,7 +124,7 @@ func (h QueueHead) Before(o QueueHead) bool {
 	return cmp.Or(cmp.Compare(o.Priority, h.Priority), cmp.Compare(h.Seq, o.Seq), strings.Compare(h.Cohort, o.Cohort)) < 0
 }
 
-// Cohort returns the first queued task run of a cohort, which contains the task runs with the same requirements for a
+// CohortHead returns the first queued task run of a cohort, which contains the task runs with the same requirements for a
 // worker.
 func (v View) CohortHead(cohort string) (QueueHead, bool) {
 	k, ok := v.firstOfCohort(cohort)

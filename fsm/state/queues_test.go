@@ -192,7 +192,7 @@ func TestSchedulerPassVisitsEachQueueOnce(t *testing.T) {
 		for h, ok := w.NextCohort(state.QueueHead{}); ok && len(got) <= len(want); h, ok = w.NextCohort(h) {
 			got = append(got, h)
 			if same, _ := w.CohortHead(h.Cohort); same != h {
-				t.Errorf("NextCohort returned %+v, but Cohort returned %+v", h, same)
+				t.Errorf("NextCohort returned %+v, but CohortHead returned %+v", h, same)
 			}
 		}
 		expectEqual(t, "cohorts", got, want)

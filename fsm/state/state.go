@@ -136,7 +136,7 @@ type tables struct {
 	batches               *limitstate.Batches                   // nil if no task run waits for a batch or is in one
 	// These are total sizes in bytes. payloadBytes is for the data of all runs, liveBytes for the data of unfinished
 	// runs, and outputBytes for log lines and streamed output.
-	eventBytes, payloadBytes, liveBytes, outputBytes, definitionBytes, workerBytes, scheduleBytes, holdBytes, filterBytes int
+	eventBytes, payloadBytes, liveBytes, outputBytes, definitionBytes, workerBytes, scheduleBytes, idempotencyBytes, filterBytes int
 
 	scopedEventBytes int // the part of eventBytes that belongs to events with a scope
 

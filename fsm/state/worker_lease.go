@@ -106,8 +106,8 @@ func (w *Worker) IsSuperseded() bool { return w.Lease.Cause == cause.StateGone }
 // CanBeReplaced reports whether another process may take over the worker's identity. Its lease must be lost, or it must
 // have registered without ever opening a stream.
 func (w *Worker) CanBeReplaced() bool {
-	isDisconnected := w.Lease.State == LeaseSuspect && w.Lease.Session == ""
-	return w.Lease.State == LeaseLost || isDisconnected
+	hasNeverOpenedStream := w.Lease.State == LeaseSuspect && w.Lease.Session == ""
+	return w.Lease.State == LeaseLost || hasNeverOpenedStream
 }
 
 // Caller identifies the process that makes a call. It contains the ID of the token, and the incarnation of the process,

@@ -90,8 +90,8 @@ func (w *Worker) StatusReason() *cause.Reason {
 // gone, that mode means nothing any more, and StatusMode returns the mode that a new process would get.
 func (w *Worker) StatusMode() Mode {
 	gone := w.Lease.State == LeaseLost || w.DiedAfterUnsubscribing()
-	hasLeftDrain := w.HasUnsubscribed() && w.Mode == ModeDraining
-	endsWithProcess := w.OwnMode || hasLeftDrain
+	hasUnsubscribedInDrain := w.HasUnsubscribed() && w.Mode == ModeDraining
+	endsWithProcess := w.OwnMode || hasUnsubscribedInDrain
 	switch {
 	case w.Identity == "" && w.Status() == WorkerStopped:
 		return ModeActive // no new process continues as this worker

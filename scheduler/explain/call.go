@@ -96,7 +96,7 @@ func factsForCall(v *tenantWorkers, t *state.TaskRun, why cause.Reason) []string
 // objectionsTo is like [fsm.Objections]. A call has one task, so an objection to all its tasks would only repeat the others.
 func objectionsTo(v state.View, w *state.Worker, t *state.TaskRun) []cause.Reason {
 	all := fsm.Objections(v, w, t)
-	if len(all) < 2 || !fsm.IsCall(v, t) {
+	if len(all) < 2 || !v.IsCall(t) {
 		return all
 	}
 	return slices.DeleteFunc(all, func(why cause.Reason) bool { return why.Code == cause.WorkerNotForAll })

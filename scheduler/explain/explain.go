@@ -227,7 +227,7 @@ func explainTaskBriefly(v *tenantWorkers, t *state.TaskRun) *limpetv1.Explanatio
 	if !t.Status.Final() && t.Status != state.Running {
 		for _, why := range v.waitReasons(t) {
 			x := explainTaskReason(v.View, t, why)
-			if fsm.IsCall(v.View, t) {
+			if v.IsCall(t) {
 				x.Evidence = factsForCall(v, t, why)
 			} else {
 				x.Evidence = factsForReason(v, t, why)
@@ -241,7 +241,7 @@ func explainTaskBriefly(v *tenantWorkers, t *state.TaskRun) *limpetv1.Explanatio
 			why = why.From(*because)
 		}
 		x := explainTaskReason(v.View, t, why)
-		if !fsm.IsCall(v.View, t) { // the summary has all the facts that matter for a call
+		if !v.IsCall(t) { // the summary has all the facts that matter for a call
 			x.Evidence = pinFacts(v.View, t, why)
 		}
 		e.Reasons = append(e.GetReasons(), x)
@@ -364,7 +364,7 @@ func explainPlacement(v state.View, t *state.TaskRun) *limpetv1.Placement {
 func placementSummary(v state.View, t *state.TaskRun, pin *state.Pin, p *limpetv1.Placement) string {
 	switch t.Reason {
 	case scheduler.ReasonPinned:
-		if fsm.IsCall(v, t) {
+		if v.IsCall(t) {
 			return onWorkerOfKey
 		}
 		if pin == nil {

@@ -21,7 +21,7 @@ import (
 func factsForReason(v *tenantWorkers, t *state.TaskRun, why cause.Reason) []string {
 	if r, ok := v.Run(t.Run); ok && r.UsesKey() {
 		if t.WaitsForKey {
-			return deferralFacts(v.View, r.Sticky.ID, fsm.IsCall(v.View, t))
+			return deferralFacts(v.View, r.Sticky.ID, v.IsCall(t))
 		}
 		switch space := r.Sticky.ID.Space(); why.Code { //nolint:exhaustive // the other codes follow
 		case cause.WorkersAtMax, cause.WorkersKeepKeys:
@@ -145,11 +145,11 @@ func objectionText(v state.View, w *state.Worker, t *state.TaskRun, why cause.Re
 	case cause.PinnedElsewhere:
 		return "is not the worker that the run is pinned to"
 	case cause.WorkerAtMax:
-		if fsm.IsCall(v, t) {
+		if v.IsCall(t) {
 			return "has reached max_keys"
 		}
 	case cause.ActionMissing:
-		if fsm.IsCall(v, t) {
+		if v.IsCall(t) {
 			return "doesn't have the method"
 		}
 	}
@@ -252,7 +252,7 @@ func slotHolders(v state.View, w *state.Worker, wanted []definition.Slots) []str
 				continue
 			}
 			text := fmt.Sprintf("%s of run %s has used %s for %s", v.Task(t).Name, t.Run, slotText(v.Task(t).Slots), ageText(v, t.AssignedWall))
-			if fsm.IsCall(v, t) {
+			if v.IsCall(t) {
 				text = callSlotHolder(v, t)
 			}
 			if !yield(text) {

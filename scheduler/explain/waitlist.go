@@ -420,7 +420,7 @@ func (l *waitlist) groupMessage(g *waitGroup) *limpetv1.WaitingGroup {
 		Code: string(g.code), Class: string(say.UrgencyOf(g.code)), Detail: g.detail, Count: int64(g.taskRunCount), AtLeast: g.countIsMinimum, OldestMs: g.longestWait.Milliseconds(),
 		Label: g.label,
 	}
-	if len(g.tasks) == 0 || !fsm.IsCall(l.view, g.tasks[0]) {
+	if len(g.tasks) == 0 || !l.view.IsCall(g.tasks[0]) {
 		return out
 	}
 	t := g.tasks[0]

@@ -34,10 +34,10 @@ func (d *Cluster) currentWorker(ctx context.Context, p WorkerProcess) (state.Vie
 	if err := d.WaitUpToDate(ctx); err != nil {
 		return state.View{}, nil, err
 	}
-	return d.ownWorker(p)
+	return d.workerOfProcess(p)
 }
 
-func (d *Cluster) ownWorker(p WorkerProcess) (state.View, *state.Worker, error) {
+func (d *Cluster) workerOfProcess(p WorkerProcess) (state.View, *state.Worker, error) {
 	view := clusterapi.ViewNow(d.Backend)
 	w, ok := view.Worker(p.ID)
 	if !ok || w.Tenant != p.Tenant {
@@ -85,7 +85,7 @@ func (d *Cluster) HandOver(ctx context.Context, p WorkerProcess, deadline time.D
 		if err != nil {
 			return 0, nil, err
 		}
-		if view, w, err = d.ownWorker(p); err != nil {
+		if view, w, err = d.workerOfProcess(p); err != nil {
 			return 0, nil, err
 		}
 	}

@@ -35,6 +35,7 @@ func BindingState(b *state.Binding) string {
 	return "busy"
 }
 
+// IsKeyLimit reports whether a concurrency limit declares the sticky key of its workflow.
 func IsKeyLimit(l *limpetv1.Concurrency) bool {
 	return strings.HasPrefix(l.GetName(), limpetv1.StickyKeyPrefix)
 }

@@ -13,8 +13,10 @@
 //	watch.go       watchers get the events and the running calls of a key
 //	ticket.go      a ticket lets a browser call and watch one key
 //
-// The packages rpc, rest and admin only decode requests and encode answers. Nothing here outlives a request, so a caller can
-// continue at any node.
+// The packages rpc, rest and admin decode requests and encode answers. They add only what belongs to their callers: rest
+// enforces the tickets of browsers, and admin writes audit records and imports and deletes keys.
+//
+// Nothing here outlives a request, so a caller can continue at any node.
 package class
 
 import (

@@ -29,11 +29,10 @@ const maxNamesInHint = 20
 // MethodOf returns the name of a run's method in lower case. It returns false if the run is not the call of a method.
 func MethodOf(view state.View, run *state.Run) (string, bool) {
 	v, ok := view.Version(run.Version)
-	if !ok {
+	if !ok || !v.IsCallable() {
 		return "", false
 	}
-	method, ok := v.CallableMethod()
-	return strings.ToLower(method), ok
+	return strings.CutPrefix(strings.ToLower(v.Name), strings.ToLower(v.KeySpace)+".") // lower case can change the length of the space
 }
 
 // CheckMethodCall returns an error if one of the names in the call of a method is invalid.

@@ -30,8 +30,9 @@ const (
 	maxComparedChildren = 1000
 )
 
-// Start starts a call, and returns its run. All callers come here: HTTP, the libraries, the published SDKs and operators. They
-// use the same requests for methods and for other workflows, so Start accepts any workflow.
+// Start starts a call, and returns its run. Each request for a single run comes here: from HTTP, the libraries, the published
+// SDKs and operators. They use the same requests for methods and for other workflows, so Start accepts any workflow. Bulk
+// triggers and the steps of durable tasks have commands of their own, and the state machine starts the calls of timers.
 //
 // With an idempotency key, which can be nil, Start returns the run of an earlier call with the same key. If a later attempt of
 // a method makes another call than an earlier attempt, the method's log gets a warning.
@@ -175,7 +176,7 @@ func findReplacedCall(v state.View, tenant state.TenantID, spec *limpetv1.RunSpe
 	r := v.NextChildRun(parent.ID, "")
 	for examined := 0; r != nil && examined < maxComparedChildren; examined++ {
 		if r.ChildIndex == spec.GetChildIndex() && r.Tenant == tenant && r.CreatedWall <= parent.AssignedWall {
-			if kept, _ := v.ChildRun(r.ChildKey); kept == r.ID && fsm.IsCall(v, v.MustTaskRun(r.Tasks[0])) {
+			if kept, _ := v.ChildRun(r.ChildKey); kept == r.ID && v.IsCall(v.MustTaskRun(r.Tasks[0])) {
 				return r
 			}
 		}

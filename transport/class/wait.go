@@ -24,7 +24,7 @@ const recheckInterval = 15 * time.Second
 // Waiter waits for the end of one run, which is a call or a run of any other workflow. The wait has no state in the cluster, so
 // the caller can continue it at any node.
 type Waiter struct {
-	Backend clusterapi.Backend
+	Backend clusterapi.Backend // can be nil if Read is set
 	Hub     *session.Hub
 	// Limit is the longest wait, or [NoLimit]. With 0, the run is read once.
 	Limit time.Duration

@@ -19,8 +19,8 @@ import (
 
 // The port for browsers is public. It accepts only tickets, and serves four routes with the handlers of the HTTP port.
 //
-// This file checks the origin and the ticket of a request. browser_rights.go limits each user, browser_rights.go checks what
-// the ticket allows, and browser_answer.go and browser_answer.go remove internal details.
+// This file checks the origin and the ticket of a request. browser_rights.go limits each user and checks what the ticket
+// allows, and browser_answer.go removes internal details.
 //
 // If the origin, the ticket or the user's limits refuse a request, the node closes its connection. So a flood needs new
 // connections, and package netlimit slows these down.

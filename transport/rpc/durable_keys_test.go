@@ -106,9 +106,9 @@ func TestRetakenChildTakesOverItsIdempotencyKey(t *testing.T) {
 		failed := w.startPayments(a, 0, "a").GetTriggerRunsAck().GetRunEntries()[0].GetWorkflowRunExternalId()
 		w.cancel(failed)
 		got := w.startPayments(w.restart(a), 0, "a")
-		hold, _ := w.cluster.View().IdempotencyRecord(w.cluster.Tenant, "a")
-		if runs := got.GetTriggerRunsAck().GetRunEntries(); len(runs) != 1 || runs[0].GetWorkflowRunExternalId() == failed || string(hold.Run) == failed {
-			t.Errorf("the step is answered with %v, and run %s has the key; want a new run with the key", got, hold.Run)
+		record, _ := w.cluster.View().IdempotencyRecord(w.cluster.Tenant, "a")
+		if runs := got.GetTriggerRunsAck().GetRunEntries(); len(runs) != 1 || runs[0].GetWorkflowRunExternalId() == failed || string(record.Run) == failed {
+			t.Errorf("the step is answered with %v, and run %s has the key; want a new run with the key", got, record.Run)
 		}
 	})
 }

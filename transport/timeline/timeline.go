@@ -211,7 +211,7 @@ func (t *Timeline) Events(kind Type, after state.Seq, limit int, wanted func(*Ev
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for _, e := range slices.Backward(t.events[kind]) {
-		if isKnown := after > 0 && e.Seq <= after; isKnown || len(out) == limit {
+		if isAlreadySeen := after > 0 && e.Seq <= after; isAlreadySeen || len(out) == limit {
 			break
 		}
 		if wanted(&e) {
