@@ -6,33 +6,19 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
 	"log/slog"
-	"math/rand/v2"
-	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
-
-	"github.com/google/uuid"
-	"google.golang.org/grpc"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/client/internal/keystate"
 )
 
 const (
-	// sweepInterval is the time between two searches for instances whose keys have left the worker.
-	sweepInterval = time.Minute
-	// sweepTimeout limits the wait for the cluster in such a search, because a call may be waiting for it.
-	sweepTimeout = 5 * time.Second
-	// maxKeysPerSweepCall is the number of keys that a node checks in one call.
-	maxKeysPerSweepCall = 1000
 	// stalledAfter is how long a requested release waits for a method whose call has ended.
 	stalledAfter = 20 * time.Second
-	// defaultKeyIdle is the cluster's default for [ClassOptions.Idle].
-	defaultKeyIdle = 15 * time.Minute
 	// freeRunPriority is the priority that the cluster gives to free runs.
 	freeRunPriority = 3
 )
@@ -113,15 +99,6 @@ type instanceEntry struct {
 type lastCall struct {
 	RunID string `json:"run_id"`
 	callOutput
-}
-
-// classScope is one execution of a method or hook. Goroutines that it starts can outlive it, and keep its context.
-type classScope struct {
-	class, key string
-	isHook     bool
-	hasEnded   atomic.Bool
-	call       *storedCall // nil except in the ordinary methods of stored classes
-	shared     *sharedCall // nil except in shared methods
 }
 
 func newInstanceSet(w *Worker, c *class) *instanceSet {
@@ -287,42 +264,6 @@ func (s *instanceSet) callAndSave(task *taskContext, e *instanceEntry, method fu
 	return out, nil
 }
 
-// runMethod calls a method in a scope of its own. call is nil unless the class is stored.
-func (s *instanceSet) runMethod(task *taskContext, e *instanceEntry, call *storedCall, method func(Context, Stateful) (callOutput, error)) (out callOutput, err error) {
-	scope := s.openScope(task, e)
-	scope.scope.call = call
-	e.latestCall = nil
-	e.hasChanges.Store(true)
-	e.needsRescue.Store(false)
-	began := time.Now()
-	out, err = runInScope(scope, e.instance, method)
-	task.times.addSince(methodPart, began)
-	// A method that the stop has interrupted has done half of its work, and starts again on another worker.
-	wasInterrupted := s.isStopping.Load() && task.Err() != nil
-	e.needsRescue.Store(!wasInterrupted)
-	return out, err
-}
-
-// runInScope calls an ordinary or a shared method, and then ends its scope.
-func runInScope(task *taskContext, instance Stateful, method func(Context, Stateful) (callOutput, error)) (out callOutput, err error) {
-	defer task.scope.hasEnded.Store(true)
-	err = recovered(func() (err error) {
-		out, err = method(task, instance)
-		return err
-	})
-	if err == nil {
-		err = task.endText()
-	}
-	return out, err
-}
-
-func (s *instanceSet) openScope(task *taskContext, e *instanceEntry) *taskContext {
-	scope := task.withContext(task.Context)
-	scope.scope = &classScope{class: s.class.name, key: e.key}
-	scope.scope.hasEnded.Store(task.TaskRunID() == "") // without a task, a hook can't stream, and its calls have no parent
-	return scope
-}
-
 // free executes one attempt of a free run. After a failed Save, it keeps the instance if another attempt follows.
 func (s *instanceSet) free(ctx context.Context, key FreedKey) error {
 	// Nodes of release 0.1.0 let clients trigger the free workflow. Only the priority and the input mark a free run.
@@ -433,199 +374,6 @@ func (s *instanceSet) leave(e *instanceEntry) {
 	}
 }
 
-// load creates an instance. state is nil unless the class is stored.
-func (s *instanceSet) load(task *taskContext, e *instanceEntry, fence int64, state *keystate.State) error {
-	s.mu.Lock()
-	isFull := s.class.options.MaxKeys > 0 && len(s.entries) > s.class.options.MaxKeys
-	s.mu.Unlock()
-	if isFull {
-		s.sweep(task, 0)
-	}
-	began := time.Now()
-	fence, err := s.fenceForLoad(task, e.key, fence)
-	if err != nil {
-		task.times.addSince(loadPart, began)
-		return err
-	}
-	s.isDrained.Store(false) // if the drain goes on, the free run of this key says so
-	err = s.runHook(task, e, "Load", func(ctx Context) error {
-		instance := s.class.newInstance()
-		instance.instance().Key, instance.instance().Fence = e.key, fence
-		e.instance, e.fence, e.state = instance, fence, state
-		if err := s.attachState(e); err != nil {
-			return err
-		}
-		if loader, ok := instance.(Loader); ok {
-			return loader.Load(ctx)
-		}
-		return nil
-	})
-	if err == nil && state != nil {
-		err = s.checkStateAfterLoad(e)
-	}
-	task.times.addSince(loadPart, began)
-	e.needsRescue.Store(err == nil)
-	if err != nil {
-		s.removeInstance(e)
-	}
-	return err
-}
-
-func (s *instanceSet) save(task *taskContext, e *instanceEntry) error {
-	if saver, ok := e.instance.(Saver); ok {
-		defer task.times.addSince(savePart, time.Now())
-		if err := s.runHook(task, e, "Save", saver.Save); err != nil {
-			s.renewals.require(e.key, e.fence, true)
-			return err
-		}
-	}
-	e.hasChanges.Store(false)
-	return nil
-}
-
-// runHook calls Load, Save or Rollback, and logs its error.
-func (s *instanceSet) runHook(task *taskContext, e *instanceEntry, name string, hook func(Context) error) error {
-	// The cluster recognizes a child run by its number, and only some attempts call a hook. With shared numbers, the method
-	// would get the children of Load in the next attempt.
-	const firstNumber, numbers = 1 << 20, 1 << 30
-	scope := s.openScope(task, e)
-	defer scope.scope.hasEnded.Store(true)
-	scope.scope.isHook = true
-	scope.childCount = new(atomic.Int32)
-	scope.childCount.Store(firstNumber + rand.Int32N(numbers)) //nolint:gosec // needs no secure random number
-	scope.classCalls = &callCounter{prefix: uuid.NewString()}
-	err := recovered(func() error { return hook(scope) })
-	if err != nil {
-		s.log.Error("limpet: "+name+" failed", "key", e.key, "error", err)
-		return fmt.Errorf("%s of %s failed: %w", name, s.title(e), err)
-	}
-	return nil
-}
-
-// drop closes an instance that may have changes.
-func (s *instanceSet) drop(e *instanceEntry, reason string) {
-	s.reportUnsaved(e, s.log.Error, reason, true)
-	s.close(e)
-}
-
-// reportUnsaved logs and counts an instance once, if it has changes. It doesn't need the lock of the key.
-func (s *instanceSet) reportUnsaved(e *instanceEntry, log func(string, ...any), reason string, failsStop bool) {
-	if !e.hasChanges.Swap(false) || !s.class.hasSave {
-		return
-	}
-	s.unsaved.Add(1)
-	if failsStop && (s.isStopping.Load() || s.isDrained.Load()) {
-		s.unsavedInStop.Add(1)
-	}
-	log("limpet: an instance is dropped without being saved", "key", e.key, "reason", reason)
-}
-
-// close closes the loaded instance of an entry, if there is one, after its shared methods have returned or are abandoned.
-func (s *instanceSet) close(e *instanceEntry) {
-	if e.instance != nil {
-		e.gate.shut(sharedGrace)
-		s.renewals.require(e.key, e.fence, false)
-		s.removeInstance(e)
-	}
-}
-
-// removeInstance removes the instance of an entry, and calls its Close method.
-func (s *instanceSet) removeInstance(e *instanceEntry) {
-	closer, ok := e.instance.(io.Closer)
-	if e.state != nil {
-		defer s.logStrayChange(e.key, e.state, "a hook or a goroutine")
-	}
-	e.instance, e.latestCall, e.state = nil, nil, nil
-	e.needsRescue.Store(false)
-	if !ok {
-		return
-	}
-	defer e.times.addSince(savePart, time.Now())
-	if err := recovered(closer.Close); err != nil {
-		s.log.Error("limpet: Close failed", "key", e.key, "error", err)
-	}
-}
-
 func (s *instanceSet) title(e *instanceEntry) string {
 	return fmt.Sprintf("%s %q", s.class.name, e.key)
-}
-
-// sweepRegularly closes the instances that should have got a free run by now, if their keys have left. It returns when ctx
-// ends.
-func (s *instanceSet) sweepRegularly(ctx context.Context) {
-	tick := time.NewTicker(sweepInterval)
-	defer tick.Stop()
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-tick.C:
-			s.sweep(ctx, cmp.Or(s.class.options.Idle, defaultKeyIdle))
-		}
-	}
-}
-
-// sweep asks the cluster about the instances that have had no call for unusedFor, and closes those whose keys have left.
-func (s *instanceSet) sweep(ctx context.Context, unusedFor time.Duration) {
-	select {
-	case s.sweeping <- struct{}{}:
-		defer func() { <-s.sweeping }()
-	case <-ctx.Done():
-		return
-	}
-	for keys := range slices.Chunk(append(s.unusedKeys(unusedFor), s.renewals.list(s.class.name)...), maxKeysPerSweepCall) {
-		stale, err := s.findStaleKeys(ctx, keys)
-		if err != nil {
-			if ctx.Err() == nil {
-				s.log.Warn("limpet: failed to check which keys have left this worker", "error", err)
-			}
-			return
-		}
-		for _, key := range stale {
-			s.closeIfUnused(key)
-		}
-	}
-}
-
-func (s *instanceSet) unusedKeys(unusedFor time.Duration) (keys []*limpetv1.FencedKey) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	for _, e := range s.entries {
-		if e.users == 0 && time.Since(e.lastUse) >= unusedFor {
-			keys = append(keys, &limpetv1.FencedKey{Space: s.class.name, Key: e.key, Fence: e.fence})
-		}
-	}
-	return keys
-}
-
-func (s *instanceSet) findStaleKeys(ctx context.Context, keys []*limpetv1.FencedKey) (stale []*limpetv1.FencedKey, err error) {
-	ctx, cancel := context.WithTimeout(ctx, sweepTimeout)
-	defer cancel()
-	w := s.worker
-	err = w.client.call(ctx, "find stale keys", func(ctx context.Context, conn grpc.ClientConnInterface) error {
-		res, err := limpetv1.NewMemberClient(conn).FindStaleKeys(w.withIncarnation(ctx), &limpetv1.FindStaleKeysRequest{WorkerId: w.ID(), Keys: keys})
-		stale = res.GetKeys()
-		return err
-	})
-	return stale, err
-}
-
-// closeIfUnused closes the instance of a key that has left, unless a task uses it, or it has another fence by now.
-func (s *instanceSet) closeIfUnused(key *limpetv1.FencedKey) {
-	s.mu.Lock()
-	e := s.entries[key.GetKey()]
-	if e == nil || e.users == 0 {
-		s.renewals.forget(key.GetKey(), key.GetFence())
-	}
-	if e == nil || e.users > 0 || e.fence != key.GetFence() {
-		s.mu.Unlock()
-		return
-	}
-	e.users++
-	e.lock <- struct{}{} // doesn't block, because the entry had no users
-	s.mu.Unlock()
-	s.drop(e, "its key has moved without a free run, or the cluster was restored")
-	s.renewals.forget(key.GetKey(), key.GetFence())
-	e.unlock()
-	s.leave(e)
 }

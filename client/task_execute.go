@@ -8,6 +8,7 @@ import (
 	"runtime/debug"
 	"slices"
 	"sync/atomic"
+	"time"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
@@ -238,3 +239,76 @@ func shortenReport(e *compat.StepActionEvent, why string) {
 	e.EventPayload = fmt.Sprintf("the task completed, but its output of %d bytes is too large (%s); "+
 		"store large data elsewhere and return a reference to it", len(text), why)
 }
+
+// startReportDelay is how long the report of a task's start waits for the end of the task.
+const startReportDelay = 2 * time.Millisecond
+
+// startReport is the delayed report of an attempt's start. If the attempt completes first, the worker drops the report,
+// because nodes ignore it after the completion. The methods sendNow and drop do nothing for nil.
+type startReport struct {
+	worker *Worker
+	action *compat.AssignedAction
+	timer  *time.Timer
+}
+
+// reportStart reports the start of an attempt in the background. The report is delayed only while the worker has a stream
+// for calls, which shows that the server accepts a completion without it. reportStart returns nil if there is no delay.
+func (w *Worker) reportStart(a *compat.AssignedAction, mayDelay bool) *startReport {
+	r := &startReport{worker: w, action: a}
+	w.backgroundWork.Add(1)
+	if conn, err := w.client.nodes.Get(); err != nil || !mayDelay || !w.client.streams.IsOpen(conn.ClientConn) {
+		go r.send()
+		return nil
+	}
+	r.timer = time.AfterFunc(startReportDelay, r.send)
+	return r
+}
+
+func (r *startReport) send() {
+	defer r.worker.backgroundWork.Done()
+	r.worker.report(r.action, compat.StepActionEventType_STEP_EVENT_TYPE_STARTED, "", nil, nil)
+}
+
+// sendNow ends the delay. It doesn't wait for the answer.
+func (r *startReport) sendNow() {
+	if r != nil && r.timer.Stop() {
+		go r.send()
+	}
+}
+
+// drop cancels the report, unless it was sent.
+func (r *startReport) drop() {
+	if r != nil && r.timer.Stop() {
+		r.worker.backgroundWork.Done()
+	}
+}
+
+// TaskInfo identifies the attempt that an [Interceptor] wraps. Attempt is 0 for the first attempt.
+type TaskInfo struct {
+	Workflow, Task, Action     string
+	RunID, TaskRunID, WorkerID string
+	Attempt                    int32
+}
+
+// Interceptor wraps the execution of each attempt. It must call next once, with ctx or a context
+// derived from ctx, and return the error of next or an error of its own. If the task panics, next
+// returns an error with the stack.
+type Interceptor func(ctx context.Context, task TaskInfo, next func(context.Context) error) error
+
+// WithInterceptor adds an interceptor. The interceptor that was added first is the outermost.
+func WithInterceptor(i Interceptor) Option {
+	return func(c *config) { c.interceptors = append(c.interceptors, i) }
+}
+
+// Propagator carries the trace context of the caller that starts a run to the tasks of this run. It
+// is stored in the metadata of the run. A TextMapPropagator of OpenTelemetry can implement it, with
+// the carrier as a propagation.MapCarrier.
+type Propagator interface {
+	// Inject writes the trace context of ctx into the carrier.
+	Inject(ctx context.Context, carrier map[string]string)
+	// Extract returns a copy of ctx with the trace context from the carrier.
+	Extract(ctx context.Context, carrier map[string]string) context.Context
+}
+
+// WithPropagator sets the propagator that carries traces from callers to tasks.
+func WithPropagator(p Propagator) Option { return func(c *config) { c.propagator = p } }
