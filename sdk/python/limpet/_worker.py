@@ -249,7 +249,7 @@ class Worker:
             await _first(serving, self._must_stop.wait())
         deadline = time.monotonic() + self._drain_seconds
         for one in self._instances:
-            one.is_stopping = True
+            one.begin_stop()
         is_reachable = False
         try:
             if not serving.done() and link.worker_id:

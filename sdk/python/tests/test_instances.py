@@ -195,7 +195,8 @@ async def test_stale_instances_are_logged_and_counted_if_they_have_changes(caplo
     await worker.call(Task("a", 1))
     await worker.call(Task("a", 2), "commit")
     await worker.call(Task("a", 3))  # replaces an instance without changes
-    worker.instances.is_stopping, worker.stale, worker.now = True, ["a"], 61
+    worker.instances.begin_stop()
+    worker.stale, worker.now = ["a"], 61
     await worker.instances.sweep_idle()
     assert (worker.instances.unsaved, worker.instances.unsaved_in_stop) == (2, 1)
     first, second = caplog.messages

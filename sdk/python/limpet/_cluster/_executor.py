@@ -33,7 +33,8 @@ from limpet._errors import (
     mark_error,
 )
 from limpet._instances import _failure
-from limpet._instances._instances import FREE_RETRIES, Instances
+from limpet._instances._instances import Instances
+from limpet._instances._leftovers import FREE_RETRIES
 from limpet._state._key_state import Commit
 from limpet._task import Scope, current_scope
 from limpet._wire import thread

@@ -3,7 +3,7 @@
 from typing import Any
 
 from limpet._declare import Class, Method
-from limpet._instances._instances import FREE_RETRIES
+from limpet._instances._leftovers import FREE_RETRIES
 from limpet._wire.link import Registration
 from limpet._wire.messages import Message, message_type, rpc
 

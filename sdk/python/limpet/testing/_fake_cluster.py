@@ -23,7 +23,8 @@ from limpet._call import Call, Feed, Request, TicketRequest, declaration_of
 from limpet._declare import Class, Method, MethodOptions
 from limpet._errors import CRASH, TIMEOUT, WORKER_LOST, CallError, ClusterError, StateError
 from limpet._instances import _failure, _shared_calls
-from limpet._instances._instances import FREE_RETRIES, Instances
+from limpet._instances._instances import Instances
+from limpet._instances._leftovers import FREE_RETRIES
 from limpet._state._key_state import Commit
 from limpet._state._state_type import Fields
 from limpet._task import Chunk, InstanceInfo, Scope, Update, current_scope

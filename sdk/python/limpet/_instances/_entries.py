@@ -1,0 +1,62 @@
+"""The table of a class's keys in one worker, with the lock of each key."""
+
+import asyncio
+import contextlib
+from collections.abc import AsyncIterator, Callable
+from dataclasses import dataclass, field
+from typing import Any
+
+from limpet._instances._shared_calls import SharedCalls
+from limpet._state._key_state import KeyState
+from limpet._task import Task
+
+
+@dataclass
+class Entry:
+    """Exists while a key has an instance, or is in use."""
+
+    lock: asyncio.Lock = field(default_factory=asyncio.Lock)
+    users: int = 0  # tasks that hold the lock or wait for it
+    attempts: list[Task] = field(default_factory=list)  # the calls and free runs among these tasks
+    shared: SharedCalls = field(default_factory=SharedCalls)
+    instance: Any = None
+    state: KeyState | None = None  # set while the instance of a stored class exists
+    calls: int = 0  # of a stored class's instance, without shared calls
+    loading: asyncio.Task[None] | None = None
+    last_used: float = 0
+    has_changes: bool = False  # a method has started since the last load or save
+    needs_rescue: bool = False  # false during a method
+    latest_call: dict[str, Any] | None = None  # for `last_call`, if the latest method has returned without a save
+
+    @property
+    def is_in_use(self) -> bool:
+        return bool(self.users or self.shared.attempts)
+
+
+class Entries(dict[str, Entry]):
+    def __init__(self, clock: Callable[[], float]) -> None:
+        self.clock = clock
+
+    @contextlib.asynccontextmanager
+    async def lock(self, key: str, task: Task | None = None) -> AsyncIterator[Entry]:
+        entry = self.enter(key)
+        entry.users += 1
+        if task:
+            entry.attempts.append(task)
+        try:
+            async with entry.lock:
+                yield entry
+        finally:
+            entry.users -= 1
+            entry.attempts = [other for other in entry.attempts if other is not task]
+            entry.shared.notify()
+            self.leave(key, entry)
+
+    def enter(self, key: str) -> Entry:
+        """Returns the entry of a key. The caller must mark it as used at once, and call `leave` afterwards."""
+        return self.get(key) or self.setdefault(key, Entry())
+
+    def leave(self, key: str, entry: Entry) -> None:
+        entry.last_used = self.clock()
+        if entry.instance is None and not entry.is_in_use and self.get(key) is entry:
+            del self[key]

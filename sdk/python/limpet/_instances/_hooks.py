@@ -1,0 +1,193 @@
+"""Runs the user's code of an instance: its hooks and its methods. The caller must hold the lock of the key."""
+
+import asyncio
+import contextlib
+from collections.abc import Awaitable, Callable, Iterator
+from typing import Any
+
+from limpet._base import _log
+from limpet._base._stack import stack_of
+from limpet._declare import Class, Method
+from limpet._errors import AppError, HookError, NonRetryableError
+from limpet._instances import _failure
+from limpet._instances._entries import Entry
+from limpet._instances._fences import Fences
+from limpet._instances._shared_calls import GRACE_SECONDS
+from limpet._state._key_state import KeyState, StateView
+from limpet._stateful import Stateful
+from limpet._task import Task, open_scope
+from limpet._threads import finish
+
+# How long a load can go on after its call has ended, so that the next call finds the instance.
+_LATE_LOAD_SECONDS = 10 * 60
+
+# Calls a method of the given instance with the argument of the call.
+Invoke = Callable[[object], Awaitable[Any]]
+
+
+class Hooks:
+    """Loads, saves and closes the instances of one class, and counts the instances that lose their changes."""
+
+    def __init__(self, cls: Class, fences: Fences) -> None:
+        self._class = cls
+        self._fences = fences
+        self.is_stopping = False
+        # An agent drains the worker before it passes a signal on. So such a drain counts as a part of the stop.
+        self.is_drained = False
+        self.unsaved = 0  # instances that were dropped with changes
+        self.unsaved_in_stop = 0
+
+    @property
+    def has_save(self) -> bool:
+        return self._class.type.save is not Stateful.save
+
+    @property
+    def can_rescue(self) -> bool:
+        return self._class.is_fenced and self.has_save
+
+    def title(self, key: str) -> str:
+        return f"{self._class.type.__name__} {key!r}"
+
+    async def load(self, entry: Entry, task: Task, state: KeyState | None) -> None:
+        """Loads an instance. If the call ends meanwhile, the load goes on, so that the next call can succeed."""
+        with task.times.load:
+            fence = await self._fences.for_load(task)
+        self.is_drained = False  # if the drain goes on, the free run of this key says so
+
+        async def create() -> None:
+            instance = object.__new__(self._class.type)
+            vars(instance).update(key=task.key, fence=fence, _limpet_task=task)
+            if state:
+                instance._limpet_state, state.shared_calls = state, entry.shared.attempts
+                state.ownership.begin_call(instance)
+            instance.__init__()
+            entry.instance, entry.state, entry.calls = instance, state, 0
+            await instance.load()
+
+        async def load() -> None:
+            try:
+                with task.times.load:
+                    await self.run_hook("load", create, task.key, task)
+                    if state:
+                        state.end_load(entry.instance)
+                entry.needs_rescue = True
+                entry.shared.open(fence)
+            except BaseException:
+                await self.close(entry, task)
+                raise
+            finally:
+                entry.loading = None
+
+        entry.loading = loading = asyncio.create_task(load())
+        try:
+            await asyncio.wait([loading])
+        except asyncio.CancelledError:
+            limit = asyncio.get_running_loop().call_later(_LATE_LOAD_SECONDS, loading.cancel)
+            with contextlib.suppress(Exception, asyncio.CancelledError):  # run_hook has logged the error
+                await finish(loading)
+            limit.cancel()
+            raise
+        loading.result()
+
+    async def run_method(self, entry: Entry, task: Task, method: Method, invoke: Invoke) -> dict[str, Any]:
+        """Runs a method that isn't shared, and returns the envelope of its result."""
+        entry.has_changes, entry.needs_rescue, entry.latest_call = True, False, None
+        try:
+            with task.times.method, self.user_code(task.key, task, is_hook=False):
+                return method.encode_result(await invoke(entry.instance))
+        finally:
+            # A method that the stop has interrupted has done half of its work, and starts again on another worker.
+            was_interrupted = self.is_stopping and task.is_cancelled
+            entry.needs_rescue = entry.instance is not None and not was_interrupted
+
+    async def save(self, entry: Entry, task: Task | None) -> None:
+        instance = entry.instance
+        instance._limpet_task = task or instance._limpet_task
+        try:
+            with self._time_hook("save", task):
+                await self.run_hook("save", instance.save, instance.key, task)
+        except BaseException:
+            self._fences.note_failed_save(instance.key, instance.fence)
+            raise
+        entry.has_changes = False
+
+    async def close(self, entry: Entry, task: Task | None) -> None:
+        async def close() -> None:
+            await entry.shared.shut(GRACE_SECONDS)
+            instance, entry.instance, entry.needs_rescue = entry.instance, None, False
+            state, entry.state, entry.latest_call = entry.state, None, None
+            if instance is None:  # a release has given up the instance meanwhile
+                return
+            try:
+                with self._time_hook("close", task), self.user_code(instance.key, task, is_hook=True):
+                    await instance.close()
+            except Exception as error:
+                reason = _failure.reason_of(error)
+                _log.error(f"close of {self.title(instance.key)} failed: {reason}\n{stack_of(error)}".rstrip())
+            if state and (problem := state.discard_stray_change("a hook or a background task")):
+                _log.error(problem)
+
+        if entry.instance is not None:
+            await finish(close())
+
+    async def drop(self, entry: Entry, task: Task | None, reason: str) -> None:
+        """Closes an instance that may have changes."""
+        self.report_unsaved(entry, reason, _log.error)
+        await self.close(entry, task)
+
+    async def drop_for_reload(self, entry: Entry, task: Task, reason: str) -> None:
+        """Closes an instance whose key stays at this worker."""
+        if entry.instance is not None:
+            self._fences.note_closed(task.key, entry.instance.fence)
+            await self.drop(entry, task, reason)
+
+    def report_unsaved(self, entry: Entry, reason: str, log: Callable[[str], object], fails_stop: bool = True) -> None:
+        if entry.has_changes and self.has_save:
+            self.unsaved += 1
+            is_part_of_stop = self.is_stopping or self.is_drained
+            self.unsaved_in_stop += fails_stop and is_part_of_stop
+            log(self.describe_unsaved(entry.instance.key, reason))
+        entry.has_changes = False
+
+    def describe_unsaved(self, key: str, reason: str) -> str:
+        return f"{self.title(key)} is dropped without being saved: {reason}"
+
+    async def run_hook(self, name: str, hook: Callable[[], Awaitable[None]], key: str, task: Task | None) -> None:
+        try:
+            with self.user_code(key, task, is_hook=True):
+                await hook()
+        except AppError:
+            raise
+        except Exception as error:
+            message = f"{name} of {self.title(key)} failed: {_failure.reason_of(error)}"
+            _log.error(message)
+            raise (NonRetryableError if _failure.describe(error).is_final else HookError)(message) from error
+
+    @contextlib.contextmanager
+    def user_code(
+        self, key: str, task: Task | None, *, is_hook: bool, is_shared: bool = False, view: StateView | None = None
+    ) -> Iterator[None]:
+        """Opens the scope of a method or hook, and turns exceptions that would end the worker into ordinary errors."""
+        try:
+            with open_scope(self._class, key, task, is_hook=is_hook, is_shared=is_shared, view=view):
+                yield
+        except asyncio.CancelledError as error:
+            current = asyncio.current_task()
+            if current and current.cancelling():
+                raise
+            raise RuntimeError("an awaited task or future was cancelled; catch its asyncio.CancelledError") from error
+        except (SystemExit, BaseExceptionGroup) as error:
+            if isinstance(error, Exception):
+                raise
+            raise RuntimeError(f"the code has tried to end the process: {_failure.reason_of(error)}") from error
+
+    def _time_hook(self, name: str, task: Task | None) -> contextlib.AbstractContextManager[None]:
+        """Counts `save` or `close` in the times of a task, if the class defines this hook."""
+        is_defined = getattr(self._class.type, name) is not getattr(Stateful, name)
+        return task.times.save if task and is_defined else contextlib.nullcontext()
+
+
+def raise_if_cancelled(task: Task) -> None:
+    # A task is marked as cancelled before it is interrupted, and a method can ignore the interruption.
+    if task.is_cancelled:
+        raise asyncio.CancelledError
