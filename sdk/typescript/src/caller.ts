@@ -12,7 +12,7 @@ import {
 } from './base/options.js';
 import type { Chunk } from './base/values.js';
 import type { MethodName } from './declare.js';
-import { type Definition, encodeArgument, type Method } from './definition.js';
+import { type Definition, encodeArgument, type Method, titleOf } from './definition.js';
 import { isInsideKey } from './scope.js';
 import type { Fields } from './state/json.js';
 import type { Stateful } from './stateful.js';
@@ -196,7 +196,7 @@ export function createClass<T extends Stateful>(definition: Definition, backend:
     async readState(givenKey: unknown) {
       const key = checkKey(definition, givenKey);
       const stored = await backend().readState(definition, key);
-      return stored && stateType.createState(stateType.readKey(`${title} ${show(key)}`, stored));
+      return stored && stateType.createState(stateType.readKey(titleOf(definition, key), stored));
     },
     async listKeys(listOptions: ListOptions = {}) {
       checkOptions(`listKeys of ${title}`, listOptions, listRules);

@@ -1,3 +1,4 @@
+import { show } from './base/options.js';
 import type { Schema } from './base/schema.js';
 import { type Chunk, decodeJson, encodeValue, parseJson, type SentChunk, type Warn } from './base/values.js';
 import { messageOf } from './errors.js';
@@ -44,6 +45,11 @@ export interface Definition {
   readonly keepSeconds: number | undefined;
   readonly isRecorded: boolean;
   readonly methods: readonly Method[];
+}
+
+/** titleOf names a key in messages, such as Chat 'k'. */
+export function titleOf({ title }: Definition, key: string): string {
+  return `${title} ${show(key)}`;
 }
 
 /** encodeArgument returns the JSON values for the argument of a method, or undefined if there is none. */

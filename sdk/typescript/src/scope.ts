@@ -1,9 +1,9 @@
 import { AsyncLocalStorage, executionAsyncId, executionAsyncResource } from 'node:async_hooks';
 import { randomInt } from 'node:crypto';
-import { show } from './base/options.js';
+import { format } from 'node:util';
 import type { Context } from './base/sdk-types.js';
 import type { CallTimes } from './base/times.js';
-import type { Definition } from './definition.js';
+import { type Definition, titleOf } from './definition.js';
 import { NonRetryableError } from './errors.js';
 import type { SharedState } from './state/copy.js';
 import type { LoadedState } from './state/key-state.js';
@@ -121,7 +121,7 @@ export function withOrigin<T>(name: string, fn: () => T): T {
 /** currentOrigin names the key or schema whose code has started the calling code, if there is one. */
 export function currentOrigin(): string | undefined {
   const origin = storage.getStore();
-  return origin instanceof Scope ? `${origin.definition.title} ${show(origin.key)}` : origin;
+  return origin instanceof Scope ? titleOf(origin.definition, origin.key) : origin;
 }
 
 /** sharedScopeOf returns the current scope if it belongs to an unfinished shared method of the instance with this binding. */
@@ -154,3 +154,18 @@ export function isInsideKey(definition: Definition, key: string): boolean {
   const scope = currentScope();
   return scope?.definition === definition && scope.key === key && !scope.hasEnded;
 }
+
+function writer(level: 'debug' | 'info' | 'warn' | 'error'): (...values: unknown[]) => void {
+  return (...values) => {
+    const line = format(...values);
+    console[level]('%s', line);
+    const scope = currentScope();
+    if (scope && !scope.hasEnded) scope.owner?.log?.(level.toUpperCase(), line);
+  };
+}
+
+/**
+ * log prints a line as `console` does. In a running method or hook, it also stores the line with the run, where
+ * `limpet key logs` and the dashboard show it. It doesn't wait for the cluster.
+ */
+export const log = { debug: writer('debug'), info: writer('info'), warn: writer('warn'), error: writer('error') };

@@ -1,7 +1,7 @@
-import { aBoolean, aSignal, checkOptions, isText, type Rule, show } from './base/options.js';
+import { aBoolean, aSignal, checkOptions, isText, type Rule } from './base/options.js';
 import { decodeJson, parseJson } from './base/values.js';
 import { keepAlive, untilAborted } from './base/waiting.js';
-import type { Definition } from './definition.js';
+import { type Definition, titleOf } from './definition.js';
 import { messageOf } from './errors.js';
 import type { WatchItem } from './wire/generated.js';
 
@@ -113,7 +113,7 @@ export async function watchKey(
   checkOptions(`watch of ${definition.title}`, options, watchRules);
   const { after = '', calls = false, signal } = options;
   signal?.throwIfAborted();
-  const watcher = new Watcher(`${definition.title} ${show(key)}`, signal);
+  const watcher = new Watcher(titleOf(definition, key), signal);
   await watcher.open(read({ definition, key, after, withCalls: calls }, watcher));
   const updates: Updates = {
     next: () => watcher.next(),

@@ -254,7 +254,7 @@ export class Worker {
 
   async #stop(): Promise<void> {
     const deadline = performance.now() + this.#drainSeconds * 1000;
-    for (const instances of this.#classes) instances.isStopping = true;
+    for (const instances of this.#classes) instances.beginStop();
     const isReachable = !!this.id && !this.#isRefused && (await this.#handOver(deadline));
     this.#executor.cancelAll();
     await within(Math.max(deadline - performance.now(), minRescueMs), Promise.all(this.#startRescues()));

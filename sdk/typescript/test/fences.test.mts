@@ -4,7 +4,8 @@ import { test } from 'node:test';
 import { setImmediate as settle } from 'node:timers/promises';
 import { Stateful } from 'limpet';
 import { define } from '../dist/declare.js';
-import { type FindStale, Instances } from '../dist/instances/instances.js';
+import { Instances } from '../dist/instances/instances.js';
+import type { FindStale } from '../dist/instances/leftovers.js';
 import { Gate } from './support.mjs';
 
 function setUp(findStale: FindStale = async () => []) {
@@ -130,7 +131,7 @@ test('stale instances are logged and counted if they have changes', async () => 
   await call('a', 1);
   await commit('a', 2);
   await call('a', 3); // replaces an instance without changes
-  instances.isStopping = true;
+  instances.beginStop();
   await instances.closeLeftovers();
   assert.deepEqual([instances.unsaved, instances.unsavedInStop], [2, 1]);
   assert.match(logged.join('\n'), /^Room 'a' .*higher fence.*\nRoom 'a' .*without a free run.*$/);

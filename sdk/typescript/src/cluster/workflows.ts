@@ -1,5 +1,5 @@
 import type { Definition, Method } from '../definition.js';
-import { freeRetries } from '../instances/instances.js';
+import { freeRetries } from '../instances/leftovers.js';
 import { encodeRequest, type Request } from '../wire/connection.js';
 import type { CreateTaskOpts, WorkerClass } from '../wire/generated.js';
 import type { Registration } from '../wire/link.js';

@@ -2,7 +2,7 @@ import type { Log } from '../base/log.js';
 import { show } from '../base/options.js';
 import type { Envelope } from '../base/values.js';
 import { pause, untilAborted, within } from '../base/waiting.js';
-import { type Definition, encodeResult, type Method } from '../definition.js';
+import { type Definition, encodeResult, type Method, titleOf } from '../definition.js';
 import { Scope, storeOf, type Task } from '../scope.js';
 import { SharedState } from '../state/copy.js';
 import { emptyCommit } from '../state/key-state.js';
@@ -91,7 +91,9 @@ export class SharedCalls {
   interrupt(key: string, matches: (call: Pick<SharedCall, 'task' | 'target'>) => boolean): void {
     for (const call of this.#byKey.get(key) ?? []) {
       if (!matches(call)) continue;
-      call.task.interrupt?.(new Error(`the shared call was interrupted, because ${this.#name(key)} is being closed`));
+      call.task.interrupt?.(
+        new Error(`the shared call was interrupted, because ${titleOf(this.definition, key)} is being closed`),
+      );
     }
   }
 
@@ -151,14 +153,10 @@ export class SharedCalls {
   async #stateFor({ state }: Target, task: Task): Promise<SharedState | undefined> {
     const { stateType } = this.definition;
     if (!stateType) return undefined;
-    const [store, title] = [storeOf(task, this.definition), this.#name(task.key)];
+    const [store, title] = [storeOf(task, this.definition), titleOf(this.definition, task.key)];
     const known = state?.findReading(store.version);
     if (known) return new SharedState(stateType, title, store.cursor, () => known);
     const { cursor, stored } = await untilAborted(store.load(), [task.signal]);
     return new SharedState(stateType, title, cursor, () => stateType.readKey(title, stored));
-  }
-
-  #name(key: string): string {
-    return `${this.definition.title} ${show(key)}`;
   }
 }

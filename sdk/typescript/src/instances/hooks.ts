@@ -1,0 +1,192 @@
+import type { Log } from '../base/log.js';
+import { isObject, show } from '../base/options.js';
+import { stackOf } from '../base/stack.js';
+import { reservedInStored } from '../declare.js';
+import { type Definition, encodeResult, type Method, titleOf } from '../definition.js';
+import { AppError, NonRetryableError, reasonOf, StateError } from '../errors.js';
+import { Scope, type Task } from '../scope.js';
+import type { KeyState } from '../state/key-state.js';
+import { construct, type Stateful } from '../stateful.js';
+import { type Entries, type Entry, stalledSeconds } from './entries.js';
+import { describeFailure } from './failure.js';
+import type { Fences } from './fences.js';
+import { type SharedCalls, sharedGraceMs } from './shared-calls.js';
+
+/** A call waits this long for a hook. A load goes on after its call has ended, so that the next call finds the instance. */
+const stalledHookSeconds = 10 * 60;
+
+type Hook = 'load' | 'save' | 'rollback' | 'close';
+
+/**
+ * Hooks runs the user's code of one class's instances: their hooks and their methods. It counts the instances that lose
+ * their changes. The caller must have the turn of the key.
+ */
+export class Hooks {
+  isStopping = false;
+  /** An agent drains the worker before it passes a signal on. So such a drain counts as a part of the stop. */
+  isDrained = false;
+  /** The number of instances that were dropped with changes. */
+  unsaved = 0;
+  unsavedInStop = 0;
+
+  constructor(
+    private readonly definition: Definition,
+    private readonly log: Pick<Log, 'warn' | 'error'>,
+    private readonly entries: Entries,
+    private readonly fences: Fences,
+    private readonly shared: SharedCalls,
+  ) {}
+
+  get hasSave(): boolean {
+    return 'save' in this.definition.type.prototype;
+  }
+
+  get canRescue(): boolean {
+    return this.definition.isFenced && this.hasSave;
+  }
+
+  async load(entry: Entry, task: Task): Promise<Stateful> {
+    try {
+      const loaded = await this.during(entry, task, 'load', async () => {
+        const instance = construct(this.definition.type, entry);
+        entry.instance = instance;
+        const hidden = entry.state && reservedInStored.find((name) => Object.hasOwn(instance, name));
+        if (hidden) throw new NonRetryableError(`the field ${hidden} hides a member of Stored; choose another name`);
+        await instance.load?.();
+        const stray = entry.state?.discardStrayChange('load');
+        if (stray) throw new StateError(stray);
+        parseLastCall(instance.lastCall);
+        entry.needsRescue = true;
+        return instance;
+      });
+      this.open(entry);
+      return loaded;
+    } catch (cause) {
+      const error = this.reportFailure('load', entry, cause);
+      await this.close(entry, task);
+      throw error;
+    }
+  }
+
+  /** open admits shared calls to an instance. */
+  open(entry: Entry): void {
+    entry.isOpen = true;
+    entry.wasLoaded = true;
+    this.shared.admit(entry.key);
+  }
+
+  dismissShared(entry: Entry, graceMs: number): Promise<void> {
+    entry.isOpen = false;
+    return this.shared.dismiss(entry, graceMs);
+  }
+
+  /** runMethod runs a method that isn't shared, and returns the JSON values of its result. */
+  async runMethod(entry: Entry, task: Task, method: Method, argument: unknown): Promise<unknown> {
+    const instance = entry.instance as Stateful;
+    entry.hasChanges = true;
+    entry.needsRescue = false;
+    entry.latestCall = undefined;
+    try {
+      const result = await this.during(entry, task, method, () => method.fn.call(instance, argument));
+      return encodeResult(method, result);
+    } finally {
+      // A method that the stop has interrupted has done half of its work, and starts again on another worker.
+      const wasInterrupted = this.isStopping && task.signal.aborted;
+      entry.needsRescue = !entry.isGivenUp && !wasInterrupted;
+    }
+  }
+
+  async save(entry: Entry, task: Task): Promise<void> {
+    try {
+      await this.during(entry, task, 'save', () => entry.instance?.save?.());
+      entry.hasChanges = false;
+    } catch (cause) {
+      this.fences.retire(entry, 'failed save');
+      throw this.reportFailure('save', entry, cause);
+    }
+  }
+
+  /** close closes an instance. If an attempt causes this, it gets the time and the log lines of the hook. */
+  async close(entry: Entry, task: Task | undefined): Promise<void> {
+    if (this.entries.get(entry.key) !== entry) return;
+    await this.dismissShared(entry, sharedGraceMs);
+    if (entry.wasLoaded) this.fences.retire(entry, 'closed instance');
+    const giveUp = () => entry.running?.giveUp(new Error(`it hasn't returned within ${stalledSeconds} s`));
+    const timer = setTimeout(giveUp, stalledSeconds * 1000).unref();
+    try {
+      await this.during(entry, task, 'close', () => entry.instance?.close?.());
+    } catch (cause) {
+      this.reportFailure('close', entry, cause);
+    }
+    clearTimeout(timer);
+    this.discardStrayChange(entry.state);
+    this.entries.delete(entry.key);
+  }
+
+  /** drop closes an instance that may have changes. */
+  drop(entry: Entry, reason: string, task?: Task): Promise<void> {
+    this.reportUnsaved(entry, reason, 'error');
+    return this.close(entry, task);
+  }
+
+  reportUnsaved(entry: Entry, reason: string, level: 'warn' | 'error', failsStop = true): void {
+    if (entry.hasChanges && this.hasSave) {
+      this.unsaved++;
+      const isPartOfStop = this.isStopping || this.isDrained;
+      if (failsStop && isPartOfStop) this.unsavedInStop++;
+      this.log[level](`${titleOf(this.definition, entry.key)} is dropped without being saved: ${reason}`);
+    }
+    entry.hasChanges = false;
+  }
+
+  discardStrayChange(state: KeyState | undefined, culprit = 'a hook or background work'): void {
+    const problem = state?.discardStrayChange(culprit);
+    if (problem) this.log.error(problem);
+  }
+
+  /** during runs the user's code. Except in close, the task is available through the instance. */
+  async during<T>(entry: Entry, task: Task | undefined, code: Method | Hook, fn: () => T): Promise<Awaited<T>> {
+    const isHook = typeof code === 'string';
+    entry.task = code === 'close' ? undefined : task;
+    const scope = new Scope(this.definition, entry.key, entry.task, isHook);
+    scope.owner = task;
+    entry.scope = scope;
+    if (!isHook) task?.times?.begin('method');
+    else if (code === 'load') task?.times?.begin('load');
+    else if (code !== 'rollback' && entry.instance?.[code]) task?.times?.begin('save');
+    try {
+      return await new Promise<Awaited<T>>((resolve, giveUp) => {
+        entry.running = { patienceSeconds: isHook ? stalledHookSeconds : code.timeoutSeconds, giveUp };
+        Promise.resolve(scope.run(fn)).then(resolve, giveUp);
+      });
+    } finally {
+      task?.times?.end();
+      scope.end();
+      entry.task = undefined;
+      entry.scope = undefined;
+      entry.running = undefined;
+      entry.lastUsed = Date.now();
+    }
+  }
+
+  /** reportFailure logs the failure of a hook, and returns the error for the task. */
+  reportFailure(hook: Hook, entry: Entry, cause: unknown): Error {
+    const isForCaller = cause instanceof AppError || cause instanceof StateError;
+    if (isForCaller && hook !== 'close' && hook !== 'rollback') return cause;
+    const message = `${hook} of ${titleOf(this.definition, entry.key)} failed: ${reasonOf(cause)}`;
+    this.log.error(`${message}\n${stackOf(cause)}`.trimEnd());
+    return new (describeFailure(cause).isFinal ? NonRetryableError : Error)(message, { cause });
+  }
+}
+
+/** parseLastCall decodes an instance's lastCall. It returns undefined if the user's store had none. */
+export function parseLastCall(text: unknown): Record<string, unknown> | undefined {
+  if (text === null || text === undefined || text === '') return undefined;
+  try {
+    const last: unknown = typeof text === 'string' ? JSON.parse(text) : undefined;
+    if (isObject(last) && typeof last.run_id === 'string') return last;
+  } catch {
+    // The error below says more than the parser's error.
+  }
+  throw new Error(`lastCall is ${show(text)}: load must set it to the text that save has stored, or to null`);
+}

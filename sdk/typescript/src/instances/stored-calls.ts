@@ -1,0 +1,126 @@
+import type { Log } from '../base/log.js';
+import { show } from '../base/options.js';
+import { timed } from '../base/times.js';
+import { untilAborted } from '../base/waiting.js';
+import { type Definition, type Method, titleOf } from '../definition.js';
+import { messageOf } from '../errors.js';
+import { storeOf, type Task } from '../scope.js';
+import { KeyState, type LoadedState } from '../state/key-state.js';
+import type { StateType } from '../state/state-type.js';
+import type { Stateful } from '../stateful.js';
+import type { Stored } from '../stored.js';
+import { parseArgument } from '../validation.js';
+import type { Entries, Entry } from './entries.js';
+import type { Hooks } from './hooks.js';
+
+/**
+ * StoredCalls has the steps that a call of a stored class adds: it follows the stored version, and then commits or rolls
+ * back. KeyState explains the versions. The caller must have the turn of the key.
+ */
+export class StoredCalls {
+  constructor(
+    private readonly definition: Definition,
+    private readonly log: Pick<Log, 'warn'>,
+    private readonly entries: Entries,
+    private readonly hooks: Hooks,
+  ) {}
+
+  /** followVersion brings the key's entry to the stored version, or replaces it. getEntry returns or creates that entry. */
+  async followVersion(task: Task, getEntry: () => Promise<Entry>): Promise<Entry> {
+    const store = storeOf(task, this.definition);
+    let entry = await getEntry();
+    let current: LoadedState | undefined;
+    const { state } = entry;
+    if (state) {
+      if (state.adopt(store.version)) {
+        state.events.begin(store.cursor);
+        return entry;
+      }
+      // The assignment can be older than the latest commit, so only a node can say that it hasn't counted.
+      await untilAborted(state.reported, [task.signal]);
+      const began = performance.now();
+      current = await store.load();
+      const readingMs = performance.now() - began;
+      state.events.begin(current.cursor);
+      if (state.adopt(current.version)) return entry;
+      if (state.canReturnTo(current.version)) {
+        this.hooks.discardStrayChange(state);
+        if (await this.#rollBack(entry, state, task)) return entry;
+      }
+      await this.hooks.drop(entry, 'its stored state was replaced or deleted', task);
+      task.times?.add('load', readingMs);
+      entry = await getEntry();
+    }
+    task.times?.begin('load');
+    try {
+      current ??= store.version ? await store.load() : { version: '', cursor: store.cursor, stored: new Map() };
+      entry.state = this.#createState(task.key, current);
+      return entry;
+    } catch (error) {
+      this.entries.delete(task.key); // it has no instance yet
+      throw error;
+    } finally {
+      task.times?.end();
+    }
+  }
+
+  /** reloadState gives an instance a newly decoded state. */
+  async reloadState(entry: Entry, task: Task): Promise<void> {
+    const current = await storeOf(task, this.definition).load();
+    if (!entry.state?.adopt(current.version)) return; // the state was replaced, so the commit must fail
+    this.hooks.discardStrayChange(entry.state);
+    entry.state = this.#createState(task.key, current);
+  }
+
+  /** callAndCommit runs a method, and attaches its commit to the task, or rolls the state back. */
+  async callAndCommit(entry: Entry, state: KeyState, task: Task, method: Method, argument: unknown): Promise<unknown> {
+    timed(task.times, 'save', () => this.hooks.discardStrayChange(state));
+    state.beginCall(entry.instance as Stateful);
+    try {
+      const output = await this.hooks.runMethod(entry, task, method, argument);
+      for (const [name, timer] of state.timers) {
+        const target = this.definition.methods.find((other) => other.name === timer?.call?.method);
+        // Otherwise, the timer would fail for ever.
+        await (target &&
+          parseArgument(target, { input: timer?.call?.input }).catch((error: unknown) => {
+            throw new TypeError(`the timer ${show(name)} can't make its call: ${messageOf(error)}`);
+          }));
+      }
+      task.signal.throwIfAborted();
+      const commit = timed(task.times, 'save', () => state.endCall((this.definition.keepSeconds ?? 0) * 1000));
+      state.reported = storeOf(task, this.definition).attach(commit);
+      return output;
+    } catch (error) {
+      await this.#rollBack(entry, state, task);
+      throw error;
+    }
+  }
+
+  /** rollBack returns to the committed state, and lets the instance follow. If that fails, it closes the instance. */
+  async #rollBack(entry: Entry, state: KeyState, task: Task): Promise<boolean> {
+    state.rollBack();
+    const instance = entry.instance as Stored<object> | undefined;
+    if (!instance?.rollback || entry.isGivenUp) return true;
+    this.hooks.discardStrayChange(state);
+    try {
+      await this.hooks.during(entry, task, 'rollback', () => instance.rollback?.());
+    } catch (cause) {
+      this.hooks.reportFailure('rollback', entry, cause);
+      await this.hooks.drop(entry, 'rollback has failed', task);
+      return false;
+    }
+    this.hooks.discardStrayChange(state, 'rollback');
+    return true;
+  }
+
+  #createState(key: string, current: LoadedState): KeyState {
+    const state = new KeyState(
+      this.definition.stateType as StateType,
+      titleOf(this.definition, key),
+      current,
+      this.log,
+    );
+    state.events.begin(current.cursor);
+    return state;
+  }
+}
