@@ -36,9 +36,9 @@ from limpet._state._container_options import (
     set_options,
     settle_options,
 )
-from limpet._state._links import Links, field_of, find_links, may_be_linked_by_load, restore_link
 from limpet._state._objects import Path, Place, Places, name_of, path_of
 from limpet._state._ownership import Constants, Lookout, Ownership
+from limpet._state._read_back import Links, field_of, find_links, may_be_linked_by_load, restore_link
 from limpet._state._renamed_fields import describe_unreadable, find_changing_default
 from limpet._state._state_type import Fields, StateType
 from limpet._state._unknown_members import describe_lost_text

@@ -3,11 +3,10 @@ import type { FieldChange } from '../wire/generated.js';
 import type { StateCache } from './cache.js';
 import { type Fields, findChangedFields, findDifference } from './json.js';
 import { maxKeyBytes, sizeOf } from './limits.js';
-import { deletedField } from './nested-defaults.js';
 import type { StateObjects } from './objects.js';
 import { migrate } from './old-fields.js';
 import { describeSource, maxSuspects } from './schema.js';
-import { checkNames, type StateType } from './state-type.js';
+import { checkNames, deletedField, type StateType } from './state-type.js';
 import { keepUnknownMembers } from './unknown-members.js';
 
 export const operations = { set: 1, append: 2, remove: 3 } as const;

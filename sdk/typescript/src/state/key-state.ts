@@ -4,7 +4,6 @@ import { show } from '../base/options.js';
 import { codes, messageOf, StateError } from '../errors.js';
 import type { Commit, TimerSetting } from '../wire/generated.js';
 import { StateCache } from './cache.js';
-import { CallEvents } from './call-events.js';
 import { type Base, ChangePlanner, listChanges } from './changes.js';
 import { StateCopy } from './copy.js';
 import { type Fields, findChangedFields } from './json.js';
@@ -16,6 +15,8 @@ import type { Reading, StateType } from './state-type.js';
 
 /** The names of fields can come from data, so a class logs a limited number of warnings about them. */
 const maxWarnings = 20;
+const maxEvents = 250;
+const maxEventBytes = 256 << 10;
 
 export const emptyCommit: Commit = {
   baseVersion: '',
@@ -48,6 +49,46 @@ export interface Timer extends Pick<TimerSetting, 'afterMs' | 'atUnixMs'> {
 
 interface Snapshot extends StoredState, Reading, Base {
   objects: StateObjects;
+}
+
+/** CallEvents collects the events of the running method of one key, and computes the method's cursor. */
+class CallEvents {
+  #events: string[] = [];
+  #bytes = 0;
+  /** The cursor before these events: a prefix, a dot, and the number of earlier events. */
+  #base = '';
+
+  get cursor(): string {
+    return this.#base.replace(/\d+$/, (count) => String(Number(count) + this.#events.length));
+  }
+
+  /** begin discards the collected events, and continues after a cursor that the cluster has named. */
+  begin(cursor: string): void {
+    this.#events = [];
+    this.#bytes = 0;
+    this.#base = cursor;
+  }
+
+  /** add accepts the JSON of an event. At a limit, it throws a StateError and adds nothing. */
+  add(json: string): void {
+    const bytes = this.#bytes + Buffer.byteLength(json);
+    for (const [count, limit, unit] of [
+      [this.#events.length + 1, maxEvents, 'events'],
+      [bytes, maxEventBytes, 'bytes of events'],
+    ] as const) {
+      if (count <= limit) continue;
+      throw new StateError(`the call would publish ${count} ${unit}, but the limit is ${limit}`, codes.stateLimit);
+    }
+    this.#events.push(json);
+    this.#bytes = bytes;
+  }
+
+  /** take returns the events for a commit. An idle instance must not keep them in memory. */
+  take(): string[] {
+    const events = this.#events;
+    this.#events = [];
+    return events;
+  }
 }
 
 /**

@@ -11,9 +11,12 @@ import {
   type Fields,
   findChangedFields,
   findDifference,
+  isObjectJson,
+  isPlainObject,
+  joinMembers,
+  membersOf,
   orderLike,
 } from './json.js';
-import { deletedField, fillDefaults, findMissing, readDeleted } from './nested-defaults.js';
 import { findConsumed } from './old-fields.js';
 import { markAsShared } from './owner.js';
 import { parseState } from './schema.js';
@@ -184,4 +187,35 @@ const kinds: Record<string, string> = {
 
 function kindOf(json: string): string {
   return json.startsWith(`{"${bytesKey}":`) ? 'binary data' : (kinds[json.charAt(0)] ?? 'a number');
+}
+
+// A stored object gets the members of its default that it lacks, because newer code has added them. But a method can also
+// delete such a member. The key then stores the member's path in a field that the class doesn't see.
+
+export const deletedField = '$limpet.deleted';
+
+/** fillDefaults returns the JSON of a value with the missing members of its default, except for those in `deleted`. */
+function fillDefaults(json: string, standard: string, path: string, deleted: ReadonlySet<string>): string {
+  if (standard === '{}' || !isObjectJson(standard) || !isObjectJson(json)) return json;
+  const members = new Map(membersOf(json));
+  for (const [name, member] of membersOf(standard)) {
+    const present = members.get(name);
+    if (present !== undefined) members.set(name, fillDefaults(present, member, `${path}.${name}`, deleted));
+    else if (!deleted.has(`${path}.${name}`)) members.set(name, member);
+  }
+  return joinMembers(members);
+}
+
+/** findMissing returns the paths of the members of a default that a value lacks. */
+function findMissing(value: unknown, standard: unknown, path: string): string[] {
+  if (!isPlainObject(value) || !isPlainObject(standard)) return [];
+  return Object.keys(standard).flatMap((name) => {
+    const isPresent = Object.hasOwn(value, name) && value[name] !== undefined;
+    return isPresent ? findMissing(value[name], standard[name], `${path}.${name}`) : [`${path}.${name}`];
+  });
+}
+
+function readDeleted(stored: Fields): ReadonlySet<string> {
+  const paths: unknown = JSON.parse(stored.get(deletedField) ?? '[]');
+  return new Set(Array.isArray(paths) ? paths.map(String) : []);
 }
