@@ -300,7 +300,11 @@ func (r *chunkReader) read(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		if err = r.readFrom(ctx, conn, &b); err == nil || ctx.Err() == nil && !isRetryable(err) {
+		err = r.readFrom(ctx, conn, &b)
+		if err == nil {
+			return nil
+		}
+		if ctx.Err() == nil && !isRetryable(err) {
 			return err
 		}
 		if ctx.Err() == nil {
@@ -345,7 +349,10 @@ func (r *chunkReader) readFrom(ctx context.Context, conn *nodes.Conn, b *backoff
 
 // deliver passes a chunk to yield, unless it is a repetition, or belongs to a text that the caller has discarded.
 func (r *chunkReader) deliver(at chunkPosition, e *compat.WorkflowEvent) bool {
-	if at.text < r.last.text || at.text == r.last.text && (at.index <= r.last.index || !r.hasText) {
+	isSameText := at.text == r.last.text
+	isRepetition := isSameText && at.index <= r.last.index
+	isDiscarded := isSameText && !r.hasText
+	if at.text < r.last.text || isRepetition || isDiscarded {
 		return true
 	}
 	if at.text > r.last.text && !r.markNewAttempt() {

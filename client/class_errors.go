@@ -86,7 +86,8 @@ func isFinalMethodError(err error) bool {
 	_, isBadArgument := errors.AsType[badArgumentError](err)
 	_, isBadState := errors.AsType[*StateError](err)
 	inner, isInner := errors.AsType[*RunError](err)
-	return isPermanent || isApp || isBadArgument || isBadState || isInner && inner.Code == CodeCircle // a retry would get the cancelled call
+	isCircle := isInner && inner.Code == CodeCircle // a retry would get the cancelled call
+	return isPermanent || isApp || isBadArgument || isBadState || isCircle
 }
 
 // methodErrorText returns the text that tells callers the code and the message of the error of a method or hook.

@@ -145,7 +145,8 @@ func (s *instanceSet) reportUnsaved(e *instanceEntry, log func(string, ...any), 
 		return
 	}
 	s.unsaved.Add(1)
-	if failsStop && (s.isStopping.Load() || s.isDrained.Load()) {
+	isPartOfStop := s.isStopping.Load() || s.isDrained.Load()
+	if failsStop && isPartOfStop {
 		s.unsavedInStop.Add(1)
 	}
 	log("limpet: an instance is dropped without being saved", "key", e.key, "reason", reason)

@@ -29,24 +29,40 @@ const (
 	reasonStopped     = "the worker has stopped before a free run could save it"
 )
 
-// instanceSet contains the instances of one class in one worker.
+// instanceSet executes the attempts of one class in one worker.
 //
 //	no instance --call: Load--> loaded --free run: Save, Close--> no instance
 //
-// The cluster sends one task of a key at a time, but the function of a cancelled task can still be running. So each key has
-// a lock, and all hooks and ordinary methods run under it. class_shared.go explains shared methods.
+// A call has these steps:
 //
-// An instance is closed without Save if the store may be newer: a task has a higher fence, or a sweep finds that the key has
-// left while the worker was lost. It is also closed if it may contain a part of a call with [WithSave]. If a
-// method has run since its last Save, that is logged and counted.
+//  1. Cancel the key's attempts with a lower fence, and take the key's lock.
+//  2. Compare the fences. An attempt with a lower fence than the instance fails. An instance with a lower fence is closed.
+//  3. Save earlier changes that this method could lose, or follow the stored version (class_commit.go).
+//  4. Load an instance if there is none (class_hooks.go). The load may need a new fence (class_fences.go).
+//  5. Run the method. Then a stored class commits or rolls back, and a method with [WithSave] saves.
 //
-// The instance of a stored class follows the version that each call names. If it can't, it is closed and loaded again.
+// A free run takes the lock, saves the instance, and closes it. class_stale.go and class_stop.go handle the instances that get
+// no free run.
+//
+// Invariants:
+//
+//   - An instance serves only attempts with its own fence, and no two instances of a key have the same fence.
+//   - An instance is closed without Save if the store may be newer: a task has a higher fence, or a sweep finds that the key
+//     has left while the worker was lost. It is also closed if it may contain a part of a call with [WithSave]. If a method
+//     has run since its last Save, that is logged and counted.
+//   - The instance of a stored class has the version that its call names. Otherwise, it is closed and loaded again.
+//
+// Locks:
+//
+//   - The cluster sends one task of a key at a time, but the function of a cancelled task can still be running. So each key has
+//     a lock, and all hooks and ordinary methods run under it. Shared methods run beside the lock; see [sharedGate].
+//   - The holder of a key's lock can wait for sweeping, because a sweep takes only the locks of unused keys.
+//   - mu protects the table of entries. Its holder never waits for a key's lock or for sweeping.
 type instanceSet struct {
-	worker *Worker
-	class  *class
-	log    *slog.Logger
-	// sweeping is locked during a sweep. The holder of a key's lock can wait for it, because a sweep only takes unused keys.
-	sweeping    chan struct{}
+	worker      *Worker
+	class       *class
+	log         *slog.Logger
+	sweeping    chan struct{} // locked during a sweep
 	rescueSlots chan struct{}
 	renewals    fenceRenewals
 	// stateWarnings contains the topics of the logged warnings about states.
@@ -56,7 +72,7 @@ type instanceSet struct {
 	unsaved, unsavedInStop atomic.Int64
 	isStopping, isDrained  atomic.Bool
 
-	mu      sync.Mutex // never held while waiting for another lock
+	mu      sync.Mutex
 	entries map[string]*instanceEntry
 	// attempts contains the attempts of each key that may need its lock.
 	attempts map[string][]*keyAttempt
@@ -199,7 +215,8 @@ func (s *instanceSet) outdatedError(e *instanceEntry, fence int64, key assignedK
 // erase all changes with this fence.
 func (s *instanceSet) saveEarlierChanges(task *taskContext, e *instanceEntry, withSave bool) error {
 	needsRenewal := s.renewals.find(e.key, e.fence).isNeeded
-	if e.hasChanges.Load() && (withSave || needsRenewal) {
+	couldLoseChanges := withSave || needsRenewal
+	if e.hasChanges.Load() && couldLoseChanges {
 		switch err := s.save(task, e); {
 		case err != nil && withSave:
 			return err
@@ -219,7 +236,9 @@ func (s *instanceSet) callWithoutSave(task *taskContext, e *instanceEntry, metho
 		return s.runMethod(task, e, nil, method)
 	}
 	var last lastCall
-	if text := e.instance.instance().LastCall; strings.Contains(text, task.RunID()) && json.Unmarshal([]byte(text), &last) == nil && last.RunID == task.RunID() {
+	text := e.instance.instance().LastCall
+	mayBeRescued := strings.Contains(text, task.RunID())
+	if mayBeRescued && json.Unmarshal([]byte(text), &last) == nil && last.RunID == task.RunID() {
 		return last.callOutput, nil
 	}
 	out, err := s.runMethod(task, e, nil, method)
@@ -267,7 +286,8 @@ func (s *instanceSet) callAndSave(task *taskContext, e *instanceEntry, method fu
 // free executes one attempt of a free run. After a failed Save, it keeps the instance if another attempt follows.
 func (s *instanceSet) free(ctx context.Context, key FreedKey) error {
 	// Nodes of release 0.1.0 let clients trigger the free workflow. Only the priority and the input mark a free run.
-	if parentOf(ctx).action.GetPriority() != freeRunPriority || key.Space != s.class.name || key.Reason == "" {
+	isFreeRun := parentOf(ctx).action.GetPriority() == freeRunPriority && key.Space == s.class.name && key.Reason != ""
+	if !isFreeRun {
 		return NonRetryable(fmt.Errorf("only the cluster can start %s-free: use `limpet key release` instead", s.class.name))
 	}
 	key.Fence = s.renewals.find(key.Key, key.Fence).current
@@ -292,7 +312,8 @@ func (s *instanceSet) free(ctx context.Context, key FreedKey) error {
 		if e.instance != nil && e.fence == key.Fence {
 			reason, err = "Save has failed", s.save(task, e) // a saved instance has no changes to report
 		}
-		if err != nil && !isFinalMethodError(err) && task.RetryCount() < cleanupRetries {
+		willRetry := err != nil && !isFinalMethodError(err) && task.RetryCount() < cleanupRetries
+		if willRetry {
 			return err
 		}
 		s.drop(e, reason)
@@ -364,7 +385,8 @@ func (s *instanceSet) leave(e *instanceEntry) {
 	e.users--
 	e.lastUse = time.Now()
 	isListed := s.entries[e.key] == e
-	isRemoved := e.users == 0 && (e.instance == nil || s.stopped || !isListed)
+	canServeCalls := e.instance != nil && isListed && !s.stopped
+	isRemoved := e.users == 0 && !canServeCalls
 	if isRemoved && isListed {
 		delete(s.entries, e.key)
 	}

@@ -22,7 +22,7 @@ const (
 	// maxKeysPerSweepCall is the number of keys that a node checks in one call.
 	maxKeysPerSweepCall = 1000
 	// defaultKeyIdle is the cluster's default for [ClassOptions.Idle].
-	defaultKeyIdle = 15 * time.Minute
+	defaultKeyIdle       = 15 * time.Minute
 	attemptCheckInterval = 5 * time.Second
 	maxAttemptsPerCheck  = 1000
 )
@@ -30,16 +30,7 @@ const (
 // checkAttemptsRegularly cancels the attempts of classes that the cluster has taken back, until ctx ends. A node doesn't
 // repeat a cancellation that was lost with its stream, and such an attempt would block its key.
 func (w *Worker) checkAttemptsRegularly(ctx context.Context) {
-	tick := time.NewTicker(attemptCheckInterval)
-	defer tick.Stop()
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-tick.C:
-			w.cancelStaleAttempts(ctx)
-		}
-	}
+	repeatUntilDone(ctx, attemptCheckInterval, func() { w.cancelStaleAttempts(ctx) })
 }
 
 // cancelStaleAttempts asks one node once. After an error, the next check asks again.
@@ -113,16 +104,7 @@ func (s *instanceSet) beginAttempt(task *taskContext, key string, fence int64) (
 // sweepRegularly closes the instances that should have got a free run by now, if their keys have left. It returns when ctx
 // ends.
 func (s *instanceSet) sweepRegularly(ctx context.Context) {
-	tick := time.NewTicker(sweepInterval)
-	defer tick.Stop()
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-tick.C:
-			s.sweep(ctx, cmp.Or(s.class.options.Idle, defaultKeyIdle))
-		}
-	}
+	repeatUntilDone(ctx, sweepInterval, func() { s.sweep(ctx, cmp.Or(s.class.options.Idle, defaultKeyIdle)) })
 }
 
 // sweep asks the cluster about the instances that have had no call for unusedFor, and closes those whose keys have left.
@@ -188,4 +170,18 @@ func (s *instanceSet) closeIfUnused(key *limpetv1.FencedKey) {
 	s.renewals.forget(key.GetKey(), key.GetFence())
 	e.unlock()
 	s.leave(e)
+}
+
+// repeatUntilDone calls do after each interval, until ctx ends.
+func repeatUntilDone(ctx context.Context, interval time.Duration, do func()) {
+	tick := time.NewTicker(interval)
+	defer tick.Stop()
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-tick.C:
+			do()
+		}
+	}
 }

@@ -93,10 +93,11 @@ func (s *instanceSet) isRescued() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	hasOnlyStoredState := s.class.stateType != nil && !s.class.hasSave
+	mustStay := s.class.options.OnStop == KeepUntilIdle // a short outage must not end an instance that the worker has promised to keep
 	for _, e := range s.entries {
 		isSaved := s.canRescue() && !e.hasChanges.Load() && !e.needsRescue.Load()
-		// A short outage must not end an instance that the worker has promised to keep.
-		if e.users > 0 || !isSaved && !hasOnlyStoredState || s.class.options.OnStop == KeepUntilIdle {
+		hasNothingToLose := isSaved || hasOnlyStoredState
+		if e.users > 0 || !hasNothingToLose || mustStay {
 			return false
 		}
 	}

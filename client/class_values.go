@@ -8,7 +8,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"math"
 	"reflect"
 	"regexp"
 	"slices"
@@ -133,7 +132,7 @@ func (s *sentValue) walk(v reflect.Value, path valuePath) error {
 			return fmt.Errorf("%s is %.100q: must be UTF-8 text, or else a []byte", path.name(s.root), v.String())
 		}
 		s.warn(path.name(s.root) + " isn't UTF-8, so its invalid bytes arrive as U+FFFD")
-	case v.CanFloat() && (math.IsNaN(v.Float()) || math.IsInf(v.Float(), 0)):
+	case jsontype.IsNonFinite(v):
 		return fmt.Errorf("%s is %v: must be a finite number", path.name(s.root), v.Float())
 	case jsontype.IsBytes(v.Type()):
 		s.bytes = append(s.bytes, append(valuePath{}, path...))

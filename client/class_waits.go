@@ -77,7 +77,8 @@ func (r *waitReporter) reportRegularly(w *Worker) {
 			return
 		}
 		isSame := maps.EqualFunc(lasting, reported, func(_, _ *waiter) bool { return true })
-		if isSame && (len(lasting) == 0 || time.Since(reportedAt) < repeatWaitsAfter) {
+		isRepeatDue := len(lasting) > 0 && time.Since(reportedAt) >= repeatWaitsAfter
+		if isSame && !isRepeatDue {
 			continue
 		}
 		reported, reportedAt = lasting, time.Now()

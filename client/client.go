@@ -165,7 +165,8 @@ func (c *config) chooseEnvironment() (getenv func(string) string) {
 		return os.Getenv
 	}
 	dev := devenv.Read(filepath.Join(devenv.DefaultDir, "env"))
-	if len(dev) == 0 || isSet("LIMPET_URL") && os.Getenv("LIMPET_URL") != dev["LIMPET_URL"] {
+	namesOtherCluster := isSet("LIMPET_URL") && os.Getenv("LIMPET_URL") != dev["LIMPET_URL"]
+	if len(dev) == 0 || namesOtherCluster {
 		return os.Getenv
 	}
 	return func(name string) string { return dev[name] }

@@ -19,7 +19,7 @@ import (
 const (
 	// maxPause limits the pause between two tries.
 	maxPause = time.Second
-	// tryTimeout limits one try at one node. During an election, a node holds a call for up to 8 s, and a node of an
+	// tryTimeout limits one try at one node. During an election, a node delays a call for up to 8 s, and a node of an
 	// older release for up to 10 s.
 	tryTimeout = 12 * time.Second
 )
@@ -87,7 +87,8 @@ func (c *Client) callWithTryTimeout(ctx context.Context, action string, limit ti
 		}
 		// A node that rejects a try because of overload has not executed it. But it does not know
 		// whether an earlier try at another node took effect, so the call is repeated.
-		repeat := isRetryable(err) || hasFailedTry && status.Code(err) == codes.ResourceExhausted
+		isOverloadAfterFailure := hasFailedTry && status.Code(err) == codes.ResourceExhausted
+		repeat := isRetryable(err) || isOverloadAfterFailure
 		hasFailedTry = true
 		if !repeat || ctx.Err() != nil {
 			return fmt.Errorf("%s: %w", action, err)

@@ -218,7 +218,9 @@ func (w *workflow) start(ctx context.Context, in any, opts []RunOption) (*RunRef
 	var await callstream.AwaitResult
 	var callOptions []grpc.CallOption
 	// A caller with a near deadline gets the ID of its run first, so that the error of a timeout can name the run.
-	if deadline, ok := ctx.Deadline(); options.awaitsResult && (!ok || time.Until(deadline) > time.Second) {
+	deadline, hasDeadline := ctx.Deadline()
+	isDeadlineNear := hasDeadline && time.Until(deadline) <= time.Second
+	if options.awaitsResult && !isDeadlineNear {
 		callOptions = append(callOptions, &await)
 	}
 	err = w.client.call(ctx, action, func(ctx context.Context, conn grpc.ClientConnInterface) error {
@@ -279,7 +281,9 @@ func withParentIncarnation(ctx context.Context) context.Context {
 // triggerRequest returns the request that starts one run.
 func (w *workflow) triggerRequest(ctx context.Context, in any, t *runOptions) (*compatv1.TriggerWorkflowRequest, error) {
 	payload, err := encodeObject("input", in)
-	if _, isCall := in.(callInput); t.idempotencyKey != nil && (!isCall || durableParent(ctx) != nil) {
+	_, isCall := in.(callInput)
+	acceptsIdempotencyKey := isCall && durableParent(ctx) == nil
+	if t.idempotencyKey != nil && !acceptsIdempotencyKey {
 		err = errors.New("WithIdempotencyKey is only for calls of methods, and not in durable tasks, whose steps run once anyway")
 	}
 	if err := errors.Join(err, t.problem); err != nil {

@@ -224,7 +224,8 @@ func (c *taskContext) Stream(chunk []byte) error {
 		return c.putChunk(c.streamed.add(chunk, false))
 	}
 	// A goroutine that a hook has started can stream for as long as the hook's call runs.
-	if c.scope.hasEnded.Load() && (!c.scope.isHook || c.TaskRunID() == "") {
+	isHookOfCall := c.scope.isHook && c.TaskRunID() != ""
+	if c.scope.hasEnded.Load() && !isHookOfCall {
 		return errors.New("limpet: the method or hook of this context has returned, so the chunk is discarded")
 	}
 	return c.putText(c.streamed.add(chunk, true))

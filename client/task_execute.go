@@ -130,10 +130,11 @@ func (w *Worker) execute(ctx context.Context, a *compat.AssignedAction, durable 
 	} else {
 		start.sendNow()
 	}
+	isTakenBack := errors.Is(cause, ErrCancelled) || errors.Is(cause, ErrSuperseded) || errors.Is(cause, ErrFenced) || errors.Is(cause, ErrStopped)
 	switch {
 	case errors.Is(cause, ErrEvicted):
 		return // the task continues in another attempt
-	case cause != nil && err != nil && (errors.Is(cause, ErrCancelled) || errors.Is(cause, ErrSuperseded) || errors.Is(cause, ErrFenced) || errors.Is(cause, ErrStopped)):
+	case err != nil && isTakenBack:
 		return // no report is needed, because the cluster has ended this attempt or assigns it again
 	case err == nil && call.commit != nil:
 		w.commit(a, string(raw), call.commit, e.times)

@@ -27,7 +27,7 @@ import (
 )
 
 const (
-	// registerTimeout limits one try to register. A node holds a registration until the identity is
+	// registerTimeout limits one try to register. A node delays a registration until the identity is
 	// free.
 	registerTimeout = 28 * time.Second
 	// DefaultSlots is the number of slots of a worker if [WithSlots] is not used.

@@ -127,7 +127,11 @@ func (w *Worker) isDrained(ctx context.Context) bool {
 	if code := status.Code(err); code == codes.Unimplemented || code == codes.NotFound {
 		return true // the server does not support drains or does not know the worker, so only the running tasks count
 	}
-	return err == nil && (d.GetDrained() || w.canContinuePinnedRuns() && member.IsIdle(d))
+	if err != nil {
+		return false
+	}
+	canLeavePins := w.canContinuePinnedRuns() && member.IsIdle(d)
+	return d.GetDrained() || canLeavePins
 }
 
 // canContinuePinnedRuns reports whether a later process can continue the runs that are pinned to this worker. This

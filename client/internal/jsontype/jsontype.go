@@ -5,6 +5,7 @@ import (
 	"cmp"
 	"encoding"
 	"fmt"
+	"math"
 	"reflect"
 	"regexp"
 	"slices"
@@ -78,4 +79,12 @@ func WithoutPointers(t reflect.Type) reflect.Type {
 		t = t.Elem()
 	}
 	return t
+}
+
+// IsNonFinite reports whether v is NaN or an infinity, which JSON doesn't have.
+func IsNonFinite(v reflect.Value) bool {
+	if !v.CanFloat() {
+		return false
+	}
+	return math.IsNaN(v.Float()) || math.IsInf(v.Float(), 0)
 }

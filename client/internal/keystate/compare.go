@@ -62,7 +62,7 @@ func startOfExcerpt(a, b reflect.Value) int {
 
 func describe(v reflect.Value) string {
 	switch kind := v.Kind(); {
-	case !v.IsValid() || kind == reflect.Pointer && v.IsNil():
+	case !v.IsValid(), kind == reflect.Pointer && v.IsNil():
 		return "nil"
 	case kind == reflect.String:
 		return fmt.Sprintf("the %v %.100q", v.Type(), v.String())
@@ -102,7 +102,10 @@ func findDifferenceInType(a, b reflect.Value, depth int) *difference {
 	case kind == reflect.Pointer || kind == reflect.Interface:
 		return findDifference(a.Elem(), b.Elem(), depth+1)
 	case kind == reflect.Slice && hasBytes(a, b):
-		isSame = bytes.Equal(a.Bytes(), b.Bytes()) || infoOf(a.Type()).hasOwnJSON && hasSameJSON(a, b)
+		isSame = bytes.Equal(a.Bytes(), b.Bytes())
+		if !isSame && infoOf(a.Type()).hasOwnJSON {
+			isSame = hasSameJSON(a, b)
+		}
 	case kind == reflect.Slice || kind == reflect.Array || kind == reflect.Map:
 		return findDifferenceInItems(a, b, depth)
 	case a.CanFloat():

@@ -6,7 +6,6 @@ import (
 	"encoding/json"
 	"fmt"
 	"maps"
-	"math"
 	"reflect"
 	"slices"
 	"strconv"
@@ -58,7 +57,7 @@ func encode(out []byte, v reflect.Value, depth int) ([]byte, *problem) {
 		return append(out, "null"...), nil
 	case kind == reflect.Pointer || kind == reflect.Interface:
 		return encode(out, v.Elem(), depth+1)
-	case v.CanFloat() && (math.IsNaN(v.Float()) || math.IsInf(v.Float(), 0)) && !infoOf(v.Type()).hasOwnJSON:
+	case jsontype.IsNonFinite(v) && !infoOf(v.Type()).hasOwnJSON:
 		return nil, newProblem("is %v: must be a finite number", v.Float())
 	case v.CanFloat() || infoOf(v.Type()).hasOwnJSON:
 		text, p := marshal(v)

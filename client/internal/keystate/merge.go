@@ -127,7 +127,9 @@ func (m merger) mergeList(itemType reflect.Type, stored, seen, changed []string)
 				continue
 			}
 			id := identify(item)
-			if same := positions[id]; len(same) == 1 || len(same) > 1 && !mustBeUnique {
+			same := positions[id]
+			isAmbiguous := mustBeUnique && len(same) > 1
+			if len(same) > 0 && !isAmbiguous {
 				merged[i] = m.merge(itemType, stored[same[0]], seen[same[0]], item)
 				positions[id], isUsed[same[0]] = same[1:], true
 			}

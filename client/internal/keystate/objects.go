@@ -27,7 +27,7 @@ type Owner struct {
 	Name string
 	// MayKeepReferences is true if the instance can refer to a part of its state from one call to the next.
 	MayKeepReferences bool
-	// HasFieldOfType reports whether a field of the instance can hold a value of a type.
+	// HasFieldOfType reports whether a field of the instance can store a value of a type.
 	HasFieldOfType func(reflect.Type) bool
 	// Warn reports a problem that doesn't fail the call. Repetitions of a problem have the same topic.
 	Warn func(topic, text string)

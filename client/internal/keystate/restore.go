@@ -82,7 +82,9 @@ func (s *State) restore(to *snapshot, mayWrite func(object reflect.Value) bool) 
 // refer to them. It returns false if mayWrite refuses one of these objects.
 func refill(old, fresh reflect.Value, mayWrite func(object reflect.Value) bool) bool {
 	kind := old.Kind()
-	isReused := kind == reflect.Map && !old.IsNil() || kind == reflect.Pointer && !old.IsNil() && !fresh.IsNil()
+	reusesMap := kind == reflect.Map && !old.IsNil()
+	reusesPointer := kind == reflect.Pointer && !old.IsNil() && !fresh.IsNil()
+	isReused := reusesMap || reusesPointer
 	switch {
 	case isEqual(old, fresh):
 	case isReused && !mayWrite(old):

@@ -53,7 +53,7 @@ type position struct {
 	inForeign, inNew bool
 	// needsCopy is true inside of an object that gets a deep copy.
 	needsCopy bool
-	// keepsForm is true inside of a map that may be a constant, and that a field may hold. Its nil values, times and shared
+	// keepsForm is true inside of a map that may be a constant, and that a field may refer to. Its nil values, times and shared
 	// objects stay as they are.
 	keepsForm bool
 }

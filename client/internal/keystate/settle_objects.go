@@ -12,7 +12,8 @@ const maxInnerClaims = 256
 
 // takeObject records the object of v, or replaces it with a copy. It changes at into the position inside of the object.
 func (w *walk) takeObject(v, read reflect.Value, found memory, at *position, hasSpareCapacity bool) (isCopied bool) {
-	if len(w.separations) > 0 && w.isSeparated(at.place) || at.needsCopy {
+	isSeparated := len(w.separations) > 0 && w.isSeparated(at.place)
+	if isSeparated || at.needsCopy {
 		at.needsCopy = true
 		w.replaceObject(v, at, nil)
 		return true

@@ -112,7 +112,9 @@ func (s *snapshot) findOutdatedFields() {
 
 // CheckType returns an error unless t can be the type of a state, and its defaults can be stored.
 func CheckType(t reflect.Type) error {
-	if isMap := t.Kind() == reflect.Map && t.Key().Kind() == reflect.String; !isMap && t.Kind() != reflect.Struct || infoOf(t).hasOwnJSON {
+	isMap := t.Kind() == reflect.Map && t.Key().Kind() == reflect.String
+	hasFields := isMap || t.Kind() == reflect.Struct
+	if !hasFields || infoOf(t).hasOwnJSON {
 		return fmt.Errorf("the state is a %v: must be a struct or a map with string keys, without its own methods for JSON or text; "+
 			"only the types of its fields can have such methods", t)
 	}
@@ -333,7 +335,8 @@ func (s *State) findChanges(base, next *snapshot, outdated Fields) (changes []*l
 	var removed []string
 	for name := range base.stored {
 		isRenamed := current[name] == ""
-		if isRenamed || isMap && !member(s.value, name).IsValid() {
+		isDeleted := isMap && !member(s.value, name).IsValid()
+		if isRenamed || isDeleted {
 			removed = append(removed, name)
 		}
 	}

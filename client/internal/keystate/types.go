@@ -108,7 +108,8 @@ func itemTypeOf(t reflect.Type) reflect.Type {
 
 func isHidden(f reflect.StructField) bool {
 	isEmbeddedStruct := f.Anonymous && f.Type.Kind() == reflect.Struct
-	return f.Tag.Get("json") == "-" || !f.IsExported() && !isEmbeddedStruct
+	isPrivate := !f.IsExported() && !isEmbeddedStruct
+	return f.Tag.Get("json") == "-" || isPrivate
 }
 
 func (info *typeInfo) addFields(t reflect.Type) {

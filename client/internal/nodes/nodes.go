@@ -216,7 +216,7 @@ func (s *Set) MarkFailed(c *Conn) {
 }
 
 // Abandon is like MarkFailed, for a stream that has ended with err. If the node is unavailable and there is another one, it
-// also ends the running tries: a node that is cut off from the others ends its streams at once, but holds calls while it
+// also ends the running tries: a node that is cut off from the others ends its streams at once, but delays calls while it
 // waits for a leader.
 func (s *Set) Abandon(c *Conn, err error) {
 	s.MarkFailed(c)
@@ -283,7 +283,8 @@ func (s *Set) SetAddrs(addrs []string) {
 	currentAddr := s.addrs[s.current]
 	var list []string
 	for _, a := range slices.Concat(s.addrs, addrs) {
-		if (slices.Contains(addrs, a) || slices.Contains(s.configuredAddrs, a) || a == currentAddr) && !slices.Contains(list, a) {
+		isWanted := slices.Contains(addrs, a) || slices.Contains(s.configuredAddrs, a) || a == currentAddr
+		if isWanted && !slices.Contains(list, a) {
 			list = append(list, a)
 		}
 	}
