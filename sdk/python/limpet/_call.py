@@ -9,7 +9,7 @@ from typing import Any, Generic, NamedTuple, ParamSpec, Protocol, TypeVar, cast
 
 from limpet._base import _options
 from limpet._declare import Class, Method
-from limpet._task import Chunk, InstanceInfo, Update, holds_key
+from limpet._task import Chunk, InstanceInfo, Update, is_inside_key
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -157,7 +157,7 @@ class RemoteMethod:
         return Request(self.declaration.cls, self.method, run_input, self.metadata, self.idempotency_key)
 
     def refuse_own_key(self) -> None:
-        if holds_key(self.declaration.cls, self.key):
+        if is_inside_key(self.declaration.cls, self.key):
             is_shared = self.method.options.shared
             reason = "loading or closing would wait for itself" if is_shared else "its calls run one at a time"
             raise RuntimeError(

@@ -249,7 +249,8 @@ def _inherit_options(classes: Sequence[type[Any]], name: str) -> MethodOptions:
 def _warn_of_inherited_options(found: Method, function: Any) -> None:
     """Warns because an override had the default options in release 0.1.0, and may not be safe to repeat."""
     options, default = found.options, MethodOptions()
-    if not hasattr(function, "_limpet_options") and (options.retries or options.timeout != default.timeout):
+    differs_from_default = options.retries or options.timeout != default.timeout
+    if differs_from_default and not hasattr(function, "_limpet_options"):
         stated = f'retries={options.retries}, timeout="{options.timeout.total_seconds():.0f}s"'
         _log.warning(
             f"{found.title} inherits {stated} from the method that it overrides: to confirm that, decorate it with "

@@ -16,7 +16,7 @@ from limpet._state._renamed_fields import describe_unreadable
 from limpet._state._state_type import Fields
 from limpet._state._unknown_members import describe_lost_text
 from limpet._stateful import Stateful
-from limpet._task import Scope, current_scope, holds_key
+from limpet._task import Scope, current_scope, is_inside_key
 
 S = TypeVar("S")
 
@@ -214,7 +214,7 @@ def prepare_deletion(owner: type[Any], key: str | int) -> tuple[Transport, Corou
     declaration, key = declaration_of(owner), _options.key(key)
     if declaration.cls.state_type is None:
         raise TypeError(f"{owner.__name__} has no stored keys: inherit from limpet.Stored")
-    if holds_key(declaration.cls, key):
+    if is_inside_key(declaration.cls, key):
         raise RuntimeError(f"{owner.__name__} {key!r} can't delete its own key with delete_key: use self.destroy()")
     transport = declaration.transport()
     return transport, transport.delete_key(declaration.cls, key)

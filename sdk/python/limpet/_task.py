@@ -164,7 +164,7 @@ def current_call_id() -> str:
     return scope.task.call_id
 
 
-def holds_key(cls: Class, key: str) -> bool:
+def is_inside_key(cls: Class, key: str) -> bool:
     """Reports whether the current code runs in a method or hook of this key."""
     scope = current_scope()
     return scope is not None and scope.is_open and scope.cls is cls and scope.key == key

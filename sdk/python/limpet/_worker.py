@@ -16,7 +16,7 @@ from limpet._adapter import _sdk
 from limpet._base import _log, _options
 from limpet._base._settings import Settings, wants_companion
 from limpet._cluster import _workflows
-from limpet._cluster._executor import Executor, Target
+from limpet._cluster._executor import Executor, Handler
 from limpet._cluster._signals import Log, stop_on_signal
 from limpet._declare import Class
 from limpet._errors import ClusterError
@@ -193,13 +193,13 @@ class Worker:
         }
         self._instances = list(instances.values())
         definitions: list[Registration] = []
-        by_action: dict[str, Target] = {}
+        by_action: dict[str, Handler] = {}
         for space, cls in self._classes.items():
             for method in [*cls.methods.values(), None]:
                 workflow = _workflows.method_workflow(space, method) if method else _workflows.free_workflow(space)
                 registration, actions = _workflows.register(cls, workflow, method)
                 definitions.append(registration)
-                by_action |= dict.fromkeys(actions, Target(space, instances[space], method))
+                by_action |= dict.fromkeys(actions, Handler(space, instances[space], method))
         async with contextlib.AsyncExitStack() as cleanup:
             cleanup.callback(link.post, link.nodes.close)
             # The lifespan ends last, so that close can still use its resources.
@@ -353,7 +353,8 @@ class Worker:
 def _read_labels(labels: Sequence[Label]) -> dict[str, str | int]:
     for label in labels:
         key, value = getattr(label, "key", None), getattr(label, "value", None)
-        if not isinstance(key, str) or not (isinstance(value, str) or (isinstance(value, int) and abs(value) < 2**31)):
+        is_valid_value = abs(value) < 2**31 if isinstance(value, int) else isinstance(value, str)
+        if not isinstance(key, str) or not is_valid_value:
             raise TypeError(f"labels contains {label!r}: must be a WorkerLabel with a text or a number of 32 bits")
     return {label.key: label.value for label in labels}
 

@@ -217,12 +217,14 @@ function defineMethods(
   isStored: boolean,
   warn: Warn,
 ): Method[] {
+  const reserved = isStored ? [...reservedNames, ...reservedInStored] : reservedNames;
+  const hookNames = isStored ? [...hooks, 'rollback'] : hooks;
   const methods: Method[] = [];
   for (const [name, fn] of members) {
-    if (reservedNames.includes(name) || (isStored && reservedInStored.includes(name))) {
+    if (reserved.includes(name)) {
       throw new TypeError(`${where}.${name}: this name is reserved; choose another`);
     }
-    if (hooks.includes(name) || (isStored && name === 'rollback')) {
+    if (hookNames.includes(name)) {
       if (typeof fn === 'function' && fn.length === 0) continue;
       throw new TypeError(`${where}.${name}: a hook must be a method without parameters`);
     }

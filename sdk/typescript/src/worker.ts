@@ -78,7 +78,7 @@ export class Worker {
   readonly #log: Log;
   readonly #link: Link;
   readonly #executor: Executor;
-  readonly #classes: Instances[] = [];
+  readonly #instances: Instances[] = [];
   /** By action. */
   readonly #handlers = new Map<string, Handler>();
   readonly #registrations: Registration[] = [];
@@ -127,7 +127,7 @@ export class Worker {
       if (label in labels) throw new TypeError(`worker: remove the label ${label}; the options of its class set it`);
       allLabels[label] = value;
       const instances = new Instances(definition, this.#log, (keys) => this.#link.findStale(space, keys));
-      this.#classes.push(instances);
+      this.#instances.push(instances);
       for (const method of [...definition.methods, undefined]) {
         this.#registrations.push(registrationOf(space, definition, method));
         for (const action of actionsOf(space, definition, method))
@@ -222,7 +222,7 @@ export class Worker {
     }
     if (this.#target.settings.hasHealthServer && !this.#stopping) {
       const status = () => (this.#link.isListening ? 'HEALTHY' : this.#isReady ? 'UNHEALTHY' : 'STARTING');
-      const unsaved = () => this.#classes.reduce((sum, instances) => sum + instances.unsaved, 0);
+      const unsaved = () => this.#instances.reduce((sum, instances) => sum + instances.unsaved, 0);
       const inspect = () => ({ status: status(), running: this.#executor.running, unsaved: unsaved() });
       this.#stopHealthServer = await this.#getBridge().serveHealth(this.#offer, inspect);
     }
@@ -247,20 +247,20 @@ export class Worker {
   }
 
   #closeLeftovers(): void {
-    for (const instances of this.#classes) {
+    for (const instances of this.#instances) {
       void instances.closeLeftovers(Date.now() - (instances.definition.idleSeconds ?? defaultIdleSeconds) * 1000);
     }
   }
 
   async #stop(): Promise<void> {
     const deadline = performance.now() + this.#drainSeconds * 1000;
-    for (const instances of this.#classes) instances.beginStop();
+    for (const instances of this.#instances) instances.beginStop();
     const isReachable = !!this.id && !this.#isRefused && (await this.#handOver(deadline));
     this.#executor.cancelAll();
     await within(Math.max(deadline - performance.now(), minRescueMs), Promise.all(this.#startRescues()));
-    await this.#waitFor('closing the instances', Promise.all(this.#classes.map((instances) => instances.closeAll())));
+    await this.#waitFor('closing the instances', Promise.all(this.#instances.map((instances) => instances.closeAll())));
     this.#reportRemaining();
-    const unsaved = this.#classes.reduce((sum, { unsavedInStop }) => sum + unsavedInStop, 0);
+    const unsaved = this.#instances.reduce((sum, { unsavedInStop }) => sum + unsavedInStop, 0);
     const message = `keys that were not saved: ${unsaved}`;
     if (unsaved > 0) this.#log.error(message);
     await this.#waitFor('stopping the tasks', Promise.all([this.#bridge?.stop(), this.#stopHealthServer?.()]));
@@ -271,13 +271,13 @@ export class Worker {
 
   /** handOver drains the worker. It returns false if no node has answered in the end. */
   async #handOver(deadline: number): Promise<boolean> {
-    const kept = this.#classes.flatMap(({ definition }) => (definition.keepsUntilIdle ? [definition.name] : []));
+    const kept = this.#instances.flatMap(({ definition }) => (definition.keepsUntilIdle ? [definition.name] : []));
     const servingKept = `serving the keys of ${kept.join(', ')} until they are idle, and handing over any others`;
     // An agent has its own time limits, and reports them.
     const limit = this.#target.settings.isUnderAgent ? '' : `, for up to ${this.#drainSeconds} s`;
     this.#log.info(`${kept.length > 0 ? servingKept : 'handing over the keys'}${limit}`);
     const hasNothingToLose = () =>
-      !this.#sdkOptions && this.#executor.running === 0 && this.#classes.every((one) => one.hasNothingToLose);
+      !this.#sdkOptions && this.#executor.running === 0 && this.#instances.every((one) => one.hasNothingToLose);
     const began = performance.now();
     const timer = setInterval(() => {
       const now = performance.now();
@@ -292,7 +292,7 @@ export class Worker {
       return true;
     } catch (error) {
       const text = `the keys can't be handed over: ${messageOf(error)}`;
-      if (this.#classes.some((instances) => !instances.hasNothingToLose)) this.#log.error(text);
+      if (this.#instances.some((instances) => !instances.hasNothingToLose)) this.#log.error(text);
       else this.#log.warn(`no instance has unsaved changes, but ${text}`);
       return false;
     } finally {
@@ -301,11 +301,11 @@ export class Worker {
   }
 
   #startRescues(): Promise<void>[] {
-    return this.#classes.flatMap((instances) => instances.startRescues());
+    return this.#instances.flatMap((instances) => instances.startRescues());
   }
 
   #reportRemaining(): void {
-    for (const instances of this.#classes) instances.reportRemaining();
+    for (const instances of this.#instances) instances.reportRemaining();
   }
 
   /** waitFor waits for a step of the shutdown, and logs if the step fails or takes too long. */

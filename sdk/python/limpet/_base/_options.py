@@ -89,7 +89,8 @@ def key(value: str | int) -> str:
 
 
 def idempotency_key(value: str | None) -> str | None:
-    if value is not None and (not isinstance(value, str) or not 1 <= len(value.encode()) <= 255 or "\0" in value):
+    is_valid = isinstance(value, str) and 1 <= len(value.encode()) <= 255 and "\0" not in value
+    if value is not None and not is_valid:
         raise ValueError(f"idempotency_key is {value!r:.300}: must be a text of 1 to 255 bytes without NUL")
     return value
 

@@ -287,7 +287,8 @@ class _Comparison:
     def compare(self, sent: Any, got: Any, route: Route, *, is_validated: bool) -> None:
         """If the value isn't validated yet, the receiver's annotation may convert it."""
         must_match = is_validated and got is not _UNKNOWN
-        if type(sent) in _SCALARS or (type(sent) is float and math.isfinite(sent)):
+        is_finite_float = type(sent) is float and math.isfinite(sent)
+        if type(sent) in _SCALARS or is_finite_float:
             if must_match and got != sent:
                 self._note_difference(route, sent, got)
         elif isinstance(sent, float) and not math.isfinite(sent):

@@ -59,7 +59,7 @@ def is_in_worker_loop() -> bool:
 
 
 @dataclass(frozen=True)
-class Target:
+class Handler:
     """What an action executes: a method, or else the free run of the class."""
 
     space: str
@@ -85,16 +85,16 @@ class Attempt:
     user: str | None = None
     commit: dict[str, Any] | None = None
 
-    def __init__(self, executor: "Executor", assignment: Assignment, target: Target) -> None:
+    def __init__(self, executor: "Executor", assignment: Assignment, handler: Handler) -> None:
         action = assignment.action
         self.executor = executor
         self.assignment = assignment
-        self.target = target
-        self.method = target.method
+        self.handler = handler
+        self.method = handler.method
         self.run_id: str = action.workflow_run_id
         self.call_id = self.run_id
         self.task_run_id: str = action.task_run_external_id
-        self.is_last_attempt: bool = action.retry_count >= target.retries
+        self.is_last_attempt: bool = action.retry_count >= handler.retries
         self.times = assignment.times
         self.sdk_context: Any = None
         self.task: asyncio.Task[None] | None = None
@@ -154,7 +154,7 @@ class Attempt:
         return text
 
     def watch(self, run_id: str, work: Awaitable[T]) -> Awaitable[T]:
-        return self.executor.link.waits.watch(self.task_run_id, f"{self.target.space}/{self.key}", run_id, work)
+        return self.executor.link.waits.watch(self.task_run_id, f"{self.handler.space}/{self.key}", run_id, work)
 
     def cancel(self, reason: str) -> None:
         if not self.assignment.is_cancelled:
@@ -163,7 +163,7 @@ class Attempt:
 
     def interrupt(self, reason: str) -> None:
         if self.task:
-            _log.info(f"{self.target.workflow} is cancelled for the key {self.key!r}, in run {self.run_id}: {reason}")
+            _log.info(f"{self.handler.workflow} is cancelled for the key {self.key!r}, in run {self.run_id}: {reason}")
         if self.task and self.sdk_context is not None:
             self.executor.bridge().mark_cancelled(self.sdk_context)
             asyncio.get_running_loop().call_later(_SDK_GRACE_SECONDS, self.task.cancel)
@@ -172,8 +172,8 @@ class Attempt:
 
     def _get_sdk_context(self) -> Any:
         if self.sdk_context is None:
-            target = self.target
-            self.sdk_context = self.executor.bridge().create_context(self.assignment, target.workflow, target.retries)
+            handler = self.handler
+            self.sdk_context = self.executor.bridge().create_context(self.assignment, handler.workflow, handler.retries)
         return self.sdk_context
 
     async def _confirm_text(self) -> None:
@@ -185,12 +185,12 @@ class Attempt:
 
 
 class Executor:
-    def __init__(self, link: Link, targets: dict[str, Target], bridge: Callable[[], Any]) -> None:
+    def __init__(self, link: Link, handlers: dict[str, Handler], bridge: Callable[[], Any]) -> None:
         self.link = link
         self.bridge = bridge  # returns the adapter's `Bridge`
         self.tasks: set[asyncio.Task[None]] = set()
         self.shared_tasks: set[asyncio.Task[None]] = set()
-        self._targets = targets
+        self._handlers = handlers
         self._starts = DelayedStarts(link)
         self._mailbox = thread.Mailbox(asyncio.get_running_loop())
         self._latest: dict[str, Attempt] = {}  # by task run; it belongs to the thread of the connections
@@ -206,15 +206,16 @@ class Executor:
             self._cancel(earlier, "a later attempt has arrived")
         elif earlier and earlier.assignment.action.retry_count == action.retry_count:
             self._cancel(earlier, "the cluster has taken the attempt back")
-        target = self._targets.get(action.action_id.lower())
-        if self._has_stopped or (is_cancellation and (target or earlier)):
+        handler = self._handlers.get(action.action_id.lower())
+        cancels_class_attempt = is_cancellation and (handler or earlier)
+        if self._has_stopped or cancels_class_attempt:
             return
-        if target is None:
+        if handler is None:
             if action.action_type == START:
                 self.link.send_later(self.link.report(action, STARTED))
             self._mailbox.post(self._context.copy().run, lambda: self.bridge().execute(action))
             return
-        attempt = Attempt(self, Assignment(self.link, self._starts, action), target)
+        attempt = Attempt(self, Assignment(self.link, self._starts, action), handler)
         self._latest[attempt.task_run_id] = attempt
         self._mailbox.post(self._start, attempt)
 
@@ -257,7 +258,7 @@ class Executor:
 
     def _start(self, attempt: Attempt) -> None:
         attempt.task = asyncio.get_running_loop().create_task(self._execute(attempt), context=self._context.copy())
-        method = attempt.target.method
+        method = attempt.handler.method
         tasks = self.shared_tasks if method and method.options.shared else self.tasks
         tasks.add(attempt.task)
         attempt.task.add_done_callback(tasks.discard)
@@ -277,17 +278,17 @@ class Executor:
         self.link.post(self._forget, attempt)
 
     async def _run(self, attempt: Attempt) -> str:
-        action, target = attempt.assignment.action, attempt.target
+        action, handler = attempt.assignment.action, attempt.handler
         try:
             run_input = json.loads(action.action_payload)["input"]
         except (ValueError, RecursionError) as error:
-            raise BadArgumentError(f"can't read the input of {target.workflow}: {error}") from None
+            raise BadArgumentError(f"can't read the input of {handler.workflow}: {error}") from None
         metadata = json.loads(action.additional_metadata or "{}")
-        if not target.method and not _is_free_run(action, run_input, target.space):
-            raise NonRetryableError(f"only the cluster can start {target.workflow}: use `limpet key release` instead")
+        if not handler.method and not _is_free_run(action, run_input, handler.space):
+            raise NonRetryableError(f"only the cluster can start {handler.workflow}: use `limpet key release` instead")
         key, fence = (
             (metadata.get("limpet.pin.key"), metadata.get("limpet.pin.fence"))
-            if target.method
+            if handler.method
             else (run_input.get("key"), run_input.get("fence"))
         )
         if key is None or fence is None:
@@ -297,17 +298,17 @@ class Executor:
         attempt.stored_version = metadata.get("limpet.pin.version")
         attempt.cursor, attempt.user = metadata.get("limpet.pin.cursor", ""), metadata.get("limpet.pin.user") or None
         attributes = {"limpet.run_id": attempt.run_id, "limpet.key": key}
-        with _tracing.span(target.workflow, metadata, attributes, is_recorded=target.instances.is_recorded):
-            if target.method:
-                return attempt.encode_output(await target.instances.call(target.method, run_input, attempt))
-            await target.instances.free(attempt, run_input["reason"])
+        with _tracing.span(handler.workflow, metadata, attributes, is_recorded=handler.instances.is_recorded):
+            if handler.method:
+                return attempt.encode_output(await handler.instances.call(handler.method, run_input, attempt))
+            await handler.instances.free(attempt, run_input["reason"])
             return "{}"
 
     def _report_failure(self, attempt: Attempt, error: BaseException) -> None:
         failure = _failure.describe(error)
         stack = stack_of(error) if failure.code == CRASH else ""
         if failure.code in (CRASH, BAD_STATE, STATE_LIMIT):  # the class's author must act, not the caller
-            title = f"{attempt.target.workflow} has failed for the key {attempt.key!r}, in run {attempt.run_id}"
+            title = f"{attempt.handler.workflow} has failed for the key {attempt.key!r}, in run {attempt.run_id}"
             _log.warning(f"{title}\n{stack or failure.reason}")
         fields: dict[str, Any] = {"should_not_retry": failure.is_final}
         if failure.retry_after is not None:

@@ -59,7 +59,7 @@ class Planner:
         self._state = ownership.value
         self._earlier = earlier
         self._may_link = may_link
-        self._unheld_sets = ownership.find_unheld_sets(earlier)
+        self._unreferenced_sets = ownership.find_unreferenced_sets(earlier)
         self.seen = state_type.encode(self._state)
 
     def plan(self) -> Plan:
@@ -120,7 +120,9 @@ class Planner:
     def _check(self, changes: list[Change]) -> Plan:
         stored = apply_changes(self._base.stored, changes)
         read = self._type.decode(stored)
-        return Plan(changes, stored, ReadBack(self._state, read, self._earlier, self._unheld_sets, self._may_link))
+        return Plan(
+            changes, stored, ReadBack(self._state, read, self._earlier, self._unreferenced_sets, self._may_link)
+        )
 
 
 def _has_only_grown(stored: bytes, seen: bytes, value: bytes) -> bool:

@@ -51,8 +51,8 @@ def find_constants(cls: type[Any], state_code: Iterable[Any], skipped: Container
     return _search([cls, *state_code], follow, skipped)
 
 
-def find_held(holders: Iterable[Any], opaque: Container[int]) -> dict[int, Any]:
-    """Returns the objects that the holders reach through attributes and closures, but not through opaque objects."""
+def find_reachable(roots: Iterable[Any], opaque: Container[int]) -> dict[int, Any]:
+    """Returns the objects that the roots reach through attributes and closures, but not through opaque objects."""
 
     def follow(value: Any) -> Iterable[Any]:
         kind = type(value)
@@ -63,7 +63,7 @@ def find_held(holders: Iterable[Any], opaque: Container[int]) -> dict[int, Any]:
             return ()
         return () if issubclass(kind, type | types.ModuleType) else _referents_of(value)
 
-    return _search(holders, follow, ())
+    return _search(roots, follow, ())
 
 
 def _search(roots: Iterable[Any], follow: Callable[[Any], Iterable[Any]], skipped: Container[int]) -> dict[int, Any]:

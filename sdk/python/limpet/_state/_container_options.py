@@ -37,7 +37,7 @@ from limpet._state._objects import (
 OPTIONS_FIELD = "$limpet.options"
 Containers = dict[Path, tuple[Place, Any]]  # each deque and defaultdict, and the same one with its declared option
 
-_CLASSES: dict[str, Any] = {cls.__name__: cls for cls in (list, dict, set, Counter, deque, defaultdict)}
+_CONTAINER_TYPES: dict[str, Any] = {cls.__name__: cls for cls in (list, dict, set, Counter, deque, defaultdict)}
 _exceeded_limits: dict[int, int] = {}  # by the ID of a deque that has had more items than its limit
 
 
@@ -161,10 +161,12 @@ def _recipe_of(option: Any) -> Any:
     with contextlib.suppress(Exception):  # the user's factories can raise anything, or refer to themselves
         if _is_constant(option):
             kind = type(product := option())
-            if kind in (str, int, bool, type(None)) or (kind is float and math.isfinite(product)):
+            is_finite_float = kind is float and math.isfinite(product)
+            if kind in (str, int, bool, type(None)) or is_finite_float:
                 return ["value", product]
             inner = _recipe_of(_option_of(product))
-            if kind in _CLASSES.values() and not product and (inner is not None or _option_of(product) is None):
+            loses_option = inner is None and _option_of(product) is not None
+            if kind in _CONTAINER_TYPES.values() and not product and not loses_option:
                 return [kind.__name__, inner]
     return None
 
@@ -181,7 +183,7 @@ def _is_constant(code: Any) -> bool:
         used = inspect.getclosurevars(code)
         values = [*used.nonlocals.values(), *used.globals.values(), *used.builtins.values(), *(code.__defaults__ or ())]
         return not code.__kwdefaults__ and code not in values and all(map(_is_constant, values))
-    return type(code) in PLAIN_TYPES or code in (collections, *PLAIN_TYPES, *_CLASSES.values())
+    return type(code) in PLAIN_TYPES or code in (collections, *PLAIN_TYPES, *_CONTAINER_TYPES.values())
 
 
 def _option_from(recipe: Any) -> Any:
@@ -191,7 +193,7 @@ def _option_from(recipe: Any) -> Any:
 def _produce(kind: str, argument: Any) -> Any:
     if kind == "value":
         return argument
-    _set_option(product := _CLASSES[kind](), _option_from(argument))
+    _set_option(product := _CONTAINER_TYPES[kind](), _option_from(argument))
     return product
 
 

@@ -204,7 +204,8 @@ class KeyState:
             fields = self._type.encode(self.value)
             self._followed_bytes += _size_of(fields)
             # A changed draft stays, so that it fails the call.
-            if found is None or (fields != self._draft_source and not _find_change(self._type, *found)):
+            is_outdated = found and fields != self._draft_source and not _find_change(self._type, *found)
+            if found is None or is_outdated:
                 found = _decode_again(self._type, _with_options(fields, self._committed.stored), None)
                 self._draft, self._draft_source = found, fields
         except StateError as error:
@@ -236,7 +237,8 @@ class KeyState:
 
     def can_return_to(self, version: str) -> bool:
         """Reports whether the version shows that the pending commit hasn't counted."""
-        return version == self._committed.version and (self._pending is None or version != self._pending.version)
+        is_pending = self._pending is not None and version == self._pending.version
+        return version == self._committed.version and not is_pending
 
     def roll_back(self) -> None:
         self._end_draft()

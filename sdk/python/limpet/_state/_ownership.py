@@ -3,7 +3,7 @@
 A method can put any object into its state. Each new object there is of one of three kinds:
 
     a constant       The class's code can reach it through a global name; see `_constants`. The key gets a copy: at
-                     the next use of `self.state`, or at the end of the call if the method or the instance holds it.
+                     the next use of `self.state`, or at the end of the call if the method or the instance refers to it.
     another key's    The key gets a copy at the end of the call.
     any other        The key owns it from now on, so all references to it stay valid.
 
@@ -25,7 +25,7 @@ from typing import Any
 
 from limpet._base import _log
 from limpet._errors import StateError
-from limpet._state._constants import find_constants, find_held
+from limpet._state._constants import find_constants, find_reachable
 from limpet._state._objects import (
     Place,
     Places,
@@ -181,7 +181,7 @@ class Ownership:
         self._constants = constants
         self._objects: dict[int, Any] = {}  # keeps the IDs in `_owned` valid until the finalizer has run
         self._taken: dict[int, str] = {}  # the constants that this call has got copies of, with the fields' names
-        self._held: dict[int, str] = {}  # copied constants that the instance still refers to
+        self._still_referenced: dict[int, str] = {}  # copied constants that the instance still refers to
         self._changed: set[int] = set()  # the constants that this call has changed
         self._attributes: dict[str, Any] = {}  # of the instance, before the call
         self._problem = ""
@@ -194,7 +194,7 @@ class Ownership:
         with _lock:
             self._constants.check()
             _running.add(self)
-        self._taken, self._changed, self._problem = dict(self._held), set(), ""
+        self._taken, self._changed, self._problem = dict(self._still_referenced), set(), ""
         self._lookout = Lookout(self._constants)
 
     def copy_constants_early(self, instance: Any) -> None:
@@ -205,7 +205,7 @@ class Ownership:
             self._constants.check()
             if places := lookout.find_taken(self.value, self.places):
                 taken = self._with_parts(places, places.keys() & self._constants.records.keys())
-                self._copy(self._without_held(taken, instance))
+                self._copy(self._unless_referenced(taken, instance))
 
     def end_call(self, instance: Any) -> None:
         """Copies or adopts the new objects in the state. After a `StateError`, the caller must call `restore`."""
@@ -238,10 +238,10 @@ class Ownership:
             self._objects.update({key: place[0] for key, place in self.places.items()})
             _owned.update(self._objects)
 
-    def find_unheld_sets(self, earlier: Places) -> set[int]:
+    def find_unreferenced_sets(self, earlier: Places) -> set[int]:
         """Returns the IDs of the sets that only the state and the library refer to."""
         sets = [key for key, place in self.places.items() if type(place[0]) is set]
-        return {key for key in sets if not self._is_held(key, self.places[key], earlier)}
+        return {key for key in sets if not self._is_referenced(key, self.places[key], earlier)}
 
     def restore(self, fresh: Any, earlier: Places) -> None:
         """Continues with a decoded state. Earlier objects that other code refers to get their content from it.
@@ -251,19 +251,19 @@ class Ownership:
         with _lock:
             self._stop_running()
         now = self._find_places()
-        held = {}
+        kept = {}
         for key, place in earlier.items():
             has_options = type(place[0]) in (deque, defaultdict)  # a decoded object can lack them
-            must_stay = has_options or now.get(key) is not place or self._is_held(key, place, self.places)
+            must_stay = has_options or now.get(key) is not place or self._is_referenced(key, place, self.places)
             if must_stay and self._may_refill(key):
-                held[path_of(place)] = place[0]
-        self.value = move_into(held, fresh)
+                kept[path_of(place)] = place[0]
+        self.value = move_into(kept, fresh)
         self.claim()
 
-    def _is_held(self, key: int, place: Place, other_places: Places) -> bool:
+    def _is_referenced(self, key: int, place: Place, other_places: Places) -> bool:
         """Reports whether anything but its parent and the library refers to an object that is at its place."""
         parent = place[1] and shape_of(place[1][0])
-        if not parent or not parent.is_mutable:  # code can hold a frozen parent, which can't get a replacement
+        if not parent or not parent.is_mutable:  # code can refer to a frozen parent, which can't get a replacement
             return True
         own_references = (key in self._objects) + (other_places.get(key, place) is not place)
         return count_other_references(place) != own_references
@@ -283,7 +283,7 @@ class Ownership:
             elif key in places and key not in self._changed:
                 self._refuse(places[key])  # two calls have the object, and either may have changed it
             elif key in self._taken:
-                if key in self._held:  # otherwise, the program has changed a variable by its name
+                if key in self._still_referenced:  # otherwise, the program has changed a variable by its name
                     record.title = record.title or self._title
                 self._problem = f"{self._taken[key]} was taken from a global object, which has then changed: {_ADVICE}"
 
@@ -313,15 +313,15 @@ class Ownership:
         inside = find_places(objects) if objects else {}
         return {key: places[key] for key in inside if key in places and key not in self.places}
 
-    def _without_held(self, taken: Places, instance: Any) -> Places:
+    def _unless_referenced(self, taken: Places, instance: Any) -> Places:
         """Returns nothing if the method can change an object through a variable, as a copy would miss that change."""
         variables = [value for value in _local_variables() if value is not instance]
-        held = self._find_held([*self._assigned_attributes(instance).values(), *variables])
-        return {} if held & taken.keys() else taken
+        reachable = self._find_reachable([*self._assigned_attributes(instance).values(), *variables])
+        return {} if reachable & taken.keys() else taken
 
-    def _find_held(self, holders: list[Any]) -> set[int]:
+    def _find_reachable(self, roots: list[Any]) -> set[int]:
         """Ignores references through the state's own objects, because these get the copies."""
-        return set(find_held(holders, self._constants.records.keys() | self._find_places().keys()))
+        return set(find_reachable(roots, self._constants.records.keys() | self._find_places().keys()))
 
     def _copy(self, foreign: Places) -> dict[int, Any]:
         """Replaces objects in the state, and returns their copies by the IDs of the originals."""
@@ -366,8 +366,8 @@ class Ownership:
         for name, value in self._assigned_attributes(instance).items():
             if id(value) in foreign:
                 vars(instance)[name] = copies[id(value)]
-        for key in self._find_held([instance]) & foreign.keys():
-            self._held[key] = name_of(path_of(foreign[key]))
+        for key in self._find_reachable([instance]) & foreign.keys():
+            self._still_referenced[key] = name_of(path_of(foreign[key]))
 
 
 def _local_variables() -> Iterator[Any]:

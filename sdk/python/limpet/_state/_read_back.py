@@ -41,10 +41,12 @@ _TIMES = (datetime, time)
 class ReadBack:
     """The constructor changes nothing. It raises `StateError` with the name of a field that would lose data.
 
-    `earlier` has the places of the objects before the call. `unheld_sets` has the IDs of sets that may be replaced.
+    `earlier` has the places of the objects before the call. `unreferenced_sets` has the IDs of replaceable sets.
     """
 
-    def __init__(self, state: Any, read: Any, earlier: Places, unheld_sets: Container[int], may_link: MayLink) -> None:
+    def __init__(
+        self, state: Any, read: Any, earlier: Places, unreferenced_sets: Container[int], may_link: MayLink
+    ) -> None:
         self.separated: tuple[Place, Place] | None = None  # the first object that becomes two
         self.has_links = False
         self.changes_form = False  # true if `apply` can change the JSON of the state, or replace an object
@@ -52,7 +54,7 @@ class ReadBack:
         self._state, self._read = state, read
         self._earlier = earlier
         self._may_link = may_link
-        self._unheld_sets = unheld_sets
+        self._unreferenced_sets = unreferenced_sets
         self._places: Places = {}
         self._partners: dict[int, Any] = {}  # the object in memory for the ID of each object that was read
         self._checked: set[tuple[int, int]] | None = None  # set while an object that will be replaced is checked
@@ -161,7 +163,7 @@ class ReadBack:
         if not is_same:
             raise _describe_loss(place, read)
         # The order of a set depends on its history.
-        if isinstance(kept, frozenset) or id(kept) in self._unheld_sets:
+        if isinstance(kept, frozenset) or id(kept) in self._unreferenced_sets:
             self._replace(place, read)
         elif isinstance(kept, _TIMES) and (type(kept.tzinfo), kept.fold) != (type(read.tzinfo), read.fold):
             self._add_fix(place, lambda _: read)
@@ -276,7 +278,8 @@ def may_be_linked_by_load(linked: set[Path], present: set[Path], first: Place, s
     each later `load` would change the state, and so fail.
     """
     fields = {field_of(first), field_of(second)}
-    return bool(fields & linked) or (len(fields) > 1 and any(None in field or field not in present for field in fields))
+    may_have_lacked_object = len(fields) > 1 and any(None in field or field not in present for field in fields)
+    return bool(fields & linked) or may_have_lacked_object
 
 
 def field_of(place: Place) -> Path:

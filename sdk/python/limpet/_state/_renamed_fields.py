@@ -22,7 +22,7 @@ _SMALL_DICT = 20
 _MAX_TAG_VALUES = 16
 _OTHER_VALUE = "limpet tests whether this field is read"
 
-_Holders = list[tuple[Path, dict[str, Any]]]  # stored objects, with their paths
+_Parents = list[tuple[Path, dict[str, Any]]]  # stored objects, with their paths
 
 
 def remove_consumed(state_type: StateType, stored: Fields, seen: Fields) -> tuple[Fields, list[str]]:
@@ -31,21 +31,21 @@ def remove_consumed(state_type: StateType, stored: Fields, seen: Fields) -> tupl
         return stored, []
     document = _load(stored)
     groups = defaultdict(list)
-    for path, holder, known in pair_parts(document, _load(seen), ()):
-        if isinstance(holder, dict) and isinstance(known, dict):
+    for path, parent, known in pair_parts(document, _load(seen), ()):
+        if isinstance(parent, dict) and isinstance(known, dict):
             pattern = tuple(step if step in state_type.field_names else None for step in path)
-            for name in sorted(holder.keys() - known.keys() - set(find_number_keys(holder, known).values())):
-                groups[pattern, name, tuple(state_type.field_names & known.keys())].append((path, holder))
+            for name in sorted(parent.keys() - known.keys() - set(find_number_keys(parent, known).values())):
+                groups[pattern, name, tuple(state_type.field_names & known.keys())].append((path, parent))
     consumed = [
         (name, alike)
-        for (_, name, _), holders in itertools.islice(groups.items(), _MAX_TRIALS)
-        for alike in _find_consuming(state_type, document, holders, name)
+        for (_, name, _), parents in itertools.islice(groups.items(), _MAX_TRIALS)
+        for alike in _find_consuming(state_type, document, parents, name)
     ]
     names: dict[str, str] = {}
-    for name, holders in consumed:
-        names.setdefault(name, name_of([*holders[0][0], name]))
-        for _, holder in holders:
-            del holder[name]
+    for name, parents in consumed:
+        names.setdefault(name, name_of([*parents[0][0], name]))
+        for _, parent in parents:
+            del parent[name]
     return _dump(document) if consumed else stored, list(names.values())
 
 
@@ -55,7 +55,7 @@ def describe_unreadable(state_type: StateType, stored: Fields, error: StateError
         return str(error)
     document, problem = _load(stored), _problems_of(error)[0]
     location = problem[0]
-    candidates: dict[str, _Holders] = defaultdict(list)
+    candidates: dict[str, _Parents] = defaultdict(list)
     parts: list[tuple[Path, Any]] = [((), document)]
     for path, part in parts:
         for step in part if isinstance(part, dict) else range(len(part)) if isinstance(part, list) else ():
@@ -65,13 +65,13 @@ def describe_unreadable(state_type: StateType, stored: Fields, error: StateError
                 candidates[step].append((path, part))
     # Unknown and inner members come first, because the error also goes away without the members around them.
     for name in sorted(reversed(candidates), key=state_type.field_names.__contains__)[:_MAX_ERROR_TRIALS]:
-        removed = [(holder, holder.pop(name)) for _, holder in candidates[name]]
+        removed = [(parent, parent.pop(name)) for _, parent in candidates[name]]
         try:
             state_type.decode(_dump(document))
         except StateError as other:
             if problem in _problems_of(other):
-                for holder, member in removed:
-                    holder[name] = member
+                for parent, member in removed:
+                    parent[name] = member
                 continue
         shown = name_of([*candidates[name][0][0], name]) if len(removed) == 1 else repr(name)
         return f"{error}; this error depends on the stored field {shown}"
@@ -92,34 +92,34 @@ def find_changing_default(stored: Fields, first: Fields, second: Fields) -> str 
     return min((name_of(path) for path in paths if not _has_part(document, path)), default=None)
 
 
-def _find_consuming(state_type: StateType, document: Any, holders: _Holders, name: str) -> list[_Holders]:
+def _find_consuming(state_type: StateType, document: Any, parents: _Parents, name: str) -> list[_Parents]:
     """Returns the groups of objects in which the member is consumed."""
-    first, *others = _split_by_tags(holders, name)
+    first, *others = _split_by_tags(parents, name)
     found = [first] if _is_consumed(state_type, document, first[0][0], name) else []
     if not others:
         return found
     if not found:  # usually the member is just unknown, which one comparison shows for all groups
         expected = _read(state_type, document)
-        members = [holder.pop(name) for _, holder in holders]
+        members = [parent.pop(name) for _, parent in parents]
         is_ignored = _read(state_type, document) == expected
-        for (_, holder), member in zip(holders, members, strict=True):
-            holder[name] = member
+        for (_, parent), member in zip(parents, members, strict=True):
+            parent[name] = member
         if is_ignored:
             return []
     found += [group for group in others[:_MAX_TRIALS] if _is_consumed(state_type, document, group[0][0], name)]
-    return [holders] if len(found) > _MAX_TRIALS else found
+    return [parents] if len(found) > _MAX_TRIALS else found
 
 
-def _split_by_tags(holders: _Holders, unknown: str) -> list[_Holders]:
+def _split_by_tags(parents: _Parents, unknown: str) -> list[_Parents]:
     """Groups objects by members with few values, such as "kind", because a validator may convert only some kinds."""
     values = defaultdict(set)
-    for _, holder in holders:
-        for name, member in holder.items():
+    for _, parent in parents:
+        for name, member in parent.items():
             if name != unknown and isinstance(member, str | int):
                 values[name].add(member)
     tags = {name for name in values if len(values[name]) <= _MAX_TAG_VALUES}
     groups = defaultdict(list)
-    for entry in holders:
+    for entry in parents:
         groups[dump_json({name: member for name, member in entry[1].items() if name in tags})].append(entry)
     return list(groups.values())
 
@@ -128,14 +128,14 @@ def _is_consumed(state_type: StateType, document: Any, path: Path, name: str) ->
     sample, sample_path = _shrink(state_type, document, (*path, name)), tuple(0 if type(s) is int else s for s in path)
     if _read(state_type, sample) is None:  # the type needs more items
         sample, sample_path = _load(_dump(document)), path
-    holder = sample
+    parent = sample
     for step in sample_path:
-        holder = holder[step]
-    members = dict(holder)
+        parent = parent[step]
+    members = dict(parent)
 
     def read_with(content: dict[str, Any]) -> Any:
-        holder.clear()
-        holder.update(content)
+        parent.clear()
+        parent.update(content)
         return _read(state_type, sample)
 
     def makes_difference(first: dict[str, Any], second: dict[str, Any]) -> bool:

@@ -121,8 +121,8 @@ def _without_forbidden(text: bytes, error: ValidationError) -> bytes:
     data = json.loads(text)
     if not (members := find_forbidden(data, error.errors(include_url=False))):
         raise error
-    for holder, name in members:
-        holder.pop(name, None)
+    for parent, name in members:
+        parent.pop(name, None)
     return to_json(data)
 
 

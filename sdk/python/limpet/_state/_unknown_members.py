@@ -80,30 +80,30 @@ def _number_of(value: Any) -> Decimal | None:
     return None
 
 
-def _find_numbers(holder: Any, steps: Iterable[Any], names: Path = ()) -> Iterator[tuple[Any, Any, Any]]:
-    """Yields the numbers and numeric texts in some items: the holder, the step, and the number with its field."""
+def _find_numbers(parent: Any, steps: Iterable[Any], names: Path = ()) -> Iterator[tuple[Any, Any, Any]]:
+    """Yields the numbers and numeric texts in some items: the parent, the step, and the number with its field."""
     for step in steps:
-        if isinstance(item := holder[step], dict):
+        if isinstance(item := parent[step], dict):
             for name in item:
                 yield from _find_numbers(item, [name], (*names, name))
         elif isinstance(item, list):
             yield from _find_numbers(item, range(len(item)), names)
         elif (number := _number_of(item)) is not None:
-            yield holder, step, (names, number)
+            yield parent, step, (names, number)
 
 
 def _keep_texts(stored: Any, seen: Any, removed: Iterable[Any], merged: Any, added: Iterable[Any]) -> None:
     """Gives the numbers in added items the texts that they had in removed items, which a method may have rebuilt."""
     forms = defaultdict[Any, deque[Any]](deque)
-    for holder, step, key in _find_numbers(stored, removed):
-        forms[key].append(holder[step])
+    for parent, step, key in _find_numbers(stored, removed):
+        forms[key].append(parent[step])
     steps = seen if isinstance(seen, dict) else range(len(seen))
-    for holder, step, key in _find_numbers(seen, steps) if forms else ():
-        if isinstance(holder[step], str):  # the type allows a text here, so only a method can have made it a number
+    for parent, step, key in _find_numbers(seen, steps) if forms else ():
+        if isinstance(parent[step], str):  # the type allows a text here, so only a method can have made it a number
             forms.pop(key, None)
-    for holder, step, key in _find_numbers(merged, added) if forms else ():
-        if not isinstance(holder[step], str) and forms[key] and isinstance(form := forms[key].popleft(), str):
-            holder[step] = form
+    for parent, step, key in _find_numbers(merged, added) if forms else ():
+        if not isinstance(parent[step], str) and forms[key] and isinstance(form := forms[key].popleft(), str):
+            parent[step] = form
 
 
 class Merger:

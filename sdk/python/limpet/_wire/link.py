@@ -30,7 +30,7 @@ STARTED, COMPLETED, FAILED = 1, 2, 3  # types of reports
 _PYTHON = 2
 # Nodes take a version that begins with 0 or 1 for the published SDK 1, and "limpet" for the Go SDK.
 _SDK_VERSION = "limpet-library"
-_REGISTER_SECONDS = 28  # a node holds a registration until the worker's identity is free
+_REGISTER_SECONDS = 28  # a node delays a registration until the worker's identity is free
 _REFUSALS = (
     Code.FAILED_PRECONDITION,
     Code.UNAUTHENTICATED,
@@ -245,7 +245,7 @@ class Link:
         return stale
 
     async def find_stale_attempts(self, actions: Sequence[Message]) -> list[str]:
-        """Returns the task runs of those assignments whose attempts the worker no longer holds."""
+        """Returns the task runs of those assignments whose attempts the cluster has taken from this worker."""
         attempts = [{"task_run_id": one.task_run_external_id, "attempt": one.retry_count} for one in actions]
         stale: list[str] = []
         try:

@@ -20,7 +20,7 @@ from limpet._wire.time_limit import seconds_left, within
 
 T = TypeVar("T")
 
-# During an election, a node holds a call for up to 8 s, and a node of an older release for up to 10 s.
+# During an election, a node delays a call for up to 8 s, and a node of an older release for up to 10 s.
 _TRY_SECONDS = 12
 _RETRYABLE = (Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED, Code.ABORTED, Code.CANCELLED)
 _MAX_PAUSE_SECONDS = 0.5
@@ -280,7 +280,8 @@ class Nodes:
         waited = time.monotonic() - pinged_at
         is_link_full = pinged_at - max(connection.progress_at, connection.filled_at) < _TRANSFER_PAUSE_SECONDS
         is_late = waited > (_SLOW_PONG_SECONDS if is_link_full else _PONG_SECONDS)
-        if waited > _DEAD_AFTER_SECONDS or (is_late and connection.is_retired):
+        is_dispensable = is_late and connection.is_retired
+        if waited > _DEAD_AFTER_SECONDS or is_dispensable:
             self.leave(connection, "the node doesn't answer")
         elif is_late:
             self._addresses.mark_failed(connection.endpoint)

@@ -21,7 +21,7 @@ _STREAM_EVENT = 6
 class Results:
     """One stream for the results of all runs.
 
-    It is also open while a trigger waits for its answer. A node that has lost the others holds a trigger for 8 s, but
+    It is also open while a trigger waits for its answer. A node that has lost the others delays a trigger for 8 s, but
     ends its streams after 2 s, and so all calls go to another node sooner.
     """
 
@@ -121,7 +121,8 @@ class TextReader:
 
     def _add(self, position: tuple[int, int], event: Message) -> None:
         is_same_text = position[0] == self._last[0]
-        if position <= self._last or (is_same_text and not self._has_text):  # a repetition, or a discarded text
+        is_repetition, is_discarded = position <= self._last, is_same_text and not self._has_text
+        if is_repetition or is_discarded:
             return
         if not is_same_text:
             self._mark_new_attempt()

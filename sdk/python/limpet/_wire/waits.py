@@ -53,7 +53,8 @@ class Waits:
             earlier = list(self._waits)
             await asyncio.sleep(_TICK_SECONDS)
             lasting = [wait for wait in earlier if wait in self._waits][-_MAX_WAITS:]
-            if lasting == reported and (not lasting or time.monotonic() - reported_at < _REPEAT_SECONDS):
+            is_repeat_due = bool(lasting) and time.monotonic() - reported_at >= _REPEAT_SECONDS
+            if lasting == reported and not is_repeat_due:
                 continue
             reported, reported_at = lasting, time.monotonic()
             try:

@@ -26,7 +26,7 @@ _MAX_PAUSE_SECONDS = 5
 class Watcher:
     """Puts each update into `updates` once, across all reconnects. Any thread can take updates from there.
 
-    It reads the next response only when `wait` asks for more, so a slow consumer holds back the node.
+    It reads the next response only when `wait` asks for more, so a slow consumer slows the node down.
     """
 
     def __init__(self, space: str, key: str, after: str, with_calls: bool) -> None:

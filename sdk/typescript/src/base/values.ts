@@ -24,7 +24,7 @@ export const bytesKey = '$limpet.bytes';
 /** A longer Buffer would not fit into a message as a list of numbers. */
 const maxListedBytes = 1_000_000;
 
-/** Digits stands for a whole number of the JSON text that a number can't hold. */
+/** Digits stands for a whole number of the JSON text that a number can't represent. */
 export class Digits {
   constructor(readonly text: string) {}
 
@@ -84,7 +84,8 @@ export function encodeValue(value: unknown, root: string, what: string, warn?: W
     const loss = isGap ? 'is undefined, and would arrive as null' : findLoss(item, original);
     if (loss) {
       // A caller may never read a field such as the headers of a response. But it does need the value as a whole.
-      const isWrong = types.isMap(item) || types.isSet(item) || (path === root && arrivesEmpty(item));
+      const isLostAsWhole = path === root && arrivesEmpty(item);
+      const isWrong = types.isMap(item) || types.isSet(item) || isLostAsWhole;
       if (isWrong || !warn) throw new TypeError(`${path} ${loss}`);
       warn(`${path} ${loss}`);
     }

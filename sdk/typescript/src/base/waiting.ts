@@ -7,16 +7,16 @@ export function pause(ms: number): Promise<undefined> {
 }
 
 let users = 0;
-let holder: NodeJS.Timeout | undefined;
+let aliveTimer: NodeJS.Timeout | undefined;
 
 /** keepAlive keeps the process alive until work has ended. */
 export async function keepAlive<T>(work: Promise<T>): Promise<T> {
-  holder ??= setInterval(() => {}, 2 ** 30);
-  if (users++ === 0) holder.ref();
+  aliveTimer ??= setInterval(() => {}, 2 ** 30);
+  if (users++ === 0) aliveTimer.ref();
   try {
     return await work;
   } finally {
-    if (--users === 0) holder.unref();
+    if (--users === 0) aliveTimer.unref();
   }
 }
 

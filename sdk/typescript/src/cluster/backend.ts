@@ -255,7 +255,8 @@ export class ClusterBackend implements Backend {
       untilAborted(asking, signalsOf(address)),
     );
     if (instanceId) return { id: instanceId, isNew: isNewInstance };
-    const hasRun = status === 'COMPLETED' || (code !== '' && !code.startsWith('limpet.'));
+    const isMethodsError = code !== '' && !code.startsWith('limpet.');
+    const hasRun = status === 'COMPLETED' || isMethodsError;
     if (hasRun) throw new ClusterError(`${problem}: ${tooOld}`, 501);
     return undefined;
   }

@@ -142,7 +142,9 @@ export class Executor {
       this.#takeBack(earlier, 'the cluster has taken it back');
     }
     const handler = this.handlers.get(action.actionId.toLowerCase());
-    if (this.#hasStopped || (isCancellation && (handler || earlier))) return;
+    const isOfClass = handler !== undefined || earlier !== undefined;
+    if (this.#hasStopped) return;
+    if (isCancellation && isOfClass) return;
     outsideOfScopes(() => {
       if (handler) void this.#execute(new Attempt(this, action, handler));
       else this.bridge().execute(action);

@@ -6,8 +6,9 @@ import { type Definition, encodeResult, type Method, titleOf } from '../definiti
 import { Scope, storeOf, type Task } from '../scope.js';
 import { SharedState } from '../state/copy.js';
 import { emptyCommit } from '../state/key-state.js';
-import type { Binding, Stateful } from '../stateful.js';
+import type { Stateful } from '../stateful.js';
 import { parseArgument } from '../validation.js';
+import type { Entry } from './entries.js';
 
 /** Running shared calls have this time to return before their instance is closed. */
 export const sharedGraceMs = 5000;
@@ -15,16 +16,10 @@ export const sharedGraceMs = 5000;
 /** A method has this time to return after its signal has aborted. Then its call ends without it. */
 const abandonSeconds = 2;
 
-/** Target is the part of an instance's entry that shared calls use. */
-export interface Target extends Binding {
-  readonly instance: Stateful | undefined;
-  lastUsed: number;
-}
-
 /** Host is the owner of the instances. */
 export interface Host {
   /** Returns the instance that admits the task now, if there is one. */
-  findOpen(task: Task): Target | undefined;
+  findOpen(task: Task): Entry | undefined;
   /** Loads an instance for the task if no other code has or awaits the key's turn. Otherwise, it awaits `change`. */
   loadOrWait(task: Task, method: Method, change: Promise<void>): Promise<unknown>;
 }
@@ -32,7 +27,7 @@ export interface Host {
 interface SharedCall {
   readonly task: Task;
   /** Set when the call is admitted. */
-  target?: Target | undefined;
+  entry?: Entry | undefined;
   scope?: Scope;
   /** Resolves when the call has left. */
   ended?: Promise<unknown>;
@@ -72,7 +67,7 @@ export class SharedCalls {
     this.#byKey.set(task.key, calls.add(call));
     const result = this.#execute(call, method, input).finally(() => {
       call.scope?.end();
-      if (call.target) call.target.lastUsed = Date.now();
+      if (call.entry) call.entry.lastUsed = Date.now();
       if (calls.delete(call) && calls.size === 0) this.#byKey.delete(task.key);
     });
     call.ended = result.catch(() => {});
@@ -82,13 +77,13 @@ export class SharedCalls {
   /** admit lets the waiting calls of a key enter its instance if it is open. The others check the queue again. */
   admit(key: string): void {
     for (const call of this.#byKey.get(key) ?? []) {
-      call.target ??= this.host.findOpen(call.task);
+      call.entry ??= this.host.findOpen(call.task);
       call.wake?.();
     }
   }
 
   /** interrupt fails the waiting and running attempts of a key that match. It doesn't wait for their methods. */
-  interrupt(key: string, matches: (call: Pick<SharedCall, 'task' | 'target'>) => boolean): void {
+  interrupt(key: string, matches: (call: Pick<SharedCall, 'task' | 'entry'>) => boolean): void {
     for (const call of this.#byKey.get(key) ?? []) {
       if (!matches(call)) continue;
       call.task.interrupt?.(
@@ -98,33 +93,33 @@ export class SharedCalls {
   }
 
   /** dismiss waits until no call uses an instance. It interrupts the calls after graceMs. */
-  async dismiss(target: Target, graceMs: number): Promise<void> {
-    const calls = [...(this.#byKey.get(target.key) ?? [])].filter((call) => call.target === target);
+  async dismiss(entry: Entry, graceMs: number): Promise<void> {
+    const calls = [...(this.#byKey.get(entry.key) ?? [])].filter((call) => call.entry === entry);
     if (calls.length === 0) return;
     const ended = Promise.all(calls.map((call) => call.ended));
     if (graceMs > 0 && (await Promise.race([ended, pause(graceMs)]))) return;
-    this.interrupt(target.key, (call) => call.target === target);
+    this.interrupt(entry.key, (call) => call.entry === entry);
     await ended;
   }
 
   async #execute(call: SharedCall, method: Method, input: Envelope): Promise<Envelope> {
     const { task } = call;
     const argument = await parseArgument(method, input);
-    call.target ??= this.host.findOpen(task);
-    while (!call.target) {
+    call.entry ??= this.host.findOpen(task);
+    while (!call.entry) {
       task.signal.throwIfAborted();
       const change = new Promise<void>((resolve) => {
         call.wake = resolve;
       });
       await this.host.loadOrWait(task, method, change);
-      call.target ??= this.host.findOpen(task);
+      call.entry ??= this.host.findOpen(task);
     }
-    const { target } = call;
-    const state = await this.#stateFor(target, task);
+    const { entry } = call;
+    const state = await this.#stateFor(entry, task);
     task.signal.throwIfAborted();
-    const scope = new Scope(this.definition, task.key, task, false, { binding: target, state });
+    const scope = new Scope(this.definition, task.key, task, false, { binding: entry, state });
     call.scope = scope;
-    const run = async () => scope.run(() => method.fn.call(target.instance as Stateful, argument));
+    const run = async () => scope.run(() => method.fn.call(entry.instance as Stateful, argument));
     task.times?.begin('method');
     const result = await this.#awaitOrAbandon(run(), method, task);
     task.times?.end(); // after an error, the report ends the step
@@ -150,7 +145,7 @@ export class SharedCalls {
   }
 
   /** stateFor returns the committed state for a call, if the class is stored. */
-  async #stateFor({ state }: Target, task: Task): Promise<SharedState | undefined> {
+  async #stateFor({ state }: Entry, task: Task): Promise<SharedState | undefined> {
     const { stateType } = this.definition;
     if (!stateType) return undefined;
     const [store, title] = [storeOf(task, this.definition), titleOf(this.definition, task.key)];

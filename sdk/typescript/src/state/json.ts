@@ -103,7 +103,8 @@ export function splitJson(json: string): string[] {
   for (const { 0: token, index } of json.matchAll(/"[^"\\]*(?:\\.[^"\\]*)*"|[[\]{},:]/g)) {
     if (token === '[' || token === '{') depth++;
     else if (token === ']' || token === '}') depth--;
-    if (depth > 1 || (depth === 1 && token !== ',' && token !== ':')) continue;
+    const isSeparator = depth === 1 && (token === ',' || token === ':');
+    if (depth > 0 && !isSeparator) continue;
     if (index > start) parts.push(json.slice(start, index));
     start = index + 1;
   }

@@ -361,7 +361,7 @@ export class KeyState {
     this.log?.warn(problem);
   }
 
-  /** restore keeps the objects if it can, so that a reference like `this.lines = this.state.lines` holds. */
+  /** restore keeps the objects if it can, so that a reference like `this.lines = this.state.lines` stays valid. */
   #restore(changedBy: 'method' | 'other code'): void {
     const latest = this.#latest;
     const value = latest.objects.restore(changedBy);

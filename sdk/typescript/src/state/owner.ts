@@ -15,8 +15,8 @@ import {
 } from './object-content.js';
 import type { Shape } from './shape.js';
 
-/** Holder identifies an instance in its claims, without keeping its state in memory. */
-interface Holder {
+/** Claimant identifies an instance in its claims, without keeping its state in memory. */
+interface Claimant {
   readonly shape: Shape;
   readonly title: string;
   isInMethod: boolean;
@@ -28,24 +28,24 @@ interface Holder {
 
 /** Claim describes an object that has been in a state, or in the defaults of a class. */
 interface Claim {
-  holder: Holder | undefined;
+  claimant: Claimant | undefined;
   /**
-   *     private    the library has created the object for its holder
+   *     private    the library has created the object for its claimant
    *     assigned   a method has put it into the state; it can be a new object, or a constant of the program
-   *     replaced   the holder's state has a copy instead
+   *     replaced   the claimant's state has a copy instead
    *     shared     several keys can reach it, so each state gets a copy
    */
   kind: 'private' | 'assigned' | 'replaced' | 'shared';
   /** The content when the library first saw the object. A private object has none. */
   first: Content | undefined;
-  /** The content after the holder's latest call. */
+  /** The content after the claimant's latest call. */
   latest: Content;
   /** True if the object has changed during a method of a key that had taken it. */
   mayHaveKeyData?: boolean;
   /** True if the object was empty or equal to its default when the library first saw it. */
   isReset?: boolean;
   /** The content that each running method has found when it borrowed the object. */
-  borrowers?: Map<Holder, Content>;
+  borrowers?: Map<Claimant, Content>;
 }
 
 /** Link connects an original with the copy that has taken its place in the state. A borrowed object is its own copy. */
@@ -68,7 +68,7 @@ const scanLimits = { statesPerCall: 32, membersPerCall: 4000, objectsPerScan: 32
 /** markAsShared makes each key copy an object, and the objects in it, when a method puts them into the state. */
 export function markAsShared(object: object): object {
   const content = mapChildren(contentOf(object), markAsShared);
-  claims.set(object, { holder: undefined, kind: 'shared', first: content, latest: content, isReset: true });
+  claims.set(object, { claimant: undefined, kind: 'shared', first: content, latest: content, isReset: true });
   return object;
 }
 
@@ -87,7 +87,7 @@ export function markAsShared(object: object): object {
  */
 export class StateOwner {
   instance: object = {};
-  readonly #holder: Holder;
+  readonly #claimant: Claimant;
   /** By original. */
   readonly #links = new Map<object, Link>();
   /** The objects that the running method has assigned. */
@@ -104,20 +104,20 @@ export class StateOwner {
     title: string,
     private readonly warn: (topic: string, problem: string) => void,
   ) {
-    this.#holder = { shape, title, isInMethod: false, hasLostObjects: false, problem: undefined };
+    this.#claimant = { shape, title, isInMethod: false, hasLostObjects: false, problem: undefined };
   }
 
   get isInMethod(): boolean {
-    return this.#holder.isInMethod;
+    return this.#claimant.isInMethod;
   }
 
   get hasLostObjects(): boolean {
-    return this.#holder.hasLostObjects;
+    return this.#claimant.hasLostObjects;
   }
 
   owns(object: object): boolean {
     const claim = claims.get(object);
-    return claim?.holder === this.#holder && (claim.kind === 'private' || claim.kind === 'assigned');
+    return claim?.claimant === this.#claimant && (claim.kind === 'private' || claim.kind === 'assigned');
   }
 
   mayBeConstant(object: object): boolean {
@@ -125,7 +125,7 @@ export class StateOwner {
   }
 
   beginMethod(): void {
-    Object.assign(this.#holder, { isInMethod: true, hasLostObjects: false, problem: undefined });
+    Object.assign(this.#claimant, { isInMethod: true, hasLostObjects: false, problem: undefined });
     this.#mayBorrow = true;
     this.#endsWithReset = false;
     this.#statesToAdmit = scanLimits.statesPerCall;
@@ -135,10 +135,10 @@ export class StateOwner {
   }
 
   endMethod(): void {
-    this.#holder.isInMethod = false;
+    this.#claimant.isInMethod = false;
     this.#mayBorrow = false;
     this.#assigned.clear();
-    for (const original of this.#links.keys()) claims.get(original)?.borrowers?.delete(this.#holder);
+    for (const original of this.#links.keys()) claims.get(original)?.borrowers?.delete(this.#claimant);
   }
 
   /** undoMethod ends a failed method, and undoes its changes in the objects that it has assigned. */
@@ -199,7 +199,7 @@ export class StateOwner {
     const state = this.admit(given, rootPlace);
     const lacksReset = this.#endsWithReset && ![...this.#assigned].some((object) => claims.get(object)?.isReset);
     if (lacksReset || mayReferTo(this.instance, this.#assigned, this.#endsWithReset)) return state;
-    return visit(state, rootPlace, this.#holder.shape);
+    return visit(state, rootPlace, this.#claimant.shape);
   }
 
   /** admit returns the object or its copy for a place in the state. It throws if the object can have another key's data. */
@@ -210,8 +210,8 @@ export class StateOwner {
       this.#assigned.add(object);
       return this.#admitChildren(object, place);
     }
-    const isOfThisKey = claim.holder?.shape === this.#holder.shape && claim.holder.title === this.#holder.title;
-    if (isOfThisKey) claim.holder = this.#holder;
+    const isOfThisKey = claim.claimant?.shape === this.#claimant.shape && claim.claimant.title === this.#claimant.title;
+    if (isOfThisKey) claim.claimant = this.#claimant;
     else this.#share(object, claim, place);
     if (isOfThisKey && claim.kind !== 'replaced') {
       const isSmall = claim.latest.values.length <= scanLimits.membersPerObject;
@@ -219,9 +219,10 @@ export class StateOwner {
     }
     const link = this.#links.get(object);
     const isJustReplaced = isOfThisKey && this.#assigned.has(object);
-    if (link && (link.isInUse || isJustReplaced)) return link.copy;
+    const keepsCopy = link?.isInUse || isJustReplaced;
+    if (link && keepsCopy) return link.copy;
     const isSpoiledReset = isOfThisKey && claim.isReset && !isJustReplaced && hasChanged(object, claim);
-    if (isSpoiledReset) throw new StateError(describeSharing(pathOf(place), this.#holder));
+    if (isSpoiledReset) throw new StateError(describeSharing(pathOf(place), this.#claimant));
     if (this.#mayBorrow && claim.kind === 'shared' && !claim.isReset) return this.#borrow(object, place);
     if (link?.copy === object) return this.#admitChildren(this.replace(object, contentOf(object), place), place);
     return this.#admitChildren(this.#link(object, this.create(contentOf(object)), place), place);
@@ -229,18 +230,18 @@ export class StateOwner {
 
   /** followOriginals repeats the method's changes of originals in their copies. It throws if other keys are involved. */
   followOriginals(): void {
-    if (this.#holder.problem) throw new StateError(this.#holder.problem);
+    if (this.#claimant.problem) throw new StateError(this.#claimant.problem);
     for (const [original, link] of this.#links) {
       this.#membersToScan -= link.content.values.length + 1;
       const content = contentOf(original, link.content);
       if (content === link.content) continue;
       markAsChanged(original);
-      if (!this.#hasReplaced(original)) throw new StateError(describeSharing(link.path, this.#holder));
+      if (!this.#hasReplaced(original)) throw new StateError(describeSharing(link.path, this.#claimant));
       const copyOf = (child: object) => this.#links.get(child)?.copy ?? child;
       const changed = repeatChange(mapChildren(link.content, copyOf), mapChildren(content, copyOf), link.copy);
       if (!changed) {
         throw new StateError(
-          `${link.path} of ${this.#holder.title} is a copy of the assigned object, and both have been changed; ` +
+          `${link.path} of ${this.#claimant.title} is a copy of the assigned object, and both have been changed; ` +
             'nothing is stored. Take references from this.state after the assignment',
         );
       }
@@ -307,26 +308,25 @@ export class StateOwner {
 
   #claim(object: object, kind: Claim['kind']): Claim {
     const latest = contentOf(object);
-    const claim = { holder: this.#holder, kind, first: kind === 'private' ? undefined : latest, latest };
+    const claim = { claimant: this.#claimant, kind, first: kind === 'private' ? undefined : latest, latest };
     claims.set(object, claim);
     return claim;
   }
 
   #isReset(object: object, place: Place): boolean {
-    const shapeAt = ({ parent, name }: Place): Shape | undefined =>
-      parent ? shapeAt(parent)?.at(name) : this.#holder.shape;
     const { values, bytes } = (claims.get(object) as Claim).latest;
-    return (values.length === 0 && !bytes) || (shapeAt(place)?.isDefault(object) ?? false);
+    const isEmpty = values.length === 0 && !bytes;
+    return isEmpty || (this.#shapeAt(place, 'at')?.isDefault(object) ?? false);
   }
 
   /** borrow leaves a shared object in the state for now. A change of the object or of its parts fails the method. */
   #borrow(object: object, place: Place): object {
     const claim = claims.get(object) ?? this.#claim(object, 'assigned');
-    if (claim.borrowers?.has(this.#holder)) return object;
+    if (claim.borrowers?.has(this.#claimant)) return object;
     this.#share(object, claim, place);
     const content = contentOf(object);
     claim.borrowers ??= new Map();
-    claim.borrowers.set(this.#holder, content);
+    claim.borrowers.set(this.#claimant, content);
     this.#link(object, object, place);
     mapChildren(content, (child, name) => this.#borrow(child, { parent: place, name }));
     return object;
@@ -345,21 +345,21 @@ export class StateOwner {
 
   /** share notes that this key takes an object that another key has had. It throws if the object has changed. */
   #share(object: object, claim: Claim, place: Place): void {
-    const { holder, latest, borrowers } = claim;
+    const { claimant, latest, borrowers } = claim;
     for (const content of borrowers?.values() ?? []) if (!hasContent(object, content)) markAsChanged(object);
     // Either of the two running methods can have made this change.
-    const isContested = holder?.isInMethod && !hasContent(object, latest);
-    if (isContested) holder.problem = describeSharing(pathOf(place), holder);
+    const isContested = claimant?.isInMethod && !hasContent(object, latest);
+    if (isContested) claimant.problem = describeSharing(pathOf(place), claimant);
     const isSpoiled = hasChanged(object, claim) && !this.#isUpdatedEntry(object, claim, place);
-    if (isContested || isSpoiled) throw new StateError(describeSharing(pathOf(place), this.#holder));
+    if (isContested || isSpoiled) throw new StateError(describeSharing(pathOf(place), this.#claimant));
     if (claim.kind === 'private') return;
     // The first key can have filled a constant before the library saw it, for example through a variable for this.state.
     if (!claim.isReset && !Object.isFrozen(object) && this.#hasDefault(place)) {
       const problem = 'is an object that another key has had in its state, and may have changed';
-      this.warn('shared', `${pathOf(place)} of ${this.#holder.title} ${problem}. ${sharingAdvice}`);
+      this.warn('shared', `${pathOf(place)} of ${this.#claimant.title} ${problem}. ${sharingAdvice}`);
     }
-    if (holder && claim.kind === 'assigned') holder.hasLostObjects = true;
-    Object.assign(claim, { holder: undefined, kind: 'shared' });
+    if (claimant && claim.kind === 'assigned') claimant.hasLostObjects = true;
+    Object.assign(claim, { claimant: undefined, kind: 'shared' });
   }
 
   /**
@@ -371,9 +371,12 @@ export class StateOwner {
   }
 
   #hasDefault(place: Place): boolean {
-    const shapeAt = ({ parent, name }: Place): Shape | undefined =>
-      parent ? shapeAt(parent)?.member(name) : this.#holder.shape;
-    return shapeAt(place) !== undefined;
+    return this.#shapeAt(place, 'member') !== undefined;
+  }
+
+  /** shapeAt follows a place through the defaults, with one of the two methods of Shape. */
+  #shapeAt({ parent, name }: Place, step: 'at' | 'member'): Shape | undefined {
+    return parent ? this.#shapeAt(parent, step)?.[step](name) : this.#claimant.shape;
   }
 
   #link(original: object, copy: object, place: Place): object {
@@ -383,7 +386,7 @@ export class StateOwner {
 
   #hasReplaced(original: object): boolean {
     const claim = claims.get(original);
-    return claim?.holder === this.#holder && claim.kind === 'replaced';
+    return claim?.claimant === this.#claimant && claim.kind === 'replaced';
   }
 
   #fieldsWith(object: object): string[] {
@@ -411,7 +414,7 @@ function markAsReachable(object: object): object {
   return object;
 }
 
-function describeSharing(path: string, { title }: Holder): string {
+function describeSharing(path: string, { title }: Claimant): string {
   return (
     `${path} of ${title} is an object that other keys or calls use too, and it has been changed; nothing is stored. ` +
     sharingAdvice

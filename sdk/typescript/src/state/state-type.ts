@@ -27,7 +27,7 @@ const maxDepthOfDefaults = 8;
 /** Reading is stored state as this code sees it: with defaults, and without the members that it doesn't know. */
 export interface Reading {
   readonly seen: Fields;
-  /** The problems of fields without a default that JavaScript can't hold. They stay stored, and using them throws. */
+  /** The problems of fields without a default that JavaScript can't represent. They stay stored, and using them throws. */
   readonly unreadable: ReadonlyMap<string, string>;
 }
 

@@ -72,7 +72,8 @@ export class Addresses {
       }
     };
     let hasAskedUrl = false;
-    while (found.length === 0 && (endpoints.length > 0 || tries.size > 0 || !hasAskedUrl)) {
+    const hasCandidates = () => endpoints.length > 0 || tries.size > 0 || !hasAskedUrl;
+    while (found.length === 0 && hasCandidates()) {
       const endpoint = endpoints.shift();
       if (endpoint) {
         const dial = { endpoint, token: this.settings.token, tls };

@@ -35,7 +35,8 @@ export class KeyReader {
       } catch (error) {
         // Nodes counts short streams as an outage, even if they have delivered items.
         // A limit refuses only a new watcher, because a node may still count a broken stream.
-        const isTransient = (this.#hasStarted && hasCode(error, 'RESOURCE_EXHAUSTED')) || hasCode(error, 'UNAVAILABLE');
+        const isFullAfterStart = this.#hasStarted && hasCode(error, 'RESOURCE_EXHAUSTED');
+        const isTransient = isFullAfterStart || hasCode(error, 'UNAVAILABLE');
         if (!isTransient || this.#hasLostPatience) throw error;
       }
       if (performance.now() - began > maxPauseMs) pauseMs = firstPauseMs;

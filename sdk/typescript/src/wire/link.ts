@@ -31,7 +31,7 @@ export const forever = { patienceMs: Number.POSITIVE_INFINITY };
 const typeScript = 3;
 /** Nodes take the version "limpet" for the Go SDK, whose durable tasks have another protocol. */
 const sdkVersion = 'limpet-library';
-/** A node holds a registration until the worker's identity is free. */
+/** A node delays a registration until the worker's identity is free. */
 const registerMs = 28_000;
 const drainPollMs = 100;
 const leaveMs = 5000;
@@ -142,7 +142,7 @@ export class Link {
     }
   }
 
-  /** findStaleAttempts returns the task runs of those assignments whose attempts the worker no longer holds. */
+  /** findStaleAttempts returns the task runs of those assignments whose attempts the cluster has taken from this worker. */
   async findStaleAttempts(actions: readonly AssignedAction[]): Promise<Set<string>> {
     const all = actions.map((action) => ({ taskRunId: action.taskRunExternalId, attempt: action.retryCount }));
     const stale = new Set<string>();
@@ -309,8 +309,9 @@ export class Link {
         this.isListening = true;
         listener.onOpen();
       },
-      onMessage: (action) =>
-        (action.actionType === actionTypes.cancel || this.#isNew(action)) && listener.onAction(action),
+      onMessage: (action) => {
+        if (action.actionType === actionTypes.cancel || this.#isNew(action)) listener.onAction(action);
+      },
     });
     stream.sendLast({ workerId: this.workerId });
     const stopHeartbeats = this.#heartbeats?.sendTo(connection, this.workerId, this.#headers);

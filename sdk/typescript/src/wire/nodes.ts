@@ -16,7 +16,7 @@ import {
   StreamEndedError,
 } from './connection.js';
 
-/** During an election, a node holds a call for up to 8 s, and a node of an older release for up to 10 s. */
+/** During an election, a node delays a call for up to 8 s, and a node of an older release for up to 10 s. */
 const defaultTryMs = 12_000;
 const retryable = ['UNAVAILABLE', 'DEADLINE_EXCEEDED', 'ABORTED', 'CANCELLED'];
 const maxPauseMs = 500;
@@ -275,9 +275,10 @@ export class Nodes {
       const now = performance.now();
       if (connection.bytesRead !== bytesRead) [bytesRead, current.lastRead] = [connection.bytesRead, now];
       const isBusy = current.openTries > 0 || connection.isTransferring;
+      const isStillNeeded = isBusy && !this.#isClosed;
       if (this.#users === 0 && now - this.#lastUse > closeIdleMs) {
         connection.close(idle);
-      } else if (connection.isRetired && (!isBusy || this.#isClosed)) {
+      } else if (connection.isRetired && !isStillNeeded) {
         connection.close('the connection was replaced');
       } else if (pingedAt > current.lastRead) {
         await this.#handleMissingPong(connection, pingedAt);

@@ -14,7 +14,7 @@ type Waiter = (outcome: WorkflowRunEvent | ClusterError) => void;
 
 /**
  * Results has one stream for the results of all runs. It is also open while a trigger waits for its answer: a node that
- * has lost the others holds a trigger for 8 s, but ends its streams after 2 s, and so all calls go to another node sooner.
+ * has lost the others delays a trigger for 8 s, but ends its streams after 2 s, and so all calls go to another node sooner.
  */
 export class Results {
   readonly #waiters = new Map<string, Set<Waiter>>();
@@ -121,7 +121,9 @@ export class TextReader {
 
   #add({ text, index }: { text: number; index: number }, event: WorkflowEvent): void {
     const isSameText = text === this.#last.text;
-    if (text < this.#last.text || (isSameText && (index <= this.#last.index || !this.#hasText))) return;
+    const isRepetition = isSameText && index <= this.#last.index;
+    const isDiscarded = isSameText && !this.#hasText;
+    if (text < this.#last.text || isRepetition || isDiscarded) return;
     if (!isSameText) this.#markNewAttempt();
     const missing = index - (isSameText ? this.#last.index + 1 : 0);
     this.#last = { text, index, attempt: event.retryCount ?? 0 };

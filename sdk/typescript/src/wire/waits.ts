@@ -37,7 +37,8 @@ export class Waits {
       await pause(tickMs);
       const lasting = earlier.filter((wait) => this.#waits.has(wait)).slice(-maxWaits);
       const isSame = lasting.length === reported.length && lasting.every((wait, i) => wait === reported[i]);
-      if (isSame && (lasting.length === 0 || performance.now() - reportedAt < repeatMs)) continue;
+      const isRepeatDue = lasting.length > 0 && performance.now() - reportedAt >= repeatMs;
+      if (isSame && !isRepeatDue) continue;
       [reported, reportedAt] = [lasting, performance.now()];
       try {
         for (const { wait: found, keys } of (await this.report(lasting)).circles) {
