@@ -3,9 +3,7 @@
 Each key has one instance in the memory of a worker. Declare a `Stored` or `Stateful` class with `App.stateful`, and
 serve it with `App.worker`. Sticky workflows use Hatchet's SDK unchanged; `App.hatchet` is its client.
 
-`_declare` checks a class and describes it. A call goes from `_call` through `_caller` and `_wire` to the cluster. On a
-`_worker`, `_executor` passes it to `_instances`. `testing` replaces `_caller`, and uses the same `_instances`. Only
-`_hatchet` knows the published SDK. For a `_stored` class, `_key_state` turns the changes of a method into a commit.
+The file sdk/DESIGN.md in the repository describes the layers of the library.
 """
 
 # This import raises a clear error if Python is too old, so it must come first.
