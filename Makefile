@@ -246,7 +246,7 @@ reload-speed: build ## measure the time from saving a file to the first answer o
 stored-speed: build ## measure stored classes on three nodes: calls, timers, and 800 MB of state (about 10 min, 12 GB of memory); ARGS=--help for its flags
 	$(NEED) debian
 	scripts/install-sdks.sh
-	LIMPET_BIN=$${LIMPET_BIN:-bin/limpet} PYTHONPATH=sdk/python $(CACHE)/venv/bin/python sdk/python/speed/measure_stored.py $(ARGS)
+	LIMPET_BIN=$${LIMPET_BIN:-bin/limpet} PYTHONPATH=sdk/python:bench/measure/workers $(CACHE)/venv/bin/python sdk/python/speed/measure_stored.py $(ARGS)
 
 .PHONY: watch-speed
 watch-speed: build ## measure 5,000 watchers of 1,000 keys on three nodes (1 min); ARGS=-help for its flags
@@ -254,8 +254,8 @@ watch-speed: build ## measure 5,000 watchers of 1,000 keys on three nodes (1 min
 
 peer-bench: $(if $(LIMPET_BIN),,build) ## measure calls beside Restate and NATS JetStream (Linux; 25 min)
 	$(NEED) peers >&2
-	go build -C bench/peers/sdks -o $(CACHE)/peer-bench .
-	# bench/peers/network.go has the reason for the namespace.
+	go build -C bench/measure/peers/sdks -o $(CACHE)/peer-bench .
+	# bench/measure/peers/network.go has the reason for the namespace.
 	exec unshare --net --map-root-user sh -c 'ip link set lo up && exec "$$@"' sh $(CACHE)/peer-bench -program $(or $(LIMPET_BIN),bin/limpet) $(ARGS)
 
 fmt: ## format the Go code

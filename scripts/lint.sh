@@ -40,7 +40,7 @@ go) # golangci-lint, and the module file
 	# golangci-lint run also checks the format, but only of the files that this module builds on this platform.
 	unbuilt=$(go list -f '{{range .IgnoredGoFiles}}{{$.Dir}}/{{.}} {{end}}' ./...)
 	# shellcheck disable=SC2046,SC2086 # lists of paths
-	"$golangci_lint" fmt --diff $unbuilt $(dirname */*/go.mod */*/*/go.mod)
+	"$golangci_lint" fmt --diff $unbuilt $(dirname */*/go.mod */*/*/go.mod */*/*/*/go.mod)
 	lint_go_module
 	;;
 python) # ruff and mypy, on the files that pyproject.toml selects
@@ -70,10 +70,10 @@ web) # the types of the dashboard, and that web/dist is current
 	;;
 measure) # the workers of make measure and make peer-bench
 	need golangci-lint typescript
-	scripts/install-sdks.sh bench/peers/workers
-	lint_typescript_files bench/peers/workers/*.mts
-	$node_tools/tsc -p bench/peers/workers
-	cd bench/peers/sdks
+	scripts/install-sdks.sh bench/measure/workers/restate
+	lint_typescript_files bench/measure/workers/{.,restate}/*.mts
+	$node_tools/tsc -p bench/measure/workers
+	cd bench/measure/peers/sdks
 	lint_go_module
 	;;
 *) refuse_name "$1" ;;

@@ -86,7 +86,7 @@ var layers = []layer{
 	{dir: "bench", allowedDirs: []string{"api", "bench/ceiling", "bench/gosdk", "internal/chart", "internal/choice", "internal/textfile"}, deniedLibs: []string{raftLib, memberlistLib, metricsLib}},
 	{dir: "bench/gosdk", allowedDirs: []string{"bench", "client"}, deniedLibs: []string{raftLib, memberlistLib}},
 	{dir: "bench/watchers", allowedDirs: []string{"client", "internal/devcluster"}, deniedLibs: []string{raftLib, memberlistLib}},
-	{dir: "bench/peers", allowedDirs: []string{"bench", "internal/choice", "internal/devcluster"}, deniedLibs: []string{raftLib, memberlistLib}},
+	{dir: "bench/measure/peers", allowedDirs: []string{"bench", "internal/choice", "internal/devcluster"}, deniedLibs: []string{raftLib, memberlistLib}},
 	{dir: "bench/ceiling", allowedDirs: []string{"api"}, deniedLibs: []string{memberlistLib}, testOnlyDirs: []string{"bench"}},
 	{dir: "cmd", allowedDirs: []string{"api", "fsm", "scheduler", "cluster", "transport", "client", "web", "docs", "internal", "bench", "faults/lab", "cmd"}, deniedLibs: []string{raftLib, metricsLib}},
 	// The demo uses a development cluster like any program of a user.

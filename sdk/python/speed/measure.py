@@ -20,7 +20,7 @@ from pathlib import Path
 import limpet
 from limpet.testing import DevCluster
 
-HERE = Path(__file__).resolve().parent
+HERE = Path(__file__).resolve().parents[3] / "bench/measure/workers"
 ROOT = HERE.parents[2]
 THROUGHPUT_CASE = "one worker"
 WARM_UP_SECONDS = 0.5
@@ -40,7 +40,7 @@ PROGRAMS = {
         [sys.executable, f"{HERE}/class_cases.py"], ["aio_run()", "run()", "class call", "first word", THROUGHPUT_CASE]
     ),
     "typescript": Program(
-        [f"{ROOT}/sdk/typescript/node_modules/.bin/tsx", f"{ROOT}/sdk/typescript/speed/cases.mts"],
+        [f"{ROOT}/sdk/typescript/node_modules/.bin/tsx", f"{ROOT}/bench/measure/workers/cases.mts"],
         ["run()", "class call", "first word", THROUGHPUT_CASE],
     ),
 }
@@ -69,7 +69,7 @@ def start_program(cluster: DevCluster, program: Program) -> Iterator[subprocess.
     with subprocess.Popen(command, env=env, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as caller:
         try:
             # DevCluster passes on the import path of this process, in which the SDK 2 would hide the SDK 1.
-            path = {"PYTHONPATH": str(HERE.parent)}
+            path = {"PYTHONPATH": str(ROOT / "sdk/python")}
             with cluster.worker(limpet.App(), command=[*program.command, "worker"], env=path) as worker:
                 yield caller
                 worker.kill()

@@ -8,7 +8,7 @@ import (
 	"os/signal"
 	"syscall"
 
-	"github.com/limpet-dev/limpet/bench/peers"
+	"github.com/limpet-dev/limpet/bench/measure/peers"
 )
 
 // input and output have the same JSON as the runs of `limpet bench throughput --keys`.

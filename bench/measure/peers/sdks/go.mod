@@ -1,4 +1,4 @@
-module github.com/limpet-dev/limpet/bench/peers/sdks
+module github.com/limpet-dev/limpet/bench/measure/peers/sdks
 
 go 1.26.0
 
@@ -53,4 +53,4 @@ require (
 	google.golang.org/protobuf v1.36.12 // indirect
 )
 
-replace github.com/limpet-dev/limpet => ../../..
+replace github.com/limpet-dev/limpet => ../../../..

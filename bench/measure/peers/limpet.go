@@ -36,9 +36,9 @@ func (t *turn) startLimpet(ctx context.Context) (Call, error) {
 	}
 	// Restate doesn't limit the calls of a worker either.
 	env := append(cluster.Env(formed.Token), "SLOTS="+strconv.Itoa(maxInFlight), "PYTHONPATH=sdk/python")
-	worker := []string{".cache/venv/bin/python", "bench/peers/workers/for_limpet.py"}
+	worker := []string{".cache/venv/bin/python", "bench/measure/workers/for_limpet.py"}
 	if t.path.language == typeScript {
-		worker = []string{"node", "--import", typeScriptLoader, "sdk/typescript/speed/peer.mts"}
+		worker = []string{"node", "--import", typeScriptLoader, "bench/measure/workers/for_limpet.mts"}
 	}
 	return newHTTPCall(ctx, urls, "api/v1/call/"+t.path.class, formed.Token, decodeLimpetAnswer), t.launch("worker", env, worker...)
 }

@@ -9,7 +9,7 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
-	"github.com/limpet-dev/limpet/bench/peers"
+	"github.com/limpet-dev/limpet/bench/measure/peers"
 )
 
 // JetStream has no calls, so a call is made of its parts:

@@ -57,9 +57,9 @@ func (t *turn) startRestateWorker(ctx context.Context) (Call, error) {
 	if t.path.language == golang {
 		return t.sdks.Restate(ctx, urls, loopback(workerPort))
 	}
-	worker := []string{".cache/venv-restate/bin/python", "bench/peers/workers/for_restate.py"}
+	worker := []string{".cache/venv-restate/bin/python", "bench/measure/workers/restate/for_restate.py"}
 	if t.path.language == typeScript {
-		worker = []string{"node", "--import", typeScriptLoader, "bench/peers/workers/for_restate.mts"}
+		worker = []string{"node", "--import", typeScriptLoader, "bench/measure/workers/restate/for_restate.mts"}
 	}
 	env := []string{fmt.Sprint("PORT=", workerPort), "RESTATE_LOGGING=WARN"} // the TypeScript SDK would log each call
 	return newHTTPCall(ctx, urls, t.path.class, "", decodeRestateAnswer), t.launch("worker", env, worker...)

@@ -11,7 +11,7 @@ import (
 	"github.com/restatedev/sdk-go/ingress"
 	"github.com/restatedev/sdk-go/server"
 
-	"github.com/limpet-dev/limpet/bench/peers"
+	"github.com/limpet-dev/limpet/bench/measure/peers"
 )
 
 // startRestate implements [peers.SDKs.Restate]. A virtual object runs one call at a time for each key.
