@@ -108,11 +108,11 @@ linters:
       - fsm/format1 # frozen: see its package comment
     rules:
       # Commands print and exit; so do small tools and example programs.
-      - path: '^(bench/(watchers|measure/peers/sdks)|cmd|examples|tests|web/build)/'
+      - path: '^(bench/measure|cmd|examples|tests|web/build)/'
         linters: [forbidigo]
         text: only main exits|use the logger
       # A process outlives the call that starts it, and stops after the context of that call.
-      - path: '^(bench/measure/peers|cmd|tests|faults/(lab|sim)|internal/devcluster)/'
+      - path: '^(bench/measure|cmd|tests|faults/(lab|sim)|internal/devcluster)/'
         linters: [contextcheck]
       # Tests keep tables and fakes in package variables, print when they are
       # the program under test, and need no comment on what they export.

@@ -186,77 +186,12 @@ suite: ## run another suite of the tests above; lists them without NAME
 trial: ## run a long search or trial; lists them without NAME
 	scripts/trial.sh "$(NAME)" $(ARGS)
 
-.PHONY: liveness
-liveness: build ## run all scenarios of the fault lab that measure delays (about 1 h); ARGS="--only kill --times 5" for a part
-	$(NEED) libraries
-	$(NEED) debian
-	scripts/sdk-test.sh --set-up >/dev/null # installs the SDKs
-	go build -o $(CACHE)/bin/liveness ./tests/liveness
-	$(CACHE)/bin/liveness $(ARGS)
+measure: ## run a measurement; lists them without NAME
+	go build -o $(CACHE)/bin/measure ./bench/measure
+	exec $(CACHE)/bin/measure -install "$(NAME)" $(ARGS)
 
-.PHONY: retry-trial
-retry-trial: build ## list, group and retry 10,000 failed runs among a million, beside a load and with a killed leader (about 12 min); ARGS=-help for its flags
-	go run ./tests/retry $(ARGS)
-
-.PHONY: bench
-bench: build ## measure three nodes and the limit of this machine into bench/results (about 10 min; BENCH_FULL=1 for large sizes, about 30 min)
-	./scripts/bench.sh
-
-PAIRS ?= 5
-LOADS ?= 1,16,64,256
-
-.PHONY: speed
-speed: ## compare runs per second and processor time with a release: RELEASE=0.0.1; PAIRS=9 SECONDS=10 LOADS=64,256 for other measurements
-	if [ -z "$(RELEASE)" ]; then
-		echo "no release to compare with: name its version, commit or tag, as in make speed RELEASE=0.0.1" >&2
-		exit 1
-	fi
-	commit=$$(git rev-parse --verify --short=12 "$(call commit-of,$(RELEASE))^{commit}")
-	old=$(CACHE)/limpet-$$commit new=$(CACHE)/limpet-worktree
-	mkdir -p $(CACHE)
-	if [ ! -x "$$old" ]; then
-		source=$$(mktemp -d $(CACHE)/source-XXXXXX)
-		trap 'rm -rf "$$source"' EXIT
-		git archive "$$commit" | tar -x -C "$$source"
-		GOFLAGS=-buildvcs=false $(MAKE) --no-print-directory -C "$$source" build # with the flags of the release
-		mv "$$source/bin/limpet" "$$old"
-	fi
-	$(MAKE) --no-print-directory build
-	cp bin/limpet "$$new" # so that a build during the measurement doesn't change it
-	"$$new" bench throughput --compare "self:$$old" "self:$$new" --restart --dir $(CACHE) --loads $(LOADS) --rounds $(PAIRS) --duration $(or $(SECONDS),5)s $(ARGS)
-
-.PHONY: sdk-speed
-sdk-speed: build ## measure runs with the Python and TypeScript SDKs, and calls of stateful classes, on three nodes (about 2 min); ARGS=--help for its flags
-	$(NEED) typescript
-	$(NEED) debian
-	scripts/install-sdks.sh
-	LIMPET_BIN=$${LIMPET_BIN:-bin/limpet} PYTHONPATH=sdk/python $(CACHE)/venv/bin/python sdk/python/speed/measure.py $(ARGS)
-
-.PHONY: loss-speed
-loss-speed: build ## measure how long a key waits when its worker is killed or frozen (about 35 min); ARGS="--only kills --times 3" for a part
-	$(NEED) libraries probes
-	LIMPET_BIN=$${LIMPET_BIN:-bin/limpet} PYTHONPATH=sdk/python $(CACHE)/venv/bin/python tests/contract/measure_lost_workers.py $(ARGS)
-
-.PHONY: reload-speed
-reload-speed: build ## measure the time from saving a file to the first answer of the new code under limpet dev (half a minute); ARGS=--help for its flags
-	$(NEED) libraries
-	LIMPET_BIN=$${LIMPET_BIN:-bin/limpet} $(CACHE)/venv/bin/python sdk/python/speed/measure_reload.py $(ARGS)
-
-.PHONY: stored-speed
-stored-speed: build ## measure stored classes on three nodes: calls, timers, and 800 MB of state (about 10 min, 12 GB of memory); ARGS=--help for its flags
-	$(NEED) debian
-	scripts/install-sdks.sh
-	LIMPET_BIN=$${LIMPET_BIN:-bin/limpet} PYTHONPATH=sdk/python:bench/measure/workers $(CACHE)/venv/bin/python sdk/python/speed/measure_stored.py $(ARGS)
-
-.PHONY: watch-speed
-watch-speed: build ## measure 5,000 watchers of 1,000 keys on three nodes (1 min); ARGS=-help for its flags
-	go run ./bench/watchers $(ARGS)
-
-peer-bench: $(if $(LIMPET_BIN),,build) ## measure calls beside Restate and NATS JetStream (Linux; 25 min)
-	$(NEED) peers >&2
-	go build -C bench/measure/peers/sdks -o $(CACHE)/peer-bench .
-	# bench/measure/peers/network.go has the reason for the namespace.
-	exec unshare --net --map-root-user sh -c 'ip link set lo up && exec "$$@"' sh $(CACHE)/peer-bench -program $(or $(LIMPET_BIN),bin/limpet) $(ARGS)
+peer-bench: ## measure calls beside Restate and NATS JetStream (Linux; 25 min)
+	$(MAKE) measure NAME=peers
 
 fmt: ## format the Go code
 	$(NEED) golangci-lint

@@ -32,6 +32,9 @@ install() {
 		libraries) # the TypeScript library and the SDKs, for the fault lab
 			install typescript python ip=iproute2
 			scripts/install-sdks.sh ;;
+		sdks) # the published SDKs, for the workers in tests/sdk
+			install node python
+			scripts/install-sdks.sh tests/sdk/typescript ;;
 		probes) # the workers and callers of tests/contract
 			install typescript
 			go build -o .cache/probe ./tests/contract/probe ;;

@@ -37,7 +37,7 @@ func Load(dir string) (Results, error) {
 		}
 	}
 	if len(out) == 0 {
-		return nil, fmt.Errorf("%s contains no results: write the output of `limpet bench WORKLOAD -o json` to files in it, or run scripts/bench.sh", dir)
+		return nil, fmt.Errorf("%s contains no results: write the output of `limpet bench WORKLOAD -o json` to files in it, or run `make measure NAME=workloads`", dir)
 	}
 	for _, list := range out {
 		slices.SortStableFunc(list, func(a, b *bench.Result) int {

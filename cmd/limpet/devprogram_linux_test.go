@@ -242,9 +242,8 @@ func TestDevRestartsPythonAndTypeScript_Release(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	cmd := exec.CommandContext(t.Context(), "../../.cache/venv/bin/python", "../../sdk/python/speed/measure_reload.py",
-		"--saves=2", "--base-port", strconv.Itoa(testkit.FreePorts(t)))
-	cmd.Env = append(os.Environ(), "LIMPET_BIN="+program)
+	cmd := exec.CommandContext(t.Context(), "go", "run", "./bench/measure", "reload", "-saves=2", "-base-port", strconv.Itoa(testkit.FreePorts(t)))
+	cmd.Dir, cmd.Env = "../..", append(os.Environ(), "LIMPET_BIN="+program)
 	if out, err := cmd.CombinedOutput(); err != nil {
 		t.Errorf("%v: %s", err, out)
 	}

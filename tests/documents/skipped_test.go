@@ -28,7 +28,7 @@ var skippedCommands = []struct {
 	{regexp.MustCompile(`^limpet top$`), "it needs a terminal; cmd/limpet tests it with one"},
 	{regexp.MustCompile(`^limpet agent .* -- `), "the fault lab runs workers under agents"},
 	{regexp.MustCompile(`\blimpet lab run `), "make trial NAME=lab"},
-	{regexp.MustCompile(`\blimpet bench `), "make bench"},
+	{regexp.MustCompile(`\blimpet bench `), "make measure NAME=workloads"},
 	{regexp.MustCompile(`^sudo (-u limpet )?limpet (recover|snapshot restore) |s3://`), "make trial NAME=restore, and the tests of cluster/backup"},
 	{regexp.MustCompile(`^(apt|kubectl|helm|systemctl|chown) `), "it changes the machine; make suite NAME=deploy checks the files"},
 	{regexp.MustCompile(`^export LIMPET_ADDR=10|--token-file /var/lib/limpet/`), "TestThreeMachines"},

@@ -11,6 +11,6 @@
 // Only one turn runs at a time. A round has a turn for each path and system, and every second round reverses the order of
 // the systems. The same code makes the load, and checks the answers, for all systems.
 //
-// The program is in the directory sdks. It is a module of its own, so that Limpet doesn't depend on the Go SDKs of the
-// peers. The directory workers has the other workers, except for Limpet's TypeScript worker in sdk/typescript/speed.
+// `measure peers` runs this package in the program of the directory sdks. That is a module of its own, so that Limpet doesn't
+// depend on the Go SDKs of the peers. bench/measure/workers has the workers in Python and TypeScript.
 package peers

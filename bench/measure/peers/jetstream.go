@@ -6,6 +6,9 @@ import (
 	"path/filepath"
 	"strconv"
 	"strings"
+	"time"
+
+	"github.com/limpet-dev/limpet/bench/measure/testbed"
 )
 
 const natsServer = ".tools/bin/nats-server"
@@ -22,13 +25,13 @@ cluster { name: peers, listen: %q, routes: [%s] }
 func (t *turn) startJetStream(ctx context.Context) (call Call, err error) {
 	routes := strings.Join(nodeURLs("nats", clusterPort), ", ")
 	for n := range nodes {
-		store := filepath.Join(t.dir, strconv.Itoa(n+1))
+		store := filepath.Join(t.Dir, strconv.Itoa(n+1))
 		config := fmt.Sprintf(natsConfig, n+1, loopback(clientPort+n), store, loopback(clusterPort+n), routes)
 		if err = t.launchNode(n, config, natsServer, "--config"); err != nil {
 			return nil, err
 		}
 	}
-	err = retry(ctx, func() (err error) {
+	err = testbed.Retry(ctx, time.Minute, func() (err error) {
 		call, err = t.sdks.JetStream(ctx, nodeURLs("nats", clientPort), max(t.highestLoad(), nodes))
 		return err
 	})

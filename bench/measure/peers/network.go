@@ -5,7 +5,7 @@ import (
 	"net"
 )
 
-// The Makefile starts the program in a network namespace that has only loopback. At each start, Restate asks GitHub for
+// `measure peers` starts the program in a network namespace that has only loopback. At each start, Restate asks GitHub for
 // its latest release, even with telemetry off, and no setting prevents that. In the namespace, all ports are free too.
 
 // Ports of the peers. Nodes use the first port, and the two after it.

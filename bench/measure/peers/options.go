@@ -20,7 +20,6 @@ const (
 )
 
 type options struct {
-	program          string
 	paths            []path // only with the selected systems, keys and loads
 	rounds           int
 	warmup, duration time.Duration
@@ -38,7 +37,6 @@ func parseOptions(args []string, usage io.Writer) (*options, error) {
 	o := &options{}
 	flags := flag.NewFlagSet("peer-bench", flag.ContinueOnError)
 	flags.SetOutput(io.Discard) // the caller prints errors
-	flags.StringVar(&o.program, "program", "bin/limpet", "program of Limpet's nodes")
 	flags.IntVar(&o.rounds, "rounds", 3, "number of measurements for each figure")
 	// After a shorter warm-up, Limpet's finished runs would still be in memory, and it would not pay for its history.
 	flags.DurationVar(&o.warmup, "warmup", 30*time.Second, "minimum duration of the warm-up after each start; it also lasts until each key was called")

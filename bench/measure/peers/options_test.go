@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/limpet-dev/limpet/bench"
+	"github.com/limpet-dev/limpet/bench/measure/testbed"
 )
 
 func TestBadFlagsAreRefused(t *testing.T) {
@@ -54,7 +55,7 @@ func TestFlagsSelectPathsSystemsAndLoads(t *testing.T) {
 func TestTheOrderOfSystemsAlternates(t *testing.T) {
 	systems := allSystems()
 	for round, want := range []string{"Limpet Restate JetStream", "JetStream Restate Limpet", "Limpet Restate JetStream"} {
-		if got := strings.Join(orderOfTurns(systems, round), " "); got != want {
+		if got := strings.Join(testbed.InTurn(systems, round), " "); got != want {
 			t.Errorf("round %d: got %s, want %s", round, got, want)
 		}
 	}

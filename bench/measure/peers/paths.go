@@ -1,12 +1,12 @@
 package peers
 
-import "context"
+import (
+	"context"
 
-const (
-	nodes = 3
-	// typeScriptLoader lets Node.js run the workers of both systems without a build.
-	typeScriptLoader = "./sdk/typescript/node_modules/tsx/dist/loader.mjs"
+	"github.com/limpet-dev/limpet/bench/measure/testbed"
 )
+
+const nodes = testbed.Nodes
 
 // Names of the systems.
 const (

@@ -5,6 +5,9 @@ import (
 	"encoding/json"
 	"fmt"
 	"strings"
+	"time"
+
+	"github.com/limpet-dev/limpet/bench/measure/testbed"
 )
 
 const restateServer = ".tools/bin/restate-server"
@@ -36,7 +39,7 @@ metadata-client.addresses = ["%s"]
 func (t *turn) startRestate(ctx context.Context) (Call, error) {
 	members := strings.Join(nodeURLs("http", clusterPort), `", "`)
 	for n := range nodes {
-		config := fmt.Sprintf(restateConfig, n+1, t.dir, n == 0, clusterPort+n, clientPort+n, adminPort+n, members)
+		config := fmt.Sprintf(restateConfig, n+1, t.Dir, n == 0, clusterPort+n, clientPort+n, adminPort+n, members)
 		if err := t.launchNode(n, config, restateServer, "--config-file"); err != nil {
 			return nil, err
 		}
@@ -46,7 +49,7 @@ func (t *turn) startRestate(ctx context.Context) (Call, error) {
 		return nil, err
 	}
 	client := NewHTTPClient(ctx)
-	return call, retry(ctx, func() error {
+	return call, testbed.Retry(ctx, time.Minute, func() error {
 		_, err := post(ctx, client, "http://"+loopback(adminPort)+"/deployments", "", `{"uri":"http://`+loopback(workerPort)+`"}`)
 		return err
 	})
@@ -57,12 +60,12 @@ func (t *turn) startRestateWorker(ctx context.Context) (Call, error) {
 	if t.path.language == golang {
 		return t.sdks.Restate(ctx, urls, loopback(workerPort))
 	}
-	worker := []string{".cache/venv-restate/bin/python", "bench/measure/workers/restate/for_restate.py"}
+	worker := []string{".cache/venv-restate/bin/python", testbed.Workers + "restate/for_restate.py"}
 	if t.path.language == typeScript {
-		worker = []string{"node", "--import", typeScriptLoader, "bench/measure/workers/restate/for_restate.mts"}
+		worker = []string{"node", "--import", testbed.TypeScriptLoader, testbed.Workers + "restate/for_restate.mts"}
 	}
 	env := []string{fmt.Sprint("PORT=", workerPort), "RESTATE_LOGGING=WARN"} // the TypeScript SDK would log each call
-	return newHTTPCall(ctx, urls, t.path.class, "", decodeRestateAnswer), t.launch("worker", env, worker...)
+	return newHTTPCall(ctx, urls, t.path.class, "", decodeRestateAnswer), t.Launch("worker", env, worker...)
 }
 
 func decodeRestateAnswer(body []byte) (answer int, err error) {

@@ -6,14 +6,19 @@ import (
 	"flag"
 	"fmt"
 	"io"
+	"os/exec"
 	"slices"
+	"strings"
 	"time"
+
+	"github.com/limpet-dev/limpet/bench"
+	"github.com/limpet-dev/limpet/bench/measure/testbed"
 )
 
 // Run measures what the command line args selects. It writes its progress to log, and the tables to out. After an error,
 // the tables have the turns that were finished. Failed calls are an error too, but don't end the measurement.
 //
-// The working directory must be the root of the repository, where the Makefile has installed the peers.
+// The working directory must be the root of the repository, where scripts/deps.sh has installed the peers.
 func Run(ctx context.Context, args []string, sdks SDKs, out, log io.Writer) error {
 	o, err := parseOptions(args, log)
 	if errors.Is(err, flag.ErrHelp) {
@@ -46,7 +51,7 @@ func Run(ctx context.Context, args []string, sdks SDKs, out, log io.Writer) erro
 func measureRounds(ctx context.Context, o *options, sdks SDKs, measured results, log io.Writer) error {
 	for round := range o.rounds {
 		for _, p := range o.paths {
-			for _, system := range orderOfTurns(p.systems, round) {
+			for _, system := range testbed.InTurn(p.systems, round) {
 				label := fmt.Sprintf("round %d of %d, %s, %s", round+1, o.rounds, p.name, system)
 				t := &turn{options: o, sdks: sdks, path: p, system: system}
 				t.report = func(text string) { fmt.Fprintf(log, "%s: %s\n", label, text) }
@@ -59,11 +64,28 @@ func measureRounds(ctx context.Context, o *options, sdks SDKs, measured results,
 	return nil
 }
 
-// orderOfTurns reverses the systems in every second round, so that a machine that gets slower or faster favors none.
-func orderOfTurns(systems []string, round int) []string {
-	order := slices.Clone(systems)
-	if round%2 == 1 {
-		slices.Reverse(order)
+// describeSetting returns a paragraph with the machine, the versions of the selected systems, and the options. It fails
+// if the program of a system doesn't run.
+func describeSetting(ctx context.Context, o *options) (string, error) {
+	programs := map[string]string{limpet: testbed.Program(), restate: restateServer, jetStream: natsServer}
+	var versions []string
+	for _, system := range systemsOf(o.paths) {
+		version, err := exec.CommandContext(ctx, programs[system], "--version").Output()
+		if err != nil {
+			return "", fmt.Errorf("run %s --version: %w", programs[system], err)
+		}
+		versions = append(versions, strings.TrimSpace(string(version)))
 	}
-	return order
+	m := bench.ThisMachine()
+	return fmt.Sprintf("Measured %s on %d cores (%s), load average %.1f before the start, with three nodes of %s. "+
+		"Rounds: %d. Each measurement takes %v, after a warm-up that calls each key and takes at least %v.",
+		time.Now().Format(time.DateOnly), m.Cores, m.CPU, m.Load1, strings.Join(versions, "; "),
+		o.rounds, o.duration, o.warmup), nil
+}
+
+// systemsOf returns the systems that have at least one of the paths.
+func systemsOf(paths []path) []string {
+	return slices.DeleteFunc(allSystems(), func(system string) bool {
+		return !slices.ContainsFunc(paths, func(p path) bool { return slices.Contains(p.systems, system) })
+	})
 }

@@ -3,9 +3,10 @@ package peers
 import (
 	"fmt"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
+
+	"github.com/limpet-dev/limpet/bench/measure/testbed"
 )
 
 // cell identifies the measurements of one system with one load.
@@ -30,14 +31,14 @@ func (r results) markdown(paths []path) string {
 	systems := systemsOf(paths)
 	for _, system := range systems {
 		rates = append(rates, column{system + ", calls/s", func(path string, inFlight int) string {
-			return formatSpread(ratesOf(r[cell{path, inFlight, system}]), formatCount)
+			return testbed.Spread(ratesOf(r[cell{path, inFlight, system}]), 0)
 		}})
 		latencies = append(latencies, column{system + ", p50 / p99 ms", func(path string, inFlight int) string {
 			return formatLatencies(r[cell{path, inFlight, system}])
 		}})
 		if system != limpet && slices.Contains(systems, limpet) {
 			ratios = append(ratios, column{"Times " + system, func(path string, inFlight int) string {
-				return formatSpread(ratiosOf(r[cell{path, inFlight, limpet}], r[cell{path, inFlight, system}]), formatRatio)
+				return testbed.Spread(testbed.Ratios(ratesOf(r[cell{path, inFlight, limpet}]), ratesOf(r[cell{path, inFlight, system}])), 2)
 			}})
 		}
 	}
@@ -69,23 +70,23 @@ func (r results) failures(paths []path) (lines []string) {
 // table returns a table with a row for each path and load.
 func table(paths []path, columns []column) string {
 	var text strings.Builder
-	text.WriteString("| Path | In flight |")
+	titles := []any{"Path", "In flight"}
 	for _, c := range columns {
-		fmt.Fprintf(&text, " %s |", c.title)
+		titles = append(titles, c.title)
 	}
-	fmt.Fprintf(&text, "\n|---|---|%s\n", strings.Repeat("---|", len(columns)))
+	rows := testbed.NewTable(&text, titles...)
 	for _, p := range paths {
-		title := fmt.Sprintf("%s, %s keys", p.title, formatCount(float64(p.keys)))
+		title := fmt.Sprintf("%s, %s keys", p.title, testbed.Number(float64(p.keys), 0))
 		for _, load := range p.loads {
-			fmt.Fprintf(&text, "| %s | %d |", title, load)
+			cells := []any{title, load}
 			for _, c := range columns {
-				fmt.Fprintf(&text, " %s |", c.text(p.name, load))
+				cells = append(cells, c.text(p.name, load))
 			}
-			text.WriteString("\n")
+			rows.Row(cells...)
 			title = ""
 		}
 	}
-	return strings.ReplaceAll(text.String(), "  ", " ")
+	return text.String()
 }
 
 func ratesOf(samples []sample) (rates []float64) {
@@ -93,25 +94,6 @@ func ratesOf(samples []sample) (rates []float64) {
 		rates = append(rates, s.rate)
 	}
 	return rates
-}
-
-// ratiosOf divides the rates of each round that both systems have finished.
-func ratiosOf(own, peer []sample) (ratios []float64) {
-	for round := range min(len(own), len(peer)) {
-		ratios = append(ratios, own[round].rate/peer[round].rate)
-	}
-	return ratios
-}
-
-// formatSpread returns "median [minimum, maximum]", a single value by itself, or "" if there is no value.
-func formatSpread(values []float64, format func(float64) string) string {
-	switch len(values) {
-	case 0:
-		return ""
-	case 1:
-		return format(values[0])
-	}
-	return fmt.Sprintf("%s [%s, %s]", format(median(values)), format(slices.Min(values)), format(slices.Max(values)))
 }
 
 // formatLatencies returns the medians of p50 and p99, or "" if there is no sample.
@@ -124,31 +106,15 @@ func formatLatencies(samples []sample) string {
 		p50 = append(p50, milliseconds(s.p50))
 		p99 = append(p99, milliseconds(s.p99))
 	}
-	return formatLatency(median(p50)) + " / " + formatLatency(median(p99))
-}
-
-func median(values []float64) float64 {
-	sorted := slices.Sorted(slices.Values(values))
-	return (sorted[(len(sorted)-1)/2] + sorted[len(sorted)/2]) / 2
+	return formatLatency(testbed.Median(p50)) + " / " + formatLatency(testbed.Median(p99))
 }
 
 func milliseconds(d time.Duration) float64 { return float64(d) / float64(time.Millisecond) }
 
-func formatRatio(ratio float64) string { return strconv.FormatFloat(ratio, 'f', 2, 64) }
-
 // formatLatency has a decimal place below 10.
 func formatLatency(ms float64) string {
 	if ms < 10 {
-		return strconv.FormatFloat(ms, 'f', 1, 64)
+		return testbed.Number(ms, 1)
 	}
-	return formatCount(ms)
-}
-
-// formatCount rounds a number that isn't negative, and separates its thousands with commas.
-func formatCount(count float64) string {
-	text := strconv.FormatFloat(count, 'f', 0, 64)
-	for i := len(text) - 3; i > 0; i -= 3 {
-		text = text[:i] + "," + text[i:]
-	}
-	return text
+	return testbed.Number(ms, 0)
 }

@@ -3,15 +3,19 @@ package peers
 import (
 	"context"
 	"fmt"
+	"os"
+	"path/filepath"
 	"slices"
 	"strconv"
 	"time"
+
+	"github.com/limpet-dev/limpet/bench/measure/testbed"
 )
 
 // turn measures one path of one system.
 type turn struct {
 	*options
-	site
+	*testbed.Site
 
 	sdks   SDKs
 	path   path
@@ -21,17 +25,10 @@ type turn struct {
 
 // run starts the system, adds a sample for each load to measured, and removes the system.
 func (t *turn) run(ctx context.Context, measured results) error {
-	ctx, err := t.open(ctx)
-	if err != nil {
-		return err
-	}
-	defer t.close()
-	if err = t.measure(ctx, measured); ctx.Err() != nil {
-		return context.Cause(ctx)
-	} else if err != nil {
-		return fmt.Errorf("%w%s", err, t.logTails())
-	}
-	return nil
+	return testbed.Run(ctx, func(ctx context.Context, site *testbed.Site) error {
+		t.Site = site
+		return t.measure(ctx, measured)
+	})
 }
 
 func (t *turn) measure(ctx context.Context, measured results) error {
@@ -82,7 +79,7 @@ func (t *turn) highestLoad() int { return slices.Max(t.path.loads) }
 func awaitAnswers(ctx context.Context, call Call) error {
 	const keysForEachNode = 10
 	for i := range nodes * keysForEachNode {
-		err := retry(ctx, func() error {
+		err := testbed.Retry(ctx, time.Minute, func() error {
 			_, err := callWithTimeout(ctx, call, i%nodes, "ready"+strconv.Itoa(i))
 			return err
 		})
@@ -93,15 +90,12 @@ func awaitAnswers(ctx context.Context, call Call) error {
 	return nil
 }
 
-// retry calls try until it succeeds, for up to a minute. It returns the last error.
-func retry(ctx context.Context, try func() error) error {
-	const patience, pause = time.Minute, 100 * time.Millisecond
-	end := time.Now().Add(patience)
-	for {
-		err := try()
-		if err == nil || ctx.Err() != nil || time.Now().After(end) {
-			return err
-		}
-		time.Sleep(pause)
+// launchNode starts a node of a peer. Its last argument is the name of a file that contains config.
+func (t *turn) launchNode(n int, config string, args ...string) error {
+	name := "node-" + strconv.Itoa(n+1)
+	file := filepath.Join(t.Dir, name+".conf")
+	if err := os.WriteFile(file, []byte(config), 0o600); err != nil {
+		return err
 	}
+	return t.Launch(name, []string{"DO_NOT_TRACK=true"}, append(args, file)...)
 }

@@ -1,4 +1,4 @@
-// The TypeScript cases of `make sdk-speed`. sdk/python/speed/measure.py starts this program, and describes its protocol.
+// The TypeScript cases of `make measure NAME=sdks`. ../sdks.go starts this program, and describes its protocol.
 import { createInterface } from 'node:readline';
 import { App, Stateful } from 'limpet';
 
@@ -53,7 +53,7 @@ async function serveTurns(): Promise<void> {
     const end = performance.now() + seconds * 1000;
     const samples = [await cases[name]()];
     while (performance.now() < end) samples.push(await cases[name]());
-    console.log('samples', JSON.stringify(samples));
+    console.log('answer', JSON.stringify(samples));
   }
 }
 

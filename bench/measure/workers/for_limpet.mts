@@ -1,4 +1,4 @@
-// Limpet's TypeScript worker for `make peer-bench`. The other workers are in bench/measure/workers.
+// Limpet's TypeScript worker for `make peer-bench`.
 import { App, Stateful, Stored } from 'limpet';
 
 type Message = { n: number };

@@ -1,4 +1,4 @@
-"""The cases that need only the SDK, in version 1 or 2. measure.py starts this program, and describes its protocol."""
+"""The cases that need only the SDK, in version 1 or 2. ../sdks.go starts this program, and describes its protocol."""
 
 import asyncio
 import json
@@ -64,7 +64,7 @@ async def serve_turns(cases: dict[str, Case]) -> None:
         samples = [await cases[name]()]
         while time.perf_counter() < end:
             samples.append(await cases[name]())
-        print("samples", json.dumps(samples), flush=True)
+        print("answer", json.dumps(samples), flush=True)
 
 
 if __name__ == "__main__":

@@ -1,10 +1,18 @@
-"""The classes that measure_stored.py calls."""
+"""The worker and the caller of `make measure NAME=stored`. ../stored.go starts both, and sends the requests."""
 
+import asyncio
+import base64
+import contextlib
+import json
+import random
+import sys
 import time
 from datetime import UTC, datetime
 
 import limpet
 from pydantic import BaseModel
+
+IN_FLIGHT = 64
 
 app = limpet.App()
 
@@ -41,3 +49,72 @@ class Kept(limpet.Stored[Memory]):
 
     async def wake(self, due: float) -> None:
         self.state.late.append(time.time() - due)
+
+
+def random_text(size: int) -> str:
+    """Returns a text that compression can hardly shorten."""
+    return base64.b64encode(random.randbytes(size * 3 // 4)).decode()
+
+
+class Requests:
+    async def calls_per_second(self, name: str) -> float:
+        """Calls the counters of the class "plain" or "kept" for a second."""
+        began, count = time.perf_counter(), 0
+
+        async def repeat(first: int) -> None:
+            nonlocal count
+            while time.perf_counter() - began < 1:
+                key = first + IN_FLIGHT * random.randrange(16)
+                await (Kept.key(key).add() if name == "kept" else Plain.key(key).add())
+                count += 1
+
+        await asyncio.gather(*map(repeat, range(IN_FLIGHT)))
+        return count / (time.perf_counter() - began)
+
+    async def append(self, key: str, kilobytes: int, times: int) -> None:
+        for _ in range(times):
+            await Kept.key(key).append([random_text(1000) for _ in range(kilobytes)])
+
+    async def lateness_of_single_timers(self) -> list[float]:
+        first = time.time() + 3
+        for number in range(200):
+            await Kept.key(f"calm-{number}").wake_at(first + number * 0.05)
+        await asyncio.sleep(first + 11 - time.time())
+        states = [await limpet.read_state(Kept, f"calm-{number}") for number in range(200)]
+        return [state.late[0] for state in states if state]
+
+    async def add(self) -> int:
+        return await Kept.key(0).add()
+
+    async def fill_log(self) -> None:
+        await asyncio.gather(*(Kept.key(f"log-{n}").replace(random_text(200_000)) for n in range(4)))
+
+    async def fill_quota(self) -> str:
+        """Stores states until the cluster refuses them, and returns the error of one more call."""
+        number = 0
+        for size in (900_000, 1000):
+            with contextlib.suppress(limpet.CallError):
+                while number := number + 1:
+                    await Kept.key(f"full-{number}").replace(random_text(size))
+        try:
+            await Kept.key(1).append([random_text(5000)])
+        except limpet.CallError as error:
+            return f"{error.code}: {error.reason}"
+        return "no error"
+
+    async def shrink_and_append(self) -> None:
+        await Kept.key(2).replace("")
+        await Kept.key(1).append([random_text(5000)])
+
+
+async def serve_requests() -> None:
+    while line := await asyncio.to_thread(sys.stdin.readline):
+        name, *arguments = json.loads(line)
+        print("answer", json.dumps(await getattr(Requests(), name)(*arguments)), flush=True)
+
+
+if __name__ == "__main__":
+    if sys.argv[1] == "worker":
+        app.worker("speed-stored").start()
+    else:
+        asyncio.run(serve_requests())

@@ -274,7 +274,9 @@ func checkTargets(repo fs.FS, document string) (out []string) {
 				}
 			}
 			target, name := strings.Fields(m[1])[0], m[2]
-			if name != "" && !strings.Contains(read("scripts/"+target+".sh"), name+") # ") {
+			isCase := strings.Contains(read("scripts/"+target+".sh"), name+") # ")
+			isMeasurement := target == "measure" && strings.Contains(read("bench/measure/main.go"), `{"`+name+`", `)
+			if name != "" && !isCase && !isMeasurement {
 				out = append(out, m[0]+": no such name")
 			}
 		}

@@ -76,17 +76,13 @@ var layers = []layer{
 	{dir: "tests", allowedDirs: []string{"api", "client"}, deniedLibs: []string{raftLib, memberlistLib}},
 	// These tests send forged gossip messages.
 	{dir: "tests/attack", allowedDirs: []string{"api", "client", "internal/gossipnet", "internal/tlsfiles"}, deniedLibs: []string{raftLib, memberlistLib}},
-	// This program runs the measured scenarios of the fault lab.
-	{dir: "tests/liveness", allowedDirs: []string{"faults/lab"}, deniedLibs: []string{raftLib, memberlistLib}},
 	// Its test reads the recorded backup, because the API hides some stored fields.
 	{dir: "tests/record", allowedDirs: []string{"api", "client", "cluster/backup", "fsm/state", "internal/devcluster"}, deniedLibs: []string{raftLib, memberlistLib}},
-	{dir: "tests/retry", allowedDirs: []string{"client", "internal/devcluster"}, deniedLibs: []string{raftLib, memberlistLib}},
 	// The benchmark can measure any server with the same API, so it imports only the API.
-	// bench/ceiling compares it with a plain replicated log, and bench/gosdk and bench/watchers measure with the Go SDK.
+	// bench/ceiling compares it with a plain replicated log, and bench/gosdk measures with the Go SDK.
 	{dir: "bench", allowedDirs: []string{"api", "bench/ceiling", "bench/gosdk", "internal/chart", "internal/choice", "internal/textfile"}, deniedLibs: []string{raftLib, memberlistLib, metricsLib}},
 	{dir: "bench/gosdk", allowedDirs: []string{"bench", "client"}, deniedLibs: []string{raftLib, memberlistLib}},
-	{dir: "bench/watchers", allowedDirs: []string{"client", "internal/devcluster"}, deniedLibs: []string{raftLib, memberlistLib}},
-	{dir: "bench/measure/peers", allowedDirs: []string{"bench", "internal/choice", "internal/devcluster"}, deniedLibs: []string{raftLib, memberlistLib}},
+	{dir: "bench/measure", allowedDirs: []string{"bench", "client", "faults/lab", "internal/choice", "internal/devcluster"}, deniedLibs: []string{raftLib, memberlistLib}},
 	{dir: "bench/ceiling", allowedDirs: []string{"api"}, deniedLibs: []string{memberlistLib}, testOnlyDirs: []string{"bench"}},
 	{dir: "cmd", allowedDirs: []string{"api", "fsm", "scheduler", "cluster", "transport", "client", "web", "docs", "internal", "bench", "faults/lab", "cmd"}, deniedLibs: []string{raftLib, metricsLib}},
 	// The demo uses a development cluster like any program of a user.

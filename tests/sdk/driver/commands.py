@@ -55,8 +55,8 @@ def generated_programs(sdk: Sdk, directory: Path, report: Report) -> None:
 
 def liveness(scenario: str, times: int, directory: Path, report: Report) -> None:
     """Runs a measured scenario of the fault lab, without limits on its delays."""
-    flags = ["--bin", os.environ["LIMPET_BIN"], "--dir", directory, "--only", scenario, "--times", times]
-    command = [build_go(TOP, "tests/liveness", "liveness"), *flags, "--workers", 50, "--no-aims"]
+    flags = ["--dir", directory, "--only", scenario, "--times", times]
+    command = [build_go(TOP, "bench/measure", "measure"), "liveness", *flags, "--workers", 50, "--no-aims"]
     check_program(directory / "lab.log", report, command)
 
 

@@ -1,4 +1,4 @@
-// Command sdks is the program of `make peer-bench`. It adds the Go SDKs of Restate and NATS to the package peers.
+// Command sdks is the helper of `measure peers`. It adds the Go SDKs of Restate and NATS to the package peers.
 package main
 
 import (

@@ -1,54 +1,41 @@
 //go:build unix
 
-// Liveness runs the scenarios of the fault lab that measure delays. For each scenario, it prints a line with "kept" or
-// "BROKEN" and the delays.
 package main
 
 import (
 	"context"
 	"errors"
-	"flag"
 	"fmt"
 	"os"
-	"os/signal"
 	"path/filepath"
 	"slices"
 	"strings"
-	"syscall"
 	"time"
 
 	"github.com/spf13/pflag"
 
+	"github.com/limpet-dev/limpet/bench/measure/testbed"
 	"github.com/limpet-dev/limpet/faults/lab"
 )
 
-func main() {
-	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
-	err := run(ctx, os.Args[1:])
-	stop()
-	if err != nil {
-		fmt.Fprintln(os.Stderr, err)
-		os.Exit(1)
+// runLabWorker runs a worker process of the lab, which starts this program with the arguments "lab worker".
+func runLabWorker(ctx context.Context, args []string) error {
+	var w lab.WorkerConfig
+	f := pflag.NewFlagSet("worker", pflag.ContinueOnError)
+	w.Bind(f)
+	if err := f.Parse(args); err != nil {
+		return err
 	}
+	return lab.WorkerMain(ctx, &w)
 }
 
-// run runs the scenarios that args select. If args begins with "lab worker", it runs worker processes instead, which
-// the lab starts with this program.
-func run(ctx context.Context, args []string) error {
-	if len(args) > 1 && args[0] == "lab" && args[1] == "worker" {
-		var w lab.WorkerConfig
-		f := pflag.NewFlagSet("worker", pflag.ContinueOnError)
-		w.Bind(f)
-		if err := f.Parse(args); err != nil {
-			return err
-		}
-		return lab.WorkerMain(ctx, &w)
-	}
-	cfg := lab.Config{Nodes: 3, Clients: 1, Args: args}
+// measureLiveness runs the scenarios of the fault lab that measure delays. For each scenario, it prints a line with "kept"
+// or "BROKEN" and the delays. The lab starts its own clusters, some of them in network namespaces.
+func measureLiveness(ctx context.Context, args []string) error {
+	cfg := lab.Config{Nodes: testbed.Nodes, Clients: 1, Bin: testbed.Program(), Args: append([]string{"liveness"}, args...)}
 	var minutes float64
 	var only string
-	f := flag.NewFlagSet("liveness", flag.ContinueOnError)
-	f.StringVar(&cfg.Bin, "bin", "bin/limpet", "tested program")
+	f := newFlags()
 	f.StringVar(&cfg.Newer, "newer", "", "program to which the scenario upgrade upgrades the nodes; without it, the scenario is left out")
 	f.StringVar(&cfg.Dir, "dir", ".cache/liveness", "directory for logs and reports; files of the previous run are deleted")
 	f.IntVar(&cfg.Times, "times", 0, "how often each scenario repeats its faults (default: as the scenario needs)")
@@ -56,14 +43,11 @@ func run(ctx context.Context, args []string) error {
 	f.Float64Var(&minutes, "minutes", 0, "how long the scenarios gossip and gossip-loss observe the workers (default: as the scenario needs)")
 	f.BoolVar(&cfg.IgnoreDelayLimits, "no-aims", false, "print delays without comparing them with their limits, for busy machines")
 	f.StringVar(&only, "only", "", "names of scenarios, separated by commas (default: all)")
-	if err := f.Parse(args); err != nil {
+	if err := parse(f, args); err != nil {
 		return err
 	}
 	cfg.Duration = time.Duration(minutes * float64(time.Minute))
 	var err error
-	if cfg.Bin, err = filepath.Abs(cfg.Bin); err != nil {
-		return fmt.Errorf("--bin: %w", err)
-	}
 	if cfg.Self, err = os.Executable(); err != nil {
 		return fmt.Errorf("find this program: %w", err)
 	}
@@ -79,10 +63,9 @@ func runScenarios(ctx context.Context, cfg *lab.Config, only []string) error {
 	}
 	broken := 0
 	for _, s := range all {
-		if len(only) > 0 && !slices.Contains(only, s.Name) || s.Name == "upgrade" && cfg.Newer == "" {
-			continue
-		}
-		if !runScenario(ctx, *cfg, s.Name) {
+		isSelected := len(only) == 0 || slices.Contains(only, s.Name)
+		lacksProgram := s.Name == "upgrade" && cfg.Newer == ""
+		if isSelected && !lacksProgram && !runScenario(ctx, *cfg, s.Name) {
 			broken++
 		}
 	}

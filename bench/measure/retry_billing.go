@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"sync/atomic"
 
+	"github.com/limpet-dev/limpet/bench/measure/testbed"
 	limpet "github.com/limpet-dev/limpet/client"
 )
 
@@ -29,9 +30,9 @@ type billing struct {
 	memos, durableAttempts   atomic.Int32
 }
 
-func startBilling(ctx context.Context, token string, endpoints []string, documents int) (b *billing, err error) {
+func startBilling(ctx context.Context, cluster *testbed.Cluster, documents int) (b *billing, err error) {
 	b = &billing{fetches: make([]atomic.Int32, documents), charges: make([]atomic.Int32, documents), stores: make([]atomic.Int32, documents)}
-	if b.client, err = limpet.New(limpet.WithToken(token), limpet.WithEndpoints(endpoints...)); err != nil {
+	if b.client, err = cluster.NewClient(); err != nil {
 		return nil, err
 	}
 	counting := func(counts []atomic.Int32) func(limpet.Context, document) (document, error) {
@@ -72,16 +73,11 @@ func (b *billing) approve(ctx limpet.DurableContext, doc document) (document, er
 	return doc, nil
 }
 
-func (b *billing) stop() {
-	b.worker.Stop()
-	_ = b.client.Close()
-}
-
 // failDurableRun starts the durable task as soon as the worker has registered it, and waits until it has failed.
 func (b *billing) failDurableRun(ctx context.Context) error {
 	return errors.Join(
-		await(ctx, "the worker", func() bool { _, err := b.durable.RunNoWait(ctx, document{}); return err == nil }),
-		await(ctx, "the durable task", func() bool { return b.durableAttempts.Load() == 1 }),
+		testbed.Await(ctx, "the worker", func() bool { _, err := b.durable.RunNoWait(ctx, document{}); return err == nil }),
+		testbed.Await(ctx, "the durable task", func() bool { return b.durableAttempts.Load() == 1 }),
 	)
 }
 
@@ -108,7 +104,7 @@ func (b *billing) countWithAttempts(attempts int32) (n int) {
 }
 
 func (b *billing) awaitAttempts(ctx context.Context, attempts int32) error {
-	return await(ctx, fmt.Sprint("attempt ", attempts, " of all runs"), func() bool { return b.countWithAttempts(attempts) == b.started })
+	return testbed.Await(ctx, fmt.Sprint("attempt ", attempts, " of all runs"), func() bool { return b.countWithAttempts(attempts) == b.started })
 }
 
 // check returns an error if a task has run again after it had completed.

@@ -1,0 +1,404 @@
+//go:build unix
+
+package main
+
+import (
+	"bufio"
+	"context"
+	"crypto/rand"
+	"encoding/base64"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"math"
+	"net/http"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"syscall"
+	"time"
+
+	"github.com/limpet-dev/limpet/bench/measure/testbed"
+	"github.com/limpet-dev/limpet/internal/devcluster"
+)
+
+// storedTrial measures the classes of workers/stored_cases.py, on Linux. That program is also the caller.
+type storedTrial struct {
+	*testbed.Cluster
+
+	turns, timers, keys int
+	quota               string
+
+	table  testbed.Table
+	caller *testbed.Caller
+	worker *testbed.Worker
+	term   float64 // number of elections at the latest call of countElections
+}
+
+// measureStored measures stored classes. Each part has its own cluster.
+func measureStored(ctx context.Context, args []string) error {
+	t := &storedTrial{}
+	program := []string{testbed.Python, testbed.Workers + "stored_cases.py"}
+	flags := newFlags()
+	parts := choiceFlag(flags, "parts", "calls", "timers", "size")
+	worker := flags.String("worker", strings.Join(program, " ")+" worker", "shell command of a worker with the classes of stored_cases.py")
+	flags.IntVar(&t.turns, "turns", 30, "number of turns in the part calls")
+	flags.IntVar(&t.timers, "timers", 100_000, "number of timers that are due at once in the part timers")
+	flags.IntVar(&t.keys, "keys", 40_000, "number of keys of 20 kB in the part size")
+	flags.StringVar(&t.quota, "quota", "", "setting stored-bytes in the part size (default: the cluster's default)")
+	if err := parse(flags, args, "turns", "timers", "keys"); err != nil {
+		return err
+	}
+	steps := map[string][]func(context.Context) error{
+		"calls":  {t.compareCounters, t.appendToStates},
+		"timers": {t.fireSingleTimers, t.fireTimersAtOnce},
+		"size":   {t.importLargeStates, t.awaitSnapshot, t.saveAndRestore, t.fillQuota},
+	}
+	t.table = testbed.NewTable(os.Stdout, "Figure", "Value")
+	for _, part := range *parts {
+		err := testbed.RunWithCluster(ctx, &devcluster.Cluster{Balanced: true}, func(ctx context.Context, c *testbed.Cluster) (err error) {
+			t.Cluster = c
+			if t.caller, t.worker, err = startCallerAndWorker(ctx, c, program, []string{"sh", "-c", "exec " + *worker}); err != nil {
+				return err
+			}
+			return inOrder(ctx, steps[part]...)
+		})
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// compareCounters compares a stored counter with a counter in memory, in turns.
+func (t *storedTrial) compareCounters(context.Context) error {
+	const warmUpTurns = 5
+	rates := map[string][]float64{}
+	for turn := range warmUpTurns + t.turns {
+		for _, class := range testbed.InTurn([]string{"plain", "kept"}, turn) {
+			var rate float64
+			if err := t.caller.Ask(&rate, "calls_per_second", class); err != nil {
+				return err
+			}
+			rates[class] = append(rates[class], rate)
+		}
+	}
+	plain, stored := rates["plain"][warmUpTurns:], rates["kept"][warmUpTurns:]
+	ratios := testbed.Ratios(stored, plain)
+	t.row("calls/s in memory, and stored", "%.0f, %.0f", testbed.Median(plain), testbed.Median(stored))
+	t.row("stored by in memory, with quartiles", "%.2f [%.2f, %.2f]", testbed.Median(ratios), testbed.Quantile(ratios, 0.25), testbed.Quantile(ratios, 0.75))
+	return nil
+}
+
+// appendToStates measures calls that append 1 kB to an empty and to a large state.
+func (t *storedTrial) appendToStates(context.Context) error {
+	const calls = 100
+	for _, kilobytes := range []int{0, 500} {
+		key := fmt.Sprint(kilobytes, " kB")
+		if err := t.caller.Ask(nil, "append", key, kilobytes, 1); err != nil {
+			return err
+		}
+		var received [testbed.Nodes]float64
+		for n := range received {
+			received[n] = testbed.ProcessFigure(t.PID(n), "io", "rchar")
+		}
+		used, began := processorTime(t.worker.PID()), time.Now()
+		if err := t.caller.Ask(nil, "append", key, 1, calls); err != nil {
+			return err
+		}
+		// The follower without clients receives only the log, in Raft's messages.
+		least := math.Inf(1)
+		for n, before := range received {
+			least = min(least, testbed.ProcessFigure(t.PID(n), "io", "rchar")-before)
+		}
+		t.row("append 1 kB to "+key, "%.0f bytes to a follower, %.1f ms, %.2f in the worker",
+			least/calls, milliseconds(time.Since(began))/calls, milliseconds(processorTime(t.worker.PID())-used)/calls)
+	}
+	return nil
+}
+
+func (t *storedTrial) fireSingleTimers(context.Context) error {
+	var seconds []float64
+	err := t.caller.Ask(&seconds, "lateness_of_single_timers")
+	t.reportLateness("lateness on a calm cluster", seconds)
+	return err
+}
+
+// fireTimersAtOnce kills the leader while the runs of many timers are started, and again while they are executed.
+func (t *storedTrial) fireTimersAtOnce(ctx context.Context) error {
+	due := time.Now().Add(25 * time.Second)
+	if err := t.importKeys(ctx, "many-", t.timers, 0, due); err != nil {
+		return err
+	}
+	testbed.Sleep(ctx, time.Until(due))
+	for _, pause := range []time.Duration{500 * time.Millisecond, 20 * time.Second} {
+		testbed.Sleep(ctx, pause)
+		leader, err := t.killLeader(ctx)
+		if err != nil {
+			return err
+		}
+		testbed.Sleep(ctx, 3*time.Second)
+		if err = t.restart(ctx, leader); err != nil {
+			return err
+		}
+	}
+	err := testbed.Await(ctx, "the last timer", func() bool {
+		testbed.Sleep(ctx, time.Second)
+		return t.metrics(ctx, "limpet_stored_timers")[0] == 0
+	})
+	if err != nil {
+		return err
+	}
+	export, err := t.Command(ctx, "key", "export", "kept/many-")
+	if err != nil {
+		return err
+	}
+	var seconds []float64
+	repeated := 0
+	for line := range strings.Lines(export) {
+		var key struct{ State struct{ Late []float64 } }
+		if err = json.Unmarshal([]byte(line), &key); err != nil {
+			return err
+		}
+		if len(key.State.Late) > 0 {
+			seconds = append(seconds, key.State.Late[0])
+		}
+		if len(key.State.Late) > 1 {
+			repeated++
+		}
+	}
+	t.row(fmt.Sprint(t.timers, " timers, two leaders killed"), "%d lost, %d repeated", t.timers-len(seconds), repeated)
+	t.reportLateness("their lateness", seconds)
+	return nil
+}
+
+func (t *storedTrial) importLargeStates(ctx context.Context) error {
+	settings := []string{"settings", "set", "max-live-bytes=2GiB"}
+	if t.quota != "" {
+		settings = append(settings, "stored-bytes="+t.quota)
+	}
+	if _, err := t.Command(ctx, settings...); err != nil {
+		return err
+	}
+	t.countElections(ctx)
+	if err := t.importKeys(ctx, "", t.keys, 20, time.Now().Add(24*time.Hour)); err != nil {
+		return err
+	}
+	testbed.Sleep(ctx, 10*time.Second)
+	t.reportMemory(ctx)
+	return nil
+}
+
+// awaitSnapshot fills the log until a node writes a snapshot of the whole state, and makes calls meanwhile.
+func (t *storedTrial) awaitSnapshot(ctx context.Context) error {
+	err := testbed.Await(ctx, "the end of earlier snapshots", func() bool { return len(t.unfinishedSnapshots()) == 0 })
+	var writing []string
+	for ; err == nil && len(writing) == 0; writing = t.unfinishedSnapshots() {
+		err = t.caller.Ask(nil, "fill_log")
+	}
+	isWriting := func(snapshot string) bool { return slices.Contains(writing, snapshot) }
+	began, longest := time.Now(), time.Duration(0)
+	for err == nil && slices.ContainsFunc(t.unfinishedSnapshots(), isWriting) {
+		called := time.Now()
+		err = t.caller.Ask(nil, "add")
+		longest = max(longest, time.Since(called))
+		testbed.Sleep(ctx, 50*time.Millisecond)
+	}
+	t.row("snapshot", "%.1f s", time.Since(began).Seconds())
+	t.row("longest call meanwhile", "%.2f s", longest.Seconds())
+	return err
+}
+
+func (t *storedTrial) unfinishedSnapshots() (paths []string) {
+	_ = filepath.WalkDir(t.Dir, func(path string, _ fs.DirEntry, _ error) error {
+		if filepath.Ext(path) == ".tmp" && filepath.Base(filepath.Dir(path)) == "snapshots" {
+			paths = append(paths, path)
+		}
+		return nil
+	})
+	return paths
+}
+
+// saveAndRestore saves a backup, kills the leader, and restores the backup.
+func (t *storedTrial) saveAndRestore(ctx context.Context) error {
+	backup := filepath.Join(t.Site().Dir, "backup")
+	var leader, count, restoredCount int
+	command := func(args ...string) func(context.Context) error {
+		return func(ctx context.Context) error { _, err := t.Command(ctx, args...); return err }
+	}
+	add := func(sum *int) func(context.Context) error {
+		return func(context.Context) error { return t.caller.Ask(sum, "add") }
+	}
+	elections := func(title string) func(context.Context) error {
+		return func(ctx context.Context) error { t.row(title, "%.0f", t.countElections(ctx)); return nil }
+	}
+	err := inOrder(ctx,
+		t.timed("hash, in limpet cluster status", command("cluster", "status")),
+		t.timed("backup", command("snapshot", "save", backup)),
+		elections("elections until here"),
+		func(ctx context.Context) (err error) { leader, err = t.killLeader(ctx); return err },
+		t.timed("failover, until a call has completed", add(&count)),
+		t.timed("restart of that node", func(ctx context.Context) error { return t.restart(ctx, leader) }),
+		t.timed("restore, until a call has completed", command("snapshot", "restore", backup, "--yes"), add(&restoredCount)),
+		elections("elections since the backup, with that failover"),
+	)
+	if err == nil && restoredCount != count {
+		return errors.New("the restore has not returned to the state of the backup")
+	}
+	return err
+}
+
+func (t *storedTrial) fillQuota(ctx context.Context) error {
+	var refusal string
+	if err := t.caller.Ask(&refusal, "fill_quota"); err != nil {
+		return err
+	}
+	t.table.Row(fmt.Sprintf("quota full at %.0f MiB", t.metrics(ctx, "limpet_stored_bytes")[0]/(1<<20)), refusal)
+	if err := t.caller.Ask(nil, "shrink_and_append"); err != nil {
+		return err
+	}
+	t.row("after a call has shrunk another key", "that call completes; %.0f elections", t.countElections(ctx))
+	t.reportMemory(ctx)
+	return nil
+}
+
+// importKeys imports keys whose names are the prefix and a number. Each has random lines of 1 kB, and a timer.
+func (t *storedTrial) importKeys(ctx context.Context, prefix string, keys, lines int, due time.Time) error {
+	type object = map[string]any
+	file, err := os.Create(filepath.Join(t.Site().Dir, "keys.jsonl"))
+	if err != nil {
+		return err
+	}
+	out, random := bufio.NewWriter(file), make([]byte, 750)
+	timers := []object{{"name": "wake", "method": "wake", "argument": float64(due.UnixMicro()) / 1e6, "due": due.UTC().Truncate(time.Microsecond)}}
+	for key := range keys {
+		state := map[string][]string{}
+		for range lines {
+			_, _ = rand.Read(random) // compression can hardly shorten it
+			state["lines"] = append(state["lines"], base64.StdEncoding.EncodeToString(random))
+		}
+		_ = json.NewEncoder(out).Encode(object{"class": "kept", "key": prefix + strconv.Itoa(key), "state": state, "timers": timers})
+	}
+	if err = errors.Join(out.Flush(), file.Close()); err != nil {
+		return err
+	}
+	return t.timed("import", func(ctx context.Context) error { _, err := t.Command(ctx, "key", "import", file.Name()); return err })(ctx)
+}
+
+// killLeader returns the index of the killed node. It doesn't wait for the end of the process, because the time of a
+// failover begins with the signal.
+func (t *storedTrial) killLeader(ctx context.Context) (int, error) {
+	leader, err := t.LeaderIndex(ctx)
+	if err != nil {
+		return 0, err
+	}
+	return leader, t.Signal(leader, syscall.SIGKILL)
+}
+
+// restart starts a killed node, and waits until it serves calls.
+func (t *storedTrial) restart(ctx context.Context, n int) error {
+	if err := t.AwaitEnd(ctx, n); err != nil {
+		return err
+	}
+	if _, err := t.StartAgain(ctx, n); err != nil {
+		return err
+	}
+	return testbed.Await(ctx, t.Name(n), func() bool { _, isReady := t.get(ctx, n, "/readyz"); return isReady })
+}
+
+// get returns the answer of a node to an HTTP request, and whether its status is 200.
+func (t *storedTrial) get(ctx context.Context, n int, path string) (string, bool) {
+	response, err := httpGet(ctx, t.HTTP(n)+path)
+	if err != nil {
+		return "", false
+	}
+	defer func() { _ = response.Body.Close() }()
+	body, err := io.ReadAll(response.Body)
+	return string(body), err == nil && response.StatusCode == http.StatusOK
+}
+
+// metrics returns a metric of each node. It is NaN if the node doesn't report it.
+func (t *storedTrial) metrics(ctx context.Context, name string) (values []float64) {
+	for n := range testbed.Nodes {
+		text, _ := t.get(ctx, n, "/metrics")
+		_, rest, _ := strings.Cut(text, "\n"+name+" ")
+		value := math.NaN()
+		_, _ = fmt.Sscan(rest, &value)
+		values = append(values, value)
+	}
+	return values
+}
+
+// countElections returns the number of elections since its previous call.
+func (t *storedTrial) countElections(ctx context.Context) float64 {
+	before := t.term
+	t.term = slices.Max(t.metrics(ctx, "limpet_elections_total"))
+	return t.term - before
+}
+
+func (t *storedTrial) row(title, format string, values ...any) {
+	t.table.Row(title, fmt.Sprintf(format, values...))
+}
+
+// timed returns a step that runs other steps, and reports their duration.
+func (t *storedTrial) timed(title string, steps ...func(context.Context) error) func(context.Context) error {
+	return func(ctx context.Context) error {
+		began := time.Now()
+		if err := inOrder(ctx, steps...); err != nil {
+			return err
+		}
+		t.row(title, "%.1f s", time.Since(began).Seconds())
+		return nil
+	}
+}
+
+func (t *storedTrial) reportLateness(title string, seconds []float64) {
+	at := func(q float64) float64 { return testbed.Quantile(seconds, q) }
+	t.row(title, "least %.3f, median %.3f, p99 %.3f, most %.3f s", at(0), at(0.5), at(0.99), at(1))
+}
+
+func (t *storedTrial) reportMemory(ctx context.Context) {
+	for _, kind := range [][2]string{{"heap", "go_memstats_heap_alloc_bytes"}, {"resident", "process_resident_memory_bytes"}} {
+		bytes := t.metrics(ctx, kind[1])
+		t.row("memory of the nodes, "+kind[0], "%.0f, %.0f and %.0f MiB", bytes[0]/(1<<20), bytes[1]/(1<<20), bytes[2]/(1<<20))
+	}
+}
+
+// processorTime returns the time for which the threads of a process have run.
+func processorTime(pid int) (total time.Duration) {
+	for _, numbers := range numbersOfThreads(pid, "schedstat") {
+		total += time.Duration(numbers[0])
+	}
+	return total
+}
+
+// numbersOfThreads returns the numbers in a file of /proc, for each thread of a process that has any.
+func numbersOfThreads(pid int, name string) (threads [][]int) {
+	files, _ := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/%s", pid, name))
+	for _, file := range files {
+		text, _ := os.ReadFile(file)
+		var numbers []int
+		for field := range strings.FieldsSeq(string(text)) {
+			number, _ := strconv.Atoi(field)
+			numbers = append(numbers, number)
+		}
+		if len(numbers) > 0 {
+			threads = append(threads, numbers)
+		}
+	}
+	return threads
+}
+
+func milliseconds(d time.Duration) float64 { return d.Seconds() * 1000 }
+
+func httpGet(ctx context.Context, url string) (*http.Response, error) {
+	request, err := http.NewRequestWithContext(ctx, http.MethodGet, url, http.NoBody)
+	if err != nil {
+		return nil, err
+	}
+	return http.DefaultClient.Do(request)
+}
