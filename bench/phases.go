@@ -11,7 +11,8 @@ import (
 // checkCounts returns an error unless the numbers are ascending and between minimum and maximum.
 func checkCounts(option string, counts []int, minimum, maximum int) error {
 	for i, n := range counts {
-		if n < minimum || n > maximum || i > 0 && n <= counts[i-1] {
+		isAscending := i == 0 || n > counts[i-1]
+		if n < minimum || n > maximum || !isAscending {
 			return &OptionError{option, fmt.Sprint(counts), fmt.Sprintf("numbers from %d to %d in ascending order", minimum, maximum)}
 		}
 	}

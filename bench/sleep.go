@@ -296,7 +296,12 @@ func (s *stepStream) handle(r *compatv1.DurableTaskResponse) {
 			continue
 		}
 		key, refused := attemptKey(m.GetDurableTaskExternalId(), m.GetInvocationCount()), r.GetError() != nil || r.GetServerEvict() != nil
-		if p := s.pending[key]; p != nil && (refused || p.needsResult == (r.GetEntryCompleted() != nil)) {
+		p := s.pending[key]
+		if p == nil {
+			continue
+		}
+		isAwaited := p.needsResult == (r.GetEntryCompleted() != nil)
+		if refused || isAwaited {
 			delete(s.pending, key)
 			p.done <- !refused
 		}

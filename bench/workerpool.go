@@ -167,7 +167,11 @@ func (f *workerPool) receive(ctx context.Context, w *worker, stream grpc.ServerS
 	if err := stream.RecvMsg(j.assignment); err != nil {
 		return err
 	}
-	if j.assignment.GetActionType() != compat.ActionType_START_STEP_RUN || f.config.onAssigned != nil && !f.config.onAssigned(w, j.assignment) {
+	shouldRun := j.assignment.GetActionType() == compat.ActionType_START_STEP_RUN
+	if shouldRun && f.config.onAssigned != nil {
+		shouldRun = f.config.onAssigned(w, j.assignment)
+	}
+	if !shouldRun {
 		f.freeJobs.Put(j)
 		return nil
 	}
@@ -236,7 +240,9 @@ func (f *workerPool) report(ctx context.Context, event *compat.StepActionEvent, 
 			return true
 		}
 		f.errs.add(err)
-		if code := status.Code(err); code != codes.Unavailable && code != codes.ResourceExhausted || !pause(ctx, reportPause) {
+		code := status.Code(err)
+		canRepeat := code == codes.Unavailable || code == codes.ResourceExhausted
+		if !canRepeat || !pause(ctx, reportPause) {
 			return false
 		}
 	}

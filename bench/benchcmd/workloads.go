@@ -86,10 +86,12 @@ func throughputWorkload(cmd *cobra.Command) workload {
 		}
 	}
 	return workload{setOptions, simpleWorkload(func(ctx context.Context, o *bench.Options) (*bench.Result, error) {
+		goIsDefault := *client == "" && o.Keys > 0
+		needsCluster := *client == "go" || o.Keys > 0
 		switch {
-		case o.Target.Name == stubTarget && (*client == "go" || o.Keys > 0):
+		case o.Target.Name == stubTarget && needsCluster:
 			return nil, &bench.OptionError{Option: "target", Got: stubTarget, Want: "a real cluster with --keys or --client go"}
-		case *client == "go" || *client == "" && o.Keys > 0:
+		case *client == "go" || goIsDefault:
 			o.StartSDK = gosdk.Start
 		case *client != "" && *client != "hatchet":
 			return nil, &bench.OptionError{Option: "client", Got: *client, Want: "go or hatchet"}
