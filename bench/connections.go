@@ -23,14 +23,14 @@ type Target struct {
 	Addrs []string    // addresses of the nodes
 	Token string      // empty for no token
 	Gzip  bool        // compress calls, as some SDKs do
-	Plain bool        // use the standard gRPC client for unary calls; always the case with Gzip
+	Plain bool        // make unary calls over the connection of the streams, as the SDKs do; always the case with Gzip
 	PIDs  []int       // process IDs of the nodes, or nil if they run on another machine
 	TLS   *tls.Config // nil for plain text
 }
 
 // connections contains the connections to a target. Like separate programs, clients and workers don't share
 // connections. For each node, clients and workers have one connection for streams and another one for all other calls.
-// If the target requires the standard gRPC client, they use one connection for both.
+// With the options Plain or Gzip, they use one connection for both.
 type connections struct {
 	target           Target
 	callerConns      []grpc.ClientConnInterface
@@ -43,37 +43,52 @@ func dial(t Target) (*connections, error) {
 	w := &connections{target: t}
 	for _, addr := range t.Addrs {
 		for _, list := range []*[]grpc.ClientConnInterface{&w.callerConns, &w.workerConns} {
-			conn, err := dialNode(addr, t.Gzip, t.TLS)
+			conn, err := w.connect(addr)
 			if err != nil {
 				w.Close()
 				return nil, err
 			}
-			w.closeFuncs = append(w.closeFuncs, conn.Close)
-			if t.Plain || t.Gzip {
-				*list = append(*list, conn)
-				continue
-			}
-			calls := newUnaryClient(addr, t.Token, t.TLS, conn)
-			*list = append(*list, calls)
-			w.closeFuncs = append(w.closeFuncs, calls.Close)
+			*list = append(*list, conn)
 		}
 	}
 	return w, nil
 }
 
-func dialNode(addr string, compress bool, config *tls.Config) (*grpc.ClientConn, error) {
+func (w *connections) connect(addr string) (grpc.ClientConnInterface, error) {
+	streams, err := w.dialNode(addr)
+	if err != nil || w.target.Plain || w.target.Gzip {
+		return streams, err
+	}
+	calls, err := w.dialNode(addr)
+	return splitConn{streams, calls}, err
+}
+
+// splitConn makes unary calls over a second connection. A node limits the calls of a connection, and the streams of
+// 10,000 workers would leave none for their reports.
+type splitConn struct {
+	*grpc.ClientConn
+
+	calls *grpc.ClientConn
+}
+
+// Invoke implements [grpc.ClientConnInterface].
+func (c splitConn) Invoke(ctx context.Context, method string, args, reply any, options ...grpc.CallOption) error {
+	return c.calls.Invoke(ctx, method, args, reply, options...)
+}
+
+func (w *connections) dialNode(addr string) (*grpc.ClientConn, error) {
 	const (
 		largestMessage = 64 << 20
 		window         = 1 << 20 // a fixed size, so that gRPC doesn't send pings to find a better one
 		buffer         = 64 << 10
 	)
 	calls := []grpc.CallOption{grpc.MaxCallRecvMsgSize(largestMessage)}
-	if compress {
+	if w.target.Gzip {
 		calls = append(calls, grpc.UseCompressor(gzip.Name))
 	}
 	creds := insecure.NewCredentials()
-	if config != nil {
-		creds = credentials.NewTLS(config)
+	if w.target.TLS != nil {
+		creds = credentials.NewTLS(w.target.TLS)
 	}
 	conn, err := grpc.NewClient("passthrough:///"+addr, grpc.WithTransportCredentials(creds),
 		grpc.WithDefaultCallOptions(calls...), grpc.WithDisableServiceConfig(), grpc.WithDisableRetry(),
@@ -82,6 +97,7 @@ func dialNode(addr string, compress bool, config *tls.Config) (*grpc.ClientConn,
 	if err != nil {
 		return nil, fmt.Errorf("connect to %s: %w", addr, err)
 	}
+	w.closeFuncs = append(w.closeFuncs, conn.Close)
 	return conn, nil
 }
 

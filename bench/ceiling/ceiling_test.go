@@ -49,7 +49,7 @@ func TestClientReceivesResultOfEveryRun(t *testing.T) {
 		run   func(context.Context, *bench.Options) (*bench.Result, error)
 	}{
 		{"throughput", "", false, false, false, bench.Throughput},
-		{"throughput by the ordinary client", "", false, false, true, bench.Throughput},
+		{"throughput over one connection", "", false, false, true, bench.Throughput},
 		{"large inputs", "", false, true, false, bench.Throughput},
 		{"throughput with gzip", "", true, false, false, bench.Throughput},
 		{"throughput with a log", t.TempDir(), false, false, false, bench.Throughput},
