@@ -71,7 +71,7 @@ install() {
 			install_tool nats-server v2.15.3 from_go github.com/nats-io/nats-server/v2
 			install_python_for_restate
 			install typescript python ip=iproute2 unshare=util-linux
-			scripts/install-sdks.sh bench/measure/workers/restate ;;
+			scripts/install-sdks.sh bench/measure/workers/restate-sdk ;;
 		*=*) install_debian "$name" ;;
 		*) refuse_name "$name" ;;
 		esac
@@ -117,7 +117,7 @@ build_typescript() {
 }
 
 install_python_for_restate() {
-	local venv=.cache/venv-restate requirements=bench/measure/workers/restate/requirements.txt
+	local venv=.cache/venv-restate requirements=bench/measure/workers/restate-sdk/requirements.txt
 	if [ -e $venv/.limpet-stamp ] && [ ! $requirements -nt $venv/.limpet-stamp ]; then return; fi
 	install uv
 	python3 -m venv --clear --without-pip $venv

@@ -70,8 +70,8 @@ web) # the types of the dashboard, and that web/dist is current
 	;;
 measure) # the workers of make measure and make peer-bench
 	need golangci-lint typescript
-	scripts/install-sdks.sh bench/measure/workers/restate
-	lint_typescript_files bench/measure/workers/{.,restate}/*.mts
+	scripts/install-sdks.sh bench/measure/workers/restate-sdk
+	lint_typescript_files bench/measure/workers/{.,restate-sdk}/*.mts
 	$node_tools/tsc -p bench/measure/workers
 	cd bench/measure/peers/sdks
 	lint_go_module

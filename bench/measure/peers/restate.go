@@ -60,9 +60,9 @@ func (t *turn) startRestateWorker(ctx context.Context) (Call, error) {
 	if t.path.language == golang {
 		return t.sdks.Restate(ctx, urls, loopback(workerPort))
 	}
-	worker := []string{".cache/venv-restate/bin/python", testbed.Workers + "restate/for_restate.py"}
+	worker := []string{".cache/venv-restate/bin/python", testbed.Workers + "restate-sdk/for_restate.py"}
 	if t.path.language == typeScript {
-		worker = []string{"node", "--import", testbed.TypeScriptLoader, testbed.Workers + "restate/for_restate.mts"}
+		worker = []string{"node", "--import", testbed.TypeScriptLoader, testbed.Workers + "restate-sdk/for_restate.mts"}
 	}
 	env := []string{fmt.Sprint("PORT=", workerPort), "RESTATE_LOGGING=WARN"} // the TypeScript SDK would log each call
 	return newHTTPCall(ctx, urls, t.path.class, "", decodeRestateAnswer), t.Launch("worker", env, worker...)
