@@ -69,10 +69,10 @@ func run(ctx context.Context, args []string) error {
 	if installs {
 		args = args[1:]
 	}
-	list := "make measure NAME=... accepts these names, and ARGS=-help lists their flags:"
+	lines := []string{"make measure NAME=... accepts these names, and ARGS=-help lists their flags:"}
 	for _, m := range measurements() {
 		if len(args) == 0 || args[0] != m.name {
-			list += fmt.Sprintf("\n  %-17s %s", m.name, m.description)
+			lines = append(lines, fmt.Sprintf("  %-17s %s", m.name, m.description))
 			continue
 		}
 		if installs {
@@ -83,9 +83,9 @@ func run(ctx context.Context, args []string) error {
 		return m.run(ctx, args[1:])
 	}
 	if len(args) > 0 && args[0] != "" {
-		return fmt.Errorf("unknown NAME %q\n%s", args[0], list)
+		fmt.Fprintf(os.Stderr, "unknown NAME %q\n", args[0])
 	}
-	return errors.New(list)
+	return errors.New(strings.Join(lines, "\n"))
 }
 
 func install(ctx context.Context, needs []string) error {
@@ -95,7 +95,7 @@ func install(ctx context.Context, needs []string) error {
 	if len(needs) == 0 {
 		return nil
 	}
-	return showRun(exec.CommandContext(ctx, "scripts/deps.sh", needs...))
+	return showRun(exec.CommandContext(ctx, "scripts/deps.sh", needs...)) //nolint:gosec // the table above has the names
 }
 
 // showRun runs a command with the terminal of this program. Unless the command has a standard output already, its output
@@ -160,7 +160,7 @@ func measurePeers(ctx context.Context, args []string) error {
 		return err
 	}
 	isolated := []string{"--net", "--map-root-user", "sh", "-c", `ip link set lo up && exec "$@"`, "sh", program}
-	cmd := exec.CommandContext(ctx, "unshare", append(isolated, args...)...)
+	cmd := exec.CommandContext(ctx, "unshare", append(isolated, args...)...) //nolint:gosec // the user's own flags
 	cmd.Stdout = os.Stdout
 	return showRun(cmd)
 }

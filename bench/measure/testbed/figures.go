@@ -78,11 +78,10 @@ func NewTable(out io.Writer, titles ...any) Table {
 
 // Row writes a row.
 func (t Table) Row(cells ...any) {
-	line := "|"
 	for _, cell := range cells {
-		line += strings.TrimRight(fmt.Sprint(" ", cell), " ") + " |"
+		fmt.Fprint(t.out, strings.TrimRight(fmt.Sprint("| ", cell), " "), " ")
 	}
-	fmt.Fprintln(t.out, line)
+	fmt.Fprintln(t.out, "|")
 }
 
 // ProcessFigure returns the number after "name:" in a file of /proc/PID, or 0 if it is unknown.
