@@ -31,7 +31,7 @@ type storedTrial struct {
 	*testbed.Cluster
 
 	turns, timers, keys int
-	quota               string
+	maxLiveBytes        string
 
 	table  testbed.Table
 	caller *testbed.Caller
@@ -49,7 +49,7 @@ func measureStored(ctx context.Context, args []string) error {
 	flags.IntVar(&t.turns, "turns", 30, "number of turns in the part calls")
 	flags.IntVar(&t.timers, "timers", 100_000, "number of timers that are due at once in the part timers")
 	flags.IntVar(&t.keys, "keys", 40_000, "number of keys of 20 kB in the part size")
-	flags.StringVar(&t.quota, "quota", "", "setting stored-bytes in the part size (default: the cluster's default)")
+	flags.StringVar(&t.maxLiveBytes, "max-live-bytes", "2GiB", "setting of the cluster in the part size, which also limits the stored bytes")
 	if err := parse(flags, args, "turns", "timers", "keys"); err != nil {
 		return err
 	}
@@ -177,11 +177,7 @@ func (t *storedTrial) fireTimersAtOnce(ctx context.Context) error {
 }
 
 func (t *storedTrial) importLargeStates(ctx context.Context) error {
-	settings := []string{"settings", "set", "max-live-bytes=2GiB"}
-	if t.quota != "" {
-		settings = append(settings, "stored-bytes="+t.quota)
-	}
-	if _, err := t.Command(ctx, settings...); err != nil {
+	if _, err := t.Command(ctx, "settings", "set", "max-live-bytes="+t.maxLiveBytes); err != nil {
 		return err
 	}
 	t.countElections(ctx)
