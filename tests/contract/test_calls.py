@@ -37,6 +37,11 @@ def assert_logged_failures(bed, language, key, hook, count):
     assert found >= count if bed.has_nodes else found == count  # a worker can log the failed task with the same text
 
 
+def pause(bed):
+    """Returns a step that gives nodes the time to react to the calls which a method has started. Fakes need none."""
+    return step("block", "1" if bed.has_nodes else "0")
+
+
 def has_type(failure, name):
     """Go's probe reports no types."""
     return failure.kind == "other" and failure.type in (name, None)
@@ -254,9 +259,9 @@ def test_waiting_for_the_own_key_is_refused(language, one_caller, key, how):
 
 
 @pytest.mark.parametrize("starter", ["method", "save"])
-def test_started_calls_of_the_own_key_join_the_end_of_its_line(one_caller, key, starter):
+def test_started_calls_of_the_own_key_join_the_end_of_its_line(bed, one_caller, key, starter):
     starts = [step("start", call=key.request("saved", add(line))) for line in "AB"]
-    steps = [step("mark", "in"), step("wait", "go"), *starts, step("block", "1"), add("first")]
+    steps = [step("mark", "in"), step("wait", "go"), *starts, pause(bed), add("first")]
     if starter == "save":
         key.set_steps("save", *steps)
     first = one_caller.ask("start", key.request("saved", *(steps if starter == "method" else [])))
@@ -292,10 +297,10 @@ def test_circle_of_two_separate_calls_is_refused(one_caller, key, inner):
     assert key.key in failure.reason and inner.key in failure.reason
 
 
-def test_circle_with_a_call_that_is_only_started_is_allowed(one_caller, key, inner):
+def test_circle_with_a_call_that_is_only_started_is_allowed(bed, one_caller, key, inner):
     back = step("call", call=key.request("run", add("back"))), step("mark", "done")
     start = step("start", call=inner.request("run", *back))
-    assert one_caller.lines(key, "run", start, step("block", "1"), add("first")) == ["first"]
+    assert one_caller.lines(key, "run", start, pause(bed), add("first")) == ["first"]
     inner.wait_for("done")
     assert one_caller.lines(key, "run") == ["first", "back"]
 

@@ -204,6 +204,7 @@ def test_cancelled_call_leaves_nothing(one_caller, key, how):
     run = one_caller.ask("start", key.request("run", add("x"), step("mark", "in"), step(how, "never")))
     key.wait_for("in")
     one_caller.ask("cancel", run=run)
+    key.wait_for_event("rollback")  # it needs no further call
     assert one_caller.lines(key, "run", add("1")) == ["1"]
     assert (key.events(), key.seen_by_hook()) == (["load", "rollback"], [])
 
