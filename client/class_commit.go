@@ -144,7 +144,7 @@ func (s *instanceSet) checkStateAfterLoad(e *instanceEntry) error {
 // callAndCommit calls a method of a stored class, and returns its result together with its commit.
 func (s *instanceSet) callAndCommit(task *taskContext, e *instanceEntry, cursor string, method func(Context, Stateful) (callOutput, error)) (callOutput, error) {
 	e.calls++
-	if isDue := s.worker.isReloadDue; isDue != nil && isDue(e.instance, e.calls) && !mayKeepReferences(e.instance) {
+	if isDue := s.worker.isReloadDue; isDue != nil && isDue(e.instance, e.calls) {
 		decoded, err := e.state.Copy()
 		if err != nil {
 			return callOutput{}, newUnfitStateError(s.class.name, e.key, err)

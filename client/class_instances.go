@@ -46,7 +46,8 @@ const (
 //
 // Invariants:
 //
-//   - An instance serves only attempts with its own fence, and no two instances of a key have the same fence.
+//   - An instance serves only attempts with its own fence. If a loaded instance is closed and its key stays, the next
+//     instance gets a higher fence, unless the nodes are too old to renew one.
 //   - An instance is closed without Save if the store may be newer: a task has a higher fence, or a sweep finds that the key
 //     has left while the worker was lost. It is also closed if it may contain a part of a call with [WithSave]. If a method
 //     has run since its last Save, that is logged and counted.

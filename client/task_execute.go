@@ -130,11 +130,11 @@ func (w *Worker) execute(ctx context.Context, a *compat.AssignedAction, durable 
 	} else {
 		start.sendNow()
 	}
-	isTakenBack := errors.Is(cause, ErrCancelled) || errors.Is(cause, ErrSuperseded) || errors.Is(cause, ErrFenced) || errors.Is(cause, ErrStopped)
+	needsNoReport := errors.Is(cause, ErrCancelled) || errors.Is(cause, ErrSuperseded) || errors.Is(cause, ErrFenced) || errors.Is(cause, ErrStopped)
 	switch {
 	case errors.Is(cause, ErrEvicted):
 		return // the task continues in another attempt
-	case err != nil && isTakenBack:
+	case err != nil && needsNoReport:
 		return // no report is needed, because the cluster has ended this attempt or assigns it again
 	case err == nil && call.commit != nil:
 		w.commit(a, string(raw), call.commit, e.times)

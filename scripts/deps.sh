@@ -112,6 +112,7 @@ build_typescript() {
 	local dir=sdk/typescript
 	local stamp=$dir/node_modules/.limpet-library-stamp sources=("$dir"/{src,browser,*.json,node_modules/.limpet-stamp})
 	if [ -e $stamp ] && [ -d $dir/dist ] && [ -z "$(find "${sources[@]}" -newer $stamp)" ]; then return; fi
+	rm -rf $dir/dist # tsc keeps the output of files that are gone
 	npm run --prefix $dir --silent build -- --noCheck
 	touch $stamp
 }

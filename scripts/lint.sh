@@ -58,7 +58,7 @@ python) # ruff and mypy, on the files that pyproject.toml selects
 typescript) # Biome and tsc, on the library and its tests
 	need typescript-tools
 	stamp=sdk/typescript/node_modules/.limpet-library-stamp
-	rm -f $stamp
+	rm -rf $stamp sdk/typescript/dist
 	npm run --prefix sdk/typescript --silent lint
 	touch $stamp # the type checker has also built the library
 	lint_typescript_files examples/conversation/*.mts

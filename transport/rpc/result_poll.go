@@ -165,7 +165,7 @@ func (p *pollDelays) updateSampleLocked(view state.View, run *state.Run, trigger
 func (s *Services) delayPoll(ctx context.Context, id state.RunID, limit time.Duration) error {
 	nodeEnd, err := s.cfg.Hub.EndSignal()
 	if err != nil {
-		return nil // a node that accepts no streams still answers polls
+		return nil //nolint:nilerr // a node that accepts no streams still answers polls
 	}
 	if deadline, ok := ctx.Deadline(); ok {
 		limit = min(limit, time.Until(deadline)/2)

@@ -13,5 +13,4 @@ var ErrKilledByTest = status.Error(codes.PermissionDenied, "limpettest: the work
 
 // ReloadsKey is a key in the context of a worker that package limpettest runs. Its value is a func(instance any, callNumber int) bool,
 // which reports whether the state of a stored class must be decoded again before a call. The first call has the number 1.
-// The worker ignores the answer if the instance can refer to its state.
 type ReloadsKey struct{}

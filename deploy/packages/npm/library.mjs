@@ -1,6 +1,6 @@
 // Compiles the TypeScript library, for the published package and for an installation from git.
 import { execFileSync } from 'node:child_process';
-import { existsSync } from 'node:fs';
+import { existsSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
 import { fileURLToPath } from 'node:url';
 
@@ -17,6 +17,7 @@ export function buildLibrary(packageDir) {
     const flags = ['--omit=dev', '--ignore-scripts', '--prefer-offline', '--no-audit', '--no-fund', '--loglevel=error'];
     execFileSync('npm', ['ci', ...flags], { cwd, env, stdio: 'inherit', shell: process.platform === 'win32' });
   }
+  rmSync(join(packageDir, 'sdk/typescript/dist'), { recursive: true, force: true }); // tsc keeps the output of files that are gone
   // `make lint` checks the types. Without the check, the compiler needs half the time.
   for (const [project, out] of Object.entries({ 'tsconfig.build.json': 'dist', browser: 'dist/browser' })) {
     const flags = ['-p', project, '--noCheck', '--outDir', join(packageDir, 'sdk/typescript', out)];

@@ -1,1 +1,1 @@
-"""The only code that knows Hatchet's SDK."""
+"""The only code that imports Hatchet's SDK at run time."""

@@ -1,4 +1,7 @@
-"""Runs the user's code of an instance: its hooks and its methods. The caller must hold the lock of the key."""
+"""Runs the user's code of an instance: its hooks and its methods.
+
+The caller must hold the lock of the key, except for shared methods, reports of unsaved changes, and stalled instances.
+"""
 
 import asyncio
 import contextlib

@@ -14,7 +14,8 @@ A free run takes the lock, saves the instance, and closes it. `_leftovers` handl
 
 Invariants:
 
-* An instance serves only attempts with its own fence, and no two instances of a key have the same fence.
+* An instance serves only attempts with its own fence. If a loaded instance is closed and its key stays, the next
+  instance gets a higher fence, unless the nodes are too old to renew one.
 * An instance is closed without `save` if the store may be newer (another fence, or a key that has left), or if its
   memory may contain a part of a call with `save=True`. If a method has run since its last `save`, that is logged and
   counted.

@@ -267,8 +267,8 @@ def find_links(places: Places) -> Links:
 
 def restore_link(state: Any, first: Place, second: Place) -> Any:
     target = find_part(state, path_of(first))
-    is_equal = target is not None and target == find_part(state, path_of(second))
-    return edit(state, path_of(second), lambda _: target) if is_equal else state
+    has_same_value = target is not None and target == find_part(state, path_of(second))
+    return edit(state, path_of(second), lambda _: target) if has_same_value else state
 
 
 def may_be_linked_by_load(linked: set[Path], present: set[Path], first: Place, second: Place) -> bool:

@@ -11,7 +11,7 @@ import type * as Health from '@hatchet-dev/typescript-sdk/v1/client/worker/healt
 import type * as Workers from '@hatchet-dev/typescript-sdk/v1/client/worker/worker-internal';
 import type * as Parents from '@hatchet-dev/typescript-sdk/v1/parent-run-context-vars';
 import type { Log } from '../base/log.js';
-import { invalid } from '../base/options.js';
+import { invalid, stopSignals } from '../base/options.js';
 import { keyFileOf } from '../base/pem.js';
 import { parseAddresses, type Settings, type Tls } from '../base/settings.js';
 import type { Envelope } from '../base/values.js';
@@ -194,7 +194,6 @@ function withMember(client: Sdk.HatchetClient, name: string, value: unknown): Sd
  * ignore signals, and its listeners stop taking tasks at once, so no free run could save a key.
  */
 function withoutSignalListeners<T>(fn: () => T): T {
-  const stopSignals = ['SIGTERM', 'SIGINT'] as const;
   const before = new Set(stopSignals.flatMap((signal) => process.listeners(signal)));
   try {
     return fn();

@@ -85,3 +85,6 @@ export function aWholeNumber(min: number, max: number): Rule {
     accepts: (value) => typeof value === 'number' && Number.isInteger(value) && value >= min && value <= max,
   };
 }
+
+/** stopSignals are the signals on which workers stop. */
+export const stopSignals = ['SIGTERM', 'SIGINT'] as const;

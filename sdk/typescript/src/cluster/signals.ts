@@ -1,11 +1,10 @@
 import type { Log } from '../base/log.js';
+import { stopSignals } from '../base/options.js';
 import { stackOf } from '../base/stack.js';
 import { reasonOf } from '../errors.js';
 import { currentOrigin } from '../scope.js';
 
 // This file handles the events that end a process, so that its workers can hand their keys over first.
-
-const stopSignals = ['SIGTERM', 'SIGINT'] as const;
 
 /** Wrappers such as npx pass on a signal that the whole process group has received, so it can arrive twice. */
 const duplicateMs = 1000;

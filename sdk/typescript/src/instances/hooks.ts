@@ -19,7 +19,7 @@ type Hook = 'load' | 'save' | 'rollback' | 'close';
 
 /**
  * Hooks runs the user's code of one class's instances: their hooks and their methods. It counts the instances that lose
- * their changes. The caller must have the turn of the key.
+ * their changes. The caller must have the turn of the key, except for a report of unsaved changes.
  */
 export class Hooks {
   isStopping = false;

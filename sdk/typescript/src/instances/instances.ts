@@ -32,7 +32,8 @@ const higherFence = 'its key has a higher fence, because it has moved or the clu
  *
  * Invariants:
  *
- * - An instance serves only attempts with its own fence, and no two instances of a key have the same fence.
+ * - An instance serves only attempts with its own fence. If a loaded instance is closed and its key stays, the next
+ *   instance gets a higher fence, unless the nodes are too old to renew one.
  * - An instance is closed without a save whenever its state may differ from the state that the next load must see. If a
  *   method has run since its last save, that is logged and counted.
  * - The instance of a stored class has the version that its call names. Otherwise, it is closed and loaded again.

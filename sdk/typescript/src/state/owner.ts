@@ -374,7 +374,7 @@ export class StateOwner {
     return this.#shapeAt(place, 'member') !== undefined;
   }
 
-  /** shapeAt follows a place through the defaults, with one of the two methods of Shape. */
+  /** shapeAt follows a place through the defaults, where the step 'member' ignores the items of lists. */
   #shapeAt({ parent, name }: Place, step: 'at' | 'member'): Shape | undefined {
     return parent ? this.#shapeAt(parent, step)?.[step](name) : this.#claimant.shape;
   }
