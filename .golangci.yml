@@ -108,7 +108,7 @@ linters:
       - fsm/format1 # frozen: see its package comment
     rules:
       # Commands print and exit; so do small tools and example programs.
-      - path: '^(bench/measure|cmd|examples|tests|web/build)/'
+      - path: '^(bench/measure/peers/sdks|cmd|examples|tests|web/build)/|^bench/measure/[^/]+$'
         linters: [forbidigo]
         text: only main exits|use the logger
       # A process outlives the call that starts it, and stops after the context of that call.

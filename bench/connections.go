@@ -4,9 +4,12 @@ import (
 	"context"
 	"crypto/tls"
 	"fmt"
+	"slices"
 	"sync/atomic"
+	"time"
 
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/backoff"
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/encoding/gzip"
@@ -35,6 +38,7 @@ type connections struct {
 	target           Target
 	callerConns      []grpc.ClientConnInterface
 	workerConns      []grpc.ClientConnInterface
+	dialOptions      []grpc.DialOption // only tests add some
 	closeFuncs       []func() error
 	lastWorkerNumber atomic.Uint32
 }
@@ -54,12 +58,18 @@ func dial(t Target) (*connections, error) {
 	return w, nil
 }
 
+// redialPause is the time between two tries to connect for unary calls.
+const redialPause = 20 * time.Millisecond
+
 func (w *connections) connect(addr string) (grpc.ClientConnInterface, error) {
 	streams, err := w.dialNode(addr)
 	if err != nil || w.target.Plain || w.target.Gzip {
 		return streams, err
 	}
-	calls, err := w.dialNode(addr)
+	// With gRPC's growing pauses, calls to a restarted node would fail for seconds, and count against the cluster.
+	calls, err := w.dialNode(addr, grpc.WithConnectParams(grpc.ConnectParams{
+		Backoff: backoff.Config{BaseDelay: redialPause, Multiplier: 1, MaxDelay: redialPause}, MinConnectTimeout: 20 * time.Second,
+	}))
 	return splitConn{streams, calls}, err
 }
 
@@ -76,7 +86,7 @@ func (c splitConn) Invoke(ctx context.Context, method string, args, reply any, o
 	return c.calls.Invoke(ctx, method, args, reply, options...)
 }
 
-func (w *connections) dialNode(addr string) (*grpc.ClientConn, error) {
+func (w *connections) dialNode(addr string, options ...grpc.DialOption) (*grpc.ClientConn, error) {
 	const (
 		largestMessage = 64 << 20
 		window         = 1 << 20 // a fixed size, so that gRPC doesn't send pings to find a better one
@@ -90,10 +100,12 @@ func (w *connections) dialNode(addr string) (*grpc.ClientConn, error) {
 	if w.target.TLS != nil {
 		creds = credentials.NewTLS(w.target.TLS)
 	}
-	conn, err := grpc.NewClient("passthrough:///"+addr, grpc.WithTransportCredentials(creds),
+	conn, err := grpc.NewClient("passthrough:///"+addr, slices.Concat(options, w.dialOptions, []grpc.DialOption{
+		grpc.WithTransportCredentials(creds),
 		grpc.WithDefaultCallOptions(calls...), grpc.WithDisableServiceConfig(), grpc.WithDisableRetry(),
-		grpc.WithInitialWindowSize(window), grpc.WithInitialConnWindowSize(2*window),
-		grpc.WithReadBufferSize(buffer), grpc.WithWriteBufferSize(buffer))
+		grpc.WithInitialWindowSize(window), grpc.WithInitialConnWindowSize(2 * window),
+		grpc.WithReadBufferSize(buffer), grpc.WithWriteBufferSize(buffer),
+	})...)
 	if err != nil {
 		return nil, fmt.Errorf("connect to %s: %w", addr, err)
 	}

@@ -98,7 +98,7 @@ func New(env Env) *cobra.Command {
 	f.DurationVar(&c.opts.Duration, "duration", 10*time.Second, "duration of the measurement")
 	f.DurationVar(&c.opts.Warmup, "warmup", 2*time.Second, "duration of the load before the measurement")
 	f.BoolVar(&c.opts.Target.Gzip, "gzip", false, "compress calls with gzip, as some SDKs do")
-	f.BoolVar(&c.opts.Target.Plain, "plain-client", false, "use the standard gRPC client, which needs more CPU time")
+	f.BoolVar(&c.opts.Target.Plain, "plain-client", false, "send all calls over the connection of the streams, as the SDKs do")
 	f.StringVar(&c.csvFile, "csv", "", "append the results to this CSV file, one line for each measurement")
 	f.StringVar(&c.firstComparedTarget, "compare", "", "compare two targets: --compare A B measures A and B alternately and prints the ratios B/A")
 	f.StringVar(&c.secondTokenFile, "compare-token-file", "", "file with the token for the second target of --compare")

@@ -31,8 +31,8 @@ func buildLimpet(t *testing.T) string {
 	return program
 }
 
-// TestScenarios_Long runs the short scenarios that check invariants, or all of them, see allScenariosVariable. `make
-// liveness` runs the scenarios that measure delays. If a scenario fails, its directory is kept.
+// TestScenarios_Long runs the short scenarios that check invariants, or all of them, see allScenariosVariable.
+// `make measure NAME=liveness` runs the scenarios that measure delays. If a scenario fails, its directory is kept.
 func TestScenarios_Long(t *testing.T) {
 	all := os.Getenv(allScenariosVariable) == "all"
 	if why := lab.Namespaces(); why != nil {
