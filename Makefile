@@ -83,7 +83,7 @@ lint: ## run the linters and type checkers, or a part: NAME=python
 	scripts/lint.sh $(NAME)
 
 # The SDK suites come first, because they install the SDKs that the examples of the pages need.
-long-test: build ## run the other tests of .ci/run
+long-test: build ## run the slow tests that every change must pass
 	$(NEED) debian gotestsum
 	$(PARTS)
 	in_background() {
@@ -100,7 +100,7 @@ long-test: build ## run the other tests of .ci/run
 	part make go-test ARGS="--race --only real-time"
 	results
 
-release-test: build ## run the further tests that a release must pass (root; over 1 h)
+release-test: build ## run the extra tests of a release (needs root; over 1 h)
 	$(NEED) debian libraries package-tools gotestsum
 	$(PARTS)
 	rm -rf $(CACHE)/counts $(CACHE)/skipped
@@ -123,7 +123,7 @@ release-test: build ## run the further tests that a release must pass (root; ove
 	results
 
 # scripts/sdk-test.sh lists the other arguments. For this target and the next, TLS=tls or TLS=mtls connects over TLS.
-sdk-test: ## test real clusters with the SDKs, or a part: ARGS=python/calm
+sdk-test: ## test the SDKs and libraries, or a part: ARGS=library
 	$(NEED) node python $(if $(filter --short,$(ARGS)),,probes) $(if $(filter --short --long,$(ARGS)),,tc=iproute2 openssl=openssl)
 	$(TLS:%=LIMPET_DEV_TLS=%) scripts/sdk-test.sh $(ARGS)
 
@@ -165,7 +165,7 @@ REQUIRE_RELEASE = $(call has-release,$(UPGRADE_FROM)) || { echo 'UPGRADE_FROM is
 
 # A clone without release 0.0.1 has no history: it is shallow, an exported archive, or a copy of the files in a new
 # repository. Only such a clone may skip the upgrade.
-upgrade: build ## upgrade the last release under load, or UPGRADE_FROM=0.0.2
+upgrade: build ## test a rolling upgrade from the last release, or UPGRADE_FROM
 	if ! $(call has-release,$(UPGRADE_FROM)) && ! $(call has-release,0.0.1); then
 		mkdir -p $(CACHE)/counts $(CACHE)/skipped
 		echo "0 0 1" >$(CACHE)/counts/upgrade
@@ -180,17 +180,17 @@ upgrade: build ## upgrade the last release under load, or UPGRADE_FROM=0.0.2
 	rm -rf $(CACHE)/older
 	bin/limpet lab run --scenario upgrade --bin $(CACHE)/limpet-older --newer $(CURDIR)/bin/limpet --dir $(CACHE)/upgrade $(ARGS)
 
-suite: ## run another suite of the tests above; lists them without NAME
+suite: ## run one test suite: NAME=typescript; without NAME, list them
 	scripts/suite.sh "$(NAME)" $(ARGS)
 
-trial: ## run a long search or trial; lists them without NAME
+trial: ## run one long trial: NAME=fuzz; without NAME, list them
 	scripts/trial.sh "$(NAME)" $(ARGS)
 
-measure: ## run a measurement; lists them without NAME
+measure: ## run one measurement: NAME=sdks; without NAME, list them
 	go build -o $(CACHE)/bin/measure ./bench/measure
 	exec $(CACHE)/bin/measure -install "$(NAME)" $(ARGS)
 
-peer-bench: ## measure calls beside Restate and NATS JetStream (Linux; 25 min)
+peer-bench: ## compare calls with Restate and NATS JetStream (Linux; 25 min)
 	$(MAKE) measure NAME=peers
 
 fmt: ## format the Go code
@@ -205,7 +205,7 @@ web: ## build web/dist, the dashboard, from web/src
 generate: ## generate code from api/**/*.proto; ARGS=--check only compares
 	scripts/generate.sh $(ARGS)
 
-golden: ## record logs of the newest level, which later builds must replay
+golden: ## record the Raft logs that later builds must replay
 	go test ./faults/sim -count=1 -run TestRecordLogs -record $(CURDIR)/fsm/testdata/golden -from 1 -seeds 1000 -v $(ARGS)
 
 packages: ## build all packages into dist/, or only ARGS=wheel or ARGS=npm
@@ -215,7 +215,7 @@ packages: ## build all packages into dist/, or only ARGS=wheel or ARGS=npm
 record-release: ## record the interfaces and the data of a release: RELEASE=0.2.0
 	scripts/record-release.sh "$(RELEASE)" "$(call commit-of,$(RELEASE))"
 
-deps: ## install the Debian packages for tests (root), or tools by NAME
+deps: ## install Debian packages for tests (as root), or tools by NAME
 	$(NEED) $(NAME)
 
 clean: ## delete what was built, except for the tools

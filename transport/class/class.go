@@ -1,22 +1,25 @@
-// Package class serves classes on a node, for gRPC, HTTP and operators alike. fsm/state/class.go defines what a class is, and
+// Package class serves classes on a node, for the packages rpc, rest and admin. fsm/state/class.go defines what a class is, and
 // the files fsm/class_*.go have the rules.
 //
-// The files follow the life of a call:
+// Six files follow the life of a call:
 //
 //	register.go    a worker registers its classes, and their methods as workflows
 //	method.go      a caller names a method, and its key and argument become the input of a run
 //	start.go       [Start] starts the run, or finds the run of a repeated call
-//	attempt.go     the worker that executes the call loads the key's state, and checks its fence and its waits
+//	attempt.go     the worker loads the key's state, renews its fence, reports the calls that it waits for, and finds stale attempts
 //	commit.go      the worker ends the call with its result and its changes
 //	wait.go        [Waiter] waits for the end of the run
+//
+// Three files serve other requests:
+//
 //	stored_key.go  readers get the stored data of keys, without a worker
 //	watch.go       watchers get the events and the running calls of a key
 //	ticket.go      a ticket lets a browser call and watch one key
 //
-// The packages rpc, rest and admin decode requests and encode answers. They add only what belongs to their callers: rest
-// enforces the tickets of browsers, and admin writes audit records and imports and deletes keys.
+// The packages rpc, rest and admin decode requests and encode answers. Two of them do more: rest enforces the tickets of
+// browsers, and admin writes audit records, and imports and deletes keys.
 //
-// Nothing here outlives a request, so a caller can continue at any node.
+// The package keeps no state of a call between requests, so a caller can continue at any node.
 package class
 
 import (
