@@ -50,7 +50,7 @@ func TestConfigValidate(t *testing.T) {
 			cfg := good()
 			c.change(&cfg)
 			err := cfg.Validate()
-			if c.field == "" && err != nil || c.field != "" && !isSettingError(err, c.field, c.got) {
+			if (c.field == "" && err != nil) || (c.field != "" && !isSettingError(err, c.field, c.got)) {
 				t.Errorf("got %v, want an error for %q with the value %q", err, c.field, c.got)
 			}
 		})

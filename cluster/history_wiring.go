@@ -84,7 +84,11 @@ func (n *Node) explainHistoryError(err error) error {
 
 // IsHistoryComplete implements [clusterapi.Backend].
 func (n *Node) IsHistoryComplete() bool {
-	return n.history.IsComplete() || len(n.nodes.Servers()) == 1 && copierHost{n}.IsMember()
+	if n.history.IsComplete() {
+		return true
+	}
+	isOnlyNode := len(n.nodes.Servers()) == 1 && copierHost{n}.IsMember()
+	return isOnlyNode
 }
 
 // HistoryStats returns statistics about this node's history.

@@ -220,7 +220,7 @@ func (s *nodeSet) awaitAssigned(ctx context.Context, l *expectedRun) error {
 		found := false
 		s.forEachNode(func(n *Node) {
 			task, ok := n.View().TaskRun(state.TaskRunID(l.id))
-			found = found || ok && task.Status == state.Assigned && task.Attempt == l.attempt
+			found = found || (ok && task.Status == state.Assigned && task.Attempt == l.attempt)
 		})
 		if found {
 			return nil

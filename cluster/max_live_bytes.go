@@ -37,7 +37,8 @@ func chooseMaxLiveBytes(have settings.Settings, smallest uint64, allKnown bool) 
 		return 0
 	}
 	bytes := settings.ForMemory(smallest)
-	if bytes == have.MaxLiveBytes || bytes > int64(have.LiveBytes()) && !allKnown {
+	mayBeTooHigh := bytes > int64(have.LiveBytes()) && !allKnown
+	if bytes == have.MaxLiveBytes || mayBeTooHigh {
 		return 0
 	}
 	return bytes

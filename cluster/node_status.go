@@ -119,7 +119,9 @@ func (n *Node) Standing() clusterapi.Standing {
 			continue
 		}
 		out.Voters++
-		if m, known := n.nodes.Member(string(s.ID)); string(s.ID) == string(n.Name()) || known && m.State == member.Alive {
+		m, known := n.nodes.Member(string(s.ID))
+		isSelf, isAlive := string(s.ID) == string(n.Name()), known && m.State == member.Alive
+		if isSelf || isAlive {
 			out.Alive++
 		}
 	}

@@ -191,7 +191,7 @@ func checkRunsReturn(t *testing.T, b *testCluster) {
 	// Free runs can't be replayed, and a run that the release has retried is in the state already.
 	past = slices.DeleteFunc(past, func(a *state.Archived) bool {
 		_, hasReturned := n.View().Run(a.Run.ID)
-		return a.Run.FreesKey() || hasReturned && a.Run.Status == state.Failed
+		return a.Run.FreesKey() || (hasReturned && a.Run.Status == state.Failed)
 	})
 	started, committed := 0, 0
 	for _, a := range past {
@@ -204,7 +204,7 @@ func checkRunsReturn(t *testing.T, b *testCluster) {
 			started++
 		case err == nil && a.Run.Status == state.Completed && (no.Why.Code == cause.CommitNotRepeated || no.Why.Code == cause.RunNotRecorded):
 			committed++
-		case err != nil || no.Why.Code != cause.RunWorkflowGone && no.Why.Code.Name() != cause.StateOnLostWorker.Name():
+		case err != nil || (no.Why.Code != cause.RunWorkflowGone && no.Why.Code.Name() != cause.StateOnLostWorker.Name()):
 			t.Errorf("run %s: %v, %v", a.Run.ID, no, err)
 		}
 	}
@@ -283,7 +283,8 @@ func compareRuns(t *testing.T, n *Node, want savedCluster, isComplete bool) {
 				t.Errorf("%s: task run %s of run %s: got %+v, want %s with output %s", n.Name(), task.ID, id, got, task.Status, task.Output)
 			}
 			// A restore raises the attempts of unfinished task runs, so that no earlier report counts.
-			if ok && !want.Stopped.IsZero() && got.Status.Final() && (got.Attempt != task.Attempt || got.Fence != task.Fence) {
+			isOtherAttempt := ok && (got.Attempt != task.Attempt || got.Fence != task.Fence)
+			if isOtherAttempt && !want.Stopped.IsZero() && got.Status.Final() {
 				t.Errorf("%s: task run %s: got attempt %d with fence %d, want %d with %d", n.Name(), task.ID, got.Attempt, got.Fence, task.Attempt, task.Fence)
 			}
 			if mailbox := mailboxOf(view, state.TaskRunID(task.ID)); !slices.Equal(mailbox, task.Mailbox) {

@@ -28,7 +28,7 @@ func (n *Node) NoteTraced(at state.RunEnd) {
 func (n *Node) recordLastTracedRun(at state.RunEnd) {
 	for {
 		old := n.lastTracedRun.Load()
-		if old != nil && !old.Before(at) || n.lastTracedRun.CompareAndSwap(old, &at) {
+		if isLate := old != nil && !old.Before(at); isLate || n.lastTracedRun.CompareAndSwap(old, &at) {
 			return
 		}
 	}

@@ -197,7 +197,8 @@ func (c *randomMachine) checkWaitReason(v state.View, run *state.Run, t *state.T
 			continue
 		case pinned:
 			at, ok := v.Worker(pin.Worker)
-			if ok && at.Lease.State != state.LeaseLost && at.Mode == state.ModeActive && (!t.Overflow || at.Lease.State != state.LeaseLive) {
+			isUsable := ok && at.Lease.State != state.LeaseLost && at.Mode == state.ModeActive
+			if isUsable && (!t.Overflow || at.Lease.State != state.LeaseLive) {
 				continue // a SOFT run waits for its worker first
 			}
 		case version.Sticky == definition.StrategyHard && !fsm.CanRunAll(v, w, t):

@@ -118,7 +118,8 @@ func TestDamagedBackupIsRefused(t *testing.T) {
 	header := bytes.TrimRight(whole[:511], " ")
 	taken := bytes.Index(header, []byte(`"taken"`)) // a changed time can't be detected, because the content doesn't include the time
 	for at := range whole {
-		if at >= taken && at < taken+len(`"taken":"2023-11-14T22:13:20.123Z"`) || at >= len(header) && at < 512 {
+		isInTime, isInPadding := at >= taken && at < taken+len(`"taken":"2023-11-14T22:13:20.123Z"`), at >= len(header) && at < 512
+		if isInTime || isInPadding {
 			continue
 		}
 		bad := bytes.Clone(whole)

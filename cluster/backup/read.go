@@ -134,7 +134,8 @@ func (b *File) State(after state.Stamp, seq state.Seq) (*state.State, error) {
 	if err := b.Verify(); err != nil {
 		return nil, err
 	}
-	if s.Level() != b.Level || s.ClusterID() != b.ClusterID || after == (state.Stamp{}) && s.Seq() != b.Seq {
+	hasWrongSeq := after == (state.Stamp{}) && s.Seq() != b.Seq // with a stamp, the sequence number may have been increased
+	if s.Level() != b.Level || s.ClusterID() != b.ClusterID || hasWrongSeq {
 		return nil, clusterapi.Mark(fmt.Errorf("the header has level %d, cluster %q and seq %d, but the content has %d, %q and %d: the header is damaged",
 			b.Level, b.ClusterID, b.Seq, s.Level(), s.ClusterID(), s.Seq()), ErrDamaged)
 	}

@@ -89,7 +89,7 @@ func clusterPrefix(cluster string) string {
 // replaceUnsafeRune replaces characters of a cluster's id that might be invalid in a file name. Ids are UUIDs, except
 // in tests.
 func replaceUnsafeRune(c rune) rune {
-	if c == '-' || c >= '0' && c <= '9' || c >= 'a' && c <= 'z' {
+	if c == '-' || (c >= '0' && c <= '9') || (c >= 'a' && c <= 'z') {
 		return c
 	}
 	return '_'

@@ -29,7 +29,7 @@ func TestNewest(t *testing.T) {
 		{[]string{two + "20260101T000000Z.backup", one + "20000101T000000Z.backup", two + "20000101T000000Z.backup"}, "", backup.ErrSeveralClusters},
 	} {
 		got, err := backup.Newest(c.names)
-		if got != c.want || !errors.Is(err, c.err) || errors.Is(err, backup.ErrSeveralClusters) && !strings.Contains(err.Error(), one+"*, "+two+"*") {
+		if got != c.want || !errors.Is(err, c.err) || (errors.Is(err, backup.ErrSeveralClusters) && !strings.Contains(err.Error(), one+"*, "+two+"*")) {
 			t.Errorf("names %q: got %q, %v; want %q, %v", c.names, got, err, c.want, c.err)
 		}
 	}

@@ -41,7 +41,7 @@ func TestDecodeReturnsEncodedEntry(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if len(data) > len(plain) || len(plain) < minCompressed && !bytes.Equal(data, plain) {
+		if len(data) > len(plain) || (len(plain) < minCompressed && !bytes.Equal(data, plain)) {
 			t.Fatalf("encoded %d bytes as %d", len(plain), len(data))
 		}
 		if got := EntrySize(data); got != len(plain) {

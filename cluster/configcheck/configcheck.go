@@ -62,6 +62,5 @@ func (a Address) Check() error {
 
 // IsUnspecified reports whether a port at this host accepts connections on all addresses of the machine.
 func IsUnspecified(host string) bool {
-	ip := net.ParseIP(host)
-	return host == "" || ip != nil && ip.IsUnspecified()
+	return host == "" || net.ParseIP(host).IsUnspecified()
 }

@@ -20,7 +20,7 @@ func TestAddressCheck(t *testing.T) {
 	} {
 		err := Address{"Listen", c.listen, "Advertise", c.advertise}.Check()
 		wrong, _ := errors.AsType[*Error](err)
-		if c.field == "" && err != nil || c.field != "" && (wrong == nil || wrong.Field != c.field || wrong.Got != c.got) {
+		if (c.field == "" && err != nil) || (c.field != "" && (wrong == nil || wrong.Field != c.field || wrong.Got != c.got)) {
 			t.Errorf("listen %q, advertise %q: got %v, want an error for %q with value %q", c.listen, c.advertise, err, c.field, c.got)
 		}
 	}

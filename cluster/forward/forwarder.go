@@ -211,8 +211,8 @@ func (f *Forwarder) register(cmd fsm.Command, maxWait time.Duration) (*pendingCo
 // limitWait sets the time at which the caller's wait expires. If several callers wait for the same command, the latest
 // time applies to all. The caller must hold mu.
 func (f *Forwarder) limitWait(command *pendingCommand, maxWait time.Duration) {
-	hasOtherCallers := command.callers > 1
-	if maxWait == Forever || hasOtherCallers && command.expiresAt.IsZero() {
+	otherCallerWaitsForever := command.callers > 1 && command.expiresAt.IsZero()
+	if maxWait == Forever || otherCallerWaitsForever {
 		command.expiresAt = time.Time{}
 		return
 	}
@@ -260,7 +260,10 @@ func (f *Forwarder) refuseIfThrottled(cmd fsm.Command) error {
 	}
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if !f.runThrottle.Saturated(time.Now()) || f.cfg.WasApplied != nil && f.cfg.WasApplied(cmd) {
+	if !f.runThrottle.Saturated(time.Now()) {
+		return nil
+	}
+	if isRepetition := f.cfg.WasApplied != nil && f.cfg.WasApplied(cmd); isRepetition {
 		return nil
 	}
 	// A command that waits already may have been applied, so it must not be refused.

@@ -70,7 +70,7 @@ func TestThrottledNodeRefusesOnlyNewRuns(t *testing.T) {
 				f.runThrottle = newRefusingThrottle(t)
 				_, err := f.register(c.cmd, Forever)
 				var full *clusterapi.SaturatedError
-				if errors.As(err, &full) != c.refused || !c.refused && err != nil {
+				if errors.As(err, &full) != c.refused || (!c.refused && err != nil) {
 					t.Errorf("got error %v, want a refusal: %v", err, c.refused)
 				}
 			})
@@ -85,7 +85,7 @@ func TestFullNodeRefusesNewWorkBeforeReports(t *testing.T) {
 		f := New(Config{Find: noRoute, ResendAfter: time.Second, MaxWaiting: limit})
 		for i := range limit {
 			_, err := f.register(newTrigger(), Forever)
-			if room := i < limit/4*3; room != (err == nil) || !room && !errors.Is(err, clusterapi.ErrOverloaded) {
+			if room := i < limit/4*3; room != (err == nil) || (!room && !errors.Is(err, clusterapi.ErrOverloaded)) {
 				t.Errorf("trigger %d: got error %v", i, err)
 			}
 		}

@@ -39,7 +39,7 @@ func TestReadsEndInTimeWhileDiskIsBlocked(t *testing.T) {
 						ctx, cancel := context.WithTimeout(whole, patience)
 						err := leader.Barrier(ctx)
 						cancel()
-						if took := time.Since(began); took > patience || err != nil && !errors.Is(err, context.DeadlineExceeded) {
+						if took := time.Since(began); took > patience || (err != nil && !errors.Is(err, context.DeadlineExceeded)) {
 							t.Errorf("%d readers: a read with a deadline of %v ended after %v: %v", readers, patience, took, err)
 							return
 						}

@@ -40,7 +40,7 @@ func TestRaftConfigValidate(t *testing.T) {
 		r := DefaultRaftConfig()
 		c.set(&r)
 		var wrong *configcheck.Error
-		if err := r.Validate(); errors.As(err, &wrong) != (c.wrong != "") || wrong != nil && wrong.Field != c.wrong {
+		if err := r.Validate(); errors.As(err, &wrong) != (c.wrong != "") || (wrong != nil && wrong.Field != c.wrong) {
 			t.Errorf("%+v: got %v, want an error for %q", r, err, c.wrong)
 		}
 	}

@@ -208,7 +208,7 @@ func TestAskReadIndex(t *testing.T) {
 			return c.frame, c.err
 		})
 		fromLeader := err != nil && err.Error() == c.frame.GetReadIndexAnswer().GetError() // only the text crosses the network
-		if got != c.want || !errors.Is(err, c.wrong) && !fromLeader {
+		if got != c.want || (!errors.Is(err, c.wrong) && !fromLeader) {
 			t.Errorf("%v, %v: got %d, %v; want %d, %v", c.frame, c.err, got, err, c.want, c.wrong)
 		}
 	}

@@ -24,7 +24,7 @@ func TestBoundsValidate(t *testing.T) {
 		{history.Bounds{MaxAge: time.Minute, MaxBytes: 16<<20 - 1}, "History.MaxBytes"},
 	} {
 		var wrong *configcheck.Error
-		if err := c.bounds.Validate(); errors.As(err, &wrong) != (c.wrong != "") || wrong != nil && wrong.Field != c.wrong {
+		if err := c.bounds.Validate(); errors.As(err, &wrong) != (c.wrong != "") || (wrong != nil && wrong.Field != c.wrong) {
 			t.Errorf("%+v: got %v, want an error for %q", c.bounds, err, c.wrong)
 		}
 	}

@@ -218,7 +218,8 @@ func (f *historyFile) isForCopies() bool { return strings.HasPrefix(filepath.Bas
 // isFull reports whether the next runs should go to a new file, because this one has reached the given size or age.
 func (f *historyFile) isFull(bytes int64, age time.Duration, now time.Time) bool {
 	c := f.content()
-	return c.bytes >= bytes || c.last != (state.RunEnd{}) && now.Sub(f.createdAt) >= age
+	isTooOld := c.last != (state.RunEnd{}) && now.Sub(f.createdAt) >= age // an empty file doesn't age
+	return c.bytes >= bytes || isTooOld
 }
 
 // update calls change in a transaction, and then stores the changes of the index. It first deletes a stale index.

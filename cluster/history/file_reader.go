@@ -231,8 +231,11 @@ func (r *fileReader) addCounts(q runindex.Query, to *runindex.Summary) {
 	var counts runindex.Counts
 	r.scanIndex(countsBucket, countsKey(q.Tenant, q.Since, ""), func(key, value []byte) (bool, error) {
 		rest, ok := bytes.CutPrefix(key, prefix)
-		if !ok || q.Workflow != "" && !slices.Equal(rest[8:], workflow) {
-			return ok, nil
+		if !ok {
+			return false, nil
+		}
+		if isOtherWorkflow := q.Workflow != "" && !slices.Equal(rest[8:], workflow); isOtherWorkflow {
+			return true, nil
 		}
 		err := decodeCounts(value, &counts)
 		to.At(runindex.Minute(binary.BigEndian.Uint64(rest) ^ minuteSign)).Add(&counts)

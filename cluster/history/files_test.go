@@ -166,7 +166,7 @@ func TestOnlyDamagedFilesAreSetAside(t *testing.T) {
 					now = earlier + ".2"
 				}
 				isReopened := len(c.last) > len(c.first) // then the store builds the index again
-				if got, err := os.ReadFile(now); err != nil || !isReopened && len(harmed) > 0 && !bytes.Equal(got, harmed) {
+				if got, err := os.ReadFile(now); err != nil || (!isReopened && len(harmed) > 0 && !bytes.Equal(got, harmed)) {
 					t.Errorf("%s has changed, %v", filepath.Base(now), err)
 				}
 			})

@@ -235,7 +235,7 @@ func (s *Store) Has(id string) bool {
 	s.mu.Lock()
 	_, ok := s.runsByID[id]
 	s.mu.Unlock()
-	return ok || s.disk != nil && s.disk.has(id)
+	return ok || (s.disk != nil && s.disk.has(id))
 }
 
 // Get returns the latest record of a run by its id, or by the id of one of its task runs. The result is false if the run

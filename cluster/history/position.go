@@ -50,7 +50,7 @@ func before(p state.RunEnd) bound { return bound{end: p} }
 
 func upTo(p state.RunEnd) bound { return bound{end: p, isInclusive: true} }
 
-func (b bound) contains(p state.RunEnd) bool { return p.Before(b.end) || b.isInclusive && p == b.end }
+func (b bound) contains(p state.RunEnd) bool { return p.Before(b.end) || (b.isInclusive && p == b.end) }
 
 // limitedTo returns the part of the range that is not after p.
 func (b bound) limitedTo(p state.RunEnd) bound {

@@ -84,7 +84,9 @@ func (g *reading) findOtherRecords(i int, p state.RunEnd) (isReplaced, isDuplica
 			continue
 		}
 		latest, ok := g.reader(k).latestRow(p.Run, id)
-		isReplaced = isReplaced || ok && p.Before(latest.End)
+		if ok && p.Before(latest.End) {
+			isReplaced = true
+		}
 		if ok && k > i && !isDuplicate {
 			_, isDuplicate = g.reader(k).rowAt(p)
 		}

@@ -129,7 +129,9 @@ func (s *Search) askOtherNodes(ctx context.Context, others []Node, request *limp
 	var unreached, failed error
 	responsive, silent := s.splitBySilence(others)
 	for i, n := range slices.Concat(responsive, silent) {
-		if i >= len(responsive) && (missing <= 0 || latest != nil && request.GetWaitInstant() == 0) {
+		isSilent, hasMajority := i >= len(responsive), missing <= 0
+		hasUsableRecord := latest != nil && request.GetWaitInstant() == 0 // with an instant, the caller needs the latest record
+		if isSilent && (hasMajority || hasUsableRecord) {
 			unreached = searchError(n, id, errors.New("it does not answer"))
 			break
 		}
@@ -225,7 +227,9 @@ func (s *Store) Answer(r *limpetv1.HistoryRequest, name string, maxBytes int) *l
 	switch {
 	case err != nil && (!ok || r.GetWaitInstant() != 0): // with an instant, the other node needs the latest record
 		return &limpetv1.HistoryAnswer{Error: err.Error()}
-	case !ok || r.GetKnownEnd() != 0 && int64(a.Run.FinishedAt) <= r.GetKnownEnd():
+	case !ok:
+		return &limpetv1.HistoryAnswer{}
+	case r.GetKnownEnd() != 0 && int64(a.Run.FinishedAt) <= r.GetKnownEnd(): // the other node has this record, or a later one
 		return &limpetv1.HistoryAnswer{}
 	case a.Size() > maxBytes:
 		return &limpetv1.HistoryAnswer{Error: fmt.Sprintf("the run has about %d bytes, but nodes can exchange up to %d: send the request to node %q", a.Size(), maxBytes, name)}

@@ -82,10 +82,10 @@ func TestFindAsksAllNodes(t *testing.T) {
 				here := openStoreInMemory(t)
 				defer func() { _ = here.Close() }()
 				a, err := history.NewSearch(here, c.nodes).Find(t.Context(), "t", id)
-				if (a != nil) != c.found || a != nil && a.Run.ID != id {
+				if (a != nil) != c.found || (a != nil && a.Run.ID != id) {
 					t.Errorf("got %+v, which is not the expected result", a)
 				}
-				if c.why == "" && err != nil || c.why != "" && (!errors.Is(err, clusterapi.ErrUnavailable) || !strings.Contains(err.Error(), c.why)) {
+				if (c.why == "" && err != nil) || (c.why != "" && (!errors.Is(err, clusterapi.ErrUnavailable) || !strings.Contains(err.Error(), c.why))) {
 					t.Errorf("got error %v, want one with %s", err, c.why)
 				}
 				if got := errors.Is(err, clusterapi.ErrOnlyOnSilentNodes); got != (name == "one is unavailable, one has no run") {

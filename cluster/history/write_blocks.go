@@ -34,7 +34,7 @@ func writeRecords(index *indexWriter, records []newRecord) error {
 			return err
 		}
 		n := 0
-		for n == 0 || n < len(records) && b.canAdd(records[n].run, end) {
+		for n < len(records) && (n == 0 || b.canAdd(records[n].run, end)) { // each block gets at least one record
 			r := records[n]
 			b.add(r)
 			if !r.hasRow { // now, because the encoding has loaded the run into the processor's cache

@@ -344,7 +344,7 @@ func TestLeasesEndAtTheirDeadlines(t *testing.T) {
 				c.story(b)
 				b.advanceTo(b.elapsed + 2*time.Minute)
 			}
-			if b.lossCause != c.why || c.at != 0 && !proto.Equal(b.reason, fsm.ReasonToProto(c.reason)) {
+			if b.lossCause != c.why || (c.at != 0 && !proto.Equal(b.reason, fsm.ReasonToProto(c.reason))) {
 				t.Errorf("lease at %v: got cause %d, %v; want %d, %+v", b.elapsed, b.lossCause, b.reason, c.why, c.reason)
 			}
 		})
@@ -399,7 +399,7 @@ func TestIsAbsent(t *testing.T) {
 			checker := newChecker(Config{TTL: ttl, Grace: grace}, "node-1", now.Add(-c.led), 0)
 			checker.recordHeartbeatBatch(c.node, nil, now.Add(-c.silent))
 			how, away := checker.isAbsent(c.node, c.fixedGossip, now)
-			if away != (c.want != "") || away && how != c.want {
+			if away != (c.want != "") || (away && how != c.want) {
 				t.Errorf("got absent %v, %q; want %q", away, how, c.want)
 			}
 		})

@@ -311,7 +311,7 @@ func TestConfigValidate(t *testing.T) {
 		{Config{TTL: 3*time.Second - 1, Grace: time.Second}, time.Second, "Lease.TTL"},
 	} {
 		var wrong *configcheck.Error
-		if err := c.cfg.Validate(c.every); errors.As(err, &wrong) != (c.wrong != "") || wrong != nil && wrong.Field != c.wrong {
+		if err := c.cfg.Validate(c.every); errors.As(err, &wrong) != (c.wrong != "") || (wrong != nil && wrong.Field != c.wrong) {
 			t.Errorf("%+v, reported every %v: got %v, want an error for %q", c.cfg, c.every, err, c.wrong)
 		}
 	}

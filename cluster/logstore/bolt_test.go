@@ -141,7 +141,7 @@ func TestDeleteRangeDeletesExactlyItsEntries(t *testing.T) {
 				t.Fatal(err)
 			}
 			for index := uint64(1); index <= count; index++ {
-				isDeleted[index] = isDeleted[index] || r.first <= index && index <= r.last
+				isDeleted[index] = isDeleted[index] || (r.first <= index && index <= r.last)
 				if err := s.GetLog(index, new(raft.Log)); errors.Is(err, raft.ErrLogNotFound) != isDeleted[index] {
 					t.Fatalf("entries of %d bytes, after deleting %v: got error %v for entry %d, want it deleted: %t", size, r, err, index, isDeleted[index])
 				}

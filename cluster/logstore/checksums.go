@@ -80,7 +80,8 @@ func (s checkedStore) GetLog(index uint64, l *raft.Log) error {
 	sum := l.Extensions
 	l.Extensions = nil
 	// Entries of earlier releases have no checksum.
-	if err != nil || l.Index != index || len(sum) != 0 && string(sum) != string(entryChecksum(l)) {
+	hasWrongChecksum := err == nil && len(sum) != 0 && string(sum) != string(entryChecksum(l))
+	if err != nil || l.Index != index || hasWrongChecksum {
 		return MarkDamaged(fmt.Errorf("entry %d of the log cannot be read: %w", index, cmp.Or(err, errWrongChecksum)))
 	}
 	return nil

@@ -357,7 +357,7 @@ func TestFailedSwitchToTheCopyLosesNothing(t *testing.T) {
 			if err := m.store.compact(t.Context()); !errors.Is(err, cmp.Or(c.moveErr, c.openErr)) {
 				t.Errorf("the compaction returned %v", err)
 			}
-			if err := m.GetLog(1, new(raft.Log)); errors.Is(err, ErrDamaged) || c.openErr != nil && !errors.Is(err, c.openErr) {
+			if err := m.GetLog(1, new(raft.Log)); errors.Is(err, ErrDamaged) || (c.openErr != nil && !errors.Is(err, c.openErr)) {
 				t.Errorf("got error %v for a read, want %v", err, c.openErr)
 			}
 			m.store.options.OpenFile = nil

@@ -131,7 +131,7 @@ func TestIncompleteFileOfAnEarlierReleaseIsReplaced(t *testing.T) {
 				}
 			}
 			s, err := Open(newConfig(dir, "node-1"))
-			if errors.Is(err, ErrDamaged) != c.damaged || !c.damaged && err != nil {
+			if errors.Is(err, ErrDamaged) != c.damaged || (!c.damaged && err != nil) {
 				t.Errorf("the next start returned %v", err)
 			}
 			if err == nil {

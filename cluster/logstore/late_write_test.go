@@ -124,7 +124,7 @@ func TestFollowerContinuesAfterASlowTruncation(t *testing.T) {
 		b.sendEntries(3, 2, 2, 1)
 		b.checkStore(func() bool { l, _ := b.store.LastIndex(); return l < 4 })
 		for range 5 { // the leader goes back to an earlier entry and sends the rest again
-			if b.sendEntries(3, 2, 2, 1) || b.sendEntries(3, 1, 1, 0) && b.sendEntries(3, 2, 2, 1) {
+			if b.sendEntries(3, 2, 2, 1) || (b.sendEntries(3, 1, 1, 0) && b.sendEntries(3, 2, 2, 1)) {
 				break
 			}
 		}

@@ -82,7 +82,11 @@ func checkSnapshots(stores Stores, snapshots syncsink.Store) error {
 	if err != nil {
 		return fmt.Errorf("read the first index of the log: %w", err)
 	}
-	if first > present+1 || present < needed && errors.Is(stores.Logs.GetLog(needed, new(raft.Log)), raft.ErrLogNotFound) {
+	isNotInLog := func(index uint64) bool {
+		return errors.Is(stores.Logs.GetLog(index, new(raft.Log)), raft.ErrLogNotFound)
+	}
+	hasGapBeforeLog, lacksLatestSnapshot := first > present+1, present < needed
+	if hasGapBeforeLog || (lacksLatestSnapshot && isNotInLog(needed)) {
 		return journal.MissingFileError{Finding: fmt.Sprintf("a snapshot is missing in %q", filepath.Join(snapshots.Dir, snapshotFolder))}
 	}
 	return nil

@@ -90,7 +90,7 @@ func TestDirectoryWithDamagedNodeNameIsRefused(t *testing.T) {
 			t.Fatal(err)
 		}
 		err := claimDirectory(path, strings.TrimSpace(text))
-		if (err == nil) != ok || !ok && (!errors.Is(err, ErrDirectory) || !strings.Contains(err.Error(), filepath.Join(dir, nameFile))) {
+		if (err == nil) != ok || (!ok && (!errors.Is(err, ErrDirectory) || !strings.Contains(err.Error(), filepath.Join(dir, nameFile)))) {
 			t.Errorf("name %.20q: got error %v", text, err)
 		}
 		if after, err := os.ReadFile(path); string(after) != text {
@@ -233,7 +233,7 @@ func TestDiskConfigValidate(t *testing.T) {
 		{DiskConfig{WriteDeadline: shortest - 1, Failures: 1}, "Disk.WriteDeadline"},
 	} {
 		var wrong *configcheck.Error
-		if err := c.cfg.Validate(); errors.As(err, &wrong) != (c.wrong != "") || wrong != nil && wrong.Field != c.wrong {
+		if err := c.cfg.Validate(); errors.As(err, &wrong) != (c.wrong != "") || (wrong != nil && wrong.Field != c.wrong) {
 			t.Errorf("%+v: got %v, want an error for %q", c.cfg, err, c.wrong)
 		}
 	}

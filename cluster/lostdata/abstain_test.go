@@ -107,7 +107,7 @@ func TestEmptyNodeFollowsOnlyLeadersSinceItsConfirmation(t *testing.T) {
 			v := startVoter(t, h, 0)
 			expect := func(step string, lowestTerm uint64, votes bool) {
 				t.Helper()
-				if v.CheckLeader(lowestTerm) != nil || lowestTerm > 0 && v.CheckLeader(lowestTerm-1) == nil || (v.CheckVote("a", true) == nil) != votes {
+				if v.CheckLeader(lowestTerm) != nil || (lowestTerm > 0 && v.CheckLeader(lowestTerm-1) == nil) || (v.CheckVote("a", true) == nil) != votes {
 					t.Errorf("leader of %s, %s: the node follows terms from %d and its vote is %v", name, step, v.minLeaderTerm.Load(), v.CheckVote("a", true))
 				}
 			}

@@ -49,7 +49,8 @@ func (v *Voter) Run(ctx context.Context) {
 		v.finishCatchingUp()
 		logged = v.logReason(logged)
 		v.mu.Lock()
-		isDue := v.isUnsaved || v.hasNewMarks && time.Since(savedAt) >= markSaveInterval
+		areMarksDue := v.hasNewMarks && time.Since(savedAt) >= markSaveInterval
+		isDue := v.isUnsaved || areMarksDue
 		v.mu.Unlock()
 		var err error
 		if isDue {
@@ -121,11 +122,14 @@ func (v *Voter) takeDuePeers() map[string]string {
 
 // isReportDue reports whether a node should get a report now. The caller must hold mu.
 func (v *Voter) isReportDue(name string, p *peerState, commit uint64) bool {
-	isWaiting := v.record.Abstains && v.confirmation == nil || v.uncompared[name]
+	needsConfirmation := v.record.Abstains && v.confirmation == nil
+	isWaiting := needsConfirmation || v.uncompared[name]
 	switch {
 	case p.isAsking:
 		return false
-	case isWaiting && (time.Since(v.startedAt) < urgentDuration || v.hasRecentCaller() && v.caller.name == name):
+	case isWaiting && time.Since(v.startedAt) < urgentDuration:
+		return true
+	case isWaiting && v.hasRecentCaller() && v.caller.name == name:
 		return true
 	case p.delivered.GetAbstains() && !v.record.Abstains && p.answer != nil:
 		return true

@@ -59,8 +59,9 @@ func (m mark) updated(r *limpetv1.ProgressReport) mark {
 func readRecord(stable raft.StableStore, term uint64) (record, error) {
 	r := record{Abstains: term == 0}
 	raw, err := stable.Get([]byte(recordKey))
+	isEmpty := err == nil && len(raw) == 0
 	switch {
-	case logstore.IsMissingKey(err) || err == nil && len(raw) == 0:
+	case logstore.IsMissingKey(err), isEmpty:
 	case err != nil:
 		return r, fmt.Errorf("read whether this node may vote: %w", err)
 	default:

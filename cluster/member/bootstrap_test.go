@@ -123,7 +123,7 @@ func TestCheckFormation(t *testing.T) {
 		{3, []string{seed[0], "10.0.0.1"}, false, "Join"},
 	} {
 		var wrong *configcheck.Error
-		if err := CheckFormation(c.expect, c.join, c.dev); errors.As(err, &wrong) != (c.wrong != "") || wrong != nil && wrong.Field != c.wrong {
+		if err := CheckFormation(c.expect, c.join, c.dev); errors.As(err, &wrong) != (c.wrong != "") || (wrong != nil && wrong.Field != c.wrong) {
 			t.Errorf("%d nodes, join %q, dev %v: got %v, want an error for %q", c.expect, c.join, c.dev, err, c.wrong)
 		}
 	}

@@ -78,7 +78,8 @@ func (n *Nodes) askAllNodes(ctx context.Context, r *limpetv1.MembershipRequest) 
 		ask, cancel := context.WithTimeout(ctx, ChangeTimeout)
 		sent, err := n.askNode(ask, m.Name, m.Meta.GetPeerAddr(), r)
 		cancel()
-		again := !sent || errors.Is(err, clusterapi.ErrNotLeader) || leavesItself && errors.Is(err, clusterapi.ErrUnavailable)
+		failedWhileLeaving := leavesItself && errors.Is(err, clusterapi.ErrUnavailable)
+		again := !sent || errors.Is(err, clusterapi.ErrNotLeader) || failedWhileLeaving
 		if !again {
 			return err
 		}

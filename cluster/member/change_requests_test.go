@@ -50,7 +50,7 @@ func TestCheckRemovalRequiresLiveMajority(t *testing.T) {
 				alive[name] = true
 			}
 			err := checkRemoval(c.remove, servers(c.cluster), alive)
-			if !errors.Is(err, c.want) || err != nil && (!errors.Is(err, ErrRefused) || !strings.HasSuffix(err.Error(), c.dead)) {
+			if !errors.Is(err, c.want) || (err != nil && (!errors.Is(err, ErrRefused) || !strings.HasSuffix(err.Error(), c.dead))) {
 				t.Errorf("got %v, want %v and the dead nodes %q", err, c.want, c.dead)
 			}
 		})

@@ -98,7 +98,7 @@ func CheckKeys(primary []byte, others [][]byte, dev bool) error {
 			return configcheck.Invalid(fmt.Sprintf("OldKeys[%d]", i), fmt.Sprintf("%d bytes", len(k)), "must be 16, 24 or 32 bytes")
 		}
 	}
-	if validKey(primary) || len(primary) == 0 && dev && len(others) == 0 {
+	if isDevWithoutKeys := dev && len(primary) == 0 && len(others) == 0; validKey(primary) || isDevWithoutKeys {
 		return nil
 	}
 	return configcheck.Invalid("ClusterKey", fmt.Sprintf("%d bytes", len(primary)), "must be 16, 24 or 32 bytes, the same on all nodes")

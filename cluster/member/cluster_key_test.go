@@ -130,7 +130,7 @@ func TestCheckKeys(t *testing.T) {
 		{key(32), [][]byte{key(32), key(33)}, false, "OldKeys[1]"},
 	} {
 		var wrong *configcheck.Error
-		if err := CheckKeys(c.primary, c.others, c.dev); errors.As(err, &wrong) != (c.wrong != "") || wrong != nil && wrong.Field != c.wrong {
+		if err := CheckKeys(c.primary, c.others, c.dev); errors.As(err, &wrong) != (c.wrong != "") || (wrong != nil && wrong.Field != c.wrong) {
 			t.Errorf("primary key of %d bytes, %d other keys, dev %v: got %v, want an error for %q", len(c.primary), len(c.others), c.dev, err, c.wrong)
 		}
 	}

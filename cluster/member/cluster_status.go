@@ -107,7 +107,8 @@ func (n *Nodes) knownNodes() []clusterapi.NodeStatus {
 		if s == nil {
 			// Gossip needs seconds to notice that a removed node is dead. But only a node that was added knows the cluster's ID.
 			waitsToJoin := m.State == Alive && m.Meta.GetClusterId() == ""
-			if m.State == Left || len(servers) > 0 && !waitsToJoin && m.Name != n.cfg.Name {
+			wasRemoved := len(servers) > 0 && !waitsToJoin && m.Name != n.cfg.Name
+			if m.State == Left || wasRemoved {
 				continue
 			}
 			s = &clusterapi.NodeStatus{Name: state.NodeID(m.Name)}

@@ -67,7 +67,7 @@ func TestMetadataFitsAfterEveryRestart(t *testing.T) {
 		for _, life := range lives {
 			life.change(meta)
 			err := checkAddresses(meta)
-			if (err == nil) != wantStart || err != nil && !errors.Is(err, errTooLong) {
+			if (err == nil) != wantStart || (err != nil && !errors.Is(err, errTooLong)) {
 				t.Errorf("addresses of %d bytes, %s: got %v, want that the node starts: %v", size, life.name, err, wantStart)
 			}
 			b, err := encodeMeta(meta)

@@ -81,7 +81,8 @@ func (c *serverManager) verifyDueMembers(ctx context.Context) {
 			continue
 		}
 		v := c.joiners[m.Name]
-		if v == nil || !v.isVerifying && (v.member.Meta.GetPeerAddr() != m.Meta.GetPeerAddr() || SupportedLevel(v.member.Meta) != SupportedLevel(m.Meta)) {
+		hasChanged := v != nil && (v.member.Meta.GetPeerAddr() != m.Meta.GetPeerAddr() || SupportedLevel(v.member.Meta) != SupportedLevel(m.Meta))
+		if v == nil || (hasChanged && !v.isVerifying) {
 			v = &joiner{member: m, retryPause: verifyRetryMin}
 		}
 		missing[m.Name] = v
@@ -104,7 +105,8 @@ func (c *serverManager) verifyDueMembers(ctx context.Context) {
 // canJoin reports whether a member should be added to the cluster.
 func (n *Nodes) canJoin(m Member) bool {
 	id := n.cfg.View().ClusterID()
-	if m.Meta.GetLeaving() || m.Meta.GetPeerAddr() == "" || m.Meta.GetClusterId() != "" && m.Meta.GetClusterId() != id {
+	isOfOtherCluster := m.Meta.GetClusterId() != "" && m.Meta.GetClusterId() != id
+	if m.Meta.GetLeaving() || m.Meta.GetPeerAddr() == "" || isOfOtherCluster {
 		return false
 	}
 	return !IsServer(m.Name, n.Servers()) && !n.wasRemovedWhileRunning(m.Name)

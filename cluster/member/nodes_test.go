@@ -185,7 +185,7 @@ func TestRemovalKeepsLiveMajority(t *testing.T) {
 		leader, asked, dead := nodes[0], nodes[1], nodes[2]
 		remove := func(name string, force bool, want error, words string) {
 			t.Helper()
-			if err := asked.Remove(t.Context(), name, force); !errors.Is(err, want) || want != nil && !strings.Contains(err.Error(), words) {
+			if err := asked.Remove(t.Context(), name, force); !errors.Is(err, want) || (want != nil && !strings.Contains(err.Error(), words)) {
 				t.Errorf("remove %s: got %v, want %v with %q", name, err, want, words)
 			}
 		}

@@ -92,7 +92,7 @@ func TestOlderReleaseIsDistinguishedFromOtherKey(t *testing.T) {
 				stop := c.begin(t, w)
 				p := b.startNode("node-2", 3, state.NewestLevel)
 				time.Sleep(5 * time.Minute)
-				if got := p.OlderRelease(); (got != "") != c.isOlder || c.isOlder && !strings.Contains(got, "127.0.0.1:999") {
+				if got := p.OlderRelease(); (got != "") != c.isOlder || (c.isOlder && !strings.Contains(got, "127.0.0.1:999")) {
 					t.Errorf("got older release %q", got)
 				}
 				if by, _ := p.KeyMismatch(); (by != "") != c.otherKey {

@@ -37,7 +37,7 @@ const notInClusterCacheTime = 5 * time.Millisecond
 // without this node, but only once, and the node can miss it. notified is true if the leader has announced the node's
 // removal, and the node has lost contact with the leader.
 func notInClusterReason(name string, servers []raft.Server, notified bool) string {
-	if len(servers) == 0 || IsServer(name, servers) && !notified {
+	if isMember := IsServer(name, servers) && !notified; len(servers) == 0 || isMember {
 		return ""
 	}
 	return "node " + name + " is not in the cluster: it was removed, or has not been added yet; use another node"

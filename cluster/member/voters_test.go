@@ -84,7 +84,7 @@ func TestHealthySince(t *testing.T) {
 		{5, 5, VoteCandidate{Name: "new", IsAlive: true, IsCurrent: true}},
 	} {
 		w.Next(at(c.second), []VoteCandidate{c.is})
-		if since, healthy := w.HealthySince("new"); healthy != (c.since > 0) || healthy && !since.Equal(at(c.since)) {
+		if since, healthy := w.HealthySince("new"); healthy != (c.since > 0) || (healthy && !since.Equal(at(c.since))) {
 			t.Errorf("second %d: got healthy %v since %v, want since %d", c.second, healthy, since, c.since)
 		}
 	}

@@ -56,7 +56,7 @@ func TestEachRequestGetsItsOwnAnswer(t *testing.T) {
 				ctx = impatient
 			}
 			callers.Go(func() {
-				if err := ask(ctx, group); (group == 2) != errors.Is(err, context.DeadlineExceeded) || group != 2 && err != nil {
+				if err := ask(ctx, group); (group == 2) != errors.Is(err, context.DeadlineExceeded) || (group != 2 && err != nil) {
 					t.Errorf("request %d: got error %v", group, err)
 				}
 			})

@@ -217,7 +217,8 @@ func (p *Port) logRefusal(from net.Addr, err error) {
 func (p *Port) trackConn(conn net.Conn, own bool) *trackedConn {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.openConns == nil || own && p.raftDialContext.Err() != nil {
+	isShutDown, raftHasEnded := p.openConns == nil, own && p.raftDialContext.Err() != nil
+	if isShutDown || raftHasEnded {
 		_ = conn.Close()
 		return nil
 	}

@@ -123,14 +123,14 @@ func TestBothNodesMustProveTheKey(t *testing.T) {
 				w := newTestNetwork(t)
 				dialer, listener := w.openNode("node-1", c.dialer...), w.openNode("node-2", c.listener...)
 				err := dialer.ask(t, "node-2", listener.addr)
-				if c.ok && err != nil || !c.ok && !errors.Is(err, ErrWrongKey) {
+				if (c.ok && err != nil) || (!c.ok && !errors.Is(err, ErrWrongKey)) {
 					t.Errorf("got error %v for frames", err)
 				}
 				if c.ok && <-listener.connectedNodes != "node-1" {
 					t.Error("the listener got a wrong name for the dialer")
 				}
 				conn, err := dialer.Dial(Target("node-2", raft.ServerAddress(listener.addr)), time.Second)
-				if c.ok && err != nil || !c.ok && !errors.Is(err, ErrWrongKey) {
+				if (c.ok && err != nil) || (!c.ok && !errors.Is(err, ErrWrongKey)) {
 					t.Errorf("got error %v for Raft", err)
 				}
 				if err == nil {
@@ -197,7 +197,7 @@ func TestRaftOfAnotherClusterIsRefused(t *testing.T) {
 				defer func() { _ = conn.Close() }()
 				_ = conn.SetReadDeadline(time.Now().Add(10 * time.Second))
 				_, err = conn.Read(make([]byte, 1))
-				if c.ok && err != nil || !c.ok && (err == nil || errors.Is(err, os.ErrDeadlineExceeded)) {
+				if (c.ok && err != nil) || (!c.ok && (err == nil || errors.Is(err, os.ErrDeadlineExceeded))) {
 					t.Errorf("got error %v when reading from the listener's Raft", err)
 				}
 				if err := dialer.ask(t, "node-2", listener.addr); err != nil {

@@ -62,7 +62,7 @@ func TestDeadlineLimitsTimeWithoutProgress(t *testing.T) {
 					}
 				}
 				n, err := conn.Write(make([]byte, size))
-				if c.fails != errors.Is(err, os.ErrDeadlineExceeded) || !c.fails && n != size {
+				if c.fails != errors.Is(err, os.ErrDeadlineExceeded) || (!c.fails && n != size) {
 					t.Errorf("got %d of %d bytes written: %v", n, size, err)
 				}
 				if c.fails {

@@ -220,8 +220,11 @@ func (p *Proposer) refuseForMemory(o *forward.Offer, acceptedBytes int) *cluster
 	// such inputs too, but only after they are in the log of every node.
 	full := p.memory.ownMemory != nil && len(o.Data) >= largeCommandBytes && !hasIdempotencyKey(o.Command) &&
 		view.PayloadBytes()+addedBytes > view.MaxPayloadBytes()
-	// A resent command may be committed already, so it isn't refused here.
-	if o.Resent || !full && p.memory.checkFreeMemory(reserveLarge, addedBytes, stateBytes, now) == nil {
+		// A resent command may be committed already, so it isn't refused here.
+	if o.Resent {
+		return nil
+	}
+	if hasRoomForAnyCommand := !full && p.memory.checkFreeMemory(reserveLarge, addedBytes, stateBytes, now) == nil; hasRoomForAnyCommand {
 		return nil
 	}
 	keep := reserveFor(o.Command, len(o.Data), p.cfg.Applied)

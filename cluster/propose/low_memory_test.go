@@ -235,7 +235,7 @@ func TestLeaderMakesEmptyEntriesWhileItRefusesWork(t *testing.T) {
 			limits := clusterapi.Memory{Node: "a", Limit: 1 << 40}
 			p.memory.ownMemory = func() clusterapi.Memory { return limits }
 			_, err := f.Propose(ctx, forward.Forever, big)
-			if short, ok := errors.AsType[*clusterapi.MemoryError](err); ok != refused || ok && (short.MaxPayloads != uint64(most) || !strings.Contains(short.Error(), "max-live-bytes")) {
+			if short, ok := errors.AsType[*clusterapi.MemoryError](err); ok != refused || (ok && (short.MaxPayloads != uint64(most) || !strings.Contains(short.Error(), "max-live-bytes"))) {
 				t.Errorf("got error %[2]v for an input of 2 MiB with a limit of %[1]d bytes", most, err)
 			}
 		}
@@ -316,7 +316,7 @@ func TestOnlyLargeInputsOfNewRunsAreRefusedForTheLimitOnPayloads(t *testing.T) {
 			p := New(cfg)
 			p.RecordMemory(clusterapi.Memory{Node: "smallest", Limit: 1 << 30})
 			got := p.Enqueue([]forward.Offer{sizedOffer(newReport(), c.queued), c.offer})
-			if (len(got) > 0) != c.refused || c.refused && (got[0].Memory.MaxPayloads != limit || got[0].Memory.Node != "smallest") {
+			if (len(got) > 0) != c.refused || (c.refused && (got[0].Memory.MaxPayloads != limit || got[0].Memory.Node != "smallest")) {
 				t.Errorf("%s: got refusals %+v, want a refusal with the limit and the smallest node: %t", name, got, c.refused)
 			}
 		})

@@ -287,7 +287,8 @@ func (p *Proposer) awaitMoreCommands(ctx context.Context) error {
 func (p *Proposer) proposeNext(undecided bool) (more bool, err error) {
 	batch := p.queue.takeBatch()
 	emptyEntryWanted := p.emptyEntryRequested.Swap(false)
-	if len(batch.cmds) == 0 && !emptyEntryWanted && !p.isIdleEntryDue() && (!undecided || !p.hasDecision()) {
+	needsEntry := len(batch.cmds) > 0 || emptyEntryWanted || p.isIdleEntryDue()
+	if !needsEntry && (!undecided || !p.hasDecision()) {
 		<-p.inFlightSlots
 		return p.cursor != state.Cursor{}, nil
 	}

@@ -165,10 +165,11 @@ func TestEachEntryContainsBothLanes(t *testing.T) {
 		for !q.empty() {
 			runs, others := q.newRuns.len(), q.ordinaryCommands.len()
 			b := q.takeBatch()
-			if n := len(b.cmds); n == 0 || n > maxEntryCommands || n > 1 && b.bytes > maxEntryBytes || b.bytes != n*size {
+			if n := len(b.cmds); n == 0 || n > maxEntryCommands || (n > 1 && b.bytes > maxEntryBytes) || b.bytes != n*size {
 				t.Fatalf("got an entry with %d commands and %d bytes, want at most one large command, or the limits of an entry", n, b.bytes)
 			}
-			if size <= share && (runs > 0 && b.ordinaryCount == len(b.cmds) || others > 0 && b.ordinaryCount == 0) {
+			startsNoRun, startsOnlyRuns := b.ordinaryCount == len(b.cmds), b.ordinaryCount == 0
+			if starves := (runs > 0 && startsNoRun) || (others > 0 && startsOnlyRuns); size <= share && starves {
 				t.Fatalf("queued: %d ordinary commands and %d new runs; got %d and %d in the entry", others, runs, b.ordinaryCount, len(b.cmds)-b.ordinaryCount)
 			}
 			for lane, cmds := range [][]fsm.Command{b.cmds[:b.ordinaryCount], b.cmds[b.ordinaryCount:]} {

@@ -207,7 +207,8 @@ func (c *loadControl) recordCommit(reports int, totalTime time.Duration, now tim
 func (c *loadControl) finishSample(now time.Time) {
 	sample := &c.sample
 	sample.duration = now.Sub(c.sampleStart)
-	if sample.duration < sampleInterval || sample.reports == 0 && sample.duration < maxSampleInterval {
+	waitsForReport := sample.reports == 0 && sample.duration < maxSampleInterval
+	if sample.duration < sampleInterval || waitsForReport {
 		return
 	}
 	sample.meanWriteTime = c.meanWriteTime()
@@ -435,7 +436,8 @@ func (s *loadState) updateBaseline(sample *loadSample) {
 // unknown, so refusals continue.
 func (s *loadState) updateTimeWithoutOverload(sample *loadSample, slow bool) {
 	stalled := sample.entries == 0 && sample.inFlight > 0
-	delaysWorkers := s.delayedShare >= relievedDelayedShare || slow && s.delayedShare >= relievedDelayedShareIfSlow
+	delaysWorkersOfSlowLeader := slow && s.delayedShare >= relievedDelayedShareIfSlow
+	delaysWorkers := s.delayedShare >= relievedDelayedShare || delaysWorkersOfSlowLeader
 	if sample.refusedRuns > 0 && (stalled || delaysWorkers || sample.oldestWait >= lateEntryWait) {
 		s.timeWithoutOverload = 0
 		return

@@ -176,7 +176,7 @@ func TestSampleUpdatesTheBaseline(t *testing.T) {
 			s, l := overloadedLoad(c.from), overloadedSample()
 			c.but(&s, &l)
 			got, _ := evaluateSample(s, l)
-			if got.baseline != c.baseline || got.futileSamples != c.futile || c.from == modeSaturated && (got.backlog != l.queuedTasks || !got.refusedRuns) {
+			if got.baseline != c.baseline || got.futileSamples != c.futile || (c.from == modeSaturated && (got.backlog != l.queuedTasks || !got.refusedRuns)) {
 				t.Errorf("got %+v, want baseline %.0f and %d futile samples", got, c.baseline, c.futile)
 			}
 		})

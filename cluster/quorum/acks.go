@@ -36,7 +36,9 @@ func (a *Acks) RecordConfirmation(id raft.ServerID, asked time.Time, term uint64
 	if a.latestAcks == nil {
 		a.latestAcks = map[raft.ServerID]ack{}
 	}
-	if last, ok := a.latestAcks[id]; ok && (term < last.term || term == last.term && asked.Before(last.sentAt)) {
+	last, ok := a.latestAcks[id]
+	isOfEarlierTerm, isEarlierInTerm := term < last.term, term == last.term && asked.Before(last.sentAt)
+	if ok && (isOfEarlierTerm || isEarlierInTerm) {
 		return // answers can arrive in another order than the messages
 	}
 	a.latestAcks[id] = ack{asked, term}
@@ -86,7 +88,8 @@ func (a *Acks) WasLeaderAt(self raft.ServerID, servers []raft.Server, term uint6
 			continue
 		}
 		voters++
-		if got, ok := a.latestAcks[s.ID]; s.ID == self || ok && got.term == term && !got.sentAt.Before(since) {
+		got, ok := a.latestAcks[s.ID]
+		if hasConfirmed := ok && got.term == term && !got.sentAt.Before(since); s.ID == self || hasConfirmed {
 			follow++
 		}
 	}

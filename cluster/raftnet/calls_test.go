@@ -288,7 +288,7 @@ func TestFailedCallIsRepeatedWhenTheNodeReturns(t *testing.T) {
 			})
 			began := time.Now()
 			err := p.AppendEntries("n2", "b:1", &c.args, &raft.AppendEntriesResponse{})
-			if took := time.Since(began); (err == nil) != c.held || (took == away) != c.held || !c.held && took != 0 {
+			if took := time.Since(began); (err == nil) != c.held || (took == away) != c.held || (!c.held && took != 0) {
 				t.Errorf("%s: got error %v after %v", name, err, took)
 			}
 		})

@@ -205,7 +205,7 @@ func (c *commitCluster) causeFault(r *rand.Rand) {
 		isInside := func(n *commitNode) bool { return n == victim || n == friend }
 		c.holdLinks(func(l link) bool { return isInside(l.from) != isInside(l.to) })
 	case 3: // the leader reaches one node, and gets no answers
-		c.holdLinks(func(l link) bool { return l.to == victim || l.from == victim && l.to != friend })
+		c.holdLinks(func(l link) bool { return l.to == victim || (l.from == victim && l.to != friend) })
 	case 4: // all messages of the leader arrive late
 		c.holdLinks(func(l link) bool { return l.from == victim })
 	case 5:

@@ -120,8 +120,9 @@ func (n *Notifier) notifyFollower(ctx context.Context, s raft.Server) {
 		})
 		n.mu.Lock()
 		p := n.followers[s.ID]
+		isSlightlyBehind := err == nil && !resp.Success && resp.LastLog+maxMissingEntries >= c.index
 		switch {
-		case err != nil || !resp.Success && resp.LastLog+maxMissingEntries >= c.index:
+		case err != nil, isSlightlyBehind:
 			p.pauseUntil = time.Now().Add(notifyRetryPause)
 		case !resp.Success:
 			p.pauseUntil = time.Now().Add(farBehindPause)

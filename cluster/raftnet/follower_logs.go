@@ -37,7 +37,8 @@ func (m *logMatches) record(id raft.ServerID, req *raft.AppendEntriesRequest, re
 	got := matchedEntry{term: req.Term, index: index, isCommitted: req.LeaderCommitIndex >= index}
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if last := m.latestMatches[id]; got.term > last.term || got.term == last.term && got.index > last.index {
+	last := m.latestMatches[id]
+	if isLaterInTerm := got.term == last.term && got.index > last.index; got.term > last.term || isLaterInTerm {
 		m.latestMatches[id] = got
 		if !got.isCommitted {
 			signal(m.newMatch)
@@ -64,5 +65,6 @@ func (t *Transport) Behind(id raft.ServerID, index uint64) (missing uint64, know
 // shouldn't if it knows that already, or if it has confirmed earlier entries but not yet this one.
 func (m *logMatches) needsNotification(id raft.ServerID, index uint64) bool {
 	last, known := m.get(id)
-	return !known || last.index >= index && !last.isCommitted
+	waitsForCommit := last.index >= index && !last.isCommitted
+	return !known || waitsForCommit
 }

@@ -58,7 +58,7 @@ func TestRestoreNeedsLevelsThatAllNodesSupport(t *testing.T) {
 		err := CheckRestore(b, now, []levels.Server{c.server}, clusterapi.Restore{})
 		no, ok := errors.AsType[*fsm.Refusal](err)
 		isRefused := ok && no.Why.Code == c.want && errors.Is(err, member.ErrRefused)
-		if c.want == "" && err != nil || c.want != "" && !isRefused {
+		if (c.want == "" && err != nil) || (c.want != "" && !isRefused) {
 			t.Errorf("%s: got %v, want the reason %q", name, err, c.want)
 		}
 	}

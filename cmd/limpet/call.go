@@ -99,7 +99,8 @@ func parseCall(args []string, isText bool, stdin io.Reader) (m methodCall, err e
 // parseCallArgument returns the JSON for the ARGUMENT of a call.
 func parseCallArgument(typed string, isText bool, stdin io.Reader) (json.RawMessage, error) {
 	text := typed
-	if file, isFile := strings.CutPrefix(typed, "@"); typed == "-" || isFile && !isText {
+	file, isFile := strings.CutPrefix(typed, "@")
+	if namesFile := isFile && !isText; typed == "-" || namesFile {
 		var err error
 		if text, err = readText(stdin, file); err != nil {
 			return nil, input.InvalidBecause("ARGUMENT", typed, err, "for a text that begins with @, use --text")

@@ -104,7 +104,8 @@ func TestTheDashboardNamesCommandsThatExist(t *testing.T) {
 		check := func(command string, flags []string) {
 			found++
 			cmd, rest, err := newRoot(stdio{}).Find(strings.Fields(command))
-			if err != nil || !cmd.Runnable() || len(rest) > 0 && !strings.HasPrefix(rest[0], "-") && strings.ToLower(rest[0]) == rest[0] && cmd.HasSubCommands() {
+			namesSubcommand := len(rest) > 0 && !strings.HasPrefix(rest[0], "-") && strings.ToLower(rest[0]) == rest[0]
+			if err != nil || !cmd.Runnable() || (namesSubcommand && cmd.HasSubCommands()) {
 				t.Errorf("%s names `limpet %s`, which does not exist (%v)", name, command, err)
 				return
 			}

@@ -121,7 +121,7 @@ func TestIgnoredContextIsReported(t *testing.T) {
 				t.Setenv(c.variable, "127.0.0.1:2")
 			}
 			got := c.client.overrideHint()
-			if (got != "") != (used && c.by != "") || got != "" && (!strings.Contains(got, " prod ") || !strings.Contains(got, c.by+";")) {
+			if (got != "") != (used && c.by != "") || (got != "" && (!strings.Contains(got, " prod ") || !strings.Contains(got, c.by+";"))) {
 				t.Errorf("used %t, with %+v and %q: %q, want a hint only if %q overrides the context", used, c.client, c.variable, got, c.by)
 			}
 			if c.variable != "" {

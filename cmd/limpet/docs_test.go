@@ -19,7 +19,8 @@ func TestCommandsInDocsAreValid(t *testing.T) {
 		if err != nil {
 			return err
 		}
-		if d.IsDir() && (strings.HasPrefix(d.Name(), ".") && d.Name() != ".." || d.Name() == "node_modules" || d.Name() == "testdata") {
+		isHidden := strings.HasPrefix(d.Name(), ".") && d.Name() != ".."
+		if d.IsDir() && (isHidden || d.Name() == "node_modules" || d.Name() == "testdata") {
 			return fs.SkipDir
 		}
 		if filepath.Ext(name) != ".md" {

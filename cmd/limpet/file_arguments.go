@@ -56,7 +56,8 @@ func readFiles(cmd *cobra.Command) (err error) {
 	cmd.Flags().Visit(func(f *pflag.Flag) {
 		value := f.Value.String()
 		file, named := strings.CutPrefix(value, "@")
-		if err != nil || !acceptsFile(f) || !named && value != "-" {
+		isFileOrStdin := named || value == "-"
+		if err != nil || !acceptsFile(f) || !isFileOrStdin {
 			return
 		}
 		text, failed := readText(cmd.InOrStdin(), file)

@@ -201,7 +201,11 @@ func TestUserFilesInAllEncodings(t *testing.T) {
 			}
 			for form, raw := range testkit.TextForms(x.text) {
 				got, err := read(raw)
-				if refused := x.requiresUTF8 && (form == "CR" || strings.HasPrefix(form, "UTF-16")); refused != (err != nil) || refused && !strings.Contains(err.Error(), "UTF-8") || !refused && got != want {
+				isRight := err == nil && got == want
+				if mustBeRefused := x.requiresUTF8 && (form == "CR" || strings.HasPrefix(form, "UTF-16")); mustBeRefused {
+					isRight = err != nil && strings.Contains(err.Error(), "UTF-8")
+				}
+				if !isRight {
 					t.Errorf("%s: %q, %v; want %q", form, got, err, want)
 				}
 			}

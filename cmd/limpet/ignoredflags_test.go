@@ -48,7 +48,7 @@ func TestFlagsWithoutEffect(t *testing.T) {
 			t.Fatal(c.args, err)
 		}
 		err = root.PersistentPreRunE(cmd, cmd.Flags().Args())
-		if (err != nil) != (c.refusal != "") || err != nil && (exitCodeOf(err) != exitUsage || !strings.HasPrefix(err.Error(), c.refusal+" ")) {
+		if (err != nil) != (c.refusal != "") || (err != nil && (exitCodeOf(err) != exitUsage || !strings.HasPrefix(err.Error(), c.refusal+" "))) {
 			t.Errorf("%q: got the error %v, want one about %q", c.args, err, c.refusal)
 		}
 		if got := stderr.String(); !strings.Contains(got, c.warning) || strings.Count(got, "\n") != min(1, len(c.warning)) {

@@ -253,7 +253,8 @@ func (k *keyImport) send(ctx context.Context) error {
 		}
 		err := k.read(ctx, func(line int, key *limpetv1.ImportedKey) error {
 			size := proto.Size(key)
-			if len(p.batch) == class.MaxStoredKeysPerCall || len(p.batch) > 0 && p.bytes+size > importBatchBytes {
+			wouldBeTooLarge := len(p.batch) > 0 && p.bytes+size > importBatchBytes
+			if len(p.batch) == class.MaxStoredKeysPerCall || wouldBeTooLarge {
 				if err := sendBatch(); err != nil {
 					return err
 				}

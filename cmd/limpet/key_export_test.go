@@ -28,7 +28,7 @@ func TestStoredKeysSurviveImportBackupAndRestore(t *testing.T) {
 		t.Helper()
 		var out, errs strings.Builder
 		got := run(t.Context(), append(args, flags...), stdio{strings.NewReader(stdin), &out, &errs})
-		if code >= 0 && got != code || !strings.Contains(out.String()+errs.String(), text) {
+		if (code >= 0 && got != code) || !strings.Contains(out.String()+errs.String(), text) {
 			t.Fatalf("%v: got the exit code %d and %.300s%s, want %d and %q", args, got, &out, &errs, code, text)
 		}
 		return out.String()

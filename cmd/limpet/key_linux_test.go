@@ -71,7 +71,7 @@ func TestCompletionAsksForKeysWithThePrefix(t *testing.T) {
 			}
 		}}
 		t.Setenv("LIMPET_ADDR", n.start(t))
-		if _, out, _ := runCLI(t, append([]string{"__complete"}, words...)...); strings.HasPrefix(out, "chat") != c.isOffered || c.isOffered && !strings.HasPrefix(out, c.name+"\t") {
+		if _, out, _ := runCLI(t, append([]string{"__complete"}, words...)...); strings.HasPrefix(out, "chat") != c.isOffered || (c.isOffered && !strings.HasPrefix(out, c.name+"\t")) {
 			t.Errorf("%s completes to %q", c.line, out)
 		}
 	}

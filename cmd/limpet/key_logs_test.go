@@ -48,7 +48,7 @@ func TestFollowingAKeyReportsMissingLines(t *testing.T) {
 	} {
 		notes.Reset()
 		node.answer = step.answer
-		if ended, err := poll(t.Context(), node); ended || err != nil || !strings.Contains(notes.String(), step.note) || step.note == "" && notes.Len() > 0 {
+		if ended, err := poll(t.Context(), node); ended || err != nil || !strings.Contains(notes.String(), step.note) || (step.note == "" && notes.Len() > 0) {
 			t.Errorf("request %d: got %t, %v and the note %q, want the note %q", i, ended, err, notes.String(), step.note)
 		}
 	}

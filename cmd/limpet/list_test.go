@@ -186,7 +186,7 @@ func TestEveryListSurvivesRestoreAndRecovery(t *testing.T) {
 	}
 	want := map[string][]string{}
 	for _, c := range listCases {
-		if want[c.line] = run.keys(t, c.line, c.key, "json"); len(want[c.line]) < 2 || c.count != 0 && len(want[c.line]) != c.count {
+		if want[c.line] = run.keys(t, c.line, c.key, "json"); len(want[c.line]) < 2 || (c.count != 0 && len(want[c.line]) != c.count) {
 			t.Fatalf("%s lists %q, want %d objects", c.line, want[c.line], c.count)
 		}
 	}

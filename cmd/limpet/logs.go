@@ -68,10 +68,11 @@ func pollUntilEnd(ctx context.Context, a limpetv1.AdminClient, wait time.Duratio
 		ended, err := next(once, a)
 		cancel()
 		code := status.Code(err)
+		isPassingOutage := seen && (code == codes.Unavailable || code == codes.DeadlineExceeded)
 		switch {
 		case ctx.Err() != nil:
 			return nil //nolint:nilerr // the user ends the command with Ctrl-C, so this is no error
-		case err != nil && (!seen || code != codes.Unavailable && code != codes.DeadlineExceeded):
+		case err != nil && !isPassingOutage:
 			return err
 		case ended:
 			return nil

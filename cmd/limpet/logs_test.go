@@ -194,7 +194,7 @@ func TestWatchPrintsChangesOnce(t *testing.T) {
 				for part := range strings.SplitSeq(strings.ReplaceAll(out.String(), "\n\nnobody", " nobody"), "\n\n") {
 					got = append(got, strings.TrimSpace(part))
 				}
-				if strings.Join(got, "|") != c.want || (err == nil) != (c.err == nil) || err != nil && err.Error() != c.err.Error() || time.Since(began) != c.took {
+				if strings.Join(got, "|") != c.want || (err == nil) != (c.err == nil) || (err != nil && err.Error() != c.err.Error()) || time.Since(began) != c.took {
 					t.Errorf("printed %q and returned after %v with %v", out.String(), time.Since(began), err)
 				}
 			})

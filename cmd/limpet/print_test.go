@@ -192,7 +192,7 @@ func checkEscaping(t *testing.T, texts ...badinput.Text) {
 					t.Errorf("%v prints %d lines for %s, and %d for x", args, got, bad.Name, want)
 				}
 				n.code = codes.FailedPrecondition
-				if _, errs = ask(append(args, "-o", as)...); firstControlCharacter(errs) != "" || as == "table" && strings.Count(errs, "\n") > 2 {
+				if _, errs = ask(append(args, "-o", as)...); firstControlCharacter(errs) != "" || (as == "table" && strings.Count(errs, "\n") > 2) {
 					t.Errorf("%v -o %s prints %q for the error %s", args, as, errs, bad.Name)
 				}
 				cells++

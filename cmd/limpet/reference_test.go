@@ -159,7 +159,7 @@ func describeCommand(b *strings.Builder, cmd *cobra.Command, shared []flagRow) {
 		long = cmd.Short + "."
 	}
 	fmt.Fprintf(b, "\n## %s\n\n%s", cmd.CommandPath(), helpToMarkdown(long))
-	if cmd.Runnable() && !cmd.HasSubCommands() || cmd.HasAvailableLocalFlags() {
+	if isLeaf := cmd.Runnable() && !cmd.HasSubCommands(); isLeaf || cmd.HasAvailableLocalFlags() {
 		fmt.Fprintf(b, "\n```\n%s\n```\n", cmd.UseLine())
 	}
 	if cmd.Example != "" {

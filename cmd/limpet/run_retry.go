@@ -350,7 +350,8 @@ func (c *client) newRetryProgress(r *runRetry, total int) *retryProgress {
 }
 
 func (p *retryProgress) show(runs int) {
-	if runs >= p.total || p.client.isForPrograms() || !p.isTerminal && time.Since(p.shownAt) < progressInterval {
+	isTooSoon := !p.isTerminal && time.Since(p.shownAt) < progressInterval
+	if runs >= p.total || p.client.isForPrograms() || isTooSoon {
 		return
 	}
 	const width = 30

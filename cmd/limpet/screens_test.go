@@ -93,7 +93,7 @@ func TestEachPlaceOnTheScreenHasItsOwnValue(t *testing.T) {
 			}
 			code, out, errs := runCLI(t, append(slices.Clip(line), "-o", format, "--addr", at)...)
 			const long = 600 // longer output for programs only repeats the response of the node, so it is left out
-			if out+errs == before || format != "wide" && len(out) > long {
+			if out+errs == before || (format != "wide" && len(out) > long) {
 				return
 			}
 			before = out + errs

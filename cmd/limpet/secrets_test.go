@@ -26,7 +26,7 @@ func TestATokenIsReadFromAFile(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			got, err := (&client{token: c.token, tokenFile: c.file}).requireToken()
-			if got != c.want || (err != nil) != (c.wrong != "") || err != nil && !strings.Contains(err.Error(), c.wrong) {
+			if got != c.want || (err != nil) != (c.wrong != "") || (err != nil && !strings.Contains(err.Error(), c.wrong)) {
 				t.Errorf("got %q, %v", got, err)
 			}
 		})

@@ -198,7 +198,7 @@ func TestFlagsAndSettingsHaveUnits(t *testing.T) {
 		f := pflag.NewFlagSet("", pflag.ContinueOnError)
 		server.DefaultSettings().Bind(f)
 		err := f.Set(c.name, c.text)
-		if (err == nil) != (c.want != "") || err == nil && f.Lookup(c.name).Value.String() != c.want {
+		if (err == nil) != (c.want != "") || (err == nil && f.Lookup(c.name).Value.String() != c.want) {
 			t.Errorf("%s %q: %v, %s, want %q", c.name, c.text, err, f.Lookup(c.name).Value, c.want)
 		}
 	}

@@ -111,7 +111,8 @@ func parseDay(text string, now time.Time) (time.Time, bool) {
 		day := today.AddDate(0, 0, -back)
 		weekday := strings.ToLower(day.Weekday().String())
 		isWeekday := (name == weekday || name == weekday[:3]) && (back > 0 || !isLast)
-		if isWeekday || back == 0 && text == "today" || back == 1 && text == "yesterday" {
+		isToday, isYesterday := back == 0 && text == "today", back == 1 && text == "yesterday"
+		if isWeekday || isToday || isYesterday {
 			return day, true
 		}
 	}

@@ -50,7 +50,7 @@ func TestTimesWithoutAZoneAreLocal(t *testing.T) {
 		"": "", "22/12/2026": "", "2026-13-01T00:00": "", "11:45": "", "tomorrow": "", "5": "",
 	} {
 		got, ok := parseLocalTime(text, now)
-		if ok != (want != "") || ok && got.UTC().Format(time.RFC3339) != want {
+		if ok != (want != "") || (ok && got.UTC().Format(time.RFC3339) != want) {
 			t.Errorf("%q: %s, %t, want %q", text, got, ok, want)
 		}
 	}

@@ -133,7 +133,8 @@ func parseSubjects(args []string) (out []certificateSubject, err error) {
 			if addr = strings.TrimSpace(addr); addr == "" && !isNode {
 				continue
 			}
-			if addr == "" || net.ParseIP(addr) == nil && strings.ContainsAny(addr, ":/ ") {
+			isHost := addr != "" && !strings.ContainsAny(addr, ":/ ")
+			if !isHost && net.ParseIP(addr) == nil {
 				return nil, bad(arg, "an address must be a host name or an IP address, without a port")
 			}
 			s.addresses = append(s.addresses, addr)

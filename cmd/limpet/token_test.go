@@ -55,7 +55,7 @@ func TestATokenIsInspectedWithAndWithoutTheCluster(t *testing.T) {
 		{"no file", []string{"lost"}, exitUsage, `FILE "lost": `},
 	} {
 		code, out, errs := runCLI(t, append([]string{"token", "inspect"}, c.args...)...)
-		if code != c.code || !strings.Contains(out+errs, c.want) || code != exitUsage && !strings.Contains(out, "role     read") {
+		if code != c.code || !strings.Contains(out+errs, c.want) || (code != exitUsage && !strings.Contains(out, "role     read")) {
 			t.Errorf("%s: exit %d with %q and %q", c.name, code, out, errs)
 		}
 		if strings.Contains(out+errs, sampleToken) {

@@ -48,7 +48,7 @@ func versionOf(info *debug.BuildInfo) (version, revision string) {
 	if i := strings.LastIndexByte(module, '-'); revision == "" && i >= 0 && len(module)-i-1 == digits {
 		revision = module[i+1:]
 	}
-	if revision == "" || module == "v"+release && changed == "" {
+	if isTaggedRelease := module == "v"+release && changed == ""; revision == "" || isTaggedRelease {
 		return release, revision
 	}
 	return release + "+" + revision[:min(digits, len(revision))] + changed, revision

@@ -57,10 +57,10 @@ func TestANodeStartsInAVolume(t *testing.T) {
 			}
 			private := filepath.Join(b.dir, c.data)
 			if err := filepath.WalkDir(private, func(path string, d fs.DirEntry, err error) error {
-				if err != nil || path == private && c.data == "." {
+				if err != nil || (path == private && c.data == ".") {
 					return err
 				}
-				if info, err := d.Info(); err != nil || d.Type()&fs.ModeSymlink == 0 && info.Mode().Perm()&0o077 != 0 {
+				if info, err := d.Info(); err != nil || (d.Type()&fs.ModeSymlink == 0 && info.Mode().Perm()&0o077 != 0) {
 					t.Errorf("other users can read %s: %v, %v", path, info.Mode(), err)
 				}
 				return nil

@@ -270,10 +270,15 @@ func (f *workerFilter) matches(w *limpetv1.WorkerInfo) bool {
 // workers, and the number of removed ones.
 func withoutReplaced(workers []*limpetv1.WorkerInfo) (rest []*limpetv1.WorkerInfo, removed int) {
 	isLost := func(w *limpetv1.WorkerInfo) bool { return strings.EqualFold(w.GetLease(), state.LeaseLost.String()) }
-	newest := map[string]*limpetv1.WorkerInfo{} // the newest worker of each name; a lost worker counts as older than the others
+	isNewer := func(a, b *limpetv1.WorkerInfo) bool {
+		if isLost(a) != isLost(b) {
+			return isLost(b) // a lost worker counts as older than the others
+		}
+		return a.GetId() > b.GetId() // IDs begin with the time of the registration
+	}
+	newest := map[string]*limpetv1.WorkerInfo{} // by name
 	for _, w := range workers {
-		best := newest[w.GetName()]
-		if best == nil || isLost(best) && !isLost(w) || isLost(best) == isLost(w) && w.GetId() > best.GetId() { // IDs begin with the time of the registration
+		if best := newest[w.GetName()]; best == nil || isNewer(w, best) {
 			newest[w.GetName()] = w
 		}
 	}

@@ -61,7 +61,7 @@ type drainFlags struct {
 }
 
 func (f *drainFlags) check() error {
-	if f.deadline < 0 || f.deadline > 0 && f.deadline < time.Millisecond {
+	if f.deadline != 0 && f.deadline < time.Millisecond {
 		return &exitError{code: exitUsage, err: fmt.Errorf("--deadline is %s: must be positive, or 0 for no deadline", f.deadline)}
 	}
 	return nil

@@ -63,5 +63,6 @@ func (l lossTracker) record(e history.Event) {
 // key that leaves an outdated process, the process with its state is lost.
 func (l lossTracker) isLost(e history.Event) bool {
 	lease := l[e.Worker]
-	return e.Mode == history.OutdatedProcess || lease.Status == history.LeaseLost || lease.Index != 0 && lease.Index == e.Index
+	hasJustReturned := lease.Index != 0 && lease.Index == e.Index
+	return e.Mode == history.OutdatedProcess || lease.Status == history.LeaseLost || hasJustReturned
 }

@@ -600,7 +600,7 @@ func TestCheckersFindPlantedViolations(t *testing.T) {
 	for _, c := range slices.Concat(plantedHistories, plantedKeyHistories(), plantedCommitHistories(), plantedTimerHistories(), plantedEventHistories(), plantedSharedCallHistories(), plantedOptionHistories()) {
 		t.Run(c.invariant+" "+c.name, func(t *testing.T) {
 			got := fmt.Sprint(checkers[c.invariant](c.h))
-			if c.want == "" && got != "[]" || !strings.Contains(got, c.want) {
+			if (c.want == "" && got != "[]") || !strings.Contains(got, c.want) {
 				t.Errorf("found %s, want %q", got, c.want)
 			}
 			if c.want != "" {

@@ -28,8 +28,11 @@ func Eligibility(h history.History) []Violation {
 			// The worker's mode may have changed in the same log entry, after the assignment. So only modes from
 			// earlier entries count.
 			l, known := leases[e.Worker]
-			belongsHere := e.Fence == 0 && e.Strategy == history.Hard || e.Fence != 0 && boundAt[e.Key] != e.Index || children.isNeeded(e)
-			if known && l.Index < e.Index && (l.Mode == history.ModePaused || l.Mode == history.ModeDraining && !belongsHere) {
+			isHardWithoutKey := e.Fence == 0 && e.Strategy == history.Hard
+			wasKeyBoundBefore := e.Fence != 0 && boundAt[e.Key] != e.Index
+			belongsHere := isHardWithoutKey || wasKeyBoundBefore || children.isNeeded(e)
+			isNewWorkInDrain := l.Mode == history.ModeDraining && !belongsHere
+			if known && l.Index < e.Index && (l.Mode == history.ModePaused || isNewWorkInDrain) {
 				f.add(e, "task run %s went to worker %s, which is %s", e.TaskRun, e.Worker, l.Mode)
 			}
 		}
@@ -59,7 +62,9 @@ func (c childTracker) record(e history.Event) {
 func (c childTracker) isNeeded(e history.Event) bool {
 	for run, child := range c.created {
 		end := c.endedAt[child.TaskRun]
-		if (run == e.Run || e.Key != "" && child.Key == e.Key) && c.workers[child.TaskRun] == e.Worker && (end == 0 || end == e.Index) {
+		hasSameKey := e.Key != "" && child.Key == e.Key
+		isParentHere := c.workers[child.TaskRun] == e.Worker && (end == 0 || end == e.Index)
+		if (run == e.Run || hasSameKey) && isParentHere {
 			return true
 		}
 	}

@@ -17,7 +17,8 @@ func ClearedPins(h history.History) []Violation {
 		default:
 			l, known := leases[e.Worker]
 			lost := !known || l.Status == history.LeaseLost
-			if !lost && (e.Cause == history.OpReplay || l.Mode != history.ModeDraining && e.Detail == "") {
+			hasNoReason := l.Mode != history.ModeDraining && e.Detail == ""
+			if !lost && (e.Cause == history.OpReplay || hasNoReason) {
 				f.add(e, "the pin of run %s to worker %s, whose lease was %s, was cleared by %s", e.Run, e.Worker, l.Status, e.Cause)
 			}
 		}

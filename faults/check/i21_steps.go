@@ -104,7 +104,8 @@ func Branches(h history.History) []Violation {
 		switch {
 		case e.Kind == history.Restarted:
 			first[e.Run] = 1
-		case e.Step == 0 || first[e.Run] != 0 && e.Step >= first[e.Run]:
+		case e.Step == 0:
+		case first[e.Run] != 0 && e.Step >= first[e.Run]: // the step may be taken anew
 		case e.Kind == history.Invoke:
 			first[e.Run] = e.Step
 		case e.Kind == history.StepStored && !strings.HasPrefix(e.Call, "1/"):

@@ -27,7 +27,8 @@ func Answers(h history.History) []Violation {
 			open[attemptOf(e)] = e
 		case history.FrameReceived:
 			isStopOfStep := e.Op == history.FrameStop && sent.Op != history.FrameEviction
-			if isOpen && (e.Op == sent.Op || e.Op == history.FrameError || e.Op == history.FrameLost || isStopOfStep) {
+			isAnswer := e.Op == sent.Op || e.Op == history.FrameError || e.Op == history.FrameLost || isStopOfStep
+			if isOpen && isAnswer {
 				checkDelay(sent, e)
 				delete(open, attemptOf(e))
 			}

@@ -26,7 +26,9 @@ func Bindings(h history.History) []Violation {
 		case history.FenceRenewed:
 			fences[e.Key], isRenewed[e.Fence] = max(fences[e.Key], e.Fence), true
 		case history.TaskBegin:
-			if a, ok := assigned[attemptOf(e)]; ok && (a.Key != e.Key || a.KeyState != e.KeyState || a.Fence != e.Fence && !isRenewed[e.Fence]) {
+			a, ok := assigned[attemptOf(e)]
+			hasWrongFence := a.Fence != e.Fence && !isRenewed[e.Fence]
+			if ok && (a.Key != e.Key || a.KeyState != e.KeyState || hasWrongFence) {
 				f.add(e, "task run %s was assigned with key %s, %s, fence %d, and received %s, %s, %d", e.TaskRun, a.Key, a.KeyState, a.Fence, e.Key, e.KeyState, e.Fence)
 			}
 		}

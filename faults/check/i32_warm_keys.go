@@ -25,7 +25,8 @@ func WarmKeys(h history.History) []Violation {
 			if b := ofAttempt[attemptOf(e)]; b != nil && b.acceptedAt == 0 && b.renewedAt < assignedAt[attemptOf(e)] {
 				b.acceptedAt = e.Index
 			}
-		case e.Kind != history.Assigned || e.KeyState != history.Cold && e.KeyState != history.Warm || bindings[e.Key] == nil:
+		case e.Kind != history.Assigned, bindings[e.Key] == nil:
+		case e.KeyState != history.Cold && e.KeyState != history.Warm:
 		default:
 			b := bindings[e.Key]
 			ofAttempt[attemptOf(e)], assignedAt[attemptOf(e)] = b, e.Index

@@ -61,7 +61,10 @@ func (c *callOrderChecker) record(e history.Event) {
 
 func (c *callOrderChecker) markDelayingRuns() {
 	for _, r := range c.all {
-		r.delaysEnd = r.delaysEnd || !r.hasEnded && r.worker != "" && (c.isClosing[r.created.Key] || c.isDraining[r.worker])
+		isOnWorker := !r.hasEnded && r.worker != ""
+		if isOnWorker && (c.isClosing[r.created.Key] || c.isDraining[r.worker]) {
+			r.delaysEnd = true
+		}
 	}
 }
 

@@ -24,7 +24,8 @@ func ClassVersions(h history.History) []Violation {
 				countsSince[e.Worker] = e.Index
 			}
 		case history.KeyBound, history.Assigned:
-			isNew := e.Kind == history.KeyBound || e.Fence != 0 && usedAt[e.Key] < declared[e.Worker].Index
+			isFirstUseSinceDeclaration := e.Fence != 0 && usedAt[e.Key] < declared[e.Worker].Index
+			isNew := e.Kind == history.KeyBound || isFirstUseSinceDeclaration
 			if isNew && e.KeyState != history.Freeing {
 				usedAt[e.Key], given = e.Index, append(given, e)
 			}

@@ -71,7 +71,8 @@ func (c *cursorCheck) findVersion(e history.Event, possible []keyVersion) keyVer
 	prefix, index := splitCursor(e.Data.Cursor)
 	want := possible[len(possible)-1]
 	fitting := slices.DeleteFunc(possible, func(v keyVersion) bool {
-		return v.lastEvent != index || !slices.Equal(v.list, e.Data.List) || e.Kind == history.EventsRead && !slices.Equal(v.events, e.Data.Events)
+		hasOtherEvents := e.Kind == history.EventsRead && !slices.Equal(v.events, e.Data.Events)
+		return v.lastEvent != index || !slices.Equal(v.list, e.Data.List) || hasOtherEvents
 	})
 	if len(fitting) == 0 {
 		c.add(e, "key %s had the list %v with the cursor %s and the events %v, but the completed calls give %v and the events %v up to the index %d",

@@ -254,7 +254,11 @@ func (c *listClient) await(ctx context.Context, call *history.ListCall, body []b
 	idempotencyKey := strconv.Itoa(c.newNumber())
 	for attempt := 0; ctx.Err() == nil; attempt++ {
 		method, path := http.MethodPost, "call/"+call.Class+"/"+call.Key+"/"+call.Method
-		if body == nil || call.Run != "" && c.rand.IntN(2) == 0 {
+		asksForRun := body == nil
+		if !asksForRun && call.Run != "" {
+			asksForRun = c.rand.IntN(2) == 0 // a client that knows its run can also repeat the call
+		}
+		if asksForRun {
 			method, path = http.MethodGet, "calls/"+call.Run
 		}
 		if c.cancelsCall && call.Run != "" {
@@ -282,7 +286,8 @@ func (c *listClient) await(ctx context.Context, call *history.ListCall, body []b
 			_ = sleep(ctx, pollInterval)
 			continue
 		}
-		if json.Unmarshal(text, &answer) != nil || answer.RunID == "" || call.Run != "" && call.Run != answer.RunID {
+		namesRun := json.Unmarshal(text, &answer) == nil && answer.RunID != ""
+		if isOtherRun := call.Run != "" && call.Run != answer.RunID; !namesRun || isOtherRun {
 			call.Error = fmt.Sprintf("%s %s with the run %q got the unexpected answer %d %.300s", method, path, call.Run, status, text)
 			c.mu.Lock()
 			c.refusals = append(c.refusals, errors.New(call.Error))

@@ -76,7 +76,7 @@ func Disk(file string) func() error {
 			time.Sleep(pause)
 		}
 		odd = !odd
-		if text == diskError || text == diskFlaky && odd {
+		if failsThisTime := text == diskFlaky && odd; text == diskError || failsThisTime {
 			return failure
 		}
 		return nil

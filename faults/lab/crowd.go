@@ -64,7 +64,9 @@ func (l *Lab) lostLeases(ctx context.Context, before map[string]*limpetv1.Worker
 		now[w.GetId()] = w
 	}
 	for id, w := range before {
-		if a := now[id]; a == nil || a.GetLease() == "lost" || live && a.GetLease() != "live" || a.GetEpoch() != w.GetEpoch() {
+		a := now[id]
+		mustBeLiveButIsNot := live && a.GetLease() != "live"
+		if a == nil || a.GetLease() == "lost" || mustBeLiveButIsNot || a.GetEpoch() != w.GetEpoch() {
 			lost = append(lost, fmt.Errorf("worker %s (%s) lost its lease: %s", w.GetName(), id, a.GetReason()))
 		}
 	}

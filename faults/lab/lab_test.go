@@ -40,7 +40,7 @@ func TestScenarios_Long(t *testing.T) {
 	}
 	bin := buildLimpet(t)
 	for _, s := range lab.Scenarios() {
-		if !all && !s.Short || s.Measured() {
+		if (!all && !s.Short) || s.Measured() {
 			continue
 		}
 		t.Run(s.Name, func(t *testing.T) {

@@ -244,7 +244,8 @@ func (l *Lab) freezeAndThaw(ctx context.Context, c *client, kind workerKind, nam
 		// The worker that was frozen must also record the end of the first attempt, because its task has returned or
 		// was cancelled.
 		_, err = l.recordedTasks.await(ctx, frozen, "the end of the first attempt of run "+r.ID(), func(n taskRecord) bool {
-			return n.Run == r.ID() && n.Attempt == 0 && n.Worker == info.GetId() && (n.Kind == history.TaskEnd || n.Kind == history.TaskInterrupted)
+			isEnd := n.Kind == history.TaskEnd || n.Kind == history.TaskInterrupted
+			return n.Run == r.ID() && n.Attempt == 0 && n.Worker == info.GetId() && isEnd
 		})
 		if err != nil {
 			return err

@@ -73,7 +73,7 @@ func (l *Lab) newReport(s Scenario, h history.History, violations []check.Violat
 		HasNamespaces: l.links != nil, LeftOut: l.leftOut, Finals: map[string]int{}, Calls: map[string]int{}, State: map[string]int{},
 		Faults: faultCounts(h), Violations: violations,
 	}
-	if s.withoutClients || s.measure != nil && s.Name != classesScenario {
+	if measuresWithoutClients := s.measure != nil && s.Name != classesScenario; s.withoutClients || measuresWithoutClients {
 		r.Clients = 0
 	}
 	if r.Violations == nil {
@@ -115,7 +115,8 @@ func (r *Report) count(h history.History) {
 		case first == "worker":
 			r.State["worker "+second]++
 		}
-		if e.Kind == history.Assigned && !seen[e.Run] || e.Kind == history.InFinalState && e.Run != "" && !seen[e.Run] {
+		isFinalRun := e.Kind == history.InFinalState && e.Run != ""
+		if (e.Kind == history.Assigned || isFinalRun) && !seen[e.Run] {
 			seen[e.Run] = true
 			r.Started++
 		}

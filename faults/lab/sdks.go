@@ -159,7 +159,8 @@ func countDroppedCompletions(failed []*limpet.RunError, reports []pythonReport) 
 		acknowledged[r.TaskRun] = acknowledged[r.TaskRun] || r.Event == "acknowledged"
 	}
 	for _, r := range reports {
-		lost[r.Run] = lost[r.Run] || r.Event == "dropped" && !acknowledged[r.TaskRun]
+		isLost := r.Event == "dropped" && !acknowledged[r.TaskRun]
+		lost[r.Run] = lost[r.Run] || isLost
 	}
 	var errs []error
 	for _, f := range failed {

@@ -166,7 +166,8 @@ func (l *Lab) awaitEndOfRuns(ctx context.Context) error {
 		}
 		time.Sleep(pollInterval)
 		stuck = time.Since(moved) > unchangedTimeout
-		return stuck || live == 0 && st.GetLeader() != ""
+		isIdle := live == 0 && st.GetLeader() != ""
+		return stuck || isIdle
 	})
 	switch {
 	case err != nil:

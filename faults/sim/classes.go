@@ -157,7 +157,7 @@ func (w *world) callRepeatedly(host, key string) {
 		if run != "" && w.plan.storesClass() && w.chance(0.3) {
 			w.clients.subscribe(host, run)
 		}
-		if run != "" && w.chance(0.6) || sleep(w.ctx, w.drawDurationBetween(0, 2*time.Second)) != nil {
+		if isSatisfied := run != "" && w.chance(0.6); isSatisfied || sleep(w.ctx, w.drawDurationBetween(0, 2*time.Second)) != nil {
 			return
 		}
 	}

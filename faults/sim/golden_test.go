@@ -63,7 +63,7 @@ func TestRecordLogs(t *testing.T) {
 				delete(missing, kind)
 			}
 		}
-		if found == 0 && !*recordAll || out.Failed() {
+		if (found == 0 && !*recordAll) || out.Failed() {
 			continue
 		}
 		if len(log.Entries)%golden.HashEvery != 0 {

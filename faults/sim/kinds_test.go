@@ -53,7 +53,7 @@ func TestScenariosContainEveryCommand_Long(t *testing.T) {
 			had[kind] += n
 		}
 		for _, e := range out.History {
-			if e.Kind == history.OK || e.Kind == history.Reported && e.Status == history.Accepted {
+			if isAcceptedReport := e.Kind == history.Reported && e.Status == history.Accepted; e.Kind == history.OK || isAcceptedReport {
 				granted[e.Op]++
 			}
 		}

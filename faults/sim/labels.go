@@ -63,8 +63,8 @@ func labelMatches(have *state.Label, want state.Label, how limpetv1.Comparator) 
 		limpetv1.Comparator_COMPARATOR_EQUAL:            equal,
 		limpetv1.Comparator_COMPARATOR_NOT_EQUAL:        !equal,
 		limpetv1.Comparator_COMPARATOR_GREATER:          greater,
-		limpetv1.Comparator_COMPARATOR_GREATER_OR_EQUAL: greater || equal && want.IsNumber,
+		limpetv1.Comparator_COMPARATOR_GREATER_OR_EQUAL: greater || (equal && want.IsNumber),
 		limpetv1.Comparator_COMPARATOR_LESS:             less,
-		limpetv1.Comparator_COMPARATOR_LESS_OR_EQUAL:    less || equal && want.IsNumber,
+		limpetv1.Comparator_COMPARATOR_LESS_OR_EQUAL:    less || (equal && want.IsNumber),
 	}[how]
 }

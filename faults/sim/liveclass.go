@@ -217,7 +217,10 @@ func (b *execution) callSharedMethod() (e history.Event) {
 	if sleep(b.ctx, took) == nil && b.waitThawed() {
 		b.runClassCode(f)
 	}
-	if !b.waitThawed() || b.ctx.Err() != nil || !isCalm && w.chance(s.failureRate) {
+	if !b.waitThawed() || b.ctx.Err() != nil {
+		return e
+	}
+	if fails := !isCalm && w.chance(s.failureRate); fails {
 		return e
 	}
 	b.commit = &limpetv1.Commit{IsShared: true}

@@ -88,8 +88,10 @@ func summarizeWaits(v state.View, x *state.DurableStep, c *state.StepCond) earli
 func (w earlierWaits) accepts(e *state.Event, c *state.StepCond) bool {
 	var input struct{ N int }
 	_ = json.Unmarshal(e.Payload, &input) // without a number, the event doesn't satisfy stepExpression
-	return e.Key == c.EventKey && (c.Scope == "" || c.Scope == e.Scope) && (c.Expression == "" || input.N > 1) &&
-		(e.Seq >= w.first || c.Since != 0 && e.Wall >= w.since)
+	isInScope := e.Key == c.EventKey && (c.Scope == "" || c.Scope == e.Scope)
+	meetsExpression := c.Expression == "" || input.N > 1
+	isInLookback := c.Since != 0 && e.Wall >= w.since
+	return isInScope && meetsExpression && (e.Seq >= w.first || isInLookback)
 }
 
 func (w earlierWaits) hasReceived(payload []byte) bool {

@@ -322,7 +322,7 @@ func lendersFirst(events []history.Event) []history.Event {
 
 // recordTick records that a schedule has started a run, or has skipped the time for which it was due.
 func (d *entryDiff) recordTick(old, x *state.Schedule) {
-	if old == nil || old.Run == x.Run && old.Missed == x.Missed {
+	if hasTicked := old != nil && (old.Run != x.Run || old.Missed != x.Missed); !hasTicked {
 		return
 	}
 	e := history.Event{Kind: history.ScheduleFired, Call: string(x.ID), Detail: strconv.FormatInt(old.Due, 10)}
@@ -498,12 +498,13 @@ func (d *entryDiff) strategy(t *state.TaskRun) string {
 }
 
 func (d *entryDiff) recordPin(old, p *state.Pin, run state.RunID) {
-	if old != nil && (p == nil || p.Worker != old.Worker && p.Cause != state.PinMoved && p.Cause != state.PinOperator) {
+	isPinnedAnew := old != nil && p != nil && p.Worker != old.Worker && p.Cause != state.PinMoved && p.Cause != state.PinOperator
+	if isRemoved := old != nil && p == nil; isRemoved || isPinnedAnew {
 		d.pins = append(d.pins, d.withKeyOfPin(history.Event{
 			Kind: history.Unpinned, Run: string(run), Worker: string(old.Worker), Cause: d.unpinCause(run), Detail: d.missingRequirement(old.Worker, run), Since: d.at,
 		}))
 	}
-	if p == nil || old != nil && old.Worker == p.Worker && old.Cause == p.Cause {
+	if isUnchanged := old != nil && p != nil && old.Worker == p.Worker && old.Cause == p.Cause; p == nil || isUnchanged {
 		return
 	}
 	d.pins = append(d.pins, d.withKeyOfPin(history.Event{
@@ -520,7 +521,8 @@ func (d *entryDiff) checkNamedWorker(r *state.Run, p *state.Pin) {
 	}
 	for w := range d.view.Workers() {
 		isAbsent := w.Lease.State == state.LeaseLost && w.Identity != ""
-		if w.Name == r.NamedWorker && (isAbsent || p != nil && (p.Worker == w.ID || p.From == w.ID)) {
+		hasOrHadPin := p != nil && (p.Worker == w.ID || p.From == w.ID)
+		if w.Name == r.NamedWorker && (isAbsent || hasOrHadPin) {
 			return
 		}
 	}

@@ -206,7 +206,8 @@ func assignableWorker(v state.View, t *state.TaskRun, alone bool) state.WorkerID
 	if w := drainingWorkerFor(v, t); w != "" && !pinned {
 		return w
 	}
-	if r.UsesKey() && !pinned && (strategy == definition.StrategyHard || alone || t.Overflow) {
+	needsBinding := r.UsesKey() && !pinned
+	if needsBinding && (strategy == definition.StrategyHard || alone || t.Overflow) {
 		return workerForNewKey(v, t)
 	}
 	var home *state.Worker

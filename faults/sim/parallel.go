@@ -289,7 +289,8 @@ func (p *parallelRun) idle() stepOutcome {
 		p.lastList = time.Now()
 	}
 	// SDKs don't know whether a branch is at work. A program that needs its work done must have a long enough ttl.
-	mayEvict := p.key.number < calmAttempt && (!slices.ContainsFunc(p.branches, (*branch).isWorking) || !p.needsApproval && p.key.number == 2)
+	mayInterruptWork := !p.needsApproval && p.key.number == 2
+	mayEvict := p.key.number < calmAttempt && (!slices.ContainsFunc(p.branches, (*branch).isWorking) || mayInterruptWork)
 	switch {
 	case !isWaiting || !p.isOpen:
 	case (mayEvict || p.isStopping()) && p.wantsEviction(p.waitingSince):

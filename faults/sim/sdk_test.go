@@ -33,7 +33,7 @@ func TestScenariosWithPublishedSDKs(t *testing.T) {
 			}
 			seen := map[history.Kind]int{}
 			for _, e := range out.History {
-				if e.Kind != history.Delivered || e.Output != "" && e.Status == "" {
+				if e.Kind != history.Delivered || (e.Output != "" && e.Status == "") {
 					seen[e.Kind]++
 				}
 			}

@@ -48,7 +48,8 @@ func (b *streamedSteps) recordResponse(r *compatv1.DurableTaskResponse) {
 		return
 	}
 	b.recordFrame(history.FrameReceived, kind)
-	if kind == b.unanswered || kind == history.FrameError || r == nil || kind == history.FrameStop && !b.hasEvicted {
+	isStopOfStep := kind == history.FrameStop && !b.hasEvicted
+	if kind == b.unanswered || kind == history.FrameError || r == nil || isStopOfStep {
 		b.unanswered = ""
 	}
 }

@@ -48,7 +48,8 @@ type retryPolicy struct {
 // givesUp reports whether the SDK gives up after this number of attempts. The parameter code is the error code of the
 // latest attempt.
 func (a retryPolicy) givesUp(tries int, code codes.Code) bool {
-	return a.tries > 0 && tries >= a.tries || slices.Contains(a.fatalCodes, code)
+	hasNoTriesLeft := a.tries > 0 && tries >= a.tries
+	return hasNoTriesLeft || slices.Contains(a.fatalCodes, code)
 }
 
 // delay returns the time between attempt number tries and the next attempt.

@@ -154,7 +154,8 @@ func (b *execution) executeStoredCall(node string) {
 	} else {
 		returned = b.callStoredMethod(reported)
 	}
-	if !b.waitThawed() || b.ctx.Err() != nil && b.commit == nil {
+	isCancelledBeforeCommit := func() bool { return b.ctx.Err() != nil && b.commit == nil }
+	if !b.waitThawed() || isCancelledBeforeCommit() {
 		close(reported)
 		b.acknowledgeInterruption()
 		return
@@ -263,7 +264,11 @@ func (w *world) chooseFateOfReport(isCalm bool) string {
 func (b *execution) chooseChange(began history.Event) *history.KeyData {
 	w, isTimer := b.world, began.Mode == history.Timer
 	change := &history.KeyData{Destroys: w.chance(0.05), Keep: keepOf(strings.TrimPrefix(began.Key, keySpace+"/"))}
-	if isTimer || change.Destroys && w.chance(0.3) || !change.Destroys && w.chance(0.92) {
+	chanceToAppend := 0.92
+	if change.Destroys {
+		chanceToAppend = 0.3
+	}
+	if isTimer || w.chance(chanceToAppend) {
 		change.List = []string{began.Call}
 	}
 	for range w.randomIndex(3) {

@@ -64,7 +64,8 @@ func (w waker) isNamedBy(e *limpetv1.Explanation) bool {
 	}
 	return slices.ContainsFunc(e.GetReasons(), func(r *limpetv1.ExplainedReason) bool {
 		hasCode := slices.ContainsFunc(w.codes, func(c cause.Code) bool { return c.Name() == r.GetCode() })
-		return (hasCode || w.codes == nil && r.GetCode() != cause.NotWaiting.Name()) && strings.Contains(r.GetSummary(), w.text)
+		acceptsAnyReason := w.codes == nil && r.GetCode() != cause.NotWaiting.Name()
+		return (hasCode || acceptsAnyReason) && strings.Contains(r.GetSummary(), w.text)
 	})
 }
 

@@ -413,7 +413,8 @@ func (in *workerProcess) startTask(node string, a *compat.AssignedAction) {
 	in.world.recorder.Add(history.Event{
 		Kind: history.Received, Node: node, Worker: in.id, Incarnation: in.name, Run: a.GetWorkflowRunId(), TaskRun: key.task, Attempt: key.number,
 	})
-	if in.received[key] && (in.sdk == nil || in.plan.StoresClass && isMethod(a.GetActionId())) { // SDKs execute a repeated assignment, but the libraries don't
+	isLibraryCall := in.plan.StoresClass && isMethod(a.GetActionId())
+	if in.received[key] && (in.sdk == nil || isLibraryCall) { // SDKs execute a repeated assignment, but the libraries don't
 		return
 	}
 	in.received[key] = true

@@ -161,7 +161,7 @@ func (c *checker) checkTree(id uint64, from, to []byte) error {
 // them.
 func (c *checker) checkElements(id uint64, b, from, to []byte) error {
 	kind, count := binary.LittleEndian.Uint16(b[8:]), int(binary.LittleEndian.Uint16(b[10:]))
-	if kind != branchPage && kind != leafPage || kind == branchPage && count == 0 {
+	if isBranch := kind == branchPage && count > 0; kind != leafPage && !isBranch {
 		return &Error{id, "is not a page of a tree"}
 	}
 	if pageHeaderSize+count*elementSize > len(b) {
@@ -187,7 +187,10 @@ func (c *checker) checkElements(id uint64, b, from, to []byte) error {
 		keys[i], values[i] = e[pos:pos+size], e[pos+size:pos+size+value]
 	}
 	for i, key := range keys[:count] {
-		if i == 0 && bytes.Compare(key, from) < 0 || i > 0 && bytes.Compare(keys[i-1], key) >= 0 || to != nil && bytes.Compare(key, to) >= 0 {
+		isBelowPage := i == 0 && bytes.Compare(key, from) < 0
+		isAbovePage := to != nil && bytes.Compare(key, to) >= 0
+		isUnsorted := i > 0 && bytes.Compare(keys[i-1], key) >= 0
+		if isBelowPage || isAbovePage || isUnsorted {
 			return &Error{id, fmt.Sprintf("has key %d out of order", i)}
 		}
 	}

@@ -65,7 +65,9 @@ func hierarchies(mounts, controller string, v2 bool) (found []hierarchy) {
 		if !ok || len(place) < 5 || len(system) < 3 {
 			continue
 		}
-		if v2 && system[0] == "cgroup2" || !v2 && system[0] == "cgroup" && slices.Contains(strings.Split(system[2], ","), controller) {
+		isV2Mount := v2 && system[0] == "cgroup2"
+		isV1MountOfController := !v2 && system[0] == "cgroup" && slices.Contains(strings.Split(system[2], ","), controller)
+		if isV2Mount || isV1MountOfController {
 			found = append(found, hierarchy{root: unescape.Replace(place[3]), mount: strings.TrimPrefix(unescape.Replace(place[4]), "/"), v2: v2})
 		}
 	}

@@ -24,7 +24,8 @@ func Quota(root fs.FS) (processors float64) {
 			text = read("cpu.cfs_quota_us") + read("cpu.cfs_period_us")
 		}
 		var quota, period float64 // a group without a quota has "max" or -1
-		if _, err := fmt.Sscan(text, &quota, &period); err == nil && quota > 0 && period > 0 && (processors == 0 || quota/period < processors) {
+		_, err := fmt.Sscan(text, &quota, &period)
+		if hasQuota := err == nil && quota > 0 && period > 0; hasQuota && (processors == 0 || quota/period < processors) {
 			processors = quota / period
 		}
 	}

@@ -183,7 +183,7 @@ func compareTicks(t *testing.T, all []referenceExpression, in *time.Location, fr
 				t.Errorf("%s: the tick after %s is at %s, want %s", text, last.In(in), got.In(in), want[n].In(in))
 				break
 			}
-			if before := e.Latest(got.Add(-time.Second)); n > 0 && !before.Equal(last) || !e.Latest(got).Equal(got) {
+			if before := e.Latest(got.Add(-time.Second)); (n > 0 && !before.Equal(last)) || !e.Latest(got).Equal(got) {
 				t.Errorf("%s: the latest tick before %s is at %s, want %s", text, got.In(in), before.In(in), last.In(in))
 				break
 			}

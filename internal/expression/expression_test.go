@@ -229,7 +229,7 @@ func TestRandomExpressionsStayWithinTheirSteps(t *testing.T) {
 			t.Fatal(err)
 		}
 		got, _, err := p.Eval(map[string]any{"output": value})
-		if (err != nil) != (v.Fault == expression.FaultBroken) || err == nil && got.Value() != v.Holds {
+		if (err != nil) != (v.Fault == expression.FaultBroken) || (err == nil && got.Value() != v.Holds) {
 			t.Fatalf("%s: got %+v, but %v and error %v without a meter", text, v, got, err)
 		}
 		compared++

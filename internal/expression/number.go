@@ -79,7 +79,8 @@ func toCELNumbers(v any) (out any, differs bool, err error) {
 	case json.Number:
 		out, err = parseNumber(string(x))
 		n, ok := out.(int64)
-		return out, ok && (n >= minExponentNumber || n <= -minExponentNumber) && n <= maxExact && n >= -maxExact, err
+		hadExponent, wasExact := n >= minExponentNumber || n <= -minExponentNumber, n <= maxExact && n >= -maxExact
+		return out, ok && hadExponent && wasExact, err
 	case map[string]any:
 		for k, member := range x {
 			value, d, err := toCELNumbers(member)
@@ -318,8 +319,8 @@ func equalNumbers(a, b ref.Val, fromJSON bool) ref.Val {
 	}
 	same := types.Equal(a, b)
 	if fromJSON && same != types.True {
-		isWhole := func(v ref.Val) bool { return v == types.IntType }
-		return types.Bool(isWhole(a) && b == types.DoubleType || isWhole(b) && a == types.DoubleType)
+		areIntAndDouble := func(x, y ref.Val) bool { return x == types.IntType && y == types.DoubleType }
+		return types.Bool(areIntAndDouble(a, b) || areIntAndDouble(b, a))
 	}
 	return same
 }
@@ -329,7 +330,11 @@ func equalNumbers(a, b ref.Val, fromJSON bool) ref.Val {
 // if that release rounded a number in it. It must be called directly after [Evaluator.Evaluate], with the same text and
 // event, and with the key from its result.
 func (e *Evaluator) EarlierKey(text, key string, event *Event, steps int) string {
-	if e.scope != Keys || !e.payload.changesEarlierKey && !e.metadata.changesEarlierKey || len(event.Payload) == 0 && len(event.Metadata) == 0 {
+	mayDiffer := e.payload.changesEarlierKey || e.metadata.changesEarlierKey
+	if e.scope != Keys || !mayDiffer {
+		return ""
+	}
+	if len(event.Payload) == 0 && len(event.Metadata) == 0 {
 		return ""
 	}
 	e.meter.stepsLeft, e.meter.setupSteps = steps, 0

@@ -78,7 +78,7 @@ func TestNumbersAreComparedInEveryScope(t *testing.T) {
 			t.Fatal(err)
 		}
 		v := e.Evaluate(text, nil, &expression.Event{Payload: []byte(`{"n":2}`)}, expression.MaxSteps)
-		if err := e.Check(text); err != nil || !v.Holds && v.Key != "true" {
+		if err := e.Check(text); err != nil || (!v.Holds && v.Key != "true") {
 			t.Errorf("scope %d: %+v, %v", scope, v, err)
 		}
 	}

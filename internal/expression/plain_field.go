@@ -133,7 +133,7 @@ func FindOversizedNumber(text []byte) string {
 		case c == '"':
 			content, _ := stringAt(text, i)
 			i += len(content) + 1
-		case c == '-' || c >= '0' && c <= '9':
+		case c == '-', c >= '0' && c <= '9':
 			number := text[i : len(text)-len(bytes.TrimLeft(text[i:], "+-.0123456789eE"))]
 			if len(number) > maxPlainDigits || bytes.ContainsAny(number, "eE") {
 				if _, err := parseNumber(string(number)); err != nil {

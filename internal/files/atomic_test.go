@@ -51,7 +51,7 @@ func TestFailedWriteKeepsTheEarlierFile(t *testing.T) {
 			if string(got) != c.earlier || (err != nil) != (c.earlier == "") {
 				t.Errorf("got content %q, error %v; want %q", got, err, c.earlier)
 			}
-			if left, err := os.ReadDir(dir); err != nil || len(left) > 1 || len(left) == 1 && left[0].Name() != "token" {
+			if left, err := os.ReadDir(dir); err != nil || len(left) > 1 || (len(left) == 1 && left[0].Name() != "token") {
 				t.Errorf("got files %v, error %v; want only token", left, err)
 			}
 		})

@@ -108,8 +108,10 @@ func IsExposed(file string) bool {
 	if err != nil {
 		return false
 	}
-	owner := ownerOf(info)
-	return info.Mode().Perm()&strangerPermissions != 0 || info.Mode().Perm()&OtherUsers != 0 && (owner == os.Geteuid() || os.Geteuid() == 0)
+	mode, user := info.Mode().Perm(), os.Geteuid()
+	needsNoGroup := user == ownerOf(info) || user == 0
+	isSharedNeedlessly := mode&OtherUsers != 0 && needsNoGroup
+	return mode&strangerPermissions != 0 || isSharedNeedlessly
 }
 
 // escapePattern returns a pattern that matches only the path.
@@ -121,8 +123,11 @@ func escapePattern(path string) string {
 // because their targets may belong to others.
 func restrictTree(openPaths []string, path string) ([]string, error) {
 	err := filepath.WalkDir(path, func(path string, d fs.DirEntry, err error) error {
-		if err != nil || !d.IsDir() && !d.Type().IsRegular() {
+		if err != nil {
 			return err
+		}
+		if !d.IsDir() && !d.Type().IsRegular() {
+			return nil
 		}
 		info, err := d.Info()
 		if err == nil {

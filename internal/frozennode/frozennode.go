@@ -151,7 +151,9 @@ func (w *Watch) lookLater(cc *grpc.ClientConn, seen int64, silent int) {
 		if silent++; w.reads.Load() != seen {
 			silent = 0
 		}
-		if w.calls.Load() > 0 && silent > 0 || w.streams.Load() > 0 && silent >= streamIntervals {
+		isCallStalled := silent > 0 && w.calls.Load() > 0
+		isStreamStalled := silent >= streamIntervals && w.streams.Load() > 0
+		if isCallStalled || isStreamStalled {
 			w.checkNode(cc, seen)
 			silent = 0
 		}

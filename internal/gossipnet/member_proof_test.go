@@ -43,7 +43,7 @@ func TestNodeProofs(t *testing.T) {
 	} {
 		t.Run(c.what, func(t *testing.T) {
 			start, err := gossipnet.VerifyNode([][]byte{bytes.Repeat([]byte{3}, 32), testKey}, c.name, c.addr, c.claim)
-			if c.ok != (err == nil) || c.ok && start != 7 {
+			if c.ok != (err == nil) || (c.ok && start != 7) {
 				t.Errorf("got start %d, %v", start, err)
 			}
 		})

@@ -75,7 +75,8 @@ func (p *Port) Address(ip string, port int) (net.IP, int, error) {
 func (p *Port) isOwnAddress(addr net.Addr) bool {
 	ip, port, err := p.Address("", 0)
 	to, ok := addr.(*net.TCPAddr)
-	return err == nil && ok && to.Port == port && (to.IP.Equal(ip) || to.IP.IsLoopback())
+	isSamePort := err == nil && ok && to.Port == port
+	return isSamePort && (to.IP.Equal(ip) || to.IP.IsLoopback())
 }
 
 // Ring adds a memberlist to the port. It sets the label, the keys, the transport and the advertised address in mc, and

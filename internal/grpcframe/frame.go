@@ -74,5 +74,8 @@ func (f *Reader) AllowsAnyFrame() bool {
 
 // EndsStream reports whether the sender of the frame closes the stream with it.
 func (f *Reader) EndsStream() bool {
-	return f.Kind() == resetFrame || f.Kind() <= Headers && f.HasFlag(endStreamFlag)
+	if f.Kind() == resetFrame {
+		return true
+	}
+	return f.Kind() <= Headers && f.HasFlag(endStreamFlag)
 }

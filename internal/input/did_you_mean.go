@@ -10,7 +10,8 @@ func Closest(typed string, names []string) string {
 	typed = withoutSeparators(typed)
 	best, nearest := max(1, len(typed)/lettersPerMistake), ""
 	for _, name := range names {
-		if d := editDistance(typed, withoutSeparators(name)); d < best || d == best && nearest == "" {
+		d := editDistance(typed, withoutSeparators(name))
+		if isFirstMatch := d == best && nearest == ""; d < best || isFirstMatch {
 			best, nearest = d, name
 		}
 	}

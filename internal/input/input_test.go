@@ -68,7 +68,7 @@ func TestDurations(t *testing.T) {
 		checkError(t, c.text, err, c.fault)
 	}
 	for n, fault := range map[int64]string{0: "", 1: "", -1: "negative", math.MaxInt64: "at most", math.MinInt64: "negative"} {
-		if d, err := input.DurationOf("ttl_ms", n, time.Millisecond); (err == nil) != (fault == "") || d != time.Duration(max(0, n%2))*time.Millisecond && err == nil {
+		if d, err := input.DurationOf("ttl_ms", n, time.Millisecond); (err == nil) != (fault == "") || (d != time.Duration(max(0, n%2))*time.Millisecond && err == nil) {
 			t.Errorf("%d ms: got %v, error %v", n, d, err)
 		}
 	}

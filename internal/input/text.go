@@ -90,7 +90,11 @@ func isUUID(text string) bool {
 	}
 	for i := range len(form) {
 		c := text[i]
-		if form[i] == '-' && c != '-' || form[i] == 'x' && (c < '0' || c > '9') && (c < 'a' || c > 'f') {
+		isValid := c == '-'
+		if form[i] == 'x' {
+			isValid = (c >= '0' && c <= '9') || (c >= 'a' && c <= 'f')
+		}
+		if !isValid {
 			return false
 		}
 	}

@@ -26,7 +26,7 @@ func Duration(field, text string) (time.Duration, error) {
 	}
 	d, err := parseDuration(text)
 	switch {
-	case errors.Is(err, strconv.ErrRange) || err == nil && d > MaxDuration:
+	case errors.Is(err, strconv.ErrRange), err == nil && d > MaxDuration:
 		return 0, durationTooLong(field, text)
 	case err != nil:
 		return 0, Invalid(field, text, "must be a duration with a unit", "for example 60s, 5m, 1h30m or 2d")

@@ -32,8 +32,11 @@ func IsEntry(name string) bool {
 // MayHaveEntry returns false if the JSON object has no entry for which [IsEntry] is true. It doesn't allocate.
 func MayHaveEntry(metadata []byte) bool {
 	has := func(text string) bool { return bytes.Contains(metadata, []byte(text)) }
-	return has("limpet.") && (has(limpetv1.MetadataKey) || has(limpetv1.MetadataRelease) || has(limpetv1.MetadataWorker) || has(PinPrefix)) ||
-		has(`\u00`) && (has(`\u006`) || has(`\u007`) || has(`\u002e`) || has(`\u002E`)) // an escaped letter or dot
+	if has("limpet.") && (has(limpetv1.MetadataKey) || has(limpetv1.MetadataRelease) || has(limpetv1.MetadataWorker) || has(PinPrefix)) {
+		return true
+	}
+	hasEscapedLetterOrDot := has(`\u00`) && (has(`\u006`) || has(`\u007`) || has(`\u002e`) || has(`\u002E`))
+	return hasEscapedLetterOrDot
 }
 
 // Read returns the wishes in metadata, which must be empty or a JSON object. Errors use field as the name of the metadata.

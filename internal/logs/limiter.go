@@ -70,7 +70,8 @@ func NewLimited(opts *hclog.LoggerOptions) hclog.Logger {
 	l := &Limiter{frequent: map[string]*lineKind{}, others: map[string]*lineKind{}}
 	options := *opts
 	options.Exclude = func(level hclog.Level, msg string, args ...any) bool {
-		return opts.Exclude != nil && opts.Exclude(level, msg, args...) || l.excludeLine(level, msg, args)
+		isExcludedByCaller := opts.Exclude != nil && opts.Exclude(level, msg, args...)
+		return isExcludedByCaller || l.excludeLine(level, msg, args)
 	}
 	l.log = hclog.New(&options)
 	return l.log

@@ -170,7 +170,7 @@ func TestSmallestLimitApplies(t *testing.T) {
 			if got.Bytes != c.want || got.Source != c.source {
 				t.Errorf("got limit %d from %q, want %d from %q", got.Bytes, got.Source, c.want, c.source)
 			}
-			if (err == nil) != (c.wantErr == "") || err != nil && !strings.Contains(err.Error(), c.wantErr) {
+			if (err == nil) != (c.wantErr == "") || (err != nil && !strings.Contains(err.Error(), c.wantErr)) {
 				t.Errorf("got error %v, want %q in it", err, c.wantErr)
 			}
 		})

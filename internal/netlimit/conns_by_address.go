@@ -75,7 +75,8 @@ func (c *ConnsByOrigin[From, T]) Oldest(from From) (who T, since time.Time) {
 func (c *ConnsByOrigin[From, T]) LargestOrigin() (from From) {
 	var most []conn[T]
 	for f, list := range c.byOrigin {
-		if len(list) > len(most) || len(list) == len(most) && list[0].since.Before(most[0].since) {
+		winsTie := len(list) == len(most) && list[0].since.Before(most[0].since)
+		if len(list) > len(most) || winsTie {
 			from, most = f, list
 		}
 	}

@@ -81,7 +81,7 @@ func (s *Summary) AddRun(q Query, a *state.Archived) {
 	if s.Last.Before(row.End) {
 		s.Last = row.End
 	}
-	if row.Tenant != q.Tenant || q.Workflow != "" && row.Workflow != q.Workflow {
+	if isOtherWorkflow := q.Workflow != "" && row.Workflow != q.Workflow; row.Tenant != q.Tenant || isOtherWorkflow {
 		return
 	}
 	s.AddActivity(a.Run, a.Tasks)

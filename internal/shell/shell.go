@@ -44,8 +44,8 @@ func quoteWithPrintf(text string) string {
 	out.WriteString(`"$(printf '`)
 	for i := 0; i < len(inner); {
 		r, size := utf8.DecodeRuneInString(inner[i:])
-		switch {
-		case r == utf8.RuneError && size == 1 || isHidden(r):
+		switch isInvalid := r == utf8.RuneError && size == 1; {
+		case isInvalid, isHidden(r):
 			for _, b := range []byte(inner[i : i+size]) {
 				fmt.Fprintf(&out, `\%03o`, b)
 			}

@@ -53,7 +53,7 @@ func TestNamesAreAlwaysArguments(t *testing.T) {
 	for _, name := range all {
 		for _, template := range templates {
 			line := shell.Fill(template, func(placeholder string) string { return map[string]string{"x": name, "n": "7"}[placeholder] })
-			if i := strings.IndexFunc(line, func(r rune) bool { return r != '\n' && unicode.IsControl(r) || unicode.In(r, unicode.Bidi_Control) }); i >= 0 {
+			if i := strings.IndexFunc(line, func(r rune) bool { return (r != '\n' && unicode.IsControl(r)) || unicode.In(r, unicode.Bidi_Control) }); i >= 0 {
 				t.Errorf("name %q: got a control character in the line %q", name, line)
 			}
 			lines = append(lines, line)

@@ -60,7 +60,8 @@ func TestFilesWithoutTextAreRefused(t *testing.T) {
 		"half a UTF-16 block": {write(t, []byte("\xff\xfe\x00")), "", nil},
 	} {
 		value, err := textfile.Value(c.file)
-		if err == nil && c.want != "" || err != nil && !strings.Contains(err.Error(), c.want) || c.is != nil && !errors.Is(err, c.is) {
+		lacksError, hasOtherText := err == nil && c.want != "", err != nil && !strings.Contains(err.Error(), c.want)
+		if isOtherError := c.is != nil && !errors.Is(err, c.is); lacksError || hasOtherText || isOtherError {
 			t.Errorf("%s: returns %q, %v; want %q", name, value, err, c.want)
 		}
 	}

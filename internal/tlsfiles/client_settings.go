@@ -50,7 +50,7 @@ func (s Settings) WithEnvironment(getenv func(name string) string) (Settings, er
 			*x.value = variable(x.name)
 		}
 	}
-	if s.TLS == "" && (s.CA != "" || s.ServerName != "" || s.Cert != "" || s.Key != "") {
+	if impliesTLS := s.CA != "" || s.ServerName != "" || s.Cert != "" || s.Key != ""; s.TLS == "" && impliesTLS {
 		s.TLS = "true"
 	}
 	return s.withSDKVariables(variable)
@@ -101,8 +101,7 @@ func (s Settings) CleartextWarning(addrs []string) string {
 // OnLoopback reports whether an address of the form host:port is a loopback address.
 func OnLoopback(addr string) bool {
 	host, _, err := net.SplitHostPort(addr)
-	ip := net.ParseIP(host)
-	return err == nil && (host == "localhost" || ip != nil && ip.IsLoopback())
+	return err == nil && (host == "localhost" || net.ParseIP(host).IsLoopback())
 }
 
 // Config returns a function for [Credentials] and [Transport], or nil if TLS is off. The function loads the files again

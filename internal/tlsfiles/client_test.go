@@ -109,7 +109,7 @@ func TestHTTPOverTLS(t *testing.T) {
 				t.Fatal(err)
 			}
 			body, err := get(t, tlsfiles.Transport(config), tlsfiles.Scheme(config)+"://"+l.Addr().String())
-			if (err == nil) != (c.want == "") || err != nil && !strings.Contains(err.Error(), c.want) || err == nil && body != "served" {
+			if (err == nil) != (c.want == "") || (err != nil && !strings.Contains(err.Error(), c.want)) || (err == nil && body != "served") {
 				t.Errorf("got %q, %v; want %q", body, err, c.want)
 			}
 		})

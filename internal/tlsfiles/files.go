@@ -123,7 +123,10 @@ func validityPeriod(p tls.Certificate) (from, until time.Time) {
 	var last *x509.Certificate
 	for _, raw := range p.Certificate {
 		c, err := x509.ParseCertificate(raw)
-		if err != nil || last != nil && (!hasIssued(c, last) || hasIssued(c, c)) {
+		if err != nil {
+			break
+		}
+		if endsChain := last != nil && (!hasIssued(c, last) || hasIssued(c, c)); endsChain {
 			break
 		}
 		if c.NotBefore.After(from) {

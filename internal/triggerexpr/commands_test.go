@@ -62,7 +62,7 @@ func TestEveryCommandThatStartsRunsGetsItsKeys(t *testing.T) {
 		needsVerdict := contains(kind.Message(), &limpetv1.Verdict{}, map[protoreflect.FullName]bool{})
 		row, listed := rows[kind.Name()]
 		if row.arguments == nil {
-			if needsVerdict || fsm.TraitsOf(cmd).Runs && !listed {
+			if needsVerdict || (fsm.TraitsOf(cmd).Runs && !listed) {
 				t.Errorf("the command %s starts runs, but has no row with arguments in this test", kind.Name())
 			}
 			continue

@@ -122,7 +122,7 @@ func TestKeysOfConcurrencyLimits(t *testing.T) {
 		var evaluator triggerexpr.Evaluator
 		evaluator.Fill(m.View, cmd)
 		got := spec.GetVerdict()
-		if fmt.Sprint(got.GetLimits()) != fmt.Sprint(c.want) || got != nil && got.GetVersionId() != version || (got != nil) != (c.want != nil || c.key != "") {
+		if fmt.Sprint(got.GetLimits()) != fmt.Sprint(c.want) || (got != nil && got.GetVersionId() != version) || (got != nil) != (c.want != nil || c.key != "") {
 			t.Errorf("limits %v: got %v, want keys %q", c.limits, got, c.want)
 		}
 		if cmd.GetRemember() != (c.key != "") { // nodes must remember the answer only if there is an idempotency key, because this needs memory

@@ -35,7 +35,7 @@ func (l *List) Add(origin string) error {
 	switch {
 	case port == "*":
 		port = `(?::\d+)?`
-	case port == "" || scheme == "http" && port == "80" || scheme == "https" && port == "443": // browsers leave these ports out
+	case port == "", scheme == "http" && port == "80", scheme == "https" && port == "443": // browsers leave these ports out
 		port = ""
 	default:
 		port = ":" + port

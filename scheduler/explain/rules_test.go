@@ -110,7 +110,7 @@ func TestExplanationsMatchStateMachine(t *testing.T) {
 				}
 				continue
 			}
-			if waits != (e.GetPrimary() != "") || waits && (e.GetPrimary() == "NONE" || e.GetReasons()[0].GetSummary() == "") {
+			if waits != (e.GetPrimary() != "") || (waits && (e.GetPrimary() == "NONE" || e.GetReasons()[0].GetSummary() == "")) {
 				rt.Fatalf("%s of %s is %s, but its primary reason is %q", v.Task(task).Name, s.NameOf(string(task.Run)), task.Status, e.GetPrimary())
 			}
 			if waits {

@@ -183,7 +183,7 @@ func TestLocationErrorsHideSecrets(t *testing.T) {
 		"s3://UPPER_case?endpoint=https://minio.example.org:9k": "https://HOST",
 	} {
 		_, err := bucket.Open(bucket.Config{Location: location, Getenv: func(string) string { return "" }})
-		if (err == nil) != (want == "") || err != nil && (!strings.Contains(err.Error(), want) || strings.Contains(err.Error(), "hu")) {
+		if (err == nil) != (want == "") || (err != nil && (!strings.Contains(err.Error(), want) || strings.Contains(err.Error(), "hu"))) {
 			t.Errorf("%s: got error %v, want %q", location, err, want)
 		}
 		if shown := bucket.Redact(location); strings.Contains(shown, "hu") && !strings.Contains(location, "endpoint") {

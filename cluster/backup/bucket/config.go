@@ -89,7 +89,8 @@ func (c *Config) parseLocation() (*location, error) {
 
 func parseEndpoint(text string, insecure bool) (*url.URL, error) {
 	u, err := url.Parse(text)
-	if err != nil || u.Scheme != "https" && u.Scheme != "http" || u.Host == "" || u.User != nil || strings.Trim(u.Path, "/") != "" || u.RawQuery != "" {
+	isHTTP := err == nil && (u.Scheme == "https" || u.Scheme == "http")
+	if !isHTTP || u.Host == "" || u.User != nil || strings.Trim(u.Path, "/") != "" || u.RawQuery != "" {
 		return nil, errors.New("the endpoint must be https://HOST or https://HOST:PORT")
 	}
 	if u.Scheme == "http" && !insecure && !tlsfiles.OnLoopback(net.JoinHostPort(u.Hostname(), "80")) {
@@ -155,7 +156,8 @@ type regionlessTransport struct{ http.RoundTripper }
 // RoundTrip implements [http.RoundTripper].
 func (t regionlessTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 	res, err := t.RoundTripper.RoundTrip(r)
-	if err != nil || !r.URL.Query().Has("location") || res.StatusCode != http.StatusNotImplemented && res.StatusCode != http.StatusMethodNotAllowed {
+	isUnsupported := err == nil && (res.StatusCode == http.StatusNotImplemented || res.StatusCode == http.StatusMethodNotAllowed)
+	if !isUnsupported || !r.URL.Query().Has("location") {
 		return res, err //nolint:wrapcheck // returned unchanged
 	}
 	_ = res.Body.Close()

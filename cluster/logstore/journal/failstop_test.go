@@ -31,7 +31,7 @@ func TestFailStopRefusesWritesAfterAnInputOutputError(t *testing.T) {
 			"a vote":     func() error { return failStop.Set([]byte("vote"), nil) },
 			"a term":     func() error { return failStop.SetUint64([]byte("term"), 1) },
 		} {
-			if err := write(); errors.Is(err, c.err) != c.latches || !c.latches && err != nil {
+			if err := write(); errors.Is(err, c.err) != c.latches || (!c.latches && err != nil) {
 				t.Errorf("%s after %v: got error %v", what, c.err, err)
 			}
 		}

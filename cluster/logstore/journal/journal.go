@@ -383,7 +383,8 @@ func (s *Store) FirstIndex() (uint64, error) {
 		if again, _ := s.indexBounds(); again != first && err == nil {
 			continue // entries were moved to the backend in the meantime
 		}
-		if err != nil || index == 0 || first != 0 && first < index {
+		backendIsEmpty, journalBeginsEarlier := index == 0, first != 0 && first < index
+		if err != nil || backendIsEmpty || journalBeginsEarlier {
 			return first, err
 		}
 		return index, nil

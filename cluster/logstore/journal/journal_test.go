@@ -115,7 +115,7 @@ func (d *simulatedFile) Name() string { return "disk" }
 func (d *simulatedFile) crash() {
 	part := d.machine.faults.IntN(3)
 	for _, s := range d.dirty {
-		if part == 2 || part == 1 && d.machine.faults.IntN(2) == 0 {
+		if part == 2 || (part == 1 && d.machine.faults.IntN(2) == 0) {
 			copy(d.durable[s*sectorSize:(s+1)*sectorSize], d.content[s*sectorSize:(s+1)*sectorSize])
 		}
 	}
@@ -134,7 +134,7 @@ func (b simulatedBackend) change(do func()) error {
 	}
 	late := b.faults.IntN(2) == 0 // a failed write may take effect
 	power, fails := b.countStep(), b.currentStepFails()
-	if power && !fails || late {
+	if (power && !fails) || late {
 		do()
 	}
 	switch {
@@ -442,7 +442,7 @@ func TestDamagedFramesAreDetected(t *testing.T) {
 		_, err := New([Files]File{d, w.disks[1-s.currentFile]}, testSize, simulatedBackend{newSimulatedMachine(2)})
 		d.content[c.at] ^= 1
 		copy(d.content, d.durable)
-		if (err == nil) != (c.want == "") || err != nil && (!errors.Is(err, ErrDamaged) || !strings.Contains(err.Error(), c.want)) {
+		if (err == nil) != (c.want == "") || (err != nil && (!errors.Is(err, ErrDamaged) || !strings.Contains(err.Error(), c.want))) {
 			t.Errorf("a change at %d: got error %v, want %q", c.at, err, c.want)
 		}
 	}

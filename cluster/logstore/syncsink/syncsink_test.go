@@ -165,7 +165,7 @@ func TestMetadataIsComparedWithItsChecksum(t *testing.T) {
 		if err := c.change(dir); err != nil {
 			t.Fatal(err)
 		}
-		if _, err := Open(store.Dir, 2, hclog.NewNullLogger()); errors.Is(err, ErrDamaged) != c.damaged || !c.damaged && err != nil {
+		if _, err := Open(store.Dir, 2, hclog.NewNullLogger()); errors.Is(err, ErrDamaged) != c.damaged || (!c.damaged && err != nil) {
 			t.Errorf("%s: got error %v", name, err)
 		}
 	}

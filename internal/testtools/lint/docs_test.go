@@ -217,7 +217,8 @@ func brokenLink(repo fs.FS, name, link string) string {
 		return ""
 	}
 	for _, line := range proseLines(repo, target) {
-		if m := heading.FindStringSubmatch(line); m != nil && slug(m[1]) == anchor || strings.Contains(line, `id="`+anchor+`"`) {
+		m := heading.FindStringSubmatch(line)
+		if isHeading := m != nil && slug(m[1]) == anchor; isHeading || strings.Contains(line, `id="`+anchor+`"`) {
 			return ""
 		}
 	}

@@ -152,7 +152,7 @@ func TestLayersRuleFindsMistakes(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			got := strings.Join(checkLayers([]pkg{c.p}), "\n")
-			if c.want == "" && got != "" || !strings.Contains(got, c.want) {
+			if (c.want == "" && got != "") || !strings.Contains(got, c.want) {
 				t.Errorf("got %q, want %q", got, c.want)
 			}
 		})

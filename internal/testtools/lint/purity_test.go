@@ -163,7 +163,7 @@ func (p *purityChecker) checkImports(f *ast.File) {
 		got, _ := strconv.Unquote(spec.Path.Value)
 		ok := strings.HasPrefix(got, module+"/") || slices.ContainsFunc(p.allowedImports, func(a string) bool {
 			base, below := strings.CutSuffix(a, "/...")
-			return got == base || below && strings.HasPrefix(got, base+"/")
+			return got == base || (below && strings.HasPrefix(got, base+"/"))
 		})
 		if !ok {
 			// Imports can't have exceptions.
@@ -279,7 +279,7 @@ func (p *purityChecker) qualifiedName(e ast.Expr) string {
 func (p *purityChecker) report(pos token.Pos, text string) {
 	at := p.fset.Position(pos)
 	for _, h := range p.exceptions {
-		if h.line == at.Line || h.onOwnLine && h.line+1 == at.Line {
+		if isOnLineAbove := h.onOwnLine && h.line+1 == at.Line; h.line == at.Line || isOnLineAbove {
 			h.isNeeded = true
 			return
 		}

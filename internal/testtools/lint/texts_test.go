@@ -79,7 +79,7 @@ func checkTexts(s source, sentences map[string]bool) (out []finding) {
 			if !ok || !slices.Contains(textFunctions, f.Sel.Name) {
 				return true
 			}
-			if p, ok := f.X.(*ast.Ident); !ok || p.Name != "strings" && p.Name != "bytes" {
+			if p, ok := f.X.(*ast.Ident); !ok || (p.Name != "strings" && p.Name != "bytes") {
 				return true
 			}
 			for _, arg := range n.Args {

@@ -54,7 +54,7 @@ func findTransitions(s source) (out []finding) {
 			}
 		case *ast.SelectorExpr:
 			name := n.Sel.Name
-			if slices.Contains(transitionCalls, name) || selects(n.X, "limits") && !slices.Contains(limiterInputs, name) {
+			if tellsLimiter := selects(n.X, "limits") && !slices.Contains(limiterInputs, name); slices.Contains(transitionCalls, name) || tellsLimiter {
 				report(n, name+" is used")
 			}
 		}

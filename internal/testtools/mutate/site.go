@@ -137,7 +137,8 @@ func (f *siteFinder) containsCall(n ast.Expr) (found bool) {
 	ast.Inspect(n, func(n ast.Node) bool {
 		if c, ok := n.(*ast.CallExpr); ok {
 			fun := f.pkg.TypesInfo.Types[c.Fun]
-			found = found || !fun.IsType() && !fun.IsBuiltin()
+			isFunction := !fun.IsType() && !fun.IsBuiltin()
+			found = found || isFunction
 		}
 		return !found
 	})

@@ -148,7 +148,7 @@ func TestAStepFailsWithoutTheStateOfItsRun(t *testing.T) {
 		{"another worker had it, SOFT", a, 5, "b", false, ""},
 	} {
 		err := do(c.p, c.step, c.from, c.hard)
-		if c.want == "" && err != nil || c.want != "" && (err == nil || !strings.Contains(err.Error(), c.want)) {
+		if (c.want == "" && err != nil) || (c.want != "" && (err == nil || !strings.Contains(err.Error(), c.want))) {
 			t.Errorf("%s: %v", c.name, err)
 		}
 	}

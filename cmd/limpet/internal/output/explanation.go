@@ -124,7 +124,9 @@ func WorkerStatus(w *limpetv1.WorkerInfo) string { return cmp.Or(w.GetStatus(), 
 
 // WorkerMode returns the mode of a worker, or "-" if its lease has ended and the mode adds nothing to the status.
 func WorkerMode(w *limpetv1.WorkerInfo) string {
-	if w.GetMode() == "" || w.GetLease() == "lost" && w.GetMode() == "active" || w.GetStatus() == "drained" && w.GetMode() == "draining" {
+	wasLostWhileActive := w.GetLease() == "lost" && w.GetMode() == "active"
+	hasFinishedDrain := w.GetStatus() == "drained" && w.GetMode() == "draining"
+	if w.GetMode() == "" || wasLostWhileActive || hasFinishedDrain {
 		return "-"
 	}
 	if w.GetMode() == "draining" && w.GetDrained() {

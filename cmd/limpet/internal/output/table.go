@@ -105,7 +105,7 @@ func (s Style) showsColumn(marks string, column int, rows [][]string) bool {
 	case "*":
 		return (s.Wide || s.IsFitted()) && isUsed()
 	case "+*":
-		return s.Wide || s.IsFitted() && isUsed()
+		return s.Wide || (s.IsFitted() && isUsed())
 	}
 	return true
 }

@@ -121,7 +121,8 @@ func (s *scanner) addFile(in folder, path string, isInWatchedFolder bool) {
 	if in.byNames {
 		isSelected = !isHidden(name) && matchesAny(s.names, name)
 	}
-	isOfInterest := isSelected || isInWatchedFolder && isResource(name)
+	isWatchedResource := isInWatchedFolder && isResource(name)
+	isOfInterest := isSelected || isWatchedResource
 	if !isOfInterest || s.files[path].isWatched {
 		return
 	}

@@ -80,7 +80,8 @@ func (s snapshot) changesSince(before snapshot) (changes []change) {
 	for path, now := range s.files {
 		old, existed := before.files[path]
 		areHashed := old.hash != "" && now.hash != ""
-		hasChanged := existed && (!now.hasSameTimeAndSize(old) || areHashed && old.hash != now.hash)
+		hasOtherHash := areHashed && old.hash != now.hash
+		hasChanged := existed && (!now.hasSameTimeAndSize(old) || hasOtherHash)
 		if isNew := !existed && !before.hasLeftOut(path); !isNew && !hasChanged {
 			continue
 		}

@@ -129,7 +129,8 @@ func (w *watcher) changes() []string {
 		inCall := w.calls.wasBusyAt(c.at)
 		inStart := !inCall && w.startCount > 0 && w.start.contains(c.at)
 		if !c.isWatched {
-			mayBeOutput := inStart || inCall && !isSource(filepath.Base(c.path))
+			mayBeOutputOfCall := inCall && !isSource(filepath.Base(c.path))
+			mayBeOutput := inStart || mayBeOutputOfCall
 			if !mayBeOutput && !c.isDeleted {
 				unwatched = append(unwatched, c.path)
 			}

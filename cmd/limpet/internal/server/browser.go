@@ -44,7 +44,8 @@ func (s *Settings) checkBrowser() error {
 		return nil
 	}
 	u, err := url.Parse(s.BrowserURL)
-	if err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Host == "" || u.User != nil || strings.ContainsAny(s.BrowserURL, "?#") {
+	isHTTP := err == nil && (u.Scheme == "http" || u.Scheme == "https")
+	if !isHTTP || u.Host == "" || u.User != nil || strings.ContainsAny(s.BrowserURL, "?#") {
 		return s.invalidSetting("browser-url", s.BrowserURL, "must be a URL with http or https, and without a user or a query, such as https://live.example.com")
 	}
 	s.BrowserURL = strings.TrimRight(s.BrowserURL, "/")

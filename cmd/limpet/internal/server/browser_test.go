@@ -32,8 +32,11 @@ func TestSettingsOfThePortForBrowsers(t *testing.T) {
 		if err == nil {
 			err = s.check()
 		}
-		if c.wrongSetting != "" && (err == nil || !strings.Contains(err.Error(), "setting "+c.wrongSetting+" is")) ||
-			c.wrongSetting == "" && (err != nil || s.BrowserURL != c.url) {
+		isRight := err == nil && s.BrowserURL == c.url
+		if c.wrongSetting != "" {
+			isRight = err != nil && strings.Contains(err.Error(), "setting "+c.wrongSetting+" is")
+		}
+		if !isRight {
 			t.Errorf("%q: got the URL %q and the error %v", c.file, s.BrowserURL, err)
 		}
 	}

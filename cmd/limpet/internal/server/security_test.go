@@ -131,7 +131,7 @@ func TestWarningForReadableClusterKey(t *testing.T) {
 				}
 			}
 			got := strings.Join(s.securityWarnings(), "\n")
-			if c.want == "" && got != "" || !strings.Contains(got, c.want) {
+			if (c.want == "" && got != "") || !strings.Contains(got, c.want) {
 				t.Errorf("warns %q, want %q", got, c.want)
 			}
 			if strings.Contains(got, testClusterKey) {

@@ -276,7 +276,8 @@ func (s *Settings) Format(withDefaults bool) []byte {
 	var out strings.Builder
 	known := knownSettings()
 	s.flags.VisitAll(func(fl *pflag.Flag) {
-		if !known[fl.Name] || !withDefaults && s.valueSources[fl.Name] == "" {
+		isShown := withDefaults || s.valueSources[fl.Name] != ""
+		if !known[fl.Name] || !isShown {
 			return
 		}
 		value := fl.Value.String()

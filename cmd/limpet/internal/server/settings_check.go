@@ -129,7 +129,15 @@ func (s *Settings) checkAddresses() error {
 func listensOn(listenHost, host string) bool {
 	ip := net.ParseIP(host)
 	v6 := ip != nil && ip.To4() == nil
-	return listenHost == host || configcheck.IsUnspecified(listenHost) && (v6 || listenHost != "::") && (!v6 || listenHost != "0.0.0.0")
+	switch listenHost {
+	case host:
+		return true
+	case "::":
+		return v6
+	case "0.0.0.0":
+		return !v6
+	}
+	return configcheck.IsUnspecified(listenHost)
 }
 
 func (s *Settings) checkLimits() error {

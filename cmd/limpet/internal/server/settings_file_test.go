@@ -95,7 +95,7 @@ func TestSettingsFilesOfEarlierReleasesAreRead(t *testing.T) {
 			if got := s.flags.Lookup(c.setting).Value.String(); got != c.want {
 				t.Errorf("%s is %q, want %q", c.setting, got, c.want)
 			}
-			if got := strings.Join(s.Warnings, "\n"); !strings.Contains(got, c.warning) || c.warning == "" && got != "" {
+			if got := strings.Join(s.Warnings, "\n"); !strings.Contains(got, c.warning) || (c.warning == "" && got != "") {
 				t.Errorf("got the warnings %q, want %q", got, c.warning)
 			}
 		})
