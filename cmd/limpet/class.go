@@ -13,6 +13,7 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/cmd/limpet/internal/output"
 	"github.com/limpet-dev/limpet/fsm/say"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 )
 
 // lacksCallsNote is printed if a node has reached its limits for the statistics of classes.
@@ -254,13 +255,9 @@ func formatExactMillis(ms float64) string {
 	return formatSeconds(ms / 1000)
 }
 
+// formatBytes is like [clusterapi.Size], but short enough for the cell of a table, as in 12MiB.
 func formatBytes(n int64) string {
-	size, unit := float64(n), ""
-	for _, larger := range []string{"KiB", "MiB", "GiB"} {
-		if size >= 1024 {
-			size, unit = size/1024, larger
-		}
-	}
+	size, unit := clusterapi.ScaleBytes(float64(n), "KiB", "MiB", "GiB")
 	if unit == "" {
 		return fmt.Sprint(n, "B")
 	}

@@ -122,3 +122,25 @@ func limitNote(listed int, limit int32) string {
 	}
 	return "... the list has reached its limit; to look for more, raise --limit"
 }
+
+// listPage is a node's answer with a part of a list.
+type listPage interface {
+	GetMore() bool
+	GetNext() string
+}
+
+// fetchAllPages returns the items of all pages of a list. It calls fetch with the cursor of each page, which is empty for
+// the first one.
+func fetchAllPages[P listPage, T any](fetch func(cursor string) (P, error), itemsOf func(P) []T) (out []T, err error) {
+	for cursor := ""; ; {
+		page, err := fetch(cursor)
+		if err != nil {
+			return nil, err
+		}
+		out = append(out, itemsOf(page)...)
+		if next := page.GetNext(); !page.GetMore() || next == "" || next == cursor {
+			return out, nil
+		}
+		cursor = page.GetNext()
+	}
+}

@@ -117,19 +117,11 @@ func (p *workerPins) acceptsTasks() bool {
 	return p.Info.GetLease() == "live" && p.Info.GetMode() == "active"
 }
 
-// listAllPins returns all pins, sorted by worker. Like [listAllWorkers], it may need several calls.
-func listAllPins(ctx context.Context, a limpetv1.AdminClient) (out []*limpetv1.PinInfo, err error) {
-	for req := (&limpetv1.ListPinsRequest{}); ; {
-		page, err := a.ListPins(ctx, req)
-		if err != nil {
-			return nil, err
-		}
-		out = append(out, page.GetPins()...)
-		if next := page.GetNext(); !page.GetMore() || next == "" || next == req.GetCursor() {
-			return out, nil
-		}
-		req.Cursor = page.GetNext()
-	}
+// listAllPins returns all pins, sorted by worker.
+func listAllPins(ctx context.Context, a limpetv1.AdminClient) ([]*limpetv1.PinInfo, error) {
+	return fetchAllPages(func(cursor string) (*limpetv1.ListPinsResponse, error) {
+		return a.ListPins(ctx, &limpetv1.ListPinsRequest{Cursor: cursor})
+	}, (*limpetv1.ListPinsResponse).GetPins)
 }
 
 // listWorkersWithPins returns all workers with their pins. The workers with the most pins come first.

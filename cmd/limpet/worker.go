@@ -316,18 +316,9 @@ func (f *workerFilter) list(ctx context.Context, a limpetv1.AdminClient, all boo
 	return workers, "", nil
 }
 
-// listAllWorkers returns all workers, sorted by ID. It needs several calls if there are many, because a node returns a
-// limited number of workers per call.
-func listAllWorkers(ctx context.Context, a limpetv1.AdminClient) (out []*limpetv1.WorkerInfo, err error) {
-	for req := (&limpetv1.ListWorkersRequest{}); ; {
-		page, err := a.ListWorkers(ctx, req)
-		if err != nil {
-			return nil, err
-		}
-		out = append(out, page.GetWorkers()...)
-		if next := page.GetNext(); !page.GetMore() || next == "" || next == req.GetCursor() {
-			return out, nil
-		}
-		req.Cursor = page.GetNext()
-	}
+// listAllWorkers returns all workers, sorted by ID.
+func listAllWorkers(ctx context.Context, a limpetv1.AdminClient) ([]*limpetv1.WorkerInfo, error) {
+	return fetchAllPages(func(cursor string) (*limpetv1.ListWorkersResponse, error) {
+		return a.ListWorkers(ctx, &limpetv1.ListWorkersRequest{Cursor: cursor})
+	}, (*limpetv1.ListWorkersResponse).GetWorkers)
 }

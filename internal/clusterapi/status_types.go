@@ -139,13 +139,21 @@ type Memory struct {
 
 // Size returns a number of bytes with a unit, such as 1.5 GiB.
 func Size(bytes uint64) string {
-	const step = 1024
-	if bytes < step {
+	value, unit := ScaleBytes(float64(bytes), "KiB", "MiB", "GiB", "TiB", "PiB", "EiB")
+	if unit == "" {
 		return fmt.Sprintf("%d bytes", bytes)
 	}
-	value, unit := float64(bytes)/step, 0
-	for units := "KMGTPE"; value >= step && unit < len(units)-1; unit++ {
-		value /= step
+	return fmt.Sprintf("%.1f %s", value, unit)
+}
+
+// ScaleBytes converts a number of bytes to the largest unit of which it has at least one. units are the names of the powers
+// of 1024, in order. For less than 1024 bytes, unit is "".
+func ScaleBytes(bytes float64, units ...string) (value float64, unit string) {
+	value = bytes
+	for _, larger := range units {
+		if value >= 1024 {
+			value, unit = value/1024, larger
+		}
 	}
-	return fmt.Sprintf("%.1f %ciB", value, "KMGTPE"[unit])
+	return value, unit
 }
