@@ -47,7 +47,7 @@ func (n *Node) answerStatus(ctx context.Context, r *limpetv1.NodeStatusRequest) 
 }
 
 // hashState returns the hash of a state, or "" if this node is too busy. The hash keeps its permit until it is complete,
-// because the leader holds back commands while it compares the states.
+// because the leader delays commands while it compares the states.
 func (n *Node) hashState(ctx context.Context, at *group.Applied) (hash string) {
 	_ = n.withPermitForPeer(ctx, maxHashWait, func(ctx context.Context) {
 		hash = fmt.Sprintf("%016x", at.Hash())

@@ -321,14 +321,14 @@ func (n *Node) Propose(ctx context.Context, cmd fsm.Command) (fsm.Result, error)
 	return n.ProposeWithin(ctx, forward.Forever, cmd)
 }
 
-// ProposeWithin is like Propose, but waits only for the duration hold. If several callers wait for the same command,
-// the longest hold applies to all of them. This is cheaper than a context with a timeout.
-func (n *Node) ProposeWithin(ctx context.Context, hold time.Duration, cmd fsm.Command) (fsm.Result, error) {
+// ProposeWithin is like Propose, but waits only for maxWait. If several callers wait for the same command,
+// the longest wait applies to all of them. This is cheaper than a context with a timeout.
+func (n *Node) ProposeWithin(ctx context.Context, maxWait time.Duration, cmd fsm.Command) (fsm.Result, error) {
 	return n.evaluator.Propose(ctx, n.View, cmd, func(cmd fsm.Command) (fsm.Result, error) {
 		if no := n.nodes.CheckLevel(cmd); no != nil { // the results of the expressions may need a feature, such as sticky keys
 			return fsm.Result{Refusal: no}, nil //nolint:nilerr // the refusal is part of the result
 		}
-		return n.forwarder.Propose(ctx, hold, cmd)
+		return n.forwarder.Propose(ctx, maxWait, cmd)
 	})
 }
 

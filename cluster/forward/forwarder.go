@@ -96,7 +96,7 @@ type Config struct {
 // # Steps
 //
 //  1. Propose gives the command a request id, encodes it, and adds it to the pending commands. Callers with the same
-//     request id share one command. The start report of a task is held back briefly; see [reportPairing].
+//     request id share one command. The start report of a task is delayed briefly; see [reportPairing].
 //  2. Run finds the current route to the leader, and sends the unsent commands in batches.
 //  3. The leader returns only refusals, which HandleRefusal processes. Results don't cross the network.
 //  4. This node applies the entry and calls Answer, which wakes the callers. So callers can read their own writes.

@@ -160,14 +160,14 @@ func TestCommandsAreResentUntilTheyAreAnswered(t *testing.T) {
 func TestProposeWaitsNoLongerThanMaxWait(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := New(Config{Find: noRoute, ResendAfter: time.Second, MaxWaiting: 2})
-		for _, hold := range []time.Duration{3 * time.Second, 0, -time.Second} {
+		for _, maxWait := range []time.Duration{3 * time.Second, 0, -time.Second} {
 			began := time.Now()
-			_, err := f.Propose(context.Background(), hold, newCancel())
+			_, err := f.Propose(context.Background(), maxWait, newCancel())
 			if !errors.Is(err, clusterapi.ErrUnavailable) || !errors.Is(err, context.DeadlineExceeded) {
-				t.Errorf("maximum %s: got error %v", hold, err)
+				t.Errorf("maximum %s: got error %v", maxWait, err)
 			}
-			if took := time.Since(began); took != max(0, hold) || len(f.pending.byID) != 0 {
-				t.Errorf("maximum %s: got an error after %s, and %d waiting commands; want an error after the maximum, and none", hold, took, len(f.pending.byID))
+			if took := time.Since(began); took != max(0, maxWait) || len(f.pending.byID) != 0 {
+				t.Errorf("maximum %s: got an error after %s, and %d waiting commands; want an error after the maximum, and none", maxWait, took, len(f.pending.byID))
 			}
 		}
 		f.pending.unsent = nil
@@ -186,18 +186,18 @@ func TestEachCallExpiresAtItsTime(t *testing.T) {
 		f := New(Config{Find: noRoute, ResendAfter: time.Second, MaxWaiting: 100})
 		began := time.Now()
 		var calls sync.WaitGroup
-		call := func(cmd fsm.Command, hold, want time.Duration) {
+		call := func(cmd fsm.Command, maxWait, want time.Duration) {
 			calls.Go(func() {
-				_, err := f.Propose(t.Context(), hold, cmd)
+				_, err := f.Propose(t.Context(), maxWait, cmd)
 				if took := time.Since(began); took != want || !errors.Is(err, context.DeadlineExceeded) {
-					t.Errorf("a call with the maximum %s returned after %s, want %s: %v", hold, took, want, err)
+					t.Errorf("a call with the maximum %s returned after %s, want %s: %v", maxWait, took, want, err)
 				}
 			})
 			synctest.Wait()
 		}
 		for _, s := range []int{7, 3, 5, 1, 9, 3} {
-			hold := time.Duration(s) * time.Second
-			call(newCancel(), hold, hold)
+			maxWait := time.Duration(s) * time.Second
+			call(newCancel(), maxWait, maxWait)
 		}
 		shared := newCancel()
 		call(shared, 2*time.Second, 8*time.Second)
@@ -210,11 +210,11 @@ func TestEachCallExpiresAtItsTime(t *testing.T) {
 		}
 		unbounded, unboundedToo := newCancel(), newCancel()
 		for _, c := range []struct {
-			cmd  fsm.Command
-			hold time.Duration
+			cmd     fsm.Command
+			maxWait time.Duration
 		}{{unbounded, time.Second}, {unbounded, Forever}, {unboundedToo, Forever}, {unboundedToo, time.Second}} {
 			calls.Go(func() {
-				if _, err := f.Propose(t.Context(), c.hold, c.cmd); !errors.Is(err, clusterapi.ErrUnavailable) || time.Since(began) < time.Hour {
+				if _, err := f.Propose(t.Context(), c.maxWait, c.cmd); !errors.Is(err, clusterapi.ErrUnavailable) || time.Since(began) < time.Hour {
 					t.Errorf("a call that shares a command with an unlimited one returned after %s: %v", time.Since(began), err)
 				}
 			})
@@ -233,12 +233,12 @@ func TestCallsThatExpireTogetherAreHandledTogether(t *testing.T) {
 		f := New(Config{Find: noRoute, ResendAfter: time.Second, MaxWaiting: 1000})
 		began, ends := time.Now(), make(chan time.Duration, 100)
 		for i := range cap(ends) {
-			hold := time.Second + time.Duration(i)*time.Millisecond
+			maxWait := time.Second + time.Duration(i)*time.Millisecond
 			go func() {
-				_, _ = f.Propose(t.Context(), hold, newCancel())
+				_, _ = f.Propose(t.Context(), maxWait, newCancel())
 				took := time.Since(began)
-				if took < hold || took > hold+expiryInterval {
-					t.Errorf("a call with the maximum %s returned after %s", hold, took)
+				if took < maxWait || took > maxWait+expiryInterval {
+					t.Errorf("a call with the maximum %s returned after %s", maxWait, took)
 				}
 				ends <- took
 			}()

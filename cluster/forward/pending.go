@@ -26,7 +26,7 @@ type pendingCommand struct {
 	isFinished   bool            // whether the command was answered or abandoned
 	lastSentAt   time.Time       // when the command was last sent
 	sendCount    int             // how often the command was sent
-	isHeld       bool            // whether it is a start report that is held back, see reportPairing
+	isDelayed    bool            // whether it is a start report that is delayed, see reportPairing
 	mergedReport *pendingCommand // a report that is not sent, because its callers get the answer to this command
 	mergedInto   *pendingCommand // the command whose answer is also the answer to this one
 }
@@ -36,7 +36,7 @@ type pendingCommand struct {
 type pendingCommands struct {
 	byID          map[string]*pendingCommand
 	unsent        []*pendingCommand // commands to send, in order
-	reportPairing reportPairing     // holds back commands that may not need to be sent
+	reportPairing reportPairing     // delays commands that may not need to be sent
 	transmissions []transmission    // the times at which commands were sent, oldest first; may contain ended commands
 	totalBytes    int               // encoded size of all commands in byID
 	endedUnsent   int               // number of ended commands in unsent
@@ -68,9 +68,9 @@ func (t *pendingCommands) add(id string, cmd fsm.Command, data []byte, now time.
 	}
 	t.enqueue(t.reportPairing.releaseStartsBefore(cmd)...)
 	t.register(command)
-	if action == holdBack {
-		// If other reports are held already, the forwarder has set its timer.
-		return command, len(t.reportPairing.heldStarts) == 1
+	if action == sendLater {
+		// If other reports are delayed already, the forwarder has set its timer.
+		return command, len(t.reportPairing.delayedStarts) == 1
 	}
 	if merged != nil {
 		t.unregister(merged)
@@ -261,7 +261,7 @@ func (t *pendingCommands) clearUnsentIfIdle() bool {
 	return true
 }
 
-// enqueueDueReports adds the start reports that were held back for startHoldTime to the list of commands to send.
+// enqueueDueReports adds the start reports that were delayed for startDelay to the list of commands to send.
 func (t *pendingCommands) enqueueDueReports(now time.Time) {
 	t.enqueue(t.reportPairing.releaseDueStarts(now)...)
 }

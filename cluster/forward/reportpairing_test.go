@@ -62,7 +62,7 @@ func TestReportsOfAShortTaskAreMerged(t *testing.T) {
 		name  string
 		cmds  []fsm.Command
 		sends string // commands that were sent within a millisecond after the last of cmds
-		then  string // all commands that were sent, including reports that were held back first
+		then  string // all commands that were sent, including reports that were delayed first
 	}{
 		{"started", []fsm.Command{newStartReport("s", "a", 0)}, "", "s"},
 		{"started and completed", []fsm.Command{newStartReport("s", "a", 0), newCompletionReport("c", "a", 0)}, "c", "c"},
@@ -98,7 +98,7 @@ func TestReportsOfAShortTaskAreMerged(t *testing.T) {
 				if sent := to.sentIDs(); sent != c.sends {
 					t.Errorf("got %q at once, want %q", sent, c.sends)
 				}
-				time.Sleep(startHoldTime)
+				time.Sleep(startDelay)
 				synctest.Wait()
 				if sent := to.sentIDs(); sent != c.then {
 					t.Errorf("got %q in total, want %q", sent, c.then)
@@ -121,19 +121,19 @@ func TestReportsOfAShortTaskAreMerged(t *testing.T) {
 	}
 }
 
-// Earlier reports must not extend the time for which a start report is held.
-func TestEachStartReportIsHeldForTheSameTime(t *testing.T) {
+// Earlier reports must not extend the time for which a start report is delayed.
+func TestEachStartReportIsDelayedForTheSameTime(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f, to, ctx := startForwarder(t)
 		time.Sleep(time.Millisecond)
 		for _, id := range []string{"a", "b", "c", "d"} {
 			go func() { _, _ = f.Propose(ctx, Forever, newStartReport(id, id, 0)) }()
-			time.Sleep(startHoldTime)
+			time.Sleep(startDelay)
 			synctest.Wait()
 			if sent := to.sentIDs(); !strings.HasSuffix(sent, id) {
-				t.Errorf("after %s got %q, want %s at the end", startHoldTime, sent, id)
+				t.Errorf("after %s got %q, want %s at the end", startDelay, sent, id)
 			}
-			time.Sleep(startHoldTime)
+			time.Sleep(startDelay)
 		}
 	})
 }
@@ -143,9 +143,9 @@ func TestMergedReportIsSentWhenTheOtherIsAbandoned(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f, to, ctx := startForwarder(t)
 		got := make(chan error, 2)
-		ask := func(ctx context.Context, hold time.Duration, cmd fsm.Command) {
+		ask := func(ctx context.Context, maxWait time.Duration, cmd fsm.Command) {
 			go func() {
-				_, err := f.Propose(ctx, hold, cmd)
+				_, err := f.Propose(ctx, maxWait, cmd)
 				got <- err
 			}()
 			synctest.Wait()
@@ -157,7 +157,7 @@ func TestMergedReportIsSentWhenTheOtherIsAbandoned(t *testing.T) {
 		if err := <-got; err == nil {
 			t.Error("the cancelled call returned no error")
 		}
-		time.Sleep(startHoldTime)
+		time.Sleep(startDelay)
 		synctest.Wait()
 		if sent := to.sentIDs(); sent != "cs" {
 			t.Fatalf("got %q, want cs", sent)
@@ -200,8 +200,8 @@ func TestAbandonedReportsUseNoMemoryWithoutALeader(t *testing.T) {
 		time.Sleep(time.Second)
 		synctest.Wait()
 		f.mu.Lock()
-		if n, m := len(f.pending.reportPairing.heldStarts), len(f.pending.reportPairing.commandByAttempt); n > 0 || m > 1 || len(f.pending.byID) != 1 || len(f.pending.unsent) > 64 {
-			t.Errorf("got %d held reports, %d attempts, %d commands, %d unsent", n, m, len(f.pending.byID), len(f.pending.unsent))
+		if n, m := len(f.pending.reportPairing.delayedStarts), len(f.pending.reportPairing.commandByAttempt); n > 0 || m > 1 || len(f.pending.byID) != 1 || len(f.pending.unsent) > 64 {
+			t.Errorf("got %d delayed reports, %d attempts, %d commands, %d unsent", n, m, len(f.pending.byID), len(f.pending.unsent))
 		}
 		if f.pending.byID["c"].mergedReport != nil {
 			t.Error("an abandoned report is still merged")
@@ -246,7 +246,7 @@ func TestMergedReportsAreNeverLost(t *testing.T) {
 				kind := rapid.SampledFrom([]func(string, string, int32) fsm.Command{newStartReport, newStartReport, newCompletionReport, newFailureReport, newCancellationReport, chunk}).Draw(t, "report")
 				x, _ := w.add(string(rune('a'+n)), kind(string(rune('a'+n)), "a", rapid.Int32Range(0, 1).Draw(t, "attempt")), []byte{1, 2}, at)
 				if rapid.Bool().Draw(t, "bounded") {
-					x.expiresAt = at.Add(time.Duration(rapid.IntRange(0, 20).Draw(t, "hold")) * time.Millisecond)
+					x.expiresAt = at.Add(time.Duration(rapid.IntRange(0, 20).Draw(t, "maxWait")) * time.Millisecond)
 				}
 				all = append(all, x)
 			case 3:
@@ -280,7 +280,7 @@ func TestMergedReportsAreNeverLost(t *testing.T) {
 			}
 			checkPendingCommands(t, &w, open())
 		}
-		at = at.Add(startHoldTime)
+		at = at.Add(startDelay)
 		w.enqueueDueReports(at)
 		sent := map[string]bool{}
 		for batch := w.nextBatch(1<<20, at); len(batch) > 0; batch = w.nextBatch(1<<20, at) {
@@ -297,8 +297,8 @@ func TestMergedReportsAreNeverLost(t *testing.T) {
 			}
 			w.deliverResults([]fsm.Result{{RequestID: id}})
 		}
-		if list := open(); len(list) > 0 || len(w.byID) > 0 || w.totalBytes != 0 || len(w.reportPairing.commandByAttempt) > 0 || len(w.reportPairing.heldStarts) > 0 {
-			t.Fatalf("%d callers got no answer; remaining: %d commands, %d bytes, %d attempts, %d held reports", len(list), len(w.byID), w.totalBytes, len(w.reportPairing.commandByAttempt), len(w.reportPairing.heldStarts))
+		if list := open(); len(list) > 0 || len(w.byID) > 0 || w.totalBytes != 0 || len(w.reportPairing.commandByAttempt) > 0 || len(w.reportPairing.delayedStarts) > 0 {
+			t.Fatalf("%d callers got no answer; remaining: %d commands, %d bytes, %d attempts, %d delayed reports", len(list), len(w.byID), w.totalBytes, len(w.reportPairing.commandByAttempt), len(w.reportPairing.delayedStarts))
 		}
 	})
 }
@@ -322,8 +322,8 @@ func checkPendingCommands(t *rapid.T, w *pendingCommands, open []*pendingCommand
 	for _, x := range w.unsent {
 		switch {
 		case x.isFinished:
-		case !x.isUnsent, x.isHeld:
-			t.Fatalf("%s is in the list of unsent commands; unsent: %v, held: %v", x.id, x.isUnsent, x.isHeld)
+		case !x.isUnsent, x.isDelayed:
+			t.Fatalf("%s is in the list of unsent commands; unsent: %v, delayed: %v", x.id, x.isUnsent, x.isDelayed)
 		case queued[x]:
 			t.Fatalf("%s is in the list of unsent commands twice", x.id)
 		}
@@ -347,12 +347,12 @@ func checkPendingCommands(t *rapid.T, w *pendingCommands, open []*pendingCommand
 			t.Fatalf("attempt %v refers to %s, which does not wait", attempt, x.id)
 		}
 	}
-	held := func(x *pendingCommand) bool {
-		return slices.ContainsFunc(w.reportPairing.heldStarts, func(l heldStart) bool { return l.pendingCommand == x })
+	delayed := func(x *pendingCommand) bool {
+		return slices.ContainsFunc(w.reportPairing.delayedStarts, func(l delayedStart) bool { return l.pendingCommand == x })
 	}
 	for _, x := range open {
-		if x.isHeld && (x.isUnsent || !held(x)) {
-			t.Fatalf("%s is held but not in the list", x.id)
+		if x.isDelayed && (x.isUnsent || !delayed(x)) {
+			t.Fatalf("%s is delayed but not in the list", x.id)
 		}
 	}
 }

@@ -55,7 +55,7 @@ func TestUnpackedSizeIsLimited(t *testing.T) {
 // Like FuzzValues, for the values of the index.
 func FuzzIndexValues(f *testing.F) {
 	f.Add(encodePage([]entry{{Row: runindex.RowOf(newTestRun(1).Run, nil)}, {Row: runindex.Row{Error: "e"}}})[checksumSize:])
-	f.Add(encodeCounts(&runindex.Counts{Failed: 1, Durations: []runindex.Durations{{Class: 3, Runs: 1, Micro: 3}}})[checksumSize:])
+	f.Add(encodeCounts(&runindex.Counts{Failed: 1, Durations: []runindex.Durations{{Bucket: 3, Runs: 1, Micro: 3}}})[checksumSize:])
 	f.Add(indexState{txID: 3}.encode()[checksumSize:])
 	f.Fuzz(func(t *testing.T, body []byte) {
 		value := seal(append(newValue(len(body)), body...))

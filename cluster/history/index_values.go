@@ -34,9 +34,9 @@ const (
 	rowHasRefusal
 )
 
-// refusedClass marks the number of refused calls among the encoded durations. No duration has this class. The entry has no
+// refusedMark marks the number of refused calls among the encoded durations. No duration has this bucket of a histogram. The entry has no
 // runs, so it doesn't change the percentiles in releases up to 0.2.0.
-const refusedClass = math.MaxUint16
+const refusedMark = math.MaxUint16
 
 // entry is a row as the index stores it.
 type entry struct {
@@ -334,13 +334,13 @@ func encodeCounts(c *runindex.Counts) []byte {
 		}
 	}
 	if c.Refused != 0 {
-		value = appendDurations(value, runindex.Durations{Class: refusedClass, Micro: c.Refused})
+		value = appendDurations(value, runindex.Durations{Bucket: refusedMark, Micro: c.Refused})
 	}
 	return seal(value)
 }
 
 func appendDurations(value []byte, d runindex.Durations) []byte {
-	return binary.AppendVarint(binary.AppendVarint(binary.AppendUvarint(value, uint64(d.Class)), d.Runs), d.Micro)
+	return binary.AppendVarint(binary.AppendVarint(binary.AppendUvarint(value, uint64(d.Bucket)), d.Runs), d.Micro)
 }
 
 // decodeCounts overwrites c, and reuses the memory of its durations.
@@ -349,8 +349,8 @@ func decodeCounts(value []byte, c *runindex.Counts) error {
 	c.Completed, c.Failed, c.Cancelled, c.Active, c.Running = d.signed(), d.signed(), d.signed(), d.signed(), d.signed()
 	c.Durations, c.Refused = c.Durations[:0], 0
 	for len(d.rest()) > 0 {
-		next := runindex.Durations{Class: uint16(d.unsigned()), Runs: d.signed(), Micro: d.signed()}
-		if next.Class == refusedClass {
+		next := runindex.Durations{Bucket: uint16(d.unsigned()), Runs: d.signed(), Micro: d.signed()}
+		if next.Bucket == refusedMark {
 			c.Refused = next.Micro
 		} else {
 			c.Durations = append(c.Durations, next)

@@ -60,7 +60,7 @@ func (s *Store) Expire(now time.Time) {
 	}
 }
 
-// removeOldestInMemory removes the oldest runs from a store without a directory when it holds too many. The caller must
+// removeOldestInMemory removes the oldest runs from a store without a directory when it has too many. The caller must
 // hold mu.
 func (s *Store) removeOldestInMemory() {
 	for s.unwrittenBytes > s.maxBytesInMemory() && len(s.unwrittenRuns) > 0 {

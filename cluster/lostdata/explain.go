@@ -51,7 +51,7 @@ func (v *Voter) Explain(hasLeader bool) (why, next string) {
 	if c := v.confirmation; c != nil && hasLeader {
 		return fmt.Sprintf("this node is copying the data of the cluster, and has %d of %d log entries", min(at.Applied, c.index), c.index), wait
 	}
-	voters, incomplete, silent := v.classifyVoters()
+	voters, incomplete, silent := v.groupVoters()
 	switch {
 	case v.oldCopy != "":
 		why = v.describeOldCopy()
@@ -82,9 +82,9 @@ func (v *Voter) Explain(hasLeader bool) (why, next string) {
 	return why, "wait until the other nodes have elected a leader"
 }
 
-// classifyVoters returns the voters of this node's cluster, according to the node with complete data and the newest term.
+// groupVoters returns the voters of this node's cluster, according to the node with complete data and the newest term.
 // It also returns the voters that abstain, including this node, and the voters that don't answer. The caller must hold mu.
-func (v *Voter) classifyVoters() (voters, incomplete, silent []string) {
+func (v *Voter) groupVoters() (voters, incomplete, silent []string) {
 	newest := uint64(firstTerm)
 	for _, name := range slices.Sorted(maps.Keys(v.peers)) {
 		if a := v.peers[name].answer; a.GetTerm() > newest && !a.GetAbstains() && slices.Contains(a.GetVoters(), v.cfg.Name) {

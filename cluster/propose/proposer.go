@@ -57,7 +57,7 @@ type Config struct {
 	// afterwards.
 	Head  *fsm.Machine
 	Clock *Clock
-	// MaxWaiting limits how many commands the queue holds.
+	// MaxWaiting limits the number of commands in the queue.
 	MaxWaiting int
 	// Applied returns a frozen view of the committed state.
 	Applied func() state.View

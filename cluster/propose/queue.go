@@ -21,7 +21,7 @@ const (
 	largeEntryBytes    = 256 << 10
 )
 
-// queue holds commands until the leader puts them into an entry. It ignores a command whose request id is already
+// queue stores commands until the leader puts them into an entry. It ignores a command whose request id is already
 // queued or in flight. Commands that start runs have a lane of their own with lower priority, so that existing runs
 // finish first.
 type queue struct {

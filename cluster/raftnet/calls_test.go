@@ -263,13 +263,13 @@ func TestOnlySuccessfulAnswersConfirmTheLeader(t *testing.T) {
 	}
 }
 
-// If a call to a node fails, the transport holds the call until the node answers heartbeats again. So heartbeats
-// themselves must not be held.
+// If a call to a node fails, the transport delays the call until the node answers heartbeats again. So heartbeats
+// themselves must not be delayed.
 func TestFailedCallIsRepeatedWhenTheNodeReturns(t *testing.T) {
 	const away = 5 * time.Second
 	for name, c := range map[string]struct {
-		args raft.AppendEntriesRequest
-		held bool
+		args    raft.AppendEntriesRequest
+		delayed bool
 	}{
 		"a heartbeat":                    {raft.AppendEntriesRequest{Term: 7}, false},
 		"an entry":                       {*requestWithEntry(1), true},
@@ -288,7 +288,7 @@ func TestFailedCallIsRepeatedWhenTheNodeReturns(t *testing.T) {
 			})
 			began := time.Now()
 			err := p.AppendEntries("n2", "b:1", &c.args, &raft.AppendEntriesResponse{})
-			if took := time.Since(began); (err == nil) != c.held || (took == away) != c.held || (!c.held && took != 0) {
+			if took := time.Since(began); (err == nil) != c.delayed || (took == away) != c.delayed || (!c.delayed && took != 0) {
 				t.Errorf("%s: got error %v after %v", name, err, took)
 			}
 		})

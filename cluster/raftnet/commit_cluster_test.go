@@ -21,7 +21,7 @@ import (
 
 var commitSeeds = flag.Uint64("commit-seeds", 32, "number of scenarios of TestEarlyCommitsAreNeverReplaced")
 
-// TestEarlyCommitsAreNeverReplaced runs five nodes of Raft over this transport, while voters come and go, links are held,
+// TestEarlyCommitsAreNeverReplaced runs five nodes of Raft over this transport, while voters come and go, links are blocked,
 // and nodes restart. No two nodes may apply different commands. A seed determines the faults, but not the order of
 // goroutines or Raft's timeouts.
 //
@@ -62,7 +62,7 @@ type commitCluster struct {
 	proposed   int
 
 	mu           sync.Mutex
-	held         map[link]chan struct{} // the channel is closed when the link is released
+	blocked      map[link]chan struct{} // the channel is closed when the link is released
 	commands     []string               // the longest sequence of commands that a node has applied
 	appliedEarly int                    // number of commands that a follower applied first
 }
@@ -87,7 +87,7 @@ type commitNode struct {
 
 func newCommitCluster(t *testing.T, voters, maxEntries int) *commitCluster {
 	t.Helper()
-	c := &commitCluster{t: t, maxEntries: maxEntries, held: map[link]chan struct{}{}}
+	c := &commitCluster{t: t, maxEntries: maxEntries, blocked: map[link]chan struct{}{}}
 	var first raft.Configuration
 	for i, name := range []string{"a", "b", "c", "d", "e"} {
 		n := &commitNode{cluster: c, server: raft.Server{ID: raft.ServerID(name), Address: raft.ServerAddress(name)}, store: raft.NewInmemStore()}
@@ -203,11 +203,11 @@ func (c *commitCluster) causeFault(r *rand.Rand) {
 	switch fault {
 	case 0, 1, 2: // the leader and one node are cut from the others
 		isInside := func(n *commitNode) bool { return n == victim || n == friend }
-		c.holdLinks(func(l link) bool { return isInside(l.from) != isInside(l.to) })
+		c.blockLinks(func(l link) bool { return isInside(l.from) != isInside(l.to) })
 	case 3: // the leader reaches one node, and gets no answers
-		c.holdLinks(func(l link) bool { return l.to == victim || (l.from == victim && l.to != friend) })
+		c.blockLinks(func(l link) bool { return l.to == victim || (l.from == victim && l.to != friend) })
 	case 4: // all messages of the leader arrive late
-		c.holdLinks(func(l link) bool { return l.from == victim })
+		c.blockLinks(func(l link) bool { return l.from == victim })
 	case 5:
 		victim.stop()
 		victim.port.closeConnections()
@@ -215,14 +215,14 @@ func (c *commitCluster) causeFault(r *rand.Rand) {
 	}
 }
 
-// holdLinks delays all data on the selected links until releaseLinks is called.
-func (c *commitCluster) holdLinks(selects func(link) bool) {
+// blockLinks delays all data on the selected links until releaseLinks is called.
+func (c *commitCluster) blockLinks(selects func(link) bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, from := range c.nodes {
 		for _, to := range c.nodes {
 			if l := (link{from, to}); selects(l) {
-				c.held[l] = make(chan struct{})
+				c.blocked[l] = make(chan struct{})
 			}
 		}
 	}
@@ -231,13 +231,13 @@ func (c *commitCluster) holdLinks(selects func(link) bool) {
 func (c *commitCluster) releaseLinks() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	for _, released := range c.held {
+	for _, released := range c.blocked {
 		close(released)
 	}
-	clear(c.held)
+	clear(c.blocked)
 }
 
-// carry copies the data of a link from one connection to the next, with a delay. Held data arrives later, even if its
+// carry copies the data of a link from one connection to the next, with a delay. Blocked data arrives later, even if its
 // sender has given up.
 func (c *commitCluster) carry(l link, from io.Reader, to io.WriteCloser) {
 	defer func() { _ = to.Close() }()
@@ -249,9 +249,9 @@ func (c *commitCluster) carry(l link, from io.Reader, to io.WriteCloser) {
 		}
 		time.Sleep(time.Millisecond)
 		c.mu.Lock()
-		released, isHeld := c.held[l]
+		released, isBlocked := c.blocked[l]
 		c.mu.Unlock()
-		if isHeld {
+		if isBlocked {
 			<-released
 		}
 		if _, err := to.Write(data[:size]); err != nil {

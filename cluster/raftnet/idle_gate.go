@@ -8,37 +8,37 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// maxIdleHold limits how long a pipeline stays silent, so that the leader notices a broken connection.
-const maxIdleHold = time.Second
+// maxIdleDelay limits how long a pipeline stays silent, so that the leader notices a broken connection.
+const maxIdleDelay = time.Second
 
-// minIdleTime is how long after the follower's answer a message can be held. A transfer of the leadership asks for messages
+// minIdleTime is how long after the follower's answer a message can be delayed. A transfer of the leadership asks for messages
 // until Raft has processed this answer, and waits until they are sent.
 const minIdleTime = 10 * time.Millisecond
 
 // IdleGate keeps the pipelines of an idle leader quiet. Besides its heartbeats, Raft repeats the commit index to each
 // follower after every CommitTimeout. A longer CommitTimeout would slow down followers that are catching up. So the gate
-// holds Raft's sender when it repeats a message that the follower has confirmed:
+// blocks Raft's sender when it repeats a message that the follower has confirmed:
 //
-//	event                              the held message is
+//	event                              the waiting message is
 //	the leader stores a new entry      dropped, because Raft sends the entry next
 //	a heartbeat fails or is late       sent, as a second way to keep the leader's lease and the follower's contact
-//	maxIdleHold has passed             sent
+//	maxIdleDelay has passed            sent
 //
-// Heartbeats have their own goroutine and connection, so a failover takes as long as without the gate. A held message
+// Heartbeats have their own goroutine and connection, so a failover takes as long as without the gate. A waiting message
 // has no entries and no new commit index, so neither dropping nor delaying it can affect the log.
 //
-// A nil IdleGate holds nothing. The methods are safe for concurrent use.
+// A nil IdleGate delays nothing. The methods are safe for concurrent use.
 type IdleGate struct {
 	lateAfter time.Duration
 
 	mu             sync.Mutex
 	lastStored     uint64
 	lastHeartbeats map[raft.ServerID]time.Time // when each follower has answered; missing after a failure
-	holds          map[*idleHold]struct{}
+	waiting        map[*waitingSender]struct{}
 }
 
-// idleHold is a sender that waits at the gate.
-type idleHold struct {
+// waitingSender is a sender that waits at the gate.
+type waitingSender struct {
 	follower raft.ServerID
 	began    time.Time
 	late     *time.Timer // each answered heartbeat resets it, so that the sender needn't wake up
@@ -47,7 +47,7 @@ type idleHold struct {
 
 // NewIdleGate returns a gate for Raft's HeartbeatTimeout. Raft pauses for at most a fifth of it between heartbeats.
 func NewIdleGate(heartbeatTimeout time.Duration) *IdleGate {
-	return &IdleGate{lateAfter: heartbeatTimeout / 4, lastHeartbeats: map[raft.ServerID]time.Time{}, holds: map[*idleHold]struct{}{}}
+	return &IdleGate{lateAfter: heartbeatTimeout / 4, lastHeartbeats: map[raft.ServerID]time.Time{}, waiting: map[*waitingSender]struct{}{}}
 }
 
 // EntryStored records the index of the newest entry in this node's log, and releases all senders.
@@ -55,10 +55,10 @@ func (g *IdleGate) EntryStored(index uint64) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.lastStored = index
-	for h := range g.holds {
-		close(h.released)
+	for sender := range g.waiting {
+		close(sender.released)
 	}
-	clear(g.holds)
+	clear(g.waiting)
 }
 
 // recordHeartbeat records the end of a heartbeat. ok is true if the follower has accepted it and this node still leads.
@@ -73,21 +73,21 @@ func (g *IdleGate) recordHeartbeat(follower raft.ServerID, ok bool) {
 	} else {
 		delete(g.lastHeartbeats, follower)
 	}
-	for h := range g.holds {
+	for sender := range g.waiting {
 		switch {
-		case h.follower != follower:
-		case ok && time.Since(h.began) < maxIdleHold:
-			h.late.Reset(g.lateAfter)
+		case sender.follower != follower:
+		case ok && time.Since(sender.began) < maxIdleDelay:
+			sender.late.Reset(g.lateAfter)
 		default:
-			close(h.released)
-			delete(g.holds, h)
+			close(sender.released)
+			delete(g.waiting, sender)
 		}
 	}
 }
 
-// hold blocks while a follower needs no message. The follower has confirmed that all entries up to index are committed.
-// hold reports whether the message must be sent afterwards.
-func (g *IdleGate) hold(follower raft.ServerID, index uint64) (mustSend bool) {
+// wait blocks while a follower needs no message. The follower has confirmed that all entries up to index are committed.
+// wait reports whether the message must be sent afterwards.
+func (g *IdleGate) wait(follower raft.ServerID, index uint64) (mustSend bool) {
 	if g == nil {
 		return true
 	}
@@ -97,17 +97,17 @@ func (g *IdleGate) hold(follower raft.ServerID, index uint64) (mustSend bool) {
 		g.mu.Unlock()
 		return true
 	}
-	h := &idleHold{follower: follower, began: time.Now(), late: time.NewTimer(g.lateAfter - silence), released: make(chan struct{})}
-	g.holds[h] = struct{}{}
+	sender := &waitingSender{follower: follower, began: time.Now(), late: time.NewTimer(g.lateAfter - silence), released: make(chan struct{})}
+	g.waiting[sender] = struct{}{}
 	g.mu.Unlock()
 	select {
-	case <-h.late.C:
-	case <-h.released:
+	case <-sender.late.C:
+	case <-sender.released:
 	}
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	h.late.Stop()
-	delete(g.holds, h)
+	sender.late.Stop()
+	delete(g.waiting, sender)
 	return g.lastStored == index
 }
 
@@ -130,7 +130,7 @@ type confirmation struct {
 // AppendEntries implements raft.AppendPipeline. For a dropped message it returns no future. Raft doesn't use this
 // result, and reads its answers from Consumer.
 func (p *idlePipeline) AppendEntries(req *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) (raft.AppendFuture, error) {
-	if p.isRepetition(req) && !p.gate.hold(p.follower, req.PrevLogEntry) {
+	if p.isRepetition(req) && !p.gate.wait(p.follower, req.PrevLogEntry) {
 		return nil, nil
 	}
 	p.lastSent = req

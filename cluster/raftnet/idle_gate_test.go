@@ -11,7 +11,7 @@ import (
 )
 
 // The follower has confirmed that entry 5 is committed. Then Raft sends another message.
-func TestIdleGateHoldsOnlyRepetitions(t *testing.T) {
+func TestIdleGateDelaysOnlyRepetitions(t *testing.T) {
 	const ms = time.Millisecond
 	const duringTransfer = "right after the answer"
 	repetition := raft.AppendEntriesRequest{Term: 7, PrevLogEntry: 5, PrevLogTerm: 7, LeaderCommitIndex: 5}
@@ -25,20 +25,20 @@ func TestIdleGateHoldsOnlyRepetitions(t *testing.T) {
 		stored    uint64
 		message   raft.AppendEntriesRequest
 		every50ms func(*testPair)
-		held      time.Duration
+		delay     time.Duration
 		isSent    bool
 	}{
-		"idle":                  {5, repetition, func(p *testPair) { beat(p, "b", 7) }, time.Second, true},
-		"only another answers":  {5, repetition, func(p *testPair) { beat(p, "c", 7) }, 75 * ms, true},
-		"leadership has ended":  {5, repetition, func(p *testPair) { beat(p, "b", 6) }, 50 * ms, true},
-		"entry during the hold": {5, repetition, func(p *testPair) { p.cfg.Idle.EntryStored(6) }, 50 * ms, false},
-		"entry before the hold": {6, repetition, nil, 0, true},
-		duringTransfer:          {5, repetition, nil, 0, true},
-		"new commit":            {6, newCommit, nil, 0, true},
-		"new entry":             {5, newEntry, nil, 0, true},
+		"idle":                   {5, repetition, func(p *testPair) { beat(p, "b", 7) }, time.Second, true},
+		"only another answers":   {5, repetition, func(p *testPair) { beat(p, "c", 7) }, 75 * ms, true},
+		"leadership has ended":   {5, repetition, func(p *testPair) { beat(p, "b", 6) }, 50 * ms, true},
+		"entry during the delay": {5, repetition, func(p *testPair) { p.cfg.Idle.EntryStored(6) }, 50 * ms, false},
+		"entry before the delay": {6, repetition, nil, 0, true},
+		duringTransfer:           {5, repetition, nil, 0, true},
+		"new commit":             {6, newCommit, nil, 0, true},
+		"new entry":              {5, newEntry, nil, 0, true},
 	} {
 		t.Run(name, func(t *testing.T) {
-			testkit.Within(t, minIdleTime+c.held, func(t *testing.T) {
+			testkit.Within(t, minIdleTime+c.delay, func(t *testing.T) {
 				p, end := newTestPair(answerAsFollower)
 				defer end()
 				p.cfg.Idle = NewIdleGate(300 * ms)
@@ -55,12 +55,12 @@ func TestIdleGateHoldsOnlyRepetitions(t *testing.T) {
 				}
 				beat(p, "b", 7)
 				go func() {
-					for range c.held / (50 * ms) {
+					for range c.delay / (50 * ms) {
 						time.Sleep(50 * ms)
 						c.every50ms(p)
 					}
 				}()
-				testkit.Takes(t, c.held, func() { _, err = pipe.AppendEntries(&c.message, &raft.AppendEntriesResponse{}) })
+				testkit.Takes(t, c.delay, func() { _, err = pipe.AppendEntries(&c.message, &raft.AppendEntriesResponse{}) })
 				synctest.Wait()
 				isSent := false
 				select {

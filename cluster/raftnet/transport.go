@@ -28,13 +28,13 @@ type Config struct {
 	LimitStalls func(io.Reader) io.Reader
 	// Gate decides which messages this node exchanges. If it is nil, the node exchanges all messages.
 	Gate Gate
-	// Idle holds the repeated messages of an idle leader. It may be nil.
+	// Idle delays the repeated messages of an idle leader. It may be nil.
 	Idle *IdleGate
 	// Target returns the address to dial for a server, given the address in Raft's configuration.
 	Target func(id raft.ServerID, configured raft.ServerAddress) raft.ServerAddress
 }
 
-// Transport wraps Raft's own transport. It uses pipelines that cannot block, records answered heartbeats, holds failed
+// Transport wraps Raft's own transport. It uses pipelines that cannot block, records answered heartbeats, delays failed
 // calls until the node is reachable again, dials the addresses that Config.Target returns, and answers heartbeats
 // without changing Raft's state.
 //

@@ -7,20 +7,20 @@ import (
 )
 
 const (
-	// maxCallHold limits how long a failed call to another node is held, before Raft learns of the failure. If the node
-	// is removed from the cluster in the meantime, the call is still held for this time.
-	maxCallHold = 20 * time.Second
-	// leaderCheckInterval is how often a held call checks whether this node is still the leader.
+	// maxCallDelay limits how long a failed call to another node is delayed, before Raft learns of the failure. If the node
+	// is removed from the cluster in the meantime, the call is still delayed for this time.
+	maxCallDelay = 20 * time.Second
+	// leaderCheckInterval is how often a delayed call checks whether this node is still the leader.
 	leaderCheckInterval = 100 * time.Millisecond
 )
 
 // waitUntilReachable waits until a node to which a call has failed answers a message that was sent after since. It
-// returns false after maxCallHold, or if this node stops or is no longer the leader of the term.
+// returns false after maxCallDelay, or if this node stops or is no longer the leader of the term.
 //
 // Raft waits longer after each failed call, up to ten seconds. So a node that is reachable again would get nothing
-// until the next call. Holding the failed call makes failures rare. Heartbeats continue during that time.
+// until the next call. Delaying the failed call makes failures rare. Heartbeats continue during that time.
 func (t *Transport) waitUntilReachable(id raft.ServerID, term uint64, since time.Time) bool {
-	limit, tick := time.NewTimer(maxCallHold), time.NewTicker(leaderCheckInterval)
+	limit, tick := time.NewTimer(maxCallDelay), time.NewTicker(leaderCheckInterval)
 	defer limit.Stop()
 	defer tick.Stop()
 	for t.leadsIn(term) {

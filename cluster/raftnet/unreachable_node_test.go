@@ -26,8 +26,8 @@ func (l *leaderNode) State() raft.RaftState {
 func (l *leaderNode) CurrentTerm() uint64 { return l.term.Load() }
 func (*leaderNode) LastIndex() uint64     { return 0 }
 
-// A failed call to a node is held until the node answers again, or until this node is no longer the leader.
-func TestFailedCallIsHeldUntilTheNodeAnswers(t *testing.T) {
+// A failed call to a node is delayed until the node answers again, or until this node is no longer the leader.
+func TestFailedCallIsDelayedUntilTheNodeAnswers(t *testing.T) {
 	const term = 7
 	for _, c := range []struct {
 		name   string
@@ -35,9 +35,9 @@ func TestFailedCallIsHeldUntilTheNodeAnswers(t *testing.T) {
 		within time.Duration
 	}{
 		{"an answer", func(t *Transport, _ *leaderNode) { t.cfg.Acks.RecordOtherAnswer("n2", time.Now()) }, time.Second},
-		{"an answer to an earlier heartbeat", func(t *Transport, _ *leaderNode) { t.cfg.Acks.RecordOtherAnswer("n2", time.Now().Add(-time.Minute)) }, maxCallHold},
-		{"an answer of another node", func(t *Transport, _ *leaderNode) { t.cfg.Acks.RecordOtherAnswer("n3", time.Now()) }, maxCallHold},
-		{"nothing", func(*Transport, *leaderNode) {}, maxCallHold},
+		{"an answer to an earlier heartbeat", func(t *Transport, _ *leaderNode) { t.cfg.Acks.RecordOtherAnswer("n2", time.Now().Add(-time.Minute)) }, maxCallDelay},
+		{"an answer of another node", func(t *Transport, _ *leaderNode) { t.cfg.Acks.RecordOtherAnswer("n3", time.Now()) }, maxCallDelay},
+		{"nothing", func(*Transport, *leaderNode) {}, maxCallDelay},
 		{"the leadership is lost", func(_ *Transport, l *leaderNode) { l.term.Store(0) }, time.Second},
 		{"a new term of leadership", func(_ *Transport, l *leaderNode) { l.term.Store(term + 1) }, time.Second},
 		{"the transport is closed", func(t *Transport, _ *leaderNode) { close(t.closed) }, time.Second},
@@ -54,7 +54,7 @@ func TestFailedCallIsHeldUntilTheNodeAnswers(t *testing.T) {
 					t.Errorf("got reachable %v", back)
 				}
 				if took := time.Since(began); took < c.within || took > c.within+leaderCheckInterval {
-					t.Errorf("got a hold of %v, want %v", took, c.within)
+					t.Errorf("got a delay of %v, want %v", took, c.within)
 				}
 			})
 		})

@@ -25,17 +25,17 @@ func (c *client) printUpgradeStatus(ctx context.Context) error {
 		c.printLine("the cluster uses feature level %d; the highest level that a node supports is %d", u.Level, u.Newest)
 		var rows [][]string
 		for _, s := range servers {
-			knows, holds := strconv.Itoa(s.Level), "no"
+			knows, blocksUpgrade := strconv.Itoa(s.Level), "no"
 			if s.Level == 0 {
 				knows = "-"
 			}
 			if len(levels.Behind([]levels.Server{s}, u.Newest)) > 0 {
-				holds = "yes"
+				blocksUpgrade = "yes"
 			}
 			if !s.IsAlive {
-				holds += " (down)"
+				blocksUpgrade += " (down)"
 			}
-			rows = append(rows, []string{s.Name, orDash(s.Version), knows, holds})
+			rows = append(rows, []string{s.Name, orDash(s.Version), knows, blocksUpgrade})
 		}
 		if err := c.printTable("NODE VERSION MAX-LEVEL DELAYS-UPGRADE", rows); err != nil {
 			return err

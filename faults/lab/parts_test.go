@@ -211,7 +211,7 @@ func TestTheChartShowsOneLeader(t *testing.T) {
 		{At: time.Second, Kind: history.Leader, Node: "node-1", Term: 2},
 		{At: 4 * time.Second, Kind: history.Leader, Node: "node-2", Term: 3},
 	}
-	if bars := nodeRow("node-1", h, 10).Bars; len(bars) != 1 || bars[0].Class != "leads" || bars[0].To != 4 {
+	if bars := nodeRow("node-1", h, 10).Bars; len(bars) != 1 || bars[0].Style != "leads" || bars[0].To != 4 {
 		t.Errorf("node-1 has %v, want that it leads to 4 s", bars)
 	}
 }

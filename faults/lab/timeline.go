@@ -32,10 +32,10 @@ func newTimeline(l *Lab, h history.History, violations []check.Violation) chart.
 	}
 	c.Rows = append(c.Rows, faultRows(h, seconds)...)
 	if faultsEndedAt > 0 {
-		c.Marks = append(c.Marks, chart.Mark{X: faultsEndedAt, Class: "calm", Label: "faults ended"})
+		c.Marks = append(c.Marks, chart.Mark{X: faultsEndedAt, Style: "calm", Label: "faults ended"})
 	}
 	for _, v := range violations {
-		c.Marks = append(c.Marks, chart.Mark{X: v.At.Seconds(), Class: "mark", Tooltip: v.String()})
+		c.Marks = append(c.Marks, chart.Mark{X: v.At.Seconds(), Style: "mark", Tooltip: v.String()})
 	}
 	return c
 }
@@ -61,10 +61,10 @@ func runsPerSecond(h history.History, seconds float64) []chart.Line {
 	return []chart.Line{started, finished}
 }
 
-// newBar returns a bar for a period in seconds. class is defined in pageCSS.
-func newBar(from, to float64, class, text string) chart.Bar {
+// newBar returns a bar for a period in seconds. style is a CSS class that is defined in pageCSS.
+func newBar(from, to float64, style, text string) chart.Bar {
 	return chart.Bar{
-		From: from, To: to, Class: class, Thin: class == "leads" || class == "frozen",
+		From: from, To: to, Style: style, Thin: style == "leads" || style == "frozen",
 		Tooltip: fmt.Sprintf("%.1f to %.1f s: %s", from, to, text),
 	}
 }
@@ -72,21 +72,21 @@ func newBar(from, to float64, class, text string) chart.Bar {
 // openBar is a bar of the timeline whose end is not known yet.
 type openBar struct {
 	at     time.Duration
-	class  string
+	style  string
 	text   string
 	isOpen bool
 }
 
 func (o *openBar) end(r *chart.Row, at time.Duration) {
 	if o.isOpen {
-		r.Bars = append(r.Bars, newBar(o.at.Seconds(), at.Seconds(), o.class, o.text))
+		r.Bars = append(r.Bars, newBar(o.at.Seconds(), at.Seconds(), o.style, o.text))
 		o.isOpen = false
 	}
 }
 
 func nodeRow(name string, h history.History, seconds float64) chart.Row {
 	r := chart.Row{Group: "nodes", Name: name}
-	up, leads := openBar{class: "up", text: "runs"}, openBar{class: "leads"}
+	up, leads := openBar{style: "up", text: "runs"}, openBar{style: "leads"}
 	for _, e := range h {
 		if e.Node != name {
 			if e.Kind == history.Leader { // another node was elected, even if this node doesn't know it yet
@@ -116,7 +116,7 @@ func nodeRow(name string, h history.History, seconds float64) chart.Row {
 
 func workerRow(name string, h history.History, seconds float64) chart.Row {
 	r := chart.Row{Group: "workers", Name: name}
-	up, frozen := openBar{class: "up", text: "runs"}, openBar{class: "frozen", text: "frozen"}
+	up, frozen := openBar{style: "up", text: "runs"}, openBar{style: "frozen", text: "frozen"}
 	for _, e := range h {
 		if e.Client != name {
 			continue

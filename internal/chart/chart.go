@@ -42,8 +42,8 @@ type Row struct {
 // Bar is a period in a row.
 type Bar struct {
 	From, To float64
-	// Class is the CSS class of the bar. The page that contains the image must define its color.
-	Class   string
+	// Style is the CSS class of the bar. The page that contains the image must define its color.
+	Style   string
 	Tooltip string
 	// Thin bars are drawn on top of the other bars of their row, which stay visible above and below them.
 	Thin bool
@@ -52,8 +52,8 @@ type Bar struct {
 // Mark is a vertical line through the whole chart.
 type Mark struct {
 	X float64
-	// Class is the CSS class of the line. The page that contains the image must define its color.
-	Class          string
+	// Style is the CSS class of the line. The page that contains the image must define its color.
+	Style          string
 	Label, Tooltip string
 }
 
@@ -159,15 +159,15 @@ func (d *drawing) draw() {
 	d.drawAxes()
 	legendX := d.leftMargin
 	for i, l := range d.Lines {
-		class := "s" + strconv.Itoa(i%4)
-		d.rect(class, legendX, topMargin-24, 10, 10, "")
+		style := "s" + strconv.Itoa(i%4)
+		d.rect(style, legendX, topMargin-24, 10, 10, "")
 		d.text("", "start", legendX+legendSpacing-4, topMargin-15, l.Name)
 		legendX += 2*legendSpacing + characterWidth*float64(len(l.Name))
-		d.drawLine(l, class)
+		d.drawLine(l, style)
 	}
 	d.drawRows()
 	for _, m := range d.Marks {
-		d.line(m.Class, d.x(m.X), d.x(m.X), topMargin, d.height, cmp.Or(m.Tooltip, m.Label))
+		d.line(m.Style, d.x(m.X), d.x(m.X), topMargin, d.height, cmp.Or(m.Tooltip, m.Label))
 		if m.Label != "" {
 			d.text("", "end", d.x(m.X), topMargin-4, m.Label)
 		}
@@ -197,20 +197,20 @@ func (d *drawing) drawAxes() {
 	}
 }
 
-func (d *drawing) drawLine(l Line, class string) {
+func (d *drawing) drawLine(l Line, style string) {
 	if !l.Dots {
 		var points []string
 		for i := range l.Y {
 			points = append(points, pixels(d.x(l.X[i]))+","+pixels(d.y(l.Y[i])))
 		}
-		fmt.Fprintf(d.out, `<polyline class="%s" points="%s"/>`+"\n", class, strings.Join(points, " "))
+		fmt.Fprintf(d.out, `<polyline class="%s" points="%s"/>`+"\n", style, strings.Join(points, " "))
 	}
 	const maxDotsOnLine = 60
 	if !l.Dots && len(l.Y) > maxDotsOnLine {
 		return
 	}
 	for i := range l.Y {
-		fmt.Fprintf(d.out, `<circle class="%s" cx="%s" cy="%s" r="3"/>`+"\n", class, pixels(d.x(l.X[i])), pixels(d.y(l.Y[i])))
+		fmt.Fprintf(d.out, `<circle class="%s" cx="%s" cy="%s" r="3"/>`+"\n", style, pixels(d.x(l.X[i])), pixels(d.y(l.Y[i])))
 	}
 }
 
@@ -241,25 +241,25 @@ func (d *drawing) drawRows() {
 
 func (d *drawing) drawBar(b Bar, y, height float64) {
 	const minWidth = 2
-	d.rect(b.Class, d.x(b.From), y, max(minWidth, d.x(b.To)-d.x(b.From)), height, b.Tooltip)
+	d.rect(b.Style, d.x(b.From), y, max(minWidth, d.x(b.To)-d.x(b.From)), height, b.Tooltip)
 }
 
-func (d *drawing) text(class, anchor string, x, y float64, text string) {
-	if class != "" {
-		class = ` class="` + class + `"`
+func (d *drawing) text(style, anchor string, x, y float64, text string) {
+	if style != "" {
+		style = ` class="` + style + `"`
 	}
 	fmt.Fprintf(d.out, `<text%s text-anchor="%s" x="%s" y="%s">%s</text>`+"\n",
-		class, anchor, pixels(x), pixels(y), html.EscapeString(text))
+		style, anchor, pixels(x), pixels(y), html.EscapeString(text))
 }
 
-func (d *drawing) line(class string, x1, x2, y1, y2 float64, tooltip string) {
+func (d *drawing) line(style string, x1, x2, y1, y2 float64, tooltip string) {
 	fmt.Fprintf(d.out, `<line class="%s" x1="%s" x2="%s" y1="%s" y2="%s"%s`+"\n",
-		class, pixels(x1), pixels(x2), pixels(y1), pixels(y2), elementEnd("line", tooltip))
+		style, pixels(x1), pixels(x2), pixels(y1), pixels(y2), elementEnd("line", tooltip))
 }
 
-func (d *drawing) rect(class string, x, y, width, height float64, tooltip string) {
+func (d *drawing) rect(style string, x, y, width, height float64, tooltip string) {
 	fmt.Fprintf(d.out, `<rect class="%s" x="%s" y="%s" width="%s" height="%s"%s`+"\n",
-		class, pixels(x), pixels(y), pixels(width), pixels(height), elementEnd("rect", tooltip))
+		style, pixels(x), pixels(y), pixels(width), pixels(height), elementEnd("rect", tooltip))
 }
 
 // elementEnd returns the text after the attributes of an element. tooltip can be empty.

@@ -27,8 +27,8 @@ func TestTimelineFitsIntoImage(t *testing.T) {
 	text := SVG(Chart{
 		Lines: []Line{{Name: "runs", X: []float64{0, 5}, Y: []float64{1, 3}}},
 		Rows: []Row{
-			{Group: "nodes", Name: "<a>", Bars: []Bar{{From: 0, To: 4, Class: "up"}}},
-			{Group: "faults", Name: "b", Bars: []Bar{{From: 2, To: 10, Class: "fault", Tooltip: "<killed>"}}},
+			{Group: "nodes", Name: "<a>", Bars: []Bar{{From: 0, To: 4, Style: "up"}}},
+			{Group: "faults", Name: "b", Bars: []Bar{{From: 2, To: 10, Style: "fault", Tooltip: "<killed>"}}},
 		},
 	})
 	var image struct {
@@ -53,7 +53,7 @@ func TestTimelineFitsIntoImage(t *testing.T) {
 
 // SVG paints later elements over earlier ones.
 func TestThinBarIsNotHidden(t *testing.T) {
-	text := SVG(Chart{Rows: []Row{{Bars: []Bar{{From: 1, To: 2, Class: "thin", Thin: true}, {To: 3, Class: "thick"}}}}})
+	text := SVG(Chart{Rows: []Row{{Bars: []Bar{{From: 1, To: 2, Style: "thin", Thin: true}, {To: 3, Style: "thick"}}}}})
 	if thick := strings.Index(text, `class="thick"`); thick < 0 || strings.Index(text, `class="thin"`) < thick {
 		t.Errorf("the thin bar does not follow the thick one:\n%s", text)
 	}

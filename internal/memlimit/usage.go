@@ -54,7 +54,7 @@ func readRuntime() sample {
 		{Name: "/gc/cycles/total:gc-cycles"},
 		{Name: "/gc/heap/live:bytes"},
 		{Name: "/memory/classes/total:bytes"},
-		// The following classes are subtracted from the total, because they belong to the heap or
+		// The following amounts are subtracted from the total, because they belong to the heap or
 		// were returned to the system.
 		{Name: "/memory/classes/heap/objects:bytes"},
 		{Name: "/memory/classes/heap/unused:bytes"},

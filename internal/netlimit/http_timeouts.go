@@ -7,7 +7,7 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// NewHTTP returns the server for an HTTP port. Its timeouts keep slow clients from holding connections. They leave
+// NewHTTP returns the server for an HTTP port. Its timeouts keep slow clients from occupying connections. They leave
 // enough time for writes, which wait up to 8 seconds for a leader. Profiles extend their deadline themselves.
 func NewHTTP(handler http.Handler, log hclog.Logger) *http.Server {
 	return &http.Server{

@@ -1,5 +1,5 @@
 // Package netlimit limits the resources that callers can take from a node over the network. It limits how many
-// connections all ports hold together, so that file descriptors remain for other nodes and for the disk. It also limits
+// connections all ports have together, so that file descriptors remain for other nodes and for the disk. It also limits
 // how many of these connections have not shown a valid token.
 //
 // Callers without a token never displace connections that have shown a token. When too many connections have shown a

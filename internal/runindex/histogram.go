@@ -7,19 +7,19 @@ import (
 	"time"
 )
 
-// Histogram counts durations. It is ordered by class, and the zero value is empty.
+// Histogram counts durations. It is ordered by bucket, and the zero value is empty.
 type Histogram []Durations
 
 // Durations describes runs whose durations differ by less than an eighth.
 type Durations struct {
-	Class       uint16
+	Bucket      uint16
 	Runs, Micro int64 // number of the runs, and the sum of their durations in microseconds
 }
 
 // Add counts a duration if sign is 1, and takes it back if sign is -1.
 func (h *Histogram) Add(d time.Duration, sign int64) {
 	micro := d.Microseconds()
-	h.addDurations(Durations{Class: classOf(micro), Runs: sign, Micro: sign * micro})
+	h.addDurations(Durations{Bucket: bucketOf(micro), Runs: sign, Micro: sign * micro})
 }
 
 // Merge adds all durations of other.
@@ -30,7 +30,7 @@ func (h *Histogram) Merge(other Histogram) {
 }
 
 func (h *Histogram) addDurations(d Durations) {
-	i, found := slices.BinarySearchFunc(*h, d.Class, func(x Durations, class uint16) int { return cmp.Compare(x.Class, class) })
+	i, found := slices.BinarySearchFunc(*h, d.Bucket, func(x Durations, bucket uint16) int { return cmp.Compare(x.Bucket, bucket) })
 	if !found {
 		*h = slices.Insert(*h, i, d)
 		return
@@ -39,8 +39,8 @@ func (h *Histogram) addDurations(d Durations) {
 	(*h)[i].Micro += d.Micro
 }
 
-// classOf returns the class of a duration. Each power of two has eight classes.
-func classOf(micro int64) uint16 {
+// bucketOf returns the bucket of a duration. Each power of two has eight buckets.
+func bucketOf(micro int64) uint16 {
 	const exactBits = 4
 	shift := max(0, bits.Len64(uint64(micro))-exactBits)
 	return uint16(shift<<(exactBits-1)) + uint16(micro>>shift)
