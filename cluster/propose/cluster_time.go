@@ -3,6 +3,7 @@ package propose
 import (
 	"time"
 
+	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
 )
 
@@ -33,4 +34,46 @@ func (c *Clock) Now() state.Instant {
 func (c *Clock) Stamp() state.Stamp {
 	c.last = max(c.Now(), c.last+1)
 	return state.Stamp{Instant: c.last, Wall: c.wall().UnixNano()}
+}
+
+// The time of the state advances only with a log entry. So a leader without commands writes empty entries:
+//
+//   - when a timer is due;
+//   - when an object is due for removal, such as a finished run or an expired idempotency key;
+//   - now and then on the way to such a deadline, because a restart loses the cluster time since the latest entry.
+//
+// Without deadlines, it writes nothing. Between two entries, nodes estimate the time; see [state.View.AtWall].
+
+const (
+	// removalInterval is the minimum age of the latest entry before an entry that only removes objects.
+	removalInterval = time.Second
+	// backlogInterval replaces removalInterval if the latest entry could not remove all objects that were due.
+	backlogInterval = 20 * time.Millisecond
+	// maxUnrecordedTime limits the time that a restart loses. For distant deadlines, the limit is the remaining time
+	// divided by unrecordedShare.
+	maxUnrecordedTime = time.Minute
+	unrecordedShare   = 100
+)
+
+// nextIdleEntry returns the cluster time at which the state v needs an entry even without commands.
+func nextIdleEntry(v state.View) (at state.Instant, ok bool) {
+	now := v.Now()
+	at, ok = v.NextTimer()
+	if removal, hasRemoval := fsm.NextRemoval(v); hasRemoval {
+		if removal <= now {
+			removal = now.Add(backlogInterval)
+		} else {
+			removal = max(removal, now.Add(removalInterval))
+		}
+		if !ok || removal < at {
+			at, ok = removal, true
+		}
+	}
+	return min(at, now.Add(max(maxUnrecordedTime, at.Sub(now)/unrecordedShare))), ok
+}
+
+// isIdleEntryDue reports whether the state needs an entry now, even without commands.
+func (p *Proposer) isIdleEntryDue() bool {
+	next, ok := nextIdleEntry(p.view)
+	return ok && next <= p.cfg.Clock.Now()
 }

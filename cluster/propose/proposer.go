@@ -98,7 +98,7 @@ type Config struct {
 //  1. Enqueue refuses work for which a node has no memory ([memoryGuard]), and new runs beyond the budget of a
 //     saturated leader ([loadControl]). It puts the other commands into the queue.
 //  2. Run waits until there is work: a queued command, an unfinished pass of the scheduler, or a reason for an empty
-//     entry (idle_entries.go). Then it waits for the right moment; see waitBeforeNextEntry and [pacer].
+//     entry (cluster_time.go). Then it waits for the right moment; see waitBeforeNextEntry and [pacer].
 //  3. Run takes a batch from the queue and applies it to the head. Config.Decide adds the commands that follow from the
 //     new state, such as assignments.
 //  4. Run passes the result to Config.Speculated, so that this node needn't execute the entry a second time. It appends

@@ -1,13 +1,16 @@
 package main
 
 import (
+	"cmp"
 	"encoding/json"
 	"fmt"
 	"io"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
 
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	limpet "github.com/limpet-dev/limpet/client"
 	"github.com/limpet-dev/limpet/cmd/limpet/internal/output"
 	"github.com/limpet-dev/limpet/fsm/state"
@@ -159,4 +162,121 @@ func (p *callPrinter) printAnswer(answer callAnswer) error {
 	}
 	answer.RunID, answer.Text, answer.Values = p.runID, p.text.String(), p.values
 	return p.client.printValue(answer)
+}
+
+// On a terminal, a table that contains only calls has the columns of classes, and short IDs. Pipes and the format wide have
+// the columns of all runs, because scripts read them.
+
+// printRuns prints the table of `limpet run list`.
+func (c *client) printRuns(runs []*limpetv1.RunInfo) error {
+	if !c.showsAsCalls(runs) {
+		return c.printTable(runHeader, rows(runs, c.runRow))
+	}
+	const otherColumns, minKeyColumn = 78, 20
+	keyWidth := max(minKeyColumn, c.tableStyle().Width-otherColumns)
+	return c.printCallTable("CALL KEY METHOD STATUS ~AGE ?DETAILS", rows(runs, func(r *limpetv1.RunInfo) []string {
+		key := output.Cut(output.Key(r.GetStickyKey()), keyWidth)
+		return []string{r.GetId(), key, cmp.Or(r.GetCall().GetMethod(), "(leaves)"), c.statusOf(r), formatAge(r.GetCreatedMs()), c.callDetails(r)}
+	}))
+}
+
+func (c *client) showsAsCalls(runs []*limpetv1.RunInfo) bool {
+	return c.tableStyle().IsFitted() && !slices.ContainsFunc(runs, func(r *limpetv1.RunInfo) bool { return r.GetCall() == nil })
+}
+
+// callDetails returns the error of a call, the reason why it waits, or the reason why its key leaves memory.
+func (c *client) callDetails(r *limpetv1.RunInfo) string {
+	switch {
+	case r.GetError() != "", r.GetRefusal() != "":
+		return c.errorOf(r)
+	case r.GetWaitsBehind() != "":
+		return "waits behind " + r.GetWaitsBehind()
+	}
+	return cmp.Or(r.GetWaitsLabel(), r.GetWaitsFor(), r.GetCall().GetFreeReason(), "-")
+}
+
+// printCallTable prints a table whose first column contains the IDs of calls. On a terminal, it shortens the IDs in rows.
+func (c *client) printCallTable(header string, rows [][]string) error {
+	style := c.tableStyle()
+	if style.IsFitted() {
+		style.MinLastColumn = len("DETAILS")
+		shortenIDs(rows)
+	}
+	return c.printStyledTable(style, header, rows)
+}
+
+// shortenIDs shortens the IDs in the first column, unless two of them would become equal. Commands accept the start of an
+// ID, and refuse it if it matches several runs.
+func shortenIDs(rows [][]string) {
+	isTaken := map[string]bool{}
+	for _, row := range rows {
+		short := output.ShortID(row[0])
+		if isTaken[short] {
+			return
+		}
+		isTaken[short] = true
+	}
+	for _, row := range rows {
+		row[0] = output.ShortID(row[0])
+	}
+}
+
+// A call that has ended with an AppError has the status FAILED, but is shown as refused.
+
+// statusOf returns the status of a run. Only a terminal shows REFUSED, because scripts compare the status.
+func (c *client) statusOf(r *limpetv1.RunInfo) string {
+	if c.tableStyle().IsFitted() {
+		return output.RunStatus(r)
+	}
+	return r.GetStatus()
+}
+
+// errorOf returns the error of a run for a table, with the code of a refusal.
+func (c *client) errorOf(r *limpetv1.RunInfo) string {
+	switch {
+	case r.GetRefusal() == "":
+		return orDash(r.GetError())
+	case c.tableStyle().IsFitted():
+		return r.GetRefusal() + ": " + r.GetError()
+	}
+	return "refused (" + r.GetRefusal() + "): " + r.GetError()
+}
+
+// countFailures returns the number of failed calls that were not refused.
+func countFailures(calls *limpetv1.CallStats) int64 { return calls.GetFailed() - calls.GetRefused() }
+
+func refusedCell(calls *limpetv1.CallStats) string {
+	if calls.GetRefused() == 0 {
+		return "-"
+	}
+	return fmt.Sprint(calls.GetRefused())
+}
+
+// describeRefusals lists the most frequent codes, as in "747 too_fast in limiter.take".
+func describeRefusals(counts []*limpetv1.RefusalCount, total int64) string {
+	const maxCodes = 5
+	var parts []string
+	for _, r := range counts[:min(len(counts), maxCodes)] {
+		parts = append(parts, fmt.Sprintf("%d %s in %s", r.GetCalls(), r.GetCode(), r.GetWorkflow()))
+		total -= r.GetCalls()
+	}
+	if total > 0 {
+		parts = append(parts, fmt.Sprint(total, " more"))
+	}
+	return strings.Join(parts, ", ")
+}
+
+// refusedClassesNote replaces the column REFUSED of `limpet class list` in a pipe, where scripts count the columns.
+func (c *client) refusedClassesNote(classes []*limpetv1.ClassInfo) string {
+	var parts []string
+	for _, class := range classes {
+		if n := class.GetCalls().GetRefused(); n > 0 {
+			parts = append(parts, fmt.Sprint(n, " in ", class.GetName()))
+		}
+	}
+	hasColumn := c.tableStyle().IsFitted() || c.tableStyle().Wide
+	if hasColumn || len(parts) == 0 {
+		return ""
+	}
+	return "refused calls, which FAILED doesn't count: " + strings.Join(parts, ", ")
 }

@@ -36,7 +36,7 @@ func TestCopiesOfListsAreComplete(t *testing.T) {
 		list, value string
 	}{
 		{onLost, "client/run.go", `(?s)// Values of \[OnLost\]\.(.*?)\n\)`, `OnLost = "(\w+)"`},
-		{onLost, "cmd/limpet/workflow_settings.go", `((?:\n  on_lost=.*)+)`, `on_lost=(\w+)`},
+		{onLost, "cmd/limpet/workflow.go", `((?:\n  on_lost=.*)+)`, `on_lost=(\w+)`},
 		{onLost, openAPI, `onLost:[^\[]*enum: \[(.*?)\]`, word},
 		{onLost, views + "workflows.tsx", `(?s)const policies\b.*?= \{(.*?)\n\};`, `(\w+): \{`},
 		{onLost, "api/limpet/v1/admin.proto", `HARD runs when their worker is lost: (.*)`, word},

@@ -10,7 +10,9 @@ import (
 	"io"
 	"net"
 	"net/netip"
+	"slices"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -276,4 +278,75 @@ func (s *stream) receive() ([]byte, error) {
 		return nil, err
 	}
 	return message.Bytes(), nil
+}
+
+// Keys contains the encryption keys of one gossip ring. Messages are sent with the first key, and accepted with any of
+// them.
+type Keys struct {
+	accepted atomic.Pointer[[][]byte]
+	// ring is memberlist's key ring. Keys are never removed from it, because that would race with its readers. This is
+	// safe: messages with other keys than the accepted ones never reach memberlist.
+	ring *memberlist.Keyring
+}
+
+// NewKeys returns the keys of a ring. The first one is used for sending. Each key must have 16, 24 or 32 bytes.
+func NewKeys(list [][]byte) (*Keys, error) {
+	k := &Keys{ring: &memberlist.Keyring{}}
+	return k, k.Set(list)
+}
+
+// Set replaces the keys. It may be called while the ring is in use.
+func (k *Keys) Set(list [][]byte) error {
+	if len(list) == 0 {
+		return errors.New("gossip needs a key")
+	}
+	for _, key := range list {
+		if err := k.ring.AddKey(key); err != nil {
+			return fmt.Errorf("add a gossip key: %w", err)
+		}
+	}
+	if err := k.ring.UseKey(list[0]); err != nil {
+		return fmt.Errorf("use the gossip key: %w", err)
+	}
+	list = slices.Clone(list)
+	k.accepted.Store(&list)
+	return nil
+}
+
+// Addresses implements memberlist.EventDelegate. It stores the addresses of the live members. Memberlist's own list
+// can't be used, because memberlist changes its nodes while others read them. The zero value is ready to use.
+type Addresses struct {
+	mu     sync.Mutex
+	byName map[string]string
+}
+
+// Known returns the set of addresses, in the form host:port.
+func (a *Addresses) Known() map[string]bool {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	out := make(map[string]bool, len(a.byName))
+	for _, addr := range a.byName {
+		out[addr] = true
+	}
+	return out
+}
+
+// NotifyJoin implements memberlist.EventDelegate.
+func (a *Addresses) NotifyJoin(n *memberlist.Node) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if a.byName == nil {
+		a.byName = map[string]string{}
+	}
+	a.byName[n.Name] = n.Address()
+}
+
+// NotifyUpdate implements memberlist.EventDelegate.
+func (a *Addresses) NotifyUpdate(n *memberlist.Node) { a.NotifyJoin(n) }
+
+// NotifyLeave implements memberlist.EventDelegate.
+func (a *Addresses) NotifyLeave(n *memberlist.Node) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	delete(a.byName, n.Name)
 }

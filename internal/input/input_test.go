@@ -259,3 +259,50 @@ func TestShortenError(t *testing.T) {
 		t.Errorf("got %d bytes, want valid text with the field and the reason: %.50s", len(got), got)
 	}
 }
+
+func TestClosestFindsMisspeltNames(t *testing.T) {
+	names := []string{"lease-ttl", "lease-grace", "status", "since", "limit", "name"}
+	for typed, want := range map[string]string{
+		"lease-tll": "lease-ttl", "leaseTTL": "lease-ttl", "lease_grace": "lease-grace", "staus": "status", "sttaus": "status", "limits": "limit",
+		"colour": "", "x": "", "": "", "leader": "", "nme": "name", "naem": "name",
+	} {
+		if got := input.Closest(typed, names); got != want {
+			t.Errorf("%q: got %q, want %q", typed, got, want)
+		}
+	}
+}
+
+func TestBytes(t *testing.T) {
+	for text, want := range map[string]int64{
+		"0": 0, "1048576": 1 << 20, "512B": 512, "1KiB": 1 << 10, "64 MiB": 64 << 20, "2GiB": 2 << 30, "2gib": 2 << 30, "2Gi": 2 << 30, "1TiB": 1 << 40,
+		"1kB": 1000, "5MB": 5e6, "2GB": 2e9, "1.5GiB": 3 << 29, "0.5MB": 500_000,
+		"": -1, "x": -1, "1.5": -1, "-1": -1, "2G": -1, "2GiBs": -1, "GiB": -1, "9999999999TiB": -1, "99999999999999999999": -1, "1.2.3MB": -1, "1 000": -1,
+	} {
+		if got, ok := input.Bytes(text); ok != (want >= 0) || (ok && got != want) {
+			t.Errorf("%q: got %d, %t, want %d", text, got, ok, want)
+		}
+	}
+}
+
+func TestNormalizeAddress(t *testing.T) {
+	for address, want := range map[string]string{
+		"fd00::a:7077":          "[fd00::a]:7077",
+		"::1:7077":              "[::1]:7077",
+		":::7077":               "[::]:7077",
+		"1:2:3:4:5:6:7:8:7077":  "[1:2:3:4:5:6:7:8]:7077",
+		"fe80::1%eth0:7077":     "[fe80::1%eth0]:7077",
+		"[fd00::a]:7077":        "[fd00::a]:7077",
+		"[10.0.0.1]:7077":       "10.0.0.1:7077",
+		"10.0.0.1:7077":         "10.0.0.1:7077",
+		"node-1.example.org:80": "node-1.example.org:80",
+		":7077":                 ":7077",
+		"[::1:7077":             "[::1:7077",
+		"fd00::a":               "fd00::a", // the port is missing
+		"node-1":                "node-1",
+		"":                      "",
+	} {
+		if got := input.NormalizeAddress(address); got != want {
+			t.Errorf("%q: got %q, want %q", address, got, want)
+		}
+	}
+}

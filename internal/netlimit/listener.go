@@ -2,8 +2,11 @@ package netlimit
 
 import (
 	"net"
+	"net/http"
 	"sync"
 	"time"
+
+	"github.com/hashicorp/go-hclog"
 )
 
 // Listener returns a listener whose connections belong to the pool. Accept returns them as [*Conn]. A goroutine accepts
@@ -67,4 +70,24 @@ func (l *listener) Accept() (net.Conn, error) {
 func (l *listener) Close() error {
 	l.once.Do(func() { close(l.closed) })
 	return l.Listener.Close()
+}
+
+// NewHTTP returns the server for an HTTP port. Its timeouts keep slow clients from occupying connections. They leave
+// enough time for writes, which wait up to 8 seconds for a leader. Profiles extend their deadline themselves.
+func NewHTTP(handler http.Handler, log hclog.Logger) *http.Server {
+	return &http.Server{
+		Handler:           handler,
+		ReadHeaderTimeout: 10 * time.Second,
+		ReadTimeout:       45 * time.Second, // the largest body needs 35 s at 1 Mbit/s
+		WriteTimeout:      time.Minute,
+		// A load balancer reuses connections, and answers 502 if the node closes one at that moment. So the node must wait
+		// longer than the balancer. Google's load balancer, for example, closes idle connections after 600 seconds. If there
+		// are too many connections, the oldest are closed earlier.
+		IdleTimeout:    11 * time.Minute,
+		MaxHeaderBytes: 64 << 10,
+		// Without this, the server would answer OPTIONS * itself, without any limits.
+		DisableGeneralOptionsHandler: true,
+		ConnContext:                  WithConn,
+		ErrorLog:                     log.StandardLogger(&hclog.StandardLoggerOptions{ForceLevel: hclog.Warn}),
+	}
 }

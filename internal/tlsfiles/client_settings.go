@@ -1,13 +1,18 @@
 package tlsfiles
 
 import (
+	"context"
 	"crypto/tls"
 	"crypto/x509"
+	"errors"
 	"fmt"
 	"net"
+	"net/http"
+	"slices"
 	"strconv"
 	"strings"
 	"sync/atomic"
+	"time"
 )
 
 // Settings configure how a program connects to nodes. The flags are tls, tls-ca, tls-server-name, tls-cert and tls-key.
@@ -166,4 +171,74 @@ func (s Settings) loadConfig() (*tls.Config, error) {
 func containsKey(file string) bool {
 	content, err := readPEM("tls-cert", file)
 	return err == nil && strings.Contains(string(content), "PRIVATE KEY-----")
+}
+
+// Scheme returns the URL scheme for the nodes' HTTP ports: "https", or "http" if config is nil.
+func Scheme(config func() *tls.Config) string {
+	if config == nil {
+		return "http"
+	}
+	return "https"
+}
+
+// Transport returns a transport for HTTP requests to nodes. It calls config for each new connection. If config is nil,
+// requests use no TLS.
+func Transport(config func() *tls.Config) http.RoundTripper {
+	if config == nil {
+		return http.DefaultTransport
+	}
+	const patience, idle = 10 * time.Second, 90 * time.Second
+	dialer := &net.Dialer{Timeout: patience}
+	return &http.Transport{
+		IdleConnTimeout: idle, TLSHandshakeTimeout: patience,
+		DialTLSContext: func(ctx context.Context, network, addr string) (net.Conn, error) {
+			raw, err := dialer.DialContext(ctx, network, addr)
+			if err != nil {
+				return nil, err
+			}
+			ctx, cancel := context.WithTimeout(ctx, patience)
+			defer cancel()
+			conn, err := handshake(ctx, config(), addr, "http/1.1", raw)
+			if err != nil {
+				return nil, err
+			}
+			return conn, nil
+		},
+	}
+}
+
+// FetchCertificates returns the certificates that the port at addr sends to clients, valid or not. It sends no data on
+// the connection.
+func FetchCertificates(ctx context.Context, addr string) (shown []*x509.Certificate, err error) {
+	const patience = 10 * time.Second
+	ctx, cancel := context.WithTimeout(ctx, patience)
+	defer cancel()
+	dialer := &tls.Dialer{Config: &tls.Config{
+		InsecureSkipVerify: true, //nolint:gosec // nothing is sent
+		NextProtos:         []string{"h2", "http/1.1"},
+		VerifyConnection: func(s tls.ConnectionState) error {
+			shown = s.PeerCertificates
+			return nil
+		},
+	}}
+	conn, err := dialer.DialContext(ctx, "tcp", addr)
+	if err == nil {
+		_ = conn.Close()
+	}
+	if len(shown) > 0 { // the port may close the connection after the handshake
+		return shown, nil
+	}
+	if _, ok := errors.AsType[tls.RecordHeaderError](err); ok {
+		err = errors.New("the port does not use TLS")
+	}
+	return nil, err
+}
+
+// Hosts returns the host names and IP addresses in a certificate.
+func Hosts(x *x509.Certificate) []string {
+	out := slices.Clone(x.DNSNames)
+	for _, ip := range x.IPAddresses {
+		out = append(out, ip.String())
+	}
+	return out
 }

@@ -7,8 +7,8 @@
 //	renew_secrets.go                 encrypts the secrets in the state again when the cluster key changes
 //	backups.go, browser.go           automatic backups, and the port for browsers
 //	dashboard.go                     the dashboard and its logins
-//	supervise.go, systemd.go         the checks that a node makes of itself, and its reports to the service manager
-//	dev_key.go, lab.go               development clusters and the fault lab
+//	supervise.go                     the checks that a node makes of itself, and its reports to the service manager
+//	dev.go                           development clusters and the fault lab
 package server
 
 import (
@@ -468,4 +468,22 @@ func newBudget() *budget {
 // time. The budget treats all evaluations in such contexts as one caller. Call end after the evaluation.
 func (p *program) conditionContext(ctx context.Context) (within context.Context, end func()) {
 	return p.budget.BeginPatient(ctx, cpubudget.Caller{Tenant: "conditions"})
+}
+
+// The errors with which a node stops, besides those of the package cluster. The command chooses its exit code by them.
+const (
+	ErrSettings        = clusterapi.SentinelError("the settings are not valid")
+	ErrKeyMismatch     = clusterapi.SentinelError("the cluster key differs from that of the other nodes")
+	ErrClockNotSet     = clusterapi.SentinelError("the clock of this machine is wrong")
+	ErrPortUnavailable = clusterapi.SentinelError("a port is not available")
+)
+
+// checkClock returns an error if the clock of this machine was never set, for example because its battery is empty.
+// Tokens that such a node creates would have expired before anybody could use them.
+func checkClock(now time.Time) error {
+	if written := time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC); now.Before(written) {
+		return clusterapi.Mark(fmt.Errorf("the clock of this machine shows %s, which is before the release of this program; set the clock, for example with NTP, then start this node again",
+			now.UTC().Format(time.DateTime)), ErrClockNotSet)
+	}
+	return nil
 }
