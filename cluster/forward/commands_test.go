@@ -8,7 +8,6 @@ import (
 	"go.uber.org/goleak"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
-	"github.com/limpet-dev/limpet/cluster/forward/throttle"
 	"github.com/limpet-dev/limpet/fsm"
 )
 
@@ -41,10 +40,10 @@ func requestIDOf(o Offer) string { return string(o.Command.GetRequestId()) }
 
 // newRefusingThrottle returns the throttle of a node whose leader refuses all runs. In the current interval, it lets no
 // more calls through.
-func newRefusingThrottle(t *testing.T) (l throttle.Throttle) {
+func newRefusingThrottle(t *testing.T) (l Throttle) {
 	t.Helper()
 	now := time.Now()
-	l.CountRefusal(time.Second, now.Add(-throttle.SaturationTime/2))
+	l.CountRefusal(time.Second, now.Add(-SaturationTime/2))
 	for range 100 {
 		if !l.Admit(now) {
 			return l

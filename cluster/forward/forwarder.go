@@ -12,7 +12,6 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
-	"github.com/limpet-dev/limpet/cluster/forward/throttle"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/internal/clusterapi"
 )
@@ -136,7 +135,7 @@ type Forwarder struct {
 	pending     pendingCommands
 	closed      bool
 	pauseUntil  time.Time // nothing is sent before this time
-	runThrottle throttle.Throttle
+	runThrottle Throttle
 
 	// expiryTimer ends the waits of callers that have waited for their maximum time. It is nil until it is needed.
 	expiryTimer *time.Timer

@@ -8,7 +8,6 @@ import (
 	"time"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
-	"github.com/limpet-dev/limpet/cluster/forward/throttle"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/internal/clusterapi"
 	"github.com/limpet-dev/limpet/internal/testtools/testkit"
@@ -86,7 +85,7 @@ func TestNodeForwardsMoreRunsWhenTheLeaderAcceptsThem(t *testing.T) {
 		f.HandleRefusal(Refusal{Reason: limpetv1.PeerRefused_SATURATED, IDs: []string{"x"}, After: time.Second})
 		var asked [2]int
 		for i := range asked {
-			time.Sleep(throttle.SaturationTime / 4)
+			time.Sleep(SaturationTime / 4)
 			var taken []fsm.Result
 			for range 100 {
 				if w, err := f.register(newTrigger(), Forever); err == nil {

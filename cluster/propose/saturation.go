@@ -5,7 +5,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/limpet-dev/limpet/cluster/forward/throttle"
+	"github.com/limpet-dev/limpet/cluster/forward"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/clusterapi"
@@ -34,7 +34,7 @@ const (
 	relievedDelayedShare       = 0.04
 	relievedDelayedShareIfSlow = 0.01
 	// minTimeWithoutOverload is how long the leader must be relieved before a saturation ends.
-	minTimeWithoutOverload = 3 * throttle.SaturationTime
+	minTimeWithoutOverload = 3 * forward.SaturationTime
 
 	// A longer backlog counts as usual after about baselineSamples samples.
 	baselineSamples = 32
@@ -382,7 +382,7 @@ func (s *loadState) decide(budget float64) decision {
 		budget:         budget,
 		maxBudget:      s.maxBudget(),
 		drainThreshold: s.drainThreshold(),
-		retryAfter:     min(max(time.Duration(s.requestRatio)*time.Second, time.Second), throttle.MaxRetryAfter),
+		retryAfter:     min(max(time.Duration(s.requestRatio)*time.Second, time.Second), forward.MaxRetryAfter),
 	}
 }
 

@@ -5,7 +5,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/limpet-dev/limpet/cluster/forward/throttle"
+	"github.com/limpet-dev/limpet/cluster/forward"
 )
 
 const ms = time.Millisecond
@@ -128,7 +128,7 @@ func TestSampleDeterminesTheBudget(t *testing.T) {
 		},
 		"maximum retry time": {
 			modeSaturated, func(s *loadState, l *loadSample) { s.requestRatio, l.requestedRuns, l.refusedRuns = 50, 50, 50 },
-			decision{budget: 16, maxBudget: 2048, drainThreshold: 0, retryAfter: throttle.MaxRetryAfter},
+			decision{budget: 16, maxBudget: 2048, drainThreshold: 0, retryAfter: forward.MaxRetryAfter},
 		},
 	} {
 		t.Run(name, func(t *testing.T) {

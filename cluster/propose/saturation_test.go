@@ -5,7 +5,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/limpet-dev/limpet/cluster/forward/throttle"
+	"github.com/limpet-dev/limpet/cluster/forward"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/clusterapi"
 	"github.com/limpet-dev/limpet/internal/testtools/testkit"
@@ -100,8 +100,8 @@ func TestOverloadedLeaderAcceptsAsManyRunsAsEnd(t *testing.T) {
 	if accepted, end := l.accepted-before, l.finished-ended; accepted > end+most || accepted < end/2 {
 		t.Errorf("got %d accepted runs while %d ended, want at least half as many and not many more", accepted, end)
 	}
-	if got := l.retryAfter(); got < 3*time.Second || got > throttle.MaxRetryAfter {
-		t.Errorf("got retry time %v at six times the capacity, want 3 s to throttle.MaxRetryAfter", got)
+	if got := l.retryAfter(); got < 3*time.Second || got > forward.MaxRetryAfter {
+		t.Errorf("got retry time %v at six times the capacity, want 3 s to forward.MaxRetryAfter", got)
 	}
 	if i := l.currentLoad(l.now); !i.Saturated || i.EndsPerSecond < 1500 {
 		t.Errorf("got load %+v after %d refused runs, want a saturated leader and at least 1500 ended runs per second", i, l.refused)
@@ -283,7 +283,7 @@ func TestStallDoesNotEndASaturation(t *testing.T) {
 	testkit.SkipSlow(t)
 	for stall := 0; stall <= 200; stall += 4 { // up to 10 s, so that stalls end at each point of a sample
 		l := overloadedLeader()
-		nodes, stuck := make([]throttle.Throttle, 3), false
+		nodes, stuck := make([]forward.Throttle, 3), false
 		entry := func(end int) {
 			for i := range 600 {
 				n := &nodes[i%len(nodes)]

@@ -47,7 +47,6 @@ import (
 	"github.com/limpet-dev/limpet/internal/memlimit"
 	"github.com/limpet-dev/limpet/internal/netlimit"
 	"github.com/limpet-dev/limpet/internal/secret"
-	"github.com/limpet-dev/limpet/internal/timerslack"
 	"github.com/limpet-dev/limpet/internal/tlsfiles"
 	"github.com/limpet-dev/limpet/scheduler"
 	"github.com/limpet-dev/limpet/scheduler/explain"
@@ -337,7 +336,7 @@ func (p *program) run(ctx context.Context) error {
 		if p.certificate != nil {
 			go p.certificate.Watch(ctx)
 		}
-		timerslack.Raise()
+		raiseTimerSlack()
 		go gcpace.Run(ctx)
 		conditionCtx, endConditions := p.conditionContext(ctx)
 		defer endConditions()

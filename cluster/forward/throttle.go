@@ -1,6 +1,4 @@
-// Package throttle refuses new runs at a follower while the leader refuses most of them, so that they don't add to the
-// leader's load.
-package throttle
+package forward
 
 import (
 	"math"
@@ -25,7 +23,8 @@ const (
 	noForwardLimit = math.MaxInt // value of maxForwarded while it is unknown how many calls the leader accepts
 )
 
-// Throttle limits the calls to a saturated leader. The zero value admits all calls. It is not safe for concurrent use.
+// Throttle refuses new runs at a follower while the leader refuses most of them, so that they don't add to the leader's load.
+// The zero value admits all calls. It is not safe for concurrent use.
 type Throttle struct {
 	refusedAt  time.Time     // time of the leader's latest refusal
 	retryAfter time.Duration // the leader's advice for refused callers

@@ -1,6 +1,6 @@
 //go:build !cgo
 
-package timerslack
+package server
 
 import (
 	"syscall"
@@ -8,12 +8,12 @@ import (
 	"time"
 )
 
-func TestOnlyTheDefaultIsRaised(t *testing.T) {
-	for before, want := range map[time.Duration]time.Duration{systemDefault: slack, time.Microsecond: time.Microsecond} {
+func TestOnlyTheDefaultTimerSlackIsRaised(t *testing.T) {
+	for before, want := range map[time.Duration]time.Duration{systemTimerSlack: timerSlack, time.Microsecond: time.Microsecond} {
 		if _, _, errno := syscall.AllThreadsSyscall(syscall.SYS_PRCTL, syscall.PR_SET_TIMERSLACK, uintptr(before), 0); errno != 0 {
 			t.Fatal(errno)
 		}
-		Raise()
+		raiseTimerSlack()
 		// The runtime stops the test if the results of the threads differ.
 		if got, _, _ := syscall.AllThreadsSyscall(syscall.SYS_PRCTL, syscall.PR_GET_TIMERSLACK, 0, 0); time.Duration(got) != want {
 			t.Errorf("a slack of %v became %v, want %v", before, time.Duration(got), want)

@@ -1,4 +1,4 @@
-package throttle
+package forward
 
 import (
 	"testing"
