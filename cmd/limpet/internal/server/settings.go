@@ -101,6 +101,7 @@ type Settings struct {
 	passedChecks      []string // checks that these settings pass and that release 0.0.1 did not have; see enforceUnlessUpgraded
 }
 
+// DefaultSettings returns the settings of a node before any flag, variable or file is read.
 func DefaultSettings() *Settings {
 	host, err := os.Hostname()
 	if err != nil {
