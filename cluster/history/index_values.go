@@ -34,8 +34,8 @@ const (
 	rowHasRefusal
 )
 
-// refusedMark marks the number of refused calls among the encoded durations. No duration has this bucket of a histogram. The entry has no
-// runs, so it doesn't change the percentiles in releases up to 0.2.0.
+// refusedMark is the bucket under which the encoded durations store the number of refused calls. No duration falls into it. The
+// entry has no runs, so it doesn't change the percentiles in releases up to 0.2.0.
 const refusedMark = math.MaxUint16
 
 // entry is a row as the index stores it.

@@ -217,8 +217,8 @@ func (p *Port) logRefusal(from net.Addr, err error) {
 func (p *Port) trackConn(conn net.Conn, own bool) *trackedConn {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	isShutDown, raftHasEnded := p.openConns == nil, own && p.raftDialContext.Err() != nil
-	if isShutDown || raftHasEnded {
+	isShutDown, isDialOfEndedRaft := p.openConns == nil, own && p.raftDialContext.Err() != nil
+	if isShutDown || isDialOfEndedRaft {
 		_ = conn.Close()
 		return nil
 	}

@@ -220,7 +220,8 @@ func (p *Proposer) refuseForMemory(o *forward.Offer, acceptedBytes int) *cluster
 	// such inputs too, but only after they are in the log of every node.
 	full := p.memory.ownMemory != nil && len(o.Data) >= largeCommandBytes && !hasIdempotencyKey(o.Command) &&
 		view.PayloadBytes()+addedBytes > view.MaxPayloadBytes()
-		// A resent command may be committed already, so it isn't refused here.
+
+	// A resent command may be committed already, so it isn't refused here.
 	if o.Resent {
 		return nil
 	}

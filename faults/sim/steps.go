@@ -87,7 +87,7 @@ func (d *entryDiff) recordWithdrawal(e history.Event, old *state.DurableStep, t 
 
 // recordHold records the hold of a task that the log entry has evicted. old is the task's previous log, or nil.
 func (d *entryDiff) recordHold(old, l *state.DurableLog, t *state.TaskRun) {
-	if wasEvictedBefore := old != nil && old.Evictions == l.Evictions; l.Hold == nil || wasEvictedBefore {
+	if hasNoNewEviction := old != nil && old.Evictions == l.Evictions; l.Hold == nil || hasNoNewEviction {
 		return
 	}
 	why := map[cause.Code]string{

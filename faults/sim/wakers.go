@@ -64,8 +64,8 @@ func (w waker) isNamedBy(e *limpetv1.Explanation) bool {
 	}
 	return slices.ContainsFunc(e.GetReasons(), func(r *limpetv1.ExplainedReason) bool {
 		hasCode := slices.ContainsFunc(w.codes, func(c cause.Code) bool { return c.Name() == r.GetCode() })
-		acceptsAnyReason := w.codes == nil && r.GetCode() != cause.NotWaiting.Name()
-		return (hasCode || acceptsAnyReason) && strings.Contains(r.GetSummary(), w.text)
+		isAnyWaitReason := w.codes == nil && r.GetCode() != cause.NotWaiting.Name()
+		return (hasCode || isAnyWaitReason) && strings.Contains(r.GetSummary(), w.text)
 	})
 }
 

@@ -79,8 +79,8 @@ func toCELNumbers(v any) (out any, differs bool, err error) {
 	case json.Number:
 		out, err = parseNumber(string(x))
 		n, ok := out.(int64)
-		hadExponent, wasExact := n >= minExponentNumber || n <= -minExponentNumber, n <= maxExact && n >= -maxExact
-		return out, ok && hadExponent && wasExact, err
+		wasWrittenWithExponent, fitsFloat := n >= minExponentNumber || n <= -minExponentNumber, n <= maxExact && n >= -maxExact
+		return out, ok && wasWrittenWithExponent && fitsFloat, err
 	case map[string]any:
 		for k, member := range x {
 			value, d, err := toCELNumbers(member)

@@ -9,6 +9,9 @@ import (
 )
 
 func TestOnlyTheDefaultTimerSlackIsRaised(t *testing.T) {
+	t.Cleanup(func() { // the other tests of the package share these threads
+		_, _, _ = syscall.AllThreadsSyscall(syscall.SYS_PRCTL, syscall.PR_SET_TIMERSLACK, uintptr(systemTimerSlack), 0)
+	})
 	for before, want := range map[time.Duration]time.Duration{systemTimerSlack: timerSlack, time.Microsecond: time.Microsecond} {
 		if _, _, errno := syscall.AllThreadsSyscall(syscall.SYS_PRCTL, syscall.PR_SET_TIMERSLACK, uintptr(before), 0); errno != 0 {
 			t.Fatal(errno)
