@@ -82,6 +82,37 @@ func wantInstance[Out any](t *testing.T, call *limpet.Call[Out], isNew bool) str
 	return got.ID
 }
 
+// Several calls use one instance at once, so this test repeats a scenario of tests/contract, which runs
+// without the race detector and without synctest's check for leaked goroutines.
+func TestSharedCallsRunBesideOtherCallsWithTheirOwnContext(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		s, proceed := startLiveCounters(t, limpet.ClassOptions{}), make(chan struct{})
+		streamRunID := func(ctx limpet.Context) error {
+			<-proceed
+			return ctx.Stream([]byte(ctx.RunID()))
+		}
+		s.on("add", streamRunID)
+		s.on("peek", streamRunID, streamRunID)
+		calls := []*limpet.Call[int]{s.start(s.peek, "a"), s.start(s.add, "a"), s.start(s.peek, "a")}
+		s.start(s.add, "a")
+		s.wantTotal(s.peek, 0)
+		s.wantSteps("load a, peek a, add a, peek a, peek a")
+		close(proceed)
+		for _, call := range calls {
+			if got, err := streamText(t.Context(), call); got != call.RunID() || err != nil {
+				t.Errorf("the call %s has streamed %q, with the error %v", call.RunID(), got, err)
+			}
+		}
+		s.on("peek", panicInStep, func(ctx limpet.Context) error {
+			_, err := s.add.Call(ctx, "a", amount{})
+			return err
+		})
+		s.wantFailure(s.peek, errInjected.Error())
+		s.wantFailure(s.peek, limpet.ErrOwnKey.Error())
+		s.wantTotal(s.add, 3)
+	})
+}
+
 func TestSharedCallWaitsForTheLoadButNotForTheMethod(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
 		s := startLiveCounters(t, limpet.ClassOptions{})

@@ -721,6 +721,22 @@ func TestMethodCanStartCallOfItsOwnKey(t *testing.T) {
 	})
 }
 
+// A key loads while its worker stops, so this test repeats a scenario of tests/contract, which runs
+// without the race detector and without synctest's check for leaked goroutines.
+func TestSaveCanCallAnotherKeyWhileWorkerStops(t *testing.T) {
+	testkit.Within(t, time.Second, func(t *testing.T) {
+		s, cluster := startCounters(t)
+		s.wantTotal(s.add, 1)
+		s.on("save", func(ctx limpet.Context) error {
+			_, err := s.add.Call(ctx, "b", amount{7})
+			return err
+		})
+		if err := cluster.RestartWorker(); err != nil || s.stored["a"].total != 1 || s.stored["b"].total != 7 {
+			t.Errorf("got the error %v and the store %v", err, s.stored)
+		}
+	})
+}
+
 func TestFencedClassIsSavedAgainAfterFailureWithoutFreeRun(t *testing.T) {
 	testkit.Within(t, 5*time.Second, func(t *testing.T) {
 		s, w := newCounterService(t), newFakeCluster(t) // it ends a drain without free runs, like a restored cluster

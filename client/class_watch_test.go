@@ -128,6 +128,28 @@ func TestWrongEventsAreRefused(t *testing.T) {
 	})
 }
 
+// Several watchers read while a call streams, so this test repeats a scenario of tests/contract, which runs
+// without the race detector and without synctest's check for leaked goroutines.
+func TestWatcherFollowsCallsAndTheirText(t *testing.T) {
+	testChats(t, func(t *testing.T, s *chatService) {
+		t.Helper()
+		early, withoutCalls, returns := watchClient(t, s.client, limpet.WatchOptions{Calls: true}), s.watch(""), make(chan struct{})
+		s.on("say", func(ctx limpet.Context) error {
+			return errors.Join(s.publish(1)(ctx), ctx.Stream([]byte("hi")), limpet.StreamValue(ctx, 2), blockUntil(returns)(ctx))
+		})
+		call, err := s.say.Start(t.Context(), "k", "a")
+		wantNoError(t, err)
+		early("call say, chunk say hi, chunk say 2")
+		late := watchClient(t, s.client, limpet.WatchOptions{Calls: true})
+		close(returns)
+		wantNoError(t, resultError(t, call))
+		late("call say, chunk say hi, chunk say 2, event 1, end say COMPLETED")
+		wantCode(t, s.run("x", failStep), limpet.CodeCrash)
+		early("event 1, end say COMPLETED, call say, end say FAILED")
+		withoutCalls("event 1")
+	})
+}
+
 func TestLaterLoopContinuesAfterTheLastUpdate(t *testing.T) {
 	testChats(t, func(t *testing.T, s *chatService) {
 		t.Helper()
