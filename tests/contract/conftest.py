@@ -51,6 +51,7 @@ def pytest_collection_modifyitems(config, items):
         marker = item.get_closest_marker("languages")
         return marker is None or item.callspec.params["language"] in marker.args
 
+    config.hook.pytest_deselected(items=[item for item in items if not applies(item)])
     items[:] = filter(applies, items)
 
 
