@@ -10,6 +10,12 @@ STREAM_THROWS = ("typescript",)
 # The type of an ordinary error, as it stands before the message. Go's errors have no type that people know.
 ERROR_TYPE = {"python": "ValueError: ", "typescript": "RangeError: ", "go": ""}
 
+# The name of the probe's class in errors. Python and TypeScript use the name of the type, and Go the name for callers.
+CLASS_IN_ERRORS = {"python": "python", "typescript": "Probe", "go": "go"}
+
+# RetryAfterError needs at least 1s, like the options of a class. Its refusal is an ordinary error of the method.
+REFUSES_RETRY_AFTER_ZERO = ("typescript",)
+
 # A key whose method never returns is saved before its instance is given up. A thread or a goroutine could change the
 # state during save, so the other libraries drop it unsaved, and only if the key is released.
 SAVES_STALLED_KEY = ("typescript",)

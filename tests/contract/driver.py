@@ -137,6 +137,10 @@ class Key:
     def events(self):
         return self.file("events").read_text().split() if self.file("events").exists() else []
 
+    def share_events_with(self, other):
+        """Makes the hooks of this new key append to the events of `other`, which shows the order across both keys."""
+        self.file("events").symlink_to(other.file("events"))
+
     def stored(self):
         return json.loads(self.file("json").read_text())["lines"]
 

@@ -6,6 +6,7 @@ import time
 
 import pytest
 from differences import (
+    CLASS_IN_ERRORS,
     ERROR_TYPE,
     FAKE_ACCEPTS_LARGE_RESULTS,
     FAKE_ACCEPTS_LONG_STREAMS,
@@ -115,6 +116,21 @@ def test_full_worker_evicts_the_key_that_is_idle_longest(bed, language, one_call
     assert key.events() == (["load"] if bed.differs(FAKE_NEVER_EVICTS) else ["load", "save", "close", "load"])
 
 
+def test_evicted_key_is_saved_and_closed_before_the_new_key_loads(bed, language, one_caller, key):
+    for one in key, bed.key(language), bed.key(language):
+        one_caller.lines(one, "run", add("1"))
+    new = bed.key(language)
+    new.share_events_with(key)
+    key.file("hold-save").touch()
+    run = one_caller.ask("start", new.request("run"))
+    if not bed.differs(FAKE_NEVER_EVICTS):
+        key.wait_for("json")
+        assert key.events() == ["load", "save"]
+    key.file("hold-save").unlink()
+    one_caller.ask("result", run=run)
+    assert key.events() == (["load", "load"] if bed.differs(FAKE_NEVER_EVICTS) else ["load", "save", "close", "load"])
+
+
 def test_failing_load_closes_the_instance(bed, language, one_caller, key):
     key.file("fail-load").touch()
     failure = one_caller.failure("call", key.request("run", add("1")))
@@ -126,7 +142,7 @@ def test_failing_load_closes_the_instance(bed, language, one_caller, key):
 
 
 def test_failing_load_is_tried_again_unless_its_error_is_final(bed, language, one_caller, key):
-    failed_load = rf"(?i)load of \w+ .{key.key}. failed: .*the store is down"
+    failed_load = rf"(?i)load of {CLASS_IN_ERRORS[language]} .{key.key}. failed: .*the store is down"
     for failures in "crash error", "final":
         key.file("fail-load").write_text(failures)
         assert re.search(failed_load, one_caller.failure("call", key.request("retried")).reason)
@@ -148,7 +164,8 @@ def test_failing_save_is_tried_three_more_times_with_the_same_instance(bed, lang
     if bed.has_nodes or is_saved:
         assert error is None
     else:
-        assert re.search(rf"(?i)save of \w+ \W+{key.key}\W+ failed: .*the store is down", error.reason)
+        failed_save = rf"(?i)save of {CLASS_IN_ERRORS[language]} \W+{key.key}\W+ failed: .*the store is down"
+        assert re.search(failed_save, error.reason)
     assert one_caller.lines(key, "run", add("2")) == (["1", "2"] if is_saved else ["2"])
     assert key.events() == ["load", *["save"] * saves, "close", "load"]
     assert_logged_failures(bed, language, key, "save", len(failures.split()))
@@ -485,7 +502,7 @@ def test_idempotency_key_starts_one_run_in_all_ways_to_call(bed, language, calle
 
 
 def test_cancel_ends_a_running_and_a_waiting_call(bed, caller, key):
-    request = key.request("run", step("mark", "in"), step("wait", "never"), add("running"))
+    request = key.request("run", add("kept"), step("mark", "in"), step("wait", "never"), add("running"))
     running = caller.ask("start", request, idempotency_key="1")
     assert caller.ask("attach", request, run=caller.ask("start", request, idempotency_key="1")) == running
     waiting = caller.ask("start", key.request("run", add("waiting")))
@@ -498,9 +515,9 @@ def test_cancel_ends_a_running_and_a_waiting_call(bed, caller, key):
     caller.ask("cancel", run=running)
     assert [caller.failure("result", run=run).code for run in (running, waiting)] == ["limpet.cancelled"] * 2
     ended = caller.ask("start", key.request("run"))
-    assert caller.ask("result", run=ended)["lines"] == []
+    assert caller.ask("result", run=ended)["lines"] == ["kept"]
     caller.ask("cancel", run=ended)
-    assert caller.ask("result", run=ended)["lines"] == []
+    assert (caller.ask("result", run=ended)["lines"], key.events()) == (["kept"], ["load"])
     if bed.has_nodes:
         assert bed.http("DELETE", f"calls/{ended}")[1]["status"] == "COMPLETED"
 

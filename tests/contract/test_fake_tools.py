@@ -4,7 +4,13 @@ import json
 from datetime import UTC, datetime
 
 import pytest
-from differences import FAKE_CLOSES_AFTER_A_KILL, FAKE_LOSES_THE_COMMIT
+from differences import (
+    ERROR_TYPE,
+    FAKE_CLOSES_AFTER_A_KILL,
+    FAKE_IGNORES_RELEASE,
+    FAKE_LOSES_THE_COMMIT,
+    REFUSES_RETRY_AFTER_ZERO,
+)
 from driver import step, unique_class
 from test_stored import add, close_to, stored_lines, timer
 from test_watch import USER, cursor_after, first_after, publish, rest_of, say, seen_after, take
@@ -20,12 +26,13 @@ def key(bed, language):
 # Timers and keep
 
 
-def test_timers_fire_once_at_their_times_and_in_order(bed, language, one_caller, key):
+@pytest.mark.parametrize("first", [[], [step("cancel-timer", "a")]], ids=["replaced", "cancelled-and-set"])
+def test_timers_fire_once_at_their_times_and_in_order(bed, language, one_caller, key, first):
     date = datetime.fromtimestamp(bed.now() + 3600, UTC).isoformat(timespec="seconds")
     late = step("timer-at", f"late {date}", key.request("run", add("late")))
     one_caller.lines(key, "run", late, *(timer(key, name, "10m", add(name)) for name in ("a", "b", "gone")))
     steps = timer(key, "a", "10m", add("new")), timer(key, "gone", "0s", add("gone")), step("cancel-timer", "gone")
-    one_caller.lines(key, "run", *steps)
+    one_caller.lines(key, "run", *first, *steps)
     bed.shared_worker(language, "storedlive").kill()
     for duration, lines, arguments in [
         ("9m59s999ms", [], {"late": [add("late")], "a": [add("new")], "b": [add("b")]}),
@@ -45,21 +52,27 @@ def test_delay_of_a_timer_can_have_a_fraction(bed, one_caller, key, delay):
         assert stored_lines(one_caller, key) == lines
 
 
-def test_pause_of_a_failing_timer_doubles(bed, one_caller, key):
-    began = bed.now()
-    one_caller.lines(key, "run", timer(key, "t", "0s", add("x"), step("refuse", "no")))
+@pytest.mark.parametrize("how", ["refuse", "fail"])
+def test_pause_of_a_failing_timer_doubles(bed, language, one_caller, key, how):
+    began, problem = bed.now(), ERROR_TYPE[language] + "no" if how == "fail" else "no"
+    one_caller.lines(key, "run", timer(key, "t", "0s", add("x"), step(how, "no")))
     bed.advance("6s")
     found = bed.timers(key)["t"]
-    assert (found["failures"], found["due"], found["problem"]) == (3, close_to(began + 14), "no")
+    assert (found["failures"], found["due"], found["problem"]) == (3, close_to(began + 14), problem)
 
 
-def test_tries_of_a_timer_share_an_id_and_obey_their_errors_until_one_commits(bed, one_caller, key):
+def test_tries_of_a_timer_share_an_id_and_obey_their_errors_until_one_commits(bed, language, one_caller, key):
     charge = step("charge", call=bed.key_of(key.cls).request("run"))
     steps = charge, add("1"), step("include", "try"), timer(key, "t", "1m", charge, add("2"))
     run = one_caller.ask("start", key.request("run", charge, timer(key, "t", "1s", *steps)))
     one_caller.ask("result", run=run)
     seconds = 1
-    for error, pause in (step("retry-after", "3600"), 3600), (step("retry-after", "1"), 2), (step("fail", "no"), 8):
+    for error, pause in [
+        (step("retry-after", "3600"), 3600),
+        (step("retry-after", "1"), 2),
+        (step("retry-after", "0"), 8 if language in REFUSES_RETRY_AFTER_ZERO else 2),
+        (step("fail", "no"), 16),
+    ]:
         key.set_steps("try", error)
         bed.advance(f"{seconds}s")
         assert bed.timers(key)["t"]["due"] == close_to(bed.now() + pause)
@@ -67,7 +80,7 @@ def test_tries_of_a_timer_share_an_id_and_obey_their_errors_until_one_commits(be
     bed.advance("1h")
     assert (stored_lines(one_caller, key), bed.timers(key)) == (["1", "2"], {})
     ids = [event for event in key.events() if event.startswith("id=")]
-    assert ids[0] == f"id={run}" and [ids.index(one) for one in ids] == [0, 1, 1, 1, 1, 5]
+    assert ids[0] == f"id={run}" and [ids.index(one) for one in ids] == [0, 1, 1, 1, 1, 1, 6]
 
 
 def test_keep_counts_from_the_last_call_and_waits_for_timers(bed, one_caller, key):
@@ -143,6 +156,11 @@ def test_repeated_call_takes_effect_once_only_with_save(bed, language, one_calle
     assert one_caller.ask("repeat", key.request("run", USER, add("4")))["lines"] == ["1", "2", "3", "4"]
     assert one_caller.failure("repeat", key.request("once", USER)).code == "limpet.worker_lost"
     assert key.events().count("user=") == 1 + 2 + 1
+
+
+def test_repeated_call_without_save_takes_effect_twice_after_a_release(bed, language, one_caller):
+    lines = one_caller.ask("repeat", bed.key(language).request("run", add("1")), release=True)["lines"]
+    assert lines == (["1"] if bed.differs(FAKE_IGNORES_RELEASE) else ["1", "1"])
 
 
 def test_repeated_call_of_a_stored_class_commits_once(bed, one_caller, key):

@@ -167,8 +167,9 @@ def test_shared_call_sees_only_committed_state_and_cannot_change_it(bed, languag
 
 def test_timer_can_call_a_shared_method_but_none_with_at_most_once(one_caller, stored_key):
     key = stored_key
-    reason = one_caller.failure("call", key.request("run", step("timer", "t 0s", key.request("once")))).reason
-    assert "timer" in reason and ".once" in reason and re.search("(?i)at_?most_?once", reason)
+    failure = one_caller.failure("call", key.request("run", step("timer", "t 0s", key.request("once"))))
+    assert failure.code == "limpet.crash" and re.search("(?i)at_?most_?once", failure.reason)
+    assert "timer" in failure.reason and ".once" in failure.reason
     one_caller.lines(key, "run", step("timer", "t 0s", key.request("peek", step("note", "tick"))))
     wait_until(lambda: stored_lines(one_caller, key) is None, "the timer had ended")
     assert key.events().count("tick") == 1
@@ -286,9 +287,15 @@ def test_full_worker_keeps_its_key_and_explain_says_why(bed, language, one_calle
         if bed.has_nodes:
             wait_for_reason(bed, waiting, "evicts no keys")
         assert (one_caller.lines(first, "run"), first.events(), second.events()) == (["1"], ["load"], [])
-        one_caller.lines(first, "run", release=True)
-        assert one_caller.ask("result", run=waiting)["lines"] == []
-        assert (first.events(), second.events()) == (["load", "save", "close"], ["load"])
+        second.share_events_with(first)
+        first.file("hold-save").touch()
+        with ThreadPoolExecutor() as threads:  # a fake answers only after the save
+            released = threads.submit(one_caller.lines, first, "run", release=True)
+            first.wait_for("json")
+            assert first.events() == ["load", "save"]
+            first.file("hold-save").unlink()
+        assert (released.result(), one_caller.ask("result", run=waiting)["lines"]) == (["1"], [])
+        assert first.events() == ["load", "save", "close", "load"]
 
 
 @slow
@@ -304,7 +311,8 @@ def test_call_with_at_most_once_fails_if_its_worker_is_killed(bed, language, nex
     key.file("killed").touch()
     with bed.worker(next_language, key.cls):
         assert one_caller.ask("result", run=shared) and key.events().count("user=") == 2
-        assert one_caller.failure("result", run=running).code == "limpet.worker_lost"
+        failure = one_caller.failure("result", run=running)
+        assert failure.code == "limpet.worker_lost" and failure.status in ("FAILED", None)  # Go has no status
         assert one_caller.ask("result", run=waiting)["lines"] == ["waiting"]
         lost, new = (one_caller.ask("instance", run=run) for run in (running, waiting))
         assert new["is_new"] and new["id"] != lost["id"]
@@ -366,6 +374,7 @@ def test_caller_learns_of_a_new_instance(bed, caller, key):
     caller.lines(key, "run", release=True)
     third = instance_of(caller, key, "run")
     assert third["is_new"] and len({found[0]["id"], second["id"], third["id"]}) == key.events().count("load") == 3
+    assert third["id"] == caller.ask("call", key.request("run"))["fence"]
 
 
 @pytest.mark.parametrize("cause", ["release", "import", "rollback", pytest.param("kill", marks=pytest.mark.needs_fake)])

@@ -98,8 +98,12 @@ func (p *probe) hold(hook string) {
 
 // record appends a line to the key's events, and fails if the line names a hook that must fail.
 func (p *probe) record(hook string) error {
-	events, _ := os.ReadFile(fileOf(p.Key, "events")) // the first hook finds no file
-	if err := p.replace("events", append(events, hook+"\n"...)); err != nil || !p.has("fail-"+hook) {
+	events, err := os.OpenFile(fileOf(p.Key, "events"), os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o600)
+	if err != nil {
+		return err
+	}
+	_, err = events.WriteString(hook + "\n")
+	if err := errors.Join(err, events.Close()); err != nil || !p.has("fail-"+hook) {
 		return err
 	}
 	words, err := os.ReadFile(fileOf(p.Key, "fail-"+hook))
