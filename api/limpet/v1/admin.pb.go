@@ -5064,7 +5064,7 @@ func (x *ListStepsResponse) GetNext() string {
 	return ""
 }
 
-// StepInfo describes a step of a durable task: a wait, a child run, or a value that the task remembers.
+// StepInfo describes a step of a method, or of a durable task: a wait, a child run, or a value that the task remembers.
 type StepInfo struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// ID and name of the task.
@@ -5076,9 +5076,10 @@ type StepInfo struct {
 	Branch int64 `protobuf:"varint,4,opt,name=branch,proto3" json:"branch,omitempty"`
 	// True if the task has left the step's branch, and does not receive its result any more.
 	Replaced bool `protobuf:"varint,5,opt,name=replaced,proto3" json:"replaced,omitempty"`
-	// WAIT, RUN or MEMO.
+	// WAIT, RUN or MEMO, or STEP for the step of a method.
 	Kind string `protobuf:"bytes,6,opt,name=kind,proto3" json:"kind,omitempty"`
-	// OPEN, DONE, FAILED, or WITHDRAWN for a failed step that the next attempt takes anew.
+	// OPEN, DONE, FAILED, or WITHDRAWN for a failed step that the next attempt takes anew. A step of a method is INTERRUPTED
+	// if its attempt has ended without an outcome.
 	Status string `protobuf:"bytes,7,opt,name=status,proto3" json:"status,omitempty"`
 	// What the step does, for example: sleep 1h0m0s or event "approved".
 	Text string `protobuf:"bytes,8,opt,name=text,proto3" json:"text,omitempty"`
@@ -5094,9 +5095,13 @@ type StepInfo struct {
 	// Key of the first open event of the step; empty if there is none.
 	Event string `protobuf:"bytes,15,opt,name=event,proto3" json:"event,omitempty"`
 	// ID of the child run.
-	ChildRun      string `protobuf:"bytes,16,opt,name=child_run,json=childRun,proto3" json:"child_run,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	ChildRun string `protobuf:"bytes,16,opt,name=child_run,json=childRun,proto3" json:"child_run,omitempty"`
+	// For the step of a method, the attempt that has run it, from 1. It is 0 if an earlier try of the timer has run it.
+	Attempt int32 `protobuf:"varint,17,opt,name=attempt,proto3" json:"attempt,omitempty"`
+	// True if the latest attempt of a method has not run the step itself, but gets it from an earlier attempt.
+	IsFromEarlierAttempt bool `protobuf:"varint,18,opt,name=is_from_earlier_attempt,json=isFromEarlierAttempt,proto3" json:"is_from_earlier_attempt,omitempty"`
+	unknownFields        protoimpl.UnknownFields
+	sizeCache            protoimpl.SizeCache
 }
 
 func (x *StepInfo) Reset() {
@@ -5239,6 +5244,20 @@ func (x *StepInfo) GetChildRun() string {
 		return x.ChildRun
 	}
 	return ""
+}
+
+func (x *StepInfo) GetAttempt() int32 {
+	if x != nil {
+		return x.Attempt
+	}
+	return 0
+}
+
+func (x *StepInfo) GetIsFromEarlierAttempt() bool {
+	if x != nil {
+		return x.IsFromEarlierAttempt
+	}
+	return false
 }
 
 type RestoreRunRequest struct {
@@ -11850,7 +11869,7 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\x06cursor\x18\x04 \x01(\tR\x06cursor\"R\n" +
 	"\x11ListStepsResponse\x12)\n" +
 	"\x05steps\x18\x01 \x03(\v2\x13.limpet.v1.StepInfoR\x05steps\x12\x12\n" +
-	"\x04next\x18\x02 \x01(\tR\x04next\"\x9e\x03\n" +
+	"\x04next\x18\x02 \x01(\tR\x04next\"\xef\x03\n" +
 	"\bStepInfo\x12\x19\n" +
 	"\btask_run\x18\x01 \x01(\tR\ataskRun\x12\x12\n" +
 	"\x04task\x18\x02 \x01(\tR\x04task\x12\x16\n" +
@@ -11869,7 +11888,9 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\bended_ms\x18\r \x01(\x03R\aendedMs\x12&\n" +
 	"\x0fsleeps_until_ms\x18\x0e \x01(\x03R\rsleepsUntilMs\x12\x14\n" +
 	"\x05event\x18\x0f \x01(\tR\x05event\x12\x1b\n" +
-	"\tchild_run\x18\x10 \x01(\tR\bchildRun\"7\n" +
+	"\tchild_run\x18\x10 \x01(\tR\bchildRun\x12\x18\n" +
+	"\aattempt\x18\x11 \x01(\x05R\aattempt\x125\n" +
+	"\x17is_from_earlier_attempt\x18\x12 \x01(\bR\x14isFromEarlierAttempt\"7\n" +
 	"\x11RestoreRunRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04task\x18\x02 \x01(\tR\x04task\"1\n" +

@@ -975,6 +975,7 @@ type Command struct {
 	//	*Command_EvictTask
 	//	*Command_RestoreTask
 	//	*Command_BranchTask
+	//	*Command_PutStep
 	//	*Command_ReleasePin
 	//	*Command_MovePin
 	//	*Command_ReleaseStickyKey
@@ -1546,6 +1547,15 @@ func (x *Command) GetBranchTask() *BranchTask {
 	return nil
 }
 
+func (x *Command) GetPutStep() *PutStep {
+	if x != nil {
+		if x, ok := x.Kind.(*Command_PutStep); ok {
+			return x.PutStep
+		}
+	}
+	return nil
+}
+
 func (x *Command) GetReleasePin() *ReleasePin {
 	if x != nil {
 		if x, ok := x.Kind.(*Command_ReleasePin); ok {
@@ -1873,6 +1883,10 @@ type Command_BranchTask struct {
 	BranchTask *BranchTask `protobuf:"bytes,526,opt,name=branch_task,json=branchTask,proto3,oneof"`
 }
 
+type Command_PutStep struct {
+	PutStep *PutStep `protobuf:"bytes,530,opt,name=put_step,json=putStep,proto3,oneof"`
+}
+
 type Command_ReleasePin struct {
 	ReleasePin *ReleasePin `protobuf:"bytes,600,opt,name=release_pin,json=releasePin,proto3,oneof"`
 }
@@ -2028,6 +2042,8 @@ func (*Command_EvictTask) isCommand_Kind() {}
 func (*Command_RestoreTask) isCommand_Kind() {}
 
 func (*Command_BranchTask) isCommand_Kind() {}
+
+func (*Command_PutStep) isCommand_Kind() {}
 
 func (*Command_ReleasePin) isCommand_Kind() {}
 
@@ -9592,6 +9608,83 @@ func (x *EvictStickyKey) GetKey() string {
 	return ""
 }
 
+// PutStep stores the start or the outcome of a step of a method. Only the first outcome counts. Since level 9.
+type PutStep struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	TenantId      string                 `protobuf:"bytes,1,opt,name=tenant_id,json=tenantId,proto3" json:"tenant_id,omitempty"`
+	TaskRunId     string                 `protobuf:"bytes,2,opt,name=task_run_id,json=taskRunId,proto3" json:"task_run_id,omitempty"`
+	Attempt       int32                  `protobuf:"varint,3,opt,name=attempt,proto3" json:"attempt,omitempty"`
+	Era           int64                  `protobuf:"varint,4,opt,name=era,proto3" json:"era,omitempty"`
+	Step          *MethodStep            `protobuf:"bytes,5,opt,name=step,proto3" json:"step,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PutStep) Reset() {
+	*x = PutStep{}
+	mi := &file_limpet_v1_command_proto_msgTypes[89]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PutStep) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PutStep) ProtoMessage() {}
+
+func (x *PutStep) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_command_proto_msgTypes[89]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PutStep.ProtoReflect.Descriptor instead.
+func (*PutStep) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{89}
+}
+
+func (x *PutStep) GetTenantId() string {
+	if x != nil {
+		return x.TenantId
+	}
+	return ""
+}
+
+func (x *PutStep) GetTaskRunId() string {
+	if x != nil {
+		return x.TaskRunId
+	}
+	return ""
+}
+
+func (x *PutStep) GetAttempt() int32 {
+	if x != nil {
+		return x.Attempt
+	}
+	return 0
+}
+
+func (x *PutStep) GetEra() int64 {
+	if x != nil {
+		return x.Era
+	}
+	return 0
+}
+
+func (x *PutStep) GetStep() *MethodStep {
+	if x != nil {
+		return x.Step
+	}
+	return nil
+}
+
 // RenewFence gives the sticky key of a task run a higher fence, if the key still has the given one. Since level 8.
 type RenewFence struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
@@ -9607,7 +9700,7 @@ type RenewFence struct {
 
 func (x *RenewFence) Reset() {
 	*x = RenewFence{}
-	mi := &file_limpet_v1_command_proto_msgTypes[89]
+	mi := &file_limpet_v1_command_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9619,7 +9712,7 @@ func (x *RenewFence) String() string {
 func (*RenewFence) ProtoMessage() {}
 
 func (x *RenewFence) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[89]
+	mi := &file_limpet_v1_command_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9632,7 +9725,7 @@ func (x *RenewFence) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewFence.ProtoReflect.Descriptor instead.
 func (*RenewFence) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{89}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *RenewFence) GetTenantId() string {
@@ -9686,7 +9779,7 @@ type ImportStoredKeys struct {
 
 func (x *ImportStoredKeys) Reset() {
 	*x = ImportStoredKeys{}
-	mi := &file_limpet_v1_command_proto_msgTypes[90]
+	mi := &file_limpet_v1_command_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9698,7 +9791,7 @@ func (x *ImportStoredKeys) String() string {
 func (*ImportStoredKeys) ProtoMessage() {}
 
 func (x *ImportStoredKeys) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[90]
+	mi := &file_limpet_v1_command_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9711,7 +9804,7 @@ func (x *ImportStoredKeys) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportStoredKeys.ProtoReflect.Descriptor instead.
 func (*ImportStoredKeys) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{90}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *ImportStoredKeys) GetTenantId() string {
@@ -9764,7 +9857,7 @@ type DeleteStoredKeys struct {
 
 func (x *DeleteStoredKeys) Reset() {
 	*x = DeleteStoredKeys{}
-	mi := &file_limpet_v1_command_proto_msgTypes[91]
+	mi := &file_limpet_v1_command_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9776,7 +9869,7 @@ func (x *DeleteStoredKeys) String() string {
 func (*DeleteStoredKeys) ProtoMessage() {}
 
 func (x *DeleteStoredKeys) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[91]
+	mi := &file_limpet_v1_command_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9789,7 +9882,7 @@ func (x *DeleteStoredKeys) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteStoredKeys.ProtoReflect.Descriptor instead.
 func (*DeleteStoredKeys) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{91}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *DeleteStoredKeys) GetTenantId() string {
@@ -9844,7 +9937,7 @@ type PublishMessages struct {
 
 func (x *PublishMessages) Reset() {
 	*x = PublishMessages{}
-	mi := &file_limpet_v1_command_proto_msgTypes[92]
+	mi := &file_limpet_v1_command_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9856,7 +9949,7 @@ func (x *PublishMessages) String() string {
 func (*PublishMessages) ProtoMessage() {}
 
 func (x *PublishMessages) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[92]
+	mi := &file_limpet_v1_command_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9869,7 +9962,7 @@ func (x *PublishMessages) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PublishMessages.ProtoReflect.Descriptor instead.
 func (*PublishMessages) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{92}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *PublishMessages) GetTenantId() string {
@@ -9925,7 +10018,7 @@ type TopicMessage struct {
 
 func (x *TopicMessage) Reset() {
 	*x = TopicMessage{}
-	mi := &file_limpet_v1_command_proto_msgTypes[93]
+	mi := &file_limpet_v1_command_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9937,7 +10030,7 @@ func (x *TopicMessage) String() string {
 func (*TopicMessage) ProtoMessage() {}
 
 func (x *TopicMessage) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[93]
+	mi := &file_limpet_v1_command_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9950,7 +10043,7 @@ func (x *TopicMessage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicMessage.ProtoReflect.Descriptor instead.
 func (*TopicMessage) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{93}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *TopicMessage) GetPayload() []byte {
@@ -9984,7 +10077,7 @@ type UploadPayload struct {
 
 func (x *UploadPayload) Reset() {
 	*x = UploadPayload{}
-	mi := &file_limpet_v1_command_proto_msgTypes[94]
+	mi := &file_limpet_v1_command_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9996,7 +10089,7 @@ func (x *UploadPayload) String() string {
 func (*UploadPayload) ProtoMessage() {}
 
 func (x *UploadPayload) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[94]
+	mi := &file_limpet_v1_command_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10009,7 +10102,7 @@ func (x *UploadPayload) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UploadPayload.ProtoReflect.Descriptor instead.
 func (*UploadPayload) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{94}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *UploadPayload) GetTenantId() string {
@@ -10063,7 +10156,7 @@ type ResetTopic struct {
 
 func (x *ResetTopic) Reset() {
 	*x = ResetTopic{}
-	mi := &file_limpet_v1_command_proto_msgTypes[95]
+	mi := &file_limpet_v1_command_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10075,7 +10168,7 @@ func (x *ResetTopic) String() string {
 func (*ResetTopic) ProtoMessage() {}
 
 func (x *ResetTopic) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[95]
+	mi := &file_limpet_v1_command_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10088,7 +10181,7 @@ func (x *ResetTopic) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResetTopic.ProtoReflect.Descriptor instead.
 func (*ResetTopic) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{95}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *ResetTopic) GetTenantId() string {
@@ -10139,7 +10232,7 @@ type DeleteTopic struct {
 
 func (x *DeleteTopic) Reset() {
 	*x = DeleteTopic{}
-	mi := &file_limpet_v1_command_proto_msgTypes[96]
+	mi := &file_limpet_v1_command_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10151,7 +10244,7 @@ func (x *DeleteTopic) String() string {
 func (*DeleteTopic) ProtoMessage() {}
 
 func (x *DeleteTopic) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[96]
+	mi := &file_limpet_v1_command_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10164,7 +10257,7 @@ func (x *DeleteTopic) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTopic.ProtoReflect.Descriptor instead.
 func (*DeleteTopic) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{96}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *DeleteTopic) GetTenantId() string {
@@ -10204,7 +10297,7 @@ const file_limpet_v1_command_proto_rawDesc = "" +
 	"\x06format\x18\x01 \x01(\rR\x06format\x12\x18\n" +
 	"\ainstant\x18\x02 \x01(\x03R\ainstant\x12\x12\n" +
 	"\x04wall\x18\x03 \x01(\x03R\x04wall\x12.\n" +
-	"\bcommands\x18\x04 \x03(\v2\x12.limpet.v1.CommandR\bcommands\"\xe5!\n" +
+	"\bcommands\x18\x04 \x03(\v2\x12.limpet.v1.CommandR\bcommands\"\x97\"\n" +
 	"\aCommand\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\fR\trequestId\x12\x1a\n" +
@@ -10277,7 +10370,8 @@ const file_limpet_v1_command_proto_rawDesc = "" +
 	"evict_task\x18\x8c\x04 \x01(\v2\x14.limpet.v1.EvictTaskH\x00R\tevictTask\x12<\n" +
 	"\frestore_task\x18\x8d\x04 \x01(\v2\x16.limpet.v1.RestoreTaskH\x00R\vrestoreTask\x129\n" +
 	"\vbranch_task\x18\x8e\x04 \x01(\v2\x15.limpet.v1.BranchTaskH\x00R\n" +
-	"branchTask\x129\n" +
+	"branchTask\x120\n" +
+	"\bput_step\x18\x92\x04 \x01(\v2\x12.limpet.v1.PutStepH\x00R\aputStep\x129\n" +
 	"\vrelease_pin\x18\xd8\x04 \x01(\v2\x15.limpet.v1.ReleasePinH\x00R\n" +
 	"releasePin\x120\n" +
 	"\bmove_pin\x18\xd9\x04 \x01(\v2\x12.limpet.v1.MovePinH\x00R\amovePin\x12L\n" +
@@ -10994,7 +11088,13 @@ const file_limpet_v1_command_proto_rawDesc = "" +
 	"\x05actor\x18\x05 \x01(\tR\x05actor\"B\n" +
 	"\x0eEvictStickyKey\x12\x1e\n" +
 	"\vtask_run_id\x18\x01 \x01(\tR\ttaskRunId\x12\x10\n" +
-	"\x03key\x18\x02 \x01(\tR\x03key\"\x97\x01\n" +
+	"\x03key\x18\x02 \x01(\tR\x03key\"\x9d\x01\n" +
+	"\aPutStep\x12\x1b\n" +
+	"\ttenant_id\x18\x01 \x01(\tR\btenantId\x12\x1e\n" +
+	"\vtask_run_id\x18\x02 \x01(\tR\ttaskRunId\x12\x18\n" +
+	"\aattempt\x18\x03 \x01(\x05R\aattempt\x12\x10\n" +
+	"\x03era\x18\x04 \x01(\x03R\x03era\x12)\n" +
+	"\x04step\x18\x05 \x01(\v2\x15.limpet.v1.MethodStepR\x04step\"\x97\x01\n" +
 	"\n" +
 	"RenewFence\x12\x1b\n" +
 	"\ttenant_id\x18\x01 \x01(\tR\btenantId\x12\x1e\n" +
@@ -11134,7 +11234,7 @@ func file_limpet_v1_command_proto_rawDescGZIP() []byte {
 }
 
 var file_limpet_v1_command_proto_enumTypes = make([]protoimpl.EnumInfo, 15)
-var file_limpet_v1_command_proto_msgTypes = make([]protoimpl.MessageInfo, 97)
+var file_limpet_v1_command_proto_msgTypes = make([]protoimpl.MessageInfo, 98)
 var file_limpet_v1_command_proto_goTypes = []any{
 	(Strategy)(0),                // 0: limpet.v1.Strategy
 	(ConditionKind)(0),           // 1: limpet.v1.ConditionKind
@@ -11240,19 +11340,21 @@ var file_limpet_v1_command_proto_goTypes = []any{
 	(*MovePin)(nil),              // 101: limpet.v1.MovePin
 	(*ReleaseStickyKey)(nil),     // 102: limpet.v1.ReleaseStickyKey
 	(*EvictStickyKey)(nil),       // 103: limpet.v1.EvictStickyKey
-	(*RenewFence)(nil),           // 104: limpet.v1.RenewFence
-	(*ImportStoredKeys)(nil),     // 105: limpet.v1.ImportStoredKeys
-	(*DeleteStoredKeys)(nil),     // 106: limpet.v1.DeleteStoredKeys
-	(*PublishMessages)(nil),      // 107: limpet.v1.PublishMessages
-	(*TopicMessage)(nil),         // 108: limpet.v1.TopicMessage
-	(*UploadPayload)(nil),        // 109: limpet.v1.UploadPayload
-	(*ResetTopic)(nil),           // 110: limpet.v1.ResetTopic
-	(*DeleteTopic)(nil),          // 111: limpet.v1.DeleteTopic
-	(*ClassOptions)(nil),         // 112: limpet.v1.ClassOptions
-	(*WorkerClass)(nil),          // 113: limpet.v1.WorkerClass
-	(*Commit)(nil),               // 114: limpet.v1.Commit
-	(*CallTimes)(nil),            // 115: limpet.v1.CallTimes
-	(*ImportedKey)(nil),          // 116: limpet.v1.ImportedKey
+	(*PutStep)(nil),              // 104: limpet.v1.PutStep
+	(*RenewFence)(nil),           // 105: limpet.v1.RenewFence
+	(*ImportStoredKeys)(nil),     // 106: limpet.v1.ImportStoredKeys
+	(*DeleteStoredKeys)(nil),     // 107: limpet.v1.DeleteStoredKeys
+	(*PublishMessages)(nil),      // 108: limpet.v1.PublishMessages
+	(*TopicMessage)(nil),         // 109: limpet.v1.TopicMessage
+	(*UploadPayload)(nil),        // 110: limpet.v1.UploadPayload
+	(*ResetTopic)(nil),           // 111: limpet.v1.ResetTopic
+	(*DeleteTopic)(nil),          // 112: limpet.v1.DeleteTopic
+	(*ClassOptions)(nil),         // 113: limpet.v1.ClassOptions
+	(*WorkerClass)(nil),          // 114: limpet.v1.WorkerClass
+	(*Commit)(nil),               // 115: limpet.v1.Commit
+	(*CallTimes)(nil),            // 116: limpet.v1.CallTimes
+	(*MethodStep)(nil),           // 117: limpet.v1.MethodStep
+	(*ImportedKey)(nil),          // 118: limpet.v1.ImportedKey
 }
 var file_limpet_v1_command_proto_depIdxs = []int32{
 	16,  // 0: limpet.v1.Entry.commands:type_name -> limpet.v1.Command
@@ -11312,89 +11414,91 @@ var file_limpet_v1_command_proto_depIdxs = []int32{
 	97,  // 54: limpet.v1.Command.evict_task:type_name -> limpet.v1.EvictTask
 	98,  // 55: limpet.v1.Command.restore_task:type_name -> limpet.v1.RestoreTask
 	99,  // 56: limpet.v1.Command.branch_task:type_name -> limpet.v1.BranchTask
-	100, // 57: limpet.v1.Command.release_pin:type_name -> limpet.v1.ReleasePin
-	101, // 58: limpet.v1.Command.move_pin:type_name -> limpet.v1.MovePin
-	102, // 59: limpet.v1.Command.release_sticky_key:type_name -> limpet.v1.ReleaseStickyKey
-	103, // 60: limpet.v1.Command.evict_sticky_key:type_name -> limpet.v1.EvictStickyKey
-	104, // 61: limpet.v1.Command.renew_fence:type_name -> limpet.v1.RenewFence
-	105, // 62: limpet.v1.Command.import_stored_keys:type_name -> limpet.v1.ImportStoredKeys
-	106, // 63: limpet.v1.Command.delete_stored_keys:type_name -> limpet.v1.DeleteStoredKeys
-	107, // 64: limpet.v1.Command.publish_messages:type_name -> limpet.v1.PublishMessages
-	109, // 65: limpet.v1.Command.upload_payload:type_name -> limpet.v1.UploadPayload
-	110, // 66: limpet.v1.Command.reset_topic:type_name -> limpet.v1.ResetTopic
-	111, // 67: limpet.v1.Command.delete_topic:type_name -> limpet.v1.DeleteTopic
-	27,  // 68: limpet.v1.Bootstrap.settings:type_name -> limpet.v1.Settings
-	21,  // 69: limpet.v1.PutTenant.limits:type_name -> limpet.v1.TenantLimits
-	27,  // 70: limpet.v1.PutSettings.settings:type_name -> limpet.v1.Settings
-	31,  // 71: limpet.v1.WorkflowDefinition.tasks:type_name -> limpet.v1.TaskDefinition
-	31,  // 72: limpet.v1.WorkflowDefinition.on_failure:type_name -> limpet.v1.TaskDefinition
-	0,   // 73: limpet.v1.WorkflowDefinition.sticky:type_name -> limpet.v1.Strategy
-	45,  // 74: limpet.v1.WorkflowDefinition.concurrency:type_name -> limpet.v1.Concurrency
-	48,  // 75: limpet.v1.WorkflowDefinition.default_filters:type_name -> limpet.v1.DefaultFilter
-	49,  // 76: limpet.v1.WorkflowDefinition.idempotency:type_name -> limpet.v1.Idempotency
-	30,  // 77: limpet.v1.WorkflowDefinition.sticky_key:type_name -> limpet.v1.StickyKeyDeclaration
-	112, // 78: limpet.v1.WorkflowDefinition.class_options:type_name -> limpet.v1.ClassOptions
-	42,  // 79: limpet.v1.TaskDefinition.slots:type_name -> limpet.v1.SlotRequest
-	44,  // 80: limpet.v1.TaskDefinition.labels:type_name -> limpet.v1.LabelWish
-	46,  // 81: limpet.v1.TaskDefinition.rate_limits:type_name -> limpet.v1.RateLimit
-	45,  // 82: limpet.v1.TaskDefinition.concurrency:type_name -> limpet.v1.Concurrency
-	47,  // 83: limpet.v1.TaskDefinition.batch:type_name -> limpet.v1.Batch
-	32,  // 84: limpet.v1.TaskDefinition.conditions:type_name -> limpet.v1.Condition
-	1,   // 85: limpet.v1.Condition.kind:type_name -> limpet.v1.ConditionKind
-	2,   // 86: limpet.v1.Condition.action:type_name -> limpet.v1.ConditionAction
-	3,   // 87: limpet.v1.SetWorkflow.on_lost:type_name -> limpet.v1.OnLost
-	4,   // 88: limpet.v1.SetWorkflow.cancelled:type_name -> limpet.v1.Cancelled
-	34,  // 89: limpet.v1.SetWorkflow.sticky_key:type_name -> limpet.v1.StickyKeySettings
-	0,   // 90: limpet.v1.StickyKeySettings.strategy:type_name -> limpet.v1.Strategy
-	5,   // 91: limpet.v1.PutWebhook.source:type_name -> limpet.v1.WebhookSource
-	41,  // 92: limpet.v1.PutWebhook.auth:type_name -> limpet.v1.WebhookAuth
-	6,   // 93: limpet.v1.WebhookAuth.type:type_name -> limpet.v1.WebhookAuthType
-	7,   // 94: limpet.v1.WebhookAuth.algorithm:type_name -> limpet.v1.WebhookAlgorithm
-	8,   // 95: limpet.v1.WebhookAuth.encoding:type_name -> limpet.v1.WebhookEncoding
-	43,  // 96: limpet.v1.LabelWish.label:type_name -> limpet.v1.Label
-	9,   // 97: limpet.v1.LabelWish.comparator:type_name -> limpet.v1.Comparator
-	42,  // 98: limpet.v1.RegisterWorker.slots:type_name -> limpet.v1.SlotRequest
-	43,  // 99: limpet.v1.RegisterWorker.labels:type_name -> limpet.v1.Label
-	113, // 100: limpet.v1.RegisterWorker.classes:type_name -> limpet.v1.WorkerClass
-	53,  // 101: limpet.v1.DetachSession.why:type_name -> limpet.v1.Why
-	53,  // 102: limpet.v1.Why.of:type_name -> limpet.v1.Why
-	53,  // 103: limpet.v1.SuspectSessions.why:type_name -> limpet.v1.Why
-	10,  // 104: limpet.v1.LoseLease.cause:type_name -> limpet.v1.LeaseCause
-	53,  // 105: limpet.v1.LoseLease.why:type_name -> limpet.v1.Why
-	43,  // 106: limpet.v1.PutWorkerLabels.labels:type_name -> limpet.v1.Label
-	11,  // 107: limpet.v1.SetWorkerMode.mode:type_name -> limpet.v1.WorkerMode
-	12,  // 108: limpet.v1.SetWorkerMode.keys:type_name -> limpet.v1.DrainKeys
-	61,  // 109: limpet.v1.TriggerRuns.runs:type_name -> limpet.v1.RunSpec
-	44,  // 110: limpet.v1.RunSpec.labels:type_name -> limpet.v1.LabelWish
-	3,   // 111: limpet.v1.RunSpec.on_lost:type_name -> limpet.v1.OnLost
-	62,  // 112: limpet.v1.RunSpec.verdict:type_name -> limpet.v1.Verdict
-	63,  // 113: limpet.v1.Verdict.sticky_key:type_name -> limpet.v1.StickyKeyVerdict
-	66,  // 114: limpet.v1.ReplayTasks.past:type_name -> limpet.v1.PastRuns
-	13,  // 115: limpet.v1.ReplayTasks.if_state_gone:type_name -> limpet.v1.IfStateGone
-	3,   // 116: limpet.v1.Event.on_lost:type_name -> limpet.v1.OnLost
-	62,  // 117: limpet.v1.Event.verdicts:type_name -> limpet.v1.Verdict
-	67,  // 118: limpet.v1.PushEvents.events:type_name -> limpet.v1.Event
-	14,  // 119: limpet.v1.JudgeCondition.fault:type_name -> limpet.v1.JudgementFault
-	71,  // 120: limpet.v1.PutSchedules.schedules:type_name -> limpet.v1.ScheduleSpec
-	73,  // 121: limpet.v1.SetSchedules.changes:type_name -> limpet.v1.ScheduleChange
-	3,   // 122: limpet.v1.FireSchedule.on_lost:type_name -> limpet.v1.OnLost
-	62,  // 123: limpet.v1.FireSchedule.verdict:type_name -> limpet.v1.Verdict
-	114, // 124: limpet.v1.ReportCompleted.commit:type_name -> limpet.v1.Commit
-	115, // 125: limpet.v1.ReportCompleted.times:type_name -> limpet.v1.CallTimes
-	115, // 126: limpet.v1.ReportFailed.times:type_name -> limpet.v1.CallTimes
-	88,  // 127: limpet.v1.PutLogs.lines:type_name -> limpet.v1.LogLine
-	90,  // 128: limpet.v1.PutChunks.chunks:type_name -> limpet.v1.Chunk
-	93,  // 129: limpet.v1.AddWait.conditions:type_name -> limpet.v1.StepCondition
-	61,  // 130: limpet.v1.AddChildren.runs:type_name -> limpet.v1.RunSpec
-	53,  // 131: limpet.v1.EvictTask.hold:type_name -> limpet.v1.Why
-	66,  // 132: limpet.v1.BranchTask.past:type_name -> limpet.v1.PastRuns
-	116, // 133: limpet.v1.ImportStoredKeys.keys:type_name -> limpet.v1.ImportedKey
-	108, // 134: limpet.v1.PublishMessages.messages:type_name -> limpet.v1.TopicMessage
-	135, // [135:135] is the sub-list for method output_type
-	135, // [135:135] is the sub-list for method input_type
-	135, // [135:135] is the sub-list for extension type_name
-	135, // [135:135] is the sub-list for extension extendee
-	0,   // [0:135] is the sub-list for field type_name
+	104, // 57: limpet.v1.Command.put_step:type_name -> limpet.v1.PutStep
+	100, // 58: limpet.v1.Command.release_pin:type_name -> limpet.v1.ReleasePin
+	101, // 59: limpet.v1.Command.move_pin:type_name -> limpet.v1.MovePin
+	102, // 60: limpet.v1.Command.release_sticky_key:type_name -> limpet.v1.ReleaseStickyKey
+	103, // 61: limpet.v1.Command.evict_sticky_key:type_name -> limpet.v1.EvictStickyKey
+	105, // 62: limpet.v1.Command.renew_fence:type_name -> limpet.v1.RenewFence
+	106, // 63: limpet.v1.Command.import_stored_keys:type_name -> limpet.v1.ImportStoredKeys
+	107, // 64: limpet.v1.Command.delete_stored_keys:type_name -> limpet.v1.DeleteStoredKeys
+	108, // 65: limpet.v1.Command.publish_messages:type_name -> limpet.v1.PublishMessages
+	110, // 66: limpet.v1.Command.upload_payload:type_name -> limpet.v1.UploadPayload
+	111, // 67: limpet.v1.Command.reset_topic:type_name -> limpet.v1.ResetTopic
+	112, // 68: limpet.v1.Command.delete_topic:type_name -> limpet.v1.DeleteTopic
+	27,  // 69: limpet.v1.Bootstrap.settings:type_name -> limpet.v1.Settings
+	21,  // 70: limpet.v1.PutTenant.limits:type_name -> limpet.v1.TenantLimits
+	27,  // 71: limpet.v1.PutSettings.settings:type_name -> limpet.v1.Settings
+	31,  // 72: limpet.v1.WorkflowDefinition.tasks:type_name -> limpet.v1.TaskDefinition
+	31,  // 73: limpet.v1.WorkflowDefinition.on_failure:type_name -> limpet.v1.TaskDefinition
+	0,   // 74: limpet.v1.WorkflowDefinition.sticky:type_name -> limpet.v1.Strategy
+	45,  // 75: limpet.v1.WorkflowDefinition.concurrency:type_name -> limpet.v1.Concurrency
+	48,  // 76: limpet.v1.WorkflowDefinition.default_filters:type_name -> limpet.v1.DefaultFilter
+	49,  // 77: limpet.v1.WorkflowDefinition.idempotency:type_name -> limpet.v1.Idempotency
+	30,  // 78: limpet.v1.WorkflowDefinition.sticky_key:type_name -> limpet.v1.StickyKeyDeclaration
+	113, // 79: limpet.v1.WorkflowDefinition.class_options:type_name -> limpet.v1.ClassOptions
+	42,  // 80: limpet.v1.TaskDefinition.slots:type_name -> limpet.v1.SlotRequest
+	44,  // 81: limpet.v1.TaskDefinition.labels:type_name -> limpet.v1.LabelWish
+	46,  // 82: limpet.v1.TaskDefinition.rate_limits:type_name -> limpet.v1.RateLimit
+	45,  // 83: limpet.v1.TaskDefinition.concurrency:type_name -> limpet.v1.Concurrency
+	47,  // 84: limpet.v1.TaskDefinition.batch:type_name -> limpet.v1.Batch
+	32,  // 85: limpet.v1.TaskDefinition.conditions:type_name -> limpet.v1.Condition
+	1,   // 86: limpet.v1.Condition.kind:type_name -> limpet.v1.ConditionKind
+	2,   // 87: limpet.v1.Condition.action:type_name -> limpet.v1.ConditionAction
+	3,   // 88: limpet.v1.SetWorkflow.on_lost:type_name -> limpet.v1.OnLost
+	4,   // 89: limpet.v1.SetWorkflow.cancelled:type_name -> limpet.v1.Cancelled
+	34,  // 90: limpet.v1.SetWorkflow.sticky_key:type_name -> limpet.v1.StickyKeySettings
+	0,   // 91: limpet.v1.StickyKeySettings.strategy:type_name -> limpet.v1.Strategy
+	5,   // 92: limpet.v1.PutWebhook.source:type_name -> limpet.v1.WebhookSource
+	41,  // 93: limpet.v1.PutWebhook.auth:type_name -> limpet.v1.WebhookAuth
+	6,   // 94: limpet.v1.WebhookAuth.type:type_name -> limpet.v1.WebhookAuthType
+	7,   // 95: limpet.v1.WebhookAuth.algorithm:type_name -> limpet.v1.WebhookAlgorithm
+	8,   // 96: limpet.v1.WebhookAuth.encoding:type_name -> limpet.v1.WebhookEncoding
+	43,  // 97: limpet.v1.LabelWish.label:type_name -> limpet.v1.Label
+	9,   // 98: limpet.v1.LabelWish.comparator:type_name -> limpet.v1.Comparator
+	42,  // 99: limpet.v1.RegisterWorker.slots:type_name -> limpet.v1.SlotRequest
+	43,  // 100: limpet.v1.RegisterWorker.labels:type_name -> limpet.v1.Label
+	114, // 101: limpet.v1.RegisterWorker.classes:type_name -> limpet.v1.WorkerClass
+	53,  // 102: limpet.v1.DetachSession.why:type_name -> limpet.v1.Why
+	53,  // 103: limpet.v1.Why.of:type_name -> limpet.v1.Why
+	53,  // 104: limpet.v1.SuspectSessions.why:type_name -> limpet.v1.Why
+	10,  // 105: limpet.v1.LoseLease.cause:type_name -> limpet.v1.LeaseCause
+	53,  // 106: limpet.v1.LoseLease.why:type_name -> limpet.v1.Why
+	43,  // 107: limpet.v1.PutWorkerLabels.labels:type_name -> limpet.v1.Label
+	11,  // 108: limpet.v1.SetWorkerMode.mode:type_name -> limpet.v1.WorkerMode
+	12,  // 109: limpet.v1.SetWorkerMode.keys:type_name -> limpet.v1.DrainKeys
+	61,  // 110: limpet.v1.TriggerRuns.runs:type_name -> limpet.v1.RunSpec
+	44,  // 111: limpet.v1.RunSpec.labels:type_name -> limpet.v1.LabelWish
+	3,   // 112: limpet.v1.RunSpec.on_lost:type_name -> limpet.v1.OnLost
+	62,  // 113: limpet.v1.RunSpec.verdict:type_name -> limpet.v1.Verdict
+	63,  // 114: limpet.v1.Verdict.sticky_key:type_name -> limpet.v1.StickyKeyVerdict
+	66,  // 115: limpet.v1.ReplayTasks.past:type_name -> limpet.v1.PastRuns
+	13,  // 116: limpet.v1.ReplayTasks.if_state_gone:type_name -> limpet.v1.IfStateGone
+	3,   // 117: limpet.v1.Event.on_lost:type_name -> limpet.v1.OnLost
+	62,  // 118: limpet.v1.Event.verdicts:type_name -> limpet.v1.Verdict
+	67,  // 119: limpet.v1.PushEvents.events:type_name -> limpet.v1.Event
+	14,  // 120: limpet.v1.JudgeCondition.fault:type_name -> limpet.v1.JudgementFault
+	71,  // 121: limpet.v1.PutSchedules.schedules:type_name -> limpet.v1.ScheduleSpec
+	73,  // 122: limpet.v1.SetSchedules.changes:type_name -> limpet.v1.ScheduleChange
+	3,   // 123: limpet.v1.FireSchedule.on_lost:type_name -> limpet.v1.OnLost
+	62,  // 124: limpet.v1.FireSchedule.verdict:type_name -> limpet.v1.Verdict
+	115, // 125: limpet.v1.ReportCompleted.commit:type_name -> limpet.v1.Commit
+	116, // 126: limpet.v1.ReportCompleted.times:type_name -> limpet.v1.CallTimes
+	116, // 127: limpet.v1.ReportFailed.times:type_name -> limpet.v1.CallTimes
+	88,  // 128: limpet.v1.PutLogs.lines:type_name -> limpet.v1.LogLine
+	90,  // 129: limpet.v1.PutChunks.chunks:type_name -> limpet.v1.Chunk
+	93,  // 130: limpet.v1.AddWait.conditions:type_name -> limpet.v1.StepCondition
+	61,  // 131: limpet.v1.AddChildren.runs:type_name -> limpet.v1.RunSpec
+	53,  // 132: limpet.v1.EvictTask.hold:type_name -> limpet.v1.Why
+	66,  // 133: limpet.v1.BranchTask.past:type_name -> limpet.v1.PastRuns
+	117, // 134: limpet.v1.PutStep.step:type_name -> limpet.v1.MethodStep
+	118, // 135: limpet.v1.ImportStoredKeys.keys:type_name -> limpet.v1.ImportedKey
+	109, // 136: limpet.v1.PublishMessages.messages:type_name -> limpet.v1.TopicMessage
+	137, // [137:137] is the sub-list for method output_type
+	137, // [137:137] is the sub-list for method input_type
+	137, // [137:137] is the sub-list for extension type_name
+	137, // [137:137] is the sub-list for extension extendee
+	0,   // [0:137] is the sub-list for field type_name
 }
 
 func init() { file_limpet_v1_command_proto_init() }
@@ -11460,6 +11564,7 @@ func file_limpet_v1_command_proto_init() {
 		(*Command_EvictTask)(nil),
 		(*Command_RestoreTask)(nil),
 		(*Command_BranchTask)(nil),
+		(*Command_PutStep)(nil),
 		(*Command_ReleasePin)(nil),
 		(*Command_MovePin)(nil),
 		(*Command_ReleaseStickyKey)(nil),
@@ -11488,7 +11593,7 @@ func file_limpet_v1_command_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_limpet_v1_command_proto_rawDesc), len(file_limpet_v1_command_proto_rawDesc)),
 			NumEnums:      15,
-			NumMessages:   97,
+			NumMessages:   98,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

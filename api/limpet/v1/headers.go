@@ -158,5 +158,15 @@ const (
 	MaxCallEventBytes = 256 << 10
 )
 
+// Limits of the steps of one call. They are part of the log's meaning.
+const (
+	MaxCallSteps = 10_000
+	// MaxCallStepBytes limits all steps together. Each step counts about 200 bytes more than its contents.
+	MaxCallStepBytes = 16 << 20
+	// MaxStepValueBytes and MaxStepStreamedBytes limit the fields of one [MethodStep]. [MaxStoredNameBytes] limits its name.
+	MaxStepValueBytes    = 1 << 20
+	MaxStepStreamedBytes = 2 << 20
+)
+
 // OwnSDKVersion is the SDK version with which workers of Limpet's Go SDK register.
 const OwnSDKVersion = "limpet"

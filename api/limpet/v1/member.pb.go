@@ -40,6 +40,8 @@ const (
 	StreamedCall_TEXT StreamedCall_Kind = 5
 	// Member.CommitCall. Every node of a cluster with stored classes knows this kind.
 	StreamedCall_COMMIT StreamedCall_Kind = 6
+	// Member.PutStep. Every node knows this kind after Member.LoadSteps has succeeded.
+	StreamedCall_STEP StreamedCall_Kind = 7
 )
 
 // Enum value maps for StreamedCall_Kind.
@@ -52,6 +54,7 @@ var (
 		4: "CANCEL",
 		5: "TEXT",
 		6: "COMMIT",
+		7: "STEP",
 	}
 	StreamedCall_Kind_value = map[string]int32{
 		"KIND_UNSPECIFIED": 0,
@@ -61,6 +64,7 @@ var (
 		"CANCEL":           4,
 		"TEXT":             5,
 		"COMMIT":           6,
+		"STEP":             7,
 	}
 )
 
@@ -2461,6 +2465,272 @@ func (*CommitCallResponse) Descriptor() ([]byte, []int) {
 	return file_limpet_v1_member_proto_rawDescGZIP(), []int{38}
 }
 
+type LoadStepsRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// These fields are as in CommitCallRequest.
+	TaskRunId string `protobuf:"bytes,1,opt,name=task_run_id,json=taskRunId,proto3" json:"task_run_id,omitempty"`
+	Attempt   int32  `protobuf:"varint,2,opt,name=attempt,proto3" json:"attempt,omitempty"`
+	Proof     string `protobuf:"bytes,3,opt,name=proof,proto3" json:"proof,omitempty"`
+	// The field next of the previous page, or 0.
+	After int64 `protobuf:"varint,4,opt,name=after,proto3" json:"after,omitempty"`
+	// True to check the attempt, and return no steps.
+	OnlyCheck     bool `protobuf:"varint,5,opt,name=only_check,json=onlyCheck,proto3" json:"only_check,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LoadStepsRequest) Reset() {
+	*x = LoadStepsRequest{}
+	mi := &file_limpet_v1_member_proto_msgTypes[39]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LoadStepsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LoadStepsRequest) ProtoMessage() {}
+
+func (x *LoadStepsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_member_proto_msgTypes[39]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LoadStepsRequest.ProtoReflect.Descriptor instead.
+func (*LoadStepsRequest) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{39}
+}
+
+func (x *LoadStepsRequest) GetTaskRunId() string {
+	if x != nil {
+		return x.TaskRunId
+	}
+	return ""
+}
+
+func (x *LoadStepsRequest) GetAttempt() int32 {
+	if x != nil {
+		return x.Attempt
+	}
+	return 0
+}
+
+func (x *LoadStepsRequest) GetProof() string {
+	if x != nil {
+		return x.Proof
+	}
+	return ""
+}
+
+func (x *LoadStepsRequest) GetAfter() int64 {
+	if x != nil {
+		return x.After
+	}
+	return 0
+}
+
+func (x *LoadStepsRequest) GetOnlyCheck() bool {
+	if x != nil {
+		return x.OnlyCheck
+	}
+	return false
+}
+
+type LoadStepsResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// True if the attempt is over. The worker must stop it, and report nothing.
+	IsStale bool `protobuf:"varint,1,opt,name=is_stale,json=isStale,proto3" json:"is_stale,omitempty"`
+	// In the order in which they were first stored. A page ends after about 1 MiB.
+	Steps []*MethodStep `protobuf:"bytes,2,rep,name=steps,proto3" json:"steps,omitempty"`
+	// 0 on the last page.
+	Next          int64 `protobuf:"varint,3,opt,name=next,proto3" json:"next,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LoadStepsResponse) Reset() {
+	*x = LoadStepsResponse{}
+	mi := &file_limpet_v1_member_proto_msgTypes[40]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LoadStepsResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LoadStepsResponse) ProtoMessage() {}
+
+func (x *LoadStepsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_member_proto_msgTypes[40]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LoadStepsResponse.ProtoReflect.Descriptor instead.
+func (*LoadStepsResponse) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{40}
+}
+
+func (x *LoadStepsResponse) GetIsStale() bool {
+	if x != nil {
+		return x.IsStale
+	}
+	return false
+}
+
+func (x *LoadStepsResponse) GetSteps() []*MethodStep {
+	if x != nil {
+		return x.Steps
+	}
+	return nil
+}
+
+func (x *LoadStepsResponse) GetNext() int64 {
+	if x != nil {
+		return x.Next
+	}
+	return 0
+}
+
+type PutStepRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// These fields are as in CommitCallRequest.
+	TaskRunId     string      `protobuf:"bytes,1,opt,name=task_run_id,json=taskRunId,proto3" json:"task_run_id,omitempty"`
+	Attempt       int32       `protobuf:"varint,2,opt,name=attempt,proto3" json:"attempt,omitempty"`
+	Proof         string      `protobuf:"bytes,3,opt,name=proof,proto3" json:"proof,omitempty"`
+	Step          *MethodStep `protobuf:"bytes,4,opt,name=step,proto3" json:"step,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PutStepRequest) Reset() {
+	*x = PutStepRequest{}
+	mi := &file_limpet_v1_member_proto_msgTypes[41]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PutStepRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PutStepRequest) ProtoMessage() {}
+
+func (x *PutStepRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_member_proto_msgTypes[41]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PutStepRequest.ProtoReflect.Descriptor instead.
+func (*PutStepRequest) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{41}
+}
+
+func (x *PutStepRequest) GetTaskRunId() string {
+	if x != nil {
+		return x.TaskRunId
+	}
+	return ""
+}
+
+func (x *PutStepRequest) GetAttempt() int32 {
+	if x != nil {
+		return x.Attempt
+	}
+	return 0
+}
+
+func (x *PutStepRequest) GetProof() string {
+	if x != nil {
+		return x.Proof
+	}
+	return ""
+}
+
+func (x *PutStepRequest) GetStep() *MethodStep {
+	if x != nil {
+		return x.Step
+	}
+	return nil
+}
+
+type PutStepResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// True if the attempt is over, so that nothing was stored. The worker must stop it, and report nothing.
+	IsStale bool `protobuf:"varint,1,opt,name=is_stale,json=isStale,proto3" json:"is_stale,omitempty"`
+	// Set if the step had an outcome already, for example from a request whose answer was lost. Only the first outcome counts,
+	// so the library must give this one to the method.
+	Earlier       *MethodStep `protobuf:"bytes,2,opt,name=earlier,proto3" json:"earlier,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PutStepResponse) Reset() {
+	*x = PutStepResponse{}
+	mi := &file_limpet_v1_member_proto_msgTypes[42]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PutStepResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PutStepResponse) ProtoMessage() {}
+
+func (x *PutStepResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_member_proto_msgTypes[42]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PutStepResponse.ProtoReflect.Descriptor instead.
+func (*PutStepResponse) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{42}
+}
+
+func (x *PutStepResponse) GetIsStale() bool {
+	if x != nil {
+		return x.IsStale
+	}
+	return false
+}
+
+func (x *PutStepResponse) GetEarlier() *MethodStep {
+	if x != nil {
+		return x.Earlier
+	}
+	return nil
+}
+
 type LoadStateRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	WorkerId      string                 `protobuf:"bytes,1,opt,name=worker_id,json=workerId,proto3" json:"worker_id,omitempty"`
@@ -2471,7 +2741,7 @@ type LoadStateRequest struct {
 
 func (x *LoadStateRequest) Reset() {
 	*x = LoadStateRequest{}
-	mi := &file_limpet_v1_member_proto_msgTypes[39]
+	mi := &file_limpet_v1_member_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2483,7 +2753,7 @@ func (x *LoadStateRequest) String() string {
 func (*LoadStateRequest) ProtoMessage() {}
 
 func (x *LoadStateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[39]
+	mi := &file_limpet_v1_member_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2496,7 +2766,7 @@ func (x *LoadStateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadStateRequest.ProtoReflect.Descriptor instead.
 func (*LoadStateRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{39}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *LoadStateRequest) GetWorkerId() string {
@@ -2526,7 +2796,7 @@ type LoadStateResponse struct {
 
 func (x *LoadStateResponse) Reset() {
 	*x = LoadStateResponse{}
-	mi := &file_limpet_v1_member_proto_msgTypes[40]
+	mi := &file_limpet_v1_member_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2538,7 +2808,7 @@ func (x *LoadStateResponse) String() string {
 func (*LoadStateResponse) ProtoMessage() {}
 
 func (x *LoadStateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[40]
+	mi := &file_limpet_v1_member_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2551,7 +2821,7 @@ func (x *LoadStateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadStateResponse.ProtoReflect.Descriptor instead.
 func (*LoadStateResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{40}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *LoadStateResponse) GetVersion() string {
@@ -2586,7 +2856,7 @@ type GetStateRequest struct {
 
 func (x *GetStateRequest) Reset() {
 	*x = GetStateRequest{}
-	mi := &file_limpet_v1_member_proto_msgTypes[41]
+	mi := &file_limpet_v1_member_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2598,7 +2868,7 @@ func (x *GetStateRequest) String() string {
 func (*GetStateRequest) ProtoMessage() {}
 
 func (x *GetStateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[41]
+	mi := &file_limpet_v1_member_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2611,7 +2881,7 @@ func (x *GetStateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetStateRequest.ProtoReflect.Descriptor instead.
 func (*GetStateRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{41}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *GetStateRequest) GetSpace() string {
@@ -2638,7 +2908,7 @@ type GetStateResponse struct {
 
 func (x *GetStateResponse) Reset() {
 	*x = GetStateResponse{}
-	mi := &file_limpet_v1_member_proto_msgTypes[42]
+	mi := &file_limpet_v1_member_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2650,7 +2920,7 @@ func (x *GetStateResponse) String() string {
 func (*GetStateResponse) ProtoMessage() {}
 
 func (x *GetStateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[42]
+	mi := &file_limpet_v1_member_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2663,7 +2933,7 @@ func (x *GetStateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetStateResponse.ProtoReflect.Descriptor instead.
 func (*GetStateResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{42}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *GetStateResponse) GetStored() *StoredKeyInfo {
@@ -2690,7 +2960,7 @@ type ListStatesRequest struct {
 
 func (x *ListStatesRequest) Reset() {
 	*x = ListStatesRequest{}
-	mi := &file_limpet_v1_member_proto_msgTypes[43]
+	mi := &file_limpet_v1_member_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2702,7 +2972,7 @@ func (x *ListStatesRequest) String() string {
 func (*ListStatesRequest) ProtoMessage() {}
 
 func (x *ListStatesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[43]
+	mi := &file_limpet_v1_member_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2715,7 +2985,7 @@ func (x *ListStatesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListStatesRequest.ProtoReflect.Descriptor instead.
 func (*ListStatesRequest) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{43}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *ListStatesRequest) GetSpace() string {
@@ -2764,7 +3034,7 @@ type ListStatesResponse struct {
 
 func (x *ListStatesResponse) Reset() {
 	*x = ListStatesResponse{}
-	mi := &file_limpet_v1_member_proto_msgTypes[44]
+	mi := &file_limpet_v1_member_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2776,7 +3046,7 @@ func (x *ListStatesResponse) String() string {
 func (*ListStatesResponse) ProtoMessage() {}
 
 func (x *ListStatesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_member_proto_msgTypes[44]
+	mi := &file_limpet_v1_member_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2789,7 +3059,7 @@ func (x *ListStatesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListStatesResponse.ProtoReflect.Descriptor instead.
 func (*ListStatesResponse) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_member_proto_rawDescGZIP(), []int{44}
+	return file_limpet_v1_member_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *ListStatesResponse) GetKeys() []*StoredKeyInfo {
@@ -2905,7 +3175,7 @@ const file_limpet_v1_member_proto_rawDesc = "" +
 	"\rlease_seconds\x18\x06 \x01(\x01R\fleaseSeconds\x12\x12\n" +
 	"\x04node\x18\a \x01(\tR\x04node\"C\n" +
 	"\x12StreamCallsRequest\x12-\n" +
-	"\x05calls\x18\x01 \x03(\v2\x17.limpet.v1.StreamedCallR\x05calls\"\xb9\x02\n" +
+	"\x05calls\x18\x01 \x03(\v2\x17.limpet.v1.StreamedCallR\x05calls\"\xc3\x02\n" +
 	"\fStreamedCall\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x120\n" +
 	"\x04kind\x18\x02 \x01(\x0e2\x1c.limpet.v1.StreamedCall.KindR\x04kind\x12\x18\n" +
@@ -2914,7 +3184,7 @@ const file_limpet_v1_member_proto_rawDesc = "" +
 	"request_id\x18\x04 \x01(\tR\trequestId\x12 \n" +
 	"\vincarnation\x18\x05 \x01(\tR\vincarnation\x12\x1d\n" +
 	"\n" +
-	"call_times\x18\x06 \x01(\tR\tcallTimes\"m\n" +
+	"call_times\x18\x06 \x01(\tR\tcallTimes\"w\n" +
 	"\x04Kind\x12\x14\n" +
 	"\x10KIND_UNSPECIFIED\x10\x00\x12\v\n" +
 	"\aTRIGGER\x10\x01\x12\x14\n" +
@@ -2925,7 +3195,8 @@ const file_limpet_v1_member_proto_rawDesc = "" +
 	"\x06CANCEL\x10\x04\x12\b\n" +
 	"\x04TEXT\x10\x05\x12\n" +
 	"\n" +
-	"\x06COMMIT\x10\x06\"\x8a\x01\n" +
+	"\x06COMMIT\x10\x06\x12\b\n" +
+	"\x04STEP\x10\a\"\x8a\x01\n" +
 	"\x13StreamCallsResponse\x123\n" +
 	"\aanswers\x18\x01 \x03(\v2\x19.limpet.v1.StreamedAnswerR\aanswers\x12\x1b\n" +
 	"\tis_leader\x18\x02 \x01(\bR\bisLeader\x12!\n" +
@@ -2983,7 +3254,26 @@ const file_limpet_v1_member_proto_rawDesc = "" +
 	"\x05proof\x18\x03 \x01(\tR\x05proof\x12\x16\n" +
 	"\x06output\x18\x04 \x01(\tR\x06output\x12)\n" +
 	"\x06commit\x18\x05 \x01(\v2\x11.limpet.v1.CommitR\x06commit\"\x14\n" +
-	"\x12CommitCallResponse\"O\n" +
+	"\x12CommitCallResponse\"\x97\x01\n" +
+	"\x10LoadStepsRequest\x12\x1e\n" +
+	"\vtask_run_id\x18\x01 \x01(\tR\ttaskRunId\x12\x18\n" +
+	"\aattempt\x18\x02 \x01(\x05R\aattempt\x12\x14\n" +
+	"\x05proof\x18\x03 \x01(\tR\x05proof\x12\x14\n" +
+	"\x05after\x18\x04 \x01(\x03R\x05after\x12\x1d\n" +
+	"\n" +
+	"only_check\x18\x05 \x01(\bR\tonlyCheck\"o\n" +
+	"\x11LoadStepsResponse\x12\x19\n" +
+	"\bis_stale\x18\x01 \x01(\bR\aisStale\x12+\n" +
+	"\x05steps\x18\x02 \x03(\v2\x15.limpet.v1.MethodStepR\x05steps\x12\x12\n" +
+	"\x04next\x18\x03 \x01(\x03R\x04next\"\x8b\x01\n" +
+	"\x0ePutStepRequest\x12\x1e\n" +
+	"\vtask_run_id\x18\x01 \x01(\tR\ttaskRunId\x12\x18\n" +
+	"\aattempt\x18\x02 \x01(\x05R\aattempt\x12\x14\n" +
+	"\x05proof\x18\x03 \x01(\tR\x05proof\x12)\n" +
+	"\x04step\x18\x04 \x01(\v2\x15.limpet.v1.MethodStepR\x04step\"]\n" +
+	"\x0fPutStepResponse\x12\x19\n" +
+	"\bis_stale\x18\x01 \x01(\bR\aisStale\x12/\n" +
+	"\aearlier\x18\x02 \x01(\v2\x15.limpet.v1.MethodStepR\aearlier\"O\n" +
 	"\x10LoadStateRequest\x12\x1b\n" +
 	"\tworker_id\x18\x01 \x01(\tR\bworkerId\x12\x1e\n" +
 	"\vtask_run_id\x18\x02 \x01(\tR\ttaskRunId\"t\n" +
@@ -3005,7 +3295,7 @@ const file_limpet_v1_member_proto_rawDesc = "" +
 	"withValues\"V\n" +
 	"\x12ListStatesResponse\x12,\n" +
 	"\x04keys\x18\x01 \x03(\v2\x18.limpet.v1.StoredKeyInfoR\x04keys\x12\x12\n" +
-	"\x04next\x18\x02 \x01(\tR\x04next2\xfa\v\n" +
+	"\x04next\x18\x02 \x01(\tR\x04next2\x84\r\n" +
 	"\x06Member\x12C\n" +
 	"\bGetNodes\x12\x1a.limpet.v1.GetNodesRequest\x1a\x1b.limpet.v1.GetNodesResponse\x12I\n" +
 	"\n" +
@@ -3025,6 +3315,8 @@ const file_limpet_v1_member_proto_rawDesc = "" +
 	"\x10PutClassWorkflow\x12\".limpet.v1.PutClassWorkflowRequest\x1a#.limpet.v1.PutClassWorkflowResponse\x12I\n" +
 	"\n" +
 	"CommitCall\x12\x1c.limpet.v1.CommitCallRequest\x1a\x1d.limpet.v1.CommitCallResponse\x12F\n" +
+	"\tLoadSteps\x12\x1b.limpet.v1.LoadStepsRequest\x1a\x1c.limpet.v1.LoadStepsResponse\x12@\n" +
+	"\aPutStep\x12\x19.limpet.v1.PutStepRequest\x1a\x1a.limpet.v1.PutStepResponse\x12F\n" +
 	"\tLoadState\x12\x1b.limpet.v1.LoadStateRequest\x1a\x1c.limpet.v1.LoadStateResponse\x12C\n" +
 	"\bGetState\x12\x1a.limpet.v1.GetStateRequest\x1a\x1b.limpet.v1.GetStateResponse\x12I\n" +
 	"\n" +
@@ -3045,7 +3337,7 @@ func file_limpet_v1_member_proto_rawDescGZIP() []byte {
 }
 
 var file_limpet_v1_member_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_limpet_v1_member_proto_msgTypes = make([]protoimpl.MessageInfo, 45)
+var file_limpet_v1_member_proto_msgTypes = make([]protoimpl.MessageInfo, 49)
 var file_limpet_v1_member_proto_goTypes = []any{
 	(StreamedCall_Kind)(0),            // 0: limpet.v1.StreamedCall.Kind
 	(*GetNodesRequest)(nil),           // 1: limpet.v1.GetNodesRequest
@@ -3087,29 +3379,34 @@ var file_limpet_v1_member_proto_goTypes = []any{
 	(*PutClassWorkflowResponse)(nil),  // 37: limpet.v1.PutClassWorkflowResponse
 	(*CommitCallRequest)(nil),         // 38: limpet.v1.CommitCallRequest
 	(*CommitCallResponse)(nil),        // 39: limpet.v1.CommitCallResponse
-	(*LoadStateRequest)(nil),          // 40: limpet.v1.LoadStateRequest
-	(*LoadStateResponse)(nil),         // 41: limpet.v1.LoadStateResponse
-	(*GetStateRequest)(nil),           // 42: limpet.v1.GetStateRequest
-	(*GetStateResponse)(nil),          // 43: limpet.v1.GetStateResponse
-	(*ListStatesRequest)(nil),         // 44: limpet.v1.ListStatesRequest
-	(*ListStatesResponse)(nil),        // 45: limpet.v1.ListStatesResponse
-	(DrainKeys)(0),                    // 46: limpet.v1.DrainKeys
-	(*ClassOptions)(nil),              // 47: limpet.v1.ClassOptions
-	(*Commit)(nil),                    // 48: limpet.v1.Commit
-	(*StateField)(nil),                // 49: limpet.v1.StateField
-	(*StoredKeyInfo)(nil),             // 50: limpet.v1.StoredKeyInfo
-	(*WatchKeyRequest)(nil),           // 51: limpet.v1.WatchKeyRequest
-	(*CreateTicketRequest)(nil),       // 52: limpet.v1.CreateTicketRequest
-	(*WatchKeyResponse)(nil),          // 53: limpet.v1.WatchKeyResponse
-	(*CreateTicketResponse)(nil),      // 54: limpet.v1.CreateTicketResponse
+	(*LoadStepsRequest)(nil),          // 40: limpet.v1.LoadStepsRequest
+	(*LoadStepsResponse)(nil),         // 41: limpet.v1.LoadStepsResponse
+	(*PutStepRequest)(nil),            // 42: limpet.v1.PutStepRequest
+	(*PutStepResponse)(nil),           // 43: limpet.v1.PutStepResponse
+	(*LoadStateRequest)(nil),          // 44: limpet.v1.LoadStateRequest
+	(*LoadStateResponse)(nil),         // 45: limpet.v1.LoadStateResponse
+	(*GetStateRequest)(nil),           // 46: limpet.v1.GetStateRequest
+	(*GetStateResponse)(nil),          // 47: limpet.v1.GetStateResponse
+	(*ListStatesRequest)(nil),         // 48: limpet.v1.ListStatesRequest
+	(*ListStatesResponse)(nil),        // 49: limpet.v1.ListStatesResponse
+	(DrainKeys)(0),                    // 50: limpet.v1.DrainKeys
+	(*ClassOptions)(nil),              // 51: limpet.v1.ClassOptions
+	(*Commit)(nil),                    // 52: limpet.v1.Commit
+	(*MethodStep)(nil),                // 53: limpet.v1.MethodStep
+	(*StateField)(nil),                // 54: limpet.v1.StateField
+	(*StoredKeyInfo)(nil),             // 55: limpet.v1.StoredKeyInfo
+	(*WatchKeyRequest)(nil),           // 56: limpet.v1.WatchKeyRequest
+	(*CreateTicketRequest)(nil),       // 57: limpet.v1.CreateTicketRequest
+	(*WatchKeyResponse)(nil),          // 58: limpet.v1.WatchKeyResponse
+	(*CreateTicketResponse)(nil),      // 59: limpet.v1.CreateTicketResponse
 }
 var file_limpet_v1_member_proto_depIdxs = []int32{
 	3,  // 0: limpet.v1.GetNodesResponse.nodes:type_name -> limpet.v1.MemberNode
-	46, // 1: limpet.v1.DrainWorkerRequest.keys:type_name -> limpet.v1.DrainKeys
+	50, // 1: limpet.v1.DrainWorkerRequest.keys:type_name -> limpet.v1.DrainKeys
 	8,  // 2: limpet.v1.DrainWorkerResponse.drain:type_name -> limpet.v1.DrainInfo
 	10, // 3: limpet.v1.DrainInfo.blockers:type_name -> limpet.v1.DrainBlocker
 	9,  // 4: limpet.v1.DrainInfo.key_blockers:type_name -> limpet.v1.DrainKey
-	46, // 5: limpet.v1.DrainInfo.key_mode:type_name -> limpet.v1.DrainKeys
+	50, // 5: limpet.v1.DrainInfo.key_mode:type_name -> limpet.v1.DrainKeys
 	11, // 6: limpet.v1.FindStaleKeysRequest.keys:type_name -> limpet.v1.FencedKey
 	11, // 7: limpet.v1.FindStaleKeysResponse.keys:type_name -> limpet.v1.FencedKey
 	15, // 8: limpet.v1.FindStaleAttemptsRequest.attempts:type_name -> limpet.v1.RunningAttempt
@@ -3121,56 +3418,63 @@ var file_limpet_v1_member_proto_depIdxs = []int32{
 	33, // 14: limpet.v1.ReportWaitsRequest.waits:type_name -> limpet.v1.CallWait
 	35, // 15: limpet.v1.ReportWaitsResponse.circles:type_name -> limpet.v1.Circle
 	33, // 16: limpet.v1.Circle.wait:type_name -> limpet.v1.CallWait
-	47, // 17: limpet.v1.PutClassWorkflowRequest.options:type_name -> limpet.v1.ClassOptions
-	48, // 18: limpet.v1.CommitCallRequest.commit:type_name -> limpet.v1.Commit
-	49, // 19: limpet.v1.LoadStateResponse.fields:type_name -> limpet.v1.StateField
-	50, // 20: limpet.v1.GetStateResponse.stored:type_name -> limpet.v1.StoredKeyInfo
-	50, // 21: limpet.v1.ListStatesResponse.keys:type_name -> limpet.v1.StoredKeyInfo
-	1,  // 22: limpet.v1.Member.GetNodes:input_type -> limpet.v1.GetNodesRequest
-	4,  // 23: limpet.v1.Member.ReportExit:input_type -> limpet.v1.ReportExitRequest
-	6,  // 24: limpet.v1.Member.DrainWorker:input_type -> limpet.v1.DrainWorkerRequest
-	12, // 25: limpet.v1.Member.FindStaleKeys:input_type -> limpet.v1.FindStaleKeysRequest
-	14, // 26: limpet.v1.Member.FindStaleAttempts:input_type -> limpet.v1.FindStaleAttemptsRequest
-	17, // 27: limpet.v1.Member.RenewFence:input_type -> limpet.v1.RenewFenceRequest
-	19, // 28: limpet.v1.Member.GetPlace:input_type -> limpet.v1.GetPlaceRequest
-	21, // 29: limpet.v1.Member.StreamCalls:input_type -> limpet.v1.StreamCallsRequest
-	1,  // 30: limpet.v1.Member.DescribeCluster:input_type -> limpet.v1.GetNodesRequest
-	25, // 31: limpet.v1.Member.StartCall:input_type -> limpet.v1.StartCallRequest
-	27, // 32: limpet.v1.Member.GetCall:input_type -> limpet.v1.GetCallRequest
-	29, // 33: limpet.v1.Member.PutText:input_type -> limpet.v1.PutTextRequest
-	32, // 34: limpet.v1.Member.ReportWaits:input_type -> limpet.v1.ReportWaitsRequest
-	36, // 35: limpet.v1.Member.PutClassWorkflow:input_type -> limpet.v1.PutClassWorkflowRequest
-	38, // 36: limpet.v1.Member.CommitCall:input_type -> limpet.v1.CommitCallRequest
-	40, // 37: limpet.v1.Member.LoadState:input_type -> limpet.v1.LoadStateRequest
-	42, // 38: limpet.v1.Member.GetState:input_type -> limpet.v1.GetStateRequest
-	44, // 39: limpet.v1.Member.ListStates:input_type -> limpet.v1.ListStatesRequest
-	51, // 40: limpet.v1.Member.WatchKey:input_type -> limpet.v1.WatchKeyRequest
-	52, // 41: limpet.v1.Member.CreateTicket:input_type -> limpet.v1.CreateTicketRequest
-	2,  // 42: limpet.v1.Member.GetNodes:output_type -> limpet.v1.GetNodesResponse
-	5,  // 43: limpet.v1.Member.ReportExit:output_type -> limpet.v1.ReportExitResponse
-	7,  // 44: limpet.v1.Member.DrainWorker:output_type -> limpet.v1.DrainWorkerResponse
-	13, // 45: limpet.v1.Member.FindStaleKeys:output_type -> limpet.v1.FindStaleKeysResponse
-	16, // 46: limpet.v1.Member.FindStaleAttempts:output_type -> limpet.v1.FindStaleAttemptsResponse
-	18, // 47: limpet.v1.Member.RenewFence:output_type -> limpet.v1.RenewFenceResponse
-	20, // 48: limpet.v1.Member.GetPlace:output_type -> limpet.v1.GetPlaceResponse
-	23, // 49: limpet.v1.Member.StreamCalls:output_type -> limpet.v1.StreamCallsResponse
-	2,  // 50: limpet.v1.Member.DescribeCluster:output_type -> limpet.v1.GetNodesResponse
-	26, // 51: limpet.v1.Member.StartCall:output_type -> limpet.v1.StartCallResponse
-	28, // 52: limpet.v1.Member.GetCall:output_type -> limpet.v1.GetCallResponse
-	31, // 53: limpet.v1.Member.PutText:output_type -> limpet.v1.PutTextResponse
-	34, // 54: limpet.v1.Member.ReportWaits:output_type -> limpet.v1.ReportWaitsResponse
-	37, // 55: limpet.v1.Member.PutClassWorkflow:output_type -> limpet.v1.PutClassWorkflowResponse
-	39, // 56: limpet.v1.Member.CommitCall:output_type -> limpet.v1.CommitCallResponse
-	41, // 57: limpet.v1.Member.LoadState:output_type -> limpet.v1.LoadStateResponse
-	43, // 58: limpet.v1.Member.GetState:output_type -> limpet.v1.GetStateResponse
-	45, // 59: limpet.v1.Member.ListStates:output_type -> limpet.v1.ListStatesResponse
-	53, // 60: limpet.v1.Member.WatchKey:output_type -> limpet.v1.WatchKeyResponse
-	54, // 61: limpet.v1.Member.CreateTicket:output_type -> limpet.v1.CreateTicketResponse
-	42, // [42:62] is the sub-list for method output_type
-	22, // [22:42] is the sub-list for method input_type
-	22, // [22:22] is the sub-list for extension type_name
-	22, // [22:22] is the sub-list for extension extendee
-	0,  // [0:22] is the sub-list for field type_name
+	51, // 17: limpet.v1.PutClassWorkflowRequest.options:type_name -> limpet.v1.ClassOptions
+	52, // 18: limpet.v1.CommitCallRequest.commit:type_name -> limpet.v1.Commit
+	53, // 19: limpet.v1.LoadStepsResponse.steps:type_name -> limpet.v1.MethodStep
+	53, // 20: limpet.v1.PutStepRequest.step:type_name -> limpet.v1.MethodStep
+	53, // 21: limpet.v1.PutStepResponse.earlier:type_name -> limpet.v1.MethodStep
+	54, // 22: limpet.v1.LoadStateResponse.fields:type_name -> limpet.v1.StateField
+	55, // 23: limpet.v1.GetStateResponse.stored:type_name -> limpet.v1.StoredKeyInfo
+	55, // 24: limpet.v1.ListStatesResponse.keys:type_name -> limpet.v1.StoredKeyInfo
+	1,  // 25: limpet.v1.Member.GetNodes:input_type -> limpet.v1.GetNodesRequest
+	4,  // 26: limpet.v1.Member.ReportExit:input_type -> limpet.v1.ReportExitRequest
+	6,  // 27: limpet.v1.Member.DrainWorker:input_type -> limpet.v1.DrainWorkerRequest
+	12, // 28: limpet.v1.Member.FindStaleKeys:input_type -> limpet.v1.FindStaleKeysRequest
+	14, // 29: limpet.v1.Member.FindStaleAttempts:input_type -> limpet.v1.FindStaleAttemptsRequest
+	17, // 30: limpet.v1.Member.RenewFence:input_type -> limpet.v1.RenewFenceRequest
+	19, // 31: limpet.v1.Member.GetPlace:input_type -> limpet.v1.GetPlaceRequest
+	21, // 32: limpet.v1.Member.StreamCalls:input_type -> limpet.v1.StreamCallsRequest
+	1,  // 33: limpet.v1.Member.DescribeCluster:input_type -> limpet.v1.GetNodesRequest
+	25, // 34: limpet.v1.Member.StartCall:input_type -> limpet.v1.StartCallRequest
+	27, // 35: limpet.v1.Member.GetCall:input_type -> limpet.v1.GetCallRequest
+	29, // 36: limpet.v1.Member.PutText:input_type -> limpet.v1.PutTextRequest
+	32, // 37: limpet.v1.Member.ReportWaits:input_type -> limpet.v1.ReportWaitsRequest
+	36, // 38: limpet.v1.Member.PutClassWorkflow:input_type -> limpet.v1.PutClassWorkflowRequest
+	38, // 39: limpet.v1.Member.CommitCall:input_type -> limpet.v1.CommitCallRequest
+	40, // 40: limpet.v1.Member.LoadSteps:input_type -> limpet.v1.LoadStepsRequest
+	42, // 41: limpet.v1.Member.PutStep:input_type -> limpet.v1.PutStepRequest
+	44, // 42: limpet.v1.Member.LoadState:input_type -> limpet.v1.LoadStateRequest
+	46, // 43: limpet.v1.Member.GetState:input_type -> limpet.v1.GetStateRequest
+	48, // 44: limpet.v1.Member.ListStates:input_type -> limpet.v1.ListStatesRequest
+	56, // 45: limpet.v1.Member.WatchKey:input_type -> limpet.v1.WatchKeyRequest
+	57, // 46: limpet.v1.Member.CreateTicket:input_type -> limpet.v1.CreateTicketRequest
+	2,  // 47: limpet.v1.Member.GetNodes:output_type -> limpet.v1.GetNodesResponse
+	5,  // 48: limpet.v1.Member.ReportExit:output_type -> limpet.v1.ReportExitResponse
+	7,  // 49: limpet.v1.Member.DrainWorker:output_type -> limpet.v1.DrainWorkerResponse
+	13, // 50: limpet.v1.Member.FindStaleKeys:output_type -> limpet.v1.FindStaleKeysResponse
+	16, // 51: limpet.v1.Member.FindStaleAttempts:output_type -> limpet.v1.FindStaleAttemptsResponse
+	18, // 52: limpet.v1.Member.RenewFence:output_type -> limpet.v1.RenewFenceResponse
+	20, // 53: limpet.v1.Member.GetPlace:output_type -> limpet.v1.GetPlaceResponse
+	23, // 54: limpet.v1.Member.StreamCalls:output_type -> limpet.v1.StreamCallsResponse
+	2,  // 55: limpet.v1.Member.DescribeCluster:output_type -> limpet.v1.GetNodesResponse
+	26, // 56: limpet.v1.Member.StartCall:output_type -> limpet.v1.StartCallResponse
+	28, // 57: limpet.v1.Member.GetCall:output_type -> limpet.v1.GetCallResponse
+	31, // 58: limpet.v1.Member.PutText:output_type -> limpet.v1.PutTextResponse
+	34, // 59: limpet.v1.Member.ReportWaits:output_type -> limpet.v1.ReportWaitsResponse
+	37, // 60: limpet.v1.Member.PutClassWorkflow:output_type -> limpet.v1.PutClassWorkflowResponse
+	39, // 61: limpet.v1.Member.CommitCall:output_type -> limpet.v1.CommitCallResponse
+	41, // 62: limpet.v1.Member.LoadSteps:output_type -> limpet.v1.LoadStepsResponse
+	43, // 63: limpet.v1.Member.PutStep:output_type -> limpet.v1.PutStepResponse
+	45, // 64: limpet.v1.Member.LoadState:output_type -> limpet.v1.LoadStateResponse
+	47, // 65: limpet.v1.Member.GetState:output_type -> limpet.v1.GetStateResponse
+	49, // 66: limpet.v1.Member.ListStates:output_type -> limpet.v1.ListStatesResponse
+	58, // 67: limpet.v1.Member.WatchKey:output_type -> limpet.v1.WatchKeyResponse
+	59, // 68: limpet.v1.Member.CreateTicket:output_type -> limpet.v1.CreateTicketResponse
+	47, // [47:69] is the sub-list for method output_type
+	25, // [25:47] is the sub-list for method input_type
+	25, // [25:25] is the sub-list for extension type_name
+	25, // [25:25] is the sub-list for extension extendee
+	0,  // [0:25] is the sub-list for field type_name
 }
 
 func init() { file_limpet_v1_member_proto_init() }
@@ -3187,7 +3491,7 @@ func file_limpet_v1_member_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_limpet_v1_member_proto_rawDesc), len(file_limpet_v1_member_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   45,
+			NumMessages:   49,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

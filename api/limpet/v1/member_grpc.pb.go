@@ -37,6 +37,8 @@ const (
 	Member_ReportWaits_FullMethodName       = "/limpet.v1.Member/ReportWaits"
 	Member_PutClassWorkflow_FullMethodName  = "/limpet.v1.Member/PutClassWorkflow"
 	Member_CommitCall_FullMethodName        = "/limpet.v1.Member/CommitCall"
+	Member_LoadSteps_FullMethodName         = "/limpet.v1.Member/LoadSteps"
+	Member_PutStep_FullMethodName           = "/limpet.v1.Member/PutStep"
 	Member_LoadState_FullMethodName         = "/limpet.v1.Member/LoadState"
 	Member_GetState_FullMethodName          = "/limpet.v1.Member/GetState"
 	Member_ListStates_FullMethodName        = "/limpet.v1.Member/ListStates"
@@ -86,6 +88,12 @@ type MemberClient interface {
 	// Reports that a call of a stored class has completed, with its changes. Success doesn't mean that they have taken
 	// effect: the attempt may be over, and a commit that can't be applied fails the attempt. A repeated call is safe.
 	CommitCall(ctx context.Context, in *CommitCallRequest, opts ...grpc.CallOption) (*CommitCallResponse, error)
+	// Checks that an attempt of a call is current, and returns the steps that the call has stored. A library calls it before the
+	// first step of an attempt. It is refused until all nodes know steps.
+	LoadSteps(ctx context.Context, in *LoadStepsRequest, opts ...grpc.CallOption) (*LoadStepsResponse, error)
+	// Stores the start or the outcome of a step. A repeated call is safe. After RESOURCE_EXHAUSTED, the cluster lacks memory, and
+	// the library must try again, because the function of the step has already run.
+	PutStep(ctx context.Context, in *PutStepRequest, opts ...grpc.CallOption) (*PutStepResponse, error)
 	// Returns the state of the key of a task run that the calling worker holds. It includes all earlier commits.
 	LoadState(ctx context.Context, in *LoadStateRequest, opts ...grpc.CallOption) (*LoadStateResponse, error)
 	// Returns the stored data of a key. It includes all earlier commits, and needs no worker.
@@ -259,6 +267,26 @@ func (c *memberClient) CommitCall(ctx context.Context, in *CommitCallRequest, op
 	return out, nil
 }
 
+func (c *memberClient) LoadSteps(ctx context.Context, in *LoadStepsRequest, opts ...grpc.CallOption) (*LoadStepsResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(LoadStepsResponse)
+	err := c.cc.Invoke(ctx, Member_LoadSteps_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *memberClient) PutStep(ctx context.Context, in *PutStepRequest, opts ...grpc.CallOption) (*PutStepResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(PutStepResponse)
+	err := c.cc.Invoke(ctx, Member_PutStep_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *memberClient) LoadState(ctx context.Context, in *LoadStateRequest, opts ...grpc.CallOption) (*LoadStateResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(LoadStateResponse)
@@ -360,6 +388,12 @@ type MemberServer interface {
 	// Reports that a call of a stored class has completed, with its changes. Success doesn't mean that they have taken
 	// effect: the attempt may be over, and a commit that can't be applied fails the attempt. A repeated call is safe.
 	CommitCall(context.Context, *CommitCallRequest) (*CommitCallResponse, error)
+	// Checks that an attempt of a call is current, and returns the steps that the call has stored. A library calls it before the
+	// first step of an attempt. It is refused until all nodes know steps.
+	LoadSteps(context.Context, *LoadStepsRequest) (*LoadStepsResponse, error)
+	// Stores the start or the outcome of a step. A repeated call is safe. After RESOURCE_EXHAUSTED, the cluster lacks memory, and
+	// the library must try again, because the function of the step has already run.
+	PutStep(context.Context, *PutStepRequest) (*PutStepResponse, error)
 	// Returns the state of the key of a task run that the calling worker holds. It includes all earlier commits.
 	LoadState(context.Context, *LoadStateRequest) (*LoadStateResponse, error)
 	// Returns the stored data of a key. It includes all earlier commits, and needs no worker.
@@ -424,6 +458,12 @@ func (UnimplementedMemberServer) PutClassWorkflow(context.Context, *PutClassWork
 }
 func (UnimplementedMemberServer) CommitCall(context.Context, *CommitCallRequest) (*CommitCallResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method CommitCall not implemented")
+}
+func (UnimplementedMemberServer) LoadSteps(context.Context, *LoadStepsRequest) (*LoadStepsResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method LoadSteps not implemented")
+}
+func (UnimplementedMemberServer) PutStep(context.Context, *PutStepRequest) (*PutStepResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method PutStep not implemented")
 }
 func (UnimplementedMemberServer) LoadState(context.Context, *LoadStateRequest) (*LoadStateResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method LoadState not implemented")
@@ -720,6 +760,42 @@ func _Member_CommitCall_Handler(srv interface{}, ctx context.Context, dec func(i
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Member_LoadSteps_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(LoadStepsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(MemberServer).LoadSteps(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Member_LoadSteps_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(MemberServer).LoadSteps(ctx, req.(*LoadStepsRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Member_PutStep_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(PutStepRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(MemberServer).PutStep(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Member_PutStep_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(MemberServer).PutStep(ctx, req.(*PutStepRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _Member_LoadState_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(LoadStateRequest)
 	if err := dec(in); err != nil {
@@ -865,6 +941,14 @@ var Member_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "CommitCall",
 			Handler:    _Member_CommitCall_Handler,
+		},
+		{
+			MethodName: "LoadSteps",
+			Handler:    _Member_LoadSteps_Handler,
+		},
+		{
+			MethodName: "PutStep",
+			Handler:    _Member_PutStep_Handler,
 		},
 		{
 			MethodName: "LoadState",

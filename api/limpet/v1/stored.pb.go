@@ -76,6 +76,60 @@ func (FieldChange_Operation) EnumDescriptor() ([]byte, []int) {
 	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{4, 0}
 }
 
+type MethodStep_Status int32
+
+const (
+	MethodStep_STATUS_UNSPECIFIED MethodStep_Status = 0
+	// The function of a step that runs at most once may have begun.
+	MethodStep_STARTED MethodStep_Status = 1
+	MethodStep_DONE    MethodStep_Status = 2
+	// The function of a step that runs at most once has raised an error.
+	MethodStep_FAILED MethodStep_Status = 3
+)
+
+// Enum value maps for MethodStep_Status.
+var (
+	MethodStep_Status_name = map[int32]string{
+		0: "STATUS_UNSPECIFIED",
+		1: "STARTED",
+		2: "DONE",
+		3: "FAILED",
+	}
+	MethodStep_Status_value = map[string]int32{
+		"STATUS_UNSPECIFIED": 0,
+		"STARTED":            1,
+		"DONE":               2,
+		"FAILED":             3,
+	}
+)
+
+func (x MethodStep_Status) Enum() *MethodStep_Status {
+	p := new(MethodStep_Status)
+	*p = x
+	return p
+}
+
+func (x MethodStep_Status) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (MethodStep_Status) Descriptor() protoreflect.EnumDescriptor {
+	return file_limpet_v1_stored_proto_enumTypes[1].Descriptor()
+}
+
+func (MethodStep_Status) Type() protoreflect.EnumType {
+	return &file_limpet_v1_stored_proto_enumTypes[1]
+}
+
+func (x MethodStep_Status) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use MethodStep_Status.Descriptor instead.
+func (MethodStep_Status) EnumDescriptor() ([]byte, []int) {
+	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{10, 0}
+}
+
 // ClassOptions contains the options of a class that the cluster acts on.
 type ClassOptions struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -757,7 +811,9 @@ type TimerInfo struct {
 	// Why the latest try could not start a run; otherwise empty.
 	Problem string `protobuf:"bytes,10,opt,name=problem,proto3" json:"problem,omitempty"`
 	// A UUID that the method gets in all tries of the timer. It is empty before the first try.
-	CallId        string `protobuf:"bytes,11,opt,name=call_id,json=callId,proto3" json:"call_id,omitempty"`
+	CallId string `protobuf:"bytes,11,opt,name=call_id,json=callId,proto3" json:"call_id,omitempty"`
+	// The number of steps that wait for the next try. An export doesn't contain them.
+	Steps         int32 `protobuf:"varint,12,opt,name=steps,proto3" json:"steps,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -869,6 +925,13 @@ func (x *TimerInfo) GetCallId() string {
 	return ""
 }
 
+func (x *TimerInfo) GetSteps() int32 {
+	if x != nil {
+		return x.Steps
+	}
+	return 0
+}
+
 // ImportedKey contains the whole data of a key. The commit has no base version, and only sets fields and timers. For a
 // state without fields, it removes any field.
 type ImportedKey struct {
@@ -940,6 +1003,106 @@ func (x *ImportedKey) GetExpiresUnixMs() int64 {
 	return 0
 }
 
+// MethodStep is a function that a method has run with limpet.step. Its name and its count identify it within the call.
+type MethodStep struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// 1 to 256 bytes.
+	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// 1 for the first step with this name, 2 for the second, and so on.
+	Count  int32             `protobuf:"varint,2,opt,name=count,proto3" json:"count,omitempty"`
+	Status MethodStep_Status `protobuf:"varint,3,opt,name=status,proto3,enum=limpet.v1.MethodStep_Status" json:"status,omitempty"`
+	// JSON of up to 1 MiB. For DONE, it is the result. For FAILED, it is empty, or describes the error for the library that
+	// has stored it.
+	Value string `protobuf:"bytes,4,opt,name=value,proto3" json:"value,omitempty"`
+	// For FAILED, the error for people. The node cuts it off after 4 KiB.
+	Error string `protobuf:"bytes,5,opt,name=error,proto3" json:"error,omitempty"`
+	// The chunks that the function has streamed, as a JSON array of up to 2 MiB, or empty. A string in it is text.
+	Streamed string `protobuf:"bytes,6,opt,name=streamed,proto3" json:"streamed,omitempty"`
+	// The microseconds for which the function has run. Nodes don't return it.
+	DurationUs    int64 `protobuf:"varint,7,opt,name=duration_us,json=durationUs,proto3" json:"duration_us,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MethodStep) Reset() {
+	*x = MethodStep{}
+	mi := &file_limpet_v1_stored_proto_msgTypes[10]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MethodStep) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MethodStep) ProtoMessage() {}
+
+func (x *MethodStep) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_stored_proto_msgTypes[10]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MethodStep.ProtoReflect.Descriptor instead.
+func (*MethodStep) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{10}
+}
+
+func (x *MethodStep) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *MethodStep) GetCount() int32 {
+	if x != nil {
+		return x.Count
+	}
+	return 0
+}
+
+func (x *MethodStep) GetStatus() MethodStep_Status {
+	if x != nil {
+		return x.Status
+	}
+	return MethodStep_STATUS_UNSPECIFIED
+}
+
+func (x *MethodStep) GetValue() string {
+	if x != nil {
+		return x.Value
+	}
+	return ""
+}
+
+func (x *MethodStep) GetError() string {
+	if x != nil {
+		return x.Error
+	}
+	return ""
+}
+
+func (x *MethodStep) GetStreamed() string {
+	if x != nil {
+		return x.Streamed
+	}
+	return ""
+}
+
+func (x *MethodStep) GetDurationUs() int64 {
+	if x != nil {
+		return x.DurationUs
+	}
+	return 0
+}
+
 // CallTimes contains the microseconds that a worker has spent on the parts of one attempt of a call, or of a free run.
 type CallTimes struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -954,7 +1117,7 @@ type CallTimes struct {
 
 func (x *CallTimes) Reset() {
 	*x = CallTimes{}
-	mi := &file_limpet_v1_stored_proto_msgTypes[10]
+	mi := &file_limpet_v1_stored_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -966,7 +1129,7 @@ func (x *CallTimes) String() string {
 func (*CallTimes) ProtoMessage() {}
 
 func (x *CallTimes) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_stored_proto_msgTypes[10]
+	mi := &file_limpet_v1_stored_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -979,7 +1142,7 @@ func (x *CallTimes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CallTimes.ProtoReflect.Descriptor instead.
 func (*CallTimes) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{10}
+	return file_limpet_v1_stored_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *CallTimes) GetLoadUs() int64 {
@@ -1071,7 +1234,7 @@ const file_limpet_v1_stored_proto_rawDesc = "" +
 	"\n" +
 	"StateField\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value\"\xb2\x02\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value\"\xc8\x02\n" +
 	"\tTimerInfo\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06method\x18\x02 \x01(\tR\x06method\x12\x1a\n" +
@@ -1085,12 +1248,29 @@ const file_limpet_v1_stored_proto_rawDesc = "" +
 	"\rretry_unix_ms\x18\t \x01(\x03R\vretryUnixMs\x12\x18\n" +
 	"\aproblem\x18\n" +
 	" \x01(\tR\aproblem\x12\x17\n" +
-	"\acall_id\x18\v \x01(\tR\x06callId\"\x88\x01\n" +
+	"\acall_id\x18\v \x01(\tR\x06callId\x12\x14\n" +
+	"\x05steps\x18\f \x01(\x05R\x05steps\"\x88\x01\n" +
 	"\vImportedKey\x12\x14\n" +
 	"\x05space\x18\x01 \x01(\tR\x05space\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\tR\x03key\x12)\n" +
 	"\x06commit\x18\x03 \x01(\v2\x11.limpet.v1.CommitR\x06commit\x12&\n" +
-	"\x0fexpires_unix_ms\x18\x04 \x01(\x03R\rexpiresUnixMs\"Z\n" +
+	"\x0fexpires_unix_ms\x18\x04 \x01(\x03R\rexpiresUnixMs\"\x9a\x02\n" +
+	"\n" +
+	"MethodStep\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
+	"\x05count\x18\x02 \x01(\x05R\x05count\x124\n" +
+	"\x06status\x18\x03 \x01(\x0e2\x1c.limpet.v1.MethodStep.StatusR\x06status\x12\x14\n" +
+	"\x05value\x18\x04 \x01(\tR\x05value\x12\x14\n" +
+	"\x05error\x18\x05 \x01(\tR\x05error\x12\x1a\n" +
+	"\bstreamed\x18\x06 \x01(\tR\bstreamed\x12\x1f\n" +
+	"\vduration_us\x18\a \x01(\x03R\n" +
+	"durationUs\"C\n" +
+	"\x06Status\x12\x16\n" +
+	"\x12STATUS_UNSPECIFIED\x10\x00\x12\v\n" +
+	"\aSTARTED\x10\x01\x12\b\n" +
+	"\x04DONE\x10\x02\x12\n" +
+	"\n" +
+	"\x06FAILED\x10\x03\"Z\n" +
 	"\tCallTimes\x12\x17\n" +
 	"\aload_us\x18\x01 \x01(\x03R\x06loadUs\x12\x1b\n" +
 	"\tmethod_us\x18\x02 \x01(\x03R\bmethodUs\x12\x17\n" +
@@ -1108,35 +1288,38 @@ func file_limpet_v1_stored_proto_rawDescGZIP() []byte {
 	return file_limpet_v1_stored_proto_rawDescData
 }
 
-var file_limpet_v1_stored_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_limpet_v1_stored_proto_msgTypes = make([]protoimpl.MessageInfo, 11)
+var file_limpet_v1_stored_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
+var file_limpet_v1_stored_proto_msgTypes = make([]protoimpl.MessageInfo, 12)
 var file_limpet_v1_stored_proto_goTypes = []any{
 	(FieldChange_Operation)(0), // 0: limpet.v1.FieldChange.Operation
-	(*ClassOptions)(nil),       // 1: limpet.v1.ClassOptions
-	(*WorkerClasses)(nil),      // 2: limpet.v1.WorkerClasses
-	(*WorkerClass)(nil),        // 3: limpet.v1.WorkerClass
-	(*Commit)(nil),             // 4: limpet.v1.Commit
-	(*FieldChange)(nil),        // 5: limpet.v1.FieldChange
-	(*TimerSetting)(nil),       // 6: limpet.v1.TimerSetting
-	(*StoredKeyInfo)(nil),      // 7: limpet.v1.StoredKeyInfo
-	(*StateField)(nil),         // 8: limpet.v1.StateField
-	(*TimerInfo)(nil),          // 9: limpet.v1.TimerInfo
-	(*ImportedKey)(nil),        // 10: limpet.v1.ImportedKey
-	(*CallTimes)(nil),          // 11: limpet.v1.CallTimes
+	(MethodStep_Status)(0),     // 1: limpet.v1.MethodStep.Status
+	(*ClassOptions)(nil),       // 2: limpet.v1.ClassOptions
+	(*WorkerClasses)(nil),      // 3: limpet.v1.WorkerClasses
+	(*WorkerClass)(nil),        // 4: limpet.v1.WorkerClass
+	(*Commit)(nil),             // 5: limpet.v1.Commit
+	(*FieldChange)(nil),        // 6: limpet.v1.FieldChange
+	(*TimerSetting)(nil),       // 7: limpet.v1.TimerSetting
+	(*StoredKeyInfo)(nil),      // 8: limpet.v1.StoredKeyInfo
+	(*StateField)(nil),         // 9: limpet.v1.StateField
+	(*TimerInfo)(nil),          // 10: limpet.v1.TimerInfo
+	(*ImportedKey)(nil),        // 11: limpet.v1.ImportedKey
+	(*MethodStep)(nil),         // 12: limpet.v1.MethodStep
+	(*CallTimes)(nil),          // 13: limpet.v1.CallTimes
 }
 var file_limpet_v1_stored_proto_depIdxs = []int32{
-	3, // 0: limpet.v1.WorkerClasses.classes:type_name -> limpet.v1.WorkerClass
-	5, // 1: limpet.v1.Commit.changes:type_name -> limpet.v1.FieldChange
-	6, // 2: limpet.v1.Commit.timers:type_name -> limpet.v1.TimerSetting
-	0, // 3: limpet.v1.FieldChange.operation:type_name -> limpet.v1.FieldChange.Operation
-	8, // 4: limpet.v1.StoredKeyInfo.fields:type_name -> limpet.v1.StateField
-	9, // 5: limpet.v1.StoredKeyInfo.timers:type_name -> limpet.v1.TimerInfo
-	4, // 6: limpet.v1.ImportedKey.commit:type_name -> limpet.v1.Commit
-	7, // [7:7] is the sub-list for method output_type
-	7, // [7:7] is the sub-list for method input_type
-	7, // [7:7] is the sub-list for extension type_name
-	7, // [7:7] is the sub-list for extension extendee
-	0, // [0:7] is the sub-list for field type_name
+	4,  // 0: limpet.v1.WorkerClasses.classes:type_name -> limpet.v1.WorkerClass
+	6,  // 1: limpet.v1.Commit.changes:type_name -> limpet.v1.FieldChange
+	7,  // 2: limpet.v1.Commit.timers:type_name -> limpet.v1.TimerSetting
+	0,  // 3: limpet.v1.FieldChange.operation:type_name -> limpet.v1.FieldChange.Operation
+	9,  // 4: limpet.v1.StoredKeyInfo.fields:type_name -> limpet.v1.StateField
+	10, // 5: limpet.v1.StoredKeyInfo.timers:type_name -> limpet.v1.TimerInfo
+	5,  // 6: limpet.v1.ImportedKey.commit:type_name -> limpet.v1.Commit
+	1,  // 7: limpet.v1.MethodStep.status:type_name -> limpet.v1.MethodStep.Status
+	8,  // [8:8] is the sub-list for method output_type
+	8,  // [8:8] is the sub-list for method input_type
+	8,  // [8:8] is the sub-list for extension type_name
+	8,  // [8:8] is the sub-list for extension extendee
+	0,  // [0:8] is the sub-list for field type_name
 }
 
 func init() { file_limpet_v1_stored_proto_init() }
@@ -1149,8 +1332,8 @@ func file_limpet_v1_stored_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_limpet_v1_stored_proto_rawDesc), len(file_limpet_v1_stored_proto_rawDesc)),
-			NumEnums:      1,
-			NumMessages:   11,
+			NumEnums:      2,
+			NumMessages:   12,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -651,6 +651,7 @@ export interface TimerInfo {
   retryUnixMs: number;
   problem: string;
   callId: string;
+  steps: number;
 }
 
 export interface ListStatesRequest {
@@ -729,6 +730,42 @@ export interface CreateTicketResponse {
   expiresUnixMs: number;
 }
 
+export interface LoadStepsRequest {
+  taskRunId: string;
+  attempt: number;
+  proof: string;
+  after: number;
+  onlyCheck: boolean;
+}
+
+export interface LoadStepsResponse {
+  isStale: boolean;
+  steps: MethodStep[];
+  next: number;
+}
+
+export interface MethodStep {
+  name: string;
+  count: number;
+  status: number;
+  value: string;
+  error: string;
+  streamed: string;
+  durationUs: number;
+}
+
+export interface PutStepRequest {
+  taskRunId: string;
+  attempt: number;
+  proof: string;
+  step?: MethodStep;
+}
+
+export interface PutStepResponse {
+  isStale: boolean;
+  earlier?: MethodStep;
+}
+
 export interface Methods {
   Heartbeat: [HeartbeatRequest, HeartbeatResponse];
   Listen: [WorkerListenRequest, AssignedAction];
@@ -764,6 +801,8 @@ export interface Methods {
   FindStaleAttempts: [FindStaleAttemptsRequest, FindStaleAttemptsResponse];
   DeleteStoredKeys: [DeleteStoredKeysRequest, DeleteStoredKeysResponse];
   CreateTicket: [CreateTicketRequest, CreateTicketResponse];
+  LoadSteps: [LoadStepsRequest, LoadStepsResponse];
+  PutStep: [PutStepRequest, PutStepResponse];
 }
 
 export const methods = {
@@ -801,6 +840,8 @@ export const methods = {
   FindStaleAttempts: ['/limpet.v1.Member/FindStaleAttempts', 'FindStaleAttemptsRequest', 'FindStaleAttemptsResponse'],
   DeleteStoredKeys: ['/limpet.v1.Admin/DeleteStoredKeys', 'DeleteStoredKeysRequest', 'DeleteStoredKeysResponse'],
   CreateTicket: ['/limpet.v1.Member/CreateTicket', 'CreateTicketRequest', 'CreateTicketResponse'],
+  LoadSteps: ['/limpet.v1.Member/LoadSteps', 'LoadStepsRequest', 'LoadStepsResponse'],
+  PutStep: ['/limpet.v1.Member/PutStep', 'PutStepRequest', 'PutStepResponse'],
 } as const;
 
 export const fields: Record<string, [number: number, name: string, kind: string, label: string][]> = {
@@ -1383,6 +1424,7 @@ export const fields: Record<string, [number: number, name: string, kind: string,
     [9, 'retryUnixMs', 'int', 'single'],
     [10, 'problem', 'string', 'single'],
     [11, 'callId', 'string', 'single'],
+    [12, 'steps', 'int', 'single'],
   ],
   ListStatesRequest: [
     [1, 'space', 'string', 'single'],
@@ -1447,5 +1489,36 @@ export const fields: Record<string, [number: number, name: string, kind: string,
     [1, 'ticket', 'string', 'single'],
     [2, 'url', 'string', 'single'],
     [3, 'expiresUnixMs', 'int', 'single'],
+  ],
+  LoadStepsRequest: [
+    [1, 'taskRunId', 'string', 'single'],
+    [2, 'attempt', 'int', 'single'],
+    [3, 'proof', 'string', 'single'],
+    [4, 'after', 'int', 'single'],
+    [5, 'onlyCheck', 'bool', 'single'],
+  ],
+  LoadStepsResponse: [
+    [1, 'isStale', 'bool', 'single'],
+    [2, 'steps', 'MethodStep', 'repeated'],
+    [3, 'next', 'int', 'single'],
+  ],
+  MethodStep: [
+    [1, 'name', 'string', 'single'],
+    [2, 'count', 'int', 'single'],
+    [3, 'status', 'int', 'single'],
+    [4, 'value', 'string', 'single'],
+    [5, 'error', 'string', 'single'],
+    [6, 'streamed', 'string', 'single'],
+    [7, 'durationUs', 'int', 'single'],
+  ],
+  PutStepRequest: [
+    [1, 'taskRunId', 'string', 'single'],
+    [2, 'attempt', 'int', 'single'],
+    [3, 'proof', 'string', 'single'],
+    [4, 'step', 'MethodStep', 'optional'],
+  ],
+  PutStepResponse: [
+    [1, 'isStale', 'bool', 'single'],
+    [2, 'earlier', 'MethodStep', 'optional'],
   ],
 };

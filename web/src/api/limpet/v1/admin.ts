@@ -907,7 +907,7 @@ export interface ListStepsResponse {
   next: string;
 }
 
-/** StepInfo describes a step of a durable task: a wait, a child run, or a value that the task remembers. */
+/** StepInfo describes a step of a method, or of a durable task: a wait, a child run, or a value that the task remembers. */
 export interface StepInfo {
   /** ID and name of the task. */
   taskRun: string;
@@ -918,9 +918,12 @@ export interface StepInfo {
   branch: string;
   /** True if the task has left the step's branch, and does not receive its result any more. */
   replaced: boolean;
-  /** WAIT, RUN or MEMO. */
+  /** WAIT, RUN or MEMO, or STEP for the step of a method. */
   kind: string;
-  /** OPEN, DONE, FAILED, or WITHDRAWN for a failed step that the next attempt takes anew. */
+  /**
+   * OPEN, DONE, FAILED, or WITHDRAWN for a failed step that the next attempt takes anew. A step of a method is INTERRUPTED
+   * if its attempt has ended without an outcome.
+   */
   status: string;
   /** What the step does, for example: sleep 1h0m0s or event "approved". */
   text: string;
@@ -937,6 +940,10 @@ export interface StepInfo {
   event: string;
   /** ID of the child run. */
   childRun: string;
+  /** For the step of a method, the attempt that has run it, from 1. It is 0 if an earlier try of the timer has run it. */
+  attempt: number;
+  /** True if the latest attempt of a method has not run the step itself, but gets it from an earlier attempt. */
+  isFromEarlierAttempt: boolean;
 }
 
 export interface RestoreRunRequest {

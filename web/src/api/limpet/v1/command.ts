@@ -2,7 +2,7 @@
 // source: limpet/v1/command.proto
 
 /* eslint-disable */
-import type { CallTimes, ClassOptions, Commit, ImportedKey, WorkerClass } from "./stored";
+import type { CallTimes, ClassOptions, Commit, ImportedKey, MethodStep, WorkerClass } from "./stored";
 
 /**
  * The commands in Limpet's replicated log.
@@ -362,6 +362,7 @@ export interface Command {
   evictTask?: EvictTask | undefined;
   restoreTask?: RestoreTask | undefined;
   branchTask?: BranchTask | undefined;
+  putStep?: PutStep | undefined;
   releasePin?: ReleasePin | undefined;
   movePin?: MovePin | undefined;
   releaseStickyKey?: ReleaseStickyKey | undefined;
@@ -1644,6 +1645,15 @@ export interface EvictStickyKey {
   taskRunId: string;
   /** The key is in the space of the task run's key. */
   key: string;
+}
+
+/** PutStep stores the start or the outcome of a step of a method. Only the first outcome counts. Since level 9. */
+export interface PutStep {
+  tenantId: string;
+  taskRunId: string;
+  attempt: number;
+  era: string;
+  step?: MethodStep | undefined;
 }
 
 /** RenewFence gives the sticky key of a task run a higher fence, if the key still has the given one. Since level 8. */

@@ -3,7 +3,7 @@
 
 /* eslint-disable */
 import type { DrainKeys } from "./command";
-import type { ClassOptions, Commit, StateField, StoredKeyInfo } from "./stored";
+import type { ClassOptions, Commit, MethodStep, StateField, StoredKeyInfo } from "./stored";
 import type { CreateTicketRequest, CreateTicketResponse, WatchKeyRequest, WatchKeyResponse } from "./watch";
 
 /**
@@ -218,6 +218,8 @@ export const StreamedCall_Kind = {
   TEXT: "TEXT",
   /** COMMIT - Member.CommitCall. Every node of a cluster with stored classes knows this kind. */
   COMMIT: "COMMIT",
+  /** STEP - Member.PutStep. Every node knows this kind after Member.LoadSteps has succeeded. */
+  STEP: "STEP",
 } as const;
 
 export type StreamedCall_Kind = typeof StreamedCall_Kind[keyof typeof StreamedCall_Kind];
@@ -230,6 +232,7 @@ export namespace StreamedCall_Kind {
   export type CANCEL = typeof StreamedCall_Kind.CANCEL;
   export type TEXT = typeof StreamedCall_Kind.TEXT;
   export type COMMIT = typeof StreamedCall_Kind.COMMIT;
+  export type STEP = typeof StreamedCall_Kind.STEP;
 }
 
 export interface StreamCallsResponse {
@@ -359,6 +362,44 @@ export interface CommitCallRequest {
 export interface CommitCallResponse {
 }
 
+export interface LoadStepsRequest {
+  /** These fields are as in CommitCallRequest. */
+  taskRunId: string;
+  attempt: number;
+  proof: string;
+  /** The field next of the previous page, or 0. */
+  after: string;
+  /** True to check the attempt, and return no steps. */
+  onlyCheck: boolean;
+}
+
+export interface LoadStepsResponse {
+  /** True if the attempt is over. The worker must stop it, and report nothing. */
+  isStale: boolean;
+  /** In the order in which they were first stored. A page ends after about 1 MiB. */
+  steps: MethodStep[];
+  /** 0 on the last page. */
+  next: string;
+}
+
+export interface PutStepRequest {
+  /** These fields are as in CommitCallRequest. */
+  taskRunId: string;
+  attempt: number;
+  proof: string;
+  step?: MethodStep | undefined;
+}
+
+export interface PutStepResponse {
+  /** True if the attempt is over, so that nothing was stored. The worker must stop it, and report nothing. */
+  isStale: boolean;
+  /**
+   * Set if the step had an outcome already, for example from a request whose answer was lost. Only the first outcome counts,
+   * so the library must give this one to the method.
+   */
+  earlier?: MethodStep | undefined;
+}
+
 export interface LoadStateRequest {
   workerId: string;
   taskRunId: string;
@@ -456,6 +497,16 @@ export interface Member {
    * effect: the attempt may be over, and a commit that can't be applied fails the attempt. A repeated call is safe.
    */
   CommitCall(request: CommitCallRequest): Promise<CommitCallResponse>;
+  /**
+   * Checks that an attempt of a call is current, and returns the steps that the call has stored. A library calls it before the
+   * first step of an attempt. It is refused until all nodes know steps.
+   */
+  LoadSteps(request: LoadStepsRequest): Promise<LoadStepsResponse>;
+  /**
+   * Stores the start or the outcome of a step. A repeated call is safe. After RESOURCE_EXHAUSTED, the cluster lacks memory, and
+   * the library must try again, because the function of the step has already run.
+   */
+  PutStep(request: PutStepRequest): Promise<PutStepResponse>;
   /** Returns the state of the key of a task run that the calling worker holds. It includes all earlier commits. */
   LoadState(request: LoadStateRequest): Promise<LoadStateResponse>;
   /** Returns the stored data of a key. It includes all earlier commits, and needs no worker. */

@@ -162,6 +162,8 @@ export interface TimerInfo {
   problem: string;
   /** A UUID that the method gets in all tries of the timer. It is empty before the first try. */
   callId: string;
+  /** The number of steps that wait for the next try. An export doesn't contain them. */
+  steps: number;
 }
 
 /**
@@ -176,6 +178,44 @@ export interface ImportedKey {
     | undefined;
   /** If it isn't 0, it replaces the commit's keep_ms. It can be in the past. */
   expiresUnixMs: string;
+}
+
+/** MethodStep is a function that a method has run with limpet.step. Its name and its count identify it within the call. */
+export interface MethodStep {
+  /** 1 to 256 bytes. */
+  name: string;
+  /** 1 for the first step with this name, 2 for the second, and so on. */
+  count: number;
+  status: MethodStep_Status;
+  /**
+   * JSON of up to 1 MiB. For DONE, it is the result. For FAILED, it is empty, or describes the error for the library that
+   * has stored it.
+   */
+  value: string;
+  /** For FAILED, the error for people. The node cuts it off after 4 KiB. */
+  error: string;
+  /** The chunks that the function has streamed, as a JSON array of up to 2 MiB, or empty. A string in it is text. */
+  streamed: string;
+  /** The microseconds for which the function has run. Nodes don't return it. */
+  durationUs: string;
+}
+
+export const MethodStep_Status = {
+  STATUS_UNSPECIFIED: "STATUS_UNSPECIFIED",
+  /** STARTED - The function of a step that runs at most once may have begun. */
+  STARTED: "STARTED",
+  DONE: "DONE",
+  /** FAILED - The function of a step that runs at most once has raised an error. */
+  FAILED: "FAILED",
+} as const;
+
+export type MethodStep_Status = typeof MethodStep_Status[keyof typeof MethodStep_Status];
+
+export namespace MethodStep_Status {
+  export type STATUS_UNSPECIFIED = typeof MethodStep_Status.STATUS_UNSPECIFIED;
+  export type STARTED = typeof MethodStep_Status.STARTED;
+  export type DONE = typeof MethodStep_Status.DONE;
+  export type FAILED = typeof MethodStep_Status.FAILED;
 }
 
 /** CallTimes contains the microseconds that a worker has spent on the parts of one attempt of a call, or of a free run. */
