@@ -75,7 +75,7 @@ def probe(language, sdk=ROOT / "sdk"):
     }[language]
 
 
-def step(do, text="", call=None):
+def step(do, text="", call=None, steps=()):
     """Returns a step of a method.
 
     add TEXT        appends a line to the state          fail TEXT      raises an ordinary error
@@ -108,8 +108,23 @@ def step(do, text="", call=None):
     charge          appends "id=CALL_ID" to KEY.events, and awaits a call with this ID as its idempotency key
 
     TypeScript's blobs are alternately a Buffer and a Uint8Array. TypeScript and Go invert a blob in place.
+
+    All classes have the following steps for the scenarios of `limpet.step`. They append texts to the list "values" of
+    the result, which may be missing while it is empty. Inner steps, which are in `steps`, fill a result of their own.
+
+    step NAME       calls limpet.step with a function that executes the inner steps and returns their result, and
+                    appends the values of the result that limpet.step returns
+    step-once NAME  does the same with at_most_once
+    draw WORD       appends the word to KEY.events, and the value WORD + N if the word is now N times in that file
+    big N           appends a value of N bytes
+    read            appends the lines of a stored class's state
+    step-id         appends "id=STEP_ID" to KEY.events
+    try             executes the inner steps, and appends their values. After an error, it appends only "interrupted
+                    NAME STEP_ID", "refused CODE MESSAGE" for an AppError, or "error MESSAGE". It lets cancellation pass
+    together        executes each inner step concurrently, and then appends their values in the order of the steps
+    detach NAME     executes the inner steps in the background, and creates KEY.NAME when they have ended in any way
     """
-    return {"do": do, "text": text, **({"call": call} if call else {})}
+    return {"do": do, "text": text, **({"call": call} if call else {}), **({"steps": list(steps)} if steps else {})}
 
 
 def wait_until(condition, goal):

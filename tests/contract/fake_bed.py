@@ -8,6 +8,9 @@ The probe's mode "fake" is a caller with further operations. Each uses only the 
     repeat     calls, and kills the worker at the result  set_state  replaces the state of a key with "argument"
     release    lets a key leave the worker                remove     deletes a key
     call_as    calls as the "user" of a ticket
+
+The operation kill_after_step prepares a kill at the step with "name" and "count", or at the next step if the name is
+empty. If "stored" is false, the worker dies before the step's outcome is stored.
 """
 
 import contextlib
@@ -101,6 +104,9 @@ class FakeBed:
     def post_with_ticket(self, ticket, key, method, *steps):
         self._probe.ask("call_as", key.request(method, *steps), user=read_claims(ticket)["user"])
         return 200
+
+    def kill_after_step(self, name="", count=1, *, stored=True):
+        self._probe.ask("kill_after_step", name=name, count=count, stored=stored)
 
     def now(self):
         return self._probe.ask("now")

@@ -65,6 +65,58 @@ async def outlast():
         await asyncio.Event().wait()
 
 
+async def execute(instance, step, result):
+    """Executes a step that all classes have for the scenarios of `limpet.step`, or else a step of the class."""
+    key, text, steps = instance.key, step["text"], step.get("steps", [])
+
+    def put(*values):
+        result.setdefault("values", []).extend(values)
+
+    async def execute_all(steps) -> dict[str, Any]:
+        inner = {"values": []}
+        for one in steps:
+            await execute(instance, one, inner)
+        return inner
+
+    async def attempt():
+        try:
+            return (await execute_all(steps))["values"]
+        except limpet.StepInterrupted as error:
+            return [f"interrupted {error.name} {error.step_id}"]
+        except limpet.AppError as error:
+            return [f"refused {error.code} {error}"]
+        except Exception as error:
+            return [f"error {error}"]
+
+    async def detach():
+        try:
+            await attempt()
+        finally:
+            file_of(key, text).touch()
+
+    match step["do"]:
+        case "step" | "step-once":
+            put(*(await limpet.step(text, execute_all, steps, at_most_once=step["do"] == "step-once"))["values"])
+        case "draw":
+            note(key, text)
+            put(f"{text}{file_of(key, 'events').read_text().split().count(text)}")
+        case "big":
+            put("x" * int(text))
+        case "read":
+            put(*instance.state.lines)
+        case "step-id":
+            note(key, f"id={limpet.step_id()}")
+        case "try":
+            put(*await attempt())
+        case "together":
+            for inner in await asyncio.gather(*(execute_all([one]) for one in steps)):
+                put(*inner["values"])
+        case "detach":
+            spawn(detach())
+        case _:
+            await instance._do(step["do"], text, step.get("call"), result)
+
+
 class Probe(limpet.Stateful):
     async def load(self) -> None:
         begin_hook(self.key, "load")
@@ -93,7 +145,7 @@ class Probe(limpet.Stateful):
     async def run(self, steps: list[Any]) -> dict[str, Any]:
         result = {"lines": self.lines, "fence": str(self.fence), "inner": []}
         for step in steps:
-            await self._do(step["do"], step["text"], step.get("call"), result)
+            await execute(self, step, result)
         return result
 
     @limpet.method(save=True)
@@ -250,7 +302,7 @@ def define_stored_probe(state_type):
         async def run(self, steps: list[Any]) -> dict[str, Any]:
             result = {}
             for step in steps:
-                await self._do(step["do"], step["text"], step.get("call"), result)
+                await execute(self, step, result)
             return {"lines": self.state.lines, **result}
 
         @limpet.method(retries=1)
@@ -466,6 +518,8 @@ class Fake:
                 await cluster.__aexit__(None, None, None)
             case "kill":
                 await cluster.kill_worker()
+            case "kill_after_step":
+                cluster.kill_worker_after_step(request["name"] or None, request["count"], stored=request["stored"])
             case "repeat":
                 return await cluster.repeat(await limpet.start(method_of(request), request["argument"]))
             case "release":
