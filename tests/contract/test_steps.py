@@ -224,7 +224,7 @@ def test_step_cannot_change_its_key(bed, one_caller, key, change):
 def test_step_that_has_changed_the_state_is_not_stored(one_caller, key):
     key.set_steps("first", caught(durable("a", draw("a"), add("new"))), FAIL_ONCE)
     assert values(one_caller, key, "retried", step("include", "first"), drawn("a")) == ["a2"]
-    assert stored_lines(one_caller, key) == []
+    assert not stored_lines(one_caller, key)
 
 
 def test_step_reads_the_state_while_other_branches_change_it(one_caller, key):

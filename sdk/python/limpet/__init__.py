@@ -14,7 +14,17 @@ from limpet import blocking as blocking
 from limpet._app import App
 from limpet._call import Call, attach, start
 from limpet._declare import method
-from limpet._errors import AppError, CallError, ClusterError, HookError, NonRetryableError, RetryAfterError, StateError
+from limpet._errors import (
+    AppError,
+    CallError,
+    ClusterError,
+    HookError,
+    NonRetryableError,
+    RetryAfterError,
+    StateError,
+    StepInterrupted,
+)
+from limpet._instances._steps import step, step_id
 from limpet._stateful import Stateful
 from limpet._stored import Stored, delete_key, list_keys, read_state
 from limpet._task import Chunk, InstanceInfo, Update, current_call_id
@@ -36,6 +46,7 @@ __all__ = [
     "RetryAfterError",
     "StateError",
     "Stateful",
+    "StepInterrupted",
     "Stored",
     "Update",
     "Updates",
@@ -50,6 +61,8 @@ __all__ = [
     "method",
     "read_state",
     "start",
+    "step",
+    "step_id",
     "to_thread",
     "watch",
 ]

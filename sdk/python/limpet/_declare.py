@@ -121,7 +121,7 @@ class Method:
                 f"{title} must be an async def without yield; use self.stream to stream text, "
                 "and begin the name of a helper with _"
             )
-        signature = _signature_of(function)
+        signature = signature_of(function)
         parameters = list(signature.parameters.values())
         if len(parameters) not in (1, 2) or any(p.kind in (p.VAR_POSITIONAL, p.VAR_KEYWORD) for p in parameters):
             raise TypeError(f"{title} has the parameters {signature}: must have self, and at most one argument")
@@ -139,7 +139,7 @@ class Method:
 
     @functools.cached_property
     def _codecs(self) -> tuple[Codec, Codec]:
-        signature = _signature_of(self._function)
+        signature = signature_of(self._function)
         argument = signature.parameters[self._parameter.name].annotation if self._parameter else None
         annotations = [argument, signature.return_annotation]
         # Only these two are evaluated, so that the annotation of self can be anything.
@@ -153,6 +153,10 @@ class Method:
             raise TypeError(
                 f"the types of {self.title} must be defined in its module, and pydantic must support them: {error}"
             ) from error
+
+    @property
+    def result_annotation(self) -> Any:
+        return self._codecs[1].annotation
 
     def _new_codec(self, annotation: Any, root: str) -> Codec:
         try:
@@ -227,7 +231,7 @@ def _describe(root: str, error: Exception) -> str:
     return explain(root, error) if isinstance(error, ValidationError) else f"{root}: {error}"
 
 
-def _signature_of(function: Callable[..., Any]) -> inspect.Signature:
+def signature_of(function: Callable[..., Any]) -> inspect.Signature:
     """Like `inspect.signature`, but an annotation can name a class that doesn't exist yet."""
     if sys.version_info >= (3, 14):
         from annotationlib import Format
@@ -316,7 +320,7 @@ def find_methods(cls: type[Any], base: type[Any], *, is_stored: bool) -> dict[st
 
 def _accepts_only_self(function: Callable[..., Any]) -> bool:
     try:
-        _signature_of(function).bind(None)
+        signature_of(function).bind(None)
     except TypeError:
         return False
     return True

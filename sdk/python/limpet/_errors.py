@@ -16,6 +16,7 @@ CRASH = "limpet.crash"
 NO_METHOD = "limpet.no_method"
 NOT_STARTED = "limpet.not_started"
 STATE_LIMIT = "limpet.state_limit"
+STEP_INTERRUPTED = "limpet.step_interrupted"
 TIMEOUT = "limpet.timeout"
 WORKER_LOST = "limpet.worker_lost"
 
@@ -95,6 +96,25 @@ class StateError(NonRetryableError):
     def __init__(self, message: str, code: str = BAD_STATE) -> None:
         super().__init__(message)
         self.code = code
+
+
+class StepInterrupted(NonRetryableError):
+    """The function of a step with `at_most_once` has begun, but has left no outcome. It may have had its effect.
+
+    `step_id` is the result of `limpet.step_id()` in that function. If the method doesn't catch this error, the call
+    fails with the code "limpet.step_interrupted".
+    """
+
+    def __init__(self, name: str, step_id: str) -> None:
+        super().__init__(name, step_id)
+        self.name = name
+        self.step_id = step_id
+
+    def __str__(self) -> str:
+        return (
+            f"the step {self.name!r} with the ID {self.step_id} was interrupted, and must not run again: "
+            "catch limpet.StepInterrupted, and check whether the step has had its effect"
+        )
 
 
 class CircleError(CallError, NonRetryableError):

@@ -5,9 +5,9 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar, cast, overload
 
 from limpet._base import _log
-from limpet._base._values import encode_streamed
+from limpet._base._values import dump_compactly, encode_streamed
 from limpet._call import Proxy
-from limpet._task import Task, current_scope
+from limpet._task import StepScope, Task, current_scope
 
 if TYPE_CHECKING:
     from hatchet_sdk import Context
@@ -85,11 +85,14 @@ class Stateful:
         text, is_json = encode_streamed(text, task.method.warn_of_change if task.method else _log.warn_once)
         is_own_scope = scope and scope.key == self.key and isinstance(self, scope.cls.type)
         if scope and is_own_scope and not scope.is_open and not scope.is_hook:
+            owner = "step" if isinstance(scope, StepScope) else "call"
             _log.warn_once(
-                f"{type(self).__name__} streams from a task that has outlived its call; the text is discarded. "
+                f"{type(self).__name__} streams from a task that has outlived its {owner}; the text is discarded. "
                 "To stream to later calls, start the task in load"
             )
         elif text:
+            if is_own_scope and isinstance(scope, StepScope):
+                scope.chunks.append(text if is_json else dump_compactly(text))
             await task.stream(text, is_json)
 
     async def load(self) -> None:

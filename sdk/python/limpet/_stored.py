@@ -16,7 +16,7 @@ from limpet._state._renamed_fields import describe_unreadable
 from limpet._state._state_type import Fields
 from limpet._state._unknown_members import describe_lost_text
 from limpet._stateful import Stateful
-from limpet._task import Scope, current_scope, is_inside_key
+from limpet._task import Scope, StepScope, current_scope, is_inside_key
 
 S = TypeVar("S")
 
@@ -41,10 +41,12 @@ class Stored(Stateful, Generic[S]):
     def state(self) -> S:
         """The state of this key. Only methods can change it. Background tasks get a copy.
 
-        A shared method gets a copy of the committed state, and must not change it.
+        A shared method gets a copy of the committed state, and a step a copy of the method's. They must not change it.
         """
         state = self._limpet_state
         if (scope := current_scope()) and scope.is_open_in(self):
+            if scope.view is None and isinstance(scope, StepScope):
+                scope.view = state.view_for_step()
             return cast(S, scope.view.value if scope.view else state.value_for_method(self))
         return cast(S, state.copy_with_changes() if _may_work_for_method(self, scope) else state.copy())
 
@@ -126,8 +128,15 @@ def _method_scope(instance: Stored[Any], action: str) -> Scope:
 
 
 def _state_in_method(instance: Stored[Any], action: str) -> KeyState:
-    if _method_scope(instance, action).is_shared:
+    scope = _method_scope(instance, action)
+    if isinstance(scope, StepScope):
+        raise StateError(
+            f"the step {scope.name!r} can't {action}, because a later attempt would skip that: "
+            f"return a value from the step, and {action} in the method"
+        )
+    if scope.is_shared:
         raise StateError(f"a shared method of {type(instance).__name__} can't {action}: it can only read the state")
+    instance._limpet_state.method_uses += 1
     return instance._limpet_state
 
 

@@ -1,17 +1,18 @@
 """The attempt that the user's code belongs to. Workers and `limpet.testing` implement `Task`."""
 
 import contextlib
+import enum
 import itertools
 import os
 import random
 from collections.abc import Awaitable, Callable, Iterator
 from contextvars import ContextVar
 from dataclasses import dataclass, field
-from typing import Any, Literal, Protocol
+from typing import Any, Literal, NamedTuple, Protocol
 
 from limpet._base._times import CallTimes
 from limpet._declare import Class, Method
-from limpet._state._key_state import Commit, StateView
+from limpet._state._key_state import Commit, KeyState, StateView
 
 
 @dataclass(frozen=True, repr=False)
@@ -67,6 +68,24 @@ class Update:
     status: str = ""
 
 
+class StepStatus(enum.IntEnum):
+    STARTED = 1
+    DONE = 2
+    FAILED = 3
+
+
+class StepRecord(NamedTuple):
+    """The fields of the message MethodStep. `number` is its count."""
+
+    name: str
+    number: int
+    status: StepStatus
+    value: str = ""
+    error: str = ""
+    streamed: str = ""
+    duration_us: int = 0
+
+
 class Task(Protocol):
     """One attempt of a call or of a free run."""
 
@@ -105,8 +124,14 @@ class Task(Protocol):
     def attach_commit(self, commit: Commit) -> Callable[[], Awaitable[object]]:
         """Adds a commit to the completion. The result waits until the cluster has applied or ignored it."""
 
+    async def load_steps(self, *, only_check: bool) -> list[StepRecord]:
+        """Returns the stored steps of the call, or none with `only_check`. If the attempt is over, it cancels it."""
+
+    async def put_step(self, record: StepRecord) -> StepRecord | None:
+        """Stores a step, or returns its earlier outcome. If the attempt is over, it cancels it."""
+
     def enter(self, scope: "Scope") -> None:
-        """Is called at the start of each method and hook, in its context."""
+        """Is called at the start of each method, hook and step, and after a step, in its context."""
 
 
 @dataclass(eq=False)
@@ -119,7 +144,9 @@ class Scope:
     is_hook: bool
     next_child_index: Callable[[], int]
     is_shared: bool = False
-    view: StateView | None = None  # set in a shared method of a stored class
+    view: StateView | None = None  # set in a shared method of a stored class, and in a step that has read the state
+    state: KeyState | None = None  # set in the other methods of a stored class, and in their steps
+    steps: object = None  # `limpet.step` creates them at a method's first step
     sdk_action: str = ""  # the adapter for the published SDK sets it
     _pid: int | None = field(default_factory=os.getpid)
 
@@ -132,6 +159,28 @@ class Scope:
         """Reports whether the scope is a running method or hook of the instance's key."""
         return self.is_open and self.key == instance.key and self.cls.type is type(instance)
 
+    def name_position(self, child_index: int) -> str:
+        """Returns the beginning of a child run's key."""
+        return str(child_index)
+
+
+@dataclass(eq=False, kw_only=True)
+class StepScope(Scope):
+    """One execution of the function of a step."""
+
+    method: Scope
+    name: str
+    step_id: str
+    first_child_index: int
+    chunks: list[str] = field(default_factory=list)  # that the function has streamed, as JSON
+
+    @property
+    def is_open(self) -> bool:
+        return self._pid is not None and self.method.is_open
+
+    def name_position(self, child_index: int) -> str:
+        return f"{self.step_id}-{child_index - self.first_child_index}"
+
 
 _scope: ContextVar[Scope | None] = ContextVar("limpet_scope", default=None)
 current_scope = _scope.get
@@ -139,21 +188,42 @@ current_scope = _scope.get
 
 @contextlib.contextmanager
 def open_scope(
-    cls: Class, key: str, task: Task | None, *, is_hook: bool, is_shared: bool, view: StateView | None
+    cls: Class,
+    key: str,
+    task: Task | None,
+    *,
+    is_hook: bool,
+    is_shared: bool,
+    view: StateView | None,
+    state: KeyState | None,
 ) -> Iterator[None]:
     # The cluster recognizes a child run by its number, and only some attempts run a hook. With shared numbers, the
     # method would get the children of load in the next attempt.
     first_index = random.SystemRandom().randrange(2**20, 2**30) if is_hook else 0
-    scope = Scope(cls, key, task, is_hook, itertools.count(first_index).__next__, is_shared, view)
+    scope = Scope(cls, key, task, is_hook, itertools.count(first_index).__next__, is_shared, view, state)
     token = _scope.set(scope)
     try:
         if task:
             task.enter(scope)
         yield
     finally:
-        scope._pid = None
+        scope._pid = scope.steps = None
         with contextlib.suppress(ValueError):  # the garbage collector ends an abandoned method in another context
             _scope.reset(token)
+
+
+@contextlib.contextmanager
+def enter_step(scope: StepScope) -> Iterator[None]:
+    assert scope.task
+    token = _scope.set(scope)
+    try:
+        scope.task.enter(scope)
+        yield
+    finally:
+        scope._pid = None
+        with contextlib.suppress(ValueError):  # as in open_scope
+            _scope.reset(token)
+            scope.task.enter(scope.method)
 
 
 def current_call_id() -> str:

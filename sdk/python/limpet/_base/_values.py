@@ -73,7 +73,7 @@ class Codec:
 
     def __init__(self, annotation: Any, root: str) -> None:
         self._adapter = TypeAdapter[Any](annotation)
-        self._annotation = annotation
+        self.annotation = annotation
         self._root = root
 
     @functools.cached_property
@@ -145,7 +145,7 @@ class Codec:
     def _is_own_json(self, value: Any) -> bool:
         """Reports whether a value is a scalar that neither the annotation nor JSON can change or refuse."""
         kind = type(value)
-        if self._annotation is not kind and self._annotation is not Any:
+        if self.annotation is not kind and self.annotation is not Any:
             return False
         if kind is str:
             return bool(value.isascii())  # other text can have lone surrogates

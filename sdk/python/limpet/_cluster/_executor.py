@@ -36,11 +36,12 @@ from limpet._instances import _failure
 from limpet._instances._instances import Instances
 from limpet._instances._leftovers import FREE_RETRIES
 from limpet._state._key_state import Commit
-from limpet._task import Scope, current_scope
-from limpet._wire import thread
+from limpet._task import Scope, StepRecord, current_scope
+from limpet._wire import steps, thread
 from limpet._wire.assignment import Assignment, DelayedStarts
+from limpet._wire.call_stream import Kind
 from limpet._wire.link import CANCEL, COMPLETED, FAILED, START, STARTED, Link
-from limpet._wire.messages import Message
+from limpet._wire.messages import Message, rpc
 
 T = TypeVar("T")
 
@@ -50,6 +51,7 @@ _UNCONFIRMED_CHARACTERS = 1 << 20
 _SDK_GRACE_SECONDS = 1
 _FREE_RUN_PRIORITY = 3
 _ATTEMPT_CHECK_SECONDS = 5
+_TAKEN_BACK = "the cluster has taken this attempt back"
 
 _worker_loops: weakref.WeakSet[asyncio.AbstractEventLoop] = weakref.WeakSet()
 
@@ -144,6 +146,24 @@ class Attempt:
         self.commit, wait = commit.as_message(), self.assignment.report_waiter()
         return lambda: thread.on_wire(wait())
 
+    async def load_steps(self, *, only_check: bool) -> list[StepRecord]:
+        loading = steps.load_steps(self.executor.link.nodes, self.assignment.action, only_check=only_check)
+        records = await thread.on_wire(loading)
+        if records is None and not self.has_ended:
+            self.cancel(_TAKEN_BACK)
+        return records or []
+
+    async def put_step(self, record: StepRecord) -> StepRecord | None:
+        nodes = self.executor.link.nodes
+        request = steps.encode_put(nodes, self.assignment.action, record)
+        if (answer := await self.executor.try_quickly(Kind.STEP, request)) is not None:
+            response = rpc("PutStep").response.FromString(answer.response)
+        else:
+            response = await thread.on_wire(steps.put_step(nodes, record.name, request))
+        if response.is_stale and not self.has_ended:
+            self.cancel(_TAKEN_BACK)
+        return steps.read_step(response.earlier) if response.HasField("earlier") else None
+
     def encode_output(self, output: dict[str, Any]) -> str:
         nodes = self.executor.link.nodes
         if not nodes.accepts_hints:
@@ -192,7 +212,8 @@ class Executor:
         self.shared_tasks: set[asyncio.Task[None]] = set()
         self._handlers = handlers
         self._starts = DelayedStarts(link)
-        self._mailbox = thread.Mailbox(asyncio.get_running_loop())
+        self._loop = asyncio.get_running_loop()
+        self._mailbox = thread.Mailbox(self._loop)
         self._latest: dict[str, Attempt] = {}  # by task run; it belongs to the thread of the connections
         self._has_stopped = False
         self._context = contextvars.copy_context()  # what the program and its lifespan have set
@@ -219,12 +240,25 @@ class Executor:
         self._latest[attempt.task_run_id] = attempt
         self._mailbox.post(self._start, attempt)
 
+    async def try_quickly(self, kind: Kind, request: bytes) -> Message | None:
+        """Awaits `Nodes.try_quickly` from the user's loop. The mailboxes cost far less than `on_wire`."""
+        if asyncio.get_running_loop() is not self._loop:
+            return None
+        waiter: asyncio.Future[Message | None] = self._loop.create_future()
+
+        def wake(answer: Message | None) -> None:
+            if not waiter.done():
+                waiter.set_result(answer)
+
+        self.link.post(self.link.nodes.try_quickly, kind, request, "", functools.partial(self._mailbox.post, wake))
+        return await waiter
+
     async def cancel_ended_attempts(self) -> None:
         """Asks about the running attempts, because a node doesn't repeat a cancellation that was lost."""
         running = {task_run_id: attempt for task_run_id, attempt in self._latest.items() if not attempt.is_cancelled}
         with contextlib.suppress(ClusterError):
             for task_run_id in await self.link.find_stale_attempts([one.assignment.action for one in running.values()]):
-                self._cancel(running[task_run_id], "the cluster has taken this attempt back")
+                self._cancel(running[task_run_id], _TAKEN_BACK)
 
     async def check_attempts_regularly(self) -> None:
         """The worker can't rely on a new stream for its checks, because an agent hides the breaks of a stream."""

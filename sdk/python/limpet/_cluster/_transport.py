@@ -49,6 +49,7 @@ class Parent:
     task_run_id: str
     child_index: int
     is_hook: bool = False
+    position: str = ""  # begins the key of the child run; the default is the index
 
 
 @dataclass(frozen=True)
@@ -207,8 +208,10 @@ def _current_attempt() -> Attempt | None:
 
 def _current_parent() -> Parent | None:
     if scope := current_scope():
-        attempt = _current_attempt()
-        return Parent(attempt.run_id, attempt.task_run_id, scope.next_child_index(), scope.is_hook) if attempt else None
+        if (attempt := _current_attempt()) is None:
+            return None
+        index = scope.next_child_index()
+        return Parent(attempt.run_id, attempt.task_run_id, index, scope.is_hook, scope.name_position(index))
     sdk = _sdk.adapter_if_used()
     found = sdk and sdk.current_task()
     return Parent(*found) if found else None
@@ -227,7 +230,7 @@ def _child_key(parent: Parent, request: Request) -> str:
     """
     if parent.is_hook:  # only some attempts run a hook, so its calls are always new
         return str(uuid.uuid4())
-    return f"{parent.child_index}-{hashlib.sha256(request.identity().encode()).hexdigest()[:32]}"
+    return f"{parent.position or parent.child_index}-{hashlib.sha256(request.identity().encode()).hexdigest()[:32]}"
 
 
 class _Client:

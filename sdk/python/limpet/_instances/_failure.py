@@ -7,11 +7,13 @@ from limpet._adapter import _sdk
 from limpet._errors import (
     BAD_ARGUMENT,
     CRASH,
+    STEP_INTERRUPTED,
     AppError,
     BadArgumentError,
     NonRetryableError,
     RetryAfterError,
     StateError,
+    StepInterrupted,
 )
 
 
@@ -27,6 +29,8 @@ def describe(error: BaseException) -> Failure:
         return Failure(error.code, str(error), is_final=True)
     if isinstance(error, BadArgumentError):
         return Failure(BAD_ARGUMENT, str(error), is_final=True)
+    if isinstance(error, StepInterrupted):
+        return Failure(STEP_INTERRUPTED, str(error), is_final=True)
     sdk = _sdk.adapter_if_used()
     is_final = isinstance(error, (NonRetryableError, sdk.NonRetryableError) if sdk else NonRetryableError)
     has_delay = isinstance(error, (RetryAfterError, sdk.RetryAfterError) if sdk else RetryAfterError)

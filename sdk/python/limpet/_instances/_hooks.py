@@ -96,7 +96,7 @@ class Hooks:
         """Runs a method that isn't shared, and returns the envelope of its result."""
         entry.has_changes, entry.needs_rescue, entry.latest_call = True, False, None
         try:
-            with task.times.method, self.user_code(task.key, task, is_hook=False):
+            with task.times.method, self.user_code(task.key, task, is_hook=False, state=entry.state):
                 return method.encode_result(await invoke(entry.instance))
         finally:
             # A method that the stop has interrupted has done half of its work, and starts again on another worker.
@@ -168,11 +168,18 @@ class Hooks:
 
     @contextlib.contextmanager
     def user_code(
-        self, key: str, task: Task | None, *, is_hook: bool, is_shared: bool = False, view: StateView | None = None
+        self,
+        key: str,
+        task: Task | None,
+        *,
+        is_hook: bool,
+        is_shared: bool = False,
+        view: StateView | None = None,
+        state: KeyState | None = None,
     ) -> Iterator[None]:
         """Opens the scope of a method or hook, and turns exceptions that would end the worker into ordinary errors."""
         try:
-            with open_scope(self._class, key, task, is_hook=is_hook, is_shared=is_shared, view=view):
+            with open_scope(self._class, key, task, is_hook=is_hook, is_shared=is_shared, view=view, state=state):
                 yield
         except asyncio.CancelledError as error:
             current = asyncio.current_task()

@@ -104,7 +104,7 @@ def _timer_message(name: str, timer: Timer) -> dict[str, Any]:
 
 
 class StateView:
-    """The private copy of the committed state that one call of a shared method reads."""
+    """The private copy of the committed state that one call of a shared method reads, or a step's copy."""
 
     def __init__(
         self, state_type: StateType, title: str, fields: Fields, seen: Fields | None, lookout: Lookout
@@ -132,8 +132,11 @@ class StateView:
                 "to store it, call a method that isn't shared on each such key"
             )
 
+    def find_change(self) -> str | None:
+        return _find_change(self._type, *self._copy) if self._copy else None
+
     def check_unchanged(self, method: str) -> None:
-        if self._copy and (name := _find_change(self._type, *self._copy)):
+        if name := self.find_change():
             raise StateError(
                 f"the shared method {method} has changed {name} of {self._title}; nothing is stored, "
                 "because a shared method can only read the state"
@@ -162,6 +165,7 @@ class KeyState:
         self._earlier = self.ownership.places  # before the latest call
         self._earlier_options: dict[Path, Any] = {}  # only if `load` can have set options that a decoded state lacks
         self.is_in_call = False
+        self.method_uses = 0  # grows whenever a method reads or replaces the state outside of a step
         self._is_used = self._is_used_by_load = False
         self._linked_fields: set[Path] = set()  # by `load`
         self._loaded_fields: set[Path] = set()  # that had an object after `load`
@@ -183,6 +187,7 @@ class KeyState:
 
     def value_for_method(self, instance: Any) -> Any:
         self._followed_bytes, self._is_used = 0, True
+        self.method_uses += 1
         self.ownership.copy_constants_early(instance)
         return self.ownership.value
 
@@ -221,6 +226,21 @@ class KeyState:
         if version and fields is None:
             return None
         return StateView(self._type, self._title, fields or {}, None, Lookout(self._constants))
+
+    def view_for_step(self) -> StateView:
+        """Returns a view of the state with the changes of the running method."""
+        fields = _with_options(self._type.encode(self.value), self._committed.stored)
+        return StateView(self._type, self._title, fields, None, Lookout(self._constants))
+
+    def encode_current(self) -> Fields | None:
+        """Returns the JSON for `find_change_since`, or None if the method has left the state unreadable for now."""
+        try:
+            return self._type.encode(self.value)
+        except StateError:
+            return None
+
+    def find_change_since(self, before: Fields) -> str | None:
+        return _find_change(self._type, self.value, before)
 
     def warn_once(self, kind: str, problem: str) -> None:
         if kind not in self._warned:

@@ -29,6 +29,7 @@ class Kind(enum.IntEnum):
     REPORT = 3
     TEXT = 5
     COMMIT = 6
+    STEP = 7
 
 
 class CallStream:

@@ -168,8 +168,8 @@ class Link:
             if not sent.done():
                 sent.set_result(None)
 
-        def end_try(has_succeeded: bool) -> None:
-            if has_succeeded or sent.cancelled():
+        def end_try(answer: Message | None) -> None:
+            if answer is not None or sent.cancelled():
                 finish()
             elif commit is None:
                 self.send_later(self.report(action, kind, payload, times)).add_done_callback(finish)

@@ -104,21 +104,21 @@ class Nodes:
 
         return await self.retry(attempt, patience=patience, try_seconds=_TRY_SECONDS)
 
-    def try_quickly(self, kind: Kind, request: bytes, times: str, on_end: Callable[[bool], object]) -> None:
-        """Tries a call once in the call stream, and tells `on_end` whether it has succeeded.
+    def try_quickly(self, kind: Kind, request: bytes, times: str, on_end: Callable[[Message | None], object]) -> None:
+        """Tries a call once in the call stream, and passes its StreamedAnswer to `on_end`, or None after a failure.
 
         It saves the task and the timer of `call_quickly`, which cost more than the call. `_watch` limits the wait.
         """
         connection = self._current
         if connection is None or not connection.accepts_calls or not self._calls[connection].accepts(kind, request):
-            on_end(False)
+            on_end(None)
             return
 
         def end(outcome: Message | RpcError) -> None:
             self._end_use()
             if isinstance(outcome, RpcError) and outcome.code in _RETRYABLE:
                 self._handle_failure(connection, outcome, 0)
-            on_end(not isinstance(outcome, RpcError))
+            on_end(None if isinstance(outcome, RpcError) else outcome)
 
         self._users += 1
         self._calls[connection].send(kind, request, "", times, end)

@@ -25,10 +25,12 @@ from limpet._errors import CRASH, TIMEOUT, WORKER_LOST, CallError, ClusterError,
 from limpet._instances import _failure, _shared_calls
 from limpet._instances._instances import Instances
 from limpet._instances._leftovers import FREE_RETRIES
+from limpet._instances._steps import MAX_STEPS
 from limpet._state._key_state import Commit
 from limpet._state._state_type import Fields
-from limpet._task import Chunk, InstanceInfo, Scope, Update, current_scope
+from limpet._task import Chunk, InstanceInfo, Scope, StepRecord, Update, current_scope
 from limpet.testing._fake_events import FakeEvents, FakeFeed
+from limpet.testing._fake_steps import FakeSteps, PlannedKill
 from limpet.testing._fake_store import FakeStore, FakeTimer, Key, Row
 from limpet.testing._reloads import is_reload_due
 
@@ -65,7 +67,8 @@ class _Run:
     method: str = ""  # in lower case; empty for a free run
     shown: list[Update] = field(default_factory=list)  # the updates of the latest attempt, while the call runs
     timer_call_id: str = ""
-    children: dict[tuple[int, str, str], str] = field(default_factory=dict)  # run IDs by position, method and input
+    children: dict[tuple[str, str, str], str] = field(default_factory=dict)  # run IDs by position, method and input
+    steps: FakeSteps = field(default_factory=FakeSteps)
 
     def add(self, chunk: Chunk) -> None:
         self.chunks.append(chunk)
@@ -101,6 +104,7 @@ class _Attempt:
     events: FakeEvents
     stored_version: str | None
     cursor: str
+    store_step: Callable[[StepRecord], StepRecord | None]
     user: str | None = field(init=False)
     call_id: str = field(init=False)
     times: CallTimes = field(default_factory=CallTimes)
@@ -148,6 +152,14 @@ class _Attempt:
         self.commit = commit
         return lambda: asyncio.sleep(0)  # the next call of the key begins only after the commit
 
+    async def load_steps(self, *, only_check: bool) -> list[StepRecord]:
+        await asyncio.sleep(0)  # as with a real cluster, other tasks run meanwhile
+        return [] if only_check else list(self.run.steps.records.values())
+
+    async def put_step(self, record: StepRecord) -> StepRecord | None:
+        await asyncio.sleep(0)
+        return None if self.is_cancelled or self.has_ended else self.store_step(record)
+
     def enter(self, scope: Scope) -> None:
         pass
 
@@ -181,6 +193,7 @@ class FakeCluster:
         self._attempts: dict[asyncio.Future[Any], _Attempt] = {}
         self._store = FakeStore()
         self._timer_calls: dict[asyncio.Task[Any], Key] = {}
+        self._planned_kill: PlannedKill | None = None
         self._is_closing = False
 
     async def __aenter__(self) -> Self:
@@ -273,15 +286,19 @@ class FakeCluster:
 
         A running call with `at_most_once` fails instead.
         """
-        killed, self._instances = self._instances, {}
-        for instances in killed.values():
-            instances.interrupt_loads()
-        self._fences.clear()
-        self._keys_changed.set()
-        attempts = list(self._attempts)
-        for attempt in attempts:
-            attempt.cancel()
-        await asyncio.gather(*attempts, return_exceptions=True)
+        await asyncio.gather(*self._kill(), return_exceptions=True)
+
+    def kill_worker_after_step(self, name: str | None = None, count: int = 1, *, stored: bool = True) -> None:
+        """Plans one `kill_worker` for the moment when a step's outcome is stored, before `limpet.step` returns.
+
+        `count` is 2 for a call's second step with this name. Without a name, it is the next step whose function runs.
+        With `stored=False`, the worker dies after the function has run, and before its outcome is stored.
+        """
+        self._planned_kill = PlannedKill(
+            None if name is None else _options.text("name", name),
+            _options.whole_number("count", count, 1, MAX_STEPS),
+            _options.boolean("stored", stored),
+        )
 
     async def repeat(self, call: Call[T]) -> T:
         """Kills the worker after a call and runs the call again, as if its result had not reached the cluster."""
@@ -300,6 +317,27 @@ class FakeCluster:
         """Cancels the run of a call."""
         self._runs[call.run_id][2].cancel()
 
+    def _kill(self) -> list[asyncio.Future[Any]]:
+        """Returns the attempts that it has cancelled."""
+        killed, self._instances = self._instances, {}
+        for instances in killed.values():
+            instances.interrupt_loads()
+        self._fences.clear()
+        self._keys_changed.set()
+        for task, attempt in self._attempts.items():
+            attempt.is_cancelled = task.cancel()
+        return list(self._attempts)
+
+    def _store_step(self, run: _Run, record: StepRecord) -> StepRecord | None:
+        kill = self._planned_kill
+        if kill is None or not kill.matches(record):
+            return run.steps.put(record)
+        if kill.is_stored:
+            run.steps.put(record)
+        self._planned_kill = None
+        self._kill()
+        return None
+
     def _start(self, request: Request, run: _Run) -> asyncio.Task[Any]:
         task = asyncio.create_task(self._execute(request, run))
         task.add_done_callback(lambda _: run.changed.set())
@@ -311,7 +349,7 @@ class FakeCluster:
             if timer.due > self._store.now or self._is_closing:
                 return
             method = next(one for one in cls.methods.values() if one.name.lower() == timer.method)
-            request, run = Request(cls, method, {"key": key, **timer._envelope}, {}), _Run()
+            request, run = Request(cls, method, {"key": key, **timer._envelope}, {}), _Run(steps=timer._steps)
             timer._run_id, run.timer_call_id = run.id, timer._call_id
             task = self._start(request, run)
             self._timer_calls[task] = cls, key
@@ -426,7 +464,19 @@ class FakeCluster:
             bound, peers = self._fences[cls], self._attempts.values()
             events, is_last = self._store.events[cls, key], retries == 0
             attempt = _Attempt(
-                run, key, fence, run.id, is_last, self._context, bound, peers, read_row, events, version, events.cursor
+                run,
+                key,
+                fence,
+                run.id,
+                is_last,
+                self._context,
+                bound,
+                peers,
+                read_row,
+                events,
+                version,
+                events.cursor,
+                partial(self._store_step, run),
             )
             attempt.method = method
             run.show(events, "call")
@@ -538,7 +588,8 @@ class _Transport:
         if scope.is_hook or not scope.is_open:
             return self._start(request)
         children = scope.task.run.children
-        child = scope.next_child_index(), request.cls.workflow_name(request.method), request.identity()
+        position = scope.name_position(scope.next_child_index())
+        child = position, request.cls.workflow_name(request.method), request.identity()
         if child not in children or self._may_start_anew(children[child]):
             children[child] = self._start(request)
         return children[child]

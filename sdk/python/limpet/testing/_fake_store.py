@@ -16,6 +16,7 @@ from limpet._state._changes import apply_changes
 from limpet._state._key_state import MAX_FIELDS, MAX_KEY_BYTES, Commit
 from limpet._state._state_type import Fields
 from limpet.testing._fake_events import FakeEvents
+from limpet.testing._fake_steps import FakeSteps
 
 Key = tuple[Class, str]
 
@@ -36,6 +37,7 @@ class FakeTimer:
     _envelope: dict[str, Any] = field(default_factory=dict, repr=False)
     _run_id: str | None = field(default=None, repr=False)  # set while its call is unfinished
     _call_id: str = field(default_factory=lambda: str(uuid.uuid4()), repr=False)
+    _steps: FakeSteps = field(default_factory=FakeSteps, repr=False)
 
     @property
     def argument(self) -> Any:

@@ -1,0 +1,78 @@
+"""Loads and stores the steps of one attempt. It repeats each request until a node accepts or refuses it for good."""
+
+import asyncio
+import math
+from collections.abc import Awaitable, Callable
+
+from limpet._errors import STATE_LIMIT, ClusterError, NonRetryableError, StateError
+from limpet._task import StepRecord, StepStatus
+from limpet._wire.call_stream import Kind
+from limpet._wire.connection import Code, RpcError
+from limpet._wire.messages import Message, rpc
+from limpet._wire.nodes import Nodes
+
+_FIRST_PAUSE_SECONDS, _MAX_PAUSE_SECONDS = 0.1, 2
+
+
+async def load_steps(nodes: Nodes, action: Message, *, only_check: bool) -> list[StepRecord] | None:
+    """Returns the steps of all pages, or None if the attempt is over."""
+    records: list[StepRecord] = []
+    fields = {**_attempt_of(action), "only_check": only_check, "after": 0}
+    while True:
+        try:
+            page = await _repeat_while_full(lambda: nodes.call("LoadSteps", patience=math.inf, **fields))
+        except RpcError as error:
+            if error.code in (Code.UNIMPLEMENTED, Code.FAILED_PRECONDITION):
+                raise NonRetryableError(f"limpet.step needs newer nodes: upgrade all nodes; {error.detail}") from None
+            raise ClusterError(f"can't load the steps of the call: {error}") from None
+        if page.is_stale:
+            return None
+        records += map(read_step, page.steps)
+        if not page.next:
+            return records
+        fields["after"] = page.next
+
+
+def encode_put(nodes: Nodes, action: Message, record: StepRecord) -> bytes:
+    """Returns a PutStepRequest. Any thread can call it."""
+    step = record._asdict()
+    step["count"] = step.pop("number")
+    request: bytes = rpc("PutStep").request(step=step, **_attempt_of(action)).SerializeToString()
+    if len(request) > nodes.max_message:  # a node would refuse it with the same code as for a lack of memory
+        problem = f"the step {record.name!r} has {len(request)} bytes, but max-message is {nodes.max_message}"
+        raise StateError(f"{problem}: store large data elsewhere, and return a reference", STATE_LIMIT)
+    return request
+
+
+async def put_step(nodes: Nodes, name: str, request: bytes) -> Message:
+    """Returns the PutStepResponse."""
+
+    async def put() -> Message:
+        return (await nodes.call_quickly("PutStep", Kind.STEP, request, patience=math.inf))[0]
+
+    try:
+        return await _repeat_while_full(put)
+    except RpcError as error:
+        if error.code == Code.INVALID_ARGUMENT:
+            raise StateError(f"the cluster has refused the step {name!r}: {error.detail}", STATE_LIMIT) from None
+        raise ClusterError(f"can't store the step {name!r}: {error}") from None
+
+
+def read_step(step: Message) -> StepRecord:
+    return StepRecord(step.name, step.count, StepStatus(step.status), step.value, step.error, step.streamed)
+
+
+def _attempt_of(action: Message) -> dict[str, Message]:
+    return {"task_run_id": action.task_run_external_id, "attempt": action.retry_count, "proof": action.job_run_id}
+
+
+async def _repeat_while_full(call: Callable[[], Awaitable[Message]]) -> Message:
+    pause = _FIRST_PAUSE_SECONDS
+    while True:
+        try:
+            return await call()
+        except RpcError as error:
+            if error.code != Code.RESOURCE_EXHAUSTED:
+                raise
+        await asyncio.sleep(pause)
+        pause = min(2 * pause, _MAX_PAUSE_SECONDS)

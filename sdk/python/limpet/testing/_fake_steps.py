@@ -1,0 +1,45 @@
+"""The steps of one call in a `FakeCluster`, with the rules and limits of a real cluster."""
+
+from typing import NamedTuple
+
+from limpet._errors import STATE_LIMIT, StateError
+from limpet._task import StepRecord, StepStatus
+
+_MAX_CALL_BYTES = 16 << 20
+_OVERHEAD_BYTES = 200  # of each step
+
+
+class FakeSteps:
+    def __init__(self) -> None:
+        self.records: dict[tuple[str, int], StepRecord] = {}
+        self._bytes = 0
+
+    def put(self, record: StepRecord) -> StepRecord | None:
+        """Stores a step, unless it has an outcome already. Then it returns that outcome."""
+        earlier = self.records.get((record.name, record.number))
+        if earlier and earlier.status != StepStatus.STARTED:
+            return earlier
+        size = self._bytes + _size_of(record) - (_size_of(earlier) if earlier else 0)
+        if size > _MAX_CALL_BYTES:
+            problem = f"the steps of the call would have {size} bytes, but the limit is {_MAX_CALL_BYTES}"
+            raise StateError(f"the cluster has refused the step {record.name!r}: {problem}", STATE_LIMIT)
+        self.records[record.name, record.number], self._bytes = record, size
+        return None
+
+
+def _size_of(record: StepRecord) -> int:
+    return _OVERHEAD_BYTES + sum(
+        len(text.encode()) for text in (record.name, record.value, record.error, record.streamed)
+    )
+
+
+class PlannedKill(NamedTuple):
+    """The arguments of `FakeCluster.kill_worker_after_step`."""
+
+    name: str | None
+    number: int
+    is_stored: bool
+
+    def matches(self, record: StepRecord) -> bool:
+        is_chosen = self.name is None or (self.name, self.number) == (record.name, record.number)
+        return is_chosen and record.status != StepStatus.STARTED
