@@ -142,6 +142,8 @@ func checkKey(key string) error {
 type callCounter struct {
 	// prefix is random in a hook, because each Load must read the store again, and each Save must write again.
 	prefix string
+	// stepID is empty unless the calls belong to a step.
+	stepID string
 
 	mu     sync.Mutex
 	counts map[[sha256.Size]byte]int
@@ -155,6 +157,9 @@ func (c *callCounter) nextKey(workflow, key string, argument []byte) string {
 		c.counts = map[[sha256.Size]byte]int{}
 	}
 	c.counts[hash]++
+	if c.stepID != "" {
+		return fmt.Sprintf("%s-%d-%x", c.stepID, c.counts[hash]-1, hash[:16])
+	}
 	return fmt.Sprintf("%x-%d", hash[:16], c.counts[hash])
 }
 

@@ -33,13 +33,16 @@ const (
 	// CodeCircle means that the caller is a method, and that the called key waits for the caller's key.
 	CodeCircle = taskerror.Circle
 	// CodeBadState means that the stored state doesn't fit its type, that the method has left a state that can't be stored,
-	// or that a shared method has tried to change the state or the timers, or to publish an event.
+	// or that a shared method or a step has tried to change the state or the timers, or to publish an event. It also means that
+	// the result of a step can't be stored, or doesn't fit its type.
 	CodeBadState = taskerror.BadState
-	// CodeStateLimit means that the changes of the call exceed a limit for the key, or a quota.
+	// CodeStateLimit means that the changes or the steps of the call exceed a limit or a quota.
 	CodeStateLimit = taskerror.StateLimit
 	// CodeNotRecorded means that the outcome of a call is no longer known; see [ClassOptions.Unrecorded] and
 	// [RunError.HasCompleted].
 	CodeNotRecorded = taskerror.NotRecorded
+	// CodeStepInterrupted means that the method has returned a [StepInterruptedError].
+	CodeStepInterrupted = taskerror.OwnPrefix + "step_interrupted"
 	// CodeCrash stands for all other errors.
 	CodeCrash = taskerror.Crash
 )
@@ -61,7 +64,7 @@ type AppError struct {
 func (e *AppError) Error() string { return e.Message }
 
 // StateError means that the state of a stored class doesn't fit its type or can't be stored, or that a shared method has tried
-// to change it, or that a call publishes too much. It ends a call without a retry.
+// to change it, or that a call publishes too much. [Step] has further cases. It ends a call without a retry.
 type StateError struct {
 	// Code is [CodeBadState] or [CodeStateLimit].
 	Code string
@@ -87,7 +90,7 @@ func isFinalMethodError(err error) bool {
 	_, isBadState := errors.AsType[*StateError](err)
 	inner, isInner := errors.AsType[*RunError](err)
 	isCircle := isInner && inner.Code == CodeCircle // a retry would get the cancelled call
-	return isPermanent || isApp || isBadArgument || isBadState || isCircle
+	return isPermanent || isApp || isBadArgument || isBadState || isCircle || errors.Is(err, ErrStepInterrupted)
 }
 
 // methodErrorText returns the text that tells callers the code and the message of the error of a method or hook.
@@ -97,6 +100,9 @@ func methodErrorText(err error) string {
 		if before, _, found := strings.Cut(message, "\n"+p.stack); found {
 			message, stack = before, "\n"+p.stack
 		}
+	}
+	if errors.Is(err, ErrStepInterrupted) {
+		code = CodeStepInterrupted
 	}
 	if app, ok := errors.AsType[*AppError](err); ok {
 		if appCodePattern.MatchString(app.Code) && !strings.HasPrefix(app.Code, taskerror.OwnPrefix) {

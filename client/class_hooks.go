@@ -24,8 +24,9 @@ type classScope struct {
 	class, key string
 	isHook     bool
 	hasEnded   atomic.Bool
-	call       *storedCall // nil except in the ordinary methods of stored classes
-	shared     *sharedCall // nil except in shared methods
+	call       *storedCall                 // nil except in the ordinary methods of stored classes
+	shared     *sharedCall                 // nil except in shared methods
+	steps      atomic.Pointer[methodSteps] // nil before the first step
 }
 
 // load creates an instance. state is nil unless the class is stored.
@@ -89,6 +90,9 @@ func runInScope(task *taskContext, instance Stateful, method func(Context, State
 		out, err = method(task, instance)
 		return err
 	})
+	if steps := task.scope.steps.Load(); err == nil && steps != nil && steps.wasCancelled.Load() {
+		err = steps.checkAttempt() // the method has ignored the cancellation, so its result lacks a step
+	}
 	if err == nil {
 		err = task.endText()
 	}

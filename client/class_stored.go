@@ -52,7 +52,7 @@ type Stored[S any] struct {
 	// State is the state of the key. Only ordinary methods can change it. A change in Load fails the call. Any other change
 	// between two methods is logged and undone. The worker can't tell which goroutine has made a change during a method, and
 	// it reads State without a lock. So shared methods, and goroutines that outlive their method, must not even read State.
-	// They use [Stored.CopyState].
+	// They use [Stored.CopyState]. [Step] has the rules for steps.
 	State S
 
 	state *keystate.State
@@ -258,8 +258,16 @@ type storedCall struct {
 	eventBytes      int
 }
 
-// changeCall calls change with the lock of the call to which ctx belongs. The action describes the change in errors.
+// changeCall is like useCall, but refuses the context of a step.
 func changeCall(ctx context.Context, action string, change func(*storedCall) error) error {
+	if task := parentOf(ctx); task != nil && task.step != nil {
+		return &StateError{CodeBadState, fmt.Sprintf("the step %q can't %s: %s", task.step.name, action, adviceForChangeInStep)}
+	}
+	return useCall(ctx, action, change)
+}
+
+// useCall calls use with the lock of the call to which ctx belongs. The action describes the use in errors.
+func useCall(ctx context.Context, action string, use func(*storedCall) error) error {
 	task := parentOf(ctx)
 	if task != nil && task.scope != nil && task.scope.shared != nil {
 		return &StateError{CodeBadState, fmt.Sprintf("a shared method can't %s: use a method without WithShared", action)}
@@ -269,7 +277,7 @@ func changeCall(ctx context.Context, action string, change func(*storedCall) err
 		call.mu.Lock()
 		defer call.mu.Unlock()
 		if !call.hasEnded {
-			if err := change(call); err != nil {
+			if err := use(call); err != nil {
 				return fmt.Errorf("limpet: %s: %w", action, err)
 			}
 			return nil

@@ -76,7 +76,7 @@ func (s *Stored[S]) Cursor(ctx context.Context) (cursor string, err error) {
 		}
 		return cursor, nil
 	}
-	err = changeCall(ctx, action, func(call *storedCall) (err error) {
+	err = useCall(ctx, action, func(call *storedCall) (err error) {
 		if err = call.checkState(s.state); err == nil {
 			cursor, err = advanceCursor(call.cursor, len(call.events))
 		}

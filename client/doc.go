@@ -29,6 +29,9 @@
 // Its methods can send events with [Stored.Publish], which other programs receive with [Client.Watch]. [Client.CreateTicket]
 // lets a browser call and watch one key.
 //
+// A method starts again from the top if its worker dies. [Step] stores the result of a part of it, such as a payment or the answer
+// of a model, so that later attempts don't repeat this part.
+//
 // A method with [WithShared] runs beside the other calls of its key. For state that can't be saved, such as a child process,
 // see [ClassOptions.NeverEvict], [KeepUntilIdle], [WithAtMostOnce] and [Call.Instance].
 //

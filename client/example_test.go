@@ -186,3 +186,43 @@ func ExampleClient_Watch() {
 		fmt.Println(update.JSON)
 	}
 }
+
+type customer struct {
+	limpet.Stored[struct{ Receipts []string }]
+
+	askModel func(ctx context.Context, text string) (cents int, _ error)
+	pay      func(ctx context.Context, cents int, reference string) (receipt string, _ error)
+}
+
+// If the worker dies, the method starts again on another worker. It then gets the same amount, and doesn't pay twice.
+func ExampleStep() {
+	client, err := limpet.New()
+	if err != nil {
+		fmt.Println(err)
+		return
+	}
+	defer func() { _ = client.Close() }()
+
+	customers := limpet.NewClass(client, "customer", func() *customer { return &customer{ /* your model and your bank */ } }, limpet.ClassOptions{})
+	limpet.NewMethod(customers, "refund", func(c *customer, ctx limpet.Context, text string) (string, error) {
+		cents, err := limpet.Step(ctx, "plan", func(ctx context.Context) (int, error) { return c.askModel(ctx, text) })
+		if err != nil {
+			return "", err
+		}
+		receipt, err := limpet.Step(ctx, "pay", func(ctx context.Context) (string, error) {
+			reference, err := limpet.StepID(ctx)
+			if err != nil {
+				return "", err
+			}
+			return c.pay(ctx, cents, reference)
+		}, limpet.AtMostOnce())
+		if interrupted, ok := errors.AsType[*limpet.StepInterruptedError](err); ok {
+			return "", &limpet.AppError{Code: "unclear", Message: "ask the bank about the payment " + interrupted.ID}
+		}
+		if err != nil {
+			return "", err
+		}
+		c.State.Receipts = append(c.State.Receipts, receipt) // only the method can change the state, not its steps
+		return receipt, nil
+	})
+}

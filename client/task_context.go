@@ -121,20 +121,28 @@ type taskContext struct {
 	workflow   string
 	durable    *durableAttempt // nil if the task is not durable
 	start      *startReport
+	execution  *execution
 	cancel     context.CancelCauseFunc // ends the context of the whole attempt
 	childCount *atomic.Int32
 	classCalls *callCounter
 	streamed   *streamedText
 	logs       *logOrder
-	times      *callTimes  // nil unless the task belongs to a class
-	scope      *classScope // nil outside of the methods and hooks of classes
+	times      *callTimes   // nil unless the task belongs to a class
+	scope      *classScope  // nil outside of the methods and hooks of classes
+	step       *runningStep // nil outside of the function of a method's step
 	// reported is closed when the attempt has returned, and a node has answered the report of its end.
 	reported <-chan struct{}
 }
 
+// taskOf returns the task, the method, the hook or the step to which ctx belongs, or nil.
+func taskOf(ctx context.Context) *taskContext {
+	task, _ := ctx.Value(taskContextKey{}).(*taskContext)
+	return task.inRunningStep()
+}
+
 // parentOf returns the task whose child a new run is, or nil. Work that has outlived its method or hook has no parent.
 func parentOf(ctx context.Context) *taskContext {
-	task, _ := ctx.Value(taskContextKey{}).(*taskContext)
+	task := taskOf(ctx)
 	if task != nil && task.scope != nil && task.scope.hasEnded.Load() {
 		return nil
 	}
@@ -149,25 +157,27 @@ type streamedText struct {
 	tail []byte
 }
 
-// add returns the index and the bytes of the next chunk. For text, it keeps an incomplete character for the next call, and
-// returns no bytes if there is nothing else.
-func (s *streamedText) add(chunk []byte, isText bool) (index int64, whole []byte) {
+// takeIndexes reserves the indexes of the next chunks, and returns the first index.
+func (s *streamedText) takeIndexes(count int) int64 {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if isText {
-		chunk = slices.Concat(s.tail, chunk)
-		end := len(chunk)
-		for i := end - 1; i >= max(0, len(chunk)-utf8.UTFMax+1); i-- {
-			if utf8.RuneStart(chunk[i]) && !utf8.FullRune(chunk[i:]) {
-				end = i
-			}
-		}
-		if chunk, s.tail = chunk[:end], chunk[end:]; end == 0 {
-			return 0, nil
+	s.next += int64(count)
+	return s.next - int64(count)
+}
+
+// takeCharacters returns the tail together with a chunk of text. It keeps an incomplete character at the end as the new tail.
+func (s *streamedText) takeCharacters(chunk []byte) []byte {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	chunk = slices.Concat(s.tail, chunk)
+	end := len(chunk)
+	for i := end - 1; i >= max(0, len(chunk)-utf8.UTFMax+1); i-- {
+		if utf8.RuneStart(chunk[i]) && !utf8.FullRune(chunk[i:]) {
+			end = i
 		}
 	}
-	s.next++
-	return s.next - 1, chunk
+	s.tail = chunk[end:]
+	return chunk[:end]
 }
 
 // takeTail removes and returns the incomplete character at the end of the text.
@@ -221,26 +231,32 @@ func decodeMetadata(text string) map[string]json.RawMessage {
 
 func (c *taskContext) Stream(chunk []byte) error {
 	if c.scope == nil {
-		return c.putChunk(c.streamed.add(chunk, false))
+		return c.putChunk(c.streamed.takeIndexes(1), chunk)
 	}
 	// A goroutine that a hook has started can stream for as long as the hook's call runs.
 	isHookOfCall := c.scope.isHook && c.TaskRunID() != ""
 	if c.scope.hasEnded.Load() && !isHookOfCall {
 		return errors.New("limpet: the method or hook of this context has returned, so the chunk is discarded")
 	}
-	return c.putText(c.streamed.add(chunk, true))
+	if task := c.inRunningStep(); task != c {
+		return task.withContext(c.Context).Stream(chunk)
+	}
+	return c.putText(c.text().takeCharacters(chunk))
+}
+
+// text returns the text of the running step, or else the text of the attempt.
+func (c *taskContext) text() *streamedText {
+	if c.step != nil {
+		return &c.step.text
+	}
+	return c.streamed
 }
 
 // endText sends the beginning of a character that no later chunk will complete.
-func (c *taskContext) endText() error {
-	if tail := c.streamed.takeTail(); len(tail) > 0 {
-		return c.putText(c.streamed.add(tail, false))
-	}
-	return nil
-}
+func (c *taskContext) endText() error { return c.putText(c.text().takeTail()) }
 
 // putText sends a chunk of a class unless it is empty. Like a node, it replaces invalid bytes with a question mark.
-func (c *taskContext) putText(index int64, text []byte) error {
+func (c *taskContext) putText(text []byte) error {
 	if len(text) == 0 {
 		return nil
 	}
@@ -248,7 +264,7 @@ func (c *taskContext) putText(index int64, text []byte) error {
 		c.worker.client.changeWarning(c.workflow)("the streamed text isn't UTF-8, so its invalid bytes arrive as ?")
 		text = bytes.ToValidUTF8(text, []byte("?"))
 	}
-	return c.putChunk(index, text)
+	return c.putChunk(c.numberChunk(text, false), text)
 }
 
 func (c *taskContext) putChunk(index int64, chunk []byte) error {
@@ -293,9 +309,12 @@ func (c *taskContext) streamValue(value any) error {
 	if err := c.endText(); err != nil {
 		return err
 	}
-	index, _ := c.streamed.add(raw, false)
+	return c.putChunks([]*limpetv1.TextChunk{{Index: c.numberChunk(raw, true), Text: string(raw), IsJson: true}})
+}
+
+func (c *taskContext) putChunks(chunks []*limpetv1.TextChunk) error {
 	c.start.sendNow()
-	r := &limpetv1.PutTextRequest{TaskRunId: c.TaskRunID(), Attempt: c.RetryCount(), Chunks: []*limpetv1.TextChunk{{Index: index, Text: string(raw), IsJson: true}}}
+	r := &limpetv1.PutTextRequest{TaskRunId: c.TaskRunID(), Attempt: c.RetryCount(), Chunks: chunks}
 	return explainOldCluster(c.worker.client.call(c, "send the chunk", func(ctx context.Context, conn grpc.ClientConnInterface) error {
 		_, err := limpetv1.NewMemberClient(conn).PutText(c.worker.withIncarnation(ctx), r)
 		return err

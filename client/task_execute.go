@@ -47,8 +47,10 @@ type execution struct {
 	cancel      context.CancelCauseFunc
 	done        chan struct{} // closed when the attempt has returned
 	isOver      atomic.Bool   // the handler has returned, or the attempt was taken back
-	logs        logOrder
-	times       *callTimes // nil unless the task belongs to a class
+	// hasCancelledStep is true if a step of a method has returned the cancellation of its context.
+	hasCancelledStep atomic.Bool
+	logs             logOrder
+	times            *callTimes // nil unless the task belongs to a class
 }
 
 // start executes an attempt in a new goroutine, unless the worker already knows the assignment. A
@@ -134,7 +136,7 @@ func (w *Worker) execute(ctx context.Context, a *compat.AssignedAction, durable 
 	switch {
 	case errors.Is(cause, ErrEvicted):
 		return // the task continues in another attempt
-	case err != nil && needsNoReport:
+	case needsNoReport && (err != nil || e.hasCancelledStep.Load()):
 		return // no report is needed, because the cluster has ended this attempt or assigns it again
 	case err == nil && call.commit != nil:
 		w.commit(a, string(raw), call.commit, e.times)
@@ -162,8 +164,8 @@ func (w *Worker) callHandler(ctx context.Context, a *compat.AssignedAction, dura
 		return nil, NonRetryable(fmt.Errorf("worker %q has no task %q", w.name, a.GetActionId()))
 	}
 	task := &taskContext{
-		worker: w, action: a, durable: durable, start: start, cancel: e.cancel, reported: e.done, logs: &e.logs, times: e.times, workflow: w.workflowByAction[action],
-		childCount: new(atomic.Int32), classCalls: new(callCounter), streamed: new(streamedText),
+		worker: w, action: a, durable: durable, start: start, execution: e, cancel: e.cancel, reported: e.done, logs: &e.logs, times: e.times,
+		workflow: w.workflowByAction[action], childCount: new(atomic.Int32), classCalls: new(callCounter), streamed: new(streamedText),
 	}
 	if err := json.Unmarshal([]byte(a.GetActionPayload()), &task.payload); err != nil {
 		return nil, NonRetryable(fmt.Errorf("could not decode the assignment of task %q: %w", a.GetTaskName(), err))

@@ -8,8 +8,8 @@
 //	answer, err := say.Call(t.Context(), "conv-17", Message{Text: "hello"})
 //	err = cluster.Release("chat", "conv-17")
 //
-// The fake has the order of calls, fences, retries, timeouts, cancellation and child runs. It retries at once, and a key
-// leaves only if the test asks for it. It also executes standalone tasks, but no other workflows, events or schedules. It
+// The fake has the order of calls, fences, retries, timeouts, cancellation, steps and child runs. It retries at once, and a
+// key leaves only if the test asks for it. It also executes standalone tasks, but no other workflows, events or schedules. It
 // uses no network, and works in [testing/synctest].
 //
 // Shared calls run beside the other calls of their key. With [limpet.ClassOptions.NeverEvict], a new key waits while the worker

@@ -51,6 +51,7 @@ type node struct {
 	outbox                  []*compat.AssignedAction
 	unsavedKeys             int64
 	losesNextResult         bool
+	stepKill                *stepKill // set by KillWorkerAfterStep
 	isShutDown              bool
 }
 
@@ -85,6 +86,7 @@ type run struct {
 	output            *string
 	failure           string
 	retryAfter        *time.Duration // set if the latest attempt has asked for a delay
+	steps             stepList       // unused if a timer has started the run
 }
 
 func newNode() *node {

@@ -109,6 +109,7 @@ type keyTimer struct {
 
 	callID string
 	hints  json.RawMessage
+	steps  stepList
 	run    *run // set while its call is unfinished
 }
 

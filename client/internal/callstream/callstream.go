@@ -105,6 +105,8 @@ func encodeCall(ctx context.Context, method string, request any, opts []grpc.Cal
 		call.Kind = limpetv1.StreamedCall_REPORT
 	case limpetv1.Member_CommitCall_FullMethodName:
 		call.Kind = limpetv1.StreamedCall_COMMIT
+	case limpetv1.Member_PutStep_FullMethodName:
+		call.Kind = limpetv1.StreamedCall_STEP
 	case compat.WorkflowService_TriggerWorkflow_FullMethodName:
 		call.Kind = limpetv1.StreamedCall_TRIGGER
 		if _, ok := findOption[*AwaitResult](opts); ok {

@@ -1,6 +1,7 @@
 package keystate
 
 import (
+	"cmp"
 	"encoding"
 	"encoding/json"
 	"fmt"
@@ -164,6 +165,8 @@ func setDefaults(v reflect.Value) {
 type problem struct {
 	reversedPath []string
 	text         string
+	// root begins the path. The default is "state".
+	root string
 }
 
 func newProblem(format string, args ...any) *problem {
@@ -178,7 +181,7 @@ func (p *problem) in(part any) *problem {
 
 func (p *problem) pathText() string {
 	const maxBytes = 500
-	parts := append(slices.Clone(p.reversedPath), "state")
+	parts := append(slices.Clone(p.reversedPath), cmp.Or(p.root, "state"))
 	slices.Reverse(parts)
 	return input.Cut(strings.Join(parts, "."), maxBytes)
 }

@@ -1,0 +1,78 @@
+package keystate
+
+import (
+	"bytes"
+	"encoding/json"
+	"errors"
+	"maps"
+	"reflect"
+	"slices"
+)
+
+// This file applies the rules of a state to the steps of a method.
+
+// EncodeValue returns the JSON of the variable v. It returns an error unless other workers would read an equal value from it.
+func EncodeValue(v reflect.Value) (_ string, err error) {
+	defer nameRootValue(&err)
+	defer catchPanic(&err)
+	if v.Type() == reflect.TypeFor[struct{}]() {
+		return "null", nil // as in the other languages, for a function without a result
+	}
+	encoded, p := encode(nil, v, 0)
+	if p != nil {
+		return "", p
+	}
+	text, read := string(encoded), newValue(v.Type())
+	if p := decode(text, read); p != nil {
+		return "", p
+	}
+	return text, checkExact(v, read)
+}
+
+// DecodeValue reads JSON into the variable v. An error has the path of the part that doesn't fit.
+func DecodeValue(text string, v reflect.Value) (err error) {
+	defer nameRootValue(&err)
+	defer catchPanic(&err)
+	if text == "null" && v.Type() == reflect.TypeFor[struct{}]() {
+		return nil
+	}
+	var compact bytes.Buffer
+	if err := json.Compact(&compact, []byte(text)); err != nil {
+		return newProblem("is %.100q: must be JSON", text)
+	}
+	v.Set(newValue(v.Type()))
+	if p := decode(compact.String(), v); p != nil {
+		return p
+	}
+	return nil
+}
+
+func nameRootValue(err *error) {
+	if p, ok := errors.AsType[*problem](*err); ok {
+		p.root = "value"
+	}
+}
+
+// Checkpoint records the state in the middle of a method. The returned function returns the path of a field that has changed
+// since then, or "". It finds nothing if the state can't be encoded at the checkpoint, because the method may still repair it.
+func (s *State) Checkpoint() (findChange func() string) {
+	if s.FindChange() == "" {
+		return s.FindChange
+	}
+	before, err := Encode(s.value)
+	return func() string {
+		if err != nil {
+			return ""
+		}
+		after, err := Encode(s.value)
+		if err != nil {
+			return "state"
+		}
+		for _, name := range slices.Concat(slices.Sorted(maps.Keys(before)), slices.Sorted(maps.Keys(after))) {
+			if before[name] != after[name] {
+				return "state." + name
+			}
+		}
+		return ""
+	}
+}

@@ -1,0 +1,148 @@
+package limpettest
+
+import (
+	"context"
+	"slices"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/internal/input"
+)
+
+// This file has the steps of methods, with the rules and limits of a real cluster. The worker checks the limits of single steps,
+// and their number.
+
+const (
+	stepOverheadBytes = 200
+	maxStepErrorBytes = 4 << 10
+	stepPageBytes     = 1 << 20
+)
+
+// KillOption configures [Cluster.KillWorkerAfterStep].
+type KillOption func(*stepKill)
+
+// StepCount selects among the steps of a call that have the same name. The default is 1, for the first step.
+func StepCount(count int) KillOption { return func(k *stepKill) { k.count = count } }
+
+// BeforeStoring kills the worker after the function of the step has returned, but before its outcome is stored. So the function
+// runs again, or the step is interrupted if it has [limpet.AtMostOnce].
+func BeforeStoring() KillOption { return func(k *stepKill) { k.isBeforeStoring = true } }
+
+type stepKill struct {
+	name            string
+	count           int
+	isBeforeStoring bool
+}
+
+// KillWorkerAfterStep kills the worker once, when it has stored the outcome of a step with this name, and before [limpet.Step]
+// returns. The call continues on a new worker, as after [Cluster.KillWorker]. An empty name selects the next step that has an
+// outcome to store, whatever its count is.
+func (c *Cluster) KillWorkerAfterStep(name string, opts ...KillOption) {
+	c.tb.Helper()
+	kill := &stepKill{name: name, count: 1}
+	for _, o := range opts {
+		o(kill)
+	}
+	if kill.count < 1 {
+		c.tb.Fatalf("limpettest: StepCount is %d: must be at least 1", kill.count)
+	}
+	c.node.update(func() { c.node.stepKill = kill })
+}
+
+func (k *stepKill) matches(step *limpetv1.MethodStep) bool {
+	if k == nil || step.GetStatus() == limpetv1.MethodStep_STARTED {
+		return false
+	}
+	return k.name == "" || k.name == step.GetName() && k.count == int(step.GetCount())
+}
+
+// stepList contains the steps of a run, or of all tries of a timer.
+type stepList struct {
+	steps     []*limpetv1.MethodStep // in the order in which they were first stored
+	positions map[stepName]int
+	bytes     int
+}
+
+type stepName struct {
+	name  string
+	count int32
+}
+
+func (r *run) stepList() *stepList {
+	if r.timer != nil {
+		return &r.timer.steps
+	}
+	return &r.steps
+}
+
+func sizeOfStep(step *limpetv1.MethodStep) int {
+	return stepOverheadBytes + len(step.GetName()) + len(step.GetValue()) + len(step.GetError()) + len(step.GetStreamed())
+}
+
+// put stores a step, unless it has an outcome already. In that case, put returns this outcome.
+func (l *stepList) put(step *limpetv1.MethodStep) (earlier *limpetv1.MethodStep, _ error) {
+	step.Error, step.DurationUs = input.Cut(step.GetError(), maxStepErrorBytes), 0
+	name, bytes := stepName{step.GetName(), step.GetCount()}, l.bytes+sizeOfStep(step)
+	position, exists := l.positions[name]
+	if exists {
+		if l.steps[position].GetStatus() != limpetv1.MethodStep_STARTED {
+			return l.steps[position], nil
+		}
+		bytes -= sizeOfStep(l.steps[position])
+	}
+	if bytes > limpetv1.MaxCallStepBytes {
+		return nil, status.Errorf(codes.InvalidArgument, "the steps of the call would have %d bytes, but the limit is %d", bytes, limpetv1.MaxCallStepBytes)
+	}
+	if l.positions == nil {
+		l.positions = map[stepName]int{}
+	}
+	if !exists {
+		position, l.steps = len(l.steps), append(l.steps, nil)
+	}
+	l.steps[position], l.positions[name], l.bytes = step, position, bytes
+	return earlier, nil
+}
+
+// page returns the steps from a position on, and the position of the next page, or 0.
+func (l *stepList) page(first int) (steps []*limpetv1.MethodStep, next int64) {
+	end := first
+	for bytes := 0; end < len(l.steps) && bytes < stepPageBytes; end++ {
+		bytes += sizeOfStep(l.steps[end])
+	}
+	if end < len(l.steps) {
+		next = int64(end)
+	}
+	return slices.Clone(l.steps[first:end]), next
+}
+
+func (s memberService) LoadSteps(_ context.Context, request *limpetv1.LoadStepsRequest) (*limpetv1.LoadStepsResponse, error) {
+	res := &limpetv1.LoadStepsResponse{}
+	s.update(func() {
+		r := s.runs[request.GetTaskRunId()]
+		if res.IsStale = !r.isExecuting(request.GetAttempt()); !res.GetIsStale() && !request.GetOnlyCheck() {
+			res.Steps, res.Next = r.stepList().page(int(request.GetAfter()))
+		}
+	})
+	return res, nil
+}
+
+func (s memberService) PutStep(_ context.Context, request *limpetv1.PutStepRequest) (res *limpetv1.PutStepResponse, err error) {
+	res = &limpetv1.PutStepResponse{}
+	s.update(func() {
+		r := s.runs[request.GetTaskRunId()]
+		if res.IsStale = !r.isExecuting(request.GetAttempt()); res.GetIsStale() {
+			return
+		}
+		kills := s.stepKill.matches(request.GetStep())
+		if !kills || !s.stepKill.isBeforeStoring {
+			res.Earlier, err = r.stepList().put(request.GetStep())
+		}
+		if kills && err == nil {
+			s.stepKill, res.IsStale = nil, true
+			s.loseWorker()
+		}
+	})
+	return res, err
+}
