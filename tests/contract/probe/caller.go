@@ -42,6 +42,9 @@ type request struct {
 
 	Classes  []string `json:"classes,omitempty"`
 	Duration string   `json:"duration,omitempty"`
+	Name     string   `json:"name,omitempty"`
+	Count    int      `json:"count,omitempty"`
+	Stored   bool     `json:"stored,omitempty"`
 }
 
 // qualify adds the namespace to the name of a class. The other libraries do this themselves.

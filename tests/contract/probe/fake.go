@@ -53,6 +53,12 @@ func (f *fake) answer(ctx context.Context, r request) (any, error) {
 		return true, s.cluster.RestartWorker()
 	case "kill":
 		s.cluster.KillWorker()
+	case "kill_after_step":
+		options := []limpettest.KillOption{limpettest.StepCount(r.Count)}
+		if !r.Stored {
+			options = append(options, limpettest.BeforeStoring())
+		}
+		s.cluster.KillWorkerAfterStep(r.Name, options...)
 	case "repeat":
 		s.cluster.KillWorkerBeforeNextResult()
 		return s.caller.method(r).Call(ctx, r.Key, r.Argument)

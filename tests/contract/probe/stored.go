@@ -55,6 +55,7 @@ type storedResult struct {
 	Lines  []string `json:"lines"`
 	Cursor string   `json:"cursor,omitempty"`
 	Blobs  []string `json:"blobs,omitempty"`
+	Values []string `json:"values,omitempty"`
 	// Version is nil unless the class is live.
 	Version *int `json:"version,omitempty"`
 }
@@ -95,10 +96,12 @@ func (p *storedProbe) peek(ctx limpet.Context, steps []step) (storedResult, erro
 
 func (p *storedProbe) runOn(ctx limpet.Context, state *storedState, steps []step) (storedResult, error) {
 	out := storedResult{Version: p.version}
-	for _, s := range steps {
-		if err := p.do(ctx, state, s, &out); err != nil {
-			return storedResult{}, err
-		}
+	runner := stepRunner[storedResult]{
+		probe: p.plain(), values: func(r *storedResult) *[]string { return &r.Values },
+		do: func(ctx limpet.Context, s step, out *storedResult) error { return p.do(ctx, state, s, out) },
+	}
+	if err := runner.executeAll(ctx, steps, &out); err != nil {
+		return storedResult{}, err
 	}
 	out.Lines = state.Lines
 	return out, nil
@@ -109,6 +112,8 @@ func (p *storedProbe) do(ctx limpet.Context, state *storedState, s step, out *st
 	switch s.Do {
 	case "add":
 		state.Lines = append(state.Lines, s.Text)
+	case "read":
+		out.Values = append(out.Values, state.Lines...)
 	case "grow":
 		state.Lines = append(state.Lines, strings.Repeat("x", int(number)))
 	case "edit":

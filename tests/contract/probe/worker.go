@@ -24,18 +24,20 @@ import (
 const pollInterval = 10 * time.Millisecond
 
 type step struct {
-	Do   string   `json:"do"`
-	Text string   `json:"text"`
-	Call *request `json:"call,omitempty"`
-	Tags any      `json:"tags,omitempty"`
+	Do    string   `json:"do"`
+	Text  string   `json:"text"`
+	Call  *request `json:"call,omitempty"`
+	Tags  any      `json:"tags,omitempty"`
+	Steps []step   `json:"steps,omitempty"`
 }
 
 type result struct {
-	Lines []string `json:"lines"`
-	Fence int64    `json:"fence,string"`
-	Inner []string `json:"inner"`
-	Ratio float64  `json:"ratio,omitempty"`
-	Large string   `json:"large,omitempty"`
+	Lines  []string `json:"lines"`
+	Fence  int64    `json:"fence,string"`
+	Inner  []string `json:"inner"`
+	Ratio  float64  `json:"ratio,omitempty"`
+	Large  string   `json:"large,omitempty"`
+	Values []string `json:"values,omitempty"`
 	// Version is nil unless the class is live.
 	Version *int `json:"version,omitempty"`
 }
@@ -208,10 +210,9 @@ func (p *probe) Close() error { return p.record("close") }
 
 func (p *probe) run(ctx limpet.Context, steps []step) (result, error) {
 	out := result{Fence: p.Fence, Inner: []string{}, Version: p.version}
-	for _, s := range steps {
-		if err := p.do(ctx, s, &out); err != nil {
-			return out, err
-		}
+	runner := stepRunner[result]{probe: p, do: p.do, values: func(r *result) *[]string { return &r.Values }}
+	if err := runner.executeAll(ctx, steps, &out); err != nil {
+		return out, err
 	}
 	out.Lines = p.copyLines()
 	return out, nil
