@@ -60,3 +60,21 @@ async def wrong_calls() -> None:
     Chat.key(1.5)  # type: ignore[arg-type]
     await limpet.start(Chat.key("k").say, "hello")  # type: ignore[arg-type]
     limpet.watch(Chat, "k")  # type: ignore[arg-type]
+
+
+async def steps() -> None:
+    async def ask(text: str) -> Message:
+        return Message(text=text)
+
+    def count(text: str, start: int) -> int:
+        return start + len(text)
+
+    assert_type(await limpet.step("a", ask, "hello"), Message)
+    assert_type(await limpet.step("a", count, "hello", 1, at_most_once=True), int)
+    assert_type(await limpet.step("a", Chat.key("k").count), int)
+    assert_type(await limpet.step("a", lambda: ask("hello"), returns=Message), Message)
+    assert_type(await limpet.step("a", lambda: ask("hello"), returns=Message | None), Message)
+    assert_type(await limpet.step("a", lambda: [], returns=list[int]), list[int])
+    assert_type(limpet.step_id(), str)
+    await limpet.step("a", ask, 5)  # type: ignore[arg-type]
+    await limpet.step("a", count, "hello")  # type: ignore[arg-type]

@@ -80,9 +80,9 @@ async def step(
 
 async def step(
     name: str,
-    function: Callable[..., Any],
+    function: Callable[[*Arguments], Any],
     /,
-    *arguments: Any,
+    *arguments: *Arguments,
     at_most_once: bool = False,
     returns: object = _FROM_ANNOTATION,
 ) -> Any:

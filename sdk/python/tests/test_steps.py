@@ -1,0 +1,375 @@
+"""The types, functions and errors of `limpet.step`. The contract has the rules that all libraries share."""
+
+import asyncio
+import enum
+import functools
+import json
+import subprocess
+import sys
+import threading
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass, field
+from datetime import UTC, datetime, timedelta
+from typing import Annotated, Any, Literal
+from zoneinfo import ZoneInfo
+
+import limpet
+import pytest
+from limpet._instances import _failure
+from limpet._instances._step_error import encode_error, rebuild_error
+from limpet.testing import FakeCluster
+from pydantic import BaseModel, Discriminator, SecretStr, TypeAdapter, ValidationError
+from scripted import keys_of
+
+NOW = datetime(2030, 1, 2, 3, 4, 5, 6, UTC)
+
+
+@dataclass
+class Text:
+    content: str
+    kind: Literal["text"] = "text"
+
+
+@dataclass
+class ToolCall:
+    arguments: str | dict[str, Any] | None
+    kind: Literal["tool"] = "tool"
+
+
+@dataclass
+class Response:
+    parts: list[Annotated[Text | ToolCall, Discriminator("kind")]]
+    timestamp: datetime
+    details: dict[str, Any] | None = None
+
+
+class Color(enum.Enum):
+    RED = "red"
+
+
+class Receipt(BaseModel):
+    cents: int
+
+
+class DetailedReceipt(Receipt):
+    note: str = ""
+
+
+@dataclass
+class Memory:
+    lines: list[str] = field(default_factory=list)
+
+
+async def in_two_attempts(take: Callable[[], Awaitable[Any]], again: Callable[[], Awaitable[Any]] | None = None) -> Any:
+    """Returns the results of a method's first attempt, and of the attempt after a kill."""
+    results: list[Any] = []
+
+    async def method(_: Any) -> None:
+        results.append(await (again if again and results else take)())
+        await limpet.step("end", asyncio.sleep, 0)
+
+    async with keys_of(Memory) as keys:
+        keys.cluster.kill_worker_after_step("end")
+        await keys.run(method)
+    return results
+
+
+async def failure_of(method: Callable[[Any], Any]) -> limpet.CallError:
+    async with keys_of(Memory) as keys:
+        with pytest.raises(limpet.CallError) as caught:
+            await keys.run(method)
+    return caught.value
+
+
+# Values
+
+
+@pytest.mark.parametrize(
+    ("annotation", "value", "expected"),
+    [
+        (None, None, None),
+        (float, 1, 1.0),
+        (str, "é\0😀", "é\0😀"),
+        (int, 2**80, 2**80),
+        (bytes, b"\xff\0", b"\xff\0"),
+        (tuple[Color, set[int]], (Color.RED, {1}), (Color.RED, {1})),
+        (Receipt | None, Receipt(cents=1), Receipt(cents=1)),
+        (Any, {"a": [1, 1.5, None, True]}, {"a": [1, 1.5, None, True]}),
+        (Response, *[Response([Text("a"), ToolCall({"n": [1]}), ToolCall("{}")], NOW, {"id": 1})] * 2),
+    ],
+)
+async def test_attempts_get_equal_values_of_one_type(annotation: Any, value: Any, expected: Any) -> None:
+    values = [value]
+    results = await in_two_attempts(lambda: limpet.step("a", values.pop, returns=annotation))
+    assert [(type(result), result) for result in results] == [(type(expected), expected)] * 2
+
+
+@pytest.mark.parametrize(
+    ("annotation", "value", "words"),
+    [
+        (Any, Receipt(cents=1), "returns="),
+        (Any, {"at": NOW}, "value.at"),
+        (Any, (1, 2), "returns="),
+        (Any, object(), "returns="),
+        (Any, {1: 2}, "returns="),
+        (str, "\ud800", "value"),
+        (int, "5", "value is a str"),
+        (None, 5, "value"),
+        (float, float("inf"), "value"),
+        (Receipt, DetailedReceipt(cents=1), "DetailedReceipt"),
+        (SecretStr, SecretStr("secret"), "get_secret_value"),
+        (datetime, NOW.astimezone(ZoneInfo("Europe/Berlin")), "time zone"),
+    ],
+)
+async def test_value_that_would_change_is_refused(annotation: Any, value: Any, words: str) -> None:
+    error = await failure_of(lambda _: limpet.step("a", lambda: value, returns=annotation))
+    assert error.code == "limpet.bad_state" and words in error.reason and "state." not in error.reason
+
+
+async def test_stored_value_that_no_longer_fits_is_an_error() -> None:
+    with pytest.raises(limpet.CallError, match=r"step 'a' doesn't fit its type: value\.cents is missing") as caught:
+        await in_two_attempts(lambda: limpet.step("a", dict), lambda: limpet.step("a", pay, 1))
+    assert caught.value.code == "limpet.bad_state"
+
+
+# Functions
+
+
+async def pay(cents: "Undefined") -> "Receipt":  # noqa: F821
+    return Receipt(cents=cents)
+
+
+def pay_later(cents: int) -> Awaitable[Receipt]:
+    return pay(cents)
+
+
+@functools.wraps(pay)
+def wrapped_pay(cents: int) -> Any:
+    return pay(cents)
+
+
+@functools.cache
+def cached_pay(cents: int) -> "Receipt":
+    return Receipt(cents=cents)
+
+
+class Bank:
+    def pay(self, cents: int) -> Receipt:
+        return Receipt(cents=cents)
+
+    async def __call__(self, cents: int) -> "Receipt":
+        return Receipt(cents=cents)
+
+
+@pytest.mark.parametrize(
+    "function", [pay, pay_later, wrapped_pay, cached_pay, Bank().pay, Bank(), functools.partial(Bank.pay, Bank())]
+)
+async def test_type_comes_from_the_annotation(function: Any) -> None:
+    assert await in_two_attempts(lambda: limpet.step("a", function, 5)) == [Receipt(cents=5)] * 2
+
+
+async def test_class_and_method_of_another_key_have_types() -> None:
+    app = limpet.App()
+
+    @app.stateful()
+    class Account(limpet.Stateful):
+        async def pay(self, cents: int) -> Receipt:
+            return Receipt(cents=cents)
+
+        async def order(self) -> int:
+            text, receipt = await limpet.step("a", Text, "x"), await limpet.step("b", Account.key("b").pay, 5)
+            return len(text.content) + receipt.cents
+
+    async with FakeCluster(app):
+        assert await Account.key("a").order() == 6
+
+
+async def test_lambda_can_return_an_awaitable() -> None:
+    results = await in_two_attempts(lambda: limpet.step("a", lambda: pay(5), returns=Receipt))
+    assert results == [Receipt(cents=5)] * 2
+    assert "returns=" in (await failure_of(lambda _: limpet.step("a", lambda: pay(5)))).reason
+
+
+async def test_unusable_function_is_refused_before_it_runs() -> None:
+    def undefined() -> "Undefined":  # noqa: F821
+        pytest.fail("the function has run")
+
+    def unsupported() -> Bank:
+        pytest.fail("the function has run")
+
+    for function in undefined, unsupported:
+        assert "returns=" in (await failure_of(lambda _, function=function: limpet.step("a", function))).reason
+    assert "without calling it" in (await failure_of(lambda _: limpet.step("a", pay(5)))).reason
+    with pytest.raises(RuntimeError, match="outside of a method"):
+        await limpet.step("a", undefined)
+
+
+async def test_plain_function_runs_in_a_thread_with_its_step_id() -> None:
+    barrier = threading.Barrier(2, timeout=60)
+
+    def meet() -> str:
+        barrier.wait()
+        return limpet.step_id()
+
+    first, second = await in_two_attempts(lambda: asyncio.gather(limpet.step("a", meet), limpet.step("b", meet)))
+    assert first == second and len(set(first)) == 2
+
+
+@pytest.mark.parametrize("at_most_once", [False, True])
+async def test_step_after_its_own_timeout(at_most_once: bool) -> None:
+    async def method(_: Any) -> Any:
+        async def hang() -> None:
+            limit.reschedule(0)
+            await asyncio.Event().wait()
+
+        with pytest.raises(TimeoutError):
+            async with asyncio.timeout(None) as limit:
+                await limpet.step("a", hang, at_most_once=at_most_once)
+        try:
+            return await limpet.step("a", str, "again")
+        except limpet.StepInterrupted as error:
+            return error.name
+
+    async with keys_of(Memory) as keys:
+        assert await keys.run(method) == ("a" if at_most_once else "again")
+
+
+# State and streams
+
+
+async def test_change_through_an_argument_is_an_error() -> None:
+    error = await failure_of(lambda self: limpet.step("a", list.append, self.state.lines, "x"))
+    assert error.code == "limpet.bad_state" and "state.lines" in error.reason
+
+
+async def test_parallel_branches_can_change_the_state_through_references() -> None:
+    async def method(self: Any) -> None:
+        lines = self.state.lines
+
+        async def wait_for_turn(number: int) -> str:
+            while len(lines) < number:
+                await asyncio.sleep(0)
+            return str(number)
+
+        async def branch(number: int) -> None:
+            lines.append(await limpet.step(f"wait:{number}", wait_for_turn, number))
+
+        await asyncio.gather(*map(branch, [2, 0, 1]))
+
+    async with keys_of(Memory) as keys:
+        await keys.run(method)
+        assert keys.stored() == {"lines": ["0", "1", "2"]}
+
+
+async def test_streamed_chunks_are_limited() -> None:
+    error = await failure_of(lambda self: limpet.step("a", self.stream, "x" * 2**21))
+    assert error.code == "limpet.state_limit"
+
+
+async def test_method_that_swallows_a_kill_runs_no_further_step() -> None:
+    attempts, payments = [], []
+
+    async def method(_: Any) -> None:
+        attempts.append(attempt := len(attempts))
+        for name in "ab":
+            try:
+                await limpet.step(name, payments.append, (attempt, name))
+            except asyncio.CancelledError:
+                continue
+
+    async with keys_of(Memory) as keys:
+        keys.cluster.kill_worker_after_step()
+        await keys.run(method)
+    assert payments == [(0, "a"), (1, "b")]
+
+
+# Errors
+
+
+class BankError(Exception):
+    def __init__(self, *, status: int, response: object = None) -> None:
+        super().__init__(f"status {status}")
+        self.status, self.response = status, response
+
+
+class WordyError(BankError):
+    def __str__(self) -> str:
+        return f"the bank says {self.response}"
+
+
+class SoldOut(limpet.AppError):
+    def __init__(self) -> None:
+        super().__init__("sold_out", "nothing is left")
+
+
+def local_error() -> Exception:
+    class Declined(BankError, limpet.NonRetryableError):
+        pass
+
+    return Declined(status=402)
+
+
+def validation_error() -> Exception:
+    with pytest.raises(ValidationError) as caught:
+        TypeAdapter(int).validate_python("x")
+    return caught.value
+
+
+@pytest.mark.parametrize(
+    ("error", "cls", "attributes"),
+    [
+        (BankError(status=402, response=object()), BankError, ["status", "args"]),
+        (WordyError(status=402, response=NOW), WordyError, ["status"]),
+        (local_error(), BankError, ["status"]),
+        (SoldOut(), SoldOut, ["code", "message"]),
+        (KeyError("a"), KeyError, ["args"]),
+        (KeyError(NOW), KeyError, []),
+        (TimeoutError(), TimeoutError, ["args"]),
+        (FileNotFoundError(2, "No such file", "a.txt"), FileNotFoundError, ["errno", "filename"]),
+        (subprocess.CalledProcessError(1, ["a"]), subprocess.CalledProcessError, ["returncode", "cmd"]),
+        (limpet.RetryAfterError("later", after=timedelta(seconds=7)), limpet.RetryAfterError, ["after"]),
+        (limpet.CallError("run", "FAILED", "no", "sold_out"), limpet.CallError, ["code", "reason"]),
+        (limpet.StateError("full", "limpet.state_limit"), limpet.StateError, ["code"]),
+        (validation_error(), ValueError, []),
+    ],
+)
+async def test_stored_error_keeps_its_class(error: Exception, cls: type[Exception], attributes: list[str]) -> None:
+    async def fail() -> None:
+        raise error
+
+    async def take() -> Exception:
+        with pytest.raises(cls) as caught:
+            await limpet.step("a", fail, at_most_once=True)
+        return caught.value
+
+    first, second = await in_two_attempts(take)
+    assert first is error and second is not error and _failure.describe(second) == _failure.describe(error)
+    assert [getattr(second, name) for name in attributes] == [getattr(error, name) for name in attributes]
+
+
+@pytest.mark.parametrize("path", [["this", "Error"], ["builtins", "print"], ["builtins", "SystemExit"], ["a"], 5])
+def test_stored_error_can_only_name_a_loaded_exception(path: Any, capsys: pytest.CaptureFixture[str]) -> None:
+    error = rebuild_error(json.dumps({"message": "no", "python": {"classes": [path], "arguments": ["x"]}}), "")
+    assert (type(error), str(error), capsys.readouterr().out) == (RuntimeError, "no", "")
+    assert "this" not in sys.modules
+
+
+@pytest.mark.parametrize(
+    ("value", "expected"),
+    [
+        ("", ("limpet.crash", "RuntimeError: reason", False)),
+        ("[1]", ("limpet.crash", "RuntimeError: reason", False)),
+        ('{"message":"no","final":true,"type":"RangeError"}', ("limpet.crash", "NonRetryableError: no", True)),
+        ('{"message":"no","code":"sold_out","final":true}', ("sold_out", "no", True)),
+    ],
+)
+def test_error_of_another_library_is_rebuilt(value: str, expected: tuple[str, str, bool]) -> None:
+    assert _failure.describe(rebuild_error(value, "reason"))[:3] == expected
+
+
+def test_any_error_fits_into_a_step() -> None:
+    error = ValueError("\ud800" + "\1" * 2**20)
+    vars(error)["loop"] = loop = []
+    loop.append(loop)
+    value, reason = encode_error(error)
+    assert len(value.encode()) < 2**20 and isinstance(rebuild_error(value, reason), ValueError)
