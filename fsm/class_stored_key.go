@@ -69,6 +69,9 @@ func (m *Machine) leaveStoredKey(r *state.Run) {
 	}
 	if i := findTimerOfRun(k, r.ID); i >= 0 {
 		t := k.Timers[i]
+		if s.CountMethodSteps(r.Tasks[0]) > 0 {
+			t.Steps = stepsForNextTry(s.View, r.Tasks[0])
+		}
 		if m.runsAtMostOnce(s.MustTaskRun(r.Tasks[0])) {
 			haltTimer(&t)
 		} else {

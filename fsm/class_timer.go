@@ -125,6 +125,7 @@ func (m *Machine) startTimer(id state.KeyID, i int, t state.KeyTimer) {
 	t.Run, t.IsRunning, t.Problem = state.RunID(p.spec.GetRunId()), true, nil
 	m.setKeyTimer(id, i, t) // first, because the run can end at once
 	m.startRun(id.Tenant(), &p)
+	m.passStepsToTry(id, t.Run)
 }
 
 // planTimerRun plans the call of a timer, with the checks of a trigger.

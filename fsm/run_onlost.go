@@ -237,8 +237,9 @@ func hasFinishedWork(s state.View, r *state.Run) bool {
 		if s.MustTaskRun(id).Status == state.Completed {
 			return true
 		}
+		l, isDurable := s.DurableLog(id)
 		for x := range s.DurableSteps(id) {
-			if x.Kind != state.StepWait && s.MustDurableLog(id).Contains(x) {
+			if isDurable && x.Kind != state.StepWait && l.Contains(x) {
 				return true
 			}
 		}

@@ -84,10 +84,13 @@ func isDeclaredAtMostOnce(method *definition.Task) bool {
 	return method.MaxReassignments != nil && *method.MaxReassignments == 0 && method.Retries == 0
 }
 
-// hasSpentChild reports whether t is a call with a child that must not start again. A new run in the place of t would start it.
-func hasSpentChild(s state.View, t *state.TaskRun) bool {
-	return s.Has(feature.SpentCalls) && s.IsCall(t) && s.MustRun(t.Run).ParentTaskRun != "" &&
-		slices.ContainsFunc(s.SpawnedTaskRuns(t.ID), (*state.TaskRun).MustNotStartAgain)
+// hasSpentWork reports whether t is a call with a child or a step that must not start again. A new run in the place of t would
+// start it.
+func hasSpentWork(s state.View, t *state.TaskRun) bool {
+	if !s.Has(feature.SpentCalls) || !s.IsCall(t) || s.MustRun(t.Run).ParentTaskRun == "" {
+		return false
+	}
+	return hasAtMostOnceStep(s, t.ID) || slices.ContainsFunc(s.SpawnedTaskRuns(t.ID), (*state.TaskRun).MustNotStartAgain)
 }
 
 // countReassignment returns the task run with a lost attempt counted towards the task's own limit, if it has one. The

@@ -544,7 +544,7 @@ func (m *Machine) endTaskRunWithOutput(t *state.TaskRun, status state.Status, wh
 		if final.Status == state.Completed {
 			final.MarkStarted(s.Wall())
 		}
-		if final.Status == state.Failed && hasSpentChild(s.View, end.task) {
+		if final.Status == state.Failed && hasSpentWork(s.View, end.task) {
 			final.IsSpent = true
 		}
 		m.endAttempt(end.task, &final, attemptFinal)

@@ -48,7 +48,7 @@ func (c *client) exportKeys(ctx context.Context, selection string) error {
 	// The end of each line is written only with the next line. So the output is invalid JSON until it is complete, even if
 	// the process is killed.
 	var lineEnd string
-	var count int
+	var count, timersWithSteps int
 	var writeErr error
 	err := c.visitStoredKeys(ctx, req, func(k *limpetv1.StoredKeyInfo) bool {
 		var line []byte
@@ -61,6 +61,11 @@ func (c *client) exportKeys(ctx context.Context, selection string) error {
 		}
 		_, writeErr = io.WriteString(c.io.out, lineEnd+text)
 		lineEnd, count = "}\n", count+1
+		for _, t := range k.GetTimers() {
+			if t.GetSteps() > 0 {
+				timersWithSteps++
+			}
+		}
 		return writeErr == nil
 	})
 	if err = cmp.Or(err, writeErr); err == nil {
@@ -73,6 +78,9 @@ func (c *client) exportKeys(ctx context.Context, selection string) error {
 		return err
 	case count == 0:
 		return c.printNote("%s", noStoredKeysText(selection))
+	case timersWithSteps > 0:
+		c.warn(fmt.Sprintf("%d timer(s) have stored steps, which the export doesn't contain; after an import, these steps run again, "+
+			"also those that run at most once", timersWithSteps))
 	}
 	return c.printNote("exported %d key(s)", count)
 }

@@ -253,6 +253,9 @@ func (c *client) showRun(res *limpetv1.GetRunResponse) error {
 	if err := c.printTable("TASK STATUS ATTEMPT WORKER PLACEMENT DETAILS", rows); err != nil {
 		return err
 	}
+	if err := c.showMethodSteps(res); err != nil {
+		return err
+	}
 	if err := c.showEvents(res.GetTasks()); err != nil {
 		return err
 	}
@@ -459,7 +462,7 @@ func describeFence(tasks []*limpetv1.TaskRunInfo) string {
 	return fmt.Sprint("; fence: ", tasks[0].GetFence())
 }
 
-// describeCallTimes lists the steps on which a call has spent time, as in "waited 2.1ms, method 30ms".
+// describeCallTimes lists the parts on which a call has spent time, as in "waited 2.1ms, method 30ms".
 func describeCallTimes(call *limpetv1.CallInfo) string {
 	var parts []string
 	add := func(step string, micros int64) {

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -41,11 +42,15 @@ func newListSteps(c *client) *cobra.Command {
 			}
 			return steps, moreNote(note != "", "steps"), nil
 		},
-		emptyText: "the run has taken no durable steps", header: "TASK STEP STATUS ACTION DURATION DETAILS +BRANCH +RUN", row: stepRow,
+		emptyText: "the run has taken no steps", header: "TASK STEP STATUS ACTION DURATION DETAILS +BRANCH +RUN", row: stepRow,
 	}
 	cmd := c.addWatchFlag(&cobra.Command{
-		Use: "steps RUN [TASK]", Short: "List the steps of durable tasks, what they wait for, and their results", Args: checkRunAndTask,
-		Long: `List the steps of a run's durable tasks. A step is a wait, a child run, or a value that the task remembers.
+		Use: "steps RUN [TASK]", Short: "List the steps of a call or of durable tasks, with their times and results", Args: checkRunAndTask,
+		Long: `List the steps of a call, or of a run's durable tasks.
+
+A step of a call is a function that its method has run with limpet.step. An INTERRUPTED step runs at most once, and has begun, but its outcome is unknown.
+
+A step of a durable task is a wait, a child run, or a value that the task remembers.
 
 REPLACED steps belong to an earlier branch: the task ran again from an earlier step, and does not receive their results any more.`,
 		Annotations: map[string]string{"id": "RUN", "task": "TASK"},
@@ -62,21 +67,65 @@ REPLACED steps belong to an earlier branch: the task ran again from an earlier s
 }
 
 func stepRow(x *limpetv1.StepInfo) []string {
-	status, ended := x.GetStatus(), time.Now()
+	status, text := x.GetStatus(), x.GetText()
 	if x.GetReplaced() {
 		status = "REPLACED"
 	}
-	if x.GetEndedMs() != 0 {
-		ended = time.UnixMilli(x.GetEndedMs())
-	}
-	text := x.GetText()
 	if x.GetLabel() != "" {
 		text = x.GetLabel() + ": " + text
 	}
+	if x.GetIsFromEarlierAttempt() {
+		text += " (from " + stepAttempt(x) + ")"
+	}
 	return []string{
-		x.GetTask(), strconv.FormatInt(x.GetNumber(), 10), status, text, formatSeconds(ended.Sub(time.UnixMilli(x.GetStartedMs())).Seconds()),
+		x.GetTask(), strconv.FormatInt(x.GetNumber(), 10), status, text, stepDuration(x),
 		orDash(stepDetails(x)), strconv.FormatInt(x.GetBranch(), 10), orDash(x.GetChildRun()),
 	}
+}
+
+// showMethodSteps prints the last steps of a call for `limpet run get`, if it has any.
+func (c *client) showMethodSteps(res *limpetv1.GetRunResponse) error {
+	steps := res.GetSteps()
+	if len(steps) == 0 {
+		return nil
+	}
+	var rows [][]string
+	for _, x := range steps {
+		ranIn := "this attempt"
+		if x.GetIsFromEarlierAttempt() {
+			ranIn = stepAttempt(x)
+		}
+		started := time.UnixMilli(x.GetStartedMs()).UTC().Format("15:04:05.000")
+		rows = append(rows, []string{x.GetText(), x.GetStatus(), ranIn, started, stepDuration(x), orDash(stepDetails(x))})
+	}
+	c.printLine("")
+	if err := c.printTable("STEP STATUS FROM STARTED DURATION DETAILS", rows); err != nil {
+		return err
+	}
+	if hidden := steps[0].GetNumber() - 1; hidden > 0 {
+		c.printLine("to see the %d earlier step(s) too, use `%s`", hidden, commandWithValue("limpet run steps {}", res.GetRun().GetId()))
+	}
+	return nil
+}
+
+// stepAttempt names the attempt that has run the step of a method.
+func stepAttempt(x *limpetv1.StepInfo) string {
+	if x.GetAttempt() == 0 {
+		return "an earlier try of the timer"
+	}
+	return fmt.Sprint("attempt ", x.GetAttempt())
+}
+
+// stepDuration returns how long a step has taken, or has been open.
+func stepDuration(x *limpetv1.StepInfo) string {
+	if x.GetStatus() == "INTERRUPTED" {
+		return "-"
+	}
+	millis := cmp.Or(x.GetEndedMs(), time.Now().UnixMilli()) - x.GetStartedMs()
+	if x.GetKind() == "STEP" && millis < time.Minute.Milliseconds() {
+		return formatExactMillis(float64(max(0, millis)))
+	}
+	return formatSeconds((time.Duration(millis) * time.Millisecond).Seconds())
 }
 
 // stepDetails returns the result of a step, or when an open one will end.
@@ -86,6 +135,8 @@ func stepDetails(x *limpetv1.StepInfo) string {
 		return failureMessage(x.GetError())
 	case x.GetStatus() == "WITHDRAWN":
 		return "failed, and is taken again"
+	case x.GetStatus() == "INTERRUPTED":
+		return "has begun, but its outcome is unknown; it doesn't run again"
 	case x.GetStatus() != "OPEN":
 		return x.GetResult()
 	case x.GetChildRun() != "":

@@ -540,6 +540,14 @@ const (
 	WorkflowHasSchedules Code = "WORKFLOW_HAS_SCHEDULES"
 )
 
+// Codes for the steps of methods.
+const (
+	StepOutsideOfCall  Code = "STEP_OUTSIDE_OF_CALL"
+	StepWasInterrupted Code = "STEP_WAS_INTERRUPTED"
+	CallStepsTooMany   Code = "STEPS_TOO_MANY/CALL"
+	CallStepsTooLarge  Code = "STEPS_TOO_LARGE/CALL"
+)
+
 // Codes for the line of calls of a key. CallsInLine has one of the codes for the call at the front as its cause.
 const (
 	CallsInLine         Code = "CALLS_IN_LINE"

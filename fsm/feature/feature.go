@@ -272,6 +272,8 @@ var (
 	UnrecordedWorkers = Feature{9, "workers whose calls are not recorded"}
 	// InterruptedCalls remembers a call that has ended before its method returned, and names it when later calls time out.
 	InterruptedCalls = Feature{9, "calls that may still hold their key"}
+	// MethodSteps stores the outcomes of functions with their call, so that later attempts don't run them again.
+	MethodSteps = Feature{9, "steps of methods"}
 
 	// Unsupported stands for options of workflows that no level of this build has.
 	Unsupported = Feature{math.MaxInt, "unsupported options"}

@@ -19,7 +19,7 @@ type Archived struct {
 	Pin    *Pin // nil if the run was not pinned
 	Logs   []*LogLine
 	Chunks []*Chunk
-	// DurableLogs and Steps belong to the durable tasks of the run.
+	// DurableLogs and Steps belong to the durable tasks of the run, or to its call.
 	DurableLogs []*DurableLog
 	Steps       []*DurableStep
 	// Children contains the keys of the runs that the tasks have spawned.
@@ -40,7 +40,7 @@ func (v View) Archive(r *Run) *Archived {
 		}
 		a.Tasks = append(a.Tasks, t)
 		v.visitSpawnedRuns(id, func(key string, run RunID) { a.Children = append(a.Children, &ChildKey{key, run}) })
-		if l, ok := v.DurableLog(id); ok {
+		if l, ok := v.StepLog(id); ok {
 			a.DurableLogs = append(a.DurableLogs, l)
 			a.Steps = slices.AppendSeq(a.Steps, v.DurableSteps(id))
 		}
@@ -57,8 +57,8 @@ func (v View) Archive(r *Run) *Archived {
 	return a
 }
 
-// WithoutContents returns the record of an unrecorded run for the history. It has no metadata, outputs, errors, log lines or
-// streamed text, and its input is replaced. Each task run has the reason [cause.ResultNotRecorded].
+// WithoutContents returns the record of an unrecorded run for the history. It has no metadata, outputs, errors, log lines,
+// streamed text or values of steps, and its input is replaced. Each task run has the reason [cause.ResultNotRecorded].
 func (a *Archived) WithoutContents(input []byte) *Archived {
 	r := *a.Run
 	r.Input, r.Metadata, r.Labels, r.Key, r.ChildKey, r.FilterPayload = input, nil, nil, "", "", nil
@@ -71,6 +71,7 @@ func (a *Archived) WithoutContents(input []byte) *Archived {
 		why.Args = []string{refusedMark}
 	}
 	out := &Archived{Run: &r, Pin: a.Pin}
+	out.DurableLogs, out.Steps = a.stepsWithoutContents()
 	for _, whole := range a.Tasks {
 		t := *whole
 		t.Output, t.Error, t.Why, t.Past, t.Conds = nil, "", &why, nil, nil

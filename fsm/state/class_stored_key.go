@@ -96,6 +96,8 @@ type KeyTimer struct {
 	CallID string
 	// WasTriedBeforeImport is true if the timer was exported after its first try.
 	WasTriedBeforeImport bool
+	// Steps contains the steps of the earlier tries. While a try is running, its task run has them instead.
+	Steps []DurableStep
 }
 
 // IsHalted reports whether the timer has no further try, because its method runs at most once.
@@ -115,6 +117,7 @@ func (t *KeyTimer) Fields(c *codec.Codec) {
 	codec.Opt(c, 10, &t.Problem)
 	codec.Str(c, 11, &t.CallID)
 	codec.Flag(c, 12, &t.WasTriedBeforeImport)
+	codec.Subs(c, 13, &t.Steps)
 }
 
 // deadlines returns the cluster time and the date at which the timer must start a run. Each is 0 if it doesn't apply.
@@ -164,13 +167,19 @@ func (k *StoredKey) Size() (n int) {
 	return n
 }
 
-// Cost returns the approximate size of the key in memory, in bytes. It is 0 for nil. Only a commit or an import changes it.
+// Cost returns the approximate size of the key in memory, in bytes. It is 0 for nil.
 func (k *StoredKey) Cost() int {
 	const eachKey, eachField, eachTimer = 320, 80, 256
 	if k == nil {
 		return 0
 	}
-	return eachKey + len(k.ID) + eachField*len(k.Values) + eachTimer*len(k.Timers) + k.Size()
+	n := eachKey + len(k.ID) + eachField*len(k.Values) + eachTimer*len(k.Timers) + k.Size()
+	for i := range k.Timers {
+		for j := range k.Timers[i].Steps {
+			n += k.Timers[i].Steps[j].Size()
+		}
+	}
+	return n
 }
 
 // StoredTotal describes the stored keys of all tenants.

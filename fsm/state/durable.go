@@ -49,6 +49,8 @@ type DurableLog struct {
 	Reordered bool
 	// Replayed is true from the replay of an ended task until its next eviction or new step.
 	Replayed bool
+	// IsOfMethod is true if the task run is a call, and no durable task; see class_step.go.
+	IsOfMethod bool
 
 	// The following fields are set by SetDurableStep.
 
@@ -89,6 +91,7 @@ func (l *DurableLog) Fields(c *codec.Codec) {
 	codec.Flag(c, 18, &l.Reordered)
 	codec.Flag(c, 19, &l.Replayed)
 	codec.Flag(c, 20, &l.AwaitsOneCall)
+	codec.Flag(c, 21, &l.IsOfMethod)
 }
 
 // BranchOf returns the branch in which the task's step at the position node is stored. This is the current branch, or
@@ -116,6 +119,8 @@ const (
 	StepChild
 	// StepMemo remembers a value that the worker computes.
 	StepMemo
+	// StepOfMethod remembers the outcome of a function that a method has run. No durable task has such a step.
+	StepOfMethod
 )
 
 // StepState is the state of a step.
@@ -170,6 +175,13 @@ type DurableStep struct {
 	Why   *cause.Reason
 	// Refused is set if the step has failed before it began. Why is the reason. Such a step has no Order.
 	Refused *StepRefusal
+
+	// The following fields are set only for [StepOfMethod]. Its Name and Count identify it, its Attempt has run it, and it has an
+	// Error if its function has raised one.
+
+	Count        int32
+	IsAtMostOnce bool
+	Streamed     []byte // a JSON array of the chunks that the function has streamed
 }
 
 // Values of [DurableStep.Unasked].
@@ -231,6 +243,9 @@ func (x *DurableStep) Fields(c *codec.Codec) {
 	codec.Opt(c, 20, &x.Refused)
 	codec.Num(c, 21, &x.ChildIndex)
 	codec.Num(c, 22, &x.Unasked)
+	codec.Num(c, 23, &x.Count)
+	codec.Flag(c, 24, &x.IsAtMostOnce)
+	codec.Raw(c, 25, &x.Streamed)
 }
 
 // StepResult is the value of a memo, or the output of one task of a child run.
@@ -304,7 +319,7 @@ const stepBytes = 200
 
 // Size returns the approximate size of the step in bytes.
 func (x *DurableStep) Size() int {
-	n := stepBytes + len(x.Key) + len(x.Name) + len(x.Error) + x.Why.Size()
+	n := stepBytes + len(x.Key) + len(x.Name) + len(x.Error) + len(x.Streamed) + x.Why.Size()
 	if x.Refused != nil {
 		n += len(x.Refused.Field) + len(x.Refused.Got)
 	}
@@ -400,9 +415,17 @@ func lessChildStep(a, b childStepKey) bool {
 }
 
 // DurableLog returns the log of a durable task. A task without steps and evictions has none.
+func (v View) DurableLog(t TaskRunID) (*DurableLog, bool) {
+	if l, ok := v.StepLog(t); ok && !l.IsOfMethod {
+		return l, true
+	}
+	return nil, false
+}
+
+// StepLog is like DurableLog, but also returns the log of a call that has steps.
 //
 //go:noinline
-func (v View) DurableLog(t TaskRunID) (*DurableLog, bool) { return tablesOf(v).durableLogs.Get(t) }
+func (v View) StepLog(t TaskRunID) (*DurableLog, bool) { return tablesOf(v).durableLogs.Get(t) }
 
 // RetryCount returns the attempt number that SDKs receive with a task run. Evictions don't count for them.
 func (v View) RetryCount(t TaskRunID, attempt int32) int32 {
@@ -550,7 +573,7 @@ func (s *State) SetDurableStep(l *DurableLog, x *DurableStep) {
 func (l *DurableLog) countStep(x *DurableStep, sign int) {
 	l.Steps += int32(sign)
 	l.Bytes += sign * x.Size()
-	if x.State == StepOpen && x.Kind != StepMemo {
+	if x.State == StepOpen && (x.Kind == StepWait || x.Kind == StepChild) {
 		l.Open += int32(sign)
 	}
 }
@@ -568,6 +591,10 @@ func (s *State) countDurableBytes(id TaskRunID, more int) {
 // replaces or is replaced by, or nil. Conditions that wait in both versions stay in the index, because a wait can have a
 // thousand conditions, which events meet one at a time.
 func (s *State) indexStep(x, other *DurableStep, add bool) {
+	if x.Kind == StepOfMethod {
+		updateIndex(&tablesOf(s.View).namedSteps, namedStepKeyOf(x), add)
+		return
+	}
 	s.indexLookback(x, other, add)
 	if x.Order != 0 {
 		updateIndex(&tablesOf(s.View).endedSteps, endedStepKeyOf(x), add)
@@ -606,7 +633,7 @@ func (x *DurableStep) waitsFor(cond int, key, scope string) bool {
 
 // deleteDurableLog deletes the log of a task run with its steps, and returns their size.
 func (s *State) deleteDurableLog(t TaskRunID) int {
-	l, ok := s.DurableLog(t)
+	l, ok := s.StepLog(t)
 	if !ok {
 		return 0
 	}
@@ -631,7 +658,7 @@ func (s *State) deleteDurableLog(t TaskRunID) int {
 
 // durableBytes returns the size of the steps of a task run.
 func (v View) durableBytes(t TaskRunID) int {
-	if l, ok := v.DurableLog(t); ok {
+	if l, ok := v.StepLog(t); ok {
 		return l.Bytes
 	}
 	return 0
@@ -653,7 +680,7 @@ func (s *State) rebuildDurable() {
 // checkDurable checks the logs of durable tasks, their steps, and the indexes of both. It returns the size of all steps.
 func (c *checker) checkDurable(used map[TenantID]Usage) (payload int) {
 	s := tablesOf(c.v)
-	events, children, found := 0, 0, map[TaskRunID]*DurableLog{}
+	events, children, named, found := 0, 0, 0, map[TaskRunID]*DurableLog{}
 	var last *DurableStep // the previous step in the table, which is ordered by task, branch and node
 	orders := map[string]bool{}
 	s.durableSteps.Scan(func(key string, x *DurableStep) bool {
@@ -672,6 +699,10 @@ func (c *checker) checkDurable(used map[TenantID]Usage) (payload int) {
 			if k, _ := s.endedSteps.Get(endedStepKeyOf(x)); k != endedStepKeyOf(x) {
 				c.addProblem("indexes: step %s is not in \"endedSteps\"", key)
 			}
+		}
+		if x.Kind == StepOfMethod {
+			named++
+			c.checkNamedStep(x)
 		}
 		c.checkStepPosition(x, last)
 		last = x
@@ -727,6 +758,9 @@ func (c *checker) checkDurable(used map[TenantID]Usage) (payload int) {
 		}
 		return true
 	})
+	if named != s.namedSteps.Len() {
+		c.addProblem("indexes: named steps %d/%d (true/indexed)", named, s.namedSteps.Len())
+	}
 	if len(found) > 0 || events != s.stepEvents.Len() || children != s.stepsOfChildren.Len() || len(orders) != s.endedSteps.Len() {
 		c.addProblem("indexes: steps without a log %d, events of steps %d/%d, steps of child runs %d/%d, ended steps %d/%d (true/indexed)",
 			len(found), events, s.stepEvents.Len(), children, s.stepsOfChildren.Len(), len(orders), s.endedSteps.Len())
@@ -737,7 +771,7 @@ func (c *checker) checkDurable(used map[TenantID]Usage) (payload int) {
 // checkStepPosition checks that the steps of each branch have no gaps, and that the state of a step agrees with its
 // conditions or its child run. before is the step before x in the table.
 func (c *checker) checkStepPosition(x, before *DurableStep) {
-	l, ok := c.v.DurableLog(x.Task)
+	l, ok := c.v.StepLog(x.Task)
 	if !ok {
 		return // checkDurable reports this
 	}

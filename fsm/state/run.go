@@ -327,7 +327,8 @@ func (s *State) ReturnRun(a *Archived) {
 		s.SetDurableLog(&empty)
 	}
 	for _, x := range a.Steps {
-		s.SetDurableStep(new(*s.MustDurableLog(x.Task)), x)
+		l, _ := s.StepLog(x.Task)
+		s.SetDurableStep(new(*l), x)
 	}
 	for _, child := range a.Children {
 		s.RestoreChildKey(child.Key, child.Run)

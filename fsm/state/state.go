@@ -108,6 +108,7 @@ type tables struct {
 	eventConditions       table.Index[eventConditionKey]
 	stepEvents            table.Index[stepEventKey] // events that durable tasks wait for
 	stepsOfChildren       table.Index[childStepKey] // steps of durable tasks that wait for the end of a run
+	namedSteps            table.Index[namedStepKey] // steps of methods
 	endedSteps            table.Index[endedStepKey] // waits and child runs of durable tasks, in the order in which they ended
 	mailboxWaits          table.Index[waitKey]      // open waits that read a mailbox
 	receipts              table.Index[receiptKey]   // events that waits have received

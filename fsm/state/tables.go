@@ -107,6 +107,7 @@ var tableInfos = []tableInfo{ //nolint:gochecknoglobals // a table that is never
 	setTableInfo(func(t *tables) *table.Index[eventConditionKey] { return &t.eventConditions }, lessEventCondition),
 	setTableInfo(func(t *tables) *table.Index[stepEventKey] { return &t.stepEvents }, lessStepEvent),
 	setTableInfo(func(t *tables) *table.Index[childStepKey] { return &t.stepsOfChildren }, lessChildStep),
+	setTableInfo(func(t *tables) *table.Index[namedStepKey] { return &t.namedSteps }, lessNamedStep),
 	setTableInfo(func(t *tables) *table.Index[endedStepKey] { return &t.endedSteps }, lessEndedStep),
 	setTableInfo(func(t *tables) *table.Index[definitionKey] { return &t.versionsByDefinition }, lessDefinition),
 	setTableInfo(func(t *tables) *table.Index[eventTriggerKey] { return &t.eventTriggers }, lessEventTrigger),

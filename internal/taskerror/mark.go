@@ -21,6 +21,8 @@ const (
 	// BadState means that the state doesn't fit its type or can't be stored exactly, and StateLimit that it is too large.
 	BadState   = OwnPrefix + "bad_state"
 	StateLimit = OwnPrefix + "state_limit"
+	// StepInterrupted means that a step which runs at most once has begun, but that its outcome is unknown.
+	StepInterrupted = OwnPrefix + "step_interrupted"
 	// NotRecorded stands for the result or the error of a run that has reached the history without them.
 	NotRecorded = OwnPrefix + "not_recorded"
 	// Circle is the code of a wait that the caller's library has ended. No run has it.

@@ -25,7 +25,7 @@ const (
 	maxStepsSize = 4 << 20
 )
 
-// ListSteps returns the steps of the durable tasks of a run.
+// ListSteps returns the steps of a call, or of the durable tasks of a run.
 func (s *Service) ListSteps(ctx context.Context, r *limpetv1.ListStepsRequest) (*limpetv1.ListStepsResponse, error) {
 	tenant, err := call.Tenant(ctx)
 	if err != nil {
@@ -45,7 +45,7 @@ func (s *Service) ListSteps(ctx context.Context, r *limpetv1.ListStepsRequest) (
 	}
 	out, limit, size := &limpetv1.ListStepsResponse{}, rowLimit(r.GetLimit(), defaultSteps), 0
 	for _, t := range tasks {
-		l, ok := v.DurableLog(t.ID)
+		l, ok := v.StepLog(t.ID)
 		if !ok || t.Index < from.task {
 			continue
 		}
@@ -126,6 +126,9 @@ func stepInfo(v state.View, t *state.TaskRun, l *state.DurableLog, x *state.Dura
 		out.Kind, out.Text = "RUN", "run of "+strconv.Quote(x.Name)
 	case state.StepMemo:
 		out.Kind, out.Text = "MEMO", "remembered value"
+	case state.StepOfMethod:
+		describeMethodStep(out, t, x)
+		return out
 	}
 	if x.State == state.StepDone {
 		out.Result = stepResult(x)
@@ -147,6 +150,38 @@ func stepInfo(v state.View, t *state.TaskRun, l *state.DurableLog, x *state.Dura
 		}
 	}
 	return out
+}
+
+// lastMethodSteps returns the last steps of a call, without large results. It returns nil for other task runs.
+func lastMethodSteps(v state.View, t *state.TaskRun) (out []*limpetv1.StepInfo) {
+	const maxSteps, maxResultBytes = 20, 1 << 10
+	l, _ := v.StepLog(t.ID)
+	for x := range v.MethodSteps(t.ID, max(0, int64(v.CountMethodSteps(t.ID))-maxSteps)) {
+		info := stepInfo(v, t, l, x)
+		if len(info.GetResult()) > maxResultBytes {
+			info.Result = ""
+		}
+		out = append(out, info)
+	}
+	return out
+}
+
+// describeMethodStep completes the description of the step x of the call t.
+func describeMethodStep(out *limpetv1.StepInfo, t *state.TaskRun, x *state.DurableStep) {
+	out.Kind, out.Text, out.Attempt = "STEP", x.Name, x.Attempt+1
+	if x.Count > 1 {
+		out.Text += " #" + strconv.Itoa(int(x.Count))
+	}
+	if x.IsAtMostOnce {
+		out.Label = "at most once"
+	}
+	out.IsFromEarlierAttempt = x.Attempt < t.Attempt
+	switch isAttemptOver := x.Attempt < t.Attempt || !t.Status.Held(); {
+	case x.State == state.StepDone:
+		out.Result = string(x.Value())
+	case x.State == state.StepOpen && isAttemptOver:
+		out.Status = "INTERRUPTED"
+	}
 }
 
 // conditionsText describes the conditions of a wait. Conditions with the same group are alternatives.
@@ -298,6 +333,9 @@ func (s *Service) replayFromStep(ctx context.Context, tenant state.TenantID, r *
 	tasks, err := tasksNamed(v, run, r.GetTask())
 	if err != nil {
 		return nil, err
+	}
+	if v.CountMethodSteps(run.Tasks[0]) > 0 {
+		return nil, input.Invalid("from_step", strconv.FormatInt(r.GetFromStep(), 10), "the steps of a call never run again", "make a new call")
 	}
 	tasks = slices.DeleteFunc(tasks, func(t *state.TaskRun) bool {
 		_, ok := v.DurableLog(t.ID)

@@ -127,7 +127,7 @@ func taskInfo(v state.View, t *state.TaskRun) *limpetv1.TaskRunInfo {
 		Output: string(t.Output), Error: say.End(t.Cause, t.Error, t.Why), QueuedMs: nanosToMillis(t.QueuedWall), AssignedMs: nanosToMillis(t.AssignedWall),
 		StartedMs: nanosToMillis(t.StartedWall), FinishedMs: nanosToMillis(t.FinishedWall), KeyState: t.KeyState.String(), Fence: t.Fence,
 	}
-	if l, ok := v.DurableLog(t.ID); ok {
+	if l, ok := v.StepLog(t.ID); ok {
 		out.Steps, out.Evictions = l.Steps, l.Evictions
 	}
 	if t.Worker != "" {

@@ -89,6 +89,18 @@ func (r *Reporter) Propose(ctx context.Context, t state.TenantID, rep Report) er
 	return err
 }
 
+// EraOf returns the era in which the caller has received an attempt, or an error if it hasn't received it. If the task run is
+// gone, the era is one that no cluster has, so the attempt counts as outdated.
+func (r *Reporter) EraOf(ctx context.Context, t state.TenantID, rep Report) (int64, error) {
+	err := r.checkReporter(ctx, t, &rep)
+	if no, ok := apierror.RefusalOf(err); ok && no.Code == fsm.CodeInvalid {
+		if _, exists := r.Cluster.Backend.View().TaskRun(rep.TaskRun); !exists {
+			return unknownEra, nil
+		}
+	}
+	return rep.era, err
+}
+
 // checkReporter returns an error if the caller did not receive the attempt that it reports on. It also sets the era of
 // the report, and the attempt number if the report has none.
 func (r *Reporter) checkReporter(ctx context.Context, t state.TenantID, rep *Report) error {

@@ -11,6 +11,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/input"
+	"github.com/limpet-dev/limpet/transport/call"
 	"github.com/limpet-dev/limpet/transport/request"
 )
 
@@ -131,4 +132,22 @@ func staleAttempts(v state.View, worker state.WorkerID, attempts []*limpetv1.Run
 		}
 	}
 	return stale
+}
+
+// attemptRequest contains the getters of a request about one attempt.
+type attemptRequest interface {
+	GetTaskRunId() string
+	GetAttempt() int32
+	GetProof() string
+}
+
+// parseAttempt returns the caller's tenant, and the attempt that a request names.
+func parseAttempt(ctx context.Context, r attemptRequest) (state.TenantID, call.Report, error) {
+	tenant, err := call.Tenant(ctx)
+	if err != nil {
+		return "", call.Report{}, err
+	}
+	id, err := input.ID("task_run_id", r.GetTaskRunId())
+	attempt := call.Report{TaskRun: state.TaskRunID(id), Attempt: r.GetAttempt(), Proof: r.GetProof()}
+	return tenant, attempt, cmp.Or(err, input.NotNegative("attempt", r.GetAttempt()))
 }

@@ -1,12 +1,13 @@
 // Package class serves classes on a node, for the packages rpc, rest and admin. fsm/state/class.go defines what a class is, and
 // the files fsm/class_*.go have the rules.
 //
-// Six files follow the life of a call:
+// Seven files follow the life of a call:
 //
 //	register.go    a worker registers its classes, and their methods as workflows
 //	method.go      a caller names a method, and its key and argument become the input of a run
 //	start.go       [Start] starts the run, or finds the run of a repeated call
 //	attempt.go     the worker loads the key's state, renews its fence, reports the calls that it waits for, and finds stale attempts
+//	step.go        the worker stores the steps of the method, and a later attempt loads them
 //	commit.go      the worker ends the call with its result and its changes
 //	wait.go        [Waiter] waits for the end of the run
 //

@@ -15,11 +15,9 @@ import (
 	"github.com/limpet-dev/limpet/api/compat"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
-	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/input"
 	"github.com/limpet-dev/limpet/internal/taskerror"
 	"github.com/limpet-dev/limpet/transport/apierror"
-	"github.com/limpet-dev/limpet/transport/call"
 )
 
 const (
@@ -37,16 +35,11 @@ var (
 // CommitCall ends a call of a stored class with its result and its changes. It checks the form and the size of the commit. The
 // state machine then checks it against the stored data; see fsm/class_commit.go.
 func (s *Service) CommitCall(ctx context.Context, r *limpetv1.CommitCallRequest) (*limpetv1.CommitCallResponse, error) {
-	t, err := call.Tenant(ctx)
+	t, attempt, err := parseAttempt(ctx, r)
 	if err != nil {
 		return nil, err
 	}
-	id, err := input.ID("task_run_id", r.GetTaskRunId())
-	if err := cmp.Or(err, input.NotNegative("attempt", r.GetAttempt())); err != nil {
-		return nil, err
-	}
-	attempt := call.Report{Kind: compat.StepActionEventType_STEP_EVENT_TYPE_FAILED, TaskRun: state.TaskRunID(id), Attempt: r.GetAttempt(), Proof: r.GetProof()}
-	attempt.Times = s.Reporter.CallTimes(ctx)
+	attempt.Kind, attempt.Times = compat.StepActionEventType_STEP_EVENT_TYPE_FAILED, s.Reporter.CallTimes(ctx)
 	// A refused report would leave the attempt running until its timeout.
 	fail := func(code, why string, isFinal bool) (*limpetv1.CommitCallResponse, error) {
 		attempt.Payload, attempt.NoRetry = taskerror.Mark(code, input.Clean("nothing was stored: "+why), ""), isFinal

@@ -109,6 +109,9 @@ func DescribeStoredKey(view state.View, k *state.StoredKey, withValues bool) *li
 		info := &limpetv1.TimerInfo{
 			Name: t.Name, Method: t.Method, DueUnixMs: time.Unix(0, t.DueWall).UnixMilli(), RunId: string(t.Run), IsRunning: t.IsRunning, Failures: t.Failures,
 		}
+		if info.Steps = int32(len(t.Steps)); t.IsRunning {
+			info.Steps = view.CountMethodSteps(view.MustRun(t.Run).Tasks[0])
+		}
 		if withValues {
 			info.Argument, info.Hints = t.Argument, t.Hints
 		}

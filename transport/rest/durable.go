@@ -75,8 +75,8 @@ func describeStep(x *state.DurableStep, name string) durableStep {
 		out.Kind, out.Waits, out.Label = "WAIT_FOR", describeConditions(x.Conds), x.Name
 	case state.StepChild:
 		out.Kind, out.Waits = "RUN", []waitItem{{Kind: "CHILD_WORKFLOW", Workflow: x.Name}}
-	case state.StepMemo:
-		out.Kind = "MEMO"
+	case state.StepMemo, state.StepOfMethod:
+		out.Kind, out.Label = "MEMO", x.Name
 	}
 	return out
 }

@@ -195,13 +195,15 @@ func (s *callStream) checkCall(c *limpetv1.StreamedCall) (method string, err err
 		return compat.Dispatcher_SendStepActionEvent_FullMethodName, nil
 	case limpetv1.StreamedCall_COMMIT:
 		return limpetv1.Member_CommitCall_FullMethodName, nil
+	case limpetv1.StreamedCall_STEP:
+		return limpetv1.Member_PutStep_FullMethodName, nil
 	case limpetv1.StreamedCall_TEXT:
 		return limpetv1.Member_PutText_FullMethodName, nil
 	case limpetv1.StreamedCall_TRIGGER, limpetv1.StreamedCall_TRIGGER_AND_WAIT:
 		return compat.WorkflowService_TriggerWorkflow_FullMethodName, nil
 	case limpetv1.StreamedCall_KIND_UNSPECIFIED, limpetv1.StreamedCall_CANCEL:
 	}
-	return "", input.Invalid("calls.kind", c.GetKind().String(), "must be TRIGGER, TRIGGER_AND_WAIT, REPORT, TEXT, COMMIT or CANCEL", "")
+	return "", input.Invalid("calls.kind", c.GetKind().String(), "must be TRIGGER, TRIGGER_AND_WAIT, REPORT, TEXT, COMMIT, STEP or CANCEL", "")
 }
 
 // awaitResult returns the encoded result of a run that this node has started. It returns nil if the run doesn't end

@@ -4120,7 +4120,9 @@ type GetRunResponse struct {
 	// Time at which the run stops holding its idempotency key; 0 if it doesn't hold the key.
 	KeyUntilMs int64 `protobuf:"varint,7,opt,name=key_until_ms,json=keyUntilMs,proto3" json:"key_until_ms,omitempty"`
 	// Sentences about keys of the metadata that are meant for the cluster, but have no effect.
-	Warnings      []string `protobuf:"bytes,8,rep,name=warnings,proto3" json:"warnings,omitempty"`
+	Warnings []string `protobuf:"bytes,8,rep,name=warnings,proto3" json:"warnings,omitempty"`
+	// The last 20 steps of a call, without results of more than 1 KiB. ListSteps returns all of them.
+	Steps         []*StepInfo `protobuf:"bytes,9,rep,name=steps,proto3" json:"steps,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4211,6 +4213,13 @@ func (x *GetRunResponse) GetWarnings() []string {
 	return nil
 }
 
+func (x *GetRunResponse) GetSteps() []*StepInfo {
+	if x != nil {
+		return x.Steps
+	}
+	return nil
+}
+
 type TaskRunInfo struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Id     string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
@@ -4246,7 +4255,7 @@ type TaskRunInfo struct {
 	Children []*RunInfo `protobuf:"bytes,20,rep,name=children,proto3" json:"children,omitempty"`
 	// Name of the event, limit, worker or action that the reason is about, for example event approved. Can be empty.
 	WhyDetail string `protobuf:"bytes,21,opt,name=why_detail,json=whyDetail,proto3" json:"why_detail,omitempty"`
-	// Number of steps that a durable task has taken. See ListSteps.
+	// Number of steps that a durable task or a call has taken. See ListSteps.
 	Steps int32 `protobuf:"varint,22,opt,name=steps,proto3" json:"steps,omitempty"`
 	// How often a durable task has left its worker because it waited for long. Each time, a new attempt follows, which does
 	// not count as a retry.
@@ -11785,7 +11794,7 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\rGetRunRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x16\n" +
 	"\x06events\x18\x02 \x01(\bR\x06events\x12\x1a\n" +
-	"\bstreamed\x18\x03 \x01(\bR\bstreamed\"\xa3\x02\n" +
+	"\bstreamed\x18\x03 \x01(\bR\bstreamed\"\xce\x02\n" +
 	"\x0eGetRunResponse\x12$\n" +
 	"\x03run\x18\x01 \x01(\v2\x12.limpet.v1.RunInfoR\x03run\x12$\n" +
 	"\x03pin\x18\x02 \x01(\v2\x12.limpet.v1.PinInfoR\x03pin\x12,\n" +
@@ -11795,7 +11804,8 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\x0fidempotency_key\x18\x06 \x01(\tR\x0eidempotencyKey\x12 \n" +
 	"\fkey_until_ms\x18\a \x01(\x03R\n" +
 	"keyUntilMs\x12\x1a\n" +
-	"\bwarnings\x18\b \x03(\tR\bwarnings\"\xca\x06\n" +
+	"\bwarnings\x18\b \x03(\tR\bwarnings\x12)\n" +
+	"\x05steps\x18\t \x03(\v2\x13.limpet.v1.StepInfoR\x05steps\"\xca\x06\n" +
 	"\vTaskRunInfo\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x16\n" +
@@ -12674,203 +12684,204 @@ var file_limpet_v1_admin_proto_depIdxs = []int32{
 	45,  // 33: limpet.v1.GetRunResponse.run:type_name -> limpet.v1.RunInfo
 	66,  // 34: limpet.v1.GetRunResponse.pin:type_name -> limpet.v1.PinInfo
 	49,  // 35: limpet.v1.GetRunResponse.tasks:type_name -> limpet.v1.TaskRunInfo
-	50,  // 36: limpet.v1.TaskRunInfo.events:type_name -> limpet.v1.TaskEventInfo
-	45,  // 37: limpet.v1.TaskRunInfo.children:type_name -> limpet.v1.RunInfo
-	59,  // 38: limpet.v1.ListStepsResponse.steps:type_name -> limpet.v1.StepInfo
-	66,  // 39: limpet.v1.ListPinsResponse.pins:type_name -> limpet.v1.PinInfo
-	73,  // 40: limpet.v1.ListStickyKeysResponse.keys:type_name -> limpet.v1.StickyKeyInfo
-	74,  // 41: limpet.v1.ListStickyKeysResponse.spaces:type_name -> limpet.v1.KeySpaceCount
-	75,  // 42: limpet.v1.ListStickyKeysResponse.workers:type_name -> limpet.v1.WorkerKeySpace
-	73,  // 43: limpet.v1.GetStickyKeyResponse.key:type_name -> limpet.v1.StickyKeyInfo
-	45,  // 44: limpet.v1.GetStickyKeyResponse.runs:type_name -> limpet.v1.RunInfo
-	77,  // 45: limpet.v1.DescribeKeyResponse.in_use:type_name -> limpet.v1.GetStickyKeyResponse
-	80,  // 46: limpet.v1.DescribeKeyResponse.left:type_name -> limpet.v1.KeyDeparture
-	161, // 47: limpet.v1.DescribeKeyResponse.stored:type_name -> limpet.v1.StoredKeyInfo
-	154, // 48: limpet.v1.DescribeKeyResponse.near_limits:type_name -> limpet.v1.KeyLimitUse
-	162, // 49: limpet.v1.DescribeKeyResponse.latest_events:type_name -> limpet.v1.KeyEventInfo
-	73,  // 50: limpet.v1.ReleaseStickyKeyResponse.key:type_name -> limpet.v1.StickyKeyInfo
-	163, // 51: limpet.v1.ImportStoredKeysRequest.keys:type_name -> limpet.v1.ImportedKey
-	91,  // 52: limpet.v1.ListFiltersResponse.filters:type_name -> limpet.v1.FilterInfo
-	91,  // 53: limpet.v1.CreateFilterResponse.filter:type_name -> limpet.v1.FilterInfo
-	91,  // 54: limpet.v1.DeleteFilterResponse.filter:type_name -> limpet.v1.FilterInfo
-	98,  // 55: limpet.v1.ListWebhooksResponse.webhooks:type_name -> limpet.v1.WebhookInfo
-	98,  // 56: limpet.v1.CreateWebhookResponse.webhook:type_name -> limpet.v1.WebhookInfo
-	98,  // 57: limpet.v1.DeleteWebhookResponse.webhook:type_name -> limpet.v1.WebhookInfo
-	105, // 58: limpet.v1.ListSchedulesResponse.schedules:type_name -> limpet.v1.ScheduleInfo
-	105, // 59: limpet.v1.CreateScheduleResponse.schedule:type_name -> limpet.v1.ScheduleInfo
-	105, // 60: limpet.v1.SetScheduleResponse.schedule:type_name -> limpet.v1.ScheduleInfo
-	105, // 61: limpet.v1.DeleteScheduleResponse.schedule:type_name -> limpet.v1.ScheduleInfo
-	114, // 62: limpet.v1.ListTopicsResponse.topics:type_name -> limpet.v1.TopicInfo
-	114, // 63: limpet.v1.DeleteTopicResponse.topic:type_name -> limpet.v1.TopicInfo
-	119, // 64: limpet.v1.ListRateLimitsResponse.rate_limits:type_name -> limpet.v1.RateLimitInfo
-	119, // 65: limpet.v1.PutRateLimitResponse.rate_limit:type_name -> limpet.v1.RateLimitInfo
-	119, // 66: limpet.v1.DeleteRateLimitResponse.rate_limit:type_name -> limpet.v1.RateLimitInfo
-	119, // 67: limpet.v1.PauseRateLimitResponse.rate_limit:type_name -> limpet.v1.RateLimitInfo
-	128, // 68: limpet.v1.ListAuditResponse.acts:type_name -> limpet.v1.AuditInfo
-	135, // 69: limpet.v1.ListTokensResponse.tokens:type_name -> limpet.v1.TokenInfo
-	135, // 70: limpet.v1.GetCallerResponse.token:type_name -> limpet.v1.TokenInfo
-	140, // 71: limpet.v1.ListTenantsResponse.tenants:type_name -> limpet.v1.TenantInfo
-	164, // 72: limpet.v1.TenantInfo.limits:type_name -> limpet.v1.TenantLimits
-	164, // 73: limpet.v1.CreateTenantRequest.limits:type_name -> limpet.v1.TenantLimits
-	140, // 74: limpet.v1.CreateTenantResponse.tenant:type_name -> limpet.v1.TenantInfo
-	164, // 75: limpet.v1.SetTenantRequest.limits:type_name -> limpet.v1.TenantLimits
-	140, // 76: limpet.v1.SetTenantResponse.tenant:type_name -> limpet.v1.TenantInfo
-	140, // 77: limpet.v1.DeleteTenantResponse.tenant:type_name -> limpet.v1.TenantInfo
-	149, // 78: limpet.v1.SaveSnapshotResponse.info:type_name -> limpet.v1.SnapshotInfo
-	149, // 79: limpet.v1.UploadSnapshotResponse.info:type_name -> limpet.v1.SnapshotInfo
-	0,   // 80: limpet.v1.Admin.GetClusterStatus:input_type -> limpet.v1.GetClusterStatusRequest
-	5,   // 81: limpet.v1.Admin.RemoveNode:input_type -> limpet.v1.RemoveNodeRequest
-	7,   // 82: limpet.v1.Admin.LeaveCluster:input_type -> limpet.v1.LeaveClusterRequest
-	9,   // 83: limpet.v1.Admin.TransferLeadership:input_type -> limpet.v1.TransferLeadershipRequest
-	165, // 84: limpet.v1.Admin.ListSettings:input_type -> limpet.v1.ListSettingsRequest
-	166, // 85: limpet.v1.Admin.ChangeSettings:input_type -> limpet.v1.ChangeSettingsRequest
-	167, // 86: limpet.v1.Admin.GetOverview:input_type -> limpet.v1.GetOverviewRequest
-	168, // 87: limpet.v1.Admin.ListEvents:input_type -> limpet.v1.ListEventsRequest
-	11,  // 88: limpet.v1.Admin.ListWorkers:input_type -> limpet.v1.ListWorkersRequest
-	14,  // 89: limpet.v1.Admin.GetWorker:input_type -> limpet.v1.GetWorkerRequest
-	17,  // 90: limpet.v1.Admin.SetMode:input_type -> limpet.v1.SetModeRequest
-	19,  // 91: limpet.v1.Admin.ListWorkflows:input_type -> limpet.v1.ListWorkflowsRequest
-	30,  // 92: limpet.v1.Admin.SetWorkflowPolicy:input_type -> limpet.v1.SetWorkflowPolicyRequest
-	32,  // 93: limpet.v1.Admin.DeleteWorkflow:input_type -> limpet.v1.DeleteWorkflowRequest
-	26,  // 94: limpet.v1.Admin.PauseWorkflow:input_type -> limpet.v1.PauseWorkflowRequest
-	28,  // 95: limpet.v1.Admin.UnpauseWorkflow:input_type -> limpet.v1.UnpauseWorkflowRequest
-	34,  // 96: limpet.v1.Admin.ListRuns:input_type -> limpet.v1.ListRunsRequest
-	34,  // 97: limpet.v1.Admin.CountRuns:input_type -> limpet.v1.ListRunsRequest
-	34,  // 98: limpet.v1.Admin.ListFailures:input_type -> limpet.v1.ListRunsRequest
-	38,  // 99: limpet.v1.Admin.GetRunStats:input_type -> limpet.v1.GetRunStatsRequest
-	47,  // 100: limpet.v1.Admin.GetRun:input_type -> limpet.v1.GetRunRequest
-	47,  // 101: limpet.v1.Admin.WaitRun:input_type -> limpet.v1.GetRunRequest
-	169, // 102: limpet.v1.Admin.ListLogs:input_type -> limpet.v1.ListLogsRequest
-	51,  // 103: limpet.v1.Admin.TriggerRun:input_type -> limpet.v1.TriggerRunRequest
-	53,  // 104: limpet.v1.Admin.CancelRun:input_type -> limpet.v1.CancelRunRequest
-	55,  // 105: limpet.v1.Admin.ReplayRun:input_type -> limpet.v1.ReplayRunRequest
-	40,  // 106: limpet.v1.Admin.RetryRuns:input_type -> limpet.v1.RetryRunsRequest
-	57,  // 107: limpet.v1.Admin.ListSteps:input_type -> limpet.v1.ListStepsRequest
-	60,  // 108: limpet.v1.Admin.RestoreRun:input_type -> limpet.v1.RestoreRunRequest
-	62,  // 109: limpet.v1.Admin.ReleaseKey:input_type -> limpet.v1.ReleaseKeyRequest
-	64,  // 110: limpet.v1.Admin.ListPins:input_type -> limpet.v1.ListPinsRequest
-	67,  // 111: limpet.v1.Admin.ReleaseRunPin:input_type -> limpet.v1.ReleaseRunPinRequest
-	69,  // 112: limpet.v1.Admin.MoveRunPin:input_type -> limpet.v1.MoveRunPinRequest
-	71,  // 113: limpet.v1.Admin.ListStickyKeys:input_type -> limpet.v1.ListStickyKeysRequest
-	76,  // 114: limpet.v1.Admin.GetStickyKey:input_type -> limpet.v1.GetStickyKeyRequest
-	83,  // 115: limpet.v1.Admin.ReleaseStickyKey:input_type -> limpet.v1.ReleaseStickyKeyRequest
-	78,  // 116: limpet.v1.Admin.DescribeKey:input_type -> limpet.v1.DescribeKeyRequest
-	81,  // 117: limpet.v1.Admin.CallMethod:input_type -> limpet.v1.CallMethodRequest
-	170, // 118: limpet.v1.Admin.ListClasses:input_type -> limpet.v1.ListClassesRequest
-	171, // 119: limpet.v1.Admin.GetClass:input_type -> limpet.v1.GetClassRequest
-	85,  // 120: limpet.v1.Admin.ImportStoredKeys:input_type -> limpet.v1.ImportStoredKeysRequest
-	87,  // 121: limpet.v1.Admin.DeleteStoredKeys:input_type -> limpet.v1.DeleteStoredKeysRequest
-	172, // 122: limpet.v1.Admin.Explain:input_type -> limpet.v1.ExplainRequest
-	173, // 123: limpet.v1.Admin.ListWaiting:input_type -> limpet.v1.ListWaitingRequest
-	174, // 124: limpet.v1.Admin.PlanDrain:input_type -> limpet.v1.PlanDrainRequest
-	175, // 125: limpet.v1.Admin.PlanRun:input_type -> limpet.v1.PlanRunRequest
-	103, // 126: limpet.v1.Admin.ListSchedules:input_type -> limpet.v1.ListSchedulesRequest
-	106, // 127: limpet.v1.Admin.CreateSchedule:input_type -> limpet.v1.CreateScheduleRequest
-	108, // 128: limpet.v1.Admin.SetSchedule:input_type -> limpet.v1.SetScheduleRequest
-	110, // 129: limpet.v1.Admin.DeleteSchedule:input_type -> limpet.v1.DeleteScheduleRequest
-	89,  // 130: limpet.v1.Admin.ListFilters:input_type -> limpet.v1.ListFiltersRequest
-	92,  // 131: limpet.v1.Admin.CreateFilter:input_type -> limpet.v1.CreateFilterRequest
-	94,  // 132: limpet.v1.Admin.DeleteFilter:input_type -> limpet.v1.DeleteFilterRequest
-	96,  // 133: limpet.v1.Admin.ListWebhooks:input_type -> limpet.v1.ListWebhooksRequest
-	99,  // 134: limpet.v1.Admin.CreateWebhook:input_type -> limpet.v1.CreateWebhookRequest
-	101, // 135: limpet.v1.Admin.DeleteWebhook:input_type -> limpet.v1.DeleteWebhookRequest
-	117, // 136: limpet.v1.Admin.ListRateLimits:input_type -> limpet.v1.ListRateLimitsRequest
-	120, // 137: limpet.v1.Admin.PutRateLimit:input_type -> limpet.v1.PutRateLimitRequest
-	122, // 138: limpet.v1.Admin.DeleteRateLimit:input_type -> limpet.v1.DeleteRateLimitRequest
-	124, // 139: limpet.v1.Admin.PauseRateLimit:input_type -> limpet.v1.PauseRateLimitRequest
-	112, // 140: limpet.v1.Admin.ListTopics:input_type -> limpet.v1.ListTopicsRequest
-	115, // 141: limpet.v1.Admin.DeleteTopic:input_type -> limpet.v1.DeleteTopicRequest
-	126, // 142: limpet.v1.Admin.ListAudit:input_type -> limpet.v1.ListAuditRequest
-	129, // 143: limpet.v1.Admin.CreateToken:input_type -> limpet.v1.CreateTokenRequest
-	131, // 144: limpet.v1.Admin.RevokeToken:input_type -> limpet.v1.RevokeTokenRequest
-	138, // 145: limpet.v1.Admin.ListTenants:input_type -> limpet.v1.ListTenantsRequest
-	141, // 146: limpet.v1.Admin.CreateTenant:input_type -> limpet.v1.CreateTenantRequest
-	143, // 147: limpet.v1.Admin.SetTenant:input_type -> limpet.v1.SetTenantRequest
-	145, // 148: limpet.v1.Admin.DeleteTenant:input_type -> limpet.v1.DeleteTenantRequest
-	133, // 149: limpet.v1.Admin.ListTokens:input_type -> limpet.v1.ListTokensRequest
-	136, // 150: limpet.v1.Admin.GetCaller:input_type -> limpet.v1.GetCallerRequest
-	147, // 151: limpet.v1.Admin.SaveSnapshot:input_type -> limpet.v1.SaveSnapshotRequest
-	150, // 152: limpet.v1.Admin.UploadSnapshot:input_type -> limpet.v1.UploadSnapshotRequest
-	152, // 153: limpet.v1.Admin.RestoreSnapshot:input_type -> limpet.v1.RestoreSnapshotRequest
-	1,   // 154: limpet.v1.Admin.GetClusterStatus:output_type -> limpet.v1.GetClusterStatusResponse
-	6,   // 155: limpet.v1.Admin.RemoveNode:output_type -> limpet.v1.RemoveNodeResponse
-	8,   // 156: limpet.v1.Admin.LeaveCluster:output_type -> limpet.v1.LeaveClusterResponse
-	10,  // 157: limpet.v1.Admin.TransferLeadership:output_type -> limpet.v1.TransferLeadershipResponse
-	176, // 158: limpet.v1.Admin.ListSettings:output_type -> limpet.v1.ListSettingsResponse
-	177, // 159: limpet.v1.Admin.ChangeSettings:output_type -> limpet.v1.ChangeSettingsResponse
-	178, // 160: limpet.v1.Admin.GetOverview:output_type -> limpet.v1.GetOverviewResponse
-	179, // 161: limpet.v1.Admin.ListEvents:output_type -> limpet.v1.ListEventsResponse
-	12,  // 162: limpet.v1.Admin.ListWorkers:output_type -> limpet.v1.ListWorkersResponse
-	15,  // 163: limpet.v1.Admin.GetWorker:output_type -> limpet.v1.GetWorkerResponse
-	18,  // 164: limpet.v1.Admin.SetMode:output_type -> limpet.v1.SetModeResponse
-	20,  // 165: limpet.v1.Admin.ListWorkflows:output_type -> limpet.v1.ListWorkflowsResponse
-	31,  // 166: limpet.v1.Admin.SetWorkflowPolicy:output_type -> limpet.v1.SetWorkflowPolicyResponse
-	33,  // 167: limpet.v1.Admin.DeleteWorkflow:output_type -> limpet.v1.DeleteWorkflowResponse
-	27,  // 168: limpet.v1.Admin.PauseWorkflow:output_type -> limpet.v1.PauseWorkflowResponse
-	29,  // 169: limpet.v1.Admin.UnpauseWorkflow:output_type -> limpet.v1.UnpauseWorkflowResponse
-	44,  // 170: limpet.v1.Admin.ListRuns:output_type -> limpet.v1.ListRunsResponse
-	35,  // 171: limpet.v1.Admin.CountRuns:output_type -> limpet.v1.CountRunsResponse
-	37,  // 172: limpet.v1.Admin.ListFailures:output_type -> limpet.v1.ListFailuresResponse
-	39,  // 173: limpet.v1.Admin.GetRunStats:output_type -> limpet.v1.GetRunStatsResponse
-	48,  // 174: limpet.v1.Admin.GetRun:output_type -> limpet.v1.GetRunResponse
-	48,  // 175: limpet.v1.Admin.WaitRun:output_type -> limpet.v1.GetRunResponse
-	180, // 176: limpet.v1.Admin.ListLogs:output_type -> limpet.v1.ListLogsResponse
-	52,  // 177: limpet.v1.Admin.TriggerRun:output_type -> limpet.v1.TriggerRunResponse
-	54,  // 178: limpet.v1.Admin.CancelRun:output_type -> limpet.v1.CancelRunResponse
-	56,  // 179: limpet.v1.Admin.ReplayRun:output_type -> limpet.v1.ReplayRunResponse
-	41,  // 180: limpet.v1.Admin.RetryRuns:output_type -> limpet.v1.RetryRunsResponse
-	58,  // 181: limpet.v1.Admin.ListSteps:output_type -> limpet.v1.ListStepsResponse
-	61,  // 182: limpet.v1.Admin.RestoreRun:output_type -> limpet.v1.RestoreRunResponse
-	63,  // 183: limpet.v1.Admin.ReleaseKey:output_type -> limpet.v1.ReleaseKeyResponse
-	65,  // 184: limpet.v1.Admin.ListPins:output_type -> limpet.v1.ListPinsResponse
-	68,  // 185: limpet.v1.Admin.ReleaseRunPin:output_type -> limpet.v1.ReleaseRunPinResponse
-	70,  // 186: limpet.v1.Admin.MoveRunPin:output_type -> limpet.v1.MoveRunPinResponse
-	72,  // 187: limpet.v1.Admin.ListStickyKeys:output_type -> limpet.v1.ListStickyKeysResponse
-	77,  // 188: limpet.v1.Admin.GetStickyKey:output_type -> limpet.v1.GetStickyKeyResponse
-	84,  // 189: limpet.v1.Admin.ReleaseStickyKey:output_type -> limpet.v1.ReleaseStickyKeyResponse
-	79,  // 190: limpet.v1.Admin.DescribeKey:output_type -> limpet.v1.DescribeKeyResponse
-	82,  // 191: limpet.v1.Admin.CallMethod:output_type -> limpet.v1.CallMethodResponse
-	181, // 192: limpet.v1.Admin.ListClasses:output_type -> limpet.v1.ListClassesResponse
-	182, // 193: limpet.v1.Admin.GetClass:output_type -> limpet.v1.GetClassResponse
-	86,  // 194: limpet.v1.Admin.ImportStoredKeys:output_type -> limpet.v1.ImportStoredKeysResponse
-	88,  // 195: limpet.v1.Admin.DeleteStoredKeys:output_type -> limpet.v1.DeleteStoredKeysResponse
-	183, // 196: limpet.v1.Admin.Explain:output_type -> limpet.v1.Explanation
-	184, // 197: limpet.v1.Admin.ListWaiting:output_type -> limpet.v1.ListWaitingResponse
-	185, // 198: limpet.v1.Admin.PlanDrain:output_type -> limpet.v1.PlanDrainResponse
-	186, // 199: limpet.v1.Admin.PlanRun:output_type -> limpet.v1.PlanRunResponse
-	104, // 200: limpet.v1.Admin.ListSchedules:output_type -> limpet.v1.ListSchedulesResponse
-	107, // 201: limpet.v1.Admin.CreateSchedule:output_type -> limpet.v1.CreateScheduleResponse
-	109, // 202: limpet.v1.Admin.SetSchedule:output_type -> limpet.v1.SetScheduleResponse
-	111, // 203: limpet.v1.Admin.DeleteSchedule:output_type -> limpet.v1.DeleteScheduleResponse
-	90,  // 204: limpet.v1.Admin.ListFilters:output_type -> limpet.v1.ListFiltersResponse
-	93,  // 205: limpet.v1.Admin.CreateFilter:output_type -> limpet.v1.CreateFilterResponse
-	95,  // 206: limpet.v1.Admin.DeleteFilter:output_type -> limpet.v1.DeleteFilterResponse
-	97,  // 207: limpet.v1.Admin.ListWebhooks:output_type -> limpet.v1.ListWebhooksResponse
-	100, // 208: limpet.v1.Admin.CreateWebhook:output_type -> limpet.v1.CreateWebhookResponse
-	102, // 209: limpet.v1.Admin.DeleteWebhook:output_type -> limpet.v1.DeleteWebhookResponse
-	118, // 210: limpet.v1.Admin.ListRateLimits:output_type -> limpet.v1.ListRateLimitsResponse
-	121, // 211: limpet.v1.Admin.PutRateLimit:output_type -> limpet.v1.PutRateLimitResponse
-	123, // 212: limpet.v1.Admin.DeleteRateLimit:output_type -> limpet.v1.DeleteRateLimitResponse
-	125, // 213: limpet.v1.Admin.PauseRateLimit:output_type -> limpet.v1.PauseRateLimitResponse
-	113, // 214: limpet.v1.Admin.ListTopics:output_type -> limpet.v1.ListTopicsResponse
-	116, // 215: limpet.v1.Admin.DeleteTopic:output_type -> limpet.v1.DeleteTopicResponse
-	127, // 216: limpet.v1.Admin.ListAudit:output_type -> limpet.v1.ListAuditResponse
-	130, // 217: limpet.v1.Admin.CreateToken:output_type -> limpet.v1.CreateTokenResponse
-	132, // 218: limpet.v1.Admin.RevokeToken:output_type -> limpet.v1.RevokeTokenResponse
-	139, // 219: limpet.v1.Admin.ListTenants:output_type -> limpet.v1.ListTenantsResponse
-	142, // 220: limpet.v1.Admin.CreateTenant:output_type -> limpet.v1.CreateTenantResponse
-	144, // 221: limpet.v1.Admin.SetTenant:output_type -> limpet.v1.SetTenantResponse
-	146, // 222: limpet.v1.Admin.DeleteTenant:output_type -> limpet.v1.DeleteTenantResponse
-	134, // 223: limpet.v1.Admin.ListTokens:output_type -> limpet.v1.ListTokensResponse
-	137, // 224: limpet.v1.Admin.GetCaller:output_type -> limpet.v1.GetCallerResponse
-	148, // 225: limpet.v1.Admin.SaveSnapshot:output_type -> limpet.v1.SaveSnapshotResponse
-	151, // 226: limpet.v1.Admin.UploadSnapshot:output_type -> limpet.v1.UploadSnapshotResponse
-	153, // 227: limpet.v1.Admin.RestoreSnapshot:output_type -> limpet.v1.RestoreSnapshotResponse
-	154, // [154:228] is the sub-list for method output_type
-	80,  // [80:154] is the sub-list for method input_type
-	80,  // [80:80] is the sub-list for extension type_name
-	80,  // [80:80] is the sub-list for extension extendee
-	0,   // [0:80] is the sub-list for field type_name
+	59,  // 36: limpet.v1.GetRunResponse.steps:type_name -> limpet.v1.StepInfo
+	50,  // 37: limpet.v1.TaskRunInfo.events:type_name -> limpet.v1.TaskEventInfo
+	45,  // 38: limpet.v1.TaskRunInfo.children:type_name -> limpet.v1.RunInfo
+	59,  // 39: limpet.v1.ListStepsResponse.steps:type_name -> limpet.v1.StepInfo
+	66,  // 40: limpet.v1.ListPinsResponse.pins:type_name -> limpet.v1.PinInfo
+	73,  // 41: limpet.v1.ListStickyKeysResponse.keys:type_name -> limpet.v1.StickyKeyInfo
+	74,  // 42: limpet.v1.ListStickyKeysResponse.spaces:type_name -> limpet.v1.KeySpaceCount
+	75,  // 43: limpet.v1.ListStickyKeysResponse.workers:type_name -> limpet.v1.WorkerKeySpace
+	73,  // 44: limpet.v1.GetStickyKeyResponse.key:type_name -> limpet.v1.StickyKeyInfo
+	45,  // 45: limpet.v1.GetStickyKeyResponse.runs:type_name -> limpet.v1.RunInfo
+	77,  // 46: limpet.v1.DescribeKeyResponse.in_use:type_name -> limpet.v1.GetStickyKeyResponse
+	80,  // 47: limpet.v1.DescribeKeyResponse.left:type_name -> limpet.v1.KeyDeparture
+	161, // 48: limpet.v1.DescribeKeyResponse.stored:type_name -> limpet.v1.StoredKeyInfo
+	154, // 49: limpet.v1.DescribeKeyResponse.near_limits:type_name -> limpet.v1.KeyLimitUse
+	162, // 50: limpet.v1.DescribeKeyResponse.latest_events:type_name -> limpet.v1.KeyEventInfo
+	73,  // 51: limpet.v1.ReleaseStickyKeyResponse.key:type_name -> limpet.v1.StickyKeyInfo
+	163, // 52: limpet.v1.ImportStoredKeysRequest.keys:type_name -> limpet.v1.ImportedKey
+	91,  // 53: limpet.v1.ListFiltersResponse.filters:type_name -> limpet.v1.FilterInfo
+	91,  // 54: limpet.v1.CreateFilterResponse.filter:type_name -> limpet.v1.FilterInfo
+	91,  // 55: limpet.v1.DeleteFilterResponse.filter:type_name -> limpet.v1.FilterInfo
+	98,  // 56: limpet.v1.ListWebhooksResponse.webhooks:type_name -> limpet.v1.WebhookInfo
+	98,  // 57: limpet.v1.CreateWebhookResponse.webhook:type_name -> limpet.v1.WebhookInfo
+	98,  // 58: limpet.v1.DeleteWebhookResponse.webhook:type_name -> limpet.v1.WebhookInfo
+	105, // 59: limpet.v1.ListSchedulesResponse.schedules:type_name -> limpet.v1.ScheduleInfo
+	105, // 60: limpet.v1.CreateScheduleResponse.schedule:type_name -> limpet.v1.ScheduleInfo
+	105, // 61: limpet.v1.SetScheduleResponse.schedule:type_name -> limpet.v1.ScheduleInfo
+	105, // 62: limpet.v1.DeleteScheduleResponse.schedule:type_name -> limpet.v1.ScheduleInfo
+	114, // 63: limpet.v1.ListTopicsResponse.topics:type_name -> limpet.v1.TopicInfo
+	114, // 64: limpet.v1.DeleteTopicResponse.topic:type_name -> limpet.v1.TopicInfo
+	119, // 65: limpet.v1.ListRateLimitsResponse.rate_limits:type_name -> limpet.v1.RateLimitInfo
+	119, // 66: limpet.v1.PutRateLimitResponse.rate_limit:type_name -> limpet.v1.RateLimitInfo
+	119, // 67: limpet.v1.DeleteRateLimitResponse.rate_limit:type_name -> limpet.v1.RateLimitInfo
+	119, // 68: limpet.v1.PauseRateLimitResponse.rate_limit:type_name -> limpet.v1.RateLimitInfo
+	128, // 69: limpet.v1.ListAuditResponse.acts:type_name -> limpet.v1.AuditInfo
+	135, // 70: limpet.v1.ListTokensResponse.tokens:type_name -> limpet.v1.TokenInfo
+	135, // 71: limpet.v1.GetCallerResponse.token:type_name -> limpet.v1.TokenInfo
+	140, // 72: limpet.v1.ListTenantsResponse.tenants:type_name -> limpet.v1.TenantInfo
+	164, // 73: limpet.v1.TenantInfo.limits:type_name -> limpet.v1.TenantLimits
+	164, // 74: limpet.v1.CreateTenantRequest.limits:type_name -> limpet.v1.TenantLimits
+	140, // 75: limpet.v1.CreateTenantResponse.tenant:type_name -> limpet.v1.TenantInfo
+	164, // 76: limpet.v1.SetTenantRequest.limits:type_name -> limpet.v1.TenantLimits
+	140, // 77: limpet.v1.SetTenantResponse.tenant:type_name -> limpet.v1.TenantInfo
+	140, // 78: limpet.v1.DeleteTenantResponse.tenant:type_name -> limpet.v1.TenantInfo
+	149, // 79: limpet.v1.SaveSnapshotResponse.info:type_name -> limpet.v1.SnapshotInfo
+	149, // 80: limpet.v1.UploadSnapshotResponse.info:type_name -> limpet.v1.SnapshotInfo
+	0,   // 81: limpet.v1.Admin.GetClusterStatus:input_type -> limpet.v1.GetClusterStatusRequest
+	5,   // 82: limpet.v1.Admin.RemoveNode:input_type -> limpet.v1.RemoveNodeRequest
+	7,   // 83: limpet.v1.Admin.LeaveCluster:input_type -> limpet.v1.LeaveClusterRequest
+	9,   // 84: limpet.v1.Admin.TransferLeadership:input_type -> limpet.v1.TransferLeadershipRequest
+	165, // 85: limpet.v1.Admin.ListSettings:input_type -> limpet.v1.ListSettingsRequest
+	166, // 86: limpet.v1.Admin.ChangeSettings:input_type -> limpet.v1.ChangeSettingsRequest
+	167, // 87: limpet.v1.Admin.GetOverview:input_type -> limpet.v1.GetOverviewRequest
+	168, // 88: limpet.v1.Admin.ListEvents:input_type -> limpet.v1.ListEventsRequest
+	11,  // 89: limpet.v1.Admin.ListWorkers:input_type -> limpet.v1.ListWorkersRequest
+	14,  // 90: limpet.v1.Admin.GetWorker:input_type -> limpet.v1.GetWorkerRequest
+	17,  // 91: limpet.v1.Admin.SetMode:input_type -> limpet.v1.SetModeRequest
+	19,  // 92: limpet.v1.Admin.ListWorkflows:input_type -> limpet.v1.ListWorkflowsRequest
+	30,  // 93: limpet.v1.Admin.SetWorkflowPolicy:input_type -> limpet.v1.SetWorkflowPolicyRequest
+	32,  // 94: limpet.v1.Admin.DeleteWorkflow:input_type -> limpet.v1.DeleteWorkflowRequest
+	26,  // 95: limpet.v1.Admin.PauseWorkflow:input_type -> limpet.v1.PauseWorkflowRequest
+	28,  // 96: limpet.v1.Admin.UnpauseWorkflow:input_type -> limpet.v1.UnpauseWorkflowRequest
+	34,  // 97: limpet.v1.Admin.ListRuns:input_type -> limpet.v1.ListRunsRequest
+	34,  // 98: limpet.v1.Admin.CountRuns:input_type -> limpet.v1.ListRunsRequest
+	34,  // 99: limpet.v1.Admin.ListFailures:input_type -> limpet.v1.ListRunsRequest
+	38,  // 100: limpet.v1.Admin.GetRunStats:input_type -> limpet.v1.GetRunStatsRequest
+	47,  // 101: limpet.v1.Admin.GetRun:input_type -> limpet.v1.GetRunRequest
+	47,  // 102: limpet.v1.Admin.WaitRun:input_type -> limpet.v1.GetRunRequest
+	169, // 103: limpet.v1.Admin.ListLogs:input_type -> limpet.v1.ListLogsRequest
+	51,  // 104: limpet.v1.Admin.TriggerRun:input_type -> limpet.v1.TriggerRunRequest
+	53,  // 105: limpet.v1.Admin.CancelRun:input_type -> limpet.v1.CancelRunRequest
+	55,  // 106: limpet.v1.Admin.ReplayRun:input_type -> limpet.v1.ReplayRunRequest
+	40,  // 107: limpet.v1.Admin.RetryRuns:input_type -> limpet.v1.RetryRunsRequest
+	57,  // 108: limpet.v1.Admin.ListSteps:input_type -> limpet.v1.ListStepsRequest
+	60,  // 109: limpet.v1.Admin.RestoreRun:input_type -> limpet.v1.RestoreRunRequest
+	62,  // 110: limpet.v1.Admin.ReleaseKey:input_type -> limpet.v1.ReleaseKeyRequest
+	64,  // 111: limpet.v1.Admin.ListPins:input_type -> limpet.v1.ListPinsRequest
+	67,  // 112: limpet.v1.Admin.ReleaseRunPin:input_type -> limpet.v1.ReleaseRunPinRequest
+	69,  // 113: limpet.v1.Admin.MoveRunPin:input_type -> limpet.v1.MoveRunPinRequest
+	71,  // 114: limpet.v1.Admin.ListStickyKeys:input_type -> limpet.v1.ListStickyKeysRequest
+	76,  // 115: limpet.v1.Admin.GetStickyKey:input_type -> limpet.v1.GetStickyKeyRequest
+	83,  // 116: limpet.v1.Admin.ReleaseStickyKey:input_type -> limpet.v1.ReleaseStickyKeyRequest
+	78,  // 117: limpet.v1.Admin.DescribeKey:input_type -> limpet.v1.DescribeKeyRequest
+	81,  // 118: limpet.v1.Admin.CallMethod:input_type -> limpet.v1.CallMethodRequest
+	170, // 119: limpet.v1.Admin.ListClasses:input_type -> limpet.v1.ListClassesRequest
+	171, // 120: limpet.v1.Admin.GetClass:input_type -> limpet.v1.GetClassRequest
+	85,  // 121: limpet.v1.Admin.ImportStoredKeys:input_type -> limpet.v1.ImportStoredKeysRequest
+	87,  // 122: limpet.v1.Admin.DeleteStoredKeys:input_type -> limpet.v1.DeleteStoredKeysRequest
+	172, // 123: limpet.v1.Admin.Explain:input_type -> limpet.v1.ExplainRequest
+	173, // 124: limpet.v1.Admin.ListWaiting:input_type -> limpet.v1.ListWaitingRequest
+	174, // 125: limpet.v1.Admin.PlanDrain:input_type -> limpet.v1.PlanDrainRequest
+	175, // 126: limpet.v1.Admin.PlanRun:input_type -> limpet.v1.PlanRunRequest
+	103, // 127: limpet.v1.Admin.ListSchedules:input_type -> limpet.v1.ListSchedulesRequest
+	106, // 128: limpet.v1.Admin.CreateSchedule:input_type -> limpet.v1.CreateScheduleRequest
+	108, // 129: limpet.v1.Admin.SetSchedule:input_type -> limpet.v1.SetScheduleRequest
+	110, // 130: limpet.v1.Admin.DeleteSchedule:input_type -> limpet.v1.DeleteScheduleRequest
+	89,  // 131: limpet.v1.Admin.ListFilters:input_type -> limpet.v1.ListFiltersRequest
+	92,  // 132: limpet.v1.Admin.CreateFilter:input_type -> limpet.v1.CreateFilterRequest
+	94,  // 133: limpet.v1.Admin.DeleteFilter:input_type -> limpet.v1.DeleteFilterRequest
+	96,  // 134: limpet.v1.Admin.ListWebhooks:input_type -> limpet.v1.ListWebhooksRequest
+	99,  // 135: limpet.v1.Admin.CreateWebhook:input_type -> limpet.v1.CreateWebhookRequest
+	101, // 136: limpet.v1.Admin.DeleteWebhook:input_type -> limpet.v1.DeleteWebhookRequest
+	117, // 137: limpet.v1.Admin.ListRateLimits:input_type -> limpet.v1.ListRateLimitsRequest
+	120, // 138: limpet.v1.Admin.PutRateLimit:input_type -> limpet.v1.PutRateLimitRequest
+	122, // 139: limpet.v1.Admin.DeleteRateLimit:input_type -> limpet.v1.DeleteRateLimitRequest
+	124, // 140: limpet.v1.Admin.PauseRateLimit:input_type -> limpet.v1.PauseRateLimitRequest
+	112, // 141: limpet.v1.Admin.ListTopics:input_type -> limpet.v1.ListTopicsRequest
+	115, // 142: limpet.v1.Admin.DeleteTopic:input_type -> limpet.v1.DeleteTopicRequest
+	126, // 143: limpet.v1.Admin.ListAudit:input_type -> limpet.v1.ListAuditRequest
+	129, // 144: limpet.v1.Admin.CreateToken:input_type -> limpet.v1.CreateTokenRequest
+	131, // 145: limpet.v1.Admin.RevokeToken:input_type -> limpet.v1.RevokeTokenRequest
+	138, // 146: limpet.v1.Admin.ListTenants:input_type -> limpet.v1.ListTenantsRequest
+	141, // 147: limpet.v1.Admin.CreateTenant:input_type -> limpet.v1.CreateTenantRequest
+	143, // 148: limpet.v1.Admin.SetTenant:input_type -> limpet.v1.SetTenantRequest
+	145, // 149: limpet.v1.Admin.DeleteTenant:input_type -> limpet.v1.DeleteTenantRequest
+	133, // 150: limpet.v1.Admin.ListTokens:input_type -> limpet.v1.ListTokensRequest
+	136, // 151: limpet.v1.Admin.GetCaller:input_type -> limpet.v1.GetCallerRequest
+	147, // 152: limpet.v1.Admin.SaveSnapshot:input_type -> limpet.v1.SaveSnapshotRequest
+	150, // 153: limpet.v1.Admin.UploadSnapshot:input_type -> limpet.v1.UploadSnapshotRequest
+	152, // 154: limpet.v1.Admin.RestoreSnapshot:input_type -> limpet.v1.RestoreSnapshotRequest
+	1,   // 155: limpet.v1.Admin.GetClusterStatus:output_type -> limpet.v1.GetClusterStatusResponse
+	6,   // 156: limpet.v1.Admin.RemoveNode:output_type -> limpet.v1.RemoveNodeResponse
+	8,   // 157: limpet.v1.Admin.LeaveCluster:output_type -> limpet.v1.LeaveClusterResponse
+	10,  // 158: limpet.v1.Admin.TransferLeadership:output_type -> limpet.v1.TransferLeadershipResponse
+	176, // 159: limpet.v1.Admin.ListSettings:output_type -> limpet.v1.ListSettingsResponse
+	177, // 160: limpet.v1.Admin.ChangeSettings:output_type -> limpet.v1.ChangeSettingsResponse
+	178, // 161: limpet.v1.Admin.GetOverview:output_type -> limpet.v1.GetOverviewResponse
+	179, // 162: limpet.v1.Admin.ListEvents:output_type -> limpet.v1.ListEventsResponse
+	12,  // 163: limpet.v1.Admin.ListWorkers:output_type -> limpet.v1.ListWorkersResponse
+	15,  // 164: limpet.v1.Admin.GetWorker:output_type -> limpet.v1.GetWorkerResponse
+	18,  // 165: limpet.v1.Admin.SetMode:output_type -> limpet.v1.SetModeResponse
+	20,  // 166: limpet.v1.Admin.ListWorkflows:output_type -> limpet.v1.ListWorkflowsResponse
+	31,  // 167: limpet.v1.Admin.SetWorkflowPolicy:output_type -> limpet.v1.SetWorkflowPolicyResponse
+	33,  // 168: limpet.v1.Admin.DeleteWorkflow:output_type -> limpet.v1.DeleteWorkflowResponse
+	27,  // 169: limpet.v1.Admin.PauseWorkflow:output_type -> limpet.v1.PauseWorkflowResponse
+	29,  // 170: limpet.v1.Admin.UnpauseWorkflow:output_type -> limpet.v1.UnpauseWorkflowResponse
+	44,  // 171: limpet.v1.Admin.ListRuns:output_type -> limpet.v1.ListRunsResponse
+	35,  // 172: limpet.v1.Admin.CountRuns:output_type -> limpet.v1.CountRunsResponse
+	37,  // 173: limpet.v1.Admin.ListFailures:output_type -> limpet.v1.ListFailuresResponse
+	39,  // 174: limpet.v1.Admin.GetRunStats:output_type -> limpet.v1.GetRunStatsResponse
+	48,  // 175: limpet.v1.Admin.GetRun:output_type -> limpet.v1.GetRunResponse
+	48,  // 176: limpet.v1.Admin.WaitRun:output_type -> limpet.v1.GetRunResponse
+	180, // 177: limpet.v1.Admin.ListLogs:output_type -> limpet.v1.ListLogsResponse
+	52,  // 178: limpet.v1.Admin.TriggerRun:output_type -> limpet.v1.TriggerRunResponse
+	54,  // 179: limpet.v1.Admin.CancelRun:output_type -> limpet.v1.CancelRunResponse
+	56,  // 180: limpet.v1.Admin.ReplayRun:output_type -> limpet.v1.ReplayRunResponse
+	41,  // 181: limpet.v1.Admin.RetryRuns:output_type -> limpet.v1.RetryRunsResponse
+	58,  // 182: limpet.v1.Admin.ListSteps:output_type -> limpet.v1.ListStepsResponse
+	61,  // 183: limpet.v1.Admin.RestoreRun:output_type -> limpet.v1.RestoreRunResponse
+	63,  // 184: limpet.v1.Admin.ReleaseKey:output_type -> limpet.v1.ReleaseKeyResponse
+	65,  // 185: limpet.v1.Admin.ListPins:output_type -> limpet.v1.ListPinsResponse
+	68,  // 186: limpet.v1.Admin.ReleaseRunPin:output_type -> limpet.v1.ReleaseRunPinResponse
+	70,  // 187: limpet.v1.Admin.MoveRunPin:output_type -> limpet.v1.MoveRunPinResponse
+	72,  // 188: limpet.v1.Admin.ListStickyKeys:output_type -> limpet.v1.ListStickyKeysResponse
+	77,  // 189: limpet.v1.Admin.GetStickyKey:output_type -> limpet.v1.GetStickyKeyResponse
+	84,  // 190: limpet.v1.Admin.ReleaseStickyKey:output_type -> limpet.v1.ReleaseStickyKeyResponse
+	79,  // 191: limpet.v1.Admin.DescribeKey:output_type -> limpet.v1.DescribeKeyResponse
+	82,  // 192: limpet.v1.Admin.CallMethod:output_type -> limpet.v1.CallMethodResponse
+	181, // 193: limpet.v1.Admin.ListClasses:output_type -> limpet.v1.ListClassesResponse
+	182, // 194: limpet.v1.Admin.GetClass:output_type -> limpet.v1.GetClassResponse
+	86,  // 195: limpet.v1.Admin.ImportStoredKeys:output_type -> limpet.v1.ImportStoredKeysResponse
+	88,  // 196: limpet.v1.Admin.DeleteStoredKeys:output_type -> limpet.v1.DeleteStoredKeysResponse
+	183, // 197: limpet.v1.Admin.Explain:output_type -> limpet.v1.Explanation
+	184, // 198: limpet.v1.Admin.ListWaiting:output_type -> limpet.v1.ListWaitingResponse
+	185, // 199: limpet.v1.Admin.PlanDrain:output_type -> limpet.v1.PlanDrainResponse
+	186, // 200: limpet.v1.Admin.PlanRun:output_type -> limpet.v1.PlanRunResponse
+	104, // 201: limpet.v1.Admin.ListSchedules:output_type -> limpet.v1.ListSchedulesResponse
+	107, // 202: limpet.v1.Admin.CreateSchedule:output_type -> limpet.v1.CreateScheduleResponse
+	109, // 203: limpet.v1.Admin.SetSchedule:output_type -> limpet.v1.SetScheduleResponse
+	111, // 204: limpet.v1.Admin.DeleteSchedule:output_type -> limpet.v1.DeleteScheduleResponse
+	90,  // 205: limpet.v1.Admin.ListFilters:output_type -> limpet.v1.ListFiltersResponse
+	93,  // 206: limpet.v1.Admin.CreateFilter:output_type -> limpet.v1.CreateFilterResponse
+	95,  // 207: limpet.v1.Admin.DeleteFilter:output_type -> limpet.v1.DeleteFilterResponse
+	97,  // 208: limpet.v1.Admin.ListWebhooks:output_type -> limpet.v1.ListWebhooksResponse
+	100, // 209: limpet.v1.Admin.CreateWebhook:output_type -> limpet.v1.CreateWebhookResponse
+	102, // 210: limpet.v1.Admin.DeleteWebhook:output_type -> limpet.v1.DeleteWebhookResponse
+	118, // 211: limpet.v1.Admin.ListRateLimits:output_type -> limpet.v1.ListRateLimitsResponse
+	121, // 212: limpet.v1.Admin.PutRateLimit:output_type -> limpet.v1.PutRateLimitResponse
+	123, // 213: limpet.v1.Admin.DeleteRateLimit:output_type -> limpet.v1.DeleteRateLimitResponse
+	125, // 214: limpet.v1.Admin.PauseRateLimit:output_type -> limpet.v1.PauseRateLimitResponse
+	113, // 215: limpet.v1.Admin.ListTopics:output_type -> limpet.v1.ListTopicsResponse
+	116, // 216: limpet.v1.Admin.DeleteTopic:output_type -> limpet.v1.DeleteTopicResponse
+	127, // 217: limpet.v1.Admin.ListAudit:output_type -> limpet.v1.ListAuditResponse
+	130, // 218: limpet.v1.Admin.CreateToken:output_type -> limpet.v1.CreateTokenResponse
+	132, // 219: limpet.v1.Admin.RevokeToken:output_type -> limpet.v1.RevokeTokenResponse
+	139, // 220: limpet.v1.Admin.ListTenants:output_type -> limpet.v1.ListTenantsResponse
+	142, // 221: limpet.v1.Admin.CreateTenant:output_type -> limpet.v1.CreateTenantResponse
+	144, // 222: limpet.v1.Admin.SetTenant:output_type -> limpet.v1.SetTenantResponse
+	146, // 223: limpet.v1.Admin.DeleteTenant:output_type -> limpet.v1.DeleteTenantResponse
+	134, // 224: limpet.v1.Admin.ListTokens:output_type -> limpet.v1.ListTokensResponse
+	137, // 225: limpet.v1.Admin.GetCaller:output_type -> limpet.v1.GetCallerResponse
+	148, // 226: limpet.v1.Admin.SaveSnapshot:output_type -> limpet.v1.SaveSnapshotResponse
+	151, // 227: limpet.v1.Admin.UploadSnapshot:output_type -> limpet.v1.UploadSnapshotResponse
+	153, // 228: limpet.v1.Admin.RestoreSnapshot:output_type -> limpet.v1.RestoreSnapshotResponse
+	155, // [155:229] is the sub-list for method output_type
+	81,  // [81:155] is the sub-list for method input_type
+	81,  // [81:81] is the sub-list for extension type_name
+	81,  // [81:81] is the sub-list for extension extendee
+	0,   // [0:81] is the sub-list for field type_name
 }
 
 func init() { file_limpet_v1_admin_proto_init() }

@@ -149,7 +149,7 @@ type AdminClient interface {
 	ReplayRun(ctx context.Context, in *ReplayRunRequest, opts ...grpc.CallOption) (*ReplayRunResponse, error)
 	// Continues finished runs at their failed tasks, or runs all their tasks again. Each call handles a part of the runs.
 	RetryRuns(ctx context.Context, in *RetryRunsRequest, opts ...grpc.CallOption) (*RetryRunsResponse, error)
-	// Returns the steps of the durable tasks of a run.
+	// Returns the steps of a call, or of the durable tasks of a run.
 	ListSteps(ctx context.Context, in *ListStepsRequest, opts ...grpc.CallOption) (*ListStepsResponse, error)
 	// Queues the evicted tasks of a run before their waits end.
 	RestoreRun(ctx context.Context, in *RestoreRunRequest, opts ...grpc.CallOption) (*RestoreRunResponse, error)
@@ -1042,7 +1042,7 @@ type AdminServer interface {
 	ReplayRun(context.Context, *ReplayRunRequest) (*ReplayRunResponse, error)
 	// Continues finished runs at their failed tasks, or runs all their tasks again. Each call handles a part of the runs.
 	RetryRuns(context.Context, *RetryRunsRequest) (*RetryRunsResponse, error)
-	// Returns the steps of the durable tasks of a run.
+	// Returns the steps of a call, or of the durable tasks of a run.
 	ListSteps(context.Context, *ListStepsRequest) (*ListStepsResponse, error)
 	// Queues the evicted tasks of a run before their waits end.
 	RestoreRun(context.Context, *RestoreRunRequest) (*RestoreRunResponse, error)

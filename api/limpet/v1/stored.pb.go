@@ -812,7 +812,7 @@ type TimerInfo struct {
 	Problem string `protobuf:"bytes,10,opt,name=problem,proto3" json:"problem,omitempty"`
 	// A UUID that the method gets in all tries of the timer. It is empty before the first try.
 	CallId string `protobuf:"bytes,11,opt,name=call_id,json=callId,proto3" json:"call_id,omitempty"`
-	// The number of steps that wait for the next try. An export doesn't contain them.
+	// The number of steps that its tries have stored. An export doesn't contain them.
 	Steps         int32 `protobuf:"varint,12,opt,name=steps,proto3" json:"steps,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

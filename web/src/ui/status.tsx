@@ -14,6 +14,7 @@ const signs: Record<string, [Tone, IconName, string]> = {
   OPEN: ['run', 'waiting', 'waiting'],
   DONE: ['ok', 'done', 'done'],
   FAILED: ['bad', 'failed', 'failed'],
+  INTERRUPTED: ['bad', 'alert', 'interrupted'],
   REFUSED: ['idle', 'info', 'refused'],
   CANCELLED: ['idle', 'cancelled', 'cancelled'],
   SKIPPED: ['idle', 'skipped', 'skipped'],

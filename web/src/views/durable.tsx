@@ -1,5 +1,5 @@
 import { call, may } from '../lib/api';
-import { duration, errorText, num, plural, pretty, shortId } from '../lib/format';
+import { duration, errorText, num, plural, pretty, shortId, stamp } from '../lib/format';
 import { now, useLive } from '../lib/live';
 import { href } from '../lib/route';
 import type { RunInfo, StepInfo, TaskRunInfo } from '../lib/types';
@@ -8,7 +8,7 @@ import { Icon } from '../ui/icons';
 import { Card, Pending } from '../ui/parts';
 import { Status } from '../ui/status';
 
-/** The steps of a durable task: what it waits for, its child runs, and the values that it remembers. */
+/** The steps of a call, or of a durable task: what it waits for, its child runs, and the values that it remembers. */
 export function DurableSteps({ run, t }: { run: RunInfo; t: TaskRunInfo }) {
   const { data, error } = useLive('ListSteps', { id: run.id, task: t.id, limit: 500 });
   if (!data) return <Pending error={error} />;
@@ -30,21 +30,26 @@ export function DurableSteps({ run, t }: { run: RunInfo; t: TaskRunInfo }) {
 
 function Row({ run, s }: { run: RunInfo; s: StepInfo }) {
   const open = s.status === 'OPEN';
+  const isInterrupted = s.status === 'INTERRUPTED';
+  const isOfMethod = s.kind === 'STEP';
   const left = num(s.sleepsUntilMs) - now.value;
   return (
-    <li class={s.status === 'FAILED' ? 'bad' : ''}>
+    <li class={s.status === 'FAILED' || isInterrupted ? 'bad' : ''}>
       <span class="nowrap"><Status value={s.status} bare /> {s.number}</span>
       <span class="what">
-        {s.label && <b>{s.label}: </b>}
+        {s.label && !isOfMethod && <b>{s.label}: </b>}
         {s.childRun ? <a href={href(['runs', s.childRun])}>{s.text}</a> : s.text}
+        {s.label && isOfMethod && <span class="muted">, {s.label}</span>}
+        {s.isFromEarlierAttempt && <span class="muted">, from {s.attempt ? `attempt ${s.attempt}` : 'an earlier try of the timer'}</span>}
+        {isInterrupted && <span class="result">It has begun, but its outcome is unknown. It doesn’t run again.</span>}
         {open && num(s.sleepsUntilMs) > 0 && <span class="muted">, {left > 0 ? `${duration(left)} left` : 'ends now'}</span>}
         {s.status === 'WITHDRAWN' && <span class="muted">, failed and is taken again</span>}
         {s.error && <pre>{errorText(s.error)}</pre>}
         {s.result && s.kind !== 'WAIT' && <Result text={s.result} />}
         {s.result && s.kind === 'WAIT' && !s.result.includes('"sleep_duration"') && <Result text={s.result} />}
       </span>
-      <time>{duration((open ? now.value : num(s.endedMs)) - num(s.startedMs))}</time>
-      {may('client') && !s.replaced
+      <time title={`Started ${stamp(num(s.startedMs))}`}>{isInterrupted ? '' : duration((open ? now.value : num(s.endedMs)) - num(s.startedMs))}</time>
+      {may('client') && !s.replaced && !isOfMethod
         ? <button type="button" class="ghost" title="Run again from here" aria-label={`Run again from step ${s.number}`} onClick={() => branch(run, s)}><Icon name="retry" size={14} /></button>
         : <span />}
     </li>

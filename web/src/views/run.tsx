@@ -204,11 +204,12 @@ function Call({ data: { run, input }, t }: { data: RunDetails; t: TaskRunInfo })
   return (
     <div class="split">
       <div class="stack">
-        {isUnrecorded && <p class="notice info"><Icon name="info" /><span>The class doesn’t record its calls, so the history keeps no argument, result, error or log.</span></p>}
+        {isUnrecorded && <p class="notice info"><Icon name="info" /><span>The class doesn’t record its calls, so the history keeps no argument, result, error, log or value of a step.</span></p>}
         {t.error && <TextCard title={run.refusal ? 'Reason' : 'Error'} text={errorText(t.error)} class={run.refusal ? '' : 'error'} />}
         {hasEnded ? <Card title="Time" note={<Took r={run} />} class="all-times"><CallTimes call={run.call} /></Card>
           : run.waitsFor && <Card title="Why the call waits"><Why id={t.id} kind="task" /></Card>}
         {method && (argument || !isUnrecorded) && <TextCard title="Argument" text={argument} />}
+        {t.steps > 0 && <DurableSteps run={run} t={t} />}
         <Streamed t={t} />
         {method && run.status === 'COMPLETED' && (result || !isUnrecorded) && <TextCard title="Result" text={result} />}
         <EarlierAttempts t={t} />

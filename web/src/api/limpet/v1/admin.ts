@@ -775,6 +775,8 @@ export interface GetRunResponse {
   keyUntilMs: string;
   /** Sentences about keys of the metadata that are meant for the cluster, but have no effect. */
   warnings: string[];
+  /** The last 20 steps of a call, without results of more than 1 KiB. ListSteps returns all of them. */
+  steps: StepInfo[];
 }
 
 export interface TaskRunInfo {
@@ -811,7 +813,7 @@ export interface TaskRunInfo {
   children: RunInfo[];
   /** Name of the event, limit, worker or action that the reason is about, for example event approved. Can be empty. */
   whyDetail: string;
-  /** Number of steps that a durable task has taken. See ListSteps. */
+  /** Number of steps that a durable task or a call has taken. See ListSteps. */
   steps: number;
   /**
    * How often a durable task has left its worker because it waited for long. Each time, a new attempt follows, which does
@@ -1854,7 +1856,7 @@ export interface Admin {
   ReplayRun(request: ReplayRunRequest): Promise<ReplayRunResponse>;
   /** Continues finished runs at their failed tasks, or runs all their tasks again. Each call handles a part of the runs. */
   RetryRuns(request: RetryRunsRequest): Promise<RetryRunsResponse>;
-  /** Returns the steps of the durable tasks of a run. */
+  /** Returns the steps of a call, or of the durable tasks of a run. */
   ListSteps(request: ListStepsRequest): Promise<ListStepsResponse>;
   /** Queues the evicted tasks of a run before their waits end. */
   RestoreRun(request: RestoreRunRequest): Promise<RestoreRunResponse>;

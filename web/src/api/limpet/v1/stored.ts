@@ -162,7 +162,7 @@ export interface TimerInfo {
   problem: string;
   /** A UUID that the method gets in all tries of the timer. It is empty before the first try. */
   callId: string;
-  /** The number of steps that wait for the next try. An export doesn't contain them. */
+  /** The number of steps that its tries have stored. An export doesn't contain them. */
   steps: number;
 }
 

@@ -1,0 +1,142 @@
+package class
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"fmt"
+	"strings"
+
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/fsm"
+	"github.com/limpet-dev/limpet/fsm/feature"
+	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/input"
+	"github.com/limpet-dev/limpet/transport/apierror"
+)
+
+// This file stores the steps of a call, and returns them to later attempts. fsm/class_step.go has the rules.
+
+const (
+	// maxStepPageBytes limits the steps in one answer. Its first step can be larger.
+	maxStepPageBytes  = 1 << 20
+	maxStepErrorBytes = 4 << 10
+)
+
+// LoadSteps checks that an attempt is current, and returns one page of the steps of its call.
+func (s *Service) LoadSteps(ctx context.Context, r *limpetv1.LoadStepsRequest) (*limpetv1.LoadStepsResponse, error) {
+	tenant, attempt, err := parseAttempt(ctx, r)
+	if err := cmp.Or(err, input.Range("after", r.GetAfter(), 0, limpetv1.MaxCallSteps)); err != nil {
+		return nil, err
+	}
+	// Without this, a node that is cut off together with the worker would confirm an attempt that the leader has ended.
+	if err := s.Cluster.WaitUpToDate(ctx); err != nil {
+		return nil, err
+	}
+	if err := s.Cluster.Require(feature.MethodSteps); err != nil {
+		return nil, err
+	}
+	era, err := s.Reporter.EraOf(ctx, tenant, attempt)
+	if err != nil {
+		return nil, err
+	}
+	view, out := s.Cluster.Backend.View(), &limpetv1.LoadStepsResponse{}
+	t, exists := view.TaskRun(attempt.TaskRun)
+	isCurrent := exists && t.Tenant == tenant && t.Status.Held() && t.Attempt == attempt.Attempt && era == view.Era()
+	if out.IsStale = !isCurrent; out.GetIsStale() || r.GetOnlyCheck() {
+		return out, nil
+	}
+	size := 0
+	for x := range view.MethodSteps(t.ID, r.GetAfter()) {
+		if size += x.Size(); size > maxStepPageBytes && len(out.GetSteps()) > 0 {
+			out.Next = x.Node - 1
+			break
+		}
+		out.Steps = append(out.Steps, stepMessage(x))
+	}
+	return out, nil
+}
+
+// PutStep stores the start or the outcome of a step.
+func (s *Service) PutStep(ctx context.Context, r *limpetv1.PutStepRequest) (*limpetv1.PutStepResponse, error) {
+	tenant, attempt, err := parseAttempt(ctx, r)
+	if err := cmp.Or(err, checkStep(r.GetStep())); err != nil {
+		return nil, err
+	}
+	era, err := s.Reporter.EraOf(ctx, tenant, attempt)
+	if err != nil {
+		return nil, err
+	}
+	res, err := s.Cluster.Propose(ctx, "store a step of task run "+string(attempt.TaskRun), &limpetv1.Command{Kind: &limpetv1.Command_PutStep{
+		PutStep: &limpetv1.PutStep{TenantId: string(tenant), TaskRunId: string(attempt.TaskRun), Attempt: attempt.Attempt, Era: era, Step: r.GetStep()},
+	}})
+	if no, ok := apierror.RefusalOf(err); ok && (no.Code == fsm.CodeStale || no.Code == fsm.CodeNotFound) {
+		return &limpetv1.PutStepResponse{IsStale: true}, nil
+	}
+	if err != nil || !res.Ignored {
+		return &limpetv1.PutStepResponse{}, err
+	}
+	earlier, ok := s.Cluster.Backend.View().NamedStep(attempt.TaskRun, r.GetStep().GetName(), r.GetStep().GetCount())
+	if !ok { // the run has left the state meanwhile
+		return &limpetv1.PutStepResponse{IsStale: true}, nil
+	}
+	return &limpetv1.PutStepResponse{Earlier: stepMessage(earlier)}, nil
+}
+
+func stepMessage(x *state.DurableStep) *limpetv1.MethodStep {
+	out := &limpetv1.MethodStep{
+		Name: x.Name, Count: x.Count, Status: limpetv1.MethodStep_STARTED, Value: string(x.Value()), Error: x.Error, Streamed: string(x.Streamed),
+	}
+	switch x.State {
+	case state.StepDone:
+		out.Status = limpetv1.MethodStep_DONE
+	case state.StepFailed:
+		out.Status = limpetv1.MethodStep_FAILED
+	case state.StepOpen, state.StepWithdrawn:
+	}
+	return out
+}
+
+// checkStep returns an error unless a step is well formed. It shortens its error. The state machine depends on these checks.
+func checkStep(x *limpetv1.MethodStep) error {
+	if x.GetName() == "" {
+		return input.Invalid("step.name", "", "must not be empty", "")
+	}
+	err := cmp.Or(
+		input.Text("step.name", x.GetName(), limpetv1.MaxStoredNameBytes),
+		input.Range("step.count", x.GetCount(), 1, limpetv1.MaxCallSteps),
+		input.Range("step.duration_us", x.GetDurationUs(), 0, input.MaxDuration.Microseconds()),
+		checkStepJSON("step.value", x.GetValue(), limpetv1.MaxStepValueBytes),
+		checkStepJSON("step.streamed", x.GetStreamed(), limpetv1.MaxStepStreamedBytes),
+	)
+	if err != nil {
+		return err
+	}
+	if x.GetStreamed() != "" && !strings.HasPrefix(x.GetStreamed(), "[") {
+		return input.Invalid("step.streamed", x.GetStreamed(), "must be empty, or a JSON array of the chunks", "")
+	}
+	x.Error = input.Cut(input.Clean(x.GetError()), maxStepErrorBytes)
+	switch status := x.GetStatus(); {
+	case status == limpetv1.MethodStep_STARTED && x.GetValue()+x.GetError()+x.GetStreamed() != "":
+		return input.Invalid("step.status", status.String(), "can't be used with a value, an error or streamed chunks", "")
+	case status == limpetv1.MethodStep_DONE && (x.GetValue() == "" || x.GetError() != ""):
+		return input.Invalid("step.status", status.String(), "needs a value, and can't be used with an error", "use the value null for a function without a result")
+	case status < limpetv1.MethodStep_STARTED || status > limpetv1.MethodStep_FAILED:
+		return input.Invalid("step.status", status.String(), "must be STARTED, DONE or FAILED", "")
+	}
+	return nil
+}
+
+// checkStepJSON checks a text that is empty or JSON. The text is stored as it is, so that all attempts decode the same bytes.
+func checkStepJSON(field, text string, limit int) error {
+	switch {
+	case text == "":
+		return nil
+	case len(text) > limit:
+		return input.Invalid(field, fmt.Sprint(len(text), " bytes"), fmt.Sprintf("exceeds the limit of %d bytes for one step", limit),
+			"store large data elsewhere, and return a reference to it")
+	case !json.Valid([]byte(text)):
+		return input.Invalid(field, text, "must be JSON", "")
+	}
+	return nil
+}
