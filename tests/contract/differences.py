@@ -60,9 +60,6 @@ FAKE_DELETES_UNKNOWN_KEYS = ALL
 # A full worker keeps all keys. The fake reads the limit only for classes that never evict.
 FAKE_NEVER_EVICTS = ("go",)
 
-# Each attempt of a method starts its calls again. The fake remembers only calls of methods with at_most_once.
-FAKE_REPEATS_CALLS_OF_A_METHOD = ("typescript",)
-
 # Calls that wait for each other end by their timeout. Only nodes search for such circles.
 FAKE_MISSES_CIRCLES = ALL
 

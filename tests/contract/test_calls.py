@@ -16,7 +16,6 @@ from differences import (
     FAKE_NEVER_EVICTS,
     FAKE_RELEASES_BEFORE_THE_ANSWER,
     FAKE_RELEASES_UNKNOWN_KEYS,
-    FAKE_REPEATS_CALLS_OF_A_METHOD,
     FAKE_SAVES_LARGE_RESULTS,
     FAKE_SERVES_ALL_CLASSES,
     REFUSES_LARGE_NUMBERS,
@@ -257,7 +256,7 @@ def inner(bed, other):
 
 def test_retry_gets_the_run_of_its_earlier_call(bed, one_caller, key, inner):
     call = step("call", call=inner.request("run", add("once")))
-    lines = ["once"] * (4 if bed.differs(FAKE_REPEATS_CALLS_OF_A_METHOD) else 2)
+    lines = ["once"] * 2
     assert one_caller.ask("call", key.request("retried", call, call, step("fail-once")))["inner"] == lines
     assert one_caller.lines(inner, "run") == lines
 

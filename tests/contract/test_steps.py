@@ -5,7 +5,6 @@ import signal
 import uuid
 
 import pytest
-from differences import FAKE_REPEATS_CALLS_OF_A_METHOD
 from driver import WAIT_SECONDS, step, unique_class, wait_until
 from test_stored import add, hold, slow, stored_lines, timer, wait_for_lines
 
@@ -250,18 +249,16 @@ def test_calls_in_a_step_take_no_position_of_the_method(bed, one_caller, key):
     account = bed.key_of(key.cls)
     inside, outside = (step("call", call=account.request("run", add(text))) for text in ("inside", "outside"))
     one_caller.lines(key, "retried", durable("a", inside, inside), outside, FAIL_ONCE)
-    repeated = ["outside"] * bed.differs(FAKE_REPEATS_CALLS_OF_A_METHOD)
-    assert stored_lines(one_caller, account) == ["inside", "inside", "outside", *repeated]
+    assert stored_lines(one_caller, account) == ["inside", "inside", "outside"]
 
 
 def test_step_that_runs_again_finds_its_calls_only_in_a_later_attempt(bed, one_caller, key):
     account = bed.key_of(key.cls)
     call = step("call", call=account.request("run", add("1")))
     one_caller.lines(key, "retried", durable("a", call, FAIL_ONCE))
-    count = 1 + bed.differs(FAKE_REPEATS_CALLS_OF_A_METHOD)
-    assert len(stored_lines(one_caller, account)) == count
+    assert len(stored_lines(one_caller, account)) == 1
     one_caller.lines(key, "run", caught(durable("a", call, step("fail", "no"))), durable("a", call), durable("b", call))
-    assert len(stored_lines(one_caller, account)) == count + 3
+    assert len(stored_lines(one_caller, account)) == 4
 
 
 # Timers

@@ -3,7 +3,6 @@
 import time
 
 import pytest
-from differences import FAKE_REPEATS_CALLS_OF_A_METHOD
 from driver import step, unique_class, wait_until
 from test_stored import add, hold, stored_lines, timer, wait_for_lines
 
@@ -107,7 +106,7 @@ def test_unordered_argument_is_recognized_by_the_next_worker(bed, language, one_
     parent.file("go").touch()
     with bed.worker(language, parent.cls):
         one_caller.ask("result", run=run)
-    assert stored_lines(one_caller, key) == ["once"] * (2 if bed.differs(FAKE_REPEATS_CALLS_OF_A_METHOD) else 1)
+    assert stored_lines(one_caller, key) == ["once"]
 
 
 def test_worker_warns_once_before_a_key_is_full(one_caller, worker, key):

@@ -13,7 +13,7 @@ import {
 import type { Chunk } from './base/values.js';
 import type { MethodName } from './declare.js';
 import { type Definition, encodeArgument, type Method, titleOf } from './definition.js';
-import { isInsideKey } from './scope.js';
+import { isInsideKey, StepScope } from './scope.js';
 import type { Fields } from './state/json.js';
 import type { Stateful } from './stateful.js';
 import type { StateOf, Stored } from './stored.js';
@@ -134,7 +134,7 @@ export interface Request extends Address {
 export interface Parent {
   readonly runId: string;
   readonly taskRunId: string;
-  /** Stays the same during one execution of the task, method or hook. */
+  /** Stays the same during one execution of the task, method, hook or step. */
   readonly execution: object;
   readonly isHook: boolean;
   readonly signal: AbortSignal | undefined;
@@ -294,12 +294,16 @@ const callCounts = new WeakMap<object, Map<string, number>>();
  * same call. The key must stay the same in all releases, because an attempt can be repeated after an upgrade. So it
  * depends on the order of an object's members, and nodes recognize a call that differs only in that order.
  * Calls in hooks don't use it: each `load` must read the store again, and each `save` must write again.
+ * Only the key of a step's call depends on `childIndex`.
  */
-export function nextChildKey(execution: object, { definition, method, key, input, idempotencyKey }: Request): string {
+export function nextChildKey(execution: object, request: Request, childIndex = 0): string {
+  const { definition, method, key, input, idempotencyKey } = request;
   const hashOf = (argument: unknown) =>
     createHash('sha256')
       .update(JSON.stringify([definition.name, method.name, key, argument]) + (idempotencyKey ?? ''))
       .digest('base64url');
+  if (execution instanceof StepScope)
+    return `${execution.id}-${childIndex - execution.firstChildIndex}-${hashOf(input)}`;
   // Two such calls of one attempt need different numbers, or a node could give the first one the key of the second.
   const sorted = hashOf(sortMembers(input));
   const counts = callCounts.get(execution) ?? new Map<string, number>();
@@ -308,7 +312,7 @@ export function nextChildKey(execution: object, { definition, method, key, input
   return `${hashOf(input)}-${count}`;
 }
 
-function sortMembers(value: unknown): unknown {
+export function sortMembers(value: unknown): unknown {
   if (Array.isArray(value)) return value.map(sortMembers);
   if (!isObject(value)) return value;
   const names = Object.keys(value).sort();

@@ -1,5 +1,5 @@
 import { inspect, types } from 'node:util';
-import { aDuration, invalid, isObject, toSeconds } from './base/options.js';
+import { aDuration, invalid, isObject, show, toSeconds } from './base/options.js';
 
 // The errors of the library, and the text with which an error travels through the cluster.
 
@@ -12,6 +12,7 @@ export const codes = {
   noMethod: 'limpet.no_method',
   notStarted: 'limpet.not_started',
   stateLimit: 'limpet.state_limit',
+  stepInterrupted: 'limpet.step_interrupted',
   timeout: 'limpet.timeout',
   workerLost: 'limpet.worker_lost',
 } as const;
@@ -101,6 +102,26 @@ export class StateError extends NonRetryableError {
     readonly code: string = codes.badState,
   ) {
     super(message);
+  }
+}
+
+/**
+ * StepInterrupted reports that a step with the option `atMostOnce` has begun, but has no stored outcome. Its function may
+ * have taken effect. Unless the method catches it, the call fails with the code 'limpet.step_interrupted'.
+ */
+export class StepInterrupted extends NonRetryableError {
+  override name = 'StepInterrupted';
+  readonly code: string = codes.stepInterrupted;
+
+  constructor(
+    readonly stepName: string,
+    /** The result of `stepId()` in the step's function. */
+    readonly stepId: string,
+  ) {
+    super(
+      `the step ${show(stepName)} was interrupted, and doesn't run again, because it runs at most once; ` +
+        `check whether it has taken effect (its ID is ${stepId})`,
+    );
   }
 }
 

@@ -12,7 +12,16 @@ export type { Schema } from './base/schema.js';
 export type { Chunk } from './base/values.js';
 export type { Call, Caller, CallOptions, InstanceInfo, ListOptions, StatefulClass, StoredClass } from './caller.js';
 export type { ClassOptions, MethodOptions } from './declare.js';
-export { AppError, CallError, ClusterError, NonRetryableError, RetryAfterError, StateError } from './errors.js';
+export {
+  AppError,
+  CallError,
+  ClusterError,
+  NonRetryableError,
+  RetryAfterError,
+  StateError,
+  StepInterrupted,
+} from './errors.js';
+export { type StepOptions, step, stepId } from './instances/steps.js';
 export { currentCallId, log } from './scope.js';
 export { Stateful } from './stateful.js';
 export { Stored, type TimerOptions, type TimerTarget } from './stored.js';

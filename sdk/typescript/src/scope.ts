@@ -6,8 +6,10 @@ import type { CallTimes } from './base/times.js';
 import { type Definition, titleOf } from './definition.js';
 import { NonRetryableError } from './errors.js';
 import type { SharedState } from './state/copy.js';
-import type { LoadedState } from './state/key-state.js';
-import type { Commit } from './wire/generated.js';
+import type { KeyState, LoadedState } from './state/key-state.js';
+import { maxStepStreamedBytes } from './state/limits.js';
+import type { StepGuard } from './state/step-guard.js';
+import type { Commit, LoadStepsResponse, MethodStep, PutStepResponse } from './wire/generated.js';
 
 /** FencedKey is a key with the fence of one stay at a worker. */
 export interface FencedKey {
@@ -38,8 +40,32 @@ export interface Task extends FencedKey {
   renewFence?(fence: number): Promise<number>;
   /** Only the calls of stored classes have it. */
   readonly store?: TaskStore | undefined;
-  /** Wraps each method and hook. */
-  enter?<T>(scope: Scope, fn: () => T): T;
+  /** Only calls have it. */
+  readonly steps?: StepStore;
+  /** Wraps each method, hook and function of a step. */
+  enter?<T>(scope: ChildCounter, fn: () => T): T;
+}
+
+/** ChildCounter numbers the child runs of a method, hook or step. The adapter for the published SDK replaces its members. */
+export interface ChildCounter {
+  takeChildIndex: () => number;
+  onEnd: () => void;
+}
+
+export const stepStatuses = { started: 1, done: 2, failed: 3 } as const;
+
+/** StepPage selects the stored steps after an earlier page, or none. */
+export interface StepPage {
+  readonly after?: number;
+  readonly onlyCheck?: boolean;
+}
+
+/** StepStore gives an attempt the stored steps of its call. Its requests are those of LoadSteps and PutStep. */
+export interface StepStore {
+  load(page: StepPage): Promise<LoadStepsResponse>;
+  put(step: MethodStep): Promise<PutStepResponse>;
+  /** Aborts the attempt's signal, after an answer has said that the attempt is over. */
+  cancelAttempt(): void;
 }
 
 /** TaskStore gives a call the stored state of its key. */
@@ -61,11 +87,12 @@ export function storeOf({ store }: Task, { title }: Definition): TaskStore {
 }
 
 /** Scope is one execution of a method or hook. Promises and timers that it starts inherit the scope, and can outlive it. */
-export class Scope {
+export class Scope implements ChildCounter {
   hasEnded = false;
   /** The attempt that gets the log lines. During close, it is the attempt that closes the instance, if any. */
   owner: Task | undefined;
-  /** The adapter for the published SDK replaces these two. */
+  /** The state of a stored class, except in a shared method. */
+  state: KeyState | undefined;
   takeChildIndex: () => number;
   onEnd: () => void = () => {};
 
@@ -95,12 +122,63 @@ export class Scope {
   }
 }
 
+/** StepScope is one execution of a step's function. Work that outlives the function counts as a part of the method. */
+export class StepScope implements ChildCounter {
+  hasEnded = false;
+  /** The JSON of the streamed chunks, and the size of a list with all of them. Chunks beyond the limit aren't kept. */
+  readonly chunks: string[] = [];
+  streamedBytes = 1;
+  /** The child runs of a step have their own range of indexes, so that a skipped step doesn't shift those of the method. */
+  readonly firstChildIndex: number;
+  takeChildIndex: () => number;
+  onEnd: () => void = () => {};
+
+  constructor(
+    readonly scope: Scope,
+    readonly name: string,
+    readonly id: string,
+    earlierChildren: number,
+    /** Only the steps of stored classes have it. */
+    readonly guard: StepGuard | undefined,
+  ) {
+    this.firstChildIndex = 2 ** 30 + (Number.parseInt(id.slice(0, 8), 16) % 2 ** 29);
+    let next = this.firstChildIndex + earlierChildren;
+    this.takeChildIndex = () => next++;
+  }
+
+  run<T>(fn: () => T): T {
+    const { task } = this.scope;
+    return storage.run(this, () => (task?.enter ? task.enter(this, fn) : fn()));
+  }
+
+  recordChunk(text: string, isJson: boolean): void {
+    const json = isJson ? text : JSON.stringify(text);
+    this.streamedBytes += Buffer.byteLength(json) + 1;
+    if (this.streamedBytes <= maxStepStreamedBytes) this.chunks.push(json);
+  }
+
+  /** end returns the number of the step's child runs, including the earlier ones. */
+  end(): number {
+    const children = this.takeChildIndex() - this.firstChildIndex;
+    this.hasEnded = true;
+    this.onEnd();
+    return children;
+  }
+}
+
 /** A string names a user's code that is neither a method nor a hook. A second storage would slow down each promise. */
-const storage = new AsyncLocalStorage<Scope | string>();
+const storage = new AsyncLocalStorage<Scope | StepScope | string>();
 
 export function currentScope(): Scope | undefined {
   const origin = storage.getStore();
+  if (origin instanceof StepScope) return origin.scope;
   return typeof origin === 'string' ? undefined : origin;
+}
+
+/** currentStep returns the step whose unfinished function the calling code is part of. */
+export function currentStep(): StepScope | undefined {
+  const origin = storage.getStore();
+  return origin instanceof StepScope && !origin.hasEnded ? origin : undefined;
 }
 
 /**
@@ -115,13 +193,13 @@ export function currentCallId(): string {
 
 /** withOrigin calls a user's code, and names it for currentOrigin. A current scope stays in effect. */
 export function withOrigin<T>(name: string, fn: () => T): T {
-  return storage.run(currentScope() ?? name, fn);
+  return storage.run(currentStep() ?? currentScope() ?? name, fn);
 }
 
 /** currentOrigin names the key or schema whose code has started the calling code, if there is one. */
 export function currentOrigin(): string | undefined {
-  const origin = storage.getStore();
-  return origin instanceof Scope ? titleOf(origin.definition, origin.key) : origin;
+  const scope = currentScope();
+  return scope ? titleOf(scope.definition, scope.key) : (storage.getStore() as string | undefined);
 }
 
 /** sharedScopeOf returns the current scope if it belongs to an unfinished shared method of the instance with this binding. */

@@ -1,7 +1,7 @@
 import type { Context } from './base/sdk-types.js';
 import { encodeChunk } from './base/values.js';
 import type { Method } from './definition.js';
-import { isLateWork, type Scope, sharedScopeOf, type Task } from './scope.js';
+import { currentStep, isLateWork, type Scope, sharedScopeOf, type Task } from './scope.js';
 import type { KeyState } from './state/key-state.js';
 
 /** Binding connects an instance to its key, and to the task that has the key's turn. Shared calls have only scopes. */
@@ -140,9 +140,16 @@ export async function withText<T>(task: Task, method: Method, attempt: () => Pro
 
 /** streamChunk sends an argument of `stream`. Without a task, it only checks the argument. */
 function streamChunk(task: Task | undefined, chunk: unknown): Promise<void> {
-  const text = task && texts.get(task);
-  const [encoded, isJson] = encodeChunk(chunk, (problem) => text?.method.warnOfChange(problem));
+  const [encoded, isJson] = encodeChunk(chunk, (problem) => task && texts.get(task)?.method.warnOfChange(problem));
   if (!task) return Promise.resolve();
+  const step = currentStep();
+  if (encoded && step?.scope.task === task) step.recordChunk(encoded, isJson);
+  return streamEncoded(task, encoded, isJson);
+}
+
+/** streamEncoded sends a result of encodeChunk. */
+export function streamEncoded(task: Task, encoded: string, isJson: boolean): Promise<void> {
+  const text = texts.get(task);
   if (!text) return task.stream(encoded, isJson); // a free run
   if (isJson) {
     sendHalf(task, text);

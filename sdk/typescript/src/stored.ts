@@ -12,7 +12,7 @@ import {
 import { encodeValue } from './base/values.js';
 import { encodeArgument } from './definition.js';
 import { NonRetryableError, StateError } from './errors.js';
-import { currentScope, isLateWork, type Scope, sharedScopeOf } from './scope.js';
+import { currentScope, currentStep, isLateWork, type Scope, sharedScopeOf } from './scope.js';
 import type { KeyState } from './state/key-state.js';
 import { bindingOf, Stateful } from './stateful.js';
 
@@ -53,9 +53,10 @@ export abstract class Stored<State extends object> extends Stateful {
   /**
    * The state of this key. Only methods can change it. Listeners and background work get a copy, which includes the
    * changes of the running method. A shared method, and work that has outlived its method, don't see these changes.
+   * The function of a step gets its own copy.
    */
   get state(): State {
-    if (this.#ownScope) return this.#keyState.value as State;
+    if (this.#ownScope) return (currentStep()?.guard ?? this.#keyState).value as State;
     const shared = sharedScopeOf(bindingOf(this))?.shared?.state;
     if (shared) return shared.value as State;
     return (isLateWork(this, this.key) ? this.#keyState.copy : this.#keyState.liveCopy) as State;
@@ -114,7 +115,7 @@ export abstract class Stored<State extends object> extends Stateful {
   /** The cursor that belongs to `state` now. A watcher that begins after it gets exactly the later events. */
   get cursor(): string {
     const shared = sharedScopeOf(bindingOf(this))?.shared?.state;
-    if (!shared) this.#requireMethod('read the cursor');
+    if (!shared) this.#requireMethodOrStep('read the cursor');
     const { cursor } = shared ?? this.#keyState.events;
     if (!cursor) throw new NonRetryableError('the task has no cursor: upgrade the nodes');
     return cursor;
@@ -140,6 +141,15 @@ export abstract class Stored<State extends object> extends Stateful {
   }
 
   #requireMethod(action: string): Scope {
+    const [scope, step] = [this.#requireMethodOrStep(action), currentStep()];
+    if (!step) return scope;
+    throw new StateError(
+      `the step ${show(step.name)} can't ${action}, because a later attempt would skip that; ` +
+        `return the value from the step, and ${action} in the method`,
+    );
+  }
+
+  #requireMethodOrStep(action: string): Scope {
     const scope = this.#ownScope;
     if (scope && !scope.isHook) return scope;
     if (sharedScopeOf(bindingOf(this))) {

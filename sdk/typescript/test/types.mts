@@ -1,5 +1,5 @@
 // The compiler checks this file; nothing runs it.
-import { App, type Call, currentUser, type InstanceInfo, Stateful, Stored } from 'limpet';
+import { App, type Call, currentUser, type InstanceInfo, Stateful, Stored, step, stepId } from 'limpet';
 import { z } from 'zod';
 
 type Same<A, B> = (<T>() => T extends A ? 1 : 2) extends <T>() => T extends B ? 1 : 2 ? true : false;
@@ -148,3 +148,13 @@ class Machine extends Stateful {
 const machine = app.stateful(Machine).key('k');
 expectType<'state' | 'timer' | 'destroy' | 'rollback' | 'publish' | 'cursor'>()('state' as keyof typeof machine);
 await app.stateful(Machine).createTicket('k', { user: 'ada', methods: ['publish'] });
+
+// A step returns the awaited result of its function, with null for undefined.
+expectType<number>()(await step('s', () => 1 + 1));
+expectType<{ id: string }>()(await step('s', async () => ({ id: stepId() }), { atMostOnce: true }));
+expectType<null>()(await step('s', async () => {}));
+expectType<string | null>()(await step('s', () => ['a'][0]));
+// @ts-expect-error: the work has already begun
+await step('s', Promise.resolve(1));
+// @ts-expect-error: steps have no such option
+await step('s', () => 1, { retries: 1 });

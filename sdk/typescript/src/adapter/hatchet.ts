@@ -17,7 +17,7 @@ import { parseAddresses, type Settings, type Tls } from '../base/settings.js';
 import type { Envelope } from '../base/values.js';
 import type { Parent, Request } from '../caller.js';
 import { guessError, messageOf, NonRetryableError } from '../errors.js';
-import type { Scope } from '../scope.js';
+import type { ChildCounter } from '../scope.js';
 import type { Assignment } from '../wire/assignment.js';
 import type { AssignedAction } from '../wire/generated.js';
 import type { Link, Offer, Registration } from '../wire/link.js';
@@ -145,8 +145,8 @@ function takeChildIndex(parent: Parents.ParentRunContext): number {
   return parent.childIndex - 1;
 }
 
-/** asParent calls a method or hook so that the SDK finds its task. The SDK and the scope number their children together. */
-export function asParent<T>({ action, signal }: Assignment, scope: Scope, workerId: string, fn: () => T): T {
+/** asParent calls a method, hook or step so that the SDK finds its task. The SDK and the scope number their children together. */
+export function asParent<T>({ action, signal }: Assignment, scope: ChildCounter, workerId: string, fn: () => T): T {
   const ids = { parentId: action.workflowRunId, parentTaskRunExternalId: action.taskRunExternalId };
   const fields = { ...ids, desiredWorkerId: workerId, signal, childIndex: scope.takeChildIndex() };
   return parents.runWithContext(fields, () => {

@@ -18,7 +18,7 @@ import {
 } from '../caller.js';
 import { type Definition, decodeChunk } from '../definition.js';
 import { CallError, CircleError, ClusterError, guessError, messageOf, readMarkedError } from '../errors.js';
-import { currentScope } from '../scope.js';
+import { currentScope, currentStep } from '../scope.js';
 import type { Fields } from '../state/json.js';
 import type { TicketRequest } from '../tickets.js';
 import type { ItemSink, WatchRequest } from '../watch.js';
@@ -171,6 +171,7 @@ export class ClusterBackend implements Backend {
   #start(request: Request, isAwaited: boolean): Promise<Started> {
     const { definition, method, key, input } = request;
     const parent = currentParent();
+    const childIndex = parent?.takeChildIndex();
     // The ID is in the metadata and not in a header, because an agent gives each try a header of its own.
     const metadata = { 'limpet.request_id': randomUUID(), ...traceMetadata(), ...request.metadata };
     const encoded = encodeRequest('TriggerWorkflow', {
@@ -179,8 +180,8 @@ export class ClusterBackend implements Backend {
       additionalMetadata: JSON.stringify(metadata),
       parentId: parent?.runId,
       parentTaskRunExternalId: parent?.taskRunId,
-      childIndex: parent?.takeChildIndex(),
-      childKey: parent && (parent.isHook ? randomUUID() : nextChildKey(parent.execution, request)),
+      childIndex,
+      childKey: parent && (parent.isHook ? randomUUID() : nextChildKey(parent.execution, request, childIndex)),
     });
     const line = `${definition.name}/${key}`;
     const waitsSince = !method.shared && this.#lines.isBusy(line) ? performance.now() : undefined;
@@ -344,14 +345,15 @@ function currentAttempt(): Attempt | undefined {
 function currentParent(): Parent | undefined {
   const [scope, attempt] = [currentScope(), currentAttempt()];
   if (!scope) return adapterIfUsed()?.currentParent();
+  const execution = currentStep() ?? scope;
   return (
     attempt && {
       runId: attempt.runId,
       taskRunId: attempt.action.taskRunExternalId,
-      execution: scope,
+      execution,
       isHook: scope.isHook,
       signal: scope.isHook ? undefined : attempt.signal, // a load goes on after its call has ended
-      takeChildIndex: () => scope.takeChildIndex(),
+      takeChildIndex: () => execution.takeChildIndex(),
     }
   );
 }

@@ -14,10 +14,11 @@ import { codes, describeTooLarge, markError, NonRetryableError } from '../errors
 import { describeFailure } from '../instances/failure.js';
 import type { Instances } from '../instances/instances.js';
 import { freeRetries } from '../instances/leftovers.js';
-import { outsideOfScopes, type Scope, type Task, type TaskStore } from '../scope.js';
+import { type ChildCounter, outsideOfScopes, type StepStore, type Task, type TaskStore } from '../scope.js';
 import { Assignment } from '../wire/assignment.js';
 import type { AssignedAction } from '../wire/generated.js';
 import { actionTypes, type Link, reportTypes } from '../wire/link.js';
+import { ClusterStepStore } from './step-store.js';
 import { workflowName } from './workflows.js';
 
 /** `stream` waits for the cluster after this much text. Each chunk counts as at least a thousandth of it. */
@@ -63,11 +64,16 @@ export class Attempt implements Task {
     return this.assignment.times;
   }
 
+  get steps(): StepStore {
+    const takeBack = () => this.executor.takeBack(this, 'the cluster has taken this attempt back');
+    return new ClusterStepStore(this.executor.link.nodes, this.action, this.signal, takeBack);
+  }
+
   log(level: string, line: string): void {
     this.executor.link.storeLine(this.action, level, line);
   }
 
-  enter<T>(scope: Scope, fn: () => T): T {
+  enter<T>(scope: ChildCounter, fn: () => T): T {
     const sdk = adapterIfUsed();
     return sdk ? sdk.asParent(this.assignment, scope, this.executor.link.workerId, fn) : fn();
   }
@@ -137,9 +143,9 @@ export class Executor {
   receive(action: AssignedAction): void {
     const earlier = this.#latest.get(action.taskRunExternalId);
     const isCancellation = action.actionType === actionTypes.cancel;
-    if (earlier && !isCancellation) this.#takeBack(earlier, 'the cluster has sent another attempt');
+    if (earlier && !isCancellation) this.takeBack(earlier, 'the cluster has sent another attempt');
     else if (earlier && earlier.action.retryCount <= action.retryCount) {
-      this.#takeBack(earlier, 'the cluster has taken it back');
+      this.takeBack(earlier, 'the cluster has taken it back');
     }
     const handler = this.handlers.get(action.actionId.toLowerCase());
     const isOfClass = handler !== undefined || earlier !== undefined;
@@ -159,7 +165,7 @@ export class Executor {
       for (const attempt of running) {
         const id = attempt.action.taskRunExternalId;
         const isStillRunning = this.#latest.get(id) === attempt;
-        if (isStillRunning && stale.has(id)) this.#takeBack(attempt, 'the cluster has taken this attempt back');
+        if (isStillRunning && stale.has(id)) this.takeBack(attempt, 'the cluster has taken this attempt back');
       }
     } catch {
       // The next check asks again.
@@ -175,11 +181,12 @@ export class Executor {
       const hasKey = attempt.handler.instances === instances && attempt.key === newer.key;
       // Closing the instance interrupts its shared calls.
       if (!hasKey || attempt.handler.method?.shared) continue;
-      if (attempt.fence <= fence) this.#takeBack(attempt, 'its key has returned with a higher fence');
+      if (attempt.fence <= fence) this.takeBack(attempt, 'its key has returned with a higher fence');
     }
   }
 
-  #takeBack(attempt: Attempt, reason: string): void {
+  /** takeBack cancels an attempt that the cluster no longer counts. */
+  takeBack(attempt: Attempt, reason: string): void {
     const { handler, key, runId, signal } = attempt;
     if (signal.aborted) return;
     const name = workflowName(handler.space, handler.method);

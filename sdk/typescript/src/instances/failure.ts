@@ -8,6 +8,7 @@ import {
   RetryAfterError,
   reasonOf,
   StateError,
+  StepInterrupted,
 } from '../errors.js';
 
 /** Failure is what an error of a method means for its call. */
@@ -19,7 +20,7 @@ export interface Failure {
 }
 
 export function describeFailure(error: unknown): Failure {
-  if (error instanceof AppError || error instanceof StateError) {
+  if (error instanceof AppError || error instanceof StateError || error instanceof StepInterrupted) {
     return { code: error.code, reason: error.message, isFinal: true };
   }
   if (error instanceof BadArgumentError) return { code: codes.badArgument, reason: error.message, isFinal: true };

@@ -150,6 +150,7 @@ export class Hooks {
     entry.task = code === 'close' ? undefined : task;
     const scope = new Scope(this.definition, entry.key, entry.task, isHook);
     scope.owner = task;
+    scope.state = entry.state;
     entry.scope = scope;
     if (!isHook) task?.times?.begin('method');
     else if (code === 'load') task?.times?.begin('load');

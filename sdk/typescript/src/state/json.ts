@@ -1,6 +1,6 @@
 import { types } from 'node:util';
 import { isObject, show } from '../base/options.js';
-import { bytesKey, Digits, decodeJson, encodeBase64, parseJson } from '../base/values.js';
+import { bytesKey, Digits, decodeJson, encodeBase64, type OnDigits, parseJson } from '../base/values.js';
 
 // The JSON of stored state. Unlike an argument, a value must return exactly as it was, so toJSON doesn't count.
 
@@ -18,7 +18,12 @@ export function encodeState(state: unknown, encode: (name: string, value: unknow
 
 /** encodeField is like encodeState, for one field. If the field is a list, its first `skippedItems` are left out. */
 export function encodeField(field: string, fieldValue: unknown, skippedItems = 0): string {
-  const path: (string | number)[] = ['state', field];
+  return encodeExactly(`state.${field}`, fieldValue, skippedItems);
+}
+
+/** encodeExactly is like encodeField, for any value. `root` begins the paths in errors. */
+export function encodeExactly(root: string, rootValue: unknown, skippedItems = 0): string {
+  const path: (string | number)[] = [root];
   const parents: object[] = [];
   const refuse = (problem: string) => new TypeError(`${path.join('.')} ${problem}`);
   const encodeText = (text: string) => {
@@ -50,7 +55,7 @@ export function encodeField(field: string, fieldValue: unknown, skippedItems = 0
     if (!isPlainArray(value)) throw refuse('is an array with further properties, which would be lost');
     return `[${items}]`;
   };
-  return encode(fieldValue, skippedItems);
+  return encode(rootValue, skippedItems);
 }
 
 /** namesOf returns the names of the members that are stored. It throws if the object itself would change. */
@@ -87,9 +92,14 @@ function encodeNumber(value: number): string {
 
 /** decodeField returns a new value, with Digits for each whole number that JavaScript can't calculate with. */
 export function decodeField(name: string, json: string): unknown {
+  return decodeExactly(`state.${name}`, json, (digits) => digits);
+}
+
+/** decodeExactly reverses encodeExactly. Without `onDigits`, it throws for a whole number that JavaScript would round. */
+export function decodeExactly(root: string, json: string, onDigits?: OnDigits): unknown {
   if (!json.includes(bytesKey) && !/\d{16}/.test(json)) return JSON.parse(json);
   const parsed = parseJson(json, (digits) => Number.isSafeInteger(Number(digits)));
-  return decodeJson(parsed, `state.${name}`, { onDigits: (digits) => digits });
+  return decodeJson(parsed, root, { onDigits });
 }
 
 export function decodeState(fields: Fields, decode = decodeField): Record<string, unknown> {

@@ -109,6 +109,8 @@ export class KeyState {
   readonly events = new CallEvents();
   /** Resolves when the cluster has applied or ignored the latest commit. */
   reported: Promise<void> = Promise.resolve();
+  /** Counts how often methods and hooks have read or replaced the state. */
+  uses = 0;
   #committed: Snapshot;
   #pending: Snapshot | undefined;
   /** Set from a call of destroy until its outcome is known. */
@@ -144,12 +146,14 @@ export class KeyState {
 
   /** The state for methods and hooks. Using it throws a StateError if a method has taken another key's data. */
   get value(): object {
+    this.uses++;
     this.#isLiveCopyCurrent = false;
     if (this.#owner.isInMethod && isContainer(this.#value)) this.#value = this.#owner.scan(this.#value);
     return this.#value;
   }
 
   set value(value: object) {
+    this.uses++;
     this.#isLiveCopyCurrent = false;
     this.#value = isContainer(value) ? this.#owner.admitState(value) : value;
   }
@@ -184,6 +188,28 @@ export class KeyState {
     // A changed copy stays, so that the end of the call finds the change.
     if (findChangedFields(seen, shown.seen).length === 0 || this.#liveCopy?.findChange()) return;
     this.#liveCopy = new StateCopy(this.type, { seen, unreadable: shown.unreadable });
+  }
+
+  /** encodeNow returns the fields with the running method's changes, or undefined if they can't be stored at the moment. */
+  encodeNow(): Fields | undefined {
+    try {
+      this.#owner.followOriginals();
+      return this.#cache.encode(this.#value);
+    } catch {
+      return undefined; // the method can still repair the value, and otherwise fails
+    }
+  }
+
+  /** findChangeSince returns the path of a field that differs from a result of encodeNow. */
+  findChangeSince(before: Fields): string | undefined {
+    this.#owner.followOriginals();
+    return this.type.findChange(this.#value, before, this.#cache);
+  }
+
+  /** copyForStep returns a new copy of the result of encodeNow. */
+  copyForStep(): StateCopy | undefined {
+    const seen = this.encodeNow();
+    return seen && new StateCopy(this.type, { seen, unreadable: (this.#cleared ?? this.#latest).unreadable });
   }
 
   /** beginCall prepares the state for a method of the instance. Stray changes must have been discarded. */
@@ -268,6 +294,7 @@ export class KeyState {
   }
 
   destroy(): void {
+    this.uses++;
     this.#cleared = { ...this.#read({ version: '', stored: new Map() }), isExact: true };
     this.#value = this.#cleared.objects.root;
     this.timers.clear();

@@ -2,6 +2,9 @@ import type { Fields } from './json.js';
 
 export const maxKeyBytes = 1 << 20;
 export const maxFields = 1000;
+export const maxSteps = 10_000;
+export const maxStepValueBytes = 1 << 20;
+export const maxStepStreamedBytes = 2 << 20;
 const nearlyFull = 0.8;
 
 export function sizeOf(fields: Iterable<readonly [string, string]>): number {

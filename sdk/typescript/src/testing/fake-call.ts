@@ -41,9 +41,10 @@ export class FakeCall implements Call<unknown> {
     return this.#outcome instanceof CallError ? this.#outcome.status : this.#outcome && 'COMPLETED';
   }
 
-  /** True if the call has failed by an ordinary error, which allows a retry. */
+  /** True if the call has failed, and the next attempt of the calling method starts it again. */
   get canStartAgain(): boolean {
-    if (!(this.#outcome instanceof CallError)) return false;
+    if (!(this.#outcome instanceof CallError) || this.#outcome.status !== 'FAILED') return false;
+    if (!this.request.method.atMostOnce) return true;
     return this.#outcome.code === codes.crash && !describeFailure(this.#outcome.cause).isFinal;
   }
 

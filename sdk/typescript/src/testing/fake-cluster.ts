@@ -3,7 +3,17 @@ import { setImmediate as yieldToLoop } from 'node:timers/promises';
 import { isDeepStrictEqual } from 'node:util';
 import { App } from '../app.js';
 import { KeyQueue } from '../base/key-queue.js';
-import { aDelay, anObject, checkOptions, invalid, show, toMilliseconds } from '../base/options.js';
+import {
+  aBoolean,
+  aDelay,
+  anObject,
+  aWholeNumber,
+  checkOptions,
+  invalid,
+  isText,
+  show,
+  toMilliseconds,
+} from '../base/options.js';
 import type { Context } from '../base/sdk-types.js';
 import { decodeValue, type Envelope } from '../base/values.js';
 import {
@@ -17,12 +27,14 @@ import {
   nextChildKey,
   type StatefulClass,
   type StoredClass,
+  sortMembers,
 } from '../caller.js';
 import type { Definition, Method } from '../definition.js';
 import { CallError, ClusterError, codes } from '../errors.js';
 import { describeFailure } from '../instances/failure.js';
-import { currentScope } from '../scope.js';
+import { currentScope, currentStep } from '../scope.js';
 import { encodeState } from '../state/json.js';
+import { maxSteps } from '../state/limits.js';
 import { checkNames } from '../state/state-type.js';
 import type { Stateful } from '../stateful.js';
 import type { Stored } from '../stored.js';
@@ -30,6 +42,7 @@ import { aUser, type TicketRequest } from '../tickets.js';
 import type { Commit } from '../wire/generated.js';
 import { FakeCall, type FakeRequest } from './fake-call.js';
 import { type FakeBinding, FakeSpace, keyLeft } from './fake-space.js';
+import { FakeSteps } from './fake-steps.js';
 import { FakeStore, hasData, type StoredTimer } from './fake-store.js';
 
 /** FakeTimer is a timer whose call hasn't completed. */
@@ -63,12 +76,13 @@ export class FakeCluster {
   readonly errors: string[] = [];
 
   readonly #calls = new Map<string, FakeCall>();
-  /** The calls with the option atMostOnce that methods have made, by the caller's run and the child key. */
+  /** The calls that methods have made, by the caller's run and the child key. */
   readonly #children = new Map<string, FakeCall>();
   readonly #queue = new KeyQueue();
   readonly #previousBackend: Backend | undefined;
   readonly #context: Context<unknown> | undefined;
   readonly #store = new FakeStore();
+  readonly #steps = new FakeSteps(() => this.killWorker());
   /** The unfinished calls of timers, and of shared methods. */
   readonly #timerCalls = new Set<FakeCall>();
   readonly #sharedCalls = new Set<FakeCall>();
@@ -213,6 +227,20 @@ export class FakeCluster {
     this.#noteChange();
   }
 
+  /**
+   * Kills the worker once, when the outcome of a step has been stored, and before `step` returns. With `stored: false`, it
+   * dies after the step's function, and the outcome is lost. `count: 2` chooses the second step with this name in a call.
+   * Without a name, it is the next step whose function runs. The call then starts again, as after `killWorker`.
+   */
+  killWorkerAfterStep(name?: string, options: { count?: number | undefined; stored?: boolean | undefined } = {}): void {
+    const where = 'killWorkerAfterStep';
+    if (name !== undefined && !isText(name, 256)) throw invalid(where, 'name', name, 'the name of a step');
+    checkOptions(where, options, { count: aWholeNumber(1, maxSteps), stored: aBoolean });
+    const { count = 1, stored = true } = options;
+    if (name === undefined && count !== 1) throw invalid(where, 'count', count, '1 without the name of a step');
+    this.#steps.plannedKill = { name, count, stored };
+  }
+
   /** Kills the worker after a call, and executes the same run again, as if the worker had died before answering. */
   async repeat<Result>(call: Call<Result>): Promise<Result> {
     const first = this.#calls.get(call?.runId);
@@ -250,8 +278,8 @@ export class FakeCluster {
 
   #callsWith(fields: Pick<FakeRequest, 'user'>): Pick<Backend, 'start' | 'call' | 'attach'> {
     return {
-      start: async (request) => this.#startOnce({ ...request, ...fields }),
-      call: (request) => this.#startOnce({ ...request, ...fields }).result(),
+      start: async (request) => this.#startOrFindChild({ ...request, ...fields }),
+      call: (request) => this.#startOrFindChild({ ...request, ...fields }).result(),
       attach: async (runId, address) => this.#find(runId, address),
     };
   }
@@ -265,17 +293,19 @@ export class FakeCluster {
     if (earlier && !isDeepStrictEqual(earlier.request.input, request.input)) {
       throw new ClusterError(`an earlier call with the idempotencyKey ${show(idempotencyKey)} had another input`, 409);
     }
-    return earlier ?? this.#startOrFindChild(request);
+    return earlier ?? this.#start(new FakeCall(request));
   }
 
-  /** startOrFindChild starts a call. With the option atMostOnce, a method's next attempt gets its earlier call. */
+  /** startOrFindChild starts a call. A method's next attempt gets its earlier call, whatever order the argument's members have. */
   #startOrFindChild(request: FakeRequest): FakeCall {
     const scope = currentScope();
     const isInMethod = scope !== undefined && !scope.isHook && !scope.hasEnded;
-    if (!isInMethod || !request.method.atMostOnce) return this.#start(new FakeCall(request));
-    const name = `${scope.task?.runId}/${nextChildKey(scope, request)}`;
+    if (!isInMethod) return this.#startOnce(request);
+    const execution = currentStep() ?? scope;
+    const sorted = { ...request, input: sortMembers(request.input) };
+    const name = `${scope.task?.runId}/${nextChildKey(execution, sorted, execution.takeChildIndex())}`;
     const earlier = this.#children.get(name);
-    const call = earlier && !earlier.canStartAgain ? earlier : this.#start(new FakeCall(request));
+    const call = earlier && !earlier.canStartAgain ? earlier : this.#startOnce(request);
     this.#children.set(name, call);
     return call;
   }
@@ -459,6 +489,7 @@ export class FakeCluster {
         interrupt,
         renewFence,
         store,
+        steps: this.#steps.storeFor(callId ?? runId),
         context: this.#context,
       };
       instances.call(method, { input }, task).then(complete).catch(reject);

@@ -2,7 +2,7 @@ import { type Connection, RpcError, type Stream, StreamEndedError } from './conn
 import type { Status, StreamedAnswer, StreamedCall } from './generated.js';
 import { decode, type Init } from './protobuf.js';
 
-export const kinds = { trigger: 1, triggerAndWait: 2, report: 3, text: 5, commit: 6 } as const;
+export const kinds = { trigger: 1, triggerAndWait: 2, report: 3, text: 5, commit: 6, step: 7 } as const;
 export type Kind = (typeof kinds)[keyof typeof kinds];
 
 // The limits of a node.

@@ -46,6 +46,53 @@ async function waitForFile(key, name, signal) {
 // Python's bytes arrive as a string if they are UTF-8.
 const bytesOf = (data) => Buffer.from(typeof data === 'string' || data instanceof Uint8Array ? data : undefined);
 
+/** execute executes a step that all classes have for the scenarios of `limpet.step`, or else one of the class's `own`. */
+async function execute(instance, own, { do: action, text, call, steps = [] }, result) {
+  const { key } = instance;
+  const put = (values) => {
+    result.values = [...(result.values ?? []), ...values];
+  };
+  const executeAll = async (all) => {
+    const inner = { values: [] };
+    for (const one of all) await execute(instance, own, one, inner);
+    return inner;
+  };
+  const attempt = async () => {
+    const { signal } = instance;
+    try {
+      return (await executeAll(steps)).values;
+    } catch (error) {
+      signal.throwIfAborted();
+      if (error instanceof limpet.StepInterrupted) return [`interrupted ${error.stepName} ${error.stepId}`];
+      return [error instanceof limpet.AppError ? `refused ${error.code} ${error.message}` : `error ${error.message}`];
+    }
+  };
+  switch (action) {
+    case 'step':
+    case 'step-once':
+      return put((await limpet.step(text, () => executeAll(steps), { atMostOnce: action === 'step-once' })).values);
+    case 'draw': {
+      note(key, text);
+      const events = readFileSync(fileOf(key, 'events'), 'utf8').split('\n');
+      return put([text + events.filter((event) => event === text).length]);
+    }
+    case 'big':
+      return put(['x'.repeat(Number(text))]);
+    case 'read':
+      return put(instance.state.lines);
+    case 'step-id':
+      return note(key, `id=${limpet.stepId()}`);
+    case 'try':
+      return put(await attempt());
+    case 'together':
+      return put((await Promise.all(steps.map((one) => executeAll([one])))).flatMap(({ values }) => values));
+    case 'detach':
+      return void Promise.allSettled([attempt()]).then(() => writeFileSync(fileOf(key, text), ''));
+    default:
+      return own[action](text, call, result);
+  }
+}
+
 class Probe extends limpet.Stateful {
   lines = [];
 
@@ -78,7 +125,7 @@ class Probe extends limpet.Stateful {
 
   async run(steps) {
     const result = { lines: this.lines, fence: String(this.fence), inner: [], ...versionOf(this) };
-    for (const step of steps) await this.#steps[step.do](step.text, step.call, result);
+    for (const step of steps) await execute(this, this.#steps, step, result);
     return result;
   }
   saved(steps) {
@@ -198,7 +245,7 @@ class StoredProbe extends (limpet.Stored ?? Object) {
 
   async run(steps) {
     const result = {};
-    for (const step of steps) await this.#steps[step.do](step.text, step.call, result);
+    for (const step of steps) await execute(this, this.#steps, step, result);
     return { lines: this.state.lines, ...result, ...versionOf(this) };
   }
   retried(steps) {
@@ -405,6 +452,7 @@ const fakeOperations = {
   },
   stop: () => cluster.stop(),
   kill: () => cluster.killWorker(),
+  kill_after_step: ({ name, count, stored }) => cluster.killWorkerAfterStep(name || undefined, { count, stored }),
   repeat: async (request) => cluster.repeat(await methodOf(request).start(request.argument)),
   release: (request) => cluster.release(...keyOf(request)),
   call_as: (request) => cluster.asUser(request.user, ...keyOf(request))[request.method](request.argument),

@@ -1,0 +1,184 @@
+// The cases of steps that only TypeScript has. tests/contract/test_steps.py has those of all languages.
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import { setImmediate as tick } from 'node:timers/promises';
+import { AppError, CallError, RetryAfterError, StateError, StepInterrupted, step, stepId } from 'limpet';
+import { fail, type Loose, scripted } from './scripted.mjs';
+import { Gate, textsOf } from './support.mjs';
+
+const atMostOnce = true;
+
+test('each attempt gets an equal copy of the result', async () => {
+  const { cluster, run } = scripted({});
+  const original = { text: 'a', absent: undefined, zero: -0, large: 2 ** 60, bytes: Buffer.from('b'), list: [null] };
+  const results: unknown[] = [];
+  let runs = 0;
+  cluster.killWorkerAfterStep('nothing');
+  await run('k', async () => {
+    results.push(await step('value', () => ++runs && original));
+    assert.equal(await step('nothing', () => void runs++), null);
+  });
+  const { absent: _, ...expected } = original;
+  assert.deepEqual(results, [expected, expected]);
+  assert.equal(runs, 2);
+});
+
+test('a result that stored state would refuse fails at once, with its path', async () => {
+  const { run } = scripted({});
+  for (const at of [new Date(), new Map(), Number.NaN, 1n, () => {}, [undefined], '\ud800']) {
+    const storing = run('k', () => step('s', () => ({ response: { at } })));
+    await assert.rejects(storing, { code: 'limpet.bad_state', reason: /result\.response\.at/ });
+  }
+});
+
+test('bad arguments run no function', async () => {
+  const { cluster, run } = scripted({});
+  const cases = [
+    ['', fail],
+    ['é'.repeat(129), fail],
+    ['s', Promise.resolve()],
+    ['s', fail, { retries: 1 }],
+  ];
+  await run('k', async () => {
+    for (const args of cases) await assert.rejects((step as Loose)(...args), TypeError);
+  });
+  assert.throws(() => cluster.killWorkerAfterStep('s', { count: 0 }), TypeError);
+  assert.throws(() => cluster.killWorkerAfterStep(undefined, { count: 2 }), TypeError);
+});
+
+/** rebuilt returns the value that a later attempt catches, after a step has thrown the given one. */
+async function rebuilt(thrown: unknown): Promise<Loose> {
+  const { cluster, run } = scripted({});
+  const caught: unknown[] = [];
+  cluster.killWorkerAfterStep('end');
+  await run('k', async () => {
+    await step('s', () => Promise.reject(thrown), { atMostOnce }).catch((error) => caught.push(error));
+    await step('end', () => {});
+  });
+  assert.equal(caught.length, 2);
+  assert.equal(caught[0], thrown);
+  return caught[1];
+}
+
+test('a stored error keeps its class and its members', async () => {
+  for (const error of [
+    new AppError('declined', 'no money'),
+    new StateError('too large', 'limpet.state_limit'),
+    new RetryAfterError('later', { after: '3s' }),
+    new CallError('run', 'FAILED', 'why', 'sold_out'),
+    new StepInterrupted('pay', 'id'),
+    Object.assign(new RangeError('far', { cause: new TypeError('inner') }), { code: 'E_FAR', body: { at: [1] } }),
+    new AggregateError([new SyntaxError('a')], 'all'),
+    'text',
+    { status: 2 },
+  ]) {
+    assert.deepEqual(await rebuilt(error), error);
+  }
+  const timeout = await rebuilt(new DOMException('slow', 'TimeoutError'));
+  assert.ok(timeout instanceof DOMException);
+  assert.deepEqual([timeout.name, timeout.message, timeout.code], ['TimeoutError', 'slow', DOMException.TIMEOUT_ERR]);
+});
+
+test('an error of an unknown class keeps its base, and loses only the members that cannot be stored', async () => {
+  class Declined extends AppError {
+    self = this;
+    huge = 'x'.repeat(2 << 20);
+    status = 402;
+  }
+  const original = new Declined('declined', 'no money');
+  original.cause = original;
+  const error = await rebuilt(original);
+  assert.ok(error instanceof AppError);
+  assert.equal(error.constructor.name, 'Declined');
+  assert.deepEqual({ ...error }, { name: 'AppError', code: 'declined', status: 402 });
+});
+
+test('a step that has lost its outcome names itself', async () => {
+  const { cluster, run } = scripted({});
+  const ids: string[] = [];
+  cluster.killWorkerAfterStep(undefined, { stored: false });
+  const paying = run('k', () => step('pay', () => ids.push(stepId()), { atMostOnce }));
+  const error = await paying.catch((failure) => failure);
+  assert.equal(error.code, 'limpet.step_interrupted');
+  assert.deepEqual([error.cause.stepName, [error.cause.stepId]], ['pay', ids]);
+});
+
+test('a character that two chunks share is streamed again', async () => {
+  const { cluster, carts, register } = scripted({});
+  cluster.killWorkerAfterStep();
+  const action = register((self) => step('s', () => ['a\ud83d', '\ude00', '",]'].forEach(self.stream, self)));
+  const texts = ['a', '😀', '",]'];
+  assert.deepEqual(await textsOf(await carts.key('k').run.start(action)), [...texts, '<restart>', ...texts]);
+});
+
+test('a change of the state in a step is found', async () => {
+  const { run, read } = scripted({ lines: [] });
+  const later = (change: () => unknown) => () => tick().then(change);
+  const beside = (fn: () => unknown) => Promise.all([step('other', () => tick()), step('s', fn)]);
+  const actions: ((self: Loose, lines: string[]) => unknown)[] = [
+    (self) => step('s', () => self.state.lines.push('a')),
+    (self) => beside(later(() => self.state.lines.push('a'))),
+    (_, lines) =>
+      step(
+        's',
+        later(() => lines.push('a')),
+      ),
+    (_, lines) => beside(() => lines.push('a')),
+  ];
+  for (const action of actions) {
+    const changing = run('k', (self) => action(self, self.state.lines));
+    await assert.rejects(changing, { code: 'limpet.bad_state', reason: /state\.lines/ });
+  }
+  assert.equal(await read('k'), undefined);
+});
+
+test('a method can change the state while its steps run', async () => {
+  const { run, read } = scripted({ lines: [] });
+  await run('k', async (self) => {
+    const slow = step('slow', () => tick(self.state.lines.length));
+    await null;
+    self.state.lines.push('beside');
+    await slow;
+    const { lines } = self.state;
+    const branch = async (name: string, count: number) => {
+      for (let i = 0; i < count; i++) lines.push(await step(name, () => tick(name)));
+    };
+    await Promise.all([branch('a', 1), branch('b', 2)]);
+    assert.equal(await step('read', () => self.cursor && self.state.lines.length), 4);
+  });
+  assert.deepEqual((await read('k')).lines, ['beside', 'a', 'b', 'b']);
+});
+
+test('a step that nobody awaits stores nothing after its method, and leaves no unhandled rejection', async () => {
+  const { carts, register } = scripted({});
+  const [began, gate] = [new Gate(), new Gate()];
+  let attempts = 0;
+  const action = register(async () => {
+    if (++attempts === 2) {
+      gate.open();
+      await tick();
+      return step('s', () => 'second');
+    }
+    void step('s', () => {
+      began.open();
+      return gate.opened.then(() => 'first');
+    });
+    await began.opened;
+    return fail();
+  });
+  assert.equal(await carts.key('k').retried(action), 'second');
+});
+
+test('a step that runs again finds its calls, also after a call with an idempotency key', async () => {
+  const { cluster, carts, register, run, read } = scripted({ count: 0 });
+  const add = register((self) => ++self.state.count);
+  cluster.killWorkerAfterStep('s', { stored: false });
+  await run('k', async () => {
+    await step('s', async () => {
+      await carts.key('other', { idempotencyKey: 'a' }).run(add);
+      await carts.key('other').run(add);
+    });
+    await carts.key('other').run(add);
+  });
+  assert.deepEqual(await read('other'), { count: 3 });
+});
