@@ -58,6 +58,16 @@ class Desk(limpet.Stateful):
             raise OSError("first attempt")
         return lines
 
+    @limpet.method(retries=1)
+    async def run_children(self) -> list[list[str]]:
+        async def run_child() -> list[str]:
+            return list((await workflows(app.hatchet)[0].aio_run({"key": self.key}))["lines"])
+
+        seen = [await run_child(), await limpet.step("child", run_child), await run_child()]
+        if self.context.attempt_number == 1:
+            raise OSError("first attempt")
+        return seen
+
     async def add_now_and_later(self, line: str) -> None:
         async def later() -> None:
             await wait_for_file(f"{self.key}.later")

@@ -87,6 +87,10 @@ class TestOneWorker:
         assert await Desk.key("nested").passOn("method") == ["load", "method"]
         assert await Notes.key("nested").add("end") == ["load", "method", "end"]
 
+    async def test_child_run_of_a_skipped_step_shifts_no_later_child(self) -> None:
+        assert [len(lines) for lines in await Desk.key("children").run_children()] == [2, 3, 4]
+        assert len(await Notes.key("children").add("end")) == 5
+
     async def test_ordinary_and_durable_tasks_call_a_class(self) -> None:
         ordinary, durable = service.workflows(app.hatchet)
         assert await ordinary.aio_run({"key": "tasks"}) == {"lines": ["from the lifespan"]}
