@@ -373,10 +373,12 @@ def test_steps_are_shown_and_stay_for_a_retry_by_an_operator(bed, one_caller, ke
 
 
 @slow
-@needs_nodes
-def test_unrecorded_call_keeps_its_values_only_until_it_ends(bed, language, one_caller):
-    key = bed.key_of(unique_class("storedunrecorded"))
-    with bed.worker(language, key.cls):
-        run = one_caller.ask("start", key.request("retried", durable("a", draw("secret")), FAIL_ONCE))
-        assert result_values(one_caller, run) == ["secret1"]
-    assert "secret" not in bed.cluster.run("run", "get", run, "-o", "json")
+def test_history_drops_the_values_of_an_unrecorded_call(new_bed, language):
+    with new_bed() as bed, bed.worker(language, "stored-unrecorded"):
+        bed.cluster.run("settings", "set", "memory-runs=100")  # older runs then move to the history after 15 s
+        key, caller = bed.key_of("stored-unrecorded"), bed.caller(language)
+        run = caller.ask("start", key.request("retried", durable("ask-the-model", draw("secret")), FAIL_ONCE))
+        assert result_values(caller, run) == ["secret1"]
+        caller.ask("many", calls=[key.request("run")] * 100)
+        wait_until(lambda: "secret" not in bed.cluster.run("run", "get", run, "-o", "json"), "the values were dropped")
+        assert "ask-the-model" in bed.cluster.run("run", "get", run)
