@@ -42,7 +42,7 @@ const (
 	// [RunError.HasCompleted].
 	CodeNotRecorded = taskerror.NotRecorded
 	// CodeStepInterrupted means that the method has returned a [StepInterruptedError].
-	CodeStepInterrupted = taskerror.OwnPrefix + "step_interrupted"
+	CodeStepInterrupted = taskerror.StepInterrupted
 	// CodeCrash stands for all other errors.
 	CodeCrash = taskerror.Crash
 )

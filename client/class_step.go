@@ -90,6 +90,8 @@ func StepID(ctx context.Context) (string, error) {
 type stepFunc func(context.Context) (reflect.Value, error)
 
 // takeStep returns the stored JSON of a step's result, and calls fn if the step has no outcome.
+//
+//nolint:contextcheck // requests use the context of the method; see class_step_store.go
 func takeStep(ctx context.Context, name string, options stepOptions, fn stepFunc) (string, error) {
 	steps, err := stepsOf(ctx, name)
 	if err != nil {
@@ -139,6 +141,8 @@ func stepsOf(ctx context.Context, name string) (*methodSteps, error) {
 }
 
 // resolve returns the outcome of a reserved step.
+//
+//nolint:contextcheck // requests use the context of the method; see class_step_store.go
 func (s *methodSteps) resolve(ctx context.Context, step *methodStep, options stepOptions, fn stepFunc) (string, error) {
 	stored, err := s.find(step)
 	switch {
@@ -163,6 +167,9 @@ func (s *methodSteps) resolve(ctx context.Context, step *methodStep, options ste
 	return s.useOutcome(step, stored)
 }
 
+// runAndStore calls the function of a step. It stores a result, and also an error if the step runs at most once.
+//
+//nolint:contextcheck // requests use the context of the method; see class_step_store.go
 func (s *methodSteps) runAndStore(ctx context.Context, step *methodStep, options stepOptions, fn stepFunc) (string, error) {
 	began, findChange := time.Now(), s.checkpointState()
 	result, streamed, failure := s.runFunction(ctx, step, fn)
@@ -198,14 +205,12 @@ func (s *methodSteps) runAndStore(ctx context.Context, step *methodStep, options
 
 // useOutcome returns the result or the error of a stored step.
 func (s *methodSteps) useOutcome(step *methodStep, stored *limpetv1.MethodStep) (string, error) {
-	switch stored.GetStatus() {
-	case limpetv1.MethodStep_DONE:
-		s.advance(step)
-		return stored.GetValue(), nil
-	case limpetv1.MethodStep_FAILED:
-		s.advance(step)
-		return "", decodeStepError(stored)
-	default:
+	if stored.GetStatus() == limpetv1.MethodStep_STARTED {
 		return "", &StepInterruptedError{Name: step.name, ID: step.id.String()}
 	}
+	s.advance(step)
+	if stored.GetStatus() == limpetv1.MethodStep_FAILED {
+		return "", decodeStepError(stored)
+	}
+	return stored.GetValue(), nil
 }

@@ -29,7 +29,7 @@ const adviceForChangeInStep = "later attempts skip the step, so return a value f
 type runningStep struct {
 	*methodStep
 
-	// text keeps incomplete characters apart from those of the method and of parallel steps.
+	// text keeps the incomplete character at the end of this step's chunks, so that parallel steps can't split it.
 	text streamedText
 
 	mu sync.Mutex
@@ -47,6 +47,8 @@ func (step *methodStep) setID(call uuid.UUID) {
 }
 
 // runFunction calls the function of a step. It also returns the function's chunks, as a JSON array or "".
+//
+//nolint:contextcheck // withContext wraps ctx
 func (s *methodSteps) runFunction(ctx context.Context, step *methodStep, fn stepFunc) (result reflect.Value, streamed string, err error) {
 	task, goroutine := s.task.withContext(ctx), goroutineID()
 	task.step, task.childCount, task.classCalls = &runningStep{methodStep: step}, &step.childCount, &step.calls
@@ -59,7 +61,7 @@ func (s *methodSteps) runFunction(ctx context.Context, step *methodStep, fn step
 		delete(s.byGoroutine, goroutine)
 		streamed = task.step.end()
 	}()
-	result, err = fn(task) //nolint:contextcheck // withContext wraps ctx
+	result, err = fn(task)
 	if !task.scope.hasEnded.Load() {
 		_ = task.endText() // the chunk is recorded anyway, and its loss must not discard the result
 	}

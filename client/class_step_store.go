@@ -232,7 +232,7 @@ func (s *methodSteps) send(action string, request func(context.Context, limpetv1
 		var sent time.Time
 		var isStale bool
 		err := w.client.call(s.task, action, func(ctx context.Context, conn grpc.ClientConnInterface) (err error) {
-			if err := s.checkAttempt(); err != nil {
+			if err := s.checkAttempt(); err != nil { //nolint:contextcheck // it checks the context of the method
 				return err
 			}
 			sent = time.Now()

@@ -422,6 +422,7 @@ func TestStepCannotChangeTheStateThatItsMethodHasChanged(t *testing.T) {
 	})
 }
 
+//nolint:contextcheck // the function of the step ignores its context on purpose
 func TestContextOfTheMethodBelongsToTheStepInItsFunction(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
 		var triggers []*compatv1.TriggerWorkflowRequest

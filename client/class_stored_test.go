@@ -498,6 +498,8 @@ func TestStoredClassWithRealServices(t *testing.T) {
 		time.Sleep(2 * time.Second)
 		s.wantAnswer("c", "[a b c]")
 		s.wantStored("[a b c]")
+		wantNoError(t, s.run("", func(ctx limpet.Context) error { return do(ctx, "a", context.Cause, limpet.AtMostOnce()) }))
+		wire.wantWireCalls(limpetv1.Member_PutStep_FullMethodName, 0)
 		wire.wantWireCalls(limpetv1.Member_CommitCall_FullMethodName, 0)
 		wire.wantWireCalls(limpetv1.Member_LoadState_FullMethodName, 0)
 		wantNoError(t, s.run("", s.destroy))

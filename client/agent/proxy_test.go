@@ -14,6 +14,7 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/limpet-dev/limpet/api/compat"
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
@@ -183,6 +184,25 @@ func TestCallKeepsTheRequestIDOfItsProgram(t *testing.T) {
 			t.Errorf("the call has the request IDs %v", ids)
 		}
 	})
+}
+
+// The agent has no stream for calls, so libraries send their commits and steps as separate calls.
+func TestCommitsAndStepsReachTheNodeUnchanged(t *testing.T) {
+	for method, request := range map[string]proto.Message{
+		"CommitCall": &limpetv1.CommitCallRequest{TaskRunId: "r", Attempt: 1, Proof: "p", Output: "{}"},
+		"LoadSteps":  &limpetv1.LoadStepsRequest{TaskRunId: "r", Attempt: 1, Proof: "p", After: 2},
+		"PutStep":    &limpetv1.PutStepRequest{TaskRunId: "r", Attempt: 1, Proof: "p", Step: &limpetv1.MethodStep{Name: "pay", Value: "1"}},
+	} {
+		testkit.AtOnce(t, func(t *testing.T) {
+			b := newTestBed(t)
+			b.nodes[0].FailCalls(method, status.Error(codes.ResourceExhausted, "no memory"))
+			err := b.dialProxy(t, "t").Invoke(t.Context(), "/limpet.v1.Member/"+method, request, &limpetv1.CommitCallResponse{})
+			got, _ := b.nodes[0].Next(t, method).Request.(proto.Message)
+			if !proto.Equal(got, request) || status.Code(err) != codes.ResourceExhausted {
+				t.Errorf("the node got %v, and the program the error %v, want %v and the node's error", got, err, request)
+			}
+		})
+	}
 }
 
 func TestRefusalIsNotRepeated(t *testing.T) {

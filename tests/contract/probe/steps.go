@@ -67,7 +67,7 @@ func (r stepRunner[Out]) execute(ctx limpet.Context, s step, out *Out) (values [
 
 func (r stepRunner[Out]) takeStep(ctx limpet.Context, s step, options ...limpet.StepOption) ([]string, error) {
 	out, err := limpet.Step(ctx, s.Text, func(ctx context.Context) (inner Out, err error) {
-		err = r.executeAll(ctx.(limpet.Context), s.Steps, &inner) //nolint:forcetypeassert,contextcheck // Step promises this type
+		err = r.executeAll(ctx.(limpet.Context), s.Steps, &inner) //nolint:forcetypeassert // Step promises this type
 		return inner, err
 	}, options...)
 	return *r.values(&out), err
