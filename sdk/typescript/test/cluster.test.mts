@@ -7,7 +7,7 @@ import { dirname, join } from 'node:path';
 import { after, before, describe, type TestContext, test } from 'node:test';
 import { fileURLToPath } from 'node:url';
 import { HatchetClient } from '@hatchet-dev/typescript-sdk/v1/index.js';
-import { App, type Chunk, currentUser, RetryAfterError, Stateful, Stored, type WorkerOptions } from 'limpet';
+import { App, type Chunk, currentUser, RetryAfterError, Stateful, Stored, step, type WorkerOptions } from 'limpet';
 import { DevCluster } from 'limpet/testing';
 import { z } from 'zod';
 import { Gate, take, takeValues, textsOf, waitFor } from './support.mjs';
@@ -332,6 +332,30 @@ describe('with a cluster', { concurrency: 4, timeout: 200_000 }, () => {
     await assert.rejects(writers.key('k').fail(), { reason: 'again' });
     assert.deepEqual([writeRuns.size, count('close')], [1, 2]);
     await waitFor('the children', () => count('load') === 2 && count('write') === 1);
+  });
+
+  test('the runs that a step starts with the SDK take no position of its method', async (t) => {
+    const runs: Record<string, string[]> = { skipped: [], repeated: [], method: [] };
+    class Writer extends Stateful {
+      async write() {
+        const start = async (text: string) => runs[text]?.push(await (await note.runNoWait({ text })).runId);
+        await step('skipped', () => start('skipped'));
+        for (let i = 0; i < 2; i++)
+          await assert.rejects(step('repeated', () => start('repeated').then(() => assert.fail())));
+        await start('method');
+        if (this.context.retryCount() === 0) throw new Error('again');
+      }
+    }
+    const app = newApp();
+    const note = app.hatchet.task({ name: 'note', fn: (_: { text: string }) => {} });
+    const writers = app.stateful(Writer, { methods: { write: { retries: 1 } } });
+    await startWorker(t, app, { workflows: [note] });
+    await writers.key('k').write();
+    const ids = Object.values(runs).flat();
+    assert.deepEqual(
+      ids.map((id) => ids.indexOf(id)),
+      [0, 1, 2, 1, 2, 5, 5],
+    );
   });
 
   test('a method that rethrows the cancellation of an earlier call fails', async (t) => {

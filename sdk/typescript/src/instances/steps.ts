@@ -1,4 +1,5 @@
 import { createHash } from 'node:crypto';
+import { setImmediate as yieldToLoop } from 'node:timers/promises';
 import { aBoolean, checkOptions, invalid, isText, show } from '../base/options.js';
 import { codes, messageOf, NonRetryableError, StateError, StepInterrupted } from '../errors.js';
 import { currentScope, currentStep, type Scope, StepScope, type StepStore, stepStatuses, type Task } from '../scope.js';
@@ -46,8 +47,10 @@ export function step<T>(name: string, fn: () => T, options?: StepOptions): Promi
   } catch (error) {
     return Promise.reject(error);
   }
-  const result: Promise<unknown> = steps.take(name, fn, options?.atMostOnce ?? false).catch((error: unknown) => {
-    if (steps.isOver) result.catch(() => {}); // the method may never await this step
+  const result: Promise<unknown> = steps.take(name, fn, options?.atMostOnce ?? false).catch(async (error: unknown) => {
+    if (!steps.isOver) throw error;
+    result.catch(() => {}); // the method may never await this step
+    await yieldToLoop(); // a loop that swallows the cancellation must not block the worker
     throw error;
   });
   return result as Promise<StepResult<Awaited<T>>>;

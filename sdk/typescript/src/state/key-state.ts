@@ -202,7 +202,11 @@ export class KeyState {
 
   /** findChangeSince returns the path of a field that differs from a result of encodeNow. */
   findChangeSince(before: Fields): string | undefined {
-    this.#owner.followOriginals();
+    try {
+      this.#owner.followOriginals();
+    } catch {
+      return 'state'; // the end of the call reports the details
+    }
     return this.type.findChange(this.#value, before, this.#cache);
   }
 
