@@ -307,6 +307,14 @@ func stateFeatures() []stateFeature {
 			script("trigger more say sticky=c/2"),
 		},
 		{
+			"steps of methods",
+			script(firedTimer + `step fired.a plan 1
+				fail fired.a
+				trigger busy c.a sticky=c/2
+				step busy.a pay started`),
+			script("trigger more c.a sticky=c/2"),
+		},
+		{
 			"stored keys",
 			script(storedClass + `trigger r c.a sticky=c/1
 				commit r.a n=1 l=[1] keep=1m timer:soon=b/5s timer:date=b/@20s timer:gone=missing/0s

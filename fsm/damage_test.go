@@ -312,6 +312,7 @@ func damages() []damage {
 		{"servedHeads", "served cohorts"},
 		{"unservedHeads", "their heads"},
 		{"endedSteps", "ended steps"},
+		{"namedSteps", "named steps"},
 		{"unservedCohorts", "cohorts without a worker"},
 		{"slotBorrowers", "borrowers"},
 		{"lenders", "lenders"},

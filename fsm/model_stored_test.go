@@ -3,6 +3,7 @@ package fsm_test
 import (
 	"fmt"
 
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
 )
 
@@ -33,4 +34,22 @@ func (m *model) changeStoredKey() {
 			m.failWithScript("the stored key %d has %q, want %q", i, describeFields(k), want)
 		}
 	}
+}
+
+// putRandomStep sends the step of a method. The model has no calls, so each one is refused.
+func (m *model) putRandomStep() {
+	t := m.pickTask()
+	if t == nil {
+		return
+	}
+	attempt := max(0, t.attempt-int32(m.draw(0, 1, "earlier")))
+	m.applyAndCompare(putStep(t.id, attempt, &limpetv1.MethodStep{Name: "n", Count: 1, Status: limpetv1.MethodStep_STARTED}), func() modelAnswer {
+		switch {
+		case m.run(t.run.id) != t.run:
+			return refusedAnswer(fsm.CodeNotFound)
+		case attempt != t.attempt || !t.isHeld():
+			return refusedAnswer(fsm.CodeStale)
+		}
+		return refusedAnswer(fsm.CodeInvalid)
+	}, "%s, attempt %d, stores the step of a method", t.name(), attempt)
 }

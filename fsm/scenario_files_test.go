@@ -470,6 +470,8 @@ func (p *scenarioPlayer) answerQuery(args []string) string {
 		return p.namesForIDs(p.answerKeyQuery(args))
 	case "state", "timers", "input", "is-stored", "events", "position":
 		return p.namesForIDs(p.answerStoredQuery(args))
+	case "method-steps":
+		return describeMethodSteps(p.m.Peek(), p.task(args[1]).ID)
 	case "cleanups":
 		return p.describeCleanupRuns()
 	case "steps":

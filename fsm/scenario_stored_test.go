@@ -16,6 +16,7 @@ import (
 // returns false for other verbs. The verb complete sends a commit without changes if the call needs one.
 //
 //	commit RUN.TASK [attempt=N] [base=VERSION] CHANGE ...   by default, the base is the stored version
+//	step RUN.TASK NAME OUTCOME | ? method-steps RUN.TASK   see class_step_test.go
 //	no-commit RUN.TASK   complete a call like an old worker
 //	import SPACE/KEY [replace] CHANGE ... | delete-key SPACE/KEY
 //	name-timer SPACE/KEY TIMER RUN   give the latest run of a timer a name
@@ -47,6 +48,8 @@ func (p *scenarioPlayer) playStored(verb string, args []string) bool {
 		c.GetReportCompleted().Commit = p.parseCommit(changes)
 		c.GetReportCompleted().GetCommit().BaseVersion = base
 		p.apply(c)
+	case "step":
+		p.playMethodStep(args)
 	case "no-commit":
 		p.apply(reportCommand("completed", string(p.task(args[0]).ID), -1, ""))
 	case "import":

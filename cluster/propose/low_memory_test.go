@@ -69,6 +69,7 @@ func TestReserveOfEachCommand(t *testing.T) {
 		{"a filter", &limpetv1.Command{Kind: &limpetv1.Command_PutFilter{}}, reserveNone, reserveLarge},
 		{"a webhook", &limpetv1.Command{Kind: &limpetv1.Command_PutWebhook{}}, reserveNone, reserveLarge},
 		{"a worker", &limpetv1.Command{Kind: &limpetv1.Command_RegisterWorker{}}, reserveNone, reserveSmall},
+		{"a step of a method", &limpetv1.Command{Kind: &limpetv1.Command_PutStep{}}, reserveNone, reserveSmall},
 		{"labels of a worker", &limpetv1.Command{Kind: &limpetv1.Command_PutWorkerLabels{}}, reserveNone, reserveSmall},
 
 		{"child runs of a durable task", &limpetv1.Command{Kind: &limpetv1.Command_AddChildren{AddChildren: &limpetv1.AddChildren{}}}, reserveSmall, reserveSmall},

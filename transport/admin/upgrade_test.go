@@ -91,6 +91,7 @@ func TestFeaturesAreRefusedAlikeDuringAnUpgrade(t *testing.T) {
 			{feature.SharedMethods, putClass(&limpetv1.ClassOptions{Shared: true})},
 			{feature.WorkerClasses, putClass(nil)},
 			{feature.KeyEvents, watchKey()},
+			{feature.MethodSteps, errorOf(limpetv1.NewMemberClient(sdk.Conn).LoadSteps(ctx, &limpetv1.LoadStepsRequest{TaskRunId: tokenID}))},
 			{feature.Tickets, errorOf(limpetv1.NewMemberClient(sdk.Conn).CreateTicket(ctx, &limpetv1.CreateTicketRequest{Space: "chat", Key: "17", User: "ada", Watch: true}))},
 			{feature.StreamedValues, errorOf(limpetv1.NewMemberClient(sdk.Conn).PutText(ctx, &limpetv1.PutTextRequest{
 				TaskRunId: tokenID, Chunks: []*limpetv1.TextChunk{{Text: "1", IsJson: true}},

@@ -94,7 +94,7 @@ func (r *Reporter) Propose(ctx context.Context, t state.TenantID, rep Report) er
 func (r *Reporter) EraOf(ctx context.Context, t state.TenantID, rep Report) (int64, error) {
 	err := r.checkReporter(ctx, t, &rep)
 	if no, ok := apierror.RefusalOf(err); ok && no.Code == fsm.CodeInvalid {
-		if _, exists := r.Cluster.Backend.View().TaskRun(rep.TaskRun); !exists {
+		if task, exists := r.Cluster.Backend.View().TaskRun(rep.TaskRun); !exists || task.Tenant != t {
 			return unknownEra, nil
 		}
 	}
