@@ -63,12 +63,23 @@ export function listCalls(q) {
   return { runs: runs.slice(from, to), more: to < runs.length, next: to < runs.length ? String(to) : '' };
 }
 
+export const methodSteps = () => [
+  ['model', 'DONE', 1, { result: '{"tool":"refund","order":1204}' }],
+  ['refund 1204', 'INTERRUPTED', 1, { label: 'at most once', endedMs: '0' }],
+  [hostile, 'FAILED', 2, { label: 'at most once', error: 'BankError: the account is closed' }],
+  ['model #2', 'DONE', 2, { result: JSON.stringify('Your order left the warehouse today. '.repeat(3)) }],
+].map(([text, status, attempt, more], n) => ({
+  taskRun: id(800), task: 'ask', number: String(n + 1), branch: '1', kind: 'STEP', status, text, label: '', result: '', error: '', attempt, isFromEarlierAttempt: attempt === 1,
+  startedMs: ago(190 - 2 * n), endedMs: ago(189 - 2 * n), ...more,
+}));
+
 export function callDetails(runId) {
   const run = calls().find((r) => r.id === runId);
   if (!run) return undefined;
   const answers = run.status === 'COMPLETED' && !run.freesKey;
   const task = {
-    id: id(800), name: run.call.method || 'free', status: run.status, attempt: 0, ...holder, parents: [], children: [], events: [], streamedOmitted: '0',
+    id: id(800), name: run.call.method || 'free', status: run.status, attempt: runId === slowCall ? 1 : 0, ...holder, parents: [], children: [], events: [], streamedOmitted: '0',
+    steps: runId === slowCall ? methodSteps().length : 0,
     error: run.refusal ? run.error : run.error && `${run.error}\nTraceback (most recent call last):\n  File "assistant.py", line 31, in summarize\n    summary = await model.complete(self.state.lines)`,
     output: answers ? '{"output":{"tokens":9007199254740993,"sources":["orders/1204"]}}' : '', streamed: answers ? 'Your order left the warehouse today.' : '',
   };

@@ -1,5 +1,5 @@
 // Sample data of a busy cluster, for the tests of the dashboard. All times are relative to the current time.
-import { busyKey, callDetails, calls, classAnswers, classWorkers, classWorkflows, describeKey, hostile, keyLog, keyRoom, lineReasons, listCalls, refusals } from './sample-classes.mjs';
+import { busyKey, callDetails, calls, classAnswers, classWorkers, classWorkflows, describeKey, hostile, keyLog, keyRoom, lineReasons, listCalls, methodSteps, refusals, slowCall } from './sample-classes.mjs';
 
 const id = (n) => `${(0x7c1e4a00 + n * 7919).toString(16)}-52d1-7a3b-9f10-${String(n).padStart(12, '0')}`;
 // Returns a pseudo-random number that only depends on n, so that the screenshots of two test runs can be compared.
@@ -334,7 +334,7 @@ export const answers = {
   GetRunStats: runStats,
   RetryRuns: retryRuns,
   GetRun: (q) => callDetails(q?.id) ?? (q?.id === failedRun ? failedDetails() : q?.id === lostRun ? lostDetails() : q?.id === durableRun ? durableDetails() : q?.id === keyedRun ? keyedDetails() : details()),
-  ListSteps: () => ({ steps: durableSteps(), next: '' }),
+  ListSteps: (q) => ({ steps: q?.id === slowCall ? methodSteps() : durableSteps(), next: '' }),
   ListWorkers: (q) => ({ workers: workers.filter((w) => !q.name || w.name.includes(q.name)), more: false, next: '' }),
   GetWorker: (q) => {
     const w = workers.find((x) => x.id === q.worker || x.name === q.worker) ?? workers[1];
