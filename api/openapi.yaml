@@ -1808,7 +1808,7 @@ components:
           description: >-
             The kind of the error: the code of a method's AppError, limpet.bad_argument, limpet.timeout,
             limpet.not_started, limpet.no_method, limpet.worker_lost, limpet.cancelled, limpet.bad_state, limpet.state_limit,
-            limpet.not_recorded, or else limpet.crash.
+            limpet.step_interrupted, limpet.not_recorded, or else limpet.crash.
         error: {type: string, description: "Why the run has failed or was cancelled, without a stack trace."}
         failed_task: {type: string, description: The task that has this error.}
         instance_id: {type: string, description: "Identifies the instance that a call of a method has met, once a worker has got the call."}

@@ -83,6 +83,7 @@ var pythonPrograms = []pythonProgram{
 			for item in "lamp", "rug": call(Cart.key("ann").add, item)
 			while not read_state(Cart, "ann").reminders: time.sleep(0.05)
 			print(call(Cart.key("ann").check_out), read_state(Cart, "ann"))'`},
+	{page: "docs/steps.md", want: "paid ", use: `limpet call support/ann refund lamp`},
 	{page: "docs/live-sessions.md", want: "{'step': 1} stopped True", use: `
 		python -c 'if True:
 			from limpet.blocking import call, start
