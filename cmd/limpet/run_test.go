@@ -35,6 +35,28 @@ func TestTheEventsOfARunArePrintedIfAskedFor(t *testing.T) {
 	}
 }
 
+func TestACallShowsItsLastSteps(t *testing.T) {
+	var out bytes.Buffer
+	c := &client{io: stdio{strings.NewReader(""), &out, &out}}
+	res := &limpetv1.GetRunResponse{Run: &limpetv1.RunInfo{Id: "r"}, Steps: []*limpetv1.StepInfo{
+		{Kind: "STEP", Number: 4, Text: "plan", Status: "DONE", StartedMs: 1500, EndedMs: 1750, Result: "7", IsFromEarlierAttempt: true},
+		{Kind: "STEP", Number: 5, Text: "pay", Status: "INTERRUPTED", StartedMs: 2000, Attempt: 1, IsFromEarlierAttempt: true},
+		{Kind: "STEP", Number: 6, Text: "mail\x1b[2J", Status: "FAILED", StartedMs: 3000, EndedMs: 5000, Attempt: 2, Error: "full"},
+	}}
+	if err := c.showRun(res); err != nil || strings.Contains(out.String(), "\x1b") {
+		t.Fatalf("got the error %v, or a control character in %q", err, out.String())
+	}
+	got := strings.Join(strings.Fields(out.String()), " ")
+	for _, want := range []string{
+		"plan DONE an earlier try of the timer 00:00:01.500 250ms 7", "pay INTERRUPTED attempt 1 00:00:02.000 - ",
+		"FAILED this attempt 00:00:03.000 2s full", "the 3 earlier step(s)",
+	} {
+		if !strings.Contains(got, want) {
+			t.Errorf("the output lacks %q:\n%s", want, out.String())
+		}
+	}
+}
+
 // endlessRunsClient is a fake client of a cluster with an endless list of runs. It returns up to three runs per call, as a
 // node does when it has searched its maximum number of runs.
 type endlessRunsClient struct{ limpetv1.AdminClient }

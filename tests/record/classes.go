@@ -71,8 +71,14 @@ func newClasses(sdk *limpet.Client) (c classes) {
 	c.hold = limpet.NewMethod(carts, "hold", func(_ *cart, ctx limpet.Context, text string) (int, error) {
 		return 0, c.held.SetTimer(ctx, "due", time.Millisecond, text)
 	})
-	c.pay = limpet.NewMethod(carts, "pay", func(*cart, limpet.Context, string) (int, error) {
-		return 0, &limpet.AppError{Code: "sold_out", Message: "no lamps"}
+	c.pay = limpet.NewMethod(carts, "pay", func(_ *cart, ctx limpet.Context, text string) (int, error) {
+		price, err := limpet.Step(ctx, "price", func(step context.Context) (int, error) { return len(text), limpet.StreamValue(step, text) })
+		if err != nil {
+			return 0, err
+		}
+		return limpet.Step(ctx, "charge", func(context.Context) (int, error) {
+			return price, &limpet.AppError{Code: "sold_out", Message: "no lamps"}
+		}, limpet.AtMostOnce())
 	}, limpet.WithAtMostOnce())
 	c.stall = limpet.NewMethod(carts, "stall", func(_ *cart, ctx limpet.Context, _ string) (int, error) {
 		<-ctx.Done()

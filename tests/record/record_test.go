@@ -63,7 +63,12 @@ func checkRareFields(t *testing.T, path string) {
 	imported, isImported := s.StoredKey(state.NewKeyID(tenant.ID, cartClass, "imported-4"))
 	stalled, isBound := s.Binding(state.NewKeyID(tenant.ID, cartClass, "stalled-4"))
 	isBlocked := isBound && stalled.SeemsBlocked
+	var hasSteps bool
+	for task := range s.TaskRuns() {
+		hasSteps = hasSteps || s.CountMethodSteps(task.ID) == 2
+	}
 	for field, isSet := range map[string]bool{
+		"DurableLog.IsOfMethod":         hasSteps,
 		"Lease.IsRestored":              isRestored,
 		"WorkerClass.Unrecorded":        isUnrecorded,
 		"KeyTimer.CallID":               isImported && imported.Timers[0].CallID == importedCallID,
