@@ -29,6 +29,11 @@ import (
 //   - Steps leave the state only with their run. Neither a retry nor a replay removes one.
 //   - Each try of a timer is a run of its own. Between two tries, the timer has the steps, so they end with it.
 
+// After a failed try, the steps of a timer are stored with its key, so they must fit the tenant's quota for stored keys.
+// timerStepAllowance is their size that passes a full quota, because the timer may be about to delete data. It is part of the
+// log's meaning.
+const timerStepAllowance = 64 << 10
+
 // putStep stores the start or the outcome of a step. The result is Ignored if the step had an outcome already.
 func (m *Machine) putStep(c *limpetv1.PutStep) (Result, *Refusal) {
 	s, step := m.st, c.GetStep()
@@ -100,8 +105,13 @@ func checkRoomForMethodStep(s state.View, t *state.TaskRun, x, open *state.Durab
 		return refuse(CodeInvalid, field, x.Name, cause.CallStepsTooLarge, itoa(limpetv1.MaxCallStepBytes>>20))
 	case s.PayloadBytes()+more > withExtra(s.MaxPayloadBytes()):
 		return refuse(CodeExhausted, field, x.Name, cause.NoRoomForPayloads, itoa(s.PayloadBytes()), itoa(s.MaxPayloadBytes()))
-	case r.IsTimerCall() && s.StoredTotal().Bytes > withExtra(maxStoredBytes(s)): // after a failure, the step would be stored with the key
+	case !r.IsTimerCall():
+	case s.StoredTotal().Bytes > withExtra(maxStoredBytes(s)):
 		return refuse(CodeExhausted, field, x.Name, cause.NoRoomForState, r.Sticky.ID.Name(), itoa(more))
+	default:
+		if why := checkRoomForState(s, r.Sticky.ID, bytes+more-timerStepAllowance); why != nil {
+			return refuseWithReason(CodeExhausted, field, x.Name, *why)
+		}
 	}
 	return nil
 }

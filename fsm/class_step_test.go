@@ -218,6 +218,28 @@ func TestStepWaitsForMemory(t *testing.T) {
 	})
 }
 
+func TestStepsOfATimerMustFitTheTenantsQuota(t *testing.T) {
+	p := newStoredPlayer(t, firedTimer+"trigger s c.a sticky=c/2")
+	used := int64(p.m.Peek().UsageOf(testTenant).StoredBytes)
+	p.applyAll(&limpetv1.Command{Kind: &limpetv1.Command_PutTenant{PutTenant: &limpetv1.PutTenant{
+		TenantId: testTenant, Limits: &limpetv1.TenantLimits{StoredBytes: new(used + 1000)},
+	}}})
+	const left = 64<<10 + 1000 - 201
+	p.playText("step fired.a n " + jsonText(left+1) + "\n? refusal => EXHAUSTED...TENANT_LIMIT/STORED_BYTES...")
+	p.playText("step s.a n " + jsonText(left+1) + "\n? refusal => none")
+	p.playText("step fired.a n " + jsonText(left) + "\n? refusal => none")
+}
+
+func TestRetriedParentReplacesAnUnrecordedCallOnlyWithoutAStepThatRunsAtMostOnce(t *testing.T) {
+	given := unrecordedClass + strings.TrimSuffix(strings.TrimSpace(parentOfTwoCalls), "fail bad.a\n\t\tfail r.a")
+	const fail, again = "\nfail bad.a\nfail r.a\n", "retry r\ntrigger again c.a sticky=c/2 parent=r.a key=bad\n"
+	playWithRestores(t, given, []scenario{
+		{"an ordinary step", "step bad.a plan 1" + fail + again + "? same bad again => false"},
+		{"at most once", "step bad.a pay started" + fail + again + "? same bad again => true"},
+		{"at most once, in the history", "step bad.a pay started" + fail + "archive\n" + again + "? same bad again => true"},
+	})
+}
+
 func TestHistoryHasNoValuesOfUnrecordedSteps(t *testing.T) {
 	p := newStoredPlayer(t, unrecordedClass+"trigger r c.a sticky=c/1")
 	p.applyAll(

@@ -168,7 +168,7 @@ func (m *Machine) replayPlannedRun(p *ReplayPlan, past pastRuns) []string {
 	for _, child := range p.Children {
 		switch run := past.findRun(s.View, string(r.Tenant), string(child.Run)); {
 		case child.key == "":
-		case run != nil && IsReplacedInRetry(run):
+		case run != nil && IsReplacedInRetry(past.recordOf(s.View, run)):
 			s.ForgetChildKey(child.key, child.Run)
 		default:
 			s.RestoreChildKey(child.key, child.Run)

@@ -98,9 +98,14 @@ func PlanChildRetry(s state.View, a *state.Archived, c *limpetv1.ReplayTasks) (*
 }
 
 // IsReplacedInRetry reports whether a retried parent starts a new run in place of a child that can't be retried. If the child is
-// in the history, the command must contain its record.
-func IsReplacedInRetry(child *state.Run) bool {
-	return child.Unrecorded && len(child.Tasks) == 1 && (child.Status == state.Failed || child.Status == state.Cancelled)
+// in the history, the command must contain its record. A new run would repeat a step that runs at most once, so a child with
+// such a step is never replaced.
+func IsReplacedInRetry(child *state.Archived) bool {
+	r := child.Run
+	if !r.Unrecorded || len(r.Tasks) != 1 || (r.Status != state.Failed && r.Status != state.Cancelled) {
+		return false
+	}
+	return !slices.ContainsFunc(child.Steps, func(x *state.DurableStep) bool { return x.IsAtMostOnce })
 }
 
 // chooseFailedTasks chooses the tasks of a retry. own contains the planned run, and s all runs in the state.

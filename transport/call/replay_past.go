@@ -140,7 +140,7 @@ func (p *pastCollector) addRun(ctx context.Context, a *state.Archived, plan *fsm
 			case child == nil && wanted.IsContinued:
 				return nil, reject(cause.Because(cause.ChildNotStored, string(wanted.Run)))
 			case child == nil || seen[wanted.Run] || size > maxRecordBytes:
-			case wanted.IsContinued && fsm.IsReplacedInRetry(child.Run):
+			case wanted.IsContinued && fsm.IsReplacedInRetry(child):
 				result := &state.Archived{Run: child.Run, Tasks: child.Tasks}
 				results, size = append(results, result), size+result.Size()
 			case wanted.IsContinued && (child.Run.Status == state.Failed || child.Run.Status == state.Cancelled):
