@@ -182,3 +182,26 @@ test('a step that runs again finds its calls, also after a call with an idempote
   });
   assert.deepEqual(await read('other'), { count: 3 });
 });
+
+test('a retry does not start a failed call again that has begun a step with atMostOnce, itself or in a child', async () => {
+  for (const [options, depth, expected] of [
+    [{ atMostOnce }, 1, 1],
+    [{ atMostOnce }, 2, 1],
+    [{}, 1, 2],
+  ] as const) {
+    const { carts, register } = scripted({});
+    const failedRuns = new Set<string>();
+    let [payments, attempts] = [0, 0];
+    const pay = register(() => step('pay', () => ++payments, options).then(fail));
+    const forward = register(() => carts.key('payer').run(pay));
+    const action = register(async () => {
+      await carts
+        .key('child')
+        .run(depth === 1 ? pay : forward)
+        .catch((error: CallError) => failedRuns.add(error.runId));
+      if (++attempts === 1) fail();
+    });
+    await carts.key('k').retried(action);
+    assert.deepEqual([payments, failedRuns.size], [expected, expected]);
+  }
+});

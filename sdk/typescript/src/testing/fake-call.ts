@@ -20,6 +20,12 @@ export class FakeCall implements Call<unknown> {
   releasesKey: boolean;
   /** The instance that the latest attempt has met. */
   instanceInfo: InstanceInfo | undefined;
+  /** True once an attempt has begun a step with the option atMostOnce. */
+  hasAtMostOnceStep = false;
+  /** The calls that the method has made. */
+  readonly children: FakeCall[] = [];
+  /** True if the call has failed, and a new run in its place could repeat work that must run at most once. */
+  #isSpent = false;
   readonly #chunks: SentChunk[] = [];
   readonly #changes = new EventEmitter().setMaxListeners(0);
   #outcome: Envelope | CallError | undefined;
@@ -43,9 +49,13 @@ export class FakeCall implements Call<unknown> {
 
   /** True if the call has failed, and the next attempt of the calling method starts it again. */
   get canStartAgain(): boolean {
-    if (!(this.#outcome instanceof CallError) || this.#outcome.status !== 'FAILED') return false;
-    if (!this.request.method.atMostOnce) return true;
-    return this.#outcome.code === codes.crash && !describeFailure(this.#outcome.cause).isFinal;
+    return this.status === 'FAILED' && !this.#isSpent;
+  }
+
+  #hasSpentWork(failure: CallError): boolean {
+    if (this.hasAtMostOnceStep || this.children.some((child) => child.#isSpent)) return true;
+    if (!this.request.method.atMostOnce) return false;
+    return failure.code !== codes.crash || describeFailure(failure.cause).isFinal;
   }
 
   /** beginAttempt returns the controller that aborts the new attempt. */
@@ -66,6 +76,9 @@ export class FakeCall implements Call<unknown> {
 
   /** end sets the outcome, unless the call has ended before. */
   end(outcome: Envelope | CallError): void {
+    if (!this.#outcome && outcome instanceof CallError && outcome.status === 'FAILED') {
+      this.#isSpent = this.#hasSpentWork(outcome);
+    }
     this.#outcome ??= outcome;
     this.#attempt = undefined;
     this.#changes.emit('change');

@@ -307,6 +307,7 @@ export class FakeCluster {
     const earlier = this.#children.get(name);
     const call = earlier && !earlier.canStartAgain ? earlier : this.#startOnce(request);
     this.#children.set(name, call);
+    if (call !== earlier) this.#calls.get(scope.task?.runId ?? '')?.children.push(call);
     return call;
   }
 
@@ -489,7 +490,7 @@ export class FakeCluster {
         interrupt,
         renewFence,
         store,
-        steps: this.#steps.storeFor(callId ?? runId),
+        steps: this.#steps.storeFor(call),
         context: this.#context,
       };
       instances.call(method, { input }, task).then(complete).catch(reject);

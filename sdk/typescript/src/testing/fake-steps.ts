@@ -2,6 +2,7 @@ import { show } from '../base/options.js';
 import { codes, StateError } from '../errors.js';
 import { type StepStore, stepStatuses } from '../scope.js';
 import type { MethodStep } from '../wire/generated.js';
+import type { FakeCall } from './fake-call.js';
 
 const maxCallBytes = 16 << 20;
 const overheadBytes = 200;
@@ -27,7 +28,8 @@ export class FakeSteps {
   constructor(private readonly killWorker: () => void) {}
 
   /** storeFor returns the store of an attempt. An attempt that is over has an aborted signal, so no answer is stale. */
-  storeFor(callId: string): StepStore {
+  storeFor(call: FakeCall): StepStore {
+    const callId = call.request.callId ?? call.runId;
     return {
       load: async ({ onlyCheck }) => {
         const steps = onlyCheck ? [] : [...(this.#calls.get(callId)?.steps.values() ?? [])];
@@ -37,6 +39,7 @@ export class FakeSteps {
         const kill = this.#takeKill(step);
         try {
           if (kill?.stored !== false) this.#put(callId, step);
+          call.hasAtMostOnceStep ||= step.status === stepStatuses.started;
         } finally {
           if (kill) this.killWorker();
         }
