@@ -41,12 +41,14 @@ class Stored(Stateful, Generic[S]):
     def state(self) -> S:
         """The state of this key. Only methods can change it. Background tasks get a copy.
 
-        A shared method gets a copy of the committed state, and a step a copy of the method's. They must not change it.
+        A shared method gets a copy of the committed state. A step gets a copy of its method's current state. Neither
+        may change its copy.
         """
         state = self._limpet_state
         if (scope := current_scope()) and scope.is_open_in(self):
             if scope.view is None and isinstance(scope, StepScope):
                 scope.view = state.view_for_step()
+            scope.note_current_task()
             return cast(S, scope.view.value if scope.view else state.value_for_method(self))
         return cast(S, state.copy_with_changes() if _may_work_for_method(self, scope) else state.copy())
 
@@ -136,7 +138,7 @@ def _state_in_method(instance: Stored[Any], action: str) -> KeyState:
         )
     if scope.is_shared:
         raise StateError(f"a shared method of {type(instance).__name__} can't {action}: it can only read the state")
-    instance._limpet_state.method_uses += 1
+    scope.note_current_task()
     return instance._limpet_state
 
 

@@ -1,5 +1,6 @@
 """The attempt that the user's code belongs to. Workers and `limpet.testing` implement `Task`."""
 
+import asyncio
 import contextlib
 import enum
 import itertools
@@ -125,10 +126,10 @@ class Task(Protocol):
         """Adds a commit to the completion. The result waits until the cluster has applied or ignored it."""
 
     async def load_steps(self, *, only_check: bool) -> list[StepRecord]:
-        """Returns the stored steps of the call, or none with `only_check`. If the attempt is over, it cancels it."""
+        """Returns the stored steps of the call, or none with `only_check`. Cancels an attempt that is over."""
 
     async def put_step(self, record: StepRecord) -> StepRecord | None:
-        """Stores a step, or returns its earlier outcome. If the attempt is over, it cancels it."""
+        """Stores a step, or returns its earlier outcome. Cancels an attempt that is over."""
 
     def enter(self, scope: "Scope") -> None:
         """Is called at the start of each method, hook and step, and after a step, in its context."""
@@ -146,7 +147,8 @@ class Scope:
     is_shared: bool = False
     view: StateView | None = None  # set in a shared method of a stored class, and in a step that has read the state
     state: KeyState | None = None  # set in the other methods of a stored class, and in their steps
-    steps: object = None  # `limpet.step` creates them at a method's first step
+    steps: object = None  # the attempt's `Steps`, from the method's first step on
+    sole_task: object = None  # a stored method's asyncio task, until other code uses the state or takes a step
     sdk_action: str = ""  # the adapter for the published SDK sets it
     _pid: int | None = field(default_factory=os.getpid)
 
@@ -158,6 +160,12 @@ class Scope:
     def is_open_in(self, instance: Any) -> bool:
         """Reports whether the scope is a running method or hook of the instance's key."""
         return self.is_open and self.key == instance.key and self.cls.type is type(instance)
+
+    def note_current_task(self) -> None:
+        """Clears `sole_task` if the current code runs in another asyncio task, in a callback or in a thread."""
+        loop = asyncio._get_running_loop()
+        if loop is None or asyncio.current_task(loop) is not self.sole_task:
+            self.sole_task = None
 
     def name_position(self, child_index: int) -> str:
         """Returns the beginning of a child run's key."""
@@ -196,18 +204,19 @@ def open_scope(
     is_shared: bool,
     view: StateView | None,
     state: KeyState | None,
-) -> Iterator[None]:
+) -> Iterator[Scope]:
     # The cluster recognizes a child run by its number, and only some attempts run a hook. With shared numbers, the
     # method would get the children of load in the next attempt.
     first_index = random.SystemRandom().randrange(2**20, 2**30) if is_hook else 0
     scope = Scope(cls, key, task, is_hook, itertools.count(first_index).__next__, is_shared, view, state)
+    scope.sole_task = asyncio.current_task() if state else None
     token = _scope.set(scope)
     try:
         if task:
             task.enter(scope)
-        yield
+        yield scope
     finally:
-        scope._pid = scope.steps = None
+        scope._pid = scope.steps = scope.sole_task = None
         with contextlib.suppress(ValueError):  # the garbage collector ends an abandoned method in another context
             _scope.reset(token)
 

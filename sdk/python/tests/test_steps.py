@@ -1,8 +1,10 @@
 """The types, functions and errors of `limpet.step`. The contract has the rules that all libraries share."""
 
 import asyncio
+import contextlib
 import enum
 import functools
+import itertools
 import json
 import subprocess
 import sys
@@ -15,9 +17,11 @@ from zoneinfo import ZoneInfo
 
 import limpet
 import pytest
+from limpet._call import declaration_of
 from limpet._instances import _failure
 from limpet._instances._step_error import encode_error, rebuild_error
-from limpet.testing import FakeCluster
+from limpet._task import StepRecord, StepStatus
+from limpet.testing import FakeCluster, _fake_cluster
 from pydantic import BaseModel, Discriminator, SecretStr, TypeAdapter, ValidationError
 from scripted import keys_of
 
@@ -234,12 +238,219 @@ async def test_step_after_its_own_timeout(at_most_once: bool) -> None:
         assert await keys.run(method) == ("a" if at_most_once else "again")
 
 
+# Timeouts outside of the function
+
+
+class SlowStore:
+    """Lets a timeout expire while the first outcome is being stored. Later requests need several turns of the loop."""
+
+    def __init__(self, monkeypatch: pytest.MonkeyPatch, *, has_arrived: bool) -> None:
+        self._limit: asyncio.Timeout | None = None
+        self.has_stored = asyncio.Event()
+        put_step = _fake_cluster._Attempt.put_step
+
+        async def put_slowly(attempt: Any, record: StepRecord) -> StepRecord | None:
+            if record.status == StepStatus.STARTED:
+                return await put_step(attempt, record)
+            if limit := self._limit:
+                self._limit = None
+                if has_arrived:
+                    await put_step(attempt, record)
+                limit.reschedule(0)
+                await asyncio.Event().wait()
+            for _ in range(20):
+                await asyncio.sleep(0)
+            earlier = await put_step(attempt, record)
+            self.has_stored.set()
+            return earlier
+
+        monkeypatch.setattr(_fake_cluster._Attempt, "put_step", put_slowly)
+
+    async def time_out(self, work: Awaitable[Any]) -> None:
+        with pytest.raises(TimeoutError):
+            async with asyncio.timeout(None) as self._limit:
+                await work
+
+
+def streamed_text(keys: Any) -> list[str]:
+    """Returns the text of each attempt of the only call."""
+    [(_, run, _)] = keys.cluster._runs.values()
+    return "".join("|" if chunk.restart else chunk.text for chunk in run.chunks).split("|")
+
+
+@pytest.mark.parametrize("has_arrived", [False, True])
+@pytest.mark.parametrize("at_most_once", [False, True])
+async def test_retry_after_a_timeout_gets_the_outcome_that_was_being_stored(
+    monkeypatch: pytest.MonkeyPatch, at_most_once: bool, has_arrived: bool
+) -> None:
+    store, numbers, results = SlowStore(monkeypatch, has_arrived=has_arrived), iter("123"), []
+
+    async def method(self: Any) -> None:
+        async def draw() -> str:
+            await self.stream(number := next(numbers))
+            return number
+
+        take = functools.partial(limpet.step, "a", draw, at_most_once=at_most_once)
+        if not results:
+            await store.time_out(take())
+        results.append([await take(), await take()])
+        await limpet.step("end", asyncio.sleep, 0)
+
+    async with keys_of(Memory) as keys:
+        keys.cluster.kill_worker_after_step("end")
+        await keys.run(method)
+        assert (results, streamed_text(keys)) == ([["1", "2"]] * 2, ["12"] * 2)
+
+
+async def test_retry_after_a_timeout_gets_the_error_that_was_being_stored(monkeypatch: pytest.MonkeyPatch) -> None:
+    store, errors = SlowStore(monkeypatch, has_arrived=True), [error := KeyError("a")]
+
+    async def fail() -> None:
+        raise errors.pop()
+
+    async def method(_: Any) -> Exception:
+        await store.time_out(limpet.step("a", fail, at_most_once=True))
+        with pytest.raises(KeyError) as caught:
+            await limpet.step("a", fail, at_most_once=True)
+        return caught.value
+
+    async with keys_of(Memory) as keys:
+        assert await keys.run(method) is error
+
+
+@pytest.mark.parametrize("end", ["return", "raise", "wait"])
+async def test_outcome_is_stored_after_a_timeout_without_a_retry(monkeypatch: pytest.MonkeyPatch, end: str) -> None:
+    store = SlowStore(monkeypatch, has_arrived=False)
+
+    async def method(_: Any) -> None:
+        await store.time_out(limpet.step("pay", str, "paid", at_most_once=True))
+        if end == "raise":
+            raise ValueError("too slow")
+        if end == "wait":
+            await asyncio.wait_for(store.has_stored.wait(), 10)
+
+    async with keys_of(Memory) as keys:
+        with pytest.raises(limpet.CallError, match="too slow") if end == "raise" else contextlib.nullcontext():
+            await keys.run(method)
+        [(_, run, _)] = keys.cluster._runs.values()
+        assert run.steps.records["pay", 1].value == '"paid"'
+
+
+async def test_retry_after_a_timeout_streams_only_the_remaining_chunks(monkeypatch: pytest.MonkeyPatch) -> None:
+    limits: list[asyncio.Timeout] = []
+    attempts, stream = itertools.count(), _fake_cluster._Attempt.stream
+
+    async def stream_slowly(attempt: Any, text: str, is_json: bool) -> None:
+        await stream(attempt, text, is_json)
+        if limits and text == "b":
+            limits.pop().reschedule(0)
+            await asyncio.Event().wait()
+
+    async def method(self: Any) -> None:
+        async def talk() -> None:
+            for text in "abc":
+                await self.stream(text)
+
+        if next(attempts):
+            with pytest.raises(TimeoutError):
+                async with asyncio.timeout(None) as limit:
+                    limits.append(limit)
+                    await limpet.step("a", talk)
+        await limpet.step("a", talk)
+
+    monkeypatch.setattr(_fake_cluster._Attempt, "stream", stream_slowly)
+    async with keys_of(Memory) as keys:
+        keys.cluster.kill_worker_after_step("a")
+        await keys.run(method)
+        assert streamed_text(keys) == ["abc"] * 2
+
+
+# Tasks and calls
+
+
+async def test_task_that_has_outlived_its_step_is_told_so() -> None:
+    async def method(_: Any) -> None:
+        tasks, has_returned = [], asyncio.Event()
+
+        async def take_later() -> None:
+            await has_returned.wait()
+            await limpet.step("b", str)
+
+        async def start() -> None:
+            tasks.append(asyncio.create_task(take_later()))
+
+        await limpet.step("a", start)
+        has_returned.set()
+        await tasks[0]
+
+    assert "the step 'b' is in a task that has outlived the step 'a'" in (await failure_of(method)).reason
+
+
+@pytest.mark.parametrize("depth", [0, 1])
+async def test_failed_child_with_a_begun_payment_does_not_start_anew(depth: int) -> None:
+    app, payments = limpet.App(), []
+
+    @app.stateful()
+    class Shop(limpet.Stateful):
+        @limpet.method(retries=1)
+        async def order(self) -> None:
+            await Shop.key("child").pay(depth)
+
+        async def pay(self, depth: int) -> None:
+            if depth:
+                await Shop.key("grandchild").pay(0)
+            await limpet.step("pay", payments.append, 1, at_most_once=True)
+            raise ValueError("no receipt")
+
+    async with FakeCluster(app):
+        with pytest.raises(limpet.CallError, match="no receipt"):
+            await Shop.key("parent").order()
+    assert payments == [1]
+
+
 # State and streams
 
 
 async def test_change_through_an_argument_is_an_error() -> None:
     error = await failure_of(lambda self: limpet.step("a", list.append, self.state.lines, "x"))
     assert error.code == "limpet.bad_state" and "state.lines" in error.reason
+
+
+async def test_change_through_an_argument_is_an_error_under_a_timeout() -> None:
+    async def method(self: Any) -> None:
+        await limpet.step("first", str)
+        async with asyncio.timeout(60):
+            await limpet.step("a", list.append, self.state.lines, "x")
+
+    assert "the step 'a' has changed state.lines" in (await failure_of(method)).reason
+
+
+@pytest.mark.parametrize("form", ["gather", "gather-with-reference", "task"])
+async def test_branch_without_a_step_can_change_the_state_during_a_step(form: str) -> None:
+    is_paying, has_changed = asyncio.Event(), asyncio.Event()
+
+    async def pay() -> None:
+        is_paying.set()
+        await has_changed.wait()
+
+    async def method(self: Any) -> None:
+        async def change(lines: list[str] | None = None) -> None:
+            (self.state.lines if lines is None else lines).append(str(await is_paying.wait()))
+            has_changed.set()
+
+        paying = limpet.step("pay", pay, at_most_once=True)
+        if form == "gather":
+            await asyncio.gather(change(), paying)
+        elif form == "gather-with-reference":
+            await asyncio.gather(change(self.state.lines), paying)
+        else:
+            changing = asyncio.create_task(change())
+            await paying
+            await changing
+
+    async with keys_of(Memory) as keys:
+        await keys.run(method)
+        assert keys.stored() == {"lines": ["True"]}
 
 
 async def test_parallel_branches_can_change_the_state_through_references() -> None:
@@ -281,6 +492,28 @@ async def test_method_that_swallows_a_kill_runs_no_further_step() -> None:
         keys.cluster.kill_worker_after_step()
         await keys.run(method)
     assert payments == [(0, "a"), (1, "b")]
+
+
+async def test_method_that_swallows_the_cancellation_of_a_step_has_no_result() -> None:
+    app, attempts = limpet.App(), []
+
+    @app.stateful(fenced=True)
+    class Shop(limpet.Stateful):
+        async def order(self) -> str:
+            attempts.append(asyncio.current_task())
+            try:
+                return await limpet.step("pay", str, "paid")
+            except asyncio.CancelledError:
+                return "unpaid"
+
+        async def save(self) -> None:
+            pass
+
+    async with FakeCluster(app) as cluster:
+        killed = cluster._instances_of(declaration_of(Shop).cls)
+        cluster.kill_worker_after_step()
+        assert await Shop.key("a").order() == "paid"
+    assert attempts[0].cancelled() and killed._entries["a"].latest_call is None
 
 
 # Errors

@@ -16,9 +16,10 @@ from limpet._instances import _failure
 from limpet._instances._entries import Entry
 from limpet._instances._fences import Fences
 from limpet._instances._shared_calls import GRACE_SECONDS
+from limpet._instances._steps import Steps
 from limpet._state._key_state import KeyState, StateView
 from limpet._stateful import Stateful
-from limpet._task import Task, open_scope
+from limpet._task import Scope, Task, open_scope
 from limpet._threads import finish
 
 # How long a load can go on after its call has ended, so that the next call finds the instance.
@@ -94,11 +95,26 @@ class Hooks:
 
     async def run_method(self, entry: Entry, task: Task, method: Method, invoke: Invoke) -> dict[str, Any]:
         """Runs a method that isn't shared, and returns the envelope of its result."""
+        steps = None
         entry.has_changes, entry.needs_rescue, entry.latest_call = True, False, None
         try:
-            with task.times.method, self.user_code(task.key, task, is_hook=False, state=entry.state):
-                return method.encode_result(await invoke(entry.instance))
+            with task.times.method, self.user_code(task.key, task, is_hook=False, state=entry.state) as scope:
+                try:
+                    output = method.encode_result(await invoke(entry.instance))
+                finally:
+                    steps = scope.steps
+        except Exception:
+            if isinstance(steps, Steps):
+                await steps.wait_for_writes()
+            raise
+        else:
+            if isinstance(steps, Steps):
+                await steps.wait_for_writes()
+                raise_if_cancelled(task)  # the method may have swallowed the cancellation of a step
+            return output
         finally:
+            if isinstance(steps, Steps):
+                steps.cancel_writes()
             # A method that the stop has interrupted has done half of its work, and starts again on another worker.
             was_interrupted = self.is_stopping and task.is_cancelled
             entry.needs_rescue = entry.instance is not None and not was_interrupted
@@ -176,11 +192,13 @@ class Hooks:
         is_shared: bool = False,
         view: StateView | None = None,
         state: KeyState | None = None,
-    ) -> Iterator[None]:
+    ) -> Iterator[Scope]:
         """Opens the scope of a method or hook, and turns exceptions that would end the worker into ordinary errors."""
         try:
-            with open_scope(self._class, key, task, is_hook=is_hook, is_shared=is_shared, view=view, state=state):
-                yield
+            with open_scope(
+                self._class, key, task, is_hook=is_hook, is_shared=is_shared, view=view, state=state
+            ) as scope:
+                yield scope
         except asyncio.CancelledError as error:
             current = asyncio.current_task()
             if current and current.cancelling():

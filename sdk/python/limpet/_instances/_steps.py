@@ -7,7 +7,10 @@ A step is identified by its name and a count. Each attempt counts from 1, and on
                           --> nothing ---------> check the attempt, or store the start --> run --> store --> return
 
 The function runs in a `StepScope`, which gives it a copy of the state, records its chunks, and numbers its calls apart
-from the method's calls. Only the current attempt can load or store. Otherwise, its `Task` cancels it.
+from the method's calls. Only the current attempt can load or store; an older attempt is cancelled when it tries.
+
+A method can cancel a step, for example with `asyncio.timeout`, after the function has ended. The outcome is then
+pending: a background task stores it, and the next use of the step's name returns it without running the function.
 """
 
 import asyncio
@@ -21,7 +24,7 @@ from typing import Any, TypeVar, TypeVarTuple, overload
 
 from limpet._base import _options
 from limpet._base._values import dump_compactly
-from limpet._errors import STATE_LIMIT, StateError, StepInterrupted
+from limpet._errors import STATE_LIMIT, ClusterError, StateError, StepInterrupted
 from limpet._instances._step_error import encode_error, rebuild_error
 from limpet._instances._step_function import call_function, find_result_type
 from limpet._state._step_type import StepType, step_type_of
@@ -106,7 +109,7 @@ async def step(
         if asyncio.iscoroutine(function):
             function.close()  # otherwise, Python also warns that it was never awaited
         raise TypeError(
-            f"the step {name!r} has got a {type(function).__name__}: "
+            f"the step {name!r} needs a function, but its second argument has the type {type(function).__name__}: "
             f"pass the function and its arguments without calling it, as in limpet.step({name!r}, function, argument)"
         )
     steps = _current_steps(name)
@@ -133,11 +136,14 @@ def _current_steps(name: str) -> "Steps":
         problem = "is in a hook: take it in a method, or call the function directly"
     elif scope.is_shared:
         problem = "is in a shared method: take it in a method that isn't shared, or call the function directly"
+    elif isinstance(scope, StepScope) and not scope.is_open:
+        problem = f"is in a task that has outlived the step {scope.name!r}: start the task in the method"
     elif isinstance(scope, StepScope):
         problem = f"is inside the step {scope.name!r}: call the function directly, or take both steps in the method"
     elif not scope.is_open:
         raise _outlived(name)
     else:
+        scope.note_current_task()
         if not isinstance(scope.steps, Steps):
             scope.steps = Steps(scope.task)
         return scope.steps
@@ -149,7 +155,7 @@ def _outlived(name: str) -> RuntimeError:
 
 
 class Steps:
-    """The steps of one attempt. Its methods run in the scope of the attempt's method."""
+    """The steps of one attempt. `take` runs in the scope of the attempt's method."""
 
     def __init__(self, task: Task) -> None:
         self._task = task
@@ -157,11 +163,13 @@ class Steps:
         self._counts: dict[str, int] = {}  # the outcomes that this attempt has used, by name
         self._running: set[str] = set()
         self._records: dict[tuple[str, int], StepRecord] = {}  # stored steps whose outcomes this attempt hasn't used
+        self._pending: dict[tuple[str, int], tuple[StepRecord, Any]] = {}  # with the function's value or error
+        self._writes: dict[tuple[str, int], asyncio.Task[None]] = {}  # store the pending outcomes
+        self._unsent_chunks: dict[tuple[str, int], Iterator[Any]] = {}  # of the replays that have begun
         self._occupied: set[tuple[str, int]] = set()  # all steps that count for the limit
         self._next_children: dict[str, int] = {}  # by step ID, if the step's function has left no outcome
         self._confirmed_at: float | None = None  # when the latest successful request was sent; None before the load
         self._asking = asyncio.Lock()
-        self._starts = 0
 
     async def take(self, name: str, run: Callable[[], Awaitable[Any]], result_type: StepType, is_once: bool) -> Any:
         await self._stop_if_over(name)
@@ -170,21 +178,37 @@ class Steps:
                 f"the step {name!r} is already running: give parallel steps different names, such as {name + ':ID'!r}"
             )
         self._running.add(name)
-        self._starts += 1
         identity = name, self._counts.get(name, 0) + 1
         try:
             if self._confirmed_at is None:
                 await self._confirm(name)
+            if identity in self._pending:
+                record, result = self._pending[identity]
+                if record.status == StepStatus.DONE:
+                    result = _read_outcome(record, result_type)  # this use of the name can have another type
+                return await self._store_outcome(record, result, result_type)
             if identity in self._records:
                 return await self._replay(self._records[identity], result_type)
             return await self._execute(*identity, run, result_type, is_once)
         finally:
             self._running.remove(name)
 
+    async def wait_for_writes(self) -> None:
+        """Waits until the pending outcomes are stored. The cluster refuses them after the attempt has ended."""
+        if self._writes and not self._task.is_cancelled:
+            await asyncio.wait(self._writes.values())
+
+    def cancel_writes(self) -> None:
+        for write in self._writes.values():
+            write.cancel()
+
     async def _replay(self, record: StepRecord, result_type: StepType) -> Any:
         if record.status == StepStatus.STARTED:
             raise StepInterrupted(record.name, self._id_of(record.name, record.number))
-        for chunk in json.loads(record.streamed or "[]"):
+        identity = record.name, record.number
+        if identity not in self._unsent_chunks:
+            self._unsent_chunks[identity] = iter(json.loads(record.streamed or "[]"))
+        for chunk in self._unsent_chunks[identity]:  # `stream` accepts a chunk before it waits
             is_json = not isinstance(chunk, str)
             await self._task.stream(dump_compactly(chunk) if is_json else chunk, is_json)
         await self._stop_if_over(record.name)
@@ -213,13 +237,29 @@ class Steps:
             if not is_once:
                 self._occupied.remove(identity)
             raise
-        earlier = await self._put(record)
+        return await self._store_outcome(record, result, result_type)
+
+    async def _store_outcome(self, record: StepRecord, result: Any, result_type: StepType) -> Any:
+        """Stores an outcome, and returns or raises its result. After a cancellation, the outcome is pending."""
+        identity = record.name, record.number
+        self._pending.pop(identity, None)
+        try:
+            earlier = await self._put(record)
+        except asyncio.CancelledError:
+            self._pending[identity] = record, result
+            if identity not in self._writes and _method_scope().is_open and not self._task.is_cancelled:
+                self._writes[identity] = asyncio.create_task(self._write_pending(record))
+            raise
         self._advance(record)
         if earlier and (earlier.status, earlier.value) != (record.status, record.value):
             return _read_outcome(earlier, result_type)
         if record.status == StepStatus.FAILED:
             raise result
         return result
+
+    async def _write_pending(self, record: StepRecord) -> None:
+        with contextlib.suppress(ClusterError, StateError):  # the step raises a refusal if the method takes it again
+            await self._task.put_step(record)
 
     async def _run_function(
         self, name: str, count: int, run: Callable[[], Awaitable[Any]], result_type: StepType, is_once: bool
@@ -277,18 +317,17 @@ class Steps:
     def _watch_state(self, scope: StepScope) -> Callable[[], str | None]:
         """Returns a function that names a field that the step has changed, in its copy or through another reference.
 
-        A change of the real state counts only if no other step has overlapped, and the method hasn't used `self.state`.
+        A change of the real state counts only while the method's own asyncio task is the only one that has used
+        `self.state` or taken a step. Another task may have kept a reference, and can change the state at any time.
         """
         if (state := scope.state) is None:
             return lambda: None
-        activity = self._starts, state.method_uses
-        before = state.encode_current() if len(self._running) == 1 else None
+        before = state.encode_current() if scope.method.sole_task else None
 
         def find_change() -> str | None:
             if scope.view and (changed := scope.view.find_change()):
                 return changed
-            was_alone = activity == (self._starts, state.method_uses)
-            return state.find_change_since(before) if before is not None and was_alone else None
+            return state.find_change_since(before) if before is not None and scope.method.sole_task else None
 
         return find_change
 
@@ -321,6 +360,7 @@ class Steps:
     def _advance(self, record: StepRecord) -> None:
         self._counts[record.name] = record.number
         self._records.pop((record.name, record.number), None)
+        self._unsent_chunks.pop((record.name, record.number), None)
 
     def _id_of(self, name: str, count: int) -> str:
         return str(uuid.uuid5(self._call_id, f"{count}:{name}"))

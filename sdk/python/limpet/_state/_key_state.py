@@ -165,7 +165,6 @@ class KeyState:
         self._earlier = self.ownership.places  # before the latest call
         self._earlier_options: dict[Path, Any] = {}  # only if `load` can have set options that a decoded state lacks
         self.is_in_call = False
-        self.method_uses = 0  # grows whenever a method reads or replaces the state outside of a step
         self._is_used = self._is_used_by_load = False
         self._linked_fields: set[Path] = set()  # by `load`
         self._loaded_fields: set[Path] = set()  # that had an object after `load`
@@ -187,7 +186,6 @@ class KeyState:
 
     def value_for_method(self, instance: Any) -> Any:
         self._followed_bytes, self._is_used = 0, True
-        self.method_uses += 1
         self.ownership.copy_constants_early(instance)
         return self.ownership.value
 

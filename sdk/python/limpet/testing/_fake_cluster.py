@@ -595,11 +595,22 @@ class _Transport:
         return children[child]
 
     def _may_start_anew(self, run_id: str) -> bool:
-        request, _, task = self._cluster._runs[run_id]
-        if not task.done() or task.cancelled() or not isinstance(error := task.exception(), CallError):
+        return self._find_failure(run_id) is not None and not self._is_spent(run_id)
+
+    def _find_failure(self, run_id: str) -> CallError | None:
+        task = self._cluster._runs[run_id][2]
+        error = task.exception() if task.done() and not task.cancelled() else None
+        return error if isinstance(error, CallError) else None
+
+    def _is_spent(self, run_id: str) -> bool:
+        """Reports whether a call has failed, and a new run in its place could repeat work that runs at most once."""
+        request, run, _ = self._cluster._runs[run_id]
+        if (error := self._find_failure(run_id)) is None:
             return False
+        if run.steps.has_at_most_once or any(map(self._is_spent, run.children.values())):
+            return True
         is_ordinary = error.code == CRASH and not _failure.describe(error.__cause__ or error).is_final
-        return is_ordinary or not request.method.options.at_most_once
+        return bool(request.method.options.at_most_once) and not is_ordinary
 
     def _start(self, request: Request) -> str:
         run = _Run(user=None if current_scope() else _user.get())  # the calls of a method don't inherit its user

@@ -12,6 +12,7 @@ _OVERHEAD_BYTES = 200  # of each step
 class FakeSteps:
     def __init__(self) -> None:
         self.records: dict[tuple[str, int], StepRecord] = {}
+        self.has_at_most_once = False  # true once such a step has begun
         self._bytes = 0
 
     def put(self, record: StepRecord) -> StepRecord | None:
@@ -24,6 +25,7 @@ class FakeSteps:
             problem = f"the steps of the call would have {size} bytes, but the limit is {_MAX_CALL_BYTES}"
             raise StateError(f"the cluster has refused the step {record.name!r}: {problem}", STATE_LIMIT)
         self.records[record.name, record.number], self._bytes = record, size
+        self.has_at_most_once |= record.status == StepStatus.STARTED
         return None
 
 
