@@ -9,7 +9,7 @@ const client = readFileSync(new URL(import.meta.resolve('limpet/browser')));
 createServer((request, response) => {
   if (request.method === 'POST' && request.url === '/ticket') {
     const user = 'ada'; // Take this from your login. It is also the key of the conversation.
-    conversations.createTicket(user, { user, methods: ['say', 'stop', 'show'], watch: true }).then(
+    conversations.createTicket(user, { user, methods: ['say', 'decide', 'stop', 'show'], watch: true }).then(
       (ticket) => response.end(ticket),
       (error) => {
         console.error(error);

@@ -17,7 +17,7 @@ async def file(request: web.Request) -> web.FileResponse:
 
 async def ticket(request: web.Request) -> web.Response:
     user = "ada"  # Take this from your login. It is also the key of the conversation.
-    methods = ["say", "stop", "show"]
+    methods = ["say", "decide", "stop", "show"]
     return web.Response(text=await limpet.create_ticket(Conversation, user, user=user, methods=methods, watch=True))
 
 

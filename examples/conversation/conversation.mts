@@ -1,49 +1,73 @@
 import { openai } from '@ai-sdk/openai';
-import { type ModelMessage, stepCountIs, streamText, tool } from 'ai';
-import { App, Stored } from 'limpet';
+import type { LanguageModelV3, LanguageModelV3CallOptions, LanguageModelV3StreamPart } from '@ai-sdk/provider';
+import { type ModelMessage, simulateReadableStream, stepCountIs, streamText, tool, wrapLanguageModel } from 'ai';
+import { App, AppError, StepInterrupted, Stored, step, stepId } from 'limpet';
 import { z } from 'zod';
+
+const bankUrl = process.env.BANK_URL ?? 'http://127.0.0.1:8200';
+
+type Choice = { id: string; approved: boolean };
+type Read = (model: LanguageModelV3, params: LanguageModelV3CallOptions) => Promise<LanguageModelV3StreamPart[]>;
+
+/** Makes each request of `streamText` a step. `read` consumes the model's stream, and returns its parts. */
+function stepModel(model: LanguageModelV3, read: Read) {
+  return wrapLanguageModel({
+    model,
+    middleware: {
+      specificationVersion: 'v3',
+      async wrapStream({ params }) {
+        const chunks = await step('model', async () => JSON.parse(JSON.stringify(await read(model, params))));
+        return { stream: simulateReadableStream({ chunks, initialDelayInMs: null, chunkDelayInMs: null }) };
+      },
+    },
+  });
+}
+
+async function pay(dollars: number) {
+  const body = JSON.stringify({ dollars, reference: stepId() });
+  const response = await fetch(bankUrl, { method: 'POST', body }).catch(() => undefined);
+  if (response?.ok) return `was paid with the reference ${stepId()}`;
+  return `wasn't confirmed. Don't repeat it, but ask the bank about ${stepId()}`;
+}
 
 class Conversation extends Stored<{ messages: ModelMessage[]; lines: object[] }> {
   #answering?: string;
+  /** Stop ends only the waits in #read and #approve, so it never abandons a payment. */
   #stop = new AbortController();
+  #questions = new Map<string, (approved: boolean) => Promise<Choice>>();
 
   async say(text: string) {
     this.#answering = this.runId;
     this.#stop = new AbortController();
-    await this.stream({ question: text });
+    this.#questions.clear();
+    await this.stream({ question: this.#add('user', text) });
     this.state.messages.push({ role: 'user', content: text });
-    let steps: ModelMessage[] = [];
-    let [answer, finished] = ['', 0];
     const run = streamText({
-      model: openai.chat('gpt-4o'),
+      model: stepModel(openai.chat('gpt-4o'), (model, params) => this.#read(model, params)),
       messages: this.state.messages,
       tools: {
         set_reminder: tool({
           inputSchema: z.object({ seconds: z.int().positive(), text: z.string() }),
-          execute: ({ seconds, text }, { toolCallId }) => {
-            this.timer(toolCallId, { after: `${seconds}s` }).remind(text);
-            return 'The reminder is set.';
-          },
+          execute: ({ seconds, text }, { toolCallId }) => this.#setReminder(toolCallId, seconds, text),
+        }),
+        refund: tool({
+          inputSchema: z.object({ dollars: z.int().positive() }),
+          execute: ({ dollars }, { toolCallId }) => this.#refund(toolCallId, dollars),
         }),
       },
       stopWhen: stepCountIs(5),
-      abortSignal: AbortSignal.any([this.signal, this.#stop.signal]),
-      onStepFinish: (step) => {
-        steps = step.response.messages;
-      },
+      abortSignal: this.signal,
     });
-    for await (const part of run.fullStream) {
-      if (part.type === 'error') throw part.error;
-      if (part.type === 'finish-step') finished = answer.length;
-      if (part.type === 'text-delta') {
-        answer += part.text;
-        await this.stream(part.text);
-      }
-    }
-    this.state.messages.push(...steps);
-    if (answer.length > finished) this.state.messages.push({ role: 'assistant', content: answer.slice(finished) });
-    this.#add('user', text);
-    this.#add('assistant', answer);
+    for await (const part of run.fullStream) if (part.type === 'error') throw part.error;
+    this.state.messages.push(...(await run.response).messages);
+    this.#add('assistant', (await run.steps).map(({ text }) => text).join(''));
+  }
+
+  /** Returns the decision when its step has stored it. The first click counts. */
+  decide({ id, approved }: Choice) {
+    const click = this.#questions.get(id);
+    if (!click) throw new AppError('not_open', "This question isn't open. If it appears again, answer it again.");
+    return click(approved);
   }
 
   stop(runId: string) {
@@ -58,9 +82,74 @@ class Conversation extends Stored<{ messages: ModelMessage[]; lines: object[] }>
     this.#add('reminder', text);
   }
 
+  async #setReminder(callId: string, seconds: number, text: string) {
+    const due = await step(`reminder:${callId}`, () => Date.now() + seconds * 1000);
+    this.timer(callId, { at: new Date(due) }).remind(text); // outside the step, so each attempt sets it
+    return 'The reminder is set.';
+  }
+
+  async #refund(callId: string, dollars: number) {
+    let outcome = 'was declined';
+    if (await this.#approve(`approval:${callId}`, `Refund $${dollars}?`)) {
+      try {
+        outcome = await step(`pay:${callId}`, () => pay(dollars), { atMostOnce: true });
+      } catch (error) {
+        if (!(error instanceof StepInterrupted)) throw error;
+        outcome = `may have been paid. Don't repeat it, but ask the bank about ${error.stepId}`;
+      }
+    }
+    return this.#add('bank', `The refund of $${dollars} ${outcome}.`);
+  }
+
+  async #approve(name: string, text: string) {
+    const signal = AbortSignal.any([this.signal, this.#stop.signal]);
+    const decision: Promise<Choice> = step(name, async () => {
+      const id = stepId();
+      const clicked = new Promise<boolean>((resolve) => {
+        signal.addEventListener('abort', () => resolve(false));
+        this.#questions.set(id, (approved) => {
+          resolve(approved);
+          return decision;
+        });
+      });
+      await this.stream({ id, text });
+      const approved = !signal.aborted && (await clicked);
+      this.signal.throwIfAborted(); // The end of an attempt is no decision.
+      return { id, approved };
+    });
+    const { id, approved } = await decision;
+    await this.stream({ id, text, approved });
+    return approved;
+  }
+
+  async #read(model: LanguageModelV3, params: LanguageModelV3CallOptions): ReturnType<Read> {
+    const parts: LanguageModelV3StreamPart[] = [];
+    let text = '';
+    try {
+      const abortSignal = AbortSignal.any([this.signal, this.#stop.signal]);
+      for await (const part of (await model.doStream({ ...params, abortSignal })).stream) {
+        if (part.type === 'error') throw part.error;
+        if (part.type !== 'response-metadata') parts.push(part); // JSON can't store its Date.
+        if (part.type === 'text-delta') {
+          text += part.delta;
+          await this.stream(part.delta);
+        }
+      }
+      return parts;
+    } catch (error) {
+      if (!this.#stop.signal.aborted) throw error;
+      return [
+        { type: 'text-start', id: 'stopped' },
+        { type: 'text-delta', id: 'stopped', delta: `${text} [stopped]` },
+        { type: 'text-end', id: 'stopped' },
+      ];
+    }
+  }
+
   #add(role: string, text: string) {
     this.state.lines.push({ role, text });
     this.publish({ role, text });
+    return text;
   }
 }
 
@@ -68,7 +157,8 @@ export const app = new App();
 export const conversations = app.stateful(Conversation, {
   state: { messages: [], lines: [] },
   methods: {
-    say: { input: z.string(), timeout: '5m' },
+    say: { input: z.string(), timeout: '1h' },
+    decide: { input: z.object({ id: z.string(), approved: z.boolean() }), shared: true },
     stop: { input: z.string(), shared: true },
     show: { shared: true },
   },

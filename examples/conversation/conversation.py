@@ -1,18 +1,106 @@
-from contextlib import suppress
+import asyncio
+import os
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from datetime import UTC, datetime, timedelta
 from typing import Any
 
+import aiohttp
+import anyio
 import limpet
 import pydantic_ai as ai
-from pydantic import BaseModel, PositiveInt
+from pydantic import BaseModel, PositiveInt, TypeAdapter
+from pydantic_ai.models.wrapper import WrapperModel
+
+BANK_URL = os.environ.get("BANK_URL", "http://127.0.0.1:8200")
+
+
+class StepModel(WrapperModel):
+    """Makes each request of `agent.run` a step. `read` consumes the model's stream, and returns the response."""
+
+    codec = TypeAdapter(ai.ModelResponse)
+
+    def __init__(self, model: ai.models.Model, read: Callable[..., Any]) -> None:
+        super().__init__(model)
+        self.read = read
+
+    async def request(self, *request: Any) -> ai.ModelResponse:
+        async def ask() -> Any:
+            return self.codec.dump_python(await self.read(self.wrapped.request_stream(*request)), mode="json")
+
+        return self.codec.validate_python(await limpet.step("model", ask))
 
 
 async def set_reminder(ctx: ai.RunContext[Any], seconds: PositiveInt, text: str) -> str:
-    ctx.deps.timer(str(ctx.tool_call_id), after=f"{seconds}s").remind(text)
+    delay = timedelta(seconds=seconds)
+    due = await limpet.step(f"reminder:{ctx.tool_call_id}", lambda: datetime.now(UTC) + delay, returns=datetime)
+    ctx.deps.timer(str(ctx.tool_call_id), at=due).remind(text)  # outside the step, so each attempt sets it
     return "The reminder is set."
 
 
-app = limpet.App()
-agent = ai.Agent("openai-chat:gpt-4o", tools=[set_reminder])
+async def refund(ctx: ai.RunContext[Any], dollars: PositiveInt) -> str:
+    outcome = "was declined"
+    if await ctx.deps.turn.approve(f"approval:{ctx.tool_call_id}", f"Refund ${dollars}?"):
+        try:
+            outcome = await limpet.step(f"pay:{ctx.tool_call_id}", pay, dollars, at_most_once=True)
+        except limpet.StepInterrupted as error:
+            outcome = f"may have been paid. Don't repeat it, but ask the bank about {error.step_id}"
+    return ctx.deps._add("bank", f"The refund of ${dollars} {outcome}.")
+
+
+async def pay(dollars: int) -> str:
+    payment = {"dollars": dollars, "reference": limpet.step_id()}
+    try:
+        async with aiohttp.request("POST", BANK_URL, json=payment, raise_for_status=True):
+            return f"was paid with the reference {limpet.step_id()}"
+    except (aiohttp.ClientError, TimeoutError):
+        return f"wasn't confirmed. Don't repeat it, but ask the bank about {limpet.step_id()}"
+
+
+class Choice(BaseModel):
+    id: str
+    approved: bool
+
+
+class Turn:
+    """The waits of one attempt of `say`. Stop ends only these waits, so it never abandons a payment."""
+
+    def __init__(self, chat: "Conversation") -> None:
+        self.run_id, self.stream = chat.run_id, chat.stream
+        self.stopped = asyncio.Future[None]()
+        self.questions: dict[str, tuple[asyncio.Future[bool], asyncio.Task[Choice]]] = {}  # the click, and its step
+
+    @contextmanager
+    def until_stopped(self) -> Iterator[None]:
+        with anyio.CancelScope() as scope:
+            self.stopped.add_done_callback(lambda _: scope.cancel())
+            yield
+
+    async def read(self, request: Any) -> ai.ModelResponse:
+        text = ""
+        with self.until_stopped():
+            async with request as response:
+                async for event in response:
+                    match event:
+                        case ai.PartStartEvent(part=ai.TextPart(new)) | ai.PartDeltaEvent(delta=ai.TextPartDelta(new)):
+                            text += new
+                            await self.stream(new)
+            return response.get()
+        return ai.ModelResponse([ai.TextPart(f"{text} [stopped]")])
+
+    async def approve(self, name: str, text: str) -> bool:
+        async def ask() -> Choice:
+            id, click = limpet.step_id(), asyncio.Future[bool]()
+            self.questions[id] = click, decision
+            await self.stream({"id": id, "text": text})
+            with self.until_stopped():
+                return Choice(id=id, approved=await click)
+            return Choice(id=id, approved=False)
+
+        decision = asyncio.create_task(limpet.step(name, ask))
+        choice = await decision
+        await self.stream({"id": choice.id, "text": text, "approved": choice.approved})
+        return choice.approved
 
 
 class Memory(BaseModel):
@@ -20,31 +108,38 @@ class Memory(BaseModel):
     lines: list[dict[str, str]] = []  # for the page
 
 
+app = limpet.App()
+model = ai.models.infer_model("openai-chat:gpt-4o")
+agent = ai.Agent(tools=[set_reminder, refund])
+
+
 @app.stateful()
 class Conversation(limpet.Stored[Memory]):
-    answering: str | None = None
+    turn: Turn | None = None
 
-    @limpet.method(timeout="5m")
+    @limpet.method(timeout="1h")
     async def say(self, text: str) -> None:
-        self.answering, self.token = self.run_id, ai.CancellationToken()
-        await self.stream({"question": text})
-        history, answer = ai.ModelMessagesTypeAdapter.validate_python(self.state.messages), ""
-        events = agent.run_stream_events(text, message_history=history, deps=self, cancellation_token=self.token)
-        with suppress(ai.RunCancelled):
-            async with events as run:
-                async for event in run:
-                    match event:
-                        case ai.PartStartEvent(part=ai.TextPart(new)) | ai.PartDeltaEvent(delta=ai.TextPartDelta(new)):
-                            answer += new
-                            await self.stream(new)
+        self.turn = Turn(self)
+        await self.stream({"question": self._add("user", text)})
+        history = ai.ModelMessagesTypeAdapter.validate_python(self.state.messages)
+        run = await agent.run(text, message_history=history, model=StepModel(model, self.turn.read), deps=self)
         self.state.messages += ai.ModelMessagesTypeAdapter.dump_python(run.new_messages(), mode="json")
-        self._add("user", text)
-        self._add("assistant", answer)
+        self._add("assistant", "".join(m.text or "" for m in run.new_messages() if m.kind == "response"))
+
+    @limpet.method(shared=True)
+    async def decide(self, choice: Choice) -> Choice:
+        """Returns the decision when its step has stored it. The first click counts."""
+        if not self.turn or choice.id not in self.turn.questions:
+            raise limpet.AppError("not_open", "This question isn't open. If it appears again, answer it again.")
+        click, decision = self.turn.questions[choice.id]
+        if not click.done():
+            click.set_result(choice.approved)
+        return await asyncio.shield(decision)
 
     @limpet.method(shared=True)
     async def stop(self, run_id: str) -> None:
-        if run_id == self.answering:
-            self.token.cancel()
+        if self.turn and run_id == self.turn.run_id and not self.turn.stopped.done():
+            self.turn.stopped.set_result(None)
 
     @limpet.method(shared=True)
     async def show(self) -> dict[str, object]:
@@ -53,10 +148,11 @@ class Conversation(limpet.Stored[Memory]):
     async def remind(self, text: str) -> None:
         self._add("reminder", text)
 
-    def _add(self, role: str, text: str) -> None:
+    def _add(self, role: str, text: str) -> str:
         line = {"role": role, "text": text}
         self.state.lines.append(line)
         self.publish(line)
+        return text
 
 
 if __name__ == "__main__":

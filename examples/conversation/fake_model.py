@@ -1,8 +1,9 @@
-"""Streams fixed answers like OpenAI's chat completions, so that the example needs no account."""
+"""Streams simple answers like OpenAI's chat completions, so that the example needs no account."""
 
 import argparse
 import contextlib
 import json
+import random
 import re
 import time
 import uuid
@@ -22,15 +23,24 @@ def words(text: str) -> Iterator[dict[str, Any]]:
         yield {"delta": {"role": "assistant", "content": word}}
 
 
+def call_tool(name: str, **arguments: object) -> dict[str, Any]:
+    function = {"name": name, "arguments": json.dumps(arguments)}
+    call = {"index": 0, "id": uuid.uuid4().hex, "type": "function", "function": function}
+    return {"delta": {"role": "assistant", "tool_calls": [call]}, "finish_reason": "tool_calls"}
+
+
 def answer(messages: list[dict[str, Any]]) -> Iterator[dict[str, Any]]:
     """Yields the choice of each chunk."""
     text = messages[-1]["content"]
     if messages[-1]["role"] == "tool":
-        yield from words(text)
+        yield from words(f" {text}" if messages[-2].get("content") else text)
     elif reminder := re.match(r"remind me in (\d+) seconds? to (.+)", text, re.IGNORECASE):
-        function = {"name": "set_reminder", "arguments": json.dumps({"seconds": int(reminder[1]), "text": reminder[2]})}
-        call = {"index": 0, "id": uuid.uuid4().hex, "type": "function", "function": function}
-        yield {"delta": {"role": "assistant", "tool_calls": [call]}, "finish_reason": "tool_calls"}
+        yield call_tool("set_reminder", seconds=int(reminder[1]), text=reminder[2])
+        return
+    elif "refund" in text.lower():
+        dollars = random.randrange(10, 100)  # Like a real model, this one answers differently each time.
+        yield from words(f"I can offer ${dollars}.")
+        yield call_tool("refund", dollars=dollars)
         return
     else:
         yield from words(f"You said: {text}")

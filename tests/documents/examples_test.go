@@ -77,8 +77,8 @@ func TestFirstPagesShowTheSamePrograms(t *testing.T) {
 		{"docs/classes.md", "typescript", 1, typescript + "worker.mts", false},
 		{"docs/classes.md", "typescript", 2, typescript + "client.mts", false},
 		{"docs/classes.md", "go", 0, "examples/go-client/chat/main.go", true},
-		{"docs/conversation.md", "python", 0, "examples/conversation/conversation.py", false},
-		{"docs/conversation.md", "typescript", 0, "examples/conversation/conversation.mts", false},
+		{"docs/conversation.md", "python", 0, "examples/conversation/conversation.py", true},
+		{"docs/conversation.md", "typescript", 0, "examples/conversation/conversation.mts", true},
 		{"docs/testing.md", "typescript", 0, typescript + "chat.test.mts", false},
 		{"docs/testing.md", "go", 0, "examples/go-client/cart/main_test.go", true},
 	} {

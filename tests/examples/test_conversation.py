@@ -1,9 +1,12 @@
-"""Two tabs of Chromium use examples/conversation, with its real agent libraries and its fake model."""
+"""Two tabs of Chromium use examples/conversation, with its real agent libraries and its fake model and bank."""
 
+import json
+import re
 import signal
 import socket
 import sys
 from collections.abc import Iterator
+from typing import Any
 
 import pytest
 from playwright.sync_api import Browser, Locator, Page, Route, expect
@@ -26,18 +29,30 @@ class Example:
 
     def __init__(self, bed: Testbed, language: str) -> None:
         self.bed, self.commands = bed, COMMANDS[language]
-        self.backend_port, self.model_port = bed.cluster.base_port + 30, bed.cluster.base_port + 31
+        self.backend_port, self.model_port, self.bank_port = (bed.cluster.base_port + n for n in (30, 31, 32))
         self.tabs: list[Page] = []
         self.lines: list[tuple[str, str]] = []
 
     def start(self, name: str, *arguments: str) -> None:
         model = {"OPENAI_BASE_URL": f"http://127.0.0.1:{self.model_port}/v1", "OPENAI_API_KEY": "fake"}
-        log, environment = self.bed.directory / f"{name}.log", self.bed.cluster.env(1) | model
+        bank = {"BANK_URL": f"http://127.0.0.1:{self.bank_port}"}
+        log, environment = self.bed.directory / f"{name}.log", self.bed.cluster.env(1) | model | bank
         self.bed.processes[name] = start(log, environment, *self.commands[name], *arguments, cwd=EXAMPLE)
 
     def start_model(self, silence: int) -> None:
         self.bed.start("model", EXAMPLE / "fake_model.py", self.model_port, "--silence", silence)
         await_port(self.model_port)
+
+    def start_bank(self, delay: int) -> None:
+        self.bed.start("bank", EXAMPLE / "fake_bank.py", self.bank_port, "--delay", delay)
+        await_port(self.bank_port)
+
+    def payments(self) -> list[dict[str, Any]]:
+        return [json.loads(payment) for payment in re.findall(r"^paid (.*)$", self.bed.log("bank"), re.MULTILINE)]
+
+    def replace_worker(self) -> None:
+        self.signal("worker", signal.SIGKILL)
+        self.start("worker")
 
     def signal(self, name: str, what: signal.Signals) -> None:
         signal_group(self.bed.processes[name], what)
@@ -56,8 +71,29 @@ class Example:
         for tab in self.tabs:
             expect(tab.locator("#draft p")).to_have_text([question, answer], timeout=PATIENCE * 1000)
 
+    def ask_for_refund(self) -> int:
+        """Waits until both tabs show the open question, and returns the amount that the model has chosen."""
+        self.say("refund")
+        question = self.tabs[0].locator(".approval").inner_text()
+        dollars = int(re.findall(r"\d+", question)[0])
+        self.expect_approval(dollars, "ApproveDecline")
+        return dollars
+
+    def expect_approval(self, dollars: int, status: str) -> None:
+        for tab in self.tabs:
+            lines = ["refund", f"I can offer ${dollars}.", f"Refund ${dollars}?{status}"]
+            expect(tab.locator("#draft p")).to_have_text(lines, timeout=PATIENCE * 1000)
+
+    def expect_refund(self, dollars: int, outcome: str, *, is_stopped: bool = False) -> None:
+        report = f"The refund of ${dollars} {outcome}."
+        answer = f"I can offer ${dollars}. {'[stopped]' if is_stopped else report}"
+        self.expect_lines(("user", "refund"), ("bank", report), ("assistant", answer))
+
     def expect_turn(self, question: str, answer: str, *later: tuple[str, str]) -> None:
-        self.lines += [("user", question), ("assistant", answer), *later]
+        self.expect_lines(("user", question), ("assistant", answer), *later)
+
+    def expect_lines(self, *new: tuple[str, str]) -> None:
+        self.lines += new
         for tab in self.tabs:
             expect(tab.locator("#log p")).to_have_text([text for _, text in self.lines], timeout=PATIENCE * 1000)
             expect(tab.locator("#log p")).to_have_class([role for role, _ in self.lines])
@@ -106,14 +142,14 @@ def test_conversation(example: Example) -> None:
     second.route("**/stop*", lambda route: held.append(route))
     stop_button(second).click()  # This stop is held back until a later answer runs.
     stop_button(first).click()
-    example.expect_turn(text, f"You said: {text}")
+    example.expect_turn(text, f"You said: {text} [stopped]")
 
     # A stop acts before the model has sent anything.
     example.signal("model", signal.SIGSTOP)
     example.say("anybody there?")
     example.expect_draft("anybody there?", "")
     stop_button(first).click()
-    example.expect_turn("anybody there?", "")
+    example.expect_turn("anybody there?", "[stopped]")
 
     # The late stop leaves another answer alone. The model's history has the stopped turns.
     example.say("hello")
@@ -138,5 +174,54 @@ def test_conversation(example: Example) -> None:
     example.say(text)
     example.expect_turn(text, "The reminder is set.", ("reminder", "stretch"))
     second.reload()
+    example.say("bye")
+    example.expect_turn("bye", example.full_answer("bye"))
+
+
+def test_refund(example: Example) -> None:
+    first, second = example.tabs
+    example.start_bank(delay=0)
+
+    # A reloaded tab shows the open question. Neither a refusal nor a stop pays.
+    dollars = example.ask_for_refund()
+    second.reload()
+    example.expect_approval(dollars, "ApproveDecline")
+    second.screenshot(path=example.bed.directory / "question.png")
+    second.get_by_role("button", name="Decline").click()
+    example.expect_refund(dollars, "was declined")
+    dollars = example.ask_for_refund()
+    stop_button(second).click()
+    example.expect_refund(dollars, "was declined", is_stopped=True)
+    assert example.payments() == []
+
+    # After kill -9, the question returns with the same amount. A stop during the payment lets the payment finish.
+    dollars = example.ask_for_refund()
+    old_button = first.get_by_role("button", name="Approve").element_handle()
+    example.replace_worker()
+    first.wait_for_function("(button) => !button.isConnected", arg=old_button)
+    example.expect_approval(dollars, "ApproveDecline")
+    example.signal("bank", signal.SIGSTOP)
+    first.get_by_role("button", name="Approve").click()
+    example.expect_approval(dollars, " Approved.")
+    with first.expect_response("**/stop*"):
+        stop_button(first).click()
+    example.signal("bank", signal.SIGCONT)
+    (payment,) = until("the payment", PATIENCE, lambda: example.payments() or None)
+    assert payment["dollars"] == dollars
+    example.expect_refund(dollars, f"was paid with the reference {payment['reference']}", is_stopped=True)
+
+    # The worker dies before the bank confirms. Nobody is asked again, and the bank gets no second payment.
+    end(example.bed.processes["bank"], signal.SIGKILL)
+    example.start_bank(delay=3600)
+    dollars = example.ask_for_refund()
+    first.get_by_role("button", name="Approve").click()
+    payment = until("the payment", PATIENCE, lambda: example.payments()[1])
+    example.replace_worker()
+    example.expect_refund(
+        dollars, f"may have been paid. Don't repeat it, but ask the bank about {payment['reference']}"
+    )
+    assert len(example.payments()) == 2
+
+    # The history with these calls of tools is valid for the next answer.
     example.say("bye")
     example.expect_turn("bye", example.full_answer("bye"))
