@@ -7,6 +7,7 @@
 #	scripts/example-test.sh --tabs [ARGUMENT ...]          the test of three tabs under faults
 #	scripts/example-test.sh --conversation [ARGUMENT ...]  the test of examples/conversation, with its agent libraries
 #	scripts/example-test.sh --trial FLAG ...               the trial with the model; --help lists the flags
+#	scripts/example-test.sh --conversation-trial FLAG ...  the trial of examples/conversation
 #
 # The numbers of passed, failed and skipped tests are written to .cache/counts, and logs to .cache/examples.
 set -euo pipefail
@@ -17,7 +18,7 @@ versions=tests/examples/requirements.txt
 part=examples selection="not (model or tabs or conversation)" requirements=(pyproject.toml examples/{browser,interpreter,postgres}/requirements.txt)
 if [ "${1:-}" = --model ] || [ "${1:-}" = --trial ]; then
 	part=examples-model selection=model requirements+=(examples/chat/requirements.txt)
-elif [ "${1:-}" = --conversation ]; then
+elif [ "${1:-}" = --conversation ] || [ "${1:-}" = --conversation-trial ]; then
 	part=conversation selection=conversation requirements+=(examples/conversation/requirements.txt)
 fi
 venv=$PWD/.cache/venv-$part
@@ -41,6 +42,7 @@ install() {
 install
 case ${1:-} in
 --trial) exec "$venv/bin/python" tests/examples/trial.py "${@:2}" ;;
+--conversation-trial) exec "$venv/bin/python" tests/examples/conversation_trial.py "${@:2}" ;;
 --model | --conversation) shift ;;
 --tabs) part=tabs selection=tabs && shift ;;
 esac

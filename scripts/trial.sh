@@ -71,6 +71,11 @@ chat) # 500 messages to examples/chat under faults
 	need limpet uv curl=curl
 	scripts/example-test.sh --trial "$@"
 	;;
+conversation) # examples/conversation with 200 killed workers and 20 leaders
+	need limpet typescript uv chromium
+	scripts/install-sdks.sh examples/conversation
+	scripts/example-test.sh --conversation-trial "$@"
+	;;
 dashboard-load) # the dashboard with 10,000 workers and 100,000 runs
 	need limpet typescript chromium
 	scripts/lint.sh web
