@@ -75,6 +75,7 @@ func All() []Checker {
 		{"I40", "The call of an at-most-once method is assigned once, unless it is replayed.", AtMostOnce},
 		{"I41", "No key is evicted from a worker whose class never evicts.", KeptKeys},
 		{"I42", "A key has exactly the events of its completed calls, in order, and the cursor of a state neither skips nor repeats an event.", KeyEvents},
+		{"I43", "Once a step of a method has returned, all later attempts get its outcome and don't run its function; only the current attempt stores steps.", MethodSteps},
 		{"fit", "A task goes only to a worker that may take it.", Eligibility},
 		{"reads", "A run that somebody was told of is found by every later read, at any node.", Reads},
 	}

@@ -1,0 +1,23 @@
+package history
+
+// Events about the steps of methods, as the user's code sees them. Call is the ID of the call, which all tries of a timer
+// share, and Task identifies the step within the call. Mode is AtMostOnceStep or empty.
+const (
+	// MethodStepCalled records that Attempt of TaskRun is about to take a step.
+	MethodStepCalled Kind = "worker.method-step-called"
+	// StepFunctionBegan and StepFunctionEnded enclose the function of a step. In StepFunctionEnded, Output is the result or
+	// the error. No other execution of a function has the same Output.
+	StepFunctionBegan Kind = "worker.step-function-began"
+	StepFunctionEnded Kind = "worker.step-function-ended"
+	// MethodStepReturned records that the method has received an outcome. Status is Completed, Failed or StepInterrupted,
+	// and Output is empty for StepInterrupted.
+	MethodStepReturned Kind = "worker.method-step-returned"
+	// MethodStepStopped records that the attempt has ended at a step, which has returned no outcome. Detail is the reason.
+	MethodStepStopped Kind = "worker.method-step-stopped"
+)
+
+// AtMostOnceStep is the Mode of the events about a step whose function may begin only once.
+const AtMostOnceStep = "at-most-once step"
+
+// StepInterrupted is the Status of an at-most-once step that has a start and no outcome.
+const StepInterrupted = "INTERRUPTED"
