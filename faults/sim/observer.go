@@ -472,6 +472,9 @@ func (d *entryDiff) concurrencyLimits(t *state.TaskRun) map[string]int {
 		name := "runs of " + v.Name + " with " + l.Expression
 		if l.Expression == stickyKeyExpression || strings.Contains(l.Expression, classKeyExpression) { // gRPC calls add a conversion
 			name = keyLimitName(d.view, d.view.MustRun(t.Run))
+			if name != "" && v.SharedMethod { // its calls have a limit of their own, and don't take turns with other calls
+				name += " in " + v.Name
+			}
 		}
 		if name != "" {
 			out[name] = most
