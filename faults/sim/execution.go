@@ -14,6 +14,7 @@ import (
 type execution struct {
 	*workerProcess
 	ctx        context.Context //nolint:containedctx // ends when the attempt is cancelled
+	cancel     context.CancelFunc
 	key        attempt
 	run        string
 	action     string
@@ -44,6 +45,9 @@ func (b *execution) execute() {
 	}
 	if b.plan.StoresClass && f.name == classFreeFlow {
 		b.closeFreedInstance()
+	}
+	if isMethod(f.name) {
+		b.takeMethodSteps(b.run)
 	}
 	took := b.drawDuration(s)
 	b.callWhileRunning(s, took)

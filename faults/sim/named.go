@@ -119,6 +119,22 @@ func NamedPlans() []Named {
 			{At: 13 * s, Operation: ClockJump, Targets: []string{"n2"}, Amount: 3 * s},
 			{At: 16 * s, For: 500 * time.Millisecond, Operation: CrashAll},
 		}},
+		{"steps-of-calls-and-timers", []Step{
+			{For: 20 * s, Operation: TakeMethodSteps},
+			{At: s, For: 20 * s, Operation: UseStoredClass},
+			{At: 4 * s, For: 9 * s, Operation: WorkerCut, Targets: []string{"w1", "n1", "n2", "n3"}},
+			{At: 6 * s, For: 2 * s, Operation: CrashLeader},
+			{At: 9 * s, For: s, Operation: WorkerCrash, Targets: []string{"w2"}},
+			{At: 11 * s, For: 9 * s, Operation: WorkerFreeze, Targets: []string{"w3"}},
+			{At: 16 * s, For: 500 * time.Millisecond, Operation: CrashAll},
+		}},
+		{"steps-during-hand-overs", []Step{
+			{For: 14 * s, Operation: TakeMethodSteps},
+			{At: s, For: 14 * s, Operation: UseClasses},
+			{At: 4 * s, For: s, Operation: WorkerHandOver, Targets: []string{"w1"}},
+			{At: 6 * s, For: 8 * s, Operation: WorkerReplaced, Targets: []string{"w2"}},
+			{At: 11 * s, For: 3 * s, Operation: IsolateLeader},
+		}},
 		{"live-class-during-deploys", deploys},
 		{"live-class-during-drains", []Step{
 			{At: s, For: 16 * s, Operation: UseLiveClass},
@@ -248,7 +264,7 @@ func diskPlans() []Named {
 // Plan returns a plan with the steps of the named scenario. The seed determines the other calls, the workers and the
 // timings of Raft. The cluster has three nodes, or five if a step names n5. If a step is UseBranches, the first two
 // workers use SDKs. If a step uses a class, there are three workers, which serve the class. If a drain keeps keys,
-// there are three workers with identities and a free workflow.
+// there are three workers with identities and a free workflow. If methods take steps, there are no other calls.
 func (n Named) Plan(seed uint64) *Plan {
 	p := newPlanWithoutClasses(seed)
 	p.Nodes = 3
@@ -263,6 +279,13 @@ func (n Named) Plan(seed uint64) *Plan {
 		p.Length = max(p.Length, s.At+s.For+time.Second)
 		if slices.Contains(s.Targets, "n5") {
 			p.Nodes = 5
+		}
+		if s.Operation == TakeMethodSteps { // it comes before the step that uses the class
+			p.Steps, p.Length = slices.Clone(n.Steps), 0
+			p.Workers[0].SDK = "python"
+			for i := range p.Workers {
+				p.Workers[i].Keys, p.Workers[i].Slots = "", 8 // so that calls start at once, and many take steps
+			}
 		}
 		if s.Operation == UseClasses {
 			p.useOnlyThreeWorkers()

@@ -51,6 +51,7 @@ func (w *world) operatorCalls(host string) map[Operation]func(Step) {
 		UseClasses:      func(s Step) { w.useClasses(host, s.For) },
 		UseStoredClass:  func(s Step) { w.useStoredClass(host, s.For) },
 		UseLiveClass:    func(s Step) { w.useLiveClass(host, s.For) },
+		TakeMethodSteps: func(s Step) { w.useMethodSteps(host, s.For) },
 		Backup:          func(Step) { w.saveAndCheckBackup(host) },
 		ReplaceWorkflow: func(Step) { w.replaceWorkflow(host) },
 		SecondTenant:    func(s Step) { w.runSecondTenant(host, s.For) },

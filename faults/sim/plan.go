@@ -131,6 +131,7 @@ const (
 	UseClasses      Operation = "use-classes"       // call a class for the time For; the workers need the label of ServeClass
 	UseStoredClass  Operation = "use-stored-class"  // like UseClasses, for the workers of StoreClass
 	UseLiveClass    Operation = "use-live-class"    // like UseStoredClass, with shared methods; the workers need a Class
+	TakeMethodSteps Operation = "take-method-steps" // from now on, methods take steps; for the time For, calls are cancelled and retried
 	Backup          Operation = "backup"            // create a backup and read it
 )
 
@@ -220,7 +221,8 @@ func (p *Plan) configureRaft(r *cluster.RaftConfig) {
 // NewPlan returns the plan for a seed.
 func NewPlan(seed uint64) *Plan {
 	p := newPlanWithoutClasses(seed)
-	randomizer{rand.New(rand.NewPCG(seed, 8))}.addClasses(p) //nolint:gosec // repeatable on purpose
+	randomizer{rand.New(rand.NewPCG(seed, 8))}.addClasses(p)      //nolint:gosec // repeatable on purpose
+	randomizer{rand.New(rand.NewPCG(seed, 10))}.addMethodSteps(p) //nolint:gosec // repeatable on purpose
 	p.Sort()
 	return p
 }

@@ -92,11 +92,28 @@ func storedLimit(v state.View) int64 {
 
 // checkStoredLimit checks that the stored keys haven't grown beyond their limit, unless the entry has changed the limit.
 func (d *entryDiff) checkStoredLimit(before state.View) {
-	limit, used := storedLimit(before), d.view.UsageOf(tenant).StoredBytes
-	if limit != 0 && int64(used) > limit && used > before.UsageOf(tenant).StoredBytes &&
+	limit := storedLimit(before)
+	if limit == 0 {
+		return
+	}
+	if used := storedBytesWithoutSteps(d.view); int64(used) > limit && used > storedBytesWithoutSteps(before) &&
 		!slices.ContainsFunc(d.entry.Commands, func(c fsm.Command) bool { return c.GetPutTenant() != nil }) {
 		d.observer.fail("entry %d: the stored keys have grown to %d bytes, and may have %d", d.index, used, limit)
 	}
+}
+
+// storedBytesWithoutSteps returns the size of the tenant's stored keys. It leaves out the steps of failed tries, because a timer
+// must keep them even beyond the limit.
+func storedBytesWithoutSteps(v state.View) int {
+	used := v.UsageOf(tenant).StoredBytes
+	for k := range v.StoredKeys(tenant, "") {
+		for _, t := range k.Timers {
+			for i := range t.Steps {
+				used -= t.Steps[i].Size()
+			}
+		}
+	}
+	return used
 }
 
 // eachStoredKeyDeadline calls yield with the times at which timers must start a run, and at which keys must expire. It returns

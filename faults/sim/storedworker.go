@@ -207,8 +207,10 @@ func (b *execution) callStoredMethod(reported <-chan struct{}) (e history.Event)
 		e.Call, e.Mode = b.input().Timer, history.Timer
 	}
 	w.recorder.Add(e)
+	b.takeMethodSteps(e.Call)
 
 	e.Detail, e.Data = "", b.chooseChange(e)
+	w.replaceTimerWithSteps(key, e.Data)
 	took, isCalm := b.drawDuration(s), w.faultsEnded.Load()
 	if took < 2*time.Second || isCalm { // the other calls may time out
 		took /= 4
@@ -222,7 +224,7 @@ func (b *execution) callStoredMethod(reported <-chan struct{}) (e history.Event)
 	if !b.waitThawed() || b.ctx.Err() != nil {
 		return e
 	}
-	if !isCalm && w.chance(s.failureRate) {
+	if !isCalm && w.chance(w.failureRateOf(s)) {
 		e.Kind = history.MethodFailed
 		w.recorder.Add(e)
 		return e

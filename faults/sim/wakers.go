@@ -150,6 +150,9 @@ func blockedWakers(v state.View, t *state.TaskRun) (all []waker) {
 func stepWakers(v state.View, t *state.TaskRun, attempt int32, code cause.Code) (all []waker) {
 	codes := []cause.Code{code}
 	for x := range v.DurableSteps(t.ID) {
+		if x.Kind == state.StepOfMethod { // only its own attempt can end it
+			continue
+		}
 		if x.State != state.StepOpen || x.Attempt != attempt || !v.MustDurableLog(t.ID).Contains(x) {
 			continue
 		}

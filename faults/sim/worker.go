@@ -419,7 +419,7 @@ func (in *workerProcess) startTask(node string, a *compat.AssignedAction) {
 	}
 	in.received[key] = true
 	ctx, stop := context.WithCancel(in.ctx)
-	b := &execution{workerProcess: in, ctx: ctx, key: key, run: a.GetWorkflowRunId(), action: a.GetActionId(), worker: in.id, assignment: a}
+	b := &execution{workerProcess: in, ctx: ctx, cancel: stop, key: key, run: a.GetWorkflowRunId(), action: a.GetActionId(), worker: in.id, assignment: a}
 	in.executions[b] = stop
 	in.world.background.Go(func() {
 		b.execute()

@@ -48,7 +48,8 @@ type world struct {
 	token string           // used by all SDKs
 	sdks  []*sdk
 
-	faultsEnded atomic.Bool // from now on, the methods of the stored class succeed and set no timers
+	faultsEnded      atomic.Bool // from now on, the methods of the stored class succeed and set no timers
+	takesMethodSteps atomic.Bool
 
 	approvers sync.Map // the ids of the task runs that have asked for an approval
 
