@@ -25,14 +25,15 @@ import (
 // name of the language, which keeps a list for each key (see [listClass]). The scenario has four phases:
 //
 //  1. Clients begin to call the classes over HTTP. If the class has a store, each fault of [writeFaults] hits a key of
-//     its own. So the controls fail in every run, however short it is.
+//     its own. So the controls fail in every run, however short it is. Then faults hit the steps of the class in Go.
 //  2. Random faults hit the nodes, the workers, the network and the writes.
 //  3. The faults end, and the clients get their last answers.
 //  4. All workers are killed and restarted, so that only saved lists remain. Then each key is read, if necessary
 //     until its timers have fired.
 //
-// The checker check.Lists gets only the calls of the clients. The program must not contain Porcupine, so the scenario
-// also writes the calls to [CallsFile], and the tests of this package pass them to Porcupine.
+// The checker check.Lists gets only the calls of the clients, and check.MethodSteps only the records of the workers. The
+// program must not contain Porcupine, so the scenario also writes the calls to [CallsFile], and the tests of this package
+// pass them to Porcupine.
 const (
 	classesScenario = "classes"
 	classesDuration = time.Minute
@@ -144,6 +145,9 @@ func (r *classRun) play(ctx context.Context) error {
 	if r.store != nil {
 		err = inParallel(r.languages, func(class string) error { return r.aimWriteFaults(ctx, class) })
 		kinds = append(kinds, r.randomWriteFaults()...)
+	}
+	if slices.Contains(r.languages, goClassName) {
+		err = errors.Join(err, r.aimStepFaults(ctx))
 	}
 	faults, cancel := context.WithTimeout(ctx, cmp.Or(l.cfg.Duration, classesDuration))
 	defer cancel()

@@ -142,6 +142,8 @@ func (c *listClient) makeRandomCall(ctx context.Context, home int, counts *[busy
 		c.relay(ctx, keyAt(home), keyAt(home+1+c.rand.IntN(busyKeys-1-home)))
 	case pick > 7 && c.isStored():
 		c.remind(ctx, keyAt(home))
+	case c.class == goClassName && c.rand.IntN(2) == 0:
+		c.call(ctx, keyAt(home), methodPay, listArgument{Value: c.newNumber(), SleepMs: c.rand.Int64N(maxStepSleep.Milliseconds()), Fails: c.rand.IntN(5) == 0})
 	default:
 		c.append(ctx, keyAt(home))
 	}

@@ -30,6 +30,8 @@ type ClassResult struct {
 	Shared      int `json:"shared,omitempty"`
 	Overlapping int `json:"overlapping,omitempty"`
 	Fences      int `json:"fences,omitempty"`
+	// Steps is nil if the class takes no steps.
+	Steps *StepCounts `json:"steps,omitempty"`
 	// Faults counts all faults, except for faults that hit only the workers of other languages.
 	Faults int `json:"faults"`
 	// Anomalies counts the violations by their kind, such as [check.Lost].
@@ -47,12 +49,15 @@ func (c *ClassResult) String() string {
 	for _, kind := range keysByCount(c.Anomalies) {
 		anomalies = append(anomalies, fmt.Sprintf("%d %s", c.Anomalies[kind], kind))
 	}
-	shared := ""
+	details := ""
 	if c.Kind == storedKind {
-		shared = fmt.Sprintf(" %d shared calls, %d of them beside a running method; %d fences;", c.Shared, c.Overlapping, c.Fences)
+		details = fmt.Sprintf(" %d shared calls, %d of them beside a running method; %d fences;", c.Shared, c.Overlapping, c.Fences)
+	}
+	if s := c.Steps; s != nil {
+		details += fmt.Sprintf(" %d steps, %d of them from an earlier attempt and %d interrupted; %d attempts stopped at a step;", s.Returned, s.FromEarlierAttempt, s.Interrupted, s.Stopped)
 	}
 	return fmt.Sprintf("%s (%s): %d calls of %d keys, %d of them failed or unanswered; %d timers;%s %d faults; anomalies: %s; longest wait %.1f s (key %s, from %.1f s).",
-		c.Language, c.Kind, c.Calls, c.Keys, c.Uncertain, c.Timers, shared, c.Faults, cmp.Or(strings.Join(anomalies, ", "), "none"),
+		c.Language, c.Kind, c.Calls, c.Keys, c.Uncertain, c.Timers, details, c.Faults, cmp.Or(strings.Join(anomalies, ", "), "none"),
 		c.LongestWait.Seconds(), c.SlowestKey, c.WaitBegan.Seconds())
 }
 
@@ -64,7 +69,12 @@ func (r *classRun) judge(all []history.ListCall) (figures string, err error) {
 	for _, class := range r.languages {
 		calls := slices.DeleteFunc(slices.Clone(all), func(c history.ListCall) bool { return c.Class != class })
 		result := ClassResult{Language: class, Kind: r.kind.name, Calls: len(calls), Faults: countFaultsOf(class, l.history.History()), Anomalies: map[string]int{}}
-		for _, v := range check.Lists(calls) {
+		violations := check.Lists(calls)
+		if class == goClassName {
+			counts, ofSteps, unproven := r.judgeSteps()
+			result.Steps, violations, err = counts, append(violations, ofSteps...), errors.Join(err, unproven)
+		}
+		for _, v := range violations {
 			l.violations = append(l.violations, v)
 			result.Anomalies[v.Invariant]++
 		}

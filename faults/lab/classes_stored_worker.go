@@ -111,7 +111,7 @@ func (c *storedListClass) peek(ctx limpet.Context, in listArgument) (listResult,
 	return out, nil
 }
 
-func declareStoredList(c *limpet.Client, appends *limpet.Method[listArgument, listResult]) limpet.AnyClass {
+func declareStoredList(c *limpet.Client, appends *limpet.Method[listArgument, listResult], steps *stepRecorder) limpet.AnyClass {
 	class := limpet.NewClass(c, goClassName, func() *storedListClass { return &storedListClass{appends: appends} }, limpet.ClassOptions{Idle: listIdle})
 	timeout, retries := limpet.WithExecutionTimeout(methodTimeout), limpet.WithRetries(methodRetries)
 	limpet.NewMethod(class, methodRead, withList((*listClass).read), timeout, retries)
@@ -119,6 +119,7 @@ func declareStoredList(c *limpet.Client, appends *limpet.Method[listArgument, li
 	limpet.NewMethod(class, methodRelay, withList((*listClass).relay), timeout, retries)
 	limpet.NewMethod(class, methodFollow, withList((*listClass).follow), timeout, retries)
 	limpet.NewMethod(class, methodRemind, watched((*storedListClass).remind), limpet.WithExecutionTimeout(remindTimeout), limpet.WithRetries(remindRetries))
+	limpet.NewMethod(class, methodPay, withList(steps.pay), limpet.WithExecutionTimeout(payTimeout), retries)
 	limpet.NewMethod(class, methodPeek, (*storedListClass).peek, timeout, retries, limpet.WithShared())
 	return class
 }

@@ -129,7 +129,7 @@ func (c *listClass) follow(ctx limpet.Context, in listArgument) (listResult, err
 	return listResult{List: *c.list, Run: call.RunID()}, nil
 }
 
-func declareList(c *limpet.Client, cfg *WorkerConfig, appends *limpet.Method[listArgument, listResult]) limpet.AnyClass {
+func declareList(c *limpet.Client, cfg *WorkerConfig, appends *limpet.Method[listArgument, listResult], steps *stepRecorder) limpet.AnyClass {
 	store := &http.Client{Transport: &http.Transport{}, Timeout: storeTimeout}
 	newList := func() *listClass { return &listClass{cfg: cfg, store: store, appends: appends, list: new([]int)} }
 	class := limpet.NewClass(c, goClassName, newList, limpet.ClassOptions{Idle: listIdle, Fenced: true})
@@ -138,19 +138,25 @@ func declareList(c *limpet.Client, cfg *WorkerConfig, appends *limpet.Method[lis
 	limpet.NewMethod(class, methodAppend, (*listClass).append, timeout, retries, limpet.WithSave())
 	limpet.NewMethod(class, methodRelay, (*listClass).relay, timeout, retries, limpet.WithSave())
 	limpet.NewMethod(class, methodFollow, (*listClass).follow, timeout, retries, limpet.WithSave())
+	limpet.NewMethod(class, methodPay, steps.pay, limpet.WithExecutionTimeout(payTimeout), retries, limpet.WithSave())
 	return class
 }
 
 // runListWorker serves [listClass] or [storedListClass] until ctx ends.
 func runListWorker(ctx context.Context, cfg *WorkerConfig) error {
+	notes, err := newTaskRecorder(cfg.Evidence, cfg.Name, cfg.Slots)
+	if err != nil {
+		return err
+	}
 	c, err := limpet.New(limpet.WithLogger(slog.New(slog.NewTextHandler(os.Stderr, nil))))
 	if err != nil {
 		return err
 	}
 	appends := limpet.NewCaller[listArgument, listResult](c, goClassName, methodAppend)
-	class := declareList(c, cfg, appends)
+	steps := &stepRecorder{cfg, notes}
+	class := declareList(c, cfg, appends, steps)
 	if cfg.Class == storedKind {
-		class = declareStoredList(c, appends)
+		class = declareStoredList(c, appends, steps)
 	}
 	w, err := limpet.NewWorker(c, numberedWorkerName(cfg.Name, 0), limpet.WithClasses(class), limpet.WithDrainTimeout(listDrain))
 	if err == nil {
