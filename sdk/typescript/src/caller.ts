@@ -294,22 +294,22 @@ const callCounts = new WeakMap<object, Map<string, number>>();
  * same call. The key must stay the same in all releases, because an attempt can be repeated after an upgrade. So it
  * depends on the order of an object's members, and nodes recognize a call that differs only in that order.
  * Calls in hooks don't use it: each `load` must read the store again, and each `save` must write again.
- * Only the key of a step's call depends on `childIndex`.
+ * A step counts its own calls, and their keys begin with its ID.
  */
-export function nextChildKey(execution: object, request: Request, childIndex = 0): string {
+export function nextChildKey(execution: object, request: Request): string {
   const { definition, method, key, input, idempotencyKey } = request;
   const hashOf = (argument: unknown) =>
     createHash('sha256')
       .update(JSON.stringify([definition.name, method.name, key, argument]) + (idempotencyKey ?? ''))
       .digest('base64url');
-  if (execution instanceof StepScope)
-    return `${execution.id}-${childIndex - execution.firstChildIndex}-${hashOf(input)}`;
+  const step = execution instanceof StepScope ? execution : undefined;
+  const owner = step?.identity ?? execution;
   // Two such calls of one attempt need different numbers, or a node could give the first one the key of the second.
   const sorted = hashOf(sortMembers(input));
-  const counts = callCounts.get(execution) ?? new Map<string, number>();
+  const counts = callCounts.get(owner) ?? new Map<string, number>();
   const count = (counts.get(sorted) ?? 0) + 1;
-  callCounts.set(execution, counts.set(sorted, count));
-  return `${hashOf(input)}-${count}`;
+  callCounts.set(owner, counts.set(sorted, count));
+  return step ? `${step.id}-${count - 1}-${hashOf(input)}` : `${hashOf(input)}-${count}`;
 }
 
 export function sortMembers(value: unknown): unknown {

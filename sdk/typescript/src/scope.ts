@@ -122,14 +122,14 @@ export class Scope implements ChildCounter {
   }
 }
 
-/** StepScope is one execution of a step's function. Work that outlives the function counts as a part of the method. */
+/** StepScope is one execution of a step's function. Promises and timers that it starts inherit the scope, and can outlive it. */
 export class StepScope implements ChildCounter {
   hasEnded = false;
   /** The JSON of the streamed chunks, and the size of a list with all of them. Chunks beyond the limit aren't kept. */
   readonly chunks: string[] = [];
   streamedBytes = 1;
-  /** The child runs of a step have their own range of indexes, so that a skipped step doesn't shift those of the method. */
-  readonly firstChildIndex: number;
+  /** The start of the step's own range of child indexes. So a skipped step doesn't shift the method's child indexes. */
+  readonly #firstChildIndex: number;
   takeChildIndex: () => number;
   onEnd: () => void = () => {};
 
@@ -138,11 +138,13 @@ export class StepScope implements ChildCounter {
     readonly name: string,
     readonly id: string,
     earlierChildren: number,
-    /** Only the steps of stored classes have it. */
+    /** The same object in all executions of this step in one attempt, so that their calls are counted together. */
+    readonly identity: object,
+    /** Finds the step's changes in the state. It is undefined if the class isn't stored. */
     readonly guard: StepGuard | undefined,
   ) {
-    this.firstChildIndex = 2 ** 30 + (Number.parseInt(id.slice(0, 8), 16) % 2 ** 29);
-    let next = this.firstChildIndex + earlierChildren;
+    this.#firstChildIndex = 2 ** 30 + (Number.parseInt(id.slice(0, 8), 16) % 2 ** 29);
+    let next = this.#firstChildIndex + earlierChildren;
     this.takeChildIndex = () => next++;
   }
 
@@ -159,7 +161,7 @@ export class StepScope implements ChildCounter {
 
   /** end returns the number of the step's child runs, including the earlier ones. */
   end(): number {
-    const children = this.takeChildIndex() - this.firstChildIndex;
+    const children = this.takeChildIndex() - this.#firstChildIndex;
     this.hasEnded = true;
     this.onEnd();
     return children;
@@ -179,6 +181,12 @@ export function currentScope(): Scope | undefined {
 export function currentStep(): StepScope | undefined {
   const origin = storage.getStore();
   return origin instanceof StepScope && !origin.hasEnded ? origin : undefined;
+}
+
+/** outlivedStep returns the step whose function has ended, if the calling code is a timer or a promise of that function. */
+export function outlivedStep(): StepScope | undefined {
+  const origin = storage.getStore();
+  return origin instanceof StepScope && origin.hasEnded && isTimerOrPromise() ? origin : undefined;
 }
 
 /**
@@ -216,12 +224,19 @@ export function outsideOfScopes<T>(fn: () => T): T {
 /**
  * isLateWork reports whether the calling code is a timer or a promise of a method of this key that has returned. The
  * work of a hook belongs to the instance, and not to one call.
- * A callback of a socket or a process doesn't count: it has the scope that opened its source, whoever has registered it.
  */
 export function isLateWork(instance: object, key: string): boolean {
   const scope = currentScope();
   if (!scope?.hasEnded || scope.isHook || scope.key !== key || !(instance instanceof scope.definition.type))
     return false;
+  return isTimerOrPromise();
+}
+
+/**
+ * isTimerOrPromise is false in a callback of a socket or a process. Such a callback has the scope that opened its source,
+ * even if other code has registered it.
+ */
+function isTimerOrPromise(): boolean {
   return (
     executionAsyncId() === 0 || ['Promise', 'Timeout', 'Immediate'].includes(executionAsyncResource().constructor?.name)
   );

@@ -12,7 +12,7 @@ import {
 import { encodeValue } from './base/values.js';
 import { encodeArgument } from './definition.js';
 import { NonRetryableError, StateError } from './errors.js';
-import { currentScope, currentStep, isLateWork, type Scope, sharedScopeOf } from './scope.js';
+import { currentScope, currentStep, isLateWork, outlivedStep, type Scope, sharedScopeOf } from './scope.js';
 import type { KeyState } from './state/key-state.js';
 import { bindingOf, Stateful } from './stateful.js';
 
@@ -53,10 +53,10 @@ export abstract class Stored<State extends object> extends Stateful {
   /**
    * The state of this key. Only methods can change it. Listeners and background work get a copy, which includes the
    * changes of the running method. A shared method, and work that has outlived its method, don't see these changes.
-   * The function of a step gets its own copy.
+   * The function of a step gets its own copy, and work that outlives this function counts as background work.
    */
   get state(): State {
-    if (this.#ownScope) return (currentStep()?.guard ?? this.#keyState).value as State;
+    if (this.#ownScope && !outlivedStep()) return (currentStep()?.guard ?? this.#keyState).value as State;
     const shared = sharedScopeOf(bindingOf(this))?.shared?.state;
     if (shared) return shared.value as State;
     return (isLateWork(this, this.key) ? this.#keyState.copy : this.#keyState.liveCopy) as State;
@@ -141,7 +141,7 @@ export abstract class Stored<State extends object> extends Stateful {
   }
 
   #requireMethod(action: string): Scope {
-    const [scope, step] = [this.#requireMethodOrStep(action), currentStep()];
+    const [scope, step] = [this.#requireMethodOrStep(action), currentStep() ?? outlivedStep()];
     if (!step) return scope;
     throw new StateError(
       `the step ${show(step.name)} can't ${action}, because a later attempt would skip that; ` +

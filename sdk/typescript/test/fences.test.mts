@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { setImmediate as settle } from 'node:timers/promises';
-import { Stateful } from 'limpet';
+import { Stateful, step } from 'limpet';
 import { define } from '../dist/declare.js';
 import { Instances } from '../dist/instances/instances.js';
 import type { FindStale } from '../dist/instances/leftovers.js';
@@ -167,6 +167,29 @@ test('a rescued instance stays, and is saved again after a call', async () => {
   }
   await instances.closeAll();
   assert.deepEqual([steps, instances.unsaved], [['load a1', 'save a1', 'save a1', 'close a1'], 0]);
+});
+
+test('a rescue saves the result of a cancelled attempt, unless a step has thrown the cancellation', async () => {
+  const saved: unknown[] = [];
+  class Shop extends Stateful {
+    override save() {
+      saved.push(JSON.parse(this.lastCall ?? '{}').output);
+    }
+    async order(takesStep: boolean) {
+      controller.abort();
+      return takesStep ? step('pay', () => 'paid').catch(() => 'declined') : 'complete';
+    }
+  }
+  const definition = define(Shop, { fenced: true });
+  let controller: AbortController;
+  for (const input of [false, true]) {
+    controller = new AbortController();
+    const instances = new Instances(definition, console, async () => []);
+    const task = { key: 'k', fence: 1, runId: 'run', signal: controller.signal, stream: async () => {} };
+    await instances.call(definition.methods[0] ?? assert.fail(), { input }, task);
+    await Promise.all(instances.startRescues());
+  }
+  assert.deepEqual(saved, ['complete', undefined]);
 });
 
 test('each failed save renews the fence', async () => {

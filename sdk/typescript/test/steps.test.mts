@@ -1,9 +1,10 @@
 // The cases of steps that only TypeScript has. tests/contract/test_steps.py has those of all languages.
 import assert from 'node:assert/strict';
+import { AsyncResource } from 'node:async_hooks';
 import { test } from 'node:test';
 import { setImmediate as tick } from 'node:timers/promises';
 import { AppError, CallError, RetryAfterError, StateError, StepInterrupted, step, stepId } from 'limpet';
-import { fail, type Loose, scripted } from './scripted.mjs';
+import { type Action, fail, type Loose, scripted } from './scripted.mjs';
 import { Gate, textsOf } from './support.mjs';
 
 const atMostOnce = true;
@@ -118,11 +119,12 @@ test('a change of the state in a step is found', async () => {
   const actions: ((self: Loose, lines: string[]) => unknown)[] = [
     (self) => step('s', () => self.state.lines.push('a')),
     (self) => beside(later(() => self.state.lines.push('a'))),
-    (_, lines) =>
+    (self) =>
       step(
         's',
-        later(() => lines.push('a')),
+        later(() => self.state.lines.push('a')),
       ),
+    (_, lines) => step('s', () => lines.push('a')),
     (_, lines) => beside(() => lines.push('a')),
   ];
   for (const action of actions) {
@@ -204,4 +206,82 @@ test('a retry does not start a failed call again that has begun a step with atMo
     await carts.key('k').retried(action);
     assert.deepEqual([payments, failedRuns.size], [expected, expected]);
   }
+});
+
+test('a branch without a step can change the state through a reference that is older than a running step', async () => {
+  const { run, read } = scripted({ lines: [] });
+  const [began, changed] = [new Gate(), new Gate()];
+  const pay = () => {
+    began.open();
+    return changed.opened;
+  };
+  await run('k', async (self) => {
+    const add = async () => {
+      self.state.lines.push(await began.opened.then(() => 'fetched'));
+      changed.open();
+    };
+    await Promise.all([add(), step('pay', pay, { atMostOnce })]);
+  });
+  assert.deepEqual(await read('k'), { lines: ['fetched'] });
+});
+
+test('a step that runs again finds its calls in any order, and repeats them only in the same attempt', async () => {
+  const { cluster, carts, register, run, read } = scripted({ count: 0 });
+  const add = register((self) => ++self.state.count);
+  const keys = ['a', 'b', 'b'];
+  const callAll = async () => {
+    for (const key of keys.reverse()) await carts.key(key).run(add);
+  };
+  cluster.killWorkerAfterStep('s', { stored: false });
+  await run('k', () => step('s', callAll));
+  assert.deepEqual([await read('a'), await read('b')], [{ count: 1 }, { count: 2 }]);
+  await run('k', () => step('s', () => callAll().then(fail)).catch(() => step('s', callAll)));
+  assert.deepEqual([await read('a'), await read('b')], [{ count: 3 }, { count: 6 }]);
+});
+
+test('work that has outlived its step can read the state, but cannot change the key', async () => {
+  const { run, read } = scripted({ lines: [] });
+  const afterStep = (work: Action) =>
+    run('k', async (self) => {
+      const gate = new Gate();
+      let late: unknown;
+      await step('s', () => {
+        late = gate.opened.then(() => work(self));
+      });
+      self.state.lines.push('method');
+      gate.open();
+      return late;
+    });
+  const changes: [Action, RegExp][] = [
+    [(self) => self.state.lines.push('late'), /state\.lines/],
+    [(self) => Object.assign(self, { state: { lines: [] } }), /'s' can't replace the state/],
+    [(self) => self.timer('t').run(0), /'s' can't set a timer/],
+    [(self) => self.cancelTimer('t'), /'s' can't cancel a timer/],
+    [(self) => self.publish(1), /'s' can't publish/],
+    [(self) => self.destroy(), /'s' can't destroy/],
+  ];
+  for (const [work, reason] of changes) await assert.rejects(afterStep(work), { code: 'limpet.bad_state', reason });
+  assert.equal(await read('k'), undefined);
+  assert.deepEqual(await afterStep((self) => self.state.lines), ['method']);
+});
+
+test('a method can change its key when work of an ended step wakes it, or a socket of that step calls back', async () => {
+  const { run, read } = scripted({ lines: [] });
+  await run('k', async (self) => {
+    const change = (line: string) => {
+      self.state.lines.push(line);
+      self.publish(line);
+    };
+    const gate = new Gate();
+    let [late, socket]: Loose[] = [];
+    await step('s', () => {
+      late = gate.opened.then(() => tick());
+      socket = new AsyncResource('Socket');
+    });
+    gate.open();
+    await late.then(() => change('then'));
+    change('await');
+    socket.runInAsyncScope(() => change('callback'));
+  });
+  assert.deepEqual(await read('k'), { lines: ['then', 'await', 'callback'] });
 });

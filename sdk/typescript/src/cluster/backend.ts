@@ -181,7 +181,7 @@ export class ClusterBackend implements Backend {
       parentId: parent?.runId,
       parentTaskRunExternalId: parent?.taskRunId,
       childIndex,
-      childKey: parent && (parent.isHook ? randomUUID() : nextChildKey(parent.execution, request, childIndex)),
+      childKey: parent && (parent.isHook ? randomUUID() : nextChildKey(parent.execution, request)),
     });
     const line = `${definition.name}/${key}`;
     const waitsSince = !method.shared && this.#lines.isBusy(line) ? performance.now() : undefined;

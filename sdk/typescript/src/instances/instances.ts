@@ -11,6 +11,7 @@ import { Fences } from './fences.js';
 import { Hooks, parseLastCall } from './hooks.js';
 import { type FindStale, Leftovers } from './leftovers.js';
 import { SharedCalls } from './shared-calls.js';
+import { hasCancelledStep } from './steps.js';
 import { StoredCalls } from './stored-calls.js';
 
 const higherFence = 'its key has a higher fence, because it has moved or the cluster was restored';
@@ -114,7 +115,7 @@ export class Instances {
         const rescued = this.#hooks.canRescue && String(instance.lastCall).includes(task.runId) && findRecorded();
         if (rescued) return rescued;
         const output = await invoke();
-        if (this.#hooks.canRescue) entry.latestCall = { run_id: task.runId, output };
+        if (this.#hooks.canRescue && !hasCancelledStep(task)) entry.latestCall = { run_id: task.runId, output };
         return { output };
       }
       try {

@@ -26,6 +26,7 @@ const confirmedMs = 500;
 
 const stepRules = { atMostOnce: aBoolean };
 const stepsOfScopes = new WeakMap<Scope, Steps>();
+const tasksWithCancelledSteps = new WeakSet<Task>();
 
 /**
  * step runs a function, stores its result with the current call, and returns the stored value. Once it has returned, the
@@ -49,6 +50,7 @@ export function step<T>(name: string, fn: () => T, options?: StepOptions): Promi
   }
   const result: Promise<unknown> = steps.take(name, fn, options?.atMostOnce ?? false).catch(async (error: unknown) => {
     if (!steps.isOver) throw error;
+    if (steps.task.signal.aborted) tasksWithCancelledSteps.add(steps.task);
     result.catch(() => {}); // the method may never await this step
     await yieldToLoop(); // a loop that swallows the cancellation must not block the worker
     throw error;
@@ -64,6 +66,11 @@ export function stepId(): string {
   const running = currentStep();
   if (!running) throw new NonRetryableError('stepId is available only inside the function that is passed to step');
   return running.id;
+}
+
+/** hasCancelledStep reports whether a step has thrown the attempt's cancellation. Then the method's result doesn't count. */
+export function hasCancelledStep(task: Task): boolean {
+  return tasksWithCancelledSteps.has(task);
 }
 
 function titleOfStep(name: string): string {
@@ -117,13 +124,10 @@ class Steps {
   #check: { readonly sentAt: number; readonly answered: Promise<unknown> } | undefined;
   /** When the latest request was sent whose answer has confirmed the attempt, by performance.now. */
   #confirmedAt = Number.NEGATIVE_INFINITY;
-  #unfinished = 0;
-  /** Stays true, because a parallel branch can change the state at any time after its own step. */
-  #hasParallelSteps = false;
 
   constructor(
     private readonly scope: Scope,
-    private readonly task: Task,
+    readonly task: Task,
     private readonly store: StepStore,
   ) {
     const { onEnd } = scope;
@@ -147,17 +151,14 @@ class Steps {
     }
     position.isTaken = true;
     this.#positions.set(name, position);
-    if (++this.#unfinished > 1) this.#hasParallelSteps = true;
-    const guard = this.scope.state && new StepGuard(this.scope.state);
     try {
       this.#loading ??= this.#load();
       await this.#loading;
       this.#throwIfOver();
       const stored = this.#stored.get(keyOf(position));
-      return await (stored ? this.#replay(stored) : this.#run(position, fn, atMostOnce, guard));
+      return await (stored ? this.#replay(stored) : this.#run(position, fn, atMostOnce));
     } finally {
       position.isTaken = false;
-      this.#unfinished--;
     }
   }
 
@@ -188,7 +189,7 @@ class Steps {
     return outcomeOf(stored);
   }
 
-  async #run(position: Position, fn: () => unknown, atMostOnce: boolean, guard?: StepGuard): Promise<unknown> {
+  async #run(position: Position, fn: () => unknown, atMostOnce: boolean): Promise<unknown> {
     const { name, count } = position;
     const key = keyOf(position);
     if (this.#stored.size >= maxSteps) {
@@ -209,7 +210,8 @@ class Steps {
         await this.#confirm();
       }
       this.#throwIfOver();
-      const running = new StepScope(this.scope, name, this.#idOf(position), position.children, guard);
+      const guard = this.scope.state && new StepGuard(this.scope.state);
+      const running = new StepScope(this.scope, name, this.#idOf(position), position.children, position, guard);
       const began = performance.now();
       const ending = await this.#execute(running, position, fn);
       if ('error' in ending && !atMostOnce) throw ending.error;
@@ -249,7 +251,7 @@ class Steps {
     this.#running.delete(running);
     position.children = running.end();
     this.#throwIfOver();
-    const changed = guard?.findChange(this.#hasParallelSteps);
+    const changed = guard?.findChange();
     if (!changed) return ending;
     const error = new StateError(
       `${changed} has changed during ${titleOfStep(running.name)}, so the step isn't stored: a later attempt would skip ` +

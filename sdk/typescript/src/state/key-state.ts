@@ -109,8 +109,6 @@ export class KeyState {
   readonly events = new CallEvents();
   /** Resolves when the cluster has applied or ignored the latest commit. */
   reported: Promise<void> = Promise.resolve();
-  /** Counts how often methods and hooks have read or replaced the state. */
-  uses = 0;
   #committed: Snapshot;
   #pending: Snapshot | undefined;
   /** Set from a call of destroy until its outcome is known. */
@@ -146,14 +144,12 @@ export class KeyState {
 
   /** The state for methods and hooks. Using it throws a StateError if a method has taken another key's data. */
   get value(): object {
-    this.uses++;
     this.#isLiveCopyCurrent = false;
     if (this.#owner.isInMethod && isContainer(this.#value)) this.#value = this.#owner.scan(this.#value);
     return this.#value;
   }
 
   set value(value: object) {
-    this.uses++;
     this.#isLiveCopyCurrent = false;
     this.#value = isContainer(value) ? this.#owner.admitState(value) : value;
   }
@@ -298,7 +294,6 @@ export class KeyState {
   }
 
   destroy(): void {
-    this.uses++;
     this.#cleared = { ...this.#read({ version: '', stored: new Map() }), isExact: true };
     this.#value = this.#cleared.objects.root;
     this.timers.clear();

@@ -303,7 +303,7 @@ export class FakeCluster {
     if (!isInMethod) return this.#startOnce(request);
     const execution = currentStep() ?? scope;
     const sorted = { ...request, input: sortMembers(request.input) };
-    const name = `${scope.task?.runId}/${nextChildKey(execution, sorted, execution.takeChildIndex())}`;
+    const name = `${scope.task?.runId}/${nextChildKey(execution, sorted)}`;
     const earlier = this.#children.get(name);
     const call = earlier && !earlier.canStartAgain ? earlier : this.#startOnce(request);
     this.#children.set(name, call);
