@@ -64,7 +64,8 @@ type AppError struct {
 func (e *AppError) Error() string { return e.Message }
 
 // StateError means that the state of a stored class doesn't fit its type or can't be stored, or that a shared method has tried
-// to change it, or that a call publishes too much. [Step] has further cases. It ends a call without a retry.
+// to change it, or that a call publishes too much. [Step] returns it if the step's function changes the state, if the result
+// can't be stored or no longer fits its type, or if a limit for steps is exceeded. It ends a call without a retry.
 type StateError struct {
 	// Code is [CodeBadState] or [CodeStateLimit].
 	Code string

@@ -192,21 +192,10 @@ func (s *methodSteps) put(step *methodStep, record *limpetv1.MethodStep) (earlie
 	record.Name, record.Count = step.name, step.count
 	a := s.task.action
 	request := &limpetv1.PutStepRequest{TaskRunId: a.GetTaskRunExternalId(), Attempt: a.GetRetryCount(), Proof: a.GetJobRunId(), Step: record}
-	checkSize := func(part string, size int, limit int64) error {
-		if limit == 0 || int64(size) <= limit {
-			return nil
-		}
-		return &StateError{CodeStateLimit, fmt.Sprintf("the step %q has more than %d bytes %s; store large data elsewhere, and return a reference", step.name, limit, part)}
-	}
-	err := cmp.Or(
-		checkSize("in its result", len(record.GetValue()), limpetv1.MaxStepValueBytes),
-		checkSize("in its chunks", len(record.GetStreamed()), limpetv1.MaxStepStreamedBytes),
-		checkSize("in total, which is the cluster's max-message", proto.Size(request), s.task.worker.member.Cluster().GetMaxMessage()),
-	)
-	if err != nil {
+	if err := checkStepSize(request, s.task.worker.member.Cluster().GetMaxMessage()); err != nil {
 		return nil, err
 	}
-	err = s.send("store a step", func(ctx context.Context, node limpetv1.MemberClient) (isStale bool, _ error) {
+	err := s.send("store a step", func(ctx context.Context, node limpetv1.MemberClient) (isStale bool, _ error) {
 		res, err := node.PutStep(ctx, request)
 		if earlier = res.GetEarlier(); status.Code(err) == codes.InvalidArgument { // the library has checked everything but the total size
 			err = &StateError{CodeStateLimit, fmt.Sprintf("the step %q can't be stored: %s", step.name, status.Convert(err).Message())}
@@ -220,6 +209,23 @@ func (s *methodSteps) put(step *methodStep, record *limpetv1.MethodStep) (earlie
 	defer s.mu.Unlock()
 	s.stored[step.stepKey], step.isNew = cmp.Or(earlier, record), false
 	return earlier, nil
+}
+
+// checkStepSize returns an error if a step exceeds a limit. maxMessage is 0 if the cluster's limit is unknown.
+func checkStepSize(request *limpetv1.PutStepRequest, maxMessage int64) error {
+	step, total := request.GetStep(), int64(proto.Size(request))
+	var problem string
+	switch {
+	case len(step.GetValue()) > limpetv1.MaxStepValueBytes:
+		problem = fmt.Sprintf("%d bytes in its result, but the limit is %d", len(step.GetValue()), limpetv1.MaxStepValueBytes)
+	case len(step.GetStreamed()) > limpetv1.MaxStepStreamedBytes: // the recording has stopped at the limit, so the size is unknown
+		problem = fmt.Sprintf("more than %d bytes in its chunks", limpetv1.MaxStepStreamedBytes)
+	case maxMessage > 0 && total > maxMessage:
+		problem = fmt.Sprintf("%d bytes in total, but the cluster's max-message is %d", total, maxMessage)
+	default:
+		return nil
+	}
+	return &StateError{CodeStateLimit, fmt.Sprintf("the step %q has %s; store large data elsewhere, and return a reference", step.GetName(), problem)}
 }
 
 // send repeats a request until a node accepts or rejects it, or the attempt ends. It cancels an attempt that is stale.

@@ -494,6 +494,23 @@ func TestChunksOfAStepAreLimitedAndSentAgainInBatches(t *testing.T) {
 	})
 }
 
+func TestStepBeyondMaxMessageIsRefusedWithItsSize(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newStepBed(t, intercept(func(_, reply any, send func() error) error {
+			if cluster, ok := reply.(*limpetv1.GetNodesResponse); ok {
+				cluster.MaxMessage = 10_000
+				return nil
+			}
+			return send()
+		}))
+		synctest.Wait() // for the worker's first GetNodes
+		wantCode(t, b.call(func(ctx limpet.Context, _ *stepper) error {
+			_, err := stepWithResult(ctx, "a", strings.Repeat("x", 20_000))
+			return err
+		}), limpet.CodeStateLimit, "has 200", "max-message is 10000")
+	})
+}
+
 func TestStepOutsideOfAMethodIsRefused(t *testing.T) {
 	b := &stepBed{t: t}
 	_, err := limpet.Step(t.Context(), "a", b.draw)
