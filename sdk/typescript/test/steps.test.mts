@@ -192,7 +192,7 @@ test('a retry does not start a failed call again that has begun a step with atMo
     [{}, 1, 2],
   ] as const) {
     const { carts, register } = scripted({});
-    const failedRuns = new Set<string>();
+    const failedRuns = new Set<unknown>();
     let [payments, attempts] = [0, 0];
     const pay = register(() => step('pay', () => ++payments, options).then(fail));
     const forward = register(() => carts.key('payer').run(pay));
