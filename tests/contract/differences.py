@@ -93,3 +93,6 @@ FAKE_CLOSES_AFTER_A_KILL = ("go",)
 # The fake's tool for a lost result kills the worker before the commit, so the call of a stored class runs again. The
 # other fakes kill it after the commit. A real worker can die at both moments.
 FAKE_LOSES_THE_COMMIT = ("go",)
+
+# A later attempt of a method gets the failure of its earlier child call again, because the fake never replaces a child.
+FAKE_KEEPS_FAILED_CHILDREN = ("go",)

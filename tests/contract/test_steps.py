@@ -5,6 +5,7 @@ import signal
 import uuid
 
 import pytest
+from differences import FAKE_KEEPS_FAILED_CHILDREN
 from driver import WAIT_SECONDS, step, unique_class, wait_until
 from test_stored import add, hold, slow, stored_lines, timer, wait_for_lines
 
@@ -259,6 +260,15 @@ def test_step_that_runs_again_finds_its_calls_only_in_a_later_attempt(bed, one_c
     assert len(stored_lines(one_caller, account)) == 1
     one_caller.lines(key, "run", caught(durable("a", call, step("fail", "no"))), durable("a", call), durable("b", call))
     assert len(stored_lines(one_caller, account)) == 4
+
+
+@pytest.mark.parametrize("kind", [once, durable], ids=["at-most-once", "plain"])
+def test_failed_child_starts_anew_unless_it_has_begun_a_step_with_at_most_once(bed, one_caller, key, kind):
+    child = bed.key_of(key.cls)
+    call = step("call", call=child.request("run", kind("pay", draw("pay")), step("fail", "no receipt")))
+    assert "no receipt" in one_caller.failure("call", key.request("retried", draw("x"), call)).reason
+    payments = 1 if kind is once or bed.differs(FAKE_KEEPS_FAILED_CHILDREN) else 2
+    assert (effects(key), effects(child)) == (["x", "x"], ["pay"] * payments)
 
 
 # Timers
