@@ -190,7 +190,7 @@ measure: ## run one measurement: NAME=sdks; without NAME, list them
 	go build -o $(CACHE)/bin/measure ./bench/measure
 	exec $(CACHE)/bin/measure -install "$(NAME)" $(ARGS)
 
-peer-bench: ## compare calls with Restate and NATS JetStream (Linux; 25 min)
+peer-bench: ## compare calls with Restate and NATS JetStream (Linux; 35 min)
 	$(MAKE) measure NAME=peers
 
 fmt: ## format the Go code

@@ -38,7 +38,7 @@ func measurements() []measurement {
 	return []measurement{
 		{"workloads", "the workloads of limpet bench, into bench/results (10 min)", "", measureWorkloads},
 		{"release", `runs per second beside a release: ARGS="-release 0.1.0"`, "", measureBesideRelease},
-		{"peers", "calls beside Restate and NATS JetStream (25 min)", "peers", measurePeers},
+		{"peers", "calls beside Restate and NATS JetStream (35 min)", "peers", measurePeers},
 		{"sdks", "runs and calls with the Python and TypeScript SDKs (2 min)", "libraries", measureSDKs},
 		{"stored", "stored classes: calls, timers, large states (10 min, 12 GB)", "libraries", measureStored},
 		{"watchers", "5,000 watchers of 1,000 keys (1 min)", "", measureWatchers},

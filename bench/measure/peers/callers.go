@@ -46,6 +46,11 @@ func (s sample) String() string {
 	return text
 }
 
+// perStep converts a sample of calls with stepsPerCall steps. Each step includes its share of the call's start and end.
+func (s sample) perStep() sample {
+	return sample{s.rate * stepsPerCall, s.p50 / stepsPerCall, s.p99 / stepsPerCall, s.failures}
+}
+
 // callers makes the load of a turn, and checks the answers. A wrong answer ends the load, and a failed call is counted.
 type callers struct {
 	call      Call

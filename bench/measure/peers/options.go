@@ -41,7 +41,7 @@ func parseOptions(args []string, usage io.Writer) (*options, error) {
 	// After a shorter warm-up, Limpet's finished runs would still be in memory, and it would not pay for its history.
 	flags.DurationVar(&o.warmup, "warmup", 30*time.Second, "minimum duration of the warm-up after each start; it also lasts until each key was called")
 	flags.DurationVar(&o.duration, "duration", 4*time.Second, "duration of each measurement")
-	keys := flags.Int("keys", 0, "number of keys (default 10000, and 1000 for stored classes)")
+	keys := flags.Int("keys", 0, "number of keys (default 10000, and 1000 for stored classes and steps)")
 	pathList := flags.String("paths", strings.Join(pathNames, ","), "comma-separated paths to measure")
 	systemList := flags.String("systems", strings.Join(systemNames, ","), "comma-separated systems to measure")
 	loadList := flags.String("loads", "", "comma-separated numbers of calls in flight (default 1,64 for HTTP, and 16,256 for go)")

@@ -28,7 +28,13 @@ const (
 	echoClass = "echo"
 	// counterClass adds n to the stored state of the key, and returns the sum.
 	counterClass = "counter"
+	// stepsClass passes n through stepsPerCall steps, one after the other, and returns it. Each system stores the result of
+	// a step on two disks before the next step begins.
+	stepsClass = "steps"
 )
+
+// stepsPerCall is also a constant of the workers.
+const stepsPerCall = 10
 
 // path is a way from a caller to a worker.
 type path struct {
@@ -43,7 +49,8 @@ type path struct {
 
 func allSystems() []string { return []string{limpet, restate, jetStream} }
 
-// allPaths returns the paths in the order of the tables. Counters have fewer keys, so that each key gets more calls.
+// allPaths returns the paths in the order of the tables. Counters have fewer keys, so that each key gets more calls, and
+// paths with steps, so that their warm-up is short.
 func allPaths() []path {
 	withClasses := []string{limpet, restate}
 	return []path{
@@ -51,6 +58,8 @@ func allPaths() []path {
 		{"typescript", "HTTP to a TypeScript class", typeScript, echoClass, 10_000, []int{1, 64}, withClasses},
 		{"python-stored", "HTTP to a stored Python class", python, counterClass, 1000, []int{1, 64}, withClasses},
 		{"typescript-stored", "HTTP to a stored TypeScript class", typeScript, counterClass, 1000, []int{1, 64}, withClasses},
+		{"python-steps", "Steps of a Python class", python, stepsClass, 1000, []int{1, 64}, withClasses},
+		{"typescript-steps", "Steps of a TypeScript class", typeScript, stepsClass, 1000, []int{1, 64}, withClasses},
 		{"go", "Go SDK", golang, echoClass, 10_000, []int{16, 256}, allSystems()},
 	}
 }

@@ -46,7 +46,11 @@ func (r results) markdown(paths []path) string {
 	if lines := r.failures(paths); len(lines) > 0 {
 		failed = "**Failed calls,** including the warm-ups:\n\n" + strings.Join(lines, "\n")
 	}
-	return table(paths, append(rates, ratios...)) + "\n" + table(paths, latencies) + "\n" + failed + "\n"
+	note := ""
+	if slices.ContainsFunc(paths, func(p path) bool { return p.class == stepsClass }) {
+		note = fmt.Sprintf("The rows of steps have steps/s, and the time of a call divided by its %d steps.\n\n", stepsPerCall)
+	}
+	return table(paths, append(rates, ratios...)) + "\n" + table(paths, latencies) + "\n" + note + failed + "\n"
 }
 
 // failures returns a list item for each cell with failed calls.

@@ -63,3 +63,23 @@ No call failed.
 		t.Errorf("got:\n%s\nwant:\n%s", got, want)
 	}
 }
+
+func TestRowsOfStepsCountSteps(t *testing.T) {
+	calls := sample{rate: 50, p50: 20 * time.Millisecond, p99: 300 * time.Millisecond}
+	measured := results{{"python-steps", 1, limpet}: {calls.perStep()}}
+	want := `| Path | In flight | Limpet, calls/s |
+|---|---|---|
+| Steps of a Python class, 1,000 keys | 1 | 500 |
+
+| Path | In flight | Limpet, p50 / p99 ms |
+|---|---|---|
+| Steps of a Python class, 1,000 keys | 1 | 2.0 / 30 |
+
+The rows of steps have steps/s, and the time of a call divided by its 10 steps.
+
+No call failed.
+`
+	if got := measured.markdown(selectPaths([]string{"python-steps"}, []string{"limpet"}, 0, []int{1})); got != want {
+		t.Errorf("got:\n%s\nwant:\n%s", got, want)
+	}
+}

@@ -55,6 +55,9 @@ func (t *turn) measure(ctx context.Context, measured results) error {
 			return err
 		}
 		t.report(fmt.Sprintf("%d in flight: %v", load, s))
+		if t.path.class == stepsClass {
+			s = s.perStep()
+		}
 		c := cell{t.path.name, load, t.system}
 		measured[c] = append(measured[c], s)
 	}

@@ -1,7 +1,9 @@
 // Limpet's TypeScript worker for `make peer-bench`.
-import { App, Stateful, Stored } from 'limpet';
+import { App, Stateful, Stored, step } from 'limpet';
 
 type Message = { n: number };
+
+const stepsPerCall = 10;
 
 class Echo extends Stateful {
   async run(message: Message): Promise<number> {
@@ -16,7 +18,15 @@ class Counter extends Stored<{ count: number }> {
   }
 }
 
+class Steps extends Stateful {
+  async run({ n }: Message): Promise<number> {
+    for (let i = 0; i < stepsPerCall; i++) n = await step('identity', () => n);
+    return n;
+  }
+}
+
 const app = new App();
 app.stateful(Echo, { idle: '24h' });
 app.stateful(Counter, { idle: '24h', state: { count: 0 } });
+app.stateful(Steps, { idle: '24h' });
 await app.worker('peer-bench', { slots: Number(process.env.SLOTS) }).start();

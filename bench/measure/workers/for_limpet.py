@@ -5,6 +5,8 @@ import os
 import limpet
 from pydantic import BaseModel
 
+STEPS_PER_CALL = 10
+
 app = limpet.App()
 
 
@@ -23,6 +25,19 @@ class Counter(limpet.Stored[Count]):
     async def run(self, message: dict[str, int]) -> int:
         self.state.count += message["n"]
         return self.state.count
+
+
+async def identity(n: int) -> int:
+    return n
+
+
+@app.stateful(idle="24h")
+class Steps(limpet.Stateful):
+    async def run(self, message: dict[str, int]) -> int:
+        n = message["n"]
+        for _ in range(STEPS_PER_CALL):
+            n = await limpet.step("identity", identity, n)
+        return n
 
 
 if __name__ == "__main__":

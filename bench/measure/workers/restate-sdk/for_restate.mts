@@ -4,6 +4,8 @@ import { createEndpointHandler, type ObjectContext, object } from '@restatedev/r
 
 type Message = { n: number };
 
+const stepsPerCall = 10;
+
 // The SDK needs this function of Node.js 22, and Limpet's tests run with Node.js 20.
 Promise.withResolvers ??= <T,>() => {
   const result = {} as PromiseWithResolvers<T>;
@@ -31,4 +33,14 @@ const counter = object({
   },
 });
 
-createServer(createEndpointHandler({ services: [echo, counter] })).listen(Number(process.env.PORT), '127.0.0.1');
+const steps = object({
+  name: 'steps',
+  handlers: {
+    async run(context: ObjectContext, { n }: Message): Promise<number> {
+      for (let i = 0; i < stepsPerCall; i++) n = await context.run('identity', () => n);
+      return n;
+    },
+  },
+});
+
+createServer(createEndpointHandler({ services: [echo, counter, steps] })).listen(Number(process.env.PORT), '127.0.0.1');

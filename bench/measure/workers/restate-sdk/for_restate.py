@@ -5,8 +5,11 @@ import logging
 import restate
 import uvloop
 
+STEPS_PER_CALL = 10
+
 echo = restate.VirtualObject("echo")
 counter = restate.VirtualObject("counter")
+steps = restate.VirtualObject("steps")
 
 
 @echo.handler(name="run")
@@ -21,6 +24,18 @@ async def run_counter(context: restate.ObjectContext, message: dict[str, int]) -
     return count
 
 
+async def identity(n: int) -> int:
+    return n
+
+
+@steps.handler(name="run")
+async def run_steps(context: restate.ObjectContext, message: dict[str, int]) -> int:
+    n = message["n"]
+    for _ in range(STEPS_PER_CALL):
+        n = await context.run_typed("identity", identity, n=n)
+    return n
+
+
 if __name__ == "__main__":
     logging.disable(logging.INFO)  # the server would log each call
-    uvloop.run(restate.serve(restate.app([echo, counter]), host="127.0.0.1"))
+    uvloop.run(restate.serve(restate.app([echo, counter, steps]), host="127.0.0.1"))
