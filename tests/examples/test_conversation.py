@@ -201,6 +201,7 @@ def test_refund(example: Example) -> None:
     first.wait_for_function("(button) => !button.isConnected", arg=old_button)
     example.expect_approval(dollars, "ApproveDecline")
     example.signal("bank", signal.SIGSTOP)
+    example.signal("model", signal.SIGSTOP)  # The answer is the same if the stop takes long.
     first.get_by_role("button", name="Approve").click()
     example.expect_approval(dollars, " Approved.")
     with first.expect_response("**/stop*"):
@@ -209,6 +210,7 @@ def test_refund(example: Example) -> None:
     (payment,) = until("the payment", PATIENCE, lambda: example.payments() or None)
     assert payment["dollars"] == dollars
     example.expect_refund(dollars, f"was paid with the reference {payment['reference']}", is_stopped=True)
+    example.signal("model", signal.SIGCONT)
 
     # The worker dies before the bank confirms. Nobody is asked again, and the bank gets no second payment.
     end(example.bed.processes["bank"], signal.SIGKILL)
