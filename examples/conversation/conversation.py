@@ -45,7 +45,9 @@ async def refund(ctx: ai.RunContext[Any], dollars: PositiveInt) -> str:
             outcome = await limpet.step(f"pay:{ctx.tool_call_id}", pay, dollars, at_most_once=True)
         except limpet.StepInterrupted as error:
             outcome = f"may have been paid. Don't repeat it, but ask the bank about {error.step_id}"
-    return ctx.deps._add("bank", f"The refund of ${dollars} {outcome}.")
+    report = f"The refund of ${dollars} {outcome}."
+    ctx.deps._add("bank", report)
+    return report
 
 
 async def pay(dollars: int) -> str:
@@ -120,7 +122,8 @@ class Conversation(limpet.Stored[Memory]):
     @limpet.method(timeout="1h")
     async def say(self, text: str) -> None:
         self.turn = Turn(self)
-        await self.stream({"question": self._add("user", text)})
+        self._add("user", text)
+        await self.stream({"question": text})
         history = ai.ModelMessagesTypeAdapter.validate_python(self.state.messages)
         run = await agent.run(text, message_history=history, model=StepModel(model, self.turn.read), deps=self)
         self.state.messages += ai.ModelMessagesTypeAdapter.dump_python(run.new_messages(), mode="json")
@@ -148,11 +151,10 @@ class Conversation(limpet.Stored[Memory]):
     async def remind(self, text: str) -> None:
         self._add("reminder", text)
 
-    def _add(self, role: str, text: str) -> str:
+    def _add(self, role: str, text: str) -> None:
         line = {"role": role, "text": text}
         self.state.lines.append(line)
         self.publish(line)
-        return text
 
 
 if __name__ == "__main__":
