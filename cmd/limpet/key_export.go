@@ -36,7 +36,8 @@ func newExportKeys(c *client) *cobra.Command {
 		Long: `Print the state and the timers of the keys of a stored class, one JSON object on each line, for "limpet key import".
 
 Each line is the data of a key after one of its commits, but the keys are read one page after the other, and calls continue
-meanwhile. The output isn't encrypted. If the export is interrupted, its last line is incomplete, so no import accepts it.`,
+meanwhile. The output isn't encrypted, and lacks the steps of failing timers.
+If the export is interrupted, its last line is incomplete, so no import accepts it.`,
 		Example: "  limpet key export chat > chat.jsonl\n  limpet key export chat/user-",
 		RunE:    func(cmd *cobra.Command, args []string) error { return c.exportKeys(cmd.Context(), args[0]) },
 	}
@@ -49,6 +50,7 @@ func (c *client) exportKeys(ctx context.Context, selection string) error {
 	// the process is killed.
 	var lineEnd string
 	var count, timersWithSteps int
+	var example string
 	var writeErr error
 	err := c.visitStoredKeys(ctx, req, func(k *limpetv1.StoredKeyInfo) bool {
 		var line []byte
@@ -63,7 +65,7 @@ func (c *client) exportKeys(ctx context.Context, selection string) error {
 		lineEnd, count = "}\n", count+1
 		for _, t := range k.GetTimers() {
 			if t.GetSteps() > 0 {
-				timersWithSteps++
+				timersWithSteps, example = timersWithSteps+1, fmt.Sprintf("%q of the key %q", t.GetName(), k.GetKey())
 			}
 		}
 		return writeErr == nil
@@ -79,8 +81,8 @@ func (c *client) exportKeys(ctx context.Context, selection string) error {
 	case count == 0:
 		return c.printNote("%s", noStoredKeysText(selection))
 	case timersWithSteps > 0:
-		c.warn(fmt.Sprintf("%d timer(s) have stored steps, which the export doesn't contain; after an import, these steps run again, "+
-			"also those that run at most once", timersWithSteps))
+		c.warn(fmt.Sprintf("%d timer(s), such as %s, have stored steps, which the export doesn't contain; after an import, these steps run again, "+
+			"also those that run at most once", timersWithSteps, example))
 	}
 	return c.printNote("exported %d key(s)", count)
 }

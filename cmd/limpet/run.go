@@ -195,6 +195,10 @@ func (c *client) getRun(ctx context.Context, id string, events bool) error {
 		if err := c.showRun(res); err != nil || c.isForPrograms() || !canRetry {
 			return err
 		}
+		if i := slices.IndexFunc(res.GetSteps(), lacksValueForGood); i >= 0 {
+			return c.printNote("the step %q runs at most once, so a retry gets the same error from it; check whether it took effect, and make a new call if it didn't",
+				res.GetSteps()[i].GetText())
+		}
 		goal := "continue at the failed task"
 		if run.GetCall() != nil {
 			goal = "try the call again"

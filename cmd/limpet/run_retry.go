@@ -56,7 +56,7 @@ A HARD sticky run is left out if the state of its completed tasks is gone, becau
 state. --if-state-gone restart runs all its tasks again, and continue goes on without the state.
 
 A call of a class that has failed can have had an effect, for example if it timed out after its save. A retry then repeats
-the effect, unless this call is still the key's last_call.`,
+the effect, unless it belongs to a stored step, or this call is still the key's last_call.`,
 		Annotations: map[string]string{"id": "RUN", "ids": "RUN", "if_state_gone": "--if-state-gone"},
 		Example:     "  limpet run retry 01978f2c-52d1-7a3b\n  limpet run retry --workflow billing --since saturday --by-end --dry-run\n  limpet run retry --group 3f9a1c07b2 --latest --yes",
 		RunE:        func(cmd *cobra.Command, args []string) error { return c.retryRuns(cmd.Context(), r, args) },

@@ -42,13 +42,13 @@ func newListSteps(c *client) *cobra.Command {
 			}
 			return steps, moreNote(note != "", "steps"), nil
 		},
-		emptyText: "the run has taken no steps", header: "TASK STEP STATUS ACTION DURATION DETAILS +BRANCH +RUN", row: stepRow,
+		emptyText: "the run has stored no steps", header: "TASK STEP STATUS ACTION DURATION DETAILS +BRANCH +RUN", row: stepRow,
 	}
 	cmd := c.addWatchFlag(&cobra.Command{
 		Use: "steps RUN [TASK]", Short: "List the steps of a call or of durable tasks, with their times and results", Args: checkRunAndTask,
 		Long: `List the steps of a call, or of a run's durable tasks.
 
-A step of a call is a function that its method has run with limpet.step. An INTERRUPTED step runs at most once, and has begun, but its outcome is unknown.
+A step of a call is a function that its method has run with limpet.step. An ordinary step appears when it has returned. A step that runs at most once appears as RUNNING when it begins, and becomes INTERRUPTED if its attempt ends without an outcome. The JSON has the step_id.
 
 A step of a durable task is a wait, a child run, or a value that the task remembers.
 
@@ -108,6 +108,11 @@ func (c *client) showMethodSteps(res *limpetv1.GetRunResponse) error {
 	return nil
 }
 
+// lacksValueForGood reports whether all later attempts get an error from the step of a method.
+func lacksValueForGood(x *limpetv1.StepInfo) bool {
+	return x.GetStatus() == "INTERRUPTED" || x.GetStatus() == "FAILED"
+}
+
 // stepAttempt names the attempt that has run the step of a method.
 func stepAttempt(x *limpetv1.StepInfo) string {
 	if x.GetAttempt() == 0 {
@@ -136,7 +141,7 @@ func stepDetails(x *limpetv1.StepInfo) string {
 	case x.GetStatus() == "WITHDRAWN":
 		return "failed, and is taken again"
 	case x.GetStatus() == "INTERRUPTED":
-		return "has begun, but its outcome is unknown; it doesn't run again"
+		return "its outcome is unknown, and it doesn't run again; its ID is " + cmp.Or(x.GetStepId(), "no longer known")
 	case x.GetStatus() != "OPEN":
 		return x.GetResult()
 	case x.GetChildRun() != "":

@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/google/uuid"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
@@ -194,10 +195,11 @@ func TestRunShowsItsStepsAndTheirAttempts(t *testing.T) {
 			{Text: "plan", Status: "DONE", Result: "1", StartedMs: now - 2000, EndedMs: now, Attempt: 1, IsFromEarlierAttempt: true},
 			{Text: "pay", Label: "at most once", Status: "INTERRUPTED", StartedMs: now, Attempt: 1, IsFromEarlierAttempt: true},
 			{Text: "plan #2", Status: "DONE", StartedMs: now, EndedMs: now, Attempt: 2},
-			{Text: "mail", Label: "at most once", Status: "OPEN", StartedMs: now, Attempt: 2},
+			{Text: "mail", Label: "at most once", Status: "RUNNING", StartedMs: now, Attempt: 2},
 		}
 		for i, x := range want {
 			x.TaskRun, x.Task, x.Kind, x.Branch, x.Number = id, "say", "STEP", 1, int64(i+1)
+			x.StepId = uuid.NewSHA1(uuid.MustParse(id), []byte([]string{"1:plan", "1:pay", "2:plan", "1:mail"}[i])).String()
 		}
 		run, err := c.admin.GetRun(c.ctx, &limpetv1.GetRunRequest{Id: id})
 		must(t)(run, err)
@@ -216,6 +218,11 @@ func TestRunShowsItsStepsAndTheirAttempts(t *testing.T) {
 		_, err = c.admin.ReplayRun(c.ctx, &limpetv1.ReplayRunRequest{Id: id, FromStep: 1})
 		if err == nil || !strings.Contains(err.Error(), "from_step") {
 			t.Errorf("got %v for a replay from a step, want a refusal", err)
+		}
+		c.worker.Failed(t, c.task, "down")
+		retry, err := c.admin.RetryRuns(c.ctx, &limpetv1.RetryRunsRequest{Ids: []string{id}})
+		if err != nil || len(retry.GetNotes()) != 1 || retry.GetNotes()[0].GetCode() != "STEPS_KEPT" {
+			t.Errorf("got %v and the error %v for a retry, want only the note STEPS_KEPT", retry, err)
 		}
 	})
 }

@@ -127,7 +127,7 @@ func stepInfo(v state.View, t *state.TaskRun, l *state.DurableLog, x *state.Dura
 	case state.StepMemo:
 		out.Kind, out.Text = "MEMO", "remembered value"
 	case state.StepOfMethod:
-		describeMethodStep(out, t, x)
+		describeMethodStep(out, v, t, x)
 		return out
 	}
 	if x.State == state.StepDone {
@@ -150,38 +150,6 @@ func stepInfo(v state.View, t *state.TaskRun, l *state.DurableLog, x *state.Dura
 		}
 	}
 	return out
-}
-
-// lastMethodSteps returns the last steps of a call, without large results. It returns nil for other task runs.
-func lastMethodSteps(v state.View, t *state.TaskRun) (out []*limpetv1.StepInfo) {
-	const maxSteps, maxResultBytes = 20, 1 << 10
-	l, _ := v.StepLog(t.ID)
-	for x := range v.MethodSteps(t.ID, max(0, int64(v.CountMethodSteps(t.ID))-maxSteps)) {
-		info := stepInfo(v, t, l, x)
-		if len(info.GetResult()) > maxResultBytes {
-			info.Result = ""
-		}
-		out = append(out, info)
-	}
-	return out
-}
-
-// describeMethodStep completes the description of the step x of the call t.
-func describeMethodStep(out *limpetv1.StepInfo, t *state.TaskRun, x *state.DurableStep) {
-	out.Kind, out.Text, out.Attempt = "STEP", x.Name, x.Attempt+1
-	if x.Count > 1 {
-		out.Text += " #" + strconv.Itoa(int(x.Count))
-	}
-	if x.IsAtMostOnce {
-		out.Label = "at most once"
-	}
-	out.IsFromEarlierAttempt = x.Attempt < t.Attempt
-	switch isAttemptOver := x.Attempt < t.Attempt || !t.Status.Held(); {
-	case x.State == state.StepDone:
-		out.Result = string(x.Value())
-	case x.State == state.StepOpen && isAttemptOver:
-		out.Status = "INTERRUPTED"
-	}
 }
 
 // conditionsText describes the conditions of a wait. Conditions with the same group are alternatives.

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"strings"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
@@ -268,9 +267,6 @@ func (s *Service) ReplayRun(ctx context.Context, r *limpetv1.ReplayRunRequest) (
 	v := s.view()
 	if replayed, ok := v.Run(run.ID); ok && run.Status != state.Completed {
 		s.calls.Warn(ctx, keptFailures(v, replayed)...)
-	}
-	if n := v.CountMethodSteps(run.Tasks[0]); n > 0 {
-		s.calls.Warn(ctx, fmt.Sprintf("the call keeps its %d step(s), whose functions don't run again; to run them again, make a new call", n))
 	}
 	return &limpetv1.ReplayRunResponse{TaskRuns: tasks}, nil
 }

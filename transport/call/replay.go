@@ -27,6 +27,7 @@ const (
 	NoteRestarted       = "RESTARTED"
 	NoteChildrenUnknown = "CHILDREN_UNKNOWN"
 	NoteCallRepeated    = "CALL_REPEATED"
+	NoteStepsKept       = "STEPS_KEPT"
 	NoteChildRun        = "CHILD_RUN"
 )
 
@@ -291,7 +292,11 @@ func (r *Replay) addRun(b *replayBatch, p *fsm.ReplayPlan) {
 	case p.StateGone != nil:
 		addNote(&out.Notes, p.StateGone.Code.Name(), id, say.Reason(*p.StateGone)+"; it continues without this state")
 	}
-	if b.view.MustVersion(run.Version).IsMethod() && run.StartedWall != 0 {
+	switch {
+	case !b.view.MustVersion(run.Version).IsMethod():
+	case len(p.Record.Steps) > 0:
+		addNote(&out.Notes, NoteStepsKept, id, "the call keeps its stored steps, whose functions don't run again; the rest of its method does")
+	case run.StartedWall != 0:
 		addNote(&out.Notes, NoteCallRepeated, id, "the call has started before, and may have had an effect; it takes effect again unless it is the key's last_call")
 	}
 	if p.MayRepeatChildren {

@@ -65,7 +65,7 @@ export function listCalls(q) {
 
 export const methodSteps = () => [
   ['model', 'DONE', 1, { result: '{"tool":"refund","order":1204}' }],
-  ['refund 1204', 'INTERRUPTED', 1, { label: 'at most once', endedMs: '0' }],
+  ['refund 1204', 'INTERRUPTED', 1, { label: 'at most once', endedMs: '0', stepId: id(801) }],
   [hostile, 'FAILED', 2, { label: 'at most once', error: 'BankError: the account is closed' }],
   ['model #2', 'DONE', 2, { result: JSON.stringify('Your order left the warehouse today. '.repeat(3)) }],
 ].map(([text, status, attempt, more], n) => ({

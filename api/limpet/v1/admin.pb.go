@@ -5087,8 +5087,8 @@ type StepInfo struct {
 	Replaced bool `protobuf:"varint,5,opt,name=replaced,proto3" json:"replaced,omitempty"`
 	// WAIT, RUN or MEMO, or STEP for the step of a method.
 	Kind string `protobuf:"bytes,6,opt,name=kind,proto3" json:"kind,omitempty"`
-	// OPEN, DONE, FAILED, or WITHDRAWN for a failed step that the next attempt takes anew. A step of a method is INTERRUPTED
-	// if its attempt has ended without an outcome.
+	// OPEN, DONE, FAILED, or WITHDRAWN for a failed step that the next attempt takes anew. A step of a method is never OPEN, but
+	// RUNNING, or INTERRUPTED if its attempt has ended without an outcome.
 	Status string `protobuf:"bytes,7,opt,name=status,proto3" json:"status,omitempty"`
 	// What the step does, for example: sleep 1h0m0s or event "approved".
 	Text string `protobuf:"bytes,8,opt,name=text,proto3" json:"text,omitempty"`
@@ -5109,8 +5109,10 @@ type StepInfo struct {
 	Attempt int32 `protobuf:"varint,17,opt,name=attempt,proto3" json:"attempt,omitempty"`
 	// True if the latest attempt of a method has not run the step itself, but gets it from an earlier attempt.
 	IsFromEarlierAttempt bool `protobuf:"varint,18,opt,name=is_from_earlier_attempt,json=isFromEarlierAttempt,proto3" json:"is_from_earlier_attempt,omitempty"`
-	unknownFields        protoimpl.UnknownFields
-	sizeCache            protoimpl.SizeCache
+	// The result of step_id in the step of a method. For the call of a timer, it is empty once the timer has gone or has a later try.
+	StepId        string `protobuf:"bytes,19,opt,name=step_id,json=stepId,proto3" json:"step_id,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *StepInfo) Reset() {
@@ -5267,6 +5269,13 @@ func (x *StepInfo) GetIsFromEarlierAttempt() bool {
 		return x.IsFromEarlierAttempt
 	}
 	return false
+}
+
+func (x *StepInfo) GetStepId() string {
+	if x != nil {
+		return x.StepId
+	}
+	return ""
 }
 
 type RestoreRunRequest struct {
@@ -11879,7 +11888,7 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\x06cursor\x18\x04 \x01(\tR\x06cursor\"R\n" +
 	"\x11ListStepsResponse\x12)\n" +
 	"\x05steps\x18\x01 \x03(\v2\x13.limpet.v1.StepInfoR\x05steps\x12\x12\n" +
-	"\x04next\x18\x02 \x01(\tR\x04next\"\xef\x03\n" +
+	"\x04next\x18\x02 \x01(\tR\x04next\"\x88\x04\n" +
 	"\bStepInfo\x12\x19\n" +
 	"\btask_run\x18\x01 \x01(\tR\ataskRun\x12\x12\n" +
 	"\x04task\x18\x02 \x01(\tR\x04task\x12\x16\n" +
@@ -11900,7 +11909,8 @@ const file_limpet_v1_admin_proto_rawDesc = "" +
 	"\x05event\x18\x0f \x01(\tR\x05event\x12\x1b\n" +
 	"\tchild_run\x18\x10 \x01(\tR\bchildRun\x12\x18\n" +
 	"\aattempt\x18\x11 \x01(\x05R\aattempt\x125\n" +
-	"\x17is_from_earlier_attempt\x18\x12 \x01(\bR\x14isFromEarlierAttempt\"7\n" +
+	"\x17is_from_earlier_attempt\x18\x12 \x01(\bR\x14isFromEarlierAttempt\x12\x17\n" +
+	"\astep_id\x18\x13 \x01(\tR\x06stepId\"7\n" +
 	"\x11RestoreRunRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04task\x18\x02 \x01(\tR\x04task\"1\n" +

@@ -29,7 +29,7 @@ export function DurableSteps({ run, t }: { run: RunInfo; t: TaskRunInfo }) {
 }
 
 function Row({ run, s }: { run: RunInfo; s: StepInfo }) {
-  const open = s.status === 'OPEN';
+  const open = s.status === 'OPEN' || s.status === 'RUNNING';
   const isInterrupted = s.status === 'INTERRUPTED';
   const isOfMethod = s.kind === 'STEP';
   const left = num(s.sleepsUntilMs) - now.value;
@@ -42,6 +42,7 @@ function Row({ run, s }: { run: RunInfo; s: StepInfo }) {
         {s.label && isOfMethod && <span class="muted">, {s.label}</span>}
         {s.isFromEarlierAttempt && <span class="muted">, from {s.attempt ? `attempt ${s.attempt}` : 'an earlier try of the timer'}</span>}
         {isInterrupted && <span class="result">It has begun, but its outcome is unknown. It doesn’t run again.</span>}
+        {s.stepId && s.label && <code class="result">ID {s.stepId}</code>}
         {open && num(s.sleepsUntilMs) > 0 && <span class="muted">, {left > 0 ? `${duration(left)} left` : 'ends now'}</span>}
         {s.status === 'WITHDRAWN' && <span class="muted">, failed and is taken again</span>}
         {s.error && <pre>{errorText(s.error)}</pre>}

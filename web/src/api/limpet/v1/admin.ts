@@ -923,8 +923,8 @@ export interface StepInfo {
   /** WAIT, RUN or MEMO, or STEP for the step of a method. */
   kind: string;
   /**
-   * OPEN, DONE, FAILED, or WITHDRAWN for a failed step that the next attempt takes anew. A step of a method is INTERRUPTED
-   * if its attempt has ended without an outcome.
+   * OPEN, DONE, FAILED, or WITHDRAWN for a failed step that the next attempt takes anew. A step of a method is never OPEN, but
+   * RUNNING, or INTERRUPTED if its attempt has ended without an outcome.
    */
   status: string;
   /** What the step does, for example: sleep 1h0m0s or event "approved". */
@@ -946,6 +946,8 @@ export interface StepInfo {
   attempt: number;
   /** True if the latest attempt of a method has not run the step itself, but gets it from an earlier attempt. */
   isFromEarlierAttempt: boolean;
+  /** The result of step_id in the step of a method. For the call of a timer, it is empty once the timer has gone or has a later try. */
+  stepId: string;
 }
 
 export interface RestoreRunRequest {
