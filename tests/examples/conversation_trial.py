@@ -19,7 +19,7 @@ from conversation_check import Check, Records, Tab
 from conversation_services import Services
 from conversation_workers import LANGUAGES
 from playwright.sync_api import Browser, Page, sync_playwright
-from processes import at_once, install_exit_handlers, until
+from processes import at_once, cleanup, install_exit_handlers, until
 from testbed import ROOT
 
 from cluster import Cluster
@@ -162,7 +162,8 @@ def main() -> int:
     print(f"the logs are in {directory}", flush=True)
     install_exit_handlers()
     began, trial = time.monotonic(), Trial(options, directory)
-    with sync_playwright() as playwright:
+    # At exit, the cluster's directory would be deleted first, and the restarted nodes could no longer be found.
+    with cleanup, sync_playwright() as playwright:
         trial.run(playwright.chromium.launch(executable_path=shutil.which(os.environ.get("CHROMIUM", "chromium"))))
 
     check = Check(trial.records)
