@@ -99,7 +99,7 @@ class StateError(NonRetryableError):
 
 
 class StepInterrupted(NonRetryableError):
-    """The function of a step with `at_most_once` has begun, but has left no outcome. It may have had its effect.
+    """The function of a step with `at_most_once` has begun, but has left no outcome. It may have taken effect.
 
     `step_id` is the result of `limpet.step_id()` in that function. If the method doesn't catch this error, the call
     fails with the code "limpet.step_interrupted".
@@ -113,7 +113,7 @@ class StepInterrupted(NonRetryableError):
     def __str__(self) -> str:
         return (
             f"the step {self.name!r} with the ID {self.step_id} was interrupted, and must not run again: "
-            "catch limpet.StepInterrupted, and check whether the step has had its effect"
+            "catch limpet.StepInterrupted, and check whether the step took effect"
         )
 
 

@@ -21,7 +21,7 @@ from limpet._task import Scope, StepScope, current_scope, is_inside_key
 S = TypeVar("S")
 
 
-class _Done:
+class Done:
     """The result of a change that has only been noted. Most members of a class need `await`, so these allow it."""
 
     def __await__(self) -> Generator[Any, None, None]:
@@ -76,7 +76,7 @@ class Stored(Stateful, Generic[S]):
     def cancel_timer(self, name: str) -> Awaitable[None]:
         """Removes a timer if it exists, also if it is due and its call waits."""
         _state_in_method(self, "cancel a timer").timers[_options.text("the name of the timer", name)] = None
-        return _Done()
+        return Done()
 
     def publish(self, event: Any) -> Awaitable[None]:
         """Sends a JSON value to the watchers of this key, if and when this call completes.
@@ -84,7 +84,7 @@ class Stored(Stateful, Generic[S]):
         A call can publish 250 events with 256 KiB together. Beyond that, it raises `StateError`.
         """
         _state_in_method(self, "publish an event").publish(encode_event(event))
-        return _Done()
+        return Done()
 
     @property
     def cursor(self) -> str:
@@ -104,7 +104,7 @@ class Stored(Stateful, Generic[S]):
         `state` has its defaults at once. The instance is closed.
         """
         _state_in_method(self, "destroy the key").destroy()
-        return _Done()
+        return Done()
 
     async def rollback(self) -> None:
         """Runs after `state` has lost the changes of a call that hasn't completed, so that the instance can follow."""
@@ -169,7 +169,7 @@ class _TimerTarget:
                 raise TypeError(f"the timer {self._name!r} has an {error}") from None
             state = _state_in_method(self._instance, "set a timer")
             state.timers[self._name] = Timer(self._when, name.lower(), envelope)
-            return _Done()
+            return Done()
 
         return choose
 

@@ -17,8 +17,9 @@ from zoneinfo import ZoneInfo
 
 import limpet
 import pytest
+from limpet._base._stack import stack_of
 from limpet._call import declaration_of
-from limpet._instances import _failure
+from limpet._instances import _failure, _steps
 from limpet._instances._step_error import encode_error, rebuild_error
 from limpet._task import StepRecord, StepStatus
 from limpet.testing import FakeCluster, _fake_cluster
@@ -194,6 +195,12 @@ async def test_lambda_can_return_an_awaitable() -> None:
     assert "returns=" in (await failure_of(lambda _: limpet.step("a", lambda: pay(5)))).reason
 
 
+@pytest.mark.parametrize("value", [Receipt(cents=1), Text("a"), {"at": NOW}, (1, 2), object()])
+async def test_value_without_a_type_asks_for_one_first(value: Any) -> None:
+    reason = (await failure_of(lambda _: limpet.step("a", lambda: value))).reason
+    assert reason.startswith("annotate the function's result, or pass returns=") and "field" not in reason
+
+
 async def test_unusable_function_is_refused_before_it_runs() -> None:
     def undefined() -> "Undefined":  # noqa: F821
         pytest.fail("the function has run")
@@ -363,6 +370,69 @@ async def test_retry_after_a_timeout_streams_only_the_remaining_chunks(monkeypat
         keys.cluster.kill_worker_after_step("a")
         await keys.run(method)
         assert streamed_text(keys) == ["abc"] * 2
+
+
+# Steps that are running when their method ends
+
+
+async def send_mail() -> None:
+    raise ValueError("no mail")
+
+
+async def test_failed_method_lets_its_payment_run_but_starts_no_new_step() -> None:
+    effects = []
+
+    async def order() -> None:
+        for name in "pay", "ship":
+            await limpet.step(name, effects.append, name, at_most_once=True)
+
+    async with keys_of(Memory) as keys:
+        with pytest.raises(limpet.CallError, match="no mail"):
+            await keys.run(lambda _: asyncio.gather(limpet.step("mail", send_mail), order()))
+        [(_, run, _)] = keys.cluster._runs.values()
+    assert effects == ["pay"]
+    assert {name: record.status for (name, _), record in run.steps.records.items()} == {"pay": StepStatus.DONE}
+
+
+@pytest.mark.parametrize(("at_most_once", "grace"), [(True, 0.01), (False, 3600)])
+async def test_failed_method_gives_up_a_step(monkeypatch: pytest.MonkeyPatch, at_most_once: bool, grace: float) -> None:
+    monkeypatch.setattr(_steps, "_GRACE_SECONDS", grace)
+    gate = asyncio.Event()
+    error = await failure_of(
+        lambda _: asyncio.gather(limpet.step("mail", send_mail), limpet.step("a", gate.wait, at_most_once=at_most_once))
+    )
+    gate.set()
+    assert "no mail" in error.reason
+
+
+@pytest.mark.parametrize("is_cancelled", [False, True])
+async def test_return_during_a_step_is_logged(caplog: pytest.LogCaptureFixture, is_cancelled: bool) -> None:
+    async def method(_: Any) -> list[asyncio.Task[Any]]:
+        tasks = [asyncio.create_task(limpet.step("forgotten", asyncio.Event().wait))]
+        await limpet.step("awaited", str)
+        if is_cancelled:
+            tasks[0].cancel()
+        return tasks
+
+    async with keys_of(Memory) as keys:
+        (await keys.run(method))[0].cancel()
+    assert ["'forgotten'" in line and "await the step" in line for line in caplog.messages] == [True] * (
+        not is_cancelled
+    )
+
+
+# The fake's planned kill
+
+
+async def test_kill_whose_step_never_occurs_is_an_error() -> None:
+    with pytest.raises(RuntimeError, match="no step 'pya'"):
+        async with keys_of(Memory) as keys:
+            await keys.cluster.kill_worker_after_step("pya")
+            await keys.run(lambda _: limpet.step("pay", str))
+    with pytest.raises(ValueError, match="no mail"):
+        async with keys_of(Memory) as keys:
+            keys.cluster.kill_worker_after_step("pya")
+            await send_mail()
 
 
 # Tasks and calls
@@ -578,6 +648,8 @@ async def test_stored_error_keeps_its_class(error: Exception, cls: type[Exceptio
     first, second = await in_two_attempts(take)
     assert first is error and second is not error and _failure.describe(second) == _failure.describe(error)
     assert [getattr(second, name) for name in attributes] == [getattr(error, name) for name in attributes]
+    note = "stored error of the step 'a' from an earlier attempt; its function didn't run again"
+    assert note in stack_of(second) and note not in stack_of(first)
 
 
 @pytest.mark.parametrize("path", [["this", "Error"], ["builtins", "print"], ["builtins", "SystemExit"], ["a"], 5])

@@ -100,9 +100,16 @@ class Hooks:
         try:
             with task.times.method, self.user_code(task.key, task, is_hook=False, state=entry.state) as scope:
                 try:
-                    output = method.encode_result(await invoke(entry.instance))
+                    result = await invoke(entry.instance)
+                except (Exception, asyncio.CancelledError):  # an awaited task can be cancelled without the attempt
+                    if isinstance(scope.steps, Steps):
+                        await scope.steps.wait_after_error()
+                    raise
                 finally:
                     steps = scope.steps
+                if isinstance(steps, Steps):
+                    steps.warn_if_running()
+                output = method.encode_result(result)
         except Exception:
             if isinstance(steps, Steps):
                 await steps.wait_for_writes()

@@ -11,6 +11,9 @@ from the method's calls. Only the current attempt can load or store; an older at
 
 A method can cancel a step, for example with `asyncio.timeout`, after the function has ended. The outcome is then
 pending: a background task stores it, and the next use of the step's name returns it without running the function.
+
+A method can fail while steps run, for example in `asyncio.gather`. The attempt then waits for the steps with
+`at_most_once`, because no later attempt could run them again. It accepts no new steps meanwhile.
 """
 
 import asyncio
@@ -20,13 +23,14 @@ import json
 import time
 import uuid
 from collections.abc import Awaitable, Callable, Iterator
-from typing import Any, TypeVar, TypeVarTuple, overload
+from typing import Any, NamedTuple, TypeVar, TypeVarTuple, overload
 
-from limpet._base import _options
+from limpet._base import _log, _options
 from limpet._base._values import dump_compactly
 from limpet._errors import STATE_LIMIT, ClusterError, StateError, StepInterrupted
 from limpet._instances._step_error import encode_error, rebuild_error
 from limpet._instances._step_function import call_function, find_result_type
+from limpet._state._read_back import TYPE_ADVICE
 from limpet._state._step_type import StepType, step_type_of
 from limpet._task import Scope, StepRecord, StepScope, StepStatus, Task, current_scope, enter_step
 
@@ -38,6 +42,8 @@ _MAX_VALUE_BYTES = 1 << 20
 _MAX_STREAMED_BYTES = 2 << 20
 # A function runs only if the cluster has confirmed the attempt within this time.
 _CONFIRMED_SECONDS = 0.5
+# How long a failed method waits for its running steps with `at_most_once`.
+_GRACE_SECONDS = 10
 
 
 class _FromAnnotation:
@@ -100,6 +106,7 @@ async def step(
     stored; pass `limpet.step_id()` to other services as an idempotency key.
 
     With `at_most_once`, the function never runs again: later attempts get its result, its error, or `StepInterrupted`.
+    If the method fails while such a step runs, the attempt waits up to 10 seconds for the step.
 
     A call can have 10,000 steps with 16 MiB together. A step can have a value of 1 MiB, and stream 2 MiB.
     """
@@ -124,7 +131,7 @@ def step_id() -> str:
     """Returns a UUID for the step whose function is running. It is the same in all attempts of the call."""
     scope = current_scope()
     if not isinstance(scope, StepScope) or not scope.is_open:
-        raise RuntimeError("step_id is available only in the function of a step: call it there, or use current_call_id")
+        raise RuntimeError("step_id is available only in the function of a step: call it there")
     return scope.step_id
 
 
@@ -154,6 +161,16 @@ def _outlived(name: str) -> RuntimeError:
     return RuntimeError(f"the step {name!r} has outlived its method: await each step before the method returns")
 
 
+class _RunningStep(NamedTuple):
+    is_once: bool
+    caller: asyncio.Task[Any] | None
+    ended: asyncio.Future[None]
+
+    @property
+    def is_cancelled(self) -> bool:
+        return bool(self.caller and self.caller.cancelling())
+
+
 class Steps:
     """The steps of one attempt. `take` runs in the scope of the attempt's method."""
 
@@ -161,7 +178,8 @@ class Steps:
         self._task = task
         self._call_id = uuid.UUID(task.call_id)
         self._counts: dict[str, int] = {}  # the outcomes that this attempt has used, by name
-        self._running: set[str] = set()
+        self._running: dict[str, _RunningStep] = {}
+        self._has_method_failed = False
         self._records: dict[tuple[str, int], StepRecord] = {}  # stored steps whose outcomes this attempt hasn't used
         self._pending: dict[tuple[str, int], tuple[StepRecord, Any]] = {}  # with the function's value or error
         self._writes: dict[tuple[str, int], asyncio.Task[None]] = {}  # store the pending outcomes
@@ -173,11 +191,15 @@ class Steps:
 
     async def take(self, name: str, run: Callable[[], Awaitable[Any]], result_type: StepType, is_once: bool) -> Any:
         await self._stop_if_over(name)
+        if self._has_method_failed:
+            raise _outlived(name)
         if name in self._running:
             raise RuntimeError(
-                f"the step {name!r} is already running: give parallel steps different names, such as {name + ':ID'!r}"
+                f"the step {name!r} is already running: give parallel steps different names, "
+                f"such as {name + ':ID'!r}. To retry a step, wait until it has ended, "
+                "because another name gets another ID"
             )
-        self._running.add(name)
+        self._running[name] = _RunningStep(is_once, asyncio.current_task(), asyncio.Future())
         identity = name, self._counts.get(name, 0) + 1
         try:
             if self._confirmed_at is None:
@@ -191,7 +213,24 @@ class Steps:
                 return await self._replay(self._records[identity], result_type)
             return await self._execute(*identity, run, result_type, is_once)
         finally:
-            self._running.remove(name)
+            self._running.pop(name).ended.set_result(None)
+
+    async def wait_after_error(self) -> None:
+        """Lets the running steps with `at_most_once` store their outcomes. The method's scope must still be open."""
+        self._has_method_failed = True
+        ends = [step.ended for step in self._running.values() if step.is_once and not step.is_cancelled]
+        method = asyncio.current_task()
+        if ends and not self._task.is_cancelled and not (method and method.cancelling()):
+            await asyncio.wait(ends, timeout=_GRACE_SECONDS)
+
+    def warn_if_running(self) -> None:
+        """Logs one warning if the method has returned before a step that it hasn't cancelled."""
+        names = [name for name, step in self._running.items() if not step.is_cancelled]
+        if names and not self._task.is_cancelled:
+            _log.warning(
+                f"a method has returned while its step {names[0]!r} is running, in call {self._call_id}, "
+                "so the step's outcome isn't stored: await the step before the method returns"
+            )
 
     async def wait_for_writes(self) -> None:
         """Waits until the pending outcomes are stored. The cluster refuses them after the attempt has ended."""
@@ -376,14 +415,21 @@ def _encode_value(name: str, value: Any, result_type: StepType) -> tuple[str, An
     try:
         return result_type.encode(value)
     except StateError as error:
-        advice = ". Only plain JSON values need no type: annotate the function's result, or pass returns="
-        problem = f"the value of the step {name!r} can't be stored exactly: {error}"
-        raise StateError(problem + advice * result_type.is_any) from None
+        if not result_type.is_any:
+            raise StateError(f"the value of the step {name!r} can't be stored exactly: {error}") from None
+        raise StateError(
+            f"annotate the function's result, or pass returns=. Without a type, the step {name!r} can store only "
+            f"plain JSON: {str(error).removesuffix(f': {TYPE_ADVICE}')}"
+        ) from None
 
 
 def _read_outcome(record: StepRecord, result_type: StepType) -> Any:
     if record.status == StepStatus.FAILED:
-        raise rebuild_error(record.value, record.error)
+        stored = rebuild_error(record.value, record.error)
+        stored.add_note(
+            f"stored error of the step {record.name!r} from an earlier attempt; its function didn't run again"
+        )
+        raise stored
     try:
         return result_type.decode(record.value)
     except StateError as error:

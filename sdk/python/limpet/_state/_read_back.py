@@ -33,6 +33,8 @@ from limpet._state._objects import (
     shape_of,
 )
 
+TYPE_ADVICE = "give the field this value's type, or store its JSON form"
+
 MayLink = Callable[[Place, Place], bool]  # reports whether an object may stay in two places
 Links = tuple[tuple[Place, Place], ...]  # the outermost place of an object, and another one
 _TIMES = (datetime, time)
@@ -238,7 +240,7 @@ def _describe_loss(place: Place, read: Any) -> StateError:
     elif place[1] and place[2] in (getattr(place[1][0], "__pydantic_private__", None) or ()):
         advice = "a private attribute isn't stored, so make it a field, or an attribute of the instance"
     else:
-        advice = "give the field this value's type, or store its JSON form"
+        advice = TYPE_ADVICE
     # The caller gets this text, so it must not show a value that a serializer masks, or a field that the type omits.
     shown = repr(kept) if type(kept) is float and not math.isfinite(kept) else f"a {type(kept).__name__}"
     outcome = f"as {read!r:.100}"

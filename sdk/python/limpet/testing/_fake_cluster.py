@@ -28,6 +28,7 @@ from limpet._instances._leftovers import FREE_RETRIES
 from limpet._instances._steps import MAX_STEPS
 from limpet._state._key_state import Commit
 from limpet._state._state_type import Fields
+from limpet._stored import Done
 from limpet._task import Chunk, InstanceInfo, Scope, StepRecord, Update, current_scope
 from limpet.testing._fake_events import FakeEvents, FakeFeed
 from limpet.testing._fake_steps import FakeSteps, PlannedKill
@@ -217,6 +218,8 @@ class FakeCluster:
             for feed in (feed for events in self._store.events.values() for feed in events.feeds):
                 feed.lose_cluster()
             self._app._fake = self._previous
+        if error is None and self._planned_kill:
+            raise RuntimeError(self._planned_kill.describe_miss())
 
     @contextlib.contextmanager
     def as_user(self, user: str) -> Iterator[None]:
@@ -288,17 +291,21 @@ class FakeCluster:
         """
         await asyncio.gather(*self._kill(), return_exceptions=True)
 
-    def kill_worker_after_step(self, name: str | None = None, count: int = 1, *, stored: bool = True) -> None:
+    def kill_worker_after_step(
+        self, name: str | None = None, count: int = 1, *, stored: bool = True
+    ) -> Awaitable[None]:
         """Plans one `kill_worker` for the moment when a step's outcome is stored, before `limpet.step` returns.
 
         `count` is 2 for a call's second step with this name. Without a name, it is the next step whose function runs.
         With `stored=False`, the worker dies after the function has run, and before its outcome is stored.
+        If the step never occurs, the cluster raises `RuntimeError` when it closes.
         """
         self._planned_kill = PlannedKill(
             None if name is None else _options.text("name", name),
             _options.whole_number("count", count, 1, MAX_STEPS),
             _options.boolean("stored", stored),
         )
+        return Done()
 
     async def repeat(self, call: Call[T]) -> T:
         """Kills the worker after a call and runs the call again, as if its result had not reached the cluster."""

@@ -45,3 +45,10 @@ class PlannedKill(NamedTuple):
     def matches(self, record: StepRecord) -> bool:
         is_chosen = self.name is None or (self.name, self.number) == (record.name, record.number)
         return is_chosen and record.status != StepStatus.STARTED
+
+    def describe_miss(self) -> str:
+        step = "step" if self.name is None else f"step {self.name!r} with the count {self.number}"
+        return (
+            f"kill_worker_after_step has killed no worker, because no {step} had an outcome to store: "
+            "check the name, and plan the kill before the call"
+        )
