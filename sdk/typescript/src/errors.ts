@@ -120,7 +120,7 @@ export class StepInterrupted extends NonRetryableError {
   ) {
     super(
       `the step ${show(stepName)} was interrupted, and doesn't run again, because it runs at most once; ` +
-        `check whether it has taken effect (its ID is ${stepId})`,
+        `check whether it took effect (its ID is ${stepId})`,
     );
   }
 }

@@ -4,7 +4,8 @@ import { AsyncResource } from 'node:async_hooks';
 import { test } from 'node:test';
 import { setImmediate as tick } from 'node:timers/promises';
 import { AppError, CallError, RetryAfterError, StateError, StepInterrupted, step, stepId } from 'limpet';
-import { type Action, fail, type Loose, scripted } from './scripted.mjs';
+import { stackOf } from '../dist/base/stack.js';
+import { type Action, captureWarnings, fail, type Loose, scripted } from './scripted.mjs';
 import { Gate, textsOf } from './support.mjs';
 
 const atMostOnce = true;
@@ -92,6 +93,12 @@ test('an error of an unknown class keeps its base, and loses only the members th
   assert.ok(error instanceof AppError);
   assert.equal(error.constructor.name, 'Declined');
   assert.deepEqual({ ...error }, { name: 'AppError', code: 'declined', status: 402 });
+});
+
+test('the stack of a stored error says that it is stored', async () => {
+  const error = await rebuilt(new RangeError('far'));
+  const note = "stored error of the step 's' from an earlier attempt; its function didn't run again";
+  for (const stack of [error.stack, stackOf(error)]) assert.equal(stack.split(note).length, 2, stack);
 });
 
 test('a step that has lost its outcome names itself', async () => {
@@ -284,4 +291,64 @@ test('a method can change its key when work of an ended step wakes it, or a sock
     socket.runInAsyncScope(() => change('callback'));
   });
   assert.deepEqual(await read('k'), { lines: ['then', 'await', 'callback'] });
+});
+
+test('errors for a promise and for an unknown option say what to pass', async () => {
+  const loose = step as Loose;
+  await assert.rejects(loose('s', Promise.resolve('secret')), /argument is a promise; pass a function without calling/);
+  await assert.rejects(loose('s', fail, { once: true }), /the only option is atMostOnce/);
+});
+
+test('a failed method lets its payment run, but starts no new step', async () => {
+  const { carts, register } = scripted({});
+  const effects: string[] = [];
+  let attempts = 0;
+  const action = register(() => {
+    const attempt = ++attempts;
+    const order = async () => {
+      for (const name of ['pay', 'ship']) {
+        await step(name, () => tick().then(() => effects.push(`${name} ${attempt}`)), { atMostOnce });
+      }
+    };
+    return Promise.all([step('mail', () => attempt > 1 || fail()), order()]);
+  });
+  await carts.key('k').retried(action);
+  assert.deepEqual(effects, ['pay 1', 'ship 2']);
+});
+
+test('a failed method waits 10 seconds for a step with atMostOnce, and not for other steps', async (t) => {
+  t.mock.timers.enable({ apis: ['setTimeout'] });
+  const { run } = scripted({});
+  const failBeside = (options: object) =>
+    assert.rejects(
+      run('k', () => Promise.all([step('s', () => new Gate().opened, options), step('mail', fail)])),
+      { reason: 'no' },
+    );
+  await failBeside({});
+  let hasFailed = false;
+  const failing = failBeside({ atMostOnce }).then(() => {
+    hasFailed = true;
+  });
+  for (const ms of [9999, 1]) {
+    for (let i = 0; i < 10; i++) await tick();
+    assert.equal(hasFailed, false);
+    t.mock.timers.tick(ms);
+  }
+  await failing;
+});
+
+test('a method that returns during a step logs one warning', async (t) => {
+  const warnings = captureWarnings(t);
+  await scripted({}).run('k', async () => {
+    await step('awaited', () => {});
+    void step('forgotten', () => new Gate().opened);
+  });
+  assert.equal(warnings.filter((line) => /step 'forgotten' is running.*await the step/.test(line)).length, 1);
+});
+
+test('a planned kill whose step never occurs is an error', async () => {
+  const { cluster, run } = scripted({});
+  cluster.killWorkerAfterStep('pya');
+  await run('k', () => step('pay', () => {}));
+  await assert.rejects(cluster.stop(), /no step 'pya'/);
 });

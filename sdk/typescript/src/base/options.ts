@@ -21,7 +21,11 @@ export function checkOptions(where: string, options: unknown, rules: Record<stri
   if (!isObject(options)) throw invalid(where, 'options', options, 'an object');
   for (const [field, value] of Object.entries(options)) {
     const rule = Object.hasOwn(rules, field) ? rules[field] : undefined;
-    if (!rule) throw new TypeError(`${where}: unknown option ${field}; use one of ${Object.keys(rules).join(', ')}`);
+    if (!rule) {
+      const names = Object.keys(rules);
+      const advice = names.length === 1 ? 'the only option is' : 'use one of';
+      throw new TypeError(`${where}: unknown option ${field}; ${advice} ${names.join(', ')}`);
+    }
     if (value !== undefined && !rule.accepts(value)) throw invalid(where, field, value, rule.allowed);
   }
 }

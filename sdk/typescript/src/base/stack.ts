@@ -10,12 +10,20 @@ const dependency = /\((?:<anonymous>|native|index \d+)\)$|[\\/]node_modules[\\/]
 /** These modules of the library start methods, hooks and other steps. Frames after them don't belong to the step. */
 const stepRunner = /[\\/](?:instances[\\/][\w-]+|times)\.[jt]s:\d/;
 const maxErrors = 20;
+const notes = new WeakMap<Error, string>();
+
+/** addNote adds a line to the stack of an error, and to the result of stackOf. The message doesn't change. */
+export function addNote(error: Error, note: string): void {
+  notes.set(error, `    ${note}`);
+  error.stack = `${error.stack}\n    ${note}`;
+}
 
 /** stackOf returns the frames of an error, and of its causes and members. It is empty if none belongs to the user's code. */
 export function stackOf(error: unknown, seen = new Set<unknown>()): string {
   if (!isError(error) || seen.has(error) || seen.size >= maxErrors) return '';
   seen.add(error);
-  const frames = userFrames(error);
+  const note = notes.get(error);
+  const frames = [...userFrames(error), ...(note ? [note] : [])];
   const members: unknown[] = error instanceof AggregateError ? [...error.errors] : [];
   if (frames.length === 0 && members.length === 0) return stackOf(error.cause, seen); // such as the error of a hook
   const causes = [...members, error.cause].flatMap((cause) => {
@@ -34,7 +42,7 @@ function userFrames(error: Error): string[] {
     if (libraryFolder && frame.includes(libraryFolder)) {
       if (keptCount > 0 && stepRunner.test(frame)) break;
       frames.length = keptCount;
-    } else if (!nodeInternal.test(frame)) {
+    } else if (!nodeInternal.test(frame) && frame !== notes.get(error)) {
       frames.push(frame);
       if (!dependency.test(frame)) keptCount = frames.length;
     }

@@ -11,6 +11,7 @@ import { type Entries, type Entry, stalledSeconds } from './entries.js';
 import { describeFailure } from './failure.js';
 import type { Fences } from './fences.js';
 import { type SharedCalls, sharedGraceMs } from './shared-calls.js';
+import { stepsOf } from './steps.js';
 
 /** A call waits this long for a hook. A load goes on after its call has ended, so that the next call finds the instance. */
 const stalledHookSeconds = 10 * 60;
@@ -156,10 +157,16 @@ export class Hooks {
     else if (code === 'load') task?.times?.begin('load');
     else if (code !== 'rollback' && entry.instance?.[code]) task?.times?.begin('save');
     try {
-      return await new Promise<Awaited<T>>((resolve, giveUp) => {
+      const result = await new Promise<Awaited<T>>((resolve, giveUp) => {
         entry.running = { patienceSeconds: isHook ? stalledHookSeconds : code.timeoutSeconds, giveUp };
         Promise.resolve(scope.run(fn)).then(resolve, giveUp);
       });
+      stepsOf(scope)?.warnIfRunning(this.log);
+      return result;
+    } catch (error) {
+      const steps = stepsOf(scope);
+      if (steps) await steps.waitAfterError();
+      throw error;
     } finally {
       task?.times?.end();
       scope.end();

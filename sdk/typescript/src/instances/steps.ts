@@ -1,7 +1,10 @@
 import { createHash } from 'node:crypto';
 import { setImmediate as yieldToLoop } from 'node:timers/promises';
+import type { Log } from '../base/log.js';
 import { aBoolean, checkOptions, invalid, isText, show } from '../base/options.js';
-import { codes, messageOf, NonRetryableError, StateError, StepInterrupted } from '../errors.js';
+import { addNote } from '../base/stack.js';
+import { untilAborted, within } from '../base/waiting.js';
+import { codes, isError, messageOf, NonRetryableError, StateError, StepInterrupted } from '../errors.js';
 import { currentScope, currentStep, type Scope, StepScope, type StepStore, stepStatuses, type Task } from '../scope.js';
 import { decodeExactly, encodeExactly, splitJson } from '../state/json.js';
 import { maxStepStreamedBytes, maxSteps, maxStepValueBytes } from '../state/limits.js';
@@ -13,7 +16,8 @@ import { decodeError, encodeError } from './step-errors.js';
 export interface StepOptions {
   /**
    * Never runs the function twice. If its worker has died before the outcome was stored, the step throws StepInterrupted.
-   * If the function has thrown an error, later attempts get that error.
+   * If the function has thrown an error, later attempts get that error. If the method fails while the step runs, the
+   * attempt waits up to 10 seconds for the step.
    */
   atMostOnce?: boolean | undefined;
 }
@@ -23,6 +27,8 @@ type StepResult<T> = unknown extends T ? T : T extends undefined | void ? null :
 
 /** A function starts only if the cluster has confirmed the attempt in answer to a request that is at most this old. */
 const confirmedMs = 500;
+/** A failed method waits this long for its running steps with the option atMostOnce. */
+const graceMs = 10_000;
 
 const stepRules = { atMostOnce: aBoolean };
 const stepsOfScopes = new WeakMap<Scope, Steps>();
@@ -41,7 +47,11 @@ export function step<T>(name: string, fn: () => T, options?: StepOptions): Promi
   try {
     if (!isText(name, 256)) throw invalid('step', 'name', name, 'a text of 1 to 256 bytes without NUL');
     if (typeof fn !== 'function') {
-      throw invalid(titleOfStep(name), 'the second argument', fn, 'a function, such as () => pay(order)');
+      const kind = (fn as unknown) instanceof Promise ? 'is a promise' : `has the type ${typeof fn}`;
+      throw new TypeError(
+        `${titleOfStep(name)} needs a function, but its second argument ${kind}; ` +
+          `pass a function without calling it, as in step(${show(name)}, () => pay(order))`,
+      );
     }
     if (options !== undefined) checkOptions(titleOfStep(name), options, stepRules);
     steps = currentSteps(name);
@@ -49,7 +59,7 @@ export function step<T>(name: string, fn: () => T, options?: StepOptions): Promi
     return Promise.reject(error);
   }
   const result: Promise<unknown> = steps.take(name, fn, options?.atMostOnce ?? false).catch(async (error: unknown) => {
-    if (!steps.isOver) throw error;
+    if (!steps.isOver && !steps.hasMethodFailed) throw error;
     if (steps.task.signal.aborted) tasksWithCancelledSteps.add(steps.task);
     result.catch(() => {}); // the method may never await this step
     await yieldToLoop(); // a loop that swallows the cancellation must not block the worker
@@ -71,6 +81,11 @@ export function stepId(): string {
 /** hasCancelledStep reports whether a step has thrown the attempt's cancellation. Then the method's result doesn't count. */
 export function hasCancelledStep(task: Task): boolean {
   return tasksWithCancelledSteps.has(task);
+}
+
+/** stepsOf returns the steps of a method's scope, or undefined if the method has taken no step. */
+export function stepsOf(scope: Scope): Pick<Steps, 'waitAfterError' | 'warnIfRunning'> | undefined {
+  return stepsOfScopes.get(scope);
 }
 
 function titleOfStep(name: string): string {
@@ -116,10 +131,15 @@ interface Position {
  * nothing, and returns no value.
  */
 class Steps {
+  /** True once the method has thrown an error. Running steps go on, but new steps are refused. */
+  hasMethodFailed = false;
   readonly #positions = new Map<string, Position>();
   /** By keyOf. Undefined stands for a step whose function is running, or whose outcome this attempt has stored. */
   readonly #stored = new Map<string, MethodStep | undefined>();
   readonly #running = new Set<StepScope>();
+  /** The number of unfinished steps with the option atMostOnce. */
+  #onceCount = 0;
+  #onLastOnceEnded: (() => void) | undefined;
   #loading: Promise<void> | undefined;
   #check: { readonly sentAt: number; readonly answered: Promise<unknown> } | undefined;
   /** When the latest request was sent whose answer has confirmed the attempt, by performance.now. */
@@ -143,14 +163,17 @@ class Steps {
 
   async take(name: string, fn: () => unknown, atMostOnce: boolean): Promise<unknown> {
     this.#throwIfOver();
+    if (this.hasMethodFailed) throw outlivedError();
     const position = this.#positions.get(name) ?? { name, count: 1, isTaken: false, children: 0 };
     if (position.isTaken) {
       throw new NonRetryableError(
-        `${titleOfStep(name)} is already running; give parallel steps different names, such as the IDs of their items`,
+        `${titleOfStep(name)} is already running; give parallel steps different names, such as the IDs of their items. ` +
+          'To retry a step, for example after Promise.race, wait until it has ended, because another name gets another ID',
       );
     }
     position.isTaken = true;
     this.#positions.set(name, position);
+    if (atMostOnce) this.#onceCount++;
     try {
       this.#loading ??= this.#load();
       await this.#loading;
@@ -159,7 +182,32 @@ class Steps {
       return await (stored ? this.#replay(stored) : this.#run(position, fn, atMostOnce));
     } finally {
       position.isTaken = false;
+      if (atMostOnce && --this.#onceCount === 0) this.#onLastOnceEnded?.();
     }
+  }
+
+  /**
+   * waitAfterError lets the running steps with the option atMostOnce store their outcomes, because no later attempt could
+   * run them again. The method's scope must not have ended.
+   */
+  async waitAfterError(): Promise<void> {
+    this.hasMethodFailed = true;
+    if (this.#onceCount === 0) return;
+    const ended = new Promise<void>((resolve) => {
+      this.#onLastOnceEnded = resolve;
+    });
+    const endedOrAborted = untilAborted(ended, [this.task.signal]).catch(() => {});
+    await within(graceMs, endedOrAborted);
+  }
+
+  /** warnIfRunning logs one warning if the method has returned before one of its steps. */
+  warnIfRunning(log: Pick<Log, 'warn'>): void {
+    const running = [...this.#positions.values()].find(({ isTaken }) => isTaken);
+    if (!running || this.task.signal.aborted) return;
+    log.warn(
+      `a method has returned while its step ${show(running.name)} is running, in run ${this.task.runId}, ` +
+        "so the step's outcome isn't stored; await the step before the method returns",
+    );
   }
 
   async #load(): Promise<void> {
@@ -282,7 +330,7 @@ class Steps {
 
   #throwIfOver(): void {
     this.task.signal.throwIfAborted();
-    if (this.scope.hasEnded) throw new NonRetryableError('a step has outlived its method; let the method await it');
+    if (this.scope.hasEnded) throw outlivedError();
   }
 
   #advance({ name, count }: Identity): void {
@@ -300,6 +348,10 @@ class Steps {
 }
 
 type Identity = Pick<MethodStep, 'name' | 'count'>;
+
+function outlivedError(): Error {
+  return new NonRetryableError('a step has outlived its method; let the method await it');
+}
 
 function keyOf({ name, count }: Identity): string {
   return `${count}:${name}`;
@@ -326,7 +378,12 @@ function encodeStreamed({ name, chunks, streamedBytes }: StepScope): string {
 
 /** outcomeOf returns the value of a stored step, or throws its error. */
 function outcomeOf(stored: MethodStep): unknown {
-  if (stored.status === stepStatuses.failed) throw decodeError(stored);
+  if (stored.status === stepStatuses.failed) {
+    const error = decodeError(stored);
+    const note = `stored error of ${titleOfStep(stored.name)} from an earlier attempt; its function didn't run again`;
+    if (isError(error)) addNote(error, note);
+    throw error;
+  }
   try {
     return decodeExactly('result', stored.value);
   } catch (error) {

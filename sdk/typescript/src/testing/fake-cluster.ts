@@ -255,7 +255,7 @@ export class FakeCluster {
 
   /**
    * Waits for all calls, saves and closes all instances, ends the loops of watchers, and disconnects the app. Rejects if
-   * `save` keeps failing.
+   * `save` keeps failing, or if the step of `killWorkerAfterStep` has never occurred.
    */
   async stop(): Promise<void> {
     const failures: unknown[] = [];
@@ -274,6 +274,7 @@ export class FakeCluster {
     this.app.fake = this.#previousBackend;
     this.#changes.emit('stopped');
     if (failures.length > 0) throw failures[0];
+    this.#steps.checkPlannedKill();
   }
 
   #callsWith(fields: Pick<FakeRequest, 'user'>): Pick<Backend, 'start' | 'call' | 'attach'> {

@@ -49,6 +49,18 @@ export class FakeSteps {
     };
   }
 
+  /** checkPlannedKill throws if the step of a planned kill has never occurred, and then forgets the plan. */
+  checkPlannedKill(): void {
+    const kill = this.plannedKill;
+    if (!kill) return;
+    this.plannedKill = undefined;
+    const step = kill.name === undefined ? 'step' : `step ${show(kill.name)} with the count ${kill.count}`;
+    throw new Error(
+      `killWorkerAfterStep has killed no worker, because no ${step} had an outcome to store; ` +
+        'check the name, and plan the kill before the call',
+    );
+  }
+
   #takeKill({ name, count, status }: MethodStep): PlannedKill | undefined {
     const kill = this.plannedKill;
     if (!kill || status === stepStatuses.started) return undefined;
