@@ -90,8 +90,11 @@ func runInScope(task *taskContext, instance Stateful, method func(Context, State
 		out, err = method(task, instance)
 		return err
 	})
-	if steps := task.scope.steps.Load(); err == nil && steps != nil && steps.wasCancelled.Load() {
-		err = steps.checkAttempt() // the method has ignored the cancellation, so its result lacks a step
+	if steps := task.scope.steps.Load(); steps != nil {
+		steps.endMethod(err != nil)
+		if err == nil && steps.wasCancelled.Load() {
+			err = steps.checkAttempt() // the method has ignored the cancellation, so its result lacks a step
+		}
 	}
 	if err == nil {
 		err = task.endText()

@@ -33,6 +33,9 @@ type stepOptions struct{ isAtMostOnce bool }
 //
 // The function leaves no outcome if its worker is lost, if it panics, if it fails after its context has ended, or if its result
 // can't be stored. From then on, the step returns a [*StepInterruptedError].
+//
+// If the method fails while such a step runs in another goroutine, the attempt waits up to 10 seconds for the step, unless the
+// step's context has ended.
 func AtMostOnce() StepOption { return func(o *stepOptions) { o.isAtMostOnce = true } }
 
 // Step calls fn, stores its result with the call, and then returns the result. Once Step has returned a result, fn never runs
@@ -83,7 +86,7 @@ func StepID(ctx context.Context) (string, error) {
 	if task := taskOf(ctx); task != nil && task.step != nil {
 		return task.step.id.String(), nil
 	}
-	return "", NonRetryable(errors.New("limpet: only the function of a step has a step ID: pass its context, or use CallID in the method"))
+	return "", NonRetryable(errors.New("limpet: only the function of a step has a step ID: call StepID there, with the function's context"))
 }
 
 // stepFunc is the function of a step. It returns a variable with the result.
@@ -107,7 +110,7 @@ func takeStep(ctx context.Context, name string, options stepOptions, fn stepFunc
 	if ctx.Err() != nil {
 		return "", context.Cause(ctx)
 	}
-	step, err := steps.reserve(name)
+	step, err := steps.reserve(ctx, name, options)
 	if err != nil {
 		return "", err
 	}
@@ -186,7 +189,7 @@ func (s *methodSteps) runAndStore(ctx context.Context, step *methodStep, options
 		if outcome.Value, err = keystate.EncodeValue(result); err != nil {
 			return "", &StateError{CodeBadState, fmt.Sprintf("the result of the step %q can't be stored: %v", step.name, err)}
 		}
-	case !options.isAtMostOnce, ctx.Err() != nil: // a cancelled function doesn't know whether it has had its effect
+	case !options.isAtMostOnce, ctx.Err() != nil: // a cancelled function doesn't know whether it took effect
 		return "", failure
 	default:
 		outcome.Status = limpetv1.MethodStep_FAILED
@@ -210,6 +213,8 @@ func (s *methodSteps) useOutcome(step *methodStep, stored *limpetv1.MethodStep) 
 	}
 	s.advance(step)
 	if stored.GetStatus() == limpetv1.MethodStep_FAILED {
+		s.task.worker.log.Warn(fmt.Sprintf("limpet: stored error of the step %q from an earlier attempt; its function didn't run again", step.name),
+			"key", s.task.scope.key, "run", s.task.RunID())
 		return "", decodeStepError(stored)
 	}
 	return stored.GetValue(), nil

@@ -21,8 +21,8 @@ var ErrStepInterrupted = errors.New("limpet: the step was interrupted")
 
 var errStepAfterMethod = errors.New("limpet: the method has returned, so its step is discarded: wait for all steps before the method returns")
 
-// StepInterruptedError means that the function of a step with [AtMostOnce] has begun, but has left no outcome. It may have had
-// its effect. If the method returns this error, the call fails with [CodeStepInterrupted], and isn't retried.
+// StepInterruptedError means that the function of a step with [AtMostOnce] has begun, but has left no outcome. It may have taken
+// effect. If the method returns this error, the call fails with [CodeStepInterrupted], and isn't retried.
 type StepInterruptedError struct {
 	// Name is the name of the step, and ID its [StepID].
 	Name, ID string
@@ -30,7 +30,7 @@ type StepInterruptedError struct {
 
 // Error names the step and its ID.
 func (e *StepInterruptedError) Error() string {
-	return fmt.Sprintf("the step %q was interrupted, and must not run again; check whether it has had its effect (step ID %s)", e.Name, e.ID)
+	return fmt.Sprintf("the step %q was interrupted, and must not run again; check whether it took effect (step ID %s)", e.Name, e.ID)
 }
 
 // Is reports whether target is [ErrStepInterrupted].

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"maps"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -23,6 +24,9 @@ import (
 // maxConfirmationAge is how long after a successful request the function of a step can start without another check of the attempt.
 const maxConfirmationAge = 500 * time.Millisecond
 
+// stepGrace is how long a failed method waits for its running steps with AtMostOnce.
+const stepGrace = 10 * time.Second
+
 // methodSteps contains the steps of one execution of a method. The first step creates it.
 type methodSteps struct {
 	task     *taskContext  // the context of the method
@@ -38,6 +42,9 @@ type methodSteps struct {
 	total int
 	// next contains, by name, the step that the name identifies now.
 	next map[string]*methodStep
+	// running contains the reserved steps. hasMethodEnded is true once reserve refuses further steps.
+	running        map[*methodStep]reservation
+	hasMethodEnded bool
 	// confirmed is the time at which the latest successful request was sent.
 	confirmed time.Time
 	// byGoroutine contains the contexts of the running functions.
@@ -47,6 +54,13 @@ type methodSteps struct {
 	// method's has called Step.
 	stateMu      sync.Mutex
 	isConcurrent bool
+}
+
+// reservation describes an unfinished call of Step.
+type reservation struct {
+	isAtMostOnce bool
+	cancelled    <-chan struct{} // of the step's context
+	released     chan struct{}
 }
 
 type stepKey struct {
@@ -62,14 +76,13 @@ type methodStep struct {
 	// childCount and calls continue in each run of the function.
 	childCount atomic.Int32
 	calls      callCounter
-	// isRunning is true while the name is reserved. isNew is true while total counts the step although it isn't stored. The
-	// mutex of the steps protects both.
-	isRunning, isNew bool
+	// isNew is true while total counts the step although it isn't stored. The mutex of the steps protects it.
+	isNew bool
 }
 
 func newMethodSteps(task *taskContext) *methodSteps {
 	return &methodSteps{
-		task: task, loading: make(chan struct{}, 1),
+		task: task, loading: make(chan struct{}, 1), running: map[*methodStep]reservation{},
 		stored: map[stepKey]*limpetv1.MethodStep{}, next: map[string]*methodStep{}, byGoroutine: map[string]*taskContext{},
 	}
 }
@@ -88,16 +101,20 @@ func (s *methodSteps) checkAttempt() error {
 }
 
 // reserve returns the step that a name identifies now. The caller must call release.
-func (s *methodSteps) reserve(name string) (*methodStep, error) {
+func (s *methodSteps) reserve(ctx context.Context, name string, options stepOptions) (*methodStep, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	if s.hasMethodEnded {
+		return nil, NonRetryable(errStepAfterMethod)
+	}
 	step := s.next[name]
 	if step == nil {
 		step = &methodStep{stepKey: stepKey{name, 1}}
 		s.next[name] = step
 	}
-	if step.isRunning {
-		return nil, NonRetryable(fmt.Errorf("limpet: the step %q is already running: give parallel steps different names", name))
+	if _, isRunning := s.running[step]; isRunning {
+		return nil, NonRetryable(fmt.Errorf("limpet: the step %q is already running: give parallel steps different names; "+
+			"to retry a step, wait until it has ended, because another name gets another ID", name))
 	}
 	if step.id == uuid.Nil {
 		call, err := uuid.Parse(CallID(s.task))
@@ -106,7 +123,7 @@ func (s *methodSteps) reserve(name string) (*methodStep, error) {
 		}
 		step.setID(call)
 	}
-	step.isRunning = true
+	s.running[step] = reservation{options.isAtMostOnce, ctx.Done(), make(chan struct{})}
 	return step, nil
 }
 
@@ -116,7 +133,40 @@ func (s *methodSteps) release(step *methodStep) {
 	if step.isNew {
 		s.total--
 	}
-	step.isRunning, step.isNew = false, false
+	step.isNew = false
+	close(s.running[step].released)
+	delete(s.running, step)
+}
+
+// endMethod refuses further steps. If the method has failed, it lets the running steps with AtMostOnce store their outcomes,
+// because no later attempt could run them again. Otherwise, it logs one warning if a step is running. It ignores cancelled steps.
+func (s *methodSteps) endMethod(hasFailed bool) {
+	s.mu.Lock()
+	s.hasMethodEnded = true
+	running := maps.Clone(s.running)
+	s.mu.Unlock()
+	grace, cancel := context.WithTimeout(s.task, stepGrace)
+	defer cancel()
+	for step, r := range running {
+		select {
+		case <-r.cancelled:
+			continue
+		case <-grace.Done():
+			return
+		default:
+		}
+		if !hasFailed {
+			s.task.worker.log.Warn("limpet: a method has returned while its step is running, so the step's outcome isn't stored; wait for the step before the method returns",
+				"step", step.name, "key", s.task.scope.key, "run", s.task.RunID())
+			return
+		}
+		if r.isAtMostOnce {
+			select {
+			case <-r.released:
+			case <-grace.Done():
+			}
+		}
+	}
 }
 
 // advance makes the name of a step with a stored outcome identify the next step.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"slices"
 	"strconv"
 	"strings"
@@ -44,7 +45,7 @@ type stepBed struct {
 
 func newStepBed(t *testing.T, opts ...limpet.Option) *stepBed {
 	t.Helper()
-	b := &stepBed{t: t, cluster: limpettest.New(t, append(opts, newCounterService(t).logOption())...)}
+	b := &stepBed{t: t, cluster: limpettest.New(t, append([]limpet.Option{newCounterService(t).logOption()}, opts...)...)}
 	class := limpet.NewClass(b.cluster.Client(), "stepper", func() *stepper { return &stepper{} }, limpet.ClassOptions{})
 	b.method = limpet.NewMethod(class, "run", func(s *stepper, ctx limpet.Context, _ struct{}) (struct{}, error) {
 		if s.Key != "k" {
@@ -516,4 +517,86 @@ func TestStepOutsideOfAMethodIsRefused(t *testing.T) {
 	_, err := limpet.Step(t.Context(), "a", b.draw)
 	wantText(t, fmt.Sprint(err), "outside of a method")
 	b.wantRuns(0)
+}
+
+func TestFailedMethodWaitsForItsStepsWithAtMostOnce(t *testing.T) {
+	once := []limpet.StepOption{limpet.AtMostOnce()}
+	for name, c := range map[string]struct {
+		opts            []limpet.StepOption
+		takes, wantWait time.Duration
+		isCancelled     bool
+		wantErr         error
+	}{
+		"in time":   {opts: once, takes: time.Second, wantWait: time.Second},
+		"too slow":  {opts: once, takes: 11 * time.Second, wantWait: 10 * time.Second, wantErr: limpet.ErrStepInterrupted},
+		"cancelled": {opts: once, takes: time.Second, isCancelled: true, wantErr: limpet.ErrStepInterrupted},
+		"plain":     {takes: time.Second},
+	} {
+		t.Run(name, func(t *testing.T) {
+			testkit.Within(t, time.Minute, func(t *testing.T) {
+				b, began := newStepBed(t), time.Now()
+				var branch sync.WaitGroup
+				wantNoError(t, b.call(func(ctx limpet.Context, _ *stepper) error {
+					if ctx.RetryCount() > 0 {
+						waited := time.Since(began).Truncate(time.Second)
+						if err := do(ctx, "pay", func(context.Context) error { return nil }, c.opts...); !errors.Is(err, c.wantErr) || waited != c.wantWait {
+							t.Errorf("got the error %v after %v, want %v after %v", err, waited, c.wantErr, c.wantWait)
+						}
+						return nil
+					}
+					paying, cancel := context.WithCancel(ctx)
+					t.Cleanup(cancel)
+					isPaying := make(chan struct{})
+					branch.Go(func() {
+						_ = do(paying, "pay", func(context.Context) error { close(isPaying); time.Sleep(c.takes); return nil }, c.opts...)
+						_, _ = limpet.Step(ctx, "ship", b.draw)
+					})
+					if <-isPaying; c.isCancelled {
+						cancel()
+					}
+					return errInjected
+				}))
+				branch.Wait()
+				b.wantRuns(0)
+			})
+		})
+	}
+}
+
+func TestWorkerLogsAStoredErrorAndAForgottenStep(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		s := newCounterService(t)
+		b := newStepBed(t, limpet.WithLogger(slog.New(slog.NewTextHandler(s, nil))))
+		gate := make(chan struct{})
+		defer close(gate)
+		wantNoError(t, b.call(func(ctx limpet.Context, _ *stepper) error {
+			err := do(ctx, "pay", func(context.Context) error { return errInjected }, limpet.AtMostOnce())
+			if ctx.RetryCount() == 0 {
+				return err
+			}
+			isRunning := make(chan struct{})
+			go func() { _ = do(ctx, "forgotten", func(context.Context) error { close(isRunning); <-gate; return nil }) }()
+			<-isRunning
+			return nil
+		}))
+		s.wantLog(`stored error of the step \"pay\" from an earlier attempt; its function didn't run again`, "wait for the step", "step=forgotten")
+	})
+}
+
+// errorRecorder records the error of a test instead of failing it.
+type errorRecorder struct {
+	testing.TB
+
+	message string
+}
+
+func (r *errorRecorder) Errorf(format string, args ...any) { r.message = fmt.Sprintf(format, args...) }
+
+func TestPlannedKillWhoseStepNeverOccursFailsTheTest(t *testing.T) {
+	recorder := new(errorRecorder)
+	testkit.AtOnce(t, func(t *testing.T) {
+		recorder.TB = t
+		limpettest.New(recorder).KillWorkerAfterStep("pya")
+	})
+	wantText(t, recorder.message, `no step "pya"`)
 }

@@ -78,6 +78,7 @@ func New(tb testing.TB, opts ...limpet.Option) *Cluster {
 		c.workers.Wait()
 		_ = c.client.Close()
 		server.Stop()
+		c.checkStepKill()
 	})
 	return c
 }

@@ -2,6 +2,7 @@ package limpettest
 
 import (
 	"context"
+	"fmt"
 	"slices"
 
 	"google.golang.org/grpc/codes"
@@ -38,7 +39,7 @@ type stepKill struct {
 
 // KillWorkerAfterStep kills the worker once, when it has stored the outcome of a step with this name, and before [limpet.Step]
 // returns. The call continues on a new worker, as after [Cluster.KillWorker]. An empty name selects the next step that has an
-// outcome to store, whatever its count is.
+// outcome to store, whatever its count is. If the step never occurs, the test fails when it ends.
 func (c *Cluster) KillWorkerAfterStep(name string, opts ...KillOption) {
 	c.tb.Helper()
 	kill := &stepKill{name: name, count: 1}
@@ -49,6 +50,20 @@ func (c *Cluster) KillWorkerAfterStep(name string, opts ...KillOption) {
 		c.tb.Fatalf("limpettest: StepCount is %d: must be at least 1", kill.count)
 	}
 	c.node.update(func() { c.node.stepKill = kill })
+}
+
+// checkStepKill fails a test that would pass although the step of its planned kill has never occurred.
+func (c *Cluster) checkStepKill() {
+	var kill *stepKill
+	c.node.update(func() { kill = c.node.stepKill })
+	if kill == nil || c.tb.Failed() || c.tb.Skipped() {
+		return
+	}
+	step := "step"
+	if kill.name != "" {
+		step = fmt.Sprintf("step %q with the count %d", kill.name, kill.count)
+	}
+	c.tb.Errorf("limpettest: KillWorkerAfterStep has killed no worker, because no %s had an outcome to store: check the name, and plan the kill before the call", step)
 }
 
 func (k *stepKill) matches(step *limpetv1.MethodStep) bool {

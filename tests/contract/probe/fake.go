@@ -31,6 +31,9 @@ func (*scenario) Fatal(args ...any)                 { log.Panic(args...) }
 func (*scenario) Fatalf(format string, args ...any) { log.Panicf(format, args...) }
 func (s *scenario) Cleanup(cleanup func())          { s.cleanup = cleanup }
 
+// Failed returns true, so that the cleanup of one scenario reports no error in the next scenario.
+func (*scenario) Failed() bool { return true }
+
 func (f *fake) begin(classes []string) {
 	s := new(scenario)
 	s.cluster = limpettest.New(s)
