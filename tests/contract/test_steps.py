@@ -131,7 +131,7 @@ def test_name_can_have_256_bytes(one_caller, key):
 def test_name_of_a_running_step_is_refused(one_caller, key):
     second = caught(step("wait", "in"), caught(durable("busy", draw("b"))), step("mark", "go"))
     first, refusal = values(one_caller, key, "run", together(durable("busy", *hold(), draw("a")), second))
-    assert first == "a1" and "busy" in refusal and effects(key) == ["a"]
+    assert first == "a1" and "busy" in refusal and "another ID" in refusal and effects(key) == ["a"]
 
 
 @pytest.mark.parametrize(
@@ -140,7 +140,8 @@ def test_name_of_a_running_step_is_refused(one_caller, key):
     ids=["nested", "shared", "id-outside"],
 )
 def test_misplaced_step_is_refused(one_caller, key, method, misplaced):
-    assert "step" in one_caller.failure("call", key.request(method, misplaced)).reason.lower()
+    reason = one_caller.failure("call", key.request(method, misplaced)).reason.lower()
+    assert "step" in reason and "callid" not in reason.replace("_", "")  # two steps would share the ID of the call
     assert effects(key) == []
 
 
@@ -206,6 +207,13 @@ def test_function_without_an_outcome_is_interrupted_in_the_same_attempt(one_call
     run = one_caller.ask("start", key.request("run", too_large, caught(once("a", draw("a"))), caught(drawn("a"))))
     assert result_values(one_caller, run)[1:] == [f"interrupted a {id_of(run, 'a')}"] * 2
     assert effects(key) == ["a"]
+
+
+def test_failed_method_waits_for_its_running_step_with_at_most_once(one_caller, key):
+    paying = step("detach", "ended", steps=[once("pay", *hold(), draw("pay"))])
+    key.set_steps("first", paying, step("wait", "in"), step("mark", "go"), step("fail", "no mail"))
+    assert values(one_caller, key, "retried", step("include", "first"), once("pay", draw("again"))) == ["pay1"]
+    assert effects(key) == ["pay"]
 
 
 # State, streams and calls
