@@ -549,7 +549,7 @@ func TestFailedMethodWaitsForItsStepsWithAtMostOnce(t *testing.T) {
 					isPaying := make(chan struct{})
 					branch.Go(func() {
 						_ = do(paying, "pay", func(context.Context) error { close(isPaying); time.Sleep(c.takes); return nil }, c.opts...)
-						_, _ = limpet.Step(ctx, "ship", b.draw)
+						_, _ = limpet.Step(paying, "ship", b.draw)
 					})
 					if <-isPaying; c.isCancelled {
 						cancel()
