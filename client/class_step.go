@@ -150,6 +150,8 @@ func (s *methodSteps) resolve(ctx context.Context, step *methodStep, options ste
 	stored, err := s.find(step)
 	switch {
 	case err != nil || stored != nil:
+	case s.refusesSteps(): // the method has ended while this step was loading
+		err = NonRetryable(errStepAfterMethod)
 	case options.isAtMostOnce:
 		stored, err = s.put(step, &limpetv1.MethodStep{Status: limpetv1.MethodStep_STARTED})
 	default:

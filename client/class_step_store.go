@@ -127,6 +127,12 @@ func (s *methodSteps) reserve(ctx context.Context, name string, options stepOpti
 	return step, nil
 }
 
+func (s *methodSteps) refusesSteps() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.hasMethodEnded
+}
+
 func (s *methodSteps) release(step *methodStep) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -196,8 +196,8 @@ func (c *client) getRun(ctx context.Context, id string, events bool) error {
 			return err
 		}
 		if i := slices.IndexFunc(res.GetSteps(), lacksValueForGood); i >= 0 {
-			return c.printNote("the step %q runs at most once, so a retry gets the same error from it; check whether it took effect, and make a new call if it didn't",
-				res.GetSteps()[i].GetText())
+			c.warn(fmt.Sprintf("the step %q runs at most once, so a retry gets the same error from it; a new call runs all steps again, also the finished ones",
+				res.GetSteps()[i].GetText()))
 		}
 		goal := "continue at the failed task"
 		if run.GetCall() != nil {

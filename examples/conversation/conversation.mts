@@ -137,7 +137,8 @@ class Conversation extends Stored<{ messages: ModelMessage[]; lines: object[] }>
       }
       return parts;
     } catch (error) {
-      if (!this.#stop.signal.aborted) throw error;
+      // The library repeats some failed requests. After a part of the answer, the page would show both answers.
+      if (!this.#stop.signal.aborted) throw text ? new Error('the answer has broken off', { cause: error }) : error;
       return [
         { type: 'text-start', id: 'stopped' },
         { type: 'text-delta', id: 'stopped', delta: `${text} [stopped]` },

@@ -394,6 +394,22 @@ async def test_failed_method_lets_its_payment_run_but_starts_no_new_step() -> No
     assert {name: record.status for (name, _), record in run.steps.records.items()} == {"pay": StepStatus.DONE}
 
 
+async def test_payment_that_is_still_loading_does_not_begin_after_its_method_has_failed(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    effects: list[str] = []
+
+    async def load_slowly(*_: Any, only_check: bool) -> list[StepRecord]:
+        await asyncio.sleep(0.01)
+        return []
+
+    monkeypatch.setattr(_fake_cluster._Attempt, "load_steps", load_slowly)
+    error = await failure_of(
+        lambda _: asyncio.gather(limpet.step("pay", effects.append, "pay", at_most_once=True), send_mail())
+    )
+    assert "no mail" in error.reason and effects == []
+
+
 @pytest.mark.parametrize(("at_most_once", "grace"), [(True, 0.01), (False, 3600)])
 async def test_failed_method_gives_up_a_step(monkeypatch: pytest.MonkeyPatch, at_most_once: bool, grace: float) -> None:
     monkeypatch.setattr(_steps, "_GRACE_SECONDS", grace)

@@ -48,6 +48,17 @@ test('bad arguments run no function', async () => {
   assert.throws(() => cluster.killWorkerAfterStep(undefined, { count: 2 }), TypeError);
 });
 
+test('a payment that is still loading does not begin after its method has failed', async () => {
+  const { run } = scripted({});
+  const effects: string[] = [];
+  const failing = run('k', () => {
+    void step('pay', () => effects.push('pay'), { atMostOnce: true });
+    throw new Error('no mail');
+  });
+  await assert.rejects(failing, /no mail/);
+  assert.deepEqual(effects, []);
+});
+
 /** rebuilt returns the value that a later attempt catches, after a step has thrown the given one. */
 async function rebuilt(thrown: unknown): Promise<Loose> {
   const { cluster, run } = scripted({});

@@ -233,9 +233,9 @@ class Steps:
             )
 
     async def wait_for_writes(self) -> None:
-        """Waits until the pending outcomes are stored. The cluster refuses them after the attempt has ended."""
+        """Waits a limited time for the pending outcomes. The cluster refuses them after the attempt has ended."""
         if self._writes and not self._task.is_cancelled:
-            await asyncio.wait(self._writes.values())
+            await asyncio.wait(self._writes.values(), timeout=_GRACE_SECONDS)
 
     def cancel_writes(self) -> None:
         for write in self._writes.values():
@@ -257,6 +257,8 @@ class Steps:
     async def _execute(
         self, name: str, count: int, run: Callable[[], Awaitable[Any]], result_type: StepType, is_once: bool
     ) -> Any:
+        if self._has_method_failed:  # while this step was loading
+            raise _outlived(name)
         identity = name, count
         if identity not in self._occupied and len(self._occupied) >= MAX_STEPS:
             advice = "a call can't have more; continue in another call, for example with a timer"

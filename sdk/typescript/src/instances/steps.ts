@@ -238,6 +238,7 @@ class Steps {
   }
 
   async #run(position: Position, fn: () => unknown, atMostOnce: boolean): Promise<unknown> {
+    if (this.hasMethodFailed) throw outlivedError(); // while this step was loading
     const { name, count } = position;
     const key = keyOf(position);
     if (this.#stored.size >= maxSteps) {
