@@ -136,7 +136,7 @@ func stepsForNextTry(s state.View, t state.TaskRunID) (steps []state.DurableStep
 	return slices.Clip(steps)
 }
 
-// passStepsToTry gives the steps of a timer to its new run. If that has ended at once, the timer keeps them.
+// passStepsToTry moves the steps of a timer to its new run. If the run has ended at once, the timer keeps them.
 func (m *Machine) passStepsToTry(id state.KeyID, run state.RunID) {
 	k, _ := m.st.StoredKey(id)
 	i := findTimerOfRun(k, run)

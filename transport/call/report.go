@@ -89,8 +89,8 @@ func (r *Reporter) Propose(ctx context.Context, t state.TenantID, rep Report) er
 	return err
 }
 
-// EraOf returns the era in which the caller has received an attempt, or an error if it hasn't received it. If the task run is
-// gone, the era is one that no cluster has, so the attempt counts as outdated.
+// EraOf returns the era in which the caller has received an attempt, or an error if the caller can't prove that. For an
+// unknown task run, it returns unknownEra, so the attempt counts as outdated.
 func (r *Reporter) EraOf(ctx context.Context, t state.TenantID, rep Report) (int64, error) {
 	err := r.checkReporter(ctx, t, &rep)
 	if no, ok := apierror.RefusalOf(err); ok && no.Code == fsm.CodeInvalid {
