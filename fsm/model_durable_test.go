@@ -221,7 +221,7 @@ func (m *model) takeStep(t *modelTask) {
 		c.Kind = &limpetv1.Command_AddWait{AddWait: &limpetv1.AddWait{TenantId: testTenant, TaskRunId: t.id, Attempt: attempt, Conditions: []*limpetv1.StepCondition{cond}}}
 	case state.StepChild:
 		c.Kind = &limpetv1.Command_AddChildren{AddChildren: &limpetv1.AddChildren{TenantId: testTenant, TaskRunId: t.id, Attempt: attempt, Runs: []*limpetv1.RunSpec{child.proto()}, LastResult: lastResult}}
-	case state.StepMemo:
+	case state.StepMemo, state.StepOfMethod:
 		c.Kind = &limpetv1.Command_AddMemo{AddMemo: &limpetv1.AddMemo{TenantId: testTenant, TaskRunId: t.id, Attempt: attempt, Key: []byte(x.memo)}}
 	}
 	m.applyAndCompare(c, func() modelAnswer { return m.applyStep(t, x, attempt, child) },

@@ -543,7 +543,7 @@ const (
 // Codes for the steps of methods.
 const (
 	StepOutsideOfCall  Code = "STEP_OUTSIDE_OF_CALL"
-	StepWasInterrupted Code = "STEP_WAS_INTERRUPTED"
+	StepWasInterrupted Code = "STEP_WAS_INTERRUPTED" //nolint:gosec // a code, and no credential
 	CallStepsTooMany   Code = "STEPS_TOO_MANY/CALL"
 	CallStepsTooLarge  Code = "STEPS_TOO_LARGE/CALL"
 )
