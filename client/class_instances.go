@@ -386,8 +386,8 @@ func (s *instanceSet) leave(e *instanceEntry) {
 	e.users--
 	e.lastUse = time.Now()
 	isListed := s.entries[e.key] == e
-	canServeCalls := e.instance != nil && isListed && !s.stopped
-	isRemoved := e.users == 0 && !canServeCalls
+	// Only the last user may read e.instance, because another user may hold the key's lock and change it.
+	isRemoved := e.users == 0 && (e.instance == nil || s.stopped || !isListed)
 	if isRemoved && isListed {
 		delete(s.entries, e.key)
 	}
