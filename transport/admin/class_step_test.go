@@ -99,8 +99,14 @@ func TestAttemptOfStepsIsStaleAfterARestoreOrWithoutItsRun(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
 		c := newStepCall(t)
 		unknown := &compat.AssignedAction{TaskRunExternalId: "00000000-0000-7000-8000-000000000001"}
-		c.cluster.Restore(c.cluster.View(), 7)
-		for name, task := range map[string]*compat.AssignedAction{"after a restore": c.task, "without its run": unknown} {
+		saved := c.cluster.View()
+		c.moveToOtherWorker()
+		beforeRestore := c.task
+		c.cluster.Restore(saved, 7)
+		if c.moveToOtherWorker(); c.task.GetRetryCount() != beforeRestore.GetRetryCount() {
+			t.Fatalf("got attempt %d, want the number of the attempt before the restore", c.task.GetRetryCount())
+		}
+		for name, task := range map[string]*compat.AssignedAction{"after a restore": beforeRestore, "without its run": unknown} {
 			wantMessage(t, name, c.put(task, doneStep("pay", 1, "1")), &limpetv1.PutStepResponse{IsStale: true})
 			wantMessage(t, name, c.load(loadRequest(task, 0)), &limpetv1.LoadStepsResponse{IsStale: true})
 		}
