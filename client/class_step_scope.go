@@ -68,7 +68,7 @@ func (s *methodSteps) runFunction(ctx context.Context, step *methodStep, fn step
 	return result, "", err
 }
 
-// inRunningStep returns the context of the step whose function runs in this goroutine. If there is none, it returns c.
+// inRunningStep returns the context of the step whose function runs in this goroutine. Outside of a step, it returns c.
 func (c *taskContext) inRunningStep() *taskContext {
 	if c == nil || c.scope == nil || c.step != nil {
 		return c
@@ -156,7 +156,7 @@ func (r *runningStep) record(chunk []byte, isJSON bool) {
 	r.chunks = append(append(r.chunks, separator), chunk...)
 }
 
-// end stops the recording, and returns the chunks as a JSON array, or "" if there are none.
+// end stops the recording, and returns the chunks as a JSON array, or "" if the function has streamed nothing.
 func (r *runningStep) end() string {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -183,7 +183,7 @@ func (s *methodSteps) advance(step *methodStep) {
 	s.next[step.name] = &methodStep{stepKey: stepKey{step.name, step.count + 1}}
 }
 
-// find returns the stored form of a reserved step. If there is none, it returns nil, and counts the step towards the limit.
+// find returns the stored form of a reserved step. For a new step, it returns nil, and counts the step towards the limit.
 func (s *methodSteps) find(step *methodStep) (stored *limpetv1.MethodStep, _ error) {
 	if err := s.load(); err != nil {
 		return nil, err

@@ -27,11 +27,11 @@ import (
 //   - Only the current attempt changes a step, and an outcome is never replaced.
 //   - Only the attempt that has opened a step can end it. For all later attempts, it is interrupted.
 //   - Steps leave the state only with their run. Neither a retry nor a replay removes one.
-//   - Each try of a timer is a run of its own. Between two tries, the timer has the steps, so they end with it.
+//   - Each try of a timer is a run of its own. Between two tries, the timer stores the steps, so they are deleted with the timer.
 
-// After a failed try, the steps of a timer are stored with its key, so they must fit the tenant's quota for stored keys.
-// timerStepAllowance is their size that passes a full quota, because the timer may be about to delete data. It is part of the
-// log's meaning.
+// timerStepAllowance is how many bytes the steps of a timer can exceed the tenant's quota for stored keys. The quota applies
+// because a failed try stores its steps with the key. The allowance lets a timer run that is about to delete data. It is part
+// of the log's meaning.
 const timerStepAllowance = 64 << 10
 
 // putStep stores the start or the outcome of a step. The result is Ignored if the step had an outcome already.
@@ -85,9 +85,9 @@ func newMethodStep(s state.View, t *state.TaskRun, step *limpetv1.MethodStep, op
 	return x
 }
 
-// checkRoomForMethodStep refuses the step x of the call t, which replaces open unless that is nil. The limits of a call are
-// final. A lack of memory can end, and the worker waits for that. Running calls may be the reason for it, so a step can use the
-// same extra memory as an event that tasks wait for.
+// checkRoomForMethodStep refuses the step x of the call t if x exceeds a limit. open is the stored start of x, or nil.
+// The limits of a call are final, but after a lack of memory the worker tries again. Running calls may have filled the memory,
+// so a step can use the same extra memory as an event that tasks wait for.
 func checkRoomForMethodStep(s state.View, t *state.TaskRun, x, open *state.DurableStep) *Refusal {
 	const field = "step.name"
 	steps, bytes, more := 0, 0, x.Size()

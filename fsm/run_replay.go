@@ -28,7 +28,7 @@ import (
 //     another command has returned since then is still in the state, so a later end can't have been missed.
 //   - A retry continues the failed child runs of its tasks too, and the tasks find all their children again. Otherwise,
 //     they would start new children, which repeat the completed tasks of the old ones. The only exception is a
-//     failed call that isn't recorded: it has no completed task, and its input may be gone.
+//     failed call that isn't recorded: it has no completed task, and its input may be gone. See [IsReplacedInRetry].
 
 // replayTasks replays or retries runs and task runs. The result contains the IDs of the task runs that start again.
 func (m *Machine) replayTasks(c *limpetv1.ReplayTasks) (Result, *Refusal) {

@@ -63,7 +63,7 @@ type methodStep struct {
 	returnedAt int
 }
 
-// stepCall says whether the attempt was over when it called a step, and for how long.
+// stepCall records whether the attempt was over when it called a step, and for how long.
 type stepCall struct {
 	isOver  bool
 	overFor time.Duration

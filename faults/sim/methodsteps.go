@@ -140,7 +140,7 @@ func (t *stepTaker) takeStep(id methodStepID, isOnce bool) bool {
 	return true
 }
 
-// findOutcome returns the stored outcome of a step, and runs its function if there is none. e describes the step.
+// findOutcome returns the stored outcome of a step, or else runs its function. e describes the step.
 func (t *stepTaker) findOutcome(e history.Event, id methodStepID) (*limpetv1.MethodStep, error) {
 	w, isOnce := t.world, e.Mode == history.AtMostOnceStep
 	if t.stored == nil {
