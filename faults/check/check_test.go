@@ -527,6 +527,8 @@ var plantedHistories = []plantedHistory{
 	{"back in the old epoch", "I4", "was lost in epoch 1 and is live in it again", history.History{leaseEvent(history.LeaseLost, "", 1), leaseEvent(history.LeaseLive, "", 1)}},
 
 	{"told of a cancel", "I7", "", history.History{workerAttachEvent, taskBeginEvent, timedOutEvent, {Kind: history.TaskInterrupted, TaskRun: "t", Worker: "w", At: 9100 * time.Millisecond}, laterTestEndedEvent}},
+	{"told of a cancel during steps", "I7", "", history.History{workerAttachEvent, taskBeginEvent, timedOutEvent, {Kind: history.CancelledDuringSteps, TaskRun: "t", Worker: "w", At: 9100 * time.Millisecond}, laterTestEndedEvent}},
+	{"not told of a cancel during steps", "I7", "was not told that attempt 0 of task run t is over", history.History{workerAttachEvent, taskBeginEvent, {Kind: history.StepFunctionBegan, TaskRun: "t", Worker: "w"}, timedOutEvent, laterTestEndedEvent}},
 	{"not told of a cancel", "I7", "was not told that attempt 0 of task run t is over", history.History{workerAttachEvent, taskBeginEvent, timedOutEvent, laterTestEndedEvent}},
 	{"not told in a fault", "I7", "", history.History{workerAttachEvent, taskBeginEvent, timedOutEvent, {Kind: history.FaultBegin, At: 9 * time.Second}, laterTestEndedEvent}},
 

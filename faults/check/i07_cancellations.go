@@ -10,7 +10,8 @@ import (
 const cancelTime = time.Second
 
 // Cancellations checks a part of invariant I7 (every run ends): if an attempt was cancelled, has exceeded its execution
-// timeout, or is a shared call whose key must leave, its worker must stop the task within cancelTime.
+// timeout, or is a shared call whose key must leave, its worker must stop the task within cancelTime. An attempt that is
+// taking steps must be cancelled within this time, and [MethodSteps] checks that it stops.
 func Cancellations(h history.History) []Violation {
 	f := violationList{invariant: "I7"}
 	streams := streamTracker{streamSince: map[string]time.Duration{}}
@@ -23,7 +24,7 @@ func Cancellations(h history.History) []Violation {
 			ignoresCancel[e.Worker] = e.Detail == history.IgnoresCancellation
 		case history.TaskBegin:
 			bodies[attemptOf(e)] = e
-		case history.TaskEnd, history.TaskInterrupted:
+		case history.TaskEnd, history.TaskInterrupted, history.CancelledDuringSteps:
 			delete(bodies, attemptOf(e))
 			delete(due, attemptOf(e))
 		case history.Ended:

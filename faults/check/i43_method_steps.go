@@ -126,7 +126,8 @@ func (c *methodStepCheck) checkOutcome(position int, e history.Event) {
 	}
 	s.returned, s.returnedAt = &e, position
 	if e.Status == history.StepInterrupted {
-		if e.Mode != history.AtMostOnceStep || len(s.calls) < 2 && len(s.begins) == 0 {
+		mayHaveStart := len(s.calls) > 1 || len(s.begins) > 0
+		if e.Mode != history.AtMostOnceStep || !mayHaveStart {
 			c.add(e, "step %s of call %s is interrupted, but no attempt has begun it as an at-most-once step", e.Task, e.Call)
 		}
 		return

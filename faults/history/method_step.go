@@ -14,6 +14,9 @@ const (
 	MethodStepReturned Kind = "worker.method-step-returned"
 	// MethodStepStopped records that the attempt has ended at a step, which has returned no outcome. Detail is the reason.
 	MethodStepStopped Kind = "worker.method-step-stopped"
+	// CancelledDuringSteps records that the worker has cancelled an attempt that is taking steps. The attempt can go on,
+	// because the function of a step may ignore its cancellation.
+	CancelledDuringSteps Kind = "worker.cancelled-during-steps"
 )
 
 // AtMostOnceStep is the Mode of the events about a step whose function may begin only once.

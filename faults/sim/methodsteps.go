@@ -95,6 +95,8 @@ func (b *execution) takeMethodSteps(call string) {
 	if !w.takesMethodSteps.Load() {
 		return
 	}
+	stopRecording := context.AfterFunc(b.ctx, func() { w.recorder.Add(b.event(history.CancelledDuringSteps)) })
+	defer stopRecording()
 	// The steps are found by name, so their order can differ between attempts.
 	t, names := &stepTaker{execution: b, call: call}, []string{"plan", "plan", "pay"}
 	w.shuffle(names)

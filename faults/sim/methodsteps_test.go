@@ -72,3 +72,25 @@ func methodStepCases(h history.History) map[string]int {
 	}
 	return counts
 }
+
+// The function of a step ignores its cancellation, so the attempt can end long after its worker was told. The plan has no faults,
+// because I7 doesn't check cancellations during a fault.
+func TestCancelledAttemptMayFinishTheFunctionOfItsStep_Long(t *testing.T) {
+	calm := sim.Named{Steps: []sim.Step{
+		{For: 20 * time.Second, Operation: sim.TakeMethodSteps},
+		{At: time.Second, For: 20 * time.Second, Operation: sim.UseStoredClass},
+	}}
+	const wanted = "attempt ends over a second after its cancellation"
+	playUntilReached(t, calm.Plan, func(h history.History) map[string]int {
+		cancelled := map[string]history.Event{} // by task run
+		for _, e := range h {
+			if e.Kind == history.Ended && e.Cause == "CANCEL_REQUESTED" && e.At > 5*time.Second {
+				cancelled[e.TaskRun] = e
+			}
+			if c, ok := cancelled[e.TaskRun]; ok && e.Kind == history.StepFunctionEnded && e.Attempt == c.Attempt && e.At-c.At > time.Second {
+				return map[string]int{wanted: 1}
+			}
+		}
+		return nil
+	}, []string{wanted})
+}
