@@ -34,8 +34,7 @@ type stepOptions struct{ isAtMostOnce bool }
 // The function leaves no outcome if its worker is lost, if it panics, if it fails after its context has ended, or if its result
 // can't be stored. From then on, the step returns a [*StepInterruptedError].
 //
-// If the method fails while such a step runs in another goroutine, the attempt waits up to 10 seconds for the step, unless the
-// step's context has ended.
+// If the method fails while such a step runs in another goroutine, the attempt waits up to 10 seconds for the step.
 func AtMostOnce() StepOption { return func(o *stepOptions) { o.isAtMostOnce = true } }
 
 // Step calls fn, stores its result with the call, and then returns the result. Once Step has returned a result, fn never runs
@@ -148,14 +147,8 @@ func stepsOf(ctx context.Context, name string) (*methodSteps, error) {
 //nolint:contextcheck // requests use the context of the method; see class_step_store.go
 func (s *methodSteps) resolve(ctx context.Context, step *methodStep, options stepOptions, fn stepFunc) (string, error) {
 	stored, err := s.find(step)
-	switch {
-	case err != nil || stored != nil:
-	case s.refusesSteps(): // the method has ended while this step was loading
-		err = NonRetryable(errStepAfterMethod)
-	case options.isAtMostOnce:
-		stored, err = s.put(step, &limpetv1.MethodStep{Status: limpetv1.MethodStep_STARTED})
-	default:
-		err = s.confirmAttempt()
+	if err == nil && stored == nil {
+		stored, err = s.begin(ctx, step, options)
 	}
 	if err == nil {
 		err = s.checkAttempt()
@@ -170,6 +163,27 @@ func (s *methodSteps) resolve(ctx context.Context, step *methodStep, options ste
 		return "", fmt.Errorf("limpet: step %q: %w", step.name, err)
 	}
 	return s.useOutcome(step, stored)
+}
+
+// begin returns an error unless the function of a new step may run. For an at-most-once step, it stores the start, and returns
+// the earlier outcome if the cluster has one.
+//
+//nolint:contextcheck // requests use the context of the method; see class_step_store.go
+func (s *methodSteps) begin(ctx context.Context, step *methodStep, options stepOptions) (earlier *limpetv1.MethodStep, err error) {
+	if !options.isAtMostOnce {
+		err = s.confirmAttempt()
+	}
+	// The method or the step's context can have ended while the step was waiting for a node.
+	switch {
+	case err != nil:
+	case s.refusesSteps():
+		err = NonRetryable(errStepAfterMethod)
+	case ctx.Err() != nil:
+		err = context.Cause(ctx)
+	case options.isAtMostOnce:
+		earlier, err = s.put(step, &limpetv1.MethodStep{Status: limpetv1.MethodStep_STARTED})
+	}
+	return earlier, err
 }
 
 // runAndStore calls the function of a step. It stores a result, and also an error if the step runs at most once.

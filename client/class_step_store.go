@@ -59,7 +59,7 @@ type methodSteps struct {
 // reservation describes an unfinished call of Step.
 type reservation struct {
 	isAtMostOnce bool
-	cancelled    <-chan struct{} // of the step's context
+	contextErr   func() error // the method Err of the step's context
 	released     chan struct{}
 }
 
@@ -123,7 +123,7 @@ func (s *methodSteps) reserve(ctx context.Context, name string, options stepOpti
 		}
 		step.setID(call)
 	}
-	s.running[step] = reservation{options.isAtMostOnce, ctx.Done(), make(chan struct{})}
+	s.running[step] = reservation{options.isAtMostOnce, ctx.Err, make(chan struct{})}
 	return step, nil
 }
 
@@ -145,7 +145,7 @@ func (s *methodSteps) release(step *methodStep) {
 }
 
 // endMethod refuses further steps. If the method has failed, it lets the running steps with AtMostOnce store their outcomes,
-// because no later attempt could run them again. Otherwise, it logs one warning if a step is running. It ignores cancelled steps.
+// because no later attempt could run them again. Otherwise, it logs one warning if a step is running and isn't cancelled.
 func (s *methodSteps) endMethod(hasFailed bool) {
 	s.mu.Lock()
 	s.hasMethodEnded = true
@@ -154,19 +154,14 @@ func (s *methodSteps) endMethod(hasFailed bool) {
 	grace, cancel := context.WithTimeout(s.task, stepGrace)
 	defer cancel()
 	for step, r := range running {
-		select {
-		case <-r.cancelled:
-			continue
-		case <-grace.Done():
+		switch {
+		case grace.Err() != nil:
 			return
-		default:
-		}
-		if !hasFailed {
+		case !hasFailed && r.contextErr() == nil:
 			s.task.worker.log.Warn("limpet: a method has returned while its step is running, so the step's outcome isn't stored; wait for the step before the method returns",
 				"step", step.name, "key", s.task.scope.key, "run", s.task.RunID())
 			return
-		}
-		if r.isAtMostOnce {
+		case hasFailed && r.isAtMostOnce: // even a cancelled step may be storing its outcome
 			select {
 			case <-r.released:
 			case <-grace.Done():

@@ -529,7 +529,7 @@ func TestFailedMethodWaitsForItsStepsWithAtMostOnce(t *testing.T) {
 	}{
 		"in time":   {opts: once, takes: time.Second, wantWait: time.Second},
 		"too slow":  {opts: once, takes: 11 * time.Second, wantWait: 10 * time.Second, wantErr: limpet.ErrStepInterrupted},
-		"cancelled": {opts: once, takes: time.Second, isCancelled: true, wantErr: limpet.ErrStepInterrupted},
+		"cancelled": {opts: once, takes: time.Second, isCancelled: true, wantWait: time.Second},
 		"plain":     {takes: time.Second},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -561,6 +561,63 @@ func TestFailedMethodWaitsForItsStepsWithAtMostOnce(t *testing.T) {
 			})
 		})
 	}
+}
+
+// newSlowlyLoadingBed returns a bed in which each load of steps, and each check of an attempt, takes a second.
+func newSlowlyLoadingBed(t *testing.T) *stepBed {
+	t.Helper()
+	return newStepBed(t, intercept(func(request, _ any, send func() error) error {
+		if _, isLoad := request.(*limpetv1.LoadStepsRequest); isLoad {
+			time.Sleep(time.Second)
+		}
+		return send()
+	}))
+}
+
+func TestPaymentThatIsGivenUpDuringTheLoadIsMadeByTheNextAttempt(t *testing.T) {
+	for name, isCancelled := range map[string]bool{"the method fails": false, "the step is cancelled": true} {
+		t.Run(name, func(t *testing.T) {
+			testkit.Within(t, 2*time.Second, func(t *testing.T) {
+				b := newSlowlyLoadingBed(t)
+				wantNoError(t, b.call(func(ctx limpet.Context, _ *stepper) error {
+					if ctx.RetryCount() > 0 {
+						b.wantRuns(0)
+						_, err := limpet.Step(ctx, "pay", b.draw, limpet.AtMostOnce())
+						return err
+					}
+					paying, cancel := context.WithCancel(ctx)
+					t.Cleanup(cancel)
+					var branch sync.WaitGroup
+					branch.Go(func() { _, _ = limpet.Step(paying, "pay", b.draw, limpet.AtMostOnce()) })
+					if synctest.Wait(); isCancelled {
+						cancel()
+						branch.Wait()
+					}
+					return errInjected
+				}))
+				b.wantRuns(1)
+			})
+		})
+	}
+}
+
+func TestStepThatIsCheckingItsAttemptDoesNotBeginAfterItsMethodHasFailed(t *testing.T) {
+	testkit.Within(t, 6*time.Second, func(t *testing.T) {
+		b := newSlowlyLoadingBed(t)
+		wantNoError(t, b.call(func(ctx limpet.Context, _ *stepper) error {
+			if ctx.RetryCount() > 0 {
+				return nil
+			}
+			go func() {
+				_ = do(ctx, "pay", func(context.Context) error { time.Sleep(5 * time.Second); return nil }, limpet.AtMostOnce())
+			}()
+			time.Sleep(2 * time.Second)
+			go func() { _, _ = limpet.Step(ctx, "ship", b.draw) }()
+			synctest.Wait()
+			return errInjected
+		}))
+		b.wantRuns(0)
+	})
 }
 
 func TestWorkerLogsAStoredErrorAndAForgottenStep(t *testing.T) {

@@ -368,10 +368,10 @@ def test_frozen_worker_stops_at_its_next_step(bed, language, one_caller, own_key
         run = one_caller.ask("start", key.request("run", drawn("a"), *hold(), drawn("b"), add("1")))
         key.wait_for("in")
         frozen.send_signal(signal.SIGSTOP)
-        for store in tmp_path, key.store:
-            (store / key.file("go").name).touch()
+        (tmp_path / key.file("go").name).touch()
         with bed.worker(language, key.cls, env={"STORE": str(tmp_path)}):
             assert result_values(one_caller, run) == ["a1", "b1"]
+        key.file("go").touch()
         frozen.send_signal(signal.SIGCONT)
         assert one_caller.lines(key, "run", add("2")) == ["1", "2"]
     assert effects(key) == ["a"]

@@ -410,6 +410,63 @@ async def test_payment_that_is_still_loading_does_not_begin_after_its_method_has
     assert "no mail" in error.reason and effects == []
 
 
+async def test_step_that_is_checking_its_attempt_does_not_begin_after_its_method_has_failed(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    effects: list[str] = []
+    is_paying, is_checking, has_failed = asyncio.Event(), asyncio.Event(), asyncio.Event()
+    tasks: list[asyncio.Task[Any]] = []
+
+    async def check_slowly(*_: Any, only_check: bool) -> list[StepRecord]:
+        if only_check:
+            is_checking.set()
+            await has_failed.wait()
+        return []
+
+    async def pay() -> None:
+        is_paying.set()
+        await has_failed.wait()
+        await asyncio.gather(tasks[1], return_exceptions=True)
+        effects.append("pay")
+
+    async def method(_: Any) -> None:
+        tasks.append(asyncio.create_task(limpet.step("pay", pay, at_most_once=True)))
+        await is_paying.wait()
+        tasks.append(asyncio.create_task(limpet.step("ship", effects.append, "ship")))
+        await is_checking.wait()
+        has_failed.set()
+        await send_mail()
+
+    monkeypatch.setattr(_fake_cluster._Attempt, "load_steps", check_slowly)
+    monkeypatch.setattr(_steps, "_CONFIRMED_SECONDS", -1)
+    assert "no mail" in (await failure_of(method)).reason and effects == ["pay"]
+
+
+@pytest.mark.parametrize("case", ["a TaskGroup fails", "the method cancels the payment"])
+async def test_failed_method_waits_until_its_payment_is_stored(monkeypatch: pytest.MonkeyPatch, case: str) -> None:
+    SlowStore(monkeypatch, has_arrived=False)
+    has_paid = asyncio.Event()
+
+    async def pay() -> str:
+        has_paid.set()
+        return "paid"
+
+    async def method(_: Any) -> None:
+        payment = asyncio.create_task(limpet.step("pay", pay, at_most_once=True))
+        await has_paid.wait()
+        if case == "a TaskGroup fails":
+            async with asyncio.TaskGroup() as group:
+                group.create_task(send_mail())
+        payment.cancel()
+        await send_mail()
+
+    async with keys_of(Memory) as keys:
+        with pytest.raises(limpet.CallError):
+            await keys.run(method)
+        [(_, run, _)] = keys.cluster._runs.values()
+        assert run.steps.records["pay", 1].value == '"paid"'
+
+
 @pytest.mark.parametrize(("at_most_once", "grace"), [(True, 0.01), (False, 3600)])
 async def test_failed_method_gives_up_a_step(monkeypatch: pytest.MonkeyPatch, at_most_once: bool, grace: float) -> None:
     monkeypatch.setattr(_steps, "_GRACE_SECONDS", grace)

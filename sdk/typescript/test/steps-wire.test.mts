@@ -4,6 +4,7 @@ import { test } from 'node:test';
 import { setImmediate as tick } from 'node:timers/promises';
 import { AppError, NonRetryableError, step, stepId } from 'limpet';
 import { ClusterStepStore } from '../dist/cluster/step-store.js';
+import { stepsOf } from '../dist/instances/steps.js';
 import { Scope, stepStatuses } from '../dist/scope.js';
 import { RpcError } from '../dist/wire/connection.js';
 import { decode } from '../dist/wire/protobuf.js';
@@ -48,7 +49,7 @@ function setUp(...answers: object[]) {
   };
   const scope = new Scope({} as Loose, 'k', task, false);
   const take = (name: string, fn: () => unknown, atMostOnce = false) => scope.run(() => step(name, fn, { atMostOnce }));
-  return { requests, chunks, take };
+  return { requests, chunks, take, scope };
 }
 
 test('parallel steps share the load, and a check after a pause', async (t) => {
@@ -64,6 +65,20 @@ test('parallel steps share the load, and a check after a pause', async (t) => {
   now += 501;
   await take('once', () => 4, true);
   assert.equal(requests.join(), 'load 0,load 7,put a,put b,put c,check,put a,put b,put once,put once');
+});
+
+test('a step that is checking its attempt does not begin after its method has failed', async (t) => {
+  let now = 0;
+  t.mock.method(performance, 'now', () => now);
+  const { requests, take, scope } = setUp();
+  await take('a', () => 1);
+  now += 501;
+  t.mock.method(scope.task?.steps as Loose, 'load', async () => {
+    await stepsOf(scope)?.waitAfterError();
+    return { isStale: false };
+  });
+  await assert.rejects(take('b', fail), /outlived its method/);
+  assert.deepEqual(requests, ['load 0', 'put a']);
 });
 
 test('an attempt that is over runs no function, and its loop lets other work run', async () => {

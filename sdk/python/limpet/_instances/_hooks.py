@@ -101,9 +101,9 @@ class Hooks:
             with task.times.method, self.user_code(task.key, task, is_hook=False, state=entry.state) as scope:
                 try:
                     result = await invoke(entry.instance)
-                except (Exception, asyncio.CancelledError):  # an awaited task can be cancelled without the attempt
+                except (Exception, asyncio.CancelledError) as error:  # a cancelled task doesn't cancel the attempt
                     if isinstance(scope.steps, Steps):
-                        await scope.steps.wait_after_error()
+                        await scope.steps.wait_after_error(error)
                     raise
                 finally:
                     steps = scope.steps

@@ -215,12 +215,14 @@ class Steps:
         finally:
             self._running.pop(name).ended.set_result(None)
 
-    async def wait_after_error(self) -> None:
+    async def wait_after_error(self, error: BaseException) -> None:
         """Lets the running steps with `at_most_once` store their outcomes. The method's scope must still be open."""
         self._has_method_failed = True
-        ends = [step.ended for step in self._running.values() if step.is_once and not step.is_cancelled]
+        ends = [step.ended for step in self._running.values() if step.is_once]
         method = asyncio.current_task()
-        if ends and not self._task.is_cancelled and not (method and method.cancelling()):
+        # `cancelling` alone isn't enough: in Python 3.11, a failed TaskGroup can leave it above 0.
+        is_method_cancelled = isinstance(error, asyncio.CancelledError) and method and method.cancelling()
+        if ends and not self._task.is_cancelled and not is_method_cancelled:
             await asyncio.wait(ends, timeout=_GRACE_SECONDS)
 
     def warn_if_running(self) -> None:
@@ -257,7 +259,9 @@ class Steps:
     async def _execute(
         self, name: str, count: int, run: Callable[[], Awaitable[Any]], result_type: StepType, is_once: bool
     ) -> Any:
-        if self._has_method_failed:  # while this step was loading
+        if not is_once and time.monotonic() - (self._confirmed_at or 0) > _CONFIRMED_SECONDS:
+            await self._confirm(name)
+        if self._has_method_failed:  # while this step was waiting for a node
             raise _outlived(name)
         identity = name, count
         if identity not in self._occupied and len(self._occupied) >= MAX_STEPS:
@@ -271,8 +275,6 @@ class Steps:
             if earlier:
                 return await self._replay(earlier, result_type)
         try:
-            if not is_once and time.monotonic() - (self._confirmed_at or 0) > _CONFIRMED_SECONDS:
-                await self._confirm(name)
             record, result = await self._run_function(name, count, run, result_type, is_once)
         except BaseException:
             if not is_once:

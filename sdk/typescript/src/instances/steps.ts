@@ -238,7 +238,8 @@ class Steps {
   }
 
   async #run(position: Position, fn: () => unknown, atMostOnce: boolean): Promise<unknown> {
-    if (this.hasMethodFailed) throw outlivedError(); // while this step was loading
+    if (!atMostOnce && performance.now() - this.#confirmedAt > confirmedMs) await this.#confirm();
+    if (this.hasMethodFailed) throw outlivedError(); // while this step was waiting for a node
     const { name, count } = position;
     const key = keyOf(position);
     if (this.#stored.size >= maxSteps) {
@@ -255,8 +256,6 @@ class Steps {
         this.#stored.set(key, earlier ?? started);
         isStored = true;
         if (earlier) return await this.#replay(earlier);
-      } else if (performance.now() - this.#confirmedAt > confirmedMs) {
-        await this.#confirm();
       }
       this.#throwIfOver();
       const guard = this.scope.state && new StepGuard(this.scope.state);
