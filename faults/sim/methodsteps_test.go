@@ -57,7 +57,7 @@ func methodStepCases(h history.History) map[string]int {
 		case history.StepFunctionEnded:
 			ended[id] = e
 		case history.MethodStepReturned:
-			count("earlier outcome wins", hasJustRun && ended[id].Output != e.Output)
+			count("earlier outcome wins", hasJustRun && e.Status == history.Completed && ended[id].Output != e.Output)
 			if hasBegun && !hasJustRun {
 				count("later attempt gets "+e.Status, began.Run == e.Run)
 				count("next try gets "+e.Status, began.Run != e.Run)

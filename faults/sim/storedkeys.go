@@ -91,29 +91,35 @@ func storedLimit(v state.View) int64 {
 }
 
 // checkStoredLimit checks that the stored keys haven't grown beyond their limit, unless the entry has changed the limit.
+// A timer must keep the steps of a failed try even beyond the limit, and a change that removes the timer can use their room.
 func (d *entryDiff) checkStoredLimit(before state.View) {
 	limit := storedLimit(before)
-	if limit == 0 {
+	if limit == 0 || slices.ContainsFunc(d.entry.Commands, func(c fsm.Command) bool { return c.GetPutTenant() != nil }) {
 		return
 	}
-	if used := storedBytesWithoutSteps(d.view); int64(used) > limit && used > storedBytesWithoutSteps(before) &&
-		!slices.ContainsFunc(d.entry.Commands, func(c fsm.Command) bool { return c.GetPutTenant() != nil }) {
+	inTimers, _ := timerStepBytes(d.view)
+	_, inTries := timerStepBytes(before)
+	if used := d.view.UsageOf(tenant).StoredBytes - inTimers; int64(used) > limit && used > before.UsageOf(tenant).StoredBytes+inTries {
 		d.observer.fail("entry %d: the stored keys have grown to %d bytes, and may have %d", d.index, used, limit)
 	}
 }
 
-// storedBytesWithoutSteps returns the size of the tenant's stored keys. It leaves out the steps of failed tries, because a timer
-// must keep them even beyond the limit.
-func storedBytesWithoutSteps(v state.View) int {
-	used := v.UsageOf(tenant).StoredBytes
+// timerStepBytes returns the size of the steps that the tenant's timers store, and of the steps of their unfinished tries.
+func timerStepBytes(v state.View) (inTimers, inTries int) {
 	for k := range v.StoredKeys(tenant, "") {
 		for _, t := range k.Timers {
 			for i := range t.Steps {
-				used -= t.Steps[i].Size()
+				inTimers += t.Steps[i].Size()
+			}
+			if !t.IsRunning {
+				continue
+			}
+			for x := range v.MethodSteps(v.MustRun(t.Run).Tasks[0], 0) {
+				inTries += x.Size()
 			}
 		}
 	}
-	return used
+	return inTimers, inTries
 }
 
 // eachStoredKeyDeadline calls yield with the times at which timers must start a run, and at which keys must expire. It returns

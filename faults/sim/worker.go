@@ -413,7 +413,8 @@ func (in *workerProcess) startTask(node string, a *compat.AssignedAction) {
 	in.world.recorder.Add(history.Event{
 		Kind: history.Received, Node: node, Worker: in.id, Incarnation: in.name, Run: a.GetWorkflowRunId(), TaskRun: key.task, Attempt: key.number,
 	})
-	isLibraryCall := in.plan.StoresClass && isMethod(a.GetActionId())
+	usesLibrary := in.plan.StoresClass || in.world.takesMethodSteps.Load()
+	isLibraryCall := usesLibrary && isMethod(a.GetActionId())
 	if in.received[key] && (in.sdk == nil || isLibraryCall) { // SDKs execute a repeated assignment, but the libraries don't
 		return
 	}
