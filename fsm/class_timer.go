@@ -192,14 +192,16 @@ func (m *Machine) setTimerPause(r *state.Run, pause time.Duration) {
 	}
 }
 
-// TimerCallID returns the ID that the unfinished run r shares with the other tries of its timer, or an empty string.
+// TimerCallID returns the ID that the run r shares with the other tries of its timer. It returns an empty string unless the
+// timer exists, and r is its latest try.
 func TimerCallID(v state.View, r *state.Run) string {
 	if !r.IsTimerCall() {
 		return ""
 	}
-	k, _ := v.StoredKey(r.Sticky.ID)
-	if i := findTimerOfRun(k, r.ID); i >= 0 {
-		return k.Timers[i].CallID
+	if k, ok := v.StoredKey(r.Sticky.ID); ok {
+		if i := slices.IndexFunc(k.Timers, func(t state.KeyTimer) bool { return t.Run == r.ID }); i >= 0 {
+			return k.Timers[i].CallID
+		}
 	}
 	return ""
 }

@@ -195,7 +195,7 @@ func (c *client) getRun(ctx context.Context, id string, events bool) error {
 		if err := c.showRun(res); err != nil || c.isForPrograms() || !canRetry {
 			return err
 		}
-		if i := slices.IndexFunc(res.GetSteps(), lacksValueForGood); i >= 0 {
+		if i := slices.IndexFunc(res.GetSteps(), failsInLaterAttempts); i >= 0 {
 			c.warn(fmt.Sprintf("the step %q runs at most once, so a retry gets the same error from it; a new call runs all steps again, also the finished ones",
 				res.GetSteps()[i].GetText()))
 		}

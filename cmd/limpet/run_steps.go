@@ -108,8 +108,8 @@ func (c *client) showMethodSteps(res *limpetv1.GetRunResponse) error {
 	return nil
 }
 
-// lacksValueForGood reports whether all later attempts get an error from the step of a method.
-func lacksValueForGood(x *limpetv1.StepInfo) bool {
+// failsInLaterAttempts reports whether all later attempts get an error from the step of a method.
+func failsInLaterAttempts(x *limpetv1.StepInfo) bool {
 	return x.GetStatus() == "INTERRUPTED" || x.GetStatus() == "FAILED"
 }
 

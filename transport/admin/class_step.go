@@ -2,12 +2,12 @@ package admin
 
 import (
 	"fmt"
-	"slices"
 	"strconv"
 
 	"github.com/google/uuid"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
 )
 
@@ -48,16 +48,10 @@ func describeMethodStep(out *limpetv1.StepInfo, v state.View, t *state.TaskRun, 
 	}
 }
 
-// callIDOf returns the ID from which the libraries derive the IDs of a call's steps. It is empty for a run of a timer, unless the
-// timer exists and the run is its latest try.
+// callIDOf returns the ID from which the libraries derive the IDs of a call's steps, or "" if it is unknown.
 func callIDOf(v state.View, r *state.Run) string {
 	if !r.IsTimerCall() {
 		return string(r.ID)
 	}
-	if k, ok := v.StoredKey(r.Sticky.ID); ok {
-		if i := slices.IndexFunc(k.Timers, func(t state.KeyTimer) bool { return t.Run == r.ID }); i >= 0 {
-			return k.Timers[i].CallID
-		}
-	}
-	return ""
+	return fsm.TimerCallID(v, r)
 }
