@@ -442,7 +442,7 @@ async def test_step_that_is_checking_its_attempt_does_not_begin_after_its_method
     assert "no mail" in (await failure_of(method)).reason and effects == ["pay"]
 
 
-@pytest.mark.parametrize("case", ["a TaskGroup fails", "the method cancels the payment"])
+@pytest.mark.parametrize("case", ["a TaskGroup fails", "the payment is cancelled", "it is cancelled and awaited"])
 async def test_failed_method_waits_until_its_payment_is_stored(monkeypatch: pytest.MonkeyPatch, case: str) -> None:
     SlowStore(monkeypatch, has_arrived=False)
     has_paid = asyncio.Event()
@@ -458,6 +458,8 @@ async def test_failed_method_waits_until_its_payment_is_stored(monkeypatch: pyte
             async with asyncio.TaskGroup() as group:
                 group.create_task(send_mail())
         payment.cancel()
+        if case == "it is cancelled and awaited":
+            await payment
         await send_mail()
 
     async with keys_of(Memory) as keys:

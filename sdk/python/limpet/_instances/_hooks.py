@@ -101,7 +101,7 @@ class Hooks:
             with task.times.method, self.user_code(task.key, task, is_hook=False, state=entry.state) as scope:
                 try:
                     result = await invoke(entry.instance)
-                except (Exception, asyncio.CancelledError) as error:  # a cancelled task doesn't cancel the attempt
+                except (Exception, asyncio.CancelledError) as error:  # an awaited asyncio task can be cancelled
                     if isinstance(scope.steps, Steps):
                         await scope.steps.wait_after_error(error)
                     raise

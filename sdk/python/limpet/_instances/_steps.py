@@ -221,9 +221,13 @@ class Steps:
         ends = [step.ended for step in self._running.values() if step.is_once]
         method = asyncio.current_task()
         # `cancelling` alone isn't enough: in Python 3.11, a failed TaskGroup can leave it above 0.
-        is_method_cancelled = isinstance(error, asyncio.CancelledError) and method and method.cancelling()
-        if ends and not self._task.is_cancelled and not is_method_cancelled:
+        is_cancellation = isinstance(error, asyncio.CancelledError)
+        if is_cancellation and method and method.cancelling():
+            return
+        if ends and not self._task.is_cancelled:
             await asyncio.wait(ends, timeout=_GRACE_SECONDS)
+        if is_cancellation:  # the method has awaited a cancelled task; after other errors, the caller waits
+            await self.wait_for_writes()
 
     def warn_if_running(self) -> None:
         """Logs one warning if the method has returned before a step that it hasn't cancelled."""
