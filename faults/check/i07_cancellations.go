@@ -11,7 +11,7 @@ const cancelTime = time.Second
 
 // Cancellations checks a part of invariant I7 (every run ends): if an attempt was cancelled, has exceeded its execution
 // timeout, or is a shared call whose key must leave, its worker must stop the task within cancelTime. An attempt that is
-// taking steps must be cancelled within this time, and [MethodSteps] checks that it stops.
+// taking steps must be cancelled within this time, and [MethodSteps] checks that it stops at its next step.
 func Cancellations(h history.History) []Violation {
 	f := violationList{invariant: "I7"}
 	streams := streamTracker{streamSince: map[string]time.Duration{}}

@@ -97,29 +97,37 @@ func (d *entryDiff) checkStoredLimit(before state.View) {
 	if limit == 0 || slices.ContainsFunc(d.entry.Commands, func(c fsm.Command) bool { return c.GetPutTenant() != nil }) {
 		return
 	}
-	inTimers, _ := timerStepBytes(d.view)
-	_, inTries := timerStepBytes(before)
-	if used := d.view.UsageOf(tenant).StoredBytes - inTimers; int64(used) > limit && used > before.UsageOf(tenant).StoredBytes+inTries {
+	used, steps := measureStoredKeys(d.view)
+	allowed, earlierSteps := measureStoredKeys(before)
+	for timer, bytes := range earlierSteps {
+		if _, exists := steps[timer]; !exists {
+			allowed += bytes
+		}
+	}
+	if int64(used) > limit && used > allowed {
 		d.observer.fail("entry %d: the stored keys have grown to %d bytes, and may have %d", d.index, used, limit)
 	}
 }
 
-// timerStepBytes returns the size of the steps that the tenant's timers store, and of the steps of their unfinished tries.
-func timerStepBytes(v state.View) (inTimers, inTries int) {
+// measureStoredKeys returns the size of the tenant's stored keys without steps. stepBytes has the size of the steps of each timer
+// or of its unfinished try, by the timer's call ID.
+func measureStoredKeys(v state.View) (withoutSteps int, stepBytes map[string]int) {
+	withoutSteps, stepBytes = v.UsageOf(tenant).StoredBytes, map[string]int{}
 	for k := range v.StoredKeys(tenant, "") {
 		for _, t := range k.Timers {
 			for i := range t.Steps {
-				inTimers += t.Steps[i].Size()
+				withoutSteps -= t.Steps[i].Size()
+				stepBytes[t.CallID] += t.Steps[i].Size()
 			}
 			if !t.IsRunning {
 				continue
 			}
 			for x := range v.MethodSteps(v.MustRun(t.Run).Tasks[0], 0) {
-				inTries += x.Size()
+				stepBytes[t.CallID] += x.Size()
 			}
 		}
 	}
-	return inTimers, inTries
+	return withoutSteps, stepBytes
 }
 
 // eachStoredKeyDeadline calls yield with the times at which timers must start a run, and at which keys must expire. It returns
