@@ -53,16 +53,23 @@ def answer(messages: list[dict[str, Any]]) -> Iterator[dict[str, Any]]:
 
 
 class Model(BaseHTTPRequestHandler):
+    protocol_version = "HTTP/1.1"
+
     def do_POST(self) -> None:
         request = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
         chunk = {"id": "fake", "object": "chat.completion.chunk", "created": int(time.time()), "model": "fake"}
         with contextlib.suppress(ConnectionError):  # The answer was stopped, or its worker was killed.
             self.send_response(200)
             self.send_header("Content-Type", "text/event-stream")
+            self.send_header("Transfer-Encoding", "chunked")  # so that a client notices a broken answer
             self.end_headers()
             for choice in answer(request["messages"]):
-                self.wfile.write(f"data: {json.dumps(chunk | {'choices': [{'index': 0, **choice}]})}\n\n".encode())
-            self.wfile.write(b"data: [DONE]\n\n")
+                self.write_chunk(f"data: {json.dumps(chunk | {'choices': [{'index': 0, **choice}]})}\n\n".encode())
+            self.write_chunk(b"data: [DONE]\n\n")
+            self.write_chunk(b"")
+
+    def write_chunk(self, data: bytes) -> None:
+        self.wfile.write(b"%x\r\n%b\r\n" % (len(data), data))
 
 
 with contextlib.suppress(KeyboardInterrupt):

@@ -178,6 +178,16 @@ def test_conversation(example: Example) -> None:
     example.expect_turn("bye", example.full_answer("bye"))
 
 
+def test_answer_that_breaks_off_fails_its_turn(example: Example) -> None:
+    example.say("think")
+    example.expect_draft("think", "You said: think")
+    end(example.bed.processes["model"], signal.SIGKILL)
+    example.start_model(silence=0)  # A repeated request would add a second answer to the draft.
+    expect(example.tabs[0].get_by_role("alert")).not_to_be_empty(timeout=PATIENCE * 1000)
+    example.say("hello")
+    example.expect_turn("hello", example.full_answer("hello"))
+
+
 def test_refund(example: Example) -> None:
     first, second = example.tabs
     example.start_bank(delay=0)
