@@ -442,7 +442,7 @@ async def test_step_that_is_checking_its_attempt_does_not_begin_after_its_method
     assert "no mail" in (await failure_of(method)).reason and effects == ["pay"]
 
 
-@pytest.mark.parametrize("case", ["a TaskGroup fails", "the payment is cancelled", "it is cancelled and awaited"])
+@pytest.mark.parametrize("case", ["a TaskGroup fails", "cancelled", "cancelled and awaited after a TaskGroup"])
 async def test_failed_method_waits_until_its_payment_is_stored(monkeypatch: pytest.MonkeyPatch, case: str) -> None:
     SlowStore(monkeypatch, has_arrived=False)
     has_paid = asyncio.Event()
@@ -451,16 +451,23 @@ async def test_failed_method_waits_until_its_payment_is_stored(monkeypatch: pyte
         has_paid.set()
         return "paid"
 
+    async def fail_in_group() -> None:
+        async with asyncio.TaskGroup() as group:  # in Python 3.11, the method's `cancelling` stays above 0
+            group.create_task(send_mail())
+
     async def method(_: Any) -> None:
         payment = asyncio.create_task(limpet.step("pay", pay, at_most_once=True))
         await has_paid.wait()
         if case == "a TaskGroup fails":
-            async with asyncio.TaskGroup() as group:
-                group.create_task(send_mail())
-        payment.cancel()
-        if case == "it is cancelled and awaited":
+            await fail_in_group()
+        elif case == "cancelled":
+            payment.cancel()
+            await send_mail()
+        else:
+            with pytest.raises(ExceptionGroup):
+                await fail_in_group()
+            payment.cancel()
             await payment
-        await send_mail()
 
     async with keys_of(Memory) as keys:
         with pytest.raises(limpet.CallError):

@@ -101,16 +101,16 @@ class Hooks:
             with task.times.method, self.user_code(task.key, task, is_hook=False, state=entry.state) as scope:
                 try:
                     result = await invoke(entry.instance)
-                except (Exception, asyncio.CancelledError) as error:  # an awaited asyncio task can be cancelled
+                except (Exception, asyncio.CancelledError):  # an awaited task can be cancelled without the attempt
                     if isinstance(scope.steps, Steps):
-                        await scope.steps.wait_after_error(error)
+                        await scope.steps.wait_after_error()
                     raise
                 finally:
                     steps = scope.steps
                 if isinstance(steps, Steps):
                     steps.warn_if_running()
                 output = method.encode_result(result)
-        except Exception:
+        except (Exception, asyncio.CancelledError):
             if isinstance(steps, Steps):
                 await steps.wait_for_writes()
             raise

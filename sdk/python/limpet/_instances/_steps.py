@@ -215,19 +215,12 @@ class Steps:
         finally:
             self._running.pop(name).ended.set_result(None)
 
-    async def wait_after_error(self, error: BaseException) -> None:
+    async def wait_after_error(self) -> None:
         """Lets the running steps with `at_most_once` store their outcomes. The method's scope must still be open."""
         self._has_method_failed = True
         ends = [step.ended for step in self._running.values() if step.is_once]
-        method = asyncio.current_task()
-        # `cancelling` alone isn't enough: in Python 3.11, a failed TaskGroup can leave it above 0.
-        is_cancellation = isinstance(error, asyncio.CancelledError)
-        if is_cancellation and method and method.cancelling():
-            return
         if ends and not self._task.is_cancelled:
             await asyncio.wait(ends, timeout=_GRACE_SECONDS)
-        if is_cancellation:  # the method has awaited a cancelled task; after other errors, the caller waits
-            await self.wait_for_writes()
 
     def warn_if_running(self) -> None:
         """Logs one warning if the method has returned before a step that it hasn't cancelled."""
