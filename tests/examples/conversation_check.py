@@ -121,8 +121,9 @@ class Check:
         if lines != expected:
             difference = next((pair for pair in zip(lines, expected, strict=False) if pair[0] != pair[1]), "the length")
             self.problems.append(f"text: a tab of {tab.key} differs from the model's answers in {difference}")
-        if sorted(text for role, text in tab.lines if role == "reminder") != sorted(reminders):
-            self.problems.append(f"reminder: a tab of {tab.key} doesn't show each reminder once")
+        shown = [text for role, text in tab.lines if role == "reminder"]
+        if sorted(shown) != sorted(reminders):
+            self.problems.append(f"reminder: a tab of {tab.key} shows {shown}, but the model has set {reminders}")
         self.counts["reminders, in all tabs"] += len(reminders)
 
     def check_drafts(self, tab: Tab) -> None:

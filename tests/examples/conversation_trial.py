@@ -110,13 +110,14 @@ class Trial:
     def is_cluster_healthy(self) -> bool:
         return all(node["healthy"] for node in self.cluster.ask("cluster", "status")["nodes"])
 
+    def has_timers(self, key: str) -> bool:
+        return bool(self.cluster.ask("key", "get", f"conversation/{key}")["stored"].get("timers"))
+
     def await_last_lines(self, key: str, tabs: list[Page]) -> None:
         """Waits until the key has no turn and no timer left, and the tabs have as many lines as its state."""
         tabs[0].wait_for_function("tab.isIdle()", polling=200)
         self.records.turns[key] = tabs[0].evaluate("tab.turns")
-        until(
-            "the reminders", PATIENCE, lambda: not self.cluster.ask("key", "get", f"conversation/{key}").get("timers")
-        )
+        until("the reminders", PATIENCE, lambda: not self.has_timers(key))
         lines = self.cluster.call(f"state/conversation/{key}")["state"]["lines"]
         for tab in tabs:
             tab.wait_for_function("(count) => log.children.length >= count", arg=len(lines), polling=200)
