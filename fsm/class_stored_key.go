@@ -69,7 +69,8 @@ func (m *Machine) leaveStoredKey(r *state.Run) {
 	}
 	if i := findTimerOfRun(k, r.ID); i >= 0 {
 		t := k.Timers[i]
-		if s.CountMethodSteps(r.Tasks[0]) > 0 { // a run that ends at once hasn't received the timer's steps
+		// A run that ends at once hasn't received the timer's steps.
+		if s.CountMethodSteps(r.Tasks[0]) > 0 {
 			t.Steps = stepsForNextTry(s.View, r.Tasks[0])
 		}
 		if m.runsAtMostOnce(s.MustTaskRun(r.Tasks[0])) {
