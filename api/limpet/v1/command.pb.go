@@ -2883,9 +2883,17 @@ type Settings struct {
 	// Maximum number of unfinished runs. If it is reached, new runs are refused.
 	MaxLiveRuns int64 `protobuf:"varint,9,opt,name=max_live_runs,json=maxLiveRuns,proto3" json:"max_live_runs,omitempty"`
 	// Maximum size of the payloads of all runs, in bytes. If it is reached, new runs are refused.
-	MaxLiveBytes  int64 `protobuf:"varint,10,opt,name=max_live_bytes,json=maxLiveBytes,proto3" json:"max_live_bytes,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	MaxLiveBytes int64 `protobuf:"varint,10,opt,name=max_live_bytes,json=maxLiveBytes,proto3" json:"max_live_bytes,omitempty"`
+	// Maximum size of all stored keys, in bytes; 0 to choose it by smallest_disk. This field and the next ones need level 9.
+	MaxStoredBytes int64 `protobuf:"varint,11,opt,name=max_stored_bytes,json=maxStoredBytes,proto3" json:"max_stored_bytes,omitempty"`
+	// Time within which deleted state leaves the files of a running node.
+	EraseWithin int64 `protobuf:"varint,12,opt,name=erase_within,json=eraseWithin,proto3" json:"erase_within,omitempty"`
+	// Size of the smallest disk of all nodes, in bytes. The leader sets it.
+	SmallestDisk int64 `protobuf:"varint,13,opt,name=smallest_disk,json=smallestDisk,proto3" json:"smallest_disk,omitempty"`
+	// Whether the disk of a node is nearly full, so that stored keys must not grow. The leader sets it.
+	IsDiskNearlyFull bool `protobuf:"varint,14,opt,name=is_disk_nearly_full,json=isDiskNearlyFull,proto3" json:"is_disk_nearly_full,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *Settings) Reset() {
@@ -2986,6 +2994,34 @@ func (x *Settings) GetMaxLiveBytes() int64 {
 		return x.MaxLiveBytes
 	}
 	return 0
+}
+
+func (x *Settings) GetMaxStoredBytes() int64 {
+	if x != nil {
+		return x.MaxStoredBytes
+	}
+	return 0
+}
+
+func (x *Settings) GetEraseWithin() int64 {
+	if x != nil {
+		return x.EraseWithin
+	}
+	return 0
+}
+
+func (x *Settings) GetSmallestDisk() int64 {
+	if x != nil {
+		return x.SmallestDisk
+	}
+	return 0
+}
+
+func (x *Settings) GetIsDiskNearlyFull() bool {
+	if x != nil {
+		return x.IsDiskNearlyFull
+	}
+	return false
 }
 
 // PutWorkflow registers the definition of a workflow. It creates no new version if the definition equals the newest
@@ -10462,7 +10498,7 @@ const file_limpet_v1_command_proto_rawDesc = "" +
 	"\x05actor\x18\x02 \x01(\tR\x05actor\x12\x16\n" +
 	"\x06action\x18\x03 \x01(\tR\x06action\x12\x16\n" +
 	"\x06target\x18\x04 \x01(\tR\x06target\x12\x16\n" +
-	"\x06reason\x18\x05 \x01(\tR\x06reason\"\x94\x03\n" +
+	"\x06reason\x18\x05 \x01(\tR\x06reason\"\xb5\x04\n" +
 	"\bSettings\x12#\n" +
 	"\rsoft_patience\x18\x01 \x01(\x03R\fsoftPatience\x12)\n" +
 	"\x10schedule_timeout\x18\x02 \x01(\x03R\x0fscheduleTimeout\x12+\n" +
@@ -10474,7 +10510,11 @@ const file_limpet_v1_command_proto_rawDesc = "" +
 	"\x0fcancel_children\x18\b \x01(\bR\x0ecancelChildren\x12\"\n" +
 	"\rmax_live_runs\x18\t \x01(\x03R\vmaxLiveRuns\x12$\n" +
 	"\x0emax_live_bytes\x18\n" +
-	" \x01(\x03R\fmaxLiveBytes\"\x8a\x01\n" +
+	" \x01(\x03R\fmaxLiveBytes\x12(\n" +
+	"\x10max_stored_bytes\x18\v \x01(\x03R\x0emaxStoredBytes\x12!\n" +
+	"\ferase_within\x18\f \x01(\x03R\veraseWithin\x12#\n" +
+	"\rsmallest_disk\x18\r \x01(\x03R\fsmallestDisk\x12-\n" +
+	"\x13is_disk_nearly_full\x18\x0e \x01(\bR\x10isDiskNearlyFull\"\x8a\x01\n" +
 	"\vPutWorkflow\x12\x1b\n" +
 	"\ttenant_id\x18\x01 \x01(\tR\btenantId\x12\x1f\n" +
 	"\vworkflow_id\x18\x02 \x01(\tR\n" +

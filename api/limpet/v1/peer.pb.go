@@ -1173,7 +1173,10 @@ type PeerVouchers struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Vouchers []*Voucher             `protobuf:"bytes,1,rep,name=vouchers,proto3" json:"vouchers,omitempty"`
 	// Memory of the sender. Older versions don't send it.
-	Memory        *PeerMemory `protobuf:"bytes,2,opt,name=memory,proto3" json:"memory,omitempty"`
+	Memory *PeerMemory `protobuf:"bytes,2,opt,name=memory,proto3" json:"memory,omitempty"`
+	// Free space and size of the sender's file system in bytes; 0 if unknown. Older versions don't send them.
+	DiskFree      uint64 `protobuf:"varint,3,opt,name=disk_free,json=diskFree,proto3" json:"disk_free,omitempty"`
+	DiskSize      uint64 `protobuf:"varint,4,opt,name=disk_size,json=diskSize,proto3" json:"disk_size,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1220,6 +1223,20 @@ func (x *PeerVouchers) GetMemory() *PeerMemory {
 		return x.Memory
 	}
 	return nil
+}
+
+func (x *PeerVouchers) GetDiskFree() uint64 {
+	if x != nil {
+		return x.DiskFree
+	}
+	return 0
+}
+
+func (x *PeerVouchers) GetDiskSize() uint64 {
+	if x != nil {
+		return x.DiskSize
+	}
+	return 0
 }
 
 type Voucher struct {
@@ -1712,7 +1729,9 @@ type NodeStatusAnswer struct {
 	// Unix time in seconds of the latest backup in the node's backup-dir; 0 if there is none.
 	LatestBackup int64 `protobuf:"varint,42,opt,name=latest_backup,json=latestBackup,proto3" json:"latest_backup,omitempty"`
 	// Number of the watchers of watched_key at this node. Releases up to 0.2.0 leave it unset.
-	Watchers      *int64 `protobuf:"varint,43,opt,name=watchers,proto3,oneof" json:"watchers,omitempty"`
+	Watchers *int64 `protobuf:"varint,43,opt,name=watchers,proto3,oneof" json:"watchers,omitempty"`
+	// Releases up to 0.2.0 leave it unset.
+	Storage       *NodeStorage `protobuf:"bytes,44,opt,name=storage,proto3" json:"storage,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1948,6 +1967,13 @@ func (x *NodeStatusAnswer) GetWatchers() int64 {
 		return *x.Watchers
 	}
 	return 0
+}
+
+func (x *NodeStatusAnswer) GetStorage() *NodeStorage {
+	if x != nil {
+		return x.Storage
+	}
+	return nil
 }
 
 // ProgressReport tells another node how much data the sender has. The receiver stores it, so that it notices if the
@@ -3138,7 +3164,7 @@ var File_limpet_v1_peer_proto protoreflect.FileDescriptor
 
 const file_limpet_v1_peer_proto_rawDesc = "" +
 	"\n" +
-	"\x14limpet/v1/peer.proto\x12\tlimpet.v1\x1a\x16limpet/v1/member.proto\"\xe1\x02\n" +
+	"\x14limpet/v1/peer.proto\x12\tlimpet.v1\x1a\x15limpet/v1/admin.proto\x1a\x16limpet/v1/member.proto\"\xe1\x02\n" +
 	"\n" +
 	"GossipMeta\x12\x12\n" +
 	"\x04role\x18\x01 \x01(\tR\x04role\x12\x1b\n" +
@@ -3215,10 +3241,12 @@ const file_limpet_v1_peer_proto_rawDesc = "" +
 	"\x04used\x18\x02 \x01(\x04R\x04used\x12\x12\n" +
 	"\x04node\x18\x03 \x01(\tR\x04node\x12\x1a\n" +
 	"\bpayloads\x18\x04 \x01(\x04R\bpayloads\x12!\n" +
-	"\fmax_payloads\x18\x05 \x01(\x04R\vmaxPayloads\"m\n" +
+	"\fmax_payloads\x18\x05 \x01(\x04R\vmaxPayloads\"\xa7\x01\n" +
 	"\fPeerVouchers\x12.\n" +
 	"\bvouchers\x18\x01 \x03(\v2\x12.limpet.v1.VoucherR\bvouchers\x12-\n" +
-	"\x06memory\x18\x02 \x01(\v2\x15.limpet.v1.PeerMemoryR\x06memory\"E\n" +
+	"\x06memory\x18\x02 \x01(\v2\x15.limpet.v1.PeerMemoryR\x06memory\x12\x1b\n" +
+	"\tdisk_free\x18\x03 \x01(\x04R\bdiskFree\x12\x1b\n" +
+	"\tdisk_size\x18\x04 \x01(\x04R\bdiskSize\"E\n" +
 	"\aVoucher\x12\x1b\n" +
 	"\tworker_id\x18\x01 \x01(\tR\bworkerId\x12\x1d\n" +
 	"\n" +
@@ -3250,7 +3278,7 @@ const file_limpet_v1_peer_proto_rawDesc = "" +
 	"\fwait_instant\x18\x01 \x01(\x03R\vwaitInstant\x12\x1b\n" +
 	"\twith_hash\x18\x02 \x01(\bR\bwithHash\x12\x1f\n" +
 	"\vwatched_key\x18\x03 \x01(\tR\n" +
-	"watchedKey\"\xe4\a\n" +
+	"watchedKey\"\x96\b\n" +
 	"\x10NodeStatusAnswer\x12\x14\n" +
 	"\x05state\x18\x01 \x01(\tR\x05state\x12\x16\n" +
 	"\x06leader\x18\x02 \x01(\tR\x06leader\x12\x12\n" +
@@ -3285,7 +3313,8 @@ const file_limpet_v1_peer_proto_rawDesc = "" +
 	"\babstains\x18( \x01(\bR\babstains\x12!\n" +
 	"\fdata_warning\x18) \x01(\tR\vdataWarning\x12#\n" +
 	"\rlatest_backup\x18* \x01(\x03R\flatestBackup\x12\x1f\n" +
-	"\bwatchers\x18+ \x01(\x03H\x00R\bwatchers\x88\x01\x01\x1a:\n" +
+	"\bwatchers\x18+ \x01(\x03H\x00R\bwatchers\x88\x01\x01\x120\n" +
+	"\astorage\x18, \x01(\v2\x16.limpet.v1.NodeStorageR\astorage\x1a:\n" +
 	"\fServersEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\v\n" +
@@ -3448,6 +3477,7 @@ var file_limpet_v1_peer_proto_goTypes = []any{
 	(*HistoryCopyRequest_Records)(nil), // 39: limpet.v1.HistoryCopyRequest.Records
 	(*ReportWaitsRequest)(nil),         // 40: limpet.v1.ReportWaitsRequest
 	(*ReportWaitsResponse)(nil),        // 41: limpet.v1.ReportWaitsResponse
+	(*NodeStorage)(nil),                // 42: limpet.v1.NodeStorage
 }
 var file_limpet_v1_peer_proto_depIdxs = []int32{
 	7,  // 0: limpet.v1.PeerFrame.hello:type_name -> limpet.v1.PeerHello
@@ -3486,20 +3516,21 @@ var file_limpet_v1_peer_proto_depIdxs = []int32{
 	37, // 33: limpet.v1.NodeStatusAnswer.servers:type_name -> limpet.v1.NodeStatusAnswer.ServersEntry
 	24, // 34: limpet.v1.NodeStatusAnswer.health:type_name -> limpet.v1.ServerHealth
 	23, // 35: limpet.v1.NodeStatusAnswer.limits:type_name -> limpet.v1.NodeLimit
-	1,  // 36: limpet.v1.MembershipRequest.action:type_name -> limpet.v1.MembershipRequest.Action
-	2,  // 37: limpet.v1.MembershipAnswer.fault:type_name -> limpet.v1.MembershipAnswer.Fault
-	3,  // 38: limpet.v1.ProbeAnswer.verdict:type_name -> limpet.v1.ProbeAnswer.Verdict
-	35, // 39: limpet.v1.HistoryCopyRequest.before:type_name -> limpet.v1.HistoryPosition
-	38, // 40: limpet.v1.HistoryCopyRequest.digests:type_name -> limpet.v1.HistoryCopyRequest.Digests
-	39, // 41: limpet.v1.HistoryCopyRequest.records:type_name -> limpet.v1.HistoryCopyRequest.Records
-	36, // 42: limpet.v1.HistoryCopyAnswer.digests:type_name -> limpet.v1.HistoryDigest
-	35, // 43: limpet.v1.HistoryCopyAnswer.skipped:type_name -> limpet.v1.HistoryPosition
-	35, // 44: limpet.v1.HistoryCopyAnswer.next:type_name -> limpet.v1.HistoryPosition
-	45, // [45:45] is the sub-list for method output_type
-	45, // [45:45] is the sub-list for method input_type
-	45, // [45:45] is the sub-list for extension type_name
-	45, // [45:45] is the sub-list for extension extendee
-	0,  // [0:45] is the sub-list for field type_name
+	42, // 36: limpet.v1.NodeStatusAnswer.storage:type_name -> limpet.v1.NodeStorage
+	1,  // 37: limpet.v1.MembershipRequest.action:type_name -> limpet.v1.MembershipRequest.Action
+	2,  // 38: limpet.v1.MembershipAnswer.fault:type_name -> limpet.v1.MembershipAnswer.Fault
+	3,  // 39: limpet.v1.ProbeAnswer.verdict:type_name -> limpet.v1.ProbeAnswer.Verdict
+	35, // 40: limpet.v1.HistoryCopyRequest.before:type_name -> limpet.v1.HistoryPosition
+	38, // 41: limpet.v1.HistoryCopyRequest.digests:type_name -> limpet.v1.HistoryCopyRequest.Digests
+	39, // 42: limpet.v1.HistoryCopyRequest.records:type_name -> limpet.v1.HistoryCopyRequest.Records
+	36, // 43: limpet.v1.HistoryCopyAnswer.digests:type_name -> limpet.v1.HistoryDigest
+	35, // 44: limpet.v1.HistoryCopyAnswer.skipped:type_name -> limpet.v1.HistoryPosition
+	35, // 45: limpet.v1.HistoryCopyAnswer.next:type_name -> limpet.v1.HistoryPosition
+	46, // [46:46] is the sub-list for method output_type
+	46, // [46:46] is the sub-list for method input_type
+	46, // [46:46] is the sub-list for extension type_name
+	46, // [46:46] is the sub-list for extension extendee
+	0,  // [0:46] is the sub-list for field type_name
 }
 
 func init() { file_limpet_v1_peer_proto_init() }
@@ -3507,6 +3538,7 @@ func file_limpet_v1_peer_proto_init() {
 	if File_limpet_v1_peer_proto != nil {
 		return
 	}
+	file_limpet_v1_admin_proto_init()
 	file_limpet_v1_member_proto_init()
 	file_limpet_v1_peer_proto_msgTypes[1].OneofWrappers = []any{
 		(*PeerFrame_Hello)(nil),

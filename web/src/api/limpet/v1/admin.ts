@@ -171,6 +171,26 @@ export interface NodeInfo {
   healthy: boolean;
   /** Health of the node in words: why it is not healthy, or when it can vote. Empty if the cluster has no leader. */
   health: string;
+  /** State of the node's files. Releases up to 0.2.0 leave it unset. */
+  storage?: NodeStorage | undefined;
+}
+
+/** NodeStorage describes the files in which a node keeps the state of stored classes. */
+export interface NodeStorage {
+  /** Size of the files with the current values, in bytes. */
+  diskBytes: string;
+  /** Bytes of stored state that the node has received in the running transfer or restore. */
+  receivedBytes: string;
+  /** Bytes of stored state in the running transfer or restore; 0 if there is none. */
+  expectedBytes: string;
+  /** State that was deleted before this time is no longer in the node's files; 0 if unknown. */
+  erasedUntilMs: string;
+  /** True if erased_until_ms is longer ago than the setting erase-within allows. */
+  isErasureOverdue: boolean;
+  /** True if a read or the daily check has found values that don't match their checksums. */
+  hasWrongValues: boolean;
+  /** Directories with files that the node has set aside. They can contain deleted state. */
+  setAside: string[];
 }
 
 export interface RemoveNodeRequest {

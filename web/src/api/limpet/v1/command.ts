@@ -540,6 +540,14 @@ export interface Settings {
   maxLiveRuns: string;
   /** Maximum size of the payloads of all runs, in bytes. If it is reached, new runs are refused. */
   maxLiveBytes: string;
+  /** Maximum size of all stored keys, in bytes; 0 to choose it by smallest_disk. This field and the next ones need level 9. */
+  maxStoredBytes: string;
+  /** Time within which deleted state leaves the files of a running node. */
+  eraseWithin: string;
+  /** Size of the smallest disk of all nodes, in bytes. The leader sets it. */
+  smallestDisk: string;
+  /** Whether the disk of a node is nearly full, so that stored keys must not grow. The leader sets it. */
+  isDiskNearlyFull: boolean;
 }
 
 /**
