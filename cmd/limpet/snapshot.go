@@ -19,7 +19,6 @@ import (
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/clusterapi"
 	"github.com/limpet-dev/limpet/internal/devcluster"
-	"github.com/limpet-dev/limpet/internal/files"
 )
 
 const bucketHelp = `
@@ -57,32 +56,19 @@ func (c *client) saveSnapshot(ctx context.Context, path string, force bool) erro
 	if err := c.checkOutput(); err != nil {
 		return err
 	}
-	create, done, err := newBackupWriter(path)
+	create, err := newBackupWriter(path)
 	if err != nil {
 		return err
 	}
-	defer done()
 	if !force {
 		if err := checkNewBackup(ctx, path); err != nil {
 			return err
 		}
 	}
-	// A large backup takes long, so the timeout applies to each piece, not to the whole call.
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	silent := func() { cancel(fmt.Errorf("received no data for %s", c.timeout)) }
-	quiet := time.AfterFunc(c.timeout, silent)
-	defer quiet.Stop()
 	err = c.do(ctx, 0, func(ctx context.Context, a limpetv1.AdminClient) error {
-		info, err := create(ctx, func(w io.Writer) (clusterapi.Snapshot, error) {
-			quiet.Reset(c.timeout)
-			defer quiet.Stop() // the timeout applies only to the transfer from the node
-			stream, err := a.SaveSnapshot(ctx, &limpetv1.SaveSnapshotRequest{})
-			if err != nil {
-				return clusterapi.Snapshot{}, err
-			}
-			return receiveSnapshot(stream.Recv, w, func() { quiet.Reset(c.timeout) })
-		})
+		info, err := create(ctx, func(w io.Writer) (clusterapi.Snapshot, error) { return c.receiveSnapshot(ctx, a, w, cancel) })
 		if err != nil {
 			return err
 		}
@@ -99,7 +85,7 @@ func checkNewBackup(ctx context.Context, at string) error {
 	_, err := os.Lstat(at)
 	exists := err == nil
 	if strings.HasPrefix(at, bucket.Scheme) {
-		b, name, err := openBucket(at, "")
+		b, name, err := openBucket(at)
 		if err != nil {
 			return err
 		}
@@ -115,50 +101,51 @@ func checkNewBackup(ctx context.Context, at string) error {
 	return &exitError{code: exitConflict, err: fmt.Errorf("FILE is %q: the file already exists; choose another name, or replace it with --force", bucket.Redact(at))}
 }
 
-// newBackupWriter returns a function that writes a backup to a file or a bucket, and a function that removes its
-// temporary files.
-func newBackupWriter(location string) (create func(context.Context, func(io.Writer) (clusterapi.Snapshot, error)) (clusterapi.Snapshot, error), done func(), err error) {
-	done = func() {}
+// newBackupWriter returns a function that writes a backup to a file or a bucket.
+func newBackupWriter(location string) (create func(context.Context, func(io.Writer) (clusterapi.Snapshot, error)) (clusterapi.Snapshot, error), err error) {
 	bad := func(format string, args ...any) error {
 		return &exitError{code: exitUsage, err: fmt.Errorf("FILE is %q: "+format, append([]any{bucket.Redact(location)}, args...)...)}
 	}
 	if strings.HasPrefix(location, bucket.Scheme) {
-		dir, err := os.MkdirTemp(files.TempDir(), "limpet-")
-		if err != nil {
-			return nil, done, fmt.Errorf("create a temporary directory for the backup: %w", err)
-		}
-		done = func() { _ = os.RemoveAll(dir) }
-		b, name, err := openBucket(location, filepath.Join(dir, "outgoing"))
+		b, name, err := openBucket(location)
 		if err == nil && name == "" {
 			err = bad("must be the name of a backup, without a / at the end")
 		}
 		return func(ctx context.Context, fill func(io.Writer) (clusterapi.Snapshot, error)) (clusterapi.Snapshot, error) {
 			return b.Create(ctx, name, fill)
-		}, done, err
+		}, err
 	}
 	if dir, err := os.Stat(filepath.Dir(location)); err != nil || !dir.IsDir() {
-		return nil, done, bad("the directory %q does not exist", filepath.Dir(location))
+		return nil, bad("the directory %q does not exist", filepath.Dir(location))
 	}
 	if f, err := os.Stat(location); err == nil && !f.Mode().IsRegular() {
-		return nil, done, bad("not a regular file")
+		return nil, bad("not a regular file")
 	}
 	return func(_ context.Context, fill func(io.Writer) (clusterapi.Snapshot, error)) (clusterapi.Snapshot, error) {
 		return backup.Create(location, fill)
-	}, done, nil
+	}, nil
 }
 
-// receiveSnapshot writes the pieces of a snapshot to w until the snapshot is complete. After each piece, it calls the
-// given callback.
-func receiveSnapshot(next func() (*limpetv1.SaveSnapshotResponse, error), w io.Writer, onPiece func()) (clusterapi.Snapshot, error) {
+// receiveSnapshot writes the content of a new backup to w. A large backup takes long, so the timeout applies to the wait
+// for each piece, and not to w, which may be uploading a part. After the timeout, receiveSnapshot calls cancel, which
+// must end ctx.
+func (c *client) receiveSnapshot(ctx context.Context, a limpetv1.AdminClient, w io.Writer, cancel context.CancelCauseFunc) (clusterapi.Snapshot, error) {
+	silence := time.AfterFunc(c.timeout, func() { cancel(fmt.Errorf("received no data for %s", c.timeout)) })
+	defer silence.Stop()
+	stream, err := a.SaveSnapshot(ctx, &limpetv1.SaveSnapshotRequest{})
+	if err != nil {
+		return clusterapi.Snapshot{}, err
+	}
 	for {
-		m, err := next()
+		silence.Reset(c.timeout)
+		m, err := stream.Recv()
+		silence.Stop()
 		if errors.Is(err, io.EOF) {
 			return clusterapi.Snapshot{}, errors.New("the node stopped before the backup was complete; try again")
 		}
 		if err != nil {
 			return clusterapi.Snapshot{}, err
 		}
-		onPiece()
 		if _, err := w.Write(m.GetPiece()); err != nil {
 			return clusterapi.Snapshot{}, fmt.Errorf("write the backup file: %w", err)
 		}
@@ -327,10 +314,9 @@ func uploadSnapshot(ctx context.Context, a limpetv1.AdminClient, f *backup.File)
 }
 
 // openBucket opens the bucket at location, which is an argument of the command line. It also returns the name of the
-// backup in location, or "" for the newest backup. The parameter staging is the directory for the temporary file of a
-// new backup. It can be "" if the caller only reads.
-func openBucket(location, staging string) (*bucket.Bucket, string, error) {
-	b, err := bucket.Open(bucket.Config{Location: location, StagingDir: staging, Getenv: os.Getenv})
+// backup in location, or "" for the newest backup.
+func openBucket(location string) (*bucket.Bucket, string, error) {
+	b, err := bucket.Open(bucket.Config{Location: location, Getenv: os.Getenv})
 	if err != nil {
 		return nil, "", &exitError{code: exitUsage, err: errors.New("FILE is \"" + bucket.Redact(location) + "\": " + err.Error())}
 	}
@@ -348,7 +334,7 @@ func openBackup(ctx context.Context, at string) (*backup.File, error) {
 		}
 		return f, nil
 	}
-	b, name, err := openBucket(at, "")
+	b, name, err := openBucket(at)
 	if err != nil {
 		return nil, err
 	}

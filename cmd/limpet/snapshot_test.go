@@ -2,18 +2,19 @@ package main
 
 import (
 	"bytes"
+	"context"
 	"encoding/json"
 	"errors"
 	"io"
-	"iter"
 	"maps"
 	"os"
 	"path/filepath"
-	"slices"
 	"strconv"
 	"strings"
 	"testing"
 	"time"
+
+	"google.golang.org/grpc"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/cluster/backup"
@@ -95,21 +96,58 @@ func TestInspectBackupWithoutNode(t *testing.T) {
 	}
 }
 
+// backupSource is a node that sends the pieces of a backup, each after a pause.
+type backupSource struct {
+	limpetv1.AdminClient
+	grpc.ClientStream
+
+	pieces []*limpetv1.SaveSnapshotResponse
+	pause  time.Duration
+}
+
+func (b *backupSource) SaveSnapshot(context.Context, *limpetv1.SaveSnapshotRequest, ...grpc.CallOption) (grpc.ServerStreamingClient[limpetv1.SaveSnapshotResponse], error) {
+	return b, nil
+}
+
+func (b *backupSource) Recv() (*limpetv1.SaveSnapshotResponse, error) {
+	if len(b.pieces) == 0 {
+		return nil, io.EOF
+	}
+	time.Sleep(b.pause)
+	piece := b.pieces[0]
+	b.pieces = b.pieces[1:]
+	return piece, nil
+}
+
+// slowBucket needs a minute for each write.
+type slowBucket struct{}
+
+func (slowBucket) Write(p []byte) (int, error) {
+	time.Sleep(time.Minute)
+	return len(p), nil
+}
+
+func TestTimeoutOfSaveCountsOnlySilenceOfTheNode(t *testing.T) {
+	for pause, wantTimeout := range map[time.Duration]bool{9 * time.Second: false, 11 * time.Second: true} {
+		testkit.Within(t, 4*time.Minute, func(t *testing.T) {
+			ctx, cancel := context.WithCancelCause(t.Context())
+			defer cancel(nil)
+			node := &backupSource{pieces: []*limpetv1.SaveSnapshotResponse{{}, {}, {Info: &limpetv1.SnapshotInfo{}}}, pause: pause}
+			_, err := (&client{timeout: 10 * time.Second}).receiveSnapshot(ctx, node, slowBucket{}, cancel)
+			if err != nil || (ctx.Err() != nil) != wantTimeout {
+				t.Errorf("pauses of %v: got %v and the timeout %v", pause, err, context.Cause(ctx))
+			}
+		})
+	}
+}
+
 func TestBackupIsCompleteAfterLastPiece(t *testing.T) {
 	sum := bytes.Repeat([]byte{7}, 32)
 	last := &limpetv1.SaveSnapshotResponse{Piece: []byte("c"), Info: &limpetv1.SnapshotInfo{Level: 2, ClusterId: "c-1", Seq: 3, TakenMs: 4000, Bytes: 5, Sha256: sum}}
 	all := []*limpetv1.SaveSnapshotResponse{{Piece: []byte("a")}, {Piece: []byte("b")}, last}
 	for whole, pieces := range map[bool][]*limpetv1.SaveSnapshotResponse{true: all, false: all[:2]} {
 		var file bytes.Buffer
-		came, next := 0, slices.Values(pieces)
-		more, stop := iter.Pull(next)
-		got, err := receiveSnapshot(func() (*limpetv1.SaveSnapshotResponse, error) {
-			if m, ok := more(); ok {
-				return m, nil
-			}
-			return nil, io.EOF
-		}, &file, func() { came++ })
-		stop()
+		got, err := (&client{timeout: time.Hour}).receiveSnapshot(t.Context(), &backupSource{pieces: pieces}, &file, func(error) {})
 		if !whole {
 			if err == nil || errors.Is(err, io.EOF) {
 				t.Errorf("without the last piece: %v", err)
@@ -117,8 +155,8 @@ func TestBackupIsCompleteAfterLastPiece(t *testing.T) {
 			continue
 		}
 		want := clusterapi.Snapshot{Level: 2, ClusterID: "c-1", Seq: 3, Taken: time.UnixMilli(4000), Bytes: 5, Sum: [32]byte(sum)}
-		if err != nil || got != want || file.String() != "abc" || came != len(all) {
-			t.Errorf("after %d pieces, the file contains %q with the header %+v, %v; want %+v", came, file.String(), got, err, want)
+		if err != nil || got != want || file.String() != "abc" {
+			t.Errorf("the file contains %q with the header %+v, %v; want %+v", file.String(), got, err, want)
 		}
 		facts := map[string]any{"file": "f", "cluster_id": "c-1", "level": 2, "seq": uint64(3), "taken": "1970-01-01T00:00:04Z", "bytes": int64(5), "sha256": strings.Repeat("07", 32)}
 		if said := snapshotFacts("f", got); !maps.Equal(said, facts) {

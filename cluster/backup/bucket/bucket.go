@@ -4,24 +4,21 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"os"
 	"path"
-	"path/filepath"
 	"strings"
 	"time"
 
 	"github.com/minio/minio-go/v7"
 
 	"github.com/limpet-dev/limpet/cluster/backup"
-	"github.com/limpet-dev/limpet/internal/clusterapi"
 )
 
 // Bucket is a [backup.Store] in a bucket of an object store. All its objects have a common prefix, the path.
 type Bucket struct {
 	client     *minio.Client
 	name, path string
-	stagingDir string
+	partSizes  partSizes
 }
 
 // String implements [backup.Store].
@@ -57,21 +54,6 @@ func (b *Bucket) Names(ctx context.Context, prefix string) (names []string, err 
 		names = append(names, strings.TrimPrefix(o.Key, b.path))
 	}
 	return names, nil
-}
-
-// Create implements [backup.Store]. The header of a backup contains its length and checksum, which are known only at
-// the end. So Create writes the backup to a temporary file first, and uploads that.
-func (b *Bucket) Create(ctx context.Context, name string, fill func(io.Writer) (clusterapi.Snapshot, error)) (info clusterapi.Snapshot, err error) {
-	if err = errors.Join(os.RemoveAll(b.stagingDir), os.MkdirAll(b.stagingDir, 0o700)); err != nil { // a killed process may have left the directory
-		return info, fmt.Errorf("prepare a temporary directory for the backup: %w", err)
-	}
-	defer func() { err = errors.Join(err, os.RemoveAll(b.stagingDir)) }()
-	file := filepath.Join(b.stagingDir, "backup")
-	if info, err = backup.Create(file, fill); err != nil {
-		return info, err
-	}
-	_, err = b.client.FPutObject(ctx, b.name, b.path+name, file, minio.PutObjectOptions{ContentType: "application/octet-stream", SendContentMd5: true})
-	return info, b.explainError("upload the backup", err)
 }
 
 // Remove implements [backup.Store].

@@ -43,7 +43,7 @@ func newTestBucket(t *testing.T) *testBucket {
 		t.Fatal(err)
 	}
 	b.config = bucket.Config{
-		Location: "s3://backups/of/limpet?endpoint=" + b.URL, CredentialsFile: credentials, StagingDir: filepath.Join(dir, "staging"),
+		Location: "s3://backups/of/limpet?endpoint=" + b.URL, CredentialsFile: credentials,
 		Getenv: func(name string) string { return map[string]string{"AWS_CA_BUNDLE": authority}[name] },
 	}
 	m := fsm.NewMachine()
@@ -90,9 +90,6 @@ func TestBackupCanBeUploadedAndDownloaded(t *testing.T) {
 	}
 	if got := b.Names(); !slices.Equal(got, []string{"backups/of/limpet/mine"}) {
 		t.Errorf("got objects %q, want only the one that is no backup", got)
-	}
-	if _, err := os.Stat(b.config.StagingDir); !os.IsNotExist(err) {
-		t.Errorf("the temporary file was not deleted: %v", err)
 	}
 	b.config.Location = strings.Replace(b.config.Location, "limpet?", "limpet/mine?", 1)
 	one, err := bucket.Open(b.config)
@@ -197,7 +194,7 @@ func TestLocationErrorsHideSecrets(t *testing.T) {
 func TestCleanRemovesOnlyOldUploadsOfTheCluster(t *testing.T) {
 	b, hour := newTestBucket(t), time.Now().Add(-time.Hour)
 	stay := []string{"backups/of/limpet/a-2", "backups/of/limpet/b-1", "backups/of/other/a-1"}
-	for _, name := range stay {
+	for _, name := range stay[1:] {
 		b.AddIncompleteUpload(name, hour)
 	}
 	b.AddIncompleteUpload(stay[0], hour.Add(time.Minute))

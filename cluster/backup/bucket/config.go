@@ -33,8 +33,6 @@ type Config struct {
 	// CredentialsFile is the name of a file with the format of ~/.aws/credentials. If it is empty, the credentials come
 	// from AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, from ~/.aws/credentials, or from the role of the machine.
 	CredentialsFile string
-	// StagingDir is a directory for the temporary file of a backup. It is created for each backup, and deleted afterwards.
-	StagingDir string
 	// Getenv returns the value of an environment variable.
 	Getenv func(name string) string
 }
@@ -128,7 +126,7 @@ func Open(c Config) (*Bucket, error) {
 	if err != nil {
 		return nil, fmt.Errorf("connect to the bucket: %w", err)
 	}
-	return &Bucket{client: client, name: p.bucket, path: p.path, stagingDir: c.StagingDir}, nil
+	return &Bucket{client: client, name: p.bucket, path: p.path, partSizes: defaultPartSizes()}, nil
 }
 
 // transport returns an HTTP transport. It trusts the certificate authorities of the system, or those in the file that

@@ -32,17 +32,22 @@ type Server struct {
 	// Region is the only valid region in signatures, except for requests for the region itself. If it is empty, the
 	// store has no regions and refuses such requests.
 	Region string
+	// Refuses reports whether the store denies a request. It may be nil.
+	Refuses func(*http.Request) bool
 
 	server  *httptest.Server
 	mu      sync.Mutex
 	objects map[string][]byte
-	uploads map[string]time.Time
 	changed chan struct{}
+
+	uploads     map[string]*upload // by ID
+	uploadCount int
+	partSizes   []int
 }
 
 // Start starts a server. The caller must call Close.
 func Start(key, secret string) *Server {
-	s := &Server{Key: key, Secret: secret, objects: map[string][]byte{}, uploads: map[string]time.Time{}, changed: make(chan struct{}, 1)}
+	s := &Server{Key: key, Secret: secret, objects: map[string][]byte{}, uploads: map[string]*upload{}, changed: make(chan struct{}, 1)}
 	s.server = httptest.NewTLSServer(s)
 	s.URL = s.server.URL
 	s.Authority = pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: s.server.Certificate().Raw})
@@ -57,24 +62,14 @@ func (s *Server) Put(name string, content []byte) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.objects[name] = content
+	s.notify()
+}
+
+func (s *Server) notify() {
 	select {
 	case s.changed <- struct{}{}:
 	default:
 	}
-}
-
-// AddIncompleteUpload begins a multipart upload of an object, and never completes it.
-func (s *Server) AddIncompleteUpload(name string, began time.Time) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.uploads[name] = began
-}
-
-// IncompleteUploads returns the names of incomplete uploads.
-func (s *Server) IncompleteUploads() []string {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return slices.Sorted(maps.Keys(s.uploads))
 }
 
 // Names returns the names of all objects.
@@ -99,6 +94,10 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 	name := strings.TrimPrefix(r.URL.Path, "/")
 	switch query := r.URL.Query(); {
+	case s.Refuses != nil && s.Refuses(r):
+		writeError(w, http.StatusForbidden, "AccessDenied", "the request is not allowed")
+	case r.Method == http.MethodPut && r.Header.Get("Content-Md5") != base64.StdEncoding.EncodeToString(checksum(body)):
+		writeError(w, http.StatusBadRequest, "BadDigest", "the checksum is wrong, or there is none")
 	case query.Has("location") && s.Region == "":
 		writeError(w, http.StatusNotImplemented, "NotImplemented", "there are no regions")
 	case query.Has("location"):
@@ -106,27 +105,20 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 			XMLName xml.Name `xml:"LocationConstraint"`
 			Region  string   `xml:",chardata"`
 		}{Region: s.Region})
+	case query.Has("uploads") && r.Method == http.MethodPost:
+		writeXML(w, struct {
+			XMLName  xml.Name `xml:"InitiateMultipartUploadResult"`
+			UploadId string
+		}{UploadId: s.AddIncompleteUpload(name, time.Now())})
 	case query.Has("uploads"):
 		s.listUploads(w, strings.TrimSuffix(name, "/")+"/", query.Get("prefix"))
-	case query.Has("uploadId") && r.Method == http.MethodGet:
-		writeXML(w, struct {
-			XMLName xml.Name `xml:"ListPartsResult"`
-		}{})
 	case query.Has("uploadId"):
-		s.mu.Lock()
-		delete(s.uploads, name)
-		s.mu.Unlock()
-		w.WriteHeader(http.StatusNoContent)
+		s.serveUpload(w, r, body)
 	case query.Has("list-type"):
 		s.list(w, strings.TrimSuffix(name, "/")+"/", query.Get("prefix"))
 	case r.Method == http.MethodPut:
-		sum := md5.Sum(body) //nolint:gosec // the protocol's checksum
-		if r.Header.Get("Content-Md5") != base64.StdEncoding.EncodeToString(sum[:]) {
-			writeError(w, http.StatusBadRequest, "BadDigest", "the checksum is wrong, or there is none")
-			return
-		}
 		s.Put(name, body)
-		w.Header().Set("ETag", `"`+hex.EncodeToString(sum[:])+`"`)
+		w.Header().Set("ETag", `"`+etag(body)+`"`)
 	case r.Method == http.MethodDelete:
 		s.remove(name)
 		w.WriteHeader(http.StatusNoContent)
@@ -135,14 +127,18 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
+func checksum(content []byte) []byte {
+	sum := md5.Sum(content) //nolint:gosec // the protocol's checksum
+	return sum[:]
+}
+
+func etag(content []byte) string { return hex.EncodeToString(checksum(content)) }
+
 func (s *Server) remove(name string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	delete(s.objects, name)
-	select {
-	case s.changed <- struct{}{}:
-	default:
-	}
+	s.notify()
 }
 
 func (s *Server) get(w http.ResponseWriter, r *http.Request, name string) {
@@ -174,25 +170,6 @@ func (s *Server) list(w http.ResponseWriter, bucket, prefix string) {
 		}
 	}
 	s.mu.Unlock()
-	writeXML(w, out)
-}
-
-func (s *Server) listUploads(w http.ResponseWriter, bucket, prefix string) {
-	type upload struct {
-		Key, UploadId string
-		Initiated     time.Time
-	}
-	var out struct {
-		XMLName xml.Name `xml:"ListMultipartUploadsResult"`
-		Upload  []upload
-	}
-	for _, name := range s.IncompleteUploads() {
-		if key, ours := strings.CutPrefix(name, bucket); ours && strings.HasPrefix(key, prefix) {
-			s.mu.Lock()
-			out.Upload = append(out.Upload, upload{key, "1", s.uploads[name].UTC()})
-			s.mu.Unlock()
-		}
-	}
 	writeXML(w, out)
 }
 

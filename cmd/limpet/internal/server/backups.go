@@ -16,9 +16,7 @@ func (s *Settings) backupStore() (backup.Store, error) {
 	if !strings.HasPrefix(s.BackupDir, bucket.Scheme) {
 		return backup.Directory(s.BackupDir), nil
 	}
-	b, err := bucket.Open(bucket.Config{
-		Location: s.BackupDir, CredentialsFile: s.BackupSecrets, StagingDir: filepath.Join(s.DataDir, "outgoing-backup"), Getenv: os.Getenv,
-	})
+	b, err := bucket.Open(bucket.Config{Location: s.BackupDir, CredentialsFile: s.BackupSecrets, Getenv: os.Getenv})
 	if err != nil {
 		return nil, s.invalidSetting("backup-dir", bucket.Redact(s.BackupDir), err.Error())
 	}
@@ -36,6 +34,8 @@ func (s *Settings) checkBackups() error {
 // runBackups writes automatic backups while this node is the leader. It returns when ctx is done, or at once if no
 // backup directory is set.
 func (p *program) runBackups(ctx context.Context) {
+	// Releases up to 0.2.0 copied each backup there on its way to S3. A killed node has left the copy, with its secrets.
+	_ = os.RemoveAll(filepath.Join(p.settings.DataDir, "outgoing-backup"))
 	if p.settings.BackupDir == "" {
 		return
 	}
