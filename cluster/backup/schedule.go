@@ -42,8 +42,8 @@ const (
 	// maxClockSkew is how far the clock of another node may be ahead. Backups with a later time are ignored when the
 	// next backup is planned.
 	maxClockSkew = time.Minute
-	// maxBackupTime is the time after which an incomplete backup is removed.
-	maxBackupTime = time.Hour
+	// maxBackupPause is the time without new data after which an incomplete backup is removed.
+	maxBackupPause = time.Hour
 )
 
 // Run writes backups until ctx ends.
@@ -77,7 +77,7 @@ func (s *Schedule) backUpIfDue(ctx context.Context) error {
 	if !s.Leads() {
 		return nil
 	}
-	if err := s.To.Clean(ctx, prefix, maxBackupTime); err != nil {
+	if err := s.To.Clean(ctx, prefix, maxBackupPause); err != nil {
 		s.Log.Warn("failed to remove incomplete backups", "error", err)
 	}
 	now := time.Now().UTC().Truncate(time.Second)

@@ -23,9 +23,9 @@ type Store interface {
 	Create(ctx context.Context, name string, fill func(io.Writer) (clusterapi.Snapshot, error)) (clusterapi.Snapshot, error)
 	// Remove removes a backup.
 	Remove(ctx context.Context, name string) error
-	// Clean removes incomplete backups whose names begin with prefix. It keeps those that were begun less than age ago,
-	// because another node may still be writing them.
-	Clean(ctx context.Context, prefix string, age time.Duration) error
+	// Clean removes incomplete backups whose names begin with prefix. It keeps a backup that has grown within the time
+	// idle, however old it is, because another node may still be writing it.
+	Clean(ctx context.Context, prefix string, idle time.Duration) error
 	// String returns the location of the store, without credentials.
 	String() string
 }
@@ -64,10 +64,10 @@ func (d Directory) Remove(_ context.Context, name string) error {
 }
 
 // Clean implements [Store].
-func (d Directory) Clean(_ context.Context, prefix string, age time.Duration) (err error) {
+func (d Directory) Clean(_ context.Context, prefix string, idle time.Duration) (err error) {
 	parts, _ := filepath.Glob(filepath.Join(string(d), "."+prefix+"*"+Suffix+".*"+files.TemporarySuffix)) // the only possible error is an invalid pattern in d; then nothing is removed
 	for _, path := range parts {
-		if f, gone := os.Stat(path); gone == nil && time.Since(f.ModTime()) >= age {
+		if f, gone := os.Stat(path); gone == nil && time.Since(f.ModTime()) >= idle {
 			err = errors.Join(err, os.Remove(path))
 		}
 	}

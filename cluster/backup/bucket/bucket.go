@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"path"
+	"slices"
 	"strings"
 	"time"
 
@@ -62,18 +63,40 @@ func (b *Bucket) Remove(ctx context.Context, name string) error {
 }
 
 // Clean implements [backup.Store]. It removes incomplete multipart uploads, because large backups are sent in parts.
-func (b *Bucket) Clean(ctx context.Context, prefix string, age time.Duration) (err error) {
+func (b *Bucket) Clean(ctx context.Context, prefix string, idle time.Duration) (err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	for part := range b.client.ListIncompleteUploads(ctx, b.name, b.path+prefix, true) {
-		if part.Err != nil {
-			return b.explainError("list incomplete uploads", part.Err)
+	for u := range b.client.ListIncompleteUploads(ctx, b.name, b.path+prefix, true) {
+		if u.Err != nil {
+			return b.explainError("list incomplete uploads", u.Err)
 		}
-		if time.Since(part.Initiated) >= age {
-			err = errors.Join(err, b.explainError("remove an incomplete upload", b.client.RemoveIncompleteUpload(ctx, b.name, part.Key)))
+		isActive, failed := b.hasGrownSince(ctx, u, time.Now().Add(-idle))
+		if failed == nil && !isActive {
+			failed = b.abort(ctx, u.Key, u.UploadID)
 		}
+		err = errors.Join(err, failed)
 	}
 	return err
+}
+
+// hasGrownSince reports whether an upload has begun or has received a part after the given time.
+func (b *Bucket) hasGrownSince(ctx context.Context, u minio.ObjectMultipartInfo, since time.Time) (bool, error) {
+	if u.Initiated.After(since) {
+		return true, nil
+	}
+	for after := 0; ; {
+		page, err := b.core().ListObjectParts(ctx, b.name, u.Key, u.UploadID, after, 0)
+		if err != nil {
+			return false, b.explainError("list the parts of an incomplete upload", err)
+		}
+		if slices.ContainsFunc(page.ObjectParts, func(p minio.ObjectPart) bool { return p.LastModified.After(since) }) {
+			return true, nil
+		}
+		if !page.IsTruncated || page.NextPartNumberMarker <= after {
+			return false, nil
+		}
+		after = page.NextPartNumberMarker
+	}
 }
 
 // Fetch downloads a backup to a temporary file and verifies it. If name is empty, it downloads the newest automatic

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"io"
+	"net/http"
 	"os"
 	"path/filepath"
 	"slices"
@@ -189,20 +190,31 @@ func TestLocationErrorsHideSecrets(t *testing.T) {
 	}
 }
 
-// Incomplete uploads cost money until they are removed. Recent ones may belong to a backup that another node is still
-// sending.
+// Incomplete uploads cost money until they are removed. An upload that is new or still grows may belong to a backup that
+// another node is sending.
 func TestCleanRemovesOnlyOldUploadsOfTheCluster(t *testing.T) {
 	b, hour := newTestBucket(t), time.Now().Add(-time.Hour)
-	stay := []string{"backups/of/limpet/a-2", "backups/of/limpet/b-1", "backups/of/other/a-1"}
-	for _, name := range stay[1:] {
-		b.AddIncompleteUpload(name, hour)
-	}
-	b.AddIncompleteUpload(stay[0], hour.Add(time.Minute))
+	stay := []string{"backups/of/limpet/a-2", "backups/of/limpet/a-3", "backups/of/limpet/b-1", "backups/of/other/a-1"}
+	day, recently := hour.Add(-23*time.Hour), hour.Add(10*time.Minute)
+	b.AddIncompleteUpload(stay[0], recently)
+	b.AddIncompleteUpload(stay[1], day, day, hour, recently)
+	b.AddIncompleteUpload(stay[1], day, day, hour) // an earlier attempt with the same name
+	b.AddIncompleteUpload(stay[2], hour)
+	b.AddIncompleteUpload(stay[3], hour)
 	b.AddIncompleteUpload("backups/of/limpet/a-1", hour)
 	if err := b.open(t).Clean(t.Context(), "a-", time.Hour); err != nil {
 		t.Fatal(err)
 	}
 	if got := b.IncompleteUploads(); !slices.Equal(got, stay) {
 		t.Errorf("got remaining uploads %q, want %q", got, stay)
+	}
+}
+
+func TestCleanKeepsUploadWithUnknownProgress(t *testing.T) {
+	b := newTestBucket(t)
+	b.AddIncompleteUpload("backups/of/limpet/a-1", time.Now().Add(-2*time.Hour))
+	b.Refuses = func(r *http.Request) bool { return r.URL.Query().Has("part-number-marker") }
+	if err := b.open(t).Clean(t.Context(), "a-", time.Hour); err == nil || len(b.IncompleteUploads()) != 1 {
+		t.Errorf("got error %v and remaining uploads %q", err, b.IncompleteUploads())
 	}
 }
