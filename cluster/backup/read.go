@@ -25,6 +25,9 @@ const (
 // File is an open backup. Its header has been read, but not its content.
 type File struct {
 	clusterapi.Snapshot
+	// OnRead is called while Verify and State read the content, with the number of bytes so far. Each pass over the content
+	// counts from 0. It may be nil.
+	OnRead func(bytes int64)
 
 	file *os.File
 }
@@ -118,12 +121,14 @@ func (b *File) Verify() error {
 	return nil
 }
 
-func (b *File) content() io.Reader { return io.NewSectionReader(b.file, headerSize, b.Bytes) }
+func (b *File) content() *countingReader {
+	return &countingReader{reader: io.NewSectionReader(b.file, headerSize, b.Bytes), onRead: b.OnRead}
+}
 
 // State reads the state from the backup. It increases the time and the sequence number of the state to at least after
 // and seq, see [state.ReadSnapshotAfter]. If the state can't be decoded, the error contains the position in the file.
 func (b *File) State(after state.Stamp, seq state.Seq) (*state.State, error) {
-	in := &countingReader{reader: b.content()}
+	in := b.content()
 	s, err := state.ReadSnapshotAfter(compress.ReadSnapshot(in), after, seq)
 	if errors.Is(err, state.ErrNewer) {
 		return nil, err
@@ -146,11 +151,15 @@ func (b *File) State(after state.Stamp, seq state.Seq) (*state.State, error) {
 type countingReader struct {
 	reader io.Reader
 	bytes  int64
+	onRead func(bytes int64) // may be nil
 }
 
 // Read implements io.Reader.
 func (c *countingReader) Read(p []byte) (int, error) {
 	n, err := c.reader.Read(p)
 	c.bytes += int64(n)
+	if c.onRead != nil {
+		c.onRead(c.bytes)
+	}
 	return n, err
 }
