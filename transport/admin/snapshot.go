@@ -1,7 +1,6 @@
 package admin
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -54,7 +53,9 @@ func (s *Service) SaveSnapshot(_ *limpetv1.SaveSnapshotRequest, stream grpc.Serv
 		return err
 	}
 	out := &messageWriter{
-		send:  func(piece []byte) error { return stream.Send(&limpetv1.SaveSnapshotResponse{Piece: piece}) },
+		send: func(piece []byte) error { // the client reads nothing while it uploads a part to S3
+			return cpubudget.Wait(ctx, func() error { return stream.Send(&limpetv1.SaveSnapshotResponse{Piece: piece}) })
+		},
 		yield: func() error { return cpubudget.Yield(ctx) },
 	}
 	info, err := s.cfg.Snapshots.SaveSnapshot(ctx, out)
@@ -84,16 +85,10 @@ func (s *Service) UploadSnapshot(stream grpc.ClientStreamingServer[limpetv1.Uplo
 	if s.cfg.Snapshots == nil {
 		return errNoSnapshots()
 	}
-	// From here on, the upload waits for the network and the disk, so it gives back its permit for expensive work.
-	// It needs a permit again for the checksum, when all data has arrived.
+	// The upload mostly waits for the network and the disk. Even its checksum takes no permit for expensive work: that
+	// would leave a debt of minutes, and the node would refuse the restore.
 	cpubudget.Release(stream.Context())
-	in := &uploadReader{next: func() (*limpetv1.UploadSnapshotRequest, error) {
-		m, err := stream.Recv()
-		if errors.Is(err, io.EOF) {
-			return nil, cmp.Or(cpubudget.Acquire(stream.Context()), err)
-		}
-		return m, err
-	}}
+	in := &uploadReader{next: stream.Recv}
 	info, err := s.cfg.Snapshots.ReceiveSnapshot(in)
 	switch {
 	case in.err != nil:
@@ -141,6 +136,8 @@ func (s *Service) RestoreSnapshot(ctx context.Context, r *limpetv1.RestoreSnapsh
 	if copy(restore.Sum[:], r.GetSha256()) != len(restore.Sum) || len(r.GetSha256()) != len(restore.Sum) {
 		return nil, input.Invalid("sha256", fmt.Sprintf("%x", r.GetSha256()), "must have 32 bytes", "use the checksum from the answer to the upload")
 	}
+	// A restore can take hours. Meanwhile, the client needs a permit to ask for the progress.
+	cpubudget.Release(ctx)
 	if err := s.cfg.Snapshots.RestoreSnapshot(ctx, restore); err != nil { // this also adds the action to the audit log of the restored state
 		if errors.Is(err, clusterapi.ErrUnavailable) {
 			return nil, apierror.Unavailable("restore the backup: %v", err)

@@ -128,41 +128,52 @@ func TestSaveUploadAndRestoreSnapshot(t *testing.T) {
 	})
 }
 
-// busySnapshots takes the only permit for expensive work before it receives a backup. This fails if the upload still
-// holds the permit.
-type busySnapshots struct {
-	fakeSnapshots
-	budget *cpubudget.Budget
-}
+// slowSnapshots needs ten minutes to verify a backup, and to restore it.
+type slowSnapshots struct{ fakeSnapshots }
 
-func (s *busySnapshots) ReceiveSnapshot(from io.Reader) (clusterapi.Snapshot, error) {
-	ctx, end := s.budget.Begin(context.Background(), cpubudget.Caller{Tenant: "other"})
-	err := cpubudget.Acquire(ctx)
-	if end(); err != nil {
-		return clusterapi.Snapshot{}, fmt.Errorf("the upload still holds its permit: %w", err)
-	}
+func (s *slowSnapshots) ReceiveSnapshot(from io.Reader) (clusterapi.Snapshot, error) {
+	defer time.Sleep(10 * time.Minute)
 	return s.fakeSnapshots.ReceiveSnapshot(from)
 }
 
-func TestUploadReleasesItsPermit(t *testing.T) {
-	testkit.AtOnce(t, func(t *testing.T) {
-		budget := cpubudget.New(cpubudget.Config{Processors: 1, MaxWait: 1}) // calls that find no free permit are refused immediately
-		s := &busySnapshots{budget: budget}
+func (s *slowSnapshots) RestoreSnapshot(context.Context, clusterapi.Restore) error {
+	time.Sleep(10 * time.Minute)
+	return nil
+}
+
+// A call that kept the only permit for minutes would block all other expensive calls, and leave a debt because of which
+// the node refuses them for even longer.
+func TestLongTransfersOfBackupsHoldNoPermit(t *testing.T) {
+	testkit.Within(t, time.Hour, func(t *testing.T) {
+		budget := cpubudget.New(cpubudget.Config{Processors: 1})
+		s := &slowSnapshots{fakeSnapshots{content: make([]byte, 4<<20)}}
 		c := transporttest.New(t, transporttest.Config{Nodes: 1, Budget: budget, Services: func(n *transporttest.Node, to grpc.ServiceRegistrar) {
 			limpetv1.RegisterAdminServer(to, admin.New(admin.Config{Backend: n, Hub: n.Hub, Now: time.Now, Snapshots: s}))
 		}})
 		n := c.Nodes[0]
-		up, err := limpetv1.NewAdminClient(n.Dial(t, n.Token(t, auth.RoleAdmin))).UploadSnapshot(transporttest.Context(t))
+		a := limpetv1.NewAdminClient(n.Dial(t, n.Token(t, auth.RoleAdmin)))
+		down, err := a.SaveSnapshot(t.Context(), &limpetv1.SaveSnapshotRequest{})
+		time.Sleep(time.Minute) // the client uploads a part to S3
+		for err == nil {
+			_, err = down.Recv()
+		}
+		if !errors.Is(err, io.EOF) {
+			t.Fatal(err)
+		}
+		up, err := a.UploadSnapshot(t.Context())
 		if err != nil {
 			t.Fatal(err)
 		}
-		for _, piece := range []string{"ab", "cd", "e"} {
-			if err := up.Send(&limpetv1.UploadSnapshotRequest{Piece: []byte(piece)}); err != nil {
-				break // CloseAndRecv returns the reason
-			}
+		_ = up.Send(&limpetv1.UploadSnapshotRequest{Piece: []byte("abcde")}) // CloseAndRecv returns the error
+		time.Sleep(time.Minute)
+		if _, err := up.CloseAndRecv(); err != nil {
+			t.Fatal(err)
 		}
-		if _, err := up.CloseAndRecv(); err != nil || string(s.content) != "abcde" {
-			t.Errorf("the node stored %q and returned the error %v", s.content, err)
+		if _, err := a.RestoreSnapshot(t.Context(), &limpetv1.RestoreSnapshotRequest{Sha256: make([]byte, 32)}); err != nil {
+			t.Fatal(err)
+		}
+		if used := budget.Stats().Used; used > 0 {
+			t.Errorf("the calls held a permit for %v", used)
 		}
 	})
 }
