@@ -3,7 +3,6 @@ package main
 import (
 	"cmp"
 	"context"
-	"crypto/sha256"
 	"errors"
 	"fmt"
 	"io"
@@ -16,7 +15,6 @@ import (
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/cmd/limpet/internal/output"
-	"github.com/limpet-dev/limpet/internal/files"
 	"github.com/limpet-dev/limpet/internal/input"
 	"github.com/limpet-dev/limpet/internal/storedjson"
 	"github.com/limpet-dev/limpet/internal/textfile"
@@ -153,14 +151,10 @@ func (k *keyImport) open(ctx context.Context, name string) (closeFile func(), er
 		defer func() { _ = f.Close() }()
 		from = f
 	}
-	if k.file, err = os.CreateTemp(files.TempDir(), "limpet-import-"); err != nil {
-		return nil, fmt.Errorf("create a temporary file for the input: %w", err)
+	if k.file, err = createUnnamedFile(); err != nil {
+		return nil, err
 	}
-	_ = os.Remove(k.file.Name()) // so no state is left if the process is killed; Windows can't remove an open file
-	closeFile = func() {
-		_ = k.file.Close()
-		_ = os.Remove(k.file.Name())
-	}
+	closeFile = func() { closeUnnamedFile(k.file) }
 	copied := make(chan error, 1)
 	go func() {
 		_, err := io.Copy(k.file, from)
@@ -204,34 +198,47 @@ func lineError(line int, err error) error {
 
 // check returns the first error in the file.
 func (k *keyImport) check(ctx context.Context) error {
-	const hashBytes = 16
-	lines, expired := map[[hashBytes]byte]int{}, 0
+	var repeats repeatFinder
+	defer repeats.close()
+	keys, expired := 0, 0
+	var fileErr error // of the temporary file, for which the input is not to blame
 	err := k.read(ctx, func(line int, key *limpetv1.ImportedKey) error {
 		if err := class.CheckImportedKey(key); err != nil {
 			return lineError(line, err)
 		}
-		name := key.GetSpace() + "/" + key.GetKey()
-		sum := sha256.Sum256([]byte(name))
-		if earlier, ok := lines[[hashBytes]byte(sum[:])]; ok {
-			return lineError(line, input.Invalid("key", name, fmt.Sprint("occurs in line ", earlier, " too"), ""))
-		}
-		lines[[hashBytes]byte(sum[:])] = line
+		keys++
 		if at := key.GetExpiresUnixMs(); at != 0 && at <= time.Now().UnixMilli() && len(key.GetCommit().GetTimers()) == 0 {
 			expired++
 		}
-		return nil
+		fileErr = repeats.add(key.GetSpace()+"/"+key.GetKey(), line)
+		return fileErr
 	})
+	var line, earlier int
+	if fileErr == nil && ctx.Err() == nil {
+		line, earlier, fileErr = repeats.first()
+	}
+	if line > 0 { // reading has stopped at any other error, so this one comes first
+		err = k.repeatError(ctx, line, earlier)
+	}
 	switch {
-	case errors.Is(err, errInterrupted):
-		return fmt.Errorf("nothing was imported: %w", err)
+	case fileErr != nil, errors.Is(err, errInterrupted):
+		return fmt.Errorf("nothing was imported: %w", cmp.Or(fileErr, err))
 	case err != nil:
 		return &exitError{code: exitUsage, err: fmt.Errorf("nothing was imported: %w", err)}
-	case len(lines) == 0: // an export that fails at its start leaves an empty file
+	case keys == 0: // an export that fails at its start leaves an empty file
 		return &exitError{code: exitUsage, err: fmt.Errorf("nothing was imported: the input has no keys from line %d on", k.firstLine)}
 	case expired > 0:
 		k.warn(fmt.Sprintf(`%d key(s) have expired, so the cluster deletes them at once; to keep them, remove "expires"`, expired))
 	}
 	return nil
+}
+
+// repeatError returns the error for a line that repeats the key of an earlier line. It reads the key's name from the file.
+func (k *keyImport) repeatError(ctx context.Context, line, earlier int) error {
+	k.firstLine = earlier
+	return k.read(ctx, func(_ int, key *limpetv1.ImportedKey) error {
+		return lineError(line, input.Invalid("key", key.GetSpace()+"/"+key.GetKey(), fmt.Sprint("occurs in line ", earlier, " too"), ""))
+	})
 }
 
 // importProgress describes the batches that the cluster has stored, and the next one.

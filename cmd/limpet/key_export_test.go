@@ -101,6 +101,30 @@ func TestImportNamesTheLineAndTheField(t *testing.T) {
 	}
 }
 
+func TestRepeatedKeyIsFoundAmongMoreKeysThanStayInMemory(t *testing.T) {
+	t.Parallel()
+	var r repeatFinder
+	defer r.close()
+	const keys = 300_000
+	add := func(key, line int) {
+		if err := r.add(fmt.Sprint(key), line); err != nil {
+			t.Fatal(err)
+		}
+	}
+	for line := 1; line <= keys; line++ {
+		add(line, line)
+	}
+	if line, _, err := r.first(); line != 0 || err != nil || r.size < keys*keyRecordBytes/2 {
+		t.Errorf("different keys: got line %d, %v, and a file with %d bytes", line, err, r.size)
+	}
+	for i, key := range []int{7, keys, 7, 1, 200_000} {
+		add(key, keys+1+i)
+	}
+	if line, earlier, err := r.first(); line != keys+1 || earlier != 7 || err != nil {
+		t.Errorf("got lines %d and %d, %v", line, earlier, err)
+	}
+}
+
 func TestCheckWarnsAboutOldBackupOfStoredState(t *testing.T) {
 	t.Parallel()
 	now := time.Date(2030, 1, 20, 0, 0, 0, 0, time.UTC)
