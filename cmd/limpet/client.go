@@ -49,9 +49,10 @@ type client struct {
 	hasUsedLocalNode bool
 	localAddr        string // address to try for a node on this machine
 	tls              tlsfiles.Settings
-	contextStore     *contextStore // nil until the file with the contexts is read
-	watchOutput      io.Writer     // the real output while --watch collects each result in io.out; otherwise nil
-	silent           bool          // print no warnings and ask no questions, as for shell completion
+	contextStore     *contextStore    // nil until the file with the contexts is read
+	watchOutput      io.Writer        // the real output while --watch collects each result in io.out; otherwise nil
+	silent           bool             // print no warnings and ask no questions, as for shell completion
+	progress         *output.Progress // nil unless the command shows its progress
 }
 
 // hasPort reports whether addr is a host followed by a numeric port.
@@ -77,6 +78,7 @@ func (c *client) warn(text string) {
 		_ = output.Write(c.io.err, c.output, map[string]any{"warning": text})
 		return
 	}
+	c.progress.Clear()
 	_, _ = fmt.Fprintln(c.io.err, "limpet: warning: "+text)
 }
 

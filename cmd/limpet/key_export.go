@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"math"
 	"os"
 	"time"
 
@@ -44,6 +45,12 @@ If the export is interrupted, its last line is incomplete, so no import accepts 
 func (c *client) exportKeys(ctx context.Context, selection string) error {
 	req := newStatesRequest(selection)
 	req.WithValues = true
+	if _, _, isTerminal := output.TerminalSize(c.io.out); !isTerminal { // otherwise, progress would land in the middle of a key
+		f, _ := c.io.out.(*os.File)
+		info, err := f.Stat()
+		c.enableProgress(err != nil || !info.Mode().IsRegular())
+	}
+	var written int64
 	// The end of each line is written only with the next line. So the output is invalid JSON until it is complete, even if
 	// the process is killed.
 	var lineEnd string
@@ -61,6 +68,8 @@ func (c *client) exportKeys(ctx context.Context, selection string) error {
 		}
 		_, writeErr = io.WriteString(c.io.out, lineEnd+text)
 		lineEnd, count = "}\n", count+1
+		written += int64(len(text) + len(lineEnd))
+		c.progress.Set(fmt.Sprintf("exported %d key(s) so far", count), written, 0)
 		for _, t := range k.GetTimers() {
 			if t.GetSteps() > 0 {
 				timersWithSteps, example = timersWithSteps+1, fmt.Sprintf("%q of the key %q", t.GetName(), k.GetKey())
@@ -92,6 +101,7 @@ type keyImport struct {
 	file      *os.File
 	replace   bool
 	firstLine int
+	step      string // what the command is doing, for the progress
 }
 
 func newImportKeys(c *client) *cobra.Command {
@@ -122,6 +132,7 @@ Then it sends the keys in batches. If the cluster refuses a batch, the error say
 				return err
 			}
 			defer closeFile()
+			c.enableProgress(false)
 			if err := k.check(cmd.Context()); err != nil {
 				return err
 			}
@@ -155,6 +166,12 @@ func (k *keyImport) open(ctx context.Context, name string) (closeFile func(), er
 		return nil, err
 	}
 	closeFile = func() { closeUnnamedFile(k.file) }
+	k.enableProgress(true)
+	from = &progressReader{reader: from, onRead: func(bytes int64) {
+		if ctx.Err() == nil { // after Ctrl-C, the goroutine below outlives the command
+			k.progress.Set("reading the input", bytes, 0)
+		}
+	}}
 	copied := make(chan error, 1)
 	go func() {
 		_, err := io.Copy(k.file, from)
@@ -172,12 +189,30 @@ func (k *keyImport) open(ctx context.Context, name string) (closeFile func(), er
 	return closeFile, nil
 }
 
-// read calls visit for each key of the file from --from-line on.
+// progressReader calls onRead after each read, with the number of bytes so far.
+type progressReader struct {
+	reader io.Reader
+	onRead func(bytes int64)
+	bytes  int64
+}
+
+// Read implements [io.Reader].
+func (r *progressReader) Read(p []byte) (int, error) {
+	n, err := r.reader.Read(p)
+	r.bytes += int64(n)
+	r.onRead(r.bytes)
+	return n, err
+}
+
+// read calls visit for each key of the file from --from-line on. It shows the progress with the text in k.step.
 func (k *keyImport) read(ctx context.Context, visit func(line int, key *limpetv1.ImportedKey) error) error {
-	if _, err := k.file.Seek(0, io.SeekStart); err != nil {
+	defer k.progress.Clear()
+	info, err := k.file.Stat()
+	if err != nil {
 		return fmt.Errorf("read the file: %w", err)
 	}
-	return textfile.ReadLines(k.file, maxImportLineBytes, func(line int, text []byte) error {
+	from := &progressReader{reader: io.NewSectionReader(k.file, 0, math.MaxInt64), onRead: func(bytes int64) { k.progress.Set(k.step, bytes, info.Size()) }}
+	return textfile.ReadLines(from, maxImportLineBytes, func(line int, text []byte) error {
 		if ctx.Err() != nil {
 			return errInterrupted
 		}
@@ -198,6 +233,7 @@ func lineError(line int, err error) error {
 
 // check returns the first error in the file.
 func (k *keyImport) check(ctx context.Context) error {
+	k.step = "checking the file"
 	var repeats repeatFinder
 	defer repeats.close()
 	keys, expired := 0, 0
@@ -252,7 +288,8 @@ type importProgress struct {
 
 // send imports the keys of the checked file.
 func (k *keyImport) send(ctx context.Context) error {
-	p, operation, shownAt := importProgress{firstLine: k.firstLine}, uuid.NewString(), time.Now()
+	k.step = "importing"
+	p, operation := importProgress{firstLine: k.firstLine}, uuid.NewString()
 	err := k.do(ctx, 0, func(ctx context.Context, a limpetv1.AdminClient) error {
 		k.firstLine, p.batch, p.bytes = p.firstLine, nil, 0 // the client can call this function again, for the local node
 		sendBatch := func() error {
@@ -262,10 +299,7 @@ func (k *keyImport) send(ctx context.Context) error {
 				return err
 			}
 			p = importProgress{imported: p.imported + len(p.batch), firstLine: p.lastLine + 1}
-			if time.Since(shownAt) >= progressInterval && !k.isForPrograms() {
-				shownAt = time.Now()
-				return k.printNote("imported %d key(s) so far, up to line %d", p.imported, p.firstLine-1)
-			}
+			k.step = fmt.Sprintf("imported %d key(s), up to line %d", p.imported, p.firstLine-1)
 			return nil
 		}
 		err := k.read(ctx, func(line int, key *limpetv1.ImportedKey) error {

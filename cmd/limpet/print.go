@@ -23,6 +23,15 @@ func (c *client) checkOutput() error {
 	return &exitError{code: exitUsage, err: fmt.Errorf("--output is %q: must be %s", c.output, choice.Or(output.Formats()))}
 }
 
+// enableProgress lets c.progress show the progress on standard error, unless the output is for programs, which expect
+// only warnings and errors there. Set isInPipeline if another program may write to the same terminal.
+func (c *client) enableProgress(isInPipeline bool) {
+	c.progress.Clear()
+	if !c.isForPrograms() {
+		c.progress = output.NewProgress(c.io.err, isInPipeline)
+	}
+}
+
 // printLine prints a line. It replaces line breaks and control characters in string arguments.
 func (c *client) printLine(format string, args ...any) {
 	_, _ = fmt.Fprintf(c.io.out, format+"\n", escapeArgs(args)...)
@@ -38,6 +47,7 @@ func (c *client) printField(name, value string) {
 // printResult prints the result of a command. People get the sentence in format and args. Programs get the facts, in
 // the format of --output.
 func (c *client) printResult(facts map[string]any, format string, args ...any) error {
+	c.progress.Clear()
 	if c.isForPrograms() {
 		return c.printValue(facts)
 	}
@@ -48,6 +58,7 @@ func (c *client) printResult(facts map[string]any, format string, args ...any) e
 // printNote prints a sentence about a list, such as that it is empty or has more rows. The sentence goes to standard
 // error, because scripts read the rows from standard output. With --watch, it is part of the output.
 func (c *client) printNote(format string, args ...any) error {
+	c.progress.Clear()
 	to := c.io.err
 	if c.watchOutput != nil {
 		to = c.io.out

@@ -72,6 +72,7 @@ func run(ctx context.Context, args []string, io stdio) int {
 	root.SetArgs(args)
 	c.commandLine = args
 	cmd, err := root.ExecuteContextC(ctx)
+	c.progress.Clear()
 	if err == nil {
 		return exitOK
 	}

@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -65,6 +66,7 @@ func (c *client) saveSnapshot(ctx context.Context, path string, force bool) erro
 			return err
 		}
 	}
+	c.enableProgress(false)
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	err = c.do(ctx, 0, func(ctx context.Context, a limpetv1.AdminClient) error {
@@ -136,7 +138,8 @@ func (c *client) receiveSnapshot(ctx context.Context, a limpetv1.AdminClient, w 
 	if err != nil {
 		return clusterapi.Snapshot{}, err
 	}
-	for {
+	for saved := int64(0); ; {
+		c.progress.Set("saving the backup", saved, 0)
 		silence.Reset(c.timeout)
 		m, err := stream.Recv()
 		silence.Stop()
@@ -149,6 +152,7 @@ func (c *client) receiveSnapshot(ctx context.Context, a limpetv1.AdminClient, w 
 		if _, err := w.Write(m.GetPiece()); err != nil {
 			return clusterapi.Snapshot{}, fmt.Errorf("write the backup file: %w", err)
 		}
+		saved += int64(len(m.GetPiece()))
 		if i := m.GetInfo(); i != nil {
 			info := clusterapi.Snapshot{Level: int(i.GetLevel()), ClusterID: i.GetClusterId(), Seq: state.Seq(i.GetSeq()), Taken: time.UnixMilli(i.GetTakenMs()), Bytes: i.GetBytes()}
 			copy(info.Sum[:], i.GetSha256())
@@ -169,14 +173,18 @@ func (c *client) inspectSnapshot(ctx context.Context, path string) error {
 	if err := c.checkOutput(); err != nil {
 		return err
 	}
-	f, err := openBackup(ctx, path)
+	c.enableProgress(false)
+	f, err := c.openBackup(ctx, path)
 	if err != nil {
 		return err
 	}
 	defer func() { _ = f.Close() }()
-	s, err := f.State(state.Stamp{}, 0)
-	if err != nil {
-		return addSnapshotExitCode(fmt.Errorf("%s: %w", path, err))
+	var s *state.State
+	if err := c.checkBackupFile(ctx, path, f, func() (err error) {
+		s, err = f.State(state.Stamp{}, 0)
+		return err
+	}); err != nil {
+		return err
 	}
 	n := s.Counts()
 	if c.isForPrograms() {
@@ -193,6 +201,28 @@ func (c *client) inspectSnapshot(ctx context.Context, path string) error {
 		n.LiveRuns, n.Runs-n.LiveRuns, n.Queued, n.Parked, n.Held, n.Pins, n.Workers, n.Workflows, s.CountStoredResults())
 	if stored := s.StoredTotal(); stored.Keys > 0 {
 		c.printLine("stored keys: %d, with %d timers; the backup contains their state unencrypted", stored.Keys, stored.Timers)
+	}
+	return nil
+}
+
+// checkBackupFile calls check, which reads f, and shows its progress. If ctx ends, it closes f to stop the reading.
+func (c *client) checkBackupFile(ctx context.Context, path string, f *backup.File, check func() error) error {
+	defer c.progress.Clear()
+	defer context.AfterFunc(ctx, func() { _ = f.Close() })()
+	step, pass, last := "checking the backup", 1, int64(0)
+	f.OnRead = func(bytes int64) {
+		if bytes < last {
+			pass++
+			step = fmt.Sprint("checking the backup, pass ", pass)
+		}
+		last = bytes
+		c.progress.Set(step, bytes, f.Bytes)
+	}
+	switch err := check(); {
+	case ctx.Err() != nil:
+		return errInterrupted
+	case err != nil:
+		return addSnapshotExitCode(fmt.Errorf("%s: %w", path, err))
 	}
 	return nil
 }
@@ -231,23 +261,26 @@ func (c *client) restoreSnapshot(ctx context.Context, path string, req *limpetv1
 	if err := c.checkOutput(); err != nil {
 		return err
 	}
-	f, err := openBackup(ctx, path)
+	c.enableProgress(false)
+	f, err := c.openBackup(ctx, path)
 	if err != nil {
 		return err
 	}
 	defer func() { _ = f.Close() }()
-	if err := f.Verify(); err != nil {
-		return addSnapshotExitCode(fmt.Errorf("%s: %w", path, err))
+	if !strings.HasPrefix(path, bucket.Scheme) { // a download is verified already
+		if err := c.checkBackupFile(ctx, path, f, f.Verify); err != nil {
+			return err
+		}
 	}
 	leader, err := c.leaderClient(ctx)
 	if err != nil {
 		return err
 	}
 	return leader.do(ctx, 0, func(ctx context.Context, a limpetv1.AdminClient) error {
-		if req.Sha256, err = uploadSnapshot(ctx, a, f); err != nil {
+		if req.Sha256, err = c.uploadSnapshot(ctx, a, f); err != nil {
 			return err
 		}
-		res, err := a.RestoreSnapshot(ctx, req)
+		res, err := c.restoreUploaded(ctx, a, req)
 		if err != nil {
 			return err
 		}
@@ -260,6 +293,42 @@ func (c *client) restoreSnapshot(ctx context.Context, path string, req *limpetv1
 			"restored %s: %s%d unfinished runs, %d pins, %d workers. Only tokens of cluster %s are valid now. Within seconds, each node writes a new admin token to its data directory: %s",
 			path, stored, res.GetLiveRuns(), res.GetPins(), res.GetWorkers(), f.ClusterID, c.adminTokenPath())
 	})
+}
+
+// restoreUploaded restores the uploaded backup, and shows meanwhile how the nodes receive its stored state.
+func (c *client) restoreUploaded(ctx context.Context, a limpetv1.AdminClient, req *limpetv1.RestoreSnapshotRequest) (*limpetv1.RestoreSnapshotResponse, error) {
+	if c.progress == nil {
+		return a.RestoreSnapshot(ctx, req)
+	}
+	var polling sync.WaitGroup
+	defer polling.Wait()
+	pollCtx, stop := context.WithCancel(ctx)
+	defer stop()
+	polling.Go(func() {
+		var st *limpetv1.GetClusterStatusResponse
+		for {
+			c.progress.Set(describeRestore(st))
+			select {
+			case <-pollCtx.Done():
+				return
+			case <-time.After(time.Second):
+			}
+			// Errors are normal, because the restore pauses the cluster, and can make the token invalid.
+			st, _ = withinTimeout(pollCtx, c, a.GetClusterStatus, &limpetv1.GetClusterStatusRequest{WithoutHashes: true})
+		}
+	})
+	return a.RestoreSnapshot(ctx, req)
+}
+
+// describeRestore returns the progress of the node that has the most stored state left to receive. st may be nil.
+func describeRestore(st *limpetv1.GetClusterStatusResponse) (step string, done, total int64) {
+	step = "restoring the backup"
+	for _, n := range st.GetNodes() {
+		if s := n.GetStorage(); s.GetExpectedBytes()-s.GetReceivedBytes() > total-done {
+			step, done, total = n.GetName()+" is receiving the stored state", s.GetReceivedBytes(), s.GetExpectedBytes()
+		}
+	}
+	return step, done, total
 }
 
 // adminTokenPath returns the name of the file with a node's admin token, with its directory if that is known.
@@ -291,24 +360,27 @@ func (c *client) leaderClient(ctx context.Context) (*client, error) {
 }
 
 // uploadSnapshot sends a backup to a node, and returns the SHA-256 checksum that the node calculated.
-func uploadSnapshot(ctx context.Context, a limpetv1.AdminClient, f *backup.File) ([]byte, error) {
+func (c *client) uploadSnapshot(ctx context.Context, a limpetv1.AdminClient, f *backup.File) ([]byte, error) {
 	stream, err := a.UploadSnapshot(ctx)
 	if err != nil {
 		return nil, err
 	}
 	const pieceSize = 256 << 10
 	piece := make([]byte, pieceSize)
-	for from := f.Reader(); err == nil; {
+	for from, done := f.Reader(), int64(0); err == nil; {
+		c.progress.Set("uploading the backup", done, f.Bytes)
 		var n int
 		if n, err = io.ReadFull(from, piece); n > 0 {
 			if sent := stream.Send(&limpetv1.UploadSnapshotRequest{Piece: piece[:n]}); sent != nil {
 				break // CloseAndRecv returns the reason
 			}
+			done += int64(n)
 		}
 	}
 	if err != nil && !errors.Is(err, io.EOF) && !errors.Is(err, io.ErrUnexpectedEOF) {
 		return nil, fmt.Errorf("read the backup: %w", err)
 	}
+	c.progress.Set("the leader is checking the backup", 0, 0)
 	res, err := stream.CloseAndRecv()
 	return res.GetInfo().GetSha256(), err
 }
@@ -326,7 +398,7 @@ func openBucket(location string) (*bucket.Bucket, string, error) {
 
 // openBackup opens a backup. The parameter at is the path of a file, or a URL that begins with s3:// for a backup in a
 // bucket.
-func openBackup(ctx context.Context, at string) (*backup.File, error) {
+func (c *client) openBackup(ctx context.Context, at string) (*backup.File, error) {
 	if !strings.HasPrefix(at, bucket.Scheme) {
 		f, err := backup.Open(at)
 		if err != nil {
@@ -338,7 +410,14 @@ func openBackup(ctx context.Context, at string) (*backup.File, error) {
 	if err != nil {
 		return nil, err
 	}
-	f, err := b.Fetch(ctx, name)
+	defer c.progress.Clear()
+	f, err := b.Fetch(ctx, name, func(done, total int64) {
+		if done == total {
+			c.progress.Set("checking the download", 0, 0)
+		} else {
+			c.progress.Set("downloading the backup", done, total)
+		}
+	})
 	if err != nil {
 		return nil, addSnapshotExitCode(err)
 	}

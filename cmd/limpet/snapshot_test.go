@@ -165,6 +165,52 @@ func TestBackupIsCompleteAfterLastPiece(t *testing.T) {
 	}
 }
 
+// slowRestore is a leader whose restore takes 45 seconds. Two nodes receive the stored state for the first 25 seconds.
+type slowRestore struct {
+	limpetv1.AdminClient
+
+	began time.Time
+}
+
+func (slowRestore) RestoreSnapshot(context.Context, *limpetv1.RestoreSnapshotRequest, ...grpc.CallOption) (*limpetv1.RestoreSnapshotResponse, error) {
+	time.Sleep(45 * time.Second)
+	return &limpetv1.RestoreSnapshotResponse{}, nil
+}
+
+func (s slowRestore) GetClusterStatus(_ context.Context, r *limpetv1.GetClusterStatusRequest, _ ...grpc.CallOption) (*limpetv1.GetClusterStatusResponse, error) {
+	tens := int64(time.Since(s.began).Round(10*time.Second) / (10 * time.Second))
+	switch {
+	case !r.GetWithoutHashes(), tens > 3:
+		return nil, errors.New("the token is invalid")
+	case tens == 3:
+		return &limpetv1.GetClusterStatusResponse{Nodes: []*limpetv1.NodeInfo{{Name: "a", Storage: &limpetv1.NodeStorage{}}}}, nil
+	}
+	return &limpetv1.GetClusterStatusResponse{Nodes: []*limpetv1.NodeInfo{
+		{Name: "a"},
+		{Name: "b", Storage: &limpetv1.NodeStorage{ReceivedBytes: tens << 30, ExpectedBytes: 4 << 30}},
+		{Name: "c", Storage: &limpetv1.NodeStorage{ReceivedBytes: 3 << 30, ExpectedBytes: 4 << 30}},
+	}}, nil
+}
+
+func TestRestoreShowsTheSlowestNode(t *testing.T) {
+	for format, want := range map[string]string{
+		"json": "",
+		"table": "b is receiving the stored state: 1.0 GiB of 4.0 GiB (25%), 10s\nb is receiving the stored state: 2.0 GiB of 4.0 GiB (50%), 20s\n" +
+			"restoring the backup, 30s\nrestoring the backup, 40s\n",
+	} {
+		testkit.Within(t, 45*time.Second, func(t *testing.T) {
+			var out, errs strings.Builder
+			c := &client{io: stdio{nil, &out, &errs}, output: format}
+			c.enableProgress(false)
+			_, err := c.restoreUploaded(t.Context(), slowRestore{began: time.Now()}, &limpetv1.RestoreSnapshotRequest{})
+			c.progress.Clear()
+			if err != nil || out.Len() > 0 || errs.String() != want {
+				t.Errorf("%s: got %v, the output %q and the progress %q; want %q", format, err, &out, &errs, want)
+			}
+		})
+	}
+}
+
 // A restore makes the token file of a development cluster invalid, but not the admin token of its node. The output must
 // name the file with the valid token.
 func TestRestoreNamesAdminTokenPath(t *testing.T) {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"os"
 	"path"
 	"slices"
@@ -100,8 +101,8 @@ func (b *Bucket) hasGrownSince(ctx context.Context, u minio.ObjectMultipartInfo,
 }
 
 // Fetch downloads a backup to a temporary file and verifies it. If name is empty, it downloads the newest automatic
-// backup. The file is deleted when the caller closes it.
-func (b *Bucket) Fetch(ctx context.Context, name string) (f *backup.File, err error) {
+// backup. The file is deleted when the caller closes it. progress is called with the downloaded and the total bytes.
+func (b *Bucket) Fetch(ctx context.Context, name string, progress func(done, total int64)) (f *backup.File, err error) {
 	if name == "" {
 		names, err := b.Names(ctx, "")
 		if err == nil {
@@ -111,12 +112,18 @@ func (b *Bucket) Fetch(ctx context.Context, name string) (f *backup.File, err er
 			return nil, fmt.Errorf("%s: %w", b, err)
 		}
 	}
-	o, err := b.client.GetObject(ctx, b.name, b.path+name, minio.GetObjectOptions{})
+	o, object, _, err := b.core().GetObject(ctx, b.name, b.path+name, minio.GetObjectOptions{})
 	if err != nil {
-		return nil, b.explainError("download the backup", err)
+		return nil, fmt.Errorf("%s%s: %w", b, name, b.explainError("download the backup", err))
 	}
 	defer func() { _ = o.Close() }()
-	if f, err = backup.Receive("", o); err != nil {
+	var done int64
+	count := writerFunc(func(p []byte) (int, error) {
+		done += int64(len(p))
+		progress(done, object.Size)
+		return len(p), nil
+	})
+	if f, err = backup.Receive("", io.TeeReader(o, count)); err != nil {
 		return nil, fmt.Errorf("%s%s: %w", b, name, b.explainError("download the backup", err))
 	}
 	return f, nil

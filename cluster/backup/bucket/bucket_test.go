@@ -98,7 +98,7 @@ func TestBackupCanBeUploadedAndDownloaded(t *testing.T) {
 		t.Fatal(err)
 	}
 	folder, name := one.Split()
-	f, err := folder.Fetch(t.Context(), name)
+	f, err := folder.Fetch(t.Context(), name, func(_, _ int64) {})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -106,10 +106,10 @@ func TestBackupCanBeUploadedAndDownloaded(t *testing.T) {
 	if got, err := f.State(state.Stamp{}, 0); err != nil || got.Hash() != b.view.Hash() || f.Sum != info.Sum {
 		t.Errorf("got another state: %v", err)
 	}
-	if _, err := s.Fetch(t.Context(), "yours"); !errors.Is(err, os.ErrNotExist) {
+	if _, err := s.Fetch(t.Context(), "yours", func(_, _ int64) {}); !errors.Is(err, os.ErrNotExist) {
 		t.Errorf("got error %v for a missing backup, want ErrNotExist", err)
 	}
-	if _, err := s.Fetch(t.Context(), ""); !errors.Is(err, backup.ErrNoneFound) {
+	if _, err := s.Fetch(t.Context(), "", func(_, _ int64) {}); !errors.Is(err, backup.ErrNoneFound) {
 		t.Errorf("got error %v for the newest of no backups", err)
 	}
 }
@@ -147,7 +147,7 @@ func TestLeaderKeepsTheNewestBackupsInABucket(t *testing.T) {
 	if err != nil || newest != "limpet-c-1-20260101T000000Z.backup" {
 		t.Errorf("got newest %q, %v", newest, err)
 	}
-	if _, err := b.open(t).Fetch(t.Context(), ""); !errors.Is(err, backup.ErrSeveralClusters) {
+	if _, err := b.open(t).Fetch(t.Context(), "", func(_, _ int64) {}); !errors.Is(err, backup.ErrSeveralClusters) {
 		t.Errorf("got error %v for backups of two clusters", err)
 	}
 }

@@ -43,11 +43,15 @@ func TestBackupIsUploadedInParts(t *testing.T) {
 		if got := b.PartSizes(); err != nil || !slices.Equal(got, want) {
 			t.Fatalf("%d bytes: got parts %v, %v; want %v", size, got, err, want)
 		}
-		f, err := s.Fetch(t.Context(), "mine")
+		var progress [2]int64
+		f, err := s.Fetch(t.Context(), "mine", func(done, total int64) { progress = [2]int64{done, total} })
 		if err != nil || f.Sum != info.Sum {
 			t.Fatalf("%d bytes: got another backup: %v", size, err)
 		}
 		_ = f.Close()
+		if progress != [2]int64{int64(size), int64(size)} {
+			t.Errorf("%d bytes: got the progress %v", size, progress)
+		}
 	}
 }
 
