@@ -28,6 +28,12 @@ export GOFLAGS := $(GOFLAGS) -trimpath -tags=grpcnotrace
 # Without cgo, limpet is a static program. Linters and tests use the same setting, so that no library is compiled twice.
 export CGO_ENABLED := 0
 
+# If the installed Go is too new for pebble, all targets use an older release. The template gives the reason.
+OLDER_GO := $(shell go list -f "$$(cat scripts/toolchain.tmpl)" unsafe 2>/dev/null)
+ifneq ($(OLDER_GO),)
+export GOTOOLCHAIN := $(OLDER_GO)
+endif
+
 # Tests start hundreds of Python processes, which must not all compile their libraries again.
 unexport PYTHONDONTWRITEBYTECODE
 
@@ -44,7 +50,7 @@ demo: build ## kill the leader and a worker, and check that no state is lost
 	bin/limpet dev --nodes 3 --demo --check
 
 build: ## build bin/limpet, a static program
-	echo "building bin/limpet; the first build takes some minutes"
+	echo "building bin/limpet$(OLDER_GO:%= with %, because your Go is too new for a library); the first build takes some minutes"
 	total=$$(go list -deps ./cmd/limpet | wc -l)
 	compiled=0
 	# -v prints the name of each compiled package. Count these lines, and print all other messages.

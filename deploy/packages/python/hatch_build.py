@@ -54,7 +54,7 @@ class ProgramHook(BuildHookInterface):  # type: ignore[misc]
         command = [go, "build", "-trimpath", "-tags=grpcnotrace", "-ldflags=-s -w", "-o", program]
         if not _git_can_read_sources():
             command.append("-buildvcs=false")
-        if subprocess.call([*command, "./cmd/limpet"], cwd=ROOT, env={**os.environ, "CGO_ENABLED": "0"}) != 0:
+        if subprocess.call([*command, "./cmd/limpet"], cwd=ROOT, env=_go_environment(go)) != 0:
             raise RuntimeError("Go can't build the program limpet; set LIMPET_PROGRAM=none to install only the library")
         return program
 
@@ -64,12 +64,19 @@ class ProgramHook(BuildHookInterface):  # type: ignore[misc]
             raise RuntimeError("Go is needed to collect the licences; install it, or name their file in LIMPET_NOTICES")
         notices = self._temporary_path("THIRD-PARTY-NOTICES")
         command = [go, "run", "-trimpath", "./internal/notices", "-o", notices]
-        subprocess.check_call(command, cwd=ROOT, env={**os.environ, "CGO_ENABLED": "0"})
+        subprocess.check_call(command, cwd=ROOT, env=_go_environment(go))
         return notices
 
     def _temporary_path(self, name: str) -> str:
         self._directory = self._directory or tempfile.mkdtemp()
         return os.path.join(self._directory, name)
+
+
+def _go_environment(go: str) -> dict[str, str]:
+    """Returns the environment for Go, which selects an older release if the installed one is too new."""
+    template = (ROOT / "scripts/toolchain.tmpl").read_text(encoding="utf-8")
+    older = subprocess.run([go, "list", "-f", template, "unsafe"], cwd=ROOT, stdout=subprocess.PIPE, text=True).stdout
+    return {**os.environ, "CGO_ENABLED": "0", **({"GOTOOLCHAIN": older.strip()} if older.strip() else {})}
 
 
 def _git_can_read_sources() -> bool:
