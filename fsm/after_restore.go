@@ -35,17 +35,17 @@ type RestoreOptions struct {
 //
 // The leases of connected workers become suspect until they open a new stream, as after the failure of a node. So pins
 // stay, and no on_lost policy is applied yet.
-func (m *Machine) ContinueAfterRestore(by RestoreOptions) {
+//
+// The result leads from the values of the saved state to the values of the new one.
+func (m *Machine) ContinueAfterRestore(by RestoreOptions) []state.ValueWrite {
 	m.convertFormat1()
 	s := m.st
 	m.effects, m.firstEffect, m.fencedReports, m.requestedEvaluations = nil, 0, 0, nil
 	s.SetClusterID(by.ClusterID)
 	s.SetFormerIDs(by.Former)
 	s.BeginEra(by.Era)
-	before := s.Has(feature.Schedules)
-	if s.SetLevel(max(s.Level(), by.Level)); s.Has(feature.Schedules) && !before {
-		m.declareAllTriggers()
-	}
+	s.ForgetValueWrites()
+	m.setLevel(max(s.Level(), by.Level))
 	m.forgetStepStreams()
 	var live, suspect []*state.Worker
 	var held []state.TaskRunID
@@ -82,6 +82,7 @@ func (m *Machine) ContinueAfterRestore(by RestoreOptions) {
 		m.addAuditRecord(&state.Audit{Tenant: t.ID, Actor: by.Actor, Action: by.Action, Why: &by.Why})
 	}
 	m.effects = nil // the nodes read the whole state after this
+	return s.ValueWrites()
 }
 
 // markRestoredIdentities lets nodes tell a process that has started after the backup from a process that was replaced.

@@ -6,7 +6,6 @@ import (
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/cause"
-	"github.com/limpet-dev/limpet/fsm/settings"
 	"github.com/limpet-dev/limpet/fsm/state"
 )
 
@@ -15,6 +14,7 @@ import (
 //
 // This file applies these commits. class_timer.go starts the calls of timers, class_event.go stores the events for watchers,
 // class_stored_key.go imports, deletes and expires keys, and class_options.go decides which calls must commit.
+// class_room.go has the limits for all keys together, and state/class_values.go the way of the values to the disk.
 //
 // # A commit
 //
@@ -35,21 +35,8 @@ import (
 //     leader's draft share them.
 //   - A commit without events that doesn't grow its key passes every quota. Only old events are deleted to make room.
 
-const (
-	// maxPartBytes limits how much of a list an append copies. It is part of the log's meaning.
-	maxPartBytes = 4 << 10
-	// maxAutomaticStoredBytes limits the stored keys unless an operator has set max-live-bytes, because each snapshot and
-	// each restart reads all of them.
-	maxAutomaticStoredBytes = 2 << 30
-)
-
-// maxStoredBytes returns the limit for the stored keys of all tenants together.
-func maxStoredBytes(v state.View) int {
-	if settings.Automatic(v.Settings().MaxLiveBytes) {
-		return min(v.MaxLiveBytes()/2, maxAutomaticStoredBytes)
-	}
-	return v.MaxLiveBytes() / 2
-}
+// maxPartBytes limits how much of a list an append copies while the list is in memory. It is part of the log's meaning.
+const maxPartBytes = 4 << 10
 
 // commitCall ends the current attempt of t, whose worker has reported its completion.
 func (m *Machine) commitCall(t *state.TaskRun, report *limpetv1.ReportCompleted) {
@@ -75,7 +62,7 @@ func (m *Machine) commitCall(t *state.TaskRun, report *limpetv1.ReportCompleted)
 	old, _ := s.StoredKey(id)
 	next, why := planCommit(s.View, id, old, c, r.ID)
 	if why == nil {
-		why = checkRoomForState(s.View, id, next.Cost()-old.Cost())
+		why = checkRoomForState(s.View, id, storedGrowth{}.add(s.View, old, next))
 	}
 	lastEvent := s.LastKeyEvent(id) // making room can end the key's own topic
 	if why == nil {
@@ -100,7 +87,7 @@ func (m *Machine) commitCall(t *state.TaskRun, report *limpetv1.ReportCompleted)
 	}
 }
 
-// GrowsStoredState reports whether the commit in a report would make its key larger, or has events.
+// GrowsStoredState reports whether the commit in a report would make its key need more memory, or has events.
 func GrowsStoredState(v state.View, report *limpetv1.ReportCompleted) bool {
 	t, ok := v.TaskRun(state.TaskRunID(report.GetTaskRunId()))
 	if !ok || !t.Commits {
@@ -109,7 +96,7 @@ func GrowsStoredState(v state.View, report *limpetv1.ReportCompleted) bool {
 	id := v.MustRun(t.Run).Sticky.ID
 	old, _ := v.StoredKey(id)
 	next, _ := planCommit(v, id, old, report.GetCommit(), t.Run)
-	return next.Cost() > old.Cost() || len(report.GetCommit().GetEvents()) > 0
+	return storedGrowth{}.add(v, old, next).memory > 0 || len(report.GetCommit().GetEvents()) > 0
 }
 
 // planCommit returns the data of a key after the commit of a run, or nil if nothing is left. old can be nil. It returns a
@@ -182,23 +169,4 @@ func newStoredField(name, value string) state.StoredField {
 		return state.StoredField{Name: name, IsList: true, Parts: []string{value[1 : len(value)-1]}}
 	}
 	return state.StoredField{Name: name, Parts: []string{value}}
-}
-
-// checkRoomForState returns a reason if the stored keys of a tenant can't grow by more bytes. The reason names the key id.
-func checkRoomForState(s state.View, id state.KeyID, more int) *cause.Reason {
-	if more <= 0 {
-		return nil
-	}
-	tenant := id.Tenant()
-	shared := sharedResource{s.StoredTotal().Bytes, s.UsageOf(tenant).StoredBytes, more, maxStoredBytes(s)}
-	if t, ok := s.Tenant(tenant); ok && t.Limits.StoredBytes > 0 {
-		if int64(shared.own+more) > t.Limits.StoredBytes {
-			return new(cause.Because(cause.TenantStoredBytes, id.Name(), itoa(more), itoa(shared.own), itoa(t.Limits.StoredBytes)))
-		}
-		shared.own = 0 // its own limit applies instead of the fair share
-	}
-	if exceedsFairShare(s, tenant, shared) {
-		return new(cause.Because(cause.NoRoomForState, id.Name(), itoa(more)))
-	}
-	return nil
 }

@@ -108,8 +108,11 @@ func checkRoomForMethodStep(s state.View, t *state.TaskRun, x, open *state.Durab
 	case !r.IsTimerCall():
 	case s.StoredTotal().Bytes > withExtra(maxStoredBytes(s)):
 		return refuse(CodeExhausted, field, x.Name, cause.NoRoomForState, r.Sticky.ID.Name(), itoa(more))
+	case s.StoredTotal().MemoryBytes > withExtra(maxStoredMemory(s)):
+		return refuse(CodeExhausted, field, x.Name, cause.NoMemoryForState, r.Sticky.ID.Name(), itoa(more))
 	default:
-		if why := checkRoomForState(s, r.Sticky.ID, bytes+more-timerStepAllowance); why != nil {
+		excess := bytes + more - timerStepAllowance
+		if why := checkRoomForState(s, r.Sticky.ID, storedGrowth{excess, excess}); why != nil {
 			return refuseWithReason(CodeExhausted, field, x.Name, *why)
 		}
 	}

@@ -94,7 +94,7 @@ func (m *Machine) importStoredKeys(c *limpetv1.ImportStoredKeys) (Result, *Refus
 	}
 	var keys []state.KeyID
 	var planned []*state.StoredKey
-	more, seen := 0, map[state.KeyID]bool{} // never iterated, because the order of a map is random
+	more, seen := storedGrowth{}, map[state.KeyID]bool{} // never iterated, because the order of a map is random
 	for i, x := range c.GetKeys() {
 		id := state.NewKeyID(tenant, x.GetSpace(), x.GetKey())
 		if why := cmp.Or(definition.CheckKeySpace(x.GetSpace()), definition.CheckStickyKey(x.GetKey())); why != nil {
@@ -117,10 +117,14 @@ func (m *Machine) importStoredKeys(c *limpetv1.ImportStoredKeys) (Result, *Refus
 			next.LastEvent = state.PositionAfterImport(s.Seq(), i)
 		}
 		seen[id] = true
-		keys, planned, more = append(keys, id), append(planned, next), more+next.Cost()-old.Cost()
+		keys, planned, more = append(keys, id), append(planned, next), more.add(s.View, old, next)
 	}
-	if checkRoomForState(s.View, keys[0], more) != nil {
-		return Result{}, refuse(CodeExhausted, "keys", itoa(len(keys)), cause.NoRoomForImport, itoa(more))
+	switch why := checkRoomForState(s.View, keys[0], more); {
+	case why == nil:
+	case why.Code == cause.NoDiskForState, why.Code == cause.NoMemoryForState:
+		return Result{}, refuseWithReason(CodeExhausted, "key", keys[0].Name(), *why)
+	default:
+		return Result{}, refuse(CodeExhausted, "keys", itoa(len(keys)), cause.NoRoomForImport, itoa(more.bytes))
 	}
 	for i, id := range keys {
 		m.replaceStoredKey(id, planned[i])

@@ -235,6 +235,11 @@ func FeatureOf(c Command) feature.Feature {
 	if setsStoredQuota || c.GetReportCompleted().GetCommit() != nil {
 		return feature.StoredClasses
 	}
+	if put := c.GetPutSettings(); put != nil {
+		if s, _, _ := settings.Read(put.GetSettings()); s.Disk != (settings.Disk{}) {
+			return feature.ValuesOnDisk
+		}
+	}
 	if len(c.GetRegisterWorker().GetClasses()) > 0 {
 		return feature.WorkerClasses
 	}
@@ -371,6 +376,9 @@ func (m *Machine) putSettings(c *limpetv1.PutSettings) (Result, *Refusal) {
 	s, wrong, got := settings.Read(c.GetSettings())
 	if wrong != "" {
 		return Result{}, refuse(CodeInvalid, wrong, itoa(got), cause.NegativeSetting)
+	}
+	if !m.st.Has(feature.ValuesOnDisk) {
+		s.Disk = settings.Disk{}
 	}
 	m.st.SetSettings(s)
 	return Result{}, nil

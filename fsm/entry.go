@@ -149,7 +149,7 @@ func (d *Draft) Entry() *Entry {
 func (d *Draft) Outcome() Outcome {
 	out := d.beginOutcome
 	out.Results, out.Effects, out.Fenced = d.results, d.m.effects, d.m.fencedReports
-	out.Waited, out.News = d.m.queueTimes, d.m.news
+	out.Waited, out.News, out.ValueWrites = d.m.queueTimes, d.m.news, d.m.st.ValueWrites()
 	return out
 }
 
@@ -186,6 +186,8 @@ type Outcome struct {
 	Waited []time.Duration
 	// News contains the changes to leases and pins, which nodes show in their timeline.
 	News []News
+	// ValueWrites contains the changes of stored values, in their order. The node must write all of them to its disk.
+	ValueWrites []state.ValueWrite
 }
 
 // LastSeq returns the Seq of the last result, or 0 if there is none. If two nodes get different values for the same

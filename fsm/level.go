@@ -20,24 +20,33 @@ func (m *Machine) raiseLevel(c *limpetv1.RaiseLevel) (Result, *Refusal) {
 	case to <= m.st.Level():
 		return Result{Ignored: true}, nil
 	}
-	before := m.st.Has(feature.Schedules)
+	m.setLevel(to)
+	return Result{}, nil
+}
+
+// setLevel switches to the rules of a level, and converts the state for the features that are new.
+func (m *Machine) setLevel(to int) {
+	before := m.st.Level()
 	m.st.SetLevel(to)
-	if m.st.Has(feature.Schedules) && !before {
+	isNew := func(f feature.Feature) bool { return before < f.Level() && m.st.Has(f) }
+	if isNew(feature.Schedules) {
 		m.declareAllTriggers()
 	}
-	return Result{}, nil
+	if isNew(feature.ValuesOnDisk) {
+		m.st.MoveAllValuesToDisk()
+	}
 }
 
 // WithLevel returns a copy of the state v at a higher level of the cluster's rules. If nodes have different states when
 // the level is raised, the leader replaces all of them with this copy. The cluster time of the copy is later than that
 // of v, so that every node accepts it. If this build doesn't know the level, or if v already has it, only the cluster
-// time differs.
-func WithLevel(v state.View, level int) state.View {
+// time differs. The writes lead from the values of v to the values of the copy.
+func WithLevel(v state.View, level int) (state.View, []state.ValueWrite) {
 	m := Fork(v)
-	m.Apply(&Entry{Stamp: state.Stamp{Instant: v.Now() + 1, Wall: v.Wall()}, Commands: []Command{
+	out := m.Apply(&Entry{Stamp: state.Stamp{Instant: v.Now() + 1, Wall: v.Wall()}, Commands: []Command{
 		{Kind: &limpetv1.Command_RaiseLevel{RaiseLevel: &limpetv1.RaiseLevel{Level: int32(level)}}},
 	}, level: v.Level()})
-	return m.View()
+	return m.View(), out.ValueWrites
 }
 
 // Format1State is a frozen copy of a state that was built only from log entries of format 1, the format of the first

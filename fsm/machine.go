@@ -109,7 +109,7 @@ func (m *Machine) Apply(e *Entry) Outcome {
 	out.Results = rest.Results
 	out.Effects = append(out.Effects, rest.Effects...)
 	out.Fenced += rest.Fenced
-	out.Waited, out.News = m.queueTimes, m.news
+	out.Waited, out.News, out.ValueWrites = m.queueTimes, m.news, m.st.ValueWrites()
 	return out
 }
 
@@ -119,6 +119,7 @@ func (m *Machine) Apply(e *Entry) Outcome {
 func (m *Machine) Begin(stamp state.Stamp) Outcome {
 	m.convertFormat1()
 	m.effects, m.firstEffect, m.fencedReports, m.requestedEvaluations, m.queueTimes, m.news = nil, 0, 0, nil, nil, nil
+	m.st.ForgetValueWrites()
 	m.st.SetStamp(stamp)
 	fired := m.fireTimers()
 	forgotten := m.removeOldObjects()

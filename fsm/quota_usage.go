@@ -104,6 +104,7 @@ func ClusterLimits(v state.View) []LimitUse {
 		{Name: "tenants", Used: v.CountTenants(), Max: maxTenants},
 		{Name: "topic-bytes", Used: v.TopicBytes(), Max: maxTopicBytes(v)},
 		{Name: "stored-bytes", Used: v.StoredTotal().Bytes, Max: maxStoredBytes(v)},
+		{Name: "stored-memory-bytes", Used: v.StoredTotal().MemoryBytes, Max: maxStoredMemory(v)},
 	}
 	for _, l := range sharedLimits(v) {
 		out = append(out, LimitUse{Name: l.name, Used: l.used, Max: l.max})
@@ -160,6 +161,7 @@ func TenantLimits(v state.View, wall int64, tenants ...*state.Tenant) (out []Lim
 			add("stored-bytes", used.StoredBytes, int(t.Limits.StoredBytes))
 		} else {
 			addShare("stored-bytes", used.StoredBytes, v.StoredTotal().Bytes, maxStoredBytes(v))
+			addShare("stored-memory-bytes", used.StoredMemory, v.StoredTotal().MemoryBytes, maxStoredMemory(v))
 		}
 		for _, l := range shared {
 			addShare(l.name, l.ofTenant(used), l.used, l.max)

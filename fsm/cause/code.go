@@ -427,6 +427,8 @@ const (
 	StoredFieldsTooMany Code = "TOO_LARGE/STORED_FIELDS"
 	KeyTimersTooMany    Code = "TOO_LARGE/KEY_TIMERS"
 	NoRoomForState      Code = "NO_ROOM/STORED_STATE"
+	NoDiskForState      Code = "NO_ROOM/DISK"
+	NoMemoryForState    Code = "NO_ROOM/STORED_MEMORY"
 	NoRoomForKeyEvents  Code = "NO_ROOM/KEY_EVENTS"
 	NoRoomForImport     Code = "NO_ROOM/IMPORT"
 	TenantStoredBytes   Code = "TENANT_LIMIT/STORED_BYTES"

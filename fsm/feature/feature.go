@@ -274,6 +274,8 @@ var (
 	InterruptedCalls = Feature{9, "calls that may still hold their key"}
 	// MethodSteps stores the outcomes of functions with their call, so that later attempts don't run them again.
 	MethodSteps = Feature{9, "steps of methods"}
+	// ValuesOnDisk moves the values of stored keys from the state to the nodes' disks, and adds the settings for them.
+	ValuesOnDisk = Feature{9, "stored state on disk"}
 
 	// Unsupported stands for options of workflows that no level of this build has.
 	Unsupported = Feature{math.MaxInt, "unsupported options"}

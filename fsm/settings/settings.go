@@ -37,6 +37,28 @@ type Settings struct {
 	// MaxLiveBytes limits the total size of inputs, outputs and metadata of the runs in the state. 0 means
 	// DefaultMaxLiveBytes.
 	MaxLiveBytes int64
+
+	Disk
+}
+
+// Disk contains the settings for stored state on disk. They are all zero below level 9.
+type Disk struct {
+	// MaxStoredBytes limits the size of all stored keys. If it is 0, the limit follows SmallestDisk.
+	MaxStoredBytes int64
+	// EraseWithin is the time within which deleted state leaves the files of a running node. 0 means DefaultEraseWithin.
+	EraseWithin time.Duration
+	// SmallestDisk is the size of the smallest disk of all nodes in bytes, or 0 if it is unknown. IsDiskNearlyFull is true while a
+	// node has little free space. The leader sets both.
+	SmallestDisk     int64
+	IsDiskNearlyFull bool
+}
+
+// DefaultEraseWithin is the default and the maximum of EraseWithin.
+const DefaultEraseWithin = 72 * time.Hour
+
+// ErasureDeadline returns the time within which deleted state leaves the files of a running node.
+func (s *Settings) ErasureDeadline() time.Duration {
+	return time.Duration(positiveOrDefault(int64(s.EraseWithin), int64(DefaultEraseWithin)))
 }
 
 // DefaultMaxLiveRuns is the number of unfinished runs that a node with 8 GiB of memory can hold, with payloads of about
@@ -71,6 +93,10 @@ func (s *Settings) Fields(c *codec.Codec) {
 	codec.Flag(c, 8, &s.CancelChildren)
 	codec.Num(c, 9, &s.MaxLiveRuns)
 	codec.Num(c, 10, &s.MaxLiveBytes)
+	codec.Num(c, 11, &s.MaxStoredBytes)
+	codec.Num(c, 12, &s.EraseWithin)
+	codec.Num(c, 13, &s.SmallestDisk)
+	codec.Flag(c, 14, &s.IsDiskNearlyFull)
 }
 
 // Read converts the settings in a command. Fields that are 0 get their default. If a field is negative, wrong is its
@@ -91,6 +117,9 @@ func Read(p *limpetv1.Settings) (s Settings, wrong string, got int64) {
 		{"retention_runs", int64(p.GetRetentionRuns()), func(v int64) { s.RetentionRuns = int32(v) }},
 		{"max_live_runs", p.GetMaxLiveRuns(), func(v int64) { s.MaxLiveRuns = v }},
 		{"max_live_bytes", p.GetMaxLiveBytes(), func(v int64) { s.MaxLiveBytes = v }},
+		{"max_stored_bytes", p.GetMaxStoredBytes(), func(v int64) { s.MaxStoredBytes = v }},
+		{"erase_within", p.GetEraseWithin(), func(v int64) { s.EraseWithin = time.Duration(v) }},
+		{"smallest_disk", p.GetSmallestDisk(), func(v int64) { s.SmallestDisk = v }},
 	} {
 		switch {
 		case f.got < 0:
@@ -99,7 +128,7 @@ func Read(p *limpetv1.Settings) (s Settings, wrong string, got int64) {
 			f.set(f.got)
 		}
 	}
-	s.CancelChildren = p.GetCancelChildren()
+	s.CancelChildren, s.IsDiskNearlyFull = p.GetCancelChildren(), p.GetIsDiskNearlyFull()
 	return s, "", 0
 }
 
@@ -109,6 +138,21 @@ func (s *Settings) LiveRuns() int { return int(positiveOrDefault(s.MaxLiveRuns, 
 // LiveBytes returns the maximum total size of inputs, outputs and metadata, in bytes.
 func (s *Settings) LiveBytes() int {
 	return int(positiveOrDefault(s.MaxLiveBytes, DefaultMaxLiveBytes))
+}
+
+// StoredMemory returns the maximum size of all stored keys in memory, in bytes. Unless an operator has set MaxLiveBytes, it is
+// at most 2 GiB, because each snapshot and each restart reads that much.
+func (s *Settings) StoredMemory() int {
+	if Automatic(s.MaxLiveBytes) {
+		return min(s.LiveBytes()/2, 2<<30)
+	}
+	return s.LiveBytes() / 2
+}
+
+// StoredBytes returns the maximum size of all stored keys, in bytes. By default, it is a third of the smallest disk, because a
+// node needs room for its old values beside received ones, and for the log. The default is never lower than before level 9.
+func (s *Settings) StoredBytes() int {
+	return int(positiveOrDefault(s.MaxStoredBytes, max(int64(s.StoredMemory()), s.SmallestDisk/3)))
 }
 
 func positiveOrDefault(n, otherwise int64) int64 {
@@ -124,6 +168,7 @@ func (s *Settings) Message() *limpetv1.Settings {
 		SoftPatience: int64(s.SoftPatience), ScheduleTimeout: int64(s.ScheduleTimeout), ExecutionTimeout: int64(s.ExecutionTimeout),
 		DeliveryTimeout: int64(s.DeliveryTimeout), MaxRequeues: s.MaxRequeues, RetentionAge: int64(s.RetentionAge), RetentionRuns: s.RetentionRuns,
 		CancelChildren: s.CancelChildren, MaxLiveRuns: s.MaxLiveRuns, MaxLiveBytes: s.MaxLiveBytes,
+		MaxStoredBytes: s.MaxStoredBytes, EraseWithin: int64(s.EraseWithin), SmallestDisk: s.SmallestDisk, IsDiskNearlyFull: s.IsDiskNearlyFull,
 	}
 }
 

@@ -317,7 +317,7 @@ func (c *checker) checkClaims() {
 
 // checkBatches checks that the batch queues and running batches agree with the task runs.
 func (c *checker) checkBatches() {
-	again := &State{c.v.Clone().View}
+	again := c.v.Clone()
 	tablesOf(again.View).batches = nil
 	tablesOf(c.v).tasks().Scan(func(_ TaskRunID, t *TaskRun) bool {
 		switch {

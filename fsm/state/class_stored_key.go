@@ -46,6 +46,8 @@ type StoredField struct {
 	// with commas and without brackets. So an append doesn't copy the earlier items.
 	Parts  []string
 	IsList bool
+	// Disk describes the parts that come before Parts. From level 9 on, the state has all its parts there; see class_values.go.
+	Disk DiskParts
 }
 
 // Fields implements codec.Object.
@@ -53,22 +55,30 @@ func (f *StoredField) Fields(c *codec.Codec) {
 	codec.Name(c, 1, &f.Name)
 	codec.Strs(c, 2, &f.Parts)
 	codec.Flag(c, 3, &f.IsList)
+	codec.Sub(c, 4, &f.Disk)
 }
 
-// JSON returns the value.
+// JSON returns the value. The field must come from [StoredKey.WithValues].
 func (f *StoredField) JSON() string {
-	if f.IsList {
+	switch {
+	case f.Disk.Count > 0:
+		panic("state: the value of a stored field is on the disk")
+	case f.IsList:
 		return "[" + strings.Join(f.Parts, ",") + "]"
 	}
 	return f.Parts[0]
 }
 
-// size returns the length of the name and of the result of JSON.
-func (f *StoredField) size() int {
-	n := len(f.Name)
+// JSONLength returns the length of the result of JSON. It needs no values from the disk.
+func (f *StoredField) JSONLength() int {
 	if f.IsList {
-		n += max(len("[]"), len(f.Parts)+1)
+		return f.partBytes() + max(len("[]"), int(f.Disk.Count)+len(f.Parts)+1)
 	}
+	return f.partBytes()
+}
+
+func (f *StoredField) partBytes() int {
+	n := int(f.Disk.Bytes)
 	for _, part := range f.Parts {
 		n += len(part)
 	}
@@ -159,7 +169,7 @@ func (k *StoredKey) FindField(name string) (i int, found bool) {
 // Size returns the bytes that count towards the limit for one key.
 func (k *StoredKey) Size() (n int) {
 	for i := range k.Values {
-		n += k.Values[i].size()
+		n += len(k.Values[i].Name) + k.Values[i].JSONLength()
 	}
 	for i := range k.Timers {
 		n += len(k.Timers[i].Name) + len(k.Timers[i].Argument) + len(k.Timers[i].Hints)
@@ -167,7 +177,15 @@ func (k *StoredKey) Size() (n int) {
 	return n
 }
 
-// Cost returns the approximate size of the key in memory, in bytes. It is 0 for nil.
+// ValueBytes returns the length of all parts of all fields. It is 0 for nil.
+func (k *StoredKey) ValueBytes() (n int) {
+	for i := 0; k != nil && i < len(k.Values); i++ {
+		n += k.Values[i].partBytes()
+	}
+	return n
+}
+
+// Cost returns the approximate size of the key with its values, in bytes. It is 0 for nil.
 func (k *StoredKey) Cost() int {
 	const eachKey, eachField, eachTimer = 320, 80, 256
 	if k == nil {
@@ -186,12 +204,23 @@ func (k *StoredKey) Cost() int {
 type StoredTotal struct {
 	// Bytes is the sum of [StoredKey.Cost]. FailingTimers counts the timers with at least one failure.
 	Keys, Bytes, Timers, FailingTimers int
+	// DiskBytes and MemoryBytes are the parts of Bytes that are on the disk and in memory.
+	DiskBytes, MemoryBytes int
+
+	diskSum uint64 // see [ValuesID.Sum]
 }
 
 // add counts a key if sign is 1, and removes it from the counts if sign is -1. It returns the change of the tenant's usage.
 func (t *StoredTotal) add(k *StoredKey, sign int) Usage {
 	more := Usage{StoredKeys: sign, StoredBytes: sign * k.Cost()}
 	t.Keys, t.Bytes, t.Timers = t.Keys+sign, t.Bytes+more.StoredBytes, t.Timers+sign*len(k.Timers)
+	onDisk := 0
+	for i := range k.Values {
+		onDisk += sign * int(k.Values[i].Disk.Bytes)
+		t.diskSum += uint64(sign) * k.Values[i].Disk.Sum
+	}
+	more.StoredMemory = more.StoredBytes - onDisk
+	t.DiskBytes, t.MemoryBytes = t.DiskBytes+onDisk, t.MemoryBytes+more.StoredMemory
 	for i := range k.Timers {
 		if k.Timers[i].Failures > 0 {
 			t.FailingTimers += sign
@@ -238,11 +267,13 @@ func (v View) HasStoredKeys(t TenantID, space string) (has bool) {
 	return has
 }
 
-// SetStoredKey stores the data of a key. The caller must not change it afterwards.
+// SetStoredKey stores the data of a key. The caller must not change it afterwards. k.Values must be either the slice of the
+// key's current data, or a new slice, from which SetStoredKey can move the values to the disk.
 //
 //go:noinline
 func (s *State) SetStoredKey(k *StoredKey) {
 	old, _ := tablesOf(s.View).storedKeys.Set(k.ID, k)
+	s.moveValuesToDisk(old, k)
 	s.reindexStoredKey(k.ID, old, k)
 }
 
@@ -251,6 +282,7 @@ func (s *State) SetStoredKey(k *StoredKey) {
 //go:noinline
 func (s *State) DeleteStoredKey(id KeyID) {
 	old, _ := tablesOf(s.View).storedKeys.Delete(id)
+	s.moveValuesToDisk(old, nil)
 	s.reindexStoredKey(id, old, nil)
 }
 

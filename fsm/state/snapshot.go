@@ -71,6 +71,9 @@ type snapshotHeader struct {
 	Era       int64 // see [View.Era]; 0 for the first era
 	Former    []string
 	LastFence int64
+	// These are the fields of [ValuesID]. They let a node find the values of a snapshot without reading all of it.
+	ValueChanges, ValueSum uint64
+	ValueBytes             int64
 }
 
 // Fields implements codec.Object.
@@ -84,11 +87,19 @@ func (h *snapshotHeader) Fields(c *codec.Codec) {
 	codec.Num(c, 7, &h.Era)
 	codec.Strs(c, 8, &h.Former)
 	codec.Num(c, 9, &h.LastFence)
+	codec.Num(c, 10, &h.ValueChanges)
+	codec.Num(c, 11, &h.ValueBytes)
+	codec.Num(c, 12, &h.ValueSum)
 }
 
 // visitRecords visits all objects of the state in the order of a snapshot.
 func (v View) visitRecords(visit recordVisitor) error {
-	if err := visit(kindHeader, &snapshotHeader{snapshotFormat(tablesOf(v).level), tablesOf(v).seq, tablesOf(v).stamp.Instant, tablesOf(v).stamp.Wall, tablesOf(v).clusterID, int64(tablesOf(v).level), tablesOf(v).era, tablesOf(v).formerIDs, tablesOf(v).lastFence}); err != nil {
+	t := tablesOf(v)
+	if err := visit(kindHeader, &snapshotHeader{
+		Format: snapshotFormat(t.level), Seq: t.seq, Instant: t.stamp.Instant, Wall: t.stamp.Wall, ClusterID: t.clusterID,
+		Level: int64(t.level), Era: t.era, Former: t.formerIDs, LastFence: t.lastFence,
+		ValueChanges: t.valueChanges, ValueBytes: int64(t.storedTotal.DiskBytes), ValueSum: t.storedTotal.diskSum,
+	}); err != nil {
 		return err
 	}
 	if err := visit(kindSettings, &tablesOf(v).settings); err != nil {

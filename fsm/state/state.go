@@ -17,7 +17,11 @@ import (
 
 // State contains the tables and their indexes. Tables are replicated, hashed and written to snapshots. Indexes are
 // derived from tables: the methods that store objects update them, and they are rebuilt after a restore.
-type State struct{ View }
+type State struct {
+	View
+
+	valueWrites []ValueWrite // see [State.ValueWrites]
+}
 
 type tables struct {
 	seq          Seq
@@ -68,8 +72,9 @@ type tables struct {
 	runsOfKeys        table.Groups[KeyID, keyRunEntry] // unfinished runs with a sticky key
 	stickyKeys        int                              // number of keys that are bound or have unfinished runs
 
-	storedKeys  table.Trie[KeyID, *StoredKey]
-	storedTotal StoredTotal
+	storedKeys   table.Trie[KeyID, *StoredKey]
+	storedTotal  StoredTotal
+	valueChanges uint64 // see [ValuesID.Changes]
 
 	workflowsByName      table.Map[string, WorkflowID]
 	workflowsBySpelling  table.Map[string, WorkflowID] // workflows that are only found by the exact spelling, because another name differs only in case

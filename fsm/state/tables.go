@@ -257,7 +257,7 @@ func New() *State {
 	for i := range tableInfos {
 		tableInfos[i].make(t)
 	}
-	return &State{viewOf(t)}
+	return &State{View: viewOf(t)}
 }
 
 // Clone returns a copy of the state. The time that it takes depends only on the number of tables. The two states share

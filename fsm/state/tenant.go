@@ -195,8 +195,9 @@ type Usage struct {
 	StickyKeys int
 	// TopicBytes is the size of the tenant's topics, uploads and producers.
 	TopicBytes int
-	// StoredKeys counts the keys with stored state or timers, and StoredBytes is their size in memory.
-	StoredKeys, StoredBytes int
+	// StoredKeys counts the keys with stored state or timers, and StoredBytes is their size. StoredMemory is the part of it
+	// that is in memory.
+	StoredKeys, StoredBytes, StoredMemory int
 }
 
 // plus returns a Usage in which each field is the sum of this field in u and more.
@@ -210,6 +211,7 @@ func (u Usage) plus(more Usage) Usage {
 		u.Filters + more.Filters, u.FilterBytes + more.FilterBytes, u.Rates + more.Rates,
 		u.Events + more.Events, u.EventBytes + more.EventBytes, u.StickyKeys + more.StickyKeys,
 		u.TopicBytes + more.TopicBytes, u.StoredKeys + more.StoredKeys, u.StoredBytes + more.StoredBytes,
+		u.StoredMemory + more.StoredMemory,
 	}
 }
 

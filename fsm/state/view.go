@@ -263,7 +263,7 @@ func (v View) MaxLiveRuns() int { return tablesOf(v).settings.LiveRuns() }
 // MaxPayloadBytes returns the maximum total size of the payloads of all runs in memory, in bytes. Stored keys use a part of
 // [View.MaxLiveBytes]. They leave half of it even if the setting is lowered, because calls must be able to shrink them.
 func (v View) MaxPayloadBytes() int {
-	return v.MaxLiveBytes() - min(v.StoredTotal().Bytes, v.MaxLiveBytes()/2)
+	return v.MaxLiveBytes() - min(v.StoredTotal().MemoryBytes, v.MaxLiveBytes()/2)
 }
 
 // MaxLiveBytes returns the setting max-live-bytes.

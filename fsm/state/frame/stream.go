@@ -80,6 +80,9 @@ func (in *Reader) Next() (kind byte, body []byte, err error) {
 	return kind, body, nil
 }
 
+// Rest returns the data that follows the latest frame.
+func (in *Reader) Rest() io.Reader { return in.r }
+
 func (in *Reader) readFrame() error {
 	kind, err := in.r.ReadByte()
 	if err != nil {

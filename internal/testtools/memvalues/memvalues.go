@@ -1,0 +1,53 @@
+// Package memvalues keeps the values of stored keys in memory, for tests that have a state machine and no node.
+package memvalues
+
+import (
+	"slices"
+	"sync"
+
+	"github.com/limpet-dev/limpet/fsm/state"
+)
+
+// Store finds values by their checksums, and deletes none. So it can load the keys of every earlier state, and of every copy.
+// The zero value is empty. The methods are safe for concurrent use.
+type Store struct {
+	writes sync.Map // each state.ValueWrite that has stored a part, by the checksum of its field afterwards
+}
+
+// Add records the writes of an entry.
+func (s *Store) Add(writes []state.ValueWrite) {
+	for _, w := range writes {
+		if w.Deleted == 0 {
+			s.writes.Store(state.NextValueSum(w.SumBefore, w.Part), w)
+		}
+	}
+}
+
+// Load returns a copy of a key that contains its values.
+func (s *Store) Load(k *state.StoredKey) (*state.StoredKey, error) {
+	return k.WithValues(func(f *state.StoredField) (parts []string, _ error) {
+		for sum := f.Disk.Sum; len(parts) < int(f.Disk.Count); {
+			found, _ := s.writes.Load(sum)
+			w, ok := found.(state.ValueWrite)
+			if !ok {
+				break
+			}
+			parts, sum = append(parts, w.Part), w.SumBefore
+		}
+		slices.Reverse(parts)
+		return parts, nil
+	})
+}
+
+// Reader implements clusterapi.ValueReader for one state.
+type Reader struct {
+	*Store
+
+	State state.View
+}
+
+// View implements clusterapi.ValueReader.
+func (r Reader) View() state.View { return r.State }
+
+// Close implements clusterapi.ValueReader.
+func (Reader) Close() {}
