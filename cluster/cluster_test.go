@@ -158,6 +158,7 @@ func TestNodeWithOldLogGetsSnapshot(t *testing.T) {
 		sink := &fakeSink{}
 		b := startTestCluster(t, 3, func(c *Config) {
 			c.Raft.SnapshotThreshold, c.Raft.SnapshotInterval, c.Raft.TrailingLogs = 64, 100*time.Millisecond, 64
+			c.Raft.KeepsLogForMembers = false
 			if c.Name == "node-3" {
 				c.Sink = sink
 			}

@@ -205,6 +205,7 @@ func startHistoryCluster(t *testing.T) historyCluster {
 	t.Helper()
 	b := historyCluster{tenant: clustertest.Bootstrap().GetBootstrap().GetTenantId(), testCluster: startTestCluster(t, 3, func(c *Config) {
 		c.Raft.SnapshotThreshold, c.Raft.SnapshotInterval, c.Raft.TrailingLogs = 64, 100*time.Millisecond, 64
+		c.Raft.KeepsLogForMembers = false
 	})}
 	definition, err := proto.Marshal(&limpetv1.WorkflowDefinition{
 		Name: "w", Tasks: []*limpetv1.TaskDefinition{{Name: "t", Action: "w:t", ScheduleTimeout: int64(time.Second)}},

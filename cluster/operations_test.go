@@ -93,7 +93,7 @@ func startOperatedCluster(t *testing.T) *operatedCluster {
 		withLongLeases(cfg)
 		c.sinks[cfg.Name] = &fakeSink{}
 		cfg.ClusterKey, cfg.Sink = c.key, c.sinks[cfg.Name]
-		cfg.Raft.TrailingLogs = minTrailingLogs
+		cfg.Raft.TrailingLogs, cfg.Raft.KeepsLogForMembers = minTrailingLogs, false
 	})
 	c.checkHealth()
 	return c
@@ -190,6 +190,7 @@ func (c *operatedCluster) installSnapshot() {
 	if err := leader.group.Raft().Snapshot().Error(); err != nil {
 		c.t.Fatal(err)
 	}
+	time.Sleep(time.Second) // a node trims its log once a second
 	time.Sleep(connectTime) // the leader may be connecting, with entries that it read before the compaction
 	c.start(behind)
 	c.settle()

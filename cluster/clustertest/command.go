@@ -3,6 +3,7 @@ package clustertest
 
 import (
 	"fmt"
+	"math/rand/v2"
 	"strconv"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
@@ -30,4 +31,14 @@ func RegisterWorker(number int) fsm.Command {
 // WorkerID returns the id of the test worker with the given number.
 func WorkerID(number int) state.WorkerID {
 	return state.WorkerID(fmt.Sprintf("00000000-0000-7000-8000-%012d", number))
+}
+
+// RandomText returns letters that compression can hardly shorten. The same seed gives the same text.
+func RandomText(seed uint64, length int) string {
+	const letters = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ"
+	random, text := rand.New(rand.NewPCG(1, seed)), make([]byte, length) //nolint:gosec // the text isn't secret
+	for i := range text {
+		text[i] = letters[random.IntN(len(letters))]
+	}
+	return string(text)
 }

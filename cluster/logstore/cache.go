@@ -1,6 +1,7 @@
 package logstore
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"slices"
@@ -15,9 +16,9 @@ const (
 	cacheBytes = 32 << 20
 	// cacheEntries limits the number of entries in memory.
 	cacheEntries = 512
-	// trailingEntries is the number of entries that always stay in the log. Raft cannot repair a former leader that has
+	// TrailingEntries is the number of entries that always stay in the log. Raft cannot repair a former leader that has
 	// more uncommitted entries than that.
-	trailingEntries = 64
+	TrailingEntries = 64
 )
 
 // entryCache keeps the newest entries of a log store in memory. It also knows the size of all entries, so that the log
@@ -150,27 +151,49 @@ func (c *entryCache) DeleteRange(first, last uint64) error {
 	return nil
 }
 
-// trim deletes the oldest entries while the log has more than limit bytes. It keeps entries after the snapshot index,
-// and the newest trailingEntries. Raft itself limits only the number of entries.
-func (c *entryCache) trim(snapshot uint64, limit int) error {
+// Retention determines which entries [Store.Trim] deletes.
+type Retention struct {
+	// Snapshot is the index of the latest snapshot. Later entries always stay, and so do the newest 64.
+	Snapshot uint64
+	// Unneeded is the index up to which entries are deleted, whatever the size of the log.
+	Unneeded uint64
+	// MaxBytes limits the size of all entries. Above it, entries after Unneeded are deleted too.
+	MaxBytes uint64
+}
+
+// Writes to the log wait during a deletion, so one deletion removes at most this many entries and bytes.
+const maxDeletedEntries, maxDeletedBytes = 8192, 16 << 20
+
+// trim deletes the oldest entries that r doesn't keep. It stops early if ctx ends.
+func (c *entryCache) trim(ctx context.Context, r Retention) error {
+	for ctx.Err() == nil {
+		last := c.endOfNextDeletion(r)
+		if last == 0 {
+			return nil
+		}
+		first, err := c.FirstIndex()
+		if err != nil {
+			return fmt.Errorf("read the first index of the log: %w", err)
+		}
+		if err := c.DeleteRange(first, last); err != nil {
+			return fmt.Errorf("delete entries %d to %d, which a snapshot holds: %w", first, last, err)
+		}
+	}
+	return context.Cause(ctx)
+}
+
+// endOfNextDeletion returns the last index that trim deletes in its next step, or 0 if it has finished.
+func (c *entryCache) endOfNextDeletion(r Retention) (last uint64) {
 	c.mu.RLock()
-	oldest := c.nextIndex - uint64(len(c.entrySizes))
-	cut, left := 0, c.totalBytes
-	for left > limit && cut+trailingEntries < len(c.entrySizes) && oldest+uint64(cut) <= snapshot {
-		left -= c.entrySizes[cut]
-		cut++
+	defer c.mu.RUnlock()
+	oldest, deletedBytes := c.nextIndex-uint64(len(c.entrySizes)), 0
+	for i := range min(len(c.entrySizes)-TrailingEntries, maxDeletedEntries) {
+		index := oldest + uint64(i)
+		isUnwanted := index <= r.Unneeded || uint64(c.totalBytes-deletedBytes) > r.MaxBytes
+		if !isUnwanted || index > r.Snapshot || deletedBytes >= maxDeletedBytes {
+			break
+		}
+		last, deletedBytes = index, deletedBytes+c.entrySizes[i]
 	}
-	c.mu.RUnlock()
-	if cut == 0 {
-		return nil
-	}
-	first, err := c.FirstIndex()
-	if err != nil {
-		return fmt.Errorf("read the first index of the log: %w", err)
-	}
-	last := oldest + uint64(cut) - 1
-	if err := c.DeleteRange(first, last); err != nil {
-		return fmt.Errorf("delete entries %d to %d, which a snapshot holds: %w", first, last, err)
-	}
-	return nil
+	return last
 }

@@ -79,7 +79,7 @@ func TestCacheMatchesItsStore(t *testing.T) {
 					t.Fatal(err)
 				}
 			case first > 0 && r.IntN(5) == 0:
-				if err := c.trim(snapshot, 2000); err != nil {
+				if err := c.trim(t.Context(), Retention{Snapshot: snapshot, MaxBytes: 2000}); err != nil {
 					t.Fatal(err)
 				}
 			default:
@@ -115,6 +115,7 @@ func TestTrimLimitsTheLogInBytes(t *testing.T) {
 		name        string
 		size, count int
 		snapshot    uint64
+		unneeded    uint64
 		limit       int
 		first       uint64 // expected first index of the log
 		restarted   bool
@@ -124,7 +125,10 @@ func TestTrimLimitsTheLogInBytes(t *testing.T) {
 		{name: "entries from before a restart", size: 100, count: 1000, snapshot: 900, limit: 50_000, first: 501, restarted: true},
 		{name: "entries after the snapshot stay", size: 100, count: 1000, snapshot: 200, limit: 50_000, first: 201},
 		{name: "without a snapshot all entries stay", size: 100, count: 1000, limit: 50_000, first: 1},
-		{name: "the newest entries stay at any size", size: 1000, count: 1000, snapshot: 1000, limit: 5000, first: 1001 - trailingEntries},
+		{name: "the newest entries stay at any size", size: 1000, count: 1000, snapshot: 1000, limit: 5000, first: 1001 - TrailingEntries},
+		{name: "unneeded entries go below the limit", size: 10, count: 1000, snapshot: 900, unneeded: 300, limit: 10_000, first: 301},
+		{name: "unneeded entries after the snapshot stay", size: 10, count: 1000, snapshot: 200, unneeded: 300, limit: 10_000, first: 201},
+		{name: "more entries than one deletion takes", size: 1, count: 20_000, snapshot: 19_000, unneeded: 18_000, limit: 50_000, first: 18_001},
 		{name: "fewer entries than the minimum", size: 1000, count: 20, snapshot: 20, limit: 5000, first: 1},
 	} {
 		t.Run(c.name, func(t *testing.T) {
@@ -140,7 +144,7 @@ func TestTrimLimitsTheLogInBytes(t *testing.T) {
 				}
 			}
 			for range 2 { // the second call changes nothing
-				if err := log.trim(c.snapshot, c.limit); err != nil {
+				if err := log.trim(t.Context(), Retention{Snapshot: c.snapshot, Unneeded: c.unneeded, MaxBytes: uint64(c.limit)}); err != nil {
 					t.Fatal(err)
 				}
 				first, err := store.FirstIndex()

@@ -1,6 +1,7 @@
 package logstore
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -13,6 +14,7 @@ import (
 	raftboltdb "github.com/hashicorp/raft-boltdb/v2"
 
 	"github.com/limpet-dev/limpet/internal/boltfile"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 )
 
 const (
@@ -221,8 +223,7 @@ func (s checkedStore) compact(ctx context.Context, slack int64) (before, after i
 		if err != nil || unused <= max(slack, size/2) {
 			return err
 		}
-		// The copy must not use up the disk space that the log needs to grow.
-		if free, known := DiskSpace(filepath.Dir(s.store.path)); known > 0 && int64(free) < 2*(size-unused)+minFreeDiskBytes {
+		if !s.hasRoomForCopy(size - unused) {
 			return nil
 		}
 		if err := s.store.compact(ctx); err != nil {
@@ -235,6 +236,27 @@ func (s checkedStore) compact(ctx context.Context, slack int64) (before, after i
 	return before, after, err
 }
 
+// hasRoomForCopy reports whether a copy of the file leaves the disk space that the log needs to grow. used is the size of
+// the file without its free pages.
+func (s checkedStore) hasRoomForCopy(used int64) bool {
+	free, known := DiskSpace(filepath.Dir(s.store.path))
+	return known == 0 || int64(free) >= 2*used+minFreeDiskBytes
+}
+
+// rewrite replaces the file with a copy, which has no free pages with deleted entries.
+func (s checkedStore) rewrite(ctx context.Context) error {
+	return s.explainError(boltfile.Guard(func() error {
+		size, unused, err := s.store.fileUsage()
+		if err != nil {
+			return err
+		}
+		if !s.hasRoomForCopy(size - unused) {
+			return fmt.Errorf("%w for a copy of the log", clusterapi.ErrNoRoom)
+		}
+		return s.store.compact(ctx)
+	}))
+}
+
 const (
 	// maxUnusedBytes is how many bytes of the log file may be unused before the file is compacted. The file of a busy
 	// node has many unused bytes, and reuses them.
@@ -243,14 +265,19 @@ const (
 	compactRetryPause = time.Minute
 )
 
-// Trim limits the size of the log. While the entries have more than limit bytes in total, it deletes the oldest. It
-// keeps all entries after the given snapshot index, and the newest 64. Then it returns unused space of the file to the
-// file system if there is much of it, which can take some seconds. Only one goroutine may call Trim.
-func (s *Store) Trim(ctx context.Context, snapshot, limit uint64) error {
+// Trim deletes the oldest entries that r doesn't keep. Then it returns unused space of the file to the file system if
+// there is much of it, which can take some seconds. It does nothing while [Store.Erase] is running.
+func (s *Store) Trim(ctx context.Context, r Retention) error {
 	if s.IsAbandoned() {
 		return nil // the node has stopped, so nothing may be deleted
 	}
-	if err := s.cache.trim(snapshot, int(min(limit, math.MaxInt))); err != nil {
+	select {
+	case s.maintenance <- struct{}{}:
+		defer func() { <-s.maintenance }()
+	default:
+		return nil
+	}
+	if err := s.cache.trim(ctx, r); err != nil {
 		return err
 	}
 	if s.disk.store == nil || time.Now().Before(s.nextCompaction) {
@@ -265,6 +292,33 @@ func (s *Store) Trim(ctx context.Context, snapshot, limit uint64) error {
 		s.log.Info("compacted the log", "file", s.disk.store.path, "bytes_before", before, "bytes_now", after)
 	}
 	return nil
+}
+
+// Erase deletes the entries up to an index, and removes all deleted entries from the files. It returns an error if the
+// entries must stay, because they are after the snapshot index or among the newest [TrailingEntries].
+func (s *Store) Erase(ctx context.Context, snapshot, upTo uint64) error {
+	select {
+	case s.maintenance <- struct{}{}:
+		defer func() { <-s.maintenance }()
+	case <-ctx.Done():
+		return context.Cause(ctx)
+	}
+	if s.IsAbandoned() {
+		return ErrDisk
+	}
+	if err := s.cache.trim(ctx, Retention{Snapshot: snapshot, Unneeded: upTo, MaxBytes: math.MaxUint64}); err != nil {
+		return err
+	}
+	if first, err := s.Logs.FirstIndex(); err != nil || (first > 0 && first <= upTo) {
+		return cmp.Or(err, fmt.Errorf("the log still needs its entries %d to %d", first, upTo))
+	}
+	if s.journal == nil {
+		return nil
+	}
+	if err := s.journal.Erase(); err != nil {
+		return fmt.Errorf("overwrite the journal: %w", err)
+	}
+	return s.disk.rewrite(ctx)
 }
 
 // RemoveGap removes entries that are older than the latest snapshot, if the log has a gap between them and the

@@ -254,7 +254,7 @@ func TestLogIsTrimmedAfterARestart(t *testing.T) {
 			t.Fatal(err)
 		}
 		for _, c := range []struct{ limit, first uint64 }{{math.MaxUint64, 1}, {900, 11}, {0, 21}} {
-			err := s.Trim(t.Context(), 20, c.limit)
+			err := s.Trim(t.Context(), Retention{Snapshot: 20, MaxBytes: c.limit})
 			if first, err2 := s.Logs.FirstIndex(); first != c.first || errors.Join(err, err2) != nil {
 				t.Errorf("limit of %d bytes: got the first entry %d, %v, %v; want %d", c.limit, first, err, err2, c.first)
 			}

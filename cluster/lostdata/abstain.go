@@ -114,6 +114,7 @@ type Voter struct {
 	caller       peerAt          // the latest node whose message of Raft this node has refused
 	peers        map[string]*peerState
 	abstainers   map[string]time.Time // when each other node last reported that it abstains
+	commits      map[string]uint64    // commit index in the latest report of each other node, even if the node abstains
 }
 
 // confirmation identifies a barrier that was committed without this node.
@@ -146,7 +147,7 @@ func Open(cfg Config) (*Voter, error) {
 	// filled its directory.
 	v := &Voter{
 		cfg: cfg, record: r, isUnsaved: cfg.Term > 0 || !r.Abstains, saveLock: make(chan struct{}, 1),
-		uncompared: map[string]bool{}, peers: map[string]*peerState{}, abstainers: map[string]time.Time{},
+		uncompared: map[string]bool{}, peers: map[string]*peerState{}, abstainers: map[string]time.Time{}, commits: map[string]uint64{},
 	}
 	if r.Abstains {
 		v.minLeaderTerm.Store(noLeader)

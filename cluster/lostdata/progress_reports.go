@@ -3,6 +3,7 @@ package lostdata
 import (
 	"context"
 	"maps"
+	"math"
 	"slices"
 	"sync"
 	"time"
@@ -271,6 +272,7 @@ func (v *Voter) Answer(ctx context.Context, from string, r *limpetv1.ProgressRep
 func (v *Voter) recordReport(from string, r *limpetv1.ProgressReport, servers map[string]string) (remembersMore bool) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
+	v.commits[from] = r.GetCommit()
 	if r.GetAbstains() {
 		v.abstainers[from] = time.Now()
 		return false
@@ -287,4 +289,23 @@ func (v *Voter) recordReport(from string, r *limpetv1.ProgressReport, servers ma
 	v.hasNewMarks = v.hasNewMarks || after != before
 	v.isUnsaved = v.isUnsaved || after.Incarnation != before.Incarnation || after.CaughtUpAt != before.CaughtUpAt
 	return false
+}
+
+// SlowestMember returns the lowest commit index that the other servers have reported. It is 0 if a server has never sent
+// a report, and the highest possible index if there is no other server.
+func (v *Voter) SlowestMember() uint64 {
+	servers := v.host.Servers()
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	slowest := uint64(math.MaxUint64)
+	for _, s := range servers {
+		if name := string(s.ID); name != v.cfg.Name {
+			commit, isKnown := v.commits[name]
+			if !isKnown {
+				commit = v.record.Marks[name].Commit
+			}
+			slowest = min(slowest, commit)
+		}
+	}
+	return slowest
 }

@@ -18,7 +18,7 @@ import (
 )
 
 // maxInFlight limits how many entries are proposed but not yet committed. It must stay far below the number of entries
-// that Raft keeps after a snapshot (TrailingLogs): Raft cannot repair a former leader that has more uncommitted entries
+// that stay in the log after a snapshot: Raft cannot repair a former leader that has more uncommitted entries
 // than that.
 const maxInFlight = 4
 

@@ -209,13 +209,9 @@ func (p *Plan) configureRaft(r *cluster.RaftConfig) {
 	} else {
 		r.CommitTimeout = 20 * time.Millisecond
 	}
-	// Raft sends up to 64 entries at a time. In half of the scenarios, nodes keep more entries than that after a
-	// snapshot. So a node that was away gets its missing entries either from a snapshot or from another node's log.
-	const few, many = 64, 200
-	r.SnapshotInterval, r.SnapshotThreshold, r.TrailingLogs = 2*time.Second, 48, few
-	if p.Seed/2%2 == 1 {
-		r.TrailingLogs = many
-	}
+	// In half of the scenarios, nodes keep their log for a node that is away. In the others, such a node needs a snapshot.
+	r.SnapshotInterval, r.SnapshotThreshold, r.TrailingLogs = 2*time.Second, 48, 64
+	r.KeepsLogForMembers = p.Seed/2%2 == 1
 }
 
 // NewPlan returns the plan for a seed.

@@ -23,6 +23,7 @@ func (l *LabFlags) apply(cfg *cluster.Config) (err error) {
 	}
 	if l.snapshotEntries > 0 {
 		cfg.Raft.SnapshotThreshold, cfg.Raft.TrailingLogs, cfg.Raft.SnapshotInterval = l.snapshotEntries, l.snapshotEntries, 2*time.Second
+		cfg.Raft.KeepsLogForMembers = false
 	}
 	if l.journalDir != "" {
 		cfg.OnApplied, err = lab.Journal(l.journalDir, cfg.Name)
