@@ -1,0 +1,326 @@
+package valuestore
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"github.com/cockroachdb/pebble/v2"
+	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
+	"github.com/limpet-dev/limpet/internal/files"
+	"github.com/limpet-dev/limpet/internal/netlimit"
+)
+
+// This file contains everything that depends on pebble's settings and on its ways to report errors.
+
+const (
+	// format is the version of pebble's files. A node that goes back to an older build must still be able to read them.
+	format = pebble.FormatColumnarBlocks
+	// maxBatchBytes is the size at which a batch is committed.
+	maxBatchBytes = 1 << 20
+	// tableSuffix ends the names of the files with rows. They never change, so databases can share them.
+	tableSuffix    = ".sst"
+	manifestPrefix = "MANIFEST-"
+)
+
+// role is the purpose of a database. It determines which errors stop the node.
+type role int
+
+const (
+	// asLive is for the live database, whose errors all stop the node.
+	asLive role = iota
+	// asDraft is for a future checkpoint. Its errors only end the work on it.
+	asDraft
+	// asSource is for reading a checkpoint. Damage stops the node, because the live database shares the files.
+	asSource
+	// asProbe is for checking that a checkpoint is complete.
+	asProbe
+)
+
+// database is an open pebble database.
+type database struct {
+	*pebble.DB
+
+	store   *Store
+	dir     string
+	role    role
+	options *pebble.Options
+	failure *stopSignal
+	onClose func() // may be nil
+
+	users      atomic.Int32
+	isClosing  atomic.Bool
+	tableBytes atomic.Int64
+	// unpacedBytes counts the bytes that were written since the last call of pace. Only the writing goroutine uses it.
+	unpacedBytes int
+}
+
+// errIncomplete means that a checkpoint lacks files or writes.
+const errIncomplete = clusterapi.SentinelError("the checkpoint is incomplete")
+
+// isDamage reports whether an error comes from wrong or missing data, and not from a failed access to the disk.
+func isDamage(err error) bool {
+	return pebble.IsCorruptionError(err) || errors.Is(err, errIncomplete) || errors.Is(err, fs.ErrNotExist)
+}
+
+// openDatabase opens the database in dir, which must contain the values id. If id is zero, it creates a database. The
+// caller must call release.
+func (s *Store) openDatabase(dir string, id state.ValuesID, r role) (*database, error) {
+	d := &database{store: s, dir: dir, role: r, failure: newStopSignal()}
+	d.users.Store(1)
+	d.options = d.newOptions()
+	d.options.ErrorIfNotExists = !id.IsZero() // otherwise, pebble deletes all tables if one marker file is missing
+	err := d.run(func() (err error) {
+		d.DB, err = pebble.Open(dir, d.options)
+		return err
+	})
+	if err != nil {
+		if !files.HasErrno(files.RestoreErrno(err)) && !id.IsZero() { // pebble has no error values for most kinds of damage
+			err = clusterapi.Mark(err, errIncomplete)
+		}
+		return nil, err
+	}
+	if err := d.checkID(id); err != nil {
+		d.release()
+		return nil, err
+	}
+	d.measure()
+	return d, nil
+}
+
+func (d *database) newOptions() *pebble.Options {
+	o := &pebble.Options{
+		FS: watchedFS{d.store.fs, d}, Logger: pebbleLogger{d}, FormatMajorVersion: format, DisableWAL: true,
+		// Without cgo, the cache and the tables in memory are on Go's heap, so they count towards the node's memory limit.
+		// The operating system caches the files too.
+		CacheSize: 16 << 20, MemTableSize: 16 << 20, MemTableStopWritesThreshold: 3,
+		MaxOpenFiles: netlimit.DivideDescriptors().Peers,
+		// With the defaults of these three values, small commits need five times as much processor time.
+		L0CompactionThreshold: 16, LBaseMaxBytes: 16 << 20, FlushSplitBytes: 1 << 30,
+		// pace slows writes down instead. A stop would last until a large compaction has ended.
+		L0StopWritesThreshold: 1000,
+		EventListener: &pebble.EventListener{
+			BackgroundError: d.fail, // pebble would repeat a failed flush without end
+			DataCorruption:  func(info pebble.DataCorruptionInfo) { d.fail(info.Details) },
+		},
+	}
+	// With smaller files, a checkpoint needs more links, and reads need more descriptors.
+	o.TargetFileSizes = [...]int64{16 << 20, 16 << 20, 16 << 20, 32 << 20, 32 << 20, 64 << 20, 64 << 20}
+	if d.role == asSource || d.role == asProbe {
+		o.ReadOnly, o.DisableTableStats, o.CacheSize = true, true, 1<<20
+	}
+	o.EnsureDefaults()
+	return o
+}
+
+// fail records an error that pebble has reported outside of a call.
+func (d *database) fail(err error) {
+	if d.isClosing.Load() {
+		return
+	}
+	d.failure.set(err)
+	if isSharedDamage := d.role == asSource && isDamage(err); d.role == asLive || isSharedDamage {
+		d.store.fail(err)
+	}
+}
+
+// run calls work, and returns early if the database fails. After a failure, calls of pebble may never return.
+func (d *database) run(work func() error) error {
+	result := make(chan error, 1)
+	go func() { result <- work() }()
+	select {
+	case err := <-result:
+		return err
+	case <-d.failure.done:
+		return d.failure.err()
+	}
+}
+
+// release ends one use of the database. The last call closes it.
+func (d *database) release() {
+	if d.users.Add(-1) > 0 {
+		return
+	}
+	d.isClosing.Store(true)
+	closeFiles := func() {
+		_ = d.Close() // a checkpoint was flushed before, and all other databases are disposable
+		if d.onClose != nil {
+			d.onClose()
+		}
+	}
+	if d.failure.err() != nil {
+		go closeFiles()
+		return
+	}
+	closeFiles()
+}
+
+// write applies writes in batches. Only one goroutine at a time may call it.
+func (d *database) write(groups ...[]state.ValueWrite) error {
+	batch := d.NewBatch()
+	defer func() { _ = batch.Close() }()
+	var key []byte
+	for _, writes := range groups {
+		for i := range writes {
+			var err error
+			if key, err = addToBatch(batch, &writes[i], key); err == nil && batch.Len() >= maxBatchBytes {
+				err = d.commit(batch)
+			}
+			if err != nil {
+				return err
+			}
+		}
+	}
+	return d.commit(batch)
+}
+
+// commit applies a batch, and empties it.
+func (d *database) commit(batch *pebble.Batch) error {
+	if err := d.store.stop.err(); err != nil {
+		return err
+	}
+	d.unpacedBytes += batch.Len()
+	if err := batch.Commit(pebble.NoSync); err != nil {
+		return err
+	}
+	batch.Reset()
+	d.store.progress.Add(1)
+	if d.unpacedBytes >= maxBatchBytes {
+		d.pace()
+	}
+	return nil
+}
+
+// pace pauses the writer while compactions are behind. Otherwise, each read would have to search more and more files.
+func (d *database) pace() {
+	const easyLayers, pausePerLayer = 32, 5 * time.Millisecond
+	d.unpacedBytes = 0
+	if excess := d.measure() - easyLayers; excess > 0 {
+		time.Sleep(min(time.Duration(excess)*pausePerLayer, d.store.cfg.Disk.WriteDeadline/4))
+	}
+}
+
+// measure updates tableBytes, and returns the number of overlapping layers of new files.
+func (d *database) measure() (layers int) {
+	m := d.Metrics()
+	d.tableBytes.Store(m.Total().TablesSize)
+	return int(m.Levels[0].Sublevels)
+}
+
+// flush waits until all earlier writes are in synced files.
+func (d *database) flush(ctx context.Context) error {
+	flushed, err := d.AsyncFlush()
+	if err != nil {
+		return err
+	}
+	select {
+	case <-flushed:
+		d.measure()
+		return nil
+	case <-d.failure.done:
+		return d.failure.err()
+	case <-ctx.Done():
+		return context.Cause(ctx)
+	}
+}
+
+// seal records that the database contains the values id, and flushes it. Without a log of its own, pebble leaves
+// unflushed writes out of a checkpoint.
+func (d *database) seal(id state.ValuesID) error {
+	if err := d.Set([]byte(idRow), appendID(nil, id), pebble.NoSync); err != nil {
+		return err
+	}
+	return d.flush(context.Background())
+}
+
+// checkID returns an error unless the database was sealed with id. pebble takes a damaged end of its manifest for an
+// unfinished write, and would open an earlier state.
+func (d *database) checkID(id state.ValuesID) error {
+	if id.IsZero() {
+		return nil
+	}
+	got, closer, err := d.Get([]byte(idRow))
+	if err == nil {
+		defer func() { _ = closer.Close() }()
+	} else if !errors.Is(err, pebble.ErrNotFound) {
+		return err
+	}
+	if !slices.Equal(got, appendID(nil, id)) {
+		return fmt.Errorf("%w: it lacks its latest writes", errIncomplete)
+	}
+	return nil
+}
+
+// pebbleLogger implements pebble.Logger.
+type pebbleLogger struct{ db *database }
+
+// Infof implements pebble.Logger.
+func (pebbleLogger) Infof(string, ...any) {}
+
+// Errorf implements pebble.Logger.
+func (l pebbleLogger) Errorf(format string, args ...any) {
+	l.db.store.cfg.Log.Debug("error of pebble", "error", fmt.Sprintf(format, args...))
+}
+
+// Fatalf implements pebble.Logger. It never returns, because pebble would continue as if the failed write had succeeded.
+func (l pebbleLogger) Fatalf(format string, args ...any) {
+	l.db.fail(files.RestoreErrno(fmt.Errorf(format, args...)))
+	select {}
+}
+
+// watchedFS is the file system of one database. It records progress, and ends compactions when the database closes.
+type watchedFS struct {
+	vfs.FS
+
+	db *database
+}
+
+// Lock implements vfs.FS. The node has locked the whole data directory, and several transfers can read one checkpoint.
+func (watchedFS) Lock(string) (io.Closer, error) { return io.NopCloser(nil), nil }
+
+// Link implements vfs.FS.
+func (f watchedFS) Link(from, to string) error { return f.db.store.linkOrCopy(from, to) }
+
+// Create implements vfs.FS.
+func (f watchedFS) Create(name string, category vfs.DiskWriteCategory) (vfs.File, error) {
+	file, err := f.FS.Create(name, category)
+	if err != nil || !strings.HasSuffix(name, tableSuffix) {
+		return file, err
+	}
+	return tableFile{file, f.db}, nil
+}
+
+// tableFile is a file with rows that is being written.
+type tableFile struct {
+	vfs.File
+
+	db *database
+}
+
+// Write implements vfs.File.
+func (f tableFile) Write(p []byte) (int, error) {
+	if f.db.isClosing.Load() { // Close would wait for the whole compaction
+		return 0, clusterapi.ErrClosed
+	}
+	f.db.store.progress.Add(1)
+	return f.File.Write(p)
+}
+
+// SyncData implements vfs.File.
+func (f tableFile) SyncData() error {
+	if fault := f.db.store.cfg.Disk.Fault; fault != nil {
+		if err := fault(); err != nil {
+			return err
+		}
+	}
+	return f.File.SyncData()
+}

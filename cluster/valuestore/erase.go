@@ -1,0 +1,163 @@
+package valuestore
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"slices"
+	"strings"
+
+	"github.com/cockroachdb/pebble/v2"
+
+	"github.com/limpet-dev/limpet/fsm/state"
+)
+
+// This file removes deleted values from the files, and checks the remaining ones. Package erasure decides when.
+
+const (
+	// bottomLevel is the level of pebble's tree that has the oldest rows.
+	bottomLevel = 6
+	// sliceBytes is how much of the database one step of Compact rewrites. Other compactions wait meanwhile.
+	sliceBytes = 128 << 20
+)
+
+// Compact removes everything from the live database that was deleted or overwritten before the call, also the names of
+// keys and fields. It calls afterSlice with the size of each range that it has finished.
+//
+// Checkpoints and readers keep the old files. The returned function reports whether the last of them is gone.
+func (s *Store) Compact(ctx context.Context, afterSlice func(bytes int64) error) (isErased func() bool, err error) {
+	for from := []byte(idRow); string(from) != afterValues; {
+		var size int64
+		if from, size, err = s.compactSlice(ctx, from); err == nil {
+			err = afterSlice(size)
+		}
+		if err != nil {
+			return nil, err
+		}
+	}
+	x := &s.files
+	var lastOld uint64
+	if err := s.startTask(func(view state.View) error {
+		x.mu.Lock()
+		lastOld = x.lastSerial
+		x.mu.Unlock()
+		return s.reopenLive(view.ValuesID())
+	})(ctx); err != nil {
+		return nil, err
+	}
+	return func() bool {
+		x.mu.Lock()
+		defer x.mu.Unlock()
+		for serial := range x.serials {
+			if serial <= lastOld {
+				return false
+			}
+		}
+		return true
+	}, nil
+}
+
+// compactSlice compacts about sliceBytes, beginning at the key from. It returns where the next slice begins.
+func (s *Store) compactSlice(ctx context.Context, from []byte) (to []byte, size int64, err error) {
+	to = []byte(afterValues)
+	r, err := s.readLive(ctx)
+	if err != nil || r.db == nil {
+		return to, 0, err
+	}
+	defer r.Close()
+	db := r.db
+	levels, err := db.SSTables(pebble.WithKeyRangeFilter(from, to))
+	if err != nil {
+		return nil, 0, err
+	}
+	for _, table := range levels[bottomLevel] {
+		if start := table.Smallest.UserKey; size >= sliceBytes && bytes.Compare(start, from) > 0 {
+			to = slices.Clone(start)
+			break
+		}
+		size += int64(table.Size)
+	}
+	if err := db.Compact(ctx, from, to, false); err != nil {
+		return nil, 0, err
+	}
+	// A table that overlaps no other one is moved to the bottom as it is, with the names of the rows that it deletes. A new
+	// write into its range makes the next compaction rewrite it.
+	if levels, err = db.SSTables(pebble.WithKeyRangeFilter(from, to), pebble.WithProperties()); err != nil {
+		return nil, 0, err
+	}
+	moved := slices.DeleteFunc(levels[bottomLevel], func(t pebble.SSTableInfo) bool { return t.Properties.NumDeletions == 0 })
+	for _, table := range moved {
+		if err := s.startTask(func(state.View) error { return s.rewriteRow(db, table.Smallest.UserKey) })(ctx); err != nil {
+			return nil, 0, err
+		}
+	}
+	if len(moved) > 0 {
+		err = db.Compact(ctx, from, to, false)
+	}
+	return to, size, err
+}
+
+// rewriteRow writes the current value or the absence of a row again, if db is still the live database. Only the writer may
+// call it.
+func (s *Store) rewriteRow(db *database, key []byte) error {
+	if db != s.live.Load() {
+		return nil
+	}
+	value, closer, err := db.Get(key)
+	switch {
+	case errors.Is(err, pebble.ErrNotFound):
+		return db.Delete(key, pebble.NoSync)
+	case err != nil:
+		return err
+	}
+	return errors.Join(db.Set(key, value, pebble.NoSync), closer.Close())
+}
+
+// reopenLive replaces the live database with an equal one that has a new manifest. The old manifest contains the first and the
+// last key of each table that has ever existed. Only the writer may call reopenLive.
+func (s *Store) reopenLive(id state.ValuesID) error {
+	old := s.live.Load()
+	if old == nil || id.IsZero() {
+		s.replaceLive(nil)
+		return nil
+	}
+	dir, err := s.saveLive(old, id, livePrefix)
+	if err != nil {
+		return err
+	}
+	copied, err := s.fs.List(dir)
+	if err != nil {
+		return errors.Join(err, s.fs.RemoveAll(dir))
+	}
+	db, err := s.openWritable(dir, id, asLive)
+	if err != nil {
+		return err
+	}
+	s.replaceLive(db)
+	// Opening has started a new manifest, but pebble keeps the previous one.
+	for _, name := range copied {
+		if strings.HasPrefix(name, manifestPrefix) {
+			err = errors.Join(err, s.fs.Remove(s.fs.PathJoin(dir, name)))
+		}
+	}
+	return err
+}
+
+// Check reads the checkpoint of the newest snapshot at a limited rate. It returns [state.ErrWrongValues] if the rows differ
+// from the values that the snapshot expects. A damaged file stops the node.
+func (s *Store) Check(ctx context.Context) error {
+	kept, err := s.files.snapshots.List()
+	if err != nil || len(kept) == 0 {
+		return err
+	}
+	s.files.mu.Lock()
+	id := s.files.valuesOfSnapshot[kept[0].ID]
+	s.files.mu.Unlock()
+	if !id.IsZero() {
+		err = s.scanCheckpoint(ctx, id, func(_, _ []byte) error { return nil })
+	}
+	if err == nil {
+		s.hasWrongValues.Store(false)
+	}
+	return err
+}

@@ -1,0 +1,130 @@
+package valuestore
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"sync"
+
+	"github.com/cockroachdb/pebble/v2"
+
+	"github.com/limpet-dev/limpet/fsm/state"
+)
+
+// Reader is one state together with its values. Later entries change neither. Only one goroutine may use it.
+type Reader struct {
+	store *Store
+	view  state.View
+	db    *database // nil if the state has no values on the disk
+	rows  *pebble.Iterator
+}
+
+// Read returns the newest state with its values. The caller must close the reader, because it keeps deleted files on the disk.
+func (s *Store) Read(ctx context.Context) (*Reader, error) {
+	s.mu.Lock()
+	newest := s.view
+	s.mu.Unlock()
+	if view := newest(); view.ValuesID().IsZero() {
+		return &Reader{store: s, view: view}, nil
+	}
+	return s.readLive(ctx)
+}
+
+// readLive is like Read, but the reader has the live database even if all values were deleted.
+func (s *Store) readLive(ctx context.Context) (*Reader, error) {
+	var (
+		mu          sync.Mutex
+		reader      *Reader
+		hasReturned bool
+	)
+	err := s.startTask(func(view state.View) (err error) {
+		mu.Lock()
+		defer mu.Unlock()
+		if !hasReturned {
+			reader, err = s.newReader(view)
+		}
+		return err
+	})(ctx)
+	mu.Lock()
+	defer mu.Unlock()
+	if hasReturned = true; reader != nil {
+		return reader, nil
+	}
+	return nil, err
+}
+
+// newReader returns a reader for the live database, which must have the values of view. Only the writer may call it.
+func (s *Store) newReader(view state.View) (r *Reader, err error) {
+	r = &Reader{store: s, view: view, db: s.live.Load()}
+	if r.db != nil {
+		if r.rows, err = r.db.newValueIterator(); err != nil {
+			return nil, err
+		}
+		r.db.users.Add(1)
+	}
+	return r, nil
+}
+
+// View returns the state that the reader has the values of.
+func (r *Reader) View() state.View { return r.view }
+
+// Load returns a copy of a key of [Reader.View] that contains its values. It has compared them with their checksums.
+func (r *Reader) Load(k *state.StoredKey) (*state.StoredKey, error) {
+	var want []byte
+	loaded, err := k.WithValues(func(f *state.StoredField) (parts []string, _ error) {
+		if r.rows == nil {
+			return nil, nil
+		}
+		for i := range f.Disk.Count {
+			if want = appendRowKey(want[:0], k.ID, f.Name, i); i == 0 {
+				r.rows.SeekGE(want)
+			} else {
+				r.rows.Next()
+			}
+			if !r.rows.Valid() || !bytes.Equal(r.rows.Key(), want) {
+				break
+			}
+			parts = append(parts, string(r.rows.Value()))
+		}
+		return parts, r.rows.Error()
+	})
+	if err != nil {
+		return nil, fmt.Errorf("read the stored key %q: %w", k.ID.Name(), r.store.noteWrongValues(err))
+	}
+	return loaded, nil
+}
+
+// WriteValues writes all values of [Reader.View] as a stream for [Store.Receive]. It writes nothing if there are none.
+func (r *Reader) WriteValues(w io.Writer) error {
+	id := r.view.ValuesID()
+	switch {
+	case id.IsZero():
+		return nil
+	case r.rows == nil:
+		return r.store.noteWrongValues(state.ErrWrongValues)
+	}
+	return r.store.noteWrongValues(writeStream(w, func(visit rowVisitor) error { return visitRows(r.rows, id, visit) }))
+}
+
+// Close ends the use of the reader. Further calls do nothing.
+func (r *Reader) Close() {
+	if r.db == nil {
+		return
+	}
+	if err := r.rows.Close(); err != nil {
+		r.store.fail(err)
+	}
+	r.db.release()
+	r.db, r.rows = nil, nil
+}
+
+// noteWrongValues returns err, and records if it is about values that don't match their checksums. That doesn't stop the
+// node: pebble has verified its blocks, so the cause is probably a bug, which would stop all nodes.
+func (s *Store) noteWrongValues(err error) error {
+	if errors.Is(err, state.ErrWrongValues) && !s.hasWrongValues.Swap(true) {
+		s.cfg.Log.Error("the stored state of this node is wrong, and isn't served; keep a copy of the data directory for a bug report, and replace the node", "error", err)
+	}
+	return err
+}

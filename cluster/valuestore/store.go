@@ -1,0 +1,355 @@
+// Package valuestore keeps the values of stored keys on a node's disk, in pebble. The replicated state has only their sizes
+// and checksums. DESIGN.md has the files, the invariants and the traps.
+package valuestore
+
+import (
+	"context"
+	"fmt"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/hashicorp/go-hclog"
+	"github.com/hashicorp/raft"
+
+	"github.com/limpet-dev/limpet/cluster/logstore"
+	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
+)
+
+const (
+	// maxQueuedBytes limits the writes that wait for the database. Above it, [Store.Write] blocks.
+	maxQueuedBytes = 64 << 20
+	// minWrittenBytes is how many bytes of writes wait before the writer starts. Nothing depends on a write until a task
+	// follows it, so small entries share a batch.
+	minWrittenBytes = 64 << 10
+	// writeOverhead is roughly the memory of a queued write without its value, in bytes.
+	writeOverhead = 128
+)
+
+// Config contains the settings of a [Store].
+type Config struct {
+	// Dir is the node's data directory, which the caller must have locked. If it is empty, the files are in memory.
+	Dir string
+	// FS replaces the file system in simulations. It is usually nil.
+	FS vfs.FS
+	// Disk determines when the disk counts as hanging. Its field WriteTime isn't used.
+	Disk logstore.DiskConfig
+	// Stalled is called when [Store.Write] blocks, and the disk has made no progress for Disk.WriteDeadline. It must not
+	// block, and may be nil.
+	Stalled func()
+	// Fatal is called with [logstore.ErrDisk] or [logstore.ErrDamaged] when the node must stop.
+	Fatal func(error)
+	Log   hclog.Logger
+}
+
+// Store stands beside the state machine: it gets the writes of each applied entry, and no rule reads it.
+//
+//	Write ------------+
+//	Read, Checkpoint, +--> queue --> writer --> live database --> checkpoints --> other nodes
+//	Restore, Compact -+                              ^                 |
+//	                                                 +---- Restore ----+
+//
+// The queue contains writes and tasks, in the order of the log. So a task sees exactly the values of the state that was
+// the newest when the task was queued. The writer is a goroutine that runs while the queue has work.
+//
+// The live database has no log of its own, and doesn't outlast the process. Each snapshot has a checkpoint, which shares its
+// files with the live database. A start links a new live database from that checkpoint, and Raft replays the later entries.
+//
+// The methods are safe for concurrent use. Write, Checkpoint and Restore must be called in the order of the log.
+type Store struct {
+	cfg  Config
+	fs   vfs.FS
+	dir  string
+	stop *stopSignal // set by the first failure, or by Close
+
+	progress       atomic.Uint64 // rises with each batch and each write to a file
+	hasWrongValues atomic.Bool
+	copyWarning    sync.Once
+	receipt        atomic.Pointer[receipt]  // the latest running call of Receive, or nil
+	live           atomic.Pointer[database] // only the writer changes it; nil until the first write
+
+	mu          sync.Mutex
+	view        func() state.View // the state after the last write in the queue
+	queue       []queueItem
+	queuedBytes int           // includes the items that the writer has taken and not finished
+	hasRoom     chan struct{} // closed when queuedBytes falls; nil if no write waits
+	writerEnded chan struct{} // closed when the writer returns; nil while there is no writer
+
+	files fileIndex
+}
+
+// queueItem contains either writes or a task.
+type queueItem struct {
+	writes []state.ValueWrite
+	bytes  int
+	task   func()
+}
+
+// Open opens the store in a data directory, and deletes the files that none of the snapshots needs. It returns a
+// [journal.MissingFileError] if the checkpoint of the newest snapshot is missing or incomplete. The store is empty until
+// [Store.Restore] or [Store.Write] is called.
+func Open(cfg Config, snapshots raft.SnapshotStore) (*Store, error) {
+	s := &Store{cfg: cfg, fs: cfg.FS, stop: newStopSignal(), view: func() state.View { return state.New().View }}
+	switch {
+	case s.fs != nil:
+	case cfg.Dir == "":
+		s.fs = vfs.NewMem()
+	default:
+		s.fs = vfs.Default
+	}
+	s.dir = s.fs.PathJoin(cfg.Dir, logstore.ValuesFolder)
+	if err := s.openFiles(snapshots); err != nil {
+		return nil, err
+	}
+	return s, nil
+}
+
+// Write queues the writes of applied entries. view returns the state after these entries. Write must be called for
+// entries without writes too. It blocks while the queue is full, and drops writes only after the store has stopped.
+func (s *Store) Write(view func() state.View, writes []state.ValueWrite) {
+	bytes := 0
+	for i := range writes {
+		bytes += writeOverhead + len(writes[i].Part)
+	}
+	// The raise of the level writes all values at once. They were in memory before, so they needn't block later entries.
+	bytes = min(bytes, maxQueuedBytes/2)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for s.queuedBytes+bytes > maxQueuedBytes && s.stop.err() == nil {
+		if s.hasRoom == nil {
+			s.hasRoom = make(chan struct{})
+		}
+		hasRoom := s.hasRoom
+		s.mu.Unlock()
+		select {
+		case <-hasRoom:
+		case <-s.stop.done:
+		}
+		s.mu.Lock()
+	}
+	s.view = view
+	if len(writes) > 0 {
+		s.enqueue(queueItem{writes: writes, bytes: bytes})
+	}
+}
+
+// enqueue adds an item to the queue, and starts the writer if there is enough work. The caller must hold mu.
+func (s *Store) enqueue(item queueItem) {
+	if s.stop.err() != nil {
+		return
+	}
+	s.queue, s.queuedBytes = append(s.queue, item), s.queuedBytes+item.bytes
+	if isDue := item.task != nil || s.queuedBytes >= minWrittenBytes; isDue && s.writerEnded == nil {
+		s.writerEnded = make(chan struct{})
+		go s.runWriter()
+	}
+}
+
+// startTask queues a function for the writer, which passes it the state that the live database has then. The returned
+// function waits for the result, until ctx ends or the store stops. The task may run even after that.
+func (s *Store) startTask(task func(state.View) error) (wait func(context.Context) error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.startTaskLocked(task)
+}
+
+func (s *Store) startTaskLocked(task func(state.View) error) (wait func(context.Context) error) {
+	result, view := make(chan error, 1), s.view
+	s.enqueue(queueItem{task: func() { result <- task(view()) }})
+	return func(ctx context.Context) error {
+		select {
+		case err := <-result:
+			return err
+		case <-s.stop.done:
+			return s.stop.err()
+		case <-ctx.Done():
+			return context.Cause(ctx)
+		}
+	}
+}
+
+// runWriter works until the queue is empty.
+func (s *Store) runWriter() {
+	defer s.watchProgress()()
+	for {
+		writes, bytes, task, ok := s.takeWork()
+		if !ok {
+			return
+		}
+		if err := s.writeLive(writes); err != nil {
+			s.fail(err)
+		}
+		s.mu.Lock()
+		s.queuedBytes -= bytes
+		if s.hasRoom != nil {
+			close(s.hasRoom)
+			s.hasRoom = nil
+		}
+		s.mu.Unlock()
+		if task != nil && s.stop.err() == nil {
+			task()
+		}
+	}
+}
+
+// takeWork removes about one batch of writes from the queue, and the task that follows them, if there is one. If ok is
+// false, the writer must return.
+func (s *Store) takeWork() (writes [][]state.ValueWrite, bytes int, task func(), ok bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if len(s.queue) == 0 || s.stop.err() != nil {
+		close(s.writerEnded)
+		s.queue, s.writerEnded = nil, nil
+		return nil, 0, nil, false
+	}
+	for len(s.queue) > 0 && task == nil && bytes < maxBatchBytes {
+		item := s.queue[0]
+		s.queue[0], s.queue = queueItem{}, s.queue[1:]
+		if task = item.task; task == nil {
+			writes, bytes = append(writes, item.writes), bytes+item.bytes
+		}
+	}
+	return writes, bytes, task, true
+}
+
+// writeLive writes to the live database, and creates it if there is none.
+func (s *Store) writeLive(writes [][]state.ValueWrite) error {
+	if len(writes) == 0 {
+		return nil
+	}
+	if s.live.Load() == nil {
+		db, err := s.openCopy(state.ValuesID{}, asLive)
+		if err != nil {
+			return err
+		}
+		s.live.Store(db)
+	}
+	return s.live.Load().write(writes...)
+}
+
+// replaceLive makes db the live database. db is nil for a state without values. Only the writer may call replaceLive.
+func (s *Store) replaceLive(db *database) {
+	if old := s.live.Swap(db); old != nil {
+		old.release()
+	}
+}
+
+// errHangs means that the disk has made no progress for a long time.
+const errHangs = clusterapi.SentinelError("the disk doesn't answer")
+
+// watchProgress stops the node if the disk hangs before the returned function is called.
+func (s *Store) watchProgress() (end func()) {
+	ended := make(chan struct{})
+	go func() {
+		tick := time.NewTicker(s.cfg.Disk.WriteDeadline)
+		defer tick.Stop()
+		for seen, stalls := s.progress.Load(), 0; stalls < s.cfg.Disk.Failures; {
+			select {
+			case <-ended:
+				return
+			case <-s.stop.done:
+				return
+			case <-tick.C:
+			}
+			if now := s.progress.Load(); now != seen {
+				seen, stalls = now, 0
+				continue
+			}
+			stalls++
+			s.mu.Lock()
+			isBlocking := s.hasRoom != nil
+			s.mu.Unlock()
+			if isBlocking && s.cfg.Stalled != nil {
+				s.cfg.Stalled()
+			}
+		}
+		s.fail(errHangs)
+	}()
+	return func() { close(ended) }
+}
+
+// fail stops the store and the node. Only the first call has an effect.
+func (s *Store) fail(err error) {
+	if isDamage(err) {
+		err = logstore.MarkDamaged(fmt.Errorf("read the stored state in %q: %w", s.dir, err))
+	} else {
+		err = clusterapi.Mark(fmt.Errorf("could not use the stored state in %q: %w; free space on the disk or repair it, then start this node again", s.dir, err), logstore.ErrDisk)
+	}
+	if s.stop.set(err) {
+		s.cfg.Fatal(err)
+	}
+}
+
+// Err returns why the store has stopped, or nil.
+func (s *Store) Err() error { return s.stop.err() }
+
+// Close discards the queue and the live database. Calls that wait return [clusterapi.ErrClosed]. If the disk hangs, Close
+// waits only for Disk.WriteDeadline.
+func (s *Store) Close() {
+	s.stop.set(clusterapi.ErrClosed)
+	s.mu.Lock()
+	writerEnded := s.writerEnded
+	s.mu.Unlock()
+	closed := make(chan struct{})
+	go func() {
+		defer close(closed)
+		if writerEnded != nil {
+			<-writerEnded
+		}
+		s.replaceLive(nil)
+	}()
+	limit := time.NewTimer(s.cfg.Disk.WriteDeadline)
+	defer limit.Stop()
+	select {
+	case <-closed:
+	case <-limit.C:
+	}
+}
+
+// Stats describes the files of a store.
+type Stats struct {
+	// DiskBytes is the size of the live database.
+	DiskBytes int64
+	// ReceivedBytes and ExpectedBytes are the progress of [Store.Receive]. Both are 0 if it isn't running.
+	ReceivedBytes, ExpectedBytes int64
+	// HasWrongValues is true if a read or a check has found values that don't match their checksums.
+	HasWrongValues bool
+}
+
+// Stats returns the current figures. It doesn't wait for the disk.
+func (s *Store) Stats() Stats {
+	out := Stats{HasWrongValues: s.hasWrongValues.Load()}
+	if db := s.live.Load(); db != nil {
+		out.DiskBytes = db.tableBytes.Load()
+	}
+	if r := s.receipt.Load(); r != nil {
+		out.ReceivedBytes, out.ExpectedBytes = r.received.Load(), r.expected
+	}
+	return out
+}
+
+// stopSignal records the first error, and wakes the goroutines that wait for it.
+type stopSignal struct {
+	done   chan struct{}
+	reason atomic.Pointer[error]
+}
+
+func newStopSignal() *stopSignal { return &stopSignal{done: make(chan struct{})} }
+
+// set records err, and reports whether it is the first error.
+func (s *stopSignal) set(err error) bool {
+	isFirst := s.reason.CompareAndSwap(nil, &err)
+	if isFirst {
+		close(s.done)
+	}
+	return isFirst
+}
+
+func (s *stopSignal) err() error {
+	if reason := s.reason.Load(); reason != nil {
+		return *reason
+	}
+	return nil
+}
