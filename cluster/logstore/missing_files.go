@@ -22,6 +22,8 @@ import (
 
 const (
 	snapshotFolder = "snapshots"
+	// ValuesFolder contains the values of stored keys. They belong to the snapshots, and are set aside with them.
+	ValuesFolder = "state"
 	// snapshotIndexKey is a key in the stable store. Its value is the index of the snapshot that was stored last.
 	snapshotIndexKey = "limpet.snapshot-index"
 
@@ -34,7 +36,8 @@ const (
 	findingFile = "reason.txt"
 )
 
-// raftFiles returns the names of the files of the log in dir, and the name of the folder of snapshots if it isn't empty.
+// raftFiles returns the names of the files of the log in dir, and the names of the folders of snapshots and values
+// if they aren't empty.
 func raftFiles(dir string) (names []string, err error) {
 	list, err := os.ReadDir(dir)
 	for _, entry := range list {
@@ -42,8 +45,10 @@ func raftFiles(dir string) (names []string, err error) {
 			names = append(names, entry.Name())
 		}
 	}
-	if snapshots, _ := os.ReadDir(filepath.Join(dir, snapshotFolder)); len(snapshots) > 0 { // syncsink.Open reports errors
-		names = append(names, snapshotFolder)
+	for _, folder := range []string{snapshotFolder, ValuesFolder} {
+		if content, _ := os.ReadDir(filepath.Join(dir, folder)); len(content) > 0 { // opening the folder reports errors
+			names = append(names, folder)
+		}
 	}
 	return names, err
 }
@@ -175,6 +180,18 @@ func readLostFiles(dir string) string {
 // LostFiles explains which file of the data directory was missing, and where the remaining files are. It returns "" if
 // the node had lost no file when the store was opened, or had caught up since.
 func (s *Store) LostFiles() string { return s.lostFiles }
+
+// SetAsideFolders returns the paths of the subdirectories with files that were set aside.
+func (s *Store) SetAsideFolders() (paths []string) {
+	if s.dir == "" {
+		return nil
+	}
+	names, _ := fs.Glob(os.DirFS(s.dir), asideFolder+"-*") // only a bad pattern is an error
+	for _, name := range names {
+		paths = append(paths, filepath.Join(s.dir, name))
+	}
+	return paths
+}
 
 // MarkComplete records that the node has caught up after the loss of files.
 func (s *Store) MarkComplete() (err error) {

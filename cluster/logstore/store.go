@@ -1,6 +1,7 @@
 package logstore
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -51,6 +52,9 @@ type Config struct {
 	// SetAside determines what happens if files of the directory are missing. If it is true, the remaining ones are moved
 	// to a subdirectory, and the stores are empty; see [Store.LostFiles]. Otherwise, Open returns [ErrDamaged].
 	SetAside bool
+	// OpenValues is called with the snapshots when the directory is locked. If it returns a [journal.MissingFileError], it
+	// may be called again after the files were set aside. It may be nil.
+	OpenValues func(raft.SnapshotStore) error
 	// Override replaces the stores on the disk, for simulations. It may be nil.
 	Override *Stores
 	// Disk determines when a write counts as failed.
@@ -67,6 +71,7 @@ type Store struct {
 	guard    *writeGuard
 	cache    *entryCache
 	failStop *journal.FailStop // nil unless the stores are on a disk
+	journal  *journal.Store    // nil unless the stores are on a disk
 	disk     checkedStore      // the zero value unless the stores are on a disk
 	close    func() error
 
@@ -74,7 +79,8 @@ type Store struct {
 	lostFiles string // see [Store.LostFiles]
 
 	log            hclog.Logger
-	nextCompaction time.Time // time before which Trim doesn't compact the file
+	maintenance    chan struct{} // capacity 1; a lock for Trim and Erase
+	nextCompaction time.Time     // time before which Trim doesn't compact the file
 }
 
 // Open opens the data directory, or creates stores in memory if no directory is set. It returns [ErrDirectory] if
@@ -84,7 +90,7 @@ func Open(cfg Config) (*Store, error) {
 	if err != nil {
 		return nil, err
 	}
-	s.log = cfg.Log
+	s.log, s.maintenance = cfg.Log, make(chan struct{}, 1)
 	if err := s.addGuard(cfg.Dir, cfg.Disk, cfg.Fatal); err != nil {
 		return nil, errors.Join(fmt.Errorf("read the log: %w", err), s.close())
 	}
@@ -143,14 +149,12 @@ func (s *Store) ExplainStartError(err error) error {
 func (s *Store) Close() error { return s.close() }
 
 func openStores(cfg *Config) (*Store, error) {
-	if cfg.Override != nil {
-		return &Store{Stores: *cfg.Override, close: func() error { return nil }}, nil
-	}
-	if cfg.Dir == "" {
+	if cfg.Override != nil || cfg.Dir == "" {
 		mem := raft.NewInmemStore()
-		return &Store{Stores: Stores{Logs: mem, Stable: mem, Snapshots: raft.NewInmemSnapshotStore()}, close: func() error { return nil }}, nil
+		stores := cmp.Or(cfg.Override, &Stores{Logs: mem, Stable: mem, Snapshots: raft.NewInmemSnapshotStore()})
+		return &Store{Stores: *stores, close: func() error { return nil }}, cfg.openValues(stores.Snapshots)
 	}
-	names := append([]string{lockFile, nameFile, "raft.*", snapshotFolder, asideFolder + "*"}, cfg.Private...)
+	names := append([]string{lockFile, nameFile, "raft.*", snapshotFolder, ValuesFolder, asideFolder + "*"}, cfg.Private...)
 	open, err := files.RestrictDir(cfg.Dir, names...)
 	if _, missing := os.Lstat(filepath.Join(cfg.Dir, nameFile)); errors.Is(err, files.ErrShared) && missing == nil {
 		// Earlier releases accepted directories that other users can list, for example volumes. Nodes with data in such
@@ -215,12 +219,22 @@ func openComplete(cfg *Config) (*Store, error) {
 	case err == nil:
 		err = checkSnapshots(s.Stores, snapshots)
 	}
+	snapshots.OnStored = func(index uint64) error { return s.failStop.SetUint64([]byte(snapshotIndexKey), index) }
+	if err == nil {
+		err = cfg.openValues(snapshots)
+	}
 	if err != nil {
 		return nil, errors.Join(err, s.close())
 	}
-	snapshots.OnStored = func(index uint64) error { return s.failStop.SetUint64([]byte(snapshotIndexKey), index) }
 	s.Snapshots = snapshots
 	return s, nil
+}
+
+func (cfg *Config) openValues(snapshots raft.SnapshotStore) error {
+	if cfg.OpenValues == nil {
+		return nil
+	}
+	return cfg.OpenValues(snapshots)
 }
 
 // openLog opens the log store and the journal in front of it. It does not open the snapshots.
@@ -244,7 +258,7 @@ func openLog(path string, log hclog.Logger) (*Store, error) {
 			"during the write, and otherwise means that the disk has lost data", "file", file, "offset", offset)
 	}
 	return &Store{
-		Stores: Stores{Logs: before, Stable: failStop}, failStop: failStop, disk: bolt,
+		Stores: Stores{Logs: before, Stable: failStop}, failStop: failStop, journal: before, disk: bolt,
 		close: func() error { return errors.Join(before.Close(), bolt.Close()) },
 	}, nil
 }

@@ -157,6 +157,30 @@ func (s *Store) flushAll() error {
 	return s.invalidateFile(s.segments[s.currentFile])
 }
 
+// Erase moves all entries to the backend, and overwrites the frames in both files with zeros. Writes wait meanwhile.
+func (s *Store) Erase() error {
+	s.writeLock.Lock()
+	defer s.writeLock.Unlock()
+	if s.closed {
+		return errClosed
+	}
+	if err := s.flushAll(); err != nil {
+		return err
+	}
+	zeros := make([]byte, s.fileSize-pageSize)
+	for _, g := range s.segments {
+		if err := s.monitor(func() error {
+			if _, err := g.file.WriteAt(zeros, pageSize); err != nil {
+				return err
+			}
+			return g.file.Sync()
+		}); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
 // invalidateFile invalidates the frames of a file by a new generation. Their entries must be in the backend. The caller
 // must hold writeLock.
 func (s *Store) invalidateFile(g *segment) error {

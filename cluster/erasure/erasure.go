@@ -1,0 +1,233 @@
+// Package erasure removes deleted state from the files of a node within the setting erase-within, and checks the remaining
+// state once a day.
+//
+// Deleted values stay in tables until a compaction, in checkpoints and snapshots until newer ones replace them, and in the log,
+// its free pages and its journal. Each node works alone, in rounds. A round begins every third of the deadline:
+//
+//  1. It notes the time, and the log index that contains all deletions until then.
+//  2. It compacts the values, and replaces all snapshots.
+//  3. It erases the log up to the index of the previous round. So a node that was away since then still needs only the log.
+//  4. It waits until no backup or transfer uses the old files.
+//
+// A deletion is therefore gone at the end of the second round after it, which leaves a third of the deadline for delays. A
+// round that begins late erases the log up to its own index.
+package erasure
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"sync/atomic"
+	"time"
+
+	"github.com/hashicorp/go-hclog"
+	"github.com/hashicorp/raft"
+
+	"github.com/limpet-dev/limpet/cluster/awake"
+	"github.com/limpet-dev/limpet/cluster/logstore"
+	"github.com/limpet-dev/limpet/fsm/state"
+)
+
+const (
+	roundsPerDeadline = 3
+	checkInterval     = 24 * time.Hour
+	maxRetryPause     = time.Minute
+	// A snapshot follows each time that a compaction has rewritten this share of the values, and at least minBytesPerSnapshot.
+	// Until then, the checkpoints keep the old files beside the new ones.
+	snapshotsPerRound, minBytesPerSnapshot = 8, 256 << 20
+	// recordKey is the key of the record in Raft's stable store.
+	recordKey = "limpet.erasure"
+)
+
+// Values contains the methods of valuestore.Store that a round needs.
+type Values interface {
+	Compact(ctx context.Context, afterSlice func(bytes int64) error) (isErased func() bool, err error)
+	Check(ctx context.Context) error
+}
+
+// Config connects an [Eraser] to its node.
+type Config struct {
+	Stable raft.StableStore
+	Values Values
+	View   func() state.View
+	// AddEntry commits a log entry without effects. It returns an index that this node has applied, and that is at least the
+	// entry's.
+	AddEntry func(context.Context) (index uint64, err error)
+	// TakeSnapshot takes a snapshot, and returns its index. Snapshots is the number of snapshots that the node keeps.
+	TakeSnapshot func(context.Context) (index uint64, err error)
+	Snapshots    int
+	// EraseLog is [logstore.Store.Erase].
+	EraseLog func(ctx context.Context, snapshot, upTo uint64) error
+	Log      hclog.Logger
+}
+
+// record is the progress of a node. It is stored, so that restarts don't delay the next round.
+type record struct {
+	// FirstStart is when the node first ran a release with erasure.
+	FirstStart time.Time `json:"first_start"`
+	// Began and Index belong to the latest complete round. Before the first one, they are FirstStart and 0.
+	Began time.Time `json:"began"`
+	Index uint64    `json:"index"`
+	// ErasedUntil is the time before which all deleted state is gone. It is zero if no round has proven that yet.
+	ErasedUntil time.Time `json:"erased_until"`
+	Checked     time.Time `json:"checked"`
+}
+
+// age returns for how long deleted state may have stayed in the files.
+func (r *record) age() time.Duration {
+	if r.ErasedUntil.IsZero() {
+		return time.Since(r.FirstStart)
+	}
+	return time.Since(r.ErasedUntil)
+}
+
+// Eraser runs the rounds of one node.
+type Eraser struct {
+	cfg     Config
+	record  atomic.Pointer[record]
+	isSaved bool // whether the stable store has a record; only Run uses it
+}
+
+// Open reads the progress of a node.
+func Open(cfg Config) (*Eraser, error) {
+	e, now := &Eraser{cfg: cfg}, time.Now()
+	r := record{FirstStart: now, Began: now, Checked: now}
+	raw, err := cfg.Stable.Get([]byte(recordKey))
+	switch {
+	case len(raw) > 0:
+		err = json.Unmarshal(raw, &r)
+	case logstore.IsMissingKey(err):
+		err = nil
+	}
+	if err != nil {
+		return nil, fmt.Errorf("read when deleted state was last erased: %w", err)
+	}
+	e.record.Store(&r)
+	e.isSaved = len(raw) > 0
+	return e, nil
+}
+
+// Status returns the time before which all deleted state is gone from the files, and whether that is longer ago than the
+// deadline allows. The time is zero on a new node.
+func (e *Eraser) Status() (erasedUntil time.Time, isOverdue bool) {
+	r := e.record.Load()
+	return r.ErasedUntil, r.age() > e.deadline()
+}
+
+func (e *Eraser) deadline() time.Duration {
+	s := e.cfg.View().Settings()
+	return s.ErasureDeadline()
+}
+
+// Run starts rounds and checks when they are due, until ctx ends.
+func (e *Eraser) Run(ctx context.Context) {
+	var retryAt time.Time
+	for range awake.Ticks(ctx, time.Second) {
+		if time.Now().Before(retryAt) || e.cfg.View().ClusterID() == "" {
+			continue
+		}
+		if err := e.doDueWork(ctx); err != nil && ctx.Err() == nil {
+			pause := min(maxRetryPause, e.deadline()/roundsPerDeadline/4)
+			e.cfg.Log.Warn("failed to erase deleted state or to check the stored state, retrying", "again_in", pause, "error", err)
+			retryAt = time.Now().Add(pause)
+		}
+	}
+}
+
+// isDue reports whether an interval has passed since last. It is also true if the clock was set back by more than the interval.
+func isDue(last time.Time, interval time.Duration) bool { return time.Since(last).Abs() >= interval }
+
+func (e *Eraser) doDueWork(ctx context.Context) error {
+	r := *e.record.Load()
+	if !e.isSaved {
+		return e.save(r)
+	}
+	if interval := e.deadline() / roundsPerDeadline; isDue(r.Began, interval) {
+		isLate := r.age() > e.deadline()-interval/2
+		if err := e.runRound(ctx, &r, isLate); err != nil {
+			return err
+		}
+		return e.save(r)
+	}
+	if !isDue(r.Checked, checkInterval) {
+		return nil
+	}
+	r.Checked = time.Now()
+	// The store itself reports wrong values, and another check wouldn't change that.
+	if err := e.cfg.Values.Check(ctx); err != nil && !errors.Is(err, state.ErrWrongValues) {
+		return err
+	}
+	return e.save(r)
+}
+
+func (e *Eraser) save(r record) error {
+	raw, err := json.Marshal(r)
+	if err == nil {
+		err = e.cfg.Stable.Set([]byte(recordKey), raw)
+	}
+	if err == nil {
+		e.record.Store(&r)
+		e.isSaved = true
+	}
+	return err
+}
+
+// runRound runs one round, and updates r if it succeeds.
+func (e *Eraser) runRound(ctx context.Context, r *record, isLate bool) error {
+	began := time.Now()
+	index, err := e.cfg.AddEntry(ctx)
+	if err != nil {
+		return err
+	}
+	upTo, until := r.Index, r.Began
+	if isLate || r.Index > index { // a recovery can have shortened the log
+		upTo, until = index, began
+	}
+	for last := index; last < upTo+logstore.TrailingEntries; { // the newest entries always stay in the log
+		if last, err = e.cfg.AddEntry(ctx); err != nil {
+			return err
+		}
+	}
+	isErased, err := e.compactValues(ctx)
+	var snapshot uint64
+	for i := 0; i < e.cfg.Snapshots && err == nil; i++ {
+		snapshot, err = e.takeSnapshot(ctx)
+	}
+	if err == nil {
+		err = e.cfg.EraseLog(ctx, snapshot, upTo)
+	}
+	if err != nil {
+		return err
+	}
+	for range awake.Ticks(ctx, time.Second) {
+		if !isErased() {
+			continue
+		}
+		if r.Began, r.Index = began, index; upTo > 0 {
+			r.ErasedUntil = until
+			e.cfg.Log.Info("erased deleted state from the files", "deleted_before", until.UTC().Format(time.RFC3339), "took", time.Since(began).Round(time.Second))
+		}
+		return nil
+	}
+	return context.Cause(ctx)
+}
+
+func (e *Eraser) compactValues(ctx context.Context) (isErased func() bool, err error) {
+	var rewritten int64
+	return e.cfg.Values.Compact(ctx, func(bytes int64) (err error) {
+		if rewritten += bytes; rewritten >= max(minBytesPerSnapshot, e.cfg.View().ValuesID().Bytes/snapshotsPerRound) {
+			rewritten = 0
+			_, err = e.takeSnapshot(ctx)
+		}
+		return err
+	})
+}
+
+// takeSnapshot adds an entry first, because Raft takes no snapshot of a node that has applied nothing since its start.
+func (e *Eraser) takeSnapshot(ctx context.Context) (index uint64, err error) {
+	if _, err := e.cfg.AddEntry(ctx); err != nil {
+		return 0, err
+	}
+	return e.cfg.TakeSnapshot(ctx)
+}

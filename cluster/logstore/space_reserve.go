@@ -1,0 +1,20 @@
+package logstore
+
+import (
+	"fmt"
+
+	"github.com/limpet-dev/limpet/internal/clusterapi"
+)
+
+// Reserve returns the free space below which a disk of the given size counts as nearly full, in bytes. The log, snapshots
+// and compactions need the rest, also to delete data.
+func Reserve(size uint64) uint64 { return min(size/10, 2<<30) }
+
+// CheckRoom returns [clusterapi.ErrNoRoom] if more bytes in dir would leave less than half of the [Reserve].
+func CheckRoom(dir string, more uint64) error {
+	free, size := DiskSpace(dir)
+	if needed := more + Reserve(size)/2; size > 0 && free < needed {
+		return fmt.Errorf("%w: %q has %s of free space, and needs %s; free some space, or use a larger disk", clusterapi.ErrNoRoom, dir, clusterapi.Size(free), clusterapi.Size(needed))
+	}
+	return nil
+}
