@@ -50,7 +50,7 @@ func (b *testCluster) deleteSavedClusterID(names ...string) {
 	b.t.Helper()
 	for _, name := range names {
 		cfg := b.config(name)
-		s, err := openStorage(&cfg, cfg.Fatal, hclog.NewNullLogger())
+		s, err := (&Node{cfg: cfg, log: hclog.NewNullLogger()}).openStorage()
 		if err == nil {
 			err = errors.Join(s.Stable.Set([]byte(member.ClusterIDKey), nil), s.Close())
 		}

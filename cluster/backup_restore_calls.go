@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/limpet-dev/limpet/cluster/backup"
+	"github.com/limpet-dev/limpet/cluster/logstore"
 	"github.com/limpet-dev/limpet/cluster/recovery"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/clusterapi"
@@ -16,7 +17,8 @@ import (
 // wait of other reads, so that an election doesn't make an automatic backup fail.
 const saveTimeout = 15 * time.Second
 
-// restoreTimeout limits the time for replacing the state of all nodes.
+// restoreTimeout limits the pause in which the state of all nodes is replaced. The stored values travel before it, and only
+// their progress has a limit.
 const restoreTimeout = 10 * time.Minute
 
 // SaveSnapshot writes the whole state to w, including everything that was committed before the call. It works on every
@@ -27,17 +29,40 @@ func (n *Node) SaveSnapshot(ctx context.Context, w io.Writer) (clusterapi.Snapsh
 	if err := n.Barrier(current); err != nil {
 		return clusterapi.Snapshot{}, err
 	}
-	return backup.Write(w, n.View(), n.Wall())
+	r, err := n.values.Read(current)
+	if err != nil {
+		return clusterapi.Snapshot{}, err
+	}
+	defer r.Close()
+	return backup.Write(w, r.View(), r.WriteValues, n.Wall())
 }
 
 // ReceiveSnapshot stores a backup for RestoreSnapshot. The node keeps only the latest backup.
 func (n *Node) ReceiveSnapshot(from io.Reader) (clusterapi.Snapshot, error) {
-	b, err := backup.Receive(n.cfg.DataDir, from)
+	b, err := backup.Receive(n.cfg.DataDir, &roomCheckingReader{Reader: from, dir: n.cfg.DataDir})
 	if err != nil {
 		return clusterapi.Snapshot{}, err
 	}
 	n.setReceivedBackup(b)
 	return b.Snapshot, nil
+}
+
+// roomCheckingReader ends an upload before it fills the disk of the log.
+type roomCheckingReader struct {
+	io.Reader
+
+	dir            string
+	uncheckedBytes int
+}
+
+// Read implements io.Reader.
+func (r *roomCheckingReader) Read(p []byte) (int, error) {
+	const bytesPerCheck = 1 << 20
+	n, err := r.Reader.Read(p)
+	if r.uncheckedBytes += n; err == nil && r.uncheckedBytes >= bytesPerCheck {
+		r.uncheckedBytes, err = 0, logstore.CheckRoom(r.dir, 0)
+	}
+	return n, err
 }
 
 // setReceivedBackup stores a received backup for RestoreSnapshot, and closes the previous one. b may be nil.
@@ -63,5 +88,48 @@ func (n *Node) RestoreSnapshot(ctx context.Context, r clusterapi.Restore) error 
 	if err := recovery.CheckRestore(b, n.View(), n.nodes.Levels(), r); err != nil {
 		return err
 	}
-	return n.replaceState(ctx, func(now state.View) (state.View, error) { return recovery.NewRestoredState(b, now, r) })
+	preview, err := recovery.NewRestoredState(b, n.View(), r)
+	if err != nil {
+		return err
+	}
+	release, _ := n.values.Hold(preview.View.ValuesID())
+	defer release()
+	if err := n.spreadValues(ctx, b, preview); err != nil {
+		return fmt.Errorf("%w: prepare the stored state of the backup: %w; the cluster is unchanged", ErrRefused, err)
+	}
+	return n.replaceState(ctx, func(now state.View) (state.View, error) {
+		restored, err := recovery.NewRestoredState(b, now, r)
+		if err != nil {
+			return state.View{}, err
+		}
+		// This has work only if the level has risen in the meantime.
+		return restored.View, n.values.Derive(restored.SavedValues, restored.Writes, restored.View.ValuesID())
+	})
+}
+
+// spreadValues gives a majority of the nodes the values of a restored state. The cluster keeps working meanwhile.
+func (n *Node) spreadValues(ctx context.Context, b *backup.File, restored recovery.RestoredState) error {
+	saved, id := restored.SavedValues, restored.View.ValuesID()
+	err := b.Values(saved, func(stream io.Reader) error { return n.values.Receive(saved, contextReader{ctx, stream}) })
+	if err == nil {
+		err = n.values.Derive(saved, restored.Writes, id)
+	}
+	if err == nil {
+		err = n.sendValuesToVoters(ctx, id)
+	}
+	return err
+}
+
+// contextReader is a reader that fails when its context ends.
+type contextReader struct {
+	ctx    context.Context //nolint:containedctx // io.Reader has no parameter for it
+	reader io.Reader
+}
+
+// Read implements io.Reader.
+func (r contextReader) Read(p []byte) (int, error) {
+	if err := context.Cause(r.ctx); err != nil {
+		return 0, err
+	}
+	return r.reader.Read(p)
 }

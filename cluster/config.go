@@ -7,6 +7,7 @@ import (
 	"regexp"
 	"time"
 
+	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/memberlist"
 
@@ -32,7 +33,7 @@ type RaftConfig = group.RaftConfig
 type Config struct {
 	// Name identifies the node in Raft and gossip. It must not change while the data directory is in use.
 	Name string
-	// DataDir contains the log, the snapshots, the finished runs and the node's name. Only a development node may leave
+	// DataDir contains the log, the snapshots, the stored values, the finished runs and the node's name. Only a development node may leave
 	// it empty. Then everything stays in memory.
 	DataDir string
 
@@ -115,6 +116,8 @@ type Config struct {
 	Network Network
 	// Stores replaces the data directory in simulations. A restarted node can use it again. It is usually nil.
 	Stores *logstore.Stores
+	// ValuesFS replaces the file system for the values of stored keys in simulations. It is usually nil.
+	ValuesFS vfs.FS
 	// Wall replaces the wall clock in simulations of wrong clocks. It is usually nil.
 	Wall func() time.Time
 	// OnNews receives data for metrics after each entry: how long the newly assigned tasks have waited, and the changes

@@ -4,8 +4,6 @@ import (
 	"context"
 	"time"
 
-	"github.com/hashicorp/go-hclog"
-
 	"github.com/limpet-dev/limpet/cluster/forward"
 	"github.com/limpet-dev/limpet/cluster/group"
 	"github.com/limpet-dev/limpet/cluster/history"
@@ -21,20 +19,21 @@ import (
 // groupID identifies this node's only Raft group in messages between nodes.
 const groupID = 0
 
-// openStorage opens the log and the snapshots.
-func openStorage(cfg *Config, fatal func(error), log hclog.Logger) (*logstore.Store, error) {
+// openStorage opens the log, the snapshots and their values.
+func (n *Node) openStorage() (*logstore.Store, error) {
+	cfg := &n.cfg
 	return logstore.Open(logstore.Config{
 		Dir: cfg.DataDir, Node: cfg.Name, Private: []string{history.Folder, "admin.token*"}, Snapshots: cfg.Raft.SnapshotRetain,
 		MemberFile: "admin.token",
 		SetAside:   len(cfg.Join) > 0, // a node that joins no others may be the only one, and has no source for its data
-		Override:   cfg.Stores, Disk: cfg.Disk, Fatal: fatal, Log: log,
+		Override:   cfg.Stores, Disk: cfg.Disk, OpenValues: n.openValues, Fatal: n.fatal, Log: n.log.Named("raft"),
 	})
 }
 
 // openGroup starts Raft on this node.
 func (n *Node) openGroup() (err error) {
 	n.group, err = group.Open(group.Config{
-		Name: n.cfg.Name, Raft: n.cfg.Raft, NoCandidacy: n.voter.Abstains(), WriteDeadline: n.cfg.Disk.WriteDeadline, Store: n.storage, Transport: n.transport, Acks: &n.quorumAcks, Log: n.log,
+		Name: n.cfg.Name, Raft: n.cfg.Raft, NoCandidacy: n.voter.Abstains(), WriteDeadline: n.cfg.Disk.WriteDeadline, Store: n.storage, Values: n.values, Transport: n.transport, Acks: &n.quorumAcks, Log: n.log,
 		Now: n.awakeClock.Now, Wall: n.cfg.Wall, Contact: n.leaderContact, Closed: n.ctx.Done(),
 		Decide: n.cfg.Decide, MaxWaiting: n.cfg.MaxWaiting, CommitTime: n.cfg.CommitTime, CheckSpeculation: n.cfg.CheckSpeculation, Sink: n.cfg.Sink,
 		Host: group.Host{
@@ -48,6 +47,7 @@ func (n *Node) openGroup() (err error) {
 			News: n.cfg.OnNews, Applied: n.cfg.OnApplied, ApplyTime: n.cfg.ApplyTime, Fatal: n.fatal,
 			Memory: n.memoryUse, Saturated: n.forwarder.InheritsSaturation, Refused: func(runs int) { n.refusedRuns.Add(int64(runs)) },
 			Lead: n.startLeading, LeadershipEnded: n.stopLeading, LeaderChanged: n.forwarder.Wake, AskReadIndex: n.askReadIndex, Go: n.wg.Go,
+			SlowestMember: n.voter.SlowestMember,
 		},
 	})
 	return err
@@ -58,13 +58,14 @@ type leader struct {
 	*propose.Proposer
 
 	leaseWatch *lease.Watch
+	disks      diskReports
 }
 
 // Send implements forward.Route for commands on the leader itself.
 func (l *leader) Send(batch []forward.Offer) ([]forward.Refusal, error) { return l.Enqueue(batch), nil }
 
 // startLeading is called when the leader's duties start, also after a pause. It returns further duties: functions that
-// check the leases of workers, manage the servers of the cluster, and limit the memory for live runs.
+// check the leases of workers, manage the servers of the cluster, and adjust limits to the memory and the disks.
 func (n *Node) startLeading(p *propose.Proposer) (duties []func(context.Context) error) {
 	if n.View().ClusterID() == "" && n.cfg.BootstrapCommand != nil {
 		first := n.cfg.BootstrapCommand()
@@ -73,11 +74,12 @@ func (n *Node) startLeading(p *propose.Proposer) (duties []func(context.Context)
 		}
 		p.Propose(first)
 	}
-	l := &leader{p, n.newLeaseWatch(p)}
+	l := &leader{Proposer: p, leaseWatch: n.newLeaseWatch(p)}
 	n.leader.Store(l)
 	duties = []func(context.Context) error{l.leaseWatch.Run, n.nodes.ManageServers}
 	if n.cfg.Memory != nil {
-		duties = append(duties, func(ctx context.Context) error { return n.adjustMaxLiveBytes(ctx, p) })
+		duties = append(duties, func(ctx context.Context) error { return n.adjustMaxLiveBytes(ctx, p) },
+			func(ctx context.Context) error { return n.adjustDiskSettings(ctx, l) })
 	}
 	return duties
 }

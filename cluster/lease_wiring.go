@@ -27,6 +27,7 @@ func (n *Node) reportHeartbeats(ctx context.Context) {
 		}
 		conn, frame := n.leaderConn(ctx), batch.EncodeFrame()
 		frame.Group = groupID
+		frame.GetVouchers().DiskFree, frame.GetVouchers().DiskSize = n.DiskSpace()
 		if m := n.memoryUse(); m.Limit > 0 {
 			frame.GetVouchers().Memory = &limpetv1.PeerMemory{Limit: m.Limit, Used: m.Used}
 		}

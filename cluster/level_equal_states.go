@@ -13,6 +13,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 )
 
 const (
@@ -55,6 +56,9 @@ func (n *Node) raiseLevel(level int) {
 			return
 		}
 		r.pause = min(max(raiseRetryMin, 2*r.pause), raiseRetryMax)
+		if errors.Is(err, clusterapi.ErrNoRoom) { // no call has waited
+			r.pause = raiseRetryMin
+		}
 		r.nextAttempt = n.awakeClock.Now().Add(r.pause)
 		if n.ctx.Err() == nil {
 			n.log.Warn("failed to start the next level, retrying", "level", level, "again_in", r.pause, "error", err)
@@ -65,6 +69,11 @@ func (n *Node) raiseLevel(level int) {
 // raiseWithEqualStates raises the level if all servers have the same state. Otherwise, it replaces the states of all
 // servers with the leader's state at the new level.
 func (n *Node) raiseWithEqualStates(ctx context.Context, level int) error {
+	if v := n.View(); !v.Has(feature.ValuesOnDisk) && level >= feature.ValuesOnDisk.Level() && v.StoredTotal().Keys > 0 {
+		if err := checkRoomForValues(v.StoredTotal().Bytes, n.QuickStatus(ctx)); err != nil {
+			return err
+		}
+	}
 	short, cancel := context.WithTimeout(ctx, raiseTimeout+member.CompareTimeout(n.View()))
 	defer cancel()
 	resume, err := n.group.PauseProposals(short)
@@ -87,10 +96,22 @@ func (n *Node) raiseWithEqualStates(ctx context.Context, level int) error {
 		return fmt.Errorf("resume leadership after the comparison: %w", context.Cause(short))
 	case result == member.SomeDiffer:
 		n.log.Warn("nodes have different states, replacing all with the state of the leader", "level", level)
-		return n.replaceState(ctx, func(now state.View) (state.View, error) { return fsm.WithLevel(now, level), nil })
+		return n.replaceState(ctx, func(now state.View) (state.View, error) { return n.prepareLevel(ctx, now, level) })
 	}
 	now.Propose(&limpetv1.Command{Kind: &limpetv1.Command_RaiseLevel{RaiseLevel: &limpetv1.RaiseLevel{Level: int32(level)}}})
 	return nil
+}
+
+// prepareLevel returns the state now at a higher level, and saves the values of this state for its snapshot. No entry may be
+// applied meanwhile.
+func (n *Node) prepareLevel(ctx context.Context, now state.View, level int) (state.View, error) {
+	next, writes := fsm.WithLevel(now, level)
+	wait, release := n.values.Checkpoint(now.ValuesID())
+	defer release()
+	if err := wait(ctx); err != nil {
+		return state.View{}, err
+	}
+	return next, n.values.Derive(now.ValuesID(), writes, next.ValuesID())
 }
 
 // awaitLeading waits until this node runs the leader's duties again, after they were paused. It returns nil if ctx ends

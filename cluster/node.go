@@ -18,6 +18,7 @@ import (
 	"github.com/limpet-dev/limpet/cluster/awake"
 	"github.com/limpet-dev/limpet/cluster/backup"
 	"github.com/limpet-dev/limpet/cluster/circles"
+	"github.com/limpet-dev/limpet/cluster/erasure"
 	"github.com/limpet-dev/limpet/cluster/forward"
 	"github.com/limpet-dev/limpet/cluster/group"
 	"github.com/limpet-dev/limpet/cluster/history"
@@ -28,6 +29,7 @@ import (
 	"github.com/limpet-dev/limpet/cluster/peer"
 	"github.com/limpet-dev/limpet/cluster/quorum"
 	"github.com/limpet-dev/limpet/cluster/raftnet"
+	"github.com/limpet-dev/limpet/cluster/valuestore"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/clusterapi"
@@ -47,7 +49,7 @@ import (
 //   - A connection to another node. It returns when the connection closes. Port.Shutdown and Calls.Close close all
 //     connections, and wait for the goroutines that serve them.
 //   - A request to several nodes, such as for their status. The caller waits for all goroutines, with a timeout.
-//   - A store, like the writers of the journal and of the history. The store's Close waits.
+//   - A store, like the writers of the journal, the values and the history. The store's Close waits.
 //   - The caller's context, like conditions.Run and schedules.Run. The program that opened the node cancels them.
 //
 // These goroutines can outlive Close:
@@ -63,6 +65,8 @@ type Node struct {
 	incarnation string
 
 	storage        *logstore.Store
+	values         *valuestore.Store
+	eraser         *erasure.Eraser
 	voter          *lostdata.Voter
 	group          *group.Group
 	forwarder      *forward.Forwarder
@@ -88,6 +92,7 @@ type Node struct {
 	receivedBackup atomic.Pointer[backup.File]
 	lastTracedRun  atomic.Pointer[state.RunEnd]
 	levelRaise     levelRaise
+	valuesStalled  chan struct{} // capacity 1; signals that entries wait for the disk of the values
 	fatalOnce      sync.Once
 
 	ctx       context.Context //nolint:containedctx // ends when the node closes
@@ -117,7 +122,7 @@ func Open(ctx context.Context, cfg Config) (*Node, error) {
 	}
 	id := make([]byte, 4)
 	rand.Read(id)
-	n := &Node{cfg: cfg, log: cfg.Logger, incarnation: hex.EncodeToString(id)}
+	n := &Node{cfg: cfg, log: cfg.Logger, incarnation: hex.EncodeToString(id), valuesStalled: make(chan struct{}, 1)}
 	n.evaluator.Budget = cfg.Budget
 	n.leaderContact = member.NewContact(n.awakeClock.Now())
 	n.ctx, n.stop = context.WithCancel(context.WithoutCancel(ctx))
@@ -142,7 +147,7 @@ func (n *Node) createParts() {
 
 // open opens the data directory and the ports, and starts Raft and gossip.
 func (n *Node) open(ctx context.Context) (err error) {
-	if n.storage, err = openStorage(&n.cfg, n.fatal, n.log.Named("raft")); err != nil {
+	if n.storage, err = n.openStorage(); err != nil {
 		return err
 	}
 	if err := member.CheckLeftBehind(n.storage.Stable); err != nil {
@@ -158,6 +163,7 @@ func (n *Node) open(ctx context.Context) (err error) {
 	}
 	if n.peerPort, err = peer.New(peer.Config{
 		Name: n.cfg.Name, Keys: n.keys.ClusterKeys(), Listener: ln, Advertise: n.cfg.PeerAdvertise, Dial: n.cfg.Network.Dial, Serve: n.servePeer, Log: n.log,
+		ServeValues: n.values.Serve,
 	}); err != nil {
 		return errors.Join(err, ln.Close())
 	}
@@ -172,12 +178,12 @@ func (n *Node) open(ctx context.Context) (err error) {
 		Stream: n.peerPort, MaxPool: 3, Timeout: 10 * time.Second, Logger: n.log.Named("raft"), MsgpackUseNewTimeFormat: true,
 	}), raftnet.Config{
 		Acks: &n.quorumAcks, Dead: n.storage.Abandoned(), WhyDead: ErrDisk, Handover: n.cfg.Raft.Election, LimitStalls: n.peerPort.LimitStalls,
-		Gate: n.voter, Idle: idle,
-		Target: func(id raft.ServerID, configured raft.ServerAddress) raft.ServerAddress {
-			return peer.Target(id, n.movedAddresses.Of(id, configured))
-		},
+		Gate: n.voter, Idle: idle, Target: n.raftTarget, SendValues: n.sendValuesOfSnapshot,
 	})
 	if err = n.openGroup(); err != nil {
+		return err
+	}
+	if err = n.openEraser(); err != nil {
 		return err
 	}
 	if err = n.openMembership(ctx); err != nil {
@@ -195,7 +201,7 @@ func (n *Node) start() {
 	n.wg.Go(n.peerPort.Run)
 	for _, run := range slices.Concat([]func(context.Context){
 		n.forwarder.Run, n.reportHeartbeats, n.suspectOldSessions, n.watchLeaderContact, n.voter.Run,
-		history.NewCopier(n.history, copierHost{n}).Run,
+		history.NewCopier(n.history, copierHost{n}).Run, n.stepDownAtStalls, n.eraser.Run,
 	}, n.group.Loops(), n.nodes.Loops()) {
 		n.wg.Go(func() { run(n.ctx) })
 	}
@@ -242,6 +248,7 @@ func (n *Node) closeStores() error {
 	done := make(chan error, 1)
 	go func() {
 		var err error
+		n.values.Close()
 		if n.history != nil {
 			err = n.history.Close()
 		}

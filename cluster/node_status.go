@@ -74,6 +74,7 @@ func (n *Node) NodeStatus(ctx context.Context, asked *limpetv1.NodeStatusRequest
 		a.ClusterId, a.FormerIds = next, append(slices.Clone(a.GetFormerIds()), a.GetClusterId())
 	}
 	a.DiskFree, a.DiskSize = n.DiskSpace()
+	a.Storage = n.Storage()
 	for _, l := range n.Limits() {
 		a.Limits = append(a.Limits, &limpetv1.NodeLimit{Name: l.Name, Used: int64(l.Used), Max: int64(l.Max)})
 	}
@@ -198,6 +199,8 @@ func (n *Node) Checks() []clusterapi.Check {
 	disk := ""
 	if n.storage.IsAbandoned() {
 		disk = logstore.ErrDisk.Error()
+	} else if err := n.values.Err(); err != nil && closing == "" {
+		disk = "could not use the stored state"
 	}
 	incomplete, repair := n.voter.Explain(lost == "")
 	if incomplete != "" { // the other checks fail for the same reason

@@ -27,6 +27,7 @@ func (h peerHandler) Receive(c *peer.Frames, from string, f *limpetv1.PeerFrame)
 	case *limpetv1.PeerFrame_Vouchers:
 		if l != nil {
 			l.leaseWatch.RecordBatch(state.NodeID(from), lease.ReadBatch(body.Vouchers))
+			l.disks.record(from, body.Vouchers.GetDiskFree(), body.Vouchers.GetDiskSize())
 			if m := body.Vouchers.GetMemory(); m != nil {
 				l.RecordMemory(clusterapi.Memory{Node: from, Limit: m.GetLimit(), Used: m.GetUsed()})
 			}

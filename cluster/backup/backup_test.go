@@ -37,7 +37,7 @@ func saveBackup(t *testing.T, view state.View) (path string, info clusterapi.Sna
 	t.Helper()
 	path = filepath.Join(t.TempDir(), "x.backup")
 	info, err := backup.Create(path, func(w io.Writer) (clusterapi.Snapshot, error) {
-		return backup.Write(w, view, time.UnixMilli(1_700_000_000_123))
+		return backup.Write(w, view, nil, time.UnixMilli(1_700_000_000_123))
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -165,7 +165,7 @@ func TestFailedBackupKeepsThePreviousOne(t *testing.T) {
 			return clusterapi.Snapshot{}, broken
 		},
 		"missing content": func(w io.Writer) (clusterapi.Snapshot, error) {
-			return backup.Write(io.MultiWriter(io.Discard), view, time.Now())
+			return backup.Write(io.MultiWriter(io.Discard), view, nil, time.Now())
 		},
 	} {
 		if _, err := backup.Create(path, fill); err == nil {

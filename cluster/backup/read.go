@@ -25,11 +25,12 @@ const (
 // File is an open backup. Its header has been read, but not its content.
 type File struct {
 	clusterapi.Snapshot
-	// OnRead is called while Verify and State read the content, with the number of bytes so far. Each pass over the content
+	// OnRead is called while Verify, State and Values read the content, with the number of bytes so far. Each pass over the content
 	// counts from 0. It may be nil.
 	OnRead func(bytes int64)
 
-	file *os.File
+	file       *os.File
+	isVerified bool
 }
 
 // Open opens a backup file and reads its header. It returns an error if the file is not a backup, or is incomplete. The
@@ -109,8 +110,11 @@ func readHeader(f *os.File) (info clusterapi.Snapshot, err error) {
 // Reader returns a reader for the whole file, including the header.
 func (b *File) Reader() io.Reader { return io.NewSectionReader(b.file, 0, headerSize+b.Bytes) }
 
-// Verify reads the whole file and compares it with its checksum.
+// Verify reads the whole file and compares it with its checksum. After a success, further calls do nothing.
 func (b *File) Verify() error {
+	if b.isVerified {
+		return nil
+	}
 	sum := sha256.New()
 	if _, err := io.Copy(sum, b.content()); err != nil {
 		return fmt.Errorf("read the backup: %w", err)
@@ -118,6 +122,7 @@ func (b *File) Verify() error {
 	if string(sum.Sum(nil)) != string(b.Sum[:]) {
 		return clusterapi.Mark(fmt.Errorf("the content has the checksum %x, but the header has %x: the file is damaged", sum.Sum(nil), b.Sum), ErrDamaged)
 	}
+	b.isVerified = true
 	return nil
 }
 
@@ -145,6 +150,23 @@ func (b *File) State(after state.Stamp, seq state.Seq) (*state.State, error) {
 			b.Level, b.ClusterID, b.Seq, s.Level(), s.ClusterID(), s.Seq()), ErrDamaged)
 	}
 	return s, nil
+}
+
+// Values passes the stream with the values of stored keys to read. id must come from the result of [File.State]. If it is
+// zero, the backup has no such stream, and read isn't called.
+func (b *File) Values(id state.ValuesID, read func(stream io.Reader) error) error {
+	if id.IsZero() {
+		return nil
+	}
+	in := b.content()
+	stream, err := state.SkipSnapshot(compress.ReadSnapshot(in))
+	if err == nil {
+		err = read(stream)
+	}
+	if errors.Is(err, state.ErrWrongValues) || errors.Is(err, io.ErrUnexpectedEOF) {
+		return clusterapi.Mark(fmt.Errorf("the backup is damaged before byte %d: %w", headerSize+in.bytes, err), ErrDamaged)
+	}
+	return err
 }
 
 // countingReader counts the bytes that are read through it.

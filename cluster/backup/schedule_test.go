@@ -32,7 +32,7 @@ func TestLeaderWritesBackupsAndKeepsTheNewest(t *testing.T) {
 				if broken.Load() {
 					return clusterapi.Snapshot{}, errors.New("the disk is full")
 				}
-				return backup.Write(w, view, time.Now())
+				return backup.Write(w, view, nil, time.Now())
 			},
 			Saved: func(at time.Time) { last.Store(&at) }, Failed: func() { failed.Add(1) }, Log: hclog.NewNullLogger(),
 		}
@@ -95,7 +95,7 @@ func TestScheduleIgnoresFutureAndIncompleteBackups(t *testing.T) {
 		s := &backup.Schedule{
 			To: backup.Directory(dir), Every: time.Hour, Keep: 3, Leads: func() bool { return true }, ClusterID: func() string { return "c-1" },
 			Save: func(_ context.Context, w io.Writer) (clusterapi.Snapshot, error) {
-				return backup.Write(w, view, time.Now())
+				return backup.Write(w, view, nil, time.Now())
 			},
 			Saved: func(time.Time) { stop() }, Failed: func() { t.Error("no backup was made") }, Log: hclog.NewNullLogger(),
 		}

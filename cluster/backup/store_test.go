@@ -45,7 +45,7 @@ func TestDirectoryIsCreatedWithoutAccessForOthers(t *testing.T) {
 		t.Errorf("got mode %v, %v; want no access for others", stat, err)
 	}
 	for _, name := range []string{"x-1", "x-2", "y-1"} {
-		if _, err := d.Create(t.Context(), name, func(w io.Writer) (clusterapi.Snapshot, error) { return backup.Write(w, view, time.Now()) }); err != nil {
+		if _, err := d.Create(t.Context(), name, func(w io.Writer) (clusterapi.Snapshot, error) { return backup.Write(w, view, nil, time.Now()) }); err != nil {
 			t.Fatal(err)
 		}
 	}

@@ -18,11 +18,15 @@ import (
 )
 
 // Write writes the content of a backup, without the header. It returns the values for the header. taken is the time of
-// the backup.
-func Write(w io.Writer, view state.View, taken time.Time) (clusterapi.Snapshot, error) {
+// the backup. writeValues must write the values that view has on the disk, and may be nil if there are none.
+func Write(w io.Writer, view state.View, writeValues func(io.Writer) error, taken time.Time) (clusterapi.Snapshot, error) {
 	out := &hashingWriter{writer: w, hash: sha256.New()}
 	packed := compress.Snapshot(out)
-	if err := errors.Join(view.WriteSnapshot(packed), packed.Close()); err != nil {
+	err := view.WriteSnapshot(packed)
+	if err == nil && !view.ValuesID().IsZero() {
+		err = writeValues(packed)
+	}
+	if err = errors.Join(err, packed.Close()); err != nil {
 		return clusterapi.Snapshot{}, err
 	}
 	info := clusterapi.Snapshot{Level: view.Level(), ClusterID: view.ClusterID(), Seq: view.Seq(), Taken: taken}

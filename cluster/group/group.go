@@ -16,6 +16,7 @@ import (
 	"github.com/limpet-dev/limpet/cluster/propose"
 	"github.com/limpet-dev/limpet/cluster/quorum"
 	"github.com/limpet-dev/limpet/cluster/raftnet"
+	"github.com/limpet-dev/limpet/cluster/valuestore"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/clusterapi"
@@ -31,7 +32,9 @@ type Config struct {
 	// WriteDeadline is how long [Group.Shutdown] waits for Raft if the disk has failed.
 	WriteDeadline time.Duration
 	Store         *logstore.Store
-	Transport     *raftnet.Transport
+	// Values must have been opened with the snapshots of Store.
+	Values    *valuestore.Store
+	Transport *raftnet.Transport
 	// Acks records which messages of this leader the other servers have answered.
 	Acks *quorum.Acks
 	Log  hclog.Logger
@@ -106,6 +109,9 @@ type Host struct {
 	LeaderChanged func()
 	// AskReadIndex requests [Group.ReadIndex] from a leader on another node.
 	AskReadIndex func(context.Context) (state.Instant, error)
+	// SlowestMember returns the index up to which all other servers are known to have the committed log. If it is nil,
+	// no entries are kept for them beyond RaftConfig.TrailingLogs.
+	SlowestMember func() uint64
 	// Go starts a goroutine. The node waits for it when it closes.
 	Go func(func())
 }
@@ -130,8 +136,8 @@ func Open(cfg Config) (*Group, error) {
 	rc.LocalID = raft.ServerID(cfg.Name)
 	rc.HeartbeatTimeout, rc.ElectionTimeout = cfg.Raft.timeouts(!cfg.NoCandidacy)
 	rc.LeaderLeaseTimeout, rc.CommitTimeout = cfg.Raft.Lease, cfg.Raft.CommitTimeout
-	rc.SnapshotThreshold, rc.TrailingLogs = math.MaxUint64, cfg.Raft.TrailingLogs // disables Raft's own snapshots, see Group.takeDueSnapshots
-	rc.ShutdownOnRemove = false                                                   // a removed node can be added again
+	rc.SnapshotThreshold, rc.TrailingLogs = math.MaxUint64, math.MaxUint64 // Group.takeDueSnapshots takes the snapshots and trims the log
+	rc.ShutdownOnRemove = false                                            // a removed node can be added again
 	rc.NoLegacyTelemetry = true
 	rc.Logger = cfg.Log.Named("raft")
 	type started struct {
@@ -146,7 +152,7 @@ func Open(cfg Config) (*Group, error) {
 				out <- started{nil, fmt.Errorf("%v", p)}
 			}
 		}()
-		r, err := raft.NewRaft(rc, g.machine, cfg.Store.Logs, cfg.Store.Stable, cfg.Store.Snapshots, cfg.Transport)
+		r, err := raft.NewRaft(rc, g.machine, cfg.Store.Logs, cfg.Store.Stable, cfg.Values.Snapshots(), cfg.Transport)
 		if err == nil {
 			if err = cfg.Store.CheckLoaded(r.LastIndex()); err != nil {
 				err = errors.Join(err, r.Shutdown().Error())
@@ -158,6 +164,9 @@ func Open(cfg Config) (*Group, error) {
 	case !ok:
 		return nil, fmt.Errorf("start raft: %w; free space on the disk or repair it, then start this node again", logstore.ErrDisk)
 	case r.err != nil:
+		if err := cfg.Values.Err(); err != nil { // Raft only logs the errors of snapshots
+			return nil, fmt.Errorf("start raft: %w", err)
+		}
 		if newerSnapshot := g.machine.recordNewerSnapshotError(nil); newerSnapshot != nil {
 			return nil, fmt.Errorf("start raft: %w", errors.Join(newerSnapshot, r.err))
 		}
@@ -256,11 +265,13 @@ type RaftConfig struct {
 	ReplayBytes uint64
 	// SnapshotRetain is the number of snapshots that stay on disk.
 	SnapshotRetain int
-	// TrailingLogs is the number of entries that stay in the log after a snapshot, for slow followers.
+	// TrailingLogs is the number of entries before the latest snapshot that stay in the log even if no server lacks them.
 	TrailingLogs uint64
-	// TrailingBytes limits the size of these entries. If the latest snapshot is larger than SnapshotBytes, the limit
-	// grows in proportion, so that a follower gets a snapshot only if the snapshot is smaller than the entries that it
-	// lacks.
+	// KeepsLogForMembers also keeps all entries that another server lacks, so that this server needs no snapshot. Only
+	// tests of snapshots switch it off.
+	KeepsLogForMembers bool
+	// TrailingBytes limits the size of the log before the latest snapshot. The limit grows with the state, so that a
+	// follower gets a snapshot only if it lacks many entries; see [Group.retention].
 	TrailingBytes uint64
 }
 
@@ -270,7 +281,7 @@ func DefaultRaftConfig() RaftConfig {
 		Heartbeat: 300 * time.Millisecond, Election: 300 * time.Millisecond, Lease: 150 * time.Millisecond,
 		CommitTimeout:    25 * time.Millisecond,
 		SnapshotInterval: 10 * time.Second, SnapshotThreshold: 8192, SnapshotBytes: 64 << 20, SnapshotRetain: 2,
-		TrailingLogs: 4096, TrailingBytes: 128 << 20,
+		TrailingLogs: 4096, KeepsLogForMembers: true, TrailingBytes: 128 << 20,
 	}
 }
 

@@ -51,7 +51,8 @@ func (a *Applied) Hash() uint64 {
 //
 //  1. applyEntry decodes and executes each entry, or adopts its speculation. Finished runs that leave the state go to
 //     the history.
-//  2. publishState makes the state after the last entry visible, and wakes the reads that wait for it.
+//  2. The changes of stored values go to the queue of Config.Values. Then publishState makes the state after the last entry
+//     visible, and wakes the reads that wait for it.
 //  3. Host.Answer passes the results to this node's callers.
 //  4. The effects go to the queue of the sink, and to Host.Changed.
 //
@@ -93,8 +94,8 @@ func (a *Applied) Hash() uint64 {
 //	effectQueue.mu    the effects that the sink hasn't taken yet
 //
 // mu comes first. The other three are taken with or without mu, but never with each other. The machine holds mu while
-// it calls the host, so the host's functions must not block or take mu. Only the history may wait, for a limited time,
-// and Flush, which a snapshot calls without mu.
+// it calls the host, so the host's functions must not block or take mu. Only the history and the values may wait, for a
+// limited time, and Flush, which a snapshot calls without mu.
 // The sink has its own goroutine, so a slow sink doesn't delay entries.
 type Machine struct {
 	cfg         *Config
@@ -121,8 +122,8 @@ type Machine struct {
 	nextPublished chan struct{} // closed when the next state is published; nil if no read waits for that
 }
 
-// NewMachine returns a machine with an empty state. It uses the fields Now, Contact, CheckSpeculation, Sink and Host of
-// the configuration.
+// NewMachine returns a machine with an empty state. It uses the fields Now, Contact, CheckSpeculation, Values, Sink and
+// Host of the configuration.
 func NewMachine(cfg *Config) *Machine {
 	f := &Machine{
 		cfg:         cfg,
@@ -158,6 +159,7 @@ func (f *Machine) ApplyBatch(logs []*raft.Log) []any {
 	responses := make([]any, len(logs))
 	var results []fsm.Result
 	var effects []fsm.Effect
+	var writes []state.ValueWrite
 	var lastIndex uint64
 	for i, entry := range logs {
 		if entry.Type != raft.LogCommand || f.stopReason != nil {
@@ -177,12 +179,13 @@ func (f *Machine) ApplyBatch(logs []*raft.Log) []any {
 		if f.cfg.News != nil && len(outcome.Waited)+len(outcome.News) > 0 {
 			f.cfg.News(f.stamp(), outcome.Waited, outcome.News)
 		}
-		if results == nil {
+		if lastIndex == 0 {
 			// Usually there is only one entry, whose slices need no copy.
-			results, effects = outcome.Results, outcome.Effects
+			results, effects, writes = outcome.Results, outcome.Effects, outcome.ValueWrites
 		} else {
 			results = append(results, outcome.Results...)
 			effects = append(effects, outcome.Effects...)
+			writes = append(writes, outcome.ValueWrites...)
 		}
 		lastIndex = entry.Index
 		responses[i] = outcome.LastSeq()
@@ -194,7 +197,9 @@ func (f *Machine) ApplyBatch(logs []*raft.Log) []any {
 	if lastIndex == 0 {
 		return responses
 	}
-	f.publishState(lastIndex)
+	view := f.deferredView()
+	f.cfg.Values.Write(view, writes)
+	f.publishState(view, lastIndex)
 	f.cfg.Answer(results)
 	f.effectQueue.push(effects)
 	if f.cfg.Changed != nil {
@@ -212,8 +217,8 @@ func (f *Machine) reportApplied(entry *raft.Log) {
 }
 
 // publishState makes the newest state visible to readers. The caller must hold mu.
-func (f *Machine) publishState(index uint64) {
-	f.newest.Store(&Applied{view: f.deferredView(), index: index, stamp: f.stamp(), at: f.now()})
+func (f *Machine) publishState(view func() state.View, index uint64) {
+	f.newest.Store(&Applied{view: view, index: index, stamp: f.stamp(), at: f.now()})
 	f.waitMu.Lock()
 	defer f.waitMu.Unlock()
 	if f.nextPublished != nil {
@@ -254,7 +259,7 @@ func (f *Machine) awaitInstant(ctx context.Context, until state.Instant) error {
 	}
 }
 
-// Snapshot implements raft.FSM. It is cheap, because it only takes an immutable view.
+// Snapshot implements raft.FSM. It is cheap, because it only takes an immutable view, and queues a checkpoint of the values.
 func (f *Machine) Snapshot() (raft.FSMSnapshot, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -262,7 +267,9 @@ func (f *Machine) Snapshot() (raft.FSMSnapshot, error) {
 		return nil, fmt.Errorf("no snapshot of a stopped machine: %w", f.stopReason)
 	}
 	f.logSize.reset()
-	return snapshot{f.mutableMachine().View(), f.cfg.Flush, &f.logSize}, nil
+	s := snapshot{view: f.mutableMachine().View(), flush: f.cfg.Flush, logSize: &f.logSize}
+	s.awaitValues, s.releaseValues = f.cfg.Values.Checkpoint(s.view.ValuesID())
+	return s, nil
 }
 
 // errOlderSnapshot means that a snapshot is older than the current state.
@@ -293,13 +300,21 @@ func (f *Machine) Restore(source io.ReadCloser) error {
 	if restored.Stamp().Instant < f.stamp().Instant {
 		return errOlderSnapshot
 	}
+	if err := f.cfg.Values.Restore(restored.View()); err != nil {
+		if !f.hasStarted || f.cfg.Values.Err() == nil {
+			return fmt.Errorf("restore snapshot: %w", err)
+		}
+		// The node is stopping, and its next start uses this snapshot. After an operator's restore, Raft would panic at an error.
+		f.stopReason = err
+		return nil
+	}
 	if f.cfg.Restoring != nil {
 		f.cfg.Restoring(restored.Stamp().Instant)
 	}
 	f.fsm, f.adoptedSpeculation = restored, nil
 	f.logSize.reset()
 	f.logSize.latestSnapshotSize.Store(in.bytes)
-	f.publishState(0)
+	f.publishState(f.deferredView(), 0)
 	signal(f.restored)
 	f.cfg.Restored()
 	f.effectQueue.pushReset()
@@ -326,12 +341,19 @@ type snapshot struct {
 	view    state.View
 	flush   func()
 	logSize *logSize
+	// These functions are the results of [valuestore.Store.Checkpoint].
+	awaitValues   func(context.Context) error
+	releaseValues func()
 }
 
 // Persist implements raft.FSMSnapshot.
 func (s snapshot) Persist(sink raft.SnapshotSink) error {
 	if s.flush != nil {
 		s.flush()
+	}
+	if err := s.awaitValues(context.Background()); err != nil { // returns at the latest when the disk counts as hanging
+		_ = sink.Cancel()
+		return fmt.Errorf("write snapshot: %w", err)
 	}
 	packed := compress.Snapshot(sink)
 	out := &countingStream{Writer: packed}
@@ -347,4 +369,4 @@ func (s snapshot) Persist(sink raft.SnapshotSink) error {
 }
 
 // Release implements raft.FSMSnapshot.
-func (snapshot) Release() {}
+func (s snapshot) Release() { s.releaseValues() }

@@ -79,8 +79,11 @@ func (g *Group) takeDueSnapshots(ctx context.Context) {
 		if err := logstore.RemoveGap(g.cfg.Store.Logs, g.latestSnapshotIndex()); err != nil && ctx.Err() == nil {
 			g.log.Warn("failed to repair the log, retrying", "error", err)
 		}
-		if err := g.cfg.Store.Trim(ctx, g.latestSnapshotIndex(), g.machine.logSize.trailingBytes(c)); err != nil && ctx.Err() == nil {
+		if err := g.cfg.Store.Trim(ctx, g.retention()); err != nil && ctx.Err() == nil {
 			g.log.Warn("failed to truncate the log, retrying", "error", err)
+		}
+		if err := g.cfg.Values.Prune(); err != nil && ctx.Err() == nil {
+			g.log.Warn("failed to delete old files of the stored state", "error", err)
 		}
 		select {
 		case <-ctx.Done():
@@ -96,13 +99,40 @@ func (g *Group) takeDueSnapshots(ctx context.Context) {
 			continue
 		}
 		nextEntriesCheck = time.Now().Add(c.SnapshotInterval + rand.N(c.SnapshotInterval)) //nolint:gosec // the interval needs no secure source
-		err := Await(ctx, g.raft.Snapshot())
+		_, err := g.TakeSnapshot(ctx)
 		if err == nil || errors.Is(err, raft.ErrNothingNewToSnapshot) {
 			factor = randomThresholdFactor(rand.Float64()) //nolint:gosec // the factor needs no secure source
 		} else if ctx.Err() == nil {
 			g.log.Warn("failed to take a snapshot, retrying", "error", err)
 		}
 	}
+}
+
+// TakeSnapshot takes a snapshot now, and returns the index of the latest one.
+func (g *Group) TakeSnapshot(ctx context.Context) (index uint64, err error) {
+	if err = g.cfg.Values.Flush(ctx); err == nil {
+		err = Await(ctx, g.raft.Snapshot())
+	}
+	return g.latestSnapshotIndex(), err
+}
+
+// retention returns which entries must stay in the log. Followers keep the same entries as the leader, because any of
+// them can be the leader when a server returns.
+func (g *Group) retention() logstore.Retention {
+	c := &g.cfg.Raft
+	r := logstore.Retention{Snapshot: g.latestSnapshotIndex(), MaxBytes: g.machine.logSize.trailingBytes(c)}
+	if r.Snapshot == 0 {
+		return r
+	}
+	const valuesPerLogByte = 4
+	if v := g.View(); !v.Settings().IsDiskNearlyFull {
+		r.MaxBytes = max(r.MaxBytes, uint64(v.ValuesID().Bytes/valuesPerLogByte))
+	}
+	r.Unneeded = r.Snapshot - min(r.Snapshot, c.TrailingLogs)
+	if c.KeepsLogForMembers && g.cfg.SlowestMember != nil {
+		r.Unneeded = min(r.Unneeded, max(g.cfg.SlowestMember(), 1)-1) // Raft needs the term of a server's last entry
+	}
+	return r
 }
 
 // countingStream counts the bytes that are read or written.

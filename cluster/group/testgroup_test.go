@@ -18,6 +18,7 @@ import (
 	"github.com/limpet-dev/limpet/cluster/propose"
 	"github.com/limpet-dev/limpet/cluster/quorum"
 	"github.com/limpet-dev/limpet/cluster/raftnet"
+	"github.com/limpet-dev/limpet/cluster/valuestore"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/clusterapi"
@@ -38,7 +39,7 @@ func (permanentLeaderContact) LedSince(moment time.Time) time.Duration { return 
 // testConfig returns a configuration whose callbacks do nothing.
 func testConfig(t *testing.T) *Config {
 	t.Helper()
-	return &Config{Now: time.Now, Wall: time.Now, Contact: permanentLeaderContact{}, MaxWaiting: 100, Host: Host{
+	return &Config{Values: openValues(t, raft.NewInmemSnapshotStore()), Now: time.Now, Wall: time.Now, Contact: permanentLeaderContact{}, MaxWaiting: 100, Host: Host{
 		Answer: func([]fsm.Result) {}, Restored: func() {}, Fatal: func(err error) { t.Error(err) },
 		Saturated: func() bool { return false }, Refused: func(int) {}, LeadershipEnded: func() {}, LeaderChanged: func() {},
 		Lead:         func(*propose.Proposer) []func(context.Context) error { return nil },
@@ -80,6 +81,7 @@ func openGroup(t *testing.T, name string, inner *raft.NetworkTransport, change f
 	if cfg.Store == nil {
 		cfg.Store = openStore(t, cfg, nil)
 	}
+	cfg.Values = openValues(t, cfg.Store.Snapshots)
 	cfg.Transport = raftnet.New(inner, raftnet.Config{
 		Acks: cfg.Acks, Dead: cfg.Store.Abandoned(), WhyDead: logstore.ErrDisk, Handover: time.Second, LimitStalls: func(r io.Reader) io.Reader { return r },
 		Target: func(_ raft.ServerID, at raft.ServerAddress) raft.ServerAddress { return at },
@@ -119,6 +121,17 @@ func openStore(t *testing.T, cfg *Config, fault func() error) *logstore.Store {
 		t.Fatal(err)
 	}
 	return store
+}
+
+// openValues opens a store for values in memory.
+func openValues(t *testing.T, snapshots raft.SnapshotStore) *valuestore.Store {
+	t.Helper()
+	values, err := valuestore.Open(valuestore.Config{Disk: logstore.DefaultDisk(), Fatal: func(err error) { t.Error(err) }, Log: hclog.NewNullLogger()}, snapshots)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(values.Close)
+	return values
 }
 
 // await waits until the condition so is true. The test fails after 20 seconds of virtual time.

@@ -308,7 +308,7 @@ func TestReplaceRequiresOnlyVoter(t *testing.T) {
 // Each server takes its own snapshots. After a snapshot, it keeps the configured number of older log entries.
 func TestSnapshotAfterThreshold(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		const threshold, trailingLogs = 40, 10
+		const threshold, trailingLogs = 100, 70
 		leader, _ := newServerPair(t, func(cfg *Config) {
 			cfg.Raft.SnapshotInterval, cfg.Raft.SnapshotThreshold, cfg.Raft.TrailingLogs = time.Second, threshold, trailingLogs
 		})
@@ -324,7 +324,7 @@ func TestSnapshotAfterThreshold(t *testing.T) {
 		}
 		add(threshold-2, 2*threshold)
 		first, err := leader.cfg.Store.Logs.FirstIndex()
-		if at := leader.latestSnapshotIndex(); at < threshold || err != nil || first > at+1 || at >= first+trailingLogs {
+		if at := leader.latestSnapshotIndex(); at < threshold || err != nil || first != at+1-trailingLogs {
 			t.Errorf("got the latest snapshot at entry %d and the start of the log at %d, %v", at, first, err)
 		}
 		if c := leader.raft.ReloadableConfig(); c.HeartbeatTimeout != leader.cfg.Raft.Heartbeat || c.ElectionTimeout != leader.cfg.Raft.Election {

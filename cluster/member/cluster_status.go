@@ -90,6 +90,10 @@ func (n *Nodes) fillStatuses(list []clusterapi.NodeStatus, answers []nodeAnswer)
 		case status.GetDataWarning() != "":
 			s.Healthy, s.Health = false, status.GetDataWarning()
 		}
+		if s := &list[i]; s.Storage.GetExpectedBytes() > 0 {
+			s.Health = fmt.Sprintf("is receiving stored state: %s of %s",
+				clusterapi.Size(uint64(s.Storage.GetReceivedBytes())), clusterapi.Size(uint64(s.Storage.GetExpectedBytes())))
+		}
 	}
 	return list
 }
@@ -211,7 +215,7 @@ func fillStatus(s *clusterapi.NodeStatus, a nodeAnswer) {
 	s.Seq, s.StateHash, s.Workers = state.Seq(a.status.GetSeq()), a.status.GetStateHash(), int(a.status.GetWorkers())
 	s.Since, s.Version = time.Duration(a.status.GetUptimeNanos()), a.status.GetVersion()
 	s.PeerAddr, s.GRPCAddr, s.HTTPAddr = a.status.GetPeerAddr(), a.status.GetGrpcAddr(), a.status.GetHttpAddr()
-	s.LatestBackup = a.status.GetLatestBackup()
+	s.LatestBackup, s.Storage = a.status.GetLatestBackup(), a.status.GetStorage()
 	s.Ports.Insecure = a.status.GetInsecure()
 	s.DiskFree, s.DiskSize, s.DiskFails = a.status.GetDiskFree(), a.status.GetDiskSize(), a.status.GetDiskFails()
 	for _, l := range a.status.GetLimits() {
@@ -229,7 +233,7 @@ const maxCompareAttempts = 10
 // the leader and then on the others. With a fixed limit, a large cluster could never raise its level.
 func CompareTimeout(v state.View) time.Duration {
 	const base, perGiB = 10 * time.Second, 5 * time.Second
-	return base + perGiB*time.Duration((v.PayloadBytes()+v.TopicBytes()+v.StoredTotal().Bytes)>>30)
+	return base + perGiB*time.Duration((v.PayloadBytes()+v.TopicBytes()+v.StoredTotal().MemoryBytes)>>30)
 }
 
 // Comparison is the result of comparing the states of all servers at the same log position.

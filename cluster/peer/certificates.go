@@ -23,6 +23,7 @@ import (
 const (
 	raftProtocol   = "limpet-raft/2"
 	framesProtocol = "limpet-frames/2"
+	valuesProtocol = "limpet-values/1" // since level 9
 	// clusterProtocol is the prefix of an additional protocol that a dialer offers and no listener selects. It tells
 	// the listener the dialer's cluster. Earlier versions ignore it.
 	clusterProtocol = "limpet-cluster/"
@@ -152,7 +153,7 @@ func (id *identity) commonTLSConfig(purposes ...string) *tls.Config {
 // listenerConfig returns the TLS settings for an accepted connection. During the handshake, it stores the tag of the
 // dialer's cluster in cluster, if the dialer sends one.
 func (id *identity) listenerConfig(cluster *string) *tls.Config {
-	c := id.commonTLSConfig(raftProtocol, framesProtocol)
+	c := id.commonTLSConfig(raftProtocol, framesProtocol, valuesProtocol)
 	// Don't use the standard check of client certificates. A client can send many possible issuers, and the check would
 	// try up to 100 of them, which needs much processor time.
 	c.ClientAuth, c.VerifyPeerCertificate = tls.RequireAnyClientCert, id.verifyCertificate //nolint:gosec // resumed sessions would skip this check, but SessionTicketsDisabled prevents them
@@ -187,7 +188,7 @@ func (id *identity) acceptsCertificate(certificate *[]byte) bool {
 	return certificate == nil || id.verifyCertificate([][]byte{*certificate}, nil) == nil
 }
 
-// dialerConfig returns the TLS settings for a connection to the named node. purpose is raftProtocol or framesProtocol.
+// dialerConfig returns the TLS settings for a connection to the named node. purpose is one of the protocols above.
 // cluster is the clusterTag of this node's cluster, or "" if the node has no cluster yet.
 func (id *identity) dialerConfig(name, purpose, cluster string) *tls.Config {
 	c := id.commonTLSConfig(purpose)

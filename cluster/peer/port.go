@@ -36,12 +36,14 @@ type Config struct {
 	// Serve handles a connection that another node opened for frames, and must close it. from is the verified name of
 	// that node.
 	Serve func(conn net.Conn, from string)
-	Log   hclog.Logger
+	// ServeValues is like Serve, for a connection from [Port.DialValues] of a node of the same cluster.
+	ServeValues func(conn net.Conn, from string)
+	Log         hclog.Logger
 }
 
 // Port accepts and opens all connections between this node and others, except those for gossip. Both ends prove their
-// names and the cluster key by mutual TLS. The TLS application protocol determines whether a connection is used by Raft
-// or carries frames. Port implements raft.StreamLayer.
+// names and the cluster key by mutual TLS. The TLS application protocol determines whether a connection is used by Raft,
+// or carries frames or stored values. Port implements raft.StreamLayer.
 type Port struct {
 	cfg        Config
 	identity   atomic.Pointer[identity]
@@ -171,6 +173,10 @@ func (p *Port) handleAccepted(conn *trackedConn, end func()) {
 	if p.isOtherCluster(conn) {
 		_ = conn.Close()
 		p.logRefusal(conn.RemoteAddr(), fmt.Errorf("node %q, for Raft: %w", s.name, errOtherCluster))
+		return
+	}
+	if s.purpose() == valuesProtocol {
+		p.cfg.ServeValues(conn, s.name)
 		return
 	}
 	if !p.markAsRaftConn(conn) {
@@ -338,11 +344,21 @@ func (p *Port) Dial(target raft.ServerAddress, timeout time.Duration) (net.Conn,
 	if timeout <= 0 {
 		timeout = handshakeTimeout
 	}
+	return p.dialTarget(p.raftDialContext, target, raftProtocol, timeout)
+}
+
+// DialValues opens a connection for a transfer of stored values, so that the transfer delays no other messages. The address
+// must come from [Target].
+func (p *Port) DialValues(ctx context.Context, target raft.ServerAddress) (net.Conn, error) {
+	return p.dialTarget(ctx, target, valuesProtocol, handshakeTimeout)
+}
+
+func (p *Port) dialTarget(ctx context.Context, target raft.ServerAddress, purpose string, silence time.Duration) (net.Conn, error) {
 	name, addr, ok := strings.Cut(string(target), "@")
 	if !ok {
 		return nil, fmt.Errorf("%q does not name a node", target)
 	}
-	return p.dial(p.raftDialContext, name, addr, raftProtocol, timeout)
+	return p.dial(ctx, name, addr, purpose, silence)
 }
 
 // Accept implements net.Listener for Raft.

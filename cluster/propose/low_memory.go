@@ -101,7 +101,7 @@ func StateBytes(v state.View) int {
 	c := v.Counts()
 	_, keys := v.CountIdempotencyRecords()
 	_, callerKeys := v.CountCallerKeys()
-	return v.PayloadBytes() + v.OutputBytes() + v.TopicBytes() + v.StoredTotal().Bytes + keys + callerKeys + c.Definitions + c.Registrations + taskRun*c.TaskRuns
+	return v.PayloadBytes() + v.OutputBytes() + v.TopicBytes() + v.StoredTotal().MemoryBytes + keys + callerKeys + c.Definitions + c.Registrations + taskRun*c.TaskRuns
 }
 
 // memoryGuard refuses work while a node is short of memory. All nodes apply the same log, so the node with the least
@@ -115,7 +115,7 @@ func StateBytes(v state.View) int {
 //   - Up to 70 % of the limit: new runs, replays, events and schedules that start runs, and new workflow definitions,
 //     schedules, filters and webhooks of 64 KiB or more. Also imports of stored keys.
 //   - Up to 80 %: commands that running work needs to finish. These are children of a running task, events that tasks
-//     may wait for, log lines, chunks of streams, messages of topics, workers, and commits that grow a stored key.
+//     may wait for, log lines, chunks of streams, messages of topics, workers, and commits that need more memory.
 //   - Always: other reports, cancellations, registrations that the state contains already, and all other commands.
 //
 // Finished runs are removed from the state only when an entry is applied. So while the leader refuses work, it makes an

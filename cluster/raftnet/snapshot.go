@@ -1,12 +1,14 @@
 package raftnet
 
 import (
+	"context"
 	"io"
 	"sync"
 	"time"
 
 	"github.com/hashicorp/raft"
 
+	"github.com/limpet-dev/limpet/cluster/awake"
 	"github.com/limpet-dev/limpet/internal/clusterapi"
 )
 
@@ -27,6 +29,11 @@ const (
 // during the transfer would have to wait for that long after its return.
 func (t *Transport) InstallSnapshot(id raft.ServerID, target raft.ServerAddress, args *raft.InstallSnapshotRequest, resp *raft.InstallSnapshotResponse, data io.Reader) error {
 	to := t.cfg.Target(id, target)
+	data, err := t.sendValues(id, target, args, data)
+	if err != nil {
+		t.waitUntilReachable(id, args.Term, time.Now())
+		return err
+	}
 	from := &watchedReader{reader: data, lastRead: time.Now()}
 	theirs := *resp // the answer may arrive after this method has returned
 	ended := make(chan error, 1)
@@ -48,6 +55,27 @@ func (t *Transport) InstallSnapshot(id raft.ServerID, target raft.ServerAddress,
 			return err
 		}
 	}
+}
+
+// sendValues calls Config.SendValues, and ends it when this node stops leading or the other node moves.
+func (t *Transport) sendValues(id raft.ServerID, target raft.ServerAddress, args *raft.InstallSnapshotRequest, data io.Reader) (io.Reader, error) {
+	if t.cfg.SendValues == nil {
+		return data, nil
+	}
+	to := t.cfg.Target(id, target)
+	ctx, cancel := context.WithCancelCause(context.Background())
+	defer cancel(nil)
+	go func() {
+		for range awake.Ticks(ctx, leaderCheckInterval) {
+			switch {
+			case !t.leadsIn(args.Term):
+				cancel(raft.ErrLeadershipLost)
+			case t.cfg.Target(id, target) != to:
+				cancel(errAddressChanged)
+			}
+		}
+	}()
+	return t.cfg.SendValues(ctx, to, args.LastLogIndex, data)
 }
 
 // checkTransfer returns why the transfer of a snapshot must end, or nil if it makes progress.

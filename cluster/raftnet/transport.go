@@ -1,6 +1,7 @@
 package raftnet
 
 import (
+	"context"
 	"io"
 	"sync"
 	"sync/atomic"
@@ -26,6 +27,9 @@ type Config struct {
 	Handover time.Duration
 	// LimitStalls wraps the reader of an incoming snapshot, so that it returns an error when no more data arrives.
 	LimitStalls func(io.Reader) io.Reader
+	// SendValues is called before a snapshot with the given index is sent. It gives the other node the stored values of the
+	// snapshot, and returns a reader for the whole snapshot. It must return when ctx ends, and may be nil.
+	SendValues func(ctx context.Context, to raft.ServerAddress, index uint64, snapshot io.Reader) (io.Reader, error)
 	// Gate decides which messages this node exchanges. If it is nil, the node exchanges all messages.
 	Gate Gate
 	// Idle delays the repeated messages of an idle leader. It may be nil.

@@ -19,6 +19,7 @@ import (
 	"github.com/limpet-dev/limpet/cluster/lostdata"
 	"github.com/limpet-dev/limpet/cluster/member"
 	"github.com/limpet-dev/limpet/cluster/peer"
+	"github.com/limpet-dev/limpet/cluster/valuestore"
 )
 
 // StoppedNode is the data directory of a stopped node, for the recovery of a cluster that has lost its majority.
@@ -37,7 +38,8 @@ type StoppedNode struct {
 	// Dial connects to the peer port of another node, to find out whether that node is running. Open sets it to TCP.
 	Dial func(ctx context.Context, addr string) (net.Conn, error)
 
-	store *logstore.Store
+	store  *logstore.Store
+	values *valuestore.Store
 	// snapshotDamage is set if the newest snapshot can't be read, and the log lacks its entries. raft.RecoverCluster
 	// would then use an older snapshot, and report no error. The node can still get the state of another node.
 	snapshotDamage error
@@ -54,6 +56,7 @@ func Open(dir string) (s *StoppedNode, err error) {
 	s = &StoppedNode{Dir: dir, Name: name, Dial: peer.TCP{}.Dial}
 	if s.store, err = logstore.Open(logstore.Config{
 		Dir: dir, Node: name, Snapshots: group.DefaultRaftConfig().SnapshotRetain, Disk: logstore.DefaultDisk(), Fatal: func(error) {}, Log: hclog.NewNullLogger(),
+		OpenValues: s.openValues,
 	}); err != nil {
 		return nil, err
 	}
@@ -63,8 +66,18 @@ func Open(dir string) (s *StoppedNode, err error) {
 	return s, nil
 }
 
+func (s *StoppedNode) openValues(snapshots raft.SnapshotStore) (err error) {
+	// No other node waits for this one, so a slow disk gets much time.
+	disk := logstore.DiskConfig{WriteDeadline: time.Minute, Failures: logstore.DefaultDisk().Failures}
+	s.values, err = valuestore.Open(valuestore.Config{Dir: s.Dir, Disk: disk, Fatal: func(error) {}, Log: hclog.NewNullLogger()}, snapshots)
+	return err
+}
+
 // Close closes the data directory, so that a node can use it again.
-func (s *StoppedNode) Close() error { return s.store.Close() }
+func (s *StoppedNode) Close() error {
+	s.values.Close()
+	return s.store.Close()
+}
 
 // readLog finds the newest entry of the log and the nodes of the cluster.
 func (s *StoppedNode) readLog() error {

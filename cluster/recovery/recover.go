@@ -19,9 +19,11 @@ import (
 	"github.com/limpet-dev/limpet/cluster/logstore"
 	"github.com/limpet-dev/limpet/cluster/lostdata"
 	"github.com/limpet-dev/limpet/cluster/member"
+	"github.com/limpet-dev/limpet/cluster/valuestore"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/feature"
+	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/clusterapi"
 )
 
@@ -104,8 +106,8 @@ func (s *StoppedNode) Recover(clusterID string, others ...*StoppedNode) error {
 	rc := raft.DefaultConfig()
 	rc.LocalID, rc.Logger = raft.ServerID(s.Name), hclog.NewNullLogger()
 	_, trans := raft.NewInmemTransport(servers[0].Address) // RecoverCluster uses only the address of this transport
-	all := &recoveryFSM{machine: fsm.NewMachine(), history: past, clusterID: clusterID, nodeCount: len(servers)}
-	err = raft.RecoverCluster(rc, all, s.store.Logs, s.store.Stable, s.store.Snapshots, trans, raft.Configuration{Servers: servers})
+	all := &recoveryFSM{machine: fsm.NewMachine(), values: s.values, history: past, clusterID: clusterID, nodeCount: len(servers)}
+	err = raft.RecoverCluster(rc, all, s.store.Logs, s.store.Stable, s.values.Snapshots(), trans, raft.Configuration{Servers: servers})
 	if err = errors.Join(err, past.Close()); err != nil {
 		return fmt.Errorf("recover the cluster from %q: %w", s.Dir, err)
 	}
@@ -142,6 +144,13 @@ func (s *StoppedNode) copyState(from *StoppedNode, trans raft.Transport) error {
 		return fmt.Errorf("read the recovered state: %w", err)
 	}
 	defer func() { _ = all.Close() }()
+	id, whole, err := valuestore.PeekValuesID(all)
+	if err == nil {
+		err = from.values.CopyTo(context.Background(), s.values, id)
+	}
+	if err != nil {
+		return fmt.Errorf("copy the stored state: %w", err)
+	}
 	first, err := s.store.Logs.FirstIndex()
 	last, err2 := s.store.Logs.LastIndex()
 	if err = errors.Join(err, err2); err == nil && last > 0 {
@@ -158,11 +167,11 @@ func (s *StoppedNode) copyState(from *StoppedNode, trans raft.Transport) error {
 	if err := s.store.Stable.SetUint64([]byte(logstore.TermKey), max(own, term, meta.Term)); err != nil {
 		return fmt.Errorf("write the term: %w", err)
 	}
-	sink, err := s.store.Snapshots.Create(meta.Version, meta.Index, meta.Term, meta.Configuration, meta.ConfigurationIndex, trans)
+	sink, err := s.values.Snapshots().Create(meta.Version, meta.Index, meta.Term, meta.Configuration, meta.ConfigurationIndex, trans)
 	if err != nil {
 		return fmt.Errorf("write the recovered state: %w", err)
 	}
-	if _, err := io.Copy(sink, all); err != nil {
+	if _, err := io.Copy(sink, whole); err != nil {
 		return errors.Join(fmt.Errorf("write the recovered state: %w", err), sink.Cancel())
 	}
 	return sink.Close()
@@ -172,6 +181,7 @@ func (s *StoppedNode) copyState(from *StoppedNode, trans raft.Transport) error {
 type recoveryFSM struct {
 	machine   *fsm.Machine
 	packer    compress.Packer
+	values    *valuestore.Store
 	history   *history.Store
 	clusterID string
 	nodeCount int
@@ -181,6 +191,9 @@ type recoveryFSM struct {
 // Restore implements raft.FSM.
 func (r *recoveryFSM) Restore(rc io.ReadCloser) error {
 	m, err := fsm.ReadSnapshot(compress.ReadSnapshot(rc))
+	if err == nil {
+		err = r.values.Restore(m.View())
+	}
 	if err != nil {
 		r.err = errors.Join(r.err, err) // remember the error: Raft tries an older snapshot now, but the log may lack the entries that follow it
 		return err
@@ -196,11 +209,20 @@ func (r *recoveryFSM) Apply(l *raft.Log) any {
 		r.err = errors.Join(r.err, fmt.Errorf("entry %d of the log: %w", l.Index, err))
 		return nil
 	}
-	r.history.Add(r.machine.Apply(e).Forgotten)
+	out := r.machine.Apply(e)
+	r.history.Add(out.Forgotten)
+	if len(out.ValueWrites) > 0 {
+		r.writeValues(out.ValueWrites)
+	}
 	return nil
 }
 
-// Snapshot implements raft.FSM. Raft calls it before it changes anything on disk, so an error is harmless.
+func (r *recoveryFSM) writeValues(writes []state.ValueWrite) {
+	view := r.machine.View()
+	r.values.Write(func() state.View { return view }, writes)
+}
+
+// Snapshot implements raft.FSM. Raft calls it before it changes the log or the snapshots, so an error is harmless.
 func (r *recoveryFSM) Snapshot() (raft.FSMSnapshot, error) {
 	if r.err != nil {
 		return nil, r.err
@@ -210,11 +232,12 @@ func (r *recoveryFSM) Snapshot() (raft.FSMSnapshot, error) {
 	if id := old.ClusterID(); id != "" {
 		former = append(former, id)
 	}
-	r.machine.ContinueAfterRestore(fsm.RestoreOptions{
+	r.writeValues(r.machine.ContinueAfterRestore(fsm.RestoreOptions{
 		ClusterID: r.clusterID, Former: former, Era: newEraNumber(old.Era()), Level: feature.Restore.Level(), Action: "recover",
 		Why: cause.Because(cause.ClusterRecovered, strconv.Itoa(r.nodeCount)),
-	})
-	return r, r.history.Flush()
+	}))
+	wait, _ := r.values.Checkpoint(r.machine.View().ValuesID()) // the checkpoint stays until the directory is closed
+	return r, errors.Join(wait(context.Background()), r.history.Flush())
 }
 
 // Persist implements raft.FSMSnapshot.

@@ -42,11 +42,19 @@ func newEraNumber(used ...int64) int64 {
 	}
 }
 
+// RestoredState is the state with which a restore replaces the current one.
+type RestoredState struct {
+	View state.View
+	// Writes lead from SavedValues, the values in the backup, to the values of View.
+	SavedValues state.ValuesID
+	Writes      []state.ValueWrite
+}
+
 // NewRestoredState returns the state with which a restore replaces the current one. It checks once more whether data would be
 // lost, because the cluster may have accepted more data while the leader prepared the restore.
-func NewRestoredState(b *backup.File, now state.View, r clusterapi.Restore) (state.View, error) {
+func NewRestoredState(b *backup.File, now state.View, r clusterapi.Restore) (RestoredState, error) {
 	if err := checkDataLoss(now, b, r); err != nil {
-		return state.View{}, err
+		return RestoredState{}, err
 	}
 	return adaptBackupState(b, now, r.Actor)
 }
@@ -73,13 +81,13 @@ func checkDataLoss(now state.View, b *backup.File, r clusterapi.Restore) error {
 
 // adaptBackupState adapts the state of a backup to this cluster, so that all nodes accept it as newer than their
 // current state. actor is the operator whom the audit log names.
-func adaptBackupState(b *backup.File, now state.View, actor string) (state.View, error) {
+func adaptBackupState(b *backup.File, now state.View, actor string) (RestoredState, error) {
 	s, err := b.State(state.Stamp{Instant: now.Now() + 1, Wall: now.Wall()}, now.Seq()+1)
 	if err != nil {
-		return state.View{}, err
+		return RestoredState{}, err
 	}
 	m := fsm.Fork(s.View)
-	m.ContinueAfterRestore(fsm.RestoreOptions{
+	writes := m.ContinueAfterRestore(fsm.RestoreOptions{
 		ClusterID: now.ClusterID(), Former: now.FormerIDs(), Era: newEraNumber(now.Era(), s.Era()), Level: now.Level(), Actor: actor, Action: "snapshot restore",
 		Why: cause.Because(cause.ClusterRestored, b.Taken.UTC().Format(time.RFC3339)),
 	})
@@ -87,5 +95,5 @@ func adaptBackupState(b *backup.File, now state.View, actor string) (state.View,
 	if b.ClusterID == now.ClusterID() || slices.Contains(now.FormerIDs(), b.ClusterID) {
 		m.KeepKeys(now)
 	}
-	return m.View(), nil
+	return RestoredState{View: m.View(), SavedValues: s.ValuesID(), Writes: writes}, nil
 }

@@ -31,7 +31,7 @@ func newBackup(t *testing.T, view state.View) *backup.File {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "backup")
 	_, err := backup.Create(path, func(w io.Writer) (clusterapi.Snapshot, error) {
-		return backup.Write(w, view, time.Date(2030, 1, 2, 3, 4, 5, 0, time.UTC))
+		return backup.Write(w, view, nil, time.Date(2030, 1, 2, 3, 4, 5, 0, time.UTC))
 	})
 	must(t, err)
 	b, err := backup.Open(path)

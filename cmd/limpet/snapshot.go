@@ -17,6 +17,7 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/cluster/backup"
 	"github.com/limpet-dev/limpet/cluster/backup/bucket"
+	"github.com/limpet-dev/limpet/cluster/valuestore"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/clusterapi"
 	"github.com/limpet-dev/limpet/internal/devcluster"
@@ -181,8 +182,10 @@ func (c *client) inspectSnapshot(ctx context.Context, path string) error {
 	defer func() { _ = f.Close() }()
 	var s *state.State
 	if err := c.checkBackupFile(ctx, path, f, func() (err error) {
-		s, err = f.State(state.Stamp{}, 0)
-		return err
+		if s, err = f.State(state.Stamp{}, 0); err != nil {
+			return err
+		}
+		return f.Values(s.ValuesID(), func(stream io.Reader) error { return valuestore.VerifyStream(s.ValuesID(), stream) })
 	}); err != nil {
 		return err
 	}

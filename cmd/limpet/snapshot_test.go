@@ -31,7 +31,7 @@ func TestInspectBackupWithoutNode(t *testing.T) {
 		TenantId: "11111111-1111-4111-8111-111111111111", TenantName: "default", ClusterId: "c-1", KeyId: "k", Key: []byte{1},
 	}}}}})
 	file := filepath.Join(t.TempDir(), "x.backup")
-	if _, err := backup.Create(file, func(w io.Writer) (clusterapi.Snapshot, error) { return backup.Write(w, m.View(), time.Now()) }); err != nil {
+	if _, err := backup.Create(file, func(w io.Writer) (clusterapi.Snapshot, error) { return backup.Write(w, m.View(), nil, time.Now()) }); err != nil {
 		t.Fatal(err)
 	}
 	try := func(args ...string) (code int, out, errs string) {

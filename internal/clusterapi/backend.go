@@ -21,6 +21,8 @@ type Backend interface {
 	// View returns the current state of this node, which contains all changes that the node has applied.
 	// Its time is the time of the latest log entry; see [ViewNow].
 	View() state.View
+	// ReadValues returns the current state together with the values of its stored keys. The caller must close the result.
+	ReadValues(ctx context.Context) (ValueReader, error)
 	// Wall returns the present time of the leader's wall clock, as this node estimates it.
 	Wall() time.Time
 
@@ -73,6 +75,14 @@ type Backend interface {
 	RemoveNode(ctx context.Context, name state.NodeID, force bool) error
 	// TransferLeadership makes another node the leader.
 	TransferLeadership(ctx context.Context) error
+}
+
+// ValueReader is one state together with the values of its stored keys. Only one goroutine may use it.
+type ValueReader interface {
+	View() state.View
+	// Load returns a copy of a key of View that contains its values. An error never means that the key has none.
+	Load(k *state.StoredKey) (*state.StoredKey, error)
+	Close()
 }
 
 // ViewNow returns the state of a node at the present time. Use it to read an expiry, an age or a remaining time, because

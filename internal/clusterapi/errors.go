@@ -22,6 +22,8 @@ const (
 	// ErrUnavailable means that there was no leader, no quorum or no answer in time. It is unknown
 	// whether the command took effect. The caller can send the same command again.
 	ErrUnavailable = SentinelError("the cluster did not answer in time; the outcome is unknown")
+	// ErrNoRoom means that a disk has too little free space for a large file. No write has failed.
+	ErrNoRoom = SentinelError("the disk has no room")
 	// ErrOverloaded means that too many commands are already waiting. The command had no effect.
 	ErrOverloaded = SentinelError("too many changes are waiting for the cluster")
 	// ErrNoNode means that the cluster has no node with the given name. The call had no effect.

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"time"
 
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
 )
@@ -56,6 +57,8 @@ type NodeStatus struct {
 	DiskFree  uint64 // free bytes in the file system of the data directory; 0 if unknown
 	DiskSize  uint64
 	DiskFails bool // the last write of the log failed
+	// Storage is nil if the node does not answer, or has an older release.
+	Storage *limpetv1.NodeStorage
 	// LatestBackup is the Unix time in seconds of the latest backup in the node's backup-dir, or 0.
 	LatestBackup int64
 	// Limits contains the use of the limits on the memory and the connections of the node.

@@ -79,7 +79,7 @@ func (b *testBucket) open(t *testing.T) *bucket.Bucket {
 }
 
 func (b *testBucket) save(_ context.Context, w io.Writer) (clusterapi.Snapshot, error) {
-	return backup.Write(w, b.view, time.Now())
+	return backup.Write(w, b.view, nil, time.Now())
 }
 
 func TestBackupCanBeUploadedAndDownloaded(t *testing.T) {
