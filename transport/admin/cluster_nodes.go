@@ -46,7 +46,7 @@ func (s *Service) GetClusterStatus(ctx context.Context, r *limpetv1.GetClusterSt
 			Name: string(x.Name), State: x.State, Voter: x.Voter, Gossip: x.Gossip, Term: x.Term, Commit: x.Commit,
 			Applied: x.Applied, Seq: uint64(x.Seq), StateHash: x.StateHash, Grpc: x.GRPCAddr, Http: x.HTTPAddr, Peer: x.PeerAddr,
 			Version: x.Version, UptimeSeconds: int64(x.Since / time.Second), Error: x.Error, Level: int32(x.Level),
-			DiskFree: x.DiskFree, DiskSize: x.DiskSize, DiskFails: x.DiskFails, Healthy: x.Healthy, Health: x.Health,
+			DiskFree: x.DiskFree, DiskSize: x.DiskSize, DiskFails: x.DiskFails, Healthy: x.Healthy, Health: x.Health, Storage: x.Storage,
 		})
 	}
 	const ownersPerLimit = 10

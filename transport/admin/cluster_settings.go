@@ -26,9 +26,9 @@ type sharedSetting struct {
 	parse func(text string, to *limpetv1.Settings) (want string)
 }
 
-// automaticMaxLiveBytes is a value for the setting max-live-bytes. With it, the cluster derives the limit from the memory of
-// its nodes.
-const automaticMaxLiveBytes = "auto"
+// automaticValue is a value for max-live-bytes and max-stored-bytes. With it, the cluster derives the limit from the memory or
+// the disks of its nodes.
+const automaticValue = "auto"
 
 // sharedSettings contains all settings that are part of the replicated state.
 var sharedSettings = []sharedSetting{ //nolint:gochecknoglobals // a table that is never changed
@@ -69,7 +69,7 @@ var sharedSettings = []sharedSetting{ //nolint:gochecknoglobals // a table that 
 			return strconv.FormatInt(bytes, 10)
 		},
 		func(text string, to *limpetv1.Settings) string {
-			if text == automaticMaxLiveBytes {
+			if text == automaticValue {
 				return ""
 			}
 			bytes, ok := input.Bytes(text)
@@ -77,6 +77,33 @@ var sharedSettings = []sharedSetting{ //nolint:gochecknoglobals // a table that 
 				return "must be a size of 1MiB or more, for example 2GiB, or auto to choose it by the memory of the smallest node"
 			}
 			to.MaxLiveBytes = settings.Chosen(bytes)
+			return ""
+		},
+	},
+	{
+		"max-stored-bytes", "max_stored_bytes", "maximum size in bytes of all stored keys; auto is a third of the smallest disk",
+		func(s *settings.Settings) string { return strconv.Itoa(s.StoredBytes()) },
+		func(text string, to *limpetv1.Settings) string {
+			if text == automaticValue {
+				return ""
+			}
+			bytes, ok := input.Bytes(text)
+			if !ok || bytes < mebibyte {
+				return "must be a size of 1MiB or more, for example 100GiB, or auto to choose it by the smallest disk"
+			}
+			to.MaxStoredBytes = bytes
+			return ""
+		},
+	},
+	{
+		"erase-within", "erase_within", "time within which deleted state leaves the files of a running node",
+		func(s *settings.Settings) string { return s.ErasureDeadline().String() },
+		func(text string, to *limpetv1.Settings) string {
+			d, err := input.Duration("erase_within", text)
+			if err != nil || d < time.Minute || d > settings.DefaultEraseWithin {
+				return "must be a duration from 1m to 72h with a unit, for example 24h"
+			}
+			to.EraseWithin = int64(d)
 			return ""
 		},
 	},
@@ -116,10 +143,11 @@ const mebibyte = 1 << 20
 // ListSettings returns the settings that all nodes share.
 func (s *Service) ListSettings(context.Context, *limpetv1.ListSettingsRequest) (*limpetv1.ListSettingsResponse, error) {
 	have, out := s.view().Settings(), &limpetv1.ListSettingsResponse{}
+	isAutomatic := map[string]bool{"max_live_bytes": settings.Automatic(have.MaxLiveBytes), "max_stored_bytes": have.MaxStoredBytes == 0}
 	for i := range sharedSettings {
 		x := &sharedSettings[i]
 		out.Settings = append(out.Settings, &limpetv1.SettingInfo{
-			Name: x.name, Value: x.format(&have), Description: x.description, Automatic: x.field == "max_live_bytes" && settings.Automatic(have.MaxLiveBytes),
+			Name: x.name, Value: x.format(&have), Description: x.description, Automatic: isAutomatic[x.field],
 		})
 	}
 	return out, nil
@@ -169,8 +197,8 @@ func (s *Service) ChangeSettings(ctx context.Context, r *limpetv1.ChangeSettings
 	for _, c := range out.GetChanges() {
 		i := slices.IndexFunc(sharedSettings, func(x sharedSetting) bool { return x.name == c.GetName() })
 		c.To = sharedSettings[i].format(&have)
-		if r.GetSettings()[c.GetName()] == automaticMaxLiveBytes { // the leader chooses the number a moment later
-			c.To = automaticMaxLiveBytes
+		if r.GetSettings()[c.GetName()] == automaticValue { // the leader chooses the number a moment later
+			c.To = automaticValue
 		}
 	}
 	return out, nil

@@ -34,7 +34,12 @@ func (s *Service) DescribeKey(ctx context.Context, r *limpetv1.DescribeKeyReques
 	if err := s.calls.WaitUpToDate(ctx); err != nil { // operators also need the answer while the cluster has no leader
 		request.Warn(ctx, nil, "the key may have changed: "+call.ErrNotUpToDate.Error())
 	}
-	v := s.view()
+	values, err := s.calls.ReadValues(ctx)
+	if err != nil {
+		return nil, err
+	}
+	defer values.Close()
+	v := values.View
 	all := v.Classes(tenant)
 	id := exactKey(v, all, asked)
 	found, isClass := all.Find(id.Space())
@@ -56,6 +61,9 @@ func (s *Service) DescribeKey(ctx context.Context, r *limpetv1.DescribeKeyReques
 	if hasData {
 		out.NearLimits, out.HidesStored = nearLimitsOf(ctx, stored), !mayReadStoredState(ctx)
 		if !out.GetHidesStored() {
+			if stored, err = values.Load(stored); err != nil {
+				return nil, err
+			}
 			out.Stored = class.DescribeStoredKey(v, stored, true)
 		}
 	}
@@ -147,7 +155,7 @@ func (u keyLimitUse) describe(ctx context.Context) *limpetv1.KeyLimitUse {
 	}
 	largest := 0
 	for _, f := range u.key.Values {
-		if size := len(f.JSON()); size > largest {
+		if size := f.JSONLength(); size > largest {
 			largest, out.LargestField = size, f.Name
 		}
 	}

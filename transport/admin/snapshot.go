@@ -93,6 +93,8 @@ func (s *Service) UploadSnapshot(stream grpc.ClientStreamingServer[limpetv1.Uplo
 	switch {
 	case in.err != nil:
 		return in.err
+	case errors.Is(err, clusterapi.ErrNoRoom):
+		return status.Error(codes.ResourceExhausted, err.Error())
 	case err != nil:
 		return input.Invalid("piece", "", "the upload is not a complete backup", err.Error())
 	}

@@ -108,6 +108,48 @@ func (d *Cluster) WaitUpToDate(ctx context.Context) error {
 	})
 }
 
+// Values is one state of the node, together with the values of its stored keys.
+type Values struct {
+	// View has the present time, like the result of [clusterapi.ViewNow].
+	View   state.View
+	reader clusterapi.ValueReader
+}
+
+// ReadValues returns the node's current state with its values. The caller must close the result.
+func (d *Cluster) ReadValues(ctx context.Context) (v Values, err error) {
+	err = cpubudget.Wait(ctx, func() (err error) {
+		ctx, cancel := context.WithTimeout(ctx, ReadTimeout)
+		defer cancel()
+		if v.reader, err = d.Backend.ReadValues(ctx); err != nil {
+			return unreadableValues(err)
+		}
+		return nil
+	})
+	switch {
+	case err == nil:
+		v.View = v.reader.View().AtWall(d.Backend.Wall())
+	case v.reader != nil:
+		v.Close()
+	}
+	return v, err
+}
+
+// Load returns a copy of a key of View that contains its values.
+func (v Values) Load(k *state.StoredKey) (*state.StoredKey, error) {
+	loaded, err := v.reader.Load(k)
+	if err != nil {
+		return nil, unreadableValues(err)
+	}
+	return loaded, nil
+}
+
+// Close ends the use of the values. View stays valid.
+func (v Values) Close() { v.reader.Close() }
+
+func unreadableValues(err error) error {
+	return apierror.Unavailable("this node can't read its stored state: %s; try another node", err.Error())
+}
+
 // Require returns a refusal that names the old nodes if the cluster doesn't have a feature yet. A handler needs it only
 // if [fsm.FeatureOf] doesn't return the feature for its command, because the node checks each command before it
 // proposes it.

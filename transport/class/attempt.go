@@ -37,7 +37,12 @@ func (s *Service) LoadState(ctx context.Context, r *limpetv1.LoadStateRequest) (
 	if err != nil {
 		return nil, err
 	}
-	view, out := s.Cluster.Backend.View(), &limpetv1.LoadStateResponse{}
+	values, err := s.Cluster.ReadValues(ctx)
+	if err != nil {
+		return nil, err
+	}
+	defer values.Close()
+	view, out := values.View, &limpetv1.LoadStateResponse{}
 	t, ok := view.TaskRun(state.TaskRunID(task))
 	if !ok || t.Worker != w.ID || !t.Status.Held() || !t.Commits {
 		return nil, &fsm.Refusal{Code: fsm.CodeConflict, Field: "task_run_id", Got: task, Want: "must be a call of a stored class that this worker holds"}
@@ -45,6 +50,9 @@ func (s *Service) LoadState(ctx context.Context, r *limpetv1.LoadStateRequest) (
 	run := view.MustRun(t.Run)
 	out.Cursor = view.CursorForCall(run).String()
 	if k, ok := view.StoredKey(run.Sticky.ID); ok {
+		if k, err = values.Load(k); err != nil {
+			return nil, err
+		}
 		out.Version, out.Fields = k.Version, StateFields(k)
 	}
 	return out, nil

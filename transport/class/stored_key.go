@@ -15,7 +15,6 @@ import (
 	"github.com/limpet-dev/limpet/fsm/refusal"
 	"github.com/limpet-dev/limpet/fsm/say"
 	"github.com/limpet-dev/limpet/fsm/state"
-	"github.com/limpet-dev/limpet/internal/clusterapi"
 	"github.com/limpet-dev/limpet/internal/input"
 	"github.com/limpet-dev/limpet/transport/call"
 )
@@ -60,11 +59,20 @@ func StoredKey(ctx context.Context, d *call.Cluster, t state.TenantID, space, ke
 	if err != nil {
 		return nil, cursor, err
 	}
-	view := clusterapi.ViewNow(d.Backend)
-	if k, ok := view.StoredKey(state.NewKeyID(t, StoredClassName(view, t, space), key)); ok {
-		out, cursor = DescribeStoredKey(view, k, true), view.CursorOfState(k.ID)
+	values, err := d.ReadValues(ctx)
+	if err != nil {
+		return nil, cursor, err
 	}
-	return out, cursor, nil
+	defer values.Close()
+	view := values.View
+	k, ok := view.StoredKey(state.NewKeyID(t, StoredClassName(view, t, space), key))
+	if !ok {
+		return nil, cursor, nil
+	}
+	if k, err = values.Load(k); err != nil {
+		return nil, cursor, err
+	}
+	return DescribeStoredKey(view, k, true), view.CursorOfState(k.ID), nil
 }
 
 // ListStoredKeys returns a page of the stored keys of a class. It includes all commits from before the call.
@@ -76,13 +84,23 @@ func ListStoredKeys(ctx context.Context, d *call.Cluster, t state.TenantID, r *l
 	if err := d.WaitUpToDate(ctx); err != nil {
 		return nil, err
 	}
-	view, limit := clusterapi.ViewNow(d.Backend), int(cmp.Or(r.GetLimit(), defaultStoredKeysPerPage))
+	values, err := d.ReadValues(ctx)
+	if err != nil {
+		return nil, err
+	}
+	defer values.Close()
+	view, limit := values.View, int(cmp.Or(r.GetLimit(), defaultStoredKeysPerPage))
 	out, bytes := &limpetv1.ListStatesResponse{}, 0
 	space := StoredClassName(view, t, r.GetSpace())
 	for k := range view.StoredKeys(state.NewKeyID(t, space, r.GetPrefix()), state.NewKeyID(t, space, r.GetAfter()+"\x00")) {
 		if n := len(out.GetKeys()); n == limit || bytes >= maxPageBytes {
 			out.Next = out.GetKeys()[n-1].GetKey()
 			break
+		}
+		if r.GetWithValues() {
+			if k, err = values.Load(k); err != nil {
+				return nil, err
+			}
 		}
 		info := DescribeStoredKey(view, k, r.GetWithValues())
 		out.Keys, bytes = append(out.Keys, info), bytes+proto.Size(info)
@@ -91,6 +109,7 @@ func ListStoredKeys(ctx context.Context, d *call.Cluster, t state.TenantID, r *l
 }
 
 // DescribeStoredKey converts the data of a key. The result has fields and the arguments of timers only if withValues is true.
+// Then k must come from [call.Values.Load].
 func DescribeStoredKey(view state.View, k *state.StoredKey, withValues bool) *limpetv1.StoredKeyInfo {
 	unixMillis := func(at state.Instant) int64 {
 		return time.Unix(0, view.Wall()).Add(at.Sub(view.Now())).Round(time.Millisecond).UnixMilli()
@@ -133,7 +152,7 @@ func DescribeStoredKey(view state.View, k *state.StoredKey, withValues bool) *li
 	return out
 }
 
-// StateFields returns the top-level fields of a state.
+// StateFields returns the top-level fields of a key from [call.Values.Load].
 func StateFields(k *state.StoredKey) []*limpetv1.StateField {
 	out := make([]*limpetv1.StateField, len(k.Values))
 	for i := range k.Values {

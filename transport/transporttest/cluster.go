@@ -24,6 +24,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/cpubudget"
 	"github.com/limpet-dev/limpet/internal/expression"
+	"github.com/limpet-dev/limpet/internal/testtools/memvalues"
 	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 	"github.com/limpet-dev/limpet/internal/triggerexpr"
 	"github.com/limpet-dev/limpet/transport/auth"
@@ -79,6 +80,7 @@ type Cluster struct {
 
 	cfg       Config
 	evaluator triggerexpr.Evaluator
+	values    memvalues.Store
 
 	mu                sync.Mutex
 	machine           *fsm.Machine
@@ -294,6 +296,7 @@ func (c *Cluster) applyDecisionsLocked() (effects []fsm.Effect) {
 func (c *Cluster) applyLocked(cmds ...fsm.Command) fsm.Outcome {
 	c.instant = c.instant.Add(entryInterval)
 	out := c.machine.Apply(&fsm.Entry{Stamp: state.Stamp{Instant: c.instant, Wall: c.wall.UnixNano()}, Commands: cmds})
+	c.values.Add(out.ValueWrites)
 	c.fencedReportCount += out.Fenced
 	c.history = append(c.history, out.Forgotten...)
 	return out

@@ -20,6 +20,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/clusterapi"
 	"github.com/limpet-dev/limpet/internal/netlimit"
+	"github.com/limpet-dev/limpet/internal/testtools/memvalues"
 	"github.com/limpet-dev/limpet/transport/auth"
 	"github.com/limpet-dev/limpet/transport/class"
 	"github.com/limpet-dev/limpet/transport/grpcserver"
@@ -248,6 +249,11 @@ func (n *Node) DiskSpace() (free, size uint64) { return 0, 0 }
 
 // Ports implements [metrics.Node]. The test cluster has no network ports.
 func (n *Node) Ports() clusterapi.Ports { return clusterapi.Ports{} }
+
+// ReadValues implements [clusterapi.Backend].
+func (n *Node) ReadValues(context.Context) (clusterapi.ValueReader, error) {
+	return memvalues.Reader{Store: &n.cluster.values, State: n.View()}, nil
+}
 
 // ProposeWithin implements [clusterapi.Backend].
 func (n *Node) ProposeWithin(ctx context.Context, timeout time.Duration, cmd fsm.Command) (fsm.Result, error) {
