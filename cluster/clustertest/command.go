@@ -2,6 +2,7 @@
 package clustertest
 
 import (
+	"bytes"
 	"fmt"
 	"math/rand/v2"
 	"strconv"
@@ -41,4 +42,32 @@ func RandomText(seed uint64, length int) string {
 		text[i] = letters[random.IntN(len(letters))]
 	}
 	return string(text)
+}
+
+// ContainsPiece reports whether data contains any ten successive letters of a text from [RandomText]. Compression without
+// entropy coding, as in the log, the snapshots and the stored values, leaves such pieces as they are.
+func ContainsPiece(data []byte, text string) bool {
+	const length = 10
+	for i := range len(text) - length + 1 {
+		if bytes.Contains(data, []byte(text[i:i+length])) {
+			return true
+		}
+	}
+	return false
+}
+
+// ImportKey returns a command that stores a text in the field "text" of a key of the class "chat", and replaces its other data.
+func ImportKey(key, text string) fsm.Command {
+	return &limpetv1.Command{Kind: &limpetv1.Command_ImportStoredKeys{ImportStoredKeys: &limpetv1.ImportStoredKeys{
+		TenantId: tenant, Replace: true, Keys: []*limpetv1.ImportedKey{{Space: "chat", Key: key, Commit: &limpetv1.Commit{
+			Version: "1", Changes: []*limpetv1.FieldChange{{Name: "text", Value: strconv.Quote(text)}},
+		}}},
+	}}}
+}
+
+// DeleteKey returns a command that deletes a key from [ImportKey].
+func DeleteKey(key string) fsm.Command {
+	return &limpetv1.Command{Kind: &limpetv1.Command_DeleteStoredKeys{DeleteStoredKeys: &limpetv1.DeleteStoredKeys{
+		TenantId: tenant, Space: "chat", Keys: []string{key},
+	}}}
 }

@@ -123,14 +123,13 @@ func (s *Store) useCheckpoint(id state.ValuesID) (dir string, release func(), er
 // Flush moves the earlier writes from memory to files. A checkpoint that follows then delays reads and writes only briefly.
 func (s *Store) Flush(ctx context.Context) error {
 	r, err := s.Read(ctx)
-	if err != nil {
+	if err != nil || r.db == nil {
 		return err
 	}
-	defer r.Close()
-	if r.db == nil {
-		return nil
-	}
-	return r.db.flush(ctx)
+	return r.db.run(func() error {
+		defer r.Close()
+		return r.db.flush(ctx)
+	})
 }
 
 // Checkpoint starts to save the values of the newest state, whose ID is id. It doesn't block, and wait returns when the

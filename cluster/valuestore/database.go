@@ -151,17 +151,21 @@ func (d *database) release() {
 		return
 	}
 	d.isClosing.Store(true)
-	closeFiles := func() {
+	d.cleanUp(func() {
 		_ = d.Close() // a checkpoint was flushed before, and all other databases are disposable
 		if d.onClose != nil {
 			d.onClose()
 		}
-	}
+	})
+}
+
+// cleanUp calls work. If the database has failed, it doesn't wait for it.
+func (d *database) cleanUp(work func()) {
 	if d.failure.err() != nil {
-		go closeFiles()
+		go work()
 		return
 	}
-	closeFiles()
+	work()
 }
 
 // write applies writes in batches. Only one goroutine at a time may call it.

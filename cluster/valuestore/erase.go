@@ -26,10 +26,9 @@ const (
 //
 // Checkpoints and readers keep the old files. The returned function reports whether the last of them is gone.
 func (s *Store) Compact(ctx context.Context, afterSlice func(bytes int64) error) (isErased func() bool, err error) {
-	for from := []byte(idRow); string(from) != afterValues; {
-		var size int64
-		if from, size, err = s.compactSlice(ctx, from); err == nil {
-			err = afterSlice(size)
+	for done := (slice{end: []byte(idRow)}); string(done.end) != afterValues; {
+		if done, err = s.compactSlice(ctx, done.end); err == nil {
+			err = afterSlice(done.bytes)
 		}
 		if err != nil {
 			return nil, err
@@ -57,60 +56,85 @@ func (s *Store) Compact(ctx context.Context, afterSlice func(bytes int64) error)
 	}, nil
 }
 
-// compactSlice compacts about sliceBytes, beginning at the key from. It returns where the next slice begins.
-func (s *Store) compactSlice(ctx context.Context, from []byte) (to []byte, size int64, err error) {
-	to = []byte(afterValues)
+// slice is a range of rows that was compacted.
+type slice struct {
+	end   []byte // the first key after the range
+	bytes int64
+}
+
+// compactSlice compacts about sliceBytes, beginning at the key from.
+func (s *Store) compactSlice(ctx context.Context, from []byte) (slice, error) {
 	r, err := s.readLive(ctx)
 	if err != nil || r.db == nil {
-		return to, 0, err
+		return slice{end: []byte(afterValues)}, err
 	}
-	defer r.Close()
-	db := r.db
-	levels, err := db.SSTables(pebble.WithKeyRangeFilter(from, to))
+	var done slice
+	if err := r.db.run(func() (err error) {
+		defer r.Close()
+		if done, err = r.db.chooseSlice(from); err != nil {
+			return err
+		}
+		return r.db.compactRange(ctx, from, done.end)
+	}); err != nil {
+		return slice{}, err
+	}
+	return done, nil
+}
+
+// chooseSlice returns a range that begins at the key from, and ends between two tables.
+func (d *database) chooseSlice(from []byte) (slice, error) {
+	next := slice{end: []byte(afterValues)}
+	levels, err := d.SSTables(pebble.WithKeyRangeFilter(from, next.end))
 	if err != nil {
-		return nil, 0, err
+		return next, err
 	}
 	for _, table := range levels[bottomLevel] {
-		if start := table.Smallest.UserKey; size >= sliceBytes && bytes.Compare(start, from) > 0 {
-			to = slices.Clone(start)
+		if start := table.Smallest.UserKey; next.bytes >= sliceBytes && bytes.Compare(start, from) > 0 {
+			next.end = slices.Clone(start)
 			break
 		}
-		size += int64(table.Size)
+		next.bytes += int64(table.Size)
 	}
-	if err := db.Compact(ctx, from, to, false); err != nil {
-		return nil, 0, err
+	return next, nil
+}
+
+// compactRange removes all deleted rows in a range from the live database's tables, and the records of their deletion.
+func (d *database) compactRange(ctx context.Context, from, to []byte) error {
+	if err := d.Compact(ctx, from, to, false); err != nil {
+		return err
 	}
 	// A table that overlaps no other one is moved to the bottom as it is, with the names of the rows that it deletes. A new
 	// write into its range makes the next compaction rewrite it.
-	if levels, err = db.SSTables(pebble.WithKeyRangeFilter(from, to), pebble.WithProperties()); err != nil {
-		return nil, 0, err
+	levels, err := d.SSTables(pebble.WithKeyRangeFilter(from, to), pebble.WithProperties())
+	if err != nil {
+		return err
 	}
 	moved := slices.DeleteFunc(levels[bottomLevel], func(t pebble.SSTableInfo) bool { return t.Properties.NumDeletions == 0 })
-	for _, table := range moved {
-		if err := s.startTask(func(state.View) error { return s.rewriteRow(db, table.Smallest.UserKey) })(ctx); err != nil {
-			return nil, 0, err
-		}
-	}
-	if len(moved) > 0 {
-		err = db.Compact(ctx, from, to, false)
-	}
-	return to, size, err
-}
-
-// rewriteRow writes the current value or the absence of a row again, if db is still the live database. Only the writer may
-// call it.
-func (s *Store) rewriteRow(db *database, key []byte) error {
-	if db != s.live.Load() {
+	if len(moved) == 0 {
 		return nil
 	}
-	value, closer, err := db.Get(key)
+	for _, table := range moved {
+		if err := d.store.startTask(func(state.View) error { return d.rewriteRow(table.Smallest.UserKey) })(ctx); err != nil {
+			return err
+		}
+	}
+	return d.Compact(ctx, from, to, false)
+}
+
+// rewriteRow writes the current value or the absence of a row again, if d is still the live database. Only the writer may
+// call it.
+func (d *database) rewriteRow(key []byte) error {
+	if d != d.store.live.Load() {
+		return nil
+	}
+	value, closer, err := d.Get(key)
 	switch {
 	case errors.Is(err, pebble.ErrNotFound):
-		return db.Delete(key, pebble.NoSync)
+		return d.Delete(key, pebble.NoSync)
 	case err != nil:
 		return err
 	}
-	return errors.Join(db.Set(key, value, pebble.NoSync), closer.Close())
+	return errors.Join(d.Set(key, value, pebble.NoSync), closer.Close())
 }
 
 // reopenLive replaces the live database with an equal one that has a new manifest. The old manifest contains the first and the

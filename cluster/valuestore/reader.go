@@ -90,6 +90,9 @@ func (r *Reader) Load(k *state.StoredKey) (*state.StoredKey, error) {
 		}
 		return parts, r.rows.Error()
 	})
+	if r.rows != nil && r.rows.Error() != nil { // the next seek would forget the error
+		r.db.fail(r.rows.Error())
+	}
 	if err != nil {
 		return nil, fmt.Errorf("read the stored key %q: %w", k.ID.Name(), r.store.noteWrongValues(err))
 	}
@@ -110,14 +113,17 @@ func (r *Reader) WriteValues(w io.Writer) error {
 
 // Close ends the use of the reader. Further calls do nothing.
 func (r *Reader) Close() {
-	if r.db == nil {
+	db, rows := r.db, r.rows
+	if r.db, r.rows = nil, nil; db == nil {
 		return
 	}
-	if err := r.rows.Close(); err != nil {
-		r.store.fail(err)
+	if err := rows.Error(); err != nil {
+		db.fail(err)
 	}
-	r.db.release()
-	r.db, r.rows = nil, nil
+	db.cleanUp(func() {
+		_ = rows.Close() // returns the error above
+		db.release()
+	})
 }
 
 // noteWrongValues returns err, and records if it is about values that don't match their checksums. That doesn't stop the
