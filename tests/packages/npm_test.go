@@ -113,11 +113,13 @@ func TestNPMInstallationFromGit(t *testing.T) {
 		t.Skip("the tools of sdk/typescript are not installed; `make release-test` installs them")
 	}
 	repository, tools := t.TempDir(), t.TempDir()
-	runIn(t, root, "sh", "-c", `git ls-files --cached --others --exclude-standard package.json .gitignore sdk/typescript deploy/packages/npm |
+	runIn(t, root, "sh", "-c", `git ls-files --cached --others --exclude-standard package.json .gitignore sdk/typescript deploy/packages/npm scripts/toolchain.tmpl |
 		tar -cf - -T - | tar -xf - -C "$0"`, repository)
 	runIn(t, repository, "sh", "-c", "git init -q && git add . && git -c user.name=test -c user.email=test@example.org commit -qm test")
 
-	fakeGo := "#!/bin/sh\nwhile [ \"$1\" != -o ]; do shift; done\nmkdir -p bin && cp \"$(dirname \"$0\")/stub\" \"$2\"\n"
+	// This Go is too new, so it builds only with the release that `go list` has named.
+	fakeGo := "#!/bin/sh\n[ \"$1\" != list ] || exec echo go1.2.3\n[ \"$GOTOOLCHAIN\" = go1.2.3 ] || exit 1\n" +
+		"while [ \"$1\" != -o ]; do shift; done\nmkdir -p bin && cp \"$(dirname \"$0\")/stub\" \"$2\"\n"
 	if err := errors.Join(
 		os.WriteFile(filepath.Join(tools, "go"), []byte(fakeGo), 0o755),
 		os.WriteFile(filepath.Join(tools, "stub"), []byte(stubProgram), 0o755),
