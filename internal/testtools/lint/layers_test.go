@@ -95,7 +95,7 @@ var layers = []layer{
 // testLibs contains libraries that must not be part of the program, not even indirectly.
 var testLibs = []string{
 	"pgregory.net/rapid", "github.com/anishathalye/porcupine", "go.uber.org/goleak",
-	"github.com/google/go-cmp", "github.com/rogpeppe/go-internal", "github.com/stretchr/testify",
+	"github.com/google/go-cmp", "github.com/rogpeppe/go-internal/testscript", "github.com/stretchr/testify",
 }
 
 func TestPackagesImportOnlyAllowedPackages(t *testing.T) {
