@@ -195,7 +195,14 @@ func TestCommitFromBeforeARestoreIsRefused(t *testing.T) {
 
 // The leader applies commands to a copy, and views are read while the machine continues.
 func TestCommitsDoNotChangeCopiesOfTheState(t *testing.T) {
-	p := newStoredPlayer(t, storedClass+"import c/1 l=[] timer:t=a/1h")
+	t.Run("on the disk", func(t *testing.T) { appendBesideCopies(t, state.NewestLevel, nil) })
+	t.Run("in memory", func(t *testing.T) { appendBesideCopies(t, 8, []int{4022, 100, 5000, 21, 4094, 3}) })
+}
+
+func appendBesideCopies(t *testing.T, level int32, wantParts []int) {
+	t.Helper()
+	p := &scenarioPlayer{testCluster: newTestClusterAt(t, level)}
+	p.playText(storedClass + "import c/1 l=[] timer:t=a/1h")
 	var items []string
 	for i, size := range []int{10, 10, 4000, 100, 5000, 10, 10, 4090, 3, 3} {
 		p.playLines("trigger r c.a sticky=c/1")
@@ -215,8 +222,8 @@ func TestCommitsDoNotChangeCopiesOfTheState(t *testing.T) {
 	}
 	k, _ := p.m.Peek().StoredKey(testKeyID("c/1"))
 	parts := k.Values[0].Parts
-	if got, want := generate(len(parts), func(i int) int { return len(parts[i]) }), []int{4022, 100, 5000, 21, 4094, 3}; !slices.Equal(got, want) {
-		t.Errorf("the parts of the list have the sizes %v, want %v", got, want)
+	if got := generate(len(parts), func(i int) int { return len(parts[i]) }); !slices.Equal(got, wantParts) {
+		t.Errorf("the parts of the list in memory have the sizes %v, want %v", got, wantParts)
 	}
 }
 
@@ -315,7 +322,7 @@ func TestStoredKeysHaveTwoGiBUnlessAnOperatorChooses(t *testing.T) {
 
 func TestGrowsStoredState(t *testing.T) {
 	p := newStoredPlayer(t, runningCall)
-	for change, want := range map[string]bool{"n=2": false, "-n": false, "destroy": false, "n+=[1]": false, "n=10": true, "l+=[2]": true, "timer:t=a/1s": true, "event=1": true} {
+	for change, want := range map[string]bool{"n=2": false, "-n": false, "destroy": false, "n+=[1]": false, "n=10": false, "l+=[2]": false, "other=1": true, "timer:t=a/1s": true, "event=1": true} {
 		report := &limpetv1.ReportCompleted{TaskRunId: p.id("r"), Commit: p.parseCommit([]string{change})}
 		if got := fsm.GrowsStoredState(p.m.Peek(), report); got != want {
 			t.Errorf("%s grows the state: %t, want %t", change, got, want)

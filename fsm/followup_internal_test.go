@@ -3,6 +3,8 @@ package fsm
 import (
 	"reflect"
 	"slices"
+
+	"github.com/limpet-dev/limpet/fsm/state"
 )
 
 // NewsOf returns the news of the current entry.
@@ -21,3 +23,6 @@ func UnfinishedWork(m *Machine) (names []string) {
 	}
 	return names
 }
+
+// ValueWritesOf returns the writes of the current entry so far.
+func ValueWritesOf(m *Machine) []state.ValueWrite { return m.st.ValueWrites() }

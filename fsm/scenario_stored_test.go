@@ -10,6 +10,7 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/testtools/memvalues"
 )
 
 // playStored plays the commands of scenarios about stored classes, whose tasks have the options stored and unrecorded. It
@@ -141,10 +142,17 @@ func deleteKeys(space string, keys ...string) fsm.Command {
 	}}}
 }
 
+// writtenValues replaces the disks of all tests.
+var writtenValues memvalues.Store
+
 // describeFields returns the fields of a key, which can be nil.
 func describeFields(k *state.StoredKey) string {
 	if k == nil {
 		return ""
+	}
+	k, err := writtenValues.Load(k)
+	if err != nil {
+		return err.Error()
 	}
 	return strings.Join(generate(len(k.Values), func(i int) string { return k.Values[i].Name + "=" + k.Values[i].JSON() }), " ")
 }

@@ -146,6 +146,7 @@ func (b *testCluster) checkStep(step func() fsm.Outcome) []fsm.Result {
 		before = b.m.View()
 	}
 	out := step()
+	writtenValues.Add(fsm.ValueWritesOf(b.m))
 	b.history = append(b.history, out.Forgotten...)
 	b.fencedReportCount, b.effects = b.fencedReportCount+out.Fenced, append(b.effects, out.Effects...)
 	if lists := fsm.UnfinishedWork(b.m); len(lists) > 0 {

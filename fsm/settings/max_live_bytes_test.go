@@ -15,6 +15,7 @@ func TestCompleteKeepsOtherSettings(t *testing.T) {
 	have := Settings{
 		SoftPatience: 1, ScheduleTimeout: 2, ExecutionTimeout: 3, DeliveryTimeout: 4, MaxRequeues: 5, RetentionAge: 6, RetentionRuns: 7,
 		CancelChildren: true, MaxLiveRuns: 8, MaxLiveBytes: 9,
+		Disk: Disk{MaxStoredBytes: 10, EraseWithin: 11, SmallestDisk: 12, IsDiskNearlyFull: true},
 	}
 	if got, wrong, _ := Read(have.Message()); got != have || wrong != "" {
 		t.Errorf("Read(Message()) of %+v = %+v, %s", have, got, wrong)

@@ -20,8 +20,8 @@ func numericFields(tb testing.TB) (out []protoreflect.FieldDescriptor) {
 			out = append(out, f)
 		}
 	}
-	if len(out) != 9 {
-		tb.Fatalf("got %d numeric settings, want 9; add the new one to the tests below", len(out))
+	if len(out) != 12 {
+		tb.Fatalf("got %d numeric settings, want 12; add the new one to the tests below", len(out))
 	}
 	return out
 }
@@ -56,10 +56,12 @@ func TestReadAllSettings(t *testing.T) {
 	got, wrong, _ := settings.Read(&limpetv1.Settings{
 		SoftPatience: 1, ScheduleTimeout: 2, ExecutionTimeout: 3, DeliveryTimeout: 4, MaxRequeues: 5,
 		RetentionAge: 6, RetentionRuns: 7, CancelChildren: true, MaxLiveRuns: 8, MaxLiveBytes: 9,
+		MaxStoredBytes: 10, EraseWithin: 11, SmallestDisk: 12, IsDiskNearlyFull: true,
 	})
 	want := settings.Settings{
 		SoftPatience: 1, ScheduleTimeout: 2, ExecutionTimeout: 3, DeliveryTimeout: 4, MaxRequeues: 5,
 		RetentionAge: 6, RetentionRuns: 7, CancelChildren: true, MaxLiveRuns: 8, MaxLiveBytes: 9,
+		Disk: settings.Disk{MaxStoredBytes: 10, EraseWithin: 11, SmallestDisk: 12, IsDiskNearlyFull: true},
 	}
 	if got != want || wrong != "" {
 		t.Errorf("got settings %+v, want %+v; wrong = %q", got, want, wrong)
@@ -86,5 +88,26 @@ func TestDefaults(t *testing.T) {
 	}
 	if got.LiveRuns() != 2_000_000 || got.LiveBytes() != 4<<30 {
 		t.Errorf("got limits of %d runs and %d bytes, want 2,000,000 and 4 GiB", got.LiveRuns(), got.LiveBytes())
+	}
+}
+
+func TestLimitsOfStoredState(t *testing.T) {
+	const gib = 1 << 30
+	for name, c := range map[string]struct {
+		liveBytes      int64
+		disk           settings.Disk
+		memory, stored int
+	}{
+		"a third of the disk":       {2 * gib, settings.Disk{SmallestDisk: 90 * gib}, gib, 30 * gib},
+		"an unknown disk":           {2 * gib, settings.Disk{}, gib, gib},
+		"a small disk":              {2 * gib, settings.Disk{SmallestDisk: gib}, gib, gib},
+		"a limit from the operator": {2 * gib, settings.Disk{SmallestDisk: 90 * gib, MaxStoredBytes: 5}, gib, 5},
+		"much memory":               {settings.ForMemory(64 * gib), settings.Disk{}, 2 * gib, 2 * gib},
+		"much memory that is set":   {32 * gib, settings.Disk{}, 16 * gib, 16 * gib},
+	} {
+		s := settings.Settings{MaxLiveBytes: c.liveBytes, Disk: c.disk}
+		if s.StoredMemory() != c.memory || s.StoredBytes() != c.stored {
+			t.Errorf("%s: got %d bytes of memory and %d in all, want %d and %d", name, s.StoredMemory(), s.StoredBytes(), c.memory, c.stored)
+		}
 	}
 }

@@ -23,6 +23,9 @@ func (s *Store) Add(writes []state.ValueWrite) {
 	}
 }
 
+// Clear deletes all values.
+func (s *Store) Clear() { s.writes.Clear() }
+
 // Load returns a copy of a key that contains its values.
 func (s *Store) Load(k *state.StoredKey) (*state.StoredKey, error) {
 	return k.WithValues(func(f *state.StoredField) (parts []string, _ error) {
