@@ -60,17 +60,11 @@ func (s *hashingWriter) sizeAndChecksum() (size int64, sum [sha256.Size]byte) {
 func Create(path string, fill func(io.Writer) (clusterapi.Snapshot, error)) (info clusterapi.Snapshot, err error) {
 	var failed error // error of fill, to which Create adds no text
 	err = files.WriteAtomicallyFunc(path, func(f *os.File) error {
-		if _, err := f.Write(make([]byte, headerSize)); err != nil {
-			return err
-		}
-		out := &hashingWriter{writer: f, hash: sha256.New()}
-		if info, failed = fill(out); failed != nil {
-			return failed
-		}
-		if size, sum := out.sizeAndChecksum(); size != info.Bytes || sum != info.Sum {
-			return fmt.Errorf("received %d bytes with the checksum %x instead of %d bytes with %x: try again", size, sum, info.Bytes, info.Sum)
-		}
-		head, err := encodeHeader(info)
+		var head []byte
+		info, head, err = Stream(f, func(w io.Writer) (clusterapi.Snapshot, error) {
+			info, failed = fill(w)
+			return info, failed
+		})
 		if err == nil {
 			_, err = f.WriteAt(head, 0)
 		}
