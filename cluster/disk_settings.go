@@ -2,7 +2,6 @@ package cluster
 
 import (
 	"context"
-	"fmt"
 	"sync"
 	"time"
 
@@ -11,7 +10,6 @@ import (
 	"github.com/limpet-dev/limpet/cluster/logstore"
 	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/settings"
-	"github.com/limpet-dev/limpet/internal/clusterapi"
 )
 
 // The rules can't look at a disk. So the leader writes into the settings how large the smallest disk is, and whether any disk
@@ -92,16 +90,4 @@ func chooseDiskSettings(have settings.Disk, reports []diskReport) settings.Disk 
 		want.SmallestDisk = smallest
 	}
 	return want
-}
-
-// checkRoomForValues returns an error unless each node has room for twice the bytes that the next level moves to its disk.
-// Otherwise, all nodes could fail at the same log entry.
-func checkRoomForValues(bytes int, nodes []clusterapi.NodeStatus) error {
-	for _, s := range nodes {
-		if needed := 2 * uint64(bytes); s.DiskSize > 0 && s.DiskFree < needed {
-			return fmt.Errorf("%w: node %q has %s of free space, and needs %s for the stored state; free some space there, or delete keys",
-				clusterapi.ErrNoRoom, s.Name, clusterapi.Size(s.DiskFree), clusterapi.Size(needed))
-		}
-	}
-	return nil
 }

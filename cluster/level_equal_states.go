@@ -9,6 +9,7 @@ import (
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/cluster/awake"
+	"github.com/limpet-dev/limpet/cluster/levels"
 	"github.com/limpet-dev/limpet/cluster/member"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/feature"
@@ -69,9 +70,11 @@ func (n *Node) raiseLevel(level int) {
 // raiseWithEqualStates raises the level if all servers have the same state. Otherwise, it replaces the states of all
 // servers with the leader's state at the new level.
 func (n *Node) raiseWithEqualStates(ctx context.Context, level int) error {
-	if v := n.View(); !v.Has(feature.ValuesOnDisk) && level >= feature.ValuesOnDisk.Level() && v.StoredTotal().Keys > 0 {
-		if err := checkRoomForValues(v.StoredTotal().Bytes, n.QuickStatus(ctx)); err != nil {
-			return err
+	if needed := levels.NeededRoom(n.View().Level(), level, n.View().StoredTotal().Bytes); needed > 0 {
+		for _, s := range n.QuickStatus(ctx) {
+			if err := levels.CheckRoom(needed, string(s.Name), s.DiskFree, s.DiskSize); err != nil {
+				return err
+			}
 		}
 	}
 	short, cancel := context.WithTimeout(ctx, raiseTimeout+member.CompareTimeout(n.View()))

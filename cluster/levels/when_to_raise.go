@@ -4,6 +4,7 @@
 package levels
 
 import (
+	"fmt"
 	"slices"
 	"time"
 
@@ -87,4 +88,22 @@ func Behind(servers []Server, to int) (out []Server) {
 		}
 	}
 	return out
+}
+
+// NeededRoom returns how many free bytes each node needs before the level can rise. storedBytes is the size of all stored
+// keys. Without the room, all nodes could fail at the same log entry.
+func NeededRoom(from, to, storedBytes int) uint64 {
+	if onDisk := feature.ValuesOnDisk.Level(); from < onDisk && to >= onDisk {
+		return 2 * uint64(storedBytes)
+	}
+	return 0
+}
+
+// CheckRoom returns [clusterapi.ErrNoRoom] if a node has less than needed free bytes. If size is 0, its disk is unknown.
+func CheckRoom(needed uint64, node string, free, size uint64) error {
+	if size == 0 || free >= needed {
+		return nil
+	}
+	return clusterapi.Mark(fmt.Errorf("free some disk space on %s, or delete keys: it has %s, and needs %s for the stored state",
+		node, clusterapi.Size(free), clusterapi.Size(needed)), clusterapi.ErrNoRoom)
 }

@@ -19,6 +19,9 @@ func (c *client) printUpgradeStatus(ctx context.Context) error {
 		}
 		servers := upgradeServers(st)
 		u := newUpgradeStatus(int(st.GetLevel()), servers)
+		if len(u.Behind) == 0 {
+			u.checkRoom(st)
+		}
 		if c.isForPrograms() {
 			return c.printValue(u)
 		}
@@ -96,6 +99,21 @@ func newUpgradeStatus(level int, servers []levels.Server) upgradeStatus {
 		u.Next = "upgrade the other nodes too; both versions use the same feature level, so you can downgrade at any time"
 	}
 	return u
+}
+
+// checkRoom changes the next step if a node has too little disk space for the newest level.
+func (u *upgradeStatus) checkRoom(st *limpetv1.GetClusterStatusResponse) {
+	storedBytes := 0
+	for _, l := range st.GetLimits() {
+		if l.GetName() == "stored-bytes" && l.GetTenant() == "" {
+			storedBytes = int(l.GetUsed())
+		}
+	}
+	for _, n := range st.GetNodes() {
+		if err := levels.CheckRoom(levels.NeededRoom(u.Level, u.Newest, storedBytes), n.GetName(), n.GetDiskFree(), n.GetDiskSize()); err != nil {
+			u.Behind, u.Next = append(u.Behind, n.GetName()), err.Error()
+		}
+	}
 }
 
 // sameVersion reports whether all nodes that answer have the same version.
