@@ -17,7 +17,9 @@ import (
 	"github.com/limpet-dev/limpet/cluster/clustertest"
 	"github.com/limpet-dev/limpet/cluster/group"
 	"github.com/limpet-dev/limpet/cluster/history"
+	"github.com/limpet-dev/limpet/cluster/logstore"
 	"github.com/limpet-dev/limpet/cluster/member"
+	"github.com/limpet-dev/limpet/cluster/valuestore"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/runindex"
@@ -112,7 +114,11 @@ func TestRunIsAlwaysInStateOrHistory(t *testing.T) {
 				if err != nil {
 					t.Fatal(err)
 				}
-				return group.NewMachine(&group.Config{Now: time.Now, Contact: member.NewContact(time.Now()), Host: group.Host{
+				values, err := valuestore.Open(valuestore.Config{Disk: logstore.DefaultDisk()}, raft.NewInmemSnapshotStore())
+				if err != nil {
+					t.Fatal(err)
+				}
+				return group.NewMachine(&group.Config{Values: values, Now: time.Now, Contact: member.NewContact(time.Now()), Host: group.Host{
 					Answer: func([]fsm.Result) {}, Restored: func() {}, Fatal: func(err error) { t.Error(err) }, Forgotten: h.Add,
 					Flush: func() {
 						if err := h.Flush(); err != nil {

@@ -80,6 +80,7 @@ type operatedCluster struct {
 	id        string
 	formerIDs []string
 	key       []byte
+	texts     map[string]string // the stored keys
 	sinks     map[string]*fakeSink
 }
 
@@ -88,7 +89,7 @@ const minTrailingLogs = 64
 
 func startOperatedCluster(t *testing.T) *operatedCluster {
 	t.Helper()
-	c := &operatedCluster{id: "cluster-under-test", key: testKey, sinks: map[string]*fakeSink{}}
+	c := &operatedCluster{id: "cluster-under-test", key: testKey, texts: map[string]string{}, sinks: map[string]*fakeSink{}}
 	c.testCluster = startTestCluster(t, 3, func(cfg *Config) {
 		withLongLeases(cfg)
 		c.sinks[cfg.Name] = &fakeSink{}
@@ -106,6 +107,14 @@ func (c *operatedCluster) addWorker(n *Node) {
 	c.workers++
 }
 
+// storeText adds a stored key through a node.
+func (c *operatedCluster) storeText(n *Node) {
+	c.t.Helper()
+	key := strconv.Itoa(len(c.texts))
+	c.texts[key] = "text " + key
+	mustApply(c.t, n, clustertest.ImportKey(key, c.texts[key]))
+}
+
 // checkHealth waits until all nodes vote. Then each node must have the expected data, and serve calls without a delay.
 func (c *operatedCluster) checkHealth() {
 	c.t.Helper()
@@ -121,6 +130,7 @@ func (c *operatedCluster) checkHealth() {
 	})
 	c.awaitEqualStates(3)
 	c.openConnections()
+	c.storeText(c.leader())
 	for _, name := range c.names {
 		n := c.nodes[name]
 		testkit.TakesBetween(c.t, 0, callTime, func() { c.addWorker(n) })
@@ -129,6 +139,7 @@ func (c *operatedCluster) checkHealth() {
 			c.t.Fatalf("%s: got %d workers in cluster %q, formerly %q; want %d in %q, formerly %q",
 				name, countWorkers(n), v.ClusterID(), v.FormerIDs(), c.workers, c.id, c.formerIDs)
 		}
+		c.checkTexts(n, c.texts)
 		if wrong := n.View().Check(); len(wrong) > 0 {
 			c.t.Fatalf("%s: the state is inconsistent: %q", name, wrong)
 		}
@@ -138,6 +149,7 @@ func (c *operatedCluster) checkHealth() {
 func (c *operatedCluster) restoreBackup() {
 	saved, era := c.createBackup(c.follower()), c.leader().View().Era()
 	mustApply(c.t, c.follower(), clustertest.RegisterWorker(1000)) // the restore removes this worker
+	mustApply(c.t, c.follower(), clustertest.ImportKey("0", "the restore replaces this text"))
 	if err := c.restore(saved, clusterapi.Restore{Replace: true}); err != nil {
 		c.t.Fatal(err)
 	}
@@ -180,7 +192,7 @@ func (c *operatedCluster) replaceKey() {
 func (c *operatedCluster) installSnapshot() {
 	leader, behind := c.leader(), c.follower().cfg.Name
 	c.kill(behind)
-	c.addWorker(leader)
+	c.storeText(leader)
 	for range minTrailingLogs + 1 {
 		if err := leader.group.Configuration().Barrier(c.t.Context()); err != nil {
 			c.t.Fatal(err)

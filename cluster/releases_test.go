@@ -393,7 +393,12 @@ func messagesOf(view state.View, id state.TopicID) (messages []string) {
 // compareStoredKeys checks that a node has the stored keys of the earlier release, with their timers and events, and no others.
 func compareStoredKeys(t *testing.T, n *Node, want savedCluster) {
 	t.Helper()
-	view := n.View()
+	values, err := n.ReadValues(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer values.Close()
+	view := values.View()
 	tenant, _ := view.FirstTenant()
 	idOf := func(name string) state.KeyID {
 		space, key, _ := strings.Cut(name, "/")
@@ -407,6 +412,9 @@ func compareStoredKeys(t *testing.T, n *Node, want savedCluster) {
 		if !ok {
 			t.Errorf("%s: stored key %s is missing", n.Name(), name)
 			continue
+		}
+		if k, err = values.Load(k); err != nil {
+			t.Fatal(err)
 		}
 		got := savedStoredKey{Version: k.Version, Updated: time.Unix(0, k.UpdatedWall).UnixMilli(), Expires: k.ExpiresAt != 0, Fields: map[string]string{}}
 		for _, f := range k.Values {

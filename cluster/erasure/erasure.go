@@ -127,9 +127,9 @@ func (e *Eraser) Run(ctx context.Context) {
 		if time.Now().Before(retryAt) || e.cfg.View().ClusterID() == "" {
 			continue
 		}
-		if err := e.doDueWork(ctx); err != nil && ctx.Err() == nil {
+		if err := errors.Join(e.eraseIfDue(ctx), e.checkIfDue(ctx)); err != nil && ctx.Err() == nil {
 			pause := min(maxRetryPause, e.deadline()/roundsPerDeadline/4)
-			e.cfg.Log.Warn("failed to erase deleted state or to check the stored state, retrying", "again_in", pause, "error", err)
+			e.cfg.Log.Warn("failed to maintain the files, retrying", "again_in", pause, "error", err)
 			retryAt = time.Now().Add(pause)
 		}
 	}
@@ -138,25 +138,30 @@ func (e *Eraser) Run(ctx context.Context) {
 // isDue reports whether an interval has passed since last. It is also true if the clock was set back by more than the interval.
 func isDue(last time.Time, interval time.Duration) bool { return time.Since(last).Abs() >= interval }
 
-func (e *Eraser) doDueWork(ctx context.Context) error {
-	r := *e.record.Load()
-	if !e.isSaved {
-		return e.save(r)
-	}
-	if interval := e.deadline() / roundsPerDeadline; isDue(r.Began, interval) {
+// eraseIfDue runs a round if it is due.
+func (e *Eraser) eraseIfDue(ctx context.Context) error {
+	r, interval := *e.record.Load(), e.deadline()/roundsPerDeadline
+	if isDue(r.Began, interval) {
 		isLate := r.age() > e.deadline()-interval/2
 		if err := e.runRound(ctx, &r, isLate); err != nil {
-			return err
+			return fmt.Errorf("erase deleted state: %w", err)
 		}
-		return e.save(r)
+	} else if e.isSaved {
+		return nil
 	}
+	return e.save(r)
+}
+
+// checkIfDue checks the values if that is due.
+func (e *Eraser) checkIfDue(ctx context.Context) error {
+	r := *e.record.Load()
 	if !isDue(r.Checked, checkInterval) {
 		return nil
 	}
 	r.Checked = time.Now()
 	// The store itself reports wrong values, and another check wouldn't change that.
 	if err := e.cfg.Values.Check(ctx); err != nil && !errors.Is(err, state.ErrWrongValues) {
-		return err
+		return fmt.Errorf("check the stored state: %w", err)
 	}
 	return e.save(r)
 }

@@ -111,8 +111,9 @@ func TestRestoredStateContinuesTheCluster(t *testing.T) {
 	for backupOf, wantKey := range map[string]string{"recovered": "key-1", firstID: "key-1", "another cluster": "saved key"} {
 		first := bootstrap(backupOf, 5)
 		first.GetBootstrap().KeyId = "saved key"
-		got, err := NewRestoredState(newBackup(t, newMachine(t, first).View()), now, clusterapi.Restore{Replace: true, Foreign: true, Actor: "ops"})
+		restored, err := NewRestoredState(newBackup(t, newMachine(t, first).View()), now, clusterapi.Restore{Replace: true, Foreign: true, Actor: "ops"})
 		must(t, err)
+		got := restored.View
 		if keys := got.Keys(); len(keys) != 1 || keys[0].ID != wantKey {
 			t.Errorf("backup of %s: got the keys %+v, want only %s", backupOf, keys, wantKey)
 		}

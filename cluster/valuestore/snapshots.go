@@ -56,7 +56,8 @@ func (s *Store) openFiles(snapshots raft.SnapshotStore) error {
 		}
 		x.valuesOfSnapshot[meta.ID] = id
 		if isNewest := i == 0; isNewest && !id.IsZero() {
-			if err := s.probeCheckpoint(id); err != nil {
+			// A newer build may have changed the format of the checkpoint. Then Raft reports that the node needs an upgrade.
+			if err := s.probeCheckpoint(id); err != nil && !isOfNewerBuild(snapshots, meta.ID) {
 				return err
 			}
 		}
@@ -90,6 +91,15 @@ func readValuesID(snapshots raft.SnapshotStore, snapshot string) (state.ValuesID
 	}
 	id, _, err := PeekValuesID(content)
 	return id, errors.Join(err, content.Close())
+}
+
+func isOfNewerBuild(snapshots raft.SnapshotStore, snapshot string) bool {
+	_, content, err := snapshots.Open(snapshot)
+	if err != nil {
+		return false
+	}
+	_, err = state.ReadSnapshot(compress.ReadSnapshot(content))
+	return errors.Is(errors.Join(err, content.Close()), state.ErrNewer)
 }
 
 // probeCheckpoint returns a [journal.MissingFileError] if the checkpoint with the values id, or one of its files, is missing.

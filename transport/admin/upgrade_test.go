@@ -91,6 +91,7 @@ func TestFeaturesAreRefusedAlikeDuringAnUpgrade(t *testing.T) {
 			{feature.SharedMethods, putClass(&limpetv1.ClassOptions{Shared: true})},
 			{feature.WorkerClasses, putClass(nil)},
 			{feature.KeyEvents, watchKey()},
+			{feature.ValuesOnDisk, errorOf(a.ChangeSettings(ctx, &limpetv1.ChangeSettingsRequest{Settings: map[string]string{"erase-within": "1h"}}))},
 			{feature.MethodSteps, errorOf(limpetv1.NewMemberClient(sdk.Conn).LoadSteps(ctx, &limpetv1.LoadStepsRequest{TaskRunId: tokenID}))},
 			{feature.Tickets, errorOf(limpetv1.NewMemberClient(sdk.Conn).CreateTicket(ctx, &limpetv1.CreateTicketRequest{Space: "chat", Key: "17", User: "ada", Watch: true}))},
 			{feature.StreamedValues, errorOf(limpetv1.NewMemberClient(sdk.Conn).PutText(ctx, &limpetv1.PutTextRequest{

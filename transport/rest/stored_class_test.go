@@ -128,6 +128,33 @@ func TestCommitCountsOnlyForTheCurrentAttempt(t *testing.T) {
 	})
 }
 
+func TestUnreadableValuesAreNeverAnEmptyState(t *testing.T) {
+	testkit.AtOnce(t, func(t *testing.T) {
+		b := newClassCluster(t, &limpetv1.ClassOptions{Stored: true})
+		b.post("/api/v1/call/chat/a/say?wait=0s", "")
+		b.commit(b.nextTask(), setField("", "v1", `"`+strings.Repeat("x", 1000)+`"`))
+		b.post("/api/v1/call/chat/a/say?wait=0s", "")
+		task := b.nextTask()
+		b.cluster.LoseValues()
+
+		ctx, admin := t.Context(), limpetv1.NewAdminClient(b.client.Conn)
+		errorOf := func(_ any, err error) error { return err }
+		for name, err := range map[string]error{
+			"LoadState":   errorOf(b.member.LoadState(ctx, &limpetv1.LoadStateRequest{WorkerId: string(b.workerID), TaskRunId: task.GetTaskRunExternalId()})),
+			"GetState":    errorOf(b.member.GetState(ctx, &limpetv1.GetStateRequest{Space: "chat", Key: "a"})),
+			"ListStates":  errorOf(b.member.ListStates(ctx, &limpetv1.ListStatesRequest{Space: "chat", WithValues: true})),
+			"DescribeKey": errorOf(admin.DescribeKey(ctx, &limpetv1.DescribeKeyRequest{Name: "chat/a"})),
+		} {
+			if status.Code(err) != codes.Unavailable || !strings.Contains(err.Error(), "try another node") {
+				t.Errorf("%s: got the error %v, want Unavailable", name, err)
+			}
+		}
+		if got, err := b.member.ListStates(ctx, &limpetv1.ListStatesRequest{Space: "chat"}); err != nil || len(got.GetKeys()) != 1 {
+			t.Errorf("a list without values has %v and the error %v, want the key", got, err)
+		}
+	})
+}
+
 func TestCommitInTheStreamOfCalls(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
 		b := newClassCluster(t, &limpetv1.ClassOptions{Stored: true})

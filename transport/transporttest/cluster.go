@@ -370,3 +370,6 @@ func firstSuitableWorker(view state.View, workers []*state.Worker, run *state.Ru
 	}
 	return nil
 }
+
+// LoseValues deletes the values of all stored keys, as a damaged disk could. The state keeps the keys.
+func (c *Cluster) LoseValues() { c.values.Clear() }

@@ -15,6 +15,7 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/test/bufconn"
 
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/state"
@@ -249,6 +250,9 @@ func (n *Node) DiskSpace() (free, size uint64) { return 0, 0 }
 
 // Ports implements [metrics.Node]. The test cluster has no network ports.
 func (n *Node) Ports() clusterapi.Ports { return clusterapi.Ports{} }
+
+// Storage returns nil, because the node has no files.
+func (n *Node) Storage() *limpetv1.NodeStorage { return nil }
 
 // ReadValues implements [clusterapi.Backend].
 func (n *Node) ReadValues(context.Context) (clusterapi.ValueReader, error) {

@@ -1,0 +1,172 @@
+package erasure
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/hashicorp/go-hclog"
+	"github.com/hashicorp/raft"
+
+	"github.com/limpet-dev/limpet/cluster/logstore"
+	"github.com/limpet-dev/limpet/fsm/settings"
+	"github.com/limpet-dev/limpet/fsm/state"
+)
+
+// fakeNode records when its log is erased and when its values are checked, in hours after its first start.
+type fakeNode struct {
+	t      *testing.T
+	began  time.Time
+	stable raft.StableStore
+	eraser *Eraser
+	stop   func()
+
+	mu             sync.Mutex
+	view           state.View
+	entries        []time.Time // when each entry was added
+	snapshots      int
+	noLeaderUntil  time.Time
+	backupUntil    time.Time
+	checkErr       error
+	erased, checks []string
+}
+
+func startFakeNode(t *testing.T) *fakeNode {
+	t.Helper()
+	n := &fakeNode{t: t, began: time.Now(), stable: raft.NewInmemStore()}
+	n.setDeadline(0)
+	n.start()
+	t.Cleanup(func() { n.stop() })
+	return n
+}
+
+func (n *fakeNode) setDeadline(d time.Duration) {
+	s := state.New()
+	s.SetClusterID("c")
+	s.SetSettings(settings.Settings{Disk: settings.Disk{EraseWithin: d}})
+	n.locked(func() { n.view = s.View })
+}
+
+func (n *fakeNode) locked(f func()) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	f()
+}
+
+func (n *fakeNode) hours(at time.Time) int { return int(at.Sub(n.began).Round(time.Hour).Hours()) }
+
+func (n *fakeNode) start() {
+	var err error
+	if n.eraser, err = Open(Config{
+		Stable: n.stable, Values: n, Snapshots: 2, AddEntry: n.addEntry, EraseLog: n.eraseLog, Log: hclog.NewNullLogger(),
+		View: func() (v state.View) { n.locked(func() { v = n.view }); return v },
+		TakeSnapshot: func(context.Context) (index uint64, _ error) {
+			n.locked(func() { n.snapshots, index = n.snapshots+1, uint64(len(n.entries)) })
+			return index, nil
+		},
+	}); err != nil {
+		n.t.Fatal(err)
+	}
+	ctx, cancel := context.WithCancel(n.t.Context())
+	var running sync.WaitGroup
+	running.Go(func() { n.eraser.Run(ctx) })
+	n.stop = func() { cancel(); running.Wait() }
+}
+
+func (n *fakeNode) addEntry(context.Context) (uint64, error) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if time.Now().Before(n.noLeaderUntil) {
+		return 0, errors.New("no leader")
+	}
+	n.entries = append(n.entries, time.Now())
+	return uint64(len(n.entries)), nil
+}
+
+func (n *fakeNode) eraseLog(_ context.Context, snapshot, upTo uint64) error {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if snapshot < upTo || uint64(len(n.entries)) < upTo+logstore.TrailingEntries || n.snapshots < 2 {
+		n.t.Errorf("entry %d is erased after %d snapshots, the latest at %d of %d entries", upTo, n.snapshots, snapshot, len(n.entries))
+	}
+	if upTo > 0 {
+		n.erased = append(n.erased, fmt.Sprintf("%d until %d", n.hours(time.Now()), n.hours(n.entries[upTo-1])))
+	}
+	return nil
+}
+
+func (n *fakeNode) Compact(context.Context, func(int64) error) (func() bool, error) {
+	n.locked(func() { n.snapshots = 0 })
+	return func() (isErased bool) {
+		n.locked(func() { isErased = time.Now().After(n.backupUntil) })
+		return isErased
+	}, nil
+}
+
+func (n *fakeNode) Check(context.Context) error {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.checks = append(n.checks, fmt.Sprint(n.hours(time.Now())))
+	return n.checkErr
+}
+
+func (n *fakeNode) sleepUntil(hours int) {
+	time.Sleep(time.Until(n.began.Add(time.Duration(hours) * time.Hour)))
+	synctest.Wait()
+}
+
+func TestRoundsKeepTheDeadlineAndADayOfTheLog(t *testing.T) {
+	at := func(n *fakeNode, hours int) time.Time { return n.began.Add(time.Duration(hours) * time.Hour) }
+	for name, c := range map[string]struct {
+		// disturb is called after 50 hours. The test ends after 100.
+		disturb        func(*fakeNode)
+		erased, checks []string
+		until          int
+		isOverdue      bool
+	}{
+		"calm": {func(*fakeNode) {}, []string{"48 until 24", "72 until 48", "96 until 72"}, []string{"24", "48", "72", "96"}, 72, false},
+		"restart": {
+			func(n *fakeNode) { n.sleepUntil(70); n.stop(); n.start() },
+			[]string{"48 until 24", "72 until 48", "96 until 72"}, []string{"24", "48", "72", "96"}, 72, false,
+		},
+		"long stop": {func(n *fakeNode) { n.stop(); n.sleepUntil(90); n.start() }, []string{"48 until 24", "90 until 90"}, []string{"24", "48", "90"}, 90, false},
+		"shorter deadline": {
+			func(n *fakeNode) { n.sleepUntil(60); n.setDeadline(36 * time.Hour) },
+			[]string{"48 until 24", "60 until 60", "72 until 60", "84 until 72", "96 until 84"}, []string{"24", "48", "72", "96"}, 84, false,
+		},
+		"no leader": {
+			func(n *fakeNode) { n.locked(func() { n.noLeaderUntil = at(n, 200) }) }, []string{"48 until 24"}, []string{"24", "48", "72", "96"}, 24, true,
+		},
+		"endless backup": {
+			func(n *fakeNode) { n.locked(func() { n.backupUntil = at(n, 200) }) }, []string{"48 until 24", "72 until 48"}, []string{"24", "48"}, 24, true,
+		},
+		"wrong values": {
+			func(n *fakeNode) { n.locked(func() { n.checkErr = state.ErrWrongValues }) },
+			[]string{"48 until 24", "72 until 48", "96 until 72"}, []string{"24", "48", "72", "96"}, 72, false,
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				n := startFakeNode(t)
+				if until, isOverdue := n.eraser.Status(); !until.IsZero() || isOverdue {
+					t.Errorf("a new node reports %v and %t", until, isOverdue)
+				}
+				n.sleepUntil(50)
+				c.disturb(n)
+				n.sleepUntil(100)
+				n.stop()
+				if !slices.Equal(n.erased, c.erased) || !slices.Equal(n.checks, c.checks) {
+					t.Errorf("erased at %q and checked at %q, want %q and %q", n.erased, n.checks, c.erased, c.checks)
+				}
+				if until, isOverdue := n.eraser.Status(); n.hours(until) != c.until || isOverdue != c.isOverdue {
+					t.Errorf("erased until %d, and overdue is %t; want %d and %t", n.hours(until), isOverdue, c.until, c.isOverdue)
+				}
+			})
+		})
+	}
+}
