@@ -192,7 +192,7 @@ func findClusterProblems(st *limpetv1.GetClusterStatusResponse, limits threshold
 			for _, f := range found {
 				disks[f] = append(disks[f], n.GetName())
 			}
-			out, free = append(out, checkCertificate(n, time.Now())...), min(free, percent)
+			out, free = slices.Concat(out, checkCertificate(n, time.Now()), checkStorage(n)), min(free, percent)
 			if n.GetVoter() {
 				answering = append(answering, n.GetName())
 			}
@@ -269,6 +269,24 @@ func checkCertificate(n *limpetv1.NodeInfo, now time.Time) []finding {
 		return []finding{{gradeWarning, text}}
 	}
 	return nil
+}
+
+// checkStorage returns findings about the files in which a node keeps stored state.
+func checkStorage(n *limpetv1.NodeInfo) (out []finding) {
+	s := n.GetStorage()
+	if s.GetHasWrongValues() {
+		out = append(out, finding{gradeCritical, n.GetName() + " has stored values that don't match their checksums, and doesn't serve them; " +
+			"keep a copy of its data directory for a bug report, and start the node with an empty one if the other nodes are healthy"})
+	}
+	if s.GetIsErasureOverdue() {
+		out = append(out, finding{gradeWarning, n.GetName() + " may have kept deleted state for longer than erase-within; " +
+			"this ends soon after a start or a change of the setting, and otherwise the node's log has the reason"})
+	}
+	for _, dir := range s.GetSetAside() {
+		out = append(out, finding{gradeWarning, fmt.Sprintf("%s has set files aside in %s, from which deleted state is never erased; "+
+			"delete the directory when you have checked the cluster's data", n.GetName(), input.Line(dir))})
+	}
+	return out
 }
 
 // checkDisk checks the disk of a node, and returns how much of it is free, in percent. The result is 100 if the size is

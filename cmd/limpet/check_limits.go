@@ -47,11 +47,13 @@ func limitAdvice(u *limpetv1.LimitUse) string {
 	case "topic-bytes":
 		return "delete topics with `limpet topic delete`, or change the limits of a tenant with `limpet tenant set TENANT --topic-age DURATION --topic-bytes N`"
 	case "stored-bytes":
-		raise := "raise max-live-bytes, of which stored keys can use half, with `limpet settings set max-live-bytes=N`"
+		raise := "enlarge the disks, or raise it with `limpet settings set max-stored-bytes=N`"
 		if u.GetTenant() != "" {
 			raise = "raise it with `" + commandWithValue("limpet tenant set {} --stored-bytes N", u.GetTenant()) + "`"
 		}
 		return "delete keys with `limpet key delete`, give classes a shorter keep, or " + raise
+	case "stored-memory-bytes":
+		return "delete keys with `limpet key delete`, or raise max-live-bytes, of which the names and timers of stored keys can use half"
 	case "memory-bytes":
 		return "give the node more memory, or reduce the unfinished runs"
 	case "max-connections":

@@ -75,6 +75,11 @@ func TestClusterGrades(t *testing.T) {
 		{"a disk is full", [3]func(*limpetv1.NodeInfo){func(n *limpetv1.NodeInfo) { n.DiskFree = 4 }}, nil, gradeCritical},
 		{"a disk that is not known", [3]func(*limpetv1.NodeInfo){func(n *limpetv1.NodeInfo) { n.DiskFree, n.DiskSize = 0, 0 }}, nil, gradeOK},
 		{"a disk fails", [3]func(*limpetv1.NodeInfo){func(n *limpetv1.NodeInfo) { n.DiskFails = true }}, nil, gradeCritical},
+		{"stored values are wrong", [3]func(*limpetv1.NodeInfo){func(n *limpetv1.NodeInfo) { n.Storage = &limpetv1.NodeStorage{HasWrongValues: true} }}, nil, gradeCritical},
+		{"erasure is overdue", [3]func(*limpetv1.NodeInfo){func(n *limpetv1.NodeInfo) { n.Storage = &limpetv1.NodeStorage{IsErasureOverdue: true} }}, nil, gradeWarning},
+		{"files were set aside", [3]func(*limpetv1.NodeInfo){func(n *limpetv1.NodeInfo) {
+			n.Storage = &limpetv1.NodeStorage{SetAside: []string{"/data/incomplete-1"}}
+		}}, nil, gradeWarning},
 		{"a certificate ends soon", [3]func(*limpetv1.NodeInfo){func(n *limpetv1.NodeInfo) { n.CertificateEndsMs = time.Now().Add(29 * 24 * time.Hour).UnixMilli() }}, nil, gradeWarning},
 		{"a certificate has ended", [3]func(*limpetv1.NodeInfo){func(n *limpetv1.NodeInfo) { n.CertificateEndsMs = 1 }}, nil, gradeCritical},
 		{"an upgrade", [3]func(*limpetv1.NodeInfo){func(n *limpetv1.NodeInfo) { n.Version = "2" }}, nil, gradeWarning},

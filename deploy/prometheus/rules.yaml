@@ -62,6 +62,19 @@ groups:
         annotations:
           summary: "The disk of {{ $labels.instance }} has {{ $value | humanizePercentage }} free space, and the node stops when it is full"
           runbook_url: https://github.com/limpet-dev/limpet/blob/main/docs/operations.md#limpetdisknearlyfull
+      - alert: LimpetStoredStateWrong
+        expr: limpet_stored_values_wrong == 1
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has stored values that don't match their checksums"
+          runbook_url: https://github.com/limpet-dev/limpet/blob/main/docs/operations.md#limpetstoredstatewrong
+      - alert: LimpetErasureOverdue
+        expr: limpet_erasure_overdue == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} may have kept deleted state for longer than erase-within"
+          runbook_url: https://github.com/limpet-dev/limpet/blob/main/docs/operations.md#limpeterasureoverdue
       - alert: LimpetSlowCommits
         # The second part is for Prometheus servers that store native histograms.
         expr: >-

@@ -14,6 +14,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 	"google.golang.org/grpc/codes"
 
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/state"
@@ -33,6 +34,7 @@ func (idleNode) WorkerGossip() clusterapi.WorkerGossip { return clusterapi.Worke
 func (idleNode) HistoryStats() clusterapi.HistoryStats { return clusterapi.HistoryStats{} }
 func (idleNode) DiskHealth() clusterapi.DiskHealth     { return clusterapi.DiskHealth{} }
 func (idleNode) DiskSpace() (free, size uint64)        { return 0, 0 }
+func (idleNode) Storage() *limpetv1.NodeStorage        { return nil }
 func (idleNode) Limits() []fsm.LimitUse                { return nil }
 func (idleNode) Ports() clusterapi.Ports               { return clusterapi.Ports{} }
 

@@ -7,6 +7,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/collectors"
 
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/clusterapi"
@@ -25,6 +26,7 @@ type Node interface {
 	HistoryStats() clusterapi.HistoryStats
 	DiskHealth() clusterapi.DiskHealth
 	DiskSpace() (free, size uint64)
+	Storage() *limpetv1.NodeStorage
 	Ports() clusterapi.Ports
 	Limits() []fsm.LimitUse
 }
@@ -66,6 +68,7 @@ func (w *nodeCollector) Collect(to chan<- prometheus.Metric) {
 	free, size := w.node.DiskSpace()
 	p.addGauge("limpet_disk_free_bytes", "Free space in the file system of the data directory; 0 if unknown.", float64(free))
 	p.addGauge("limpet_disk_size_bytes", "Size of the file system of the data directory; 0 if unknown.", float64(size))
+	p.addStorage(w.node.Storage())
 	p.addLimits(slices.Concat(fsm.ClusterLimits(view), fsm.TenantLimits(view, w.node.Wall().UnixNano(), view.Tenants()...), w.node.Limits()))
 	p.addConnections(w.conns.Counts())
 	p.addCertificate(w.node.Ports())
@@ -147,7 +150,7 @@ func (p metricSink) addState(view state.View) {
 	p.addGauge("limpet_pins", "Unfinished runs that are pinned to a worker.", float64(counts.Pins))
 	stored := view.StoredTotal()
 	p.addGauge("limpet_stored_keys", "Keys of stored classes that have state or timers.", float64(stored.Keys))
-	p.addGauge("limpet_stored_bytes", "Size of the stored keys in memory.", float64(stored.Bytes))
+	p.addGauge("limpet_stored_bytes", "Size of the stored keys, on disk and in memory.", float64(stored.Bytes))
 	p.addGauge("limpet_stored_timers", "Timers of stored keys whose call has not committed.", float64(stored.Timers))
 	p.addGauge("limpet_stored_timers_failing", "Timers of stored keys whose call has failed or could not start.", float64(stored.FailingTimers))
 	p.addGauge("limpet_deadlines", "Timeouts and other timers that are set.", float64(counts.Timers))
@@ -197,6 +200,14 @@ func (p metricSink) addDisk(d clusterapi.DiskHealth) {
 	p.addCounter("limpet_disk_write_failures_total",
 		"Writes to the Raft log that failed or were too slow.", float64(d.Failures))
 	p.addCounter("limpet_disk_write_stalls_total", "Writes to the Raft log that were too slow.", float64(d.Stalls))
+}
+
+func (p metricSink) addStorage(s *limpetv1.NodeStorage) {
+	p.addGauge("limpet_stored_disk_bytes", "Size of the files with the current values of stored keys.", float64(s.GetDiskBytes()))
+	p.addGauge("limpet_stored_transfer_remaining_bytes", "Stored state that this node has yet to receive in a running transfer or restore.", float64(s.GetExpectedBytes()-s.GetReceivedBytes()))
+	p.addGauge("limpet_stored_values_wrong", "1 if this node has found stored values that don't match their checksums, otherwise 0.", boolValue(s.GetHasWrongValues()))
+	p.addGauge("limpet_erased_until_seconds", "Unix time before which all deleted state has left the files of this node; 0 if unknown.", float64(s.GetErasedUntilMs()/1000))
+	p.addGauge("limpet_erasure_overdue", "1 if the files of this node may contain state that was deleted more than erase-within ago, otherwise 0.", boolValue(s.GetIsErasureOverdue()))
 }
 
 func (p metricSink) addConnections(c netlimit.Counts) {
