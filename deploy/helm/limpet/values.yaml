@@ -32,6 +32,7 @@ broadcastAddress: ""
 settings: {}
 
 storage:
+  # Stored classes can use a third of this size.
   size: 10Gi
   # The default is the default storage class of the Kubernetes cluster. Use a fast disk, because each log entry is written to it.
   className: ""
