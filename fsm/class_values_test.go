@@ -140,7 +140,7 @@ func TestEachWayToLevel9MovesTheValues(t *testing.T) {
 			if got := describeFields(k); got != "empty=[] l=[1,2,3] n=4" || before.Hash() != hash || len(after.Check()) > 0 {
 				t.Errorf("got %q and the problems %q, or the old state has changed", got, after.Check())
 			}
-			if was, is := before.StoredTotal(), after.StoredTotal(); is.Bytes != was.Bytes || is.MemoryBytes != was.MemoryBytes-len("1,234") {
+			if was, is := before.StoredTotal(), after.StoredTotal(); is.Bytes != was.Bytes || is.MemoryBytes != was.MemoryBytes-len("1,2,34") {
 				t.Errorf("got the sizes %+v after %+v", is, was)
 			}
 			if _, again := raise(after); len(again) > 0 {

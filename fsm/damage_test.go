@@ -233,7 +233,7 @@ func damages() []damage {
 		{"missing usage of a tenant", "#tenants that have something", func(v state.View) {
 			*fsm.TableOf[table.Map[state.TenantID, state.Usage]](v, "usage") = table.New[state.TenantID, state.Usage]()
 		}},
-		{"wrong usage of a tenant", "and counts {Runs:7 Tasks:0 Live:0 Bytes:0 Workers:0 WorkerBytes:0 DefinitionBytes:0 Tokens:0 Revocations:0 Endless:0 Schedules:0 ScheduleBytes:0 Fired:0 Keys:0 KeyBytes:0 CallerKeys:0 Filters:0 FilterBytes:0 Rates:0 Events:0 EventBytes:0 StickyKeys:0 TopicBytes:0 StoredKeys:0 StoredBytes:0}", func(v state.View) {
+		{"wrong usage of a tenant", "and counts {Runs:7 Tasks:0 Live:0 Bytes:0 Workers:0 WorkerBytes:0 DefinitionBytes:0 Tokens:0 Revocations:0 Endless:0 Schedules:0 ScheduleBytes:0 Fired:0 Keys:0 KeyBytes:0 CallerKeys:0 Filters:0 FilterBytes:0 Rates:0 Events:0 EventBytes:0 StickyKeys:0 TopicBytes:0 StoredKeys:0 StoredBytes:0 StoredMemory:0}", func(v state.View) {
 			fsm.TableOf[table.Map[state.TenantID, state.Usage]](v, "usage").Set(testTenant, state.Usage{Runs: 7})
 		}},
 		{"a deletion that does not go on", "which was deleted, is not in", func(v state.View) {

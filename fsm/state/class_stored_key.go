@@ -177,10 +177,11 @@ func (k *StoredKey) Size() (n int) {
 	return n
 }
 
-// ValueBytes returns the length of all parts of all fields. It is 0 for nil.
+// ValueBytes returns the length of all values, without the brackets around lists. It is 0 for nil.
 func (k *StoredKey) ValueBytes() (n int) {
 	for i := 0; k != nil && i < len(k.Values); i++ {
-		n += k.Values[i].partBytes()
+		f := &k.Values[i]
+		n += f.partBytes() + max(int(f.Disk.Count)+len(f.Parts)-1, 0)
 	}
 	return n
 }
@@ -214,12 +215,13 @@ type StoredTotal struct {
 func (t *StoredTotal) add(k *StoredKey, sign int) Usage {
 	more := Usage{StoredKeys: sign, StoredBytes: sign * k.Cost()}
 	t.Keys, t.Bytes, t.Timers = t.Keys+sign, t.Bytes+more.StoredBytes, t.Timers+sign*len(k.Timers)
-	onDisk := 0
+	onDisk, commas := 0, 0
 	for i := range k.Values {
 		onDisk += sign * int(k.Values[i].Disk.Bytes)
+		commas += sign * max(int(k.Values[i].Disk.Count)-1, 0) // between the parts of a list; they are stored nowhere
 		t.diskSum += uint64(sign) * k.Values[i].Disk.Sum
 	}
-	more.StoredMemory = more.StoredBytes - onDisk
+	more.StoredMemory = more.StoredBytes - onDisk - commas
 	t.DiskBytes, t.MemoryBytes = t.DiskBytes+onDisk, t.MemoryBytes+more.StoredMemory
 	for i := range k.Timers {
 		if k.Timers[i].Failures > 0 {
