@@ -40,7 +40,7 @@ func measurements() []measurement {
 		{"release", `runs per second beside a release: ARGS="-release 0.1.0"`, "", measureBesideRelease},
 		{"peers", "calls beside Restate and NATS JetStream (35 min)", "peers", measurePeers},
 		{"sdks", "runs and calls with the Python and TypeScript SDKs (2 min)", "libraries", measureSDKs},
-		{"stored", "stored classes: calls, timers, large states (10 min, 12 GB)", "libraries", measureStored},
+		{"stored", "stored classes: calls, timers, large states (30 min, 45 GB)", "libraries", measureStored},
 		{"watchers", "5,000 watchers of 1,000 keys (1 min)", "", measureWatchers},
 		{"reload", "the time from a save to the new code in limpet dev (30 s)", "libraries", measureReload},
 		{"lost-workers", "the wait of a key whose worker is killed or frozen (35 min)", "libraries probes", measureLostWorkers},

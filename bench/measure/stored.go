@@ -11,7 +11,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"io/fs"
 	"math"
 	"net/http"
 	"os"
@@ -30,8 +29,9 @@ import (
 type storedTrial struct {
 	*testbed.Cluster
 
-	turns, timers, keys int
-	maxLiveBytes        string
+	turns, timers, keys    int
+	memoryLimit, release   string
+	program, workerCommand []string
 
 	table  testbed.Table
 	caller *testbed.Caller
@@ -44,25 +44,32 @@ func measureStored(ctx context.Context, args []string) error {
 	t := &storedTrial{}
 	program := []string{testbed.Python, testbed.Workers + "stored_cases.py"}
 	flags := newFlags()
-	parts := choiceFlag(flags, "parts", "calls", "timers", "size")
+	parts := choiceFlag(flags, "parts", "calls", "release", "timers", "size")
 	worker := flags.String("worker", strings.Join(program, " ")+" worker", "shell command of a worker with the classes of stored_cases.py")
 	flags.IntVar(&t.turns, "turns", 30, "number of turns in the part calls")
 	flags.IntVar(&t.timers, "timers", 100_000, "number of timers that are due at once in the part timers")
-	flags.IntVar(&t.keys, "keys", 40_000, "number of keys of 20 kB in the part size")
-	flags.StringVar(&t.maxLiveBytes, "max-live-bytes", "2GiB", "setting of the cluster in the part size, which also limits the stored bytes")
+	flags.IntVar(&t.keys, "keys", 200_000, "number of keys of 20 kB in the part size")
+	flags.StringVar(&t.memoryLimit, "memory-limit", "1GiB", "memory of each node in the part size")
+	flags.StringVar(&t.release, "release", "0.2.0", "release or commit to compare with in the part release")
 	if err := parse(flags, args, "turns", "timers", "keys"); err != nil {
 		return err
 	}
+	t.program, t.workerCommand = program, []string{"sh", "-c", "exec " + *worker}
 	steps := map[string][]func(context.Context) error{
-		"calls":  {t.compareCounters, t.appendToStates},
-		"timers": {t.fireSingleTimers, t.fireTimersAtOnce},
-		"size":   {t.importLargeStates, t.awaitSnapshot, t.saveAndRestore, t.fillQuota},
+		"calls":   {t.compareCounters, t.appendToStates},
+		"timers":  {t.fireSingleTimers, t.fireTimersAtOnce},
+		"release": {t.compareWithRelease},
+		"size":    {t.importLargeStates, t.callIdleKeys, t.startLoad, t.awaitSnapshot, t.loseNodes, t.saveAndRestore, t.fillQuota},
 	}
 	t.table = testbed.NewTable(os.Stdout, "Figure", "Value")
 	for _, part := range *parts {
-		err := testbed.RunWithCluster(ctx, &devcluster.Cluster{Balanced: true}, func(ctx context.Context, c *testbed.Cluster) (err error) {
+		options := &devcluster.Cluster{Balanced: true}
+		if part == "size" {
+			options.Settings = []string{"LIMPET_MEMORY_LIMIT=" + t.memoryLimit}
+		}
+		err := testbed.RunWithCluster(ctx, options, func(ctx context.Context, c *testbed.Cluster) (err error) {
 			t.Cluster = c
-			if t.caller, t.worker, err = startCallerAndWorker(ctx, c, program, []string{"sh", "-c", "exec " + *worker}); err != nil {
+			if t.caller, t.worker, err = startCallerAndWorker(ctx, c, t.program, t.workerCommand); err != nil {
 				return err
 			}
 			return inOrder(ctx, steps[part]...)
@@ -87,11 +94,43 @@ func (t *storedTrial) compareCounters(context.Context) error {
 			rates[class] = append(rates[class], rate)
 		}
 	}
-	plain, stored := rates["plain"][warmUpTurns:], rates["kept"][warmUpTurns:]
-	ratios := testbed.Ratios(stored, plain)
-	t.row("calls/s in memory, and stored", "%.0f, %.0f", testbed.Median(plain), testbed.Median(stored))
-	t.row("stored by in memory, with quartiles", "%.2f [%.2f, %.2f]", testbed.Median(ratios), testbed.Quantile(ratios, 0.25), testbed.Quantile(ratios, 0.75))
+	t.reportRatio("stored by in memory", rates["kept"][warmUpTurns:], rates["plain"][warmUpTurns:])
 	return nil
+}
+
+// compareWithRelease compares the rates of calls with those of a second cluster that runs a release, in turns.
+func (t *storedTrial) compareWithRelease(ctx context.Context) error {
+	program, err := buildRelease(ctx, t.release)
+	if err != nil {
+		return err
+	}
+	return testbed.RunWithCluster(ctx, &devcluster.Cluster{Balanced: true, Program: program}, func(ctx context.Context, older *testbed.Cluster) error {
+		olderCaller, _, err := startCallerAndWorker(ctx, older, t.program, t.workerCommand)
+		if err != nil {
+			return err
+		}
+		const warmUpTurns = 3
+		for _, kind := range [][2]string{{"plain", "counters in memory"}, {"kept", "stored counters"}, {"append", "appends of 1 kB"}} {
+			rates := map[*testbed.Caller][]float64{}
+			for turn := range warmUpTurns + t.turns {
+				for _, caller := range testbed.InTurn([]*testbed.Caller{t.caller, olderCaller}, turn) {
+					var rate float64
+					if err := caller.Ask(&rate, "calls_per_second", kind[0]); err != nil {
+						return err
+					}
+					rates[caller] = append(rates[caller], rate)
+				}
+			}
+			t.reportRatio(kind[1]+" by "+t.release, rates[t.caller][warmUpTurns:], rates[olderCaller][warmUpTurns:])
+		}
+		return nil
+	})
+}
+
+func (t *storedTrial) reportRatio(title string, rates, bases []float64) {
+	ratios := testbed.Ratios(rates, bases)
+	t.row(title+", with quartiles", "%.2f [%.2f, %.2f], at %.0f and %.0f calls/s",
+		testbed.Median(ratios), testbed.Quantile(ratios, 0.25), testbed.Quantile(ratios, 0.75), testbed.Median(rates), testbed.Median(bases))
 }
 
 // appendToStates measures calls that append 1 kB to an empty and to a large state.
@@ -176,93 +215,7 @@ func (t *storedTrial) fireTimersAtOnce(ctx context.Context) error {
 	return nil
 }
 
-func (t *storedTrial) importLargeStates(ctx context.Context) error {
-	if _, err := t.Command(ctx, "settings", "set", "max-live-bytes="+t.maxLiveBytes); err != nil {
-		return err
-	}
-	t.countElections(ctx)
-	if err := t.importKeys(ctx, "", t.keys, 20, time.Now().Add(24*time.Hour)); err != nil {
-		return err
-	}
-	testbed.Sleep(ctx, 10*time.Second)
-	t.reportMemory(ctx)
-	return nil
-}
-
-// awaitSnapshot fills the log until a node writes a snapshot of the whole state, and makes calls meanwhile.
-func (t *storedTrial) awaitSnapshot(ctx context.Context) error {
-	err := testbed.Await(ctx, "the end of earlier snapshots", func() bool { return len(t.unfinishedSnapshots()) == 0 })
-	var writing []string
-	for ; err == nil && len(writing) == 0; writing = t.unfinishedSnapshots() {
-		err = t.caller.Ask(nil, "fill_log")
-	}
-	isWriting := func(snapshot string) bool { return slices.Contains(writing, snapshot) }
-	began, longest := time.Now(), time.Duration(0)
-	for err == nil && slices.ContainsFunc(t.unfinishedSnapshots(), isWriting) {
-		called := time.Now()
-		err = t.caller.Ask(nil, "add")
-		longest = max(longest, time.Since(called))
-		testbed.Sleep(ctx, 50*time.Millisecond)
-	}
-	t.row("snapshot", "%.1f s", time.Since(began).Seconds())
-	t.row("longest call meanwhile", "%.2f s", longest.Seconds())
-	return err
-}
-
-func (t *storedTrial) unfinishedSnapshots() (paths []string) {
-	_ = filepath.WalkDir(t.Dir, func(path string, _ fs.DirEntry, _ error) error {
-		if filepath.Ext(path) == ".tmp" && filepath.Base(filepath.Dir(path)) == "snapshots" {
-			paths = append(paths, path)
-		}
-		return nil
-	})
-	return paths
-}
-
-// saveAndRestore saves a backup, kills the leader, and restores the backup.
-func (t *storedTrial) saveAndRestore(ctx context.Context) error {
-	backup := filepath.Join(t.Site().Dir, "backup")
-	var leader, count, restoredCount int
-	command := func(args ...string) func(context.Context) error {
-		return func(ctx context.Context) error { _, err := t.Command(ctx, args...); return err }
-	}
-	add := func(sum *int) func(context.Context) error {
-		return func(context.Context) error { return t.caller.Ask(sum, "add") }
-	}
-	elections := func(title string) func(context.Context) error {
-		return func(ctx context.Context) error { t.row(title, "%.0f", t.countElections(ctx)); return nil }
-	}
-	err := inOrder(ctx,
-		t.timed("hash, in limpet cluster status", command("cluster", "status")),
-		t.timed("backup", command("snapshot", "save", backup)),
-		elections("elections until here"),
-		func(ctx context.Context) (err error) { leader, err = t.killLeader(ctx); return err },
-		t.timed("failover, until a call has completed", add(&count)),
-		t.timed("restart of that node", func(ctx context.Context) error { return t.restart(ctx, leader) }),
-		t.timed("restore, until a call has completed", command("snapshot", "restore", backup, "--yes"), add(&restoredCount)),
-		elections("elections since the backup, with that failover"),
-	)
-	if err == nil && restoredCount != count {
-		return errors.New("the restore has not returned to the state of the backup")
-	}
-	return err
-}
-
-func (t *storedTrial) fillQuota(ctx context.Context) error {
-	var refusal string
-	if err := t.caller.Ask(&refusal, "fill_quota"); err != nil {
-		return err
-	}
-	t.table.Row(fmt.Sprintf("quota full at %.0f MiB", t.metrics(ctx, "limpet_stored_bytes")[0]/(1<<20)), refusal)
-	if err := t.caller.Ask(nil, "shrink_and_append"); err != nil {
-		return err
-	}
-	t.row("after a call has shrunk another key", "that call completes; %.0f elections", t.countElections(ctx))
-	t.reportMemory(ctx)
-	return nil
-}
-
-// importKeys imports keys whose names are the prefix and a number. Each has random lines of 1 kB, and a timer.
+// importKeys imports keys whose names begin with prefix. Each has random lines of 1 kB, and a timer.
 func (t *storedTrial) importKeys(ctx context.Context, prefix string, keys, lines int, due time.Time) error {
 	type object = map[string]any
 	file, err := os.Create(filepath.Join(t.Site().Dir, "keys.jsonl"))
@@ -277,13 +230,18 @@ func (t *storedTrial) importKeys(ctx context.Context, prefix string, keys, lines
 			_, _ = rand.Read(random) // compression can hardly shorten it
 			state["lines"] = append(state["lines"], base64.StdEncoding.EncodeToString(random))
 		}
-		_ = json.NewEncoder(out).Encode(object{"class": "kept", "key": prefix + strconv.Itoa(key), "state": state, "timers": timers})
+		_ = json.NewEncoder(out).Encode(object{"class": "kept", "key": prefix + keyName(key), "state": state, "timers": timers})
 	}
 	if err = errors.Join(out.Flush(), file.Close()); err != nil {
 		return err
 	}
+	defer func() { _ = os.Remove(file.Name()) }()
 	return t.timed("import", func(ctx context.Context) error { _, err := t.Command(ctx, "key", "import", file.Name()); return err })(ctx)
 }
+
+// keyName returns the name of an imported key. Successive keys are far apart, like random IDs, which is the slowest order for
+// the disk. stored_cases.py has the same function.
+func keyName(number int) string { return fmt.Sprintf("%08x", uint32(number)*2654435761) }
 
 // killLeader returns the index of the killed node. It doesn't wait for the end of the process, because the time of a
 // failover begins with the signal.
@@ -355,13 +313,6 @@ func (t *storedTrial) timed(title string, steps ...func(context.Context) error) 
 func (t *storedTrial) reportLateness(title string, seconds []float64) {
 	at := func(q float64) float64 { return testbed.Quantile(seconds, q) }
 	t.row(title, "least %.3f, median %.3f, p99 %.3f, most %.3f s", at(0), at(0.5), at(0.99), at(1))
-}
-
-func (t *storedTrial) reportMemory(ctx context.Context) {
-	for _, kind := range [][2]string{{"heap", "go_memstats_heap_alloc_bytes"}, {"resident", "process_resident_memory_bytes"}} {
-		bytes := t.metrics(ctx, kind[1])
-		t.row("memory of the nodes, "+kind[0], "%.0f, %.0f and %.0f MiB", bytes[0]/(1<<20), bytes[1]/(1<<20), bytes[2]/(1<<20))
-	}
 }
 
 // processorTime returns the time for which the threads of a process have run.

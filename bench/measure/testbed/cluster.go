@@ -3,6 +3,7 @@ package testbed
 import (
 	"bufio"
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -34,7 +35,7 @@ type Cluster struct {
 // StartCluster starts three nodes. In d, the caller sets only the options that differ from the defaults.
 func (s *Site) StartCluster(ctx context.Context, d *devcluster.Cluster) (*Cluster, error) {
 	d.Dir, d.LogDir, d.Base = filepath.Join(s.Dir, "cluster"), s.Dir, devcluster.TestPort()
-	d.Nodes, d.Program, d.NoFaults = Nodes, Program(), true
+	d.Nodes, d.Program, d.NoFaults = Nodes, cmp.Or(d.Program, Program()), true
 	if _, err := d.Prepare(false); err != nil {
 		return nil, err
 	}

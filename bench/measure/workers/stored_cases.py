@@ -56,16 +56,29 @@ def random_text(size: int) -> str:
     return base64.b64encode(random.randbytes(size * 3 // 4)).decode()
 
 
+def key_name(number: int) -> str:
+    """Returns the name of a key that ../stored.go has imported."""
+    return f"{number * 2654435761 % 2**32:08x}"
+
+
 class Requests:
+    def __init__(self) -> None:
+        self.load: list[asyncio.Task[None]] = []
+        self.times: list[float] = []  # of the calls of the load, in seconds
+        self.failures = 0
+
     async def calls_per_second(self, name: str) -> float:
-        """Calls the counters of the class "plain" or "kept" for a second."""
+        """Calls the counters of the class "plain" or "kept" for a second. With "append", each call appends 1 kB."""
         began, count = time.perf_counter(), 0
 
         async def repeat(first: int) -> None:
             nonlocal count
             while time.perf_counter() - began < 1:
                 key = first + IN_FLIGHT * random.randrange(16)
-                await (Kept.key(key).add() if name == "kept" else Plain.key(key).add())
+                if name == "append":
+                    await Kept.key(f"list-{key}").append([random_text(1000)])
+                else:
+                    await (Kept.key(key).add() if name == "kept" else Plain.key(key).add())
                 count += 1
 
         await asyncio.gather(*map(repeat, range(IN_FLIGHT)))
@@ -86,6 +99,42 @@ class Requests:
     async def add(self) -> int:
         return await Kept.key(0).add()
 
+    async def call_twice(self, keys: int) -> list[list[float]]:
+        """Returns the seconds of the first and of the second call of some imported keys."""
+        times: list[list[float]] = [[], []]
+        for number in random.sample(range(keys), min(keys, 1000)):
+            for turn in times:
+                began = time.perf_counter()
+                await Kept.key(key_name(number)).add()
+                turn.append(time.perf_counter() - began)
+        return times
+
+    async def start_load(self, keys: int) -> None:
+        """Appends 1 kB to imported keys up to 200 times a second, until stop_load is called."""
+        busy = random.sample(range(keys), min(keys, 2000))
+
+        async def repeat() -> None:
+            while True:
+                began = time.perf_counter()
+                try:
+                    await Kept.key(key_name(random.choice(busy))).append([random_text(1000)])
+                except limpet.CallError:
+                    self.failures += 1
+                took = time.perf_counter() - began
+                self.times.append(took)
+                await asyncio.sleep(0.02 - took)
+
+        self.load = [asyncio.create_task(repeat()) for _ in range(4)]
+
+    async def stop_load(self) -> None:
+        for task in self.load:
+            task.cancel()
+
+    async def take_load_figures(self) -> dict[str, float]:
+        figures = {"calls": len(self.times), "longest": max(self.times, default=0), "failures": self.failures}
+        self.times, self.failures = [], 0
+        return figures
+
     async def fill_log(self) -> None:
         await asyncio.gather(*(Kept.key(f"log-{n}").replace(random_text(200_000)) for n in range(4)))
 
@@ -103,14 +152,15 @@ class Requests:
         return "no error"
 
     async def shrink_and_append(self) -> None:
-        await Kept.key(2).replace("")
+        await Kept.key(key_name(2)).replace("")
         await Kept.key(1).append([random_text(5000)])
 
 
 async def serve_requests() -> None:
+    requests = Requests()
     while line := await asyncio.to_thread(sys.stdin.readline):
         name, *arguments = json.loads(line)
-        print("answer", json.dumps(await getattr(Requests(), name)(*arguments)), flush=True)
+        print("answer", json.dumps(await getattr(requests, name)(*arguments)), flush=True)
 
 
 if __name__ == "__main__":
