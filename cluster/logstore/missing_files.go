@@ -21,7 +21,8 @@ import (
 // because the node can't know whether the cluster that it joins afterwards is the one that wrote them.
 
 const (
-	snapshotFolder = "snapshots"
+	// SnapshotFolder contains a directory for each of Raft's snapshots.
+	SnapshotFolder = "snapshots"
 	// ValuesFolder contains the values of stored keys. They belong to the snapshots, and are set aside with them.
 	ValuesFolder = "state"
 	// snapshotIndexKey is a key in the stable store. Its value is the index of the snapshot that was stored last.
@@ -45,7 +46,7 @@ func raftFiles(dir string) (names []string, err error) {
 			names = append(names, entry.Name())
 		}
 	}
-	for _, folder := range []string{snapshotFolder, ValuesFolder} {
+	for _, folder := range []string{SnapshotFolder, ValuesFolder} {
 		if content, _ := os.ReadDir(filepath.Join(dir, folder)); len(content) > 0 { // opening the folder reports errors
 			names = append(names, folder)
 		}
@@ -61,7 +62,7 @@ func checkLogFile(dir, memberFile string) error {
 		return nil //nolint:nilerr // opening the file reports the error
 	}
 	names, err := raftFiles(dir)
-	hadLog := slices.ContainsFunc(names, func(name string) bool { return name == snapshotFolder || strings.HasPrefix(name, "raft.journal.") })
+	hadLog := slices.ContainsFunc(names, func(name string) bool { return name == SnapshotFolder || strings.HasPrefix(name, "raft.journal.") })
 	if memberFile != "" && len(openFindings(dir)) == 0 { // the file stays when the others are set aside
 		_, absent := os.Stat(filepath.Join(dir, memberFile))
 		hadLog = hadLog || absent == nil
@@ -92,7 +93,7 @@ func checkSnapshots(stores Stores, snapshots syncsink.Store) error {
 	}
 	hasGapBeforeLog, lacksLatestSnapshot := first > present+1, present < needed
 	if hasGapBeforeLog || (lacksLatestSnapshot && isNotInLog(needed)) {
-		return journal.MissingFileError{Finding: fmt.Sprintf("a snapshot is missing in %q", filepath.Join(snapshots.Dir, snapshotFolder))}
+		return journal.MissingFileError{Finding: fmt.Sprintf("a snapshot is missing in %q", filepath.Join(snapshots.Dir, SnapshotFolder))}
 	}
 	return nil
 }

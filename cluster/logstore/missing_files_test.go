@@ -31,7 +31,7 @@ func writeDirectory(t *testing.T, dir string, first, last uint64, snapshots ...u
 		if _, err := sink.Write([]byte("state")); errors.Join(err, sink.Close()) != nil {
 			t.Fatal("the snapshot was not written")
 		}
-		paths = append(paths, filepath.Join(snapshotFolder, sink.ID()))
+		paths = append(paths, filepath.Join(SnapshotFolder, sink.ID()))
 	}
 	if err := errors.Join(err, s.Close()); err != nil {
 		t.Fatal(err)
@@ -52,8 +52,8 @@ func TestDeletedFilesAreNoticed(t *testing.T) {
 		"log file":                                {15, 25, file(logFile), false},
 		"first file of the journal":               {15, 25, file("raft.journal.0"), false},
 		"second file of the journal":              {15, 25, file("raft.journal.1"), false},
-		"all snapshots":                           {15, 25, file(snapshotFolder), false},
-		"all snapshots, with an empty log":        {1, 0, file(snapshotFolder), false},
+		"all snapshots":                           {15, 25, file(SnapshotFolder), false},
+		"all snapshots, with an empty log":        {1, 0, file(SnapshotFolder), false},
 		"newest snapshot":                         {15, 25, snapshot(1, ""), false},
 		"newest snapshot, which a leader sent":    {1, 12, snapshot(1, ""), false},
 		"state of the newest snapshot":            {1, 12, snapshot(1, "state.bin"), false},

@@ -154,7 +154,7 @@ func openStores(cfg *Config) (*Store, error) {
 		stores := cmp.Or(cfg.Override, &Stores{Logs: mem, Stable: mem, Snapshots: raft.NewInmemSnapshotStore()})
 		return &Store{Stores: *stores, close: func() error { return nil }}, cfg.openValues(stores.Snapshots)
 	}
-	names := append([]string{lockFile, nameFile, "raft.*", snapshotFolder, ValuesFolder, asideFolder + "*"}, cfg.Private...)
+	names := append([]string{lockFile, nameFile, "raft.*", SnapshotFolder, ValuesFolder, asideFolder + "*"}, cfg.Private...)
 	open, err := files.RestrictDir(cfg.Dir, names...)
 	if _, missing := os.Lstat(filepath.Join(cfg.Dir, nameFile)); errors.Is(err, files.ErrShared) && missing == nil {
 		// Earlier releases accepted directories that other users can list, for example volumes. Nodes with data in such

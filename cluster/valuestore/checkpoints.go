@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
-	"maps"
 	"slices"
 	"strings"
 	"sync"
@@ -21,7 +20,7 @@ import (
 	"github.com/limpet-dev/limpet/internal/clusterapi"
 )
 
-// This file creates, shares and deletes the directories of the store.
+// This file creates and shares the directories of the store.
 
 // ErrNoCheckpoint means that the node doesn't have the values that a snapshot needs.
 const ErrNoCheckpoint = clusterapi.SentinelError("this node doesn't have the stored state of the snapshot")
@@ -53,8 +52,11 @@ type fileIndex struct {
 	checkpoints      []*checkpoint // the oldest first
 	holds            map[state.ValuesID]int
 	valuesOfSnapshot map[string]state.ValuesID // by the ID of Raft's snapshot
-	// unreadableSnapshots contains the snapshots whose values are unknown. No checkpoint is deleted while one of them exists.
-	unreadableSnapshots []string
+	// hasUnreadableSnapshot is true from a start that couldn't read a snapshot until the next snapshot. No checkpoint is
+	// deleted meanwhile, because the operator may repair that snapshot.
+	hasUnreadableSnapshot bool
+	// garbage contains the directories that have no use, and whose deletion hasn't succeeded yet.
+	garbage []*checkpoint
 	// serials contains the serial number of each live database and checkpoint that is on the disk.
 	serials   map[uint64]bool
 	mayDelete bool // whether a checkpoint may have lost its last use since the latest call of Prune
@@ -183,8 +185,7 @@ func (s *Store) publish(draft string, id state.ValuesID, keepUntil time.Time) er
 		err = s.syncDir(s.dir)
 	}
 	if err != nil {
-		x.forgetSerial(c.serial)
-		return errors.Join(fmt.Errorf("save the stored state: %w", err), s.fs.RemoveAll(draft), s.removeCheckpoint(c))
+		return errors.Join(fmt.Errorf("save the stored state: %w", err), s.fs.RemoveAll(draft), s.discard(c))
 	}
 	x.mu.Lock()
 	defer x.mu.Unlock()
@@ -248,8 +249,8 @@ func (s *Store) openWritable(dir string, id state.ValuesID, r role) (*database, 
 	if r == asLive {
 		serial := s.files.newSerial()
 		db.onClose = func() {
-			if err := s.fs.RemoveAll(dir); err != nil {
-				s.cfg.Log.Warn("failed to delete old files of the stored state; the next start deletes them", "error", err)
+			if s.fs.RemoveAll(dir) != nil {
+				s.files.retryDeletion(&checkpoint{serial: serial, dir: dir})
 				return
 			}
 			s.files.forgetSerial(serial)
@@ -337,73 +338,3 @@ func (s *Store) copyFile(from, to string) error {
 
 // bytesPerSync limits the unsynced data of a new file, because the log would have to wait for one large sync.
 const bytesPerSync = 512 << 10
-
-// Prune deletes the checkpoints that no snapshot, transfer or check needs. It costs nothing if nothing has changed.
-func (s *Store) Prune() error {
-	x := &s.files
-	x.mu.Lock()
-	// Snapshots that are stored after this moment may be missing in the list, so they must not count as deleted.
-	known, mayDelete := slices.Collect(maps.Keys(x.valuesOfSnapshot)), x.mayDelete
-	x.mayDelete = false
-	x.mu.Unlock()
-	if !mayDelete || s.stop.err() != nil {
-		return nil
-	}
-	kept, err := x.snapshots.List()
-	if err != nil {
-		return fmt.Errorf("list the snapshots: %w", err)
-	}
-	exists := func(id string) bool {
-		return slices.ContainsFunc(kept, func(m *raft.SnapshotMeta) bool { return m.ID == id })
-	}
-	if slices.ContainsFunc(x.unreadableSnapshots, exists) {
-		return nil
-	}
-	for _, c := range x.takeUnneeded(slices.DeleteFunc(known, exists)) {
-		if removeErr := s.removeCheckpoint(c); removeErr != nil {
-			err = errors.Join(err, removeErr)
-			continue
-		}
-		x.forgetSerial(c.serial)
-	}
-	return err
-}
-
-// takeUnneeded forgets deleted snapshots, and removes the checkpoints without a use from the index.
-func (x *fileIndex) takeUnneeded(deletedSnapshots []string) (unneeded []*checkpoint) {
-	x.mu.Lock()
-	defer x.mu.Unlock()
-	for _, id := range deletedSnapshots {
-		delete(x.valuesOfSnapshot, id)
-	}
-	ofSnapshots := slices.Collect(maps.Values(x.valuesOfSnapshot))
-	var needed []*checkpoint
-	for _, c := range x.checkpoints {
-		isAwaited := time.Now().Before(c.keepUntil)
-		x.mayDelete = x.mayDelete || isAwaited
-		hasWantedValues := isAwaited || x.holds[c.id] > 0 || slices.Contains(ofSnapshots, c.id)
-		if isCurrent := hasWantedValues && c == x.newest(c.id); isCurrent || c.readers > 0 {
-			needed = append(needed, c)
-		} else {
-			unneeded = append(unneeded, c)
-		}
-	}
-	x.checkpoints = needed
-	return unneeded
-}
-
-// removeCheckpoint renames the directory first, so that a crash can't leave a part of a checkpoint.
-func (s *Store) removeCheckpoint(c *checkpoint) error {
-	trash := s.newPath(draftPrefix)
-	err := s.fs.Rename(c.dir, trash)
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil
-	}
-	if err == nil {
-		err = s.syncDir(s.dir)
-	}
-	if err == nil {
-		err = s.fs.RemoveAll(trash)
-	}
-	return err
-}

@@ -22,17 +22,26 @@ const (
 )
 
 // Compact removes everything from the live database that was deleted or overwritten before the call, also the names of
-// keys and fields. It calls afterSlice with the size of each range that it has finished.
+// keys and fields. It calls beforeSlice with the size of the files that the next step rewrites.
 //
 // Checkpoints and readers keep the old files. The returned function reports whether the last of them is gone.
-func (s *Store) Compact(ctx context.Context, afterSlice func(bytes int64) error) (isErased func() bool, err error) {
-	for done := (slice{end: []byte(idRow)}); string(done.end) != afterValues; {
-		if done, err = s.compactSlice(ctx, done.end); err == nil {
-			err = afterSlice(done.bytes)
+func (s *Store) Compact(ctx context.Context, beforeSlice func(bytes int64) error) (isErased func() bool, err error) {
+	for from := []byte(idRow); string(from) != afterValues; {
+		next := slice{end: []byte(afterValues)}
+		err := s.useLive(ctx, func(db *database) (err error) {
+			next, err = db.chooseSlice(from)
+			return err
+		})
+		if err == nil {
+			err = beforeSlice(next.bytes)
+		}
+		if err == nil {
+			err = s.useLive(ctx, func(db *database) error { return db.compactRange(ctx, from, next.end) })
 		}
 		if err != nil {
 			return nil, err
 		}
+		from = next.end
 	}
 	x := &s.files
 	var lastOld uint64
@@ -56,29 +65,22 @@ func (s *Store) Compact(ctx context.Context, afterSlice func(bytes int64) error)
 	}, nil
 }
 
-// slice is a range of rows that was compacted.
+// slice is a range of rows for one step of Compact.
 type slice struct {
 	end   []byte // the first key after the range
 	bytes int64
 }
 
-// compactSlice compacts about sliceBytes, beginning at the key from.
-func (s *Store) compactSlice(ctx context.Context, from []byte) (slice, error) {
+// useLive calls work with the live database, after the earlier writes. It does nothing if there is none.
+func (s *Store) useLive(ctx context.Context, work func(*database) error) error {
 	r, err := s.readLive(ctx)
 	if err != nil || r.db == nil {
-		return slice{end: []byte(afterValues)}, err
+		return err
 	}
-	var done slice
-	if err := r.db.run(func() (err error) {
+	return r.db.run(func() error {
 		defer r.Close()
-		if done, err = r.db.chooseSlice(from); err != nil {
-			return err
-		}
-		return r.db.compactRange(ctx, from, done.end)
-	}); err != nil {
-		return slice{}, err
-	}
-	return done, nil
+		return work(r.db)
+	})
 }
 
 // chooseSlice returns a range that begins at the key from, and ends between two tables.
@@ -94,6 +96,11 @@ func (d *database) chooseSlice(from []byte) (slice, error) {
 			break
 		}
 		next.bytes += int64(table.Size)
+	}
+	for _, table := range slices.Concat(levels[:bottomLevel]...) {
+		if bytes.Compare(table.Smallest.UserKey, next.end) < 0 {
+			next.bytes += int64(table.Size)
+		}
 	}
 	return next, nil
 }

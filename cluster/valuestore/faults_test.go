@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"maps"
 	"math/rand/v2"
+	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
@@ -15,9 +17,14 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
+	"github.com/hashicorp/go-hclog"
+	"github.com/hashicorp/raft"
 
+	"github.com/limpet-dev/limpet/cluster/compress"
 	"github.com/limpet-dev/limpet/cluster/logstore"
+	"github.com/limpet-dev/limpet/cluster/logstore/syncsink"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 )
 
 // operations change the files of a node that has two snapshots and newer writes. other has other values in a snapshot.
@@ -210,4 +217,101 @@ func TestDamageIsNeverServed(t *testing.T) {
 	if noticed < 50 {
 		t.Errorf("only %d kinds of damage had an effect", noticed)
 	}
+}
+
+// Raft's own store leaves a snapshot out of its list if it fails to read one file.
+func TestUnlistedSnapshotKeepsItsCheckpoint(t *testing.T) {
+	for _, when := range []string{"while the node runs", "at a start"} {
+		t.Run(when, func(t *testing.T) {
+			cfg := Config{Dir: t.TempDir(), Disk: logstore.DefaultDisk(), Log: hclog.NewNullLogger(), Fatal: func(err error) { t.Error(err) }}
+			snapshots, err := syncsink.Open(cfg.Dir, 2, cfg.Log)
+			must(t, err)
+			n := &testNode{t: t, state: state.New(), want: contents{}}
+			n.state.SetLevel(state.NewestLevel)
+			restart := func() {
+				if n.Store != nil {
+					n.Close()
+				}
+				n.Store, err = Open(cfg, snapshots)
+				must(t, err)
+			}
+			restart()
+			defer func() { n.Close() }()
+			n.fill("a")
+			wait, release := n.Checkpoint(n.state.ValuesID())
+			must(t, wait(t.Context()))
+			_, transport := raft.NewInmemTransport("a")
+			sink, err := n.Snapshots().Create(1, 10, 1, raft.Configuration{}, 0, transport)
+			must(t, err)
+			out := compress.Snapshot(sink)
+			must(t, errors.Join(n.state.WriteSnapshot(out), out.Close(), sink.Close()))
+			release()
+
+			meta := filepath.Join(cfg.Dir, logstore.SnapshotFolder, sink.ID(), "meta.json")
+			must(t, os.Rename(meta, meta+".away"))
+			if when == "at a start" {
+				restart()
+			}
+			must(t, n.Prune())
+			must(t, os.Rename(meta+".away", meta))
+			restart()
+			must(t, n.Restore(n.state.View))
+			n.checkValues()
+		})
+	}
+}
+
+// renameFailsOnce refuses to give the next checkpoint another name while isBroken is true.
+type renameFailsOnce struct {
+	vfs.FS
+
+	isBroken *atomic.Bool
+}
+
+func (f renameFailsOnce) Rename(from, to string) error {
+	if strings.Contains(from, "checkpoint-") && f.isBroken.Swap(false) {
+		return syscall.EIO
+	}
+	return f.FS.Rename(from, to)
+}
+
+func TestFailedDeletionIsRepeated(t *testing.T) {
+	fs := renameFailsOnce{vfs.NewMem(), new(atomic.Bool)}
+	n := openNode(t, fs, &memorySnapshots{})
+	n.fill("a")
+	n.snapshot()
+	isErased, err := n.Compact(t.Context(), func(int64) error { return nil })
+	must(t, err)
+	fs.isBroken.Store(true)
+	if err := n.trySnapshot(); !errors.Is(err, syscall.EIO) || isErased() {
+		t.Errorf("got the error %v, and the old files are gone: %t", err, isErased())
+	}
+	if must(t, n.Prune()); !isErased() || !slices.Equal(n.directories(), []string{"checkpoint", "live"}) {
+		t.Errorf("after another try, there are the directories %q", n.directories())
+	}
+}
+
+func TestTransferWithoutRoomIsNotRepeatedUntilThereIsMore(t *testing.T) {
+	from, to := newNode(t), newNode(t)
+	from.fill("a")
+	saved := from.snapshot()
+	var free uint64
+	var checks []uint64
+	to.checkRoom = func(more uint64) error {
+		if checks = append(checks, more); more >= free {
+			return clusterapi.ErrNoRoom
+		}
+		return nil
+	}
+	for _, free = range []uint64{0, 1} {
+		if err := to.install(from, saved); err == nil || !strings.Contains(err.Error(), clusterapi.ErrNoRoom.Error()) || len(to.directories()) > 0 {
+			t.Errorf("with %d free bytes: got the error %v and the directories %q", free, err, to.directories())
+		}
+	}
+	if want := []uint64{0, receivedTableBytes}; !slices.Equal(checks, want) {
+		t.Errorf("the receiver has asked for room for %d bytes, want %d", checks, want)
+	}
+	free = 1 << 30
+	must(t, to.install(from, saved))
+	to.checkValues()
 }

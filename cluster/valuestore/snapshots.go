@@ -14,6 +14,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/limpet-dev/limpet/cluster/compress"
+	"github.com/limpet-dev/limpet/cluster/logstore"
 	"github.com/limpet-dev/limpet/cluster/logstore/journal"
 	"github.com/limpet-dev/limpet/fsm/state"
 )
@@ -44,14 +45,16 @@ func (s *Store) openFiles(snapshots raft.SnapshotStore) error {
 	if err != nil {
 		return fmt.Errorf("list the snapshots: %w", err)
 	}
+	dirs, err := s.fs.List(s.fs.PathJoin(s.cfg.Dir, logstore.SnapshotFolder))
+	x.hasUnreadableSnapshot = err != nil && !errors.Is(err, fs.ErrNotExist) ||
+		slices.ContainsFunc(dirs, func(id string) bool { return !isListed(kept, id) })
 	for i, meta := range kept {
 		if i > 0 && len(x.checkpoints) == 0 {
 			break // opening a snapshot reads all of it
 		}
 		id, err := readValuesID(snapshots, meta.ID)
 		if err != nil {
-			// Raft reports the error, and the operator may repair the snapshot. So all checkpoints stay while it exists.
-			x.unreadableSnapshots = append(x.unreadableSnapshots, meta.ID)
+			x.hasUnreadableSnapshot = true // Raft reports the error
 			continue
 		}
 		x.valuesOfSnapshot[meta.ID] = id
@@ -189,6 +192,7 @@ func (s *snapshotSink) Close() error {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	x.valuesOfSnapshot[s.ID()] = id
+	x.hasUnreadableSnapshot = x.hasUnreadableSnapshot && err != nil
 	if c := x.newest(id); c != nil && err == nil {
 		c.keepUntil = time.Time{}
 	}

@@ -63,11 +63,14 @@ type Store struct {
 	fs   vfs.FS
 	dir  string
 	stop *stopSignal // set by the first failure, or by Close
+	// checkRoom is [logstore.CheckRoom] for the data directory.
+	checkRoom func(more uint64) error
 
 	progress       atomic.Uint64 // rises with each batch and each write to a file
 	hasWrongValues atomic.Bool
 	copyWarning    sync.Once
 	receipt        atomic.Pointer[receipt]  // the latest running call of Receive, or nil
+	tooLarge       atomic.Pointer[receipt]  // the latest call of Receive that has run out of room, or nil
 	live           atomic.Pointer[database] // only the writer changes it; nil until the first write
 
 	mu          sync.Mutex
@@ -100,6 +103,7 @@ func Open(cfg Config, snapshots raft.SnapshotStore) (*Store, error) {
 		s.fs = vfs.Default
 	}
 	s.dir = s.fs.PathJoin(cfg.Dir, logstore.ValuesFolder)
+	s.checkRoom = func(more uint64) error { return logstore.CheckRoom(cfg.Dir, more) }
 	if err := s.openFiles(snapshots); err != nil {
 		return nil, err
 	}

@@ -17,8 +17,8 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/limpet-dev/limpet/cluster/compress"
-	"github.com/limpet-dev/limpet/cluster/logstore"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
 )
 
 // This file creates checkpoints from rows, and sends rows to other nodes. A transfer has a connection of its own:
@@ -201,6 +201,7 @@ func (s *Store) awaitSnapshot(id state.ValuesID) (exists bool) {
 type receipt struct {
 	received atomic.Int64
 	expected int64
+	written  uint64 // size of the complete files
 }
 
 // Receive creates a checkpoint from a stream with the values id, unless it exists. It returns an error, and keeps nothing, if the stream has
@@ -211,6 +212,12 @@ func (s *Store) Receive(id state.ValuesID, stream io.Reader) error {
 	}
 	if err := s.Prune(); err != nil {
 		return err
+	}
+	// Only an attempt shows how well the values compress. But the next one shouldn't fill the disk again to no avail.
+	if last := s.tooLarge.Load(); last != nil && id.Bytes > last.received.Load() {
+		if err := s.checkRoom(last.written + receivedTableBytes); err != nil {
+			return err
+		}
 	}
 	progress := &receipt{expected: id.Bytes}
 	s.receipt.Store(progress)
@@ -224,6 +231,10 @@ func (s *Store) Receive(id state.ValuesID, stream io.Reader) error {
 			}
 			return tables.add(key, value)
 		})
+		if errors.Is(err, clusterapi.ErrNoRoom) {
+			progress.written = tables.written
+			s.tooLarge.Store(progress)
+		}
 		if err = errors.Join(err, tables.closeTable()); err != nil || len(tables.paths) == 0 {
 			return err
 		}
@@ -238,7 +249,7 @@ func (s *Store) Derive(base state.ValuesID, writes []state.ValueWrite, id state.
 	if release(); exists {
 		return nil
 	}
-	if err := logstore.CheckRoom(s.cfg.Dir, uint64(max(0, id.Bytes-base.Bytes))); err != nil {
+	if err := s.checkRoom(uint64(max(0, id.Bytes-base.Bytes))); err != nil {
 		return err
 	}
 	return s.build(base, id, func(db *database) error { return db.write(writes) })
@@ -269,6 +280,8 @@ type tableBuilder struct {
 	paths []string
 	table *sstable.Writer // nil between two tables
 	bytes int             // size of the rows in table
+
+	written uint64 // size of the closed tables
 }
 
 func (b *tableBuilder) add(key, value []byte) error {
@@ -288,7 +301,7 @@ func (b *tableBuilder) add(key, value []byte) error {
 
 func (b *tableBuilder) openTable() error {
 	s, options := b.db.store, b.db.options
-	if err := cmp.Or(s.stop.err(), logstore.CheckRoom(s.cfg.Dir, 0)); err != nil {
+	if err := cmp.Or(s.stop.err(), s.checkRoom(0)); err != nil {
 		return err
 	}
 	path := s.fs.PathJoin(b.db.dir, fmt.Sprintf("received-%d%s", len(b.paths), tableSuffix))
@@ -308,5 +321,12 @@ func (b *tableBuilder) closeTable() error {
 	if b.table = nil; table == nil {
 		return nil
 	}
-	return table.Close()
+	if err := table.Close(); err != nil {
+		return err
+	}
+	meta, err := table.Metadata()
+	if err == nil {
+		b.written += meta.Size
+	}
+	return err
 }

@@ -42,12 +42,12 @@ var layers = []layer{
 	// A package below cluster that has its own row can't import the package cluster, or other packages with such a row.
 	{dir: "cluster/lostdata", allowedDirs: []string{"api", "cluster/logstore", "internal/clusterapi"}, deniedLibs: []string{memberlistLib, grpcLib, metricsLib}},
 	{dir: "cluster/forward", allowedDirs: []string{"api", "fsm", "internal/clusterapi"}, deniedLibs: []string{raftLib, memberlistLib, grpcLib, metricsLib}},
-	{dir: "cluster/group", allowedDirs: []string{"api", "fsm", "cluster/clustertest", "cluster/logstore", "cluster/compress", "cluster/propose", "cluster/quorum", "cluster/raftnet", "cluster/configcheck", "internal/clusterapi"}, deniedLibs: []string{memberlistLib, grpcLib, metricsLib}},
+	{dir: "cluster/group", allowedDirs: []string{"api", "fsm", "cluster/clustertest", "cluster/logstore", "cluster/compress", "cluster/propose", "cluster/quorum", "cluster/raftnet", "cluster/valuestore", "cluster/configcheck", "internal/clusterapi"}, deniedLibs: []string{memberlistLib, grpcLib, metricsLib}},
 	{dir: "cluster/lease", allowedDirs: []string{"api", "fsm", "cluster/awake", "cluster/clustertest", "cluster/configcheck"}, deniedLibs: []string{raftLib, memberlistLib, grpcLib, metricsLib}},
 	{dir: "cluster/logstore", allowedDirs: []string{"cluster/configcheck", "internal/files", "internal/boltfile", "internal/clusterapi"}, deniedLibs: []string{memberlistLib, grpcLib, metricsLib}},
 	{dir: "cluster/member", allowedDirs: []string{"api", "fsm", "cluster/awake", "cluster/levels", "cluster/configcheck", "cluster/workergossip", "internal"}, deniedLibs: []string{grpcLib, metricsLib}},
 	{dir: "cluster/propose", allowedDirs: []string{"api", "fsm", "cluster/clustertest", "cluster/forward", "cluster/compress", "internal/clusterapi"}, deniedLibs: []string{raftLib, memberlistLib, grpcLib, metricsLib}},
-	{dir: "cluster/raftnet", allowedDirs: []string{"cluster/quorum", "internal/clusterapi"}, deniedLibs: []string{memberlistLib, grpcLib, metricsLib}},
+	{dir: "cluster/raftnet", allowedDirs: []string{"cluster/awake", "cluster/quorum", "internal/clusterapi"}, deniedLibs: []string{memberlistLib, grpcLib, metricsLib}},
 	// The external tests of transport need the explanations of the scheduler, and the leader's search for circles.
 	{dir: "transport", allowedDirs: []string{"api", "fsm", "web", "docs", "internal", "transport/metrics"}, deniedLibs: []string{raftLib, memberlistLib, metricsLib}, testOnlyDirs: []string{"scheduler", "scheduler/explain", "cluster/circles"}},
 	// All other packages of transport import transport/metrics, so it can't import them.
@@ -63,8 +63,9 @@ var layers = []layer{
 	{dir: "internal/devcluster", allowedDirs: []string{"api", "internal/devenv", "internal/files", "internal/textfile", "internal/tlsfiles", "internal/shell"}, deniedLibs: []string{raftLib, memberlistLib}},
 	{dir: "internal/invariant"},
 	{dir: testTools, allowedDirs: []string{"api"}, deniedLibs: []string{raftLib, metricsLib}},
+	{dir: testTools + "/memvalues", allowedDirs: []string{"fsm"}, deniedLibs: []string{raftLib, metricsLib}},
 	// The packages cluster and transport both import internal/clusterapi, which uses the types of the state.
-	{dir: "internal/clusterapi", allowedDirs: []string{"fsm", "internal/runindex"}, deniedLibs: []string{raftLib, memberlistLib, grpcLib}},
+	{dir: "internal/clusterapi", allowedDirs: []string{"api", "fsm", "internal/runindex"}, deniedLibs: []string{raftLib, memberlistLib, grpcLib}},
 	{dir: "internal/runindex", allowedDirs: []string{"fsm", "internal/taskerror"}, deniedLibs: []string{raftLib, memberlistLib, grpcLib}},
 	// The admin service and the metrics describe classes with this package.
 	{dir: "internal/classstats", allowedDirs: []string{"fsm", "internal/cpubudget", "internal/runindex", "internal/taskerror"}, deniedLibs: []string{raftLib, memberlistLib, grpcLib}},

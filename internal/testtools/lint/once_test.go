@@ -37,7 +37,7 @@ var restrictedCalls = []struct {
 	{"WriteFile", "internal/devcluster", nil, unsafeWriteReason},
 	{"WriteFile", "internal/tlsfiles", nil, unsafeWriteReason},
 	{"Rename", "client", nil, unsafeWriteReason},
-	{"Rename", "cluster", nil, unsafeWriteReason},
+	{"Rename", "cluster", []string{"cluster/valuestore/checkpoints.go", "cluster/valuestore/prune.go"}, unsafeWriteReason}, // these rename directories
 	{"Rename", "cmd", nil, unsafeWriteReason},
 	{"Rename", "internal/devcluster", nil, unsafeWriteReason},
 	{"Rename", "internal/tlsfiles", nil, unsafeWriteReason},

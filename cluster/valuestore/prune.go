@@ -1,0 +1,98 @@
+package valuestore
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/hashicorp/raft"
+
+	"github.com/limpet-dev/limpet/cluster/logstore"
+)
+
+// Prune deletes the checkpoints that no snapshot, transfer or check needs. It costs nothing if nothing has changed.
+func (s *Store) Prune() error {
+	x := &s.files
+	x.mu.Lock()
+	// Snapshots that are stored after this moment may be missing in the list, so they must not count as deleted.
+	known, mayDelete := slices.Collect(maps.Keys(x.valuesOfSnapshot)), x.mayDelete && !x.hasUnreadableSnapshot
+	x.mayDelete = false
+	x.mu.Unlock()
+	if !mayDelete || s.stop.err() != nil {
+		return nil
+	}
+	kept, err := x.snapshots.List()
+	if err != nil {
+		return fmt.Errorf("list the snapshots: %w", err)
+	}
+	deleted := slices.DeleteFunc(known, func(id string) bool { return isListed(kept, id) || s.mayHaveDirectory(id) })
+	for _, c := range x.takeUnneeded(deleted) {
+		err = errors.Join(err, s.discard(c))
+	}
+	return err
+}
+
+func isListed(list []*raft.SnapshotMeta, id string) bool {
+	return slices.ContainsFunc(list, func(m *raft.SnapshotMeta) bool { return m.ID == id })
+}
+
+// mayHaveDirectory is false only if the directory of a snapshot is certainly gone. Raft's list isn't enough: it leaves
+// out a snapshot that it has failed to read, and reports no error.
+func (s *Store) mayHaveDirectory(snapshot string) bool {
+	_, err := s.fs.Stat(s.fs.PathJoin(s.cfg.Dir, logstore.SnapshotFolder, snapshot))
+	return !errors.Is(err, fs.ErrNotExist)
+}
+
+// takeUnneeded forgets deleted snapshots, and removes the checkpoints without a use from the index.
+func (x *fileIndex) takeUnneeded(deletedSnapshots []string) (unneeded []*checkpoint) {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	for _, id := range deletedSnapshots {
+		delete(x.valuesOfSnapshot, id)
+	}
+	ofSnapshots := slices.Collect(maps.Values(x.valuesOfSnapshot))
+	unneeded, x.garbage = x.garbage, nil
+	var needed []*checkpoint
+	for _, c := range x.checkpoints {
+		isAwaited := time.Now().Before(c.keepUntil)
+		x.mayDelete = x.mayDelete || isAwaited
+		hasWantedValues := isAwaited || x.holds[c.id] > 0 || slices.Contains(ofSnapshots, c.id)
+		if isCurrent := hasWantedValues && c == x.newest(c.id); isCurrent || c.readers > 0 {
+			needed = append(needed, c)
+		} else {
+			unneeded = append(unneeded, c)
+		}
+	}
+	x.checkpoints = needed
+	return unneeded
+}
+
+// discard deletes a directory that is not in the index. After an error, the next call of Prune tries again.
+func (s *Store) discard(c *checkpoint) error {
+	trash := s.newPath(draftPrefix) // without the new name, a crash could leave a part of a checkpoint
+	err := s.fs.Rename(c.dir, trash)
+	switch {
+	case err == nil:
+		c.dir = trash
+		if err = s.syncDir(s.dir); err == nil {
+			err = s.fs.RemoveAll(trash)
+		}
+	case errors.Is(err, fs.ErrNotExist):
+		err = nil
+	}
+	if err != nil {
+		s.files.retryDeletion(c)
+		return err
+	}
+	s.files.forgetSerial(c.serial)
+	return nil
+}
+
+func (x *fileIndex) retryDeletion(c *checkpoint) {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	x.garbage, x.mayDelete = append(x.garbage, c), true
+}
