@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"math/rand/v2"
 	"slices"
 	"sync"
 	"time"
@@ -14,6 +15,7 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/cluster/awake"
 	"github.com/limpet-dev/limpet/cluster/erasure"
+	"github.com/limpet-dev/limpet/cluster/logstore"
 	"github.com/limpet-dev/limpet/cluster/member"
 	"github.com/limpet-dev/limpet/cluster/peer"
 	"github.com/limpet-dev/limpet/cluster/valuestore"
@@ -60,7 +62,7 @@ func (n *Node) ReadValues(ctx context.Context) (clusterapi.ValueReader, error) {
 }
 
 // errLogIsGone ends a transfer after which the other node would need a newer snapshot anyway.
-const errLogIsGone = clusterapi.SentinelError("the log after the snapshot has exceeded its limit during the transfer")
+const errLogIsGone = clusterapi.SentinelError("the log after the snapshot was deleted during the transfer; if this repeats, reduce the load or lengthen the setting erase-within")
 
 // sendValuesOfSnapshot gives a node the values that a snapshot with the given index needs. It returns the whole snapshot.
 func (n *Node) sendValuesOfSnapshot(ctx context.Context, to raft.ServerAddress, index uint64, snapshot io.Reader) (io.Reader, error) {
@@ -129,6 +131,8 @@ func (n *Node) openEraser() (err error) {
 	n.eraser, err = erasure.Open(erasure.Config{
 		Stable: n.storage.Stable, Values: n.values, View: n.View, AddEntry: n.addEmptyEntry,
 		TakeSnapshot: n.group.TakeSnapshot, Snapshots: n.cfg.Raft.SnapshotRetain, EraseLog: n.storage.Erase, Log: n.log.Named("state"),
+		CheckRoom: func(more uint64) error { return logstore.CheckRoom(n.cfg.DataDir, more) },
+		Offset:    rand.Float64(), //nolint:gosec // the offset needs no secure source
 	})
 	return err
 }

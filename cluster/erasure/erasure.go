@@ -32,9 +32,11 @@ import (
 const (
 	roundsPerDeadline = 3
 	checkInterval     = 24 * time.Hour
-	maxRetryPause     = time.Minute
+	tick              = 5 * time.Second // a quarter of the shortest time between two rounds
+	maxOffset         = 12 * time.Hour
+	// A failure is followed by a pause of pausePerWork times its duration, and at least minRetryPause.
+	minRetryPause, pausePerWork = time.Minute, 10
 	// A snapshot follows each time that a compaction has rewritten this share of the values, and at least minBytesPerSnapshot.
-	// Until then, the checkpoints keep the old files beside the new ones.
 	snapshotsPerRound, minBytesPerSnapshot = 8, 256 << 20
 	// recordKey is the key of the record in Raft's stable store.
 	recordKey = "limpet.erasure"
@@ -42,8 +44,9 @@ const (
 
 // Values contains the methods of valuestore.Store that a round needs.
 type Values interface {
-	Compact(ctx context.Context, afterSlice func(bytes int64) error) (isErased func() bool, err error)
+	Compact(ctx context.Context, beforeSlice func(bytes int64) error) (isErased func() bool, err error)
 	Check(ctx context.Context) error
+	Prune() error
 }
 
 // Config connects an [Eraser] to its node.
@@ -59,14 +62,19 @@ type Config struct {
 	Snapshots    int
 	// EraseLog is [logstore.Store.Erase].
 	EraseLog func(ctx context.Context, snapshot, upTo uint64) error
-	Log      hclog.Logger
+	// CheckRoom is [logstore.CheckRoom] for the data directory.
+	CheckRoom func(more uint64) error
+	// Offset is between 0 and 1. The higher it is, the earlier the first round of a new node begins. Nodes with different offsets
+	// don't compact at the same time.
+	Offset float64
+	Log    hclog.Logger
 }
 
 // record is the progress of a node. It is stored, so that restarts don't delay the next round.
 type record struct {
 	// FirstStart is when the node first ran a release with erasure.
 	FirstStart time.Time `json:"first_start"`
-	// Began and Index belong to the latest complete round. Before the first one, they are FirstStart and 0.
+	// Began and Index belong to the latest complete round. Before the first one, Index is 0.
 	Began time.Time `json:"began"`
 	Index uint64    `json:"index"`
 	// ErasedUntil is the time before which all deleted state is gone. It is zero if no round has proven that yet.
@@ -92,7 +100,7 @@ type Eraser struct {
 // Open reads the progress of a node.
 func Open(cfg Config) (*Eraser, error) {
 	e, now := &Eraser{cfg: cfg}, time.Now()
-	r := record{FirstStart: now, Began: now, Checked: now}
+	r := record{FirstStart: now, Began: now.Add(-time.Duration(cfg.Offset * float64(maxOffset))), Checked: now}
 	raw, err := cfg.Stable.Get([]byte(recordKey))
 	switch {
 	case len(raw) > 0:
@@ -123,12 +131,13 @@ func (e *Eraser) deadline() time.Duration {
 // Run starts rounds and checks when they are due, until ctx ends.
 func (e *Eraser) Run(ctx context.Context) {
 	var retryAt time.Time
-	for range awake.Ticks(ctx, time.Second) {
+	for range awake.Ticks(ctx, tick) {
 		if time.Now().Before(retryAt) || e.cfg.View().ClusterID() == "" {
 			continue
 		}
+		began := time.Now()
 		if err := errors.Join(e.eraseIfDue(ctx), e.checkIfDue(ctx)); err != nil && ctx.Err() == nil {
-			pause := min(maxRetryPause, e.deadline()/roundsPerDeadline/4)
+			pause := min(max(minRetryPause, pausePerWork*time.Since(began)), e.deadline()/roundsPerDeadline/4).Round(time.Second)
 			e.cfg.Log.Warn("failed to maintain the files, retrying", "again_in", pause, "error", err)
 			retryAt = time.Now().Add(pause)
 		}
@@ -155,7 +164,7 @@ func (e *Eraser) eraseIfDue(ctx context.Context) error {
 // checkIfDue checks the values if that is due.
 func (e *Eraser) checkIfDue(ctx context.Context) error {
 	r := *e.record.Load()
-	if !isDue(r.Checked, checkInterval) {
+	if !isDue(r.Checked, checkInterval) || ctx.Err() != nil {
 		return nil
 	}
 	r.Checked = time.Now()
@@ -196,8 +205,8 @@ func (e *Eraser) runRound(ctx context.Context, r *record, isLate bool) error {
 	}
 	isErased, err := e.compactValues(ctx)
 	var snapshot uint64
-	for i := 0; i < e.cfg.Snapshots && err == nil; i++ {
-		snapshot, err = e.takeSnapshot(ctx)
+	if err == nil {
+		snapshot, err = e.replaceSnapshots(ctx)
 	}
 	if err == nil {
 		err = e.cfg.EraseLog(ctx, snapshot, upTo)
@@ -205,8 +214,12 @@ func (e *Eraser) runRound(ctx context.Context, r *record, isLate bool) error {
 	if err != nil {
 		return err
 	}
+	waitBegan := time.Now()
 	for range awake.Ticks(ctx, time.Second) {
 		if !isErased() {
+			if time.Since(waitBegan) >= e.deadline()/roundsPerDeadline {
+				return errors.New("a backup or a transfer to another node still uses the old files, or they can't be deleted")
+			}
 			continue
 		}
 		if r.Began, r.Index = began, index; upTo > 0 {
@@ -218,15 +231,34 @@ func (e *Eraser) runRound(ctx context.Context, r *record, isLate bool) error {
 	return context.Cause(ctx)
 }
 
+// compactValues takes snapshots on the way, because their checkpoints keep the old files beside the new ones.
 func (e *Eraser) compactValues(ctx context.Context) (isErased func() bool, err error) {
 	var rewritten int64
 	return e.cfg.Values.Compact(ctx, func(bytes int64) (err error) {
-		if rewritten += bytes; rewritten >= max(minBytesPerSnapshot, e.cfg.View().ValuesID().Bytes/snapshotsPerRound) {
+		needed := 2 * uint64(bytes) // rows can be rewritten at several levels
+		switch {
+		case e.cfg.CheckRoom(needed) != nil:
+			rewritten = 0
+			if _, err = e.replaceSnapshots(ctx); err == nil {
+				err = e.cfg.CheckRoom(needed)
+			}
+		case rewritten >= max(minBytesPerSnapshot, e.cfg.View().ValuesID().Bytes/snapshotsPerRound):
 			rewritten = 0
 			_, err = e.takeSnapshot(ctx)
 		}
+		rewritten += bytes
 		return err
 	})
+}
+
+// replaceSnapshots takes snapshots until all earlier ones are gone, and returns the index of the last one.
+func (e *Eraser) replaceSnapshots(ctx context.Context) (index uint64, err error) {
+	for range e.cfg.Snapshots {
+		if index, err = e.takeSnapshot(ctx); err != nil {
+			return 0, err
+		}
+	}
+	return index, e.cfg.Values.Prune()
 }
 
 // takeSnapshot adds an entry first, because Raft takes no snapshot of a node that has applied nothing since its start.

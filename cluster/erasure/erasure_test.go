@@ -26,19 +26,21 @@ type fakeNode struct {
 	eraser *Eraser
 	stop   func()
 
-	mu             sync.Mutex
-	view           state.View
-	entries        []time.Time // when each entry was added
-	snapshots      int
-	noLeaderUntil  time.Time
-	backupUntil    time.Time
-	checkErr       error
-	erased, checks []string
+	mu            sync.Mutex
+	view          state.View
+	entries       []time.Time // when each entry was added
+	snapshots     int
+	noLeaderUntil time.Time
+	backupUntil   time.Time
+	checkErr      error
+	// A compaction has slices of 1 GB. The old files need room until two snapshots have followed, and Prune.
+	slices, free, oldFiles int64
+	erased, checks         []string
 }
 
 func startFakeNode(t *testing.T) *fakeNode {
 	t.Helper()
-	n := &fakeNode{t: t, began: time.Now(), stable: raft.NewInmemStore()}
+	n := &fakeNode{t: t, began: time.Now(), stable: raft.NewInmemStore(), free: 100}
 	n.setDeadline(0)
 	n.start()
 	t.Cleanup(func() { n.stop() })
@@ -65,6 +67,14 @@ func (n *fakeNode) start() {
 	if n.eraser, err = Open(Config{
 		Stable: n.stable, Values: n, Snapshots: 2, AddEntry: n.addEntry, EraseLog: n.eraseLog, Log: hclog.NewNullLogger(),
 		View: func() (v state.View) { n.locked(func() { v = n.view }); return v },
+		CheckRoom: func(more uint64) (err error) {
+			n.locked(func() {
+				if int64(more) > (n.free-n.oldFiles)*1e9 {
+					err = errors.New("no room")
+				}
+			})
+			return err
+		},
 		TakeSnapshot: func(context.Context) (index uint64, _ error) {
 			n.locked(func() { n.snapshots, index = n.snapshots+1, uint64(len(n.entries)) })
 			return index, nil
@@ -100,8 +110,28 @@ func (n *fakeNode) eraseLog(_ context.Context, snapshot, upTo uint64) error {
 	return nil
 }
 
-func (n *fakeNode) Compact(context.Context, func(int64) error) (func() bool, error) {
-	n.locked(func() { n.snapshots = 0 })
+func (n *fakeNode) Prune() error {
+	n.locked(func() {
+		if n.snapshots >= 2 {
+			n.oldFiles = 0
+		}
+	})
+	return nil
+}
+
+func (n *fakeNode) Compact(_ context.Context, beforeSlice func(int64) error) (func() bool, error) {
+	var count int64
+	n.locked(func() { n.snapshots, count = 0, n.slices })
+	for range count {
+		if err := beforeSlice(1e9); err != nil {
+			return nil, err
+		}
+		n.locked(func() {
+			if n.snapshots, n.oldFiles = 0, n.oldFiles+1; n.oldFiles > n.free {
+				n.t.Error("the compaction has filled the disk")
+			}
+		})
+	}
 	return func() (isErased bool) {
 		n.locked(func() { isErased = time.Now().After(n.backupUntil) })
 		return isErased
@@ -143,7 +173,14 @@ func TestRoundsKeepTheDeadlineAndADayOfTheLog(t *testing.T) {
 			func(n *fakeNode) { n.locked(func() { n.noLeaderUntil = at(n, 200) }) }, []string{"48 until 24"}, []string{"24", "48", "72", "96"}, 24, true,
 		},
 		"endless backup": {
-			func(n *fakeNode) { n.locked(func() { n.backupUntil = at(n, 200) }) }, []string{"48 until 24", "72 until 48"}, []string{"24", "48"}, 24, true,
+			func(n *fakeNode) { n.locked(func() { n.backupUntil = at(n, 200) }) }, []string{"48 until 24", "72 until 48"}, []string{"24", "48", "96"}, 24, true,
+		},
+		"little room": {
+			func(n *fakeNode) { n.locked(func() { n.slices, n.free = 10, 3 }) },
+			[]string{"48 until 24", "72 until 48", "96 until 72"}, []string{"24", "48", "72", "96"}, 72, false,
+		},
+		"no room": {
+			func(n *fakeNode) { n.locked(func() { n.slices, n.free = 10, 1 }) }, []string{"48 until 24"}, []string{"24", "48", "72", "96"}, 24, true,
 		},
 		"wrong values": {
 			func(n *fakeNode) { n.locked(func() { n.checkErr = state.ErrWrongValues }) },
