@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"os"
 	"path/filepath"
 	"strings"
@@ -346,7 +347,7 @@ func TestOnlyTheLatestUploadIsRestoredAndOnlyOnce(t *testing.T) {
 func TestBackupFromBeforeARecoveryCanBeRestored(t *testing.T) {
 	testkit.Within(t, time.Minute, func(t *testing.T) {
 		c := startOperatedCluster(t)
-		saved, workers := c.createBackup(c.follower()), c.workers
+		saved, workers, texts := c.createBackup(c.follower()), c.workers, maps.Clone(c.texts)
 		for range 2 {
 			c.recoverFromOneNode()
 			c.checkHealth()
@@ -355,7 +356,7 @@ func TestBackupFromBeforeARecoveryCanBeRestored(t *testing.T) {
 		if err := c.restore(saved, clusterapi.Restore{Replace: true, Foreign: true}); err != nil {
 			t.Fatal(err)
 		}
-		c.workers = workers
+		c.workers, c.texts = workers, texts
 		c.checkHealth()
 		if _, ok := c.follower().View().Key("key-2"); !ok {
 			t.Error("the restore has removed a newer signing key")

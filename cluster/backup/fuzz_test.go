@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"crypto/sha256"
 	"errors"
+	"io"
 	"testing"
 	"time"
 
@@ -22,7 +23,7 @@ func FuzzBackup(f *testing.F) {
 		TenantId: "11111111-1111-4111-8111-111111111111", TenantName: "default", ClusterId: "c-1", KeyId: "k", Key: []byte{1}, Level: state.NewestLevel,
 	}}}}})
 	var content, plain bytes.Buffer
-	info, err := Write(&content, m.View(), time.UnixMilli(1))
+	info, err := Write(&content, m.View(), nil, time.UnixMilli(1))
 	if err = errors.Join(err, m.View().WriteSnapshot(&plain)); err != nil {
 		f.Fatal(err)
 	}
@@ -52,7 +53,7 @@ func FuzzBackup(f *testing.F) {
 			return
 		}
 		var again bytes.Buffer
-		if _, err := Write(&again, s.View, time.UnixMilli(1)); err != nil {
+		if _, err := Write(&again, s.View, func(io.Writer) error { return nil }, time.UnixMilli(1)); err != nil {
 			t.Fatal(err)
 		}
 		if same, err := state.ReadSnapshot(compress.ReadSnapshot(&again)); err != nil || same.Hash() != s.Hash() {

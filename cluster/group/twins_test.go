@@ -311,6 +311,7 @@ func TestSnapshotAfterThreshold(t *testing.T) {
 		const threshold, trailingLogs = 100, 70
 		leader, _ := newServerPair(t, func(cfg *Config) {
 			cfg.Raft.SnapshotInterval, cfg.Raft.SnapshotThreshold, cfg.Raft.TrailingLogs = time.Second, threshold, trailingLogs
+			cfg.Raft.TrailingBytes = 1 << 20
 		})
 		add := func(from, to int) {
 			for i := from; i < to; i++ {

@@ -212,7 +212,7 @@ func (s *sampleCluster) lists() []list {
 		{method: "ListTokens", member: "tokens", key: "id", rows: rounds},
 		{method: "ListTokens", options: "tenant=neighbour", member: "tokens", key: "id", rows: rounds},
 		{method: "ListTenants", member: "tenants", key: "id", rows: 2},
-		{method: "ListSettings", member: "settings", key: "name", rows: 10},
+		{method: "ListSettings", member: "settings", key: "name", rows: 12},
 	}
 }
 

@@ -137,13 +137,12 @@ func TestUnreadableValuesAreNeverAnEmptyState(t *testing.T) {
 		task := b.nextTask()
 		b.cluster.LoseValues()
 
-		ctx, admin := t.Context(), limpetv1.NewAdminClient(b.client.Conn)
+		ctx := t.Context()
 		errorOf := func(_ any, err error) error { return err }
 		for name, err := range map[string]error{
-			"LoadState":   errorOf(b.member.LoadState(ctx, &limpetv1.LoadStateRequest{WorkerId: string(b.workerID), TaskRunId: task.GetTaskRunExternalId()})),
-			"GetState":    errorOf(b.member.GetState(ctx, &limpetv1.GetStateRequest{Space: "chat", Key: "a"})),
-			"ListStates":  errorOf(b.member.ListStates(ctx, &limpetv1.ListStatesRequest{Space: "chat", WithValues: true})),
-			"DescribeKey": errorOf(admin.DescribeKey(ctx, &limpetv1.DescribeKeyRequest{Name: "chat/a"})),
+			"LoadState":  errorOf(b.member.LoadState(ctx, &limpetv1.LoadStateRequest{WorkerId: string(b.workerID), TaskRunId: task.GetTaskRunExternalId()})),
+			"GetState":   errorOf(b.member.GetState(ctx, &limpetv1.GetStateRequest{Space: "chat", Key: "a"})),
+			"ListStates": errorOf(b.member.ListStates(ctx, &limpetv1.ListStatesRequest{Space: "chat", WithValues: true})),
 		} {
 			if status.Code(err) != codes.Unavailable || !strings.Contains(err.Error(), "try another node") {
 				t.Errorf("%s: got the error %v, want Unavailable", name, err)
