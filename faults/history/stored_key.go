@@ -26,6 +26,17 @@ const (
 	KeyReplaced   Kind = "state.key-replaced"
 	KeyExpired    Kind = "state.key-expired"
 	TimerStarted  Kind = "state.timer-started"
+
+	// ValuesHandled records what Node has done with the values on its disk. It only shows which cases a scenario has reached.
+	ValuesHandled Kind = "node.values-handled"
+)
+
+// Values of Cause in a ValuesHandled event.
+const (
+	ValuesMoved    = "moved to the disk" // by the raise of the level
+	ValuesReceived = "received"          // before a snapshot
+	ValuesReopened = "reopened"          // a start has used a checkpoint
+	ValuesErased   = "erased"            // the node has completed a round of erasure
 )
 
 // Operations on stored keys.

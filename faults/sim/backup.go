@@ -2,7 +2,6 @@ package sim
 
 import (
 	"context"
-	"errors"
 	"io"
 	"os"
 	"path/filepath"
@@ -70,8 +69,9 @@ func (w *world) checkBackup(file string, known []string, read history.Event) {
 		w.fail("a backup cannot be opened: %v", err)
 		return
 	}
+	defer func() { _ = b.Close() }()
 	s, err := b.State(state.Stamp{}, 0)
-	if err = errors.Join(err, b.Close()); err != nil {
+	if err != nil {
 		w.fail("a backup cannot be read: %v", err)
 		return
 	}
@@ -81,7 +81,11 @@ func (w *world) checkBackup(file string, known []string, read history.Event) {
 		}
 	}
 	m := fsm.Fork(s.View)
-	m.ContinueAfterRestore(fsm.RestoreOptions{ClusterID: "the next one", Actor: "sim", Action: "snapshot restore", Why: cause.Quote("a drill"), Era: time.Now().UnixNano()})
+	options := fsm.RestoreOptions{ClusterID: "the next one", Actor: "sim", Action: "snapshot restore", Why: cause.Quote("a drill"), Era: time.Now().UnixNano()}
+	if w.plan.storesClass() {
+		options.Level = state.NewestLevel // moves the values of an older backup to the disk
+	}
+	writes := m.ContinueAfterRestore(options)
 	v := m.View()
 	for _, text := range v.Check() {
 		w.fail("the state that goes on from a backup: %s", text)
@@ -89,7 +93,11 @@ func (w *world) checkBackup(file string, known []string, read history.Event) {
 	if n := v.Counts().Held; n != 0 {
 		w.fail("in the state that goes on from a backup workers hold %d task runs", n)
 	}
-	w.recordAllStoredKeys(read, v)
+	if w.plan.storesClass() {
+		if err := w.readRestoredKeys(read, b, s.ValuesID(), writes, v); err != nil {
+			w.fail("the values of a backup: %v", err)
+		}
+	}
 	for b := range v.Bindings(tenant, "") {
 		w.checkRestoredKey(v, b)
 	}

@@ -88,7 +88,7 @@ func (d *diskTest) copyDisk(name string) *disk {
 	for i, content := range from.journals {
 		to.journals[i] = slices.Clone(content)
 	}
-	to.snapshots = slices.Clone(from.snapshots)
+	to.snapshots, to.values = slices.Clone(from.snapshots), from.values.afterCrash(0, 0)
 	return to
 }
 

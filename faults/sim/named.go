@@ -6,6 +6,7 @@ import (
 	"time"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/fsm/feature"
 )
 
 // Named is a scenario whose faults are fixed and don't depend on the seed.
@@ -118,6 +119,16 @@ func NamedPlans() []Named {
 			{At: 11 * s, For: s, Operation: WorkerCrash, Targets: []string{"w2"}},
 			{At: 13 * s, Operation: ClockJump, Targets: []string{"n2"}, Amount: 3 * s},
 			{At: 16 * s, For: 500 * time.Millisecond, Operation: CrashAll},
+		}},
+		{"values-move-to-the-disks", []Step{
+			{At: 8 * s, For: 12 * s, Operation: UseStoredClass},
+			{For: 100 * time.Millisecond, Operation: Upgrade, Targets: []string{"n1"}},
+			{For: 100 * time.Millisecond, Operation: Upgrade, Targets: []string{"n2"}},
+			{For: 100 * time.Millisecond, Operation: Upgrade, Targets: []string{"n3"}}, // the level rises 12 to 16 s later
+			{At: 16 * s, For: 4 * s, Operation: Split, Targets: []string{"n3"}},
+			{At: 16 * s, For: 7 * s, Operation: EraseOften}, // the first round erases the log that n3 needs
+			{At: 21 * s, For: 1500 * time.Millisecond, Operation: SlowDisk, Targets: []string{"n1"}, Amount: 100 * time.Millisecond},
+			{At: 22200 * time.Millisecond, For: 100 * time.Millisecond, Operation: Crash, Targets: []string{"n1"}, Keep: true},
 		}},
 		{"steps-of-calls-and-timers", []Step{
 			{For: 20 * s, Operation: TakeMethodSteps},
@@ -265,6 +276,7 @@ func diskPlans() []Named {
 // timings of Raft. The cluster has three nodes, or five if a step names n5. If a step is UseBranches, the first two
 // workers use SDKs. If a step uses a class, there are three workers, which serve the class. If a drain keeps keys,
 // there are three workers with identities and a free workflow. If methods take steps, there are no other calls.
+// The same applies if nodes are upgraded; they then begin at the last level with values in memory.
 func (n Named) Plan(seed uint64) *Plan {
 	p := newPlanWithoutClasses(seed)
 	p.Nodes = 3
@@ -307,6 +319,9 @@ func (n Named) Plan(seed uint64) *Plan {
 				p.Workers[i].Identity, p.Workers[i].Keys = true, keyOptions{idle: 10 * time.Second, free: forgetFlow}.String()
 				p.Workers[i].Slots = 8 // so that runs start at once
 			}
+		}
+		if s.Operation == Upgrade { // it comes after the step that uses the class
+			p.OldLevel, p.Steps, p.Length = feature.ValuesOnDisk.Level()-1, slices.Clone(n.Steps), 0
 		}
 		if s.Operation == UseBranches { // only workers with an SDK execute them
 			p.Workers[0].SDK, p.Workers[1].SDK = "python", "typescript"

@@ -52,6 +52,7 @@ func (w *world) operatorCalls(host string) map[Operation]func(Step) {
 		UseStoredClass:  func(s Step) { w.useStoredClass(host, s.For) },
 		UseLiveClass:    func(s Step) { w.useLiveClass(host, s.For) },
 		TakeMethodSteps: func(s Step) { w.useMethodSteps(host, s.For) },
+		EraseOften:      func(s Step) { w.eraseOften(host, s.For) },
 		Backup:          func(Step) { w.saveAndCheckBackup(host) },
 		ReplaceWorkflow: func(Step) { w.replaceWorkflow(host) },
 		SecondTenant:    func(s Step) { w.runSecondTenant(host, s.For) },
@@ -97,7 +98,7 @@ func setWorkflow(workflow, word string) *limpetv1.Command {
 	return &limpetv1.Command{Kind: &limpetv1.Command_SetWorkflow{SetWorkflow: set}}
 }
 
-// clusterSettings returns the settings of the cluster. The simulation only changes cancelChildren.
+// clusterSettings returns the settings of the cluster. The operation Settings only changes cancelChildren.
 func clusterSettings(cancelChildren bool) *limpetv1.Settings {
 	return &limpetv1.Settings{
 		SoftPatience: int64(softPatience), ScheduleTimeout: int64(scheduleTimeout),

@@ -127,9 +127,11 @@ func (w *world) startNodeProcess(name string) error {
 	p.ctx, p.cancel = context.WithCancel(w.ctx)
 	w.observer.recordStart(name)
 	p.disk = d.open(func(l *raft.Log) { w.observer.recordWrite(name, l) })
+	p.disk.crashSeed = w.plan.Seed + uint64(w.recorder.Since(time.Now()).Milliseconds())
 	sink := &hubSink{ready: make(chan struct{}), restored: func() { w.observer.recordRestore(name) }}
 	cfg := w.nodeConfig(p)
 	cfg.Sink = sink
+	cfg.ValuesFS = &faultyFiles{p.disk.values, p.disk, func() { w.recordValues(name, history.ValuesReceived) }}
 	cfg.OnIsolated = func(isolated bool) {
 		<-sink.ready
 		sink.hub.SetIsolated(isolated)
@@ -148,6 +150,9 @@ func (w *world) startNodeProcess(name string) error {
 		return fmt.Errorf("start %s: %w", name, err)
 	}
 	p.node = n
+	if !n.View().ValuesID().IsZero() {
+		w.recordValues(name, history.ValuesReopened)
+	}
 	p.hub = session.NewHub(session.Config{Backend: n, Metrics: w.metrics, Logger: cfg.Logger})
 	sink.hub = p.hub
 	close(sink.ready)
@@ -255,6 +260,7 @@ func (w *world) crashNode(name string, keep bool) {
 	p.endpoint.Close()
 	p.disk.endAccess(keep)
 	p.cancel()
+	w.checkStorage(p)
 	w.recorder.Add(history.Event{Kind: history.NodeStop, Node: name})
 	w.background.Go(func() { w.cleanUp(p) })
 }
@@ -302,6 +308,7 @@ func (w *world) stopNode(name string) {
 	_ = p.node.Close(ctx)
 	p.endpoint.Close()
 	p.disk.endAccess(true)
+	w.checkStorage(p)
 	w.recorder.Add(history.Event{Kind: history.NodeStop, Node: name})
 }
 

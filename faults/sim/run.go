@@ -137,6 +137,7 @@ func (w *world) awaitRunsEnd() {
 		w.resumeWorkers()
 		w.releaseHeldRuns()
 		w.removeStoredLimit()
+		w.endErasure()
 		if why = w.unfinishedWork(); why == "" {
 			quiet++
 		} else {
@@ -150,9 +151,8 @@ func (w *world) awaitRunsEnd() {
 	w.observer.recordHashes(w)
 	if p := w.runningProcess("n1"); p != nil {
 		w.recordState(p.node.View())
-		now := w.recorder.Since(time.Now())
-		w.recordAllStoredKeys(history.Event{Op: history.OpReadState, Since: now, Due: now}, w.observer.latest().view)
 	}
+	w.checkFinalValues()
 }
 
 func (w *world) recordState(v state.View) {

@@ -9,6 +9,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/hashicorp/raft"
 
 	"github.com/limpet-dev/limpet/cluster/logstore/journal"
@@ -25,6 +26,7 @@ type disk struct {
 
 	mu          sync.Mutex
 	snapshots   []*snapshot
+	values      *valueFiles
 	fault       diskFault
 	accessEnded chan struct{} // closed when the process that uses the disk ends
 }
@@ -38,7 +40,9 @@ type diskFault struct {
 	flaky *rand.Rand
 }
 
-func newDisk() *disk { return &disk{logs: raft.NewInmemStore(), stable: raft.NewInmemStore()} }
+func newDisk() *disk {
+	return &disk{logs: raft.NewInmemStore(), stable: raft.NewInmemStore(), values: &valueFiles{MemFS: vfs.NewCrashableMem()}}
+}
 
 // open gives a new process access to the disk. The function onWrite is called for each log entry when the disk begins
 // to write it.
@@ -46,17 +50,22 @@ func (d *disk) open(onWrite func(*raft.Log)) *openDisk {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.accessEnded = make(chan struct{})
-	return &openDisk{disk: d, accessEnded: d.accessEnded, onWrite: onWrite}
+	return &openDisk{disk: d, values: d.values, accessEnded: d.accessEnded, onWrite: onWrite}
 }
 
 // endAccess ends the access of the process to the disk, so that nothing is stored that the process writes later. If
-// keep is true, the disk completes the current write.
+// keep is true, the disk completes the current write, and keeps a random part of the unsynced values.
 func (o *openDisk) endAccess(keep bool) {
 	o.disk.mu.Lock()
 	defer o.disk.mu.Unlock()
 	if !o.closed {
 		o.closed, o.keepsCurrentWrite = true, keep
 		close(o.accessEnded)
+		keptPercent := 0
+		if keep {
+			keptPercent = []int{30, 70, 100}[o.crashSeed%3]
+		}
+		o.disk.values = o.values.afterCrash(keptPercent, o.crashSeed)
 	}
 }
 
@@ -71,6 +80,8 @@ func (d *disk) setFault(t diskFault) {
 // [raft.SnapshotStore].
 type openDisk struct {
 	disk              *disk
+	values            *valueFiles // after endAccess, they no longer belong to the disk
+	crashSeed         uint64      // determines which unsynced values endAccess keeps
 	accessEnded       chan struct{}
 	onWrite           func(*raft.Log) // called when the write of an entry begins
 	closed            bool            // guarded by disk.mu

@@ -224,56 +224,76 @@ func (w *world) removeStoredLimit() {
 	}
 }
 
-// getState reads a key at any node, with the code of the call GetState. info is nil if the key has no data. v is the
-// node's state after this call.
-func (w *world) getState(ctx context.Context, host, key string) (info *limpetv1.StoredKeyInfo, v state.View, err error) {
+// keyRead is a state of a node, with the data that one key has in it. info is nil if the key has no data.
+type keyRead struct {
+	view state.View
+	info *limpetv1.StoredKeyInfo
+}
+
+// getState reads a key at any node, with the code of the call GetState. info is nil if the key has no data. Then it reads
+// the key again, together with the node's state.
+func (w *world) getState(ctx context.Context, host, key string) (info *limpetv1.StoredKeyInfo, again keyRead, err error) {
 	err = w.call(ctx, host, w.anyNode(), func(ctx context.Context, p *nodeProcess) (err error) {
 		cluster := &call.Cluster{Backend: sdkBackend{p.node, w.observer}, Logger: hclog.NewNullLogger()}
-		info, _, err = class.StoredKey(ctx, cluster, tenant, keySpace, key)
-		v = clusterapi.ViewNow(cluster.Backend)
+		if info, _, err = class.StoredKey(ctx, cluster, tenant, keySpace, key); err != nil {
+			return err
+		}
+		r, err := p.node.ReadValues(ctx)
+		if err != nil {
+			return err
+		}
+		defer r.Close()
+		again, err = readKey(r, key)
 		return err
 	})
-	return info, v, err
+	return info, again, err
 }
 
 func storedKeyID(key string) state.KeyID { return state.NewKeyID(tenant, keySpace, key) }
 
-// describeKey returns nil if the key has no data.
-func describeKey(v state.View, key string) *limpetv1.StoredKeyInfo {
-	if k, ok := v.StoredKey(storedKeyID(key)); ok {
-		return class.DescribeStoredKey(v, k, true)
+func readKey(r clusterapi.ValueReader, key string) (keyRead, error) {
+	read := keyRead{view: r.View()}
+	k, ok := read.view.StoredKey(storedKeyID(key))
+	if !ok {
+		return read, nil
 	}
-	return nil
+	k, err := r.Load(k)
+	if err == nil {
+		read.info = class.DescribeStoredKey(read.view, k, true)
+	}
+	return read, err
 }
 
 func (w *world) readState(host, key string) {
 	ctx, cancel := context.WithTimeout(w.ctx, 3*time.Second)
 	defer cancel()
 	since := w.recorder.Since(time.Now())
-	if info, v, err := w.getState(ctx, host, key); err == nil {
+	if info, again, err := w.getState(ctx, host, key); err == nil {
 		e := history.Event{Op: history.OpReadState, Client: host, Since: since, Due: w.recorder.Since(time.Now())}
 		w.recordRead(e, key, info)
-		w.recordEvents(e, key, v)
+		w.recordEvents(e, key, again)
 	}
 }
 
-// recordAllStoredKeys records a read of each key in v. The event e has the times of the read.
-func (w *world) recordAllStoredKeys(e history.Event, v state.View) {
-	if !w.plan.storesClass() {
-		return
-	}
-	e.Wall = w.recorder.Since(time.Unix(0, v.Wall()))
+// recordAllStoredKeys records a read of each key. The event e has the times of the read.
+func (w *world) recordAllStoredKeys(e history.Event, r clusterapi.ValueReader) {
+	e.Wall = w.recorder.Since(time.Unix(0, r.View().Wall()))
 	for n := range keyCount {
-		w.recordRead(e, stickyKey(n), describeKey(v, stickyKey(n)))
-		w.recordEvents(e, stickyKey(n), v)
+		read, err := readKey(r, stickyKey(n))
+		if err != nil {
+			w.fail("%s: %v", e.Op, err)
+			continue
+		}
+		w.recordRead(e, stickyKey(n), read.info)
+		w.recordEvents(e, stickyKey(n), read)
 	}
 }
 
-// recordEvents records the events of a key in v, with its list and its cursor. The event e has the times of the read.
-func (w *world) recordEvents(e history.Event, key string, v state.View) {
-	id := storedKeyID(key)
+// recordEvents records the events of a key, with its list and its cursor. The event e has the times of the read.
+func (w *world) recordEvents(e history.Event, key string, read keyRead) {
+	id, v := storedKeyID(key), read.view
 	e.Kind, e.Key = history.EventsRead, id.Name()
-	e.Data = &history.KeyData{List: w.decodeList(describeKey(v, key).GetFields()), Cursor: v.CursorOfState(id).String()}
+	e.Data = &history.KeyData{List: w.decodeList(read.info.GetFields()), Cursor: v.CursorOfState(id).String()}
 	if topic, ok := v.Topic(state.KeyTopicID(id)); ok {
 		for c := range v.Messages(topic, 0) {
 			e.Data.Events = append(e.Data.Events, string(c.Message))

@@ -25,6 +25,13 @@ func TestStoredClassReachesAllCases_Long(t *testing.T) {
 	})
 }
 
+func TestValuesOnDiskReachAllCases_Long(t *testing.T) {
+	testkit.SkipSlow(t)
+	playUntilReached(t, plansOf(t, "values-move-to-the-disks"), storedCases, []string{
+		"values " + history.ValuesMoved, "values " + history.ValuesReceived, "values " + history.ValuesReopened, "values " + history.ValuesErased,
+	})
+}
+
 // playUntilReached plays scenarios until countCases has found all wanted cases, because checkers prove nothing about cases that
 // never occur.
 func playUntilReached(t *testing.T, newPlan func(uint64) *sim.Plan, countCases func(history.History) map[string]int, wanted []string) {
@@ -112,6 +119,8 @@ func storedCases(h history.History) map[string]int {
 		case history.TimerStarted:
 			count("timer starts again", timerRuns[e.Call] != "")
 			timerRuns[e.Call] = e.Run
+		case history.ValuesHandled:
+			counts["values "+e.Cause]++
 		case history.KeyExpired:
 			counts["key expires"]++
 		case history.StateRead:

@@ -8,6 +8,7 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/faults/history"
 	"github.com/limpet-dev/limpet/fsm"
+	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/state"
 )
 
@@ -44,6 +45,9 @@ func (d *entryDiff) recordStoredKeys(before state.View) {
 		}
 	}
 	d.checkStoredLimit(before)
+	if !before.Has(feature.ValuesOnDisk) && !d.view.ValuesID().IsZero() {
+		d.stored = append(d.stored, history.Event{Kind: history.ValuesHandled, Cause: history.ValuesMoved})
+	}
 }
 
 func (d *entryDiff) recordStored(e history.Event) {

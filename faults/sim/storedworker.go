@@ -137,12 +137,12 @@ func (b *execution) requestState(key string) (*limpetv1.LoadStateResponse, error
 	if b.sdk != nil {
 		return limpetv1.NewMemberClient(b.sdk.channel()).LoadState(ctx, &limpetv1.LoadStateRequest{WorkerId: b.worker, TaskRunId: b.key.task})
 	}
-	_, v, err := b.world.getState(ctx, b.host, key)
+	_, read, err := b.world.getState(ctx, b.host, key)
 	if err != nil {
 		return nil, err
 	}
-	info, run := describeKey(v, key), &state.Run{ID: state.RunID(b.run), Sticky: &state.RunKey{ID: storedKeyID(key)}}
-	return &limpetv1.LoadStateResponse{Version: info.GetVersion(), Fields: info.GetFields(), Cursor: v.CursorForCall(run).String()}, nil
+	info, run := read.info, &state.Run{ID: state.RunID(b.run), Sticky: &state.RunKey{ID: storedKeyID(key)}}
+	return &limpetv1.LoadStateResponse{Version: info.GetVersion(), Fields: info.GetFields(), Cursor: read.view.CursorForCall(run).String()}, nil
 }
 
 // executeStoredCall is like execute for a method of the stored class. Its reports go to node first.
