@@ -200,7 +200,7 @@ func upgradeAllNodes(ctx context.Context, l *Lab, c *client) (string, error) {
 	var tallies *tallyLoad
 	if level, _ := l.levels(ctx); int(level) >= feature.StoredClasses.Level() {
 		var err error
-		if tallies, err = l.startTallies(ctx, c); err != nil {
+		if tallies, err = l.startTallies(ctx, c, int(level) < feature.ValuesOnDisk.Level()); err != nil {
 			return "", err
 		}
 	}
@@ -213,6 +213,10 @@ func upgradeAllNodes(ctx context.Context, l *Lab, c *client) (string, error) {
 		calls, wrong := tallies.stop()
 		summary += fmt.Sprintf("; %d calls of %d stored keys, each with a timer and an event: none was lost or repeated", calls, tallyKeys)
 		failed = errors.Join(failed, wrong)
+	}
+	if tallies != nil && tallies.fillers > 0 && err == nil {
+		err = l.checkFillers(ctx, tallies.fillers)
+		summary += fmt.Sprintf("; %d keys had filled the quota: all nodes have them, and they can grow again", tallies.fillers)
 	}
 	// The state is largest now. Under load, busy nodes may omit its hash, or never be at the same entry.
 	return summary, errors.Join(err, failed, l.checkEndedOnce(), l.checkEqualStates(ctx))
