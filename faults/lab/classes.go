@@ -242,12 +242,17 @@ func (l *Lab) resumeWorkers(ctx context.Context) error {
 }
 
 // faultKindsForClasses returns the faults of nodes, workers and the network. Faults of workers are more frequent than
-// usual. The nodes have the default settings, so the lab can't control their disks and clocks.
+// usual. The lab can't control the nodes' clocks, and controls their disks only for a stored class.
 func (l *Lab) faultKindsForClasses() (kinds []faultKind) {
 	for _, k := range l.faultKinds() {
 		switch k.name {
-		case wrongClock, diskStalls, diskFails, diskIsSlow, diskFull, diskForgotten:
+		case wrongClock:
 			continue
+		case diskStalls, diskFails, diskIsSlow, diskFull, diskForgotten:
+			if !l.controlsDisks() {
+				continue
+			}
+			k.weight *= 2
 		case workersKill, workersFreeze, workersRestart, workerDrain, cutWorkers:
 			k.weight = workerFaultWeight
 		}

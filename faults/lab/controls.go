@@ -6,6 +6,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 )
@@ -58,10 +59,12 @@ const (
 	diskSlow  = "slow "
 )
 
-// Disk returns a function that a node calls before each write to its log. The function reads the name of a disk fault
-// from the file, and injects this fault: it blocks, or returns an error that makes the write fail.
+// Disk returns a function that a node calls before each write to its log, and before it syncs a table of stored values.
+// The function reads the name of a disk fault from the file, and injects this fault: it blocks, or returns an error that
+// makes the write fail. It is safe for concurrent use.
 func Disk(file string) func() error {
-	c, odd := &controlFile{file: file}, false
+	c := &controlFile{file: file}
+	var writes atomic.Uint64
 	failure := fmt.Errorf("fault lab: %w", syscall.ENOSPC)
 	return func() error {
 		for c.read() == diskStall {
@@ -75,8 +78,7 @@ func Disk(file string) func() error {
 			}
 			time.Sleep(pause)
 		}
-		odd = !odd
-		if failsThisTime := text == diskFlaky && odd; text == diskError || failsThisTime {
+		if failsThisTime := text == diskFlaky && writes.Add(1)%2 == 1; text == diskError || failsThisTime {
 			return failure
 		}
 		return nil

@@ -77,7 +77,7 @@ func (l *Lab) addNodes() error {
 	for i := range l.cfg.Nodes {
 		name := l.cluster.Name(i)
 		n := &node{name: name, number: i, dir: l.cluster.Path(name), grpc: l.cluster.GRPC(i)}
-		if l.links != nil && l.scenario.measure == nil { // measured scenarios fill no disks
+		if l.links != nil && l.controlsDisks() {
 			if err := mountSmallDisk(n.dir, diskMiB); err != nil {
 				return err
 			}
@@ -90,16 +90,21 @@ func (l *Lab) addNodes() error {
 	return nil
 }
 
-// nodeFlags returns the flags that the lab adds for node n. Nodes of measured scenarios have the default settings.
+// controlsDisks reports whether the nodes have disk faults and frequent snapshots. Among the measured scenarios, only the stored
+// class needs them, because its values are on the disks.
+func (l *Lab) controlsDisks() bool { return l.scenario.measure == nil || l.cfg.Class == storedKind }
+
+// nodeFlags returns the flags that the lab adds for node n. Apart from [Lab.controlsDisks], nodes of measured scenarios have
+// the default settings.
 func (l *Lab) nodeFlags(n int) []string {
-	if l.scenario.measure != nil {
-		return []string{"--log-format", "json"}
+	flags, dir := []string{"--log-format", "json"}, l.cluster.Path(l.cluster.Name(n))
+	if l.controlsDisks() {
+		flags = append(flags, "--lab-disk-faults", dir+".disk", "--lab-snapshot-entries", strconv.Itoa(snapshotEntries))
 	}
-	dir := l.cluster.Path(l.cluster.Name(n))
-	return []string{
-		"--log-format", "json", "--raft-timeout", l.cfg.RaftTimeout.String(), "--lab-clock-offset", dir + ".clock", "--lab-disk-faults", dir + ".disk",
-		"--lab-journal", l.journalDir(), "--lab-snapshot-entries", strconv.Itoa(snapshotEntries),
+	if l.scenario.measure == nil {
+		flags = append(flags, "--raft-timeout", l.cfg.RaftTimeout.String(), "--lab-clock-offset", dir+".clock", "--lab-journal", l.journalDir())
 	}
+	return flags
 }
 
 // clientTLS returns the TLS configuration for clients in this process, or nil without TLS.
