@@ -58,7 +58,7 @@ type leader struct {
 	*propose.Proposer
 
 	leaseWatch *lease.Watch
-	disks      diskReports
+	disks      *diskReports
 }
 
 // Send implements forward.Route for commands on the leader itself.
@@ -74,7 +74,7 @@ func (n *Node) startLeading(p *propose.Proposer) (duties []func(context.Context)
 		}
 		p.Propose(first)
 	}
-	l := &leader{Proposer: p, leaseWatch: n.newLeaseWatch(p)}
+	l := &leader{Proposer: p, leaseWatch: n.newLeaseWatch(p), disks: &diskReports{}}
 	n.leader.Store(l)
 	duties = []func(context.Context) error{l.leaseWatch.Run, n.nodes.ManageServers}
 	if n.cfg.Memory != nil {

@@ -105,8 +105,9 @@ func (d *faultyDisks) set(node state.NodeID, fault func(errorfs.Op) error) {
 func (d *faultyDisks) configure(c *Config) {
 	name := c.Name
 	c.ValuesFS = errorfs.Wrap(vfs.Default, errorfs.InjectorFunc(func(op errorfs.Op) error {
-		if fault, _ := d.faults.Load(name); fault != nil {
-			return fault.(func(errorfs.Op) error)(op)
+		stored, _ := d.faults.Load(name)
+		if fault, ok := stored.(func(errorfs.Op) error); ok {
+			return fault(op)
 		}
 		return nil
 	}))

@@ -164,8 +164,11 @@ func (e *Eraser) eraseIfDue(ctx context.Context) error {
 // checkIfDue checks the values if that is due.
 func (e *Eraser) checkIfDue(ctx context.Context) error {
 	r := *e.record.Load()
-	if !isDue(r.Checked, checkInterval) || ctx.Err() != nil {
+	if !isDue(r.Checked, checkInterval) {
 		return nil
+	}
+	if ctx.Err() != nil {
+		return context.Cause(ctx)
 	}
 	r.Checked = time.Now()
 	// The store itself reports wrong values, and another check wouldn't change that.

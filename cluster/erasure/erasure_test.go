@@ -162,12 +162,16 @@ func TestRoundsKeepTheDeadlineAndADayOfTheLog(t *testing.T) {
 		"calm": {func(*fakeNode) {}, []string{"48 until 24", "72 until 48", "96 until 72"}, []string{"24", "48", "72", "96"}, 72, false},
 		"restart": {
 			func(n *fakeNode) { n.sleepUntil(70); n.stop(); n.start() },
-			[]string{"48 until 24", "72 until 48", "96 until 72"}, []string{"24", "48", "72", "96"}, 72, false,
+			[]string{"48 until 24", "72 until 48", "96 until 72"},
+			[]string{"24", "48", "72", "96"},
+			72, false,
 		},
 		"long stop": {func(n *fakeNode) { n.stop(); n.sleepUntil(90); n.start() }, []string{"48 until 24", "90 until 90"}, []string{"24", "48", "90"}, 90, false},
 		"shorter deadline": {
 			func(n *fakeNode) { n.sleepUntil(60); n.setDeadline(36 * time.Hour) },
-			[]string{"48 until 24", "60 until 60", "72 until 60", "84 until 72", "96 until 84"}, []string{"24", "48", "72", "96"}, 84, false,
+			[]string{"48 until 24", "60 until 60", "72 until 60", "84 until 72", "96 until 84"},
+			[]string{"24", "48", "72", "96"},
+			84, false,
 		},
 		"no leader": {
 			func(n *fakeNode) { n.locked(func() { n.noLeaderUntil = at(n, 200) }) }, []string{"48 until 24"}, []string{"24", "48", "72", "96"}, 24, true,
@@ -177,14 +181,18 @@ func TestRoundsKeepTheDeadlineAndADayOfTheLog(t *testing.T) {
 		},
 		"little room": {
 			func(n *fakeNode) { n.locked(func() { n.slices, n.free = 10, 3 }) },
-			[]string{"48 until 24", "72 until 48", "96 until 72"}, []string{"24", "48", "72", "96"}, 72, false,
+			[]string{"48 until 24", "72 until 48", "96 until 72"},
+			[]string{"24", "48", "72", "96"},
+			72, false,
 		},
 		"no room": {
 			func(n *fakeNode) { n.locked(func() { n.slices, n.free = 10, 1 }) }, []string{"48 until 24"}, []string{"24", "48", "72", "96"}, 24, true,
 		},
 		"wrong values": {
 			func(n *fakeNode) { n.locked(func() { n.checkErr = state.ErrWrongValues }) },
-			[]string{"48 until 24", "72 until 48", "96 until 72"}, []string{"24", "48", "72", "96"}, 72, false,
+			[]string{"48 until 24", "72 until 48", "96 until 72"},
+			[]string{"24", "48", "72", "96"},
+			72, false,
 		},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -21,7 +21,7 @@ func (s *Store) Prune() error {
 	known, mayDelete := slices.Collect(maps.Keys(x.valuesOfSnapshot)), x.mayDelete && !x.hasUnreadableSnapshot
 	x.mayDelete = false
 	x.mu.Unlock()
-	if !mayDelete || s.stop.err() != nil {
+	if hasStopped := s.stop.err() != nil; hasStopped || !mayDelete {
 		return nil
 	}
 	kept, err := x.snapshots.List()

@@ -48,21 +48,21 @@ func appendRowKey(b []byte, key state.KeyID, field string, index int32) []byte {
 	return binary.BigEndian.AppendUint32(b, uint32(index))
 }
 
-// parseRowKey is the reverse of appendRowKey.
-func parseRowKey(b []byte) (key state.KeyID, field string, index int32, ok bool) {
-	b, ok = bytes.CutPrefix(b, []byte(valueRows))
+// parseRowKey is the reverse of appendRowKey. The index is negative if b is invalid.
+func parseRowKey(b []byte) (key state.KeyID, field string, index int32) {
+	b, ok := bytes.CutPrefix(b, []byte(valueRows))
 	var names [2]string
 	for i := range names {
 		length, n := binary.Uvarint(b)
 		if !ok || n <= 0 || length > uint64(len(b)-n) {
-			return "", "", 0, false
+			return "", "", -1
 		}
 		names[i], b = string(b[n:][:length]), b[n:][length:]
 	}
 	if len(b) != indexBytes {
-		return "", "", 0, false
+		return "", "", -1
 	}
-	return state.KeyID(names[0]), names[1], int32(binary.BigEndian.Uint32(b)), true
+	return state.KeyID(names[0]), names[1], int32(binary.BigEndian.Uint32(b))
 }
 
 // idBytes is the length of an encoded [state.ValuesID].
@@ -121,8 +121,8 @@ type tally struct {
 
 // add counts the next row. It returns an error if a row before it is missing.
 func (t *tally) add(key, value []byte) error {
-	id, field, index, ok := parseRowKey(key)
-	if !ok || bytes.Compare(key, t.lastKey) <= 0 {
+	id, field, index := parseRowKey(key)
+	if index < 0 || bytes.Compare(key, t.lastKey) <= 0 {
 		return fmt.Errorf("%w: a row is invalid or out of order", state.ErrWrongValues)
 	}
 	if index == 0 {

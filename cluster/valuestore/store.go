@@ -178,8 +178,8 @@ func (s *Store) startTaskLocked(task func(state.View) error) (wait func(context.
 func (s *Store) runWriter() {
 	defer s.watchProgress()()
 	for {
-		writes, bytes, task, ok := s.takeWork()
-		if !ok {
+		writes, bytes, task := s.takeWork()
+		if len(writes) == 0 && task == nil {
 			return
 		}
 		if err := s.writeLive(writes); err != nil {
@@ -198,15 +198,15 @@ func (s *Store) runWriter() {
 	}
 }
 
-// takeWork removes about one batch of writes from the queue, and the task that follows them, if there is one. If ok is
-// false, the writer must return.
-func (s *Store) takeWork() (writes [][]state.ValueWrite, bytes int, task func(), ok bool) {
+// takeWork removes about one batch of writes from the queue, and the task that follows them, if there is one. If it returns
+// neither, the writer must return.
+func (s *Store) takeWork() (writes [][]state.ValueWrite, bytes int, task func()) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if len(s.queue) == 0 || s.stop.err() != nil {
 		close(s.writerEnded)
 		s.queue, s.writerEnded = nil, nil
-		return nil, 0, nil, false
+		return nil, 0, nil
 	}
 	for len(s.queue) > 0 && task == nil && bytes < maxBatchBytes {
 		item := s.queue[0]
@@ -215,7 +215,7 @@ func (s *Store) takeWork() (writes [][]state.ValueWrite, bytes int, task func(),
 			writes, bytes = append(writes, item.writes), bytes+item.bytes
 		}
 	}
-	return writes, bytes, task, true
+	return writes, bytes, task
 }
 
 // writeLive writes to the live database, and creates it if there is none.

@@ -196,7 +196,9 @@ func (n *testNode) snapshot() *memorySnapshot {
 
 func (n *testNode) storeSnapshot(view state.View, want contents) error {
 	sink, _ := n.Snapshots().Create(1, 0, 0, raft.Configuration{}, 0, nil)
-	sink.(*snapshotSink).SnapshotSink.(*memorySnapshot).want = maps.Clone(want)
+	outer, _ := sink.(*snapshotSink)
+	inner, _ := outer.SnapshotSink.(*memorySnapshot)
+	inner.want = maps.Clone(want)
 	out := compress.Snapshot(sink)
 	return errors.Join(view.WriteSnapshot(out), out.Close(), sink.Close())
 }
