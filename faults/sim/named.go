@@ -124,11 +124,11 @@ func NamedPlans() []Named {
 			{At: 8 * s, For: 12 * s, Operation: UseStoredClass},
 			{For: 100 * time.Millisecond, Operation: Upgrade, Targets: []string{"n1"}},
 			{For: 100 * time.Millisecond, Operation: Upgrade, Targets: []string{"n2"}},
-			{For: 100 * time.Millisecond, Operation: Upgrade, Targets: []string{"n3"}}, // the level rises 12 to 16 s later
-			{At: 16 * s, For: 4 * s, Operation: Split, Targets: []string{"n3"}},
-			{At: 16 * s, For: 7 * s, Operation: EraseOften}, // the first round erases the log that n3 needs
-			{At: 21 * s, For: 1500 * time.Millisecond, Operation: SlowDisk, Targets: []string{"n1"}, Amount: 100 * time.Millisecond},
-			{At: 22200 * time.Millisecond, For: 100 * time.Millisecond, Operation: Crash, Targets: []string{"n1"}, Keep: true},
+			{For: 100 * time.Millisecond, Operation: Upgrade, Targets: []string{"n3"}}, // the level rises 11 to 17 s later
+			{At: 17 * s, For: 6 * s, Operation: EraseOften},                            // the first round erases the log that n3 needs
+			{At: 17020 * time.Millisecond, For: 4 * s, Operation: Split, Targets: []string{"n3"}},
+			{At: 21500 * time.Millisecond, For: 1500 * time.Millisecond, Operation: SlowDisk, Targets: []string{"n1"}, Amount: 100 * time.Millisecond},
+			{At: 22700 * time.Millisecond, For: 100 * time.Millisecond, Operation: Crash, Targets: []string{"n1"}, Keep: true},
 		}},
 		{"steps-of-calls-and-timers", []Step{
 			{For: 20 * s, Operation: TakeMethodSteps},

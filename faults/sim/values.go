@@ -39,10 +39,11 @@ func (d randomizer) addErasure(p *Plan) {
 
 // eraseOften keeps erase-within short for the given time. The setting needs level 9, and the operation Settings resets it.
 func (w *world) eraseOften(host string, length time.Duration) {
-	for end := time.Now().Add(length); time.Now().Before(end) && sleep(w.ctx, time.Second) == nil; {
+	for end := time.Now().Add(length); time.Now().Before(end) && w.ctx.Err() == nil; {
 		if v := w.observer.latest().view; v.Has(feature.ValuesOnDisk) && v.Settings().EraseWithin == 0 {
 			w.setEraseWithin(host, shortEraseWithin)
 		}
+		_ = sleep(w.ctx, time.Second)
 	}
 	w.endErasure()
 }
