@@ -64,7 +64,7 @@ func TestRecoverFromLastNode(t *testing.T) {
 		if err := s.CheckRecovery(t.Context()); err != nil {
 			t.Fatal(err)
 		}
-		if err := errors.Join(s.Recover("the recovered"), s.Close()); err != nil {
+		if err := errors.Join(s.Recover(t.Context(), "the recovered"), s.Close()); err != nil {
 			t.Fatal(err)
 		}
 		b.start(last)
@@ -156,7 +156,7 @@ func (b *testCluster) recoverAs(id string, names ...string) {
 		left = append(left, b.openStoppedNode(name))
 	}
 	left = recovery.SortByLog(left)
-	err := errors.Join(left[0].CheckRecovery(b.t.Context(), left[1:]...), left[0].Recover(id, left[1:]...))
+	err := errors.Join(left[0].CheckRecovery(b.t.Context(), left[1:]...), left[0].Recover(b.t.Context(), id, left[1:]...))
 	for _, s := range left {
 		err = errors.Join(err, s.Close())
 	}

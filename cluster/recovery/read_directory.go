@@ -37,6 +37,8 @@ type StoppedNode struct {
 	Servers []raft.Server
 	// Dial connects to the peer port of another node, to find out whether that node is running. Open sets it to TCP.
 	Dial func(ctx context.Context, addr string) (net.Conn, error)
+	// Progress is called while a recovery copies stored values to another node's directory. Open sets a function that does nothing.
+	Progress func(node string, bytes, total int64)
 
 	store  *logstore.Store
 	values *valuestore.Store
@@ -53,7 +55,7 @@ func Open(dir string) (s *StoppedNode, err error) {
 	if err != nil {
 		return nil, err
 	}
-	s = &StoppedNode{Dir: dir, Name: name, Dial: peer.TCP{}.Dial}
+	s = &StoppedNode{Dir: dir, Name: name, Dial: peer.TCP{}.Dial, Progress: func(string, int64, int64) {}}
 	if s.store, err = logstore.Open(logstore.Config{
 		Dir: dir, Node: name, Snapshots: group.DefaultRaftConfig().SnapshotRetain, Disk: logstore.DefaultDisk(), Fatal: func(error) {}, Log: hclog.NewNullLogger(),
 		OpenValues: s.openValues,

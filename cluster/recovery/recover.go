@@ -87,7 +87,7 @@ func (s *StoppedNode) openHistory() (*history.Store, error) {
 // Recover creates a new cluster from this node and the others, with the state of this node. The cluster gets a new id.
 // Lost nodes of the old cluster may have confirmed data that is missing here, so they can join only with an empty data
 // directory.
-func (s *StoppedNode) Recover(clusterID string, others ...*StoppedNode) error {
+func (s *StoppedNode) Recover(ctx context.Context, clusterID string, others ...*StoppedNode) error {
 	servers := make([]raft.Server, 0, len(others)+1)
 	for _, x := range append([]*StoppedNode{s}, others...) {
 		i := slices.IndexFunc(s.Servers, func(server raft.Server) bool { return string(server.ID) == x.Name })
@@ -107,6 +107,7 @@ func (s *StoppedNode) Recover(clusterID string, others ...*StoppedNode) error {
 	rc.LocalID, rc.Logger = raft.ServerID(s.Name), hclog.NewNullLogger()
 	_, trans := raft.NewInmemTransport(servers[0].Address) // RecoverCluster uses only the address of this transport
 	all := &recoveryFSM{machine: fsm.NewMachine(), values: s.values, history: past, clusterID: clusterID, nodeCount: len(servers)}
+	all.saveValues = func(id state.ValuesID) error { return s.saveValues(ctx, id, others) }
 	err = raft.RecoverCluster(rc, all, s.store.Logs, s.store.Stable, s.values.Snapshots(), trans, raft.Configuration{Servers: servers})
 	if err = errors.Join(err, past.Close()); err != nil {
 		return fmt.Errorf("recover the cluster from %q: %w", s.Dir, err)
@@ -115,8 +116,25 @@ func (s *StoppedNode) Recover(clusterID string, others ...*StoppedNode) error {
 		return err
 	}
 	for _, o := range others {
-		if err := errors.Join(o.copyState(s, trans), o.saveClusterID(clusterID)); err != nil {
-			return fmt.Errorf("the cluster was recovered from %q, but its state could not be written to %q: remove that directory, and let its node join: %w", s.Dir, o.Dir, err)
+		if err = o.copyState(s, trans); err == nil {
+			err = o.saveClusterID(clusterID)
+		}
+		if err != nil {
+			return fmt.Errorf("the cluster was recovered from %q, but its state could not be written to %q: recover again from the first directory alone, and start the other nodes with empty ones: %w", s.Dir, o.Dir, err)
+		}
+	}
+	return nil
+}
+
+// saveValues creates a checkpoint with the recovered values in all directories. It stays until the directory is closed.
+func (s *StoppedNode) saveValues(ctx context.Context, id state.ValuesID, others []*StoppedNode) error {
+	wait, _ := s.values.Checkpoint(id)
+	if err := wait(ctx); err != nil {
+		return err
+	}
+	for _, o := range others {
+		if err := s.values.CopyTo(ctx, o.values, id, func(bytes int64) { s.Progress(o.Name, bytes, id.Bytes) }); err != nil {
+			return fmt.Errorf("nothing was changed, because the stored state could not be copied to %q: %w", o.Dir, err)
 		}
 	}
 	return nil
@@ -144,13 +162,6 @@ func (s *StoppedNode) copyState(from *StoppedNode, trans raft.Transport) error {
 		return fmt.Errorf("read the recovered state: %w", err)
 	}
 	defer func() { _ = all.Close() }()
-	id, whole, err := valuestore.PeekValuesID(all)
-	if err == nil {
-		err = from.values.CopyTo(context.Background(), s.values, id)
-	}
-	if err != nil {
-		return fmt.Errorf("copy the stored state: %w", err)
-	}
 	first, err := s.store.Logs.FirstIndex()
 	last, err2 := s.store.Logs.LastIndex()
 	if err = errors.Join(err, err2); err == nil && last > 0 {
@@ -171,7 +182,7 @@ func (s *StoppedNode) copyState(from *StoppedNode, trans raft.Transport) error {
 	if err != nil {
 		return fmt.Errorf("write the recovered state: %w", err)
 	}
-	if _, err := io.Copy(sink, whole); err != nil {
+	if _, err := io.Copy(sink, all); err != nil {
 		return errors.Join(fmt.Errorf("write the recovered state: %w", err), sink.Cancel())
 	}
 	return sink.Close()
@@ -185,7 +196,9 @@ type recoveryFSM struct {
 	history   *history.Store
 	clusterID string
 	nodeCount int
-	err       error // all errors so far; raft.RecoverCluster ignores errors of entries
+	// saveValues stores the recovered values in the directories of all nodes.
+	saveValues func(state.ValuesID) error
+	err        error // all errors so far; raft.RecoverCluster ignores errors of entries
 }
 
 // Restore implements raft.FSM.
@@ -236,8 +249,7 @@ func (r *recoveryFSM) Snapshot() (raft.FSMSnapshot, error) {
 		ClusterID: r.clusterID, Former: former, Era: newEraNumber(old.Era()), Level: feature.Restore.Level(), Action: "recover",
 		Why: cause.Because(cause.ClusterRecovered, strconv.Itoa(r.nodeCount)),
 	}))
-	wait, _ := r.values.Checkpoint(r.machine.View().ValuesID()) // the checkpoint stays until the directory is closed
-	return r, errors.Join(wait(context.Background()), r.history.Flush())
+	return r, errors.Join(r.saveValues(r.machine.View().ValuesID()), r.history.Flush())
 }
 
 // Persist implements raft.FSMSnapshot.

@@ -2,16 +2,19 @@ package recovery
 
 import (
 	"errors"
+	"fmt"
 	"io"
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/cluster/clustertest"
 	"github.com/limpet-dev/limpet/cluster/history"
+	"github.com/limpet-dev/limpet/cluster/logstore"
 	"github.com/limpet-dev/limpet/cluster/member"
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/state"
@@ -68,7 +71,7 @@ func TestRecoveryGivesAllNodesTheSnapshotAndTheLaterEntries(t *testing.T) {
 		c.setTerm(8)
 		c.abstain()
 		nodes := []*StoppedNode{a.stop(), b.stop(), c.stop()}
-		must(t, nodes[0].Recover("recovered", nodes[1:]...))
+		must(t, nodes[0].Recover(t.Context(), "recovered", nodes[1:]...))
 
 		want := newestSnapshot(t, nodes[0])
 		if want.Counts().Workers != 2 || want.ClusterID() != "recovered" || want.Era() == 1 || want.Level() != 5 {
@@ -102,11 +105,11 @@ func TestRecoveryGivesAllNodesTheSnapshotAndTheLaterEntries(t *testing.T) {
 func TestSecondRecoveryRemembersBothFormerIDs(t *testing.T) {
 	testkit.Within(t, time.Second, func(t *testing.T) {
 		s := newDirectory(t, "a").stop()
-		must(t, s.Recover("second cluster"))
+		must(t, s.Recover(t.Context(), "second cluster"))
 		era := newestSnapshot(t, s).Era()
 		time.Sleep(time.Millisecond) // snapshots of the same entry are named after their time
 		reopen(t, s)
-		must(t, s.Recover("third cluster"))
+		must(t, s.Recover(t.Context(), "third cluster"))
 		if got := newestSnapshot(t, s); got.ClusterID() != "third cluster" || !slices.Equal(got.FormerIDs(), []string{firstID, "second cluster"}) || got.Era() == era {
 			t.Errorf("got cluster %q after %q, and era %d after %d; want the third cluster after the two others, and a new era", got.ClusterID(), got.FormerIDs(), got.Era(), era)
 		}
@@ -122,7 +125,7 @@ func TestRecoveryMovesOldRunsToTheHistory(t *testing.T) {
 			&limpetv1.Command{Kind: &limpetv1.Command_CancelTasks{CancelTasks: &limpetv1.CancelTasks{TenantId: tenant, Ids: []string{someID}}}})
 		d.appendCommandsAfter(d.machine.View().Settings().RetentionAge)
 		s := d.stop()
-		must(t, s.Recover("recovered"))
+		must(t, s.Recover(t.Context(), "recovered"))
 		past, err := s.openHistory()
 		must(t, err)
 		if runs := newestSnapshot(t, s).Counts().Runs; runs != 0 || !past.Has(someID) {
@@ -132,12 +135,41 @@ func TestRecoveryMovesOldRunsToTheHistory(t *testing.T) {
 	})
 }
 
+func TestRecoveryChangesNothingUntilAllNodesHaveTheValues(t *testing.T) {
+	testkit.Within(t, time.Second, func(t *testing.T) {
+		d := newEmptyDirectory(t, "a")
+		d.appendServers("a", "b", "c")
+		d.appendCommands(bootstrap(firstID, state.NewestLevel), clustertest.ImportKey("1", "text"))
+		must(t, d.store.Stable.Set([]byte(member.ClusterIDKey), []byte(firstID)))
+		d.setTerm(d.term)
+		a, b := d.stop(), newDirectory(t, "b").stop()
+		obstacle := filepath.Join(b.Dir, logstore.ValuesFolder)
+		must(t, os.WriteFile(obstacle, nil, 0o600))
+		if err := a.Recover(t.Context(), "recovered", b); err == nil || !strings.Contains(err.Error(), "nothing was changed") {
+			t.Errorf("got the error %v", err)
+		}
+		must(t, os.Remove(obstacle))
+		for _, s := range []*StoppedNode{a, b} {
+			if reopen(t, s); s.ClusterID != firstID || len(s.Servers) != 3 {
+				t.Errorf("got %+v, want an unchanged node", s)
+			}
+		}
+
+		var progress string
+		a.Progress = func(node string, bytes, total int64) { progress = fmt.Sprintf("%s: %d of %d", node, bytes, total) }
+		must(t, a.Recover(t.Context(), "recovered", b))
+		if reopen(t, b); newestSnapshot(t, b).ValuesID().Bytes != 6 || progress != "b: 6 of 6" { // a start checks the checkpoint
+			t.Errorf("got the values %+v and the progress %q", newestSnapshot(t, b).ValuesID(), progress)
+		}
+	})
+}
+
 func TestRecoveryWithARemovedNodeChangesNothing(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
 		d := newDirectory(t, "a")
 		d.appendServers("a", "c")
 		a, removed := d.stop(), newDirectory(t, "b").stop()
-		if err := a.Recover("recovered", removed); !errors.Is(err, member.ErrRefused) {
+		if err := a.Recover(t.Context(), "recovered", removed); !errors.Is(err, member.ErrRefused) {
 			t.Errorf("got %v, want ErrRefused", err)
 		}
 		if reopen(t, a); a.ClusterID != firstID || !slices.Equal(a.Servers, d.servers) {
@@ -165,7 +197,7 @@ func TestRecoveryDoesNotFallBackToAnOlderState(t *testing.T) {
 				saveUnusable(d)
 				d.deleteLog()
 				s := d.stop()
-				if err := s.Recover("recovered"); err == nil {
+				if err := s.Recover(t.Context(), "recovered"); err == nil {
 					t.Error("the cluster was recovered without its newest entry")
 				}
 				if reopen(t, s); s.ClusterID != firstID {
@@ -200,7 +232,7 @@ func TestRecoveryReplacesADamagedSnapshotWithTheLog(t *testing.T) {
 		d.appendCommands(clustertest.RegisterWorker(1))
 		saveDamagedSnapshot(d)
 		s := d.stop()
-		must(t, s.Recover("recovered"))
+		must(t, s.Recover(t.Context(), "recovered"))
 		if got := newestSnapshot(t, s).Counts().Workers; got != 1 {
 			t.Errorf("got %d workers, want 1", got)
 		}

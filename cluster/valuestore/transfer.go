@@ -42,6 +42,8 @@ const (
 	progressLogInterval = 10 * time.Second
 	// keepReceivedFor is how long a received checkpoint waits for its snapshot. A restore first waits for the slowest node.
 	keepReceivedFor = time.Hour
+	// rememberTooLargeFor is how long a transfer that didn't fit determines the room that the next ones need.
+	rememberTooLargeFor = time.Hour
 	// receivedTableBytes is the size of the files of a received checkpoint.
 	receivedTableBytes = 32 << 20
 )
@@ -89,8 +91,8 @@ func (s *Store) Send(ctx context.Context, conn net.Conn, id state.ValuesID) (err
 	return <-outcome
 }
 
-// CopyTo is like Send, for the store of another data directory.
-func (s *Store) CopyTo(ctx context.Context, other *Store, id state.ValuesID) error {
+// CopyTo is like Send, for the store of another data directory. It calls progress with the bytes that it has copied so far.
+func (s *Store) CopyTo(ctx context.Context, other *Store, id state.ValuesID, progress func(bytes int64)) error {
 	if id.IsZero() {
 		return nil
 	}
@@ -98,7 +100,14 @@ func (s *Store) CopyTo(ctx context.Context, other *Store, id state.ValuesID) err
 	written := make(chan struct{})
 	go func() {
 		defer close(written)
-		out.CloseWithError(writeStream(out, func(visit rowVisitor) error { return s.scanCheckpoint(ctx, id, visit) }))
+		var copied int64
+		out.CloseWithError(writeStream(out, func(visit rowVisitor) error {
+			return s.scanCheckpoint(ctx, id, func(key, value []byte) error {
+				copied += int64(len(value))
+				progress(copied)
+				return visit(key, value)
+			})
+		}))
 	}()
 	err := other.Receive(id, in)
 	_ = in.Close()
@@ -201,7 +210,12 @@ func (s *Store) awaitSnapshot(id state.ValuesID) (exists bool) {
 type receipt struct {
 	received atomic.Int64
 	expected int64
-	written  uint64 // size of the complete files
+}
+
+// lackOfRoom describes a call of Receive that has run out of room.
+type lackOfRoom struct {
+	at          time.Time
+	diskPerByte float64 // size of the files, divided by the size of their values
 }
 
 // Receive creates a checkpoint from a stream with the values id, unless it exists. It returns an error, and keeps nothing, if the stream has
@@ -212,12 +226,10 @@ func (s *Store) Receive(id state.ValuesID, stream io.Reader) error {
 	if s.awaitSnapshot(id) {
 		return nil
 	}
-	if err := s.Prune(); err != nil {
-		return err
-	}
+	s.TryPrune()
 	// Only an attempt shows how well the values compress. But the next one shouldn't fill the disk again to no avail.
-	if last := s.tooLarge.Load(); last != nil && id.Bytes > last.received.Load() {
-		if err := s.checkRoom(last.written + receivedTableBytes); err != nil {
+	if last := s.tooLarge.Load(); last != nil && time.Since(last.at) < rememberTooLargeFor {
+		if err := s.checkRoom(uint64(last.diskPerByte*float64(id.Bytes)) + receivedTableBytes); err != nil {
 			return err
 		}
 	}
@@ -234,8 +246,7 @@ func (s *Store) Receive(id state.ValuesID, stream io.Reader) error {
 			return tables.add(key, value)
 		})
 		if errors.Is(err, clusterapi.ErrNoRoom) {
-			progress.written = tables.written
-			s.tooLarge.Store(progress)
+			s.tooLarge.Store(&lackOfRoom{time.Now(), float64(tables.written) / float64(max(1, progress.received.Load()))})
 		}
 		if err = errors.Join(err, tables.closeTable()); err != nil || len(tables.paths) == 0 {
 			return err

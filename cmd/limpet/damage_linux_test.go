@@ -57,7 +57,7 @@ func TestDamagedFilesAreReported(t *testing.T) {
 	base.run(nil)
 	left, err := recovery.Open(base.dir) // recover the node, because this writes a snapshot, which the test can then damage too
 	if err == nil {
-		err = errors.Join(left.Recover("whole"), left.Close())
+		err = errors.Join(left.Recover(t.Context(), "whole"), left.Close())
 	}
 	if err != nil {
 		t.Fatal(err)

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"strings"
@@ -18,7 +19,8 @@ func newRecover(c *client) *cobra.Command {
 		Use: "recover DIR [OTHER]...", Short: "Recover a cluster after a majority of its nodes is lost permanently",
 		Long: `Recover a cluster after a majority of its nodes is lost permanently.
 
-  1. Stop all remaining nodes. Copy the data directories of other machines to this one.
+  1. Stop all remaining nodes. Copy the data directories of other machines to this one, with their hard links (rsync -aH).
+     Each needs room for a second copy of the stored state.
   2. Run this command with the data directories of all remaining nodes. It uses the state of the node with the newest log for all of them.
      Without --yes, the command shows which data may be lost, and changes nothing.
   3. Copy the directories back, and start the nodes.
@@ -45,7 +47,7 @@ func newRecover(c *client) *cobra.Command {
 			if err := best[0].CheckRecovery(cmd.Context(), best[1:]...); err != nil {
 				return &exitError{code: exitConflict, err: err}
 			}
-			return c.recover(best[0], best[1:], yes)
+			return c.recover(cmd.Context(), best[0], best[1:], yes)
 		},
 	}
 	cmd.Flags().BoolVar(&yes, "yes", false, "recover the cluster; without this flag, the command only shows what may be lost")
@@ -54,7 +56,7 @@ func newRecover(c *client) *cobra.Command {
 
 // recover forms a new cluster from the state of s. The other nodes become members and get a copy of this state. If yes
 // is false, recover changes nothing: it prints which changes may be lost, and returns an error.
-func (c *client) recover(s *recovery.StoppedNode, others []*recovery.StoppedNode, yes bool) error {
+func (c *client) recover(ctx context.Context, s *recovery.StoppedNode, others []*recovery.StoppedNode, yes bool) error {
 	written := "before its latest snapshot"
 	if !s.Written.IsZero() {
 		written = fmt.Sprintf("at %s, %s ago", s.Written.UTC().Format(time.RFC3339), formatSeconds(time.Since(s.Written).Seconds()))
@@ -78,7 +80,12 @@ func (c *client) recover(s *recovery.StoppedNode, others []*recovery.StoppedNode
 		}
 		return &exitError{code: exitConflict, err: fmt.Errorf("nothing was changed: to recover the cluster with only %s, add --yes", all)}
 	}
-	if err := s.Recover(uuid.NewString(), others...); err != nil {
+	c.enableProgress(false)
+	defer c.progress.Clear()
+	s.Progress = func(node string, bytes, total int64) {
+		c.progress.Set("copying the stored state to "+node, bytes, total)
+	}
+	if err := s.Recover(ctx, uuid.NewString(), others...); err != nil {
 		return err
 	}
 	return c.printResult(facts, "Recovered the cluster. Start %s, then start the other nodes with empty data directories.", all)
