@@ -46,7 +46,7 @@ const (
 type Values interface {
 	Compact(ctx context.Context, beforeSlice func(bytes int64) error) (isErased func() bool, err error)
 	Check(ctx context.Context) error
-	Prune() error
+	TryPrune()
 }
 
 // Config connects an [Eraser] to its node.
@@ -130,16 +130,17 @@ func (e *Eraser) deadline() time.Duration {
 
 // Run starts rounds and checks when they are due, until ctx ends.
 func (e *Eraser) Run(ctx context.Context) {
-	var retryAt time.Time
+	var failedAt time.Time
+	var wantedPause time.Duration
+	pause := func() time.Duration { return min(wantedPause, e.deadline()/roundsPerDeadline/4).Round(time.Second) }
 	for range awake.Ticks(ctx, tick) {
-		if time.Now().Before(retryAt) || e.cfg.View().ClusterID() == "" {
+		if time.Since(failedAt) < pause() || e.cfg.View().ClusterID() == "" {
 			continue
 		}
 		began := time.Now()
 		if err := errors.Join(e.eraseIfDue(ctx), e.checkIfDue(ctx)); err != nil && ctx.Err() == nil {
-			pause := min(max(minRetryPause, pausePerWork*time.Since(began)), e.deadline()/roundsPerDeadline/4).Round(time.Second)
-			e.cfg.Log.Warn("failed to maintain the files, retrying", "again_in", pause, "error", err)
-			retryAt = time.Now().Add(pause)
+			failedAt, wantedPause = time.Now(), max(minRetryPause, pausePerWork*time.Since(began))
+			e.cfg.Log.Warn("failed to maintain the files, retrying", "again_in", pause(), "error", err)
 		}
 	}
 }
@@ -238,7 +239,9 @@ func (e *Eraser) runRound(ctx context.Context, r *record, isLate bool) error {
 func (e *Eraser) compactValues(ctx context.Context) (isErased func() bool, err error) {
 	var rewritten int64
 	return e.cfg.Values.Compact(ctx, func(bytes int64) (err error) {
-		needed := 2 * uint64(bytes) // rows can be rewritten at several levels
+		// Rows can be rewritten at several levels, and one table of an upper level can reach far beyond the slice.
+		const maxReach = 768 << 20
+		needed := uint64(max(2*bytes, min(e.cfg.View().ValuesID().Bytes, maxReach)))
 		switch {
 		case e.cfg.CheckRoom(needed) != nil:
 			rewritten = 0
@@ -261,7 +264,8 @@ func (e *Eraser) replaceSnapshots(ctx context.Context) (index uint64, err error)
 			return 0, err
 		}
 	}
-	return index, e.cfg.Values.Prune()
+	e.cfg.Values.TryPrune()
+	return index, nil
 }
 
 // takeSnapshot adds an entry first, because Raft takes no snapshot of a node that has applied nothing since its start.

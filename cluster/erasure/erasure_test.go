@@ -110,13 +110,12 @@ func (n *fakeNode) eraseLog(_ context.Context, snapshot, upTo uint64) error {
 	return nil
 }
 
-func (n *fakeNode) Prune() error {
+func (n *fakeNode) TryPrune() {
 	n.locked(func() {
 		if n.snapshots >= 2 {
 			n.oldFiles = 0
 		}
 	})
-	return nil
 }
 
 func (n *fakeNode) Compact(_ context.Context, beforeSlice func(int64) error) (func() bool, error) {

@@ -46,6 +46,7 @@ type checkpoint struct {
 // fileIndex knows the directories of a store, and why they are needed.
 type fileIndex struct {
 	snapshots raft.SnapshotStore
+	pruning   chan struct{} // full while Prune runs
 
 	mu               sync.Mutex
 	lastSerial       uint64

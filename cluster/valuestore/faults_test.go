@@ -25,6 +25,7 @@ import (
 	"github.com/limpet-dev/limpet/cluster/logstore/syncsink"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/clusterapi"
+	"github.com/limpet-dev/limpet/internal/files"
 )
 
 // operations change the files of a node that has two snapshots and newer writes. other has other values in a snapshot.
@@ -37,7 +38,7 @@ var operations = map[string]func(n, other *testNode) error{
 		restored.DeleteStoredKey(keyID("k0"))
 		want := maps.Clone(other.want)
 		maps.DeleteFunc(want, func(name, _ string) bool { return strings.HasPrefix(name, "k0.") })
-		err := other.CopyTo(n.t.Context(), n.Store, saved)
+		err := other.CopyTo(n.t.Context(), n.Store, saved, func(int64) {})
 		if err == nil {
 			err = n.Derive(saved, restored.ValueWrites(), restored.ValuesID())
 		}
@@ -257,6 +258,9 @@ func TestUnlistedSnapshotKeepsItsCheckpoint(t *testing.T) {
 			restart()
 			must(t, n.Restore(n.state.View))
 			n.checkValues()
+			if open, err := files.RestrictContents(cfg.Dir, logstore.ValuesFolder); len(open) > 0 || err != nil {
+				t.Errorf("other users can read %q (%v)", open, err)
+			}
 		})
 	}
 }
@@ -286,7 +290,7 @@ func TestFailedDeletionIsRepeated(t *testing.T) {
 	if err := n.trySnapshot(); !errors.Is(err, syscall.EIO) || isErased() {
 		t.Errorf("got the error %v, and the old files are gone: %t", err, isErased())
 	}
-	if must(t, n.Prune()); !isErased() || !slices.Equal(n.directories(), []string{"checkpoint", "live"}) {
+	if n.snapshot(); !isErased() || !slices.Equal(n.directories(), []string{"checkpoint", "live"}) {
 		t.Errorf("after another try, there are the directories %q", n.directories())
 	}
 }

@@ -16,6 +16,12 @@ import (
 // Prune deletes the checkpoints that no snapshot, transfer or check needs. It costs nothing if nothing has changed.
 func (s *Store) Prune() error {
 	x := &s.files
+	select {
+	case x.pruning <- struct{}{}:
+		defer func() { <-x.pruning }()
+	case <-s.stop.done:
+		return nil
+	}
 	x.mu.Lock()
 	// Snapshots that are stored after this moment may be missing in the list, so they must not count as deleted.
 	known, mayDelete := slices.Collect(maps.Keys(x.valuesOfSnapshot)), x.mayDelete && !x.hasUnreadableSnapshot
@@ -26,6 +32,9 @@ func (s *Store) Prune() error {
 	}
 	kept, err := x.snapshots.List()
 	if err != nil {
+		x.mu.Lock()
+		defer x.mu.Unlock()
+		x.mayDelete = true
 		return fmt.Errorf("list the snapshots: %w", err)
 	}
 	deleted := slices.DeleteFunc(known, func(id string) bool { return isListed(kept, id) || s.mayHaveDirectory(id) })
@@ -33,6 +42,13 @@ func (s *Store) Prune() error {
 		err = errors.Join(err, s.discard(c))
 	}
 	return err
+}
+
+// TryPrune is [Store.Prune] for callers that can continue without it. It logs the error.
+func (s *Store) TryPrune() {
+	if err := s.Prune(); err != nil {
+		s.cfg.Log.Warn("failed to delete old files of the stored state", "error", err)
+	}
 }
 
 func isListed(list []*raft.SnapshotMeta, id string) bool {
@@ -70,7 +86,7 @@ func (x *fileIndex) takeUnneeded(deletedSnapshots []string) (unneeded []*checkpo
 	return unneeded
 }
 
-// discard deletes a directory that is not in the index. After an error, the next call of Prune tries again.
+// discard deletes a directory that is not in the index. After an error, Prune tries again after the next snapshot.
 func (s *Store) discard(c *checkpoint) error {
 	trash := s.newPath(draftPrefix) // without the new name, a crash could leave a part of a checkpoint
 	err := s.fs.Rename(c.dir, trash)
@@ -94,5 +110,5 @@ func (s *Store) discard(c *checkpoint) error {
 func (x *fileIndex) retryDeletion(c *checkpoint) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	x.garbage, x.mayDelete = append(x.garbage, c), true
+	x.garbage = append(x.garbage, c)
 }

@@ -36,7 +36,7 @@ func PeekValuesID(snapshot io.Reader) (id state.ValuesID, whole io.Reader, err e
 // openFiles fills the index, checks the checkpoint of the newest snapshot, and deletes all files without a use.
 func (s *Store) openFiles(snapshots raft.SnapshotStore) error {
 	x := &s.files
-	x.snapshots, x.mayDelete = snapshots, true
+	x.snapshots, x.pruning, x.mayDelete = snapshots, make(chan struct{}, 1), true
 	x.holds, x.valuesOfSnapshot, x.serials = map[state.ValuesID]int{}, map[string]state.ValuesID{}, map[uint64]bool{}
 	if err := s.findCheckpoints(); err != nil {
 		return fmt.Errorf("open the stored state: %w", err)

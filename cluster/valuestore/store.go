@@ -69,9 +69,9 @@ type Store struct {
 	progress       atomic.Uint64 // rises with each batch and each write to a file
 	hasWrongValues atomic.Bool
 	copyWarning    sync.Once
-	receipt        atomic.Pointer[receipt]  // the latest running call of Receive, or nil
-	tooLarge       atomic.Pointer[receipt]  // the latest call of Receive that has run out of room, or nil
-	live           atomic.Pointer[database] // only the writer changes it; nil until the first write
+	receipt        atomic.Pointer[receipt]    // the latest running call of Receive, or nil
+	tooLarge       atomic.Pointer[lackOfRoom] // the latest one, or nil
+	live           atomic.Pointer[database]   // only the writer changes it; nil until the first write
 
 	mu          sync.Mutex
 	view        func() state.View // the state after the last write in the queue
@@ -100,7 +100,7 @@ func Open(cfg Config, snapshots raft.SnapshotStore) (*Store, error) {
 	case cfg.Dir == "":
 		s.fs = vfs.NewMem()
 	default:
-		s.fs = vfs.Default
+		s.fs = privateFS{vfs.Default}
 	}
 	s.dir = s.fs.PathJoin(cfg.Dir, logstore.ValuesFolder)
 	s.checkRoom = func(more uint64) error { return logstore.CheckRoom(cfg.Dir, more) }
