@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"io"
+	"math"
 	"math/rand/v2"
 	"strconv"
 	"sync/atomic"
@@ -82,9 +83,7 @@ func (g *Group) takeDueSnapshots(ctx context.Context) {
 		if err := g.cfg.Store.Trim(ctx, g.retention()); err != nil && ctx.Err() == nil {
 			g.log.Warn("failed to truncate the log, retrying", "error", err)
 		}
-		if err := g.cfg.Values.Prune(); err != nil && ctx.Err() == nil {
-			g.log.Warn("failed to delete old files of the stored state", "error", err)
-		}
+		g.cfg.Values.TryPrune()
 		select {
 		case <-ctx.Done():
 			return
@@ -119,18 +118,29 @@ func (g *Group) TakeSnapshot(ctx context.Context) (index uint64, err error) {
 // retention returns which entries must stay in the log. Followers keep the same entries as the leader, because any of
 // them can be the leader when a server returns.
 func (g *Group) retention() logstore.Retention {
-	c := &g.cfg.Raft
+	c, slowest := &g.cfg.Raft, uint64(math.MaxUint64)
 	r := logstore.Retention{Snapshot: g.latestSnapshotIndex(), MaxBytes: g.machine.logSize.trailingBytes(c)}
 	if r.Snapshot == 0 {
 		return r
 	}
-	const valuesPerLogByte = 4
-	if v := g.View(); !v.Settings().IsDiskNearlyFull {
-		r.MaxBytes = max(r.MaxBytes, uint64(v.ValuesID().Bytes/valuesPerLogByte))
-	}
 	r.Unneeded = r.Snapshot - min(r.Snapshot, c.TrailingLogs)
 	if c.KeepsLogForMembers && g.cfg.SlowestMember != nil {
-		r.Unneeded = min(r.Unneeded, max(g.cfg.SlowestMember(), 1)-1) // Raft needs the term of a server's last entry
+		slowest = g.cfg.SlowestMember()
+	}
+	var valueBytes int64
+	if v := g.View(); !v.Settings().IsDiskNearlyFull {
+		valueBytes = v.ValuesID().Bytes
+	}
+	return keepForMember(r, slowest, valueBytes)
+}
+
+// keepForMember extends r for a member that has the entries up to index. Without them, it would need valueBytes of stored values.
+// The limit rises only for a member that is behind the snapshot, because a start reads the whole log.
+func keepForMember(r logstore.Retention, index uint64, valueBytes int64) logstore.Retention {
+	const valuesPerLogByte = 4
+	r.Unneeded = min(r.Unneeded, max(index, 1)-1) // Raft needs the term of a server's last entry
+	if index < r.Snapshot {
+		r.MaxBytes = max(r.MaxBytes, uint64(valueBytes/valuesPerLogByte))
 	}
 	return r
 }
