@@ -102,9 +102,9 @@ func (s Store) Newest() (known, complete uint64, err error) {
 	dir := filepath.Join(s.Dir, snapshotDir)
 	list, err := os.ReadDir(dir)
 	for _, d := range list {
-		var term, index uint64
-		if _, err := fmt.Sscanf(d.Name(), "%d-%d-", &term, &index); err != nil {
-			continue // Raft didn't create this directory
+		index, ok := indexOf(d.Name())
+		if !ok {
+			continue
 		}
 		_, stateErr := os.Lstat(filepath.Join(dir, d.Name(), stateFile))
 		_, metaErr := os.Lstat(filepath.Join(dir, d.Name(), metaFile))
@@ -115,16 +115,27 @@ func (s Store) Newest() (known, complete uint64, err error) {
 	return known, complete, err
 }
 
+// indexOf returns the index of the snapshot in a directory. ok is false if Raft didn't create the directory, or hasn't finished it.
+func indexOf(name string) (index uint64, ok bool) {
+	var term uint64
+	_, err := fmt.Sscanf(name, "%d-%d-", &term, &index)
+	return index, err == nil && !strings.HasSuffix(name, unfinishedSuffix)
+}
+
 // The name of Raft's directory for snapshots, and the suffix of unfinished ones.
 const snapshotDir, unfinishedSuffix = "snapshots", ".tmp"
 
-// removeUnfinished deletes snapshots that were not finished because the process was killed. Raft ignores them, so they
-// would use disk space forever.
+// removeUnfinished deletes snapshots that were not finished, or not completely deleted, because the process was killed. Raft
+// ignores them, so they would use disk space forever.
 func removeUnfinished(dir string) error {
+	_, complete, _ := Store{Dir: dir}.Newest() // ReadDir below has the same error
 	dir = filepath.Join(dir, snapshotDir)
 	list, err := os.ReadDir(dir)
 	for _, d := range list {
-		if strings.HasSuffix(d.Name(), unfinishedSuffix) {
+		index, isSnapshot := indexOf(d.Name())
+		_, metaErr := os.Lstat(filepath.Join(dir, d.Name(), metaFile))
+		isHalfDeleted := isSnapshot && index < complete && errors.Is(metaErr, fs.ErrNotExist)
+		if isHalfDeleted || strings.HasSuffix(d.Name(), unfinishedSuffix) {
 			err = errors.Join(err, os.RemoveAll(filepath.Join(dir, d.Name())))
 		}
 	}

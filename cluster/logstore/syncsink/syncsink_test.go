@@ -138,6 +138,20 @@ func TestUnfinishedSnapshotsAreRemoved(t *testing.T) {
 	}
 }
 
+// A crash can interrupt the deletion of an old snapshot. Its state may contain deleted keys.
+func TestOnlyOlderSnapshotsWithoutMetadataAreRemoved(t *testing.T) {
+	store, sink, _ := newTestSink(t) // its index is 7
+	for name, wantsToStay := range map[string]bool{"1-6-1": false, "1-8-1": true} {
+		dir := filepath.Join(store.Dir, snapshotDir, name)
+		if err := errors.Join(sink.Close(), os.Mkdir(dir, 0o700), removeUnfinished(store.Dir)); err != nil {
+			t.Fatal(err)
+		}
+		if _, err := os.Stat(dir); (err == nil) != wantsToStay {
+			t.Errorf("%s: got %v", name, err)
+		}
+	}
+}
+
 // With damaged metadata, Raft would use a wrong index or wrong servers. So the damage must be detected when the
 // snapshots are opened.
 func TestMetadataIsComparedWithItsChecksum(t *testing.T) {
