@@ -14,6 +14,8 @@ import (
 	"github.com/minio/minio-go/v7"
 
 	"github.com/limpet-dev/limpet/cluster/backup"
+	"github.com/limpet-dev/limpet/cluster/logstore"
+	"github.com/limpet-dev/limpet/internal/files"
 )
 
 // Bucket is a [backup.Store] in a bucket of an object store. All its objects have a common prefix, the path.
@@ -117,13 +119,19 @@ func (b *Bucket) Fetch(ctx context.Context, name string, progress func(done, tot
 		return nil, fmt.Errorf("%s%s: %w", b, name, b.explainError("download the backup", err))
 	}
 	defer func() { _ = o.Close() }()
+	dir := files.TempDir()
+	if dir != os.TempDir() { // it may be the disk of a running node
+		if err := logstore.CheckRoom(dir, uint64(max(0, object.Size))); err != nil {
+			return nil, fmt.Errorf("download the backup %s%s: %w, or set TMPDIR", b, name, err)
+		}
+	}
 	var done int64
 	count := writerFunc(func(p []byte) (int, error) {
 		done += int64(len(p))
 		progress(done, object.Size)
 		return len(p), nil
 	})
-	if f, err = backup.Receive("", io.TeeReader(o, count)); err != nil {
+	if f, err = backup.Receive(dir, io.TeeReader(o, count)); err != nil {
 		return nil, fmt.Errorf("%s%s: %w", b, name, b.explainError("download the backup", err))
 	}
 	return f, nil
