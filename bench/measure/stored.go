@@ -290,7 +290,7 @@ func (t *storedTrial) metrics(ctx context.Context, name string) (values []float6
 // countElections returns the number of elections since its previous call.
 func (t *storedTrial) countElections(ctx context.Context) float64 {
 	before := t.term
-	t.term = slices.Max(t.metrics(ctx, "limpet_elections_total"))
+	t.term = slices.Max(append(slices.DeleteFunc(t.metrics(ctx, "limpet_elections_total"), math.IsNaN), before))
 	return t.term - before
 }
 

@@ -4,8 +4,9 @@
 #
 # Run these commands once, in this directory:
 #
-#   go run ../../cmd/limpet keygen > cluster.key
-#   go run ../../cmd/limpet tls init node-1=node-1,localhost,127.0.0.1 node-2=node-2,localhost,127.0.0.1 node-3=node-3,localhost,127.0.0.1
+#   make -C ../.. build
+#   ../../bin/limpet keygen > cluster.key
+#   ../../bin/limpet tls init node-1=node-1,localhost,127.0.0.1 node-2=node-2,localhost,127.0.0.1 node-3=node-3,localhost,127.0.0.1
 #   sudo chown -R 65532 cluster.key tls        # the ID of the user in the image
 #   docker compose up --build --detach --wait
 #
