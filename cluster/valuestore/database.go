@@ -240,7 +240,7 @@ func (d *database) flush(ctx context.Context) error {
 // seal records that the database contains the values id, and flushes it. Without a log of its own, pebble leaves
 // unflushed writes out of a checkpoint.
 //
-//nolint:contextcheck // a failure of the database ends the wait; a caller that gives up must not leave half a checkpoint
+//nolint:contextcheck,nolintlint // a failure of the database ends the wait; a caller that gives up must not leave half a checkpoint
 func (d *database) seal(id state.ValuesID) error {
 	if err := d.Set([]byte(idRow), appendID(nil, id), pebble.NoSync); err != nil {
 		return err

@@ -187,8 +187,9 @@ func (s *Store) Check(ctx context.Context) error {
 	if !id.IsZero() {
 		err = s.scanCheckpoint(ctx, id, func(_, _ []byte) error { return nil })
 	}
-	if err == nil {
-		s.hasWrongValues.Store(false)
+	if err != nil {
+		return err
 	}
-	return err
+	s.hasWrongValues.Store(false)
+	return s.forgetDamage()
 }

@@ -205,6 +205,10 @@ func TestDamageIsNeverServed(t *testing.T) {
 					if err == nil {
 						t.Errorf("%s, %s: a read has failed, and the node goes on", path, how)
 					}
+					n.Close()
+					if again, err := tryOpen(t, disk, source.snapshots); err == nil && !again.Stats().HasWrongValues {
+						t.Errorf("%s, %s: after a restart, the node has forgotten the damage", path, how)
+					}
 				}
 				n.Close()
 			}

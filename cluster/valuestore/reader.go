@@ -2,6 +2,7 @@ package valuestore
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -92,6 +93,7 @@ func (r *Reader) Load(k *state.StoredKey) (*state.StoredKey, error) {
 	})
 	if r.rows != nil && r.rows.Error() != nil { // the next seek would forget the error
 		r.db.fail(r.rows.Error())
+		err = cmp.Or(r.store.Err(), err)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("read the stored key %q: %w", k.ID.Name(), r.store.noteWrongValues(err))

@@ -5,6 +5,7 @@ package valuestore
 import (
 	"context"
 	"fmt"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -68,6 +69,7 @@ type Store struct {
 
 	progress       atomic.Uint64 // rises with each batch and each write to a file
 	hasWrongValues atomic.Bool
+	wasDamaged     atomic.Bool // an earlier process has met a damaged file, and no check has passed since
 	copyWarning    sync.Once
 	receipt        atomic.Pointer[receipt]    // the latest running call of Receive, or nil
 	tooLarge       atomic.Pointer[lackOfRoom] // the latest one, or nil
@@ -107,6 +109,7 @@ func Open(cfg Config, snapshots raft.SnapshotStore) (*Store, error) {
 	if err := s.openFiles(snapshots); err != nil {
 		return nil, err
 	}
+	s.recallDamage()
 	return s, nil
 }
 
@@ -277,7 +280,9 @@ func (s *Store) watchProgress() (end func()) {
 // fail stops the store and the node. Only the first call has an effect.
 func (s *Store) fail(err error) {
 	if isDamage(err) {
-		err = logstore.MarkDamaged(fmt.Errorf("read the stored state in %q: %w", s.dir, err))
+		s.markDamaged()
+		finding, _, _ := strings.Cut(err.Error(), "\n") // pebble adds a line that means nothing to operators
+		err = logstore.MarkDamaged(fmt.Errorf("read the stored state in %q: %s", s.dir, finding))
 	} else {
 		err = clusterapi.Mark(fmt.Errorf("could not use the stored state in %q: %w; free space on the disk or repair it, then start this node again", s.dir, err), logstore.ErrDisk)
 	}
@@ -318,13 +323,13 @@ type Stats struct {
 	DiskBytes int64
 	// ReceivedBytes and ExpectedBytes are the progress of [Store.Receive]. Both are 0 if it isn't running.
 	ReceivedBytes, ExpectedBytes int64
-	// HasWrongValues is true if a read or a check has found values that don't match their checksums.
+	// HasWrongValues is true if a read or a check has found values that don't match their checksums, or a damaged file before a restart.
 	HasWrongValues bool
 }
 
 // Stats returns the current figures. It doesn't wait for the disk.
 func (s *Store) Stats() Stats {
-	out := Stats{HasWrongValues: s.hasWrongValues.Load()}
+	out := Stats{HasWrongValues: s.hasWrongValues.Load() || s.wasDamaged.Load()}
 	if db := s.live.Load(); db != nil {
 		out.DiskBytes = db.tableBytes.Load()
 	}

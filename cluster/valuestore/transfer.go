@@ -221,7 +221,7 @@ type lackOfRoom struct {
 // Receive creates a checkpoint from a stream with the values id, unless it exists. It returns an error, and keeps nothing, if the stream has
 // other values, or if the disk would become too full. The checkpoint waits an hour for its snapshot.
 //
-//nolint:contextcheck // the caller ends it through the stream
+//nolint:contextcheck,nolintlint // the caller ends it through the stream
 func (s *Store) Receive(id state.ValuesID, stream io.Reader) error {
 	if s.awaitSnapshot(id) {
 		return nil
