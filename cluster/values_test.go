@@ -255,10 +255,13 @@ func TestTransferSurvivesADisturbance(t *testing.T) {
 				})
 				b.start("node-3")
 				b.await(maxWait, func() error {
-					if health := b.status().Nodes[2].Health; !strings.Contains(health, "receiving stored state") {
-						return fmt.Errorf("node-3 %s", health)
+					nodes := b.status().Nodes // the new node itself may answer, and knows no others yet
+					for _, n := range nodes {
+						if n.Name == "node-3" && strings.Contains(n.Health, "receiving stored state") {
+							return nil
+						}
 					}
-					return nil
+					return fmt.Errorf("got the nodes %+v", nodes)
 				})
 				disturb(b, sender)
 				b.checkTextsOfAll(texts)
