@@ -5,7 +5,6 @@ package valuestore
 import (
 	"context"
 	"fmt"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -281,8 +280,7 @@ func (s *Store) watchProgress() (end func()) {
 func (s *Store) fail(err error) {
 	if isDamage(err) {
 		s.markDamaged()
-		finding, _, _ := strings.Cut(err.Error(), "\n") // pebble adds a line that means nothing to operators
-		err = logstore.MarkDamaged(fmt.Errorf("read the stored state in %q: %s", s.dir, finding))
+		err = logstore.MarkDamaged(fmt.Errorf("read the stored state in %q: %w", s.dir, err))
 	} else {
 		err = clusterapi.Mark(fmt.Errorf("could not use the stored state in %q: %w; free space on the disk or repair it, then start this node again", s.dir, err), logstore.ErrDisk)
 	}
