@@ -460,6 +460,7 @@ func TestFormerLeaderWithOtherEntriesGetsARestoredBackup(t *testing.T) {
 			for range uncommitted {
 				former.group.Raft().Barrier(0)
 			}
+			time.Sleep(10 * time.Millisecond) // the entries reach its log
 			b.kill(former.cfg.Name)
 			b.start(others...)
 			b.awaitReady()

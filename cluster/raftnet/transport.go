@@ -30,6 +30,9 @@ type Config struct {
 	// SendValues is called before a snapshot with the given index is sent. It gives the other node the stored values of the
 	// snapshot, and returns a reader for the whole snapshot. It must return when ctx ends, and may be nil.
 	SendValues func(ctx context.Context, to raft.ServerAddress, index uint64, snapshot io.Reader) (io.Reader, error)
+	// ReplaceSnapshot is called when Raft wants to send a node the snapshot that it has just installed. It must add entries and
+	// take a snapshot. It may be nil.
+	ReplaceSnapshot func(context.Context) error
 	// Gate decides which messages this node exchanges. If it is nil, the node exchanges all messages.
 	Gate Gate
 	// Idle delays the repeated messages of an idle leader. It may be nil.
@@ -54,6 +57,7 @@ type Transport struct {
 
 	node             atomic.Pointer[Node]
 	lastDirectAnswer atomic.Pointer[time.Time] // time of the latest heartbeat that was answered directly
+	installed        sync.Map                  // index of the snapshot that each raft.ServerID has installed last
 	calls            chan raft.RPC
 	closed           chan struct{}
 	once             sync.Once
