@@ -178,7 +178,7 @@ func (n *Node) open(ctx context.Context) (err error) {
 		Stream: n.peerPort, MaxPool: 3, Timeout: 10 * time.Second, Logger: n.log.Named("raft"), MsgpackUseNewTimeFormat: true,
 	}), raftnet.Config{
 		Acks: &n.quorumAcks, Dead: n.storage.Abandoned(), WhyDead: ErrDisk, Handover: n.cfg.Raft.Election, LimitStalls: n.peerPort.LimitStalls,
-		Gate: n.voter, Idle: idle, Target: n.raftTarget, SendValues: n.sendValuesOfSnapshot, ReplaceSnapshot: n.replaceSnapshot,
+		Gate: n.voter, Idle: idle, Target: n.raftTarget, SendValues: n.sendValuesOfSnapshot,
 	})
 	if err = n.openGroup(); err != nil {
 		return err

@@ -444,7 +444,7 @@ func TestDeletedTextLeavesAllFilesInTime_Long(t *testing.T) {
 // A former leader has uncommitted entries at the index of a restored snapshot. Raft could refuse the entries after the snapshot
 // because of them, and the leader would send the snapshot again and again.
 func TestFormerLeaderWithOtherEntriesGetsARestoredBackup(t *testing.T) {
-	for _, uncommitted := range []int{1, 20} {
+	for _, uncommitted := range []int{1, 20, 200} {
 		testkit.Within(t, 2*time.Minute, func(t *testing.T) {
 			sinks := map[string]*fakeSink{}
 			b := startTestCluster(t, 3, func(c *Config) { sinks[c.Name] = &fakeSink{}; c.Sink = sinks[c.Name] })
@@ -471,7 +471,7 @@ func TestFormerLeaderWithOtherEntriesGetsARestoredBackup(t *testing.T) {
 			b.start(former.cfg.Name)
 			b.awaitVoters(3)
 			b.checkTextsOfAll(texts)
-			if _, resets := sinks[former.cfg.Name].counts(); resets > 2 {
+			if _, resets := sinks[former.cfg.Name].counts(); resets != 1 {
 				t.Errorf("with %d uncommitted entries, the former leader has restored %d snapshots", uncommitted, resets)
 			}
 		})

@@ -148,23 +148,6 @@ func (n *Node) addEmptyEntry(ctx context.Context) (index uint64, err error) {
 	return n.group.Raft().AppliedIndex(), err
 }
 
-// replaceSnapshot takes a snapshot beyond all uncommitted entries that a former leader can have.
-func (n *Node) replaceSnapshot(ctx context.Context) error {
-	if n.leader.Load() == nil { // Raft can lead before the node has finished its start
-		return clusterapi.ErrNotLeader
-	}
-	for range logstore.TrailingEntries {
-		if _, err := n.addEmptyEntry(ctx); err != nil {
-			return err
-		}
-	}
-	_, err := n.group.TakeSnapshot(ctx)
-	if err == nil {
-		_, err = n.addEmptyEntry(ctx) // the leader learns how far a node is only from an entry that it confirms
-	}
-	return err
-}
-
 // Storage describes the files in which this node keeps stored state.
 func (n *Node) Storage() *limpetv1.NodeStorage {
 	stats := n.values.Stats()

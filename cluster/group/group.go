@@ -132,6 +132,7 @@ type Group struct {
 func Open(cfg Config) (*Group, error) {
 	g := &Group{cfg: cfg, log: cfg.Log, dutiesLock: make(chan struct{}, 1)}
 	g.machine = NewMachine(&g.cfg)
+	cfg.Transport.OnSnapshotInstalled(g.removeGap)
 	rc := raft.DefaultConfig()
 	rc.LocalID = raft.ServerID(cfg.Name)
 	rc.HeartbeatTimeout, rc.ElectionTimeout = cfg.Raft.timeouts(!cfg.NoCandidacy)

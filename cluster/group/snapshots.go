@@ -13,6 +13,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/limpet-dev/limpet/cluster/logstore"
+	"github.com/limpet-dev/limpet/cluster/raftnet"
 )
 
 // logSize measures the log since the latest snapshot, and decides when the next snapshot is due.
@@ -77,7 +78,7 @@ func (g *Group) takeDueSnapshots(ctx context.Context) {
 	defer tick.Stop()
 	nextEntriesCheck, factor := time.Now(), randomThresholdFactor(rand.Float64()) //nolint:gosec // the factor needs no secure source
 	for {
-		if err := logstore.RemoveGap(g.cfg.Store.Logs, g.latestSnapshotIndex()); err != nil && ctx.Err() == nil {
+		if err := g.removeGap(g.latestSnapshot()); err != nil && ctx.Err() == nil {
 			g.log.Warn("failed to repair the log, retrying", "error", err)
 		}
 		if err := g.cfg.Store.Trim(ctx, g.retention()); err != nil && ctx.Err() == nil {
@@ -110,16 +111,31 @@ func (g *Group) takeDueSnapshots(ctx context.Context) {
 // TakeSnapshot takes a snapshot now, and returns the index of the latest one.
 func (g *Group) TakeSnapshot(ctx context.Context) (index uint64, err error) {
 	if err = g.cfg.Values.Flush(ctx); err == nil {
+		err = g.removeGap(g.latestSnapshot()) // the new snapshot would hide the gap
+	}
+	if err == nil {
 		err = Await(ctx, g.raft.Snapshot())
 	}
-	return g.latestSnapshotIndex(), err
+	return g.latestSnapshot().Index, err
+}
+
+// removeGap removes the entries that don't lead to a snapshot, whose last entry is end. Then the log can continue after end.
+func (g *Group) removeGap(end raftnet.EntryID) error {
+	if end.Index == 0 {
+		return nil
+	}
+	if err := logstore.RemoveGap(g.cfg.Store.Logs, end.Index, end.Term); err != nil {
+		return err
+	}
+	g.cfg.Transport.SetSnapshotEnd(end)
+	return nil
 }
 
 // retention returns which entries must stay in the log. Followers keep the same entries as the leader, because any of
 // them can be the leader when a server returns.
 func (g *Group) retention() logstore.Retention {
 	c, slowest := &g.cfg.Raft, uint64(math.MaxUint64)
-	r := logstore.Retention{Snapshot: g.latestSnapshotIndex(), MaxBytes: g.machine.logSize.trailingBytes(c)}
+	r := logstore.Retention{Snapshot: g.latestSnapshot().Index, MaxBytes: g.machine.logSize.trailingBytes(c)}
 	if r.Snapshot == 0 {
 		return r
 	}
@@ -167,11 +183,10 @@ func (c *countingStream) Write(p []byte) (int, error) {
 	return n, err
 }
 
-// latestSnapshotIndex returns the index of Raft's latest snapshot, or 0 if there is none.
-func (g *Group) latestSnapshotIndex() uint64 {
-	index, err := strconv.ParseUint(g.raft.Stats()["last_snapshot_index"], 10, 64)
-	if err != nil {
-		return 0 // impossible, because Raft formats the index as a decimal number
-	}
-	return index
+// latestSnapshot returns the last entry of Raft's latest snapshot. Its index is 0 if Raft has no snapshot.
+func (g *Group) latestSnapshot() (end raftnet.EntryID) {
+	stats := g.raft.Stats() // has decimal numbers
+	end.Index, _ = strconv.ParseUint(stats["last_snapshot_index"], 10, 64)
+	end.Term, _ = strconv.ParseUint(stats["last_snapshot_term"], 10, 64)
+	return end
 }

@@ -320,12 +320,12 @@ func TestSnapshotAfterThreshold(t *testing.T) {
 			time.Sleep(5 * time.Second)
 		}
 		add(0, threshold-2) // one entry less than the threshold, because the log already contains the first command of the cluster
-		if at := leader.latestSnapshotIndex(); at != 0 {
+		if at := leader.latestSnapshot().Index; at != 0 {
 			t.Errorf("got a snapshot at entry %d, want none yet", at)
 		}
 		add(threshold-2, 2*threshold)
 		first, err := leader.cfg.Store.Logs.FirstIndex()
-		if at := leader.latestSnapshotIndex(); at < threshold || err != nil || first != at+1-trailingLogs {
+		if at := leader.latestSnapshot().Index; at < threshold || err != nil || first != at+1-trailingLogs {
 			t.Errorf("got the latest snapshot at entry %d and the start of the log at %d, %v", at, first, err)
 		}
 		if c := leader.raft.ReloadableConfig(); c.HeartbeatTimeout != leader.cfg.Raft.Heartbeat || c.ElectionTimeout != leader.cfg.Raft.Election {

@@ -321,13 +321,13 @@ func (s *Store) Erase(ctx context.Context, snapshot, upTo uint64) error {
 	return s.disk.rewrite(ctx)
 }
 
-// RemoveGap removes entries that are older than the latest snapshot, if the log has a gap between them and the
-// snapshot. Raft leaves such a gap when another node sends a snapshot.
+// RemoveGap removes the entries up to the index of the latest snapshot, unless the log has the snapshot's last entry, with
+// the given term. Raft leaves entries that don't lead to the snapshot when another node sends it.
 //
 // The old entries may include some that were never committed, because their leader lost an election. If this node
 // became the leader, it would send them to followers as committed ones. They aren't needed, because Raft reports a
 // snapshot only after it is stored and applied.
-func RemoveGap(logs raft.LogStore, snapshot uint64) error {
+func RemoveGap(logs raft.LogStore, snapshot, term uint64) error {
 	first, err := logs.FirstIndex()
 	if err != nil {
 		return fmt.Errorf("read the first index of the log: %w", err)
@@ -336,8 +336,11 @@ func RemoveGap(logs raft.LogStore, snapshot uint64) error {
 		return nil
 	}
 	var l raft.Log
-	if err := logs.GetLog(snapshot, &l); !errors.Is(err, raft.ErrLogNotFound) {
-		return err // err is nil if the log contains the last entry of the snapshot, because then there is no gap
+	switch err := logs.GetLog(snapshot, &l); {
+	case err == nil && l.Term == term:
+		return nil
+	case err != nil && !errors.Is(err, raft.ErrLogNotFound):
+		return err
 	}
 	if err := logs.DeleteRange(first, snapshot); err != nil {
 		return fmt.Errorf("remove entries %d to %d, before a gap: %w", first, snapshot, err)

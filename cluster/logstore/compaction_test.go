@@ -420,17 +420,18 @@ func TestCompactionsKeepRandomChanges(t *testing.T) {
 // to followers as committed ones, so they must be removed.
 func TestRemoveGap(t *testing.T) {
 	for name, c := range map[string]struct {
-		readAll  [][2]uint64 // ranges of indexes in the log
-		snapshot uint64
-		want     [2]uint64 // expected first and last index
+		readAll        [][2]uint64 // ranges of indexes in the log
+		snapshot, term uint64
+		want           [2]uint64 // expected first and last index
 	}{
-		"a snapshot after the log":         {[][2]uint64{{1, 9}}, 20, [2]uint64{0, 0}},
-		"a snapshot between entries":       {[][2]uint64{{1, 9}, {21, 25}}, 20, [2]uint64{21, 25}},
-		"a snapshot of the node's own":     {[][2]uint64{{5, 30}}, 20, [2]uint64{5, 30}},
-		"a snapshot at the end of the log": {[][2]uint64{{5, 20}}, 20, [2]uint64{5, 20}},
-		"no entries before the snapshot":   {[][2]uint64{{21, 25}}, 20, [2]uint64{21, 25}},
-		"no snapshot":                      {[][2]uint64{{1, 9}}, 0, [2]uint64{1, 9}},
-		"no log":                           {nil, 20, [2]uint64{0, 0}},
+		"a snapshot after the log":         {[][2]uint64{{1, 9}}, 20, 1, [2]uint64{0, 0}},
+		"a snapshot between entries":       {[][2]uint64{{1, 9}, {21, 25}}, 20, 1, [2]uint64{21, 25}},
+		"a snapshot of the node's own":     {[][2]uint64{{5, 30}}, 20, 1, [2]uint64{5, 30}},
+		"a snapshot at the end of the log": {[][2]uint64{{5, 20}}, 20, 1, [2]uint64{5, 20}},
+		"no entries before the snapshot":   {[][2]uint64{{21, 25}}, 20, 1, [2]uint64{21, 25}},
+		"another entry at the snapshot":    {[][2]uint64{{5, 30}}, 20, 2, [2]uint64{21, 30}},
+		"no snapshot":                      {[][2]uint64{{1, 9}}, 0, 1, [2]uint64{1, 9}},
+		"no log":                           {nil, 20, 1, [2]uint64{0, 0}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			g, store, _, _ := newTestGuard(t)
@@ -441,7 +442,7 @@ func TestRemoveGap(t *testing.T) {
 					}
 				}
 			}
-			if err := RemoveGap(g, c.snapshot); err != nil {
+			if err := RemoveGap(g, c.snapshot, c.term); err != nil {
 				t.Fatal(err)
 			}
 			first, err1 := store.FirstIndex()

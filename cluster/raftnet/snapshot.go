@@ -20,18 +20,14 @@ const (
 	// snapshotCheckInterval is the time between two checks whether the transfer makes progress.
 	snapshotCheckInterval = time.Second
 
-	errTransferStalled  = clusterapi.SentinelError("the transfer of the snapshot makes no progress")
-	errAddressChanged   = clusterapi.SentinelError("the address of the node changed during the snapshot transfer")
-	errSnapshotReplaced = clusterapi.SentinelError("the node already has this snapshot, and gets a newer one")
+	errTransferStalled = clusterapi.SentinelError("the transfer of the snapshot makes no progress")
+	errAddressChanged  = clusterapi.SentinelError("the address of the node changed during the snapshot transfer")
 )
 
 // InstallSnapshot implements raft.Transport. It ends a transfer that makes no progress. Raft's own deadline for a
 // snapshot of 64 MiB is 43 minutes, and Raft sends the node nothing else in that time. So a node that is disconnected
 // during the transfer would have to wait for that long after its return.
 func (t *Transport) InstallSnapshot(id raft.ServerID, target raft.ServerAddress, args *raft.InstallSnapshotRequest, resp *raft.InstallSnapshotResponse, data io.Reader) error {
-	if t.replaceRepeatedSnapshot(id, args.LastLogIndex) {
-		return errSnapshotReplaced
-	}
 	to := t.cfg.Target(id, target)
 	data, err := t.sendValues(id, target, args, data)
 	if err != nil {
@@ -49,8 +45,6 @@ func (t *Transport) InstallSnapshot(id raft.ServerID, target raft.ServerAddress,
 		case err := <-ended:
 			if *resp = theirs; err != nil {
 				t.waitUntilReachable(id, args.Term, time.Now())
-			} else if resp.Success {
-				t.installed.Store(id, args.LastLogIndex)
 			}
 			return err
 		case <-ticker.C:
@@ -61,20 +55,6 @@ func (t *Transport) InstallSnapshot(id raft.ServerID, target raft.ServerAddress,
 			return err
 		}
 	}
-}
-
-// replaceRepeatedSnapshot takes a newer snapshot if a node has already installed this one, and reports whether it did.
-//
-// A former leader can have uncommitted entries at the index of a restored snapshot. Raft keeps them, refuses the entries after
-// the snapshot because of them, and would get the same snapshot without end. A snapshot beyond those entries ends that.
-func (t *Transport) replaceRepeatedSnapshot(id raft.ServerID, index uint64) bool {
-	if last, _ := t.installed.LoadAndDelete(id); last != index || t.cfg.ReplaceSnapshot == nil {
-		return false
-	}
-	const patience = 5 * time.Second // new entries may need that node's confirmation
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
-	defer cancel()
-	return t.cfg.ReplaceSnapshot(ctx) == nil
 }
 
 // sendValues calls Config.SendValues, and ends it when this node stops leading or the other node moves.

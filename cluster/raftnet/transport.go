@@ -30,9 +30,6 @@ type Config struct {
 	// SendValues is called before a snapshot with the given index is sent. It gives the other node the stored values of the
 	// snapshot, and returns a reader for the whole snapshot. It must return when ctx ends, and may be nil.
 	SendValues func(ctx context.Context, to raft.ServerAddress, index uint64, snapshot io.Reader) (io.Reader, error)
-	// ReplaceSnapshot is called when Raft wants to send a node the snapshot that it has just installed. It must add entries and
-	// take a snapshot. It may be nil.
-	ReplaceSnapshot func(context.Context) error
 	// Gate decides which messages this node exchanges. If it is nil, the node exchanges all messages.
 	Gate Gate
 	// Idle delays the repeated messages of an idle leader. It may be nil.
@@ -55,9 +52,11 @@ type Transport struct {
 	cfg     Config
 	matches *logMatches
 
+	snapshotInstalled func(EntryID) error // may be nil
+	snapshotEnd       atomic.Pointer[EntryID]
+
 	node             atomic.Pointer[Node]
 	lastDirectAnswer atomic.Pointer[time.Time] // time of the latest heartbeat that was answered directly
-	installed        sync.Map                  // index of the snapshot that each raft.ServerID has installed last
 	calls            chan raft.RPC
 	closed           chan struct{}
 	once             sync.Once
@@ -118,6 +117,7 @@ func (t *Transport) forwardToRaft(c raft.RPC) {
 		c.Reader = t.cfg.LimitStalls(c.Reader)
 	}
 	addCandidateName(c.Command)
+	c = t.connectToSnapshot(c)
 	select {
 	case t.calls <- c:
 	case <-t.cfg.Dead:
