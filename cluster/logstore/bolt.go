@@ -82,6 +82,7 @@ func (s *boltStore) openFile() error {
 	err := files.SyncDir(filepath.Dir(s.path))
 	if err == nil {
 		s.db, err = raftboltdb.New(raftboltdb.Options{Path: s.path, BoltOptions: s.options, NoSync: s.options.NoSync})
+		boltfile.ReadAhead(s.path)
 	}
 	return s.recordDiskError(err)
 }
@@ -127,7 +128,10 @@ func (s *boltStore) StoreLogs(logs []*raft.Log) error {
 	for _, l := range logs {
 		s.lowestChanged = min(s.lowestChanged, l.Index)
 	}
-	return s.use(func(db *raftboltdb.BoltStore) error { return db.StoreLogs(logs) })
+	return s.use(func(db *raftboltdb.BoltStore) error {
+		defer boltfile.ReadAhead(s.path) // the file may have grown
+		return db.StoreLogs(logs)
+	})
 }
 
 // DeleteRange deletes the entries from first to last, like raft.LogStore.

@@ -14,7 +14,17 @@ import (
 //
 // The caller must prevent that the databases are written or closed during the call. Both can end a mapping, and the
 // release of an address that the runtime has reused would erase its content.
-func ReleasePages(paths ...string) {
+func ReleasePages(paths ...string) { advise(syscall.MADV_DONTNEED, paths...) }
+
+// ReadAhead makes the system read an open database in large steps. bbolt asks for single pages, so copying a large value that
+// has left the system's cache takes hundreds of reads. Go can't interrupt the copy, so a garbage collection would stop all
+// goroutines for that long.
+//
+// The effect ends when a write makes bbolt map the file again. The caller must prevent writes and Close during the call.
+func ReadAhead(path string) { advise(syscall.MADV_SEQUENTIAL, path) }
+
+// advise calls madvise for the mappings of open databases.
+func advise(advice uintptr, paths ...string) {
 	// raft-boltdb doesn't expose its database, so the addresses come from the system.
 	mappings, err := os.ReadFile("/proc/self/maps")
 	if err != nil {
@@ -22,7 +32,7 @@ func ReleasePages(paths ...string) {
 	}
 	for _, path := range paths {
 		if name, err := canonicalPath(path); err == nil {
-			releaseMappings(string(mappings), name)
+			adviseMappings(advice, string(mappings), name)
 		}
 	}
 }
@@ -36,9 +46,9 @@ func canonicalPath(path string) (string, error) {
 	return filepath.EvalSymlinks(absolute)
 }
 
-// releaseMappings releases the shared, read-only mappings of the file name. Each line of mappings has the form
+// adviseMappings calls madvise for the shared, read-only mappings of the file name. Each line of mappings has the form
 // "7f3a10000000-7f3a20000000 r--s 00000000 fe:00 4711    /data/raft.db".
-func releaseMappings(mappings, name string) {
+func adviseMappings(advice uintptr, mappings, name string) {
 	for line := range strings.Lines(mappings) {
 		fields, isOfFile := strings.CutSuffix(line, " "+name+"\n")
 		if !isOfFile || strings.Contains(fields, "/") { // the name of another file can end with this name
@@ -46,7 +56,7 @@ func releaseMappings(mappings, name string) {
 		}
 		var start, end uintptr
 		if _, err := fmt.Sscanf(fields, "%x-%x r--s", &start, &end); err == nil {
-			_, _, _ = syscall.Syscall(syscall.SYS_MADVISE, start, end-start, syscall.MADV_DONTNEED)
+			_, _, _ = syscall.Syscall(syscall.SYS_MADVISE, start, end-start, advice)
 		}
 	}
 }
