@@ -25,8 +25,9 @@ import (
 const (
 	// maxImportLineBytes leaves room for white space and escapes in the largest key.
 	maxImportLineBytes = 16 * limpetv1.MaxStoredKeyBytes
-	// importBatchBytes is the size of a call, unless a single key is larger.
-	importBatchBytes = 1 << 20
+	// importBatchBytes is the size of a call, unless a single key is larger. Each write to a node's log file writes
+	// the last few entries again, so larger calls make an import slower.
+	importBatchBytes = 256 << 10
 )
 
 func newExportKeys(c *client) *cobra.Command {
