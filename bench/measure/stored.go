@@ -59,7 +59,7 @@ func measureStored(ctx context.Context, args []string) error {
 		"calls":   {t.compareCounters, t.appendToStates},
 		"timers":  {t.fireSingleTimers, t.fireTimersAtOnce},
 		"release": {t.compareWithRelease},
-		"size":    {t.importLargeStates, t.callIdleKeys, t.startLoad, t.awaitSnapshot, t.loseNodes, t.saveAndRestore, t.fillQuota},
+		"size":    {t.importLargeStates, t.callIdleKeys, t.startLoad, t.awaitSnapshot, t.loseNodes, t.saveAndRestore, t.erase, t.fillQuota},
 	}
 	t.table = testbed.NewTable(os.Stdout, "Figure", "Value")
 	for _, part := range *parts {
@@ -98,7 +98,7 @@ func (t *storedTrial) compareCounters(context.Context) error {
 	return nil
 }
 
-// compareWithRelease compares the rates of calls with those of a second cluster that runs a release, in turns.
+// compareWithRelease compares the rates of calls in this cluster and in a second one that runs a release, in turns.
 func (t *storedTrial) compareWithRelease(ctx context.Context) error {
 	program, err := buildRelease(ctx, t.release)
 	if err != nil {

@@ -22,6 +22,9 @@ import (
 // absence is how long a node is away while the others are under load.
 const absence = 2 * time.Minute
 
+// failovers is the number of killed leaders. One is not enough, because the timeouts of elections are random.
+const failovers = 7
+
 func (t *storedTrial) importLargeStates(ctx context.Context) error {
 	t.countElections(ctx)
 	if err := t.importKeys(ctx, "", t.keys, 20, time.Now().Add(24*time.Hour)); err != nil {
@@ -105,11 +108,18 @@ func (t *storedTrial) loseNodes(ctx context.Context) error {
 		want := slices.Max(slices.Delete(t.metrics(ctx, "limpet_fsm_seq"), node, node+1))
 		return testbed.Await(ctx, "the log", func() bool { return t.metrics(ctx, "limpet_fsm_seq")[node] >= want })
 	}
+	for range failovers {
+		err := inOrder(ctx,
+			t.underLoad("killed leader, until a call has completed",
+				func(ctx context.Context) (err error) { node, err = t.killLeader(ctx); return err },
+				func(context.Context) error { return t.caller.Ask(nil, "add") }),
+			t.underLoad("restart of that node", restart, catchUp),
+		)
+		if err != nil {
+			return err
+		}
+	}
 	return inOrder(ctx,
-		t.underLoad("killed leader, until a call has completed",
-			func(ctx context.Context) (err error) { node, err = t.killLeader(ctx); return err },
-			func(context.Context) error { return t.caller.Ask(nil, "add") }),
-		t.underLoad("restart of that node", restart, catchUp),
 		kill,
 		func(ctx context.Context) error { testbed.Sleep(ctx, absence); return nil },
 		t.underLoad(fmt.Sprint("restart after ", absence), restart, catchUp),
@@ -136,23 +146,42 @@ func (t *storedTrial) deleteData(node int) error {
 func (t *storedTrial) saveAndRestore(ctx context.Context) error {
 	backup := filepath.Join(t.Site().Dir, "backup")
 	var count, restoredCount int
-	command := func(args ...string) func(context.Context) error {
-		return func(ctx context.Context) error { _, err := t.Command(ctx, args...); return err }
-	}
 	add := func(sum *int) func(context.Context) error {
 		return func(context.Context) error { return t.caller.Ask(sum, "add") }
 	}
 	err := inOrder(ctx,
-		t.underLoad("hash, in limpet cluster status", command("cluster", "status")),
-		t.underLoad("backup", command("snapshot", "save", backup)),
+		t.underLoad("hash, in limpet cluster status", t.command("cluster", "status")),
+		t.underLoad("backup", t.command("snapshot", "save", backup)),
 		add(&count),
-		t.underLoad("restore, until a call has completed", command("snapshot", "restore", backup, "--yes"), add(&restoredCount)),
-		func(context.Context) error { return errors.Join(t.caller.Ask(nil, "stop_load"), os.Remove(backup)) },
+		t.underLoad("restore, until a call has completed", t.command("snapshot", "restore", backup, "--yes"), add(&restoredCount)),
+		func(context.Context) error { return os.Remove(backup) },
+		t.reportResources,
 	)
 	if err == nil && restoredCount != count {
 		return errors.New("the restore has not returned to the state of the backup")
 	}
 	return err
+}
+
+// erase shortens the deadline for deleted state, so that all nodes rewrite their files at once.
+func (t *storedTrial) erase(ctx context.Context) error {
+	began := float64(time.Now().Unix())
+	await := func(ctx context.Context) error {
+		return testbed.Await(ctx, "the erasure", func() bool {
+			testbed.Sleep(ctx, time.Second)
+			return slices.Min(t.metrics(ctx, "limpet_erased_until_seconds")) >= began
+		})
+	}
+	return inOrder(ctx,
+		t.underLoad("erasure on all nodes at once", t.command("settings", "set", "erase-within=1m"), await),
+		t.command("settings", "set", "erase-within=72h"),
+		func(context.Context) error { return t.caller.Ask(nil, "stop_load") },
+	)
+}
+
+// command returns a step that runs the measured program with args.
+func (t *storedTrial) command(args ...string) func(context.Context) error {
+	return func(ctx context.Context) error { _, err := t.Command(ctx, args...); return err }
 }
 
 func (t *storedTrial) fillQuota(ctx context.Context) error {
