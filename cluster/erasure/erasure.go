@@ -38,6 +38,9 @@ const (
 	minRetryPause, pausePerWork = time.Minute, 10
 	// A snapshot follows each time that a compaction has rewritten this share of the values, and at least minBytesPerSnapshot.
 	snapshotsPerRound, minBytesPerSnapshot = 8, 256 << 20
+	// rescueTime is how long a node with a damaged file waits after its start. A round or a check would stop it again, before an
+	// operator could export the intact keys or restore a backup.
+	rescueTime = time.Hour
 	// recordKey is the key of the record in Raft's stable store.
 	recordKey = "limpet.erasure"
 )
@@ -47,6 +50,7 @@ type Values interface {
 	Compact(ctx context.Context, beforeSlice func(bytes int64) error) (isErased func() bool, err error)
 	Check(ctx context.Context) error
 	TryPrune()
+	WasDamaged() bool
 }
 
 // Config connects an [Eraser] to its node.
@@ -133,8 +137,10 @@ func (e *Eraser) Run(ctx context.Context) {
 	var failedAt time.Time
 	var wantedPause time.Duration
 	pause := func() time.Duration { return min(wantedPause, e.deadline()/roundsPerDeadline/4).Round(time.Second) }
+	started := time.Now()
 	for range awake.Ticks(ctx, tick) {
-		if time.Since(failedAt) < pause() || e.cfg.View().ClusterID() == "" {
+		awaitsRescue := e.cfg.Values.WasDamaged() && time.Since(started) < rescueTime
+		if awaitsRescue || time.Since(failedAt) < pause() || e.cfg.View().ClusterID() == "" {
 			continue
 		}
 		began := time.Now()

@@ -41,6 +41,8 @@ type checkpoint struct {
 	readers int
 	// keepUntil protects a received checkpoint until its snapshot arrives.
 	keepUntil time.Time
+	// isVerified is true from when the checkpoint is built from verified rows until a live database shares its files.
+	isVerified bool
 }
 
 // fileIndex knows the directories of a store, and why they are needed.
@@ -151,7 +153,7 @@ func (s *Store) Checkpoint(id state.ValuesID) (wait func(context.Context) error,
 		if err != nil {
 			return err
 		}
-		return s.publish(draft, id, time.Time{})
+		return s.publish(draft, &checkpoint{id: id})
 	}), release
 }
 
@@ -173,10 +175,11 @@ func (s *Store) newPath(prefix string) string {
 	return s.fs.PathJoin(s.dir, prefix+strings.ToLower(rand.Text()[:10]))
 }
 
-// publish turns a closed database into a checkpoint. After an error, it deletes the database.
-func (s *Store) publish(draft string, id state.ValuesID, keepUntil time.Time) error {
-	x := &s.files
-	c := &checkpoint{id: id, serial: x.newSerial(), keepUntil: keepUntil}
+// publish turns a closed database into the checkpoint c, and sets its serial number and directory. After an error, it
+// deletes the database.
+func (s *Store) publish(draft string, c *checkpoint) error {
+	x, id := &s.files, c.id
+	c.serial = x.newSerial()
 	c.dir = s.fs.PathJoin(s.dir, fmt.Sprintf(checkpointName, id.Changes, id.Bytes, id.Sum, c.serial))
 	err := errors.Join(s.stop.err(), s.syncDir(draft))
 	if err == nil {
@@ -207,12 +210,15 @@ func (s *Store) Restore(view state.View) error {
 			return cmp.Or(s.stop.err(), err)
 		}
 	}
+	isRepair := s.files.takeVerified(view.ValuesID())
 	var handOver sync.Once
 	s.mu.Lock() // a read must get either the old state with the old database, or the new state with the new one
 	s.view = func() state.View { return view }
 	wait := s.startTaskLocked(func(state.View) error {
 		handOver.Do(func() { s.replaceLive(db) })
-		s.hasWrongValues.Store(false)
+		if isRepair {
+			s.forgetDamage()
+		}
 		return nil
 	})
 	s.mu.Unlock()
@@ -298,7 +304,7 @@ func (s *Store) linkCheckpoint(id state.ValuesID, dir string) error {
 	return err
 }
 
-// linkOrCopy gives a file a second name. It copies the file if the file system has no hard links.
+// linkOrCopy creates a hard link. It copies the file if the file system has no hard links.
 func (s *Store) linkOrCopy(from, to string) error {
 	s.progress.Add(1)
 	linkErr := s.fs.Link(from, to)

@@ -72,6 +72,15 @@ func isDamage(err error) bool {
 	return pebble.IsCorruptionError(err) || errors.Is(err, errIncomplete) || errors.Is(err, fs.ErrNotExist)
 }
 
+// explainDamage replaces pebble's error about a damaged block, whose text has a placeholder instead of the file's name.
+// It returns other errors unchanged.
+func explainDamage(err error) error {
+	if info := pebble.ExtractDataCorruptionInfo(err); info != nil {
+		return fmt.Errorf("the file %q is damaged: %w", info.Path, info.Details)
+	}
+	return err
+}
+
 // openDatabase opens the database in dir, which must contain the values id. If id is zero, it creates a database. The
 // caller must call release.
 func (s *Store) openDatabase(dir string, id state.ValuesID, r role) (*database, error) {

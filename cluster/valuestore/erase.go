@@ -71,7 +71,7 @@ type slice struct {
 	bytes int64
 }
 
-// useLive calls work with the live database, after the earlier writes. It does nothing if there is none.
+// useLive calls work with the live database, after the earlier writes. Without a live database, it does nothing.
 func (s *Store) useLive(ctx context.Context, work func(*database) error) error {
 	r, err := s.readLive(ctx)
 	if err != nil || r.db == nil {
@@ -144,7 +144,7 @@ func (d *database) rewriteRow(key []byte) error {
 	return errors.Join(d.Set(key, value, pebble.NoSync), closer.Close())
 }
 
-// reopenLive replaces the live database with an equal one that has a new manifest. The old manifest contains the first and the
+// reopenLive replaces the live database with a copy that has a new manifest. The old manifest contains the first and the
 // last key of each table that has ever existed. Only the writer may call reopenLive.
 func (s *Store) reopenLive(id state.ValuesID) error {
 	old := s.live.Load()
@@ -187,9 +187,8 @@ func (s *Store) Check(ctx context.Context) error {
 	if !id.IsZero() {
 		err = s.scanCheckpoint(ctx, id, func(_, _ []byte) error { return nil })
 	}
-	if err != nil {
-		return err
+	if err == nil {
+		s.forgetDamage()
 	}
-	s.hasWrongValues.Store(false)
-	return s.forgetDamage()
+	return err
 }

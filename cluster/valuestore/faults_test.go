@@ -323,3 +323,19 @@ func TestTransferWithoutRoomIsNotRepeatedUntilThereIsMore(t *testing.T) {
 	must(t, to.install(from, saved))
 	to.checkValues()
 }
+
+func TestSecondTransferNeedsRoomForOnlyTwoCopies(t *testing.T) {
+	from, to := newNode(t), newNode(t)
+	to.fill("own")
+	to.snapshot()
+	from.fill("first")
+	must(t, to.install(from, from.snapshot()))
+	var during []string
+	to.checkRoom = func(uint64) error { during = to.directories(); return nil }
+	from.fill("second")
+	must(t, to.install(from, from.snapshot()))
+	to.checkValues()
+	if want := []string{"checkpoint", "draft", "live"}; !slices.Equal(during, want) {
+		t.Errorf("during the second transfer, there are the directories %q, want %q", during, want)
+	}
+}

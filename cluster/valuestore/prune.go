@@ -51,6 +51,21 @@ func (s *Store) TryPrune() {
 	}
 }
 
+// releaseOlderSnapshots lets Prune delete the checkpoints of all snapshots but the newest. After a transfer, the older
+// snapshot shares no file with the newest, so a second transfer would need room for three copies of the values.
+func (x *fileIndex) releaseOlderSnapshots() {
+	kept, err := x.snapshots.List()
+	if err != nil || len(kept) == 0 { // Prune reports the error
+		return
+	}
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	for _, meta := range kept[1:] {
+		delete(x.valuesOfSnapshot, meta.ID)
+	}
+	x.mayDelete = true
+}
+
 func isListed(list []*raft.SnapshotMeta, id string) bool {
 	return slices.ContainsFunc(list, func(m *raft.SnapshotMeta) bool { return m.ID == id })
 }

@@ -101,7 +101,7 @@ func (r *Reader) Load(k *state.StoredKey) (*state.StoredKey, error) {
 	return loaded, nil
 }
 
-// WriteValues writes all values of [Reader.View] as a stream for [Store.Receive]. It writes nothing if there are none.
+// WriteValues writes all values of [Reader.View] as a stream for [Store.Receive]. Without values, it writes nothing.
 func (r *Reader) WriteValues(w io.Writer) error {
 	id := r.view.ValuesID()
 	switch {

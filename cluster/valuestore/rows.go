@@ -154,11 +154,11 @@ func visitRows(rows *pebble.Iterator, id state.ValuesID, visit rowVisitor) error
 			err = visit(rows.Key(), value)
 		}
 		if err != nil {
-			return err
+			return explainDamage(err)
 		}
 	}
 	if err := rows.Error(); err != nil {
-		return err
+		return explainDamage(err)
 	}
 	return t.finish()
 }

@@ -220,7 +220,7 @@ func (s *Store) takeWork() (writes [][]state.ValueWrite, bytes int, task func())
 	return writes, bytes, task
 }
 
-// writeLive writes to the live database, and creates it if there is none.
+// writeLive writes to the live database, which the first write creates.
 func (s *Store) writeLive(writes [][]state.ValueWrite) error {
 	if len(writes) == 0 {
 		return nil
@@ -280,7 +280,7 @@ func (s *Store) watchProgress() (end func()) {
 func (s *Store) fail(err error) {
 	if isDamage(err) {
 		s.markDamaged()
-		err = logstore.MarkDamaged(fmt.Errorf("read the stored state in %q: %w", s.dir, err))
+		err = logstore.MarkDamaged(fmt.Errorf("read the stored state in %q: %w", s.dir, explainDamage(err)))
 	} else {
 		err = clusterapi.Mark(fmt.Errorf("could not use the stored state in %q: %w; free space on the disk or repair it, then start this node again", s.dir, err), logstore.ErrDisk)
 	}
@@ -327,7 +327,7 @@ type Stats struct {
 
 // Stats returns the current figures. It doesn't wait for the disk.
 func (s *Store) Stats() Stats {
-	out := Stats{HasWrongValues: s.hasWrongValues.Load() || s.wasDamaged.Load()}
+	out := Stats{HasWrongValues: s.needsRepair()}
 	if db := s.live.Load(); db != nil {
 		out.DiskBytes = db.tableBytes.Load()
 	}

@@ -189,6 +189,14 @@ func TestWrongValuesAreReportedAndNotServed(t *testing.T) {
 				if err := n.sendTo(t.Context(), newNode(t), n.state.ValuesID()); !errors.Is(err, state.ErrWrongValues) {
 					t.Errorf("send: got %v", err)
 				}
+
+				healthy := newNode(t)
+				healthy.fill("right")
+				healthy.set("spoiled", "f", "a")
+				must(t, n.install(healthy, healthy.snapshot()))
+				if n.checkValues(); n.Stats().HasWrongValues {
+					t.Error("the node still reports wrong values after it has received the right ones")
+				}
 			})
 		})
 	}

@@ -190,10 +190,10 @@ func (s *Store) Serve(conn net.Conn, from string) {
 	_, _ = io.WriteString(conn, answer+"\n") // without an answer, the sender tries again
 }
 
-// awaitSnapshot reports whether there is a checkpoint with the values id, and keeps it until its snapshot arrives. Other
+// awaitSnapshot reports whether there is a usable checkpoint with the values id, and keeps it until its snapshot arrives. Other
 // checkpoints stop waiting, so that failed attempts don't fill the disk.
 func (s *Store) awaitSnapshot(id state.ValuesID) (exists bool) {
-	x := &s.files
+	x, canReuse := &s.files, s.canReuse(id)
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	for _, c := range x.checkpoints {
@@ -203,7 +203,7 @@ func (s *Store) awaitSnapshot(id state.ValuesID) (exists bool) {
 	if x.mayDelete = true; c != nil {
 		c.keepUntil = time.Now().Add(keepReceivedFor)
 	}
-	return c != nil
+	return c != nil && canReuse
 }
 
 // receipt is the progress of one call of Receive, in bytes.
@@ -226,6 +226,7 @@ func (s *Store) Receive(id state.ValuesID, stream io.Reader) error {
 	if s.awaitSnapshot(id) {
 		return nil
 	}
+	s.files.releaseOlderSnapshots()
 	s.TryPrune()
 	// Only an attempt shows how well the values compress. But the next one shouldn't fill the disk again to no avail.
 	if last := s.tooLarge.Load(); last != nil && time.Since(last.at) < rememberTooLargeFor {
@@ -259,7 +260,7 @@ func (s *Store) Receive(id state.ValuesID, stream io.Reader) error {
 // The checkpoint waits an hour for its snapshot.
 func (s *Store) Derive(base state.ValuesID, writes []state.ValueWrite, id state.ValuesID) error {
 	release, exists := s.Hold(id)
-	if release(); exists {
+	if release(); exists && s.canReuse(id) {
 		return nil
 	}
 	if err := s.checkRoom(uint64(max(0, id.Bytes-base.Bytes))); err != nil {
@@ -274,6 +275,7 @@ func (s *Store) build(base, id state.ValuesID, fill func(*database) error) error
 	if err != nil {
 		return err
 	}
+	isVerified := s.files.isVerified(base)
 	err = db.run(func() error {
 		defer db.release()
 		if err := fill(db); err != nil {
@@ -284,7 +286,7 @@ func (s *Store) build(base, id state.ValuesID, fill func(*database) error) error
 	if err != nil {
 		return errors.Join(err, s.fs.RemoveAll(db.dir))
 	}
-	return s.publish(db.dir, id, time.Now().Add(keepReceivedFor))
+	return s.publish(db.dir, &checkpoint{id: id, keepUntil: time.Now().Add(keepReceivedFor), isVerified: isVerified})
 }
 
 // tableBuilder writes sorted rows straight into table files, which then need no compaction.
