@@ -273,6 +273,27 @@ func TestTransferSurvivesADisturbance(t *testing.T) {
 	}
 }
 
+// The log never has the last entry of a restored snapshot.
+func TestTransferOfARestoredSnapshotEndsWithTheNextSnapshot(t *testing.T) {
+	testkit.Within(t, time.Minute, func(t *testing.T) {
+		b := startTestCluster(t, 1, nil)
+		b.storeTexts(1, 1, 100)
+		if err := b.restore(b.createBackup(b.leader()), clusterapi.Restore{Replace: true}); err != nil {
+			t.Fatal(err)
+		}
+		time.Sleep(time.Second)
+		n := b.leader()
+		restored := firstLogIndex(t, n) - 1
+		if !n.canContinueAfter(restored) {
+			t.Error("the transfer of the latest snapshot would end")
+		}
+		b.storeTexts(2, 1, 100)
+		if b.takeSnapshots(); n.canContinueAfter(restored) || !n.canContinueAfter(restored+1) {
+			t.Error("after a newer snapshot, only the transfer of the restored snapshot must end")
+		}
+	})
+}
+
 func TestNodeWithoutAFileOfItsValuesGetsThemFromTheOthers(t *testing.T) {
 	for _, pattern := range []string{"", "checkpoint-*/*.sst", "checkpoint-*/marker.manifest*", "checkpoint-*/MANIFEST-*"} {
 		t.Run(pattern, func(t *testing.T) {
@@ -300,6 +321,44 @@ func TestNodeWithoutAFileOfItsValuesGetsThemFromTheOthers(t *testing.T) {
 	}
 }
 
+// damageText changes one bit of a text in the values of a stopped node.
+func (b *testCluster) damageText(node, text string) {
+	b.t.Helper()
+	for path, content := range filesWithText(b.t, filepath.Join(b.dirs[node], logstore.ValuesFolder), text) {
+		content[bytes.Index(content, []byte(text[:10]))] ^= 1
+		if err := os.WriteFile(path, content, 0o600); err != nil {
+			b.t.Fatal(err)
+		}
+	}
+}
+
+// The backup has the same values as the damaged checkpoint.
+func TestRestoreRepairsTheOnlyNode(t *testing.T) {
+	testkit.Within(t, time.Minute, func(t *testing.T) {
+		b := startTestCluster(t, 1, func(c *Config) { c.Fatal = func(error) {} })
+		texts := b.storeTexts(1, 3, 10_000)
+		b.takeSnapshots()
+		backup := b.createBackup(b.leader())
+		b.kill("node-1")
+		b.damageText("node-1", texts["1"])
+		b.start("node-1")
+		if _, err := b.readTexts(b.leader()); !errors.Is(err, ErrDamaged) {
+			t.Fatalf("got %v, want ErrDamaged", err)
+		}
+		b.restartNodes()
+		b.awaitReady()
+		if err := b.restore(backup, clusterapi.Restore{Replace: true}); err != nil {
+			t.Fatal(err)
+		}
+		for _, after := range []string{"restore", "restart"} {
+			if b.checkTextsOfAll(texts); b.leader().Storage().GetHasWrongValues() {
+				t.Errorf("after the %s, the node still reports damage", after)
+			}
+			b.restartNodes()
+		}
+	})
+}
+
 func TestDamagedBlockStopsOnlyItsNode(t *testing.T) {
 	testkit.Within(t, time.Minute, func(t *testing.T) {
 		stopped := make(chan error, 1)
@@ -311,12 +370,7 @@ func TestDamagedBlockStopsOnlyItsNode(t *testing.T) {
 		texts := b.storeTexts(1, 3, 10_000)
 		b.takeSnapshots()
 		b.kill("node-3")
-		for path, content := range filesWithText(t, filepath.Join(b.dirs["node-3"], logstore.ValuesFolder), texts["1"]) {
-			content[bytes.Index(content, []byte(texts["1"][:10]))] ^= 1
-			if err := os.WriteFile(path, content, 0o600); err != nil {
-				t.Fatal(err)
-			}
-		}
+		b.damageText("node-3", texts["1"])
 		b.start("node-3")
 		if _, err := b.readTexts(b.nodes["node-3"]); err == nil || len(stopped) == 0 || !errors.Is(<-stopped, ErrDamaged) {
 			t.Errorf("got %v, want an error and a node that stops with ErrDamaged", err)
@@ -353,8 +407,8 @@ func TestLeaderWithStalledValuesStepsDown(t *testing.T) {
 }
 
 // filesWithText returns the files below dir that contain a piece of a random text.
-func filesWithText(t *testing.T, dir, text string) map[string][]byte {
-	t.Helper()
+func filesWithText(tb testing.TB, dir, text string) map[string][]byte {
+	tb.Helper()
 	found := map[string][]byte{}
 	if err := filepath.WalkDir(dir, func(path string, d fs.DirEntry, err error) error {
 		if err != nil || d.IsDir() {
@@ -366,7 +420,7 @@ func filesWithText(t *testing.T, dir, text string) map[string][]byte {
 		}
 		return err
 	}); err != nil {
-		t.Fatal(err)
+		tb.Fatal(err)
 	}
 	return found
 }

@@ -64,7 +64,7 @@ func (n *Node) ReadValues(ctx context.Context) (clusterapi.ValueReader, error) {
 // errLogIsGone ends a transfer after which the other node would need a newer snapshot anyway.
 const errLogIsGone = clusterapi.SentinelError("the log after the snapshot was deleted during the transfer; if this repeats, reduce the load or lengthen the setting erase-within")
 
-// sendValuesOfSnapshot gives a node the values that a snapshot with the given index needs. It returns the whole snapshot.
+// sendValuesOfSnapshot sends a node the values that a snapshot with the given index needs. It returns the whole snapshot.
 func (n *Node) sendValuesOfSnapshot(ctx context.Context, to raft.ServerAddress, index uint64, snapshot io.Reader) (io.Reader, error) {
 	id, whole, err := valuestore.PeekValuesID(snapshot)
 	if err != nil || id.IsZero() {
@@ -76,7 +76,7 @@ func (n *Node) sendValuesOfSnapshot(ctx context.Context, to raft.ServerAddress, 
 	defer cancel(nil)
 	watcher.Go(func() {
 		for range awake.Ticks(ctx, time.Second) {
-			if first, err := n.storage.Logs.FirstIndex(); err == nil && first > index+1 {
+			if !n.canContinueAfter(index) {
 				cancel(errLogIsGone)
 			}
 		}
@@ -84,7 +84,17 @@ func (n *Node) sendValuesOfSnapshot(ctx context.Context, to raft.ServerAddress, 
 	return whole, n.sendValues(ctx, to, id)
 }
 
-// sendValues gives a node a checkpoint with the values id. to must come from [peer.Target].
+// canContinueAfter reports whether Raft can send the entries that follow a snapshot with the given index. It needs the term of
+// that index, from the log or from the latest snapshot. After an error, the result is true.
+func (n *Node) canContinueAfter(index uint64) bool {
+	if first, err := n.storage.Logs.FirstIndex(); err != nil || first <= index {
+		return true
+	}
+	kept, err := n.storage.Snapshots.List()
+	return err != nil || len(kept) == 0 || kept[0].Index <= index
+}
+
+// sendValues sends the values id to a node, unless it has them. to must come from [peer.Target].
 func (n *Node) sendValues(ctx context.Context, to raft.ServerAddress, id state.ValuesID) error {
 	release, _ := n.values.Hold(id)
 	defer release()
@@ -98,7 +108,7 @@ func (n *Node) sendValues(ctx context.Context, to raft.ServerAddress, id state.V
 	return nil
 }
 
-// sendValuesToVoters gives all other voters a checkpoint with the values id. It waits for all that answer, and returns an
+// sendValuesToVoters sends the values id to all other voters. It waits for all that answer, and returns an
 // error unless a majority has the values then.
 func (n *Node) sendValuesToVoters(ctx context.Context, id state.ValuesID) error {
 	if id.IsZero() {

@@ -144,8 +144,8 @@ func (g *Group) retention() logstore.Retention {
 		slowest = g.cfg.SlowestMember()
 	}
 	var valueBytes int64
-	if v := g.View(); !v.Settings().IsDiskNearlyFull {
-		valueBytes = v.ValuesID().Bytes
+	if !g.cfg.Store.IsDiskNearlyFull() { // other disks don't count: a transfer fills the disk of the node that needs this log
+		valueBytes = g.View().ValuesID().Bytes
 	}
 	return keepForMember(r, slowest, valueBytes)
 }

@@ -10,6 +10,12 @@ import (
 // and compactions need the rest, also to delete data.
 func Reserve(size uint64) uint64 { return min(size/10, 2<<30) }
 
+// IsDiskNearlyFull reports whether the disk of the log has less free space than its [Reserve].
+func (s *Store) IsDiskNearlyFull() bool {
+	free, size := DiskSpace(s.dir)
+	return free < Reserve(size)
+}
+
 // CheckRoom returns [clusterapi.ErrNoRoom] if more bytes in dir would leave less than half of the [Reserve].
 func CheckRoom(dir string, more uint64) error {
 	free, size := DiskSpace(dir)
