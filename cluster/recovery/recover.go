@@ -120,7 +120,7 @@ func (s *StoppedNode) Recover(ctx context.Context, clusterID string, others ...*
 			err = o.saveClusterID(clusterID)
 		}
 		if err != nil {
-			return fmt.Errorf("the cluster was recovered from %q, but its state could not be written to %q: recover again from the first directory alone, and start the other nodes with empty ones: %w", s.Dir, o.Dir, err)
+			return fmt.Errorf("the cluster was recovered from %q, but its state could not be written to %q: recover again from %[1]q alone, and start the other nodes with empty directories: %[3]w", s.Dir, o.Dir, err)
 		}
 	}
 	return nil
