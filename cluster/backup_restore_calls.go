@@ -107,7 +107,7 @@ func (n *Node) RestoreSnapshot(ctx context.Context, r clusterapi.Restore) error 
 	})
 }
 
-// spreadValues gives a majority of the nodes the values of a restored state. The cluster keeps working meanwhile.
+// spreadValues copies the values of a restored state to a majority of the nodes. The cluster keeps working meanwhile.
 func (n *Node) spreadValues(ctx context.Context, b *backup.File, restored recovery.RestoredState) error {
 	saved, id := restored.SavedValues, restored.View.ValuesID()
 	err := b.Values(saved, func(stream io.Reader) error { return n.values.Receive(saved, contextReader{ctx, stream}) })

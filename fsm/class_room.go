@@ -15,7 +15,7 @@ func maxStoredMemory(v state.View) int { return new(v.Settings()).StoredMemory()
 // maxStoredBytes returns the limit for the size of all stored keys.
 func maxStoredBytes(v state.View) int { return new(v.Settings()).StoredBytes() }
 
-// storedGrowth says by how many bytes stored keys grow: in total, and in memory. The numbers can be negative.
+// storedGrowth is the growth of stored keys in bytes: in total, and in memory. The numbers can be negative.
 type storedGrowth struct{ bytes, memory int }
 
 // add counts that next replaces old. Each can be nil.

@@ -18,7 +18,7 @@ import (
 )
 
 // Write writes the content of a backup, without the header. It returns the values for the header. taken is the time of
-// the backup. writeValues must write the values that view has on the disk, and may be nil if there are none.
+// the backup. writeValues must write the values that view has on the disk, and may be nil for a state without values.
 func Write(w io.Writer, view state.View, writeValues func(io.Writer) error, taken time.Time) (clusterapi.Snapshot, error) {
 	out := &hashingWriter{writer: w, hash: sha256.New()}
 	packed := compress.Snapshot(out)

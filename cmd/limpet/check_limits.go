@@ -29,8 +29,12 @@ func checkLimits(uses []*limpetv1.LimitUse, at thresholds) (out []finding) {
 		if strings.HasSuffix(u.GetName(), "bytes") {
 			amount = clusterapi.Size(uint64(u.GetUsed())) + " of " + clusterapi.Size(uint64(u.GetMax()))
 		}
-		out = append(out, finding{severity, fmt.Sprintf("%s uses %d%% of the limit %s (%s), above which work is refused; %s",
-			owner, percent, u.GetName(), amount, limitAdvice(u))})
+		effect := "work is refused"
+		if strings.HasPrefix(u.GetName(), "stored-") {
+			effect = "stored keys can't grow"
+		}
+		out = append(out, finding{severity, fmt.Sprintf("%s uses %d%% of the limit %s (%s), above which %s; %s",
+			owner, percent, u.GetName(), amount, effect, limitAdvice(u))})
 	}
 	return out
 }

@@ -70,7 +70,7 @@ type ValueWrite struct {
 	SumBefore uint64
 }
 
-// ValuesID identifies all values that a state has on the disk. It is zero if there are none. It contains no time, so a
+// ValuesID identifies all values that a state has on the disk. It is zero without values. It contains no time, so a
 // restored backup has the same ID as the saved state.
 type ValuesID struct {
 	// Changes counts the writes since the cluster was formed. So equal checksums alone never make two IDs equal.
