@@ -58,7 +58,8 @@ func TestGateDecidesWhichMessagesReachRaft(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			gate, answer := &recordingGate{refusal: errGateClosed}, make(chan raft.RPCResponse, 2)
-			tr := &Transport{calls: make(chan raft.RPC, 2), cfg: Config{Gate: gate}}
+			tr := &Transport{closed: make(chan struct{}), calls: make(chan raft.RPC, 2), cfg: Config{Gate: gate}}
+			defer close(tr.closed)
 			tr.forwardToRaft(raft.RPC{Command: c.request(), RespChan: answer})
 			if want := []string{c.check, "refused n2 b:1"}; len(tr.calls) != 0 || len(answer) != 1 || !slices.Equal(gate.calls, want) {
 				t.Fatalf("closed gate: got %d messages for Raft, %d answers and the calls %q; want 0, 1 and %q", len(tr.calls), len(answer), gate.calls, want)
