@@ -163,8 +163,9 @@ func (t *storedTrial) saveAndRestore(ctx context.Context) error {
 	return err
 }
 
-// erase shortens the deadline for deleted state, so that all nodes rewrite their files at once.
+// erase shortens the deadline for deleted state until all nodes have begun to rewrite their files. They finish at the usual rate.
 func (t *storedTrial) erase(ctx context.Context) error {
+	testbed.Sleep(ctx, time.Minute) // a node that is younger than the deadline would need two rounds
 	began := float64(time.Now().Unix())
 	await := func(ctx context.Context) error {
 		return testbed.Await(ctx, "the erasure", func() bool {
@@ -173,8 +174,11 @@ func (t *storedTrial) erase(ctx context.Context) error {
 		})
 	}
 	return inOrder(ctx,
-		t.underLoad("erasure on all nodes at once", t.command("settings", "set", "erase-within=1m"), await),
-		t.command("settings", "set", "erase-within=72h"),
+		t.underLoad("erasure on all nodes at once",
+			t.command("settings", "set", "erase-within=1m"),
+			func(ctx context.Context) error { testbed.Sleep(ctx, 7*time.Second); return nil }, // nodes check every 5 s
+			t.command("settings", "set", "erase-within=72h"),
+			await),
 		func(context.Context) error { return t.caller.Ask(nil, "stop_load") },
 	)
 }

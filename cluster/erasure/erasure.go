@@ -48,6 +48,7 @@ const (
 // Values contains the methods of valuestore.Store that a round needs.
 type Values interface {
 	Compact(ctx context.Context, beforeSlice func(bytes int64) error) (isErased func() bool, err error)
+	LimitCompactions(bytesPerSecond int64)
 	Check(ctx context.Context) error
 	TryPrune()
 	WasDamaged() bool
@@ -244,7 +245,9 @@ func (e *Eraser) runRound(ctx context.Context, r *record, isLate bool) error {
 // compactValues takes snapshots on the way, because their checkpoints keep the old files beside the new ones.
 func (e *Eraser) compactValues(ctx context.Context) (isErased func() bool, err error) {
 	var rewritten int64
+	defer e.cfg.Values.LimitCompactions(0)
 	return e.cfg.Values.Compact(ctx, func(bytes int64) (err error) {
+		e.cfg.Values.LimitCompactions(compactionRate(e.cfg.View().ValuesID().Bytes, e.deadline()))
 		// Rows can be rewritten at several levels, and one table of an upper level can reach far beyond the slice.
 		const maxReach = 768 << 20
 		needed := uint64(max(2*bytes, min(e.cfg.View().ValuesID().Bytes, maxReach)))
@@ -261,6 +264,13 @@ func (e *Eraser) compactValues(ctx context.Context) (isErased func() bool, err e
 		rewritten += bytes
 		return err
 	})
+}
+
+// compactionRate returns how many bytes a round may write in a second. The pauses for this rate take at most a quarter of the
+// time between two rounds.
+func compactionRate(valueBytes int64, deadline time.Duration) int64 {
+	const gentleRate, writesPerByte = 32 << 20, 3
+	return max(gentleRate, int64(float64(writesPerByte*valueBytes)/(deadline/roundsPerDeadline/4).Seconds()))
 }
 
 // replaceSnapshots takes snapshots until all earlier ones are gone, and returns the index of the last one.

@@ -33,7 +33,8 @@ type fakeNode struct {
 	noLeaderUntil time.Time
 	backupUntil   time.Time
 	checkErr      error
-	wasDamaged    bool // changes only while the node is stopped
+	rate          int64 // only the eraser changes it
+	wasDamaged    bool  // changes only while the node is stopped
 	// A compaction has slices of 1 GB. The old files need room until two snapshots have followed, and Prune.
 	slices, free, oldFiles int64
 	erased, checks         []string
@@ -113,6 +114,8 @@ func (n *fakeNode) eraseLog(_ context.Context, snapshot, upTo uint64) error {
 
 func (n *fakeNode) WasDamaged() bool { return n.wasDamaged }
 
+func (n *fakeNode) LimitCompactions(rate int64) { n.rate = rate }
+
 func (n *fakeNode) TryPrune() {
 	n.locked(func() {
 		if n.snapshots >= 2 {
@@ -127,6 +130,9 @@ func (n *fakeNode) Compact(_ context.Context, beforeSlice func(int64) error) (fu
 	for range count {
 		if err := beforeSlice(1e9); err != nil {
 			return nil, err
+		}
+		if n.rate == 0 {
+			n.t.Error("the compaction has no limit")
 		}
 		n.locked(func() {
 			if n.snapshots, n.oldFiles = 0, n.oldFiles+1; n.oldFiles > n.free {
@@ -212,7 +218,9 @@ func TestRoundsKeepTheDeadlineAndADayOfTheLog(t *testing.T) {
 				n.sleepUntil(50)
 				c.disturb(n)
 				n.sleepUntil(100)
-				n.stop()
+				if n.stop(); n.rate != 0 {
+					t.Error("compactions still have a limit after the round")
+				}
 				if !slices.Equal(n.erased, c.erased) || !slices.Equal(n.checks, c.checks) {
 					t.Errorf("erased at %q and checked at %q, want %q and %q", n.erased, n.checks, c.erased, c.checks)
 				}
@@ -221,5 +229,17 @@ func TestRoundsKeepTheDeadlineAndADayOfTheLog(t *testing.T) {
 				}
 			})
 		})
+	}
+}
+
+func TestCompactionHurriesOnlyForTheDeadline(t *testing.T) {
+	for _, c := range []struct {
+		gibibytes          int64
+		deadline           time.Duration
+		mebibytesPerSecond int64
+	}{{10, 72 * time.Hour, 32}, {1000, 72 * time.Hour, 142}, {10, time.Hour, 102}} {
+		if got := compactionRate(c.gibibytes<<30, c.deadline) >> 20; got != c.mebibytesPerSecond {
+			t.Errorf("%+v: got %d MiB/s", c, got)
+		}
 	}
 }

@@ -30,6 +30,10 @@ const (
 	// tableSuffix ends the names of the files with rows. They never change, so databases can share them.
 	tableSuffix    = ".sst"
 	manifestPrefix = "MANIFEST-"
+	// compactionCategory is pebble's name for the files that a compaction writes.
+	compactionCategory = "pebble-compaction"
+	// easyLayers is the number of overlapping layers of new files above which reads become slow.
+	easyLayers = 32
 )
 
 // role is the purpose of a database. It determines which errors stop the node.
@@ -60,6 +64,7 @@ type database struct {
 	users      atomic.Int32
 	isClosing  atomic.Bool
 	tableBytes atomic.Int64
+	layers     atomic.Int32 // number of overlapping layers of new files
 	// unpacedBytes counts the bytes that were written since the last call of pace. Only the writing goroutine uses it.
 	unpacedBytes int
 }
@@ -215,18 +220,19 @@ func (d *database) commit(batch *pebble.Batch) error {
 
 // pace pauses the writer while compactions are behind. Otherwise, each read would have to search more and more files.
 func (d *database) pace() {
-	const easyLayers, pausePerLayer = 32, 5 * time.Millisecond
+	const pausePerLayer = 5 * time.Millisecond
 	d.unpacedBytes = 0
-	if excess := d.measure() - easyLayers; excess > 0 {
+	d.measure()
+	if excess := d.layers.Load() - easyLayers; excess > 0 {
 		time.Sleep(min(time.Duration(excess)*pausePerLayer, d.store.cfg.Disk.WriteDeadline/4))
 	}
 }
 
-// measure updates tableBytes, and returns the number of overlapping layers of new files.
-func (d *database) measure() (layers int) {
+// measure updates tableBytes and layers.
+func (d *database) measure() {
 	m := d.Metrics()
 	d.tableBytes.Store(m.Total().TablesSize)
-	return int(m.Levels[0].Sublevels)
+	d.layers.Store(m.Levels[0].Sublevels)
 }
 
 // flush waits until all earlier writes are in synced files.
@@ -292,7 +298,8 @@ func (l pebbleLogger) Fatalf(format string, args ...any) {
 	select {}
 }
 
-// watchedFS is the file system of one database. It records progress, and ends compactions when the database closes.
+// watchedFS is the file system of one database. It records progress, limits the rate of compactions, and ends them when the
+// database closes.
 type watchedFS struct {
 	vfs.FS
 
@@ -311,27 +318,36 @@ func (f watchedFS) Create(name string, category vfs.DiskWriteCategory) (vfs.File
 	if err != nil || !strings.HasSuffix(name, tableSuffix) {
 		return file, err
 	}
-	return tableFile{file, f.db}, nil
+	return &tableFile{File: file, db: f.db, isOfCompaction: category == compactionCategory}, nil
 }
 
 // tableFile is a file with rows that is being written.
 type tableFile struct {
 	vfs.File
 
-	db *database
+	db             *database
+	isOfCompaction bool
+	unpacedBytes   int // written since the last pause
 }
 
 // Write implements vfs.File.
-func (f tableFile) Write(p []byte) (int, error) {
+func (f *tableFile) Write(p []byte) (int, error) {
 	if f.db.isClosing.Load() { // Close would wait for the whole compaction
 		return 0, clusterapi.ErrClosed
 	}
 	f.db.store.progress.Add(1)
+	if f.unpacedBytes += len(p); f.isOfCompaction && f.unpacedBytes >= bytesPerSync {
+		isBehind := f.db.layers.Load() > easyLayers/2
+		if rate := f.db.store.compactionRate.Load(); rate > 0 && !isBehind {
+			time.Sleep(time.Duration(f.unpacedBytes) * time.Second / time.Duration(rate))
+		}
+		f.unpacedBytes = 0
+	}
 	return f.File.Write(p)
 }
 
 // SyncData implements vfs.File.
-func (f tableFile) SyncData() error {
+func (f *tableFile) SyncData() error {
 	if fault := f.db.store.cfg.Disk.Fault; fault != nil {
 		if err := fault(); err != nil {
 			return err

@@ -65,6 +65,10 @@ func (s *Store) Compact(ctx context.Context, beforeSlice func(bytes int64) error
 	}, nil
 }
 
+// LimitCompactions sets how many bytes compactions write in a second, so that [Store.Compact] leaves the disk to the log. 0
+// means no limit. The limit doesn't apply while compactions fall behind new writes.
+func (s *Store) LimitCompactions(bytesPerSecond int64) { s.compactionRate.Store(bytesPerSecond) }
+
 // slice is a range of rows for one step of Compact.
 type slice struct {
 	end   []byte // the first key after the range

@@ -67,6 +67,7 @@ type Store struct {
 	checkRoom func(more uint64) error
 
 	progress       atomic.Uint64 // rises with each batch and each write to a file
+	compactionRate atomic.Int64  // see LimitCompactions
 	hasWrongValues atomic.Bool
 	wasDamaged     atomic.Bool // an earlier process has met a damaged file, and no check has passed since
 	copyWarning    sync.Once

@@ -398,6 +398,35 @@ func TestCompactionErasesTextsAndNames(t *testing.T) {
 	}
 }
 
+func TestCompactionHasALimitedRate(t *testing.T) {
+	for name, c := range map[string]struct {
+		rate     int64
+		layers   int32
+		duration time.Duration
+	}{
+		"no limit":          {0, 2, 0},
+		"limit":             {1 << 20, 2, 2 * time.Second},
+		"behind new writes": {1 << 20, easyLayers, 0},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				n := newNode(t)
+				n.LimitCompactions(c.rate)
+				for i := range uint64(4) { // overwrites two keys
+					n.set(fmt.Sprint(i%2), "f", clustertest.RandomText(i, 1<<20))
+					testkit.Takes(t, 0, func() { must(t, n.Flush(t.Context())) })
+				}
+				n.live.Load().layers.Store(c.layers)
+				testkit.TakesBetween(t, c.duration, c.duration*101/100, func() {
+					_, err := n.Compact(t.Context(), func(int64) error { return nil })
+					must(t, err)
+				})
+				n.checkValues()
+			})
+		})
+	}
+}
+
 func TestClosedStoreRefusesWork(t *testing.T) {
 	testkit.AtOnce(t, func(t *testing.T) {
 		n := newNode(t)
