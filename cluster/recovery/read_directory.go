@@ -45,6 +45,8 @@ type StoppedNode struct {
 	// snapshotDamage is set if the newest snapshot can't be read, and the log lacks its entries. raft.RecoverCluster
 	// would then use an older snapshot, and report no error. The node can still get the state of another node.
 	snapshotDamage error
+	// hasStaleLog is true if the node stopped after it had received a snapshot, and still has older, uncommitted entries after it.
+	hasStaleLog bool
 }
 
 // Open opens a data directory, and prevents a node from starting on it until Close. It changes the directory only as
@@ -106,6 +108,9 @@ func (s *StoppedNode) readLog() error {
 	if err != nil {
 		return fmt.Errorf("read the log: %w", err)
 	}
+	if s.hasStaleLog = s.logContradicts(s.Index, s.Term); s.hasStaleLog {
+		last = 0
+	}
 	if s.Index > last {
 		s.snapshotDamage = s.checkSnapshot(kept[0].ID)
 	}
@@ -135,6 +140,15 @@ func (s *StoppedNode) readLog() error {
 		return errors.New("the directory has no log, because its node is new or has lost its data: leave it out, and start its node after the recovery")
 	}
 	return nil
+}
+
+// logContradicts reports whether the log can't be the continuation of a snapshot that ends with the given index and term.
+func (s *StoppedNode) logContradicts(index, term uint64) bool {
+	var entry raft.Log
+	if s.store.Logs.GetLog(index, &entry) == nil {
+		return entry.Term != term
+	}
+	return s.store.Logs.GetLog(index+1, &entry) == nil && entry.Term < term
 }
 
 // checkSnapshot returns a refusal if a snapshot can't be opened, or if its checksum is wrong.

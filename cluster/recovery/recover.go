@@ -99,6 +99,11 @@ func (s *StoppedNode) Recover(ctx context.Context, clusterID string, others ...*
 	if s.snapshotDamage != nil {
 		return s.snapshotDamage
 	}
+	if s.hasStaleLog { // Raft would apply it to the snapshot
+		if err := s.deleteLog(); err != nil {
+			return err
+		}
+	}
 	past, err := s.openHistory()
 	if err != nil {
 		return err
@@ -153,6 +158,18 @@ func (s *StoppedNode) saveClusterID(clusterID string) error {
 	return nil
 }
 
+func (s *StoppedNode) deleteLog() error {
+	first, err := s.store.Logs.FirstIndex()
+	last, err2 := s.store.Logs.LastIndex()
+	if err = errors.Join(err, err2); err == nil && last > 0 {
+		err = s.store.Logs.DeleteRange(first, last)
+	}
+	if err != nil {
+		return fmt.Errorf("remove the old log: %w", err)
+	}
+	return nil
+}
+
 // copyState replaces the state of this node with the recovered state. It deletes the log first. Otherwise, Raft would
 // apply the old entries to the recovered state.
 func (s *StoppedNode) copyState(from *StoppedNode, trans raft.Transport) error {
@@ -165,13 +182,8 @@ func (s *StoppedNode) copyState(from *StoppedNode, trans raft.Transport) error {
 		return fmt.Errorf("read the recovered state: %w", err)
 	}
 	defer func() { _ = all.Close() }()
-	first, err := s.store.Logs.FirstIndex()
-	last, err2 := s.store.Logs.LastIndex()
-	if err = errors.Join(err, err2); err == nil && last > 0 {
-		err = s.store.Logs.DeleteRange(first, last)
-	}
-	if err != nil {
-		return fmt.Errorf("remove the old log: %w", err)
+	if err := s.deleteLog(); err != nil {
+		return err
 	}
 	own, err := s.store.Term()
 	term, err2 := from.store.Term()

@@ -238,3 +238,27 @@ func TestRecoveryReplacesADamagedSnapshotWithTheLog(t *testing.T) {
 		}
 	})
 }
+
+// A former leader has received a snapshot, and has stopped before the next entries replaced its uncommitted ones.
+func TestRecoveryIgnoresEntriesThatTheSnapshotContradicts(t *testing.T) {
+	for _, isGapRemoved := range []bool{false, true} {
+		testkit.Within(t, time.Second, func(t *testing.T) {
+			d := newDirectory(t, "a")
+			withoutWorkers := d.machine.View()
+			for i := range 4 {
+				d.appendCommands(clustertest.RegisterWorker(i))
+			}
+			d.setTerm(3)
+			d.index = 4
+			if d.saveSnapshotWith(withoutWorkers.WriteSnapshot); isGapRemoved {
+				must(t, logstore.RemoveGap(d.store.Logs, d.index, d.term))
+			}
+			s := d.stop()
+			must(t, s.Recover(t.Context(), "recovered"))
+			if got := newestSnapshot(t, s); s.Term != 3 || s.Index != 4 || got.Counts().Workers != 0 || got.ClusterID() != "recovered" {
+				t.Errorf("got %d workers in cluster %q from entry %d of term %d; want none in the recovered cluster from entry 4 of term 3",
+					got.Counts().Workers, got.ClusterID(), s.Index, s.Term)
+			}
+		})
+	}
+}
