@@ -145,6 +145,9 @@ func (s *Store) Checkpoint(id state.ValuesID) (wait func(context.Context) error,
 	}
 	release, _ = s.Hold(id)
 	return s.startTask(func(state.View) error {
+		if s.needsRepair() && s.files.isVerified(id) {
+			return nil // links to the damaged files would replace the received checkpoint
+		}
 		db := s.live.Load()
 		if db == nil {
 			return s.noteWrongValues(state.ErrWrongValues)

@@ -33,9 +33,12 @@ func (s *Store) needsRepair() bool { return s.wasDamaged.Load() || s.hasWrongVal
 // forgetDamage is called when all values have been read without an error, or replaced by verified ones.
 func (s *Store) forgetDamage() {
 	s.hasWrongValues.Store(false)
-	if !s.wasDamaged.Swap(false) {
-		return
+	if s.wasDamaged.Swap(false) {
+		s.removeDamageFile()
 	}
+}
+
+func (s *Store) removeDamageFile() {
 	if err := s.fs.RemoveAll(s.fs.PathJoin(s.dir, damageFile)); err != nil {
 		s.cfg.Log.Warn("the stored state is intact again, but the next start will report damage", "error", err)
 	}

@@ -29,6 +29,7 @@ func (s *Store) Compact(ctx context.Context, beforeSlice func(bytes int64) error
 	for from := []byte(idRow); string(from) != afterValues; {
 		next := slice{end: []byte(afterValues)}
 		err := s.useLive(ctx, func(db *database) (err error) {
+			db.measure() // compactions may have caught up since the last write
 			next, err = db.chooseSlice(from)
 			return err
 		})

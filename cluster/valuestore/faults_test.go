@@ -339,3 +339,25 @@ func TestSecondTransferNeedsRoomForOnlyTwoCopies(t *testing.T) {
 		t.Errorf("during the second transfer, there are the directories %q, want %q", during, want)
 	}
 }
+
+// A recovery stores a snapshot in a directory, and doesn't restore it.
+func TestStartWithReceivedValuesReportsNoOldDamage(t *testing.T) {
+	healthy, n := newNode(t), newNode(t)
+	for _, x := range []*testNode{healthy, n} {
+		x.fill("a")
+		x.snapshot()
+	}
+	restart := func() { n.Close(); n = openNode(t, n.fs, n.snapshots) }
+	n.markDamaged()
+	restart()
+	n.snapshot()
+	if restart(); !n.WasDamaged() {
+		t.Error("the node's own snapshot has hidden the damage")
+	}
+	must(t, healthy.CopyTo(t.Context(), n.Store, healthy.state.ValuesID(), func(int64) {}))
+	must(t, n.storeSnapshot(healthy.state.View, healthy.want))
+	if restart(); n.WasDamaged() {
+		t.Error("the node reports damage of files that it no longer uses")
+	}
+	n.checkValues()
+}

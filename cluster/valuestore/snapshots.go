@@ -189,6 +189,9 @@ func (s *snapshotSink) Close() error {
 	}
 	err = s.SnapshotSink.Close() // the snapshot can be on the disk even after an error
 	x := &s.values.files
+	if err == nil && s.values.WasDamaged() && x.isVerified(id) { // the next start uses intact files
+		s.values.removeDamageFile()
+	}
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	x.valuesOfSnapshot[s.ID()] = id

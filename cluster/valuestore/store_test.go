@@ -193,7 +193,10 @@ func TestWrongValuesAreReportedAndNotServed(t *testing.T) {
 				healthy := newNode(t)
 				healthy.fill("right")
 				healthy.set("spoiled", "f", "a")
-				must(t, n.install(healthy, healthy.snapshot()))
+				saved := healthy.snapshot()
+				must(t, healthy.sendTo(t.Context(), n, healthy.state.ValuesID()))
+				n.snapshot() // has the same ID as the received values
+				must(t, errors.Join(n.storeSnapshot(healthy.state.View, saved.want), n.restore(saved)))
 				if n.checkValues(); n.Stats().HasWrongValues {
 					t.Error("the node still reports wrong values after it has received the right ones")
 				}
@@ -416,9 +419,8 @@ func TestCompactionHasALimitedRate(t *testing.T) {
 					n.set(fmt.Sprint(i%2), "f", clustertest.RandomText(i, 1<<20))
 					testkit.Takes(t, 0, func() { must(t, n.Flush(t.Context())) })
 				}
-				n.live.Load().layers.Store(c.layers)
 				testkit.TakesBetween(t, c.duration, c.duration*101/100, func() {
-					_, err := n.Compact(t.Context(), func(int64) error { return nil })
+					_, err := n.Compact(t.Context(), func(int64) error { n.live.Load().layers.Store(c.layers); return nil })
 					must(t, err)
 				})
 				n.checkValues()
