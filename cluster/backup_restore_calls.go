@@ -24,6 +24,9 @@ const restoreTimeout = 10 * time.Minute
 // SaveSnapshot writes the whole state to w, including everything that was committed before the call. It works on every
 // node, and the node continues to apply entries meanwhile.
 func (n *Node) SaveSnapshot(ctx context.Context, w io.Writer) (clusterapi.Snapshot, error) {
+	if n.values.WasDamaged() { // an automatic backup would stop the node soon after each start
+		return clusterapi.Snapshot{}, fmt.Errorf("%w: a file of the stored state of %s is damaged; save the backup at another node, or restore an earlier one", ErrRefused, n.Name())
+	}
 	current, cancel := context.WithTimeout(ctx, saveTimeout)
 	defer cancel()
 	if err := n.Barrier(current); err != nil {
@@ -39,30 +42,12 @@ func (n *Node) SaveSnapshot(ctx context.Context, w io.Writer) (clusterapi.Snapsh
 
 // ReceiveSnapshot stores a backup for RestoreSnapshot. The node keeps only the latest backup.
 func (n *Node) ReceiveSnapshot(from io.Reader) (clusterapi.Snapshot, error) {
-	b, err := backup.Receive(n.cfg.DataDir, &roomCheckingReader{Reader: from, dir: n.cfg.DataDir})
+	b, err := backup.Receive(n.cfg.DataDir, logstore.ReadWhileRoom(from, n.cfg.DataDir))
 	if err != nil {
 		return clusterapi.Snapshot{}, err
 	}
 	n.setReceivedBackup(b)
 	return b.Snapshot, nil
-}
-
-// roomCheckingReader ends an upload before it fills the disk of the log.
-type roomCheckingReader struct {
-	io.Reader
-
-	dir            string
-	uncheckedBytes int
-}
-
-// Read implements io.Reader.
-func (r *roomCheckingReader) Read(p []byte) (int, error) {
-	const bytesPerCheck = 1 << 20
-	n, err := r.Reader.Read(p)
-	if r.uncheckedBytes += n; err == nil && r.uncheckedBytes >= bytesPerCheck {
-		r.uncheckedBytes, err = 0, logstore.CheckRoom(r.dir, 0)
-	}
-	return n, err
 }
 
 // setReceivedBackup stores a received backup for RestoreSnapshot, and closes the previous one. b may be nil.

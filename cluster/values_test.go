@@ -274,7 +274,7 @@ func TestTransferSurvivesADisturbance(t *testing.T) {
 }
 
 // The log never has the last entry of a restored snapshot.
-func TestTransferOfARestoredSnapshotEndsWithTheNextSnapshot(t *testing.T) {
+func TestLogContinuesARestoredSnapshotOnlyUntilTheNextOne(t *testing.T) {
 	testkit.Within(t, time.Minute, func(t *testing.T) {
 		b := startTestCluster(t, 1, nil)
 		b.storeTexts(1, 1, 100)
@@ -347,6 +347,9 @@ func TestRestoreRepairsTheOnlyNode(t *testing.T) {
 		}
 		b.restartNodes()
 		b.awaitReady()
+		if _, err := b.leader().SaveSnapshot(t.Context(), io.Discard); !errors.Is(err, ErrRefused) {
+			t.Errorf("backup of the damaged node: got %v, want ErrRefused", err)
+		}
 		if err := b.restore(backup, clusterapi.Restore{Replace: true}); err != nil {
 			t.Fatal(err)
 		}

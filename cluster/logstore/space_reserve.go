@@ -2,6 +2,7 @@ package logstore
 
 import (
 	"fmt"
+	"io"
 
 	"github.com/limpet-dev/limpet/internal/clusterapi"
 )
@@ -23,4 +24,26 @@ func CheckRoom(dir string, more uint64) error {
 		return fmt.Errorf("%w: %q has %s of free space, and needs %s; free some space, or use a larger disk", clusterapi.ErrNoRoom, dir, clusterapi.Size(free), clusterapi.Size(needed))
 	}
 	return nil
+}
+
+// ReadWhileRoom returns a reader for data that the caller writes to dir. It fails like [CheckRoom] before the disk is full.
+func ReadWhileRoom(from io.Reader, dir string) io.Reader {
+	return &roomCheckingReader{Reader: from, dir: dir}
+}
+
+type roomCheckingReader struct {
+	io.Reader
+
+	dir            string
+	uncheckedBytes int
+}
+
+// Read implements io.Reader.
+func (r *roomCheckingReader) Read(p []byte) (int, error) {
+	const bytesPerCheck = 1 << 20
+	n, err := r.Reader.Read(p)
+	if r.uncheckedBytes += n; err == nil && r.uncheckedBytes >= bytesPerCheck {
+		r.uncheckedBytes, err = 0, CheckRoom(r.dir, 0)
+	}
+	return n, err
 }

@@ -15,7 +15,9 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/cluster/logstore"
 	"github.com/limpet-dev/limpet/cmd/limpet/internal/output"
+	"github.com/limpet-dev/limpet/internal/files"
 	"github.com/limpet-dev/limpet/internal/input"
 	"github.com/limpet-dev/limpet/internal/storedjson"
 	"github.com/limpet-dev/limpet/internal/textfile"
@@ -173,6 +175,9 @@ func (k *keyImport) open(ctx context.Context, name string) (closeFile func(), er
 			k.progress.Set("reading the input", bytes, 0)
 		}
 	}}
+	if dir := files.TempDir(); dir != os.TempDir() { // it may be the disk of a running node
+		from = logstore.ReadWhileRoom(from, dir)
+	}
 	copied := make(chan error, 1)
 	go func() {
 		_, err := io.Copy(k.file, from)
