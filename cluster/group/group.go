@@ -141,16 +141,12 @@ func Open(cfg Config) (*Group, error) {
 	rc.ShutdownOnRemove = false                                            // a removed node can be added again
 	rc.NoLegacyTelemetry = true
 	rc.Logger = cfg.Log.Named("raft")
-	type started struct {
-		raft *raft.Raft
-		err  error
-	}
-	out := make(chan started, 1)
+	out := make(chan error, 1)
 	go func() { // Raft writes its term here; if the disk fails, the store ends this goroutine without a result
 		defer close(out)
 		defer func() { // Raft panics if there is a gap between the newest readable snapshot and the log
 			if p := recover(); p != nil {
-				out <- started{nil, fmt.Errorf("%v", p)}
+				out <- fmt.Errorf("%v", p)
 			}
 		}()
 		r, err := raft.NewRaft(rc, g.machine, cfg.Store.Logs, cfg.Store.Stable, cfg.Values.Snapshots(), cfg.Transport)
@@ -159,21 +155,22 @@ func Open(cfg Config) (*Group, error) {
 				err = errors.Join(err, r.Shutdown().Error())
 			}
 		}
-		out <- started{r, err}
+		if g.raft = r; err == nil { // before the first request of a leader arrives
+			_ = g.removeGap(g.latestSnapshot()) // takeDueSnapshots tries again, and logs the error
+		}
+		out <- err
 	}()
-	switch r, ok := <-out; {
+	switch startErr, ok := <-out; {
 	case !ok:
 		return nil, fmt.Errorf("start raft: %w; free space on the disk or repair it, then start this node again", logstore.ErrDisk)
-	case r.err != nil:
+	case startErr != nil:
 		if err := cfg.Values.Err(); err != nil { // Raft only logs the errors of snapshots
 			return nil, fmt.Errorf("start raft: %w", err)
 		}
 		if newerSnapshot := g.machine.recordNewerSnapshotError(nil); newerSnapshot != nil {
-			return nil, fmt.Errorf("start raft: %w", errors.Join(newerSnapshot, r.err))
+			return nil, fmt.Errorf("start raft: %w", errors.Join(newerSnapshot, startErr))
 		}
-		return nil, cfg.Store.ExplainStartError(fmt.Errorf("start raft: %w", r.err))
-	default:
-		g.raft = r.raft
+		return nil, cfg.Store.ExplainStartError(fmt.Errorf("start raft: %w", startErr))
 	}
 	g.machine.markStarted()
 	cfg.Transport.SetNode(g.raft)

@@ -16,8 +16,8 @@ const (
 	cacheBytes = 32 << 20
 	// cacheEntries limits the number of entries in memory.
 	cacheEntries = 512
-	// TrailingEntries is the number of entries that always stay in the log. Raft cannot repair a former leader that has
-	// more uncommitted entries than that.
+	// TrailingEntries is the number of entries that always stay in the log. A former leader with fewer uncommitted
+	// entries gets no snapshot that ends among them. Nodes up to release 0.2.0 can't continue after such a snapshot.
 	TrailingEntries = 64
 )
 

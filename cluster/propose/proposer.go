@@ -18,8 +18,7 @@ import (
 )
 
 // maxInFlight limits how many entries are proposed but not yet committed. It must stay far below the number of entries
-// that stay in the log after a snapshot: Raft cannot repair a former leader that has more uncommitted entries
-// than that.
+// that stay in the log after a snapshot; logstore.TrailingEntries has the reason.
 const maxInFlight = 4
 
 // Log is the replicated log.

@@ -29,24 +29,26 @@ func (r *entryRecorder) Apply(l *raft.Log) any {
 
 func (*entryRecorder) Restore(io.ReadCloser) error { return nil }
 
-// The follower has the uncommitted entries 1 to 9 of term 1. It receives a snapshot that ends with entry 5 of term 2.
+// The follower has uncommitted entries of term 1. It receives a snapshot that ends with entry 5 of term 2.
 func TestFollowerContinuesAfterASnapshotThatContradictsItsLog(t *testing.T) {
 	next := []*raft.Log{{Index: 6, Term: 3}, {Index: 7, Term: 3}}
 	for name, c := range map[string]struct {
+		lastIndex  uint64
 		previous   EntryID
 		entries    []*raft.Log
 		isAccepted bool
 		applied    []EntryID
 	}{
-		"the next entries": {EntryID{5, 2}, next, true, []EntryID{{6, 3}, {7, 3}}},
-		"only a commit":    {EntryID{5, 2}, nil, true, nil},
-		"another term":     {EntryID{5, 3}, next, false, nil},
-		"a later entry":    {EntryID{6, 2}, next[1:], false, nil},
+		"the next entries":                {9, EntryID{5, 2}, next, true, []EntryID{{6, 3}, {7, 3}}},
+		"a log that ends at the snapshot": {5, EntryID{5, 2}, next, true, []EntryID{{6, 3}, {7, 3}}},
+		"only a commit":                   {9, EntryID{5, 2}, nil, true, nil},
+		"another term":                    {9, EntryID{5, 3}, next, false, nil},
+		"a later entry":                   {9, EntryID{6, 2}, next[1:], false, nil},
 	} {
 		t.Run(name, func(t *testing.T) {
 			testkit.AtOnce(t, func(t *testing.T) {
 				store, machine := raft.NewInmemStore(), &entryRecorder{}
-				for i := range uint64(9) {
+				for i := range c.lastIndex {
 					_ = store.StoreLog(&raft.Log{Index: i + 1, Term: 1})
 				}
 				tr := New(raft.NewNetworkTransportWithLogger(newNetwork(), 1, time.Second, hclog.NewNullLogger()), Config{
