@@ -347,6 +347,10 @@ func TestRestoreRepairsTheOnlyNode(t *testing.T) {
 		}
 		b.restartNodes()
 		b.awaitReady()
+		time.Sleep(3 * time.Second) // the leader judges the health of the nodes
+		if b.status().Nodes[0].Healthy {
+			t.Error("the damaged node counts as healthy")
+		}
 		if _, err := b.leader().SaveSnapshot(t.Context(), io.Discard); !errors.Is(err, ErrRefused) {
 			t.Errorf("backup of the damaged node: got %v, want ErrRefused", err)
 		}

@@ -89,6 +89,8 @@ func (n *Nodes) fillStatuses(list []clusterapi.NodeStatus, answers []nodeAnswer)
 			s.State, s.Healthy, s.Health = clusterapi.StateAbstaining, false, "has incomplete data, and can't vote until a leader has brought it up to date"
 		case status.GetDataWarning() != "":
 			s.Healthy, s.Health = false, status.GetDataWarning()
+		case s.Storage.GetHasWrongValues():
+			s.Healthy, s.Health = false, "has damaged stored state"
 		}
 		if s := &list[i]; s.Storage.GetExpectedBytes() > 0 {
 			s.Health = fmt.Sprintf("is receiving stored state: %s of %s",

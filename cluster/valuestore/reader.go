@@ -110,7 +110,11 @@ func (r *Reader) WriteValues(w io.Writer) error {
 	case r.rows == nil:
 		return r.store.noteWrongValues(state.ErrWrongValues)
 	}
-	return r.store.noteWrongValues(writeStream(w, func(visit rowVisitor) error { return visitRows(r.rows, id, visit) }))
+	err := writeStream(w, func(visit rowVisitor) error { return visitRows(r.rows, id, visit) })
+	if r.rows.Error() != nil {
+		return cmp.Or(r.store.Err(), err) // the error that stops the node has advice
+	}
+	return r.store.noteWrongValues(err)
 }
 
 // Close ends the use of the reader. Further calls do nothing.
