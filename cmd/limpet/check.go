@@ -276,7 +276,7 @@ func checkStorage(n *limpetv1.NodeInfo) (out []finding) {
 	s := n.GetStorage()
 	if s.GetHasWrongValues() {
 		out = append(out, finding{gradeCritical, n.GetName() + " has stored values that don't match their checksums, and doesn't serve them; " +
-			"keep a copy of its data directory for a bug report, and start the node with an empty one if the other nodes are healthy"})
+			"keep a copy of its data directory for a bug report, and start the node with an empty one if other nodes are healthy, or else restore a backup"})
 	}
 	if s.GetIsErasureOverdue() {
 		out = append(out, finding{gradeWarning, n.GetName() + " may have kept deleted state for longer than erase-within; " +

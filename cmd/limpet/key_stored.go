@@ -191,7 +191,7 @@ func newDeleteKeys(c *client) *cobra.Command {
 default state. A call that is running starts again.
 
 With --all, the command counts the keys first, and deletes only those. Backups and the history of calls still contain the
-data. It leaves the other files of a running node within the setting erase-within.`,
+data. A running node erases it from its other files within the setting erase-within.`,
 		Example: "  limpet key delete chat/17 chat/18\n  limpet key delete --all chat/test-\n  limpet key delete --all chat --yes",
 		Args: func(cmd *cobra.Command, args []string) error {
 			if cmd.Flags().Changed("all") == (len(args) > 0) {

@@ -279,10 +279,12 @@ func (c *client) restoreSnapshot(ctx context.Context, path string, req *limpetv1
 	if err != nil {
 		return err
 	}
-	return leader.do(ctx, 0, func(ctx context.Context, a limpetv1.AdminClient) error {
+	hasBegun := false
+	err = leader.do(ctx, 0, func(ctx context.Context, a limpetv1.AdminClient) error {
 		if req.Sha256, err = c.uploadSnapshot(ctx, a, f); err != nil {
 			return err
 		}
+		hasBegun = true
 		res, err := c.restoreUploaded(ctx, a, req)
 		if err != nil {
 			return err
@@ -293,9 +295,13 @@ func (c *client) restoreSnapshot(ctx context.Context, path string, req *limpetv1
 			facts["stored_keys"], stored = n, fmt.Sprintf("%d stored keys, ", n)
 		}
 		return c.printResult(facts,
-			"restored %s: %s%d unfinished runs, %d pins, %d workers. Only tokens of cluster %s are valid now. Within seconds, each node writes a new admin token to its data directory: %s",
+			"restored %s: %s%d unfinished runs, %d pins, %d workers. Only tokens of cluster %s are valid now. Within seconds, each node has a valid admin token in its data directory: %s",
 			path, stored, res.GetLiveRuns(), res.GetPins(), res.GetWorkers(), f.ClusterID, c.adminTokenPath())
 	})
+	if err != nil && hasBegun && exitCodeOf(err) == exitUnavailable {
+		return fmt.Errorf("the backup may have been restored, which `limpet audit` shows when the cluster answers again: %w", err)
+	}
+	return err
 }
 
 // restoreUploaded restores the uploaded backup, and shows meanwhile how the nodes receive its stored state.

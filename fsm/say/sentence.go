@@ -88,7 +88,7 @@ var sentences = map[cause.Code]sentence{ //nolint:gochecknoglobals // a table th
 	cause.NoDiskForState:      {text: "the key {1q} can't grow by {2} bytes, because the disk of a node is nearly full; delete keys, or free space on the disk that `limpet check` names"},
 	cause.NoMemoryForState:    {text: "the key {1q} needs {2} more bytes of memory, but the cluster has no more memory for the names and timers of the tenant's stored keys; delete keys, or raise max-live-bytes"},
 	cause.NoRoomForKeyEvents:  {text: "the key {1q} can't publish events that need {2} bytes, because the tenant's topics have no more room; publish less, delete topics, or raise max-live-bytes or the tenant's topic-bytes"},
-	cause.NoRoomForImport:     {"from this key on, the import needs at least {1} more bytes, for which the tenant has no room", "delete keys, or raise max-stored-bytes or the tenant's stored-bytes"},
+	cause.NoRoomForImport:     {"from this key on, the import needs at least {1} more bytes, for which the cluster or the tenant has no room", "delete keys, or raise max-stored-bytes or the tenant's stored-bytes"},
 	cause.TenantStoredBytes:   {text: "the key {1q} can't grow by {2} bytes, because the tenant stores {3} of at most {4}; delete keys, or raise stored-bytes with `limpet tenant set`"},
 	cause.StepOutsideOfCall:   {text: "must be the call of a method, because only methods have named steps"},
 	cause.StepWasInterrupted:  {text: "runs at most once, and an earlier attempt has begun it"},
