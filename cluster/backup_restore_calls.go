@@ -8,6 +8,7 @@ import (
 
 	"github.com/limpet-dev/limpet/cluster/backup"
 	"github.com/limpet-dev/limpet/cluster/logstore"
+	"github.com/limpet-dev/limpet/cluster/member"
 	"github.com/limpet-dev/limpet/cluster/recovery"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/internal/clusterapi"
@@ -22,9 +23,12 @@ const saveTimeout = 15 * time.Second
 const restoreTimeout = 10 * time.Minute
 
 // SaveSnapshot writes the whole state to w, including everything that was committed before the call. It works on every
-// node, and the node continues to apply entries meanwhile.
+// node without a damaged file, and the node continues to apply entries meanwhile.
 func (n *Node) SaveSnapshot(ctx context.Context, w io.Writer) (clusterapi.Snapshot, error) {
 	if n.values.WasDamaged() { // an automatic backup would stop the node soon after each start
+		if n.Leading() && member.CountVoters(n.nodes.Servers()) > 1 {
+			n.handOverLeadership(ctx) // only the leader makes automatic backups
+		}
 		return clusterapi.Snapshot{}, fmt.Errorf("%w: a file of the stored state of %s is damaged; save the backup at another node, or restore an earlier one", ErrRefused, n.Name())
 	}
 	current, cancel := context.WithTimeout(ctx, saveTimeout)

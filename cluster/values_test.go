@@ -366,6 +366,29 @@ func TestRestoreRepairsTheOnlyNode(t *testing.T) {
 	})
 }
 
+func TestDamagedLeaderLeavesBackupsToAnotherLeader(t *testing.T) {
+	testkit.Within(t, time.Minute, func(t *testing.T) {
+		b := startTestCluster(t, 3, nil)
+		b.storeTexts(1, 1, 100)
+		b.takeSnapshots()
+		for _, dir := range b.dirs { // any node can win the election
+			if err := os.WriteFile(filepath.Join(dir, logstore.ValuesFolder, "damaged"), nil, 0o600); err != nil {
+				t.Fatal(err)
+			}
+		}
+		b.restartNodes()
+		b.awaitReady()
+		damaged := b.leader()
+		if _, err := damaged.SaveSnapshot(t.Context(), io.Discard); !errors.Is(err, ErrRefused) {
+			t.Errorf("got %v, want ErrRefused", err)
+		}
+		time.Sleep(time.Second)
+		if b.leader() == damaged {
+			t.Error("the damaged node still leads")
+		}
+	})
+}
+
 func TestDamagedBlockStopsOnlyItsNode(t *testing.T) {
 	testkit.Within(t, time.Minute, func(t *testing.T) {
 		stopped := make(chan error, 1)

@@ -41,8 +41,9 @@ type checkpoint struct {
 	readers int
 	// keepUntil protects a received checkpoint until its snapshot arrives.
 	keepUntil time.Time
-	// isVerified is true from when the checkpoint is built from verified rows until a live database shares its files.
-	isVerified bool
+	// verifiedUntil is set if the checkpoint was built from verified rows, and no live database shares its files. It is a
+	// deadline, because the restore may never come, and erasure must be able to replace the checkpoint.
+	verifiedUntil time.Time
 }
 
 // fileIndex knows the directories of a store, and why they are needed.
@@ -147,6 +148,9 @@ func (s *Store) Checkpoint(id state.ValuesID) (wait func(context.Context) error,
 	return s.startTask(func(state.View) error {
 		if s.needsRepair() && s.files.isVerified(id) {
 			return nil // links to the damaged files would replace the received checkpoint
+		}
+		if s.WasDamaged() {
+			s.markDamaged() // the previous snapshot may have had intact files
 		}
 		db := s.live.Load()
 		if db == nil {

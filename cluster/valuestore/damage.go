@@ -1,6 +1,8 @@
 package valuestore
 
 import (
+	"time"
+
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/limpet-dev/limpet/fsm/state"
@@ -49,7 +51,7 @@ func (x *fileIndex) isVerified(id state.ValuesID) bool {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	c := x.newest(id)
-	return id.IsZero() || (c != nil && c.isVerified)
+	return id.IsZero() || (c != nil && time.Now().Before(c.verifiedUntil))
 }
 
 // takeVerified is like isVerified, for a checkpoint that becomes the live database. Afterwards, no checkpoint counts as
@@ -59,7 +61,7 @@ func (x *fileIndex) takeVerified(id state.ValuesID) bool {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	for _, c := range x.checkpoints {
-		c.isVerified = false
+		c.verifiedUntil = time.Time{}
 	}
 	return isVerified
 }

@@ -192,7 +192,7 @@ func (s *Store) Check(ctx context.Context) error {
 	if !id.IsZero() {
 		err = s.scanCheckpoint(ctx, id, func(_, _ []byte) error { return nil })
 	}
-	if err == nil {
+	if hasOtherFilesThanLive := !id.IsZero() && s.files.isVerified(id); err == nil && !hasOtherFilesThanLive {
 		s.forgetDamage()
 	}
 	return err

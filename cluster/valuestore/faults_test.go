@@ -350,9 +350,13 @@ func TestStartWithReceivedValuesReportsNoOldDamage(t *testing.T) {
 	restart := func() { n.Close(); n = openNode(t, n.fs, n.snapshots) }
 	n.markDamaged()
 	restart()
+	must(t, healthy.CopyTo(t.Context(), n.Store, healthy.state.ValuesID(), func(int64) {})) // no restore follows
+	n.snapshot()
+	must(t, n.Check(t.Context()))
+	n.fill("b")
 	n.snapshot()
 	if restart(); !n.WasDamaged() {
-		t.Error("the node's own snapshot has hidden the damage")
+		t.Error("the node's own snapshots or its check have hidden the damage")
 	}
 	must(t, healthy.CopyTo(t.Context(), n.Store, healthy.state.ValuesID(), func(int64) {}))
 	must(t, n.storeSnapshot(healthy.state.View, healthy.want))

@@ -286,7 +286,11 @@ func (s *Store) build(base, id state.ValuesID, fill func(*database) error) error
 	if err != nil {
 		return errors.Join(err, s.fs.RemoveAll(db.dir))
 	}
-	return s.publish(db.dir, &checkpoint{id: id, keepUntil: time.Now().Add(keepReceivedFor), isVerified: isVerified})
+	c := &checkpoint{id: id, keepUntil: time.Now().Add(keepReceivedFor)}
+	if isVerified {
+		c.verifiedUntil = c.keepUntil
+	}
+	return s.publish(db.dir, c)
 }
 
 // tableBuilder writes sorted rows straight into table files, which then need no compaction.
