@@ -98,7 +98,7 @@ func (t *storedTrial) compareCounters(context.Context) error {
 	return nil
 }
 
-// compareWithRelease compares the rates of calls in this cluster and in a second one that runs a release, in turns.
+// compareWithRelease compares the rates of calls in this cluster and in a second cluster that runs a release, in turns.
 func (t *storedTrial) compareWithRelease(ctx context.Context) error {
 	program, err := buildRelease(ctx, t.release)
 	if err != nil {
