@@ -65,6 +65,9 @@ func run(ctx context.Context, args []string) error {
 	if len(args) > 1 && args[0] == "lab" && args[1] == "worker" {
 		return runLabWorker(ctx, args)
 	}
+	if len(args) == 2 && args[0] == counterWorkerCommand {
+		return runCounterWorker(ctx, args[1])
+	}
 	installs := len(args) > 0 && args[0] == "-install"
 	if installs {
 		args = args[1:]

@@ -4,6 +4,7 @@ package main
 
 import (
 	"bufio"
+	"cmp"
 	"context"
 	"crypto/rand"
 	"encoding/base64"
@@ -42,16 +43,22 @@ type storedTrial struct {
 // measureStored measures stored classes. Each part has its own cluster.
 func measureStored(ctx context.Context, args []string) error {
 	t := &storedTrial{}
+	counters := &counterTrial{storedTrial: t}
 	program := []string{testbed.Python, testbed.Workers + "stored_cases.py"}
 	flags := newFlags()
-	parts := choiceFlag(flags, "parts", "calls", "release", "timers", "size")
+	parts := choiceFlag(flags, "parts", "calls", "release", "timers", "size", "idle", "burst")
+	*parts = []string{"calls", "release", "timers", "size"} // the other parts take long
+	flags.Lookup("parts").Usage += " (default " + strings.Join(*parts, ",") + ")"
 	worker := flags.String("worker", strings.Join(program, " ")+" worker", "shell command of a worker with the classes of stored_cases.py")
 	flags.IntVar(&t.turns, "turns", 30, "number of turns in the part calls")
 	flags.IntVar(&t.timers, "timers", 100_000, "number of timers that are due at once in the part timers")
-	flags.IntVar(&t.keys, "keys", 200_000, "number of keys of 20 kB in the part size")
-	flags.StringVar(&t.memoryLimit, "memory-limit", "1GiB", "memory of each node in the part size")
+	flags.IntVar(&t.keys, "keys", 200_000, "number of keys: of 20 kB in the part size, and small ones in the parts idle and burst")
+	flags.StringVar(&t.memoryLimit, "memory-limit", "", "memory of each node (default 1GiB in the part size, and 2GiB in idle and burst)")
+	flags.IntVar(&counters.importRate, "import-rate", 15_000, "expected keys per second of the import, which sets the timers' date in the part burst")
+	flags.UintVar(&counters.maxKeys, "max-keys", 0, "option MaxKeys of the worker in the parts idle and burst (default: as in the library)")
+	flags.DurationVar(&counters.rest, "rest", 30*time.Second, "pause between the import and the figures at rest in the part idle")
 	flags.StringVar(&t.release, "release", "0.2.0", "release or commit to compare with in the part release")
-	if err := parse(flags, args, "turns", "timers", "keys"); err != nil {
+	if err := parse(flags, args, "turns", "timers", "keys", "import-rate"); err != nil {
 		return err
 	}
 	t.program, t.workerCommand = program, []string{"sh", "-c", "exec " + *worker}
@@ -60,16 +67,21 @@ func measureStored(ctx context.Context, args []string) error {
 		"timers":  {t.fireSingleTimers, t.fireTimersAtOnce},
 		"release": {t.compareWithRelease},
 		"size":    {t.importLargeStates, t.callIdleKeys, t.startLoad, t.awaitSnapshot, t.loseNodes, t.saveAndRestore, t.erase, t.fillQuota},
+		"idle":    {counters.measureIdleKeys},
+		"burst":   {counters.fireBurst, counters.verifyCounters},
 	}
 	t.table = testbed.NewTable(os.Stdout, "Figure", "Value")
 	for _, part := range *parts {
-		options := &devcluster.Cluster{Balanced: true}
-		if part == "size" {
-			options.Settings = []string{"LIMPET_MEMORY_LIMIT=" + t.memoryLimit}
+		options, start := &devcluster.Cluster{Balanced: true}, t.startPrograms
+		switch part {
+		case "size":
+			options.Settings = []string{"LIMPET_MEMORY_LIMIT=" + cmp.Or(t.memoryLimit, "1GiB")}
+		case "idle", "burst":
+			options, start = &devcluster.Cluster{Settings: []string{"LIMPET_MEMORY_LIMIT=" + cmp.Or(t.memoryLimit, "2GiB")}}, counters.start
 		}
-		err := testbed.RunWithCluster(ctx, options, func(ctx context.Context, c *testbed.Cluster) (err error) {
-			t.Cluster = c
-			if t.caller, t.worker, err = startCallerAndWorker(ctx, c, t.program, t.workerCommand); err != nil {
+		err := testbed.RunWithCluster(ctx, options, func(ctx context.Context, c *testbed.Cluster) error {
+			t.Cluster, t.term = c, 0
+			if err := start(ctx); err != nil {
 				return err
 			}
 			return inOrder(ctx, steps[part]...)
@@ -79,6 +91,11 @@ func measureStored(ctx context.Context, args []string) error {
 		}
 	}
 	return nil
+}
+
+func (t *storedTrial) startPrograms(ctx context.Context) (err error) {
+	t.caller, t.worker, err = startCallerAndWorker(ctx, t.Cluster, t.program, t.workerCommand)
+	return err
 }
 
 // compareCounters compares a stored counter with a counter in memory, in turns.
@@ -262,6 +279,12 @@ func (t *storedTrial) restart(ctx context.Context, n int) error {
 		return err
 	}
 	return testbed.Await(ctx, t.Name(n), func() bool { _, isReady := t.get(ctx, n, "/readyz"); return isReady })
+}
+
+// catchUp waits until a node has applied the entries that the other nodes have applied now.
+func (t *storedTrial) catchUp(ctx context.Context, n int) error {
+	want := slices.Max(slices.Delete(t.metrics(ctx, "limpet_fsm_seq"), n, n+1))
+	return testbed.Await(ctx, "the log", func() bool { return t.metrics(ctx, "limpet_fsm_seq")[n] >= want })
 }
 
 // get returns the answer of a node to an HTTP request, and whether its status is 200.

@@ -104,10 +104,7 @@ func (t *storedTrial) loseNodes(ctx context.Context) error {
 	var node int
 	kill := func(ctx context.Context) error { _, err := t.Kill(ctx, t.Name(node)); return err }
 	restart := func(ctx context.Context) error { return t.restart(ctx, node) }
-	catchUp := func(ctx context.Context) error {
-		want := slices.Max(slices.Delete(t.metrics(ctx, "limpet_fsm_seq"), node, node+1))
-		return testbed.Await(ctx, "the log", func() bool { return t.metrics(ctx, "limpet_fsm_seq")[node] >= want })
-	}
+	catchUp := func(ctx context.Context) error { return t.catchUp(ctx, node) }
 	for range failovers {
 		err := inOrder(ctx,
 			t.underLoad("killed leader, until a call has completed",
