@@ -112,6 +112,8 @@ type Config struct {
 	// History limits the finished runs that the node keeps on disk.
 	History HistoryConfig
 
+	// ParkAfter replaces the time after which an unused stored key leaves the memory, in fault tests. It is usually 0.
+	ParkAfter time.Duration
 	// Network replaces TCP and UDP in simulations. It is usually nil.
 	Network Network
 	// Stores replaces the data directory in simulations. A restarted node can use it again. It is usually nil.

@@ -10,6 +10,7 @@ import (
 	"github.com/limpet-dev/limpet/cluster/lease"
 	"github.com/limpet-dev/limpet/cluster/levels"
 	"github.com/limpet-dev/limpet/cluster/logstore"
+	"github.com/limpet-dev/limpet/cluster/parking"
 	"github.com/limpet-dev/limpet/cluster/propose"
 	"github.com/limpet-dev/limpet/fsm"
 	"github.com/limpet-dev/limpet/fsm/state"
@@ -42,6 +43,7 @@ func (n *Node) openGroup() (err error) {
 			Changed: func(effects []fsm.Effect) {
 				if l := n.leader.Load(); l != nil {
 					l.leaseWatch.HandleEffects(effects)
+					l.parking.NoticeEntry()
 				}
 			},
 			News: n.cfg.OnNews, Applied: n.cfg.OnApplied, ApplyTime: n.cfg.ApplyTime, Fatal: n.fatal,
@@ -59,13 +61,14 @@ type leader struct {
 
 	leaseWatch *lease.Watch
 	disks      *diskReports
+	parking    *parking.Duty
 }
 
 // Send implements forward.Route for commands on the leader itself.
 func (l *leader) Send(batch []forward.Offer) ([]forward.Refusal, error) { return l.Enqueue(batch), nil }
 
 // startLeading is called when the leader's duties start, also after a pause. It returns further duties: functions that
-// check the leases of workers, manage the servers of the cluster, and adjust limits to the memory and the disks.
+// check the leases of workers, manage the servers of the cluster, park and load keys, and adjust limits to the memory and the disks.
 func (n *Node) startLeading(p *propose.Proposer) (duties []func(context.Context) error) {
 	if n.View().ClusterID() == "" && n.cfg.BootstrapCommand != nil {
 		first := n.cfg.BootstrapCommand()
@@ -75,8 +78,9 @@ func (n *Node) startLeading(p *propose.Proposer) (duties []func(context.Context)
 		p.Propose(first)
 	}
 	l := &leader{Proposer: p, leaseWatch: n.newLeaseWatch(p), disks: &diskReports{}}
+	l.parking = parking.NewDuty(parking.Config{Node: n, SetNextDue: p.SetParkedDue, IdleTime: n.cfg.ParkAfter, Log: n.log.Named("state")})
 	n.leader.Store(l)
-	duties = []func(context.Context) error{l.leaseWatch.Run, n.nodes.ManageServers}
+	duties = []func(context.Context) error{l.leaseWatch.Run, n.nodes.ManageServers, l.parking.Run}
 	if n.cfg.Memory != nil {
 		duties = append(duties, func(ctx context.Context) error { return n.adjustMaxLiveBytes(ctx, p) },
 			func(ctx context.Context) error { return n.adjustDiskSettings(ctx, l) })

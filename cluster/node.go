@@ -26,6 +26,7 @@ import (
 	"github.com/limpet-dev/limpet/cluster/logstore"
 	"github.com/limpet-dev/limpet/cluster/lostdata"
 	"github.com/limpet-dev/limpet/cluster/member"
+	"github.com/limpet-dev/limpet/cluster/parking"
 	"github.com/limpet-dev/limpet/cluster/peer"
 	"github.com/limpet-dev/limpet/cluster/quorum"
 	"github.com/limpet-dev/limpet/cluster/raftnet"
@@ -334,6 +335,9 @@ func (n *Node) ProposeWithin(ctx context.Context, maxWait time.Duration, cmd fsm
 	return n.evaluator.Propose(ctx, n.View, cmd, func(cmd fsm.Command) (fsm.Result, error) {
 		if no := n.nodes.CheckLevel(cmd); no != nil { // the results of the expressions may need a feature, such as sticky keys
 			return fsm.Result{Refusal: no}, nil //nolint:nilerr // the refusal is part of the result
+		}
+		if keys := fsm.KeysToRead(cmd); len(keys) > 0 {
+			return parking.ProposeWithHeads(ctx, n, cmd, keys, func(cmd fsm.Command) (fsm.Result, error) { return n.forwarder.Propose(ctx, maxWait, cmd) })
 		}
 		return n.forwarder.Propose(ctx, maxWait, cmd)
 	})

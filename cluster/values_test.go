@@ -39,7 +39,7 @@ func (b *testCluster) readTexts(n *Node) (map[string]string, error) {
 	}
 	defer r.Close()
 	texts := map[string]string{}
-	for k := range r.View().StoredKeys("", "") {
+	for k := range r.View().ResidentKeys("", "") {
 		if k, err = r.Load(k); err != nil {
 			return nil, err
 		}

@@ -15,6 +15,7 @@ import (
 // This file applies these commits. class_timer.go starts the calls of timers, class_event.go stores the events for watchers,
 // class_stored_key.go imports, deletes and expires keys, and class_options.go decides which calls must commit.
 // class_room.go has the limits for all keys together, and state/class_values.go the way of the values to the disk.
+// class_parking.go lets unused keys leave the memory.
 //
 // # A commit
 //

@@ -7,6 +7,7 @@ import (
 	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
 	"github.com/limpet-dev/limpet/fsm/cause"
 	"github.com/limpet-dev/limpet/fsm/definition"
+	"github.com/limpet-dev/limpet/fsm/feature"
 	"github.com/limpet-dev/limpet/fsm/state"
 )
 
@@ -92,20 +93,24 @@ func (m *Machine) importStoredKeys(c *limpetv1.ImportStoredKeys) (Result, *Refus
 	if refusal := m.checkTenantExists(c.GetTenantId()); refusal != nil || len(c.GetKeys()) == 0 {
 		return Result{Ignored: refusal == nil}, refusal
 	}
-	var keys []state.KeyID
+	keys, parks := keysOfImport(c), c.GetRead() != nil && s.Has(feature.ParkedKeys)
+	read, refusal := verifyRead(s.View, keys, c.GetRead())
+	if refusal != nil {
+		return Result{}, refusal
+	}
 	var planned []*state.StoredKey
 	more, seen := storedGrowth{}, map[state.KeyID]bool{} // never iterated, because the order of a map is random
 	for i, x := range c.GetKeys() {
-		id := state.NewKeyID(tenant, x.GetSpace(), x.GetKey())
+		id := keys[i]
 		if why := cmp.Or(definition.CheckKeySpace(x.GetSpace()), definition.CheckStickyKey(x.GetKey())); why != nil {
 			return Result{}, refuseWithReason(CodeInvalid, "key", id.Name(), *why)
 		}
-		old, exists := s.StoredKey(id)
+		old := read.storedKey(s.View, id)
 		next, why := planCommit(s.View, id, nil, x.GetCommit(), "")
 		switch {
 		case seen[id]:
 			return Result{}, refuse(CodeInvalid, "key", id.Name(), cause.StoredKeyTwice)
-		case exists && !c.GetReplace():
+		case old != nil && !c.GetReplace():
 			return Result{}, refuse(CodeConflict, "key", id.Name(), cause.StoredKeyExists)
 		case why != nil:
 			return Result{}, refuseWithReason(CodeInvalid, "key", id.Name(), *why)
@@ -116,8 +121,11 @@ func (m *Machine) importStoredKeys(c *limpetv1.ImportStoredKeys) (Result, *Refus
 		if next != nil {
 			next.LastEvent = state.PositionAfterImport(s.Seq(), i)
 		}
-		seen[id] = true
-		keys, planned, more = append(keys, id), append(planned, next), more.add(s.View, old, next)
+		grown := more.add(s.View, old, next)
+		if parks && CanPark(s.View, id) {
+			grown.memory = more.memory
+		}
+		seen[id], planned, more = true, append(planned, next), grown
 	}
 	switch why := checkRoomForState(s.View, keys[0], more); {
 	case why == nil:
@@ -126,10 +134,14 @@ func (m *Machine) importStoredKeys(c *limpetv1.ImportStoredKeys) (Result, *Refus
 	default:
 		return Result{}, refuse(CodeExhausted, "keys", itoa(len(keys)), cause.NoRoomForImport, itoa(more.bytes))
 	}
+	m.applyRead(read)
 	for i, id := range keys {
 		m.replaceStoredKey(id, planned[i])
 	}
 	m.addToOperation(&state.Audit{Tenant: tenant, Actor: c.GetActor(), Action: "key import", Operation: c.GetOperation()}, keys[0].Name(), len(keys))
+	if parks {
+		m.parkUnusedKeys(keys)
+	}
 	return Result{}, nil
 }
 
@@ -141,9 +153,14 @@ func (m *Machine) deleteStoredKeys(c *limpetv1.DeleteStoredKeys) (res Result, _ 
 	if why := definition.CheckKeySpace(c.GetSpace()); why != nil {
 		return Result{}, refuseWithReason(CodeInvalid, "space", c.GetSpace(), *why)
 	}
-	tenant := state.TenantID(c.GetTenantId())
-	for _, key := range c.GetKeys() {
-		id := state.NewKeyID(tenant, c.GetSpace(), key)
+	tenant, keys := state.TenantID(c.GetTenantId()), keysOfDeletion(c)
+	read, refusal := verifyRead(m.st.View, keys, c.GetRead())
+	if refusal != nil {
+		return Result{}, refusal
+	}
+	m.applyRead(read)
+	for i, key := range c.GetKeys() {
+		id := keys[i]
 		if _, exists := m.st.StoredKey(id); exists || m.st.LastKeyEvent(id).Index > 0 {
 			m.replaceStoredKey(id, nil)
 			res.IDs = append(res.IDs, key)

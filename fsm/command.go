@@ -177,6 +177,8 @@ var commandTable = []commandInfo{ //nolint:gochecknoglobals // a table that is n
 	newCommandInfo[*limpetv1.Command_RenewFence](Traits{Needs: feature.FenceRenewal}, Command.GetRenewFence, (*Machine).renewFence),
 	newCommandInfo[*limpetv1.Command_ImportStoredKeys](Traits{Needs: feature.StoredClasses, Remembered: true}, Command.GetImportStoredKeys, (*Machine).importStoredKeys),
 	newCommandInfo[*limpetv1.Command_DeleteStoredKeys](Traits{Needs: feature.StoredClasses, Remembered: true}, Command.GetDeleteStoredKeys, (*Machine).deleteStoredKeys),
+	newCommandInfo[*limpetv1.Command_ParkKeys](Traits{Needs: feature.ParkedKeys}, Command.GetParkKeys, (*Machine).parkKeys),
+	newCommandInfo[*limpetv1.Command_LoadKeys](Traits{Needs: feature.ParkedKeys}, Command.GetLoadKeys, (*Machine).loadKeys),
 	newCommandInfo[*limpetv1.Command_UploadPayload](Traits{Needs: feature.Topics, Output: true}, Command.GetUploadPayload, (*Machine).uploadPayload),
 	newCommandInfo[*limpetv1.Command_ResetTopic](Traits{Needs: feature.Topics, Remembered: true}, Command.GetResetTopic, (*Machine).resetTopic),
 	newCommandInfo[*limpetv1.Command_DeleteTopic](Traits{Needs: feature.Topics, Remembered: true}, Command.GetDeleteTopic, (*Machine).deleteTopic),

@@ -39,7 +39,7 @@ import (
 //
 //	Deferred <------> Ready ------> Staying     see [state.KeyStage]
 //
-// A run is Deferred while its key is closing or its worker restarts. It is also Deferred behind maxReadyRuns older runs, so no
+// A run is Deferred while its key is closing or may be parked, or its worker restarts. It is also Deferred behind maxReadyRuns older runs, so no
 // change of a binding has to pin or defer more runs than that. A run is Staying from its first assignment on, or earlier if
 // deferring it could block something for ever. Some calls become Ready again between two attempts; see mustYieldTurn.
 //
@@ -168,7 +168,9 @@ func (m *Machine) settleKey(id state.KeyID) {
 	s := m.st
 	stored, isBound := s.Binding(id)
 	if !isBound {
-		m.admitDeferredRuns(id, nil)
+		if isAwaited := s.ReindexAwaited(id); !isAwaited {
+			m.admitDeferredRuns(id, nil)
+		}
 		return
 	}
 	b := *stored
@@ -406,6 +408,9 @@ func deferralReason(v state.View, id state.KeyID) cause.Reason {
 		case keyHostOf(w).restarts:
 			return cause.Because(cause.KeyWorkerAway, id.Name(), truncate(w.Name, maxQuotedValue), string(w.ID))
 		}
+	}
+	if v.MayBeParked(id) {
+		return cause.Because(cause.KeyOnDisk, id.Name())
 	}
 	return cause.Because(cause.KeyLineFull, id.Name(), itoa(maxReadyRuns))
 }

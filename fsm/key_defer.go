@@ -42,6 +42,8 @@ func (m *Machine) joinKey(r *state.Run) state.WorkerID {
 	b, isBound := s.Binding(id)
 	if isBound {
 		worker, mustWait = b.Worker, mustWait || defersRuns(s.View, b)
+	} else if s.MayBeParked(id) {
+		mustWait = true
 	}
 	stage := state.KeyReady
 	switch {

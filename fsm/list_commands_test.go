@@ -137,7 +137,7 @@ func (p *scenarioPlayer) describeObjects() []string {
 				p.nameOf(string(r.ID)), v.Task(t).Name, t.Status, t.Attempt, strings.Join(lines, " "), v.NextChunk(t), p.describeSteps(t)))
 		}
 	}
-	for k := range v.StoredKeys(testKeyID(""), "") {
+	for k := range v.ResidentKeys(testKeyID(""), "") {
 		out = append(out, k.ID.Name()+": "+p.answerQuery([]string{"state", k.ID.Name()}))
 	}
 	for _, x := range v.Schedules(testTenant) {

@@ -38,7 +38,7 @@ func (c *Clock) Stamp() state.Stamp {
 
 // The time of the state advances only with a log entry. So a leader without commands writes empty entries:
 //
-//   - when a timer is due;
+//   - when a timer is due, also the timer of a parked key;
 //   - when an object is due for removal, such as a finished run or an expired idempotency key;
 //   - now and then on the way to such a deadline, because a restart loses the cluster time since the latest entry.
 //
@@ -55,10 +55,14 @@ const (
 	unrecordedShare   = 100
 )
 
-// nextIdleEntry returns the cluster time at which the state v needs an entry even without commands.
-func nextIdleEntry(v state.View) (at state.Instant, ok bool) {
+// nextIdleEntry returns the cluster time at which the state v needs an entry even without commands. parkedDue is the
+// argument of [Proposer.SetParkedDue].
+func nextIdleEntry(v state.View, parkedDue state.Instant) (at state.Instant, ok bool) {
 	now := v.Now()
 	at, ok = v.NextTimer()
+	if isFirst := !ok || parkedDue < at; isFirst && parkedDue > now {
+		at, ok = parkedDue, true
+	}
 	if removal, hasRemoval := fsm.NextRemoval(v); hasRemoval {
 		if removal <= now {
 			removal = now.Add(backlogInterval)
@@ -74,6 +78,13 @@ func nextIdleEntry(v state.View) (at state.Instant, ok bool) {
 
 // isIdleEntryDue reports whether the state needs an entry now, even without commands.
 func (p *Proposer) isIdleEntryDue() bool {
-	next, ok := nextIdleEntry(p.view)
+	next, ok := nextIdleEntry(p.view, state.Instant(p.parkedDue.Load()))
 	return ok && next <= p.cfg.Clock.Now()
+}
+
+// SetParkedDue sets the next deadline of a parked key, which the state doesn't contain. 0 means that there is none.
+func (p *Proposer) SetParkedDue(at state.Instant) {
+	if p.parkedDue.Swap(int64(at)) != int64(at) {
+		signal(p.queue.wake)
+	}
 }

@@ -142,6 +142,7 @@ type Proposer struct {
 	emptyEntryRequested atomic.Bool
 	inFlight            chan proposal // the entries in flight, in the order of the log
 	newestInstant       atomic.Int64  // instant of the newest proposed entry
+	parkedDue           atomic.Int64  // see SetParkedDue
 }
 
 // proposal is a log entry that was proposed and is not committed yet.
@@ -214,12 +215,14 @@ func (p *Proposer) Run(ctx context.Context) error {
 }
 
 // awaitWork blocks until a command is queued, the state needs an entry (see nextIdleEntry), or an empty entry is requested.
+// It also returns after SetParkedDue, so that the next call waits for the new time.
 func (p *Proposer) awaitWork(ctx context.Context) error {
 	if !p.queue.empty() {
 		return nil
 	}
 	var timerDue <-chan time.Time
-	if next, ok := nextIdleEntry(p.view); ok {
+	parkedDue := p.parkedDue.Load()
+	if next, ok := nextIdleEntry(p.view, state.Instant(parkedDue)); ok {
 		timer := time.NewTimer(next.Sub(p.cfg.Clock.Now()))
 		defer timer.Stop()
 		timerDue = timer.C
@@ -227,7 +230,7 @@ func (p *Proposer) awaitWork(ctx context.Context) error {
 	for {
 		select {
 		case <-p.queue.wake:
-			if !p.queue.empty() || p.emptyEntryRequested.Load() {
+			if !p.queue.empty() || p.emptyEntryRequested.Load() || p.parkedDue.Load() != parkedDue {
 				return nil
 			}
 		case <-timerDue:

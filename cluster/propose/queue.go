@@ -222,12 +222,12 @@ func (q *queue) forgetRequestIDs(cmds []fsm.Command) {
 	}
 }
 
-// forgetOutdated removes the request ids of commands that a new entry refuses because their expressions have changed.
+// forgetOutdated removes the request ids of commands that a new entry refuses because their expressions or heads have changed.
 // Their nodes send them again with the same ids as soon as they have applied the entry, which can be before
 // forgetRequestIDs. A new id would let a client's repeated call take effect twice.
 func (q *queue) forgetOutdated(results []fsm.Result) {
 	for i := range results {
-		if no := results[i].Refusal; no != nil && no.Why.Code == cause.VerdictOld {
+		if no := results[i].Refusal; no != nil && (no.Why.Code == cause.VerdictOld || no.Why.Code == cause.HeadsOld) {
 			q.mu.Lock()
 			delete(q.requestIDs, results[i].RequestID)
 			q.mu.Unlock()

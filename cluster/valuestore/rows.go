@@ -19,12 +19,13 @@ import (
 // The first byte of a row's key is its kind:
 //
 //	"i"                     the values that the database had when it was sealed; see appendID
+//	"k" to "r"              the head of a parked key, or an entry of an index; see fsm/state/class_parked_rows.go
 //	"v" KEY FIELD INDEX     one part of a field
 //
 // KEY and FIELD begin with their length as a varint, so no key's rows are among the rows of another. INDEX has four bytes,
 // with the highest first.
 //
-// A stream contains the key and the value of each row of the kind "v", in the order of their keys. Both begin with their
+// A stream contains the key and the value of each row except "i", in the order of their keys. Both begin with their
 // length as a varint. A key of length 0 ends the stream. It needs no checksum, because the reader knows the
 // [state.ValuesID] that the rows must add up to.
 const (
@@ -83,7 +84,11 @@ func parseID(b [idBytes]byte) state.ValuesID {
 // addToBatch adds a write to a batch. It uses buffer for the keys of rows, and returns it for the next call.
 func addToBatch(batch *pebble.Batch, w *state.ValueWrite, buffer []byte) (_ []byte, err error) {
 	rowKey := func(index int32) []byte {
-		buffer = appendRowKey(buffer[:0], w.Key, w.Field, index)
+		if w.Row != "" {
+			buffer = append(buffer[:0], w.Row...)
+		} else {
+			buffer = appendRowKey(buffer[:0], w.Key, w.Field, index)
+		}
 		return buffer
 	}
 	switch {
@@ -102,9 +107,9 @@ func addToBatch(batch *pebble.Batch, w *state.ValueWrite, buffer []byte) (_ []by
 	return buffer, err
 }
 
-// newValueIterator returns an iterator over the values that the database has now. Later writes don't change its rows.
+// newValueIterator returns an iterator over the values and parked keys that the database has now. Later writes don't change its rows.
 func (d *database) newValueIterator() (*pebble.Iterator, error) {
-	return d.NewIter(&pebble.IterOptions{LowerBound: []byte(valueRows), UpperBound: []byte(afterValues)})
+	return d.NewIter(&pebble.IterOptions{LowerBound: []byte(state.FirstParkedRow), UpperBound: []byte(afterValues)})
 }
 
 // rowVisitor gets the rows of a database or a stream. It must not keep its arguments.
@@ -122,8 +127,13 @@ type tally struct {
 // add counts the next row. It returns an error if a row before it is missing.
 func (t *tally) add(key, value []byte) error {
 	id, field, index := parseRowKey(key)
-	if index < 0 || bytes.Compare(key, t.lastKey) <= 0 {
+	isOfParkedKey := string(key) >= state.FirstParkedRow && string(key) < state.AfterParkedRows
+	if isValid := index >= 0 || isOfParkedKey; !isValid || bytes.Compare(key, t.lastKey) <= 0 {
 		return fmt.Errorf("%w: a row is invalid or out of order", state.ErrWrongValues)
+	}
+	if isOfParkedKey {
+		t.lastKey, t.sum, t.bytes = append(t.lastKey[:0], key...), t.sum+state.RowSum(string(key), value), t.bytes+int64(len(value))
+		return nil
 	}
 	if index == 0 {
 		t.sum, t.fieldSum = t.sum+t.fieldSum, state.FirstValueSum(id, field)

@@ -118,7 +118,7 @@ func Open(cfg Config, snapshots raft.SnapshotStore) (*Store, error) {
 func (s *Store) Write(view func() state.View, writes []state.ValueWrite) {
 	bytes := 0
 	for i := range writes {
-		bytes += writeOverhead + len(writes[i].Part)
+		bytes += writeOverhead + len(writes[i].Row) + len(writes[i].Part)
 	}
 	// The raise of the level writes all values at once. They were in memory before, so they needn't block later entries.
 	bytes = min(bytes, maxQueuedBytes/2)

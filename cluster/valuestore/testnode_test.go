@@ -149,7 +149,7 @@ func (n *testNode) fill(version string) {
 // loadAll returns all values of a reader, after it has checked that there are no further rows.
 func loadAll(r *Reader) (contents, error) {
 	got := contents{}
-	for k := range r.View().StoredKeys("", "") {
+	for k := range r.View().ResidentKeys("", "") {
 		loaded, err := r.Load(k)
 		if err != nil {
 			return nil, err

@@ -146,7 +146,7 @@ func (s *storedKeyList) printIfChosen(cmd *cobra.Command) (bool, error) {
 
 func (s *storedKeyList) fetch(ctx context.Context) (keys []*limpetv1.StoredKeyInfo, note string, err error) {
 	req := newStatesRequest(s.selection)
-	if req.After = s.after; !s.isOnlyFailing {
+	if req.After, req.OnlyFailing = s.after, s.isOnlyFailing; !s.isOnlyFailing { // an older node ignores the filter
 		req.Limit = min(*s.limit, req.GetLimit()-1) + 1
 	}
 	err = s.client.visitStoredKeys(ctx, req, func(k *limpetv1.StoredKeyInfo) bool {

@@ -26,7 +26,7 @@ func (d *entryDiff) recordStoredKeys(before state.View) {
 		m := fsm.Fork(before)
 		m.Begin(d.entry.Stamp)
 		begun := m.View()
-		for k := range before.StoredKeys("", "") {
+		for k := range before.ResidentKeys("", "") {
 			if _, exists := begun.StoredKey(k.ID); !exists {
 				d.recordStored(history.Event{Kind: history.KeyExpired, Key: k.ID.Name()})
 			}
@@ -117,7 +117,7 @@ func (d *entryDiff) checkStoredLimit(before state.View) {
 // or of its unfinished try, by the timer's call ID.
 func measureStoredKeys(v state.View) (withoutSteps int, stepBytes map[string]int) {
 	withoutSteps, stepBytes = v.UsageOf(tenant).StoredBytes, map[string]int{}
-	for k := range v.StoredKeys(tenant, "") {
+	for k := range v.ResidentKeys(tenant, "") {
 		for _, t := range k.Timers {
 			for i := range t.Steps {
 				withoutSteps -= t.Steps[i].Size()
@@ -137,7 +137,7 @@ func measureStoredKeys(v state.View) (withoutSteps int, stepBytes map[string]int
 // eachStoredKeyDeadline calls yield with the times at which timers must start a run, and at which keys must expire. It returns
 // false if yield does.
 func eachStoredKeyDeadline(v state.View, yield func(string, state.Instant) bool) bool {
-	for k := range v.StoredKeys("", "") {
+	for k := range v.ResidentKeys("", "") {
 		if k.ExpiresAt != 0 && len(k.Timers) == 0 && !v.KeyHasRuns(k.ID) && !yield("the expiry of key "+k.ID.Name(), k.ExpiresAt) {
 			return false
 		}
@@ -166,7 +166,7 @@ func timerDue(v state.View, t state.KeyTimer) state.Instant {
 // have a long delay, or the leader's clock is far behind their date.
 func unfinishedTimer(v state.View) string {
 	const soon = 10 * time.Second
-	for k := range v.StoredKeys("", "") {
+	for k := range v.ResidentKeys("", "") {
 		for _, t := range k.Timers {
 			if t.Failures > 0 || timerDue(v, t) < v.Now().Add(soon) {
 				return "key " + k.ID.Name() + " has the timer " + t.Name

@@ -110,7 +110,7 @@ func (w *world) checkFinalValues() {
 
 // verifyValues returns an error if a value of a key is missing or wrong, or if the store has other rows.
 func verifyValues(r clusterapi.ValueReader) error {
-	for k := range r.View().StoredKeys("", "") {
+	for k := range r.View().ResidentKeys("", "") {
 		if _, err := r.Load(k); err != nil {
 			return err
 		}

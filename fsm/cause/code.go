@@ -566,3 +566,10 @@ const (
 	CallNotStarted Code = "SCHEDULE_TIMEOUT/CALL"
 	CallMissedTurn Code = "SCHEDULE_TIMEOUT/TURN"
 )
+
+// Codes for parked keys.
+const (
+	KeyOnDisk        Code = "BEHIND_IN_QUEUE/KEY_ON_DISK"
+	HeadsOld         Code = "VERDICT_OLD/HEADS"
+	NoMemoryForHeads Code = "NO_ROOM/HEADS"
+)

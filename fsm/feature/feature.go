@@ -276,6 +276,8 @@ var (
 	MethodSteps = Feature{9, "steps of methods"}
 	// ValuesOnDisk moves the values of stored keys from the state to the nodes' disks, and adds the settings for them.
 	ValuesOnDisk = Feature{9, "stored state on disk"}
+	// ParkedKeys lets stored keys that nobody uses leave the nodes' memory.
+	ParkedKeys = Feature{9, "idle keys that need no memory"}
 
 	// Unsupported stands for options of workflows that no level of this build has.
 	Unsupported = Feature{math.MaxInt, "unsupported options"}

@@ -46,6 +46,7 @@ var sentences = map[cause.Code]sentence{ //nolint:gochecknoglobals // a table th
 
 	cause.KeyClosing:      {text: "its key {1q} is leaving worker {2q} ({3}) for the reason {4q}, and can't start anywhere before that worker has freed it"},
 	cause.KeyWorkerAway:   {text: "its key {1q} stays with worker {2q} ({3}), whose program is restarting"},
+	cause.KeyOnDisk:       {text: "the leader has not read its key {1q} from the disk yet"},
 	cause.KeyLineFull:     {text: "{2} older runs of its key {1q} have not started"},
 	cause.WorkersAtMax:    {text: "{2 suitable worker has|suitable workers have} no room for another key of the space {1q}"},
 	cause.WorkersKeepKeys: {text: "{2 suitable worker has|suitable workers have} no room for another key of the class {1q}, which evicts no keys"},
@@ -299,6 +300,8 @@ var sentences = map[cause.Code]sentence{ //nolint:gochecknoglobals // a table th
 	cause.NegativeSetting:     {"must not be negative", "leave it out to use the default"},
 	cause.MustBePositive:      {text: "must be at least 1"},
 	cause.MustBeLonger:        {"must be longer than 0", "for example {1}"},
+	cause.HeadsOld:            {"a key of the call changed while the node read it from the disk", "repeat the call"},
+	cause.NoMemoryForHeads:    {"the nodes have too little memory to change all keys of the call at once", "use fewer keys in each call"},
 	cause.VerdictOld:          {"the expressions of the workflow changed during the call", "repeat the call"},
 	cause.IdempotencyKeyTaken: {"run {1} has the same idempotency key", "use that run, send an input with another key, or release the key with `limpet run release-key {1}`"},
 	cause.KeyTwice:            {"two child runs in this call have the idempotency key {1q}, so none was started", "start only one child run for each key"},

@@ -102,6 +102,10 @@ var guides = map[cause.Code]guide{ //nolint:gochecknoglobals // a table that is 
 		Blocked, "its key {1q} stays with {2}, whose program is restarting", "the worker is back", diagnosticCommand(getPinnedWorkerCommand),
 		"An agent with `--state disk` restarts the program that has the state of the key. If the worker doesn't return, `limpet key release` lets the key go to another worker.",
 	},
+	cause.KeyOnDisk: {
+		Wait, "the leader has not read its key {1q} from the disk yet",
+		"the leader has read it, which takes milliseconds unless the keys in use fill stored-memory-bytes", diagnosticCommand("limpet check"), "",
+	},
 	cause.KeyLineFull: {Wait, "{2} older runs of its key {1q} have not started", "one of them starts or ends", diagnosticCommand("limpet key get {1}"), ""},
 	cause.WorkersAtMax: {
 		Wait, "{2 suitable worker has|suitable workers have} no room for another key of the space {1q}", "one of their keys is idle and has been freed", diagnosticCommand("limpet key list"),

@@ -24,6 +24,8 @@ type StoredKey struct {
 	IsOverdue bool
 	// LastEvent outlives the key's topic. Its index is 0 until the key publishes an event.
 	LastEvent EventPosition
+	// LoadedAt is when the key came back from the disk, or 0 if a commit or an import was later. No rule reads it.
+	LoadedAt Instant
 }
 
 // Fields implements codec.Object.
@@ -37,6 +39,7 @@ func (k *StoredKey) Fields(c *codec.Codec) {
 	codec.Flag(c, 7, &k.IsOverdue)
 	codec.Str(c, 8, &k.LastEvent.Stream)
 	codec.Num(c, 9, &k.LastEvent.Index)
+	codec.Num(c, 10, &k.LoadedAt)
 }
 
 // StoredField is a top-level field of a state.
@@ -113,6 +116,12 @@ type KeyTimer struct {
 // IsHalted reports whether the timer has no further try, because its method runs at most once.
 func (t *KeyTimer) IsHalted() bool { return t.Problem != nil && t.Problem.Code == cause.TimerHalted }
 
+// KeepsFailing reports whether the timer needs an operator. It is part of the log's meaning, because of [ByFailingMethod].
+func (t *KeyTimer) KeepsFailing() bool {
+	const minFailures = 3 // a deploy can cause one or two
+	return t.Failures >= minFailures || t.IsHalted()
+}
+
 // Fields implements codec.Object.
 func (t *KeyTimer) Fields(c *codec.Codec) {
 	codec.Name(c, 1, &t.Name)
@@ -161,6 +170,13 @@ func (k *StoredKey) deadlines() (at, date Instant) {
 	return at, date
 }
 
+// IsDueBy reports whether a timer of the key or its expiry is due by a cluster time, if the wall clock doesn't jump.
+func (k *StoredKey) IsDueBy(v View, by Instant) bool {
+	at, date := k.deadlines()
+	isDateDue := date != 0 && v.dueTime(Timer{Kind: KeyDateTimer, At: date}) <= by
+	return isDateDue || (at != 0 && at <= by)
+}
+
 // FindField returns the position of a field in Values, or the position at which it belongs.
 func (k *StoredKey) FindField(name string) (i int, found bool) {
 	return slices.BinarySearchFunc(k.Values, name, func(f StoredField, name string) int { return strings.Compare(f.Name, name) })
@@ -205,8 +221,10 @@ func (k *StoredKey) Cost() int {
 type StoredTotal struct {
 	// Bytes is the sum of [StoredKey.Cost]. FailingTimers counts the timers with at least one failure.
 	Keys, Bytes, Timers, FailingTimers int
-	// DiskBytes and MemoryBytes are the parts of Bytes that are on the disk and in memory.
+	// DiskBytes is the size of the values and the parked heads on the disk. MemoryBytes is the part of Bytes that is in memory.
 	DiskBytes, MemoryBytes int
+	// ParkedKeys is the part of Keys that is only on the disk.
+	ParkedKeys int
 
 	diskSum uint64 // see [ValuesID.Sum]
 }
@@ -236,7 +254,8 @@ func (t *StoredTotal) add(k *StoredKey, sign int) Usage {
 //go:noinline
 func (v View) StoredTotal() StoredTotal { return tablesOf(v).storedTotal }
 
-// StoredKey returns the stored data of a key, or nil.
+// StoredKey returns the stored data of a resident key, or nil. A key with a binding or a ready run is never parked. For other
+// keys, check [View.MayBeParked], or use a [KeyReader].
 //
 //go:noinline
 func (v View) StoredKey(id KeyID) (*StoredKey, bool) { return tablesOf(v).storedKeys.Get(id) }
@@ -249,9 +268,9 @@ func (v View) StoredVersion(id KeyID) string {
 	return ""
 }
 
-// StoredKeys iterates over the stored keys whose IDs begin with prefix, and are not less than from. The state must not change
+// ResidentKeys iterates over the keys in memory whose IDs begin with prefix, and are not less than from. The state must not change
 // during the iteration.
-func (v View) StoredKeys(prefix, from KeyID) iter.Seq[*StoredKey] {
+func (v View) ResidentKeys(prefix, from KeyID) iter.Seq[*StoredKey] {
 	return func(yield func(*StoredKey) bool) { v.eachStoredKey(prefix, from, yield) }
 }
 
@@ -264,7 +283,9 @@ func (v View) eachStoredKey(prefix, from KeyID, yield func(*StoredKey) bool) {
 // HasStoredKeys reports whether any key of a class has stored data.
 func (v View) HasStoredKeys(t TenantID, space string) (has bool) {
 	if v.StoredTotal().Keys > 0 {
-		v.eachStoredKey(NewKeyID(t, space, ""), "", func(*StoredKey) bool { has = true; return false })
+		class := NewKeyID(t, space, "")
+		_, has = v.ParkedClass(class)
+		v.eachStoredKey(class, "", func(*StoredKey) bool { has = true; return false })
 	}
 	return has
 }
@@ -288,7 +309,7 @@ func (s *State) DeleteStoredKey(id KeyID) {
 	s.reindexStoredKey(id, old, nil)
 }
 
-// DeleteStoredKeysOf deletes up to limit stored keys of a deleted tenant, and reports whether there were any.
+// DeleteStoredKeysOf deletes up to limit resident keys of a deleted tenant, and reports whether there were any.
 func (s *State) DeleteStoredKeysOf(t TenantID, limit int) bool {
 	var gone []KeyID
 	s.eachStoredKey(KeyID(t+"/"), "", func(k *StoredKey) bool {
@@ -360,6 +381,7 @@ func (c *checker) checkStoredKeys(used map[TenantID]Usage) {
 		}
 		return true
 	})
+	c.checkParkedKeys(&total, used)
 	if total != s.storedTotal {
 		c.addProblem("sizes: stored keys %+v/%+v (true/counted)", total, s.storedTotal)
 	}

@@ -59,6 +59,8 @@ func NextValueSum[T string | []byte](sum uint64, part T) uint64 {
 
 // ValueWrite stores one part of a field on the disk, or deletes some parts.
 type ValueWrite struct {
+	// Row is set instead of Key, Field and Index if the write stores or deletes a row of a parked key; see class_parked_rows.go.
+	Row   string
 	Key   KeyID
 	Field string
 	// Index is the number of the part, from 0.
@@ -75,7 +77,7 @@ type ValueWrite struct {
 type ValuesID struct {
 	// Changes counts the writes since the cluster was formed. So equal checksums alone never make two IDs equal.
 	Changes uint64
-	// Bytes and Sum add up these numbers of all [DiskParts].
+	// Bytes and Sum add up these numbers of all [DiskParts], and of the rows of parked keys.
 	Bytes int64
 	Sum   uint64
 }

@@ -46,9 +46,12 @@ func (id KeyID) Key() string {
 	return key
 }
 
+// Class returns the beginning of the ID that all keys of its tenant and its space share. It ends with a slash.
+func (id KeyID) Class() KeyID { return id[:len(id)-len(id.Key())] }
+
 // HasSpaceOf reports whether two keys belong to the same tenant and the same space.
 func (id KeyID) HasSpaceOf(other KeyID) bool {
-	return strings.HasPrefix(string(other), string(id[:len(id)-len(id.Key())]))
+	return strings.HasPrefix(string(other), string(id.Class()))
 }
 
 // KeyRule says how the runs of a workflow get their sticky key, and how they use it.

@@ -476,7 +476,7 @@ func (c *checker) checkKeyRun(r *Run, k keyRunEntry) {
 	if got != want || staysWithoutBinding || isReadyWhileClosing {
 		c.addBreach("I28", "run %s in stage %d is pinned to %q, but its key is bound to %q", r.ID, k.stage, got, want)
 	}
-	if !isBound && k.stage == KeyDeferred && c.v.OldestKeyRun(k.key, KeyReady) == nil {
+	if !isBound && k.stage == KeyDeferred && c.v.OldestKeyRun(k.key, KeyReady) == nil && !c.v.MayBeParked(k.key) {
 		c.addBreach("I7", "run %s is deferred, although its key is free", r.ID)
 	}
 	for _, id := range r.Tasks {

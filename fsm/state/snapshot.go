@@ -59,6 +59,8 @@ const (
 	kindProducer
 	kindCallerKeyPage
 	kindStoredKey
+	kindParkedClass
+	kindRowChange
 )
 
 type snapshotHeader struct {
@@ -74,6 +76,8 @@ type snapshotHeader struct {
 	// These are the fields of [ValuesID]. They let a node find the values of a snapshot without reading all of it.
 	ValueChanges, ValueSum uint64
 	ValueBytes             int64
+
+	MovedByRestores int64
 }
 
 // Fields implements codec.Object.
@@ -90,6 +94,7 @@ func (h *snapshotHeader) Fields(c *codec.Codec) {
 	codec.Num(c, 10, &h.ValueChanges)
 	codec.Num(c, 11, &h.ValueBytes)
 	codec.Num(c, 12, &h.ValueSum)
+	codec.Num(c, 13, &h.MovedByRestores)
 }
 
 // visitRecords visits all objects of the state in the order of a snapshot.
@@ -99,6 +104,7 @@ func (v View) visitRecords(visit recordVisitor) error {
 		Format: snapshotFormat(t.level), Seq: t.seq, Instant: t.stamp.Instant, Wall: t.stamp.Wall, ClusterID: t.clusterID,
 		Level: int64(t.level), Era: t.era, Former: t.formerIDs, LastFence: t.lastFence,
 		ValueChanges: t.valueChanges, ValueBytes: int64(t.storedTotal.DiskBytes), ValueSum: t.storedTotal.diskSum,
+		MovedByRestores: t.movedByRestores,
 	}); err != nil {
 		return err
 	}

@@ -90,7 +90,11 @@ func (in *snapshotLoader) loadHeader(body []byte) error {
 	if later := in.after.Instant.Sub(h.Instant); later > 0 {
 		h.Instant, h.Wall = in.after.Instant, in.after.Wall
 		in.codec.Move(int64(later))
+		if h.ValueBytes > 0 { // otherwise, there are no rows, and the level may not have this field
+			h.MovedByRestores += int64(later)
+		}
 	}
+	tablesOf(in.s.View).movedByRestores = h.MovedByRestores
 	tablesOf(in.s.View).level, tablesOf(in.s.View).era, tablesOf(in.s.View).formerIDs = int(h.Level), h.Era, h.Former
 	tablesOf(in.s.View).lastFence, tablesOf(in.s.View).valueChanges = h.LastFence, h.ValueChanges
 	tablesOf(in.s.View).seq, tablesOf(in.s.View).stamp, tablesOf(in.s.View).clusterID = max(h.Seq, in.seq), Stamp{Instant: h.Instant, Wall: h.Wall}, h.ClusterID
@@ -138,6 +142,7 @@ func (s *State) rebuild() {
 	})
 	s.rebuildTopics()
 	s.rebuildStoredKeys()
+	s.rebuildParkedKeys()
 	tablesOf(s.View).pins().Scan(func(id RunID, p *Pin) bool {
 		if r, ok := tablesOf(s.View).runs().Get(id); ok && !r.Status.Final() {
 			tablesOf(s.View).pinnedRuns.Set(pinKey{p.Worker, id})

@@ -76,6 +76,11 @@ type tables struct {
 	storedTotal  StoredTotal
 	valueChanges uint64 // see [ValuesID.Changes]
 
+	parkedClasses   table.Map[KeyID, *ParkedClass]
+	rowChanges      table.Map[Seq, *RowChange]
+	awaitedKeys     table.Map[KeyID, struct{}]
+	movedByRestores int64 // nanoseconds by which restores have moved the times of parked keys; see class_parked_rows.go
+
 	workflowsByName      table.Map[string, WorkflowID]
 	workflowsBySpelling  table.Map[string, WorkflowID] // workflows that are only found by the exact spelling, because another name differs only in case
 	runOrder             table.Map[Seq, RunID]

@@ -67,7 +67,10 @@ var tableInfos = []tableInfo{ //nolint:gochecknoglobals // a table that is never
 	objectTableInfo(kindProducer, func(t *tables) *table.Map[string, *Producer] { return &t.producers }, (*Producer).key),
 	objectTableInfo(kindCallerKeyPage, func(t *tables) *table.Map[string, *callerKeyPage] { return &t.callerKeyPages }, (*callerKeyPage).key),
 	trieTableInfo(kindStoredKey, func(t *tables) *table.Trie[KeyID, *StoredKey] { return &t.storedKeys }, func(k *StoredKey) KeyID { return k.ID }),
+	objectTableInfo(kindParkedClass, func(t *tables) *table.Map[KeyID, *ParkedClass] { return &t.parkedClasses }, func(p *ParkedClass) KeyID { return p.ID }),
+	objectTableInfo(kindRowChange, func(t *tables) *table.Map[Seq, *RowChange] { return &t.rowChanges }, func(r *RowChange) Seq { return r.Seq }),
 
+	mapTableInfo(func(t *tables) *table.Map[KeyID, struct{}] { return &t.awaitedKeys }),
 	mapTableInfo(func(t *tables) *table.Map[string, WorkflowID] { return &t.workflowsByName }),
 	mapTableInfo(func(t *tables) *table.Map[string, WorkflowID] { return &t.workflowsBySpelling }),
 	mapTableInfo(func(t *tables) *table.Map[Seq, RunID] { return &t.runOrder }),

@@ -136,10 +136,13 @@ type StoredSize struct {
 	Largest     TopKeys
 }
 
-// StoredSizes reads all stored keys of a tenant, and returns their sizes by class.
-func StoredSizes(ctx context.Context, v state.View, tenant state.TenantID) (map[string]*StoredSize, error) {
+// StoredSizes returns the sizes of a tenant's stored keys by class. It reads all resident keys, but only the largest parked keys.
+func StoredSizes(ctx context.Context, keys state.KeyReader, tenant state.TenantID) (map[string]*StoredSize, error) {
 	sizes, reads := map[string]*StoredSize{}, 0
-	for k := range v.StoredKeys(state.KeyID(tenant+"/"), "") {
+	for k, err := range keys.Notable(tenant, state.BySize, listedKeys) {
+		if err != nil {
+			return nil, err
+		}
 		if reads++; reads%keysPerYield == 0 {
 			if err := cpubudget.Yield(ctx); err != nil {
 				return nil, err
@@ -149,10 +152,14 @@ func StoredSizes(ctx context.Context, v state.View, tenant state.TenantID) (map[
 		size := sizes[class]
 		if size == nil {
 			size = &StoredSize{}
+			if parked, ok := keys.View.ParkedClass(k.ID); ok {
+				size.Keys, size.Bytes = parked.Keys, parked.Size
+			}
 			sizes[class] = size
 		}
-		size.Keys++
-		size.Bytes += bytes
+		if _, isResident := keys.View.StoredKey(k.ID); isResident {
+			size.Keys, size.Bytes = size.Keys+1, size.Bytes+bytes
+		}
 		size.Largest.Offer(RankedKey{Key: k.ID, Score: int64(bytes)})
 	}
 	return sizes, nil

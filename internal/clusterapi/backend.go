@@ -79,6 +79,8 @@ type Backend interface {
 
 // ValueReader is one state together with the values of its stored keys. Only one goroutine may use it.
 type ValueReader interface {
+	state.RowReader
+
 	View() state.View
 	// Load returns a copy of a key of View that contains its values. An error never means that the key has none.
 	Load(k *state.StoredKey) (*state.StoredKey, error)

@@ -43,7 +43,7 @@ func (s *Service) takeClassCensus(ctx context.Context) (*classCensus, error) {
 		return nil, err
 	}
 	c := &classCensus{view: s.view(), tenant: tenant, window: s.cfg.Calls.Window(tenant)}
-	if c.sizes, err = s.storedSizes.get(ctx, c.view, tenant); err != nil {
+	if c.sizes, err = s.storedSizes.get(tenant, func() (map[string]*classstats.StoredSize, error) { return s.readStoredSizes(ctx, tenant) }); err != nil {
 		return nil, err
 	}
 	withMethods := c.view.Classes(tenant)
@@ -229,6 +229,24 @@ func fullestKeyRooms(v state.View, tenant state.TenantID) (out []*limpetv1.KeyRo
 	return out[:min(len(out), maxOverviewRooms)]
 }
 
+// readKeys returns a reader for the current state, and a function that closes it. Without parked keys, it doesn't wait for the disk.
+func (s *Service) readKeys(ctx context.Context) (_ state.KeyReader, done func(), _ error) {
+	if v := s.view(); v.StoredTotal().ParkedKeys == 0 {
+		return state.KeyReader{View: v}, func() {}, nil
+	}
+	values, err := s.calls.ReadValues(ctx)
+	return values.Keys(), values.Close, err
+}
+
+func (s *Service) readStoredSizes(ctx context.Context, tenant state.TenantID) (map[string]*classstats.StoredSize, error) {
+	keys, done, err := s.readKeys(ctx)
+	if err != nil {
+		return nil, err
+	}
+	defer done()
+	return classstats.StoredSizes(ctx, keys, tenant)
+}
+
 // storedSizeCache keeps the sizes of stored keys if reading them has taken long, because open dashboards ask every second.
 type storedSizeCache struct {
 	mu       sync.Mutex
@@ -240,7 +258,7 @@ type cachedSizes struct {
 	sizes     map[string]*classstats.StoredSize // shared by several callers, so it must not be changed
 }
 
-func (c *storedSizeCache) get(ctx context.Context, v state.View, tenant state.TenantID) (map[string]*classstats.StoredSize, error) {
+func (c *storedSizeCache) get(tenant state.TenantID, read func() (map[string]*classstats.StoredSize, error)) (map[string]*classstats.StoredSize, error) {
 	began := time.Now()
 	c.mu.Lock()
 	maps.DeleteFunc(c.byTenant, func(_ state.TenantID, old cachedSizes) bool { return !began.Before(old.expiresAt) })
@@ -249,7 +267,7 @@ func (c *storedSizeCache) get(ctx context.Context, v state.View, tenant state.Te
 	if isKept {
 		return kept.sizes, nil
 	}
-	sizes, err := classstats.StoredSizes(ctx, v, tenant) // without the lock, because this can wait for the processor
+	sizes, err := read() // without the lock, because this can wait for the processor
 	if took := time.Since(began); err == nil && took > minDurationToCache {
 		c.mu.Lock()
 		defer c.mu.Unlock()
@@ -264,19 +282,16 @@ func (c *storedSizeCache) get(ctx context.Context, v state.View, tenant state.Te
 // findClassesWithoutWorker returns a problem for each class whose stored keys no worker can load, for example because the
 // class has a new name or namespace, or is no longer stored. It returns up to one more than maxProblems.
 func findClassesWithoutWorker(v state.View) (out []*limpetv1.WorkflowProblem) {
-	for from := state.KeyID(""); len(out) <= maxProblems; {
-		first, ok := firstStoredKey(v, from)
-		if !ok {
-			break
-		}
-		prefix := state.NewKeyID(first.Tenant(), first.Space(), "")
-		from = prefix[:len(prefix)-1] + "0" // skips the class, because this character follows the slash
-		tenant, isLive := v.LiveTenant(first.Tenant())
-		if !isLive || hasStoringWorker(v, first.Tenant(), first.Space()) {
+	for _, class := range classesWithStoredKeys(v) {
+		tenant, isLive := v.LiveTenant(class.Tenant())
+		if !isLive || len(out) > maxProblems || hasStoringWorker(v, class.Tenant(), class.Space()) {
 			continue
 		}
-		p := &limpetv1.WorkflowProblem{Tenant: tenant.Name, Workflow: first.Space(), Code: limpetv1.ProblemClassWithoutWorker}
-		for k := range v.StoredKeys(prefix, "") {
+		p := &limpetv1.WorkflowProblem{Tenant: tenant.Name, Workflow: class.Space(), Code: limpetv1.ProblemClassWithoutWorker}
+		if parked, ok := v.ParkedClass(class); ok {
+			p.StoredKeys, p.Timers = int64(parked.Keys), int64(parked.Timers)
+		}
+		for k := range v.ResidentKeys(class, "") {
 			p.StoredKeys++
 			p.Timers += int64(len(k.Timers))
 		}
@@ -301,8 +316,22 @@ func findBlockedKeys(v state.View) (out []*limpetv1.WorkflowProblem) {
 	return out
 }
 
-func firstStoredKey(v state.View, from state.KeyID) (state.KeyID, bool) {
-	for k := range v.StoredKeys("", from) {
+// classesWithStoredKeys returns the results of [state.KeyID.Class] in their order.
+func classesWithStoredKeys(v state.View) (classes []state.KeyID) {
+	for id, ok := firstResidentKey(v, ""); ok; {
+		class := id.Class()
+		classes = append(classes, class)
+		id, ok = firstResidentKey(v, class[:len(class)-1]+"0") // skips the class, because this character follows the slash
+	}
+	for _, parked := range v.ParkedClasses() {
+		classes = append(classes, parked.ID)
+	}
+	slices.Sort(classes)
+	return slices.Compact(classes)
+}
+
+func firstResidentKey(v state.View, from state.KeyID) (state.KeyID, bool) {
+	for k := range v.ResidentKeys("", from) {
 		return k.ID, true
 	}
 	return "", false

@@ -1,6 +1,7 @@
 package admin
 
 import (
+	"context"
 	"fmt"
 	"strconv"
 
@@ -54,4 +55,12 @@ func callIDOf(v state.View, r *state.Run) string {
 		return string(r.ID)
 	}
 	return fsm.TimerCallID(v, r)
+}
+
+// addTimerOfRun returns v with the timer that callIDOf needs for the steps of a run, even if its key is parked.
+func (s *Service) addTimerOfRun(ctx context.Context, v state.View, r *state.Run) (state.View, error) {
+	if !r.IsTimerCall() || v.CountMethodSteps(r.Tasks[0]) == 0 {
+		return v, nil
+	}
+	return s.calls.AddParkedKey(ctx, v, r.Sticky.ID)
 }

@@ -54,13 +54,25 @@ func (s *Service) GetClusterStatus(ctx context.Context, r *limpetv1.GetClusterSt
 		out.Limits = append(out.Limits, &limpetv1.LimitUse{Name: l.Name, Tenant: l.Tenant, Node: l.Node, Used: int64(l.Used), Max: int64(l.Max)})
 	}
 	if r.GetWithProblems() {
-		out.Problems, out.MoreProblems = s.findWorkflowProblems(ctx, v)
 		out.BackupMs = latestBackupMillis(v, tenant, st.Nodes)
-		if out.FullestKeys, err = findFullestKeys(ctx, v, tenant); err != nil {
+		if err := s.addProblems(ctx, tenant, out); err != nil {
 			return nil, err
 		}
 	}
 	return out, nil
+}
+
+// addProblems adds the problems of workflows, and the keys that are closest to a limit.
+func (s *Service) addProblems(ctx context.Context, own state.TenantID, out *limpetv1.GetClusterStatusResponse) error {
+	keys, done, err := s.readKeys(ctx)
+	if err != nil {
+		return err
+	}
+	defer done()
+	if out.Problems, out.MoreProblems, err = s.findWorkflowProblems(ctx, keys); err == nil {
+		out.FullestKeys, err = findFullestKeys(ctx, keys, own)
+	}
+	return err
 }
 
 // latestBackupMillis returns the time of the latest automatic or manual backup, or 0. operator is the tenant that operates the cluster.

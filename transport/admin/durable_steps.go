@@ -39,6 +39,9 @@ func (s *Service) ListSteps(ctx context.Context, r *limpetv1.ListStepsRequest) (
 	if err != nil {
 		return nil, err
 	}
+	if v, err = s.addTimerOfRun(ctx, v, run); err != nil {
+		return nil, err
+	}
 	tasks, err := tasksNamed(v, run, r.GetTask())
 	if err != nil {
 		return nil, err

@@ -166,6 +166,9 @@ func (s *Service) explainKey(ctx context.Context, v state.View, tenant state.Ten
 	if err != nil {
 		return nil, err
 	}
+	if v, err = s.calls.AddParkedKey(ctx, v, id); err != nil {
+		return nil, err
+	}
 	timers := failingTimerFacts(ctx, v, id)
 	switch {
 	case v.HasStickyKey(id), len(timers) > 0:

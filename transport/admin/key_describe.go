@@ -42,6 +42,9 @@ func (s *Service) DescribeKey(ctx context.Context, r *limpetv1.DescribeKeyReques
 	v := values.View
 	all := v.Classes(tenant)
 	id := exactKey(v, all, asked)
+	if v, err = values.Keys().ViewWith(id); err != nil {
+		return nil, err
+	}
 	found, isClass := all.Find(id.Space())
 	out := &limpetv1.DescribeKeyResponse{Methods: found.MethodNames(), IsStoredClass: found.IsStored}
 	if id != asked {
@@ -174,10 +177,13 @@ func nearLimitsOf(ctx context.Context, k *state.StoredKey) (out []*limpetv1.KeyL
 
 // findFullestKeys returns the keys of all tenants that are closest to a limit. For tenants other than own, it names only
 // the class.
-func findFullestKeys(ctx context.Context, v state.View, own state.TenantID) (out []*limpetv1.KeyLimitUse, _ error) {
+func findFullestKeys(ctx context.Context, keys state.KeyReader, own state.TenantID) (out []*limpetv1.KeyLimitUse, _ error) {
 	var fullest []keyLimitUse
 	reads, percentToBeat := 0, 0
-	for k := range v.StoredKeys("", "") {
+	for k, err := range keys.Notable("", state.ByFullness, maxFullestKeys) {
+		if err != nil {
+			return nil, err
+		}
 		if reads++; reads%keysPerYield == 0 {
 			if err := cpubudget.Yield(ctx); err != nil {
 				return nil, err
@@ -188,7 +194,7 @@ func findFullestKeys(ctx context.Context, v state.View, own state.TenantID) (out
 		if closest.Percent() <= percentToBeat {
 			continue
 		}
-		tenant, isLive := v.LiveTenant(k.ID.Tenant())
+		tenant, isLive := keys.View.LiveTenant(k.ID.Tenant())
 		if !isLive {
 			continue
 		}

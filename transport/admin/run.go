@@ -57,6 +57,9 @@ func (s *Service) GetRun(ctx context.Context, r *limpetv1.GetRunRequest) (*limpe
 	if err != nil {
 		return nil, err
 	}
+	if v, err = s.addTimerOfRun(ctx, v, run); err != nil {
+		return nil, err
+	}
 	out := runDetails(v, run)
 	out.Steps = lastMethodSteps(v, v.MustTaskRun(run.Tasks[0]))
 	if r.GetEvents() {

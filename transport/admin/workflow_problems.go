@@ -13,8 +13,6 @@ import (
 
 const (
 	maxProblems = 10
-	// minTimerFailures is the number of failures from which a timer is a problem. A deploy can cause one or two.
-	minTimerFailures = 3
 	// minTimerWait is how long a due timer can wait for a worker before that is a problem. A restart takes less time.
 	minTimerWait = time.Minute
 	// maxCheckedSchedules and maxScheduleCheckTime limit one search for schedules that can't start runs. The expensive
@@ -25,8 +23,8 @@ const (
 
 // findWorkflowProblems returns up to maxProblems problems of all tenants, one for each workflow, and whether there are
 // more. The problems contain no texts of errors, because these can quote the inputs of other tenants.
-func (s *Service) findWorkflowProblems(ctx context.Context, v state.View) (out []*limpetv1.WorkflowProblem, more bool) {
-	isReported := map[state.WorkflowID]bool{}
+func (s *Service) findWorkflowProblems(ctx context.Context, keys state.KeyReader) (out []*limpetv1.WorkflowProblem, more bool, _ error) {
+	v, isReported := keys.View, map[state.WorkflowID]bool{}
 	add := func(w *state.Workflow, code string, schedule state.ScheduleID) {
 		if t, ok := v.LiveTenant(w.Tenant); ok {
 			isReported[w.ID] = true
@@ -44,7 +42,11 @@ func (s *Service) findWorkflowProblems(ctx context.Context, v state.View) (out [
 			}
 		}
 	}
-	out = append(out, findTimerProblems(v, unserved)...)
+	ofTimers, err := findTimerProblems(keys, unserved)
+	if err != nil {
+		return nil, false, err
+	}
+	out = append(out, ofTimers...)
 	ctx, cancel := context.WithTimeout(ctx, maxScheduleCheckTime)
 	defer cancel()
 	checked := 0
@@ -60,26 +62,27 @@ func (s *Service) findWorkflowProblems(ctx context.Context, v state.View) (out [
 			break
 		}
 	}
-	return out[:min(len(out), maxProblems)], len(out) > maxProblems
+	return out[:min(len(out), maxProblems)], len(out) > maxProblems, nil
 }
 
 // findTimerProblems returns a problem for each method whose timers keep failing or wait for a worker, up to one more than
 // maxProblems. The method may not be registered. unserved contains the stored methods that no connected worker has. Their timers
 // don't fail while the class has no worker at all.
-func findTimerProblems(v state.View, unserved map[state.KeyID]bool) (out []*limpetv1.WorkflowProblem) {
-	left, isReported := v.StoredTotal().FailingTimers, map[state.KeyID]bool{}
+func findTimerProblems(keys state.KeyReader, unserved map[state.KeyID]bool) (out []*limpetv1.WorkflowProblem, _ error) {
+	v := keys.View
+	isReported := map[state.KeyID]bool{}
 	mayWait := len(unserved) > 0 && v.StoredTotal().Timers > 0
-	for k := range v.StoredKeys("", "") {
-		if mayFindMore := left != 0 || mayWait; !mayFindMore || len(out) > maxProblems {
-			break
+	if v.StoredTotal().FailingTimers == 0 && !mayWait {
+		return nil, nil
+	}
+	for k, err := range keys.Notable("", state.ByFailingMethod, maxProblems+1) {
+		if err != nil || len(out) > maxProblems {
+			return out, err
 		}
 		for i := range k.Timers {
 			timer, code := &k.Timers[i], limpetv1.ProblemTimerFails
-			if timer.Failures > 0 {
-				left--
-			}
 			isLate := timer.IsRunning && timer.DueWall < v.Wall()-int64(minTimerWait)
-			keepsFailing := timer.Failures >= minTimerFailures || timer.IsHalted()
+			keepsFailing := timer.KeepsFailing()
 			if !keepsFailing && !isLate {
 				continue
 			}
@@ -95,7 +98,7 @@ func findTimerProblems(v state.View, unserved map[state.KeyID]bool) (out []*limp
 			}
 		}
 	}
-	return out
+	return out, nil
 }
 
 // schedulesThatMayFail returns the active schedules that can have a fault. Schedules that have failed come first.

@@ -143,6 +143,44 @@ func (v Values) Load(k *state.StoredKey) (*state.StoredKey, error) {
 	return loaded, nil
 }
 
+// FirstRow implements [state.RowReader].
+func (v Values) FirstRow(from, to string) (row string, value []byte, err error) {
+	if row, value, err = v.reader.FirstRow(from, to); err != nil {
+		err = unreadableValues(err)
+	}
+	return row, value, err
+}
+
+// Keys returns a reader for the resident and the parked keys of View.
+func (v Values) Keys() state.KeyReader { return state.KeyReader{View: v.View, Rows: v} }
+
+// ReadViewWith returns the node's current state, in which the key id is resident if it has stored data. Its time is the time of
+// the latest entry. The state can be newer than the next result of Backend.View.
+func (d *Cluster) ReadViewWith(ctx context.Context, id state.KeyID) (state.View, error) {
+	values, err := d.ReadValues(ctx)
+	if err != nil {
+		return state.View{}, err
+	}
+	defer values.Close()
+	return state.KeyReader{View: values.reader.View(), Rows: values}.ViewWith(id)
+}
+
+// AddParkedKey returns v with the current data of the key id, if that key may be parked in v. The result is for descriptions: the
+// key can be newer than the rest of the state.
+func (d *Cluster) AddParkedKey(ctx context.Context, v state.View, id state.KeyID) (state.View, error) {
+	if !v.MayBeParked(id) {
+		return v, nil
+	}
+	current, err := d.ReadViewWith(ctx, id)
+	if err != nil {
+		return v, err
+	}
+	if k, exists := current.StoredKey(id); exists && !current.KeyHasRuns(id) { // v may lack the runs of its timers
+		return v.WithStoredKey(k), nil
+	}
+	return v, nil
+}
+
 // Close ends the use of the values. View stays valid.
 func (v Values) Close() { v.reader.Close() }
 

@@ -65,14 +65,14 @@ func StoredKey(ctx context.Context, d *call.Cluster, t state.TenantID, space, ke
 	}
 	defer values.Close()
 	view := values.View
-	k, ok := view.StoredKey(state.NewKeyID(t, StoredClassName(view, t, space), key))
-	if !ok {
-		return nil, cursor, nil
+	k, err := values.Keys().Get(state.NewKeyID(t, StoredClassName(view, t, space), key))
+	if k == nil {
+		return nil, cursor, err
 	}
 	if k, err = values.Load(k); err != nil {
 		return nil, cursor, err
 	}
-	return DescribeStoredKey(view, k, true), view.CursorOfState(k.ID), nil
+	return DescribeStoredKey(view, k, true), view.KeyCursorAt(k.ID, k.LastEvent), nil
 }
 
 // ListStoredKeys returns a page of the stored keys of a class. It includes all commits from before the call.
@@ -92,7 +92,14 @@ func ListStoredKeys(ctx context.Context, d *call.Cluster, t state.TenantID, r *l
 	view, limit := values.View, int(cmp.Or(r.GetLimit(), defaultStoredKeysPerPage))
 	out, bytes := &limpetv1.ListStatesResponse{}, 0
 	space := StoredClassName(view, t, r.GetSpace())
-	for k := range view.StoredKeys(state.NewKeyID(t, space, r.GetPrefix()), state.NewKeyID(t, space, r.GetAfter()+"\x00")) {
+	list := values.Keys().List
+	if r.GetOnlyFailing() {
+		list = values.Keys().ListFailing
+	}
+	for k, err := range list(state.NewKeyID(t, space, r.GetPrefix()), state.NewKeyID(t, space, r.GetAfter()+"\x00")) {
+		if err != nil {
+			return nil, err
+		}
 		if n := len(out.GetKeys()); n == limit || bytes >= maxPageBytes {
 			out.Next = out.GetKeys()[n-1].GetKey()
 			break

@@ -92,6 +92,7 @@ type Watcher struct {
 	place       *fairshare.User
 	evicted     chan struct{}
 	keyWatchers *atomic.Int64 // see Watchers.byKey
+	seenUntil   state.Instant // the time of the latest result of newestView
 }
 
 // Open checks a request, and fixes the position of its watcher. The watcher gets the events of all calls that complete later.
@@ -120,6 +121,9 @@ func (s *Watchers) Open(ctx context.Context, claims *auth.Claims, r WatchRequest
 			"only stored classes have events; start a worker that registers the class, or check its name and its namespace")
 	}
 	w.reader.key = state.NewKeyID(claims.Tenant, class, r.Key)
+	if view, err = w.newestView(ctx); err != nil {
+		return nil, err
+	}
 	// The first item replaces a cursor that fits any stream with the real one.
 	last := view.CursorOfState(w.reader.key)
 	if isAtEnd := w.reader.cursor.Index == last.Index && w.reader.cursor.Precedes(last); r.After == "" || isAtEnd {
@@ -130,6 +134,19 @@ func (s *Watchers) Open(ctx context.Context, claims *auth.Claims, r WatchRequest
 	}
 	w.changes = s.cfg.Hub.WatchKey(w.reader.key, r.WithCalls)
 	return w, nil
+}
+
+// newestView returns a state that has the position of the key's events, even if the key is parked. It is never older than the
+// previous result.
+func (w *Watcher) newestView(ctx context.Context) (view state.View, err error) {
+	cluster := w.all.cfg.Cluster
+	if view = cluster.Backend.View(); view.MayBeParked(w.reader.key) || view.Now() < w.seenUntil {
+		if view, err = cluster.ReadViewWith(ctx, w.reader.key); err != nil {
+			return view, err
+		}
+	}
+	w.seenUntil = view.Now()
+	return view, nil
 }
 
 func (w *Watcher) reservePlace(groups []fairshare.Group) error {
@@ -174,7 +191,11 @@ func (w *Watcher) Run(ctx context.Context, send func([]WatchItem) error) error {
 	pace := rate.NewLimiter(rate.Inf, stepBurst)
 	err := send([]WatchItem{{Kind: limpetv1.WatchItem_START, Cursor: w.reader.cursor.String()}})
 	for isIdle := false; err == nil; {
-		b := w.reader.next(w.all.cfg.Cluster.Backend.View())
+		var view state.View
+		if view, err = w.newestView(ctx); err != nil {
+			break
+		}
+		b := w.reader.next(view)
 		steps := 1
 		if len(b.items) > 0 || isIdle {
 			if err = cpubudget.YieldIfLarge(ctx, b.size); err == nil {

@@ -150,6 +150,7 @@ func (p metricSink) addState(view state.View) {
 	p.addGauge("limpet_pins", "Unfinished runs that are pinned to a worker.", float64(counts.Pins))
 	stored := view.StoredTotal()
 	p.addGauge("limpet_stored_keys", "Keys of stored classes that have state or timers.", float64(stored.Keys))
+	p.addGauge("limpet_parked_keys", "Stored keys that are only on the disk, because nobody uses them.", float64(stored.ParkedKeys))
 	p.addGauge("limpet_stored_bytes", "Size of the stored keys, on disk and in memory.", float64(stored.Bytes))
 	p.addGauge("limpet_stored_timers", "Timers of stored keys whose call has not committed.", float64(stored.Timers))
 	p.addGauge("limpet_stored_timers_failing", "Timers of stored keys whose call has failed or could not start.", float64(stored.FailingTimers))

@@ -983,6 +983,8 @@ type Command struct {
 	//	*Command_RenewFence
 	//	*Command_ImportStoredKeys
 	//	*Command_DeleteStoredKeys
+	//	*Command_ParkKeys
+	//	*Command_LoadKeys
 	//	*Command_PublishMessages
 	//	*Command_UploadPayload
 	//	*Command_ResetTopic
@@ -1619,6 +1621,24 @@ func (x *Command) GetDeleteStoredKeys() *DeleteStoredKeys {
 	return nil
 }
 
+func (x *Command) GetParkKeys() *ParkKeys {
+	if x != nil {
+		if x, ok := x.Kind.(*Command_ParkKeys); ok {
+			return x.ParkKeys
+		}
+	}
+	return nil
+}
+
+func (x *Command) GetLoadKeys() *LoadKeys {
+	if x != nil {
+		if x, ok := x.Kind.(*Command_LoadKeys); ok {
+			return x.LoadKeys
+		}
+	}
+	return nil
+}
+
 func (x *Command) GetPublishMessages() *PublishMessages {
 	if x != nil {
 		if x, ok := x.Kind.(*Command_PublishMessages); ok {
@@ -1915,6 +1935,14 @@ type Command_DeleteStoredKeys struct {
 	DeleteStoredKeys *DeleteStoredKeys `protobuf:"bytes,621,opt,name=delete_stored_keys,json=deleteStoredKeys,proto3,oneof"`
 }
 
+type Command_ParkKeys struct {
+	ParkKeys *ParkKeys `protobuf:"bytes,622,opt,name=park_keys,json=parkKeys,proto3,oneof"`
+}
+
+type Command_LoadKeys struct {
+	LoadKeys *LoadKeys `protobuf:"bytes,623,opt,name=load_keys,json=loadKeys,proto3,oneof"`
+}
+
 type Command_PublishMessages struct {
 	PublishMessages *PublishMessages `protobuf:"bytes,700,opt,name=publish_messages,json=publishMessages,proto3,oneof"`
 }
@@ -2058,6 +2086,10 @@ func (*Command_RenewFence) isCommand_Kind() {}
 func (*Command_ImportStoredKeys) isCommand_Kind() {}
 
 func (*Command_DeleteStoredKeys) isCommand_Kind() {}
+
+func (*Command_ParkKeys) isCommand_Kind() {}
+
+func (*Command_LoadKeys) isCommand_Kind() {}
 
 func (*Command_PublishMessages) isCommand_Kind() {}
 
@@ -9808,7 +9840,9 @@ type ImportStoredKeys struct {
 	Replace bool   `protobuf:"varint,3,opt,name=replace,proto3" json:"replace,omitempty"`
 	Actor   string `protobuf:"bytes,4,opt,name=actor,proto3" json:"actor,omitempty"`
 	// Commands with the same ID share a record in the audit log. It can be empty.
-	Operation     string `protobuf:"bytes,5,opt,name=operation,proto3" json:"operation,omitempty"`
+	Operation string `protobuf:"bytes,5,opt,name=operation,proto3" json:"operation,omitempty"`
+	// The node sets it from level 9 on. If it is set, the imported keys are parked, unless they are in use.
+	Read          *HeadsRead `protobuf:"bytes,6,opt,name=read,proto3" json:"read,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -9878,6 +9912,13 @@ func (x *ImportStoredKeys) GetOperation() string {
 	return ""
 }
 
+func (x *ImportStoredKeys) GetRead() *HeadsRead {
+	if x != nil {
+		return x.Read
+	}
+	return nil
+}
+
 // DeleteStoredKeys deletes the state and the timers of keys. It skips keys without stored data.
 type DeleteStoredKeys struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
@@ -9886,7 +9927,9 @@ type DeleteStoredKeys struct {
 	Keys     []string               `protobuf:"bytes,3,rep,name=keys,proto3" json:"keys,omitempty"`
 	Actor    string                 `protobuf:"bytes,4,opt,name=actor,proto3" json:"actor,omitempty"`
 	// As in ImportStoredKeys.
-	Operation     string `protobuf:"bytes,5,opt,name=operation,proto3" json:"operation,omitempty"`
+	Operation string `protobuf:"bytes,5,opt,name=operation,proto3" json:"operation,omitempty"`
+	// The node sets it from level 9 on.
+	Read          *HeadsRead `protobuf:"bytes,6,opt,name=read,proto3" json:"read,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -9956,6 +9999,238 @@ func (x *DeleteStoredKeys) GetOperation() string {
 	return ""
 }
 
+func (x *DeleteStoredKeys) GetRead() *HeadsRead {
+	if x != nil {
+		return x.Read
+	}
+	return nil
+}
+
+// ParkKeys moves stored keys from the nodes' memory to their disks. It skips keys that are in use. Since level 9.
+type ParkKeys struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Each ID consists of the tenant's ID, the class and the key, with slashes between them.
+	Ids           []string `protobuf:"bytes,1,rep,name=ids,proto3" json:"ids,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ParkKeys) Reset() {
+	*x = ParkKeys{}
+	mi := &file_limpet_v1_command_proto_msgTypes[93]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ParkKeys) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ParkKeys) ProtoMessage() {}
+
+func (x *ParkKeys) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_command_proto_msgTypes[93]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ParkKeys.ProtoReflect.Descriptor instead.
+func (*ParkKeys) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{93}
+}
+
+func (x *ParkKeys) GetIds() []string {
+	if x != nil {
+		return x.Ids
+	}
+	return nil
+}
+
+// LoadKeys brings parked keys back into memory, and admits the runs that wait for them. Since level 9.
+type LoadKeys struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// As in ParkKeys. The list can contain keys that have no data.
+	Ids  []string   `protobuf:"bytes,1,rep,name=ids,proto3" json:"ids,omitempty"`
+	Read *HeadsRead `protobuf:"bytes,2,opt,name=read,proto3" json:"read,omitempty"`
+	// Classes whose keys leave their worker after the timers that this command starts. Each is an ID with an empty key.
+	CrowdedClasses []string `protobuf:"bytes,3,rep,name=crowded_classes,json=crowdedClasses,proto3" json:"crowded_classes,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
+}
+
+func (x *LoadKeys) Reset() {
+	*x = LoadKeys{}
+	mi := &file_limpet_v1_command_proto_msgTypes[94]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LoadKeys) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LoadKeys) ProtoMessage() {}
+
+func (x *LoadKeys) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_command_proto_msgTypes[94]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LoadKeys.ProtoReflect.Descriptor instead.
+func (*LoadKeys) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{94}
+}
+
+func (x *LoadKeys) GetIds() []string {
+	if x != nil {
+		return x.Ids
+	}
+	return nil
+}
+
+func (x *LoadKeys) GetRead() *HeadsRead {
+	if x != nil {
+		return x.Read
+	}
+	return nil
+}
+
+func (x *LoadKeys) GetCrowdedClasses() []string {
+	if x != nil {
+		return x.CrowdedClasses
+	}
+	return nil
+}
+
+// HeadsRead is the result of looking for all keys of a command on a node's disk.
+type HeadsRead struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The era and the latest command of the state that the node has read.
+	Era int64  `protobuf:"varint,1,opt,name=era,proto3" json:"era,omitempty"`
+	Seq uint64 `protobuf:"varint,2,opt,name=seq,proto3" json:"seq,omitempty"`
+	// The keys that were parked.
+	Heads         []*ParkedHead `protobuf:"bytes,3,rep,name=heads,proto3" json:"heads,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *HeadsRead) Reset() {
+	*x = HeadsRead{}
+	mi := &file_limpet_v1_command_proto_msgTypes[95]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *HeadsRead) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*HeadsRead) ProtoMessage() {}
+
+func (x *HeadsRead) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_command_proto_msgTypes[95]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use HeadsRead.ProtoReflect.Descriptor instead.
+func (*HeadsRead) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{95}
+}
+
+func (x *HeadsRead) GetEra() int64 {
+	if x != nil {
+		return x.Era
+	}
+	return 0
+}
+
+func (x *HeadsRead) GetSeq() uint64 {
+	if x != nil {
+		return x.Seq
+	}
+	return 0
+}
+
+func (x *HeadsRead) GetHeads() []*ParkedHead {
+	if x != nil {
+		return x.Heads
+	}
+	return nil
+}
+
+// ParkedHead is the row of a parked key.
+type ParkedHead struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Id            string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	Head          []byte                 `protobuf:"bytes,2,opt,name=head,proto3" json:"head,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ParkedHead) Reset() {
+	*x = ParkedHead{}
+	mi := &file_limpet_v1_command_proto_msgTypes[96]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ParkedHead) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ParkedHead) ProtoMessage() {}
+
+func (x *ParkedHead) ProtoReflect() protoreflect.Message {
+	mi := &file_limpet_v1_command_proto_msgTypes[96]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ParkedHead.ProtoReflect.Descriptor instead.
+func (*ParkedHead) Descriptor() ([]byte, []int) {
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{96}
+}
+
+func (x *ParkedHead) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *ParkedHead) GetHead() []byte {
+	if x != nil {
+		return x.Head
+	}
+	return nil
+}
+
 // PublishMessages appends messages to a topic, and creates the topic if necessary.
 type PublishMessages struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
@@ -9973,7 +10248,7 @@ type PublishMessages struct {
 
 func (x *PublishMessages) Reset() {
 	*x = PublishMessages{}
-	mi := &file_limpet_v1_command_proto_msgTypes[93]
+	mi := &file_limpet_v1_command_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9985,7 +10260,7 @@ func (x *PublishMessages) String() string {
 func (*PublishMessages) ProtoMessage() {}
 
 func (x *PublishMessages) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[93]
+	mi := &file_limpet_v1_command_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9998,7 +10273,7 @@ func (x *PublishMessages) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PublishMessages.ProtoReflect.Descriptor instead.
 func (*PublishMessages) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{93}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *PublishMessages) GetTenantId() string {
@@ -10054,7 +10329,7 @@ type TopicMessage struct {
 
 func (x *TopicMessage) Reset() {
 	*x = TopicMessage{}
-	mi := &file_limpet_v1_command_proto_msgTypes[94]
+	mi := &file_limpet_v1_command_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10066,7 +10341,7 @@ func (x *TopicMessage) String() string {
 func (*TopicMessage) ProtoMessage() {}
 
 func (x *TopicMessage) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[94]
+	mi := &file_limpet_v1_command_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10079,7 +10354,7 @@ func (x *TopicMessage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicMessage.ProtoReflect.Descriptor instead.
 func (*TopicMessage) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{94}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *TopicMessage) GetPayload() []byte {
@@ -10113,7 +10388,7 @@ type UploadPayload struct {
 
 func (x *UploadPayload) Reset() {
 	*x = UploadPayload{}
-	mi := &file_limpet_v1_command_proto_msgTypes[95]
+	mi := &file_limpet_v1_command_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10125,7 +10400,7 @@ func (x *UploadPayload) String() string {
 func (*UploadPayload) ProtoMessage() {}
 
 func (x *UploadPayload) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[95]
+	mi := &file_limpet_v1_command_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10138,7 +10413,7 @@ func (x *UploadPayload) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UploadPayload.ProtoReflect.Descriptor instead.
 func (*UploadPayload) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{95}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *UploadPayload) GetTenantId() string {
@@ -10192,7 +10467,7 @@ type ResetTopic struct {
 
 func (x *ResetTopic) Reset() {
 	*x = ResetTopic{}
-	mi := &file_limpet_v1_command_proto_msgTypes[96]
+	mi := &file_limpet_v1_command_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10204,7 +10479,7 @@ func (x *ResetTopic) String() string {
 func (*ResetTopic) ProtoMessage() {}
 
 func (x *ResetTopic) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[96]
+	mi := &file_limpet_v1_command_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10217,7 +10492,7 @@ func (x *ResetTopic) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResetTopic.ProtoReflect.Descriptor instead.
 func (*ResetTopic) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{96}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *ResetTopic) GetTenantId() string {
@@ -10268,7 +10543,7 @@ type DeleteTopic struct {
 
 func (x *DeleteTopic) Reset() {
 	*x = DeleteTopic{}
-	mi := &file_limpet_v1_command_proto_msgTypes[97]
+	mi := &file_limpet_v1_command_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10280,7 +10555,7 @@ func (x *DeleteTopic) String() string {
 func (*DeleteTopic) ProtoMessage() {}
 
 func (x *DeleteTopic) ProtoReflect() protoreflect.Message {
-	mi := &file_limpet_v1_command_proto_msgTypes[97]
+	mi := &file_limpet_v1_command_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10293,7 +10568,7 @@ func (x *DeleteTopic) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTopic.ProtoReflect.Descriptor instead.
 func (*DeleteTopic) Descriptor() ([]byte, []int) {
-	return file_limpet_v1_command_proto_rawDescGZIP(), []int{97}
+	return file_limpet_v1_command_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *DeleteTopic) GetTenantId() string {
@@ -10333,7 +10608,7 @@ const file_limpet_v1_command_proto_rawDesc = "" +
 	"\x06format\x18\x01 \x01(\rR\x06format\x12\x18\n" +
 	"\ainstant\x18\x02 \x01(\x03R\ainstant\x12\x12\n" +
 	"\x04wall\x18\x03 \x01(\x03R\x04wall\x12.\n" +
-	"\bcommands\x18\x04 \x03(\v2\x12.limpet.v1.CommandR\bcommands\"\x97\"\n" +
+	"\bcommands\x18\x04 \x03(\v2\x12.limpet.v1.CommandR\bcommands\"\x81#\n" +
 	"\aCommand\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\fR\trequestId\x12\x1a\n" +
@@ -10416,7 +10691,9 @@ const file_limpet_v1_command_proto_rawDesc = "" +
 	"\vrenew_fence\x18\xe4\x04 \x01(\v2\x15.limpet.v1.RenewFenceH\x00R\n" +
 	"renewFence\x12L\n" +
 	"\x12import_stored_keys\x18\xec\x04 \x01(\v2\x1b.limpet.v1.ImportStoredKeysH\x00R\x10importStoredKeys\x12L\n" +
-	"\x12delete_stored_keys\x18\xed\x04 \x01(\v2\x1b.limpet.v1.DeleteStoredKeysH\x00R\x10deleteStoredKeys\x12H\n" +
+	"\x12delete_stored_keys\x18\xed\x04 \x01(\v2\x1b.limpet.v1.DeleteStoredKeysH\x00R\x10deleteStoredKeys\x123\n" +
+	"\tpark_keys\x18\xee\x04 \x01(\v2\x13.limpet.v1.ParkKeysH\x00R\bparkKeys\x123\n" +
+	"\tload_keys\x18\xef\x04 \x01(\v2\x13.limpet.v1.LoadKeysH\x00R\bloadKeys\x12H\n" +
 	"\x10publish_messages\x18\xbc\x05 \x01(\v2\x1a.limpet.v1.PublishMessagesH\x00R\x0fpublishMessages\x12B\n" +
 	"\x0eupload_payload\x18\xbd\x05 \x01(\v2\x18.limpet.v1.UploadPayloadH\x00R\ruploadPayload\x129\n" +
 	"\vreset_topic\x18\xbe\x05 \x01(\v2\x15.limpet.v1.ResetTopicH\x00R\n" +
@@ -11141,19 +11418,35 @@ const file_limpet_v1_command_proto_rawDesc = "" +
 	"\vtask_run_id\x18\x02 \x01(\tR\ttaskRunId\x12\x14\n" +
 	"\x05fence\x18\x03 \x01(\x03R\x05fence\x12\x14\n" +
 	"\x05token\x18\x04 \x01(\tR\x05token\x12 \n" +
-	"\vincarnation\x18\x05 \x01(\tR\vincarnation\"\xa9\x01\n" +
+	"\vincarnation\x18\x05 \x01(\tR\vincarnation\"\xd3\x01\n" +
 	"\x10ImportStoredKeys\x12\x1b\n" +
 	"\ttenant_id\x18\x01 \x01(\tR\btenantId\x12*\n" +
 	"\x04keys\x18\x02 \x03(\v2\x16.limpet.v1.ImportedKeyR\x04keys\x12\x18\n" +
 	"\areplace\x18\x03 \x01(\bR\areplace\x12\x14\n" +
 	"\x05actor\x18\x04 \x01(\tR\x05actor\x12\x1c\n" +
-	"\toperation\x18\x05 \x01(\tR\toperation\"\x8d\x01\n" +
+	"\toperation\x18\x05 \x01(\tR\toperation\x12(\n" +
+	"\x04read\x18\x06 \x01(\v2\x14.limpet.v1.HeadsReadR\x04read\"\xb7\x01\n" +
 	"\x10DeleteStoredKeys\x12\x1b\n" +
 	"\ttenant_id\x18\x01 \x01(\tR\btenantId\x12\x14\n" +
 	"\x05space\x18\x02 \x01(\tR\x05space\x12\x12\n" +
 	"\x04keys\x18\x03 \x03(\tR\x04keys\x12\x14\n" +
 	"\x05actor\x18\x04 \x01(\tR\x05actor\x12\x1c\n" +
-	"\toperation\x18\x05 \x01(\tR\toperation\"\xc9\x01\n" +
+	"\toperation\x18\x05 \x01(\tR\toperation\x12(\n" +
+	"\x04read\x18\x06 \x01(\v2\x14.limpet.v1.HeadsReadR\x04read\"\x1c\n" +
+	"\bParkKeys\x12\x10\n" +
+	"\x03ids\x18\x01 \x03(\tR\x03ids\"o\n" +
+	"\bLoadKeys\x12\x10\n" +
+	"\x03ids\x18\x01 \x03(\tR\x03ids\x12(\n" +
+	"\x04read\x18\x02 \x01(\v2\x14.limpet.v1.HeadsReadR\x04read\x12'\n" +
+	"\x0fcrowded_classes\x18\x03 \x03(\tR\x0ecrowdedClasses\"\\\n" +
+	"\tHeadsRead\x12\x10\n" +
+	"\x03era\x18\x01 \x01(\x03R\x03era\x12\x10\n" +
+	"\x03seq\x18\x02 \x01(\x04R\x03seq\x12+\n" +
+	"\x05heads\x18\x03 \x03(\v2\x15.limpet.v1.ParkedHeadR\x05heads\"0\n" +
+	"\n" +
+	"ParkedHead\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
+	"\x04head\x18\x02 \x01(\fR\x04head\"\xc9\x01\n" +
 	"\x0fPublishMessages\x12\x1b\n" +
 	"\ttenant_id\x18\x01 \x01(\tR\btenantId\x12\x1c\n" +
 	"\tnamespace\x18\x02 \x01(\tR\tnamespace\x12\x14\n" +
@@ -11274,7 +11567,7 @@ func file_limpet_v1_command_proto_rawDescGZIP() []byte {
 }
 
 var file_limpet_v1_command_proto_enumTypes = make([]protoimpl.EnumInfo, 15)
-var file_limpet_v1_command_proto_msgTypes = make([]protoimpl.MessageInfo, 98)
+var file_limpet_v1_command_proto_msgTypes = make([]protoimpl.MessageInfo, 102)
 var file_limpet_v1_command_proto_goTypes = []any{
 	(Strategy)(0),                // 0: limpet.v1.Strategy
 	(ConditionKind)(0),           // 1: limpet.v1.ConditionKind
@@ -11384,17 +11677,21 @@ var file_limpet_v1_command_proto_goTypes = []any{
 	(*RenewFence)(nil),           // 105: limpet.v1.RenewFence
 	(*ImportStoredKeys)(nil),     // 106: limpet.v1.ImportStoredKeys
 	(*DeleteStoredKeys)(nil),     // 107: limpet.v1.DeleteStoredKeys
-	(*PublishMessages)(nil),      // 108: limpet.v1.PublishMessages
-	(*TopicMessage)(nil),         // 109: limpet.v1.TopicMessage
-	(*UploadPayload)(nil),        // 110: limpet.v1.UploadPayload
-	(*ResetTopic)(nil),           // 111: limpet.v1.ResetTopic
-	(*DeleteTopic)(nil),          // 112: limpet.v1.DeleteTopic
-	(*ClassOptions)(nil),         // 113: limpet.v1.ClassOptions
-	(*WorkerClass)(nil),          // 114: limpet.v1.WorkerClass
-	(*Commit)(nil),               // 115: limpet.v1.Commit
-	(*CallTimes)(nil),            // 116: limpet.v1.CallTimes
-	(*MethodStep)(nil),           // 117: limpet.v1.MethodStep
-	(*ImportedKey)(nil),          // 118: limpet.v1.ImportedKey
+	(*ParkKeys)(nil),             // 108: limpet.v1.ParkKeys
+	(*LoadKeys)(nil),             // 109: limpet.v1.LoadKeys
+	(*HeadsRead)(nil),            // 110: limpet.v1.HeadsRead
+	(*ParkedHead)(nil),           // 111: limpet.v1.ParkedHead
+	(*PublishMessages)(nil),      // 112: limpet.v1.PublishMessages
+	(*TopicMessage)(nil),         // 113: limpet.v1.TopicMessage
+	(*UploadPayload)(nil),        // 114: limpet.v1.UploadPayload
+	(*ResetTopic)(nil),           // 115: limpet.v1.ResetTopic
+	(*DeleteTopic)(nil),          // 116: limpet.v1.DeleteTopic
+	(*ClassOptions)(nil),         // 117: limpet.v1.ClassOptions
+	(*WorkerClass)(nil),          // 118: limpet.v1.WorkerClass
+	(*Commit)(nil),               // 119: limpet.v1.Commit
+	(*CallTimes)(nil),            // 120: limpet.v1.CallTimes
+	(*MethodStep)(nil),           // 121: limpet.v1.MethodStep
+	(*ImportedKey)(nil),          // 122: limpet.v1.ImportedKey
 }
 var file_limpet_v1_command_proto_depIdxs = []int32{
 	16,  // 0: limpet.v1.Entry.commands:type_name -> limpet.v1.Command
@@ -11462,83 +11759,89 @@ var file_limpet_v1_command_proto_depIdxs = []int32{
 	105, // 62: limpet.v1.Command.renew_fence:type_name -> limpet.v1.RenewFence
 	106, // 63: limpet.v1.Command.import_stored_keys:type_name -> limpet.v1.ImportStoredKeys
 	107, // 64: limpet.v1.Command.delete_stored_keys:type_name -> limpet.v1.DeleteStoredKeys
-	108, // 65: limpet.v1.Command.publish_messages:type_name -> limpet.v1.PublishMessages
-	110, // 66: limpet.v1.Command.upload_payload:type_name -> limpet.v1.UploadPayload
-	111, // 67: limpet.v1.Command.reset_topic:type_name -> limpet.v1.ResetTopic
-	112, // 68: limpet.v1.Command.delete_topic:type_name -> limpet.v1.DeleteTopic
-	27,  // 69: limpet.v1.Bootstrap.settings:type_name -> limpet.v1.Settings
-	21,  // 70: limpet.v1.PutTenant.limits:type_name -> limpet.v1.TenantLimits
-	27,  // 71: limpet.v1.PutSettings.settings:type_name -> limpet.v1.Settings
-	31,  // 72: limpet.v1.WorkflowDefinition.tasks:type_name -> limpet.v1.TaskDefinition
-	31,  // 73: limpet.v1.WorkflowDefinition.on_failure:type_name -> limpet.v1.TaskDefinition
-	0,   // 74: limpet.v1.WorkflowDefinition.sticky:type_name -> limpet.v1.Strategy
-	45,  // 75: limpet.v1.WorkflowDefinition.concurrency:type_name -> limpet.v1.Concurrency
-	48,  // 76: limpet.v1.WorkflowDefinition.default_filters:type_name -> limpet.v1.DefaultFilter
-	49,  // 77: limpet.v1.WorkflowDefinition.idempotency:type_name -> limpet.v1.Idempotency
-	30,  // 78: limpet.v1.WorkflowDefinition.sticky_key:type_name -> limpet.v1.StickyKeyDeclaration
-	113, // 79: limpet.v1.WorkflowDefinition.class_options:type_name -> limpet.v1.ClassOptions
-	42,  // 80: limpet.v1.TaskDefinition.slots:type_name -> limpet.v1.SlotRequest
-	44,  // 81: limpet.v1.TaskDefinition.labels:type_name -> limpet.v1.LabelWish
-	46,  // 82: limpet.v1.TaskDefinition.rate_limits:type_name -> limpet.v1.RateLimit
-	45,  // 83: limpet.v1.TaskDefinition.concurrency:type_name -> limpet.v1.Concurrency
-	47,  // 84: limpet.v1.TaskDefinition.batch:type_name -> limpet.v1.Batch
-	32,  // 85: limpet.v1.TaskDefinition.conditions:type_name -> limpet.v1.Condition
-	1,   // 86: limpet.v1.Condition.kind:type_name -> limpet.v1.ConditionKind
-	2,   // 87: limpet.v1.Condition.action:type_name -> limpet.v1.ConditionAction
-	3,   // 88: limpet.v1.SetWorkflow.on_lost:type_name -> limpet.v1.OnLost
-	4,   // 89: limpet.v1.SetWorkflow.cancelled:type_name -> limpet.v1.Cancelled
-	34,  // 90: limpet.v1.SetWorkflow.sticky_key:type_name -> limpet.v1.StickyKeySettings
-	0,   // 91: limpet.v1.StickyKeySettings.strategy:type_name -> limpet.v1.Strategy
-	5,   // 92: limpet.v1.PutWebhook.source:type_name -> limpet.v1.WebhookSource
-	41,  // 93: limpet.v1.PutWebhook.auth:type_name -> limpet.v1.WebhookAuth
-	6,   // 94: limpet.v1.WebhookAuth.type:type_name -> limpet.v1.WebhookAuthType
-	7,   // 95: limpet.v1.WebhookAuth.algorithm:type_name -> limpet.v1.WebhookAlgorithm
-	8,   // 96: limpet.v1.WebhookAuth.encoding:type_name -> limpet.v1.WebhookEncoding
-	43,  // 97: limpet.v1.LabelWish.label:type_name -> limpet.v1.Label
-	9,   // 98: limpet.v1.LabelWish.comparator:type_name -> limpet.v1.Comparator
-	42,  // 99: limpet.v1.RegisterWorker.slots:type_name -> limpet.v1.SlotRequest
-	43,  // 100: limpet.v1.RegisterWorker.labels:type_name -> limpet.v1.Label
-	114, // 101: limpet.v1.RegisterWorker.classes:type_name -> limpet.v1.WorkerClass
-	53,  // 102: limpet.v1.DetachSession.why:type_name -> limpet.v1.Why
-	53,  // 103: limpet.v1.Why.of:type_name -> limpet.v1.Why
-	53,  // 104: limpet.v1.SuspectSessions.why:type_name -> limpet.v1.Why
-	10,  // 105: limpet.v1.LoseLease.cause:type_name -> limpet.v1.LeaseCause
-	53,  // 106: limpet.v1.LoseLease.why:type_name -> limpet.v1.Why
-	43,  // 107: limpet.v1.PutWorkerLabels.labels:type_name -> limpet.v1.Label
-	11,  // 108: limpet.v1.SetWorkerMode.mode:type_name -> limpet.v1.WorkerMode
-	12,  // 109: limpet.v1.SetWorkerMode.keys:type_name -> limpet.v1.DrainKeys
-	61,  // 110: limpet.v1.TriggerRuns.runs:type_name -> limpet.v1.RunSpec
-	44,  // 111: limpet.v1.RunSpec.labels:type_name -> limpet.v1.LabelWish
-	3,   // 112: limpet.v1.RunSpec.on_lost:type_name -> limpet.v1.OnLost
-	62,  // 113: limpet.v1.RunSpec.verdict:type_name -> limpet.v1.Verdict
-	63,  // 114: limpet.v1.Verdict.sticky_key:type_name -> limpet.v1.StickyKeyVerdict
-	66,  // 115: limpet.v1.ReplayTasks.past:type_name -> limpet.v1.PastRuns
-	13,  // 116: limpet.v1.ReplayTasks.if_state_gone:type_name -> limpet.v1.IfStateGone
-	3,   // 117: limpet.v1.Event.on_lost:type_name -> limpet.v1.OnLost
-	62,  // 118: limpet.v1.Event.verdicts:type_name -> limpet.v1.Verdict
-	67,  // 119: limpet.v1.PushEvents.events:type_name -> limpet.v1.Event
-	14,  // 120: limpet.v1.JudgeCondition.fault:type_name -> limpet.v1.JudgementFault
-	71,  // 121: limpet.v1.PutSchedules.schedules:type_name -> limpet.v1.ScheduleSpec
-	73,  // 122: limpet.v1.SetSchedules.changes:type_name -> limpet.v1.ScheduleChange
-	3,   // 123: limpet.v1.FireSchedule.on_lost:type_name -> limpet.v1.OnLost
-	62,  // 124: limpet.v1.FireSchedule.verdict:type_name -> limpet.v1.Verdict
-	115, // 125: limpet.v1.ReportCompleted.commit:type_name -> limpet.v1.Commit
-	116, // 126: limpet.v1.ReportCompleted.times:type_name -> limpet.v1.CallTimes
-	116, // 127: limpet.v1.ReportFailed.times:type_name -> limpet.v1.CallTimes
-	88,  // 128: limpet.v1.PutLogs.lines:type_name -> limpet.v1.LogLine
-	90,  // 129: limpet.v1.PutChunks.chunks:type_name -> limpet.v1.Chunk
-	93,  // 130: limpet.v1.AddWait.conditions:type_name -> limpet.v1.StepCondition
-	61,  // 131: limpet.v1.AddChildren.runs:type_name -> limpet.v1.RunSpec
-	53,  // 132: limpet.v1.EvictTask.hold:type_name -> limpet.v1.Why
-	66,  // 133: limpet.v1.BranchTask.past:type_name -> limpet.v1.PastRuns
-	117, // 134: limpet.v1.PutStep.step:type_name -> limpet.v1.MethodStep
-	118, // 135: limpet.v1.ImportStoredKeys.keys:type_name -> limpet.v1.ImportedKey
-	109, // 136: limpet.v1.PublishMessages.messages:type_name -> limpet.v1.TopicMessage
-	137, // [137:137] is the sub-list for method output_type
-	137, // [137:137] is the sub-list for method input_type
-	137, // [137:137] is the sub-list for extension type_name
-	137, // [137:137] is the sub-list for extension extendee
-	0,   // [0:137] is the sub-list for field type_name
+	108, // 65: limpet.v1.Command.park_keys:type_name -> limpet.v1.ParkKeys
+	109, // 66: limpet.v1.Command.load_keys:type_name -> limpet.v1.LoadKeys
+	112, // 67: limpet.v1.Command.publish_messages:type_name -> limpet.v1.PublishMessages
+	114, // 68: limpet.v1.Command.upload_payload:type_name -> limpet.v1.UploadPayload
+	115, // 69: limpet.v1.Command.reset_topic:type_name -> limpet.v1.ResetTopic
+	116, // 70: limpet.v1.Command.delete_topic:type_name -> limpet.v1.DeleteTopic
+	27,  // 71: limpet.v1.Bootstrap.settings:type_name -> limpet.v1.Settings
+	21,  // 72: limpet.v1.PutTenant.limits:type_name -> limpet.v1.TenantLimits
+	27,  // 73: limpet.v1.PutSettings.settings:type_name -> limpet.v1.Settings
+	31,  // 74: limpet.v1.WorkflowDefinition.tasks:type_name -> limpet.v1.TaskDefinition
+	31,  // 75: limpet.v1.WorkflowDefinition.on_failure:type_name -> limpet.v1.TaskDefinition
+	0,   // 76: limpet.v1.WorkflowDefinition.sticky:type_name -> limpet.v1.Strategy
+	45,  // 77: limpet.v1.WorkflowDefinition.concurrency:type_name -> limpet.v1.Concurrency
+	48,  // 78: limpet.v1.WorkflowDefinition.default_filters:type_name -> limpet.v1.DefaultFilter
+	49,  // 79: limpet.v1.WorkflowDefinition.idempotency:type_name -> limpet.v1.Idempotency
+	30,  // 80: limpet.v1.WorkflowDefinition.sticky_key:type_name -> limpet.v1.StickyKeyDeclaration
+	117, // 81: limpet.v1.WorkflowDefinition.class_options:type_name -> limpet.v1.ClassOptions
+	42,  // 82: limpet.v1.TaskDefinition.slots:type_name -> limpet.v1.SlotRequest
+	44,  // 83: limpet.v1.TaskDefinition.labels:type_name -> limpet.v1.LabelWish
+	46,  // 84: limpet.v1.TaskDefinition.rate_limits:type_name -> limpet.v1.RateLimit
+	45,  // 85: limpet.v1.TaskDefinition.concurrency:type_name -> limpet.v1.Concurrency
+	47,  // 86: limpet.v1.TaskDefinition.batch:type_name -> limpet.v1.Batch
+	32,  // 87: limpet.v1.TaskDefinition.conditions:type_name -> limpet.v1.Condition
+	1,   // 88: limpet.v1.Condition.kind:type_name -> limpet.v1.ConditionKind
+	2,   // 89: limpet.v1.Condition.action:type_name -> limpet.v1.ConditionAction
+	3,   // 90: limpet.v1.SetWorkflow.on_lost:type_name -> limpet.v1.OnLost
+	4,   // 91: limpet.v1.SetWorkflow.cancelled:type_name -> limpet.v1.Cancelled
+	34,  // 92: limpet.v1.SetWorkflow.sticky_key:type_name -> limpet.v1.StickyKeySettings
+	0,   // 93: limpet.v1.StickyKeySettings.strategy:type_name -> limpet.v1.Strategy
+	5,   // 94: limpet.v1.PutWebhook.source:type_name -> limpet.v1.WebhookSource
+	41,  // 95: limpet.v1.PutWebhook.auth:type_name -> limpet.v1.WebhookAuth
+	6,   // 96: limpet.v1.WebhookAuth.type:type_name -> limpet.v1.WebhookAuthType
+	7,   // 97: limpet.v1.WebhookAuth.algorithm:type_name -> limpet.v1.WebhookAlgorithm
+	8,   // 98: limpet.v1.WebhookAuth.encoding:type_name -> limpet.v1.WebhookEncoding
+	43,  // 99: limpet.v1.LabelWish.label:type_name -> limpet.v1.Label
+	9,   // 100: limpet.v1.LabelWish.comparator:type_name -> limpet.v1.Comparator
+	42,  // 101: limpet.v1.RegisterWorker.slots:type_name -> limpet.v1.SlotRequest
+	43,  // 102: limpet.v1.RegisterWorker.labels:type_name -> limpet.v1.Label
+	118, // 103: limpet.v1.RegisterWorker.classes:type_name -> limpet.v1.WorkerClass
+	53,  // 104: limpet.v1.DetachSession.why:type_name -> limpet.v1.Why
+	53,  // 105: limpet.v1.Why.of:type_name -> limpet.v1.Why
+	53,  // 106: limpet.v1.SuspectSessions.why:type_name -> limpet.v1.Why
+	10,  // 107: limpet.v1.LoseLease.cause:type_name -> limpet.v1.LeaseCause
+	53,  // 108: limpet.v1.LoseLease.why:type_name -> limpet.v1.Why
+	43,  // 109: limpet.v1.PutWorkerLabels.labels:type_name -> limpet.v1.Label
+	11,  // 110: limpet.v1.SetWorkerMode.mode:type_name -> limpet.v1.WorkerMode
+	12,  // 111: limpet.v1.SetWorkerMode.keys:type_name -> limpet.v1.DrainKeys
+	61,  // 112: limpet.v1.TriggerRuns.runs:type_name -> limpet.v1.RunSpec
+	44,  // 113: limpet.v1.RunSpec.labels:type_name -> limpet.v1.LabelWish
+	3,   // 114: limpet.v1.RunSpec.on_lost:type_name -> limpet.v1.OnLost
+	62,  // 115: limpet.v1.RunSpec.verdict:type_name -> limpet.v1.Verdict
+	63,  // 116: limpet.v1.Verdict.sticky_key:type_name -> limpet.v1.StickyKeyVerdict
+	66,  // 117: limpet.v1.ReplayTasks.past:type_name -> limpet.v1.PastRuns
+	13,  // 118: limpet.v1.ReplayTasks.if_state_gone:type_name -> limpet.v1.IfStateGone
+	3,   // 119: limpet.v1.Event.on_lost:type_name -> limpet.v1.OnLost
+	62,  // 120: limpet.v1.Event.verdicts:type_name -> limpet.v1.Verdict
+	67,  // 121: limpet.v1.PushEvents.events:type_name -> limpet.v1.Event
+	14,  // 122: limpet.v1.JudgeCondition.fault:type_name -> limpet.v1.JudgementFault
+	71,  // 123: limpet.v1.PutSchedules.schedules:type_name -> limpet.v1.ScheduleSpec
+	73,  // 124: limpet.v1.SetSchedules.changes:type_name -> limpet.v1.ScheduleChange
+	3,   // 125: limpet.v1.FireSchedule.on_lost:type_name -> limpet.v1.OnLost
+	62,  // 126: limpet.v1.FireSchedule.verdict:type_name -> limpet.v1.Verdict
+	119, // 127: limpet.v1.ReportCompleted.commit:type_name -> limpet.v1.Commit
+	120, // 128: limpet.v1.ReportCompleted.times:type_name -> limpet.v1.CallTimes
+	120, // 129: limpet.v1.ReportFailed.times:type_name -> limpet.v1.CallTimes
+	88,  // 130: limpet.v1.PutLogs.lines:type_name -> limpet.v1.LogLine
+	90,  // 131: limpet.v1.PutChunks.chunks:type_name -> limpet.v1.Chunk
+	93,  // 132: limpet.v1.AddWait.conditions:type_name -> limpet.v1.StepCondition
+	61,  // 133: limpet.v1.AddChildren.runs:type_name -> limpet.v1.RunSpec
+	53,  // 134: limpet.v1.EvictTask.hold:type_name -> limpet.v1.Why
+	66,  // 135: limpet.v1.BranchTask.past:type_name -> limpet.v1.PastRuns
+	121, // 136: limpet.v1.PutStep.step:type_name -> limpet.v1.MethodStep
+	122, // 137: limpet.v1.ImportStoredKeys.keys:type_name -> limpet.v1.ImportedKey
+	110, // 138: limpet.v1.ImportStoredKeys.read:type_name -> limpet.v1.HeadsRead
+	110, // 139: limpet.v1.DeleteStoredKeys.read:type_name -> limpet.v1.HeadsRead
+	110, // 140: limpet.v1.LoadKeys.read:type_name -> limpet.v1.HeadsRead
+	111, // 141: limpet.v1.HeadsRead.heads:type_name -> limpet.v1.ParkedHead
+	113, // 142: limpet.v1.PublishMessages.messages:type_name -> limpet.v1.TopicMessage
+	143, // [143:143] is the sub-list for method output_type
+	143, // [143:143] is the sub-list for method input_type
+	143, // [143:143] is the sub-list for extension type_name
+	143, // [143:143] is the sub-list for extension extendee
+	0,   // [0:143] is the sub-list for field type_name
 }
 
 func init() { file_limpet_v1_command_proto_init() }
@@ -11612,6 +11915,8 @@ func file_limpet_v1_command_proto_init() {
 		(*Command_RenewFence)(nil),
 		(*Command_ImportStoredKeys)(nil),
 		(*Command_DeleteStoredKeys)(nil),
+		(*Command_ParkKeys)(nil),
+		(*Command_LoadKeys)(nil),
 		(*Command_PublishMessages)(nil),
 		(*Command_UploadPayload)(nil),
 		(*Command_ResetTopic)(nil),
@@ -11633,7 +11938,7 @@ func file_limpet_v1_command_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_limpet_v1_command_proto_rawDesc), len(file_limpet_v1_command_proto_rawDesc)),
 			NumEnums:      15,
-			NumMessages:   98,
+			NumMessages:   102,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

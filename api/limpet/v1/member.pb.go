@@ -2953,7 +2953,9 @@ type ListStatesRequest struct {
 	// Up to 1,000; 0 means 100. A page also ends after about 2 MiB.
 	Limit int32 `protobuf:"varint,4,opt,name=limit,proto3" json:"limit,omitempty"`
 	// True to include the fields, and the arguments of timers.
-	WithValues    bool `protobuf:"varint,5,opt,name=with_values,json=withValues,proto3" json:"with_values,omitempty"`
+	WithValues bool `protobuf:"varint,5,opt,name=with_values,json=withValues,proto3" json:"with_values,omitempty"`
+	// Only keys with a timer that has failed. Nodes before 0.3.0 ignore it.
+	OnlyFailing   bool `protobuf:"varint,6,opt,name=only_failing,json=onlyFailing,proto3" json:"only_failing,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3019,6 +3021,13 @@ func (x *ListStatesRequest) GetLimit() int32 {
 func (x *ListStatesRequest) GetWithValues() bool {
 	if x != nil {
 		return x.WithValues
+	}
+	return false
+}
+
+func (x *ListStatesRequest) GetOnlyFailing() bool {
+	if x != nil {
+		return x.OnlyFailing
 	}
 	return false
 }
@@ -3285,14 +3294,15 @@ const file_limpet_v1_member_proto_rawDesc = "" +
 	"\x05space\x18\x01 \x01(\tR\x05space\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\tR\x03key\"D\n" +
 	"\x10GetStateResponse\x120\n" +
-	"\x06stored\x18\x01 \x01(\v2\x18.limpet.v1.StoredKeyInfoR\x06stored\"\x8e\x01\n" +
+	"\x06stored\x18\x01 \x01(\v2\x18.limpet.v1.StoredKeyInfoR\x06stored\"\xb1\x01\n" +
 	"\x11ListStatesRequest\x12\x14\n" +
 	"\x05space\x18\x01 \x01(\tR\x05space\x12\x16\n" +
 	"\x06prefix\x18\x02 \x01(\tR\x06prefix\x12\x14\n" +
 	"\x05after\x18\x03 \x01(\tR\x05after\x12\x14\n" +
 	"\x05limit\x18\x04 \x01(\x05R\x05limit\x12\x1f\n" +
 	"\vwith_values\x18\x05 \x01(\bR\n" +
-	"withValues\"V\n" +
+	"withValues\x12!\n" +
+	"\fonly_failing\x18\x06 \x01(\bR\vonlyFailing\"V\n" +
 	"\x12ListStatesResponse\x12,\n" +
 	"\x04keys\x18\x01 \x03(\v2\x18.limpet.v1.StoredKeyInfoR\x04keys\x12\x12\n" +
 	"\x04next\x18\x02 \x01(\tR\x04next2\x84\r\n" +

@@ -9,22 +9,42 @@ import (
 )
 
 // Store finds values by their checksums, and deletes none. So it can load the keys of every earlier state, and of every copy.
-// The zero value is empty. The methods are safe for concurrent use.
+// But it has only the latest rows of parked keys. The zero value is empty. The methods are safe for concurrent use.
 type Store struct {
 	writes sync.Map // each state.ValueWrite that has stored a part, by the checksum of its field afterwards
+	rows   sync.Map // the value of each row of a parked key
 }
 
 // Add records the writes of an entry.
 func (s *Store) Add(writes []state.ValueWrite) {
 	for _, w := range writes {
-		if w.Deleted == 0 {
+		switch {
+		case w.Row != "" && w.Deleted == 0:
+			s.rows.Store(w.Row, w.Part)
+		case w.Row != "":
+			s.rows.Delete(w.Row)
+		case w.Deleted == 0:
 			s.writes.Store(state.NextValueSum(w.SumBefore, w.Part), w)
 		}
 	}
 }
 
 // Clear deletes all values.
-func (s *Store) Clear() { s.writes.Clear() }
+func (s *Store) Clear() {
+	s.writes.Clear()
+	s.rows.Clear()
+}
+
+// FirstRow implements state.RowReader.
+func (s *Store) FirstRow(from, to string) (first string, value []byte, _ error) {
+	for k, v := range s.rows.Range {
+		if row, _ := k.(string); row >= from && row < to {
+			text, _ := v.(string)
+			first, to, value = row, row, []byte(text)
+		}
+	}
+	return first, value, nil
+}
 
 // Load returns a copy of a key that contains its values.
 func (s *Store) Load(k *state.StoredKey) (*state.StoredKey, error) {

@@ -19,7 +19,7 @@ import (
 type LabFlags struct {
 	clockOffsetFile, diskFaultsFile, journalDir string
 	snapshotEntries                             uint64
-	keyRetryTime                                time.Duration
+	keyRetryTime, parkAfter                     time.Duration
 	// devClusterDir is the directory of the development cluster that the node is part of. It is empty for other nodes.
 	devClusterDir string
 }
@@ -31,8 +31,9 @@ func (l *LabFlags) Bind(f *pflag.FlagSet) {
 	f.StringVar(&l.journalDir, "lab-journal", "", "directory for a journal of the applied log entries")
 	f.Uint64Var(&l.snapshotEntries, "lab-snapshot-entries", 0, "number of log entries between two snapshots, and to keep after one")
 	f.DurationVar(&l.keyRetryTime, "lab-key-patience", 2*time.Minute, "time for which a new node retries hosts that refuse its cluster key")
+	f.DurationVar(&l.parkAfter, "lab-park-after", 0, "time after which an unused stored key leaves the memory")
 	f.StringVar(&l.devClusterDir, "lab-cluster", "", "directory of the node's development cluster; admins can stop its processes from the dashboard")
-	for _, name := range []string{"lab-clock-offset", "lab-disk-faults", "lab-journal", "lab-snapshot-entries", "lab-key-patience", "lab-cluster"} {
+	for _, name := range []string{"lab-clock-offset", "lab-disk-faults", "lab-journal", "lab-snapshot-entries", "lab-key-patience", "lab-park-after", "lab-cluster"} {
 		if err := f.MarkHidden(name); err != nil {
 			panic(err)
 		}

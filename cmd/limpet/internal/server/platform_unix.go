@@ -21,6 +21,7 @@ func (l *LabFlags) apply(cfg *cluster.Config) (err error) {
 	if l.diskFaultsFile != "" {
 		cfg.Disk.Fault = lab.Disk(l.diskFaultsFile)
 	}
+	cfg.ParkAfter = max(0, l.parkAfter)
 	if l.snapshotEntries > 0 {
 		cfg.Raft.SnapshotThreshold, cfg.Raft.TrailingLogs, cfg.Raft.SnapshotInterval = l.snapshotEntries, l.snapshotEntries, 2*time.Second
 		cfg.Raft.KeepsLogForMembers = false

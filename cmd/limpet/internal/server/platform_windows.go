@@ -12,7 +12,7 @@ import (
 const ErrAddressInUse = windows.WSAEADDRINUSE
 
 func (l *LabFlags) apply(*cluster.Config) error {
-	if l.clockOffsetFile != "" || l.diskFaultsFile != "" || l.journalDir != "" || l.snapshotEntries > 0 {
+	if l.clockOffsetFile != "" || l.diskFaultsFile != "" || l.journalDir != "" || l.snapshotEntries > 0 || l.parkAfter > 0 {
 		return errors.New("the flags of the fault lab are not supported on Windows")
 	}
 	return nil

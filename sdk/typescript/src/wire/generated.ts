@@ -660,6 +660,7 @@ export interface ListStatesRequest {
   after: string;
   limit: number;
   withValues: boolean;
+  onlyFailing: boolean;
 }
 
 export interface ListStatesResponse {
@@ -1432,6 +1433,7 @@ export const fields: Record<string, [number: number, name: string, kind: string,
     [3, 'after', 'string', 'single'],
     [4, 'limit', 'int', 'single'],
     [5, 'withValues', 'bool', 'single'],
+    [6, 'onlyFailing', 'bool', 'single'],
   ],
   ListStatesResponse: [
     [1, 'keys', 'StoredKeyInfo', 'repeated'],

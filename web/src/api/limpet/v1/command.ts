@@ -370,6 +370,8 @@ export interface Command {
   renewFence?: RenewFence | undefined;
   importStoredKeys?: ImportStoredKeys | undefined;
   deleteStoredKeys?: DeleteStoredKeys | undefined;
+  parkKeys?: ParkKeys | undefined;
+  loadKeys?: LoadKeys | undefined;
   publishMessages?: PublishMessages | undefined;
   uploadPayload?: UploadPayload | undefined;
   resetTopic?: ResetTopic | undefined;
@@ -1683,6 +1685,8 @@ export interface ImportStoredKeys {
   actor: string;
   /** Commands with the same ID share a record in the audit log. It can be empty. */
   operation: string;
+  /** The node sets it from level 9 on. If it is set, the imported keys are parked, unless they are in use. */
+  read?: HeadsRead | undefined;
 }
 
 /** DeleteStoredKeys deletes the state and the timers of keys. It skips keys without stored data. */
@@ -1693,6 +1697,40 @@ export interface DeleteStoredKeys {
   actor: string;
   /** As in ImportStoredKeys. */
   operation: string;
+  /** The node sets it from level 9 on. */
+  read?: HeadsRead | undefined;
+}
+
+/** ParkKeys moves stored keys from the nodes' memory to their disks. It skips keys that are in use. Since level 9. */
+export interface ParkKeys {
+  /** Each ID consists of the tenant's ID, the class and the key, with slashes between them. */
+  ids: string[];
+}
+
+/** LoadKeys brings parked keys back into memory, and admits the runs that wait for them. Since level 9. */
+export interface LoadKeys {
+  /** As in ParkKeys. The list can contain keys that have no data. */
+  ids: string[];
+  read?:
+    | HeadsRead
+    | undefined;
+  /** Classes whose keys leave their worker after the timers that this command starts. Each is an ID with an empty key. */
+  crowdedClasses: string[];
+}
+
+/** HeadsRead is the result of looking for all keys of a command on a node's disk. */
+export interface HeadsRead {
+  /** The era and the latest command of the state that the node has read. */
+  era: string;
+  seq: string;
+  /** The keys that were parked. */
+  heads: ParkedHead[];
+}
+
+/** ParkedHead is the row of a parked key. */
+export interface ParkedHead {
+  id: string;
+  head: Uint8Array;
 }
 
 /** PublishMessages appends messages to a topic, and creates the topic if necessary. */

@@ -434,6 +434,8 @@ export interface ListStatesRequest {
   limit: number;
   /** True to include the fields, and the arguments of timers. */
   withValues: boolean;
+  /** Only keys with a timer that has failed. Nodes before 0.3.0 ignore it. */
+  onlyFailing: boolean;
 }
 
 export interface ListStatesResponse {

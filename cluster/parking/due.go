@@ -1,0 +1,226 @@
+package parking
+
+import (
+	"context"
+	"maps"
+	"math"
+	"slices"
+	"time"
+
+	"github.com/limpet-dev/limpet/fsm/state"
+)
+
+// This file loads the parked keys whose timers or expiries are due, and the keys of deleted tenants. The command that loads a key
+// also starts its timers or deletes it, so no key is loaded ahead of its time.
+//
+// A backlog of timers stays on the disk. For each class, only a window of keys waits for a worker, so that other calls wait
+// behind few of them. The window also keeps log entries short. With 256 keys, other calls took seconds.
+
+const (
+	window = 32
+	// duePause is the shortest time between two searches that find nothing to load. A busy leader applies far more entries.
+	duePause = 5 * time.Millisecond
+	// afterAllRanks is the rank of a queue's position if the queue is empty.
+	afterAllRanks = math.MaxInt64
+)
+
+// dueClass is the progress in one class with parked keys.
+type dueClass struct {
+	// positions has a place in each index before which the index is empty. Loaded rows stay in pebble's files for a while, so a
+	// search from the beginning would become slower and slower.
+	positions map[state.KeyIndex]state.IndexEntry
+	// waiting contains the keys whose timers were started and may have no worker yet.
+	waiting []state.KeyID
+	// isBehind is true if the latest command has left due timers on the disk.
+	isBehind bool
+	turns    int
+}
+
+// dueLoader contains the state of loadDueKeys.
+type dueLoader struct {
+	*Duty
+
+	classes map[state.KeyID]*dueClass
+	// The positions of all classes are valid for the state with this era and command.
+	era   int64
+	seq   state.Seq
+	turns int
+}
+
+func (d *Duty) loadDueKeys(ctx context.Context) {
+	l := &dueLoader{Duty: d, classes: map[state.KeyID]*dueClass{}}
+	d.repeat(ctx, d.wakeDue, duePause, func() (bool, error) {
+		v := d.cfg.Node.View()
+		l.followRowChanges(v)
+		d.cfg.SetNextDue(l.nextDue(v))
+		ready := slices.DeleteFunc(v.ParkedClasses(), func(p *state.ParkedClass) bool {
+			l.class(p.ID).updateWindow(v)
+			return len(l.indexesToRead(v, p.ID)) == 0
+		})
+		if len(ready) == 0 {
+			return false, nil
+		}
+		l.turns++ // each class is the first in its turn, because one class can fill the command
+		first := l.turns % len(ready)
+		return true, l.load(ctx, slices.Concat(ready[first:], ready[:first]))
+	})
+}
+
+func (l *dueLoader) class(id state.KeyID) *dueClass {
+	if l.classes[id] == nil {
+		l.classes[id] = &dueClass{positions: map[state.KeyIndex]state.IndexEntry{}}
+	}
+	return l.classes[id]
+}
+
+// followRowChanges moves the positions back to the keys that were parked since the last call.
+func (l *dueLoader) followRowChanges(v state.View) {
+	if v.Era() == l.era && v.Seq() <= l.seq { // a reader's state can be ahead of the node's next view
+		return
+	}
+	changes, areComplete := v.RowChangesAfter(l.era, l.seq)
+	l.era, l.seq = v.Era(), v.Seq()
+	for id, c := range l.classes {
+		if _, exists := v.ParkedClass(id); !exists {
+			delete(l.classes, id)
+		} else if !areComplete {
+			clear(c.positions)
+		}
+		for _, change := range changes {
+			for i, index := range state.DueIndexes() {
+				if rank := change.FirstDue[i]; rank != 0 && rank <= c.positions[index].Rank {
+					c.positions[index] = state.IndexEntry{Rank: rank}
+				}
+			}
+		}
+	}
+}
+
+// nextDue returns the earliest future time of a position, or 0.
+func (l *dueLoader) nextDue(v state.View) (next state.Instant) {
+	for _, c := range l.classes {
+		for _, index := range state.DueIndexes() {
+			rank := c.positions[index].Rank
+			at := v.DueTimeOfRank(index, rank)
+			if isFirst := next == 0 || at < next; isFirst && rank != afterAllRanks && at > v.Now() {
+				next = at
+			}
+		}
+	}
+	return next
+}
+
+// updateWindow forgets the keys that no longer wait for a worker. Calls of a paused method are in nobody's way.
+func (c *dueClass) updateWindow(v state.View) {
+	c.waiting = slices.DeleteFunc(c.waiting, func(id state.KeyID) bool {
+		r := v.OldestKeyRun(id, state.KeyReady)
+		_, isBound := v.Binding(id)
+		return isBound || r == nil || v.PauseOf(v.MustTaskRun(r.Tasks[0])) != nil
+	})
+}
+
+// isDue reports whether the keys with a rank must be loaded. Only the keys of deleted tenants are read from [state.BySize].
+func isDue(v state.View, index state.KeyIndex, rank int64) bool {
+	return rank != afterAllRanks && (index == state.BySize || v.DueTimeOfRank(index, rank) <= v.Now())
+}
+
+func hasTimers(index state.KeyIndex) bool { return index == state.ByDelay || index == state.ByDate }
+
+// indexesToRead returns the indexes of a class that may have keys to load now.
+func (l *dueLoader) indexesToRead(v state.View, class state.KeyID) []state.KeyIndex {
+	c, indexes := l.class(class), []state.KeyIndex{state.ByExpiry} // an expired key needs no memory
+	if _, isLive := v.LiveTenant(class.Tenant()); !isLive {
+		indexes = []state.KeyIndex{state.BySize}
+	} else if len(c.waiting) <= window/2 && l.hasMemoryForTimers(v, class) {
+		indexes = append(indexes, state.ByDelay, state.ByDate)
+	}
+	return slices.DeleteFunc(indexes, func(index state.KeyIndex) bool { return !isDue(v, index, c.positions[index].Rank) })
+}
+
+// hasMemoryForTimers reports whether more timers of a class may start. The unfinished timers of a class can use a share of the
+// memory, but never more than remains free, so a broken class doesn't stop the others. The last eighth is for other calls.
+func (l *dueLoader) hasMemoryForTimers(v state.View, class state.KeyID) bool {
+	free := new(v.Settings()).StoredMemory()/8*7 - v.StoredTotal().MemoryBytes
+	return (*l.timerBytes.Load())[class] < min(free, memoryShare(v))
+}
+
+// isCrowded reports whether the keys of a class should leave their workers after their timers. Otherwise, a backlog would fill
+// the memory with keys that wait for the end of their idle time.
+func (l *dueLoader) isCrowded(v state.View, class state.KeyID) bool {
+	if !l.class(class).isBehind || v.StoredTotal().MemoryBytes < memoryShare(v) {
+		return false
+	}
+	for w := range v.WorkersOfClass(class.Tenant(), class.Space()) {
+		if w.Class(class.Space()).NeverEvicts {
+			return false
+		}
+	}
+	return true
+}
+
+// load proposes one command with due keys of the classes. If that fails, the positions stay as they were.
+func (l *dueLoader) load(ctx context.Context, classes []*state.ParkedClass) error {
+	r, err := l.cfg.Node.ReadValues(ctx)
+	if err != nil {
+		return err
+	}
+	b := newBatch(r)
+	l.followRowChanges(r.View())
+	var crowded []string
+	earlier := map[*dueClass]map[state.KeyIndex]state.IndexEntry{}
+	for i := 0; i < len(classes) && err == nil && !b.isFull(); i++ {
+		id := classes[i].ID
+		earlier[l.class(id)] = maps.Clone(l.class(id).positions)
+		if err = l.addDueKeys(b, id); l.isCrowded(r.View(), id) {
+			crowded = append(crowded, string(id))
+		}
+	}
+	if r.Close(); err == nil && len(b.ids) > 0 {
+		err = propose(ctx, l.cfg.Node, b.loadCommand(crowded...))
+	}
+	if err != nil {
+		for c, positions := range earlier {
+			c.positions = positions
+		}
+	}
+	return err
+}
+
+func (b *batch) isFull() bool { return len(b.ids) >= maxKeysPerCommand || b.bytes >= maxHeadBytes }
+
+// addDueKeys adds due keys of a class to b, and moves the positions past them.
+func (l *dueLoader) addDueKeys(b *batch, class state.KeyID) error {
+	v, c := b.keys.View, l.class(class)
+	indexes := l.indexesToRead(v, class)
+	c.turns, c.isBehind = c.turns+1, false
+	for i := range indexes {
+		index := indexes[(c.turns+i)%len(indexes)] // one index can fill the window
+		for from := c.positions[index]; ; from.Key += "\x00" {
+			first, exists, err := b.keys.FirstInIndex(index, class, from)
+			if err != nil {
+				return err
+			}
+			if !exists {
+				first.Rank = afterAllRanks
+			}
+			if c.positions[index], from = first, first; !isDue(v, index, first.Rank) {
+				break
+			}
+			id := class + state.KeyID(first.Key)
+			if slices.Contains(b.ids, string(id)) { // a timer with a delay is in two indexes
+				continue
+			}
+			if isWindowFull := hasTimers(index) && len(c.waiting) >= window; isWindowFull || b.isFull() {
+				c.isBehind = c.isBehind || hasTimers(index)
+				break
+			}
+			if err := b.add(id); err != nil {
+				return err
+			}
+			if hasTimers(index) {
+				c.waiting = append(c.waiting, id)
+			}
+		}
+	}
+	return nil
+}

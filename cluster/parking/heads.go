@@ -1,0 +1,107 @@
+package parking
+
+import (
+	"context"
+	"fmt"
+	"strconv"
+
+	"google.golang.org/protobuf/proto"
+
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/fsm"
+	"github.com/limpet-dev/limpet/fsm/cause"
+	"github.com/limpet-dev/limpet/fsm/feature"
+	"github.com/limpet-dev/limpet/fsm/refusal"
+	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
+)
+
+// This file reads the heads of parked keys for commands.
+
+// batch is a read of some keys, all from one state.
+type batch struct {
+	keys  state.KeyReader
+	ids   []string
+	read  *limpetv1.HeadsRead
+	bytes int // size of the heads
+}
+
+func newBatch(r clusterapi.ValueReader) *batch {
+	v := r.View()
+	return &batch{keys: state.KeyReader{View: v, Rows: r}, read: &limpetv1.HeadsRead{Era: v.Era(), Seq: uint64(v.Seq())}}
+}
+
+// add reads one more key. The batch's reader must still be open.
+func (b *batch) add(id state.KeyID) error {
+	head, err := b.keys.EncodedHead(id)
+	if err != nil {
+		return err
+	}
+	if b.ids = append(b.ids, string(id)); head != nil {
+		b.read.Heads = append(b.read.Heads, &limpetv1.ParkedHead{Id: string(id), Head: head})
+		b.bytes += len(head)
+	}
+	return nil
+}
+
+func (b *batch) loadCommand(crowdedClasses ...string) fsm.Command {
+	return &limpetv1.Command{Kind: &limpetv1.Command_LoadKeys{LoadKeys: &limpetv1.LoadKeys{Ids: b.ids, Read: b.read, CrowdedClasses: crowdedClasses}}}
+}
+
+// readHeads reads the first of the keys ids, until their heads have maxHeadBytes.
+func readHeads(ctx context.Context, n Node, ids []state.KeyID) (*batch, error) {
+	r, err := n.ReadValues(ctx)
+	if err != nil {
+		return nil, err
+	}
+	defer r.Close()
+	b := newBatch(r)
+	for i := 0; i < len(ids) && b.bytes < maxHeadBytes; i++ {
+		if err := b.add(ids[i]); err != nil {
+			return nil, err
+		}
+	}
+	return b, nil
+}
+
+// maxOutdatedReads limits the tries of an import or a deletion. A read is outdated only if one of its own keys has just been
+// parked or loaded, or if the node is far behind.
+const maxOutdatedReads = 10
+
+// ProposeWithHeads proposes an import or a deletion together with the heads of its parked keys. ids must come from
+// [fsm.KeysToRead]. If the heads don't fit into the command, the first ones are loaded before it. Any node can call this function.
+func ProposeWithHeads(ctx context.Context, n Node, cmd fsm.Command, ids []state.KeyID, propose func(fsm.Command) (fsm.Result, error)) (fsm.Result, error) {
+	for outdated, loads := 0, 0; ; {
+		next, isLoad := cmd, false
+		if v := n.View(); v.Has(feature.ParkedKeys) && !fsm.WasApplied(v, cmd) {
+			b, err := readHeads(ctx, n, ids)
+			if err != nil {
+				return fsm.Result{}, clusterapi.Mark(fmt.Errorf("this node can't read its stored state: %w", err), clusterapi.ErrUnavailable)
+			}
+			// Each load has at least one key. So further loads mean that the leader parks the keys again, to free memory.
+			switch isLoad = len(b.ids) < len(ids); {
+			case !isLoad:
+				setRead(cmd, b.read)
+			case loads == len(ids) || !fsm.HasMemoryToLoad(v, ids[0].Tenant()):
+				return fsm.Result{Refusal: refusal.New(fsm.CodeExhausted, "keys", strconv.Itoa(len(ids)), cause.Because(cause.NoMemoryForHeads))}, nil
+			default:
+				next, loads = b.loadCommand(), loads+1
+			}
+		}
+		res, err := propose(next)
+		switch isOutdated := res.Refusal != nil && res.Refusal.Why.Code == cause.HeadsOld; {
+		case isOutdated && outdated < maxOutdatedReads:
+			outdated, cmd = outdated+1, proto.CloneOf(cmd) // the previous command may still be in use
+		case err != nil || res.Refusal != nil || !isLoad:
+			return res, err
+		}
+	}
+}
+
+func setRead(cmd fsm.Command, read *limpetv1.HeadsRead) {
+	if c := cmd.GetImportStoredKeys(); c != nil {
+		c.Read = read
+	} else {
+		cmd.GetDeleteStoredKeys().Read = read
+	}
+}

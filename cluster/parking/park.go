@@ -1,0 +1,107 @@
+package parking
+
+import (
+	"context"
+	"maps"
+	"slices"
+	"time"
+
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/fsm"
+	"github.com/limpet-dev/limpet/fsm/feature"
+	"github.com/limpet-dev/limpet/fsm/state"
+)
+
+// This file chooses the keys to park. A key without a worker and without runs is parked in three cases:
+//
+//   - It has been idle for Config.IdleTime, and isn't due soon.
+//   - Such keys need more than their share of the memory.
+//   - Many keys of its class are due soon. Resident timers would all start at once, and other calls would wait behind them.
+
+const (
+	// The pause between two searches is minSearchPause, plus pausePerKey for each resident key.
+	minSearchPause = time.Second
+	pausePerKey    = 20 * time.Microsecond
+	// minResidence is how long a loaded key stays, so that an import or a deletion can load its keys in several commands.
+	minResidence = 10 * time.Second
+	// maxResidentDueKeys is the number of a class's unused keys that can stay resident although they are due soon.
+	maxResidentDueKeys = 256
+)
+
+// memoryShare returns how much memory keys may need before the duty saves some, in bytes.
+func memoryShare(v state.View) int { return min(new(v.Settings()).StoredMemory()/8, 32<<20) }
+
+// memoryOf estimates the memory of a resident key, in bytes.
+func memoryOf(k *state.StoredKey) int { return k.Cost() - k.ValueBytes() }
+
+func searchPause(v state.View, idleTime time.Duration) time.Duration {
+	total := v.StoredTotal()
+	return min(minSearchPause, idleTime) + time.Duration(total.Keys-total.ParkedKeys)*pausePerKey
+}
+
+func (d *Duty) parkIdleKeys(ctx context.Context) {
+	n := d.cfg.Node
+	for hadKeys := false; sleep(ctx, searchPause(n.View(), d.cfg.IdleTime)); {
+		v := n.View()
+		hasKeys := v.Has(feature.ParkedKeys) && v.StoredTotal().Keys > 0
+		if !hasKeys && !hadKeys {
+			continue
+		}
+		hadKeys = hasKeys
+		keys, timerBytes := chooseKeys(v.AtWall(n.Wall()), d.cfg.IdleTime)
+		d.timerBytes.Store(&timerBytes)
+		signal(d.wakeDue)
+		if err := d.park(ctx, keys); err != nil {
+			d.cfg.Log.Debug("failed to park keys", "error", err)
+		}
+	}
+}
+
+// chooseKeys returns the keys to park now, and the value for Duty.timerBytes.
+func chooseKeys(v state.View, idleTime time.Duration) (chosen []*state.StoredKey, timerBytes map[state.KeyID]int) {
+	soon := v.Now().Add(min(minResidence, idleTime) + searchPause(v, idleTime))
+	var unused []*state.StoredKey
+	unusedBytes, dueSoon, timerBytes := 0, map[state.KeyID][]*state.StoredKey{}, map[state.KeyID]int{}
+	for k := range v.ResidentKeys("", "") {
+		if slices.ContainsFunc(k.Timers, func(t state.KeyTimer) bool { return t.IsRunning || t.Failures > 0 }) {
+			timerBytes[k.ID.Class()] += memoryOf(k)
+		}
+		idle := time.Duration(v.Wall() - k.UpdatedWall).Abs() // the clock may have been set back
+		if k.LoadedAt != 0 {
+			idle = v.Now().Sub(k.LoadedAt)
+		}
+		if isJustLoaded := k.LoadedAt != 0 && idle < min(minResidence, idleTime); isJustLoaded || !fsm.CanPark(v, k.ID) {
+			continue
+		}
+		unused, unusedBytes = append(unused, k), unusedBytes+memoryOf(k)
+		if k.IsDueBy(v, soon) {
+			dueSoon[k.ID.Class()] = append(dueSoon[k.ID.Class()], k)
+		} else if idle >= idleTime {
+			chosen = append(chosen, k)
+		}
+	}
+	// With several tenants, one of them can use only half of the limit.
+	if unusedBytes >= memoryShare(v) || v.StoredTotal().MemoryBytes > new(v.Settings()).StoredMemory()/3 {
+		return unused, timerBytes
+	}
+	for _, class := range slices.Sorted(maps.Keys(dueSoon)) {
+		if keys := dueSoon[class]; len(keys) > maxResidentDueKeys {
+			chosen = append(keys, chosen...)
+		}
+	}
+	return chosen, timerBytes
+}
+
+// park proposes as many commands as the keys need.
+func (d *Duty) park(ctx context.Context, keys []*state.StoredKey) error {
+	for len(keys) > 0 {
+		c := &limpetv1.ParkKeys{}
+		for bytes := 0; len(keys) > 0 && len(c.GetIds()) < maxKeysPerCommand && bytes < maxHeadBytes; keys = keys[1:] {
+			c.Ids, bytes = append(c.Ids, string(keys[0].ID)), bytes+memoryOf(keys[0])
+		}
+		if err := propose(ctx, d.cfg.Node, &limpetv1.Command{Kind: &limpetv1.Command_ParkKeys{ParkKeys: c}}); err != nil {
+			return err
+		}
+	}
+	return nil
+}

@@ -1,0 +1,171 @@
+// Package parking decides when stored keys leave the nodes' memory, and reads them from the disk when they are needed again.
+// fsm/class_parking.go has the rules that make these decisions safe. So nothing here is part of the log's meaning.
+package parking
+
+import (
+	"cmp"
+	"context"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/hashicorp/go-hclog"
+
+	"github.com/limpet-dev/limpet/fsm"
+	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/clusterapi"
+)
+
+const (
+	// defaultIdleTime is the time after its last change or load from which an unused key is parked.
+	defaultIdleTime = 10 * time.Minute
+	// maxKeysPerCommand and maxHeadBytes limit a command, so that other commands don't wait long for its entry. Its last head can
+	// exceed maxHeadBytes.
+	maxKeysPerCommand = 256
+	maxHeadBytes      = 512 << 10
+	// retryPause is the wait after a failed read or proposal.
+	retryPause = 20 * time.Millisecond
+)
+
+// Node contains the methods of a cluster's node that this package uses.
+type Node interface {
+	View() state.View
+	Wall() time.Time
+	ReadValues(ctx context.Context) (clusterapi.ValueReader, error)
+	Propose(ctx context.Context, cmd fsm.Command) (fsm.Result, error)
+}
+
+// Config contains the dependencies of a [Duty].
+type Config struct {
+	Node Node
+	// SetNextDue asks for a log entry at a cluster time, instead of the time in the previous call. 0 asks for none.
+	SetNextDue func(state.Instant)
+	// IdleTime replaces defaultIdleTime, unless it is 0.
+	IdleTime time.Duration
+	Log      hclog.Logger
+}
+
+// Duty parks and loads keys during one leadership. It has three goroutines, so that a call never waits behind a backlog:
+//
+//	loadAwaitedKeys   loads the keys that calls wait for
+//	loadDueKeys       loads the keys whose timers or expiries are due, as fast as workers take them (due.go)
+//	parkIdleKeys      examines the resident keys about once a second (park.go)
+//
+// Each has at most one command on its way. They keep nothing that the next leader couldn't read from the state and its disk.
+type Duty struct {
+	cfg                  Config
+	wakeAwaited, wakeDue chan struct{} // capacity 1
+	// timerBytes has, for each class, the memory of the keys whose timers run or fail. parkIdleKeys replaces it.
+	timerBytes atomic.Pointer[map[state.KeyID]int]
+}
+
+// NewDuty returns a duty that does nothing before Run is called.
+func NewDuty(cfg Config) *Duty {
+	cfg.IdleTime = cmp.Or(cfg.IdleTime, defaultIdleTime)
+	d := &Duty{cfg: cfg, wakeAwaited: make(chan struct{}, 1), wakeDue: make(chan struct{}, 1)}
+	d.timerBytes.Store(new(map[state.KeyID]int))
+	return d
+}
+
+// Run works until ctx ends.
+func (d *Duty) Run(ctx context.Context) error {
+	var loaders sync.WaitGroup
+	defer loaders.Wait()
+	loaders.Go(func() { d.loadAwaitedKeys(ctx) })
+	loaders.Go(func() { d.loadDueKeys(ctx) })
+	d.parkIdleKeys(ctx)
+	return context.Cause(ctx)
+}
+
+// NoticeEntry must be called after the node has applied entries. It doesn't block.
+func (d *Duty) NoticeEntry() {
+	v := d.cfg.Node.View()
+	if v.CountAwaitedKeys() > 0 {
+		signal(d.wakeAwaited)
+	}
+	if v.StoredTotal().ParkedKeys > 0 {
+		signal(d.wakeDue)
+	}
+}
+
+// repeat calls step until ctx ends. If step has found no work, repeat waits for idlePause, and then for a signal.
+func (d *Duty) repeat(ctx context.Context, wake <-chan struct{}, idlePause time.Duration, step func() (hasWorked bool, err error)) {
+	for ctx.Err() == nil {
+		switch hasWorked, err := step(); {
+		case err != nil:
+			d.cfg.Log.Debug("failed to load parked keys", "error", err) // the store itself reports damage
+			sleep(ctx, retryPause)
+		case !hasWorked:
+			sleep(ctx, idlePause)
+			select {
+			case <-wake:
+			case <-ctx.Done():
+			}
+		}
+	}
+}
+
+// loadAwaitedKeys continues after the last key of its previous command, so that all keys get their turn.
+func (d *Duty) loadAwaitedKeys(ctx context.Context) {
+	var next state.KeyID
+	d.repeat(ctx, d.wakeAwaited, 0, func() (bool, error) {
+		v := d.cfg.Node.View()
+		ids := loadableAwaitedKeys(v, next)
+		for _, id := range loadableAwaitedKeys(v, "") {
+			if id < next && len(ids) < maxKeysPerCommand {
+				ids = append(ids, id)
+			}
+		}
+		if len(ids) == 0 {
+			return false, nil
+		}
+		b, err := readHeads(ctx, d.cfg.Node, ids)
+		if err != nil {
+			return false, err
+		}
+		next = ids[len(b.ids)-1] + "\x00"
+		return true, propose(ctx, d.cfg.Node, b.loadCommand())
+	})
+}
+
+// loadableAwaitedKeys returns the awaited keys for one command, beginning at from. It skips tenants whose keys fill their memory.
+func loadableAwaitedKeys(v state.View, from state.KeyID) (ids []state.KeyID) {
+	for hasSkipped := true; hasSkipped; {
+		hasSkipped = false
+		for id := range v.AwaitedKeys("", from) {
+			if hasSkipped = !fsm.HasMemoryToLoad(v, id.Tenant()); hasSkipped {
+				from = state.KeyID(id.Tenant()) + "0" // this character follows the slash
+				break
+			}
+			if ids = append(ids, id); len(ids) == maxKeysPerCommand {
+				break
+			}
+		}
+	}
+	return ids
+}
+
+// propose returns a refusal as the error.
+func propose(ctx context.Context, n Node, cmd fsm.Command) error {
+	res, err := n.Propose(ctx, cmd)
+	if err == nil && res.Refusal != nil {
+		return res.Refusal
+	}
+	return err
+}
+
+func signal(c chan<- struct{}) {
+	select {
+	case c <- struct{}{}:
+	default:
+	}
+}
+
+// sleep returns false if ctx has ended.
+func sleep(ctx context.Context, d time.Duration) bool {
+	select {
+	case <-time.After(d):
+	case <-ctx.Done():
+	}
+	return ctx.Err() == nil
+}

@@ -1,0 +1,188 @@
+package fsm
+
+import (
+	"slices"
+
+	limpetv1 "github.com/limpet-dev/limpet/api/limpet/v1"
+	"github.com/limpet-dev/limpet/fsm/cause"
+	"github.com/limpet-dev/limpet/fsm/state"
+)
+
+// From level 9 on, a stored key that nobody uses leaves the memory. Its head, which is the [state.StoredKey], becomes a row on each
+// node's disk. The state keeps only totals for each class. No rule reads the disk, so the head comes back in a command.
+//
+//	           ParkKeys, or an import
+//	resident ---------------------------> parked
+//	         <---------------------------
+//	           LoadKeys, or the heads in an import or a deletion
+//
+// The leader decides when to park and to load; see package cluster/parking. This file only makes each such decision safe.
+//
+// # A call
+//
+// In a class with parked keys, the state can't tell a parked key from a new one ([state.View.MayBeParked]). The runs of such a key
+// are deferred, and the key is awaited. The leader reads its disk, and proposes the head, or the key's absence. Then the runs become
+// ready in their order.
+//
+// # Invariants
+//
+//   - A key is resident or parked, never both. Only parked keys have rows besides their values, so a commit writes no more than before.
+//   - A key with a binding or with a ready run isn't parked. So the rules for commits, events and timers needn't know about parking.
+//   - A read of the disk counts only if none of its keys was parked or loaded since. Only these two steps change a head's row, and
+//     [state.RowChange] records the latest ones. Other keys can be parked all the time without starving a read.
+
+// parkKeys parks the keys of the command that are resident and unused.
+func (m *Machine) parkKeys(c *limpetv1.ParkKeys) (Result, *Refusal) {
+	return Result{Ignored: m.parkUnusedKeys(distinctKeyIDs(c.GetIds())) == 0}, nil
+}
+
+// distinctKeyIDs keeps the order of the IDs.
+func distinctKeyIDs[T ~string](all []T) (ids []state.KeyID) {
+	seen := make(map[T]bool, len(all)) // never iterated, because the order of a map is random
+	for _, id := range all {
+		if !seen[id] {
+			seen[id], ids = true, append(ids, state.KeyID(id))
+		}
+	}
+	return ids
+}
+
+// parkUnusedKeys returns the number of keys that it has parked. It overwrites ids.
+func (m *Machine) parkUnusedKeys(ids []state.KeyID) int {
+	ids = slices.DeleteFunc(ids, func(id state.KeyID) bool {
+		_, isResident := m.st.StoredKey(id)
+		return !isResident || !CanPark(m.st.View, id)
+	})
+	m.st.ParkKeys(ids)
+	return len(ids)
+}
+
+// CanPark reports whether a resident key may leave the memory.
+func CanPark(v state.View, id state.KeyID) bool {
+	if v.HasStickyKey(id) {
+		return false
+	}
+	_, isLive := v.LiveTenant(id.Tenant())
+	return isLive
+}
+
+// KeysToRead returns the keys whose heads an import or a deletion needs, and nil for other commands.
+func KeysToRead(c Command) []state.KeyID {
+	return append(keysOfImport(c.GetImportStoredKeys()), keysOfDeletion(c.GetDeleteStoredKeys())...)
+}
+
+func keysOfImport(c *limpetv1.ImportStoredKeys) (ids []state.KeyID) {
+	for _, x := range c.GetKeys() {
+		ids = append(ids, state.NewKeyID(state.TenantID(c.GetTenantId()), x.GetSpace(), x.GetKey()))
+	}
+	return ids
+}
+
+func keysOfDeletion(c *limpetv1.DeleteStoredKeys) (ids []state.KeyID) {
+	for _, key := range c.GetKeys() {
+		ids = append(ids, state.NewKeyID(state.TenantID(c.GetTenantId()), c.GetSpace(), key))
+	}
+	return ids
+}
+
+// verifiedRead is a read of the disk that is true for the present state.
+type verifiedRead struct {
+	ids    []state.KeyID // the keys that only the disk knows about
+	heads  []state.Head
+	parked map[state.KeyID]*state.StoredKey // the keys in heads; never iterated, because the order of a map is random
+}
+
+// verifyRead checks a read of the keys ids. It ignores the keys that the state knows by itself, so read may be nil if it knows all.
+func verifyRead(v state.View, ids []state.KeyID, read *limpetv1.HeadsRead) (verifiedRead, *Refusal) {
+	out := verifiedRead{ids: slices.DeleteFunc(distinctKeyIDs(ids), func(id state.KeyID) bool { return !v.MayBeParked(id) })}
+	if len(out.ids) == 0 {
+		return out, nil
+	}
+	if !v.AreRowsUnchanged(out.ids, read.GetEra(), state.Seq(read.GetSeq())) {
+		return out, refuse(CodeBusy, "key", out.ids[0].Name(), cause.HeadsOld)
+	}
+	encoded := make(map[state.KeyID][]byte, len(read.GetHeads())) // never iterated, because the order of a map is random
+	for _, h := range read.GetHeads() {
+		encoded[state.KeyID(h.GetId())] = h.GetHead()
+	}
+	out.parked = make(map[state.KeyID]*state.StoredKey, len(encoded))
+	for _, id := range out.ids {
+		if row, isParked := encoded[id]; isParked {
+			h, err := v.DecodeHead(id, row)
+			if err != nil { // a later read may be right, for example at another node
+				return out, refuse(CodeBusy, "key", id.Name(), cause.HeadsOld)
+			}
+			out.heads, out.parked[id] = append(out.heads, h), h.Key
+		}
+	}
+	return out, nil
+}
+
+// storedKey returns the data of a key that was passed to verifyRead, or nil.
+func (r verifiedRead) storedKey(v state.View, id state.KeyID) *state.StoredKey {
+	if k, isResident := v.StoredKey(id); isResident {
+		return k
+	}
+	return r.parked[id]
+}
+
+// applyRead makes the parked keys of a read resident, and admits the runs that have waited for any of its keys.
+func (m *Machine) applyRead(read verifiedRead) {
+	s := m.st
+	s.UnparkKeys(read.heads)
+	var emptied []state.KeyID // the classes whose last parked key is among the heads
+	for _, id := range read.ids {
+		if _, hasMore := s.ParkedClass(id); !hasMore && !slices.Contains(emptied, id.Class()) {
+			emptied = append(emptied, id.Class())
+		}
+		first := s.OldestKeyRun(id, state.KeyDeferred)
+		if first == nil {
+			continue
+		}
+		if k := read.parked[id]; k != nil && len(k.Timers) == 0 && k.ExpiresAt != 0 && k.ExpiresAt <= first.CreatedAt {
+			m.replaceStoredKey(id, nil) // a resident key would have expired before this run
+		}
+		m.admitDeferredRuns(id, nil)
+		m.noteKey(id)
+	}
+	for _, class := range emptied {
+		for id := range s.AwaitedKeys(class, "") {
+			m.noteKey(id)
+		}
+	}
+}
+
+// loadKeys applies a read of the leader's disk. Timers and expiries that are due take effect at once.
+func (m *Machine) loadKeys(c *limpetv1.LoadKeys) (Result, *Refusal) {
+	s := m.st
+	read, refusal := verifyRead(s.View, distinctKeyIDs(c.GetIds()), c.GetRead())
+	if refusal != nil {
+		return Result{}, refusal
+	}
+	m.applyRead(read)
+	for _, h := range read.heads {
+		id := h.Key.ID
+		k, exists := s.StoredKey(id)
+		_, isLive := s.LiveTenant(id.Tenant())
+		switch {
+		case !exists || s.KeyHasRuns(id): // the next entry fires its timers
+		case !isLive:
+			s.DeleteStoredKey(id)
+		case k.IsDueBy(s.View, s.Now()):
+			if m.wakeStoredKey(k); slices.Contains(c.GetCrowdedClasses(), string(id.Class())) {
+				m.releaseAfterRuns(id)
+			}
+		}
+	}
+	return Result{Ignored: len(read.ids) == 0}, nil
+}
+
+// releaseAfterRuns makes a key leave its worker after the last of its ready runs.
+func (m *Machine) releaseAfterRuns(id state.KeyID) {
+	if ready := slices.Collect(m.st.KeyRuns(id, state.KeyReady)); len(ready) > 0 {
+		last := *ready[len(ready)-1]
+		last.Sticky = new(*last.Sticky)
+		last.Sticky.Release = true
+		m.st.SetRun(&last)
+	}
+}
