@@ -99,6 +99,7 @@ func plantedTimerHistories() []plantedHistory {
 		created    = one(ev{Kind: history.RunCreated, Run: "r"})
 		final      = one(ev{Kind: history.RunFinal, Run: "r"})
 	)
+	expiresOnLoad := one(ev{Kind: history.KeyExpired, Cause: history.LoadedForExpiry})
 	rings[1].Mode = history.Timer
 	return []plantedHistory{
 		{"a timer commits", "I36", "", inOrder(soon, starts(0), rings, ended, hasNone)},
@@ -124,6 +125,9 @@ func plantedTimerHistories() []plantedHistory {
 		{"a key without keep expires", "I37", "for ever", inOrder(keeps(s), keeps(0), expires)},
 		{"a key expires with a timer", "I37", "with the timers", inOrder(late, expires)},
 		{"a key expires during a call", "I37", "was unfinished", inOrder(keeps(s), created, expires, final)},
+		{"a parked key expires before a call that came too late", "I37", "", inOrder(keeps(s), created, expiresOnLoad, final)},
+		{"a parked key expires before a call that came in time", "I37", "was unfinished", inOrder(keeps(2*s), created, expiresOnLoad, final)},
+		{"a parked key expires during a call", "I37", "was unfinished", inOrder(keeps(s), created, one(ev{Kind: history.Assigned, Run: "r"}), expiresOnLoad, final)},
 		{"a key expires during a retry", "I37", "was unfinished", inOrder(keeps(s), created, final, one(ev{Kind: history.Replayed, Run: "r"}), expires)},
 		{"a key expires in the entry that ends its call", "I37", "", inLastEntry(inOrder(keeps(s), created, expires), final[0])},
 	}

@@ -19,7 +19,8 @@ const (
 	EventsRead Kind = "client.events-read"
 
 	// CallCompleted records that the report of Attempt has completed Run. KeyReplaced records that the import or deletion Call
-	// has succeeded; its Invoke event has the change in Data. KeyExpired records that Key was deleted without a command.
+	// has succeeded; its Invoke event has the change in Data. KeyExpired records that Key was deleted without a request;
+	// its Cause is LoadedForExpiry if the key was parked.
 	// TimerStarted records that Run is a new run of the timer with the ID Call. In these four events, Since is the time at
 	// which the leader has created the log entry, and Wall the time that its clock showed.
 	CallCompleted Kind = "state.call-completed"
@@ -29,6 +30,22 @@ const (
 
 	// ValuesHandled records what Node has done with the values on its disk. It only shows which cases a scenario has reached.
 	ValuesHandled Kind = "node.values-handled"
+	// ParkingHandled records what a log entry has done with parked keys. It has the same purpose.
+	ParkingHandled Kind = "state.parking-handled"
+)
+
+// Values of Cause in a ParkingHandled event.
+const (
+	ParkedByLeader      = "idle key is parked"
+	LoadedForCall       = "parked key is loaded for a call"
+	LoadedForTimer      = "parked key is loaded for a timer"
+	LoadedForExpiry     = "parked key expires"
+	ExpiredBeforeCall   = "parked key expires before a waiting call"
+	ReplacedWhileParked = "parked key is replaced"
+	DeletedWhileParked  = "parked key is deleted"
+	DeletedWithTenant   = "parked key is deleted with its tenant"
+	NewKeyAwaited       = "new key is awaited"
+	StaleReadRefused    = "stale read is refused"
 )
 
 // Values of Cause in a ValuesHandled event.
@@ -44,6 +61,8 @@ const (
 	OpImportKey  = "import-key"
 	OpDeleteKey  = "delete-key"
 	OpReadState  = "read-state"
+	OpParkKeys   = "park-keys"
+	OpLoadKeys   = "load-keys"
 	OpLimitState = "limit-state" // set or remove the tenant's limit for stored keys
 )
 

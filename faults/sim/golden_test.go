@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"flag"
 	"fmt"
+	"maps"
 	"path/filepath"
 	"slices"
 	"testing"
@@ -19,8 +20,8 @@ var (
 	recordAll = flag.Bool("record-all", false, "with -record, write the log of every scenario")
 )
 
-// TestRecordLogs writes the logs of scenarios to files until they contain every kind of command. The tests of the state
-// machine replay these logs.
+// TestRecordLogs writes the logs of scenarios to files until they contain every kind of command and every case of parking.
+// The tests of the state machine replay these logs.
 func TestRecordLogs(t *testing.T) {
 	if *recordDir == "" {
 		t.Skip("-record names no folder")
@@ -35,7 +36,7 @@ func TestRecordLogs(t *testing.T) {
 	}
 	const liveClass = "RegisterWorker with classes" // the rules for shared calls and versions have no command of their own
 	missing := map[string]bool{liveClass: true}
-	for _, kind := range sim.CommandKinds() {
+	for _, kind := range append(sim.CommandKinds(), parkingCases()...) {
 		missing[kind] = true
 	}
 	for seed := *firstSeed; (len(missing) > 0 || *recordAll) && seed < *firstSeed+seedCount(); seed++ {
@@ -57,7 +58,9 @@ func TestRecordLogs(t *testing.T) {
 			}
 		}
 		out := playScenario(t, p)
-		for kind := range out.Commands {
+		reached := storedCases(out.History)
+		maps.Copy(reached, out.Commands)
+		for kind := range reached {
 			if missing[kind] {
 				found++
 				delete(missing, kind)
@@ -84,6 +87,6 @@ func TestRecordLogs(t *testing.T) {
 		return
 	}
 	for kind := range missing {
-		t.Errorf("no scenario contained the command %s: play more -seeds", kind)
+		t.Errorf("no scenario contained %q: play more -seeds", kind)
 	}
 }

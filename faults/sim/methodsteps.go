@@ -52,8 +52,8 @@ func (w *world) useMethodSteps(host string, length time.Duration) {
 
 // replaceTimerWithSteps often makes a change replace a timer of its key that has steps, and waits for its next try.
 func (w *world) replaceTimerWithSteps(key string, change *history.KeyData) {
-	k, ok := w.observer.latest().view.StoredKey(storedKeyID(key))
-	if !ok || w.faultsEnded.Load() {
+	k := w.observer.latest().storedKey(storedKeyID(key))
+	if k == nil || w.faultsEnded.Load() {
 		return
 	}
 	for _, t := range k.Timers {

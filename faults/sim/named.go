@@ -120,6 +120,16 @@ func NamedPlans() []Named {
 			{At: 13 * s, Operation: ClockJump, Targets: []string{"n2"}, Amount: 3 * s},
 			{At: 16 * s, For: 500 * time.Millisecond, Operation: CrashAll},
 		}},
+		{"parked-keys-during-faults", []Step{
+			{At: s, For: 4 * s, Operation: UseStoredClass}, // afterwards, its keys become idle
+			{At: s, For: 22 * s, Operation: ParkOften},
+			{At: 3 * s, For: 3 * s, Operation: SecondTenant},
+			{At: 7 * s, For: 2 * s, Operation: CrashLeader},
+			{At: 10 * s, For: 4 * s, Operation: Split, Targets: []string{"n3"}},
+			{At: 12 * s, Operation: Backup},
+			{At: 13 * s, Operation: ClockJump, Targets: []string{"n2"}, Amount: 3 * s},
+			{At: 17 * s, For: 500 * time.Millisecond, Operation: CrashAll},
+		}},
 		{"values-move-to-the-disks", []Step{
 			{At: 8 * s, For: 12 * s, Operation: UseStoredClass},
 			{For: 100 * time.Millisecond, Operation: Upgrade, Targets: []string{"n1"}},

@@ -23,6 +23,7 @@ import (
 	"github.com/limpet-dev/limpet/fsm/say"
 	"github.com/limpet-dev/limpet/fsm/state"
 	"github.com/limpet-dev/limpet/fsm/taskevent"
+	"github.com/limpet-dev/limpet/internal/testtools/memvalues"
 )
 
 // hashInterval is a number of log entries. Each time a node has applied this many entries, the hash of its state is
@@ -55,6 +56,7 @@ type observer struct {
 	timesByInstant map[state.Instant]time.Duration
 	lastSeen       lastSeen
 	newest         latestState
+	parkedRows     memvalues.Store // the rows of the parked keys in newest
 	lease          cluster.LeaseConfig
 	// unchecked contains the nodes that restored a snapshot which was not checked yet. fail reports errors in a state.
 	unchecked map[string]bool
@@ -178,11 +180,14 @@ func (t *observer) recordApplied(node string, index, term uint64, e *fsm.Entry, 
 	}
 	t.timesByInstant[e.Stamp.Instant] = at
 	before := t.newest
-	t.newest = latestState{v, at, e.Stamp.Instant}
+	t.newest = latestState{view: v, recordedAt: at, instant: e.Stamp.Instant}
 	d := &entryDiff{observer: t, entry: e, previous: &t.lastSeen, view: v, before: v, proposer: proposer, term: term, index: index, at: at, instant: e.Stamp.Instant}
-	if before != (latestState{}) {
+	if before.view != (state.View{}) {
 		d.before = before.view
+		t.newest.parked = d.followParkedKeys(before)
+		d.checkParkedKeys(t.newest.parked)
 		d.recordStoredKeys(before.view)
+		d.checkStoredLimit(before, t.newest)
 	}
 	d.recordChanges()
 }

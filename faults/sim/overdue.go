@@ -21,6 +21,7 @@ type latestState struct {
 	view       state.View
 	recordedAt time.Duration
 	instant    state.Instant
+	parked     []*state.StoredKey // the stored keys that view doesn't contain
 }
 
 // waitingTask identifies the wait of a queued task run for a worker. With a new attempt or a new pin, another wait
@@ -38,12 +39,14 @@ func (w *world) recordOverdue() {
 	defer w.observer.failOnPanic()
 	idle := map[waitingTask]time.Duration{} // since when each queued task run could have been executed
 	known := map[state.Instant]bool{}       // the deadlines of the previous search
+	var awaited map[state.RunID]time.Duration
 	for sleep(w.ctx, overdueInterval) == nil {
 		n, now := w.observer.latest(), w.recorder.Since(time.Now())
 		w.recordWakers(n.view)
 		w.checkSilentWorkers(n.view, now)
 		w.checkCallsOfLostWorkers(n.view)
 		w.checkTimersInBackoff(n.view)
+		awaited = w.recordOverdueLoads(n.view, now, awaited)
 		deadlines := map[state.Instant]bool{}
 		check := func(of string, due state.Instant) {
 			// The latest entry may have set a deadline in the past, such as the expiry of a key that has waited for a run.
@@ -56,7 +59,7 @@ func (w *world) recordOverdue() {
 		if due, ok := n.view.NextTimer(); ok {
 			check("a deadline of the state", due)
 		}
-		for of, due := range storedDeadlines(n.view) {
+		for of, due := range storedDeadlines(n) {
 			check(of, due)
 		}
 		known = deadlines
@@ -87,6 +90,22 @@ func (w *world) recordOverdue() {
 	}
 }
 
+// recordOverdueLoads records the runs that keep waiting until the leader loads their key. It returns since when each run has
+// waited. The parameter earlier is the result of the previous search.
+func (w *world) recordOverdueLoads(v state.View, now time.Duration, earlier map[state.RunID]time.Duration) map[state.RunID]time.Duration {
+	waiting := map[state.RunID]time.Duration{}
+	for r := range v.Runs(false) {
+		if r.Status.Final() || !r.UsesKey() || !v.MayBeParked(r.Sticky.ID) {
+			continue
+		}
+		since := cmp.Or(earlier[r.ID], now)
+		if waiting[r.ID] = since; now-since > overdueInterval {
+			w.recorder.Add(history.Event{Kind: history.Overdue, Cause: "the load of key " + r.Sticky.ID.Name(), Run: string(r.ID), Since: since})
+		}
+	}
+	return waiting
+}
+
 // checkTimersInBackoff fails the scenario if the call of a timer keeps the turn of its key while it waits for its next attempt.
 func (w *world) checkTimersInBackoff(v state.View) {
 	for r := range v.Runs(false) {
@@ -101,9 +120,10 @@ func (w *world) checkTimersInBackoff(v state.View) {
 
 // storedDeadlines returns the deadlines that the objects of the state contain, each with a description. It doesn't use
 // the timers of the state, so that it also finds deadlines for which there is no timer.
-func storedDeadlines(v state.View) iter.Seq2[string, state.Instant] {
+func storedDeadlines(n latestState) iter.Seq2[string, state.Instant] {
+	v := n.view
 	return func(yield func(string, state.Instant) bool) {
-		if !eachKeyDeadline(v, yield) || !eachStoredKeyDeadline(v, yield) {
+		if !eachKeyDeadline(v, yield) || !eachStoredKeyDeadline(n, yield) {
 			return
 		}
 		for w := range v.Workers() {

@@ -349,7 +349,7 @@ func (w *world) unfinishedWork() string {
 				return "run " + string(r.ID) + " is " + r.Status.String()
 			}
 		}
-		if why := cmp.Or(deletedTenantError(v), unfinishedTimer(v)); why != "" {
+		if why := cmp.Or(deletedTenantError(v), unfinishedTimer(w.observer.latest()), keyOfDeletedTenant(w.observer.latest())); why != "" {
 			return why
 		}
 		if i == 0 {

@@ -208,7 +208,7 @@ func (w *world) nodeConfig(p *nodeProcess) cluster.Config {
 			}
 		})
 	}
-	cfg.Lease = w.plan.lease()
+	cfg.Lease, cfg.ParkAfter = w.plan.lease(), w.plan.parkAfter()
 	w.plan.configureRaft(&cfg.Raft)
 	cfg.Logger = hclog.NewNullLogger()
 	if w.log != nil {

@@ -25,6 +25,7 @@ var (
 	seeds             = flag.Int("seeds", 0, "number of scenarios; 0 for 24, or 10 with -race")
 	firstSeed         = flag.Uint64("from", 1, "the first seed")
 	seedsPerNamedPlan = flag.Int("times", 1, "number of seeds for each named scenario")
+	onlyStored        = flag.Bool("stored", false, "skip the seeds of random scenarios without a stored class")
 	playsPerSeed      = flag.Int("repeat", 1, "number of times to play each scenario; the same seed can have different results")
 	startTimeLimit    = flag.Duration("bound", 0, "start no scenario after this time; 0 for no limit")
 	stopAfterFailure  = flag.Bool("first", false, "start no scenario after the first failure")
@@ -78,8 +79,11 @@ func playSeeds(t *testing.T, first, count uint64) {
 				if seed >= first+count {
 					return
 				}
+				p := sim.NewPlan(seed)
+				if *onlyStored && !p.Workers[0].StoresClass {
+					continue
+				}
 				t.Run(fmt.Sprint(seed), func(t *testing.T) {
-					p := sim.NewPlan(seed)
 					out := playUntilFailure(t, p)
 					played.Add(1)
 					virtual.Add(int64(out.VirtualDuration))

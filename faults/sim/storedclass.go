@@ -41,7 +41,7 @@ const (
 const keepTime = 1500 * time.Millisecond
 
 func keepOf(key string) time.Duration {
-	if key == stickyKey(1) || key == stickyKey(3) {
+	if key == stickyKey(1) || key == stickyKey(3) || key == quietKey(1) || key == quietKey(3) {
 		return keepTime
 	}
 	return 0
@@ -102,6 +102,7 @@ func (w *world) useStoredClass(host string, length time.Duration) {
 	if !w.registerClassBy(end, func() bool { return w.registerStored(host, methods[2:]) }) {
 		return
 	}
+	w.isClassStored.Store(true)
 	w.background.Go(func() { w.callClass(host, end) })
 	for n := 1; time.Now().Before(end) && sleep(w.ctx, w.drawDurationBetween(0, time.Second)) == nil; n++ {
 		w.background.Go(func() { w.disturbStoredKeys(host) })
@@ -252,12 +253,16 @@ func (w *world) getState(ctx context.Context, host, key string) (info *limpetv1.
 func storedKeyID(key string) state.KeyID { return state.NewKeyID(tenant, keySpace, key) }
 
 func readKey(r clusterapi.ValueReader, key string) (keyRead, error) {
-	read := keyRead{view: r.View()}
+	view, err := keyReader(r).ViewWith(storedKeyID(key))
+	if err != nil {
+		return keyRead{}, err
+	}
+	read := keyRead{view: view}
 	k, ok := read.view.StoredKey(storedKeyID(key))
 	if !ok {
 		return read, nil
 	}
-	k, err := r.Load(k)
+	k, err = r.Load(k)
 	if err == nil {
 		read.info = class.DescribeStoredKey(read.view, k, true)
 	}
@@ -278,14 +283,14 @@ func (w *world) readState(host, key string) {
 // recordAllStoredKeys records a read of each key. The event e has the times of the read.
 func (w *world) recordAllStoredKeys(e history.Event, r clusterapi.ValueReader) {
 	e.Wall = w.recorder.Since(time.Unix(0, r.View().Wall()))
-	for n := range keyCount {
-		read, err := readKey(r, stickyKey(n))
+	for _, key := range allStoredKeys() {
+		read, err := readKey(r, key)
 		if err != nil {
 			w.fail("%s: %v", e.Op, err)
 			continue
 		}
-		w.recordRead(e, stickyKey(n), read.info)
-		w.recordEvents(e, stickyKey(n), read)
+		w.recordRead(e, key, read.info)
+		w.recordEvents(e, key, read)
 	}
 }
 

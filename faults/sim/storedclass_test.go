@@ -32,6 +32,18 @@ func TestValuesOnDiskReachAllCases_Long(t *testing.T) {
 	})
 }
 
+func TestParkedKeysReachAllCases_Long(t *testing.T) {
+	testkit.SkipSlow(t)
+	playUntilReached(t, plansOf(t, "parked-keys-during-faults"), storedCases, parkingCases())
+}
+
+func parkingCases() []string {
+	return []string{
+		history.ParkedByLeader, history.LoadedForCall, history.LoadedForTimer, history.LoadedForExpiry, history.ExpiredBeforeCall,
+		history.ReplacedWhileParked, history.DeletedWhileParked, history.DeletedWithTenant, history.NewKeyAwaited, history.StaleReadRefused,
+	}
+}
+
 // playUntilReached plays scenarios until countCases has found all wanted cases, because checkers prove nothing about cases that
 // never occur.
 func playUntilReached(t *testing.T, newPlan func(uint64) *sim.Plan, countCases func(history.History) map[string]int, wanted []string) {
@@ -121,6 +133,8 @@ func storedCases(h history.History) map[string]int {
 			timerRuns[e.Call] = e.Run
 		case history.ValuesHandled:
 			counts["values "+e.Cause]++
+		case history.ParkingHandled:
+			counts[e.Cause]++
 		case history.KeyExpired:
 			counts["key expires"]++
 		case history.StateRead:

@@ -19,32 +19,32 @@ import (
 // parameter before is the state before the entry.
 func (d *entryDiff) recordStoredKeys(before state.View) {
 	commands := d.entry.Commands
-	replaces := slices.ContainsFunc(commands, func(c fsm.Command) bool { return c.GetImportStoredKeys() != nil || c.GetDeleteStoredKeys() != nil })
-	var results []fsm.Result
-	if replaces || before.StoredTotal().Keys > 0 {
+	needsResults := slices.ContainsFunc(commands, canParkOrLoad)
+	var m *fsm.Machine
+	if needsResults || before.StoredTotal().Keys > 0 {
 		// The state after the entry doesn't show whether a key has expired before a command, nor what the operators were told.
-		m := fsm.Fork(before)
+		m = fsm.Fork(before)
 		m.Begin(d.entry.Stamp)
 		begun := m.View()
-		for k := range before.ResidentKeys("", "") {
+		for k := range before.ResidentKeys(tenant, "") {
 			if _, exists := begun.StoredKey(k.ID); !exists {
 				d.recordStored(history.Event{Kind: history.KeyExpired, Key: k.ID.Name()})
 			}
 		}
-		if replaces {
-			results = m.ApplyCommands(commands).Results
-		}
 	}
-	for i, c := range commands {
+	for _, c := range commands {
+		var res fsm.Result
+		if needsResults {
+			res = d.applyAndRecordParking(m, c)
+		}
 		if report := c.GetReportCompleted(); report.GetCommit() != nil {
 			d.recordCompletedCall(before, report)
-		} else if x := c.GetImportStoredKeys(); x != nil {
-			d.recordReplacedKey(x.GetOperation(), x.GetKeys()[0].GetKey(), results[i])
+		} else if x := c.GetImportStoredKeys(); x.GetTenantId() == tenant {
+			d.recordReplacedKey(x.GetOperation(), x.GetKeys()[0].GetKey(), res)
 		} else if x := c.GetDeleteStoredKeys(); x != nil {
-			d.recordReplacedKey(x.GetOperation(), x.GetKeys()[0], results[i])
+			d.recordReplacedKey(x.GetOperation(), x.GetKeys()[0], res)
 		}
 	}
-	d.checkStoredLimit(before)
 	if !before.Has(feature.ValuesOnDisk) && !d.view.ValuesID().IsZero() {
 		d.stored = append(d.stored, history.Event{Kind: history.ValuesHandled, Cause: history.ValuesMoved})
 	}
@@ -96,12 +96,12 @@ func storedLimit(v state.View) int64 {
 
 // checkStoredLimit checks that the stored keys haven't grown beyond their limit, unless the entry has changed the limit.
 // A timer must keep the steps of a failed try even beyond the limit, and a change that removes the timer can use their room.
-func (d *entryDiff) checkStoredLimit(before state.View) {
-	limit := storedLimit(before)
+func (d *entryDiff) checkStoredLimit(before, after latestState) {
+	limit := storedLimit(before.view)
 	if limit == 0 || slices.ContainsFunc(d.entry.Commands, func(c fsm.Command) bool { return c.GetPutTenant() != nil }) {
 		return
 	}
-	used, steps := measureStoredKeys(d.view)
+	used, steps := measureStoredKeys(after)
 	allowed, earlierSteps := measureStoredKeys(before)
 	for timer, bytes := range earlierSteps {
 		if _, exists := steps[timer]; !exists {
@@ -115,9 +115,10 @@ func (d *entryDiff) checkStoredLimit(before state.View) {
 
 // measureStoredKeys returns the size of the tenant's stored keys without steps. stepBytes has the size of the steps of each timer
 // or of its unfinished try, by the timer's call ID.
-func measureStoredKeys(v state.View) (withoutSteps int, stepBytes map[string]int) {
+func measureStoredKeys(n latestState) (withoutSteps int, stepBytes map[string]int) {
+	v := n.view
 	withoutSteps, stepBytes = v.UsageOf(tenant).StoredBytes, map[string]int{}
-	for k := range v.ResidentKeys(tenant, "") {
+	for _, k := range n.storedKeys() { // the keys of other tenants have no timers
 		for _, t := range k.Timers {
 			for i := range t.Steps {
 				withoutSteps -= t.Steps[i].Size()
@@ -136,8 +137,9 @@ func measureStoredKeys(v state.View) (withoutSteps int, stepBytes map[string]int
 
 // eachStoredKeyDeadline calls yield with the times at which timers must start a run, and at which keys must expire. It returns
 // false if yield does.
-func eachStoredKeyDeadline(v state.View, yield func(string, state.Instant) bool) bool {
-	for k := range v.ResidentKeys("", "") {
+func eachStoredKeyDeadline(n latestState, yield func(string, state.Instant) bool) bool {
+	v := n.view
+	for _, k := range n.storedKeys() {
 		if k.ExpiresAt != 0 && len(k.Timers) == 0 && !v.KeyHasRuns(k.ID) && !yield("the expiry of key "+k.ID.Name(), k.ExpiresAt) {
 			return false
 		}
@@ -164,11 +166,11 @@ func timerDue(v state.View, t state.KeyTimer) state.Instant {
 
 // unfinishedTimer describes a timer that has failed or is due soon, or returns "". Other timers outlast the scenario: they
 // have a long delay, or the leader's clock is far behind their date.
-func unfinishedTimer(v state.View) string {
+func unfinishedTimer(n latestState) string {
 	const soon = 10 * time.Second
-	for k := range v.ResidentKeys("", "") {
+	for _, k := range n.storedKeys() {
 		for _, t := range k.Timers {
-			if t.Failures > 0 || timerDue(v, t) < v.Now().Add(soon) {
+			if t.Failures > 0 || timerDue(n.view, t) < n.view.Now().Add(soon) {
 				return "key " + k.ID.Name() + " has the timer " + t.Name
 			}
 		}

@@ -53,6 +53,7 @@ func (w *world) runSecondTenant(host string, lifetime time.Duration) {
 			}}})
 		}
 	}
+	w.importForSecondTenant(host, id)
 	_ = sleep(w.ctx, lifetime)
 	call(history.OpDeleteTenant, &limpetv1.Command{Kind: &limpetv1.Command_DeleteTenant{DeleteTenant: &limpetv1.DeleteTenant{
 		TenantId: id, CancelRuns: true, ActorTenantId: tenant, Actor: "sim",

@@ -3,6 +3,7 @@ package sim
 import (
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"slices"
 	"time"
@@ -108,12 +109,20 @@ func (w *world) checkFinalValues() {
 	}
 }
 
-// verifyValues returns an error if a value of a key is missing or wrong, or if the store has other rows.
+// verifyValues returns an error if a key or a value is missing or wrong, or if the store has other rows.
 func verifyValues(r clusterapi.ValueReader) error {
-	for k := range r.View().ResidentKeys("", "") {
+	keys, bytes := 0, 0
+	for k, err := range keyReader(r).List("", "") {
+		if err != nil {
+			return err
+		}
 		if _, err := r.Load(k); err != nil {
 			return err
 		}
+		keys, bytes = keys+1, bytes+k.Cost()
+	}
+	if total := r.View().StoredTotal(); keys != total.Keys || bytes != total.Bytes {
+		return fmt.Errorf("the list has %d keys with %d bytes, and the state counts %d with %d", keys, bytes, total.Keys, total.Bytes)
 	}
 	rows, ok := r.(*valuestore.Reader)
 	if !ok {

@@ -50,6 +50,7 @@ type world struct {
 
 	faultsEnded      atomic.Bool // from now on, the methods of the stored class succeed and set no timers
 	takesMethodSteps atomic.Bool
+	isClassStored    atomic.Bool // all methods of the stored class are registered
 
 	approvers sync.Map // the ids of the task runs that have asked for an approval
 
