@@ -11,12 +11,12 @@ import (
 // Expiry checks invariant I37: a stored key expires only after the time that its latest commit or import has named, and
 // only while it has no timers and no unfinished runs.
 //
-// A parked key expires only when it is loaded. So it can have runs that were created after its time, if no worker has got them.
-// These runs would not have found a resident key either.
+// A parked key expires only when it is loaded. So it can have runs that were created or replayed after its time, if no worker
+// has got them. These runs would not have found a resident key either.
 func Expiry(h history.History) []Violation {
 	f := violationList{invariant: "I37"}
 	keys, isOpen := map[string]string{}, map[string]bool{} // by run
-	waitingSince := map[string]time.Duration{}             // the creation of each run that was never assigned
+	waitingSince := map[string]time.Duration{}             // the creation or replay of each run that wasn't assigned since
 	// interrupted contains the runs that were unfinished before their key expired. They may have ended in the same log entry.
 	interrupted := map[string]history.Event{}
 	followStoredKeys(h, func(k *storedKeys, e history.Event) {
@@ -28,7 +28,7 @@ func Expiry(h history.History) []Violation {
 		case history.Assigned:
 			delete(waitingSince, e.Run)
 		case history.Replayed:
-			isOpen[e.Run] = true
+			isOpen[e.Run], waitingSince[e.Run] = true, e.At
 		case history.RunFinal, history.EndedAndReplayed:
 			if isOpen[e.Run] = e.Kind != history.RunFinal; interrupted[e.Run].Index == e.Index {
 				delete(interrupted, e.Run)

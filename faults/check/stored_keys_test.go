@@ -127,6 +127,7 @@ func plantedTimerHistories() []plantedHistory {
 		{"a key expires during a call", "I37", "was unfinished", inOrder(keeps(s), created, expires, final)},
 		{"a parked key expires before a call that came too late", "I37", "", inOrder(keeps(s), created, expiresOnLoad, final)},
 		{"a parked key expires before a call that came in time", "I37", "was unfinished", inOrder(keeps(2*s), created, expiresOnLoad, final)},
+		{"a parked key expires before a retry that came too late", "I37", "", inOrder(created, final, keeps(s), one(ev{Kind: history.Replayed, Run: "r"}), expiresOnLoad)},
 		{"a parked key expires during a call", "I37", "was unfinished", inOrder(keeps(s), created, one(ev{Kind: history.Assigned, Run: "r"}), expiresOnLoad, final)},
 		{"a key expires during a retry", "I37", "was unfinished", inOrder(keeps(s), created, final, one(ev{Kind: history.Replayed, Run: "r"}), expires)},
 		{"a key expires in the entry that ends its call", "I37", "", inLastEntry(inOrder(keeps(s), created, expires), final[0])},
