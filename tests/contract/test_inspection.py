@@ -102,4 +102,4 @@ def test_stack_has_only_frames_of_the_probe(bed, language, key, one_caller):
     run = one_caller.ask("start", key.request("run", step("exit") if language == "go" else step("fail", "no")))
     [task] = finished(bed, run)["tasks"]
     files = re.findall(r'([\w.]+\.(?:py|m?js|go))(?:", line |:)\d+', task["error"])
-    assert set(files) in ({"probe.py"}, {"probe.mjs"}, {"worker.go"}) and "node:" not in task["error"]
+    assert set(files) in ({"probe.py"}, {"probe.mjs"}, {"worker.go", "steps.go"}) and "node:" not in task["error"]
