@@ -56,6 +56,8 @@ func newDev(io stdio) *cobra.Command {
 	cmd.Flags().BoolVar(&d.checkRuns, "check", false, "with --demo, kill the leader and a worker, check the runs, and exit")
 	cmd.Flags().IntVar(&d.demoOptions.Runs, "demo-runs", d.demoOptions.Runs, "number of concurrent demo runs for each strategy (HARD and SOFT)")
 	cmd.Flags().DurationVar(&d.demoOptions.Step, "demo-step", d.demoOptions.Step, "duration of each of the twelve steps of a demo run")
+	cmd.Flags().DurationVar(&d.cluster.ParkAfter, "lab-park-after", 0, "time after which an unused stored key leaves the memory")
+	cmd.Flags().Lookup("lab-park-after").Hidden = true
 	d.program.bindFlags(cmd)
 	cmd.AddCommand(newDemoWorker(), &cobra.Command{
 		Use: "start-node N", Short: "Restart node N of a running development cluster; the first node is 1", Args: cobra.ExactArgs(1),

@@ -17,6 +17,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"github.com/limpet-dev/limpet/internal/devenv"
 	"github.com/limpet-dev/limpet/internal/files"
@@ -59,6 +60,8 @@ type Cluster struct {
 	Balanced bool `json:"balanced,omitempty"`
 	// Browsers is true if the nodes have a port for browsers, which pages on this machine can use.
 	Browsers bool `json:"browsers,omitempty"`
+	// ParkAfter is the value of the nodes' flag --lab-park-after. If it is 0, they don't get the flag.
+	ParkAfter time.Duration `json:"park_after,omitempty"`
 	// Workers contains the names of the demo's workers.
 	Workers []string `json:"workers,omitempty"`
 	// Program is the path of the program that nodes and workers run. If it is empty, they run the program of this
@@ -180,6 +183,9 @@ func (d *Cluster) args(n int) []string {
 		if o != n {
 			out = append(out, "--join", d.addr(o, gossipPort))
 		}
+	}
+	if d.ParkAfter > 0 {
+		out = append(out, "--lab-park-after", d.ParkAfter.String())
 	}
 	if d.Flags != nil {
 		out = append(out, d.Flags(n)...)

@@ -58,8 +58,11 @@ def pytest_collection_modifyitems(config, items):
 @pytest.fixture(scope="session")
 def new_bed(tmp_path_factory):
     @contextlib.contextmanager
-    def start(**options):
-        with DevCluster(**options) as cluster, contextlib.ExitStack() as cleanup:
+    def start(*, parks_soon=True, **options):
+        """Nodes of release 0.2.0 and earlier need parks_soon=False."""
+        cluster = DevCluster(**options)
+        cluster._lab_flags = ["--lab-park-after=100ms"] if parks_soon else []
+        with cluster, contextlib.ExitStack() as cleanup:
             yield Bed(cluster, tmp_path_factory.mktemp("store"), cleanup)
 
     return start

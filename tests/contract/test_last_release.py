@@ -78,7 +78,8 @@ def test_new_library_works_with_old_nodes_and_agents(new_bed, language, release,
     programs = {"new": os.environ["LIMPET_BIN"], "old": str(release / "limpet")}
     monkeypatch.setenv("LIMPET_BIN", programs["old"])
     prefix = [programs[agent], "agent", "--data-dir", str(tmp_path), "--no-gossip", "--"] if agent != "none" else []
-    with new_bed() as bed, bed.worker(language, "both", command=[*prefix, *probe(language)]) as worker:
+    command = [*prefix, *probe(language)]
+    with new_bed(parks_soon=False) as bed, bed.worker(language, "both", command=command) as worker:
         key, inner, caller = bed.key_of("both"), bed.key_of("both", "/"), bed.caller(language)
         call = step("call", call=inner.request("run", step("block", "1"), step("add", "inner")))
         run = caller.ask("start", key.request("saved", step("add", "1"), step("count", "50"), call))
@@ -120,7 +121,7 @@ def check_missing_features(bed, worker, caller, key, inner, run):
 @pytest.mark.parametrize("cls", ["stored", "stored-unrecorded", "live"])
 def test_class_with_new_features_is_refused_by_nodes_of_0_1_0(new_bed, language, release, cls, monkeypatch):
     monkeypatch.setenv("LIMPET_BIN", str(release / "limpet"))
-    with new_bed() as bed:
+    with new_bed(parks_soon=False) as bed:
         command, env = [*probe(language), "worker", cls, "1"], {"PATH": os.environ["PATH"], **bed.cluster.env}
         worker = subprocess.run(command, env=env, capture_output=True, text=True, timeout=WAIT_SECONDS, check=False)
         assert worker.returncode != 0 and "newer nodes" in worker.stdout + worker.stderr

@@ -104,6 +104,7 @@ class DevCluster:
         self.program = find_program()
         self._nodes = nodes
         self._tls = tls
+        self._lab_flags: list[str] = []  # hidden flags of `limpet dev`, for Limpet's own tests
 
     def __enter__(self) -> Self:
         with contextlib.ExitStack() as cleanup:
@@ -114,7 +115,7 @@ class DevCluster:
             flags += [f"--tls={self._tls}"] if self._tls else []
             # With its own directory for settings, the cluster doesn't use the key of the user's development clusters.
             env = {**_unrelated_env(), "HOME": str(self._directory), "XDG_CONFIG_HOME": str(self._directory)}
-            dev = _Process([self.program, "dev", *flags], env, self._directory / "dev.log")
+            dev = _Process([self.program, "dev", *flags, *self._lab_flags], env, self._directory / "dev.log")
             cleanup.callback(dev.stop)
             dev.wait_until(lambda: "\nReady." in dev.output(), "the cluster has started")
             self._read_env()
