@@ -408,9 +408,9 @@ func compareStoredKeys(t *testing.T, n *Node, want savedCluster) {
 		t.Errorf("%s: got %d stored keys, want %d", n.Name(), got, len(want.StoredKeys))
 	}
 	for name, saved := range want.StoredKeys {
-		k, ok := view.StoredKey(idOf(name))
-		if !ok {
-			t.Errorf("%s: stored key %s is missing", n.Name(), name)
+		k, err := state.KeyReader{View: view, Rows: values}.Get(idOf(name))
+		if k == nil {
+			t.Errorf("%s: stored key %s is missing (%v)", n.Name(), name, err)
 			continue
 		}
 		if k, err = values.Load(k); err != nil {

@@ -5,6 +5,7 @@ import (
 	"crypto/sha256"
 	"errors"
 	"fmt"
+	"io"
 	"net/http"
 	"strconv"
 	"strings"
@@ -172,6 +173,42 @@ func (w *work) importAndDeleteCarts(ctx context.Context, n int, text string) err
 		fmt.Fprintf(&lines, `"timers":[{"name":"imported","method":"ring","argument":"%s","due":"%s","call_id":"%s"}]}`+"\n", text, due, importedCallID)
 	}
 	return inOrder(ctx, w.commandWithInput(lines.String(), "key", "import"), w.command("key", "delete", cartClass+"/"+keys[1], "--yes"))
+}
+
+// parkCart leaves a parked key with events and timers. The key is parked twice, so that the log also has a command that loads it.
+func (w *work) parkCart(ctx context.Context, n int, text string) error {
+	key := "parked-" + strconv.Itoa(n)
+	for range 2 {
+		if err := w.addLine(ctx, key, text); err != nil {
+			return err
+		}
+		// Each round also leaves an imported key, which is parked at once.
+		if err := inOrder(ctx, w.command("key", "release", cartClass+"/"+key), w.awaitParkedKeys(2*n)); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// awaitParkedKeys returns a step that waits until the first node has at least count parked keys.
+func (r *recording) awaitParkedKeys(count int) step {
+	return func(ctx context.Context) error {
+		req, err := http.NewRequestWithContext(ctx, http.MethodGet, r.cluster.HTTP(0)+"/metrics", http.NoBody)
+		if err != nil {
+			return err
+		}
+		return waitFor(ctx, strconv.Itoa(count)+" parked keys", func() (bool, error) {
+			res, err := http.DefaultClient.Do(req)
+			if err != nil {
+				return false, err
+			}
+			page, readErr := io.ReadAll(res.Body)
+			_, rest, _ := strings.Cut(string(page), "\nlimpet_parked_keys ")
+			var parked int
+			_, err = fmt.Sscan(rest, &parked)
+			return parked >= count, errors.Join(readErr, err, res.Body.Close())
+		})
+	}
 }
 
 // callWithTicket adds a line as a browser does.

@@ -84,6 +84,7 @@ func record(ctx context.Context, program, version, root string) error {
 	r := &recording{expected: newExpected(), cluster: &devcluster.Cluster{
 		Dir: filepath.Join(dir, "nodes"), LogDir: dir, Base: devcluster.TestPort(), Nodes: nodes, Program: program, Browsers: true,
 		Settings: []string{"LIMPET_RAFT_TIMEOUT=1s"}, Flags: func(int) []string { return []string{"--lab-snapshot-entries", "64"} },
+		ParkAfter: 100 * time.Millisecond,
 	}}
 	if _, err := r.cluster.Prepare(false); err != nil {
 		return err
@@ -246,7 +247,7 @@ func (r *recording) newestSnapshot(n int) (index uint64) {
 	return index
 }
 
-// restartWithoutSnapshots restarts the nodes with their usual settings, so that all further work stays in the log.
+// restartWithoutSnapshots restarts the nodes with their usual settings for snapshots, so that all further work stays in the log.
 func (r *recording) restartWithoutSnapshots(ctx context.Context) error {
 	r.cluster.Flags = nil
 	for n := range nodes {

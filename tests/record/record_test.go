@@ -1,8 +1,10 @@
 package main
 
 import (
+	"bufio"
 	"bytes"
 	"compress/gzip"
+	"encoding/binary"
 	"io"
 	"os"
 	"path/filepath"
@@ -10,6 +12,7 @@ import (
 
 	"github.com/limpet-dev/limpet/cluster/backup"
 	"github.com/limpet-dev/limpet/fsm/state"
+	"github.com/limpet-dev/limpet/internal/testtools/memvalues"
 	"github.com/limpet-dev/limpet/internal/testtools/testkit"
 )
 
@@ -43,6 +46,31 @@ func TestThisBuildCanBeRecorded_Release(t *testing.T) {
 	}
 }
 
+// readRows returns the rows of a backup. Its stream has the name and the value of each row, each after its length.
+func readRows(t *testing.T, file *backup.File, id state.ValuesID) *memvalues.Store {
+	t.Helper()
+	rows := &memvalues.Store{}
+	err := file.Values(id, func(stream io.Reader) error {
+		in := bufio.NewReader(stream)
+		next := func() string {
+			length, lengthErr := binary.ReadUvarint(in)
+			text := make([]byte, length)
+			if _, err := io.ReadFull(in, text); err != nil || lengthErr != nil {
+				t.Fatal(lengthErr, err)
+			}
+			return string(text)
+		}
+		for row := next(); row != ""; row = next() {
+			rows.Add([]state.ValueWrite{{Row: row, Part: next()}})
+		}
+		return nil
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return rows
+}
+
 // checkRareFields checks that a backup has the fields that expected.json covers only with the hash of the state.
 func checkRareFields(t *testing.T, path string) {
 	t.Helper()
@@ -60,7 +88,18 @@ func checkRareFields(t *testing.T, path string) {
 		isRestored, isUnrecorded = isRestored || w.Lease.IsRestored, isUnrecorded || w.Class(secretClass).Unrecorded
 	}
 	tenant, _ := s.FirstTenant()
-	imported, isImported := s.StoredKey(state.NewKeyID(tenant.ID, cartClass, "imported-4"))
+	keys := state.KeyReader{View: s.View, Rows: readRows(t, file, s.ValuesID())}
+	timerOfParkedKey := func(key string) state.KeyTimer {
+		id := state.NewKeyID(tenant.ID, cartClass, key)
+		k, err := keys.Get(id)
+		if k == nil || len(k.Timers) != 1 || !s.MayBeParked(id) {
+			t.Fatalf("%s: got %+v, %v; want a parked key with one timer", key, k, err)
+		}
+		return k.Timers[0]
+	}
+	timerOfParkedKey("parked-2") // from the snapshots
+	timerOfParkedKey("parked-4") // from the log
+	imported := timerOfParkedKey("imported-4")
 	stalled, isBound := s.Binding(state.NewKeyID(tenant.ID, cartClass, "stalled-4"))
 	isBlocked := isBound && stalled.SeemsBlocked
 	var hasSteps bool
@@ -71,8 +110,8 @@ func checkRareFields(t *testing.T, path string) {
 		"DurableLog.IsOfMethod":         hasSteps,
 		"Lease.IsRestored":              isRestored,
 		"WorkerClass.Unrecorded":        isUnrecorded,
-		"KeyTimer.CallID":               isImported && imported.Timers[0].CallID == importedCallID,
-		"KeyTimer.WasTriedBeforeImport": isImported && imported.Timers[0].WasTriedBeforeImport,
+		"KeyTimer.CallID":               imported.CallID == importedCallID,
+		"KeyTimer.WasTriedBeforeImport": imported.WasTriedBeforeImport,
 		"Binding.SeemsBlocked":          isBlocked,
 		"TaskRun.IsSpent":               isBlocked && s.MustTaskRun(s.MustRun(stalled.Interrupted).Tasks[0]).IsSpent,
 	} {
