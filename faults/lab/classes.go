@@ -26,6 +26,7 @@ import (
 //
 //  1. Clients begin to call the classes over HTTP. If the class has a store, each fault of [writeFaults] hits a key of
 //     its own. So the controls fail in every run, however short it is. Then faults hit the steps of the class in Go.
+//     A stored class also gets the clients of classes_parking.go and classes_races.go.
 //  2. Random faults hit the nodes, the workers, the network and the writes.
 //  3. The faults end, and the clients get their last answers.
 //  4. All workers are killed and restarted, so that only saved lists remain. Then each key is read, if necessary
@@ -103,6 +104,9 @@ type classRun struct {
 	languages []string
 	store     *listStore // nil if the kind of class has no store
 	clients   *listClients
+	// faultsBegan and faultsEnded enclose the random faults.
+	faultsBegan, faultsEnded time.Time
+	parking                  parkingByClass // nil unless the nodes park keys soon
 }
 
 func callClassesUnderFaults(ctx context.Context, l *Lab, _ *client) (string, error) {
@@ -151,10 +155,12 @@ func (r *classRun) play(ctx context.Context) error {
 	}
 	faults, cancel := context.WithTimeout(ctx, cmp.Or(l.cfg.Duration, classesDuration))
 	defer cancel()
+	r.faultsBegan = time.Now()
 	l.injectRandomFaults(faults, kinds)
+	r.faultsEnded = time.Now()
 	l.history.Add(history.Event{Kind: history.FaultsEnded})
 	l.logf("all faults have ended; waiting for the last answers")
-	err = errors.Join(err, l.resumeWorkers(ctx), stopClients())
+	err = errors.Join(err, l.resumeWorkers(ctx), r.awaitParking(ctx), stopClients())
 	for _, w := range l.workerProcesses {
 		l.stopWorkerProcess(w, syscall.SIGKILL)
 		err = errors.Join(err, l.startWorkerProcess(w))

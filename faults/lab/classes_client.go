@@ -43,6 +43,7 @@ type listClients struct {
 	http *http.Client
 	// lastNumber is the latest number that was used as a value or as an idempotency key.
 	lastNumber atomic.Int64
+	races      operatorRaces
 
 	mu       sync.Mutex
 	calls    []history.ListCall
@@ -85,7 +86,14 @@ func (g *listClients) start(ctx context.Context, classes []string) (stop func() 
 					c.makeRandomCall(ctx, i%busyKeys, &counts)
 				}
 			})
+			if g.lab.parksSoon() {
+				rare := g.newClient(class, g.lab.cfg.Clients+i+1)
+				wg.Go(func() { rare.callRarely(ctx, isWanted, i) })
+			}
 		}
+	}
+	if g.lab.parksSoon() {
+		wg.Go(func() { g.races.run(isWanted, g.lab) })
 	}
 	return func() error {
 		defer abandon()
@@ -141,7 +149,7 @@ func (c *listClient) makeRandomCall(ctx context.Context, home int, counts *[busy
 	case pick < 5 && home < busyKeys-1: // keys call only keys with a higher index, so they never wait in a circle
 		c.relay(ctx, keyAt(home), keyAt(home+1+c.rand.IntN(busyKeys-1-home)))
 	case pick > 7 && c.isStored():
-		c.remind(ctx, keyAt(home))
+		c.remind(ctx, keyAt(home), 0)
 	case c.class == goClassName && c.rand.IntN(2) == 0:
 		c.call(ctx, keyAt(home), methodPay, listArgument{Value: c.newNumber(), SleepMs: c.rand.Int64N(maxStepSleep.Milliseconds()), Fails: c.rand.IntN(5) == 0})
 	default:
@@ -155,12 +163,11 @@ func (g *listClients) newNumber() int { return int(g.lastNumber.Add(1)) }
 
 func (g *listClients) now() time.Duration { return g.lab.history.Since(time.Now()) }
 
-// read and append make a call, and report whether it has completed.
-func (c *listClient) read(ctx context.Context, key string) bool {
-	call, _ := c.call(ctx, key, methodRead, listArgument{})
-	return call.OK
+func (c *listClient) read(ctx context.Context, key string) {
+	c.call(ctx, key, methodRead, listArgument{})
 }
 
+// append makes a call, and reports whether it has completed.
 func (c *listClient) append(ctx context.Context, key string) bool {
 	call, _ := c.call(ctx, key, methodAppend, listArgument{Value: c.newNumber()})
 	return call.OK
@@ -188,8 +195,8 @@ func (c *listClient) follow(ctx context.Context, key string) {
 }
 
 // remind makes a call that sets a timer. About half of these calls fail, time out or are cancelled after their changes.
-func (c *listClient) remind(ctx context.Context, key string) {
-	in := listArgument{Value: c.newNumber(), Next: c.newNumber(), PauseMs: c.rand.Int64N(maxTimerDelay.Milliseconds())}
+func (c *listClient) remind(ctx context.Context, key string, minDelay time.Duration) {
+	in := listArgument{Value: c.newNumber(), Next: c.newNumber(), PauseMs: minDelay.Milliseconds() + c.rand.Int64N(maxTimerDelay.Milliseconds())}
 	switch pick := c.rand.IntN(20); {
 	case pick < 1:
 		in.SleepMs = 2 * remindTimeout.Milliseconds()

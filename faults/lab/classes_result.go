@@ -32,6 +32,8 @@ type ClassResult struct {
 	Fences      int `json:"fences,omitempty"`
 	// Steps is nil if the class takes no steps.
 	Steps *StepCounts `json:"steps,omitempty"`
+	// Parking is nil unless the nodes park keys soon.
+	Parking *ParkingResult `json:"parking,omitempty"`
 	// Faults counts all faults, except for faults that hit only the workers of other languages.
 	Faults int `json:"faults"`
 	// Anomalies counts the violations by their kind, such as [check.Lost].
@@ -53,6 +55,9 @@ func (c *ClassResult) String() string {
 	if c.Kind == storedKind {
 		details = fmt.Sprintf(" %d shared calls, %d of them beside a running method; %d fences;", c.Shared, c.Overlapping, c.Fences)
 	}
+	if p := c.Parking; p != nil {
+		details += fmt.Sprintf(" %v (during the random faults: %v);", &p.Total, &p.InFaults)
+	}
 	if s := c.Steps; s != nil {
 		details += fmt.Sprintf(" %d steps, %d of them from an earlier attempt and %d interrupted; %d attempts stopped at a step;", s.Returned, s.FromEarlierAttempt, s.Interrupted, s.Stopped)
 	}
@@ -69,6 +74,7 @@ func (r *classRun) judge(all []history.ListCall) (figures string, err error) {
 	for _, class := range r.languages {
 		calls := slices.DeleteFunc(slices.Clone(all), func(c history.ListCall) bool { return c.Class != class })
 		result := ClassResult{Language: class, Kind: r.kind.name, Calls: len(calls), Faults: countFaultsOf(class, l.history.History()), Anomalies: map[string]int{}}
+		result.Parking = r.parking[class]
 		violations := check.Lists(calls)
 		if class == goClassName {
 			counts, ofSteps, unproven := r.judgeSteps()
@@ -106,6 +112,11 @@ func (r *classRun) judge(all []history.ListCall) (figures string, err error) {
 		}
 		l.classResults = append(l.classResults, result)
 		lines = append(lines, result.String())
+	}
+	if races := &r.clients.races; l.parksSoon() {
+		l.violations = append(l.violations, races.violations...)
+		lines = append(lines, fmt.Sprintf("operators: %d races of imports and %d of deletions; %d outdated reads refused; %d anomalies.",
+			races.imports, races.deletions, r.parking.of(racedClass).Total.OutdatedReads, len(races.violations)))
 	}
 	return strings.Join(lines, "\n    "), err
 }

@@ -90,6 +90,9 @@ func expectNoAnomalies(t *testing.T, report *lab.Report, verdicts map[string]key
 		if linearizable := len(verdicts[class.Language][porcupine.Ok]); linearizable != class.Keys || class.Keys == 0 || class.Faults == 0 {
 			t.Errorf("%s: %d of %d keys are linearizable after %d faults, want all, and some faults", class.Language, linearizable, class.Keys, class.Faults)
 		}
+		if class.Kind == "stored" && class.Parking == nil {
+			t.Errorf("%s: the nodes have parked no keys", class.Language)
+		}
 		if class.Kind == "stored" && class.Overlapping == 0 {
 			t.Errorf("%s: none of %d shared calls ran beside an ordinary method", class.Language, class.Shared)
 		}

@@ -1,6 +1,7 @@
 package lab
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"fmt"
@@ -90,19 +91,22 @@ func (l *Lab) addNodes() error {
 	return nil
 }
 
-// controlsDisks reports whether the nodes have disk faults and frequent snapshots. Among the measured scenarios, only the stored
-// class needs them, because its values are on the disks.
+// controlsDisks reports whether the nodes have disk faults, frequent snapshots and journals. Among the measured scenarios, only the
+// stored class needs them, because its values are on the disks.
 func (l *Lab) controlsDisks() bool { return l.scenario.measure == nil || l.cfg.Class == storedKind }
 
-// nodeFlags returns the flags that the lab adds for node n. Apart from [Lab.controlsDisks], nodes of measured scenarios have
-// the default settings.
+// nodeFlags returns the flags that the lab adds for node n. Apart from [Lab.controlsDisks] and [Lab.findParkingProgram], nodes
+// of measured scenarios have the default settings.
 func (l *Lab) nodeFlags(n int) []string {
 	flags, dir := []string{"--log-format", "json"}, l.cluster.Path(l.cluster.Name(n))
 	if l.controlsDisks() {
-		flags = append(flags, "--lab-disk-faults", dir+".disk", "--lab-snapshot-entries", strconv.Itoa(snapshotEntries))
+		flags = append(flags, "--lab-disk-faults", dir+".disk", "--lab-snapshot-entries", strconv.Itoa(snapshotEntries), "--lab-journal", l.journalDir())
+	}
+	if l.parksSoon() && cmp.Or(l.cluster.Programs[n], l.cfg.Bin) == l.parkingProgram {
+		flags = append(flags, parkAfterFlag, parkAfter.String())
 	}
 	if l.scenario.measure == nil {
-		flags = append(flags, "--raft-timeout", l.cfg.RaftTimeout.String(), "--lab-clock-offset", dir+".clock", "--lab-journal", l.journalDir())
+		flags = append(flags, "--raft-timeout", l.cfg.RaftTimeout.String(), "--lab-clock-offset", dir+".clock")
 	}
 	return flags
 }

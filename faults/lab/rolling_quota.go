@@ -67,7 +67,8 @@ func (l *Lab) fillStoredQuota(ctx context.Context) (keys int, err error) {
 	return keys, nil
 }
 
-// checkFillers lets the first key grow beyond the old quota, and then reads all keys at all nodes.
+// checkFillers lets the first key grow beyond the old quota, and then reads all keys at all nodes. If the nodes can park
+// keys, it first waits for that.
 func (l *Lab) checkFillers(ctx context.Context, keys int) error {
 	var refusal error
 	if err := waitUntil(ctx, quotaPatience, "the quota to follow the disks", func() bool {
@@ -75,6 +76,14 @@ func (l *Lab) checkFillers(ctx context.Context, keys int) error {
 		return refusal == nil
 	}); err != nil {
 		return errors.Join(err, refusal)
+	}
+	if l.parksSoon() {
+		if err := waitUntil(ctx, quotaPatience, "the keys of the older build to be parked", func() bool {
+			parked, err := l.readMetric(ctx, l.nodes[0], "limpet_parked_keys")
+			return err == nil && int(parked) >= keys
+		}); err != nil {
+			return err
+		}
 	}
 	sizes := slices.Repeat([]int{fillerBytes}, keys)
 	sizes[0] = grownFillerBytes

@@ -135,10 +135,11 @@ type Lab struct {
 	loadClients     *clientGroup
 	injector        *injector // nil in named scenarios
 
-	faultCount    atomic.Int64
-	lateness      func() Lateness // ends the measurement of how late this machine wakes up processes, and returns the result
-	leftOut       []string        // faults that the lab can't inject, because it has no namespaces
-	popularWorker string          // id of a worker for which clients start many runs
+	faultCount     atomic.Int64
+	lateness       func() Lateness // ends the measurement of how late this machine wakes up processes, and returns the result
+	leftOut        []string        // faults that the lab can't inject, because it has no namespaces
+	parkingProgram string          // the program whose nodes park keys after parkAfter; empty if there is none
+	popularWorker  string          // id of a worker for which clients start many runs
 
 	// A measured scenario that calls a checker itself stores the results here, for the report.
 	violations   []check.Violation
@@ -334,6 +335,7 @@ func (l *Lab) run(ctx context.Context) (*Report, error) {
 
 // startNodes creates the nodes and lets them form a cluster.
 func (l *Lab) startNodes(ctx context.Context) error {
+	l.parkingProgram = l.findParkingProgram(ctx)
 	if err := l.addNodes(); err != nil {
 		return err
 	}
